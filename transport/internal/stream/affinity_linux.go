@@ -9,7 +9,8 @@ import (
 // SetLocalRank records that this rank is number i of the n ranks on its host and calls
 // MoveToHomeCPU.
 func (t *Transport) SetLocalRank(i, n int) {
-	t.localRank, t.localSize = i, n
+	t.localRank = i
+	t.localSize = n
 	t.MoveToHomeCPU()
 }
 
@@ -25,24 +26,32 @@ func (t *Transport) MoveToHomeCPU() {
 	if t.localSize < 2 {
 		return
 	}
-	runtime.LockOSThread()
+	runtime.LockOSThread() // all three system calls must apply to the same thread
 	defer runtime.UnlockOSThread()
-	var allowed, home unix.CPUSet
-	if unix.SchedGetaffinity(0, &allowed) != nil || t.localSize != allowed.Count() {
+
+	var allowed unix.CPUSet
+	err := unix.SchedGetaffinity(0, &allowed)
+	if err != nil || t.localSize != allowed.Count() {
 		return
 	}
-	k := t.localRank
+
+	var home unix.CPUSet
+	home.Set(nthCPU(&allowed, t.localRank))
+	if err := unix.SchedSetaffinity(0, &home); err != nil {
+		return
+	}
+	_ = unix.SchedSetaffinity(0, &allowed) // this mask was valid a moment ago
+}
+
+// nthCPU returns the n-th CPU of set, counting from 0. n must be less than set.Count().
+func nthCPU(set *unix.CPUSet, n int) int {
 	for cpu := 0; ; cpu++ {
-		if !allowed.IsSet(cpu) {
+		if !set.IsSet(cpu) {
 			continue
 		}
-		if k == 0 {
-			home.Set(cpu)
-			break
+		if n == 0 {
+			return cpu
 		}
-		k--
-	}
-	if unix.SchedSetaffinity(0, &home) == nil {
-		_ = unix.SchedSetaffinity(0, &allowed) // this mask was valid a moment ago
+		n--
 	}
 }

@@ -3,7 +3,6 @@
 package stream
 
 import (
-	"net"
 	"time"
 
 	"github.com/ringo-ccl/ringo/transport"
@@ -28,15 +27,19 @@ const (
 
 // left returns how long the next wait may spin.
 func (b *spinBudget) left() time.Duration {
-	if left := transport.SpinDuration - b.spent; left >= minSpin {
-		return left
+	left := transport.SpinDuration - b.spent
+	if left < minSpin {
+		return 0
 	}
-	return 0
+	return left
 }
 
 func (b *spinBudget) spend(d time.Duration) { b.spent += d }
 
-func (b *spinBudget) refund(d time.Duration) { b.spent = max(b.spent-d, 0) }
+// refund returns d to the budget, which never exceeds the full one.
+func (b *spinBudget) refund(d time.Duration) {
+	b.spent = max(b.spent-d, 0)
+}
 
 // earn accounts for a completed message of n bytes.
 func (b *spinBudget) earn(n int) {
@@ -45,11 +48,4 @@ func (b *spinBudget) earn(n int) {
 		return
 	}
 	b.refund(time.Duration(n / bytesPerSpinNanosecond))
-}
-
-// IsSameHost reports whether nc is a Unix socket or has the same IP address at both ends.
-func IsSameHost(nc net.Conn) bool {
-	local, ok1 := nc.LocalAddr().(*net.TCPAddr)
-	remote, ok2 := nc.RemoteAddr().(*net.TCPAddr)
-	return !ok1 || !ok2 || local.IP.Equal(remote.IP)
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
+// TestSpinBudget checks that a rank hardly spins during a slow bulk transfer, and always otherwise.
 func TestSpinBudget(t *testing.T) {
 	var b spinBudget
 	// spinShare returns the fraction of the time spent spinning for messages that arrive gap apart.
@@ -16,13 +17,14 @@ func TestSpinBudget(t *testing.T) {
 		const messages = 1000
 		var total time.Duration
 		for range messages {
-			d := min(gap, b.left())
-			total += d
-			b.spend(d)
+			spun := min(gap, b.left())
+			total += spun
+			b.spend(spun)
 			b.earn(size)
 		}
 		return float64(total) / float64(messages*gap)
 	}
+
 	assert.Less(t, spinShare(256<<10, 2*time.Millisecond), 0.05, "1 Gbit/s")
 	assert.Less(t, spinShare(32<<10, 250*time.Microsecond), 0.05, "1 Gbit/s in short messages")
 	assert.Greater(t, spinShare(256<<10, 50*time.Microsecond), 0.99, "40 Gbit/s")

@@ -6,9 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"sync/atomic"
+	"slices"
 	"syscall"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -18,6 +17,19 @@ import (
 )
 
 // conn is a connection over one non-blocking socket. It is guarded by t.mu.
+//
+//	open --+-- fail -----------> failed ---+-- closeLocked --> closed
+//	       +-- failRequests ---> faulted --+
+//	       +-------------------------------+
+//
+//	state    err          fd     reached when
+//	open     nil          valid  the handshake completes
+//	failed   first error  -1     the peer closes, is lost or violates the protocol
+//	faulted  first error  valid  a local buffer is inaccessible, or TLS detects modified data
+//	closed   ErrClosed    -1     the user closes the connection or the transport
+//
+// Only an open connection has queued requests. A faulted one keeps its socket so that the peer does
+// not report a lost connection before it learns the real cause. A closed one is no longer in t.conns.
 type conn struct {
 	t            *Transport
 	fd           int
@@ -33,52 +45,35 @@ type conn struct {
 	link      Link // nil if the socket carries the messages or is closed
 	idlePolls uint // since the link last advanced
 
-	acked      uint64        // last count returned by Config.AckState
-	stalled    bool          // an acknowledgment is overdue
-	stalledFor time.Duration // running time since the stall was first observed
-	reachable  *atomic.Bool  // result of Config.Probe, or nil if not probed
+	stall stallState
 }
 
-// pending is a queued request. hdr is a send's encoded frame header.
-type pending struct {
-	transport.Request
-	region *region
-	hdr    [wire.FrameSize]byte
-}
-
-func (p *pending) bytes() []byte {
-	if p.Len == 0 {
-		return nil
-	}
-	return p.region.m.Bytes()[p.Off : p.Off+p.Len]
-}
-
-// queue is a fixed-size FIFO of requests.
-type queue struct {
-	ring    [queueDepth]pending
-	head, n int
-}
-
-func (q *queue) at(i int) *pending { return &q.ring[(q.head+i)%queueDepth] }
-
-// newConn duplicates nc's descriptor. The connection uses raw system calls because
-// package net costs ten times as much for small messages.
+// newConn duplicates nc's descriptor, so the caller must still close nc. The connection uses raw
+// system calls because package net costs ten times as much for small messages.
 func newConn(t *Transport, nc net.Conn, peer transport.Peer) (*conn, error) {
+	socket := nc
 	encrypted, _ := nc.(*auth.Conn)
 	if encrypted != nil {
-		nc = encrypted.NetConn()
+		socket = encrypted.NetConn()
 	}
-	fd, err := dupFD(nc)
+	fd, err := dupFD(socket)
 	if err != nil {
 		return nil, err
 	}
+
 	if t.cfg.SetOptions != nil {
-		t.cfg.SetOptions(fd, nc, t.id.PeerTimeout)
+		t.cfg.SetOptions(fd, socket, t.id.PeerTimeout)
 	}
-	if !IsSameHost(nc) {
+	if !IsSameHost(socket) {
 		t.remote.Store(true)
 	}
-	c := &conn{t: t, fd: fd, peer: peer, errQueueFull: t.OpError("post", peer.Rank, transport.ErrQueueFull)}
+
+	c := &conn{
+		t:            t,
+		fd:           fd,
+		peer:         peer,
+		errQueueFull: t.OpError("post", peer.Rank, transport.ErrQueueFull),
+	}
 	if encrypted != nil {
 		c.tls = newTLSSocket(fd, encrypted)
 	}
@@ -87,18 +82,21 @@ func newConn(t *Transport, nc net.Conn, peer transport.Peer) (*conn, error) {
 
 // dupFD duplicates the socket descriptor of nc. The caller must close the result.
 func dupFD(nc net.Conn) (int, error) {
-	sc, ok := nc.(syscall.Conn)
+	socket, ok := nc.(syscall.Conn)
 	if !ok {
 		return -1, fmt.Errorf("%w: %T is not a socket", transport.ErrInvalid, nc)
 	}
-	raw, err := sc.SyscallConn()
+	raw, err := socket.SyscallConn()
 	if err != nil {
 		return -1, err
 	}
-	fd, dupErr := -1, error(nil)
-	if err := raw.Control(func(old uintptr) {
-		fd, dupErr = unix.FcntlInt(old, unix.F_DUPFD_CLOEXEC, 0)
-	}); err != nil {
+
+	var fd int
+	var dupErr error
+	err = raw.Control(func(original uintptr) {
+		fd, dupErr = unix.FcntlInt(original, unix.F_DUPFD_CLOEXEC, 0)
+	})
+	if err != nil {
 		return -1, err
 	}
 	if dupErr != nil {
@@ -108,15 +106,20 @@ func dupFD(nc net.Conn) (int, error) {
 }
 
 // openLink calls Config.OpenLink, if it is set.
-func (c *conn) openLink(nc net.Conn, dialer bool) (err error) {
-	if open := c.t.cfg.OpenLink; open != nil {
-		c.link, err = open(nc, c.fd, dialer)
+func (c *conn) openLink(nc net.Conn, dialer bool) error {
+	if c.t.cfg.OpenLink == nil {
+		return nil
 	}
+	var err error
+	c.link, err = c.t.cfg.OpenLink(nc, c.fd, dialer)
 	return err
 }
 
 // busy reports whether c has an incomplete request.
 func (c *conn) busy() bool { return c.sends.n+c.recvs.n > 0 }
+
+// released reports whether the socket has been closed.
+func (c *conn) released() bool { return c.fd < 0 }
 
 func (c *conn) Peer() transport.Peer { return c.peer }
 
@@ -124,57 +127,51 @@ func (c *conn) PostSend(r transport.Request) error { return c.post(&c.sends, "se
 
 func (c *conn) PostRecv(r transport.Request) error { return c.post(&c.recvs, "recv", r) }
 
+// post appends r to q, which is c.sends or c.recvs. It performs no I/O.
 func (c *conn) post(q *queue, op string, r transport.Request) error {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
+
 	if c.err != nil {
 		return c.err
 	}
 	if q.n == queueDepth {
 		return c.errQueueFull
 	}
-	reg := regionOf(r.Region)
-	if err := r.Check(wire.MaxPayload, reg != nil && reg.t == c.t && !reg.closed); err != nil {
+	region := regionOf(r.Region)
+	registered := region != nil && region.t == c.t && !region.closed
+	if err := r.Check(wire.MaxPayload, registered); err != nil {
 		return c.t.OpError(op, c.peer.Rank, err)
 	}
+
 	p := q.at(q.n)
-	p.Request, p.region = r, reg
-	if reg != nil {
-		reg.inUse++
+	p.Request = r
+	p.region = region
+	if region != nil {
+		region.inUse++
 	}
-	if q == &c.sends && c.link == nil {
-		wire.Frame{Kind: wire.Data, Job: c.t.id.Job, Seq: r.Seq, Tag: r.Tag, Len: r.Len}.Put(p.hdr[:])
+	needsHeader := q == &c.sends && c.link == nil
+	if needsHeader {
+		wire.Frame{Kind: wire.Data, Job: c.t.id.Job, Seq: r.Seq, Tag: r.Tag, Len: r.Len}.Put(p.header[:])
 	}
 	q.n++
-	return nil
-}
-
-// RegionWrapper is implemented by memory regions that wrap a region from Transport.Register.
-// Requests may use either.
-type RegionWrapper interface{ Unwrap() transport.MemoryRegion }
-
-// regionOf returns the region underlying r, or nil if r does not come from this package.
-func regionOf(r transport.MemoryRegion) *region {
-	if own, ok := r.(*region); ok {
-		return own
-	}
-	if w, ok := r.(RegionWrapper); ok {
-		own, _ := w.Unwrap().(*region)
-		return own
-	}
 	return nil
 }
 
 // complete removes the oldest request from q and queues its completion.
 func (c *conn) complete(q *queue, done transport.Completion) {
 	p := q.at(0)
+	done.ID = p.ID
+	done.Peer = c.peer
+
 	if p.region != nil {
 		p.region.inUse--
 	}
-	done.ID, done.Peer = p.ID, c.peer
-	p.Region, p.region = nil, nil
-	q.head = (q.head + 1) % queueDepth
-	q.n--
+	// The free entry must not keep the user's memory alive.
+	p.Region = nil
+	p.region = nil
+	q.pop()
+
 	c.t.budget.earn(done.N)
 	c.t.done.Add(done)
 }
@@ -185,13 +182,19 @@ func (c *conn) fail(op string, err error) {
 	c.release(err)
 }
 
+// failMemoryFault fails the connection after EFAULT on a local buffer. The socket stays open until
+// Close so that the peer can learn the real cause before it sees a lost connection.
+func (c *conn) failMemoryFault(op string) { c.failRequests(op, transport.ErrFault) }
+
+// failRequests is like fail, but leaves the socket and the link open.
 func (c *conn) failRequests(op string, err error) {
 	if c.link != nil {
-		c.link.CancelSend()
+		c.link.CancelSend() // before the completion returns the buffer to the user
 	}
 	if c.err == nil {
 		c.err = c.t.OpError(op, c.peer.Rank, err)
 	}
+
 	for c.sends.n > 0 {
 		c.complete(&c.sends, transport.Completion{Err: c.err})
 	}
@@ -206,19 +209,16 @@ func (c *conn) release(cause error) {
 		c.link.Close(cause)
 		c.link = nil
 	}
-	if c.fd >= 0 {
+	if !c.released() {
 		unix.Close(c.fd)
 		c.fd = -1
 	}
 }
 
-// failMemoryFault fails the connection after EFAULT on a local buffer. The socket stays open until
-// Close so that the peer can learn the real cause before it sees a lost connection.
-func (c *conn) failMemoryFault(op string) { c.failRequests(op, transport.ErrFault) }
-
 func (c *conn) Close() error {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
+
 	if !errors.Is(c.err, transport.ErrClosed) {
 		c.closeLocked()
 	}
@@ -229,27 +229,31 @@ func (c *conn) Close() error {
 // stream is at a frame boundary and the socket buffer has space; otherwise the peer sees
 // ErrPeerLost. The caller must hold t.mu.
 func (c *conn) closeLocked() {
-	if c.fd >= 0 && c.err == nil && c.link == nil {
+	open := !c.released() && c.err == nil
+	if open && c.link == nil { // a link tells the peer by itself, in release
 		c.sendControlFrame(wire.Bye)
 		c.drainInput()
 	}
-	c.err = nil
+
+	c.err = nil // lets ErrClosed replace an earlier error
 	c.fail("close", transport.ErrClosed)
-	for i, other := range c.t.conns {
-		if other == c {
-			c.t.conns = append(c.t.conns[:i], c.t.conns[i+1:]...)
-			break
-		}
+
+	// The connection is absent if the transport closed during its handshake.
+	if i := slices.Index(c.t.conns, c); i >= 0 {
+		c.t.conns = slices.Delete(c.t.conns, i, i+1)
 	}
 }
 
 // drainInput shuts down the write side and discards unread input. Closing a socket with unread
 // input would reset the connection and drop data that has not been delivered yet.
 func (c *conn) drainInput() {
+	const maxReads = 1 << 12 // so that a fast sender cannot block Close
+
 	unix.Shutdown(c.fd, unix.SHUT_WR)
-	var b [4096]byte
-	for range 1 << 12 { // bounded, so that a fast sender cannot block Close
-		if n, _ := unix.Read(c.fd, b[:]); n <= 0 {
+	var discarded [4096]byte
+	for range maxReads {
+		n, _ := unix.Read(c.fd, discarded[:])
+		if n <= 0 {
 			return
 		}
 	}
@@ -258,12 +262,27 @@ func (c *conn) drainInput() {
 // sendControlFrame makes a best-effort attempt to send a frame without payload. It does nothing
 // while a data frame is partially written.
 func (c *conn) sendControlFrame(kind wire.FrameKind) {
-	if c.sent > 0 || c.tls != nil && c.tls.sealed > 0 {
+	unsentRecords := c.tls != nil && c.tls.sealed > 0
+	if c.sent > 0 || unsentRecords {
 		return
 	}
-	var b [wire.FrameSize]byte
-	wire.Frame{Kind: kind, Job: c.t.id.Job}.Put(b[:])
-	c.tryWrite(b[:])
+
+	var header [wire.FrameSize]byte
+	wire.Frame{Kind: kind, Job: c.t.id.Job}.Put(header[:])
+	c.tryWrite(header[:])
+}
+
+// sendHelloStatus replies to the dialer's hello. It returns false if the dialer has disconnected.
+func (c *conn) sendHelloStatus(status wire.HelloStatus) bool {
+	// A dialer that is still waiting sends nothing, so the socket has neither data nor EOF.
+	var b [1]byte
+	_, _, err := unix.Recvfrom(c.fd, b[:], unix.MSG_PEEK|unix.MSG_DONTWAIT)
+	if err != unix.EAGAIN {
+		return false
+	}
+
+	c.tryWrite([]byte{byte(status)})
+	return true
 }
 
 // tryWrite makes one attempt to write a few bytes.

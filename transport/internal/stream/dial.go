@@ -2,6 +2,15 @@
 
 package stream
 
+// This file has the dialer's side of the handshake (docs/WIRE.md):
+//
+//	dialer                              other side
+//	Authenticate  <--- credentials -->  mux.handshake
+//	              <--- socket ID -----
+//	SendHello     ---- hello -------->
+//	              <--- hello status --  listener.establish, or mux.dispatch to reject
+//	Connect       <--- link setup --->  listener.establish; only with Config.OpenLink
+
 import (
 	"context"
 	"encoding/binary"
@@ -9,7 +18,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"slices"
 	"syscall"
 	"time"
 
@@ -23,21 +31,28 @@ import (
 // the remote socket; this detects addresses that have been reused or that lead to a different process.
 //
 // Only ctx bounds the call, since the peer may be starved of CPU. On error, nc is closed.
-func (t *Transport) Authenticate(ctx context.Context, nc net.Conn, socketID uint64) (secured net.Conn, err error) {
-	err = withContext(ctx, nc, func() (err error) {
-		if secured, err = auth.Client(nc, t.security().config(nc)); err != nil {
+func (t *Transport) Authenticate(ctx context.Context, nc net.Conn, socketID uint64) (net.Conn, error) {
+	var secured net.Conn
+	err := withContext(ctx, nc, func() (err error) {
+		secured, err = auth.Client(nc, t.security().config(nc))
+		if err != nil {
 			return err
 		}
-		var b [8]byte
-		if err := readFull(secured, b[:]); err != nil {
-			return err
-		}
-		if socketID != 0 && socketID != binary.LittleEndian.Uint64(b[:]) {
-			return fmt.Errorf("%w: a different process is listening on this address", transport.ErrPeerLost)
-		}
-		return nil
+		return checkSocketID(secured, socketID)
 	})
 	return secured, err
+}
+
+// checkSocketID reads the ID of the remote socket and compares it with want, unless that is 0.
+func checkSocketID(nc net.Conn, want uint64) error {
+	var id [8]byte
+	if err := readFull(nc, id[:]); err != nil {
+		return err
+	}
+	if want != 0 && want != binary.LittleEndian.Uint64(id[:]) {
+		return fmt.Errorf("%w: a different process is listening on this address", transport.ErrPeerLost)
+	}
+	return nil
 }
 
 // Connect completes the handshake on the authenticated connection nc and adds it to the transport.
@@ -46,13 +61,16 @@ func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Pee
 	if err := t.SendHello(ctx, nc, peer); err != nil {
 		return nil, err
 	}
-	defer nc.Close()
+
+	defer nc.Close() // c has a descriptor of its own
 	c, err := newConn(t, nc, peer)
 	if err != nil {
 		return nil, err
 	}
+
 	if t.cfg.OpenLink != nil {
-		if err := withContext(ctx, nc, func() error { return c.openLink(nc, true) }); err != nil {
+		err := withContext(ctx, nc, func() error { return c.openLink(nc, true) })
+		if err != nil {
 			c.release(nil)
 			return nil, err
 		}
@@ -63,57 +81,73 @@ func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Pee
 // SendHello identifies this rank to the peer and waits until the peer accepts or rejects the
 // connection, or ctx is done. On error, nc is closed.
 func (t *Transport) SendHello(ctx context.Context, nc net.Conn, peer transport.Peer) error {
+	var hello [wire.HelloSize]byte
+	wire.Hello{
+		Job:       t.id.Job,
+		WorldSize: uint32(t.id.WorldSize),
+		From:      uint32(t.id.Rank),
+		To:        uint32(peer.Rank),
+		Lane:      uint32(peer.Lane),
+	}.Put(hello[:])
+
 	return withContext(ctx, nc, func() error {
-		var b [wire.HelloSize]byte
-		wire.Hello{
-			Job:       t.id.Job,
-			WorldSize: uint32(t.id.WorldSize),
-			From:      uint32(t.id.Rank),
-			To:        uint32(peer.Rank),
-			Lane:      uint32(peer.Lane),
-		}.Put(b[:])
-		if _, err := nc.Write(b[:]); err != nil {
+		if _, err := nc.Write(hello[:]); err != nil {
 			return err
 		}
-		if err := readFull(nc, b[:1]); err != nil {
-			return err
-		}
-		switch status := wire.HelloStatus(b[0]); status {
-		case wire.Accepted:
-			return nil
-		case wire.ListenerClosed:
-			return fmt.Errorf("%w: %v", transport.ErrPeerClosed, status)
-		default:
-			return fmt.Errorf("handshake rejected: %v", status)
-		}
+		return readHelloStatus(nc)
 	})
+}
+
+// readHelloStatus returns nil if the peer accepts the connection.
+func readHelloStatus(nc net.Conn) error {
+	var b [1]byte
+	if err := readFull(nc, b[:]); err != nil {
+		return err
+	}
+
+	switch status := wire.HelloStatus(b[0]); status {
+	case wire.Accepted:
+		return nil
+	case wire.ListenerClosed:
+		return fmt.Errorf("%w: %v", transport.ErrPeerClosed, status)
+	default:
+		return fmt.Errorf("handshake rejected: %v", status)
+	}
 }
 
 // pingLane marks a hello that the mux answers by itself.
 const pingLane = FirstDivertedLane - 1
 
-// SendPing implements transport.Pinger, given the result of dialing and authenticating to rank.
+// SendPing implements transport.Pinger. nc and err are the result of dialing rank and authenticating.
 func (t *Transport) SendPing(ctx context.Context, rank int, nc net.Conn, err error) error {
 	if err == nil {
 		defer nc.Close()
 		err = t.SendHello(ctx, nc, transport.Peer{Rank: rank, Lane: pingLane})
 	}
-	switch {
-	case err == nil:
+	if err == nil {
 		return nil
-	case ctx.Err() == nil && (errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, transport.ErrPeerLost)):
+	}
+
+	notListening := errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, transport.ErrPeerLost)
+	if ctx.Err() == nil && notListening {
 		err = fmt.Errorf("%w: %w", transport.ErrPeerClosed, err)
 	}
 	return t.OpError("ping", rank, err)
 }
 
+// expired is a deadline in the past. Setting it interrupts the I/O on a connection.
+var expired = time.Unix(1, 0)
+
 // withContext calls do and interrupts its I/O on nc when ctx is done. On error, nc is closed.
 func withContext(ctx context.Context, nc net.Conn, do func() error) error {
-	stop := context.AfterFunc(ctx, func() { nc.SetDeadline(time.Unix(1, 0)) })
+	stop := context.AfterFunc(ctx, func() { nc.SetDeadline(expired) })
 	err := do()
-	if !stop() {
+	interrupted := !stop()
+
+	switch {
+	case interrupted: // even if do has succeeded, the deadline makes nc unusable
 		err = context.Cause(ctx)
-	} else if IsPeerGone(err) {
+	case IsPeerGone(err):
 		err = fmt.Errorf("%w: %w", transport.ErrPeerLost, err)
 	}
 	if err != nil {
@@ -125,12 +159,22 @@ func withContext(ctx context.Context, nc net.Conn, do func() error) error {
 // IsPeerGone reports whether err, from dialing or a handshake, means that the peer has exited or is
 // unreachable.
 func IsPeerGone(err error) bool {
-	return slices.ContainsFunc([]error{
-		io.EOF, io.ErrUnexpectedEOF, syscall.ECONNREFUSED, syscall.ECONNRESET, syscall.EPIPE,
-		syscall.ETIMEDOUT, syscall.EHOSTUNREACH, syscall.ENETUNREACH,
-	}, func(target error) bool { return errors.Is(err, target) })
+	exited := isAny(err, io.EOF, io.ErrUnexpectedEOF, syscall.ECONNREFUSED, syscall.ECONNRESET, syscall.EPIPE)
+	unreachable := isAny(err, syscall.ETIMEDOUT, syscall.EHOSTUNREACH, syscall.ENETUNREACH)
+	return exited || unreachable
 }
 
+// isAny reports whether err matches one of the targets.
+func isAny(err error, targets ...error) bool {
+	for _, target := range targets {
+		if errors.Is(err, target) {
+			return true
+		}
+	}
+	return false
+}
+
+// readFull reads one message of the handshake.
 func readFull(r io.Reader, b []byte) error {
 	if _, err := io.ReadFull(r, b); err != nil {
 		return fmt.Errorf("connection closed during handshake: %w", err)

@@ -2,11 +2,21 @@
 // queues, polling and blocking. The tcp and shm transports build on it and add listening, dialing
 // and socket options. The package is empty on systems other than Unix.
 //
+// # Connecting
+//
+// The handshake uses package net and blocks. The dialer's side is in dial.go. On the other side, a
+// listening socket that ranks share authenticates the connection (mux.go) and passes it to the
+// target rank (listener.go). Both sides then duplicate the descriptor and leave package net.
+//
+// # Moving data
+//
 // PostSend encodes a 32-byte frame header and queues the request (conn.go). Poll writes queued
 // frames with one sendmsg call (send.go) and reads each payload directly into the buffer of the
 // oldest posted receive (recv.go). Small messages are copied through an internal buffer instead,
-// which is cheaper. All sockets are non-blocking: Wait spins for a bounded time and then blocks in
-// poll(2) (wait.go).
+// which is cheaper. Encrypted connections add a layer between the frames and the socket (tls.go).
+//
+// All sockets are non-blocking: Wait spins for a bounded time and then blocks in poll(2) (wait.go).
+// After each sleep, it looks for peers that have stopped acknowledging data (stall.go).
 //
 // A [Link] replaces the frames with another data path, which for shm is shared memory (link.go).
 package stream

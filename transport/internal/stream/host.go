@@ -5,6 +5,7 @@ package stream
 import (
 	"fmt"
 	"hash/fnv"
+	"net"
 	"os"
 	"strings"
 	"sync"
@@ -16,13 +17,15 @@ import (
 func HostID() string {
 	name, _ := os.Hostname()
 	boot := bootID()
-	if boot == "" {
+	if boot == "" { // no /proc
 		return replaceSeparators(name)
 	}
+
 	ns, err := os.Readlink("/proc/thread-self/ns/net")
 	if err != nil { // old kernel or Linux emulation
 		ns, _ = os.Readlink("/proc/self/ns/net")
 	}
+
 	h := fnv.New64a()
 	fmt.Fprint(h, boot, ns)
 	return replaceSeparators(fmt.Sprintf("%s-%x", name, h.Sum64()))
@@ -42,4 +45,14 @@ func replaceSeparators(s string) string {
 		}
 		return r
 	}, s)
+}
+
+// IsSameHost reports whether nc is a Unix socket or has the same IP address at both ends.
+func IsSameHost(nc net.Conn) bool {
+	local, localIsTCP := nc.LocalAddr().(*net.TCPAddr)
+	remote, remoteIsTCP := nc.RemoteAddr().(*net.TCPAddr)
+	if !localIsTCP || !remoteIsTCP {
+		return true
+	}
+	return local.IP.Equal(remote.IP)
 }

@@ -51,31 +51,47 @@ const (
 // read, so that a caller that never sleeps also notices a dead peer.
 const pollsPerLivenessCheck = 1 << 12
 
-// progressLink advances the requests of a connection that has a link and reports whether any did.
+// progressLink advances the requests of a connection that has a link. It reports whether any of them
+// advanced or failed.
 func (c *conn) progressLink() (advanced bool) {
-	if c.idlePolls++; c.idlePolls%pollsPerLivenessCheck == 0 {
+	c.idlePolls++
+	if c.idlePolls%pollsPerLivenessCheck == 0 {
 		c.link.ReadSocket()
 	}
+
 	sent, sendErr := c.sendOnLink()
 	received, recvErr := c.recvOnLink()
+	failed := sendErr != nil || recvErr != nil
+	if !sent && !received && !failed {
+		return false
+	}
+
+	if failed {
+		c.failLink(sendErr, recvErr, received)
+	}
+	c.idlePolls = 0
+	return true
+}
+
+// failLink fails the connection after an error in one or both directions. received reports whether
+// a receive advanced in the same poll.
+func (c *conn) failLink(sendErr, recvErr error, received bool) {
 	switch {
-	case sendErr == nil && recvErr == nil:
-		if !sent && !received {
-			return false
-		}
 	case errors.Is(sendErr, transport.ErrFault):
 		c.failMemoryFault("send")
 	case errors.Is(recvErr, transport.ErrFault):
 		c.failMemoryFault("recv")
 	case recvErr != nil:
 		c.fail("recv", recvErr)
-	case !received: // deliver the messages that have arrived first
+	case received:
+		// Deliver the messages that have arrived first. The send stays queued, so the next poll
+		// tries it again.
+	default:
 		c.fail("send", sendErr)
 	}
-	c.idlePolls = 0
-	return true
 }
 
+// sendOnLink passes the queued sends to the link in order, until one does not complete.
 func (c *conn) sendOnLink() (advanced bool, err error) {
 	for c.sends.n > 0 {
 		p := c.sends.at(0)
@@ -89,14 +105,15 @@ func (c *conn) sendOnLink() (advanced bool, err error) {
 	return advanced, nil
 }
 
+// recvOnLink is like sendOnLink for receives.
 func (c *conn) recvOnLink() (advanced bool, err error) {
 	for c.recvs.n > 0 {
-		e, progress, err := c.link.Recv(c.recvs.at(0).bytes())
+		envelope, progress, err := c.link.Recv(c.recvs.at(0).bytes())
 		if progress != Done {
 			return advanced || progress == Advanced, err
 		}
 		advanced = true
-		c.complete(&c.recvs, transport.Completion{Seq: e.Seq, Tag: e.Tag, N: e.Len})
+		c.complete(&c.recvs, transport.Completion{Seq: envelope.Seq, Tag: envelope.Tag, N: envelope.Len})
 	}
 	return advanced, nil
 }
@@ -105,24 +122,36 @@ func (c *conn) recvOnLink() (advanced bool, err error) {
 // microseconds, which covers a round trip between two CPUs.
 const immediatePolls = 4000
 
+// canBypass reports whether a message may go directly to or from the link, without overtaking a
+// request in q.
+func (c *conn) canBypass(q *queue) bool {
+	return c.link != nil && c.err == nil && q.n == 0
+}
+
 // TrySend implements [transport.ImmediateConn]. It succeeds only on a link.
 func (c *conn) TrySend(b []byte, seq uint32) bool {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
-	return c.link != nil && c.err == nil && c.sends.n == 0 && c.link.TrySend(b, seq)
+
+	if !c.canBypass(&c.sends) {
+		return false
+	}
+	return c.link.TrySend(b, seq)
 }
 
 // TryRecv implements [transport.ImmediateConn]. It succeeds only on a link.
 func (c *conn) TryRecv(b []byte) (n int, seq uint32, ok bool) {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
-	switch {
-	case c.link == nil || c.err != nil || c.recvs.n > 0:
+
+	if !c.canBypass(&c.recvs) {
 		return 0, 0, false
-	case c.t.spinner.Oversubscribed:
-		return c.link.TryRecv(b, 1)
 	}
-	return c.link.TryRecv(b, immediatePolls)
+	polls := immediatePolls
+	if c.t.spinner.Oversubscribed { // the sender may be waiting for this CPU
+		polls = 1
+	}
+	return c.link.TryRecv(b, polls)
 }
 
 // requestWakeups prepares the links for a sleep and reports whether they are still idle. It polls
@@ -130,29 +159,37 @@ func (c *conn) TryRecv(b []byte) (n int, seq uint32, ok bool) {
 func (t *Transport) requestWakeups() (idle bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	for _, c := range t.conns {
 		if c.link != nil && c.busy() {
 			c.link.RequestWakeup(c.sends.n > 0, c.recvs.n > 0)
 		}
 	}
-	return !t.progress() && !t.done.Ready()
+
+	advanced := t.progress()
+	return !advanced && !t.done.Ready()
 }
 
 // cancelWakeups undoes requestWakeups and reads the sockets that poll(2) has reported.
 func (t *Transport) cancelWakeups() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	polled := t.waiter.fds[1:] // in the order of t.conns
+
+	// polled has the sockets of some of t.conns in the same order, so one pass matches them.
+	polled := t.waiter.sockets()
 	for _, c := range t.conns {
 		if c.link == nil {
 			continue
 		}
 		c.link.RequestWakeup(false, false)
-		if len(polled) > 0 && int(polled[0].Fd) == c.fd {
-			if polled[0].Revents != 0 {
-				c.link.ReadSocket()
-			}
-			polled = polled[1:]
+
+		wasPolled := len(polled) > 0 && int(polled[0].Fd) == c.fd
+		if !wasPolled {
+			continue
 		}
+		if polled[0].Revents != 0 {
+			c.link.ReadSocket()
+		}
+		polled = polled[1:]
 	}
 }

@@ -9,13 +9,21 @@ import (
 	"net"
 	"sync"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
 // listener queues the connections that a mux routes to one Transport until Accept takes them.
+//
+// It admits one connection from each rank and lane. The mux's goroutines call admit, and the user
+// calls Accept:
+//
+//	unclaimed -- admit --> claimed and in ready -- Accept --> claimed and established
+//	    ^                           |
+//	    +---- Accept fails ---------+
+//
+// A second connection replaces one that is still in ready, and is otherwise rejected as a duplicate.
+// Connections on diverted lanes skip ready.
 type listener struct {
 	t       *Transport
 	mux     *mux
@@ -26,7 +34,7 @@ type listener struct {
 	mu      sync.Mutex
 	closed  bool
 	claimed map[transport.Peer]bool
-	ready   []incomingConn
+	ready   []incomingConn // oldest first
 }
 
 // incomingConn is an authenticated connection whose dialer is waiting for the hello status.
@@ -37,9 +45,15 @@ type incomingConn struct {
 
 // reject sends status to the dialer and closes the connection.
 func (in incomingConn) reject(status wire.HelloStatus) {
-	in.Write([]byte{byte(status)})
+	writeHelloStatus(in.Conn, status)
 	in.Close()
 }
+
+// AcceptDiverted completes the handshake of a connection that was passed to Config.Divert.
+func AcceptDiverted(nc net.Conn) { writeHelloStatus(nc, wire.Accepted) }
+
+// writeHelloStatus replies to the dialer's hello, if the dialer is still there.
+func writeHelloStatus(nc net.Conn, status wire.HelloStatus) { nc.Write([]byte{byte(status)}) }
 
 // Serve starts accepting connections. Transports in one process share a listening socket if their
 // purpose, token and socket key (any comparable value) are equal. The first one calls open, and the
@@ -53,86 +67,85 @@ func (t *Transport) Serve(
 	open func(context.Context) (net.Listener, error),
 	addr func(net.Addr, uint64) (string, error),
 ) (transport.Listener, error) {
-	l := &listener{t: t, quit: make(chan struct{}), readyCh: make(chan struct{}, 1), claimed: map[transport.Peer]bool{}}
+	l := &listener{
+		t:       t,
+		quit:    make(chan struct{}),
+		readyCh: make(chan struct{}, 1),
+		claimed: map[transport.Peer]bool{},
+	}
 	err := attachToMux(ctx, l, socket, open)
+	if err != nil {
+		return nil, t.OpError("listen", -1, err)
+	}
+
+	l.addr, err = addr(l.mux.socket.Addr(), l.mux.socketID)
 	if err == nil {
-		if l.addr, err = addr(l.mux.l.Addr(), l.mux.socketID); err == nil {
-			err = t.setListener(l)
-		}
-		if err != nil {
-			l.Close()
-		}
+		err = t.setListener(l)
 	}
 	if err != nil {
+		l.Close()
 		return nil, t.OpError("listen", -1, err)
 	}
 	return l, nil
 }
 
-func (l *listener) route() route { return route{l.t.id.Job, l.t.id.Rank} }
+func (l *listener) route() route { return route{job: l.t.id.Job, rank: l.t.id.Rank} }
 
 func (l *listener) Addr() string { return l.addr }
 
 func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 	for {
-		if a, ok := l.next(); ok {
-			c, err := l.establish(a)
-			if err == nil {
-				return c, l.t.addConn(c)
-			}
-			l.unclaim(a.peer)
-			if !errors.Is(err, transport.ErrPeerLost) {
-				return nil, l.t.OpError("accept", a.peer.Rank, err)
-			}
-			continue
+		in, err := l.awaitIncoming(ctx)
+		if err != nil {
+			return nil, l.t.OpError("accept", -1, err)
+		}
+
+		c, err := l.establish(in)
+		if err == nil {
+			return c, l.t.addConn(c)
+		}
+
+		// Let the peer dial again. If it merely gave up waiting, that is not the caller's problem.
+		l.unclaim(in.peer)
+		if !errors.Is(err, transport.ErrPeerLost) {
+			return nil, l.t.OpError("accept", in.peer.Rank, err)
+		}
+	}
+}
+
+// awaitIncoming dequeues the oldest connection, waiting for one if necessary.
+func (l *listener) awaitIncoming(ctx context.Context) (incomingConn, error) {
+	for {
+		if in, ok := l.dequeue(); ok {
+			return in, nil
 		}
 		select {
 		case <-l.readyCh:
 		case <-ctx.Done():
-			return nil, l.t.OpError("accept", -1, context.Cause(ctx))
+			return incomingConn{}, context.Cause(ctx)
 		case <-l.quit:
-			return nil, l.t.OpError("accept", -1, transport.ErrClosed)
+			return incomingConn{}, transport.ErrClosed
 		}
 	}
 }
 
 // establish completes the handshake. It returns ErrPeerLost if the dialer has disconnected.
-func (l *listener) establish(a incomingConn) (*conn, error) {
-	defer a.Close()
-	c, err := newConn(l.t, a.Conn, a.peer)
+func (l *listener) establish(in incomingConn) (*conn, error) {
+	defer in.Close() // c has a descriptor of its own
+	c, err := newConn(l.t, in.Conn, in.peer)
 	if err != nil {
 		return nil, err
 	}
-	err = transport.ErrPeerLost
-	if c.sendHelloStatus(wire.Accepted) {
-		err = c.openLink(a.Conn, false)
+
+	if connected := c.sendHelloStatus(wire.Accepted); !connected {
+		c.release(nil)
+		return nil, transport.ErrPeerLost
 	}
-	if err != nil {
+	if err := c.openLink(in.Conn, false); err != nil {
 		c.release(nil)
 		return nil, err
 	}
 	return c, nil
-}
-
-// next dequeues the oldest connection.
-func (l *listener) next() (in incomingConn, ok bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if len(l.ready) == 0 {
-		return in, false
-	}
-	in = l.ready[0]
-	if l.ready = l.ready[1:]; len(l.ready) > 0 {
-		l.signalReady() // another Accept call may be waiting
-	}
-	return in, true
-}
-
-func (l *listener) signalReady() {
-	select {
-	case l.readyCh <- struct{}{}:
-	default:
-	}
 }
 
 // Close stops listening and rejects the connections that are still queued.
@@ -147,13 +160,14 @@ func (l *listener) shutdown(drop func(incomingConn)) error {
 		l.mu.Unlock()
 		return nil
 	}
-	l.closed = true
-	ready := l.ready
+	l.closed = true // enqueue adds nothing from now on
+	queued := l.ready
 	l.ready = nil
 	l.mu.Unlock()
+
 	close(l.quit)
 	l.mux.unregister(l)
-	for _, in := range ready {
+	for _, in := range queued {
 		drop(in)
 	}
 	l.t.clearListener(l)
@@ -161,43 +175,53 @@ func (l *listener) shutdown(drop func(incomingConn)) error {
 }
 
 // admit validates an authenticated connection, then queues it for Accept or passes it to
-// Config.Divert.
-func (l *listener) admit(nc net.Conn, h wire.Hello) (wire.HelloStatus, error) {
-	in := incomingConn{nc, transport.Peer{Rank: int(h.From), Lane: int(h.Lane)}}
-	if int(h.WorldSize) != l.t.id.WorldSize {
+// Config.Divert. If it returns Accepted, the new owner of nc sends the status. Otherwise the caller
+// still owns nc.
+func (l *listener) admit(nc net.Conn, hello wire.Hello) (wire.HelloStatus, error) {
+	if int(hello.WorldSize) != l.t.id.WorldSize {
 		return wire.WrongWorldSize, nil
 	}
+	peer := transport.Peer{Rank: int(hello.From), Lane: int(hello.Lane)}
 	if l.t.cfg.CheckPeer != nil {
-		if err := l.t.cfg.CheckPeer(nc, in.peer); err != nil {
+		if err := l.t.cfg.CheckPeer(nc, peer); err != nil {
 			return 0, err
 		}
 	}
-	if in.peer.Lane >= FirstDivertedLane {
-		if !l.claim(in.peer) {
-			return wire.Duplicate, nil
-		}
-		if l.t.cfg.Divert == nil || !l.t.cfg.Divert(nc, in.peer) {
-			l.unclaim(in.peer)
-			return 0, fmt.Errorf("%w: no handler for lane %d", transport.ErrInvalid, in.peer.Lane)
-		}
-		return wire.Accepted, nil
+
+	if peer.Lane >= FirstDivertedLane {
+		return l.divert(nc, peer)
 	}
-	return l.enqueue(in), nil
+	return l.enqueue(incomingConn{Conn: nc, peer: peer}), nil
 }
 
-// AcceptDiverted completes the handshake of a connection that was passed to Config.Divert.
-func AcceptDiverted(nc net.Conn) { nc.Write([]byte{byte(wire.Accepted)}) }
+// divert passes a connection to Config.Divert.
+func (l *listener) divert(nc net.Conn, peer transport.Peer) (wire.HelloStatus, error) {
+	if first := l.claim(peer); !first {
+		return wire.Duplicate, nil
+	}
+
+	taken := false
+	if l.t.cfg.Divert != nil {
+		taken = l.t.cfg.Divert(nc, peer)
+	}
+	if !taken {
+		l.unclaim(peer)
+		return 0, fmt.Errorf("%w: no handler for lane %d", transport.ErrInvalid, peer.Lane)
+	}
+	return wire.Accepted, nil
+}
 
 // enqueue queues a connection for Accept.
 func (l *listener) enqueue(in incomingConn) wire.HelloStatus {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if l.closed {
 		return wire.ListenerClosed
 	}
-	for i, other := range l.ready {
-		if other.peer == in.peer { // the dialer is retrying, so the queued connection is stale
-			other.Close()
+	for i, queued := range l.ready {
+		if queued.peer == in.peer { // the dialer is retrying, so the queued connection is stale
+			queued.Close()
 			l.ready[i] = in
 			return wire.Accepted
 		}
@@ -205,15 +229,41 @@ func (l *listener) enqueue(in incomingConn) wire.HelloStatus {
 	if l.claimed[in.peer] {
 		return wire.Duplicate
 	}
+
 	l.claimed[in.peer] = true
 	l.ready = append(l.ready, in)
 	l.signalReady()
 	return wire.Accepted
 }
 
+// dequeue removes the oldest connection from l.ready, if there is one.
+func (l *listener) dequeue() (incomingConn, bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	if len(l.ready) == 0 {
+		return incomingConn{}, false
+	}
+	in := l.ready[0]
+	l.ready = l.ready[1:]
+	if len(l.ready) > 0 {
+		l.signalReady() // another Accept call may be waiting
+	}
+	return in, true
+}
+
+func (l *listener) signalReady() {
+	select {
+	case l.readyCh <- struct{}{}:
+	default:
+	}
+}
+
+// claim marks p as connected. It returns false if p is already marked.
 func (l *listener) claim(p transport.Peer) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if l.claimed[p] {
 		return false
 	}
@@ -225,14 +275,4 @@ func (l *listener) unclaim(p transport.Peer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.claimed, p)
-}
-
-// sendHelloStatus replies to the dialer's hello. It returns false if the dialer has disconnected.
-func (c *conn) sendHelloStatus(status wire.HelloStatus) bool {
-	var b [1]byte
-	if _, _, err := unix.Recvfrom(c.fd, b[:], unix.MSG_PEEK|unix.MSG_DONTWAIT); err != unix.EAGAIN {
-		return false
-	}
-	c.tryWrite([]byte{byte(status)})
-	return true
 }

@@ -32,9 +32,11 @@ const (
 	maxWaitingConns = 4096
 	// maxClosedRoutes limits the number of closed listeners that a mux remembers.
 	maxClosedRoutes = 4096
+	// acceptRetryDelay is the pause after accept(2) fails.
+	acceptRetryDelay = 50 * time.Millisecond
 )
 
-// muxes holds the listening sockets of this process.
+// muxes holds the listening sockets of this process. It is locked before mux.mu.
 var muxes = struct {
 	sync.Mutex
 	byKey map[muxKey]*mux
@@ -43,33 +45,9 @@ var muxes = struct {
 // muxKey identifies a shared listening socket.
 type muxKey struct {
 	security security
-	socket   any
+	socket   any // the argument of Serve
 	// index separates the sockets of a rank that listens more than once, e.g. with two drivers.
 	index int
-}
-
-// mux shares one listening socket among all Transports in the process that have the same
-// configuration and token. Each incoming connection is authenticated in its own goroutine and
-// routed by the job and rank in its hello. If that rank is not listening yet, the connection waits
-// for it.
-type mux struct {
-	key        muxKey
-	cfg        Config // from the first Transport; only Name is used
-	socketID   uint64 // random; lets dialers detect a reused address
-	l          net.Listener
-	refs       int // guarded by muxes
-	quit       chan struct{}
-	wg         sync.WaitGroup
-	limiter    *connlimit.Limiter
-	rejections connlimit.RejectionLog
-
-	mu          sync.Mutex
-	peerTimeout time.Duration     // the longest of any listener
-	handshaking map[net.Conn]bool // owned by handleConn; closed with the mux
-	listeners   map[route]*listener
-	waiting     map[net.Conn]route
-	closed      map[route]bool
-	closedOrder []route // keys of closed, oldest first
 }
 
 // route identifies the target of an incoming connection.
@@ -78,23 +56,61 @@ type route struct {
 	rank int
 }
 
+// mux shares one listening socket among all Transports in the process that have the same
+// configuration and token. It routes each connection by the job and rank in its hello. Listeners
+// change the state of their routes:
+//
+//	unknown -- register --> listening -- unregister --> closed
+//	   ^                        ^------- register --------+
+//	   +------------- maxClosedRoutes later closures -----+
+//
+// Each incoming connection has a goroutine, handleConn, which takes it through these states:
+//
+//	handshake --+-- route is listening --> passed to listener.admit
+//	   |        +-- route is closed -----> rejected with ListenerClosed
+//	   |        +-- route is unknown ----> waiting -- register --> routed again
+//	   |                                      |
+//	   +-- error, timeout or eviction --------+-- dialer disconnects --> closed
+type mux struct {
+	key        muxKey
+	name       string // Config.Name of the first Transport
+	socket     net.Listener
+	socketID   uint64         // random; lets dialers detect a reused address
+	refs       int            // number of listeners; guarded by muxes
+	quit       chan struct{}  // closed with the last listener
+	wg         sync.WaitGroup // acceptLoop and all handleConn goroutines
+	limiter    *connlimit.Limiter
+	rejections connlimit.RejectionLog
+
+	mu          sync.Mutex
+	peerTimeout time.Duration     // the longest of any listener
+	handshaking map[net.Conn]bool // owned by handleConn; closed with the mux
+	listeners   map[route]*listener
+	waiting     map[net.Conn]route // connections whose route is unknown
+	closed      map[route]bool
+	closedOrder []route // keys of closed, oldest first
+}
+
 // attachToMux registers l with the first matching mux on which l's route is free, creating one if
 // necessary.
 func attachToMux(ctx context.Context, l *listener, socket any, open func(context.Context) (net.Listener, error)) error {
-	key := muxKey{security: l.t.security(), socket: socket}
 	muxes.Lock()
 	defer muxes.Unlock()
-	for ; ; key.index++ {
+
+	// The loop ends because all routes of a new mux are free.
+	for index := 0; ; index++ {
+		key := muxKey{security: l.t.security(), socket: socket, index: index}
 		m := muxes.byKey[key]
 		if m == nil {
-			nl, err := open(ctx)
+			opened, err := open(ctx)
 			if err != nil {
 				return err
 			}
-			m = newMux(key, l.t.cfg, nl)
+			m = newMux(key, l.t.cfg.Name, opened)
 			muxes.byKey[key] = m
 		}
-		if m.register(l) {
+
+		if registered := m.register(l); registered {
 			m.refs++
 			l.mux = m
 			return nil
@@ -102,14 +118,16 @@ func attachToMux(ctx context.Context, l *listener, socket any, open func(context
 	}
 }
 
-func newMux(key muxKey, cfg Config, l net.Listener) *mux {
+// newMux starts accepting connections on socket.
+func newMux(key muxKey, name string, socket net.Listener) *mux {
 	var id [8]byte
 	rand.Read(id[:])
+
 	m := &mux{
 		key:         key,
-		cfg:         cfg,
+		name:        name,
+		socket:      socket,
 		socketID:    binary.LittleEndian.Uint64(id[:]),
-		l:           l,
 		quit:        make(chan struct{}),
 		limiter:     connlimit.New(maxHandshakes),
 		rejections:  connlimit.RejectionLog{Interval: 10 * time.Second},
@@ -122,26 +140,26 @@ func newMux(key muxKey, cfg Config, l net.Listener) *mux {
 	return m
 }
 
-// release drops a reference and shuts the mux down after the last one. The socket is closed under
-// the muxes lock so that the next mux can bind the same port.
-func (m *mux) release() (err error) {
+// release drops a reference and shuts the mux down after the last one.
+func (m *mux) release() error {
 	muxes.Lock()
 	m.refs--
-	last := m.refs == 0
-	if last {
-		delete(muxes.byKey, m.key)
-		close(m.quit)
-		err = m.l.Close()
-	}
-	muxes.Unlock()
-	if !last {
+	if m.refs > 0 {
+		muxes.Unlock()
 		return nil
 	}
+	delete(muxes.byKey, m.key)
+	close(m.quit)
+	err := m.socket.Close() // under the lock, so that the next mux can bind the same port
+	muxes.Unlock()
+
+	// Interrupt the handshakes. trackConn admits no new ones, because m.quit is closed.
 	m.mu.Lock()
 	for nc := range m.handshaking {
 		nc.Close()
 	}
 	m.mu.Unlock()
+
 	m.wg.Wait()
 	return err
 }
@@ -151,6 +169,7 @@ func (m *mux) release() (err error) {
 func (m *mux) register(l *listener) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	r := l.route()
 	if m.listeners[r] != nil {
 		return false
@@ -158,9 +177,10 @@ func (m *mux) register(l *listener) bool {
 	m.listeners[r] = l
 	m.peerTimeout = max(m.peerTimeout, l.t.id.PeerTimeout)
 	delete(m.closed, r)
+
 	for nc, to := range m.waiting {
 		if to == r {
-			nc.SetReadDeadline(time.Unix(1, 0)) // wakes awaitListener
+			nc.SetReadDeadline(expired) // wakes awaitRegister
 		}
 	}
 	return true
@@ -170,9 +190,11 @@ func (m *mux) register(l *listener) bool {
 func (m *mux) unregister(l *listener) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	r := l.route()
 	delete(m.listeners, r)
 	m.closed[r] = true
+
 	m.closedOrder = append(m.closedOrder, r)
 	if len(m.closedOrder) > maxClosedRoutes {
 		delete(m.closed, m.closedOrder[0])
@@ -184,53 +206,50 @@ func (m *mux) unregister(l *listener) {
 // backlog from filling up.
 func (m *mux) acceptLoop() {
 	for {
-		nc, err := m.l.Accept()
+		nc, err := m.socket.Accept()
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
 		if err != nil { // out of file descriptors, or the peer has already disconnected
-			m.logRejection(m.l.Addr(), fmt.Errorf("accept: %w", err))
+			m.logRejection(m.socket.Addr(), fmt.Errorf("accept: %w", err))
 			select {
-			case <-time.After(50 * time.Millisecond):
+			case <-time.After(acceptRetryDelay):
 				continue
 			case <-m.quit:
 				return
 			}
 		}
-		pc, evicted := m.limiter.Add(nc)
+
+		pending, evicted := m.limiter.Add(nc)
 		if evicted != nil {
 			evicted.Close()
 			m.logRejection(evicted.RemoteAddr(), errors.New("evicted: too many pending handshakes"))
 		}
-		m.wg.Go(func() { m.handleConn(pc) })
+		m.wg.Go(func() { m.handleConn(pending) })
 	}
 }
 
 // handleConn authenticates a connection and dispatches it to its listener, or closes it on error.
-func (m *mux) handleConn(pc *connlimit.PendingConn) {
-	nc := pc.Conn
-	if !m.trackConn(nc) {
+func (m *mux) handleConn(pending *connlimit.PendingConn) {
+	nc := pending.Conn
+	if tracked := m.trackConn(nc); !tracked {
 		nc.Close()
 		return
 	}
-	ctx, cancel := runclock.WithTimeout(context.Background(), m.handshakeTimeout(), os.ErrDeadlineExceeded)
-	var hello wire.Hello
-	var secured net.Conn
-	err := withContext(ctx, nc, func() (err error) {
-		secured, hello, err = m.handshake(pc)
-		return err
-	})
-	cancel()
-	notEvicted := m.limiter.Done(pc, err == nil)
+
+	secured, hello, err := m.handshakeWithTimeout(pending)
+	evicted := !m.limiter.Done(pending, err == nil)
 	if err == nil {
 		err = m.dispatch(secured, hello)
 	}
 	m.untrackConn(nc)
-	if err != nil {
-		nc.Close()
-		if notEvicted && !isDisconnect(err) {
-			m.logRejection(nc.RemoteAddr(), err)
-		}
+	if err == nil {
+		return
+	}
+
+	nc.Close()
+	if !evicted && !isDisconnect(err) { // acceptLoop has logged an eviction
+		m.logRejection(nc.RemoteAddr(), err)
 	}
 }
 
@@ -238,6 +257,7 @@ func (m *mux) handleConn(pc *connlimit.PendingConn) {
 func (m *mux) trackConn(nc net.Conn) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	select {
 	case <-m.quit:
 		return false
@@ -253,27 +273,18 @@ func (m *mux) untrackConn(nc net.Conn) {
 	delete(m.handshaking, nc)
 }
 
-// isDisconnect reports whether err means that either side closed the connection. This is routine:
-// dialers race several addresses and drop all connections but one.
-func isDisconnect(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, net.ErrClosed) ||
-		errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
-}
+// handshakeWithTimeout calls handshake. On error, the connection is closed.
+func (m *mux) handshakeWithTimeout(pending *connlimit.PendingConn) (net.Conn, wire.Hello, error) {
+	ctx, cancel := runclock.WithTimeout(context.Background(), m.handshakeTimeout(), os.ErrDeadlineExceeded)
+	defer cancel()
 
-// handshake authenticates the dialer, sends the socket ID and reads the hello.
-func (m *mux) handshake(pc *connlimit.PendingConn) (nc net.Conn, hello wire.Hello, err error) {
-	if nc, err = auth.Server(pc.Conn, pc, m.key.security.config(pc.Conn)); err != nil {
-		return nil, hello, err
-	}
-	if _, err := nc.Write(binary.LittleEndian.AppendUint64(nil, m.socketID)); err != nil {
-		return nil, hello, err
-	}
-	var b [wire.HelloSize]byte
-	if err := readFull(nc, b[:]); err != nil {
-		return nil, hello, err
-	}
-	hello, err = wire.ParseHello(b[:])
-	return nc, hello, err
+	var secured net.Conn
+	var hello wire.Hello
+	err := withContext(ctx, pending.Conn, func() (err error) {
+		secured, hello, err = m.handshake(pending)
+		return err
+	})
+	return secured, hello, err
 }
 
 // handshakeTimeout returns the time that a dialer has to authenticate. It covers the peer timeout of
@@ -284,72 +295,122 @@ func (m *mux) handshakeTimeout() time.Duration {
 	return max(minHandshakeTimeout, m.peerTimeout)
 }
 
-// dispatch hands an authenticated connection to its listener, or sends the dialer a rejection.
+// handshake authenticates the dialer, sends the socket ID and reads the hello.
+func (m *mux) handshake(pending *connlimit.PendingConn) (net.Conn, wire.Hello, error) {
+	secured, err := auth.Server(pending.Conn, pending, m.key.security.config(pending.Conn))
+	if err != nil {
+		return nil, wire.Hello{}, err
+	}
+
+	id := binary.LittleEndian.AppendUint64(nil, m.socketID)
+	if _, err := secured.Write(id); err != nil {
+		return nil, wire.Hello{}, err
+	}
+
+	var encoded [wire.HelloSize]byte
+	if err := readFull(secured, encoded[:]); err != nil {
+		return nil, wire.Hello{}, err
+	}
+	hello, err := wire.ParseHello(encoded[:])
+	return secured, hello, err
+}
+
+// dispatch hands an authenticated connection to its listener, answers a ping, or sends the dialer a
+// rejection. After an error, the caller must close nc.
 func (m *mux) dispatch(nc net.Conn, hello wire.Hello) error {
-	l, err := m.awaitListener(nc, route{hello.Job, int(hello.To)})
+	l, err := m.awaitListener(nc, route{job: hello.Job, rank: int(hello.To)})
 	if err != nil {
 		return err
 	}
-	pc := wire.ListenerClosed
 	if hello.Lane == pingLane {
-		if l != nil {
-			pc = wire.Accepted
-		}
-		nc.Write([]byte{byte(pc)})
-		return nc.Close()
+		return answerPing(nc, l != nil)
 	}
+
+	status := wire.ListenerClosed
 	if l != nil {
-		pc, err = l.admit(nc, hello)
-	}
-	if err == nil && pc != wire.Accepted {
-		nc.Write([]byte{byte(pc)})
-		if pc == wire.ListenerClosed { // routine when a group closes, so it is not logged
-			return net.ErrClosed
+		status, err = l.admit(nc, hello)
+		if err != nil {
+			return err
 		}
-		err = fmt.Errorf("connection from rank %d of job %#x to rank %d: %v", hello.From, hello.Job, hello.To, pc)
 	}
-	return err
+	if status == wire.Accepted {
+		return nil
+	}
+
+	writeHelloStatus(nc, status)
+	if status == wire.ListenerClosed { // routine when a group closes, so it is not logged
+		return net.ErrClosed
+	}
+	return fmt.Errorf("connection from rank %d of job %#x to rank %d: %v", hello.From, hello.Job, hello.To, status)
 }
 
-// awaitListener returns the listener for a route, or nil if it has closed. If there is none yet, it
-// waits by reading from nc, on which the dialer must not send anything. The read returns when the
-// dialer disconnects or when register expires its deadline.
+// answerPing tells the dialer whether the target rank is listening, and closes nc.
+func answerPing(nc net.Conn, listening bool) error {
+	status := wire.ListenerClosed
+	if listening {
+		status = wire.Accepted
+	}
+	writeHelloStatus(nc, status)
+	return nc.Close()
+}
+
+// awaitListener returns the listener for a route, or nil if it has closed. If the route is unknown, it
+// waits until a listener registers or the dialer disconnects.
 func (m *mux) awaitListener(nc net.Conn, to route) (*listener, error) {
 	for {
-		if l, known, err := m.lookupOrEnqueue(nc, to); known || err != nil {
-			return l, err
-		}
-		var b [1]byte
-		n, err := nc.Read(b[:])
-		m.mu.Lock()
-		delete(m.waiting, nc)
-		m.mu.Unlock()
-		switch {
-		case n > 0:
-			return nil, fmt.Errorf("%w: dialer sent data before the handshake completed", transport.ErrProtocol)
-		case !errors.Is(err, os.ErrDeadlineExceeded):
+		l, known, err := m.lookupOrEnqueue(nc, to)
+		if err != nil {
 			return nil, err
 		}
-		if err := nc.SetReadDeadline(time.Time{}); err != nil {
+		if known {
+			return l, nil
+		}
+
+		if err := m.awaitRegister(nc); err != nil {
 			return nil, err
 		}
 	}
 }
 
 // lookupOrEnqueue returns the listener for a route, or nil if it has closed. If the route is
-// unknown, it adds nc to m.waiting and returns known == false.
+// unknown, it adds nc to m.waiting and returns known == false. Doing both under one lock ensures that
+// register does not miss nc.
 func (m *mux) lookupOrEnqueue(nc net.Conn, to route) (l *listener, known bool, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	l = m.listeners[to]
-	switch {
-	case l != nil || m.closed[to]:
+
+	if l := m.listeners[to]; l != nil {
 		return l, true, nil
-	case len(m.waiting) >= maxWaitingConns:
+	}
+	if m.closed[to] {
+		return nil, true, nil
+	}
+
+	if len(m.waiting) >= maxWaitingConns {
 		return nil, false, fmt.Errorf("too many connections waiting for groups that are not open yet (limit %d)", maxWaitingConns)
 	}
 	m.waiting[nc] = to
 	return nil, false, nil
+}
+
+// awaitRegister waits until register wakes nc, and removes nc from m.waiting. It waits by reading from
+// nc, on which the dialer must not send anything, so that it also notices a disconnect. register ends
+// the read by expiring its deadline.
+func (m *mux) awaitRegister(nc net.Conn) error {
+	var b [1]byte
+	n, err := nc.Read(b[:])
+
+	m.mu.Lock()
+	delete(m.waiting, nc)
+	m.mu.Unlock()
+
+	if n > 0 {
+		return fmt.Errorf("%w: dialer sent data before the handshake completed", transport.ErrProtocol)
+	}
+	if !errors.Is(err, os.ErrDeadlineExceeded) {
+		return err
+	}
+	return nc.SetReadDeadline(time.Time{})
 }
 
 // logRejection logs a rejected connection. It logs nothing during shutdown, when no listener is
@@ -357,8 +418,15 @@ func (m *mux) lookupOrEnqueue(nc net.Conn, to route) (l *listener, known bool, e
 func (m *mux) logRejection(from net.Addr, reason error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	for _, l := range m.listeners { // use any listener's logger
-		m.rejections.Record(l.t.log, m.cfg.Name+": connection refused", from, reason)
+		m.rejections.Record(l.t.log, m.name+": connection refused", from, reason)
 		return
 	}
+}
+
+// isDisconnect reports whether err means that either side closed the connection. This is routine:
+// dialers race several addresses and drop all connections but one.
+func isDisconnect(err error) bool {
+	return isAny(err, io.EOF, io.ErrUnexpectedEOF, net.ErrClosed, syscall.ECONNRESET, syscall.EPIPE)
 }

@@ -24,101 +24,131 @@ const maxBufferedRecv = 20 << 10
 // readAheadSize is the size of the read-ahead buffer.
 const readAheadSize = 32 << 10
 
-// receiver is the read state of a connection.
+// receiver is the read state of a connection. Each frame goes to the oldest posted receive, and nothing
+// is read while there is none. Any read may end in the middle of a header or a payload.
+//
+//	header ----- headerRead reaches FrameSize -----> payload
+//	  ^ |                                               |
+//	  | +-- Bye, Truncated, invalid or too long: fail   |
+//	  +------ payloadRead reaches frame.Len: complete --+
+//
+// The size of the receive buffer selects how a new frame is read from the socket:
+//
+//	up to maxBufferedRecv     one read into readBuf, which may fetch many frames, and then copies
+//	up to maxSpeculativeRead  one read into header and the receive buffer together, unless encrypted
+//	larger                    one read into header, and then reads into the receive buffer
+//
+// The first two can read beyond the frame. Those bytes are kept in buffered, and precede the socket's.
 type receiver struct {
-	hdr         [wire.FrameSize]byte
-	hdrRead     int // bytes of hdr read; frame is valid once this reaches wire.FrameSize
-	frame       wire.Frame
-	payloadRead int    // bytes of the payload read
-	readBuf     []byte // read-ahead buffer, allocated on first use
-	buffered    []byte // bytes read from the socket but not consumed yet
+	header      [wire.FrameSize]byte
+	headerRead  int        // bytes of header read
+	frame       wire.Frame // the decoded header; valid in the payload state
+	payloadRead int        // bytes of the payload read
+	readBuf     []byte     // read-ahead buffer, allocated on first use
+	buffered    []byte     // bytes read from the socket but not consumed yet
 }
 
 // progressRecvs reads until the socket is empty, no receive is posted or maxBurst is reached.
 func (c *conn) progressRecvs() {
 	drained := false // readAhead has emptied the socket
-	for left := maxBurst; c.recvs.n > 0 && left > 0; {
-		if len(c.rx.buffered) == 0 {
-			if drained {
-				return
-			}
-			if c.rx.hdrRead == 0 && c.recvs.at(0).Len <= maxBufferedRecv {
-				var ok bool
-				if ok, drained = c.readAhead(); !ok {
-					return
-				}
-			}
-		}
-		n, full := c.readOnce()
-		if !full || c.fd < 0 {
+	moved := 0
+	for c.recvs.n > 0 && moved < maxBurst {
+		if drained && len(c.rx.buffered) == 0 {
 			return
 		}
-		left -= n
+		if c.shouldReadAhead() {
+			if ok := c.readAhead(); !ok {
+				return
+			}
+			drained = len(c.rx.buffered) < readAheadSize
+		}
+
+		n, more := c.readOnce()
+		if !more || c.released() {
+			return
+		}
+		moved += n
 	}
 }
 
-// readAhead fills rx.buffered. It reports whether it read anything and whether the socket is now
-// empty.
-func (c *conn) readAhead() (ok, drained bool) {
+// shouldReadAhead reports whether the socket is at the start of a frame for a small receive.
+func (c *conn) shouldReadAhead() bool {
+	atFrameStart := len(c.rx.buffered) == 0 && c.rx.headerRead == 0
+	return atFrameStart && c.recvs.at(0).Len <= maxBufferedRecv
+}
+
+// readAhead fills the empty rx.buffered from the socket and reports whether it read anything.
+func (c *conn) readAhead() bool {
 	rx := &c.rx
 	if rx.readBuf == nil {
 		rx.readBuf = make([]byte, readAheadSize)
 	}
+
 	n, err := c.readBytes(rx.readBuf)
-	if !c.checkRead(n, err, len(rx.readBuf)) {
-		return false, true
+	if ok := c.checkRead(n, err, len(rx.readBuf)); !ok {
+		return false
 	}
 	rx.buffered = rx.readBuf[:n]
-	return true, n < len(rx.readBuf)
+	return true
 }
 
-// readOnce performs one read. full reports whether more data may be available.
-func (c *conn) readOnce() (n int, full bool) {
-	if c.rx.hdrRead < wire.FrameSize {
+// readOnce performs one read for the oldest receive. more reports whether more data may be available.
+func (c *conn) readOnce() (n int, more bool) {
+	if c.rx.headerRead < wire.FrameSize {
 		return c.readHeader()
 	}
 	return c.readPayload()
 }
 
-func (c *conn) readHeader() (n int, full bool) {
-	rx, p, v := &c.rx, c.recvs.at(0), &c.t.vec
+// readHeader reads the rest of the header and, if it speculates, the start of the payload.
+func (c *conn) readHeader() (n int, more bool) {
+	rx := &c.rx
+	p := c.recvs.at(0)
+
+	v := &c.t.vec
 	v.reset()
-	v.add(rx.hdr[rx.hdrRead:])
-	speculate := p.Len > 0 && p.Len <= maxSpeculativeRead && len(rx.buffered) == 0 && c.tls == nil
-	if speculate {
+	v.add(rx.header[rx.headerRead:])
+	// Speculating saves a system call, so it is pointless if the bytes come from a buffer.
+	direct := len(rx.buffered) == 0 && c.tls == nil
+	if direct && p.Len <= maxSpeculativeRead {
 		v.add(p.bytes())
 	}
-	n, full = c.read()
+	n, more = c.readVector()
 	if n == 0 {
-		return 0, full
+		return 0, more
 	}
-	h := min(n, wire.FrameSize-rx.hdrRead)
-	rx.hdrRead += h
-	if rx.hdrRead < wire.FrameSize {
-		return n, full
+
+	headerBytes := min(n, wire.FrameSize-rx.headerRead)
+	rx.headerRead += headerBytes
+	if rx.headerRead < wire.FrameSize {
+		return n, more
 	}
-	if !c.checkHeader(p) {
+	if ok := c.decodeHeader(p); !ok {
 		return n, false
 	}
-	rx.payloadRead = n - h
-	if excess := rx.payloadRead - rx.frame.Len; excess > 0 {
-		rx.buffered = append([]byte(nil), p.bytes()[rx.frame.Len:rx.payloadRead]...)
+
+	rx.payloadRead = n - headerBytes
+	if rx.payloadRead > rx.frame.Len {
+		// The message is shorter than the receive buffer, which now also holds the start of the
+		// following frames. Copy them before the completion returns the buffer to the user.
+		excess := p.bytes()[rx.frame.Len:rx.payloadRead]
+		rx.buffered = append([]byte(nil), excess...)
 		rx.payloadRead = rx.frame.Len
 	}
 	c.completeIfDone()
-	return n, full || len(rx.buffered) > 0
+	return n, more || len(rx.buffered) > 0
 }
 
-// checkHeader reports whether the header just read announces data that fits receive p. Otherwise it
-// fails the connection.
-func (c *conn) checkHeader(p *pending) bool {
-	f, err := wire.ParseFrame(c.rx.hdr[:], c.t.id.Job)
+// decodeHeader sets rx.frame and returns true if the header just read announces data that fits
+// receive p. Otherwise it fails the connection.
+func (c *conn) decodeHeader(p *pending) bool {
+	f, err := wire.ParseFrame(c.rx.header[:], c.t.id.Job)
 	switch {
 	case err != nil:
 		c.fail("recv", fmt.Errorf("%w: %w", transport.ErrProtocol, err))
 	case f.Kind == wire.Bye:
 		c.fail("recv", transport.ErrPeerClosed)
-	case f.Kind == wire.Truncated:
+	case f.Kind == wire.Truncated: // a message from this rank did not fit the peer's buffer
 		c.fail("send", transport.ErrTruncated)
 	case f.Len > p.Len:
 		c.sendControlFrame(wire.Truncated)
@@ -132,15 +162,18 @@ func (c *conn) checkHeader(p *pending) bool {
 }
 
 // readPayload reads the rest of the payload.
-func (c *conn) readPayload() (n int, full bool) {
-	rx, p, v := &c.rx, c.recvs.at(0), &c.t.vec
+func (c *conn) readPayload() (n int, more bool) {
+	rx := &c.rx
+	p := c.recvs.at(0)
+
+	v := &c.t.vec
 	v.reset()
-	rest := p.bytes()[rx.payloadRead:rx.frame.Len]
-	v.add(rest)
-	n, full = c.read()
+	v.add(p.bytes()[rx.payloadRead:rx.frame.Len])
+	n, more = c.readVector()
+
 	rx.payloadRead += n
 	c.completeIfDone()
-	return n, full
+	return n, more
 }
 
 // completeIfDone completes the oldest receive if its whole payload has been read.
@@ -149,28 +182,31 @@ func (c *conn) completeIfDone() {
 	if rx.payloadRead < rx.frame.Len {
 		return
 	}
-	rx.hdrRead, rx.payloadRead = 0, 0
+	rx.headerRead = 0
+	rx.payloadRead = 0
 	c.complete(&c.recvs, transport.Completion{Seq: rx.frame.Seq, Tag: rx.frame.Tag, N: rx.frame.Len})
 }
 
-// read reads into the transport's vector from rx.buffered or, if that is empty, from the socket.
-// full reports whether more data may be available.
-func (c *conn) read() (n int, full bool) {
+// readVector reads into the transport's vector from rx.buffered or, if that is empty, from the socket.
+// more reports whether more data may be available.
+func (c *conn) readVector() (n int, more bool) {
 	v := &c.t.vec
 	if len(c.rx.buffered) > 0 {
 		n = v.copyFrom(c.rx.buffered)
-		if c.rx.buffered = c.rx.buffered[n:]; len(c.rx.buffered) == 0 {
-			c.rx.buffered = nil
+		c.rx.buffered = c.rx.buffered[n:]
+		if len(c.rx.buffered) == 0 {
+			c.rx.buffered = nil // frees a copy made by readHeader
 		}
 		return n, true
 	}
+
 	var err error
 	if c.tls != nil {
 		n, err = c.tls.read(v.at(0)) // the only range, because readHeader does not speculate
 	} else {
 		n, err = v.read(c.fd)
 	}
-	if !c.checkRead(n, err, v.bytes) {
+	if ok := c.checkRead(n, err, v.bytes); !ok {
 		return 0, false
 	}
 	return n, n == v.bytes
@@ -188,20 +224,17 @@ func (c *conn) readBytes(b []byte) (int, error) {
 // and on any error but EAGAIN.
 func (c *conn) checkRead(n int, err error, want int) bool {
 	switch {
-	case err == unix.EAGAIN:
-		return false
+	case err == unix.EAGAIN: // nothing has arrived
 	case err == unix.EFAULT:
 		c.failMemoryFault("recv")
-		return false
 	case errors.Is(err, errModified): // keep the socket open, so that the peer does not report a loss first
 		c.failRequests("recv", fmt.Errorf("%w: %w", transport.ErrProtocol, err))
-		return false
 	case err != nil:
 		c.fail("recv", fmt.Errorf("%w: %w", transport.ErrPeerLost, err))
-		return false
-	case n == 0 && want > 0:
+	case n == 0 && want > 0: // EOF without a Bye frame
 		c.fail("recv", fmt.Errorf("%w: connection closed unexpectedly", transport.ErrPeerLost))
-		return false
+	default:
+		return true
 	}
-	return true
+	return false
 }

@@ -19,71 +19,86 @@ const (
 	// maxBurst limits the bytes that one Poll moves per connection and direction, so that no queue
 	// starves.
 	maxBurst = 1 << 20
+	// maxCoalescedSend is the largest payload that is copied next to its header to avoid a vectored
+	// write.
+	maxCoalescedSend = 4 << 10
 )
 
 // progressSends writes queued frames until the socket buffer is full or maxBurst is reached.
+//
+// The queued sends form one stream of bytes, and a write may end anywhere in it. The only state is
+// c.sent, the position within the oldest frame:
+//
+//	| header | payload         | header | payload | ...
+//	|<-- c.sent -->|<------- the next write ------- ...
+//
+// A send completes when the kernel has its last byte, which does not mean that the peer has it.
 func (c *conn) progressSends() {
-	for left := maxBurst; c.sends.n > 0 && left > 0; {
-		want, n, err := c.write()
-		if err == unix.EAGAIN {
+	moved := 0
+	for c.sends.n > 0 && moved < maxBurst {
+		n, more, err := c.write()
+		switch {
+		case err == unix.EAGAIN:
 			return
-		}
-		if err == unix.EFAULT {
+		case err == unix.EFAULT:
 			c.failMemoryFault("send")
 			return
-		}
-		if err != nil {
+		case err != nil:
 			c.sendFailed(err)
 			return
 		}
+
 		c.advanceSends(n)
-		if n < want {
+		if !more {
 			return
 		}
-		left -= n
+		moved += n
 	}
 }
 
-// maxCoalescedSend is the largest payload that is copied next to its header to avoid a vectored
-// write.
-const maxCoalescedSend = 4 << 10
-
-// write performs one write. It returns the number of bytes attempted and the number written.
-func (c *conn) write() (want, n int, err error) {
+// write performs one write and returns the number of bytes written. more reports whether the socket
+// may accept more.
+func (c *conn) write() (n int, more bool, err error) {
+	v := &c.t.vec
 	if c.tls != nil {
+		// A short write means only that the batch was limited to maxSealed.
 		c.gather()
-		n, err = c.tls.write(&c.t.vec)
-		return n, n, err
+		n, err = c.tls.write(v)
+		return n, true, err
 	}
-	if p := c.sends.at(0); c.sends.n == 1 && c.sent == 0 && p.Len <= maxCoalescedSend {
-		b := c.t.sendBuf[:wire.FrameSize+p.Len]
-		copy(b, p.hdr[:])
-		copy(b[wire.FrameSize:], p.bytes())
-		n, err = writePlain(c.fd, b)
-		return len(b), n, err
+
+	p := c.sends.at(0)
+	oneSmallFrame := c.sends.n == 1 && c.sent == 0 && p.Len <= maxCoalescedSend
+	if oneSmallFrame {
+		frame := c.t.sendBuf[:wire.FrameSize+p.Len]
+		copy(frame, p.header[:])
+		copy(frame[wire.FrameSize:], p.bytes())
+		n, err = writePlain(c.fd, frame)
+		return n, n == len(frame), err
 	}
-	want = c.gather()
-	n, err = c.t.vec.write(c.fd)
-	return want, n, err
+
+	c.gather()
+	n, err = v.write(c.fd)
+	return n, n == v.bytes, err
 }
 
-// gather fills the transport's vector with the unsent headers and payloads of the oldest frames and
-// returns their total length.
-func (c *conn) gather() int {
+// gather fills the transport's vector with the unsent headers and payloads of the oldest frames.
+func (c *conn) gather() {
 	v := &c.t.vec
 	v.reset()
+
+	frames := min(c.sends.n, gatherFrames)
 	skip := c.sent
-	for i := 0; i < min(c.sends.n, gatherFrames) && v.bytes < maxBurst; i++ {
+	for i := 0; i < frames && v.bytes < maxBurst; i++ {
 		p := c.sends.at(i)
 		if skip < wire.FrameSize {
-			v.add(p.hdr[skip:])
+			v.add(p.header[skip:])
 			v.add(p.bytes())
 		} else {
 			v.add(p.bytes()[skip-wire.FrameSize:])
 		}
-		skip = 0
+		skip = 0 // only the oldest frame can be partially written
 	}
-	return v.bytes
 }
 
 // advanceSends records that n more bytes were written and completes the sends that are finished.
@@ -103,47 +118,65 @@ func (c *conn) advanceSends(n int) {
 // sendFailed fails the connection after a write error. It first delivers the messages that have
 // already arrived and checks whether the peer gave a reason for closing.
 func (c *conn) sendFailed(err error) {
-	for n, got := 0, 0; c.recvs.n > 0 && (c.recvs.n != n || c.rx.payloadRead != got); {
-		n, got = c.recvs.n, c.rx.payloadRead
-		c.progressRecvs()
-	}
-	if c.fd < 0 { // the receive path has already failed the connection
+	c.deliverArrived()
+	if c.released() { // the receive path has already failed the connection
 		return
 	}
-	c.fail("send", c.closeReason(fmt.Errorf("%w: %w", transport.ErrPeerLost, err)))
+
+	lost := fmt.Errorf("%w: %w", transport.ErrPeerLost, err)
+	c.fail("send", c.closeReason(lost))
 }
 
-// closeReason returns the error for a pending Bye or Truncated frame, or err if there is none. It
-// discards the messages that precede the frame, for which no receive was posted.
-func (c *conn) closeReason(err error) error {
-	if c.rx.hdrRead > 0 {
-		return err // not at a frame boundary
+// deliverArrived advances the posted receives as far as possible. One call of progressRecvs is not
+// enough, because it stops at maxBurst.
+func (c *conn) deliverArrived() {
+	for c.recvs.n > 0 {
+		posted := c.recvs.n
+		payloadRead := c.rx.payloadRead
+		c.progressRecvs()
+
+		advanced := c.recvs.n != posted || c.rx.payloadRead != payloadRead
+		if !advanced {
+			return
+		}
 	}
+}
+
+// closeReason returns the error for a pending Bye or Truncated frame, or fallback if there is none. It
+// discards the messages that precede the frame, for which no receive was posted.
+func (c *conn) closeReason(fallback error) error {
+	if c.rx.headerRead > 0 {
+		return fallback // not at a frame boundary
+	}
+
 	unread := io.MultiReader(bytes.NewReader(c.rx.buffered), readerFunc(c.readArrived))
 	for {
-		var b [wire.FrameSize]byte
-		if _, readErr := io.ReadFull(unread, b[:]); readErr != nil {
-			return err
+		var header [wire.FrameSize]byte
+		if _, err := io.ReadFull(unread, header[:]); err != nil {
+			return fallback
 		}
-		f, parseErr := wire.ParseFrame(b[:], c.t.id.Job)
+
+		f, err := wire.ParseFrame(header[:], c.t.id.Job)
 		switch {
-		case parseErr != nil:
-			return err
+		case err != nil:
+			return fallback
 		case f.Kind == wire.Bye:
 			return transport.ErrPeerClosed
 		case f.Kind == wire.Truncated:
 			return transport.ErrTruncated
 		}
-		if _, readErr := io.CopyN(io.Discard, unread, int64(f.Len)); readErr != nil {
-			return err
+
+		if _, err := io.CopyN(io.Discard, unread, int64(f.Len)); err != nil {
+			return fallback
 		}
 	}
 }
 
-// readArrived reads the bytes that have already arrived.
+// readArrived reads the bytes that have already arrived, and returns io.EOF if there are none.
 func (c *conn) readArrived(b []byte) (int, error) {
-	if n, _ := c.readBytes(b); n > 0 {
-		return n, nil
+	n, _ := c.readBytes(b)
+	if n == 0 {
+		return 0, io.EOF
 	}
-	return 0, io.EOF
+	return n, nil
 }

@@ -19,15 +19,19 @@ func TestCloseReasonAfterUnreadMessage(t *testing.T) {
 	stream := make([]byte, 2*wire.FrameSize+payload)
 	wire.Frame{Kind: wire.Data, Len: payload}.Put(stream)
 	wire.Frame{Kind: wire.Truncated}.Put(stream[wire.FrameSize+payload:])
-	for buffered := range stream {
+
+	for buffered := range len(stream) {
+		// The first bytes are in the read-ahead buffer, and the rest in the socket.
 		fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM, 0)
 		require.NoError(t, err)
-		_, err = unix.Write(fds[1], stream[buffered:])
+		ownFD, peerFD := fds[0], fds[1]
+		_, err = unix.Write(peerFD, stream[buffered:])
 		require.NoError(t, err)
-		require.NoError(t, unix.Close(fds[1]))
-		c := &conn{t: &Transport{}, fd: fds[0], rx: receiver{buffered: stream[:buffered]}}
+		require.NoError(t, unix.Close(peerFD))
+
+		c := &conn{t: &Transport{}, fd: ownFD, rx: receiver{buffered: stream[:buffered]}}
 		err = c.closeReason(transport.ErrPeerLost)
-		require.NoError(t, unix.Close(fds[0]))
+		require.NoError(t, unix.Close(ownFD))
 		require.ErrorIs(t, err, transport.ErrTruncated, "%d bytes buffered", buffered)
 	}
 }

@@ -23,13 +23,15 @@ func (v *vector) read(fd int) (int, error) {
 	return v.call(unix.SYS_RECVMSG, fd, unix.MSG_DONTWAIT)
 }
 
+// call performs sendmsg or recvmsg, and repeats it if a signal interrupts it.
 func (v *vector) call(trap uintptr, fd int, flags uintptr) (int, error) {
 	v.msg.hdr.Iov = &v.iov[0]
 	v.msg.hdr.SetIovlen(v.n)
+
 	for {
 		n, _, errno := syscall.RawSyscall(trap, uintptr(fd), uintptr(unsafe.Pointer(&v.msg.hdr)), flags)
 		if errno != unix.EINTR {
-			return max(int(n), 0), errnoErr(errno)
+			return max(int(n), 0), errnoErr(errno) // n is -1 on error
 		}
 	}
 }
@@ -44,12 +46,13 @@ func writePlain(fd int, b []byte) (int, error) {
 	return plain(unix.SYS_SENDTO, fd, b, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 }
 
+// plain performs sendto or recvfrom without an address, and repeats it if a signal interrupts it.
 func plain(trap uintptr, fd int, b []byte, flags uintptr) (int, error) {
 	for {
 		n, _, errno := syscall.RawSyscall6(trap,
 			uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)), flags, 0, 0)
 		if errno != unix.EINTR {
-			return max(int(n), 0), errnoErr(errno)
+			return max(int(n), 0), errnoErr(errno) // n is -1 on error
 		}
 	}
 }

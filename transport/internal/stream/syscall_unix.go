@@ -4,6 +4,7 @@ package stream
 
 import "golang.org/x/sys/unix"
 
+// msghdr is empty because these systems do not use sendmsg and recvmsg.
 type msghdr struct{}
 
 // write and read transfer only the first range of the vector. Callers handle short transfers.
@@ -17,11 +18,12 @@ func readPlain(fd int, b []byte) (int, error) { return retry(unix.Read, fd, b) }
 // writePlain writes a prefix of b without blocking.
 func writePlain(fd int, b []byte) (int, error) { return retry(unix.Write, fd, b) }
 
+// retry repeats call if a signal interrupts it.
 func retry(call func(int, []byte) (int, error), fd int, b []byte) (int, error) {
 	for {
 		n, err := call(fd, b)
 		if err != unix.EINTR {
-			return max(n, 0), err
+			return max(n, 0), err // n is -1 on error
 		}
 	}
 }

@@ -17,9 +17,6 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// queueDepth is the maximum number of outstanding requests per connection and direction.
-const queueDepth = 64
-
 // Config adapts a Transport to a socket type. Name and Purpose are required; the hooks may be nil.
 type Config struct {
 	// Name identifies the transport in errors and logs.
@@ -50,18 +47,21 @@ const FirstDivertedLane = 1 << 30
 
 // Transport holds the connections of one rank. It implements transport.Transport except for Listen
 // and Dial. One goroutine, the owner, drives it; others may only connect, Close and Wake.
+//
+// If both are needed, waiter.sleep is locked before mu.
 type Transport struct {
 	cfg Config
 	id  transport.Identity
 	log *slog.Logger
 
+	// mu guards this group of fields and all connections. It is never held during a sleep.
 	mu       sync.Mutex
 	conns    []*conn
 	done     transport.CompletionQueue
 	closed   bool
-	listener *listener // closed with the transport
-	vec      vector    // scratch space for the current system call
-	sendBuf  [wire.FrameSize + maxCoalescedSend]byte
+	listener *listener                               // closed with the transport
+	vec      vector                                  // scratch space for the current system call
+	sendBuf  [wire.FrameSize + maxCoalescedSend]byte // scratch space for one small frame
 
 	spinner        spinwait.Spinner
 	budget         spinBudget  // guarded by mu; applies only if remote is set
@@ -70,24 +70,24 @@ type Transport struct {
 	localSize      int
 	waiter         waiter
 	lastStallCheck time.Time
-	woken          atomic.Bool
+	woken          atomic.Bool // set by Wake, and cleared by the Wait that it ends
 }
 
 // Open returns a Transport without connections. File descriptors are opened on demand.
 func Open(cfg Config, id transport.Identity) *Transport {
+	if id.Logger == nil {
+		id.Logger = slog.New(slog.DiscardHandler)
+	}
+	if id.PeerTimeout == 0 {
+		id.PeerTimeout = transport.DefaultPeerTimeout
+	}
+
 	t := &Transport{cfg: cfg, id: id, log: id.Logger}
 	t.spinner = spinwait.Spinner{
 		MaxSpin:        transport.SpinDuration,
 		Oversubscribed: id.WorldSize > runtime.NumCPU(),
 		MaxIdleYields:  8,
 		OnContention:   t.MoveToHomeCPU,
-	}
-	if t.log == nil {
-		t.log = slog.New(slog.DiscardHandler)
-		t.id.Logger = t.log
-	}
-	if t.id.PeerTimeout == 0 {
-		t.id.PeerTimeout = transport.DefaultPeerTimeout
 	}
 	t.waiter.ctxWatcher.Wake = t.Wake
 	return t
@@ -108,7 +108,9 @@ func (t *Transport) Caps() transport.Caps {
 func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.closed && (len(done) == 0 || !t.done.Ready()) {
+
+	wantsIO := len(done) == 0 || !t.done.Ready()
+	if wantsIO && !t.closed {
 		t.progress()
 	}
 	return t.done.Take(done), nil
@@ -119,9 +121,13 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 func (t *Transport) progress() (advanced bool) {
 	for _, c := range t.conns {
 		if c.link != nil {
-			advanced = c.busy() && c.progressLink() || advanced
+			if c.busy() {
+				linkAdvanced := c.progressLink()
+				advanced = advanced || linkAdvanced
+			}
 			continue
 		}
+
 		if c.sends.n > 0 {
 			c.progressSends()
 		}
@@ -148,15 +154,20 @@ func (t *Transport) Close() error {
 	t.closed = true
 	l := t.listener
 	t.mu.Unlock()
+
 	if l != nil {
-		l.Close()
+		l.Close() // locks t.mu
 	}
+
+	// The owner may be asleep. Wait until poll(2) no longer uses the descriptors, whose numbers
+	// could be reused as soon as they are closed.
 	t.Wake()
-	t.waiter.close() // waits until poll(2) no longer uses the descriptors
+	t.waiter.close()
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for len(t.conns) > 0 {
-		t.conns[0].closeLocked()
+		t.conns[0].closeLocked() // removes it from t.conns
 	}
 	return nil
 }
@@ -170,6 +181,7 @@ func (t *Transport) Kill() {
 	if l != nil {
 		l.shutdown(func(in incomingConn) { in.Close() })
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range t.conns {
@@ -182,10 +194,12 @@ func (t *Transport) Kill() {
 func (t *Transport) addConn(c *conn) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.closed {
 		c.closeLocked()
 		return t.OpError("connect", c.peer.Rank, transport.ErrClosed)
 	}
+
 	t.conns = append(t.conns, c)
 	// Reserve space for all possible completions so that the hot path never allocates.
 	t.done.Reserve(len(t.conns) * 2 * queueDepth)
@@ -196,6 +210,7 @@ func (t *Transport) addConn(c *conn) error {
 func (t *Transport) setListener(l *listener) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	switch {
 	case t.closed:
 		return transport.ErrClosed
@@ -206,48 +221,13 @@ func (t *Transport) setListener(l *listener) error {
 	return nil
 }
 
+// clearListener forgets l, unless setListener has rejected it.
 func (t *Transport) clearListener(l *listener) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.listener == l {
 		t.listener = nil
 	}
-}
-
-// region is registered memory. Sockets need no registration, so it only counts outstanding
-// requests.
-type region struct {
-	t      *Transport
-	m      mem.Memory
-	inUse  int
-	closed bool
-}
-
-// Register makes host memory usable in requests.
-func (t *Transport) Register(m mem.Memory) (transport.MemoryRegion, error) {
-	if !t.Caps().Supports(m.Kind()) {
-		return nil, t.OpError("register", -1,
-			fmt.Errorf("%w: %v memory; %s supports host memory only", transport.ErrNotSupported, m.Kind(), t.cfg.Name))
-	}
-	return &region{t: t, m: m}, nil
-}
-
-func (r *region) Memory() mem.Memory { return r.m }
-
-// Rebind replaces the memory of an idle region.
-func (r *region) Rebind(m mem.Memory) { r.m = m }
-
-func (r *region) Close() error {
-	r.t.mu.Lock()
-	defer r.t.mu.Unlock()
-	switch {
-	case r.inUse > 0:
-		return r.t.OpError("deregister", -1, fmt.Errorf("%w: %d outstanding", transport.ErrRegionInUse, r.inUse))
-	case r.closed:
-		return r.t.OpError("deregister", -1, transport.ErrClosed)
-	}
-	r.closed = true
-	return nil
 }
 
 // OpError wraps err in a transport.OpError. peer is -1 if no peer is involved.

@@ -10,15 +10,16 @@ import (
 
 // vector is a list of byte ranges for one scatter/gather system call.
 type vector struct {
-	iov   [2 * gatherFrames]unix.Iovec
-	n     int // number of ranges
-	bytes int // total length
+	iov   [2 * gatherFrames]unix.Iovec // a header and a payload per frame
+	n     int                          // number of ranges
+	bytes int                          // total length
 	msg   msghdr
 }
 
 func (v *vector) reset() {
 	clear(v.iov[:v.n]) // do not keep the user's memory alive
-	v.n, v.bytes = 0, 0
+	v.n = 0
+	v.bytes = 0
 }
 
 // add appends b unless it is empty.
@@ -41,4 +42,7 @@ func (v *vector) copyFrom(b []byte) int {
 	return total
 }
 
-func (v *vector) at(i int) []byte { return unsafe.Slice(v.iov[i].Base, int(v.iov[i].Len)) }
+// at returns the i-th range.
+func (v *vector) at(i int) []byte {
+	return unsafe.Slice(v.iov[i].Base, int(v.iov[i].Len))
+}

@@ -4,9 +4,6 @@ package stream
 
 import (
 	"context"
-	"fmt"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -14,105 +11,62 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// waiter blocks the owner in poll(2). The wakeup descriptor is opened on first use, so a Transport
-// that never sleeps does not need one.
-type waiter struct {
-	mu         sync.Mutex // keeps wake from racing with close
-	closed     bool
-	wakeup     *wakeupFD // nil before the first sleep
-	asleep     atomic.Bool
-	sleep      sync.Mutex // held during poll(2), so that close waits for it
-	fds        []unix.PollFd
-	ctxWatcher ContextWatcher
-	drainBuf   [16]byte
-}
-
-// wakeupFD interrupts poll(2). It is an eventfd (read == write) or a pipe.
-type wakeupFD struct{ read, write int }
-
-// open creates the wakeup descriptor if necessary.
-func (w *waiter) open() error {
-	if w.wakeup != nil {
-		return nil
-	}
-	read, write, err := openWakeupFD()
-	if err != nil {
-		return fmt.Errorf("open wakeup descriptor (check ulimit -n): %w", err)
-	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.wakeup = &wakeupFD{read, write}
-	return nil
-}
-
-func (w *waiter) wake() {
-	if !w.asleep.Load() {
-		return
-	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if !w.closed {
-		// EAGAIN is harmless: a full descriptor is already readable.
-		unix.Write(w.wakeup.write, []byte{1, 0, 0, 0, 0, 0, 0, 0})
-	}
-}
-
-func (w *waiter) close() {
-	w.sleep.Lock()
-	defer w.sleep.Unlock()
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.closed = true
-	w.ctxWatcher.Stop()
-	if w.wakeup == nil {
-		return
-	}
-	unix.Close(w.wakeup.read)
-	if w.wakeup.write != w.wakeup.read {
-		unix.Close(w.wakeup.write)
-	}
-}
-
-// pollsBeforeYield is the number of polls before Wait starts to yield the CPU, unless the host is
-// oversubscribed.
-const pollsBeforeYield = 4
+const (
+	// pollsBeforeYield is the number of polls before Wait starts to yield the CPU, unless the host is
+	// oversubscribed.
+	pollsBeforeYield = 4
+	// linkPolls is the number of polls of a link that take about as long as one poll of a socket.
+	linkPolls = 32
+)
 
 // Wait blocks until Poll may make progress, Wake is called or ctx is done. It spins briefly before
-// it sleeps.
+// it sleeps:
+//
+//	poll -- pollsBeforeYield --> yield and poll -- the spinner says stop --> sleep in poll(2)
+//
+// An oversubscribed rank skips the first phase. A completion or Wake ends the wait in any phase, but
+// ctx ends it only in the last.
 func (t *Transport) Wait(ctx context.Context) error {
-	if done, err := t.spin(ctx); done {
+	done, err := t.spin(ctx)
+	if done {
 		return err
 	}
 	return t.Sleep(ctx)
 }
 
-// spin polls until the spin budget is used up. done reports whether Wait should return err instead
-// of sleeping.
+// spin polls until the spin budget is used up, and at least once. done reports whether Wait should
+// return err instead of sleeping.
 func (t *Transport) spin(ctx context.Context) (done bool, err error) {
 	if t.remote.Load() {
 		t.spinner.MaxSpin = t.reserveSpin()
-		defer t.refundSpin(time.Now())
+		start := time.Now()
+		defer t.refundSpin(start)
 	}
+
+	worthSpinning := t.spinner.Begin()
 	defer t.spinner.End()
-	again := t.spinner.Begin() && t.spinner.MaxSpin > 0
+	again := worthSpinning && t.spinner.MaxSpin > 0
 	if again && t.spinner.Oversubscribed { // the caller has just polled, so yield first
 		again = t.spinner.Yield()
 	}
-	for n := 1; ; n++ {
-		if t.woken.Load() && t.woken.Swap(false) {
+
+	for polls := 1; ; polls++ {
+		if t.woken.Load() { // cheaper than an unconditional swap
+			t.woken.Store(false)
 			return true, ctx.Err()
 		}
+
 		ready, closed := t.pollOnce()
-		if ready {
+		switch {
+		case ready:
 			return true, nil
-		}
-		if closed {
+		case closed:
 			return true, t.OpError("wait", -1, transport.ErrClosed)
-		}
-		if !again {
+		case !again:
 			return false, nil
 		}
-		if t.spinner.Oversubscribed || n > pollsBeforeYield {
+
+		if t.spinner.Oversubscribed || polls > pollsBeforeYield {
 			t.spinner.ExcludeWork()
 			again = t.spinner.Yield()
 		}
@@ -123,6 +77,7 @@ func (t *Transport) spin(ctx context.Context) (done bool, err error) {
 func (t *Transport) reserveSpin() time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	d := t.budget.left()
 	t.budget.spend(d)
 	return d
@@ -132,7 +87,9 @@ func (t *Transport) reserveSpin() time.Duration {
 func (t *Transport) refundSpin(start time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.budget.refund(max(0, t.spinner.MaxSpin-time.Since(start)))
+
+	unused := max(0, t.spinner.MaxSpin-time.Since(start))
+	t.budget.refund(unused)
 }
 
 // pollOnce makes progress. It reports whether completions are ready or a link advanced, and whether
@@ -140,23 +97,24 @@ func (t *Transport) refundSpin(start time.Time) {
 func (t *Transport) pollOnce() (ready, closed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.closed {
 		return t.done.Ready(), true
 	}
-	polls := 1
+
+	// Links are much cheaper to poll than sockets. Repeat, so that a call takes about as long.
+	rounds := 1
 	if t.cfg.OpenLink != nil && !t.spinner.Oversubscribed {
-		polls += linkPolls / max(1, len(t.conns))
+		rounds += linkPolls / max(1, len(t.conns))
 	}
-	for range polls {
-		if t.progress() || t.done.Ready() {
+	for range rounds {
+		advanced := t.progress()
+		if advanced || t.done.Ready() {
 			return true, false
 		}
 	}
 	return false, false
 }
-
-// linkPolls is the number of polls of a link that take about as long as one poll of a socket.
-const linkPolls = 32
 
 // Sleep is like Wait but does not spin. It is for callers that have their own spin loop and have
 // just polled.
@@ -164,6 +122,7 @@ func (t *Transport) Sleep(ctx context.Context) error {
 	w := &t.waiter
 	w.sleep.Lock()
 	defer w.sleep.Unlock()
+
 	if w.closed {
 		return t.OpError("wait", -1, transport.ErrClosed)
 	}
@@ -171,58 +130,36 @@ func (t *Transport) Sleep(ctx context.Context) error {
 		return t.OpError("wait", -1, err)
 	}
 	w.ctxWatcher.Watch(ctx)
-	if !t.buildPollSet() {
+
+	if maySleep := t.buildPollSet(); !maySleep {
 		return ctx.Err()
 	}
 	if t.cfg.OpenLink != nil {
 		defer t.cancelWakeups()
-		if !t.requestWakeups() {
+		if idle := t.requestWakeups(); !idle {
 			return ctx.Err()
 		}
 	}
+
+	// From here on, Wake writes to the wakeup descriptor. An earlier call has only set t.woken.
 	w.asleep.Store(true)
 	defer w.asleep.Store(false)
 	if ctx.Err() != nil || t.woken.Load() {
 		t.woken.Store(false)
 		return ctx.Err()
 	}
-	if _, err := unix.Poll(w.fds, t.pollTimeout()); err != nil && err != unix.EINTR {
+	_, err := unix.Poll(w.fds, t.pollTimeout())
+	if err != nil && err != unix.EINTR {
 		return t.OpError("wait", -1, err)
 	}
+
 	t.MoveToHomeCPU()
 	t.failStalledPeers()
-	if w.fds[0].Revents != 0 {
-		for n := len(w.drainBuf); n == len(w.drainBuf); {
-			n, _ = unix.Read(w.wakeup.read, w.drainBuf[:])
-		}
+	if woken := w.fds[0].Revents != 0; woken {
+		w.drainWakeups()
 		t.woken.Store(false)
 	}
 	return ctx.Err()
-}
-
-// ContextWatcher calls Wake when a context is done. Watching the same context repeatedly reuses the
-// registration and does not allocate. It is not safe for concurrent use.
-type ContextWatcher struct {
-	Wake func()
-	done <-chan struct{} // Done channel of the watched context
-	stop func() bool
-}
-
-// Watch replaces the watched context with ctx. It ignores contexts that cannot be canceled.
-func (w *ContextWatcher) Watch(ctx context.Context) {
-	if ctx.Done() == w.done || ctx.Done() == nil {
-		return
-	}
-	w.Stop()
-	w.done, w.stop = ctx.Done(), context.AfterFunc(ctx, w.Wake)
-}
-
-// Stop stops watching the current context.
-func (w *ContextWatcher) Stop() {
-	if w.stop != nil {
-		w.stop()
-	}
-	w.done, w.stop = nil, nil
 }
 
 // buildPollSet fills t.waiter.fds with the wakeup descriptor and the sockets that have outstanding
@@ -230,25 +167,33 @@ func (w *ContextWatcher) Stop() {
 func (t *Transport) buildPollSet() (maySleep bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	w := &t.waiter
 	w.fds = append(w.fds[:0], unix.PollFd{Fd: int32(w.wakeup.read), Events: unix.POLLIN})
 	for _, c := range t.conns {
-		var events int16
-		if c.recvs.n > 0 {
-			if c.tls != nil && !c.tls.starved {
-				return false
-			}
-			events |= unix.POLLIN
+		mayHaveInput := c.tls != nil && !c.tls.starved
+		if c.recvs.n > 0 && mayHaveInput {
+			return false
 		}
-		if c.sends.n > 0 {
-			events |= unix.POLLOUT
-		}
-		if events != 0 && c.link != nil {
-			events = unix.POLLIN
-		}
-		if events != 0 && c.fd >= 0 {
-			w.fds = append(w.fds, unix.PollFd{Fd: int32(c.fd), Events: events})
+		if c.busy() && !c.released() {
+			w.fds = append(w.fds, unix.PollFd{Fd: int32(c.fd), Events: c.pollEvents()})
 		}
 	}
 	return true
+}
+
+// pollEvents returns the events on the socket that let the requests of a busy connection advance.
+func (c *conn) pollEvents() int16 {
+	if c.link != nil { // the peer sends a byte for either direction; see Link.RequestWakeup
+		return unix.POLLIN
+	}
+
+	var events int16
+	if c.recvs.n > 0 {
+		events |= unix.POLLIN
+	}
+	if c.sends.n > 0 {
+		events |= unix.POLLOUT
+	}
+	return events
 }

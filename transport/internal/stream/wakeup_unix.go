@@ -10,6 +10,7 @@ func openWakeupFD() (read, write int, err error) {
 	if err := unix.Pipe(pipe[:]); err != nil {
 		return -1, -1, err
 	}
+
 	for _, fd := range pipe {
 		unix.CloseOnExec(fd)
 		if err := unix.SetNonblock(fd, true); err != nil {
