@@ -26,52 +26,68 @@ func (e endpoint) String() string {
 	return fmt.Sprintf("%s|%x|%s", e.host, e.socketID, strings.Join(e.addrs, ","))
 }
 
+// maxEndpointLen limits the length of an encoded endpoint.
+const maxEndpointLen = 4096
+
+// parseEndpoint is the inverse of endpoint.String.
 func parseEndpoint(s string) (endpoint, error) {
 	host, rest, _ := strings.Cut(s, "|")
-	hex, list, ok := strings.Cut(rest, "|")
+	hex, list, hasAllFields := strings.Cut(rest, "|")
 	socketID, _ := strconv.ParseUint(hex, 16, 64)
-	if !ok || len(s) > 4096 || strconv.FormatUint(socketID, 16) != hex {
+	canonical := strconv.FormatUint(socketID, 16) == hex // also false if ParseUint has failed
+	if !hasAllFields || !canonical || len(s) > maxEndpointLen {
 		return endpoint{}, fmt.Errorf("address %.64q is not of the form hostID|socketID|addr:port[,addr:port]", s)
 	}
-	e := endpoint{host: host, socketID: socketID, addrs: strings.Split(list, ",")}
-	for _, a := range e.addrs {
-		h, port, err := net.SplitHostPort(a)
-		if err != nil {
-			return endpoint{}, fmt.Errorf("address %.64q: %w", a, err)
-		}
-		if p, err := strconv.ParseUint(port, 10, 16); err != nil || p == 0 || h == "" {
-			return endpoint{}, fmt.Errorf("address %.64q needs a host and a port from 1 to 65535", a)
+
+	addrs := strings.Split(list, ",")
+	for _, addr := range addrs {
+		if err := checkHostPort(addr); err != nil {
+			return endpoint{}, err
 		}
 	}
-	return e, nil
+	return endpoint{host: host, socketID: socketID, addrs: addrs}, nil
+}
+
+// checkHostPort returns an error unless addr has a host and a numeric port other than 0.
+func checkHostPort(addr string) error {
+	host, portText, err := net.SplitHostPort(addr)
+	if err != nil {
+		return fmt.Errorf("address %.64q: %w", addr, err)
+	}
+	port, err := strconv.ParseUint(portText, 10, 16)
+	if err != nil || port == 0 || host == "" {
+		return fmt.Errorf("address %.64q needs a host and a port from 1 to 65535", addr)
+	}
+	return nil
 }
 
 // dialable returns the addresses that a rank on host should try, best first. Loopback addresses
 // come first on the same host and are omitted otherwise.
 func (e endpoint) dialable(host string) []string {
-	var local, remote []string
-	for _, a := range e.addrs {
-		if isLoopback(a) {
-			local = append(local, a)
+	var loopback, others []string
+	for _, addr := range e.addrs {
+		if isLoopback(addr) {
+			loopback = append(loopback, addr)
 		} else {
-			remote = append(remote, a)
+			others = append(others, addr)
 		}
 	}
+
 	if e.host != host {
-		return remote
+		return others
 	}
-	return append(local, remote...)
+	return append(loopback, others...)
 }
 
 func isLoopback(hostport string) bool {
-	h, _, err := net.SplitHostPort(hostport)
+	host, _, err := net.SplitHostPort(hostport)
 	if err != nil {
 		return false
 	}
-	if h == "localhost" {
+	if host == "localhost" {
 		return true
 	}
-	ip, err := netip.ParseAddr(h)
+	ip, err := netip.ParseAddr(host)
 	return err == nil && ip.IsLoopback()
 }
 
@@ -79,35 +95,46 @@ func isLoopback(hostport string) bool {
 // address used for rendezvous, or the zero Addr.
 func advertisedEndpoint(cfg Config, via netip.Addr, port int) (endpoint, error) {
 	e := endpoint{host: stream.HostID()}
-	p := strconv.Itoa(port)
-	switch {
-	case cfg.Advertise != "":
-		a := cfg.Advertise
-		if _, _, err := net.SplitHostPort(a); err != nil {
-			a = net.JoinHostPort(strings.Trim(a, "[]"), p)
-		}
-		e.addrs = []string{a}
-	case cfg.Listen != "" && !net.ParseIP(cfg.Listen).IsUnspecified():
-		e.addrs = []string{net.JoinHostPort(cfg.Listen, p)}
-	case cfg.Network != "":
-		addrs, err := localAddrsOn(cfg.Network)
-		if err != nil {
-			return e, err
-		}
-		e.addrs = orderAddrs(addrs, via, p)
-	default:
-		var addrs []netip.Addr
-		own, err := net.InterfaceAddrs()
-		if err != nil {
-			return e, fmt.Errorf("list local addresses: %w", err)
-		}
-		for _, p := range usablePrefixes(own) {
-			addrs = append(addrs, p.Addr())
-		}
-		e.addrs = orderAddrs(addrs, via, p)
+	addrs, err := advertisedAddrs(cfg, via, strconv.Itoa(port))
+	if err != nil {
+		return e, err
 	}
-	_, err := parseEndpoint(e.String())
+	e.addrs = addrs
+
+	// Report a malformed Config.Advertise on this rank, rather than on the ranks that dial it.
+	_, err = parseEndpoint(e.String())
 	return e, err
+}
+
+// advertisedAddrs returns the "host:port" strings that cfg selects, best first.
+func advertisedAddrs(cfg Config, via netip.Addr, port string) ([]string, error) {
+	if cfg.Advertise != "" {
+		return []string{withDefaultPort(cfg.Advertise, port)}, nil
+	}
+	listensEverywhere := cfg.Listen == "" || net.ParseIP(cfg.Listen).IsUnspecified()
+	if !listensEverywhere {
+		return []string{net.JoinHostPort(cfg.Listen, port)}, nil
+	}
+
+	var addrs []netip.Addr
+	var err error
+	if cfg.Network != "" {
+		addrs, err = localAddrsOn(cfg.Network)
+	} else {
+		addrs, err = allLocalAddrs()
+	}
+	if err != nil {
+		return nil, err
+	}
+	return orderAddrs(addrs, via, port), nil
+}
+
+// withDefaultPort adds port to addr, which is "host" or "host:port", unless it has one.
+func withDefaultPort(addr, port string) string {
+	if _, _, err := net.SplitHostPort(addr); err == nil {
+		return addr
+	}
+	return net.JoinHostPort(strings.Trim(addr, "[]"), port)
 }
 
 // maxAddrs limits the advertised addresses per IP family. A Kubernetes node can have thousands of
@@ -117,19 +144,31 @@ const maxAddrs = 16
 // orderAddrs returns "host:port" strings in order of preference: loopback, via, IPv4, IPv6. Link-local
 // addresses other than via are included only if no address is routable.
 func orderAddrs(addrs []netip.Addr, via netip.Addr, port string) []string {
-	list := []string{net.JoinHostPort("127.0.0.1", port)}
-	routable := slices.ContainsFunc(addrs, netip.Addr.IsGlobalUnicast)
-	if via = via.WithZone(""); slices.Contains(addrs, via) {
-		list = append(list, net.JoinHostPort(via.String(), port))
-	}
-	for _, v4 := range []bool{true, false} {
-		n := 0
-		for _, a := range addrs {
-			if a.Is4() == v4 && a != via && !a.IsLoopback() && a.IsGlobalUnicast() == routable && n < maxAddrs {
-				list = append(list, net.JoinHostPort(a.String(), port))
-				n++
-			}
+	via = via.WithZone("") // addrs have no zones
+	anyRoutable := slices.ContainsFunc(addrs, netip.Addr.IsGlobalUnicast)
+
+	var v4, v6 []netip.Addr
+	for _, a := range addrs {
+		switch {
+		case a == via || a.IsLoopback(): // listed first
+		case anyRoutable && !a.IsGlobalUnicast(): // link-local
+		case a.Is4():
+			v4 = append(v4, a)
+		default:
+			v6 = append(v6, a)
 		}
+	}
+
+	ordered := []netip.Addr{netip.MustParseAddr("127.0.0.1")}
+	if slices.Contains(addrs, via) {
+		ordered = append(ordered, via)
+	}
+	ordered = append(ordered, v4[:min(len(v4), maxAddrs)]...)
+	ordered = append(ordered, v6[:min(len(v6), maxAddrs)]...)
+
+	var list []string
+	for _, a := range ordered {
+		list = append(list, net.JoinHostPort(a.String(), port))
 	}
 	return list
 }

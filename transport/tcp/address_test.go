@@ -29,10 +29,12 @@ func TestAdvertised(t *testing.T) {
 		{"advertise IPv6", Config{Advertise: "fd00::9"}, "[fd00::9]:4711"},
 	} {
 		e, err := advertisedEndpoint(c.cfg, netip.Addr{}, 4711)
-		if got := strings.Join(e.addrs, ","); err != nil || got != c.want {
+		got := strings.Join(e.addrs, ",")
+		if err != nil || got != c.want {
 			t.Errorf("%s: %q, %v; want %q", c.name, got, err, c.want)
 		}
 	}
+
 	e, err := advertisedEndpoint(Config{}, netip.Addr{}, 4711)
 	if err != nil || e.addrs[0] != "127.0.0.1:4711" {
 		t.Errorf("all interfaces: got %v, %v; want loopback first", e, err)
@@ -45,12 +47,14 @@ func TestAddressOrder(t *testing.T) {
 	for _, a := range []string{"127.0.0.1", "10.1.0.1", "fd00::1", "10.2.0.1", "::1", "169.254.0.1", "fe80::1"} {
 		own = append(own, netip.MustParseAddr(a))
 	}
+
+	ip := netip.MustParseAddr
 	for via, want := range map[netip.Addr]string{
-		{}:                      "127.0.0.1:9 10.1.0.1:9 10.2.0.1:9 [fd00::1]:9",
-		own[5]:                  "127.0.0.1:9 169.254.0.1:9 10.1.0.1:9 10.2.0.1:9 [fd00::1]:9",
-		own[6].WithZone("eth0"): "127.0.0.1:9 [fe80::1]:9 10.1.0.1:9 10.2.0.1:9 [fd00::1]:9",
-		own[3]:                  "127.0.0.1:9 10.2.0.1:9 10.1.0.1:9 [fd00::1]:9",
-		own[2]:                  "127.0.0.1:9 [fd00::1]:9 10.1.0.1:9 10.2.0.1:9",
+		{}:                 "127.0.0.1:9 10.1.0.1:9 10.2.0.1:9 [fd00::1]:9",
+		ip("169.254.0.1"):  "127.0.0.1:9 169.254.0.1:9 10.1.0.1:9 10.2.0.1:9 [fd00::1]:9",
+		ip("fe80::1%eth0"): "127.0.0.1:9 [fe80::1]:9 10.1.0.1:9 10.2.0.1:9 [fd00::1]:9",
+		ip("10.2.0.1"):     "127.0.0.1:9 10.2.0.1:9 10.1.0.1:9 [fd00::1]:9",
+		ip("fd00::1"):      "127.0.0.1:9 [fd00::1]:9 10.1.0.1:9 10.2.0.1:9",
 	} {
 		assert.Equal(t, want, strings.Join(orderAddrs(own, via, "9"), " "), via)
 	}
@@ -58,10 +62,12 @@ func TestAddressOrder(t *testing.T) {
 
 func TestParsePortRange(t *testing.T) {
 	for s, want := range map[string]PortRange{"5000-5010": {5000, 5010}, "80": {80, 80}} {
-		if got, err := ParsePortRange(s); err != nil || got != want {
+		got, err := ParsePortRange(s)
+		if err != nil || got != want {
 			t.Errorf("ParsePortRange(%q) = %v, %v", s, got, err)
 		}
 	}
+
 	for _, s := range []string{"", "0", "9-3", "1-65536", "a-b", "1-2-3", "-5"} {
 		if got, err := ParsePortRange(s); err == nil {
 			t.Errorf("ParsePortRange(%q) = %v, want an error", s, got)
@@ -69,6 +75,8 @@ func TestParsePortRange(t *testing.T) {
 	}
 }
 
+// FuzzParseEndpoint checks that a valid endpoint has only one encoding, and hides its loopback
+// addresses from other hosts.
 func FuzzParseEndpoint(f *testing.F) {
 	f.Add("host|127.0.0.1:80,[::1]:80")
 	f.Fuzz(func(t *testing.T, s string) {
@@ -79,7 +87,9 @@ func FuzzParseEndpoint(f *testing.F) {
 		if e.String() != s {
 			t.Fatalf("%q parses as %q", s, e)
 		}
-		for _, a := range e.dialable(e.host + "x") {
+
+		otherHost := e.host + "x"
+		for _, a := range e.dialable(otherHost) {
 			if isLoopback(a) {
 				t.Fatalf("%q offers loopback %q to another host", s, a)
 			}

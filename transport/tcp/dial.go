@@ -7,9 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/netip"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
@@ -22,39 +20,57 @@ import (
 // Dial connects to the rank whose listener has the address addr. It tries that rank's IP addresses
 // in order of preference and returns once the peer has accepted the connection or ctx is done.
 func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
-	ep, err := parseEndpoint(addr)
+	e, err := parseEndpoint(addr)
 	if err != nil {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%w: %w", transport.ErrInvalid, err))
 	}
-	candidates := withZones(ep.dialable(stream.HostID()), t.Identity().RendezvousIP.Zone())
+	candidates := t.candidates(e)
 	if len(candidates) == 0 {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf(
 			"%w: peer is on another host but listens on loopback only (%s); "+
 				"set its Listen or Advertise address to one that this host can reach", transport.ErrPeerLost, addr))
 	}
-	nc, err := t.dialParallel(ctx, preferResponsive(candidates), ep.socketID)
-	if err == nil {
-		var c transport.Conn
-		if c, err = t.Connect(ctx, nc, peer); err == nil {
-			return c, nil
-		}
+
+	nc, err := t.dialParallel(ctx, candidates, e.socketID)
+	if err != nil {
+		return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
 	}
-	return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
+	c, err := t.Connect(ctx, nc, peer)
+	if err != nil {
+		return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
+	}
+	return c, nil
 }
 
 // Ping implements [transport.Pinger].
 func (t *Transport) Ping(ctx context.Context, addr string, rank int) error {
-	ep, err := parseEndpoint(addr)
-	candidates := withZones(ep.dialable(stream.HostID()), t.Identity().RendezvousIP.Zone())
+	e, err := parseEndpoint(addr)
+	candidates := t.candidates(e)
 	if err != nil || len(candidates) == 0 {
 		return t.OpError("ping", rank, fmt.Errorf("%w: this host cannot dial %s", transport.ErrNotSupported, addr))
 	}
-	nc, err := t.dialParallel(ctx, preferResponsive(candidates), ep.socketID)
-	if !errors.Is(err, errAuthIncomplete) &&
-		(errors.Is(err, errNoResponse) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)) {
+
+	nc, err := t.dialParallel(ctx, candidates, e.socketID)
+	if isHostUnreachable(err) {
 		err = fmt.Errorf("%w: %w", transport.ErrUnreachable, err)
 	}
 	return t.SendPing(ctx, rank, nc, err)
+}
+
+// candidates returns the addresses of e that this host should dial, best first.
+func (t *Transport) candidates(e endpoint) []string {
+	addrs := e.dialable(stream.HostID())
+	addrs = withZones(addrs, t.Identity().RendezvousIP.Zone())
+	return preferResponsive(addrs)
+}
+
+// isHostUnreachable reports whether an error from dialParallel suggests that the peer's host cannot
+// be reached, rather than that its process is slow or gone.
+func isHostUnreachable(err error) bool {
+	if errors.Is(err, errAuthIncomplete) { // the host has answered at one address
+		return false
+	}
+	return errors.Is(err, errNoResponse) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)
 }
 
 const (
@@ -65,13 +81,6 @@ const (
 	authFallbackDelay = 3 * time.Second
 )
 
-// dialResult is the outcome of dialing one address.
-type dialResult struct {
-	addr string
-	nc   net.Conn
-	err  error
-}
-
 var (
 	// errNoResponse means that the connection was neither accepted nor refused.
 	errNoResponse     = errors.New("no response")
@@ -79,123 +88,206 @@ var (
 )
 
 // dialParallel returns the first connection to one of addrs that authenticates with the given
-// socket ID. As in Happy Eyeballs (RFC 8305), addresses are dialed in order, and the next attempt
-// starts when the previous one fails or is slow.
+// socket ID.
 func (t *Transport) dialParallel(ctx context.Context, addrs []string, socketID uint64) (net.Conn, error) {
-	dialCtx, cancel := context.WithCancel(ctx)
+	raceCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	connected, results := make(chan struct{}, len(addrs)), make(chan dialResult, len(addrs))
-	next := time.NewTimer(0)
-	defer next.Stop()
-	var result dialResult
-	var failed dialErrors
-	dialed, running := 0, 0
-	for result.nc == nil && len(failed) < len(addrs) && dialCtx.Err() == nil {
-		select {
-		case <-next.C:
-			if dialed < len(addrs) {
-				addr := addrs[dialed]
-				go func() { results <- t.dialOne(dialCtx, addr, socketID, connected) }()
-				dialed++
-				running++
-				next.Reset(fallbackDelay)
-			}
-		case <-connected:
-			next.Reset(authFallbackDelay)
-		case result = <-results:
-			if running--; result.err != nil {
-				failed = append(failed, result)
-				next.Reset(0)
-			}
-		case <-dialCtx.Done():
-		}
+
+	race := dialRace{
+		t:         t,
+		addrs:     addrs,
+		socketID:  socketID,
+		connected: make(chan struct{}, len(addrs)),
+		results:   make(chan dialResult, len(addrs)),
 	}
+	winner, ok := race.run(raceCtx)
 	cancel()
-	for ; running > 0; running-- {
-		if a := <-results; a.err == nil {
-			a.nc.Close()
-		} else {
-			failed = append(failed, a)
-		}
+	race.awaitLosers()
+	if !ok {
+		return nil, race.failed.classify(ctx)
 	}
-	if result.nc == nil {
-		return nil, failed.classify(ctx)
+
+	if winner.addr != addrs[0] {
+		t.logFallback(winner.addr, race.failed)
 	}
-	if result.addr != addrs[0] && !t.loggedFallback.Swap(true) {
-		t.Identity().Logger.Info("tcp: cannot use a peer's preferred address, falling back to "+result.addr, "cause", failed)
+	recordDialOutcome(winner.addr, race.failed.unresponsive())
+	return winner.nc, nil
+}
+
+// logFallback logs the first time that this transport uses an address other than a peer's best.
+func (t *Transport) logFallback(addr string, cause dialErrors) {
+	if logged := t.loggedFallback.Swap(true); logged {
+		return
 	}
-	recordDialOutcome(result.addr, failed.unresponsive())
-	return result.nc, nil
+	t.Identity().Logger.Info("tcp: cannot use a peer's preferred address, falling back to "+addr, "cause", cause)
 }
 
 // dialOne connects to addr and authenticates. It signals connected between the two steps.
 func (t *Transport) dialOne(ctx context.Context, addr string, socketID uint64, connected chan<- struct{}) dialResult {
-	timeout := t.Identity().PeerTimeout
-	dialCtx, cancel := runclock.WithTimeout(ctx, timeout, errNoResponse)
-	defer cancel()
-	d := net.Dialer{KeepAliveConfig: keepAlive(timeout)} // detects a host that fails during the handshake
-	nc, err := d.DialContext(dialCtx, "tcp", addr)
-	for errors.Is(err, syscall.ETIMEDOUT) { // the kernel gives up after about two minutes
-		nc, err = d.DialContext(dialCtx, "tcp", addr)
-	}
-	var op *net.OpError
+	nc, err := connectSocket(ctx, addr, t.Identity().PeerTimeout)
 	if err != nil {
-		switch {
-		case dialCtx.Err() != nil || errors.As(err, &op) && op.Timeout():
-			err = errNoResponse
-		case op != nil:
-			err = op.Err // dialErrors adds the address
-		}
 		return dialResult{addr: addr, err: err}
 	}
 	connected <- struct{}{}
-	if nc, err = t.Authenticate(ctx, nc, socketID); err != nil {
-		if ctx.Err() != nil {
-			err = errAuthIncomplete
-		}
-		return dialResult{addr: addr, err: err}
+
+	secured, err := t.Authenticate(ctx, nc, socketID)
+	switch {
+	case err == nil:
+		return dialResult{addr: addr, nc: secured}
+	case ctx.Err() != nil:
+		return dialResult{addr: addr, err: errAuthIncomplete}
 	}
-	return dialResult{addr: addr, nc: nc}
+	return dialResult{addr: addr, err: err}
+}
+
+// connectSocket opens a TCP connection. It returns errNoResponse after timeout or when ctx is done.
+func connectSocket(ctx context.Context, addr string, timeout time.Duration) (net.Conn, error) {
+	ctx, cancel := runclock.WithTimeout(ctx, timeout, errNoResponse)
+	defer cancel()
+
+	dialer := net.Dialer{KeepAliveConfig: keepAlive(timeout)} // detects a host that fails during the handshake
+	nc, err := dialer.DialContext(ctx, "tcp", addr)
+	for errors.Is(err, syscall.ETIMEDOUT) { // the kernel gives up after about two minutes
+		nc, err = dialer.DialContext(ctx, "tcp", addr)
+	}
+	if err == nil {
+		return nc, nil
+	}
+
+	op, isOpError := errors.AsType[*net.OpError](err)
+	switch {
+	case ctx.Err() != nil:
+		return nil, errNoResponse
+	case !isOpError:
+		return nil, err
+	case op.Timeout():
+		return nil, errNoResponse
+	}
+	return nil, op.Err // without the address, which dialErrors adds
+}
+
+// dialResult is the outcome of dialing one address.
+type dialResult struct {
+	addr string
+	nc   net.Conn
+	err  error
+}
+
+// A dialRace dials the addresses of one peer as in Happy Eyeballs (RFC 8305). Each attempt has a
+// goroutine, which reports its transitions on the channels:
+//
+//	connecting -- connected --> authenticating -- results --> the winner, if it is the first
+//	    +------------- results -------+---------------------> failed
+//
+// One timer starts the attempts in order. Starting an attempt sets it to fallbackDelay, a connection
+// sets it to authFallbackDelay, and a failure makes it fire at once.
+type dialRace struct {
+	t        *Transport
+	addrs    []string
+	socketID uint64
+
+	// Both channels have room for all attempts, which therefore never block.
+	connected chan struct{}
+	results   chan dialResult
+
+	started int // attempts started
+	running int // attempts whose result has not been received
+	failed  dialErrors
+}
+
+// run starts attempts until one succeeds, all have failed or ctx is done. Afterward, the caller must
+// cancel ctx and call awaitLosers.
+func (r *dialRace) run(ctx context.Context) (winner dialResult, ok bool) {
+	next := time.NewTimer(0)
+	defer next.Stop()
+
+	for len(r.failed) < len(r.addrs) && ctx.Err() == nil {
+		select {
+		case <-next.C:
+			if r.started < len(r.addrs) {
+				r.startNext(ctx)
+				next.Reset(fallbackDelay)
+			}
+		case <-r.connected:
+			next.Reset(authFallbackDelay)
+		case result := <-r.results:
+			r.running--
+			if result.err == nil {
+				return result, true
+			}
+			r.failed = append(r.failed, result)
+			next.Reset(0)
+		case <-ctx.Done():
+		}
+	}
+	return dialResult{}, false
+}
+
+// startNext starts the attempt for the next address.
+func (r *dialRace) startNext(ctx context.Context) {
+	addr := r.addrs[r.started]
+	r.started++
+	r.running++
+	go func() { r.results <- r.t.dialOne(ctx, addr, r.socketID, r.connected) }()
+}
+
+// awaitLosers waits for the attempts that are still running, and closes those that succeed too late.
+func (r *dialRace) awaitLosers() {
+	for range r.running {
+		result := <-r.results
+		if result.err == nil {
+			result.nc.Close()
+		} else {
+			r.failed = append(r.failed, result)
+		}
+	}
 }
 
 // dialErrors is an error that lists failed attempts.
 type dialErrors []dialResult
 
 // unresponsive returns the addresses that did not respond.
-func (fs dialErrors) unresponsive() (addrs []string) {
-	for _, f := range fs {
-		if f.err == errNoResponse {
-			addrs = append(addrs, f.addr)
+func (failed dialErrors) unresponsive() []string {
+	var addrs []string
+	for _, attempt := range failed {
+		if attempt.err == errNoResponse {
+			addrs = append(addrs, attempt.addr)
 		}
 	}
 	return addrs
 }
 
-// classify wraps fs together with the context's cause if ctx is done, or with ErrPeerLost if the peer
-// has exited or is unreachable.
-func (fs dialErrors) classify(ctx context.Context) error {
-	if end, ok := ctx.Deadline(); ok && !time.Now().Before(end) {
+// classify wraps failed together with the context's cause if ctx is done, or with ErrPeerLost if the
+// peer has exited or is unreachable.
+func (failed dialErrors) classify(ctx context.Context) error {
+	deadline, hasDeadline := ctx.Deadline()
+	if hasDeadline && !time.Now().Before(deadline) {
 		<-ctx.Done() // the dialer's own timer can fire just before the context's
 	}
-	if ctx.Err() != nil {
-		return fmt.Errorf("%w: %w", context.Cause(ctx), fs)
+
+	switch {
+	case ctx.Err() != nil:
+		return fmt.Errorf("%w: %w", context.Cause(ctx), failed)
+	case auth.IsRejection(failed): // then it is irrelevant that another address is unreachable
+		return failed
+	case errors.Is(failed, transport.ErrPeerLost):
+		return failed
+	case stream.IsPeerGone(failed) || errors.Is(failed, errNoResponse):
+		return fmt.Errorf("%w: %w", transport.ErrPeerLost, failed)
 	}
-	// An unreachable address is irrelevant if the peer rejected this rank at another one.
-	if !auth.IsRejection(fs) && !errors.Is(fs, transport.ErrPeerLost) && (stream.IsPeerGone(fs) || errors.Is(fs, errNoResponse)) {
-		return fmt.Errorf("%w: %w", transport.ErrPeerLost, fs)
-	}
-	return fs
+	return failed
 }
 
-func (fs dialErrors) Error() string {
+func (failed dialErrors) Error() string {
 	var b strings.Builder
-	for i, f := range fs {
+	for i, attempt := range failed {
 		if i > 0 {
 			b.WriteString("; ")
 		}
-		fmt.Fprintf(&b, "%s: %v", f.addr, f.err)
+		fmt.Fprintf(&b, "%s: %v", attempt.addr, attempt.err)
 	}
-	if len(fs.unresponsive()) > 0 {
+
+	if len(failed.unresponsive()) > 0 {
 		b.WriteString(" (if a firewall blocks this port, set RINGO_PORTS to an open range; " +
 			"if this network does not connect the hosts, set RINGO_NETWORK)")
 	}
@@ -203,60 +295,10 @@ func (fs dialErrors) Error() string {
 }
 
 // Unwrap returns the attempts' errors.
-func (fs dialErrors) Unwrap() (errs []error) {
-	for _, f := range fs {
-		errs = append(errs, f.err)
+func (failed dialErrors) Unwrap() []error {
+	var errs []error
+	for _, attempt := range failed {
+		errs = append(errs, attempt.err)
 	}
 	return errs
-}
-
-// unresponsiveNetworks counts, per network, the dials that got no response although the peer was
-// reachable at another address. A network is demoted only after two failures, since one may be due
-// to packet loss.
-var unresponsiveNetworks = struct {
-	sync.Mutex
-	counts map[netip.Prefix]int
-}{counts: map[netip.Prefix]int{}}
-
-// recordDialOutcome updates unresponsiveNetworks after a successful dial.
-func recordDialOutcome(answered string, unresponsive []string) {
-	unresponsiveNetworks.Lock()
-	defer unresponsiveNetworks.Unlock()
-	for _, addr := range unresponsive {
-		unresponsiveNetworks.counts[networkOf(addr)]++
-	}
-	delete(unresponsiveNetworks.counts, networkOf(answered))
-}
-
-// preferResponsive returns addrs with the addresses on demoted networks moved to the end.
-func preferResponsive(addrs []string) []string {
-	unresponsiveNetworks.Lock()
-	defer unresponsiveNetworks.Unlock()
-	if len(unresponsiveNetworks.counts) == 0 {
-		return addrs
-	}
-	var first, last []string
-	for _, addr := range addrs {
-		if unresponsiveNetworks.counts[networkOf(addr)] > 1 {
-			last = append(last, addr)
-		} else {
-			first = append(first, addr)
-		}
-	}
-	return append(first, last...)
-}
-
-// networkOf guesses the subnet of an address (/24 or /64). It returns the zero Prefix for a host
-// name.
-func networkOf(hostport string) netip.Prefix {
-	a, err := netip.ParseAddrPort(hostport)
-	if err != nil {
-		return netip.Prefix{}
-	}
-	bits := 24
-	if a.Addr().Is6() {
-		bits = 64
-	}
-	p, _ := a.Addr().Prefix(bits) // cannot fail: bits is in range
-	return p
 }

@@ -24,9 +24,13 @@ func blackholeAddr(t *testing.T, ip string) string {
 	t.Cleanup(func() { unix.Close(fd) })
 	require.NoError(t, unix.Bind(fd, &unix.SockaddrInet4{Addr: [4]byte(net.ParseIP(ip).To4())}))
 	require.NoError(t, unix.Listen(fd, 0))
-	at, err := unix.Getsockname(fd)
+
+	bound, err := unix.Getsockname(fd)
 	require.NoError(t, err)
-	addr := net.JoinHostPort(ip, strconv.Itoa(at.(*unix.SockaddrInet4).Port))
+	port := bound.(*unix.SockaddrInet4).Port
+	addr := net.JoinHostPort(ip, strconv.Itoa(port))
+
+	// Nothing accepts these connections. Once the backlog is full, the kernel drops further attempts.
 	for {
 		nc, err := net.DialTimeout("tcp", addr, 200*time.Millisecond)
 		if err != nil {
@@ -43,18 +47,22 @@ func TestUnresponsiveNetworkIsDemoted(t *testing.T) {
 	trs := config(Config{Listen: "127.0.0.1"}).Open(t, 2)
 	defer trs[0].Close()
 	defer trs[1].Close()
+
 	l, err := trs[1].Listen(t.Context())
 	require.NoError(t, err)
 	ep, err := parseEndpoint(l.Addr())
 	require.NoError(t, err)
-	dead, good := blackholeAddr(t, "127.7.7.7"), ep.addrs[0]
+	good := ep.addrs[0]
+	dead := blackholeAddr(t, "127.7.7.7") // in another /24 network
 	ep.addrs = []string{dead, good}
+
 	for lane := range 2 {
-		assert.Equal(t, ep.addrs, preferResponsive(ep.addrs))
+		assert.Equal(t, ep.addrs, preferResponsive(ep.addrs), "after %d failures", lane)
 		go func() { _, _ = l.Accept(t.Context()) }()
 		_, err = trs[0].Dial(t.Context(), ep.String(), transport.Peer{Rank: 1, Lane: lane})
 		require.NoError(t, err)
 	}
+
 	assert.Equal(t, []string{good, dead}, preferResponsive(ep.addrs))
 	assert.Contains(t, trs[0].(*Transport).Network(), "127.0.0.1")
 }
@@ -64,18 +72,20 @@ func TestUnresponsiveNetworkIsDemoted(t *testing.T) {
 func TestDialNoResponse(t *testing.T) {
 	leak.Check(t)
 	dead := blackholeAddr(t, "127.7.7.8")
-	for _, c := range []struct{ peer, caller time.Duration }{
-		{100 * time.Millisecond, time.Hour},
-		{time.Hour, 100 * time.Millisecond},
+	for _, c := range []struct{ peerTimeout, callerTimeout time.Duration }{
+		{peerTimeout: 100 * time.Millisecond, callerTimeout: time.Hour},
+		{peerTimeout: time.Hour, callerTimeout: 100 * time.Millisecond},
 	} {
-		tr, err := New(Config{}).Open(t.Context(), transport.Identity{WorldSize: 2, PeerTimeout: c.peer})
+		tr, err := New(Config{}).Open(t.Context(), transport.Identity{WorldSize: 2, PeerTimeout: c.peerTimeout})
 		require.NoError(t, err)
-		ctx, cancel := context.WithTimeout(t.Context(), c.caller)
+		ctx, cancel := context.WithTimeout(t.Context(), c.callerTimeout)
 		_, err = tr.(*Transport).dialParallel(ctx, []string{dead}, 0)
 		cancel()
+
 		assert.ErrorContains(t, err, dead+": no response")
 		assert.ErrorContains(t, err, "firewall")
-		assert.Equal(t, c.caller < c.peer, errors.Is(err, context.DeadlineExceeded), err)
+		callerExpired := c.callerTimeout < c.peerTimeout
+		assert.Equal(t, callerExpired, errors.Is(err, context.DeadlineExceeded), err)
 		tr.Close()
 	}
 }

@@ -22,27 +22,33 @@ func TestDialDeadline(t *testing.T) {
 	trs := config(Config{Listen: "127.0.0.1"}).Open(t, 2)
 	l, err := trs[0].Listen(t.Context())
 	require.NoError(t, err)
-	late := 0
+
+	// The timeouts are short enough to expire at different points of the dial and the handshake.
+	timeouts := 0
 	for range 500 {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Duration(rand.IntN(200))*time.Microsecond)
+		timeout := time.Duration(rand.IntN(200)) * time.Microsecond
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		_, err := trs[1].Dial(ctx, l.Addr(), transport.Peer{Rank: 0}) // never accepted
 		if errors.Is(err, context.DeadlineExceeded) {
 			require.Error(t, ctx.Err(), err)
-			late++
+			timeouts++
 		}
 		cancel()
 	}
-	require.NotZero(t, late)
+	require.NotZero(t, timeouts)
+
 	l.Close()
 	trs[0].Close()
 	trs[1].Close()
 }
 
+// TestKeepAlive checks that the kernel gives up on a silent host in the last quarter of the timeout.
 func TestKeepAlive(t *testing.T) {
 	for _, timeout := range []time.Duration{4 * time.Second, 10 * time.Second, 5 * time.Minute, time.Hour, 1000 * time.Hour} {
 		k := keepAlive(timeout)
 		total := k.Idle + time.Duration(k.Count)*k.Interval
-		require.True(t, timeout*3/4 <= total && total <= timeout, "%v: %+v", timeout, k)
+		require.GreaterOrEqual(t, total, timeout*3/4, "%v: %+v", timeout, k)
+		require.LessOrEqual(t, total, timeout, "%v: %+v", timeout, k)
 		require.LessOrEqual(t, k.Idle, 5*time.Second)
 	}
 }

@@ -39,22 +39,32 @@ func (c Config) withEnvDefaults() (Config, error) {
 	if c.Advertise == "" {
 		c.Advertise = os.Getenv("RINGO_ADVERTISE")
 	}
-	var err error
 	if c.Ports == (PortRange{}) {
-		if c.Ports.Min, c.Ports.Max, err = env.Ports(); err != nil {
+		first, last, err := env.Ports()
+		if err != nil {
 			return c, fmt.Errorf("%w: %w", transport.ErrInvalid, err)
 		}
+		c.Ports = PortRange{Min: first, Max: last}
 	}
+	return c, c.validate()
+}
+
+// validate returns an error if c is malformed or names a network that this host is not on.
+func (c Config) validate() error {
 	if c.Ports.Max < c.Ports.Min {
-		return c, fmt.Errorf("%w: port range %d-%d: Max is less than Min", transport.ErrInvalid, c.Ports.Min, c.Ports.Max)
+		return fmt.Errorf("%w: port range %d-%d: Max is less than Min", transport.ErrInvalid, c.Ports.Min, c.Ports.Max)
 	}
-	if _, err := netip.ParseAddr(c.Listen); c.Listen != "" && err != nil {
-		return c, fmt.Errorf("%w: Listen is %q, want a local IP address without a port", transport.ErrInvalid, c.Listen)
+	if c.Listen != "" {
+		if _, err := netip.ParseAddr(c.Listen); err != nil {
+			return fmt.Errorf("%w: Listen is %q, want a local IP address without a port", transport.ErrInvalid, c.Listen)
+		}
 	}
 	if c.Network != "" {
-		_, err = localAddrsOn(c.Network)
+		if _, err := localAddrsOn(c.Network); err != nil {
+			return err
+		}
 	}
-	return c, err
+	return nil
 }
 
 // PortRange is an inclusive range of ports. The zero value allows any port.
@@ -63,7 +73,7 @@ type PortRange struct{ Min, Max int }
 // ParsePortRange parses a range such as "5000-5010" or a single port such as "5000".
 func ParsePortRange(s string) (PortRange, error) {
 	first, last, err := env.ParsePorts(s)
-	return PortRange{first, last}, err
+	return PortRange{Min: first, Max: last}, err
 }
 
 // String returns "min-max", or "any" for the zero value.

@@ -16,14 +16,18 @@ func TestEnvDefaults(t *testing.T) {
 	t.Setenv("RINGO_NETWORK", "127.0.0.0/8")
 	t.Setenv("RINGO_PORTS", "7-9")
 	t.Setenv("RINGO_ADVERTISE", "gate.example")
+
 	c, err := Config{}.withEnvDefaults()
 	require.NoError(t, err)
 	assert.Equal(t, Config{Network: "127.0.0.0/8", Ports: PortRange{7, 9}, Advertise: "gate.example"}, c)
+
 	own := Config{Listen: "127.0.0.1", Ports: PortRange{1, 1}, Advertise: "x"}
 	c, err = own.withEnvDefaults()
 	require.NoError(t, err)
 	assert.Equal(t, own, c)
-	for name, value := range map[string]string{"RINGO_NETWORK": "nonesuch0", "RINGO_PORTS": "9-7"} {
+
+	invalid := map[string]string{"RINGO_NETWORK": "nonesuch0", "RINGO_PORTS": "9-7"}
+	for name, value := range invalid {
 		t.Run(name, func(t *testing.T) {
 			t.Setenv(name, value)
 			_, err := New(Config{}).Open(t.Context(), transport.Identity{WorldSize: 1})
@@ -39,7 +43,8 @@ func TestNetworkByName(t *testing.T) {
 	all, err := interfaceAddrs()
 	require.NoError(t, err)
 	for _, a := range all {
-		for _, name := range []string{a.device, a.Masked().String(), a.Masked().Addr().String()} {
+		subnet := a.Masked()
+		for _, name := range []string{a.device, subnet.String(), subnet.Addr().String()} {
 			addrs, err := localAddrsOn(name)
 			require.NoError(t, err, name)
 			assert.Contains(t, addrs, a.Addr(), name)

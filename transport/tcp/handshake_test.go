@@ -4,7 +4,6 @@ package tcp
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"io"
 	"log/slog"
@@ -27,12 +26,13 @@ import (
 type logBuffer struct {
 	mu      sync.Mutex
 	text    bytes.Buffer
-	written chan struct{}
+	written chan struct{} // capacity 1; signals that text has grown
 }
 
 func (l *logBuffer) Write(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.text.Write(b)
 	select {
 	case l.written <- struct{}{}:
@@ -41,12 +41,17 @@ func (l *logBuffer) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
+func (l *logBuffer) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.String()
+}
+
+// waitFor returns once the log contains word.
 func (l *logBuffer) waitFor(t *testing.T, word string) {
 	t.Helper()
 	for {
-		l.mu.Lock()
-		have := l.text.String()
-		l.mu.Unlock()
+		have := l.String()
 		if strings.Contains(have, word) {
 			return
 		}
@@ -71,33 +76,40 @@ func startListener(t *testing.T) (transport.Listener, string, *logBuffer) {
 		Logger:    slog.New(slog.NewTextHandler(log, nil)),
 	})
 	require.NoError(t, err)
+
 	l, err := tr.Listen(t.Context())
 	require.NoError(t, err)
 	t.Cleanup(func() { tr.Close() })
+
 	e, err := parseEndpoint(l.Addr())
 	require.NoError(t, err)
 	return l, e.addrs[0], log
 }
 
+// encodeHello returns the hello of rank 0 to the listener of startListener.
+func encodeHello(worldSize uint32) []byte {
+	b := make([]byte, wire.HelloSize)
+	wire.Hello{Job: 7, WorldSize: worldSize, From: 0, To: 1}.Put(b)
+	return b
+}
+
 // TestBadHandshakesAreRejected checks that each rejection is logged with its reason and that a
 // legitimate rank can still connect afterward.
 func TestBadHandshakesAreRejected(t *testing.T) {
-	hello := func(h wire.Hello) []byte {
-		var b [wire.HelloSize]byte
-		h.Put(b[:])
-		return b[:]
-	}
-	valid := wire.Hello{Job: 7, WorldSize: 2, From: 0, To: 1}
+	olderVersion := encodeHello(2)
+	clear(olderVersion[4:8]) // the version field
+
 	for _, c := range []struct {
-		name, token, log string
-		input            []byte
+		name    string
+		token   string // "" skips authentication
+		input   []byte // sent after authentication
+		wantLog string
 	}{
-		{"wrong world size", "token", "world size mismatch", hello(wire.Hello{Job: 7, WorldSize: 3, From: 0, To: 1})},
-		{"older version", "token", "protocol version",
-			append(hello(valid)[:4:4], append([]byte{0, 0, 0, 0}, hello(valid)[8:]...)...)},
-		{"junk after the token", "token", "magic", bytes.Repeat([]byte("x"), wire.HelloSize)},
-		{"wrong token", "other", "token", nil},
-		{"port scanner", "", "reason", []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n")},
+		{name: "wrong world size", token: "token", input: encodeHello(3), wantLog: "world size mismatch"},
+		{name: "older version", token: "token", input: olderVersion, wantLog: "protocol version"},
+		{name: "junk after the token", token: "token", input: bytes.Repeat([]byte("x"), wire.HelloSize), wantLog: "magic"},
+		{name: "wrong token", token: "other", wantLog: "token"},
+		{name: "port scanner", input: []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n"), wantLog: "reason"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			leak.Check(t)
@@ -105,15 +117,20 @@ func TestBadHandshakesAreRejected(t *testing.T) {
 			nc, err := net.Dial("tcp", addr)
 			require.NoError(t, err)
 			defer nc.Close()
+
 			if c.token != "" {
 				secured, err := auth.Client(nc, auth.Config{Protocol: authPurpose, Token: []byte(c.token)})
-				require.Equal(t, c.token == "token", err == nil, "authenticate: %v", err)
-				nc = cmp.Or(secured, nc)
+				rightToken := c.token == "token"
+				require.Equal(t, rightToken, err == nil, "authenticate: %v", err)
+				if secured != nil {
+					nc = secured
+				}
 			}
 			nc.Write(c.input)
 			io.Copy(io.Discard, nc) // until the listener closes the connection
+
 			log.waitFor(t, "connection refused")
-			log.waitFor(t, c.log)
+			log.waitFor(t, c.wantLog)
 			requireRankConnects(t, l)
 		})
 	}
@@ -125,6 +142,7 @@ func requireRankConnects(t *testing.T, l transport.Listener) {
 	tr, err := New(Config{}).Open(t.Context(), transport.Identity{Job: 7, Token: []byte("token"), Rank: 0, WorldSize: 2})
 	require.NoError(t, err)
 	defer tr.Close()
+
 	dialed := make(chan error, 1)
 	go func() {
 		_, err := tr.Dial(t.Context(), l.Addr(), transport.Peer{Rank: 1})
@@ -141,6 +159,7 @@ func TestDialWithWrongToken(t *testing.T) {
 	tr, err := New(Config{}).Open(t.Context(), transport.Identity{Job: 7, Token: []byte("other"), Rank: 0, WorldSize: 2})
 	require.NoError(t, err)
 	defer tr.Close()
+
 	_, err = tr.Dial(t.Context(), l.Addr(), transport.Peer{Rank: 1})
 	require.ErrorIs(t, err, auth.ErrToken)
 }
@@ -151,13 +170,15 @@ func TestPortRangeExhausted(t *testing.T) {
 	require.NoError(t, err)
 	defer taken.Close()
 	port := taken.Addr().(*net.TCPAddr).Port
-	tr, err := New(Config{Listen: "127.0.0.1", Ports: PortRange{port, port}}).Open(t.Context(), transport.Identity{WorldSize: 1})
+
+	cfg := Config{Listen: "127.0.0.1", Ports: PortRange{Min: port, Max: port}}
+	tr, err := New(cfg).Open(t.Context(), transport.Identity{WorldSize: 1})
 	require.NoError(t, err)
 	defer tr.Close()
+
 	_, err = tr.Listen(t.Context())
-	if err == nil || !strings.Contains(err.Error(), strconv.Itoa(port)) || !strings.Contains(err.Error(), "widen the port range") {
-		t.Fatalf("got %v, want an error with the port and the fix", err)
-	}
+	require.ErrorContains(t, err, strconv.Itoa(port))
+	require.ErrorContains(t, err, "widen the port range")
 }
 
 func TestOtherHostsLoopbackIsNotDialed(t *testing.T) {
@@ -165,19 +186,25 @@ func TestOtherHostsLoopbackIsNotDialed(t *testing.T) {
 	tr, err := New(Config{}).Open(t.Context(), transport.Identity{WorldSize: 2})
 	require.NoError(t, err)
 	defer tr.Close()
+
 	remote := endpoint{host: "elsewhere", addrs: []string{"127.0.0.1:1"}}
 	_, err = tr.Dial(context.Background(), remote.String(), transport.Peer{Rank: 1})
 	require.ErrorContains(t, err, "loopback only")
 }
 
+// TestPeerDiesDuringHandshake checks that Dial returns ErrPeerLost wherever the other side stops.
 func TestPeerDiesDuringHandshake(t *testing.T) {
+	authenticate := func(nc net.Conn) {
+		_, _ = auth.Server(nc, nc, auth.Config{Protocol: authPurpose})
+	}
+	// Each function is the part of the handshake that the peer performs before it disconnects.
 	for name, serve := range map[string]func(net.Conn){
 		"before accepting":      nil,
 		"before authenticating": func(net.Conn) {},
-		"after authenticating":  func(nc net.Conn) { _, _ = auth.Server(nc, nc, auth.Config{Protocol: authPurpose}) },
+		"after authenticating":  authenticate,
 		"before the status": func(nc net.Conn) {
-			_, _ = auth.Server(nc, nc, auth.Config{Protocol: authPurpose})
-			nc.Write(make([]byte, 8))
+			authenticate(nc)
+			nc.Write(make([]byte, 8)) // the socket ID
 			nc.Read(make([]byte, wire.HelloSize))
 		},
 	} {
@@ -195,6 +222,7 @@ func TestPeerDiesDuringHandshake(t *testing.T) {
 					nc.Close()
 				}
 			}()
+
 			tr := newTransport(Config{}, transport.Identity{WorldSize: 2})
 			defer tr.Close()
 			peer := endpoint{host: stream.HostID(), addrs: []string{l.Addr().String()}}
@@ -208,9 +236,12 @@ func TestAddressFallbackIsLogged(t *testing.T) {
 	leak.Check(t)
 	_, addr, _ := startListener(t)
 	var log bytes.Buffer
-	tr := newTransport(Config{}, transport.Identity{Token: []byte("token"), Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	logger := slog.New(slog.NewTextHandler(&log, nil))
+	tr := newTransport(Config{}, transport.Identity{Token: []byte("token"), Logger: logger})
 	defer tr.Close()
-	nc, err := tr.dialParallel(t.Context(), []string{"127.0.0.1:1", addr}, 0)
+
+	const refusing = "127.0.0.1:1"
+	nc, err := tr.dialParallel(t.Context(), []string{refusing, addr}, 0)
 	require.NoError(t, err)
 	nc.Close()
 	require.Regexp(t, `INFO.*falling back.*cause="127.0.0.1:1: `, log.String())

@@ -18,7 +18,8 @@ import (
 
 // shell runs a shell script and includes its output in any error.
 func shell(script string) error {
-	if out, err := exec.Command("sh", "-ec", script).CombinedOutput(); err != nil {
+	out, err := exec.Command("sh", "-ec", script).CombinedOutput()
+	if err != nil {
 		return fmt.Errorf("%w: %s", err, out)
 	}
 	return nil
@@ -27,16 +28,18 @@ func shell(script string) error {
 // Addresses of the veth pair created by newNetns. They depend on the PID so that several test
 // processes can run at once.
 var (
-	subnet   = fmt.Sprintf("10.%d.%d", 128+unix.Getpid()>>8%127, unix.Getpid()%256)
+	subnet   = fmt.Sprintf("10.%d.%d", 128+(unix.Getpid()/256)%127, unix.Getpid()%256)
 	localIP  = subnet + ".1"
 	remoteIP = subnet + ".2"
 )
 
-// newNetns creates a network namespace and connects it to the current one with a veth pair.
+// newNetns creates a network namespace and connects it to the current one with a veth pair. The
+// local end is called name+"a", and the remote end name+"b".
 func newNetns(t *testing.T) (name string) {
 	name = fmt.Sprintf("ringo%d", unix.Getpid())
 	// The commands fail harmlessly if the setup did not run.
 	t.Cleanup(func() { _ = shell("ip link del " + name + "a; ip netns del " + name) })
+
 	testenv.Need(t, "netns", func() error {
 		return shell(fmt.Sprintf(`ip netns add %[1]s; ip link add %[1]sa type veth peer name %[1]sb netns %[1]s
 			ip addr add %[2]s/24 dev %[1]sa; ip link set %[1]sa up
@@ -49,60 +52,75 @@ func newNetns(t *testing.T) (name string) {
 	return name
 }
 
+// enterNetns moves the calling goroutine to the named network namespace for the rest of its life.
+func enterNetns(name string) error {
+	runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
+	fd, err := unix.Open("/run/netns/"+name, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	return unix.Setns(fd, unix.CLONE_NEWNET)
+}
+
 // listenIn calls tr.Listen in the named network namespace.
 func listenIn(t *testing.T, name string, tr transport.Transport) transport.Listener {
-	type result struct {
-		l   transport.Listener
-		err error
-	}
-	done := make(chan result)
+	var l transport.Listener
+	var err error
+	done := make(chan struct{})
 	go func() {
-		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
-		fd, err := unix.Open("/run/netns/"+name, unix.O_RDONLY|unix.O_CLOEXEC, 0)
-		if err == nil {
-			err = unix.Setns(fd, unix.CLONE_NEWNET)
-			unix.Close(fd)
-		}
-		var l transport.Listener
+		defer close(done)
+		err = enterNetns(name)
 		if err == nil {
 			l, err = tr.Listen(t.Context())
 		}
-		done <- result{l, err}
 	}()
-	r := <-done
-	require.NoError(t, r.err)
-	return r.l
+
+	<-done
+	require.NoError(t, err)
+	return l
 }
 
-// connectAcrossNetns opens two connections to a rank in a new network namespace. Calling partition
-// drops all packets from that rank.
-func connectAcrossNetns(t *testing.T) (tr transport.Transport, conns [2]transport.Conn, partition func()) {
-	name := newNetns(t)
-	var trs [2]transport.Transport
-	for rank := range trs {
-		tr, err := New(Config{Listen: []string{"", remoteIP}[rank]}).Open(t.Context(),
-			transport.Identity{Rank: rank, WorldSize: 2, PeerTimeout: time.Second})
+// A remotePeer is rank 0's view of a rank in another network namespace. That rank never polls.
+type remotePeer struct {
+	netns string
+	tr    transport.Transport // rank 0's
+	conns [2]transport.Conn
+}
+
+// connectAcrossNetns opens two connections to a rank in a new network namespace.
+func connectAcrossNetns(t *testing.T) *remotePeer {
+	openRank := func(rank int, cfg Config) transport.Transport {
+		tr, err := New(cfg).Open(t.Context(), transport.Identity{Rank: rank, WorldSize: 2, PeerTimeout: time.Second})
 		require.NoError(t, err)
 		t.Cleanup(func() { tr.Close() })
-		trs[rank] = tr
+		return tr
 	}
-	l, accepted := listenIn(t, name, trs[1]), make(chan struct{})
+	p := &remotePeer{netns: newNetns(t)}
+	p.tr = openRank(0, Config{})
+	remote := openRank(1, Config{Listen: remoteIP})
+	l := listenIn(t, p.netns, remote)
+
+	accepted := make(chan struct{})
 	go func() {
 		defer close(accepted)
-		for range conns {
+		for range len(p.conns) {
 			_, err := l.Accept(t.Context())
 			assert.NoError(t, err)
 		}
 	}()
-	for lane := range conns {
-		var err error
-		conns[lane], err = trs[0].Dial(t.Context(), l.Addr(), transport.Peer{Rank: 1, Lane: lane})
+	for lane := range p.conns {
+		c, err := p.tr.Dial(t.Context(), l.Addr(), transport.Peer{Rank: 1, Lane: lane})
 		require.NoError(t, err)
+		p.conns[lane] = c
 	}
 	<-accepted
-	return trs[0], conns, func() {
-		require.NoError(t, shell("ip -n "+name+" route add blackhole "+localIP+"/32"))
-	}
+	return p
+}
+
+// partition drops all packets from the peer.
+func (p *remotePeer) partition(t *testing.T) {
+	require.NoError(t, shell("ip -n "+p.netns+" route add blackhole "+localIP+"/32"))
 }
 
 // TestManyAddresses checks that a host with hundreds of addresses, such as a Kubernetes node,
@@ -111,29 +129,38 @@ func TestManyAddresses(t *testing.T) {
 	leak.Check(t)
 	name := newNetns(t)
 	require.NoError(t, shell(`for i in $(seq 250); do ip -n `+name+` addr add 10.96.77.$i/32 dev lo; done`))
+
 	tr, err := New(Config{}).Open(t.Context(), transport.Identity{WorldSize: 1})
 	require.NoError(t, err)
 	defer tr.Close()
-	_, err = parseEndpoint(listenIn(t, name, tr).Addr())
+
+	l := listenIn(t, name, tr)
+	_, err = parseEndpoint(l.Addr())
 	assert.NoError(t, err)
 }
 
 // TestLinkLocal connects to a host that has only a link-local address.
 func TestLinkLocal(t *testing.T) {
-	for family, addr := range map[string]string{
-		"IPv4": fmt.Sprintf("169.254.%d.%%d/24", unix.Getpid()%160),
+	// In each format, %d is 1 for the local end and 2 for the remote end.
+	for family, format := range map[string]string{
+		"IPv4": fmt.Sprintf("169.254.%d.", unix.Getpid()%160) + "%d/24",
 		"IPv6": "fe80::7:%d/64 nodad",
 	} {
 		t.Run(family, func(t *testing.T) {
 			leak.Check(t)
 			name := newNetns(t)
-			require.NoError(t, shell(fmt.Sprintf(
-				`ip -n %[1]s addr flush dev %[1]sb; ip addr add %[2]s dev %[1]sa; ip -n %[1]s addr add %[3]s dev %[1]sb`,
-				name, fmt.Sprintf(addr, 1), fmt.Sprintf(addr, 2))))
+			local, remote := fmt.Sprintf(format, 1), fmt.Sprintf(format, 2)
+			require.NoError(t, shell(fmt.Sprintf(`
+				ip -n %[1]s addr flush dev %[1]sb
+				ip addr add %[2]s dev %[1]sa
+				ip -n %[1]s addr add %[3]s dev %[1]sb`,
+				name, local, remote)))
+
 			trs := config(Config{}).Open(t, 2)
 			defer trs[0].Close()
 			defer trs[1].Close()
 			l := listenIn(t, name, trs[1])
+
 			go func() { _, _ = l.Accept(t.Context()) }() // Dial fails if this does
 			_, err := trs[0].Dial(t.Context(), l.Addr(), transport.Peer{Rank: 1})
 			require.NoError(t, err)

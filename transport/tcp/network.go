@@ -21,69 +21,75 @@ type interfaceAddr struct {
 
 func (a interfaceAddr) String() string { return a.device + " " + a.Prefix.String() }
 
+// isOn reports whether a is on network, which is an interface name, a subnet or an address in a subnet.
+func (a interfaceAddr) isOn(network string) bool {
+	if a.device == network {
+		return true
+	}
+	if subnet, err := netip.ParsePrefix(network); err == nil {
+		return subnet.Contains(a.Addr())
+	}
+	member, err := netip.ParseAddr(network)
+	return err == nil && a.Contains(member)
+}
+
 // interfaceAddrs returns the usable local addresses in interface order.
-func interfaceAddrs() (all []interfaceAddr, err error) {
+func interfaceAddrs() ([]interfaceAddr, error) {
 	devices, err := net.Interfaces()
-	for _, d := range devices {
-		addrs, _ := d.Addrs()
-		for _, p := range usablePrefixes(addrs) {
-			all = append(all, interfaceAddr{p, d.Name})
+	if err != nil {
+		return nil, err
+	}
+
+	var all []interfaceAddr
+	for _, device := range devices {
+		addrs, _ := device.Addrs() // skip an interface that cannot be queried
+		for _, prefix := range usablePrefixes(addrs) {
+			all = append(all, interfaceAddr{Prefix: prefix, device: device.Name})
 		}
 	}
-	return all, err
+	return all, nil
 }
 
 // usablePrefixes returns the unicast addresses in addrs.
-func usablePrefixes(addrs []net.Addr) (all []netip.Prefix) {
+func usablePrefixes(addrs []net.Addr) []netip.Prefix {
+	var usable []netip.Prefix
 	for _, a := range addrs {
-		p, err := netip.ParsePrefix(a.String())
-		if err == nil && (p.Addr().IsGlobalUnicast() || p.Addr().IsLinkLocalUnicast() || p.Addr().IsLoopback()) {
-			all = append(all, p)
-		}
-	}
-	return all
-}
-
-// withZones replaces each IPv6 link-local address in addrs with one copy per local interface that
-// could reach it, starting with the preferred one. The peer cannot supply the zone, which names an
-// interface of the dialing host.
-func withZones(addrs []string, preferred string) (all []string) {
-	needsZone := func(a netip.Addr) bool { return a.Is6() && a.IsLinkLocalUnicast() }
-	for _, addr := range addrs {
-		ap, err := netip.ParseAddrPort(addr)
-		if err != nil || !needsZone(ap.Addr()) {
-			all = append(all, addr)
+		prefix, err := netip.ParsePrefix(a.String())
+		if err != nil {
 			continue
 		}
-		first := len(all)
-		own, _ := interfaceAddrs() // without any, the dial reports the error
-		for _, a := range own {
-			zoned := netip.AddrPortFrom(ap.Addr().WithZone(a.device), ap.Port()).String()
-			switch {
-			case !needsZone(a.Addr()) || slices.Contains(all, zoned):
-			case a.device == preferred:
-				all = slices.Insert(all, first, zoned)
-			default:
-				all = append(all, zoned)
-			}
-		}
-		if len(all) == first {
-			all = append(all, addr)
+		ip := prefix.Addr()
+		if ip.IsGlobalUnicast() || ip.IsLinkLocalUnicast() || ip.IsLoopback() {
+			usable = append(usable, prefix)
 		}
 	}
-	return all
+	return usable
+}
+
+// allLocalAddrs returns the usable local addresses on all networks.
+func allLocalAddrs() ([]netip.Addr, error) {
+	own, err := net.InterfaceAddrs()
+	if err != nil {
+		return nil, fmt.Errorf("list local addresses: %w", err)
+	}
+
+	var addrs []netip.Addr
+	for _, prefix := range usablePrefixes(own) {
+		addrs = append(addrs, prefix.Addr())
+	}
+	return addrs, nil
 }
 
 // localAddrsOn returns the local addresses on network, which has the syntax of Config.Network.
-func localAddrsOn(network string) (addrs []netip.Addr, err error) {
-	subnet, subnetErr := netip.ParsePrefix(network)
-	member, addrErr := netip.ParseAddr(network)
+func localAddrsOn(network string) ([]netip.Addr, error) {
 	all, err := interfaceAddrs()
 	if err != nil {
 		return nil, fmt.Errorf("list network interfaces: %w", err)
 	}
+
+	var addrs []netip.Addr
 	for _, a := range all {
-		if a.device == network || subnetErr == nil && subnet.Contains(a.Addr()) || addrErr == nil && a.Contains(member) {
+		if a.isOn(network) {
 			addrs = append(addrs, a.Addr())
 		}
 	}
@@ -94,10 +100,55 @@ func localAddrsOn(network string) (addrs []netip.Addr, err error) {
 	return addrs, nil
 }
 
+// withZones replaces each IPv6 link-local address in addrs with one copy per local interface that
+// could reach it, starting with the preferred one. The peer cannot supply the zone, which names an
+// interface of the dialing host.
+func withZones(addrs []string, preferred string) []string {
+	var all []string
+	for _, addr := range addrs {
+		parsed, err := netip.ParseAddrPort(addr)
+		if err != nil || !needsZone(parsed.Addr()) {
+			all = append(all, addr)
+			continue
+		}
+
+		before := len(all)
+		for _, device := range linkLocalDevices(preferred) {
+			zoned := netip.AddrPortFrom(parsed.Addr().WithZone(device), parsed.Port()).String()
+			if !slices.Contains(all, zoned) {
+				all = append(all, zoned)
+			}
+		}
+		if len(all) == before { // keep the address, so that the dial reports the error
+			all = append(all, addr)
+		}
+	}
+	return all
+}
+
+// linkLocalDevices returns the interface of each local IPv6 link-local address, with preferred first.
+func linkLocalDevices(preferred string) []string {
+	own, _ := interfaceAddrs() // an error is like having none
+	var first, rest []string
+	for _, a := range own {
+		switch {
+		case !needsZone(a.Addr()):
+		case a.device == preferred:
+			first = append(first, a.device)
+		default:
+			rest = append(rest, a.device)
+		}
+	}
+	return append(first, rest...)
+}
+
+// needsZone reports whether a can be dialed only together with the name of an interface.
+func needsZone(a netip.Addr) bool { return a.Is6() && a.IsLinkLocalUnicast() }
+
 // linkSpeed returns a suffix such as ", 10 Gbit/s" for an interface, or "" if its speed is unknown.
 func linkSpeed(device string) string {
-	b, _ := os.ReadFile(filepath.Join("/sys/class/net", device, "speed"))
-	mbits, err := strconv.Atoi(strings.TrimSpace(string(b)))
+	text, _ := os.ReadFile(filepath.Join("/sys/class/net", device, "speed"))
+	mbits, err := strconv.Atoi(strings.TrimSpace(string(text)))
 	switch {
 	case err != nil || mbits <= 0:
 		return ""

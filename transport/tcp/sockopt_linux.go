@@ -17,22 +17,30 @@ const probeGracePeriod = 2 * time.Second
 // still send. TCP_USER_TIMEOUT is unsuitable because it also drops healthy peers that are not
 // reading yet.
 func ackState(fd int) (acknowledged uint64, unacked bool) {
-	i, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
 	if err != nil {
 		return 0, false
 	}
-	last := time.Duration(i.Last_ack_recv) * time.Millisecond
+
 	// A receiver whose buffer is full may drop data that it had room for earlier. It then answers each
-	// retransmission with a zero window.
-	refused := i.Snd_wnd == 0 && i.Last_ack_recv <= i.Last_data_sent
-	return i.Bytes_acked, i.Unacked > 0 && !refused || i.Probes > 0 && last >= probeGracePeriod
+	// retransmission with a zero window. The Last fields are ages in milliseconds, so smaller is later.
+	answered := info.Last_ack_recv <= info.Last_data_sent
+	refused := info.Snd_wnd == 0 && answered
+	dataUnacked := info.Unacked > 0 && !refused
+
+	sinceLastAck := time.Duration(info.Last_ack_recv) * time.Millisecond
+	probeUnacked := info.Probes > 0 && sinceLastAck >= probeGracePeriod
+
+	return info.Bytes_acked, dataUnacked || probeUnacked
 }
 
 // limitBackoff caps the interval between retransmissions and between zero-window probes at about d.
 // Before Linux 6.15 it has no effect, and the interval grows to two minutes.
 func limitBackoff(fd int, d time.Duration) {
 	const tcpRTOMaxMS = 44 // TCP_RTO_MAX_MS
-	unix.SetsockoptInt(fd, unix.IPPROTO_TCP, tcpRTOMaxMS, int(min(max(d, time.Second), 2*time.Minute).Milliseconds()))
+
+	limit := clamp(d, time.Second, 2*time.Minute) // the range that the kernel accepts
+	unix.SetsockoptInt(fd, unix.IPPROTO_TCP, tcpRTOMaxMS, int(limit.Milliseconds()))
 }
 
 // useReno selects Reno congestion control, which every kernel has, for a same-host connection.

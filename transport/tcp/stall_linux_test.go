@@ -2,67 +2,64 @@ package tcp
 
 import (
 	"context"
-	"errors"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/test/leak"
-	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
+
+// exceedsSocketBuffers is the size of a message that cannot be sent unless the peer reads it.
+const exceedsSocketBuffers = 64 << 20
 
 // TestUnreachableHost checks that a partition causes ErrPeerLost while sending, while waiting for a
 // reply, and while blocked on the peer's receive window.
 func TestUnreachableHost(t *testing.T) {
-	const long = 64 << 20
-	awaiting := func(on int) func(t *testing.T, tr transport.Transport, c [2]transport.Conn, partition func()) {
-		return func(t *testing.T, tr transport.Transport, c [2]transport.Conn, partition func()) {
-			partition()
-			send(t, tr, c[0], 0)
-			if done := nextCompletion(t, tr); done.Err != nil {
-				t.Fatal(done.Err)
-			}
-			require.NoError(t, c[on].PostRecv(transport.Request{}))
-		}
-	}
-	for name, setup := range map[string]func(t *testing.T, tr transport.Transport, c [2]transport.Conn, partition func()){
-		"sending": func(t *testing.T, tr transport.Transport, c [2]transport.Conn, partition func()) {
-			partition()
-			send(t, tr, c[0], long)
+	// Each function partitions the peer and leaves one request outstanding.
+	for name, setup := range map[string]func(*testing.T, *remotePeer){
+		"sending": func(t *testing.T, p *remotePeer) {
+			p.partition(t)
+			send(t, p.tr, p.conns[0], exceedsSocketBuffers)
 		},
-		"awaiting a reply":                       awaiting(0),
-		"awaiting a reply on another connection": awaiting(1),
-		"zero window": func(t *testing.T, tr transport.Transport, c [2]transport.Conn, partition func()) {
-			send(t, tr, c[0], long)
-			full, cancel := context.WithTimeout(t.Context(), time.Second)
+		"awaiting a reply": func(t *testing.T, p *remotePeer) {
+			sendIntoPartition(t, p)
+			require.NoError(t, p.conns[0].PostRecv(transport.Request{}))
+		},
+		"awaiting a reply on another connection": func(t *testing.T, p *remotePeer) {
+			sendIntoPartition(t, p)
+			require.NoError(t, p.conns[1].PostRecv(transport.Request{}))
+		},
+		"zero window": func(t *testing.T, p *remotePeer) {
+			// Send for a second first, which fills the peer's receive buffer.
+			send(t, p.tr, p.conns[0], exceedsSocketBuffers)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			for full.Err() == nil {
-				tr.Wait(full)
+			for ctx.Err() == nil {
+				p.tr.Wait(ctx)
 			}
-			partition()
+			p.partition(t)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			tr, c, partition := connectAcrossNetns(t)
-			setup(t, tr, c, partition)
-			watchdog := time.AfterFunc(30*time.Second, func() { tr.Close() })
+			p := connectAcrossNetns(t)
+			setup(t, p)
+
+			watchdog := time.AfterFunc(30*time.Second, func() { p.tr.Close() })
 			defer watchdog.Stop()
-			if done := nextCompletion(t, tr); !errors.Is(done.Err, transport.ErrPeerLost) {
-				t.Errorf("got %+v, want ErrPeerLost", done)
-			}
+			require.ErrorIs(t, nextCompletion(t, p.tr).Err, transport.ErrPeerLost)
 		})
 	}
 }
 
-// send posts a send of n bytes.
-func send(t *testing.T, tr transport.Transport, c transport.Conn, n int) {
-	t.Helper()
-	r, err := tr.Register(mem.Bytes(make([]byte, n)))
-	require.NoError(t, err)
-	require.NoError(t, c.PostSend(transport.Request{Region: r, Len: n}))
+// sendIntoPartition partitions p and sends an empty message on its first connection. The send
+// completes because the kernel takes it, but is never acknowledged.
+func sendIntoPartition(t *testing.T, p *remotePeer) {
+	p.partition(t)
+	send(t, p.tr, p.conns[0], 0)
+	require.NoError(t, nextCompletion(t, p.tr).Err)
 }
 
 // TestBusyPeer checks that a healthy peer that stops reading is not declared lost.
@@ -70,21 +67,23 @@ func TestBusyPeer(t *testing.T) {
 	leak.Check(t)
 	var trs [2]transport.Transport
 	for rank := range trs {
-		tr, err := New(Config{Listen: "127.0.0.1"}).Open(t.Context(),
-			transport.Identity{Rank: rank, WorldSize: 2, PeerTimeout: time.Second / 4})
+		id := transport.Identity{Rank: rank, WorldSize: 2, PeerTimeout: time.Second / 4}
+		tr, err := New(Config{Listen: "127.0.0.1"}).Open(t.Context(), id)
 		require.NoError(t, err)
 		defer tr.Close()
 		trs[rank] = tr
 	}
 	a, _ := connect(t, trs[0], trs[1])
-	send(t, trs[0], a, 64<<20)
+	send(t, trs[0], a, exceedsSocketBuffers)
+
+	// The send must stay outstanding for many peer timeouts, and beyond probeGracePeriod.
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 	defer cancel()
 	for ctx.Err() == nil {
 		trs[0].Wait(ctx)
 		var done [1]transport.Completion
-		if k, err := trs[0].Poll(done[:]); k > 0 || err != nil {
-			t.Fatal(done[0].Err, err)
-		}
+		n, err := trs[0].Poll(done[:])
+		require.NoError(t, err)
+		require.Zero(t, n, "the send completed with error %v", done[0].Err)
 	}
 }

@@ -3,6 +3,7 @@
 package tcp
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,7 +29,7 @@ type Transport struct {
 	cfg   Config
 	local atomic.Pointer[netip.Addr] // local address reported by Network
 
-	loggedFallback atomic.Bool
+	loggedFallback atomic.Bool // see logFallback
 }
 
 var _ transport.Transport = (*Transport)(nil)
@@ -66,30 +67,51 @@ func (t *Transport) setOptions(fd int, nc net.Conn, peerTimeout time.Duration) {
 // or 4 s if that is longer. A healthy connection is probed at least every 5 s, whatever the timeout,
 // because firewalls and NAT gateways forget idle connections.
 func keepAlive(peerTimeout time.Duration) net.KeepAliveConfig {
-	const maxCount, maxInterval = 127, 32767 * time.Second // Linux's limits; the resolution is one second
-	idle := min(max(time.Second, (peerTimeout/4).Truncate(time.Second)), 5*time.Second)
-	interval := min(max(idle, (peerTimeout/maxCount).Truncate(time.Second)), maxInterval)
-	count := min(max(3, int((peerTimeout-idle-1)/interval)), maxCount)
-	return net.KeepAliveConfig{Enable: true, Idle: idle, Interval: interval, Count: count}
+	// Linux's limits. Its resolution is one second.
+	const maxCount = 127
+	const maxInterval = 32767 * time.Second
+
+	// The kernel sends the first probe after idle, and gives up after idle + count × interval. The
+	// interval exceeds idle only if maxCount probes would not cover the timeout otherwise.
+	idle := clamp((peerTimeout / 4).Truncate(time.Second), time.Second, 5*time.Second)
+	interval := clamp((peerTimeout / maxCount).Truncate(time.Second), idle, maxInterval)
+	remaining := peerTimeout - idle - time.Nanosecond // give up strictly before the timeout
+	count := clamp(int(remaining/interval), 3, maxCount)
+
+	return net.KeepAliveConfig{
+		Enable:   true,
+		Idle:     idle,
+		Interval: interval,
+		Count:    count,
+	}
 }
+
+// clamp returns the value from lo to hi that is closest to v.
+func clamp[T cmp.Ordered](v, lo, hi T) T { return min(max(v, lo), hi) }
 
 // socketKey identifies a listening socket. Transports with the same key and token share it.
 type socketKey struct {
 	cfg  Config
-	host string
+	host string // differs between threads that are in different network namespaces
 }
 
 // Listen starts accepting connections. Transports in one process that have the same Config and job
 // token share a port.
 func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
-	open := func(ctx context.Context) (net.Listener, error) {
-		return connlimit.Listen(ctx, t.cfg.Listen, t.cfg.Ports.Min, t.cfg.Ports.Max)
-	}
-	return t.Serve(ctx, socketKey{t.cfg, stream.HostID()}, open, func(a net.Addr, socketID uint64) (string, error) {
-		ep, err := advertisedEndpoint(t.cfg, t.Identity().RendezvousIP, a.(*net.TCPAddr).Port)
-		ep.socketID = socketID
-		return ep.String(), err
-	})
+	key := socketKey{cfg: t.cfg, host: stream.HostID()}
+	return t.Serve(ctx, key, t.openSocket, t.publishedAddr)
+}
+
+// openSocket opens a listening socket on the first free port that the configuration allows.
+func (t *Transport) openSocket(ctx context.Context) (net.Listener, error) {
+	return connlimit.Listen(ctx, t.cfg.Listen, t.cfg.Ports.Min, t.cfg.Ports.Max)
+}
+
+// publishedAddr returns the address at which other ranks dial the socket that is bound to local.
+func (t *Transport) publishedAddr(local net.Addr, socketID uint64) (string, error) {
+	e, err := advertisedEndpoint(t.cfg, t.Identity().RendezvousIP, local.(*net.TCPAddr).Port)
+	e.socketID = socketID
+	return e.String(), err
 }
 
 // Network describes the interface that carries this rank's traffic and its nominal speed, for
@@ -110,7 +132,9 @@ func (t *Transport) Network() string {
 // precedence.
 func (t *Transport) recordLocalAddr(nc *net.TCPConn) {
 	local, _ := netip.ParseAddrPort(nc.LocalAddr().String())
-	if addr := local.Addr().Unmap().WithZone(""); !stream.IsSameHost(nc) || !t.local.Load().IsValid() {
+	addr := local.Addr().Unmap().WithZone("")
+	first := !t.local.Load().IsValid()
+	if first || !stream.IsSameHost(nc) {
 		t.local.Store(&addr)
 	}
 }
@@ -124,13 +148,8 @@ func probeHost(fd int, timeout time.Duration) *atomic.Bool {
 	if err != nil {
 		return reachable
 	}
-	var addr netip.AddrPort
-	switch a := peer.(type) {
-	case *unix.SockaddrInet4:
-		addr = netip.AddrPortFrom(netip.AddrFrom4(a.Addr), uint16(a.Port))
-	case *unix.SockaddrInet6:
-		addr = netip.AddrPortFrom(netip.AddrFrom16(a.Addr).WithZone(fmt.Sprint(a.ZoneId)).Unmap(), uint16(a.Port))
-	}
+
+	addr := addrPortOf(peer)
 	go func() {
 		nc, err := net.DialTimeout("tcp", addr.String(), timeout)
 		if err == nil {
@@ -139,4 +158,16 @@ func probeHost(fd int, timeout time.Duration) *atomic.Bool {
 		reachable.Store(err == nil || errors.Is(err, syscall.ECONNREFUSED))
 	}()
 	return reachable
+}
+
+// addrPortOf converts an IPv4 or IPv6 socket address.
+func addrPortOf(sa unix.Sockaddr) netip.AddrPort {
+	switch a := sa.(type) {
+	case *unix.SockaddrInet4:
+		return netip.AddrPortFrom(netip.AddrFrom4(a.Addr), uint16(a.Port))
+	case *unix.SockaddrInet6:
+		ip := netip.AddrFrom16(a.Addr).WithZone(fmt.Sprint(a.ZoneId)).Unmap()
+		return netip.AddrPortFrom(ip, uint16(a.Port))
+	}
+	return netip.AddrPort{}
 }
