@@ -42,7 +42,13 @@ type wrapper func(transport.Transport) transport.Transport
 func newTestGroup(t *testing.T, plan schedule.Plan, cfg pipeline.Config, lanes int, wrap wrapper) *testGroup {
 	t.Helper()
 	g := newUnconnectedGroup(t, plan.Ranks, cfg, lanes, wrap)
+	g.connect(plan)
+	return g
+}
 
+// connect connects each rank to its peers in plan.
+func (g *testGroup) connect(plan schedule.Plan) {
+	t := g.t
 	var wg sync.WaitGroup
 	for rank := range plan.Ranks {
 		wg.Go(func() {
@@ -53,7 +59,6 @@ func newTestGroup(t *testing.T, plan schedule.Plan, cfg pipeline.Config, lanes i
 		})
 	}
 	wg.Wait()
-	return g
 }
 
 // newUnconnectedGroup returns a group that connects on demand.

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
@@ -57,16 +58,19 @@ func (p *pinningTransport) registered() (bytes int) {
 	return bytes
 }
 
+// pinning returns a wrapper that creates pinningTransports and appends them to all, by rank.
+func pinning(all *[]*pinningTransport) wrapper {
+	return func(tr transport.Transport) transport.Transport {
+		p := &pinningTransport{Transport: tr, rank: len(*all), limit: unlimited}
+		*all = append(*all, p)
+		return p
+	}
+}
+
 // newPinningGroup returns a connected group with unregistered buffers, and its transports.
 func newPinningGroup(t *testing.T, plan schedule.Plan, cfg pipeline.Config, lanes int) (*testGroup, []*pinningTransport) {
 	var transports []*pinningTransport
-	wrap := func(tr transport.Transport) transport.Transport {
-		pinning := &pinningTransport{Transport: tr, rank: len(transports), limit: unlimited}
-		transports = append(transports, pinning)
-		return pinning
-	}
-
-	g := newTestGroup(t, plan, cfg, lanes, wrap)
+	g := newTestGroup(t, plan, cfg, lanes, pinning(&transports))
 	g.unregistered = true
 	return g, transports
 }
@@ -139,27 +143,37 @@ func testUnregistered(t *testing.T, test unregisteredCase, algorithm string) {
 	assert.Equal(t, test.warns, warned, "log: %s", &log)
 }
 
-// TestUnregisteredWithoutSlots checks that buffers are registered when the pool has no space left
-// for bounce buffers.
-func TestUnregisteredWithoutSlots(t *testing.T) {
+// TestUnregisteredWithoutBounceBuffers checks that buffers are registered, although the configuration
+// prefers copying, when the pool has no space left for bounce buffers.
+func TestUnregisteredWithoutBounceBuffers(t *testing.T) {
 	leak.Check(t)
 	const ranks, count = 5, 100_000
 	plan := planOf(schedule.AllReduce, "pairwise", ranks)
-	g, _ := newPinningGroup(t, plan, pipeline.Config{RegisterThreshold: -1, SubChunk: 2 << 20}, 1)
+	var transports []*pinningTransport
+	g := newUnconnectedGroup(t, ranks, pipeline.Config{RegisterThreshold: -1}, 1, pinning(&transports))
+	g.unregistered = true
 
-	// Connect wants 25 scratch slots for four peers, and a bounce buffer for each channel.
-	const scratchSlots, channels = 25, 2 * (ranks - 1)
-	if stats := g.pools[0].Stats(); stats.Slots > scratchSlots+channels {
-		t.Fatalf("all %d channels have a bounce buffer, want some without: %+v", channels, stats)
-	}
+	// Leave rank 0 so little memory that the slots, which Connect allocates first, take nearly all of it.
+	occupy(t, g.pools[0], mem.DefaultPoolLimit-2*mem.MaxSlot)
+	g.connect(plan)
+	regionsBefore := len(transports[0].regions)
 
 	data := sources(ranks, count)
 	want := rankSum(data)
 	g.run(plan, reduce.Sum, count, data, data)
+
+	assert.Greater(t, len(transports[0].regions), regionsBefore, "registrations of rank 0")
 	for rank := range data {
-		if !reducetest.SameBits(data[rank], want) {
-			t.Errorf("rank %d: wrong sum", rank)
-		}
+		assert.True(t, reducetest.SameBits(data[rank], want), "rank %d: wrong sum", rank)
+	}
+}
+
+// occupy takes a multiple of mem.MaxSlot bytes from pool until the test ends.
+func occupy(t *testing.T, pool *mem.Pool, bytes int) {
+	for range bytes / mem.MaxSlot {
+		slot, err := pool.Get(mem.MaxSlot)
+		require.NoError(t, err)
+		t.Cleanup(slot.Release)
 	}
 }
 
