@@ -280,10 +280,10 @@ func (d *devices) waitEvent(ctx context.Context, j *Job) error {
 		if err == nil && !done {
 			err = d.r.control.Err(ctx)
 		}
-		pauseAfter(time.Since(start))
 		if done || err != nil {
 			return err
 		}
+		pauseAfter(time.Since(start))
 	}
 }
 
