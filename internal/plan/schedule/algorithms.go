@@ -148,10 +148,12 @@ func Lookup(c Collective, name string, s Shape) (*Schedule, error) {
 		return nil, fmt.Errorf("schedule: unknown %v algorithm %q, want one of %v", c, name, Names(c))
 	}
 
-	sch := &Schedule{Collective: c, Name: name, Shape: s, Chunks: s.Ranks, algorithm: a}
+	sch := &Schedule{Collective: c, Name: name, Shape: s, algorithm: a}
 	if err := sch.normalizeShape(); err != nil {
 		return nil, err
 	}
+
+	sch.Chunks = sch.Ranks
 	if a.chunks != nil {
 		sch.Chunks = a.chunks(&sch.Shape)
 	}

@@ -236,3 +236,10 @@ func TestStepsScaleToManyRanks(t *testing.T) {
 		assert.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(32<<10), tt.name)
 	}
 }
+
+// A shape with hosts need not repeat the number of ranks.
+func TestLookupCountsRanksOfHosts(t *testing.T) {
+	sch, err := schedule.Lookup(schedule.AllGather, "hierarchical", schedule.Shape{Hosts: [][]int{{0, 1}, {2}}})
+	require.NoError(t, err)
+	assert.NoError(t, verify.Check(sch.Plan()))
+}
