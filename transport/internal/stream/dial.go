@@ -75,7 +75,11 @@ func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Pee
 			return nil, err
 		}
 	}
-	return c, t.addConn(c)
+
+	if err := t.addConn(c); err != nil {
+		return nil, err
+	}
+	return c, nil
 }
 
 // SendHello identifies this rank to the peer and waits until the peer accepts or rejects the

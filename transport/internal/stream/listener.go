@@ -102,7 +102,10 @@ func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 
 		c, err := l.establish(in)
 		if err == nil {
-			return c, l.t.addConn(c)
+			if err := l.t.addConn(c); err != nil {
+				return nil, err
+			}
+			return c, nil
 		}
 
 		// Let the peer dial again. If it merely gave up waiting, that is not the caller's problem.
