@@ -156,11 +156,15 @@ cross-build = $(NO_ETCD) CGO_ENABLED=0 GOOS=$(1) GOARCH=$(2) $(GO) build -buildv
 define check.cross
 $(call cross-build,linux,arm64) $(ALL)
 $(call cross-build,darwin,arm64) $(ALL)
-$(call cross-build,windows,amd64) ./...
+$(call cross-build,windows,amd64) $$($(GO) list ./... | grep -v /internal/)
 endef
 
-## check.windows: the in-process tests for Windows, under Wine (installs it on Debian or Ubuntu)
-check.windows = internal/test/testenv/wine.sh $(TOOLS)/wine $(GO) test -short -timeout $(TIMEOUT) ./allreduce/allreducetest
+## check.windows: the in-process tests for Windows, under Wine (as root, installs it on Debian or Ubuntu)
+WINE := internal/test/testenv/wine.sh $(TOOLS)/wine
+define check.windows
+$(WINE) $(GOTEST) -short -run 'Platform|^Example' ./allreduce
+$(WINE) $(GOTEST) -short ./allreduce/allreducetest ./ddp ./mem ./observe ./placement ./transport/inproc
+endef
 
 ## check.generated: that the committed generated code is current
 define check.generated

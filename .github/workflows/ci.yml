@@ -28,7 +28,6 @@ jobs:
           - check SUITE=cross
           - check SUITE=arm64
           - check SUITE=purego
-          - check SUITE=windows
           - check SUITE=nocgo
           - check SUITE=race
           - check SUITE=sim
@@ -53,8 +52,8 @@ jobs:
         if: matrix.target == 'test-cuda' || matrix.target == 'e2e SUITE=hint'
       - run: make ${{ matrix.target }}
 
-  # Network namespaces require root.
-  hosts:
+  # Network namespaces and the installation of Wine require root.
+  root:
     name: make ${{ matrix.target }}
     runs-on: ubuntu-24.04
     timeout-minutes: 45
@@ -63,6 +62,7 @@ jobs:
       matrix:
         target:
           - e2e SUITE=field
+          - check SUITE=windows
     steps:
       - uses: actions/checkout@v5
         with:

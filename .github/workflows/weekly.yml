@@ -39,7 +39,7 @@ jobs:
       - run: make ${{ matrix.target }}
 
   # Network namespaces require root.
-  hosts:
+  root:
     name: make ${{ matrix.target }}
     runs-on: ubuntu-24.04
     timeout-minutes: 90
