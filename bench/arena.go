@@ -75,7 +75,7 @@ func (a *arena) reserve(i, n int) (view, error) {
 	}
 
 	a.buffers[i] = b
-	a.views[i] = view{Memory: b.Memory(), s: a.stream}
+	a.views[i] = view{Memory: b.Memory(), stream: a.stream}
 	if a.onDevice() {
 		a.views[i].host = make([]byte, n)
 	}
@@ -124,44 +124,51 @@ func (b heapBuffer) Close() error       { return nil }
 
 // deviceBuffer is a Buffer in device memory.
 type deviceBuffer struct {
-	d            reduce.Device
-	m            mem.Memory
+	device       reduce.Device
+	memory       mem.Memory
 	registration io.Closer // nil if the buffer is not registered
 }
 
-func newDeviceBuffer(g Group, d reduce.Device, n int, register bool) (buf *deviceBuffer, err error) {
-	buf = &deviceBuffer{d: d}
-	if buf.m, err = d.Alloc(n); err != nil || !register {
-		return buf, err
+func newDeviceBuffer(g Group, device reduce.Device, n int, register bool) (*deviceBuffer, error) {
+	memory, err := device.Alloc(n)
+	if err != nil {
+		return nil, err
 	}
-	if buf.registration, err = g.Register(buf.m); err != nil {
-		return nil, errors.Join(err, d.Free(buf.m))
+	b := &deviceBuffer{device: device, memory: memory}
+	if !register {
+		return b, nil
 	}
-	return buf, nil
+
+	if b.registration, err = g.Register(memory); err != nil {
+		return nil, errors.Join(err, device.Free(memory))
+	}
+	return b, nil
 }
 
-func (d *deviceBuffer) Memory() mem.Memory { return d.m }
+func (b *deviceBuffer) Memory() mem.Memory { return b.memory }
 
-func (d *deviceBuffer) Close() error {
-	if d.registration != nil {
-		if err := d.registration.Close(); err != nil {
+func (b *deviceBuffer) Close() error {
+	if b.registration != nil {
+		if err := b.registration.Close(); err != nil {
 			return err
 		}
 	}
-	return d.d.Free(d.m)
+	return b.device.Free(b.memory)
 }
 
 // view is a slice of a buffer. A view of device memory has a host copy, in which inputs are written
 // and results are checked; upload and download synchronize the two.
 type view struct {
 	mem.Memory
-	host []byte // nil for host memory
-	s    reduce.Stream
+	host   []byte        // nil for host memory
+	stream reduce.Stream // nil for host memory
 }
+
+func (v view) onDevice() bool { return v.stream != nil }
 
 // Bytes returns the host-accessible contents of v.
 func (v view) Bytes() []byte {
-	if v.s != nil {
+	if v.onDevice() {
 		return v.host
 	}
 	return v.Memory.Bytes()
@@ -169,25 +176,26 @@ func (v view) Bytes() []byte {
 
 // Slice returns the n bytes of v starting at off.
 func (v view) Slice(off, n int) view {
-	part := view{Memory: v.Memory.Slice(off, n), s: v.s}
-	if v.s != nil {
-		part.host = v.host[off:][:n:n]
+	part := view{Memory: v.Memory.Slice(off, n), stream: v.stream}
+	if v.onDevice() {
+		part.host = v.host[off : off+n : off+n]
 	}
 	return part
 }
 
-// upload copies the host copy to the device, and download does the reverse.
+// upload copies the host copy to the device, and download does the reverse. They do nothing for host
+// memory.
 func (v view) upload() error   { return v.copy(v.Memory, mem.Bytes(v.host)) }
 func (v view) download() error { return v.copy(mem.Bytes(v.host), v.Memory) }
 
 func (v view) copy(dst, src mem.Memory) error {
-	if v.s == nil || dst.Len() == 0 {
+	if !v.onDevice() || dst.Len() == 0 {
 		return nil
 	}
-	if err := v.s.Copy(dst, src); err != nil {
+	if err := v.stream.Copy(dst, src); err != nil {
 		return err
 	}
-	if err := reduce.Synchronize(v.s); err != nil {
+	if err := reduce.Synchronize(v.stream); err != nil {
 		return fmt.Errorf("bench: copy buffer between host and device: %w", err)
 	}
 	return nil

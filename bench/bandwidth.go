@@ -9,9 +9,11 @@ import (
 // bandwidth of a single rank; it prints as "-" and is null in JSON.
 type Bandwidth float64
 
+func (b Bandwidth) defined() bool { return !math.IsNaN(float64(b)) }
+
 // String formats b like nccl-tests: with two decimals, or fewer for large values.
 func (b Bandwidth) String() string {
-	if math.IsNaN(float64(b)) {
+	if !b.defined() {
 		return "-"
 	}
 	return formatNumber(float64(b), 6)
@@ -19,7 +21,7 @@ func (b Bandwidth) String() string {
 
 // MarshalJSON encodes b as a number, or as null if it is undefined.
 func (b Bandwidth) MarshalJSON() ([]byte, error) {
-	if math.IsNaN(float64(b)) {
+	if !b.defined() {
 		return []byte("null"), nil
 	}
 	return fmt.Appendf(nil, "%.6g", float64(b)), nil
@@ -40,14 +42,16 @@ func algorithmBandwidth(size int, micros float64) Bandwidth {
 	if size == 0 || micros <= 0 {
 		return 0
 	}
-	return Bandwidth(float64(size) / micros / 1e3)
+	bytesPerMicrosecond := float64(size) / micros
+	return Bandwidth(bytesPerMicrosecond / 1e3)
 }
 
 // formatNumber formats v with up to two decimals in at most width characters. It falls back to
 // scientific notation.
 func formatNumber(v float64, width int) string {
 	for decimals := 2; decimals >= 0; decimals-- {
-		if text := fmt.Sprintf("%.*f", decimals, v); len(text) <= width {
+		text := fmt.Sprintf("%.*f", decimals, v)
+		if len(text) <= width {
 			return text
 		}
 	}

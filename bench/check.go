@@ -38,36 +38,48 @@ func newChecker(p pattern, total int) *checker {
 // fillInput fills dst with rank's input.
 func (c *checker) fillInput(dst []byte, rank int) {
 	c.fill(c.want, rank, 0)
-	c.tile(dst, 0, func(part, from []byte, _ int) { copy(part, from) })
+	c.tile(dst, 0, func(part, input []byte, _ int) { copy(part, input) })
 }
 
 // referenceBlock is the number of bytes per rank that the reference reduction processes at a time.
 const referenceBlock = 4 << 10
 
 // checkReduced compares got with the reduction of the inputs of ranks 0 to n-1, starting at element
-// first. The reference reduces all inputs in one step, independently of the algorithm.
+// first. It leaves one period of that reduction in c.want.
 func (c *checker) checkReduced(got []byte, first, n int) checkResult {
+	if err := c.computeReduction(n); err != nil {
+		return checkResult{wrong: int64(len(got)), first: err.Error()}
+	}
+	return c.diff(got, first)
+}
+
+// computeReduction stores the reduction of the inputs of ranks 0 to n-1 in c.want. It reduces all
+// inputs in one step, independently of the algorithm under test.
+func (c *checker) computeReduction(n int) error {
 	reducer, err := c.op.Reducer(c.typ)
 	if err != nil {
-		return checkResult{wrong: int64(len(got)), first: err.Error()}
+		return err
 	}
 	inputs := make([][]byte, n)
 	for rank := range inputs {
 		inputs[rank] = make([]byte, min(referenceBlock, len(c.want)))
 	}
-	for at := 0; at < len(c.want); at += referenceBlock {
-		want := c.want[at:min(at+referenceBlock, len(c.want))]
+
+	for offset := 0; offset < len(c.want); offset += referenceBlock {
+		end := min(offset+referenceBlock, len(c.want))
+		block := c.want[offset:end]
 		for rank := range inputs {
-			inputs[rank] = inputs[rank][:len(want)]
-			c.fill(inputs[rank], rank, at/c.typ.Size())
+			inputs[rank] = inputs[rank][:len(block)] // the last block may be shorter
+			c.fill(inputs[rank], rank, offset/c.typ.Size())
 		}
-		reducer.Reduce(want, n, inputs...)
+		reducer.Reduce(block, n, inputs...)
 	}
+
 	if c.doubled { // scaling by 2 is exact, so it can follow the reduction
 		adder, _ := reduce.Sum.Reducer(c.typ) // Sum supports every type that can be prescaled
 		adder.Reduce(c.want, 0, c.want, c.want)
 	}
-	return c.diff(got, first)
+	return nil
 }
 
 // checkCopied compares got with rank's input, starting at element first.
@@ -76,24 +88,30 @@ func (c *checker) checkCopied(got []byte, rank, first int) checkResult {
 	return c.diff(got, first)
 }
 
-// diff compares got with the period in c.want.
+// diff compares got, which starts at element first, with the period in c.want.
 func (c *checker) diff(got []byte, first int) checkResult {
-	size := c.typ.Size()
-	res := checkResult{checked: int64(len(got) / size)}
+	res := checkResult{checked: int64(len(got) / c.typ.Size())}
 	c.tile(got, first, func(part, want []byte, index int) {
-		if bytes.Equal(part, want) {
-			return
-		}
-		for i := 0; i < len(part); i += size {
-			if g, w := part[i:i+size], want[i:i+size]; !bytes.Equal(g, w) {
-				res.wrong++
-				if res.first == "" {
-					res.first = fmt.Sprintf("element %d is %s, want %s", index+i/size, c.format(g), c.format(w))
-				}
-			}
+		if !bytes.Equal(part, want) {
+			c.countMismatches(&res, part, want, index)
 		}
 	})
 	return res
+}
+
+// countMismatches adds the elements in which got and want differ to res. Both start at element first.
+func (c *checker) countMismatches(res *checkResult, got, want []byte, first int) {
+	size := c.typ.Size()
+	for i := 0; i < len(got); i += size {
+		gotElement, wantElement := got[i:i+size], want[i:i+size]
+		if bytes.Equal(gotElement, wantElement) {
+			continue
+		}
+		res.wrong++
+		if res.first == "" {
+			res.first = fmt.Sprintf("element %d is %s, want %s", first+i/size, c.format(gotElement), c.format(wantElement))
+		}
+	}
 }
 
 // tile splits buf, which starts at element first, at period boundaries. It calls do with each part,
@@ -101,10 +119,11 @@ func (c *checker) diff(got []byte, first int) checkResult {
 func (c *checker) tile(buf []byte, first int, do func(part, want []byte, index int)) {
 	size := c.typ.Size()
 	for len(buf) > 0 {
-		want := c.want[first%period*size:]
-		n := min(len(buf), len(want))
-		do(buf[:n], want[:n], first)
-		buf, first = buf[n:], first+n/size
+		restOfPeriod := c.want[(first%period)*size:]
+		n := min(len(buf), len(restOfPeriod))
+		do(buf[:n], restOfPeriod[:n], first)
+		buf = buf[n:]
+		first += n / size
 	}
 }
 
@@ -133,6 +152,8 @@ func poison(b []byte) {
 	if len(b) == 0 {
 		return
 	}
+
+	// Doubling the filled prefix is much faster than a loop over the bytes.
 	b[0] = 0xa5
 	for done := 1; done < len(b); done *= 2 {
 		copy(b[done:], b[:done])

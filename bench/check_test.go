@@ -4,67 +4,59 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // reduction returns the first total elements of the expected result.
-func reduction(c *checker, total int) []byte {
+func reduction(t *testing.T, c *checker, total int) []byte {
+	require.NoError(t, c.computeReduction(c.ranks))
 	out := make([]byte, total*c.typ.Size())
-	c.checkReduced(nil, 0, c.ranks)
 	c.tile(out, 0, func(part, want []byte, _ int) { copy(part, want) })
 	return out
 }
 
 func TestCheckerFindsEveryWrongElement(t *testing.T) {
-	const total = 2*period + 17
-	c := newChecker(pattern{typ: reduce.F16, op: reduce.Sum, ranks: 3, seed: 1}, total)
-	got := reduction(c, total)
-	if res := c.checkReduced(got, 0, 3); res.wrong != 0 || res.checked != total {
-		t.Fatalf("correct result: %+v, want all elements checked and none wrong", res)
-	}
+	const total, ranks, elem = 2*period + 17, 3, 2
+	c := newChecker(pattern{typ: reduce.F16, op: reduce.Sum, ranks: ranks, seed: 1}, total)
+	got := reduction(t, c, total)
+	require.Equal(t, checkResult{checked: total}, c.checkReduced(got, 0, ranks), "correct result")
+
+	// One bit, at the ends of the buffer and of the periods.
 	for _, i := range []int{0, 1, period - 1, period, 2 * period, total - 1} {
-		got[2*i] ^= 1
-		if res := c.checkReduced(got, 0, 3); res.wrong != 1 {
-			t.Errorf("element %d is wrong: %+v", i, res)
-		}
-		got[2*i] ^= 1
+		got[elem*i] ^= 1
+		assert.EqualValues(t, 1, c.checkReduced(got, 0, ranks).wrong, "element %d", i)
+		got[elem*i] ^= 1
 	}
+
 	for i := range got {
 		got[i] ^= 0x40
 	}
-	if res := c.checkReduced(got, 0, 3); res.wrong != total {
-		t.Errorf("found %d wrong elements, want %d", res.wrong, total)
-	}
+	assert.EqualValues(t, total, c.checkReduced(got, 0, ranks).wrong)
 }
 
 // TestCheckerAtAnOffset checks a block that spans a period boundary.
 func TestCheckerAtAnOffset(t *testing.T) {
-	const total, first = 3 * period, period - 5
-	c := newChecker(pattern{typ: reduce.Int32, op: reduce.Max, ranks: 2, seed: 1}, total)
-	block := reduction(c, total)[first*4 : first*4+40000]
-	if res := c.checkReduced(block, first, 2); res.wrong != 0 || res.checked != 10000 {
-		t.Errorf("correct block: %+v, want 10000 checked and none wrong", res)
-	}
-	if res := c.checkReduced(block, first+1, 2); res.wrong < 9000 {
-		t.Errorf("a block that is off by one has %d wrong elements", res.wrong)
-	}
+	const total, ranks, elem = 3 * period, 2, 4
+	const first, count = period - 5, 10000
+	c := newChecker(pattern{typ: reduce.Int32, op: reduce.Max, ranks: ranks, seed: 1}, total)
+	block := reduction(t, c, total)[first*elem:][:count*elem]
+
+	assert.Equal(t, checkResult{checked: count}, c.checkReduced(block, first, ranks), "correct block")
+	assert.GreaterOrEqual(t, c.checkReduced(block, first+1, ranks).wrong, int64(count*9/10), "off by one")
 }
 
 func TestCheckerCopied(t *testing.T) {
-	const total = period + 100
+	const total, count, rank = period + 100, 5000, 2
 	c := newChecker(pattern{typ: reduce.Uint8, ranks: 4, seed: 9}, total)
-	got := make([]byte, 5000)
-	c.fillInput(got, 2)
-	if res := c.checkCopied(got, 2, 0); res.wrong != 0 || res.checked != 5000 {
-		t.Errorf("own data: %+v, want 5000 checked and none wrong", res)
-	}
-	for name, res := range map[string]checkResult{"another rank's data": c.checkCopied(got, 3, 0),
-		"a shifted block": c.checkCopied(got, 2, 77)} {
-		if res.wrong < 4500 {
-			t.Errorf("%s has %d wrong elements", name, res.wrong)
-		}
-	}
+	got := make([]byte, count)
+	c.fillInput(got, rank)
+	assert.Equal(t, checkResult{checked: count}, c.checkCopied(got, rank, 0), "own data")
+
+	const most = int64(count * 9 / 10) // some random bytes are equal by chance
+	assert.GreaterOrEqual(t, c.checkCopied(got, rank+1, 0).wrong, most, "another rank's data")
+	assert.GreaterOrEqual(t, c.checkCopied(got, rank, 77).wrong, most, "a shifted block")
 }
 
 func TestPoison(t *testing.T) {

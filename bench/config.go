@@ -53,14 +53,18 @@ func (c *Config) iterations(p *point) (timed, warmUp int) {
 	if c.Exact {
 		return c.Iterations, c.WarmUp
 	}
-	return scaleIterations(c.Iterations, p.payloadBytes, 2), scaleIterations(c.WarmUp, p.payloadBytes, 1)
+	timed = scaleIterations(c.Iterations, p.payloadBytes, 2)
+	warmUp = scaleIterations(c.WarmUp, p.payloadBytes, 1)
+	return timed, warmUp
 }
 
 // repeatIterations returns the iteration count of p in a repeat pass: at most 20 up to 1 MiB,
 // falling to 1 at 16 MiB.
 func (c *Config) repeatIterations(p *point) int {
+	const maxIterations = 20
 	timed, _ := c.iterations(p)
-	return scaleIterations(min(timed, 20), 64*p.payloadBytes, 1)
+	// A size that is 64 times as large makes the scaling start at 1 MiB instead of 64 MiB.
+	return scaleIterations(min(timed, maxIterations), 64*p.payloadBytes, 1)
 }
 
 // scaleIterations reduces n for sizes above fullIterationsUpTo, but not below floor.
@@ -68,18 +72,22 @@ func scaleIterations(n, size, floor int) int {
 	if size <= fullIterationsUpTo {
 		return n
 	}
-	return max(min(n, floor), int(float64(n)*fullIterationsUpTo/float64(size)))
+	scaled := int(float64(n) * fullIterationsUpTo / float64(size))
+	floor = min(floor, n) // scaling never adds iterations
+	return max(scaled, floor)
 }
 
 // Work returns the total work of a run on the given number of ranks, including warm-up, in the
 // units passed to [Reporter.Iteration]. It is intended for progress bars.
 func (c *Config) Work(ranks int) int {
-	n := 0
+	const placements = 2 // out of place and in place
+	total := 0
 	for _, p := range c.points(ranks) {
 		timed, warmUp := c.iterations(p)
-		n += 2 * (timed + warmUp + c.Repeats*c.repeatIterations(p)) * p.work()
+		iterations := timed + warmUp + c.Repeats*c.repeatIterations(p)
+		total += placements * iterations * p.work()
 	}
-	return n
+	return total
 }
 
 // Mode selects whether ranks synchronize between iterations.

@@ -28,7 +28,11 @@ func HostDevice() Device {
 	if name == "" {
 		name = runtime.GOARCH
 	}
-	return Device{PID: os.Getpid(), Number: -1, Info: fmt.Sprintf("%s, %s", name, plural.Count(runtime.NumCPU(), "CPU"))}
+	return Device{
+		PID:    os.Getpid(),
+		Number: -1,
+		Info:   fmt.Sprintf("%s, %s", name, plural.Count(runtime.NumCPU(), "CPU")),
+	}
 }
 
 // Devices gathers every rank's Device on rank 0, indexed by rank. All ranks must call it; it

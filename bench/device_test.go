@@ -1,25 +1,34 @@
 package bench
 
 import (
-	"context"
-	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/assert"
 )
 
+// TestDevices gathers descriptions of very different lengths.
 func TestDevices(t *testing.T) {
+	const ranks = 3
 	host := func(rank int) string { return strings.Repeat("x", 1000*rank) }
-	newFakeWorld(3).run(t, func(g Group) error {
+
+	newFakeWorld(ranks).run(t, func(g Group) error {
 		local := HostDevice()
-		local.Rank, local.Host = g.Rank(), host(g.Rank())
-		all, err := Devices(context.Background(), g, local)
-		for rank, d := range all {
-			if d.Rank != rank || d.Host != host(rank) || d.PID == 0 || d.Info == "" || d.Number != -1 {
-				t.Errorf("rank %d: unexpected device %+v for rank %d", g.Rank(), d, rank)
-			}
+		local.Rank = g.Rank()
+		local.Host = host(g.Rank())
+		all, err := Devices(t.Context(), g, local)
+		if g.Rank() != 0 {
+			assert.Empty(t, all)
+			return err
 		}
-		if err == nil && len(all) != map[bool]int{true: 3}[g.Rank() == 0] {
-			err = fmt.Errorf("%d devices", len(all))
+
+		assert.Len(t, all, ranks)
+		for rank, d := range all {
+			assert.Equal(t, rank, d.Rank)
+			assert.Equal(t, host(rank), d.Host)
+			assert.NotZero(t, d.PID)
+			assert.NotEmpty(t, d.Info)
+			assert.Equal(t, -1, d.Number)
 		}
 		return err
 	})

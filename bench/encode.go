@@ -4,6 +4,7 @@ import (
 	"encoding/csv"
 	"encoding/json"
 	"io"
+	"math"
 	"slices"
 	"strconv"
 )
@@ -27,20 +28,23 @@ var csvHeader = []string{
 // WriteCSV writes a header line and one line per result, with any extra percentiles in the last
 // columns. Bandwidths are in GB/s. Undefined values are empty.
 func WriteCSV(w io.Writer, r *Report) error {
-	c := csv.NewWriter(w)
 	header := slices.Clone(csvHeader)
-	var more []Percentile // not among the fixed columns
+	var extra []Percentile // not among the fixed columns
 	for _, p := range r.Config.Percentiles {
-		if name := string(p) + "_us"; !slices.Contains(header, name) {
-			header, more = append(header, name), append(more, p)
+		name := string(p) + "_us"
+		if !slices.Contains(header, name) {
+			header = append(header, name)
+			extra = append(extra, p)
 		}
 	}
+
+	c := csv.NewWriter(w)
 	if err := c.Write(header); err != nil {
 		return err
 	}
 	for _, row := range r.Results {
 		cells := csvRow(row)
-		for _, p := range more {
+		for _, p := range extra {
 			cells = append(cells, csvNumber(row.Percentiles[p]))
 		}
 		if err := c.Write(cells); err != nil {
@@ -51,6 +55,7 @@ func WriteCSV(w io.Writer, r *Report) error {
 	return c.Error()
 }
 
+// csvRow returns the cells of r under csvHeader.
 func csvRow(r Result) []string {
 	cells := []string{
 		r.Collective, strconv.Itoa(r.Ranks), r.Transport, r.Algorithm, string(r.Mode),
@@ -71,7 +76,7 @@ func csvRow(r Result) []string {
 }
 
 func csvNumber(v float64) string {
-	if v != v { // NaN
+	if math.IsNaN(v) {
 		return ""
 	}
 	return strconv.FormatFloat(v, 'g', 6, 64)

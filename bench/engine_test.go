@@ -4,7 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"slices"
-	"sync"
 	"testing"
 	"time"
 
@@ -12,10 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/rendezvous"
-	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
 var discardLog = slog.New(slog.DiscardHandler)
@@ -24,27 +21,8 @@ var discardLog = slog.New(slog.DiscardHandler)
 // supports all operations.
 func runRealGroup(t *testing.T, ranks int, f func(g Group) error) {
 	t.Helper()
-	store := rendezvous.NewMemory()
-	defer store.Close()
-	drivers := []transport.Driver{inproc.NewNetwork(inproc.Config{})}
-
-	var all sync.WaitGroup
-	for rank := range ranks {
-		all.Go(func() {
-			client := store.Client()
-			defer client.Close()
-			g, err := allreduce.Join(t.Context(), allreduce.Config{Rank: rank, WorldSize: ranks, Store: client, Drivers: drivers})
-			if !assert.NoError(t, err) {
-				return
-			}
-			defer g.Close()
-
-			if err := f(FromGroup(g)); !assert.NoError(t, err, "rank %d", rank) {
-				g.Abort(err)
-			}
-		})
-	}
-	all.Wait()
+	runRank := func(_ context.Context, g *allreduce.Group) error { return f(FromGroup(g)) }
+	allreducetest.Run(t, ranks, runRank, allreducetest.InProcess(), allreducetest.Timeout(5*time.Minute))
 }
 
 // runOnRealGroup runs c and returns the results of rank 0.

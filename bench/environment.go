@@ -22,7 +22,8 @@ var (
 func Environment(variables []string) []string {
 	list := []string{}
 	for _, v := range variables {
-		if relevantVar.MatchString(v) && !rendezvousVar.MatchString(v) && !secretVar.MatchString(v) {
+		excluded := rendezvousVar.MatchString(v) || secretVar.MatchString(v)
+		if relevantVar.MatchString(v) && !excluded {
 			list = append(list, v)
 		}
 	}

@@ -21,7 +21,8 @@ type printer struct{}
 func (printer) Begin(o bench.Operation) { fmt.Println("measuring", o) }
 func (printer) Iteration(int)           {}
 func (printer) Row(r bench.Result) {
-	fmt.Printf("%d bytes of %s, %s: %d wrong of %d\n", r.Size, r.Type, r.Op, r.InPlace.Wrong()+r.OutOfPlace.Wrong(), r.Checked)
+	wrong := r.InPlace.Wrong() + r.OutOfPlace.Wrong()
+	fmt.Printf("%d bytes of %s, %s: %d wrong of %d\n", r.Size, r.Type, r.Op, wrong, r.Checked)
 }
 
 // quiet is the Reporter of the other ranks.
@@ -34,22 +35,32 @@ func (quiet) Row(bench.Result)      {}
 func Example() {
 	config := bench.Config{
 		Operations: []bench.Operation{bench.AllReduce},
-		Types:      []reduce.Type{reduce.BF16}, Ops: []reduce.Op{reduce.Avg},
-		Sizes: bench.Sizes{First: 1 << 10, Last: 64 << 10, Factor: 8}, Iterations: 5,
-		WarmUp: 1, Check: true, Mode: bench.Throughput, Seed: 1,
+		Types:      []reduce.Type{reduce.BF16},
+		Ops:        []reduce.Op{reduce.Avg},
+		Sizes:      bench.Sizes{First: 1 << 10, Last: 64 << 10, Factor: 8},
+		Iterations: 5,
+		WarmUp:     1,
+		Check:      true,
+		Mode:       bench.Throughput,
+		Seed:       1,
 	}
-	store, network := rendezvous.NewMemory(), inproc.NewNetwork(inproc.Config{})
+
+	store := rendezvous.NewMemory()
+	drivers := []transport.Driver{inproc.NewNetwork(inproc.Config{})}
+	runRank := func(ctx context.Context, rank int, reporter bench.Reporter) error {
+		g, err := allreduce.Join(ctx, allreduce.Config{Rank: rank, WorldSize: 2, Store: store.Client(), Drivers: drivers})
+		if err != nil {
+			return err
+		}
+		defer g.Close()
+		_, err = bench.Run(ctx, bench.FromGroup(g), config, reporter, slog.Default())
+		return err
+	}
+
 	var ranks sync.WaitGroup
 	for rank, reporter := range []bench.Reporter{printer{}, quiet{}} {
 		ranks.Go(func() {
-			ctx := context.Background()
-			g, err := allreduce.Join(ctx,
-				allreduce.Config{Rank: rank, WorldSize: 2, Store: store.Client(), Drivers: []transport.Driver{network}})
-			if err == nil {
-				defer g.Close()
-				_, err = bench.Run(ctx, bench.FromGroup(g), config, reporter, slog.Default())
-			}
-			if err != nil {
+			if err := runRank(context.Background(), rank, reporter); err != nil {
 				fmt.Fprintln(os.Stderr, err)
 			}
 		})

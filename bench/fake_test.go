@@ -15,23 +15,25 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// fakeWorld is an in-memory group. The last rank to enter a call computes all results.
+// fakeWorld is an in-memory group whose results a test can corrupt. The last rank to enter a call
+// computes all results. It supports barriers and collectives with equal blocks.
 type fakeWorld struct {
-	mu         sync.Mutex
-	arrived    *sync.Cond
-	ranks      int
-	waiting    []allreduce.Request // the current call, by rank
-	count      int
-	round      int
-	err        error
-	skipWrites bool // leave Dst unchanged
-	// corrupt, if set, runs after each call and may modify a rank's buffers.
+	ranks int
+	// corrupt, if set, runs after each collective and may modify a rank's buffers.
 	corrupt func(round, rank int, r allreduce.Request)
+
+	mu         sync.Mutex
+	roundEnded *sync.Cond
+	round      int                 // number of completed calls
+	requests   []allreduce.Request // of the current call, by rank
+	arrived    int                 // number of ranks in the current call
+	err        error               // of the last completed call
+	skipWrites bool                // leave Dst unchanged
 }
 
 func newFakeWorld(ranks int) *fakeWorld {
-	w := &fakeWorld{ranks: ranks, waiting: make([]allreduce.Request, ranks)}
-	w.arrived = sync.NewCond(&w.mu)
+	w := &fakeWorld{ranks: ranks, requests: make([]allreduce.Request, ranks)}
+	w.roundEnded = sync.NewCond(&w.mu)
 	return w
 }
 
@@ -47,54 +49,13 @@ func (w *fakeWorld) run(t *testing.T, f func(g Group) error) {
 	require.NoError(t, errors.Join(errs...))
 }
 
-type fakeGroup struct {
-	*fakeWorld
-	rank int
-}
-
-func (g fakeGroup) Algorithm(allreduce.Request) string     { return "fake" }
-func (g fakeGroup) Rank() int                              { return g.rank }
-func (g fakeGroup) Size() int                              { return g.ranks }
-func (g fakeGroup) Stats() (s allreduce.Stats)             { return fakeStages }
-func (g fakeGroup) Alloc(n int) (Buffer, error)            { return mem.Alloc(n) }
-func (g fakeGroup) Register(mem.Memory) (io.Closer, error) { return nil, errors.ErrUnsupported }
-func (g fakeGroup) Barrier(ctx context.Context) error      { return g.Do(ctx, allreduce.Request{}) }
-func (g fakeGroup) Start(context.Context, allreduce.Request) (*allreduce.Work, error) {
-	return nil, errors.ErrUnsupported
-}
-func (g fakeGroup) Prepare(r allreduce.Request) (Persistent, error) {
-	return fakePersistent{g, r}, nil
-}
-func (g fakeGroup) Do(_ context.Context, r allreduce.Request) error {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	round := g.round
-	g.waiting[g.rank] = r
-	if g.count++; g.count == g.ranks {
-		g.err = g.perform()
-		g.count = 0
-		g.round++
-		g.arrived.Broadcast()
-	}
-	for g.round == round {
-		g.arrived.Wait()
-	}
-	return g.err
-}
-
-type fakePersistent struct {
-	g fakeGroup
-	r allreduce.Request
-}
-
-func (f fakePersistent) Run(ctx context.Context) error { return f.g.Do(ctx, f.r) }
-func (f fakePersistent) Close() error                  { return nil }
-
-// perform executes the current call once all ranks have entered it.
+// perform executes the current call once all ranks have entered it. The caller holds w.mu.
 func (w *fakeWorld) perform() error {
-	if w.waiting[0].Collective == 0 { // a barrier
+	if w.requests[0].Collective == 0 { // a barrier
 		return nil
 	}
+
+	// Compute all results before writing any, because in place they overwrite the inputs.
 	results := make([][]byte, w.ranks)
 	for rank := range results {
 		var err error
@@ -102,9 +63,11 @@ func (w *fakeWorld) perform() error {
 			return err
 		}
 	}
-	for rank, r := range w.waiting {
+
+	for rank, r := range w.requests {
 		// Int64 and Float64 calls carry the benchmark's own counts and timings.
-		if !w.skipWrites || r.Type == reduce.Int64 || r.Type == reduce.Float64 {
+		isBookkeeping := r.Type == reduce.Int64 || r.Type == reduce.Float64
+		if !w.skipWrites || isBookkeeping {
 			copy(r.Dst.Bytes(), results[rank])
 		}
 		if w.corrupt != nil {
@@ -116,42 +79,95 @@ func (w *fakeWorld) perform() error {
 
 // layout derives the layout of the current call from the root, which has both buffers.
 func (w *fakeWorld) layout() schedule.Layout {
-	r := w.waiting[w.waiting[0].Root]
-	p := &point{definition: &definition{collective: r.Collective}, ranks: w.ranks, root: r.Root, typ: r.Type}
-	l := p.layout(0)
-	l.Count = min(r.Src.Len(), r.Dst.Len()) / l.Elem
-	if r.Collective.HasPairBlocks() {
-		l.Count /= w.ranks
+	r := w.requests[w.requests[0].Root]
+	count := min(r.Src.Len(), r.Dst.Len()) / r.Type.Size() // the shorter buffer is one block
+	if r.Collective.HasPairBlocks() {                      // except in AllToAll
+		count /= w.ranks
 	}
-	return l
+
+	p := &point{definition: &definition{collective: r.Collective}, ranks: w.ranks, root: r.Root, typ: r.Type, count: count}
+	return p.layout(0)
 }
 
 // result computes rank's output for the current call from the definition of the collective.
 func (w *fakeWorld) result(rank int) ([]byte, error) {
-	l, r := w.layout(), w.waiting[rank]
+	l := w.layout()
+	r := w.requests[rank]
+	input := func(from, chunk int) []byte {
+		offset, _ := l.Source(from, chunk)
+		return w.requests[from].Src.Bytes()[offset:][:l.Len(chunk)]
+	}
+
 	result := make([]byte, l.ResultLen(rank))
-	for _, c := range l.ResultChunks(rank) {
-		var parts [][]byte
-		for from, request := range w.waiting {
-			if r.Collective.Reduces() && from < r.Collective.NumInputs(rank, w.ranks) ||
-				!r.Collective.Reduces() && from == l.Origin(c) {
-				off, _ := l.Source(from, c)
-				parts = append(parts, request.Src.Bytes()[off:][:l.Len(c)])
-			}
-		}
-		at, _ := l.Result(rank, c)
+	for _, chunk := range l.ResultChunks(rank) {
+		offset, _ := l.Result(rank, chunk)
+		dst := result[offset:][:l.Len(chunk)]
 		if !r.Collective.Reduces() {
-			copy(result[at:], parts[0])
+			copy(dst, input(l.Origin(chunk), chunk))
 			continue
+		}
+
+		var inputs [][]byte
+		for from := range r.Collective.NumInputs(rank, w.ranks) {
+			inputs = append(inputs, input(from, chunk))
 		}
 		reducer, err := r.Op.Reducer(r.Type)
 		if err != nil {
 			return nil, err
 		}
-		reducer.Reduce(result[at:][:l.Len(c)], len(parts), parts...)
+		reducer.Reduce(dst, len(inputs), inputs...)
 	}
 	return result, nil
 }
 
+// fakeGroup is one rank of a fakeWorld.
+type fakeGroup struct {
+	*fakeWorld
+	rank int
+}
+
 // fakeStages is the value that Stats returns on every rank.
 var fakeStages = allreduce.Stats{Busy: 40e3, Overlapped: 10e3}
+
+func (g fakeGroup) Algorithm(allreduce.Request) string     { return "fake" }
+func (g fakeGroup) Rank() int                              { return g.rank }
+func (g fakeGroup) Size() int                              { return g.ranks }
+func (g fakeGroup) Stats() allreduce.Stats                 { return fakeStages }
+func (g fakeGroup) Alloc(n int) (Buffer, error)            { return mem.Alloc(n) }
+func (g fakeGroup) Register(mem.Memory) (io.Closer, error) { return nil, errors.ErrUnsupported }
+func (g fakeGroup) Barrier(ctx context.Context) error      { return g.Do(ctx, allreduce.Request{}) }
+
+func (g fakeGroup) Start(context.Context, allreduce.Request) (*allreduce.Work, error) {
+	return nil, errors.ErrUnsupported
+}
+
+func (g fakeGroup) Prepare(r allreduce.Request) (Persistent, error) {
+	return fakePersistent{g, r}, nil
+}
+
+func (g fakeGroup) Do(_ context.Context, r allreduce.Request) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	round := g.round
+	g.requests[g.rank] = r
+	g.arrived++
+
+	if g.arrived == g.ranks {
+		g.err = g.perform()
+		g.arrived = 0
+		g.round++
+		g.roundEnded.Broadcast()
+	}
+	for g.round == round {
+		g.roundEnded.Wait()
+	}
+	return g.err
+}
+
+type fakePersistent struct {
+	group   fakeGroup
+	request allreduce.Request
+}
+
+func (p fakePersistent) Run(ctx context.Context) error { return p.group.Do(ctx, p.request) }
+func (p fakePersistent) Close() error                  { return nil }

@@ -1,13 +1,13 @@
 package bench
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
 	"io"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -74,23 +74,24 @@ func gather[T any](ctx context.Context, g Group, local T) ([]T, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// AllGather needs blocks of one length, so pad the texts with spaces, which JSON ignores.
 	longest := []int64{int64(len(text))}
 	if err := reduceOverRanks(ctx, g, reduce.Max, longest); err != nil {
 		return nil, fmt.Errorf("bench: gather %T: %w", local, err)
 	}
 	size := int(longest[0])
-	texts := make([]byte, g.Size()*size)
+	texts := bytes.Repeat([]byte(" "), g.Size()*size)
 	own := texts[g.Rank()*size:][:size]
-	for i := copy(own, text); i < size; i++ {
-		own[i] = ' '
-	}
-	err = g.Do(ctx, allreduce.Request{Collective: schedule.AllGather, Type: reduce.Uint8, Dst: mem.Of(texts), Src: mem.Of(own)})
-	if err != nil {
+	copy(own, text)
+
+	if err := g.Do(ctx, allreduce.AllGatherRequest(texts, own)); err != nil {
 		return nil, fmt.Errorf("bench: gather %T: %w", local, err)
 	}
 	if g.Rank() != 0 {
 		return nil, nil
 	}
+
 	all := make([]T, g.Size())
 	for rank := range all {
 		if err := json.Unmarshal(texts[rank*size:][:size], &all[rank]); err != nil {

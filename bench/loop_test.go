@@ -15,34 +15,39 @@ import (
 
 // TestBudget checks that the budget reduces the iteration count, but not below minIterations.
 func TestBudget(t *testing.T) {
-	for budget, want := range map[time.Duration]int{1: 3, time.Hour: 40} {
+	const ranks = 3
+	for budget, want := range map[time.Duration]int{time.Nanosecond: minIterations, time.Hour: 40} {
 		for _, mode := range []Mode{Throughput, Latency} {
 			c := fullConfig()
-			c.Budget, c.Mode, c.Iterations, c.WarmUp = budget, mode, 40, 7
-			c.Types, c.Ops = []reduce.Type{reduce.Int32}, []reduce.Op{reduce.Sum}
-			seen, wrong := measure(t, newFakeWorld(3), c)
+			c.Types = []reduce.Type{reduce.Int32}
+			c.Ops = []reduce.Op{reduce.Sum}
+			c.Budget = budget
+			c.Mode = mode
+			c.Iterations = 40
+			c.WarmUp = 7
+			seen, wrong := measure(t, newFakeWorld(ranks), c)
+
 			for _, row := range seen.rows {
-				if row.Iterations != want {
-					t.Fatalf("budget %v: %d iterations of %s, want %d", budget, row.Iterations, row.Collective, want)
-				}
+				require.Equal(t, want, row.Iterations, "budget %v: %s", budget, row.Collective)
 			}
-			more := c
-			more.WarmUp++ // the probe iteration is extra
-			if seen.work < c.Work(3) || seen.work > more.Work(3) {
-				t.Errorf("budget %v: reported work = %d, want about %d", budget, seen.work, c.Work(3))
-			}
-			if wrong[0] != 0 {
-				t.Errorf("%d wrong elements", wrong[0])
-			}
+			assert.Equal(t, c.Work(ranks), seen.work, "budget %v: progress must include the skipped iterations", budget)
+			assert.Zero(t, wrong[0])
 		}
 	}
 }
 
 func TestIterationsWithin(t *testing.T) {
-	for _, c := range []struct {
+	cases := []struct {
 		micros      float64
 		limit, want int
-	}{{1000, 100, 10}, {1, 100, 100}, {0, 100, 100}, {1e9, 100, 3}, {1e9, 2, 2}} {
+	}{
+		{micros: 1000, limit: 100, want: 10},
+		{micros: 1, limit: 100, want: 100},
+		{micros: 0, limit: 100, want: 100},
+		{micros: 1e9, limit: 100, want: 3},
+		{micros: 1e9, limit: 2, want: 2},
+	}
+	for _, c := range cases {
 		assert.Equal(t, c.want, iterationsWithin(10*time.Millisecond, c.micros, c.limit), "%v us", c.micros)
 	}
 }
@@ -68,8 +73,16 @@ func (g *recordingGroup) Do(context.Context, allreduce.Request) error {
 func TestPreparationIsNotTimed(t *testing.T) {
 	for _, mode := range []Mode{Throughput, Latency} {
 		g := &recordingGroup{}
-		l := &loop{group: g, mode: mode, before: func() error { g.calls = append(g.calls, "before"); return nil },
-			do: func(ctx context.Context) error { return g.Do(ctx, allreduce.Request{}) }}
+		l := &loop{
+			group: g,
+			mode:  mode,
+			before: func() error {
+				g.calls = append(g.calls, "before")
+				return nil
+			},
+			do: func(ctx context.Context) error { return g.Do(ctx, allreduce.Request{}) },
+		}
+
 		_, err := l.timeIterations(t.Context(), make([]float64, 2))
 		require.NoError(t, err)
 		assert.Equal(t, "before barrier do before barrier do", strings.Join(g.calls, " "), mode)

@@ -28,15 +28,17 @@ func GatherNetwork(ctx context.Context, g Group, local []NetworkCounter) ([]Netw
 
 // merge combines the lists of all ranks. Ranks on one host read a counter at different times, so it
 // keeps the largest value.
-func merge(lists [][]NetworkCounter) (all []NetworkCounter) {
-	index := map[NetworkCounter]int{} // keys have a zero Count
+func merge(lists [][]NetworkCounter) []NetworkCounter {
+	var all []NetworkCounter
+	index := map[NetworkCounter]int{} // into all; keys have a zero Count
 	for _, c := range slices.Concat(lists...) {
 		key := c
 		key.Count = 0
 		i, ok := index[key]
 		if !ok {
 			i = len(all)
-			index[key], all = i, append(all, key)
+			index[key] = i
+			all = append(all, key)
 		}
 		all[i].Count = max(all[i].Count, c.Count)
 	}
@@ -48,8 +50,8 @@ func (t *Table) Network(counters []NetworkCounter) {
 	if len(counters) == 0 {
 		return
 	}
-	t.printComment("Network error counters that increased during the run (system-wide):")
-	var names []string
+
+	var names []string // in order of first appearance
 	byName := map[string][]NetworkCounter{}
 	for _, c := range counters {
 		if byName[c.Name] == nil {
@@ -57,8 +59,12 @@ func (t *Table) Network(counters []NetworkCounter) {
 		}
 		byName[c.Name] = append(byName[c.Name], c)
 	}
+
+	t.printComment("Network error counters that increased during the run (system-wide):")
 	for _, name := range names {
-		t.printComment("  %s (%s): %s", byName[name][0].Meaning, name, formatTopCounters(byName[name]))
+		perDevice := byName[name]
+		meaning := perDevice[0].Meaning
+		t.printComment("  %s (%s): %s", meaning, name, formatTopCounters(perDevice))
 	}
 }
 
@@ -66,6 +72,7 @@ func (t *Table) Network(counters []NetworkCounter) {
 func formatTopCounters(counters []NetworkCounter) string {
 	const limit = 3
 	slices.SortStableFunc(counters, func(a, b NetworkCounter) int { return cmp.Compare(b.Count, a.Count) })
+
 	var list []string
 	for _, c := range counters[:min(len(counters), limit)] {
 		entry := fmt.Sprintf("%d on %s %s", c.Count, c.Host, c.Device)

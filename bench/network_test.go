@@ -1,7 +1,6 @@
 package bench
 
 import (
-	"context"
 	"strings"
 	"testing"
 
@@ -13,9 +12,10 @@ func TestGatherNetwork(t *testing.T) {
 	counted := func(host string, n uint64) NetworkCounter {
 		return NetworkCounter{Host: host, Device: "rxe0:1", Name: "seq", Meaning: "packets out of sequence", Count: n}
 	}
-	newFakeWorld(4).run(t, func(g Group) error {
-		local := [][]NetworkCounter{{counted("a", 3)}, {counted("a", 5)}, {counted("b", 1)}, nil}[g.Rank()]
-		all, err := GatherNetwork(context.Background(), g, local)
+	byRank := [][]NetworkCounter{{counted("a", 3)}, {counted("a", 5)}, {counted("b", 1)}, nil}
+
+	newFakeWorld(len(byRank)).run(t, func(g Group) error {
+		all, err := GatherNetwork(t.Context(), g, byRank[g.Rank()])
 		if g.Rank() == 0 {
 			assert.Equal(t, []NetworkCounter{counted("a", 5), counted("b", 1)}, all)
 		} else {
@@ -31,12 +31,15 @@ func TestNetworkSummary(t *testing.T) {
 	table.Network(nil)
 	assert.Empty(t, out.String())
 
+	outOfSequence := func(host string, n uint64) NetworkCounter {
+		return NetworkCounter{Host: host, Device: "rxe0:1", Interface: "eth0", Name: "seq", Meaning: "packets out of sequence", Count: n}
+	}
 	table.Network([]NetworkCounter{
-		{"a", "rxe0:1", "eth0", "seq", "packets out of sequence", 2},
-		{"b", "TCP", "", "lost", "retransmissions", 1},
-		{"b", "rxe0:1", "eth0", "seq", "packets out of sequence", 9},
-		{"c", "rxe0:1", "eth0", "seq", "packets out of sequence", 1},
-		{"d", "rxe0:1", "eth0", "seq", "packets out of sequence", 1},
+		outOfSequence("a", 2),
+		{Host: "b", Device: "TCP", Name: "lost", Meaning: "retransmissions", Count: 1},
+		outOfSequence("b", 9),
+		outOfSequence("c", 1),
+		outOfSequence("d", 1),
 	})
 	assert.Equal(t, `# Network error counters that increased during the run (system-wide):
 #   packets out of sequence (seq): 9 on b rxe0:1 (eth0), 2 on a rxe0:1 (eth0), 1 on c rxe0:1 (eth0), and 1 more

@@ -25,44 +25,50 @@ func TestParseOperation(t *testing.T) {
 
 // TestBusFactors checks the factors documented by nccl-tests, and the factor of Scan.
 func TestBusFactors(t *testing.T) {
-	for name, want := range map[string]float64{
-		"allreduce": 1.5, "reducescatter": 0.75, "allgather": 0.75, "alltoall": 0.75,
-		"gather": 0.75, "scatter": 0.75, "broadcast": 1, "reduce": 1, "scan": 1,
-		"sendrecv": 1, "pingpong": 1, "alltoallv": 0.75, "inflight": 1.5,
-	} {
-		c, err := ParseOperation(name)
+	factorsOnFourRanks := map[string]float64{
+		"allreduce": 1.5, "inflight": 1.5,
+		"reducescatter": 0.75, "allgather": 0.75, "alltoall": 0.75, "alltoallv": 0.75, "gather": 0.75, "scatter": 0.75,
+		"broadcast": 1, "reduce": 1, "scan": 1, "sendrecv": 1, "pingpong": 1,
+	}
+	for name, want := range factorsOnFourRanks {
+		o, err := ParseOperation(name)
 		require.NoError(t, err)
-		assert.Equal(t, want, c.BusFactor(4), name)
-		assert.True(t, math.IsNaN(c.BusFactor(1)), name)
+		assert.Equal(t, want, o.BusFactor(4), name)
+		assert.True(t, math.IsNaN(o.BusFactor(1)), name)
 	}
 	assert.True(t, math.IsNaN(Barrier.BusFactor(4)))
 }
 
-// TestNoInPlaceVariant checks that in-place AllToAll prints N/A, as in nccl-tests, and sets
-// separate_buffers in JSON.
-func TestNoInPlaceVariant(t *testing.T) {
-	c := fullConfig()
-	c.Operations = []Operation{"alltoall", "gather"}
-	c.Types, c.Sizes = []reduce.Type{reduce.Int32}, ListSizes([]int{96})
+// allToAllAndGather returns a report with one row of AllToAll, which has no in-place variant, and one
+// of Gather, which has.
+func allToAllAndGather(t *testing.T) *Report {
+	c := oneRowConfig("alltoall", reduce.Int32, reduce.Sum, 96)
+	c.Operations = append(c.Operations, "gather")
 	seen, _ := measure(t, newFakeWorld(3), c)
+
 	r := sampleReport(4)
 	r.Results = seen.rows
-	var rows [][]string
-	for line := range strings.Lines(string(formatTable(r, 0))) {
-		if !strings.HasPrefix(line, "#") {
-			rows = append(rows, strings.Fields(line))
-		}
-	}
-	require.Len(t, rows, 2)
-	for i, want := range []string{"96 8 int32 none -1 0 N/A", "96 8 int32 none 0 0 0"} {
-		row := rows[i]
-		require.Len(t, row, 13)
-		assert.Equal(t, want, strings.Join(append(row[:5:5], row[8], row[12]), " "))
-	}
-	assert.Equal(t, 1, strings.Count(string(formatTable(r, 0)), "no in-place variant"))
+	return r
+}
 
+// TestNoInPlaceVariantInTable checks that in-place AllToAll prints N/A, as in nccl-tests.
+func TestNoInPlaceVariantInTable(t *testing.T) {
+	table := string(formatTable(allToAllAndGather(t), 0))
+
+	var withoutTimes []string
+	for _, fields := range dataRows(table) {
+		require.Len(t, fields, 13)
+		outOfPlaceWrong, inPlaceWrong := fields[8], fields[12]
+		withoutTimes = append(withoutTimes, strings.Join(fields[:5], " ")+" "+outOfPlaceWrong+" "+inPlaceWrong)
+	}
+	assert.Equal(t, []string{"96 8 int32 none -1 0 N/A", "96 8 int32 none 0 0 0"}, withoutTimes)
+	assert.Equal(t, 1, strings.Count(table, "no in-place variant"))
+}
+
+// TestNoInPlaceVariantInJSON checks that only in-place AllToAll sets separate_buffers.
+func TestNoInPlaceVariantInJSON(t *testing.T) {
 	var text bytes.Buffer
-	require.NoError(t, WriteJSON(&text, r))
+	require.NoError(t, WriteJSON(&text, allToAllAndGather(t)))
 	var doc struct {
 		Results []struct {
 			InPlace    map[string]any `json:"in_place"`
@@ -70,10 +76,15 @@ func TestNoInPlaceVariant(t *testing.T) {
 		}
 	}
 	require.NoError(t, json.Unmarshal(text.Bytes(), &doc))
-	for i, separate := range []any{true, nil} {
-		row := doc.Results[i]
-		assert.Equal(t, separate, row.InPlace["separate_buffers"])
-		assert.Equal(t, separate == nil, row.InPlace["nwrong"] != nil)
+	require.Len(t, doc.Results, 2)
+
+	allToAll, gather := doc.Results[0].InPlace, doc.Results[1].InPlace
+	assert.Equal(t, true, allToAll["separate_buffers"])
+	assert.Nil(t, allToAll["nwrong"])
+	assert.Nil(t, gather["separate_buffers"])
+	assert.NotNil(t, gather["nwrong"])
+
+	for _, row := range doc.Results {
 		assert.NotZero(t, row.InPlace["time"])
 		assert.Equal(t, 0.0, row.OutOfPlace["nwrong"])
 		assert.NotContains(t, row.OutOfPlace, "separate_buffers")

@@ -39,10 +39,12 @@ func prepare(path string) (*os.File, error) {
 	case err == nil && !info.Mode().IsRegular():
 		return os.OpenFile(path, os.O_WRONLY, 0)
 	}
+
 	trial, err := newPending(path)
-	if dir := filepath.Dir(path); os.IsNotExist(err) {
-		return nil, fmt.Errorf("directory %s does not exist", dir)
-	} else if err != nil {
+	if os.IsNotExist(err) {
+		return nil, fmt.Errorf("directory %s does not exist", filepath.Dir(path))
+	}
+	if err != nil {
 		return nil, err
 	}
 	return nil, trial.Cleanup()
@@ -64,11 +66,13 @@ func (o *OutFile) Finish(write func(io.Writer) error) error {
 func (o *OutFile) finish(write func(io.Writer) error) error {
 	if o.stream != nil {
 		err := write(o.stream)
-		if closeErr := o.stream.Close(); err == nil {
+		closeErr := o.stream.Close()
+		if err == nil {
 			err = closeErr
 		}
 		return err
 	}
+
 	pending, err := newPending(o.path)
 	if err != nil {
 		return err

@@ -5,7 +5,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -17,17 +16,24 @@ func hello(w io.Writer) error {
 	return err
 }
 
+func assertEmptyDir(t *testing.T, dir string) {
+	t.Helper()
+	entries, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	assert.Empty(t, entries)
+}
+
 func TestOutFileAppearsWhenFinished(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "out.json")
+	dir := t.TempDir()
+	path := filepath.Join(dir, "out.json")
 	out, err := CreateOutFile(path)
 	require.NoError(t, err)
-	if left, _ := os.ReadDir(filepath.Dir(path)); len(left) != 0 {
-		t.Errorf("directory is not empty before Finish: %v", left)
-	}
+	assertEmptyDir(t, dir)
+
 	require.NoError(t, out.Finish(hello))
-	if got, err := os.ReadFile(path); string(got) != "hello\n" {
-		t.Errorf("read %q, %v", got, err)
-	}
+	got, err := os.ReadFile(path)
+	require.NoError(t, err)
+	assert.Equal(t, "hello\n", string(got))
 }
 
 func TestOutFileFailureLeavesNothing(t *testing.T) {
@@ -35,13 +41,12 @@ func TestOutFileFailureLeavesNothing(t *testing.T) {
 	path := filepath.Join(dir, "out.csv")
 	out, err := CreateOutFile(path)
 	require.NoError(t, err)
+
 	cause := errors.New("no")
-	if err := out.Finish(func(io.Writer) error { return cause }); !errors.Is(err, cause) || !strings.Contains(err.Error(), path) {
-		t.Errorf("Finish: %v", err)
-	}
-	if left, _ := os.ReadDir(dir); len(left) != 0 {
-		t.Errorf("left behind: %v", left)
-	}
+	err = out.Finish(func(io.Writer) error { return cause })
+	assert.ErrorIs(t, err, cause)
+	assert.ErrorContains(t, err, path)
+	assertEmptyDir(t, dir)
 }
 
 func TestOutFileFailsEarly(t *testing.T) {

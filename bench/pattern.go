@@ -32,14 +32,13 @@ type pattern struct {
 func (p pattern) fill(dst []byte, rank, first int) {
 	switch p.typ {
 	case reduce.F16:
-		fillFloats(p, mem.SliceOf[reduce.Float16](dst), rank, first,
-			func(v float64) reduce.Float16 { return reduce.NewFloat16(float32(v)) })
+		fillFloats(p, mem.SliceOf[reduce.Float16](dst), rank, first, toFloat16)
 	case reduce.BF16:
-		fillFloats(p, mem.SliceOf[reduce.BFloat16](dst), rank, first,
-			func(v float64) reduce.BFloat16 { return reduce.NewBFloat16(float32(v)) })
+		fillFloats(p, mem.SliceOf[reduce.BFloat16](dst), rank, first, toBFloat16)
 	case reduce.Float32:
-		fillFloats(p, mem.SliceOf[float32](dst), rank, first, func(v float64) float32 { return float32(v) })
+		fillFloats(p, mem.SliceOf[float32](dst), rank, first, toFloat32)
 	case reduce.Float64:
+		fillFloats(p, mem.SliceOf[float64](dst), rank, first, toFloat64)
 		fillFloats(p, mem.SliceOf[float64](dst), rank, first, func(v float64) float64 { return v })
 	case reduce.Complex64:
 		fillComplex(p, mem.SliceOf[complex64](dst), rank, first)
@@ -49,6 +48,11 @@ func (p pattern) fill(dst []byte, rank, first int) {
 		p.fillIntegers(dst, rank, first)
 	}
 }
+
+func toFloat16(v float64) reduce.Float16   { return reduce.NewFloat16(float32(v)) }
+func toBFloat16(v float64) reduce.BFloat16 { return reduce.NewBFloat16(float32(v)) }
+func toFloat32(v float64) float32          { return float32(v) }
+func toFloat64(v float64) float64          { return v }
 
 // fillIntegers implements fill for integer and boolean types.
 func (p pattern) fillIntegers(dst []byte, rank, first int) {
@@ -65,17 +69,23 @@ func (p pattern) fillIntegers(dst []byte, rank, first int) {
 }
 
 func fillWords[T uint8 | uint16 | uint32 | uint64](p pattern, dst []T, rank, first int) {
-	mask, odd, bias := ^T(0), T(0), p.bias()
+	mask := ^T(0)
 	if p.typ == reduce.Bool {
 		mask = 1
 	}
-	if p.op.Base() == reduce.Prod { // even factors would soon make the product 0
+	var odd T
+	if p.isProduct() { // even factors would soon make the product 0
 		odd = 1
 	}
+
+	bias := p.bias()
 	for i := range dst {
-		dst[i] = (T(bias.apply(p.bits(rank, first+i)>>8)) | odd) & mask
+		word := bias.apply(p.bits(rank, first+i) >> 8)
+		dst[i] = (T(word) | odd) & mask
 	}
 }
+
+func (p pattern) isProduct() bool { return p.op.Base() == reduce.Prod }
 
 // bias skews the bits of random words toward 1 or 0.
 type bias struct {
@@ -86,56 +96,68 @@ type bias struct {
 // bias returns the bias for p's operator. With unbiased bits, AND and OR over many ranks saturate,
 // and a missing input would go undetected.
 func (p pattern) bias() bias {
-	b := bias{extraWords: bits.Len(uint(p.ranks)) - 1}
 	isBool := p.typ == reduce.Bool
-	switch {
-	case p.op == reduce.And, p.op == reduce.Min && isBool:
-		b.ones = true
-	case p.op == reduce.Or, p.op == reduce.Max && isBool:
-	default:
+	isAnd := p.op == reduce.And || p.op == reduce.Min && isBool
+	isOr := p.op == reduce.Or || p.op == reduce.Max && isBool
+	if !isAnd && !isOr {
 		return bias{}
 	}
-	return b
+
+	// Each extra word halves the probability of the bit value that decides the result, so with
+	// log2(ranks) of them, a bit has that value on about one rank at most.
+	return bias{extraWords: bits.Len(uint(p.ranks)) - 1, ones: isAnd}
 }
 
 func (b bias) apply(word uint64) uint64 {
-	for next := word; b.extraWords > 0; b.extraWords-- {
-		next = mix(next)
+	extra := word
+	for range b.extraWords {
+		extra = mix(extra)
 		if b.ones {
-			word |= next
+			word |= extra
 		} else {
-			word &= next
+			word &= extra
 		}
 	}
 	return word
 }
 
-// fillComplex is fill for complex types. For products, rank 0 holds a multiple of 1+2i, which the
-// other ranks scale by a power of two and rotate by a multiple of 90 degrees. The result is exact
-// and has no zero part, whose sign would depend on the reduction order.
+// fillComplex is fill for complex types.
 func fillComplex[T complex64 | complex128](p pattern, dst []T, rank, first int) {
 	p.typ = p.typ.Component()
+	value := p.complexInteger
+	if p.isProduct() {
+		value = p.complexFactor
+	}
 	for i := range dst {
-		switch k := first + i; {
-		case p.op.Base() != reduce.Prod:
-			dst[i] = T(complex(p.integer(rank, 2*k), p.integer(rank, 2*k+1)))
-		case rank == 0:
-			dst[i] = T(complex(p.power(rank, k), 2*p.power(rank, k)))
-		case p.bits(rank, k)&1 == 0:
-			dst[i] = T(complex(p.power(rank, k), 0))
-		default:
-			dst[i] = T(complex(0, p.power(rank, k)))
-		}
+		dst[i] = T(value(rank, first+i))
 	}
 }
 
-func fillFloats[T any](p pattern, dst []T, rank, first int, from func(float64) T) {
+func (p pattern) complexInteger(rank, i int) complex128 {
+	return complex(p.integer(rank, 2*i), p.integer(rank, 2*i+1))
+}
+
+// complexFactor returns element i of a product. Rank 0 holds a multiple of 1+2i, which the other ranks
+// scale by a power of two and rotate by a multiple of 90 degrees. The result is exact and has no zero
+// part, whose sign would depend on the reduction order.
+func (p pattern) complexFactor(rank, i int) complex128 {
+	scale := p.power(rank, i)
+	switch {
+	case rank == 0:
+		return complex(scale, 2*scale)
+	case p.bits(rank, i)&1 == 0:
+		return complex(scale, 0)
+	}
+	return complex(0, scale)
+}
+
+func fillFloats[T any](p pattern, dst []T, rank, first int, convert func(float64) T) {
 	value := p.integer
-	if p.op.Base() == reduce.Prod {
+	if p.isProduct() {
 		value = p.power
 	}
 	for i := range dst {
-		dst[i] = from(value(rank, first+i))
+		dst[i] = convert(value(rank, first+i))
 	}
 }
 
@@ -143,8 +165,9 @@ func fillFloats[T any](p pattern, dst []T, rank, first int, from func(float64) T
 // is also used for min and max.
 func (p pattern) integer(rank, i int) float64 {
 	largest := max(1, exactIntegers(p.typ)/p.ranks)
-	span := uint64(2*largest + 1)
-	return float64(p.bits(rank, i)>>16%span) - float64(largest)
+	choices := uint64(2*largest + 1) // from -largest to largest
+	random := p.bits(rank, i) >> 16
+	return float64(random%choices) - float64(largest)
 }
 
 // exactIntegers returns a bound up to which t represents every integer exactly.
@@ -163,23 +186,35 @@ func exactIntegers(t reduce.Type) int {
 // power returns ±1, ±2 or ±1/2. At each index at most eight ranks, which vary with the index, have
 // a magnitude other than 1, so every product has a magnitude between 2^-8 and 2^8.
 func (p pattern) power(rank, i int) float64 {
-	h := p.bits(rank, i)
+	const scalingRanks = 8
+	random := p.bits(rank, i)
+
+	// All ranks compute the same rotation, so their positions are distinct.
+	rotation := mix(p.seed ^ uint64(i))
+	position := (uint64(rank) + rotation) % uint64(p.ranks)
 	exponent := 0
-	if slot := (uint64(rank) + mix(p.seed^uint64(i))) % uint64(p.ranks); slot < 8 {
-		exponent = 1 - int(h>>20&1)*2
+	if position < scalingRanks {
+		exponent = signOfBit(random, 20)
 	}
-	return math.Ldexp(1-float64(h>>21&1)*2, exponent)
+	return math.Ldexp(float64(signOfBit(random, 21)), exponent)
 }
+
+// signOfBit returns 1 if the given bit of word is clear, and -1 if it is set.
+func signOfBit(word uint64, bit int) int { return 1 - 2*int(word>>bit&1) }
+
+// golden is the increment of the SplitMix64 generator: 2^64 divided by the golden ratio.
+const golden = 0x9e3779b97f4a7c15
 
 // bits returns 64 pseudorandom bits for element i of rank.
 func (p pattern) bits(rank, i int) uint64 {
-	return mix(mix(p.seed+uint64(rank)*0x9e3779b97f4a7c15) ^ uint64(i))
+	rankSeed := mix(p.seed + uint64(rank)*golden)
+	return mix(rankSeed ^ uint64(i))
 }
 
 // mix is the finalizer of the SplitMix64 generator (Steele, Lea and Flood, "Fast
 // splittable pseudorandom number generators", 2014).
 func mix(x uint64) uint64 {
-	x += 0x9e3779b97f4a7c15
+	x += golden
 	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
 	x = (x ^ x>>27) * 0x94d049bb133111eb
 	return x ^ x>>31
@@ -220,8 +255,15 @@ func (p pattern) decodeInteger(b []byte) any {
 	case 8:
 		value = mem.SliceOf[uint64](b)[0]
 	}
-	if unused := 64 - 8*len(b); strings.HasPrefix(p.typ.String(), "int") {
-		return int64(value<<unused) >> unused
+	if !isSigned(p.typ) {
+		return value
 	}
-	return value
+
+	unusedBits := 64 - 8*len(b)
+	return int64(value<<unusedBits) >> unusedBits // extends the sign
+}
+
+// isSigned reports whether t is a signed integer type.
+func isSigned(t reduce.Type) bool {
+	return strings.HasPrefix(t.String(), "int")
 }

@@ -2,10 +2,8 @@ package bench
 
 import (
 	"fmt"
-	"math"
 	"math/big"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -31,24 +29,23 @@ func forEachTypeAndOp(do func(typ reduce.Type, op reduce.Op)) {
 	}
 }
 
+// inputsOf returns the first n elements of every rank's input.
+func inputsOf(p pattern, n int) [][]byte {
+	inputs := make([][]byte, p.ranks)
+	for rank := range inputs {
+		inputs[rank] = make([]byte, n*p.typ.Size())
+		p.fill(inputs[rank], rank, 0)
+	}
+	return inputs
+}
+
 // values decodes the elements of type t in b as exact rationals.
 func values(t reduce.Type, b []byte) []*big.Rat {
 	var out []*big.Rat
-	for i := 0; i < len(b); i += t.Size() {
-		out = append(out, value(t, b[i:i+t.Size()]))
+	for element := range slices.Chunk(b, t.Size()) {
+		out = append(out, value(t, element))
 	}
 	return out
-}
-
-// complexProduct returns the exact real and imaginary parts of the product of all ranks' element i.
-func complexProduct(inputs [][]*big.Rat, i int) [2]*big.Rat {
-	mul := func(x, y *big.Rat) *big.Rat { return new(big.Rat).Mul(x, y) }
-	re, im := big.NewRat(1, 1), new(big.Rat)
-	for _, in := range inputs {
-		c, d := in[2*i], in[2*i+1]
-		re, im = new(big.Rat).Sub(mul(re, c), mul(im, d)), new(big.Rat).Add(mul(re, d), mul(im, c))
-	}
-	return [2]*big.Rat{re, im}
 }
 
 func value(t reduce.Type, b []byte) *big.Rat {
@@ -67,41 +64,61 @@ func value(t reduce.Type, b []byte) *big.Rat {
 	return r
 }
 
+// complexProduct returns the exact real and imaginary parts of the product of all ranks' element i.
+// The inputs hold the two parts of each element next to each other.
+func complexProduct(inputs [][]*big.Rat, i int) [2]*big.Rat {
+	mul := func(x, y *big.Rat) *big.Rat { return new(big.Rat).Mul(x, y) }
+	re, im := big.NewRat(1, 1), new(big.Rat)
+	for _, input := range inputs {
+		factorRe, factorIm := input[2*i], input[2*i+1]
+		nextRe := new(big.Rat).Sub(mul(re, factorRe), mul(im, factorIm))
+		nextIm := new(big.Rat).Add(mul(re, factorIm), mul(im, factorRe))
+		re, im = nextRe, nextIm
+	}
+	return [2]*big.Rat{re, im}
+}
+
+// accumulate replaces total with its exact combination with v. For Avg it adds.
+func accumulate(op reduce.Op, total, v *big.Rat) {
+	switch op {
+	case reduce.Prod:
+		total.Mul(total, v)
+	case reduce.Min:
+		if v.Cmp(total) < 0 {
+			total.Set(v)
+		}
+	case reduce.Max:
+		if v.Cmp(total) > 0 {
+			total.Set(v)
+		}
+	case reduce.And:
+		total.SetInt(new(big.Int).And(total.Num(), v.Num()))
+	case reduce.Or:
+		total.SetInt(new(big.Int).Or(total.Num(), v.Num()))
+	case reduce.Xor:
+		total.SetInt(new(big.Int).Xor(total.Num(), v.Num()))
+	default:
+		total.Add(total, v)
+	}
+}
+
 // bruteForce combines one element of every rank with exact arithmetic.
 func bruteForce(t reduce.Type, op reduce.Op, in []*big.Rat) *big.Rat {
-	out := new(big.Rat).Set(in[0])
+	total := new(big.Rat).Set(in[0])
 	for _, v := range in[1:] {
-		switch op {
-		case reduce.Prod:
-			out.Mul(out, v)
-		case reduce.Min:
-			if v.Cmp(out) < 0 {
-				out.Set(v)
-			}
-		case reduce.Max:
-			if v.Cmp(out) > 0 {
-				out.Set(v)
-			}
-		case reduce.And:
-			out.SetInt(new(big.Int).And(out.Num(), v.Num()))
-		case reduce.Or:
-			out.SetInt(new(big.Int).Or(out.Num(), v.Num()))
-		case reduce.Xor:
-			out.SetInt(new(big.Int).Xor(out.Num(), v.Num()))
-		default:
-			out.Add(out, v)
-		}
+		accumulate(op, total, v)
 	}
+
 	ranks := big.NewInt(int64(len(in)))
 	switch {
 	case op == reduce.Avg && floating(t):
-		return rounded(t, out.Quo(out, new(big.Rat).SetInt(ranks)))
+		return rounded(t, total.Quo(total, new(big.Rat).SetInt(ranks)))
 	case op == reduce.Avg:
-		return out.SetInt(new(big.Int).Quo(out.Num(), ranks)) // truncates
+		return total.SetInt(new(big.Int).Quo(total.Num(), ranks)) // truncates
 	case floating(t):
-		return out
+		return total // not rounded: the pattern promises an exact result
 	}
-	return wrapped(t, out.Num())
+	return wrapped(t, total.Num())
 }
 
 // wrapped wraps n around to the range of t.
@@ -109,7 +126,7 @@ func wrapped(t reduce.Type, n *big.Int) *big.Rat {
 	bits := 8 * t.Size()
 	modulus := new(big.Int).Lsh(big.NewInt(1), uint(bits))
 	n = new(big.Int).Mod(n, modulus)
-	if strings.HasPrefix(t.String(), "int") && n.Bit(bits-1) == 1 {
+	if isSigned(t) && n.Bit(bits-1) == 1 {
 		n.Sub(n, modulus)
 	}
 	return new(big.Rat).SetInt(n)
@@ -132,33 +149,39 @@ func rounded(t reduce.Type, v *big.Rat) *big.Rat {
 
 // TestExpected compares the checker's reference with exact arithmetic.
 func TestExpected(t *testing.T) {
-	const n = 97
 	forEachTypeAndOp(func(typ reduce.Type, op reduce.Op) {
 		for ranks := 1; ranks <= 8; ranks++ {
-			p := pattern{typ: typ, op: op, ranks: ranks, seed: uint64(ranks)}
-			inputs := make([][]*big.Rat, ranks)
-			for rank := range ranks {
-				b := make([]byte, n*typ.Size())
-				p.fill(b, rank, 0)
-				inputs[rank] = values(typ.Component(), b)
-			}
-			ck := newChecker(p, n)
-			ck.checkReduced(nil, 0, ranks)
-			for i, got := range values(typ.Component(), ck.want) {
-				var in []*big.Rat
-				for rank := range ranks {
-					in = append(in, inputs[rank][i])
-				}
-				want := bruteForce(typ.Component(), op, in)
-				if typ != typ.Component() && op == reduce.Prod {
-					want = complexProduct(inputs, i/2)[i%2]
-				}
-				if got.Cmp(want) != 0 {
-					t.Fatalf("%v %v of %d ranks, element %d: %v; want %v from %v", typ, op, ranks, i, got, want, in)
-				}
-			}
+			checkReference(t, pattern{typ: typ, op: op, ranks: ranks, seed: uint64(ranks)})
 		}
 	})
+}
+
+// checkReference checks the first elements of the reference reduction of p. It treats a complex
+// number as two values of the component type.
+func checkReference(t *testing.T, p pattern) {
+	const n = 97
+	component := p.typ.Component()
+	var inputs [][]*big.Rat
+	for _, input := range inputsOf(p, n) {
+		inputs = append(inputs, values(component, input))
+	}
+	ck := newChecker(p, n)
+	require.NoError(t, ck.computeReduction(p.ranks))
+
+	for i, got := range values(component, ck.want) {
+		var operands []*big.Rat
+		for _, input := range inputs {
+			operands = append(operands, input[i])
+		}
+
+		want := bruteForce(component, p.op, operands)
+		if isComplex := p.typ != component; isComplex && p.op == reduce.Prod {
+			want = complexProduct(inputs, i/2)[i%2]
+		}
+		if got.Cmp(want) != 0 {
+			t.Fatalf("%v %v of %d ranks, element %d: %v; want %v from %v", p.typ, p.op, p.ranks, i, got, want, operands)
+		}
+	}
 }
 
 // TestExactInAnyOrder checks that reducing 64 inputs forward, backward and pairwise gives identical
@@ -168,22 +191,24 @@ func TestExactInAnyOrder(t *testing.T) {
 	forEachTypeAndOp(func(typ reduce.Type, op reduce.Op) {
 		reducer, err := op.Reducer(typ)
 		require.NoError(t, err)
-		p := pattern{typ: typ, op: op, ranks: ranks, seed: 5}
-		var in [][]byte
-		for rank := range ranks {
-			in = append(in, make([]byte, n*typ.Size()))
-			p.fill(in[rank], rank, 0)
-		}
-		forwards, backwards := make([]byte, n*typ.Size()), make([]byte, n*typ.Size())
-		reducer.Reduce(forwards, 0, in...)
-		slices.Reverse(in)
-		reducer.Reduce(backwards, 0, in...)
-		for step := 1; step < ranks; step *= 2 {
-			for i := 0; i < ranks; i += 2 * step {
-				reducer.Reduce(in[i], 0, in[i], in[i+step])
+		inputs := inputsOf(pattern{typ: typ, op: op, ranks: ranks, seed: 5}, n)
+
+		forward := make([]byte, n*typ.Size())
+		reducer.Reduce(forward, 0, inputs...)
+
+		backward := make([]byte, n*typ.Size())
+		slices.Reverse(inputs)
+		reducer.Reduce(backward, 0, inputs...)
+
+		// A binary tree that leaves its result in the first input.
+		for distance := 1; distance < ranks; distance *= 2 {
+			for i := 0; i < ranks; i += 2 * distance {
+				reducer.Reduce(inputs[i], 0, inputs[i], inputs[i+distance])
 			}
 		}
-		if string(forwards) != string(backwards) || string(forwards) != string(in[0]) {
+		pairwise := inputs[0]
+
+		if !slices.Equal(forward, backward) || !slices.Equal(forward, pairwise) {
 			t.Errorf("%v %v depends on the reduction order", typ, op)
 		}
 	})
@@ -195,14 +220,12 @@ func TestEveryInputAffectsResult(t *testing.T) {
 	forEachTypeAndOp(func(typ reduce.Type, op reduce.Op) {
 		reducer, err := op.Reducer(typ)
 		require.NoError(t, err)
-		var in [][]byte
-		for rank := range ranks {
-			in = append(in, make([]byte, n*typ.Size()))
-			pattern{typ: typ, op: op, ranks: ranks, seed: 3}.fill(in[rank], rank, 0)
-		}
-		all, allButFirst := make([]byte, n*typ.Size()), make([]byte, n*typ.Size())
-		reducer.Reduce(all, ranks, in...)
-		reducer.Reduce(allButFirst, ranks, in[1:]...)
+		inputs := inputsOf(pattern{typ: typ, op: op, ranks: ranks, seed: 3}, n)
+
+		all := make([]byte, n*typ.Size())
+		reducer.Reduce(all, ranks, inputs...)
+		allButFirst := make([]byte, n*typ.Size())
+		reducer.Reduce(allButFirst, ranks, inputs[1:]...)
 		assert.NotEqual(t, all, allButFirst, "%v %v", typ, op)
 	})
 }
@@ -210,23 +233,22 @@ func TestEveryInputAffectsResult(t *testing.T) {
 // TestPatternVaries checks that inputs differ between ranks and seeds.
 func TestPatternVaries(t *testing.T) {
 	forEachTypeAndOp(func(typ reduce.Type, op reduce.Op) {
-		seen := map[string]string{}
+		labels := map[string]string{} // by input
 		for seed := range uint64(3) {
-			for rank := range 5 {
-				b := make([]byte, 64*typ.Size())
-				pattern{typ: typ, op: op, ranks: 5, seed: seed}.fill(b, rank, 0)
+			for rank, input := range inputsOf(pattern{typ: typ, op: op, ranks: 5, seed: seed}, 64) {
 				label := fmt.Sprintf("seed %d rank %d", seed, rank)
-				if other, ok := seen[string(b)]; ok {
+				if other, ok := labels[string(input)]; ok {
 					t.Errorf("%v %v: %s and %s have the same input", typ, op, label, other)
 				}
-				seen[string(b)] = label
+				labels[string(input)] = label
 			}
 		}
 	})
 }
 
 func TestExactIntegers(t *testing.T) {
-	for typ, digits := range map[reduce.Type]int{reduce.BF16: 8, reduce.F16: 11, reduce.Float32: 24} {
-		assert.Equal(t, int(math.Exp2(float64(digits))), exactIntegers(typ), typ)
+	significandBits := map[reduce.Type]int{reduce.BF16: 8, reduce.F16: 11, reduce.Float32: 24}
+	for typ, bits := range significandBits {
+		assert.Equal(t, 1<<bits, exactIntegers(typ), typ)
 	}
 }

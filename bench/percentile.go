@@ -19,16 +19,18 @@ func DefaultPercentiles() []Percentile { return []Percentile{"p50", "p95", "p99"
 
 // ParsePercentiles parses a comma-separated list of percentiles. The "p" prefix is optional, and
 // "all" selects [DefaultPercentiles].
-func ParsePercentiles(text string) (list []Percentile, err error) {
+func ParsePercentiles(text string) ([]Percentile, error) {
 	if text == "all" {
 		return DefaultPercentiles(), nil
 	}
+
+	var list []Percentile
 	for word := range strings.SplitSeq(text, ",") {
 		p := Percentile(strings.TrimSpace(word))
-		if _, err := strconv.ParseFloat(string(p), 64); err == nil {
+		if _, err := strconv.ParseFloat(string(p), 64); err == nil { // a bare number
 			p = "p" + p
 		}
-		if fraction, err := p.fraction(); err != nil || !(fraction >= 0 && fraction <= 1) {
+		if !p.valid() {
 			return nil, fmt.Errorf("invalid percentile %q: want min, max or p0 to p100, as in p50,p99.9,max", word)
 		}
 		if !slices.Contains(list, p) {
@@ -36,6 +38,11 @@ func ParsePercentiles(text string) (list []Percentile, err error) {
 		}
 	}
 	return list, nil
+}
+
+func (p Percentile) valid() bool {
+	fraction, err := p.fraction()
+	return err == nil && fraction >= 0 && fraction <= 1
 }
 
 // fraction returns p as a quantile between 0 and 1.
@@ -46,6 +53,7 @@ func (p Percentile) fraction() (float64, error) {
 	case "max":
 		return 1, nil
 	}
+
 	number, ok := strings.CutPrefix(string(p), "p")
 	if !ok {
 		return 0, strconv.ErrSyntax
@@ -59,13 +67,22 @@ func percentilesOf(times []float64, list []Percentile) map[Percentile]float64 {
 		return nil
 	}
 	found := map[Percentile]float64{}
+	if len(times) == 0 {
+		return found
+	}
+
 	sorted := slices.Sorted(slices.Values(times))
 	for _, p := range list {
-		if fraction, err := p.fraction(); err == nil && len(sorted) > 0 {
-			found[p] = stat.Quantile(fraction, stat.Empirical, sorted, nil)
+		if fraction, err := p.fraction(); err == nil {
+			found[p] = nearestRank(sorted, fraction)
 		}
 	}
 	return found
+}
+
+// nearestRank returns the smallest value that at least the given fraction of the values do not exceed.
+func nearestRank(sorted []float64, fraction float64) float64 {
+	return stat.Quantile(fraction, stat.Empirical, sorted, nil)
 }
 
 // Quantiles holds nearest-rank percentiles of the iteration times, in microseconds. The time of an
@@ -84,8 +101,13 @@ func quantilesOf(times []float64) Quantiles {
 		return Quantiles{}
 	}
 	sorted := slices.Sorted(slices.Values(times))
-	quantile := func(p float64) float64 { return stat.Quantile(p, stat.Empirical, sorted, nil) }
-	return Quantiles{Min: sorted[0], P50: quantile(0.50), P95: quantile(0.95), P99: quantile(0.99), Max: sorted[len(sorted)-1]}
+	return Quantiles{
+		Min: sorted[0],
+		P50: nearestRank(sorted, 0.50),
+		P95: nearestRank(sorted, 0.95),
+		P99: nearestRank(sorted, 0.99),
+		Max: sorted[len(sorted)-1],
+	}
 }
 
 // Median returns the median of x, or 0 if x is empty. For an even length it averages the two middle
@@ -95,7 +117,8 @@ func Median(x []float64) float64 {
 		return 0
 	}
 	sorted := slices.Sorted(slices.Values(x))
-	return (sorted[(len(x)-1)/2] + sorted[len(x)/2]) / 2
+	lower, upper := sorted[(len(x)-1)/2], sorted[len(x)/2] // the same value if the length is odd
+	return (lower + upper) / 2
 }
 
 // microseconds converts d without rounding.

@@ -137,8 +137,17 @@ type Average struct {
 // NewReport returns an empty report with the current time, command line and environment.
 func NewReport(s Setup) *Report {
 	return &Report{
-		SchemaVersion: SchemaVersion, StartTime: now(), Args: os.Args, Env: Environment(os.Environ()),
-		Config: s, Results: []Result{}, Errors: []string{}, Network: []NetworkCounter{},
+		SchemaVersion: SchemaVersion,
+		StartTime:     now(),
+		Args:          os.Args,
+		Env:           Environment(os.Environ()),
+		Config:        s,
+
+		// Unlike nil slices, empty ones are arrays in JSON.
+		Results: []Result{},
+		Errors:  []string{},
+		Network: []NetworkCounter{},
+
 		OutOfBounds:         OutOfBounds{Okay: true},
 		AverageBusBandwidth: Average{Bandwidth: Bandwidth(math.NaN()), Okay: true},
 	}
@@ -161,10 +170,13 @@ func (r *Report) Add(row Result) {
 	r.checked += row.Checked
 	r.OutOfBounds.Count += row.OutOfPlace.Wrong() + row.InPlace.Wrong()
 	r.OutOfBounds.Okay = r.OutOfBounds.Count == 0
-	if both := row.OutOfPlace.BusBW + row.InPlace.BusBW; both == both { // not NaN
-		r.busBW, r.bandwidths = r.busBW+both, r.bandwidths+2
+
+	both := row.OutOfPlace.BusBW + row.InPlace.BusBW
+	if both.defined() {
+		r.busBW += both
+		r.bandwidths += 2
 	}
-	r.AverageBusBandwidth.Bandwidth = r.busBW / r.bandwidths
+	r.AverageBusBandwidth.Bandwidth = r.busBW / r.bandwidths // NaN while there are none
 }
 
 // Checked returns the number of elements validated in all rows passed to Add.
@@ -175,20 +187,25 @@ func (r *Report) Checked() int64 { return r.checked }
 // barriers were measured.
 func (r *Report) LargestBusBW() Bandwidth {
 	type series struct{ collective, typ, op string }
-	last := map[series]*Result{}
+	largest := map[series]*Result{}
 	for i, row := range r.Results {
+		if row.Size == 0 {
+			continue
+		}
 		s := series{row.Collective, row.Type, row.Op}
-		if have := last[s]; row.Size > 0 && (have == nil || row.Size > have.Size) {
-			last[s] = &r.Results[i]
+		if previous := largest[s]; previous == nil || row.Size > previous.Size {
+			largest[s] = &r.Results[i]
 		}
 	}
-	low := Bandwidth(math.NaN())
-	for _, row := range last {
-		if bw := min(row.OutOfPlace.BusBW, row.InPlace.BusBW); !(bw >= low) {
-			low = bw
+
+	lowest := Bandwidth(math.NaN())
+	for _, row := range largest {
+		bw := min(row.OutOfPlace.BusBW, row.InPlace.BusBW)
+		if !lowest.defined() || !bw.defined() || bw < lowest {
+			lowest = bw
 		}
 	}
-	return low
+	return lowest
 }
 
 // Require reports whether [Report.LargestBusBW] is at least min, and records the answer in

@@ -36,36 +36,81 @@ func sampleSetup(ranks int) Setup {
 		devices = append(devices, Device{Rank: rank, PID: 100 + rank, Host: host, Number: -1, Info: "test CPU"})
 	}
 	return Setup{
-		Program: "arbench 1.2.3", Library: "0.1.0", Go: "go1.26.0 linux/amd64",
-		Ranks: ranks, Devices: devices, Transport: "tcp", Reason: "best available on all ranks", Algorithm: "ring",
-		SubChunk: 256 << 10, Depth: 4, Conns: 1, Mode: Throughput, MinBytes: 0, MaxBytes: 128 << 20, Factor: 4,
-		Iterations: 20, WarmUp: 5, Check: true, Seed: 1, Units: ReportUnits,
+		Program:    "arbench 1.2.3",
+		Library:    "0.1.0",
+		Go:         "go1.26.0 linux/amd64",
+		Ranks:      ranks,
+		Devices:    devices,
+		Transport:  "tcp",
+		Reason:     "best available on all ranks",
+		Algorithm:  "ring",
+		SubChunk:   256 << 10,
+		Depth:      4,
+		Conns:      1,
+		Mode:       Throughput,
+		MinBytes:   0,
+		MaxBytes:   128 << 20,
+		Factor:     4,
+		Iterations: 20,
+		WarmUp:     5,
+		Check:      true,
+		Seed:       1,
+		Units:      ReportUnits,
+	}
+}
+
+// sampleRow describes a row of sampleReport.
+type sampleRow struct {
+	operation Operation
+	size      int
+	typ, op   string
+	micros    float64 // out of place; in place takes half as long
+	wrong     *int64  // in each placement
+}
+
+func (s sampleRow) result(ranks int) Result {
+	measurement := func(micros float64) Measurement {
+		algBW := algorithmBandwidth(s.size, micros)
+		return Measurement{Time: micros, AlgBW: algBW, BusBW: algBW * Bandwidth(s.operation.BusFactor(ranks)), NWrong: s.wrong}
+	}
+	return Result{
+		Size:       s.size,
+		Count:      s.size / 4,
+		Type:       s.typ,
+		Op:         s.op,
+		Root:       -1,
+		OutOfPlace: measurement(s.micros),
+		InPlace:    measurement(s.micros / 2),
+		Iterations: 20,
+		Collective: string(s.operation),
+		Ranks:      ranks,
+		Transport:  "tcp",
+		Algorithm:  "ring",
+		Mode:       Throughput,
+		Quantiles:  Quantiles{Min: s.micros / 4, P50: s.micros / 2, P95: s.micros, P99: s.micros, Max: 2 * s.micros},
+		Checked:    int64(s.size) / 2,
 	}
 }
 
 // sampleReport returns a report with one row for each special case.
 func sampleReport(ranks int) *Report {
 	r := NewReport(sampleSetup(ranks))
-	r.StartTime, r.EndTime = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), time.Date(2026, 1, 2, 3, 5, 6, 0, time.UTC)
-	r.Args, r.Env = []string{"arbench", "-J", "r.json"}, []string{"GOMAXPROCS=2"}
-	add := func(collective Operation, size int, typ, op string, micros float64, wrong *int64) {
-		measurement := func(micros float64) Measurement {
-			alg := algorithmBandwidth(size, micros)
-			return Measurement{Time: micros, AlgBW: alg, BusBW: alg * Bandwidth(collective.BusFactor(ranks)), NWrong: wrong}
-		}
-		r.Add(Result{
-			Size: size, Count: size / 4, Type: typ, Op: op, Root: -1, OutOfPlace: measurement(micros), InPlace: measurement(micros / 2),
-			Iterations: 20, Collective: string(collective), Ranks: ranks, Transport: "tcp", Algorithm: "ring", Mode: Throughput,
-			Quantiles: Quantiles{Min: micros / 4, P50: micros / 2, P95: micros, P99: micros, Max: 2 * micros},
-			Checked:   int64(size) / 2,
-		})
-	}
+	r.StartTime = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+	r.EndTime = time.Date(2026, 1, 2, 3, 5, 6, 0, time.UTC)
+	r.Args = []string{"arbench", "-J", "r.json"}
+	r.Env = []string{"GOMAXPROCS=2"}
+
 	none, some := int64(0), int64(7)
-	add(AllReduce, 0, "float32", "sum", 31.25, &none)
-	add(AllReduce, 4096, "float32", "sum", 101.5, &none)
-	add(AllReduce, 1<<20, "bfloat16", "prod", 812.345, &some)
-	add(AllReduce, 128<<20, "float32", "sum", 123456.7, nil)
-	add(Barrier, 0, "none", "none", 44, nil)
+	rows := []sampleRow{
+		{operation: AllReduce, size: 0, typ: "float32", op: "sum", micros: 31.25, wrong: &none},
+		{operation: AllReduce, size: 4096, typ: "float32", op: "sum", micros: 101.5, wrong: &none},
+		{operation: AllReduce, size: 1 << 20, typ: "bfloat16", op: "prod", micros: 812.345, wrong: &some},
+		{operation: AllReduce, size: 128 << 20, typ: "float32", op: "sum", micros: 123456.7}, // not validated
+		{operation: Barrier, typ: "none", op: "none", micros: 44},
+	}
+	for _, row := range rows {
+		r.Add(row.result(ranks))
+	}
 	return r
 }
 
@@ -85,6 +130,17 @@ func formatTable(r *Report, width int) []byte {
 	return out.Bytes()
 }
 
+// dataRows returns the fields of each line of a table that is not a comment.
+func dataRows(table string) [][]string {
+	var rows [][]string
+	for line := range strings.Lines(table) {
+		if !strings.HasPrefix(line, "#") {
+			rows = append(rows, strings.Fields(line))
+		}
+	}
+	return rows
+}
+
 func TestTable(t *testing.T) {
 	checkGolden(t, "table.txt", formatTable(sampleReport(4), 0))
 	checkGolden(t, "table1.txt", formatTable(sampleReport(1), 0))
@@ -101,39 +157,36 @@ func withPercentiles(r *Report, list ...Percentile) *Report {
 
 // TestNarrowTable checks that lines fit the terminal and that the essential columns remain.
 func TestNarrowTable(t *testing.T) {
-	checkGolden(t, "table80.txt", formatTable(sampleReport(4), 80))
-	checkGolden(t, "percentiles80.txt", formatTable(withPercentiles(sampleReport(4), DefaultPercentiles()...), 80))
-	full := formatTable(withPercentiles(sampleReport(4), DefaultPercentiles()...), 0)
+	plain := sampleReport(4)
+	twoPercentiles := withPercentiles(sampleReport(4), "p50", "max")
+	fourPercentiles := withPercentiles(sampleReport(4), DefaultPercentiles()...)
+	checkGolden(t, "table80.txt", formatTable(plain, 80))
+	checkGolden(t, "percentiles80.txt", formatTable(fourPercentiles, 80))
+
 	for width := 60; width < 200; width++ {
-		for name, r := range map[string]*Report{"plain": sampleReport(4),
-			"percentiles": withPercentiles(sampleReport(4), "p50", "max")} {
-			text := string(formatTable(r, width))
-			for line := range strings.Lines(text) {
-				if n := len(strings.TrimSuffix(line, "\n")); n > width {
-					t.Errorf("%s, width %d: line has %d characters:\n%s", name, width, n, line)
-				}
-			}
-			for _, column := range []string{"size", "time", "busbw", "#wrong"} {
-				if !strings.Contains(text, column) {
-					t.Errorf("%s, width %d: missing column %s", name, width, column)
-				}
-			}
-		}
+		assertTableFits(t, plain, width)
+		assertTableFits(t, twoPercentiles, width)
 	}
-	if wide := formatTable(withPercentiles(sampleReport(4), DefaultPercentiles()...), 200); !bytes.Equal(wide, full) {
-		t.Errorf("table on a wide terminal differs from the full table:\n%s", wide)
+
+	full := string(formatTable(fourPercentiles, 0))
+	assert.Equal(t, full, string(formatTable(fourPercentiles, 200)), "a wide terminal must show the full table")
+}
+
+func assertTableFits(t *testing.T, r *Report, width int) {
+	t.Helper()
+	text := string(formatTable(r, width))
+	for line := range strings.SplitSeq(text, "\n") {
+		assert.LessOrEqual(t, len(line), width, line)
+	}
+	for _, column := range []string{"size", "time", "busbw", "#wrong"} {
+		assert.Contains(t, text, column, "width %d", width)
 	}
 }
 
 // TestTableColumns checks that rows have the 13 fields that nccl-tests parsers expect.
 func TestTableColumns(t *testing.T) {
-	for line := range strings.Lines(string(formatTable(sampleReport(4), 0))) {
-		if strings.HasPrefix(line, "#") {
-			continue
-		}
-		if n := len(strings.Fields(line)); n != 13 {
-			t.Errorf("%d columns in %q, want 13", n, line)
-		}
+	for _, fields := range dataRows(string(formatTable(sampleReport(4), 0))) {
+		assert.Len(t, fields, 13)
 	}
 }
 
@@ -153,12 +206,12 @@ func TestJSON(t *testing.T) {
 		var out bytes.Buffer
 		require.NoError(t, WriteJSON(&out, sampleReport(ranks)))
 		checkGolden(t, name, out.Bytes())
-		var back Report
-		require.NoError(t, json.Unmarshal(out.Bytes(), &back))
+
+		var decoded Report
+		require.NoError(t, json.Unmarshal(out.Bytes(), &decoded))
 		var again bytes.Buffer
-		if err := WriteJSON(&again, &back); err != nil || !bytes.Equal(out.Bytes(), again.Bytes()) {
-			t.Errorf("%s does not round-trip: %v\n%s", name, err, again.Bytes())
-		}
+		require.NoError(t, WriteJSON(&again, &decoded))
+		assert.Equal(t, out.String(), again.String(), "%s does not round-trip", name)
 	}
 }
 
@@ -170,10 +223,12 @@ func TestJSONNames(t *testing.T) {
 	require.NoError(t, json.Unmarshal(out.Bytes(), &doc))
 	assert.Subset(t, doc, []string{"schema_version", "start_time", "end_time", "args", "env",
 		"config", "results", "average_bus_bandwidth", "out_of_bounds", "errors"})
+
 	config := doc["config"].(map[string]any)
 	assert.Subset(t, config,
 		[]string{"minimum_bytes", "maximum_bytes", "step_factor", "iterations", "warmup_iters", "validation", "devices"})
 	assert.Subset(t, config["devices"].([]any)[0], []string{"rank", "pid", "hostname", "device", "device_hex", "device_info"})
+
 	row := doc["results"].([]any)[1].(map[string]any)
 	assert.Subset(t, row, []string{"size", "count", "type", "redop", "root", "out_of_place", "in_place", "actual_iterations",
 		"collective", "ranks", "transport", "algorithm", "mode", "min_us", "p50_us", "p95_us", "p99_us", "max_us"})
@@ -185,33 +240,31 @@ func TestCSV(t *testing.T) {
 	var out bytes.Buffer
 	require.NoError(t, WriteCSV(&out, sampleReport(4)))
 	checkGolden(t, "report.csv", out.Bytes())
+
 	out.Reset()
 	require.NoError(t, WriteCSV(&out, withPercentiles(sampleReport(4), "p99.9", "max")))
-	if first, _, _ := strings.Cut(out.String(), "\n"); !strings.HasSuffix(first, ",max_us,p99.9_us") ||
-		strings.Count(out.String(), ",12345.6\n") != 5 {
-		t.Errorf("with percentiles:\n%s", out.String())
-	}
+	header, _, _ := strings.Cut(out.String(), "\n")
+	assert.True(t, strings.HasSuffix(header, ",max_us,p99.9_us"), "max is a fixed column, so only p99.9 is added: %s", header)
+	assert.Equal(t, 5, strings.Count(out.String(), ",12345.6\n"), "each row must end with p99.9:\n%s", out.String())
 }
 
 func TestReportTotals(t *testing.T) {
 	r := sampleReport(4)
-	if r.OutOfBounds.Count != 14 || r.OutOfBounds.Okay {
-		t.Errorf("out of bounds: %+v, want a count of 14", r.OutOfBounds)
-	}
+	assert.Equal(t, OutOfBounds{Count: 2 * 7, Okay: false}, r.OutOfBounds)
 	assert.EqualValues(t, (4096+1<<20+128<<20)/2, r.Checked())
-	low := r.Results[3].OutOfPlace.BusBW
-	assert.Equal(t, low, r.LargestBusBW(), "bus bandwidth at the largest size")
-	if !r.Require(low) || r.Require(low+0.001) || r.AverageBusBandwidth.Okay {
-		t.Error("Require must accept the measured bandwidth and reject a higher one")
-	}
-	if sampleReport(1).Require(0.001) {
-		t.Error("Require succeeded for one rank, whose bus bandwidth is undefined")
-	}
+
+	lowest := r.Results[3].OutOfPlace.BusBW
+	assert.Equal(t, lowest, r.LargestBusBW(), "bus bandwidth at the largest size")
+	assert.True(t, r.Require(lowest))
+	assert.False(t, r.Require(lowest+0.001))
+	assert.False(t, r.AverageBusBandwidth.Okay)
+
+	assert.False(t, sampleReport(1).Require(0.001), "the bus bandwidth of one rank is undefined")
 }
 
 func TestFormatNumber(t *testing.T) {
-	for v, want := range map[float64]string{0: "0.00", 1.006: "1.01", 123.456: "123.46",
-		1234.56: "1234.6", 123456: "123456", 1234567: "1.2e+06"} {
+	cases := map[float64]string{0: "0.00", 1.006: "1.01", 123.456: "123.46", 1234.56: "1234.6", 123456: "123456", 1234567: "1.2e+06"}
+	for v, want := range cases {
 		assert.Equal(t, want, formatNumber(v, 6), v)
 	}
 }
@@ -222,22 +275,15 @@ func TestLargestPerSeries(t *testing.T) {
 	row := func(collective string, size int, bw Bandwidth) Result {
 		return Result{Collective: collective, Size: size, OutOfPlace: Measurement{BusBW: bw}, InPlace: Measurement{BusBW: bw}}
 	}
-	r := Report{Results: []Result{row("allreduce", 10, 1), row("allreduce", 64, 9),
-		row("reducescatter", 10, 1), row("reducescatter", 60, 2), row("barrier", 0, 0)}}
-	assert.EqualValues(t, 2, r.LargestBusBW())
-	if r.Require(5) || !r.Require(2) {
-		t.Error("Require is inconsistent with LargestBusBW")
-	}
-}
+	r := Report{Results: []Result{
+		row("allreduce", 10, 1),
+		row("allreduce", 64, 9),
+		row("reducescatter", 10, 1),
+		row("reducescatter", 60, 2),
+		row("barrier", 0, 0),
+	}}
 
-func TestExactIterations(t *testing.T) {
-	c := Config{Iterations: 7, WarmUp: 3, Exact: true}
-	big := &point{payloadBytes: 1 << 30}
-	if timed, warmUp := c.iterations(big); timed != 7 || warmUp != 3 {
-		t.Errorf("iterations = %d, %d; want 7, 3", timed, warmUp)
-	}
-	c.Exact = false
-	if timed, _ := c.iterations(big); timed >= 7 {
-		t.Errorf("%d iterations at 1 GiB, want fewer than 7", timed)
-	}
+	assert.EqualValues(t, 2, r.LargestBusBW())
+	assert.False(t, r.Require(5))
+	assert.True(t, r.Require(2))
 }

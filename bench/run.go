@@ -30,7 +30,8 @@ func Run(ctx context.Context, g Group, c Config, reporter Reporter, log *slog.Lo
 
 	r := &run{engine: e, reporter: reporter}
 	err = r.measureAll(ctx)
-	if closeErr := e.arena.Close(); err == nil {
+	closeErr := e.arena.Close()
+	if err == nil {
 		err = closeErr
 	}
 	return e.wrong, err

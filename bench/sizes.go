@@ -61,6 +61,7 @@ func (s Sizes) List() []int {
 	if len(s.Listed) > 0 {
 		return slices.Clone(s.Listed)
 	}
+
 	var list []int
 	for n := s.First; n <= s.Last; {
 		list = append(list, n)
@@ -73,15 +74,17 @@ func (s Sizes) List() []int {
 	return list
 }
 
-// next returns the size after n, or false on overflow.
+// next returns the size after n, and reports whether it fits in an int.
 func (s Sizes) next(n int) (int, bool) {
 	switch {
 	case s.Step > 0:
-		return n + s.Step, n <= math.MaxInt-s.Step
+		fits := n <= math.MaxInt-s.Step
+		return n + s.Step, fits
 	case n == 0:
 		return firstAfterZero, true
 	}
-	return n * s.Factor, n <= math.MaxInt/s.Factor
+	fits := n <= math.MaxInt/s.Factor
+	return n * s.Factor, fits
 }
 
 // ParseSize parses a size in bytes with an optional binary suffix: 512, 64K, 1.5M, 2GiB.
@@ -100,12 +103,17 @@ func ParseSize(text string) (int, error) {
 // wellFormed rejects forms that units.RAMInBytes accepts: signs, exponents, embedded spaces, NaN
 // and Inf.
 func wellFormed(text string) bool {
-	if text == "" || text[0] < '0' || text[0] > '9' {
+	startsWithDigit := text != "" && '0' <= text[0] && text[0] <= '9'
+	if !startsWithDigit {
 		return false
 	}
-	number := strings.TrimRight(text, "kKmMgGtTpPiIbB")
+
+	number := strings.TrimRight(text, "kKmMgGtTpPiIbB") // removes the unit
+	if strings.ContainsAny(number, "eExXpP_ ") {        // an exponent, a hexadecimal number or a separator
+		return false
+	}
 	value, err := strconv.ParseFloat(number, 64)
-	return err == nil && !strings.ContainsAny(number, "eExXpP_ ") && value < math.MaxInt64
+	return err == nil && value < math.MaxInt64
 }
 
 // FormatSize formats n with the largest binary suffix that divides it exactly. It is the inverse of

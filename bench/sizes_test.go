@@ -1,7 +1,6 @@
 package bench
 
 import (
-	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -13,16 +12,16 @@ func TestParseSize(t *testing.T) {
 		"3G": 3 << 30, "1.5M": 3 << 19, "2GiB": 2 << 30, "2GB": 2 << 30, "7b": 7, " 8K ": 8 << 10,
 	}
 	for text, want := range good {
-		if got, err := ParseSize(text); err != nil || got != want {
-			t.Errorf("ParseSize(%q) = %d, %v; want %d", text, got, err, want)
-		}
+		got, err := ParseSize(text)
+		assert.NoError(t, err, "%q", text)
+		assert.Equal(t, want, got, "%q", text)
 	}
+
 	bad := []string{"", "K", "10X", "-1", "+1", "1e3", "0x10", "1_000", "1 K", "1KK", "NaN",
 		"Inf", "99999999999G", "9e99", "1K1", "-b"}
 	for _, text := range bad {
-		if got, err := ParseSize(text); err == nil {
-			t.Errorf("ParseSize(%q) = %d; want an error", text, got)
-		}
+		_, err := ParseSize(text)
+		assert.Error(t, err, "%q", text)
 	}
 }
 
@@ -46,25 +45,29 @@ func TestSizesList(t *testing.T) {
 		"up to the largest": {Sizes{First: 1 << 62, Last: 1<<63 - 1, Factor: 2}, []int{1 << 62}},
 	}
 	for name, c := range cases {
-		if got := c.sizes.List(); !slices.Equal(got, c.want) {
-			t.Errorf("%s: %v; want %v", name, got, c.want)
-		}
+		assert.Equal(t, c.want, c.sizes.List(), name)
 	}
 }
 
 func TestSizesValidate(t *testing.T) {
 	assert.NoError(t, (Sizes{First: 1, Last: 2, Factor: 2}).Validate())
-	for _, s := range []Sizes{{First: 2, Last: 1, Factor: 2}, {First: 1, Last: 2, Factor: 1},
-		{First: -1, Last: 1, Factor: 2}, {First: 1, Last: 2, Step: -1}} {
-		assert.Error(t, s.Validate(), "%+v was accepted, want an error", s)
+
+	invalid := map[string]Sizes{
+		"descending":    {First: 2, Last: 1, Factor: 2},
+		"factor of 1":   {First: 1, Last: 2, Factor: 1},
+		"negative size": {First: -1, Last: 1, Factor: 2},
+		"negative step": {First: 1, Last: 2, Step: -1},
+	}
+	for name, s := range invalid {
+		assert.Error(t, s.Validate(), name)
 	}
 }
 
 // TestListedSizes checks that an explicit list is sorted and deduplicated.
 func TestListedSizes(t *testing.T) {
 	s := ListSizes([]int{4096, 4, 64, 4})
-	if got := s.List(); !slices.Equal(got, []int{4, 64, 4096}) || s.First != 4 || s.Last != 4096 {
-		t.Errorf("got %v from %d to %d, want [4 64 4096]", got, s.First, s.Last)
-	}
+	assert.Equal(t, []int{4, 64, 4096}, s.List())
+	assert.Equal(t, 4, s.First)
+	assert.Equal(t, 4096, s.Last)
 	assert.NoError(t, s.Validate())
 }

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
 
@@ -42,7 +44,8 @@ func combineStages(ctx context.Context, g Group, stats allreduce.Stats, n int) (
 	return p, err
 }
 
-// stageValues flattens s so that it can be summed across ranks.
+// stageValues flattens s so that it can be summed across ranks: the busy and the overlapped time,
+// followed by the time and the bytes of each stage.
 func stageValues(s allreduce.Stats) []float64 {
 	values := []float64{microseconds(s.Busy), microseconds(s.Overlapped)}
 	for i := range s.Time {
@@ -53,12 +56,19 @@ func stageValues(s allreduce.Stats) []float64 {
 
 // pipelineOf converts stageValues summed over n operations to means.
 func pipelineOf(values []float64, n float64) *Pipeline {
+	busy, overlapped := values[0], values[1]
+	perStage := values[2:]
+
 	p := &Pipeline{Stages: []StageStats{}}
-	if values[0] > 0 {
-		p.Overlap = values[1] / values[0]
+	if busy > 0 {
+		p.Overlap = overlapped / busy
 	}
-	for i := 2; i < len(values); i += 2 {
-		p.Stages = append(p.Stages, StageStats{observe.Stage(i/2 - 1).String(), values[i] / n, values[i+1] / n})
+	for i := range len(perStage) / 2 {
+		p.Stages = append(p.Stages, StageStats{
+			Stage: observe.Stage(i).String(),
+			Time:  perStage[2*i] / n,
+			Bytes: perStage[2*i+1] / n,
+		})
 	}
 	return p
 }
@@ -76,46 +86,52 @@ func (p *Pipeline) empty() bool {
 // stagesWidth is the minimum terminal width for showing the byte columns.
 const stagesWidth = 140
 
-// printStages prints the time per stage for each size.
+// printStages prints the time per stage for each size, if the run collected it.
 func (t *Table) printStages(r *Report) {
-	var text bytes.Buffer
-	w := tabwriter.NewWriter(&text, 0, 8, 2, ' ', tabwriter.AlignRight)
-	none := true
-	wide := t.width == 0 || t.width >= stagesWidth
-	for i, row := range r.Results {
-		p := row.Pipeline
-		if p == nil {
-			return
-		}
-		if i == 0 {
-			fmt.Fprint(w, "size\t")
-			for _, s := range p.Stages {
-				fmt.Fprintf(w, "%s\t", s.Stage)
-				if wide {
-					fmt.Fprint(w, "bytes\t")
-				}
-			}
-			fmt.Fprintln(w, "overlap\t")
-		}
-		none = none && p.empty()
-		fmt.Fprintf(w, "%d\t", row.Size)
-		for _, s := range p.Stages {
-			fmt.Fprintf(w, "%s\t", strings.TrimSpace(formatNumber(s.Time, 7)))
-			if wide {
-				fmt.Fprintf(w, "%.0f\t", s.Bytes)
-			}
-		}
-		fmt.Fprintf(w, "%.0f%%\t\n", 100*p.Overlap)
+	if slices.ContainsFunc(r.Results, func(row Result) bool { return row.Pipeline == nil }) {
+		return
 	}
-	if none {
+	anyActive := slices.ContainsFunc(r.Results, func(row Result) bool { return !row.Pipeline.empty() })
+	if !anyActive {
 		t.printComment("Stages               : none (the ranks moved no data)")
 		return
 	}
+
+	showBytes := t.width == 0 || t.width >= stagesWidth
+	var text bytes.Buffer
+	w := tabwriter.NewWriter(&text, 0, 8, 2, ' ', tabwriter.AlignRight)
+	writeStageHeading(w, r.Results[0].Pipeline, showBytes)
+	for _, row := range r.Results {
+		writeStageRow(w, row, showBytes)
+	}
 	_ = w.Flush() // writes to a bytes.Buffer cannot fail
+
 	t.printComment("Time (us)%s per pipeline stage: in-place, mean across ranks, including waits for peers",
-		ifElse(wide, " and bytes", ""))
+		ifElse(showBytes, " and bytes", ""))
 	t.printComment("overlap: fraction of the time with at least two stages active")
 	for line := range strings.Lines(text.String()) {
 		t.printf("# %s", line)
 	}
+}
+
+func writeStageHeading(w io.Writer, p *Pipeline, showBytes bool) {
+	fmt.Fprint(w, "size\t")
+	for _, s := range p.Stages {
+		fmt.Fprintf(w, "%s\t", s.Stage)
+		if showBytes {
+			fmt.Fprint(w, "bytes\t")
+		}
+	}
+	fmt.Fprintln(w, "overlap\t")
+}
+
+func writeStageRow(w io.Writer, row Result, showBytes bool) {
+	fmt.Fprintf(w, "%d\t", row.Size)
+	for _, s := range row.Pipeline.Stages {
+		fmt.Fprintf(w, "%s\t", formatTime(s.Time))
+		if showBytes {
+			fmt.Fprintf(w, "%.0f\t", s.Bytes)
+		}
+	}
+	fmt.Fprintf(w, "%.0f%%\t\n", 100*row.Pipeline.Overlap)
 }

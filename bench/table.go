@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/ringo-ccl/ringo/internal/report/plural"
 )
@@ -40,12 +40,14 @@ func (t *Table) printComment(format string, args ...any) {
 // Header prints the configuration. It must be called before Title and Row.
 func (t *Table) Header(s Setup) {
 	t.columns = fitColumns(columnsFor(s), t.width, s.MaxBytes)
+
 	t.printComment("%s (ringo %s, %s)", s.Program, s.Library, s.Go)
 	t.printComment("ranks: %d (%s)", s.Ranks, RanksPerHost(s.Devices))
 	t.printComment("transport: %s (%s)", s.Transport, s.Reason)
 	if s.Interface != "" {
 		t.printComment("network: %s", s.Interface)
 	}
+
 	t.printComment("algorithm: %s, sub-chunk %s, depth %d, %s per peer",
 		s.Algorithm, FormatSize(s.SubChunk), s.Depth, plural.Count(s.Conns, "connection"))
 	t.printComment("mode: %s (%s); time: mean per iteration, slowest rank", s.Mode, s.Mode.describe())
@@ -67,6 +69,7 @@ func scalingNote(s Setup) string {
 func (t *Table) Title(o Operation) {
 	t.series = ""
 	t.printf("#\n# Collective test starting: %s\n", o)
+
 	d := o.definition()
 	if d.note != "" {
 		t.printComment("%s", d.note)
@@ -75,44 +78,31 @@ func (t *Table) Title(o Operation) {
 		t.printComment("This collective has no in-place variant; both runs use separate buffers.")
 	}
 	t.printf("#\n")
-	t.printHeading(t.groups())
-	t.printHeading(func(c column) string { return c.name })
-	t.printHeading(func(c column) string { return c.unit })
+
+	var names, units string
+	for _, c := range t.columns {
+		names += fmt.Sprintf("%*s", c.width, c.name)
+		units += fmt.Sprintf("%*s", c.width, c.unit)
+	}
+	t.printHeading(groupHeadings(t.columns))
+	t.printHeading(names)
+	t.printHeading(units)
 }
 
-// printHeading prints a line above the columns.
-func (t *Table) printHeading(text func(column) string) {
-	var line strings.Builder
-	for _, c := range t.columns {
-		fmt.Fprintf(&line, "%*s", c.width, text(c))
-	}
-	t.printf("#%s\n", strings.TrimRight(line.String(), " ")[1:])
-}
-
-// groups returns a function that, called for each column in order, yields that column's slice of
-// the centered group heading.
-func (t *Table) groups() func(column) string {
-	width, at := map[string]int{}, map[string]int{}
-	for _, c := range t.columns {
-		width[c.group] += c.width
-	}
-	return func(c column) string {
-		all, from := width[c.group], at[c.group]
-		at[c.group] += c.width
-		name := c.group
-		if len(name) >= all {
-			name = "oop" // as in the CSV file
-		}
-		return fmt.Sprintf("%-*s", all, fmt.Sprintf("%*s", (all+len(name))/2, name))[from:at[c.group]]
-	}
+// printHeading prints a line above the columns, with "#" in place of its first character.
+func (t *Table) printHeading(line string) {
+	t.printf("#%s\n", strings.TrimRight(line, " ")[1:])
 }
 
 // Row prints one result.
 func (t *Table) Row(r Result) {
-	if series := r.Type + " " + r.Op; series != t.series && r.Type != "none" && !t.hasColumn("redop") {
+	// Without the operator column, name the type and the operator whenever they change.
+	series := r.Type + " " + r.Op
+	if series != t.series && r.Type != "none" && !t.hasColumn("redop") {
 		t.series = series
 		t.printf("# %s\n", series)
 	}
+
 	for i, c := range t.columns {
 		cell := c.cell(&r)
 		if i > 0 {
@@ -121,6 +111,11 @@ func (t *Table) Row(r Result) {
 		t.printf("%*s", c.width, cell)
 	}
 	t.printf("\n")
+}
+
+// hasColumn reports whether the table includes the named column.
+func (t *Table) hasColumn(name string) bool {
+	return slices.ContainsFunc(t.columns, func(c column) bool { return c.name == name })
 }
 
 // Footer prints the summary.
@@ -137,37 +132,37 @@ func (t *Table) Footer(r *Report) {
 // Algorithms summarizes the algorithms used for each collective and the sizes at which they change.
 func (r *Report) Algorithms() string {
 	var parts []string
-	var last Result
-	for _, x := range r.Results {
-		if x.Algorithm == "" || x.Algorithm == last.Algorithm && x.Collective == last.Collective {
+	var previous Result // the last row that has an algorithm
+	for _, row := range r.Results {
+		switch {
+		case row.Algorithm == "":
 			continue
+		case row.Collective != previous.Collective:
+			parts = append(parts, row.Collective+" "+row.Algorithm)
+		case row.Algorithm != previous.Algorithm:
+			parts = append(parts, row.Algorithm+" from "+FormatSize(row.Size))
 		}
-		part := x.Algorithm
-		if x.Collective != last.Collective {
-			part = x.Collective + " " + part
-		} else {
-			part += " from " + FormatSize(x.Size)
-		}
-		parts, last = append(parts, part), x
+		previous = row
 	}
 	return strings.Join(parts, ", ")
 }
 
 // RanksPerHost formats the rank count of each host, ordered by lowest rank.
 func RanksPerHost(devices []Device) string {
-	var order []string
-	count := map[string]int{}
+	var hosts []string
+	ranks := map[string]int{}
 	for _, d := range devices {
-		h := d.Host
-		if count[h] == 0 {
-			order = append(order, h)
+		if ranks[d.Host] == 0 {
+			hosts = append(hosts, d.Host)
 		}
-		count[h]++
+		ranks[d.Host]++
 	}
-	for i, h := range order {
-		order[i] = fmt.Sprintf("%d on %s", count[h], h)
+
+	var parts []string
+	for _, host := range hosts {
+		parts = append(parts, fmt.Sprintf("%d on %s", ranks[host], host))
 	}
-	return strings.Join(order, ", ")
+	return strings.Join(parts, ", ")
 }
 
 func ifElse(on bool, yes, no string) string {
@@ -177,122 +172,25 @@ func ifElse(on bool, yes, no string) string {
 	return no
 }
 
-// column is one column of the table.
-type column struct {
-	name, unit string
-	group      string // heading shared with adjacent columns
-	width      int    // including the leading space
-	cell       func(r *Result) string
-}
-
-// Column group headings.
-const (
-	outOfPlace = "out-of-place"
-	inPlace    = "in-place"
-)
-
-// columnsFor returns the nccl-tests columns followed by the percentiles that s requests.
-func columnsFor(s Setup) []column {
-	list := []column{
-		{name: "size", unit: "(B)", width: 13, cell: func(r *Result) string { return strconv.Itoa(r.Size) }},
-		{name: "count", unit: "(elements)", width: 14, cell: func(r *Result) string { return strconv.Itoa(r.Count) }},
-		{name: "type", width: 10, cell: func(r *Result) string { return r.Type }},
-		{name: "redop", width: 8, cell: func(r *Result) string { return r.Op }},
-		{name: "root", width: 8, cell: func(r *Result) string { return strconv.Itoa(r.Root) }},
-	}
-	for _, half := range []struct {
-		group string
-		get   func(r *Result) Measurement
-	}{
-		{outOfPlace, func(r *Result) Measurement { return r.OutOfPlace }},
-		{inPlace, func(r *Result) Measurement { return r.InPlace }},
-	} {
-		list = append(list,
-			column{name: "time", unit: "(us)", group: half.group, width: 9,
-				cell: func(r *Result) string { return formatNumber(half.get(r).Time, 7) }},
-			column{name: "algbw", unit: "(GB/s)", group: half.group, width: 8,
-				cell: func(r *Result) string { return half.get(r).AlgBW.String() }},
-			column{name: "busbw", unit: "(GB/s)", group: half.group, width: 8,
-				cell: func(r *Result) string { return half.get(r).BusBW.String() }},
-			column{name: "#wrong", group: half.group, width: 8, cell: func(r *Result) string { return half.get(r).wrongText() }})
-	}
-	for _, p := range s.Percentiles {
-		list = append(list,
-			column{name: string(p), unit: "(us)", group: inPlace, width: 9,
-				cell: func(r *Result) string { return formatNumber(r.Percentiles[p], 7) }})
-	}
-	return list
-}
-
-func (m Measurement) wrongText() string {
-	if m.NWrong == nil {
-		return "N/A"
-	}
-	return fmt.Sprint(*m.NWrong)
-}
-
-// optionalColumns lists the columns to drop on a narrow terminal, in order. If the operator column
-// is dropped, Row prints the type and operator above each series.
-var optionalColumns = []column{
-	{name: "root"}, {name: "count"}, {name: "algbw", group: outOfPlace}, {name: "algbw", group: inPlace},
-	{name: "redop"}, {name: "type"}, {name: "busbw", group: outOfPlace}, {name: "time", group: outOfPlace},
-}
-
-// fitColumns shrinks the size column to fit largest, then drops optional columns until the table is
-// at most width characters wide.
-func fitColumns(list []column, width, largest int) []column {
-	if width == 0 || totalWidth(list) <= width {
-		return list
-	}
-	list[0].width = max(len("# size"), len(strconv.Itoa(largest)))
-	for _, x := range optionalColumns {
-		if totalWidth(list) <= width {
-			break
-		}
-		list = without(list, x)
-	}
-	return list
-}
-
-func totalWidth(list []column) (n int) {
-	for _, c := range list {
-		n += c.width
-	}
-	return n
-}
-
-func without(list []column, x column) (rest []column) {
-	for _, c := range list {
-		if c.name != x.name || c.group != x.group {
-			rest = append(rest, c)
-		}
-	}
-	return rest
-}
-
-// hasColumn reports whether the table includes the named column.
-func (t *Table) hasColumn(name string) bool {
-	return slices.ContainsFunc(t.columns, func(c column) bool { return c.name == name })
-}
-
 // WrapLine wraps line at spaces to at most width columns and prefixes continuation lines with
 // indent. Long words are not split. A width of 0 disables wrapping.
 func WrapLine(line, indent string, width int) string {
+	words := strings.Split(line, " ")
 	var b strings.Builder
-	at := 0
-	for i, word := range strings.Split(line, " ") {
-		n := len([]rune(word))
-		switch {
-		case i == 0:
-		case width > 0 && at+1+n > width:
+	b.WriteString(words[0])
+	used := utf8.RuneCountInString(words[0]) // columns of the current line
+
+	for _, word := range words[1:] {
+		n := utf8.RuneCountInString(word)
+		if width > 0 && used+1+n > width {
 			b.WriteString("\n" + indent)
-			at = len(indent)
-		default:
+			used = len(indent)
+		} else {
 			b.WriteByte(' ')
-			at++
+			used++
 		}
 		b.WriteString(word)
-		at += n
+		used += n
 	}
 	return b.String()
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"math"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"gonum.org/v1/plot"
@@ -29,8 +30,8 @@ const (
 
 // PlotFormat returns the image format for the extension of path: "svg" or "png".
 func PlotFormat(path string) (string, error) {
-	switch ext := strings.ToLower(filepath.Ext(path)); ext {
-	case ".svg", ".png":
+	ext := strings.ToLower(filepath.Ext(path))
+	if ext == ".svg" || ext == ".png" {
 		return ext[1:], nil
 	}
 	return "", fmt.Errorf("unsupported file extension in %q: want .svg or .png", path)
@@ -56,7 +57,9 @@ func writeImage(w io.Writer, p *plot.Plot, height vg.Length, format string) erro
 	if err != nil {
 		return fmt.Errorf("plot: %w", err)
 	}
-	p.Draw(draw.Crop(draw.New(image), plotMargin, -1.5*plotMargin, plotMargin, -plotMargin))
+	canvas := draw.Crop(draw.New(image), plotMargin, -1.5*plotMargin, plotMargin, -plotMargin) // left, right, bottom, top
+	p.Draw(canvas)
+
 	var buf bytes.Buffer // the plotting libraries drop some write errors
 	if _, err := image.WriteTo(&buf); err != nil {
 		return fmt.Errorf("plot: %w", err)
@@ -70,18 +73,24 @@ func newPlot(r *bench.Report, lines []line) *plot.Plot {
 	p := plot.New()
 	title, subtitle := titles(r, lines)
 	p.Title.Text = title + "\n" + subtitle
+
+	xMin, xMax, yMax := extent(lines)
 	p.X.Label.Text = "message size (bytes; K, M, G are binary)"
-	p.Y.Label.Text = "bus bandwidth (GB/s, 10^9 bytes per second)"
 	p.X.Scale = plot.LogScale{}
 	p.X.Tick.Marker = SizeTicks{}
+	p.X.Min, p.X.Max = xMin, xMax
+
+	p.Y.Label.Text = "bus bandwidth (GB/s, 10^9 bytes per second)"
 	p.Y.Tick.Marker = plot.TickerFunc(func(lo, hi float64) []plot.Tick { return ticks.Round[plot.Tick](lo, hi, maxYTicks) })
-	p.X.Min, p.X.Max, p.Y.Max = extent(lines)
-	p.Y.Min = 0
-	p.Legend.Top, p.Legend.Left = true, true
+	p.Y.Min, p.Y.Max = 0, yMax
+
+	p.Legend.Top = true
+	p.Legend.Left = true
 	p.Legend.TextStyle.Font.Size = 11
 	p.Legend.Padding = vg.Points(3)
 	p.Legend.XOffs, p.Legend.YOffs = vg.Points(10), -vg.Points(6)
 	p.Legend.ThumbnailWidth = vg.Points(28)
+
 	style(p)
 	return p
 }
@@ -90,16 +99,20 @@ func newPlot(r *bench.Report, lines []line) *plot.Plot {
 // the legend.
 func titles(r *bench.Report, lines []line) (title, subtitle string) {
 	setup := r.Config
-	var shared []string
-	for _, part := range []func(line) string{line.collectiveName, line.typeName, line.opName} {
-		if all := distinct(lines, part); len(all) == 1 && all[0] != "none" {
-			shared = append(shared, all[0])
+	var parts []string
+	for _, attribute := range attributes {
+		values := distinct(lines, attribute)
+		if len(values) == 1 && values[0] != "none" {
+			parts = append(parts, values[0])
 		}
 	}
-	title = strings.Join(append(shared, plural.Count(setup.Ranks, "rank")+" over "+setup.Transport), ", ")
+	parts = append(parts, plural.Count(setup.Ranks, "rank")+" over "+setup.Transport)
+	title = strings.Join(parts, ", ")
+
 	algorithm := "algorithm " + setup.Algorithm
-	if ran := r.Algorithms(); setup.Algorithm != "auto" && ran != "" {
-		algorithm = ran // the algorithms that actually ran
+	actual := r.Algorithms()
+	if setup.Algorithm != "auto" && actual != "" {
+		algorithm = actual
 	}
 	subtitle = fmt.Sprintf("%s; %s; %s mode", bench.RanksPerHost(setup.Devices), algorithm, setup.Mode)
 	return title, subtitle
@@ -114,10 +127,12 @@ func style(p *plot.Plot) {
 		a.Label.Padding = vg.Points(6)
 		a.Tick.Label.Font.Size = 11
 	}
-	for _, f := range []*font.Font{
+
+	fonts := []*font.Font{
 		&p.Title.TextStyle.Font, &p.X.Label.TextStyle.Font, &p.Y.Label.TextStyle.Font,
 		&p.X.Tick.Label.Font, &p.Y.Tick.Label.Font, &p.Legend.TextStyle.Font,
-	} {
+	}
+	for _, f := range fonts {
 		f.Variant = "Sans"
 	}
 }
@@ -125,7 +140,8 @@ func style(p *plot.Plot) {
 // grid returns a light background grid.
 func grid() *plotter.Grid {
 	g := plotter.NewGrid()
-	g.Vertical.Color, g.Horizontal.Color = color.Gray{0xd8}, color.Gray{0xd8}
+	g.Vertical.Color = color.Gray{0xd8}
+	g.Horizontal.Color = color.Gray{0xd8}
 	return g
 }
 
@@ -135,6 +151,55 @@ var Palette = []color.RGBA{
 	{0xe6, 0x9f, 0x00, 0xff}, {0x56, 0xb4, 0xe9, 0xff}, {0x00, 0x00, 0x00, 0xff},
 }
 
+// line is one curve of bus bandwidth against message size.
+type line struct {
+	series
+	points plotter.XYs
+}
+
+// series identifies a line.
+type series struct{ collective, typ, op, placement string }
+
+// The placements of a series.
+const (
+	outOfPlace = "out of place"
+	inPlace    = "in place"
+)
+
+// attributes holds the accessors of the attributes that appear in the title if all lines share them,
+// and in the legend otherwise.
+var attributes = []func(line) string{
+	func(l line) string { return l.collective },
+	func(l line) string { return l.typ },
+	func(l line) string { return l.op },
+}
+
+// linesOf groups results into lines in order of first appearance, skipping undefined bandwidths.
+func linesOf(results []bench.Result) []line {
+	var lines []line
+	add := func(r bench.Result, placement string, m bench.Measurement) {
+		if math.IsNaN(float64(m.BusBW)) || m.Separate {
+			return
+		}
+		s := series{collective: r.Collective, typ: r.Type, op: r.Op, placement: placement}
+		i := slices.IndexFunc(lines, func(l line) bool { return l.series == s })
+		if i < 0 {
+			i = len(lines)
+			lines = append(lines, line{series: s})
+		}
+		lines[i].points = append(lines[i].points, plotter.XY{X: float64(r.Size), Y: float64(m.BusBW)})
+	}
+
+	for _, r := range results {
+		if r.Size == 0 {
+			continue // cannot be shown on a logarithmic axis
+		}
+		add(r, outOfPlace, r.OutOfPlace)
+		add(r, inPlace, r.InPlace)
+	}
+	return lines
+}
+
 // draw adds l to p as the i-th line. Out-of-place lines are solid with filled markers; in-place
 // lines are dashed with hollow markers of the same color.
 func (l line) draw(p *plot.Plot, name string, i int) error {
@@ -142,98 +207,72 @@ func (l line) draw(p *plot.Plot, name string, i int) error {
 	if err != nil {
 		return err
 	}
-	c := Palette[i/2%len(Palette)]
-	curve.Color, curve.Width = c, vg.Points(1.8)
-	dots.Color, dots.Radius, dots.Shape = c, vg.Points(3), draw.CircleGlyph{}
-	if l.placement == "in place" {
+
+	pair := i / 2 // an out-of-place line and the in-place line after it
+	curve.Color = Palette[pair%len(Palette)]
+	curve.Width = vg.Points(1.8)
+	dots.Color = curve.Color
+	dots.Shape = draw.CircleGlyph{}
+	dots.Radius = vg.Points(3)
+	if l.placement == inPlace {
 		curve.Dashes = []vg.Length{vg.Points(5), vg.Points(3)}
 		dots.Shape = draw.RingGlyph{}
 		dots.Radius = vg.Points(4)
 	}
+
 	p.Add(curve, dots)
 	p.Legend.Add(name, curve, dots)
 	return nil
 }
 
-// line is one curve of bus bandwidth against message size.
-type line struct {
-	collective, typ, op, placement string
-	points                         plotter.XYs
-}
-
-// linesOf groups results into lines in order of first appearance, skipping undefined bandwidths.
-func linesOf(results []bench.Result) []line {
-	var lines []line
-	index := map[[4]string]int{}
-	for _, r := range results {
-		if r.Size == 0 {
-			continue // cannot be shown on a logarithmic axis
-		}
-		for _, half := range []struct {
-			name string
-			m    bench.Measurement
-		}{{"out of place", r.OutOfPlace}, {"in place", r.InPlace}} {
-			if math.IsNaN(float64(half.m.BusBW)) || half.m.Separate {
-				continue
-			}
-			key := [4]string{r.Collective, r.Type, r.Op, half.name}
-			if _, ok := index[key]; !ok {
-				index[key] = len(lines)
-				lines = append(lines, line{collective: r.Collective, typ: r.Type, op: r.Op, placement: half.name})
-			}
-			l := &lines[index[key]]
-			l.points = append(l.points, plotter.XY{X: float64(r.Size), Y: float64(half.m.BusBW)})
-		}
-	}
-	return lines
-}
-
-func (l line) collectiveName() string { return l.collective }
-func (l line) typeName() string       { return l.typ }
-func (l line) opName() string         { return l.op }
-
 // name returns the legend entry of l, omitting attributes that all lines share.
 func (l line) name(lines []line) string {
 	var parts []string
-	for _, part := range []func(line) string{line.collectiveName, line.typeName, line.opName} {
-		if text := part(l); text != "none" && len(distinct(lines, part)) > 1 {
-			parts = append(parts, text)
+	for _, attribute := range attributes {
+		value := attribute(l)
+		varies := len(distinct(lines, attribute)) > 1
+		if varies && value != "none" {
+			parts = append(parts, value)
 		}
 	}
 	return strings.Join(append(parts, l.placement), " ")
 }
 
-// distinct returns the distinct values of part among lines, in order of first appearance.
-func distinct(lines []line, part func(line) string) []string {
-	var all []string
-	seen := map[string]bool{}
+// distinct returns the distinct values of an attribute among lines, in order of first appearance.
+func distinct(lines []line, attribute func(line) string) []string {
+	var values []string
 	for _, l := range lines {
-		if v := part(l); !seen[v] {
-			seen[v] = true
-			all = append(all, v)
+		if v := attribute(l); !slices.Contains(values, v) {
+			values = append(values, v)
 		}
 	}
-	return all
+	return values
 }
 
 // extent returns the axis ranges, leaving headroom above the highest bandwidth.
 func extent(lines []line) (xMin, xMax, yMax float64) {
-	xMin, xMax = math.Inf(1), math.Inf(-1)
-	for _, l := range lines {
-		for _, p := range l.points {
-			xMin, xMax, yMax = min(xMin, p.X), max(xMax, p.X), max(yMax, p.Y)
-		}
-	}
 	if len(lines) == 0 {
 		return 1, 2, 1
 	}
+
+	xMin, xMax = math.Inf(1), math.Inf(-1)
+	for _, l := range lines {
+		for _, p := range l.points {
+			xMin = min(xMin, p.X)
+			xMax = max(xMax, p.X)
+			yMax = max(yMax, p.Y)
+		}
+	}
+
+	// An axis cannot have an empty range.
 	if xMin == xMax {
 		xMin, xMax = xMin/2, xMax*2
 	}
 	if yMax == 0 {
 		yMax = 1
 	}
-	return xMin, xMax, yMax * 1.15
+	const headroom = 1.15
+	return xMin, xMax, yMax * headroom
 }
 
 // SizeTicks marks powers of two on a logarithmic axis, as 1K or 64M, and labels
@@ -242,15 +281,17 @@ type SizeTicks struct{}
 
 // Ticks implements plot.Ticker.
 func (SizeTicks) Ticks(lo, hi float64) []plot.Tick {
-	first, last := int(math.Ceil(math.Log2(lo))), int(math.Floor(math.Log2(hi)))
-	every := max(1, (last-first+9)/10)
-	var ticks []plot.Tick
-	for e := first; e <= last; e++ {
+	firstExponent := int(math.Ceil(math.Log2(lo)))
+	lastExponent := int(math.Floor(math.Log2(hi)))
+	labelEvery := max(1, (lastExponent-firstExponent+9)/10) // a tenth of the range, rounded up
+
+	var list []plot.Tick
+	for e := firstExponent; e <= lastExponent; e++ {
 		t := plot.Tick{Value: math.Exp2(float64(e))}
-		if (e-first)%every == 0 {
+		if (e-firstExponent)%labelEvery == 0 {
 			t.Label = bench.FormatSize(1 << max(e, 0))
 		}
-		ticks = append(ticks, t)
+		list = append(list, t)
 	}
-	return ticks
+	return list
 }

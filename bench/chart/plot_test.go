@@ -7,31 +7,38 @@ import (
 	"math"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"gonum.org/v1/plot"
 
 	"github.com/ringo-ccl/ringo/bench"
 )
 
-// curves returns a report with realistic bandwidths.
+// curves returns a report with realistic bandwidths, in which each operator is slower than the last.
 func curves(ops ...string) *bench.Report {
 	r := bench.NewReport(bench.Setup{Ranks: 4, Transport: "tcp", Algorithm: "ring", Mode: bench.Throughput})
 	for i, op := range ops {
+		bytesPerMicrosecond := float64(2200 - 300*i)
 		for size := 1 << 10; size <= 64<<20; size *= 4 {
-			at := func(micros float64) bench.Measurement {
-				alg := bench.Bandwidth(float64(size) / micros / 1e3) // GB/s
-				return bench.Measurement{Time: micros, AlgBW: alg, BusBW: alg * 1.5}
-			}
-			micros := 40 + float64(size)/float64(2200-300*i)
-			r.Add(bench.Result{Size: size, Type: "float32", Op: op, Collective: "allreduce",
-				OutOfPlace: at(micros), InPlace: at(micros * 0.9)})
+			micros := 40 + float64(size)/bytesPerMicrosecond
+			r.Add(bench.Result{
+				Size:       size,
+				Type:       "float32",
+				Op:         op,
+				Collective: "allreduce",
+				OutOfPlace: measurement(size, micros),
+				InPlace:    measurement(size, micros*0.9),
+			})
 		}
 	}
 	return r
+}
+
+// measurement returns the result of an AllReduce on four ranks, whose bus factor is 1.5.
+func measurement(size int, micros float64) bench.Measurement {
+	algBW := bench.Bandwidth(float64(size) / micros / 1e3) // GB/s
+	return bench.Measurement{Time: micros, AlgBW: algBW, BusBW: algBW * 1.5}
 }
 
 // sampleReport reads a golden file of package bench, which has one row for each special case.
@@ -43,16 +50,24 @@ func sampleReport(t *testing.T, name string) *bench.Report {
 	return &r
 }
 
+// TestPlot draws reports in both formats. To look at the images, set BENCH_PLOT_DIR.
 func TestPlot(t *testing.T) {
-	for name, r := range map[string]*bench.Report{"one": curves("sum"), "three": curves("sum", "max", "avg"),
-		"no curve": sampleReport(t, "report1.json"), "sparse": sampleReport(t, "report.json")} {
-		var svg, image bytes.Buffer
+	reports := map[string]*bench.Report{
+		"one":      curves("sum"),
+		"three":    curves("sum", "max", "avg"),
+		"no curve": sampleReport(t, "report1.json"), // one rank has no bus bandwidth
+		"sparse":   sampleReport(t, "report.json"),
+	}
+	for name, r := range reports {
+		var svg bytes.Buffer
 		require.NoError(t, Plot(&svg, r, "svg"), name)
-		for _, text := range []string{"bus bandwidth", "message size", "4 ranks", "over tcp"} {
-			if r.Config.Ranks == 4 && !strings.Contains(svg.String(), text) {
-				t.Errorf("%s: SVG does not contain %q", name, text)
+		if r.Config.Ranks == 4 {
+			for _, text := range []string{"bus bandwidth", "message size", "4 ranks", "over tcp"} {
+				assert.Contains(t, svg.String(), text, name)
 			}
 		}
+
+		var image bytes.Buffer
 		require.NoError(t, Plot(&image, r, "png"), name)
 		if dir := os.Getenv("BENCH_PLOT_DIR"); dir != "" {
 			os.WriteFile(dir+"/"+name+".png", image.Bytes(), 0o644)
@@ -62,34 +77,41 @@ func TestPlot(t *testing.T) {
 	}
 }
 
+// TestPlotLegend checks that the legend names the operator only if the lines differ in it.
 func TestPlotLegend(t *testing.T) {
 	lines := linesOf(curves("sum", "max").Results)
-	if len(lines) != 4 || lines[0].name(lines) != "sum out of place" || lines[3].name(lines) != "max in place" {
-		t.Errorf("%d lines, first %q", len(lines), lines[0].name(lines))
-	}
+	require.Len(t, lines, 4)
+	assert.Equal(t, "sum out of place", lines[0].name(lines))
+	assert.Equal(t, "max in place", lines[3].name(lines))
+
 	lines = linesOf(curves("sum").Results)
 	assert.Equal(t, "out of place", lines[0].name(lines), "first line")
 }
 
 func TestPlotFormat(t *testing.T) {
 	for path, want := range map[string]string{"a.svg": "svg", "b/c.PNG": "png", "a": "", "a.jpg": "", "svg": ""} {
-		if got, err := PlotFormat(path); got != want || (err == nil) != (want != "") {
-			t.Errorf("PlotFormat(%q) = %q, %v", path, got, err)
-		}
+		got, err := PlotFormat(path)
+		assert.Equal(t, want, got, path)
+		assert.Equal(t, want == "", err != nil, "%s: %v", path, err)
 	}
 }
 
-func TestSizeTicks(t *testing.T) {
-	labels := func(ticks []plot.Tick) (s []string) {
-		for _, t := range ticks {
-			if t.Label != "" {
-				s = append(s, t.Label)
-			}
+// sizeLabels returns the labels of a size axis from lo to hi.
+func sizeLabels(lo, hi float64) []string {
+	var labels []string
+	for _, tick := range (SizeTicks{}).Ticks(lo, hi) {
+		if tick.Label != "" {
+			labels = append(labels, tick.Label)
 		}
-		return s
 	}
-	assert.Equal(t, "1K 2K 4K 8K", strings.Join(labels(SizeTicks{}.Ticks(1<<10, 1<<13)), " "))
-	if got := labels(SizeTicks{}.Ticks(4, math.Exp2(32))); len(got) < 6 || len(got) > 12 || got[0] != "4" {
-		t.Error(got)
-	}
+	return labels
+}
+
+func TestSizeTicks(t *testing.T) {
+	assert.Equal(t, []string{"1K", "2K", "4K", "8K"}, sizeLabels(1<<10, 1<<13))
+
+	wide := sizeLabels(4, math.Exp2(32))
+	require.GreaterOrEqual(t, len(wide), 6)
+	assert.LessOrEqual(t, len(wide), 12)
+	assert.Equal(t, "4", wide[0])
 }

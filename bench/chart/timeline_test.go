@@ -14,15 +14,22 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// withTimeline returns a report whose second-to-last row has a timeline.
+// withTimeline returns a report whose second-to-last row has a timeline. It has 200 random spans in
+// three stages, and span i has i bytes.
 func withTimeline() *bench.Report {
+	const microsecond = observe.Time(1000)
 	var spans []observe.Span
 	for i := range 200 {
-		start := observe.Time(rand.IntN(1000)) * 1000
-		spans = append(spans,
-			observe.Span{Stage: observe.Stage(2 + i%3), Bytes: i, Start: start,
-				End: start + observe.Time(1+rand.IntN(50))*1000})
+		start := observe.Time(rand.IntN(1000)) * microsecond
+		duration := observe.Time(1+rand.IntN(50)) * microsecond
+		spans = append(spans, observe.Span{
+			Stage: observe.Stage(2 + i%3), // send, receive or reduce
+			Bytes: i,
+			Start: start,
+			End:   start + duration,
+		})
 	}
+
 	r := curves("sum")
 	r.Results[len(r.Results)-2].Pipeline = &bench.Pipeline{Timeline: []*observe.Record{{Spans: spans}}}
 	r.Results[len(r.Results)-1].Pipeline = &bench.Pipeline{}
@@ -44,33 +51,36 @@ func TestTimeline(t *testing.T) {
 		}
 	}
 	require.NoError(t, json.Unmarshal(text.Bytes(), &trace))
-	names, ends, bytesSeen := map[int]any{}, map[int]float64{}, 0.0
+
+	// Each lane is a thread of the trace.
+	laneNames := map[int]any{}
+	laneEnds := map[int]float64{}
+	bytesSeen := 0.0
 	for _, e := range trace.TraceEvents {
-		if e.Phase == "M" {
-			names[e.Thread] = e.Args["name"]
+		if e.Phase == "M" { // metadata, which names a thread
+			laneNames[e.Thread] = e.Args["name"]
 			continue
 		}
-		if names[e.Thread] != e.Name || e.Duration <= 0 {
-			t.Errorf("%+v is in the lane of %v", e, names[e.Thread])
-		}
-		if e.Time < ends[e.Thread]-1e-6 {
-			t.Errorf("%+v overlaps the previous span, which ends at %v", e, ends[e.Thread])
-		}
-		ends[e.Thread] = e.Time + e.Duration
+		assert.Equal(t, laneNames[e.Thread], e.Name, "%+v is in the wrong lane", e)
+		assert.Positive(t, e.Duration, "%+v", e)
+		assert.GreaterOrEqual(t, e.Time, laneEnds[e.Thread]-1e-6, "%+v overlaps the previous span", e)
+		laneEnds[e.Thread] = e.Time + e.Duration
 		bytesSeen += e.Args["bytes"].(float64)
 	}
-	assert.EqualValues(t, 199*200/2, bytesSeen)
+	assert.EqualValues(t, 199*200/2, bytesSeen, "want every span exactly once")
 }
 
 func TestTimelinePicture(t *testing.T) {
-	var svg, image bytes.Buffer
-	for format, w := range map[string]*bytes.Buffer{"svg": &svg, "png": &image} {
-		require.NoError(t, WriteTimeline(w, withTimeline(), format))
-	}
+	var svg bytes.Buffer
+	require.NoError(t, WriteTimeline(&svg, withTimeline(), "svg"))
 	for _, want := range []string{"send", "receive", "reduce", "time (us)", "4 ranks over tcp"} {
 		assert.Contains(t, svg.String(), want)
 	}
+
+	var image bytes.Buffer
+	require.NoError(t, WriteTimeline(&image, withTimeline(), "png"))
 	_, err := png.Decode(&image)
 	assert.NoError(t, err)
+
 	assert.ErrorIs(t, WriteTimeline(&svg, curves("sum"), "svg"), ErrNoTimeline, "without messages")
 }

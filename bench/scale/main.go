@@ -30,6 +30,7 @@ func main() {
 	xLabel := flag.String("x", "ranks", "x-axis label")
 	yLabel := flag.String("y", "", "y-axis label")
 	flag.Parse()
+
 	var err error
 	if *imagePath != "" {
 		err = draw(os.Stdin, *imagePath, *xLabel, *yLabel)
@@ -49,49 +50,80 @@ func measure(ctx context.Context) error {
 		return err
 	}
 	defer g.Close()
+
 	one := []float32{1}
 	if err := allreduce.AllReduce(ctx, g, one, reduce.Sum); err != nil {
 		return err
 	}
-	used, err := usage()
+
+	own, err := currentUsage()
 	if err != nil {
 		return err
 	}
-	all := make([]float64, len(used)*g.Size())
-	if err := allreduce.AllGather(ctx, g, all, used); err != nil || g.Rank() > 0 {
+	all := make([]usage, g.Size())
+	if err := allreduce.AllGather(ctx, g, all, []usage{own}); err != nil {
 		return err
 	}
-	columns := make([][]float64, len(used))
-	for i, x := range all {
-		columns[i%len(used)] = append(columns[i%len(used)], x)
-	}
-	emit := func(metric string, value float64) { fmt.Printf("%s,%d,%.4g\n", metric, g.Size(), value) }
-	emit("job startup time (s)", slices.Max(columns[1])-slices.Min(columns[0]))
-	for i, metric := range []string{"CPU time per rank (s)", "memory per rank (MiB)", "file descriptors per rank"} {
-		c := columns[2+i]
-		slices.Sort(c)
-		emit(metric, c[len(c)/2])
+	if g.Rank() == 0 {
+		printMetrics(all)
 	}
 	return nil
 }
 
+// printMetrics prints the summary of all ranks' usage.
+func printMetrics(all []usage) {
+	var started, ready, cpu, memory, descriptors []float64
+	for _, u := range all {
+		started = append(started, u.started)
+		ready = append(ready, u.ready)
+		cpu = append(cpu, u.cpu)
+		memory = append(memory, u.memory)
+		descriptors = append(descriptors, u.descriptors)
+	}
+
+	emit := func(metric string, value float64) { fmt.Printf("%s,%d,%.4g\n", metric, len(all), value) }
+	emit("job startup time (s)", slices.Max(ready)-slices.Min(started))
+	emit("CPU time per rank (s)", upperMedian(cpu))
+	emit("memory per rank (MiB)", upperMedian(memory))
+	emit("file descriptors per rank", upperMedian(descriptors))
+}
+
+func upperMedian(x []float64) float64 {
+	slices.Sort(x)
+	return x[len(x)/2]
+}
+
 var startTime = time.Now()
 
-// usage returns the process start time, the current time and the CPU time in seconds, the anonymous
-// RSS in MiB, and the number of open file descriptors.
-func usage() ([]float64, error) {
+// usage is what a rank has consumed by the time it is ready.
+type usage struct {
+	started, ready float64 // Unix time in seconds
+	cpu            float64 // seconds
+	memory         float64 // anonymous RSS in MiB
+	descriptors    float64 // open file descriptors
+}
+
+func currentUsage() (usage, error) {
 	var used syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &used); err != nil {
-		return nil, err
+		return usage{}, err
 	}
 	memory, err := anonymousRSS()
 	if err != nil {
-		return nil, err
+		return usage{}, err
 	}
 	descriptors, err := os.ReadDir("/proc/self/fd")
-	return []float64{seconds(startTime.UnixNano()), seconds(time.Now().UnixNano()),
-		seconds(used.Utime.Nano() + used.Stime.Nano()),
-		memory, float64(len(descriptors) - 1)}, err // exclude the descriptor of ReadDir
+	if err != nil {
+		return usage{}, err
+	}
+
+	return usage{
+		started:     seconds(startTime.UnixNano()),
+		ready:       seconds(time.Now().UnixNano()),
+		cpu:         seconds(used.Utime.Nano() + used.Stime.Nano()),
+		memory:      memory,
+		descriptors: float64(len(descriptors) - 1), // excludes the descriptor of ReadDir
+	}, nil
 }
 
 func seconds(ns int64) float64 { return float64(ns) / 1e9 }

@@ -7,6 +7,9 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -47,79 +50,96 @@ func TestCostModel(t *testing.T) {
 		defer f.Close()
 		out = f
 	}
-	for _, c := range []struct {
+
+	cases := []struct {
 		algorithm string
 		bytes     int
-		ranks     int // maximum
-		tolerance float64
+		maxRanks  int
+		tolerance float64 // relative
 	}{
-		{tuner.Flat, 4, *maxRanks / 16, 0.1}, {tuner.RecursiveDoubling, 4 << 10, *maxRanks, 0.1},
-		{tuner.HalvingDoubling, 1 << 20, min(*maxRanks, 1024), 0.25}, {tuner.Ring, 1 << 20, *maxRanks / 16, 0.2},
-	} {
-		for ranks := 4; ranks <= c.ranks; ranks *= 4 {
+		{algorithm: tuner.Flat, bytes: 4, maxRanks: *maxRanks / 16, tolerance: 0.1},
+		{algorithm: tuner.RecursiveDoubling, bytes: 4 << 10, maxRanks: *maxRanks, tolerance: 0.1},
+		{algorithm: tuner.HalvingDoubling, bytes: 1 << 20, maxRanks: min(*maxRanks, 1024), tolerance: 0.25},
+		{algorithm: tuner.Ring, bytes: 1 << 20, maxRanks: *maxRanks / 16, tolerance: 0.2},
+	}
+	for _, c := range cases {
+		name := fmt.Sprintf("%s, %s", c.algorithm, formatSize(c.bytes))
+		for ranks := 4; ranks <= c.maxRanks; ranks *= 4 {
 			elapsed := allReduce(t, c.algorithm, ranks, c.bytes)
 			want := predict(t, c.algorithm, ranks, c.bytes)
-			name := fmt.Sprintf("%s, %s", c.algorithm, size(c.bytes))
-			fmt.Fprintf(out, "\"%s\",%d,%g\n\"%s%s\",%d,%g\n",
-				name, ranks, elapsed.Seconds(), name, predictedSuffix, ranks, want.Seconds())
+
+			fmt.Fprintf(out, "%q,%d,%g\n", name, ranks, elapsed.Seconds())
+			fmt.Fprintf(out, "%q,%d,%g\n", name+predictedSuffix, ranks, want.Seconds())
 			assert.InEpsilon(t, want, elapsed, c.tolerance, "%s, %d ranks: took %v, predicted %v", name, ranks, elapsed, want)
 		}
 	}
 }
 
-func size(bytes int) string {
+func formatSize(bytes int) string {
 	if bytes < 1<<10 {
 		return fmt.Sprint(bytes, " B")
 	}
 	return fmt.Sprint(bytes>>10, " KiB")
 }
 
-// predict returns the tuner's time estimate.
+// predict returns the tuner's time estimate for one rank per host. As in virtual time, only the
+// network has a cost.
 func predict(t *testing.T, algorithm string, ranks, bytes int) time.Duration {
-	p := tuner.Default()
-	p.Cores = 1
-	p.Loopback = tuner.Link{}
-	p.Network = tuner.Link{LatencyNS: latency.Nanoseconds(), PSPerByte: 1e12 / bandwidth}
-	p.ReducePSPerByte = 0
-	hosts := make([]int, ranks)
-	for i := range hosts {
-		hosts[i] = 1
-	}
-	c, err := p.Choose(tuner.Query{Collective: schedule.AllReduce, Bytes: bytes, Ranks: ranks,
-		Hosts: hosts, HostsConsecutive: true, Commutative: true, Algorithm: algorithm})
+	profile := tuner.Default()
+	profile.Cores = 1
+	profile.Loopback = tuner.Link{}
+	profile.Network = tuner.Link{LatencyNS: latency.Nanoseconds(), PSPerByte: 1e12 / bandwidth}
+	profile.ReducePSPerByte = 0
+
+	choice, err := profile.Choose(tuner.Query{
+		Collective:       schedule.AllReduce,
+		Bytes:            bytes,
+		Ranks:            ranks,
+		Hosts:            slices.Repeat([]int{1}, ranks),
+		HostsConsecutive: true,
+		Commutative:      true,
+		Algorithm:        algorithm,
+	})
 	require.NoError(t, err)
-	return time.Duration(c.CostNS)
+	return time.Duration(choice.CostNS)
 }
 
+const float32Size = 4
+
 // allReduce runs an AllReduce in virtual time and returns its duration.
-func allReduce(t *testing.T, algorithm string, ranks, bytes int) (elapsed time.Duration) {
-	sched, err := schedule.Lookup(schedule.AllReduce, algorithm, schedule.Shape{Ranks: ranks})
+func allReduce(t *testing.T, algorithm string, worldSize, bytes int) time.Duration {
+	sched, err := schedule.Lookup(schedule.AllReduce, algorithm, schedule.Shape{Ranks: worldSize})
 	require.NoError(t, err)
+	subChunk := max(64, bytes/sched.Chunks) // one message per chunk
+
+	var elapsed time.Duration
 	synctest.Test(t, func(t *testing.T) {
-		n := inproc.NewNetwork(inproc.Config{Latency: latency, Bandwidth: bandwidth})
-		job := make([]*rank, ranks)
-		for i := range job {
-			job[i] = newRank(t, n, pipeline.Config{Rank: i, WorldSize: ranks, Depth: 4, SubChunk: max(64, bytes/sched.Chunks)})
+		network := inproc.NewNetwork(inproc.Config{Latency: latency, Bandwidth: bandwidth})
+		ranks := make([]*rank, worldSize)
+		for i := range ranks {
+			ranks[i] = newRank(t, network, pipeline.Config{Rank: i, WorldSize: worldSize, Depth: 4, SubChunk: subChunk})
 		}
 		defer func() {
-			for _, r := range job {
+			for _, r := range ranks {
 				r.close(t)
 			}
 		}()
-		runAll(job, func(r *rank) { r.prepare(t, sched, bytes/4) })
+
+		runAll(ranks, func(r *rank) { r.prepare(t, sched, bytes/float32Size) })
 		if t.Failed() {
 			return
 		}
+
 		start := time.Now()
-		runAll(job, func(r *rank) { assert.NoError(t, r.runner.Run(t.Context(), r.work)) })
+		runAll(ranks, func(r *rank) { assert.NoError(t, r.runner.Run(t.Context(), r.work)) })
 		elapsed = time.Since(start)
 	})
 	return elapsed
 }
 
-func runAll(job []*rank, do func(*rank)) {
+func runAll(ranks []*rank, do func(*rank)) {
 	var all sync.WaitGroup
-	for _, r := range job {
+	for _, r := range ranks {
 		all.Go(func() { do(r) })
 	}
 	all.Wait()
@@ -127,59 +147,81 @@ func runAll(job []*rank, do func(*rank)) {
 
 // rank drives the pipeline directly, without an allreduce.Group.
 type rank struct {
-	number   int
-	tr       transport.Transport
-	l        transport.Listener
-	pool     *mem.Pool
-	runner   *pipeline.Runner
-	work     *pipeline.Job
-	accepted map[int]transport.Conn
-	data     []float32
+	number    int
+	transport transport.Transport
+	listener  transport.Listener
+	pool      *mem.Pool
+	runner    *pipeline.Runner
+	work      *pipeline.Job
+	accepted  map[int]transport.Conn // by peer
+	data      []float32
 }
 
-func newRank(t *testing.T, n *inproc.Network, c pipeline.Config) *rank {
-	tr, err := n.Open(t.Context(), transport.Identity{Job: 1, Rank: c.Rank, WorldSize: c.WorldSize})
+func newRank(t *testing.T, network *inproc.Network, c pipeline.Config) *rank {
+	tr, err := network.Open(t.Context(), transport.Identity{Job: 1, Rank: c.Rank, WorldSize: c.WorldSize})
 	require.NoError(t, err)
-	l, err := tr.Listen(t.Context())
+	listener, err := tr.Listen(t.Context())
 	require.NoError(t, err)
-	r := &rank{number: c.Rank, tr: tr, l: l, pool: mem.NewPool(mem.PoolConfig{}), accepted: map[int]transport.Conn{}}
+
+	r := &rank{
+		number:    c.Rank,
+		transport: tr,
+		listener:  listener,
+		pool:      mem.NewPool(mem.PoolConfig{}),
+		accepted:  map[int]transport.Conn{},
+	}
 	r.runner, err = pipeline.New(tr, r.connect, nil, r.pool, c)
 	require.NoError(t, err)
 	return r
 }
 
-// connect opens connections to peers; the lower rank of each pair dials. Addresses on an inproc
-// network differ only in their rank suffix.
+// connect opens connections to peers; the lower rank of each pair dials.
 func (r *rank) connect(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
-	all := map[int][]transport.Conn{}
+	conns := map[int][]transport.Conn{}
 	for _, peer := range peers {
 		if peer > r.number {
-			addr := r.l.Addr()
-			c, err := r.tr.Dial(ctx, addr[:len(addr)-len(fmt.Sprint(r.number))]+fmt.Sprint(peer), transport.Peer{Rank: peer})
+			c, err := r.transport.Dial(ctx, r.addressOf(peer), transport.Peer{Rank: peer})
 			if err != nil {
 				return nil, err
 			}
-			all[peer] = []transport.Conn{c}
+			conns[peer] = []transport.Conn{c}
 		}
 	}
+
 	for _, peer := range peers {
-		for peer < r.number && r.accepted[peer] == nil {
-			c, err := r.l.Accept(ctx)
+		if peer < r.number {
+			c, err := r.acceptFrom(ctx, peer)
 			if err != nil {
 				return nil, err
 			}
-			r.accepted[c.Peer().Rank] = c
-		}
-		if peer < r.number {
-			all[peer] = []transport.Conn{r.accepted[peer]}
+			conns[peer] = []transport.Conn{c}
 		}
 	}
-	return all, nil
+	return conns, nil
 }
 
-// prepare builds the task and runs it once, so that the timed run excludes connection setup.
+// addressOf returns the address of peer. Addresses on an inproc network differ only in their rank
+// suffix.
+func (r *rank) addressOf(peer int) string {
+	prefix := strings.TrimSuffix(r.listener.Addr(), strconv.Itoa(r.number))
+	return prefix + strconv.Itoa(peer)
+}
+
+// acceptFrom returns the connection that peer dials. It keeps those of other peers that arrive first.
+func (r *rank) acceptFrom(ctx context.Context, peer int) (transport.Conn, error) {
+	for r.accepted[peer] == nil {
+		c, err := r.listener.Accept(ctx)
+		if err != nil {
+			return nil, err
+		}
+		r.accepted[c.Peer().Rank] = c
+	}
+	return r.accepted[peer], nil
+}
+
+// prepare builds the job and runs it once, so that the timed run excludes connection setup.
 func (r *rank) prepare(t *testing.T, sched *schedule.Schedule, count int) {
-	p, err := program.Compile(sched, r.number)
+	compiled, err := program.Compile(sched, r.number)
 	if !assert.NoError(t, err) {
 		return
 	}
@@ -187,23 +229,28 @@ func (r *rank) prepare(t *testing.T, sched *schedule.Schedule, count int) {
 	if !assert.NoError(t, err) {
 		return
 	}
-	r.data = make([]float32, count)
-	for i := range r.data {
-		r.data[i] = 1
-	}
-	region, err := r.tr.Register(mem.Of(r.data))
+	r.data = slices.Repeat([]float32{1}, count)
+	region, err := r.transport.Register(mem.Of(r.data))
 	if !assert.NoError(t, err) {
 		return
 	}
+
 	buffer := job.Buffer{Region: region}
-	r.work = &pipeline.Job{Program: p, Layout: sched.Layout(4, count), Seq: 1, Reducer: reducer, Source: buffer, Result: buffer}
+	r.work = &pipeline.Job{
+		Program: compiled,
+		Layout:  sched.Layout(float32Size, count),
+		Seq:     1,
+		Reducer: reducer,
+		Source:  buffer,
+		Result:  buffer,
+	}
 	r.work.Prepare(pipeline.MaxEagerSize)
 	assert.NoError(t, r.runner.Run(t.Context(), r.work))
 	r.work.Seq++
 }
 
 func (r *rank) close(t *testing.T) {
-	r.tr.Close()
+	r.transport.Close()
 	r.runner.Drain()
 	assert.NoError(t, r.runner.Close())
 	assert.NoError(t, r.pool.Close())

@@ -18,52 +18,79 @@ import (
 	"github.com/ringo-ccl/ringo/bench/chart"
 )
 
+// predictedSuffix marks metrics computed by a cost model.
+const predictedSuffix = ", predicted"
+
 // draw plots one curve per metric. A prediction is dashed and has the color of its measurement.
 func draw(from io.Reader, imagePath, xLabel, yLabel string) error {
-	lines, err := csv.NewReader(from).ReadAll()
+	names, curves, err := readCurves(from)
 	if err != nil {
 		return err
 	}
-	var names []string
-	curves := map[string]plotter.XYs{}
-	for _, l := range lines {
-		if len(l) != 3 {
-			return fmt.Errorf("invalid line %q: want METRIC,X,Y", l)
-		}
-		ranks, err1 := strconv.ParseFloat(l[1], 64)
-		value, err2 := strconv.ParseFloat(l[2], 64)
-		if err1 != nil || err2 != nil || ranks <= 0 || value <= 0 {
-			return fmt.Errorf("invalid line %q: want two positive numbers after the metric", l)
-		}
-		if curves[l[0]] == nil {
-			names = append(names, l[0])
-		}
-		curves[l[0]] = append(curves[l[0]], plotter.XY{X: ranks, Y: value})
-	}
-	p := plot.New()
-	p.X.Label.Text, p.Y.Label.Text = xLabel, yLabel
-	p.X.Scale, p.Y.Scale = plot.LogScale{}, plot.LogScale{}
-	p.X.Tick.Marker, p.Y.Tick.Marker = chart.SizeTicks{}, plot.LogTicks{Prec: -1}
-	p.Legend.Top, p.Legend.Left = true, true
-	var colors []string
+	p := newLogPlot(xLabel, yLabel)
+
+	var metrics []string // the index of a metric selects its color
 	for _, name := range names {
 		line, err := plotter.NewLine(curves[name])
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
+
 		metric, predicted := strings.CutSuffix(name, predictedSuffix)
-		if !slices.Contains(colors, metric) {
-			colors = append(colors, metric)
+		if !slices.Contains(metrics, metric) {
+			metrics = append(metrics, metric)
 		}
-		line.Color, line.Width = chart.Palette[slices.Index(colors, metric)%len(chart.Palette)], vg.Points(1.8)
+		line.Color = chart.Palette[slices.Index(metrics, metric)%len(chart.Palette)]
+		line.Width = vg.Points(1.8)
 		if predicted {
 			line.Dashes = plotutil.Dashes(1)
 		}
+
 		p.Add(line)
 		p.Legend.Add(name, line)
 	}
 	return p.Save(9*vg.Inch, 5.5*vg.Inch, imagePath)
 }
 
-// predictedSuffix marks metrics computed by a cost model.
-const predictedSuffix = ", predicted"
+// readCurves reads METRIC,X,Y lines. It returns the metrics in order of first appearance, and their
+// points.
+func readCurves(from io.Reader) ([]string, map[string]plotter.XYs, error) {
+	lines, err := csv.NewReader(from).ReadAll()
+	if err != nil {
+		return nil, nil, err
+	}
+
+	var names []string
+	curves := map[string]plotter.XYs{}
+	for _, fields := range lines {
+		if len(fields) != 3 {
+			return nil, nil, fmt.Errorf("invalid line %q: want METRIC,X,Y", fields)
+		}
+		name := fields[0]
+		x, xErr := strconv.ParseFloat(fields[1], 64)
+		y, yErr := strconv.ParseFloat(fields[2], 64)
+		offLogAxis := x <= 0 || y <= 0
+		if xErr != nil || yErr != nil || offLogAxis {
+			return nil, nil, fmt.Errorf("invalid line %q: want two positive numbers after the metric", fields)
+		}
+
+		if curves[name] == nil {
+			names = append(names, name)
+		}
+		curves[name] = append(curves[name], plotter.XY{X: x, Y: y})
+	}
+	return names, curves, nil
+}
+
+func newLogPlot(xLabel, yLabel string) *plot.Plot {
+	p := plot.New()
+	p.X.Label.Text = xLabel
+	p.X.Scale = plot.LogScale{}
+	p.X.Tick.Marker = chart.SizeTicks{}
+	p.Y.Label.Text = yLabel
+	p.Y.Scale = plot.LogScale{}
+	p.Y.Tick.Marker = plot.LogTicks{Prec: -1}
+	p.Legend.Top = true
+	p.Legend.Left = true
+	return p
+}

@@ -43,22 +43,35 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// roleVar selects the role of a child process: "rank", "goroutines" or "busy".
-const roleVar = "WAITING_ROLE"
+// The variables through which the command configures its child processes.
+const (
+	roleVar       = "WAITING_ROLE"
+	localRanksVar = "WAITING_RANKS"  // the number of ranks in the process
+	cgroupVar     = "WAITING_CGROUP" // the directory of the cgroup that the process must enter
+)
+
+// The values of roleVar.
+const (
+	busyRole       = "busy"       // occupies a CPU
+	rankRole       = "rank"       // is one rank
+	goroutinesRole = "goroutines" // runs several ranks
+)
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	run := compare
+
+	var err error
 	switch os.Getenv(roleVar) {
-	case "busy":
-		for ctx.Err() == nil { // occupy a CPU
+	case busyRole:
+		for ctx.Err() == nil {
 		}
-		return
-	case "rank", "goroutines":
-		run = measure
+	case rankRole, goroutinesRole:
+		err = measure(ctx)
+	default:
+		err = compare(ctx)
 	}
-	if err := run(ctx); err != nil {
+	if err != nil {
 		fmt.Fprintln(os.Stderr, "waiting:", err)
 		os.Exit(1)
 	}
@@ -67,29 +80,32 @@ func main() {
 // scenario is a parsed RANKS:GROUP:BUSY argument.
 type scenario struct {
 	ranks int
-	kind  string
+	group string
 	busy  int
 }
 
-func parse(s string) (sc scenario, err error) {
-	f := strings.Split(s, ":")
-	if len(f) == 3 {
-		sc.kind = f[1]
-		sc.ranks, err = strconv.Atoi(f[0])
-		if err == nil {
-			sc.busy, err = strconv.Atoi(f[2])
-		}
+var groups = []string{"one", "session", "cgroup", "load", "process", "halves"}
+
+func parse(text string) (scenario, error) {
+	invalid := fmt.Errorf("invalid scenario %q: want RANKS:GROUP:BUSY, such as 4:session:2; "+
+		"GROUP is one, session, cgroup, load, process or halves", text)
+
+	fields := strings.Split(text, ":")
+	if len(fields) != 3 || !slices.Contains(groups, fields[1]) {
+		return scenario{}, invalid
 	}
-	if err != nil || sc.ranks < 1 || sc.busy < 0 ||
-		!slices.Contains([]string{"one", "session", "cgroup", "load", "process", "halves"}, sc.kind) {
-		return sc, fmt.Errorf("invalid scenario %q: want RANKS:GROUP:BUSY, such as 4:session:2; "+
-			"GROUP is one, session, cgroup, load, process or halves", s)
+	ranks, err := strconv.Atoi(fields[0])
+	if err != nil || ranks < 1 {
+		return scenario{}, invalid
 	}
-	return sc, nil
+	busy, err := strconv.Atoi(fields[2])
+	if err != nil || busy < 0 {
+		return scenario{}, invalid
+	}
+	return scenario{ranks: ranks, group: fields[1], busy: busy}, nil
 }
 
-// compare prints one row per scenario with each program's median and mean latency in microseconds.
-// Both are shown as the median and range over the rounds.
+// compare prints one row per scenario on the command line.
 func compare(ctx context.Context) error {
 	self, err := os.Executable()
 	if err != nil {
@@ -98,28 +114,41 @@ func compare(ctx context.Context) error {
 	rounds := flag.Int("rounds", 5, "number of rounds")
 	programs := flag.String("programs", self, "comma-separated builds of this command to compare")
 	flag.Parse()
+
 	for _, arg := range flag.Args() {
-		sc, err := parse(arg)
-		if err != nil {
+		if err := printRow(ctx, arg, strings.Split(*programs, ","), *rounds); err != nil {
 			return err
 		}
-		list := strings.Split(*programs, ",")
-		times := make([][2][]float64, len(list))
-		for range *rounds {
-			for i, p := range list {
-				median, mean, err := sc.run(ctx, p)
-				if err != nil {
-					return fmt.Errorf("%s of %s: %w", arg, p, err)
-				}
-				times[i][0], times[i][1] = append(times[i][0], median), append(times[i][1], mean)
-			}
-		}
-		fmt.Printf("| %s |", arg)
-		for _, t := range times {
-			fmt.Printf(" %s / %s |", summarize(t[0]), summarize(t[1]))
-		}
-		fmt.Println()
 	}
+	return nil
+}
+
+// printRow runs the scenario arg and prints each program's median and mean latency in microseconds.
+// Both are shown as the median and range over the rounds.
+func printRow(ctx context.Context, arg string, programs []string, rounds int) error {
+	sc, err := parse(arg)
+	if err != nil {
+		return err
+	}
+
+	medians := make([][]float64, len(programs))
+	means := make([][]float64, len(programs))
+	for range rounds {
+		for i, program := range programs {
+			median, mean, err := sc.run(ctx, program)
+			if err != nil {
+				return fmt.Errorf("%s of %s: %w", arg, program, err)
+			}
+			medians[i] = append(medians[i], median)
+			means[i] = append(means[i], mean)
+		}
+	}
+
+	fmt.Printf("| %s |", arg)
+	for i := range programs {
+		fmt.Printf(" %s / %s |", summarize(medians[i]), summarize(means[i]))
+	}
+	fmt.Println()
 	return nil
 }
 
@@ -137,53 +166,78 @@ func (sc scenario) run(ctx context.Context, program string) (median, mean float6
 		return 0, 0, err
 	}
 	defer os.RemoveAll(dir)
-	start := func(processRole string, session bool, env ...string) (*exec.Cmd, error) {
-		c := exec.CommandContext(ctx, program)
-		c.Env = append(os.Environ(),
-			append(env, roleVar+"="+processRole, "RINGO_STORE=file://"+dir, "RINGO_WORLD_SIZE="+strconv.Itoa(sc.ranks))...)
-		c.SysProcAttr = &syscall.SysProcAttr{Setsid: session}
-		c.Stdout, c.Stderr = &bytes.Buffer{}, os.Stderr
-		return c, c.Start()
-	}
+	j := job{program: program, storeDir: dir, worldSize: sc.ranks}
+
 	for range sc.busy {
-		c, err := start("busy", sc.kind != "load")
+		c, err := j.start(ctx, busyRole, sc.group != "load")
 		if err != nil {
 			return 0, 0, err
 		}
-		defer func() { c.Process.Kill(); c.Wait() }()
+		defer func() {
+			c.Process.Kill()
+			c.Wait()
+		}()
 	}
-	processRole, step := "rank", 1 // ranks per process
-	switch sc.kind {
-	case "process":
-		processRole, step = "goroutines", sc.ranks
-	case "halves":
-		processRole, step = "goroutines", (sc.ranks+1)/2
-	}
-	var ranks []*exec.Cmd
-	for r := 0; r < sc.ranks; r += step {
-		env := []string{"RINGO_RANK=" + strconv.Itoa(r), "WAITING_RANKS=" + strconv.Itoa(min(step, sc.ranks-r))}
-		if sc.kind == "cgroup" {
-			cg, err := os.MkdirTemp(cpuCgroupRoot(), "waiting")
+
+	role, perProcess := sc.ranksPerProcess()
+	var processes []*exec.Cmd
+	for first := 0; first < sc.ranks; first += perProcess {
+		local := min(perProcess, sc.ranks-first)
+		env := []string{"RINGO_RANK=" + strconv.Itoa(first), localRanksVar + "=" + strconv.Itoa(local)}
+		if sc.group == "cgroup" {
+			cgroup, err := os.MkdirTemp(cpuCgroupRoot(), "waiting")
 			if err != nil {
 				return 0, 0, err
 			}
-			defer removeCgroup(cg)
-			env = append(env, "WAITING_CGROUP="+cg)
+			defer removeCgroup(cgroup) // runs after the Kill below
+			env = append(env, cgroupVar+"="+cgroup)
 		}
-		c, err := start(processRole, sc.kind == "session", env...)
+
+		c, err := j.start(ctx, role, sc.group == "session", env...)
 		if err != nil {
 			return 0, 0, err
 		}
 		defer c.Process.Kill()
-		ranks = append(ranks, c)
+		processes = append(processes, c)
 	}
-	for _, c := range ranks {
+
+	for _, c := range processes {
 		if err := c.Wait(); err != nil {
 			return 0, 0, err
 		}
 	}
-	_, err = fmt.Sscan(ranks[0].Stdout.(*bytes.Buffer).String(), &median, &mean)
+	output := processes[0].Stdout.(*bytes.Buffer)
+	_, err = fmt.Sscan(output.String(), &median, &mean)
 	return median, mean, err
+}
+
+// ranksPerProcess returns the role of the processes that run ranks, and how many each runs at most.
+func (sc scenario) ranksPerProcess() (role string, n int) {
+	switch sc.group {
+	case "process":
+		return goroutinesRole, sc.ranks
+	case "halves":
+		return goroutinesRole, (sc.ranks + 1) / 2
+	}
+	return rankRole, 1
+}
+
+// job holds what the processes of one run have in common.
+type job struct {
+	program   string
+	storeDir  string
+	worldSize int
+}
+
+// start starts a process whose standard output goes to a *bytes.Buffer.
+func (j job) start(ctx context.Context, role string, newSession bool, env ...string) (*exec.Cmd, error) {
+	c := exec.CommandContext(ctx, j.program)
+	c.Env = append(os.Environ(), env...)
+	c.Env = append(c.Env, roleVar+"="+role, "RINGO_STORE=file://"+j.storeDir, "RINGO_WORLD_SIZE="+strconv.Itoa(j.worldSize))
+	c.SysProcAttr = &syscall.SysProcAttr{Setsid: newSession}
+	c.Stdout = &bytes.Buffer{}
+	c.Stderr = os.Stderr
+	return c, c.Start()
 }
 
 // cpuCgroupRoot returns the mount point of the cgroup CPU controller (v1 or v2).
@@ -206,45 +260,57 @@ func removeCgroup(dir string) {
 
 // measure runs the ranks of this process. Rank 0 prints the median and mean latency.
 func measure(ctx context.Context) error {
-	if cg := os.Getenv("WAITING_CGROUP"); cg != "" {
-		if err := os.WriteFile(filepath.Join(cg, "cgroup.procs"), []byte(strconv.Itoa(os.Getpid())), 0); err != nil {
+	if cgroup := os.Getenv(cgroupVar); cgroup != "" {
+		pid := strconv.Itoa(os.Getpid())
+		if err := os.WriteFile(filepath.Join(cgroup, "cgroup.procs"), []byte(pid), 0); err != nil {
 			return err
 		}
 	}
+
 	c := allreduce.Config{Logger: slog.New(slog.DiscardHandler)}
 	if os.Getenv("WAITING_TCP") != "" {
 		c.Drivers = []transport.Driver{tcp.New(tcp.Config{Listen: "127.0.0.1"})}
 	}
-	if os.Getenv(roleVar) == "rank" {
+	if os.Getenv(roleVar) == rankRole {
 		return rank(ctx, c)
 	}
-	var first, local, ranks int
-	if _, err := fmt.Sscan(os.Getenv("RINGO_RANK")+" "+os.Getenv("WAITING_RANKS")+" "+os.Getenv("RINGO_WORLD_SIZE"),
-		&first, &local, &ranks); err != nil {
+	return runGoroutines(ctx, c)
+}
+
+// runGoroutines runs consecutive ranks, starting at RINGO_RANK.
+func runGoroutines(ctx context.Context, c allreduce.Config) error {
+	var first, local, worldSize int
+	numbers := os.Getenv("RINGO_RANK") + " " + os.Getenv(localRanksVar) + " " + os.Getenv("RINGO_WORLD_SIZE")
+	if _, err := fmt.Sscan(numbers, &first, &local, &worldSize); err != nil {
 		return err
 	}
+
 	errs := make([]error, local)
 	var all sync.WaitGroup
 	for i := range local {
-		all.Go(func() {
-			launch, err := rendezvous.StoreFromEnv(os.Getenv, first+i, ranks)
-			if err != nil {
-				errs[i] = err
-				return
-			}
-			store, err := rendezvous.Open(ctx, launch, c.Logger)
-			if err != nil {
-				errs[i] = err
-				return
-			}
-			defer store.Close()
-			c := c
-			c.Rank, c.WorldSize, c.Store = first+i, ranks, store
-			errs[i] = rank(ctx, c)
-		})
+		all.Go(func() { errs[i] = goroutineRank(ctx, c, first+i, worldSize) })
 	}
 	all.Wait()
 	return errors.Join(errs...)
+}
+
+// goroutineRank runs a rank that shares its environment with others, so it needs an explicit number
+// and a store client of its own.
+func goroutineRank(ctx context.Context, c allreduce.Config, number, worldSize int) error {
+	launch, err := rendezvous.StoreFromEnv(os.Getenv, number, worldSize)
+	if err != nil {
+		return err
+	}
+	store, err := rendezvous.Open(ctx, launch, c.Logger)
+	if err != nil {
+		return err
+	}
+	defer store.Close()
+
+	c.Rank = number
+	c.WorldSize = worldSize
+	c.Store = store
+	return rank(ctx, c)
 }
 
 // rank repeats a one-element AllReduce until rank 0 signals that half a second has passed.
@@ -254,28 +320,34 @@ func rank(ctx context.Context, c allreduce.Config) error {
 		return err
 	}
 	defer g.Close()
-	x, err := allreduce.Alloc[float32](g, 1)
+
+	// The element that is reduced is also the signal to stop, so all ranks make the same number of calls.
+	stop, err := allreduce.Alloc[float32](g, 1)
 	if err != nil {
 		return err
 	}
-	defer allreduce.Free(g, x)
+	defer allreduce.Free(g, stop)
+
 	var times []time.Duration
 	begin := time.Now()
-	for last := begin; x[0] == 0; {
+	last := begin
+	for stop[0] == 0 {
 		if g.Rank() == 0 && last.Sub(begin) > 500*time.Millisecond {
-			x[0] = 1
+			stop[0] = 1
 		}
-		if err := allreduce.AllReduce(ctx, g, x, reduce.Max); err != nil {
+		if err := allreduce.AllReduce(ctx, g, stop, reduce.Max); err != nil {
 			return err
 		}
 		now := time.Now()
 		times = append(times, now.Sub(last))
 		last = now
 	}
+
 	if g.Rank() == 0 {
 		mean := time.Since(begin) / time.Duration(len(times))
 		slices.Sort(times)
-		fmt.Println(float64(times[len(times)/2])/1e3, float64(mean)/1e3)
+		median := times[len(times)/2]
+		fmt.Println(float64(median)/1e3, float64(mean)/1e3) // microseconds
 	}
 	return nil
 }
