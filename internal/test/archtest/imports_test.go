@@ -131,7 +131,7 @@ var allowedImports = map[string][]string{
 		"cmd/internal/counters", "cuda", "internal/control/env", "mem",
 		"reduce", "rendezvous", "transport", "verbs",
 		"internal/sys/hostinfo"},
-	"cmd/arbench/internal/workload": {"allreduce", "bench", "reduce", "rendezvous", "transport", "transport/inproc"},
+	"cmd/arbench/internal/workload": {"allreduce", "bench", "reduce"},
 
 	"bench/waiting":              {"allreduce", "reduce", "rendezvous", "transport", "transport/tcp"},
 	"cmd/arbench/internal/links": {"allreduce", "bench", "placement", "reduce"},

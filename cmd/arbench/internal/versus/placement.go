@@ -12,16 +12,17 @@ import (
 type placement []workload.Location
 
 // check returns an error if two ranks share a GPU or if the ranks are not on the given number of hosts.
-func (p placement) check(hosts int) error {
-	seen := map[string]bool{}
+func (p placement) check(wantHosts int) error {
+	hosts := map[string]bool{}
 	for rank, l := range p {
-		seen[l.Host] = true
-		if first := slices.Index(p, l); first < rank && l.Memory != workload.HostMemory {
-			return fmt.Errorf("ranks %d and %d share %v; run at most one rank per GPU", first, rank, l)
+		hosts[l.Host] = true
+		firstUser := slices.Index(p, l)
+		if l.Memory != workload.HostMemory && firstUser < rank {
+			return fmt.Errorf("ranks %d and %d share %v; run at most one rank per GPU", firstUser, rank, l)
 		}
 	}
-	if len(seen) != hosts {
-		return fmt.Errorf("the ranks are on %d distinct hosts, want %d; see --hosts", len(seen), hosts)
+	if len(hosts) != wantHosts {
+		return fmt.Errorf("the ranks are on %d distinct hosts, want %d; see --hosts", len(hosts), wantHosts)
 	}
 	return nil
 }
@@ -38,15 +39,28 @@ func (p placement) match(want placement) error {
 }
 
 // refusals describes the peer configurations whose placement differs from Ringo's.
-func (r *Results) refusals() (list []string) {
+func (r *Results) refusals() []string {
+	var list []string
 	for _, job := range r.jobs {
 		for _, peer := range job {
-			for _, own := range job {
-				if err := peer.placement.match(own.placement); err != nil && own.library == ringo && peer.isPeer() {
-					list = append(list, fmt.Sprintf("%v, %v is not comparable with Ringo: %v", peer.job, peer.Command, err))
-				}
+			if peer.isPeer() {
+				list = append(list, peer.mismatches(job)...)
 			}
 		}
 	}
-	return slices.Compact(list)
+	return slices.Compact(list) // Ringo's configurations usually have the same placement
+}
+
+// mismatches describes how c's placement differs from that of each of Ringo's configurations in job.
+func (c *contender) mismatches(job []*contender) []string {
+	var list []string
+	for _, own := range job {
+		if own.library != ringo {
+			continue
+		}
+		if err := c.placement.match(own.placement); err != nil {
+			list = append(list, fmt.Sprintf("%v, %v is not comparable with Ringo: %v", c.job, c.Command, err))
+		}
+	}
+	return list
 }

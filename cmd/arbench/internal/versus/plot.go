@@ -20,22 +20,13 @@ import (
 // "png". Colors identify libraries, with gray for the lower bound, and dash patterns identify jobs.
 // All cases must have the same operation.
 func (r *Results) Plot(w io.Writer, format string) error {
-	p := plot.New()
-	p.Title.Text = r.config.Cases[0].Operation + ", " + r.description()
-	p.X.Label.Text, p.Y.Label.Text = "message size (bytes)", "time (µs), median of rounds"
-	p.X.Scale, p.Y.Scale = plot.LogScale{}, plot.LogScale{}
-	p.X.Tick.Marker, p.Y.Tick.Marker = chart.SizeTicks{}, plot.LogTicks{Prec: -1}
-	p.Legend.Top, p.Legend.Left = true, true
-	var libraries []string
-	for _, c := range slices.Concat(r.jobs...) {
-		if !slices.Contains(libraries, c.label()) {
-			libraries = append(libraries, c.label())
-		}
-	}
+	p := newLogPlot(r.config.Cases[0].Operation + ", " + r.description())
+	labels := r.labels()
+
 	empty := true
-	for dash, job := range r.jobs {
-		for index, lib := range libraries {
-			points := r.curve(job, lib)
+	for jobIndex, job := range r.jobs {
+		for labelIndex, label := range labels {
+			points := r.curve(job, label)
 			if len(points) == 0 {
 				continue
 			}
@@ -43,23 +34,46 @@ func (r *Results) Plot(w io.Writer, format string) error {
 			if err != nil {
 				return fmt.Errorf("plot: %w", err)
 			}
-			line.Color, line.Dashes, line.Width = chart.Palette[index%len(chart.Palette)], plotutil.Dashes(dash), vg.Points(1.5)
-			if lib == machine {
+
+			line.Color = chart.Palette[labelIndex%len(chart.Palette)]
+			if label == machine {
 				line.Color = color.Gray{0x80}
 			}
+			line.Dashes = plotutil.Dashes(jobIndex)
+			line.Width = vg.Points(1.5)
+
 			p.Add(line)
-			p.Legend.Add(fmt.Sprintf("%s, %v", lib, job[0].job), line)
+			p.Legend.Add(fmt.Sprintf("%s, %v", label, job[0].job), line)
 			empty = false
 		}
 	}
+
 	if empty {
 		return errors.New("plot: no results")
 	}
+	return writeImage(w, p, format)
+}
+
+func newLogPlot(title string) *plot.Plot {
+	p := plot.New()
+	p.Title.Text = title
+	p.X.Label.Text = "message size (bytes)"
+	p.X.Scale = plot.LogScale{}
+	p.X.Tick.Marker = chart.SizeTicks{}
+	p.Y.Label.Text = "time (µs), median of rounds"
+	p.Y.Scale = plot.LogScale{}
+	p.Y.Tick.Marker = plot.LogTicks{Prec: -1}
+	p.Legend.Top = true
+	p.Legend.Left = true
+	return p
+}
+
+func writeImage(w io.Writer, p *plot.Plot, format string) error {
 	image, err := p.WriterTo(9*vg.Inch, 6*vg.Inch, format)
 	if err != nil {
 		return fmt.Errorf("plot: %w", err)
 	}
-	var b bytes.Buffer
+	var b bytes.Buffer // the plotting libraries drop some write errors
 	if _, err := image.WriteTo(&b); err != nil {
 		return fmt.Errorf("plot: %w", err)
 	}
@@ -75,13 +89,26 @@ func (c *contender) label() string {
 	return c.library
 }
 
+// labels returns the distinct labels of all contenders, in order of first appearance.
+func (r *Results) labels() []string {
+	var labels []string
+	for _, c := range r.contenders() {
+		if !slices.Contains(labels, c.label()) {
+			labels = append(labels, c.label())
+		}
+	}
+	return labels
+}
+
 // curve returns the time of the best configuration with the given label at each size.
-func (r *Results) curve(job []*contender, label string) (points plotter.XYs) {
+func (r *Results) curve(job []*contender, label string) plotter.XYs {
+	var points plotter.XYs
 	for _, k := range r.config.Cases {
 		var times []float64
 		for _, c := range job {
-			if t := r.median(c, k); c.label() == label && t > 0 {
-				times = append(times, t)
+			median := r.median(c, k)
+			if c.label() == label && median > 0 {
+				times = append(times, median)
 			}
 		}
 		if len(times) > 0 {

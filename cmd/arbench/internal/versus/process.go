@@ -2,7 +2,6 @@ package versus
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/subtle"
@@ -26,112 +25,168 @@ import (
 const exitGrace = 3 * time.Second
 
 // process is a started Command, whose ranks follow the control protocol.
+//
+//	launch ──▶ connecting ──all ranks sent a Hello──▶ ready ◀──▶ measuring
+//	               │                                    │            │
+//	               └───────── fail ──▶ exited ◀── close ┘◀── fail ───┘
+//
+// The caller makes all transitions. The command may end by itself at any time; the caller then gets an
+// I/O error and calls fail.
 type process struct {
 	version   string
 	placement placement
-	conns     []net.Conn
-	replies   []*bufio.Reader
-	kill      context.CancelFunc
+	conns     []net.Conn         // in order of arrival
+	replies   []*bufio.Reader    // of conns
+	kill      context.CancelFunc // kills the command's process group
 	exited    chan struct{}
 	status    error // exit status and output; valid once exited is closed
 }
 
 // launch starts c in its own process group and waits until all its ranks have connected.
 func launch(ctx context.Context, c Command) (*process, error) {
-	host, listen, token := "127.0.0.1", "127.0.0.1:0", rand.Text()
+	host, listenAddress := "127.0.0.1", "127.0.0.1:0"
 	if len(c.hosts) > 0 {
-		host, listen = c.hosts[0], ":0"
+		host, listenAddress = c.hosts[0], ":0"
 	}
-	l, err := net.Listen("tcp", listen)
+	listener, err := net.Listen("tcp", listenAddress)
 	if err != nil {
 		return nil, err
 	}
-	control := fmt.Sprintf("%s=%s %d %s", workload.ControlVariable, host, l.Addr().(*net.TCPAddr).Port, token)
-	defer l.Close()
-	defer context.AfterFunc(ctx, func() { l.Close() })()
+	defer listener.Close()
+	stopWatching := context.AfterFunc(ctx, func() { listener.Close() }) // ends accept
+	defer stopWatching()
 
+	token := rand.Text()
+	port := listener.Addr().(*net.TCPAddr).Port
+	env := []string{fmt.Sprintf("%s=%s %d %s", workload.ControlVariable, host, port, token)}
+
+	// ctx limits only the start. The command and its store live as long as running.
 	running, kill := context.WithCancel(context.Background())
-	env := []string{control}
 	if c.library == ringo && len(c.hosts) > 0 {
-		jobToken := rand.Text() // not token, which the control connections send in the clear
-		store, err := rendezvous.Serve(ctx, listen, rendezvous.ServerConfig{
-			Token: []byte(jobToken), TLS: launcher.TLSFiles(os.Getenv), Job: "vs", Name: "arbench",
-		})
+		storeEnv, err := serveStore(ctx, running, host, listenAddress)
 		if err != nil {
 			kill()
 			return nil, err
 		}
-		context.AfterFunc(running, func() { store.Close() })
-		_, port, _ := net.SplitHostPort(store.Addr())
-		env = append(env, "RINGO_STORE=ringo://"+net.JoinHostPort(host, port), "RINGO_JOB=vs", "RINGO_TOKEN="+jobToken)
+		env = append(env, storeEnv...)
 	}
+
 	p := &process{kill: kill, exited: make(chan struct{})}
-	cmd := exec.CommandContext(running, c.args[0], c.args[1:]...)
-	cmd.Env = slices.Concat(os.Environ(), c.env, env)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = exitGrace
+	cmd := groupCommand(running, c.args, slices.Concat(os.Environ(), c.env, env))
 	go func() {
-		out, err := cmd.CombinedOutput()
-		if cmd.Process != nil {
-			_ = cmd.Cancel() // kill leftover children
-		}
-		p.status = fmt.Errorf("%w: %.300s", cmp.Or(err, errors.New("exited early")), oneLine(string(out)))
-		kill()
-		close(p.exited)
-		l.Close()
+		p.runToExit(cmd)
+		listener.Close() // ends accept if the command exited before its ranks connected
 	}()
-	if !p.accept(l, token, c.connections) {
+	if !p.accept(listener, token, c.connections) {
 		return nil, p.fail(ctx)
 	}
 	return p, nil
 }
 
+// serveStore serves the store of Ringo's ranks until running is done. It returns the variables with
+// which they reach it at host.
+func serveStore(ctx, running context.Context, host, listenAddress string) ([]string, error) {
+	jobToken := rand.Text() // not the control token, which the control connections send in the clear
+	store, err := rendezvous.Serve(ctx, listenAddress, rendezvous.ServerConfig{
+		Token: []byte(jobToken),
+		TLS:   launcher.TLSFiles(os.Getenv),
+		Job:   "vs",
+		Name:  "arbench",
+	})
+	if err != nil {
+		return nil, err
+	}
+	context.AfterFunc(running, func() { store.Close() })
+
+	_, port, _ := net.SplitHostPort(store.Addr())
+	return []string{"RINGO_STORE=ringo://" + net.JoinHostPort(host, port), "RINGO_JOB=vs", "RINGO_TOKEN=" + jobToken}, nil
+}
+
+// groupCommand returns a command that runs in a process group of its own. Canceling it kills the whole
+// group.
+func groupCommand(ctx context.Context, args, env []string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
+	cmd.Env = env
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	cmd.WaitDelay = exitGrace
+	return cmd
+}
+
+// runToExit runs cmd, sets p.status and closes p.exited.
+func (p *process) runToExit(cmd *exec.Cmd) {
+	out, err := cmd.CombinedOutput()
+	if cmd.Process != nil {
+		_ = cmd.Cancel() // kill leftover children
+	}
+
+	// Only fail reads the status, and then even a successful exit was premature.
+	if err == nil {
+		err = errors.New("exited early")
+	}
+	p.status = fmt.Errorf("%w: %.300s", err, oneLine(string(out)))
+	p.kill()
+	close(p.exited)
+}
+
 // accept waits until each of n ranks has presented token, and ignores other connections. It reports
 // false if l is closed first.
 func (p *process) accept(l net.Listener, token string, n int) bool {
-	var mu sync.Mutex
-	var handshakes sync.WaitGroup
-	accepting, stop := context.WithCancel(context.Background())
 	p.placement = make(placement, n)
+	var mu sync.Mutex // guards p during the handshakes
+
+	// Each handshake has a goroutine, so that a silent stranger cannot delay the ranks.
+	var handshakes sync.WaitGroup
+	accepting, stopAccepting := context.WithCancel(context.Background())
 	for {
 		conn, err := l.Accept()
 		if err != nil {
 			break
 		}
 		handshakes.Go(func() {
-			keep := context.AfterFunc(accepting, func() { conn.Close() })
+			cancelClose := context.AfterFunc(accepting, func() { conn.Close() }) // ends readHello
 			reader := bufio.NewReader(conn)
-			line, err := reader.ReadSlice('\n') // limited to the size of the buffer
-			hello, ok := workload.ParseHello(string(line))
-			ok = ok && err == nil && subtle.ConstantTimeCompare([]byte(hello.Token), []byte(token)) == 1
+			hello, authentic := readHello(reader, token)
+
 			mu.Lock()
 			defer mu.Unlock()
-			if !keep() || !ok || hello.Rank >= n || p.placement[hello.Rank].Host != "" {
+			stillOpen := cancelClose()
+			if !stillOpen || !authentic || !p.awaits(hello.Rank) {
 				conn.Close()
 				return
 			}
-			p.version, p.placement[hello.Rank] = hello.Version, hello.Location
-			p.conns, p.replies = append(p.conns, conn), append(p.replies, reader)
+			p.addRank(hello, conn, reader)
 			if len(p.conns) == n {
-				l.Close()
+				l.Close() // ends the loop
 			}
 		})
 	}
-	stop()
+
+	stopAccepting()
 	handshakes.Wait()
 	return len(p.conns) == n
 }
 
-// receive reads a line from every rank. All ranks send the same line.
-func (p *process) receive(ctx context.Context) (line string, err error) {
-	defer context.AfterFunc(ctx, p.disconnect)()
-	for _, r := range p.replies {
-		if line, err = r.ReadString('\n'); err != nil {
-			return "", p.fail(ctx)
-		}
+// readHello reads the first line of a connection and reports whether it is a Hello with token.
+func readHello(reader *bufio.Reader, token string) (workload.Hello, bool) {
+	line, err := reader.ReadSlice('\n') // limited to the size of the buffer
+	if err != nil {
+		return workload.Hello{}, false
 	}
-	return oneLine(line), nil
+	hello, valid := workload.ParseHello(string(line))
+	return hello, valid && subtle.ConstantTimeCompare([]byte(hello.Token), []byte(token)) == 1
+}
+
+// awaits reports whether rank belongs to the command and has not connected yet.
+func (p *process) awaits(rank int) bool {
+	return rank < len(p.placement) && p.placement[rank].Host == ""
+}
+
+func (p *process) addRank(hello workload.Hello, conn net.Conn, reader *bufio.Reader) {
+	p.version = hello.Version
+	p.placement[hello.Rank] = hello.Location
+	p.conns = append(p.conns, conn)
+	p.replies = append(p.replies, reader)
 }
 
 // measure runs one case. After an error, only close may be called.
@@ -148,26 +203,47 @@ func (p *process) measure(ctx context.Context, c workload.Case) (workload.Result
 	return workload.ParseResult(line)
 }
 
-// fail stops the command after an I/O error and returns the underlying cause.
-func (p *process) fail(ctx context.Context) error {
-	cause := context.Cause(ctx)
-	if cause != nil {
-		p.kill()
+// receive reads a line from every rank. All ranks send the same line.
+func (p *process) receive(ctx context.Context) (string, error) {
+	stopWatching := context.AfterFunc(ctx, p.disconnect) // ends the read
+	defer stopWatching()
+
+	var line string
+	for _, r := range p.replies {
+		var err error
+		if line, err = r.ReadString('\n'); err != nil {
+			return "", p.fail(ctx)
+		}
 	}
-	p.close()
-	return cmp.Or(cause, p.status)
+	return oneLine(line), nil
 }
 
+// fail stops the command after an I/O error and returns the underlying cause: the end of ctx, or else
+// the command's own failure.
+func (p *process) fail(ctx context.Context) error {
+	if cause := context.Cause(ctx); cause != nil {
+		p.kill() // it may be hung, so it gets no grace period
+		p.close()
+		return cause
+	}
+	p.close()
+	return p.status
+}
+
+// disconnect closes the control connections, which tells the ranks to exit.
 func (p *process) disconnect() {
 	for _, conn := range p.conns {
 		conn.Close()
 	}
 }
 
+// close waits for the command to exit, and kills it after exitGrace.
 func (p *process) close() {
 	p.disconnect()
-	defer time.AfterFunc(exitGrace, p.kill).Stop()
+	timer := time.AfterFunc(exitGrace, p.kill)
+	defer timer.Stop()
 	<-p.exited
 }
 
+// oneLine replaces each run of white space in s with one space.
 func oneLine(s string) string { return strings.Join(strings.Fields(s), " ") }

@@ -29,7 +29,7 @@ func (r *Results) description() string {
 
 func (r *Results) versions() map[string]string {
 	versions := map[string]string{}
-	for _, c := range slices.Concat(r.jobs...) {
+	for _, c := range r.contenders() {
 		if c.version != "" {
 			versions[c.library] = c.version
 		}
@@ -37,8 +37,9 @@ func (r *Results) versions() map[string]string {
 	return versions
 }
 
-func (r *Results) failures() (list []string) {
-	for _, c := range slices.Concat(r.jobs...) {
+func (r *Results) failures() []string {
+	var list []string
+	for _, c := range r.contenders() {
 		list = append(list, c.failures...)
 	}
 	return append(list, r.refusals()...)
@@ -63,7 +64,8 @@ func (r *Results) WriteCSV(out io.Writer) error {
 	w := bufio.NewWriter(out)
 	fmt.Fprintln(w, "round,transport,ranks,library,config,operation,bytes,"+workload.ResultColumns)
 	r.writeNotes(w, "# ")
-	for _, c := range slices.Concat(r.jobs...) {
+
+	for _, c := range r.contenders() {
 		for _, k := range c.cases {
 			for _, round := range slices.Sorted(maps.Keys(c.samples[k])) {
 				fmt.Fprintf(w, "%d,%s,%d,%s,%s,%s,%d,%v\n",
@@ -76,16 +78,25 @@ func (r *Results) WriteCSV(out io.Writer) error {
 
 // WriteJSON writes the comparison with every peer configuration.
 func (r *Results) WriteJSON(w io.Writer) error {
-	e := json.NewEncoder(w)
-	e.SetIndent("", " ")
-	return e.Encode(struct {
+	report := struct {
 		Measured string            `json:"measured"`
 		Rounds   int               `json:"rounds"`
 		Versions map[string]string `json:"versions"`
 		Missing  []string          `json:"missing,omitempty"`
 		Failed   []string          `json:"failed,omitempty"`
 		Tables   []table           `json:"tables"`
-	}{r.description(), r.rounds, r.versions(), r.config.Missing, r.failures(), r.tables()})
+	}{
+		Measured: r.description(),
+		Rounds:   r.rounds,
+		Versions: r.versions(),
+		Missing:  r.config.Missing,
+		Failed:   r.failures(),
+		Tables:   r.tables(),
+	}
+
+	e := json.NewEncoder(w)
+	e.SetIndent("", " ")
+	return e.Encode(report)
 }
 
 const legend = `A ratio is the median over rounds of a peer's time divided by Ringo's, for the peer configuration
@@ -94,20 +105,15 @@ peer, and behind (▼) if it lies below 1 for any. Intervals need at least 6 rou
 
 // WriteMarkdown writes a summary, a matrix of ratios and the details of every cell.
 func (r *Results) WriteMarkdown(out io.Writer) error {
-	w, tables := bufio.NewWriter(out), r.tables()
+	w := bufio.NewWriter(out)
+	tables := r.tables()
+
 	fmt.Fprintf(w, "## Summary\n\n%s; rounds: %d; CPUs: %d.\n\n", r.description(), r.rounds, runtime.NumCPU())
 	r.writeNotes(w, "- ")
 	fmt.Fprintf(w, "\n%s\n", legend)
-	writeHeader(w, "", "cells", "minimum", "geometric mean", ahead, undecided, behind)
-	for _, t := range tables {
-		lowest, mean := "-", "-"
-		if t.Compared > 0 {
-			lowest, mean = fmt.Sprintf("%.2f (%v)", t.Min, t.MinCase), fmt.Sprintf("%.2f", t.GeoMean)
-		}
-		fmt.Fprintf(w, "| %s | %d of %d | %s | %s | %d | %d | %d |\n",
-			t.title(), t.Compared, len(t.Cells), lowest, mean, t.Verdicts[ahead], t.Verdicts[undecided], t.Verdicts[behind])
-	}
+	writeSummary(w, tables)
 	r.writeMatrix(w, tables)
+
 	fmt.Fprint(w, "\n## Details\n")
 	for _, t := range tables {
 		t.writeDetails(w)
@@ -118,63 +124,93 @@ func (r *Results) WriteMarkdown(out io.Writer) error {
 	return w.Flush()
 }
 
-func (t table) title() string { return fmt.Sprintf("%v, %s", t.Job, t.Memory) }
+// writeSummary writes one row of statistics per table.
+func writeSummary(w io.Writer, tables []table) {
+	writeHeader(w, "", "cells", "minimum", "geometric mean", ahead, undecided, behind)
+	for _, t := range tables {
+		lowest, mean := "-", "-"
+		if t.Compared > 0 {
+			lowest = fmt.Sprintf("%.2f (%v)", t.Min, t.MinCase)
+			mean = fmt.Sprintf("%.2f", t.GeoMean)
+		}
+		fmt.Fprintf(w, "| %s | %d of %d | %s | %s | %d | %d | %d |\n",
+			t.title(), t.Compared, len(t.Cells), lowest, mean, t.Verdicts[ahead], t.Verdicts[undecided], t.Verdicts[behind])
+	}
+}
 
-// writeMatrix writes one row of ratios per operation.
+// writeMatrix writes one row per operation and one column per table. Each entry lists the ratios at
+// all sizes.
 func (r *Results) writeMatrix(w io.Writer, tables []table) {
 	header := []string{"operation", "sizes"}
 	for _, t := range tables {
 		header = append(header, t.title())
 	}
 	writeHeader(w, header...)
+
 	for _, operation := range workload.Operations() {
-		columns := make([][]string, 1+len(tables))
-		for _, k := range r.config.Cases {
-			if k.Operation != operation {
-				continue
-			}
-			size := "-"
-			if k.Sized() {
-				size = bench.FormatSize(k.Bytes)
-			}
-			columns[0] = append(columns[0], size)
-			for i, t := range tables {
-				columns[1+i] = append(columns[1+i], t.formatRatio(k))
-			}
-		}
-		if len(columns[0]) == 0 {
+		cases := slices.DeleteFunc(slices.Clone(r.config.Cases), func(k workload.Case) bool { return k.Operation != operation })
+		if len(cases) == 0 {
 			continue
 		}
-		row := []string{operation}
-		for _, entries := range columns {
-			row = append(row, strings.Join(entries, " / "))
+		row := []string{operation, joinCases(cases, formatSize)}
+		for _, t := range tables {
+			row = append(row, joinCases(cases, t.formatRatio))
 		}
 		writeRow(w, row...)
 	}
 }
 
+// joinCases formats each case and separates the results with slashes.
+func joinCases(cases []workload.Case, format func(workload.Case) string) string {
+	var entries []string
+	for _, k := range cases {
+		entries = append(entries, format(k))
+	}
+	return strings.Join(entries, " / ")
+}
+
+func formatSize(k workload.Case) string {
+	if !k.Sized() {
+		return "-"
+	}
+	return bench.FormatSize(k.Bytes)
+}
+
+func (t table) title() string { return fmt.Sprintf("%v, %s", t.Job, t.Memory) }
+
+// verdictMarks holds the mark that follows a ratio. An undecided one has none.
+var verdictMarks = map[string]string{ahead: "▲", behind: "▼"}
+
 func (t table) formatRatio(k workload.Case) string {
 	for _, c := range t.Cells {
 		if c.Case == k && len(c.Ratios) > 0 {
-			return fmt.Sprintf("%.2f%s", c.Ratios[0].Median, map[string]string{ahead: "▲", behind: "▼"}[c.Verdict])
+			return fmt.Sprintf("%.2f%s", c.Ratios[0].Median, verdictMarks[c.Verdict])
 		}
 	}
 	return "-"
 }
 
+// writeDetails writes one row per cell, with the peer configuration that has the lowest ratio.
 func (t table) writeDetails(w io.Writer) {
+	hasLowerBound := slices.ContainsFunc(t.Cells, func(c cell) bool { return c.LowerBound > 0 })
 	header := []string{t.title(), "Ringo µs", "peer µs", "peer", "ratio", "interval", "verdict"}
-	if slices.ContainsFunc(t.Cells, func(c cell) bool { return c.LowerBound > 0 }) {
+	if hasLowerBound {
 		header = append(header, "lower bound µs")
 	}
 	writeHeader(w, header...)
+
 	for _, c := range t.Cells {
-		comparison := slices.Repeat([]string{"-"}, 5)
+		row := []string{c.String(), formatTime(c.Time)}
 		if len(c.Ratios) > 0 {
-			comparison = append(c.Ratios[0].columns(), c.Verdict)
+			row = append(row, c.Ratios[0].columns()...)
+			row = append(row, c.Verdict)
+		} else {
+			row = append(row, "-", "-", "-", "-", "-")
 		}
-		row := slices.Concat([]string{c.String(), formatTime(c.Time)}, comparison, []string{formatTime(c.LowerBound)})
-		writeRow(w, row[:len(header)]...)
+		if hasLowerBound {
+			row = append(row, formatTime(c.LowerBound))
+		}
+		writeRow(w, row...)
 	}
 }
 
@@ -186,15 +222,17 @@ func (t table) writePeers(w io.Writer) {
 			writeRow(w, append([]string{c.String()}, q.columns()...)...)
 		}
 	}
+
 	fmt.Fprintln(w)
 	for rank, l := range t.Placement {
 		fmt.Fprintf(w, "- rank %d: %v\n", rank, l)
 	}
 }
 
+// columns returns the entries under "peer µs", "peer", "ratio" and "interval".
 func (q ratio) columns() []string {
 	interval := "-"
-	if q.High > 0 {
+	if q.hasInterval() {
 		interval = fmt.Sprintf("%.2f–%.2f", q.Low, q.High)
 	}
 	return []string{formatTime(q.Time), q.Peer, fmt.Sprintf("%.2f", q.Median), interval}

@@ -1,7 +1,6 @@
 package versus
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -66,7 +65,7 @@ const maxAttempts = 2
 // A contender holds the state and the samples of a Command.
 type contender struct {
 	Command
-	running       *process
+	running       *process // nil between rounds and after a failure
 	placement     placement
 	version       string
 	samples       map[workload.Case]map[int]workload.Result // by round
@@ -75,7 +74,42 @@ type contender struct {
 	failures      []string
 }
 
+func newContender(c Command) *contender {
+	return &contender{
+		Command:      c,
+		samples:      map[workload.Case]map[int]workload.Result{},
+		caseFailures: map[workload.Case]int{},
+	}
+}
+
 func (c *contender) isPeer() bool { return c.library != ringo && c.library != machine }
+
+// start launches c and checks its placement, which must be the same as in earlier rounds.
+func (c *contender) start(ctx context.Context) error {
+	p, err := launch(ctx, c.Command)
+	if err != nil {
+		return err
+	}
+	c.running = p
+
+	hosts := max(len(c.hosts), 1)
+	if err := p.placement.check(hosts); err != nil {
+		return err
+	}
+	if err := p.placement.match(c.placement); err != nil {
+		return err
+	}
+	c.version = p.version
+	c.placement = p.placement
+	return nil
+}
+
+func (c *contender) stop() {
+	if c.running != nil {
+		c.running.close()
+		c.running = nil
+	}
+}
 
 // Results holds the samples and failures of a comparison.
 type Results struct {
@@ -84,11 +118,14 @@ type Results struct {
 	rounds int // started
 }
 
+// contenders returns the contenders of all jobs.
+func (r *Results) contenders() []*contender { return slices.Concat(r.jobs...) }
+
 // Err returns an error if one of Ringo's measurements failed or had wrong results, if a peer used
 // other memory, GPUs or hosts than Ringo, or if a required peer has no result for a case.
 func (r *Results) Err() error {
 	failed := 0
-	for _, c := range slices.Concat(r.jobs...) {
+	for _, c := range r.contenders() {
 		if c.library == ringo {
 			failed += len(c.failures)
 		}
@@ -96,16 +133,30 @@ func (r *Results) Err() error {
 	if failed > 0 {
 		return fmt.Errorf("%d Ringo benchmark runs failed; see the report", failed)
 	}
+
 	if refused := r.refusals(); len(refused) > 0 {
 		return errors.New(refused[0])
 	}
+
 	for _, job := range r.jobs {
-		for _, c := range job {
-			for _, k := range c.cases {
-				measured := func(other *contender) bool { return other.peer == c.peer && len(other.samples[k]) > 0 }
-				if slices.Contains(r.config.Required, c.peer) && !slices.ContainsFunc(job, measured) {
-					return fmt.Errorf("%s has no result for %v; see the report", c.peer, k)
-				}
+		if err := r.checkRequiredPeers(job); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkRequiredPeers returns an error if no configuration of a required peer has a result for one of
+// the peer's cases.
+func (r *Results) checkRequiredPeers(job []*contender) error {
+	for _, c := range job {
+		if !slices.Contains(r.config.Required, c.peer) {
+			continue
+		}
+		for _, k := range c.cases {
+			measured := func(other *contender) bool { return other.peer == c.peer && len(other.samples[k]) > 0 }
+			if !slices.ContainsFunc(job, measured) {
+				return fmt.Errorf("%s has no result for %v; see the report", c.peer, k)
 			}
 		}
 	}
@@ -119,20 +170,22 @@ func Run(ctx context.Context, config Config) (*Results, error) {
 	for _, commands := range config.Commands {
 		var job []*contender
 		for _, c := range commands {
-			job = append(job, &contender{Command: c,
-				samples: map[workload.Case]map[int]workload.Result{}, caseFailures: map[workload.Case]int{}})
+			job = append(job, newContender(c))
 		}
 		r.jobs = append(r.jobs, job)
 	}
+
 	start := time.Now()
 	for r.rounds < config.Rounds && ctx.Err() == nil {
 		r.rounds++
 		for _, job := range r.jobs {
 			r.round(ctx, job)
 		}
+
 		elapsed := time.Since(start)
 		config.Log(fmt.Sprintf("round %d of %d ended at %.1f s", r.rounds, config.Rounds, elapsed.Seconds()))
-		if config.Duration > 0 && elapsed+elapsed/time.Duration(r.rounds) > config.Duration {
+		endOfNextRound := elapsed + elapsed/time.Duration(r.rounds)
+		if config.Duration > 0 && endOfNextRound > config.Duration {
 			break
 		}
 	}
@@ -144,14 +197,17 @@ func Run(ctx context.Context, config Config) (*Results, error) {
 func (r *Results) round(ctx context.Context, job []*contender) {
 	var wg sync.WaitGroup
 	for _, c := range job {
-		wg.Go(func() { r.start(ctx, c) })
+		wg.Go(func() { r.ensureRunning(ctx, c) })
 	}
 	wg.Wait()
+
 	for _, k := range r.config.Cases {
-		for i := range job {
-			r.measure(ctx, job[position(i, r.rounds-1, len(job))], k)
+		for turn := range job {
+			c := job[position(turn, r.rounds-1, len(job))]
+			r.measure(ctx, c, k)
 		}
 	}
+
 	for _, c := range job {
 		wg.Go(c.stop)
 	}
@@ -171,42 +227,36 @@ func (r *Results) withLimit(ctx context.Context) (context.Context, context.Cance
 	return context.WithTimeoutCause(ctx, r.config.Limit, fmt.Errorf("timed out after %v", r.config.Limit))
 }
 
-// start starts c if necessary and reports whether it is ready to measure.
-func (r *Results) start(ctx context.Context, c *contender) bool {
+// ensureRunning starts c if necessary and reports whether it is ready to measure.
+func (r *Results) ensureRunning(ctx context.Context, c *contender) bool {
 	if ctx.Err() != nil || c.startFailures == maxAttempts {
 		return false
 	}
 	if c.running != nil {
 		return true
 	}
+
 	limited, cancel := r.withLimit(ctx)
 	defer cancel()
-	p, err := launch(limited, c.Command)
-	if err == nil {
-		c.running = p
-		err = cmp.Or(p.placement.check(max(len(c.hosts), 1)), p.placement.match(c.placement))
-	}
-	if err != nil {
+	if err := c.start(limited); err != nil {
 		c.stop()
 		c.startFailures++
 		r.fail(ctx, c, "start", err)
 		return false
 	}
-	c.version, c.placement = p.version, p.placement
 	return true
 }
 
-func (c *contender) stop() {
-	if c.running != nil {
-		c.running.close()
-		c.running = nil
-	}
-}
-
+// measure adds this round's sample of k to c, or records a failure.
 func (r *Results) measure(ctx context.Context, c *contender, k workload.Case) {
-	if !slices.Contains(c.cases, k) || c.caseFailures[k] == maxAttempts || !r.start(ctx, c) {
+	if !slices.Contains(c.cases, k) || c.caseFailures[k] == maxAttempts {
 		return
 	}
+	ready := r.ensureRunning(ctx, c) // the failure of an earlier case stops c
+	if !ready {
+		return
+	}
+
 	limited, cancel := r.withLimit(ctx)
 	defer cancel()
 	result, err := c.running.measure(limited, k)
@@ -219,6 +269,7 @@ func (r *Results) measure(ctx context.Context, c *contender, k workload.Case) {
 		r.fail(ctx, c, k.String(), err)
 		return
 	}
+
 	if c.samples[k] == nil {
 		c.samples[k] = map[int]workload.Result{}
 	}
@@ -227,9 +278,10 @@ func (r *Results) measure(ctx context.Context, c *contender, k workload.Case) {
 
 // fail records a failure unless the comparison was interrupted.
 func (r *Results) fail(ctx context.Context, c *contender, step string, err error) {
-	if ctx.Err() == nil {
-		line := fmt.Sprintf("round %d, %v, %v, %s: %v", r.rounds, c.job, c.Command, step, err)
-		c.failures = append(c.failures, line)
-		r.config.Log("failed: " + line)
+	if ctx.Err() != nil {
+		return
 	}
+	line := fmt.Sprintf("round %d, %v, %v, %s: %v", r.rounds, c.job, c.Command, step, err)
+	c.failures = append(c.failures, line)
+	r.config.Log("failed: " + line)
 }

@@ -27,57 +27,100 @@ const replyVariable = "VERSUS_TEST_REPLY"
 // memoryVariable is the GPU that such a rank claims to use.
 const memoryVariable = "VERSUS_TEST_MEMORY"
 
-const goodReply = "9,1,2,3,0,2,4"
+// Replies of the control protocol; see workload.ResultColumns.
+const (
+	goodReply  = "9,1,2,3,0,2,4" // a median of 2 µs
+	slowReply  = "9,5,6,7,0,6,6" // a median of 6 µs
+	wrongReply = "9,1,1,1,5,1,1" // 5 wrong elements
+)
 
 func TestMain(m *testing.M) {
-	reply := os.Getenv(replyVariable)
-	if reply == "" {
-		m.Run()
+	if reply := os.Getenv(replyVariable); reply != "" {
+		actAsRank(reply)
 		return
 	}
-	conn, err := workload.Dial(context.Background(), 0, cmp.Or(os.Getenv(memoryVariable), workload.HostMemory), "Fake 1.0")
+	m.Run()
+}
+
+// actAsRank answers requests as described for replyVariable.
+func actAsRank(reply string) {
+	memory := cmp.Or(os.Getenv(memoryVariable), workload.HostMemory)
+	conn, err := workload.Dial(context.Background(), 0, memory, "Fake 1.0")
 	if err != nil {
 		panic(err)
 	}
-	for requests := bufio.NewScanner(conn); requests.Scan(); {
+
+	requests := bufio.NewScanner(conn)
+	for requests.Scan() {
 		switch {
 		case !strings.HasPrefix(requests.Text(), "allreduce "):
 			fmt.Fprintln(conn, goodReply)
 		case reply == "crash":
 			panic("crashed")
-		case reply != "hang":
+		case reply == "hang":
+			// Never reply.
+		default:
 			fmt.Fprintln(conn, reply)
 		}
 	}
 }
 
+// fake returns a command that runs the test binary as the only rank of a library.
 func fake(library, reply string) Command {
-	return Command{peer: library, library: library, config: "x", cases: []workload.Case{reduceCase, scanCase}, connections: 1,
-		args: os.Args[:1], env: []string{replyVariable + "=" + reply, "GORACE=atexit_sleep_ms=0"}}
+	return Command{
+		peer:        library,
+		library:     library,
+		config:      "x",
+		cases:       []workload.Case{reduceCase, scanCase},
+		args:        os.Args[:1],
+		env:         []string{replyVariable + "=" + reply, "GORACE=atexit_sleep_ms=0"},
+		connections: 1,
+	}
 }
 
+// shell returns a command that runs script and never connects.
 func shell(script string) Command {
 	c := fake("shell", "")
 	c.args = []string{"sh", "-c", script}
 	return c
 }
 
+// configOf returns the configuration of three rounds of one job.
 func configOf(commands ...Command) Config {
-	return Config{Cases: commands[0].cases, Commands: [][]Command{commands}, Rounds: 3, Limit: time.Minute, Log: func(string) {}}
+	return Config{
+		Cases:    commands[0].cases,
+		Commands: [][]Command{commands},
+		Rounds:   3,
+		Limit:    time.Minute,
+		Log:      func(string) {},
+	}
 }
 
 // TestRun checks that failures are reported and affect no other peer or case.
 func TestRun(t *testing.T) {
-	r, err := Run(t.Context(), configOf(fake(ringo, goodReply), fake("good", "9,5,6,7,0,6,6"), fake("crashes", "crash"),
-		fake("malformed", "hello"), fake("wrong", "9,1,1,1,5,1,1"), shell("echo no license >&2; exit 3")))
+	r, err := Run(t.Context(), configOf(
+		fake(ringo, goodReply),
+		fake("good", slowReply),
+		fake("crashes", "crash"),
+		fake("malformed", "hello"),
+		fake("wrong", wrongReply),
+		shell("echo no license >&2; exit 3"),
+	))
 	require.NoError(t, err)
-	for _, want := range []string{"- good: Fake 1.0", "| allreduce:1M | 2 | 6 | good x | 3.00 |",
-		"crashes x, allreduce:1M: exit status 2: panic: crashed", `malformed x, allreduce:1M: invalid reply "hello"`,
-		"wrong x, allreduce:1M: 5 wrong elements", "shell x, start: exit status 3: no license"} {
-		assert.Contains(t, markdown(t, r), want)
-	}
+
+	report := markdown(t, r)
+	assert.Contains(t, report, "- good: Fake 1.0")
+	assert.Contains(t, report, "| allreduce:1M | 2 | 6 | good x | 3.00 |")
+	assert.Contains(t, report, "crashes x, allreduce:1M: exit status 2: panic: crashed")
+	assert.Contains(t, report, `malformed x, allreduce:1M: invalid reply "hello"`)
+	assert.Contains(t, report, "wrong x, allreduce:1M: 5 wrong elements")
+	assert.Contains(t, report, "shell x, start: exit status 3: no license")
+
 	assert.Len(t, r.failures(), 4*maxAttempts)
-	assert.Len(t, r.jobs[0][2].samples[scanCase], 3)
+	crashes := r.jobs[0][2]
+	assert.Len(t, crashes.samples[scanCase], 3, "a library that crashed must be restarted for the next case")
+
+	// The failure of a peer is an error only if the peer is required.
 	assert.NoError(t, r.Err())
 	r.config.Required = []string{"good", "wrong"}
 	assert.ErrorContains(t, r.Err(), "wrong has no result for allreduce:1M")
@@ -85,17 +128,20 @@ func TestRun(t *testing.T) {
 }
 
 func TestRefusesDifferentMemory(t *testing.T) {
-	peer := fake("nccl", "9,5,6,7,0,6,6")
+	peer := fake("nccl", slowReply)
 	peer.env = append(peer.env, memoryVariable+"=0000:07:00.0")
 	r, err := Run(t.Context(), configOf(fake(ringo, goodReply), peer))
 	require.NoError(t, err)
+
 	assert.Regexp(t, "nccl x is not comparable with Ringo: rank 0 uses GPU 0000:07:00.0 .* instead of host memory", r.Err())
 	assert.Zero(t, r.tables()[0].Compared)
 }
 
 func TestPlacement(t *testing.T) {
-	a0, a1 := workload.Location{Host: "a", Memory: "0"}, workload.Location{Host: "a", Memory: "1"}
+	a0 := workload.Location{Host: "a", Memory: "0"}
+	a1 := workload.Location{Host: "a", Memory: "1"}
 	b0 := workload.Location{Host: "b", Memory: "0"}
+
 	assert.NoError(t, placement{a0, a1, b0}.check(2))
 	assert.ErrorContains(t, placement{a0, a1}.check(2), "on 1 distinct hosts, want 2")
 	assert.ErrorContains(t, placement{a0, a1, a0}.check(1), "ranks 0 and 2 share GPU 0 of a")
@@ -113,14 +159,22 @@ func TestAcceptIgnoresOtherConnections(t *testing.T) {
 		fmt.Fprint(conn, text)
 		return conn
 	}
+
 	var p process
 	accepted := make(chan bool, 1)
 	go func() { accepted <- p.accept(l, "secret", 1) }()
-	send("")
-	for _, line := range []string{"GET /\n", "guess 0 a host bad\n", "secret 1 a host bad\n"} {
-		_, err := send(line).Read(make([]byte, 1))
-		assert.Error(t, err, line)
+
+	send("") // stays silent, which must not delay the others
+	rejected := map[string]string{
+		"another protocol":  "GET /\n",
+		"wrong token":       "guess 0 a host bad\n",
+		"rank out of range": "secret 1 a host bad\n",
 	}
+	for name, line := range rejected {
+		_, err := send(line).Read(make([]byte, 1))
+		assert.Error(t, err, "%s: want the connection closed", name)
+	}
+
 	send("secret 0 a host good\n")
 	assert.True(t, <-accepted)
 	assert.Equal(t, "good", p.version)
@@ -132,6 +186,7 @@ func TestStartTimeout(t *testing.T) {
 	c.library = ringo
 	config := configOf(c)
 	config.Limit = 10 * time.Millisecond
+
 	r, err := Run(t.Context(), config)
 	require.NoError(t, err)
 	assert.Contains(t, markdown(t, r), "start: timed out after 10ms")
@@ -140,19 +195,21 @@ func TestStartTimeout(t *testing.T) {
 }
 
 func TestMeasureTimeout(t *testing.T) {
-	s, err := launch(t.Context(), fake("a", "hang"))
+	p, err := launch(t.Context(), fake("a", "hang"))
 	require.NoError(t, err)
-	defer s.close()
+	defer p.close()
+
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
-	_, err = s.measure(ctx, reduceCase)
+	_, err = p.measure(ctx, reduceCase)
 	assert.ErrorIs(t, err, context.DeadlineExceeded)
 }
 
+// TestStopEarly stops a comparison after its first round, by cancellation and by Config.Duration.
 func TestStopEarly(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	config := configOf(fake(ringo, goodReply))
-	config.Log = func(string) { cancel() }
+	config.Log = func(string) { cancel() } // first called at the end of a round
 	r, err := Run(ctx, config)
 	assert.ErrorIs(t, err, context.Canceled)
 	assert.Len(t, r.jobs[0][0].samples[scanCase], 1)
@@ -173,7 +230,7 @@ func TestOrderRotates(t *testing.T) {
 		for k := range n {
 			seen[position(k, round, n)] = true
 		}
-		assert.Len(t, seen, n, "round %d runs", round)
+		assert.Len(t, seen, n, "commands in round %d", round)
 		first[position(0, round, n)] = true
 	}
 	assert.Len(t, first, n)
@@ -189,14 +246,18 @@ func TestNoLeakedProcesses(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			var wg sync.WaitGroup
 			defer wg.Wait()
-			defer cancel()
-			wg.Go(func() { _, _ = launch(ctx, shell("exec >pipe 2>&1; sleep 600 & echo; "+last)) })
+			defer cancel() // runs before Wait
+
+			// The child inherits the FIFO, and the newline shows that it has been started.
+			command := shell("exec >pipe 2>&1; sleep 600 & echo; " + last)
+			wg.Go(func() { _, _ = launch(ctx, command) })
 			pipe, err := os.Open("pipe")
 			require.NoError(t, err)
 			defer pipe.Close()
 			_ = pipe.SetReadDeadline(time.Now().Add(time.Minute)) // not supported on every system
 			_, err = pipe.Read(make([]byte, 1))
 			require.NoError(t, err)
+
 			if last == "wait" {
 				cancel()
 			}

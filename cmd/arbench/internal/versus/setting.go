@@ -119,12 +119,18 @@ func (s *Suite) settings(j Job) []setting {
 	return localSettings
 }
 
+// covers reports whether x applies to the operation and the size of c.
 func (x *setting) covers(c workload.Case) bool {
+	if len(x.operations) > 0 && !slices.Contains(x.operations, c.Operation) {
+		return false
+	}
+
 	size := c.Bytes
-	if c.Operation == "training" {
+	if c.Operation == "training" { // takes no size, but most of its data is in large tensors
 		size = large
 	}
-	return (len(x.operations) == 0 || slices.Contains(x.operations, c.Operation)) && size >= x.from && (x.to == 0 || size <= x.to)
+	withinUpperLimit := x.to == 0 || size <= x.to
+	return size >= x.from && withinUpperLimit
 }
 
 // environment returns the variables that make a peer use the job's transport, bind its ranks to
@@ -133,37 +139,67 @@ func (s *Suite) environment(peer string, j Job) []string {
 	if j.Transport == Auto {
 		return nil
 	}
-	tcp, oversubscribed := j.Transport == "tcp", j.oversubscribed()
-	env, btl := "UCX_TLS=sm,self", "vader"
-	var preload []string
-	if tcp {
-		env, btl = "UCX_TLS=tcp,self UCX_NET_DEVICES=lo", "tcp"
-		preload = append(preload, filepath.Join(s.Bin, "reno.so"))
+
+	env := []string{"UCX_TLS=sm,self"}
+	if j.Transport == "tcp" {
+		env = []string{"UCX_TLS=tcp,self", "UCX_NET_DEVICES=lo"}
 	}
 	switch peer {
 	case "openmpi", "baidu":
-		env += " OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1" +
-			" OMPI_MCA_pml=ob1 OMPI_MCA_btl_tcp_if_include=lo OMPI_MCA_btl=self," + btl
-		if oversubscribed {
-			env += " OMPI_MCA_mpi_yield_when_idle=1"
-		}
+		env = append(env, openMPIEnvironment(j)...)
 	case "mpich":
-		if tcp {
-			env += " MPIR_CVAR_NOLOCAL=1 FI_PROVIDER=tcp FI_TCP_IFACE=lo"
-		}
-		if oversubscribed {
-			preload = append(preload, filepath.Join(s.Bin, "yield.so"))
-		} else {
-			env += " HYDRA_BINDING=core"
-		}
+		env = append(env, mpichEnvironment(j)...)
 	case "intelmpi":
-		env += " I_MPI_FABRICS=shm"
-		if oversubscribed {
-			env += " I_MPI_THREAD_YIELD=2 I_MPI_SPIN_COUNT=1"
-		}
+		env = append(env, intelMPIEnvironment(j)...)
 	}
-	if len(preload) == 0 {
-		return strings.Fields(env)
+
+	// bench/peers/README.md describes the two shims.
+	var preload []string
+	if j.Transport == "tcp" {
+		preload = append(preload, filepath.Join(s.Bin, "reno.so"))
 	}
-	return append(strings.Fields(env), "LD_PRELOAD="+strings.Join(preload, ":"))
+	if peer == "mpich" && j.oversubscribed() {
+		preload = append(preload, filepath.Join(s.Bin, "yield.so"))
+	}
+	if len(preload) > 0 {
+		env = append(env, "LD_PRELOAD="+strings.Join(preload, ":"))
+	}
+	return env
+}
+
+func openMPIEnvironment(j Job) []string {
+	btl := "vader" // Open MPI's shared-memory transport
+	if j.Transport == "tcp" {
+		btl = "tcp"
+	}
+	env := []string{
+		"OMPI_ALLOW_RUN_AS_ROOT=1",
+		"OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1",
+		"OMPI_MCA_pml=ob1",
+		"OMPI_MCA_btl_tcp_if_include=lo",
+		"OMPI_MCA_btl=self," + btl,
+	}
+	if j.oversubscribed() {
+		env = append(env, "OMPI_MCA_mpi_yield_when_idle=1")
+	}
+	return env
+}
+
+func mpichEnvironment(j Job) []string {
+	var env []string
+	if j.Transport == "tcp" {
+		env = append(env, "MPIR_CVAR_NOLOCAL=1", "FI_PROVIDER=tcp", "FI_TCP_IFACE=lo")
+	}
+	if !j.oversubscribed() {
+		env = append(env, "HYDRA_BINDING=core")
+	}
+	return env
+}
+
+func intelMPIEnvironment(j Job) []string {
+	env := []string{"I_MPI_FABRICS=shm"}
+	if j.oversubscribed() {
+		env = append(env, "I_MPI_THREAD_YIELD=2", "I_MPI_SPIN_COUNT=1")
+	}
+	return env
 }

@@ -68,36 +68,54 @@ func (s *Suite) Discover(ctx context.Context) (missing []string, err error) {
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}
+
+	// The programs are named KIND or KIND.INSTALLATION; see bench/peers/Makefile.
 	for _, e := range entries {
 		program := filepath.Join(s.Bin, e.Name())
-		switch kind, name, _ := strings.Cut(e.Name(), "."); kind {
+		kind, name, _ := strings.Cut(e.Name(), ".")
+		switch kind {
 		case "gloo", machine:
 			s.installed[kind] = []installation{{name: kind, program: program}}
 		case "mpi":
-			version, err := exec.CommandContext(ctx, program, "--version").CombinedOutput()
-			if err != nil {
-				return nil, fmt.Errorf("%s --version: %w: %.200s; rebuild or remove it", program, err, oneLine(string(version)))
+			if err := s.addMPI(ctx, name, program); err != nil {
+				return nil, err
 			}
-			peer, launcher := mpiFamily(string(version)), filepath.Join(s.Bin, "mpiexec."+name)
-			if peer == "openmpi" {
-				s.addOpenMPIPrograms(name, launcher, strings.Contains(string(version), "CUDA-aware"))
-			}
-			if !strings.HasPrefix(name, peer) {
-				name = peer + "/" + name
-			}
-			s.installed[peer] = append(s.installed[peer], installation{name, program, launcher})
 		}
 	}
+
 	if len(s.Hosts) > 0 && s.installed["openmpi"] == nil {
 		return nil, fmt.Errorf("--hosts launches the ranks with Open MPI, which is not in %s; run make peers", s.Bin)
 	}
-	return slices.DeleteFunc(slices.Clone(s.Peers), func(peer string) bool { return s.installed[peer] != nil }), nil
+	isInstalled := func(peer string) bool { return s.installed[peer] != nil }
+	return slices.DeleteFunc(slices.Clone(s.Peers), isInstalled), nil
+}
+
+// addMPI records the named MPI installation under the peer that its program reports.
+func (s *Suite) addMPI(ctx context.Context, name, program string) error {
+	out, err := exec.CommandContext(ctx, program, "--version").CombinedOutput()
+	version := string(out)
+	if err != nil {
+		return fmt.Errorf("%s --version: %w: %.200s; rebuild or remove it", program, err, oneLine(version))
+	}
+
+	peer := mpiFamily(version)
+	launcher := filepath.Join(s.Bin, "mpiexec."+name)
+	if peer == "openmpi" {
+		s.addOpenMPIPrograms(name, launcher, strings.Contains(version, "CUDA-aware"))
+	}
+
+	if !strings.HasPrefix(name, peer) { // the report must show which library this is
+		name = peer + "/" + name
+	}
+	s.installed[peer] = append(s.installed[peer], installation{name: name, program: program, launcher: launcher})
+	return nil
 }
 
 // addOpenMPIPrograms records the peers that run on the named installation of Open MPI.
 func (s *Suite) addOpenMPIPrograms(name, launcher string, cudaAware bool) {
-	add := func(peer, program string) {
-		s.installed[peer] = []installation{{peer, filepath.Join(s.Bin, program+"."+name), launcher}}
+	add := func(peer, kind string) {
+		program := filepath.Join(s.Bin, kind+"."+name)
+		s.installed[peer] = []installation{{name: peer, program: program, launcher: launcher}}
 	}
 	add("nccl", "nccl")
 	if cudaAware {
@@ -123,40 +141,59 @@ func mpiFamily(version string) string {
 
 // cases returns the cases of j that x applies to. It omits those with fewer elements than blocks.
 func (s *Suite) cases(x setting, j Job) []workload.Case {
-	if x.transport != "" && x.transport != j.Transport || x.fullOnly && s.Quick || x.float32Only && s.Options.Type != "float32" {
+	wrongTransport := x.transport != "" && x.transport != j.Transport
+	wrongType := x.float32Only && s.Options.Type != "float32"
+	skipped := x.fullOnly && s.Quick
+	if wrongTransport || wrongType || skipped {
 		return nil
 	}
+
+	const float32Size = 4
 	return slices.DeleteFunc(slices.Clone(s.Cases), func(c workload.Case) bool {
-		return !x.covers(c) || c.Partitioned() && c.Bytes < 4*j.Ranks
+		tooSmall := c.Partitioned() && c.Bytes < float32Size*j.Ranks
+		return tooSmall || !x.covers(c)
 	})
 }
 
 // Supports reports whether peer has a benchmark for any case of j.
 func (s *Suite) Supports(peer string, j Job) bool {
-	return slices.ContainsFunc(s.settings(j), func(x setting) bool { return x.peer == peer && len(s.cases(x, j)) > 0 })
+	for _, x := range s.settings(j) {
+		if x.peer == peer && len(s.cases(x, j)) > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // Commands returns the commands for j, starting with Ringo's. Call [Suite.Discover] first.
-func (s *Suite) Commands(j Job) (list []Command) {
-	kinds := s.Memory
-	if kinds == nil {
-		kinds = []string{string(bench.Unregistered)}
-		if j.Transport != "tcp" {
-			kinds = append(kinds, string(bench.Registered))
-		}
-	}
-	for _, memory := range kinds {
+func (s *Suite) Commands(j Job) []Command {
+	var list []Command
+	for _, memory := range s.memoryKinds(j) {
 		list = append(list, s.ringoCommand(memory, j))
 	}
+
 	for _, x := range s.settings(j) {
-		selected := slices.Contains(s.Peers, x.peer) || x.peer == machine && j.Ranks <= maxMachineRanks
+		isLowerBound := x.peer == machine && j.Ranks <= maxMachineRanks
+		selected := isLowerBound || slices.Contains(s.Peers, x.peer)
+		if !selected || len(s.cases(x, j)) == 0 {
+			continue
+		}
 		for _, in := range s.installed[x.peer] {
-			if c := s.peerCommand(x, in, j); selected && len(c.cases) > 0 {
-				list = append(list, c)
-			}
+			list = append(list, s.peerCommand(x, in, j))
 		}
 	}
 	return list
+}
+
+// memoryKinds returns the configurations of Ringo for j.
+func (s *Suite) memoryKinds(j Job) []string {
+	switch {
+	case s.Memory != nil:
+		return s.Memory
+	case j.Transport == "tcp":
+		return []string{string(bench.Unregistered)}
+	}
+	return []string{string(bench.Unregistered), string(bench.Registered)}
 }
 
 func (s *Suite) ringoCommand(memory string, j Job) Command {
@@ -166,9 +203,15 @@ func (s *Suite) ringoCommand(memory string, j Job) Command {
 	}
 	config, _ := json.Marshal(rank) // cannot fail
 
-	c := Command{job: j, library: ringo, config: memory, cases: s.cases(setting{}, j), connections: j.Ranks,
-		args: []string{s.Arbench, "vs"},
-		env:  []string{RankVariable + "=" + string(config)}}
+	c := Command{
+		job:         j,
+		library:     ringo,
+		config:      memory,
+		cases:       s.cases(setting{}, j),
+		args:        []string{s.Arbench, "vs"},
+		env:         []string{RankVariable + "=" + string(config)},
+		connections: j.Ranks,
+	}
 	if len(s.Hosts) > 0 {
 		// launch provides the store and its credentials. The peers do not encrypt their payloads either.
 		c.env = append(c.env, "RINGO_STORE=", "RINGO_JOB=", "RINGO_TOKEN=", "RINGO_TOKEN_FILE=",
@@ -178,9 +221,6 @@ func (s *Suite) ringoCommand(memory string, j Job) Command {
 	return c
 }
 
-// forwarded matches the variables that ranks on other hosts inherit, besides Open MPI's own.
-var forwarded = regexp.MustCompile(`^((ARBENCH|RINGO|NCCL|UCX|UCC|CUDA)_\w+|LD_LIBRARY_PATH)=`)
-
 // place makes c run program under Open MPI's launcher, with an equal block of ranks on each host. The
 // ranks are not bound to cores, because NCCL and Ringo use several threads.
 func (s *Suite) place(c *Command, launcher string, program ...string) {
@@ -189,27 +229,51 @@ func (s *Suite) place(c *Command, launcher string, program ...string) {
 	c.env = append(c.env, "SLURM_OVERLAP=1") // all libraries run in the allocation at once
 	c.args = []string{launcher, "--allow-run-as-root", "--bind-to", "none", "-n", strconv.Itoa(c.job.Ranks),
 		"--map-by", fmt.Sprintf("ppr:%d:node:oversubscribe", perHost)}
+
 	if len(s.Hosts) > 0 {
-		slots := fmt.Sprint(":", perHost) // with too few slots, Open MPI yields the CPU while it waits
-		c.args = append(c.args, "--host", strings.Join(s.Hosts, slots+",")+slots, "-x", workload.ControlVariable)
-		for _, variable := range slices.Concat(os.Environ(), c.env) {
-			if name := forwarded.FindStringSubmatch(variable); name != nil {
-				c.args = append(c.args, "-x", name[1])
-			}
+		var hostSlots []string // with too few slots, Open MPI yields the CPU while it waits
+		for _, host := range s.Hosts {
+			hostSlots = append(hostSlots, fmt.Sprintf("%s:%d", host, perHost))
 		}
+		c.args = append(c.args, "--host", strings.Join(hostSlots, ","))
+		c.args = append(c.args, forwardingFlags(slices.Concat(os.Environ(), c.env))...)
 	}
 	c.args = append(c.args, program...)
 }
 
+// forwarded matches the variables that ranks on other hosts inherit, besides Open MPI's own.
+var forwarded = regexp.MustCompile(`^((ARBENCH|RINGO|NCCL|UCX|UCC|CUDA)_\w+|LD_LIBRARY_PATH)=`)
+
+// forwardingFlags returns the flags that make Open MPI's launcher pass the relevant variables of env
+// to other hosts.
+func forwardingFlags(env []string) []string {
+	flags := []string{"-x", workload.ControlVariable} // not in env, because launch sets it
+	for _, variable := range env {
+		if match := forwarded.FindStringSubmatch(variable); match != nil {
+			flags = append(flags, "-x", match[1])
+		}
+	}
+	return flags
+}
+
 func (s *Suite) peerCommand(x setting, in installation, j Job) Command {
-	o, ranks := s.Options, strconv.Itoa(j.Ranks)
-	c := Command{job: j, peer: x.peer, library: in.name, config: x.name, cases: s.cases(x, j), connections: j.Ranks,
-		env: append(s.environment(x.peer, j), strings.Fields(x.env)...)}
+	c := Command{
+		job:         j,
+		peer:        x.peer,
+		library:     in.name,
+		config:      x.name,
+		cases:       s.cases(x, j),
+		env:         append(s.environment(x.peer, j), strings.Fields(x.env)...),
+		connections: j.Ranks,
+	}
+
+	ranks := strconv.Itoa(j.Ranks)
 	switch {
 	case j.Transport == Auto:
 		s.place(&c, in.launcher, in.program)
 	case x.peer == machine:
-		c.args, c.connections = []string{in.program, "--np", ranks, "--transport", j.Transport}, 1
+		c.args = []string{in.program, "--np", ranks, "--transport", j.Transport}
+		c.connections = 1
 	case x.peer == "gloo":
 		c.args = []string{in.program, "--np", ranks}
 	case x.peer == "openmpi", x.peer == "baidu":
@@ -222,10 +286,17 @@ func (s *Suite) peerCommand(x setting, in installation, j Job) Command {
 	default:
 		c.args = []string{in.launcher, "-n", ranks, in.program}
 	}
-	c.args = append(c.args, strings.Fields(fmt.Sprintf("%s --type %s --mode %s --iters %d --warmup %d --budget %g",
-		x.flags, o.Type, o.Mode, o.Iterations, o.WarmUp, o.Budget.Seconds()))...)
-	if o.Rewrite {
-		c.args = append(c.args, "--rewrite")
-	}
+
+	c.args = slices.Concat(c.args, strings.Fields(x.flags), protocolFlags(s.Options))
 	return c
+}
+
+// protocolFlags returns o as options of bench/peers/protocol.h.
+func protocolFlags(o workload.Options) []string {
+	flags := fmt.Sprintf("--type %s --mode %s --iters %d --warmup %d --budget %g",
+		o.Type, o.Mode, o.Iterations, o.WarmUp, o.Budget.Seconds())
+	if o.Rewrite {
+		flags += " --rewrite"
+	}
+	return strings.Fields(flags)
 }

@@ -33,6 +33,8 @@ type ratio struct {
 	Rounds int     `json:"rounds"`
 }
 
+func (q ratio) hasInterval() bool { return q.High > 0 }
+
 // A cell compares Ringo with all peers in one case.
 type cell struct {
 	workload.Case
@@ -84,20 +86,22 @@ func (r *Results) ratio(peer, own *contender, k workload.Case) (ratio, bool) {
 	if len(values) == 0 || peer.placement.match(own.placement) != nil {
 		return ratio{}, false
 	}
+
 	q := ratio{Peer: peer.String(), Time: r.median(peer, k), Median: bench.Median(values), Rounds: len(values)}
-	s := benchmath.AssumeNothing.Summary(benchmath.NewSample(values, &benchmath.DefaultThresholds), confidence)
-	if !math.IsInf(s.Lo, 0) && !math.IsInf(s.Hi, 0) {
-		q.Low, q.High = s.Lo, s.Hi
+	sample := benchmath.NewSample(values, &benchmath.DefaultThresholds)
+	summary := benchmath.AssumeNothing.Summary(sample, confidence)
+	enoughRounds := !math.IsInf(summary.Lo, 0) && !math.IsInf(summary.Hi, 0)
+	if enoughRounds {
+		q.Low, q.High = summary.Lo, summary.Hi
 	}
 	return q, true
 }
 
-// compare judges own against the peers in job. Ringo is behind if any interval lies below 1. It is
-// ahead if every interval lies above 1, its median time is the lowest, and every library that
-// supports the case has a result.
+// compare judges own against the peers in job.
 func (r *Results) compare(job []*contender, own *contender, k workload.Case) cell {
-	c := cell{Case: k, Time: r.median(own, k), Verdict: undecided}
-	expected, measured := map[string]bool{}, map[string]bool{}
+	c := cell{Case: k, Time: r.median(own, k)}
+	supporting := map[string]bool{} // libraries that support k
+	measured := map[string]bool{}   // those of them that have a result in some configuration
 	for _, other := range job {
 		if other.library == machine {
 			c.LowerBound = r.median(other, k)
@@ -105,23 +109,41 @@ func (r *Results) compare(job []*contender, own *contender, k workload.Case) cel
 		if !other.isPeer() || !slices.Contains(other.cases, k) {
 			continue
 		}
-		expected[other.library] = true
+
+		supporting[other.library] = true
 		if q, ok := r.ratio(other, own, k); ok {
 			measured[other.library] = true
 			c.Ratios = append(c.Ratios, q)
 		}
 	}
+
 	slices.SortStableFunc(c.Ratios, func(a, b ratio) int { return cmp.Compare(a.Median, b.Median) })
-	switch {
-	case slices.ContainsFunc(c.Ratios, func(q ratio) bool { return 0 < q.High && q.High < 1 }):
-		c.Verdict = behind
-	case len(measured) > 0 && len(measured) == len(expected) &&
-		!slices.ContainsFunc(c.Ratios, func(q ratio) bool { return q.Low <= 1 || q.Time <= c.Time }):
-		c.Verdict = ahead
-	}
+	complete := len(measured) > 0 && len(measured) == len(supporting)
+	c.Verdict = verdict(c.Ratios, c.Time, complete)
 	return c
 }
 
+// verdict judges Ringo, whose median time is ownTime. It is behind if any interval lies below 1. It is
+// ahead if every interval lies above 1, its time is the lowest, and the comparison is complete: every
+// library that supports the case has a result.
+func verdict(ratios []ratio, ownTime float64, complete bool) string {
+	leadsAll := true
+	for _, q := range ratios {
+		if q.hasInterval() && q.High < 1 {
+			return behind
+		}
+		if q.Low <= 1 || q.Time <= ownTime {
+			leadsAll = false
+		}
+	}
+
+	if leadsAll && complete {
+		return ahead
+	}
+	return undecided
+}
+
+// table compares own with the peers in job in each of its cases.
 func (r *Results) table(job []*contender, own *contender) table {
 	t := table{Job: own.job, Memory: own.config, Placement: own.placement, Verdicts: map[string]int{}}
 	var logSum float64
@@ -131,19 +153,26 @@ func (r *Results) table(job []*contender, own *contender) table {
 		if len(c.Ratios) == 0 {
 			continue
 		}
-		q := c.Ratios[0].Median
-		if t.Compared == 0 || q < t.Min {
-			t.Min, t.MinCase = q, k
+
+		lowest := c.Ratios[0].Median
+		if t.Compared == 0 || lowest < t.Min {
+			t.Min = lowest
+			t.MinCase = k
 		}
 		t.Compared++
 		t.Verdicts[c.Verdict]++
-		logSum += math.Log(q)
+		logSum += math.Log(lowest)
+	}
+
+	if t.Compared > 0 {
 		t.GeoMean = math.Exp(logSum / float64(t.Compared))
 	}
 	return t
 }
 
-func (r *Results) tables() (tables []table) {
+// tables returns a table for each of Ringo's configurations in each job.
+func (r *Results) tables() []table {
+	var tables []table
 	for _, job := range r.jobs {
 		for _, own := range job {
 			if own.library == ringo {

@@ -24,14 +24,17 @@ func timed(library string, times ...float64) *contender {
 			samples[round] = workload.Result{Median: t}
 		}
 	}
-	return &contender{Command: Command{job: Job{"shm", 2}, library: library, config: "x", cases: []workload.Case{reduceCase}},
-		samples: map[workload.Case]map[int]workload.Result{reduceCase: samples}}
+	c := newContender(Command{job: Job{"shm", 2}, library: library, config: "x", cases: []workload.Case{reduceCase}})
+	c.samples[reduceCase] = samples
+	return c
 }
 
+// steady returns a contender that takes the same time in nine rounds.
 func steady(library string, t float64) *contender {
 	return timed(library, slices.Repeat([]float64{t}, 9)...)
 }
 
+// judge compares the first contender with the others.
 func judge(job ...*contender) cell { return new(Results).compare(job, job[0], reduceCase) }
 
 // TestBimodalMachine uses samples constructed to match a run that was reported as "x1.44 ahead":
@@ -42,6 +45,7 @@ func TestBimodalMachine(t *testing.T) {
 		own := timed(ringo, slices.Repeat([]float64{127, 100, 497.4, 520, 560}, n)...)
 		mpich := timed("mpich", slices.Repeat([]float64{262.1, 190, 716, 218.4, 700}, n)...)
 		openmpi := timed("openmpi", slices.Repeat([]float64{120, 472, 423, 410.4, 134}, n)...)
+
 		c := judge(own, mpich, openmpi)
 		assert.NotEqual(t, ahead, c.Verdict)
 		assert.Equal(t, []float64{497.4, 410.4, 262.1}, []float64{c.Time, c.Ratios[0].Time, c.Ratios[1].Time})
@@ -51,9 +55,11 @@ func TestBimodalMachine(t *testing.T) {
 	}
 }
 
+// TestVerdict compares Ringo with a slower library "a" and one other contender.
 func TestVerdict(t *testing.T) {
-	own, slow := steady(ringo, 10), steady("a", 20)
-	for name, test := range map[string]struct {
+	own := steady(ringo, 10)
+	slow := steady("a", 20)
+	cases := map[string]struct {
 		other *contender
 		want  string
 	}{
@@ -68,27 +74,35 @@ func TestVerdict(t *testing.T) {
 		"two outliers":      {timed("b", 5, 5, 20, 20, 20, 20, 20, 20, 20), undecided},
 		"failed library":    {timed("b"), undecided},
 		"unusable setting":  {timed("a"), ahead},
-	} {
+	}
+	for name, test := range cases {
 		assert.Equal(t, test.want, judge(own, slow, test.other).Verdict, name)
 	}
 	assert.Equal(t, undecided, judge(own).Verdict, "no peers")
 }
 
+// TestPairing checks that ratios use only the rounds in which both libraries have a sample, while the
+// peer's time is the median of all its samples.
 func TestPairing(t *testing.T) {
 	c := judge(timed(ringo, 1, 0, 100, 7), timed("a", 2, 50, 200, 0))
 	assert.Equal(t, []ratio{{Peer: "a x", Time: 50, Median: 2, Rounds: 2}}, c.Ratios)
 }
 
 func TestSummary(t *testing.T) {
-	own, peer := steady(ringo, 10), steady("a", 80)
+	// Ringo is 8 times as fast in reduceCase and half as fast in scanCase. The barrier has no samples.
 	cases := []workload.Case{reduceCase, scanCase, {Operation: "barrier"}}
-	own.cases, own.samples[scanCase] = cases, own.samples[reduceCase]
-	peer.cases, peer.samples[scanCase] = cases, steady("a", 5).samples[reduceCase]
+	own := steady(ringo, 10)
+	own.cases = cases
+	own.samples[scanCase] = own.samples[reduceCase]
+	peer := steady("a", 80)
+	peer.cases = cases
+	peer.samples[scanCase] = steady("a", 5).samples[reduceCase]
+
 	report := markdown(t, &Results{config: Config{Cases: cases}, jobs: [][]*contender{{own, peer}}})
-	for _, want := range []string{"| shm, 2 ranks, x | 2 of 3 | 0.50 (scan:64) | 2.00 | 1 | 0 | 1 |",
-		"| allreduce | 1M | 8.00▲ |", "| barrier | - | - |", "| scan:64 | 10 | 5 | a x | 0.50 | 0.50–0.50 | behind |"} {
-		assert.Contains(t, report, want)
-	}
+	assert.Contains(t, report, "| shm, 2 ranks, x | 2 of 3 | 0.50 (scan:64) | 2.00 | 1 | 0 | 1 |")
+	assert.Contains(t, report, "| allreduce | 1M | 8.00▲ |")
+	assert.Contains(t, report, "| barrier | - | - |")
+	assert.Contains(t, report, "| scan:64 | 10 | 5 | a x | 0.50 | 0.50–0.50 | behind |")
 }
 
 func markdown(t *testing.T, r *Results) string {

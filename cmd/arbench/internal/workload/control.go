@@ -40,29 +40,41 @@ type Hello struct {
 
 // ParseHello parses "TOKEN RANK HOST MEMORY VERSION" and reports whether the line is valid.
 func ParseHello(line string) (Hello, bool) {
-	f := strings.Fields(line)
-	if len(f) < 4 {
+	fields := strings.Fields(line)
+	if len(fields) < 4 {
 		return Hello{}, false
 	}
-	rank, err := strconv.Atoi(f[1])
-	return Hello{f[0], rank, Location{f[2], f[3]}, strings.Join(f[4:], " ")}, err == nil && rank >= 0
+	rank, err := strconv.Atoi(fields[1])
+	if err != nil || rank < 0 {
+		return Hello{}, false
+	}
+
+	return Hello{
+		Token:    fields[0],
+		Rank:     rank,
+		Location: Location{Host: fields[2], Memory: fields[3]},
+		Version:  strings.Join(fields[4:], " "),
+	}, true
 }
 
 // Dial opens a rank's control connection and sends its [Hello].
 func Dial(ctx context.Context, rank int, memory, version string) (net.Conn, error) {
-	f := strings.Fields(os.Getenv(ControlVariable))
-	if len(f) != 3 {
+	fields := strings.Fields(os.Getenv(ControlVariable))
+	if len(fields) != 3 {
 		return nil, fmt.Errorf("%s: want HOST PORT TOKEN", ControlVariable)
 	}
-	host, err := os.Hostname()
+	address := net.JoinHostPort(fields[0], fields[1])
+	token := fields[2]
+	ownHost, err := os.Hostname()
 	if err != nil {
 		return nil, err
 	}
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(f[0], f[1]))
+
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := fmt.Fprintln(conn, f[2], rank, host, memory, version); err != nil {
+	if _, err := fmt.Fprintln(conn, token, rank, ownHost, memory, version); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
 	return conn, nil

@@ -1,44 +1,38 @@
 package workload
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"os"
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 	"github.com/ringo-ccl/ringo/bench"
-	"github.com/ringo-ccl/ringo/rendezvous"
-	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
-func runGroup(t *testing.T, ranks int, f func(*allreduce.Group)) {
-	store, network := rendezvous.NewMemory(), inproc.NewNetwork(inproc.Config{})
-	defer store.Close()
-	var wg sync.WaitGroup
-	for rank := range ranks {
-		wg.Go(func() {
-			client := store.Client()
-			defer client.Close()
-			g, err := allreduce.Join(t.Context(),
-				allreduce.Config{Rank: rank, WorldSize: ranks, Store: client, Drivers: []transport.Driver{network}})
-			if assert.NoError(t, err) {
-				defer g.Close()
-				f(g)
-			}
-		})
-	}
-	wg.Wait()
+// serve answers the requests on one rank of g and returns the replies.
+func serve(ctx context.Context, g *allreduce.Group, o Options, memory bench.MemoryKind, requests []string) ([]string, error) {
+	var replies strings.Builder
+	control := struct {
+		io.Reader
+		io.Writer
+	}{strings.NewReader(strings.Join(requests, "\n")), &replies}
+
+	err := Serve(ctx, g, o, memory, nil, control)
+	return slices.Collect(strings.Lines(replies.String())), err
 }
 
+// TestServe requests every operation but "training", which is too large. The size does not divide
+// evenly among the three ranks.
 func TestServe(t *testing.T) {
 	var requests []string
 	for _, operation := range Operations() {
@@ -47,19 +41,15 @@ func TestServe(t *testing.T) {
 		}
 	}
 	requests = append(requests, "barrier 0")
-	for memory, o := range map[bench.MemoryKind]Options{
+
+	options := map[bench.MemoryKind]Options{
 		bench.Unregistered: {Type: "float32", Iterations: 1, Mode: bench.Latency},
 		bench.Registered:   {Type: "bfloat16", Iterations: 1, Mode: bench.Latency, Rewrite: true},
 		bench.HugePages:    {Type: "float32", Iterations: 2, Mode: bench.Throughput},
-	} {
-		runGroup(t, 3, func(g *allreduce.Group) {
-			var out strings.Builder
-			control := struct {
-				io.Reader
-				io.Writer
-			}{strings.NewReader(strings.Join(requests, "\n")), &out}
-			assert.NoError(t, Serve(t.Context(), g, o, memory, nil, control))
-			replies := slices.Collect(strings.Lines(out.String()))
+	}
+	for memory, o := range options {
+		allreducetest.Run(t, 3, func(ctx context.Context, g *allreduce.Group) error {
+			replies, err := serve(ctx, g, o, memory, requests)
 			assert.Len(t, replies, len(requests))
 			for i, line := range replies {
 				r, err := ParseResult(line)
@@ -67,7 +57,8 @@ func TestServe(t *testing.T) {
 				assert.Zero(t, r.Wrong, "%s, %s", memory, requests[i])
 				assert.Equal(t, o.Iterations, r.Iterations)
 			}
-		})
+			return err
+		}, allreducetest.InProcess(), allreducetest.Timeout(5*time.Minute))
 	}
 }
 
@@ -82,9 +73,17 @@ func TestOperationsMatchPeers(t *testing.T) {
 }
 
 func TestParseResultErrors(t *testing.T) {
-	for _, line := range []string{"", "9,1,2", "9,1,x,3,0,2,4", "9,1,0,3,0,2,4", "9,1,NaN,3,0,2,4", "9,1,2,3,0,2,4,5"} {
+	invalid := map[string]string{
+		"empty":           "",
+		"too few fields":  "9,1,2",
+		"too many fields": "9,1,2,3,0,2,4,5",
+		"not a number":    "9,1,x,3,0,2,4",
+		"zero median":     "9,1,0,3,0,2,4",
+		"NaN median":      "9,1,NaN,3,0,2,4",
+	}
+	for name, line := range invalid {
 		_, err := ParseResult(line)
-		assert.Error(t, err, line)
+		assert.Error(t, err, name)
 	}
 }
 
