@@ -11,8 +11,11 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// Time limits of a snapshot: for the ranks to answer, and in total.
-const answerTimeout, snapshotTimeout = 5 * time.Second, 15 * time.Second
+// Time limits of a snapshot.
+const (
+	answerTimeout   = 5 * time.Second  // for the ranks to answer
+	snapshotTimeout = 15 * time.Second // in total
+)
 
 // Attach serves a viewer of the calling process's job until ctx is done, and returns its address. Call
 // it on one rank. store is the job's allreduce.Config.Store, or nil if the launcher provides it.
@@ -28,28 +31,38 @@ func Attach(ctx context.Context, store rendezvous.Store) (url string, err error)
 	return s.URL, nil
 }
 
+// queryJob collects the flight records of all ranks. If store is nil, it opens the launcher's.
 func queryJob(ctx context.Context, store rendezvous.Store) (*diagnose.Report, error) {
 	ctx, cancel := context.WithTimeout(ctx, snapshotTimeout)
 	defer cancel()
+
 	if store == nil {
-		launch, found, err := rendezvous.FromEnv(os.Getenv)
-		if err != nil {
-			return nil, fmt.Errorf("find the job's store: %w", err)
-		}
-		if !found {
-			return nil, errors.New("no launcher found; pass the job's store to view.Attach")
-		}
-		launch.Rank, launch.Serve = -1, false // never start the store
-		opened, err := rendezvous.Open(ctx, launch, nil)
+		opened, err := openJobStore(ctx)
 		if err != nil {
 			return nil, err
 		}
 		defer opened.Close()
 		store = opened
 	}
+
 	report, err := diagnose.Query(ctx, store, answerTimeout)
 	if err == nil && len(report.Groups) == 0 {
 		err = errors.New("the job has no groups; wait until the ranks call Join")
 	}
 	return report, err
+}
+
+func openJobStore(ctx context.Context) (*rendezvous.Handle, error) {
+	launch, found, err := rendezvous.FromEnv(os.Getenv)
+	if err != nil {
+		return nil, fmt.Errorf("find the job's store: %w", err)
+	}
+	if !found {
+		return nil, errors.New("no launcher found; pass the job's store to view.Attach")
+	}
+
+	// Connect as an outsider, which never starts the store.
+	launch.Rank = -1
+	launch.Serve = false
+	return rendezvous.Open(ctx, launch, nil)
 }

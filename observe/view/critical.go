@@ -9,6 +9,7 @@ import (
 )
 
 const (
+	// speedup is the factor by which the sensitivity analysis makes one resource faster.
 	speedup = 1.1
 	// maxReplays limits the sensitivity analysis to the resources with the most time on the critical path.
 	maxReplays = 128
@@ -26,6 +27,7 @@ type analysis struct {
 	Gains []gain     `json:"gains"` // largest first
 }
 
+// A gain is the effect of one resource on the duration.
 type gain struct {
 	resource
 	Critical float64 `json:"critical"` // nanoseconds on the critical path
@@ -38,10 +40,11 @@ type event struct {
 	at                 observe.Time
 	span               *observe.Span // nil for the call
 	end                bool
-	rank, previous     int32
-	causes             [3]int32
-	link               resource
-	rankTime, linkTime float64
+	rank               int32
+	previous           int32    // the rank's previous event
+	causes             [3]int32 // the events that it had to wait for
+	link               resource // that it used, if it ends a send or a receive
+	rankTime, linkTime float64  // nanoseconds
 }
 
 // A graph lists events by time, so causes precede their effects. Index 0 is the start of the collective
@@ -51,24 +54,39 @@ type graph []event
 // analyze takes the result of [trace.extract].
 func analyze(records []*observe.Record) analysis {
 	g := newGraph(records)
-	a, critical := analysis{Gains: []gain{}}, map[resource]float64{}
-	for i := int32(len(g) - 1); i > 0; i = g[i].cause() {
-		e := &g[i]
-		a.Path = append(a.Path, [2]int64{int64(e.at), int64(e.rank)})
-		critical[resource{e.rank, e.rank}] += e.rankTime
-		critical[e.link] += e.linkTime
-	}
-	slices.Reverse(a.Path)
-	maps.DeleteFunc(critical, func(_ resource, t float64) bool { return t <= 0 })
+	path, critical := g.criticalPath()
+
 	resources := slices.SortedFunc(maps.Keys(critical), func(x, y resource) int {
 		return cmp.Or(cmp.Compare(critical[y], critical[x]), cmp.Compare(x.From, y.From), cmp.Compare(x.To, y.To))
 	})
+	resources = resources[:min(len(resources), maxReplays)]
+
+	// Time on the critical path overstates a gain if another path is nearly as long, so replay each.
+	duration := float64(g[len(g)-1].at)
 	times := make([]float64, len(g))
-	for _, r := range resources[:min(len(resources), maxReplays)] {
-		a.Gains = append(a.Gains, gain{r, critical[r], float64(g[len(g)-1].at) - g.replay(r, times)})
+	gains := []gain{}
+	for _, r := range resources {
+		gains = append(gains, gain{resource: r, Critical: critical[r], Saved: duration - g.replay(r, times)})
 	}
-	slices.SortStableFunc(a.Gains, func(x, y gain) int { return cmp.Compare(y.Saved, x.Saved) })
-	return a
+	slices.SortStableFunc(gains, func(x, y gain) int { return cmp.Compare(y.Saved, x.Saved) })
+
+	return analysis{Path: path, Gains: gains}
+}
+
+// criticalPath follows the latest causes back from the last event. It returns analysis.Path, and the
+// time of each resource that has any on that path.
+func (g graph) criticalPath() (path [][2]int64, critical map[resource]float64) {
+	critical = map[resource]float64{}
+	for i := int32(len(g) - 1); i > 0; i = g[i].cause() {
+		e := &g[i]
+		path = append(path, [2]int64{int64(e.at), int64(e.rank)})
+		critical[resource{e.rank, e.rank}] += e.rankTime
+		critical[e.link] += e.linkTime
+	}
+
+	slices.Reverse(path)
+	maps.DeleteFunc(critical, func(_ resource, t float64) bool { return t <= 0 })
+	return path, critical
 }
 
 // cause returns the latest of e's causes.
@@ -85,6 +103,7 @@ func (g graph) replay(faster resource, times []float64) (end float64) {
 		case e.link:
 			linkTime /= speedup
 		}
+
 		if e.previous == 0 {
 			times[i] = float64(e.at) // a rank arrives when it did
 		} else {
@@ -96,35 +115,52 @@ func (g graph) replay(faster resource, times []float64) (end float64) {
 	return end
 }
 
+// newGraph returns the events of records with their causes.
 func newGraph(records []*observe.Record) graph {
-	events := 1
-	for _, r := range records {
-		events += 2*len(r.Spans) + 2
-	}
 	b := builder{
-		graph: make(graph, 1, events), ranks: make([]rankHistory, records[0].Group.Size), links: map[resource]linkHistory{},
-		sendOf: map[*observe.Span]*observe.Span{}, started: map[*observe.Span]int32{},
+		graph:   sortedEvents(records),
+		ranks:   make([]rankHistory, records[0].Group.Size),
+		links:   map[resource]linkHistory{},
+		sendOf:  map[*observe.Span]*observe.Span{},
+		started: map[*observe.Span]int32{},
 	}
-	for _, r := range records {
-		rank := int32(r.Group.Rank)
-		b.graph = append(b.graph, event{at: r.Operations[0].Start, rank: rank})
-		for i := range r.Spans {
-			s := &r.Spans[i]
-			b.graph = append(b.graph, event{at: s.Start, span: s, rank: rank}, event{at: s.End, span: s, end: true, rank: rank})
-		}
-		b.graph = append(b.graph, event{at: r.Operations[0].End, end: true, rank: rank})
-	}
-	for i := range b.graph {
-		b.graph[i].previous = int32(i) // breaks ties until connect sets it
-	}
-	slices.SortFunc(b.graph[1:], func(x, y event) int { return cmp.Or(cmp.Compare(x.at, y.at), int(x.previous-y.previous)) })
 	for _, m := range observe.Messages(records) {
 		b.sendOf[m.Recv] = m.Send
 	}
+
 	for i := 1; i < len(b.graph); i++ {
 		b.connect(int32(i))
 	}
 	return b.graph
+}
+
+// sortedEvents returns the events of records by time, not yet connected.
+func sortedEvents(records []*observe.Record) graph {
+	events := 1
+	for _, r := range records {
+		events += 2*len(r.Spans) + 2
+	}
+
+	g := make(graph, 1, events)
+	for _, r := range records {
+		rank := int32(r.Group.Rank)
+		g = append(g, event{at: r.Operations[0].Start, rank: rank})
+		for i := range r.Spans {
+			s := &r.Spans[i]
+			g = append(g,
+				event{at: s.Start, span: s, rank: rank},
+				event{at: s.End, span: s, end: true, rank: rank})
+		}
+		g = append(g, event{at: r.Operations[0].End, end: true, rank: rank})
+	}
+
+	// Events with equal times must keep their order. A stable sort is slow for millions of them, so
+	// previous holds the original index until connect sets it.
+	for i := range g {
+		g[i].previous = int32(i)
+	}
+	slices.SortFunc(g[1:], func(x, y event) int { return cmp.Or(cmp.Compare(x.at, y.at), int(x.previous-y.previous)) })
+	return g
 }
 
 // A builder infers the causes of events, in order of time.
@@ -139,8 +175,9 @@ type builder struct {
 // linkHistory holds the latest events of a link.
 type linkHistory struct{ sent, recvPosted, received int32 }
 
+// rankHistory describes the events of a rank so far.
 type rankHistory struct {
-	last  int32
+	last  int32          // the latest
 	times []observe.Time // of the rank's events
 	busy  []observe.Time // total time spent on local work until each of them
 }
@@ -151,21 +188,28 @@ func (h *rankHistory) busySince(t observe.Time) observe.Time {
 	if i == len(h.times) {
 		return 0
 	}
+
 	busy := h.busy[len(h.busy)-1] - h.busy[i]
-	if i > 0 && h.busy[i] > h.busy[i-1] {
+	busyAtT := i > 0 && h.busy[i] > h.busy[i-1] // t lies between events i-1 and i
+	if busyAtT {
 		busy += h.times[i] - t
 	}
 	return busy
 }
 
+// connect sets the causes of event i, and divides the time since the latest of them between the rank and
+// the link. All earlier events are connected.
 func (b *builder) connect(i int32) {
 	e := &b.graph[i]
 	h := &b.ranks[e.rank]
-	e.previous, e.causes = h.last, [3]int32{h.last}
+	e.previous = h.last
+	e.causes = [3]int32{h.last}
+
 	remote := e.span != nil && e.span.Peer >= 0
 	if remote {
 		b.connectPeer(i)
 	}
+
 	var busy observe.Time
 	if h.last != 0 {
 		ready := b.graph[e.cause()].at
@@ -173,34 +217,51 @@ func (b *builder) connect(i int32) {
 			e.linkTime = float64(e.at - ready - h.busySince(ready))
 		}
 		e.rankTime = float64(e.at-ready) - e.linkTime
-		if busy = h.busy[len(h.busy)-1]; !remote || !e.end {
+
+		busy = h.busy[len(h.busy)-1]
+		waitedForPeer := remote && e.end
+		if !waitedForPeer {
 			busy += e.at - ready
 		}
 	}
-	h.last, h.times, h.busy = i, append(h.times, e.at), append(h.busy, busy)
+
+	h.last = i
+	h.times = append(h.times, e.at)
+	h.busy = append(h.busy, busy)
 }
 
 // connectPeer sets the causes and the link of an event whose span involves another rank.
 func (b *builder) connectPeer(i int32) {
 	e := &b.graph[i]
-	s, peerEvent := e.span, b.ranks[e.span.Peer].last
-	link := resource{int32(s.Peer), e.rank}
+	s := e.span
+	peerEvent := b.ranks[s.Peer].last
+
+	link := resource{From: int32(s.Peer), To: e.rank}
 	if s.Stage == observe.Sending {
-		link = resource{link.To, link.From}
+		link = resource{From: e.rank, To: int32(s.Peer)}
 	}
+
 	h := b.links[link]
 	switch {
 	case !e.end:
-		if b.started[s] = i; s.Stage == observe.Receiving {
+		b.started[s] = i
+		if s.Stage == observe.Receiving {
 			h.recvPosted = i
 		}
-	case s.Stage == observe.Sending: // flow control makes it depend on the receiver
-		e.link, e.causes = link, [3]int32{b.started[s], h.sent, max(h.recvPosted, h.received)}
+
+	case s.Stage == observe.Sending:
+		receiver := max(h.recvPosted, h.received) // flow control makes a send depend on it
+		e.link = link
+		e.causes = [3]int32{b.started[s], h.sent, receiver}
 		h.sent = i
-	case s.Stage == observe.Receiving: // the send may be missing from the records
-		e.link, e.causes = link, [3]int32{b.started[s], h.received, cmp.Or(b.started[b.sendOf[s]], peerEvent)}
+
+	case s.Stage == observe.Receiving:
+		sender := cmp.Or(b.started[b.sendOf[s]], peerEvent) // the send may be missing from the records
+		e.link = link
+		e.causes = [3]int32{b.started[s], h.received, sender}
 		h.received = i
-	default:
+
+	default: // a wait in shared memory
 		e.causes[1] = peerEvent
 	}
 	b.links[link] = h

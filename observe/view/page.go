@@ -1,7 +1,6 @@
 package view
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	_ "embed" // for the bundle
@@ -44,6 +43,8 @@ func writePage(w io.Writer, resources map[string][]byte) error {
 	if err != nil {
 		return err
 	}
+
+	// The content security policy allows only the script and the style with these hashes.
 	hash := func(text string) string {
 		sum := sha256.Sum256([]byte(text))
 		return "sha256-" + base64.StdEncoding.EncodeToString(sum[:])
@@ -56,12 +57,15 @@ func writePage(w io.Writer, resources map[string][]byte) error {
 func (v *Viewer) resource(ctx context.Context, path string) ([]byte, error) {
 	kind, rest, _ := strings.Cut(path, "/")
 	first, rest, _ := strings.Cut(rest, "/")
+
 	switch kind {
 	case "state":
 		return json.Marshal(v.state())
+
 	case "plan": // plan/COLLECTIVE/ALGORITHM/RANKS
 		algorithm, ranks, _ := strings.Cut(rest, "/")
 		return marshal(newPlan(first, algorithm, number(ranks)))
+
 	case "timeline", "analysis": // KIND/TRACE/SEQ
 		seq, err := strconv.ParseUint(rest, 10, 64)
 		if err != nil {
@@ -71,18 +75,22 @@ func (v *Viewer) resource(ctx context.Context, path string) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		if kind == "timeline" {
 			return encodeTimeline(records)
 		}
 		return json.Marshal(analyze(records))
+
 	case "explain": // explain/SCHEDULE/JOB
-		if i := number(first); v.Cluster != nil && i >= 0 && i < len(v.Cluster.Schedules) {
+		i := number(first)
+		if v.Cluster != nil && i >= 0 && i < len(v.Cluster.Schedules) {
 			return marshal(v.Cluster.Explain(ctx, i, rest))
 		}
 	}
 	return nil, fmt.Errorf("unknown resource %q", path)
 }
 
+// extract returns collective seq of the trace with the given ID; see [trace.extract].
 func (v *Viewer) extract(id int, seq uint64) ([]*observe.Record, error) {
 	for _, s := range v.allSources() {
 		for _, t := range s.Traces {
@@ -102,6 +110,7 @@ func number(text string) int {
 	return -1
 }
 
+// marshal encodes the result of a call as JSON, unless the call failed.
 func marshal(value any, err error) ([]byte, error) {
 	if err != nil {
 		return nil, err
@@ -114,37 +123,55 @@ const maxExported = 64 // collectives per trace
 // Export writes the page as one HTML file that needs no server. It has up to 64 collectives of each
 // trace, around a typical one, with their plans, and the plans of all algorithms for four ranks.
 func (v *Viewer) Export(ctx context.Context, w io.Writer) (err error) {
-	s, plans, paths := v.state(), map[string]bool{}, []string{}
-	s.Runner, s.Live = nil, false
+	s := v.state()
+	s.Runner = nil
+	s.Live = false
 	for i, original := range s.Sources {
 		s.Sources[i] = original.truncated()
-		for _, t := range s.Sources[i].Traces {
-			for _, c := range t.Collectives {
-				paths = append(paths, fmt.Sprintf("timeline/%d/%d", t.ID, c.Seq), fmt.Sprintf("analysis/%d/%d", t.ID, c.Seq))
-				plans[fmt.Sprintf("plan/%s/%s/%d", c.Name, c.Algorithm, t.Group.Size)] = true
-			}
-		}
 	}
-	for _, a := range s.Algorithms {
-		for _, name := range a.Names {
-			plans[fmt.Sprintf("plan/%s/%s/4", a.Collective, name)] = true
-		}
-	}
+	plans, collectives := s.resourcePaths()
+
 	resources := map[string][]byte{}
 	for path := range plans {
 		if data, err := v.resource(ctx, path); err == nil { // barriers and very large groups have none
 			resources[path] = data
 		}
 	}
-	for _, path := range paths {
-		if resources[path], err = v.resource(ctx, path); err != nil || ctx.Err() != nil {
-			return cmp.Or(err, ctx.Err())
+	for _, path := range collectives {
+		if resources[path], err = v.resource(ctx, path); err != nil {
+			return err
+		}
+		if err := ctx.Err(); err != nil {
+			return err
 		}
 	}
 	if resources["state"], err = json.Marshal(s); err != nil {
 		return err
 	}
+
 	return writePage(w, resources)
+}
+
+// resourcePaths returns the paths that an exported page with state s may load.
+func (s *state) resourcePaths() (plans map[string]bool, collectives []string) {
+	plans = map[string]bool{}
+	for _, source := range s.Sources {
+		for _, t := range source.Traces {
+			for _, c := range t.Collectives {
+				collectives = append(collectives,
+					fmt.Sprintf("timeline/%d/%d", t.ID, c.Seq),
+					fmt.Sprintf("analysis/%d/%d", t.ID, c.Seq))
+				plans[fmt.Sprintf("plan/%s/%s/%d", c.Name, c.Algorithm, t.Group.Size)] = true
+			}
+		}
+	}
+
+	for _, a := range s.Algorithms {
+		for _, name := range a.Names {
+			plans[fmt.Sprintf("plan/%s/%s/4", a.Collective, name)] = true
+		}
+	}
+	return plans, collectives
 }
 
 // truncated returns a copy of s with at most maxExported collectives per trace.
@@ -153,8 +180,12 @@ func (s *source) truncated() *source {
 	short.Traces = nil
 	for _, original := range s.Traces {
 		t := *original
+
+		// Center the range on the typical collective, as far as the ends allow.
 		first := max(0, min(t.Typical-maxExported/2, len(t.Collectives)-maxExported))
-		t.Collectives, t.Typical = t.Collectives[first:min(first+maxExported, len(t.Collectives))], t.Typical-first
+		end := min(first+maxExported, len(t.Collectives))
+		t.Collectives = t.Collectives[first:end]
+		t.Typical -= first
 		short.Traces = append(short.Traces, &t)
 	}
 	return &short

@@ -59,6 +59,7 @@ func newPlan(collective, algorithm string, ranks int) (*plan, error) {
 	if ranks < 1 || ranks > maxRanks {
 		return nil, fmt.Errorf("cannot show %d ranks, want 1 to %d", ranks, maxRanks)
 	}
+
 	s, err := schedule.Lookup(c, algorithm, schedule.Shape{Ranks: ranks, Hosts: schedule.TwoRanksPerHost(ranks)})
 	if err != nil {
 		return nil, err
@@ -66,25 +67,32 @@ func newPlan(collective, algorithm string, ranks int) (*plan, error) {
 	if s.Chunks > maxChunks {
 		return nil, fmt.Errorf("cannot show %d chunks, want at most %d; use fewer ranks", s.Chunks, maxChunks)
 	}
+
 	rounds, err := verify.Replay(s.Plan())
 	if err != nil {
 		return nil, err
 	}
 	p := &plan{Ranks: ranks, Chunks: s.Chunks, Reduces: c.Reduces()}
 	for _, r := range rounds {
-		out := round{[]transfer{}, []update{}}
-		slices.SortStableFunc(r.Transfers, func(a, b verify.Transfer) int { return a.From - b.From })
-		for _, t := range r.Transfers {
-			out.Transfers = append(out.Transfers, transfer(t))
-		}
-		for _, u := range r.Updates {
-			out.Updates = append(out.Updates, update{u.Rank*s.Chunks + u.Chunk, ranges(u.Inputs), u.Final})
-		}
-		p.Rounds = append(p.Rounds, out)
+		p.Rounds = append(p.Rounds, newRound(r, s.Chunks))
 	}
 	return p, nil
 }
 
+func newRound(r verify.Round, chunks int) round {
+	out := round{Transfers: []transfer{}, Updates: []update{}} // the page expects arrays, not null
+
+	slices.SortStableFunc(r.Transfers, func(a, b verify.Transfer) int { return a.From - b.From })
+	for _, t := range r.Transfers {
+		out.Transfers = append(out.Transfers, transfer(t))
+	}
+	for _, u := range r.Updates {
+		out.Updates = append(out.Updates, update{Cell: u.Rank*chunks + u.Chunk, Inputs: ranges(u.Inputs), Final: u.Final})
+	}
+	return out
+}
+
+// ranges returns the runs of consecutive numbers in sorted, as half-open ranges.
 func ranges(sorted []int) (list [][2]int) {
 	for i, x := range sorted {
 		if i == 0 || x != sorted[i-1]+1 {

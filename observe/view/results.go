@@ -44,11 +44,13 @@ func parseResults(data []byte) (all []series, err error) {
 	if err := json.Unmarshal(data, &file); err != nil {
 		return nil, err
 	}
-	times := map[[2]string]map[int]float64{}
+
+	times := map[[2]string]map[int]float64{} // the Times of each series, by collective and label
 	add := func(collective, label string, size int, micros float64) {
 		if size <= 0 || micros < 1e-6 || micros > 1e12 {
 			return // not a point on logarithmic axes
 		}
+
 		key := [2]string{collective, label}
 		if times[key] == nil {
 			times[key] = map[int]float64{}
@@ -56,6 +58,7 @@ func parseResults(data []byte) (all []series, err error) {
 		}
 		times[key][size] = micros
 	}
+
 	for _, r := range file.Results {
 		label := fmt.Sprintf("%s, %d ranks, %s, %s %s", file.Config.Algorithm, r.Ranks, r.Transport, r.Type, r.Redop)
 		add(r.Collective, label, r.Size, cmp.Or(r.InPlace.Time, r.OutOfPlace.Time))
@@ -69,6 +72,7 @@ func parseResults(data []byte) (all []series, err error) {
 			}
 		}
 	}
+
 	if len(all) == 0 {
 		return nil, errors.New("no times by message size; want the output of arbench -J")
 	}

@@ -50,6 +50,7 @@ func (r *Runner) validate(req RunRequest) error {
 	if err != nil {
 		return err
 	}
+
 	names := slices.DeleteFunc(schedule.Names(c), func(name string) bool { return !slices.Contains(r.Algorithms, name) })
 	switch {
 	case req.Algorithm != "auto" && !slices.Contains(names, req.Algorithm):
@@ -61,7 +62,9 @@ func (r *Runner) validate(req RunRequest) error {
 	case req.Ranks < 2 || req.Ranks > maxRanks:
 		return fmt.Errorf("cannot run %d ranks, want 2 to %d", req.Ranks, maxRanks)
 	}
-	if limit := min(maxBytes, maxTotalBytes/req.Ranks); req.Bytes < minBytes || req.Bytes > limit {
+
+	limit := min(maxBytes, maxTotalBytes/req.Ranks)
+	if req.Bytes < minBytes || req.Bytes > limit {
 		return fmt.Errorf("size is %d bytes, want 1 KiB to %d MiB with %d ranks", req.Bytes, limit>>20, req.Ranks)
 	}
 	return nil
@@ -75,25 +78,31 @@ func (v *Viewer) Run(ctx context.Context, req RunRequest, progress func(Progress
 	if err := v.Runner.validate(req); err != nil {
 		return err
 	}
+
 	report, records, err := v.Runner.Run(ctx, req, progress)
 	if err != nil {
 		return err
 	}
+
 	s := &source{Traces: newTraces(records)}
 	if s.Series, err = parseResults(report); err != nil {
 		return fmt.Errorf("read the results: %w", err)
 	}
-	for _, t := range s.Traces { // omit the collectives that coordinate the benchmark
+
+	// Omit the collectives that coordinate the benchmark.
+	for _, t := range s.Traces {
 		t.Collectives = slices.DeleteFunc(t.Collectives, func(c *collective) bool {
 			_, measured := s.Series[0].Times[c.Bytes]
 			return c.Name != req.Collective || !measured
 		})
 		t.selectTypical()
 	}
+
 	v.mu.Lock()
 	v.runs++
 	s.Name = fmt.Sprint("Run ", v.runs)
 	v.mu.Unlock()
+
 	v.add(s)
 	return nil
 }

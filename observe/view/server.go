@@ -16,7 +16,11 @@ import (
 	"time"
 )
 
-const maxUpload, maxRunRequest = 256 << 20, 4 << 10 // bytes
+// Limits on request bodies, in bytes.
+const (
+	maxUpload     = 256 << 20
+	maxRunRequest = 4 << 10
+)
 
 // A Server serves a [Viewer] on the loopback interface.
 type Server struct {
@@ -38,9 +42,20 @@ func (v *Viewer) Listen(port int) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start the viewer: %w", err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &Server{viewer: v, token: rand.Text(), cancel: cancel}
 	s.URL = fmt.Sprintf("http://%s/?token=%s", l.Addr(), s.token)
+	s.http.Handler = s.authorize(s.routes())
+	s.http.ReadHeaderTimeout = time.Minute
+	s.http.BaseContext = func(net.Listener) context.Context { return ctx }
+
+	s.served = sync.OnceValue(func() error { return s.http.Serve(l) })
+	go func() { _ = s.served() }() // Close reports the error
+	return s, nil
+}
+
+func (s *Server) routes() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("GET /{$}", handler(s.page))
 	mux.Handle("GET /api/{path...}", handler(s.get))
@@ -48,19 +63,18 @@ func (v *Viewer) Listen(port int) (*Server, error) {
 	mux.Handle("POST /api/open/{name}", handler(s.open))
 	mux.Handle("POST /api/run", handler(s.run))
 	mux.Handle("POST /api/snapshot", handler(s.snapshot))
-	s.http.Handler, s.http.ReadHeaderTimeout = s.authorize(mux), time.Minute
-	s.http.BaseContext = func(net.Listener) context.Context { return ctx }
-	s.served = sync.OnceValue(func() error { return s.http.Serve(l) })
-	go func() { _ = s.served() }() // Close reports the error
-	return s, nil
+	return mux
 }
 
 // Close stops the server. It cancels a run in progress and waits for it to end.
 func (s *Server) Close() error {
 	s.cancel()
 	err := s.http.Close()
+
+	// http.Server.Close does not wait for handlers, and a run must have stopped its ranks.
 	s.running.Lock()
 	defer s.running.Unlock()
+
 	if serveErr := s.served(); !errors.Is(serveErr, http.ErrServerClosed) {
 		return serveErr
 	}
@@ -76,13 +90,16 @@ func (s *Server) authorize(next http.Handler) http.Handler {
 		h.Set("Referrer-Policy", "same-origin")
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("X-Frame-Options", "DENY")
-		host, origin := (&url.URL{Host: r.Host}).Hostname(), r.Header.Get("Origin")
+
+		host := (&url.URL{Host: r.Host}).Hostname()
+		origin := r.Header.Get("Origin")
+		token := r.URL.Query().Get("token")
 		switch {
 		case !slices.Contains([]string{"127.0.0.1", "::1", "localhost"}, host):
 			http.Error(w, "the host name must be localhost or 127.0.0.1", http.StatusForbidden)
 		case origin != "" && origin != "http://"+r.Host:
 			http.Error(w, "cross-origin requests are not allowed", http.StatusForbidden)
-		case subtle.ConstantTimeCompare([]byte(r.URL.Query().Get("token")), []byte(s.token)) != 1:
+		case subtle.ConstantTimeCompare([]byte(token), []byte(s.token)) != 1:
 			http.Error(w, "missing or wrong token; open the address that the viewer printed", http.StatusForbidden)
 		default:
 			next.ServeHTTP(w, r)
@@ -106,10 +123,12 @@ func (*Server) page(w http.ResponseWriter, _ *http.Request) error {
 
 func (s *Server) get(w http.ResponseWriter, r *http.Request) error {
 	data, err := s.viewer.resource(r.Context(), r.PathValue("path"))
-	if err == nil {
-		w.Header().Set("Content-Type", "application/octet-stream")
-		_, err = w.Write(data)
+	if err != nil {
+		return err
 	}
+
+	w.Header().Set("Content-Type", "application/octet-stream")
+	_, err = w.Write(data)
 	return err
 }
 
@@ -130,31 +149,39 @@ func (s *Server) snapshot(_ http.ResponseWriter, r *http.Request) error {
 	if s.viewer.snapshot == nil {
 		return errors.New("this viewer is not attached to a job")
 	}
+
 	report, err := s.viewer.snapshot(r.Context())
-	if err == nil {
-		s.viewer.addReport("Snapshot at "+time.Now().Format(time.TimeOnly), report)
+	if err != nil {
+		return err
 	}
-	return err
+	s.viewer.addReport("Snapshot at "+time.Now().Format(time.TimeOnly), report)
+	return nil
 }
 
 // run streams lines of JSON: any number of Progress values, and then the outcome. The client cancels the
 // run by closing the connection. Runs execute one at a time.
 func (s *Server) run(w http.ResponseWriter, r *http.Request) error {
-	var req RunRequest
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxRunRequest))
-	if err := errors.Join(err, json.Unmarshal(body, &req)); err != nil {
+	if err != nil {
 		return err
 	}
+	var req RunRequest
+	if err := json.Unmarshal(body, &req); err != nil {
+		return err
+	}
+
 	s.running.Lock()
 	defer s.running.Unlock()
-	if err := r.Context().Err(); err != nil {
+	if err := r.Context().Err(); err != nil { // canceled while it waited for another run
 		return err
 	}
+
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	send := func(message any) { // a broken connection cancels the context
 		_ = json.NewEncoder(w).Encode(message)
 		_ = http.NewResponseController(w).Flush()
 	}
+
 	if err := s.viewer.Run(r.Context(), req, func(p Progress) { send(p) }); err != nil {
 		send(map[string]string{"error": err.Error()})
 	} else {

@@ -47,11 +47,13 @@ type source struct {
 func (v *Viewer) Open(path string) error {
 	if info, err := os.Stat(path); err == nil && info.IsDir() {
 		records, err := observe.Load(path)
-		if err == nil {
-			v.AddRecords(path, records)
+		if err != nil {
+			return err
 		}
-		return err
+		v.AddRecords(path, records)
+		return nil
 	}
+
 	data, err := os.ReadFile(path)
 	if err != nil {
 		return err
@@ -75,6 +77,7 @@ func (v *Viewer) addReport(name string, report *diagnose.Report) {
 	v.add(s)
 }
 
+// addFile adds the contents of a trace or of a result file.
 func (v *Viewer) addFile(name string, data []byte) error {
 	records, traceErr := observe.Read(bytes.NewReader(data))
 	if len(records) > 0 {
@@ -84,6 +87,7 @@ func (v *Viewer) addFile(name string, data []byte) error {
 	if traceErr == nil {
 		return fmt.Errorf("%s is empty", name)
 	}
+
 	all, err := parseResults(data)
 	if err != nil {
 		return fmt.Errorf("%s is neither a trace (%w) nor benchmark results (%w)", name, traceErr, err)
@@ -92,17 +96,22 @@ func (v *Viewer) addFile(name string, data []byte) error {
 	return nil
 }
 
+// add numbers the traces of s and makes it the newest source, in place of any with the same name.
 func (v *Viewer) add(s *source) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+
 	for _, t := range s.Traces {
 		v.traces++
 		t.ID = v.traces
 	}
+
 	older := slices.DeleteFunc(v.sources, func(old *source) bool { return old.Name == s.Name })
-	v.sources = append([]*source{s}, older[:min(len(older), maxSources-1)]...)
+	older = older[:min(len(older), maxSources-1)]
+	v.sources = append([]*source{s}, older...)
 }
 
+// allSources returns a copy of the list, which is not nil.
 func (v *Viewer) allSources() []*source {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -119,5 +128,11 @@ type state struct {
 }
 
 func (v *Viewer) state() state {
-	return state{listAlgorithms(), v.allSources(), v.Runner, v.Cluster, v.snapshot != nil}
+	return state{
+		Algorithms: listAlgorithms(),
+		Sources:    v.allSources(),
+		Runner:     v.Runner,
+		Cluster:    v.Cluster,
+		Live:       v.snapshot != nil,
+	}
 }

@@ -26,28 +26,35 @@ func ringTrace(ranks, steps int, slow resource) []*observe.Record {
 		}
 		return normal
 	}
-	records, sent := make([]*observe.Record, ranks), make([]observe.Time, ranks)
+
+	records := make([]*observe.Record, ranks)
 	for rank := range records {
 		records[rank] = &observe.Record{
 			Group:      observe.Group{ID: "1", Name: "world", Rank: rank, Size: ranks, Host: fmt.Sprint("host", rank)},
 			Operations: []observe.Operation{{Name: "allreduce", Algorithm: "ring", Seq: 1, Start: 1, End: 1}},
 		}
 	}
+
+	// The end of a rank's operation serves as its clock, which add advances.
+	add := func(r *observe.Record, step int, stage observe.Stage, peer int, end observe.Time) {
+		now := &r.Operations[0].End
+		r.Spans = append(r.Spans, observe.Span{Seq: 1, Stage: stage, Peer: peer, Index: step, Bytes: 1 << 18, Start: *now, End: end})
+		*now = end
+	}
+
+	sent := make([]observe.Time, ranks)
 	for step := range steps {
 		for rank, r := range records {
 			sent[rank] = r.Operations[0].End
 		}
 		for rank, r := range records {
-			add := func(stage observe.Stage, peer int, end observe.Time) observe.Time {
-				now := &r.Operations[0].End
-				r.Spans = append(r.Spans, observe.Span{Seq: 1, Stage: stage, Peer: peer, Index: step, Bytes: 1 << 18, Start: *now, End: end})
-				*now = end
-				return end
-			}
-			from := (rank + ranks - 1) % ranks
-			posted := add(observe.Sending, (rank+1)%ranks, sent[rank]+1)
-			arrived := add(observe.Receiving, from, max(posted, sent[from])+cost(from, rank, 100))
-			add(observe.Reducing, -1, arrived+cost(rank, rank, 10))
+			next, previous := (rank+1)%ranks, (rank+ranks-1)%ranks
+			posted := sent[rank] + 1
+			arrived := max(posted, sent[previous]) + cost(previous, rank, 100)
+
+			add(r, step, observe.Sending, next, posted)
+			add(r, step, observe.Receiving, previous, arrived)
+			add(r, step, observe.Reducing, -1, arrived+cost(rank, rank, 10))
 		}
 	}
 	return records
@@ -65,7 +72,8 @@ func TestAnalysisFindsBottleneck(t *testing.T) {
 			records := ringTrace(4, 6, slow)
 			gains := analyze(records).Gains
 			assert.Equal(t, slow, gains[0].resource)
-			assert.InEpsilon(t, 6*(10_000-10_000/1.1), gains[0].Saved, 1e-3)
+			assert.InEpsilon(t, 6*(10_000-10_000/speedup), gains[0].Saved, 1e-3, "the saving in each of the 6 steps")
+
 			g := newGraph(records)
 			assert.EqualValues(t, g[len(g)-1].at, g.replay(resource{-1, -1}, make([]float64, len(g))), "unchanged replay")
 		}
@@ -80,6 +88,7 @@ func call(ctx context.Context, url, route string, edit func(*http.Request)) (int
 		return 0, nil, err
 	}
 	edit(req)
+
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return 0, nil, err
@@ -93,6 +102,8 @@ func TestAuthorization(t *testing.T) {
 	s, err := new(Viewer).Listen(0)
 	require.NoError(t, err)
 	defer func() { assert.NoError(t, s.Close()) }()
+
+	// Only the tunnel is allowed.
 	for _, route := range []string{"GET /", "GET /api/state", "GET /api/export", "POST /api/run", "POST /api/open/x", "POST /api/snapshot"} {
 		for name, edit := range map[string]func(*http.Request){
 			"tunnel":       func(r *http.Request) { r.Host = "localhost:1" },
@@ -111,17 +122,21 @@ func TestAuthorization(t *testing.T) {
 
 func TestRunLimits(t *testing.T) {
 	v := Viewer{Runner: &Runner{Algorithms: []string{"ring"}, Types: []string{"int8"}, Transports: []string{"tcp"}}}
-	for want, req := range map[string]RunRequest{
-		"unknown collective": {"all", "ring", 2, 1024, "int8", "tcp"},
-		"unknown algorithm":  {"allreduce", "--csv=x", 2, 1024, "int8", "tcp"},
-		"one of [ring]":      {"allgather", "bruck", 2, 1024, "int8", "tcp"},
-		"unknown type":       {"allreduce", "ring", 2, 1024, "all", "tcp"},
-		"unknown transport":  {"allreduce", "ring", 2, 1024, "int8", "9"},
-		"0 ranks":            {"allreduce", "ring", 0, 1024, "int8", "tcp"},
-		"65 ranks":           {"allreduce", "ring", 65, 1024, "int8", "tcp"},
-		"-1 bytes":           {"allreduce", "ring", 2, -1, "int8", "tcp"},
-		"to 16 MiB":          {"allreduce", "ring", 64, 17 << 20, "int8", "tcp"},
-	} {
+	tests := map[string]func(*RunRequest){
+		"unknown collective": func(r *RunRequest) { r.Collective = "all" },
+		"unknown algorithm":  func(r *RunRequest) { r.Algorithm = "--csv=x" },
+		"one of [ring]":      func(r *RunRequest) { r.Collective, r.Algorithm = "allgather", "bruck" },
+		"unknown type":       func(r *RunRequest) { r.Type = "all" },
+		"unknown transport":  func(r *RunRequest) { r.Transport = "9" },
+		"0 ranks":            func(r *RunRequest) { r.Ranks = 0 },
+		"65 ranks":           func(r *RunRequest) { r.Ranks = 65 },
+		"-1 bytes":           func(r *RunRequest) { r.Bytes = -1 },
+		"to 16 MiB":          func(r *RunRequest) { r.Ranks, r.Bytes = 64, 17<<20 },
+	}
+
+	for want, invalidate := range tests {
+		req := RunRequest{Collective: "allreduce", Algorithm: "ring", Ranks: 2, Bytes: 1024, Type: "int8", Transport: "tcp"}
+		invalidate(&req)
 		assert.ErrorContains(t, v.Run(t.Context(), req, nil), want)
 	}
 }
@@ -133,6 +148,7 @@ func FuzzOpen(f *testing.F) {
 	f.Add([]byte(`{"group":{"id":"a","size":1},"operations":[{"name":"scan","seq":9223372036854775808,"start":1,"end":2}]}`))
 	f.Add(encode(f, ringTrace(2, 2, resource{})))
 	f.Add(encode(f, ringTrace(3, 2, resource{})[1:]))
+
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var v Viewer
 		if v.addFile("file", data) == nil {
@@ -149,6 +165,7 @@ func BenchmarkOpen(b *testing.B) {
 	if *save != "" {
 		require.NoError(b, os.WriteFile(*save, data, 0o600))
 	}
+
 	for b.Loop() {
 		var v Viewer
 		require.NoError(b, v.addFile("file", data))
