@@ -88,7 +88,7 @@ const stagesWidth = 140
 
 // printStages prints the time per stage for each size, if the run collected it.
 func (t *Table) printStages(r *Report) {
-	if slices.ContainsFunc(r.Results, func(row Result) bool { return row.Pipeline == nil }) {
+	if len(r.Results) == 0 || slices.ContainsFunc(r.Results, func(row Result) bool { return row.Pipeline == nil }) {
 		return
 	}
 	anyActive := slices.ContainsFunc(r.Results, func(row Result) bool { return !row.Pipeline.empty() })

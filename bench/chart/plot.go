@@ -43,8 +43,8 @@ func Plot(w io.Writer, r *bench.Report, format string) error {
 	lines := linesOf(r.Results)
 	p := newPlot(r, lines)
 	p.Add(grid())
-	for i, l := range lines {
-		if err := l.draw(p, l.name(lines), i); err != nil {
+	for _, l := range lines {
+		if err := l.draw(p, l.name(lines), l.colorIndex(lines)); err != nil {
 			return fmt.Errorf("plot: %w", err)
 		}
 	}
@@ -200,16 +200,22 @@ func linesOf(results []bench.Result) []line {
 	return lines
 }
 
-// draw adds l to p as the i-th line. Out-of-place lines are solid with filled markers; in-place
+// colorIndex returns the index of l's color. The two placements of a measurement share one, but not every
+// collective has both.
+func (l line) colorIndex(lines []line) int {
+	measurement := func(l line) string { return l.collective + " " + l.typ + " " + l.op }
+	return slices.Index(distinct(lines, measurement), measurement(l))
+}
+
+// draw adds l to p with the given color. Out-of-place lines are solid with filled markers; in-place
 // lines are dashed with hollow markers of the same color.
-func (l line) draw(p *plot.Plot, name string, i int) error {
+func (l line) draw(p *plot.Plot, name string, colorIndex int) error {
 	curve, dots, err := plotter.NewLinePoints(l.points)
 	if err != nil {
 		return err
 	}
 
-	pair := i / 2 // an out-of-place line and the in-place line after it
-	curve.Color = Palette[pair%len(Palette)]
+	curve.Color = Palette[colorIndex%len(Palette)]
 	curve.Width = vg.Points(1.8)
 	dots.Color = curve.Color
 	dots.Shape = draw.CircleGlyph{}

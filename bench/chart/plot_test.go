@@ -115,3 +115,15 @@ func TestSizeTicks(t *testing.T) {
 	assert.LessOrEqual(t, len(wide), 12)
 	assert.Equal(t, "4", wide[0])
 }
+
+// AllToAll has no in-place line, which must not shift the colors of the collectives after it.
+func TestPlacementsShareAColor(t *testing.T) {
+	lines := []line{
+		{series: series{collective: "alltoall", placement: outOfPlace}},
+		{series: series{collective: "allreduce", placement: outOfPlace}},
+		{series: series{collective: "allreduce", placement: inPlace}},
+	}
+	for i, want := range []int{0, 1, 1} {
+		assert.Equal(t, want, lines[i].colorIndex(lines), "line %d", i)
+	}
+}
