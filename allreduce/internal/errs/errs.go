@@ -35,7 +35,9 @@ type RankError struct {
 	Err   error  // the underlying error
 }
 
-// Error returns the rank, the operation, the stage and the cause.
+// Error returns the rank, the operation, the stage and the cause, omitting those that are unknown:
+//
+//	rank 2 (HOST): allreduce #7: rank 0 was waiting for rank 2: peer lost
 func (e *RankError) Error() string {
 	var b strings.Builder
 	if e.Rank >= 0 {

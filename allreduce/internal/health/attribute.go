@@ -12,33 +12,41 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Attribute converts err to an errs.RankError that names the rank most likely responsible.
+// Attribute converts err to an errs.RankError that names the rank most likely responsible. An error
+// can match several cases, so their order matters.
 func (m *Monitor) Attribute(err error) *errs.RankError {
-	var rankErr *errs.RankError
-	if errors.As(err, &rankErr) {
+	if rankErr, ok := errors.AsType[*errs.RankError](err); ok {
 		return rankErr
 	}
-	var op *transport.OpError
-	var missing *rendezvous.MissingError
+	op, fromTransport := errors.AsType[*transport.OpError](err)
+	missing, fromStore := errors.AsType[*rendezvous.MissingError](err)
+	canceled := errors.Is(err, context.Canceled)
+
 	switch {
-	case errors.As(err, &missing) && len(missing.Missing) > 0 && !errors.Is(err, context.Canceled):
+	case fromStore && len(missing.Missing) > 0 && !canceled: // an exchange through the store timed out
 		return m.Blame(missing.Missing[0], fmt.Errorf("%w: %w", errs.ErrAborted, err))
 	case isExhausted(err):
 		return m.Blame(m.gen.Self, fmt.Errorf("%w: %w", errs.ErrAborted, err))
+
+	// If ranks disagree, there is no telling which of them is wrong.
 	case errors.Is(err, pipeline.ErrRootMismatch), errors.Is(err, transport.ErrTruncated):
 		return m.rankError(-1, "", fmt.Errorf("%w: %w", errs.ErrMismatch, err))
 	case errors.Is(err, errs.ErrMismatch), errors.Is(err, errs.ErrConfigMismatch):
 		return m.rankError(-1, "", err)
-	case errors.Is(err, transport.ErrPeerClosed) && errors.As(err, &op):
+
+	case fromTransport && errors.Is(err, transport.ErrPeerClosed):
 		return m.Blame(op.Peer, fmt.Errorf("%w: it closed or aborted the group, but this operation needs it", errs.ErrPeerLeft))
-	case errors.Is(err, transport.ErrPeerLost) && errors.As(err, &op):
+	case fromTransport && errors.Is(err, transport.ErrPeerLost):
 		return m.Blame(op.Peer, err)
-	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
+
+	// A transport error that only reports the end of the context is not the peer's fault.
+	case canceled, errors.Is(err, context.DeadlineExceeded):
 		return m.Blame(m.gen.Self, fmt.Errorf("%w by the caller's context: %w", errs.ErrAborted, err))
-	case errors.As(err, &op) && op.Peer >= 0:
+	case fromTransport && op.Peer >= 0:
 		return m.Blame(op.Peer, err)
+	default:
+		return m.Blame(m.gen.Self, fmt.Errorf("%w: %w", errs.ErrAborted, err))
 	}
-	return m.Blame(m.gen.Self, fmt.Errorf("%w: %w", errs.ErrAborted, err))
 }
 
 // isExhausted reports whether this process ran out of file descriptors or memory, which is never a
@@ -55,9 +63,11 @@ func (m *Monitor) Blame(rank int, err error) *errs.RankError {
 
 // rankError is like Blame with an explicit stage.
 func (m *Monitor) rankError(rank int, stage string, err error) *errs.RankError {
-	if rank != m.gen.Self && m.plane.Load() == nil {
+	connecting := m.plane.Load() == nil
+	if connecting && rank != m.gen.Self {
 		stage = fmt.Sprintf("rank %d was connecting", m.gen.Self)
 	}
+
 	e := &errs.RankError{Rank: rank, Stage: stage, Err: err}
 	e.Op, e.Seq = m.Progress.Operation()
 	if rank >= 0 && rank < len(m.gen.Members) {
@@ -71,8 +81,10 @@ func (m *Monitor) stage() string {
 	if name, _ := m.Progress.Operation(); name == "" {
 		return ""
 	}
-	switch peer := m.WaitingFor(); {
-	case peer == m.gen.Self && m.Progress.running() != 0:
+
+	peer := m.WaitingFor()
+	switch {
+	case peer == m.gen.Self && m.Progress.running() != 0: // a collective that waits for its own rank waits for the GPU
 		return fmt.Sprintf("rank %d was waiting for Request.WaitEvent", peer)
 	case peer >= 0:
 		return fmt.Sprintf("rank %d was waiting for rank %d", m.gen.Self, peer)
@@ -82,8 +94,8 @@ func (m *Monitor) stage() string {
 
 // WaitingFor returns the rank that the running operation is waiting for, or -1.
 func (m *Monitor) WaitingFor() int {
-	if v := m.Progress.batchPeer.Load(); v > 0 && m.Progress.id()&batchBit != 0 {
-		return int(v - 1)
+	if peer := m.Progress.lastBatchPeer(); peer >= 0 && m.Progress.id().isBatch() {
+		return peer
 	}
 	if plane := m.plane.Load(); plane != nil {
 		return (*plane).WaitingFor()

@@ -51,34 +51,57 @@ type encodedError struct {
 	Unsupported       bool `json:",omitempty"`
 }
 
+// encodeCause returns the form in which e is sent to the other ranks.
 func encodeCause(e *errs.RankError) []byte {
-	c := encodedError{Rank: e.Rank, Host: e.Host, Op: e.Op, Seq: e.Seq, Stage: e.Stage, Kind: "aborted", Text: e.Err.Error()}
-	c.Unsupported = errors.Is(e.Err, transport.ErrNotSupported)
-	for _, k := range errorKinds {
-		if errors.Is(e.Err, k.err) {
-			c.Kind = k.name
-			break
-		}
-	}
-	b, _ := json.Marshal(c) // cannot fail: strings and numbers only
+	b, _ := json.Marshal(encodedError{ // cannot fail: strings and numbers only
+		Rank:        e.Rank,
+		Host:        e.Host,
+		Op:          e.Op,
+		Seq:         e.Seq,
+		Stage:       e.Stage,
+		Kind:        kindName(e.Err),
+		Text:        e.Err.Error(),
+		Unsupported: errors.Is(e.Err, transport.ErrNotSupported),
+	})
 	return b
 }
 
 // decodeCause is the inverse of encodeCause. Malformed input yields an error that wraps errs.ErrAborted.
 func decodeCause(b []byte) *errs.RankError {
-	var c encodedError
-	if err := json.Unmarshal(b, &c); err != nil {
+	var e encodedError
+	if err := json.Unmarshal(b, &e); err != nil {
 		text := fmt.Sprintf("group aborted, but the cause cannot be decoded: %v", err)
 		return &errs.RankError{Rank: -1, Err: &remoteError{text: text, kind: errs.ErrAborted}}
 	}
-	kind := errs.ErrAborted
-	for _, k := range errorKinds {
-		if k.name == c.Kind {
-			kind = k.err
+
+	return &errs.RankError{
+		Rank:  e.Rank,
+		Host:  e.Host,
+		Op:    e.Op,
+		Seq:   e.Seq,
+		Stage: e.Stage,
+		Err:   &remoteError{text: e.Text, kind: kindByName(e.Kind), unsupported: e.Unsupported},
+	}
+}
+
+// kindName returns the name in errorKinds that stands for err.
+func kindName(err error) string {
+	for _, kind := range errorKinds {
+		if errors.Is(err, kind.err) {
+			return kind.name
 		}
 	}
-	cause := &remoteError{text: c.Text, kind: kind, unsupported: c.Unsupported}
-	return &errs.RankError{Rank: c.Rank, Host: c.Host, Op: c.Op, Seq: c.Seq, Stage: c.Stage, Err: cause}
+	return "aborted"
+}
+
+// kindByName returns the sentinel error for a result of kindName.
+func kindByName(name string) error {
+	for _, kind := range errorKinds {
+		if kind.name == name {
+			return kind.err
+		}
+	}
+	return errs.ErrAborted
 }
 
 // abortedError is returned by calls on an aborted or closed group.

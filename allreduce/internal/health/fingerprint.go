@@ -17,8 +17,12 @@ func (m *Monitor) CheckFingerprint(peer int, own, received []byte) error {
 		return m.Blame(peer, fmt.Errorf("%w: %w", transport.ErrProtocol, err))
 	}
 	mine, err := wire.ParseFingerprint(own)
-	if err != nil || mine == theirs {
+	if err != nil {
 		return err
+	}
+
+	if mine == theirs {
+		return nil
 	}
 	return mismatchError(m.gen.Self, mine, peer, theirs)
 }
@@ -31,28 +35,40 @@ func mismatchError(rank int, own wire.Fingerprint, peer int, theirs wire.Fingerp
 
 // DescribeCall formats f as in "allreduce #7 of 10 float32 with sum".
 func DescribeCall(f wire.Fingerprint) string {
-	if c := schedule.Collective(f.Collective); c.Valid() && !c.Reduces() && f.OpString() != "" {
-		return fmt.Sprintf("%s #%d (%v with root %d)", f.OpString(), f.Seq, c, f.Root) // a step of Split, Sub and the like
+	collective := schedule.Collective(f.Collective)
+
+	// A collective that only moves data has no operator. The field then names the API call that it is a
+	// step of, such as Split, if any.
+	movesData := collective.Valid() && !collective.Reduces()
+	if movesData && f.OpString() != "" {
+		return fmt.Sprintf("%s #%d (%v with root %d)", f.OpString(), f.Seq, collective, f.Root)
 	}
-	s := fmt.Sprintf("%s #%d", CollectiveName(f.Collective), f.Seq)
+
+	text := fmt.Sprintf("%s #%d", CollectiveName(f.Collective), f.Seq)
 	if f.Collective == wire.Barrier {
-		return s
+		return text
 	}
-	t := reduce.Type(f.Type)
-	s += fmt.Sprintf(" of %d %v", f.Bytes/uint64(max(t.Size(), 1)), t)
-	if f.Collective == wire.P2P || f.Collective == uint8(schedule.AllToAll) && f.CountsHash != 0 {
-		return s + fmt.Sprintf(" from rank %d", f.Root)
+
+	datatype := reduce.Type(f.Type)
+	elemSize := max(datatype.Size(), 1) // a peer may have sent an unknown type
+	text += fmt.Sprintf(" of %d %v", f.Bytes/uint64(elemSize), datatype)
+
+	// These fingerprints describe one message, and Root is its sender.
+	isAllToAllV := f.Collective == uint8(schedule.AllToAll) && f.CountsHash != 0
+	if f.Collective == wire.P2P || isAllToAllV {
+		return text + fmt.Sprintf(" from rank %d", f.Root)
 	}
+
 	if op := f.OpString(); op != "" {
-		s += " with " + op
+		text += " with " + op
 	}
 	if f.Ordered {
-		s += " (which does not commute)"
+		text += " (which does not commute)"
 	}
-	if schedule.Collective(f.Collective).Rooted() {
-		s += fmt.Sprintf(" with root %d", f.Root)
+	if collective.Rooted() {
+		text += fmt.Sprintf(" with root %d", f.Root)
 	}
-	return s
+	return text
 }
 
 // CollectiveName returns the name of a value of wire.Fingerprint.Collective.
@@ -73,7 +89,7 @@ func firstDifference(a, b wire.Fingerprint) string {
 		return "the collective"
 	case a.Type != b.Type:
 		return "the type"
-	case a.Op != b.Op && !schedule.Collective(a.Collective).Reduces():
+	case a.Op != b.Op && !schedule.Collective(a.Collective).Reduces(): // see DescribeCall
 		return "the call or its arguments"
 	case a.Op != b.Op:
 		return "the operator"

@@ -41,20 +41,43 @@ type DataPlane interface {
 }
 
 // A Monitor holds the health of one rank's group. It is safe for concurrent use.
+//
+//	 New    +------------+   Attach   +----------+
+//	------> | connecting | ---------> | watching |
+//	        +------------+            +----------+
+//	              |                        |
+//	              +------- setError -------+
+//	                          |
+//	                          v
+//	                     +---------+   failed:   any rank called Fail or Publish, or the store
+//	                     | stopped |             reports a lost lease or an eviction
+//	                     +---------+   replaced: the store has the next generation
+//	                                   closed:   this rank called Close
+//
+// The goroutine follow runs from New, and watch from Attach, until the monitor stops. Stopping is
+// final, and the first error stays the cause.
+//
+// All ranks should stop with the same error. A rank therefore does not use its own error at once, but
+// sends it through the store, where the first one wins:
+//
+//	Fail --> Attribute, explain --> Publish --> store --> follow, on every rank --> setError
+//	                                   |                                               ^
+//	                                   +---------- the store does not answer ----------+
 type Monitor struct {
 	// Progress is updated by the goroutine that runs an operation.
 	Progress Progress
-	cause    atomic.Pointer[error] // the first error
+	cause    atomic.Pointer[error] // the first error; nil until the monitor stops
 
-	cfg      Config
-	gen      *membership.Generation
-	plane    atomic.Pointer[DataPlane] // nil during bootstrap
-	ctx      context.Context           // canceled by the first error, or by Close
-	cancel   context.CancelCauseFunc
-	tasks    sync.WaitGroup
-	watchdog watchdog
-	peers    peers
-	onAbort  atomic.Pointer[func()]
+	cfg       Config
+	gen       *membership.Generation
+	plane     atomic.Pointer[DataPlane] // nil while connecting
+	ctx       context.Context           // canceled when the monitor stops
+	cancel    context.CancelCauseFunc
+	tasks     sync.WaitGroup // the goroutines that Close waits for
+	watchdog  watchdog
+	reporting sync.Mutex // serializes the status queries that run in the background
+	peers     peers
+	onAbort   atomic.Pointer[func()]
 }
 
 // New starts monitoring gen. The caller must call Close.
@@ -79,28 +102,37 @@ func (m *Monitor) Close() {
 
 // Err returns the error for new calls if the group is aborted or closed, and nil otherwise.
 func (m *Monitor) Err() error {
-	if p := m.cause.Load(); p != nil {
-		return &abortedError{*p}
+	if cause := m.cause.Load(); cause != nil {
+		return &abortedError{*cause}
 	}
 	return nil
 }
+
+func (m *Monitor) stopped() bool { return m.cause.Load() != nil }
 
 var errReplaced = fmt.Errorf("%w: Shrink or Grow has replaced this group; use the group it returned", errs.ErrAborted)
 
 // Failure returns the first error, unless the group is healthy or was closed or replaced in good order.
 func (m *Monitor) Failure() error {
-	p := m.cause.Load()
-	if p == nil || *p == errs.ErrClosed || errors.Is(*p, errReplaced) {
+	cause := m.cause.Load()
+	if cause == nil {
 		return nil
 	}
-	return *p
+	// Close stores ErrClosed itself. An error that only wraps it is a failure: some rank closed the
+	// group during an operation.
+	if *cause == errs.ErrClosed || errors.Is(*cause, errReplaced) {
+		return nil
+	}
+	return *cause
 }
 
 // OnAbort arranges for f to be called once with the result of Failure, before the running operations
 // are interrupted.
 func (m *Monitor) OnAbort(f func(error)) {
-	m.onAbort.Store(new(sync.OnceFunc(func() { f(m.Failure()) })))
-	m.notifyAbort()
+	// A concurrent second call of once waits for the first, so no caller of setError can overtake f.
+	once := sync.OnceFunc(func() { f(m.Failure()) })
+	m.onAbort.Store(&once)
+	m.notifyAbort() // the group may have failed already
 }
 
 func (m *Monitor) notifyAbort() {
@@ -113,7 +145,10 @@ func (m *Monitor) notifyAbort() {
 func (m *Monitor) Bind(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(m.ctx, func() { cancel(context.Cause(m.ctx)) })
-	return ctx, func() { stop(); cancel(nil) }
+	return ctx, func() {
+		stop()
+		cancel(nil)
+	}
 }
 
 // AwaitAbort gives better-informed ranks up to timeout to publish their error.
@@ -126,23 +161,26 @@ func (m *Monitor) AwaitAbort(timeout time.Duration) {
 
 // follow reacts to the state of the generation until the first error.
 func (m *Monitor) follow() {
-	var query, warning membership.Notice
+	var lastQuery, lastWarning membership.Notice
 	for {
-		s := m.gen.State()
-		if m.adopt(&s) {
+		state := m.gen.State()
+		m.adopt(&state)
+		if m.stopped() {
 			return
 		}
-		m.checkDepartures(&s)
-		if q := s.Notices[membership.Query]; q != query {
-			query = q
-			m.tasks.Go(func() { m.reply(q) })
+		m.checkDepartures(&state)
+
+		if query := state.Notices[membership.Query]; query != lastQuery {
+			lastQuery = query
+			m.tasks.Go(func() { m.reply(query) }) // a slow store must not hold up this loop
 		}
-		if w := s.Notices[membership.Warning]; w != warning {
-			warning = w
-			m.cfg.Logger.Warn(w.Text, "rank", m.gen.Self)
+		if warning := state.Notices[membership.Warning]; warning != lastWarning {
+			lastWarning = warning
+			m.cfg.Logger.Warn(warning.Text, "rank", m.gen.Self)
 		}
+
 		select {
-		case <-s.Changed:
+		case <-state.Changed:
 		case <-m.ctx.Done():
 			return
 		}
@@ -151,37 +189,53 @@ func (m *Monitor) follow() {
 
 // Refresh brings Err up to date with what the generation has already observed.
 func (m *Monitor) Refresh() {
-	s := m.gen.State()
-	m.adopt(&s)
+	state := m.gen.State()
+	m.adopt(&state)
 }
 
-// adopt sets the error that s implies, if any, and reports whether the group has an error.
-func (m *Monitor) adopt(s *membership.State) bool {
-	var e *errs.RankError
-	switch a := s.Abort; {
-	case s.Evicted:
-		e = m.Blame(m.gen.Self, fmt.Errorf("%w: the other ranks continued without this one; call Join to return", membership.ErrEvicted))
-	case s.Replaced:
-		e = m.Blame(-1, errReplaced)
-	case a == nil:
-		if errors.Is(s.StoreErr, rendezvous.ErrLost) || errors.Is(s.StoreErr, rendezvous.ErrUnreachable) {
-			e = m.blameStoreHost(s, s.StoreErr)
-		}
-	case a.Kind == membership.LeaseEnded:
-		e = m.Blame(a.Rank, fmt.Errorf("%w: its process exited, or did not reach the store for %v (RINGO_PEER_TIMEOUT)",
-			transport.ErrPeerLost, m.cfg.PeerTimeout))
-	case a.Kind == membership.LeftEarly:
-		e = m.Blame(a.Rank, errLeft)
-	default:
-		e = decodeCause([]byte(a.Detail))
-		if name, seq := m.Progress.Operation(); e.Op == "" && name != "" {
-			e.Op, e.Seq, e.Stage = name, seq, m.stage()
-		}
-	}
-	if e != nil {
+// adopt stops the monitor if state implies an error.
+func (m *Monitor) adopt(state *membership.State) {
+	if e := m.impliedError(state); e != nil {
 		m.setError(e)
 	}
-	return m.cause.Load() != nil
+}
+
+// impliedError returns the error that state implies for this rank, or nil if the group is healthy.
+func (m *Monitor) impliedError(state *membership.State) *errs.RankError {
+	switch {
+	case state.Evicted:
+		return m.Blame(m.gen.Self, fmt.Errorf("%w: the other ranks continued without this one; call Join to return", membership.ErrEvicted))
+	case state.Replaced:
+		return m.Blame(-1, errReplaced)
+	case state.Abort != nil:
+		return m.abortError(state.Abort)
+	case errors.Is(state.StoreErr, rendezvous.ErrLost), errors.Is(state.StoreErr, rendezvous.ErrUnreachable):
+		// A group can work without the store, unless one of its ranks failed with it.
+		return m.blameStoreHost(state, state.StoreErr)
+	default:
+		return nil
+	}
+}
+
+// abortError converts the abort in the store to this rank's error.
+func (m *Monitor) abortError(abort *membership.Abort) *errs.RankError {
+	switch abort.Kind {
+	case membership.LeaseEnded:
+		return m.Blame(abort.Rank, fmt.Errorf("%w: its process exited, or did not reach the store for %v (RINGO_PEER_TIMEOUT)",
+			transport.ErrPeerLost, m.cfg.PeerTimeout))
+	case membership.LeftEarly:
+		return m.Blame(abort.Rank, errLeft)
+	}
+
+	// A rank has published its error. If it was not in an operation, name the one that fails here.
+	e := decodeCause([]byte(abort.Detail))
+	name, seq := m.Progress.Operation()
+	if e.Op == "" && name != "" {
+		e.Op = name
+		e.Seq = seq
+		e.Stage = m.stage()
+	}
+	return e
 }
 
 // setError records err unless there is an earlier error, interrupts the running operation and returns
@@ -189,7 +243,8 @@ func (m *Monitor) adopt(s *membership.State) bool {
 func (m *Monitor) setError(err error) error {
 	m.cause.CompareAndSwap(nil, &err)
 	first := *m.cause.Load()
-	m.notifyAbort()
+
+	m.notifyAbort() // while the operation still shows what it was waiting for
 	if plane := m.plane.Load(); plane != nil {
 		(*plane).Interrupt(first)
 	}
@@ -198,21 +253,36 @@ func (m *Monitor) setError(err error) error {
 }
 
 // Publish aborts the group on all ranks and returns the first error that any rank published.
-func (m *Monitor) Publish(e *errs.RankError) error { return m.publish(e, membership.Reported) }
+func (m *Monitor) Publish(e *errs.RankError) error {
+	return m.publish(e, membership.Reported)
+}
 
 func (m *Monitor) publish(e *errs.RankError, kind membership.AbortKind) error {
-	s := m.gen.State()
-	if m.adopt(&s) || len(m.gen.Members) == 1 {
+	state := m.gen.State()
+	m.adopt(&state)
+	if m.stopped() || len(m.gen.Members) == 1 {
 		return m.setError(e)
 	}
-	m.gen.Abort(membership.Abort{Kind: kind, Rank: e.Rank, Reporter: m.gen.Self, Detail: string(encodeCause(e))})
-	if s.StoreErr == nil {
-		if e.Rank < 0 || e.Rank != m.gen.StoreHost() || m.gen.Store().Connected() { // or the store failed with that rank
-			m.AwaitAbort(PublishTimeout)
-		}
-		if kind == membership.LinkFailure { // used only if the store did not answer
-			e = m.rankError(e.Rank, e.Stage, fmt.Errorf("%w; the store is also unreachable, so this host's network may be down", e.Err))
-		}
+
+	m.gen.Abort(membership.Abort{
+		Kind:     kind,
+		Rank:     e.Rank,
+		Reporter: m.gen.Self,
+		Detail:   string(encodeCause(e)),
+	})
+	if state.StoreErr != nil {
+		return m.setError(e)
+	}
+
+	// Wait for follow to adopt the error that won, which may be another rank's.
+	storeFailedWithRank := e.Rank >= 0 && e.Rank == m.gen.StoreHost() && !m.gen.Store().Connected()
+	if !storeFailedWithRank {
+		m.AwaitAbort(PublishTimeout)
+	}
+
+	// If the store has answered, the monitor has stopped, and e is ignored.
+	if kind == membership.LinkFailure {
+		e = m.rankError(e.Rank, e.Stage, fmt.Errorf("%w; the store is also unreachable, so this host's network may be down", e.Err))
 	}
 	return m.setError(e)
 }
@@ -224,16 +294,25 @@ func (m *Monitor) Fail(ctx context.Context, err error) error {
 		// Truncation is a symptom of mismatched calls, which the peer can describe precisely.
 		m.AwaitAbort(PublishTimeout)
 	}
+
 	e := m.Attribute(err)
-	if e.Rank < 0 || e.Rank == m.gen.Self || m.Err() != nil || errors.As(err, new(*errs.RankError)) {
+	blamesPeer := e.Rank >= 0 && e.Rank != m.gen.Self
+	_, alreadyAttributed := errors.AsType[*errs.RankError](err)
+	if !blamesPeer || alreadyAttributed || m.stopped() {
 		return m.Publish(e)
 	}
+
+	// The peer may be a victim too. Look for the real cause before blaming it.
 	ctx, cancel := m.Bind(ctx)
 	defer cancel()
-	if cause := m.explain(ctx, e.Rank, errors.Is(err, transport.ErrPeerClosed)); cause != nil {
+	peerClosed := errors.Is(err, transport.ErrPeerClosed)
+	if cause := m.explain(ctx, e.Rank, peerClosed); cause != nil {
 		return m.Publish(cause)
 	}
-	if errors.As(err, new(*transport.OpError)) && !errors.Is(err, transport.ErrPeerClosed) {
+
+	// Both ranks may be alive, with a broken link between them. The next Shrink then tests that link.
+	_, fromTransport := errors.AsType[*transport.OpError](err)
+	if fromTransport && !peerClosed {
 		return m.publish(e, membership.LinkFailure)
 	}
 	return m.Publish(e)

@@ -18,9 +18,13 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-const peerTimeout, opTimeout = 20 * time.Second, time.Minute
+const (
+	peerTimeout = 20 * time.Second
+	opTimeout   = time.Minute
+)
 
-// A job is three monitors in virtual time. Rank 0 hosts the store, and rank 2 ignores pings.
+// A job is three monitors in virtual time. Rank 0 hosts the store. The job is also the DataPlane of
+// every rank, in which rank 2 ignores pings.
 type job struct {
 	store    *rendezvous.Memory
 	nodes    []*membership.Node
@@ -29,6 +33,7 @@ type job struct {
 
 func (*job) Interrupt(error) {}
 func (*job) WaitingFor() int { return -1 }
+
 func (*job) Ping(ctx context.Context, rank int) error {
 	if rank == 2 {
 		<-ctx.Done()
@@ -36,21 +41,29 @@ func (*job) Ping(ctx context.Context, rank int) error {
 	return ctx.Err()
 }
 
+// withJob runs f on a job whose ranks have joined and are idle.
 func withJob(t *testing.T, f func(t *testing.T, j *job)) {
+	const size = 3
 	synctest.Test(t, func(t *testing.T) {
-		j, log := &job{store: rendezvous.NewMemory()}, slog.New(slog.DiscardHandler)
+		log := slog.New(slog.DiscardHandler)
+		j := &job{store: rendezvous.NewMemory()}
 		defer j.store.Close()
-		for rank := range 3 {
-			n, err := membership.Open(t.Context(), membership.Config{
-				Store:  &rendezvous.Handle{Store: j.store.Client(), Embedded: true, IsServer: rank == 0},
-				Launch: rendezvous.Launch{Rank: rank, WorldSize: 3}, PeerTimeout: peerTimeout, Log: log,
+
+		// Open all nodes first, because Next waits for all ranks.
+		for rank := range size {
+			node, err := membership.Open(t.Context(), membership.Config{
+				Store:       &rendezvous.Handle{Store: j.store.Client(), Embedded: true, IsServer: rank == 0},
+				Launch:      rendezvous.Launch{Rank: rank, WorldSize: size},
+				PeerTimeout: peerTimeout,
+				Log:         log,
 			})
 			require.NoError(t, err)
-			defer n.Close()
-			j.nodes = append(j.nodes, n)
+			defer node.Close()
+			j.nodes = append(j.nodes, node)
 		}
-		for _, n := range j.nodes {
-			gen, err := n.Next(t.Context(), nil)
+
+		for _, node := range j.nodes {
+			gen, err := node.Next(t.Context(), nil)
 			require.NoError(t, err)
 			m := New(gen, Config{PeerTimeout: peerTimeout, OpTimeout: opTimeout, Logger: log})
 			defer m.Close()
@@ -61,40 +74,53 @@ func withJob(t *testing.T, f func(t *testing.T, j *job)) {
 	})
 }
 
-// expect checks that m fails after about the given time.
-func expect(t *testing.T, m *Monitor, after time.Duration, rank int, kind error) {
+// A failure is the expected end of a monitor.
+type failure struct {
+	after time.Duration // within 3 seconds
+	rank  int           // the rank that it blames
+	kind  error
+}
+
+// expect waits for m to fail, and checks how.
+func expect(t *testing.T, m *Monitor, want failure) {
 	t.Helper()
 	start := time.Now()
 	m.AwaitAbort(time.Hour)
+
 	var e *errs.RankError
 	require.ErrorAs(t, m.Err(), &e)
-	assert.ErrorIs(t, e, kind)
-	assert.Equal(t, rank, e.Rank)
-	assert.InDelta(t, after.Seconds(), time.Since(start).Seconds(), 3)
+	assert.ErrorIs(t, e, want.kind)
+	assert.Equal(t, want.rank, e.Rank)
+	assert.InDelta(t, want.after.Seconds(), time.Since(start).Seconds(), 3)
 }
 
+// Rank 1 sees rank 2 close its connection. Instead of blaming it, rank 1 must wait for the real cause,
+// which rank 0 publishes much later.
 func TestFirstErrorWins(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
-		a, b := j.monitors[0], j.monitors[1]
-		time.AfterFunc(peerTimeout/2, func() { a.Fail(t.Context(), errors.New("disk full")) })
-		assert.ErrorContains(t, b.Fail(t.Context(), &transport.OpError{Peer: 2, Err: transport.ErrPeerClosed}), "disk full")
-		expect(t, j.monitors[2], 0, 0, errs.ErrAborted)
+		time.AfterFunc(peerTimeout/2, func() { j.monitors[0].Fail(t.Context(), errors.New("disk full")) })
+
+		err := j.monitors[1].Fail(t.Context(), &transport.OpError{Peer: 2, Err: transport.ErrPeerClosed})
+		assert.ErrorContains(t, err, "disk full")
+		expect(t, j.monitors[2], failure{rank: 0, kind: errs.ErrAborted})
 	})
 }
 
+// Rank 1 never enters the collective. It is blamed, and learns of that although it is idle.
 func TestStraggler(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
 		j.monitors[0].Progress.Begin(&wire.Fingerprint{})
 		j.monitors[2].Progress.Begin(&wire.Fingerprint{})
-		expect(t, j.monitors[1], opTimeout, 1, errs.ErrTimeout)
+		expect(t, j.monitors[1], failure{after: opTimeout, rank: 1, kind: errs.ErrTimeout})
 	})
 }
 
+// Ranks 0 and 1 each wait for the other as the root. The watchdog finds that long before the timeout.
 func TestMismatchedCalls(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
 		j.monitors[0].Progress.Begin(&wire.Fingerprint{Root: 1})
 		j.monitors[1].Progress.Begin(&wire.Fingerprint{Root: 0})
-		expect(t, j.monitors[2], 0, -1, errs.ErrMismatch)
+		expect(t, j.monitors[2], failure{rank: -1, kind: errs.ErrMismatch})
 	})
 }
 
@@ -102,48 +128,61 @@ func TestDepartureFailsOnlyLaterCollectives(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
 		m := j.monitors[1]
 		j.nodes[2].Leave(1)
+
+		// Rank 2 has done its part in the first collective, however long that takes here.
 		m.Progress.Begin(&wire.Fingerprint{})
 		m.AwaitAbort(2 * peerTimeout)
 		require.NoError(t, m.Err())
+
 		m.Progress.Begin(&wire.Fingerprint{})
-		expect(t, m, 0, 2, errs.ErrPeerLeft)
+		expect(t, m, failure{rank: 2, kind: errs.ErrPeerLeft})
 	})
 }
 
 func TestStoreHostCrashes(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
 		j.store.Close()
-		expect(t, j.monitors[1], 0, 0, transport.ErrPeerLost)
+		expect(t, j.monitors[1], failure{rank: 0, kind: transport.ErrPeerLost})
 	})
 }
 
+// Rank 0 leaves in good order and takes the store with it, so only pings can find the frozen rank 2.
 func TestFrozenPeerAfterStoreHostLeft(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
 		j.nodes[0].Leave(0)
 		j.store.Close()
+
 		j.monitors[1].Progress.BeginBatch()
-		expect(t, j.monitors[1], peerTimeout, 2, transport.ErrPeerLost)
+		expect(t, j.monitors[1], failure{after: peerTimeout, rank: 2, kind: transport.ErrPeerLost})
 	})
 }
 
 // TestWatchdogPoll checks that an operation expires only after it has been observed for the whole
 // timeout, and that the warning repeats when the time doubles.
 func TestWatchdogPoll(t *testing.T) {
-	var w watchdog
-	for _, step := range []struct {
-		seq           uint64
+	cfg := &Config{OpTimeout: 10 * time.Hour, WarnAfter: time.Hour}
+	polls := []struct {
+		operation     operationID
 		elapsed       time.Duration
 		warn, expired bool
 	}{
-		{seq: 0}, {seq: 0}, {seq: 5}, {seq: 5}, {seq: 6}, {seq: 0}, {seq: 6},
-		{seq: 7, elapsed: 20 * time.Hour}, // started since the previous poll
-		{seq: 7, elapsed: 2 * time.Hour, warn: true},
-		{seq: 7, elapsed: time.Hour},
-		{seq: 7, elapsed: 2 * time.Hour, warn: true},
-		{seq: 7, elapsed: 6 * time.Hour, warn: true, expired: true},
-		{seq: 0}, {seq: 0, elapsed: 20 * time.Hour},
-	} {
-		v := w.poll(&Config{OpTimeout: 10 * time.Hour, WarnAfter: time.Hour}, step.seq, step.elapsed)
-		assert.Equal(t, []bool{step.warn, step.expired}, []bool{v.warn, v.expired > 0}, "%+v", step)
+		// Operations come and go without taking time.
+		{operation: 0}, {operation: 0}, {operation: 5}, {operation: 5}, {operation: 6}, {operation: 0}, {operation: 6},
+
+		{operation: 7, elapsed: 20 * time.Hour},                           // started since the previous poll
+		{operation: 7, elapsed: 2 * time.Hour, warn: true},                // 2 hours in total; the next warning is at 4
+		{operation: 7, elapsed: time.Hour},                                // 3
+		{operation: 7, elapsed: 2 * time.Hour, warn: true},                // 5; the next warning is at 10
+		{operation: 7, elapsed: 6 * time.Hour, warn: true, expired: true}, // 11
+
+		// An idle group never expires.
+		{operation: 0}, {operation: 0, elapsed: 20 * time.Hour},
+	}
+
+	var w watchdog
+	for _, poll := range polls {
+		v := w.poll(cfg, poll.operation, poll.elapsed)
+		assert.Equal(t, poll.warn, v.warn, "warning at %+v", poll)
+		assert.Equal(t, poll.expired, v.expired > 0, "timeout at %+v", poll)
 	}
 }

@@ -24,10 +24,22 @@ var (
 // peers tracks the ranks that have no connection on which their failure or departure would show.
 type peers struct {
 	mu      sync.Mutex
-	awaited map[*context.CancelCauseFunc]int // the rank of each call of Await
-	pinging map[int]chan struct{}            // closed when the ping ends
-	gone    map[int]bool                     // according to a ping
-	cursor  int                              // of the round-robin pings
+	awaited map[*context.CancelCauseFunc]int // the rank of each active call of Await
+
+	// The maps are nil until the store first becomes unavailable during an operation.
+	pinging map[int]chan struct{} // by rank; closed when the ping ends
+	gone    map[int]bool          // the ranks that no longer listened at their latest ping
+	cursor  int                   // the rank that the round-robin pings reached last
+}
+
+// endWaits cancels the contexts that await rank. It calls cause only if there are any. The caller holds
+// p.mu.
+func (p *peers) endWaits(rank int, cause func() error) {
+	for cancel, awaited := range p.awaited {
+		if awaited == rank {
+			(*cancel)(cause())
+		}
+	}
 }
 
 // Await returns a context that is canceled with a *errs.RankError if rank departs.
@@ -40,22 +52,16 @@ func (m *Monitor) Await(ctx context.Context, rank int) (context.Context, context
 	}
 	p.awaited[&cancel] = rank
 	p.mu.Unlock()
-	s := m.gen.State()
-	m.checkDepartures(&s)
+
+	// From now on, follow sees this wait. The rank may have departed earlier, however.
+	state := m.gen.State()
+	m.checkDepartures(&state)
+
 	return ctx, func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		delete(p.awaited, &cancel)
 		cancel(nil)
-	}
-}
-
-// endWaits cancels the contexts that await rank. The caller holds p.mu.
-func (p *peers) endWaits(rank int, cause func() error) {
-	for cancel, awaited := range p.awaited {
-		if awaited == rank {
-			(*cancel)(cause())
-		}
 	}
 }
 
@@ -67,17 +73,18 @@ func (m *Monitor) departureError(d membership.Departure) *errs.RankError {
 }
 
 // checkDepartures ends the waits for ranks that have departed.
-func (m *Monitor) checkDepartures(s *membership.State) {
+func (m *Monitor) checkDepartures(state *membership.State) {
 	m.peers.mu.Lock()
 	defer m.peers.mu.Unlock()
-	for _, d := range s.Departures {
+	for _, d := range state.Departures {
 		m.peers.endWaits(d.Rank, func() error { return m.departureError(d) })
 	}
 }
 
-// deserter returns an error if a rank departed without entering the running collective, or nil.
-func (m *Monitor) deserter(s *membership.State) *errs.RankError {
-	for _, d := range s.Departures {
+// blameDeparted returns an error if a rank departed without entering the running collective, or nil. A
+// rank that departed after it has done its part is no obstacle.
+func (m *Monitor) blameDeparted(state *membership.State) *errs.RankError {
+	for _, d := range state.Departures {
 		if d.Collectives < m.Progress.running() {
 			return m.departureError(d)
 		}
@@ -85,63 +92,80 @@ func (m *Monitor) deserter(s *membership.State) *errs.RankError {
 	return nil
 }
 
-func hasLeft(s *membership.State, rank int) bool {
-	return slices.ContainsFunc(s.Departures, func(d membership.Departure) bool { return d.Rank == rank && !d.Shrinking })
+// hasLeft reports whether rank has closed the group. A rank that waits in Shrink has not.
+func hasLeft(state *membership.State, rank int) bool {
+	return slices.ContainsFunc(state.Departures, func(d membership.Departure) bool {
+		return d.Rank == rank && !d.Shrinking
+	})
 }
 
 // blameStoreHost attributes the failure of an embedded store to the peer that runs it. It returns nil if
 // there is no such peer in the group.
-func (m *Monitor) blameStoreHost(s *membership.State, cause error) *errs.RankError {
+func (m *Monitor) blameStoreHost(state *membership.State, cause error) *errs.RankError {
 	host := m.gen.StoreHost()
-	if host < 0 || m.gen.Members[m.gen.Self].HostsStore || hasLeft(s, host) {
+	hostIsPeer := host >= 0 && !m.gen.Members[m.gen.Self].HostsStore
+	if !hostIsPeer || hasLeft(state, host) {
 		return nil
 	}
 	return m.Blame(host, fmt.Errorf("%w: it runs the embedded store: %w", transport.ErrPeerLost, cause))
 }
 
-// explain looks for the cause of a failed connection to rank, and returns nil if it finds none. A peer
-// that closed the connection without leaving has aborted the group, so explain waits for its reason.
-func (m *Monitor) explain(ctx context.Context, rank int, closed bool) *errs.RankError {
+// explain looks for the cause of a failed connection to rank, and returns nil if it finds none.
+//
+// A peer that closed the connection without leaving has aborted the group. If peerClosed is set, explain
+// therefore keeps looking until the peer's reason arrives, which stops the monitor and cancels ctx.
+func (m *Monitor) explain(ctx context.Context, rank int, peerClosed bool) *errs.RankError {
 	timeout := PublishTimeout
-	if closed {
+	if peerClosed {
 		timeout += m.cfg.PeerTimeout + m.cfg.PeerTimeout/5 // until a silent store counts as unreachable
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	for ctx.Err() == nil {
-		s := m.gen.State()
-		if e := m.deserter(&s); e != nil {
+		state := m.gen.State()
+		if e := m.blameDeparted(&state); e != nil {
 			return e
 		}
-		if hasLeft(&s, rank) {
+		if hasLeft(&state, rank) {
 			return m.Blame(rank, errLeft)
 		}
-		if s.StoreErr != nil {
+		if state.StoreErr != nil {
 			m.awaitPings(ctx)
 			return nil
 		}
-		if e := m.investigate(ctx, &s, rank, closed); e != nil || !closed {
+
+		if e := m.investigate(ctx, &state, rank, peerClosed); e != nil {
 			return e
+		}
+		if !peerClosed {
+			break
 		}
 	}
 	return nil
 }
 
 // investigate asks the store whether rank has left or, if the store is disconnected, checks its host.
-// If wait is set, it pauses before it returns nil.
-func (m *Monitor) investigate(ctx context.Context, s *membership.State, rank int, wait bool) *errs.RankError {
+// If wait is set and it finds nothing, it waits for news from the store, for at most PublishTimeout.
+func (m *Monitor) investigate(ctx context.Context, state *membership.State, rank int, wait bool) *errs.RankError {
 	ctx, cancel := context.WithTimeout(ctx, PublishTimeout)
 	defer cancel()
+
 	if m.askHasLeft(ctx, rank) {
 		return m.Blame(rank, errLeft)
 	}
-	if e := m.blameStoreHost(s, rendezvous.ErrUnreachable); e != nil && !m.gen.Store().Connected() &&
-		errors.Is(m.Ping(ctx, e.Rank), transport.ErrPeerClosed) {
-		return e
+
+	// A lost store connection proves nothing by itself, but it does if the store's rank no longer listens.
+	hostErr := m.blameStoreHost(state, rendezvous.ErrUnreachable)
+	if hostErr != nil && !m.gen.Store().Connected() {
+		if err := m.Ping(ctx, hostErr.Rank); errors.Is(err, transport.ErrPeerClosed) {
+			return hostErr
+		}
 	}
+
 	if wait {
 		select {
-		case <-s.Changed:
+		case <-state.Changed:
 		case <-ctx.Done():
 		}
 	}
@@ -158,11 +182,13 @@ func (m *Monitor) askHasLeft(ctx context.Context, rank int) bool {
 		left, _ := m.gen.HasLeft(ctx, rank) // an error leaves the question open
 		answer <- left
 	}()
+
+	const checkInterval = PublishTimeout / 50
 	for m.gen.Store().Connected() {
 		select {
 		case left := <-answer:
 			return left
-		case <-time.After(PublishTimeout / 50):
+		case <-time.After(checkInterval):
 		}
 	}
 	cancel()
@@ -182,40 +208,57 @@ const pingsPerPoll = 4
 
 // pingPeers replaces the store's failure detection for an operation that has stalled. It pings the
 // ranks that the operation waits for and, since those may be blocked too, the others in turn.
-func (m *Monitor) pingPeers(s *membership.State, waited time.Duration) {
+func (m *Monitor) pingPeers(state *membership.State, waited time.Duration) {
 	p := &m.peers
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.pinging == nil {
-		p.pinging, p.gone, p.cursor = map[int]chan struct{}{}, map[int]bool{}, m.gen.Self
-		level := slog.LevelWarn
-		if m.gen.Store().Embedded { // normal once its rank has finished
-			level = slog.LevelInfo
-		}
-		m.cfg.Logger.Log(m.ctx, level, "the store is unavailable; pinging peers to detect failures", "rank", m.gen.Self, "cause", s.StoreErr)
+		p.pinging = map[int]chan struct{}{}
+		p.gone = map[int]bool{}
+		p.cursor = m.gen.Self // so that the ranks do not all start with the same peer
+		m.logStoreUnavailable(state.StoreErr)
 	}
-	ranks := append(slices.Collect(maps.Values(p.awaited)), m.WaitingFor())
-	for i := 0; i < pingsPerPoll && waited > m.cfg.PeerTimeout/10; i++ {
-		if p.cursor = (p.cursor + 1) % len(m.gen.Members); !p.gone[p.cursor] {
-			ranks = append(ranks, p.cursor)
+
+	ranks := slices.Collect(maps.Values(p.awaited))
+	ranks = append(ranks, m.WaitingFor())
+	if waited > m.cfg.PeerTimeout/10 { // a short wait does not justify the load
+		for range pingsPerPoll {
+			p.cursor = (p.cursor + 1) % len(m.gen.Members)
+			if !p.gone[p.cursor] {
+				ranks = append(ranks, p.cursor)
+			}
 		}
 	}
+
 	for _, rank := range ranks {
-		if rank >= 0 && rank != m.gen.Self && p.pinging[rank] == nil && !hasLeft(s, rank) {
+		isPeer := rank >= 0 && rank != m.gen.Self
+		if isPeer && p.pinging[rank] == nil && !hasLeft(state, rank) {
 			p.pinging[rank] = make(chan struct{})
 			m.tasks.Go(func() { m.checkPeer(rank) })
 		}
 	}
 }
 
+func (m *Monitor) logStoreUnavailable(cause error) {
+	level := slog.LevelWarn
+	if m.gen.Store().Embedded { // normal once its rank has finished
+		level = slog.LevelInfo
+	}
+	m.cfg.Logger.Log(m.ctx, level, "the store is unavailable; pinging peers to detect failures", "rank", m.gen.Self, "cause", cause)
+}
+
 // checkPeer aborts the group if rank does not respond within the peer timeout while the same operation
-// is running. A rank that no longer listens matters only if its connection is awaited.
+// is running. A rank that no longer listens may have left in good order, so it matters only if its
+// connection is awaited.
 func (m *Monitor) checkPeer(rank int) {
 	operation := m.Progress.id()
-	responded, err := m.pingPatiently(rank)
-	if !responded && m.Progress.id() == operation {
-		m.Publish(m.Blame(rank, fmt.Errorf("%w: no response to pings for %v (RINGO_PEER_TIMEOUT)", transport.ErrPeerLost, m.cfg.PeerTimeout)))
+	err := m.pingPatiently(rank)
+	if !isConclusive(err) && m.Progress.id() == operation {
+		cause := fmt.Errorf("%w: no response to pings for %v (RINGO_PEER_TIMEOUT)", transport.ErrPeerLost, m.cfg.PeerTimeout)
+		m.Publish(m.Blame(rank, cause))
 	}
+
 	p := &m.peers
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -225,22 +268,33 @@ func (m *Monitor) checkPeer(rank int) {
 			return m.Blame(rank, fmt.Errorf("%w or %w: it no longer accepts connections", errs.ErrPeerLeft, transport.ErrPeerLost))
 		})
 	}
+
 	close(p.pinging[rank])
 	delete(p.pinging, rank)
 }
 
-// pingPatiently spreads the peer timeout over several attempts, so that a suspension costs only one.
-func (m *Monitor) pingPatiently(rank int) (responded bool, err error) {
+// pingPatiently pings rank until the result is conclusive or the peer timeout has passed. It spreads
+// that time over several attempts, so that a suspension costs only one.
+func (m *Monitor) pingPatiently(rank int) error {
 	const attempts = 4
-	for i := 0; i < attempts && !responded; i++ {
+	var err error
+	for range attempts {
 		ctx, cancel := context.WithTimeout(m.ctx, m.cfg.PeerTimeout/attempts)
 		err = m.Ping(ctx, rank)
-		if responded = err == nil || errors.Is(err, transport.ErrPeerClosed) || errors.Is(err, transport.ErrNotSupported); !responded {
-			<-ctx.Done()
+		if isConclusive(err) {
+			cancel()
+			break
 		}
+		<-ctx.Done() // an attempt that fails at once must still use up its share of the time
 		cancel()
 	}
-	return responded, err
+	return err
+}
+
+// isConclusive reports whether a ping that returned err needs no further attempt: the peer answered, it
+// no longer listens, or the transport cannot ping.
+func isConclusive(err error) bool {
+	return err == nil || errors.Is(err, transport.ErrPeerClosed) || errors.Is(err, transport.ErrNotSupported)
 }
 
 // awaitPings waits for the pings in progress, one of which may be about to find the failed rank.
@@ -248,6 +302,7 @@ func (m *Monitor) awaitPings(ctx context.Context) {
 	m.peers.mu.Lock()
 	pings := slices.Collect(maps.Values(m.peers.pinging))
 	m.peers.mu.Unlock()
+
 	for _, done := range pings {
 		select {
 		case <-done:

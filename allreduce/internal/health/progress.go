@@ -9,13 +9,17 @@ import (
 // Progress tracks the running operation of a group. Only the goroutine that runs it writes it; any
 // goroutine may read it. A collective takes precedence over concurrent point-to-point batches.
 type Progress struct {
-	// word packs the number of collectives started (bits 9 and up), the kind of the latest one (bits
-	// 1 to 8) and isRunning, so that starting or ending a collective takes one atomic store.
+	// word packs the state of the latest collective, so that starting or ending one takes a single
+	// atomic store:
+	//
+	//	bits 9 to 63  its sequence number, which is the number of collectives started
+	//	bits 1 to 8   its kind, a value of wire.Fingerprint.Collective
+	//	bit 0         set while it is running
 	word atomic.Uint64
 	// batches is twice the number of completed point-to-point batches, plus 1 while one is running.
 	// Batches are counted separately because not all ranks take part in them.
 	batches atomic.Uint64
-	// batchPeer is one more than the rank that a batch last waited for.
+	// batchPeer is one more than the rank that a batch last waited for, so that zero means none.
 	batchPeer atomic.Int64
 	// calls holds the fingerprints of the latest collectives, by sequence number modulo callHistory.
 	calls [callHistory]atomic.Pointer[wire.Fingerprint]
@@ -25,7 +29,12 @@ type Progress struct {
 // be compared.
 const callHistory = 64
 
-const isRunning = 1
+// The layout of Progress.word.
+const (
+	runningBit = 1
+	kindShift  = 1
+	seqShift   = 9
+)
 
 // Begin marks a collective as running and returns its sequence number, starting at 1.
 func (p *Progress) Begin(call *wire.Fingerprint) (seq uint64) {
@@ -33,8 +42,36 @@ func (p *Progress) Begin(call *wire.Fingerprint) (seq uint64) {
 	if slot := &p.calls[seq%callHistory]; slot.Load() != call { // a load is cheaper than a store
 		slot.Store(call)
 	}
-	p.word.Store(seq<<9 | uint64(call.Collective)<<1 | isRunning)
+	p.word.Store(seq<<seqShift | uint64(call.Collective)<<kindShift | runningBit)
 	return seq
+}
+
+// End marks the end of the running collective.
+func (p *Progress) End() { p.word.Store(p.word.Load() &^ runningBit) }
+
+// Begun returns the number of collectives started.
+func (p *Progress) Begun() uint64 { return p.word.Load() >> seqShift }
+
+// Latest returns the number of collectives started, and whether the last of them is running.
+func (p *Progress) Latest() (seq uint64, running bool) {
+	word := p.word.Load()
+	return word >> seqShift, word&runningBit != 0
+}
+
+// running returns the sequence number of the running collective, or 0.
+func (p *Progress) running() uint64 {
+	if seq, running := p.Latest(); running {
+		return seq
+	}
+	return 0
+}
+
+// name returns the name of the running collective, or "".
+func (p *Progress) name() string {
+	if word := p.word.Load(); word&runningBit != 0 {
+		return CollectiveName(uint8(word >> kindShift))
+	}
+	return ""
 }
 
 // Call returns the fingerprint of collective seq, or nil if it has not begun or is too old.
@@ -43,55 +80,14 @@ func (p *Progress) Call(seq uint64) *wire.Fingerprint {
 		return nil
 	}
 	call := p.calls[seq%callHistory].Load()
-	if p.Begun()+1 >= seq+callHistory { // Begin overwrites a slot before it increments the count
+
+	// Check only after the load that the slot has not been reused. Begin overwrites a slot before it
+	// increments the count, so the next collective may already have done that.
+	next := p.Begun() + 1
+	if next >= seq+callHistory {
 		return nil
 	}
 	return call
-}
-
-// End marks the end of the running collective.
-func (p *Progress) End() { p.word.Store(p.word.Load() &^ isRunning) }
-
-// Begun returns the number of collectives started.
-func (p *Progress) Begun() uint64 { return p.word.Load() >> 9 }
-
-// Latest returns the number of collectives started, and whether the last of them is running.
-func (p *Progress) Latest() (seq uint64, running bool) {
-	w := p.word.Load()
-	return w >> 9, w&isRunning != 0
-}
-
-// running returns the sequence number of the running collective, or 0.
-func (p *Progress) running() uint64 {
-	if w := p.word.Load(); w&isRunning != 0 {
-		return w >> 9
-	}
-	return 0
-}
-
-// runningBatch returns the sequence number of the running point-to-point batch, or 0.
-func (p *Progress) runningBatch() uint64 {
-	if n := p.batches.Load(); n&1 != 0 {
-		return n/2 + 1
-	}
-	return 0
-}
-
-// Operation returns the name and sequence number of the running collective or batch, or zero
-// values.
-func (p *Progress) Operation() (name string, seq uint64) {
-	if n := p.runningBatch(); n != 0 && p.running() == 0 {
-		return CollectiveName(wire.P2P), n
-	}
-	return p.name(), p.running()
-}
-
-// name returns the name of the running collective, or "".
-func (p *Progress) name() string {
-	if w := p.word.Load(); w&isRunning != 0 {
-		return CollectiveName(uint8(w >> 1))
-	}
-	return ""
 }
 
 // BeginBatch marks the start of a batch of point-to-point operations.
@@ -100,19 +96,47 @@ func (p *Progress) BeginBatch() { p.batches.Add(1) }
 // EndBatch marks the end of the batch.
 func (p *Progress) EndBatch() { p.batches.Add(1) }
 
+// runningBatch returns the sequence number of the running point-to-point batch, or 0.
+func (p *Progress) runningBatch() uint64 {
+	if n := p.batches.Load(); n%2 == 1 {
+		return n/2 + 1
+	}
+	return 0
+}
+
 // SetBatchPeer records a rank that the running batch is waiting for.
 func (p *Progress) SetBatchPeer(rank int) {
-	if v := int64(rank) + 1; p.batchPeer.Load() != v {
-		p.batchPeer.Store(v)
+	value := int64(rank) + 1
+	if p.batchPeer.Load() != value { // a load is cheaper than a store
+		p.batchPeer.Store(value)
 	}
 }
 
-const batchBit = 1 << 63
+// lastBatchPeer returns the latest argument of SetBatchPeer, or -1.
+func (p *Progress) lastBatchPeer() int { return int(p.batchPeer.Load() - 1) }
 
-// id returns the sequence number of the running operation, with batchBit set for a batch, or 0.
-func (p *Progress) id() uint64 {
-	if n := p.runningBatch(); n != 0 && p.running() == 0 {
-		return n | batchBit
+// Operation returns the name and sequence number of the running collective or batch, or zero
+// values.
+func (p *Progress) Operation() (name string, seq uint64) {
+	if batch := p.runningBatch(); batch != 0 && p.running() == 0 {
+		return CollectiveName(wire.P2P), batch
 	}
-	return p.running()
+	return p.name(), p.running()
 }
+
+// id identifies the operation that Operation describes.
+func (p *Progress) id() operationID {
+	if batch := p.runningBatch(); batch != 0 && p.running() == 0 {
+		return operationID(batch) | batchBit
+	}
+	return operationID(p.running())
+}
+
+// An operationID is the sequence number of a collective, or that of a batch with batchBit set. It is 0
+// for no operation.
+type operationID uint64
+
+const batchBit operationID = 1 << 63
+
+func (id operationID) isBatch() bool { return id&batchBit != 0 }
+func (id operationID) seq() uint64   { return uint64(id &^ batchBit) }

@@ -12,18 +12,87 @@ import (
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 )
 
+// A collective that takes too long is diagnosed through the store: a waiting rank posts a query, and
+// the monitor of every rank replies with its status, even if that rank is busy elsewhere. The replies
+// show which rank is late, or that the ranks are in different calls.
+
 // reportSlow acts on the watchdog's verdict about an operation.
-func (m *Monitor) reportSlow(operation uint64, v verdict) {
+func (m *Monitor) reportSlow(operation operationID, v verdict) {
+	seq := operation.seq()
 	switch {
-	case operation&batchBit != 0:
-		m.reportSlowBatch(operation&^batchBit, v.waited, v.expired)
+	case operation.isBatch():
+		m.reportSlowBatch(seq, v.waited, v.expired)
 	case v.expired > 0:
-		m.abortOnTimeout(operation, v.expired)
+		m.abortOnTimeout(seq, v.expired)
 	case v.warn:
-		m.warnStraggler(operation, v.waited)
-	case len(m.gen.Members) > 1:
-		m.compareCalls(operation, m.queryStatus(callQuery, operation))
+		m.warnStraggler(seq, v.waited)
+	case len(m.gen.Members) > 1: // the verdict is to compare the calls
+		statuses := m.queryStatus(callQuery, seq)
+		m.compareCalls(seq, statuses)
 	}
+}
+
+// reportSlowBatch logs the peer that batch seq is waiting for. If timeout is positive, the batch has
+// exceeded it, and reportSlowBatch aborts the group instead.
+func (m *Monitor) reportSlowBatch(seq uint64, waited, timeout time.Duration) {
+	peer := m.WaitingFor()
+	if m.Progress.runningBatch() != seq || m.stopped() {
+		return
+	}
+
+	const reason = "the peer has not called the matching Send or Recv, or is waiting for another rank"
+	expired := timeout > 0
+	switch {
+	case expired && peer >= 0:
+		m.Publish(m.Blame(peer, fmt.Errorf("%w after %v: %s", errs.ErrTimeout, timeout, reason)))
+	case expired:
+		m.Publish(m.Blame(m.gen.Self, fmt.Errorf("%w after %v", errs.ErrTimeout, timeout)))
+	case peer >= 0:
+		text := fmt.Sprintf("send/recv has been waiting for rank %d (%s) for %v: %s",
+			peer, m.gen.Members[peer].Label(), waited.Round(time.Second), reason)
+		m.cfg.Logger.Warn(text, "rank", m.gen.Self)
+	}
+}
+
+// abortOnTimeout aborts the group because collective seq has exceeded timeout.
+func (m *Monitor) abortOnTimeout(seq uint64, timeout time.Duration) {
+	rank, reason := m.findStraggler(seq)
+	if m.Progress.running() != seq { // it completed during the query
+		return
+	}
+
+	// Without a straggler, what this rank was waiting for is the best clue.
+	stage := ""
+	if rank < 0 {
+		stage = m.stage()
+	}
+	m.Publish(m.rankError(rank, stage, fmt.Errorf("%w after %v: %s", errs.ErrTimeout, timeout, reason)))
+}
+
+// warnStraggler makes all ranks log the rank that is delaying collective seq.
+func (m *Monitor) warnStraggler(seq uint64, waited time.Duration) {
+	// Read the notice before the query. If another rank posts a warning meanwhile, Post drops this one.
+	previous := m.gen.State().Notices[membership.Warning]
+	name := m.Progress.name()
+	rank, reason := m.findStraggler(seq)
+	if m.Progress.running() != seq || m.stopped() {
+		return
+	}
+
+	straggler := "the other ranks"
+	if rank >= 0 {
+		straggler = fmt.Sprintf("rank %d (%s)", rank, m.gen.Members[rank].Label())
+	}
+	text := fmt.Sprintf("%s #%d has been waiting for %s for %v: %s", name, seq, straggler, waited.Round(time.Second), reason)
+
+	if len(m.gen.Members) > 1 {
+		ctx, cancel := context.WithTimeout(m.ctx, PublishTimeout)
+		defer cancel()
+		if err := m.gen.Post(ctx, membership.Warning, previous, text); err == nil {
+			return // follow logs it on every rank, including this one
+		}
+	}
+	m.cfg.Logger.Warn(text, "rank", m.gen.Self)
 }
 
 // findStraggler queries all ranks and returns the one that is delaying collective seq, or -1 if
@@ -32,28 +101,37 @@ func (m *Monitor) findStraggler(seq uint64) (rank int, reason string) {
 	if len(m.gen.Members) == 1 {
 		return -1, "the group has no other ranks"
 	}
+
 	statuses := m.queryStatus(stragglerQuery, seq)
 	m.compareCalls(seq, statuses)
 	if len(statuses) == 0 {
 		return -1, "no rank responded to a status query through the store"
 	}
-	var unresponsive, notEntered, behind, blocked []int
-	for rank := range m.gen.Members {
-		s, ok := statuses[rank]
+	return pickStraggler(seq, len(m.gen.Members), statuses)
+}
+
+// pickStraggler returns the results of findStraggler, given the statuses of a group of size ranks.
+func pickStraggler(seq uint64, size int, statuses map[int]status) (rank int, reason string) {
+	var unresponsive, notEntered, behind, waitingForGPU []int
+	for rank := range size {
+		s, responded := statuses[rank]
 		switch {
-		case !ok:
+		case !responded:
 			unresponsive = append(unresponsive, rank)
 		case s.Running == 0 && s.Begun < seq:
 			notEntered = append(notEntered, rank)
 		case s.Running != 0 && s.Running < seq:
 			behind = append(behind, rank)
 		case s.Running == seq && s.Waiting == rank:
-			blocked = append(blocked, rank)
+			waitingForGPU = append(waitingForGPU, rank)
 		}
 	}
+
+	// The classes are in order of suspicion, because a rank in one may be holding up those in the next.
 	switch {
 	case len(unresponsive) > 0:
 		return unresponsive[0], fmt.Sprintf("no response from %s (stopped, overloaded or unreachable)", ranklist.Phrase(unresponsive))
+
 	case len(notEntered) > 0:
 		s := statuses[notEntered[0]]
 		reason = fmt.Sprintf("not entered by %s; its last collective was #%d", ranklist.Phrase(notEntered), s.Begun)
@@ -61,6 +139,7 @@ func (m *Monitor) findStraggler(seq uint64) (rank int, reason string) {
 			reason += fmt.Sprintf(", and its %s is waiting for rank %d", s.Op, s.Waiting)
 		}
 		return notEntered[0], reason
+
 	case len(behind) > 0:
 		s := statuses[behind[0]]
 		reason = fmt.Sprintf("still in %s #%d on %s", s.Op, s.Running, ranklist.Phrase(behind))
@@ -68,8 +147,9 @@ func (m *Monitor) findStraggler(seq uint64) (rank int, reason string) {
 			reason += fmt.Sprintf(", waiting for rank %d", s.Waiting)
 		}
 		return behind[0], reason
-	case len(blocked) > 0:
-		return blocked[0], fmt.Sprintf("Request.WaitEvent has not completed on %s", ranklist.Phrase(blocked))
+
+	case len(waitingForGPU) > 0:
+		return waitingForGPU[0], fmt.Sprintf("Request.WaitEvent has not completed on %s", ranklist.Phrase(waitingForGPU))
 	}
 	return -1, "all ranks have entered it and are responsive; the network or a host is slow"
 }
@@ -78,61 +158,56 @@ func (m *Monitor) findStraggler(seq uint64) (rank int, reason string) {
 // still in an earlier collective, it compares that one too, because the other ranks may have
 // completed it without noticing a mismatch.
 func (m *Monitor) compareCalls(seq uint64, statuses map[int]status) {
-	first, oldest := -1, seq
+	if err := findMismatch(seq, len(m.gen.Members), statuses); err != nil {
+		m.Publish(m.Attribute(err))
+		return
+	}
+
+	oldest := seq
 	for rank := range m.gen.Members {
-		s := statuses[rank]
-		if s.Running != 0 {
-			oldest = min(oldest, s.Running)
-		}
-		switch {
-		case s.Call == nil || s.CallSeq != seq: // the reply may be to a concurrent query
-		case first < 0:
-			first = rank
-		case *s.Call != *statuses[first].Call:
-			a, b := *statuses[first].Call, *s.Call
-			a.Seq, b.Seq = seq, seq
-			m.Publish(m.Attribute(mismatchError(first, a, rank, b)))
-			return
+		if running := statuses[rank].Running; running != 0 {
+			oldest = min(oldest, running)
 		}
 	}
 	if oldest < seq {
-		m.compareCalls(oldest, m.queryStatus(callQuery, oldest))
+		earlier := m.queryStatus(callQuery, oldest)
+		m.compareCalls(oldest, earlier)
 	}
 }
 
-// abortOnTimeout aborts the group because collective seq has exceeded timeout.
-func (m *Monitor) abortOnTimeout(seq uint64, timeout time.Duration) {
-	// It may have completed during the query.
-	if rank, reason := m.findStraggler(seq); m.Progress.running() == seq {
-		stage := ""
-		if rank < 0 {
-			stage = m.stage()
+// findMismatch returns an error for the first two ranks whose fingerprints of collective seq differ,
+// or nil.
+func findMismatch(seq uint64, size int, statuses map[int]status) error {
+	reference := -1 // the first rank with a fingerprint
+	for rank := range size {
+		s := statuses[rank]
+		if s.Call == nil || s.CallSeq != seq { // the reply may be to a concurrent query
+			continue
 		}
-		m.Publish(m.rankError(rank, stage, fmt.Errorf("%w after %v: %s", errs.ErrTimeout, timeout, reason)))
-	}
-}
+		if reference < 0 {
+			reference = rank
+			continue
+		}
 
-// warnStraggler makes all ranks log the rank that is delaying collective seq.
-func (m *Monitor) warnStraggler(seq uint64, waited time.Duration) {
-	op, last := m.Progress.name(), m.gen.State().Notices[membership.Warning]
-	rank, reason := m.findStraggler(seq)
-	if m.Progress.running() != seq || m.Err() != nil {
-		return
+		expected, actual := *statuses[reference].Call, *s.Call
+		if actual != expected {
+			// Progress stores fingerprints without their sequence numbers.
+			expected.Seq = seq
+			actual.Seq = seq
+			return mismatchError(reference, expected, rank, actual)
+		}
 	}
-	straggler := "the other ranks"
-	if rank >= 0 {
-		straggler = fmt.Sprintf("rank %d (%s)", rank, m.gen.Members[rank].Label())
-	}
-	text := fmt.Sprintf("%s #%d has been waiting for %s for %v: %s", op, seq, straggler, waited.Round(time.Second), reason)
-	ctx, cancel := context.WithTimeout(m.ctx, PublishTimeout)
-	defer cancel()
-	if len(m.gen.Members) == 1 || m.gen.Post(ctx, membership.Warning, last, text) != nil {
-		m.cfg.Logger.Warn(text, "rank", m.gen.Self) // not published, so log it locally
-	}
+	return nil
 }
 
 // statusTimeout is how long ranks have to respond to a status query.
 const statusTimeout = 2 * time.Second
+
+// The kinds of status queries. The text of a query is "KIND SEQ".
+const (
+	stragglerQuery = "straggler" // leads to a warning or an error
+	callQuery      = "calls"     // only compares the calls
+)
 
 // A status is a rank's response to a status query.
 type status struct {
@@ -141,57 +216,41 @@ type status struct {
 	Op      string            // name of the running collective or point-to-point operation
 	Waiting int               // the rank that it is waiting for, or -1
 	Call    *wire.Fingerprint // of collective CallSeq, or nil
-	CallSeq uint64
+	CallSeq uint64            // the collective that the query asked about
 }
-
-// reportSlowBatch logs the peer that batch seq is waiting for or, if it has exceeded timeout, aborts the
-// group.
-func (m *Monitor) reportSlowBatch(seq uint64, waited, timeout time.Duration) {
-	expired := timeout > 0
-	rank := m.WaitingFor()
-	if m.Progress.runningBatch() != seq || m.Err() != nil || rank < 0 && !expired {
-		return
-	}
-	if rank < 0 {
-		m.Publish(m.Blame(m.gen.Self, fmt.Errorf("%w after %v", errs.ErrTimeout, timeout)))
-		return
-	}
-	const reason = "the peer has not called the matching Send or Recv, or is waiting for another rank"
-	if expired {
-		m.Publish(m.Blame(rank, fmt.Errorf("%w after %v: %s", errs.ErrTimeout, timeout, reason)))
-		return
-	}
-	text := fmt.Sprintf("send/recv has been waiting for rank %d (%s) for %v: %s",
-		rank, m.gen.Members[rank].Label(), waited.Round(time.Second), reason)
-	m.cfg.Logger.Warn(text, "rank", m.gen.Self)
-}
-
-// The kinds of status queries.
-const (
-	stragglerQuery = "straggler" // leads to a warning or an error
-	callQuery      = "calls"
-)
 
 // queryStatus returns the statuses of the ranks that respond in time.
 func (m *Monitor) queryStatus(kind string, seq uint64) map[int]status {
 	ctx, cancel := context.WithTimeout(m.ctx, statusTimeout)
 	defer cancel()
+	replies := m.gen.Ask(ctx, fmt.Sprintf("%s %d", kind, seq))
+
 	statuses := map[int]status{}
-	for rank, reply := range m.gen.Ask(ctx, fmt.Sprint(kind, " ", seq)) {
-		if s := (status{}); json.Unmarshal([]byte(reply), &s) == nil {
+	for rank, reply := range replies {
+		var s status
+		if err := json.Unmarshal([]byte(reply), &s); err == nil {
 			statuses[rank] = s
 		}
 	}
 	return statuses
 }
 
+// reply answers the queryStatus of any rank, including this one.
 func (m *Monitor) reply(query membership.Notice) {
-	s := status{Running: m.Progress.running(), Begun: m.Progress.Begun(), Waiting: m.WaitingFor()}
-	s.Op, _ = m.Progress.Operation()
 	var kind string
-	_, _ = fmt.Sscan(query.Text, &kind, &s.CallSeq) // a malformed query gets no fingerprint
+	var seq uint64
+	_, _ = fmt.Sscan(query.Text, &kind, &seq) // a malformed query gets no fingerprint
 	m.watchdog.sawQuery(kind)
-	s.Call = m.Progress.Call(s.CallSeq)
-	b, _ := json.Marshal(s)                  // cannot fail: strings and numbers only
-	_ = m.gen.Reply(m.ctx, query, string(b)) // the querying rank reports a missing reply
+
+	s := status{
+		Running: m.Progress.running(),
+		Begun:   m.Progress.Begun(),
+		Waiting: m.WaitingFor(),
+		Call:    m.Progress.Call(seq),
+		CallSeq: seq,
+	}
+	s.Op, _ = m.Progress.Operation()
+
+	text, _ := json.Marshal(s)                  // cannot fail: strings and numbers only
+	_ = m.gen.Reply(m.ctx, query, string(text)) // the querying rank reports a missing reply
 }

@@ -5,25 +5,6 @@ import (
 	"time"
 )
 
-// A watchdog detects slow operations by polling, because arming a timer would take as long as a small
-// collective.
-type watchdog struct {
-	mu           sync.Mutex
-	operation    uint64        // at the previous poll; see Progress.id
-	waited       time.Duration // for that operation, not counting suspensions
-	warnAt       time.Duration
-	limit        time.Duration // see Monitor.Limit
-	compareAfter time.Duration // how long a collective runs before the ranks compare their calls
-	queried      bool          // some rank has queried the statuses during this operation
-}
-
-// A verdict is the result of one poll.
-type verdict struct {
-	waited        time.Duration
-	expired       time.Duration // the timeout that was exceeded, or 0
-	warn, compare bool
-}
-
 // Limit applies a timeout to operations in addition to Config.OpTimeout. Limit(0) removes it.
 func (m *Monitor) Limit(timeout time.Duration) {
 	m.watchdog.mu.Lock()
@@ -33,70 +14,131 @@ func (m *Monitor) Limit(timeout time.Duration) {
 
 // watch polls the running operation until the first error.
 func (m *Monitor) watch() {
-	const pollsPerTimeout, longest = 16, 250 * time.Millisecond
-	interval := longest
-	for _, timeout := range []time.Duration{m.cfg.WarnAfter, m.cfg.OpTimeout, m.cfg.PeerTimeout} {
-		if timeout > 0 {
-			interval = min(interval, max(timeout/pollsPerTimeout, time.Millisecond))
-		}
-	}
-	// Stagger the ranks so that one status query usually serves all of them.
-	m.watchdog.compareAfter = time.Second + time.Duration(len(m.gen.Members)+m.gen.Self)*20*time.Millisecond
+	m.watchdog.compareAfter = m.firstComparison()
+	interval := m.pollInterval()
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
-	var reporting sync.Mutex
-	for last := time.Now(); ; last = time.Now() {
+
+	for {
+		start := time.Now()
 		select {
 		case <-ticker.C:
 		case <-m.ctx.Done():
 			return
 		}
+
+		// A longer gap means that the process was suspended, which is not the operation's fault.
 		operation := m.Progress.id()
-		v := m.watchdog.poll(&m.cfg, operation, min(time.Since(last), 2*interval)) // a longer gap is a suspension
-		if v.waited == 0 {
-			continue
-		}
-		s := m.gen.State()
-		if e := m.deserter(&s); e != nil {
-			m.Publish(e)
-		} else if s.StoreErr != nil {
-			m.pingPeers(&s, v.waited)
-		}
-		if v.expired > 0 {
-			m.reportSlow(operation, v)
-		} else if v.warn || v.compare {
-			m.tasks.Go(func() {
-				reporting.Lock()
-				defer reporting.Unlock()
-				m.reportSlow(operation, v)
-			})
+		elapsed := min(time.Since(start), 2*interval)
+		if v := m.watchdog.poll(&m.cfg, operation, elapsed); v.waited > 0 {
+			m.handleStall(operation, v)
 		}
 	}
 }
 
+// pollInterval returns an interval that is a small fraction of every enabled timeout.
+func (m *Monitor) pollInterval() time.Duration {
+	const (
+		pollsPerTimeout = 16
+		shortest        = time.Millisecond
+		longest         = 250 * time.Millisecond
+	)
+	interval := longest
+	for _, timeout := range []time.Duration{m.cfg.WarnAfter, m.cfg.OpTimeout, m.cfg.PeerTimeout} {
+		if timeout > 0 {
+			interval = min(interval, timeout/pollsPerTimeout)
+		}
+	}
+	return max(interval, shortest)
+}
+
+// firstComparison returns the initial value of watchdog.compareAfter. It staggers the ranks, so that
+// one status query usually serves all of them.
+func (m *Monitor) firstComparison() time.Duration {
+	const delayPerRank = 20 * time.Millisecond
+	return time.Second + time.Duration(len(m.gen.Members)+m.gen.Self)*delayPerRank
+}
+
+// handleStall looks for the reason why an operation is still running at a second or later poll.
+func (m *Monitor) handleStall(operation operationID, v verdict) {
+	state := m.gen.State()
+	if e := m.blameDeparted(&state); e != nil {
+		m.Publish(e)
+	} else if state.StoreErr != nil {
+		m.pingPeers(&state, v.waited)
+	}
+
+	switch {
+	case v.expired > 0:
+		m.reportSlow(operation, v)
+	case v.warn || v.compare:
+		// A query can take statusTimeout, and polling must continue meanwhile.
+		m.tasks.Go(func() {
+			m.reporting.Lock()
+			defer m.reporting.Unlock()
+			m.reportSlow(operation, v)
+		})
+	}
+}
+
+// A watchdog detects slow operations by polling, because arming a timer would take as long as a small
+// collective. While consecutive polls find the same operation, its waiting time grows past these
+// thresholds:
+//
+//	compareAfter           the ranks compare their calls; the threshold then doubles
+//	warnAt                 the ranks log the straggler; again when the time has doubled
+//	OpTimeout, or limit    the group is aborted
+type watchdog struct {
+	mu           sync.Mutex
+	limit        time.Duration // see Monitor.Limit
+	compareAfter time.Duration // not reset for the next operation
+
+	// These fields describe the operation that was running at the previous poll.
+	operation operationID
+	waited    time.Duration // not counting suspensions
+	warnAt    time.Duration // positive if warnings are enabled
+	queried   bool          // some rank has queried the statuses since the last comparison was due
+}
+
+// A verdict is the result of one poll.
+type verdict struct {
+	waited  time.Duration // 0 unless the same operation was running at the previous poll
+	expired time.Duration // the timeout that was exceeded, or 0
+	warn    bool          // log the straggler
+	compare bool          // compare the ranks' calls
+}
+
 // poll accounts elapsed to operation, if that was already running at the previous poll.
-func (w *watchdog) poll(cfg *Config, operation uint64, elapsed time.Duration) (v verdict) {
+func (w *watchdog) poll(cfg *Config, operation operationID, elapsed time.Duration) verdict {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if operation == 0 || operation != w.operation {
-		w.operation, w.waited, w.warnAt, w.queried = operation, 0, cfg.WarnAfter, false
-		return v
+		w.operation = operation
+		w.waited = 0
+		w.warnAt = cfg.WarnAfter
+		w.queried = false
+		return verdict{}
 	}
 	w.waited += elapsed
-	v.waited = w.waited
+
+	v := verdict{waited: w.waited}
 	for _, timeout := range []time.Duration{cfg.OpTimeout, w.limit} {
 		if timeout > 0 && w.waited >= timeout {
 			v.expired = timeout
 		}
 	}
-	if v.warn = w.warnAt > 0 && w.waited >= w.warnAt; v.warn {
+	if w.warnAt > 0 && w.waited >= w.warnAt {
+		v.warn = true
 		w.warnAt = 2 * w.waited
 	}
+
 	// Ranks with different arguments can run plans in which no fingerprint is ever sent, for example
 	// when each waits for the other as the root. The threshold doubles every time, so a job whose
 	// collectives are merely slow sends few queries.
-	if operation&batchBit == 0 && w.waited >= w.compareAfter {
-		v.compare, w.queried = !w.queried, false
+	if !operation.isBatch() && w.waited >= w.compareAfter {
+		v.compare = !w.queried
+		w.queried = false
 		w.compareAfter *= 2
 	}
 	return v
@@ -106,7 +148,9 @@ func (w *watchdog) poll(cfg *Config, operation uint64, elapsed time.Duration) (v
 func (w *watchdog) sawQuery(kind string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.queried = true; kind == stragglerQuery && w.warnAt > 0 {
+
+	w.queried = true
+	if kind == stragglerQuery && w.warnAt > 0 {
 		w.warnAt = max(w.warnAt, 2*w.waited)
 	}
 }
