@@ -15,12 +15,13 @@ type DeviceAllocation struct {
 }
 
 // AllocationOf returns the current allocation of m. If there is none, Check reports that.
-func AllocationOf(m mem.Memory) (a DeviceAllocation) {
-	if d, ok := m.Device().(reduce.Device); ok && m.Len() > 0 {
-		a.device, a.memory = d, m
-		a.id, _ = d.AllocationID(m)
+func AllocationOf(m mem.Memory) DeviceAllocation {
+	device, ok := m.Device().(reduce.Device)
+	if !ok || m.Len() == 0 {
+		return DeviceAllocation{}
 	}
-	return a
+	id, _ := device.AllocationID(m)
+	return DeviceAllocation{device: device, memory: m, id: id}
 }
 
 // Check returns an error if the allocation no longer exists.
@@ -28,11 +29,13 @@ func (a *DeviceAllocation) Check() error {
 	if a.device == nil {
 		return nil
 	}
+
 	const fix = "close its Registration and persistent requests before freeing it"
-	switch id, err := a.device.AllocationID(a.memory); {
-	case err != nil:
+	id, err := a.device.AllocationID(a.memory)
+	if err != nil {
 		return errs.Invalidf("memory at %#x is inaccessible or was freed while registered (%w); %s", a.memory.Address(), err, fix)
-	case id != a.id:
+	}
+	if id != a.id {
 		return errs.Invalidf("memory at %#x on %v was freed while registered; %s", a.memory.Address(), a.device, fix)
 	}
 	return nil

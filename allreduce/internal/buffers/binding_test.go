@@ -23,6 +23,7 @@ func newJob(t *testing.T, n int) *job.Job {
 	require.NoError(t, err)
 	p, err := program.Compile(s, 0)
 	require.NoError(t, err)
+
 	j := &job.Job{Program: p, Layout: s.Layout(1, n)}
 	j.Prepare(0)
 	return j
@@ -46,8 +47,12 @@ func (f *fixture) exposes(b *Binding) bool {
 
 func TestSlabIsExposedToOneManager(t *testing.T) {
 	h := new(Heap)
-	first, second := newFixture(t, h, shmOnly), newFixture(t, h, shmTCP)
-	a, neighbor := first.bind(first.alloc(minExposed)), second.bind(first.alloc(minExposed))
+	first := newFixture(t, h, shmOnly)
+	second := newFixture(t, h, shmTCP)
+
+	// Both buffers are in the same slab, but they are bound in different groups.
+	a := first.bind(first.alloc(minExposed))
+	neighbor := second.bind(first.alloc(minExposed))
 	assert.True(t, second.exposes(neighbor))
 
 	first.Begin(a)
@@ -61,31 +66,44 @@ func TestSlabIsExposedToOneManager(t *testing.T) {
 	assert.False(t, first.exposes(first.bind(first.alloc(minExposed-1))), "small messages are copied")
 }
 
+// Four Managers run concurrently on sources in one slab, while they allocate and free their results. At
+// most one of them may expose that slab at a time.
 func TestConcurrentManagers(t *testing.T) {
 	h := new(Heap)
 	owner := newFixture(t, h, shmOnly)
-	var exposed atomic.Int32
+	var exposing atomic.Int32
+
+	run := func(f *fixture, j *job.Job, src mem.Memory) {
+		var b Binding
+		for range 50 {
+			dst, err := f.Alloc(minExposed)
+			if !assert.NoError(t, err) {
+				return
+			}
+			err = f.Bind(&b, j, dst, src)
+			if !assert.NoError(t, err) {
+				return
+			}
+
+			f.Begin(&b)
+			if j.Source.Shared != nil {
+				count := exposing.Add(1)
+				assert.EqualValues(t, 1, count, "Managers that expose the slab")
+				runtime.Gosched()
+				exposing.Add(-1)
+			}
+			f.End(&b)
+			assert.NoError(t, h.Free(dst))
+		}
+		assert.NoError(t, h.Free(src))
+	}
+
 	var wg sync.WaitGroup
 	for range 4 {
-		f, src, j := newFixture(t, h, shmRDMA), owner.alloc(minExposed), newJob(t, minExposed)
-		wg.Go(func() {
-			var b Binding
-			for range 50 {
-				dst, err := f.Alloc(minExposed)
-				if !assert.NoError(t, err) || !assert.NoError(t, f.Bind(&b, j, dst, src)) {
-					return
-				}
-				f.Begin(&b)
-				if j.Source.Shared != nil {
-					assert.EqualValues(t, 1, exposed.Add(1), "Managers that expose the slab")
-					runtime.Gosched()
-					exposed.Add(-1)
-				}
-				f.End(&b)
-				assert.NoError(t, h.Free(dst))
-			}
-			assert.NoError(t, h.Free(src))
-		})
+		f := newFixture(t, h, shmRDMA)
+		src := owner.alloc(minExposed)
+		j := newJob(t, minExposed)
+		wg.Go(func() { run(f, j, src) })
 	}
 	wg.Wait()
 	assert.Empty(t, h.list())
@@ -96,7 +114,8 @@ func TestRevocation(t *testing.T) {
 		t.Run(string(m), func(t *testing.T) {
 			f := newFixture(t, new(Heap), m)
 			buf := f.alloc(minExposed)
-			large, small := f.bind(buf), f.bind(buf.Slice(0, 4))
+			large := f.bind(buf)
+			small := f.bind(buf.Slice(0, 4)) // never exposed, so only a NIC could be affected
 			require.NoError(t, f.CheckBinding(large))
 
 			f.shm.allocations[0].revoked.Store(true)
@@ -109,24 +128,30 @@ func TestRevocation(t *testing.T) {
 				assert.NoError(t, f.CheckBinding(large))
 			}
 
+			// A new binding registers the new pages. They work, but can no longer be shared.
 			rebound := f.bind(buf)
 			assert.NotSame(t, large.job.Source.Region, rebound.job.Source.Region)
 			assert.True(t, f.Valid(rebound))
 			assert.False(t, f.exposes(rebound))
 			assert.NoError(t, f.CheckBinding(rebound))
+
 			f.bind(buf)
-			assert.Equal(t, 1, strings.Count(f.log.String(), "cannot share a buffer"))
+			assert.Equal(t, 1, strings.Count(f.log.String(), "cannot share a buffer"), "the warning must not repeat")
 		})
 	}
 }
 
+// TestBindingInvalidation checks which events make a cached binding invalid. The cases build on each
+// other.
 func TestBindingInvalidation(t *testing.T) {
 	h := new(Heap)
 	f := newFixture(t, h, shmRDMA)
-	buf, other := f.alloc(64), mem.Bytes(make([]byte, 64))
+	buf := f.alloc(64)
+	other := mem.Bytes(make([]byte, 64))
 	assert.False(t, f.Valid(new(Binding)))
-	var r *Registration
-	var b *Binding
+
+	var r *Registration // of other
+	var b *Binding      // of buf, fresh for each case
 	for _, c := range []struct {
 		name   string
 		action func()
@@ -144,6 +169,7 @@ func TestBindingInvalidation(t *testing.T) {
 	} {
 		b = f.bind(buf)
 		require.True(t, f.Valid(b))
+
 		c.action()
 		assert.Equal(t, c.valid, f.Valid(b), "after %s", c.name)
 		require.NoError(t, f.Sweep())
@@ -151,6 +177,7 @@ func TestBindingInvalidation(t *testing.T) {
 	}
 }
 
+// A transport that pins nothing registers Go memory for one binding only.
 func TestTemporaryRegistration(t *testing.T) {
 	h := new(Heap)
 	f := newFixture(t, h, shmTCP)
@@ -159,11 +186,14 @@ func TestTemporaryRegistration(t *testing.T) {
 	j := b.job
 	assert.True(t, b.Temporary())
 	assert.Equal(t, 1, f.net.regions, "an in-place buffer is registered once")
+
 	b.Release()
 	assert.Zero(t, f.net.regions)
 	assert.Zero(t, j.Source)
 
-	freed, _ := f.alloc(64), f.alloc(64)
+	// Bind registers src before it finds that dst has been freed.
+	freed := f.alloc(64)
+	f.alloc(64) // keeps the slab in the heap
 	require.NoError(t, h.Free(freed))
 	assert.ErrorIs(t, f.Bind(b, j, freed, buf), errs.ErrInvalid)
 	assert.False(t, f.Valid(b))

@@ -22,10 +22,10 @@ type fakeTransport struct {
 	transport.Transport
 	transport.SharedMemory
 	caps        transport.Caps
-	maxAlloc    int // 0 means no limit
-	registerErr error
-	regions     int
-	allocations []*fakeAllocation
+	maxAlloc    int               // 0 means no limit
+	registerErr error             // if not nil, Register fails with it
+	regions     int               // the number that are open
+	allocations []*fakeAllocation // all results of Alloc, in order
 }
 
 func (f *fakeTransport) Wake()                {}
@@ -97,20 +97,26 @@ const (
 type fixture struct {
 	*Manager
 	t        *testing.T
-	net, shm *fakeTransport
+	net, shm *fakeTransport // for messages and for shared memory; the same in mode shmOnly
 	log      strings.Builder
 }
 
 func newFixture(t *testing.T, h *Heap, m mode) *fixture {
-	f := &fixture{t: t, net: &fakeTransport{caps: transport.Caps{PinsMemory: m == shmRDMA}}, shm: &fakeTransport{}}
+	f := &fixture{
+		t:   t,
+		net: &fakeTransport{caps: transport.Caps{PinsMemory: m == shmRDMA}},
+		shm: &fakeTransport{},
+	}
 	if m == shmOnly {
 		f.net = f.shm
 	}
+
 	cfg := Config{Heap: h, Transport: f.net, Logger: slog.New(slog.NewTextHandler(&f.log, nil))}
 	if m != tcpOnly {
 		cfg.Local = &pipeline.LocalGroup{SharedMemory: f.shm, Ranks: []int{0, 1}}
 	}
 	f.Manager = NewManager(cfg)
+
 	t.Cleanup(func() {
 		assert.NoError(t, f.Close())
 		assert.Zero(t, f.net.regions+f.shm.regions, "leaked regions")

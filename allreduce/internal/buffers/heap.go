@@ -3,6 +3,13 @@
 // A [Heap] holds the allocations of a process, independently of any group. A [Manager] belongs to
 // one group: it registers memory with the group's transports, and binds the caller's buffers to a
 // job.
+//
+//	process   Heap ----> slab ----> buffers returned by Manager.Alloc
+//	                      ^
+//	group     Manager -> view            a slab, registered with the group's transports
+//	                  -> Registration    other memory, registered at the caller's request
+//
+//	call      Binding -> Operand         a buffer, resolved to a view, a Registration or neither
 package buffers
 
 import (
@@ -34,25 +41,36 @@ type Heap struct {
 
 // A slab is one allocation from which many buffers are carved, so that the thousands of tensors of a
 // model need few mappings and registrations.
+//
+//	Heap.add        Heap.Free of its         Sweep or Close of every
+//	                   last buffer           Manager that has a view
+//	-------> live -----------------> retired -----------------------> unmapped
+//
+// A retired slab is no longer in the Heap, and is never reused. It stays mapped because other groups
+// may still have it registered, and each Manager can be used only by its own group.
 type slab struct {
 	alloc  transport.Allocation
 	memory mem.Memory
-	// refs counts the Managers that have registered the slab, plus one until it is retired.
+	// refs counts the views of the slab, plus one until it is retired.
 	refs atomic.Int32
 	// retired is set when the last buffer is freed.
 	retired atomic.Bool
 	// exposedBy is the Manager whose peers may currently access the slab; see Manager.Begin.
 	exposedBy atomic.Pointer[Manager]
 
+	// These fields are guarded by Heap.mu.
 	free    []extent    // sorted and coalesced
 	clean   int         // bytes from this offset on have never been used, and are zero
 	buffers map[int]int // length by offset
-	holds   []*Hold
+	holds   []*Hold     // in no particular order
 }
 
 // extent is a range of bytes in a slab.
 type extent struct{ off, n int }
 
+func (e extent) end() int { return e.off + e.n }
+
+// roundUp returns the space that a buffer of n bytes takes in a slab.
 func roundUp(n int) int { return (n + alignment - 1) / alignment * alignment }
 
 func (h *Heap) list() []*slab {
@@ -64,12 +82,18 @@ func (h *Heap) list() []*slab {
 
 // add takes ownership of a and returns it as an empty slab.
 func (h *Heap) add(a transport.Allocation) *slab {
-	s := &slab{alloc: a, memory: a.Memory(), buffers: map[int]int{}}
-	s.free = []extent{{0, s.memory.Len()}}
+	s := &slab{
+		alloc:   a,
+		memory:  a.Memory(),
+		buffers: map[int]int{},
+	}
+	s.free = []extent{{off: 0, n: s.memory.Len()}}
 	s.refs.Store(1)
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.slabs.Store(new(append(slices.Clone(h.list()), s)))
+	slabs := append(slices.Clone(h.list()), s)
+	h.slabs.Store(&slabs)
 	return s
 }
 
@@ -86,20 +110,13 @@ func (h *Heap) find(m mem.Memory) (*slab, int) {
 // carve returns a buffer of n zero bytes from s, if s has enough space.
 func (h *Heap) carve(s *slab, n int) (mem.Memory, bool) {
 	h.mu.Lock()
-	size := roundUp(n)
-	i := slices.IndexFunc(s.free, func(e extent) bool { return e.n >= size })
-	if i < 0 || s.retired.Load() {
-		h.mu.Unlock()
+	off, dirty, ok := s.reserve(n)
+	h.mu.Unlock()
+	if !ok {
 		return mem.Memory{}, false
 	}
-	off := s.free[i].off
-	if s.free[i] = (extent{off + size, s.free[i].n - size}); s.free[i].n == 0 {
-		s.free = slices.Delete(s.free, i, i+1)
-	}
-	dirty := min(n, s.clean-off)
-	s.clean, s.buffers[off] = max(s.clean, off+size), n
-	h.mu.Unlock()
 
+	// Clearing a large buffer takes long, and needs no lock. The unused part is left untouched.
 	m := s.memory.Slice(off, n)
 	clear(m.Bytes()[:dirty])
 	return m, true
@@ -119,6 +136,7 @@ func (h *Heap) findUnused(m mem.Memory) (*slab, int, error) {
 	if s == nil || s.buffers[off] != m.Len() {
 		return nil, 0, errs.Invalidf("free: not a whole buffer returned by Alloc, or already freed")
 	}
+
 	for _, hold := range s.holds {
 		if mem.Overlap(hold.memory, m) {
 			return nil, 0, errs.Invalidf("free: buffer is in use by %s; wait for started operations "+
@@ -133,25 +151,22 @@ func (h *Heap) findUnused(m mem.Memory) (*slab, int, error) {
 func (h *Heap) Free(m mem.Memory) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	s, off, err := h.findUnused(m)
 	if err != nil {
 		return err
 	}
+	// Count the call last, so that a Manager that sees the new count also sees that s is retired.
 	defer h.frees.Add(1)
-	delete(s.buffers, off)
-	i := s.nextFree(off)
-	s.free = slices.Insert(s.free, i, extent{off, roundUp(m.Len())})
-	for _, k := range []int{i, i - 1} { // coalesce with the next extent, then the previous one
-		if k >= 0 && k+1 < len(s.free) && s.free[k].off+s.free[k].n == s.free[k+1].off {
-			s.free[k].n += s.free[k+1].n
-			s.free = slices.Delete(s.free, k+1, k+2)
-		}
-	}
+
+	s.release(off, m.Len())
 	if len(s.buffers) > 0 {
 		return nil
 	}
+
 	s.retired.Store(true)
-	h.slabs.Store(new(slices.DeleteFunc(slices.Clone(h.list()), func(t *slab) bool { return t == s })))
+	others := slices.DeleteFunc(slices.Clone(h.list()), func(other *slab) bool { return other == s })
+	h.slabs.Store(&others)
 	return s.unref()
 }
 
@@ -168,7 +183,10 @@ func (h *Heap) CheckLive(m mem.Memory) error {
 func (h *Heap) checkAllocated(s *slab, off, n int, addRef bool) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if i := s.nextFree(off); i < len(s.free) && s.free[i].off < off+n {
+
+	i := s.nextFree(off)
+	overlapsFree := i < len(s.free) && s.free[i].off < off+n
+	if overlapsFree {
 		return errs.Invalidf("buffer has been freed")
 	}
 	if addRef {
@@ -177,20 +195,8 @@ func (h *Heap) checkAllocated(s *slab, off, n int, addRef bool) error {
 	return nil
 }
 
-// nextFree returns the index of the first free extent that ends after off.
-func (s *slab) nextFree(off int) int {
-	i, _ := slices.BinarySearchFunc(s.free, off, func(e extent, off int) int { return e.off + e.n - 1 - off })
-	return i
-}
-
-func (s *slab) unref() error {
-	if s.refs.Add(-1) > 0 {
-		return nil
-	}
-	return s.alloc.Close()
-}
-
-// A Hold prevents buffers from being freed. A nil *Hold holds nothing.
+// A Hold prevents buffers from being freed. It is a linked list with one element per buffer, so that a
+// request needs a single pointer. A nil *Hold holds nothing.
 type Hold struct {
 	slab   *slab // nil once released
 	index  int   // in slab.holds
@@ -206,22 +212,97 @@ func (h *Heap) Hold(list *Hold, m mem.Memory, user string) *Hold {
 	if s == nil {
 		return list
 	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	hold := &Hold{slab: s, index: len(s.holds), memory: m, user: user, next: list}
+	hold := &Hold{
+		slab:   s,
+		index:  len(s.holds),
+		memory: m,
+		user:   user,
+		next:   list,
+	}
 	s.holds = append(s.holds, hold)
 	return hold
 }
 
 // Release allows the buffers in list to be freed. It may be called more than once.
 func (h *Heap) Release(list *Hold) {
-	for ; list != nil; list = list.next {
+	for hold := list; hold != nil; hold = hold.next {
 		h.mu.Lock()
-		if s := list.slab; s != nil {
-			last := s.holds[len(s.holds)-1]
-			s.holds[list.index], last.index = last, list.index
-			s.holds, list.slab = s.holds[:len(s.holds)-1], nil
+		if hold.slab != nil {
+			hold.slab.removeHold(hold)
+			hold.slab = nil
 		}
 		h.mu.Unlock()
 	}
+}
+
+// reserve takes a buffer of n bytes from the first free extent that is large enough. The first dirty
+// bytes of the buffer have been used before. The caller holds Heap.mu.
+func (s *slab) reserve(n int) (off, dirty int, ok bool) {
+	size := roundUp(n)
+	i := slices.IndexFunc(s.free, func(e extent) bool { return e.n >= size })
+	if i < 0 || s.retired.Load() {
+		return 0, 0, false
+	}
+
+	off = s.free[i].off
+	s.free[i].off += size
+	s.free[i].n -= size
+	if s.free[i].n == 0 {
+		s.free = slices.Delete(s.free, i, i+1)
+	}
+	s.buffers[off] = n
+
+	dirty = min(n, s.clean-off)
+	s.clean = max(s.clean, off+size)
+	return off, dirty, true
+}
+
+// release undoes reserve for the buffer of n bytes at off. The caller holds Heap.mu.
+func (s *slab) release(off, n int) {
+	delete(s.buffers, off)
+	i := s.nextFree(off)
+	s.free = slices.Insert(s.free, i, extent{off: off, n: roundUp(n)})
+
+	s.coalesce(i) // first, because the other call may move extent i
+	if i > 0 {
+		s.coalesce(i - 1)
+	}
+}
+
+// coalesce merges free extent i with the next one, if they are adjacent.
+func (s *slab) coalesce(i int) {
+	next := i + 1
+	if next < len(s.free) && s.free[i].end() == s.free[next].off {
+		s.free[i].n += s.free[next].n
+		s.free = slices.Delete(s.free, next, next+1)
+	}
+}
+
+// nextFree returns the index of the first free extent that ends after off.
+func (s *slab) nextFree(off int) int {
+	i, _ := slices.BinarySearchFunc(s.free, off, func(e extent, off int) int {
+		lastByte := e.end() - 1
+		return lastByte - off
+	})
+	return i
+}
+
+// removeHold removes hold in constant time, by moving the last one into its place. The caller holds
+// Heap.mu.
+func (s *slab) removeHold(hold *Hold) {
+	last := s.holds[len(s.holds)-1]
+	last.index = hold.index
+	s.holds[hold.index] = last
+	s.holds = s.holds[:len(s.holds)-1]
+}
+
+// unref drops a reference, and unmaps s if that was the last.
+func (s *slab) unref() error {
+	if remaining := s.refs.Add(-1); remaining > 0 {
+		return nil
+	}
+	return s.alloc.Close()
 }

@@ -21,80 +21,160 @@ func checkHeap(t *testing.T, h *Heap, live []mem.Memory) {
 	for _, buf := range live {
 		lengths[buf.Address()] = buf.Len()
 	}
+
 	found := 0
 	for _, s := range h.list() {
 		require.NotEmpty(t, s.buffers, "empty slab was not retired")
-		off, free, afterFree := 0, s.free, false
-		for off < s.memory.Len() {
-			switch n := lengths[s.memory.Address()+uintptr(off)]; {
-			case n > 0:
-				off, found, afterFree = off+roundUp(n), found+1, false
-			case len(free) > 0 && free[0].off == off && !afterFree:
-				off, free, afterFree = off+free[0].n, free[1:], true
-			default:
-				t.Fatalf("offset %d starts neither a buffer nor a coalesced extent of %v", off, s.free)
-			}
-		}
-		require.Equal(t, s.memory.Len(), off)
-		require.Empty(t, free)
+		require.False(t, s.alloc.(*fakeAllocation).closed.Load(), "live slab was unmapped")
+		found += checkSlab(t, s, lengths)
 	}
 	require.Equal(t, len(live), found)
 }
 
+// checkSlab walks through s from one buffer or free extent to the next, and returns the number of
+// buffers. lengths holds the live buffers by address.
+func checkSlab(t *testing.T, s *slab, lengths map[uintptr]int) (buffers int) {
+	t.Helper()
+	free := s.free // the extents that lie ahead
+	afterFree := false
+	off := 0
+	for off < s.memory.Len() {
+		length := lengths[s.memory.Address()+uintptr(off)]
+		switch {
+		case length > 0:
+			off += roundUp(length)
+			buffers++
+			afterFree = false
+		case len(free) > 0 && free[0].off == off && !afterFree:
+			off += free[0].n
+			free = free[1:]
+			afterFree = true
+		default:
+			t.Fatalf("offset %d starts neither a buffer nor a coalesced extent of %v", off, s.free)
+		}
+	}
+
+	require.Equal(t, s.memory.Len(), off)
+	require.Empty(t, free)
+	return buffers
+}
+
+// A heapModel applies random operations to a Heap and two Managers, and tracks what they should contain.
+type heapModel struct {
+	t     *testing.T
+	rng   *rand.Rand
+	heap  *Heap
+	open  []*fixture
+	all   []*fixture // including the closed ones
+	live  []mem.Memory
+	holds map[uintptr]*Hold // by the address of a live buffer
+}
+
+// pattern returns the contents that the model gives buf. They are never zero.
+func pattern(buf mem.Memory) []byte {
+	return bytes.Repeat([]byte{byte(buf.Len()) | 1}, buf.Len())
+}
+
+// step applies one operation. Unless mayGrow is set, it allocates only if there is no buffer at all.
+func (m *heapModel) step(mayGrow bool) {
+	manager := m.rng.IntN(len(m.open))
+	buffer := m.rng.IntN(max(len(m.live), 1))
+	percentile := m.rng.IntN(100)
+	switch {
+	case len(m.live) == 0, percentile < 40 && mayGrow:
+		m.alloc(m.open[manager])
+	case percentile < 80:
+		m.free(buffer)
+	case percentile < 86:
+		m.hold(m.live[buffer])
+	case percentile < 99:
+		m.bind(m.open[manager], m.live[buffer])
+	default:
+		m.replace(manager)
+	}
+}
+
+// alloc allocates a buffer of up to 512 KiB, with all orders of magnitude equally likely.
+func (m *heapModel) alloc(f *fixture) {
+	limit := 1 << m.rng.IntN(20)
+	n := 1 + m.rng.IntN(limit)
+	buf := f.alloc(n)
+	require.True(m.t, bytes.Equal(make([]byte, n), buf.Bytes()), "want %d zero bytes", n)
+	require.Zero(m.t, buf.Address()%alignment)
+
+	copy(buf.Bytes(), pattern(buf))
+	m.live = append(m.live, buf)
+}
+
+// free tries to free live buffer i. If that is held, it releases the holds instead.
+func (m *heapModel) free(i int) {
+	buf := m.live[i]
+	if hold := m.holds[buf.Address()]; hold != nil {
+		require.ErrorContains(m.t, m.heap.Free(buf), "in use by test")
+		m.heap.Release(hold)
+		delete(m.holds, buf.Address())
+		return
+	}
+
+	require.True(m.t, bytes.Equal(pattern(buf), buf.Bytes()), "buffer was overwritten")
+	require.NoError(m.t, m.heap.Free(buf))
+	require.ErrorIs(m.t, m.heap.Free(buf), errs.ErrInvalid)
+	m.live = slices.Delete(m.live, i, i+1)
+}
+
+// hold holds one byte of buf, which must protect all of it.
+func (m *heapModel) hold(buf mem.Memory) {
+	oneByte := buf.Slice(m.rng.IntN(buf.Len()), 1)
+	m.holds[buf.Address()] = m.heap.Hold(m.holds[buf.Address()], oneByte, "test")
+}
+
+// bind uses buf in f, which may not be the Manager that allocated it.
+func (m *heapModel) bind(f *fixture, buf mem.Memory) {
+	b, err := f.BindMessage(new(Operand), buf)
+	require.NoError(m.t, err)
+	require.Equal(m.t, buf.Address(), b.Region.Memory().Address()+uintptr(b.Off))
+}
+
+// replace closes Manager i and opens another, as Shrink does.
+func (m *heapModel) replace(i int) {
+	require.NoError(m.t, m.open[i].Close())
+	m.open[i] = newFixture(m.t, m.heap, shmTCP)
+	m.all = append(m.all, m.open[i])
+}
+
+// checkNoLeak verifies that all slabs are unmapped once all buffers have been freed.
+func (m *heapModel) checkNoLeak() {
+	for _, f := range m.open {
+		require.NoError(m.t, f.Sweep())
+	}
+	for _, f := range m.all {
+		for _, allocation := range f.shm.allocations {
+			require.True(m.t, allocation.closed.Load(), "slab was leaked")
+		}
+	}
+}
+
 // TestHeapModel compares random operations of two Managers with a list of live buffers and holds.
 func TestHeapModel(t *testing.T) {
-	pattern := func(buf mem.Memory) []byte { return bytes.Repeat([]byte{byte(buf.Len()) | 1}, buf.Len()) }
+	const growingSteps = 1500 // after these, the test continues until all buffers are freed
 	for seed := range uint64(8) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			rng, h := rand.New(rand.NewPCG(seed, 0)), new(Heap)
-			all := []*fixture{newFixture(t, h, shmOnly), newFixture(t, h, shmRDMA)}
-			open := slices.Clone(all)
-			var live []mem.Memory
-			holds := map[uintptr]*Hold{}
-			for step := 0; step < 1500 || len(live) > 0; step++ {
-				m, i := rng.IntN(len(open)), rng.IntN(max(len(live), 1))
-				switch op := rng.IntN(100); {
-				case len(live) == 0 || op < 40 && step < 1500:
-					n := 1 + rng.IntN(1<<rng.IntN(20))
-					buf := open[m].alloc(n)
-					require.True(t, bytes.Equal(make([]byte, n), buf.Bytes()), "want %d zero bytes", n)
-					require.Zero(t, buf.Address()%alignment)
-					copy(buf.Bytes(), pattern(buf))
-					live = append(live, buf)
-				case op < 80 && holds[live[i].Address()] != nil:
-					require.ErrorContains(t, h.Free(live[i]), "in use by test")
-					h.Release(holds[live[i].Address()])
-					delete(holds, live[i].Address())
-				case op < 80:
-					require.True(t, bytes.Equal(pattern(live[i]), live[i].Bytes()), "buffer was overwritten")
-					require.NoError(t, h.Free(live[i]))
-					require.ErrorIs(t, h.Free(live[i]), errs.ErrInvalid)
-					live = slices.Delete(live, i, i+1)
-				case op < 86:
-					key := live[i].Address()
-					holds[key] = h.Hold(holds[key], live[i].Slice(rng.IntN(live[i].Len()), 1), "test")
-				case op < 99:
-					b, err := open[m].BindMessage(new(Operand), live[i])
-					require.NoError(t, err)
-					require.Equal(t, live[i].Address(), b.Region.Memory().Address()+uintptr(b.Off))
-				default:
-					require.NoError(t, open[m].Close())
-					open[m] = newFixture(t, h, shmTCP)
-					all = append(all, open[m])
-				}
-				checkHeap(t, h, live)
-				for _, s := range h.list() {
-					require.False(t, s.alloc.(*fakeAllocation).closed.Load(), "live slab was unmapped")
-				}
+			h := new(Heap)
+			managers := []*fixture{newFixture(t, h, shmOnly), newFixture(t, h, shmRDMA)}
+			m := &heapModel{
+				t:     t,
+				rng:   rand.New(rand.NewPCG(seed, 0)),
+				heap:  h,
+				open:  slices.Clone(managers),
+				all:   managers,
+				holds: map[uintptr]*Hold{},
 			}
-			for _, f := range open {
-				require.NoError(t, f.Sweep())
+
+			for step := 0; step < growingSteps || len(m.live) > 0; step++ {
+				m.step(step < growingSteps)
+				checkHeap(t, h, m.live)
 			}
-			for _, f := range all {
-				for _, a := range f.shm.allocations {
-					require.True(t, a.closed.Load(), "slab was leaked")
-				}
-			}
+			m.checkNoLeak()
 		})
 	}
 }
@@ -102,10 +182,17 @@ func TestHeapModel(t *testing.T) {
 func TestFreeRejectsOtherMemory(t *testing.T) {
 	h := new(Heap)
 	buf := newFixture(t, h, shmOnly).alloc(256)
-	for _, m := range []mem.Memory{{}, buf.Slice(0, 128), buf.Slice(128, 128), buf.Slice(64, 0), mem.Bytes(make([]byte, 256))} {
-		assert.ErrorContains(t, h.CheckFree(m), "not a whole buffer")
-		assert.ErrorIs(t, h.Free(m), errs.ErrInvalid)
+	for name, m := range map[string]mem.Memory{
+		"no memory":   {},
+		"first half":  buf.Slice(0, 128),
+		"second half": buf.Slice(128, 128),
+		"empty part":  buf.Slice(64, 0),
+		"Go memory":   mem.Bytes(make([]byte, 256)),
+	} {
+		assert.ErrorContains(t, h.CheckFree(m), "not a whole buffer", name)
+		assert.ErrorIs(t, h.Free(m), errs.ErrInvalid, name)
 	}
+
 	assert.NoError(t, h.CheckFree(buf))
 	assert.NoError(t, h.Free(buf))
 }
@@ -113,15 +200,23 @@ func TestFreeRejectsOtherMemory(t *testing.T) {
 func TestHolds(t *testing.T) {
 	h := new(Heap)
 	f := newFixture(t, h, shmOnly)
-	a, neighbor, b := f.alloc(64), f.alloc(64), f.alloc(minSlab)
-	assert.Nil(t, h.Hold(nil, mem.Bytes(make([]byte, 1)), "send"))
-	both, second := h.Hold(h.Hold(nil, a, "allreduce"), b, "allreduce"), h.Hold(nil, a, "send")
+	a := f.alloc(64)
+	neighbor := f.alloc(64) // in the same slab as a
+	b := f.alloc(minSlab)   // in another slab
+	assert.Nil(t, h.Hold(nil, mem.Bytes(make([]byte, 1)), "send"), "other memory needs no hold")
+
+	allreduce := h.Hold(nil, a, "allreduce")
+	allreduce = h.Hold(allreduce, b, "allreduce")
+	send := h.Hold(nil, a, "send")
 	assert.NoError(t, h.Free(neighbor))
 	assert.ErrorContains(t, h.Free(b), "in use by allreduce")
-	h.Release(both)
-	h.Release(both)
+
+	// Releasing one list twice must not release the other.
+	h.Release(allreduce)
+	h.Release(allreduce)
 	assert.NoError(t, h.Free(b))
 	assert.ErrorContains(t, h.Free(a), "in use by send")
-	h.Release(second)
+
+	h.Release(send)
 	assert.NoError(t, h.Free(a))
 }

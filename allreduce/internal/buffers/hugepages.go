@@ -10,7 +10,8 @@ type hugePageCandidates map[uintptr]int
 
 const (
 	// Only buffers with a length in this range, in bytes, are counted.
-	minCandidate, maxCandidate = 256 << 10, 32 << 20
+	minCandidate = 256 << 10
+	maxCandidate = 32 << 20
 	// collapseAfter is the count at which a huge page would have saved as much time as creating it takes.
 	collapseAfter = 32 * mem.HugePageSize
 	// maxCandidates limits the number of tracked pages.
@@ -27,16 +28,21 @@ func (c hugePageCandidates) record(m mem.Memory) {
 	if len(c) >= maxCandidates {
 		clear(c)
 	}
-	for off, n := 0, 0; off < m.Len(); off += n {
+
+	for off := 0; off < m.Len(); {
 		address := m.Address() + uintptr(off)
-		n = min(m.Len()-off, mem.HugePageSize-int(address%mem.HugePageSize))
-		switch page := address / mem.HugePageSize; {
+		page := address / mem.HugePageSize
+		restOfPage := mem.HugePageSize - int(address%mem.HugePageSize)
+		used := min(m.Len()-off, restOfPage)
+
+		switch {
 		case c[page] >= collapseAfter:
 			m.Collapse(off)
 			c[page] = collapsed
 			return
 		case c[page] != collapsed:
-			c[page] += n
+			c[page] += used
 		}
+		off += used
 	}
 }

@@ -11,19 +11,29 @@ import (
 // Only frequently used memory is moved to huge pages, one page per call, and the number of tracked
 // pages is bounded.
 func TestHugePageCandidates(t *testing.T) {
-	const page, uses = mem.HugePageSize, collapseAfter / mem.HugePageSize
-	m := mem.Bytes(make([]byte, 4*page))
-	m = m.Slice(-int(m.Address())&(page-1), 3*page)
-	first, candidates := m.Address()/page, hugePageCandidates{}
+	const (
+		page = mem.HugePageSize
+		uses = collapseAfter / page // of a whole page, until it is due
+	)
+	unaligned := mem.Bytes(make([]byte, 4*page))
+	toBoundary := -int(unaligned.Address()) & (page - 1)
+	m := unaligned.Slice(toBoundary, 3*page)
+	first := m.Address() / page
+
+	// Together, the first two slices cover two and a half pages. The third is too small to count.
+	candidates := hugePageCandidates{}
 	for range uses {
 		candidates.record(m.Slice(0, page/2))
 		candidates.record(m.Slice(page/2, 2*page))
 		candidates.record(m.Slice(0, minCandidate-1))
 	}
 	assert.Equal(t, hugePageCandidates{first: collapseAfter, first + 1: collapseAfter, first + 2: collapseAfter / 2}, candidates)
+
+	// Two pages are due, but one call collapses only the first.
 	candidates.record(m)
 	assert.Equal(t, hugePageCandidates{first: collapsed, first + 1: collapseAfter, first + 2: collapseAfter / 2}, candidates)
 
+	// A full map starts over.
 	for i := range uintptr(maxCandidates) {
 		candidates[i] = 1
 	}

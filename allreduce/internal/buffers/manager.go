@@ -42,6 +42,10 @@ type Manager struct {
 }
 
 // A view is a slab registered with this group's transports.
+//
+// A failed collective of any group may revoke the slab, which replaces its pages with private copies
+// at the same addresses. The NIC and the peers still refer to the old pages, so the view is then stale
+// and the slab needs a new one.
 type view struct {
 	slab    *slab
 	region  transport.MemoryRegion // for messages
@@ -50,22 +54,43 @@ type view struct {
 	revoked bool                   // the slab was already revoked when the view was created
 }
 
+// stale reports whether the slab's pages were replaced after v registered them. v may be nil.
+func (v *view) stale() bool { return v != nil && v.revoked != v.slab.alloc.Revoked() }
+
+// close deregisters the slab and drops the reference to it.
+func (v *view) close() error {
+	var err error
+	if v.region != nil && v.region != v.shared {
+		err = v.region.Close()
+	}
+	if v.shared != nil {
+		err = errors.Join(err, v.shared.Close())
+	}
+	return errors.Join(err, v.slab.unref())
+}
+
 // NewManager returns a Manager without registrations.
 func NewManager(cfg Config) *Manager {
-	m := &Manager{cfg: cfg, caps: cfg.Transport.Caps(), hugePages: hugePageCandidates{}}
-	m.oneTransport = cfg.Local != nil && any(cfg.Local.SharedMemory) == any(cfg.Transport)
-	return m
+	return &Manager{
+		cfg:          cfg,
+		caps:         cfg.Transport.Caps(),
+		oneTransport: cfg.Local != nil && any(cfg.Local.SharedMemory) == any(cfg.Transport),
+		hugePages:    hugePageCandidates{},
+	}
 }
 
 // Close closes all registrations. Allocated buffers stay valid.
-func (m *Manager) Close() (err error) {
+func (m *Manager) Close() error {
+	var err error
 	for _, r := range m.registrations {
 		err = errors.Join(err, r.region.Close())
 	}
 	for _, v := range m.views {
 		err = errors.Join(err, v.close())
 	}
-	m.registrations, m.views = nil, nil
+
+	m.registrations = nil
+	m.views = nil
 	m.epoch++
 	return err
 }
@@ -76,41 +101,53 @@ func (m *Manager) Alloc(n int) (mem.Memory, error) {
 	if err := m.Sweep(); err != nil {
 		return mem.Memory{}, err
 	}
-	heap, total := m.cfg.Heap, 0
+
+	// Only this Manager's own slabs are sure to be the right kind of memory for its group.
+	slabBytes := 0
 	for _, v := range m.views {
 		if !v.own || v.stale() { // a revoked slab can no longer be shared
 			continue
 		}
-		if buf, ok := heap.carve(v.slab, n); ok {
+		if buf, ok := m.cfg.Heap.carve(v.slab, n); ok {
 			return buf, nil
 		}
-		total += v.slab.memory.Len()
+		slabBytes += v.slab.memory.Len()
 	}
-	size := roundUp(max(n, minSlab, total/slabGrowth))
-	a, err := m.allocSlab(size)
-	if err != nil && size > roundUp(n) { // the buffer alone may still fit
-		a, err = m.allocSlab(roundUp(n))
+	return m.allocInNewSlab(n, roundUp(max(n, minSlab, slabBytes/slabGrowth)))
+}
+
+// allocInNewSlab returns n bytes from a new slab, which has the preferred size if possible.
+func (m *Manager) allocInNewSlab(n, preferred int) (mem.Memory, error) {
+	allocation, err := m.allocSlab(preferred)
+	if err != nil && preferred > roundUp(n) { // the buffer alone may still fit
+		allocation, err = m.allocSlab(roundUp(n))
 	}
 	if err != nil {
 		return mem.Memory{}, err
 	}
-	buf, _ := heap.carve(heap.add(a), n)
+
+	heap := m.cfg.Heap
+	s := heap.add(allocation)
+	buf, _ := heap.carve(s, n) // cannot fail: s is empty and large enough
 	v, _, err := m.viewOf(buf)
 	if err != nil {
-		return mem.Memory{}, errors.Join(err, heap.Free(buf))
+		return mem.Memory{}, errors.Join(err, heap.Free(buf)) // which also retires s
 	}
 	v.own = true
 	return buf, nil
 }
 
+// allocSlab allocates shareable memory if the group has local ranks, and private memory otherwise.
 func (m *Manager) allocSlab(n int) (transport.Allocation, error) {
 	if m.cfg.Local != nil {
-		a, err := m.cfg.Local.SharedMemory.Alloc(n)
+		// Shared memory is a file, so it is subject to a size limit that private memory is not.
+		allocation, err := m.cfg.Local.SharedMemory.Alloc(n)
 		if !errors.Is(err, syscall.EFBIG) {
-			return a, err
+			return allocation, err
 		}
 		m.cfg.Logger.Warn("cannot allocate shared memory, falling back to private memory", "cause", err)
 	}
+
 	block, err := mem.AllocWith(n, mem.AllocOptions{HugePages: true})
 	return privateAllocation{block}, err
 }
@@ -127,13 +164,16 @@ func (m *Manager) viewOf(buf mem.Memory) (v *view, off int, err error) {
 	if s == nil {
 		return nil, 0, nil
 	}
+
 	i := slices.IndexFunc(m.views, func(v *view) bool { return v.slab == s && !v.stale() })
-	if err := m.cfg.Heap.checkAllocated(s, off, buf.Len(), i < 0); err != nil {
+	needsView := i < 0 // which will own a reference to s
+	if err := m.cfg.Heap.checkAllocated(s, off, buf.Len(), needsView); err != nil {
 		return nil, 0, err
 	}
-	if i >= 0 {
+	if !needsView {
 		return m.views[i], off, nil
 	}
+
 	v = &view{slab: s, revoked: s.alloc.Revoked()}
 	if err := m.open(v); err != nil {
 		return nil, 0, errors.Join(err, v.close())
@@ -142,9 +182,11 @@ func (m *Manager) viewOf(buf mem.Memory) (v *view, off int, err error) {
 	return v, off, nil
 }
 
-// open registers the slab of v with the group's transports.
-func (m *Manager) open(v *view) (err error) {
+// open registers the slab of v with the group's transports. If one of them declines, operations on the
+// slab still work, through copies.
+func (m *Manager) open(v *view) error {
 	if m.cfg.Local != nil {
+		var err error
 		v.shared, err = m.cfg.Local.SharedMemory.Share(v.slab.alloc)
 		switch {
 		case errors.Is(err, transport.ErrNotSupported):
@@ -157,41 +199,36 @@ func (m *Manager) open(v *view) (err error) {
 			return nil
 		}
 	}
-	var refused error
-	if v.region, refused, err = staging.TryRegister(m.cfg.Transport, v.slab.memory); refused != nil {
-		m.cfg.Logger.Warn("cannot register a buffer, falling back to staging copies", "cause", refused)
+
+	region, pinErr, err := staging.TryRegister(m.cfg.Transport, v.slab.memory)
+	v.region = region
+	if pinErr != nil {
+		m.cfg.Logger.Warn("cannot register a buffer, falling back to staging copies", "cause", pinErr)
 	}
 	return err
 }
 
-// stale reports whether the slab's pages were replaced after v registered them.
-func (v *view) stale() bool { return v != nil && v.revoked != v.slab.alloc.Revoked() }
-
-func (v *view) close() (err error) {
-	if v.region != nil && v.region != v.shared {
-		err = v.region.Close()
-	}
-	if v.shared != nil {
-		err = errors.Join(err, v.shared.Close())
-	}
-	return errors.Join(err, v.slab.unref())
-}
-
-// Sweep deregisters the slabs that have been retired. No operation may be running.
-func (m *Manager) Sweep() (err error) {
+// Sweep closes the views of the slabs that have been retired or revoked. It does nothing unless a buffer
+// has been freed since the previous call. No operation may be running.
+func (m *Manager) Sweep() error {
 	frees := m.cfg.Heap.frees.Load()
 	if frees == m.frees {
 		return nil
 	}
 	m.frees = frees
-	m.epoch++
-	m.views = slices.DeleteFunc(m.views, func(v *view) bool {
-		unused := v.slab.retired.Load() || v.stale()
-		if unused {
+	m.epoch++ // a cached binding may refer to a freed buffer, even if its slab is still live
+
+	var err error
+	kept := m.views[:0]
+	for _, v := range m.views {
+		if v.slab.retired.Load() || v.stale() {
 			err = errors.Join(err, v.close())
+		} else {
+			kept = append(kept, v)
 		}
-		return unused
-	})
+	}
+	clear(m.views[len(kept):])
+	m.views = kept
 	return err
 }
 
@@ -205,43 +242,65 @@ type Registration struct {
 // Register registers buf, or adds a reference to the registration of the same range. It returns nil
 // for heap memory, which stays registered until it is freed.
 func (m *Manager) Register(buf mem.Memory) (*Registration, error) {
-	if v, _, err := m.viewOf(buf); v != nil || err != nil || buf.Len() == 0 {
+	v, _, err := m.viewOf(buf)
+	if err != nil {
 		return nil, err
 	}
+	if v != nil || buf.Len() == 0 {
+		return nil, nil
+	}
+
 	for _, r := range m.registrations {
-		if sameRange(r.region.Memory(), buf) {
-			if err := r.allocation.Check(); err != nil {
-				return nil, err
-			}
-			r.refs++
-			return r, nil
+		if !sameRange(r.region.Memory(), buf) {
+			continue
 		}
-	}
-	r := &Registration{region: &staging.Unregistered{M: buf}, allocation: AllocationOf(buf), refs: 1}
-	if err := r.allocation.Check(); err != nil {
-		return nil, err
-	}
-	if !onDevice(buf) || m.cfg.GPUDirect && m.caps.Supports(mem.OnDevice) {
-		switch region, err := m.cfg.Transport.Register(buf); {
-		case err == nil:
-			r.region = region
-		case onDevice(buf):
-			m.cfg.Logger.Info("cannot register a GPU buffer, falling back to host staging", "cause", err)
-		default:
+		if err := r.allocation.Check(); err != nil {
 			return nil, err
 		}
+		r.refs++
+		return r, nil
 	}
+
+	allocation := AllocationOf(buf)
+	if err := allocation.Check(); err != nil {
+		return nil, err
+	}
+	region, err := m.registerRegion(buf)
+	if err != nil {
+		return nil, err
+	}
+	r := &Registration{region: region, allocation: allocation, refs: 1}
 	m.registrations = append(m.registrations, r)
 	m.epoch++
 	return r, nil
 }
 
+// registerRegion registers buf with the transport. GPU memory that the transport cannot access gets a
+// placeholder instead, because its Registration still lets the local ranks keep it mapped.
+func (m *Manager) registerRegion(buf mem.Memory) (transport.MemoryRegion, error) {
+	if !onDevice(buf) {
+		return m.cfg.Transport.Register(buf)
+	}
+
+	if m.cfg.GPUDirect && m.caps.Supports(mem.OnDevice) {
+		region, err := m.cfg.Transport.Register(buf)
+		if err == nil {
+			return region, nil
+		}
+		m.cfg.Logger.Info("cannot register a GPU buffer, falling back to host staging", "cause", err)
+	}
+	return &staging.Unregistered{M: buf}, nil
+}
+
 // RegisterIfNeeded is like Register for the buffer of a persistent request. It returns nil if buf is
 // inside a registered range or cannot be registered; operations on it work either way.
 func (m *Manager) RegisterIfNeeded(buf mem.Memory) *Registration {
-	if r, _ := m.registrationOf(buf); r != nil && !sameRange(r.region.Memory(), buf) {
+	// An enclosing registration already covers buf. One of the same range gets another reference.
+	enclosing, _ := m.registrationOf(buf)
+	if enclosing != nil && !sameRange(enclosing.region.Memory(), buf) {
 		return nil
 	}
+
 	r, err := m.Register(buf)
 	if err != nil {
 		m.cfg.Logger.Info("cannot register a buffer, falling back to staging copies", "cause", err)
@@ -255,13 +314,17 @@ func (m *Manager) Deregister(r *Registration) error {
 	if i < 0 {
 		return nil
 	}
-	if r.refs--; r.refs > 0 {
+	r.refs--
+	if r.refs > 0 {
 		return nil
 	}
 	m.registrations = slices.Delete(m.registrations, i, i+1)
 	m.epoch++
-	if buf := r.region.Memory(); onDevice(buf) && m.cfg.Unexport != nil {
-		return errors.Join(m.cfg.Unexport(buf), r.region.Close())
+
+	buf := r.region.Memory()
+	if onDevice(buf) && m.cfg.Unexport != nil {
+		unexportErr := m.cfg.Unexport(buf)
+		return errors.Join(unexportErr, r.region.Close())
 	}
 	return r.region.Close()
 }

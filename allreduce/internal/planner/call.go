@@ -36,9 +36,15 @@ type Call struct {
 
 // Equal reports whether c and d can share a CompiledCall.
 func (c *Call) Equal(d *Call) bool {
-	return c.DstLen == d.DstLen && c.SrcLen == d.SrcLen && c.Collective == d.Collective &&
-		c.Type == d.Type && (c.Op == d.Op || equalExceptFactor(c.Op, d.Op)) && c.Root == d.Root && c.Caller == d.Caller &&
-		SameCounts(c.Counts, d.Counts) && SameCounts(c.RecvCounts, d.RecvCounts)
+	return c.DstLen == d.DstLen &&
+		c.SrcLen == d.SrcLen &&
+		c.Collective == d.Collective &&
+		c.Type == d.Type &&
+		(c.Op == d.Op || equalExceptFactor(c.Op, d.Op)) &&
+		c.Root == d.Root &&
+		c.Caller == d.Caller &&
+		SameCounts(c.Counts, d.Counts) &&
+		SameCounts(c.RecvCounts, d.RecvCounts)
 }
 
 // equalExceptFactor reports whether a and b are prescaled forms of the same operator.
@@ -49,96 +55,140 @@ func equalExceptFactor(a, b reduce.Op) bool {
 }
 
 // SameCounts is like slices.Equal, but distinguishes nil from empty.
-func SameCounts(a, b []int) bool { return (a == nil) == (b == nil) && slices.Equal(a, b) }
+func SameCounts(a, b []int) bool {
+	return (a == nil) == (b == nil) && slices.Equal(a, b)
+}
 
+// hash covers the fields of c that are cheap to hash. Equal tells the remaining calls apart.
 func (c *Call) hash() uint64 {
 	return hashInts(c.DstLen, c.SrcLen, c.Root, int(c.Collective), int(c.Type)) + hashInts(c.Counts...)
 }
 
+// The parameters of 64-bit FNV.
+const (
+	fnvOffset = 14695981039346656037
+	fnvPrime  = 1099511628211
+)
+
 // hashInts is a word-wise variant of FNV-1a.
 func hashInts(values ...int) uint64 {
-	h := uint64(14695981039346656037)
+	h := uint64(fnvOffset)
 	for _, v := range values {
-		h = (h ^ uint64(v)) * 1099511628211
-		h ^= h >> 32
+		h = (h ^ uint64(v)) * fnvPrime
+		h ^= h >> 32 // multiplication carries only upward, so let the high bits affect the low ones
 	}
 	return h
 }
 
-// fingerprint returns the description of c that the ranks compare.
+// fingerprint returns the description of c that the ranks compare. It must not include anything that
+// legitimately differs between them, such as the length of a buffer that only the root has.
 func (c *Call) fingerprint(j *job.Job) wire.Fingerprint {
 	f := wire.Fingerprint{
 		Collective: uint8(c.Collective),
 		Type:       uint64(c.Type),
 		Bytes:      uint64(j.Layout.Count * j.Layout.Elem),
 		Root:       uint32(j.Layout.Root),
-		Plan:       uint32(j.Program.Hash ^ j.Program.Hash>>32),
-		Op:         wire.OpName(c.Caller),
+		Plan:       uint32(j.Program.Hash ^ (j.Program.Hash >> 32)),
+		Op:         wire.OpName(c.Caller), // unless there is an operator
 	}
+
 	switch {
 	case c.Caller == BarrierCaller:
 		f.Collective = wire.Barrier
 	case c.Collective.Reduces():
-		f.Op, f.Ordered = wire.OpName(c.Op.String()), !c.Op.Commutative()
+		f.Op = wire.OpName(c.Op.String())
+		f.Ordered = !c.Op.Commutative()
 	}
+
+	// CountsHash is nonzero exactly if there are counts.
 	switch {
 	case c.RecvCounts != nil: // compared pair by pair; see job.Job.PutFingerprint
 		f.CountsHash = 1
 	case c.Counts != nil:
-		f.Bytes, f.CountsHash = uint64(j.Layout.TotalLen()), uint32(hashInts(c.Counts...))|1
+		f.Bytes = uint64(j.Layout.TotalLen())
+		f.CountsHash = uint32(hashInts(c.Counts...)) | 1
 	}
 	return f
 }
 
+// invalidf returns an errs.ErrInvalid that names the collective.
 func (c *Call) invalidf(format string, args ...any) error {
 	return errs.Invalidf("%v: %w", c.Collective, fmt.Errorf(format, args...))
 }
 
 // Layout validates c and returns the layout of its buffers, with a single chunk.
 func (p *Planner) Layout(c *Call) (schedule.Layout, error) {
-	rank, ranks, size := p.cfg.Rank, p.cfg.Query.Ranks, c.Type.Size()
-	l := schedule.Layout{Collective: c.Collective, Ranks: ranks, Rank: rank, Chunks: 1, Elem: size}
+	l := schedule.Layout{
+		Collective: c.Collective,
+		Ranks:      p.cfg.Query.Ranks,
+		Rank:       p.cfg.Rank,
+		Chunks:     1,
+		Elem:       c.Type.Size(),
+	}
 	if c.Collective.Rooted() {
 		l.Root = c.Root
 	}
-	switch {
-	case !c.Collective.Valid():
-		return l, errs.Invalidf("request has no valid collective; use a constructor such as AllReduceRequest")
-	case size == 0:
-		return l, c.invalidf("unknown element type %v", c.Type)
-	case l.Root < 0 || l.Root >= ranks:
-		return l, c.invalidf("root is %d, want 0 to %d", c.Root, ranks-1)
-	case l.HasSource(rank) && c.SrcLen%size != 0, l.HasResult(rank) && c.DstLen%size != 0:
-		return l, c.invalidf("src has %d bytes and dst has %d, want multiples of %d (%v)", c.SrcLen, c.DstLen, size, c.Type)
-	case c.Collective.Reduces() && size > MaxReduceElem:
-		return l, c.invalidf("elements have %d bytes, want at most %d in a reduction", size, MaxReduceElem)
-	case c.RecvCounts != nil && (c.Counts == nil || !c.Collective.HasPairBlocks()):
-		return l, c.invalidf("RecvCounts is valid only for alltoall, together with Counts")
-	}
-	setLengths := c.setUniformCount
-	if c.Counts != nil {
-		setLengths = c.setVariableCounts
-	}
-	if err := setLengths(&l); err != nil {
+	if err := c.checkArguments(&l); err != nil {
 		return l, err
 	}
-	if want := l.SourceLen(rank); l.HasSource(rank) && c.SrcLen != want {
-		return l, c.lengthError(&l, "src", c.SrcLen/size, want/size)
+
+	// The counts, or else one of the buffers, determine the lengths that both buffers must have.
+	var err error
+	if c.Counts != nil {
+		err = c.setVariableCounts(&l)
+	} else {
+		err = c.setUniformCount(&l)
 	}
-	if want := l.ResultLen(rank); l.HasResult(rank) && c.DstLen != want {
-		return l, c.lengthError(&l, "dst", c.DstLen/size, want/size)
+	if err != nil {
+		return l, err
 	}
+	if err := c.checkLengths(&l); err != nil {
+		return l, err
+	}
+
 	if c.Collective.Reduces() && !c.Op.Supports(c.Type) {
-		_, err := c.Op.Reducer(c.Type) // gives the reason
-		return l, c.invalidf("%w", err)
+		_, reason := c.Op.Reducer(c.Type)
+		return l, c.invalidf("%w", reason)
 	}
 	if c.Type.Opaque() && !c.Collective.Reduces() { // moved as bytes, so elements can have any size
-		l.Count, l.Elem = l.Count*size, 1
+		l.Count *= l.Elem
+		l.Elem = 1
 	}
 	return l, nil
 }
 
-func (c *Call) lengthError(l *schedule.Layout, buffer string, have, want int) error {
+// checkArguments makes the checks that do not depend on the number of elements.
+func (c *Call) checkArguments(l *schedule.Layout) error {
+	switch {
+	case !c.Collective.Valid():
+		return errs.Invalidf("request has no valid collective; use a constructor such as AllReduceRequest")
+	case l.Elem == 0:
+		return c.invalidf("unknown element type %v", c.Type)
+	case l.Root < 0 || l.Root >= l.Ranks:
+		return c.invalidf("root is %d, want 0 to %d", c.Root, l.Ranks-1)
+	case l.HasSource(l.Rank) && c.SrcLen%l.Elem != 0,
+		l.HasResult(l.Rank) && c.DstLen%l.Elem != 0:
+		return c.invalidf("src has %d bytes and dst has %d, want multiples of %d (%v)", c.SrcLen, c.DstLen, l.Elem, c.Type)
+	case c.Collective.Reduces() && l.Elem > MaxReduceElem:
+		return c.invalidf("elements have %d bytes, want at most %d in a reduction", l.Elem, MaxReduceElem)
+	case c.RecvCounts != nil && (c.Counts == nil || !c.Collective.HasPairBlocks()):
+		return c.invalidf("RecvCounts is valid only for alltoall, together with Counts")
+	}
+	return nil
+}
+
+// checkLengths compares the buffers that this rank uses with the lengths that l requires.
+func (c *Call) checkLengths(l *schedule.Layout) error {
+	if want := l.SourceLen(l.Rank); l.HasSource(l.Rank) && c.SrcLen != want {
+		return c.lengthError(l, "src", c.SrcLen, want)
+	}
+	if want := l.ResultLen(l.Rank); l.HasResult(l.Rank) && c.DstLen != want {
+		return c.lengthError(l, "dst", c.DstLen, want)
+	}
+	return nil
+}
+
+func (c *Call) lengthError(l *schedule.Layout, buffer string, haveBytes, wantBytes int) error {
 	reason := "the length of src"
 	switch {
 	case c.Counts != nil:
@@ -146,17 +196,23 @@ func (c *Call) lengthError(l *schedule.Layout, buffer string, have, want int) er
 	case c.Collective.HasBlocks():
 		reason = fmt.Sprintf("%d ranks × %d", l.Ranks, l.Count)
 	}
-	return c.invalidf("%s has %d elements, want %d (%s)", buffer, have, want, reason)
+	return c.invalidf("%s has %d elements, want %d (%s)", buffer, haveBytes/l.Elem, wantBytes/l.Elem, reason)
 }
 
 // setUniformCount derives l.Count from the buffer that holds a single block, or from src.
 func (c *Call) setUniformCount(l *schedule.Layout) error {
-	l.Count = 1 // to compare the shapes of the two buffers
-	bytes := c.SrcLen
-	if !l.HasSource(l.Rank) || l.HasResult(l.Rank) && l.ResultLen(l.Rank) < l.SourceLen(l.Rank) {
-		bytes = c.DstLen
+	l.Count = 1 // any positive count shows which buffer has fewer blocks
+	useDst := !l.HasSource(l.Rank)
+	if !useDst && l.HasResult(l.Rank) {
+		useDst = l.ResultLen(l.Rank) < l.SourceLen(l.Rank)
 	}
-	l.Count = bytes / l.Elem
+	if useDst {
+		l.Count = c.DstLen / l.Elem
+	} else {
+		l.Count = c.SrcLen / l.Elem
+	}
+
+	// In an AllToAll, both buffers hold one block per rank.
 	if c.Collective.HasPairBlocks() {
 		if l.Count%l.Ranks != 0 {
 			return c.invalidf("src has %d elements, want a multiple of the world size %d", l.Count, l.Ranks)
@@ -167,14 +223,22 @@ func (c *Call) setUniformCount(l *schedule.Layout) error {
 }
 
 // setVariableCounts sets the block boundaries of a variable-count collective.
-func (c *Call) setVariableCounts(l *schedule.Layout) (err error) {
+func (c *Call) setVariableCounts(l *schedule.Layout) error {
 	if !c.Collective.HasBlocks() {
 		return c.invalidf("this collective takes no counts")
 	}
-	if l.BlockEnds, err = c.blockEnds(l, c.Counts); err != nil || !c.Collective.HasPairBlocks() {
+	var err error
+	l.BlockEnds, err = c.blockEnds(l, c.Counts)
+	if err != nil {
 		return err
 	}
-	if l.RecvBlockEnds, err = c.blockEnds(l, c.RecvCounts); err != nil {
+	if !c.Collective.HasPairBlocks() {
+		return nil
+	}
+
+	// In an AllToAllV, only the block that this rank sends to itself can be checked locally.
+	l.RecvBlockEnds, err = c.blockEnds(l, c.RecvCounts)
+	if err != nil {
 		return err
 	}
 	if send, recv := c.Counts[l.Rank], c.RecvCounts[l.Rank]; send != recv {
@@ -183,16 +247,18 @@ func (c *Call) setVariableCounts(l *schedule.Layout) (err error) {
 	return nil
 }
 
+// blockEnds validates counts and converts them to the byte offsets at which the blocks end.
 func (c *Call) blockEnds(l *schedule.Layout, counts []int) ([]int, error) {
 	if len(counts) != l.Ranks {
 		return nil, c.invalidf("got %d counts, want %d (one per rank)", len(counts), l.Ranks)
 	}
-	limit := math.MaxInt / l.Elem
-	for rank, n := range counts {
-		if n < 0 || n > limit {
-			return nil, c.invalidf("count for rank %d is %d, want 0 to %d", rank, n, limit)
+
+	remaining := math.MaxInt / l.Elem // elements, until the total size overflows
+	for rank, count := range counts {
+		if count < 0 || count > remaining {
+			return nil, c.invalidf("count for rank %d is %d, want 0 to %d", rank, count, remaining)
 		}
-		limit -= n
+		remaining -= count
 	}
 	return schedule.BlockEnds(counts, l.Elem), nil
 }
@@ -202,11 +268,15 @@ func CheckOverlap(l *schedule.Layout, dst, src mem.Memory) error {
 	if !mem.Overlap(dst, src) {
 		return nil
 	}
-	srcOff, dstOff, fix := 0, 0, "pass the same slice or disjoint slices"
-	switch {
-	case l.Collective.HasPairBlocks():
+	if l.Collective.HasPairBlocks() {
 		return errs.Invalidf("%v: dst and src overlap; this collective has no in-place form", l.Collective)
-	case l.Collective.HasBlocks():
+	}
+
+	// In place, this rank's block has the same address in both buffers. Without blocks, that applies to
+	// the whole buffer.
+	var srcOff, dstOff int
+	fix := "pass the same slice or disjoint slices"
+	if l.Collective.HasBlocks() {
 		srcOff, _ = l.Source(l.Rank, l.Rank)
 		dstOff, _ = l.Result(l.Rank, l.Rank)
 		fix = "in place, the shorter slice must be this rank's block of the longer one"

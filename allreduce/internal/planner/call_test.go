@@ -13,6 +13,8 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
+// TestValidation breaks one argument of a valid call on rank 0 of 2, with 3 elements of 4 bytes per
+// block.
 func TestValidation(t *testing.T) {
 	p := New(cluster(2, 1))
 	for _, c := range []struct {
@@ -27,7 +29,8 @@ func TestValidation(t *testing.T) {
 		{schedule.AllReduce, func(c *Call) { c.DstLen = 8 }, "dst has 2 elements, want 3 (the length of src)"},
 		{schedule.AllReduce, func(c *Call) { c.Counts = []int{1, 2} }, "takes no counts"},
 		{schedule.AllReduce, func(c *Call) {
-			c.Type, c.DstLen, c.SrcLen = reduce.TypeOf[[MaxReduceElem + 1]byte](), 0, 0
+			c.Type = reduce.TypeOf[[MaxReduceElem + 1]byte]()
+			c.DstLen, c.SrcLen = 0, 0
 		}, "elements have 16385 bytes, want at most 16384"},
 		{schedule.Broadcast, func(c *Call) { c.Root = 2 }, "broadcast: root is 2, want 0 to 1"},
 		{schedule.Reduce, func(c *Call) { c.Root = -1 }, "reduce: root is -1, want 0 to 1"},
@@ -47,36 +50,41 @@ func TestValidation(t *testing.T) {
 	} {
 		call := newCall(c.collective, f32, 2, 3)
 		c.edit(&call)
+
 		_, err := p.Lookup(&call)
 		assert.ErrorIs(t, err, errs.ErrInvalid, c.want)
 		assert.ErrorContains(t, err, c.want)
 	}
-	assert.Empty(t, p.cache, "invalid calls must not be cached")
+	assert.Empty(t, p.calls, "invalid calls must not be cached")
 }
 
+// TestCheckOverlap places both buffers in one array, on rank 1 of 2. A block has 4 bytes, so this rank's
+// block starts at offset 4 of a buffer that holds both.
 func TestCheckOverlap(t *testing.T) {
 	cfg := cluster(2, 1)
 	cfg.Rank = 1
 	buf := mem.Bytes(make([]byte, 16))
+
 	for _, c := range []struct {
 		collective     schedule.Collective
 		dstOff, srcOff int
-		want           string
+		want           string // part of the error, or "" for none
 	}{
-		{schedule.AllReduce, 0, 0, ""},
-		{schedule.AllReduce, 0, 4, ""},
-		{schedule.AllReduce, 0, 3, "same slice or disjoint slices"},
-		{schedule.AllGather, 0, 4, ""},
-		{schedule.AllGather, 0, 0, "this rank's block"},
-		{schedule.ReduceScatter, 4, 0, ""},
-		{schedule.ReduceScatter, 0, 0, "this rank's block"},
-		{schedule.AllToAll, 0, 8, ""},
-		{schedule.AllToAll, 0, 0, "no in-place form"},
+		{collective: schedule.AllReduce, dstOff: 0, srcOff: 0}, // in place
+		{collective: schedule.AllReduce, dstOff: 0, srcOff: 4}, // disjoint
+		{collective: schedule.AllReduce, dstOff: 0, srcOff: 3, want: "same slice or disjoint slices"},
+		{collective: schedule.AllGather, dstOff: 0, srcOff: 4}, // in place
+		{collective: schedule.AllGather, dstOff: 0, srcOff: 0, want: "this rank's block"},
+		{collective: schedule.ReduceScatter, dstOff: 4, srcOff: 0}, // in place
+		{collective: schedule.ReduceScatter, dstOff: 0, srcOff: 0, want: "this rank's block"},
+		{collective: schedule.AllToAll, dstOff: 0, srcOff: 8}, // disjoint
+		{collective: schedule.AllToAll, dstOff: 0, srcOff: 0, want: "no in-place form"},
 	} {
 		call := newCall(c.collective, reduce.TypeOf[byte](), 2, 4)
-		l, err := New(cfg).Layout(&call)
+		layout, err := New(cfg).Layout(&call)
 		require.NoError(t, err)
-		err = CheckOverlap(&l, buf.Slice(c.dstOff, call.DstLen), buf.Slice(c.srcOff, call.SrcLen))
+
+		err = CheckOverlap(&layout, buf.Slice(c.dstOff, call.DstLen), buf.Slice(c.srcOff, call.SrcLen))
 		if c.want == "" {
 			assert.NoError(t, err, "%+v", c)
 		} else {

@@ -34,12 +34,19 @@ type Config struct {
 }
 
 // A Planner compiles and caches the calls of one rank. Only Layout is safe for concurrent use.
+//
+// It has three caches. Each is filled from the next, whose key has fewer of the arguments:
+//
+//	cache      holds                            depends on
+//	calls      a job that lacks only buffers    all arguments (Call)
+//	templates  the algorithm and the reducer    the size class instead of the lengths (templateKey)
+//	programs   this rank's compiled steps       the collective, algorithm and root (programKey)
 type Planner struct {
 	cfg       Config
-	programs  map[programKey]programs
+	calls     map[uint64][]*CompiledCall // by Call.hash; oldest first
+	numCalls  int                        // in all buckets of calls
 	templates map[templateKey]*CompiledCall
-	cache     map[uint64][]*CompiledCall // by Call.hash
-	numCached int
+	programs  map[programKey]programs
 }
 
 // A CompiledCall is everything that calls with the same arguments have in common.
@@ -61,9 +68,9 @@ func New(cfg Config) *Planner {
 	cfg.Query.Network = cfg.Profile.NewNetwork(&cfg.Query, cfg.Hosts, cfg.RingOrder)
 	return &Planner{
 		cfg:       cfg,
-		programs:  map[programKey]programs{},
+		calls:     map[uint64][]*CompiledCall{},
 		templates: map[templateKey]*CompiledCall{},
-		cache:     map[uint64][]*CompiledCall{},
+		programs:  map[programKey]programs{},
 	}
 }
 
@@ -76,45 +83,60 @@ func sortHosts(hosts [][]int, ring []int) [][]int {
 	for i, rank := range ring {
 		position[rank] = i
 	}
-	return slices.SortedFunc(slices.Values(hosts), func(a, b []int) int { return position[a[0]] - position[b[0]] })
+	byPosition := func(a, b []int) int { return position[a[0]] - position[b[0]] }
+	return slices.SortedFunc(slices.Values(hosts), byPosition)
 }
 
 // maxBucket limits the cached calls per hash value, such as those that differ only in the operator.
 const maxBucket = 8
 
 // capacity returns the number of calls to cache. The size of each grows with the world size.
-func (p *Planner) capacity() int { return min(max(32768/p.cfg.Query.Ranks, 64), 512) }
+func (p *Planner) capacity() int {
+	const (
+		budget   = 32768 // calls × ranks
+		minCalls = 64
+		maxCalls = 512
+	)
+	return min(max(budget/p.cfg.Query.Ranks, minCalls), maxCalls)
+}
 
 // Lookup returns the cached form of c, compiling it if necessary. It does not retain c.
 func (p *Planner) Lookup(c *Call) (*CompiledCall, error) {
-	h := c.hash()
-	for _, compiled := range p.cache[h] {
+	hash := c.hash()
+	for _, compiled := range p.calls[hash] {
 		if compiled.Call.Equal(c) {
 			return compiled, nil
 		}
 	}
+
 	compiled, err := p.Compile(c)
 	if err != nil {
 		return nil, err
 	}
-	if p.numCached >= p.capacity() {
+	p.insert(hash, compiled)
+	return compiled, nil
+}
+
+// insert adds compiled to the cache, and makes room for it if necessary.
+func (p *Planner) insert(hash uint64, compiled *CompiledCall) {
+	if p.numCalls >= p.capacity() {
 		p.evict()
 	}
-	bucket := p.cache[h]
+	bucket := p.calls[hash]
 	if len(bucket) == maxBucket {
 		bucket = slices.Delete(bucket, 0, 1)
-		p.numCached--
+		p.numCalls--
 	}
-	p.cache[h] = append(bucket, compiled)
-	p.numCached++
-	return compiled, nil
+
+	p.calls[hash] = append(bucket, compiled)
+	p.numCalls++
 }
 
 // evict removes a random bucket. Unlike LRU eviction, this tolerates cyclic access.
 func (p *Planner) evict() {
-	for h, bucket := range p.cache {
-		p.numCached -= len(bucket)
-		delete(p.cache, h)
+	for hash, bucket := range p.calls { // the iteration starts at a random entry
+		p.numCalls -= len(bucket)
+		delete(p.calls, hash)
 		return
 	}
 }
@@ -129,13 +151,17 @@ func (p *Planner) Compile(c *Call) (*CompiledCall, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// The caller may change its counts after the call.
 	compiled := new(*template)
 	compiled.Call = *c
-	compiled.Call.Counts, compiled.Call.RecvCounts = slices.Clone(c.Counts), slices.Clone(c.RecvCounts)
+	compiled.Call.Counts = slices.Clone(c.Counts)
+	compiled.Call.RecvCounts = slices.Clone(c.RecvCounts)
+
 	j := &compiled.Job
 	j.Layout = layout
 	j.Layout.Chunks = j.Program.Schedule.Chunks
-	if j.Wire != nil {
+	if j.Wire != nil { // Prepare modifies it, so it must not be shared with the template
 		j.Wire = new(*j.Wire)
 		j.Wire.Job = new(*j.Wire.Job)
 		if factor, prescaled := c.Op.Factor(); prescaled {
@@ -143,6 +169,7 @@ func (p *Planner) Compile(c *Call) (*CompiledCall, error) {
 		}
 	}
 	j.Prepare(pipeline.MaxEagerSize)
+
 	compiled.Fingerprint = c.fingerprint(j)
 	compiled.Fingerprint.Put(j.Fingerprint[:])
 	return compiled, nil
@@ -150,83 +177,123 @@ func (p *Planner) Compile(c *Call) (*CompiledCall, error) {
 
 // templateKey identifies the calls that share an algorithm and a reducer.
 type templateKey struct {
-	typ                         reduce.Type
-	op                          reduce.Op // unscaled
-	root, bytes                 int       // bytes is a size class
-	collective                  schedule.Collective
-	prescaled, uneven, internal bool
+	typ        reduce.Type
+	op         reduce.Op // unscaled
+	root       int
+	bytes      int // a size class
+	collective schedule.Collective
+	prescaled  bool
+	uneven     bool // the call has counts
+	internal   bool // the call has a Caller
 }
 
 // template returns the parts of a CompiledCall that do not depend on the exact length. They are
 // cached, because selecting an algorithm takes several times as long as a small collective.
 func (p *Planner) template(c *Call, l *schedule.Layout) (*CompiledCall, error) {
 	key := templateKey{
-		typ: c.Type, op: c.Op.Unscaled(), root: l.Root, collective: c.Collective,
-		uneven: c.Counts != nil, internal: c.Caller != "",
+		typ:        c.Type,
+		op:         c.Op.Unscaled(),
+		root:       l.Root,
+		collective: c.Collective,
+		uneven:     c.Counts != nil,
+		internal:   c.Caller != "",
 	}
 	_, key.prescaled = c.Op.Factor()
 	if c.RecvCounts == nil { // the total of an AllToAllV differs between ranks
 		key.bytes = tuner.SizeClass(l.TotalLen())
 	}
-	if t := p.templates[key]; t != nil {
-		return t, nil
+	if template := p.templates[key]; template != nil {
+		return template, nil
 	}
-	choice, err := p.cfg.Profile.Choose(p.query(&key, c.Op))
+
+	template, err := p.newTemplate(c, &key)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
-	}
-	progs, err := p.programsFor(programKey{c.Collective, choice.Algorithm, l.Root})
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
-	}
-	t := &CompiledCall{Choice: choice, Job: job.Job{Program: progs.push, Pull: progs.pull, Check: p.cfg.Check}}
-	if c.Collective.Reduces() {
-		t.UserOp = !slices.Contains(reduce.Ops(), c.Op.Base())
-		if err := setReducer(&t.Job, c.Op, c.Type); err != nil {
-			return nil, c.invalidf("%w", err)
-		}
+		return nil, err
 	}
 	if len(p.templates) >= p.capacity() {
 		clear(p.templates)
 	}
-	p.templates[key] = t
-	return t, nil
+	p.templates[key] = template
+	return template, nil
 }
 
-// query returns the tuner query for k. It must not depend on anything that differs between ranks.
-func (p *Planner) query(k *templateKey, op reduce.Op) tuner.Query {
-	q := p.cfg.Query
-	q.Collective, q.Root, q.Bytes, q.Commutative, q.Uneven = k.collective, k.root, k.bytes, true, k.uneven
-	if !k.internal {
-		q.Algorithm = p.cfg.Algorithms[k.collective]
+// newTemplate selects the algorithm and the reducer for c, whose key is given.
+func (p *Planner) newTemplate(c *Call, key *templateKey) (*CompiledCall, error) {
+	choice, err := p.cfg.Profile.Choose(p.query(key, c.Op))
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
 	}
-	if k.collective.Reduces() {
-		q.Commutative = op.Commutative()
-		if wide := op.Accumulator(k.typ).Size(); wide != k.typ.Size() {
-			q.PartialBytes, q.Prescaled = q.Bytes/k.typ.Size()*wide, k.prescaled
+	progs, err := p.programsFor(programKey{collective: c.Collective, algorithm: choice.Algorithm, root: key.root})
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
+	}
+
+	template := &CompiledCall{
+		Choice: choice,
+		Job:    job.Job{Program: progs.push, Pull: progs.pull, Check: p.cfg.Check},
+	}
+	if c.Collective.Reduces() {
+		template.UserOp = !slices.Contains(reduce.Ops(), c.Op.Base())
+		if err := setReducer(&template.Job, c.Op, c.Type); err != nil {
+			return nil, c.invalidf("%w", err)
 		}
+	}
+	return template, nil
+}
+
+// query returns the tuner query for key. It must not depend on anything that differs between ranks.
+func (p *Planner) query(key *templateKey, op reduce.Op) tuner.Query {
+	q := p.cfg.Query
+	q.Collective = key.collective
+	q.Root = key.root
+	q.Bytes = key.bytes
+	q.Uneven = key.uneven
+	q.Commutative = true // without an operator, no order is required
+	if !key.internal {
+		q.Algorithm = p.cfg.Algorithms[key.collective]
+	}
+	if !key.collective.Reduces() {
+		return q
+	}
+
+	q.Commutative = op.Commutative()
+	elemSize := key.typ.Size()
+	accumulatorSize := op.Accumulator(key.typ).Size()
+	if accumulatorSize != elemSize { // as for the half types; see setReducer
+		q.PartialBytes = q.Bytes / elemSize * accumulatorSize
+		q.Prescaled = key.prescaled
 	}
 	return q
 }
 
 // setReducer sets the reducer and the wire datatype of j. Partial results and prescaled inputs are
 // sent in the accumulator type, so that the result is rounded only once.
-func setReducer(j *job.Job, op reduce.Op, t reduce.Type) (err error) {
-	if j.Reducer, err = op.Reducer(t); err != nil {
+func setReducer(j *job.Job, op reduce.Op, t reduce.Type) error {
+	var err error
+	j.Reducer, err = op.Reducer(t)
+	if err != nil {
 		return err
 	}
+
 	accumulator := op.Accumulator(t)
-	factor, prescaled := op.Factor()
-	if !prescaled {
-		if accumulator == t || !j.Program.Schedule.SendsPartialResults() {
-			return nil
-		}
-		factor = 1
+	factor, prescaled := op.Factor() // 1 unless prescaled
+	needsWire := prescaled || (accumulator != t && j.Program.Schedule.SendsPartialResults())
+	if !needsWire {
+		return nil
 	}
-	wide := &job.Job{Program: j.Program, Pull: j.Pull}
-	wide.Reducer, err = op.Unscaled().Narrow().Reducer(accumulator)
-	j.Wire = &job.Wire{From: t, To: accumulator, Prescale: factor, Job: wide}
-	return err
+
+	// The inputs are scaled when they are converted, so the job on the wire only has to combine them.
+	wideReducer, err := op.Unscaled().Narrow().Reducer(accumulator)
+	if err != nil {
+		return err
+	}
+	j.Wire = &job.Wire{
+		From:     t,
+		To:       accumulator,
+		Prescale: factor,
+		Job:      &job.Job{Program: j.Program, Pull: j.Pull, Reducer: wideReducer},
+	}
+	return nil
 }
 
 // programKey identifies a compiled program. Programs do not depend on the message size.
@@ -241,24 +308,33 @@ type programKey struct {
 type programs struct{ push, pull *program.Program }
 
 // programsFor returns the programs for key, compiling them on first use.
-func (p *Planner) programsFor(key programKey) (progs programs, err error) {
-	if progs, ok := p.programs[key]; ok {
-		return progs, nil
+func (p *Planner) programsFor(key programKey) (programs, error) {
+	if cached, ok := p.programs[key]; ok {
+		return cached, nil
 	}
+
 	shape := p.cfg.Query.Network.Shape(key.algorithm, key.root)
-	compile := func(name string) (*program.Program, error) {
-		s, err := schedule.Lookup(key.collective, name, shape)
+	push, err := p.compileProgram(key.collective, key.algorithm, shape)
+	if err != nil {
+		return programs{}, err
+	}
+	progs := programs{push: push}
+
+	pullName := key.algorithm + "-pull"
+	if slices.Contains(schedule.Names(key.collective), pullName) {
+		progs.pull, err = p.compileProgram(key.collective, pullName, shape)
 		if err != nil {
-			return nil, err
+			return programs{}, err
 		}
-		return program.Compile(s, p.cfg.Rank)
 	}
-	progs.push, err = compile(key.algorithm)
-	if pull := key.algorithm + "-pull"; err == nil && slices.Contains(schedule.Names(key.collective), pull) {
-		progs.pull, err = compile(pull)
+	p.programs[key] = progs
+	return progs, nil
+}
+
+func (p *Planner) compileProgram(c schedule.Collective, algorithm string, shape schedule.Shape) (*program.Program, error) {
+	s, err := schedule.Lookup(c, algorithm, shape)
+	if err != nil {
+		return nil, err
 	}
-	if err == nil {
-		p.programs[key] = progs
-	}
-	return progs, err
+	return program.Compile(s, p.cfg.Rank)
 }

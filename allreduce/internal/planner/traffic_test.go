@@ -2,6 +2,7 @@ package planner
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"testing"
 
@@ -25,10 +26,13 @@ func placed(hostOf, rackOf []int) Config {
 		cfg.Hosts[host] = append(cfg.Hosts[host], rank)
 		locations = append(locations, fmt.Sprintf("rack=r%d/node=n%02d", rackOf[rank], host))
 	}
+
 	cfg.RingOrder = placement.OrderLocations(locations)
 	cfg.Query = tuner.Query{
-		Ranks: len(hostOf), HostsConsecutive: slices.IsSorted(hostOf), Shared: len(cfg.Hosts) < len(hostOf),
-		Uplinks: tuner.Uplinks(locations),
+		Ranks:            len(hostOf),
+		HostsConsecutive: slices.IsSorted(hostOf),
+		Shared:           len(cfg.Hosts) < len(hostOf),
+		Uplinks:          tuner.Uplinks(locations),
 	}
 	for _, ranks := range cfg.Hosts {
 		cfg.Query.Hosts = append(cfg.Query.Hosts, len(ranks))
@@ -37,24 +41,33 @@ func placed(hostOf, rackOf []int) Config {
 }
 
 // traffic returns the most bytes that the compiled programs of all ranks send out of one domain, and
-// into one. Above 128 ranks it counts every ninth sender, which must then have a domain of its own.
+// into one. A domain is a NIC, a host or a rack, and domainOf holds that of each rank. Above 128 ranks,
+// traffic counts only every ninth sender, which must then have a domain of its own.
 func traffic(t *testing.T, compiled *CompiledCall, domainOf []int) (sent, received int) {
 	j := &compiled.Job
-	out, in := make([]int, len(domainOf)), make([]int, len(domainOf))
+	out := make([]int, len(domainOf))
+	in := make([]int, len(domainOf))
 	for rank, from := range domainOf {
 		if len(domainOf) > 128 && rank%9 != 0 {
 			continue
 		}
 		p, err := program.Compile(j.Program.Schedule, rank)
 		require.NoError(t, err)
-		for _, o := range p.Flow.Ops {
-			if to := domainOf[o.Peer]; o.Kind == program.Send && to != from && !p.Flow.Out[o.Route].Local {
-				bytes := j.OnWire().Layout.Len(p.Chunks[o.Chunk])
-				if o.Final {
-					bytes = j.Layout.Len(p.Chunks[o.Chunk])
-				}
-				out[from], in[to] = out[from]+bytes, in[to]+bytes
+
+		for _, op := range p.Flow.Ops {
+			to := domainOf[op.Peer]
+			leavesDomain := op.Kind == program.Send && to != from && !p.Flow.Out[op.Route].Local
+			if !leavesDomain {
+				continue
 			}
+
+			// Partial results travel in the wire datatype, and finished ones in that of the buffers.
+			bytes := j.OnWire().Layout.Len(p.Chunks[op.Chunk])
+			if op.Final {
+				bytes = j.Layout.Len(p.Chunks[op.Chunk])
+			}
+			out[from] += bytes
+			in[to] += bytes
 		}
 	}
 	return slices.Max(out), slices.Max(in)
@@ -68,26 +81,33 @@ func callOfSize(c schedule.Collective, typ reduce.Type, ranks, bytes int) Call {
 	return newCall(c, typ, ranks, bytes/typ.Size())
 }
 
+// place returns the host and the rack of each rank of s in the named layout.
+func place(s shape, layout string) (hostOf, rackOf []int) {
+	for rank := range s.ranks() {
+		host := rank / s.localSize
+		rack := 0
+		switch layout {
+		case "round-robin":
+			host = rank % s.hosts
+		case "two racks":
+			rack = 2 * host / s.hosts
+		case "alternating racks":
+			rack = host % 2
+		}
+		hostOf = append(hostOf, host)
+		rackOf = append(rackOf, rack)
+	}
+	return hostOf, rackOf
+}
+
 // TestDefaultSendsMinimalBytes compares the bytes that leave the busiest host and rack with the lower
 // bound for a host.
 func TestDefaultSendsMinimalBytes(t *testing.T) {
-	for _, shape := range [][2]int{{2, 1}, {4, 1}, {8, 1}, {2, 2}, {4, 2}, {8, 2}, {2, 4}, {2, 8}, {3, 3}} {
-		hosts, ranks := shape[0], shape[0]*shape[1]
+	for _, s := range []shape{{2, 1}, {4, 1}, {8, 1}, {2, 2}, {4, 2}, {8, 2}, {2, 4}, {2, 8}, {3, 3}} {
 		for _, layout := range []string{"consecutive", "round-robin", "two racks", "alternating racks"} {
-			hostOf, rackOf := make([]int, ranks), make([]int, ranks)
-			for rank := range ranks {
-				hostOf[rank] = rank / shape[1]
-				switch layout {
-				case "round-robin":
-					hostOf[rank] = rank % hosts
-				case "two racks":
-					rackOf[rank] = 2 * hostOf[rank] / hosts
-				case "alternating racks":
-					rackOf[rank] = hostOf[rank] % 2
-				}
-			}
+			hostOf, rackOf := place(s, layout)
 			for _, cores := range []int{2, 64} {
-				t.Run(fmt.Sprintf("%dx%d/%s/%d cores", hosts, shape[1], layout, cores), func(t *testing.T) {
+				t.Run(fmt.Sprintf("%v/%s/%d cores", s, layout, cores), func(t *testing.T) {
 					cfg := placed(hostOf, rackOf)
 					cfg.Profile.Cores = cores
 					checkMinimalBytes(t, New(cfg), hostOf, rackOf)
@@ -98,25 +118,28 @@ func TestDefaultSendsMinimalBytes(t *testing.T) {
 }
 
 func checkMinimalBytes(t *testing.T, p *Planner, hostOf, rackOf []int) {
-	remote := 1 - 1/float64(len(p.cfg.Hosts))
+	remote := 1 - 1/float64(len(p.cfg.Hosts)) // the fraction of the data that belongs to other hosts
 	for _, c := range []struct {
-		collective     schedule.Collective
-		typ            reduce.Type
-		minimum, limit float64
+		collective schedule.Collective
+		typ        reduce.Type
+		minimum    float64 // the lower bound, as a multiple of the size of the data
+		limit      float64 // as a multiple of the lower bound
 	}{
-		{schedule.AllReduce, f32, 2 * remote, 1.1},
-		{schedule.AllReduce, reduce.BF16, 2 * remote, 1.55},
-		{schedule.ReduceScatter, f32, remote, 1.1},
-		{schedule.AllGather, f32, remote, 1.1},
-		{schedule.Broadcast, f32, 1, 1.1},
+		{collective: schedule.AllReduce, typ: f32, minimum: 2 * remote, limit: 1.1},
+		{collective: schedule.AllReduce, typ: reduce.BF16, minimum: 2 * remote, limit: 1.55}, // partial sums are twice as wide
+		{collective: schedule.ReduceScatter, typ: f32, minimum: remote, limit: 1.1},
+		{collective: schedule.AllGather, typ: f32, minimum: remote, limit: 1.1},
+		{collective: schedule.Broadcast, typ: f32, minimum: 1, limit: 1.1},
 	} {
 		for _, bytes := range []int{8 << 20, 16 << 20, 1 << 30} {
 			call := callOfSize(c.collective, c.typ, len(hostOf), bytes)
 			call.Root = 1
 			compiled := mustLookup(t, p, call)
-			host, _ := traffic(t, compiled, hostOf)
-			rack, _ := traffic(t, compiled, rackOf)
-			if ratio := float64(max(host, rack)) / float64(bytes) / c.minimum; ratio > c.limit {
+
+			fromHost, _ := traffic(t, compiled, hostOf)
+			fromRack, _ := traffic(t, compiled, rackOf)
+			ratio := float64(max(fromHost, fromRack)) / float64(bytes) / c.minimum
+			if ratio > c.limit {
 				t.Errorf("%v of %d MiB of %v sends %.2f times the minimum: %s",
 					c.collective, bytes>>20, c.typ, ratio, compiled.Choice.Reason)
 			}
@@ -142,15 +165,16 @@ func TestBusiestNIC(t *testing.T) {
 			if hosts > 16 && testenv.Race {
 				t.Skip("too slow with the race detector")
 			}
-			hostOf := make([]int, 8*hosts)
-			for rank := range hostOf {
-				hostOf[rank] = rank / 8
-			}
+
+			// The choice must depend neither on the rate of the NICs, which may be unknown, nor on the CPUs.
+			const nicsPerHost = 8
+			hostOf, rackOf := place(shape{hosts: hosts, localSize: nicsPerHost}, "consecutive")
 			var planners []*Planner
 			for _, rate := range []float64{0, 25, 400} {
 				for _, cores := range []int{2, 112} {
-					cfg := placed(hostOf, make([]int, len(hostOf)))
-					cfg.Profile.Cores, cfg.Query.NICs = cores, tuner.Rails(cfg.Query.Hosts, 8, rate)
+					cfg := placed(hostOf, rackOf)
+					cfg.Profile.Cores = cores
+					cfg.Query.NICs = tuner.Rails(cfg.Query.Hosts, nicsPerHost, rate)
 					planners = append(planners, New(cfg))
 				}
 			}
@@ -163,10 +187,13 @@ func TestBusiestNIC(t *testing.T) {
 func checkBusiestNIC(t *testing.T, planners []*Planner) {
 	const bytes = 256 << 20
 	nics := nicsOf(&planners[0].cfg.Query)
+
+	// With 8 NICs, each carries an eighth of the data in a ReduceScatter or an AllGather, and an AllReduce
+	// consists of both. Half types double the share of the ReduceScatter.
 	for _, c := range []struct {
 		collective schedule.Collective
 		typ        reduce.Type
-		limit      float64
+		limit      float64 // as a fraction of bytes
 	}{
 		{schedule.AllReduce, f32, 0.26},
 		{schedule.AllReduce, reduce.BF16, 0.39},
@@ -176,11 +203,12 @@ func checkBusiestNIC(t *testing.T, planners []*Planner) {
 		{schedule.Broadcast, f32, 0.13},
 	} {
 		call := callOfSize(c.collective, c.typ, len(nics), bytes)
-		call.Root = 9
+		call.Root = 9 // the second rank of the second host
 		compiled := mustLookup(t, planners[0], call)
 		for _, p := range planners[1:] {
 			assert.Equal(t, compiled.Choice.Algorithm, mustLookup(t, p, call).Choice.Algorithm, "%v of %v", c.collective, c.typ)
 		}
+
 		sent, received := traffic(t, compiled, nics)
 		share := float64(max(sent, received)) / bytes
 		t.Logf("%v of %v: %.3f N", c.collective, c.typ, share)
@@ -192,48 +220,77 @@ func checkBusiestNIC(t *testing.T, planners []*Planner) {
 func TestTunerCountsMatchPlans(t *testing.T) {
 	rnd := testenv.Rand(t)
 	for i := range 12 {
-		hosts := 2 + rnd.IntN(5)
-		hostOf, racks := rnd.Perm(hosts), rnd.Perm(hosts)
-		for range rnd.IntN(8) {
-			hostOf = append(hostOf, rnd.IntN(hosts))
-		}
-		if i%2 == 0 {
-			slices.Sort(hostOf)
-		}
-		var rackOf []int
-		for _, host := range hostOf {
-			rackOf = append(rackOf, racks[host]%2)
-		}
-		cfg := placed(hostOf, rackOf)
-		cfg.Query.Shared = cfg.Query.Shared && i%3 > 0
-		for _, host := range hostOf {
-			local := cfg.Hosts[host]
-			cfg.Query.NICs = append(cfg.Query.NICs, tuner.NIC{ID: local[rnd.IntN(len(local))]})
-		}
+		consecutive := i%2 == 0
+		mayShareMemory := i%3 > 0
+		cfg, rackOf := randomCluster(rnd, consecutive)
+		cfg.Query.Shared = cfg.Query.Shared && mayShareMemory
+		ranks := cfg.Query.Ranks
+
 		p := New(cfg)
 		for _, collective := range schedule.Collectives() {
 			for _, algorithm := range tuner.Algorithms() {
 				p.cfg.Algorithms = tuner.Selection{collective: algorithm}
-				clear(p.templates)
+				clear(p.templates) // they hold the previous algorithm
+
+				// Max stays in float16. Sum widens the partial results, and a prescaled Sum also the inputs.
 				for _, op := range []reduce.Op{reduce.Max, reduce.Sum, reduce.Sum.Prescale(2)} {
-					call := callOfSize(collective, f16, len(hostOf), 16<<20)
-					call.Op, call.Root = op, rnd.IntN(len(hostOf))
-					compiled, err := p.Compile(&call)
-					if err != nil {
-						require.ErrorIs(t, err, transport.ErrNotSupported)
-						continue
-					}
-					layout := &compiled.Job.Layout
-					key := templateKey{typ: call.Type, collective: call.Collective, root: layout.Root, bytes: layout.TotalLen()}
-					_, key.prescaled = call.Op.Factor()
-					q := p.query(&key, call.Op)
-					for level, domainOf := range [][]int{nicsOf(&q), rackOf} {
-						sent, received := traffic(t, compiled, domainOf)
-						assert.InEpsilon(t, max(sent, received), q.Network.Traffic(&q, algorithm, level), 0.001,
-							"%v %s %v, root %d, domains %v", collective, algorithm, op, call.Root, domainOf)
-					}
+					call := callOfSize(collective, f16, ranks, 16<<20)
+					call.Op = op
+					call.Root = rnd.IntN(ranks)
+					checkTunerCounts(t, p, &call, algorithm, rackOf)
 				}
 			}
 		}
+	}
+}
+
+// randomCluster returns 2 to 6 hosts of uneven size in two racks, and the rack of each rank. The ranks
+// of a host share its NICs at random.
+func randomCluster(rnd *rand.Rand, consecutive bool) (cfg Config, rackOf []int) {
+	hosts := 2 + rnd.IntN(5)
+	hostOf := rnd.Perm(hosts) // every host has at least one rank
+	shuffled := rnd.Perm(hosts)
+	for range rnd.IntN(8) {
+		hostOf = append(hostOf, rnd.IntN(hosts))
+	}
+	if consecutive {
+		slices.Sort(hostOf)
+	}
+	for _, host := range hostOf {
+		rackOf = append(rackOf, shuffled[host]%2)
+	}
+
+	cfg = placed(hostOf, rackOf)
+	for _, host := range hostOf {
+		local := cfg.Hosts[host]
+		cfg.Query.NICs = append(cfg.Query.NICs, tuner.NIC{ID: local[rnd.IntN(len(local))]})
+	}
+	return cfg, rackOf
+}
+
+// checkTunerCounts compares the tuner's count for the busiest NIC and rack with the compiled programs,
+// unless the algorithm that p is configured for cannot run call.
+func checkTunerCounts(t *testing.T, p *Planner, call *Call, algorithm string, rackOf []int) {
+	compiled, err := p.Compile(call)
+	if err != nil {
+		require.ErrorIs(t, err, transport.ErrNotSupported)
+		return
+	}
+
+	// Ask about the exact size instead of its size class.
+	layout := &compiled.Job.Layout
+	key := templateKey{
+		typ:        call.Type,
+		collective: call.Collective,
+		root:       layout.Root,
+		bytes:      layout.TotalLen(),
+	}
+	_, key.prescaled = call.Op.Factor()
+	q := p.query(&key, call.Op)
+
+	for level, domainOf := range [][]int{nicsOf(&q), rackOf} {
+		sent, received := traffic(t, compiled, domainOf)
+		assert.InEpsilon(t, max(sent, received), q.Network.Traffic(&q, algorithm, level), 0.001,
+			"%v %s %v, root %d, domains %v", call.Collective, algorithm, call.Op, call.Root, domainOf)
 	}
 }
