@@ -25,7 +25,8 @@ const (
 	pingTimeout = 500 * time.Millisecond
 	// The replies to an inspection have about inspectionEntries operations in total, because the store
 	// holds them all, but at least minEntries each.
-	inspectionEntries, minEntries = 8192, 16
+	inspectionEntries = 8192
+	minEntries        = 16
 	// dumpTimeout limits how long a slow file system delays the abort. A dump that takes longer is lost if
 	// the program exits on the error.
 	dumpTimeout = time.Second
@@ -37,18 +38,27 @@ const (
 func (r *Recorder) inspect(ctx context.Context) []byte {
 	record := r.Record(max(inspectionEntries/r.group.Size, minEntries))
 	if w := record.Wait; w != nil && w.Peer != r.group.Rank && record.Blocked() > pingTimeout {
-		ctx, cancel := context.WithTimeout(ctx, pingTimeout)
-		defer cancel()
-		switch err := r.cfg.Health.Ping(ctx, w.Peer); {
-		case errors.Is(err, transport.ErrUnreachable):
-			w.Ping = observe.Unreachable
-		case errors.Is(err, context.DeadlineExceeded):
-			w.Ping = observe.Unresponsive
-		}
+		r.pingAwaited(ctx, w)
 	}
+
 	var b bytes.Buffer
 	_ = observe.Write(&b, record) // cannot fail
 	return b.Bytes()
+}
+
+// pingAwaited sets w.Ping if the awaited peer does not answer. That tells a frozen process or a broken
+// network from a peer that is merely late.
+func (r *Recorder) pingAwaited(ctx context.Context, w *observe.Wait) {
+	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
+	defer cancel()
+
+	err := r.cfg.Health.Ping(ctx, w.Peer)
+	switch {
+	case errors.Is(err, transport.ErrUnreachable):
+		w.Ping = observe.Unreachable
+	case errors.Is(err, context.DeadlineExceeded):
+		w.Ping = observe.Unresponsive
+	}
 }
 
 // aborted runs before the operations are interrupted, so that the dump shows what they were waiting
@@ -58,6 +68,7 @@ func (r *Recorder) aborted(cause error) {
 	if r.cfg.DumpDir == "" {
 		return
 	}
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -83,31 +94,42 @@ func (r *Recorder) dumpName() string {
 	return fmt.Sprintf("%s-rank%d", name, r.group.LaunchRank)
 }
 
+// dump writes the record of an aborted group to DumpDir.
 func (r *Recorder) dump() {
-	record, dir, g := r.Record(trace.RingSize), r.cfg.DumpDir, r.group
+	dir := r.cfg.DumpDir
+	record := r.Record(trace.RingSize)
 	err := writeFile(dir, r.dumpName(), record)
-	reporter := 0
-	if record.Abort != nil && record.Abort.Rank == 0 {
-		reporter = 1
+
+	if r.group.Rank == reporterOf(record) {
+		if err != nil {
+			r.cfg.Logger.Info("cannot dump the flight recorder; set RINGO_DUMP_DIR to a writable directory", "cause", err)
+		} else {
+			r.cfg.Logger.Info("dumped the flight recorder; to read it, run: ringo status " + dir)
+		}
 	}
-	switch {
-	case g.Rank != reporter:
-	case err != nil:
-		r.cfg.Logger.Info("cannot dump the flight recorder; set RINGO_DUMP_DIR to a writable directory", "cause", err)
-	default:
-		r.cfg.Logger.Info("dumped the flight recorder; to read it, run: ringo status " + dir)
-	}
-	if dir == DefaultDumpDir(g.Job) {
+
+	// A directory that the user has chosen is never cleaned up.
+	if dir == DefaultDumpDir(r.group.Job) {
 		removeOldJobs(filepath.Dir(dir))
 	}
 }
 
+// reporterOf returns the one rank that logs the dump. That is rank 0, unless it is the rank that failed.
+func reporterOf(record *observe.Record) int {
+	if record.Abort != nil && record.Abort.Rank == 0 {
+		return 1
+	}
+	return 0
+}
+
+// writeTrace writes the full trace of a closed group to TraceDir, if that is set.
 func (r *Recorder) writeTrace() error {
 	if r.cfg.TraceDir == "" {
 		return nil
 	}
-	g := r.group
-	if err := writeFile(r.cfg.TraceDir, fmt.Sprintf("%s-%s-rank%d", g.Name, g.ID, g.Rank), r.trace.Records()[0]); err != nil {
+	name := fmt.Sprintf("%s-%s-rank%d", r.group.Name, r.group.ID, r.group.Rank)
+	record := r.trace.Records()[0] // r.trace has observed only this group
+	if err := writeFile(r.cfg.TraceDir, name, record); err != nil {
 		return fmt.Errorf("write the trace to RINGO_TRACE_DIR: %w", err)
 	}
 	return nil
@@ -122,8 +144,11 @@ func writeFile(dir, name string, record *observe.Record) error {
 	if err != nil {
 		return err
 	}
-	defer os.Remove(f.Name())
-	if err := errors.Join(observe.Write(f, record), f.Close()); err != nil {
+	defer os.Remove(f.Name()) // has no effect after the rename
+
+	writeErr := observe.Write(f, record)
+	closeErr := f.Close()
+	if err := errors.Join(writeErr, closeErr); err != nil {
 		return err
 	}
 	return os.Rename(f.Name(), filepath.Join(dir, fileName(name)+observe.Extension))
@@ -132,12 +157,15 @@ func writeFile(dir, name string, record *observe.Record) error {
 // fileName reduces the end of s to letters, digits and hyphens.
 func fileName(s string) string {
 	const maxLen = 100
+	if len(s) > maxLen {
+		s = s[len(s)-maxLen:]
+	}
 	return strings.Map(func(r rune) rune {
 		if unicode.IsLetter(r) || unicode.IsDigit(r) {
 			return r
 		}
 		return '-'
-	}, s[max(len(s)-maxLen, 0):])
+	}, s)
 }
 
 // DefaultDumpDir returns the directory for the dumps of a job, or "" if the user has no cache directory.
@@ -158,8 +186,13 @@ func removeOldJobs(dir string) {
 			jobs = append(jobs, info)
 		}
 	}
-	slices.SortFunc(jobs, func(a, b os.FileInfo) int { return b.ModTime().Compare(a.ModTime()) })
-	for _, job := range jobs[min(len(jobs), maxJobs):] {
+	if len(jobs) <= maxJobs {
+		return
+	}
+
+	newestFirst := func(a, b os.FileInfo) int { return b.ModTime().Compare(a.ModTime()) }
+	slices.SortFunc(jobs, newestFirst)
+	for _, job := range jobs[maxJobs:] {
 		_ = os.RemoveAll(filepath.Join(dir, job.Name()))
 	}
 }

@@ -25,9 +25,14 @@ type guard struct {
 	logged atomic.Bool
 }
 
+// Observe implements observe.Observer.
 func (g *guard) Observe(ctx context.Context, e observe.Event) {
 	defer func() {
-		if v := recover(); v != nil && !g.logged.Swap(true) {
+		v := recover()
+		if v == nil {
+			return
+		}
+		if alreadyLogged := g.logged.Swap(true); !alreadyLogged {
 			g.log.Error("Config.Observer panicked; the group continues and will not log further panics",
 				"rank", e.Group.Rank, "panic", v, "stack", string(debug.Stack()))
 		}

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"log/slog"
 	gotrace "runtime/trace"
-	"slices"
 	"sync"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
@@ -37,26 +36,38 @@ type Config struct {
 
 // A Recorder keeps the latest operations of a group in constant memory. It is safe for concurrent use,
 // except that collectives must not overlap.
+//
+// Reading the clock would be a measurable part of a small collective, so one is recorded only if it is
+// timed, which is the case while Tracer.Start is not 0:
+//
+//	         Begin, if it is large, on a GPU or observed;
+//	         or Tracer.Blocked, when it has to wait
+//	untimed --------------------------------------------> timed
+//	        <--------------------------------------------
+//	         End, which adds it to the ring
+//
+// Record reconstructs the latest untimed collectives from the fingerprints in health.Progress.
 type Recorder struct {
 	cfg     Config
-	group   *observe.Group // separate from r, because observers retain it
-	trace   observe.Trace  // for TraceDir
-	stop    context.CancelFunc
-	serving sync.WaitGroup
+	group   *observe.Group     // separate from r, because observers retain it
+	trace   observe.Trace      // for TraceDir
+	stop    context.CancelFunc // ends serving
+	serving sync.WaitGroup     // the goroutine that answers "ringo status"
 
-	// The running collective, if it has been timed from its start.
+	// These fields describe the running collective, if it has been timed from its start. Only the
+	// goroutine that runs it uses them.
 	ctx    context.Context
 	region *gotrace.Region
 
 	mu      sync.Mutex
-	timed   trace.Ring[entry]
-	dropped uint64 // see observe.Record
+	timed   trace.Ring[entry] // completed collectives, sends and receives
+	dropped uint64            // see observe.Record
 }
 
 // An entry defers formatting the call until the record is read.
 type entry struct {
 	observe.Operation
-	call wire.Fingerprint
+	call wire.Fingerprint // of a collective, without its sequence number
 }
 
 // Start starts a zero Recorder. The caller must call Close.
@@ -64,16 +75,22 @@ func (r *Recorder) Start(cfg Config) {
 	if cfg.TraceDir != "" {
 		cfg.Observer = observe.Multi(cfg.Observer, &r.trace)
 	}
-	r.cfg, r.group, r.ctx = cfg, new(cfg.Group), context.Background()
-	cfg.Tracer.SetStart(0)
+	r.cfg = cfg
+	r.group = new(cfg.Group)
+	r.ctx = context.Background()
+
+	cfg.Tracer.SetStart(0) // the bootstrap may have blocked, which starts the timing
 	if r.Observed() && cfg.Observer.WantsSpans() {
-		cfg.Tracer.Subscriber = func(s observe.Span) { r.emit(r.ctx, observe.Event{Kind: observe.SpanEnded, Span: s}) }
+		cfg.Tracer.Subscriber = func(span observe.Span) {
+			r.emit(r.ctx, observe.Event{Kind: observe.SpanEnded, Span: span})
+		}
 	}
 	r.emit(r.ctx, observe.Event{Kind: observe.GroupOpened})
+
 	ctx, stop := context.WithCancel(context.Background())
 	r.stop = stop
 	r.serving.Go(func() { cfg.Generation.ServeInspections(ctx, r.inspect) })
-	cfg.Health.OnAbort(r.aborted)
+	cfg.Health.OnAbort(r.aborted) // last, because it calls r.aborted at once if the group has already failed
 }
 
 // Close ends the event stream. The monitor must be closed, and no operation may be running.
@@ -98,7 +115,8 @@ func (r *Recorder) emit(ctx context.Context, e observe.Event) {
 // from the moment it blocks; see trace.Tracer.Blocked.
 func (r *Recorder) Begin(ctx context.Context, compiled *planner.CompiledCall, seq uint64) {
 	r.cfg.Tracer.Seq = seq
-	if compiled.Job.MaxSourceLen >= trace.MinTimed || compiled.Job.OnDevice || r.Observed() || gotrace.IsEnabled() {
+	slow := compiled.Job.MaxSourceLen >= trace.MinTimed || compiled.Job.OnDevice
+	if slow || r.Observed() || gotrace.IsEnabled() {
 		r.beginTimed(ctx, compiled)
 	}
 }
@@ -106,17 +124,22 @@ func (r *Recorder) Begin(ctx context.Context, compiled *planner.CompiledCall, se
 func (r *Recorder) beginTimed(ctx context.Context, compiled *planner.CompiledCall) {
 	r.ctx = ctx
 	r.cfg.Tracer.SetStart(observe.Now())
-	o := r.collective(compiled)
+
+	op := r.collective(compiled)
 	if gotrace.IsEnabled() {
-		r.region = gotrace.StartRegion(ctx, "ringo."+o.Name)
+		r.region = gotrace.StartRegion(ctx, "ringo."+op.Name)
 	}
-	r.Started(ctx, o)
+	r.Started(ctx, op)
 }
 
+// collective describes the running collective.
 func (r *Recorder) collective(compiled *planner.CompiledCall) observe.Operation {
 	return observe.Operation{
-		Name: health.CollectiveName(compiled.Fingerprint.Collective), Seq: r.cfg.Tracer.Seq, Start: r.cfg.Tracer.Start(),
-		Bytes: max(compiled.Job.SourceLen, compiled.Job.ResultLen), Algorithm: compiled.Choice.Algorithm,
+		Name:      health.CollectiveName(compiled.Fingerprint.Collective),
+		Seq:       r.cfg.Tracer.Seq,
+		Start:     r.cfg.Tracer.Start(),
+		Bytes:     max(compiled.Job.SourceLen, compiled.Job.ResultLen),
+		Algorithm: compiled.Choice.Algorithm,
 	}
 }
 
@@ -127,12 +150,15 @@ func (r *Recorder) End(compiled *planner.CompiledCall, err error) {
 	}
 }
 
+// endTimed is the slow path of End, which must stay small enough to be inlined.
 func (r *Recorder) endTimed(compiled *planner.CompiledCall, err error) {
 	if r.region != nil {
 		r.region.End()
 	}
-	r.add(r.ctx, &entry{r.collective(compiled), compiled.Fingerprint}, err)
-	r.ctx, r.region = context.Background(), nil
+	r.add(r.ctx, &entry{Operation: r.collective(compiled), call: compiled.Fingerprint}, err)
+
+	r.ctx = context.Background() // do not keep the caller's context reachable
+	r.region = nil
 	r.cfg.Tracer.SetStart(0)
 }
 
@@ -148,87 +174,116 @@ func (r *Recorder) Ended(ctx context.Context, o observe.Operation, err error) {
 	r.add(ctx, &entry{Operation: o}, err)
 }
 
+// add records that the operation e has ended with err, and tells the observer.
 func (r *Recorder) add(ctx context.Context, e *entry, err error) {
 	e.End = observe.Now()
+
 	r.mu.Lock()
-	oldest := r.timed.Next()
+	oldest := r.timed.Next() // zero until the ring is full
 	if !oldest.IsP2P() {
 		r.dropped = oldest.Seq
 	}
 	*oldest = *e
 	r.mu.Unlock()
-	if r.Observed() {
+
+	if r.Observed() { // without the lock, because the observer may call Record
 		r.emit(ctx, observe.Event{Kind: observe.OperationEnded, Operation: e.Operation, Err: err})
 	}
 }
 
 // Record returns the current state and the latest operations and messages, at most limit of each.
 func (r *Recorder) Record(limit int) *observe.Record {
-	progress := &r.cfg.Health.Progress
 	record := &observe.Record{Group: *r.group, CPUWait: hostinfo.CPUWait()}
-	var running bool
-	record.Collectives, running = progress.Latest()
-	completed := record.Collectives
+
+	// Collectives continue meanwhile. The record describes them as of this one reading.
+	latest, running := r.cfg.Health.Progress.Latest()
+	record.Collectives = latest
+	completed := latest
 	if running {
-		o, _ := r.untimed(completed)
-		o.Start = r.cfg.Tracer.Start()
-		record.Running, completed = append(record.Running, o), completed-1
+		op, _ := r.untimed(latest)
+		op.Start = r.cfg.Tracer.Start()
+		record.Running = append(record.Running, op)
+		completed--
 	}
+
 	pending, blocked := r.cfg.Pending()
 	record.Running = append(record.Running, pending[:min(len(pending), limit)]...)
 	if peer := r.cfg.Health.WaitingFor(); peer >= 0 && (running || blocked) {
 		record.Wait = &observe.Wait{Peer: peer}
 	}
-	if e := (*errs.RankError)(nil); errors.As(r.cfg.Health.Failure(), &e) {
-		record.Abort = &observe.Abort{Rank: e.Rank, Error: e.Error()}
+
+	if failure, ok := errors.AsType[*errs.RankError](r.cfg.Health.Failure()); ok {
+		record.Abort = &observe.Abort{Rank: failure.Rank, Error: failure.Error()}
 	}
 	if cpu, ok := hostinfo.PinnedCPU(); ok {
 		record.PinnedCPU = &cpu
 	}
+
 	r.addHistory(record, completed, limit)
-	record.Time = observe.Now()
+	record.Time = observe.Now() // last, so that no time in the record is later
 	return record
 }
 
-// maxUntimed is the number of latest collectives that a record has even if they were not timed.
-const maxUntimed = 16
-
-// addHistory adds the messages, and the operations up to collective last.
+// addHistory adds the latest messages and operations, at most limit of each. It omits the collectives
+// after last.
 func (r *Recorder) addHistory(record *observe.Record, last uint64, limit int) {
 	spans := r.cfg.Tracer.Messages()
 	record.Spans = spans[max(len(spans)-limit, 0):]
+
 	r.mu.Lock()
 	timed := r.timed.All()
 	record.Dropped = r.dropped
 	r.mu.Unlock()
 
-	next := last - min(last, maxUntimed) + 1
-	addUntimedBefore := func(seq uint64) {
-		for ; next < seq; next++ {
-			if o, ok := r.untimed(next); ok {
-				record.Operations = append(record.Operations, o)
-			}
-		}
-	}
-	for _, e := range slices.DeleteFunc(timed, func(e entry) bool { return !e.IsP2P() && e.Seq > last }) {
-		if !e.IsP2P() {
-			addUntimedBefore(e.Seq)
-			next, e.call.Seq = max(next, e.Seq+1), e.Seq
-			e.Call = health.DescribeCall(e.call)
-		}
-		record.Operations = append(record.Operations, e.Operation)
-	}
-	addUntimedBefore(last + 1)
+	record.Operations = r.mergeUntimed(timed, last)
 	record.DropOperations(max(len(record.Operations)-limit, 0))
 }
 
+// maxUntimed is the number of latest collectives that a record has even if they were not timed.
+const maxUntimed = 16
+
+// mergeUntimed returns the operations in timed up to collective last. It fills the gaps in the sequence
+// numbers of the latest maxUntimed collectives with those that were not timed.
+func (r *Recorder) mergeUntimed(timed []entry, last uint64) []observe.Operation {
+	var operations []observe.Operation
+	next := last - min(last, maxUntimed) + 1 // the first collective that may have to be filled in
+	for _, e := range timed {
+		if e.IsP2P() {
+			operations = append(operations, e.Operation)
+			continue
+		}
+		if e.Seq > last {
+			continue
+		}
+
+		operations = r.appendUntimed(operations, next, e.Seq)
+		next = max(next, e.Seq+1)
+
+		e.call.Seq = e.Seq
+		e.Call = health.DescribeCall(e.call)
+		operations = append(operations, e.Operation)
+	}
+	return r.appendUntimed(operations, next, last+1)
+}
+
+// appendUntimed appends the collectives from lo up to but excluding hi, if their calls are still known.
+func (r *Recorder) appendUntimed(operations []observe.Operation, lo, hi uint64) []observe.Operation {
+	for seq := lo; seq < hi; seq++ {
+		if op, known := r.untimed(seq); known {
+			operations = append(operations, op)
+		}
+	}
+	return operations
+}
+
 // untimed describes a recent collective, and reports whether its call is still known.
-func (r *Recorder) untimed(seq uint64) (o observe.Operation, ok bool) {
-	p := r.cfg.Health.Progress.Call(seq)
-	if p == nil {
+func (r *Recorder) untimed(seq uint64) (op observe.Operation, known bool) {
+	shared := r.cfg.Health.Progress.Call(seq)
+	if shared == nil {
 		return observe.Operation{Name: "collective", Seq: seq}, false
 	}
-	call := *p
+
+	call := *shared // all collectives with the same arguments refer to it
 	call.Seq = seq
 	return observe.Operation{Name: health.CollectiveName(call.Collective), Seq: seq, Call: health.DescribeCall(call)}, true
 }

@@ -30,26 +30,35 @@ import (
 //
 // If h is not nil, its levels select the node labels. If the labels cannot be read, Detect returns
 // that error together with the location from the remaining sources.
-func Detect(ctx context.Context, getenv func(string) string, h *placement.Hint) (location string, err error) {
-	if node := getenv("RINGO_NODE"); node != "" {
-		labels, labelErr := cachedLabels.get(ctx, getenv, node)
-		if labelErr == nil {
-			return placement.LocationFromLabels(node, labels, h), nil
-		}
-		err = fmt.Errorf("locality: read labels of node %s: %w", node, labelErr)
+func Detect(ctx context.Context, getenv func(string) string, h *placement.Hint) (string, error) {
+	node := getenv("RINGO_NODE")
+	if node == "" {
+		return fromVariables(getenv), nil
 	}
-	if location := getenv("RINGO_PLACE"); location != "" {
-		if !strings.Contains(location, "=") {
-			location = placement.LocationFromSwitches(strings.Split(location, "/")...)
-		}
-		return location, err
+
+	labels, err := cachedLabels.get(ctx, getenv, node)
+	if err != nil {
+		return fromVariables(getenv), fmt.Errorf("locality: read labels of node %s: %w", node, err)
 	}
+	return placement.LocationFromLabels(node, labels, h), nil
+}
+
+// fromVariables returns the location from the sources that need no request, or "".
+func fromVariables(getenv func(string) string) string {
+	if place := getenv("RINGO_PLACE"); place != "" {
+		hasLevelNames := strings.Contains(place, "=")
+		if hasLevelNames {
+			return place
+		}
+		return placement.LocationFromSwitches(strings.Split(place, "/")...)
+	}
+
 	if address := getenv("SLURM_TOPOLOGY_ADDR"); address != "" {
 		// Host names may contain dots, so take the number of components from the pattern.
 		levels := strings.Count(getenv("SLURM_TOPOLOGY_ADDR_PATTERN"), ".") + 1
-		return placement.LocationFromSwitches(strings.SplitN(address, ".", levels)...), err
+		return placement.LocationFromSwitches(strings.SplitN(address, ".", levels)...)
 	}
-	return "", err
+	return ""
 }
 
 // labelCache caches the labels of the local node. Failures are not cached.
@@ -66,17 +75,22 @@ func (c *labelCache) get(ctx context.Context, getenv func(string) string, node s
 	if c.labels != nil {
 		return c.labels, nil
 	}
+
 	labels, err := nodeLabels(ctx, getenv, serviceAccountDir, node)
-	if err == nil {
-		c.labels = labels
+	if err != nil {
+		return nil, err
 	}
-	return labels, err
+	c.labels = labels
+	return labels, nil
 }
 
 // serviceAccountDir is where Kubernetes mounts a pod's API credentials.
 const serviceAccountDir = "/var/run/secrets/kubernetes.io/serviceaccount"
 
-const requestTimeout = 3 * time.Second
+const (
+	requestTimeout  = 3 * time.Second
+	maxResponseSize = 1 << 20
+)
 
 // nodeLabels fetches a node's labels from the API server using the pod's service account.
 func nodeLabels(ctx context.Context, getenv func(string) string, accountDir, node string) (map[string]string, error) {
@@ -84,16 +98,11 @@ func nodeLabels(ctx context.Context, getenv func(string) string, accountDir, nod
 	if host == "" || port == "" {
 		return nil, errors.New("KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are not set")
 	}
-	token, err := os.ReadFile(filepath.Join(accountDir, "token"))
+	token, trusted, err := readServiceAccount(accountDir)
 	if err != nil {
 		return nil, err
 	}
-	caCert, err := os.ReadFile(filepath.Join(accountDir, "ca.crt"))
-	if err != nil {
-		return nil, err
-	}
-	trusted := x509.NewCertPool()
-	trusted.AppendCertsFromPEM(caCert)
+
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	address := url.URL{Scheme: "https", Host: net.JoinHostPort(host, port), Path: "/api/v1/nodes/" + url.PathEscape(node)}
@@ -101,27 +110,51 @@ func nodeLabels(ctx context.Context, getenv func(string) string, accountDir, nod
 	if err != nil {
 		return nil, err
 	}
-	request.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(token)))
-	request.Header.Set("Accept", "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1")
+	request.Header.Set("Authorization", "Bearer "+token)
+	request.Header.Set("Accept", "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1") // only the metadata
+
+	// There is just this one request, so leave no idle connection behind.
 	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: trusted}, DisableKeepAlives: true}
 	response, err := transport.RoundTrip(request)
 	if err != nil {
 		return nil, err
 	}
 	defer response.Body.Close()
-	switch response.StatusCode {
-	case http.StatusOK:
-	case http.StatusForbidden, http.StatusUnauthorized:
+	return parseLabels(response)
+}
+
+// readServiceAccount returns the bearer token in dir, and the authority of the API server's certificate.
+func readServiceAccount(dir string) (string, *x509.CertPool, error) {
+	token, err := os.ReadFile(filepath.Join(dir, "token"))
+	if err != nil {
+		return "", nil, err
+	}
+	caCert, err := os.ReadFile(filepath.Join(dir, "ca.crt"))
+	if err != nil {
+		return "", nil, err
+	}
+
+	trusted := x509.NewCertPool()
+	trusted.AppendCertsFromPEM(caCert)
+	return strings.TrimSpace(string(token)), trusted, nil
+}
+
+// parseLabels returns the labels in the API server's response.
+func parseLabels(response *http.Response) (map[string]string, error) {
+	if response.StatusCode == http.StatusForbidden || response.StatusCode == http.StatusUnauthorized {
 		return nil, errors.New("the pod's service account may not read nodes; apply deploy/kubernetes/nodes.yaml")
-	default:
+	}
+	if response.StatusCode != http.StatusOK {
 		return nil, errors.New("API server returned " + response.Status)
 	}
+
 	var object struct {
 		Metadata struct {
 			Labels map[string]string `json:"labels"`
 		} `json:"metadata"`
 	}
-	if err := json.NewDecoder(io.LimitReader(response.Body, 1<<20)).Decode(&object); err != nil {
+	body := io.LimitReader(response.Body, maxResponseSize)
+	if err := json.NewDecoder(body).Decode(&object); err != nil {
 		return nil, err
 	}
 	return object.Metadata.Labels, nil

@@ -35,9 +35,24 @@ func TestDetect(t *testing.T) {
 		assert.NoError(t, err)
 		assert.Equal(t, c.want, got, c.name)
 	}
-	got, err := Detect(t.Context(), variables{"RINGO_NODE": "n3", "RINGO_PLACE": "zone=z/node=n3"}.get, nil)
+
+	// Outside a pod, the labels of the node cannot be read.
+	env := variables{"RINGO_NODE": "n3", "RINGO_PLACE": "zone=z/node=n3"}
+	got, err := Detect(t.Context(), env.get, nil)
 	assert.Equal(t, "zone=z/node=n3", got, "fallback to RINGO_PLACE")
 	assert.ErrorContains(t, err, "KUBERNETES_SERVICE_HOST")
+}
+
+// podOf returns the environment and the service account of a pod whose API server is server.
+func podOf(t *testing.T, server *httptest.Server, token string) (env variables, accountDir string) {
+	accountDir = t.TempDir()
+	cert := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
+	require.NoError(t, os.WriteFile(filepath.Join(accountDir, "token"), []byte(token+"\n"), 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(accountDir, "ca.crt"), cert, 0o600))
+
+	host, port, err := net.SplitHostPort(server.Listener.Addr().String())
+	require.NoError(t, err)
+	return variables{"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": port}, accountDir
 }
 
 func TestNodeLabels(t *testing.T) {
@@ -49,21 +64,17 @@ func TestNodeLabels(t *testing.T) {
 		_, _ = w.Write([]byte(`{"kind":"PartialObjectMetadata","metadata":{"name":"n3","labels":{"topology.kubernetes.io/zone":"z1"}}}`))
 	}))
 	defer server.Close()
-	dir := t.TempDir()
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "token"), []byte("secret\n"), 0o600))
-	cert := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "ca.crt"), cert, 0o600))
-	host, port, err := net.SplitHostPort(server.Listener.Addr().String())
-	require.NoError(t, err)
-	env := variables{"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": port}
+	env, accountDir := podOf(t, server, "secret")
 
-	labels, err := nodeLabels(t.Context(), env.get, dir, "n3")
+	labels, err := nodeLabels(t.Context(), env.get, accountDir, "n3")
 	require.NoError(t, err)
 	assert.Equal(t, map[string]string{"topology.kubernetes.io/zone": "z1"}, labels)
 
 	status = http.StatusForbidden
-	_, err = nodeLabels(t.Context(), env.get, dir, "n3")
+	_, err = nodeLabels(t.Context(), env.get, accountDir, "n3")
 	assert.ErrorContains(t, err, "deploy/kubernetes/nodes.yaml")
-	_, err = nodeLabels(t.Context(), env.get, t.TempDir(), "n3")
+
+	noAccount := t.TempDir()
+	_, err = nodeLabels(t.Context(), env.get, noAccount, "n3")
 	assert.ErrorIs(t, err, os.ErrNotExist)
 }
