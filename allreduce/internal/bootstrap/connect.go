@@ -1,7 +1,6 @@
 package bootstrap
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,70 +17,108 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A connector opens connections on demand, without the store. Of two ranks, the lower one dials.
+// A connector opens connections on demand, without the store. Of two ranks, the lower one dials. Each
+// pair has Config.Conns connections, which are called lanes.
+//
+// All peers dial the same listener, in no particular order. A rank that waits for one peer may therefore
+// accept another, and keeps that connection until it is needed.
 type connector struct {
 	openTransport
 	rank, lanes   int
-	addr          func(rank int) string
-	setWaitingFor func(rank int)
+	addr          func(rank int) string // on this transport
+	setWaitingFor func(rank int)        // for the diagnosis of a blocked collective
 	members       []member
 	health        *health.Monitor
-	probeRegion   transport.MemoryRegion
+	probeRegion   transport.MemoryRegion // nil unless a probe is running or has failed
 
 	mu        sync.Mutex
-	conns     map[int][]transport.Conn // by rank and lane; includes those of peers that are ahead
+	conns     map[int][]transport.Conn // by rank and lane, until take hands them over
 	accepting *acceptCall              // nil unless a goroutine is in Accept
 }
 
+// An acceptCall is a running call of Listener.Accept.
 type acceptCall struct {
 	interrupt context.CancelFunc
-	done      chan struct{}
+	done      chan struct{} // closed when the call has returned
 }
 
+// newConnector returns a connector for the message transport of m.
 func newConnector(m *Mesh) *connector {
 	name := m.links.messages
 	return &connector{
-		openTransport: m.open[name], rank: m.rank(), lanes: m.cfg.Conns, members: m.members, health: m.Health,
+		openTransport: m.open[name],
+		rank:          m.rank(),
+		lanes:         m.cfg.Conns,
 		addr:          func(rank int) string { return m.members[rank].endpoint(name).Addr },
-		setWaitingFor: func(rank int) { m.Runner.SetWaitingFor(rank) },
+		setWaitingFor: func(rank int) { m.Runner.SetWaitingFor(rank) }, // m.Runner is created later
+		members:       m.members,
+		health:        m.Health,
 		conns:         map[int][]transport.Conn{},
 	}
 }
 
 // connect is the pipeline.Connector for collectives. It verifies that messages arrive.
 func (c *connector) connect(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
+	err := c.openAll(ctx, peers)
+	if errors.Is(err, errNoDial) { // the peer may be waiting for a third rank to accept
+		unconnected := slices.DeleteFunc(slices.Clone(peers), c.connected)
+		return nil, attributeTimeout(ctx, c.health, health.PublishTimeout/2, unconnected, err)
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	conns := c.take(peers)
+	return conns, c.probe(ctx, conns)
+}
+
+// openAll dials the higher ranks among peers while it accepts the lower ones, so that a slow peer in one
+// direction does not hold up the ranks in the other. The first failure ends both.
+func (c *connector) openAll(ctx context.Context, peers []int) error {
 	opening, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	openAll := func(dial bool) error {
+
+	openDirection := func(dial bool) error {
 		for _, peer := range peers {
-			if peer > c.rank != dial {
+			if c.dials(peer) != dial {
 				continue
 			}
 			if err := c.open(opening, peer); err != nil {
 				cancel(err)
 				return err
 			}
-			c.mu.Lock()
-			if i := slices.IndexFunc(peers, c.pending); i >= 0 {
-				c.setWaitingFor(peers[i])
-			}
-			c.mu.Unlock()
+			c.updateWaitingFor(peers)
 		}
 		return nil
 	}
 	accepted := make(chan error, 1)
-	go func() { accepted <- openAll(false) }()
-	if err := cmp.Or(openAll(true), <-accepted); err != nil {
-		if ctx.Err() == nil { // the first failure has canceled the other direction
-			err = context.Cause(opening)
-		}
-		if errors.Is(err, errNoDial) { // the peer may be waiting for a third rank to accept
-			err = attributeTimeout(ctx, c.health, health.PublishTimeout/2, slices.DeleteFunc(slices.Clone(peers), c.complete), err)
-		}
-		return nil, err
+	go func() { accepted <- openDirection(false) }()
+	dialErr := openDirection(true)
+	acceptErr := <-accepted
+
+	switch {
+	case dialErr == nil && acceptErr == nil:
+		return nil
+	case ctx.Err() == nil: // one of the errors may only be the result of the other
+		return context.Cause(opening)
+	case dialErr != nil:
+		return dialErr
+	default:
+		return acceptErr
 	}
-	conns := c.take(peers)
-	return conns, c.probe(ctx, conns)
+}
+
+// dials reports whether this rank dials peer, as opposed to accepting it.
+func (c *connector) dials(peer int) bool { return peer > c.rank }
+
+// updateWaitingFor reports the first of peers that is not connected yet, if any, as the rank that the
+// collective is waiting for.
+func (c *connector) updateWaitingFor(peers []int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if i := slices.IndexFunc(peers, c.pending); i >= 0 {
+		c.setWaitingFor(peers[i])
+	}
 }
 
 // open returns when all lanes to peer are connected. It may be called concurrently for different peers.
@@ -89,97 +126,204 @@ func (c *connector) open(ctx context.Context, peer int) error {
 	if peer < c.rank {
 		return c.accept(ctx, peer)
 	}
+
 	for lane := range c.lanes {
 		conn, err := c.tr.Dial(ctx, c.addr(peer), transport.Peer{Rank: peer, Lane: lane})
-		switch {
-		case err == nil:
-			c.mu.Lock()
-			c.add(conn)
-			c.mu.Unlock()
-			continue
-		case errors.Is(ctx.Err(), context.DeadlineExceeded):
-			return c.health.Blame(peer, fmt.Errorf("%w: no response from rank %d: %w", context.Cause(ctx), peer, err))
-		case errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, io.EOF):
-			err = fmt.Errorf("%w: %w", transport.ErrPeerLost, err)
+		if err != nil {
+			return c.dialError(ctx, peer, err)
 		}
-		return fmt.Errorf("connect to rank %d (%s): %w", peer, c.members[peer].Label(), err)
+		c.mu.Lock()
+		c.add(conn)
+		c.mu.Unlock()
 	}
 	return nil
 }
 
+// dialError describes a failure to dial peer.
+func (c *connector) dialError(ctx context.Context, peer int, err error) error {
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return c.health.Blame(peer, fmt.Errorf("%w: no response from rank %d: %w", context.Cause(ctx), peer, err))
+	}
+
+	// The peer was listening before it published its address, so these mean that it has stopped.
+	gone := errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, io.EOF)
+	if gone {
+		err = fmt.Errorf("%w: %w", transport.ErrPeerLost, err)
+	}
+	return fmt.Errorf("connect to rank %d (%s): %w", peer, c.members[peer].Label(), err)
+}
+
+// errNoDial is wrapped by the errors of accept.
 var errNoDial = errors.New("waiting for a connection")
 
 // accept waits for peer's connections. Concurrent calls take turns to accept on behalf of all.
-func (c *connector) accept(ctx context.Context, peer int) (err error) {
+func (c *connector) accept(ctx context.Context, peer int) error {
 	ctx, cancel := c.health.Await(ctx, peer)
 	defer cancel()
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
+	var err error
 	for err == nil && c.pending(peer) {
-		// A departure counts only after the running Accept has returned, since that may deliver the
-		// connection on which the peer sent its last messages.
 		err = context.Cause(ctx)
-		if call := c.accepting; call != nil {
-			c.mu.Unlock()
-			stop := context.AfterFunc(ctx, call.interrupt)
-			<-call.done
-			stop()
-			c.mu.Lock()
+		if c.accepting != nil {
+			// Wait even if the peer has departed. The running Accept may deliver the connection on which
+			// it sent its last messages.
+			c.awaitAccept(ctx)
 		} else if err == nil {
 			err = c.acceptOne(ctx)
 		}
 	}
+
 	if c.pending(peer) {
 		return fmt.Errorf("%w from rank %d: %w", errNoDial, peer, err)
 	}
 	return nil
 }
 
-// acceptOne accepts a connection from any rank, unless it is interrupted. It releases c.mu meanwhile.
+// awaitAccept waits for the Accept of another goroutine, and interrupts it when ctx is done. The caller
+// holds c.mu, which is released meanwhile.
+func (c *connector) awaitAccept(ctx context.Context) {
+	call := c.accepting
+	c.mu.Unlock()
+	defer c.mu.Lock()
+
+	stop := context.AfterFunc(ctx, call.interrupt)
+	defer stop()
+	<-call.done
+}
+
+// acceptOne accepts a connection from any rank, unless it is interrupted. The caller holds c.mu, which
+// is released meanwhile.
 func (c *connector) acceptOne(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	c.accepting = &acceptCall{cancel, make(chan struct{})}
+
+	c.accepting = &acceptCall{interrupt: cancel, done: make(chan struct{})}
 	c.mu.Unlock()
 	conn, err := c.listener.Accept(ctx)
 	c.mu.Lock()
 	close(c.accepting.done)
 	c.accepting = nil
-	switch {
-	case err != nil && ctx.Err() != nil:
-	case err != nil:
-		return err
-	case conn.Peer().Lane >= c.lanes || conn.Peer().Rank > c.rank:
-		return fmt.Errorf("unexpected connection from rank %d on lane %d", conn.Peer().Rank, conn.Peer().Lane)
-	default:
-		c.add(conn)
+
+	if err != nil && ctx.Err() != nil {
+		return nil // interrupted, perhaps by another waiter; accept checks its own context
 	}
+	if err != nil {
+		return err
+	}
+	if from := conn.Peer(); from.Lane >= c.lanes || c.dials(from.Rank) {
+		return fmt.Errorf("unexpected connection from rank %d on lane %d", from.Rank, from.Lane)
+	}
+	c.add(conn)
 	return nil
 }
 
+// add stores a new connection. The caller holds c.mu.
 func (c *connector) add(conn transport.Conn) {
-	p := conn.Peer()
-	if c.conns[p.Rank] == nil {
-		c.conns[p.Rank] = make([]transport.Conn, c.lanes)
+	peer := conn.Peer()
+	if c.conns[peer.Rank] == nil {
+		c.conns[peer.Rank] = make([]transport.Conn, c.lanes)
 	}
-	c.conns[p.Rank][p.Lane] = conn
+	c.conns[peer.Rank][peer.Lane] = conn
 }
 
+// pending reports whether any lane to peer is missing. The caller holds c.mu, unless no other goroutine
+// is opening connections.
 func (c *connector) pending(peer int) bool {
 	return c.conns[peer] == nil || slices.Contains(c.conns[peer], nil)
 }
-func (c *connector) complete(peer int) bool { return !c.pending(peer) }
+
+func (c *connector) connected(peer int) bool { return !c.pending(peer) }
 
 // take hands over the connections that open has established.
 func (c *connector) take(peers []int) map[int][]transport.Conn {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	conns := map[int][]transport.Conn{}
 	for _, peer := range peers {
 		conns[peer] = c.conns[peer]
 		delete(c.conns, peer)
 	}
 	return conns
+}
+
+// probeSize is the size in bytes of the first message on a connection. It equals the largest RDMA
+// MTU, to detect paths that drop only large frames.
+const probeSize = 4096
+
+// probe sends and receives one message on every connection. After an error, requests may still be
+// outstanding, so c.probeRegion stays registered until the transport is closed.
+func (c *connector) probe(ctx context.Context, conns map[int][]transport.Conn) error {
+	// All sends read the first message of the buffer, and each receive writes one of the others.
+	messages := 1 + c.lanes*len(conns)
+	var err error
+	c.probeRegion, err = c.tr.Register(mem.Bytes(make([]byte, messages*probeSize)))
+	if err != nil {
+		return err
+	}
+
+	send := transport.Request{Region: c.probeRegion, Len: probeSize}
+	recv := send
+	outstanding := map[int]int{}
+	for peer, lanes := range conns {
+		for _, conn := range lanes {
+			recv.Off += probeSize
+			recvErr := conn.PostRecv(recv)
+			sendErr := conn.PostSend(send)
+			err = errors.Join(err, recvErr, sendErr)
+			outstanding[peer] += 2
+		}
+	}
+	if err != nil {
+		return err
+	}
+
+	if err := c.awaitProbes(ctx, outstanding); err != nil {
+		return err
+	}
+	return c.closeProbeRegion()
+}
+
+// awaitProbes polls until all requests have completed or one has failed. outstanding holds their number
+// by peer.
+func (c *connector) awaitProbes(ctx context.Context, outstanding map[int]int) error {
+	completions := make([]transport.Completion, 16)
+	for len(outstanding) > 0 {
+		n, err := c.tr.Poll(completions)
+		if err != nil {
+			return err
+		}
+		if n == 0 {
+			if err := c.tr.Wait(ctx); err != nil {
+				// The silent peers may be blocked on a third rank.
+				silent := slices.Sorted(maps.Keys(outstanding))
+				return attributeTimeout(ctx, c.health, health.PublishTimeout, silent, err)
+			}
+		}
+
+		for _, completion := range completions[:n] {
+			if completion.Err != nil {
+				return completion.Err
+			}
+			peer := completion.Peer.Rank
+			outstanding[peer]--
+			if outstanding[peer] == 0 {
+				delete(outstanding, peer)
+			}
+		}
+	}
+	return nil
+}
+
+func (c *connector) closeProbeRegion() error {
+	if c.probeRegion == nil {
+		return nil
+	}
+	region := c.probeRegion
+	c.probeRegion = nil
+	return region.Close()
 }
 
 // attributeTimeout returns err unless ctx's deadline has passed. It then blames ranks, after giving a rank
@@ -190,53 +334,4 @@ func attributeTimeout(ctx context.Context, h *health.Monitor, delay time.Duratio
 	}
 	h.AwaitAbort(delay)
 	return h.Blame(ranks[0], fmt.Errorf("%w: no response from %s", context.Cause(ctx), ranklist.Phrase(ranks)))
-}
-
-// probeSize is the size in bytes of the first message on a connection. It equals the largest RDMA
-// MTU, to detect paths that drop only large frames.
-const probeSize = 4096
-
-// probe sends and receives one message on every connection.
-func (c *connector) probe(ctx context.Context, conns map[int][]transport.Conn) (err error) {
-	if c.probeRegion, err = c.tr.Register(mem.Bytes(make([]byte, (1+c.lanes*len(conns))*probeSize))); err != nil {
-		return err
-	}
-	outstanding := map[int]int{} // number of requests by peer
-	recv := transport.Request{Region: c.probeRegion, Len: probeSize}
-	send := recv
-	for peer, lanes := range conns {
-		for _, conn := range lanes {
-			recv.Off += probeSize
-			outstanding[peer] += 2
-			err = errors.Join(err, conn.PostRecv(recv), conn.PostSend(send))
-		}
-	}
-	for done := make([]transport.Completion, 16); len(outstanding) > 0 && err == nil; {
-		n, pollErr := c.tr.Poll(done)
-		if err = pollErr; n == 0 && err == nil {
-			if err = c.tr.Wait(ctx); err != nil {
-				// The peers may be blocked on a third rank.
-				err = attributeTimeout(ctx, c.health, health.PublishTimeout, slices.Sorted(maps.Keys(outstanding)), err)
-			}
-		}
-		for _, d := range done[:n] {
-			err = cmp.Or(err, d.Err)
-			if outstanding[d.Peer.Rank]--; outstanding[d.Peer.Rank] == 0 {
-				delete(outstanding, d.Peer.Rank)
-			}
-		}
-	}
-	if err != nil {
-		return err // the region stays in use until the transport is closed
-	}
-	return c.closeProbeRegion()
-}
-
-func (c *connector) closeProbeRegion() error {
-	if c.probeRegion == nil {
-		return nil
-	}
-	r := c.probeRegion
-	c.probeRegion = nil
-	return r.Close()
 }

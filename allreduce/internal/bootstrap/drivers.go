@@ -11,6 +11,34 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
+// An openTransport is a candidate transport and its listener.
+type openTransport struct {
+	tr       transport.Transport
+	listener transport.Listener
+}
+
+func openDriver(ctx context.Context, d transport.Driver, id transport.Identity) (openTransport, error) {
+	tr, err := d.Open(ctx, id)
+	if err != nil {
+		return openTransport{}, err
+	}
+	listener, err := tr.Listen(ctx)
+	if err != nil {
+		tr.Close()
+		return openTransport{}, err
+	}
+	return openTransport{tr: tr, listener: listener}, nil
+}
+
+func (o openTransport) close() error {
+	o.listener.Close()
+	o.tr.Close()
+	if shared, ok := o.tr.(transport.SharedMemory); ok {
+		return shared.Unmap()
+	}
+	return nil
+}
+
 // openTransports opens every driver that is available on this host and records the outcome in
 // self.
 func (m *Mesh) openTransports(ctx context.Context, self *member) error {
@@ -26,61 +54,67 @@ func (m *Mesh) openTransports(ctx context.Context, self *member) error {
 		PeerTimeout:  m.cfg.PeerTimeout,
 		RendezvousIP: rendezvous.LocalAddr(m.Generation.Store()),
 	}
+
 	var failures []error
-	for _, d := range m.cfg.Drivers {
-		o, err := openDriver(ctx, d, m.identity)
+	for _, driver := range m.cfg.Drivers {
+		o, err := openDriver(ctx, driver, m.identity)
 		switch {
 		case err == nil:
+			m.open[driver.Name()] = o
+			self.addTransport(driver.Name(), o)
 		case ctx.Err() != nil: // err may only say that this host lacks the hardware
-			return fmt.Errorf("open transport %s: %w", d.Name(), ctxerr.Of(ctx))
+			return fmt.Errorf("open transport %s: %w", driver.Name(), ctxerr.Of(ctx))
 		case errors.Is(err, transport.ErrInvalid): // a fallback would hide the error
 			return err
-		default: // try the next driver
-			self.Unavailable = append(self.Unavailable, newOpenFailure(d, err))
+		default: // another driver may do
+			self.Unavailable = append(self.Unavailable, newOpenFailure(driver, err))
 			failures = append(failures, err)
-			continue
 		}
-		m.open[d.Name()] = o
-		e := endpoint{Name: d.Name(), Addr: o.listener.Addr(), Affinity: encodeAffinity(o.tr)}
-		if shared, ok := o.tr.(transport.SharedMemory); ok {
-			e.Locality = shared.Locality(e.Addr)
-			if self.Machine == "" && !o.tr.Caps().InProcess {
-				self.Machine = e.Locality
-			}
-		}
-		self.Transports = append(self.Transports, e)
 	}
 	if len(self.Transports) == 0 {
 		return fmt.Errorf("no transport is available on this host: %w", errors.Join(failures...))
 	}
-	// Fail alone, because after the exchange all ranks would fail for lack of a common transport.
-	networked := slices.ContainsFunc(self.Transports, func(e endpoint) bool { return e.Locality == "" })
-	if f, failed := self.failure(m.previousTransport); failed && !networked {
+
+	// A rank that has lost its only network transport, for example for lack of file descriptors, fails
+	// alone. After the exchange, all ranks would fail for lack of a common transport.
+	if f, lost := self.failure(m.previousTransport); lost && !self.hasNetworkTransport() {
 		return fmt.Errorf("transport %s is no longer available on this host: %s", f.Transport, f.Cause)
 	}
 	return nil
 }
 
-func openDriver(ctx context.Context, d transport.Driver, id transport.Identity) (openTransport, error) {
-	tr, err := d.Open(ctx, id)
-	if err != nil {
-		return openTransport{}, err
+// addTransport adds the endpoint of o to this rank's record.
+func (m *member) addTransport(name string, o openTransport) {
+	e := endpoint{Name: name, Addr: o.listener.Addr(), Affinity: encodeAffinity(o.tr)}
+	if shared, ok := o.tr.(transport.SharedMemory); ok {
+		e.Locality = shared.Locality(e.Addr)
+		if m.Machine == "" && !o.tr.Caps().InProcess { // an in-process locality identifies only the process
+			m.Machine = e.Locality
+		}
 	}
-	l, err := tr.Listen(ctx)
-	if err != nil {
-		tr.Close()
-		return openTransport{}, err
+	m.Transports = append(m.Transports, e)
+}
+
+// closeUnusedTransports closes the candidates that were not selected.
+func (m *Mesh) closeUnusedTransports() {
+	for name, o := range m.open {
+		if name != m.links.messages && name != m.links.memory {
+			_ = o.close() // the group does not depend on it
+			delete(m.open, name)
+		}
 	}
-	return openTransport{tr, l}, nil
 }
 
 // setLocalRank passes this rank's index on its host and the host's rank count to tr, which uses them
 // to adapt spin-waiting to the available CPUs.
 func (m *Mesh) setLocalRank(tr transport.Transport) {
-	s, ok := tr.(interface{ SetLocalRank(i, n int) })
+	setter, ok := tr.(interface{ SetLocalRank(i, n int) })
+	if !ok {
+		return
+	}
 	for _, ranks := range m.links.machines {
-		if i := slices.Index(ranks, m.rank()); ok && i >= 0 {
-			s.SetLocalRank(i, len(ranks))
+		if i := slices.Index(ranks, m.rank()); i >= 0 {
+			setter.SetLocalRank(i, len(ranks))
 		}
 	}
 }
@@ -94,32 +128,52 @@ type openFailure struct {
 }
 
 func newOpenFailure(d transport.Driver, err error) openFailure {
-	f := openFailure{Transport: d.Name(), Cause: err.Error(), Absent: errors.Is(err, transport.ErrNotSupported)}
-	if h, ok := d.(transport.HardwareDriver); ok {
-		f.Absent = !h.HasHardware()
+	absent := errors.Is(err, transport.ErrNotSupported)
+	if hardware, ok := d.(transport.HardwareDriver); ok {
+		absent = !hardware.HasHardware()
 	}
-	return f
+	return openFailure{Transport: d.Name(), Cause: err.Error(), Absent: absent}
 }
 
 // WarnOfFallbacks logs one warning for each transport that is preferred to the one in use, failed to
 // open on some rank, and is not simply absent from all hosts.
 func (m *Mesh) WarnOfFallbacks() {
-	for _, d := range m.cfg.Drivers {
-		if d.Name() == m.links.messages {
+	for _, driver := range m.cfg.Drivers {
+		name := driver.Name()
+		if name == m.links.messages {
 			return
 		}
-		failed, present := -1, false
-		var cause openFailure
-		for rank := range m.members {
-			f, ok := m.members[rank].failure(d.Name())
-			present = present || !f.Absent
-			if ok && (failed < 0 || cause.Absent && !f.Absent) {
-				failed, cause = rank, f
-			}
-		}
-		if failed >= 0 && present {
-			m.cfg.Logger.Warn(fmt.Sprintf("transport %s is unavailable, falling back to %s", d.Name(), m.links.messages),
-				"rank", failed, "host", m.members[failed].Host, "cause", cause.Cause)
+		rank, failure := mostTellingFailure(m.members, name)
+		if rank >= 0 && !absentEverywhere(m.members, name) {
+			m.cfg.Logger.Warn(fmt.Sprintf("transport %s is unavailable, falling back to %s", name, m.links.messages),
+				"rank", rank, "host", m.members[rank].Host, "cause", failure.Cause)
 		}
 	}
+}
+
+// mostTellingFailure returns the first rank on which the named transport is present but failed to open,
+// or else the first from which it is absent. It returns -1 if the transport failed on no rank.
+func mostTellingFailure(members []member, name string) (rank int, failure openFailure) {
+	rank = -1
+	for r := range members {
+		f, failed := members[r].failure(name)
+		switch {
+		case failed && !f.Absent:
+			return r, f
+		case failed && rank < 0:
+			rank = r
+			failure = f
+		}
+	}
+	return rank, failure
+}
+
+// absentEverywhere reports whether the hosts of all ranks lack support for the named transport.
+func absentEverywhere(members []member, name string) bool {
+	for rank := range members {
+		if f, failed := members[rank].failure(name); !failed || !f.Absent {
+			return false
+		}
+	}
+	return true
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -53,6 +54,11 @@ func (m *member) failure(name string) (openFailure, bool) {
 	return openFailure{}, false
 }
 
+// hasNetworkTransport reports whether the rank has a transport that can reach other hosts.
+func (m *member) hasNetworkTransport() bool {
+	return slices.ContainsFunc(m.Transports, func(e endpoint) bool { return e.Locality == "" })
+}
+
 // machine returns a key that is equal for ranks on the same host.
 func (m *member) machine() string {
 	if m.Machine != "" {
@@ -62,13 +68,14 @@ func (m *member) machine() string {
 }
 
 // decodeMembers decodes the records of all ranks. If profile is not nil, it is used as rank 0's.
-func decodeMembers(raw []string, profile *calibration.Profile) ([]member, error) {
-	members := make([]member, len(raw))
-	for rank, b := range raw {
-		if err := members[rank].decode(b); err != nil {
+func decodeMembers(records []string, profile *calibration.Profile) ([]member, error) {
+	members := make([]member, len(records))
+	for rank, record := range records {
+		if err := members[rank].decode(record); err != nil {
 			return nil, fmt.Errorf("malformed member record from rank %d: %w", rank, err)
 		}
 	}
+
 	if profile != nil {
 		members[0].Profile = profile
 		return members, nil
@@ -85,29 +92,38 @@ func decodeMembers(raw []string, profile *calibration.Profile) ([]member, error)
 // checkSettings returns an error for the first setting in which a rank differs from rank 0.
 func checkSettings(members []member) error {
 	for rank := 1; rank < len(members); rank++ {
-		if a, b := members[0].WireVersion, members[rank].WireVersion; a != b {
-			return settingMismatch("protocol version", rank, fmt.Sprint(a), fmt.Sprint(b), members)
-		}
-		if members[0].Settings == members[rank].Settings {
-			continue
-		}
-		theirs := strings.Split(members[rank].Settings, "\n")
-		for i, s := range strings.Split(members[0].Settings, "\n") {
-			name, value, _ := strings.Cut(s, "=")
-			if i >= len(theirs) {
-				return settingMismatch(name, rank, value, "no value", members)
-			}
-			if _, other, _ := strings.Cut(theirs[i], "="); other != value {
-				return settingMismatch(name, rank, value, other, members)
-			}
+		if d := compareSettings(&members[0], &members[rank]); d != nil {
+			return fmt.Errorf("%w: %s: rank 0 (%s) has %s, rank %d (%s) has %s",
+				errs.ErrConfigMismatch, d.setting, members[0].Label(), d.want, rank, members[rank].Label(), d.got)
 		}
 	}
 	return nil
 }
 
-func settingMismatch(field string, rank int, a, b string, members []member) error {
-	return fmt.Errorf("%w: %s: rank 0 (%s) has %s, rank %d (%s) has %s",
-		errs.ErrConfigMismatch, field, members[0].Label(), a, rank, members[rank].Label(), b)
+// A difference is a setting and its values on two ranks.
+type difference struct{ setting, want, got string }
+
+// compareSettings returns the first setting of reference that has another value in other, or nil.
+func compareSettings(reference, other *member) *difference {
+	if reference.WireVersion != other.WireVersion {
+		return &difference{setting: "protocol version", want: strconv.Itoa(reference.WireVersion), got: strconv.Itoa(other.WireVersion)}
+	}
+	if reference.Settings == other.Settings {
+		return nil
+	}
+
+	// All ranks list their settings in the same order.
+	otherLines := strings.Split(other.Settings, "\n")
+	for i, line := range strings.Split(reference.Settings, "\n") {
+		name, want, _ := strings.Cut(line, "=")
+		if i >= len(otherLines) {
+			return &difference{setting: name, want: want, got: "no value"}
+		}
+		if _, got, _ := strings.Cut(otherLines[i], "="); got != want {
+			return &difference{setting: name, want: want, got: got}
+		}
+	}
+	return nil
 }
 
 // encode serializes m as varints and length-prefixed strings. Every rank decodes the records of all
@@ -115,9 +131,10 @@ func settingMismatch(field string, rank int, a, b string, members []member) erro
 func (m *member) encode() []byte {
 	profile, _ := json.Marshal(m.Profile) // cannot fail: strings and numbers only
 	b := appendStrings(nil, m.Settings, m.Machine, m.Location, string(profile))
-	for _, n := range []int{m.WireVersion, len(m.Transports), len(m.Unavailable)} {
-		b = binary.AppendUvarint(b, uint64(n))
-	}
+	b = binary.AppendUvarint(b, uint64(m.WireVersion))
+	b = binary.AppendUvarint(b, uint64(len(m.Transports)))
+	b = binary.AppendUvarint(b, uint64(len(m.Unavailable)))
+
 	for _, e := range m.Transports {
 		b = appendStrings(b, e.Name, e.Addr, e.Locality, e.Affinity)
 	}
@@ -129,49 +146,58 @@ func (m *member) encode() []byte {
 
 func appendStrings(b []byte, values ...string) []byte {
 	for _, s := range values {
-		b = append(binary.AppendUvarint(b, uint64(len(s))), s...)
+		b = binary.AppendUvarint(b, uint64(len(s)))
+		b = append(b, s...)
 	}
 	return b
 }
 
 // decode is the inverse of encode.
-func (m *member) decode(s string) error {
-	r := recordReader{rest: s}
-	*m = member{Settings: r.string(), Machine: r.string(), Location: r.string()}
+func (m *member) decode(record string) error {
+	r := recordReader{rest: record}
+	*m = member{}
+	m.Settings = r.string()
+	m.Machine = r.string()
+	m.Location = r.string()
 	profile := r.string()
 	m.WireVersion = r.number()
-	transports, failures := r.number(), r.number()
-	for range transports {
-		m.Transports = append(m.Transports, endpoint{r.string(), r.string(), r.string(), r.string()})
-		if r.failed {
-			break
-		}
+	numTransports := r.number()
+	numUnavailable := r.number()
+
+	// The counts of a malformed record can be huge, so stop at its end.
+	for i := 0; i < numTransports && !r.failed; i++ {
+		m.Transports = append(m.Transports, r.endpoint())
 	}
-	for range failures {
-		m.Unavailable = append(m.Unavailable, openFailure{r.string(), r.string(), r.string() == "true"})
-		if r.failed {
-			break
-		}
+	for i := 0; i < numUnavailable && !r.failed; i++ {
+		m.Unavailable = append(m.Unavailable, r.openFailure())
 	}
-	switch {
-	case r.failed:
+	if r.failed {
 		return errors.New("record is truncated")
-	case profile == "null":
+	}
+
+	if profile == "null" { // as on all ranks but one, which makes it worth skipping the parser
 		return nil
 	}
 	return json.Unmarshal([]byte(profile), &m.Profile)
 }
 
-// A recordReader reads the output of appendStrings and binary.AppendUvarint.
+// A recordReader reads the output of member.encode. After a failure, its methods return zero values.
 type recordReader struct {
 	rest   string // results are substrings of it, to avoid allocations
 	failed bool   // the record is truncated or malformed
 }
 
+func (r *recordReader) fail() {
+	r.failed = true
+	r.rest = ""
+}
+
 func (r *recordReader) number() int {
-	n, size := binary.Uvarint([]byte(r.rest[:min(len(r.rest), binary.MaxVarintLen64)]))
-	if size <= 0 || n > 1<<31 {
-		r.failed, r.rest = true, ""
+	const maxNumber = 1 << 31
+	head := r.rest[:min(len(r.rest), binary.MaxVarintLen64)]
+	n, size := binary.Uvarint([]byte(head))
+	if size <= 0 || n > maxNumber {
+		r.fail()
 		return 0
 	}
 	r.rest = r.rest[size:]
@@ -181,10 +207,27 @@ func (r *recordReader) number() int {
 func (r *recordReader) string() string {
 	n := r.number()
 	if n > len(r.rest) {
-		r.failed, r.rest = true, ""
+		r.fail()
 		return ""
 	}
 	s := r.rest[:n]
 	r.rest = r.rest[n:]
 	return s
+}
+
+func (r *recordReader) endpoint() endpoint {
+	var e endpoint
+	e.Name = r.string()
+	e.Addr = r.string()
+	e.Locality = r.string()
+	e.Affinity = r.string()
+	return e
+}
+
+func (r *recordReader) openFailure() openFailure {
+	var f openFailure
+	f.Transport = r.string()
+	f.Cause = r.string()
+	f.Absent = r.string() == "true"
+	return f
 }

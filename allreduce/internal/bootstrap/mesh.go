@@ -2,12 +2,35 @@
 //
 // It obtains a generation from package membership, exchanges addresses, selects the transports, maps
 // shared memory and opens connections. If a member fails meanwhile, it moves on to the next generation.
+//
+// Join, Mesh.Change and Mesh.Split obtain the generation (lineage.go). All its ranks then run these
+// steps in Mesh.establish. They have no connections yet, so they exchange what they know by all-gathers
+// through the store, and each rank derives the same decisions from the result.
+//
+//	on each rank                                 all-gather through the store
+//
+//	exchangeMembers (bootstrap.go)
+//	  open every transport and listen    ----->  settings, location, addresses
+//	  compare the settings               <-----
+//	  select transports and ring order
+//	shareMemory (memory.go)
+//	  map the local control segments     ----->  did it work? can the rank use CMA?
+//	  or else fall back to messages      <-----
+//	connect (fallback.go)
+//	  +-> assign the NICs (RDMA)         <---->  the NIC of each rank
+//	  |   create the pipeline.Runner
+//	  |   connect to the initial peers
+//	  |   exchange a test message        ----->  did it work? (only if there is a fallback)
+//	  +-- if not, try the next transport <-----
+//	confirm (after Shrink or Grow)       <---->  nothing
+//
+// A subgroup skips the initial connections and their test. All other connections open when an operation
+// first needs them (connect.go, p2p.go).
 package bootstrap
 
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
@@ -52,46 +75,50 @@ type Mesh struct {
 	NICs       []transport.NIC      // by rank; nil if Transport does not assign NICs
 	RingOrder  []int                // nil for rank order
 	Profile    *calibration.Profile // rank 0's
-	Depth      int
+	Depth      int                  // sub-chunks in flight per connection
 
-	cfg       Config
-	members   []member
-	links     connectivity
-	open      map[string]openTransport // by name
-	connector *connector
-	identity  transport.Identity
-	p2p       p2pTransport
-	pool      *mem.Pool
+	cfg               Config
+	members           []member                 // by rank; nil until the ranks have exchanged their records
+	links             connectivity             // the selected transports
+	open              map[string]openTransport // by name
+	connector         *connector               // for Transport
+	identity          transport.Identity       // with which the transports were opened
+	p2p               p2pTransport
+	pool              *mem.Pool // scratch memory of Runner
+	previousTransport string    // for messages in the group that this one replaces, if any
 
 	closing context.Context // canceled by Close
 	cancel  context.CancelFunc
 	mu      sync.Mutex             // held during Change, Agree and Split; guards the following
 	node    *membership.Node       // nil once it has passed to a successor
 	latest  *membership.Generation // newer than Generation after a failed Change
-
-	previousTransport string // for messages in the group that this one replaces, if any
 }
 
 func (m *Mesh) rank() int { return m.Generation.Self }
 func (m *Mesh) size() int { return len(m.Generation.Members) }
 
 // Transports returns the names of the transports in use and why they were selected.
-func (m *Mesh) Transports() (name, reason string) { return m.links.name(), m.links.reason }
+func (m *Mesh) Transports() (name, reason string) {
+	return m.links.name(), m.links.reason
+}
 
 // NumHosts returns the number of hosts.
-func (m *Mesh) NumHosts() int { return len(groupRanks(m.members, (*member).machine)) }
+func (m *Mesh) NumHosts() int {
+	return len(groupRanks(m.members, (*member).machine))
+}
 
 // Topology returns the input for algorithm selection, and the ranks of each host.
 func (m *Mesh) Topology() (q tuner.Query, hosts [][]int) {
-	return tuner.Query{
+	q = tuner.Query{
 		Ranks:            m.size(),
 		Hosts:            m.links.ranksPerHost(),
-		HostsConsecutive: !slices.ContainsFunc(m.links.hosts, func(h []int) bool { return h[len(h)-1]-h[0] != len(h)-1 }),
+		HostsConsecutive: m.links.hostsConsecutive(),
 		NICs:             m.tunerNICs(),
 		Tiers:            m.measuredTiers(),
 		Uplinks:          tuner.Uplinks(m.Locations),
 		Shared:           m.links.memory != "",
-	}, m.links.machines
+	}
+	return q, m.links.machines
 }
 
 // Token returns the configured token, or else the one obtained during rendezvous, which may be nil.
@@ -131,16 +158,20 @@ func (m *Mesh) Disconnect() {
 // Close leaves the lineage, unless m has a successor, and frees all resources. No operation may be
 // running. release, if not nil, is called once the transports no longer access the caller's buffers.
 func (m *Mesh) Close(release func() error) error {
-	m.cancel()
+	m.cancel() // makes a running Change, Agree or Split release m.mu
 	m.mu.Lock()
 	node := m.node
 	m.node = nil
 	m.mu.Unlock()
+
+	// Announce the departure first, so that a peer whose connection closes can find out why.
 	m.Health.Close()
-	if node != nil { // first, so that a peer whose connection closes can find out why
+	if node != nil {
 		node.Leave(m.Health.Progress.Begun())
 	}
 	m.Disconnect()
+
+	// Memory is deregistered after the last request has been drained, and before its transport is freed.
 	err := m.closeRunner()
 	if release != nil {
 		err = errors.Join(err, release())
@@ -148,8 +179,11 @@ func (m *Mesh) Close(release func() error) error {
 	for _, o := range m.open {
 		err = errors.Join(err, o.close())
 	}
-	err = errors.Join(err, m.p2p.close(), m.pool.Close())
-	if node != nil {
+	p2pErr := m.p2p.close()
+	poolErr := m.pool.Close()
+	err = errors.Join(err, p2pErr, poolErr)
+
+	if node != nil { // last, because this may end an embedded store
 		err = errors.Join(err, node.Close())
 	}
 	return err
@@ -161,5 +195,7 @@ func (m *Mesh) closeRunner() error {
 		return nil
 	}
 	m.Runner.Drain()
-	return errors.Join(m.Runner.Close(), m.connector.closeProbeRegion())
+	runnerErr := m.Runner.Close()
+	probeErr := m.connector.closeProbeRegion()
+	return errors.Join(runnerErr, probeErr)
 }

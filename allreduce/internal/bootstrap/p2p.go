@@ -1,7 +1,6 @@
 package bootstrap
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,8 +34,9 @@ func (m *Mesh) OpenP2P(ctx context.Context, name string) (transport.Transport, e
 	if m.p2p.closed {
 		return nil, transport.ErrClosed
 	}
+
 	id := m.identity
-	id.Job = ^id.Job
+	id.Job = ^id.Job // differs from that of the collectives, and is the same on all ranks
 	i := slices.IndexFunc(m.cfg.Drivers, func(d transport.Driver) bool { return d.Name() == name })
 	o, err := openDriver(ctx, m.cfg.Drivers[i], id)
 	if err != nil {
@@ -44,8 +44,10 @@ func (m *Mesh) OpenP2P(ctx context.Context, name string) (transport.Transport, e
 	}
 	m.setLocalRank(o.tr)
 	m.assignNIC(o.tr)
+
 	c := newConnector(m)
-	c.openTransport, c.lanes = o, 1
+	c.openTransport = o
+	c.lanes = 1
 	c.addr = func(rank int) string { return m.members[rank].endpoint(name).Addr }
 	if m.p2p.connectors == nil {
 		m.p2p.connectors = map[string]*connector{}
@@ -59,13 +61,19 @@ func (m *Mesh) OpenP2P(ctx context.Context, name string) (transport.Transport, e
 func (m *Mesh) ConnectP2P(ctx context.Context, peer int) (transport.Conn, error) {
 	ctx, cancel := m.Health.Await(ctx, peer) // a peer that leaves may never have listened
 	defer cancel()
+
 	m.p2p.mu.Lock()
 	c := m.p2p.connectors[m.P2PTransport(peer)]
 	m.p2p.mu.Unlock()
+
 	if err := c.open(ctx, peer); err != nil {
-		return nil, cmp.Or(context.Cause(ctx), err)
+		if cause := context.Cause(ctx); cause != nil { // such as the peer's departure
+			return nil, cause
+		}
+		return nil, err
 	}
-	return c.take([]int{peer})[peer][0], nil
+	lanes := c.take([]int{peer})[peer]
+	return lanes[0], nil
 }
 
 // disconnect returns when the transports are closed, even if another goroutine is closing them.
@@ -79,7 +87,8 @@ func (p *p2pTransport) disconnect() {
 }
 
 // close frees the transports after disconnect.
-func (p *p2pTransport) close() (err error) {
+func (p *p2pTransport) close() error {
+	var err error
 	for _, c := range p.connectors {
 		err = errors.Join(err, c.close())
 	}

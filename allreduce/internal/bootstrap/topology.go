@@ -15,12 +15,12 @@ import (
 // connectivity describes the transports selected for a group. It is derived from the member
 // records, so it is the same on all ranks.
 type connectivity struct {
-	messages string  // name of the message transport
-	memory   string  // name of the shared-memory transport, or ""
-	hosts    [][]int // sorted sets of ranks that share memory, including single ranks
-	machines [][]int // like hosts, but by machine if no memory is shared
-	reason   string  // see Info.Reason
-	excluded []exclusion
+	messages string      // name of the message transport
+	memory   string      // name of the shared-memory transport, or ""
+	hosts    [][]int     // sorted sets of ranks that share memory, including single ranks
+	machines [][]int     // like hosts, but by machine if no memory is shared
+	reason   string      // see Info.Reason
+	excluded []exclusion // the transports that the selection skipped
 }
 
 // An exclusion records a transport that opened on all ranks but failed to connect them.
@@ -30,58 +30,88 @@ type exclusion struct{ transport, reason string }
 // that divides the ranks into the fewest sets, if any, for shared memory.
 func selectTransports(members []member, excluded ...exclusion) (connectivity, error) {
 	l := connectivity{excluded: excluded, machines: groupRanks(members, (*member).machine)}
-	var reasons []string
-	for _, r := range excluded {
-		reasons = append(reasons, r.transport+": "+r.reason)
+	var rejections []string // why transports were not selected, for Info.Reason or the error
+	for _, e := range excluded {
+		rejections = append(rejections, e.transport+": "+e.reason)
 	}
-	unshared := "" // why the last shared-memory transport was rejected
-	for _, o := range members[0].Transports {
-		name := o.Name
-		if slices.ContainsFunc(excluded, func(r exclusion) bool { return r.transport == name }) {
+
+	// A transport must be available on all ranks, so rank 0's list has all candidates.
+	unshared := "" // the last shared-memory transport that joins no two ranks
+	for _, candidate := range members[0].Transports {
+		name := candidate.Name
+		if l.excludes(name) {
 			continue
 		}
-		hosts, missing := sharedMemorySets(members, name)
-		if missing >= 0 {
-			f, _ := members[missing].failure(name)
-			cause := cmp.Or(f.Cause, "not configured")
-			reasons = append(reasons, fmt.Sprintf("%s: unavailable on rank %d: %s", name, missing, cause))
+		if reason := whyUnavailable(members, name); reason != "" {
+			rejections = append(rejections, reason)
 			continue
 		}
-		if len(hosts) <= 1 && l.messages == "" {
+
+		// A network transport has no sets. A shared-memory transport connects all ranks if it has one.
+		sets := sharedMemorySets(members, name)
+		if len(sets) <= 1 && l.messages == "" {
 			l.messages = name
 		}
-		hosts = partition(hosts, maxSharedRanks)
-		switch {
-		case len(hosts) == len(members) && len(members) > 1:
-			unshared = fmt.Sprintf("%s: no two ranks share a host", name)
-		case hosts != nil && (l.hosts == nil || len(hosts) < len(l.hosts)):
-			l.memory, l.hosts = name, hosts
+
+		sets = partition(sets, maxSharedRanks)
+		everyRankAlone := len(sets) == len(members) && len(members) > 1
+		fewestSoFar := sets != nil && (l.hosts == nil || len(sets) < len(l.hosts))
+		if everyRankAlone {
+			unshared = name
+		} else if fewestSoFar {
+			l.memory = name
+			l.hosts = sets
 		}
 	}
 	if l.memory == "" && unshared != "" {
-		reasons = append(reasons, unshared)
+		rejections = append(rejections, unshared+": no two ranks share a host")
 	}
+
 	if l.messages == "" {
-		if err := checkNetworkSupport(members); err != nil && len(excluded) == 0 {
-			return l, err
-		}
-		for _, f := range members[0].Unavailable {
-			reasons = append(reasons, fmt.Sprintf("%s: unavailable on rank 0: %s", f.Transport, f.Cause))
-		}
-		if l.memory != "" {
-			reasons = append(reasons, fmt.Sprintf("%s: ranks are on %d hosts", l.memory, len(l.hosts)))
-		}
-		return l, fmt.Errorf("%w: no transport connects all ranks (%s)", errs.ErrConfigMismatch, strings.Join(reasons, "; "))
+		return l, l.noTransportError(members, rejections)
 	}
-	if l.memory != "" { // hierarchical plans treat each shared-memory set as a host
-		l.machines = l.hosts
-	} else {
-		for rank := range members {
-			l.hosts = append(l.hosts, []int{rank})
-		}
-	}
-	l.reason = strings.Join(append(reasons, l.describe(members)), "; ")
+	l.completeHosts(len(members))
+	l.reason = strings.Join(append(rejections, l.describe(members)), "; ")
 	return l, nil
+}
+
+// without repeats the selection with the given transport excluded.
+func (l *connectivity) without(members []member, transport, reason string) (connectivity, error) {
+	excluded := append(slices.Clone(l.excluded), exclusion{transport: transport, reason: reason})
+	return selectTransports(members, excluded...)
+}
+
+func (l *connectivity) excludes(transport string) bool {
+	return slices.ContainsFunc(l.excluded, func(e exclusion) bool { return e.transport == transport })
+}
+
+// noTransportError explains why no transport connects all ranks.
+func (l *connectivity) noTransportError(members []member, rejections []string) error {
+	if len(l.excluded) == 0 { // otherwise there was one, but it failed its test
+		if err := checkNetworkSupport(members); err != nil {
+			return err
+		}
+	}
+
+	// The transports that did not open on rank 0 were never candidates.
+	for _, f := range members[0].Unavailable {
+		rejections = append(rejections, fmt.Sprintf("%s: unavailable on rank 0: %s", f.Transport, f.Cause))
+	}
+	if l.memory != "" {
+		rejections = append(rejections, fmt.Sprintf("%s: ranks are on %d hosts", l.memory, len(l.hosts)))
+	}
+	return fmt.Errorf("%w: no transport connects all ranks (%s)", errs.ErrConfigMismatch, strings.Join(rejections, "; "))
+}
+
+// completeHosts gives l.hosts and l.machines their final values for a group of size ranks.
+func (l *connectivity) completeHosts(size int) {
+	if l.memory != "" {
+		l.machines = l.hosts // hierarchical plans treat each shared-memory set as a host
+		return
+	}
+	for rank := range size {
+		l.hosts = append(l.hosts, []int{rank})
+	}
 }
 
 // name returns the value of Info.Transport.
@@ -92,32 +122,71 @@ func (l *connectivity) name() string {
 	return l.memory + "+" + l.messages
 }
 
+// describe returns the end of Info.Reason.
 func (l *connectivity) describe(members []member) string {
+	oneProcess := len(l.hosts) == 1 && len(groupRanks(members, (*member).Label)) == 1 // a label includes the PID
 	switch {
 	case l.memory == "":
 		return "first transport available on all ranks"
-	case len(l.hosts) == 1 && len(groupRanks(members, (*member).Label)) == 1:
+	case oneProcess:
 		return fmt.Sprintf("all %d ranks are in one process", len(members))
 	case len(l.hosts) == 1:
 		return fmt.Sprintf("all %d ranks are on one host", len(members))
 	}
+
 	var sizes []string
-	for _, h := range l.hosts {
-		sizes = append(sizes, fmt.Sprint(len(h)))
+	for _, ranks := range l.hosts {
+		sizes = append(sizes, fmt.Sprint(len(ranks)))
 	}
 	return fmt.Sprintf("ranks are on %d hosts (%s): %s within hosts, %s between hosts",
 		len(l.hosts), strings.Join(sizes, "+"), l.memory, l.messages)
 }
 
-// sharedMemorySets returns the sets of ranks that can share memory through the named transport, or
-// nil if it does not support that. missing is a rank that lacks the transport, or -1.
-func sharedMemorySets(members []member, name string) (hosts [][]int, missing int) {
-	for rank := range members {
-		if members[rank].endpoint(name).Addr == "" {
-			return nil, rank
+// ranksPerHost returns the number of ranks on each host.
+func (l *connectivity) ranksPerHost() []int {
+	var counts []int
+	for _, ranks := range l.machines {
+		counts = append(counts, len(ranks))
+	}
+	return counts
+}
+
+// hostsConsecutive reports whether the ranks of every set in l.hosts have consecutive numbers.
+func (l *connectivity) hostsConsecutive() bool {
+	for _, ranks := range l.hosts {
+		first, last := ranks[0], ranks[len(ranks)-1]
+		if last-first+1 != len(ranks) {
+			return false
 		}
 	}
-	return groupRanks(members, func(m *member) string { return m.endpoint(name).Locality }), -1
+	return true
+}
+
+// localRanks returns the ranks that share memory with rank, including itself.
+func (l *connectivity) localRanks(rank int) []int {
+	for _, ranks := range l.hosts {
+		if slices.Contains(ranks, rank) {
+			return ranks
+		}
+	}
+	return []int{rank}
+}
+
+// whyUnavailable describes the first rank that lacks the named transport, or returns "" if all have it.
+func whyUnavailable(members []member, name string) string {
+	for rank := range members {
+		if members[rank].endpoint(name).Addr == "" {
+			f, _ := members[rank].failure(name)
+			return fmt.Sprintf("%s: unavailable on rank %d: %s", name, rank, cmp.Or(f.Cause, "not configured"))
+		}
+	}
+	return ""
+}
+
+// sharedMemorySets returns the sets of ranks that can share memory through the named transport, or
+// nil if it does not support that.
+func sharedMemorySets(members []member, name string) [][]int {
+	return groupRanks(members, func(m *member) string { return m.endpoint(name).Locality })
 }
 
 // maxSharedRanks limits the ranks that share memory with each other, because the cost grows
@@ -125,26 +194,30 @@ func sharedMemorySets(members []member, name string) (hosts [][]int, missing int
 const maxSharedRanks = 64
 
 // partition divides each group evenly into sets of at most limit ranks.
-func partition(groups [][]int, limit int) (sets [][]int) {
-	for _, g := range groups {
-		parts := (len(g) + limit - 1) / limit
+func partition(groups [][]int, limit int) [][]int {
+	var sets [][]int
+	for _, ranks := range groups {
+		parts := (len(ranks) + limit - 1) / limit
 		for i := range parts {
-			sets = append(sets, g[len(g)*i/parts:len(g)*(i+1)/parts])
+			lo, hi := len(ranks)*i/parts, len(ranks)*(i+1)/parts
+			sets = append(sets, ranks[lo:hi])
 		}
 	}
 	return sets
 }
 
-// groupRanks groups the ranks by key, omitting those with an empty key.
-func groupRanks(members []member, key func(*member) string) (groups [][]int) {
-	index := map[string]int{}
+// groupRanks groups the ranks by key, omitting those with an empty key. The groups are sorted, and
+// ordered by their first rank.
+func groupRanks(members []member, key func(*member) string) [][]int {
+	var groups [][]int
+	index := map[string]int{} // in groups, by key
 	for rank := range members {
 		k := key(&members[rank])
 		if k == "" {
 			continue
 		}
-		i, ok := index[k]
-		if !ok {
+		i, seen := index[k]
+		if !seen {
 			i = len(groups)
 			index[k] = i
 			groups = append(groups, nil)
@@ -154,87 +227,79 @@ func groupRanks(members []member, key func(*member) string) (groups [][]int) {
 	return groups
 }
 
-// ranksPerHost returns the number of ranks on each host.
-func (l *connectivity) ranksPerHost() (n []int) {
-	for _, ranks := range l.machines {
-		n = append(n, len(ranks))
-	}
-	return n
-}
-
-// localRanks returns the ranks that share memory with rank, including itself.
-func (l *connectivity) localRanks(rank int) []int {
-	for _, h := range l.hosts {
-		if slices.Contains(h, rank) {
-			return h
-		}
-	}
-	return []int{rank}
-}
-
-// without repeats the selection with the given transport excluded.
-func (l *connectivity) without(members []member, transport, reason string) (connectivity, error) {
-	return selectTransports(members, append(slices.Clone(l.excluded), exclusion{transport, reason})...)
-}
-
 // resolveLocations returns the location of each rank. It uses the most specific one reported by any
 // rank on the same node or by the profile's topology.
 func (m *Mesh) resolveLocations() []string {
-	known := map[string]string{} // by node, and by machine for ranks without a location
-	record := func(key, location string) {
-		if location != "" && (known[key] == "" || specificity(location) > specificity(known[key])) {
-			known[key] = location
+	// A location ends with its node, as in "node=n3". That is the key of the best one so far. For ranks
+	// without a location, it is also stored under the machine.
+	best := map[string]string{}
+	offer := func(key, location string) {
+		if location == "" {
+			return
+		}
+		if best[key] == "" || specificity(location) > specificity(best[key]) {
+			best[key] = location
 		}
 	}
 	for _, r := range m.members {
-		record(path.Base(r.Location), r.Location)
-		record(r.machine(), r.Location)
+		offer(path.Base(r.Location), r.Location)
+		offer(r.machine(), r.Location)
 	}
-	if t := m.Profile.Topology; t != nil {
-		for _, n := range t.Nodes() {
-			record("node="+n.Name, t.Location(n))
+	if topology := m.Profile.Topology; topology != nil {
+		for _, node := range topology.Nodes() {
+			offer("node="+node.Name, topology.Location(node))
 		}
 	}
+
 	locations := make([]string, len(m.members))
 	for rank, r := range m.members {
-		key := path.Base(r.Location)
-		if r.Location == "" {
-			if key = r.machine(); known[key] == "" {
-				key = "node=" + r.Host
-			}
+		switch {
+		case r.Location != "":
+			locations[rank] = best[path.Base(r.Location)]
+		case best[r.machine()] != "":
+			locations[rank] = best[r.machine()]
+		default:
+			locations[rank] = best["node="+r.Host]
 		}
-		locations[rank] = known[key]
 	}
 	return locations
 }
 
 // specificity scores how much a location reveals about the network. Region and zone count little,
 // because Kubernetes pods know them even if they know nothing else.
-func specificity(location string) (n int) {
+func specificity(location string) int {
+	const coarseLevel, fineLevel = 1, 10
+	score := 0
 	for part := range strings.SplitSeq(location, "/") {
-		switch level, domain, _ := strings.Cut(part, "="); {
-		case domain == "":
-		case level == "region" || level == "zone":
-			n++
-		default:
-			n += 10
+		level, domain, _ := strings.Cut(part, "=")
+		if domain == "" {
+			continue
+		}
+		if level == "region" || level == "zone" {
+			score += coarseLevel
+		} else {
+			score += fineLevel
 		}
 	}
-	return n
+	return score
 }
 
 // orderRing sets m.Locations and, unless the user has configured a ring order, derives one from
 // them. The result is the same on all ranks.
 func (m *Mesh) orderRing() {
 	m.Locations = m.resolveLocations()
-	if m.RingOrder = m.cfg.RingOrder; m.RingOrder != nil {
+	m.RingOrder = m.cfg.RingOrder
+	if m.RingOrder != nil {
 		return
 	}
+
+	// The machine is the innermost level, which keeps the ranks of a host adjacent even without locations.
 	locations := slices.Clone(m.Locations)
-	for rank := range locations { // keep the ranks of a host adjacent even without locations
+	for rank := range locations {
 		locations[rank] += "/" + m.members[rank].machine()
 	}
-	if order := placement.OrderLocations(locations); !slices.IsSorted(order) {
+	order := placement.OrderLocations(locations)
+	if !slices.IsSorted(order) { // nil stands for rank order
 		m.RingOrder = order
 	}
 }
@@ -260,21 +325,26 @@ func measuredNodes(t *placement.Topology, members []member, locations []string) 
 		return nil
 	}
 	index := map[string]int{}
-	for i, n := range t.Nodes() {
-		index[n.Name] = i
+	for i, node := range t.Nodes() {
+		index[node.Name] = i
 	}
-	p := make(placement.Placement, len(members))
-	for rank, m := range members {
-		name := m.Host
-		// A pod's host name differs from its node's.
-		if node := placement.Domain(locations[rank], "node"); node != "" {
-			name = node[strings.LastIndexByte(node, '=')+1:]
-		}
-		node, ok := index[name]
+
+	nodes := make(placement.Placement, len(members))
+	for rank := range members {
+		i, ok := index[nodeName(locations[rank], members[rank].Host)]
 		if !ok {
 			return nil
 		}
-		p[rank] = node
+		nodes[rank] = i
 	}
-	return p
+	return nodes
+}
+
+// nodeName returns the name of the node in location, or else host. The two differ in a Kubernetes pod.
+func nodeName(location, host string) string {
+	node := placement.Domain(location, "node") // ends in "node=NAME"
+	if node == "" {
+		return host
+	}
+	return node[strings.LastIndexByte(node, '=')+1:]
 }

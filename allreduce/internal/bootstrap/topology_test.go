@@ -14,122 +14,191 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
+// localities holds a rank's locality on each shared-memory transport.
+type localities map[string]string
+
+// membersWith returns up to four members that all have the named transports. Ranks 0 and 1 have the host
+// name "a", and the others "b". The locality on transport "one" is also the machine.
+func membersWith(transports []string, ranks ...localities) []member {
+	hosts := []string{"a", "a", "b", "b"}
+	var members []member
+	for rank, locality := range ranks {
+		m := member{Member: &membership.Member{Host: hosts[rank]}, Machine: locality["one"]}
+		for _, name := range transports {
+			m.Transports = append(m.Transports, endpoint{Name: name, Addr: "somewhere", Locality: locality[name]})
+		}
+		members = append(members, m)
+	}
+	return members
+}
+
 // TestSelectTransports checks which transport provides shared memory and how ranks are grouped into
 // hosts: by shared memory, then by machine, then by host name.
 func TestSelectTransports(t *testing.T) {
-	ranks := func(names []string, localities ...map[string]string) (ms []member) {
-		for i, p := range localities {
-			m := member{Member: &membership.Member{Host: []string{"a", "a", "b", "b"}[i]}, Machine: p["one"]}
-			for _, n := range names {
-				m.Transports = append(m.Transports, endpoint{Name: n, Addr: "somewhere", Locality: p[n]})
-			}
-			ms = append(ms, m)
-		}
-		return ms
-	}
-	x, y := map[string]string{"one": "x", "two": "z"}, map[string]string{"one": "y", "two": "z"}
+	// Transport "one" separates x from y, and "two" joins them.
+	x := localities{"one": "x", "two": "z"}
+	y := localities{"one": "y", "two": "z"}
+
 	for name, c := range map[string]struct {
-		ms      []member
+		members []member
 		memory  string
 		perHost []int
 	}{
-		"second connects more": {ranks([]string{"one", "two", "net"}, x, x, y, y), "two", []int{4}},
-		"both connect all":     {ranks([]string{"one", "two", "net"}, x, x), "one", []int{2}},
-		"first connects more":  {ranks([]string{"two", "one", "net"}, x, x, y, y), "two", []int{4}},
-		"no shared memory":     {ranks([]string{"net"}, nil, nil, nil), "", []int{2, 1}},
-		"one rank per host":    {ranks([]string{"one", "net"}, x, y), "", []int{1, 1}},
+		"second connects more": {membersWith([]string{"one", "two", "net"}, x, x, y, y), "two", []int{4}},
+		"both connect all":     {membersWith([]string{"one", "two", "net"}, x, x), "one", []int{2}},
+		"first connects more":  {membersWith([]string{"two", "one", "net"}, x, x, y, y), "two", []int{4}},
+		"no shared memory":     {membersWith([]string{"net"}, nil, nil, nil), "", []int{2, 1}},
+		"one rank per host":    {membersWith([]string{"one", "net"}, x, y), "", []int{1, 1}},
 	} {
-		l, err := selectTransports(c.ms)
-		if err != nil || l.memory != c.memory || !reflect.DeepEqual(l.ranksPerHost(), c.perHost) {
-			t.Errorf("%s: %+v, %v; want %q and %v", name, l, err, c.memory, c.perHost)
-		}
+		t.Run(name, func(t *testing.T) {
+			links, err := selectTransports(c.members)
+			require.NoError(t, err)
+			assert.Equal(t, c.memory, links.memory)
+			assert.Equal(t, c.perHost, links.ranksPerHost())
+		})
 	}
 }
 
-// groupAt returns an unconnected group with the given hosts and locations and its default ring
-// order.
-func groupAt(hosts, locations []string, p *calibration.Profile) *Mesh {
-	g := &Mesh{Profile: p}
-	for rank, host := range hosts {
-		g.members = append(g.members, member{Member: &membership.Member{Host: host}, Location: locations[rank]})
+// meshAt returns an unconnected mesh with the given hosts and locations and its default ring order. If
+// locations is nil, no rank knows its location.
+func meshAt(hosts, locations []string, profile *calibration.Profile) *Mesh {
+	if locations == nil {
+		locations = make([]string, len(hosts))
 	}
-	g.orderRing()
-	return g
+	m := &Mesh{Profile: profile}
+	for rank, host := range hosts {
+		m.members = append(m.members, member{Member: &membership.Member{Host: host}, Location: locations[rank]})
+	}
+	m.orderRing()
+	return m
+}
+
+// roundRobinHosts places rank r and rank r+4 on the same host.
+var roundRobinHosts = []string{"a", "b", "c", "d", "a", "b", "c", "d"}
+
+// twoRackProfile returns a measured profile with nodes a and c in rack r1, and b and d in rack r2.
+func twoRackProfile(t *testing.T) *calibration.Profile {
+	levels := []placement.Level{
+		{Name: "node", GBPerS: 10},
+		{Name: "rack", GBPerS: 1},
+		{Name: "cluster", GBPerS: 0.1},
+	}
+	nodes := []placement.Node{
+		{Name: "a", Location: "r1"},
+		{Name: "b", Location: "r2"},
+		{Name: "c", Location: "r1"},
+		{Name: "d", Location: "r2"},
+	}
+	topology, err := placement.NewTopology(levels, nodes)
+	require.NoError(t, err)
+
+	profile := calibration.Default()
+	profile.Topology = topology
+	return profile
 }
 
 // TestRingOrderFollowsTopology checks that the ring leaves each rack and host once, regardless of
 // how the ranks are numbered.
 func TestRingOrderFollowsTopology(t *testing.T) {
-	hosts := []string{"a", "b", "c", "d", "a", "b", "c", "d"}
-	none := make([]string, len(hosts))
-	assert.Equal(t, []int{0, 4, 1, 5, 2, 6, 3, 7}, groupAt(hosts, none, calibration.Default()).RingOrder, "host names only")
-	locations := []string{"rack=r1/node=a", "rack=r2/node=b", "rack=r1/node=c", "rack=r2/node=d", "rack=r1/node=a",
-		"rack=r2/node=b", "", "node=d"}
-	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, groupAt(hosts, locations, calibration.Default()).RingOrder)
+	m := meshAt(roundRobinHosts, nil, calibration.Default())
+	assert.Equal(t, []int{0, 4, 1, 5, 2, 6, 3, 7}, m.RingOrder, "host names only")
 
-	measured := calibration.Default()
-	var err error
-	measured.Topology, err = placement.NewTopology([]placement.Level{{Name: "node", GBPerS: 10}, {Name: "rack", GBPerS: 1},
-		{Name: "cluster", GBPerS: 0.1}},
-		[]placement.Node{
-			{Name: "a", Location: "r1"}, {Name: "b", Location: "r2"}, {Name: "c", Location: "r1"}, {Name: "d", Location: "r2"},
-		})
-	require.NoError(t, err)
-	nodes := func(g *Mesh) placement.Placement { return measuredNodes(measured.Topology, g.members, g.Locations) }
-	g := groupAt(hosts, none, measured)
-	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, g.RingOrder, "racks from the profile")
-	assert.Equal(t, placement.Placement{0, 1, 2, 3, 0, 1, 2, 3}, nodes(g))
-	assert.Equal(t, placement.Placement{0, 2}, nodes(groupAt([]string{"pod1", "pod2"}, []string{"node=a", "rack=r1/node=c"},
-		measured)), "pod names differ from node names")
-	assert.Nil(t, nodes(groupAt([]string{"a", "z"}, none[:2], measured)))
-	pods := []string{"zone=z/node=a", "zone=z/node=b", "zone=z/node=c", "zone=z/node=d"}
-	assert.Equal(t, []int{0, 2, 1, 3}, groupAt([]string{"p0", "p1", "p2", "p3"}, pods, measured).RingOrder,
-		"the profile is more detailed than the locations")
-	assert.Nil(t, groupAt([]string{"a", "a", "b"}, none[:3], measured).RingOrder, "rank order is already optimal")
+	// Ranks 6 and 7 do not know their racks, and learn them from ranks 2 and 3.
+	locations := []string{
+		"rack=r1/node=a", "rack=r2/node=b", "rack=r1/node=c", "rack=r2/node=d",
+		"rack=r1/node=a", "rack=r2/node=b", "", "node=d",
+	}
+	m = meshAt(roundRobinHosts, locations, calibration.Default())
+	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, m.RingOrder, "racks from the locations")
 
-	given := &Mesh{Profile: calibration.Default(), cfg: Config{RingOrder: []int{1, 0}}}
-	given.orderRing()
-	assert.Equal(t, []int{1, 0}, given.RingOrder)
+	measured := twoRackProfile(t)
+	m = meshAt(roundRobinHosts, nil, measured)
+	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, m.RingOrder, "racks from the profile")
+
+	pods := []string{"p0", "p1", "p2", "p3"}
+	m = meshAt(pods, []string{"zone=z/node=a", "zone=z/node=b", "zone=z/node=c", "zone=z/node=d"}, measured)
+	assert.Equal(t, []int{0, 2, 1, 3}, m.RingOrder, "the profile is more detailed than the locations")
+
+	m = meshAt([]string{"a", "a", "b"}, nil, measured)
+	assert.Nil(t, m.RingOrder, "rank order is already optimal")
+
+	m = &Mesh{Profile: calibration.Default(), cfg: Config{RingOrder: []int{1, 0}}}
+	m.orderRing()
+	assert.Equal(t, []int{1, 0}, m.RingOrder, "the configured order")
 }
 
+func TestMeasuredNodes(t *testing.T) {
+	measured := twoRackProfile(t)
+	nodesOf := func(hosts, locations []string) placement.Placement {
+		m := meshAt(hosts, locations, measured)
+		return measuredNodes(measured.Topology, m.members, m.Locations)
+	}
+
+	assert.Equal(t, placement.Placement{0, 1, 2, 3, 0, 1, 2, 3}, nodesOf(roundRobinHosts, nil))
+	assert.Equal(t, placement.Placement{0, 2}, nodesOf([]string{"pod1", "pod2"}, []string{"node=a", "rack=r1/node=c"}),
+		"pod names differ from node names")
+	assert.Nil(t, nodesOf([]string{"a", "z"}, nil), "node z was not measured")
+}
+
+// sampleMember returns a record in which every encoded field is set.
 func sampleMember() member {
-	return member{WireVersion: 2, Settings: "a=b\nc=d", Machine: "m", Location: "r/n",
-		Transports: []endpoint{{"shm", "x", "y", ""}, {"tcp", "10.0.0.1:5", "", "{}"}}, Profile: calibration.Default(),
-		Unavailable: []openFailure{{"verbs", "no device", true}, {}}}
+	return member{
+		WireVersion: 2,
+		Settings:    "a=b\nc=d",
+		Machine:     "m",
+		Location:    "r/n",
+		Transports: []endpoint{
+			{Name: "shm", Addr: "x", Locality: "y"},
+			{Name: "tcp", Addr: "10.0.0.1:5", Affinity: "{}"},
+		},
+		Profile:     calibration.Default(),
+		Unavailable: []openFailure{{Transport: "verbs", Cause: "no device", Absent: true}, {}},
+	}
 }
 
 // TestMemberRecord checks that every field survives encoding and decoding.
 func TestMemberRecord(t *testing.T) {
-	m, got := sampleMember(), member{}
-	for i := 1; i < reflect.TypeFor[member]().NumField(); i++ { // the first is not encoded
-		require.False(t, reflect.ValueOf(m).Field(i).IsZero(), "sampleMember does not set field %d", i)
+	full := sampleMember()
+	fields := reflect.ValueOf(full)
+	for i := 1; i < fields.NumField(); i++ { // the first is not encoded
+		require.False(t, fields.Field(i).IsZero(), "sampleMember does not set field %d", i)
 	}
-	require.NoError(t, got.decode(string(m.encode())))
-	assert.Equal(t, m, got)
-	m = member{Machine: "m"}
-	require.NoError(t, got.decode(string(m.encode())))
-	assert.Equal(t, m, got)
+
+	// The second record also checks that decode overwrites the fields of the first.
+	var got member
+	for _, want := range []member{full, {Machine: "m"}} {
+		require.NoError(t, got.decode(string(want.encode())))
+		assert.Equal(t, want, got)
+	}
 }
 
+// FuzzMemberRecord checks that whatever decodes without an error survives another round trip.
 func FuzzMemberRecord(f *testing.F) {
-	m := sampleMember()
-	f.Add(m.encode())
+	sample := sampleMember()
+	f.Add(sample.encode())
 	f.Add([]byte{1})
+
 	f.Fuzz(func(t *testing.T, b []byte) {
-		var m, again member
-		if m.decode(string(b)) == nil {
-			require.NoError(t, again.decode(string(m.encode())))
-			assert.Equal(t, m, again)
+		var first, second member
+		if err := first.decode(string(b)); err != nil {
+			return
 		}
+		require.NoError(t, second.decode(string(first.encode())))
+		assert.Equal(t, first, second)
 	})
 }
 
+// Ranks 0 and 2 share a NIC. That of rank 3 has the same name on another machine, and an unknown rate.
 func TestTopologyHasNICs(t *testing.T) {
 	m := &Mesh{
-		Generation: &membership.Generation{}, Profile: calibration.Default(),
-		members: []member{{Machine: "a"}, {Machine: "a"}, {Machine: "a"}, {Machine: "b"}},
-		NICs:    []transport.NIC{{Name: "x", Rate: 400}, {Name: "y", Rate: 100}, {Name: "x", Rate: 400}, {Name: "x"}},
+		Generation: &membership.Generation{},
+		Profile:    calibration.Default(),
+		members:    []member{{Machine: "a"}, {Machine: "a"}, {Machine: "a"}, {Machine: "b"}},
+		NICs:       []transport.NIC{{Name: "x", Rate: 400}, {Name: "y", Rate: 100}, {Name: "x", Rate: 400}, {Name: "x"}},
 	}
-	q, _ := m.Topology()
-	assert.Equal(t, []tuner.NIC{{ID: 0, PSPerByte: 20}, {ID: 1, PSPerByte: 80}, {ID: 0, PSPerByte: 20}, {ID: 3}}, q.NICs)
+	query, _ := m.Topology()
+
+	// At 400 Gbit/s, a byte takes 20 ps.
+	want := []tuner.NIC{{ID: 0, PSPerByte: 20}, {ID: 1, PSPerByte: 80}, {ID: 0, PSPerByte: 20}, {ID: 3}}
+	assert.Equal(t, want, query.NICs)
 }

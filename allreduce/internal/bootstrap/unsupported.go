@@ -46,7 +46,6 @@ func checkNetworkSupport(members []member) error {
 // lacksNetworkSupport reports whether the rank opened only shared-memory transports, and the others
 // that it tried are absent from its host rather than broken.
 func (m *member) lacksNetworkSupport() bool {
-	networked := slices.ContainsFunc(m.Transports, func(e endpoint) bool { return e.Locality == "" })
 	broken := slices.ContainsFunc(m.Unavailable, func(f openFailure) bool { return !f.Absent })
-	return !networked && !broken && len(m.Unavailable) > 0
+	return !m.hasNetworkTransport() && !broken && len(m.Unavailable) > 0
 }

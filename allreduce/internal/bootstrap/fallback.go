@@ -1,0 +1,232 @@
+package bootstrap
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/pipeline"
+)
+
+// connect creates the Runner. If verify is set, it uses the first transport that delivers messages on the
+// initial connections. One can open and still deliver none, like RoCE behind a switch that drops it.
+func (m *Mesh) connect(ctx context.Context, verify bool) error {
+	m.Depth = m.selectDepth()
+	for {
+		if err := m.createRunner(ctx); err != nil {
+			return err
+		}
+		if !verify {
+			return nil
+		}
+
+		// Without an alternative, the ranks have nothing to agree on: a failure aborts the group.
+		hasFallback := m.hasFallback()
+		peers := m.initialPeers(hasFallback)
+		if len(peers) == 0 || !hasFallback {
+			return m.connectPeers(ctx, peers)
+		}
+
+		failure, err := m.tryTransport(ctx, peers)
+		if err != nil {
+			return err
+		}
+		if failure == "" {
+			return nil
+		}
+		if err := m.fallBack(failure); err != nil {
+			return err
+		}
+	}
+}
+
+// selectDepth returns the number of sub-chunks in flight per connection.
+func (m *Mesh) selectDepth() int {
+	c := &m.cfg.Pipeline
+	switch {
+	case c.Depth != 0:
+		return c.Depth
+	case c.SubChunk > pipeline.DefaultSubChunk: // these may need the whole pool at the default depth
+		return pipeline.DefaultDepth
+	default:
+		return m.Profile.Depth(m.links.ranksPerHost())
+	}
+}
+
+// createRunner sets up everything that depends on the selected message transport. It opens no
+// connection yet.
+func (m *Mesh) createRunner(ctx context.Context) error {
+	m.Transport = m.open[m.links.messages].tr
+	m.connector = newConnector(m)
+	if err := m.assignNICs(ctx); err != nil {
+		return err
+	}
+
+	var err error
+	m.Runner, err = pipeline.New(m.Transport, m.connector.connect, m.Local, m.pool, m.pipelineConfig())
+	return err
+}
+
+// hasFallback reports whether another transport could replace the one for messages. A transport that
+// also provides the shared memory is already in use, and so cannot be replaced.
+func (m *Mesh) hasFallback() bool {
+	if m.links.messages == m.links.memory {
+		return false
+	}
+	_, err := m.links.without(m.members, m.links.messages, "")
+	return err == nil
+}
+
+// initialPeers returns the ranks to connect to during bootstrap. Other connections are opened on
+// demand, and none are needed if all ranks share memory.
+//
+// The two neighbors are enough to detect that the network is down. A fallback is possible only
+// during bootstrap, so if one exists, the result includes all peers or, in large groups, those at
+// power-of-two distances.
+func (m *Mesh) initialPeers(hasFallback bool) []int {
+	size := m.size()
+	self := m.rank()
+	if m.Local != nil && len(m.Local.Ranks) == size {
+		return nil
+	}
+
+	var peers []int
+	for distance := 1; distance < size; distance = nextDistance(distance, size) {
+		peers = append(peers, (self+distance)%size, (self+size-distance)%size)
+		if !hasFallback {
+			break
+		}
+	}
+
+	// Test the link that failed in the previous generation, or it would fail again after every Shrink.
+	if link := m.Generation.SuspectLink; slices.Contains(link, self) {
+		peers = append(peers, link...)
+	}
+
+	slices.Sort(peers)
+	peers = slices.Compact(peers)
+	return slices.DeleteFunc(peers, func(rank int) bool { return rank == self || rank < 0 || rank >= size })
+}
+
+// nextDistance returns the distance that initialPeers tests after the given one.
+func nextDistance(distance, size int) int {
+	if size <= program.MaxMeshRanks {
+		return distance + 1
+	}
+	return 2 * distance
+}
+
+// connectPeers tests a suspect link last. If one of its ends cannot reach any rank, another link then
+// fails first, which shows which end to evict.
+func (m *Mesh) connectPeers(ctx context.Context, peers []int) error {
+	link := m.Generation.SuspectLink
+	onLink := func(rank int) bool { return slices.Contains(link, rank) }
+	if onLink(m.rank()) {
+		others := slices.DeleteFunc(slices.Clone(peers), onLink)
+		if err := m.Runner.Connect(ctx, others); err != nil {
+			return err
+		}
+	}
+	return m.Runner.Connect(ctx, peers)
+}
+
+// tryTransport connects to peers and returns the first failure of any rank, or "" if all ranks
+// succeeded. An error means that the ranks could not agree on the outcome.
+//
+// A rank that fails posts a notice in the store. That ends the trial on the ranks that are still trying,
+// which might otherwise wait for it until their time is up. All ranks then exchange their outcomes.
+func (m *Mesh) tryTransport(ctx context.Context, peers []int) (failure string, err error) {
+	limit := m.trialLimit(ctx)
+	trial, endTrial := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%w after %v", errs.ErrTimeout, limit))
+	defer endTrial()
+
+	// The prefix tells a notice about this transport from one about an earlier candidate.
+	prefix := m.links.messages + ": "
+	firstFailure := make(chan string, 1)
+	ctx, cancel := context.WithCancel(ctx) // ends the goroutine if no rank fails
+	defer cancel()
+	go func() {
+		firstFailure <- m.awaitFallback(ctx, prefix)
+		endTrial()
+	}()
+
+	if connectErr := m.connectPeers(trial, peers); connectErr != nil {
+		if ctx.Err() != nil { // the whole bootstrap has ended, not only the trial
+			return "", connectErr
+		}
+		if err := m.postFallback(ctx, prefix, connectErr); err != nil {
+			return "", err
+		}
+		failure = <-firstFailure
+		if failure == "" {
+			return "", connectErr
+		}
+	}
+
+	failures, err := m.Generation.AllGather(ctx, failure)
+	return cmp.Or(failures...), err
+}
+
+// trialLimit returns how long tryTransport may take to connect. That exceeds the peer timeout, so that
+// the transport can diagnose a silent peer by itself, but leaves time for the fallback.
+func (m *Mesh) trialLimit(ctx context.Context) time.Duration {
+	limit := 3 * m.cfg.PeerTimeout / 2
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, time.Until(deadline)/2)
+	}
+	return limit
+}
+
+// postFallback posts a fallback notice with the given prefix, unless another rank has already done so.
+func (m *Mesh) postFallback(ctx context.Context, prefix string, cause error) error {
+	last := m.Generation.State().Notices[membership.Fallback]
+	if strings.HasPrefix(last.Text, prefix) {
+		return nil
+	}
+	return m.Generation.Post(ctx, membership.Fallback, last, prefix+m.Health.Attribute(cause).Error())
+}
+
+// awaitFallback returns the rest of the first fallback notice with the given prefix, or "" if ctx is done
+// or the store is lost.
+func (m *Mesh) awaitFallback(ctx context.Context, prefix string) string {
+	for {
+		state := m.Generation.State()
+		if state.Lost != nil || ctx.Err() != nil {
+			return ""
+		}
+		if failure, ok := strings.CutPrefix(state.Notices[membership.Fallback].Text, prefix); ok {
+			return failure
+		}
+
+		select {
+		case <-state.Changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// fallBack replaces the message transport, which all ranks have agreed to give up because of failure.
+func (m *Mesh) fallBack(failure string) error {
+	rejected := m.links.messages
+	m.Transport.Close() // only now, or peers would report this as the cause
+	err := m.closeRunner()
+	m.Runner = nil
+	if err != nil {
+		return err
+	}
+
+	m.links, err = m.links.without(m.members, rejected, failure)
+	if err != nil {
+		return err
+	}
+	if m.rank() == 0 {
+		m.cfg.Logger.Warn(fmt.Sprintf("transport %s cannot connect all ranks, falling back to %s", rejected, m.links.messages), "cause", failure)
+	}
+	return nil
+}

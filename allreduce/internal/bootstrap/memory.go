@@ -1,0 +1,123 @@
+package bootstrap
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+	"slices"
+	"strings"
+
+	"github.com/ringo-ccl/ringo/internal/sys/runclock"
+	"github.com/ringo-ccl/ringo/pipeline"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A rank's outcome of mapping shared memory is one of these values, or else the reason why it could not
+// map any. CMA is cross-memory attach, with which a process reads another's non-shared memory.
+const (
+	mappedWithCMA    = "+"
+	mappedWithoutCMA = "no CMA: " // followed by the cause
+)
+
+func lacksCMA(outcome string) bool { return strings.HasPrefix(outcome, mappedWithoutCMA) }
+
+func failedToMap(outcome string) bool { return outcome != mappedWithCMA && !lacksCMA(outcome) }
+
+// shareMemory maps the memory of the local ranks. If that is unsupported on any host, for example for
+// lack of space or permission, all hosts fall back to message passing.
+func (m *Mesh) shareMemory(ctx context.Context) error {
+	if m.links.memory == "" {
+		return nil
+	}
+
+	var probe pipeline.Probe
+	outcome, err := m.mapLocal(ctx, &probe)
+	if err != nil {
+		return err
+	}
+	outcomes, err := m.Generation.AllGather(ctx, outcome)
+	runtime.KeepAlive(&probe) // peers may read it until the all-gather completes
+	if err != nil {
+		return err
+	}
+
+	if rank := slices.IndexFunc(outcomes, failedToMap); rank >= 0 {
+		return m.stopSharingMemory(fmt.Sprintf("rank %d: %s", rank, outcomes[rank]))
+	}
+	if m.Local != nil {
+		m.decideCMA(outcomes)
+	}
+	return nil
+}
+
+// mapLocal maps the control segments of the local ranks, sets m.Local and tests CMA. A lack of support
+// is an outcome, from which the group can fall back, and not an error.
+func (m *Mesh) mapLocal(ctx context.Context, probe *pipeline.Probe) (outcome string, err error) {
+	ranks := m.links.localRanks(m.rank())
+	aloneOnHost := len(ranks) == 1 && len(m.links.hosts) > 1
+	if aloneOnHost { // nothing to map, and no reason to restrict the other hosts
+		return mappedWithCMA, nil
+	}
+
+	shared := m.open[m.links.memory].tr.(transport.SharedMemory)
+	addrs := map[int]string{}
+	for _, rank := range ranks {
+		addrs[rank] = m.members[rank].endpoint(m.links.memory).Addr
+	}
+	err = shared.Map(ctx, addrs, m.pipelineConfig().SegmentSize())
+	if errors.Is(err, transport.ErrNotSupported) {
+		return err.Error(), nil
+	}
+	if err != nil {
+		return "", m.mapError(ctx, ranks, err)
+	}
+	m.Local = &pipeline.LocalGroup{
+		SharedMemory: shared,
+		Ranks:        ranks,
+		Rank:         m.rank(),
+		PeerTimeout:  m.cfg.PeerTimeout,
+	}
+
+	ctx, cancel := runclock.WithTimeout(ctx, m.cfg.PeerTimeout/2, context.DeadlineExceeded)
+	defer cancel()
+	if err := probe.CheckCMA(ctx, m.Local); err != nil {
+		return mappedWithoutCMA + err.Error(), nil
+	}
+	return mappedWithCMA, nil
+}
+
+// mapError describes a failure to share memory with ranks. After a timeout, it blames the rank that did
+// not respond.
+func (m *Mesh) mapError(ctx context.Context, ranks []int, cause error) error {
+	err := fmt.Errorf("share memory with ranks %v: %w", ranks, cause)
+	if op, ok := errors.AsType[*transport.OpError](err); ok && op.Peer >= 0 {
+		return attributeTimeout(ctx, m.Health, 0, []int{op.Peer}, err)
+	}
+	return err
+}
+
+// stopSharingMemory selects the transports again, without the one for shared memory.
+func (m *Mesh) stopSharingMemory(reason string) error {
+	m.cfg.Logger.Warn("ranks cannot share memory, falling back to message passing", "transport", m.links.memory, "cause", reason)
+	m.Local = nil
+
+	var err error
+	m.links, err = m.links.without(m.members, m.links.memory, reason)
+	return err
+}
+
+// decideCMA enables CMA if it works on all ranks. Otherwise the first rank that lacks it logs why.
+func (m *Mesh) decideCMA(outcomes []string) {
+	first := slices.IndexFunc(outcomes, lacksCMA)
+	m.Local.CMA = first < 0
+	if first != m.rank() {
+		return
+	}
+
+	inProcess := m.Local.SharedMemory.(transport.Transport).Caps().InProcess
+	if !inProcess { // ranks in one process do not need CMA
+		m.cfg.Logger.Info("cross-memory attach is unavailable, falling back to staging through shared memory",
+			"rank", first, "cause", strings.TrimPrefix(outcomes[first], mappedWithoutCMA))
+	}
+}
