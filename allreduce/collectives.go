@@ -8,8 +8,9 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// The blocking functions do not call the constructors, because copying a Request is a measurable part
-// of a small collective.
+// Copying a Request is a measurable part of a small collective. The blocking functions therefore do
+// not call the constructors, and both set the fields one by one: the compiler would build a struct
+// literal in a temporary and copy it.
 
 // AllReduce replaces x on every rank with the element-wise reduction of all ranks' x
 // (MPI_Allreduce). len(x), T and op must be the same on all ranks; x may be empty. See the package
@@ -22,14 +23,16 @@ func AllReduce[T any](ctx context.Context, g *Group, x []T, op reduce.Op) error 
 // either the same slice or disjoint.
 func AllReduceTo[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
 	var r Request
-	r.Collective, r.Op = CollectiveAllReduce, op
+	r.Collective = CollectiveAllReduce
+	r.Op = op
 	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
 // AllReduceRequest returns the request that [AllReduceTo] runs.
 func AllReduceRequest[T any](dst, src []T, op reduce.Op) (r Request) {
-	r.Collective, r.Op = CollectiveAllReduce, op
+	r.Collective = CollectiveAllReduce
+	r.Op = op
 	setBuffers(&r, dst, src)
 	return r
 }
@@ -39,14 +42,18 @@ func AllReduceRequest[T any](dst, src []T, op reduce.Op) (r Request) {
 // dst, which may be nil.
 func Reduce[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op, root int) error {
 	var r Request
-	r.Collective, r.Op, r.Root = CollectiveReduce, op, root
+	r.Collective = CollectiveReduce
+	r.Op = op
+	r.Root = root
 	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
 // ReduceRequest returns the request that [Reduce] runs.
 func ReduceRequest[T any](dst, src []T, op reduce.Op, root int) (r Request) {
-	r.Collective, r.Op, r.Root = CollectiveReduce, op, root
+	r.Collective = CollectiveReduce
+	r.Op = op
+	r.Root = root
 	setBuffers(&r, dst, src)
 	return r
 }
@@ -56,14 +63,16 @@ func ReduceRequest[T any](dst, src []T, op reduce.Op, root int) (r Request) {
 // block of src as dst; the other blocks are not modified.
 func ReduceScatter[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
 	var r Request
-	r.Collective, r.Op = CollectiveReduceScatter, op
+	r.Collective = CollectiveReduceScatter
+	r.Op = op
 	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
 // ReduceScatterRequest returns the request that [ReduceScatter] runs.
 func ReduceScatterRequest[T any](dst, src []T, op reduce.Op) (r Request) {
-	r.Collective, r.Op = CollectiveReduceScatter, op
+	r.Collective = CollectiveReduceScatter
+	r.Op = op
 	setBuffers(&r, dst, src)
 	return r
 }
@@ -72,14 +81,18 @@ func ReduceScatterRequest[T any](dst, src []T, op reduce.Op) (r Request) {
 // is the same on all ranks, len(src) is its sum, and len(dst) is counts[Rank()].
 func ReduceScatterV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, op reduce.Op) error {
 	var r Request
-	r.Collective, r.Counts, r.Op = CollectiveReduceScatter, requireCounts(counts), op
+	r.Collective = CollectiveReduceScatter
+	r.Counts = requireCounts(counts)
+	r.Op = op
 	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
 // ReduceScatterVRequest returns the request that [ReduceScatterV] runs.
 func ReduceScatterVRequest[T any](dst, src []T, counts []int, op reduce.Op) (r Request) {
-	r.Collective, r.Counts, r.Op = CollectiveReduceScatter, requireCounts(counts), op
+	r.Collective = CollectiveReduceScatter
+	r.Counts = requireCounts(counts)
+	r.Op = op
 	setBuffers(&r, dst, src)
 	return r
 }
@@ -89,14 +102,16 @@ func ReduceScatterVRequest[T any](dst, src []T, counts []int, op reduce.Op) (r R
 // disjoint.
 func Scan[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
 	var r Request
-	r.Collective, r.Op = CollectiveScan, op
+	r.Collective = CollectiveScan
+	r.Op = op
 	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
 // ScanRequest returns the request that [Scan] runs.
 func ScanRequest[T any](dst, src []T, op reduce.Op) (r Request) {
-	r.Collective, r.Op = CollectiveScan, op
+	r.Collective = CollectiveScan
+	r.Op = op
 	setBuffers(&r, dst, src)
 	return r
 }
@@ -122,14 +137,16 @@ func AllGatherRequest[T any](dst, src []T) (r Request) {
 // its own count, AllGather the counts first.
 func AllGatherV[T any](ctx context.Context, g *Group, dst, src []T, counts []int) error {
 	var r Request
-	r.Collective, r.Counts = CollectiveAllGather, requireCounts(counts)
+	r.Collective = CollectiveAllGather
+	r.Counts = requireCounts(counts)
 	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
 // AllGatherVRequest returns the request that [AllGatherV] runs.
 func AllGatherVRequest[T any](dst, src []T, counts []int) (r Request) {
-	r.Collective, r.Counts = CollectiveAllGather, requireCounts(counts)
+	r.Collective = CollectiveAllGather
+	r.Counts = requireCounts(counts)
 	setBuffers(&r, dst, src)
 	return r
 }
@@ -139,14 +156,16 @@ func AllGatherVRequest[T any](dst, src []T, counts []int) (r Request) {
 // nil.
 func Gather[T any](ctx context.Context, g *Group, dst, src []T, root int) error {
 	var r Request
-	r.Collective, r.Root = CollectiveGather, root
+	r.Collective = CollectiveGather
+	r.Root = root
 	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
 // GatherRequest returns the request that [Gather] runs.
 func GatherRequest[T any](dst, src []T, root int) (r Request) {
-	r.Collective, r.Root = CollectiveGather, root
+	r.Collective = CollectiveGather
+	r.Root = root
 	setBuffers(&r, dst, src)
 	return r
 }
@@ -155,14 +174,18 @@ func GatherRequest[T any](dst, src []T, root int) (r Request) {
 // counts on all ranks.
 func GatherV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, root int) error {
 	var r Request
-	r.Collective, r.Counts, r.Root = CollectiveGather, requireCounts(counts), root
+	r.Collective = CollectiveGather
+	r.Counts = requireCounts(counts)
+	r.Root = root
 	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
 // GatherVRequest returns the request that [GatherV] runs.
 func GatherVRequest[T any](dst, src []T, counts []int, root int) (r Request) {
-	r.Collective, r.Counts, r.Root = CollectiveGather, requireCounts(counts), root
+	r.Collective = CollectiveGather
+	r.Counts = requireCounts(counts)
+	r.Root = root
 	setBuffers(&r, dst, src)
 	return r
 }
@@ -171,14 +194,16 @@ func GatherVRequest[T any](dst, src []T, counts []int, root int) (r Request) {
 // × len(dst), and dst may be root's block of src. Other ranks ignore src, which may be nil.
 func Scatter[T any](ctx context.Context, g *Group, dst, src []T, root int) error {
 	var r Request
-	r.Collective, r.Root = CollectiveScatter, root
+	r.Collective = CollectiveScatter
+	r.Root = root
 	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
 // ScatterRequest returns the request that [Scatter] runs.
 func ScatterRequest[T any](dst, src []T, root int) (r Request) {
-	r.Collective, r.Root = CollectiveScatter, root
+	r.Collective = CollectiveScatter
+	r.Root = root
 	setBuffers(&r, dst, src)
 	return r
 }
@@ -187,14 +212,18 @@ func ScatterRequest[T any](dst, src []T, root int) (r Request) {
 // same counts on all ranks.
 func ScatterV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, root int) error {
 	var r Request
-	r.Collective, r.Counts, r.Root = CollectiveScatter, requireCounts(counts), root
+	r.Collective = CollectiveScatter
+	r.Counts = requireCounts(counts)
+	r.Root = root
 	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
 // ScatterVRequest returns the request that [ScatterV] runs.
 func ScatterVRequest[T any](dst, src []T, counts []int, root int) (r Request) {
-	r.Collective, r.Counts, r.Root = CollectiveScatter, requireCounts(counts), root
+	r.Collective = CollectiveScatter
+	r.Counts = requireCounts(counts)
+	r.Root = root
 	setBuffers(&r, dst, src)
 	return r
 }
@@ -221,14 +250,18 @@ func AllToAllRequest[T any](dst, src []T) (r Request) {
 // recvCounts, call AllToAll on sendCounts.
 func AllToAllV[T any](ctx context.Context, g *Group, dst, src []T, sendCounts, recvCounts []int) error {
 	var r Request
-	r.Collective, r.Counts, r.RecvCounts = CollectiveAllToAll, requireCounts(sendCounts), requireCounts(recvCounts)
+	r.Collective = CollectiveAllToAll
+	r.Counts = requireCounts(sendCounts)
+	r.RecvCounts = requireCounts(recvCounts)
 	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
 // AllToAllVRequest returns the request that [AllToAllV] runs.
 func AllToAllVRequest[T any](dst, src []T, sendCounts, recvCounts []int) (r Request) {
-	r.Collective, r.Counts, r.RecvCounts = CollectiveAllToAll, requireCounts(sendCounts), requireCounts(recvCounts)
+	r.Collective = CollectiveAllToAll
+	r.Counts = requireCounts(sendCounts)
+	r.RecvCounts = requireCounts(recvCounts)
 	setBuffers(&r, dst, src)
 	return r
 }
@@ -244,14 +277,16 @@ func Broadcast[T any](ctx context.Context, g *Group, x []T, root int) error {
 // disjoint. Other ranks ignore src, which may be nil.
 func BroadcastTo[T any](ctx context.Context, g *Group, dst, src []T, root int) error {
 	var r Request
-	r.Collective, r.Root = CollectiveBroadcast, root
+	r.Collective = CollectiveBroadcast
+	r.Root = root
 	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
 // BroadcastRequest returns the request that [BroadcastTo] runs.
 func BroadcastRequest[T any](dst, src []T, root int) (r Request) {
-	r.Collective, r.Root = CollectiveBroadcast, root
+	r.Collective = CollectiveBroadcast
+	r.Root = root
 	setBuffers(&r, dst, src)
 	return r
 }
@@ -260,14 +295,12 @@ func BroadcastRequest[T any](dst, src []T, root int) (r Request) {
 // back, while the other ranks ignore data and get a new slice. BroadcastBytes runs two collectives,
 // so no other goroutine may issue operations on g meanwhile.
 func BroadcastBytes(ctx context.Context, g *Group, data []byte, root int) ([]byte, error) {
-	return g.broadcastBytes(ctx, "BroadcastBytes", data, root)
-}
-
-func (g *Group) broadcastBytes(ctx context.Context, caller string, data []byte, root int) ([]byte, error) {
+	const caller = "BroadcastBytes"
 	length := []int{len(data)}
 	if err := g.doAs(ctx, caller, BroadcastRequest(length, length, root)); err != nil {
 		return nil, err
 	}
+
 	if g.Rank() != root {
 		data = make([]byte, length[0])
 	}
@@ -280,14 +313,18 @@ func (g *Group) broadcastBytes(ctx context.Context, caller string, data []byte, 
 }
 
 // Barrier returns when every rank has called it (MPI_Barrier).
-func (g *Group) Barrier(ctx context.Context) error { return g.do(ctx, &Request{kind: barrierRequest}) }
+func (g *Group) Barrier(ctx context.Context) error {
+	return g.do(ctx, &Request{kind: barrierRequest})
+}
 
 // BarrierRequest returns the request that [Group.Barrier] runs.
 func BarrierRequest() Request { return Request{kind: barrierRequest} }
 
-// setBuffers sets the buffers and the element type of r.
+// setBuffers sets the buffers and the element type of r. The constructors return no error, so an
+// invalid type is stored in r.err and reported when r is used.
 func setBuffers[T any](r *Request, dst, src []T) {
-	if r.Type = reduce.TypeOf[T](); r.Type == 0 {
+	r.Type = reduce.TypeOf[T]()
+	if r.Type == 0 {
 		r.err = errs.Invalidf("%s: %w", r.name(), reduce.CheckType[T]())
 		return
 	}

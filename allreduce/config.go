@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/internal/control/env"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
@@ -113,9 +115,10 @@ type Config struct {
 	// repeated whenever the time doubles. The default is 30 seconds. A negative value disables it.
 	WarnAfter time.Duration
 
-	launch     rendezvous.Launch
-	location   string          // of this process in the cluster, or ""
-	algorithms tuner.Selection // parsed Tuning.Algorithm
+	// Join derives these fields.
+	launch     rendezvous.Launch // the launcher's settings, overridden by the fields above
+	location   string            // of this process in the cluster, or ""
+	algorithms tuner.Selection   // parsed Tuning.Algorithm
 }
 
 // ReductionOrder specifies the order in which the ranks' inputs are combined. It matters because
@@ -219,7 +222,328 @@ const (
 	HostReduction = pipeline.HostReduction
 )
 
-// pipeline returns the pipeline configuration.
+const (
+	defaultJoinTimeout = 2 * time.Minute
+	defaultWarnAfter   = 30 * time.Second
+	maxConns           = 16
+)
+
+// complete returns a validated copy of c in which unset fields have their values from the
+// environment, or else their defaults.
+func (c Config) complete() (Config, error) {
+	if err := c.fill(); err != nil {
+		return c, errs.Invalidf("%w", err)
+	}
+	if err := c.validate(); err != nil {
+		return c, errs.Invalidf("%w", err)
+	}
+
+	var err error
+	c.Drivers, err = selectDrivers(c.Drivers, os.Getenv("RINGO_TRANSPORT"))
+	return c, err
+}
+
+// fill consults the sources of settings in order of precedence. Each sets only the fields that are
+// still unset.
+func (c *Config) fill() error {
+	if err := c.readLauncher(); err != nil {
+		return err
+	}
+	if err := c.readVariables(); err != nil {
+		return err
+	}
+	c.setDefaults()
+
+	var err error
+	c.algorithms, err = tuner.ParseSelection(c.Tuning.Algorithm)
+	return err
+}
+
+// readLauncher fills in the rank, the world size, the credentials and the store address.
+func (c *Config) readLauncher() error {
+	switch {
+	case c.WorldSize < 0:
+		return fmt.Errorf("Config.WorldSize is %d, want at least 1", c.WorldSize)
+	case c.WorldSize == 0 && c.Rank != 0:
+		return fmt.Errorf("Config.Rank is %d but Config.WorldSize is not set; "+
+			"set both, or neither to use the launcher's values", c.Rank)
+	case c.WorldSize > 0 && (c.Rank < 0 || c.Rank >= c.WorldSize):
+		return fmt.Errorf("Config.Rank is %d, want 0 to %d", c.Rank, c.WorldSize-1)
+	}
+
+	var err error
+	switch {
+	case c.WorldSize == 0:
+		c.launch, err = c.detectLaunch()
+	case c.WorldSize == 1 && c.Store == nil:
+		// A private group ignores the job that its process may belong to, including RINGO_MIN_SIZE.
+		c.launch = rendezvous.Launch{WorldSize: 1}
+		c.MinSize = cmp.Or(c.MinSize, 1)
+	default:
+		c.launch, err = rendezvous.StoreFromEnv(os.Getenv, c.Rank, c.WorldSize)
+	}
+	if err != nil {
+		return err
+	}
+	c.Rank = c.launch.Rank
+	c.WorldSize = c.launch.WorldSize
+
+	// The store connection takes its credentials from c.launch, and must use the same as the transports.
+	if c.Token != nil {
+		c.launch.Token = c.Token
+	}
+	c.Token = c.launch.Token
+	c.launch.TLS = cmp.Or(c.TLS, c.launch.TLS)
+	return auth.Check(c.Token, c.launch.TLS)
+}
+
+// detectLaunch returns the settings of the launcher that started this process, or those of a single
+// rank if there is no launcher.
+func (c *Config) detectLaunch() (rendezvous.Launch, error) {
+	launch, found, err := rendezvous.FromEnv(os.Getenv)
+	if found || err != nil {
+		return launch, err
+	}
+
+	// A store means that the user expects other ranks, so running alone would hide a mistake.
+	if c.Store != nil || os.Getenv("RINGO_STORE") != "" {
+		return launch, errors.New("a store is configured but no launcher was detected; " +
+			"set Config.Rank and Config.WorldSize, or RINGO_RANK and RINGO_WORLD_SIZE")
+	}
+	return rendezvous.Launch{WorldSize: 1}, nil
+}
+
+// warnUnknownOnce limits the warnings about misspelled variables to once per process.
+var warnUnknownOnce sync.Once
+
+// readVariables fills in unset fields from the RINGO_* environment variables.
+func (c *Config) readVariables() error {
+	if c.Logger == nil { // first, because later steps log warnings
+		logger, err := env.Logger(slog.Default())
+		if err != nil {
+			return err
+		}
+		c.Logger = logger
+	}
+
+	if err := c.readTimeouts(); err != nil {
+		return err
+	}
+	if err := c.readMinSize(); err != nil {
+		return err
+	}
+	if err := readBool("RINGO_PLAINTEXT", &c.Plaintext); err != nil {
+		return err
+	}
+	if err := readBool("RINGO_P2P_DISABLE", &c.Tuning.DisablePeerAccess); err != nil {
+		return err
+	}
+	if err := c.readReductionOrder(); err != nil {
+		return err
+	}
+	c.readHint()
+
+	// Rank 0 warns on behalf of the job, and its profile applies to all ranks.
+	if c.Rank != 0 {
+		return nil
+	}
+	warnUnknownOnce.Do(func() {
+		for _, warning := range env.Unknown(os.Environ()) {
+			c.Logger.Warn(warning)
+		}
+	})
+	return c.readProfile()
+}
+
+func (c *Config) readTimeouts() error {
+	if err := readDuration("RINGO_JOIN_TIMEOUT", &c.JoinTimeout); err != nil {
+		return err
+	}
+	if err := readDuration("RINGO_OP_TIMEOUT", &c.OpTimeout); err != nil {
+		return err
+	}
+	return readDuration("RINGO_PEER_TIMEOUT", &c.PeerTimeout)
+}
+
+func (c *Config) readMinSize() error {
+	text := os.Getenv("RINGO_MIN_SIZE")
+	if text == "" || c.MinSize != 0 {
+		return nil
+	}
+	size, err := strconv.Atoi(text)
+	if err != nil || size < 1 {
+		return fmt.Errorf("RINGO_MIN_SIZE=%s: want a positive integer", text)
+	}
+	c.MinSize = size
+	return nil
+}
+
+func (c *Config) readReductionOrder() error {
+	text := os.Getenv("RINGO_REDUCTION_ORDER")
+	switch text {
+	case "", AlgorithmOrder.String():
+		return nil
+	case RankOrder.String():
+		if c.ReductionOrder == AlgorithmOrder { // the zero value counts as unset
+			c.ReductionOrder = RankOrder
+		}
+		return nil
+	default:
+		return fmt.Errorf("RINGO_REDUCTION_ORDER=%s: want algorithm or rank", text)
+	}
+}
+
+// readHint only warns of a malformed hint, because the job can run without one.
+func (c *Config) readHint() {
+	text := os.Getenv("RINGO_HINT")
+	if text == "" || c.Hint != nil {
+		return
+	}
+	var err error
+	c.Hint, err = placement.ParseHint([]byte(text))
+	if err != nil && c.Rank == 0 {
+		c.Logger.Warn("ignoring malformed RINGO_HINT", "cause", err)
+	}
+}
+
+func (c *Config) readProfile() error {
+	file := os.Getenv("RINGO_PROFILE")
+	if file == "" || c.Tuning.Profile != nil {
+		return nil
+	}
+
+	data, err := os.ReadFile(file)
+	if err != nil {
+		return fmt.Errorf("RINGO_PROFILE=%s: %w", file, err)
+	}
+	c.Tuning.Profile, err = ParseProfile(data)
+	if err != nil {
+		return fmt.Errorf("RINGO_PROFILE=%s: %w", file, err)
+	}
+	return nil
+}
+
+// readDuration sets *field from the named environment variable, unless it is already set.
+func readDuration(name string, field *time.Duration) error {
+	if *field != 0 {
+		return nil
+	}
+	var err error
+	*field, err = env.Duration(name)
+	return err
+}
+
+// readBool sets *field from the named environment variable, unless it is already true.
+func readBool(name string, field *bool) error {
+	text := os.Getenv(name)
+	if text == "" || *field {
+		return nil
+	}
+	value, err := strconv.ParseBool(text)
+	if err != nil {
+		return fmt.Errorf("%s=%s: want true or false", name, text)
+	}
+	*field = value
+	return nil
+}
+
+// setDefaults leaves Tuning.Depth and Tuning.RingOrder unset. Their defaults depend on the placement
+// of the ranks, so package bootstrap derives them.
+func (c *Config) setDefaults() {
+	c.Name = cmp.Or(c.Name, "world")
+	c.MinSize = cmp.Or(c.MinSize, 1)
+	c.JoinTimeout = cmp.Or(c.JoinTimeout, defaultJoinTimeout)
+	c.WarnAfter = cmp.Or(c.WarnAfter, defaultWarnAfter)
+	c.PeerTimeout = cmp.Or(c.PeerTimeout, transport.DefaultPeerTimeout)
+
+	t := &c.Tuning
+	t.Algorithm = cmp.Or(t.Algorithm, tuner.Auto)
+	t.Profile = cmp.Or(t.Profile, DefaultProfile())
+	t.SubChunk = cmp.Or(t.SubChunk, pipeline.DefaultSubChunk)
+	t.Conns = cmp.Or(t.Conns, 1)
+	t.RingOrder = slices.Clone(t.RingOrder) // the caller may reuse its slice
+}
+
+func (c *Config) validate() error {
+	reorderingAlgorithm := c.algorithms.Reordering()
+	needsRankOrder := c.ReductionOrder == RankOrder && c.WorldSize > 2 // two inputs can be grouped in only one way
+	hasStore := c.Store != nil || c.launch.Store != ""
+
+	switch {
+	case c.Tuning.Conns < 1 || c.Tuning.Conns > maxConns:
+		return fmt.Errorf("Tuning.Conns is %d, want 1 to %d", c.Tuning.Conns, maxConns)
+	case c.ReductionOrder > RankOrder:
+		return fmt.Errorf("Config.ReductionOrder is %d, want AlgorithmOrder or RankOrder", c.ReductionOrder)
+	case needsRankOrder && reorderingAlgorithm != "":
+		return fmt.Errorf("algorithm %q cannot reduce in rank order; set ReductionOrder to AlgorithmOrder", reorderingAlgorithm)
+	case c.WorldSize > 1 && !hasStore:
+		return fmt.Errorf("world size is %d but no rendezvous store is configured; set Config.Store or RINGO_STORE", c.WorldSize)
+	case c.MinSize < 1 || c.MinSize > c.WorldSize:
+		return fmt.Errorf("MinSize (RINGO_MIN_SIZE) is %d, want 1 to the world size of %d", c.MinSize, c.WorldSize)
+	case c.PeerTimeout < 0:
+		return errors.New("the peer timeout cannot be disabled with a negative PeerTimeout or RINGO_PEER_TIMEOUT=none; " +
+			"use a duration such as 10s")
+	}
+
+	if c.Tuning.RingOrder != nil {
+		if err := schedule.CheckOrder(c.Tuning.RingOrder, c.WorldSize); err != nil {
+			return fmt.Errorf("ring order: %w", err)
+		}
+	}
+	_, err := c.pipeline().Validate(PoolLimit)
+	return err
+}
+
+// membership returns the part of c that is needed to find the other ranks.
+func (c *Config) membership() membership.Config {
+	return membership.Config{
+		Store:       c.Store,
+		Launch:      c.launch,
+		Name:        c.Name,
+		PeerTimeout: c.PeerTimeout,
+		Log:         c.Logger,
+	}
+}
+
+// bootstrap returns the part of c that is needed to connect the ranks.
+func (c *Config) bootstrap() bootstrap.Config {
+	return bootstrap.Config{
+		Config: health.Config{
+			PeerTimeout: c.PeerTimeout,
+			OpTimeout:   c.OpTimeout,
+			WarnAfter:   c.WarnAfter,
+			Logger:      c.Logger,
+		},
+		Drivers:   c.Drivers,
+		Device:    c.Device,
+		Token:     c.Token,
+		TLS:       c.launch.TLS,
+		Plaintext: c.Plaintext,
+		Location:  c.location,
+		Settings:  c.sharedSettings(),
+		Pipeline:  c.pipeline(),
+		Profile:   c.Tuning.Profile,
+		RingOrder: c.Tuning.RingOrder,
+		Conns:     c.Tuning.Conns,
+		MinSize:   c.MinSize,
+		PoolLimit: PoolLimit,
+	}
+}
+
+// sharedSettings returns "name=value" lines that must be the same on all ranks. The names appear in
+// the error if they are not.
+func (c *Config) sharedSettings() string {
+	return strings.Join([]string{
+		"library version=" + Version,
+		"algorithm=" + c.Tuning.Algorithm,
+		"reduction order=" + c.ReductionOrder.String(),
+		"sub-chunk size=" + strconv.Itoa(c.Tuning.SubChunk),
+		"depth=" + strconv.Itoa(c.Tuning.Depth),
+		"connections per peer=" + strconv.Itoa(c.Tuning.Conns),
+	}, "\n")
+}
+
+// pipeline returns the part of c that is needed to run collectives.
 func (c *Config) pipeline() pipeline.Config {
 	return pipeline.Config{
 		Rank:              c.Rank,
@@ -231,171 +555,5 @@ func (c *Config) pipeline() pipeline.Config {
 		GPUPath:           c.Tuning.GPUPath,
 		DisablePeerAccess: c.Tuning.DisablePeerAccess,
 		Logger:            c.Logger,
-	}
-}
-
-const maxConns = 16
-
-// complete applies the environment and the defaults to c, and validates the result.
-func (c Config) complete() (_ Config, err error) {
-	for _, step := range []func() error{c.readLauncher, c.readVariables, c.setDefaults, c.validate} {
-		if err := step(); err != nil {
-			return c, errs.Invalidf("%w", err)
-		}
-	}
-	c.Drivers, err = selectDrivers(c.Drivers, os.Getenv("RINGO_TRANSPORT"))
-	return c, err
-}
-
-// readLauncher fills in the rank, the world size, the token and the store address.
-func (c *Config) readLauncher() (err error) {
-	found := true
-	switch {
-	case c.WorldSize < 0:
-		return fmt.Errorf("Config.WorldSize is %d, want at least 1", c.WorldSize)
-	case c.WorldSize == 0 && c.Rank != 0:
-		return fmt.Errorf("Config.Rank is %d but Config.WorldSize is not set; "+
-			"set both, or neither to use the launcher's values", c.Rank)
-	case c.WorldSize == 0:
-		c.launch, found, err = rendezvous.FromEnv(os.Getenv)
-	case c.Rank < 0 || c.Rank >= c.WorldSize:
-		return fmt.Errorf("Config.Rank is %d, want 0 to %d", c.Rank, c.WorldSize-1)
-	case c.WorldSize == 1 && c.Store == nil:
-		c.launch, c.MinSize = rendezvous.Launch{WorldSize: 1}, cmp.Or(c.MinSize, 1)
-	default:
-		c.launch, err = rendezvous.StoreFromEnv(os.Getenv, c.Rank, c.WorldSize)
-	}
-	if err != nil {
-		return err
-	}
-	if !found {
-		if c.Store != nil || os.Getenv("RINGO_STORE") != "" {
-			return errors.New("a store is configured but no launcher was detected; " +
-				"set Config.Rank and Config.WorldSize, or RINGO_RANK and RINGO_WORLD_SIZE")
-		}
-		c.launch = rendezvous.Launch{WorldSize: 1}
-	}
-	if c.Token != nil {
-		c.launch.Token = c.Token
-	}
-	c.Rank, c.WorldSize, c.Token = c.launch.Rank, c.launch.WorldSize, c.launch.Token
-	c.launch.TLS = cmp.Or(c.TLS, c.launch.TLS)
-	return auth.Check(c.Token, c.launch.TLS)
-}
-
-// warnUnknownOnce limits the warnings about misspelled variables to once per process.
-var warnUnknownOnce sync.Once
-
-// readVariables fills in unset fields from the RINGO_* environment variables.
-func (c *Config) readVariables() (err error) {
-	if c.Logger == nil {
-		if c.Logger, err = env.Logger(slog.Default()); err != nil {
-			return err
-		}
-	}
-	for name, field := range map[string]*time.Duration{
-		"RINGO_JOIN_TIMEOUT": &c.JoinTimeout, "RINGO_OP_TIMEOUT": &c.OpTimeout, "RINGO_PEER_TIMEOUT": &c.PeerTimeout,
-	} {
-		if *field == 0 {
-			if *field, err = env.Duration(name); err != nil {
-				return err
-			}
-		}
-	}
-	if text := os.Getenv("RINGO_MIN_SIZE"); text != "" && c.MinSize == 0 {
-		if c.MinSize, err = strconv.Atoi(text); err != nil || c.MinSize < 1 {
-			return fmt.Errorf("RINGO_MIN_SIZE=%s: want a positive integer", text)
-		}
-	}
-	for name, field := range map[string]*bool{"RINGO_PLAINTEXT": &c.Plaintext, "RINGO_P2P_DISABLE": &c.Tuning.DisablePeerAccess} {
-		if text := os.Getenv(name); text != "" && !*field {
-			if *field, err = strconv.ParseBool(text); err != nil {
-				return fmt.Errorf("%s=%s: want true or false", name, text)
-			}
-		}
-	}
-	switch order := os.Getenv("RINGO_REDUCTION_ORDER"); order {
-	case "", AlgorithmOrder.String():
-	case RankOrder.String():
-		c.ReductionOrder = cmp.Or(c.ReductionOrder, RankOrder)
-	default:
-		return fmt.Errorf("RINGO_REDUCTION_ORDER=%s: want algorithm or rank", order)
-	}
-	if text := os.Getenv("RINGO_HINT"); text != "" && c.Hint == nil {
-		if c.Hint, err = placement.ParseHint([]byte(text)); err != nil && c.Rank == 0 {
-			c.Logger.Warn("ignoring malformed RINGO_HINT", "cause", err)
-		}
-	}
-	if c.Rank != 0 {
-		return nil
-	}
-	warnUnknownOnce.Do(func() {
-		for _, warning := range env.Unknown(os.Environ()) {
-			c.Logger.Warn(warning)
-		}
-	})
-	if file := os.Getenv("RINGO_PROFILE"); file != "" && c.Tuning.Profile == nil {
-		data, err := os.ReadFile(file)
-		if err == nil {
-			c.Tuning.Profile, err = ParseProfile(data)
-		}
-		if err != nil {
-			return fmt.Errorf("RINGO_PROFILE=%s: %w", file, err)
-		}
-	}
-	return nil
-}
-
-func (c *Config) setDefaults() (err error) {
-	c.Name = cmp.Or(c.Name, "world")
-	c.MinSize = cmp.Or(c.MinSize, 1)
-	c.JoinTimeout = cmp.Or(c.JoinTimeout, 2*time.Minute)
-	c.WarnAfter = cmp.Or(c.WarnAfter, 30*time.Second)
-	c.PeerTimeout = cmp.Or(c.PeerTimeout, transport.DefaultPeerTimeout)
-	t := &c.Tuning
-	t.Algorithm = cmp.Or(t.Algorithm, tuner.Auto)
-	t.Profile = cmp.Or(t.Profile, DefaultProfile())
-	t.SubChunk = cmp.Or(t.SubChunk, pipeline.DefaultSubChunk)
-	t.Conns = cmp.Or(t.Conns, 1)
-	t.RingOrder = slices.Clone(t.RingOrder)
-	c.algorithms, err = tuner.ParseSelection(t.Algorithm)
-	return err
-}
-
-func (c *Config) validate() error {
-	switch reordering := c.algorithms.Reordering(); {
-	case c.Tuning.Conns < 1 || c.Tuning.Conns > maxConns:
-		return fmt.Errorf("Tuning.Conns is %d, want 1 to %d", c.Tuning.Conns, maxConns)
-	case c.ReductionOrder > RankOrder:
-		return fmt.Errorf("Config.ReductionOrder is %d, want AlgorithmOrder or RankOrder", c.ReductionOrder)
-	case c.ReductionOrder == RankOrder && c.WorldSize > 2 && reordering != "":
-		return fmt.Errorf("algorithm %q cannot reduce in rank order; set ReductionOrder to AlgorithmOrder", reordering)
-	case c.Store == nil && c.WorldSize > 1 && c.launch.Store == "":
-		return fmt.Errorf("world size is %d but no rendezvous store is configured; set Config.Store or RINGO_STORE", c.WorldSize)
-	case c.MinSize < 1 || c.MinSize > c.WorldSize:
-		return fmt.Errorf("MinSize (RINGO_MIN_SIZE) is %d, want 1 to the world size of %d", c.MinSize, c.WorldSize)
-	case c.PeerTimeout < 0:
-		return errors.New("the peer timeout cannot be disabled with a negative PeerTimeout or RINGO_PEER_TIMEOUT=none; " +
-			"use a duration such as 10s")
-	}
-	if c.Tuning.RingOrder != nil {
-		if err := schedule.CheckOrder(c.Tuning.RingOrder, c.WorldSize); err != nil {
-			return fmt.Errorf("ring order: %w", err)
-		}
-	}
-	_, err := c.pipeline().Validate(PoolLimit)
-	return err
-}
-
-// bootstrap returns the part of c that is needed to connect the ranks.
-func (c *Config) bootstrap() bootstrap.Config {
-	t := &c.Tuning
-	return bootstrap.Config{
-		Config:  health.Config{PeerTimeout: c.PeerTimeout, OpTimeout: c.OpTimeout, WarnAfter: c.WarnAfter, Logger: c.Logger},
-		Drivers: c.Drivers, Device: c.Device, Location: c.location, Pipeline: c.pipeline(),
-		Token: c.Token, TLS: c.launch.TLS, Plaintext: c.Plaintext,
-		Profile: t.Profile, RingOrder: t.RingOrder, Conns: t.Conns, MinSize: c.MinSize, PoolLimit: PoolLimit,
-		Settings: fmt.Sprintf("library version=%s\nalgorithm=%s\nreduction order=%v\nsub-chunk size=%d\ndepth=%d\nconnections per peer=%d",
-			Version, t.Algorithm, c.ReductionOrder, t.SubChunk, t.Depth, t.Conns),
 	}
 }

@@ -28,26 +28,20 @@ func selectDrivers(drivers []transport.Driver, list string) ([]transport.Driver,
 	if drivers == nil {
 		drivers = DefaultDrivers()
 	}
-	if len(drivers) == 0 {
-		return nil, errs.Invalidf("Config.Drivers is empty; leave it nil to use the default transports")
-	}
-	var names []string
-	for i, d := range drivers {
-		switch {
-		case d == nil:
-			return nil, errs.Invalidf("Config.Drivers[%d] is nil", i)
-		case slices.Contains(names, d.Name()):
-			return nil, errs.Invalidf("Config.Drivers has two drivers named %q", d.Name())
-		}
-		names = append(names, d.Name())
+	names, err := driverNames(drivers)
+	if err != nil {
+		return nil, err
 	}
 	if list == "" || list == "auto" {
 		return drivers, nil
 	}
+
+	// The order of list becomes the order of preference.
 	var selected []transport.Driver
-	seen := map[int]bool{}
-	for name := range strings.SplitSeq(list, ",") {
-		if name = strings.TrimSpace(name); name == "rdma" {
+	seen := map[string]bool{}
+	for field := range strings.SplitSeq(list, ",") {
+		name := strings.TrimSpace(field)
+		if name == "rdma" {
 			name = verbs.Name
 		}
 		i := slices.Index(names, name)
@@ -56,10 +50,29 @@ func selectDrivers(drivers []transport.Driver, list string) ([]transport.Driver,
 				"want auto or a comma-separated list of %s",
 				list, name, strings.Join(names, ", "))
 		}
-		if !seen[i] {
-			seen[i] = true
+		if !seen[name] {
+			seen[name] = true
 			selected = append(selected, drivers[i])
 		}
 	}
 	return selected, nil
+}
+
+// driverNames validates the value of Config.Drivers and returns the name of each driver.
+func driverNames(drivers []transport.Driver) ([]string, error) {
+	if len(drivers) == 0 {
+		return nil, errs.Invalidf("Config.Drivers is empty; leave it nil to use the default transports")
+	}
+
+	var names []string
+	for i, driver := range drivers {
+		if driver == nil {
+			return nil, errs.Invalidf("Config.Drivers[%d] is nil", i)
+		}
+		if slices.Contains(names, driver.Name()) {
+			return nil, errs.Invalidf("Config.Drivers has two drivers named %q", driver.Name())
+		}
+		names = append(names, driver.Name())
+	}
+	return names, nil
 }

@@ -16,12 +16,20 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A request takes three steps in this package: do orders it after earlier requests, dispatch finds
-// its compiled call and binds its buffers, and runCollective hands it to the pipeline.
+// A collective takes three steps in this package:
+//
+//	do             orders it after the earlier collectives of the group
+//	dispatch       finds its compiled call (package planner) and binds its buffers (package buffers)
+//	runCollective  gives it a sequence number and runs it (package pipeline)
+//
+// A small collective takes well under a microsecond, so a call that repeats the previous one
+// skips most of dispatch, and allocates nothing.
 
 // Do runs r and waits for it. A collective runs after those started earlier. If ctx is done
 // first, Do aborts the group, because the other ranks cannot complete the operation.
-func (g *Group) Do(ctx context.Context, r Request) error { return g.do(ctx, &r) }
+func (g *Group) Do(ctx context.Context, r Request) error {
+	return g.do(ctx, &r)
+}
 
 // doAs runs a collective that is a step of the API call named caller.
 func (g *Group) doAs(ctx context.Context, caller string, r Request) error {
@@ -34,6 +42,9 @@ func (g *Group) do(ctx context.Context, r *Request) error {
 	if r.isP2P() {
 		return g.doP2P(ctx, r)
 	}
+
+	// A free lock does not prove that the group is idle: started collectives may be queued without
+	// anyone running them yet, and they must go first.
 	if g.mu.TryLock() {
 		if !g.queue.busy.Load() {
 			defer g.mu.Unlock()
@@ -41,14 +52,18 @@ func (g *Group) do(ctx context.Context, r *Request) error {
 		}
 		g.mu.Unlock()
 	}
+
 	if g.inOperator() {
 		return errInOperator
 	}
 	w := g.enqueue(ctx, r)
-	if !w.await(ctx) {
-		g.queue.cancel(w, g.health.Publish(g.health.Attribute(ctx.Err())))
+	if completed := w.await(ctx); !completed {
+		cause := g.health.Publish(g.health.Attribute(ctx.Err()))
+		g.queue.cancel(w, cause)
 	}
-	return w.Wait(context.Background()) // complete, or about to fail
+	// If w was already running, the abort makes it fail. Return only after it has released the
+	// caller's buffers.
+	return w.Wait(context.Background())
 }
 
 // A boundCall is a compiled call and the buffers it last ran on.
@@ -59,72 +74,92 @@ type boundCall struct {
 }
 
 // dispatch plans r, binds its buffers and runs it. The caller holds g.mu.
-func (g *Group) dispatch(ctx context.Context, r *Request) (err error) {
+func (g *Group) dispatch(ctx context.Context, r *Request) error {
 	if err := g.health.Err(); err != nil {
 		return err
 	}
-	switch {
-	case r.err != nil:
+	if r.err != nil {
 		return r.err
-	case r.persistent != nil && r.persistent.closed.Load():
+	}
+	if r.persistent != nil && r.persistent.closed.Load() {
 		return r.persistent.checkOpen()
-	case r.kind == barrierRequest:
+	}
+
+	// A barrier is a persistent AllReduce, so it does not displace g.last.
+	if r.kind == barrierRequest {
 		if g.barrier == nil {
-			if g.barrier, err = g.prepare(barrierAllReduce()); err != nil {
+			barrier, err := g.prepare(barrierAllReduce())
+			if err != nil {
 				return err
 			}
+			g.barrier = barrier
 		}
 		r = &g.barrier.request
 	}
 
-	b := &g.last
+	bound := &g.last
 	if r.persistent != nil {
-		b = &r.persistent.bound
-	} else if err := g.selectCall(b, r); err != nil {
+		bound = &r.persistent.bound
+	} else if err := g.selectCall(bound, r); err != nil {
 		return err
 	}
-	j := &b.compiled.Job
-	if !g.buffers.Valid(&b.binding) {
-		dst, src, err := r.checkBuffers(&j.Layout)
+
+	// A binding that is still valid also means that these buffers have been checked.
+	job := &bound.compiled.Job
+	if !g.buffers.Valid(&bound.binding) {
+		dst, src, err := r.checkBuffers(&job.Layout)
 		if err != nil {
 			return err
 		}
-		if err := g.buffers.Bind(&b.binding, j, dst, src); err != nil {
+		if err := g.buffers.Bind(&bound.binding, job, dst, src); err != nil {
 			return err
 		}
-		j.WaitEvent, j.DoneEvent = r.WaitEvent, r.DoneEvent
+		job.WaitEvent = r.WaitEvent
+		job.DoneEvent = r.DoneEvent
 	}
-	err = g.runCollective(ctx, r, b)
-	// A binding keeps the caller's memory reachable, so keep it only where binding again would be a
-	// measurable part of the next call.
-	small := j.Eager != nil || max(j.SourceLen, j.ResultLen) <= pipeline.MaxEagerSize
-	if b.binding.Temporary() || r.persistent == nil && (!small || r.usesDevice()) {
-		b.binding.Release()
+
+	err := g.runCollective(ctx, r, bound)
+
+	// A binding keeps the caller's memory reachable. Unless the request is persistent, keep it only
+	// where binding again would be a measurable part of the next call.
+	small := job.Eager != nil || max(job.SourceLen, job.ResultLen) <= pipeline.MaxEagerSize
+	worthKeeping := r.persistent != nil || (small && !r.usesDevice())
+	if bound.binding.Temporary() || !worthKeeping {
+		bound.binding.Release()
 	}
 	return err
 }
 
-// selectCall sets b.compiled for r. It keeps the binding only if r repeats the last call.
-func (g *Group) selectCall(b *boundCall, r *Request) (err error) {
+// selectCall sets b.compiled for r. It keeps the binding only if r repeats the last call on the same
+// host buffers.
+func (g *Group) selectCall(b *boundCall, r *Request) error {
 	sameCall := b.compiled != nil && r.matches(&b.compiled.Call)
-	if dst, src := r.Dst.Address(), r.Src.Address(); !sameCall || dst != b.dst || src != b.src || r.usesDevice() {
+	dst, src := r.Dst.Address(), r.Src.Address()
+	repeated := sameCall && dst == b.dst && src == b.src
+	if !repeated || r.usesDevice() {
 		b.binding.Release()
 		b.dst, b.src = dst, src
 	}
+
 	if !sameCall {
 		var call planner.Call
 		r.setCall(&call)
-		if b.compiled, err = g.planner.Lookup(&call); err != nil {
+		compiled, err := g.planner.Lookup(&call)
+		b.compiled = compiled // nil after an error, so that no later call matches
+		if err != nil {
 			return err
 		}
 	}
-	if w := b.compiled.Job.Wire; w != nil { // calls with different factors share a cache entry
+
+	// Calls that differ only in the prescale factor share a cache entry.
+	if w := b.compiled.Job.Wire; w != nil {
 		w.Prescale, _ = r.Op.Factor()
 	}
 	return nil
 }
 
-// barrierAllReduce returns the collective that implements a barrier.
+// barrierAllReduce returns the collective that implements a barrier: no rank can complete an
+// AllReduce before all ranks have contributed to it.
 func barrierAllReduce() Request {
 	x := make([]byte, 1)
 	r := AllReduceRequest(x, x, reduce.Max)
@@ -133,31 +168,41 @@ func barrierAllReduce() Request {
 }
 
 // runCollective assigns the next sequence number to a bound call and runs it. Any error aborts the
-// group.
-func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) (err error) {
+// group. The caller holds g.mu.
+func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) error {
 	if err := ctx.Err(); err != nil {
 		return g.fail(ctx, err)
 	}
-	compiled, j := b.compiled, &b.compiled.Job
+
+	// The fingerprint that the peers receive includes the sequence number, so they also notice a rank
+	// that has skipped a call.
+	compiled := b.compiled
+	job := &compiled.Job
 	seq := g.health.Progress.Begin(&compiled.Fingerprint)
-	wire.SetSeq(j.Fingerprint[:], seq)
-	j.Seq = uint32(seq)
+	wire.SetSeq(job.Fingerprint[:], seq)
+	job.Seq = uint32(seq)
+
 	g.recorder.Begin(ctx, compiled, seq)
-	if compiled.UserOp {
+	if compiled.UserOp { // see inOperator
 		g.operatorGoroutine.Store(callerID())
 		defer g.operatorGoroutine.Store(0)
 	}
-
 	g.buffers.Begin(&b.binding)
-	old := debug.SetPanicOnFault(true) // turn an access to unmapped memory into an error
-	err = g.mesh.Runner.Run(ctx, j)
-	debug.SetPanicOnFault(old)
+
+	// An access to unmapped memory would crash the process. As a panic, Run returns it as an error.
+	previous := debug.SetPanicOnFault(true)
+	err := g.mesh.Runner.Run(ctx, job)
+	debug.SetPanicOnFault(previous)
+
+	// Fail before the operation ends: the error names the running operation, and the peers' access to
+	// the buffers must be revoked before another group may expose them.
 	if err == nil {
 		err = g.buffers.CheckBinding(&b.binding)
 	}
 	if err != nil {
 		err = g.fail(ctx, g.attributeFault(r, err))
 	}
+
 	g.buffers.End(&b.binding)
 	g.recorder.End(compiled, err)
 	g.health.Progress.End()
@@ -167,38 +212,50 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) (er
 // fail aborts the group on all ranks because the running operation failed with err, and returns the
 // group's first error. No transport request is outstanding afterward.
 func (g *Group) fail(ctx context.Context, err error) error {
-	err = g.health.Fail(ctx, err)
+	// Publish the cause before closing the connections, or the peers would blame the closed connection.
+	first := g.health.Fail(ctx, err)
 	g.mesh.Disconnect()
 	g.mesh.Runner.Drain()
-	return err
+	return first
 }
 
 // attributeFault attributes a memory fault to the rank that owns the buffer, which may not be the
 // rank that accessed it. It returns other errors unchanged.
 func (g *Group) attributeFault(r *Request, err error) error {
-	var fault interface{ Addr() uintptr } // see debug.SetPanicOnFault
-	var op *transport.OpError
-	owner := -1
-	switch {
-	case errors.Is(err, transport.ErrFault):
-		owner = g.rank
-	case errors.Is(err, transport.ErrPeerFault) && errors.As(err, &op):
-		owner = op.Peer
-	case !errors.As(err, &fault):
-	case containsAddress(r.Src, fault.Addr()) || containsAddress(r.Dst, fault.Addr()):
-		owner = g.rank
-	default:
-		owner = g.mesh.Runner.OwnerOf(fault.Addr())
-	}
+	owner := g.faultOwner(r, err)
 	if owner < 0 {
 		return err
 	}
-	return g.health.Blame(owner,
-		fmt.Errorf("%w: src or dst cannot be read or written: the memory is freed, unmapped or read-only", ErrAborted))
+	cause := fmt.Errorf("%w: src or dst cannot be read or written: the memory is freed, unmapped or read-only", ErrAborted)
+	return g.health.Blame(owner, cause)
+}
+
+// faultOwner returns the rank whose buffer caused err, or -1 if err is not a fault in a known buffer.
+func (g *Group) faultOwner(r *Request, err error) int {
+	// A transport reports a fault as an error.
+	if errors.Is(err, transport.ErrFault) {
+		return g.rank
+	}
+	var op *transport.OpError
+	if errors.Is(err, transport.ErrPeerFault) && errors.As(err, &op) {
+		return op.Peer
+	}
+
+	// A direct access panics with the address; see debug.SetPanicOnFault.
+	var fault interface{ Addr() uintptr }
+	if !errors.As(err, &fault) {
+		return -1
+	}
+	address := fault.Addr()
+	if containsAddress(r.Src, address) || containsAddress(r.Dst, address) {
+		return g.rank
+	}
+	return g.mesh.Runner.OwnerOf(address)
 }
 
 func containsAddress(m mem.Memory, address uintptr) bool {
-	return address-m.Address() < uintptr(m.Len())
+	offset := address - m.Address() // wraps around to a huge value if address is below m
+	return offset < uintptr(m.Len())
 }
 
 var errInOperator = errs.Invalidf("a reduction operator called the group that is running it, which would deadlock; " +
@@ -206,16 +263,18 @@ var errInOperator = errs.Invalidf("a reduction operator called the group that is
 
 // lock acquires g.mu, unless that would deadlock because the caller is a user-defined operator.
 func (g *Group) lock() error {
-	if !g.mu.TryLock() {
-		if g.inOperator() {
-			return errInOperator
-		}
-		g.mu.Lock()
+	if g.mu.TryLock() {
+		return nil
 	}
+	if g.inOperator() {
+		return errInOperator
+	}
+	g.mu.Lock()
 	return nil
 }
 
-// inOperator reports whether the caller is a user-defined operator invoked by a collective of g.
+// inOperator reports whether the caller is a user-defined operator invoked by a collective of g. Its
+// goroutine already holds g.mu.
 func (g *Group) inOperator() bool {
 	id := g.operatorGoroutine.Load()
 	return id != 0 && id == callerID()

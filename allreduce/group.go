@@ -22,52 +22,105 @@ import (
 // which must be the same on all ranks. Sends, receives and the operations of other groups are
 // independent of them.
 //
+// A group is in one of four states:
+//
+//	Join, Split, Sub, Shrink, Grow
+//	     |
+//	     v          a failure on any rank, or Abort
+//	+----------+ -------------------------------------> +---------+
+//	|  usable  |                                        | aborted |
+//	+----------+ ------------+           +------------- +---------+
+//	     |    Shrink or Grow |           | Shrink            |
+//	     |                   v           v                   |
+//	     |                 +---------------+                 |
+//	     |                 |   replaced    |                 |
+//	     |                 +---------------+                 |
+//	     |                         | Close                   |
+//	     |                         v                         |
+//	     |      Close      +---------------+      Close      |
+//	     +---------------> |    closed     | <---------------+
+//	                       +---------------+
+//
+// Only a usable group runs operations, and no group becomes usable again. An aborted one still
+// supports [Group.Agree], and [Group.Shrink] returns a new group to continue with. The replaced group
+// keeps its resources until it is closed.
+//
 // The first failed operation aborts the group on all ranks. Each rank returns a [*RankError] with the
 // same cause, and later calls return that error wrapped in [ErrAborted].
 type Group struct {
-	// Constant.
+	// These fields are constant.
 	cfg        *Config // as passed to Join, with defaults
 	rank, size int
-	mesh       *bootstrap.Mesh
-	health     *health.Monitor // of mesh
-	lost       []Member
-	p2p        *p2p.Engine
+	mesh       *bootstrap.Mesh // the connections to the other ranks
+	health     *health.Monitor // mesh.Health; holds the error that makes the group unusable
+	lost       []Member        // see Lost
+	p2p        *p2p.Engine     // runs sends and receives, without mu
 	recorder   *flight.Recorder
 
-	splits            atomic.Uint64 // number of calls of Split and Sub
-	growRequest       atomic.Pointer[Request]
-	queue             queue
+	// These fields are safe for concurrent use.
+	splits            atomic.Uint64           // number of calls of Split and Sub
+	growRequest       atomic.Pointer[Request] // see takeGrowRequest
+	queue             queue                   // the collectives that have to wait for their turn
 	stats             statsCollector
 	operatorGoroutine atomic.Uint64 // callerID of the goroutine that runs a user-defined operator, or 0
 
-	// mu is held while an operation runs. It guards the transports and the fields below.
+	// mu is held while a collective runs. It guards the transports and the fields below.
 	mu         sync.Mutex
 	closed     bool
 	planner    *planner.Planner
-	buffers    *buffers.Manager
+	buffers    *buffers.Manager     // nil if the group was aborted before it had a runner
 	last       boundCall            // of the latest non-persistent collective
 	barrier    *Persistent          // created on first use
 	persistent map[*Persistent]bool // the open ones
 }
 
+// newGroup returns a group that owns mesh. If a peer failed late in the bootstrap, mesh is already
+// aborted and may lack a runner. The group then serves only to report that error and to Shrink.
 func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 	g := &Group{
-		cfg: cfg, rank: mesh.Generation.Self, size: len(mesh.Generation.Members), mesh: mesh, health: mesh.Health,
-		persistent: map[*Persistent]bool{}, recorder: new(flight.Recorder),
+		cfg:        cfg,
+		rank:       mesh.Generation.Self,
+		size:       len(mesh.Generation.Members),
+		mesh:       mesh,
+		health:     mesh.Health,
+		recorder:   new(flight.Recorder),
+		persistent: map[*Persistent]bool{},
 	}
 	g.queue.drain = g.drainQueue
+
 	query, hosts := mesh.Topology()
 	query.RankOrder = cfg.ReductionOrder == RankOrder
 	g.planner = planner.New(planner.Config{
-		Rank: g.rank, Query: query, Profile: &mesh.Profile.Costs, Algorithms: cfg.algorithms,
-		Hosts: hosts, RingOrder: mesh.RingOrder, Check: g.health.CheckFingerprint,
+		Rank:       g.rank,
+		Query:      query,
+		Profile:    &mesh.Profile.Costs,
+		Algorithms: cfg.algorithms,
+		Hosts:      hosts,
+		RingOrder:  mesh.RingOrder,
+		Check:      g.health.CheckFingerprint,
 	})
-	memory := buffers.Config{Heap: &heap, GPUDirect: cfg.Tuning.GPUPath == GPUDirectRDMA, Logger: cfg.Logger}
-	g.p2p = p2p.New(p2p.Config{Rank: g.rank, Size: g.size, Network: mesh, Health: g.health, Recorder: g.recorder, Buffers: memory})
-	if mesh.Runner != nil { // otherwise the group is already aborted
-		memory.Transport, memory.Local, memory.Unexport = mesh.Transport, mesh.Local, mesh.Runner.Unexport
+
+	// Sends and receives open transports of their own, so they get this configuration without any.
+	memory := buffers.Config{
+		Heap:      &heap,
+		GPUDirect: cfg.Tuning.GPUPath == GPUDirectRDMA,
+		Logger:    cfg.Logger,
+	}
+	g.p2p = p2p.New(p2p.Config{
+		Rank:     g.rank,
+		Size:     g.size,
+		Network:  mesh,
+		Health:   g.health,
+		Recorder: g.recorder,
+		Buffers:  memory,
+	})
+	if mesh.Runner != nil {
+		memory.Transport = mesh.Transport
+		memory.Local = mesh.Local
+		memory.Unexport = mesh.Runner.Unexport
 		g.buffers = buffers.NewManager(memory)
 	}
+
 	g.startRecorder()
 	return g
 }
@@ -128,33 +181,35 @@ type GPUInfo struct {
 
 // Info describes the group.
 func (g *Group) Info() Info {
-	t := &g.cfg.Tuning
-	i := Info{
+	tuning := &g.cfg.Tuning
+	info := Info{
 		Version:        Version,
-		Algorithm:      t.Algorithm,
-		ReductionOrder: g.cfg.ReductionOrder,
-		Profile:        t.Profile.Name,
-		SubChunk:       t.SubChunk,
-		Depth:          g.mesh.Depth,
-		Conns:          t.Conns,
-		PoolLimit:      PoolLimit,
 		NICs:           slices.Clone(g.mesh.NICs),
+		Algorithm:      tuning.Algorithm,
+		ReductionOrder: g.cfg.ReductionOrder,
+		Profile:        tuning.Profile.Name,
+		SubChunk:       tuning.SubChunk,
+		Depth:          g.mesh.Depth,
+		Conns:          tuning.Conns,
+		Locations:      slices.Clone(g.mesh.Locations),
+		RingOrder:      slices.Clone(g.mesh.RingOrder),
+		PoolLimit:      PoolLimit,
 	}
-	i.Transport, i.Reason = g.mesh.Transports()
-	if n, ok := g.mesh.Transport.(interface{ Network() string }); ok {
-		i.Network = n.Network()
+	info.Transport, info.Reason = g.mesh.Transports()
+	for _, member := range g.mesh.Generation.Members {
+		info.Hosts = append(info.Hosts, member.Host)
 	}
-	if r := g.mesh.Runner; r != nil {
-		i.GPU = GPUInfo(r.GPUInfo())
+
+	if describer, ok := g.mesh.Transport.(interface{ Network() string }); ok {
+		info.Network = describer.Network()
+	}
+	if g.mesh.Runner != nil {
+		info.GPU = GPUInfo(g.mesh.Runner.GPUInfo())
 	}
 	if g.mesh.Local != nil {
-		i.LocalRanks = slices.Clone(g.mesh.Local.Ranks)
+		info.LocalRanks = slices.Clone(g.mesh.Local.Ranks)
 	}
-	for _, m := range g.mesh.Generation.Members {
-		i.Hosts = append(i.Hosts, m.Host)
-	}
-	i.Locations, i.RingOrder = slices.Clone(g.mesh.Locations), slices.Clone(g.mesh.RingOrder)
-	return i
+	return info
 }
 
 // Abort aborts the group on all ranks, for use when this rank cannot continue. Running and later
@@ -165,7 +220,10 @@ func (g *Group) Abort(cause error) {
 		cause = errors.New("no cause given")
 	}
 	g.health.Publish(g.health.Blame(g.rank, fmt.Errorf("%w: %w", ErrAborted, cause)))
-	if g.mesh.Generation.State().Abort == nil { // without the store, peers learn of it from their connections
+
+	// Without the store, the peers can learn of the abort only from their connections.
+	published := g.mesh.Generation.State().Abort != nil
+	if !published {
 		g.mesh.Disconnect()
 	}
 }
@@ -180,23 +238,38 @@ func (g *Group) Close() error {
 	if g.inOperator() {
 		return errInOperator
 	}
-	if e := g.health.Blame(g.rank, ErrClosed); e.Op != "" || g.queue.busy.Load() {
-		g.health.Publish(e)
-	} else {
-		g.mesh.Interrupt(e) // in case an operation is about to start
-	}
+	g.interruptForClose() // makes a running collective release g.mu
+
 	g.mu.Lock()
 	if g.closed {
 		g.mu.Unlock()
 		return ErrClosed
 	}
 	g.closed = true
-	err := g.mesh.Close(g.releaseBuffers)
+	meshErr := g.mesh.Close(g.releaseBuffers)
 	g.mu.Unlock()
+
+	// The worker needs g.mu to fail the remaining work. The recorder closes last, so that observers
+	// receive no event after GroupClosed.
 	g.queue.close()
-	return errors.Join(err, g.recorder.Close())
+	recorderErr := g.recorder.Close()
+	return errors.Join(meshErr, recorderErr)
 }
 
+// interruptForClose makes this rank's operations fail with ErrClosed. It aborts the group on the other
+// ranks only if they may be waiting for one of these operations.
+func (g *Group) interruptForClose() {
+	cause := g.health.Blame(g.rank, ErrClosed)
+	running := cause.Op != ""
+	if running || g.queue.busy.Load() {
+		g.health.Publish(cause)
+	} else {
+		g.mesh.Interrupt(cause) // in case an operation is about to start
+	}
+}
+
+// releaseBuffers drops all bindings and registrations of the caller's memory. The caller holds g.mu,
+// and has closed the connections.
 func (g *Group) releaseBuffers() error {
 	err := g.p2p.Close()
 	g.last.binding.Release()

@@ -7,7 +7,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/locality"
-	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 )
 
@@ -29,31 +28,22 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	limited, cancel := c.joinContext(ctx)
 	defer cancel()
-	if c.location, err = locality.Detect(limited, os.Getenv, c.Hint); err != nil {
+
+	// The location only improves the ring order and the choice of algorithms, so Join continues without it.
+	c.location, err = locality.Detect(limited, os.Getenv, c.Hint)
+	if err != nil {
 		c.Logger.Warn("cannot fully determine this rank's location in the cluster", "rank", c.Rank, "cause", err)
 	}
-	store := membership.Config{Store: c.Store, Launch: c.launch, Name: c.Name, PeerTimeout: c.PeerTimeout, Log: c.Logger}
-	mesh, err := bootstrap.Join(limited, store, c.bootstrap())
+
+	mesh, err := bootstrap.Join(limited, c.membership(), c.bootstrap())
 	if err != nil {
 		return nil, fmt.Errorf("join as rank %d of %d: %w", c.Rank, c.WorldSize, ctxerr.Wrap(ctx, err))
 	}
-	g, hosts := newGroup(&c, mesh), mesh.NumHosts()
-	if i := g.Info(); hosts > 1 && c.Rank == 0 {
-		c.Logger.Info("joined", "ranks", g.size, "hosts", hosts,
-			"transport", i.Transport, "network", i.Network, "reason", i.Reason)
-	}
-	if c.Rank == 0 {
-		mesh.WarnOfFallbacks()
-	}
-	if c.Rank == 0 && c.Hint != nil {
-		g.logHintOutcome()
-	}
-	if hosts > 1 && len(mesh.Token()) == 0 && !c.launch.HasCredentials() {
-		c.Logger.Warn("job has no token, so any process that can reach its ports can join; "+
-			"set RINGO_TOKEN to the same secret on all ranks", "rank", c.Rank, "hosts", hosts)
-	}
+	g := newGroup(&c, mesh)
+	g.logJoin()
 	return g, nil
 }
 
@@ -65,16 +55,44 @@ func (c *Config) joinContext(ctx context.Context) (context.Context, context.Canc
 	return context.WithTimeoutCause(ctx, c.JoinTimeout, fmt.Errorf("%w after %v", ErrTimeout, c.JoinTimeout))
 }
 
+// logJoin logs the outcome of Join. Rank 0 speaks for the job, but every rank warns of its own lack of
+// a token.
+func (g *Group) logJoin() {
+	c := g.cfg
+	hosts := g.mesh.NumHosts()
+
+	if c.Rank == 0 {
+		if hosts > 1 {
+			info := g.Info()
+			c.Logger.Info("joined", "ranks", g.size, "hosts", hosts,
+				"transport", info.Transport, "network", info.Network, "reason", info.Reason)
+		}
+		g.mesh.WarnOfFallbacks()
+		if c.Hint != nil {
+			g.logHintOutcome()
+		}
+	}
+
+	authenticated := len(g.mesh.Token()) > 0 || c.launch.HasCredentials()
+	if hosts > 1 && !authenticated {
+		c.Logger.Warn("job has no token, so any process that can reach its ports can join; "+
+			"set RINGO_TOKEN to the same secret on all ranks", "rank", c.Rank, "hosts", hosts)
+	}
+}
+
 // logHintOutcome logs whether the placement satisfies the hint, since schedulers can silently
 // ignore it.
 func (g *Group) logHintOutcome() {
-	o, err := g.cfg.Hint.Outcome(g.mesh.Locations)
-	switch {
-	case err != nil:
+	outcome, err := g.cfg.Hint.Outcome(g.mesh.Locations)
+	if err != nil {
 		g.cfg.Logger.Warn("cannot determine whether the placement satisfies the hint", "cause", err)
-	case o.Actual == o.Preferred && o.Violated == "":
-		g.cfg.Logger.Info("placement: " + o.String())
-	default:
-		g.cfg.Logger.Warn("placement: " + o.String())
+		return
+	}
+
+	satisfied := outcome.Actual == outcome.Preferred && outcome.Violated == ""
+	if satisfied {
+		g.cfg.Logger.Info("placement: " + outcome.String())
+	} else {
+		g.cfg.Logger.Warn("placement: " + outcome.String())
 	}
 }

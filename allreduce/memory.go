@@ -32,6 +32,7 @@ func Alloc[T any](g *Group, n int) ([]T, error) {
 	if n < 0 || n > maxAlloc/size {
 		return nil, errs.Invalidf("alloc: length is %d, want 0 to %d", n, maxAlloc/size)
 	}
+
 	b, err := g.Alloc(n * size)
 	if err != nil {
 		return nil, err
@@ -39,6 +40,7 @@ func Alloc[T any](g *Group, n int) ([]T, error) {
 	return mem.SliceOf[T](b.memory.Bytes()), nil
 }
 
+// maxAlloc is the largest allocation in bytes. It leaves room to round sizes up without overflow.
 const maxAlloc = math.MaxInt / 2
 
 // Free frees x, which must be a whole slice returned by [Alloc] and must not be used afterward. It
@@ -55,18 +57,29 @@ func Free[T any](g *Group, x []T) error {
 	return g.free(mem.Of(x))
 }
 
+// free implements Free and Buffer.Close.
 func (g *Group) free(m mem.Memory) error {
-	if err := heap.CheckFree(m); err != nil { // before waiting for the operation that uses m
+	// Check before taking the lock. If a started collective uses m, the caller should get an error
+	// instead of waiting for it.
+	if err := heap.CheckFree(m); err != nil {
 		return err
 	}
 	if err := g.lock(); err != nil {
 		return err
 	}
 	defer g.mu.Unlock()
-	if err := heap.Free(m); err != nil || g.buffers == nil { // nil if a peer failed during bootstrap
+
+	if err := heap.Free(m); err != nil {
 		return err
 	}
-	return errors.Join(g.buffers.Sweep(), g.p2p.Sweep())
+	if g.buffers == nil { // a peer failed during the bootstrap, so nothing is registered
+		return nil
+	}
+
+	// Collectives and point-to-point operations register memory separately.
+	collectiveErr := g.buffers.Sweep()
+	p2pErr := g.p2p.Sweep()
+	return errors.Join(collectiveErr, p2pErr)
 }
 
 // A Buffer is untyped memory with the properties described for [Alloc].
@@ -77,7 +90,7 @@ type Buffer struct {
 }
 
 // Alloc is the untyped form of the function [Alloc]. It returns a buffer of n zero bytes.
-func (g *Group) Alloc(n int) (_ *Buffer, err error) {
+func (g *Group) Alloc(n int) (*Buffer, error) {
 	if n < 0 || n > maxAlloc {
 		return nil, errs.Invalidf("alloc: size is %d bytes, want 0 to %d", n, maxAlloc)
 	}
@@ -85,14 +98,18 @@ func (g *Group) Alloc(n int) (_ *Buffer, err error) {
 		return nil, err
 	}
 	defer g.mu.Unlock()
-	b := &Buffer{g: g}
-	if err = g.health.Err(); err == nil && n > 0 {
-		b.memory, err = g.buffers.Alloc(n)
+
+	if err := g.health.Err(); err != nil {
+		return nil, err
 	}
+	if n == 0 {
+		return &Buffer{g: g}, nil
+	}
+	memory, err := g.buffers.Alloc(n)
 	if err != nil {
 		return nil, err
 	}
-	return b, nil
+	return &Buffer{g: g, memory: memory}, nil
 }
 
 // Memory returns the contents of the buffer. It is empty after Close.
@@ -104,13 +121,15 @@ func (b *Buffer) Memory() mem.Memory {
 }
 
 // Close frees the buffer, like [Free] with the group that allocated it.
-func (b *Buffer) Close() (err error) {
-	if b.closed.Swap(true) {
+func (b *Buffer) Close() error {
+	if wasClosed := b.closed.Swap(true); wasClosed {
 		return errs.Invalidf("buffer is already closed")
 	}
-	if b.memory.Len() > 0 {
-		err = b.g.free(b.memory)
+	if b.memory.Len() == 0 {
+		return nil
 	}
+
+	err := b.g.free(b.memory)
 	if errors.Is(err, ErrInvalid) { // not freed, for example because it is in use
 		b.closed.Store(false)
 	}
@@ -120,9 +139,9 @@ func (b *Buffer) Close() (err error) {
 // A Registration keeps the caller's memory registered with the transport of one group.
 type Registration struct {
 	g       *Group
-	entry   *buffers.Registration
-	release func() error // from p2p.Engine.Retain
-	closed  bool         // guarded by g.mu
+	entry   *buffers.Registration // for collectives; nil for memory that needs no registration
+	release func() error          // for sends and receives; from p2p.Engine.Retain
+	closed  bool                  // guarded by g.mu
 }
 
 // Register registers m with the group's transport, so that operations on any part of m need no
@@ -138,6 +157,7 @@ func (g *Group) Register(m mem.Memory) (*Registration, error) {
 		return nil, err
 	}
 	defer g.mu.Unlock()
+
 	if err := g.health.Err(); err != nil {
 		return nil, err
 	}
@@ -145,7 +165,8 @@ func (g *Group) Register(m mem.Memory) (*Registration, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Registration{g: g, entry: entry, release: g.p2p.Retain(m)}, nil
+	release := g.p2p.Retain(m)
+	return &Registration{g: g, entry: entry, release: release}, nil
 }
 
 // RegisterSlice is [Group.Register] for a slice.
@@ -163,9 +184,13 @@ func (r *Registration) Close() error {
 		return err
 	}
 	defer r.g.mu.Unlock()
+
 	if r.closed && !r.g.closed {
 		return errs.Invalidf("registration is already closed")
 	}
 	r.closed = true
-	return errors.Join(r.g.buffers.Deregister(r.entry), r.release())
+
+	collectiveErr := r.g.buffers.Deregister(r.entry)
+	p2pErr := r.release()
+	return errors.Join(collectiveErr, p2pErr)
 }

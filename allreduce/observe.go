@@ -16,41 +16,70 @@ type Observer = observe.Observer
 // FlightRecord returns this rank's running operations and up to 256 of its latest operations and
 // messages. It does not communicate or wait for an operation, and it also works after an error and
 // after Close. Save the result with [observe.Write] to read it with "ringo status".
-func (g *Group) FlightRecord() *observe.Record { return g.recorder.Record(trace.RingSize) }
+func (g *Group) FlightRecord() *observe.Record {
+	return g.recorder.Record(trace.RingSize)
+}
 
+// startRecorder connects the flight recorder to the other components of g, and to the observers.
 func (g *Group) startRecorder() {
+	observer := flight.Guard(g.cfg.Observer, g.cfg.Logger)
+	if g.cfg.Tuning.CollectStats {
+		observer = observe.Multi(observer, &g.stats)
+	}
+
+	var tracer *trace.Tracer
+	if g.mesh.Runner != nil {
+		tracer = g.mesh.Runner.Tracer()
+	} else { // the group is already aborted, and will run nothing
+		tracer = new(trace.Tracer)
+	}
+
+	g.recorder.Start(flight.Config{
+		Group:      g.describe(),
+		Generation: g.mesh.Generation,
+		Health:     g.health,
+		Tracer:     tracer,
+		Observer:   observer,
+		Pending:    g.p2p.Pending,
+		DumpDir:    g.cfg.dumpDir(),
+		TraceDir:   os.Getenv("RINGO_TRACE_DIR"),
+		Logger:     g.cfg.Logger,
+	})
+}
+
+// describe returns the identity of g in events and flight records.
+func (g *Group) describe() observe.Group {
 	gen := g.mesh.Generation
 	self := &gen.Members[g.rank]
-	c := flight.Config{
-		Group: observe.Group{
-			ID: fmt.Sprintf("%016x", gen.ID), Job: g.cfg.launch.Job, Name: g.cfg.Name, Generation: gen.Generation,
-			Rank: g.rank, Size: g.size, Host: self.Host, PID: self.PID, LaunchRank: self.LaunchRank,
-		},
-		Generation: gen, Health: g.health, Pending: g.p2p.Pending, Observer: flight.Guard(g.cfg.Observer, g.cfg.Logger),
-		DumpDir: g.cfg.dumpDir(), TraceDir: os.Getenv("RINGO_TRACE_DIR"), Logger: g.cfg.Logger,
+	transportName, _ := g.mesh.Transports()
+	name := g.cfg.Name
+	if gen.IsSubgroup() {
+		name += "/sub"
 	}
-	if c.Group.Transport, _ = g.mesh.Transports(); gen.IsSubgroup() {
-		c.Group.Name += "/sub"
+
+	return observe.Group{
+		ID:         fmt.Sprintf("%016x", gen.ID),
+		Job:        g.cfg.launch.Job,
+		Name:       name,
+		Generation: gen.Generation,
+		Rank:       g.rank,
+		Size:       g.size,
+		Host:       self.Host,
+		PID:        self.PID,
+		LaunchRank: self.LaunchRank,
+		Transport:  transportName,
 	}
-	if g.cfg.Tuning.CollectStats {
-		c.Observer = observe.Multi(c.Observer, &g.stats)
-	}
-	if g.mesh.Runner != nil {
-		c.Tracer = g.mesh.Runner.Tracer()
-	} else {
-		c.Tracer = new(trace.Tracer)
-	}
-	g.recorder.Start(c)
 }
 
 // dumpDir returns the effective value of c.DumpDir, or "" for none.
 func (c *Config) dumpDir() string {
-	switch dir := cmp.Or(c.DumpDir, os.Getenv("RINGO_DUMP_DIR")); {
-	case dir == "none":
+	dir := cmp.Or(c.DumpDir, os.Getenv("RINGO_DUMP_DIR"))
+	if dir == "none" {
 		return ""
-	case dir == "" && c.Store == nil && c.WorldSize > 1:
-		return flight.DefaultDumpDir(c.launch.Job)
-	default:
-		return dir
 	}
+	hasDefault := c.Store == nil && c.WorldSize > 1
+	if dir == "" && hasDefault {
+		return flight.DefaultDumpDir(c.launch.Job)
+	}
+	return dir
 }

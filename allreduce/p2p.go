@@ -1,7 +1,6 @@
 package allreduce
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
@@ -39,12 +38,19 @@ func Recv[T any](ctx context.Context, g *Group, dst []T, peer int) error {
 // that takes a large part of the time of a small message.
 func transferSlice[T any](ctx context.Context, g *Group, kind requestKind, x []T, peer int) error {
 	datatype := reduce.TypeOf[T]()
-	if datatype.Size() == 0 || peer < 0 || peer >= g.size {
+	valid := datatype.Size() != 0 && peer >= 0 && peer < g.size
+	if !valid {
 		r := Request{kind: kind, peer: peer}
 		setBuffers(&r, x, x)
 		return g.doP2P(ctx, &r)
 	}
-	messages := []p2p.Message{{Peer: peer, Send: kind == sendRequest, Type: datatype, Data: mem.Of(x)}}
+
+	messages := []p2p.Message{{
+		Peer: peer,
+		Send: kind == sendRequest,
+		Type: datatype,
+		Data: mem.Of(x),
+	}}
 	if err := heap.CheckLive(messages[0].Data); err != nil {
 		return err
 	}
@@ -74,59 +80,74 @@ func Batch(requests ...Request) Request {
 const inlineMessages = 4
 
 // messagesOf validates a send, a receive or a batch. It returns the messages, in buf if they fit.
-func (g *Group) messagesOf(r *Request, buf []p2p.Message) (_ []p2p.Message, err error) {
-	switch {
-	case r.persistent != nil:
-		return r.persistent.messages, cmp.Or(g.health.Err(), r.persistent.checkOpen())
-	case r.kind != batchRequest:
+func (g *Group) messagesOf(r *Request, buf []p2p.Message) ([]p2p.Message, error) {
+	if p := r.persistent; p != nil { // Prepare has validated its messages
+		if err := g.health.Err(); err != nil {
+			return nil, err
+		}
+		return p.messages, p.checkOpen()
+	}
+	if r.kind != batchRequest {
 		return g.appendMessage(buf, r)
 	}
-	err = r.checkNoEvents()
-	for i := 0; i < len(r.batch) && err == nil; i++ {
-		buf, err = g.appendMessage(buf, &r.batch[i])
-	}
-	return buf, err
-}
 
-func (r *Request) checkNoEvents() error {
-	if r.WaitEvent != nil || r.DoneEvent != nil {
-		return errs.Invalidf("%s: WaitEvent and DoneEvent are supported only for collectives", r.name())
+	if err := r.checkNoEvents(); err != nil {
+		return nil, err
 	}
-	return nil
+	for i := range r.batch {
+		var err error
+		buf, err = g.appendMessage(buf, &r.batch[i])
+		if err != nil {
+			return nil, err
+		}
+	}
+	return buf, nil
 }
 
 // appendMessage validates r and appends it to the earlier messages of its batch.
 func (g *Group) appendMessage(batch []p2p.Message, r *Request) ([]p2p.Message, error) {
-	m := p2p.Message{Peer: r.peer, Send: r.kind == sendRequest, Type: r.Type, Data: r.message()}
-	switch size := r.Type.Size(); {
+	m := p2p.Message{
+		Peer: r.peer,
+		Send: r.kind == sendRequest,
+		Type: r.Type,
+		Data: r.message(),
+	}
+	elemSize := r.Type.Size()
+	switch {
 	case r.err != nil:
 		return nil, r.err
 	case !r.isP2P():
 		return nil, errs.Invalidf("batch: request %d is %s, want a send or a receive", len(batch), r.name())
 	case r.peer < 0 || r.peer >= g.size:
 		return nil, errs.Invalidf("%s: peer is %d, want 0 to %d", r.name(), r.peer, g.size-1)
-	case size == 0 || m.Data.Len()%size != 0:
+	case elemSize == 0 || m.Data.Len()%elemSize != 0:
 		return nil, errs.Invalidf("%s: buffer has %d bytes, want a whole number of %v elements", r.name(), m.Data.Len(), r.Type)
 	}
+
+	// The messages of a batch run concurrently, so only those that read a buffer may share it.
 	for i := range batch {
-		if (!m.Send || !batch[i].Send) && mem.Overlap(m.Data, batch[i].Data) {
+		bothSend := m.Send && batch[i].Send
+		if !bothSend && mem.Overlap(m.Data, batch[i].Data) {
 			return nil, errs.Invalidf("batch: the buffers of requests %d and %d overlap, and one is a receive buffer", i, len(batch))
 		}
 	}
+
 	if err := r.checkNoEvents(); err != nil {
 		return nil, err
 	}
-	return append(batch, m), heap.CheckLive(m.Data)
+	if err := heap.CheckLive(m.Data); err != nil {
+		return nil, err
+	}
+	return append(batch, m), nil
 }
-
-func (r *Request) isP2P() bool { return r.kind >= sendRequest }
 
 // doP2P runs a send, a receive or a batch.
 func (g *Group) doP2P(ctx context.Context, r *Request) error {
-	if p := r.persistent; p != nil {
+	if p := r.persistent; p != nil { // keeps p.Close from releasing the buffers meanwhile
 		p.transfers.Add(1)
 		defer p.transfers.Add(-1)
 	}
+
 	messages, err := g.messagesOf(r, make([]p2p.Message, 0, inlineMessages))
 	if err != nil {
 		return err
@@ -136,21 +157,29 @@ func (g *Group) doP2P(ctx context.Context, r *Request) error {
 
 // startP2P starts a send, a receive or a batch.
 func (g *Group) startP2P(ctx context.Context, r *Request) (*Work, error) {
-	messages, err := g.messagesOf(r, make([]p2p.Message, 0, inlineMessages))
-	if err := cmp.Or(g.health.Err(), err); err != nil {
+	if err := g.health.Err(); err != nil {
 		return nil, err
 	}
+	messages, err := g.messagesOf(r, make([]p2p.Message, 0, inlineMessages))
+	if err != nil {
+		return nil, err
+	}
+
 	p := r.persistent
 	if p == nil {
 		return &Work{transfer: g.p2p.Start(ctx, messages, nil, nil)}, nil
 	}
+
+	// To avoid allocating, offer the previous run's transfer to the engine. If it reuses that, the
+	// previous Work is the handle of this run too.
 	var previous *p2p.Transfer
 	w := p.started.Load()
 	if w != nil {
 		previous = w.transfer
 	}
-	if t := g.p2p.Start(ctx, messages, &p.transfers, previous); t != previous {
-		w = &Work{transfer: t}
+	transfer := g.p2p.Start(ctx, messages, &p.transfers, previous)
+	if transfer != previous {
+		w = &Work{transfer: transfer}
 		p.started.Store(w)
 	}
 	return w, nil

@@ -40,7 +40,12 @@ func (g *Group) Members() []Member {
 
 func (g *Group) member(rank int) Member {
 	m := &g.mesh.Generation.Members[rank]
-	return Member{ID: m.ID, Rank: rank, LaunchRank: m.LaunchRank, Host: m.Host}
+	return Member{
+		ID:         m.ID,
+		Rank:       rank,
+		LaunchRank: m.LaunchRank,
+		Host:       m.Host,
+	}
 }
 
 // Lost returns the members that failed, left or were excluded when Shrink or Grow created g, with their
@@ -77,60 +82,94 @@ func (g *Group) Shrink(ctx context.Context, exclude ...int) (*Group, error) {
 // g. Ranks that fail meanwhile are omitted as in [Group.Shrink]. After [ErrStoreLost], g may remain
 // usable. After other errors, call Shrink.
 func (g *Group) Grow(ctx context.Context) (*Group, error) {
-	const idle, joining, storeLost = 0, 1, 2
 	request := g.takeGrowRequest()
 	defer g.growRequest.Store(request)
-	state := request.Dst.Bytes()
-	state[0] = idle
+
+	// The ranks see a joining process at different times, but must all act in the same call. So rank 0
+	// decides, and broadcasts its decision.
+	decision := request.Dst.Bytes()
+	decision[0] = growIdle
 	if g.rank == 0 {
-		if s := g.mesh.Generation.State(); s.Lost != nil {
-			state[0] = storeLost
-		} else if s.Joining && s.StoreErr == nil {
-			state[0] = joining
-		}
+		decision[0] = g.decideGrow()
 	}
 	if err := g.do(ctx, request); err != nil {
 		return nil, err
 	}
-	switch state[0] {
-	case joining:
+
+	switch decision[0] {
+	case growAdmit:
 		return g.change(ctx, "grow", membership.Vote{Grow: true})
-	case storeLost:
-		return nil, fmt.Errorf("grow: %w", cmp.Or(g.mesh.Generation.State().Lost, ErrStoreLost))
+	case growStoreLost:
+		// This rank may not have noticed the loss yet, and then has no details.
+		cause := cmp.Or(g.mesh.Generation.State().Lost, ErrStoreLost)
+		return nil, fmt.Errorf("grow: %w", cause)
+	default:
+		return g, nil
 	}
-	return g, nil
 }
 
-// takeGrowRequest returns the one-byte Broadcast of Grow. It is prepared when the group is first idle, so
-// that Grow does not allocate in a training loop.
+// The decisions that rank 0 broadcasts in Grow.
+const (
+	growIdle      byte = iota // no process can be admitted now
+	growAdmit                 // at least one is waiting
+	growStoreLost             // the membership can no longer change
+)
+
+func (g *Group) decideGrow() byte {
+	state := g.mesh.Generation.State()
+	switch {
+	case state.Lost != nil:
+		return growStoreLost
+	case state.Joining && state.StoreErr == nil:
+		return growAdmit
+	default:
+		return growIdle
+	}
+}
+
+// takeGrowRequest returns the one-byte Broadcast of Grow. The caller has it to itself until it stores
+// it in g.growRequest again.
+//
+// The request is prepared, so that Grow does not allocate in a training loop. Preparing needs g.mu,
+// however. While the group is busy, an ordinary request serves instead, and the next call tries again.
 func (g *Group) takeGrowRequest() *Request {
-	if r := g.growRequest.Swap(nil); r != nil && r.persistent != nil {
-		return r
+	stored := g.growRequest.Swap(nil)
+	if stored != nil && stored.persistent != nil {
+		return stored
 	}
-	state := make([]byte, 1)
-	r := BroadcastRequest(state, state, 0)
+
+	decision := make([]byte, 1)
+	r := BroadcastRequest(decision, decision, 0)
 	r.caller = "Grow"
-	if g.mu.TryLock() {
-		defer g.mu.Unlock()
-		if p, err := g.prepare(r); err == nil { // otherwise, running r returns the error
-			return &p.request
-		}
+	if !g.mu.TryLock() {
+		return &r
 	}
-	return &r
+	defer g.mu.Unlock()
+
+	p, err := g.prepare(r)
+	if err != nil {
+		return &r // running it returns the error
+	}
+	return &p.request
 }
 
+// change votes for the next generation of g and returns it as a new group. op names the API call in
+// errors.
 func (g *Group) change(ctx context.Context, op string, vote membership.Vote) (*Group, error) {
 	if g.inOperator() {
 		return nil, errInOperator
 	}
 	limited, cancel := g.cfg.joinContext(ctx)
 	defer cancel()
+
 	mesh, err := g.mesh.Change(limited, vote)
 	if err != nil {
 		return nil, fmt.Errorf("%s group of %d ranks: %w", op, g.size, ctxerr.Wrap(ctx, err))
 	}
+
 	next := newGroup(g.cfg, mesh)
-	for _, rank := range g.mesh.Generation.Without(&mesh.Generation.Record) {
+	lostRanks := g.mesh.Generation.Without(&mesh.Generation.Record)
+	for _, rank := range lostRanks {
 		next.lost = append(next.lost, g.member(rank))
 	}
 	return next, nil
@@ -150,9 +189,10 @@ func (g *Group) Agree(ctx context.Context, flags uint64) (uint64, error) {
 	}
 	limited, cancel := g.cfg.joinContext(ctx)
 	defer cancel()
-	flags, err := g.mesh.Agree(limited, flags)
+
+	agreed, err := g.mesh.Agree(limited, flags)
 	if err != nil {
 		return 0, fmt.Errorf("agree: %w", ctxerr.Wrap(ctx, err))
 	}
-	return flags, nil
+	return agreed, nil
 }

@@ -1,18 +1,13 @@
 package allreduce
 
 import (
-	"cmp"
-	"context"
 	"errors"
 	"slices"
-	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
-	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
-	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -71,8 +66,11 @@ type Request struct {
 	err        error       // found by the constructor
 }
 
+// A requestKind tells which fields of a Request apply. The zero value is a collective, so that users
+// can write a literal.
 type requestKind uint8
 
+// The point-to-point kinds come last; see isP2P.
 const (
 	collectiveRequest requestKind = iota
 	barrierRequest
@@ -81,25 +79,49 @@ const (
 	batchRequest
 )
 
+// isP2P reports whether r is a send, a receive or a batch of them.
+func (r *Request) isP2P() bool { return r.kind >= sendRequest }
+
 // name returns the name of the operation for error messages.
 func (r *Request) name() string {
-	if r.kind == collectiveRequest {
+	switch r.kind {
+	case barrierRequest:
+		return "barrier"
+	case sendRequest:
+		return "send"
+	case recvRequest:
+		return "recv"
+	case batchRequest:
+		return "batch"
+	default:
 		return r.Collective.String()
 	}
-	return [...]string{barrierRequest: "barrier", sendRequest: "send", recvRequest: "recv", batchRequest: "batch"}[r.kind]
 }
 
-// setCall stores the arguments of a collective in c.
+// setCall stores the arguments of a collective in c. Returning a Call would copy it.
 func (r *Request) setCall(c *planner.Call) {
-	c.Collective, c.Type, c.Op, c.Root, c.Caller = r.Collective, r.Type, r.Op, r.Root, r.caller
-	c.DstLen, c.SrcLen, c.Counts, c.RecvCounts = r.Dst.Len(), r.Src.Len(), r.Counts, r.RecvCounts
+	c.Collective = r.Collective
+	c.Type = r.Type
+	c.Op = r.Op
+	c.Root = r.Root
+	c.DstLen = r.Dst.Len()
+	c.SrcLen = r.Src.Len()
+	c.Counts = r.Counts
+	c.RecvCounts = r.RecvCounts
+	c.Caller = r.caller
 }
 
 // matches reports whether setCall would produce c, without the cost of building a Call.
 func (r *Request) matches(c *planner.Call) bool {
-	return c.DstLen == r.Dst.Len() && c.SrcLen == r.Src.Len() && c.Collective == r.Collective &&
-		c.Type == r.Type && c.Op == r.Op && c.Root == r.Root && c.Caller == r.caller &&
-		planner.SameCounts(c.Counts, r.Counts) && planner.SameCounts(c.RecvCounts, r.RecvCounts)
+	return c.DstLen == r.Dst.Len() &&
+		c.SrcLen == r.Src.Len() &&
+		c.Collective == r.Collective &&
+		c.Type == r.Type &&
+		c.Op == r.Op &&
+		c.Root == r.Root &&
+		c.Caller == r.caller &&
+		planner.SameCounts(c.Counts, r.Counts) &&
+		planner.SameCounts(c.RecvCounts, r.RecvCounts)
 }
 
 // flatten returns the members of a batch, or else r itself.
@@ -128,8 +150,9 @@ func (r *Request) hold(list *buffers.Hold) *buffers.Hold {
 	for i := range r.batch {
 		list = r.batch[i].hold(list)
 	}
+
 	name := r.name()
-	if _, inPlace := mem.Contains(r.Dst, r.Src); !inPlace {
+	if _, covered := mem.Contains(r.Dst, r.Src); !covered { // otherwise the hold on Dst suffices
 		list = heap.Hold(list, r.Src, name)
 	}
 	return heap.Hold(list, r.Dst, name)
@@ -144,211 +167,75 @@ func (r *Request) checkBuffers(l *schedule.Layout) (dst, src mem.Memory, err err
 	if l.HasSource(l.Rank) {
 		src = r.Src
 	}
+
 	device := dst.Device()
-	if other := src.Device(); device == nil {
-		device = other
-	} else if other != nil && other != device {
-		return dst, src, errs.Invalidf("%s: Dst is on %v and Src is on %v; use buffers of one device", r.name(), device, other)
+	srcDevice := src.Device()
+	if device == nil {
+		device = srcDevice
 	}
+	if srcDevice != nil && srcDevice != device {
+		return dst, src, errs.Invalidf("%s: Dst is on %v and Src is on %v; use buffers of one device", r.name(), device, srcDevice)
+	}
+
 	for _, event := range [...]reduce.Event{r.WaitEvent, r.DoneEvent} {
 		if event == nil {
 			continue
 		}
-		d, ok := device.(reduce.Device)
-		if !ok {
-			return dst, src, errs.Invalidf("%s: WaitEvent and DoneEvent require a buffer in GPU memory", r.name())
-		}
-		if _, err := d.QueryEvent(event); errors.Is(err, errors.ErrUnsupported) {
-			return dst, src, errs.Invalidf("%s: %w", r.name(), err)
+		if err := r.checkEvent(event, device); err != nil {
+			return dst, src, err
 		}
 	}
 	return dst, src, planner.CheckOverlap(l, dst, src)
 }
 
-// validateRequest validates a request that will run later. It also copies the counts and clears a
-// buffer that this rank ignores. It does not need g.mu.
-func (g *Group) validateRequest(r *Request) error {
-	if err := cmp.Or(g.health.Err(), r.err); err != nil || r.kind == barrierRequest {
-		return err
+// checkEvent returns an error unless event can be used with buffers on device, which is nil for host
+// memory.
+func (r *Request) checkEvent(event reduce.Event, device mem.Device) error {
+	gpu, ok := device.(reduce.Device)
+	if !ok {
+		return errs.Invalidf("%s: WaitEvent and DoneEvent require a buffer in GPU memory", r.name())
 	}
-	if r.kind != collectiveRequest {
-		_, err := g.messagesOf(r, nil)
-		return err
-	}
-	r.Counts, r.RecvCounts = slices.Clone(r.Counts), slices.Clone(r.RecvCounts)
-	var call planner.Call
-	r.setCall(&call)
-	layout, err := g.planner.Layout(&call)
-	if err == nil {
-		r.Dst, r.Src, err = r.checkBuffers(&layout)
-	}
-	return err
-}
-
-// Choice describes the algorithm selected for a collective; see [Group.Explain].
-type Choice struct {
-	// Algorithm is the name of the algorithm, such as "ring", as Tuning.Algorithm accepts it.
-	Algorithm string
-	// CostNS is the time that the [Profile] predicts for the collective, in nanoseconds.
-	CostNS int64
-	// Reason explains the selection to a person. Its wording may change.
-	Reason string
-	// Others lists the remaining algorithms in a fixed order.
-	Others []Candidate
-}
-
-// Candidate describes an algorithm that was considered for a [Choice].
-type Candidate struct {
-	// Algorithm is the name of the algorithm.
-	Algorithm string
-	// CostNS is the predicted time in nanoseconds, or 0 if the algorithm is excluded. With more than 64
-	// ranks, it is only a lower bound for algorithms that are clearly slower than another.
-	CostNS int64
-	// Excluded explains why the algorithm cannot be used for this collective, or is "" if it can.
-	Excluded string
-}
-
-// newChoice returns a copy of c that shares no memory with the planner's cache.
-func newChoice(c tuner.Choice) Choice {
-	others := make([]Candidate, len(c.Others))
-	for i, candidate := range c.Others {
-		others[i] = Candidate(candidate)
-	}
-	return Choice{Algorithm: c.Algorithm, CostNS: c.CostNS, Reason: c.Reason, Others: others}
-}
-
-// Explain returns the algorithm that g uses for the collective r, its estimated time and the
-// alternatives. The result is the same on all ranks. Explain does not communicate, but it waits for
-// a running operation.
-func (g *Group) Explain(r Request) (Choice, error) {
-	if err := g.lock(); err != nil {
-		return Choice{}, err
-	}
-	defer g.mu.Unlock()
-	if err := g.validateRequest(&r); err != nil {
-		return Choice{}, err
-	}
-	if r.kind == barrierRequest {
-		r = barrierAllReduce()
-	} else if r.kind != collectiveRequest {
-		return Choice{}, errs.Invalidf("explain: %s is not a collective", r.name())
-	}
-	var call planner.Call
-	r.setCall(&call)
-	compiled, err := g.planner.Compile(&call)
-	if err != nil {
-		return Choice{}, err
-	}
-	return newChoice(compiled.Choice), nil
-}
-
-// A Persistent is a request that is prepared once and run many times on the same buffers, like a
-// persistent collective in MPI 4. It is safe for concurrent use.
-type Persistent struct {
-	g       *Group
-	request Request
-	closed  atomic.Bool
-	work    *Work // of the latest queued run; guarded by queue.mu
-
-	// For point-to-point requests.
-	messages  []p2p.Message
-	releases  []func() error       // from p2p.Engine.Retain
-	transfers atomic.Int32         // number of incomplete runs
-	started   atomic.Pointer[Work] // the latest
-
-	// Guarded by g.mu.
-	bound         boundCall
-	hold          *buffers.Hold
-	registrations []*buffers.Registration
-}
-
-// Prepare validates and plans r and registers its buffers, so that running it does none of that.
-// Prepare is local: the other ranks may run the same operation without preparing it. The buffers
-// must stay valid until the Persistent or the group is closed; their contents may change between
-// runs. Prepare waits for a running operation.
-func (g *Group) Prepare(r Request) (*Persistent, error) {
-	if err := g.lock(); err != nil {
-		return nil, err
-	}
-	defer g.mu.Unlock()
-	return g.prepare(r)
-}
-
-func (g *Group) prepare(r Request) (_ *Persistent, err error) {
-	if err := g.validateRequest(&r); err != nil {
-		return nil, err
-	}
-	p := &Persistent{g: g, request: r}
-	p.request.persistent = p
-	if r.kind == collectiveRequest {
-		var call planner.Call
-		r.setCall(&call)
-		if p.bound.compiled, err = g.planner.Compile(&call); err != nil {
-			return nil, err
-		}
-	}
-	if r.isP2P() {
-		if p.messages, err = g.messagesOf(&r, nil); err != nil {
-			return nil, err
-		}
-		for _, m := range p.messages {
-			p.releases = append(p.releases, g.p2p.Retain(m.Data))
-		}
-	} else {
-		p.registrations = append(p.registrations, g.buffers.RegisterIfNeeded(r.Src), g.buffers.RegisterIfNeeded(r.Dst))
-	}
-	p.hold = r.hold(nil)
-	g.persistent[p] = true
-	return p, nil
-}
-
-// Run runs the request and waits for it, like [Group.Do].
-func (p *Persistent) Run(ctx context.Context) error { return p.g.do(ctx, &p.request) }
-
-// Start queues the request and returns immediately, like [Group.Start]. To avoid allocating, p
-// reuses a Work whose Wait has returned the result, so do not use that Work after running p again.
-func (p *Persistent) Start(ctx context.Context) (*Work, error) {
-	if p.request.isP2P() {
-		return p.g.startP2P(ctx, &p.request)
-	}
-	if err := cmp.Or(p.g.health.Err(), p.checkOpen()); err != nil {
-		return nil, err
-	}
-	return p.g.enqueue(ctx, &p.request), nil
-}
-
-func (p *Persistent) checkOpen() error {
-	if p.closed.Load() {
-		return errs.Invalidf("%s: persistent request is closed", p.request.name())
+	// The state of the event does not matter yet, only whether this device can query it.
+	if _, err := gpu.QueryEvent(event); errors.Is(err, errors.ErrUnsupported) {
+		return errs.Invalidf("%s: %w", r.name(), err)
 	}
 	return nil
 }
 
-// Close releases the registrations of p. It returns [ErrInvalid] if p was started and has not
-// completed, and otherwise waits for a running collective. Closing p again has no effect.
-func (p *Persistent) Close() error {
-	if p.transfers.Load() > 0 || p.g.queue.contains(p) {
-		return errs.Invalidf("close persistent %s: a started run has not completed; wait for it first", p.request.name())
+// checkNoEvents validates a point-to-point request.
+func (r *Request) checkNoEvents() error {
+	if r.WaitEvent != nil || r.DoneEvent != nil {
+		return errs.Invalidf("%s: WaitEvent and DoneEvent are supported only for collectives", r.name())
 	}
-	if err := p.g.lock(); err != nil {
-		return err
-	}
-	defer p.g.mu.Unlock()
-	return p.release()
+	return nil
 }
 
-func (p *Persistent) release() (err error) {
-	if p.closed.Swap(true) {
+// validateRequest validates a request that will run later. It also copies the counts, which the caller
+// may change meanwhile, and clears a buffer that this rank ignores. It does not need g.mu.
+func (g *Group) validateRequest(r *Request) error {
+	if err := g.health.Err(); err != nil {
+		return err
+	}
+	if r.err != nil {
+		return r.err
+	}
+	if r.kind == barrierRequest {
 		return nil
 	}
-	delete(p.g.persistent, p)
-	p.bound.binding.Release()
-	heap.Release(p.hold)
-	for _, release := range p.releases {
-		err = errors.Join(err, release())
+	if r.isP2P() {
+		_, err := g.messagesOf(r, nil)
+		return err
 	}
-	for _, r := range p.registrations {
-		err = errors.Join(err, p.g.buffers.Deregister(r))
+
+	r.Counts = slices.Clone(r.Counts)
+	r.RecvCounts = slices.Clone(r.RecvCounts)
+
+	var call planner.Call
+	r.setCall(&call)
+	layout, err := g.planner.Layout(&call)
+	if err != nil {
+		return err
 	}
+	r.Dst, r.Src, err = r.checkBuffers(&layout)
 	return err
 }

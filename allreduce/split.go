@@ -43,44 +43,67 @@ func (g *Group) Sub(ctx context.Context, ranks []int) (*Group, error) {
 		}
 		seen[rank] = true
 	}
+
+	// The caller's name is part of the fingerprint, so that differing lists count as mismatched calls.
 	caller := fmt.Sprint("Sub", ranks)
-	if i := slices.Index(ranks, g.rank); i >= 0 {
-		return g.split(ctx, caller, 0, i)
+	position := slices.Index(ranks, g.rank)
+	if position < 0 {
+		return g.split(ctx, caller, NoColor, 0)
 	}
-	return g.split(ctx, caller, NoColor, 0)
+	return g.split(ctx, caller, 0, position)
 }
 
-func (g *Group) split(ctx context.Context, caller string, color, key int) (child *Group, err error) {
+// splitArguments holds one rank's arguments of Split.
+type splitArguments struct{ Color, Key int64 }
+
+// split implements Split and Sub. The ranks exchange their arguments, the ranks of each color then
+// connect among themselves, and a barrier ends the call.
+func (g *Group) split(ctx context.Context, caller string, color, key int) (*Group, error) {
 	g.health.Limit(g.cfg.JoinTimeout)
 	defer g.health.Limit(0)
-	type arguments struct{ Color, Key int64 }
-	all := make([]arguments, g.size)
-	if err := g.doAs(ctx, caller, AllGatherRequest(all, []arguments{{int64(color), int64(key)}})); err != nil {
+
+	own := []splitArguments{{Color: int64(color), Key: int64(key)}}
+	all := make([]splitArguments, g.size)
+	if err := g.doAs(ctx, caller, AllGatherRequest(all, own)); err != nil {
 		return nil, err
 	}
-	if name := fmt.Sprintf("%d.%d", g.splits.Add(1), color); color != NoColor {
-		var ranks []int
-		for rank, a := range all {
-			if a.Color == int64(color) {
-				ranks = append(ranks, rank)
-			}
-		}
-		slices.SortStableFunc(ranks, func(a, b int) int { return cmp.Compare(all[a].Key, all[b].Key) })
-		child, err = g.subgroup(ctx, name, ranks)
+
+	// Ranks without a color count the call too, so that all ranks derive the same names in later calls.
+	number := g.splits.Add(1)
+	var child *Group
+	var childErr error
+	if color != NoColor {
+		name := fmt.Sprintf("%d.%d", number, color)
+		child, childErr = g.subgroup(ctx, name, ranksWithColor(all, color))
 	}
+
 	// No rank may return before all subgroups have formed, because it might take the store with it.
-	if barrierErr := g.Barrier(ctx); barrierErr != nil {
+	if err := g.Barrier(ctx); err != nil {
 		if child != nil {
-			_ = child.Close() // barrierErr is more informative
+			_ = child.Close() // err is more informative
 		}
-		return nil, barrierErr
+		return nil, err
 	}
-	return child, err
+	return child, childErr
 }
 
+// ranksWithColor returns the members of a subgroup, ordered by key and then by rank.
+func ranksWithColor(all []splitArguments, color int) []int {
+	var ranks []int
+	for rank, arguments := range all {
+		if arguments.Color == int64(color) {
+			ranks = append(ranks, rank)
+		}
+	}
+	slices.SortStableFunc(ranks, func(a, b int) int { return cmp.Compare(all[a].Key, all[b].Key) })
+	return ranks
+}
+
+// subgroup connects the given ranks of g, all of which call it with the same name.
 func (g *Group) subgroup(ctx context.Context, name string, ranks []int) (*Group, error) {
 	limited, cancel := g.cfg.joinContext(ctx)
 	defer cancel()
+
 	mesh, err := g.mesh.Split(limited, name, ranks)
 	if err != nil {
 		return nil, ctxerr.Wrap(ctx, err)

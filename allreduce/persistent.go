@@ -1,0 +1,162 @@
+package allreduce
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
+	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
+)
+
+// A Persistent is a request that is prepared once and run many times on the same buffers, like a
+// persistent collective in MPI 4. It is safe for concurrent use.
+type Persistent struct {
+	g       *Group
+	request Request // its persistent field points back to this Persistent
+	closed  atomic.Bool
+	work    *Work // of the latest queued run; guarded by queue.mu
+
+	// For point-to-point requests.
+	messages  []p2p.Message
+	releases  []func() error       // from p2p.Engine.Retain
+	transfers atomic.Int32         // number of incomplete runs
+	started   atomic.Pointer[Work] // of the latest started run
+
+	// Guarded by g.mu.
+	bound         boundCall
+	hold          *buffers.Hold // keeps Free from freeing the buffers
+	registrations []*buffers.Registration
+}
+
+// Prepare validates and plans r and registers its buffers, so that running it does none of that.
+// Prepare is local: the other ranks may run the same operation without preparing it. The buffers
+// must stay valid until the Persistent or the group is closed; their contents may change between
+// runs. Prepare waits for a running operation.
+func (g *Group) Prepare(r Request) (*Persistent, error) {
+	if err := g.lock(); err != nil {
+		return nil, err
+	}
+	defer g.mu.Unlock()
+	return g.prepare(r)
+}
+
+// prepare implements Prepare. The caller holds g.mu.
+func (g *Group) prepare(r Request) (*Persistent, error) {
+	if err := g.validateRequest(&r); err != nil {
+		return nil, err
+	}
+	p := &Persistent{g: g, request: r}
+	p.request.persistent = p
+
+	// A barrier needs neither step, because dispatch runs the group's own barrier in its place.
+	var err error
+	switch {
+	case r.kind == collectiveRequest:
+		err = p.prepareCollective(&r)
+	case r.isP2P():
+		err = p.prepareMessages(&r)
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	p.hold = r.hold(nil)
+	g.persistent[p] = true
+	return p, nil
+}
+
+// prepareCollective compiles r and registers its buffers. It bypasses the planner's cache, because
+// the job stays bound to these buffers and so cannot be shared with other calls.
+func (p *Persistent) prepareCollective(r *Request) error {
+	var call planner.Call
+	r.setCall(&call)
+	compiled, err := p.g.planner.Compile(&call)
+	if err != nil {
+		return err
+	}
+	p.bound.compiled = compiled
+
+	src := p.g.buffers.RegisterIfNeeded(r.Src)
+	dst := p.g.buffers.RegisterIfNeeded(r.Dst)
+	p.registrations = []*buffers.Registration{src, dst}
+	return nil
+}
+
+// prepareMessages converts r to messages, and lets the engine keep their buffers registered.
+func (p *Persistent) prepareMessages(r *Request) error {
+	messages, err := p.g.messagesOf(r, nil)
+	if err != nil {
+		return err
+	}
+	p.messages = messages
+
+	for _, m := range messages {
+		release := p.g.p2p.Retain(m.Data)
+		p.releases = append(p.releases, release)
+	}
+	return nil
+}
+
+// Run runs the request and waits for it, like [Group.Do].
+func (p *Persistent) Run(ctx context.Context) error {
+	return p.g.do(ctx, &p.request)
+}
+
+// Start queues the request and returns immediately, like [Group.Start]. To avoid allocating, p
+// reuses a Work whose Wait has returned the result, so do not use that Work after running p again.
+func (p *Persistent) Start(ctx context.Context) (*Work, error) {
+	if p.request.isP2P() {
+		return p.g.startP2P(ctx, &p.request)
+	}
+	if err := p.g.health.Err(); err != nil {
+		return nil, err
+	}
+	if err := p.checkOpen(); err != nil {
+		return nil, err
+	}
+	return p.g.enqueue(ctx, &p.request), nil
+}
+
+func (p *Persistent) checkOpen() error {
+	if p.closed.Load() {
+		return errs.Invalidf("%s: persistent request is closed", p.request.name())
+	}
+	return nil
+}
+
+// Close releases the registrations of p. It returns [ErrInvalid] if p was started and has not
+// completed, and otherwise waits for a running collective. Closing p again has no effect.
+func (p *Persistent) Close() error {
+	incomplete := p.transfers.Load() > 0 || p.g.queue.contains(p)
+	if incomplete {
+		return errs.Invalidf("close persistent %s: a started run has not completed; wait for it first", p.request.name())
+	}
+
+	if err := p.g.lock(); err != nil {
+		return err
+	}
+	defer p.g.mu.Unlock()
+	return p.release()
+}
+
+// release undoes prepare, unless it has already done so. The caller holds g.mu.
+func (p *Persistent) release() error {
+	if wasClosed := p.closed.Swap(true); wasClosed {
+		return nil
+	}
+	delete(p.g.persistent, p)
+	p.bound.binding.Release()
+	heap.Release(p.hold)
+
+	var err error
+	for _, release := range p.releases {
+		err = errors.Join(err, release())
+	}
+	for _, registration := range p.registrations {
+		err = errors.Join(err, p.g.buffers.Deregister(registration))
+	}
+	return err
+}
