@@ -88,6 +88,7 @@ func TestRulesDetectViolations(t *testing.T) {
 		"errors": {
 			{errorsDoc, "\n## Errors\n| `obsolete` | x |", `"obsolete" does not occur`},
 			{"allreduce/a.go", `package p; var ErrNew = errors.New("new")`, `"new" is missing`},
+			{"allreduce/a.go", "package p; var ErrNew = io.EOF", "cannot find the message of ErrNew"},
 		},
 	}
 	assert.Len(t, violations, len(rules), "every rule needs a test case")
@@ -101,6 +102,25 @@ func TestRulesDetectViolations(t *testing.T) {
 			assert.Contains(t, reports.String(), v.want, v.text)
 		}
 	}
+}
+
+// Package allreduce declares its sentinels as aliases, so their messages are in other packages.
+func TestErrorDocsFollowAliases(t *testing.T) {
+	reportsFor := func(row string) []string {
+		r := load(t, fstest.MapFS{
+			"allreduce/a.go": {Data: []byte(`package allreduce; import "` + root + `/errs"; var ErrAlias = errs.ErrNew`)},
+			"errs/a.go":      {Data: []byte(`package errs; var ErrNew = errors.New("new failure; " + "try again")`)},
+			errorsDoc:        {Data: []byte("\n## Errors\n" + row)},
+		})
+		var reports []string
+		checkErrorDocs(r, func(format string, args ...any) { reports = append(reports, fmt.Sprintf(format, args...)) })
+		return reports
+	}
+
+	missing := []string{`allreduce/a.go: error "new failure" is missing from ` + errorsDoc}
+	assert.Equal(t, missing, reportsFor(""))
+	assert.Equal(t, missing, reportsFor("| `new` | only a part of the message |"))
+	assert.Empty(t, reportsFor("| `new failure` | documented |"))
 }
 
 // repository holds the sources of all modules.

@@ -3,6 +3,7 @@ package archtest
 import (
 	"go/ast"
 	"go/token"
+	"go/types"
 	"path"
 	"regexp"
 	"slices"
@@ -136,35 +137,94 @@ var codeSpan = regexp.MustCompile("`([^`]+)`")
 // every message it quotes occurs in the source or is the text of an errno.
 func checkErrorDocs(r *repository, report reporter) {
 	_, table, _ := strings.Cut(r.texts[errorsDoc], "\n## Errors\n")
+	quoted := quotedMessages(table)
 
-	for _, f := range r.files {
-		if f.test || path.Dir(f.path) != "allreduce" {
-			continue
-		}
-		for _, text := range sentinelMessages(f.syntax) {
-			if !strings.Contains(table, "`"+text) {
-				report("%s: error %q is missing from %s", f.path, text, errorsDoc)
-			}
+	for _, s := range sentinelsOf(r, "allreduce") {
+		summary, _, _ := strings.Cut(s.message(r), ";") // the rest is advice, which has a column of its own
+		switch {
+		case summary == "":
+			report("%s: cannot find the message of %s", s.file.path, s.name)
+		case !slices.Contains(quoted, summary):
+			report("%s: error %q is missing from %s", s.file.path, summary, errorsDoc)
 		}
 	}
 
 	known := knownMessages(r)
-	for _, text := range quotedMessages(table) {
+	for _, text := range quoted {
 		if !strings.Contains(known, text) {
 			report("%s: message %q does not occur in the source", errorsDoc, text)
 		}
 	}
 }
 
-// sentinelMessages returns the string literals in the declarations of file whose names start with Err.
-func sentinelMessages(file *ast.File) []string {
-	var messages []string
-	for n := range ast.Preorder(file) {
-		if spec, ok := n.(*ast.ValueSpec); ok && strings.HasPrefix(spec.Names[0].Name, "Err") {
-			messages = append(messages, stringLiterals(spec)...)
+// A sentinel is a package-level variable whose name starts with Err.
+type sentinel struct {
+	name  string
+	value ast.Expr
+	file  goFile
+}
+
+// sentinelsOf returns the sentinels of the package in dir, except those of its tests.
+func sentinelsOf(r *repository, dir string) []sentinel {
+	var found []sentinel
+	for _, f := range r.files {
+		if f.test || path.Dir(f.path) != dir {
+			continue
+		}
+		for _, spec := range packageVariables(f.syntax) {
+			for i, value := range spec.Values {
+				if name := spec.Names[i].Name; strings.HasPrefix(name, "Err") {
+					found = append(found, sentinel{name: name, value: value, file: f})
+				}
+			}
 		}
 	}
-	return messages
+	return found
+}
+
+func packageVariables(file *ast.File) []*ast.ValueSpec {
+	var specs []*ast.ValueSpec
+	for _, decl := range file.Decls {
+		if d, ok := decl.(*ast.GenDecl); ok && d.Tok == token.VAR {
+			for _, spec := range d.Specs {
+				specs = append(specs, spec.(*ast.ValueSpec))
+			}
+		}
+	}
+	return specs
+}
+
+// message returns the text of s, or "" if it is unknown. It follows an alias such as errs.ErrClosed to
+// the package that creates the error.
+func (s sentinel) message(r *repository) string {
+	alias, isAlias := s.value.(*ast.SelectorExpr)
+	if !isAlias {
+		return strings.Join(stringLiterals(s.value), "")
+	}
+
+	dir := importedDir(s.file.syntax, types.ExprString(alias.X))
+	for _, original := range sentinelsOf(r, dir) {
+		if original.name == alias.Sel.Name {
+			return original.message(r)
+		}
+	}
+	return ""
+}
+
+// importedDir returns the directory of the package of this repository that file imports under the given
+// name, or "".
+func importedDir(file *ast.File, name string) string {
+	for _, spec := range file.Imports {
+		dir, local := strings.CutPrefix(stringValue(spec.Path), root+"/")
+		importedAs := path.Base(dir)
+		if spec.Name != nil {
+			importedAs = spec.Name.Name
+		}
+		if local && importedAs == name {
+			return dir
+		}
+	}
+	return ""
 }
 
 // knownMessages returns the texts of the errnos and all string literals outside tests. They are
