@@ -26,11 +26,19 @@ type availableCache struct {
 
 var lastAvailable availableCache
 
+// A cached value serves requests of up to this fraction of it, for this long. Other processes may have
+// taken memory meanwhile, but hardly nearly all of it.
+const (
+	cacheFraction = 64
+	cacheLifetime = 100 * time.Millisecond
+)
+
 // reserve deducts n bytes and returns true if the cached value is recent and much larger than n.
 func (c *availableCache) reserve(n int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if n > c.left/64 || time.Since(c.when) > 100*time.Millisecond {
+
+	if n > c.left/cacheFraction || time.Since(c.when) > cacheLifetime {
 		return false
 	}
 	c.left -= n
@@ -52,11 +60,13 @@ func CheckAvailable(n int) error {
 	if lastAvailable.reserve(n) {
 		return nil
 	}
+
 	a, known := available()
 	if !known || n <= a.left {
 		lastAvailable.update(a.left - n)
 		return nil
 	}
+
 	left := bytesize.Format(a.left >> 20 << 20) // whole MiB
 	return fmt.Errorf("%w: requested %v, but only %v is left of %s; allocate less, or %s",
 		syscall.ENOMEM, bytesize.Format(n), left, a.limit, a.fix)

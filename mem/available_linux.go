@@ -5,6 +5,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -18,9 +19,15 @@ func available() (a availability, known bool) { return availableUnder("/") }
 func availableUnder(root string) (a availability, known bool) {
 	a.left = math.MaxInt
 	if kib, ok := readNumber(filepath.Join(root, "proc/meminfo"), "MemAvailable:"); ok {
-		a = availability{min(kib, math.MaxInt>>10) << 10, "this machine's memory (MemAvailable)", "stop other processes"}
+		a = availability{
+			left:  min(kib, math.MaxInt>>10) << 10,
+			limit: "this machine's memory (MemAvailable)",
+			fix:   "stop other processes",
+		}
 	}
+
 	for _, h := range hierarchies(root) {
+		// From the process's cgroup up to the mount point.
 		for dir := h.dir; len(dir) >= len(h.top); dir = filepath.Dir(dir) {
 			if level, ok := h.available(dir); ok && level.left < a.left {
 				a = level
@@ -54,24 +61,31 @@ var (
 func hierarchies(root string) (hs []hierarchy) {
 	groups, _ := os.ReadFile(filepath.Join(root, "proc/self/cgroup"))
 	mounts, _ := os.ReadFile(filepath.Join(root, "proc/self/mountinfo"))
+
 	for line := range strings.Lines(string(mounts)) {
 		// 35 31 0:32 /root /mountpoint rw,relatime - cgroup cgroup rw,memory
 		before, after, _ := strings.Cut(line, " - ")
-		mount, kind := strings.Fields(before), strings.Fields(after)
-		if len(mount) < 5 || len(kind) < 3 {
+		mount, filesystem := strings.Fields(before), strings.Fields(after)
+		if len(mount) < 5 || len(filesystem) < 3 {
 			continue
 		}
-		h := hierarchy{root: root, top: filepath.Join(root, mount[4])}
+		mountRoot, mountPoint := mount[3], mount[4]
+		fsType, options := filesystem[0], filesystem[2]
+
+		h := hierarchy{root: root, top: filepath.Join(root, mountPoint)}
 		switch {
-		case kind[0] == "cgroup2":
+		case fsType == "cgroup2":
 			h.layout = &cgroup2
-		case kind[0] == "cgroup" && strings.Contains(","+kind[2]+",", ",memory,"):
+		case fsType == "cgroup" && listsMemory(options):
 			h.layout = &cgroup1
 		default:
 			continue
 		}
+
+		// If the cgroup is outside the mounted subtree, only the limit of the mount point is visible.
 		h.dir = h.top
-		if inside, err := filepath.Rel(mount[3], h.cgroupPath(string(groups))); err == nil && filepath.IsLocal(inside) {
+		inside, err := filepath.Rel(mountRoot, h.cgroupPath(string(groups)))
+		if err == nil && filepath.IsLocal(inside) {
 			h.dir = filepath.Join(h.top, inside)
 		}
 		hs = append(hs, h)
@@ -79,12 +93,23 @@ func hierarchies(root string) (hs []hierarchy) {
 	return hs
 }
 
+// listsMemory reports whether a comma-separated list includes the memory controller.
+func listsMemory(list string) bool { return slices.Contains(strings.Split(list, ","), "memory") }
+
 // cgroupPath returns the process's cgroup, given the contents of /proc/self/cgroup.
 func (l *layout) cgroupPath(groups string) string {
 	for line := range strings.Lines(groups) { // 4:memory:/group, or 0::/group
-		f := strings.SplitN(strings.TrimSpace(line), ":", 3)
-		if len(f) == 3 && (l == &cgroup2 && f[0] == "0" || l == &cgroup1 && strings.Contains(","+f[1]+",", ",memory,")) {
-			return f[2]
+		fields := strings.SplitN(strings.TrimSpace(line), ":", 3)
+		if len(fields) < 3 {
+			continue
+		}
+
+		id, controllers, path := fields[0], fields[1], fields[2]
+		if l == &cgroup2 && id == "0" {
+			return path
+		}
+		if l == &cgroup1 && listsMemory(controllers) {
+			return path
 		}
 	}
 	return "/"
@@ -98,13 +123,18 @@ func (h *hierarchy) available(dir string) (a availability, ok bool) {
 	if !limited || !known || uint64(limit) > 1<<60 { // cgroup v1 reports no limit as a huge value
 		return a, false
 	}
+
 	for _, name := range h.cached {
 		n, _ := readNumber(filepath.Join(dir, "memory.stat"), name+" ")
 		used -= n
 	}
-	file = "/" + strings.TrimPrefix(strings.TrimPrefix(file, h.root), "/")
-	return availability{max(0, limit-used), fmt.Sprintf("the %v allowed by %s", bytesize.Format(limit), file),
-		"raise that limit (docker run --memory, resources.limits.memory in Kubernetes, MemoryMax= in systemd)"}, true
+
+	shownFile := "/" + strings.TrimPrefix(strings.TrimPrefix(file, h.root), "/")
+	return availability{
+		left:  max(0, limit-used),
+		limit: fmt.Sprintf("the %v allowed by %s", bytesize.Format(limit), shownFile),
+		fix:   "raise that limit (docker run --memory, resources.limits.memory in Kubernetes, MemoryMax= in systemd)",
+	}, true
 }
 
 // readNumber returns the number after label on the first line of file that starts with label.
@@ -113,12 +143,13 @@ func readNumber(file, label string) (n int, ok bool) {
 	if err != nil {
 		return 0, false
 	}
+
 	for line := range strings.Lines(string(text)) {
-		if after, found := strings.CutPrefix(line, label); found {
-			if f := strings.Fields(after); len(f) > 0 {
-				n, err = strconv.Atoi(f[0])
-				return n, err == nil
-			}
+		after, found := strings.CutPrefix(line, label)
+		fields := strings.Fields(after)
+		if found && len(fields) > 0 {
+			n, err = strconv.Atoi(fields[0])
+			return n, err == nil
 		}
 	}
 	return 0, false

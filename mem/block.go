@@ -38,10 +38,12 @@ func AllocWith(n int, o AllocOptions) (*Block, error) {
 	if n < 0 || n > math.MaxInt-page {
 		return nil, fmt.Errorf("mem: allocate %d bytes: size out of range", n)
 	}
-	mapped := max(page, (n+page-1)/page*page)
+
+	mapped := max(page, (n+page-1)/page*page) // whole pages, and at least one
 	if err := CheckAvailable(mapped); err != nil {
 		return nil, fmt.Errorf("mem: allocate %v: %w", bytesize.Format(n), err)
 	}
+
 	pages, err := mapPages(mapped)
 	if err != nil {
 		return nil, fmt.Errorf("mem: mmap of %v: %w; allocate less, or %s", bytesize.Format(n), err, mappingLimitFix())

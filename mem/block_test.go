@@ -18,16 +18,20 @@ func TestAlloc(t *testing.T) {
 		for _, huge := range []bool{false, true} {
 			b, err := mem.AllocWith(n, mem.AllocOptions{HugePages: huge})
 			require.NoError(t, err)
+
 			bytes := b.Bytes()
-			if len(bytes) != n || cap(bytes) != n || b.Memory().Kind() != mem.Host {
-				t.Errorf("block of %d: %d bytes, capacity %d, %v memory", n, len(bytes), cap(bytes), b.Memory().Kind())
-			}
+			assert.Equal(t, n, len(bytes))
+			assert.Equal(t, n, cap(bytes))
+			assert.Equal(t, mem.Host, b.Memory().Kind())
+
+			// Every byte must be zero and writable.
 			for i := range bytes {
 				if bytes[i] != 0 {
 					t.Fatalf("byte %d of %d is not zero", i, n)
 				}
 				bytes[i] = 0xff
 			}
+
 			if n > 0 && !aligned(b.Memory()) {
 				t.Errorf("block of %d bytes does not begin on a page boundary", n)
 			}
@@ -40,6 +44,7 @@ func TestBlockCloseTwice(t *testing.T) {
 	b, err := mem.Alloc(10)
 	require.NoError(t, err)
 	require.NoError(t, b.Close())
+
 	assert.Error(t, b.Close(), "the second Close returned nil")
 	assert.Error(t, b.Pin(), "Pin of a closed block returned nil")
 	assert.Zero(t, b.Memory().Len(), "a closed block still has bytes")
@@ -50,6 +55,7 @@ func TestAllocErrors(t *testing.T) {
 		_, err := mem.Alloc(n)
 		assert.ErrorContains(t, err, "out of range", "Alloc(%d)", n)
 	}
+
 	if testenv.Race {
 		t.Skip("with -race, blocks are on the Go heap, where running out of memory is fatal")
 	}

@@ -18,9 +18,15 @@ type buddyAllocator struct {
 func newBuddyAllocator(order int) buddyAllocator {
 	b := buddyAllocator{largest: make([]uint8, 2<<order), order: order}
 	for i := 1; i < len(b.largest); i++ {
-		b.largest[i] = uint8(order + 2 - bits.Len(uint(i)))
+		b.largest[i] = b.whenFree(i)
 	}
 	return b
+}
+
+// whenFree returns the value of node i if none of its units are allocated.
+func (b *buddyAllocator) whenFree(i int) uint8 {
+	depth := bits.Len(uint(i)) - 1
+	return uint8(1 + b.order - depth)
 }
 
 // alloc allocates a run of 1<<order units and returns the index of its first unit.
@@ -29,16 +35,24 @@ func (b *buddyAllocator) alloc(order int) (unit int, ok bool) {
 	if order > b.order || b.largest[1] < need {
 		return 0, false
 	}
+
+	// Descend to a node of the right size. If both children fit, choose the tighter fit to preserve
+	// large runs.
 	i := 1
 	for range b.order - order {
 		left, right := b.largest[2*i], b.largest[2*i+1]
-		// If both children fit, choose the tighter fit to preserve large runs.
-		if i *= 2; left < need || right >= need && right < left {
-			i++
+		rightIsTighter := right >= need && right < left
+		if left < need || rightIsTighter {
+			i = 2*i + 1
+		} else {
+			i = 2 * i
 		}
 	}
+
 	b.largest[i] = 0
 	b.update(i)
+
+	// The leaves are numbered from 1<<b.order, and those of node i from i<<order.
 	return i<<order - 1<<b.order, true
 }
 
@@ -57,8 +71,8 @@ func (b *buddyAllocator) update(i int) {
 	for i > 1 {
 		i /= 2
 		left, right := b.largest[2*i], b.largest[2*i+1]
-		whole := uint8(b.order + 2 - bits.Len(uint(i)))
-		if left == whole-1 && right == whole-1 {
+		whole := b.whenFree(i)
+		if left == whole-1 && right == whole-1 { // two free buddies merge
 			b.largest[i] = whole
 		} else {
 			b.largest[i] = max(left, right)

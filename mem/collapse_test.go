@@ -13,10 +13,13 @@ func TestCollapse(t *testing.T) {
 	for i := range b {
 		b[i] = byte(i / 4099)
 	}
+
+	// Whether the kernel agrees depends on the host. The view is deliberately unaligned.
 	m := mem.Bytes(b[1 : len(b)-1])
 	for off := 0; off < m.Len(); off += huge / 2 {
 		t.Logf("Collapse(%d) = %v", off, m.Collapse(off))
 	}
+
 	for _, i := range []int{-1, m.Len(), 1 << 30} {
 		if m.Collapse(i) {
 			t.Errorf("Collapse(%d) = true, want false", i)
@@ -25,6 +28,7 @@ func TestCollapse(t *testing.T) {
 	if (mem.Memory{}).Collapse(0) {
 		t.Error("collapsed empty memory")
 	}
+
 	for i := range b {
 		if b[i] != byte(i/4099) {
 			t.Fatalf("byte %d is %d, want %d", i, b[i], byte(i/4099))

@@ -26,6 +26,7 @@ func lowerMemlock(t *testing.T, n uint64) {
 	t.Cleanup(func() {
 		assert.NoError(t, unix.Setrlimit(unix.RLIMIT_MEMLOCK, &old))
 	})
+
 	probe, err := mem.Alloc(int(n) + 1)
 	require.NoError(t, err)
 	defer probe.Close()
@@ -38,17 +39,20 @@ func TestPoolFallsBackToUnpinned(t *testing.T) {
 	lowerMemlock(t, 64<<10)
 	var log strings.Builder
 	p := mem.NewPool(mem.PoolConfig{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+
 	s, err := p.Get(mem.MaxSlot)
 	require.NoError(t, err)
 	assert.Equal(t, mem.Host, s.Memory().Kind())
+
 	st := p.Stats()
-	if st.Pinned != 0 || st.Mapped == 0 || st.PinError == nil {
-		t.Fatalf("stats %+v, want nothing pinned and a PinError", st)
-	}
+	assert.Zero(t, st.Pinned)
+	assert.NotZero(t, st.Mapped)
+	require.Error(t, st.PinError)
 	for _, want := range []string{"4 MiB", "RLIMIT_MEMLOCK is 64 KiB", "limits.conf", "LimitMEMLOCK", "--ulimit memlock"} {
 		assert.ErrorContains(t, st.PinError, want, "PinError")
 		assert.Contains(t, log.String(), want)
 	}
+
 	s.Release()
 	assert.NoError(t, p.Close())
 }
@@ -56,6 +60,7 @@ func TestPoolFallsBackToUnpinned(t *testing.T) {
 func TestPinAlwaysFails(t *testing.T) {
 	lowerMemlock(t, 64<<10)
 	p := mem.NewPool(mem.PoolConfig{Pin: mem.PinAlways})
+
 	if _, err := p.Get(mem.MaxSlot); !errors.Is(err, unix.ENOMEM) && !errors.Is(err, unix.EAGAIN) {
 		t.Errorf("Get: %v, want ENOMEM or EAGAIN", err)
 	}

@@ -13,7 +13,7 @@ import (
 func mapPages(n int) ([]byte, error) {
 	page := os.Getpagesize()
 	b := make([]byte, n+page)
-	skip := -int(uintptr(unsafe.Pointer(&b[0]))) & (page - 1)
+	skip := -int(uintptr(unsafe.Pointer(&b[0]))) & (page - 1) // to the next page boundary
 	return b[skip : skip+n : skip+n], nil
 }
 

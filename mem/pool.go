@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"math/bits"
 	"os"
-	"slices"
 	"sync"
 
 	"github.com/ringo-ccl/ringo/internal/report/bytesize"
@@ -80,17 +79,20 @@ func (p *Pool) Get(n int) (*Slot, error) {
 		return nil, fmt.Errorf("mem: get slot: size is %d bytes, want 0 to %d; use Alloc for larger buffers", n, MaxSlot)
 	}
 	order := p.order(n)
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
 		return nil, errors.New("mem: get slot: the pool is closed")
 	}
+
 	for _, s := range p.slabs {
 		if slot := s.alloc(n, order); slot != nil {
 			p.stats.recordGet(p.unit << order)
 			return slot, nil
 		}
 	}
+
 	s, err := p.grow(n, order)
 	if err != nil {
 		return nil, err
@@ -105,7 +107,8 @@ func (p *Pool) order(n int) int {
 	return bits.Len(uint((max(n, 1) - 1) / p.unit))
 }
 
-// grow maps a new slab that can hold a slot of unit<<order bytes.
+// grow maps a new slab that can hold a slot of unit<<order bytes. The caller holds p.mu, as it does for
+// trim and pin.
 func (p *Pool) grow(n, order int) (*slab, error) {
 	slot := p.unit << order
 	if p.config.Limit-p.stats.Mapped < slot {
@@ -117,7 +120,9 @@ func (p *Pool) grow(n, order int) (*slab, error) {
 			"release slots sooner or raise PoolConfig.Limit",
 			bytesize.Format(n), ErrPoolExhausted, bytesize.Format(p.stats.InUse), bytesize.Format(p.config.Limit), p.stats.Slots)
 	}
-	bytes := min(MaxSlot, slot*slotsPerSlab, 1<<(bits.Len(uint(left))-1))
+
+	largestPowerOfTwo := 1 << (bits.Len(uint(left)) - 1)
+	bytes := min(MaxSlot, slot*slotsPerSlab, largestPowerOfTwo)
 	s, err := newSlab(p, bytes, p.unit)
 	if err != nil {
 		return nil, err
@@ -125,6 +130,7 @@ func (p *Pool) grow(n, order int) (*slab, error) {
 	if err := p.pin(s.block); err != nil {
 		return nil, errors.Join(err, s.block.Close())
 	}
+
 	s.memory = s.block.Memory()
 	p.slabs = append(p.slabs, s)
 	p.stats.Mapped += bytes
@@ -133,17 +139,23 @@ func (p *Pool) grow(n, order int) (*slab, error) {
 
 // trim unmaps unused slabs to free capacity for a slab of a different size.
 func (p *Pool) trim() {
-	p.slabs = slices.DeleteFunc(p.slabs, func(s *slab) bool {
-		n, pinned := s.memory.Len(), s.memory.Kind() == Pinned
-		if !s.free.allFree() || s.block.Close() != nil {
-			return false
+	var kept []*slab
+	for _, s := range p.slabs {
+		if !s.free.allFree() {
+			kept = append(kept, s)
+			continue
 		}
-		p.stats.Mapped -= n
-		if pinned {
-			p.stats.Pinned -= n
+		if err := s.block.Close(); err != nil { // it is still mapped and usable
+			kept = append(kept, s)
+			continue
 		}
-		return true
-	})
+
+		p.stats.Mapped -= s.memory.Len()
+		if s.memory.Kind() == Pinned {
+			p.stats.Pinned -= s.memory.Len()
+		}
+	}
+	p.slabs = kept
 }
 
 // pin applies the pinning policy to b. It returns an error only for PinAlways.
@@ -151,17 +163,21 @@ func (p *Pool) pin(b *Block) error {
 	if p.config.Pin == PinNever {
 		return nil
 	}
-	if err := b.Pin(); err != nil {
-		if p.config.Pin == PinIfAllowed && p.config.Logger != nil && p.stats.PinError == nil {
-			p.config.Logger.Info("cannot pin scratch memory, falling back to pageable memory", "cause", err)
-		}
-		p.stats.PinError = err
-		if p.config.Pin == PinAlways {
-			return err
-		}
+
+	err := b.Pin()
+	if err == nil {
+		p.stats.Pinned += b.Memory().Len()
 		return nil
 	}
-	p.stats.Pinned += b.Memory().Len()
+
+	firstFailure := p.stats.PinError == nil
+	p.stats.PinError = err
+	if p.config.Pin == PinAlways {
+		return err
+	}
+	if firstFailure && p.config.Logger != nil {
+		p.config.Logger.Info("cannot pin scratch memory, falling back to pageable memory", "cause", err)
+	}
 	return nil
 }
 
@@ -169,6 +185,7 @@ func (p *Pool) pin(b *Block) error {
 func (p *Pool) release(slot *Slot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	slot.checkInUse("released twice")
 	slot.slab.release(slot)
 	p.stats.recordRelease(p.unit << slot.order)
@@ -193,12 +210,15 @@ func (p *Pool) Close() error {
 		return fmt.Errorf("mem: close pool: %d slots (%v) are still in use; release them first",
 			p.stats.Slots, bytesize.Format(p.stats.InUse))
 	}
+
 	var err error
 	for _, s := range p.slabs {
 		err = errors.Join(err, s.block.Close())
 	}
-	p.slabs, p.closed = nil, true
-	p.stats.Mapped, p.stats.Pinned = 0, 0
+	p.slabs = nil
+	p.closed = true
+	p.stats.Mapped = 0
+	p.stats.Pinned = 0
 	return err
 }
 
@@ -243,11 +263,17 @@ func newSlab(p *Pool, n, unit int) (*slab, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &slab{pool: p, block: block, unit: unit}
-	s.free = newBuddyAllocator(bits.Len(uint(n/unit)) - 1)
-	s.slots = make([]Slot, n/unit)
+
+	units := n / unit
+	s := &slab{
+		pool:  p,
+		block: block,
+		unit:  unit,
+		free:  newBuddyAllocator(bits.Len(uint(units)) - 1),
+		slots: make([]Slot, units),
+	}
 	for i := range s.slots {
-		s.slots[i].slab, s.slots[i].off = s, i*unit
+		s.slots[i] = Slot{slab: s, off: i * unit}
 	}
 	return s, nil
 }
@@ -258,8 +284,11 @@ func (s *slab) alloc(n, order int) *Slot {
 	if !ok {
 		return nil
 	}
+
 	slot := &s.slots[i]
-	slot.n, slot.order, slot.inUse = n, order, true
+	slot.n = n
+	slot.order = order
+	slot.inUse = true
 	return slot
 }
 

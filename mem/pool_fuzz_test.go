@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
@@ -22,6 +23,7 @@ func FuzzPool(f *testing.F) {
 		}
 		f.Add(script)
 	}
+
 	f.Fuzz(playScript)
 }
 
@@ -34,6 +36,7 @@ type held struct {
 func playScript(t *testing.T, script []byte) {
 	const limit = 3*mem.MaxSlot/2 + 100
 	p := mem.NewPool(mem.PoolConfig{Limit: limit, Pin: mem.PinNever})
+
 	var live []held
 	for i, b := range script {
 		if b%2 == 1 && len(live) > 0 {
@@ -41,16 +44,21 @@ func playScript(t *testing.T, script []byte) {
 			live[k].release(t)
 			live[k] = live[len(live)-1]
 			live = live[:len(live)-1]
-		} else if s, err := p.Get(scriptSize(b, i)); err == nil {
-			live = append(live, hold(t, live, s, byte(i)))
-		} else if !errors.Is(err, mem.ErrPoolExhausted) {
-			t.Fatal(err)
+		} else {
+			s, err := p.Get(scriptSize(b, i))
+			if !errors.Is(err, mem.ErrPoolExhausted) {
+				require.NoError(t, err)
+				live = append(live, hold(t, live, s, byte(i)))
+			}
 		}
+
 		st := p.Stats()
-		if st.Slots != len(live) || st.InUse > st.Mapped || st.Mapped > limit || st.Peak < st.InUse {
+		consistent := st.InUse <= st.Peak && st.InUse <= st.Mapped && st.Mapped <= limit
+		if st.Slots != len(live) || !consistent {
 			t.Fatalf("step %d: %d slots live, stats %+v", i, len(live), st)
 		}
 	}
+
 	for _, h := range live {
 		h.release(t)
 	}
@@ -60,7 +68,8 @@ func playScript(t *testing.T, script []byte) {
 
 // scriptSize spreads sizes over all powers of two and between them.
 func scriptSize(b byte, i int) int {
-	return min(mem.MaxSlot, 1<<(b/2%23)+i*31)
+	const powers = 23 // 1 byte to MaxSlot
+	return min(mem.MaxSlot, 1<<(b/2%powers)+i*31)
 }
 
 // hold checks that s overlaps no live slot and marks its first and last byte.
@@ -71,6 +80,7 @@ func hold(t *testing.T, live []held, s *mem.Slot, mark byte) held {
 				s.Offset(), s.Memory().Len(), l.slot.Offset(), l.slot.Memory().Len())
 		}
 	}
+
 	b := s.Bytes()
 	b[0], b[len(b)-1] = mark, mark
 	return held{s, mark}

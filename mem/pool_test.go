@@ -24,6 +24,7 @@ func get(t testing.TB, p *mem.Pool, n int) *mem.Slot {
 func TestSlotSize(t *testing.T) {
 	p := mem.NewPool(mem.PoolConfig{Pin: mem.PinNever})
 	page := os.Getpagesize()
+
 	for n, rounded := range map[int]int{
 		0: page, 1: page, page: page, page + 1: 2 * page, 5 * page: 8 * page, mem.MaxSlot: mem.MaxSlot,
 	} {
@@ -34,17 +35,21 @@ func TestSlotSize(t *testing.T) {
 		if st := p.Stats(); st.InUse != rounded || st.Slots != 1 {
 			t.Errorf("slot of %d takes %d bytes, want %d", n, st.InUse, rounded)
 		}
+
 		if n > 0 {
-			if off, ok := mem.Contains(s.Slab(), s.Memory()); !ok || off != s.Offset() || !aligned(s.Memory()) {
-				t.Errorf("slot of %d: Contains = %d, %v; Offset = %d", n, off, ok, s.Offset())
-			}
+			off, ok := mem.Contains(s.Slab(), s.Memory())
+			assert.True(t, ok && aligned(s.Memory()), "slot of %d is not on a page boundary of its slab", n)
+			assert.Equal(t, off, s.Offset(), "slot of %d", n)
 		}
 		s.Release()
 	}
-	if st := p.Stats(); st.InUse != 0 || st.Slots != 0 || st.Peak != mem.MaxSlot ||
-		st.Mapped < mem.MaxSlot || st.Mapped > 2*mem.MaxSlot {
-		t.Errorf("stats at the end: %+v", st)
-	}
+
+	st := p.Stats()
+	assert.Zero(t, st.InUse)
+	assert.Zero(t, st.Slots)
+	assert.Equal(t, mem.MaxSlot, st.Peak)
+	assert.GreaterOrEqual(t, st.Mapped, mem.MaxSlot)
+	assert.LessOrEqual(t, st.Mapped, 2*mem.MaxSlot)
 }
 
 func TestGetRejectsInvalidSizes(t *testing.T) {
@@ -63,6 +68,7 @@ func TestLimit(t *testing.T) {
 	for range 5 {
 		slots = append(slots, get(t, p, 1<<20))
 	}
+
 	_, err := p.Get(1)
 	require.ErrorIs(t, err, mem.ErrPoolExhausted, "Get beyond the limit")
 	for _, want := range []string{"1 bytes", "5 MiB of 5 MiB", "5 slots", "PoolConfig.Limit"} {
@@ -71,6 +77,7 @@ func TestLimit(t *testing.T) {
 	if st := p.Stats(); st.Mapped != limit || st.Peak != limit {
 		t.Errorf("stats %+v, want all of the limit mapped", st)
 	}
+
 	for _, s := range slots {
 		s.Release()
 	}
@@ -84,9 +91,11 @@ func TestGetAvoidsFragmentation(t *testing.T) {
 	for i := range quarters {
 		quarters[i] = get(t, p, mem.MaxSlot/4)
 	}
+
 	for _, i := range []int{0, 1, 3} {
 		quarters[i].Release()
 	}
+
 	get(t, p, mem.MaxSlot/4) // must come from the half that is already split
 	get(t, p, mem.MaxSlot/2)
 }
@@ -96,15 +105,18 @@ func TestZeroConfigTriesToPin(t *testing.T) {
 	s := get(t, p, 1)
 	st := p.Stats()
 	assert.Equal(t, mem.DefaultPoolLimit, st.Limit)
-	if pinned := s.Memory().Kind() == mem.Pinned; pinned != (st.Pinned == st.Mapped) || pinned != (st.PinError == nil) {
-		t.Errorf("slot kind %v is inconsistent with stats %+v", s.Memory().Kind(), st)
-	}
+
+	// Whether pinning works depends on the host, but the statistics must agree with the slot.
+	pinned := s.Memory().Kind() == mem.Pinned
+	assert.Equal(t, pinned, st.Pinned == st.Mapped, "%+v", st)
+	assert.Equal(t, pinned, st.PinError == nil, "%+v", st)
 }
 
 func TestMisusePanics(t *testing.T) {
 	p := mem.NewPool(mem.PoolConfig{Pin: mem.PinNever})
 	s := get(t, p, 10)
 	s.Release()
+
 	for name, misuse := range map[string]func(){
 		"Release": s.Release,
 		"Memory":  func() { s.Memory() },
@@ -114,6 +126,7 @@ func TestMisusePanics(t *testing.T) {
 	} {
 		assert.Panics(t, misuse, "%s after Release did not panic", name)
 	}
+
 	if st := p.Stats(); st.Slots != 0 || st.InUse != 0 {
 		t.Errorf("misuse changed the statistics: %+v", st)
 	}
@@ -124,9 +137,11 @@ func TestPoolCloseReportsLeaks(t *testing.T) {
 	a, b := get(t, p, 1), get(t, p, 1<<20)
 	assert.ErrorContains(t, p.Close(), "2 slots", "Close with two slots in use")
 	a.Bytes()[0] = 1 // still mapped
+
 	a.Release()
 	b.Release()
 	assert.NoError(t, p.Close())
+
 	assert.Error(t, p.Close(), "the second Close returned nil")
 	_, err := p.Get(1)
 	assert.Error(t, err, "Get succeeded after Close")
@@ -136,6 +151,7 @@ func TestGetAndReleaseDoNotAllocate(t *testing.T) {
 	if testenv.Race {
 		t.Skip("the race detector allocates")
 	}
+
 	p := mem.NewPool(mem.PoolConfig{Pin: mem.PinNever})
 	n := testing.AllocsPerRun(100, func() {
 		a, b := get(t, p, 1), get(t, p, 256<<10)
@@ -147,6 +163,7 @@ func TestGetAndReleaseDoNotAllocate(t *testing.T) {
 
 func TestPoolConcurrentUse(t *testing.T) {
 	p := mem.NewPool(mem.PoolConfig{Limit: mem.MaxSlot, Pin: mem.PinNever})
+
 	var wg sync.WaitGroup
 	for id := range 8 {
 		wg.Go(func() {
@@ -163,6 +180,7 @@ func TestPoolConcurrentUse(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 	assert.NoError(t, p.Close())
 }
