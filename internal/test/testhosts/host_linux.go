@@ -27,6 +27,10 @@ type Host struct {
 	pidfd      int       // pidfd of init, for setns(2)
 }
 
+// Local is the real machine, for tests that need neither isolation nor root. It supports only Start,
+// Run and Launch, and its processes do not end automatically.
+var Local = &Host{Name: "localhost", Addresses: []string{"127.0.0.1"}}
+
 // The namespaces to create. The switch stays in the parent PID namespace so that it can refer to
 // the hosts by PID.
 const (
@@ -106,6 +110,10 @@ func (h *Host) halt() {
 
 // Start is like cmd.Start but runs cmd on the host, with the host's TMPDIR.
 func (h *Host) Start(cmd *exec.Cmd) error {
+	if h == Local {
+		return cmd.Start()
+	}
+
 	if cmd.Dir == "" { // entering a mount namespace resets the working directory
 		dir, err := os.Getwd()
 		if err != nil {
@@ -150,6 +158,12 @@ func (h *Host) enter() error {
 		return err
 	}
 	return unix.Setns(h.pidfd, int(h.cloneFlags))
+}
+
+// NetworkWrapper returns a command prefix that runs a program on the host's network, but with the files
+// and PIDs of the real machine.
+func (h *Host) NetworkWrapper() []string {
+	return []string{"nsenter", "--net", "--target", fmt.Sprint(h.init.Process.Pid)}
 }
 
 // Run runs a command on the host with input as its stdin. Errors include the command's output.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -24,6 +25,16 @@ type LAN struct {
 
 // Ethernet is the default LAN.
 var Ethernet = LAN{Name: "eth0", Subnet: "10.99.0"}
+
+// BytesSent returns the transmit counter of the caller's Ethernet interface. Call it in Host.Do or in a
+// process on a host.
+func BytesSent() (int, error) {
+	text, err := os.ReadFile("/sys/class/net/" + Ethernet.Name + "/statistics/tx_bytes")
+	if err != nil {
+		return 0, err
+	}
+	return strconv.Atoi(strings.TrimSpace(string(text)))
+}
 
 // Network is a set of hosts connected by a switch. The switch is a namespace with one bridge per
 // LAN, and each link is a veth pair:

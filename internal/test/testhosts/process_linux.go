@@ -99,6 +99,20 @@ func (p *Process) Lines() (lines []string, exited bool) {
 	return slices.Clone(lines), exited
 }
 
+// Output returns the output so far as one string.
+func (p *Process) Output() string {
+	lines, _, _ := p.state()
+	return strings.Join(lines, "\n")
+}
+
+// Follow calls f for each line of output, from the first one, and returns when the process has exited.
+func (p *Process) Follow(f func(line string)) {
+	_, _ = p.WaitForLine(context.Background(), func(line string) bool {
+		f(line)
+		return false // so the result is always the error that the process has exited
+	})
+}
+
 // WaitForLine returns the first output line that satisfies match, which it calls once for each line
 // in order. It returns an error if the process exits or ctx is done before there is one.
 func (p *Process) WaitForLine(ctx context.Context, match func(line string) bool) (string, error) {
@@ -136,4 +150,13 @@ func (p *Process) Wait(ctx context.Context) (int, error) {
 			return 0, fmt.Errorf("%s is still running: %w", p.Name, context.Cause(ctx))
 		}
 	}
+}
+
+// WasKilled reports whether the process has exited because of SIGKILL.
+func (p *Process) WasKilled() bool {
+	if _, exited, _ := p.state(); !exited {
+		return false
+	}
+	status := p.cmd.ProcessState.Sys().(syscall.WaitStatus)
+	return status.Signal() == syscall.SIGKILL
 }
