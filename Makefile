@@ -197,15 +197,16 @@ endef
 ## e2e.detection: the errors after FAULTS=300 faults with the embedded store, with SEED= (root; 20 min)
 define e2e.detection
 @$(HOST_TOOLS)
-$(GO) run ./$(E2E)/detection -n $(or $(FAULTS),300) -seed $(or $(SEED),0)
+$(NO_ETCD) $(GO) build -buildvcs=$(VCS) -o out/faults/bin/ ./cmd/internal/faults
+out/faults/bin/faults -oracle detection -n $(or $(FAULTS),300) -seed $(or $(SEED),0)
 endef
 
 ## e2e.faults: recovery from FAULTS=500 overlapping faults, with SEED= (root; 4 min)
 define e2e.faults
 @$(HOST_TOOLS)
 @$(INSTALL_ETCD)
-$(GO) build -buildvcs=$(VCS) -o out/faults/bin/ ./cmd/ringo ./cmd/internal/faultworker ./$(E2E)/faults
-$(WITH_ETCD) nice -n -10 out/faults/bin/faults -n $(or $(FAULTS),500) -seed $(or $(SEED),0)
+$(GO) build -buildvcs=$(VCS) -o out/faults/bin/ ./cmd/ringo ./cmd/internal/faults
+$(WITH_ETCD) nice -n -10 out/faults/bin/faults -oracle recovery -n $(or $(FAULTS),500) -seed $(or $(SEED),0)
 endef
 
 ## e2e.soak: leaks during SOAK=10m of collectives, group changes and rank replacement

@@ -192,7 +192,6 @@ var allowedImports = map[string][]string{
 	"deploy/ringsched/test":         {"deploy/ringsched/controlplane", "placement"},
 
 	// End-to-end tests.
-	"internal/test/e2e/job":      {"allreduce", "reduce", "internal/test/testhosts"},
 	"internal/test/e2e/field":    {},
 	"internal/test/e2e/racks":    {},
 	"internal/test/e2e/linerate": {},
@@ -201,11 +200,12 @@ var allowedImports = map[string][]string{
 	"internal/test/e2e/torchrun": {},
 	"internal/test/e2e/training": {},
 
-	"internal/test/e2e/kubernetes":    {},
-	"internal/test/e2e/detection":     {"internal/test/testhosts", "internal/test/e2e/job"},
-	"internal/test/e2e/faults":        {"internal/test/testhosts", "internal/test/etcdtest", "internal/test/e2e/faults/worker"},
-	"internal/test/e2e/faults/worker": {"allreduce", "reduce"},
-	"cmd/internal/faultworker":        {"internal/test/e2e/faults/worker", "rendezvous/etcd"},
+	"internal/test/e2e/kubernetes": {},
+
+	"internal/test/e2e/harness": {"allreduce", "reduce", "internal/sys/sleep", "internal/test/etcdtest", "internal/test/testhosts"},
+	"internal/test/e2e/faults": {"internal/report/quantile", "internal/sys/sleep", "internal/test/e2e/harness",
+		"internal/test/etcdtest", "internal/test/testhosts"},
+	"cmd/internal/faults": {"internal/test/e2e/faults", "rendezvous/etcd"},
 }
 
 // anything is a wildcard that allows every import.
@@ -215,10 +215,10 @@ const anything = "*"
 var allowedTestImports = map[string][]string{
 	"allreduce/allreducetest":      {"reduce"},
 	"ddp/gomlx":                    {"rendezvous"},
-	"internal/test/e2e/training":   {"allreduce", "ddp", "reduce"},
+	"internal/test/e2e/training":   {"allreduce", "ddp", "reduce", "internal/report/quantile"},
 	"observe/otel":                 {"allreduce", "reduce"},
 	"observe/prometheus":           {"allreduce", "reduce", "rendezvous"},
-	"internal/test/e2e/soak":       {"allreduce", "reduce", "rendezvous", "transport", "transport/tcp", "internal/net/auth"},
+	"internal/test/e2e/soak":       {"allreduce", "reduce", "rendezvous", "transport", "transport/tcp"},
 	"observe/view":                 {"allreduce", "reduce"},
 	"allreduce/internal/buffers":   {"internal/plan/program", "internal/plan/schedule"},
 	"allreduce/internal/bootstrap": {"transport/inproc", "transport/tcp"},
@@ -233,10 +233,9 @@ var allowedTestImports = map[string][]string{
 	"sim/policy":                 {"sim/workload"},
 	"sim/deploy":                 {"sim/policy", "sim/workload"},
 	"sim/remote":                 {"sim/policy"},
-	"internal/test/e2e/field":    {"internal/test/e2e/job"},
 	"internal/test/e2e/racks":    {"internal/plan/calibration", "placement"},
 	"internal/plan/tuner":        {"internal/plan/calibration", "placement"},
-	"internal/test/e2e/linerate": {"allreduce", "reduce"},
+	"internal/test/e2e/linerate": {"allreduce", "reduce", "internal/report/quantile"},
 	"internal/test/e2e/slurm":    {"allreduce", "placement"},
 	"internal/test/e2e/torchrun": {"allreduce", "reduce", "rendezvous"},
 	"transport/tcp":              {"mem", "internal/net/auth", "internal/net/wire"},
@@ -249,6 +248,7 @@ var allowedTestImports = map[string][]string{
 var testSupport = []string{
 	"internal/plan/verify",
 	"allreduce/allreducetest",
+	"internal/test/e2e/harness",
 	"internal/test/etcdtest",
 	"internal/test/kubetest",
 	"internal/test/leak",

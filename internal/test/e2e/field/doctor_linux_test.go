@@ -1,51 +1,52 @@
 package field
 
 import (
-	"fmt"
 	"os"
-	"os/exec"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 )
 
 // TestDoctor runs ringo doctor on three hosts while their network gets worse.
 func TestDoctor(t *testing.T) {
-	n := network(t, 3)
+	n := newNetwork(t, 3)
 	ringo, err := testenv.Build(t.TempDir(), "../../../../cmd/ringo")
 	require.NoError(t, err)
-	doctor := func(worldSize int, timeout string, wantStatus int) string {
-		var ranks []*testhosts.Process
-		for rank, h := range n.Hosts {
-			cmd := exec.Command(ringo, "doctor", "--device", "cpu", "-e", "64K", "-T", timeout, "-J", os.DevNull)
-			cmd.Env = []string{fmt.Sprint("RINGO_RANK=", rank), fmt.Sprint("RINGO_WORLD_SIZE=", worldSize),
-				"RINGO_STORE=tcp://10.99.0.1:29000", "RINGO_JOB=doctor", "RINGO_TOKEN=secret-token-for-tests", "RINGO_TRANSPORT=tcp"}
-			p, err := h.Launch(h.Name, cmd)
+
+	// doctor starts only the first three ranks of a job, and returns the report of rank 0.
+	doctor := func(hosts []*testhosts.Host, timeout string, wantStatus int) string {
+		j := harness.NewTestJob(t, "doctor", nil, hosts...)
+		j.Program = []string{ringo, "doctor", "--device", "cpu", "-e", "64K", "-T", timeout, "-J", os.DevNull}
+		j.Variables = harness.RingoVariables
+		j.Env = []string{"RINGO_TRANSPORT=tcp"}
+		require.NoError(t, j.Start(0, 1, 2))
+
+		for _, r := range j.Ranks[:3] {
+			status, err := r.Wait(withTimeout(t, 2*time.Minute))
 			require.NoError(t, err)
-			ranks = append(ranks, p)
+			assert.Equal(t, wantStatus, status, r.Name)
 		}
-		for rank, p := range ranks {
-			status, err := p.Wait(deadline(t, 2*time.Minute))
-			require.NoError(t, err)
-			assert.Equal(t, wantStatus, status, "rank %d", rank)
-		}
-		lines, _ := ranks[0].Lines()
-		report := strings.Join(lines, "\n")
+		report := j.Ranks[0].Output()
 		t.Log(report)
 		return report
 	}
-	assert.Contains(t, doctor(3, "1m", 0), "3 of 3 ranks on 3 hosts")
-	assert.Contains(t, doctor(4, "6s", 1), "PROBLEM on rank 3: never reached")
+
+	report := doctor(n.Hosts, "1m", 0)
+	assert.Contains(t, report, "3 of 3 ranks on 3 hosts")
+
+	withAbsentRank := []*testhosts.Host{n.Hosts[0], n.Hosts[1], n.Hosts[2], nil}
+	report = doctor(withAbsentRank, "6s", 1)
+	assert.Contains(t, report, "PROBLEM on rank 3: never reached")
 
 	require.NoError(t, n.Hosts[1].Run("", "ip", "link", "set", "eth0", "mtu", "1400"))
-	require.NoError(t, n.Drop(nil, n.Hosts[2:], testhosts.SYNPackets))
-	report := doctor(3, "8s", 1)
+	require.NoError(t, harness.Firewall(n, n.Hosts[2:]))
+	report = doctor(n.Hosts, "8s", 1)
 	assert.Regexp(t, `PROBLEM on rank 1 .*: the MTU on 10.99.0.0/\d+ is 1400`, report)
 	assert.Regexp(t, `PROBLEM .*cannot join.*10\.99\.0\.3`, report)
 }

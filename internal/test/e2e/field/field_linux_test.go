@@ -2,63 +2,74 @@ package field
 
 import (
 	"context"
+	"fmt"
 	"os"
-	"slices"
-	"strings"
+	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/internal/test/e2e/job"
+	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 )
 
-func TestMain(m *testing.M) {
-	if job.IsRank() {
-		os.Exit(job.Main())
-	}
-	os.Exit(m.Run())
-}
+func TestMain(m *testing.M) { os.Exit(harness.Main(m.Run, harness.Train)) }
 
-// hosts marks t as slow and parallel, and creates n hosts for it.
-func hosts(t *testing.T, n int, lans ...testhosts.LAN) []*testhosts.Host {
-	return network(t, n, lans...).Hosts
-}
+// endless is the plan for jobs that run until they fail or are stopped.
+var endless = harness.Plan{Steps: harness.Endless, Pause: 20 * time.Millisecond}
 
-func network(t *testing.T, n int, lans ...testhosts.LAN) *testhosts.Network {
+// newNetwork marks t as slow and parallel, and creates n hosts for it.
+func newNetwork(t *testing.T, n int, lans ...testhosts.LAN) *testhosts.Network {
 	testenv.Long(t)
 	t.Parallel()
 	return testhosts.New(t, n, lans...)
 }
 
-// start starts all ranks of jobs. Their output is logged if t fails.
-func start(t *testing.T, jobs ...*job.Job) {
+// newHosts is like newNetwork, for tests that leave the network alone.
+func newHosts(t *testing.T, n int, lans ...testhosts.LAN) []*testhosts.Host {
+	return newNetwork(t, n, lans...).Hosts
+}
+
+// fileStore returns the address of a new store in a directory that all hosts share.
+func fileStore(t *testing.T) string {
+	return "file://" + filepath.Join(t.TempDir(), "store")
+}
+
+// identicalJobs returns n jobs that differ only in their port, for a scenario that depends on timing.
+func identicalJobs(t *testing.T, n int, plan harness.Plan, hosts ...*testhosts.Host) []*harness.Job {
+	var jobs []*harness.Job
+	for i := range n {
+		j := harness.NewTestJob(t, fmt.Sprint("job", i), plan, hosts...)
+		j.Port = harness.Port + i
+		jobs = append(jobs, j)
+	}
+	return jobs
+}
+
+// start starts all ranks of jobs.
+func start(t *testing.T, jobs ...*harness.Job) {
 	t.Helper()
 	for _, j := range jobs {
-		t.Cleanup(func() { logOnFailure(t, j) })
-		require.NoError(t, j.Start())
+		require.NoError(t, j.StartAll())
 	}
 }
 
-func logOnFailure(t *testing.T, j *job.Job) {
-	if !t.Failed() {
-		return
-	}
-	for _, r := range j.Ranks {
-		if r != nil {
-			lines, _ := r.Lines()
-			t.Logf("%s:\n%s", r.Name, strings.Join(lines[max(0, len(lines)-8):], "\n"))
-		}
-	}
+// withTimeout returns the test's context with a timeout.
+func withTimeout(t *testing.T, timeout time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
+	t.Cleanup(cancel)
+	return ctx
 }
 
 // expect waits for an event of the given kind from each rank and returns the events.
-func expect(t *testing.T, timeout time.Duration, kind job.Kind, ranks ...*job.Rank) (events []job.Event) {
+func expect(t *testing.T, timeout time.Duration, kind harness.Kind, ranks ...*harness.Rank) []harness.Event {
 	t.Helper()
-	ctx := deadline(t, timeout)
+	ctx := withTimeout(t, timeout)
+
+	var events []harness.Event
 	for _, r := range ranks {
 		e, err := r.WaitFor(ctx, kind)
 		require.NoError(t, err, "%s: no %s event within %v", r.Name, kind, timeout)
@@ -67,31 +78,31 @@ func expect(t *testing.T, timeout time.Duration, kind job.Kind, ranks ...*job.Ra
 	return events
 }
 
-// deadline returns the test's context with a timeout.
-func deadline(t *testing.T, timeout time.Duration) context.Context {
-	ctx, cancel := context.WithTimeout(t.Context(), timeout)
-	t.Cleanup(cancel)
-	return ctx
-}
-
 // expectDone waits for the jobs to finish successfully.
-func expectDone(t *testing.T, timeout time.Duration, jobs ...*job.Job) {
+func expectDone(t *testing.T, timeout time.Duration, jobs ...*harness.Job) {
 	t.Helper()
 	for _, j := range jobs {
-		expect(t, timeout, job.Done, j.Ranks...)
+		expect(t, timeout, harness.Done, j.Ranks...)
 	}
 }
 
-// expectFailure waits for each rank to fail. Its error must identify one of the faulty ranks and
-// must not expose a raw context error.
-func expectFailure(t *testing.T, timeout time.Duration, faulty []int, ranks ...*job.Rank) {
+// expectFailure waits for each rank to fail and returns the events. An error must identify one of the
+// faulty ranks and must not expose a raw context error.
+func expectFailure(t *testing.T, timeout time.Duration, faulty []int, ranks ...*harness.Rank) []harness.Event {
 	t.Helper()
-	for i, e := range expect(t, timeout, job.Failed, ranks...) {
-		assert.True(t, slices.Contains(faulty, e.FailedRank),
-			"%s blamed rank %d, want one of %v: %s", ranks[i].Name, e.FailedRank, faulty, e.Text)
+	failures := expect(t, timeout, harness.Failed, ranks...)
+	for i, e := range failures {
+		assert.Contains(t, faulty, e.FailedRank, "%s blamed the wrong rank: %s", ranks[i].Name, e.Text)
 		assert.NotRegexp(t, "context (deadline exceeded|canceled|ended)", e.Text)
 	}
+	return failures
 }
 
-// endless is the plan for jobs that run until they fail or are stopped.
-var endless = job.Plan{Steps: job.Endless, Pause: 20 * time.Millisecond}
+// expectExit waits for the ranks to exit, with any status.
+func expectExit(t *testing.T, ranks ...*harness.Rank) {
+	t.Helper()
+	for _, r := range ranks {
+		_, err := r.Wait(t.Context())
+		require.NoError(t, err)
+	}
+}

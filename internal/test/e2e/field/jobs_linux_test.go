@@ -2,7 +2,7 @@ package field
 
 import (
 	"os/exec"
-	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -10,33 +10,32 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/internal/test/e2e/job"
+	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 )
 
 // TestStartedTwice checks that a running job is unaffected by a second launch with the same
 // rendezvous address.
 func TestStartedTwice(t *testing.T) {
-	h := hosts(t, 1)[0]
-	for name, env := range map[string]string{
-		"directory": "RINGO_STORE=file://" + filepath.Join(t.TempDir(), "store"),
-		"port":      "",
-	} {
-		first := job.New(name+", first run", endless, h, h)
-		first.Env = []string{env}
+	h := newHosts(t, 1)[0]
+	stores := map[string]string{"directory": fileStore(t), "port": ""}
+	for name, store := range stores {
+		first := harness.NewTestJob(t, name+", first run", endless, h, h)
+		first.Store = store
 		start(t, first)
-		expect(t, 20*time.Second, job.Running, first.Ranks...)
+		expect(t, 20*time.Second, harness.Stepped, first.Ranks...)
 
-		second := job.New(name+", second run", job.Plan{JoinTimeout: 2 * time.Second}, h, h)
-		second.Env = first.Env
-		stray := job.New(name+", stray rank", second.Plan, h, h)
-		stray.Env = first.Env
+		impatient := harness.Plan{JoinTimeout: 2 * time.Second}
+		second := harness.NewTestJob(t, name+", second run", impatient, h, h)
+		second.Store = store
 		start(t, second)
+
+		stray := harness.NewTestJob(t, name+", stray rank", impatient, h, h)
+		stray.Store = store
 		require.NoError(t, stray.Start(1))
-		for _, r := range append(second.Ranks, stray.Ranks[1]) {
-			_, err := r.Wait(t.Context())
-			require.NoError(t, err)
-		}
+
+		expectExit(t, second.Ranks...)
+		expectExit(t, stray.Ranks[1])
 		first.Stop()
 		expectDone(t, 10*time.Second, first)
 	}
@@ -45,107 +44,110 @@ func TestStartedTwice(t *testing.T) {
 // TestOnePortTwoJobs starts a second job on the same port while the first is waiting for its last
 // rank. The ranks of the two jobs must not mix.
 func TestOnePortTwoJobs(t *testing.T) {
-	h := hosts(t, 1)[0]
-	a := job.New("first job", job.Plan{JoinTimeout: 12 * time.Second}, h, h, h)
-	a.ID = "a"
-	t.Cleanup(func() { logOnFailure(t, a) })
-	require.NoError(t, a.Start(0, 1))
-	b := job.New("second job", job.Plan{JoinTimeout: 3 * time.Second, Factor: 100}, h, h, h)
-	b.ID = "b"
-	start(t, b)
-	for _, r := range b.Ranks {
-		_, err := r.Wait(t.Context())
-		require.NoError(t, err)
-		for _, e := range r.Events() {
-			assert.NotEqual(t, job.WrongResult, e.Kind, "%s: %s", r.Name, e.Text)
-		}
+	h := newHosts(t, 1)[0]
+	first := harness.NewTestJob(t, "first job", harness.Plan{JoinTimeout: 12 * time.Second}, h, h, h)
+	first.RunID = "a"
+	require.NoError(t, first.Start(0, 1))
+
+	second := harness.NewTestJob(t, "second job", harness.Plan{JoinTimeout: 3 * time.Second, Salt: 1}, h, h, h)
+	second.RunID = "b"
+	start(t, second)
+	expectExit(t, second.Ranks...)
+	for _, r := range second.Ranks {
+		assert.Empty(t, r.Events(harness.WrongResult), r.Name)
 	}
-	require.NoError(t, a.Start(2))
-	expectDone(t, 15*time.Second, a)
+
+	require.NoError(t, first.Start(2))
+	expectDone(t, 15*time.Second, first)
 }
 
 // TestManyGroups creates sequential and concurrent groups configured only by the environment.
 func TestManyGroups(t *testing.T) {
-	h := hosts(t, 2)
-	var jobs []*job.Job
-	for i, p := range []job.Plan{{Groups: 5}, {Concurrent: 2}, {Groups: 3, Concurrent: 3}} {
-		p.JoinTimeout = 10 * time.Second
-		for k, layout := range [][]*testhosts.Host{{h[0], h[0], h[0]}, {h[0], h[1], h[0]}} {
-			tcpJob := job.New("TCP store", p, layout...)
-			tcpJob.Port = job.Port + 10*i + k
-			fileJob := job.New("file store", p, layout...)
-			fileJob.Env = []string{"RINGO_STORE=file://" + filepath.Join(t.TempDir(), "store")}
+	h := newHosts(t, 2)
+	plans := []harness.Plan{{Groups: 5}, {Concurrent: 2}, {Groups: 3, Concurrent: 3}}
+	layouts := [][]*testhosts.Host{{h[0], h[0], h[0]}, {h[0], h[1], h[0]}}
+
+	var jobs []*harness.Job
+	for _, plan := range plans {
+		plan.JoinTimeout = 10 * time.Second
+		for _, layout := range layouts {
+			tcpJob := harness.NewTestJob(t, "TCP store", plan, layout...)
+			tcpJob.Port = harness.Port + len(jobs)
+			fileJob := harness.NewTestJob(t, "file store", plan, layout...)
+			fileJob.Store = fileStore(t)
 			jobs = append(jobs, tcpJob, fileJob)
 		}
 	}
+
 	start(t, jobs...)
 	expectDone(t, 40*time.Second, jobs...)
 }
 
 // TestWrapper runs the ranks under mpirun through a wrapper script or process.
 func TestWrapper(t *testing.T) {
-	h := hosts(t, 1)[0]
-	if out, err := exec.Command("mpirun", "--version").Output(); err != nil || !strings.Contains(string(out), "Open MPI") {
+	h := newHosts(t, 1)[0]
+	version, err := exec.Command("mpirun", "--version").Output()
+	if err != nil || !strings.Contains(string(version), "Open MPI") {
 		t.Skip("requires Open MPI's mpirun")
 	}
-	for name, wrapper := range map[string][]string{
+
+	mpirun := []string{"mpirun", "--allow-run-as-root", "--oversubscribe", "-np", "2"}
+	wrappers := map[string][]string{
 		"script":  {"sh", "-c", `export OMP_NUM_THREADS=1; "$@"; exit $?`, "sh"},
 		"timeout": {"timeout", "30"},
-	} {
-		j := job.New(name, job.Plan{JoinTimeout: 8 * time.Second}, h)
-		j.NoLauncherEnv = true
-		j.Wrapper = append([]string{"mpirun", "--allow-run-as-root", "--oversubscribe", "-np", "2"}, wrapper...)
+	}
+	for name, wrapper := range wrappers {
+		j := harness.NewTestJob(t, name, harness.Plan{JoinTimeout: 8 * time.Second}, h)
+		j.Variables = harness.NoVariables
+		j.Wrapper = slices.Concat(mpirun, wrapper)
 		start(t, j)
-		status, err := j.Ranks[0].Wait(t.Context())
-		require.NoError(t, err)
-		assert.Zero(t, status, name)
-		ended := 0
-		for _, e := range j.Ranks[0].Events() {
-			if e.Kind == job.Done {
-				ended++
-			}
-		}
-		assert.Equal(t, 2, ended, name)
+
+		launcher := j.Ranks[0]
+		harness.RequireSuccess(t, launcher)
+		assert.Len(t, launcher.Events(harness.Done), 2, name)
 	}
 }
 
 // TestSeparateUsers runs the ranks of one host as different users or in separate containers. They
 // must fall back to TCP if they cannot share memory.
 func TestSeparateUsers(t *testing.T) {
-	h := hosts(t, 1)[0]
-	for name, wrapper := range map[string][]string{
+	h := newHosts(t, 1)[0]
+	wrappers := map[string][]string{
 		"users":      {"sh", "-c", `exec setpriv --reuid $((2000 + RANK)) --regid $((2000 + RANK)) --clear-groups "$@"`, "sh"},
 		"containers": {"unshare", "--mount", "--ipc", "--pid", "--fork", "--mount-proc", "--kill-child"},
-	} {
-		j := job.New(name, job.Plan{JoinTimeout: 10 * time.Second}, h, h)
+	}
+	for name, wrapper := range wrappers {
+		j := harness.NewTestJob(t, name, harness.Plan{JoinTimeout: 10 * time.Second}, h, h)
 		j.Wrapper = wrapper
 		start(t, j)
+
 		expectDone(t, 15*time.Second, j)
 		if name == "users" {
-			output, _ := j.Ranks[0].Lines()
-			assert.Contains(t, strings.Join(output, "\n"), "run all ranks as one user")
+			assert.Contains(t, j.Ranks[0].Output(), "run all ranks as one user")
 		}
 	}
 }
 
 // TestMasterAddrAliases sets MASTER_ADDR to localhost on rank 0 and to its IP address elsewhere.
 func TestMasterAddrAliases(t *testing.T) {
-	h := hosts(t, 2)
-	j := job.New("job", job.Plan{JoinTimeout: 10 * time.Second}, h...)
-	t.Cleanup(func() { logOnFailure(t, j) })
+	h := newHosts(t, 2)
+	j := harness.NewTestJob(t, "job", harness.Plan{JoinTimeout: 10 * time.Second}, h...)
+
 	j.Master = "localhost"
 	require.NoError(t, j.Start(0))
 	j.Master = h[0].Addresses[0]
 	require.NoError(t, j.Start(1))
+
 	expectDone(t, 20*time.Second, j)
 }
 
 // TestWrongMasterAddr checks that rank 0 fails promptly if MASTER_ADDR refers to another host.
 func TestWrongMasterAddr(t *testing.T) {
-	h := hosts(t, 2)
-	j := job.New("job", job.Plan{}, h...)
+	h := newHosts(t, 2)
+	j := harness.NewTestJob(t, "job", harness.Plan{}, h...)
 	j.Master = h[1].Addresses[0]
 	start(t, j)
-	e := expect(t, 10*time.Second, job.Failed, j.Ranks[0])[0]
-	assert.Contains(t, e.Text, j.Master)
+
+	failure := expect(t, 10*time.Second, harness.Failed, j.Ranks[0])[0]
+	assert.Contains(t, failure.Text, j.Master)
 }

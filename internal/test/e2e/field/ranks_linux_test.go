@@ -2,100 +2,100 @@ package field
 
 import (
 	"fmt"
-	"path/filepath"
 	"regexp"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/internal/test/e2e/job"
+	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 )
 
 // TestFrozen stops one or two ranks, as a debugger or a paused VM would, including the rank that
-// serves the store. All other ranks must identify a stopped rank.
+// serves the store. All other ranks must identify a stopped rank. The cases run at the same time, since
+// each waits for the peer timeout.
 func TestFrozen(t *testing.T) {
-	h := hosts(t, 4)
-	type freeze struct {
-		*job.Job
+	h := newHosts(t, 4)
+	layouts := map[string][]*testhosts.Host{"separate hosts": h, "on one host": {h[0], h[0], h[0], h[0]}}
+
+	type testCase struct {
+		job     *harness.Job
 		victims []int
 	}
-	var all []freeze
-	for layout, where := range map[string][]*testhosts.Host{"separate hosts": h, "on one host": {h[0], h[0], h[0], h[0]}} {
+	var cases []testCase
+	for name, layout := range layouts {
 		for _, victims := range [][]int{{0}, {1}, {0, 2}, {2, 3}} {
-			j := job.New(fmt.Sprintf("%s, %v frozen:", layout, victims), endless, where...)
-			j.Port = job.Port + len(all)
+			j := harness.NewTestJob(t, fmt.Sprintf("%s, %v frozen:", name, victims), endless, layout...)
+			j.Port = harness.Port + len(cases)
 			start(t, j)
-			all = append(all, freeze{j, victims})
+			cases = append(cases, testCase{j, victims})
 		}
 	}
-	for _, f := range all {
-		expect(t, 30*time.Second, job.Running, f.Ranks...)
+	for _, c := range cases {
+		expect(t, 30*time.Second, harness.Stepped, c.job.Ranks...)
 	}
-	for _, f := range all {
-		for _, v := range f.victims {
-			f.Ranks[v].Signal(syscall.SIGSTOP)
+
+	for _, c := range cases {
+		for _, victim := range c.victims {
+			c.job.Ranks[victim].Freeze()
 		}
 	}
-	frozen := time.Now()
-	for _, f := range all {
-		expectFailure(t, time.Until(frozen.Add(15*time.Second)), f.victims, f.Except(f.victims...)...)
+	deadline := time.Now().Add(15 * time.Second)
+	for _, c := range cases {
+		expectFailure(t, time.Until(deadline), c.victims, c.job.Except(c.victims...)...)
 	}
 }
 
 // TestResumedRankDoesNotWrite stops a rank during a collective and resumes it after its peer has
 // timed out and reused its buffer. The resumed rank must not write to that buffer.
 func TestResumedRankDoesNotWrite(t *testing.T) {
-	h := hosts(t, 1)[0]
-	var jobs []*job.Job
-	for i := range 3 {
-		j := job.New(fmt.Sprint("job", i), job.Plan{
-			Steps:     job.Endless,
-			Elements:  8_000_000,
-			Shared:    true,
-			OpTimeout: 2 * time.Second,
-			Watch:     3 * time.Second,
-		}, h, h)
-		j.Port = job.Port + i
-		jobs = append(jobs, j)
+	h := newHosts(t, 1)[0]
+	plan := harness.Plan{
+		Steps:     harness.Endless,
+		Elements:  []int{8_000_000},
+		Shared:    true,
+		OpTimeout: 2 * time.Second,
+		Watch:     3 * time.Second,
 	}
+	jobs := identicalJobs(t, 3, plan, h, h)
 	start(t, jobs...)
+
 	for _, j := range jobs {
-		expect(t, 30*time.Second, job.Running, j.Ranks...)
-		j.Ranks[1].Signal(syscall.SIGSTOP)
+		expect(t, 30*time.Second, harness.Stepped, j.Ranks...)
+		j.Ranks[1].Freeze()
 	}
 	for _, j := range jobs {
-		expect(t, 20*time.Second, job.Watching, j.Ranks[0])
-		j.Ranks[1].Signal(syscall.SIGCONT)
+		expect(t, 20*time.Second, harness.Watching, j.Ranks[0])
+		j.Ranks[1].Thaw()
 	}
 	for _, j := range jobs {
-		_, err := j.Ranks[0].Wait(t.Context())
-		require.NoError(t, err)
-		for _, e := range j.Ranks[0].Events() {
-			assert.NotEqual(t, job.Overwritten, e.Kind, e.Text)
-		}
+		expectExit(t, j.Ranks[0])
+		assert.Empty(t, j.Ranks[0].Events(harness.Overwritten))
 	}
 }
 
 // TestStraggler checks that waiting ranks log the straggler well before the operation times out.
 func TestStraggler(t *testing.T) {
-	h := hosts(t, 1)[0]
-	j := job.New("job", job.Plan{}, h, h, h)
-	t.Cleanup(func() { logOnFailure(t, j) })
+	h := newHosts(t, 1)[0]
+	j := harness.NewTestJob(t, "job", harness.Plan{}, h, h, h)
 	require.NoError(t, j.Start(0, 2))
-	require.NoError(t, j.StartWithPlan(1, job.Plan{Delay: time.Hour}))
-	expect(t, 20*time.Second, job.Running, j.Ranks...)
-	late, ctx := regexp.MustCompile(`(rank|late|missing|wait)[^0-9]*\b1\b`), deadline(t, 35*time.Second)
+	require.NoError(t, j.StartWith(1, harness.Override{Plan: harness.Plan{Delay: time.Hour}}))
+	expect(t, 20*time.Second, harness.Stepped, j.Ranks...)
+
+	mentionsRank1 := regexp.MustCompile(`(rank|late|missing|wait)[^0-9]*\b1\b`)
+	ctx := withTimeout(t, 35*time.Second) // Config.WarnAfter defaults to 30 s
 	for _, r := range j.Except(1) {
-		running := false
-		_, err := r.Process.WaitForLine(ctx, func(line string) bool {
-			running = running || strings.Contains(line, `"event":"running"`)
-			return running && late.MatchString(line)
+		stepped := false // messages before the first step are about Join
+		_, err := r.WaitForLine(ctx, func(line string) bool {
+			if e, ok := harness.ParseEvent(line); ok {
+				stepped = stepped || e.Kind == harness.Stepped
+				return false
+			}
+			return stepped && mentionsRank1.MatchString(line)
 		})
 		assert.NoError(t, err, "no warning about rank 1")
 	}
@@ -104,89 +104,111 @@ func TestStraggler(t *testing.T) {
 // TestRejoinWithoutFailedRank checks that the survivors of a crash can close their group and join a
 // smaller one.
 func TestRejoinWithoutFailedRank(t *testing.T) {
-	h := hosts(t, 1)[0]
-	var jobs []*job.Job
+	h := newHosts(t, 1)[0]
+	plan := harness.Plan{Rejoin: true, JoinTimeout: 8 * time.Second}
+	crashing := plan
+	crashing.Crash = true
+
+	var jobs []*harness.Job
 	for i := range 5 {
-		for _, store := range []string{
-			fmt.Sprint("tcp://127.0.0.1:", job.Port+i),
-			"file://" + filepath.Join(t.TempDir(), "store"),
-		} {
-			j := job.New(store, job.Plan{Rejoin: true, JoinTimeout: 8 * time.Second}, h, h, h)
-			j.Env = []string{"RINGO_STORE=" + store}
-			t.Cleanup(func() { logOnFailure(t, j) })
-			dying := j.Plan
-			dying.Crash = true
+		tcpStore := fmt.Sprint("tcp://127.0.0.1:", harness.Port+i)
+		for _, store := range []string{tcpStore, fileStore(t)} {
+			j := harness.NewTestJob(t, store, plan, h, h, h)
+			j.Store = store
 			require.NoError(t, j.Start(0, 2))
-			require.NoError(t, j.StartWithPlan(1, dying))
+			require.NoError(t, j.StartWith(1, harness.Override{Plan: crashing}))
 			jobs = append(jobs, j)
 		}
 	}
+
 	for _, j := range jobs {
-		expect(t, 30*time.Second, job.Done, j.Except(1)...)
+		expect(t, 30*time.Second, harness.Done, j.Except(1)...)
 	}
 }
 
-// TestRestartDuringJoin checks that a rank that is killed while waiting in Join can be restarted.
+// TestRestartDuringJoin checks that a rank that is killed while waiting in Join can be restarted. The
+// delay varies the stage of Join at which it dies.
 func TestRestartDuringJoin(t *testing.T) {
-	h := hosts(t, 3)
-	for i, after := range []time.Duration{0, 50 * time.Millisecond, 500 * time.Millisecond} {
-		for victim := range 3 {
-			j := job.New(fmt.Sprintf("rank %d, killed after %v:", victim, after), job.Plan{JoinTimeout: 20 * time.Second}, h...)
-			j.Port = job.Port + 3*i + victim
-			t.Cleanup(func() { logOnFailure(t, j) })
-			other, last := (victim+1)%3, (victim+2)%3
-			require.NoError(t, j.Start(victim, other))
-			expect(t, 20*time.Second, job.Joining, j.Ranks[victim], j.Ranks[other])
-			<-time.After(after) // vary the stage of Join at which the rank dies
-			j.Ranks[victim].Signal(syscall.SIGKILL)
-			_, err := j.Ranks[victim].Wait(t.Context())
-			require.NoError(t, err)
-			require.NoError(t, j.Start(victim, last))
+	const ranks = 3
+	h := newHosts(t, ranks)
+	for i, delay := range []time.Duration{0, 50 * time.Millisecond, 500 * time.Millisecond} {
+		for victim := range ranks {
+			name := fmt.Sprintf("rank %d, killed after %v:", victim, delay)
+			j := harness.NewTestJob(t, name, harness.Plan{JoinTimeout: 20 * time.Second}, h...)
+			j.Port = harness.Port + ranks*i + victim
+
+			// Join cannot complete while a rank is held back.
+			witness := (victim + 1) % ranks
+			heldBack := (victim + 2) % ranks
+			require.NoError(t, j.Start(victim, witness))
+			expect(t, 20*time.Second, harness.Joining, j.Ranks[victim], j.Ranks[witness])
+
+			<-time.After(delay)
+			j.Ranks[victim].Kill()
+			expectExit(t, j.Ranks[victim])
+
+			require.NoError(t, j.Start(victim, heldBack))
 			expectDone(t, 20*time.Second, j)
 		}
 	}
 }
 
 // TestCrashDuringJoin checks that the error identifies a rank that died during Join and was not
-// restarted.
+// restarted. Rank 2 never starts.
 func TestCrashDuringJoin(t *testing.T) {
-	h := hosts(t, 2)
-	j := job.New("job", job.Plan{JoinTimeout: 6 * time.Second, PeerTimeout: 2 * time.Second}, h[0], h[1], h[0])
-	t.Cleanup(func() { logOnFailure(t, j) })
+	h := newHosts(t, 2)
+	plan := harness.Plan{JoinTimeout: 6 * time.Second, PeerTimeout: 2 * time.Second}
+	j := harness.NewTestJob(t, "job", plan, h[0], h[1], h[0])
 	require.NoError(t, j.Start(0, 1))
-	expect(t, 20*time.Second, job.Joining, j.Ranks[:2]...)
+	expect(t, 20*time.Second, harness.Joining, j.Ranks[:2]...)
+
 	<-time.After(time.Second) // let both ranks reach the rendezvous
-	j.Ranks[1].Signal(syscall.SIGKILL)
-	e := expect(t, 10*time.Second, job.Failed, j.Ranks[0])[0]
-	assert.Contains(t, e.Text, "missing 1, 2")
+	j.Ranks[1].Kill()
+
+	failure := expect(t, 10*time.Second, harness.Failed, j.Ranks[0])[0]
+	assert.Contains(t, failure.Text, "missing 1, 2")
 }
 
 // TestShrinkAfterCrash kills a random rank, possibly the one that serves the store, and checks that
 // the others recover with Shrink or, without the store, fail promptly.
 func TestShrinkAfterCrash(t *testing.T) {
-	h, rnd := hosts(t, 2), testenv.Rand(t)
+	h := newHosts(t, 2)
+	random := testenv.Rand(t)
+	plan := endless
+	plan.Shrink = true
+
 	for i := range 25 {
-		victim := rnd.IntN(4)
-		j := job.New(fmt.Sprintf("%d, rank %d killed:", i, victim), endless, h[0], h[i%2], h[0], h[i%2])
-		j.Port, j.Shrink = job.Port+i, true
+		victim := random.IntN(4)
+		oddHost := h[i%2] // every other job spans both hosts
+		j := harness.NewTestJob(t, fmt.Sprintf("%d, rank %d killed:", i, victim), plan, h[0], oddHost, h[0], oddHost)
+		j.Port = harness.Port + i
 		start(t, j)
-		expect(t, 20*time.Second, job.Running, j.Ranks...)
+		expect(t, 20*time.Second, harness.Stepped, j.Ranks...)
+
 		// Kill the rank at a random point in a step.
-		<-time.After(time.Duration(rnd.IntN(int(100 * time.Millisecond))))
-		j.Ranks[victim].Signal(syscall.SIGKILL)
+		<-time.After(time.Duration(random.IntN(int(100 * time.Millisecond))))
+		j.Ranks[victim].Kill()
+
+		survivors := j.Except(victim)
 		if victim == 0 {
-			for _, r := range j.Except(0) {
-				_, err := r.WaitForFunc(deadline(t, 15*time.Second), func(e job.Event) bool {
-					return e.Kind == job.Failed && strings.Contains(e.Text, "standalone store")
-				})
-				require.NoError(t, err)
-			}
+			expectStoreLost(t, survivors)
 			continue
 		}
-		for _, e := range expect(t, 10*time.Second, job.Shrunk, j.Except(victim)...) {
-			assert.Equal(t, 3, e.Ranks, j.Name)
+		for _, shrunk := range expect(t, 10*time.Second, harness.Shrunk, survivors...) {
+			assert.Len(t, shrunk.Members, 3, j.Name)
 		}
 		j.Stop()
-		expect(t, 10*time.Second, job.Done, j.Except(victim)...)
+		expect(t, 10*time.Second, harness.Done, survivors...)
+	}
+}
+
+// expectStoreLost waits for each rank to fail with an error that recommends a standalone store.
+func expectStoreLost(t *testing.T, ranks []*harness.Rank) {
+	t.Helper()
+	for _, r := range ranks {
+		_, err := r.WaitForFunc(withTimeout(t, 15*time.Second), func(e harness.Event) bool {
+			return e.Kind == harness.Failed && strings.Contains(e.Text, "standalone store")
+		})
+		require.NoError(t, err)
 	}
 }

@@ -1,0 +1,170 @@
+package faults
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/report/quantile"
+)
+
+// runDetection runs one trial per fault. It writes their results to faults.jsonl as they arrive, and then
+// prints a summary.
+func runDetection(ctx context.Context, c *campaign) error {
+	file, err := os.Create(filepath.Join(c.outDir, "faults.jsonl"))
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+
+	var (
+		mu       sync.Mutex
+		results  []*trialResult
+		failures int
+		writeErr error
+	)
+	c.runJobs(ctx, c.faults, func(job int) {
+		result := runTrial(ctx, c, c.seed+uint64(job))
+
+		mu.Lock()
+		defer mu.Unlock()
+		results = append(results, result)
+		if err := json.NewEncoder(file).Encode(result); err != nil {
+			writeErr = err
+		}
+		if !result.passed() {
+			failures++
+			fmt.Printf("\n%s\n  to reproduce: make e2e SUITE=detection FAULTS=1 SEED=%d\n", result, result.Seed)
+		}
+	})
+	if err := errors.Join(context.Cause(ctx), writeErr); err != nil {
+		return err
+	}
+
+	printDetectionSummary(results)
+	if failures > 0 {
+		return fmt.Errorf("%d of %d trials failed", failures, len(results))
+	}
+	return nil
+}
+
+// trialResult is the outcome of a trial.
+type trialResult struct {
+	Seed   uint64 `json:"seed"`
+	Fault  string `json:"fault"`
+	Mode   string `json:"mode"`
+	Hosts  int    `json:"hosts"`
+	Ranks  int    `json:"ranks"`
+	Target string `json:"target,omitempty"` // affected ranks or hosts
+
+	Detected []float64 `json:"detected,omitempty"` // seconds until each healthy rank failed
+
+	// Any of these fails the trial.
+	Late          int      `json:"late"`                    // detections that exceeded the bound
+	Misattributed []string `json:"misattributed,omitempty"` // errors that blame the wrong rank
+	Unclear       []string `json:"unclear,omitempty"`       // errors that lack required details
+	Hangs         int      `json:"hangs"`
+	WrongSums     int      `json:"wrong_sums"`
+	Leftovers     []string `json:"leftovers,omitempty"`
+	OtherError    string   `json:"other_error,omitempty"`
+
+	Logs string `json:"logs,omitempty"` // the log file of a failed trial
+}
+
+// recordDetection records that a healthy rank returned an error the given time after the fault.
+func (r *trialResult) recordDetection(after, bound time.Duration) {
+	r.Detected = append(r.Detected, math.Round(after.Seconds()*1000)/1000)
+	if after > bound {
+		r.Late++
+	}
+}
+
+// problems describes why the trial has failed.
+func (r *trialResult) problems() []string {
+	var problems []string
+	addCount := func(what string, n int) {
+		if n > 0 {
+			problems = append(problems, fmt.Sprintf("%s: %d", what, n))
+		}
+	}
+	addEach := func(what string, texts ...string) {
+		for _, text := range texts {
+			problems = append(problems, what+": "+text)
+		}
+	}
+
+	addCount("late", r.Late)
+	addCount("hangs", r.Hangs)
+	addCount("wrong sums", r.WrongSums)
+	addEach("misattributed", r.Misattributed...)
+	addEach("unclear", r.Unclear...)
+	addEach("leftover", r.Leftovers...)
+	if r.OtherError != "" {
+		addEach("error", r.OtherError)
+	}
+	return problems
+}
+
+func (r *trialResult) passed() bool { return len(r.problems()) == 0 }
+
+func (r *trialResult) String() string {
+	heading := fmt.Sprintf("%s: %s; %s, %d ranks on %d hosts: detected after %v s", r.Fault, r.Target, r.Mode, r.Ranks, r.Hosts, r.Detected)
+	lines := slices.Concat([]string{heading}, r.problems(), []string{"log: " + r.Logs})
+	return strings.Join(lines, "\n  ")
+}
+
+// printDetectionSummary prints a Markdown table with one row per kind of fault and a total.
+func printDetectionSummary(results []*trialResult) {
+	byFault := map[string][]*trialResult{}
+	for _, r := range results {
+		byFault[r.Fault] = append(byFault[r.Fault], r)
+	}
+
+	fmt.Println("\n| fault | trials | median s | p99 s | max s | late | misattributed | hangs | wrong sums | leftovers | other |")
+	fmt.Println("| --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |")
+	for _, f := range detectionFaults {
+		printDetectionRow(f.name, byFault[f.name])
+	}
+	printDetectionRow("all", results)
+}
+
+func printDetectionRow(name string, results []*trialResult) {
+	if len(results) == 0 {
+		return
+	}
+
+	var times []float64
+	var late, misattributed, hangs, wrongSums, leftovers, other int
+	for _, r := range results {
+		times = append(times, r.Detected...)
+		late += r.Late
+		misattributed += len(r.Misattributed)
+		hangs += r.Hangs
+		wrongSums += r.WrongSums
+		leftovers += len(r.Leftovers)
+		other += len(r.Unclear)
+		if r.OtherError != "" {
+			other++
+		}
+	}
+
+	fmt.Printf("| %s | %d | %s | %s | %s | %d | %d | %d | %d | %d | %d |\n", name, len(results),
+		formatQuantile(times, 0.5), formatQuantile(times, 0.99), formatQuantile(times, 1),
+		late, misattributed, hangs, wrongSums, leftovers, other)
+}
+
+// formatQuantile returns "" if there are no times, as for a fault that the jobs survive.
+func formatQuantile(times []float64, q float64) string {
+	if len(times) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%.2f", quantile.Of(times, q))
+}
