@@ -15,47 +15,38 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// rankEnv, if set, makes the test binary run as a rank.
-const rankEnv = "RINGO_TEST_SLURM_RANK"
+func TestMain(m *testing.M) { os.Exit(harness.Main(m.Run, reportPlacement)) }
 
-func TestMain(m *testing.M) {
-	if os.Getenv(rankEnv) != "" {
-		os.Exit(rankMain())
-	}
-	os.Exit(m.Run())
-}
-
-// groupInfo is the JSON that rank 0 prints.
+// groupInfo is what rank 0 reports.
 type groupInfo struct {
 	Locations []string
 	Order     []int
 }
 
-// rankMain joins with a zero Config, which must be enough to discover the placement.
-func rankMain() int {
-	ctx := context.Background()
-	g, err := allreduce.Join(ctx, allreduce.Config{})
-	if err == nil {
-		if i := g.Info(); g.Rank() == 0 {
-			err = json.NewEncoder(os.Stdout).Encode(groupInfo{i.Locations, i.RingOrder})
+// reportPlacement joins with a zero Config, which must be enough to discover the placement.
+func reportPlacement(ctx context.Context, w *harness.Worker, _ struct{}) error {
+	g, err := w.Join(ctx, allreduce.Config{})
+	if err != nil {
+		return err
+	}
+
+	if g.Rank() == 0 {
+		info := g.Info()
+		if err := w.Report(groupInfo{Locations: info.Locations, Order: info.RingOrder}); err != nil {
+			return err
 		}
 	}
-	if err == nil {
-		err = g.Barrier(ctx)
+
+	if err := g.Barrier(ctx); err != nil {
+		return err
 	}
-	if err == nil {
-		err = g.Close()
-	}
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
-	}
-	return 0
+	return g.Close()
 }
 
 // Node numbers alternate between the switches, so rank order is the worst ring order.
@@ -95,9 +86,11 @@ func (c *cluster) submit(job placement.Job) string {
 	require.NoError(c.t, err)
 	require.NoError(c.t, os.WriteFile(script, text, 0o700))
 
+	workerEnv, err := harness.WorkerEnv(struct{}{})
+	require.NoError(c.t, err)
 	batch := c.command("sbatch", "--wait", "--output="+output, script)
 	// The node names do not resolve, so set the store address explicitly.
-	batch.Env = append(batch.Env, rankEnv+"=1", "RINGO_STORE=tcp://127.0.0.1:29000")
+	batch.Env = append(batch.Env, workerEnv, "RINGO_STORE=tcp://127.0.0.1:29000")
 	p, err := c.host.Launch("sbatch", batch)
 	require.NoError(c.t, err)
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute/4)
@@ -111,15 +104,10 @@ func (c *cluster) submit(job placement.Job) string {
 }
 
 // parseGroupInfo extracts the groupInfo from a job's output.
-func parseGroupInfo(t *testing.T, output string) (g groupInfo) {
-	for line := range strings.Lines(output) {
-		if strings.HasPrefix(line, "{") {
-			require.NoError(t, json.Unmarshal([]byte(line), &g))
-			return g
-		}
-	}
-	require.Fail(t, "no output from rank 0", output)
-	return g
+func parseGroupInfo(t *testing.T, output string) groupInfo {
+	reports := harness.Reports[groupInfo](t, output)
+	require.Len(t, reports, 1, "want a report from rank 0: %s", output)
+	return reports[0]
 }
 
 // crossings counts how often a ring leaves a leaf switch.
