@@ -2,15 +2,12 @@ package status
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
-	"syscall"
 	"testing"
 	"time"
 
@@ -18,189 +15,252 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
-	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/control/diagnose"
+	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
-	"github.com/ringo-ccl/ringo/reduce"
 )
 
-const token = "3f1c9a7e5b2d8f406c1e9a7b5d3f2c80"
-
+// Layouts, as the index of each rank's host.
 var (
 	oneHost   = []int{0, 0, 0, 0}
 	twoHosts  = []int{0, 0, 1, 1}
 	fourHosts = []int{0, 1, 2, 3}
+	twoRanks  = []int{0, 1}
 )
+
+const (
+	kib = 1 << 10
+	mib = 1 << 20
+)
+
+func TestMain(m *testing.M) { os.Exit(harness.Main(m.Run, train)) }
+
+// A scenario runs a job, and checks the diagnosis after it has warmed up.
+type scenario struct {
+	name   string
+	plan   plan
+	hostOf []int
+	pinned []int // ranks that may use only CPU 0
+	// parallel scenarios leave the CPUs mostly idle, so that they do not disturb each other.
+	parallel bool
+	check    func(*job)
+}
 
 func TestStatus(t *testing.T) {
 	testenv.Long(t)
 	testhosts.New(t, 1) // skips the test if hosts cannot be emulated
-	ringo := filepath.Join(t.TempDir(), "ringo")
-	out, err := exec.Command("go", "build", "-buildvcs=false", "-o", ringo, "github.com/ringo-ccl/ringo/cmd/ringo").CombinedOutput()
-	require.NoError(t, err, "%s", out)
 
-	for _, hostOf := range [][]int{oneHost, fourHosts} {
-		run := func(behavior string, check func(*job)) {
-			t.Run(fmt.Sprint(behavior, hostOf), func(t *testing.T) {
+	ringo := filepath.Join(t.TempDir(), "ringo")
+	output, err := exec.Command("go", "build", "-buildvcs=false", "-o", ringo, "github.com/ringo-ccl/ringo/cmd/ringo").CombinedOutput()
+	require.NoError(t, err, "%s", output)
+
+	scenarios := slices.Concat(rankScenarios(oneHost), rankScenarios(fourHosts), clusterScenarios, healthyScenarios())
+	for _, s := range scenarios {
+		t.Run(s.name, func(t *testing.T) {
+			if s.parallel {
 				t.Parallel()
-				check(start(t, ringo, behavior, 1<<10, hostOf))
-			})
-		}
-		run("straggler", func(j *job) { j.expect(diagnose.Straggler, 3) })
-		run("skip", func(j *job) { j.expect(diagnose.MissingCall, 3) })
-		run("deadlock", func(j *job) { j.expect(diagnose.Deadlock, 2, 3) })
-		run("mismatch", func(j *job) {
-			j.readDumps()
-			j.expect(diagnose.Mismatch, 3)
-		})
-		run("frozen", func(j *job) {
-			j.ranks[2].Signal(syscall.SIGSTOP)
-			j.expect(diagnose.Frozen, 2)
-			j.ranks[2].Signal(syscall.SIGKILL)
-			j.readDumps()
-			j.expect(diagnose.Aborted, 2)
-		})
-	}
-	t.Run("large straggler", func(t *testing.T) {
-		start(t, ringo, "straggler", 1<<20, fourHosts).expect(diagnose.Straggler, 3)
-	})
-	t.Run("slow link", func(t *testing.T) {
-		t.Parallel()
-		j := start(t, ringo, "", 4<<20, fourHosts)
-		require.NoError(t, j.net.Hosts[1].Run("", "tc", "qdisc", "add", "dev", testhosts.Ethernet.Name, "root",
-			"tbf", "rate", "50mbit", "burst", "128kb", "latency", "400ms"))
-		j.expect(diagnose.SlowLink, 1, 2)
-	})
-	t.Run("one-way partition", func(t *testing.T) {
-		j := start(t, ringo, "", 4<<20, fourHosts)
-		require.NoError(t, j.net.Drop(j.net.Hosts[1:2], j.net.Hosts[2:3], ""))
-		j.expect(diagnose.Partition, 1, 2)
-		require.NoError(t, j.net.Drop(j.net.Hosts[1:2], nil, ""))
-		j.expect(diagnose.Partition, 1)
-	})
-	t.Run("shared CPU", func(t *testing.T) {
-		var allowed unix.CPUSet
-		if require.NoError(t, unix.SchedGetaffinity(0, &allowed)); allowed.Count() < 2 || !allowed.IsSet(0) {
-			t.Skip("needs CPU 0 and another one")
-		}
-		start(t, ringo, "pinned", 1<<10, twoHosts).expect(diagnose.SharedCPU, 2, 3)
-	})
-	for i := range 20 {
-		hostOf, size := [][]int{oneHost, twoHosts, fourHosts, {0, 1}}[i%4], []int{4, 1 << 10, 64 << 10, 1 << 20, 4 << 20}[i%5]
-		t.Run(fmt.Sprint("healthy ", size, hostOf), func(t *testing.T) {
-			r := start(t, ringo, "", size, hostOf).status("--timeout=30s")
-			assert.True(t, r.Healthy(), "%v", r)
+			}
+			s.check(start(t, ringo, s))
 		})
 	}
 }
 
+// rankScenarios returns the faults of individual ranks, which do not depend on the layout.
+func rankScenarios(hostOf []int) []scenario {
+	newScenario := func(name string, b behavior, check func(*job)) scenario {
+		return scenario{
+			name:     fmt.Sprint(name, hostOf),
+			plan:     plan{Behavior: b, Bytes: kib},
+			hostOf:   hostOf,
+			parallel: true,
+			check:    check,
+		}
+	}
+	return []scenario{
+		newScenario("straggler", straggler, func(j *job) { j.expectLive(diagnose.Straggler, culprit) }),
+		newScenario("skip", skip, func(j *job) { j.expectLive(diagnose.MissingCall, culprit) }),
+		newScenario("deadlock", deadlock, func(j *job) { j.expectLive(diagnose.Deadlock, 2, 3) }),
+		newScenario("mismatch", mismatch, func(j *job) { j.expectInDumps(diagnose.Mismatch, culprit) }),
+		newScenario("frozen", healthy, func(j *job) {
+			j.Ranks[2].Freeze()
+			j.expectLive(diagnose.Frozen, 2)
+			j.Ranks[2].Kill()
+			j.expectInDumps(diagnose.Aborted, 2)
+		}),
+	}
+}
+
+// clusterScenarios need large messages or a particular layout. In the ring of fourHosts, rank 1 sends to
+// rank 2.
+var clusterScenarios = []scenario{
+	{
+		name:   "large straggler",
+		plan:   plan{Behavior: straggler, Bytes: mib},
+		hostOf: fourHosts,
+		check:  func(j *job) { j.expectLive(diagnose.Straggler, culprit) },
+	},
+	{
+		name:     "slow link",
+		plan:     plan{Bytes: 4 * mib},
+		hostOf:   fourHosts,
+		parallel: true,
+		check: func(j *job) {
+			require.NoError(j.t, harness.Throttle(j.net.Hosts[1], "50mbit"))
+			j.expectLive(diagnose.SlowLink, 1, 2)
+		},
+	},
+	{
+		name:   "one-way partition",
+		plan:   plan{Bytes: 4 * mib},
+		hostOf: fourHosts,
+		check: func(j *job) {
+			sender, receiver := j.net.Hosts[1:2], j.net.Hosts[2:3]
+			require.NoError(j.t, harness.Block(j.net, sender, receiver))
+			j.expectLive(diagnose.Partition, 1, 2)
+			require.NoError(j.t, harness.Block(j.net, sender, nil))
+			j.expectLive(diagnose.Partition, 1)
+		},
+	},
+	{
+		name:   "shared CPU",
+		plan:   plan{Bytes: kib},
+		hostOf: twoHosts,
+		pinned: []int{2, 3},
+		check:  func(j *job) { j.expectLive(diagnose.SharedCPU, 2, 3) },
+	},
+}
+
+// healthyScenarios check for false alarms, with every combination of a layout and a size.
+func healthyScenarios() []scenario {
+	var scenarios []scenario
+	for _, hostOf := range [][]int{oneHost, twoHosts, fourHosts, twoRanks} {
+		for _, size := range []int{4, kib, 64 * kib, mib, 4 * mib} {
+			scenarios = append(scenarios, scenario{
+				name:   fmt.Sprint("healthy ", size, hostOf),
+				plan:   plan{Bytes: size},
+				hostOf: hostOf,
+				check:  (*job).expectHealthy,
+			})
+		}
+	}
+	return scenarios
+}
+
+// A job is the running job of a scenario.
 type job struct {
-	t            *testing.T
-	ringo, dumps string
-	net          *testhosts.Network
-	ranks        []*testhosts.Process
-	env, args    []string // of ringo status
+	*harness.Job
+	t       *testing.T
+	net     *testhosts.Network
+	ringo   string // the path of the command
+	dumpDir string
 }
 
 // start launches a job with default settings, except for a peer timeout that leaves time for the
 // diagnosis. It returns when all ranks have warmed up.
-func start(t *testing.T, ringo, behavior string, size int, hostOf []int) *job {
-	j := &job{t: t, ringo: ringo, dumps: t.TempDir(), net: testhosts.New(t, slices.Max(hostOf)+1)}
-	j.env = append(os.Environ(), "RINGO_STORE=tcp://"+j.net.Hosts[0].Addresses[0]+":7000", "RINGO_JOB=status", "RINGO_TOKEN="+token)
-	self, err := os.Executable()
-	require.NoError(t, err)
-	for rank, host := range hostOf {
-		cmd := exec.Command(self, behavior, strconv.Itoa(size))
-		if behavior == "pinned" && rank >= 2 {
-			cmd = exec.Command("taskset", append([]string{"-c", "0"}, cmd.Args...)...)
-		}
-		cmd.Env = append(slices.Clip(j.env), fmt.Sprint("RINGO_RANK=", rank), fmt.Sprint("RINGO_WORLD_SIZE=", len(hostOf)),
-			"RINGO_PEER_TIMEOUT=2m", "RINGO_DUMP_DIR="+j.dumps)
-		p, err := j.net.Hosts[host].Launch(fmt.Sprint("rank ", rank), cmd)
-		require.NoError(t, err)
-		j.ranks = append(j.ranks, p)
+func start(t *testing.T, ringo string, s scenario) *job {
+	if len(s.pinned) > 0 {
+		skipUnlessPinningMatters(t)
 	}
-	for _, p := range j.ranks {
-		_, err := p.WaitForLine(t.Context(), func(line string) bool { return line == "warm" })
+
+	j := &job{t: t, ringo: ringo, dumpDir: t.TempDir()}
+	j.net = testhosts.New(t, slices.Max(s.hostOf)+1)
+	j.Job = harness.NewTestJob(t, "status", s.plan, harness.HostsByIndex(j.net, s.hostOf)...)
+	j.Variables = harness.RingoVariables
+	j.InheritEnv = true
+	j.Env = []string{"RINGO_PEER_TIMEOUT=2m", "RINGO_DUMP_DIR=" + j.dumpDir}
+
+	for rank := range s.hostOf {
+		var override harness.Override
+		if slices.Contains(s.pinned, rank) {
+			override.Wrapper = []string{"taskset", "-c", "0"}
+		}
+		require.NoError(t, j.StartWith(rank, override))
+	}
+	for _, r := range j.Ranks {
+		_, err := r.WaitFor(t.Context(), harness.Reported)
 		require.NoError(t, err)
 	}
 	return j
 }
 
-// readDumps waits for the job to fail, and makes status read its dumps.
-func (j *job) readDumps() {
-	for _, p := range j.ranks {
-		_, err := p.Wait(j.t.Context())
-		require.NoError(j.t, err)
-		lines, _ := p.Lines()
-		assert.NotContains(j.t, fmt.Sprint(lines), token)
+func skipUnlessPinningMatters(t *testing.T) {
+	var allowed unix.CPUSet
+	require.NoError(t, unix.SchedGetaffinity(0, &allowed))
+	if allowed.Count() < 2 || !allowed.IsSet(0) {
+		t.Skip("needs CPU 0 and another one")
 	}
-	files, _ := filepath.Glob(j.dumps + "/*")
+}
+
+// status runs "ringo status" on the host of rank 0, and checks that its exit status matches its report.
+func (j *job) status(args ...string) *diagnose.Report {
+	var stdout, stderr bytes.Buffer
+	cmd := exec.Command(j.ringo, append([]string{"status", "--json"}, args...)...)
+	cmd.Env = slices.Concat(os.Environ(), harness.Credentials(j.Name), []string{"RINGO_STORE=" + j.StoreURL()})
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
+	require.NoError(j.t, j.Hosts[0].Start(cmd))
+	exitErr := cmd.Wait()
+
+	var report diagnose.Report
+	require.NoError(j.t, json.Unmarshal(stdout.Bytes(), &report), "%s", &stderr)
+	assert.Equal(j.t, report.Healthy(), exitErr == nil, "exit status")
+	return &report
+}
+
+func (j *job) expectHealthy() {
+	report := j.status("--timeout=30s")
+	assert.True(j.t, report.Healthy(), "%v", report)
+}
+
+// expectLive polls the running job until its first finding has the given cause and ranks, since evidence
+// takes time to accumulate.
+func (j *job) expectLive(cause diagnose.Cause, ranks ...int) {
+	deadline := time.Now().Add(time.Minute)
+	for range time.Tick(500 * time.Millisecond) {
+		report := j.status()
+		if leadsWith(report, cause, ranks) {
+			j.t.Logf("\n%v", report)
+			return
+		}
+		require.True(j.t, time.Now().Before(deadline), "want %s of ranks %v, got\n%v", cause, ranks, report)
+	}
+}
+
+// expectInDumps waits for the job to fail. The first finding in its dumps must have the given cause and
+// ranks.
+func (j *job) expectInDumps(cause diagnose.Cause, ranks ...int) {
+	for _, r := range j.Ranks {
+		_, err := r.Wait(j.t.Context())
+		require.NoError(j.t, err)
+	}
+	j.checkTokenIsSecret()
+
+	report := j.status(j.dumpDir)
+	require.True(j.t, leadsWith(report, cause, ranks), "want %s of ranks %v, got\n%v", cause, ranks, report)
+	j.t.Logf("\n%v", report)
+}
+
+// checkTokenIsSecret checks that neither the output of the ranks nor their dumps contain the token.
+func (j *job) checkTokenIsSecret() {
+	for _, r := range j.Ranks {
+		assert.NotContains(j.t, r.Output(), harness.Token)
+	}
+
+	files, _ := filepath.Glob(j.dumpDir + "/*") // the pattern is valid
 	for _, name := range files {
 		dump, err := os.ReadFile(name)
 		require.NoError(j.t, err)
-		assert.NotContains(j.t, string(dump), token)
-	}
-	j.args = []string{j.dumps}
-}
-
-func (j *job) status(args ...string) *diagnose.Report {
-	var stdout, stderr bytes.Buffer
-	cmd := exec.Command(j.ringo, slices.Concat([]string{"status", "--json"}, j.args, args)...)
-	cmd.Env, cmd.Stdout, cmd.Stderr = j.env, &stdout, &stderr
-	require.NoError(j.t, j.net.Hosts[0].Start(cmd))
-	err, report := cmd.Wait(), new(diagnose.Report)
-	require.NoError(j.t, json.Unmarshal(stdout.Bytes(), report), "%s", &stderr)
-	assert.Equal(j.t, report.Healthy(), err == nil, "exit status")
-	return report
-}
-
-// expect polls until the first finding has the given cause and ranks, since evidence takes time to
-// accumulate.
-func (j *job) expect(cause diagnose.Cause, ranks ...int) {
-	deadline := time.Now().Add(time.Minute)
-	for range time.Tick(500 * time.Millisecond) {
-		r := j.status()
-		if f := r.Groups[0].Findings; len(f) > 0 && f[0].Cause == cause && slices.Equal(slices.Sorted(slices.Values(f[0].Ranks)), ranks) {
-			j.t.Logf("\n%v", r)
-			return
-		}
-		require.True(j.t, j.args == nil && time.Now().Before(deadline), "want %s of ranks %v, got\n%v", cause, ranks, r)
+		assert.NotContains(j.t, string(dump), harness.Token)
 	}
 }
 
-func TestMain(m *testing.M) {
-	if os.Getenv("RINGO_JOB") != "status" {
-		os.Exit(m.Run())
+// leadsWith reports whether the first finding of report has the given cause and ranks, in any order.
+func leadsWith(report *diagnose.Report, cause diagnose.Cause, sortedRanks []int) bool {
+	findings := report.Groups[0].Findings
+	if len(findings) == 0 {
+		return false
 	}
-	size, _ := strconv.Atoi(os.Args[2])
-	fmt.Println(runRank(context.Background(), os.Args[1], make([]float32, size/4)))
-	os.Exit(1)
-}
-
-// runRank imitates a training loop until it fails. Rank 3 starts to misbehave after a warm-up.
-func runRank(ctx context.Context, behavior string, x []float32) error {
-	const warmUp, compute, delay = 30, 2 * time.Millisecond, 140 * time.Millisecond
-	g, err := allreduce.Join(ctx, allreduce.Config{})
-	for step := 0; err == nil; step++ {
-		if <-time.After(compute); step == warmUp {
-			fmt.Println("warm")
-		}
-		switch {
-		case step <= warmUp:
-		case behavior == "deadlock" && g.Rank() >= 2:
-			return allreduce.Recv(ctx, g, x, g.Rank()^1)
-		case g.Rank() != 3:
-		case behavior == "straggler":
-			<-time.After(delay)
-		case behavior == "skip":
-			<-time.After(time.Hour)
-		case behavior == "mismatch":
-			<-time.After(10 * delay) // so that the majority's calls are on record
-			x = x[1:]
-		}
-		err = allreduce.AllReduce(ctx, g, x, reduce.Sum)
-	}
-	return err
+	ranks := slices.Sorted(slices.Values(findings[0].Ranks))
+	return findings[0].Cause == cause && slices.Equal(ranks, sortedRanks)
 }

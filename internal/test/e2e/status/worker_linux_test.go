@@ -1,0 +1,83 @@
+package status
+
+import (
+	"context"
+	"time"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
+	"github.com/ringo-ccl/ringo/reduce"
+)
+
+// A behavior is a bug in the program of a job. It appears after a warm-up.
+type behavior string
+
+const (
+	healthy   behavior = ""
+	straggler behavior = "straggler" // the culprit is late for every call
+	skip      behavior = "skip"      // the culprit makes no more calls
+	mismatch  behavior = "mismatch"  // the culprit passes a shorter buffer
+	deadlock  behavior = "deadlock"  // ranks 2 and 3 wait for a message from each other
+)
+
+// culprit is the rank that misbehaves.
+const culprit = 3
+
+const (
+	warmUpSteps    = 30
+	computeTime    = 2 * time.Millisecond
+	stragglerDelay = 140 * time.Millisecond
+)
+
+// A plan configures the ranks.
+type plan struct {
+	Behavior behavior
+	Bytes    int // of each AllReduce
+}
+
+// train is the workload. It imitates a training loop until it fails, and reports the end of the warm-up.
+// Unlike harness.Train, it does not fill or verify its buffer, which would take CPU time from the ranks
+// whose timing is being diagnosed.
+func train(ctx context.Context, w *harness.Worker, p plan) error {
+	g, err := w.Join(ctx, allreduce.Config{})
+	if err != nil {
+		return err
+	}
+
+	x := make([]float32, p.Bytes/4)
+	for range warmUpSteps {
+		if err := step(ctx, g, x, healthy); err != nil {
+			return err
+		}
+	}
+	if err := w.Report("warm"); err != nil {
+		return err
+	}
+
+	for {
+		if err := step(ctx, g, x, p.Behavior); err != nil {
+			return err
+		}
+	}
+}
+
+func step(ctx context.Context, g *allreduce.Group, x []float32, b behavior) error {
+	<-time.After(computeTime)
+
+	if b == deadlock && g.Rank() >= 2 {
+		partner := g.Rank() ^ 1
+		return allreduce.Recv(ctx, g, x, partner)
+	}
+	if g.Rank() == culprit {
+		switch b {
+		case straggler:
+			<-time.After(stragglerDelay)
+		case skip:
+			<-time.After(time.Hour)
+		case mismatch:
+			<-time.After(10 * stragglerDelay) // so that the majority's calls are on record
+			x = x[1:]
+		}
+	}
+	return allreduce.AllReduce(ctx, g, x, reduce.Sum)
+}
