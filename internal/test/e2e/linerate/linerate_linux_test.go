@@ -50,7 +50,7 @@ func TestBytesSent(t *testing.T) {
 // TestLineRate prints measurements and has no threshold.
 func TestLineRate(t *testing.T) {
 	if *calls == 0 {
-		t.Skip("needs an idle machine; run make linerate")
+		t.Skip("needs an idle machine; run make study NAME=linerate")
 	}
 	require.NoError(t, testhosts.CheckSupport())
 

@@ -1,4 +1,4 @@
 // Package slurm tests placement hints and ringsim against a real Slurm installation with virtual
-// nodes. The tests require root and Debian's Slurm packages; "make test-field" and "make fidelity" run
-// them.
+// nodes. The tests require root and Debian's Slurm packages; "make e2e SUITE=field" and
+// "make study NAME=fidelity" run them.
 package slurm

@@ -59,7 +59,7 @@ type trial struct {
 // TestFidelity compares simulated and real completion times.
 func TestFidelity(t *testing.T) {
 	if *fidelitySeed == 0 {
-		t.Skip("takes five minutes; run make fidelity")
+		t.Skip("takes five minutes; run make study NAME=fidelity")
 	}
 	t.Log("seed", *fidelitySeed)
 	bin := t.TempDir()
