@@ -3,8 +3,8 @@ package transport
 // CompletionQueue is a FIFO queue in which a transport implementation can keep completions until
 // they are polled. The zero value is an empty queue. It is not safe for concurrent use.
 type CompletionQueue struct {
-	list []Completion
-	head int // index of the oldest completion
+	list []Completion // list[:head] has been taken, and list[head:] is the queue
+	head int
 }
 
 // Reserve grows the capacity to n completions so that Add does not allocate.
@@ -24,8 +24,10 @@ func (q *CompletionQueue) Ready() bool { return q.head < len(q.list) }
 func (q *CompletionQueue) Take(done []Completion) int {
 	n := copy(done, q.list[q.head:])
 	q.head += n
-	if q.head == len(q.list) {
-		q.list, q.head = q.list[:0], 0
+
+	if q.head == len(q.list) { // empty: start again at the front, keeping the capacity
+		q.list = q.list[:0]
+		q.head = 0
 	}
 	return n
 }

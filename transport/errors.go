@@ -16,7 +16,7 @@ var (
 	ErrTruncated = errors.New("message exceeds the receive buffer")
 	// ErrPeerLost means that the peer died or is unreachable.
 	ErrPeerLost = errors.New("peer lost")
-	// ErrUnreachable indicates that a ping did not even reach the host of the peer.
+	// ErrUnreachable means that a ping did not even reach the host of the peer.
 	ErrUnreachable = errors.New("host unreachable")
 	// ErrPeerClosed means that the peer closed the connection gracefully.
 	ErrPeerClosed = errors.New("peer closed the connection")
@@ -42,6 +42,7 @@ type OpError struct {
 	Err       error  // the cause; wraps one of the sentinels
 }
 
+// Error returns a message such as "tcp: send rank 3: peer lost".
 func (e *OpError) Error() string {
 	if e.Peer < 0 {
 		return fmt.Sprintf("%s: %s: %v", e.Transport, e.Op, e.Err)
@@ -49,4 +50,5 @@ func (e *OpError) Error() string {
 	return fmt.Sprintf("%s: %s rank %d: %v", e.Transport, e.Op, e.Peer, e.Err)
 }
 
+// Unwrap returns the cause.
 func (e *OpError) Unwrap() error { return e.Err }

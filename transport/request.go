@@ -12,12 +12,15 @@ func (r *Request) Check(maxMessage int, registered bool) error {
 	case r.Region == nil && r.Len > 0:
 		return fmt.Errorf("%w: %d bytes without a region", ErrInvalid, r.Len)
 	case r.Region == nil:
-		return nil
+		return nil // an empty message needs no region
 	case !registered:
 		return fmt.Errorf("%w: the region is closed or was registered with another transport", ErrInvalid)
 	}
-	if n := r.Region.Memory().Len(); r.Off < 0 || r.Off > n-r.Len {
-		return fmt.Errorf("%w: range [%d, %d) is outside the region of %d bytes", ErrInvalid, r.Off, r.Off+r.Len, n)
+
+	// Subtract instead of adding, because Off+Len can overflow.
+	size := r.Region.Memory().Len()
+	if r.Off < 0 || r.Off > size-r.Len {
+		return fmt.Errorf("%w: range [%d, %d) is outside the region of %d bytes", ErrInvalid, r.Off, r.Off+r.Len, size)
 	}
 	return nil
 }

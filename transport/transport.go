@@ -49,7 +49,10 @@ type Identity struct {
 }
 
 // HasCredentials reports whether id has a token or certificates.
-func (id Identity) HasCredentials() bool { return len(id.Token) > 0 || id.TLS != TLSFiles{} }
+func (id Identity) HasCredentials() bool {
+	hasCertificates := id.TLS != TLSFiles{}
+	return len(id.Token) > 0 || hasCertificates
+}
 
 // TLSFiles names the PEM files with which a process authenticates itself and its peers, both ranks
 // and the rendezvous store. Set all three or none. The files are read for every connection, so they
@@ -83,24 +86,31 @@ const SpinDuration = time.Millisecond
 type Transport interface {
 	// Caps returns the transport's capabilities, which never change.
 	Caps() Caps
+
 	// Listen starts listening for connections. A Transport has at most one Listener.
 	Listen(ctx context.Context) (Listener, error)
+
 	// Dial connects to addr, the Listener.Addr of peer.Rank, and returns when the handshake is
 	// complete. Several calls may be in progress at once.
 	Dial(ctx context.Context, addr string, peer Peer) (Conn, error)
+
 	// Register makes m usable in requests. The caller must close the region and keep m valid until
 	// then.
 	Register(m mem.Memory) (MemoryRegion, error)
+
 	// Poll makes progress without blocking, stores up to len(done) completions in done and returns
 	// their number. Completions are in posting order for each connection and direction. An error
 	// from Poll concerns the whole transport; a failed request is reported in Completion.Err.
 	Poll(done []Completion) (int, error)
+
 	// Wait blocks until a completion is available, Wake is called or ctx is done, in which case it
 	// returns ctx.Err(). It may also return nil spuriously. It spins for a bounded time and then
 	// sleeps, so an idle rank uses no CPU.
 	Wait(ctx context.Context) error
+
 	// Wake makes the current or next Wait return. It is safe for concurrent use.
 	Wake()
+
 	// Close closes every connection. Outstanding requests complete with ErrClosed and can still be
 	// polled. The caller must close regions separately.
 	Close() error
@@ -130,11 +140,13 @@ type Listener interface {
 type Conn interface {
 	// Peer returns the remote rank and the lane.
 	Peer() Peer
+
 	// PostSend posts a send and PostRecv posts a receive. After a successful post, the transport
 	// owns the buffer until the request completes: the caller must not write a send buffer or
 	// access a receive buffer. After ErrQueueFull nothing was posted; call Poll and retry.
 	PostSend(r Request) error
 	PostRecv(r Request) error
+
 	// Close closes the connection gracefully. Outstanding requests complete with ErrClosed locally
 	// and with ErrPeerClosed at the peer.
 	io.Closer
