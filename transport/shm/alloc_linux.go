@@ -16,14 +16,23 @@ import (
 const revokeStep = 16 << 20
 
 // allocation implements transport.Allocation. It is freed once it and all its regions are closed.
+//
+// Each of its pages starts out shared, and revoke makes it private without changing its address or
+// its contents:
+//
+//	         mapPrivate                   forceCopy             punchHole
+//	shared  ------------>  copy-on-write  ---------->  copied  ----------->  shared page released
+//
+// A peer's writes can show through until the page is copied. Afterwards they go to the file, which
+// this process no longer reads.
 type allocation struct {
-	arena   *arena
+	arena   *arena // a reference that the allocation holds
 	segment *segment
-	memory  mem.Memory
-	revoked atomic.Bool
+	memory  mem.Memory  // the requested bytes of segment
+	revoked atomic.Bool // set under mu, before the first page is replaced
 
 	mu      sync.Mutex
-	regions int
+	regions int // open regions, in all transports
 	closed  bool
 	private []bool // by page: remapped by revoke; nil until then
 }
@@ -34,7 +43,9 @@ func (a *allocation) Revoked() bool {
 	if !a.revoked.Load() {
 		return false
 	}
-	a.mu.Lock() // wait until revoke has replaced the pages
+
+	// revoke holds the lock until it has replaced the pages. Wait for that.
+	a.mu.Lock()
 	defer a.mu.Unlock()
 	return true
 }
@@ -66,6 +77,7 @@ func (a *allocation) addRegion(accessible *arena) error {
 	return nil
 }
 
+// removeRegion undoes addRegion.
 func (a *allocation) removeRegion() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -73,7 +85,7 @@ func (a *allocation) removeRegion() error {
 	return a.freeIfUnused()
 }
 
-// freeIfUnused must be called with a.mu held.
+// freeIfUnused frees the memory if a and all its regions are closed. The caller holds a.mu.
 func (a *allocation) freeIfUnused() error {
 	if !a.closed || a.regions > 0 {
 		return nil
@@ -91,37 +103,62 @@ func (a *allocation) revoke(off, n int) error {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	s := a.segment
 	if a.private == nil {
-		a.private = make([]bool, len(s.bytes)/pageSize)
+		a.private = make([]bool, len(a.segment.bytes)/pageSize)
 	}
-	for page, end := off/pageSize, roundToPages(off+n)/pageSize; page < end; {
-		// Take a run of pages in the same state. Another transport may have revoked some already,
-		// and remapping those would discard their contents.
-		run := a.private[page:min(page+revokeStep/pageSize, end)]
-		if i := slices.Index(run, !run[0]); i >= 0 {
-			run = run[:i]
+
+	page := off / pageSize
+	end := roundToPages(off+n) / pageSize
+	for page < end {
+		pages := a.runLength(page, end)
+		if err := a.revokeRun(page, pages); err != nil {
+			return err
 		}
-		b, fileOff := s.bytes[page*pageSize:][:len(run)*pageSize], s.off+int64(page*pageSize)
-		if !run[0] {
-			if err := mem.CheckAvailable(len(b)); err != nil {
-				return fmt.Errorf("copy shared memory: %w", err)
-			}
-			a.revoked.Store(true)
-			a.arena.notify()
-			if err := mapPrivate(b, a.arena.fd, fileOff); err != nil {
-				return fmt.Errorf("remap %d bytes of shared memory: %w", len(b), err)
-			}
-			for i := range run {
-				run[i] = true
-			}
-		}
-		if err := forceCopy(b); err != nil {
-			return fmt.Errorf("copy %d bytes of shared memory: %w", len(b), err)
-		}
-		a.arena.punchHole(fileOff, len(b))
-		page += len(run)
+		page += pages
 	}
+	return nil
+}
+
+// runLength returns how many of the pages [first, end) to revoke in one step: the leading ones that
+// are all shared or all private, up to revokeStep bytes. The caller holds a.mu.
+func (a *allocation) runLength(first, end int) int {
+	end = min(first+revokeStep/pageSize, end)
+	pages := 1
+	for first+pages < end && a.private[first+pages] == a.private[first] {
+		pages++
+	}
+	return pages
+}
+
+// revokeRun revokes a run of pages that are all shared or all private. The caller holds a.mu.
+func (a *allocation) revokeRun(first, pages int) error {
+	b := a.segment.bytes[first*pageSize:][:pages*pageSize]
+	fileOff := a.segment.off + int64(first*pageSize)
+
+	// Another transport may have revoked the pages already, and remapping them would discard their
+	// contents. The remaining steps are safe to repeat, and finish a revocation that failed halfway.
+	if !a.private[first] {
+		if err := mem.CheckAvailable(len(b)); err != nil {
+			return fmt.Errorf("copy shared memory: %w", err)
+		}
+
+		// A link may be offering these pages to a peer. Store revoked, then increment the epoch, and
+		// only then replace the pages; see makeOffer and readArena.
+		a.revoked.Store(true)
+		a.arena.notify()
+		if err := mapPrivate(b, a.arena.fd, fileOff); err != nil {
+			return fmt.Errorf("remap %d bytes of shared memory: %w", len(b), err)
+		}
+		for i := range pages {
+			a.private[first+i] = true
+		}
+	}
+
+	// Copy before punching the hole, which zeroes every page that is still backed by the file.
+	if err := forceCopy(b); err != nil {
+		return fmt.Errorf("copy %d bytes of shared memory: %w", len(b), err)
+	}
+	a.arena.punchHole(fileOff, len(b))
 	return nil
 }
 
@@ -137,8 +174,10 @@ func (r *region) Close() error {
 	if err := r.MemoryRegion.Close(); err != nil { // also rejects a second Close
 		return err
 	}
-	a, regions := r.alloc, r.t.local.regions
+	a := r.alloc
 	r.alloc = nil
+
+	regions := r.t.local.regions
 	key := uint64(a.segment.off)
 	regions[key] = slices.DeleteFunc(regions[key], func(other *region) bool { return other == r })
 	if len(regions[key]) == 0 {
@@ -161,17 +200,22 @@ func (t *Transport) Alloc(n int) (transport.Allocation, error) {
 	if g.arena == nil {
 		return nil, t.OpError("alloc", -1, errNotMapped)
 	}
-	if n < 0 || n > math.MaxInt/2 {
+	if n < 0 || n > math.MaxInt/2 { // the limit keeps rounding from overflowing
 		return nil, t.OpError("alloc", -1, fmt.Errorf("%w: size %d is out of range", transport.ErrInvalid, n))
 	}
 	if err := g.unmapStale(); err != nil {
 		return nil, err
 	}
+
 	s, err := g.arena.alloc(n)
 	if err != nil {
 		return nil, t.OpError("alloc", -1, err)
 	}
-	a := &allocation{arena: g.arena.retain(), segment: s, memory: mem.Bytes(s.bytes[:n:n])}
+	a := &allocation{
+		arena:   g.arena.retain(),
+		segment: s,
+		memory:  mem.Bytes(s.bytes[:n:n]),
+	}
 	g.arena.track(a)
 	return a, nil
 }
@@ -187,14 +231,18 @@ func (t *Transport) Share(a transport.Allocation) (transport.MemoryRegion, error
 	if !ok {
 		return nil, t.OpError("share", -1, fmt.Errorf("%w: %T is not an shm allocation", transport.ErrNotSupported, a))
 	}
+
 	if err := alloc.addRegion(g.arena); err != nil {
 		return nil, t.OpError("share", -1, err)
 	}
 	inner, err := t.Register(alloc.memory)
 	if err != nil {
-		return nil, errors.Join(err, alloc.removeRegion())
+		removeErr := alloc.removeRegion()
+		return nil, errors.Join(err, removeErr)
 	}
-	r, key := &region{MemoryRegion: inner, t: t, alloc: alloc}, uint64(alloc.segment.off)
+
+	r := &region{MemoryRegion: inner, t: t, alloc: alloc}
+	key := uint64(alloc.segment.off)
 	g.regions[key] = append(g.regions[key], r)
 	return r, nil
 }
@@ -210,7 +258,8 @@ func (t *Transport) allocationOf(r transport.MemoryRegion) *allocation {
 // Address implements [transport.SharedMemory].
 func (t *Transport) Address(r transport.MemoryRegion, off int) (transport.Address, bool) {
 	a := t.allocationOf(r)
-	if a == nil || off < 0 || off > a.memory.Len() || a.Revoked() {
+	valid := a != nil && 0 <= off && off <= a.memory.Len()
+	if !valid || a.Revoked() {
 		return transport.Address{}, false
 	}
 	return transport.Address{Segment: uint64(a.segment.off), Offset: uint64(off)}, true
@@ -219,13 +268,15 @@ func (t *Transport) Address(r transport.MemoryRegion, off int) (transport.Addres
 // Revoke implements [transport.SharedMemory].
 func (t *Transport) Revoke(r transport.MemoryRegion, off, n int) error {
 	if r == nil {
-		return nil
+		return nil // the caller only asks whether Revoke is supported
 	}
 	a := t.allocationOf(r)
-	if a == nil || off < 0 || n < 0 || n > len(a.segment.bytes)-off {
+	inRange := a != nil && off >= 0 && n >= 0 && n <= len(a.segment.bytes)-off
+	if !inRange {
 		return t.OpError("revoke", -1, fmt.Errorf("%w: %d bytes at offset %d are not in a shared region of this transport",
 			transport.ErrInvalid, n, off))
 	}
+
 	if err := a.revoke(off, n); err != nil {
 		return t.OpError("revoke", -1, err)
 	}
@@ -236,6 +287,7 @@ func (t *Transport) Revoke(r transport.MemoryRegion, off, n int) error {
 func (t *Transport) View(peer int, a transport.Address, n int) (mem.Memory, error) {
 	g := &t.local
 	if peer == t.Identity().Rank {
+		// This rank's own regions are mapped already. Any other address of its own fails below.
 		if regions := g.regions[a.Segment]; len(regions) > 0 {
 			return t.subrange(peer, regions[0].alloc.segment.bytes, a, n)
 		}
@@ -244,21 +296,20 @@ func (t *Transport) View(peer int, a transport.Address, n int) (mem.Memory, erro
 	if p == nil {
 		return mem.Memory{}, t.OpError("view", peer, errNotLocal)
 	}
+
 	g.dropStaleViews(p)
-	s := p.views[a.Segment]
-	if s == nil {
-		err := g.unmapStale()
-		if err == nil {
-			s, err = p.arena.view(int64(a.Segment))
-		}
-		if err != nil {
-			return mem.Memory{}, t.OpError("view", peer, err)
-		}
-		p.views[a.Segment] = s
+	if s := p.views[a.Segment]; s != nil {
+		return t.subrange(peer, s.bytes, a, n)
+	}
+	s, err := g.mapView(p, a.Segment)
+	if err != nil {
+		return mem.Memory{}, t.OpError("view", peer, err)
 	}
 	return t.subrange(peer, s.bytes, a, n)
 }
 
+// subrange returns the n bytes at a.Offset in b, the mapping of a.Segment. The offset comes from a
+// peer, so the check avoids sums that could overflow.
 func (t *Transport) subrange(peer int, b []byte, a transport.Address, n int) (mem.Memory, error) {
 	if n < 0 || a.Offset > uint64(len(b)) || n > len(b)-int(a.Offset) {
 		return mem.Memory{}, t.OpError("view", peer, fmt.Errorf("%w: %d bytes at offset %d exceed the segment size %d",

@@ -16,77 +16,101 @@ const (
 	busyPolls = 300
 	// pollsPerYield is the number of polls between yields if every rank has its own CPU.
 	pollsPerYield = 16
-	// A sleeping rank checks for dead peers after minSleep, and backs off to maxSleepFactor times
-	// that. Beyond sleepersPerCPU ranks per CPU, the intervals grow in proportion so that the
-	// checks do not starve the ranks that are working.
+	// A sleeping rank checks for dead peers after minSleep. The interval then grows by sleepBackoff
+	// until it is maxSleepFactor times the first: 2, 8, 32 and 128 ms. Beyond sleepersPerCPU ranks per
+	// CPU, the intervals grow in proportion so that the checks do not starve the ranks that are working.
 	minSleep       = 2 * time.Millisecond
+	sleepBackoff   = 4
 	maxSleepFactor = 64
 	sleepersPerCPU = 16
 )
 
-// Values of header.waitingFor. The value 2+r means that the rank sleeps waiting for rank r.
-const (
-	awake    = 0 // not sleeping
-	allPeers = 1 // sleeping until all peers have arrived
-)
-
-// Notify implements [transport.SharedMemory].
+// Notify implements [transport.SharedMemory]. It is the writer's side of the protocol at sleepOnce.
 func (t *Transport) Notify() {
-	fence()
-	var a arrivals
+	fence() // between the caller's store of the flag and the loads of waitingFor
+
+	var arrived arrivals
 	for _, p := range t.local.peers {
 		h := p.header
-		b := atomic.LoadUint64(&h.waitingFor)
-		if b == awake || b != 2+uint64(t.Identity().Rank) && (b != allPeers || !a.complete(&t.local, p)) {
+		waitingFor := atomic.LoadUint64(&h.waitingFor)
+		switch waitingFor {
+		case awake:
+			continue
+		case singleRank + uint64(t.Identity().Rank):
+			// p waits for this rank.
+		case allPeers:
+			if !arrived.complete(&t.local, p) {
+				continue // a rank that arrives later wakes p
+			}
+		default: // p waits for another rank
 			continue
 		}
-		if atomic.CompareAndSwapUint64(&h.waitingFor, b, awake) {
+
+		// Several ranks may find the same sleeper, and only one makes the system call. The swap also
+		// fails if p has woken meanwhile; it then sees the flag before it sleeps again.
+		claimed := atomic.CompareAndSwapUint64(&h.waitingFor, waitingFor, awake)
+		if claimed {
 			h.wake()
 		}
 	}
 }
 
-// arrivals caches which ranks have not yet set a flag, since sleepers usually wait for the same
-// one.
+// flagSize is the size and the alignment of a flag in bytes.
+const flagSize = 8
+
+// arrivals caches, for one call to Notify, which ranks have not yet set a flag, since sleepers
+// usually wait for the same one. A rank that arrives after the count calls Notify itself.
 type arrivals struct {
-	off, value uint64
-	missing    int // number of ranks that have not set the flag, capped at 2
-	rank       int // the first such rank
+	off, value uint64 // the flag
+	missing    int    // number of ranks that have not set the flag, capped at 2
+	rank       int    // the first such rank
 }
 
 // complete reports whether all ranks other than p have set the flag that p waits for.
 func (a *arrivals) complete(g *localGroup, p *localPeer) bool {
-	off, value := atomic.LoadUint64(&p.header.off), atomic.LoadUint64(&p.header.value)
-	if off%8 != 0 || off > uint64(len(g.controls[p.rank])-8) {
+	off := atomic.LoadUint64(&p.header.flagOffset)
+	value := atomic.LoadUint64(&p.header.flagValue)
+	if off%flagSize != 0 || off > uint64(len(g.controls[p.rank])-flagSize) {
 		return true // invalid offset; a spurious wakeup is harmless
 	}
+
 	if a.value != value || a.off != off {
-		*a = arrivals{off: off, value: value}
-		for rank, control := range g.controls {
-			if control == nil || atomic.LoadUint64(wordOf(control[off:])) >= value {
-				continue
-			}
-			if a.missing++; a.missing == 2 {
-				break
-			}
-			a.rank = rank
-		}
+		a.count(g, off, value)
 	}
-	return a.missing == 0 || a.missing == 1 && a.rank == p.rank
+	onlySleeperMissing := a.missing == 1 && a.rank == p.rank
+	return a.missing == 0 || onlySleeperMissing
 }
 
-// Await implements [transport.SharedMemory].
+// count fills the cache for the given flag. It stops at two missing ranks, because then every
+// sleeper still waits for at least one of them.
+func (a *arrivals) count(g *localGroup, off, value uint64) {
+	*a = arrivals{off: off, value: value}
+	for rank, control := range g.controls {
+		isLocal := control != nil
+		if !isLocal || atomic.LoadUint64(wordOf(control[off:])) >= value {
+			continue
+		}
+		a.missing++
+		if a.missing == 2 {
+			return
+		}
+		a.rank = rank
+	}
+}
+
+// Await implements [transport.SharedMemory]. Its states are drawn at [header].
 func (t *Transport) Await(ctx context.Context, ranks []int, off int, value uint64) (bool, error) {
 	g := &t.local
 	c := condition{g: g, all: ranks, pending: ranks, off: off, value: value}
 	if c.satisfied() {
 		return true, nil
 	}
-	missing := len(c.pending)
+
+	pendingAtStart := len(c.pending)
 	if g.spin(&c) {
 		return true, nil
 	}
-	return g.sleep(ctx, &c, missing)
+	return g.sleep(ctx, &c, pendingAtStart)
 }
 
 // condition is satisfied once the flag at off is at least value on all of the given ranks.
@@ -94,30 +118,37 @@ type condition struct {
 	g       *localGroup
 	all     []int
 	pending []int   // suffix of all, starting at the first rank not yet seen to arrive
-	next    *uint64 // flag of pending[0], or nil
+	next    *uint64 // flag of pending[0], or nil if it has not been looked up
 	off     int
 	value   uint64
 }
 
+// satisfied drops the ranks that have arrived from the front of c.pending, and reports whether none
+// is left. Flags only grow, so a dropped rank needs no second look, and a poll that finds nothing
+// new is a single load of a flag.
 func (c *condition) satisfied() bool {
 	for {
 		if c.next != nil {
 			if atomic.LoadUint64(c.next) < c.value {
 				return false
 			}
-			c.pending, c.next = c.pending[1:], nil
+			c.pending = c.pending[1:]
+			c.next = nil
 		}
 		if len(c.pending) == 0 {
 			return true
 		}
-		c.next = wordOf(c.g.controls[c.pending[0]][c.off:])
+		c.next = c.flag(c.pending[0])
 	}
 }
 
-// missing reports whether the waiter still needs the flag of rank. A rank may close its transport
-// as soon as it has set the flag.
-func (c *condition) missing(rank int) bool {
-	return slices.Contains(c.pending, rank) && atomic.LoadUint64(wordOf(c.g.controls[rank][c.off:])) < c.value
+// flag returns the awaited flag of rank.
+func (c *condition) flag(rank int) *uint64 { return wordOf(c.g.controls[rank][c.off:]) }
+
+// needs reports whether the waiter still needs rank to set its flag. Being in c.pending is not
+// enough, because the ranks after the first may have arrived.
+func (c *condition) needs(rank int) bool {
+	return slices.Contains(c.pending, rank) && atomic.LoadUint64(c.flag(rank)) < c.value
 }
 
 // waitingFor returns the value to publish in header.waitingFor.
@@ -129,11 +160,12 @@ func (c *condition) waitingFor() uint64 {
 	if others == len(c.g.peers) {
 		return allPeers
 	}
-	return 2 + uint64(c.pending[0])
+	return singleRank + uint64(c.pending[0])
 }
 
 // spin polls c for a bounded time and reports whether it was satisfied.
 func (g *localGroup) spin(c *condition) bool {
+	// On an oversubscribed host, the awaited rank may need this CPU, so yield after every poll.
 	polls := 1
 	if !g.spinner.Oversubscribed {
 		polls = pollsPerYield
@@ -143,49 +175,73 @@ func (g *localGroup) spin(c *condition) bool {
 			}
 		}
 	}
+
 	defer g.spinner.End()
-	for again := g.spinner.Begin(); again; again = g.spinner.Yield() {
+	keepSpinning := g.spinner.Begin()
+	for keepSpinning {
 		for range polls {
 			if c.satisfied() {
 				return true
 			}
 			pause()
 		}
+		keepSpinning = g.spinner.Yield()
 	}
 	return false
 }
 
 // sleep blocks until c is satisfied, ctx is done, Wake or Close is called, or a peer fails. It also
-// returns if fewer than missing ranks are pending after a timeout, so that the caller can report
-// the current straggler.
-func (g *localGroup) sleep(ctx context.Context, c *condition, missing int) (bool, error) {
-	for timeout := g.firstSleep; ; timeout = min(4*timeout, maxSleepFactor*g.firstSleep) {
+// returns after a timeout if the first pending rank has changed since Await began, so that the
+// caller can report the current straggler.
+func (g *localGroup) sleep(ctx context.Context, c *condition, pendingAtStart int) (bool, error) {
+	timeout := g.firstSleep
+	for {
 		if g.sleepOnce(c, timeout) {
 			return true, nil
 		}
+
+		// Watching a new context allocates, so only a wait that outlasts its first sleep does it.
 		g.ctxWatcher.Watch(ctx)
-		peer := c.pending[0]
-		switch {
-		case ctx.Err() != nil:
+		if ctx.Err() != nil {
 			return false, ctx.Err()
-		case g.closed.Load():
-			return false, g.t.OpError("await", peer, transport.ErrClosed)
-		case g.woken.Swap(false) || len(c.pending) < missing:
+		}
+		if g.closed.Load() {
+			return false, g.t.OpError("await", c.pending[0], transport.ErrClosed)
+		}
+		woken := g.woken.Swap(false)
+		if woken || len(c.pending) < pendingAtStart {
 			return false, nil
 		}
-		if p, err := g.failedPeer(c); err != nil && !c.satisfied() {
-			return false, g.t.OpError("await", p, fmt.Errorf("%w (while waiting for rank %d)", err, c.pending[0]))
+
+		// Check the flags again after finding a failure: the peer may have set its flag and exited
+		// since sleepOnce looked. The next sleepOnce then returns true at once.
+		failed, cause := g.failedPeer(c)
+		if cause != nil && !c.satisfied() {
+			return false, g.t.OpError("await", failed, fmt.Errorf("%w (while waiting for rank %d)", cause, c.pending[0]))
 		}
+
 		g.t.MoveToHomeCPU()
+		timeout = min(sleepBackoff*timeout, maxSleepFactor*g.firstSleep)
 	}
 }
 
 // sleepOnce waits on this rank's futex for at most timeout and reports whether c is satisfied. It
 // returns early after Wake or Close, or when a peer closes.
 //
-// No wakeup is lost. The waiter publishes waitingFor and then rechecks the flags, while a writer
-// stores its flag and then reads waitingFor, so at least one sees the other. A wakeup between the
-// recheck and the system call changes the futex word, which makes the call return.
+// No wakeup is lost, because each side stores before it loads:
+//
+//	waiter                                  writer
+//	1. load futex
+//	2. store waitingFor                     a. store the flag
+//	3. load the flags again                 b. load waitingFor
+//	4. sleep if futex is unchanged          c. increment futex and wake the waiter
+//
+// Either step 3 sees the flag, or step b sees the waiter. If step c falls between steps 3 and 4, the
+// futex word has changed and the system call returns at once. Two more pairs work like steps 2 and 3:
+//
+//	the waiter stores   and then loads    in the opposite order
+//	g.asleep            g.woken           localGroup.wake, on any goroutine of this process
+//	waitingFor          peerClosed        localGroup.close, on a peer
 //
 // A rank that waits for a subset of its peers publishes the first pending one, and moves on to the
 // next if that one arrives in the meantime. A rank that waits for all peers is woken by the last
@@ -195,43 +251,59 @@ func (g *localGroup) sleepOnce(c *condition, timeout time.Duration) (ok bool) {
 	g.asleep.Store(true)
 	defer g.asleep.Store(false)
 	defer atomic.StoreUint64(&h.waitingFor, awake)
-	for start := time.Now(); ; {
-		futex := atomic.LoadUint32(&h.futex)
+
+	start := time.Now()
+	for {
+		futex := atomic.LoadUint32(&h.futex) // step 1
 		if c.satisfied() {
 			return true
 		}
-		atomic.StoreUint64(&h.off, uint64(c.off))
-		atomic.StoreUint64(&h.value, c.value)
-		waitingFor := c.waitingFor()
-		atomic.StoreUint64(&h.waitingFor, waitingFor)
+
+		// Step 2. A writer reads the description of the flag once it has seen waitingFor.
+		atomic.StoreUint64(&h.flagOffset, uint64(c.off))
+		atomic.StoreUint64(&h.flagValue, c.value)
+		published := c.waitingFor()
+		atomic.StoreUint64(&h.waitingFor, published)
 		fence()
+
+		// Step 3.
 		left := timeout - time.Since(start)
 		if c.satisfied() {
 			return true
 		}
-		if c.waitingFor() != waitingFor {
-			continue
+		if c.waitingFor() != published {
+			continue // the published rank has just arrived, and the next one would not wake this rank
 		}
-		if left <= 0 || g.woken.Load() || g.closed.Load() || atomic.SwapUint32(&h.peerExited, 0) != 0 {
+		if left <= 0 || g.woken.Load() || g.closed.Load() {
 			return false
 		}
-		futexWait(&h.futex, futex, left)
+		peerClosed := atomic.SwapUint32(&h.peerClosed, 0) != 0
+		if peerClosed {
+			return false
+		}
+
+		futexWait(&h.futex, futex, left) // step 4
 	}
 }
 
-// failedPeer returns a peer that has died, or that has closed without setting the flag. To avoid a
-// system call per peer, it tests the liveness locks of only the first pending rank and its
-// neighbor, and records a death in the peer's header for the other ranks.
+// failedPeer returns a peer that has died, or that has closed without setting the flag.
+//
+// Testing a liveness lock takes a system call, so a rank tests only two: that of the first pending
+// rank and that of its own neighbor. It records a death in the peer's header for the other ranks.
 func (g *localGroup) failedPeer(c *condition) (rank int, cause error) {
 	for i, p := range g.peers {
-		dead := atomic.LoadUint64(&p.header.dead) != 0
-		if !dead && (p.rank == c.pending[0] || i == g.neighbor) {
-			dead = !g.file.alive(p.index)
+		gone := atomic.LoadUint64(&p.header.dead) != 0
+		if !gone && (p.rank == c.pending[0] || i == g.neighbor) {
+			gone = !g.file.alive(p.index)
 		}
-		switch left := atomic.LoadUint64(&p.header.closing) != 0; { // set before the lock is released
-		case left && c.missing(p.rank):
+
+		// Test the lock before closing. A peer that closes stores closing and then releases the lock,
+		// so in the other order it could be taken for dead.
+		closed := atomic.LoadUint64(&p.header.closing) != 0
+		switch {
+		case closed && c.needs(p.rank): // a rank may close as soon as it has set the flag
 			return p.rank, transport.ErrPeerClosed
-		case !left && dead:
+		case !closed && gone:
 			atomic.StoreUint64(&p.header.dead, 1)
 			return p.rank, transport.ErrPeerLost
 		}

@@ -17,7 +17,8 @@ import (
 // disableSpinning makes Await sleep almost immediately, with a futex timeout of an hour.
 func disableSpinning(trs []*Transport) {
 	for _, tr := range trs {
-		tr.local.spinner, tr.local.firstSleep = spinwait.Spinner{Oversubscribed: true}, time.Hour
+		tr.local.spinner = spinwait.Spinner{Oversubscribed: true}
+		tr.local.firstSleep = time.Hour
 	}
 }
 
@@ -26,70 +27,88 @@ func TestNoLostWakeups(t *testing.T) {
 	leak.Check(t)
 	trs := mapRanks(t, Config{}, 3, 4096)
 	disableSpinning(trs)
+
+	runRank := func(rank int) {
+		for round := uint64(1); round <= 3000; round++ {
+			arrive(trs[rank], round)
+
+			awaited := []int{0, 1, 2}
+			if round%3 == 0 {
+				other := (rank + int(round/3)) % 3 // each rank in turn, including this one
+				awaited = []int{other, rank}
+			}
+			ok, err := trs[rank].Await(t.Context(), awaited, 0, round)
+			if err != nil || !ok {
+				t.Errorf("rank %d, round %d: %t, %v", rank, round, ok, err)
+				return
+			}
+		}
+	}
+
 	mustFinish(t, "waiting for a wakeup", func() {
 		var wg sync.WaitGroup
-		for rank, tr := range trs {
-			wg.Go(func() {
-				for round := uint64(1); round <= 3000; round++ {
-					atomic.StoreUint64(flagPtr(tr, rank, 0), round)
-					tr.Notify()
-					ranks := []int{0, 1, 2}
-					if round%3 == 0 { // wait for a subset
-						ranks = []int{(rank + int(round/3)) % 3, rank}
-					}
-					if ok, err := tr.Await(t.Context(), ranks, 0, round); err != nil || !ok {
-						t.Errorf("rank %d, round %d: %t, %v", rank, round, ok, err)
-						return
-					}
-				}
-			})
+		for rank := range trs {
+			wg.Go(func() { runRank(rank) })
 		}
 		wg.Wait()
 	})
 }
 
-// TestStoreRacesWithSleep stores flags while the waiter is going to sleep.
+// TestStoreRacesWithSleep stores flags while the waiter is going to sleep. A lost wakeup hangs.
 func TestStoreRacesWithSleep(t *testing.T) {
 	t.Run("all", func(t *testing.T) { testStoreRacesWithSleep(t, 2, []int{1}) })
 	t.Run("some", func(t *testing.T) { testStoreRacesWithSleep(t, 4, []int{1, 2}) })
 }
 
-func testStoreRacesWithSleep(t *testing.T, ranks int, others []int) {
+// testStoreRacesWithSleep makes rank 0 wait for the writers, which start with rank 1, in many rounds.
+func testStoreRacesWithSleep(t *testing.T, ranks int, writers []int) {
 	leak.Check(t)
 	trs := mapRanks(t, Config{}, ranks, 4096)
 	disableSpinning(trs)
-	const last = math.MaxUint64
-	mustFinish(t, "waiting for a wakeup", func() {
-		var wg sync.WaitGroup
-		wg.Go(func() {
-			for round := uint64(1); atomic.LoadUint64(flagPtr(trs[0], 1, 0)) != last; round++ {
-				atomic.StoreUint64(flagPtr(trs[0], 0, 0), round)
-				if ok, err := trs[0].Await(t.Context(), others, 0, round); err != nil || !ok {
-					t.Errorf("round %d: %t, %v", round, ok, err)
-					return
-				}
-			}
-		})
-		start := time.Now()
-		for round := uint64(1); round < last; round++ {
-			for begun := flagPtr(trs[1], 0, 0); atomic.LoadUint64(begun) < round; {
-				runtime.Gosched()
-			}
-			delay := round % 500                                      // sweep the race window
-			if round == 20_000 || time.Since(start) > 2*time.Second { // fewer rounds on a loaded machine
-				round = last
-			}
-			for _, rank := range others {
-				for range delay {
-					pause()
-				}
-				atomic.StoreUint64(flagPtr(trs[rank], rank, 0), round)
-				trs[rank].Notify()
-			}
-			if round == last {
-				break
+	const finished = math.MaxUint64 // as a flag, it ends any wait
+
+	// The waiter's own flag announces that it is about to wait.
+	waiterFlag := flagOf(trs[0], 0)
+	wait := func() {
+		for round := uint64(1); atomic.LoadUint64(flagOf(trs[0], 1)) != finished; round++ {
+			atomic.StoreUint64(waiterFlag, round)
+			ok, err := trs[0].Await(t.Context(), writers, 0, round)
+			if err != nil || !ok {
+				t.Errorf("round %d: %t, %v", round, ok, err)
+				return
 			}
 		}
+	}
+
+	// The writers arrive after a delay that changes with the round, so that their stores fall on
+	// every step of the waiter's way to sleep.
+	write := func() {
+		start := time.Now()
+		for round := uint64(1); ; round++ {
+			for atomic.LoadUint64(waiterFlag) < round {
+				runtime.Gosched()
+			}
+
+			value := round
+			if round == 20_000 || time.Since(start) > 2*time.Second { // fewer rounds on a loaded machine
+				value = finished
+			}
+			for _, rank := range writers {
+				for range round % 500 {
+					pause()
+				}
+				arrive(trs[rank], value)
+			}
+			if value == finished {
+				return
+			}
+		}
+	}
+
+	mustFinish(t, "waiting for a wakeup", func() {
+		var wg sync.WaitGroup
+		wg.Go(wait)
+		write()
 		wg.Wait()
 	})
 }
@@ -100,10 +119,11 @@ func TestLastArrivalWakes(t *testing.T) {
 	trs := mapRanks(t, Config{}, 4, 4096)
 	disableSpinning(trs)
 	h := trs[0].local.header
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		atomic.StoreUint64(flagPtr(trs[0], 0, 0), 1)
+		atomic.StoreUint64(flagOf(trs[0], 0), 1)
 		ok, err := trs[0].Await(t.Context(), []int{0, 1, 2, 3}, 0, 1)
 		assert.True(t, ok)
 		assert.NoError(t, err)
@@ -111,10 +131,11 @@ func TestLastArrivalWakes(t *testing.T) {
 	for atomic.LoadUint64(&h.waitingFor) == awake {
 		runtime.Gosched()
 	}
+
+	// The futex word counts the wakeups.
 	for _, rank := range []int{2, 1, 3} {
 		assert.Zero(t, atomic.LoadUint32(&h.futex), "woken before rank %d arrived", rank)
-		atomic.StoreUint64(flagPtr(trs[rank], rank, 0), 1)
-		trs[rank].Notify()
+		arrive(trs[rank], 1)
 	}
 	mustFinish(t, "waiting for a wakeup", func() { <-done })
 	assert.EqualValues(t, 1, atomic.LoadUint32(&h.futex))
@@ -125,14 +146,19 @@ func TestWakePeer(t *testing.T) {
 	trs := mapRanks(t, Config{}, 2, 4096)
 	const rounds = 20
 	for range rounds {
+		// Two calls for one request: one signal.
 		woken := make(chan struct{})
 		trs[0].OnPeerWake(sync.OnceFunc(func() { close(woken) }))
 		trs[1].WakePeer(0)
 		trs[1].WakePeer(0)
 		mustFinish(t, "waiting for a wakeup", func() { <-woken })
+
+		// A canceled request: no signal.
 		trs[0].OnPeerWake(func() {})
 		trs[0].OnPeerWake(nil)
 		trs[1].WakePeer(0)
 	}
-	assert.EqualValues(t, rounds, atomic.LoadUint32(&trs[0].local.header.peerWakes))
+
+	signals := atomic.LoadUint32(&trs[0].local.header.peerWakes)
+	assert.EqualValues(t, rounds, signals)
 }

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/transport"
@@ -18,7 +17,11 @@ import (
 func mustFinish(t *testing.T, what string, f func()) {
 	t.Helper()
 	done := make(chan struct{})
-	go func() { f(); close(done) }()
+	go func() {
+		f()
+		close(done)
+	}()
+
 	select {
 	case <-done:
 	case <-time.After(30 * time.Second):
@@ -31,34 +34,37 @@ func TestManyBuffers(t *testing.T) {
 	leak.Check(t)
 	trs := mapRanks(t, Config{}, 3, 4096)
 	mustFinish(t, "allocating buffers", func() {
-		var both sync.WaitGroup
-		for _, tr := range trs[:2] {
-			both.Go(func() {
-				var kept []transport.MemoryRegion
-				for i := range 1000 {
-					r, err := allocRegion(tr, 4096)
-					if err != nil {
-						t.Error(err)
-						return
-					}
-					if i%10 == 0 {
-						if _, ok := tr.Address(r, 0); !ok {
-							t.Error("Address failed for a shared region")
-						}
-					}
-					if i%2 == 0 {
-						kept = append(kept, r)
-					} else if err := r.Close(); err != nil {
-						t.Error(err)
-					}
-				}
-				for _, r := range kept {
-					assert.NoError(t, r.Close())
-				}
-			})
+		var wg sync.WaitGroup
+		for _, tr := range trs[:2] { // rank 2 does nothing
+			wg.Go(func() { allocateMany(t, tr) })
 		}
-		both.Wait()
+		wg.Wait()
 	})
+}
+
+// allocateMany allocates 1000 buffers. It frees half of them at once, and the others at the end.
+func allocateMany(t *testing.T, tr *Transport) {
+	var kept []transport.MemoryRegion
+	for i := range 1000 {
+		r, err := allocRegion(tr, 4096)
+		if !assert.NoError(t, err) {
+			return
+		}
+		if i%10 == 0 {
+			_, ok := tr.Address(r, 0)
+			assert.True(t, ok, "Address failed for a shared region")
+		}
+
+		if i%2 == 0 {
+			kept = append(kept, r)
+		} else {
+			assert.NoError(t, r.Close())
+		}
+	}
+
+	for _, r := range kept {
+		assert.NoError(t, r.Close())
+	}
 }
 
 // TestAwaitClosedPeer checks that Await fails if the peer closed before the call.
@@ -77,24 +83,15 @@ func TestWakeBeforeMap(t *testing.T) {
 	leak.Check(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	addrs := map[int]string{}
-	trs := config(Config{}).Open(t, 2)
-	for rank, tr := range trs {
-		defer tr.Close()
-		l, err := tr.Listen(ctx)
-		require.NoError(t, err)
-		addrs[rank] = l.Addr()
-	}
-	trs[0].Wake()
-	var all sync.WaitGroup
-	for rank, tr := range trs {
-		all.Go(func() {
-			assert.NoError(t, tr.(*Transport).Map(ctx, addrs, 4096), "rank %d", rank)
-		})
-	}
-	all.Wait()
+	trs, addrs := listenAll(t, Config{}, 2)
 	for _, tr := range trs {
-		assert.NoError(t, tr.(*Transport).Unmap())
+		defer tr.Close()
+	}
+
+	trs[0].Wake()
+	mapAll(t, ctx, trs, addrs, 4096)
+	for _, tr := range trs {
+		assert.NoError(t, tr.Unmap())
 	}
 }
 
@@ -102,16 +99,19 @@ func TestWakeBeforeMap(t *testing.T) {
 func TestNotifyWhileClosing(t *testing.T) {
 	leak.Check(t)
 	trs := mapRanks(t, Config{}, 2, 4096)
-	atomic.StoreUint64(&trs[1].local.header.waitingFor, 2) // pretend that rank 1 sleeps waiting for rank 0
+	atomic.StoreUint64(&trs[1].local.header.waitingFor, singleRank) // pretend that rank 1 sleeps waiting for rank 0
+
 	began := make(chan struct{})
 	var owner sync.WaitGroup
 	owner.Go(func() {
 		for i := range 2000 {
-			if trs[0].Notify(); i == 100 {
+			trs[0].Notify()
+			if i == 100 {
 				close(began)
 			}
 		}
 	})
+
 	<-began
 	trs[0].Close()
 	owner.Wait()

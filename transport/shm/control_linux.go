@@ -15,11 +15,16 @@ import (
 // messages. Populating the whole segment would dominate the cost of Map.
 const eagerReserve = 64 << 10
 
-// controlFile is one rank's handle to the file that holds the headers of all local ranks, followed
-// by their control segments.
+// controlFile is one rank's handle to the file that the local ranks share. The i-th of them, in
+// ascending order, has local index i:
 //
-// Each rank reopens the file and holds an open file description lock on the byte at its local
-// index. The kernel releases the lock when the process exits, which lets peers detect its death.
+//	0                                     controlOff (page-aligned)
+//	| header 0 | header 1 | ... | padding | control segment 0 | control segment 1 | ... |
+//	 headerSize                                controlSize
+//
+// Each rank reopens the file and holds an open file description lock, its liveness lock, on the byte
+// at its local index. The kernel releases the lock when the process exits, which lets peers detect
+// its death. The lock is advisory and has nothing to do with the contents of that byte.
 type controlFile struct {
 	file
 	me          int    // this rank's local index
@@ -34,12 +39,14 @@ func createControlFile(cfg Config, ranks, controlSize int) (int, error) {
 	if err := mem.CheckAvailable(ranks * controlSize); err != nil {
 		return -1, fmt.Errorf("%w: control segments for %d ranks: %w", transport.ErrNotSupported, ranks, err)
 	}
-	headers := roundToPages(ranks * headerSize)
-	f, err := createFile(cfg, int64(headers+ranks*controlSize))
+
+	// Reserve only the headers. Each rank reserves its own control segment in open.
+	controlOff := roundToPages(ranks * headerSize)
+	f, err := createFile(cfg, int64(controlOff+ranks*controlSize))
 	if err != nil {
 		return -1, err
 	}
-	if err := f.reserve(0, headers); err != nil {
+	if err := f.reserve(0, controlOff); err != nil {
 		closeFD(f.fd)
 		return -1, err
 	}
@@ -49,32 +56,49 @@ func createControlFile(cfg Config, ranks, controlSize int) (int, error) {
 // openControlFile validates, maps and locks the control file as local rank me. It closes fd.
 func openControlFile(cfg Config, fd, me, ranks, controlSize int) (*controlFile, error) {
 	defer closeFD(fd)
-	c := &controlFile{file: file{cfg, -1}, me: me, controlSize: controlSize, controlOff: roundToPages(ranks * headerSize)}
+	c := &controlFile{
+		file:        file{cfg: cfg, fd: -1},
+		me:          me,
+		controlSize: controlSize,
+		controlOff:  roundToPages(ranks * headerSize),
+	}
 	if err := c.open(fd, ranks); err != nil {
-		return nil, errors.Join(fmt.Errorf("%w: %w", transport.ErrNotSupported, err), c.close())
+		closeErr := c.close()
+		return nil, errors.Join(fmt.Errorf("%w: %w", transport.ErrNotSupported, err), closeErr)
 	}
 	return c, nil
 }
 
+// open does the work of openControlFile. After an error, the caller must close c.
 func (c *controlFile) open(fd, ranks int) error {
-	st, err := file{c.cfg, fd}.stat()
+	received := file{cfg: c.cfg, fd: fd}
+	st, err := received.stat()
 	if err != nil {
 		return err
 	}
-	size := c.controlOff + ranks*c.controlSize
+	size := c.segmentOffset(ranks)
 	if st.Size < int64(size) {
 		return fmt.Errorf("%w: control file has %d bytes, want %d for %d ranks", transport.ErrProtocol, st.Size, size, ranks)
 	}
-	if c.fd, err = unix.Open(fmt.Sprintf("/proc/self/fd/%d", fd), unix.O_RDWR|unix.O_CLOEXEC, 0); err != nil {
+
+	// A descriptor from the leader shares the leader's open file description, and with it its lock.
+	// Only opening the file again gives this rank a description of its own.
+	c.fd, err = unix.Open(fmt.Sprintf("/proc/self/fd/%d", fd), unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
 		return fmt.Errorf("reopen control file: %w; check ulimit -n and that /proc is mounted", err)
 	}
-	if c.mapping, err = c.mmap(0, size); err != nil {
+	c.mapping, err = c.mmap(0, size)
+	if err != nil {
 		return err
 	}
-	if err := c.reserve(int64(c.controlOff+c.me*c.controlSize), min(c.initialReserve(), c.controlSize)); err != nil {
+
+	reserved := min(c.initialReserve(), c.controlSize)
+	if err := c.reserve(int64(c.segmentOffset(c.me)), reserved); err != nil {
 		return err
 	}
-	_ = unix.Madvise(c.control(c.me)[:min(eagerReserve, c.controlSize)], unix.MADV_POPULATE_WRITE)
+	populated := min(eagerReserve, c.controlSize)
+	_ = unix.Madvise(c.control(c.me)[:populated], unix.MADV_POPULATE_WRITE)
+
 	if err := c.lock(unix.F_WRLCK); err != nil {
 		return fmt.Errorf("lock control file: %w", err)
 	}
@@ -86,33 +110,45 @@ func (c *controlFile) open(fd, ranks int) error {
 // strict overcommit accounting.
 func (c *controlFile) initialReserve() int {
 	overcommit, _ := os.ReadFile("/proc/sys/vm/overcommit_memory")
-	if c.cfg.Dir != "" || string(overcommit) == "2\n" {
+	strictOvercommit := string(overcommit) == "2\n"
+	if c.cfg.Dir != "" || strictOvercommit {
 		return c.controlSize
 	}
 	return eagerReserve
 }
 
+// header returns the header of local rank i.
 func (c *controlFile) header(i int) *header { return headerOf(c.mapping[i*headerSize:]) }
+
+// segmentOffset returns the offset of the control segment of local rank i.
+func (c *controlFile) segmentOffset(i int) int { return c.controlOff + i*c.controlSize }
 
 // control returns the control segment of local rank i.
 func (c *controlFile) control(i int) []byte {
-	return c.mapping[c.controlOff+i*c.controlSize:][:c.controlSize:c.controlSize]
+	return c.mapping[c.segmentOffset(i):][:c.controlSize:c.controlSize]
 }
 
 // lock acquires (F_WRLCK) or releases (F_UNLCK) this rank's liveness lock.
 func (c *controlFile) lock(kind int16) error {
-	return unix.FcntlFlock(uintptr(c.fd), unix.F_OFD_SETLK, &unix.Flock_t{Type: kind, Start: int64(c.me), Len: 1})
+	lock := unix.Flock_t{Type: kind, Start: int64(c.me), Len: 1}
+	return unix.FcntlFlock(uintptr(c.fd), unix.F_OFD_SETLK, &lock)
 }
 
 // alive reports whether the peer with local index i still holds its liveness lock.
 func (c *controlFile) alive(i int) bool {
-	l := unix.Flock_t{Type: unix.F_WRLCK, Start: int64(i), Len: 1}
-	return unix.FcntlFlock(uintptr(c.fd), unix.F_OFD_GETLK, &l) != nil || l.Type != unix.F_UNLCK
+	// F_OFD_GETLK changes the type to F_UNLCK if nothing would prevent taking this lock.
+	lock := unix.Flock_t{Type: unix.F_WRLCK, Start: int64(i), Len: 1}
+	if err := unix.FcntlFlock(uintptr(c.fd), unix.F_OFD_GETLK, &lock); err != nil {
+		return true // no evidence of a death
+	}
+	return lock.Type != unix.F_UNLCK
 }
 
+// close closes and unmaps the file, as far as open has succeeded.
 func (c *controlFile) close() error {
 	closeFD(c.fd)
 	c.fd = -1
+
 	if c.mapping == nil {
 		return nil
 	}

@@ -4,6 +4,7 @@ package shm
 
 import "sync/atomic"
 
+// fences is only a target for the read-modify-write operation in fence. Its value has no meaning.
 var fences atomic.Uint32
 
 // fence orders earlier stores before later loads. Under the race detector, atomic operations do not

@@ -27,7 +27,10 @@ const (
 var pageSize = os.Getpagesize()
 
 // roundToPages rounds n up to a multiple of the page size, and to at least one page.
-func roundToPages(n int) int { return max(1, (n+pageSize-1)/pageSize) * pageSize }
+func roundToPages(n int) int {
+	pages := (n + pageSize - 1) / pageSize
+	return max(1, pages) * pageSize
+}
 
 // file is a sparse, unnamed file that backs shared memory.
 type file struct {
@@ -40,57 +43,102 @@ func createFile(cfg Config, size int64) (file, error) {
 	var fd int
 	var err error
 	if cfg.Dir == "" {
-		fd, err = unix.MemfdCreate("ringo", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
-	} else if fd, err = unix.Open(cfg.Dir, unix.O_TMPFILE|unix.O_RDWR|unix.O_CLOEXEC, 0o600); err == nil {
-		err = unix.Fchmod(fd, 0o666) // lets ranks of other users reopen it; it has no path
+		fd, err = createSealedMemfd(size)
+	} else {
+		fd, err = createTempFile(cfg.Dir, size)
 	}
 	if err == nil {
-		err = resize(fd, size)
+		return file{cfg: cfg, fd: fd}, nil
 	}
-	if err == nil && cfg.Dir == "" {
-		_, err = unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, sizeSeals)
+
+	if err == unix.EMFILE {
+		err = fmt.Errorf("%w; raise ulimit -n", err)
 	}
+	return file{}, fmt.Errorf("%w: create shared-memory file in %s: %w", transport.ErrNotSupported, cfg.describe(), err)
+}
+
+// createMemfd creates an empty memfd that can be sealed.
+func createMemfd() (fd int, err error) {
+	return unix.MemfdCreate("ringo", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
+}
+
+// createSealedMemfd creates a memfd whose size cannot change.
+func createSealedMemfd(size int64) (int, error) {
+	fd, err := createMemfd()
 	if err != nil {
-		closeFD(fd)
-		if err == unix.EMFILE {
-			err = fmt.Errorf("%w; raise ulimit -n", err)
-		}
-		return file{}, fmt.Errorf("%w: create shared-memory file in %s: %w", transport.ErrNotSupported, cfg.describe(), err)
+		return -1, err
 	}
-	return file{cfg, fd}, nil
+	if err := resize(fd, size); err != nil {
+		closeFD(fd)
+		return -1, err
+	}
+	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, sizeSeals); err != nil {
+		closeFD(fd)
+		return -1, err
+	}
+	return fd, nil
+}
+
+// createTempFile creates an unnamed file in dir.
+func createTempFile(dir string, size int64) (int, error) {
+	fd, err := unix.Open(dir, unix.O_TMPFILE|unix.O_RDWR|unix.O_CLOEXEC, 0o600)
+	if err != nil {
+		return -1, err
+	}
+
+	// Let ranks of other users reopen the file. It has no path, so they need its descriptor for that.
+	if err := unix.Fchmod(fd, 0o666); err != nil {
+		closeFD(fd)
+		return -1, err
+	}
+	if err := resize(fd, size); err != nil {
+		closeFD(fd)
+		return -1, err
+	}
+	return fd, nil
 }
 
 // maxFileSize returns RLIMIT_FSIZE in bytes. It applies to sparse and memory-backed files too.
 func maxFileSize() int64 {
 	var limit unix.Rlimit
-	if unix.Getrlimit(unix.RLIMIT_FSIZE, &limit) != nil {
+	if err := unix.Getrlimit(unix.RLIMIT_FSIZE, &limit); err != nil {
 		return math.MaxInt64
 	}
 	return int64(min(limit.Cur, math.MaxInt64))
 }
 
-// resize sets the size of a file. A size above 1 GiB is halved until the file system accepts it.
+// resize sets the size of a file. A size above 1 GiB, such as that of an arena, is halved until the
+// file system accepts it.
 func resize(fd int, size int64) error {
 	if limit := maxFileSize(); limit < size { // ftruncate would raise SIGXFSZ
 		return fmt.Errorf("need %d bytes, but file size is limited to %d; raise ulimit -f", size, limit)
 	}
+
 	err := unix.Ftruncate(fd, size)
-	for ; err == unix.EFBIG && size > 1<<30; err = unix.Ftruncate(fd, size) {
+	for err == unix.EFBIG && size > 1<<30 {
 		size /= 2
+		err = unix.Ftruncate(fd, size)
 	}
 	return err
 }
 
 // stat returns the file's status. It rejects a file that should be sealed and is not.
-func (f file) stat() (st unix.Stat_t, err error) {
-	if f.cfg.Dir == "" { // only a memfd can be sealed
-		if seals, err := unix.FcntlInt(uintptr(f.fd), unix.F_GET_SEALS, 0); err != nil || seals&sizeSeals != sizeSeals {
-			return st, fmt.Errorf("%w: shared-memory file is not sealed; set Config.Dir on all ranks or none",
-				transport.ErrProtocol)
-		}
+func (f file) stat() (unix.Stat_t, error) {
+	isMemfd := f.cfg.Dir == "" // no other file can be sealed
+	if isMemfd && !f.sealed() {
+		return unix.Stat_t{}, fmt.Errorf("%w: shared-memory file is not sealed; set Config.Dir on all ranks or none",
+			transport.ErrProtocol)
 	}
-	err = unix.Fstat(f.fd, &st)
+
+	var st unix.Stat_t
+	err := unix.Fstat(f.fd, &st)
 	return st, err
+}
+
+// sealed reports whether the file has all of sizeSeals.
+func (f file) sealed() bool {
+	seals, err := unix.FcntlInt(uintptr(f.fd), unix.F_GET_SEALS, 0)
+	return err == nil && seals&sizeSeals == sizeSeals
 }
 
 // mmap maps n bytes at off, with huge pages if possible.
@@ -106,22 +154,28 @@ func (f file) mmap(off int64, n int) ([]byte, error) {
 // reserve allocates backing memory for n bytes at off. It checks the available memory first,
 // because fallocate would trigger the OOM killer instead of failing.
 func (f file) reserve(off int64, n int) error {
-	for end := off + int64(n); off < end; {
+	fail := func(err error) error {
+		return fmt.Errorf("%w: reserve %d bytes in %s: %w", transport.ErrNotSupported, n, f.cfg.describe(), err)
+	}
+
+	end := off + int64(n)
+	for off < end {
 		left := int(end - off)
-		var err error
-		if n > eagerReserve {
-			err = mem.CheckAvailable(left)
+		if n > eagerReserve { // smaller reservations are not worth the cost of the check
+			if err := mem.CheckAvailable(left); err != nil {
+				return fail(err)
+			}
 		}
-		step := min(left, reserveStep)
-		if err == nil {
-			err = unix.Fallocate(f.fd, 0, off, int64(step))
+
+		step := int64(min(left, reserveStep))
+		err := unix.Fallocate(f.fd, 0, off, step)
+		if err == unix.EINTR {
+			continue
 		}
-		switch {
-		case err == nil:
-			off += int64(step)
-		case err != unix.EINTR:
-			return fmt.Errorf("%w: reserve %d bytes in %s: %w", transport.ErrNotSupported, n, f.cfg.describe(), err)
+		if err != nil {
+			return fail(err)
 		}
+		off += step
 	}
 	return nil
 }
@@ -150,10 +204,14 @@ func (cfg Config) withFallbackDir(log *slog.Logger) Config {
 	if cfg.Dir != "" {
 		return cfg
 	}
-	fd, err := unix.MemfdCreate("ringo", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
+	fd, err := createMemfd()
 	if err == nil {
 		unix.Close(fd)
-	} else if errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.EPERM) {
+		return cfg
+	}
+
+	// Only an old kernel or a security policy is a reason to fall back. probe reports other errors.
+	if errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.EPERM) {
 		cfg.Dir = "/dev/shm"
 		log.Info("shm: memfd_create is unavailable, falling back to /dev/shm", "cause", err)
 	}
@@ -163,21 +221,24 @@ func (cfg Config) withFallbackDir(log *slog.Logger) Config {
 // probed holds the last Config for which probe succeeded.
 var probed atomic.Value
 
-// probe creates both kinds of file, so that Open fails early if shared memory is unusable.
+// probe creates an arena and a control file, so that Open fails early if shared memory is unusable.
 func (cfg Config) probe() error {
 	if probed.Load() == cfg {
 		return nil
 	}
+
 	a, err := processArena(cfg)
 	if err != nil {
 		return err
 	}
 	a.release()
-	fd, err := createControlFile(cfg, 1, pageSize)
+
+	const ranks, me = 1, 0
+	fd, err := createControlFile(cfg, ranks, pageSize)
 	if err != nil {
 		return err
 	}
-	c, err := openControlFile(cfg, fd, 0, 1, pageSize)
+	c, err := openControlFile(cfg, fd, me, ranks, pageSize)
 	if err != nil {
 		return err
 	}
@@ -190,8 +251,9 @@ func (cfg Config) probe() error {
 func checkDescriptors(n int) error {
 	fds := make([]int, 0, n)
 	defer func() { closeFD(fds...) }()
+
 	for range n {
-		fd, err := unix.Eventfd(0, unix.EFD_CLOEXEC)
+		fd, err := openPlaceholderFD()
 		if err != nil {
 			return fmt.Errorf("%w: need %d free file descriptors, have %d: %w; raise ulimit -n",
 				transport.ErrNotSupported, n, len(fds), err)
@@ -200,6 +262,9 @@ func checkDescriptors(n int) error {
 	}
 	return nil
 }
+
+// openPlaceholderFD returns a descriptor whose only purpose is to count against RLIMIT_NOFILE.
+func openPlaceholderFD() (int, error) { return unix.Eventfd(0, unix.EFD_CLOEXEC) }
 
 // closeFD closes the given descriptors, skipping negative ones.
 func closeFD(fds ...int) {

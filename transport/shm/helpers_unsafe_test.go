@@ -32,8 +32,9 @@ func memoryFile(t *testing.T, n, seals int) int {
 		t.Skip(err)
 	}
 	require.NoError(t, unix.Ftruncate(fd, int64(n)))
-	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, seals); seals != 0 && err != nil {
-		t.Fatal(err)
+	if seals != 0 {
+		_, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, seals)
+		require.NoError(t, err)
 	}
 	return fd
 }

@@ -17,26 +17,51 @@ import (
 // A rank's outgoing rings take ringBudget bytes per lane if it is connected to every other rank,
 // subject to the limits on the size of one ring.
 const (
-	ringBudget       = 1 << 20
-	minRing, maxRing = 16 << 10, 256 << 10
+	ringBudget = 1 << 20
+	minRing    = 16 << 10
+	maxRing    = 256 << 10
 )
 
 // ringSize returns the size in bytes of a ring, which is a power of two.
 func ringSize(ranks int) int {
-	share := min(max(ringBudget/max(1, ranks-1), minRing), maxRing)
-	return 1 << (bits.Len(uint(share)) - 1)
+	peers := max(1, ranks-1)
+	share := min(max(ringBudget/peers, minRing), maxRing)
+	return 1 << (bits.Len(uint(share)) - 1) // round down
 }
 
-// linkFileSize returns the size of a connection's file: two rings followed by two endpoints.
+// The two sides of a connection. Each has its outgoing ring and its endpoint in the connection's file:
+//
+//	| acceptor's ring | dialer's ring | acceptor's endpoint | dialer's endpoint |
+//	     ringSize         ringSize         endpointSize         endpointSize
+const (
+	acceptorSide = 0
+	dialerSide   = 1
+)
+
+// linkFileSize returns the size of a connection's file.
 func linkFileSize(ranks int) int { return roundToPages(2 * (ringSize(ranks) + endpointSize)) }
 
-// endpoint is the shared state of one end of a connection. The padding prevents false sharing.
+// sideOf returns the outgoing ring and the endpoint of one side, given the mapping of the file.
+func sideOf(mapping []byte, ringBytes, side int) ([]byte, *endpoint) {
+	ring := mapping[side*ringBytes:][:ringBytes:ringBytes]
+	endpoints := mapping[2*ringBytes:]
+	return ring, endpointOf(endpoints[side*endpointSize:])
+}
+
+// endpoint is the shared state of one end of a connection. Fields that change at different rates lie
+// in different pairs of cache lines, which prevents false sharing:
+//
+//	offset  fields                              changes
+//	0       wakeup, closed, noCMA, pid, pidNS   around a sleep, or once
+//	128     consumed                            with every slot received
+//	256     arenaEpoch                          when memory is freed or revoked
+//	512     slots                               with every slot sent
 type endpoint struct {
 	wakeup     uint32 // wakeForSend and wakeForRecv bits; the waking peer clears them
 	closed     uint32 // 0, closedGracefully or closedTruncated
 	noCMA      uint32 // 1 if this end cannot read the peer's process
 	_          uint32
-	pid, pidNS uint64
+	pid, pidNS uint64 // of this end's process; see visiblePID
 	_          [12]uint64
 
 	consumed uint64 // this end's position in the peer's queue; see position.pack
@@ -48,21 +73,42 @@ type endpoint struct {
 	slots [slotCount]slot // outgoing
 }
 
+// Bits of endpoint.wakeup. They say what a sleeping end is waiting for.
 const (
-	wakeForSend = 1 << iota
-	wakeForRecv
+	wakeForSend = 1 << iota // room in its outgoing queue, or the answer to its offer
+	wakeForRecv             // a slot in its incoming queue
 )
 
+// Values of endpoint.closed. It stays 0 after any other failure, which the peer sees as a crash.
 const (
 	closedGracefully = iota + 1
-	closedTruncated
+	closedTruncated  // a message was longer than its receive buffer
 )
 
-// link implements [stream.Link] with one single-producer, single-consumer queue per direction.
+// link implements [stream.Link] with one queue per direction; see queue_linux.go. Package stream
+// serializes the calls, so the only concurrent actor is the peer.
+//
+// The socket carries no messages. It passes descriptors, reports the peer's exit, and wakes an end
+// that sleeps in poll(2):
+//
+//	                        RequestWakeup
+//	awake         ------------------------------->  may be asleep
+//	(wakeup = 0)  <-------------------------------  (wakeup != 0)
+//	                the peer's wakePeer, or
+//	                RequestWakeup(false, false)
+//
+// No wakeup is lost, because each end stores before it loads:
+//
+//	sleeper                        peer
+//	1. store wakeup                1. publish or consume a slot
+//	2. poll the queues again       2. load wakeup
+//	3. sleep on the socket         3. if it is set, write to the socket
+//
+// Whichever does step 1 last sees the other's store in step 2.
 type link struct {
 	t          *Transport
-	fd         int // the socket, which package stream owns
-	mapping    []byte
+	fd         int    // the socket, which package stream owns
+	mapping    []byte // the connection's file
 	self, peer *endpoint
 	useCMA     bool // see prefersCMA
 	hungUp     bool // the peer's socket is closed
@@ -77,44 +123,64 @@ type link struct {
 }
 
 // openLink sets up the queues of a new connection. The acceptor creates their file and does not
-// wait for the dialer.
+// wait for the dialer: a file of zeros is a pair of empty queues, so it can start sending at once.
 func (t *Transport) openLink(nc net.Conn, fd int, dialer bool) (stream.Link, error) {
 	ranks := t.Identity().WorldSize
-	open, side := t.sendLinkFile, 0
+	side := acceptorSide
+	mapFile := t.sendLinkFile
 	if dialer {
-		open, side = t.receiveLinkFile, 1
+		side = dialerSide
+		mapFile = t.receiveLinkFile
 	}
-	b, err := open(nc.(*net.UnixConn), linkFileSize(ranks))
+	mapping, err := mapFile(nc.(*net.UnixConn), linkFileSize(ranks))
 	if err != nil {
 		return nil, err
 	}
-	_ = unix.Madvise(b, unix.MADV_POPULATE_WRITE) // avoids page faults during transfers
-	ring := ringSize(ranks)
-	l := &link{t: t, fd: fd, mapping: b, useCMA: prefersCMA(ranks), views: map[uint64]*segment{}}
-	l.tx.ring, l.self = b[side*ring:][:ring:ring], endpointOf(b[2*ring+side*endpointSize:])
-	l.rx.ring, l.peer = b[(1-side)*ring:][:ring:ring], endpointOf(b[2*ring+(1-side)*endpointSize:])
-	l.self.pid, l.self.pidNS = uint64(os.Getpid()), pidNamespace()
+	_ = unix.Madvise(mapping, unix.MADV_POPULATE_WRITE) // avoids page faults during transfers
+
+	l := &link{
+		t:       t,
+		fd:      fd,
+		mapping: mapping,
+		useCMA:  prefersCMA(ranks),
+		views:   map[uint64]*segment{},
+	}
+	l.tx.ring, l.self = sideOf(mapping, ringSize(ranks), side)
+	l.rx.ring, l.peer = sideOf(mapping, ringSize(ranks), 1-side)
+
+	// Plain stores suffice: the peer reads these only after it has seen an offer from this end.
+	l.self.pid = uint64(os.Getpid())
+	l.self.pidNS = pidNamespace()
 	return l, nil
 }
 
 // sendLinkFile creates and maps a connection's file, and sends it or the error to the dialer.
-func (t *Transport) sendLinkFile(nc *net.UnixConn, size int) (b []byte, err error) {
-	f, err := createFile(t.cfg, int64(size))
-	if err == nil {
-		defer closeFD(f.fd)
-		err = f.reserve(0, size)
-	}
-	if err == nil {
-		b, err = f.mmap(0, size)
-	}
-	if err != nil {
-		_ = setupMsg{kind: msgUnsupported, text: err.Error()}.send(nc)
+func (t *Transport) sendLinkFile(nc *net.UnixConn, size int) ([]byte, error) {
+	refuse := func(err error) ([]byte, error) {
+		msg := setupMsg{kind: msgUnsupported, text: err.Error()}
+		_ = msg.send(nc)
 		return nil, err
 	}
-	if err := (setupMsg{kind: msgOffer}).send(nc, f.fd); err != nil {
-		return nil, errors.Join(err, unix.Munmap(b))
+
+	f, err := createFile(t.cfg, int64(size))
+	if err != nil {
+		return refuse(err)
 	}
-	return b, nil
+	defer closeFD(f.fd) // the mapping keeps the file alive
+	if err := f.reserve(0, size); err != nil {
+		return refuse(err)
+	}
+	mapping, err := f.mmap(0, size)
+	if err != nil {
+		return refuse(err)
+	}
+
+	msg := setupMsg{kind: msgFile}
+	if err := msg.send(nc, f.fd); err != nil {
+		unmapErr := unix.Munmap(mapping)
+		return nil, errors.Join(err, unmapErr)
+	}
+	return mapping, nil
 }
 
 // receiveLinkFile maps the file that sendLinkFile sent.
@@ -126,11 +192,13 @@ func (t *Transport) receiveLinkFile(nc *net.UnixConn, size int) ([]byte, error) 
 		return nil, err
 	case msg.kind == msgUnsupported:
 		return nil, fmt.Errorf("%w: the peer cannot create message queues: %s", transport.ErrNotSupported, msg.text)
-	case msg.kind != msgOffer || len(fds) != 1:
+	case msg.kind != msgFile || len(fds) != 1:
 		return nil, fmt.Errorf("%w: setup message has kind %d and %d descriptors, want kind %d and 1",
-			transport.ErrProtocol, msg.kind, len(fds), msgOffer)
+			transport.ErrProtocol, msg.kind, len(fds), msgFile)
 	}
-	f := file{t.cfg, fds[0]}
+
+	// A mapping that extends beyond the file would cause SIGBUS.
+	f := file{cfg: t.cfg, fd: fds[0]}
 	st, err := f.stat()
 	if err != nil {
 		return nil, err
@@ -141,6 +209,7 @@ func (t *Transport) receiveLinkFile(nc *net.UnixConn, size int) ([]byte, error) 
 	return f.mmap(0, size)
 }
 
+// RequestWakeup implements [stream.Link]. It is the sleeper's step 1 in the protocol at [link].
 func (l *link) RequestWakeup(send, recv bool) {
 	var events uint32
 	if send {
@@ -149,53 +218,69 @@ func (l *link) RequestWakeup(send, recv bool) {
 	if recv {
 		events |= wakeForRecv
 	}
+
 	atomic.StoreUint32(&l.self.wakeup, events)
-	fence()
+	fence() // before the caller polls the queues again
 }
 
 // wakeupByte is the content of every write to the socket.
 var wakeupByte = []byte{0}
 
-// wakePeer wakes the peer if it sleeps waiting for event.
+// wakePeer wakes the peer if it sleeps waiting for event. Call it after the store that makes the
+// event visible.
 func (l *link) wakePeer(event uint32) {
 	fence()
-	if atomic.LoadUint32(&l.peer.wakeup)&event != 0 && atomic.SwapUint32(&l.peer.wakeup, 0) != 0 {
+	if atomic.LoadUint32(&l.peer.wakeup)&event == 0 {
+		return // the usual case, which leaves the peer's cache line unmodified
+	}
+
+	// Clear the request, so that one sleep costs one system call however many slots follow. The
+	// peer may have woken for another reason and canceled it since the load.
+	requested := atomic.SwapUint32(&l.peer.wakeup, 0)
+	if requested != 0 {
 		_ = unix.Send(l.fd, wakeupByte, unix.MSG_NOSIGNAL) // a full socket is already readable
 	}
 }
 
-// ReadSocket discards wakeups, imports the peer's arena and notes the end of the stream.
+// ReadSocket implements [stream.Link]. It discards wakeups, imports the peer's arena and notes the
+// end of the stream.
 func (l *link) ReadSocket() {
 	for !l.hungUp {
 		n, fds, errno := l.input.read(l.fd)
 		if len(fds) == 1 && l.peerArena == nil {
-			l.peerArena, _ = importArena(file{l.t.cfg, fds[0]}) // view reports a missing arena
+			l.peerArena, _ = importArena(file{cfg: l.t.cfg, fd: fds[0]}) // view reports a missing arena
 		} else {
 			closeFD(fds...)
 		}
-		if errno == unix.EAGAIN {
+
+		if errno == unix.EAGAIN { // drained
 			return
 		}
-		l.hungUp = n <= 0 && errno != unix.EINTR
+		if n <= 0 && errno != unix.EINTR { // end of file, or an error
+			l.hungUp = true
+		}
 	}
 }
 
 var errHungUp = fmt.Errorf("%w: connection closed unexpectedly", transport.ErrPeerLost)
 
-// peerErr returns the reason why the peer no longer uses the connection, or nil.
+// peerErr returns the reason why the peer no longer uses the connection, or nil. A peer stores its
+// reason before it closes the socket, so a hangup without a reason is a failure.
 func (l *link) peerErr() error {
-	switch closed := atomic.LoadUint32(&l.peer.closed); {
-	case closed == closedGracefully:
+	switch atomic.LoadUint32(&l.peer.closed) {
+	case closedGracefully:
 		return transport.ErrPeerClosed
-	case closed == closedTruncated:
+	case closedTruncated:
 		return transport.ErrTruncated
-	case l.hungUp:
+	}
+	if l.hungUp {
 		return errHungUp
 	}
 	return nil
 }
 
-// Close need not wake the peer, because closing the socket does.
+// Close implements [stream.Link]. It need not wake the peer, because package stream closes the socket
+// next. The peer's mapping keeps the file alive, so it can still receive the published fragments.
 func (l *link) Close(cause error) {
 	l.CancelSend()
 	switch {
@@ -204,10 +289,13 @@ func (l *link) Close(cause error) {
 	case errors.Is(cause, transport.ErrTruncated):
 		atomic.StoreUint32(&l.self.closed, closedTruncated)
 	}
+
 	for _, v := range l.views {
 		_ = v.unmap()
 	}
 	l.peerArena.release()
+
+	// Until it is unsubscribed, any goroutine that frees memory writes to the mapping.
 	if l.arena != nil {
 		l.arena.unsubscribe(&l.self.arenaEpoch)
 		l.arena.release()

@@ -2,7 +2,6 @@ package shm
 
 import (
 	"bytes"
-	"errors"
 	"math"
 	"net"
 	"os"
@@ -18,58 +17,66 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// linkPair returns both ends of a link between transports on which Map was not called.
-func linkPair(t *testing.T) (a, b *link) {
+// linkPair returns both ends of a link between transports on which Map was not called. The tests
+// drive both ends from one goroutine, which lets them stop either at any point.
+func linkPair(t *testing.T) (from, to *link) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	require.NoError(t, err)
+
 	var links [2]*link
-	for i, tr := range config(Config{}).Open(t, 2) {
-		f := os.NewFile(uintptr(fds[i]), "socket")
+	for side, tr := range config(Config{}).Open(t, 2) {
+		f := os.NewFile(uintptr(fds[side]), "socket")
 		nc, err := net.FileConn(f)
 		require.NoError(t, err)
-		l, err := tr.(*Transport).openLink(nc, fds[i], i == 1)
+		l, err := tr.(*Transport).openLink(nc, fds[side], side == dialerSide)
 		require.NoError(t, err)
-		links[i] = l.(*link)
-		links[i].useCMA = true
 		t.Cleanup(func() {
 			l.Close(nil)
-			assert.NoError(t, errors.Join(nc.Close(), f.Close(), tr.Close()))
+			assert.NoError(t, nc.Close())
+			assert.NoError(t, f.Close())
+			assert.NoError(t, tr.Close())
 		})
+
+		links[side] = l.(*link)
+		links[side].useCMA = true // whatever the number of CPUs
 	}
-	return links[0], links[1]
+	return links[acceptorSide], links[dialerSide]
 }
 
 // transfer completes a message and checks its contents.
-func transfer(t *testing.T, a, b *link, dst, src []byte) {
+func transfer(t *testing.T, from, to *link, dst, src []byte) {
 	var sent, received stream.Progress
 	var sendErr, recvErr error
 	for sent != stream.Done || received != stream.Done {
 		if sent != stream.Done {
-			sent, sendErr = a.Send(src, 0, 0)
+			sent, sendErr = from.Send(src, 0, 0)
 		}
 		if received != stream.Done {
-			_, received, recvErr = b.Recv(dst)
+			_, received, recvErr = to.Recv(dst)
 		}
-		if sendErr != nil || recvErr != nil || sent == stream.Blocked && received == stream.Blocked {
+		deadlocked := sent == stream.Blocked && received == stream.Blocked
+		if sendErr != nil || recvErr != nil || deadlocked {
 			t.Fatalf("message of %d bytes is stuck: send: %v, recv: %v", len(src), sendErr, recvErr)
 		}
 	}
+
 	if !bytes.Equal(src, dst[:len(src)]) {
 		t.Fatalf("message of %d bytes is corrupt", len(src))
 	}
 }
 
 // startTransfer leaves an offer of src partially copied, as if the receiver had been stopped.
-func startTransfer(t *testing.T, a, b *link, src []byte) (dst []byte) {
+func startTransfer(t *testing.T, from, to *link, src []byte) (dst []byte) {
 	dst = make([]byte, len(src))
-	_, err := a.Send(src, 0, 0)
+	_, err := from.Send(src, 0, 0)
 	require.NoError(t, err)
-	_, _, err = b.Recv(dst)
+	_, _, err = to.Recv(dst)
 	require.NoError(t, err)
-	require.Equal(t, offerStep, b.rx.copied)
+	require.Equal(t, offerStep, to.rx.copied)
 	return dst
 }
 
+// randomize fills b with random bytes and returns it.
 func randomize(t *testing.T, b []byte) []byte {
 	rnd := testenv.Rand(t)
 	for i := range b {
@@ -78,99 +85,128 @@ func randomize(t *testing.T, b []byte) []byte {
 	return b
 }
 
-// randomAllocation returns an allocation of an unrelated transport.
+// randomAllocation returns an allocation of an unrelated transport, filled with random bytes.
 func randomAllocation(t *testing.T, n int) *allocation {
-	a, err := mapRanks(t, Config{}, 1, 4096)[0].Alloc(n)
+	tr := mapRanks(t, Config{}, 1, 4096)[0]
+	a, err := tr.Alloc(n)
 	require.NoError(t, err)
 	t.Cleanup(func() { a.Close() })
 	randomize(t, a.Memory().Bytes())
 	return a.(*allocation)
 }
 
+// TestLinkDataPaths sends messages of many sizes along each of the paths that a large one can take.
 func TestLinkDataPaths(t *testing.T) {
-	const size = 2 * offerStep
 	for _, path := range []string{"arena", "CMA", "fragments"} {
-		t.Run(path, func(t *testing.T) {
-			leak.Check(t)
-			a, b := linkPair(t)
-			src, dst := randomize(t, make([]byte, size)), make([]byte, size)
-			if path == "arena" {
-				src = randomAllocation(t, size).memory.Bytes()
-			}
-			if path != "CMA" {
-				a.self.pidNS++
-			} else if err := readCMA(dst[:1], os.Getpid(), addressOf(src)); err != nil {
-				t.Skip(err)
-			}
-			transfer(t, a, b, dst, src)
-			assert.Equal(t, path == "fragments", a.tx.bytes > 0, "the ring was used")
+		t.Run(path, func(t *testing.T) { testLinkDataPath(t, path) })
+	}
+}
 
-			nearOverflow := position{math.MaxUint32 - 100, math.MaxUint32 &^ 4095}
-			a.tx.position, a.tx.consumed, b.rx.position = nearOverflow, nearOverflow, nearOverflow
-			b.self.consumed = nearOverflow.pack()
-			rnd := testenv.Rand(t)
-			for range 500 {
-				n := rnd.IntN(size >> rnd.IntN(20))
-				transfer(t, a, b, dst, src[rnd.IntN(size-n):][:n])
-			}
-			if !testenv.Race {
-				assert.Zero(t, testing.AllocsPerRun(5, func() { transfer(t, a, b, dst, src) }), "allocations")
-			}
-		})
+func testLinkDataPath(t *testing.T, path string) {
+	const size = 2 * offerStep
+	leak.Check(t)
+	from, to := linkPair(t)
+	src := randomize(t, make([]byte, size))
+	dst := make([]byte, size)
+
+	if path == "arena" {
+		src = randomAllocation(t, size).memory.Bytes()
+	}
+	if path == "CMA" {
+		if err := readCMA(dst[:1], os.Getpid(), addressOf(src)); err != nil {
+			t.Skip(err)
+		}
+	} else {
+		from.self.pidNS++ // rules out CMA, because the sender seems to be in another PID namespace
+	}
+	transfer(t, from, to, dst, src)
+	assert.Equal(t, path == "fragments", from.tx.bytes > 0, "the ring was used")
+
+	// Move the empty queue forward, so that both counters overflow during the next messages.
+	nearOverflow := position{slots: math.MaxUint32 - 100, bytes: math.MaxUint32 &^ 4095}
+	from.tx.position = nearOverflow
+	from.tx.consumed = nearOverflow
+	to.rx.position = nearOverflow
+	to.self.consumed = nearOverflow.pack()
+
+	rnd := testenv.Rand(t)
+	for range 500 {
+		limit := size >> rnd.IntN(20) // every order of magnitude is equally likely
+		n := rnd.IntN(limit)
+		off := rnd.IntN(size - n)
+		transfer(t, from, to, dst, src[off:off+n])
+	}
+
+	if !testenv.Race {
+		allocs := testing.AllocsPerRun(5, func() { transfer(t, from, to, dst, src) })
+		assert.Zero(t, allocs, "allocations")
 	}
 }
 
 func TestLinkCanceledSendIsNotDelivered(t *testing.T) {
-	a, b := linkPair(t)
+	from, to := linkPair(t)
 	src := randomAllocation(t, 2*offerStep).memory.Bytes()
-	dst := startTransfer(t, a, b, src)
-	a.CancelSend()
-	assert.NotEqual(t, stream.Done, b.takeOffer(&b.peer.slots[0], dst), "a receiver that had seen the open offer")
-	_, progress, err := b.Recv(dst)
+	dst := startTransfer(t, from, to, src)
+	from.CancelSend()
+
+	// A receiver that had already seen the open offer finishes its copy, but loses the swap.
+	progress := to.takeOffer(&to.peer.slots[0], dst)
+	assert.NotEqual(t, stream.Done, progress, "a receiver that had seen the open offer")
+
+	// The receive then stays blocked until the connection ends.
+	_, progress, err := to.Recv(dst)
 	require.NoError(t, err)
 	assert.Equal(t, stream.Blocked, progress)
 
-	require.NoError(t, unix.Shutdown(a.fd, unix.SHUT_RDWR))
-	b.ReadSocket()
-	_, _, err = b.Recv(dst)
+	require.NoError(t, unix.Shutdown(from.fd, unix.SHUT_RDWR))
+	to.ReadSocket()
+	_, _, err = to.Recv(dst)
 	assert.ErrorIs(t, err, transport.ErrPeerLost)
 }
 
+// TestLinkRevokeDuringTransfer checks that the receiver does not deliver the zeros that its mapping
+// reads after the send buffer has been revoked.
 func TestLinkRevokeDuringTransfer(t *testing.T) {
-	a, b := linkPair(t)
+	from, to := linkPair(t)
 	alloc := randomAllocation(t, 2*offerStep)
 	src := alloc.memory.Bytes()
-	dst := startTransfer(t, a, b, src)
+	dst := startTransfer(t, from, to, src)
+
 	require.NoError(t, alloc.revoke(0, len(src)))
-	transfer(t, a, b, dst, src)
-	transfer(t, a, b, dst, src[1:])
+	transfer(t, from, to, dst, src)     // finishes the message
+	transfer(t, from, to, dst, src[1:]) // a new one, whose contents differ from what is in dst
 }
 
 func TestLinkUnmapsFreedSegments(t *testing.T) {
-	a, b := linkPair(t)
+	from, to := linkPair(t)
 	for range 3 {
 		alloc := randomAllocation(t, maxRing)
-		transfer(t, a, b, make([]byte, maxRing), alloc.memory.Bytes())
-		assert.Len(t, b.views, 1)
+		transfer(t, from, to, make([]byte, maxRing), alloc.memory.Bytes())
+		assert.Len(t, to.views, 1)
 		require.NoError(t, alloc.Close())
 	}
 }
 
+// TestLinkFaultsAreReportedByTheOwner checks that an inaccessible buffer fails only the end that
+// passed it, whether the message goes through a slot, the ring or an offer.
 func TestLinkFaultsAreReportedByTheOwner(t *testing.T) {
 	const size = 2 * offerStep
-	bad, err := unix.Mmap(-1, 0, size, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON)
+	inaccessible, err := unix.Mmap(-1, 0, size, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	require.NoError(t, err)
-	defer unix.Munmap(bad)
+	defer unix.Munmap(inaccessible)
+
+	const sendEnd, recvEnd = 0, 1
 	for _, n := range []int{1, 4096, size} {
-		for owner := range 2 {
-			a, b := linkPair(t)
+		for _, owner := range []int{sendEnd, recvEnd} {
+			from, to := linkPair(t)
 			buffers := [2][]byte{make([]byte, n), make([]byte, n)}
-			buffers[owner] = bad[:n]
+			buffers[owner] = inaccessible[:n]
 			var got, want [2]error
 			want[owner] = transport.ErrFault
-			for range 2 {
-				_, got[0] = a.Send(buffers[0], 0, 0)
-				_, _, got[1] = b.Recv(buffers[1])
+
+			for range 2 { // an offer is declined in the first pass, and its fragments fault in the second
+				_, got[sendEnd] = from.Send(buffers[sendEnd], 0, 0)
+				_, _, got[recvEnd] = to.Recv(buffers[recvEnd])
 			}
 			assert.Equal(t, want, got, "%d bytes", n)
 		}
@@ -178,22 +214,26 @@ func TestLinkFaultsAreReportedByTheOwner(t *testing.T) {
 }
 
 func TestLinkWritesSocketOnlyToWake(t *testing.T) {
-	a, b := linkPair(t)
-	wakeups := func() int {
+	from, to := linkPair(t)
+	// countWakeups sends many messages and returns the number of bytes that reach the receiver's socket.
+	countWakeups := func() int {
 		for range 100 {
-			transfer(t, a, b, make([]byte, 64), make([]byte, 64))
+			transfer(t, from, to, make([]byte, 64), make([]byte, 64))
 		}
-		n, _, _ := b.input.read(b.fd)
+		n, _, _ := to.input.read(to.fd)
 		return n
 	}
-	assert.Zero(t, wakeups())
-	b.RequestWakeup(false, true)
-	assert.Equal(t, 1, wakeups())
+
+	assert.Zero(t, countWakeups())
+	to.RequestWakeup(false, true)
+	assert.Equal(t, 1, countWakeups())
 }
 
+// TestLinkMemoryBound checks the padding of an endpoint and the bound that ADR 10 promises.
 func TestLinkMemoryBound(t *testing.T) {
 	assert.Zero(t, endpointSize%(2*cacheLine))
 	for ranks := 2; ranks <= 64; ranks++ {
-		assert.LessOrEqual(t, (ranks-1)*linkFileSize(ranks)/2, 2<<20, "bytes per rank in a full mesh of %d", ranks)
+		perRank := (ranks - 1) * linkFileSize(ranks) / 2 // two ranks share each file
+		assert.LessOrEqual(t, perRank, 2<<20, "bytes per rank in a full mesh of %d", ranks)
 	}
 }

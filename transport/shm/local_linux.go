@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net"
-	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,11 +16,21 @@ import (
 )
 
 // localGroup is a rank's shared-memory state. The transport's owner accesses it without locking;
-// the fields that Wake and Close use are atomic or guarded by mu.
+// the fields that Wake, Close and the listener use are atomic or guarded by mu.
+//
+//	        beginSetup               attach            close            Unmap
+//	open  ------------>  in Map  ----------->  mapped  ----->  closed  ------>  unmapped
+//	  |                    |                                     ^
+//	  +--------------------+-------------------------------------+
+//	                     close, which cancels a running Map
+//
+// Any goroutine may close the group, and the owner makes the other transitions. That is why close
+// unmaps nothing: the owner may still be reading a control segment. A Map that fails skips attach,
+// and leaves nothing to unmap.
 type localGroup struct {
 	t          *Transport
 	peers      []*localPeer // sorted by rank
-	neighbor   int          // index of the peer whose liveness this rank always checks
+	neighbor   int          // index in peers of the rank whose liveness this rank always checks
 	controls   [][]byte     // control segments by rank; nil before Map
 	spinner    spinwait.Spinner
 	firstSleep time.Duration // initial futex timeout
@@ -39,61 +48,25 @@ type localGroup struct {
 
 	// These fields pass connections from the listener to Map. They are also guarded by mu.
 	conns     []setupConn
-	handled   int           // number of conns that newConns has returned
-	connReady chan struct{} // capacity 1; signaled when conns grows
-	result    setupMsg      // outcome of Map; zero until it finishes
-	cancel    context.CancelCauseFunc
+	handled   int                     // number of conns that newConns has returned
+	connReady chan struct{}           // capacity 1; signaled when conns grows
+	result    setupMsg                // outcome of Map; zero until it finishes
+	cancel    context.CancelCauseFunc // cancels Map
 
 	closed atomic.Bool
-	woken  atomic.Bool
-	asleep atomic.Bool
+	woken  atomic.Bool // a call to wake has not yet made an Await return
+	asleep atomic.Bool // the owner is in sleepOnce
 }
 
 // localPeer is another local rank and this rank's mappings of its memory.
 type localPeer struct {
-	rank   int
-	index  int // position among the local ranks
-	header *header
-	arena  *arena
-	pid    int                 // 0 if the process is in another PID namespace
-	views  map[uint64]*segment // by segment offset
-	freed  uint64              // header.freed when views was last validated
-}
-
-// header is the transport's per-rank state in the control file. The padding prevents false sharing.
-type header struct {
-	waitingFor uint64 // awake, allPeers or 2+rank; the waking peer resets it to awake
-	_          [15]uint64
-
-	// off and value describe the flag that the rank waits for; see sleepOnce.
-	off, value uint64
-	_          [14]uint64
-
-	futex      uint32 // incremented to wake the rank
-	peerExited uint32 // 1 if a peer has closed since the rank last checked
-	wakeWanted uint32 // 1 during an OnPeerWake request; the waking peer resets it
-	peerWakes  uint32 // futex of the peerWaker
-	_          [28]uint32
-
-	freed   uint64 // incremented whenever the rank's process frees or revokes a segment
-	closing uint64 // 1 if the rank closed gracefully
-	dead    uint64 // 1 if a peer found that the process has exited
-	stage   uint64 // progress of Map: 0, stageControl or stageArenas
-	arena   uint64 // index of the rank's arena in msgArenas; written by the leader
-	pidNS   uint64 // inode of the PID namespace, or 0 if unknown
-	pid     uint64
-}
-
-// headerSize is the space per header, a multiple of the 128 bytes that CPUs prefetch together.
-const headerSize = 512
-
-func (g *localGroup) open(t *Transport) (err error) {
-	g.t = t
-	g.ctxWatcher.Wake = g.wake
-	g.connReady = make(chan struct{}, 1)
-	g.regions = map[uint64][]*region{}
-	g.spareFD, err = unix.Eventfd(0, unix.EFD_CLOEXEC)
-	return err
+	rank      int
+	index     int // position among the local ranks
+	header    *header
+	arena     *arena
+	pid       int                 // 0 if the process is in another PID namespace
+	views     map[uint64]*segment // by segment offset
+	viewEpoch uint64              // header.arenaEpoch when views was last validated
 }
 
 // setupConn is an accepted connection on joinLane or statusLane.
@@ -102,35 +75,57 @@ type setupConn struct {
 	rank int
 }
 
+// open initializes the group of a new transport.
+func (g *localGroup) open(t *Transport) error {
+	g.t = t
+	g.ctxWatcher.Wake = g.wake
+	g.connReady = make(chan struct{}, 1)
+	g.regions = map[uint64][]*region{}
+
+	var err error
+	g.spareFD, err = openPlaceholderFD()
+	return err
+}
+
 // divert takes over an incoming connection if it is on a setup lane, and reports whether it did.
+// The listener calls it on another goroutine, before, during or after Map.
 func (t *Transport) divert(nc net.Conn, peer transport.Peer) bool {
-	u, ok := nc.(*net.UnixConn)
-	if !ok || peer.Lane != joinLane && peer.Lane != statusLane {
+	unixConn, ok := nc.(*net.UnixConn)
+	isSetupLane := peer.Lane == joinLane || peer.Lane == statusLane
+	if !ok || !isSetupLane {
 		return false
 	}
+
 	stream.AcceptDiverted(nc)
-	g := &t.local
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.result.kind != 0 || g.closed.Load() {
-		g.sendResult(u)
-		return true
-	}
-	g.conns = append(g.conns, setupConn{u, peer.Rank})
-	select {
-	case g.connReady <- struct{}{}:
-	default:
-	}
+	t.local.addConn(setupConn{nc: unixConn, rank: peer.Rank})
 	return true
 }
 
-// newConns returns the connections accepted since the last call.
+// addConn keeps a setup connection until Map has a result for it. If it is too late for that,
+// addConn answers at once.
+func (g *localGroup) addConn(conn setupConn) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.hasResult() || g.closed.Load() {
+		g.sendResult(conn.nc)
+		return
+	}
+
+	g.conns = append(g.conns, conn)
+	select {
+	case g.connReady <- struct{}{}:
+	default: // a signal is already pending
+	}
+}
+
+// newConns returns the connections accepted since the last call. They stay in g.conns, so that
+// finishSetup or close closes them.
 func (g *localGroup) newConns() []setupConn {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	js := g.conns[g.handled:]
+	conns := g.conns[g.handled:]
 	g.handled = len(g.conns)
-	return js
+	return conns
 }
 
 // beginSetup releases the spare descriptor and arranges for Close to call cancel. It reports
@@ -152,40 +147,56 @@ func (g *localGroup) finishSetup(result setupMsg) {
 	for _, conn := range g.conns {
 		g.sendResult(conn.nc)
 	}
-	g.conns, g.handled = nil, 0
+	g.conns = nil
+	g.handled = 0
 }
 
-// sendResult sends the outcome of Map, if known, and closes nc. It does not block, since all setup
-// messages together fit in the socket buffer.
+// hasResult reports whether finishSetup has been called. The caller holds g.mu.
+func (g *localGroup) hasResult() bool { return g.result.kind != 0 }
+
+// sendResult sends the outcome of Map, if known, and closes nc. The caller holds g.mu. It does not
+// block, since all setup messages together fit in the socket buffer.
 func (g *localGroup) sendResult(nc *net.UnixConn) {
-	if g.result.kind != 0 {
+	if g.hasResult() {
 		_ = g.result.send(nc) // Await detects a peer that has died
 	}
 	nc.Close()
 }
 
 // attach installs the result of s. On success it takes ownership of the control file and arenas.
+// controlSize is the size that the caller of Map asked for, before rounding.
 func (g *localGroup) attach(s *setup, controlSize int) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.closed.Load() {
 		return g.t.OpError("map", -1, transport.ErrClosed)
 	}
-	file := s.file
-	g.file, g.header, g.arena = file, file.header(file.me), s.arenas[file.me]
-	g.arena.subscribe(&g.header.freed)
+
+	me := s.file.me
+	g.file = s.file
+	g.header = s.file.header(me)
+	g.arena = s.arenas[me]
+	g.arena.subscribe(&g.header.arenaEpoch)
+
+	// Every rank has filled in its header before sending its arena, so plain loads suffice.
 	for i, rank := range s.ranks {
-		g.controls[rank] = file.control(i)[:controlSize:controlSize]
-		if i == file.me {
+		g.controls[rank] = s.file.control(i)[:controlSize:controlSize]
+		if i == me {
 			continue
 		}
-		p := &localPeer{rank: rank, index: i, header: file.header(i), arena: s.arenas[i], views: map[uint64]*segment{}}
-		if p.header.pidNS == g.header.pidNS && p.header.pidNS != 0 {
-			p.pid = int(p.header.pid)
-		}
-		g.peers = append(g.peers, p)
+		h := s.file.header(i)
+		g.peers = append(g.peers, &localPeer{
+			rank:   rank,
+			index:  i,
+			header: h,
+			arena:  s.arenas[i],
+			pid:    visiblePID(h.pid, h.pidNS, g.header.pidNS),
+			views:  map[uint64]*segment{},
+		})
 	}
-	g.neighbor = file.me % max(1, len(g.peers)) // the next local rank, cyclically
+
+	// The neighbor is the next local rank, cyclically. It has index me, because peers omits this rank.
+	g.neighbor = me % max(1, len(g.peers))
 	return nil
 }
 
@@ -202,51 +213,66 @@ func (g *localGroup) peer(rank int) *localPeer {
 	return nil
 }
 
-// wake makes the current or next Await return.
+// wake makes the current or next Await return. Any goroutine may call it.
 func (g *localGroup) wake() {
+	// The owner stores asleep and then loads woken, so at least one side sees the other.
 	g.woken.Store(true)
-	if g.asleep.Load() {
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		if g.header != nil {
-			g.header.wake()
-		}
+	if !g.asleep.Load() {
+		return
 	}
-}
 
-// wake wakes the rank if it sleeps on its futex.
-func (h *header) wake() {
-	atomic.AddUint32(&h.futex, 1)
-	futexWake(&h.futex)
+	// The owner may have woken and called Unmap since. The lock keeps the header mapped.
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.header != nil {
+		g.header.wake()
+	}
 }
 
 // close cancels a running Map, releases the liveness lock and wakes all sleeping peers. Unless
 // graceful is set, they treat the rank as dead.
 func (g *localGroup) close(graceful bool) {
-	if g.closed.Swap(true) {
+	wasClosed := g.closed.Swap(true)
+	if wasClosed {
 		return
 	}
-	g.wake()
+	g.wake() // after the store, so that the owner finds the group closed when it wakes
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	g.abortSetup()
+	if g.file != nil {
+		g.announceClose(graceful)
+	}
+}
+
+// abortSetup closes the setup connections and cancels a running Map. The caller holds g.mu.
+func (g *localGroup) abortSetup() {
 	for _, conn := range g.conns {
 		conn.nc.Close()
 	}
-	g.conns, g.handled = nil, 0
+	g.conns = nil
+	g.handled = 0
+
 	closeFD(g.spareFD)
 	g.spareFD = -1
 	if g.cancel != nil {
 		g.cancel(transport.ErrClosed)
 	}
-	if g.file == nil {
-		return
-	}
+}
+
+// announceClose tells the peers that this rank is gone. The caller holds g.mu.
+func (g *localGroup) announceClose(graceful bool) {
+	// A peer that finds the lock released while closing is 0 takes this rank for dead.
 	if graceful {
 		atomic.StoreUint64(&g.header.closing, 1)
 	}
 	_ = g.file.lock(unix.F_UNLCK)
+
+	// Make the peers call failedPeer now instead of at their next timeout. One that is about to sleep
+	// stores waitingFor and then loads peerClosed, so at least one side sees the other.
 	for _, p := range g.peers {
-		atomic.StoreUint32(&p.header.peerExited, 1)
+		atomic.StoreUint32(&p.header.peerClosed, 1)
 		if atomic.LoadUint64(&p.header.waitingFor) != awake {
 			p.header.wake()
 		}
@@ -257,7 +283,8 @@ func (g *localGroup) close(graceful bool) {
 func (t *Transport) Unmap() error {
 	g := &t.local
 	g.ctxWatcher.Stop()
-	g.waker.stop(g.header)
+	g.waker.stop(g.header) // it sleeps on a word of the control file
+
 	errs := []error{g.unmapStale()}
 	for _, p := range g.peers {
 		for _, v := range p.views {
@@ -265,47 +292,54 @@ func (t *Transport) Unmap() error {
 		}
 		p.arena.release()
 	}
+
+	// Other goroutines reach the control file through wake and close, which take the lock, and through
+	// the arena's subscription.
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.file != nil {
-		g.arena.unsubscribe(&g.header.freed)
+		g.arena.unsubscribe(&g.header.arenaEpoch)
 		g.arena.release()
 		errs = append(errs, g.file.close())
 	}
-	g.file, g.header, g.arena, g.peers = nil, nil, nil, nil
+	g.file = nil
+	g.header = nil
+	g.arena = nil
+	g.peers = nil
 	clear(g.controls)
 	return errors.Join(errs...)
-}
-
-// pidNamespace returns the inode of this process's PID namespace, or 0 if it is unknown.
-func pidNamespace() uint64 {
-	var st unix.Stat_t
-	if unix.Stat("/proc/self/ns/pid", &st) != nil {
-		return 0
-	}
-	return st.Ino
-}
-
-// setPID records the calling process in h.
-func (h *header) setPID() {
-	h.pidNS = pidNamespace()
-	atomic.StoreUint64(&h.pid, uint64(os.Getpid()))
 }
 
 // dropStaleViews moves the views of segments that p has freed to g.stale. They stay mapped until
 // unmapStale.
 func (g *localGroup) dropStaleViews(p *localPeer) {
-	freed := atomic.LoadUint64(&p.header.freed)
-	if freed == p.freed {
+	// Load the epoch before the labels. If p frees a segment after its label was read, the epoch
+	// changes again and the next call finds it.
+	epoch := atomic.LoadUint64(&p.header.arenaEpoch)
+	if epoch == p.viewEpoch {
 		return
 	}
-	p.freed = freed
+	p.viewEpoch = epoch
+
 	for off, v := range p.views {
 		if p.arena.segmentLen(v.off) == 0 {
 			delete(p.views, off)
 			g.stale = append(g.stale, v)
 		}
 	}
+}
+
+// mapView maps a segment of p and adds it to p.views. It first releases the stale views.
+func (g *localGroup) mapView(p *localPeer, off uint64) (*segment, error) {
+	if err := g.unmapStale(); err != nil {
+		return nil, err
+	}
+	s, err := p.arena.view(int64(off))
+	if err != nil {
+		return nil, err
+	}
+	p.views[off] = s
+	return s, nil
 }
 
 // unmapStale unmaps the views of freed segments, which must no longer be in use.

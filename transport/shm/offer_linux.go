@@ -26,87 +26,132 @@ const (
 
 // An offer tells the receiver where to read a message, so that it is copied only once. No rank ever
 // writes to another's buffer, so a stopped peer cannot corrupt one that is reused after an error.
+//
+// The state of an offer is in its slot:
+//
+//	             the receiver has copied the whole message
+//	           +------------------------------------------->  offerTaken
+//	           | the receiver cannot read the buffer
+//	offerOpen -+------------------------------------------->  offerDeclined
+//	           | the send fails, or the sender closes
+//	           +------------------------------------------->  offerWithdrawn
+//
+// Each transition is a compare-and-swap, so exactly one end decides. The receiver makes its own
+// after the copy, and the sender before it returns the buffer to the application. If the receiver
+// wins, the buffer was therefore intact during the whole copy.
 type offer struct {
 	transport.Address        // in the sender's arena; if Segment is 0, Offset is a virtual address
 	arenaEpoch        uint64 // the sender's, from before it checked that the segment is shared
 }
 
-// prefersCMA reports whether a group reads medium non-shared messages with CMA. Pinning pages makes
-// that single copy slower than two that overlap, but they overlap only if each rank has a CPU and the
-// ring holds enough fragments.
+// prefersCMA reports whether a group reads medium non-shared messages with cross-memory attach (CMA).
+// Pinning pages makes that single copy slower than two that overlap, but they overlap only if each
+// rank has a CPU and the ring holds enough fragments.
 func prefersCMA(ranks int) bool {
-	return ranks > runtime.NumCPU() || ringSize(ranks) < fragmentsPerMessage*minFragment
+	oversubscribed := ranks > runtime.NumCPU()
+	return oversubscribed || ringSize(ranks) < fragmentsPerMessage*minFragment
 }
 
 // makeOffer returns an offer for b, or false if b should be sent in fragments.
-func (l *link) makeOffer(b []byte) (o offer, ok bool) {
+func (l *link) makeOffer(b []byte) (offer, bool) {
+	var o offer
 	m := mem.Bytes(b)
-	if a, off := findAllocation(l.t.cfg, m); a != nil && l.sendArena(a.arena) {
-		o = offer{transport.Address{Segment: uint64(a.segment.off), Offset: uint64(off)}, atomic.LoadUint64(&l.self.arenaEpoch)}
-		if !a.revoked.Load() {
-			return o, true
+
+	// The receiver can map a buffer that lies in the arena.
+	if a, off := findAllocation(l.t.cfg, m); a != nil {
+		l.sendArenaOnce(a.arena)
+		if l.arena != nil {
+			// Load the epoch before revoked. Another goroutine may be in Revoke, which stores them in
+			// the opposite order, so either this check fails or the one in readArena does.
+			o.arenaEpoch = atomic.LoadUint64(&l.self.arenaEpoch)
+			if !a.revoked.Load() {
+				o.Address = transport.Address{Segment: uint64(a.segment.off), Offset: uint64(off)}
+				return o, true
+			}
 		}
 	}
+
+	// Any other buffer needs CMA. One that fits into the ring is sent without waiting for the receiver.
 	o.Address = transport.Address{Offset: uint64(m.Address())}
-	return o, (l.useCMA || len(b) >= minCMA) && len(b) > len(l.tx.ring) && atomic.LoadUint32(&l.peer.noCMA) == 0
+	worthCMA := (l.useCMA || len(b) >= minCMA) && len(b) > len(l.tx.ring)
+	return o, worthCMA && atomic.LoadUint32(&l.peer.noCMA) == 0
 }
 
-// sendArena passes a, the arena of this process, to the peer once and reports whether it has.
-func (l *link) sendArena(a *arena) bool {
-	if l.arena == nil && unix.Sendmsg(l.fd, wakeupByte, unix.UnixRights(a.fd), nil, unix.MSG_NOSIGNAL) == nil {
-		l.arena = a.retain()
-		a.subscribe(&l.self.arenaEpoch)
+// sendArenaOnce passes a, the arena of this process, to the peer and sets l.arena. If that fails,
+// l.arena stays nil and the next call tries again.
+func (l *link) sendArenaOnce(a *arena) {
+	if l.arena != nil {
+		return
 	}
-	return l.arena != nil
+	if err := unix.Sendmsg(l.fd, wakeupByte, unix.UnixRights(a.fd), nil, unix.MSG_NOSIGNAL); err != nil {
+		return
+	}
+	l.arena = a.retain()
+	a.subscribe(&l.self.arenaEpoch)
 }
 
+// CancelSend implements [stream.Link]. If the swap fails, the receiver has already answered and no
+// longer reads the buffer. Fragments need no canceling, because they are copies.
 func (l *link) CancelSend() {
 	if s := l.tx.offer; s != nil {
 		atomic.CompareAndSwapUint32(&s.state, offerOpen, offerWithdrawn)
 	}
 }
 
-// takeOffer copies the next part of the message offered in s to b. If that fails, it declines the
-// offer. The sender then uses fragments, and an invalid buffer faults again on the rank that owns it.
+// takeOffer copies the next part of the message offered in s to b, and answers the offer after the
+// last part. If a copy fails, it declines the offer. The sender then starts over with fragments, and
+// an invalid buffer faults again on the rank that owns it.
 func (l *link) takeOffer(s *slot, b []byte) stream.Progress {
-	rx, o := &l.rx, *offerOf(s)
-	part := b[rx.copied:min(rx.copied+offerStep, len(b))]
+	rx := &l.rx
+	end := min(rx.copied+offerStep, len(b))
+	part := b[rx.copied:end]
+	o := *offerOf(s)
 	o.Offset += uint64(rx.copied)
+
 	var err error
 	if o.Segment != 0 {
 		err = l.readArena(part, o)
 	} else {
 		err = l.readProcess(part, uintptr(o.Offset))
 	}
-	answer, progress := uint32(offerTaken), stream.Done
 	if err != nil {
-		answer, progress = offerDeclined, stream.Advanced
-		if errors.Is(err, transport.ErrNotSupported) && !l.t.loggedTwoCopies {
-			l.t.loggedTwoCopies = true
-			l.t.Identity().Logger.Info("shm: cannot read a peer's send buffer, falling back to two copies", "cause", err)
-		}
-	} else if rx.copied += len(part); rx.copied < len(b) {
+		l.t.logTwoCopies(err)
+		l.answerOffer(s, offerDeclined)
 		return stream.Advanced
 	}
-	rx.copied = 0
-	if !atomic.CompareAndSwapUint32(&s.state, offerOpen, answer) {
+
+	rx.copied = end
+	if rx.copied < len(b) {
 		return stream.Advanced
 	}
-	l.consume(0)
-	return progress
+	if answered := l.answerOffer(s, offerTaken); !answered {
+		return stream.Advanced // the sender may have reused its buffer, so b is not delivered
+	}
+	return stream.Done
+}
+
+// answerOffer ends the offer in s with offerTaken or offerDeclined. It returns false, and leaves the
+// slot in the queue, if the sender has withdrawn the offer.
+func (l *link) answerOffer(s *slot, answer uint32) bool {
+	l.rx.copied = 0
+	answered := atomic.CompareAndSwapUint32(&s.state, offerOpen, answer)
+	if answered {
+		l.consume(0) // also wakes the sender, which must find the answer in place
+	}
+	return answered
 }
 
 // readProcess fills dst from the peer's virtual address from.
 func (l *link) readProcess(dst []byte, from uintptr) error {
-	pid := 0
-	if l.peer.pidNS == l.self.pidNS && l.peer.pidNS != 0 {
-		pid = int(l.peer.pid)
-	}
+	pid := visiblePID(l.peer.pid, l.peer.pidNS, l.self.pidNS)
 	if err := readCMA(dst, pid, from); err != nil {
-		atomic.StoreUint32(&l.self.noCMA, 1)
+		atomic.StoreUint32(&l.self.noCMA, 1) // the peer makes no more such offers
 		return err
 	}
-	l.ReadSocket() // if the peer has exited, its PID may belong to another process
+
+	// If the peer has exited, its PID may belong to another process. A socket that is still open
+	// after the copy shows that the data came from the peer.
+	l.ReadSocket()
 	return l.peerErr()
 }
 
@@ -124,7 +169,12 @@ func (l *link) readArena(dst []byte, o offer) error {
 	if err := safecopy.Copy(dst, s.bytes[o.Offset:]); err != nil {
 		return err
 	}
-	if atomic.AddUint64(&l.peer.arenaEpoch, 0) != o.arenaEpoch { // a load could overtake the copy
+
+	// The sender's process may have revoked the segment meanwhile, after which the mapping reads
+	// zeros. It increments the epoch first, so an unchanged epoch validates the copy, as in a
+	// seqlock. Adding 0 reads the epoch after the copy has finished; a load could overtake it.
+	epoch := atomic.AddUint64(&l.peer.arenaEpoch, 0)
+	if epoch != o.arenaEpoch {
 		return errArenaChanged
 	}
 	return nil
@@ -133,26 +183,34 @@ func (l *link) readArena(dst []byte, o offer) error {
 // view returns a cached mapping of the offered segment, and unmaps those that the peer has freed.
 func (l *link) view(o offer) (*segment, error) {
 	if l.peerArena == nil {
-		l.ReadSocket()
+		l.ReadSocket() // the peer sent its arena before it published the offer
 		if l.peerArena == nil {
 			return nil, errors.New("cannot receive the peer's shared-memory file descriptor; raise ulimit -n")
 		}
 	}
 	if l.viewEpoch != o.arenaEpoch {
 		l.viewEpoch = o.arenaEpoch
-		for off, s := range l.views {
-			if l.peerArena.segmentLen(s.off) == 0 {
-				delete(l.views, off)
-				_ = s.unmap()
-			}
-		}
+		l.unmapFreedViews()
 	}
+
 	if s := l.views[o.Segment]; s != nil {
 		return s, nil
 	}
 	s, err := l.peerArena.view(int64(o.Segment))
-	if err == nil {
-		l.views[o.Segment] = s
+	if err != nil {
+		return nil, err
 	}
-	return s, err
+	l.views[o.Segment] = s
+	return s, nil
+}
+
+// unmapFreedViews unmaps the segments that the peer has freed. None is in use, because a link
+// accesses its views only within readArena.
+func (l *link) unmapFreedViews() {
+	for off, s := range l.views {
+		if l.peerArena.segmentLen(s.off) == 0 {
+			delete(l.views, off)
+			_ = s.unmap()
+		}
+	}
 }

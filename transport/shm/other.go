@@ -10,6 +10,6 @@ import (
 )
 
 func open(cfg Config, id transport.Identity) (transport.Transport, error) {
-	return nil, &transport.OpError{Transport: Name, Op: "open", Peer: -1,
-		Err: fmt.Errorf("%w on %s: requires Linux; allow another transport", transport.ErrNotSupported, runtime.GOOS)}
+	err := fmt.Errorf("%w on %s: requires Linux; allow another transport", transport.ErrNotSupported, runtime.GOOS)
+	return nil, &transport.OpError{Transport: Name, Op: "open", Peer: -1, Err: err}
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -29,38 +28,50 @@ type setupTest struct {
 // run returns each rank's result of Map.
 func (st setupTest) run(t *testing.T, ctx context.Context) []error {
 	t.Helper()
-	errs, trs, addrs := make([]error, st.ranks), make([]*Transport, st.ranks), map[int]string{}
-	var mu sync.Mutex
-	var listening, all sync.WaitGroup
-	listening.Add(st.ranks)
+	trs, addrs := st.listen(t, ctx)
+	defer closeAll(t, trs...)
+
+	errs := make([]error, st.ranks)
+	var wg sync.WaitGroup
+	for rank, tr := range trs {
+		wg.Go(func() {
+			if st.before != nil {
+				st.before(rank, tr)
+			}
+			errs[rank] = tr.Map(ctx, addrs, 400_000)
+		})
+	}
+	wg.Wait()
+	return errs
+}
+
+// listen opens all ranks concurrently, and returns them with their addresses.
+func (st setupTest) listen(t *testing.T, ctx context.Context) ([]*Transport, map[int]string) {
+	t.Helper()
+	trs := make([]*Transport, st.ranks)
+	listeners := make([]transport.Listener, st.ranks)
+	errs := make([]error, st.ranks)
+
+	var wg sync.WaitGroup
 	for rank := range st.ranks {
-		all.Go(func() {
+		wg.Go(func() {
 			tr, err := New(st.cfg).Open(ctx, transport.Identity{Job: 7, Rank: rank, WorldSize: st.ranks})
-			if !assert.NoError(t, err) {
-				listening.Done()
+			if err != nil {
+				errs[rank] = err
 				return
 			}
 			trs[rank] = tr.(*Transport)
-			l, err := tr.Listen(ctx)
-			assert.NoError(t, err)
-			mu.Lock()
-			addrs[rank] = l.Addr()
-			mu.Unlock()
-			listening.Done()
-			listening.Wait()
-			if st.before != nil {
-				st.before(rank, trs[rank])
-			}
-			errs[rank] = trs[rank].Map(ctx, addrs, 400_000)
+			listeners[rank], errs[rank] = tr.Listen(ctx)
 		})
 	}
-	all.Wait()
-	for _, tr := range trs {
-		if tr != nil {
-			assert.NoError(t, errors.Join(tr.Close(), tr.Unmap()))
-		}
+	wg.Wait()
+	require.NoError(t, errors.Join(errs...))
+
+	addrs := map[int]string{}
+	for rank, l := range listeners {
+		addrs[rank] = l.Addr()
 	}
-	return errs
+	return trs, addrs
 }
 
 // requireUnsupported checks that Map fails promptly on all ranks with ErrNotSupported and reason.
@@ -68,9 +79,10 @@ func requireUnsupported(t *testing.T, st setupTest, reason string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
+
 	start := time.Now()
 	for rank, err := range st.run(t, ctx) {
-		if !errors.Is(err, transport.ErrNotSupported) || !strings.Contains(err.Error(), reason) {
+		if !unsupportedBecause(err, reason) {
 			t.Errorf("rank %d: got %v, want ErrNotSupported containing %q", rank, err, reason)
 		}
 	}
@@ -83,9 +95,10 @@ func TestOtherUsers(t *testing.T) {
 		t.Skip("switching users requires root")
 	}
 	leak.Check(t)
-	for rank := range 3 {
+
+	for rank := range childJobSize {
 		for _, err := range mapWithChild(t, childConfig{Rank: rank, User: 2000}) {
-			if !errors.Is(err, transport.ErrNotSupported) || !strings.Contains(err.Error(), "2000") {
+			if !unsupportedBecause(err, "2000") {
 				t.Errorf("rank %d runs as another user: got %v, want ErrNotSupported with its UID", rank, err)
 			}
 		}
@@ -95,6 +108,7 @@ func TestOtherUsers(t *testing.T) {
 	}
 }
 
+// TestNoSpaceForControlSegments uses a file system with room for two of the three control segments.
 func TestNoSpaceForControlSegments(t *testing.T) {
 	leak.Check(t)
 	dir := smallTmpfs(t, 1<<20)
@@ -104,112 +118,128 @@ func TestNoSpaceForControlSegments(t *testing.T) {
 // TestCannotConnect checks that the status query reports why a follower cannot reach the leader.
 func TestCannotConnect(t *testing.T) {
 	leak.Check(t)
-	requireUnsupported(t, setupTest{ranks: 3, before: func(rank int, tr *Transport) {
+	denyRank1 := func(rank int, tr *Transport) {
 		if rank == 1 {
 			tr.dialer.Control = func(string, string, syscall.RawConn) error { return unix.EACCES }
 		}
-	}}, "AppArmor")
+	}
+	requireUnsupported(t, setupTest{ranks: 3, before: denyRank1}, "AppArmor")
 }
 
 // TestFewDescriptors checks that under any descriptor limit Map either succeeds or returns
 // ErrNotSupported on all ranks.
 func TestFewDescriptors(t *testing.T) {
 	leak.Check(t)
-	for limited := range 2 {
+	const maxFree = 15
+	for limited := range 2 { // the leader, and then a follower
 		succeeded := 0
-		for free := 1; free <= 15; free++ {
+		for free := 1; free <= maxFree; free++ {
 			errs := mapWithChild(t, childConfig{Rank: limited, FreeFDs: free})
 			if errs[0] == nil && errs[1] == nil {
 				succeeded++
 				continue
 			}
 			for _, err := range errs {
-				if !errors.Is(err, transport.ErrNotSupported) || !strings.Contains(err.Error(), "ulimit -n") {
+				if !unsupportedBecause(err, "ulimit -n") {
 					t.Errorf("rank %d has %d descriptors: %v", limited, free, err)
 				}
 			}
 		}
-		assert.True(t, succeeded > 0 && succeeded < 15, "Map succeeded with %d of 15 descriptor limits on rank %d", succeeded, limited)
+
+		sawBothOutcomes := succeeded > 0 && succeeded < maxFree
+		assert.True(t, sawBothOutcomes, "Map succeeded with %d of %d descriptor limits on rank %d", succeeded, maxFree, limited)
 	}
 }
 
 // TestStraggler checks that after a timeout every rank names the straggler and not the leader.
 func TestStraggler(t *testing.T) {
 	leak.Check(t)
-	wrong := []string{""}
+
 	// Retry with longer timeouts, because other ranks can be late too on a loaded machine.
-	for timeout := 2 * statusDelay; len(wrong) > 0 && timeout < 20*time.Second; timeout *= 3 {
-		ctx, cancel := context.WithTimeout(t.Context(), timeout)
-		defer cancel()
-		errs := setupTest{ranks: 4, before: func(rank int, _ *Transport) {
-			if rank == 2 {
-				<-ctx.Done()
-			}
-		}}.run(t, ctx)
-		wrong = nil
-		for rank, err := range errs {
-			var op *transport.OpError
-			if rank != 2 && (!errors.As(err, &op) || op.Peer != 2) {
-				wrong = append(wrong, fmt.Sprintf("rank %d: %v", rank, err))
-			}
+	var wrong []string
+	for timeout := 2 * statusDelay; timeout < 20*time.Second; timeout *= 3 {
+		wrong = mapWithStraggler(t, timeout)
+		if len(wrong) == 0 {
+			break
 		}
 	}
 	assert.Empty(t, wrong)
 }
 
+// mapWithStraggler runs a setup in which one rank calls Map only after the timeout. It returns the
+// errors of the other ranks that do not name that rank.
+func mapWithStraggler(t *testing.T, timeout time.Duration) (wrong []string) {
+	const straggler = 2
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
+	defer cancel()
+	delayStraggler := func(rank int, _ *Transport) {
+		if rank == straggler {
+			<-ctx.Done()
+		}
+	}
+
+	st := setupTest{ranks: 4, before: delayStraggler}
+	for rank, err := range st.run(t, ctx) {
+		if rank != straggler && !blames(err, straggler) {
+			wrong = append(wrong, fmt.Sprintf("rank %d: %v", rank, err))
+		}
+	}
+	return wrong
+}
+
 // TestPeerDiesDuringMap checks that all survivors name a rank that dies before or during setup.
 func TestPeerDiesDuringMap(t *testing.T) {
 	leak.Check(t)
-	for name, die := range map[string]func(*Transport, string){
-		"before": func(tr *Transport, _ string) { tr.Kill() },
-		"during": func(tr *Transport, leader string) {
-			nc, err := tr.dialSetup(t.Context(), 0, leader, joinLane)
+	t.Run("before", func(t *testing.T) {
+		testPeerDies(t, func(victim *Transport, _ string) { victim.Kill() })
+	})
+	t.Run("during", func(t *testing.T) {
+		testPeerDies(t, func(victim *Transport, leaderAddr string) {
+			nc, err := victim.dialSetup(t.Context(), 0, leaderAddr, joinLane)
 			require.NoError(t, err)
 			nc.Close()
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-			defer cancel()
-			addrs := map[int]string{}
-			trs := config(Config{}).Open(t, 4)
-			for rank, tr := range trs {
-				l, err := tr.Listen(ctx)
-				require.NoError(t, err)
-				addrs[rank] = l.Addr()
-			}
-			var all sync.WaitGroup
-			for _, rank := range []int{0, 1, 3} {
-				all.Go(func() {
-					var op *transport.OpError
-					err := trs[rank].(*Transport).Map(ctx, addrs, 4096)
-					if !errors.Is(err, transport.ErrPeerLost) || !errors.As(err, &op) || op.Peer != 2 {
-						t.Errorf("rank %d: %v, want ErrPeerLost for rank 2", rank, err)
-					}
-				})
-			}
-			die(trs[2].(*Transport), addrs[0])
-			all.Wait()
-			for _, tr := range trs {
-				assert.NoError(t, errors.Join(tr.Close(), tr.(*Transport).Unmap()))
+		})
+	})
+}
+
+// testPeerDies calls Map on three of four ranks, and die on the other.
+func testPeerDies(t *testing.T, die func(victim *Transport, leaderAddr string)) {
+	const victim = 2
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	trs, addrs := listenAll(t, Config{}, 4)
+
+	var survivors sync.WaitGroup
+	for _, rank := range []int{0, 1, 3} {
+		survivors.Go(func() {
+			err := trs[rank].Map(ctx, addrs, 4096)
+			if !errors.Is(err, transport.ErrPeerLost) || !blames(err, victim) {
+				t.Errorf("rank %d: %v, want ErrPeerLost for rank %d", rank, err, victim)
 			}
 		})
 	}
+	die(trs[victim], addrs[0])
+
+	survivors.Wait()
+	closeAll(t, trs...)
 }
 
 // FuzzSetupMsg checks that every message that parses encodes back to the same bytes.
 func FuzzSetupMsg(f *testing.F) {
-	f.Add(setupMsg{kind: msgOffer, controlSize: 4096}.encode())
+	f.Add(setupMsg{kind: msgFile, controlSize: 4096}.encode())
 	f.Add(setupMsg{kind: msgUnsupported, rank: 1, text: "no space"}.encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if len(b) < msgHeaderSize {
 			return
 		}
-		msg, text, err := parseSetupMsg((*[msgHeaderSize]byte)(b))
-		if err == nil && len(b) >= msgHeaderSize+text {
-			msg.text = string(b[msgHeaderSize:][:text])
-			assert.Equal(t, b[:msgHeaderSize+text], msg.encode())
+		msg, textLen, err := parseSetupMsg((*[msgHeaderSize]byte)(b))
+		end := msgHeaderSize + textLen
+		if err != nil || len(b) < end {
+			return
 		}
+
+		msg.text = string(b[msgHeaderSize:end])
+		assert.Equal(t, b[:end], msg.encode())
 	})
 }
 
@@ -217,26 +247,15 @@ func FuzzSetupMsg(f *testing.F) {
 func BenchmarkMap(b *testing.B) {
 	for _, ranks := range []int{2, 4, 16, 64} {
 		b.Run(fmt.Sprintf("P=%d", ranks), func(b *testing.B) {
-			var took time.Duration
+			var total time.Duration
 			for range b.N {
-				trs, addrs := config(Config{}).Open(b, ranks), map[int]string{}
-				for rank, tr := range trs {
-					l, err := tr.Listen(b.Context())
-					require.NoError(b, err)
-					addrs[rank] = l.Addr()
-				}
+				trs, addrs := listenAll(b, Config{}, ranks)
 				start := time.Now()
-				var all sync.WaitGroup
-				for _, tr := range trs {
-					all.Go(func() { assert.NoError(b, tr.(*Transport).Map(b.Context(), addrs, 4<<20)) })
-				}
-				all.Wait()
-				took += time.Since(start)
-				for _, tr := range trs {
-					require.NoError(b, errors.Join(tr.Close(), tr.(*Transport).Unmap()))
-				}
+				mapAll(b, b.Context(), trs, addrs, 4<<20)
+				total += time.Since(start)
+				closeAll(b, trs...)
 			}
-			b.ReportMetric(float64(took.Microseconds())/float64(b.N), "µs/map")
+			b.ReportMetric(float64(total.Microseconds())/float64(b.N), "µs/map")
 		})
 	}
 }

@@ -26,70 +26,112 @@ func TestConformance(t *testing.T) { transporttest.Run(t, config(Config{})) }
 
 func BenchmarkTransport(b *testing.B) { transporttest.Bench(b, config(Config{})) }
 
+// listenAll opens the ranks of a new job in this process, and returns them with their addresses.
+func listenAll(t testing.TB, cfg Config, ranks int) ([]*Transport, map[int]string) {
+	t.Helper()
+	trs := make([]*Transport, ranks)
+	addrs := map[int]string{}
+	for rank, tr := range config(cfg).Open(t, ranks) {
+		trs[rank] = tr.(*Transport)
+		l, err := tr.Listen(t.Context())
+		require.NoError(t, err)
+		addrs[rank] = l.Addr()
+	}
+	return trs, addrs
+}
+
+// mapAll calls Map on all ranks at once and checks that it succeeds.
+func mapAll(t testing.TB, ctx context.Context, trs []*Transport, addrs map[int]string, controlSize int) {
+	var wg sync.WaitGroup
+	for rank, tr := range trs {
+		wg.Go(func() {
+			assert.NoError(t, tr.Map(ctx, addrs, controlSize), "rank %d", rank)
+		})
+	}
+	wg.Wait()
+}
+
 // mapRanks opens the ranks of a new job in this process and calls Map on them.
 func mapRanks(t testing.TB, cfg Config, ranks, controlSize int) []*Transport {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	trs := make([]*Transport, ranks)
-	addrs := map[int]string{}
-	for rank, tr := range config(cfg).Open(t, ranks) {
-		trs[rank] = tr.(*Transport)
-		l, err := tr.Listen(ctx)
-		require.NoError(t, err)
-		addrs[rank] = l.Addr()
-	}
+
+	trs, addrs := listenAll(t, cfg, ranks)
 	t.Cleanup(func() {
 		for _, tr := range trs {
 			tr.Close()
 			assert.NoError(t, tr.Unmap())
 		}
 	})
-	var wg sync.WaitGroup
-	for _, tr := range trs {
-		wg.Go(func() {
-			assert.NoError(t, tr.Map(ctx, addrs, controlSize))
-		})
-	}
-	wg.Wait()
+
+	mapAll(t, ctx, trs, addrs, controlSize)
 	if t.Failed() {
 		t.FailNow()
 	}
 	return trs
 }
 
-func flagPtr(tr *Transport, rank, i int) *uint64 { return wordOf(tr.ControlSegment(rank)[8*i:]) }
+// closeAll closes and unmaps the transports.
+func closeAll(t testing.TB, trs ...*Transport) {
+	t.Helper()
+	for _, tr := range trs {
+		assert.NoError(t, tr.Close())
+		assert.NoError(t, tr.Unmap())
+	}
+}
+
+// bothBackings returns a configuration that uses memfds and one that uses files in a directory.
+func bothBackings(t *testing.T) []Config { return []Config{{}, {Dir: t.TempDir()}} }
+
+// flagOf returns the flag at offset 0 of rank's control segment, as tr has mapped it.
+func flagOf(tr *Transport, rank int) *uint64 { return wordOf(tr.ControlSegment(rank)) }
+
+// arrive sets tr's own flag to value and wakes the ranks that wait for it.
+func arrive(tr *Transport, value uint64) {
+	atomic.StoreUint64(flagOf(tr, tr.Identity().Rank), value)
+	tr.Notify()
+}
+
+// waitUntilAsleep returns once all of trs sleep in Await.
+func waitUntilAsleep(t *testing.T, trs ...*Transport) {
+	deadline := time.Now().Add(20 * time.Second)
+	for _, tr := range trs {
+		for !tr.local.asleep.Load() {
+			if time.Now().After(deadline) {
+				t.Error("waiting rank did not go to sleep")
+				return
+			}
+			runtime.Gosched()
+		}
+	}
+}
+
+// unsupportedBecause reports whether err is ErrNotSupported and its text contains reason.
+func unsupportedBecause(err error, reason string) bool {
+	return errors.Is(err, transport.ErrNotSupported) && strings.Contains(err.Error(), reason)
+}
+
+// blames reports whether err is an *OpError that names rank as the peer.
+func blames(err error, rank int) bool {
+	var op *transport.OpError
+	return errors.As(err, &op) && op.Peer == rank
+}
 
 // TestControlSegments checks that data written before a flag is visible after Await, whether the
 // waiter spun or slept.
 func TestControlSegments(t *testing.T) {
 	leak.Check(t)
-	for _, cfg := range []Config{{}, {Dir: t.TempDir()}} {
+	for _, cfg := range bothBackings(t) {
 		trs := mapRanks(t, cfg, 3, 10000)
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
+
 		var wg sync.WaitGroup
-		for rank, tr := range trs {
+		for rank := range trs {
 			wg.Go(func() {
-				for round := uint64(1); round <= 300; round++ {
-					tr.ControlSegment(rank)[9000+rank] = byte(round)
-					if round%100 == 0 && rank == 1 { // let the other ranks fall asleep
-						<-asleep(t, trs[0], trs[2])
-					}
-					atomic.StoreUint64(flagPtr(tr, rank, 0), round)
-					tr.Notify()
-					for peer := range trs {
-						ok, err := tr.Await(ctx, []int{peer}, 0, round)
-						if err != nil || !ok {
-							t.Errorf("rank %d awaits %d: %t, %v", rank, peer, ok, err)
-							cancel()
-							return
-						}
-						got, want := tr.ControlSegment(peer)[9000+peer], byte(round)
-						if peer != rank && got < want && want != 0 && got != want+1 {
-							t.Errorf("rank %d read %d from the control segment of rank %d, want %d", rank, got, peer, want)
-						}
-					}
+				if ok := exchangeRounds(t, ctx, trs, rank); !ok {
+					cancel() // the other ranks would wait for this one
 				}
 			})
 		}
@@ -97,65 +139,89 @@ func TestControlSegments(t *testing.T) {
 	}
 }
 
-// asleep returns a channel that is closed once all of trs sleep in Await.
-func asleep(t *testing.T, trs ...*Transport) <-chan struct{} {
-	done := make(chan struct{})
-	deadline := time.Now().Add(20 * time.Second)
-	go func() {
-		defer close(done)
-		for _, tr := range trs {
-			for !tr.local.asleep.Load() {
-				if time.Now().After(deadline) {
-					t.Error("waiting rank did not go to sleep")
-					return
-				}
-				runtime.Gosched()
+// exchangeRounds is one rank of TestControlSegments. In each round, it writes the round's number to
+// its control segment and reads those of all ranks. It returns false if a wait fails.
+func exchangeRounds(t *testing.T, ctx context.Context, trs []*Transport, rank int) bool {
+	const dataOffset = 9000 // far from the flag
+	tr := trs[rank]
+	for round := uint64(1); round <= 300; round++ {
+		want := byte(round)
+		tr.ControlSegment(rank)[dataOffset+rank] = want
+		if round%100 == 0 && rank == 1 {
+			waitUntilAsleep(t, trs[0], trs[2])
+		}
+		arrive(tr, round)
+
+		for peer := range trs {
+			ok, err := tr.Await(ctx, []int{peer}, 0, round)
+			if err != nil || !ok {
+				t.Errorf("rank %d awaits %d: %t, %v", rank, peer, ok, err)
+				return false
+			}
+
+			// The peer may already have written the next round, which wraps to 0 after 255.
+			got := tr.ControlSegment(peer)[dataOffset+peer]
+			stale := got < want && got != want+1
+			if peer != rank && stale {
+				t.Errorf("rank %d read %d from the control segment of rank %d, want %d", rank, got, peer, want)
 			}
 		}
-	}()
-	return done
+	}
+	return true
 }
 
+// TestAwaitInterrupted checks the outcome of each event that ends a wait whose flag is never set.
 func TestAwaitInterrupted(t *testing.T) {
 	leak.Check(t)
 	trs := mapRanks(t, Config{}, 3, 4096)
-	var woken atomic.Bool
-	await := func(ctx context.Context, peer int) <-chan error {
-		errs := make(chan error, 1)
-		go func() {
-			var ok bool
-			var err error
-			// ignore spurious returns
-			for again := true; again; again = !ok && err == nil && !woken.Swap(false) {
-				ok, err = trs[0].Await(ctx, []int{peer}, 0, 1)
-			}
+
+	// await repeats Await on rank 0 after spurious returns. One that follows Wake looks the same, so the
+	// test announces it in wakeCalled.
+	var wakeCalled atomic.Bool
+	await := func(ctx context.Context, peer int) error {
+		for {
+			ok, err := trs[0].Await(ctx, []int{peer}, 0, 1)
 			if ok {
-				err = errors.New("the wait succeeded although the flag is not set")
+				return errors.New("the wait succeeded although the flag is not set")
 			}
-			errs <- err
-		}()
-		<-asleep(t, trs[0])
-		return errs
+			if err != nil {
+				return err
+			}
+			if woken := wakeCalled.Swap(false); woken {
+				return nil
+			}
+		}
 	}
+	// startAwait runs await in the background and returns when rank 0 is asleep.
+	startAwait := func(ctx context.Context, peer int) <-chan error {
+		result := make(chan error, 1)
+		go func() { result <- await(ctx, peer) }()
+		waitUntilAsleep(t, trs[0])
+		return result
+	}
+
 	ctx, cancel := context.WithCancel(t.Context())
-	errs := await(ctx, 1)
+	result := startAwait(ctx, 1)
 	cancel()
-	if err := <-errs; err != context.Canceled {
+	if err := <-result; err != context.Canceled { // must not be wrapped
 		t.Errorf("canceled context: got %v", err)
 	}
-	errs = await(t.Context(), 1)
-	woken.Store(true)
+
+	result = startAwait(t.Context(), 1)
+	wakeCalled.Store(true)
 	trs[0].Wake()
-	assert.NoError(t, <-errs, "Wake")
-	errs = await(t.Context(), 1)
+	assert.NoError(t, <-result, "Wake")
+
+	result = startAwait(t.Context(), 1)
 	trs[1].Close()
-	assert.ErrorIs(t, <-errs, transport.ErrPeerClosed, "peer closed")
-	errs = await(t.Context(), 2)
+	assert.ErrorIs(t, <-result, transport.ErrPeerClosed, "peer closed")
+
+	result = startAwait(t.Context(), 2)
 	trs[2].Kill()
-	var op *transport.OpError
-	if err := <-errs; !errors.Is(err, transport.ErrPeerLost) || !errors.As(err, &op) || op.Peer != 2 {
+	if err := <-result; !errors.Is(err, transport.ErrPeerLost) || !blames(err, 2) {
 		t.Errorf("peer died: got %v, want ErrPeerLost for rank 2", err)
 	}
+
 	trs[0].Close()
 	_, err := trs[0].Await(t.Context(), []int{1}, 0, 1)
 	assert.ErrorIs(t, err, transport.ErrClosed, "closed")
@@ -164,14 +230,15 @@ func TestAwaitInterrupted(t *testing.T) {
 func TestCloseInterruptsAwait(t *testing.T) {
 	leak.Check(t)
 	trs := mapRanks(t, Config{}, 2, 4096)
-	errs := make(chan error, 1)
+	result := make(chan error, 1)
 	go func() {
 		_, err := trs[0].Await(t.Context(), []int{1}, 0, 1)
-		errs <- err
+		result <- err
 	}()
-	<-asleep(t, trs[0])
+
+	waitUntilAsleep(t, trs[0])
 	trs[0].Close()
-	assert.ErrorIs(t, <-errs, transport.ErrClosed)
+	assert.ErrorIs(t, <-result, transport.ErrClosed)
 }
 
 func TestAllocAndView(t *testing.T) {
@@ -179,37 +246,40 @@ func TestAllocAndView(t *testing.T) {
 	trs := mapRanks(t, Config{}, 2, 4096)
 	r, err := allocRegion(trs[0], 10000)
 	require.NoError(t, err)
-	copy(r.Memory().Bytes()[5000:], "seen by both")
-	a, ok := trs[0].Address(r, 5000)
-	if !ok {
-		t.Fatal("Address failed for a shared region")
-	}
-	v, err := trs[1].View(0, a, 12)
-	if err != nil || string(v.Bytes()) != "seen by both" {
-		t.Fatalf("got %q, %v; want the peer's data", v.Bytes(), err)
-	}
+
+	// Each rank sees what the other writes.
+	const text = "seen by both"
+	copy(r.Memory().Bytes()[5000:], text)
+	addr, ok := trs[0].Address(r, 5000)
+	require.True(t, ok, "Address failed for a shared region")
+	v, err := trs[1].View(0, addr, len(text))
+	require.NoError(t, err)
+	require.Equal(t, text, string(v.Bytes()), "contents seen by the peer")
 	copy(v.Bytes(), "SEEN")
 	assert.Equal(t, "SEEN", string(r.Memory().Bytes()[5000:5004]), "contents seen by the owner")
-	for name, bad := range map[string]struct {
+
+	invalidViews := map[string]struct {
 		peer int
-		a    transport.Address
+		addr transport.Address
 		n    int
 	}{
 		"no such segment": {0, transport.Address{Segment: 77}, 1},
-		"out of range":    {0, a, 1 << 20},
-		"overflow":        {0, transport.Address{Segment: a.Segment, Offset: 1<<64 - 1}, 2},
-		"unknown rank":    {9, a, 1},
-	} {
-		_, err := trs[1].View(bad.peer, bad.a, bad.n)
+		"out of range":    {0, addr, 1 << 20},
+		"overflow":        {0, transport.Address{Segment: addr.Segment, Offset: 1<<64 - 1}, 2},
+		"unknown rank":    {9, addr, 1},
+	}
+	for name, bad := range invalidViews {
+		_, err := trs[1].View(bad.peer, bad.addr, bad.n)
 		assert.ErrorIs(t, err, transport.ErrInvalid, name)
 	}
+
 	private, err := trs[0].Register(mem.Bytes(make([]byte, 10)))
 	require.NoError(t, err)
-	if _, ok := trs[0].Address(private, 0); ok {
-		t.Error("Address succeeded for non-shared memory")
-	}
+	_, ok = trs[0].Address(private, 0)
+	assert.False(t, ok, "Address succeeded for non-shared memory")
+
 	require.NoError(t, r.Close())
-	_, err = trs[1].View(0, a, 12)
+	_, err = trs[1].View(0, addr, len(text))
 	assert.ErrorIs(t, err, transport.ErrInvalid, "freed segment")
 }
 
@@ -218,6 +288,7 @@ func TestReadCMA(t *testing.T) {
 	trs := mapRanks(t, Config{}, 2, 4096)
 	secret := []byte("private memory of this process")
 	got := make([]byte, len(secret))
+
 	err := trs[1].ReadCMA(got, 0, addressOf(secret))
 	if errors.Is(err, transport.ErrNotSupported) {
 		t.Skip(err)
@@ -233,15 +304,18 @@ func TestAllocNoSpace(t *testing.T) {
 	leak.Check(t)
 	dir := smallTmpfs(t, 1<<20)
 	tr := mapRanks(t, Config{Dir: dir}, 1, 4096)[0]
+
 	_, err := tr.Alloc(8 << 20)
-	if !errors.Is(err, transport.ErrNotSupported) || !strings.Contains(err.Error(), dir) || !strings.Contains(err.Error(), "free") {
-		t.Fatal(err)
-	}
-	for range 10 { // Close must release the space
-		r, err := tr.Alloc(256 << 10)
+	require.ErrorIs(t, err, transport.ErrNotSupported)
+	require.ErrorContains(t, err, dir)
+	require.ErrorContains(t, err, "free")
+
+	// Together, these exceed the file system, so Close must release the space.
+	for range 10 {
+		a, err := tr.Alloc(256 << 10)
 		require.NoError(t, err)
-		clear(r.Memory().Bytes())
-		assert.NoError(t, r.Close())
+		clear(a.Memory().Bytes())
+		assert.NoError(t, a.Close())
 	}
 }
 
@@ -254,6 +328,7 @@ func TestAllocExceedsMemory(t *testing.T) {
 		require.NoError(t, unix.Fstat(tr.local.arena.fd, &st))
 		return st.Blocks
 	}
+
 	before := blocks()
 	_, err := tr.Alloc(1 << 50)
 	assert.ErrorIs(t, err, unix.ENOMEM, "alloc 1 PiB")
@@ -264,18 +339,27 @@ func TestAllocExceedsMemory(t *testing.T) {
 // and cause SIGBUS.
 func TestShrinkableMemoryIsRefused(t *testing.T) {
 	leak.Check(t)
-	const size = 1 << 40
+	const (
+		fileSize    = 1 << 40 // sparse
+		me          = 1
+		ranks       = 2
+		controlSize = 8192
+	)
 	for name, seals := range map[string]int{"not sealed": 0, "sealed": sizeSeals} {
-		control, err := openControlFile(Config{}, memoryFile(t, size, seals), 1, 2, 8192)
-		assert.Equal(t, seals != 0, err == nil, "%s: %v", name, err)
+		wantAccepted := seals != 0
+
+		control, err := openControlFile(Config{}, memoryFile(t, fileSize, seals), me, ranks, controlSize)
+		assert.Equal(t, wantAccepted, err == nil, "%s: %v", name, err)
 		if err == nil {
 			assert.NoError(t, control.close())
 		}
-		a, err := importArena(file{fd: memoryFile(t, size, seals)})
-		assert.Equal(t, seals != 0, err == nil, "arena, %s: %v", name, err)
+
+		a, err := importArena(file{fd: memoryFile(t, fileSize, seals)})
+		assert.Equal(t, wantAccepted, err == nil, "arena, %s: %v", name, err)
 		a.release()
 	}
-	_, err := openControlFile(Config{}, memoryFile(t, 4096, sizeSeals), 1, 2, 8192)
+
+	_, err := openControlFile(Config{}, memoryFile(t, 4096, sizeSeals), me, ranks, controlSize)
 	assert.ErrorIs(t, err, transport.ErrProtocol, "file too small for the control segments")
 }
 
@@ -283,8 +367,8 @@ func TestOtherHostsAreRefused(t *testing.T) {
 	leak.Check(t)
 	tr := config(Config{}).Open(t, 1)[0]
 	defer tr.Close()
+
 	_, err := tr.Dial(t.Context(), "elsewhere|@ringo-x", transport.Peer{Rank: 1})
-	if !errors.Is(err, transport.ErrNotSupported) || !strings.Contains(err.Error(), "elsewhere") {
-		t.Error(err)
-	}
+	assert.ErrorIs(t, err, transport.ErrNotSupported)
+	assert.ErrorContains(t, err, "elsewhere")
 }

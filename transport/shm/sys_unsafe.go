@@ -19,12 +19,19 @@ import (
 func wordOf(b []byte) *uint64 { return (*uint64)(unsafe.Pointer(&b[0])) }
 
 // headerOf returns the header at the start of b.
-func headerOf(b []byte) *header { return (*header)(unsafe.Pointer(&b[:headerSize][0])) }
+func headerOf(b []byte) *header {
+	b = b[:headerSize] // bounds check
+	return (*header)(unsafe.Pointer(&b[0]))
+}
 
+// endpointSize is the size of an endpoint in bytes, including its slots.
 const endpointSize = int(unsafe.Sizeof(endpoint{}))
 
 // endpointOf returns the endpoint at the start of b.
-func endpointOf(b []byte) *endpoint { return (*endpoint)(unsafe.Pointer(&b[:endpointSize][0])) }
+func endpointOf(b []byte) *endpoint {
+	b = b[:endpointSize] // bounds check
+	return (*endpoint)(unsafe.Pointer(&b[0]))
+}
 
 // offerOf returns the offer stored in s.
 func offerOf(s *slot) *offer { return (*offer)(unsafe.Pointer(&s.data)) }
@@ -42,14 +49,12 @@ func (in *socketInput) read(fd int) (n int, fds []int, errno syscall.Errno) {
 	iov.SetLen(len(in.data))
 	msg := unix.Msghdr{Iov: &iov, Iovlen: 1, Control: &in.control[0]}
 	msg.SetControllen(len(in.control))
-	r, _, errno := syscall.RawSyscall(unix.SYS_RECVMSG, uintptr(fd), uintptr(unsafe.Pointer(&msg)), unix.MSG_CMSG_CLOEXEC)
+
+	received, _, errno := syscall.RawSyscall(unix.SYS_RECVMSG, uintptr(fd), uintptr(unsafe.Pointer(&msg)), unix.MSG_CMSG_CLOEXEC)
 	if errno != 0 {
 		return 0, nil, errno
 	}
-	if cmsgs, _ := unix.ParseSocketControlMessage(in.control[:msg.Controllen]); len(cmsgs) > 0 {
-		fds, _ = unix.ParseUnixRights(&cmsgs[0])
-	}
-	return int(r), fds, 0
+	return int(received), parseRights(in.control[:msg.Controllen]), 0
 }
 
 // mapPrivate atomically replaces b, a shared mapping of fd at off, with a copy-on-write mapping.
@@ -61,7 +66,7 @@ func mapPrivate(b []byte, fd int, off int64) error {
 
 // forceCopy makes the kernel copy every page of the copy-on-write mapping b.
 func forceCopy(b []byte) error {
-	err := error(unix.EINTR)
+	err := unix.Madvise(b, unix.MADV_POPULATE_WRITE)
 	for err == unix.EINTR {
 		err = unix.Madvise(b, unix.MADV_POPULATE_WRITE)
 	}
@@ -72,14 +77,16 @@ func forceCopy(b []byte) error {
 	return err
 }
 
-// touch write-faults every page of b without changing its contents.
+// touch write-faults every page of b without changing its contents. The write is atomic, because
+// the application may be writing to the same word.
 func touch(b []byte) {
-	for page := 0; page < len(b); page += pageSize {
-		atomic.AddUint32((*uint32)(unsafe.Pointer(&b[page])), 0)
+	for off := 0; off < len(b); off += pageSize {
+		atomic.AddUint32((*uint32)(unsafe.Pointer(&b[off])), 0)
 	}
 }
 
-// futexWait sleeps until futexWake is called or d elapses, provided that *w equals expected.
+// futexWait sleeps until futexWake is called or d elapses, provided that *w equals expected. A
+// signal also ends the sleep, so callers must check for themselves why it ended.
 func futexWait(w *uint32, expected uint32, d time.Duration) {
 	limit := unix.NsecToTimespec(int64(d))
 	syscall.Syscall6(unix.SYS_FUTEX, uintptr(unsafe.Pointer(w)), futexWaitOp, uintptr(expected), uintptr(unsafe.Pointer(&limit)), 0, 0)
@@ -115,41 +122,59 @@ func readCMA(dst []byte, pid int, from uintptr) error {
 		return fmt.Errorf("%w: the peer is in another PID namespace; use docker run --pid=host",
 			transport.ErrNotSupported)
 	}
+
 	for len(dst) > 0 {
 		local := unix.Iovec{Base: &dst[0]}
 		local.SetLen(len(dst))
 		remote := unix.RemoteIovec{Base: from, Len: len(dst)}
-		n, _, errno := syscall.Syscall6(unix.SYS_PROCESS_VM_READV, uintptr(pid),
-			uintptr(unsafe.Pointer(&local)), 1, uintptr(unsafe.Pointer(&remote)), 1, 0)
+		n, errno := processVMReadv(pid, &local, &remote)
 		switch {
 		case errno == unix.EINTR:
 			continue
-		case errno == unix.EPERM || errno == unix.ENOSYS:
-			return fmt.Errorf("%w: process_vm_readv: %w; set kernel.yama.ptrace_scope=0, "+
-				"or grant CAP_SYS_PTRACE in a container", transport.ErrNotSupported, errno)
-		case errno == unix.ESRCH:
-			return fmt.Errorf("%w: process %d has exited", transport.ErrPeerLost, pid)
-		case errno == unix.EFAULT:
-			return classifyFault(pid, from)
 		case errno != 0:
-			return fmt.Errorf("process_vm_readv of %d bytes: %w", len(dst), errno)
+			return cmaError(errno, pid, from, len(dst))
 		case n == 0:
 			return fmt.Errorf("%w: process_vm_readv copied nothing", transport.ErrProtocol)
 		}
-		dst, from = dst[n:], from+n
+
+		// After a partial read, the next call either continues or reports the fault.
+		dst = dst[n:]
+		from += n
 	}
 	runtime.KeepAlive(dst)
 	return nil
 }
 
-// classifyFault attributes an EFAULT to the local or the remote buffer by reading one remote byte.
+// processVMReadv calls process_vm_readv(2) with one buffer on each side.
+func processVMReadv(pid int, local *unix.Iovec, remote *unix.RemoteIovec) (n uintptr, errno syscall.Errno) {
+	n, _, errno = syscall.Syscall6(unix.SYS_PROCESS_VM_READV, uintptr(pid),
+		uintptr(unsafe.Pointer(local)), 1, uintptr(unsafe.Pointer(remote)), 1, 0)
+	return n, errno
+}
+
+// cmaError explains why reading n bytes at the address from in process pid has failed.
+func cmaError(errno syscall.Errno, pid int, from uintptr, n int) error {
+	switch errno {
+	case unix.EPERM, unix.ENOSYS:
+		return fmt.Errorf("%w: process_vm_readv: %w; set kernel.yama.ptrace_scope=0, "+
+			"or grant CAP_SYS_PTRACE in a container", transport.ErrNotSupported, errno)
+	case unix.ESRCH:
+		return fmt.Errorf("%w: process %d has exited", transport.ErrPeerLost, pid)
+	case unix.EFAULT:
+		return classifyFault(pid, from)
+	default:
+		return fmt.Errorf("process_vm_readv of %d bytes: %w", n, errno)
+	}
+}
+
+// classifyFault attributes an EFAULT to the local or the remote buffer. It reads the first remote
+// byte into memory that is known to be valid; if that works, the local buffer was at fault.
 func classifyFault(pid int, from uintptr) error {
 	var b byte
-	local, remote := unix.Iovec{Base: &b, Len: 1}, unix.RemoteIovec{Base: from, Len: 1}
-	_, _, errno := syscall.Syscall6(unix.SYS_PROCESS_VM_READV, uintptr(pid),
-		uintptr(unsafe.Pointer(&local)), 1, uintptr(unsafe.Pointer(&remote)), 1, 0)
-	if errno == 0 {
-		return transport.ErrFault
+	local := unix.Iovec{Base: &b, Len: 1}
+	remote := unix.RemoteIovec{Base: from, Len: 1}
+	if _, errno := processVMReadv(pid, &local, &remote); errno != 0 {
+		return transport.ErrPeerFault
 	}
-	return transport.ErrPeerFault
+	return transport.ErrFault
 }

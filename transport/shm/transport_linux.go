@@ -16,15 +16,19 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// authPurpose is the domain separator of this protocol's authentication handshake.
-const authPurpose = "ringo shm v1"
+const (
+	// authPurpose is the domain separator of this protocol's authentication handshake.
+	authPurpose = "ringo shm v1"
+	// maxSocketName keeps the name of a socket within the 108 bytes of sockaddr_un.sun_path.
+	maxSocketName = 100
+)
 
 // Transport implements [transport.Transport] and [transport.SharedMemory] for one rank.
 type Transport struct {
-	*stream.Transport
-	cfg    Config
-	dialer net.Dialer
-	local  localGroup
+	*stream.Transport // connections and requests; it moves messages through a link
+	cfg               Config
+	dialer            net.Dialer
+	local             localGroup // the state behind SharedMemory
 
 	loggedTwoCopies bool // a link has logged that it cannot read send buffers
 }
@@ -37,9 +41,14 @@ var (
 func open(cfg Config, id transport.Identity) (transport.Transport, error) {
 	t := &Transport{}
 	t.Transport = stream.Open(stream.Config{
-		Name: Name, Purpose: authPurpose, CheckPeer: t.authorize, Divert: t.divert, OpenLink: t.openLink,
+		Name:      Name,
+		Purpose:   authPurpose,
+		CheckPeer: t.authorize,
+		Divert:    t.divert,
+		OpenLink:  t.openLink,
 	}, id)
 	t.cfg = cfg.withFallbackDir(t.Identity().Logger)
+
 	err := t.cfg.probe()
 	if err == nil {
 		err = t.local.open(t)
@@ -51,7 +60,7 @@ func open(cfg Config, id transport.Identity) (transport.Transport, error) {
 	return t, nil
 }
 
-// Locality returns the host ID in addr.
+// Locality returns the host ID in addr, which has the form host|@socket.
 func (t *Transport) Locality(addr string) string {
 	host, _, _ := strings.Cut(addr, "|")
 	return host
@@ -63,51 +72,60 @@ type listenerKey struct {
 	host string
 }
 
-// Listen accepts connections on the process's shared socket. The socket has a random name in the
-// abstract namespace, so it leaves no file behind.
+// Listen accepts connections on the process's shared socket.
 func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
-	open := func(ctx context.Context) (net.Listener, error) {
-		var name [16]byte
-		rand.Read(name[:])
-		var lc net.ListenConfig
-		return lc.Listen(ctx, "unix", "@ringo-"+hex.EncodeToString(name[:]))
-	}
 	host := stream.HostID()
-	addr := func(a net.Addr, _ uint64) (string, error) { return host + "|" + a.String(), nil }
-	return t.Serve(ctx, listenerKey{t.cfg, host}, open, addr)
+	formatAddr := func(socket net.Addr, _ uint64) (string, error) {
+		return host + "|" + socket.String(), nil
+	}
+	return t.Serve(ctx, listenerKey{cfg: t.cfg, host: host}, listenUnix, formatAddr)
+}
+
+// listenUnix opens a socket with a random name in the abstract namespace, which leaves no file behind.
+func listenUnix(ctx context.Context) (net.Listener, error) {
+	var name [16]byte
+	rand.Read(name[:])
+	var lc net.ListenConfig
+	return lc.Listen(ctx, "unix", "@ringo-"+hex.EncodeToString(name[:]))
 }
 
 // Dial connects to a rank on the same host.
 func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
-	nc, err := t.dial(ctx, addr)
-	if err == nil {
-		err = t.authorize(nc, peer)
-	}
-	if err != nil {
+	fail := func(err error) (transport.Conn, error) {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
+	}
+
+	nc, err := t.dial(ctx, addr)
+	if err != nil {
+		return fail(err)
+	}
+	if err := t.authorize(nc, peer); err != nil {
+		return fail(err)
 	}
 	c, err := t.Connect(ctx, nc, peer)
 	if err != nil {
-		return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
+		return fail(err)
 	}
 	return c, nil
 }
 
 // Ping implements [transport.Pinger].
 func (t *Transport) Ping(ctx context.Context, addr string, rank int) error {
-	nc, err := t.dial(ctx, addr)
-	return t.SendPing(ctx, rank, nc, err)
+	nc, dialErr := t.dial(ctx, addr)
+	return t.SendPing(ctx, rank, nc, dialErr)
 }
 
+// dial returns an authenticated connection to the process that listens at addr.
 func (t *Transport) dial(ctx context.Context, addr string) (*net.UnixConn, error) {
 	host, socket, ok := strings.Cut(addr, "|")
-	if !ok || !strings.HasPrefix(socket, "@") || len(socket) > 100 {
+	if !ok || !strings.HasPrefix(socket, "@") || len(socket) > maxSocketName {
 		return nil, fmt.Errorf("%w: address %.64q is not of the form host|@socket", transport.ErrInvalid, addr)
 	}
 	if localHost := stream.HostID(); host != localHost {
 		return nil, fmt.Errorf("%w: the peer is on host %s, this rank on %s; "+
 			"shared memory requires the same host and network namespace", transport.ErrNotSupported, host, localHost)
 	}
+
 	nc, err := t.dialer.DialContext(ctx, "unix", socket)
 	if stream.IsPeerGone(err) {
 		return nil, fmt.Errorf("%w: the process exited or stopped listening: %w", transport.ErrPeerLost, err)
@@ -115,6 +133,9 @@ func (t *Transport) dial(ctx context.Context, addr string) (*net.UnixConn, error
 	if err != nil {
 		return nil, err
 	}
+
+	// On a Unix socket, Authenticate returns nc itself. The name is random, so no socket ID is needed
+	// to tell listeners apart.
 	_, err = t.Authenticate(ctx, nc, 0)
 	return nc.(*net.UnixConn), err
 }
@@ -141,16 +162,30 @@ func (t *Transport) checkUser(nc net.Conn) error {
 	if err != nil {
 		return err
 	}
-	var c *unix.Ucred
-	ctlErr := raw.Control(func(fd uintptr) { c, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) })
-	if err := errors.Join(ctlErr, err); err != nil {
+
+	var peer *unix.Ucred
+	var sockoptErr error
+	controlErr := raw.Control(func(fd uintptr) {
+		peer, sockoptErr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
+	})
+	if err := errors.Join(controlErr, sockoptErr); err != nil {
 		return fmt.Errorf("get peer credentials: %w", err)
 	}
-	if me := os.Geteuid(); int(c.Uid) != me {
+
+	if me := os.Geteuid(); int(peer.Uid) != me {
 		return fmt.Errorf("%w: ranks run as different users (%d and %d); run all ranks as one user, or set a token (RINGO_TOKEN)",
-			transport.ErrNotSupported, c.Uid, me)
+			transport.ErrNotSupported, peer.Uid, me)
 	}
 	return nil
+}
+
+// logTwoCopies logs, once per transport, that a link has declined an offer because it cannot access
+// the peer's memory. Other errors are not a property of the host, and are not logged.
+func (t *Transport) logTwoCopies(cause error) {
+	if errors.Is(cause, transport.ErrNotSupported) && !t.loggedTwoCopies {
+		t.loggedTwoCopies = true
+		t.Identity().Logger.Info("shm: cannot read a peer's send buffer, falling back to two copies", "cause", cause)
+	}
 }
 
 // Wake makes the current or next Wait or Await return.
@@ -163,12 +198,12 @@ func (t *Transport) Wake() {
 // until Unmap.
 func (t *Transport) Close() error {
 	err := t.Transport.Close()
-	t.local.close(true)
+	t.local.close(true) // gracefully
 	return err
 }
 
 // Kill simulates a crash for tests: it closes the transport so that peers get ErrPeerLost.
 func (t *Transport) Kill() {
 	t.Transport.Kill()
-	t.local.close(false)
+	t.local.close(false) // not gracefully
 }

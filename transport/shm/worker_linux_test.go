@@ -3,19 +3,16 @@ package shm
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"strconv"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/transport"
@@ -24,7 +21,13 @@ import (
 // workerEnv makes TestWorker serve commands. Its value is the descriptor limit, or 0 for the default.
 const workerEnv = "RINGO_TEST_SHM_WORKER"
 
-// command is a request to a worker. The worker replies with the same value, results filled in.
+// command is a request to a worker. The worker replies with the same value, results filled in. Op
+// applies to the worker's transport for Job, and is one of:
+//
+//	listen  open the transport as Rank of WorldSize, and return its address in Text
+//	map     call Map with Addrs
+//	alloc   allocate a shared copy of Text, and return its Address
+//	write   write Text to Address in the memory of Rank
 type command struct {
 	Op              string
 	Job             uint64
@@ -47,19 +50,28 @@ type worker struct {
 func startWorkers(t testing.TB, n, fdLimit int) []*worker {
 	var workers []*worker
 	for range n {
-		cmd := exec.Command("/proc/self/exe", "-test.run=^TestWorker$")
-		cmd.Env, cmd.Stderr = append(os.Environ(), fmt.Sprint(workerEnv, "=", fdLimit)), os.Stderr
-		if fdLimit > 0 && os.Getuid() == 0 {
-			cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 2000, Gid: 2000}}
-		}
-		in, err1 := cmd.StdinPipe()
-		out, err2 := cmd.StdoutPipe()
-		require.NoError(t, errors.Join(err1, err2, cmd.Start()))
-		w := &worker{t, cmd, json.NewEncoder(in), json.NewDecoder(out)}
-		t.Cleanup(w.kill)
-		workers = append(workers, w)
+		workers = append(workers, startWorker(t, fdLimit))
 	}
 	return workers
+}
+
+func startWorker(t testing.TB, fdLimit int) *worker {
+	cmd := exec.Command("/proc/self/exe", "-test.run=^TestWorker$")
+	cmd.Env = append(os.Environ(), workerEnv+"="+strconv.Itoa(fdLimit))
+	cmd.Stderr = os.Stderr
+	if fdLimit > 0 && os.Getuid() == 0 {
+		runAs(cmd, 2000)
+	}
+
+	in, err := cmd.StdinPipe()
+	require.NoError(t, err)
+	out, err := cmd.StdoutPipe()
+	require.NoError(t, err)
+	require.NoError(t, cmd.Start())
+
+	w := &worker{t: t, cmd: cmd, in: json.NewEncoder(in), out: json.NewDecoder(out)}
+	t.Cleanup(w.kill)
+	return w
 }
 
 func (w *worker) kill() {
@@ -67,19 +79,18 @@ func (w *worker) kill() {
 	w.cmd.Wait()
 }
 
-func (w *worker) call(c command) (reply command) {
+// call sends c to the worker and waits for the reply.
+func (w *worker) call(c command) command {
+	var reply command
 	assert.NoError(w.t, w.in.Encode(c))
 	assert.NoError(w.t, w.out.Decode(&reply), c.Op)
 	return reply
 }
 
-func listenAs(t testing.TB, job uint64, rank, worldSize int) (*Transport, string) {
-	id := transport.Identity{Job: job, Rank: rank, WorldSize: worldSize, Token: []byte("token")}
-	tr, err := New(Config{}).Open(t.Context(), id)
-	require.NoError(t, err)
-	l, err := tr.Listen(t.Context())
-	require.NoError(t, err)
-	return tr.(*Transport), l.Addr()
+// workerIdentity returns the identity of a rank in a job with workers. It has a token, because the
+// workers may run as another user.
+func workerIdentity(job uint64, rank, worldSize int) transport.Identity {
+	return transport.Identity{Job: job, Rank: rank, WorldSize: worldSize, Token: []byte("token")}
 }
 
 // mapWorkers maps a job in which worker i is rank i and this process is the last rank. It returns
@@ -87,12 +98,16 @@ func listenAs(t testing.TB, job uint64, rank, worldSize int) (*Transport, string
 func mapWorkers(t testing.TB, job uint64, workers []*worker) (*Transport, time.Duration, error) {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	n := len(workers)
-	tr, addr := listenAs(t, job, n, n+1)
-	addrs := map[int]string{n: addr}
+
+	me := len(workers)
+	worldSize := len(workers) + 1
+	tr, addr := listenAs(t, workerIdentity(job, me, worldSize))
+	addrs := map[int]string{me: addr}
 	for rank, w := range workers {
-		addrs[rank] = w.call(command{Op: "listen", Job: job, Rank: rank, WorldSize: n + 1}).Text
+		reply := w.call(command{Op: "listen", Job: job, Rank: rank, WorldSize: worldSize})
+		addrs[rank] = reply.Text
 	}
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	start := time.Now()
@@ -110,30 +125,39 @@ func TestWorker(t *testing.T) {
 		t.Skip("helper process for other tests")
 	}
 	if limit > 0 {
-		require.NoError(t, unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: limit, Max: limit}))
+		limitDescriptors(t, limit)
 	}
+
 	jobs := map[uint64]*Transport{}
-	for in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout); in.More(); {
+	in := json.NewDecoder(os.Stdin)
+	out := json.NewEncoder(os.Stdout)
+	for in.More() {
 		var c command
 		require.NoError(t, in.Decode(&c))
-		switch tr := jobs[c.Job]; c.Op {
-		case "listen":
-			jobs[c.Job], c.Text = listenAs(t, c.Job, c.Rank, c.WorldSize)
-		case "map":
-			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-			_ = tr.Map(ctx, c.Addrs, 4096) // the parent's Map reports any failure
-			cancel()
-		case "alloc":
-			r, err := allocRegion(tr, len(c.Text))
-			require.NoError(t, err)
-			copy(r.Memory().Bytes(), c.Text)
-			c.Address, _ = tr.Address(r, 0)
-		case "write":
-			v, err := tr.View(c.Rank, c.Address, len(c.Text))
-			require.NoError(t, err)
-			copy(v.Bytes(), c.Text)
-		}
+		c.execute(t, jobs)
 		require.NoError(t, out.Encode(c))
+	}
+}
+
+// execute runs c in a worker whose transports are in jobs, and stores the results in c.
+func (c *command) execute(t *testing.T, jobs map[uint64]*Transport) {
+	tr := jobs[c.Job]
+	switch c.Op {
+	case "listen":
+		jobs[c.Job], c.Text = listenAs(t, workerIdentity(c.Job, c.Rank, c.WorldSize))
+	case "map":
+		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		defer cancel()
+		_ = tr.Map(ctx, c.Addrs, 4096) // the parent's Map reports any failure
+	case "alloc":
+		r, err := allocRegion(tr, len(c.Text))
+		require.NoError(t, err)
+		copy(r.Memory().Bytes(), c.Text)
+		c.Address, _ = tr.Address(r, 0)
+	case "write":
+		v, err := tr.View(c.Rank, c.Address, len(c.Text))
+		require.NoError(t, err)
+		copy(v.Bytes(), c.Text)
 	}
 }
 
@@ -144,9 +168,12 @@ func TestShareAcrossProcesses(t *testing.T) {
 	workers := startWorkers(t, 3, 0)
 	old, _, err := mapWorkers(t, 1, workers)
 	require.NoError(t, err)
+
+	// Map a buffer of each worker, so that this process holds memory of the one that will die.
 	for rank, w := range workers {
 		text := fmt.Sprint("rank ", rank)
-		v, err := old.View(rank, w.call(command{Op: "alloc", Job: 1, Text: text}).Address, len(text))
+		reply := w.call(command{Op: "alloc", Job: 1, Text: text})
+		v, err := old.View(rank, reply.Address, len(text))
 		require.NoError(t, err)
 		assert.Equal(t, text, string(v.Bytes()))
 	}
@@ -155,17 +182,21 @@ func TestShareAcrossProcesses(t *testing.T) {
 	copy(a.Memory().Bytes(), "..kept")
 
 	workers[0].kill()
-	shrunk, _, err := mapWorkers(t, 2, workers[1:])
+	survivors := workers[1:]
+	shrunk, _, err := mapWorkers(t, 2, survivors)
 	require.NoError(t, err)
 	assert.Equal(t, 4+2, currentUsage(t).descriptors, "one arena per process and one control file per job")
+
+	// Three arenas and the new control file stay open. That file and the allocation stay mapped.
 	closeAll(t, old)
 	assert.Equal(t, usage{descriptors: 3 + 1, mappings: 2}, currentUsage(t), "after releasing the dead peer's arena")
 
+	// Each survivor writes its new rank to one byte of the allocation. This process is now rank 2.
 	r, err := shrunk.Share(a)
 	require.NoError(t, err)
-	for i, w := range workers[1:] {
-		addr, _ := shrunk.Address(r, i)
-		w.call(command{Op: "write", Job: 2, Rank: 2, Address: addr, Text: fmt.Sprint(i)})
+	for rank, w := range survivors {
+		addr, _ := shrunk.Address(r, rank)
+		w.call(command{Op: "write", Job: 2, Rank: 2, Address: addr, Text: fmt.Sprint(rank)})
 	}
 	require.NoError(t, r.Close())
 	closeAll(t, shrunk)
@@ -183,7 +214,8 @@ func TestArenaDescriptorLimits(t *testing.T) {
 	assert.NoError(t, err)
 	closeAll(t, tr)
 
-	tr, _, err = mapWorkers(t, 2, append(workers, startWorkers(t, 1, 24)...))
+	workers = append(workers, startWorker(t, 24))
+	tr, _, err = mapWorkers(t, 2, workers)
 	assert.ErrorIs(t, err, transport.ErrNotSupported)
 	assert.ErrorContains(t, err, "rank 20: not supported: cannot receive shared-memory file descriptors; raise ulimit -n")
 	closeAll(t, tr)
@@ -199,6 +231,7 @@ func BenchmarkMapProcesses(b *testing.B) {
 				tr, elapsed, err := mapWorkers(b, 1, workers)
 				require.NoError(b, err)
 				total += elapsed
+
 				closeAll(b, tr)
 				for _, w := range workers {
 					w.kill()
