@@ -26,7 +26,8 @@ const (
 func (r *Report) diagnose() {
 	r.Findings = []Finding{}
 	r.checkCompleteness()
-	for _, check := range []func(*Rank){r.checkSteps, r.checkLog, r.checkLimits, r.checkVariables, r.checkPorts, r.checkGPU} {
+	rankChecks := []func(*Rank){r.checkSteps, r.checkLog, r.checkLimits, r.checkVariables, r.checkPorts, r.checkGPU}
+	for _, check := range rankChecks {
 		for i := range r.Ranks {
 			check(&r.Ranks[i])
 		}
@@ -34,16 +35,29 @@ func (r *Report) diagnose() {
 	r.checkUniformity()
 	r.checkMTUs()
 	r.checkSharing()
-	order := map[bool]int{problem: 0, note: 1}
-	slices.SortStableFunc(r.Findings, func(a, b Finding) int { return order[a.Problem] - order[b.Problem] })
+
+	slices.SortStableFunc(r.Findings, problemsFirst)
+}
+
+func problemsFirst(a, b Finding) int {
+	switch {
+	case a.Problem == b.Problem:
+		return 0
+	case a.Problem:
+		return -1
+	default:
+		return 1
+	}
 }
 
 // add records a finding, or adds the ranks to an equal one.
 func (r *Report) add(isProblem bool, text, fix string, ranks ...int) {
 	i := slices.IndexFunc(r.Findings, func(f Finding) bool { return f.Problem == isProblem && f.Text == text })
 	if i < 0 {
-		i, r.Findings = len(r.Findings), append(r.Findings, Finding{Problem: isProblem, Text: text, Fix: fix})
+		i = len(r.Findings)
+		r.Findings = append(r.Findings, Finding{Problem: isProblem, Text: text, Fix: fix})
 	}
+
 	f := &r.Findings[i]
 	f.Ranks = append(f.Ranks, ranks...)
 	slices.Sort(f.Ranks)
@@ -66,8 +80,10 @@ func (r *Report) classify(property func(*Rank) string) (classes []class) {
 		if value == "" {
 			continue
 		}
+
 		if _, ok := index[value]; !ok {
-			index[value], classes = len(classes), append(classes, class{value: value, first: k})
+			index[value] = len(classes)
+			classes = append(classes, class{value: value, first: k})
 		}
 		c := &classes[index[value]]
 		c.ranks = append(c.ranks, k.Rank)
@@ -78,18 +94,25 @@ func (r *Report) classify(property func(*Rank) string) (classes []class) {
 // compare adds a finding for the ranks whose property differs from the most common value.
 func (r *Report) compare(isProblem bool, name, fix string, property func(*Rank) string) {
 	classes := r.classify(property)
+	if len(classes) < 2 {
+		return
+	}
+
 	slices.SortStableFunc(classes, func(a, b class) int { return len(b.ranks) - len(a.ranks) })
-	for i := 1; i < len(classes); i++ {
-		c, usual := classes[i], classes[0]
-		r.add(isProblem, fmt.Sprintf("%s is %s, but %s on %s", name, c.value, usual.value, r.formatRanks(usual.ranks)), fix, c.ranks...)
+	usual := classes[0]
+	for _, c := range classes[1:] {
+		text := fmt.Sprintf("%s is %s, but %s on %s", name, c.value, usual.value, r.formatRanks(usual.ranks))
+		r.add(isProblem, text, fix, c.ranks...)
 	}
 }
 
+// find returns the observations of a rank, or nil if it never reported.
 func (r *Report) find(rank int) *Rank {
-	if i, ok := slices.BinarySearchFunc(r.Ranks, rank, func(k Rank, rank int) int { return k.Rank - rank }); ok {
-		return &r.Ranks[i]
+	i, found := slices.BinarySearchFunc(r.Ranks, rank, func(k Rank, rank int) int { return k.Rank - rank })
+	if !found {
+		return nil
 	}
-	return nil
+	return &r.Ranks[i]
 }
 
 func (r *Report) checkCompleteness() {
@@ -101,6 +124,7 @@ func (r *Report) checkCompleteness() {
 			r.add(problem, "did not finish the checks", "look for a crash or an out-of-memory kill in its output and in dmesg", rank)
 		}
 	}
+
 	if missing != nil && !r.Local {
 		r.add(problem, "never reached the rendezvous store",
 			"check that the launcher started it; if so, its own output has the cause", missing...)
@@ -127,16 +151,20 @@ var stepFixes = map[string]string{
 
 func (r *Report) checkSteps(k *Rank) {
 	for _, f := range k.Failures {
+		// Without the rank in the text, ranks with the same error share one finding.
 		cause := strings.TrimPrefix(f.Error, fmt.Sprintf("join as rank %d of %d: ", k.Rank, r.WorldSize))
 		r.add(problem, "cannot "+f.Step+": "+cause, cmp.Or(stepFixes[f.Step], troubleshooting), k.Rank)
 	}
+
 	for _, t := range k.Tests {
-		switch text := fmt.Sprintf("collectives on %v gave wrong results", t); {
-		case t.Wrong == 0:
-		case t.GPU && k.GPUPath == gpuDirect:
+		if t.Wrong == 0 {
+			continue
+		}
+		text := fmt.Sprintf("collectives on %v gave wrong results", t)
+		if t.GPU && k.GPUPath == gpuDirect {
 			r.add(problem, text+" with GPUDirect RDMA",
 				"disable PCI ACS and the IOMMU, or turn GPUDirect RDMA off with RINGO_NET_GDR_LEVEL=LOC", k.Rank)
-		default:
+		} else {
 			r.add(problem, text, "check the hosts for memory errors, and report a bug with the JSON file", k.Rank)
 		}
 	}
@@ -149,33 +177,51 @@ const gpuDirect = "direct"
 // Errors are details of wrong results, which checkSteps reports.
 func (r *Report) checkLog(k *Rank) {
 	for _, e := range k.Log {
-		text, fix := e.Message, e.Attributes["fix"]
 		cause := cmp.Or(e.Attributes["cause"], e.Attributes["err"])
-		if e.Level >= slog.LevelError || e.Level < slog.LevelWarn && cause == "" {
+		isWarning := e.Level >= slog.LevelWarn && e.Level < slog.LevelError
+		isMinorFallback := e.Level < slog.LevelWarn && cause != ""
+		if !isWarning && !isMinorFallback {
 			continue
 		}
+
+		text := e.Message
 		for _, detail := range []string{e.Attributes["host"], e.Attributes["port"], cause} {
 			if detail != "" {
 				text += ": " + detail
 			}
 		}
-		if i := strings.LastIndex(text, "; "); fix == "" && i >= 0 && !strings.Contains(text[i:], ": ") {
-			text, fix = text[:i], text[i+2:] // a last clause that is not another error is the fix
+		fix := e.Attributes["fix"]
+		if fix == "" {
+			text, fix = cutFix(text)
 		}
-		r.add(e.Level >= slog.LevelWarn, text, cmp.Or(fix, troubleshooting), k.Rank)
+		r.add(isWarning, text, cmp.Or(fix, troubleshooting), k.Rank)
 	}
+}
+
+// cutFix splits a message of the form "TEXT; FIX". A last clause that contains a colon is another
+// error rather than a fix.
+func cutFix(message string) (text, fix string) {
+	const separator = "; "
+	i := strings.LastIndex(message, separator)
+	if i < 0 || strings.Contains(message[i:], ": ") {
+		return message, ""
+	}
+	return message[:i], message[i+len(separator):]
 }
 
 func (r *Report) checkLimits(k *Rank) {
 	// Collectives and Send each connect to every peer, and a rank may also serve the store.
-	if l, want := k.Limits.Files, int64(256+4*r.WorldSize); l != unlimited && l < want {
-		r.add(problem, fmt.Sprintf("open files are limited to %d, but this job may need %d", l, want),
+	filesNeeded := int64(256 + 4*r.WorldSize)
+	if l := k.Limits.Files; l != unlimited && l < filesNeeded {
+		r.add(problem, fmt.Sprintf("open files are limited to %d, but this job may need %d", l, filesNeeded),
 			"run ulimit -n 65536, or set LimitNOFILE in the launcher's systemd unit", k.Rank)
 	}
 	if l := k.Limits.Locked; l != unlimited && len(k.rails()) > 0 {
-		r.add(l < 1<<30, "locked memory is limited to "+formatLimit(l)+", and RDMA locks every registered buffer",
+		isProblem := l < 1<<30
+		r.add(isProblem, "locked memory is limited to "+formatLimit(l)+", and RDMA locks every registered buffer",
 			"run ulimit -l unlimited, set LimitMEMLOCK=infinity for slurmd, or pass --ulimit memlock=-1 to Docker", k.Rank)
 	}
+
 	if l := k.Limits.AddressSpace; l != unlimited {
 		r.add(note, "address space is limited to "+formatLimit(l)+", and each rank maps its local peers' buffers",
 			"run ulimit -v unlimited", k.Rank)
@@ -194,12 +240,14 @@ func (r *Report) checkVariables(k *Rank) {
 	isSet := func(name string) bool {
 		return slices.ContainsFunc(k.Environment, func(v string) bool { return strings.HasPrefix(v, name+"=") })
 	}
+
 	for _, v := range env.Variables {
 		nccl := strings.Replace(v.Name, "RINGO_", "NCCL_", 1)
 		if v.Name == "RINGO_NETWORK" {
 			nccl = "NCCL_SOCKET_IFNAME"
 		}
-		if isSet(nccl) && !isSet(v.Name) && nccl != "NCCL_TOPO_FILE" { // which Ringo reads too
+		readByRingo := nccl == "NCCL_TOPO_FILE"
+		if isSet(nccl) && !isSet(v.Name) && !readByRingo {
 			r.add(note, nccl+" is set, but "+v.Name+" is not", "set "+v.Name+" if the cluster needs this setting", k.Rank)
 		}
 	}
@@ -219,18 +267,21 @@ func (k *Rank) port() verbs.Port {
 	return verbs.Port{}
 }
 
+// maxRDMAMTU is the largest MTU that InfiniBand and RoCE support.
 const maxRDMAMTU = 4096
 
 func (r *Report) checkPorts(k *Rank) {
 	rails := k.rails()
 	for _, p := range k.Topology.Ports {
+		isRail := slices.ContainsFunc(rails, func(rail verbs.Port) bool { return rail.String() == p.String() })
 		switch {
-		case p.Excluded:
+		case p.Excluded: // on purpose
 		case p.Unusable != "":
 			// Spare ports are often not cabled, and containers see ports that belong to others.
-			r.add(p.Requested || len(rails) == 0 && p.State != "DOWN", fmt.Sprintf("RDMA port %v is unusable: %s", p, p.Unusable),
+			isProblem := p.Requested || (len(rails) == 0 && p.State != "DOWN")
+			r.add(isProblem, fmt.Sprintf("RDMA port %v is unusable: %s", p, p.Unusable),
 				"check the cable, the subnet manager and /dev/infiniband, or exclude it with RINGO_IB_HCA=^"+p.String(), k.Rank)
-		case !slices.ContainsFunc(rails, func(rail verbs.Port) bool { return rail.String() == p.String() }):
+		case !isRail:
 			r.add(note, fmt.Sprintf("RDMA port %v (%g Gbit/s) is not used because it is not on the fastest fabric", p, p.Rate),
 				"if it should be, check its cable and switch port, or list all ports in RINGO_IB_HCA", k.Rank)
 		case p.Ethernet && p.MTU > 0 && p.MTU < maxRDMAMTU:
@@ -238,6 +289,7 @@ func (r *Report) checkPorts(k *Rank) {
 				"raise the Ethernet MTU to at least 4200 on all hosts and switches", k.Rank)
 		}
 	}
+
 	for _, c := range k.Counters {
 		text := fmt.Sprintf("%s counted %s during the tests: %s", c.Device, c.Name, c.Meaning)
 		if counters.IsFault(c.Name) {
@@ -271,61 +323,87 @@ func (r *Report) checkUniformity() {
 	r.compare(note, "the NIC firmware", "install the same one on all NICs", func(k *Rank) string { return k.port().Firmware })
 	r.compare(problem, "RDMA capacity", "repair the ports that are down or slow, or select equal ones with RINGO_IB_HCA",
 		(*Rank).formatRails)
-	r.compare(problem, "a GPU", "give every rank a GPU, or pass --device cpu", func(k *Rank) string {
-		switch {
-		case k.NoGPU != "":
-			return "missing"
-		case len(k.GPUs) > 0:
-			return "present"
+	r.compare(problem, "a GPU", "give every rank a GPU, or pass --device cpu", (*Rank).gpuPresence)
+	r.compare(problem, "the number of active NVLinks", "check nvidia-smi nvlink -s and the fabric manager", (*Rank).activeNVLinks)
+}
+
+// gpuPresence returns "present" or "missing", or "" if the GPUs were skipped or could not be listed.
+func (k *Rank) gpuPresence() string {
+	switch {
+	case k.NoGPU != "":
+		return "missing"
+	case len(k.GPUs) > 0:
+		return "present"
+	}
+	return ""
+}
+
+// activeNVLinks returns the number of NVLinks of the rank's GPU, or "" if it is unknown.
+func (k *Rank) activeNVLinks() string {
+	for _, gpu := range k.GPUs {
+		if gpu.PCI == k.GPU && gpu.NVLinks >= 0 {
+			return strconv.Itoa(gpu.NVLinks)
 		}
-		return ""
-	})
-	r.compare(problem, "the number of active NVLinks", "check nvidia-smi nvlink -s and the fabric manager", func(k *Rank) string {
-		for _, gpu := range k.GPUs {
-			if gpu.PCI == k.GPU && gpu.NVLinks >= 0 {
-				return strconv.Itoa(gpu.NVLinks)
-			}
-		}
-		return ""
-	})
+	}
+	return ""
 }
 
 // checkMTUs compares the RDMA ports, and the interfaces on each subnet that the job may depend on.
 func (r *Report) checkMTUs() {
 	const fix = "set the same MTU on all hosts and switches, as in ip link set dev eth0 mtu 9000"
-	r.compare(problem, "the smallest RDMA MTU", fix, func(k *Rank) string {
-		if rails := k.rails(); len(rails) > 0 {
-			return strconv.Itoa(slices.MinFunc(rails, func(a, b verbs.Port) int { return a.MTU - b.MTU }).MTU)
-		}
-		return ""
-	})
+	r.compare(problem, "the smallest RDMA MTU", fix, (*Rank).smallestRDMAMTU)
+	for _, subnet := range r.subnetsInUse() {
+		r.compare(problem, "the MTU on "+subnet.String(), fix, func(k *Rank) string { return k.mtuOn(subnet) })
+	}
+}
+
+// subnetsInUse returns the subnets of the interfaces that the ranks use. For a rank that could not
+// join, it includes all of them.
+func (r *Report) subnetsInUse() []netip.Prefix {
 	subnets := map[netip.Prefix]bool{}
 	for _, k := range r.Ranks {
+		joinFailed := k.Transport == ""
 		for _, i := range k.Interfaces {
-			if k.Transport == "" || strings.HasPrefix(k.Network, i.Name+" ") {
+			if joinFailed || strings.HasPrefix(k.Network, i.Name+" ") {
 				subnets[i.Address.Masked()] = true
 			}
 		}
 	}
-	for _, subnet := range slices.SortedFunc(maps.Keys(subnets), netip.Prefix.Compare) {
-		r.compare(problem, "the MTU on "+subnet.String(), fix, func(k *Rank) string {
-			if i := slices.IndexFunc(k.Interfaces, func(i Interface) bool { return i.Address.Masked() == subnet }); i >= 0 {
-				return strconv.Itoa(k.Interfaces[i].MTU)
-			}
-			return ""
-		})
+	return slices.SortedFunc(maps.Keys(subnets), netip.Prefix.Compare)
+}
+
+// smallestRDMAMTU returns the smallest MTU of the rank's rails, or "" if it has none.
+func (k *Rank) smallestRDMAMTU() string {
+	rails := k.rails()
+	if len(rails) == 0 {
+		return ""
 	}
+	smallest := slices.MinFunc(rails, func(a, b verbs.Port) int { return a.MTU - b.MTU })
+	return strconv.Itoa(smallest.MTU)
+}
+
+// mtuOn returns the MTU of the rank's first interface on subnet, or "" if it has none.
+func (k *Rank) mtuOn(subnet netip.Prefix) string {
+	for _, i := range k.Interfaces {
+		if i.Address.Masked() == subnet {
+			return strconv.Itoa(i.MTU)
+		}
+	}
+	return ""
 }
 
 // checkSharing finds ranks that compete for CPUs or a GPU.
 func (r *Report) checkSharing() {
-	for _, c := range r.classify(func(k *Rank) string { return k.Host + " " + k.CPUSet }) {
+	byCPUSet := r.classify(func(k *Rank) string { return k.Host + " " + k.CPUSet })
+	for _, c := range byCPUSet {
 		if len(c.ranks) > c.first.CPUs {
 			r.add(note, fmt.Sprintf("%s share %s", plural.Count(len(c.ranks), "rank"), plural.Count(c.first.CPUs, "CPU")),
 				"run fewer ranks per host, or check the launcher's CPU binding", c.ranks...)
 		}
 	}
-	for _, c := range r.classify(func(k *Rank) string { return k.Host + " " + k.GPU }) {
+
+	byGPU := r.classify(func(k *Rank) string { return k.Host + " " + k.GPU })
+	for _, c := range byGPU {
 		if len(c.ranks) > 1 && c.first.GPU != "" {
 			r.add(note, "several ranks share a GPU", "run one rank per GPU, and check CUDA_VISIBLE_DEVICES", c.ranks...)
 		}

@@ -28,11 +28,26 @@ import (
 func cluster(t testing.TB) *Report {
 	topology, err := os.ReadFile("../../../../verbs/testdata/switch-per-gpu.json")
 	require.NoError(t, err)
+
 	r := &Report{Format: format, WorldSize: 3}
 	for rank := range r.WorldSize {
-		k := Rank{Rank: rank, Done: true, Transport: "verbs", Network: "eth0 10.0.0.1/24", NIC: "mlx5_0:1", GPUPath: gpuDirect,
-			System: System{Host: fmt.Sprint("node", rank), Ringo: "1", CPUs: 1, Limits: Limits{1024, unlimited, unlimited, unlimited},
-				Interfaces: []Interface{{"eth0", netip.MustParsePrefix(fmt.Sprintf("10.0.0.%d/24", rank+1)), 9000}}}}
+		address := netip.MustParsePrefix(fmt.Sprintf("10.0.0.%d/24", rank+1))
+		k := Rank{
+			Rank:      rank,
+			Done:      true,
+			Transport: "verbs",
+			Network:   "eth0 10.0.0.1/24",
+			NIC:       "mlx5_0:1",
+			GPUPath:   gpuDirect,
+			System: System{
+				Host:       fmt.Sprint("node", rank),
+				Ringo:      "1",
+				CPUs:       1,
+				Limits:     Limits{Files: 1024, Locked: unlimited, AddressSpace: unlimited, FileSize: unlimited},
+				Interfaces: []Interface{{Name: "eth0", Address: address, MTU: 9000}},
+			},
+		}
+
 		require.NoError(t, json.Unmarshal(topology, &k.Topology))
 		for i := range k.Topology.Ports {
 			k.Topology.Ports[i].MTU = maxRDMAMTU
@@ -61,7 +76,7 @@ func TestHealthyCluster(t *testing.T) {
 }
 
 func TestProblems(t *testing.T) {
-	for want, damage := range map[string]func(*Rank){
+	damageByFinding := map[string]func(*Rank){
 		"did not finish": func(k *Rank) { k.Done = false },
 		"Ringo's version is 2, but 1 on ranks 0, 2 (node0, node2)": func(k *Rank) { k.Ringo = "2" },
 		"open files are limited to 64":                             func(k *Rank) { k.Limits.Files = 64 },
@@ -83,7 +98,9 @@ func TestProblems(t *testing.T) {
 		"falling back: no memory\n  fix: add some": func(k *Rank) {
 			k.Log = []Event{{slog.LevelWarn, "falling back", map[string]string{"cause": "no memory; add some"}}}
 		},
-	} {
+	}
+
+	for want, damage := range damageByFinding {
 		r := cluster(t)
 		damage(&r.Ranks[1])
 		r, text := reload(t, r)
@@ -93,7 +110,7 @@ func TestProblems(t *testing.T) {
 }
 
 func TestNotes(t *testing.T) {
-	for want, change := range map[string]func(*Rank){
+	changeByFinding := map[string]func(*Rank){
 		"but RINGO_IB_TC is not":        func(k *Rank) { k.Environment = []string{"NCCL_IB_TC=106"} },
 		"no PCI switch (distance SYS)":  func(k *Rank) { k.NIC = "mlx5_7:1" },
 		"2 ranks share 1 CPU":           func(k *Rank) { k.Host = "node0" },
@@ -102,7 +119,9 @@ func TestNotes(t *testing.T) {
 		"spare:1 is unusable": func(k *Rank) {
 			k.Topology.Ports = append(k.Topology.Ports, verbs.Port{Device: "spare", Number: 1, Unusable: "down"})
 		},
-	} {
+	}
+
+	for want, change := range changeByFinding {
 		r := cluster(t)
 		change(&r.Ranks[1])
 		r, text := reload(t, r)
@@ -122,28 +141,38 @@ func TestSavedReports(t *testing.T) {
 		require.NoError(t, json.Unmarshal(data, &saved))
 		r, _ := reload(t, &saved)
 		assert.Equal(t, saved.Findings, r.Findings, path)
-		for _, host := range r.classify(func(k *Rank) string { return k.Host }) {
-			if host.first.NIC == "" || host.first.GPU == "" { // without GPUs, the NIC depends on CPU binding
-				continue
-			}
-			var local []transport.Affinity
-			for _, rank := range host.ranks {
-				local = append(local, transport.Affinity{GPU: r.find(rank).GPU})
-			}
-			assignments, err := host.first.Topology.Assign(local)
-			require.NoError(t, err)
-			for i, rank := range host.ranks {
-				assert.Equal(t, r.find(rank).NIC, assignments[i].Port.String(), "%s, rank %d", path, rank)
-			}
+
+		checkAssignedNICs(t, r, path)
+	}
+}
+
+// checkAssignedNICs checks that each host's recorded topology still gives its ranks their recorded NICs.
+func checkAssignedNICs(t *testing.T, r *Report, path string) {
+	for _, host := range r.classify(func(k *Rank) string { return k.Host }) {
+		if host.first.NIC == "" || host.first.GPU == "" { // without GPUs, the NIC depends on CPU binding
+			continue
+		}
+
+		var local []transport.Affinity
+		for _, rank := range host.ranks {
+			local = append(local, transport.Affinity{GPU: r.find(rank).GPU})
+		}
+		assignments, err := host.first.Topology.Assign(local)
+		require.NoError(t, err)
+		for i, rank := range host.ranks {
+			assert.Equal(t, r.find(rank).NIC, assignments[i].Port.String(), "%s, rank %d", path, rank)
 		}
 	}
 }
 
 func TestBlockedStepIsAbandoned(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, release := &probe{Config: Config{Timeout: time.Minute}}, make(chan error)
+		p := &probe{Config: Config{Timeout: time.Minute}}
+		release := make(chan error)
 		defer close(release)
-		assert.False(t, p.do(t.Context(), stepGPU, func(context.Context) error { return <-release }))
+
+		ok := p.do(t.Context(), stepGPU, func(context.Context) error { return <-release })
+		assert.False(t, ok)
 		assert.Equal(t, []Failure{{stepGPU, "no response for 1m5s"}}, p.snapshot().Failures)
 	})
 }
@@ -151,14 +180,18 @@ func TestBlockedStepIsAbandoned(t *testing.T) {
 // TestCollect has one rank that finishes, one that crashes and one that never starts.
 func TestCollect(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ctx, x := t.Context(), &exchange{store: &rendezvous.Handle{Store: rendezvous.NewMemory()}}
+		ctx := t.Context()
+		x := &exchange{store: &rendezvous.Handle{Store: rendezvous.NewMemory()}}
 		defer x.store.Close()
+
 		for rank := range 3 {
 			require.NoError(t, x.publish(ctx, Rank{Rank: rank, Done: rank == 0}))
 		}
 		collected := make(chan []Rank)
 		go func() { collected <- x.collect(ctx, 4) }()
 		synctest.Wait()
+
+		// Rank 1 finishes, and the key of rank 2 disappears as it would after a crash.
 		require.NoError(t, x.publish(ctx, Rank{Rank: 1, Done: true}))
 		_, err := x.store.Txn(ctx, nil, rendezvous.Delete(rankKey(2)))
 		require.NoError(t, err)

@@ -53,31 +53,35 @@ func (p *probe) update(f func(*Rank)) {
 	f(&p.rank)
 }
 
-func (p *probe) snapshot() (k Rank) {
-	p.update(func(current *Rank) { k = *current })
-	return k
+func (p *probe) snapshot() Rank {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.rank
 }
 
 // record adds a failure unless err is nil.
 func (p *probe) record(step string, err error) {
-	if err != nil {
-		text := strings.ReplaceAll(err.Error(), "\n", "; ")
-		p.update(func(k *Rank) { k.Failures = append(k.Failures, Failure{step, text}) })
+	if err == nil {
+		return
 	}
+	failure := Failure{Step: step, Error: strings.ReplaceAll(err.Error(), "\n", "; ")}
+	p.update(func(k *Rank) { k.Failures = append(k.Failures, failure) })
 }
 
 // step runs f with a timeout, records its error and reports whether it succeeded. A call into a broken
 // driver cannot be interrupted, so f is abandoned if it does not return.
-func step[T any](ctx context.Context, p *probe, name string, f func(context.Context) (T, error)) (zero T, ok bool) {
+func step[T any](ctx context.Context, p *probe, name string, f func(context.Context) (T, error)) (T, bool) {
 	limited, cancel := context.WithTimeoutCause(ctx, p.Timeout, fmt.Errorf("%w after %v", allreduce.ErrTimeout, p.Timeout))
 	defer cancel()
-	var result T
+
+	var result T // may be read only after f has returned
 	returned := make(chan error, 1)
 	go func() {
 		var err error
 		result, err = f(limited)
 		returned <- err
 	}()
+
 	var err error
 	select {
 	case err = <-returned:
@@ -86,8 +90,10 @@ func step[T any](ctx context.Context, p *probe, name string, f func(context.Cont
 	case <-time.After(p.Timeout + grace):
 		err = fmt.Errorf("no response for %v", p.Timeout+grace)
 	}
+
 	if err != nil {
 		p.record(name, err)
+		var zero T
 		return zero, false
 	}
 	return result, true
@@ -101,16 +107,24 @@ func (p *probe) do(ctx context.Context, name string, f func(context.Context) err
 
 // inspectDevices runs the steps that need no other rank.
 func (p *probe) inspectDevices(ctx context.Context) {
-	p.do(ctx, stepRDMA, func(context.Context) error {
-		topology, err := verbs.Discover(verbs.Config{})
-		if err == nil {
-			p.update(func(k *Rank) { k.Topology = *topology })
-		}
-		return err
-	})
-	if p.OpenGPU != nil && p.do(ctx, stepDriver, p.listGPUs) && len(p.snapshot().GPUs) > 0 {
+	p.do(ctx, stepRDMA, p.listPorts)
+	if p.OpenGPU == nil {
+		return
+	}
+
+	listed := p.do(ctx, stepDriver, p.listGPUs)
+	if listed && len(p.snapshot().GPUs) > 0 {
 		p.device, _ = step(ctx, p, stepGPU, p.openGPU)
 	}
+}
+
+func (p *probe) listPorts(context.Context) error {
+	topology, err := verbs.Discover(verbs.Config{})
+	if err != nil {
+		return err
+	}
+	p.update(func(k *Rank) { k.Topology = *topology })
+	return nil
 }
 
 func (p *probe) listGPUs(context.Context) error {
@@ -119,8 +133,13 @@ func (p *probe) listGPUs(context.Context) error {
 		p.update(func(k *Rank) { k.NoGPU = err.Error() })
 		return nil
 	}
+
+	// The driver's version is useful even if listing the GPUs failed.
 	version, versionErr := cuda.DriverVersion()
-	p.update(func(k *Rank) { k.Driver, k.GPUs = version, gpus })
+	p.update(func(k *Rank) {
+		k.Driver = version
+		k.GPUs = gpus
+	})
 	return cmp.Or(err, versionErr)
 }
 
@@ -129,8 +148,12 @@ func (p *probe) openGPU(context.Context) (cuda.Device, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	times, err := testGPU(device)
-	p.update(func(k *Rank) { k.GPU, k.GPUTimes = device.PCI(), times })
+	p.update(func(k *Rank) {
+		k.GPU = device.PCI()
+		k.GPUTimes = times
+	})
 	if err != nil {
 		_ = device.Close() // after a device error, this repeats err
 		return nil, err
@@ -140,61 +163,102 @@ func (p *probe) openGPU(context.Context) (cuda.Device, error) {
 
 // testGPU doubles a few numbers on d and returns the duration of each call in microseconds.
 func testGPU(d reduce.Device) (times map[string]float64, err error) {
-	values, want := make([]float32, 4), []float32{2, 4, 6, 8}
+	values := make([]float32, 4)
 	host := mem.Of(values)
 	data, err := d.Alloc(host.Len())
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = cmp.Or(err, d.Free(data)) }()
-	s, err := d.NewStream()
+	defer func() {
+		freeErr := d.Free(data)
+		err = cmp.Or(err, freeErr)
+	}()
+
+	stream, err := d.NewStream()
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = cmp.Or(err, s.Close()) }()
+	defer func() {
+		closeErr := stream.Close()
+		err = cmp.Or(err, closeErr)
+	}()
+
 	sum, err := reduce.Sum.Reducer(reduce.Float32)
+	if err != nil {
+		return nil, err
+	}
+	calls := []struct {
+		name    string
+		enqueue func() error
+	}{
+		{"upload", func() error { return stream.Copy(data, host) }},
+		{"kernel", func() error { return stream.Reduce(sum, data, 0, data, data) }},
+		{"download", func() error { return stream.Copy(host, data) }},
+	}
+
 	times = map[string]float64{}
-	timed := func(name string, enqueue func() error) {
-		if start := time.Now(); err == nil {
-			err = cmp.Or(enqueue(), reduce.Synchronize(s))
-			times[name] = float64(time.Since(start)) / float64(time.Microsecond)
+	for range 2 { // the first pass initializes the driver, and the second overwrites its times
+		copy(values, []float32{1, 2, 3, 4})
+		for _, call := range calls {
+			start := time.Now()
+			enqueueErr := call.enqueue()
+			syncErr := reduce.Synchronize(stream)
+			times[call.name] = float64(time.Since(start)) / float64(time.Microsecond)
+			if err := cmp.Or(enqueueErr, syncErr); err != nil {
+				return times, err
+			}
 		}
 	}
-	for range 2 { // the first pass initializes the driver
-		copy(values, []float32{1, 2, 3, 4})
-		timed("upload", func() error { return s.Copy(data, host) })
-		timed("kernel", func() error { return s.Reduce(sum, data, 0, data, data) })
-		timed("download", func() error { return s.Copy(host, data) })
+
+	if want := []float32{2, 4, 6, 8}; !slices.Equal(values, want) {
+		return times, fmt.Errorf("%v computed %v, want %v", d, values, want)
 	}
-	if err == nil && !slices.Equal(values, want) {
-		err = fmt.Errorf("%v computed %v, want %v", d, values, want)
-	}
-	return times, err
+	return times, nil
 }
 
 // testGroup joins the job with default settings, tests the collectives and marks the rank as done.
 func (p *probe) testGroup(ctx context.Context, store *rendezvous.Handle) {
 	defer p.update(func(k *Rank) { k.Done = true })
+
 	g, ok := step(ctx, p, stepJoin, func(ctx context.Context) (*allreduce.Group, error) {
-		return allreduce.Join(ctx, allreduce.Config{Store: store, Token: store.Token, Device: p.device,
-			JoinTimeout: p.Timeout, Logger: slog.New(recorder{probe: p})})
+		return allreduce.Join(ctx, allreduce.Config{
+			Store:       store,
+			Token:       store.Token,
+			Device:      p.device,
+			JoinTimeout: p.Timeout,
+			Logger:      slog.New(recorder{probe: p}),
+		})
 	})
 	if !ok {
 		return
 	}
+
 	ports := p.snapshot().Topology.Ports
 	before := counters.RDMA(ports)
 	p.describe(g)
-	if p.testMemory(ctx, g, stepHostTest, nil) && p.allHaveGPUs(ctx, g) {
-		p.testMemory(ctx, g, stepGPUTest, p.device)
-	}
+	p.testCollectives(ctx, g)
 	after := counters.RDMA(ports)
-	p.update(func(k *Rank) { k.Counters, k.Sent = after.Since(before), after.Sent(before) })
+	p.update(func(k *Rank) {
+		k.Counters = after.Since(before)
+		k.Sent = after.Sent(before)
+	})
+
 	if len(p.snapshot().Failures) > 0 {
 		return // closing could block in the same driver call
 	}
-	if p.do(ctx, stepClose, func(context.Context) error { return g.Close() }) && p.device != nil {
+	closed := p.do(ctx, stepClose, func(context.Context) error { return g.Close() })
+	if closed && p.device != nil {
 		p.do(ctx, stepGPU, func(context.Context) error { return p.device.Close() })
+	}
+}
+
+// testCollectives tests host memory and then, if every rank has a GPU, GPU memory.
+func (p *probe) testCollectives(ctx context.Context, g *allreduce.Group) {
+	if ok := p.testMemory(ctx, g, stepHostTest, nil); !ok {
+		return
+	}
+	if p.allHaveGPUs(ctx, g) {
+		p.testMemory(ctx, g, stepGPUTest, p.device)
 	}
 }
 
@@ -202,40 +266,64 @@ func (p *probe) testGroup(ctx context.Context, store *rendezvous.Handle) {
 func (p *probe) describe(g *allreduce.Group) {
 	info := g.Info()
 	p.update(func(k *Rank) {
-		k.Transport, k.Reason, k.Network = info.Transport, info.Reason, info.Network
-		k.GPUPath, k.PeerAccess = info.GPU.Path, info.GPU.PeerAccess
+		k.Transport = info.Transport
+		k.Reason = info.Reason
+		k.Network = info.Network
+		k.GPUPath = info.GPU.Path
+		k.PeerAccess = info.GPU.PeerAccess
 		if info.NICs != nil {
 			k.NIC = info.NICs[g.Rank()].Name
 		}
 	})
 }
 
+// allHaveGPUs reports whether every rank has a working GPU. It is a collective call.
 func (p *probe) allHaveGPUs(ctx context.Context, g *allreduce.Group) bool {
 	all := []bool{p.device != nil}
-	return p.do(ctx, stepHostTest, func(ctx context.Context) error { return allreduce.AllReduce(ctx, g, all, reduce.And) }) && all[0]
+	ok := p.do(ctx, stepHostTest, func(ctx context.Context) error { return allreduce.AllReduce(ctx, g, all, reduce.And) })
+	return ok && all[0]
 }
 
 // testMemory validates every collective on buffers of device, or of the host if it is nil. The library
 // tests peer access by itself before it first uses it, and logs every fallback.
 func (p *probe) testMemory(ctx context.Context, g *allreduce.Group, name string, device reduce.Device) bool {
 	small := 64 * g.Size()
+	large := max(p.Bytes, small)
 	for _, kind := range []bench.MemoryKind{bench.Unregistered, bench.Registered} {
-		c := bench.Config{Operations: bench.Collectives(), Types: []reduce.Type{reduce.BF16, reduce.Float32},
-			Ops: []reduce.Op{reduce.Sum}, Sizes: bench.ListSizes(slices.Compact([]int{small, max(p.Bytes, small)})),
-			Iterations: 1, Check: true, Mode: bench.Latency, Memory: kind, Device: device, Seed: 1}
-		ok := p.do(ctx, name, func(ctx context.Context) (err error) {
-			t := tally{Test: Test{GPU: device != nil, Memory: kind}, afterAllReduce: func() { p.describe(g) }}
-			if t.Wrong, err = bench.Run(ctx, bench.FromGroup(g), c, &t, slog.New(recorder{probe: p})); err != nil {
-				g.Abort(err)
-			}
-			p.update(func(k *Rank) { k.Tests = append(k.Tests, t.Test) })
-			return err
-		})
+		c := bench.Config{
+			Operations: bench.Collectives(),
+			Types:      []reduce.Type{reduce.BF16, reduce.Float32},
+			Ops:        []reduce.Op{reduce.Sum},
+			Sizes:      bench.ListSizes(slices.Compact([]int{small, large})),
+			Iterations: 1,
+			Check:      true,
+			Mode:       bench.Latency,
+			Memory:     kind,
+			Device:     device,
+			Seed:       1,
+		}
+		ok := p.do(ctx, name, func(ctx context.Context) error { return p.runTest(ctx, g, c) })
 		if !ok {
 			return false
 		}
 	}
 	return true
+}
+
+// runTest runs the collectives of c and records the outcome, even if it is incomplete.
+func (p *probe) runTest(ctx context.Context, g *allreduce.Group, c bench.Config) error {
+	t := tally{
+		Test:           Test{GPU: c.Device != nil, Memory: c.Memory},
+		afterAllReduce: func() { p.describe(g) },
+	}
+	wrong, err := bench.Run(ctx, bench.FromGroup(g), c, &t, slog.New(recorder{probe: p}))
+	if err != nil {
+		g.Abort(err)
+	}
+
+	t.Wrong = wrong
+	p.update(func(k *Rank) { k.Tests = append(k.Tests, t.Test) })
+	return err
 }
 
 // tally is a bench.Reporter that fills in a Test.
@@ -250,7 +338,9 @@ func (*tally) Iteration(int)         {}
 func (t *tally) Row(r bench.Result) {
 	t.Checked += r.Checked
 	if r.Collective == "allreduce" {
-		t.Bytes, t.Algorithm, t.Microseconds = r.Size, r.Algorithm, r.InPlace.Time
+		t.Bytes = r.Size
+		t.Algorithm = r.Algorithm
+		t.Microseconds = r.InPlace.Time
 		t.afterAllReduce()
 	}
 }
@@ -268,16 +358,18 @@ func (recorder) Enabled(_ context.Context, l slog.Level) bool { return l >= slog
 func (h recorder) WithGroup(string) slog.Handler { return h }
 
 func (h recorder) WithAttrs(more []slog.Attr) slog.Handler {
-	return recorder{h.probe, slices.Concat(h.attributes, more)}
+	return recorder{probe: h.probe, attributes: slices.Concat(h.attributes, more)}
 }
 
 func (h recorder) Handle(_ context.Context, r slog.Record) error {
-	e := Event{r.Level, r.Message, map[string]string{}}
+	e := Event{Level: r.Level, Message: r.Message, Attributes: map[string]string{}}
 	for _, a := range slices.Concat(h.attributes, slices.Collect(r.Attrs)) {
 		e.Attributes[a.Key] = a.Value.Resolve().String()
 	}
+
 	h.probe.update(func(k *Rank) {
-		if len(k.Log) < maxEvents && !slices.ContainsFunc(k.Log, func(old Event) bool { return old.Message == e.Message }) {
+		seen := slices.ContainsFunc(k.Log, func(old Event) bool { return old.Message == e.Message })
+		if !seen && len(k.Log) < maxEvents {
 			k.Log = append(k.Log, e)
 		}
 	})

@@ -106,17 +106,21 @@ func Load(in io.Reader) (*Report, error) {
 	if err := json.NewDecoder(in).Decode(&r); err != nil {
 		return nil, fmt.Errorf("not a report of ringo doctor: %w", err)
 	}
+
 	if r.Format != format {
 		return nil, fmt.Errorf("report has format %q, want %q", r.Format, format)
 	}
 	if r.WorldSize < 1 || r.WorldSize > maxWorldSize {
 		return nil, fmt.Errorf("report has world size %d, want 1 to %d", r.WorldSize, maxWorldSize)
 	}
-	for i, k := range r.Ranks {
-		if k.Rank < 0 || k.Rank >= r.WorldSize || i > 0 && k.Rank <= r.Ranks[i-1].Rank {
+	previous := -1
+	for _, k := range r.Ranks {
+		if k.Rank <= previous || k.Rank >= r.WorldSize {
 			return nil, fmt.Errorf("report lists rank %d, want increasing ranks below %d", k.Rank, r.WorldSize)
 		}
+		previous = k.Rank
 	}
+
 	r.diagnose()
 	return &r, nil
 }

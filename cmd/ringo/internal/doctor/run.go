@@ -1,7 +1,6 @@
 package doctor
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -30,7 +29,11 @@ type Config struct {
 }
 
 // The ranks report through the rendezvous store, which works even if no transport does. All keys are
-// leased.
+// leased, so a rank's key disappears when it leaves or crashes.
+//
+//  1. Every rank publishes its observations, runs the tests, and publishes them again as done.
+//  2. Rank 0 waits until every connected rank is done, writes the report and publishes the verdict.
+//  3. The other ranks leave when they see the verdict, and rank 0 leaves last.
 const (
 	rankPrefix = "doctor/rank/" // followed by the rank; holds a Rank
 	verdictKey = "doctor/verdict"
@@ -50,6 +53,7 @@ func Run(ctx context.Context, c Config) error {
 	if err != nil {
 		return p.reportAlone(r)
 	}
+
 	x, ok := step(ctx, p, stepStore, func(ctx context.Context) (*exchange, error) { return connect(ctx, launch, p) })
 	if !ok {
 		return p.reportAlone(r)
@@ -61,15 +65,21 @@ func Run(ctx context.Context, c Config) error {
 	return x.follow(ctx, p, r)
 }
 
+// reportAlone writes a report with only this rank's observations.
 func (p *probe) reportAlone(r *Report) error {
 	p.update(func(k *Rank) { k.Done = true })
-	r.Local, r.Ranks = true, []Rank{p.snapshot()}
+	r.Local = true
+	r.Ranks = []Rank{p.snapshot()}
 	return p.write(r)
 }
 
+// write derives the findings and writes r. It returns [ErrProblems] if there is a problem.
 func (p *probe) write(r *Report) error {
 	r.diagnose()
-	return cmp.Or(p.Write(r), r.Err())
+	if err := p.Write(r); err != nil {
+		return err
+	}
+	return r.Err()
 }
 
 // exchange is a rank's connection to the store.
@@ -85,11 +95,12 @@ func connect(ctx context.Context, launch rendezvous.Launch, p *probe) (*exchange
 		return nil, err
 	}
 	lease, err := store.Grant(ctx, leaseTTL)
-	x := &exchange{store, lease.ID}
-	if err == nil {
-		err = x.publish(ctx, p.snapshot())
-	}
 	if err != nil {
+		return nil, errors.Join(err, store.Close())
+	}
+
+	x := &exchange{store: store, lease: lease.ID}
+	if err := x.publish(ctx, p.snapshot()); err != nil {
 		return nil, errors.Join(err, store.Close())
 	}
 	return x, nil
@@ -117,6 +128,7 @@ func (x *exchange) watch(ctx context.Context, prefix string, done func(map[strin
 		if err != nil {
 			return err
 		}
+
 		if update.Snapshot {
 			clear(keys)
 		}
@@ -126,6 +138,7 @@ func (x *exchange) watch(ctx context.Context, prefix string, done func(map[strin
 		for _, key := range update.Deleted {
 			delete(keys, key)
 		}
+
 		if done(keys) {
 			break
 		}
@@ -136,17 +149,11 @@ func (x *exchange) watch(ctx context.Context, prefix string, done func(map[strin
 // follow runs the tests on a rank other than 0 and waits for the verdict.
 func (x *exchange) follow(ctx context.Context, p *probe, r *Report) error {
 	p.testGroup(ctx, x.store)
+
 	// Rank 0 may have to wait for one step and then for the slowest rank.
 	ctx, cancel := context.WithTimeout(ctx, 2*p.Timeout+3*grace)
 	defer cancel()
-	var verdict string
-	err := x.publish(ctx, p.snapshot())
-	if err == nil {
-		err = x.watch(ctx, verdictKey, func(keys map[string]rendezvous.KeyValue) bool {
-			verdict = string(keys[verdictKey].Value)
-			return verdict != ""
-		})
-	}
+	verdict, err := x.submit(ctx, p.snapshot())
 	switch {
 	case errors.Is(err, context.Canceled):
 		return err
@@ -159,59 +166,98 @@ func (x *exchange) follow(ctx context.Context, p *probe, r *Report) error {
 	return nil
 }
 
+// submit publishes the final observations of a rank and waits for the verdict.
+func (x *exchange) submit(ctx context.Context, k Rank) (verdict string, err error) {
+	if err := x.publish(ctx, k); err != nil {
+		return "", err
+	}
+	err = x.watch(ctx, verdictKey, func(keys map[string]rendezvous.KeyValue) bool {
+		verdict = string(keys[verdictKey].Value)
+		return verdict != ""
+	})
+	return verdict, err
+}
+
 // lead runs the tests on rank 0, writes the report and publishes the verdict.
 func (x *exchange) lead(ctx context.Context, p *probe, r *Report) error {
-	collecting, stop := context.WithCancel(ctx)
-	defer stop()
+	// Collect from the start, because the key of a rank that crashes disappears.
+	collecting, stopCollecting := context.WithCancel(ctx)
+	defer stopCollecting()
 	collected := make(chan []Rank, 1)
 	go func() { collected <- x.collect(collecting, r.WorldSize) }()
-	var arrivals sync.WaitGroup // Join can fail before the other ranks have started
-	arrivals.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, p.Timeout)
-		defer cancel()
-		_ = x.watch(ctx, rankPrefix, func(keys map[string]rendezvous.KeyValue) bool { return len(keys) >= r.WorldSize })
-	})
+
+	// Join can fail before the other ranks have started. Give them time to connect, since collect
+	// does not wait for ranks that are not connected.
+	var arrivals sync.WaitGroup
+	arrivals.Go(func() { x.awaitArrivals(ctx, r.WorldSize, p.Timeout) })
 	p.testGroup(ctx, x.store)
 	arrivals.Wait()
-	defer time.AfterFunc(p.Timeout+grace, stop).Stop()
-	p.record(stepReport, x.publish(collecting, p.snapshot()))
-	r.Ranks = append([]Rank{p.snapshot()}, <-collected...)
 
-	verdict, result := healthy, p.write(r)
+	// The other ranks have the time of one more step to finish.
+	deadline := time.AfterFunc(p.Timeout+grace, stopCollecting)
+	defer deadline.Stop()
+	err := x.publish(collecting, p.snapshot())
+	p.record(stepReport, err)
+	r.Ranks = []Rank{p.snapshot()}
+	others := <-collected
+	r.Ranks = append(r.Ranks, others...)
+
+	result := p.write(r)
+	verdict := healthy
 	if result != nil {
 		verdict = result.Error()
 	}
-	// The store may end with this process, so wait for the other ranks to leave. Any that miss the
-	// verdict report that themselves.
+	x.announce(ctx, verdict)
+	return result
+}
+
+// awaitArrivals waits until all ranks are connected, or for timeout.
+func (x *exchange) awaitArrivals(ctx context.Context, worldSize int, timeout time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	_ = x.watch(ctx, rankPrefix, func(keys map[string]rendezvous.KeyValue) bool { return len(keys) >= worldSize })
+}
+
+// announce publishes the verdict. The store may end with this process, so it then waits for the other
+// ranks to leave. It ignores errors, because ranks that miss the verdict report that themselves.
+func (x *exchange) announce(ctx context.Context, verdict string) {
 	ctx, cancel := context.WithTimeout(ctx, grace)
 	defer cancel()
-	if x.put(ctx, verdictKey, []byte(verdict)) == nil {
-		_ = x.watch(ctx, rankPrefix, func(keys map[string]rendezvous.KeyValue) bool { return len(keys) <= 1 })
+	if err := x.put(ctx, verdictKey, []byte(verdict)); err != nil {
+		return
 	}
-	return result
+	_ = x.watch(ctx, rankPrefix, func(keys map[string]rendezvous.KeyValue) bool { return len(keys) <= 1 })
 }
 
 // collect returns the last observations of the ranks other than 0, once every rank that is connected
 // is done. It stops early on an error, and the report then shows which ranks did not finish.
 func (x *exchange) collect(ctx context.Context, worldSize int) []Rank {
-	ranks, revisions := make([]Rank, worldSize), make([]int64, worldSize)
+	ranks := make([]Rank, worldSize)
+	revisions := make([]int64, worldSize)
 	_ = x.watch(ctx, rankPrefix, func(keys map[string]rendezvous.KeyValue) bool {
-		done := true
+		allDone := true
 		for rank := range ranks {
 			kv, connected := keys[rankKey(rank)]
 			if kv.Revision > revisions[rank] {
-				ranks[rank], revisions[rank] = decodeRank(rank, kv.Value), kv.Revision
+				ranks[rank] = decodeRank(rank, kv.Value)
+				revisions[rank] = kv.Revision
 			}
-			done = done && (ranks[rank].Done || !connected)
+			if connected && !ranks[rank].Done {
+				allDone = false
+			}
 		}
-		return done
+		return allDone
 	})
+
+	// This also drops the ranks that never reported, whose entries are still zero.
 	return slices.DeleteFunc(ranks, func(k Rank) bool { return k.Rank == 0 })
 }
 
-func decodeRank(rank int, value []byte) (k Rank) {
+// decodeRank decodes published observations. An error becomes a failure of that rank.
+func decodeRank(rank int, value []byte) Rank {
+	var k Rank
 	if err := json.Unmarshal(value, &k); err != nil {
-		k.Failures = append(k.Failures, Failure{stepReport, err.Error()})
+		k.Failures = append(k.Failures, Failure{Step: stepReport, Error: err.Error()})
 	}
 	k.Rank = rank
 	return k

@@ -52,15 +52,24 @@ type Interface struct {
 func inspectSystem() System {
 	kernels := reduce.Variants(reduce.Sum, reduce.Float32)
 	s := System{
-		Ringo: allreduce.Version, Go: runtime.Version() + " " + runtime.GOOS + "/" + runtime.GOARCH,
-		CPU: bench.HostDevice().Info, CPUs: runtime.NumCPU(), SIMD: kernels[len(kernels)-1].Name,
+		Ringo:     allreduce.Version,
+		Go:        runtime.Version() + " " + runtime.GOOS + "/" + runtime.GOARCH,
+		CPU:       bench.HostDevice().Info,
+		CPUs:      runtime.NumCPU(),
+		SIMD:      kernels[len(kernels)-1].Name,
 		Kernel:    search("/proc/sys/kernel/osrelease", `(.+)`),
 		CPUSet:    search("/proc/self/status", `Cpus_allowed_list:\s*(.+)`),
 		HugePages: search("/sys/kernel/mm/transparent_hugepage/enabled", `\[(\w+)\]`),
-		Limits: Limits{Files: limit(unix.RLIMIT_NOFILE), Locked: limit(unix.RLIMIT_MEMLOCK),
-			AddressSpace: limit(unix.RLIMIT_AS), FileSize: limit(unix.RLIMIT_FSIZE)},
-		Interfaces: interfaces(), Environment: bench.Environment(os.Environ()),
+		Limits: Limits{
+			Files:        limit(unix.RLIMIT_NOFILE),
+			Locked:       limit(unix.RLIMIT_MEMLOCK),
+			AddressSpace: limit(unix.RLIMIT_AS),
+			FileSize:     limit(unix.RLIMIT_FSIZE),
+		},
+		Interfaces:  interfaces(),
+		Environment: bench.Environment(os.Environ()),
 	}
+
 	s.Host, _ = os.Hostname()
 	if hostinfo.CanLockAllMemory() {
 		s.Limits.Locked = unlimited
@@ -79,7 +88,8 @@ func search(path, pattern string) string {
 
 func limit(resource int) int64 {
 	var l unix.Rlimit
-	if unix.Getrlimit(resource, &l) != nil || l.Cur >= math.MaxInt64 {
+	err := unix.Getrlimit(resource, &l)
+	if err != nil || l.Cur >= math.MaxInt64 {
 		return unlimited
 	}
 	return int64(l.Cur)
@@ -88,10 +98,14 @@ func limit(resource int) int64 {
 func interfaces() (list []Interface) {
 	all, _ := net.Interfaces()
 	for _, i := range all {
+		if i.Flags&net.FlagUp == 0 {
+			continue
+		}
 		addresses, _ := i.Addrs()
 		for _, a := range addresses {
-			if p, err := netip.ParsePrefix(a.String()); err == nil && i.Flags&net.FlagUp != 0 && p.Addr().IsGlobalUnicast() {
-				list = append(list, Interface{i.Name, p, i.MTU})
+			prefix, err := netip.ParsePrefix(a.String())
+			if err == nil && prefix.Addr().IsGlobalUnicast() {
+				list = append(list, Interface{Name: i.Name, Address: prefix, MTU: i.MTU})
 			}
 		}
 	}

@@ -21,69 +21,80 @@ const maxListed = 4
 func (r *Report) WriteText(out io.Writer) error {
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	r.writeSummary(w)
+	r.writeDataPaths(w)
+	r.writeTests(w)
+	r.writeFindings(w)
+	return w.Flush()
+}
+
+func (r *Report) writeSummary(w io.Writer) {
+	hosts := r.classify(func(k *Rank) string { return k.Host })
+	fmt.Fprintf(w, "job\t%d of %s on %s; launcher: %s\n",
+		len(r.Ranks), plural.Count(r.WorldSize, "rank"), plural.Count(len(hosts), "host"), cmp.Or(r.Launcher, "unknown"))
+
+	r.writeProperty(w, "versions", func(k *Rank) string { return fmt.Sprintf("Ringo %s, %s %s", k.Ringo, k.Go, k.Kernel) })
+	r.writeProperty(w, "CPU", func(k *Rank) string { return k.CPU + ", " + k.SIMD + " kernels" })
+	r.writeProperty(w, "limits", (*Rank).formatLimits)
+	r.writeProperty(w, "interfaces", (*Rank).formatInterfaces)
+	r.writeProperty(w, "RDMA", (*Rank).formatRails)
+	r.writeProperty(w, "GPUs", (*Rank).formatGPUs)
+	r.writeProperty(w, "transport", func(k *Rank) string { return k.Reason })
+}
+
+// writeProperty writes one row for each value of a property, with its ranks unless all share it.
+func (r *Report) writeProperty(w io.Writer, name string, property func(*Rank) string) {
+	classes := r.classify(property)
+	for i, c := range classes {
+		if i == maxListed {
+			fmt.Fprintf(w, "\tand %d more\n", len(classes)-maxListed)
+			return
+		}
+
+		text := c.value
+		if len(c.ranks) < len(r.Ranks) {
+			text += " on " + r.formatRanks(c.ranks)
+		}
+		fmt.Fprintf(w, "%s\t%s\n", name, text)
+		name = "" // only the first row has it
+	}
+}
+
+func (r *Report) writeDataPaths(w io.Writer) {
 	fmt.Fprintln(w, "\nrank\thost\ttransport\tNIC\tGPU\tGPU data path")
 	for _, k := range r.Ranks {
 		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\n",
 			k.Rank, k.Host, cmp.Or(k.Transport, "-"), k.formatNIC(), cmp.Or(k.GPU, "-"), k.formatGPUPath())
 	}
-	r.writeTests(w)
-	count, labels := map[bool]int{}, map[bool]string{problem: "PROBLEM", note: "note"}
+}
+
+func (r *Report) writeFindings(w io.Writer) {
+	problems := 0
 	for _, f := range r.Findings {
-		count[f.Problem]++
-		fmt.Fprintf(w, "\n%s on %s: %s\n  fix: %s\n", labels[f.Problem], r.formatRanks(f.Ranks), f.Text, f.Fix)
+		label := "note"
+		if f.Problem {
+			label = "PROBLEM"
+			problems++
+		}
+		fmt.Fprintf(w, "\n%s on %s: %s\n  fix: %s\n", label, r.formatRanks(f.Ranks), f.Text, f.Fix)
 	}
-	fmt.Fprintf(w, "\n%s, %s\n", plural.Count(count[problem], "problem"), plural.Count(count[note], "note"))
-	return w.Flush()
+
+	notes := len(r.Findings) - problems
+	fmt.Fprintf(w, "\n%s, %s\n", plural.Count(problems, "problem"), plural.Count(notes, "note"))
 }
 
-func (r *Report) writeSummary(w io.Writer) {
-	row := func(name string, property func(*Rank) string) {
-		classes := r.classify(property)
-		for _, c := range classes[:min(len(classes), maxListed)] {
-			if len(c.ranks) < len(r.Ranks) {
-				c.value += " on " + r.formatRanks(c.ranks)
-			}
-			fmt.Fprintf(w, "%s\t%s\n", name, c.value)
-			name = ""
-		}
-		if more := len(classes) - maxListed; more > 0 {
-			fmt.Fprintf(w, "\tand %d more\n", more)
-		}
-	}
-	fmt.Fprintf(w, "job\t%d of %s on %s; launcher: %s\n", len(r.Ranks), plural.Count(r.WorldSize, "rank"),
-		plural.Count(len(r.classify(func(k *Rank) string { return k.Host })), "host"), cmp.Or(r.Launcher, "unknown"))
-	row("versions", func(k *Rank) string { return fmt.Sprintf("Ringo %s, %s %s", k.Ringo, k.Go, k.Kernel) })
-	row("CPU", func(k *Rank) string { return k.CPU + ", " + k.SIMD + " kernels" })
-	row("limits", func(k *Rank) string {
-		return fmt.Sprintf("open files %s, locked memory %s", formatLimit(k.Limits.Files), formatLimit(k.Limits.Locked))
-	})
-	row("interfaces", func(k *Rank) string {
-		var list []string
-		for _, i := range k.Interfaces {
-			list = append(list, fmt.Sprintf("%s (MTU %d)", i.Name, i.MTU))
-		}
-		return abbreviate(slices.Compact(list))
-	})
-	row("RDMA", (*Rank).formatRails)
-	row("GPUs", func(k *Rank) string {
-		if len(k.GPUs) == 0 {
-			return strings.TrimSuffix("none in use: "+k.NoGPU, ": ")
-		}
-		return fmt.Sprintf("%d × %s, %s", len(k.GPUs), k.GPUs[0].Name, k.formatDriver())
-	})
-	row("transport", func(k *Rank) string { return k.Reason })
-}
-
+// writeTests writes the first rank's tests, with the wrong elements of all ranks added up.
 func (r *Report) writeTests(w io.Writer) {
 	if len(r.Ranks) == 0 || len(r.Ranks[0].Tests) == 0 {
 		return
 	}
+
 	wrong := map[string]int64{}
 	for _, k := range r.Ranks {
 		for _, t := range k.Tests {
 			wrong[t.String()] += t.Wrong
 		}
 	}
+
 	fmt.Fprintln(w, "\ncollectives on\telements checked\twrong\tone AllReduce")
 	for _, t := range r.Ranks[0].Tests {
 		sample := "-"
@@ -114,11 +125,36 @@ func (r *Report) formatRanks(ranks []int) string {
 	return text
 }
 
+func (k *Rank) formatLimits() string {
+	return fmt.Sprintf("open files %s, locked memory %s", formatLimit(k.Limits.Files), formatLimit(k.Limits.Locked))
+}
+
+func (k *Rank) formatInterfaces() string {
+	var list []string
+	for _, i := range k.Interfaces {
+		list = append(list, fmt.Sprintf("%s (MTU %d)", i.Name, i.MTU))
+	}
+	return abbreviate(slices.Compact(list)) // k.Interfaces has one entry per address
+}
+
+func (k *Rank) formatGPUs() string {
+	switch {
+	case len(k.GPUs) > 0:
+		return fmt.Sprintf("%d × %s, %s", len(k.GPUs), k.GPUs[0].Name, k.formatDriver())
+	case k.NoGPU != "":
+		return "none in use: " + k.NoGPU
+	default:
+		return "none in use"
+	}
+}
+
 func (k *Rank) formatRails() string {
-	rails, total := k.rails(), 0.0
+	rails := k.rails()
 	if len(rails) == 0 {
 		return "none"
 	}
+
+	total := 0.0
 	for _, p := range rails {
 		total += p.Rate
 	}
@@ -136,6 +172,7 @@ func (k *Rank) formatNIC() string {
 	if k.NIC == "" {
 		return cmp.Or(k.Network, "-")
 	}
+
 	p := k.port()
 	text := fmt.Sprintf("%s, %g Gbit/s, MTU %d", k.NIC, p.Rate, p.MTU)
 	if d := k.Topology.Distance(k.GPU, p); d != verbs.DistanceUnknown {
@@ -145,9 +182,11 @@ func (k *Rank) formatNIC() string {
 }
 
 func (k *Rank) formatGPUPath() string {
-	if !slices.ContainsFunc(k.Tests, func(t Test) bool { return t.GPU && t.Bytes > 0 }) {
+	ranOnGPU := slices.ContainsFunc(k.Tests, func(t Test) bool { return t.GPU && t.Bytes > 0 })
+	if !ranOnGPU {
 		return "-"
 	}
+
 	var paths []string
 	if k.PeerAccess {
 		paths = append(paths, "peer access")
@@ -156,7 +195,10 @@ func (k *Rank) formatGPUPath() string {
 		names := map[string]string{gpuDirect: "GPUDirect RDMA", "staged": "host staging", "hosted": "host reduction"}
 		paths = append(paths, cmp.Or(names[k.GPUPath], k.GPUPath))
 	}
-	return cmp.Or(strings.Join(paths, ", "), "host memory")
+	if len(paths) == 0 {
+		return "host memory"
+	}
+	return strings.Join(paths, ", ")
 }
 
 func formatLimit(n int64) string {
