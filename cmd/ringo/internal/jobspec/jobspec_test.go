@@ -17,7 +17,9 @@ NodeName=a CPUs=64 RealMemory=512000 Gres=gpu:h100:6,gpu:l4:2 Features=ib,nvme
 NodeName=b CPUs=16 RealMemory=65536 Gres=gpu:a100:4 Features=ib
 NodeName=c CPUs=32`)})
 	require.NoError(t, err)
-	for options, want := range map[string]string{
+
+	// Each result lists the job's ranks, and then the slots of every node that can run it.
+	wantByOptions := map[string]string{
 		"-n 6 # -n 7":                                "6 ranks a:64 b:16 c:32",
 		"-n6 --gpus-per-task 1 -c8":                  "6 ranks a:8 b:2",
 		"-n6 --gpus-per-task=a100:1":                 "6 ranks b:4",
@@ -37,13 +39,16 @@ NodeName=c CPUs=32`)})
 		"-n2 --constr=nvme -w ./hosts":               "2 ranks a:64",
 		"-w a,b --gres=gpu:2":                        "4 ranks a:2 b:2",
 		"-n2 -w b,c":                                 "2 ranks b:16 c:32",
-	} {
+	}
+
+	for options, want := range wantByOptions {
 		s, err := ParseScript("#!/bin/sh\n\n#SBATCH " + options + "\n##SBATCH -n 99\n")
 		require.NoError(t, err, options)
 		d, err := s.Demand(s.Ranks())
 		require.NoError(t, err, options)
 		selected, err := cluster.Select(d)
 		require.NoError(t, err, options)
+
 		got := fmt.Sprint(s.Ranks(), " ranks")
 		for _, n := range selected.Topology.Nodes() {
 			got += fmt.Sprintf(" %s:%d", n.Name, n.Slots)
@@ -59,14 +64,16 @@ func TestInvalidManifests(t *testing.T) {
 	require.NoError(t, err)
 	_, err = m.Demand(8)
 	assert.ErrorContains(t, err, "8 ranks do not divide evenly among the 3 pods")
-	for want, text := range map[string]string{
+
+	textByError := map[string]string{
 		"second workload":             job + "\n---\n" + job,
 		"has no Job":                  strings.Replace(job, "batch/", "batch.volcano.sh/", 1),
 		`line 2: parallelism is "$N"`: strings.Replace(job, "3", "$N", 1),
 		"has no pods":                 strings.Replace(job, "3", "0", 1),
 		"has no containers":           strings.Replace(job, "{}", "", 1),
 		"contains itself":             "a: &a [*a]",
-	} {
+	}
+	for want, text := range textByError {
 		_, err := ParseManifest([]byte(text))
 		assert.ErrorContains(t, err, want)
 	}
@@ -76,6 +83,7 @@ func TestUnmodeled(t *testing.T) {
 	s, err := ParseScript("#!/bin/sh\n#SBATCH -x ./bad -w a --reservation r")
 	require.NoError(t, err)
 	assert.Equal(t, []string{"--exclude=./bad", "--reservation=r"}, s.Unmodeled())
+
 	m, err := ParseManifest([]byte(`{apiVersion: kubeflow.org/v1, kind: PyTorchJob, metadata: {name: x}, spec: {pytorchReplicaSpecs: {
 		Master: {template: {spec: {containers: [{}], nodeSelector: {pool: a}}}},
 		Worker: {template: {spec: {containers: [{}]}}, replicas: 2}}}}`))
@@ -95,9 +103,11 @@ func FuzzScript(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if d, err := s.Demand(max(s.Ranks(), 1)); err == nil {
-			assert.Positive(t, d.Ranks)
-			d.Reject(&inventory.Node{Features: []string{"a"}})
+		d, err := s.Demand(max(s.Ranks(), 1))
+		if err != nil {
+			return
 		}
+		assert.Positive(t, d.Ranks)
+		d.Reject(&inventory.Node{Features: []string{"a"}}) // must not panic
 	})
 }

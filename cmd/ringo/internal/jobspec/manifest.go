@@ -4,7 +4,6 @@ package jobspec
 
 import (
 	"bytes"
-	"cmp"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -61,36 +60,22 @@ type PodSet struct {
 // ParseManifest parses a manifest in YAML or JSON.
 func ParseManifest(text []byte) (*Manifest, error) {
 	m := &Manifest{source: text}
-	for d := yaml.NewDecoder(bytes.NewReader(text)); ; {
-		var doc yaml.Node
-		if err := d.Decode(&doc); errors.Is(err, io.EOF) {
-			break
-		} else if err != nil {
-			return nil, err
-		}
-		var value any
-		if err := doc.Decode(&value); err != nil { // rejects duplicate keys and excessive aliasing
-			return nil, err
-		}
-		if value == nil {
-			continue
-		}
-		expanded := expand(&doc, doc.Content[0].Style == yaml.FlowStyle)
-		m.documents = append(m.documents, expanded)
-		m.classify(Object{expanded.Content[0], &m.err})
+	if err := m.readDocuments(); err != nil {
+		return nil, err
 	}
 	if m.Kind == "" {
 		return nil, errors.New("the manifest has no Job (batch/v1), JobSet or PyTorchJob")
 	}
+
 	metadata := m.Workload.Get("metadata")
-	m.Name, m.Namespace = metadata.Text("name"), metadata.Text("namespace")
-	if prefix := metadata.Text("generateName"); m.Name == "" && prefix != "" {
-		m.Name = prefix[:min(len(prefix), 58)] + strings.ToLower(rand.Text()[:5])
-	}
+	m.Name = workloadName(metadata)
+	m.Namespace = metadata.Text("namespace")
 	if m.Name == "" {
 		return nil, fmt.Errorf("the %s has no metadata.name", m.Kind)
 	}
-	if m.findPodSets(); m.err == nil && len(m.Sets) == 0 {
+
+	m.findPodSets()
+	if m.err == nil && len(m.Sets) == 0 {
 		m.errorf("the %s has no pods", m.Kind)
 	}
 	if m.err != nil {
@@ -99,75 +84,150 @@ func ParseManifest(text []byte) (*Manifest, error) {
 	return m, nil
 }
 
+// readDocuments decodes and classifies the documents of m.source, except for empty ones.
+func (m *Manifest) readDocuments() error {
+	decoder := yaml.NewDecoder(bytes.NewReader(m.source))
+	for {
+		var doc yaml.Node
+		err := decoder.Decode(&doc)
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+
+		var value any
+		if err := doc.Decode(&value); err != nil { // rejects duplicate keys and excessive aliasing
+			return err
+		}
+		if value == nil {
+			continue
+		}
+
+		// A document that is entirely in flow style, such as JSON, would be encoded as one line.
+		toBlockStyle := doc.Content[0].Style == yaml.FlowStyle
+		expanded := expand(&doc, toBlockStyle)
+		m.documents = append(m.documents, expanded)
+		m.classify(Object{node: expanded.Content[0], err: &m.err})
+	}
+}
+
+// workloadName returns the name in metadata, or generates one from generateName. It returns "" if
+// neither is set.
+func workloadName(metadata Object) string {
+	name := metadata.Text("name")
+	prefix := metadata.Text("generateName")
+	if name != "" || prefix == "" {
+		return name
+	}
+
+	// These are the lengths that the API server uses.
+	const (
+		suffixLength    = 5
+		maxPrefixLength = 63 - suffixLength
+	)
+	suffix := strings.ToLower(rand.Text()[:suffixLength])
+	return prefix[:min(len(prefix), maxPrefixLength)] + suffix
+}
+
 func (m *Manifest) errorf(format string, args ...any) {
 	m.err = errors.Join(m.err, fmt.Errorf(format, args...))
 }
 
+// classify records o as the workload or as another object.
 func (m *Manifest) classify(o Object) {
-	switch kind := o.Text("kind"); {
+	kind := o.Text("kind")
+	isWorkload := strings.HasPrefix(o.Text("apiVersion"), workloadKinds[kind].group+"/")
+	switch {
 	case kind == "List":
 		for _, item := range o.Get("items").Items() {
 			m.classify(item)
 		}
-	case !strings.HasPrefix(o.Text("apiVersion"), workloadKinds[kind].group+"/"):
+	case !isWorkload:
 		m.Others = append(m.Others, o)
 	case m.Kind != "":
 		m.errorf("line %d: the manifest has a second workload; put each in its own file", o.node.Line)
 	default:
-		m.Kind, m.Workload = kind, o
+		m.Kind = kind
+		m.Workload = o
 	}
 }
 
+// findPodSets fills in Sets and Auxiliary.
 func (m *Manifest) findPodSets() {
-	switch spec := m.Workload.Get("spec"); m.Kind {
+	spec := m.Workload.Get("spec")
+	switch m.Kind {
 	case Job:
 		m.addJob(m.Name, 1, spec)
 	case JobSet:
 		for _, j := range spec.Get("replicatedJobs").Items() {
-			m.addJob(j.Text("name"), m.count(j, "replicas", 1), j.Get("template", "spec"))
+			replicas := m.count(j, "replicas", 1)
+			m.addJob(j.Text("name"), replicas, j.Get("template", "spec"))
 		}
 	case PyTorchJob:
 		roles := spec.Get("pytorchReplicaSpecs")
 		for _, role := range roles.Keys() {
-			m.addPodSet(role, m.count(roles.Get(role), "replicas", 1), roles.Get(role, "template"))
+			replicas := m.count(roles.Get(role), "replicas", 1)
+			m.addPodSet(role, replicas, roles.Get(role, "template"))
 		}
 	}
-	if m.Sets == nil {
-		m.Sets, m.Auxiliary = m.Auxiliary, nil
+
+	if m.Sets == nil { // no pod uses devices, so all of them run ranks
+		m.Sets = m.Auxiliary
+		m.Auxiliary = nil
 	}
 	slices.SortStableFunc(m.Sets, func(a, b *PodSet) int { return b.Count - a.Count })
 }
 
+// count returns the number at key, or otherwise if there is none. It records an invalid number as
+// an error of m.
 func (m *Manifest) count(o Object, key string, otherwise int) int {
-	n, err := strconv.ParseUint(cmp.Or(o.Text(key), strconv.Itoa(otherwise)), 10, 20)
+	text := o.Text(key)
+	if text == "" {
+		return otherwise
+	}
+	n, err := strconv.ParseUint(text, 10, countBits)
 	if err != nil {
-		m.errorf("line %d: %s is %q, want a number of pods", o.Get(key).node.Line, key, o.Text(key))
+		m.errorf("line %d: %s is %q, want a number of pods", o.Get(key).node.Line, key, text)
 	}
 	return int(n)
 }
 
+// addJob adds the pods that so many replicas of a Job run at the same time.
 func (m *Manifest) addJob(name string, replicas int, spec Object) {
 	parallelism := m.count(spec, "parallelism", 1)
-	m.addPodSet(name, replicas*min(parallelism, m.count(spec, "completions", parallelism)), spec.Get("template"))
+	completions := m.count(spec, "completions", parallelism)
+	m.addPodSet(name, replicas*min(parallelism, completions), spec.Get("template"))
 }
 
 func (m *Manifest) addPodSet(name string, count int, template Object) {
 	s := &PodSet{Name: name, Count: count, Template: template, Pod: &inventory.Pod{}}
-	switch err := template.Decode(s.Pod); {
-	case err != nil:
+	if err := template.Decode(s.Pod); err != nil {
 		m.errorf("pod template of %s: %w", name, err)
-	case len(template.Get("spec", "containers").Items()) == 0:
-		m.errorf("pod template of %s has no containers", name)
-	case count == 0:
-	case slices.ContainsFunc(s.Pod.Spec.Containers, usesDevices):
-		m.Sets = append(m.Sets, s)
-	default:
-		m.Auxiliary = append(m.Auxiliary, s)
+		return
 	}
+	if len(template.Get("spec", "containers").Items()) == 0 {
+		m.errorf("pod template of %s has no containers", name)
+		return
+	}
+	if count == 0 {
+		return
+	}
+
 	// Anti-affinity usually selects a label that the controller adds.
-	labels := map[string]string{workloadKinds[m.Kind].nameLabel: m.Name, "batch.kubernetes.io/job-name": m.Name}
+	labels := map[string]string{
+		workloadKinds[m.Kind].nameLabel: m.Name,
+		"batch.kubernetes.io/job-name":  m.Name,
+	}
 	maps.Copy(labels, s.Pod.Metadata.Labels)
 	s.Pod.Metadata.Labels = labels
+
+	if slices.ContainsFunc(s.Pod.Spec.Containers, usesDevices) {
+		m.Sets = append(m.Sets, s)
+	} else {
+		m.Auxiliary = append(m.Auxiliary, s)
+	}
 }
 
 func usesDevices(c inventory.Container) bool {
@@ -177,10 +237,13 @@ func usesDevices(c inventory.Container) bool {
 // RankContainers returns the containers that use devices, or all containers if none does.
 func (s *PodSet) RankContainers() []Object {
 	all := s.Template.Get("spec", "containers").Items()
-	withDevices := slices.DeleteFunc(slices.Clone(all), func(o Object) bool {
+	var withDevices []Object
+	for _, o := range all {
 		var c inventory.Container
-		return o.Decode(&c) != nil || !usesDevices(c)
-	})
+		if err := o.Decode(&c); err == nil && usesDevices(c) {
+			withDevices = append(withDevices, o)
+		}
+	}
 	if len(withDevices) == 0 {
 		return all
 	}
@@ -199,8 +262,13 @@ func (m *Manifest) Pods() (n int) {
 // one per GPU or one per pod.
 func (m *Manifest) Ranks() int {
 	spec := m.Workload.Get("spec")
-	perPod, err := strconv.Atoi(cmp.Or(spec.Text("nprocPerNode"), spec.Text("elasticPolicy", "nProcPerNode")))
-	if err != nil {
+	text := spec.Text("nprocPerNode")
+	if text == "" {
+		text = spec.Text("elasticPolicy", "nProcPerNode")
+	}
+
+	perPod, err := strconv.Atoi(text)
+	if err != nil { // missing, or a word such as "auto"
 		perPod = m.Sets[0].Pod.Spec.Requests().GPUs()
 	}
 	return m.Pods() * max(perPod, 1)
@@ -214,8 +282,10 @@ func (m *Manifest) Demand(ranks int) (inventory.Demand, error) {
 		return d, fmt.Errorf("the job's %d ranks do not divide evenly among the %d pods of %s %s", ranks, m.Pods(), m.Kind, m.Name)
 	}
 	d.Ranks = ranks / m.Pods()
+
+	// Make sure that something limits the number of pods on a node.
 	switch {
-	case d.Resources.GPUs() > 0:
+	case d.Resources.GPUs() > 0: // the GPUs do
 	case len(pod.Spec.ResourceClaims) > 0: // node lists do not show claimable devices
 		d.MaxPerNode = 1
 	case d.Resources[inventory.CPU] == 0:
@@ -230,6 +300,7 @@ func (m *Manifest) Unmodeled() []string {
 		spec := &s.Pod.Spec
 		return []any{spec.Requests(), spec.NodeName, spec.NodeSelector, spec.Tolerations, spec.Affinity}
 	}
+
 	largest := m.Sets[0]
 	names := largest.Pod.Unmodeled()
 	for _, s := range m.Sets[1:] {
@@ -246,6 +317,7 @@ func (m *Manifest) StartsInOrder() bool {
 	if spec.Text("startupPolicy", "startupPolicyOrder") == "InOrder" {
 		return len(m.Sets) > 1
 	}
+
 	needsRanks := map[string]bool{} // by replicated job, which can depend only on earlier ones
 	for _, j := range spec.Get("replicatedJobs").Items() {
 		hasRanks := slices.ContainsFunc(m.Sets, func(s *PodSet) bool { return s.Name == j.Text("name") })
@@ -261,24 +333,30 @@ func (m *Manifest) StartsInOrder() bool {
 // Original returns a new copy of the manifest without any edits.
 func (m *Manifest) Original() (*Manifest, error) {
 	original, err := ParseManifest(m.source)
-	if err == nil {
-		original.Name = m.Name
+	if err != nil {
+		return nil, err
 	}
-	return original, err
+	original.Name = m.Name // keeps a generated name
+	return original, nil
 }
 
 // Add adds an object with the workload's name and namespace.
 func (m *Manifest) Add(apiVersion, kind string) Object {
-	o := Object{&yaml.Node{Kind: yaml.MappingNode}, &m.err}
+	o := Object{node: &yaml.Node{Kind: yaml.MappingNode}, err: &m.err}
 	o.At("apiVersion").Set(apiVersion)
 	o.At("kind").Set(kind)
 	o.At("metadata", "name").Set(m.Name)
 	if m.Namespace != "" {
 		o.At("metadata", "namespace").Set(m.Namespace)
 	}
+
 	// The object must follow its Namespace and precede the pods that refer to it.
 	i := slices.IndexFunc(m.documents, func(doc *yaml.Node) bool { return doc.Content[0] == m.Workload.node })
-	m.Added, m.documents = append(m.Added, o), slices.Insert(m.documents, max(i, 0), o.node)
+	if i < 0 { // the workload is an item of a List
+		i = 0
+	}
+	m.documents = slices.Insert(m.documents, i, o.node)
+	m.Added = append(m.Added, o)
 	return o
 }
 
@@ -297,6 +375,7 @@ func (m *Manifest) Encode() (string, error) {
 			return "", err
 		}
 	}
+
 	err := e.Close()
 	return b.String(), errors.Join(m.err, err)
 }

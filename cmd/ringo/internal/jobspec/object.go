@@ -13,8 +13,8 @@ import (
 // Object is an editable part of a YAML document. The zero value is a missing part, which can be read
 // but not edited.
 type Object struct {
-	node *yaml.Node
-	err  *error // collects the errors of all edits of a manifest
+	node *yaml.Node // the Content of a mapping alternates keys and values
+	err  *error     // collects the errors of all edits of a manifest
 }
 
 // Get returns the value at a path of keys.
@@ -31,26 +31,36 @@ func (o Object) Get(path ...string) Object {
 
 // Keys returns the keys of a mapping.
 func (o Object) Keys() (keys []string) {
-	for i := 0; o.is(yaml.MappingNode) && i < len(o.node.Content); i += 2 {
+	if !o.is(yaml.MappingNode) {
+		return nil
+	}
+	for i := 0; i < len(o.node.Content); i += 2 {
 		keys = append(keys, o.node.Content[i].Value)
 	}
 	return keys
 }
 
+// has reports whether o is a mapping with the given key.
+func (o Object) has(key string) bool { return slices.Contains(o.Keys(), key) }
+
 // Items returns the elements of a sequence.
 func (o Object) Items() (items []Object) {
-	for i := 0; o.is(yaml.SequenceNode) && i < len(o.node.Content); i++ {
-		items = append(items, Object{o.node.Content[i], o.err})
+	if !o.is(yaml.SequenceNode) {
+		return nil
+	}
+	for _, item := range o.node.Content {
+		items = append(items, Object{node: item, err: o.err})
 	}
 	return items
 }
 
 // Text returns the scalar at path, or "".
 func (o Object) Text(path ...string) string {
-	if o = o.Get(path...); o.is(yaml.ScalarNode) && o.node.Tag != nullTag {
-		return o.node.Value
+	value := o.Get(path...)
+	if !value.is(yaml.ScalarNode) || value.node.Tag == nullTag {
+		return ""
 	}
-	return ""
+	return value.node.Value
 }
 
 const nullTag = "!!null"
@@ -62,6 +72,7 @@ func (o Object) Decode(v any) error {
 	if o.node == nil {
 		return nil
 	}
+
 	var value any
 	if err := o.node.Decode(&value); err != nil {
 		return err
@@ -76,9 +87,11 @@ func (o Object) Decode(v any) error {
 // At returns the value at a path of keys, which it creates if necessary.
 func (o Object) At(path ...string) Object {
 	for _, key := range path {
-		if o = o.as(yaml.MappingNode); o.Get(key).node == nil {
-			o.node.Content = append(o.node.Content,
-				&yaml.Node{Kind: yaml.ScalarNode, Value: key}, &yaml.Node{Kind: yaml.ScalarNode, Tag: nullTag})
+		o = o.as(yaml.MappingNode)
+		if !o.has(key) {
+			keyNode := &yaml.Node{Kind: yaml.ScalarNode, Value: key}
+			null := &yaml.Node{Kind: yaml.ScalarNode, Tag: nullTag}
+			o.node.Content = append(o.node.Content, keyNode, null)
 		}
 		o = o.Get(key)
 	}
@@ -89,26 +102,35 @@ func (o Object) At(path ...string) Object {
 // returns a detached value.
 func (o Object) as(kind yaml.Kind) Object {
 	if o.node.Tag == nullTag {
-		o.node.Kind, o.node.Tag, o.node.Value = kind, "", ""
+		o.node.Kind = kind
+		o.node.Tag = ""
+		o.node.Value = ""
 	}
 	if o.node.Kind != kind {
-		*o.err = errors.Join(*o.err, fmt.Errorf("line %d: a value of type %s is not valid here", o.node.Line, o.node.Tag))
+		o.recordError(fmt.Errorf("line %d: a value of type %s is not valid here", o.node.Line, o.node.Tag))
 		o.node = &yaml.Node{Kind: kind}
 	}
 	return o
 }
 
+// recordError keeps err for [Manifest.Encode], so that edits need not be checked one by one.
+func (o Object) recordError(err error) {
+	*o.err = errors.Join(*o.err, err)
+}
+
 // Set replaces the value of o.
 func (o Object) Set(value any) {
-	comment := o.node.LineComment
-	*o.err = errors.Join(*o.err, o.node.Encode(value))
+	comment := o.node.LineComment // Encode overwrites the whole node
+	if err := o.node.Encode(value); err != nil {
+		o.recordError(err)
+	}
 	o.node.LineComment = comment
 }
 
 // Append appends a value to a sequence.
 func (o Object) Append(value any) {
 	o = o.as(yaml.SequenceNode)
-	item := Object{&yaml.Node{}, o.err}
+	item := Object{node: &yaml.Node{}, err: o.err}
 	item.Set(value)
 	o.node.Content = append(o.node.Content, item.node)
 }
@@ -120,36 +142,62 @@ func expand(n *yaml.Node, block bool) *yaml.Node {
 	if n.Kind == yaml.AliasNode {
 		return expand(n.Alias, block)
 	}
+
 	c := *n
-	c.Anchor, c.Content = "", nil
-	switch {
-	case c.Tag == nullTag && c.Value == "":
-		c.Value = "null"
-	case c.Tag == "!!timestamp": // a string to Kubernetes
-		c.Tag, c.Style = "!!str", yaml.DoubleQuotedStyle
-	case strings.Contains(c.Value, "\n") && strings.ContainsAny(c.Value[:1], " \t\n"):
-		c.Style = yaml.DoubleQuotedStyle
-	case c.Style == yaml.FoldedStyle:
-		c.Style = yaml.LiteralStyle
-	case block:
-		c.Style &^= yaml.FlowStyle
+	c.Anchor = ""
+	c.Content = nil
+	normalizeStyle(&c, block)
+
+	if n.Kind == yaml.MappingNode {
+		expandEntries(&c, n, block)
+		return &c
 	}
+	for _, child := range n.Content {
+		c.Content = append(c.Content, expand(child, block))
+	}
+	return &c
+}
+
+// normalizeStyle gives n a style that keeps its value when it is encoded and read by Kubernetes.
+func normalizeStyle(n *yaml.Node, block bool) {
+	multilineWithLeadingSpace := strings.Contains(n.Value, "\n") && strings.ContainsAny(n.Value[:1], " \t\n")
+	switch {
+	case n.Tag == nullTag && n.Value == "":
+		n.Value = "null"
+	case n.Tag == "!!timestamp": // a string to Kubernetes
+		n.Tag = "!!str"
+		n.Style = yaml.DoubleQuotedStyle
+	case multilineWithLeadingSpace:
+		n.Style = yaml.DoubleQuotedStyle
+	case n.Style == yaml.FoldedStyle:
+		n.Style = yaml.LiteralStyle
+	case block:
+		n.Style &^= yaml.FlowStyle
+	}
+}
+
+// expandEntries adds the expanded entries of the mapping src to dst. As YAML specifies for the merge
+// key "<<", src's own entries override merged ones, and earlier merged entries override later ones.
+func expandEntries(dst, src *yaml.Node, block bool) {
 	var merged []Object
-	for i := 0; i < len(n.Content); i++ {
-		if n.Kind != yaml.MappingNode || i%2 == 1 || n.Content[i].Tag != "!!merge" {
-			c.Content = append(c.Content, expand(n.Content[i], block))
+	for entry := range slices.Chunk(src.Content, 2) {
+		key, value := entry[0], entry[1]
+		if key.Tag != "!!merge" {
+			dst.Content = append(dst.Content, expand(key, block), expand(value, block))
 			continue
 		}
-		i++
-		source := Object{node: expand(n.Content[i], block)} // a mapping or a list of them
-		merged = append(append(merged, source), source.Items()...)
+		// The value is a mapping or a list of them. A mapping has no items, and a list has no keys.
+		source := Object{node: expand(value, block)}
+		merged = append(merged, source)
+		merged = append(merged, source.Items()...)
 	}
+
+	result := Object{node: dst}
 	for _, source := range merged {
 		for i, key := range source.Keys() {
-			if (Object{node: &c}).Get(key).node == nil {
-				c.Content = append(c.Content, source.node.Content[2*i:2*i+2]...)
+			if !result.has(key) {
+				dst.Content = append(dst.Content, source.node.Content[2*i], source.node.Content[2*i+1])
 			}
 		}
 	}
-	return &c
 }

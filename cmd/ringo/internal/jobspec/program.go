@@ -33,16 +33,19 @@ func ParseProgram(text []byte) (*Program, error) {
 	if len(text) == 0 {
 		return p, nil
 	}
+
 	d := json.NewDecoder(bytes.NewReader(text))
 	d.DisallowUnknownFields()
 	if err := d.Decode(p); err != nil {
 		return nil, fmt.Errorf("run: %w; it takes command, image, resources, namespace and queue; "+
 			"for anything else, pass your own file with --manifest or --script", err)
 	}
+
 	if p.Resources == nil {
 		return p, nil
 	}
-	return p, json.Unmarshal(p.Resources, &p.limits)
+	err := json.Unmarshal(p.Resources, &p.limits)
+	return p, err
 }
 
 // Demand returns the demand of one rank. If it requests neither GPUs nor CPUs, it takes one GPU, or
@@ -51,11 +54,13 @@ func (p *Program) Demand(clusterHasGPUs bool) inventory.Demand {
 	var pod inventory.Pod
 	pod.Spec.Resources.Limits = p.limits
 	d := pod.WithResourceTolerations().Demand()
-	switch {
-	case p.limits.GPUs() > 0 || p.limits[inventory.CPU] > 0:
-	case clusterHasGPUs:
+	if p.limits.GPUs() > 0 || p.limits[inventory.CPU] > 0 {
+		return d
+	}
+
+	if clusterHasGPUs {
 		d.Resources[inventory.GPU] = 1
-	default:
+	} else {
 		d.Resources[inventory.CPU] = 1
 	}
 	return d
@@ -65,10 +70,12 @@ func (p *Program) Demand(clusterHasGPUs bool) inventory.Demand {
 var jobText string
 
 // jobTemplate renders a Service and a Job. To prevent YAML injection, it inserts user input as JSON.
-var jobTemplate = template.Must(template.New("job").Funcs(template.FuncMap{"json": func(v any) (string, error) {
+var jobTemplate = template.Must(template.New("job").Funcs(template.FuncMap{"json": toJSON}).Parse(jobText))
+
+func toJSON(v any) (string, error) {
 	b, err := json.Marshal(v)
 	return string(b), err
-}}).Parse(jobText))
+}
 
 // Kubernetes syntax rules. See https://kubernetes.io/docs/concepts/overview/working-with-objects/.
 var (
@@ -78,11 +85,12 @@ var (
 
 // Manifest returns an indexed Job with one rank per pod, and its headless Service.
 func (p *Program) Manifest(name string, ranks int) (*Manifest, error) {
+	lastPodName := fmt.Sprintf("%s-%d", name, ranks-1)
 	switch {
 	case !imageName.MatchString(p.Image):
 		return nil, fmt.Errorf(`invalid container image %q; pass --manifest or set one, `+
 			`for example "run": {"image": "registry.example/train:1"}`, p.Image)
-	case !dnsLabel.MatchString(name) || !dnsLabel.MatchString(fmt.Sprintf("%s-%d", name, ranks-1)):
+	case !dnsLabel.MatchString(name) || !dnsLabel.MatchString(lastPodName):
 		return nil, fmt.Errorf("invalid job name %q; Kubernetes allows lowercase letters, digits and dashes, "+
 			"and at most 63 characters including the rank suffix", name)
 	case p.Namespace != "" && !dnsLabel.MatchString(p.Namespace):
@@ -90,6 +98,7 @@ func (p *Program) Manifest(name string, ranks int) (*Manifest, error) {
 	case p.Queue != "" && !dnsLabel.MatchString(p.Queue):
 		return nil, fmt.Errorf("invalid queue %q; use lowercase letters, digits and dashes", p.Queue)
 	}
+
 	var b bytes.Buffer
 	if err := jobTemplate.Execute(&b, map[string]any{"Run": p, "Name": name, "Ranks": ranks}); err != nil {
 		return nil, err
@@ -102,25 +111,31 @@ func (p *Program) Script(name string, ranks int) (*Script, error) {
 	if len(p.Command) == 0 {
 		return nil, errors.New(`the job has no command; pass --script or set one, for example "run": {"command": ["./train"]}`)
 	}
+	for resource := range p.limits {
+		if resource != inventory.CPU && resource != inventory.Memory && !inventory.IsGPU(resource) {
+			return nil, fmt.Errorf("resource %s has no equivalent in Slurm; pass your own --script", resource)
+		}
+	}
+
 	text := fmt.Sprintf("#!/bin/sh\n#SBATCH --job-name=%s\n#SBATCH --ntasks=%d\n", ShellQuote(name), ranks)
 	if p.Queue != "" {
 		text += "#SBATCH --partition=" + ShellQuote(p.Queue) + "\n"
 	}
-	request := func(option string, amount float64) {
-		if amount > 0 {
-			text += fmt.Sprintf("#SBATCH --%s=%.0f\n", option, math.Ceil(amount))
-		}
-	}
+
 	cpus := math.Ceil(p.limits[inventory.CPU])
-	request("gpus-per-task", float64(p.limits.GPUs()))
-	request("cpus-per-task", cpus)
-	request("mem-per-cpu", p.limits[inventory.Memory]/cmp.Or(cpus, 1)/(1<<20))
-	for name := range p.limits {
-		if name != inventory.CPU && name != inventory.Memory && !inventory.IsGPU(name) {
-			return nil, fmt.Errorf("resource %s has no equivalent in Slurm; pass your own --script", name)
-		}
-	}
+	mebibytesPerCPU := p.limits[inventory.Memory] / cmp.Or(cpus, 1) / (1 << 20)
+	text += amountDirective("gpus-per-task", float64(p.limits.GPUs()))
+	text += amountDirective("cpus-per-task", cpus)
+	text += amountDirective("mem-per-cpu", mebibytesPerCPU)
 	return ParseScript(text + "exec srun " + ShellQuote(p.Command...) + "\n")
+}
+
+// amountDirective returns an #SBATCH line with amount rounded up, or "" unless amount is positive.
+func amountDirective(option string, amount float64) string {
+	if amount > 0 {
+		return fmt.Sprintf("#SBATCH --%s=%.0f\n", option, math.Ceil(amount))
+	}
+	return ""
 }
 
 var plainWord = regexp.MustCompile(`^[\w./:=@%+,-]+$`)
@@ -129,7 +144,9 @@ var plainWord = regexp.MustCompile(`^[\w./:=@%+,-]+$`)
 func ShellQuote(words ...string) string {
 	quoted := make([]string, len(words))
 	for i, word := range words {
-		if quoted[i] = word; !plainWord.MatchString(word) {
+		if plainWord.MatchString(word) {
+			quoted[i] = word
+		} else {
 			quoted[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 		}
 	}

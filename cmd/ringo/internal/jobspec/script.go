@@ -21,14 +21,26 @@ const (
 
 var (
 	insertedLines = regexp.MustCompile("(?ms)^" + beginMarker + ".*?^" + endMarker)
+	// directiveWord matches a word, which may contain quoted parts, or a trailing comment.
 	directiveWord = regexp.MustCompile(`(?:"[^"]*"|'[^']*'|[^\s#])+|#.*`)
+	bourneShell   = regexp.MustCompile(`\b(ba|da|k|z)?sh\b`)
 	memorySize    = regexp.MustCompile(`^(\d+)([KMGT]?)B?$`)
 	unquote       = strings.NewReplacer(`"`, "", "'", "")
 
 	// longOptions maps the alternative names of sbatch options to the usual ones.
 	longOptions = map[string]string{
-		"c": "cpus-per-task", "C": "constraint", "G": "gpus", "J": "job-name", "n": "ntasks", "N": "nodes",
-		"p": "partition", "w": "nodelist", "x": "exclude", "F": "nodefile", "tasks-per-node": "ntasks-per-node",
+		"c": "cpus-per-task",
+		"C": "constraint",
+		"F": "nodefile",
+		"G": "gpus",
+		"J": "job-name",
+		"n": "ntasks",
+		"N": "nodes",
+		"p": "partition",
+		"w": "nodelist",
+		"x": "exclude",
+
+		"tasks-per-node": "ntasks-per-node",
 	}
 	// relevantOptions lists the options that affect a hint.
 	relevantOptions = strings.Fields(`constraint cpus-per-gpu cpus-per-task exclude gpus gpus-per-node gpus-per-task
@@ -60,27 +72,38 @@ func ParseScript(text string) (*Script, error) {
 		return nil, errors.New("a batch script must start with #! and the path of a shell")
 	}
 	text = insertedLines.ReplaceAllString(text, "")
+
 	s := &Script{Options: map[string]string{}}
 	offset := 0
 	for line := range strings.Lines(text) {
-		if trimmed := strings.TrimSpace(line); trimmed != "" && trimmed[0] != '#' {
+		trimmed := strings.TrimSpace(line)
+		isCommand := trimmed != "" && trimmed[0] != '#'
+		if isCommand {
 			break // sbatch ignores directives after the first command
 		}
+		isFirstLine := offset == 0
 		offset += len(line)
-		directive, ok := strings.CutPrefix(line, "#SBATCH")
-		if ok || s.header == "" {
-			s.header, s.body = strings.TrimSuffix(text[:offset], "\n")+"\n", text[offset:]
+
+		directive, isDirective := strings.CutPrefix(line, "#SBATCH")
+		if isDirective || isFirstLine {
+			s.header = strings.TrimSuffix(text[:offset], "\n") + "\n" // the last line may lack its newline
+			s.body = text[offset:]
+		}
+		if !isDirective {
+			continue
 		}
 		if word := strings.TrimSpace(directive); word == "hetjob" || word == "packjob" {
 			return nil, errors.New("heterogeneous jobs are not supported")
 		}
-		if ok {
-			s.parseDirective(directive)
-		}
+		s.parseDirective(directive)
 	}
-	return s, s.parseValues()
+
+	err := s.parseValues()
+	return s, err
 }
 
+// parseDirective records the options of one #SBATCH line, in any of the forms --name=value,
+// --name value, -nvalue and -n value.
 func (s *Script) parseDirective(text string) {
 	name := "" // the option to which a separate value belongs
 	for _, word := range directiveWord.FindAllString(text, -1) {
@@ -92,7 +115,8 @@ func (s *Script) parseDirective(text string) {
 			name, value, _ = strings.Cut(value[2:], "=")
 			name = completeOption(name)
 		case len(value) > 1 && value[0] == '-':
-			name, value = value[1:2], value[2:]
+			name = value[1:2]
+			value = value[2:]
 		}
 		s.Options[cmp.Or(longOptions[name], name)] = value
 	}
@@ -100,7 +124,12 @@ func (s *Script) parseDirective(text string) {
 
 // completeOption expands an unambiguous abbreviation of a long option, as sbatch does.
 func completeOption(prefix string) string {
-	matches := slices.DeleteFunc(slices.Clone(relevantOptions), func(o string) bool { return !strings.HasPrefix(o, prefix) })
+	var matches []string
+	for _, option := range relevantOptions {
+		if strings.HasPrefix(option, prefix) {
+			matches = append(matches, option)
+		}
+	}
 	if len(matches) == 1 {
 		return matches[0]
 	}
@@ -109,7 +138,10 @@ func completeOption(prefix string) string {
 
 func (s *Script) parseValues() error {
 	s.gpuShares = inventory.Resources{}
-	s.memory, s.counts, s.hosts = map[string]float64{}, map[string]int{}, map[string][]string{}
+	s.counts = map[string]int{}
+	s.memory = map[string]float64{}
+	s.hosts = map[string][]string{}
+
 	for name, value := range s.Options {
 		if err := s.parseValue(name, value); err != nil {
 			return fmt.Errorf("#SBATCH --%s=%s: %w", name, value, err)
@@ -119,66 +151,123 @@ func (s *Script) parseValues() error {
 	return nil
 }
 
-// deriveCounts fills in the numbers of nodes and tasks that follow from other options.
+// deriveCounts fills in the numbers of nodes and tasks that follow from other options. A count that
+// the script sets is never replaced.
 func (s *Script) deriveCounts() {
-	s.nodes, s.tasks, s.tasksPerNode = s.counts["nodes"], s.counts["ntasks"], s.counts["ntasks-per-node"]
-	s.gpus, s.gpusPerTask, s.gpusPerNode = s.counts["gpus"], s.counts["gpus-per-task"], max(s.counts["gpus-per-node"], s.counts["gres"])
-	if perGPU := s.counts["ntasks-per-gpu"]; perGPU > 0 {
-		s.tasks, s.tasksPerNode = cmp.Or(s.tasks, s.gpus*perGPU), cmp.Or(s.tasksPerNode, s.gpusPerNode*perGPU)
-		s.gpus = cmp.Or(s.gpus, ceilDiv(s.tasks, perGPU))
+	s.nodes = s.counts["nodes"]
+	s.tasks = s.counts["ntasks"]
+	s.tasksPerNode = s.counts["ntasks-per-node"]
+	s.gpus = s.counts["gpus"]
+	s.gpusPerTask = s.counts["gpus-per-task"]
+	s.gpusPerNode = max(s.counts["gpus-per-node"], s.counts["gres"])
+
+	// A ratio between tasks and GPUs determines one from the other.
+	if tasksPerGPU := s.counts["ntasks-per-gpu"]; tasksPerGPU > 0 {
+		s.tasks = cmp.Or(s.tasks, s.gpus*tasksPerGPU)
+		s.tasksPerNode = cmp.Or(s.tasksPerNode, s.gpusPerNode*tasksPerGPU)
+		s.gpus = cmp.Or(s.gpus, ceilDiv(s.tasks, tasksPerGPU))
 	}
-	if s.gpusPerTask > 0 {
-		s.tasks = cmp.Or(s.tasks, s.gpus/s.gpusPerTask)
+	if s.tasks == 0 && s.gpusPerTask > 0 {
+		s.tasks = s.gpus / s.gpusPerTask
 	}
-	switch {
-	case s.nodes > 0:
-	case s.tasks == 1:
-		s.nodes = 1
-	case s.gpus > 0 && s.gpusPerNode > 0:
-		s.nodes = ceilDiv(s.gpus, s.gpusPerNode)
-	case s.tasksPerNode > 0 && s.tasks > 0:
-		s.nodes = ceilDiv(s.tasks, s.tasksPerNode)
-	case s.tasks == 0:
-		s.nodes = len(s.hosts["nodelist"])
+
+	if s.nodes == 0 {
+		s.nodes = s.impliedNodes()
 	}
-	s.tasks = cmp.Or(s.tasks, s.nodes*max(s.tasksPerNode, 1))
+	if s.tasks == 0 {
+		s.tasks = s.nodes * max(s.tasksPerNode, 1)
+	}
 }
 
-func (s *Script) parseValue(name, value string) (err error) {
+// impliedNodes returns the number of nodes that follows from the options other than --nodes, or 0.
+func (s *Script) impliedNodes() int {
+	switch {
+	case s.tasks == 1:
+		return 1
+	case s.gpus > 0 && s.gpusPerNode > 0:
+		return ceilDiv(s.gpus, s.gpusPerNode)
+	case s.tasks > 0 && s.tasksPerNode > 0:
+		return ceilDiv(s.tasks, s.tasksPerNode)
+	case s.tasks == 0:
+		return len(s.hosts["nodelist"])
+	default:
+		return 0
+	}
+}
+
+func (s *Script) parseValue(name, value string) error {
 	switch name {
 	case "nodes", "ntasks", "ntasks-per-node", "ntasks-per-gpu", "cpus-per-task", "cpus-per-gpu":
-		minimum, _, _ := strings.Cut(strings.ReplaceAll(value, ",", "-"), "-") // --nodes may be a range or list
-		n, err := strconv.ParseUint(minimum, 10, 20)
-		if s.counts[name] = int(n); err != nil {
-			return errors.New("want a number")
-		}
+		return s.parseCount(name, value)
 	case "gres", "gpus", "gpus-per-node", "gpus-per-task":
-		if strings.Contains(value, "$") {
-			return errors.New("sbatch does not expand variables in directives")
-		}
-		if name != "gres" {
-			value = "gpu:" + strings.ReplaceAll(value, ",", ",gpu:")
-		}
-		gpus, _ := inventory.ParseGRES(value)
-		s.counts[name] = int(gpus[inventory.GPU])
-		for gpuType, count := range gpus {
-			if count > 0 {
-				s.gpuShares[gpuType] = count / gpus[inventory.GPU]
-			}
-		}
+		return s.parseGPUs(name, value)
 	case "mem", "mem-per-cpu", "mem-per-gpu":
-		m := memorySize.FindStringSubmatch(strings.ToUpper(value))
-		if m == nil {
-			return errors.New("want a size such as 64G")
-		}
-		s.memory[name], err = strconv.ParseFloat(m[1], 64)
-		s.memory[name] *= float64(int64(1) << (10 * strings.Index("BKMGT", cmp.Or(m[2], "M"))))
+		return s.parseMemory(name, value)
 	case "nodelist", "exclude":
-		if value != "" && !s.unmodeled(name) {
-			s.hosts[name], err = hostlist.Expand(value)
+		return s.parseHosts(name, value)
+	}
+	return nil
+}
+
+// countBits limits the counts in scripts and manifests to about a million.
+const countBits = 20
+
+func (s *Script) parseCount(name, value string) error {
+	// --nodes may be a range or a list, of which the first number counts.
+	first, _, _ := strings.Cut(strings.ReplaceAll(value, ",", "-"), "-")
+	n, err := strconv.ParseUint(first, 10, countBits)
+	if err != nil {
+		return errors.New("want a number")
+	}
+	s.counts[name] = int(n)
+	return nil
+}
+
+func (s *Script) parseGPUs(name, value string) error {
+	if strings.Contains(value, "$") {
+		return errors.New("sbatch does not expand variables in directives")
+	}
+	if name != "gres" { // the other options have the same syntax without the resource name
+		value = "gpu:" + strings.ReplaceAll(value, ",", ",gpu:")
+	}
+
+	gpus, _ := inventory.ParseGRES(value)
+	total := gpus[inventory.GPU]
+	s.counts[name] = int(total)
+	for gpuType, count := range gpus {
+		if count > 0 {
+			s.gpuShares[gpuType] = count / total
 		}
 	}
-	return err
+	return nil
+}
+
+func (s *Script) parseMemory(name, value string) error {
+	match := memorySize.FindStringSubmatch(strings.ToUpper(value))
+	if match == nil {
+		return errors.New("want a size such as 64G")
+	}
+	amount, err := strconv.ParseFloat(match[1], 64)
+	if err != nil {
+		return err
+	}
+
+	unit := cmp.Or(match[2], "M")
+	powerOf1024 := strings.Index("BKMGT", unit)
+	s.memory[name] = amount * float64(int64(1)<<(10*powerOf1024))
+	return nil
+}
+
+func (s *Script) parseHosts(name, value string) error {
+	if value == "" || s.unmodeled(name) {
+		return nil
+	}
+	hosts, err := hostlist.Expand(value)
+	if err != nil {
+		return err
+	}
+	s.hosts[name] = hosts
+	return nil
 }
 
 func ceilDiv(a, b int) int { return (a + b - 1) / b }
@@ -194,10 +283,13 @@ func (s *Script) Ranks() int {
 	if s.tasks > s.nodes {
 		return s.tasks
 	}
-	if s.tasks+s.gpus == 0 && s.tasksPerNode > 1 {
-		return s.tasksPerNode
+	onlyPerNodeCounts := s.tasks == 0 && s.gpus == 0
+	if onlyPerNodeCounts && s.tasksPerNode > 1 {
+		return s.tasksPerNode // Slurm allocates one node
 	}
-	return max(s.tasks, s.gpus, max(s.nodes, 1)*s.gpusPerNode, s.tasks*s.gpusPerTask)
+
+	gpus := max(s.gpus, max(s.nodes, 1)*s.gpusPerNode, s.tasks*s.gpusPerTask)
+	return max(s.tasks, gpus)
 }
 
 // NeedsTasks reports whether the script starts the given number of ranks only if --ntasks is added.
@@ -206,35 +298,56 @@ func (s *Script) NeedsTasks(ranks int) bool { return s.tasks == 0 && ranks != s.
 // Demand returns the demand of a task if the job has the given number of ranks, or that of a node
 // if the script determines the number of nodes.
 func (s *Script) Demand(ranks int) (inventory.Demand, error) {
-	d, tasks := inventory.Demand{Reject: s.reject}, cmp.Or(s.tasks, ranks)
+	d := inventory.Demand{Reject: s.reject}
+
+	tasks := ranks // unless the script says otherwise, each rank is a task
 	switch {
-	case s.tasks > 0 || s.NeedsTasks(ranks):
+	case s.tasks > 0:
+		tasks = s.tasks
+	case s.NeedsTasks(ranks): // the hint adds --ntasks
 	case s.gpus == 0: // Slurm allocates one node
 		tasks = max(s.tasksPerNode, 1)
 	case s.tasksPerNode <= 1: // the GPUs may be anywhere, and those of a node share one task
-		d.Ranks, d.Resources = 1, s.resources(1, 0)
+		d.Ranks = 1
+		d.Resources = s.resources(1, 0)
 		return d, nil
 	}
 	if ranks%tasks != 0 {
 		return d, fmt.Errorf("the job's %d ranks do not divide evenly among the script's %d tasks", ranks, tasks)
 	}
-	perUnit := 1
+
+	// The unit of the demand is a node's tasks if their number is known, and otherwise one task.
+	unitTasks := 1
+	if perNode, known := s.tasksOnEachNode(tasks, ranks); known {
+		unitTasks = perNode
+		d.MaxPerNode = 1
+	}
+	unitGPUs := max(s.gpusPerNode, unitTasks*s.gpusPerTask, ceilDiv(unitTasks*s.gpus, tasks))
+	d.Ranks = unitTasks * ranks / tasks
+	d.Resources = s.resources(unitGPUs, unitTasks)
+	return d, nil
+}
+
+// tasksOnEachNode returns how many of the job's tasks share a node, if the script determines that.
+func (s *Script) tasksOnEachNode(tasks, ranks int) (n int, known bool) {
 	switch {
 	case s.tasksPerNode > 0:
-		perUnit, d.MaxPerNode = min(s.tasksPerNode, tasks), 1
+		return min(s.tasksPerNode, tasks), true
 	case s.nodes > 0:
-		perUnit, d.MaxPerNode = ceilDiv(tasks, s.nodes), 1
-	case s.gpusPerNode > 0:
-		perUnit, d.MaxPerNode = min(ceilDiv(s.gpusPerNode*tasks, ranks), tasks), 1
+		return ceilDiv(tasks, s.nodes), true
+	case s.gpusPerNode > 0: // one rank per GPU, and ranks/tasks ranks per task
+		return min(ceilDiv(s.gpusPerNode*tasks, ranks), tasks), true
+	default:
+		return 0, false
 	}
-	gpus := max(s.gpusPerNode, perUnit*s.gpusPerTask, ceilDiv(perUnit*s.gpus, tasks))
-	d.Ranks, d.Resources = perUnit*ranks/tasks, s.resources(gpus, perUnit)
-	return d, nil
 }
 
 // resources returns what so many GPUs and tasks need on one node.
 func (s *Script) resources(gpus, tasks int) inventory.Resources {
-	cpus := float64(max(tasks*max(s.counts["cpus-per-task"], 1), gpus*s.counts["cpus-per-gpu"]))
+	cpusForTasks := tasks * max(s.counts["cpus-per-task"], 1)
+	cpusForGPUs := gpus * s.counts["cpus-per-gpu"]
+	cpus := float64(max(cpusForTasks, cpusForGPUs))
+
 	r := inventory.Resources{
 		inventory.CPU:    cpus,
 		inventory.Memory: cpus*s.memory["mem-per-cpu"] + float64(gpus)*s.memory["mem-per-gpu"],
@@ -244,20 +357,28 @@ func (s *Script) resources(gpus, tasks int) inventory.Resources {
 	return r
 }
 
+// reject returns the reason why the job cannot use n, or "". It does not check the resources that
+// are zero on n, since the topology may omit them.
 func (s *Script) reject(n *inventory.Node) string {
-	cpus, memory, listed := n.Resources[inventory.CPU], n.Resources[inventory.Memory], s.hosts["nodelist"]
+	cpus := n.Resources[inventory.CPU]
+	memory := n.Resources[inventory.Memory]
+	listed := s.hosts["nodelist"]
+	onlyListed := len(listed) >= max(s.nodes, 1) // Slurm adds other nodes to a list that is too short
+	checkFeatures := n.Features != nil && s.Has("constraint") && !s.unmodeled("constraint")
+
 	switch {
 	case slices.Contains(s.hosts["exclude"], n.Name):
 		return "listed in --exclude"
-	case len(listed) >= max(s.nodes, 1) && !slices.Contains(listed, n.Name):
+	case onlyListed && !slices.Contains(listed, n.Name):
 		return "not in --nodelist"
 	case memory > 0 && memory < s.memory["mem"]:
 		return "insufficient memory"
 	case cpus > 0 && cpus < float64(s.counts["cpus-per-task"]):
 		return "insufficient cpu"
-	case n.Features != nil && s.Has("constraint") && !s.unmodeled("constraint") && !hasFeatures(n.Features, s.Options["constraint"]):
+	case checkFeatures && !hasFeatures(n.Features, s.Options["constraint"]):
 		return "--constraint does not match"
 	}
+
 	for _, gpuType := range slices.Sorted(maps.Keys(s.gpuShares)) {
 		if n.Resources[inventory.GPU] > 0 && n.Resources[gpuType] == 0 {
 			return "insufficient " + gpuType
@@ -268,15 +389,18 @@ func (s *Script) reject(n *inventory.Node) string {
 
 // hasFeatures evaluates a constraint such as "a&b|c" from left to right.
 func hasFeatures(features []string, constraint string) bool {
+	// The last operator applies last, so split there.
 	i := strings.LastIndexAny(constraint, "&,|")
-	switch last := slices.Contains(features, constraint[i+1:]); {
-	case i < 0:
-		return last
-	case constraint[i] == '|':
-		return last || hasFeatures(features, constraint[:i])
-	default:
-		return last && hasFeatures(features, constraint[:i])
+	if i < 0 {
+		return slices.Contains(features, constraint)
 	}
+
+	left := hasFeatures(features, constraint[:i])
+	right := slices.Contains(features, constraint[i+1:])
+	if constraint[i] == '|' {
+		return left || right
+	}
+	return left && right
 }
 
 // Unmodeled names the options that restrict nodes but that [Script.Demand] ignores.
@@ -291,7 +415,7 @@ func (s *Script) Unmodeled() (options []string) {
 
 func (s *Script) unmodeled(option string) bool {
 	switch option {
-	case "constraint":
+	case "constraint": // brackets, parentheses or node counts
 		return strings.ContainsAny(s.Options[option], "[(*")
 	case "nodelist", "exclude": // a file name or a host list function
 		return strings.ContainsAny(s.Options[option], "/{")
@@ -302,8 +426,9 @@ func (s *Script) unmodeled(option string) bool {
 // Export returns the command that sets an environment variable in the script's language. It reports
 // false if the interpreter is not a known shell.
 func (s *Script) Export(name, value string) (command string, ok bool) {
-	switch interpreter, _, _ := strings.Cut(s.header, "\n"); {
-	case regexp.MustCompile(`\b(ba|da|k|z)?sh\b`).MatchString(interpreter):
+	interpreter, _, _ := strings.Cut(s.header, "\n")
+	switch {
+	case bourneShell.MatchString(interpreter):
 		return "export " + name + "=" + ShellQuote(value) + "\n", true
 	case strings.Contains(interpreter, "csh"):
 		return "setenv " + name + " " + ShellQuote(value) + "\n", true
