@@ -23,36 +23,50 @@ type fields = map[string]any
 
 // patch adds s to the result, with a copy of the manifest that has the changes common to all
 // schedulers and those made by edit.
-func (r *request) patch(s Submission, heading string, edit func(*jobspec.Manifest)) (err error) {
-	if s.Manifest, err = r.Manifest.Original(); err != nil {
+func (r *request) patch(s Submission, heading string, edit func(*jobspec.Manifest)) error {
+	m, err := r.Manifest.Original()
+	if err != nil {
 		return err
 	}
-	for _, set := range s.Manifest.Sets {
+
+	locationAnnotated := s.Target == "ringsched"
+	for _, set := range m.Sets {
 		if set.Pod.Metadata.Labels[GroupLabel] != "" {
 			return errors.New("the manifest already contains a hint; pass the original manifest")
 		}
-		set.Template.At("metadata", "labels", GroupLabel).Set(s.Manifest.Name)
+		set.Template.At("metadata", "labels", GroupLabel).Set(m.Name)
 		for _, container := range set.RankContainers() {
-			r.addVariables(container.At("env"), s.Target == "ringsched")
+			r.addVariables(container.At("env"), locationAnnotated)
 		}
 	}
-	edit(s.Manifest)
+	edit(m)
+	if r.conflict != nil {
+		return r.conflict
+	}
+
+	text, err := m.Encode()
+	if err != nil {
+		return err
+	}
+	s.Manifest = m
+	s.Text = heading + r.comments("# ") + text
 	s.Labels = slices.DeleteFunc(s.Labels, func(label string) bool { return label == "" })
-	s.Text, err = s.Manifest.Encode()
-	s.Text = heading + r.comments("# ") + s.Text
 	r.Submissions = append(r.Submissions, s)
-	return cmp.Or(r.conflict, err)
+	return nil
 }
 
 // set sets a field. If the user gave it another value, the patch fails.
 func (r *request) set(o jobspec.Object, key, value string) {
-	if old := o.Text(key); old != "" && old != value && old != "default-scheduler" {
+	old := o.Text(key)
+	chosenByUser := old != "" && old != "default-scheduler"
+	if chosenByUser && old != value {
 		r.conflict = fmt.Errorf("the manifest sets %s to %s, but the hint needs %s; remove it or choose another --for", key, old, value)
 	}
 	o.At(key).Set(value)
 }
 
 // addVariables passes the hint and the location to the ranks, unless the user already does.
+// locationAnnotated is set if the scheduler writes each pod's location to an annotation.
 func (r *request) addVariables(env jobspec.Object, locationAnnotated bool) {
 	has := func(name string) bool {
 		return slices.ContainsFunc(env.Items(), func(v jobspec.Object) bool { return v.Text("name") == name })
@@ -62,11 +76,12 @@ func (r *request) addVariables(env jobspec.Object, locationAnnotated bool) {
 			env.Append(fields{"name": name, "valueFrom": fields{"fieldRef": fields{"fieldPath": path}}})
 		}
 	}
+
 	if !has("RINGO_HINT") {
 		env.Append(fields{"name": "RINGO_HINT", "value": r.Compact()})
 	}
 	switch {
-	case has("RINGO_PLACE"):
+	case has("RINGO_PLACE"): // the user's value stays
 	case locationAnnotated:
 		addField("RINGO_PLACE", "metadata.annotations['"+placement.LocationAnnotation+"']")
 	default:
@@ -102,9 +117,13 @@ func errNoLabel(level string) error {
 // attempts adds one submission per level, each of which confines the gang to one domain.
 func (r *request) attempts(s Submission, levels []placement.Preference, edit func(*jobspec.Manifest, placement.Preference)) error {
 	for i, pref := range levels {
+		s.Level = pref.Name
+		s.Within = pref.Label
+		s.Labels = []string{pref.Label}
+		s.Wait = 0
+
 		heading := fmt.Sprintf("# Attempt %d of %d: all ranks in one %s.", i+1, len(levels), pref.Name)
-		s.Level, s.Within, s.Labels, s.Wait = pref.Name, pref.Label, []string{pref.Label}, 0
-		if i < len(levels)-1 {
+		if hasFallback := i < len(levels)-1; hasFallback {
 			s.Wait = time.Duration(pref.WaitS * float64(time.Second)).Round(time.Second)
 			heading += " If it is not scheduled"
 			if s.Wait > 0 {
@@ -112,6 +131,7 @@ func (r *request) attempts(s Submission, levels []placement.Preference, edit fun
 			}
 			heading += fmt.Sprintf(", delete it and try the next (ringo hint --attempt %d, or --submit).", i+2)
 		}
+
 		if err := r.patch(s, heading+"\n", func(m *jobspec.Manifest) { edit(m, pref) }); err != nil {
 			return err
 		}
@@ -125,7 +145,8 @@ func affinity(r *request) error {
 	if err != nil {
 		return err
 	}
-	last := levels[len(levels)-1]
+	best, last := levels[0], levels[len(levels)-1]
+
 	r.unsupported("Gang scheduling. Pod affinity places pods one at a time, so a job that does not fit holds " +
 		"resources while it waits, and two such jobs can deadlock. Use --for kueue, volcano, kai or podgroup if available.")
 	if last.Label != "" {
@@ -134,7 +155,8 @@ func affinity(r *request) error {
 	r.unsupportedMinAndSegments()
 	r.unsupportedOrder()
 	r.unsupportedWait()
-	s := Submission{Target: "kubernetes", Level: last.Name, Within: last.Label, Labels: []string{levels[0].Label, last.Label}}
+
+	s := Submission{Target: "kubernetes", Level: last.Name, Within: last.Label, Labels: []string{best.Label, last.Label}}
 	return r.patch(s, "", func(m *jobspec.Manifest) {
 		for _, set := range m.Sets {
 			r.addAffinity(set.Template.At("spec"), last)
@@ -149,17 +171,26 @@ func (r *request) addAffinity(spec jobspec.Object, outermost placement.Preferenc
 		preferred = "preferredDuringSchedulingIgnoredDuringExecution"
 		maxWeight = 100
 	)
-	for _, pref := range r.Levels[:min(r.levelIndex(outermost.Name)+1, len(r.Levels)-1)] {
-		term := fields{"topologyKey": pref.Label, "labelSelector": fields{"matchLabels": fields{GroupLabel: r.Manifest.Name}}}
+
+	for _, pref := range r.Levels[:r.levelIndex(outermost.Name)+1] {
+		if r.isCluster(pref) {
+			break
+		}
+		term := fields{
+			"topologyKey":   pref.Label,
+			"labelSelector": fields{"matchLabels": fields{GroupLabel: r.Manifest.Name}},
+		}
 		if pref.Required {
 			spec.At("affinity", "podAffinity", required).Append(term)
 		} else if pref.Label != "" {
 			spec.At("affinity", "podAffinity", preferred).Append(fields{"weight": maxWeight, "podAffinityTerm": term})
 		}
 	}
+
 	// Pod affinity does not affect the first pod, which could start in a domain that is too small.
-	if hosts := r.hostLabels(); len(hosts) > 0 && r.Levels[0].Label != "" {
-		term := fields{"matchExpressions": []fields{{"key": r.Levels[0].Label, "operator": "In", "values": hosts}}}
+	nodeLabel := r.Levels[nodeLevel].Label
+	if hosts := r.hostLabels(); len(hosts) > 0 && nodeLabel != "" {
+		term := fields{"matchExpressions": []fields{{"key": nodeLabel, "operator": "In", "values": hosts}}}
 		spec.At("affinity", "nodeAffinity", preferred).Append(fields{"weight": maxWeight, "preference": term})
 	}
 }
@@ -168,8 +199,9 @@ func (r *request) addAffinity(spec jobspec.Object, outermost placement.Preferenc
 func (r *request) hostLabels() (values []string) {
 	labels := map[string]string{}
 	for _, n := range r.Cluster.Nodes {
-		labels[n.Name] = n.Labels[r.Levels[0].Label]
+		labels[n.Name] = n.Labels[r.Levels[nodeLevel].Label]
 	}
+
 	for _, run := range r.runs() {
 		values = append(values, cmp.Or(labels[run.Node], run.Node))
 	}
@@ -186,6 +218,7 @@ func (r *request) addPodGroup(m *jobspec.Manifest, label string) {
 	}
 	group.At("spec", "disruptionMode", "all").Set(fields{})
 	copyPriority(m, group)
+
 	for _, set := range m.Sets {
 		r.set(set.Template.At("spec", "schedulingGroup"), "podGroupName", m.Name)
 	}
@@ -213,6 +246,7 @@ func podGroup(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	r.unsupportedMinAndSegments()
 	r.unsupportedOrder()
 	return r.attempts(Submission{Target: "podgroup"}, levels, func(m *jobspec.Manifest, pref placement.Preference) {
@@ -222,15 +256,19 @@ func podGroup(r *request) error {
 
 // ringsched renders an unconstrained PodGroup. The plugin reads the levels from the hint annotation.
 func ringsched(r *request) error {
-	s := Submission{Target: "ringsched", Level: r.Levels[len(r.Levels)-1].Name}
-	for i, pref := range r.Levels[:len(r.Levels)-1] {
-		if pref.Label == "" && i > 0 {
+	clusterLevel := len(r.Levels) - 1
+	s := Submission{Target: "ringsched", Level: r.Levels[clusterLevel].Name}
+	for i, pref := range r.Levels[:clusterLevel] {
+		if pref.Label == "" && i != nodeLevel {
 			return errNoLabel(pref.Name)
 		}
-		if s.Labels = append(s.Labels, pref.Label); pref.Required {
-			s.Level, s.Within = pref.Name, pref.Label
+		s.Labels = append(s.Labels, pref.Label)
+		if pref.Required {
+			s.Level = pref.Name
+			s.Within = pref.Label
 		}
 	}
+
 	r.unsupportedMinAndSegments()
 	r.unsupportedOrder()
 	r.unsupportedWait()
@@ -255,6 +293,7 @@ func kueue(r *request) error {
 	if queue == "" {
 		return fmt.Errorf(`the job has no queue, so Kueue would ignore it; set the label %squeue-name, or "queue" in "run"`, kueuePrefix)
 	}
+
 	s := Submission{Target: "kueue", Queue: queue}
 	annotations, err := r.kueueAnnotations(&s)
 	if err != nil {
@@ -267,15 +306,18 @@ func kueue(r *request) error {
 			}
 		}
 	}
+
 	r.unsupportedMin()
 	r.unsupportedWait()
 	return r.patch(s, "", func(m *jobspec.Manifest) {
 		r.set(m.Workload.At("metadata", "labels"), kueuePrefix+"queue-name", queue)
+
 		policy := m.Workload.At("spec")
 		if m.Kind == jobspec.PyTorchJob {
 			policy = policy.At("runPolicy")
 		}
-		policy.At("suspend").Set(true)
+		policy.At("suspend").Set(true) // until Kueue admits the job
+
 		for _, set := range m.Sets {
 			for _, a := range annotations {
 				set.Template.At("metadata", "annotations", kueuePrefix+"podset-"+a.key).Set(a.value)
@@ -293,38 +335,62 @@ func (r *request) kueueAnnotations(s *Submission) ([]annotation, error) {
 		return nil, err
 	}
 	best, last := levels[0], levels[len(levels)-1]
-	s.Level, s.Within, s.Labels = last.Name, last.Label, []string{cmp.Or(last.Label, best.Label)}
-	list := []annotation{{"unconstrained-topology", "true"}}
-	if last.Label != "" {
-		list[0] = annotation{"required-topology", last.Label}
+	s.Level = last.Name
+	s.Within = last.Label
+	s.Labels = []string{cmp.Or(last.Label, best.Label)}
+
+	var list []annotation
+	switch {
+	case last.Label != "":
+		list = append(list, annotation{"required-topology", last.Label})
 		if len(levels) > 1 {
 			r.unsupported("Preference for one %s within one %s. Kueue accepts a required or a preferred level, but not both.",
 				best.Name, last.Name)
 		}
-	} else if best.Label != "" {
-		list[0] = annotation{"preferred-topology", best.Label}
-	}
-	sets, perPod := r.Manifest.Sets, r.Ranks/r.Manifest.Pods()
-	switch {
-	case len(sets) == 1 || best.Label == "":
-	case len(sets) == 2 && sets[1].Count == 1:
-		list = append(list, annotation{"group-name", "ranks"})
+	case best.Label != "":
+		list = append(list, annotation{"preferred-topology", best.Label})
 	default:
-		r.unsupported("A common domain for all %d pod templates. Kueue places each on its own, except for one leader pod.", len(sets))
+		list = append(list, annotation{"unconstrained-topology", "true"})
 	}
-	switch {
-	case r.Segment <= 1 || perPod%r.Segment == 0:
-	case len(sets) > 1 || r.Segment%perPod != 0:
-		r.unsupportedSegments()
-	default:
-		label := r.Levels[r.levelIndex(r.SegmentIn)].Label
-		if label == "" {
-			return nil, errNoLabel(r.SegmentIn)
+
+	if sets := r.Manifest.Sets; len(sets) > 1 && best.Label != "" {
+		workersAndLeader := len(sets) == 2 && sets[1].Count == 1
+		if workersAndLeader {
+			list = append(list, annotation{"group-name", "ranks"})
+		} else {
+			r.unsupported("A common domain for all %d pod templates. Kueue places each on its own, except for one leader pod.", len(sets))
 		}
-		s.Labels = append(s.Labels, label)
-		list = append(list, annotation{"slice-required-topology", label}, annotation{"slice-size", fmt.Sprint(r.Segment / perPod)})
 	}
-	return list, nil
+
+	sliceAnnotations, err := r.kueueSlices(s)
+	if err != nil {
+		return nil, err
+	}
+	return append(list, sliceAnnotations...), nil
+}
+
+// kueueSlices returns the annotations that express the segments as slices of a pod set, and records
+// their level in s.
+func (r *request) kueueSlices(s *Submission) ([]annotation, error) {
+	ranksPerPod := r.Ranks / r.Manifest.Pods()
+	if r.Segment <= 1 || ranksPerPod%r.Segment == 0 {
+		return nil, nil // no segment spans two pods
+	}
+	wholePods := r.Segment%ranksPerPod == 0
+	if len(r.Manifest.Sets) > 1 || !wholePods {
+		r.unsupportedSegments()
+		return nil, nil
+	}
+
+	label := r.Levels[r.levelIndex(r.SegmentIn)].Label
+	if label == "" {
+		return nil, errNoLabel(r.SegmentIn)
+	}
+	s.Labels = append(s.Labels, label)
+	return []annotation{
+		{"slice-required-topology", label},
+		{"slice-size", fmt.Sprint(r.Segment / ranksPerPod)},
+	}, nil
 }
 
 // volcano renders one submission per tier in hard mode, because soft mode can scatter a job that
@@ -332,10 +398,11 @@ func (r *request) kueueAnnotations(s *Submission) ([]annotation, error) {
 // https://volcano.sh/en/docs/network_topology_aware_scheduling/.
 func volcano(r *request) error {
 	levels := r.FeasibleLevels()
-	if r.levelIndex(levels[0].Name) == 0 {
+	if r.levelIndex(levels[0].Name) == nodeLevel {
 		r.unsupported("Placement on one node. Volcano has no tier for nodes.")
-		if levels = levels[1:]; len(levels) == 0 {
-			levels = r.Levels[1:2]
+		levels = levels[1:]
+		if len(levels) == 0 { // one node is required, and tier 1 comes closest
+			levels = r.Levels[leafLevel : leafLevel+1]
 		}
 	}
 	if best := levels[0]; !r.isCluster(best) {
@@ -344,10 +411,8 @@ func volcano(r *request) error {
 	}
 	r.unsupportedMinAndSegments()
 	r.unsupportedOrder()
-	const queueKey = "scheduling.volcano.sh/queue-name"
-	w := r.Manifest.Workload
-	queue := cmp.Or(r.Manifest.Sets[0].Pod.Metadata.Annotations[queueKey], w.Text("metadata", "annotations", queueKey),
-		w.Text("spec", "runPolicy", "schedulingPolicy", "queue"), r.Queue, "default")
+
+	queue := r.volcanoQueue()
 	return r.attempts(Submission{Target: "volcano", Queue: queue}, levels, func(m *jobspec.Manifest, pref placement.Preference) {
 		group := m.Add("scheduling.volcano.sh/v1beta1", "PodGroup")
 		group.At("spec").Set(fields{"minMember": r.gangSize(), "queue": queue})
@@ -355,11 +420,25 @@ func volcano(r *request) error {
 			group.At("spec", "networkTopology").Set(fields{"mode": "hard", "highestTierAllowed": r.levelIndex(pref.Name)})
 		}
 		copyPriority(m, group)
+
 		r.setScheduler(m.Sets, "volcano")
 		for _, set := range m.Sets {
 			r.set(set.Template.At("metadata", "annotations"), "scheduling.k8s.io/group-name", m.Name)
 		}
 	})
+}
+
+// volcanoQueue returns the first queue that the manifest or the job description names.
+func (r *request) volcanoQueue() string {
+	const key = "scheduling.volcano.sh/queue-name"
+	workload := r.Manifest.Workload
+	return cmp.Or(
+		r.Manifest.Sets[0].Pod.Metadata.Annotations[key],
+		workload.Text("metadata", "annotations", key),
+		workload.Text("spec", "runPolicy", "schedulingPolicy", "queue"),
+		r.Queue,
+		"default",
+	)
 }
 
 // kai adds the annotations from which KAI Scheduler builds its pod group. See
@@ -371,6 +450,7 @@ func kai(r *request) error {
 	if queue == "" || metadata.Text("annotations", prefix+"topology") == "" {
 		return fmt.Errorf("KAI Scheduler needs a --manifest whose workload has the label %squeue and the annotation %[1]stopology", prefix)
 	}
+
 	levels, err := r.labeledLevels()
 	if err != nil {
 		return err
@@ -378,8 +458,15 @@ func kai(r *request) error {
 	r.unsupportedMinAndSegments()
 	r.unsupportedOrder()
 	r.unsupportedWait()
+
 	best, last := levels[0], levels[len(levels)-1]
-	s := Submission{Target: "kai", Queue: queue, Level: last.Name, Within: last.Label, Labels: []string{best.Label, last.Label}}
+	s := Submission{
+		Target: "kai",
+		Queue:  queue,
+		Level:  last.Name,
+		Within: last.Label,
+		Labels: []string{best.Label, last.Label},
+	}
 	return r.patch(s, "", func(m *jobspec.Manifest) {
 		annotations := m.Workload.At("metadata", "annotations")
 		if last.Label != "" {

@@ -26,9 +26,11 @@ type nodeRun struct {
 	Ranks int
 }
 
+// runs returns the hinted nodes in rank order, each with its number of consecutive ranks.
 func (r *request) runs() (runs []nodeRun) {
 	for _, n := range r.Nodes {
-		if len(runs) == 0 || runs[len(runs)-1].Node != n {
+		startsRun := len(runs) == 0 || runs[len(runs)-1].Node != n
+		if startsRun {
 			runs = append(runs, nodeRun{Node: n})
 		}
 		runs[len(runs)-1].Ranks++
@@ -36,6 +38,7 @@ func (r *request) runs() (runs []nodeRun) {
 	return runs
 }
 
+// mpich renders a host file with one NODE:RANKS line per run.
 func mpich(r *request) error {
 	text := fmt.Sprintf("# mpiexec -f FILE -n %d %s\n", len(r.Nodes), commandComment(r.Command)) + r.comments("# ")
 	for _, run := range r.runs() {
@@ -45,6 +48,7 @@ func mpich(r *request) error {
 	return nil
 }
 
+// torchrun renders a shell script that starts torchrun on each node through ssh.
 func torchrun(r *request) error {
 	runs := r.runs()
 	for _, run := range runs {
@@ -54,6 +58,7 @@ func torchrun(r *request) error {
 		}
 	}
 	r.unsupported("Node order with --rdzv-backend=c10d, which sorts nodes by name. These commands set --node-rank instead.")
+
 	text := r.comments("# ")
 	for i, run := range runs {
 		command := fmt.Sprintf("torchrun --nnodes=%d --node-rank=%d --nproc-per-node=%d --master-addr=%s --master-port=29500 %s",

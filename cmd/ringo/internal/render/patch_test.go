@@ -27,12 +27,20 @@ func source(t testing.TB, file string) string {
 	return string(text)
 }
 
+// input returns an Input that suits every target, with the manifest in file.
 func input(t testing.TB, h *placement.Hint, file string) render.Input {
 	m, err := jobspec.ParseManifest([]byte(source(t, file)))
 	require.NoError(t, err)
 	s, err := jobspec.ParseScript("#!/bin/bash\n#SBATCH -n 16 --gpus-per-task=1\n\nsrun ./train\n")
 	require.NoError(t, err)
-	return render.Input{Hint: h, Cluster: &inventory.Cluster{}, Manifest: m, Script: s, Command: program().Command, Queue: "team-a"}
+	return render.Input{
+		Hint:     h,
+		Cluster:  &inventory.Cluster{},
+		Manifest: m,
+		Script:   s,
+		Command:  program().Command,
+		Queue:    "team-a",
+	}
 }
 
 // leaves returns the path, type and value of each scalar in a manifest.
@@ -53,7 +61,9 @@ func leaves(t *testing.T, text string) (all []string) {
 			all = append(all, fmt.Sprintf("%s=%#v", path, v))
 		}
 	}
-	for d := yaml.NewDecoder(strings.NewReader(text)); ; {
+
+	d := yaml.NewDecoder(strings.NewReader(text))
+	for {
 		var o map[string]any
 		if err := d.Decode(&o); err != nil {
 			require.ErrorIs(t, err, io.EOF)
@@ -72,6 +82,7 @@ func TestPatchPreservesManifest(t *testing.T) {
 			if !target.Kubernetes {
 				continue
 			}
+
 			r, err := target.Render(in)
 			require.NoError(t, err, "%s for %s", file, target.Name)
 			for _, s := range r.Submissions {
@@ -85,16 +96,20 @@ func TestPatchPreservesManifest(t *testing.T) {
 }
 
 func TestPatchConflicts(t *testing.T) {
-	for want, c := range map[string]struct{ target, field string }{
+	// Each case replaces the "spec:" line of the pod template with field.
+	casesByError := map[string]struct{ target, field string }{
 		"sets schedulerName to mine":     {"volcano", "spec:\n      schedulerName: mine"},
 		"already contains a hint":        {"kubernetes", "metadata: {labels: {" + render.GroupLabel + ": x}}\n    spec:"},
 		"already sets kueue.x-k8s.io/po": {"kueue", "metadata: {annotations: {kueue.x-k8s.io/podset-required-topology: x}}\n    spec:"},
 		"line 13: a value of type !!int": {"podgroup", "spec:\n      schedulingGroup: 1"},
-	} {
-		in := input(t, hint(t, cluster(t, true), nil), "job.yaml")
-		var err error
-		in.Manifest, err = jobspec.ParseManifest([]byte(strings.Replace(source(t, "job.yaml"), "  spec:", "  "+c.field, 1)))
+	}
+	for want, c := range casesByError {
+		text := strings.Replace(source(t, "job.yaml"), "  spec:", "  "+c.field, 1)
+		m, err := jobspec.ParseManifest([]byte(text))
 		require.NoError(t, err)
+
+		in := input(t, hint(t, cluster(t, true), nil), "job.yaml")
+		in.Manifest = m
 		_, err = render.Lookup(c.target).Render(in)
 		assert.ErrorContains(t, err, want)
 	}
@@ -105,18 +120,27 @@ func TestGangRejectsOrderedStart(t *testing.T) {
 	m, err := jobspec.ParseManifest([]byte("{apiVersion: jobset.x-k8s.io/v1alpha2, kind: JobSet, metadata: {name: x}, " +
 		"spec: {replicatedJobs: [{name: a, " + template + "}, {name: b, dependsOn: [{name: a}], " + template + "}]}}"))
 	require.NoError(t, err)
+
 	in := render.Input{Hint: hint(t, cluster(t, true), nil), Cluster: &inventory.Cluster{}, Manifest: m}
 	for _, target := range []string{"podgroup", "ringsched", "volcano"} {
 		_, err = render.Lookup(target).Render(in)
 		assert.ErrorContains(t, err, "would never be complete", target)
 	}
+
 	_, err = render.Lookup("kubernetes").Render(in)
 	assert.NoError(t, err)
 }
 
 func TestKueueCountsPods(t *testing.T) {
-	h := hint(t, cluster(t, true), func(j *placement.Job) { j.Segment, j.SegmentIn = 8, "node" })
-	for file, want := range map[string]string{"jobset.yaml": `podset-slice-size: "2"`, "pytorchjob.yaml": "podset-group-name: ranks"} {
+	h := hint(t, cluster(t, true), func(j *placement.Job) {
+		j.Segment = 8
+		j.SegmentIn = "node"
+	})
+	annotationByFile := map[string]string{
+		"jobset.yaml":     `podset-slice-size: "2"`,
+		"pytorchjob.yaml": "podset-group-name: ranks",
+	}
+	for file, want := range annotationByFile {
 		r, err := render.Lookup("kueue").Render(input(t, h, file))
 		require.NoError(t, err)
 		assert.Equal(t, rankTemplates[file], strings.Count(r.Submissions[0].Text, want), file)
@@ -124,41 +148,57 @@ func TestKueueCountsPods(t *testing.T) {
 }
 
 func TestSlurmOptions(t *testing.T) {
-	for _, c := range []struct {
+	tests := []struct {
 		ranks       int
 		format      inventory.Format
 		given, want string
 	}{
-		{8, inventory.SlurmTree, "-n8", "--nodes=1"},
-		{32, inventory.SlurmTree, "-t 10", "--ntasks=32 --nodes=4 --switches=2"},
-		{32, inventory.SlurmTree, "--gpus=32", "--nodes=4 --switches=2"},
-		{8, inventory.SlurmTree, "--gres=gpu:8", "--nodes=1"},
-		{32, inventory.SlurmTree, "-N4 --switches=3", ""},
-		{32, inventory.SlurmBlock, "-N4", "--segment=1"},
-	} {
-		in := render.Input{Cluster: &inventory.Cluster{Format: c.format}, Hint: hint(t, cluster(t, false), func(j *placement.Job) {
-			j.Ranks, j.RemainingS, j.Segment, j.SegmentIn = c.ranks, 0, 8, "rack"
-		})}
-		patch := func(text string) string {
-			var err error
-			in.Script, err = jobspec.ParseScript(text)
-			require.NoError(t, err)
-			r, err := render.Lookup("slurm").Render(in)
-			require.NoError(t, err)
-			return r.Submissions[0].Text
-		}
-		header, body := "#!/bin/sh\n#SBATCH "+c.given+"\n", "\n# start\nsrun x\n#SBATCH -N 9\n"
-		text := patch(header + body)
-		require.True(t, strings.HasPrefix(text, header) && strings.HasSuffix(text, body), text)
-		var added []string
-		for line := range strings.Lines(text[len(header) : len(text)-len(body)]) {
-			if option, ok := strings.CutPrefix(line, "#SBATCH "); ok {
-				added = append(added, strings.TrimSpace(option))
-			}
-		}
-		assert.Equal(t, c.want, strings.Join(added, " "))
-		assert.Equal(t, text, patch(text), "patching again replaces the hint")
+		{ranks: 8, format: inventory.SlurmTree, given: "-n8", want: "--nodes=1"},
+		{ranks: 32, format: inventory.SlurmTree, given: "-t 10", want: "--ntasks=32 --nodes=4 --switches=2"},
+		{ranks: 32, format: inventory.SlurmTree, given: "--gpus=32", want: "--nodes=4 --switches=2"},
+		{ranks: 8, format: inventory.SlurmTree, given: "--gres=gpu:8", want: "--nodes=1"},
+		{ranks: 32, format: inventory.SlurmTree, given: "-N4 --switches=3", want: ""},
+		{ranks: 32, format: inventory.SlurmBlock, given: "-N4", want: "--segment=1"},
 	}
+	for _, c := range tests {
+		h := hint(t, cluster(t, false), func(j *placement.Job) {
+			j.Ranks = c.ranks
+			j.RemainingS = 0
+			j.Segment = 8
+			j.SegmentIn = "rack"
+		})
+		in := render.Input{Cluster: &inventory.Cluster{Format: c.format}, Hint: h}
+
+		header := "#!/bin/sh\n#SBATCH " + c.given + "\n"
+		body := "\n# start\nsrun x\n#SBATCH -N 9\n" // a directive after the first command has no effect
+		text := patchScript(t, in, header+body)
+		require.True(t, strings.HasPrefix(text, header) && strings.HasSuffix(text, body), text)
+
+		inserted := text[len(header) : len(text)-len(body)]
+		assert.Equal(t, c.want, sbatchOptions(inserted))
+		assert.Equal(t, text, patchScript(t, in, text), "patching again replaces the hint")
+	}
+}
+
+// patchScript adds the hint of in to a batch script.
+func patchScript(t *testing.T, in render.Input, text string) string {
+	script, err := jobspec.ParseScript(text)
+	require.NoError(t, err)
+	in.Script = script
+	r, err := render.Lookup("slurm").Render(in)
+	require.NoError(t, err)
+	return r.Submissions[0].Text
+}
+
+// sbatchOptions returns the options of all #SBATCH lines in text, separated by spaces.
+func sbatchOptions(text string) string {
+	var options []string
+	for line := range strings.Lines(text) {
+		if option, ok := strings.CutPrefix(line, "#SBATCH "); ok {
+			options = append(options, strings.TrimSpace(option))
+		}
+	}
+	return strings.Join(options, " ")
 }
 
 // FuzzPatch checks that a manifest is either rejected or patched without changing its size.
@@ -167,15 +207,20 @@ func FuzzPatch(f *testing.F) {
 		f.Add(source(f, file))
 	}
 	in := input(f, hint(f, cluster(f, true), nil), "job.yaml")
+
 	f.Fuzz(func(t *testing.T, text string) {
-		var err error
-		if in.Manifest, err = jobspec.ParseManifest([]byte(text)); err != nil {
+		m, err := jobspec.ParseManifest([]byte(text))
+		if err != nil {
 			return
 		}
-		if r, err := render.Lookup("kubernetes").Render(in); err == nil {
-			patched, err := jobspec.ParseManifest([]byte(r.Submissions[0].Text))
-			require.NoError(t, err)
-			assert.Equal(t, in.Manifest.Ranks(), patched.Ranks())
+		in.Manifest = m
+		r, err := render.Lookup("kubernetes").Render(in)
+		if err != nil {
+			return
 		}
+
+		patched, err := jobspec.ParseManifest([]byte(r.Submissions[0].Text))
+		require.NoError(t, err)
+		assert.Equal(t, m.Ranks(), patched.Ranks())
 	})
 }

@@ -60,8 +60,8 @@ type Target struct {
 	// Kubernetes is set if the output is a manifest.
 	Kubernetes bool
 
-	needsNodes bool // requires Hint.Nodes
-	write      func(*request) error
+	needsNodes bool                 // requires Hint.Nodes
+	write      func(*request) error // fills in the request's Result
 }
 
 // request holds the input and output of one Render call.
@@ -71,6 +71,8 @@ type request struct {
 	conflict error // between the hint and the manifest
 }
 
+// unsupported notes a part of the hint that the target cannot express. It appears only in the
+// submissions that are rendered afterward.
 func (r *request) unsupported(format string, args ...any) {
 	r.Unsupported = append(r.Unsupported, fmt.Sprintf(format, args...))
 }

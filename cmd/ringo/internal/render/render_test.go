@@ -23,20 +23,30 @@ var update = flag.Bool("update", false, "update the golden files")
 // cluster returns 2 blocks × 2 racks × 2 nodes with 8 slots each. Consecutive node names are in
 // different racks.
 func cluster(t testing.TB, labels bool) *placement.Topology {
-	levels := []placement.Level{{Name: "node", LatencyUS: 5, GBPerS: 300}, {Name: "rack", LatencyUS: 5, GBPerS: 40},
-		{Name: "block", LatencyUS: 10, GBPerS: 20}, {Name: "cluster", LatencyUS: 20, GBPerS: 10}}
-	if labels {
-		levels[0].Label, levels[1].Label, levels[2].Label = "kubernetes.io/hostname", "example.com/rack", "example.com/block"
+	levels := []placement.Level{
+		{Name: "node", LatencyUS: 5, GBPerS: 300},
+		{Name: "rack", LatencyUS: 5, GBPerS: 40},
+		{Name: "block", LatencyUS: 10, GBPerS: 20},
+		{Name: "cluster", LatencyUS: 20, GBPerS: 10},
 	}
+	if labels {
+		levels[0].Label = "kubernetes.io/hostname"
+		levels[1].Label = "example.com/rack"
+		levels[2].Label = "example.com/block"
+	}
+
 	var nodes []placement.Node
 	for i := range 8 {
-		nodes = append(nodes, placement.Node{Name: fmt.Sprint("n", i), Location: fmt.Sprintf("b%d/r%d", i%4/2, i%4), Slots: 8})
+		rack := i % 4
+		block := rack / 2
+		nodes = append(nodes, placement.Node{Name: fmt.Sprint("n", i), Location: fmt.Sprintf("b%d/r%d", block, rack), Slots: 8})
 	}
 	topology, err := placement.NewTopology(levels, nodes)
 	require.NoError(t, err)
 	return topology
 }
 
+// hint returns the hint for a job of 16 ranks, after applying edit to the job if it is not nil.
 func hint(t testing.TB, topology *placement.Topology, edit func(*placement.Job)) *placement.Hint {
 	j := &placement.Job{Version: 1, Name: "train", Ranks: 16, Bytes: 256e6, StepS: 0.05, RemainingS: 4 * 3600}
 	if edit != nil {
@@ -48,13 +58,20 @@ func hint(t testing.TB, topology *placement.Topology, edit func(*placement.Job))
 }
 
 func program() *jobspec.Program {
-	return &jobspec.Program{Command: []string{"./train", "--data", "/my data"}, Image: "registry.example/train:1",
-		Resources: []byte(`{"nvidia.com/gpu": "1"}`), Queue: "team-a"}
+	return &jobspec.Program{
+		Command:   []string{"./train", "--data", "/my data"},
+		Image:     "registry.example/train:1",
+		Resources: []byte(`{"nvidia.com/gpu": "1"}`),
+		Queue:     "team-a",
+	}
 }
 
 // generate renders a hint for a job without a manifest or script.
-func generate(name string, h *placement.Hint, p *jobspec.Program) (_ *render.Result, err error) {
-	target, in := render.Lookup(name), render.Input{Hint: h, Cluster: &inventory.Cluster{}, Command: p.Command, Queue: p.Queue}
+func generate(name string, h *placement.Hint, p *jobspec.Program) (*render.Result, error) {
+	target := render.Lookup(name)
+	in := render.Input{Hint: h, Cluster: &inventory.Cluster{}, Command: p.Command, Queue: p.Queue}
+
+	var err error
 	if target.Kubernetes {
 		in.Manifest, err = p.Manifest(h.Name, h.Ranks)
 	} else if name == "slurm" {
@@ -72,8 +89,11 @@ func TestGolden(t *testing.T) {
 	h.Reasons = []string{"One rack is fastest."}
 	for i := range h.Levels {
 		pref := &h.Levels[i]
-		pref.AllReduceS, pref.Slowdown, pref.WaitS = float64(i+1), float64(max(i, 1)), float64(i%3*4000)
+		pref.AllReduceS = float64(i + 1)
+		pref.Slowdown = float64(max(i, 1))
+		pref.WaitS = float64(i % 3 * 4000) // 0 for the node and the cluster
 	}
+
 	for _, target := range render.Targets() {
 		r, err := target.Render(input(t, h, "job.yaml"))
 		require.NoError(t, err, target.Name)
@@ -81,15 +101,20 @@ func TestGolden(t *testing.T) {
 			for _, feature := range r.Unsupported {
 				assert.Contains(t, s.Text, feature, "the output must mention every unsupported feature")
 			}
-			file := filepath.Join("testdata", fmt.Sprintf("%s-%d.txt", target.Name, i+1))
-			if *update {
-				require.NoError(t, os.WriteFile(file, []byte(s.Text), 0o644))
-			}
-			want, err := os.ReadFile(file)
-			require.NoError(t, err, "run with -update")
-			assert.Equal(t, string(want), s.Text, "%s differs; run with -update if the change is intended", file)
+			checkGolden(t, fmt.Sprintf("%s-%d.txt", target.Name, i+1), s.Text)
 		}
 	}
+}
+
+func checkGolden(t *testing.T, name, got string) {
+	t.Helper()
+	file := filepath.Join("testdata", name)
+	if *update {
+		require.NoError(t, os.WriteFile(file, []byte(got), 0o644))
+	}
+	want, err := os.ReadFile(file)
+	require.NoError(t, err, "run with -update")
+	assert.Equal(t, string(want), got, "%s differs; run with -update if the change is intended", file)
 }
 
 // TestFallbackAttempts checks that kube-scheduler gets one submission per level, up to the required
@@ -100,17 +125,22 @@ func TestFallbackAttempts(t *testing.T) {
 		require.NoError(t, err)
 		for i, s := range r.Submissions {
 			names = append(names, s.Level)
-			assert.Equal(t, i < len(r.Submissions)-1, s.Wait > 0, "how long to wait for %s", s.Level)
+			hasFallback := i < len(r.Submissions)-1
+			assert.Equal(t, hasFallback, s.Wait > 0, "how long to wait for %s", s.Level)
 		}
 		return names
 	}
+
 	assert.Equal(t, []string{"rack", "block", "cluster"}, levels(nil))
 	assert.Equal(t, []string{"rack", "block"}, levels(func(j *placement.Job) { j.Require = "block" }))
-	assert.Equal(t, []string{"node", "rack"}, levels(func(j *placement.Job) { j.Require, j.Ranks = "rack", 8 }))
+	assert.Equal(t, []string{"node", "rack"}, levels(func(j *placement.Job) {
+		j.Require = "rack"
+		j.Ranks = 8
+	}))
 }
 
 func TestErrors(t *testing.T) {
-	for want, c := range map[string]struct {
+	casesByError := map[string]struct {
 		target string
 		edit   func(*placement.Job)
 		run    func(*jobspec.Program)
@@ -124,7 +154,8 @@ func TestErrors(t *testing.T) {
 		`the job has no queue`:               {target: "kueue", run: func(p *jobspec.Program) { p.Queue = "" }},
 		`the job has no command`:             {target: "slurm", run: func(p *jobspec.Program) { p.Command = nil }},
 		`same number of ranks on every node`: {target: "torchrun", edit: func(j *placement.Job) { j.Ranks = 10 }},
-	} {
+	}
+	for want, c := range casesByError {
 		p := program()
 		if c.run != nil {
 			c.run(p)
@@ -132,9 +163,13 @@ func TestErrors(t *testing.T) {
 		_, err := generate(c.target, hint(t, cluster(t, true), c.edit), p)
 		assert.ErrorContains(t, err, want)
 	}
-	_, err := generate("kubernetes", hint(t, cluster(t, false), func(j *placement.Job) { j.Require = "rack" }), program())
+
+	unlabeled := hint(t, cluster(t, false), func(j *placement.Job) { j.Require = "rack" })
+	_, err := generate("kubernetes", unlabeled, program())
 	assert.ErrorContains(t, err, "level rack has no node label")
-	full, err := placement.Advise(cluster(t, true), make([]int, 8), &placement.Job{Name: "x", Ranks: 16})
+
+	noFreeSlots := make([]int, 8)
+	full, err := placement.Advise(cluster(t, true), noFreeSlots, &placement.Job{Name: "x", Ranks: 16})
 	require.NoError(t, err)
 	_, err = generate("mpich", full, program())
 	assert.ErrorContains(t, err, "not enough free slots")
@@ -146,13 +181,17 @@ func TestShellQuoting(t *testing.T) {
 	if err != nil {
 		t.Skip("no shell")
 	}
+
 	p := program()
 	p.Command = []string{"printf", "%s|", "a b", "it's", "$HOME", "", "-x=1"}
 	r, err := generate("slurm", hint(t, cluster(t, true), nil), p)
 	require.NoError(t, err)
+
+	// Run the script without srun, and make it print the hint first.
 	text := strings.Replace(r.Submissions[0].Text, "exec srun ", `echo "$RINGO_HINT"; exec `, 1)
 	out, err := exec.Command(sh, "-c", text).Output()
 	require.NoError(t, err)
+
 	hintJSON, printed, _ := strings.Cut(string(out), "\n")
 	assert.Equal(t, "a b|it's|$HOME||-x=1|", printed)
 	_, err = placement.ParseHint([]byte(hintJSON))
@@ -165,7 +204,9 @@ func TestRemoteCommand(t *testing.T) {
 	p.Command = []string{"x", "my data"}
 	r, err := generate("torchrun", hint(t, cluster(t, true), nil), p)
 	require.NoError(t, err)
-	script := strings.ReplaceAll(r.Submissions[0].Text, "'torchrun ", "'printf %s, ") // prints its arguments
+
+	// Replace torchrun with a command that prints its arguments, and ssh with a local shell.
+	script := strings.ReplaceAll(r.Submissions[0].Text, "'torchrun ", "'printf %s, ")
 	out, err := exec.Command("sh", "-c", `ssh() { sh -c "$2"; }; `+script).CombinedOutput()
 	require.NoError(t, err, string(out))
 	assert.Contains(t, string(out), ",x,my data,")

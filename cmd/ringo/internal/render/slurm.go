@@ -7,6 +7,12 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/inventory"
 )
 
+// Indexes into Hint.Levels.
+const (
+	nodeLevel = 0
+	leafLevel = 1 // in Slurm, a leaf switch or a base block
+)
+
 // slurm adds options to a batch script. Options that the script already sets take precedence.
 func slurm(r *request) error {
 	lines := ""
@@ -18,14 +24,17 @@ func slurm(r *request) error {
 			lines += "#SBATCH " + option + "\n"
 		}
 	}
-	for _, pref := range r.Levels[1:] {
-		if pref.Required && !r.isCluster(pref) && pref.Name != r.Fabric {
+
+	for _, pref := range r.Levels[leafLevel:] {
+		alwaysMet := r.isCluster(pref) || pref.Name == r.Fabric
+		if pref.Required && !alwaysMet {
 			r.unsupported("Requiring all ranks in one %s.", pref.Name)
 		}
 	}
 	r.unsupportedMin()
 	r.unsupported("Rank order. Slurm sorts nodes by name, but Ringo still orders its rings by topology. " +
 		"For other programs, see ringo hint --for slurm-hosts.")
+
 	export, ok := r.Script.Export("RINGO_HINT", r.Compact())
 	if !ok {
 		r.unsupported("Checking the placement at run time. RINGO_HINT can be set only in a shell script.")
@@ -42,11 +51,11 @@ func (r *request) domainsNeeded(level int) int {
 
 // slurmNodes keeps Slurm from spreading the tasks over more nodes than the hint uses.
 func (r *request) slurmNodes() string {
-	nodes := max(r.domainsNeeded(0), len(r.runs()))
+	nodes := max(r.domainsNeeded(nodeLevel), len(r.runs()))
 	if nodes == r.Ranks || r.Script.Has("nodes", "ntasks-per-node", "nodelist", "nodefile") {
 		return ""
 	}
-	if !r.Levels[0].Required {
+	if !r.Levels[nodeLevel].Required {
 		r.unsupported("Falling back to more nodes. The job waits until --nodes=%d can be met.", nodes)
 	}
 	return fmt.Sprintf("--nodes=%d", nodes)
@@ -55,13 +64,17 @@ func (r *request) slurmNodes() string {
 // slurmSwitches limits the number of leaf switches and sets how long to wait for them. With
 // topology/block, Slurm minimizes the number of blocks by itself.
 func (r *request) slurmSwitches() string {
-	if len(r.Levels) == 2 || r.Cluster.Format == inventory.SlurmBlock || r.domainsNeeded(0) == 1 {
+	onlyNodesAndCluster := len(r.Levels) == 2
+	fitsOneNode := r.domainsNeeded(nodeLevel) == 1
+	if onlyNodesAndCluster || fitsOneNode || r.Cluster.Format == inventory.SlurmBlock {
 		return ""
 	}
-	option := fmt.Sprintf("--switches=%d", r.domainsNeeded(1))
-	if s := int(math.Round(r.Levels[1].WaitS)); s > 0 {
-		option += fmt.Sprintf("@%d-%02d:%02d:%02d", s/86400, s/3600%24, s/60%60, s%60)
+
+	option := fmt.Sprintf("--switches=%d", r.domainsNeeded(leafLevel))
+	if seconds := int(math.Round(r.Levels[leafLevel].WaitS)); seconds > 0 {
+		option += "@" + slurmDuration(seconds)
 	}
+
 	if r.Script.Has("switches") {
 		r.unsupported("%s, because the script sets that option.", option)
 		return ""
@@ -70,10 +83,20 @@ func (r *request) slurmSwitches() string {
 	return option
 }
 
+// slurmDuration formats a duration as DAYS-HH:MM:SS.
+func slurmDuration(seconds int) string {
+	minutes := seconds / 60
+	hours := minutes / 60
+	days := hours / 24
+	return fmt.Sprintf("%d-%02d:%02d:%02d", days, hours%24, minutes%60, seconds%60)
+}
+
 // slurmSegment keeps each segment within one base block.
 func (r *request) slurmSegment() string {
-	perNode := max(r.Levels[0].Capacity, 1)
-	if r.Cluster.Format == inventory.SlurmBlock && r.levelIndex(r.SegmentIn) == 1 && r.Segment%perNode == 0 && !r.Script.Has("segment") {
+	perNode := max(r.Levels[nodeLevel].Capacity, 1)
+	inBaseBlock := r.Cluster.Format == inventory.SlurmBlock && r.levelIndex(r.SegmentIn) == leafLevel
+	wholeNodes := r.Segment%perNode == 0 // the option counts nodes
+	if inBaseBlock && wholeNodes && !r.Script.Has("segment") {
 		return fmt.Sprintf("--segment=%d", r.Segment/perNode)
 	}
 	r.unsupportedSegments()
