@@ -32,45 +32,58 @@ func printDevices(out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	ports := topology.Ports
-	rails, _ := topology.Rails() // the table explains each port
-	if len(ports) == 0 {
+	if len(topology.Ports) == 0 {
 		fmt.Fprintln(out, "no RDMA devices found")
 		return printGPUs(out, topology)
 	}
+
+	if err := printPorts(out, topology); err != nil {
+		return err
+	}
+	rdma := verbs.New(verbs.Config{Control: tcp.New(tcp.Config{})})
+	if err := rdma.Check(); err != nil {
+		fmt.Fprintf(out, "RDMA is unavailable: %v\n", err)
+	}
+
+	if err := printGPUs(out, topology); err != nil {
+		return err
+	}
+	return printErrorCounters(out, topology.Ports)
+}
+
+func printPorts(out io.Writer, topology *verbs.Topology) error {
+	rails, _ := topology.Rails() // the table explains each port
+
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "port\tlink layer\tGbit/s\tinterface\taddress\tNUMA node\t")
-	for _, p := range ports {
-		kind, note := "InfiniBand", p.Unusable
+	for _, p := range topology.Ports {
+		linkLayer := "InfiniBand"
 		if p.Ethernet {
-			kind = "RoCE"
-		}
-		switch rail := slices.IndexFunc(rails, func(r verbs.Port) bool { return r.String() == p.String() }); {
-		case note != "":
-			note = "unusable: " + note
-		case rail >= 0:
-			note = fmt.Sprint("rail ", rail)
-		case p.Excluded:
-			note = "excluded by RINGO_IB_HCA"
-		default:
-			note = "not in the fastest fabric; select with --rdma " + p.String()
+			linkLayer = "RoCE"
 		}
 		address := ""
 		if p.GID.IsValid() {
 			address = p.GID.String()
 		}
-		fmt.Fprintf(w, "%v\t%s\t%g\t%s\t%s\t%d\t%s\n", p, kind, p.Rate, counters.Interface(p), address, p.PCI.NUMA, note)
+		fmt.Fprintf(w, "%v\t%s\t%g\t%s\t%s\t%d\t%s\n",
+			p, linkLayer, p.Rate, counters.Interface(p), address, p.PCI.NUMA, describeUse(p, rails))
 	}
-	if err := w.Flush(); err != nil {
-		return err
+	return w.Flush()
+}
+
+// describeUse names the rail of p, or the reason why p is unused.
+func describeUse(p verbs.Port, rails []verbs.Port) string {
+	rail := slices.IndexFunc(rails, func(r verbs.Port) bool { return r.String() == p.String() })
+	switch {
+	case p.Unusable != "":
+		return "unusable: " + p.Unusable
+	case rail >= 0:
+		return fmt.Sprint("rail ", rail)
+	case p.Excluded:
+		return "excluded by RINGO_IB_HCA"
+	default:
+		return "not in the fastest fabric; select with --rdma " + p.String()
 	}
-	if err := verbs.New(verbs.Config{Control: tcp.New(tcp.Config{})}).Check(); err != nil {
-		fmt.Fprintf(out, "RDMA is unavailable: %v\n", err)
-	}
-	if err := printGPUs(out, topology); err != nil {
-		return err
-	}
-	return printErrorCounters(out, ports)
 }
 
 // printGPUs lists each GPU with its nearest RDMA port.
@@ -84,12 +97,13 @@ func printGPUs(out io.Writer, topology *verbs.Topology) error {
 	case len(gpus) == 0:
 		return cli.WriteErr(fmt.Fprintln(out, "no NVIDIA GPUs found"))
 	}
+
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "GPU\tname\tGiB\tPCI\tNUMA node\tNVLinks\tnearest port\t")
 	for _, g := range gpus {
 		nearest := ""
-		if a, err := topology.Assign([]transport.Affinity{{GPU: g.PCI}}); err == nil {
-			nearest = fmt.Sprintf("%v (%v)", a[0].Port, a[0].Distance)
+		if assigned, err := topology.Assign([]transport.Affinity{{GPU: g.PCI}}); err == nil {
+			nearest = fmt.Sprintf("%v (%v)", assigned[0].Port, assigned[0].Distance)
 		}
 		fmt.Fprintf(w, "%d\t%s\t%d\t%s\t%d\t%d\t%s\t\n", g.Index, g.Name, g.Memory>>30, g.PCI, g.NUMA, g.NVLinks, nearest)
 	}
@@ -102,6 +116,7 @@ func printErrorCounters(out io.Writer, ports []verbs.Port) error {
 	if len(nonzero) == 0 {
 		return nil
 	}
+
 	fmt.Fprintln(out, "\nnetwork error counters since the driver was loaded:")
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	for _, c := range nonzero {

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -46,6 +45,7 @@ fix, and write one JSON file that can be attached to a bug report.
 Start it like your job, with the same launcher and environment. Without a
 launcher it checks this host. The exit status is 1 if there is a problem.`,
 		func(c *cobra.Command) error { return d.run(c, args) })
+
 	f.Add("", "np", "N", "", "number of ranks without a launcher (default one per GPU, and at least 2)",
 		cli.Into(&d.ranks, cli.Int), cli.NoCompletion)
 	f.Add("", "device", "DEVICE", "", "cpu skips the GPUs; cuda or cuda:N requires one (default GPUs if present)",
@@ -108,21 +108,24 @@ func (d *doctorOptions) launch(ctx context.Context, args []string) error {
 
 // countGPUs returns the number of GPUs to check. If the driver fails or hangs, it returns 0 and leaves
 // the diagnosis to the ranks.
-func (d *doctorOptions) countGPUs(ctx context.Context) (n int) {
+func (d *doctorOptions) countGPUs(ctx context.Context) int {
 	if !d.gpu.Enabled {
 		return 0
 	}
+
 	count := make(chan int, 1)
 	go func() {
 		n, _ := cuda.Count()
 		count <- n
 	}()
 	select {
-	case n = <-count:
+	case n := <-count:
+		return n
 	case <-ctx.Done():
+		return 0
 	case <-time.After(d.timeout):
+		return 0
 	}
-	return n
 }
 
 // write prints a report. Only rank 0 writes the file, since the ranks may share a directory.
@@ -130,17 +133,31 @@ func (d *doctorOptions) write(r *doctor.Report) error {
 	if r.Ranks[0].Rank != 0 {
 		return r.WriteText(os.Stderr)
 	}
+
+	// The text is printed even if the JSON cannot be written.
+	jsonErr := d.writeJSON(r)
+	if d.json == "-" { // the JSON has taken standard output
+		return errors.Join(jsonErr, r.WriteText(os.Stderr))
+	}
+	textErr := r.WriteText(os.Stdout)
+	if err := errors.Join(jsonErr, textErr); err != nil {
+		return err
+	}
+
+	if d.json == "" {
+		return nil
+	}
+	return cli.WriteErr(fmt.Println("Wrote", d.json))
+}
+
+func (d *doctorOptions) writeJSON(r *doctor.Report) error {
 	var files cli.OutputFiles
 	defer files.Close()
 	files.Add(d.json, r.WriteJSON)
-	err := errors.Join(files.Err(), files.Finish())
-	if d.json == "-" {
-		return errors.Join(err, r.WriteText(os.Stderr))
-	}
-	if err = errors.Join(err, r.WriteText(os.Stdout)); err != nil || d.json == "" {
+	if err := files.Err(); err != nil {
 		return err
 	}
-	return cli.WriteErr(fmt.Println("Wrote", d.json))
+	return files.Finish()
 }
 
 func diagnoseFile(path string, out io.Writer) error {
@@ -149,9 +166,13 @@ func diagnoseFile(path string, out io.Writer) error {
 		return cli.Usagef("--from: %w", err)
 	}
 	defer f.Close()
+
 	r, err := doctor.Load(f)
 	if err != nil {
 		return cli.Usagef("--from %s: %w", path, err)
 	}
-	return cmp.Or(r.WriteText(out), r.Err())
+	if err := r.WriteText(out); err != nil {
+		return err
+	}
+	return r.Err()
 }

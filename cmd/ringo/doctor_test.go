@@ -19,6 +19,7 @@ func TestDoctor(t *testing.T) {
 	r := cmdtest.Run(t, cmd)
 	require.Zero(t, r.Status, "%s%s", r.Stdout, r.Stderr)
 	assert.Regexp(t, `(?s)2 of 2 ranks.*\nregistered host memory +[1-9]\d+ +0 .*\n0 problems`, r.Stdout)
+
 	assert.Equal(t, r.Stdout, ringo(t, "doctor", "--from", file).Stdout+"Wrote "+file+"\n")
 	data, err := os.ReadFile(file)
 	require.NoError(t, err)
@@ -26,16 +27,19 @@ func TestDoctor(t *testing.T) {
 }
 
 func TestDoctorReportsFailures(t *testing.T) {
-	for _, c := range []struct{ variables, timeout, want string }{
+	tests := []struct{ variables, timeout, want string }{
 		{"RINGO_TRANSPORTS=tcp", "1m", "unknown variable RINGO_TRANSPORTS\n  fix: did you mean RINGO_TRANSPORT"},
 		{"RINGO_TRANSPORT=tcp RINGO_NETWORK=nosuch0", "1m", "(?s)2 of 2 ranks.*cannot join.*nosuch0"},
 		{"RINGO_RANK=x RINGO_WORLD_SIZE=2", "1m", "cannot detect the launcher"},
 		{"RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_JOB=j RINGO_STORE=ringo://127.0.0.1:1", "10ms", "cannot reach the rendezvous store"},
-	} {
+	}
+	for _, c := range tests {
 		cmd := binary.Command(t, "doctor", "--device", "cpu", "-e", "1K", "-T", c.timeout)
 		cmd.Env = append(cmd.Env, strings.Fields(c.variables)...)
 		live := cmdtest.Run(t, cmd)
-		for _, r := range []cmdtest.Result{live, ringo(t, "doctor", "--from", filepath.Join(cmd.Dir, "ringo-doctor.json"))} {
+		saved := ringo(t, "doctor", "--from", filepath.Join(cmd.Dir, "ringo-doctor.json"))
+
+		for _, r := range []cmdtest.Result{live, saved} {
 			assert.Equal(t, 1, r.Status, "%s: %s", c.variables, r.Stderr)
 			assert.Regexp(t, c.want, r.Stdout)
 		}

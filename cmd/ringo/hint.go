@@ -39,8 +39,10 @@ type hintOptions struct {
 // nodeSlots is a parsed NODE[:SLOTS] argument.
 type nodeSlots struct {
 	node  string
-	slots int // -1 if omitted
+	slots int // or slotsOmitted
 }
+
+const slotsOmitted = -1
 
 // hintCommand returns the "hint" subcommand.
 func hintCommand() *cobra.Command {
@@ -51,6 +53,7 @@ func hintCommand() *cobra.Command {
 		names = append(names, t.Name)
 		description += fmt.Sprintf("\n  %-12s %s", t.Name, t.Description)
 	}
+
 	c, f := cli.Subcommand("hint", "generate a placement hint for a cluster scheduler",
 		`Compute the preferred placement of a job's ranks and the cost of deviating from
 it. With --for, add the hint to your manifest or batch script and print the
@@ -58,20 +61,29 @@ result, with comments for anything the scheduler cannot express. Otherwise
 print the hint as JSON.
 
 Targets:`+description,
-		func(c *cobra.Command) error { return o.run(c) })
+		o.run)
 	c.Example = `ringo hint --job job.json --manifest train.yaml --for kueue --submit
 ringo hint --job job.json --script train.sh --topology topology.conf | sbatch
 ringo hint --job job.json --topology nodes.json --score node1:8,node7:8`
+
+	o.addFlags(f, names)
+	return c
+}
+
+func (o *hintOptions) addFlags(f *cli.Flags, targets []string) {
+	// The job and its scheduler.
 	f.Add("", "for", "TARGET", "", "scheduler or launcher to generate output for",
-		cli.Into(&o.target, cli.Choice{Noun: "target", Available: names}.Find), cli.Choice{Available: names}.Complete)
+		cli.Into(&o.target, cli.Choice{Noun: "target", Available: targets}.Find), cli.Choice{Available: targets}.Complete)
 	f.Add("", "job", "FILE", "", "job description in JSON; see docs/PLACEMENT.md", cli.Into(&o.job, cli.String), cli.Files)
 	f.Add("", "manifest", "FILE", "", "Kubernetes manifest with the Job, JobSet or PyTorchJob to patch",
 		cli.Into(&o.manifest, cli.String), cli.Files)
 	f.Add("", "script", "FILE", "", "Slurm batch script to patch", cli.Into(&o.script, cli.String), cli.Files)
+
+	// The cluster.
 	f.Add("", "topology", "FILES", "",
 		"comma-separated cluster files: a Kubernetes node list (by default from kubectl); Slurm's topology.conf "+
 			"or topology.yaml, and slurm.conf; or JSON (see docs/PLACEMENT.md); - reads stdin",
-		func(list string) error { o.topology = append(o.topology, strings.Split(list, ",")...); return nil }, cli.Files)
+		o.addTopologyFiles, cli.Files)
 	f.Add("", "topology-name", "NAME", "", "entry of topology.yaml to use instead of the default",
 		cli.Into(&o.cluster.Topology, cli.String), cli.NoCompletion)
 	f.Add("", "profile", "FILE", "", "link costs from arbench tune", cli.Into(&o.profile, cli.Profile), cli.Files)
@@ -82,6 +94,8 @@ ringo hint --job job.json --topology nodes.json --score node1:8,node7:8`
 		cli.Into(&o.cluster.Levels, inventory.ParseLevels), cli.NoCompletion)
 	f.Add("", "nodes", "LIST", "", "use only these nodes and free slots, as in gpu[01-16],node2:4",
 		cli.Into(&o.nodes, parseNodeSlots), cli.NoCompletion)
+
+	// What to do with the hint.
 	f.Add("", "attempt", "N", "1", "submission to use; later attempts are fallbacks with weaker constraints",
 		cli.Into(&o.attempt, cli.Int), cli.NoCompletion)
 	f.Add("", "score", "LIST", "",
@@ -93,7 +107,11 @@ ringo hint --job job.json --topology nodes.json --score node1:8,node7:8`
 		cli.Into(&o.submit, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "kubectl", "COMMAND", "kubectl", "kubectl command, as in \"kubectl --context lab\"",
 		cli.Into(&o.kubectl, parseCommand), cli.NoCompletion)
-	return c
+}
+
+func (o *hintOptions) addTopologyFiles(list string) error {
+	o.topology = append(o.topology, strings.Split(list, ",")...)
+	return nil
 }
 
 func parseCommand(text string) ([]string, error) {
@@ -104,30 +122,47 @@ func parseCommand(text string) ([]string, error) {
 	return words, nil
 }
 
+// nodeSlotsEntry matches one entry of a list. A comma in brackets, as in n[1,3], does not end it.
+var nodeSlotsEntry = regexp.MustCompile(`(\[[^]]*]|[^,\s])+`)
+
 // parseNodeSlots parses HOSTLIST[:SLOTS] entries separated by commas or white space.
-func parseNodeSlots(text string) (list []nodeSlots, err error) {
-	for _, word := range regexp.MustCompile(`(\[[^]]*]|[^,\s])+`).FindAllString(text, -1) {
-		s := nodeSlots{node: word, slots: -1}
-		if name, slots, found := strings.Cut(word, ":"); found {
-			if s.node = name; name == "" {
-				return nil, fmt.Errorf("missing node name in %q", word)
-			}
-			if s.slots, err = strconv.Atoi(slots); err != nil || s.slots < 0 {
-				return nil, fmt.Errorf("invalid slot count in %q: want a list such as node1:8,node2:4", word)
-			}
+func parseNodeSlots(text string) ([]nodeSlots, error) {
+	var list []nodeSlots
+	for _, entry := range nodeSlotsEntry.FindAllString(text, -1) {
+		hosts, slots, err := cutSlots(entry)
+		if err != nil {
+			return nil, err
 		}
-		names, err := hostlist.Expand(s.node)
+		names, err := hostlist.Expand(hosts)
 		if err != nil {
 			return nil, err
 		}
 		for _, name := range names {
-			list = append(list, nodeSlots{name, s.slots})
+			list = append(list, nodeSlots{node: name, slots: slots})
 		}
 	}
+
 	if len(list) == 0 {
 		return nil, fmt.Errorf("want a list such as node1:8,node2:4")
 	}
 	return list, nil
+}
+
+// cutSlots splits one HOSTLIST[:SLOTS] entry.
+func cutSlots(entry string) (hosts string, slots int, err error) {
+	hosts, count, found := strings.Cut(entry, ":")
+	if !found {
+		return hosts, slotsOmitted, nil
+	}
+	if hosts == "" {
+		return "", 0, fmt.Errorf("missing node name in %q", entry)
+	}
+
+	slots, err = strconv.Atoi(count)
+	if err != nil || slots < 0 {
+		return "", 0, fmt.Errorf("invalid slot count in %q: want a list such as node1:8,node2:4", entry)
+	}
+	return hosts, slots, nil
 }
 
 // check validates the combination of flags and derives the default target.
@@ -137,10 +172,14 @@ func (o *hintOptions) check() error {
 	} else if o.script != "" {
 		o.target = cmp.Or(o.target, "slurm")
 	}
-	switch kubernetes := render.Lookup(o.target).Kubernetes; {
-	case o.job == "" || o.topology == nil && !kubernetes:
+
+	kubernetes := render.Lookup(o.target).Kubernetes
+	hasTopology := o.topology != nil || kubernetes // kubectl can provide it
+	needsKubernetes := o.submit || o.verify || o.manifest != ""
+	switch {
+	case o.job == "" || !hasTopology:
 		return cli.Usagef("--job is required, and so is --topology except for Kubernetes; see docs/PLACEMENT.md for examples")
-	case (o.submit || o.verify || o.manifest != "") && !kubernetes:
+	case needsKubernetes && !kubernetes:
 		return cli.Usagef("--manifest, --submit and --verify require a Kubernetes target; add --for kubernetes or see --help")
 	case o.script != "" && kubernetes:
 		return cli.Usagef("--script cannot be combined with --manifest or a Kubernetes target")
@@ -154,6 +193,7 @@ func (o *hintOptions) run(c *cobra.Command) error {
 	if err := o.check(); err != nil {
 		return err
 	}
+
 	j, err := o.loadJob()
 	if err != nil {
 		return cli.Usagef("%w", err)
@@ -163,6 +203,7 @@ func (o *hintOptions) run(c *cobra.Command) error {
 		client.Namespace = j.manifest.Namespace
 		j.RanksPerPod = cmp.Or(j.RanksPerPod, j.Ranks/j.manifest.Pods())
 	}
+
 	cluster, err := o.loadCluster(c, client, j)
 	if err != nil {
 		return err
@@ -174,20 +215,27 @@ func (o *hintOptions) run(c *cobra.Command) error {
 	if o.score != nil {
 		return o.predict(nodes.Topology, j.Job, nodes.Fabric, c.OutOrStdout())
 	}
+
 	free, err := freeSlots(nodes, o.nodes)
 	if err != nil {
 		return cli.Usagef("--nodes: %w", err)
 	}
-	h, err := placement.Advise(nodes.Topology, free, j.Job)
+	hint, err := placement.Advise(nodes.Topology, free, j.Job)
 	if err != nil {
 		return err
 	}
+
 	if o.target == "" {
-		return printJSON(c.OutOrStdout(), h)
+		return printJSON(c.OutOrStdout(), hint)
 	}
 	return o.deliver(c, client, render.Input{
-		Hint: h, Cluster: cluster, Fabric: nodes.Fabric,
-		Manifest: j.manifest, Script: j.script, Command: j.program.Command, Queue: j.program.Queue,
+		Hint:     hint,
+		Cluster:  cluster,
+		Fabric:   nodes.Fabric,
+		Manifest: j.manifest,
+		Script:   j.script,
+		Command:  j.program.Command,
+		Queue:    j.program.Queue,
 	})
 }
 
@@ -201,12 +249,14 @@ func (o *hintOptions) deliver(c *cobra.Command, client *kubectl.Client, in rende
 	if err != nil {
 		return cli.Usagef("--for %s: %w", o.target, err)
 	}
+
 	if o.attempt < 1 || o.attempt > len(r.Submissions) {
 		return cli.Usagef("--attempt %d: want 1 to %d", o.attempt, len(r.Submissions))
 	}
 	for _, feature := range r.Unsupported { // the output usually goes to a pipe
 		c.PrintErrln("unsupported:", feature)
 	}
+
 	r.Submissions = r.Submissions[o.attempt-1:]
 	if o.submit {
 		return client.Submit(c.Context(), in.Hint, r)
@@ -219,19 +269,16 @@ func (o *hintOptions) deliver(c *cobra.Command, client *kubectl.Client, in rende
 	return cli.WriteErr(io.WriteString(c.OutOrStdout(), r.Submissions[0].Text))
 }
 
-// supportedTarget chooses between a PodGroup and pod affinity. It asks the API server if the command
-// accesses it anyway, and otherwise relies on the kubelet versions in the node list.
-func (o *hintOptions) supportedTarget(c *cobra.Command, client *kubectl.Client, cluster *inventory.Cluster) (_ string, err error) {
+// supportedTarget chooses between a PodGroup and pod affinity. Other targets are returned unchanged.
+func (o *hintOptions) supportedTarget(c *cobra.Command, client *kubectl.Client, cluster *inventory.Cluster) (string, error) {
 	if !slices.Contains([]string{"kubernetes", "podgroup", "ringsched"}, o.target) {
 		return o.target, nil
 	}
-	const firstWithPodGroups = 37
-	podGroups := o.target != "kubernetes" && (cluster.Minor == 0 || cluster.Minor >= firstWithPodGroups)
-	if o.verify || o.submit || o.topology == nil {
-		if podGroups, err = client.HasPodGroups(c.Context()); err != nil {
-			return "", err
-		}
+	podGroups, err := o.canUsePodGroups(c, client, cluster)
+	if err != nil {
+		return "", err
 	}
+
 	switch {
 	case podGroups && o.target == "kubernetes":
 		return "podgroup", nil
@@ -245,11 +292,25 @@ func (o *hintOptions) supportedTarget(c *cobra.Command, client *kubectl.Client, 
 	return "kubernetes", nil
 }
 
+// canUsePodGroups asks the API server if the command accesses it anyway. Otherwise it uses PodGroups
+// only if the target asks for them and the kubelet versions in the node list do not rule them out.
+func (o *hintOptions) canUsePodGroups(c *cobra.Command, client *kubectl.Client, cluster *inventory.Cluster) (bool, error) {
+	usesAPIServer := o.verify || o.submit || o.topology == nil
+	if usesAPIServer {
+		return client.HasPodGroups(c.Context())
+	}
+
+	const firstMinorWithPodGroups = 37
+	tooOld := cluster.Minor != 0 && cluster.Minor < firstMinorWithPodGroups
+	return o.target != "kubernetes" && !tooOld, nil
+}
+
 // freeSlots returns the free slots of each node. If only is not nil, all other nodes have none.
 func freeSlots(nodes *inventory.Selection, only []nodeSlots) ([]int, error) {
 	if only == nil {
 		return nodes.Free, nil
 	}
+
 	free := make([]int, len(nodes.Free))
 	for _, s := range only {
 		n, err := nodeIndex(nodes.Topology, s.node)
@@ -259,8 +320,10 @@ func freeSlots(nodes *inventory.Selection, only []nodeSlots) ([]int, error) {
 		if slots := nodes.Topology.Nodes()[n].Slots; s.slots > slots {
 			return nil, fmt.Errorf("node %s has %d slots, not %d; see --slots", s.node, slots, s.slots)
 		}
-		if free[n] = s.slots; s.slots < 0 {
+		if s.slots == slotsOmitted {
 			free[n] = nodes.Free[n]
+		} else {
+			free[n] = s.slots
 		}
 	}
 	return free, nil
@@ -277,29 +340,18 @@ func nodeIndex(t *placement.Topology, name string) (int, error) {
 
 // predict prints the predicted performance of the placement given by --score.
 func (o *hintOptions) predict(t *placement.Topology, j *placement.Job, fabric string, out io.Writer) error {
-	var p placement.Placement
-	used := make([]int, len(t.Nodes()))
-	for _, s := range o.score {
-		n, err := nodeIndex(t, s.node)
-		if err != nil {
-			return cli.Usagef("--score: %w", err)
-		}
-		ranks := s.slots
-		if ranks < 0 {
-			ranks = 1
-		}
-		if slots := t.Nodes()[n].Slots; ranks > slots-used[n] {
-			return cli.Usagef("--score: %d ranks on node %s, which has %d slots", used[n]+ranks, s.node, slots)
-		}
-		used[n] += ranks
-		p = append(p, slices.Repeat([]int{n}, ranks)...)
+	p, err := placeRanks(t, o.score)
+	if err != nil {
+		return cli.Usagef("--score: %w", err)
 	}
-	if len(p) > j.Ranks || len(p) < cmp.Or(j.Min, j.Ranks) {
+	minRanks := cmp.Or(j.Min, j.Ranks)
+	if len(p) < minRanks || len(p) > j.Ranks {
 		return cli.Usagef("--score: the placement has %d ranks, but the job has %d", len(p), j.Ranks)
 	}
-	if level, err := t.Level(fabric); err == nil && t.CommonLevel(p) > level {
+	if fabricLevel, err := t.Level(fabric); err == nil && t.CommonLevel(p) > fabricLevel {
 		return cli.Usagef("--score: no switch connects all of these nodes")
 	}
+
 	prediction, err := placement.Score(t, p, j)
 	if err != nil {
 		return err
@@ -310,6 +362,29 @@ func (o *hintOptions) predict(t *placement.Topology, j *placement.Job, fabric st
 	}
 	fmt.Fprintln(os.Stderr, text)
 	return printJSON(out, prediction)
+}
+
+// placeRanks assigns consecutive ranks to the listed nodes, one to each node without a slot count.
+func placeRanks(t *placement.Topology, list []nodeSlots) (placement.Placement, error) {
+	var p placement.Placement
+	used := make([]int, len(t.Nodes()))
+	for _, s := range list {
+		n, err := nodeIndex(t, s.node)
+		if err != nil {
+			return nil, err
+		}
+		ranks := s.slots
+		if ranks == slotsOmitted {
+			ranks = 1
+		}
+
+		if slots := t.Nodes()[n].Slots; ranks > slots-used[n] {
+			return nil, fmt.Errorf("%d ranks on node %s, which has %d slots", used[n]+ranks, s.node, slots)
+		}
+		used[n] += ranks
+		p = append(p, slices.Repeat([]int{n}, ranks)...)
+	}
+	return p, nil
 }
 
 func printJSON(out io.Writer, v any) error {

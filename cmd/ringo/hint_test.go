@@ -15,13 +15,17 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// hintFiles writes a job and a topology file and returns their paths.
+// hintFiles writes a job of 8 ranks and a topology, and returns their paths. Nodes n1 and n3 share
+// one leaf switch, and n2 and n4 another.
 func hintFiles(t *testing.T) (job, topology string) {
-	job, topology = filepath.Join(t.TempDir(), "job.json"), filepath.Join(t.TempDir(), "topology.conf")
-	require.NoError(t, os.WriteFile(job,
-		[]byte(`{"version": 1, "name": "train", "ranks": 8, "bytes": 1e8, "run": {"command": ["./train"], "image": "train"}}`), 0o600))
-	require.NoError(t, os.WriteFile(topology,
-		[]byte("SwitchName=a Nodes=n[1,3]\nSwitchName=b Nodes=n[2,4]\nSwitchName=s Switches=a,b\n"), 0o600))
+	const (
+		jobText      = `{"version": 1, "name": "train", "ranks": 8, "bytes": 1e8, "run": {"command": ["./train"], "image": "train"}}`
+		topologyText = "SwitchName=a Nodes=n[1,3]\nSwitchName=b Nodes=n[2,4]\nSwitchName=s Switches=a,b\n"
+	)
+	job = filepath.Join(t.TempDir(), "job.json")
+	require.NoError(t, os.WriteFile(job, []byte(jobText), 0o600))
+	topology = filepath.Join(t.TempDir(), "topology.conf")
+	require.NoError(t, os.WriteFile(topology, []byte(topologyText), 0o600))
 	return job, topology
 }
 
@@ -39,6 +43,7 @@ func hintOutput(args ...string) (string, error) {
 func TestHint(t *testing.T) {
 	job, topology := hintFiles(t)
 	files := []string{"--job", job, "--topology", topology, "--slots", "4"}
+
 	text, err := hintOutput(files...)
 	require.NoError(t, err)
 	h, err := placement.ParseHint([]byte(text))
@@ -60,7 +65,13 @@ func TestHint(t *testing.T) {
 // TestHintUsageErrors checks the message and exit status for invalid arguments.
 func TestHintUsageErrors(t *testing.T) {
 	job, topology := hintFiles(t)
-	for args, message := range map[string]string{
+	placeholders := strings.NewReplacer(
+		"FILES", "--job "+job+" --topology "+topology+" --slots 4",
+		"JOB", job,
+		"TOPOLOGY", topology,
+	)
+
+	messages := map[string]string{
 		"":                               "--job is required",
 		"--job none --topology none":     "--job: open none: no such file",
 		"--job JOB --topology none":      "--topology: open none",
@@ -84,9 +95,9 @@ func TestHintUsageErrors(t *testing.T) {
 		"FILES --verify --for slurm":     "add --for kubernetes",
 		"FILES --labels rack":            "want LEVEL=LABEL, as in rack=example.com/rack",
 		"FILES --for mpich --nodes n1:1": "cannot assign hosts",
-	} {
-		args = strings.NewReplacer("FILES", "--job "+job+" --topology "+topology+" --slots 4",
-			"JOB", job, "TOPOLOGY", topology).Replace(args)
+	}
+	for args, message := range messages {
+		args = placeholders.Replace(args)
 		_, err := hintOutput(strings.Fields(args)...)
 		require.Error(t, err, args)
 		assert.ErrorContains(t, err, message, args)
@@ -96,9 +107,12 @@ func TestHintUsageErrors(t *testing.T) {
 
 func TestHintStaysInOneFabric(t *testing.T) {
 	job, topology := hintFiles(t)
+	// No switch connects the two racks.
 	require.NoError(t, os.WriteFile(topology, []byte("SwitchName=a Nodes=n[1-2]\nSwitchName=b Nodes=n[3-4]\n"), 0o600))
+
 	_, err := hintOutput("--job", job, "--topology", topology, "--slots", "2")
 	assert.ErrorContains(t, err, "needs 8 slots in one rack, but at most 4")
+
 	_, err = hintOutput("--job", job, "--topology", topology, "--slots", "4", "--score", "n[2-3]:4")
 	assert.ErrorContains(t, err, "no switch connects")
 }

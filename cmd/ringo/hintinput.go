@@ -1,13 +1,11 @@
 package main
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"regexp"
-	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -27,7 +25,7 @@ type hintJob struct {
 	script   *jobspec.Script
 }
 
-// parseFile parses the file named by a flag.
+// parseFile parses the file named by a flag, unless the flag is not set.
 func parseFile(flag, name string, parse func([]byte) error) error {
 	if name == "" {
 		return nil
@@ -45,54 +43,88 @@ func parseFile(flag, name string, parse func([]byte) error) error {
 // loadJob reads the job's files. It generates a manifest or script if the target needs one.
 func (o *hintOptions) loadJob() (*hintJob, error) {
 	j := &hintJob{}
-	err := cmp.Or(
-		parseFile("manifest", o.manifest, func(text []byte) (err error) { j.manifest, err = jobspec.ParseManifest(text); return err }),
-		parseFile("script", o.script, func(text []byte) (err error) { j.script, err = jobspec.ParseScript(string(text)); return err }),
-		parseFile("job", o.job, j.parseDescription))
-	switch {
-	case err != nil:
+	if err := parseFile("manifest", o.manifest, j.parseManifest); err != nil {
 		return nil, err
+	}
+	if err := parseFile("script", o.script, j.parseScript); err != nil {
+		return nil, err
+	}
+	// The description comes last, because it takes defaults from the other two.
+	if err := parseFile("job", o.job, j.parseDescription); err != nil {
+		return nil, err
+	}
+	if o.profile != nil && j.Overlap == 0 {
+		j.Overlap = o.profile.Overlap
+	}
+
+	var err error
+	switch {
 	case j.manifest == nil && render.Lookup(o.target).Kubernetes:
 		j.manifest, err = j.program.Manifest(j.Name, j.Ranks)
 	case j.script == nil && o.target == "slurm":
 		j.script, err = j.program.Script(j.Name, j.Ranks)
 	}
-	if o.profile != nil && j.Overlap == 0 {
-		j.Overlap = o.profile.Overlap
-	}
 	return j, err
 }
 
+func (j *hintJob) parseManifest(text []byte) (err error) {
+	j.manifest, err = jobspec.ParseManifest(text)
+	return err
+}
+
+func (j *hintJob) parseScript(text []byte) (err error) {
+	j.script, err = jobspec.ParseScript(string(text))
+	return err
+}
+
 // parseDescription parses a job description, taking defaults from the manifest or script.
-func (j *hintJob) parseDescription(text []byte) (err error) {
+func (j *hintJob) parseDescription(text []byte) error {
 	var given map[string]json.RawMessage
 	if err := json.Unmarshal(text, &given); err != nil {
 		return fmt.Errorf("parse job: %w", err)
 	}
-	fields := map[string]any{}
-	if j.manifest != nil {
-		fields["name"], fields["ranks"] = j.manifest.Name, j.manifest.Ranks()
-	} else if j.script != nil {
-		fields["name"] = regexp.MustCompile(`[^\w.-]`).ReplaceAllString(j.script.Options["job-name"], "_")
-		fields["ranks"] = j.script.Ranks()
-		if j.script.Ranks() == 0 && given["ranks"] == nil {
-			return errors.New(`the script does not determine the number of ranks; set "ranks", or add #SBATCH --ntasks`)
-		}
+	if j.script != nil && j.script.Ranks() == 0 && given["ranks"] == nil {
+		return errors.New(`the script does not determine the number of ranks; set "ranks", or add #SBATCH --ntasks`)
 	}
-	if len(fields) > 0 && given["run"] != nil {
+	hasFileToPatch := j.manifest != nil || j.script != nil
+	if hasFileToPatch && given["run"] != nil {
 		return errors.New(`"run" cannot be combined with --manifest or --script; remove it`)
 	}
-	if j.program, err = jobspec.ParseProgram(given["run"]); err != nil {
+
+	program, err := jobspec.ParseProgram(given["run"])
+	if err != nil {
 		return err
 	}
+	j.program = program
+
+	// Merge the defaults before parsing, so that ParseJob validates the complete job.
+	fields := j.defaultFields()
 	for key, value := range given {
 		fields[key] = value
 	}
-	if text, err = json.Marshal(fields); err != nil {
+	merged, err := json.Marshal(fields)
+	if err != nil {
 		return err
 	}
-	j.Job, err = placement.ParseJob(text)
+	j.Job, err = placement.ParseJob(merged)
 	return err
+}
+
+// invalidInJobName matches the characters that are replaced in the name of a Slurm job.
+var invalidInJobName = regexp.MustCompile(`[^\w.-]`)
+
+// defaultFields returns the fields of a job description that follow from the manifest or script.
+func (j *hintJob) defaultFields() map[string]any {
+	fields := map[string]any{}
+	switch {
+	case j.manifest != nil:
+		fields["name"] = j.manifest.Name
+		fields["ranks"] = j.manifest.Ranks()
+	case j.script != nil:
+		fields["name"] = invalidInJobName.ReplaceAllString(j.script.Options["job-name"], "_")
+		fields["ranks"] = j.script.Ranks()
+	}
+	return fields
 }
 
 // demand returns what the job needs from a node, and the constraints that this omits.
@@ -102,7 +134,8 @@ func (j *hintJob) demand(cluster *inventory.Cluster) (d inventory.Demand, unmode
 		d, err = j.manifest.Demand(j.Ranks)
 		unmodeled = j.manifest.Unmodeled()
 		if cluster.Format != inventory.Kubernetes {
-			d.Reject, unmodeled = nil, append(unmodeled, "taints and selectors, which require a node list")
+			d.Reject = nil
+			unmodeled = append(unmodeled, "taints and selectors, which require a node list")
 		}
 	case j.script != nil:
 		d, err = j.script.Demand(j.Ranks)
@@ -119,10 +152,13 @@ func (o *hintOptions) loadCluster(c *cobra.Command, client *kubectl.Client, j *h
 	if o.topology == nil {
 		return client.Cluster(c.Context(), opts)
 	}
+
 	opts.Partition = j.program.Queue
 	if j.script != nil {
-		opts.Partition, opts.DefaultPartition = j.script.Options["partition"], true
+		opts.Partition = j.script.Options["partition"]
+		opts.DefaultPartition = true
 	}
+
 	files, err := inventory.Read(o.topology, c.InOrStdin())
 	if err != nil {
 		return nil, cli.Usagef("--topology: %w", err)
@@ -148,6 +184,7 @@ func (o *hintOptions) selectNodes(c *cobra.Command, cluster *inventory.Cluster, 
 	for _, name := range unmodeled {
 		c.PrintErrln("warning: the hint does not account for", name)
 	}
+
 	nodes, err := cluster.Select(d)
 	if err != nil {
 		return nil, err
@@ -155,13 +192,17 @@ func (o *hintOptions) selectNodes(c *cobra.Command, cluster *inventory.Cluster, 
 	if len(nodes.Excluded) > 0 {
 		c.PrintErrln("excluded nodes:", nodes.Excluded)
 	}
-	if wantsGPUs := d.Resources.GPUs() > 0 || d.Resources[inventory.GPU] > 0; wantsGPUs && !cluster.HasGPUs() && o.nodes == nil {
+	wantsGPUs := d.Resources.GPUs() > 0 || d.Resources[inventory.GPU] > 0
+	if wantsGPUs && !cluster.HasGPUs() && o.nodes == nil {
 		c.PrintErrln("warning: the topology does not say which nodes have GPUs; add slurm.conf to --topology, or use --nodes")
 	}
-	if nodes.Fabric != "" && slices.Contains([]string{"", "cluster"}, j.Require) {
+
+	maySpanCluster := j.Require == "" || j.Require == "cluster"
+	if nodes.Fabric != "" && maySpanCluster {
 		c.PrintErrf("the switches form separate fabrics, so the job must fit in one %s\n", nodes.Fabric)
 		j.Require = nodes.Fabric
 	}
+
 	if o.profile == nil {
 		return nodes, nil
 	}

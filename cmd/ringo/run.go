@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -53,63 +52,69 @@ type runOptions struct {
 // runCommand returns the "run" subcommand. args is the original command line, from which the
 // program's arguments are taken so that cli.NormalizeDashes does not alter them.
 func runCommand(args []string) *cobra.Command {
-	e := &runOptions{ranks: 4, grace: 10 * time.Second, label: true}
+	o := &runOptions{ranks: 4, grace: 10 * time.Second, label: true}
 	c := &cobra.Command{
-		Use: "run [flags] [--] PROGRAM [ARGUMENT…]", DisableFlagsInUseLine: true,
-		Short: "launch a program as multiple local ranks", Long: runHelp,
-		Example: "ringo run -np 4 ./train -lr 0.1\nringo run -np 4 --restarts 3 -- ./train",
+		Use:                   "run [flags] [--] PROGRAM [ARGUMENT…]",
+		DisableFlagsInUseLine: true,
+		Short:                 "launch a program as multiple local ranks",
+		Long:                  runHelp,
+		Example:               "ringo run -np 4 ./train -lr 0.1\nringo run -np 4 --restarts 3 -- ./train",
 		Args: func(_ *cobra.Command, program []string) error {
 			if len(program) == 0 {
 				return cli.Usagef("missing program, as in: ringo run -np 4 ./train")
 			}
-			return e.validate()
+			return o.validate()
 		},
-		RunE: func(_ *cobra.Command, program []string) error {
-			if s := e.run(args[len(args)-len(program):]); s != cli.OK {
-				return cli.Status(s)
+		RunE: func(_ *cobra.Command, normalized []string) error {
+			program := args[len(args)-len(normalized):]
+			status := o.run(program)
+			if status != cli.OK {
+				return cli.Status(status)
 			}
 			return nil
 		},
 	}
 	c.Flags().SortFlags = false
-	c.Flags().SetInterspersed(false)
+	c.Flags().SetInterspersed(false) // flags after PROGRAM are its own
+
 	f := &cli.Flags{Command: c, Group: "Flags"}
-	f.Add("", "np", "N", "4", "number of ranks to launch", cli.Into(&e.ranks, cli.Int), cli.NoCompletion)
-	f.Add("", "max-np", "N", "", "add a rank on each SIGTTIN, up to N ranks", cli.Into(&e.maxRanks, cli.Int), cli.NoCompletion)
+	f.Add("", "np", "N", "4", "number of ranks to launch", cli.Into(&o.ranks, cli.Int), cli.NoCompletion)
+	f.Add("", "max-np", "N", "", "add a rank on each SIGTTIN, up to N ranks", cli.Into(&o.maxRanks, cli.Int), cli.NoCompletion)
 	f.Add("", "restarts", "N", "", "restart failed ranks, at most N times in total",
-		cli.Into(&e.restarts, cli.Int), cli.NoCompletion)
+		cli.Into(&o.restarts, cli.Int), cli.NoCompletion)
 	f.Add("", "keep-going", "", "",
 		"keep the other ranks running after a failure (see Group.Shrink); exit with 0 if any rank succeeds",
-		cli.Into(&e.keepGoing, strconv.ParseBool), cli.NoCompletion)
+		cli.Into(&o.keepGoing, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "grace", "TIME", "10s", "time allowed for ranks to exit after a failure or signal",
-		cli.Into(&e.grace, cli.Duration), cli.NoCompletion)
+		cli.Into(&o.grace, cli.Duration), cli.NoCompletion)
 	f.Add("", "label", "", "true", "prefix output lines with the rank; disable with --label=false",
-		cli.Into(&e.label, strconv.ParseBool), cli.NoCompletion)
+		cli.Into(&o.label, strconv.ParseBool), cli.NoCompletion)
 	return c
 }
 
-func (e *runOptions) validate() error {
+func (o *runOptions) validate() error {
 	switch {
-	case e.ranks < 1 || e.ranks > ranks.Max:
-		return cli.Usagef("-np %d: want 1 to %d ranks", e.ranks, ranks.Max)
-	case e.maxRanks != 0 && (e.maxRanks < e.ranks || e.maxRanks > ranks.Max):
-		return cli.Usagef("--max-np %d: want %d (-np) to %d ranks", e.maxRanks, e.ranks, ranks.Max)
-	case e.restarts < 0:
-		return cli.Usagef("--restarts %d: want 0 or more", e.restarts)
-	case e.grace < 0:
-		return cli.Usagef("--grace %v: want a non-negative duration, such as 30s", e.grace)
+	case o.ranks < 1 || o.ranks > ranks.Max:
+		return cli.Usagef("-np %d: want 1 to %d ranks", o.ranks, ranks.Max)
+	case o.maxRanks != 0 && (o.maxRanks < o.ranks || o.maxRanks > ranks.Max):
+		return cli.Usagef("--max-np %d: want %d (-np) to %d ranks", o.maxRanks, o.ranks, ranks.Max)
+	case o.restarts < 0:
+		return cli.Usagef("--restarts %d: want 0 or more", o.restarts)
+	case o.grace < 0:
+		return cli.Usagef("--grace %v: want a non-negative duration, such as 30s", o.grace)
 	}
 	return nil
 }
 
-// Conventional shell exit statuses for a program that cannot be started.
+// Conventional shell exit statuses.
 const (
 	exitNotExecutable = 126
 	exitNotFound      = 127
+	exitInterrupted   = 128 + int(syscall.SIGINT)
 )
 
 // run launches program and returns the exit status.
-func (e *runOptions) run(program []string) int {
+func (o *runOptions) run(program []string) int {
 	if _, err := exec.LookPath(program[0]); err != nil {
 		fmt.Fprintf(os.Stderr, "ringo: %v\n", err)
 		if errors.Is(err, fs.ErrPermission) {
@@ -117,6 +122,7 @@ func (e *runOptions) run(program []string) int {
 		}
 		return exitNotFound
 	}
+
 	store, err := jobstore.Open("ringo")
 	if err != nil {
 		return cli.Finish("ringo", err)
@@ -127,132 +133,179 @@ func (e *runOptions) run(program []string) int {
 		return cli.Finish("ringo", err)
 	}
 	defer watchdog.Close()
-	torch, err := torchrunVariables()
+	masterPort, err := findMasterPort()
 	if err != nil {
 		return cli.Finish("ringo", err)
 	}
-	t := runReporter{runOptions: e, writers: make([]*ranks.LineWriter, max(e.ranks, e.maxRanks))}
-	supervisor := ranks.Supervisor{Ranks: e.ranks, MaxRanks: e.maxRanks, Restarts: e.restarts, KeepGoing: e.keepGoing,
-		FailureGrace: e.grace, SignalGrace: e.grace, Watchdog: watchdog,
-		Command: func(rank int) (*exec.Cmd, error) {
-			cmd := exec.Command(program[0], program[1:]...)
-			size := max(e.ranks, rank+1)
-			cmd.Env = slices.Concat(os.Environ(), store.Environment(rank, size), torch(rank, size))
-			if rank == 0 && !term.IsTerminal(int(os.Stdin.Fd())) {
-				cmd.Stdin = os.Stdin
-			}
-			cmd.Stdout, cmd.Stderr = t.output(rank)
-			return cmd, nil
-		},
-		OnAdd: t.onAdd, OnReaped: store.ProcessExited, OnExit: t.onExit,
+
+	reporter := runReporter{runOptions: o, writers: make([]*ranks.LineWriter, max(o.ranks, o.maxRanks))}
+	rankCommand := func(rank int) (*exec.Cmd, error) {
+		size := max(o.ranks, rank+1) // an added rank is the last of a larger group
+		cmd := exec.Command(program[0], program[1:]...)
+		cmd.Env = slices.Concat(os.Environ(), store.Environment(rank, size), torchrunVariables(rank, size, masterPort))
+		if rank == 0 && !term.IsTerminal(int(os.Stdin.Fd())) {
+			cmd.Stdin = os.Stdin
+		}
+		cmd.Stdout, cmd.Stderr = reporter.output(rank)
+		return cmd, nil
 	}
-	return t.supervise(&supervisor)
+
+	return reporter.supervise(&ranks.Supervisor{
+		Ranks:        o.ranks,
+		MaxRanks:     o.maxRanks,
+		Restarts:     o.restarts,
+		KeepGoing:    o.keepGoing,
+		FailureGrace: o.grace,
+		SignalGrace:  o.grace,
+		Watchdog:     watchdog,
+		Command:      rankCommand,
+		OnAdd:        reporter.onAdd,
+		OnReaped:     store.ProcessExited,
+		OnExit:       reporter.onExit,
+	})
 }
 
-// supervise runs the job, writes all its output and returns the exit status.
-func (t *runReporter) supervise(supervisor *ranks.Supervisor) int {
-	signals := ranks.Notify(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2)
-	if t.maxRanks > 0 {
-		signal.Notify(signals, ranks.AddSignal) // even if the shell left it ignored
-	}
-	s := cli.Failed
-	if outcomes, err := supervisor.Run(context.Background(), signals); err != nil {
-		t.logf("%v", err)
-	} else {
-		s = t.finish(outcomes)
-	}
-	if err := supervisor.Flush(&t.printer, signals); err != nil {
-		var p ranks.Printer // standard error may be blocked too
-		p.Print(os.Stderr, fmt.Appendf(nil, "ringo: output is incomplete: %v\n", err))
-		_ = supervisor.Flush(&p, signals)
-		s = cmp.Or(s, cli.Failed)
-	}
-	if s == 128+int(syscall.SIGINT) && t.first == nil { // ringo itself was interrupted
-		cli.ReraiseInterrupt()
-	}
-	return s
-}
-
-// torchrunVariables returns a function that builds torchrun's environment for a rank. Programs that
-// also use torch.distributed need it, including a free port for PyTorch's own store.
-func torchrunVariables() (func(rank, ranks int) []string, error) {
+// findMasterPort returns a free port for PyTorch's own store.
+func findMasterPort() (string, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		return nil, fmt.Errorf("find a port for MASTER_PORT: %w", err)
+		return "", fmt.Errorf("find a port for MASTER_PORT: %w", err)
 	}
+	defer l.Close()
 	_, port, _ := net.SplitHostPort(l.Addr().String()) // cannot fail for a TCP address
-	l.Close()
-	return func(rank, ranks int) []string {
-		return strings.Fields(fmt.Sprintf("RANK=%d WORLD_SIZE=%d LOCAL_RANK=%d LOCAL_WORLD_SIZE=%d "+
-			"MASTER_ADDR=127.0.0.1 MASTER_PORT=%s", rank, ranks, rank, ranks, port))
-	}, nil
+	return port, nil
+}
+
+// torchrunVariables returns torchrun's environment for a rank. Programs that also use
+// torch.distributed need it.
+func torchrunVariables(rank, size int, masterPort string) []string {
+	return []string{
+		"RANK=" + strconv.Itoa(rank),
+		"WORLD_SIZE=" + strconv.Itoa(size),
+		"LOCAL_RANK=" + strconv.Itoa(rank),
+		"LOCAL_WORLD_SIZE=" + strconv.Itoa(size),
+		"MASTER_ADDR=127.0.0.1",
+		"MASTER_PORT=" + masterPort,
+	}
 }
 
 // runReporter labels the output of ranks launched by "ringo run" and reports their failures.
 type runReporter struct {
 	*runOptions
-	printer   ranks.Printer
-	writers   []*ranks.LineWriter // output of each rank's latest process
-	restarted int
-	first     *ranks.Outcome // root cause: the first failure without a restart
-	last      []string       // last output lines of that rank
+	printer    ranks.Printer
+	writers    []*ranks.LineWriter // output of each rank's latest process
+	restarted  int
+	rootCause  *ranks.Outcome // the first failure without a restart, or nil
+	lastOutput []string       // last lines of the root cause's process
 }
 
+// supervise runs the job, writes all its output and returns the exit status.
+func (r *runReporter) supervise(supervisor *ranks.Supervisor) int {
+	signals := ranks.Notify(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2)
+	if r.maxRanks > 0 {
+		signal.Notify(signals, ranks.AddSignal) // even if the shell left it ignored
+	}
+
+	status := cli.Failed
+	outcomes, err := supervisor.Run(context.Background(), signals)
+	if err != nil {
+		r.logf("%v", err)
+	} else {
+		status = r.finish(outcomes)
+	}
+
+	if err := supervisor.Flush(&r.printer, signals); err != nil {
+		var p ranks.Printer // standard error may be blocked too
+		p.Print(os.Stderr, fmt.Appendf(nil, "ringo: output is incomplete: %v\n", err))
+		_ = supervisor.Flush(&p, signals)
+		if status == cli.OK {
+			status = cli.Failed
+		}
+	}
+
+	if status == exitInterrupted && r.rootCause == nil { // ringo itself was interrupted
+		cli.ReraiseInterrupt()
+	}
+	return status
+}
+
+// singleRank reports whether the job can never have more than one rank.
+func (r *runReporter) singleRank() bool { return len(r.writers) == 1 }
+
 // output returns the writers for a new process of rank.
-func (t *runReporter) output(rank int) (stdout, stderr io.Writer) {
-	out, err := t.printer.Rank(ranks.Destination{To: os.Stdout, Label: t.labelFor(rank, os.Stdout)},
-		ranks.Destination{To: os.Stderr, Label: t.labelFor(rank, os.Stderr)})
-	t.writers[rank] = out
-	return out, err
+func (r *runReporter) output(rank int) (stdout, stderr io.Writer) {
+	outWriter, errWriter := r.printer.Rank(
+		ranks.Destination{To: os.Stdout, Label: r.labelFor(rank, os.Stdout)},
+		ranks.Destination{To: os.Stderr, Label: r.labelFor(rank, os.Stderr)},
+	)
+	r.writers[rank] = outWriter
+	return outWriter, errWriter
 }
 
 // labelFor returns the line prefix for rank, colored if to is a terminal.
-func (t *runReporter) labelFor(rank int, to *os.File) string {
-	if !t.label {
+func (r *runReporter) labelFor(rank int, to *os.File) string {
+	if !r.label {
 		return ""
 	}
-	label := fmt.Sprintf("[rank %*d]", len(fmt.Sprint(len(t.writers)-1)), rank)
-	if term.IsTerminal(int(to.Fd())) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb" {
+
+	highestRank := len(r.writers) - 1
+	width := len(strconv.Itoa(highestRank))
+	label := fmt.Sprintf("[rank %*d]", width, rank)
+
+	useColor := term.IsTerminal(int(to.Fd())) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"
+	if useColor {
 		colors := []int{36, 33, 32, 35, 34, 96, 93, 92, 95, 94} // ANSI colors except red
 		label = fmt.Sprintf("\x1b[%dm%s\x1b[0m", colors[rank%len(colors)], label)
 	}
 	return label + " "
 }
 
-func (t *runReporter) onAdd(rank int, err error) {
+func (r *runReporter) onAdd(rank int, err error) {
 	if err != nil {
-		t.logf("cannot add rank %d: %v", rank, err)
+		r.logf("cannot add rank %d: %v", rank, err)
 		return
 	}
-	t.logf("added rank %d", rank)
+	r.logf("added rank %d", rank)
 }
 
-// onExit immediately reports the first failure and every failure that the job survives.
-func (t *runReporter) onExit(o ranks.Outcome, again bool) bool {
+// onExit immediately reports the first failure and every failure that the job survives. It always
+// returns true, since false would make the supervisor kill the other ranks.
+func (r *runReporter) onExit(o ranks.Outcome, restarting bool) bool {
 	if !o.Failed() || o.Stopped {
 		return true
 	}
-	reported := t.first != nil && !t.keepGoing
-	// Prefer SIGKILL as the root cause, since it cannot result from another rank's failure.
-	if !again && (t.first == nil || o.Signal == syscall.SIGKILL && t.first.Signal == 0) {
-		t.first, t.last = &o, t.writers[o.Rank].Last()
+
+	jobAlreadyFailed := r.rootCause != nil && !r.keepGoing
+	if !restarting && r.isBetterRootCause(o) {
+		r.rootCause = &o
+		r.lastOutput = r.writers[o.Rank].Last()
 	}
-	if reported {
+	if jobAlreadyFailed {
+		return true // finish summarizes the later failures
+	}
+
+	var consequence string
+	switch {
+	case restarting:
+		r.restarted++
+		consequence = fmt.Sprintf("; restarting (%d of %d)", r.restarted, r.restarts)
+	case r.singleRank(): // no other rank is affected
+	case r.keepGoing:
+		consequence = "; the other ranks keep running"
+	default:
+		consequence = fmt.Sprintf("; waiting %v for the other ranks to exit", r.grace)
+	}
+	r.logf("%s after %v%s", describeExit(o), o.Elapsed.Round(10*time.Millisecond), consequence)
+	return true
+}
+
+// isBetterRootCause reports whether the failure o should become the root cause. SIGKILL takes
+// precedence over an earlier exit status, since it cannot result from another rank's failure.
+func (r *runReporter) isBetterRootCause(o ranks.Outcome) bool {
+	if r.rootCause == nil {
 		return true
 	}
-	var then string
-	switch {
-	case again:
-		t.restarted++
-		then = fmt.Sprintf("; restarting (%d of %d)", t.restarted, t.restarts)
-	case len(t.writers) == 1:
-	case t.keepGoing:
-		then = "; the other ranks keep running"
-	default:
-		then = fmt.Sprintf("; waiting %v for the other ranks to exit", t.grace)
-	}
-	t.logf("%s after %v%s", describeExit(o), o.Elapsed.Round(10*time.Millisecond), then)
-	return true
+	return o.Signal == syscall.SIGKILL && r.rootCause.Signal == 0
 }
 
 func describeExit(o ranks.Outcome) string {
@@ -260,8 +313,8 @@ func describeExit(o ranks.Outcome) string {
 }
 
 // finish prints a summary of the failures, ending with the root cause, and returns the exit status.
-func (t *runReporter) finish(outcomes []ranks.Outcome) int {
-	if t.first == nil { // success, or stopped by a signal
+func (r *runReporter) finish(outcomes []ranks.Outcome) int {
+	if r.rootCause == nil { // success, or stopped by a signal
 		for _, o := range outcomes {
 			if o.Failed() {
 				return o.ExitCode()
@@ -269,42 +322,45 @@ func (t *runReporter) finish(outcomes []ranks.Outcome) int {
 		}
 		return cli.OK
 	}
-	if t.keepGoing && slices.ContainsFunc(outcomes, func(o ranks.Outcome) bool { return !o.Failed() }) {
+	anySucceeded := slices.ContainsFunc(outcomes, func(o ranks.Outcome) bool { return !o.Failed() })
+	if r.keepGoing && anySucceeded {
 		return cli.OK
 	}
-	t.reportOtherFailures(outcomes)
+
+	r.reportOtherFailures(outcomes)
 	switch {
-	case len(t.writers) == 1: // already reported by onExit
-	case len(t.last) == 0:
-		t.logf("root cause: %s", describeExit(*t.first))
+	case r.singleRank(): // already reported by onExit
+	case len(r.lastOutput) == 0:
+		r.logf("root cause: %s", describeExit(*r.rootCause))
 	default:
-		t.logf("root cause: %s; last output:\n  %s", describeExit(*t.first), strings.Join(t.last, "\n  "))
+		r.logf("root cause: %s; last output:\n  %s", describeExit(*r.rootCause), strings.Join(r.lastOutput, "\n  "))
 	}
-	return t.first.ExitCode()
+	return r.rootCause.ExitCode()
 }
 
 // reportOtherFailures reports the failures other than the root cause, grouped by exit reason.
-func (t *runReporter) reportOtherFailures(outcomes []ranks.Outcome) {
-	var kinds []string
-	by := map[string][]int{}
+func (r *runReporter) reportOtherFailures(outcomes []ranks.Outcome) {
+	var reasons []string // in order of appearance
+	ranksByReason := map[string][]int{}
 	for _, o := range outcomes {
-		if !o.Failed() || o.Rank == t.first.Rank {
+		if !o.Failed() || o.Rank == r.rootCause.Rank {
 			continue
 		}
-		how := o.Describe()
+		reason := o.Describe()
 		if o.Stopped {
-			how = "did not exit and had to be terminated"
+			reason = "did not exit and had to be terminated"
 		}
-		if by[how] == nil {
-			kinds = append(kinds, how)
+		if ranksByReason[reason] == nil {
+			reasons = append(reasons, reason)
 		}
-		by[how] = append(by[how], o.Rank)
+		ranksByReason[reason] = append(ranksByReason[reason], o.Rank)
 	}
-	for _, how := range kinds {
-		t.logf("%s %s", ranks.Format(by[how]), how)
+
+	for _, reason := range reasons {
+		r.logf("%s %s", ranks.Format(ranksByReason[reason]), reason)
 	}
 }
 
-func (t *runReporter) logf(format string, args ...any) {
-	t.printer.Print(os.Stderr, fmt.Appendf(nil, "ringo: "+format+"\n", args...))
+func (r *runReporter) logf(format string, args ...any) {
+	r.printer.Print(os.Stderr, fmt.Appendf(nil, "ringo: "+format+"\n", args...))
 }

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -23,12 +24,18 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
+// exitKilled is the status of ringo run if the first rank to fail received SIGKILL.
+const exitKilled = 128 + int(syscall.SIGKILL)
+
 // execute returns a "ringo run" command whose ranks run scenario.
 func execute(t *testing.T, scenario string, flags ...string) *exec.Cmd {
-	signals := make(chan os.Signal, 1) // handle the signals: children inherit ignored ones (nohup)
+	// Handle the signals, because children inherit ignored ones, as under nohup.
+	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGHUP)
 	t.Cleanup(func() { signal.Stop(signals) })
-	cmd := binary.Command(t, slices.Concat([]string{"run"}, flags, []string{os.Args[0], "-np", "3"})...)
+
+	program := []string{os.Args[0], "-np", "3"} // ringo must leave this flag to the program
+	cmd := binary.Command(t, slices.Concat([]string{"run"}, flags, program)...)
 	cmd.Env = append(cmd.Env, scenarioVariable+"="+scenario)
 	return cmd
 }
@@ -42,32 +49,44 @@ func TestRun(t *testing.T) {
 		assert.Contains(t, r.Stdout, fmt.Sprintf("[rank %d] the sum is 6\n", rank))
 		assert.Contains(t, r.Stdout, fmt.Sprintf("[rank %d] torchrun's: %d 3 %d 127.0.0.1\n", rank, rank, rank))
 	}
+
 	r = cmdtest.Run(t, execute(t, "sum", "-np", "1", "--label=false"))
 	assert.True(t, strings.HasPrefix(r.Stdout, "the sum is 1\n"), r.Stdout)
 }
 
 // TestRunFailure checks that the job exits with the status of the first failed rank.
 func TestRunFailure(t *testing.T) {
-	for scenario, want := range map[string]struct {
-		status  int
-		message string
-	}{"fail": {7, "exited with status 7"}, "die": {137, "was killed by signal 9 (killed)"}} {
-		r := cmdtest.Run(t, execute(t, scenario, "-np", "3", "--grace", "100ms"))
-		assert.Equal(t, want.status, r.Status)
-		assert.Regexp(t, `^ringo: rank 1 \(pid \d+\) `+regexpQuote(want.message)+
+	tests := []struct {
+		scenario string
+		status   int
+		message  string
+	}{
+		{"fail", 7, "exited with status 7"},
+		{"die", exitKilled, "was killed by signal 9 (killed)"},
+	}
+	for _, test := range tests {
+		r := cmdtest.Run(t, execute(t, test.scenario, "-np", "3", "--grace", "100ms"))
+		assert.Equal(t, test.status, r.Status)
+		assert.Regexp(t, `^ringo: rank 1 \(pid \d+\) `+regexp.QuoteMeta(test.message)+
 			` after \S+; waiting 100ms for the other ranks to exit\n`, r.Stderr)
 		assert.Contains(t, r.Stderr, "; last output:\n  something is wrong\n")
 		assert.Equal(t, 2, strings.Count(r.Stdout, "got terminated"), r.Stdout)
 	}
 }
 
-func regexpQuote(s string) string { return strings.NewReplacer("(", `\(`, ")", `\)`).Replace(s) }
-
 func TestRunUsageErrors(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "text")
 	require.NoError(t, os.WriteFile(file, nil, 0o644))
-	for line, want := range map[string]int{"": cli.Usage, "-np 0 x": cli.Usage,
-		"--max-np 3 x": cli.Usage, "--restarts -1 x": cli.Usage, "nosuchprogram": exitNotFound, file: exitNotExecutable} {
+
+	statuses := map[string]int{
+		"":                cli.Usage,
+		"-np 0 x":         cli.Usage,
+		"--max-np 3 x":    cli.Usage,
+		"--restarts -1 x": cli.Usage,
+		"nosuchprogram":   exitNotFound,
+		file:              exitNotExecutable,
+	}
+	for line, want := range statuses {
 		r := ringo(t, append([]string{"run"}, strings.Fields(line)...)...)
 		assert.Equal(t, want, r.Status, line)
 		assert.Equal(t, 1, strings.Count(r.Stderr, "\n"), r.Stderr)
@@ -85,10 +104,12 @@ func TestRunRestarts(t *testing.T) {
 // TestRunTraining kills each rank, including rank 0, at a random step. The others must recover
 // and admit its replacement.
 func TestRunTraining(t *testing.T) {
-	rnd, runs := testenv.Rand(t), 25
+	rnd := testenv.Rand(t)
+	runs := 25
 	if testing.Short() {
 		runs = 4
 	}
+
 	for i := range runs {
 		victim := i % 4
 		cmd := execute(t, "train", "-np", "4", "--restarts", "1")
@@ -103,8 +124,10 @@ func TestRunTraining(t *testing.T) {
 func ready(t *testing.T, scenario string, flags ...string) *cmdtest.Process {
 	t.Helper()
 	r := cmdtest.Start(t, execute(t, scenario, append([]string{"-np", "2"}, flags...)...))
+
 	for range 2 {
-		_, pids, _ := strings.Cut(r.AwaitLine(t, "ready"), "ready ")
+		line := r.AwaitLine(t, "ready")
+		_, pids, _ := strings.Cut(line, "ready ")
 		for _, text := range strings.Fields(pids) {
 			pid, err := strconv.Atoi(text)
 			require.NoError(t, err)
@@ -116,8 +139,12 @@ func ready(t *testing.T, scenario string, flags ...string) *cmdtest.Process {
 
 // TestRunSignals checks that signals are forwarded and that ranks can then exit cleanly.
 func TestRunSignals(t *testing.T) {
-	for s, name := range map[syscall.Signal]string{syscall.SIGINT: "interrupt",
-		syscall.SIGTERM: "terminated", syscall.SIGHUP: "hangup"} {
+	names := map[syscall.Signal]string{
+		syscall.SIGINT:  "interrupt",
+		syscall.SIGTERM: "terminated",
+		syscall.SIGHUP:  "hangup",
+	}
+	for s, name := range names {
 		r := ready(t, "graceful")
 		require.NoError(t, r.Cmd.Process.Signal(s))
 		assert.Equal(t, 2, strings.Count(r.ReadRest(), "got "+name))
@@ -133,31 +160,33 @@ func TestRunSecondSignal(t *testing.T) {
 	require.Len(t, r.Ranks, 4)
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGINT)) // identical signals could be coalesced
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGTERM))
-	assert.Equal(t, 137, r.Wait(t, 5*time.Second))
+	assert.Equal(t, exitKilled, r.Wait(t, 5*time.Second))
 }
 
 // TestRunGrace checks that ranks are killed when the grace period expires.
 func TestRunGrace(t *testing.T) {
 	r := ready(t, "ignore-signals", "--grace", "200ms")
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGINT))
-	assert.Equal(t, 137, r.Wait(t, 5*time.Second))
+	assert.Equal(t, exitKilled, r.Wait(t, 5*time.Second))
 }
 
 // TestRunKilled checks that killing ringo also kills the ranks and their children.
 func TestRunKilled(t *testing.T) {
 	r := ready(t, "ignore-signals")
 	require.NoError(t, r.Cmd.Process.Kill())
-	r.Wait(t, 5*time.Second)
+	r.Wait(t, 5*time.Second) // fails the test if any of them is left
 }
 
 // TestRunStopped checks that the ranks are suspended and resumed together with ringo.
 func TestRunStopped(t *testing.T) {
 	r := ready(t, "graceful")
 	all := append(slices.Clone(r.Ranks), r.Cmd.Process.Pid)
+
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGTSTP))
-	awaitStates(t, all, "T")
+	awaitStates(t, all, "T") // stopped
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGCONT))
-	awaitStates(t, all, "SR")
+	awaitStates(t, all, "SR") // sleeping or running
+
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGTERM))
 	assert.Zero(t, r.Wait(t, 5*time.Second))
 }
@@ -181,6 +210,7 @@ func TestRunAddsRanks(t *testing.T) {
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGTTIN))
 	r.AwaitLine(t, "[rank 2] ready")
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGTTIN))
+
 	assert.Equal(t, 4, strings.Count(r.ReadRest(), "grew to 4"))
 	assert.Zero(t, r.Wait(t, 5*time.Second))
 	assert.Contains(t, r.Stderr.String(), "ringo: added rank 3\n")
@@ -193,16 +223,20 @@ func TestRunRepeatedSignal(t *testing.T) {
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGTERM))
 	r.AwaitLine(t, "got terminated")
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGTERM))
+
+	// The ranks exit with 0 only if they live to receive SIGUSR1.
 	time.AfterFunc(100*time.Millisecond, func() { _ = r.Cmd.Process.Signal(syscall.SIGUSR1) })
 	assert.Zero(t, r.Wait(t, 5*time.Second))
 }
 
 // TestRunSlowReader checks that ranks are restarted while nobody reads, and that no line is lost.
 func TestRunSlowReader(t *testing.T) {
+	// Each of the three processes prints 10,000 lines and then leaves a file.
 	cmd := binary.Command(t, "run", "-np", "1", "--restarts", "2", "sh", "-c", "seq 10000; : >ran-$$; exit 1")
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
+
 	awaitFiles(filepath.Join(cmd.Dir, "ran-*"), 3)
 	text, err := io.ReadAll(out)
 	require.NoError(t, err)
@@ -217,6 +251,7 @@ func TestRunWriteError(t *testing.T) {
 	var stderr strings.Builder
 	cmd := binary.Command(t, "run", "-np", "1", "echo")
 	cmd.Stdout, cmd.Stderr = full, &stderr
+
 	assert.EqualError(t, cmd.Run(), "exit status 1")
 	assert.Contains(t, stderr.String(), "output is incomplete")
 }
@@ -224,7 +259,8 @@ func TestRunWriteError(t *testing.T) {
 // replaceRank0 runs a job with the given variables whose rank 0 is killed and replaced.
 func replaceRank0(t *testing.T, variables ...string) {
 	cmd := execute(t, "train", "-np", "3", "--restarts", "1")
-	cmd.Env = append(append(cmd.Env, variables...), "RINGO_TEST_VICTIM=0 5")
+	cmd.Env = append(cmd.Env, variables...)
+	cmd.Env = append(cmd.Env, "RINGO_TEST_VICTIM=0 5")
 	r := cmdtest.Run(t, cmd)
 	assert.Zero(t, r.Status, r.Stderr)
 	assert.Equal(t, 3, strings.Count(r.Stdout, "trained on 3"), r.Stdout)
@@ -236,12 +272,16 @@ func TestStore(t *testing.T) {
 	cmd.Env = append(cmd.Env, token)
 	store := cmdtest.Start(t, cmd)
 	address := strings.TrimSpace(store.AwaitLine(t, "RINGO_STORE=ringo://127.0.0.1:"))
+
+	// A job can reuse the ID of one that has ended.
 	for range 2 {
 		replaceRank0(t, address, token, "RINGO_JOB=reused")
 	}
+
 	stranger := execute(t, "sum", "-np", "2")
 	stranger.Env = append(stranger.Env, address, "RINGO_JOIN_TIMEOUT=500ms")
 	assert.Contains(t, cmdtest.Run(t, stranger).Stdout, "different job token")
+
 	require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
 	assert.Zero(t, store.Wait(t, 5*time.Second))
 }
@@ -252,12 +292,13 @@ func TestFallbacksAreLogged(t *testing.T) {
 	benchmark, err := testenv.Build(t.TempDir(), "../arbench") // serves as the ranks' program
 	require.NoError(t, err)
 
-	for prefix, want := range map[string]string{
+	logByPrefix := map[string]string{
 		"ulimit -f 0;":     "WARN.*shm is unavailable.*ulimit -f",
 		"ulimit -f 100;":   "WARN.*cannot share memory.*ulimit -f",
 		"ulimit -f 8000;":  "WARN.*private memory.*ulimit -f",
 		"unshare --pid -f": "INFO.*cross-memory attach.*PID namespace",
-	} {
+	}
+	for prefix, want := range logByPrefix {
 		t.Run(prefix, func(t *testing.T) {
 			testenv.Need(t, "namespaces", exec.Command("sh", "-c", prefix+" true").Run)
 			r := ringo(t, "run", "-np", "2", "sh", "-c", prefix+` "$0" -b 8M -e 8M -n 1 -w 0`, benchmark)

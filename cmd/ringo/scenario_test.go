@@ -20,60 +20,90 @@ const scenarioVariable = "RINGO_TEST_SCENARIO"
 
 // runScenario is the main function of such a rank. It runs in the test's directory.
 func runScenario(scenario string) int {
-	rank := os.Getenv("RINGO_RANK")
 	switch scenario {
-	case "sum": // join using only the environment
-		if err := sum(); err != nil {
-			fmt.Println(err)
-			return 1
-		}
-		fmt.Println("torchrun's:", os.Getenv("RANK"), os.Getenv("WORLD_SIZE"), os.Getenv("LOCAL_RANK"), os.Getenv("MASTER_ADDR"))
+	case "sum":
+		return exitCode(sum())
 	case "fail", "die":
-		if rank != "1" {
-			return await(syscall.SIGTERM)
-		}
-		awaitFiles("ready-*", 2)
-		fmt.Println("something is wrong")
-		if scenario == "die" {
-			_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
-		}
-		return 7
+		return failRank1(scenario == "die")
 	case "graceful":
 		return await(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
-	case "ignore-signals": // also starts a child process
-		signal.Ignore(syscall.SIGINT, syscall.SIGTERM)
-		child := exec.Command("sleep", "60")
-		if err := child.Start(); err != nil {
-			return 1
-		}
-		fmt.Println("ready", os.Getpid(), child.Process.Pid)
-		_ = child.Wait()
-	case "checkpoint": // exits only on SIGUSR1 after SIGTERM
-		saved := make(chan os.Signal, 1)
-		signal.Notify(saved, syscall.SIGUSR1)
-		await(syscall.SIGTERM)
-		<-saved
+	case "ignore-signals":
+		return ignoreSignals()
+	case "checkpoint":
+		return checkpoint()
 	case "idle":
-		g, err := allreduce.Join(context.Background(), allreduce.Config{DumpDir: "none"})
-		if err != nil {
-			return exitCode(err)
-		}
-		defer g.Close()
-		return await(syscall.SIGTERM)
+		return idle()
 	case "grow":
 		return exitCode(grow())
 	case "train":
 		return exitCode(train())
-	case "recover": // rank 1 fails once; rank 0 waits for its restart
-		if rank == "1" && os.Mkdir("failed", 0o755) == nil {
-			return 3
-		}
-		if rank == "1" {
-			return exitCode(os.WriteFile("again", nil, 0o644))
-		}
-		awaitFiles("again", 1)
+	case "recover":
+		return failRank1Once()
 	}
 	return 0
+}
+
+// failRank1 makes rank 1 exit with status 7, or kill itself, once the other two ranks are ready for
+// SIGTERM.
+func failRank1(kill bool) int {
+	if os.Getenv("RINGO_RANK") != "1" {
+		return await(syscall.SIGTERM)
+	}
+
+	awaitFiles("ready-*", 2)
+	fmt.Println("something is wrong")
+	if kill {
+		_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
+	}
+	return 7
+}
+
+// failRank1Once makes the first process of rank 1 exit with status 3. Rank 0 waits for the second.
+func failRank1Once() int {
+	if os.Getenv("RINGO_RANK") != "1" {
+		awaitFiles("again", 1)
+		return 0
+	}
+	if isFirstProcess("failed") {
+		return 3
+	}
+	return exitCode(os.WriteFile("again", nil, 0o644))
+}
+
+// isFirstProcess creates the directory marker and reports whether no earlier process had done so.
+func isFirstProcess(marker string) bool {
+	return os.Mkdir(marker, 0o755) == nil
+}
+
+// ignoreSignals starts a child process, prints both PIDs and runs until it is killed.
+func ignoreSignals() int {
+	signal.Ignore(syscall.SIGINT, syscall.SIGTERM)
+	child := exec.Command("sleep", "60")
+	if err := child.Start(); err != nil {
+		return 1
+	}
+	fmt.Println("ready", os.Getpid(), child.Process.Pid)
+	_ = child.Wait()
+	return 0
+}
+
+// checkpoint imitates a rank that saves its state on SIGTERM. It finishes on SIGUSR1.
+func checkpoint() int {
+	saved := make(chan os.Signal, 1)
+	signal.Notify(saved, syscall.SIGUSR1)
+	await(syscall.SIGTERM)
+	<-saved
+	return 0
+}
+
+// idle joins a group and waits for SIGTERM.
+func idle() int {
+	g, err := allreduce.Join(context.Background(), allreduce.Config{DumpDir: "none"})
+	if err != nil {
+		return exitCode(err)
+	}
+	defer g.Close()
+	return await(syscall.SIGTERM)
 }
 
 // awaitFiles waits until n files match pattern.
@@ -107,16 +137,24 @@ func await(signals ...os.Signal) int {
 	return 0
 }
 
+// sum joins using only the environment. It prints the sum of rank+1 and torchrun's variables.
 func sum() error {
 	ctx := context.Background()
 	g, err := allreduce.Join(ctx, allreduce.Config{})
 	if err != nil {
 		return err
 	}
+
 	x := []int64{int64(g.Rank() + 1)}
 	err = allreduce.AllReduce(ctx, g, x, reduce.Sum)
 	fmt.Println("the sum is", x[0])
-	return errors.Join(err, g.Close())
+	closeErr := g.Close()
+	if err := errors.Join(err, closeErr); err != nil {
+		return err
+	}
+
+	fmt.Println("torchrun's:", os.Getenv("RANK"), os.Getenv("WORLD_SIZE"), os.Getenv("LOCAL_RANK"), os.Getenv("MASTER_ADDR"))
+	return nil
 }
 
 // train runs AllReduce in a loop, shrinking and growing the group as needed. The victim kills
@@ -127,36 +165,47 @@ func train() error {
 	if err != nil {
 		return err
 	}
-	var victim, last int
-	if _, err := fmt.Sscan(os.Getenv("RINGO_TEST_VICTIM"), &victim, &last); err != nil {
+
+	var victim, fatalStep int
+	if _, err := fmt.Sscan(os.Getenv("RINGO_TEST_VICTIM"), &victim, &fatalStep); err != nil {
 		return err
 	}
-	dying, again := os.Getenv("RINGO_RANK") == fmt.Sprint(victim), int64(0)
-	if dying && os.Mkdir("died", 0o755) != nil {
-		dying, again = false, 1
+	var dying bool
+	var replacement int64 // 1 in the victim's second process
+	if os.Getenv("RINGO_RANK") == fmt.Sprint(victim) {
+		dying = isFirstProcess("died")
+		if !dying {
+			replacement = 1
+		}
 	}
+
 	for step := 0; ; step++ {
-		if dying && step == last {
+		if dying && step == fatalStep {
 			_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
 		}
-		x := []int64{1, again}
-		next, err := g, allreduce.AllReduce(ctx, g, x, reduce.Sum)
+		x := []int64{1, replacement}
+		err := allreduce.AllReduce(ctx, g, x, reduce.Sum)
+		members, replacements := x[0], x[1]
+
+		var next *allreduce.Group
 		switch {
 		case err != nil:
 			next, err = g.Shrink(ctx)
-		case x[0] != int64(g.Size()):
-			err = fmt.Errorf("sum over %d ranks is %d", g.Size(), x[0])
-		case x[1] > 0:
-			fmt.Println("trained on", x[0])
+		case members != int64(g.Size()):
+			return fmt.Errorf("sum over %d ranks is %d", g.Size(), members)
+		case replacements > 0:
+			fmt.Println("trained on", members)
 			return g.Close()
 		default:
-			if next, err = g.Grow(ctx); err != nil {
+			next, err = g.Grow(ctx)
+			if err != nil {
 				next, err = g.Shrink(ctx)
 			}
 		}
 		if err != nil {
 			return err
 		}
+
 		if next != g {
 			_ = g.Close() // the old group may have aborted
 			g = next
@@ -169,15 +218,24 @@ func grow() error {
 	ctx := context.Background()
 	g, err := allreduce.Join(ctx, allreduce.Config{})
 	fmt.Println("ready", os.Getpid())
-	for err == nil && g.Size() < 4 {
-		old := g
-		if g, err = old.Grow(ctx); err == nil && g != old {
-			err = old.Close()
-		}
-	}
 	if err != nil {
 		return err
 	}
+
+	for g.Size() < 4 {
+		next, err := g.Grow(ctx)
+		if err != nil {
+			return err
+		}
+		if next == g { // nobody was waiting to join
+			continue
+		}
+		if err := g.Close(); err != nil {
+			return err
+		}
+		g = next
+	}
+
 	x := []int64{1}
 	err = allreduce.AllReduce(ctx, g, x, reduce.Sum)
 	fmt.Println("grew to", x[0])

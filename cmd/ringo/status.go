@@ -37,9 +37,11 @@ The exit status is 1 if it finds a fault. docs/TROUBLESHOOTING.md explains them.
 
 const (
 	watchInterval = 2 * time.Second
-	storeTimeout  = 3 * time.Second
+	// storeTimeout is the time that a query allows for the store, in addition to --timeout.
+	storeTimeout = 3 * time.Second
 )
 
+// statusOptions holds the flags of "ringo status".
 type statusOptions struct {
 	pid            int
 	timeout        time.Duration
@@ -50,10 +52,13 @@ type statusOptions struct {
 func statusCommand() *cobra.Command {
 	o := statusOptions{timeout: 1500 * time.Millisecond}
 	c := &cobra.Command{
-		Use: "status [PATH] [flags]", Short: "diagnose a running or failed job", Long: statusHelp,
+		Use:     "status [PATH] [flags]",
+		Short:   "diagnose a running or failed job",
+		Long:    statusHelp,
 		Example: "ringo status --watch\nringo status ~/.cache/ringo/dumps/run-17 --perfetto trace.json",
 		RunE:    func(_ *cobra.Command, paths []string) error { return o.run(paths) },
 	}
+
 	f := &cli.Flags{Command: c, Group: "Flags"}
 	f.Add("", "pid", "PID", "", "query the job of this rank process", cli.Into(&o.pid, cli.Int), cli.NoCompletion)
 	f.Add("", "timeout", "TIME", o.timeout.String(), "time for the ranks to respond", cli.Into(&o.timeout, cli.Duration), cli.NoCompletion)
@@ -73,6 +78,7 @@ func (o *statusOptions) run(paths []string) error {
 	case o.watch || o.pid != 0:
 		return cli.Usagef("--watch and --pid apply only to a running job; omit %s", paths[0])
 	}
+
 	var all []*observe.Record
 	for _, path := range paths {
 		records, err := observe.Load(path)
@@ -84,26 +90,31 @@ func (o *statusOptions) run(paths []string) error {
 	return o.print(diagnose.FromRecords(all))
 }
 
+// queryJob prints the report of a running job, once or, with --watch, until the job ends.
 func (o *statusOptions) queryJob() error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+
 	l, err := findJob(o.pid)
 	if err != nil {
 		return cli.Usagef("%v", err)
 	}
+
 	store, err := connectToJob(ctx, l)
 	if err != nil {
 		return err
 	}
 	defer store.Close()
+
 	for first := true; ; first = false {
 		err := o.query(ctx, store)
+		jobGone := errors.Is(err, rendezvous.ErrLost) || errors.Is(err, errNoGroups)
 		switch {
 		case !o.watch:
 			return err
 		case ctx.Err() != nil:
 			return nil
-		case !first && (errors.Is(err, rendezvous.ErrLost) || errors.Is(err, errNoGroups)):
+		case jobGone && !first: // on the first query, it may never have run
 			fmt.Fprintln(os.Stderr, "The job has ended.")
 			return nil
 		case err != nil:
@@ -113,13 +124,19 @@ func (o *statusOptions) queryJob() error {
 	}
 }
 
+// connectToJob opens the job's store as a client, and adds advice to the common errors.
 func connectToJob(ctx context.Context, l rendezvous.Launch) (rendezvous.Store, error) {
 	const timeout = 10 * time.Second // Open reports a wrong token or job only after 5 s
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	l.Rank, l.Serve = -1, false // never start the store
+
+	// This process is not a rank, and must never start the store.
+	l.Rank = -1
+	l.Serve = false
+	store, err := rendezvous.Open(ctx, l, nil)
+
 	var other *rendezvous.InUseError
-	switch store, err := rendezvous.Open(ctx, l, nil); {
+	switch {
 	case err == nil:
 		return store, nil
 	case errors.As(err, &other):
@@ -137,6 +154,7 @@ var errNoGroups = errors.New("the store has no groups of this job; check RINGO_J
 func (o *statusOptions) query(ctx context.Context, store rendezvous.Store) error {
 	ctx, cancel := context.WithTimeout(ctx, o.timeout+storeTimeout)
 	defer cancel()
+
 	report, err := diagnose.Query(ctx, store, o.timeout)
 	switch {
 	case err != nil:
@@ -147,25 +165,37 @@ func (o *statusOptions) query(ctx context.Context, store rendezvous.Store) error
 	return o.print(report)
 }
 
-func (o *statusOptions) print(r *diagnose.Report) (err error) {
+// print prints r and writes the requested files. Except with --watch, a fault results in an error.
+func (o *statusOptions) print(r *diagnose.Report) error {
 	var files cli.OutputFiles
 	defer files.Close()
 	files.Add(o.dump, func(w io.Writer) error { return observe.Write(w, r.Records...) })
 	files.Add(o.perfetto, func(w io.Writer) error { return observe.WritePerfetto(w, r.Records) })
-	switch {
-	case files.Err() != nil:
-		return files.Err()
-	case o.json:
-		err = json.NewEncoder(os.Stdout).Encode(r)
-	case o.watch:
-		_, err = fmt.Printf("--- %s\n%v\n", time.Now().Format(time.TimeOnly), r)
-	default:
-		_, err = fmt.Print(r)
+	if err := files.Err(); err != nil {
+		return err
 	}
-	if err = errors.Join(err, files.Finish()); err == nil && !r.Healthy() && !o.watch {
+
+	printErr := o.printReport(r)
+	filesErr := files.Finish()
+	if err := errors.Join(printErr, filesErr); err != nil {
+		return err
+	}
+
+	if !r.Healthy() && !o.watch {
 		return cli.Status(cli.Failed)
 	}
-	return err
+	return nil
+}
+
+func (o *statusOptions) printReport(r *diagnose.Report) error {
+	switch {
+	case o.json:
+		return json.NewEncoder(os.Stdout).Encode(r)
+	case o.watch:
+		return cli.WriteErr(fmt.Printf("--- %s\n%v\n", time.Now().Format(time.TimeOnly), r))
+	default:
+		return cli.WriteErr(fmt.Print(r))
+	}
 }
 
 // findJob returns the settings of process pid if it is not 0, else those of the user's only job on this
@@ -178,17 +208,22 @@ func findJob(pid int) (rendezvous.Launch, error) {
 		}
 		return rendezvous.Launch(l), err
 	}
-	store, job := os.Getenv("RINGO_STORE"), os.Getenv("RINGO_JOB")
+
+	store := os.Getenv("RINGO_STORE")
+	job := os.Getenv("RINGO_JOB")
 	jobs, skipped := localJobs(store, job)
+	useEnvironment := store != "" && (job != "" || len(jobs) == 0)
 	switch {
-	case store != "" && (job != "" || len(jobs) == 0):
+	case useEnvironment:
 		return rendezvous.StoreFromEnv(os.Getenv, 0, 1)
 	case len(jobs) == 1:
 		return jobs[0].Launch, nil
 	case len(jobs) == 0:
-		return rendezvous.Launch{}, errors.Join(errors.New("found no job of yours on this host; "+
-			"check RINGO_STORE, RINGO_JOB and RINGO_TOKEN, or pass a directory of dumps"), skipped)
+		notFound := errors.New("found no job of yours on this host; " +
+			"check RINGO_STORE, RINGO_JOB and RINGO_TOKEN, or pass a directory of dumps")
+		return rendezvous.Launch{}, errors.Join(notFound, skipped)
 	}
+
 	var choices []string
 	for _, j := range jobs {
 		choices = append(choices, fmt.Sprintf("--pid %d (%s)", j.pid, cmp.Or(j.Job, launchenv.Redact(j.Store))))
@@ -206,13 +241,20 @@ type localJob struct {
 // describes a process with unusable settings, if there is one.
 func localJobs(store, job string) (jobs []localJob, skipped error) {
 	for _, pid := range ownProcesses() {
-		switch l, _, err := launchenv.OfProcess(pid); {
-		case errors.Is(err, launchenv.ErrNoEnvironment):
-		case err != nil:
+		l, _, err := launchenv.OfProcess(pid)
+		if errors.Is(err, launchenv.ErrNoEnvironment) {
+			continue
+		}
+		if err != nil {
 			skipped = fmt.Errorf("skipped process %d: %w", pid, err)
-		case l.Store == "", store != "" && l.Store != store, job != "" && l.Job != job:
-		case !slices.ContainsFunc(jobs, func(j localJob) bool { return j.Store == l.Store && j.Job == l.Job }):
-			jobs = append(jobs, localJob{rendezvous.Launch(l), pid})
+			continue
+		}
+
+		isRank := l.Store != ""
+		matches := (store == "" || l.Store == store) && (job == "" || l.Job == job)
+		listed := slices.ContainsFunc(jobs, func(j localJob) bool { return j.Store == l.Store && j.Job == l.Job })
+		if isRank && matches && !listed {
+			jobs = append(jobs, localJob{Launch: rendezvous.Launch(l), pid: pid})
 		}
 	}
 	return jobs, skipped
@@ -221,13 +263,17 @@ func localJobs(store, job string) (jobs []localJob, skipped error) {
 // ownProcesses returns the PIDs of the user's processes, or nil without /proc. It checks the real user ID
 // too, because anyone can choose the environment of a set-user-ID program.
 func ownProcesses() (pids []int) {
+	// The Uid line of /proc/PID/status starts with the real and the effective user ID.
 	owner := fmt.Sprintf("\nUid:\t%d\t%[1]d\t", os.Getuid())
 	entries, _ := os.ReadDir("/proc")
 	for _, e := range entries {
-		if pid, err := strconv.Atoi(e.Name()); err == nil {
-			if status, _ := os.ReadFile("/proc/" + e.Name() + "/status"); strings.Contains(string(status), owner) {
-				pids = append(pids, pid)
-			}
+		pid, err := strconv.Atoi(e.Name())
+		if err != nil {
+			continue
+		}
+		status, _ := os.ReadFile("/proc/" + e.Name() + "/status") // the process may have exited
+		if strings.Contains(string(status), owner) {
+			pids = append(pids, pid)
 		}
 	}
 	return pids

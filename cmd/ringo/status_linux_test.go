@@ -23,7 +23,8 @@ import (
 
 func TestStatusFindsJob(t *testing.T) {
 	const healthy = "Diagnosis: no fault found."
-	job, other := ready(t, "idle"), ready(t, "graceful")
+	job := ready(t, "idle")
+	other := ready(t, "graceful")
 	l, _, err := launchenv.OfProcess(job.Ranks[0])
 	require.NoError(t, err)
 	status := func(variable string, args ...string) *exec.Cmd {
@@ -32,6 +33,7 @@ func TestStatusFindsJob(t *testing.T) {
 		return cmd
 	}
 
+	// With two jobs on the host, the user must choose one.
 	r := ringo(t, "status")
 	assert.Equal(t, cli.Usage, r.Status)
 	assert.Contains(t, r.Stderr, "several jobs")
@@ -40,15 +42,19 @@ func TestStatusFindsJob(t *testing.T) {
 	assert.Contains(t, cmdtest.Run(t, status("RINGO_JOB="+rand.Text())).Stderr, "found no job")
 	assert.Contains(t, cmdtest.Run(t, status("RINGO_STORE="+l.Store)).Stdout, healthy)
 
-	dump, trace := filepath.Join(t.TempDir(), "dump"), filepath.Join(t.TempDir(), "trace")
+	// A saved dump gives the same report as the running job.
+	dump := filepath.Join(t.TempDir(), "dump")
+	trace := filepath.Join(t.TempDir(), "trace")
 	r = cmdtest.Run(t, status("RINGO_JOB="+l.Job, "--dump", dump, "--perfetto", trace))
 	assert.Zero(t, r.Status, r.Stderr)
 	assert.Equal(t, r.Stdout, ringo(t, "status", dump).Stdout)
 	text, _ := os.ReadFile(trace)
 	assert.True(t, json.Valid(text), "%s", text)
 
+	// --pid takes precedence over the environment.
 	watch := cmdtest.Start(t, status("RINGO_JOB=ignored", "--watch", "--pid", strconv.Itoa(job.Ranks[1])))
 	watch.AwaitLine(t, healthy)
+
 	for _, p := range []*cmdtest.Process{watch, job, other} {
 		require.NoError(t, p.Cmd.Process.Signal(syscall.SIGTERM))
 		assert.Zero(t, p.Wait(t, time.Minute))
@@ -60,16 +66,19 @@ func TestStatusExplainsRejection(t *testing.T) {
 	job := ready(t, "graceful")
 	l, _, err := launchenv.OfProcess(job.Ranks[0])
 	require.NoError(t, err)
-	for token, want := range map[string]string{
+
+	wantByToken := map[string]string{
 		string(l.Token): "set RINGO_JOB=" + strconv.Quote(l.Job),
 		rand.Text():     "different job token",
-	} {
+	}
+	for token, want := range wantByToken {
 		cmd := binary.Command(t, "status")
 		cmd.Env = append(cmd.Env, "RINGO_STORE="+l.Store, "RINGO_JOB=other", "RINGO_TOKEN="+token)
 		r := cmdtest.Run(t, cmd)
 		assert.Contains(t, r.Stderr, want)
 		assert.NotContains(t, r.Stderr, "frozen")
 	}
+
 	require.NoError(t, job.Cmd.Process.Signal(syscall.SIGTERM))
 	assert.Zero(t, job.Wait(t, time.Minute))
 }

@@ -29,18 +29,24 @@ shrink or grow; use etcd to survive that too.`
 func storeCommand() *cobra.Command {
 	listen := ":29000"
 	c := &cobra.Command{
-		Use: "store [flags]", Short: "serve a standalone rendezvous store", Long: storeHelp,
-		Example: "RINGO_TOKEN_FILE=/run/secrets/ringo ringo store --listen :29000",
-		Args:    cli.NoArguments, ValidArgsFunction: cli.NoCompletion,
-		RunE: func(*cobra.Command, []string) error { return serveStore(listen) },
+		Use:               "store [flags]",
+		Short:             "serve a standalone rendezvous store",
+		Long:              storeHelp,
+		Example:           "RINGO_TOKEN_FILE=/run/secrets/ringo ringo store --listen :29000",
+		Args:              cli.NoArguments,
+		ValidArgsFunction: cli.NoCompletion,
+		RunE:              func(*cobra.Command, []string) error { return serveStore(listen) },
 	}
+
 	f := &cli.Flags{Command: c, Group: "Flags"}
 	f.Add("", "listen", "ADDRESS", listen, "[HOST]:PORT to listen on; port 0 picks a free port",
-		cli.Into(&listen, func(s string) (string, error) {
-			_, _, err := net.SplitHostPort(s)
-			return s, err
-		}), cli.NoCompletion)
+		cli.Into(&listen, parseHostPort), cli.NoCompletion)
 	return c
+}
+
+func parseHostPort(address string) (string, error) {
+	_, _, err := net.SplitHostPort(address)
+	return address, err
 }
 
 func serveStore(listen string) error {
@@ -48,23 +54,33 @@ func serveStore(listen string) error {
 	if err != nil {
 		return cli.Usagef("%v", err)
 	}
+
 	signal.Ignore(syscall.SIGPIPE) // losing the log's reader must not end the store
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	server, err := rendezvous.Serve(ctx, listen,
-		rendezvous.ServerConfig{Token: l.Token, TLS: l.TLS, AnyJob: true, Name: "ringo store", Log: slog.Default()})
+	server, err := rendezvous.Serve(ctx, listen, rendezvous.ServerConfig{
+		Token:  l.Token,
+		TLS:    l.TLS,
+		AnyJob: true,
+		Name:   "ringo store",
+		Log:    slog.Default(),
+	})
 	if err != nil {
 		return err
 	}
+
 	host, port, _ := net.SplitHostPort(server.Addr()) // cannot fail for a TCP address
 	ip := net.ParseIP(host)
 	if !l.HasCredentials() && !ip.IsLoopback() {
 		slog.Warn("the store has no token, so any process that can connect may join its jobs; set RINGO_TOKEN")
 	}
-	if name, err := os.Hostname(); err == nil && ip.IsUnspecified() {
-		host = name
+	if ip.IsUnspecified() { // other hosts cannot dial a wildcard address
+		if name, err := os.Hostname(); err == nil {
+			host = name
+		}
 	}
 	fmt.Printf("RINGO_STORE=%v\n", &url.URL{Scheme: "ringo", Host: net.JoinHostPort(host, port)})
+
 	<-ctx.Done()
 	return server.Close()
 }
