@@ -73,6 +73,7 @@ func (i *informer) AddEventHandlerWithOptions(
 func (i *informer) set(o metav1.Object) {
 	i.version++
 	o.SetResourceVersion(strconv.Itoa(i.version)) // updates with an unchanged version are ignored
+
 	old, exists, _ := i.GetIndexer().Get(o)
 	_ = i.GetIndexer().Update(o)
 	for _, h := range i.handlers {
@@ -101,6 +102,7 @@ type api struct {
 	reasons map[string]string // latest condition message by pod group
 }
 
+// These types implement the parts of the client's hierarchy of interfaces that kube-scheduler uses.
 type (
 	coreAPI struct {
 		corev1.CoreV1Interface
@@ -121,11 +123,14 @@ type (
 )
 
 func (a *api) CoreV1() corev1.CoreV1Interface { return coreAPI{api: a} }
+
 func (a *api) SchedulingV1beta1() schedulingv1beta1client.SchedulingV1beta1Interface {
 	return schedulingAPI{api: a}
 }
+
 func (coreAPI) Events(string) corev1.EventInterface { return nil } // the result is never used
 func (c coreAPI) Pods(string) corev1.PodInterface   { return podAPI{api: c.api} }
+
 func (s schedulingAPI) PodGroups(string) schedulingv1beta1client.PodGroupInterface {
 	return groupAPI{api: s.api}
 }
@@ -154,6 +159,7 @@ func (g groupAPI) Patch(_ context.Context, name string, _ types.PatchType, patch
 	if err := json.Unmarshal(patch, &group); err != nil {
 		return nil, err
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, c := range group.Status.Conditions {
@@ -164,8 +170,9 @@ func (g groupAPI) Patch(_ context.Context, name string, _ types.PatchType, patch
 
 // drain returns the bindings and evictions since the previous call, sorted by pod name.
 func (a *api) drain() (bound []*v1.Binding, evicted []string) {
-	bound, evicted = a.bound, a.evicted
-	a.bound, a.evicted = nil, nil
+	bound, a.bound = a.bound, nil
+	evicted, a.evicted = a.evicted, nil
+
 	slices.SortFunc(bound, func(a, b *v1.Binding) int { return strings.Compare(a.Name, b.Name) })
 	slices.Sort(evicted)
 	return bound, evicted

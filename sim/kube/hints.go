@@ -25,18 +25,26 @@ func newHints(c *sim.Cluster, o remote.Options) (*hints, error) {
 // reset computes g's hint and the topology levels to try. Jobs that use one GPU, do not communicate
 // or exceed the cluster size get no hint.
 func (h *hints) reset(v *sim.View, g *gang) {
-	g.hint, g.levels, g.deadline = nil, nil, sim.Never
-	if h.Hints == "" || h.Hints == "none" || g.GPUs < 2 || g.Bytes == 0 {
+	g.hint = nil
+	g.levels = nil
+	g.deadline = sim.Never
+
+	enabled := h.Hints != "" && h.Hints != "none"
+	if !enabled || g.GPUs < 2 || g.Bytes == 0 {
 		return
 	}
+
 	job := g.Hint(g.GPUs)
-	job.RanksPerPod, job.RemainingS = g.podSize(), h.forecast.Remaining(v, g.JobState).Seconds()
+	job.RanksPerPod = g.podSize()
+	job.RemainingS = h.forecast.Remaining(v, g.JobState).Seconds()
 	hint, err := placement.Advise(h.topology, nil, job)
 	if err != nil {
 		return
 	}
-	g.hint, g.levels = hint, hint.FeasibleLevels()
-	if h.Ringsched && h.Hints == "place" {
+
+	g.hint = hint
+	g.levels = hint.FeasibleLevels()
+	if h.Ringsched && h.Hints == "place" { // ringsched tries the inner levels by itself
 		g.levels = g.levels[len(g.levels)-1:]
 	}
 }
@@ -47,6 +55,7 @@ func (h *hints) constrain(g *gang, now sim.Time) {
 	if g.hint == nil {
 		return
 	}
+
 	level := g.levels[0]
 	if h.Ringsched {
 		hint := *g.hint
@@ -57,13 +66,16 @@ func (h *hints) constrain(g *gang, now sim.Time) {
 		g.group.Annotations = map[string]string{placement.HintAnnotation: hint.Compact()}
 	} else if level.Label != "" {
 		g.group.Spec.SchedulingConstraints = &schedulingv1beta1.PodGroupSchedulingConstraints{
-			Topology: []schedulingv1beta1.TopologyConstraint{{Key: level.Label}}}
+			Topology: []schedulingv1beta1.TopologyConstraint{{Key: level.Label}},
+		}
 	}
+
 	switch {
 	case len(g.levels) == 1 || h.Hints == "require":
 		g.deadline = sim.Never
 	case h.Hints == "wait":
-		g.deadline = now + sim.Time(min(level.WaitS, 1e9)*1e9)
+		const maxWaitS = 1e9 // keeps the nanoseconds from overflowing
+		g.deadline = now + sim.Time(min(level.WaitS, maxWaitS)*1e9)
 	default:
 		g.deadline = now
 	}

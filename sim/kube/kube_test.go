@@ -56,7 +56,8 @@ func job(id, gpus int, submit, work time.Duration) *sim.Job {
 
 // run simulates jobs under kube-scheduler.
 func run(t testing.TB, c sim.Config, o remote.Options, observe func(sim.Event), jobs ...*sim.Job) {
-	c.Submitters, c.Observe = []sim.Submitter{workload.FromJobs(jobs...).Submitter()}, observe
+	c.Submitters = []sim.Submitter{workload.FromJobs(jobs...).Submitter()}
+	c.Observe = observe
 	_, err := kube.Run(context.Background(), c, o)
 	require.NoError(t, err)
 }
@@ -70,6 +71,7 @@ func recordEvents(to *[]string) func(sim.Event) {
 	}
 }
 
+// simulate is like run but returns the events.
 func simulate(t testing.TB, c sim.Config, o remote.Options, jobs ...*sim.Job) (events []string) {
 	run(t, c, o, recordEvents(&events), jobs...)
 	return events
@@ -89,10 +91,18 @@ func domains(alloc []sim.GPU, size int) int {
 func TestGangScheduling(t *testing.T) {
 	why := ""
 	c := sim.Config{Cluster: racks(t, 1), ExplainID: 2, Explain: func(_ sim.Time, text string) { why = text }}
-	assert.Equal(t, []string{"0s start 1 on 5", "20s start 3 on 3", "30s end 3 on 3",
-		"1m40s end 1 on 5", "1m40s start 2 on 4", "2m30s end 2 on 4"},
-		simulate(t, c, remote.Options{}, job(1, 5, 0, 100*second), job(2, 4, 10*second, 50*second),
-			job(3, 3, 20*second, 10*second)))
+
+	events := simulate(t, c, remote.Options{},
+		job(1, 5, 0, 100*second),
+		job(2, 4, 10*second, 50*second),
+		job(3, 3, 20*second, 10*second))
+
+	assert.Equal(t, []string{
+		"0s start 1 on 5",
+		"20s start 3 on 3", "30s end 3 on 3",
+		"1m40s end 1 on 5",
+		"1m40s start 2 on 4", "2m30s end 2 on 4",
+	}, events)
 	assert.Contains(t, why, "minCount (4) cannot be satisfied")
 }
 
@@ -103,6 +113,8 @@ func TestOrder(t *testing.T) {
 		jobs = append(jobs, job(i, 4, 0, second))
 	}
 	jobs[7].Priority = 1
+
+	// Job 0 starts before job 7 has arrived. Two jobs run at a time.
 	var order []int
 	run(t, sim.Config{Cluster: racks(t, 1)}, remote.Options{}, func(e sim.Event) {
 		if e.Type == "start" {
@@ -110,6 +122,7 @@ func TestOrder(t *testing.T) {
 			order = append(order, e.Job.ID)
 		}
 	}, jobs...)
+
 	assert.Equal(t, []int{0, 7, 1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19}, order)
 }
 
@@ -117,11 +130,19 @@ func TestOrder(t *testing.T) {
 func TestPriority(t *testing.T) {
 	urgent := job(3, 4, 20*second, 50*second)
 	urgent.Priority = 5
-	assert.Equal(t, []string{"0s start 1 on 3", "10s start 2 on 3", "20s stop 1 on 3",
-		"20s start 3 on 4", "1m10s end 3 on 4", "1m10s start 1 on 3",
-		"1m50s end 2 on 3", "2m30s end 1 on 3"},
-		simulate(t, sim.Config{Cluster: racks(t, 1)}, remote.Options{}, job(1, 3, 0, 100*second),
-			job(2, 3, 10*second, 100*second), urgent))
+
+	events := simulate(t, sim.Config{Cluster: racks(t, 1)}, remote.Options{},
+		job(1, 3, 0, 100*second),
+		job(2, 3, 10*second, 100*second),
+		urgent)
+
+	assert.Equal(t, []string{
+		"0s start 1 on 3", "10s start 2 on 3",
+		"20s stop 1 on 3", "20s start 3 on 4",
+		"1m10s end 3 on 4", "1m10s start 1 on 3",
+		"1m50s end 2 on 3",
+		"2m30s end 1 on 3", // after the 80 s that it had left
+	}, events)
 }
 
 // TestBackfillAfterPreemption checks that GPUs left over after a preemption go to the oldest queued
@@ -133,17 +154,23 @@ func TestBackfillAfterPreemption(t *testing.T) {
 	}
 	jobs = append(jobs, job(10, 4, 20*second, 100*second))
 	jobs[10].Priority = 5
-	assert.Equal(t, []string{"0s start 0 on 8", "20s stop 0 on 8", "20s start 1 on 4", "20s start 10 on 4"},
-		simulate(t, sim.Config{Cluster: racks(t, 1), Until: 60 * second}, remote.Options{}, jobs...))
+
+	events := simulate(t, sim.Config{Cluster: racks(t, 1), Until: 60 * second}, remote.Options{}, jobs...)
+	assert.Equal(t, []string{"0s start 0 on 8", "20s stop 0 on 8", "20s start 1 on 4", "20s start 10 on 4"}, events)
 }
 
 // TestNodeFailure checks that a failed node is not used and that its job resumes after recovery.
 func TestNodeFailure(t *testing.T) {
-	down, up := sim.Change{At: 50 * second, Node: "n0", GPU: -1}, sim.Change{At: 300 * second, Node: "n0", GPU: -1, Up: true}
+	down := sim.Change{At: 50 * second, Node: "n0", GPU: -1}
+	up := sim.Change{At: 300 * second, Node: "n0", GPU: -1, Up: true}
 	c := sim.Config{Cluster: racks(t, 1), Changes: []sim.Change{down, up}}
-	assert.Equal(t, []string{"0s start 1 on 8", "50s fail 1 on 8", "1m0s start 2 on 4",
-		"2m40s end 2 on 4", "5m0s start 1 on 8", "5m50s end 1 on 8"},
-		simulate(t, c, remote.Options{}, job(1, 8, 0, 100*second), job(2, 4, 60*second, 100*second)))
+
+	events := simulate(t, c, remote.Options{}, job(1, 8, 0, 100*second), job(2, 4, 60*second, 100*second))
+	assert.Equal(t, []string{
+		"0s start 1 on 8", "50s fail 1 on 8",
+		"1m0s start 2 on 4", "2m40s end 2 on 4",
+		"5m0s start 1 on 8", "5m50s end 1 on 8",
+	}, events)
 }
 
 // TestSameSeed checks that the seed determines the events.
@@ -155,6 +182,7 @@ func TestSameSeed(t *testing.T) {
 		j.Priority = float64(r.IntN(3))
 		jobs = append(jobs, j)
 	}
+
 	for _, o := range []remote.Options{{}, {Ringsched: true, Hints: "place"}} {
 		events := func(seed uint64) (all []string) {
 			c := racks(t, 2)
@@ -163,6 +191,7 @@ func TestSameSeed(t *testing.T) {
 			}, jobs...)
 			return all
 		}
+
 		first := events(1)
 		assert.Equal(t, first, events(1))
 		assert.NotEqual(t, first, events(2))
@@ -179,16 +208,16 @@ func TestHints(t *testing.T) {
 		start   time.Duration // expected start time, truncated to 10 s
 		oneRack bool          // whether the job should run within one rack
 	}{
-		{remote.Options{}, true, 1000 * second, 0, false},
-		{remote.Options{Hints: "place"}, true, 1000 * second, 0, true},
-		{remote.Options{Hints: "place", Ringsched: true}, true, 1000 * second, 0, true},
-		{remote.Options{Hints: "place"}, false, 1000 * second, 0, false},
-		{remote.Options{Hints: "place", Ringsched: true}, false, 1000 * second, 0, false},
-		{remote.Options{Hints: "wait"}, false, 1000 * second, 100 * second, true},
+		{free: true, work: 1000 * second},
+		{Options: remote.Options{Hints: "place"}, free: true, work: 1000 * second, oneRack: true},
+		{Options: remote.Options{Hints: "place", Ringsched: true}, free: true, work: 1000 * second, oneRack: true},
+		{Options: remote.Options{Hints: "place"}, work: 1000 * second},
+		{Options: remote.Options{Hints: "place", Ringsched: true}, work: 1000 * second},
+		{Options: remote.Options{Hints: "wait"}, work: 1000 * second, start: 100 * second, oneRack: true},
 		// Waiting for the rack would save less than 100 s.
-		{remote.Options{Hints: "wait"}, false, second, 10 * second, false},
-		{remote.Options{Hints: "require"}, false, 10 * second, 100 * second, true},
-		{remote.Options{Hints: "require", Ringsched: true}, false, 10 * second, 100 * second, true},
+		{Options: remote.Options{Hints: "wait"}, work: second, start: 10 * second},
+		{Options: remote.Options{Hints: "require"}, work: 10 * second, start: 100 * second, oneRack: true},
+		{Options: remote.Options{Hints: "require", Ringsched: true}, work: 10 * second, start: 100 * second, oneRack: true},
 	} {
 		t.Run(fmt.Sprintf("%+v", x), func(t *testing.T) {
 			c := sim.Config{Cluster: racks(t, 3)}
@@ -198,6 +227,7 @@ func TestHints(t *testing.T) {
 			if !x.free {
 				c.Changes = append(c.Changes, sim.Change{Node: "n5"}, sim.Change{Node: "n5", At: 100 * second, Up: true})
 			}
+
 			j := job(1, 8, 0, x.work)
 			j.Limit = x.work + second
 			run(t, c, x.Options, func(e sim.Event) {
@@ -231,6 +261,7 @@ func TestPacking(t *testing.T) {
 		run(t, sim.Config{Cluster: racks(t, 4)}, o, func(e sim.Event) { n = max(n, domains(e.GPUs, 4)) }, j)
 		return n
 	}
+
 	assert.Greater(t, nodes(remote.Options{}, 1), 2)
 	assert.Equal(t, 2, nodes(remote.Options{Pack: true}, 1))
 	assert.Equal(t, 2, nodes(remote.Options{}, 4))
@@ -255,12 +286,14 @@ func TestSubprocess(t *testing.T) {
 		ExplainID: &jobs[1].ID,
 		Options:   o,
 	}
+
 	var events, why []string
 	_, err = remote.Run(context.Background(), program, r, recordEvents(&events),
 		func(_ sim.Time, text string) { why = append(why, text) })
 	require.NoError(t, err)
 	assert.Equal(t, want, events)
 	assert.Contains(t, strings.Join(why, " "), "cannot be satisfied")
+
 	r.Options.Hints = "magic"
 	_, err = remote.Run(context.Background(), program, r, nil, nil)
 	assert.ErrorContains(t, err, `unknown hint level "magic"; available: none, place, wait, require`)

@@ -28,8 +28,8 @@ const (
 func withLabels(t *placement.Topology) (*placement.Topology, error) {
 	levels := slices.Clone(t.Levels())
 	levels[0].Label = v1.LabelHostname
-	for i := range levels[1:] {
-		levels[i+1].Label = cmp.Or(levels[i+1].Label, "ringo-ccl.github.io/"+levels[i+1].Name)
+	for i := 1; i < len(levels); i++ {
+		levels[i].Label = cmp.Or(levels[i].Label, "ringo-ccl.github.io/"+levels[i].Name)
 	}
 	levels[len(levels)-1].Label = ""
 	return placement.NewTopology(levels, t.Nodes())
@@ -38,12 +38,17 @@ func withLabels(t *placement.Topology) (*placement.Topology, error) {
 // nodeObject returns the Kubernetes object for n with count GPUs.
 func nodeObject(n *sim.Node, levels []placement.Level, count int) *v1.Node {
 	o := &v1.Node{ObjectMeta: metav1.ObjectMeta{Name: n.Name, Labels: map[string]string{v1.LabelHostname: n.Name}}}
+
+	// Use full paths as values, since domain names need not be unique.
 	location := strings.Split(n.Location, "/")
-	for i := 1; i < len(levels)-1; i++ { // use full paths: domain names need not be unique
-		o.Labels[levels[i].Label] = strings.Join(location[:len(levels)-1-i], ".")
+	cluster := len(levels) - 1
+	for i := 1; i < cluster; i++ {
+		o.Labels[levels[i].Label] = strings.Join(location[:cluster-i], ".")
 	}
+
+	const maxPods = 110 // the kubelet's default
 	o.Status.Allocatable = resources(count, cmp.Or(n.CPUs, unlimited), cmp.Or(n.MemoryGB, unlimited))
-	o.Status.Allocatable[v1.ResourcePods] = *resource.NewQuantity(110, resource.DecimalSI)
+	o.Status.Allocatable[v1.ResourcePods] = *resource.NewQuantity(maxPods, resource.DecimalSI)
 	o.Status.Capacity = o.Status.Allocatable
 	return o
 }
@@ -61,6 +66,13 @@ func resources(count int, cpus, memoryGB float64) v1.ResourceList {
 }
 
 // gang holds a job's Kubernetes objects and scheduling state.
+//
+//	 submit           all pods bound          decisions
+//	-------> queued -----------------> bound -----------> running ---> ended
+//	         ^  |  ^                     |                   |
+//	         +--+  +---------------------+-------------------+
+//	  deadline passed:        a pod is evicted or its node fails:
+//	  next topology level     start again at the preferred level
 type gang struct {
 	*sim.JobState
 	priority    int32
@@ -77,7 +89,8 @@ type gang struct {
 
 func newGang(j *sim.JobState) *gang {
 	// Kubernetes limits user-defined priorities to 1e9.
-	return &gang{JobState: j, priority: int32(max(math.MinInt32, min(math.Round(j.Priority), 1e9)))}
+	priority := max(math.MinInt32, min(math.Round(j.Priority), 1e9))
+	return &gang{JobState: j, priority: int32(priority)}
 }
 
 // podSize returns the number of GPUs of each pod.
@@ -90,12 +103,14 @@ func (g *gang) buildObjects() {
 	meta := func(name string) metav1.ObjectMeta {
 		return metav1.ObjectMeta{Namespace: namespace, Name: name, UID: types.UID(name), CreationTimestamp: metav1.Now()}
 	}
+
 	size := g.podSize()
 	g.pods = make([]*v1.Pod, g.GPUs/size)
 	g.group = &schedulingv1beta1.PodGroup{ObjectMeta: meta(name)}
 	g.group.Spec.SchedulingPolicy.Gang = &schedulingv1beta1.GangSchedulingPolicy{MinCount: int32(len(g.pods))}
 	g.group.Spec.DisruptionMode = &schedulingv1beta1.DisruptionMode{All: &schedulingv1beta1.AllDisruptionMode{}}
 	g.group.Spec.Priority = &g.priority
+
 	perPod := v1.ResourceRequirements{Requests: resources(size, g.CPUs*float64(size), g.MemoryGB*float64(size))}
 	for i := range g.pods {
 		p := &v1.Pod{ObjectMeta: meta(fmt.Sprintf("%s-%d", name, i))}

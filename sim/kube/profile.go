@@ -36,39 +36,57 @@ func configure(o remote.Options, seed uint64) (*config.KubeSchedulerProfile, fra
 	if err := scheme.Scheme.Convert(&defaults, &c, nil); err != nil {
 		return nil, nil, err
 	}
-	profile, registry := &c.Profiles[0], frameworkruntime.Registry{}
-	plugins := profile.Plugins
+	profile := &c.Profiles[0]
+	registry := frameworkruntime.Registry{}
+
+	addTieBreakers(profile.Plugins, registry, seed)
+	if o.Ringsched {
+		addRingsched(profile.Plugins, registry)
+	}
+	if o.Pack || o.Ringsched {
+		packGPUs(profile)
+	}
+	return profile, registry, nil
+}
+
+// addTieBreakers scales the weights of the plugins and adds the two that supply the lowest digits.
+func addTieBreakers(plugins *config.Plugins, registry frameworkruntime.Registry, seed uint64) {
 	for i := range plugins.MultiPoint.Enabled {
 		p := &plugins.MultiPoint.Enabled[i]
 		p.Weight = max(1, p.Weight) * scoreBase * scoreBase
 	}
+
 	for _, unit := range []int{scoreBase, 1} {
 		tb := &tieBreaker{name: fmt.Sprintf("SimulatedDraw%d", unit), unit: unit, seed: seed}
 		registry[tb.name] = func(context.Context, runtime.Object, fwk.Handle) (fwk.Plugin, error) { return tb, nil }
 		plugins.MultiPoint.Enabled = append(plugins.MultiPoint.Enabled, config.Plugin{Name: tb.name, Weight: int32(unit)})
 	}
-	if o.Ringsched {
-		registry[plugin.Name] = plugin.New
-		own := []config.Plugin{{Name: plugin.Name, Weight: 10 * scoreBase * scoreBase}}
-		plugins.PlacementGenerate = config.PluginSet{
-			Enabled:  own,
-			Disabled: []config.Plugin{{Name: names.TopologyPlacementGenerator}},
-		}
-		plugins.PlacementScore = config.PluginSet{Enabled: own}
-		binder := config.Plugin{Name: names.DefaultBinder}
-		plugins.Bind = config.PluginSet{Enabled: append(own, binder), Disabled: []config.Plugin{binder}}
+}
+
+func addRingsched(plugins *config.Plugins, registry frameworkruntime.Registry) {
+	registry[plugin.Name] = plugin.New
+	own := []config.Plugin{{Name: plugin.Name, Weight: 10 * scoreBase * scoreBase}}
+	plugins.PlacementGenerate = config.PluginSet{
+		Enabled:  own,
+		Disabled: []config.Plugin{{Name: names.TopologyPlacementGenerator}},
 	}
-	if o.Pack || o.Ringsched {
-		for _, p := range profile.PluginConfig {
-			if fit, ok := p.Args.(*config.NodeResourcesFitArgs); ok {
-				fit.ScoringStrategy = &config.ScoringStrategy{
-					Type:      config.MostAllocated,
-					Resources: []config.ResourceSpec{{Name: string(gpuResource), Weight: 1}},
-				}
+	plugins.PlacementScore = config.PluginSet{Enabled: own}
+
+	// Disabling the default binder and enabling it again moves it behind the plugin.
+	binder := config.Plugin{Name: names.DefaultBinder}
+	plugins.Bind = config.PluginSet{Enabled: append(own, binder), Disabled: []config.Plugin{binder}}
+}
+
+// packGPUs makes the profile prefer the nodes with the most allocated GPUs.
+func packGPUs(profile *config.KubeSchedulerProfile) {
+	for _, p := range profile.PluginConfig {
+		if fit, ok := p.Args.(*config.NodeResourcesFitArgs); ok {
+			fit.ScoringStrategy = &config.ScoringStrategy{
+				Type:      config.MostAllocated,
+				Resources: []config.ResourceSpec{{Name: string(gpuResource), Weight: 1}},
 			}
 		}
 	}
-	return profile, registry, nil
 }
 
 // tieBreaker is a score plugin that replaces kube-scheduler's unseeded random tie breaking with a
@@ -92,7 +110,10 @@ func (tb *tieBreaker) ScoreExtensions() fwk.ScoreExtensions { return tb }
 
 // NormalizeScore implements fwk.ScoreExtensions.
 func (tb *tieBreaker) NormalizeScore(_ context.Context, _ fwk.CycleState, pod *v1.Pod, nodes fwk.NodeScoreList) *fwk.Status {
-	tb.rank(pod.Name, len(nodes), func(i int) string { return nodes[i].Name }, func(i int, score int64) { nodes[i].Score = score })
+	name := func(i int) string { return nodes[i].Name }
+	for i, score := range tb.scores(pod.Name, len(nodes), name) {
+		nodes[i].Score = score
+	}
 	return nil
 }
 
@@ -116,8 +137,10 @@ func (tb *tieBreaker) NormalizePlacementScore(
 	g fwk.PodGroupInfo,
 	all []fwk.PlacementScore,
 ) *fwk.Status {
-	tb.rank(g.GetName(), len(all), func(i int) string { return all[i].Placement.Name },
-		func(i int, score int64) { all[i].Score = score })
+	name := func(i int) string { return all[i].Placement.Name }
+	for i, score := range tb.scores(g.GetName(), len(all), name) {
+		all[i].Score = score
+	}
 	return nil
 }
 
@@ -126,18 +149,23 @@ func (*tieBreaker) SignPod(context.Context, *v1.Pod) ([]fwk.SignFragment, *fwk.S
 	return nil, nil
 }
 
-// rank shuffles n candidates and scores each with one digit of its position. The result depends on
+// scores shuffles n candidates and scores each with one digit of its position. The result depends on
 // the seed, the subject and the candidates' names, but not on their input order.
-func (tb *tieBreaker) rank(subject string, n int, name func(i int) string, set func(i int, score int64)) {
+func (tb *tieBreaker) scores(subject string, n int, name func(i int) string) []int64 {
 	order := make([]int, n)
 	for i := range order {
 		order[i] = i
 	}
 	slices.SortFunc(order, func(a, b int) int { return cmp.Or(strings.Compare(name(a), name(b)), a-b) })
+
 	h := fnv.New64a()
 	_, _ = io.WriteString(h, subject)
-	rand.New(rand.NewPCG(tb.seed, h.Sum64())).Shuffle(n, func(a, b int) { order[a], order[b] = order[b], order[a] })
+	random := rand.New(rand.NewPCG(tb.seed, h.Sum64()))
+	random.Shuffle(n, func(a, b int) { order[a], order[b] = order[b], order[a] })
+
+	scores := make([]int64, n)
 	for position, i := range order {
-		set(i, int64(position/tb.unit%scoreBase))
+		scores[i] = int64(position / tb.unit % scoreBase)
 	}
+	return scores
 }

@@ -21,18 +21,23 @@ func TestProfileMatchesDeployment(t *testing.T) {
 	decoded, err := runtime.Decode(scheme.Codecs.UniversalDecoder(), text)
 	require.NoError(t, err)
 	deployed := decoded.(*config.KubeSchedulerConfiguration).Profiles[0]
+
 	simulated, _, err := configure(remote.Options{Ringsched: true}, 1)
 	require.NoError(t, err)
 	assert.ElementsMatch(t, deployed.PluginConfig, simulated.PluginConfig)
-	for _, set := range [][2]config.PluginSet{{deployed.Plugins.PlacementGenerate, simulated.Plugins.PlacementGenerate},
-		{deployed.Plugins.PlacementScore, simulated.Plugins.PlacementScore}, {deployed.Plugins.Bind, simulated.Plugins.Bind}} {
-		for i, p := range set[0].Enabled {
-			assert.Equal(t, p.Name, set[1].Enabled[i].Name)
-			if p.Weight > 0 {
-				assert.Equal(t, p.Weight*scoreBase*scoreBase, set[1].Enabled[i].Weight,
-					"weights should be scaled for the tie breakers")
+
+	for _, set := range []struct{ deployed, simulated config.PluginSet }{
+		{deployed.Plugins.PlacementGenerate, simulated.Plugins.PlacementGenerate},
+		{deployed.Plugins.PlacementScore, simulated.Plugins.PlacementScore},
+		{deployed.Plugins.Bind, simulated.Plugins.Bind},
+	} {
+		for i, want := range set.deployed.Enabled {
+			got := set.simulated.Enabled[i]
+			assert.Equal(t, want.Name, got.Name)
+			if want.Weight > 0 {
+				assert.Equal(t, want.Weight*scoreBase*scoreBase, got.Weight, "weights should be scaled for the tie breakers")
 			}
 		}
-		assert.Equal(t, set[0].Disabled, set[1].Disabled)
+		assert.Equal(t, set.deployed.Disabled, set.simulated.Disabled)
 	}
 }

@@ -25,6 +25,7 @@ func Run(ctx context.Context, c sim.Config, o remote.Options) (result *sim.Resul
 	if err := initProcess(); err != nil {
 		return nil, err
 	}
+
 	synctest.Test(new(testing.T), func(*testing.T) {
 		s, initErr := newScheduler(c.Cluster, o, c.Seed)
 		if initErr != nil {
@@ -32,6 +33,7 @@ func Run(ctx context.Context, c sim.Config, o remote.Options) (result *sim.Resul
 			return
 		}
 		defer s.close()
+
 		c.Scheduler = s
 		result, err = sim.Run(ctx, c)
 	})
@@ -45,6 +47,7 @@ var initProcess = sync.OnceValue(func() error {
 	c := make(chan os.Signal, 1)
 	signal.Notify(c, syscall.SIGUSR2)
 	signal.Stop(c)
+
 	return utilfeature.DefaultMutableFeatureGate.SetFromMap(map[string]bool{
 		"GenericWorkload":                 true, // gang scheduling
 		"TopologyAwareWorkloadScheduling": true,

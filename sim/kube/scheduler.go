@@ -34,12 +34,12 @@ type scheduler struct {
 	cluster *sim.Cluster
 	view    *sim.View // of the current call to Schedule
 	hints   *hints
-	node    map[string]int // node index by name
-	gpus    []int          // online GPUs per node
-	total   int            // sum of gpus
-	taken   map[int32]int  // allocated GPUs by pod priority
-	gangs   []*gang        // unfinished jobs in submission order
-	member  map[string]rank
+	node    map[string]int  // node index by name
+	gpus    []int           // online GPUs per node
+	total   int             // sum of gpus
+	taken   map[int32]int   // allocated GPUs by pod priority
+	gangs   []*gang         // unfinished jobs in submission order
+	member  map[string]rank // by pod name
 }
 
 // rank identifies a pod by its gang and its index in the gang.
@@ -49,9 +49,19 @@ type rank struct {
 }
 
 func newScheduler(c *sim.Cluster, o remote.Options, seed uint64) (*scheduler, error) {
-	s := &scheduler{api: &api{reasons: map[string]string{}}, epoch: time.Now(), cluster: c,
-		pods: newInformer(&v1.Pod{}), nodes: newInformer(&v1.Node{}), groups: newInformer(&schedulingv1beta1.PodGroup{}),
-		node: map[string]int{}, gpus: make([]int, len(c.Nodes)), taken: map[int32]int{}, member: map[string]rank{}}
+	s := &scheduler{
+		api:     &api{reasons: map[string]string{}},
+		pods:    newInformer(&v1.Pod{}),
+		nodes:   newInformer(&v1.Node{}),
+		groups:  newInformer(&schedulingv1beta1.PodGroup{}),
+		epoch:   time.Now(),
+		cluster: c,
+		node:    map[string]int{},
+		gpus:    make([]int, len(c.Nodes)),
+		taken:   map[int32]int{},
+		member:  map[string]rank{},
+	}
+
 	var err error
 	if s.hints, err = newHints(c, o); err != nil {
 		return nil, err
@@ -60,17 +70,22 @@ func newScheduler(c *sim.Cluster, o remote.Options, seed uint64) (*scheduler, er
 	if err != nil {
 		return nil, err
 	}
-	all := int32(100)
+
 	initCtx, cancelInit := context.WithCancel(context.Background())
 	defer cancelInit() // stops the metrics recorders, which would wake every simulated second
-	s.kube, err = kubescheduler.New(initCtx, s.api, newFactory(s.api, s.pods, s.nodes, s.groups), nil,
-		// Discard events; pod group conditions are more informative.
-		func(string) events.EventRecorderLogger { return &events.FakeRecorder{} },
-		kubescheduler.WithProfiles(*profile), kubescheduler.WithFrameworkOutOfTreeRegistry(registry),
-		kubescheduler.WithParallelism(1), kubescheduler.WithPercentageOfNodesToScore(&all))
+
+	factory := newFactory(s.api, s.pods, s.nodes, s.groups)
+	discardEvents := func(string) events.EventRecorderLogger { return &events.FakeRecorder{} } // conditions say more
+	allNodes := int32(100)
+	s.kube, err = kubescheduler.New(initCtx, s.api, factory, nil, discardEvents,
+		kubescheduler.WithProfiles(*profile),
+		kubescheduler.WithFrameworkOutOfTreeRegistry(registry),
+		kubescheduler.WithParallelism(1),
+		kubescheduler.WithPercentageOfNodesToScore(&allNodes))
 	if err != nil {
 		return nil, err
 	}
+
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	for n := range c.Nodes {
 		s.node[c.Nodes[n].Name] = n
@@ -89,8 +104,9 @@ func (s *scheduler) close() {
 // Schedule implements [sim.Scheduler].
 func (s *scheduler) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
 	s.view = v
-	time.Sleep(time.Until(s.epoch.Add(v.Now())))
-	if s.sync(v) {
+	time.Sleep(time.Until(s.epoch.Add(v.Now()))) // advances the bubble's clock to the simulated time
+
+	if freed := s.sync(v); freed {
 		s.retry(v.Now())
 	}
 	for _, j := range v.Arrived() {
@@ -98,9 +114,12 @@ func (s *scheduler) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
 		s.gangs = append(s.gangs, g)
 		s.submit(g, v.Now())
 	}
-	for again := true; again; again = s.relax(v.Now()) {
+
+	s.runUntilIdle(v.Now())
+	for s.relax(v.Now()) {
 		s.runUntilIdle(v.Now())
 	}
+
 	wake := sim.Never
 	for _, g := range s.gangs {
 		if g.bound < g.GPUs {
@@ -117,22 +136,26 @@ func (s *scheduler) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
 // may have become free.
 func (s *scheduler) sync(v *sim.View) (freed bool) {
 	var failed []*gang
-	s.gangs = slices.DeleteFunc(s.gangs, func(g *gang) bool {
-		if g.Ended || g.running && g.Waiting() {
+	for _, g := range s.gangs {
+		lostNode := !g.Ended && g.running && g.Waiting()
+		if g.Ended || lostNode {
 			freed = true
 			s.withdraw(g)
-			if !g.Ended {
-				failed = append(failed, g)
-			}
 		}
-		return g.Ended
-	})
+		if lostNode {
+			failed = append(failed, g)
+		}
+	}
+	s.gangs = slices.DeleteFunc(s.gangs, func(g *gang) bool { return g.Ended })
+
 	for n := range s.gpus {
 		if count := v.NodeGPUs(n); count != s.gpus[n] {
 			freed = freed || count > s.gpus[n]
 			s.resize(n, count)
 		}
 	}
+
+	// Only now does kube-scheduler know which nodes are left.
 	for _, g := range failed {
 		s.submit(g, v.Now())
 	}
@@ -158,6 +181,7 @@ func (s *scheduler) create(g *gang, now sim.Time) {
 	g.buildObjects()
 	s.hints.constrain(g, now)
 	s.groups.set(g.group)
+
 	for i, p := range g.pods {
 		s.member[p.Name] = rank{g, i}
 		s.pods.set(p)
@@ -170,18 +194,19 @@ func (s *scheduler) withdraw(g *gang) {
 		delete(s.member, p.Name)
 		s.pods.remove(p)
 	}
+
 	s.groups.remove(g.group)
 	delete(s.reasons, g.group.Name)
 	s.taken[g.priority] -= g.bound
-	g.bound, g.running = 0, false
+	g.bound = 0
+	g.running = false
 }
 
 // retry reactivates queued gangs by priority, then in submission order. It schedules them one at a
 // time so that gangs that no longer fit can be skipped.
 func (s *scheduler) retry(now sim.Time) {
-	for _, g := range slices.SortedStableFunc(slices.Values(s.gangs), func(a, b *gang) int {
-		return cmp.Compare(b.priority, a.priority)
-	}) {
+	byPriority := func(a, b *gang) int { return cmp.Compare(b.priority, a.priority) }
+	for _, g := range slices.SortedStableFunc(slices.Values(s.gangs), byPriority) {
 		if s.activate(g) {
 			s.runUntilIdle(now)
 		}
@@ -197,9 +222,11 @@ func (s *scheduler) activate(g *gang) bool {
 			free -= taken
 		}
 	}
+
 	if g.bound > 0 || g.GPUs > free {
 		return false
 	}
+
 	// Activating one pod activates its whole group.
 	s.kube.SchedulingQueue.Activate(klog.Background(), map[string]*v1.Pod{"": g.pods[0]})
 	return true
@@ -224,18 +251,22 @@ func (s *scheduler) deliver(now sim.Time) {
 	for _, b := range bound {
 		m := s.member[b.Name]
 		p := m.pods[m.index].DeepCopy()
-		p.Spec.NodeName, p.Status.Phase = b.Target.Name, v1.PodRunning
+		p.Spec.NodeName = b.Target.Name
+		p.Status.Phase = v1.PodRunning
 		m.pods[m.index] = p
 		m.bound += m.podSize()
 		s.taken[m.priority] += m.podSize()
 		s.pods.set(p)
 	}
+
 	for _, name := range evicted {
 		if m, ok := s.member[name]; ok { // absent if the gang was already withdrawn
 			s.withdraw(m.gang)
 			s.submit(m.gang, now)
 		}
 	}
+
+	// The evictions may have freed more than the preempting gang needs.
 	if len(evicted) > 0 {
 		for _, g := range s.gangs {
 			s.activate(g)
@@ -259,12 +290,14 @@ func (s *scheduler) relax(now sim.Time) (changed bool) {
 
 // decisions returns the decisions that start fully bound gangs and preempt evicted ones.
 func (s *scheduler) decisions(v *sim.View) (decisions []sim.Decision) {
+	// The simulator still counts the GPUs of evicted gangs as allocated.
 	free := v.Free()
 	for _, g := range s.gangs {
 		if !g.running {
 			free.Release(g.Alloc)
 		}
 	}
+
 	for _, g := range s.gangs {
 		switch {
 		case g.running:
@@ -275,7 +308,7 @@ func (s *scheduler) decisions(v *sim.View) (decisions []sim.Decision) {
 				alloc = free.Pick(alloc, s.node[p.Spec.NodeName], g.podSize())
 			}
 			decisions = append(decisions, sim.Decision{Job: g.JobState, Alloc: alloc})
-		case !g.Waiting():
+		case !g.Waiting(): // evicted
 			decisions = append(decisions, sim.Decision{Job: g.JobState})
 		}
 	}

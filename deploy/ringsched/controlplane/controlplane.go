@@ -35,10 +35,13 @@ type Cluster struct {
 func Tool(dir, pkg string) (path string, err error) {
 	for range 2 { // the first run prints a temporary path, the second the cached one
 		cmd := exec.Command("go", "run", "-ldflags=-w -X=k8s.io/component-base/version.gitVersion="+version, "-exec=echo", pkg)
-		cmd.Dir, cmd.Env, cmd.Stderr = dir, append(os.Environ(), "CGO_ENABLED=0"), os.Stderr
+		cmd.Dir = dir
+		cmd.Stderr = os.Stderr
+		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 		if dir != "" {
 			cmd.Env = append(cmd.Env, "GOWORK=off")
 		}
+
 		out, err := cmd.Output()
 		if err != nil {
 			return "", fmt.Errorf("build %s: %w", pkg, err)
@@ -50,7 +53,9 @@ func Tool(dir, pkg string) (path string, err error) {
 
 // Start starts a control plane. The caller must call Stop even if Start returns an error.
 func Start(ctx context.Context, cfg Config) (c *Cluster, err error) {
-	cfg.APIs, cfg.Controllers = "scheduling.k8s.io/v1beta1=true", "podgroup-protection-controller"
+	cfg.APIs = "scheduling.k8s.io/v1beta1=true"
+	cfg.Controllers = "podgroup-protection-controller"
+
 	c = &Cluster{}
 	c.Cluster, err = kubetest.Start(ctx, cfg, func(name string) (string, error) {
 		if name == "etcd" {
@@ -61,9 +66,14 @@ func Start(ctx context.Context, cfg Config) (c *Cluster, err error) {
 	if err != nil {
 		return c, err
 	}
+
 	c.Client, err = kubernetes.NewForConfig(&rest.Config{
-		Host: c.Server, BearerToken: "admin", TLSClientConfig: rest.TLSClientConfig{Insecure: true},
-		QPS: 2000, Burst: 4000, WarningHandler: rest.NoWarnings{},
+		Host:            c.Server,
+		BearerToken:     "admin",
+		TLSClientConfig: rest.TLSClientConfig{Insecure: true},
+		QPS:             2000,
+		Burst:           4000,
+		WarningHandler:  rest.NoWarnings{},
 	})
 	return c, err
 }

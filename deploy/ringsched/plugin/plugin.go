@@ -57,6 +57,7 @@ func hintOf(o metav1.Object) (*placement.Hint, error) {
 	if text == "" {
 		return nil, nil
 	}
+
 	h, err := placement.ParseHint([]byte(text))
 	if err != nil {
 		return nil, fmt.Errorf("annotation %s: %w", placement.HintAnnotation, err)
@@ -88,6 +89,7 @@ func (p *Plugin) GeneratePlacements(
 	case h == nil || !status.IsSuccess() || len(g.GetUnscheduledPods()) == 0:
 		return allowed, status
 	}
+
 	members, err := p.handle.SnapshotSharedLister().PodGroupStates().Get(g.GetNamespace(), g.GetName())
 	if err != nil {
 		return nil, fwk.AsStatus(err)
@@ -96,8 +98,12 @@ func (p *Plugin) GeneratePlacements(
 	for _, pod := range members.ScheduledPods() {
 		running[pod.Spec.NodeName] = true
 	}
-	needed := max(h.Min/max(h.RanksPerPod, 1)-len(members.ScheduledPods()), 1)
-	result, pod := &fwk.GeneratePlacementsResult{}, g.GetUnscheduledPods()[0]
+
+	minPods := h.Min / max(h.RanksPerPod, 1)
+	needed := max(minPods-len(members.ScheduledPods()), 1)
+	pod := g.GetUnscheduledPods()[0] // stands for all pods of the gang
+
+	result := &fwk.GeneratePlacementsResult{}
 	for _, within := range allowed.Placements {
 		result.Placements = append(result.Placements, candidates(h, within, running, pod, needed)...)
 	}
@@ -106,49 +112,63 @@ func (p *Plugin) GeneratePlacements(
 
 // candidates returns the domains inside within that can hold needed copies of pod.
 func candidates(h *placement.Hint, within *fwk.Placement, running map[string]bool, pod *v1.Pod, needed int) (all []*fwk.Placement) {
-	locations, free := make([]string, len(within.Nodes)), map[fwk.NodeInfo]int{}
 	requests := resource.PodRequests(pod, resource.PodResourcesOptions{})
+	locations := make([]string, len(within.Nodes))
+	free := map[fwk.NodeInfo]int{}
 	for i, n := range within.Nodes {
-		locations[i], free[n] = placement.LocationFromLabels(n.Node().Name, n.Node().Labels, h), podCapacity(n, requests)
+		locations[i] = placement.LocationFromLabels(n.Node().Name, n.Node().Labels, h)
+		free[n] = podCapacity(n, requests)
 	}
+
 	var outermost []*fwk.Placement
 	for level, pref := range h.Levels {
 		outermost = domains(h, level, within, locations, running)
-		capacity, fitting := map[*fwk.Placement]int{}, []*fwk.Placement(nil)
-		for _, d := range outermost {
-			for _, n := range d.Nodes {
-				capacity[d] += free[n]
-			}
-			if capacity[d] >= needed {
-				fitting = append(fitting, d)
-			}
-		}
-		slices.SortStableFunc(fitting, func(a, b *fwk.Placement) int { return cmp.Compare(capacity[a], capacity[b]) })
-		if !pref.Required && len(fitting) > maxCandidates {
-			fitting = fitting[:maxCandidates]
-		}
-		if all = append(all, fitting...); pref.Required {
+		fitting := tightestFirst(outermost, free, needed)
+
+		// No outer level can stand in for a required one, so all its domains are kept.
+		if pref.Required {
+			all = append(all, fitting...)
 			break
 		}
+		all = append(all, fitting[:min(len(fitting), maxCandidates)]...)
 	}
+
 	if all == nil {
-		all = outermost // lets the scheduler report the reason or preempt other pods
+		return outermost // lets the scheduler report the reason or preempt other pods
 	}
 	return all
+}
+
+// tightestFirst returns the domains with room for the needed pods, by increasing capacity.
+func tightestFirst(domains []*fwk.Placement, free map[fwk.NodeInfo]int, needed int) (fitting []*fwk.Placement) {
+	capacity := map[*fwk.Placement]int{}
+	for _, d := range domains {
+		for _, n := range d.Nodes {
+			capacity[d] += free[n]
+		}
+		if capacity[d] >= needed {
+			fitting = append(fitting, d)
+		}
+	}
+
+	slices.SortStableFunc(fitting, func(a, b *fwk.Placement) int { return cmp.Compare(capacity[a], capacity[b]) })
+	return fitting
 }
 
 // domains returns the domains of level that contain all nodes in running. locations[i] is the
 // location of within.Nodes[i]. An unlabeled node belongs to no intermediate domain.
 func domains(h *placement.Hint, level int, within *fwk.Placement, locations []string, running map[string]bool) (all []*fwk.Placement) {
-	byName, numRunning := map[string]*fwk.Placement{}, map[string]int{}
+	byName := map[string]*fwk.Placement{}
+	numRunning := map[string]int{}
 	for i, n := range within.Nodes {
-		name := "all"
+		name := "all" // at the last level, the cluster
 		if level < len(h.Levels)-1 {
 			name = placement.Domain(locations[i], h.Levels[level].Name)
 		}
 		if name == "" {
 			continue
 		}
+
 		d := byName[name]
 		if d == nil {
 			d = &fwk.Placement{Name: within.Name + " " + name}
@@ -160,6 +180,7 @@ func domains(h *placement.Hint, level int, within *fwk.Placement, locations []st
 			numRunning[name]++
 		}
 	}
+
 	if len(running) == 0 {
 		return all
 	}
@@ -175,18 +196,22 @@ func domains(h *placement.Hint, level int, within *fwk.Placement, locations []st
 func podCapacity(n fwk.NodeInfo, requests v1.ResourceList) int {
 	allocatable, requested := n.GetAllocatable(), n.GetRequested()
 	fits := int64(allocatable.GetAllowedPodNumber() - len(n.GetPods()))
+
 	for name, q := range requests {
-		var free, perPod int64
+		perPod := q.Value()
+		var free int64
 		switch name {
 		case v1.ResourceCPU:
-			free, perPod = allocatable.GetMilliCPU()-requested.GetMilliCPU(), q.MilliValue()
+			perPod = q.MilliValue()
+			free = allocatable.GetMilliCPU() - requested.GetMilliCPU()
 		case v1.ResourceMemory:
-			free, perPod = allocatable.GetMemory()-requested.GetMemory(), q.Value()
+			free = allocatable.GetMemory() - requested.GetMemory()
 		case v1.ResourceEphemeralStorage:
-			free, perPod = allocatable.GetEphemeralStorage()-requested.GetEphemeralStorage(), q.Value()
+			free = allocatable.GetEphemeralStorage() - requested.GetEphemeralStorage()
 		default:
-			free, perPod = allocatable.GetScalarResources()[name]-requested.GetScalarResources()[name], q.Value()
+			free = allocatable.GetScalarResources()[name] - requested.GetScalarResources()[name]
 		}
+
 		if perPod > 0 {
 			fits = min(fits, free/perPod)
 		}
@@ -207,10 +232,12 @@ func (p *Plugin) ScorePlacement(
 	if err != nil || h == nil {
 		return 0, nil // GeneratePlacements reports invalid hints
 	}
+
 	members, err := p.handle.SnapshotSharedLister().PodGroupStates().Get(g.GetNamespace(), g.GetName())
 	if err != nil {
 		return 0, fwk.AsStatus(err)
 	}
+
 	var names []string // node name by pod
 	for _, pod := range members.ScheduledPods() {
 		names = append(names, pod.Spec.NodeName)
@@ -218,38 +245,53 @@ func (p *Plugin) ScorePlacement(
 	for _, pod := range a.ProposedAssignments {
 		names = append(names, pod.GetNodeName())
 	}
+
 	t, ranks, err := p.topology(h, names)
 	if err != nil {
 		return 0, fwk.AsStatus(err)
 	}
-	seconds := t.AllReduce(ranks, h.Job()).Seconds * math.Pow(levelPenalty, float64(t.CommonLevel(ranks)))
+
+	penalty := math.Pow(levelPenalty, float64(t.CommonLevel(ranks)))
+	seconds := t.AllReduce(ranks, h.Job()).Seconds * penalty
 	return int64(math.Ceil(seconds * 1e9 / float64(len(ranks)))), nil
 }
 
 // topology builds a topology and a placement from the node name of each pod.
 func (p *Plugin) topology(h *placement.Hint, names []string) (*placement.Topology, placement.Placement, error) {
-	index, nodes := map[string]int{}, []placement.Node(nil)
+	var nodes []placement.Node
+	index := map[string]int{} // in nodes, by name
 	var ranks placement.Placement
+
 	for _, name := range names {
 		if _, ok := index[name]; !ok {
 			info, err := p.handle.SnapshotSharedLister().NodeInfos().Get(name)
 			if err != nil {
 				return nil, nil, err
 			}
-			location := placement.LocationFromLabels(name, info.Node().Labels, h)
-			var domains []string
-			for _, pref := range slices.Backward(h.Levels[1 : len(h.Levels)-1]) {
-				_, domain, _ := strings.Cut(path.Base(placement.Domain(location, pref.Name)), "=")
-				// An unlabeled node gets a domain of its own.
-				domains = append(domains, cmp.Or(domain, "none-"+name))
-			}
 			index[name] = len(nodes)
-			nodes = append(nodes, placement.Node{Name: name, Location: strings.Join(domains, "/"), NICs: h.NICs})
+			nodes = append(nodes, placement.Node{Name: name, Location: nodePath(h, info.Node()), NICs: h.NICs})
 		}
 		ranks = append(ranks, slices.Repeat([]int{index[name]}, max(h.RanksPerPod, 1))...)
 	}
+
 	t, err := h.Topology(nodes)
 	return t, ranks, err
+}
+
+// nodePath returns the domains of node in the form of placement.Node.Location.
+func nodePath(h *placement.Hint, node *v1.Node) string {
+	location := placement.LocationFromLabels(node.Name, node.Labels, h)
+
+	var domains []string
+	for _, pref := range slices.Backward(h.Levels[1 : len(h.Levels)-1]) {
+		// The last element of the prefix is the level's own, as in "rack=r7".
+		_, domain, _ := strings.Cut(path.Base(placement.Domain(location, pref.Name)), "=")
+		if domain == "" { // an unlabeled node gets a domain of its own
+			domain = "none-" + node.Name
+		}
+		domains = append(domains, domain)
+	}
+	return strings.Join(domains, "/")
 }
 
 // PlacementScoreExtensions implements fwk.PlacementScorePlugin.
@@ -263,6 +305,7 @@ func (p *Plugin) NormalizePlacementScore(
 	for _, s := range scores {
 		fastest = min(fastest, s.Score)
 	}
+
 	for i, s := range scores {
 		if s.Score > 0 {
 			scores[i].Score = int64(float64(fwk.MaxScore) * float64(fastest) / float64(s.Score))
@@ -274,10 +317,12 @@ func (p *Plugin) NormalizePlacementScore(
 // Bind binds a pod whose group has a hint and annotates the pod with its location. The annotation
 // is set before the pod starts, so the downward API can expose it without RBAC permissions.
 func (p *Plugin) Bind(ctx context.Context, _ fwk.CycleState, pod *v1.Pod, node string) *fwk.Status {
+	// Skip leaves the pod to the default binder.
 	g := pod.Spec.SchedulingGroup
 	if g == nil || g.PodGroupName == nil {
 		return fwk.NewStatus(fwk.Skip)
 	}
+
 	group, err := p.handle.PodGroupManager().PodGroups().Get(pod.Namespace, *g.PodGroupName)
 	if err != nil {
 		return fwk.NewStatus(fwk.Skip)
@@ -286,14 +331,21 @@ func (p *Plugin) Bind(ctx context.Context, _ fwk.CycleState, pod *v1.Pod, node s
 	if err != nil || h == nil {
 		return fwk.NewStatus(fwk.Skip)
 	}
+
 	// Binding is asynchronous, so the snapshot may already belong to the next scheduling cycle.
 	n, err := p.handle.SharedInformerFactory().Core().V1().Nodes().Lister().Get(node)
 	if err != nil {
 		return fwk.NewStatus(fwk.Skip)
 	}
+
+	location := placement.LocationFromLabels(node, n.Labels, h)
 	err = util.BindPod(ctx, p.handle.ClientSet(), &v1.Binding{
-		ObjectMeta: metav1.ObjectMeta{Namespace: pod.Namespace, Name: pod.Name, UID: pod.UID,
-			Annotations: map[string]string{placement.LocationAnnotation: placement.LocationFromLabels(node, n.Labels, h)}},
+		ObjectMeta: metav1.ObjectMeta{
+			Namespace:   pod.Namespace,
+			Name:        pod.Name,
+			UID:         pod.UID,
+			Annotations: map[string]string{placement.LocationAnnotation: location},
+		},
 		Target: v1.ObjectReference{Kind: "Node", Name: node},
 	})
 	if err != nil {

@@ -37,6 +37,13 @@ const (
 	gpusPerNode = 8
 )
 
+// The number of nodes in one domain of each level.
+const (
+	acceleratorNodes = 2
+	rackNodes        = 4
+	blockNodes       = 8
+)
+
 var seed = flag.Uint64("seed", uint64(time.Now().UnixNano()), "seed for randomized tests")
 
 // programs holds the paths of the binaries that the tests run.
@@ -44,14 +51,18 @@ var programs struct{ dir, ringo, ringsched, kubectl string }
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	status, err := 1, buildPrograms()
+
+	status := 1
+	err := buildPrograms()
 	if err == nil {
 		status = m.Run()
 	}
+
 	for _, c := range started {
 		err = errors.Join(err, c.Stop())
 	}
-	if err = errors.Join(err, os.RemoveAll(programs.dir)); err != nil {
+	err = errors.Join(err, os.RemoveAll(programs.dir))
+	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		status = 1
 	}
@@ -65,6 +76,7 @@ func buildPrograms() (err error) {
 	if err = os.Setenv("CGO_ENABLED", "0"); err != nil { // reuse the cached Kubernetes build
 		return err
 	}
+
 	if programs.ringo, err = testenv.Build(programs.dir, "../../../cmd/ringo"); err != nil {
 		return err
 	}
@@ -89,8 +101,10 @@ func withRingsched(t testing.TB) *cluster {
 	config, err := os.ReadFile("../config.yaml")
 	require.NoError(t, err)
 	return withConfig(t, controlplane.Config{
-		Gates: controlplane.AllGates, SchedulerGates: controlplane.AllGates,
-		ExtraScheduler: programs.ringsched, ExtraSchedulerConfig: string(config),
+		Gates:                controlplane.AllGates,
+		SchedulerGates:       controlplane.AllGates,
+		ExtraScheduler:       programs.ringsched,
+		ExtraSchedulerConfig: string(config),
 	})
 }
 
@@ -100,12 +114,13 @@ func withConfig(t testing.TB, cfg controlplane.Config) *cluster {
 	if c == nil {
 		plane, err := controlplane.Start(t.Context(), cfg)
 		c = &cluster{Cluster: plane}
-		started[cfg] = c
+		started[cfg] = c // even after an error, so that TestMain stops it
 		require.NoError(t, err)
 		for i := range nodes {
 			c.addNode(t, i)
 		}
 	}
+
 	c.t = t
 	t.Cleanup(c.clear)
 	return c
@@ -119,12 +134,20 @@ func (c *cluster) addNode(t testing.TB, i int) {
 		v1.ResourcePods:   resource.MustParse("110"),
 	}
 	name := fmt.Sprintf("n%02d", i)
+	labels := map[string]string{
+		v1.LabelHostname: name,
+		"pool":           "gpu",
+		accelerator:      fmt.Sprint("a", i/acceleratorNodes),
+		leaf:             fmt.Sprint("l", i/rackNodes),
+		spine:            fmt.Sprint("s", i/blockNodes),
+	}
+
 	_, err := c.Client.CoreV1().Nodes().Create(t.Context(), &v1.Node{
-		ObjectMeta: metav1.ObjectMeta{Name: name, Labels: map[string]string{v1.LabelHostname: name, "pool": "gpu",
-			accelerator: fmt.Sprint("a", i/2), leaf: fmt.Sprint("l", i/4), spine: fmt.Sprint("s", i/8)}},
+		ObjectMeta: metav1.ObjectMeta{Name: name, Labels: labels},
 		Status: v1.NodeStatus{
-			Capacity: resources, Allocatable: resources,
-			Conditions: []v1.NodeCondition{{Type: v1.NodeReady, Status: v1.ConditionTrue}},
+			Capacity:    resources,
+			Allocatable: resources,
+			Conditions:  []v1.NodeCondition{{Type: v1.NodeReady, Status: v1.ConditionTrue}},
 		},
 	}, metav1.CreateOptions{})
 	require.NoError(t, err)
@@ -134,12 +157,15 @@ func (c *cluster) addNode(t testing.TB, i int) {
 func (c *cluster) clear() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
+
 	if c.t.Failed() {
 		for _, name := range []string{"kube-scheduler", "ringsched", "kueue", "scheduler"} {
 			log := c.Log(name)
 			c.t.Logf("%s: …%s", name, log[max(0, len(log)-3000):])
 		}
 	}
+
+	// Errors are ignored: not every cluster has these kinds of objects.
 	c.kubectl(ctx, "delete", "jobs,services", "--all", "--cascade=orphan", "--wait=true")
 	c.deletePods(ctx, "")
 	out, err := c.kubectl(ctx, "api-resources", "--api-group=scheduling.k8s.io", "-o", "name")
@@ -171,6 +197,14 @@ func (c *cluster) occupy(node, count int) *v1.Pod {
 	return pod
 }
 
+// fragment occupies one GPU in each accelerator domain, and returns the pods by domain.
+func (c *cluster) fragment() (others []*v1.Pod) {
+	for domain := range nodes / acceleratorNodes {
+		others = append(others, c.occupy(domain*acceleratorNodes, 1))
+	}
+	return others
+}
+
 // createUngroupedPod creates one rank of job without a PodGroup.
 func (c *cluster) createUngroupedPod(job string) {
 	_, err := c.Client.CoreV1().Pods("default").Create(c.t.Context(), &v1.Pod{
@@ -195,6 +229,7 @@ func (c *cluster) deletePods(ctx context.Context, selector string) {
 	require.NoError(c.t, err)
 }
 
+// release frees the GPUs of a pod from occupy.
 func (c *cluster) release(pod *v1.Pod) {
 	now := int64(0)
 	err := c.Client.CoreV1().Pods("default").Delete(c.t.Context(), pod.Name, metav1.DeleteOptions{GracePeriodSeconds: &now})
@@ -207,15 +242,26 @@ func job(t testing.TB, name string, ranks int, edit func(*placement.Job)) string
 	if edit != nil {
 		edit(&j)
 	}
+
 	jobSpec := struct {
 		placement.Job
 		Run map[string]any `json:"run"`
-	}{j, map[string]any{"image": "registry.example/train", "resources": map[string]string{gpus: "1"}, "queue": "team-a"}}
+	}{
+		Job: j,
+		Run: map[string]any{"image": "registry.example/train", "resources": map[string]string{gpus: "1"}, "queue": "team-a"},
+	}
+
 	text, err := json.Marshal(jobSpec)
 	require.NoError(t, err)
+
 	file := filepath.Join(t.TempDir(), name+".json")
 	require.NoError(t, os.WriteFile(file, text, 0o600))
 	return file
+}
+
+// requiring returns an edit for job that requires one domain of level.
+func requiring(level string) func(*placement.Job) {
+	return func(j *placement.Job) { j.Require = level }
 }
 
 // hint runs ringo hint with the cluster's node list as the topology.
@@ -230,8 +276,11 @@ func (c *cluster) hintFor(topology, job string, args ...string) (stdout, stderr 
 	kubectl := programs.kubectl + " --kubeconfig " + c.Kubeconfig
 	args = append([]string{"hint", "--job", job, "--topology", "-", "--kubectl", kubectl}, args...)
 	cmd := exec.CommandContext(c.t.Context(), programs.ringo, args...)
+
 	var out, errs strings.Builder
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(topology), &out, &errs
+	cmd.Stdin = strings.NewReader(topology)
+	cmd.Stdout = &out
+	cmd.Stderr = &errs
 	err = cmd.Run()
 	return out.String(), errs.String(), err
 }
@@ -256,6 +305,7 @@ func (c *cluster) pods(job string, wanted func(pods []v1.Pod) bool) []v1.Pod {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
 	defer cancel()
+
 	api := c.Client.CoreV1().Pods("default")
 	for {
 		list, err := api.List(ctx, metav1.ListOptions{LabelSelector: "job-name=" + job})
@@ -263,6 +313,7 @@ func (c *cluster) pods(job string, wanted func(pods []v1.Pod) bool) []v1.Pod {
 		if wanted(list.Items) {
 			return list.Items
 		}
+
 		changes, err := api.Watch(ctx, metav1.ListOptions{LabelSelector: "job-name=" + job, ResourceVersion: list.ResourceVersion})
 		require.NoError(c.t, err)
 		_, open := <-changes.ResultChan()
@@ -278,6 +329,18 @@ func (c *cluster) pods(job string, wanted func(pods []v1.Pod) bool) []v1.Pod {
 func (c *cluster) placed(job string, ranks int) []v1.Pod {
 	c.t.Helper()
 	return c.pods(job, func(pods []v1.Pod) bool { return len(nodeNames(pods)) == ranks })
+}
+
+// created waits until all pods of a job exist and returns them.
+func (c *cluster) created(job string, ranks int) []v1.Pod {
+	c.t.Helper()
+	return c.pods(job, func(pods []v1.Pod) bool { return len(pods) == ranks })
+}
+
+// current returns the pods of a job without waiting.
+func (c *cluster) current(job string) []v1.Pod {
+	c.t.Helper()
+	return c.pods(job, func([]v1.Pod) bool { return true })
 }
 
 // nodeNames returns the node of each scheduled pod.
@@ -306,6 +369,7 @@ func (c *cluster) scheduledStatus(job string) metav1.ConditionStatus {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
 	defer cancel()
+
 	api := c.Client.SchedulingV1beta1().PodGroups("default")
 	for {
 		g, err := api.Get(ctx, job, metav1.GetOptions{})
@@ -315,6 +379,7 @@ func (c *cluster) scheduledStatus(job string) metav1.ConditionStatus {
 				return condition.Status
 			}
 		}
+
 		changes, err := api.Watch(ctx, metav1.ListOptions{FieldSelector: "metadata.name=" + job, ResourceVersion: g.ResourceVersion})
 		require.NoError(c.t, err)
 		<-changes.ResultChan()

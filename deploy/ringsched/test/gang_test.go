@@ -19,22 +19,21 @@ func TestGangInOneDomain(t *testing.T) {
 	c := withRingsched(t)
 	_, stderr, err := c.hint(job(t, "ring", 16, nil), "--for", "kubernetes", "--submit")
 	require.NoError(t, err, stderr)
-	assert.Len(t, domains(c.placed("ring", 16), 2), 1)
+	assert.Len(t, domains(c.placed("ring", 16), acceleratorNodes), 1)
 	assert.Contains(t, stderr, "placed: all ranks are in one accelerator, as the hint prefers")
 }
 
 // No pod of a gang is scheduled until all of them fit.
 func TestAllOrNothing(t *testing.T) {
 	c := withConfig(t, allGates)
-	var others []*v1.Pod
-	for domain := range nodes / 2 {
-		others = append(others, c.occupy(2*domain, 1))
-	}
-	c.submit(job(t, "ring", 16, func(j *placement.Job) { j.Require = "accelerator" }), "podgroup")
+	others := c.fragment()
+
+	c.submit(job(t, "ring", 16, requiring("accelerator")), "podgroup")
 	assert.Equal(t, metav1.ConditionFalse, c.scheduledStatus("ring"))
-	assert.Empty(t, nodeNames(c.pods("ring", func(pods []v1.Pod) bool { return len(pods) == 16 })))
+	assert.Empty(t, nodeNames(c.created("ring", 16)))
+
 	c.release(others[5])
-	assert.Equal(t, []int{5}, domains(c.placed("ring", 16), 2))
+	assert.Equal(t, []int{5}, domains(c.placed("ring", 16), acceleratorNodes))
 }
 
 // Two jobs of 80 ranks deadlock on 128 GPUs if their pods are scheduled individually. As gangs,
@@ -42,11 +41,14 @@ func TestAllOrNothing(t *testing.T) {
 func TestTwoLargeJobs(t *testing.T) {
 	c := withConfig(t, allGates)
 	names := []string{"first", "second"}
+
+	// Individual pods, created alternately.
 	for range 80 {
 		for _, name := range names {
 			c.createUngroupedPod(name)
 		}
 	}
+
 	full := 0
 	for _, name := range names {
 		pods := c.pods(name, func(pods []v1.Pod) bool { return len(nodeNames(pods)) >= 40 })
@@ -56,12 +58,14 @@ func TestTwoLargeJobs(t *testing.T) {
 	assert.LessOrEqual(t, full, nodes*gpusPerNode)
 	c.clear()
 
+	// Gangs.
 	for _, name := range names {
 		c.submit(job(t, name, 80, nil), "podgroup")
 		c.scheduledStatus(name)
 	}
 	c.placed("first", 80)
-	assert.Empty(t, nodeNames(c.pods("second", func(pods []v1.Pod) bool { return len(pods) == 80 })))
+	assert.Empty(t, nodeNames(c.created("second", 80)))
+
 	c.remove("first")
 	c.placed("second", 80)
 }
@@ -69,14 +73,16 @@ func TestTwoLargeJobs(t *testing.T) {
 // kube-scheduler has no soft topology constraints, so --submit tries one level after another.
 func TestFallbackAttempts(t *testing.T) {
 	c := withConfig(t, allGates)
-	for domain := range nodes / 2 {
-		c.occupy(2*domain, 1)
-	}
-	_, stderr, err := c.hint(job(t, "ring", 16, func(j *placement.Job) { j.RemainingS = 10 }), "--for", "kubernetes", "--submit")
+	c.fragment()
+
+	// The short run time keeps the wait for an accelerator domain short.
+	shortJob := job(t, "ring", 16, func(j *placement.Job) { j.RemainingS = 10 })
+	_, stderr, err := c.hint(shortJob, "--for", "kubernetes", "--submit")
 	require.NoError(t, err, stderr)
+
 	pods := c.placed("ring", 16)
-	assert.Len(t, domains(pods, 4), 1, "one rack")
-	assert.Greater(t, len(domains(pods, 2)), 1)
+	assert.Len(t, domains(pods, rackNodes), 1, "one rack")
+	assert.Greater(t, len(domains(pods, acceleratorNodes)), 1)
 	assert.Contains(t, stderr, "no accelerator had capacity within")
 	assert.Contains(t, stderr, "placed: the hint prefers one accelerator, but the ranks span the rack")
 }
@@ -87,29 +93,35 @@ func TestChurn(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode")
 	}
-	c, r := withConfig(t, allGates), random(t)
+	c := withConfig(t, allGates)
+	r := random(t)
+
+	levels := map[int]string{acceleratorNodes: "accelerator", rackNodes: "rack", blockNodes: "block"}
+	sizes := []int{acceleratorNodes, rackNodes, blockNodes}
 	type gang struct {
 		name        string
 		ranks, size int // size is the number of nodes per required domain
 	}
+
 	var all []gang
 	complete := 0
 	for i := range 60 {
-		g := gang{name: fmt.Sprint("gang", i), ranks: 2 + r.IntN(39), size: []int{2, 4, 8}[r.IntN(3)]}
+		g := gang{name: fmt.Sprint("gang", i), ranks: 2 + r.IntN(39), size: sizes[r.IntN(len(sizes))]}
 		g.ranks = min(g.ranks, g.size*gpusPerNode)
-		level := map[int]string{2: "accelerator", 4: "rack", 8: "block"}[g.size]
-		c.submit(job(t, g.name, g.ranks, func(j *placement.Job) { j.Require = level }), "podgroup")
+		c.submit(job(t, g.name, g.ranks, requiring(levels[g.size])), "podgroup")
 		c.scheduledStatus(g.name)
-		if all = append(all, g); len(all) > 5 { // finish the oldest job
+
+		all = append(all, g)
+		if len(all) > 5 { // finish the oldest job
 			c.remove(all[0].name)
 			all = all[1:]
 		}
+
 		for _, g := range all {
-			pods := c.pods(g.name, func([]v1.Pod) bool { return true })
-			if bound := len(nodeNames(pods)); bound == 0 {
+			if len(nodeNames(c.current(g.name))) == 0 { // pending
 				continue
 			}
-			pods = c.placed(g.name, g.ranks) // binding is not atomic
+			pods := c.placed(g.name, g.ranks) // binding is not atomic
 			assert.Len(t, domains(pods, g.size), 1, "%+v", g)
 			complete++
 		}

@@ -14,10 +14,12 @@ func TestManifests(t *testing.T) {
 	files, err := filepath.Glob("../../kubernetes/*.yaml")
 	require.NoError(t, err)
 	require.NotEmpty(t, files)
+
 	for _, f := range files {
 		out, err := c.kubectl(t.Context(), "create", "--dry-run=server", "--validate=strict", "-f", f)
 		assert.NoError(t, err, "%s: %s", f, out)
 	}
+
 	for _, target := range []string{"kubernetes", "ringsched"} {
 		_, stderr, err := c.hint("../../job.json", "--manifest", "../../kubernetes/job.yaml", "--for", target, "--verify")
 		assert.NoError(t, err, stderr)

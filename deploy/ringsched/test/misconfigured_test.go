@@ -25,6 +25,7 @@ func TestDroppedGang(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode")
 	}
+
 	c := withConfig(t, controlplane.Config{})
 	jobSpec := job(t, "ring", 16, nil)
 	_, stderr, err := c.hint(jobSpec, "--for", "podgroup", "--verify")
@@ -37,6 +38,7 @@ func TestSchedulerWithoutGangs(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode")
 	}
+
 	c := withConfig(t, controlplane.Config{Gates: controlplane.AllGates})
 	_, stderr, err := c.hint(job(t, "ring", 16, nil), "--for", "kubernetes", "--submit")
 	assert.Error(t, err)
@@ -49,9 +51,11 @@ func TestUnknownLabel(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode")
 	}
+
 	c := withConfig(t, allGates)
 	list, err := c.kubectl(t.Context(), "get", "nodes", "-o", "json")
 	require.NoError(t, err)
+
 	// Simulate a topology that uses another tool's labels.
 	other := strings.ReplaceAll(list, accelerator, "nvidia.com/gpu.clique")
 	_, stderr, err := c.hintFor(other, job(t, "ring", 16, nil), "--for", "kubernetes", "--verify")

@@ -19,6 +19,7 @@ func TestRingCrossings(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode")
 	}
+
 	c := withRingsched(t)
 	for _, scheduler := range []string{"pod by pod", "podgroup", "ringsched"} {
 		others := random(t)
@@ -27,8 +28,10 @@ func TestRingCrossings(t *testing.T) {
 				c.occupy(n, 1+others.IntN(3))
 			}
 		}
+
 		jobSpec := job(t, "ring", 48, nil)
 		if scheduler == "pod by pod" {
+			// Remove the pods' reference to their group.
 			text, stderr, err := c.hint(jobSpec, "--for", "podgroup")
 			require.NoError(t, err, stderr)
 			const group = "schedulingGroup:\n        podGroupName: ring"
@@ -37,9 +40,11 @@ func TestRingCrossings(t *testing.T) {
 		} else {
 			c.submit(jobSpec, scheduler)
 		}
+
 		topology, ranks := placementOf(t, c.placed("ring", 48))
 		order := placement.Order(topology, ranks)
-		before, after := topology.Crossings(ranks, nil), topology.Crossings(ranks, order)
+		before := topology.Crossings(ranks, nil)
+		after := topology.Crossings(ranks, order)
 		t.Logf("%s: node, accelerator, rack and block crossings: %v in rank order, %v in topology order",
 			scheduler, before[:4], after[:4])
 		for level := range before {
@@ -53,7 +58,7 @@ func TestRingCrossings(t *testing.T) {
 func placementOf(t *testing.T, pods []v1.Pod) (*placement.Topology, placement.Placement) {
 	var list []placement.Node
 	for i := range nodes {
-		location := fmt.Sprintf("s%d/l%d/a%d", i/8, i/4, i/2)
+		location := fmt.Sprintf("s%d/l%d/a%d", i/blockNodes, i/rackNodes, i/acceleratorNodes)
 		list = append(list, placement.Node{Name: fmt.Sprintf("n%02d", i), Location: location, Slots: gpusPerNode})
 	}
 	var levels []placement.Level
@@ -62,6 +67,7 @@ func placementOf(t *testing.T, pods []v1.Pod) (*placement.Topology, placement.Pl
 	}
 	topology, err := placement.NewTopology(levels, list)
 	require.NoError(t, err)
+
 	ranks := make(placement.Placement, len(pods))
 	for _, p := range pods {
 		rank, err := strconv.Atoi(p.Labels["batch.kubernetes.io/job-completion-index"])

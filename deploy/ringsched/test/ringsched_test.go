@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
-	v1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/ringo-ccl/ringo/placement"
@@ -18,19 +17,21 @@ func TestRingschedPrefersInnermostLevel(t *testing.T) {
 	if testing.Short() {
 		rounds = 5
 	}
+
 	r := random(t)
 	for round := range rounds {
 		t.Run(fmt.Sprint(round), func(t *testing.T) {
 			c := withRingsched(t)
-			free := r.IntN(nodes / 2)
+			free := r.IntN(nodes / acceleratorNodes)
 			for n := range nodes {
-				if n/2 != free {
+				if n/acceleratorNodes != free {
 					c.occupy(n, r.IntN(gpusPerNode+1))
 				}
 			}
+
 			c.submit(job(t, "ring", 16, nil), "ringsched")
 			pods := c.placed("ring", 16)
-			assert.Len(t, domains(pods, 2), 1)
+			assert.Len(t, domains(pods, acceleratorNodes), 1)
 			for _, p := range pods {
 				location := strings.Split(p.Annotations[placement.LocationAnnotation], "/")
 				assert.Len(t, location, 4, "location annotation")
@@ -44,12 +45,12 @@ func TestRingschedPrefersInnermostLevel(t *testing.T) {
 // requires an accelerator domain.
 func TestRingschedFallsBack(t *testing.T) {
 	c := withRingsched(t)
-	for domain := range nodes / 2 {
-		c.occupy(2*domain, 1)
-	}
-	c.submit(job(t, "strict", 16, func(j *placement.Job) { j.Require = "accelerator" }), "ringsched")
+	c.fragment()
+
+	c.submit(job(t, "strict", 16, requiring("accelerator")), "ringsched")
 	assert.Equal(t, metav1.ConditionFalse, c.scheduledStatus("strict"))
+
 	c.submit(job(t, "ring", 16, nil), "ringsched")
-	assert.Len(t, domains(c.placed("ring", 16), 4), 1)
-	assert.Empty(t, nodeNames(c.pods("strict", func(pods []v1.Pod) bool { return true })))
+	assert.Len(t, domains(c.placed("ring", 16), rackNodes), 1)
+	assert.Empty(t, nodeNames(c.current("strict")))
 }
