@@ -237,3 +237,21 @@ func TestLinkMemoryBound(t *testing.T) {
 		assert.LessOrEqual(t, perRank, 2<<20, "bytes per rank in a full mesh of %d", ranks)
 	}
 }
+
+// Whatever was sent before, a message of one fragment needs at most two slots: it may be cut at the end
+// of the ring.
+func TestLinkKeepsUsingRing(t *testing.T) {
+	from, to := linkPair(t)
+	small := make([]byte, 300)
+	dst := make([]byte, minFragment)
+
+	for range 2 * len(from.tx.ring) / len(small) {
+		before := from.tx.slots
+		transfer(t, from, to, dst, small)
+		require.LessOrEqual(t, from.tx.slots-before, uint32(2))
+	}
+
+	before := from.tx.slots
+	transfer(t, from, to, dst, make([]byte, minFragment))
+	assert.LessOrEqual(t, from.tx.slots-before, uint32(2))
+}

@@ -273,6 +273,7 @@ func (g *localGroup) announceClose(graceful bool) {
 	// stores waitingFor and then loads peerClosed, so at least one side sees the other.
 	for _, p := range g.peers {
 		atomic.StoreUint32(&p.header.peerClosed, 1)
+		fence()
 		if atomic.LoadUint64(&p.header.waitingFor) != awake {
 			p.header.wake()
 		}

@@ -48,6 +48,10 @@ const (
 	minFragmentsPerRing = 4
 
 	cacheLine = 64 // bytes
+	// ringUnit is the granularity of the ring in bytes. Whole cache lines keep the two ends from working
+	// on the same one. It must also exceed maxInline: otherwise the rest of the ring could become so short
+	// that every later fragment is inline, and the position would never wrap around.
+	ringUnit = 4 * cacheLine
 )
 
 // A slot describes one fragment of a message, or an offer of the whole message. The receiver polls
@@ -96,11 +100,11 @@ func (p position) pack() uint64 { return uint64(p.slots)<<32 | uint64(p.bytes) }
 func unpack(v uint64) position { return position{slots: uint32(v >> 32), bytes: uint32(v)} }
 
 // after returns the position that follows a slot with a fragment of the given size. Fragments in
-// the ring take whole cache lines, so that the two ends never work on the same one.
+// the ring take whole units.
 func (p position) after(size int) position {
 	p.slots++
 	if size > maxInline {
-		p.bytes += uint32(size+cacheLine-1) &^ (cacheLine - 1)
+		p.bytes += uint32(size+ringUnit-1) &^ (ringUnit - 1)
 	}
 	return p
 }
