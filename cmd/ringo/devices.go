@@ -82,7 +82,7 @@ func describeUse(p verbs.Port, rails []verbs.Port) string {
 	case p.Excluded:
 		return "excluded by RINGO_IB_HCA"
 	default:
-		return "not in the fastest fabric; select with --rdma " + p.String()
+		return "not in the fastest fabric; select with RINGO_IB_HCA=" + p.String()
 	}
 }
 

@@ -142,7 +142,8 @@ func (s *Script) parseValues() error {
 	s.memory = map[string]float64{}
 	s.hosts = map[string][]string{}
 
-	for name, value := range s.Options {
+	for _, name := range slices.Sorted(maps.Keys(s.Options)) { // for a reproducible result
+		value := s.Options[name]
 		if err := s.parseValue(name, value); err != nil {
 			return fmt.Errorf("#SBATCH --%s=%s: %w", name, value, err)
 		}
