@@ -16,6 +16,7 @@ func onRanks(n int, f func(ctx context.Context, g *allreduce.Group) (any, error)
 	ctx := context.Background()
 	store := rendezvous.NewMemory()
 	results := make([]any, n)
+
 	var ranks, joined sync.WaitGroup
 	joined.Add(n)
 	for rank := range n {
@@ -27,14 +28,20 @@ func onRanks(n int, f func(ctx context.Context, g *allreduce.Group) (any, error)
 				log.Fatal(err)
 			}
 			defer g.Close()
+
+			// An example that aborts the group must not fail another rank's Join.
 			joined.Done()
-			joined.Wait() // an example that aborts the group must not fail another rank's Join
-			if results[rank], err = f(ctx, g); err != nil {
-				results[rank] = err
+			joined.Wait()
+
+			result, err := f(ctx, g)
+			if err != nil {
+				result = err
 			}
+			results[rank] = result
 		})
 	}
 	ranks.Wait()
+
 	for rank, result := range results {
 		fmt.Printf("rank %d: %v\n", rank, result)
 	}

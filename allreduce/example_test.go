@@ -32,6 +32,7 @@ func Example() {
 	// Output: 1 [1 2 3]
 }
 
+// Every rank gets the element-wise sum: 1+1+1 and 0+1+2.
 func ExampleAllReduce() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		x := []int{1, g.Rank()}
@@ -50,16 +51,20 @@ func ExampleAllReduce_maxLoc() {
 		Value float64
 		Rank  int
 	}
-	maxLoc := reduce.Func("maxloc", true, func(in, inout []located) {
-		for i, a := range in {
-			if b := inout[i]; a.Value > b.Value || a.Value == b.Value && a.Rank < b.Rank {
-				inout[i] = a
+	const commutative = true
+	maxLoc := reduce.Func("maxloc", commutative, func(in, inout []located) {
+		for i, candidate := range in {
+			best := inout[i]
+			winsTie := candidate.Value == best.Value && candidate.Rank < best.Rank
+			if candidate.Value > best.Value || winsTie {
+				inout[i] = candidate
 			}
 		}
 	})
+
+	scores := []float64{0.5, 0.9, 0.7} // by rank
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
-		scores := []float64{0.5, 0.9, 0.7}
-		x := []located{{scores[g.Rank()], g.Rank()}}
+		x := []located{{Value: scores[g.Rank()], Rank: g.Rank()}}
 		err := allreduce.AllReduce(ctx, g, x, maxLoc)
 		return x[0], err
 	})
@@ -69,19 +74,21 @@ func ExampleAllReduce_maxLoc() {
 	// rank 2: {0.9 1}
 }
 
+// The average goes to dst, and src keeps its values.
 func ExampleAllReduceTo() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		src := []float32{float32(g.Rank()), 10}
 		dst := make([]float32, len(src))
 		err := allreduce.AllReduceTo(ctx, g, dst, src, reduce.Avg)
-		return fmt.Sprint(src, dst), err
+		return fmt.Sprintf("src %v, dst %v", src, dst), err
 	})
 	// Output:
-	// rank 0: [0 10] [1 10]
-	// rank 1: [1 10] [1 10]
-	// rank 2: [2 10] [1 10]
+	// rank 0: src [0 10], dst [1 10]
+	// rank 1: src [1 10], dst [1 10]
+	// rank 2: src [2 10], dst [1 10]
 }
 
+// Only the root gets the result, so the other ranks need no dst.
 func ExampleReduce() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		const root = 0
@@ -89,6 +96,7 @@ func ExampleReduce() {
 		if g.Rank() == root {
 			dst = make([]int, 2)
 		}
+
 		src := []int{g.Rank(), 10 - g.Rank()}
 		err := allreduce.Reduce(ctx, g, dst, src, reduce.Max, root)
 		return dst, err
@@ -99,6 +107,7 @@ func ExampleReduce() {
 	// rank 2: []
 }
 
+// The sum is [3 6 9 12 15 18], and each rank gets a third of it.
 func ExampleReduceScatter() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		src := []int{1, 2, 3, 4, 5, 6}
@@ -112,6 +121,7 @@ func ExampleReduceScatter() {
 	// rank 2: [15 18]
 }
 
+// The sum is [3 6 9 12 15 18], and rank r gets counts[r] of its elements.
 func ExampleReduceScatterV() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		counts := []int{1, 2, 3}
@@ -126,6 +136,7 @@ func ExampleReduceScatterV() {
 	// rank 2: [12 15 18]
 }
 
+// Each rank gets the sum of the inputs up to its own: 1, 1+2 and 1+2+3.
 func ExampleScan() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		src := []int{g.Rank() + 1}
@@ -139,6 +150,7 @@ func ExampleScan() {
 	// rank 2: [6]
 }
 
+// Every rank gets the inputs of all ranks, in rank order.
 func ExampleAllGather() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		src := []int{10 * g.Rank(), 10*g.Rank() + 1}
@@ -154,12 +166,14 @@ func ExampleAllGather() {
 
 // Each rank knows only its own length, so the ranks gather the counts first.
 func ExampleAllGatherV() {
+	inputs := [][]int{{1}, {2, 3}, {4, 5, 6}} // by rank
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
-		src := [][]int{{1}, {2, 3}, {4, 5, 6}}[g.Rank()]
+		src := inputs[g.Rank()]
 		counts := make([]int, g.Size())
 		if err := allreduce.AllGather(ctx, g, counts, []int{len(src)}); err != nil {
 			return nil, err
 		}
+
 		dst := make([]int, counts[0]+counts[1]+counts[2])
 		err := allreduce.AllGatherV(ctx, g, dst, src, counts)
 		return dst, err
@@ -170,6 +184,7 @@ func ExampleAllGatherV() {
 	// rank 2: [1 2 3 4 5 6]
 }
 
+// The root gets the inputs of all ranks, in rank order.
 func ExampleGather() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		const root = 0
@@ -177,6 +192,7 @@ func ExampleGather() {
 		if g.Rank() == root {
 			dst = make([]int, g.Size())
 		}
+
 		src := []int{10 * g.Rank()}
 		err := allreduce.Gather(ctx, g, dst, src, root)
 		return dst, err
@@ -187,15 +203,18 @@ func ExampleGather() {
 	// rank 2: []
 }
 
+// The root gets counts[r] elements from rank r.
 func ExampleGatherV() {
+	inputs := [][]int{{1}, {2, 3}, {4, 5, 6}} // by rank
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		const root = 0
 		var dst []int
 		if g.Rank() == root {
 			dst = make([]int, 6)
 		}
+
 		counts := []int{1, 2, 3} // required on all ranks
-		src := [][]int{{1}, {2, 3}, {4, 5, 6}}[g.Rank()]
+		src := inputs[g.Rank()]
 		err := allreduce.GatherV(ctx, g, dst, src, counts, root)
 		return dst, err
 	})
@@ -205,6 +224,7 @@ func ExampleGatherV() {
 	// rank 2: []
 }
 
+// Each rank gets a third of the root's input.
 func ExampleScatter() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		const root = 0
@@ -212,6 +232,7 @@ func ExampleScatter() {
 		if g.Rank() == root {
 			src = []int{1, 2, 3, 4, 5, 6}
 		}
+
 		dst := make([]int, 2)
 		err := allreduce.Scatter(ctx, g, dst, src, root)
 		return dst, err
@@ -222,6 +243,7 @@ func ExampleScatter() {
 	// rank 2: [5 6]
 }
 
+// Rank r gets counts[r] elements of the root's input.
 func ExampleScatterV() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		const root = 0
@@ -229,6 +251,7 @@ func ExampleScatterV() {
 		if g.Rank() == root {
 			src = []int{1, 2, 3, 4, 5, 6}
 		}
+
 		counts := []int{1, 2, 3} // required on all ranks
 		dst := make([]int, counts[g.Rank()])
 		err := allreduce.ScatterV(ctx, g, dst, src, counts, root)
@@ -242,8 +265,13 @@ func ExampleScatterV() {
 
 // AllToAll transposes a matrix of which each rank holds one row.
 func ExampleAllToAll() {
+	matrix := [][]int{
+		{1, 2, 3},
+		{4, 5, 6},
+		{7, 8, 9},
+	}
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
-		src := [][]int{{1, 2, 3}, {4, 5, 6}, {7, 8, 9}}[g.Rank()]
+		src := matrix[g.Rank()]
 		dst := make([]int, len(src))
 		err := allreduce.AllToAll(ctx, g, dst, src)
 		return dst, err
@@ -254,15 +282,25 @@ func ExampleAllToAll() {
 	// rank 2: [3 6 9]
 }
 
-// An AllToAll of the send counts yields the receive counts.
+// Each rank knows only how much it sends to each peer. An AllToAll of the send counts yields the
+// receive counts.
 func ExampleAllToAllV() {
 	onRanks(2, func(ctx context.Context, g *allreduce.Group) (any, error) {
-		src := [][]int{{1, 2, 3}, {4, 5, 6, 7}}[g.Rank()]
-		sendCounts := [][]int{{1, 2}, {3, 1}}[g.Rank()]
+		var src, sendCounts []int
+		switch g.Rank() {
+		case 0:
+			src = []int{1, 2, 3}
+			sendCounts = []int{1, 2} // [1] to rank 0 and [2 3] to rank 1
+		case 1:
+			src = []int{4, 5, 6, 7}
+			sendCounts = []int{3, 1} // [4 5 6] to rank 0 and [7] to rank 1
+		}
+
 		recvCounts := make([]int, g.Size())
 		if err := allreduce.AllToAll(ctx, g, recvCounts, sendCounts); err != nil {
 			return nil, err
 		}
+
 		dst := make([]int, recvCounts[0]+recvCounts[1])
 		err := allreduce.AllToAllV(ctx, g, dst, src, sendCounts, recvCounts)
 		return dst, err
@@ -272,6 +310,7 @@ func ExampleAllToAllV() {
 	// rank 1: [2 3 7]
 }
 
+// The root's x replaces that of the other ranks.
 func ExampleBroadcast() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		const root = 2
@@ -285,6 +324,7 @@ func ExampleBroadcast() {
 	// rank 2: [2 20]
 }
 
+// Only the root needs a src. Every rank, including the root, gets a copy in dst.
 func ExampleBroadcastTo() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		const root = 0
@@ -292,6 +332,7 @@ func ExampleBroadcastTo() {
 		if g.Rank() == root {
 			src = []int{1, 2}
 		}
+
 		dst := make([]int, 2)
 		err := allreduce.BroadcastTo(ctx, g, dst, src, root)
 		return dst, err
@@ -302,6 +343,7 @@ func ExampleBroadcastTo() {
 	// rank 2: [1 2]
 }
 
+// Unlike with Broadcast, the other ranks need not know the length.
 func ExampleBroadcastBytes() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		const root = 0
@@ -309,6 +351,7 @@ func ExampleBroadcastBytes() {
 		if g.Rank() == root {
 			config = []byte(`{"epochs": 10}`)
 		}
+
 		config, err := allreduce.BroadcastBytes(ctx, g, config, root)
 		return string(config), err
 	})
@@ -318,6 +361,7 @@ func ExampleBroadcastBytes() {
 	// rank 2: {"epochs": 10}
 }
 
+// After the barrier, every rank sees that all three have arrived.
 func ExampleGroup_Barrier() {
 	var arrived atomic.Int32
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
@@ -331,13 +375,17 @@ func ExampleGroup_Barrier() {
 	// rank 2: 3
 }
 
+// Rank 0 sends three elements to rank 1.
 func ExampleSend() {
+	const sender, receiver = 0, 1
 	onRanks(2, func(ctx context.Context, g *allreduce.Group) (any, error) {
-		if g.Rank() == 0 {
-			return "sent", allreduce.Send(ctx, g, []int{1, 2, 3}, 1)
+		if g.Rank() == sender {
+			err := allreduce.Send(ctx, g, []int{1, 2, 3}, receiver)
+			return "sent", err
 		}
+
 		x := make([]int, 3)
-		err := allreduce.Recv(ctx, g, x, 0)
+		err := allreduce.Recv(ctx, g, x, sender)
 		return x, err
 	})
 	// Output:
@@ -347,20 +395,23 @@ func ExampleSend() {
 
 // Recv needs the exact length of the message. If the receiver does not know it, send it first.
 func ExampleRecv() {
+	const sender, receiver = 0, 1
 	onRanks(2, func(ctx context.Context, g *allreduce.Group) (any, error) {
-		if g.Rank() == 0 {
+		if g.Rank() == sender {
 			message := []byte("hello")
-			if err := allreduce.Send(ctx, g, []int{len(message)}, 1); err != nil {
+			if err := allreduce.Send(ctx, g, []int{len(message)}, receiver); err != nil {
 				return nil, err
 			}
-			return "sent", allreduce.Send(ctx, g, message, 1)
+			err := allreduce.Send(ctx, g, message, receiver)
+			return "sent", err
 		}
+
 		length := make([]int, 1)
-		if err := allreduce.Recv(ctx, g, length, 0); err != nil {
+		if err := allreduce.Recv(ctx, g, length, sender); err != nil {
 			return nil, err
 		}
 		message := make([]byte, length[0])
-		err := allreduce.Recv(ctx, g, message, 0)
+		err := allreduce.Recv(ctx, g, message, sender)
 		return string(message), err
 	})
 	// Output:
@@ -371,8 +422,11 @@ func ExampleRecv() {
 // Every rank sends to its successor in a ring. Separate calls to Send and Recv could deadlock.
 func ExampleBatch() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
-		next, previous := (g.Rank()+1)%g.Size(), (g.Rank()+g.Size()-1)%g.Size()
-		src, dst := []int{10 * g.Rank()}, make([]int, 1)
+		next := (g.Rank() + 1) % g.Size()
+		previous := (g.Rank() + g.Size() - 1) % g.Size()
+
+		src := []int{10 * g.Rank()}
+		dst := make([]int, 1)
 		err := g.Do(ctx, allreduce.Batch(
 			allreduce.SendRequest(src, next),
 			allreduce.RecvRequest(dst, previous),
@@ -385,6 +439,7 @@ func ExampleBatch() {
 	// rank 2: [10]
 }
 
+// Start lets a collective overlap with computation.
 func ExampleGroup_Start() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		x := []int{1, g.Rank()}
@@ -392,7 +447,9 @@ func ExampleGroup_Start() {
 		if err != nil {
 			return nil, err
 		}
+
 		// Computation that does not access x can run here.
+
 		err = work.Wait(ctx)
 		return x, err
 	})
@@ -402,6 +459,7 @@ func ExampleGroup_Start() {
 	// rank 2: [3 3]
 }
 
+// A training loop prepares its AllReduce once. Each run uses the current contents of x.
 func ExampleGroup_Prepare() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		x := make([]int, 1)
@@ -427,6 +485,7 @@ func ExampleGroup_Prepare() {
 	// rank 2: [3 6 9]
 }
 
+// The ranks of a host read memory from Alloc directly, without copying it.
 func ExampleAlloc() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		x, err := allreduce.Alloc[float32](g, 1<<16)
@@ -450,7 +509,9 @@ func ExampleAlloc() {
 // The even ranks and the odd ranks form separate groups.
 func ExampleGroup_Split() {
 	onRanks(4, func(ctx context.Context, g *allreduce.Group) (any, error) {
-		half, err := g.Split(ctx, g.Rank()%2, g.Rank())
+		color := g.Rank() % 2 // selects the subgroup
+		key := g.Rank()       // orders the ranks within it
+		half, err := g.Split(ctx, color, key)
 		if err != nil {
 			return nil, err
 		}
@@ -474,10 +535,14 @@ func ExampleGroup_Shrink() {
 			g.Abort(errors.New("disk failure"))
 			return "exited", nil
 		}
+
+		// The failure reaches the other ranks as the error of their next operation.
+		err := g.Barrier(ctx)
 		var failure *allreduce.RankError
-		if err := g.Barrier(ctx); !errors.As(err, &failure) {
+		if !errors.As(err, &failure) {
 			return nil, err
 		}
+
 		survivors, err := g.Shrink(ctx)
 		if err != nil {
 			return nil, err
