@@ -2,7 +2,6 @@ package allreduce_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"runtime"
@@ -25,6 +24,8 @@ func residentMiB(t *testing.T) int {
 	debug.FreeOSMemory()
 	text, err := os.ReadFile("/proc/self/smaps_rollup")
 	assert.NoError(t, err)
+
+	// The line has the form "Pss:   1234 kB".
 	_, rest, _ := strings.Cut(string(text), "Pss:")
 	var kib int
 	_, err = fmt.Sscan(rest, &kib)
@@ -39,59 +40,120 @@ func TestMemoryBound(t *testing.T) {
 	if testenv.Race {
 		t.Skip("the race detector needs memory of its own")
 	}
-	type large [16 << 10]byte
+
+	// These requests convert their input, so they need scratch memory for the converted values.
 	converting := []allreduce.Request{
 		{Type: reduce.BF16, Op: reduce.Sum},
 		{Type: reduce.BF16, Op: reduce.Sum.Prescale(0.25)},
 		{Type: reduce.Float32, Op: reduce.Sum.Prescale(0.25)},
 		{Type: reduce.Int8, Op: reduce.Avg},
 	}
-	structs := []allreduce.Request{{Type: reduce.TypeOf[large](), Op: reduce.Func("keep", true, func(_, _ []large) {})}}
-	all := []schedule.Collective{schedule.ReduceScatter, schedule.AllReduce, schedule.Reduce, schedule.Scan}
-	src, auto := slices.Repeat([]byte{0x3c}, 72<<20), allreduce.Config{}
-	for _, c := range []struct {
-		name        string
-		configs     []allreduce.Config
-		collectives []schedule.Collective
-		requests    []allreduce.Request
-	}{
-		{"one host", shmHostConfigs([]int{0, 0, 0}, auto), all, converting},
-		{"two hosts", shmHostConfigs([]int{0, 0, 1}, auto), all, converting},
-		{"hierarchical", shmHostConfigs([]int{0, 0, 1}, withAlgorithm(auto, "hierarchical")), all[1:2], converting},
-		{"large structs", hostConfigs(make([]int, 18), auto), all[:1], structs},
-		{"128 ranks", slices.Repeat([]allreduce.Config{using(drivers()["tcp"]())}, 128), all[:1], converting[:1]},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			ranks, src := len(c.configs), src
-			if ranks == 128 {
-				src = src[:36<<20] // twice as large in float32
-			}
-			size := len(src)
-			if !slices.Contains(c.collectives, schedule.AllReduce) {
-				size /= ranks
-			}
-			results := slices.Repeat([]byte{1}, ranks*size)
-			before := residentMiB(t)
-			requireNoErrors(t, runRanks(t, c.configs, func(_ context.Context, g *allreduce.Group) (err error) {
-				ctx, dst := t.Context(), results[g.Rank()*size:][:size]
-				for _, r := range c.requests {
-					for _, r.Collective = range c.collectives {
-						r.Src, r.Dst = mem.Bytes(src), mem.Bytes(dst)
-						if r.Collective.HasBlocks() {
-							r.Dst = mem.Bytes(dst[:len(src)/ranks])
-						}
-						err = errors.Join(err, g.Do(ctx, r))
-					}
-				}
-				if err = errors.Join(err, g.Barrier(ctx)); g.Rank() == 0 {
-					perRank := (residentMiB(t) - before) / ranks
-					t.Logf("%d MiB per rank", perRank)
-					assert.LessOrEqual(t, perRank, 64)
-				}
-				return errors.Join(err, g.Barrier(ctx))
-			}))
-			runtime.KeepAlive(results)
-			runtime.KeepAlive(src)
-		})
+	type large [16 << 10]byte // the largest element that an operator may have
+	keep := reduce.Func("keep", true, func(_, _ []large) {})
+	reductions := []schedule.Collective{schedule.ReduceScatter, schedule.AllReduce, schedule.Reduce, schedule.Scan}
+	src := slices.Repeat([]byte{0x3c}, 72<<20)
+
+	cases := []memoryBoundCase{
+		{
+			name:        "one host",
+			configs:     shmHostConfigs([]int{0, 0, 0}, allreduce.Config{}),
+			collectives: reductions,
+			requests:    converting,
+			src:         src,
+		},
+		{
+			name:        "two hosts",
+			configs:     shmHostConfigs([]int{0, 0, 1}, allreduce.Config{}),
+			collectives: reductions,
+			requests:    converting,
+			src:         src,
+		},
+		{
+			name:        "hierarchical",
+			configs:     shmHostConfigs([]int{0, 0, 1}, withAlgorithm(allreduce.Config{}, "hierarchical")),
+			collectives: []schedule.Collective{schedule.AllReduce},
+			requests:    converting,
+			src:         src,
+		},
+		{
+			name:        "large structs",
+			configs:     hostConfigs(slices.Repeat([]int{0}, 18), allreduce.Config{}),
+			collectives: []schedule.Collective{schedule.ReduceScatter},
+			requests:    []allreduce.Request{{Type: reduce.TypeOf[large](), Op: keep}},
+			src:         src,
+		},
+		{
+			name:        "128 ranks",
+			configs:     sameConfigs(128, using(tcpDriver())),
+			collectives: []schedule.Collective{schedule.ReduceScatter},
+			requests:    []allreduce.Request{{Type: reduce.BF16, Op: reduce.Sum}},
+			src:         src[:36<<20], // twice as large in float32
+		},
 	}
+	for _, c := range cases {
+		t.Run(c.name, c.run)
+	}
+}
+
+// A memoryBoundCase runs each of its requests as each of its collectives.
+type memoryBoundCase struct {
+	name        string
+	configs     []allreduce.Config
+	collectives []schedule.Collective
+	requests    []allreduce.Request // only Type and Op are set
+	src         []byte              // shared by all ranks
+}
+
+func (c memoryBoundCase) run(t *testing.T) {
+	const boundMiB = 64 // see allreduce.PoolLimit
+	ranks := len(c.configs)
+
+	// Writing to the results now makes them resident, so that they do not count as scratch memory.
+	dstLen := len(c.src)
+	if !slices.Contains(c.collectives, schedule.AllReduce) {
+		dstLen /= ranks
+	}
+	results := slices.Repeat([]byte{1}, ranks*dstLen)
+	before := residentMiB(t)
+
+	requireNoErrors(t, runRanks(t, c.configs, func(_ context.Context, g *allreduce.Group) error {
+		ctx := t.Context() // without the time limit of runRanks
+		dst := results[g.Rank()*dstLen:][:dstLen]
+		if err := c.runReductions(ctx, g, dst); err != nil {
+			return err
+		}
+
+		// Between the barriers, all ranks are idle and still hold their scratch memory.
+		if err := g.Barrier(ctx); err != nil {
+			return err
+		}
+		if g.Rank() == 0 {
+			perRank := (residentMiB(t) - before) / ranks
+			t.Logf("%d MiB per rank", perRank)
+			assert.LessOrEqual(t, perRank, boundMiB)
+		}
+		return g.Barrier(ctx)
+	}))
+
+	// Collecting the buffers between the two measurements would hide scratch memory.
+	runtime.KeepAlive(results)
+	runtime.KeepAlive(c.src)
+}
+
+func (c memoryBoundCase) runReductions(ctx context.Context, g *allreduce.Group, dst []byte) error {
+	for _, r := range c.requests {
+		for _, collective := range c.collectives {
+			r.Collective = collective
+			r.Src = mem.Bytes(c.src)
+			r.Dst = mem.Bytes(dst)
+			if collective.HasBlocks() {
+				r.Dst = mem.Bytes(dst[:len(c.src)/g.Size()])
+			}
+
+			if err := g.Do(ctx, r); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }

@@ -2,8 +2,7 @@ package allreduce_test
 
 import (
 	"context"
-	"errors"
-	"strings"
+	"math"
 	"sync"
 	"testing"
 	"time"
@@ -15,17 +14,17 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // TestCloseAfterCollective checks that a rank that finishes its last collective and closes the
 // group does not fail the ranks that are still waiting for a straggler.
 func TestCloseAfterCollective(t *testing.T) {
-	rnd, all := testenv.Rand(t), launchers()
-	all["verbs"] = launchOverVerbs
-	for transportName, launch := range sorted(all) {
+	rnd := testenv.Rand(t)
+	for transportName, launch := range sorted(launchersWithVerbs()) {
 		for _, name := range collectiveNames {
-			counts, stragglers := sample(rnd, 1, 1, 50_000), sample(rnd, 1, 0, 1, 2)
+			counts := sample(rnd, 1, []int{1, 50_000})
+			stragglers := sample(rnd, 1, []int{0, 1, 2})
+
 			t.Run(transportName+"/"+name, func(t *testing.T) {
 				t.Parallel()
 				for _, count := range counts {
@@ -48,56 +47,45 @@ func TestCloseAfterCollective(t *testing.T) {
 // client does not abort the remaining ranks.
 func TestExitAfterClose(t *testing.T) {
 	leak.Check(t)
-	store := rendezvous.NewMemory()
+	configs := sameConfigs(2, allreduce.Config{})
+	clients := attachStore(configs)
 	exited := make(chan struct{})
-	errs := make([]error, 2)
-	var wg sync.WaitGroup
-	for rank := range errs {
-		wg.Go(func() {
-			client := store.Client()
-			g, err := allreduce.Join(t.Context(), allreduce.Config{Rank: rank, WorldSize: 2, Store: client, Logger: discard})
-			if err != nil {
-				errs[rank] = err
-				return
-			}
-			errs[rank] = g.Barrier(t.Context())
-			if rank == 0 {
-				g.Close()
-				client.Crash() // simulates process exit
-				close(exited)
-				return
-			}
-			<-exited
-			assert.Never(t, func() bool {
-				_, err := g.Explain(allreduce.BarrierRequest())
-				return err != nil
-			}, 50*time.Millisecond, 5*time.Millisecond, "the group was aborted")
+
+	requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
+		err := g.Barrier(ctx)
+		if g.Rank() == 0 {
 			g.Close()
-			client.Close()
-		})
-	}
-	wg.Wait()
-	requireNoErrors(t, errs)
+			clients[0].Crash() // simulates process exit
+			close(exited)
+			return err
+		}
+
+		// Explain does not communicate, so it fails only if the group is aborted.
+		aborted := func() bool {
+			_, err := g.Explain(allreduce.BarrierRequest())
+			return err != nil
+		}
+		<-exited
+		assert.Never(t, aborted, 50*time.Millisecond, 5*time.Millisecond, "the group was aborted")
+		return err
+	}))
 }
 
 // groupCalls returns calls of g, b and r that leave the group open, by name.
 func groupCalls(ctx context.Context, g *allreduce.Group, b *allreduce.Buffer, r *allreduce.Registration) map[string]func() error {
-	x, y := make([]float32, 100), make([]float32, 100)
+	x := make([]float32, 100)
+	y := make([]float32, 100)
+	block := 100 / g.Size()
 	request := allreduce.AllReduceRequest(x, x, reduce.Sum)
+
 	return map[string]func() error{
 		"AllReduce":     func() error { return allreduce.AllReduce(ctx, g, x, reduce.Sum) },
-		"ReduceScatter": func() error { return allreduce.ReduceScatter(ctx, g, y[:100/g.Size()], x, reduce.Sum) },
-		"AllGather":     func() error { return allreduce.AllGather(ctx, g, y, x[:100/g.Size()]) },
+		"ReduceScatter": func() error { return allreduce.ReduceScatter(ctx, g, y[:block], x, reduce.Sum) },
+		"AllGather":     func() error { return allreduce.AllGather(ctx, g, y, x[:block]) },
 		"Broadcast":     func() error { return allreduce.Broadcast(ctx, g, x, 0) },
 		"Barrier":       func() error { return g.Barrier(ctx) },
 		"Do":            func() error { return g.Do(ctx, request) },
-		"Start": func() error {
-			p, err := g.Start(ctx, request)
-			if err != nil {
-				return err
-			}
-			return p.Wait(ctx)
-		},
+		"Start":         func() error { return startAndWait(ctx, g, request) },
 		"Alloc": func() error {
 			x, err := allreduce.Alloc[int8](g, 1000)
 			if err != nil {
@@ -112,12 +100,18 @@ func groupCalls(ctx context.Context, g *allreduce.Group, b *allreduce.Buffer, r 
 			}
 			return r.Close()
 		},
-		"Explain":            func() error { _, err := g.Explain(request); return err },
+		"Explain": func() error {
+			_, err := g.Explain(request)
+			return err
+		},
 		"Buffer.Close":       b.Close,
 		"Registration.Close": r.Close,
 		"accessors": func() error {
-			_, _, _, _ = g.Rank(), g.Size(), g.Info(), b.Memory()
-			g.Stats()
+			_ = g.Rank()
+			_ = g.Size()
+			_ = g.Info()
+			_ = b.Memory()
+			_ = g.Stats()
 			return nil
 		},
 	}
@@ -130,52 +124,69 @@ func TestCallsAroundClose(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
 			for range iterations(2, 10) {
-				g := joinSingle(t, driver())
-				b, err := g.Alloc(100)
-				require.NoError(t, err)
-				r, err := allreduce.RegisterSlice(g, make([]float32, 100))
-				require.NoError(t, err)
-				var wg, started sync.WaitGroup
-				for method, call := range groupCalls(t.Context(), g, b, r) {
-					started.Add(1)
-					wg.Go(func() {
-						for i := 0; ; i++ {
-							err := call()
-							if i == 0 {
-								started.Done()
-							}
-							once := strings.HasSuffix(method, ".Close")
-							switch {
-							case errors.Is(err, allreduce.ErrClosed), once && i > 0:
-								return
-							case err != nil:
-								t.Errorf("%s: %v", method, err)
-								return
-							case g.Info().Version != allreduce.Version, method == "accessors" && i > 100, method == "Explain" && i > 100:
-								return
-							}
-						}
-					})
-				}
-				started.Wait()
-				wg.Go(func() { _ = g.Close() }) // races with the next Close
-				if err := g.Close(); err != nil && !errors.Is(err, allreduce.ErrClosed) {
-					t.Error(err)
-				}
-				wg.Wait()
-				for method, call := range groupCalls(t.Context(), g, b, r) {
-					want := allreduce.ErrClosed
-					if method == "Buffer.Close" { // independent of the group, and already closed
-						want = allreduce.ErrInvalid
-					}
-					if err := call(); err != nil && !errors.Is(err, want) {
-						t.Errorf("%s after Close: %v", method, err)
-					}
-				}
-				g.Abort(nil)
-				assert.ErrorIs(t, g.Close(), allreduce.ErrClosed, "second Close")
+				checkCallsAroundClose(t, joinSingle(t, driver()))
 			}
 		})
+	}
+}
+
+func checkCallsAroundClose(t *testing.T, g *allreduce.Group) {
+	b, err := g.Alloc(100)
+	require.NoError(t, err)
+	r, err := allreduce.RegisterSlice(g, make([]float32, 100))
+	require.NoError(t, err)
+
+	// Each call gets a goroutine, which runs it once before Close and then races with Close.
+	var running, calledOnce sync.WaitGroup
+	for method, call := range groupCalls(t.Context(), g, b, r) {
+		calledOnce.Add(1)
+		running.Go(func() {
+			err := call()
+			calledOnce.Done()
+			if assert.NoError(t, err, method) {
+				repeatDuringClose(t, g, method, call)
+			}
+		})
+	}
+	calledOnce.Wait()
+
+	// Two calls of Close race as well, so this one may lose.
+	running.Go(func() { _ = g.Close() })
+	if err := g.Close(); err != nil {
+		assert.ErrorIs(t, err, allreduce.ErrClosed)
+	}
+	running.Wait()
+
+	for method, call := range groupCalls(t.Context(), g, b, r) {
+		want := allreduce.ErrClosed
+		if method == "Buffer.Close" { // independent of the group, and already closed
+			want = allreduce.ErrInvalid
+		}
+		if err := call(); err != nil {
+			assert.ErrorIs(t, err, want, "%s after Close", method)
+		}
+	}
+	g.Abort(nil) // must be harmless
+	assert.ErrorIs(t, g.Close(), allreduce.ErrClosed, "second Close")
+}
+
+// repeatDuringClose repeats one of groupCalls, which has succeeded once, until it returns ErrClosed.
+func repeatDuringClose(t *testing.T, g *allreduce.Group, method string, call func() error) {
+	repeats := math.MaxInt
+	switch method {
+	case "Buffer.Close", "Registration.Close":
+		_ = call() // already closed, so it may fail, but it must not race with Group.Close
+		return
+	case "accessors", "Explain": // need not ever fail
+		repeats = 101
+	}
+
+	for range repeats {
+		assert.Equal(t, allreduce.Version, g.Info().Version)
+		if err := call(); err != nil {
+			assert.ErrorIs(t, err, allreduce.ErrClosed, method)
+			return
+		}
 	}
 }
 
@@ -189,10 +200,15 @@ func TestCloseWithQueuedRequest(t *testing.T) {
 			if err != nil {
 				return err
 			}
+
 			if g.Rank() == 0 {
 				_, err := sub.Start(ctx, allreduce.BarrierRequest())
-				return errors.Join(err, sub.Close(), g.Barrier(ctx))
+				assert.NoError(t, err)
+				assert.NoError(t, sub.Close())
+				return g.Barrier(ctx)
 			}
+
+			// After the parent's barrier, rank 0 has closed sub. Without the abort, the error would not be ErrClosed.
 			assert.NoError(t, g.Barrier(ctx))
 			ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 			defer cancel()

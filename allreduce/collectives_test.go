@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"strings"
-	"sync"
+	"slices"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -32,20 +32,16 @@ func TestCollectives(t *testing.T) {
 // TestBarrierWaits checks that no rank leaves a barrier before all have entered it.
 func TestBarrierWaits(t *testing.T) {
 	leak.Check(t)
-	var mu sync.Mutex
-	entered := 0
-	requireNoErrors(t, runGroup(t, 4, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	const ranks = 4
+	var entered atomic.Int64 // over all ranks and rounds
+
+	requireNoErrors(t, runGroup(t, ranks, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		for round := 1; round <= 20; round++ {
-			mu.Lock()
-			entered++
-			mu.Unlock()
+			entered.Add(1)
 			if err := g.Barrier(ctx); err != nil {
 				return err
 			}
-			mu.Lock()
-			n := entered
-			mu.Unlock()
-			if n < 4*round {
+			if n := entered.Load(); n < int64(ranks*round) {
 				return fmt.Errorf("left barrier %d after only %d entries", round, n)
 			}
 		}
@@ -61,18 +57,8 @@ func TestBroadcast(t *testing.T) {
 			requireNoErrors(t, runGroup(t, ranks, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
 				for _, n := range []int{0, 1, 300, 70_000} {
 					for root := range ranks {
-						want := reducetest.Noise(root, n)
-						x := reducetest.Noise(g.Rank(), n)
-						if err := allreduce.Broadcast(ctx, g, x, root); err != nil {
-							return err
-						}
-						src, dst := reducetest.Noise(g.Rank(), n), make([]float32, n)
-						if err := allreduce.BroadcastTo(ctx, g, dst, src, root); err != nil {
-							return err
-						}
-						if !reducetest.SameBits(x, want) || !reducetest.SameBits(dst, want) ||
-							!reducetest.SameBits(src, reducetest.Noise(g.Rank(), n)) {
-							return fmt.Errorf("%d elements from rank %d: wrong result or modified src", n, root)
+						if err := checkBroadcast(ctx, g, n, root); err != nil {
+							return fmt.Errorf("%d elements from rank %d: %w", n, root, err)
 						}
 					}
 				}
@@ -82,28 +68,57 @@ func TestBroadcast(t *testing.T) {
 	}
 }
 
+func checkBroadcast(ctx context.Context, g *allreduce.Group, n, root int) error {
+	input := reducetest.Noise(g.Rank(), n)
+	want := reducetest.Noise(root, n)
+
+	x := slices.Clone(input)
+	if err := allreduce.Broadcast(ctx, g, x, root); err != nil {
+		return err
+	}
+	if !reducetest.SameBits(x, want) {
+		return errors.New("wrong result in place")
+	}
+
+	src := slices.Clone(input)
+	dst := make([]float32, n)
+	if err := allreduce.BroadcastTo(ctx, g, dst, src, root); err != nil {
+		return err
+	}
+	if !reducetest.SameBits(dst, want) {
+		return errors.New("wrong result out of place")
+	}
+	if !reducetest.SameBits(src, input) {
+		return errors.New("src was modified")
+	}
+	return nil
+}
+
 // TestBroadcastRootReturnsEarly checks that, with shared memory, the root of a small Broadcast can
 // return and overwrite its buffer before the other ranks enter.
 func TestBroadcastRootReturnsEarly(t *testing.T) {
+	const root, n = 1, 100
 	for _, name := range []string{"shm", "inproc"} {
 		t.Run(name, func(t *testing.T) {
 			rootDone := make(chan struct{})
-			requireNoErrors(t, runGroup(t, 3, using(drivers()[name]()), func(ctx context.Context, g *allreduce.Group) error {
-				if g.Rank() != 1 {
+			requireNoErrors(t, runGroup(t, 3, using(driverNamed(name)), func(ctx context.Context, g *allreduce.Group) error {
+				if g.Rank() != root {
 					select {
 					case <-rootDone:
 					case <-ctx.Done():
 						return ctx.Err()
 					}
 				}
-				x := reducetest.Noise(g.Rank(), 100)
-				if err := allreduce.Broadcast(ctx, g, x, 1); err != nil {
+
+				x := reducetest.Noise(g.Rank(), n)
+				if err := allreduce.Broadcast(ctx, g, x, root); err != nil {
 					return err
 				}
-				if !reducetest.SameBits(x, reducetest.Noise(1, 100)) {
-					return fmt.Errorf("wrong elements")
+				if !reducetest.SameBits(x, reducetest.Noise(root, n)) {
+					return errors.New("wrong elements")
 				}
-				if g.Rank() == 1 {
+
+				if g.Rank() == root {
 					clear(x)
 					close(rootDone)
 				}
@@ -116,18 +131,18 @@ func TestBroadcastRootReturnsEarly(t *testing.T) {
 // TestMultipleHosts checks the hierarchical algorithms on even and uneven hosts.
 func TestMultipleHosts(t *testing.T) {
 	leak.Check(t)
-	for _, sizes := range sample(testenv.Rand(t), 1, [][]int{{2, 1}, {1, 3}, {2, 2}, {3, 2, 1}}...) {
+	for _, sizes := range sample(testenv.Rand(t), 1, [][]int{{2, 1}, {1, 3}, {2, 2}, {3, 2, 1}}) {
 		for _, algorithm := range []string{"auto", "hierarchical-ordered", "hierarchical"} {
 			t.Run(fmt.Sprintf("%v/%s", sizes, algorithm), func(t *testing.T) {
-				c := allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "allreduce:" + algorithm}}
-				exact := algorithm != "hierarchical"
+				c := withAlgorithm(allreduce.Config{}, "allreduce:"+algorithm)
+				exact := algorithm != "hierarchical" // the only one that cannot reduce in rank order
 				if exact {
-					c.ReductionOrder = allreduce.RankOrder
+					c = inRankOrder(c)
 				}
+
 				requireNoErrors(t, runOnHosts(t, sizes, c, func(ctx context.Context, g *allreduce.Group) error {
-					if info := g.Info(); info.Transport != "inproc+tcp" || !strings.Contains(info.Reason, "hosts") {
-						return fmt.Errorf("got %+v, want inproc+tcp between hosts", info)
-					}
+					assert.Equal(t, "inproc+tcp", g.Info().Transport)
+					assert.Contains(t, g.Info().Reason, "hosts")
 					if err := checkBasicCollectives(ctx, g); err != nil {
 						return err
 					}
@@ -141,17 +156,21 @@ func TestMultipleHosts(t *testing.T) {
 // checkLargeSums runs AllReduce on ordinary and shared memory. If exact is set, the result must
 // match a serial loop.
 func checkLargeSums(ctx context.Context, g *allreduce.Group, exact bool) error {
-	sizes := []int{1, 1000, 300_000, 5_000_000} // the last one spans three segments
-	if testing.Short() && (testenv.Race || g.Size() > 3) {
+	sizes := []int{1, 1000, 300_000, 5_000_000}
+	slow := testenv.Race || g.Size() > 3
+	if testing.Short() && slow {
 		sizes = sizes[:3]
 	}
+
 	for _, n := range sizes {
 		want := reducetest.SumOfNoise(g.Size(), n)
+		ordinary := make([]float32, n)
 		shared, err := allreduce.Alloc[float32](g, n)
 		if err != nil {
 			return err
 		}
-		for _, x := range [][]float32{make([]float32, n), shared} {
+
+		for _, x := range [][]float32{ordinary, shared} {
 			copy(x, reducetest.Noise(g.Rank(), n))
 			if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
 				return err
@@ -160,6 +179,7 @@ func checkLargeSums(ctx context.Context, g *allreduce.Group, exact bool) error {
 				return fmt.Errorf("%d elements: the sum differs from a serial loop", n)
 			}
 		}
+
 		if err := allreduce.Free(g, shared); err != nil {
 			return err
 		}
@@ -183,21 +203,23 @@ func TestInvalidArguments(t *testing.T) {
 	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]float32, 10)
 		for range 2 { // a rejected call must not be cached
-			if err := allreduce.AllReduce(ctx, g, x, reduce.And); !errors.Is(err, allreduce.ErrInvalid) {
-				return fmt.Errorf("And of float32: got %v, want ErrInvalid", err)
-			}
+			err := allreduce.AllReduce(ctx, g, x, reduce.And)
+			assert.ErrorIs(t, err, allreduce.ErrInvalid, "And of float32")
 		}
-		for name, err := range map[string]error{
+
+		peer := 1 - g.Rank()
+		peersBlock := x[5*peer:][:5]
+		opOnInt8 := reduce.Func("f", true, func(in, inout []int8) {})
+		errs := map[string]error{
 			"lengths":       allreduce.AllReduceTo(ctx, g, x, x[:5], reduce.Sum),
 			"overlap":       allreduce.AllReduceTo(ctx, g, x[1:], x[:9], reduce.Sum),
 			"blocks":        allreduce.ReduceScatter(ctx, g, x, x, reduce.Sum),
-			"wrong block":   allreduce.ReduceScatter(ctx, g, x[(1-g.Rank())*5:][:5], x, reduce.Sum),
+			"wrong block":   allreduce.ReduceScatter(ctx, g, peersBlock, x, reduce.Sum),
 			"no operator":   allreduce.AllReduce(ctx, g, x, reduce.Op{}),
-			"operator type": allreduce.AllReduce(ctx, g, x, reduce.Func("f", true, func(in, inout []int8) {})),
-		} {
-			if !errors.Is(err, allreduce.ErrInvalid) {
-				return fmt.Errorf("%s: %v", name, err)
-			}
+			"operator type": allreduce.AllReduce(ctx, g, x, opOnInt8),
+		}
+		for name, err := range errs {
+			assert.ErrorIs(t, err, allreduce.ErrInvalid, name)
 		}
 		return g.Barrier(ctx)
 	}))
@@ -211,6 +233,7 @@ func TestUnsupportedTypes(t *testing.T) {
 		ID    int
 		Items [2]struct{ Name string }
 	}
+
 	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		checkRejected[*int](t, g)
 		checkRejected[unsafePointer](t, g)
@@ -221,29 +244,41 @@ func TestUnsupportedTypes(t *testing.T) {
 		checkRejected[func()](t, g)
 		checkRejected[any](t, g)
 		checkRejected[nested](t, g)
-		assert.ErrorIs(t, allreduce.AllReduce(ctx, g, make([]rgb, 1), reduce.Sum), allreduce.ErrInvalid, "built-in operator")
-		op := reduce.Func("last", false, func(in, inout []largeStruct) {})
-		assert.ErrorIs(t, allreduce.AllReduce(ctx, g, make([]largeStruct, 1), op), allreduce.ErrInvalid, "large element")
+
+		err := allreduce.AllReduce(ctx, g, make([]rgb, 1), reduce.Sum)
+		assert.ErrorIs(t, err, allreduce.ErrInvalid, "built-in operator on a struct")
+
+		last := reduce.Func("last", false, func(in, inout []largeStruct) {})
+		err = allreduce.AllReduce(ctx, g, make([]largeStruct, 1), last)
+		assert.ErrorIs(t, err, allreduce.ErrInvalid, "large element")
+
 		return g.Barrier(ctx)
 	}))
 }
 
+// checkRejected checks that every call that takes elements returns an ErrInvalid that names T.
 func checkRejected[T any](t *testing.T, g *allreduce.Group) {
-	ctx, x, peer := t.Context(), make([]T, 2), 1-g.Rank()
+	ctx := t.Context()
+	x := make([]T, 2)
+	peer := 1 - g.Rank()
+	halfValid := allreduce.Batch(allreduce.SendRequest([]int{1}, peer), allreduce.RecvRequest(x, peer))
+
 	errs := map[string]error{
 		"Send":  allreduce.Send(ctx, g, x, peer),
 		"Recv":  allreduce.Recv(ctx, g, x, peer),
-		"Batch": g.Do(ctx, allreduce.Batch(allreduce.SendRequest([]int{1}, peer), allreduce.RecvRequest(x, peer))),
+		"Batch": g.Do(ctx, halfValid),
 	}
 	_, errs["Alloc"] = allreduce.Alloc[T](g, 2)
 	_, errs["RegisterSlice"] = allreduce.RegisterSlice(g, x)
 	_, errs["Start"] = g.Start(ctx, allreduce.BroadcastRequest(x, x, 0))
 	_, errs["Prepare"] = g.Prepare(allreduce.BroadcastRequest(x, x, 0))
+	last := reduce.Func("last", false, func(in, inout []T) {})
 	for _, name := range collectiveNames {
 		if name != "Barrier" {
-			errs[name] = callCollective[T](ctx, g, name, callArgs{count: 2, op: reduce.Func("last", false, func(in, inout []T) {})})
+			errs[name] = callCollective[T](ctx, g, name, callArgs{count: 2, op: last})
 		}
 	}
+
 	for name, err := range errs {
 		assert.ErrorIs(t, err, allreduce.ErrInvalid, "%s of %T", name, x)
 		assert.ErrorContains(t, err, reflect.TypeFor[T]().String(), name)

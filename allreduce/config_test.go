@@ -2,10 +2,8 @@ package allreduce_test
 
 import (
 	"context"
-	"errors"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
@@ -14,14 +12,14 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
-	"github.com/ringo-ccl/ringo/internal/test/reducetest"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
 func TestInvalidConfig(t *testing.T) {
-	for want, c := range map[string]allreduce.Config{
+	// The keys are parts of the expected errors.
+	configs := map[string]allreduce.Config{
 		"Rank is 3, want 0 to 2":   {Rank: 3, WorldSize: 3},
 		"Rank is -1, want 0 to 2":  {Rank: -1, WorldSize: 3},
 		"WorldSize is -2":          {WorldSize: -2},
@@ -36,19 +34,22 @@ func TestInvalidConfig(t *testing.T) {
 		"no launcher was detected": {Store: rendezvous.NewMemory().Client()},
 		"Config.Drivers is empty":  {WorldSize: 1, Drivers: []transport.Driver{}},
 		"Config.Drivers[0] is nil": {WorldSize: 1, Drivers: []transport.Driver{nil}},
-		"two drivers named":        {WorldSize: 1, Drivers: []transport.Driver{drivers()["tcp"](), drivers()["tcp"]()}},
+		"two drivers named":        {WorldSize: 1, Drivers: []transport.Driver{tcpDriver(), tcpDriver()}},
 		"cannot reduce in rank order": {
-			WorldSize: 3, Store: rendezvous.NewMemory().Client(),
-			Tuning: allreduce.Tuning{Algorithm: "ring"}, ReductionOrder: allreduce.RankOrder,
+			WorldSize:      3,
+			Store:          rendezvous.NewMemory().Client(),
+			Tuning:         allreduce.Tuning{Algorithm: "ring"},
+			ReductionOrder: allreduce.RankOrder,
 		},
-	} {
+	}
+
+	for want, c := range configs {
 		g, err := allreduce.Join(t.Context(), c)
 		if err == nil {
 			g.Close()
 		}
-		if !errors.Is(err, allreduce.ErrInvalid) || !strings.Contains(err.Error(), want) {
-			t.Errorf("%+v: %v, want %q", c, err, want)
-		}
+		assert.ErrorIs(t, err, allreduce.ErrInvalid, "%+v", c)
+		assert.ErrorContains(t, err, want, "%+v", c)
 	}
 }
 
@@ -57,9 +58,8 @@ func TestInvalidConfig(t *testing.T) {
 func TestStoreWithoutRank(t *testing.T) {
 	t.Setenv("RINGO_STORE", "file://"+t.TempDir())
 	_, err := allreduce.Join(t.Context(), allreduce.Config{})
-	if !errors.Is(err, allreduce.ErrInvalid) || !strings.Contains(err.Error(), "RINGO_RANK") {
-		t.Error(err)
-	}
+	assert.ErrorIs(t, err, allreduce.ErrInvalid)
+	assert.ErrorContains(t, err, "RINGO_RANK")
 }
 
 // TestTokenFromEnvironment checks that RINGO_TOKEN_FILE applies even if Config sets the rank.
@@ -67,23 +67,28 @@ func TestTokenFromEnvironment(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "token")
 	require.NoError(t, os.WriteFile(file, []byte("secret-token-for-tests\n"), 0o600))
 	t.Setenv("RINGO_TOKEN_FILE", file)
-	errs := joinAll(t, allreduce.Config{}, allreduce.Config{Token: []byte("secret-token-for-tests")})
-	requireNoErrors(t, errs)
-	timeout := 2 * time.Second
-	errs = joinAll(t, allreduce.Config{JoinTimeout: timeout}, allreduce.Config{Token: []byte("other-token-for-tests"), JoinTimeout: timeout})
-	for rank, err := range errs {
+
+	// Rank 0 takes its token from the file, without the newline, and rank 1 from its configuration.
+	fromFile := allreduce.Config{}
+	same := allreduce.Config{Token: []byte("secret-token-for-tests")}
+	requireNoErrors(t, joinAll(t, fromFile, same))
+
+	fromFile.JoinTimeout = 2 * time.Second
+	different := allreduce.Config{Token: []byte("other-token-for-tests"), JoinTimeout: fromFile.JoinTimeout}
+	for rank, err := range joinAll(t, fromFile, different) {
 		assert.ErrorContains(t, err, "token", "rank %d", rank)
 	}
 }
 
+// TestJoinComparesSettings checks that all ranks are told which setting differs, and between which ranks.
 func TestJoinComparesSettings(t *testing.T) {
 	leak.Check(t)
-	errs := joinAll(t, allreduce.Config{Tuning: allreduce.Tuning{Depth: 2}}, allreduce.Config{Tuning: allreduce.Tuning{Depth: 3}})
-	for rank, err := range errs {
-		if !errors.Is(err, allreduce.ErrConfigMismatch) || !strings.Contains(err.Error(), "depth: rank 0") ||
-			!strings.Contains(err.Error(), "has 2, rank 1") {
-			t.Errorf("rank %d: %v", rank, err)
-		}
+	depth2 := allreduce.Config{Tuning: allreduce.Tuning{Depth: 2}}
+	depth3 := allreduce.Config{Tuning: allreduce.Tuning{Depth: 3}}
+	for rank, err := range joinAll(t, depth2, depth3) {
+		assert.ErrorIs(t, err, allreduce.ErrConfigMismatch, "rank %d", rank)
+		assert.ErrorContains(t, err, "depth: rank 0", "rank %d", rank)
+		assert.ErrorContains(t, err, "has 2, rank 1", "rank %d", rank)
 	}
 }
 
@@ -99,8 +104,9 @@ func TestLargeDepthFitsPool(t *testing.T) {
 func TestReductionOrderVariable(t *testing.T) {
 	leak.Check(t)
 	for _, c := range []struct {
-		value       string
-		field, want allreduce.ReductionOrder
+		value string                   // of RINGO_REDUCTION_ORDER
+		field allreduce.ReductionOrder // in the Config
+		want  allreduce.ReductionOrder
 	}{
 		{value: "", want: allreduce.AlgorithmOrder},
 		{value: "algorithm", want: allreduce.AlgorithmOrder},
@@ -113,14 +119,17 @@ func TestReductionOrderVariable(t *testing.T) {
 			if c.want != allreduce.RankOrder {
 				return nil
 			}
-			x := reducetest.Noise(g.Rank(), 300_000)
-			err := allreduce.AllReduce(ctx, g, x, reduce.Sum)
-			assert.True(t, reducetest.SameBits(x, reducetest.SumOfNoise(3, len(x))), "%+v: the sum differs from a serial loop", c)
-			return err
+			return checkSumOfNoise(ctx, g, make([]float32, 300_000))
 		}))
 	}
+
+	// The variable is validated like the field.
 	ring := withAlgorithm(allreduce.Config{}, "ring")
-	for value, want := range map[string]string{"rank": "cannot reduce in rank order", "fast": "RINGO_REDUCTION_ORDER=fast"} {
+	errorByValue := map[string]string{
+		"rank": "cannot reduce in rank order",
+		"fast": "RINGO_REDUCTION_ORDER=fast",
+	}
+	for value, want := range errorByValue {
 		t.Setenv("RINGO_REDUCTION_ORDER", value)
 		for _, err := range joinAll(t, ring, ring, ring) {
 			assert.ErrorIs(t, err, allreduce.ErrInvalid)

@@ -1,7 +1,15 @@
 package allreduce_test
 
-// The reference implementation in this file is plain Go and shares no code with the library, except
-// for the conversions of the half types.
+// The differential test generates a program, which is a list of steps that all ranks run in the same
+// order. A step is one operation, complete with the inputs and the expected results of all ranks:
+//
+//	generator.program    picks an element type for each operation
+//	  newOperation       picks the arguments and the inputs
+//	    results          computes the expected results
+//	operation.run        runs on each rank, which picks its memory and how to issue the call
+//
+// The reference implementation is plain Go and shares no code with the library, except for the
+// conversions of the half types.
 
 import (
 	"context"
@@ -11,6 +19,7 @@ import (
 	"math/rand/v2"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -24,10 +33,14 @@ import (
 func TestDifferential(t *testing.T) {
 	rnd := testenv.Rand(t)
 	for name, configure := range sorted(topologies()) {
-		for _, order := range sample(rnd, 1, allreduce.AlgorithmOrder, allreduce.RankOrder) {
-			for _, ranks := range sample(rnd, 1, 1, 2, 3, 4, 5, 8) {
+		for _, order := range sample(rnd, 1, []allreduce.ReductionOrder{allreduce.AlgorithmOrder, allreduce.RankOrder}) {
+			for _, ranks := range sample(rnd, 1, []int{1, 2, 3, 4, 5, 8}) {
 				c := allreduce.Config{ReductionOrder: order}
-				c.Tuning = allreduce.Tuning{SubChunk: pick(rnd, 0, 0, 20_000), Depth: pick(rnd, 0, 1), Conns: pick(rnd, 1, 2)}
+				c.Tuning.SubChunk = pick(rnd, 0, 0, 20_000)
+				c.Tuning.Depth = pick(rnd, 0, 1)
+				c.Tuning.Conns = pick(rnd, 1, 2)
+
+				// With a generator of its own, a subtest is the same whether or not the others run.
 				gen := &generator{Rand: rand.New(rand.NewPCG(rnd.Uint64(), 0)), ranks: ranks, order: order}
 				t.Run(fmt.Sprintf("%s/%v/P=%d", name, order, ranks), func(t *testing.T) {
 					requireNoErrors(t, runRanks(t, configure(ranks, c), gen.program()))
@@ -36,8 +49,6 @@ func TestDifferential(t *testing.T) {
 		}
 	}
 }
-
-func pick[T any](rnd *rand.Rand, values ...T) T { return values[rnd.IntN(len(values))] }
 
 // A generator makes the random choices that all ranks have in common.
 type generator struct {
@@ -49,6 +60,9 @@ type generator struct {
 // A step runs one operation on one rank and checks the result. rnd is private to the rank.
 type step func(ctx context.Context, g *allreduce.Group, rnd *rand.Rand) error
 
+// A stepFactory returns a random instance of the named operation for one element type.
+type stepFactory func(name string) step
+
 var (
 	reductions    = []string{"AllReduce", "AllReduceTo", "Reduce", "ReduceScatter", "ReduceScatterV", "Scan"}
 	dataMovements = []string{
@@ -59,26 +73,32 @@ var (
 
 // program returns a rank body that runs every operation, in random order and on random types.
 func (gen *generator) program() rankFunc {
-	steps, types := []step{gen.broadcastBytes()}, gen.reducibleTypes()
+	steps := []step{gen.broadcastBytes()}
+
+	types := gen.reducibleTypes()
 	for _, name := range slices.Repeat(reductions, 2) {
-		steps = append(steps, pick(gen.Rand, types...)(name))
+		newStep := pick(gen.Rand, types...)
+		steps = append(steps, newStep(name))
 	}
+
 	types = append(types, stepsOf(gen, gen.largeStruct))
 	for _, name := range dataMovements {
-		steps = append(steps, pick(gen.Rand, types...)(name))
+		newStep := pick(gen.Rand, types...)
+		steps = append(steps, newStep(name))
 	}
 	return gen.inRandomOrder(steps)
 }
 
 // inRandomOrder returns a rank body that runs the steps, in the same order on all ranks.
 func (gen *generator) inRandomOrder(steps []step) rankFunc {
-	gen.Shuffle(len(steps), func(i, j int) { steps[i], steps[j] = steps[j], steps[i] })
+	shuffle(gen.Rand, steps)
 	seed := gen.Uint64()
+
 	return func(ctx context.Context, g *allreduce.Group) error {
-		rnd := rand.New(rand.NewPCG(seed, uint64(g.Rank())))
+		rnd := rankRand(seed, g.Rank())
 		for i, run := range steps {
 			if err := run(ctx, g, rnd); err != nil {
-				g.Abort(err)
+				g.Abort(err) // the other ranks may be waiting in the next step
 				return fmt.Errorf("step %d: %w", i, err)
 			}
 		}
@@ -88,26 +108,102 @@ func (gen *generator) inRandomOrder(steps []step) rankFunc {
 
 func (gen *generator) broadcastBytes() step {
 	root := gen.IntN(gen.ranks)
-	want := generate(pick(gen.Rand, 0, 1, 777, 70_001), func() byte { return byte(gen.Uint32()) })
+	length := pick(gen.Rand, 0, 1, 777, 70_001)
+	want := generate(length, gen.randomByte)
+
 	return func(ctx context.Context, g *allreduce.Group, rnd *rand.Rand) error {
 		data := pick(rnd, nil, []byte("ignored"))
 		if g.Rank() == root {
 			data = slices.Clone(want)
 		}
+
 		got, err := allreduce.BroadcastBytes(ctx, g, data, root)
-		if err == nil && !slices.Equal(got, want) {
-			err = fmt.Errorf("BroadcastBytes of %d bytes from rank %d: wrong result", len(want), root)
+		if err != nil {
+			return err
 		}
-		return err
+		if !slices.Equal(got, want) {
+			return fmt.Errorf("BroadcastBytes of %d bytes from rank %d: wrong result", len(want), root)
+		}
+		return nil
 	}
 }
 
-func generate[T any](n int, next func() T) []T {
-	x := make([]T, n)
-	for i := range x {
-		x[i] = next()
+func (gen *generator) randomByte() byte { return byte(gen.Uint32()) }
+
+// largeStruct sets only every tenth word, to save time.
+func (gen *generator) largeStruct() largeStruct {
+	var s largeStruct
+	for i := 0; i < len(s.Words); i += 10 {
+		s.Words[i] = gen.Uint32()
 	}
-	return x
+	return s
+}
+
+// float returns a value whose sums depend on the order if the order is specified. Otherwise it
+// returns an integer whose sums are exact in float32, but not in the half types.
+func (gen *generator) float() float64 {
+	if gen.order == allreduce.RankOrder {
+		fraction := gen.Float64() - 0.5
+		exponent := gen.IntN(20) - 8
+		return math.Ldexp(fraction, exponent)
+	}
+	return float64(gen.IntN(8001) - 4000)
+}
+
+// elementCount returns a random length for a buffer. It first picks an order of magnitude, so that
+// every protocol gets its share.
+func (gen *generator) elementCount(elementSize int) int {
+	largest := 1 << 20
+	if testing.Short() {
+		largest = 200_000
+	}
+	if testenv.Race {
+		largest /= 5
+	}
+
+	maxBytes := pick(gen.Rand, 0, 8, 100, 2000, 20_000, largest/4, largest)
+	bytes := gen.IntN(maxBytes + 1)
+	return (bytes + elementSize - 1) / elementSize
+}
+
+// blockLengths returns a block length for each sender and receiver of the named operation. The lengths
+// equal block or, if the operation lets them differ, lie between 0 and twice that.
+func (gen *generator) blockLengths(name string, block int) [][]int {
+	length := func() int { return block }
+	if strings.HasSuffix(name, "V") || name == "Batch" {
+		length = func() int {
+			arbitrary := gen.IntN(2*block + 1)
+			return pick(gen.Rand, 0, block, arbitrary)
+		}
+	}
+
+	var counts [][]int
+	for range gen.ranks {
+		counts = append(counts, generate(gen.ranks, length))
+	}
+	return counts
+}
+
+// reducibleTypes returns a factory for each element type that reductions accept.
+func (gen *generator) reducibleTypes() []stepFactory {
+	return []stepFactory{
+		integerSteps[int](gen),
+		integerSteps[uint](gen),
+		integerSteps[int8](gen),
+		integerSteps[uint16](gen),
+		integerSteps[tokenID](gen),
+		floatSteps[float32](gen),
+		floatSteps[float64](gen),
+		floatSteps[weight](gen),
+		complexSteps[complex64](gen),
+		complexSteps[complex128](gen),
+		halfSteps(gen, reduce.NewFloat16, reduce.Float16.Float32),
+		halfSteps(gen, reduce.NewBFloat16, reduce.BFloat16.Float32),
+		boolSteps(gen),
+		rgbSteps(gen),
+		affineSteps(gen),
+		histogramSteps(gen),
+	}
 }
 
 // An operator pairs an Op with its reference, which reduces one element from each rank.
@@ -118,23 +214,27 @@ type operator[T any] struct {
 
 // leftToRight returns op with a reference that applies f in rank order.
 func leftToRight[T any](op reduce.Op, f func(a, b T) T) operator[T] {
-	return operator[T]{op, func(byRank []T) T {
+	reference := func(byRank []T) T {
 		result := byRank[0]
 		for _, v := range byRank[1:] {
 			result = f(result, v)
 		}
 		return result
-	}}
+	}
+	return operator[T]{op, reference}
 }
 
+// userOperator returns a user-defined operator that applies f to each element.
 func userOperator[T any](name string, commutative bool, f func(a, b T) T) operator[T] {
-	return leftToRight(reduce.Func(name, commutative, func(in, inout []T) {
+	op := reduce.Func(name, commutative, func(in, inout []T) {
 		for i := range inout {
 			inout[i] = f(in[i], inout[i])
 		}
-	}), f)
+	})
+	return leftToRight(op, f)
 }
 
+// These element types cover named numbers, and structs whose sizes are not powers of two.
 type (
 	weight  float32
 	tokenID int32
@@ -148,57 +248,9 @@ type (
 	largeStruct struct{ Words [25_001]uint32 }
 )
 
-// A stepFactory returns a random instance of the named operation for one element type.
-type stepFactory func(name string) step
-
-func (gen *generator) reducibleTypes() []stepFactory {
-	randomByte := func() uint8 { return uint8(gen.Uint32()) }
-	return []stepFactory{
-		integerSteps[int](gen), integerSteps[uint](gen), integerSteps[int8](gen), integerSteps[uint16](gen), integerSteps[tokenID](gen),
-		floatSteps[float32](gen), floatSteps[float64](gen), floatSteps[weight](gen),
-		complexSteps[complex64](gen), complexSteps[complex128](gen),
-		halfSteps(gen, reduce.NewFloat16, reduce.Float16.Float32), halfSteps(gen, reduce.NewBFloat16, reduce.BFloat16.Float32),
-		stepsOf(gen, func() bool { return gen.IntN(2) == 0 },
-			leftToRight(reduce.And, func(a, b bool) bool { return a && b }),
-			leftToRight(reduce.Xor, func(a, b bool) bool { return a != b })),
-		stepsOf(gen, func() rgb { return rgb{randomByte() | 1, randomByte(), randomByte()} },
-			userOperator("blend", true, func(a, b rgb) rgb { return rgb{a.R + b.R, a.G ^ b.G, max(a.B, b.B)} }),
-			userOperator("compose", false, func(a, b rgb) rgb { return rgb{a.R * b.R, a.G*b.R + b.G, a.B} })),
-		stepsOf(gen, func() affine { return affine{gen.Uint32() | 1, gen.Uint32(), 1} },
-			userOperator("combine", true, func(a, b affine) affine { return affine{a.A * b.A, a.B ^ b.B, a.N + b.N} }),
-			userOperator("compose", false, func(a, b affine) affine { return affine{a.A * b.A, a.B*b.A + b.B, a.N + b.N} })),
-		stepsOf(gen, func() histogram { return histogram{[1001]uint8(generate(1001, randomByte))} },
-			userOperator("merge", true, func(a, b histogram) histogram {
-				for i := range a.Bins {
-					a.Bins[i] += b.Bins[i]
-				}
-				return a
-			}),
-			userOperator("splice", false, func(a, b histogram) histogram {
-				copy(a.Bins[500:], b.Bins[500:])
-				return a
-			})),
-	}
-}
-
-func (gen *generator) largeStruct() (s largeStruct) {
-	for i := 0; i < len(s.Words); i += 10 {
-		s.Words[i] = gen.Uint32()
-	}
-	return s
-}
-
-// float returns a value whose sums depend on the order if the order is specified. Otherwise it
-// returns an integer whose sums are exact in float32, but not in the half types.
-func (gen *generator) float() float64 {
-	if gen.order == allreduce.RankOrder {
-		return math.Ldexp(gen.Float64()-0.5, gen.IntN(20)-8)
-	}
-	return float64(gen.IntN(8001) - 4000)
-}
-
 func integerSteps[T ~int | ~uint | ~int8 | ~uint16 | ~int32](gen *generator) stepFactory {
-	return stepsOf(gen, func() T { return T(gen.Uint64()) },
+	next := func() T { return T(gen.Uint64()) }
+	return stepsOf(gen, next,
 		leftToRight(reduce.Sum, func(a, b T) T { return a + b }),
 		leftToRight(reduce.Prod, func(a, b T) T { return a * b }),
 		leftToRight(reduce.Min, func(a, b T) T { return min(a, b) }),
@@ -208,37 +260,95 @@ func integerSteps[T ~int | ~uint | ~int8 | ~uint16 | ~int32](gen *generator) ste
 		leftToRight(reduce.Xor, func(a, b T) T { return a ^ b }))
 }
 
+func sumOperator[T ~float32 | ~float64 | complex64 | complex128]() operator[T] {
+	return leftToRight(reduce.Sum, func(a, b T) T { return a + b })
+}
+
 func floatOperators[T ~float32 | ~float64]() []operator[T] {
-	sum := leftToRight(reduce.Sum, func(a, b T) T { return a + b })
-	return []operator[T]{
-		sum,
-		{reduce.Avg, func(byRank []T) T { return sum.reference(byRank) / T(len(byRank)) }},
-		leftToRight(reduce.Max, func(a, b T) T { return max(a, b) }),
+	sum := sumOperator[T]()
+	average := operator[T]{
+		op:        reduce.Avg,
+		reference: func(byRank []T) T { return sum.reference(byRank) / T(len(byRank)) },
 	}
+	maximum := leftToRight(reduce.Max, func(a, b T) T { return max(a, b) })
+	return []operator[T]{sum, average, maximum}
 }
 
 func floatSteps[T ~float32 | ~float64](gen *generator) stepFactory {
-	return stepsOf(gen, func() T { return T(gen.float()) }, floatOperators[T]()...)
+	next := func() T { return T(gen.float()) }
+	return stepsOf(gen, next, floatOperators[T]()...)
 }
 
 func complexSteps[T complex64 | complex128](gen *generator) stepFactory {
-	return stepsOf(gen, func() T { return T(complex(gen.float(), gen.float())) },
-		leftToRight(reduce.Sum, func(a, b T) T { return a + b }))
+	next := func() T { return T(complex(gen.float(), gen.float())) }
+	return stepsOf(gen, next, sumOperator[T]())
 }
 
 // halfSteps uses references that accumulate in float32 and round once.
 func halfSteps[T comparable](gen *generator, round func(float32) T, widen func(T) float32) stepFactory {
 	var operators []operator[T]
-	wide := make([]float32, gen.ranks)
-	for _, o := range floatOperators[float32]() {
-		operators = append(operators, operator[T]{o.op, func(byRank []T) T {
+	wide := make([]float32, gen.ranks) // scratch space; references do not run concurrently
+	for _, inFloat32 := range floatOperators[float32]() {
+		reference := func(byRank []T) T {
 			for i, v := range byRank {
 				wide[i] = widen(v)
 			}
-			return round(o.reference(wide[:len(byRank)]))
-		}})
+			return round(inFloat32.reference(wide[:len(byRank)]))
+		}
+		operators = append(operators, operator[T]{inFloat32.op, reference})
 	}
-	return stepsOf(gen, func() T { return round(float32(gen.float())) }, operators...)
+
+	next := func() T { return round(float32(gen.float())) }
+	return stepsOf(gen, next, operators...)
+}
+
+func boolSteps(gen *generator) stepFactory {
+	next := func() bool { return oneIn(gen.Rand, 2) }
+	return stepsOf(gen, next,
+		leftToRight(reduce.And, func(a, b bool) bool { return a && b }),
+		leftToRight(reduce.Xor, func(a, b bool) bool { return a != b }))
+}
+
+// rgbSteps, like the following functions, has one operator that commutes and one that is only
+// associative. R is odd so that its products never overflow to zero, which would hide errors.
+func rgbSteps(gen *generator) stepFactory {
+	next := func() rgb { return rgb{R: gen.randomByte() | 1, G: gen.randomByte(), B: gen.randomByte()} }
+	blend := func(a, b rgb) rgb { return rgb{R: a.R + b.R, G: a.G ^ b.G, B: max(a.B, b.B)} }
+	compose := func(a, b rgb) rgb { return rgb{R: a.R * b.R, G: a.G*b.R + b.G, B: a.B} }
+	return stepsOf(gen, next, userOperator("blend", true, blend), userOperator("compose", false, compose))
+}
+
+func affineSteps(gen *generator) stepFactory {
+	next := func() affine { return affine{A: gen.Uint32() | 1, B: gen.Uint32(), N: 1} }
+	combine := func(a, b affine) affine { return affine{A: a.A * b.A, B: a.B ^ b.B, N: a.N + b.N} }
+	compose := func(a, b affine) affine { return affine{A: a.A * b.A, B: a.B*b.A + b.B, N: a.N + b.N} }
+	return stepsOf(gen, next, userOperator("combine", true, combine), userOperator("compose", false, compose))
+}
+
+func histogramSteps(gen *generator) stepFactory {
+	next := func() histogram {
+		var h histogram
+		for i := range h.Bins {
+			h.Bins[i] = gen.randomByte()
+		}
+		return h
+	}
+	merge := func(a, b histogram) histogram {
+		for i := range a.Bins {
+			a.Bins[i] += b.Bins[i]
+		}
+		return a
+	}
+	splice := func(a, b histogram) histogram {
+		copy(a.Bins[500:], b.Bins[500:])
+		return a
+	}
+	return stepsOf(gen, next, userOperator("merge", true, merge), userOperator("splice", false, splice))
+}
+
+// stepsOf returns the factory for an element type with random values from next.
+func stepsOf[T comparable](gen *generator, next func() T, operators ...operator[T]) stepFactory {
+	return func(name string) step { return newOperation(gen, name, next, operators).run }
 }
 
 // An operation holds the arguments, inputs and expected results of all ranks.
@@ -255,51 +365,48 @@ type operation[T comparable] struct {
 // roundData holds the data of one run, by rank. All rounds of an operation use the same buffers.
 type roundData[T any] struct{ src, want [][]T }
 
-// stepsOf returns the factory for an element type with random values from next.
-func stepsOf[T comparable](gen *generator, next func() T, operators ...operator[T]) stepFactory {
-	return func(name string) step {
-		o := &operation[T]{name: name, root: gen.IntN(gen.ranks), filler: next()}
-		o.peer = (o.root + 1 + gen.IntN(max(gen.ranks-1, 1))) % gen.ranks
-		if slices.Contains(reductions, name) {
-			o.operator = pick(gen.Rand, operators...)
-		}
-		size, largest := int(reflect.TypeOf(o.filler).Size()), 1<<20
-		if testing.Short() {
-			largest = 200_000
-		}
-		if testenv.Race {
-			largest /= 5
-		}
-		o.n = (gen.IntN(1+pick(gen.Rand, 0, 8, 100, 2000, 20_000, largest/4, largest)) + size - 1) / size
-		block := (o.n + gen.ranks - 1) / gen.ranks
-		for range gen.ranks {
-			o.counts = append(o.counts, generate(gen.ranks, func() int {
-				if name[len(name)-1] == 'V' || name == "Batch" {
-					return pick(gen.Rand, 0, block, gen.IntN(2*block+1))
-				}
-				return block
-			}))
-		}
-		for range 1 + gen.IntN(2) {
-			var src [][]T
-			for rank := range gen.ranks {
-				src = append(src, generate(o.srcLen(rank), next))
-			}
-			o.rounds = append(o.rounds, roundData[T]{src, o.results(src)})
-		}
-		return o.run
+func newOperation[T comparable](gen *generator, name string, next func() T, operators []operator[T]) *operation[T] {
+	o := &operation[T]{name: name}
+	o.root = gen.IntN(gen.ranks)
+	o.filler = next()
+	distance := 1 + gen.IntN(max(gen.ranks-1, 1)) // so peer differs from root, unless there is only one rank
+	o.peer = (o.root + distance) % gen.ranks
+	if slices.Contains(reductions, name) {
+		o.operator = pick(gen.Rand, operators...)
 	}
+
+	o.n = gen.elementCount(int(reflect.TypeFor[T]().Size()))
+	block := (o.n + gen.ranks - 1) / gen.ranks
+	o.counts = gen.blockLengths(name, block)
+
+	// A second round finds the plan and the binding of the first in the caches.
+	rounds := pick(gen.Rand, 1, 2)
+	for range rounds {
+		src := make([][]T, gen.ranks)
+		for rank := range src {
+			src[rank] = generate(o.srcLen(rank), next)
+		}
+		o.rounds = append(o.rounds, roundData[T]{src: src, want: o.results(src)})
+	}
+	return o
 }
 
-func total(counts []int) (n int) {
-	for _, count := range counts {
-		n += count
-	}
-	return n
+// blockOf returns block i of x, whose blocks have the lengths in counts.
+func blockOf[T any](x []T, counts []int, i int) []T {
+	start := total(counts[:i])
+	return x[start : start+counts[i]]
 }
 
-func blockOf[T any](x []T, counts []int, i int) []T { return x[total(counts[:i]):][:counts[i]] }
+// countsTo returns the lengths of the blocks that rank receives, given all lengths by sender and receiver.
+func countsTo(counts [][]int, rank int) []int {
+	var column []int
+	for _, row := range counts {
+		column = append(column, row[rank])
+	}
+	return column
+}
 
+// srcLen returns the length of rank's input, which is 0 if it has none.
 func (o *operation[T]) srcLen(rank int) int {
 	switch o.name {
 	case "AllReduce", "AllReduceTo", "Reduce", "Scan", "Broadcast":
@@ -364,7 +471,8 @@ func (o *operation[T]) results(src [][]T) [][]T {
 }
 
 func (o *operation[T]) reduceAll(src [][]T) []T {
-	result, byRank := make([]T, len(src[0])), make([]T, len(src))
+	result := make([]T, len(src[0]))
+	byRank := make([]T, len(src))
 	for i := range result {
 		for rank := range src {
 			byRank[rank] = src[rank][i]
@@ -374,210 +482,349 @@ func (o *operation[T]) reduceAll(src [][]T) []T {
 	return result
 }
 
-// forms returns the operation as a request and as a blocking call. The call is nil if there is no
-// function for it other than Group.Do.
-func (o *operation[T]) forms(ctx context.Context, g *allreduce.Group, dst, src []T) (allreduce.Request, func() error) {
-	op, root, counts, send := o.op, o.root, o.counts[0], o.counts[g.Rank()]
-	var recv []int
-	for _, row := range o.counts {
-		recv = append(recv, row[g.Rank()])
-	}
+// request returns this rank's part of the operation as a request.
+func (o *operation[T]) request(g *allreduce.Group, dst, src []T) allreduce.Request {
 	switch o.name {
-	case "AllReduce":
-		return allreduce.AllReduceRequest(dst, src, op), func() error { return allreduce.AllReduce(ctx, g, dst, op) }
-	case "AllReduceTo":
-		return allreduce.AllReduceRequest(dst, src, op), func() error { return allreduce.AllReduceTo(ctx, g, dst, src, op) }
+	case "AllReduce", "AllReduceTo":
+		return allreduce.AllReduceRequest(dst, src, o.op)
 	case "Reduce":
-		return allreduce.ReduceRequest(dst, src, op, root), func() error { return allreduce.Reduce(ctx, g, dst, src, op, root) }
+		return allreduce.ReduceRequest(dst, src, o.op, o.root)
 	case "ReduceScatter":
-		return allreduce.ReduceScatterRequest(dst, src, op), func() error { return allreduce.ReduceScatter(ctx, g, dst, src, op) }
+		return allreduce.ReduceScatterRequest(dst, src, o.op)
 	case "ReduceScatterV":
-		return allreduce.ReduceScatterVRequest(dst, src, counts, op),
-			func() error { return allreduce.ReduceScatterV(ctx, g, dst, src, counts, op) }
+		return allreduce.ReduceScatterVRequest(dst, src, o.counts[0], o.op)
 	case "Scan":
-		return allreduce.ScanRequest(dst, src, op), func() error { return allreduce.Scan(ctx, g, dst, src, op) }
+		return allreduce.ScanRequest(dst, src, o.op)
 	case "AllGather":
-		return allreduce.AllGatherRequest(dst, src), func() error { return allreduce.AllGather(ctx, g, dst, src) }
+		return allreduce.AllGatherRequest(dst, src)
 	case "AllGatherV":
-		return allreduce.AllGatherVRequest(dst, src, counts), func() error { return allreduce.AllGatherV(ctx, g, dst, src, counts) }
+		return allreduce.AllGatherVRequest(dst, src, o.counts[0])
 	case "Gather":
-		return allreduce.GatherRequest(dst, src, root), func() error { return allreduce.Gather(ctx, g, dst, src, root) }
+		return allreduce.GatherRequest(dst, src, o.root)
 	case "GatherV":
-		return allreduce.GatherVRequest(dst, src, counts, root),
-			func() error { return allreduce.GatherV(ctx, g, dst, src, counts, root) }
+		return allreduce.GatherVRequest(dst, src, o.counts[0], o.root)
 	case "Scatter":
-		return allreduce.ScatterRequest(dst, src, root), func() error { return allreduce.Scatter(ctx, g, dst, src, root) }
+		return allreduce.ScatterRequest(dst, src, o.root)
 	case "ScatterV":
-		return allreduce.ScatterVRequest(dst, src, counts, root),
-			func() error { return allreduce.ScatterV(ctx, g, dst, src, counts, root) }
+		return allreduce.ScatterVRequest(dst, src, o.counts[0], o.root)
 	case "AllToAll":
-		return allreduce.AllToAllRequest(dst, src), func() error { return allreduce.AllToAll(ctx, g, dst, src) }
+		return allreduce.AllToAllRequest(dst, src)
 	case "AllToAllV":
-		return allreduce.AllToAllVRequest(dst, src, send, recv),
-			func() error { return allreduce.AllToAllV(ctx, g, dst, src, send, recv) }
-	case "Broadcast":
-		return allreduce.BroadcastRequest(dst, src, root), func() error { return allreduce.Broadcast(ctx, g, dst, root) }
-	case "BroadcastTo":
-		return allreduce.BroadcastRequest(dst, src, root), func() error { return allreduce.BroadcastTo(ctx, g, dst, src, root) }
+		return allreduce.AllToAllVRequest(dst, src, o.counts[g.Rank()], countsTo(o.counts, g.Rank()))
+	case "Broadcast", "BroadcastTo":
+		return allreduce.BroadcastRequest(dst, src, o.root)
 	case "Barrier":
-		return allreduce.BarrierRequest(), func() error { return g.Barrier(ctx) }
+		return allreduce.BarrierRequest()
 	case "SendRecv":
-		switch {
-		case g.Size() == 1:
-		case g.Rank() == root:
-			return allreduce.SendRequest(src, o.peer), func() error { return allreduce.Send(ctx, g, src, o.peer) }
-		case g.Rank() == o.peer:
-			return allreduce.RecvRequest(dst, root), func() error { return allreduce.Recv(ctx, g, dst, root) }
+		if o.sends(g.Rank()) {
+			return allreduce.SendRequest(src, o.peer)
 		}
-		return allreduce.Batch(), nil
+		if o.receives(g.Rank()) {
+			return allreduce.RecvRequest(dst, o.root)
+		}
+		return allreduce.Batch()
 	case "Batch":
-		batch := allreduce.Batch()
-		for peer := range g.Size() {
-			out, in := blockOf(src, send, peer), blockOf(dst, recv, peer)
-			batch = allreduce.Batch(allreduce.RecvRequest(in, peer), batch, allreduce.SendRequest(out, peer))
-		}
-		return batch, nil
+		return o.allToAllBatch(g, dst, src)
 	}
 	panic("unknown operation " + o.name)
+}
+
+// sends and receives report whether rank has that role in a SendRecv. A single rank has neither.
+func (o *operation[T]) sends(rank int) bool    { return rank == o.root && rank != o.peer }
+func (o *operation[T]) receives(rank int) bool { return rank == o.peer && rank != o.root }
+
+// allToAllBatch returns the sends and receives of an AllToAllV. The batches are nested, and the receives
+// are in the opposite order of the sends.
+func (o *operation[T]) allToAllBatch(g *allreduce.Group, dst, src []T) allreduce.Request {
+	sendCounts := o.counts[g.Rank()]
+	recvCounts := countsTo(o.counts, g.Rank())
+
+	batch := allreduce.Batch()
+	for peer := range g.Size() {
+		send := allreduce.SendRequest(blockOf(src, sendCounts, peer), peer)
+		recv := allreduce.RecvRequest(blockOf(dst, recvCounts, peer), peer)
+		batch = allreduce.Batch(recv, batch, send)
+	}
+	return batch
+}
+
+// callBlocking runs the operation with its blocking function, or with Group.Do if it has none.
+func (o *operation[T]) callBlocking(ctx context.Context, g *allreduce.Group, dst, src []T) error {
+	switch o.name {
+	case "AllReduce":
+		return allreduce.AllReduce(ctx, g, dst, o.op)
+	case "AllReduceTo":
+		return allreduce.AllReduceTo(ctx, g, dst, src, o.op)
+	case "Reduce":
+		return allreduce.Reduce(ctx, g, dst, src, o.op, o.root)
+	case "ReduceScatter":
+		return allreduce.ReduceScatter(ctx, g, dst, src, o.op)
+	case "ReduceScatterV":
+		return allreduce.ReduceScatterV(ctx, g, dst, src, o.counts[0], o.op)
+	case "Scan":
+		return allreduce.Scan(ctx, g, dst, src, o.op)
+	case "AllGather":
+		return allreduce.AllGather(ctx, g, dst, src)
+	case "AllGatherV":
+		return allreduce.AllGatherV(ctx, g, dst, src, o.counts[0])
+	case "Gather":
+		return allreduce.Gather(ctx, g, dst, src, o.root)
+	case "GatherV":
+		return allreduce.GatherV(ctx, g, dst, src, o.counts[0], o.root)
+	case "Scatter":
+		return allreduce.Scatter(ctx, g, dst, src, o.root)
+	case "ScatterV":
+		return allreduce.ScatterV(ctx, g, dst, src, o.counts[0], o.root)
+	case "AllToAll":
+		return allreduce.AllToAll(ctx, g, dst, src)
+	case "AllToAllV":
+		return allreduce.AllToAllV(ctx, g, dst, src, o.counts[g.Rank()], countsTo(o.counts, g.Rank()))
+	case "Broadcast":
+		return allreduce.Broadcast(ctx, g, dst, o.root)
+	case "BroadcastTo":
+		return allreduce.BroadcastTo(ctx, g, dst, src, o.root)
+	case "Barrier":
+		return g.Barrier(ctx)
+	case "SendRecv":
+		if o.sends(g.Rank()) {
+			return allreduce.Send(ctx, g, src, o.peer)
+		}
+		if o.receives(g.Rank()) {
+			return allreduce.Recv(ctx, g, dst, o.root)
+		}
+	}
+	return g.Do(ctx, o.request(g, dst, src))
 }
 
 // inPlaceOffsets returns the offsets of dst and src in their common buffer, and whether the operation
 // has an in-place form.
 func (o *operation[T]) inPlaceOffsets(rank int) (dst, src int, ok bool) {
-	switch own := total(o.counts[0][:rank]); o.name {
+	ownBlock := total(o.counts[0][:rank])
+	switch o.name {
 	case "AllReduce", "AllReduceTo", "Reduce", "Scan", "Broadcast", "BroadcastTo":
 		return 0, 0, true
 	case "ReduceScatter", "ReduceScatterV", "Scatter", "ScatterV":
-		return own, 0, true
+		return ownBlock, 0, true
 	case "AllGather", "AllGatherV", "Gather", "GatherV":
-		return 0, own, true
+		return 0, ownBlock, true
 	}
 	return 0, 0, false
 }
 
-// A guardedBuffer has an extra element at each end, and a copy of its expected contents.
-type guardedBuffer[T comparable] struct {
-	kind      string
-	got, want []T
-	release   func() error
-}
+// run is the step of o.
+func (o *operation[T]) run(ctx context.Context, g *allreduce.Group, rnd *rand.Rand) error {
+	r := &rankRun[T]{operation: o, g: g, rnd: rnd}
+	r.mode = pick(rnd, "blocking", "Do", "Start", "Prepare+Run", "Prepare+Start")
 
-func newGuardedBuffer[T comparable](g *allreduce.Group, rnd *rand.Rand, n int, filler T) (b *guardedBuffer[T], err error) {
-	b = &guardedBuffer[T]{kind: pick(rnd, "ordinary", "registered", "Alloc"), want: slices.Repeat([]T{filler}, n+2)}
-	b.got, b.release = slices.Clone(b.want), func() error { return nil }
-	switch b.kind {
-	case "registered":
-		var r *allreduce.Registration
-		r, err = allreduce.RegisterSlice(g, b.got)
-		b.release = r.Close
-	case "Alloc":
-		b.got, err = allreduce.Alloc[T](g, n+2)
-		copy(b.got, b.want)
-		b.release = func() error { return allreduce.Free(g, b.got) }
+	var canRunInPlace bool
+	r.dstOffset, r.srcOffset, canRunInPlace = o.inPlaceOffsets(g.Rank())
+	if canRunInPlace {
+		hasOneBuffer := o.name == "AllReduce" || o.name == "Broadcast"
+		r.inPlace = hasOneBuffer || oneIn(rnd, 2)
 	}
-	return b, err
-}
 
-func (b *guardedBuffer[T]) check(name string) error {
-	for i := range b.got {
-		if b.got[i] != b.want[i] {
-			return fmt.Errorf("element %d of the %s buffer (%s, length %d) is %.60s, want %.60s",
-				i-1, name, b.kind, len(b.got)-2, fmt.Sprint(b.got[i]), fmt.Sprint(b.want[i]))
-		}
+	runErr := r.runRounds(ctx)
+	releaseErr := r.release()
+	if err := errors.Join(runErr, releaseErr); err != nil {
+		return fmt.Errorf("%s of %T (%s, in place %v, op %v, n %d, root %d, counts %v): %w",
+			o.name, o.filler, r.mode, r.inPlace, o.op, o.n, o.root, o.counts, err)
 	}
 	return nil
 }
 
-func (o *operation[T]) run(ctx context.Context, g *allreduce.Group, rnd *rand.Rand) (err error) {
-	rank, mode := g.Rank(), pick(rnd, "blocking", "Do", "Start", "Prepare+Run", "Prepare+Start")
-	dstLen, srcLen := len(o.rounds[0].want[rank]), o.srcLen(rank)
-	dstOff, srcOff, inPlace := o.inPlaceOffsets(rank)
-	inPlace = inPlace && (o.name == "AllReduce" || o.name == "Broadcast" || rnd.IntN(2) == 0)
-	defer func() {
-		if err != nil {
-			err = fmt.Errorf("%s of %T (%s, in place %v, op %v, n %d, root %d, counts %v): %w",
-				o.name, o.filler, mode, inPlace, o.op, o.n, o.root, o.counts, err)
-		}
-	}()
+// A rankRun holds the choices and the resources with which one rank runs an operation.
+type rankRun[T comparable] struct {
+	*operation[T]
+	g   *allreduce.Group
+	rnd *rand.Rand
 
-	length := max(dstOff+dstLen, srcOff+srcLen)
-	in, err := newGuardedBuffer(g, rnd, length, o.filler)
-	if err != nil {
+	mode                 string // how to issue the call
+	inPlace              bool
+	dstOffset, srcOffset int // within out and in
+
+	in, out    *guardedBuffer[T]     // the same buffer if inPlace
+	dst, src   []T                   // parts of out and in
+	persistent *allreduce.Persistent // for the modes with Prepare
+	releases   []func() error        // in the order of acquisition
+}
+
+func (r *rankRun[T]) runRounds(ctx context.Context) error {
+	if err := r.allocate(); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, in.release()) }()
-	out := in
-	if !inPlace {
-		if out, err = newGuardedBuffer(g, rnd, length, o.filler); err != nil {
-			return err
-		}
-		defer func() { err = errors.Join(err, out.release()) }()
-	}
-	dst, src := out.got[1+dstOff:][:dstLen], in.got[1+srcOff:][:srcLen]
-
-	request, call := o.forms(ctx, g, dst, src)
-	wait := func(w *allreduce.Work, err error) error {
+	if strings.HasPrefix(r.mode, "Prepare") {
+		p, err := r.g.Prepare(r.request(r.g, r.dst, r.src))
 		if err != nil {
 			return err
 		}
-		return w.Wait(ctx)
-	}
-	switch {
-	case mode == "Prepare+Run" || mode == "Prepare+Start":
-		var p *allreduce.Persistent
-		if p, err = g.Prepare(request); err != nil {
-			return err
-		}
-		defer func() { err = errors.Join(err, p.Close()) }()
-		call = func() error { return p.Run(ctx) }
-		if mode == "Prepare+Start" {
-			call = func() error { return wait(p.Start(ctx)) }
-		}
-	case mode == "Start":
-		call = func() error { return wait(g.Start(ctx, request)) }
-	case mode == "Do" || call == nil:
-		call = func() error { return g.Do(ctx, request) }
+		r.persistent = p
+		r.releases = append(r.releases, p.Close)
 	}
 
-	for i, round := range o.rounds {
-		copy(src, round.src[rank])
-		copy(in.want[1+srcOff:], round.src[rank])
-		copy(out.want[1+dstOff:], round.want[rank])
-		if err := aroundRing(ctx, g, rnd, 1+o.n, o.name == "SendRecv" || o.name == "Batch", call); err != nil {
-			return err
-		}
-		if err := errors.Join(out.check("dst"), in.check("src")); err != nil {
+	for i, round := range r.rounds {
+		if err := r.runRound(ctx, round); err != nil {
 			return fmt.Errorf("round %d: %w", i, err)
 		}
 	}
 	return nil
 }
 
-// aroundRing passes n elements to the next rank. It starts the send and the receive before or after
-// call, at random. If call has messages of its own, both start first to keep the order per pair.
-func aroundRing(ctx context.Context, g *allreduce.Group, rnd *rand.Rand, n int, first bool, call func() error) error {
-	next, previous := (g.Rank()+1)%g.Size(), (g.Rank()+g.Size()-1)%g.Size()
-	out, in := slices.Repeat([]int32{int32(next + n)}, n), make([]int32, n)
+// allocate sets in, out, dst and src.
+func (r *rankRun[T]) allocate() (err error) {
+	dstLen := len(r.rounds[0].want[r.g.Rank()])
+	srcLen := r.srcLen(r.g.Rank())
+	length := max(r.dstOffset+dstLen, r.srcOffset+srcLen)
+
+	r.in, err = r.newBuffer(length)
+	if err != nil {
+		return err
+	}
+	r.out = r.in
+	if !r.inPlace {
+		r.out, err = r.newBuffer(length)
+		if err != nil {
+			return err
+		}
+	}
+
+	r.dst = r.out.got[guardLen+r.dstOffset:][:dstLen]
+	r.src = r.in.got[guardLen+r.srcOffset:][:srcLen]
+	return nil
+}
+
+// newBuffer returns n elements of filler in a random kind of memory.
+func (r *rankRun[T]) newBuffer(n int) (*guardedBuffer[T], error) {
+	b := &guardedBuffer[T]{
+		kind: pick(r.rnd, "ordinary", "registered", "Alloc"),
+		want: slices.Repeat([]T{r.filler}, guardLen+n+guardLen),
+	}
+	b.got = slices.Clone(b.want)
+
+	switch b.kind {
+	case "registered":
+		registration, err := allreduce.RegisterSlice(r.g, b.got)
+		if err != nil {
+			return nil, err
+		}
+		r.releases = append(r.releases, registration.Close)
+	case "Alloc":
+		allocated, err := allreduce.Alloc[T](r.g, len(b.want))
+		if err != nil {
+			return nil, err
+		}
+		r.releases = append(r.releases, func() error { return allreduce.Free(r.g, allocated) })
+		copy(allocated, b.want)
+		b.got = allocated
+	}
+	return b, nil
+}
+
+func (r *rankRun[T]) runRound(ctx context.Context, round roundData[T]) error {
+	rank := r.g.Rank()
+	copy(r.src, round.src[rank])
+
+	// In place, the result overwrites the input, so it is recorded last.
+	copy(r.in.want[guardLen+r.srcOffset:], round.src[rank])
+	copy(r.out.want[guardLen+r.dstOffset:], round.want[rank])
+
+	if err := r.callDuringRingTraffic(ctx); err != nil {
+		return err
+	}
+	if err := r.out.check("dst"); err != nil {
+		return err
+	}
+	return r.in.check("src")
+}
+
+// callDuringRingTraffic issues the operation while an unrelated message travels to the next rank. The
+// send, the receive and the operation start in random order.
+func (r *rankRun[T]) callDuringRingTraffic(ctx context.Context) error {
+	next, previous := ringNeighbors(r.g)
+	n := 1 + r.n
+	valueFor := func(receiver int) int32 { return int32(receiver + n) }
+	out := slices.Repeat([]int32{valueFor(next)}, n)
+	in := make([]int32, n)
+	messages := map[string]allreduce.Request{
+		"send":    allreduce.SendRequest(out, next),
+		"receive": allreduce.RecvRequest(in, previous),
+	}
+
+	// Messages between two ranks are matched in order. If the operation has messages of its own, all
+	// ranks must therefore agree on which come first.
+	order := []string{"send", "receive", "operation"}
+	if r.name != "SendRecv" && r.name != "Batch" {
+		shuffle(r.rnd, order)
+	}
+
 	var works []*allreduce.Work
-	start := func(r allreduce.Request) func() error {
-		return func() error {
-			w, err := g.Start(ctx, r)
-			works = append(works, w)
+	for _, action := range order {
+		if action == "operation" {
+			if err := r.call(ctx); err != nil {
+				return err
+			}
+			continue
+		}
+
+		work, err := r.g.Start(ctx, messages[action])
+		if err != nil {
+			return err
+		}
+		works = append(works, work)
+	}
+
+	for _, work := range works {
+		if err := work.Wait(ctx); err != nil {
 			return err
 		}
 	}
-	steps := []func() error{start(allreduce.SendRequest(out, next)), start(allreduce.RecvRequest(in, previous)), call}
-	if !first {
-		rnd.Shuffle(len(steps), func(i, k int) { steps[i], steps[k] = steps[k], steps[i] })
+
+	if indexOfOther(in, valueFor(r.g.Rank())) >= 0 {
+		return fmt.Errorf("wrong data in the concurrent message from rank %d", previous)
 	}
-	for _, step := range steps {
-		if err := step(); err != nil {
-			return err
+	return nil
+}
+
+func (r *rankRun[T]) call(ctx context.Context) error {
+	switch r.mode {
+	case "blocking":
+		return r.callBlocking(ctx, r.g, r.dst, r.src)
+	case "Do":
+		return r.g.Do(ctx, r.request(r.g, r.dst, r.src))
+	case "Start":
+		return startAndWait(ctx, r.g, r.request(r.g, r.dst, r.src))
+	case "Prepare+Run":
+		return r.persistent.Run(ctx)
+	case "Prepare+Start":
+		return startPersistentAndWait(ctx, r.persistent)
+	}
+	panic("unknown mode " + r.mode)
+}
+
+// release goes in reverse order, because a persistent request keeps its buffers from being freed.
+func (r *rankRun[T]) release() error {
+	var errs []error
+	for _, release := range slices.Backward(r.releases) {
+		errs = append(errs, release())
+	}
+	return errors.Join(errs...)
+}
+
+// guardLen is the number of extra elements at each end of a guardedBuffer.
+const guardLen = 1
+
+// A guardedBuffer comes with a copy of its expected contents. Both include the guard elements, which
+// reveal writes out of bounds.
+type guardedBuffer[T comparable] struct {
+	kind      string // of memory
+	got, want []T
+}
+
+func (b *guardedBuffer[T]) check(name string) error {
+	for i := range b.got {
+		if b.got[i] != b.want[i] {
+			return fmt.Errorf("element %d of the %s buffer (%s, length %d) is %.60s, want %.60s",
+				i-guardLen, name, b.kind, len(b.got)-2*guardLen, fmt.Sprint(b.got[i]), fmt.Sprint(b.want[i]))
 		}
 	}
-	err := errors.Join(works[0].Wait(ctx), works[1].Wait(ctx))
-	if err == nil && slices.ContainsFunc(in, func(x int32) bool { return x != int32(g.Rank()+n) }) {
-		err = fmt.Errorf("wrong data in the concurrent message from rank %d", previous)
-	}
-	return err
+	return nil
 }

@@ -18,8 +18,6 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/transport/inproc"
-	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
 // TestDefaultDriversInProcess checks that ranks in one process select the in-process transport.
@@ -27,9 +25,8 @@ func TestDefaultDriversInProcess(t *testing.T) {
 	leak.Check(t)
 	cfg := allreduce.Config{Drivers: allreduce.DefaultDrivers()}
 	requireNoErrors(t, runGroup(t, 3, cfg, func(ctx context.Context, g *allreduce.Group) error {
-		if i := g.Info(); i.Transport != "inproc" || i.Reason != "all 3 ranks are in one process" {
-			return fmt.Errorf("unexpected transport %s (%s)", i.Transport, i.Reason)
-		}
+		assert.Equal(t, "inproc", g.Info().Transport)
+		assert.Equal(t, "all 3 ranks are in one process", g.Info().Reason)
 		return allreduce.AllReduce(ctx, g, make([]float32, 100_000), reduce.Sum)
 	}))
 }
@@ -37,17 +34,16 @@ func TestDefaultDriversInProcess(t *testing.T) {
 // TestTransportOrder checks that ranks with different preferences agree on a transport.
 func TestTransportOrder(t *testing.T) {
 	leak.Check(t)
-	n, s := inproc.NewNetwork(inproc.Config{}), tcp.New(tcp.Config{Listen: "127.0.0.1"})
-	requireNoErrors(t, joinAll(t, using(s, n), using(n, s)))
+	memory := inprocDriver()
+	sockets := tcpDriver()
+	requireNoErrors(t, joinAll(t, using(sockets, memory), using(memory, sockets)))
 }
 
 func TestNoTransportInCommon(t *testing.T) {
 	leak.Check(t)
-	n, s := inproc.NewNetwork(inproc.Config{}), tcp.New(tcp.Config{Listen: "127.0.0.1"})
-	for rank, err := range joinAll(t, using(s), using(n)) {
-		if !errors.Is(err, allreduce.ErrConfigMismatch) || !strings.Contains(err.Error(), "tcp: unavailable on rank 1") {
-			t.Errorf("rank %d: %v", rank, err)
-		}
+	for rank, err := range joinAll(t, using(tcpDriver()), using(inprocDriver())) {
+		assert.ErrorIs(t, err, allreduce.ErrConfigMismatch, "rank %d", rank)
+		assert.ErrorContains(t, err, "tcp: unavailable on rank 1", "rank %d", rank)
 	}
 }
 
@@ -55,40 +51,62 @@ func TestNoTransportInCommon(t *testing.T) {
 // the next one and report the cause.
 func TestConnectFallback(t *testing.T) {
 	leak.Check(t)
-	const short = 200 * time.Millisecond
 	lossy := faultyDriver{drop: func(int, int) bool { return true }}
+	smallMTU := faultyDriver{drop: func(rank, bytes int) bool { return rank == 1 && bytes > 1500 }}
 	unroutable := faultyDriver{dial: func(rank, peer int) error { // ranks 0 and 2 are not ring neighbors
 		if rank == 0 && peer == 2 {
 			return errors.New("no route")
 		}
 		return nil
 	}}
-	smallMTU := faultyDriver{drop: func(rank, bytes int) bool { return rank == 1 && bytes > 1500 }}
-	for name, c := range sampleMap(testenv.Rand(t), 1, map[string]struct {
-		drivers     []transport.Driver
-		peerTimeout time.Duration // short if the test waits for it
-		want        string
-		reason      []string
+
+	// Join gives up on lost messages after 1.5 peer timeouts (ADR 16), so those cases have a short one.
+	const short, long = 200 * time.Millisecond, time.Minute
+	cases := map[string]struct {
+		drivers       []transport.Driver
+		peerTimeout   time.Duration
+		wantTransport string
+		wantInReason  []string
 	}{
-		"no fault": {withFaults(faultyDriver{}), time.Minute, "faulty0", nil},
-		"all messages lost": {withFaults(lossy), short, "tcp",
-			[]string{"faulty0: rank ", "timed out after 300ms: no response from rank"}},
-		"two fallbacks": {withFaults(lossy, lossy), short, "tcp", []string{"faulty0: rank ", "faulty1: rank "}},
-		"one pair unreachable": {withFaults(unroutable), time.Minute, "tcp",
-			[]string{"faulty0: rank 0 ", "connect to rank 2 ", "no route"}},
-		"large messages lost": {withFaults(smallMTU), short, "tcp", []string{"no response from rank"}},
-	}) {
+		"no fault": {
+			drivers:       withFaults(faultyDriver{}),
+			peerTimeout:   long,
+			wantTransport: "faulty0",
+		},
+		"all messages lost": {
+			drivers:       withFaults(lossy),
+			peerTimeout:   short,
+			wantTransport: "tcp",
+			wantInReason:  []string{"faulty0: rank ", "timed out after 300ms: no response from rank"},
+		},
+		"two fallbacks": {
+			drivers:       withFaults(lossy, lossy),
+			peerTimeout:   short,
+			wantTransport: "tcp",
+			wantInReason:  []string{"faulty0: rank ", "faulty1: rank "},
+		},
+		"one pair unreachable": {
+			drivers:       withFaults(unroutable),
+			peerTimeout:   long,
+			wantTransport: "tcp",
+			wantInReason:  []string{"faulty0: rank 0 ", "connect to rank 2 ", "no route"},
+		},
+		"large messages lost": {
+			drivers:       withFaults(smallMTU),
+			peerTimeout:   short,
+			wantTransport: "tcp",
+			wantInReason:  []string{"no response from rank"},
+		},
+	}
+
+	for name, c := range sampleMap(testenv.Rand(t), 1, cases) {
 		t.Run(name, func(t *testing.T) {
 			cfg := allreduce.Config{Drivers: c.drivers, PeerTimeout: c.peerTimeout}
 			requireNoErrors(t, runGroup(t, 4, cfg, func(ctx context.Context, g *allreduce.Group) error {
-				i := g.Info()
-				for _, reason := range c.reason {
-					if !strings.Contains(i.Reason, reason) {
-						return fmt.Errorf("reason %q does not contain %q", i.Reason, reason)
-					}
-				}
-				if i.Transport != c.want {
-					return fmt.Errorf("unexpected transport %s (%s)", i.Transport, i.Reason)
+				info := g.Info()
+				assert.Equal(t, c.wantTransport, info.Transport, info.Reason)
+				for _, text := range c.wantInReason {
+					assert.Contains(t, info.Reason, text)
 				}
 				return allreduce.AllReduce(ctx, g, reducetest.Noise(g.Rank(), 100_000), reduce.Sum)
 			}))
@@ -106,21 +124,6 @@ func wantTransport(name string) rankFunc {
 	}
 }
 
-// defaultsOnHosts returns configurations with the default drivers and rank r on emulated host
-// hostOf[r].
-func defaultsOnHosts(hostOf ...int) (configs []allreduce.Config) {
-	for _, host := range hostOf {
-		list := allreduce.DefaultDrivers()
-		for i, d := range list {
-			if d.Name() == "inproc" || d.Name() == "shm" {
-				list[i] = hostDriver{d, host}
-			}
-		}
-		configs = append(configs, using(list...))
-	}
-	return configs
-}
-
 // TestDefaultDriversBetweenHosts checks that hosts use RDMA if they have a device, and TCP otherwise.
 func TestDefaultDriversBetweenHosts(t *testing.T) {
 	for _, name := range []string{"verbs", "tcp"} {
@@ -130,18 +133,28 @@ func TestDefaultDriversBetweenHosts(t *testing.T) {
 			} else if verbsDriver().Check() == nil {
 				t.Skip("this host has an RDMA device")
 			}
+
 			requireNoErrors(t, runRanks(t, defaultsOnHosts(0, 1), wantTransport(name)))
 			requireNoErrors(t, runRanks(t, defaultsOnHosts(0, 0, 1), wantTransport("inproc+"+name)))
 		})
 	}
 }
 
+// TestTransportVariable checks that RINGO_TRANSPORT restricts the drivers.
 func TestTransportVariable(t *testing.T) {
 	leak.Check(t)
-	for value, want := range map[string]string{"": "inproc", "auto": "inproc", "tcp": "tcp", "shm": "shm", "shm, tcp,shm": "shm"} {
-		t.Setenv("RINGO_TRANSPORT", value)
-		requireNoErrors(t, runRanks(t, make([]allreduce.Config, 2), wantTransport(want)))
+	transportByValue := map[string]string{
+		"":             "inproc",
+		"auto":         "inproc",
+		"tcp":          "tcp",
+		"shm":          "shm",
+		"shm, tcp,shm": "shm", // spaces and duplicates are allowed
 	}
+	for value, want := range transportByValue {
+		t.Setenv("RINGO_TRANSPORT", value)
+		requireNoErrors(t, runRanks(t, sameConfigs(2, allreduce.Config{}), wantTransport(want)))
+	}
+
 	t.Setenv("RINGO_TRANSPORT", "shm,tcp")
 	requireNoErrors(t, runRanks(t, defaultsOnHosts(0, 0, 1), wantTransport("shm+tcp")))
 
@@ -150,14 +163,15 @@ func TestTransportVariable(t *testing.T) {
 	for i := range configs {
 		configs[i].Drivers = append(configs[i].Drivers, fakeDriver{"verbs", errors.New("port is down")})
 	}
-	for value, want := range map[string]string{
+	errorByValue := map[string]string{
 		"verbs":     "port is down",
 		"shm,verbs": "port is down",
 		"shm,rdma":  "port is down",
 		"shm":       "no transport connects all ranks",
 		"udp":       `no transport "udp"`,
 		"inproc":    `no transport "inproc"`, // not in Config.Drivers
-	} {
+	}
+	for value, want := range errorByValue {
 		t.Setenv("RINGO_TRANSPORT", value)
 		for _, err := range joinAll(t, configs...) {
 			assert.ErrorContains(t, err, want, "RINGO_TRANSPORT=%s", value)
@@ -165,21 +179,7 @@ func TestTransportVariable(t *testing.T) {
 	}
 }
 
-// fakeDriver fails to open with err. If err is nil, it is TCP under another name.
-type fakeDriver struct {
-	name string
-	err  error
-}
-
-func (d fakeDriver) Name() string { return d.name }
-
-func (d fakeDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
-	if d.err != nil {
-		return nil, d.err
-	}
-	return drivers()["tcp"]().Open(ctx, id)
-}
-
+// A fakeHardwareDriver is a fakeDriver that needs a device, like the RDMA driver.
 type fakeHardwareDriver struct {
 	fakeDriver
 	present bool
@@ -191,6 +191,8 @@ func (d fakeHardwareDriver) HasHardware() bool { return d.present }
 // transport fails to open, and none if no host could have used it.
 func TestFallbackWarning(t *testing.T) {
 	leak.Check(t)
+
+	// The states of a preferred transport named "fast".
 	var (
 		working     = fakeHardwareDriver{fakeDriver{"fast", nil}, true}
 		broken      = fakeHardwareDriver{fakeDriver{"fast", fmt.Errorf("%w: port is down", transport.ErrNotSupported)}, true}
@@ -199,44 +201,52 @@ func TestFallbackWarning(t *testing.T) {
 		unsupported = fakeDriver{"fast", transport.ErrNotSupported}
 	)
 	type byRank = []transport.Driver
-	for name, c := range map[string]struct {
-		drivers   byRank
+	cases := map[string]struct {
+		fast      byRank
 		preferTCP bool
-		transport string
-		warning   string // a regular expression, or "" for no warning
+		transport string // expected
+		warning   string // expected, as a regular expression, or "" for none
 	}{
-		"working":                {byRank{working, working, working}, false, "fast", ""},
-		"absent":                 {byRank{absent, absent, absent}, false, "tcp", ""},
-		"broken":                 {byRank{broken, broken, broken}, false, "tcp", "rank=0 .*port is down"},
-		"broken on one rank":     {byRank{working, broken, working}, false, "tcp", "rank=1 .*port is down"},
-		"absent on one rank":     {byRank{working, working, absent}, false, "tcp", "rank=2 .*no device"},
-		"absent or broken":       {byRank{absent, absent, broken}, false, "tcp", "rank=2 .*port is down"},
-		"broken but not needed":  {byRank{broken, broken, broken}, true, "tcp", ""},
-		"software failure":       {byRank{denied, denied, denied}, false, "tcp", "denied by the sandbox"},
-		"unsupported on this OS": {byRank{unsupported, unsupported, unsupported}, false, "tcp", ""},
-	} {
+		"working":                {fast: byRank{working, working, working}, transport: "fast"},
+		"absent":                 {fast: byRank{absent, absent, absent}, transport: "tcp"},
+		"broken":                 {fast: byRank{broken, broken, broken}, transport: "tcp", warning: "rank=0 .*port is down"},
+		"broken on one rank":     {fast: byRank{working, broken, working}, transport: "tcp", warning: "rank=1 .*port is down"},
+		"absent on one rank":     {fast: byRank{working, working, absent}, transport: "tcp", warning: "rank=2 .*no device"},
+		"absent or broken":       {fast: byRank{absent, absent, broken}, transport: "tcp", warning: "rank=2 .*port is down"},
+		"broken but not needed":  {fast: byRank{broken, broken, broken}, preferTCP: true, transport: "tcp"},
+		"software failure":       {fast: byRank{denied, denied, denied}, transport: "tcp", warning: "denied by the sandbox"},
+		"unsupported on this OS": {fast: byRank{unsupported, unsupported, unsupported}, transport: "tcp"},
+	}
+
+	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
-			var log strings.Builder
-			logger := slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))
-			var configs []allreduce.Config
-			for _, d := range c.drivers {
-				list := []transport.Driver{d, drivers()["tcp"]()}
+			var logged strings.Builder
+			configs := sameConfigs(len(c.fast), allreduce.Config{
+				Logger: slog.New(slog.NewTextHandler(&logged, &slog.HandlerOptions{Level: slog.LevelWarn})),
+				Token:  []byte("secret-token-for-tests"), // avoids the warning about a missing token
+			})
+			for rank, fast := range c.fast {
+				configs[rank].Drivers = []transport.Driver{fast, tcpDriver()}
 				if c.preferTCP {
-					slices.Reverse(list)
+					slices.Reverse(configs[rank].Drivers)
 				}
-				configs = append(configs, allreduce.Config{Drivers: list, Logger: logger, Token: []byte("secret-token-for-tests")})
 			}
+
+			checkTransport := wantTransport(c.transport)
 			requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
 				sub, err := g.Split(ctx, 0, 0) // must not repeat the warning
 				if err != nil {
 					return err
 				}
-				return errors.Join(wantTransport(c.transport)(ctx, g), sub.Close())
+				assert.NoError(t, checkTransport(ctx, g))
+				return sub.Close()
 			}))
+
 			if c.warning == "" {
-				assert.Empty(t, log.String())
+				assert.Empty(t, logged.String())
 			} else {
-				assert.Regexp(t, `^.*transport fast .*falling back to tcp.*`+c.warning+`.*\n$`, log.String())
+				oneLine := `^.*transport fast .*falling back to tcp.*` + c.warning + `.*\n$`
+				assert.Regexp(t, oneLine, logged.String())
 			}
 		})
 	}

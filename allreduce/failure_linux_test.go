@@ -2,9 +2,7 @@ package allreduce_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -24,11 +22,10 @@ import (
 func mapProtected(t *testing.T, n, prot int) []float32 {
 	t.Helper()
 	b, err := unix.Mmap(-1, 0, 4*n, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
-	if err == nil {
-		err = unix.Mprotect(b, prot)
-	}
 	require.NoError(t, err)
 	t.Cleanup(func() { unix.Munmap(b) })
+
+	require.NoError(t, unix.Mprotect(b, prot))
 	return mem.SliceOf[float32](b)
 }
 
@@ -36,37 +33,42 @@ func mapProtected(t *testing.T, n, prot int) []float32 {
 // and that all ranks blame the rank that passed it.
 func TestInaccessibleBuffer(t *testing.T) {
 	rnd := testenv.Rand(t)
-	configs := map[string]allreduce.Config{"inproc, messages": withAlgorithm(using(drivers()["inproc"]()), "ring")}
+	configs := map[string]allreduce.Config{"inproc, messages": withAlgorithm(using(inprocDriver()), "ring")}
 	for name, driver := range drivers() {
 		configs[name] = using(driver())
 	}
+	protections := map[string]int{"not readable": unix.PROT_NONE, "read-only": unix.PROT_READ}
+
 	for name, c := range sorted(configs) {
-		for access, prot := range sorted(map[string]int{"not readable": unix.PROT_NONE, "read-only": unix.PROT_READ}) {
+		for access, prot := range sorted(protections) {
 			for _, ranks := range []int{2, 3} {
-				for _, n := range sample(rnd, 1, 1, 500, 5000, 100_000, 1<<20) {
+				for _, n := range sample(rnd, 1, []int{1, 500, 5000, 100_000, 1 << 20}) {
 					t.Run(fmt.Sprintf("%s/%s/P=%d/n=%d", name, access, ranks, n), func(t *testing.T) {
 						leak.Check(t)
-						bad := mapProtected(t, n, prot)
-						errs := runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
-							x := make([]float32, n)
-							if g.Rank() == 1 {
-								x = bad
-							}
-							if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
-								return err
-							}
-							return g.Barrier(ctx) // other ranks may complete the AllReduce before the fault
-						})
-						for rank, err := range errs {
-							var e *allreduce.RankError
-							if !errors.As(err, &e) || e.Rank != 1 || !strings.Contains(err.Error(), "cannot be read or written") {
-								t.Errorf("rank %d: %v", rank, err)
-							}
-						}
+						checkInaccessibleBuffer(t, ranks, c, mapProtected(t, n, prot))
 					})
 				}
 			}
 		}
+	}
+}
+
+func checkInaccessibleBuffer(t *testing.T, ranks int, c allreduce.Config, inaccessible []float32) {
+	const culprit = 1
+	errs := runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
+		x := make([]float32, len(inaccessible))
+		if g.Rank() == culprit {
+			x = inaccessible
+		}
+		if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
+			return err
+		}
+		return g.Barrier(ctx) // other ranks may complete the AllReduce before the fault
+	})
+
+	for rank, err := range errs {
+		assertBlames(t, err, culprit, "rank %d", rank)
+		assert.ErrorContains(t, err, "cannot be read or written", "rank %d", rank)
 	}
 }
 
@@ -75,69 +77,82 @@ func TestInaccessibleBuffer(t *testing.T) {
 // modifying those buffers.
 func TestStalledRankResumes(t *testing.T) {
 	leak.Check(t)
-	const n, mark = 1 << 18, float32(-5)
-	for _, ranks := range sample(testenv.Rand(t), 1, 2, 3) {
+	const n = 1 << 18
+	for _, ranks := range sample(testenv.Rand(t), 1, []int{2, 3}) {
 		for _, buffer := range []string{"shared", "private"} {
 			t.Run(fmt.Sprintf("P=%d/%s", ranks, buffer), func(t *testing.T) {
-				stalled, resume, finished := make(chan struct{}), make(chan struct{}), make(chan struct{})
-				var since time.Time
-				var inUse sync.WaitGroup
-				inUse.Add(ranks - 1)
-				errs := runGroup(t, ranks, using(drivers()["shm"]()), func(ctx context.Context, g *allreduce.Group) error {
+				s := &stall{began: make(chan struct{}), ended: make(chan struct{})}
+				s.reused.Add(ranks - 1)
+
+				errs := runGroup(t, ranks, using(shmDriver()), func(ctx context.Context, g *allreduce.Group) error {
 					x := make([]float32, n)
 					if buffer == "shared" {
-						var err error
-						if x, err = allreduce.Alloc[float32](g, n); err != nil {
+						shared, err := allreduce.Alloc[float32](g, n)
+						if err != nil {
 							return err
 						}
-						defer allreduce.Free(g, x)
+						defer allreduce.Free(g, shared)
+						x = shared
 					}
-					first := true
-					op := reduce.Func("sum", true, func(in, inout []float32) {
-						if g.Rank() == 1 && first {
-							since = time.Now()
-							close(stalled)
-							<-resume
-						}
-						first = false
-						for i := range in {
-							inout[i] += in[i]
-						}
-					})
+
 					if g.Rank() == 1 {
-						defer close(finished)
-						return allreduce.AllReduce(ctx, g, x, op)
+						return s.runStalledRank(ctx, g, x)
 					}
-					inCall, cancel := context.WithCancel(ctx)
-					defer cancel()
-					go func() {
-						<-stalled
-						cancel()
-					}()
-					err := allreduce.AllReduce(inCall, g, x, op)
-					<-stalled
-					if took := time.Since(since); took > time.Second {
-						t.Errorf("rank %d returned after %v, want at most 1s", g.Rank(), took)
-					}
-					for i := range x {
-						x[i] = mark
-					}
-					inUse.Done()
-					if inUse.Wait(); g.Rank() == 0 {
-						close(resume)
-					}
-					<-finished
-					for i := range x {
-						if x[i] != mark {
-							return fmt.Errorf("element %d of rank %d was overwritten with %v", i, g.Rank(), x[i])
-						}
-					}
-					return err
+					return s.runOtherRank(ctx, t, g, x)
 				})
+
 				for rank, err := range errs {
-					assert.True(t, errors.Is(err, allreduce.ErrAborted), "rank %d: %v", rank, err)
+					assert.ErrorIs(t, err, allreduce.ErrAborted, "rank %d", rank)
 				}
 			})
 		}
 	}
+}
+
+// A stall coordinates the ranks of TestStalledRankResumes. Its events happen in the order of the fields.
+type stall struct {
+	beganAt time.Time      // valid once began is closed
+	began   chan struct{}  // the stalled rank is blocked in its operator
+	reused  sync.WaitGroup // the other ranks have returned and overwritten their buffers
+	ended   chan struct{}  // the stalled rank has resumed and returned
+}
+
+func (s *stall) runStalledRank(ctx context.Context, g *allreduce.Group, x []float32) error {
+	defer close(s.ended)
+	stallOnce := sync.OnceFunc(func() {
+		s.beganAt = time.Now()
+		close(s.began)
+		s.reused.Wait()
+	})
+
+	sum := reduce.Func("sum", true, func(in, inout []float32) {
+		stallOnce()
+		addTo(in, inout)
+	})
+	return allreduce.AllReduce(ctx, g, x, sum)
+}
+
+// runOtherRank returns the error of its AllReduce.
+func (s *stall) runOtherRank(ctx context.Context, t *testing.T, g *allreduce.Group, x []float32) error {
+	untilStall, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() {
+		<-s.began
+		cancel()
+	}()
+	err := allreduce.AllReduce(untilStall, g, x, reduce.Func("sum", true, addTo[float32]))
+	<-s.began
+	assert.LessOrEqual(t, time.Since(s.beganAt), time.Second, "time until rank %d returned", g.Rank())
+
+	const mark = -5
+	for i := range x {
+		x[i] = mark
+	}
+	s.reused.Done()
+
+	<-s.ended
+	if i := indexOfOther(x, mark); i >= 0 {
+		t.Errorf("element %d of rank %d was overwritten with %v", i, g.Rank(), x[i])
+	}
+	return err
 }

@@ -3,9 +3,7 @@ package allreduce_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"iter"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -20,6 +18,7 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
+// TestAbort checks that every rank, including the caller of Abort, learns its cause and its rank.
 func TestAbort(t *testing.T) {
 	leak.Check(t)
 	errs := runGroup(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
@@ -29,70 +28,69 @@ func TestAbort(t *testing.T) {
 		}
 		return allreduce.AllReduce(ctx, g, make([]float32, 100), reduce.Sum)
 	})
+
 	for rank, err := range errs {
-		if !errors.Is(err, allreduce.ErrAborted) || !strings.Contains(err.Error(), "disk full") ||
-			!strings.Contains(err.Error(), "rank 1") {
-			t.Errorf("rank %d: %v", rank, err)
-		}
+		assert.ErrorIs(t, err, allreduce.ErrAborted, "rank %d", rank)
+		assert.ErrorContains(t, err, "disk full", "rank %d", rank)
+		assert.ErrorContains(t, err, "rank 1", "rank %d", rank)
 	}
 }
 
+// TestCancel checks that a canceled context on one rank fails the collective on all of them.
 func TestCancel(t *testing.T) {
 	leak.Check(t)
 	errs := runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		if g.Rank() == 1 {
-			ctx, cancel := context.WithCancel(ctx)
-			cancel()
-			return allreduce.AllReduce(ctx, g, make([]float32, 1<<20), reduce.Sum)
+			ctx = alreadyCanceled(ctx)
 		}
 		return allreduce.AllReduce(ctx, g, make([]float32, 1<<20), reduce.Sum)
 	})
-	for rank, err := range errs {
-		if err == nil || !strings.Contains(err.Error(), "rank 1") || !strings.Contains(err.Error(), "context canceled") {
-			t.Errorf("rank %d: %v", rank, err)
-		}
-	}
-}
 
-// spin busy-waits for d.
-func spin(d time.Duration) {
-	for start := time.Now(); time.Since(start) < d; {
+	for rank, err := range errs {
+		assert.ErrorContains(t, err, "rank 1", "rank %d", rank)
+		assert.ErrorContains(t, err, "context canceled", "rank %d", rank)
 	}
 }
 
 // TestBuffersAfterError checks that no peer writes to a buffer after a failed collective has
-// returned.
+// returned. Rank 0 times out while rank 1, whose operator is slow, is still writing results directly
+// into rank 0's buffer.
 func TestBuffersAfterError(t *testing.T) {
 	leak.Check(t)
-	for _, name := range sample(testenv.Rand(t), 1, "shm", "inproc") {
-		runGroup(t, 2, using(drivers()[name]()), func(ctx context.Context, g *allreduce.Group) error {
-			op := reduce.Func("slow sum", true, func(in, inout []float32) {
-				if g.Rank() == 0 { // finishes its chunk immediately and waits for rank 1
-					return
-				}
-				spin(200 * time.Microsecond)
-				for i := range inout {
-					inout[i] += in[i] + 1
-				}
-			})
+	fast := reduce.Func("slow sum", true, func(in, inout []float32) {}) // the ranks' operators need the same name
+	slow := reduce.Func("slow sum", true, func(in, inout []float32) {
+		spin(200 * time.Microsecond)
+		for i := range inout {
+			inout[i] += in[i] + 1 // changes any value
+		}
+	})
+
+	for _, name := range sample(testenv.Rand(t), 1, []string{"shm", "inproc"}) {
+		runGroup(t, 2, using(driverNamed(name)), func(ctx context.Context, g *allreduce.Group) error {
 			x, err := allreduce.Alloc[float32](g, 8<<20)
-			if err != nil {
+			if !assert.NoError(t, err, name) {
 				return err
 			}
 			defer allreduce.Free(g, x)
-			if err := g.Barrier(ctx); err != nil || g.Rank() == 1 {
-				return errors.Join(err, allreduce.AllReduce(ctx, g, x, op))
+
+			// The barrier keeps rank 1's setup out of rank 0's timeout.
+			barrierErr := g.Barrier(ctx)
+			if g.Rank() == 1 {
+				return allreduce.AllReduce(ctx, g, x, slow)
 			}
+			assert.NoError(t, barrierErr, name)
+
 			ctx, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
 			defer cancel()
-			if err = allreduce.AllReduce(ctx, g, x, op); err == nil {
-				t.Errorf("%s: AllReduce completed before the timeout", name)
-			}
+			err = allreduce.AllReduce(ctx, g, x, fast)
+			assert.Error(t, err, "%s: AllReduce completed before the timeout", name)
+
+			const mark = 42
 			for i := range x {
-				x[i] = 42
+				x[i] = mark
 			}
 			<-time.After(100 * time.Millisecond) // give rank 1 time to write
-			if i := slices.IndexFunc(x, func(v float32) bool { return v != 42 }); i >= 0 {
+			if i := indexOfOther(x, mark); i >= 0 {
 				t.Errorf("%s: element %d was written after the call had returned", name, i)
 			}
 			return nil
@@ -100,7 +98,8 @@ func TestBuffersAfterError(t *testing.T) {
 	}
 }
 
-// slowQueryStore delays the results of status queries until resume is closed.
+// slowQueryStore delays the results of status queries until resume is closed. A rank makes such a
+// query to find the straggler when its operation times out.
 type slowQueryStore struct {
 	rendezvous.Store
 	onQuery func()
@@ -116,111 +115,116 @@ func (s slowQueryStore) Watch(ctx context.Context, prefix string) iter.Seq2[rend
 }
 
 // TestConsecutiveStragglers checks that a stale status query does not blame the straggler of one
-// collective for the timeout of the next.
+// collective for the timeout of the next:
+//
+//  1. Rank 2 stays out of the first barrier until another rank has timed out and sent a query.
+//  2. The first barrier succeeds, because the replies are held back.
+//  3. Rank 1 releases the replies and stays out of the second barrier, so it deserves the blame.
 func TestConsecutiveStragglers(t *testing.T) {
 	leak.Check(t)
-	store := rendezvous.NewMemory()
-	enter, resume, done := make(chan struct{}), make(chan struct{}), make(chan struct{})
-	var onQuery sync.Once
-	var ranks, first, second sync.WaitGroup
-	first.Add(3)
-	second.Add(2)
-	for rank := range 3 {
-		ranks.Go(func() {
-			client := store.Client()
-			defer client.Close()
-			g, err := allreduce.Join(t.Context(), allreduce.Config{Rank: rank, WorldSize: 3, OpTimeout: 200 * time.Millisecond,
-				Logger: discard,
-				Store:  slowQueryStore{client, func() { onQuery.Do(func() { close(enter) }) }, resume}})
-			if err != nil {
-				t.Error(err)
-				return
-			}
-			defer g.Close()
-			if rank == 2 {
-				<-enter
-			}
-			assert.NoError(t, g.Barrier(t.Context()), "rank %d", rank)
-			if first.Done(); rank == 1 {
-				first.Wait()
-				close(resume)
-				second.Wait()
-				close(done)
-			} else if err := g.Barrier(t.Context()); !strings.Contains(fmt.Sprint(err), "not entered by rank 1;") {
-				t.Errorf("rank %d: %v", rank, err)
-				second.Done()
-			} else {
-				second.Done()
-			}
-			<-done
-		})
+	queried := make(chan struct{})
+	releaseReplies := make(chan struct{})
+	onQuery := sync.OnceFunc(func() { close(queried) })
+
+	configs := sameConfigs(3, allreduce.Config{OpTimeout: 200 * time.Millisecond})
+	for rank, client := range attachStore(configs) {
+		configs[rank].Store = slowQueryStore{Store: client, onQuery: onQuery, resume: releaseReplies}
 	}
-	ranks.Wait()
+
+	var leftFirst, leftSecond sync.WaitGroup
+	leftFirst.Add(3)
+	leftSecond.Add(2)
+	requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
+		if g.Rank() == 2 {
+			<-queried
+		}
+		assert.NoError(t, g.Barrier(ctx), "rank %d", g.Rank())
+		leftFirst.Done()
+
+		if g.Rank() == 1 {
+			leftFirst.Wait()
+			close(releaseReplies)
+		} else {
+			assert.ErrorContains(t, g.Barrier(ctx), "not entered by rank 1;", "rank %d", g.Rank())
+			leftSecond.Done()
+		}
+
+		leftSecond.Wait() // a rank that closed the group earlier would change the error
+		return nil
+	}))
 }
 
 // TestErrorNamesCurrentStraggler checks that an error names the rank that is still missing, not one
-// that arrived during the wait.
+// that arrived during the wait. Rank 0 enters first, rank 1 follows, and rank 2 never does.
 func TestErrorNamesCurrentStraggler(t *testing.T) {
-	for _, name := range sample(testenv.Rand(t), 1, "shm", "inproc") {
+	for _, name := range sample(testenv.Rand(t), 1, []string{"shm", "inproc"}) {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			entered, followed, done := make(chan struct{}), make(chan struct{}), make(chan struct{})
-			errs := runGroup(t, 3, using(drivers()[name]()), func(ctx context.Context, g *allreduce.Group) error {
+			entered := make(chan struct{})
+			followed := make(chan struct{})
+			gaveUp := make(chan struct{})
+
+			errs := runGroup(t, 3, using(driverNamed(name)), func(ctx context.Context, g *allreduce.Group) error {
 				x := make([]float32, 10)
 				switch g.Rank() {
 				case 0:
-					defer close(done)
+					defer close(gaveUp)
 					callCtx, cancel := context.WithCancel(ctx)
 					defer cancel()
 					go func() {
 						<-followed
-						// there is no event for rank 1's arrival
-						time.AfterFunc(200*time.Millisecond, cancel)
+						time.AfterFunc(200*time.Millisecond, cancel) // there is no event for rank 1's arrival
 					}()
+
 					close(entered)
 					return allreduce.AllReduce(callCtx, g, x, reduce.Sum)
 				case 1:
 					<-entered
-					p, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
+					work, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
 					close(followed)
 					if err != nil {
 						return err
 					}
-					return p.Wait(ctx)
+					return work.Wait(ctx)
+				default:
+					<-gaveUp
+					return nil
 				}
-				<-done
-				return nil
 			})
+
 			assert.ErrorContains(t, errs[0], "rank 0 was waiting for rank 2")
 		})
 	}
 }
 
+// TestTimeoutNamesStraggler checks that a timeout names the operation and the rank that has not
+// entered it.
 func TestTimeoutNamesStraggler(t *testing.T) {
 	leak.Check(t)
-	others := make(chan struct{}, 3)
-	errs := runGroup(t, 4, allreduce.Config{OpTimeout: time.Second / 2}, func(ctx context.Context, g *allreduce.Group) error {
-		if g.Rank() != 2 {
-			defer func() { others <- struct{}{} }()
-		}
-		if err := g.Barrier(ctx); err != nil {
+	const ranks, straggler = 4, 2
+	var others sync.WaitGroup
+	others.Add(ranks - 1)
+
+	cfg := allreduce.Config{OpTimeout: 500 * time.Millisecond}
+	errs := runGroup(t, ranks, cfg, func(ctx context.Context, g *allreduce.Group) error {
+		err := g.Barrier(ctx) // operation #1
+		if g.Rank() == straggler {
+			others.Wait()
 			return err
 		}
-		if g.Rank() == 2 { // waits until the other ranks have timed out
-			for range 3 {
-				<-others
-			}
-			return nil
+
+		defer others.Done()
+		if err != nil {
+			return err
 		}
 		return allreduce.AllReduce(ctx, g, make([]float32, 100), reduce.Sum)
 	})
+
 	for rank, err := range errs {
-		if rank == 2 {
-			continue
-		}
-		if !errors.Is(err, allreduce.ErrTimeout) || !strings.Contains(err.Error(), "not entered by rank 2") ||
-			!strings.Contains(err.Error(), "allreduce #2") {
-			t.Errorf("rank %d: %v", rank, err)
+		if rank != straggler {
+			assert.ErrorIs(t, err, allreduce.ErrTimeout, "rank %d", rank)
+			assert.ErrorContains(t, err, "not entered by rank 2", "rank %d", rank)
+			assert.ErrorContains(t, err, "allreduce #2", "rank %d", rank)
 		}
 	}
 }
@@ -229,19 +233,23 @@ func TestTimeoutNamesStraggler(t *testing.T) {
 // ranks that wait for messages.
 func TestTimeoutOnHosts(t *testing.T) {
 	leak.Check(t)
+	const straggler = 1
 	var others sync.WaitGroup
 	others.Add(3)
+
 	cfg := allreduce.Config{OpTimeout: 300 * time.Millisecond}
-	for rank, err := range runOnHosts(t, []int{2, 2}, cfg, func(ctx context.Context, g *allreduce.Group) error {
-		if g.Rank() == 1 { // the straggler
+	errs := runOnHosts(t, []int{2, 2}, cfg, func(ctx context.Context, g *allreduce.Group) error {
+		if g.Rank() == straggler {
 			others.Wait()
 			return nil
 		}
 		defer others.Done()
 		return allreduce.AllReduce(ctx, g, make([]float32, 1000), reduce.Sum)
-	}) {
-		if rank != 1 && !strings.Contains(fmt.Sprint(err), "not entered by rank 1;") {
-			t.Errorf("rank %d: %v", rank, err)
+	})
+
+	for rank, err := range errs {
+		if rank != straggler {
+			assert.ErrorContains(t, err, "not entered by rank 1;", "rank %d", rank)
 		}
 	}
 }

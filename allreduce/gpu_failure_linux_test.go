@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
+	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -26,29 +26,39 @@ import (
 // error.
 func TestDeviceLost(t *testing.T) {
 	leak.Check(t)
-	for _, tasks := range sample[int64](testenv.Rand(t), 1, 1, 5, 40) {
+	for _, tasks := range sample(testenv.Rand(t), 1, []int64{1, 5, 40}) {
 		for _, name := range []string{"tcp", "shm", "direct", "staged"} {
 			c := gpuConfig(name)
 			c.Tuning.SubChunk = 8 << 10
 			devices := newDevices(t, 2)
 			devices[1].FailAfter = tasks
-			for rank, err := range runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
-				d := devices[g.Rank()]
-				x, err := d.Alloc(1 << 20)
+
+			errs := runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
+				x, err := devices[g.Rank()].Alloc(1 << 20)
 				if err != nil {
 					return err
 				}
-				for err == nil {
-					err = g.Do(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Int32, Op: reduce.Sum, Src: x, Dst: x})
-				}
-				return err
-			}) {
-				if err == nil || !strings.Contains(err.Error(), "rank 1") ||
-					!errors.Is(err, reducetest.ErrLost) && !strings.Contains(err.Error(), "test:1: ") ||
-					!strings.Contains(err.Error(), "the device is lost") {
-					t.Errorf("%s after %d tasks: rank %d: %v", name, tasks, rank, err)
+				r := sumRequest(x)
+				r.Type = reduce.Int32
+				return repeatUntilError(ctx, g, r)
+			})
+
+			for rank, err := range errs {
+				label := fmt.Sprintf("%s after %d tasks: rank %d", name, tasks, rank)
+				assert.ErrorContains(t, err, "rank 1", label)
+				assert.ErrorContains(t, err, "the device is lost", label)
+				if !errors.Is(err, reducetest.ErrLost) { // only the text has reached this rank
+					assert.ErrorContains(t, err, "test:1: ", label)
 				}
 			}
+		}
+	}
+}
+
+func repeatUntilError(ctx context.Context, g *allreduce.Group, r allreduce.Request) error {
+	for {
+		if err := g.Do(ctx, r); err != nil {
+			return err
 		}
 	}
 }
@@ -61,38 +71,46 @@ func TestDeviceLostAfterReturn(t *testing.T) {
 		devices := newDevices(t, 2)
 		var returned sync.WaitGroup // counts the ranks that are still in the first collective
 		returned.Add(2)
-		for rank, err := range runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+
+		errs := runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 			d := devices[g.Rank()]
 			d.BlockUploads = make(chan struct{})
 			x, err := d.Alloc(4 * 300_000)
 			if err != nil {
 				return err
 			}
-			r := sumRequest(x)
+
+			// With a DoneEvent, the collective returns while the upload of its result is blocked.
 			complete := make(chan struct{})
+			r := sumRequest(x)
 			r.DoneEvent = complete
 			err = g.Do(ctx, r)
 			returned.Done()
 			if err != nil {
 				return fmt.Errorf("first collective: %w", err)
 			}
+
 			returned.Wait()
 			d.Fail()
 			close(d.BlockUploads)
+
 			switch next {
 			case "host":
 				err = g.Do(ctx, sumRequest(mem.Of(make([]float32, 1000))))
 			case "device":
 				err = g.Do(ctx, sumRequest(x))
 			}
-			err = errors.Join(err, g.Close())
+			closeErr := g.Close()
+
 			select {
 			case <-complete:
 				t.Errorf("%s: DoneEvent completed despite the failure", next)
 			default:
 			}
-			return err
-		}) {
+			return errors.Join(err, closeErr)
+		})
+
+		for rank, err := range errs {
 			assert.ErrorContains(t, err, reducetest.ErrLost.Error(), "%s: rank %d", next, rank)
 		}
 	}
@@ -105,42 +123,60 @@ func TestDeviceOutOfMemory(t *testing.T) {
 	for _, hosts := range [][]int{{1, 1}, {2, 2}} {
 		devices := newDevices(t, 4)
 		requireNoErrors(t, runOnHosts(t, hosts, inRankOrder(gpuConfig("direct")), func(ctx context.Context, g *allreduce.Group) error {
-			d := devices[g.Rank()]
-			registered, err := d.Alloc(1 << 20)
-			if err != nil {
-				return err
-			}
-			unregistered, err := d.Alloc(1 << 20)
-			if err != nil {
-				return err
-			}
-			if _, err := g.Register(registered); err != nil {
-				return err
-			}
-			if err := g.Do(ctx, sumRequest(registered)); err != nil { // the pattern test uses the host
-				return err
-			}
-			for _, step := range []struct {
-				x       mem.Memory
-				full    bool
-				viaHost bool
-			}{{registered, false, false}, {unregistered, true, true}, {registered, true, false}, {unregistered, false, false}} {
-				d.OutOfMemory = step.full
-				copy(d.Host(step.x), mem.Of(reducetest.Noise(g.Rank(), 1<<18)).Bytes())
-				before := d.HostTransferBytes.Load()
-				if err := g.Do(ctx, sumRequest(step.x)); err != nil {
-					return err
-				}
-				if string(d.Host(step.x)) != string(mem.Of(reducetest.SumOfNoise(g.Size(), 1<<18)).Bytes()) {
-					return fmt.Errorf("%v, %+v: wrong sum", hosts, step)
-				}
-				if viaHost := d.HostTransferBytes.Load() > before; viaHost != step.viaHost {
-					return fmt.Errorf("%v, full %v: bytes passed through the host: %v", hosts, step.full, viaHost)
-				}
+			if err := checkDeviceOutOfMemory(ctx, g, devices[g.Rank()]); err != nil {
+				return fmt.Errorf("hosts %v: %w", hosts, err)
 			}
 			return nil
 		}))
 	}
+}
+
+func checkDeviceOutOfMemory(ctx context.Context, g *allreduce.Group, d *reducetest.Device) error {
+	const n = 1 << 18
+	registered, err := d.Alloc(4 * n)
+	if err != nil {
+		return err
+	}
+	unregistered, err := d.Alloc(4 * n)
+	if err != nil {
+		return err
+	}
+	if _, err := g.Register(registered); err != nil {
+		return err
+	}
+
+	// The first collective includes the pattern test of peer access, which uses the host.
+	if err := g.Do(ctx, sumRequest(registered)); err != nil {
+		return err
+	}
+
+	// Only the unregistered buffer needs staging buffers.
+	steps := []struct {
+		x           mem.Memory
+		outOfMemory bool
+		wantViaHost bool
+	}{
+		{x: registered},
+		{x: unregistered, outOfMemory: true, wantViaHost: true},
+		{x: registered, outOfMemory: true},
+		{x: unregistered},
+	}
+	for i, step := range steps {
+		d.OutOfMemory = step.outOfMemory
+		upload(d, step.x, reducetest.Noise(g.Rank(), n))
+		before := d.HostTransferBytes.Load()
+		if err := g.Do(ctx, sumRequest(step.x)); err != nil {
+			return err
+		}
+
+		if !holds(d, step.x, reducetest.SumOfNoise(g.Size(), n)) {
+			return fmt.Errorf("step %d: wrong sum", i)
+		}
+		if viaHost := d.HostTransferBytes.Load() > before; viaHost != step.wantViaHost {
+			return fmt.Errorf("step %d: bytes passed through the host: %v, want %v", i, viaHost, step.wantViaHost)
+		}
+	}
+	return nil
 }
 
 // limitedDriver limits the total number of GPU memory registrations of all ranks.
@@ -160,8 +196,10 @@ type limitedTransport struct {
 }
 
 func (t *limitedTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
-	if m.Kind() == mem.OnDevice && t.remaining.Add(-1) < 0 {
-		return nil, fmt.Errorf("%w: too many registrations", transport.ErrNotSupported)
+	if m.Kind() == mem.OnDevice {
+		if remaining := t.remaining.Add(-1); remaining < 0 {
+			return nil, fmt.Errorf("%w: too many registrations", transport.ErrNotSupported)
+		}
 	}
 	return t.Transport.Register(m)
 }
@@ -169,17 +207,20 @@ func (t *limitedTransport) Register(m mem.Memory) (transport.MemoryRegion, error
 // TestDeviceRegistrationLimit checks results when the NIC can register only some of the GPU memory.
 func TestDeviceRegistrationLimit(t *testing.T) {
 	leak.Check(t)
-	for _, n := range sample[int64](testenv.Rand(t), 1, 0, 4, 10, 100) {
+	cases := []deviceCase{
+		{collective: schedule.AllReduce, n: 300_000, registered: true},
+		{collective: schedule.AllReduce, n: 300_000},
+	}
+
+	for _, limit := range sample(testenv.Rand(t), 1, []int64{0, 4, 10, 100}) {
 		devices := newDevices(t, 4)
 		remaining := &atomic.Int64{}
-		remaining.Store(n)
-		c := allreduce.Config{Drivers: []transport.Driver{limitedDriver{reducetest.GPUDirect(drivers()["tcp"]()), remaining}}}
+		remaining.Store(limit)
+		c := using(limitedDriver{reducetest.GPUDirect(tcpDriver()), remaining})
+
 		requireNoErrors(t, runOnHosts(t, []int{2, 2}, c, func(ctx context.Context, g *allreduce.Group) error {
-			for _, registered := range []bool{true, false} {
-				x := deviceCase{collective: schedule.AllReduce, n: 300_000, registered: registered}
-				if err := x.compare(ctx, g, devices[g.Rank()]); err != nil {
-					return fmt.Errorf("limit of %d registrations: %+v: %w", n, x, err)
-				}
+			if err := compareCases(ctx, g, devices[g.Rank()], cases...); err != nil {
+				return fmt.Errorf("limit of %d registrations: %w", limit, err)
 			}
 			return nil
 		}))
@@ -190,34 +231,41 @@ func TestDeviceRegistrationLimit(t *testing.T) {
 // usable.
 func TestDeviceArguments(t *testing.T) {
 	leak.Check(t)
-	devices := newDevices(t, 4)
+	firstGPUs := newDevices(t, 2)
+	secondGPUs := newDevices(t, 2)
 	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-		x, err := devices[g.Rank()].Alloc(4000)
+		x, err := firstGPUs[g.Rank()].Alloc(4000)
 		if err != nil {
 			return err
 		}
+		onOtherGPU, err := secondGPUs[g.Rank()].Alloc(4000)
+		if err != nil {
+			return err
+		}
+
+		// The fake GPU accepts only channels as events, and host memory accepts no events.
+		const notAnEvent = 5
 		for _, m := range []mem.Memory{x, mem.Of(make([]float32, 1000))} {
-			for _, events := range [][2]reduce.Event{{5, nil}, {nil, 5}} {
-				r := sumRequest(m)
-				r.WaitEvent, r.DoneEvent = events[0], events[1]
-				if err := g.Do(ctx, r); !errors.Is(err, allreduce.ErrInvalid) {
-					return fmt.Errorf("events %v: %w", events, err)
-				}
-			}
+			r := sumRequest(m)
+			r.WaitEvent = notAnEvent
+			assert.ErrorIs(t, g.Do(ctx, r), allreduce.ErrInvalid, "WaitEvent")
+
+			r = sumRequest(m)
+			r.DoneEvent = notAnEvent
+			assert.ErrorIs(t, g.Do(ctx, r), allreduce.ErrInvalid, "DoneEvent")
 		}
-		y, err := devices[2+g.Rank()].Alloc(4000)
+
+		r := sumRequest(x)
+		r.Dst = onOtherGPU
+		assert.ErrorIs(t, g.Do(ctx, r), allreduce.ErrInvalid, "Src and Dst on different devices")
+
+		// An empty buffer, in contrast, is valid.
+		empty, err := g.Register(x.Slice(0, 0))
 		if err != nil {
 			return err
 		}
-		two := sumRequest(x)
-		if two.Dst = y; !errors.Is(g.Do(ctx, two), allreduce.ErrInvalid) {
-			return errors.New("Src and Dst on different devices were accepted")
-		}
-		if r, err := g.Register(x.Slice(0, 0)); err != nil {
-			return err
-		} else if err := r.Close(); err != nil {
-			return err
-		}
+		assert.NoError(t, empty.Close())
+
 		return g.Do(ctx, sumRequest(x))
 	}))
 }
@@ -226,67 +274,71 @@ func TestDeviceArguments(t *testing.T) {
 // timeout, a GPU failure, Abort or Close. No peer may still have it imported.
 func TestDeviceAbort(t *testing.T) {
 	leak.Check(t)
-	rnd, rounds := testenv.Rand(t), 60
-	if testing.Short() {
-		rounds = 4
+	rnd := testenv.Rand(t)
+	for range iterations(4, 60) {
+		checkDeviceAbort(t, rnd)
 	}
-	for range rounds {
-		hosts := [][]int{{2, 2}, {3}, {2, 1}, {2}}[rnd.IntN(4)]
-		ranks := 0
-		for _, n := range hosts {
-			ranks += n
-		}
-		devices, victim, fault := newDevices(t, ranks), rnd.IntN(ranks), rnd.IntN(4)
-		if fault == 1 {
-			devices[victim].FailAfter = 1 + rnd.Int64N(300)
-		}
-		delay := time.Duration(rnd.IntN(20_000)) * time.Microsecond
-		size := []int{1 << 20, 2 << 20, 40 << 20}[rnd.IntN(3)]
-		registered := rnd.IntN(2) == 0
-		cfg := gpuConfig([]string{"tcp", "direct", "staged"}[rnd.IntN(3)])
-		runOnHosts(t, hosts, cfg, func(ctx context.Context, g *allreduce.Group) error {
-			d := devices[g.Rank()]
-			x, err := d.Alloc(size)
-			if err != nil {
-				return err
-			}
-			var toRegister mem.Memory
-			if registered {
-				toRegister = x
-			}
-			registration, err := g.Register(toRegister)
-			if err != nil {
-				return err
-			}
-			if g.Rank() == victim {
-				switch fault {
-				case 0:
-					var cancel context.CancelFunc
-					ctx, cancel = context.WithTimeout(ctx, delay)
-					defer cancel()
-				case 2:
-					time.AfterFunc(delay, func() { g.Abort(errors.New("test abort")) })
-				case 3:
-					time.AfterFunc(delay, func() { g.Close() })
-				}
-			}
-			for err == nil {
-				err = g.Do(ctx, sumRequest(x))
-			}
-			assert.NoError(t, errors.Join(registration.Close(), d.Free(x)))
+}
+
+func checkDeviceAbort(t *testing.T, rnd *rand.Rand) {
+	hosts := pick(rnd, []int{2, 2}, []int{3}, []int{2, 1}, []int{2})
+	devices := newDevices(t, total(hosts))
+	victim := rnd.IntN(len(devices))
+	fault := pick(rnd, "timeout", "GPU failure", "Abort", "Close")
+	if fault == "GPU failure" {
+		devices[victim].FailAfter = 1 + rnd.Int64N(300)
+	}
+	delay := time.Duration(rnd.IntN(20_000)) * time.Microsecond // until one of the other faults
+	size := pick(rnd, 1<<20, 2<<20, 40<<20)
+	registered := oneIn(rnd, 2)
+	path := pick(rnd, "tcp", "direct", "staged")
+
+	// Every rank ends with an error, which does not matter here.
+	runOnHosts(t, hosts, gpuConfig(path), func(ctx context.Context, g *allreduce.Group) error {
+		d := devices[g.Rank()]
+		x, err := d.Alloc(size)
+		if err != nil {
 			return err
-		})
-	}
+		}
+		var toRegister mem.Memory // registering nothing is valid
+		if registered {
+			toRegister = x
+		}
+		registration, err := g.Register(toRegister)
+		if err != nil {
+			return err
+		}
+
+		if g.Rank() == victim {
+			switch fault {
+			case "timeout":
+				var cancel context.CancelFunc
+				ctx, cancel = context.WithTimeout(ctx, delay)
+				defer cancel()
+			case "Abort":
+				time.AfterFunc(delay, func() { g.Abort(errors.New("test abort")) })
+			case "Close":
+				time.AfterFunc(delay, func() { g.Close() })
+			}
+		}
+		err = repeatUntilError(ctx, g, sumRequest(x))
+
+		assert.NoError(t, registration.Close())
+		assert.NoError(t, d.Free(x))
+		return err
+	})
 }
 
 // TestDeviceWaitEventTimeout checks that the timeout identifies a rank whose WaitEvent never
 // completes.
 func TestDeviceWaitEventTimeout(t *testing.T) {
 	leak.Check(t)
-	for _, name := range sample(testenv.Rand(t), 1, "tcp", "inproc") {
-		devices, c := newDevices(t, 2), gpuConfig(name)
+	for _, name := range sample(testenv.Rand(t), 1, []string{"tcp", "inproc"}) {
+		devices := newDevices(t, 2)
+		c := gpuConfig(name)
 		c.OpTimeout = 300 * time.Millisecond
-		for rank, err := range runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
+
+		errs := runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
 			x, err := devices[g.Rank()].Alloc(1 << 20)
 			if err != nil {
 				return err
@@ -296,11 +348,11 @@ func TestDeviceWaitEventTimeout(t *testing.T) {
 				r.WaitEvent = make(chan struct{})
 			}
 			return g.Do(ctx, r)
-		}) {
-			var e *allreduce.RankError
-			if !errors.As(err, &e) || e.Rank != 1 || !strings.Contains(err.Error(), "Request.WaitEvent") {
-				t.Errorf("%s: rank %d: %v", name, rank, err)
-			}
+		})
+
+		for rank, err := range errs {
+			assertBlames(t, err, 1, "%s: rank %d", name, rank)
+			assert.ErrorContains(t, err, "Request.WaitEvent", "%s: rank %d", name, rank)
 		}
 	}
 }
@@ -320,45 +372,68 @@ func TestStaleRegistration(t *testing.T) {
 		assert.NoError(t, persistent.Run(ctx))
 
 		d.Reallocate(x)
-		_, err = g.Register(x)
-		for _, err := range []error{err, g.Do(ctx, sumRequest(x.Slice(64, 1<<17))), persistent.Run(ctx)} {
+		_, registerErr := g.Register(x)
+		partErr := g.Do(ctx, sumRequest(x.Slice(64, 1<<17)))
+		persistentErr := persistent.Run(ctx)
+		for _, err := range []error{registerErr, partErr, persistentErr} {
 			assert.ErrorIs(t, err, allreduce.ErrInvalid)
 			assert.ErrorContains(t, err, "freed while registered")
 		}
-		assert.NoError(t, errors.Join(persistent.Close(), registration.Close(), g.Do(ctx, sumRequest(x))))
 
-		if _, err = g.Register(x); err == nil && g.Rank() == 0 {
-			d.Reallocate(x)
-		}
-		r := allreduce.SendRequest[float32](nil, 0)
-		if r.Src = x; g.Rank() == 0 {
-			r = allreduce.RecvRequest[float32](nil, 1)
-			r.Dst = x
-		}
-		if err = errors.Join(g.Barrier(ctx), g.Do(ctx, r), g.Barrier(ctx)); g.Rank() == 0 {
-			assert.ErrorContains(t, err, "freed while registered")
-		}
+		assert.NoError(t, persistent.Close())
+		assert.NoError(t, registration.Close())
+		assert.NoError(t, g.Do(ctx, sumRequest(x)))
+
+		checkRecvIntoStaleMemory(ctx, t, g, d, x)
 		return nil
 	})
+}
+
+// checkRecvIntoStaleMemory registers x again, and has rank 1 send to rank 0, whose x is then stale.
+func checkRecvIntoStaleMemory(ctx context.Context, t *testing.T, g *allreduce.Group, d *reducetest.Device, x mem.Memory) {
+	_, err := g.Register(x)
+	assert.NoError(t, err)
+
+	var r allreduce.Request
+	if g.Rank() == 0 {
+		d.Reallocate(x)
+		r = allreduce.RecvRequest[float32](nil, 1)
+		r.Dst = x
+	} else {
+		r = allreduce.SendRequest[float32](nil, 0)
+		r.Src = x
+	}
+
+	beforeErr := g.Barrier(ctx)
+	transferErr := g.Do(ctx, r)
+	afterErr := g.Barrier(ctx) // keeps rank 1 in the group until rank 0 is done
+	if g.Rank() == 0 {
+		assert.ErrorContains(t, errors.Join(beforeErr, transferErr, afterErr), "freed while registered")
+	}
 }
 
 // TestDeregisterWhilePeersAreIdle checks that a buffer can be freed after its registration is closed,
 // although the peers that mapped it make no further calls.
 func TestDeregisterWhilePeersAreIdle(t *testing.T) {
 	leak.Check(t)
-	devices, freed := newDevices(t, 3), make(chan struct{})
+	devices := newDevices(t, 3)
+	freed := make(chan struct{})
+
 	requireNoErrors(t, runGroup(t, 3, gpuConfig("inproc"), func(ctx context.Context, g *allreduce.Group) error {
 		d := devices[g.Rank()]
 		x, err := d.Alloc(1 << 18)
 		assert.NoError(t, err)
 		registration, err := g.Register(x)
-		assert.NoError(t, errors.Join(err, g.Do(ctx, sumRequest(x))))
+		assert.NoError(t, err)
+		assert.NoError(t, g.Do(ctx, sumRequest(x)))
+
 		if g.Rank() > 0 {
 			<-freed
 			return nil
 		}
 		defer close(freed)
-		assert.ErrorContains(t, d.Free(x), "still imported")
-		return errors.Join(registration.Close(), d.Free(x))
+		assert.ErrorContains(t, d.Free(x), "still imported", "the peers have not kept their mappings")
+		assert.NoError(t, registration.Close())
+		return d.Free(x)
 	}))
 }

@@ -1,5 +1,8 @@
 package allreduce_test
 
+// The GPU tests run on reducetest.Device, a fake GPU. Its events are channels, which complete when they
+// are closed, and its method Host gives a test access to its memory.
+
 import (
 	"bytes"
 	"cmp"
@@ -15,44 +18,91 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 // gpuConfig returns the configuration for a key of drivers, or for TCP with a GPU path: "direct"
 // (emulated GPUDirect RDMA), "staged" (HostStaging) or "host-reduce" (HostReduction).
 func gpuConfig(name string) allreduce.Config {
+	c := using(tcpDriver())
 	switch name {
 	case "direct":
-		return using(reducetest.GPUDirect(drivers()["tcp"]()))
+		c = using(reducetest.GPUDirect(tcpDriver()))
 	case "host-reduce":
-		return allreduce.Config{Drivers: []transport.Driver{drivers()["tcp"]()}, Tuning: allreduce.Tuning{GPUPath: allreduce.HostReduction}}
+		c.Tuning.GPUPath = allreduce.HostReduction
 	case "staged":
-		return allreduce.Config{Drivers: []transport.Driver{drivers()["tcp"]()}, Tuning: allreduce.Tuning{GPUPath: allreduce.HostStaging}}
+		c.Tuning.GPUPath = allreduce.HostStaging
+	default:
+		c = using(driverNamed(name))
 	}
-	return using(drivers()[name]())
+	return c
 }
 
-// hostBuffers reports whether a rank's src and dst are in host memory. The variants are:
-//
-//   - "none": all buffers are on GPUs.
-//   - "private": the same, but the test disables exports from rank 0's GPU.
-//   - "host": rank 0 uses host memory.
-//   - "split": dst is in host memory on all ranks.
-func hostBuffers(variant string, rank int) [2]bool {
-	both := variant == "host" && rank == 0
-	return [2]bool{both, both || variant == "split"}
+// An oddity is the way in which a test departs from having all buffers on fully accessible GPUs.
+type oddity string
+
+const (
+	noOddity     oddity = "none"
+	privateRank0 oddity = "private" // neither the NIC nor other GPUs can access rank 0's GPU
+	hostRank0    oddity = "host"    // rank 0 uses host memory
+	hostDst      oddity = "split"   // dst is in host memory on all ranks
+)
+
+// newDevices returns a fake GPU for each rank.
+func (odd oddity) newDevices(t *testing.T, ranks int) []*reducetest.Device {
+	devices := newDevices(t, ranks)
+	devices[0].NoExport = odd == privateRank0
+	return devices
 }
+
+func (odd oddity) hostBuffers(rank int) hostBuffers {
+	switch {
+	case odd == hostRank0 && rank == 0:
+		return hostBuffers{src: true, dst: true}
+	case odd == hostDst:
+		return hostBuffers{dst: true}
+	}
+	return hostBuffers{}
+}
+
+// hostBuffers says which of a rank's buffers are in host memory. In place, src applies to both.
+type hostBuffers struct{ src, dst bool }
 
 // newDevices returns a fake GPU for each rank, and checks them for leaks when the test ends.
-func newDevices(t *testing.T, ranks int) (list []*reducetest.Device) {
-	for rank := range ranks {
+func newDevices(t *testing.T, ranks int) []*reducetest.Device {
+	devices := make([]*reducetest.Device, ranks)
+	for rank := range devices {
 		d := reducetest.NewDevice(fmt.Sprintf("test:%d", rank))
-		t.Cleanup(func() {
-			assert.NoError(t, d.Close())
-		})
-		list = append(list, d)
+		t.Cleanup(func() { assert.NoError(t, d.Close()) })
+		devices[rank] = d
 	}
-	return list
+	return devices
+}
+
+// upload writes values to m, which belongs to d.
+func upload(d *reducetest.Device, m mem.Memory, values []float32) {
+	copy(d.Host(m), mem.Of(values).Bytes())
+}
+
+// allocWith returns new memory on d that contains values.
+func allocWith(d *reducetest.Device, values []float32) (mem.Memory, error) {
+	m, err := d.Alloc(4 * len(values))
+	if err != nil {
+		return mem.Memory{}, err
+	}
+	upload(d, m, values)
+	return m, nil
+}
+
+// holds reports whether m, which belongs to d, has exactly the bits of values.
+func holds(d *reducetest.Device, m mem.Memory, values []float32) bool {
+	return bytes.Equal(d.Host(m), mem.Of(values).Bytes())
+}
+
+// assertReducedOnDevice checks whether any reduction has run on d.
+func assertReducedOnDevice(t *testing.T, d *reducetest.Device, want bool) {
+	t.Helper()
+	n := d.Reductions.Load()
+	assert.Equal(t, want, n > 0, "%d reductions ran on %v", n, d)
 }
 
 // sumRequest returns an in-place float32 AllReduce of x.
@@ -60,65 +110,54 @@ func sumRequest(x mem.Memory) allreduce.Request {
 	return allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: x, Dst: x}
 }
 
-// A deviceCase is a collective on n elements, or on blocks of n elements.
+// A deviceCase is a collective on n elements, or on blocks of n elements. The ranks must agree on the
+// first three fields.
 type deviceCase struct {
 	collective schedule.Collective
 	typ        reduce.Type // the default is float32
 	n          int
+
 	inPlace    bool
-	host       [2]bool // whether src and dst are in host memory
+	host       hostBuffers
 	registered bool
 	event      bool // use a DoneEvent
 }
 
+// A hostRun is a deviceCase that has run in host memory, where src and dst shared one buffer.
+type hostRun struct {
+	request              allreduce.Request
+	srcOffset, dstOffset int    // in the buffer
+	before               []byte // the contents of the buffer before the run
+}
+
 // compare runs the collective on host memory and then on d, and compares the results.
 func (x deviceCase) compare(ctx context.Context, g *allreduce.Group, d *reducetest.Device) (err error) {
-	typ := cmp.Or(x.typ, reduce.Float32)
-	w := matrixCase{collective: x.collective, typ: typ, root: g.Size() - 1, count: x.n}
-	l := w.layout(g.Rank(), g.Size())
-	source, result := l.SourceLen(g.Rank()), l.ResultLen(g.Rank())
-	srcAt, dstAt := 0, 0
-	switch {
-	case x.collective.HasPairBlocks():
-		dstAt = source
-	case x.collective.HasBlocks():
-		from, _ := l.Source(g.Rank(), g.Rank())
-		to, _ := l.Result(g.Rank(), g.Rank())
-		srcAt, dstAt = max(0, to-from), max(0, from-to)
-	}
-	want := mem.Bytes(make([]byte, max(srcAt+source, dstAt+result)))
-	reduce.Convert(want.Bytes()[srcAt:][:source], typ, mem.Of(reducetest.Noise(g.Rank(), source/typ.Size())).Bytes(), reduce.Float32, 1)
-	input := bytes.Clone(want.Bytes())
-	request := allreduce.Request{
-		Collective: x.collective, Type: typ, Op: reduce.Avg,
-		Src: want.Slice(srcAt, source), Dst: want.Slice(dstAt, result), Root: g.Size() - 1,
-	}
-	if err := g.Do(ctx, request); err != nil {
-		return err
-	}
-	alloc := func(host bool) (mem.Memory, error) {
-		if host {
-			return mem.Bytes(make([]byte, len(input))), nil
-		}
-		return d.Alloc(len(input))
-	}
-	src, err := alloc(x.host[0])
+	reference, err := x.runOnHost(ctx, g)
 	if err != nil {
 		return err
 	}
-	dst := src
-	if !x.inPlace {
-		if dst, err = alloc(x.host[1]); err != nil {
-			return err
-		}
+
+	// Each buffer is laid out like the one of the reference.
+	onHost := []bool{x.host.src, x.host.dst}
+	if x.inPlace {
+		onHost = onHost[:1]
 	}
-	defer func() { // Free fails if a peer still has the memory imported
-		for i, m := range []mem.Memory{src, dst} {
-			if m.Kind() == mem.OnDevice && (i == 0 || !x.inPlace) {
-				err = errors.Join(err, d.Free(m))
-			}
+	var buffers []mem.Memory
+	for _, host := range onHost {
+		if host {
+			buffers = append(buffers, mem.Bytes(make([]byte, len(reference.before))))
+			continue
 		}
-	}()
+
+		m, allocErr := d.Alloc(len(reference.before))
+		if allocErr != nil {
+			return allocErr
+		}
+		defer func() { err = errors.Join(err, d.Free(m)) }() // fails if a peer still has m imported
+		buffers = append(buffers, m)
+	}
+	src, dst := buffers[0], buffers[len(buffers)-1]
+
 	if x.registered {
 		for _, m := range []mem.Memory{src, dst} {
 			r, err := g.Register(m)
@@ -128,45 +167,71 @@ func (x deviceCase) compare(ctx context.Context, g *allreduce.Group, d *reducete
 			defer r.Close()
 		}
 	}
-	copy(d.Host(src), input)
-	request.Src, request.Dst = src.Slice(srcAt, source), dst.Slice(dstAt, result)
-	complete := make(chan struct{})
-	if x.event && result > 0 && dst.Kind() == mem.OnDevice {
-		request.DoneEvent = complete
+	return x.repeatOnDevice(ctx, g, d, reference, dst, src)
+}
+
+func (x deviceCase) runOnHost(ctx context.Context, g *allreduce.Group) (*hostRun, error) {
+	typ := cmp.Or(x.typ, reduce.Float32)
+	m := matrixCase{collective: x.collective, typ: typ, op: reduce.Avg, root: g.Size() - 1, count: x.n}
+	l := m.layout(g.Rank(), g.Size())
+	srcLen := l.SourceLen(g.Rank())
+	dstLen := l.ResultLen(g.Rank())
+
+	run := &hostRun{}
+	if x.collective.HasPairBlocks() { // has no in-place form
+		run.dstOffset = srcLen
 	} else {
-		close(complete)
+		run.srcOffset, run.dstOffset = inPlaceOffsets(&l)
 	}
-	if err := g.Do(ctx, request); err != nil {
+	buffer := make([]byte, max(run.srcOffset+srcLen, run.dstOffset+dstLen))
+	src := buffer[run.srcOffset:][:srcLen]
+	dst := buffer[run.dstOffset:][:dstLen]
+
+	noise := reducetest.Noise(g.Rank(), srcLen/typ.Size())
+	reduce.Convert(src, typ, mem.Of(noise).Bytes(), reduce.Float32, 1)
+	run.before = bytes.Clone(buffer)
+	run.request = m.request(g.Rank(), dst, src)
+	return run, g.Do(ctx, run.request)
+}
+
+// repeatOnDevice runs the request of the reference on other buffers, and checks them.
+func (x deviceCase) repeatOnDevice(ctx context.Context, g *allreduce.Group, d *reducetest.Device,
+	reference *hostRun, dst, src mem.Memory) error {
+	copy(d.Host(src), reference.before)
+	r := reference.request
+	r.Src = src.Slice(reference.srcOffset, r.Src.Len())
+	r.Dst = dst.Slice(reference.dstOffset, r.Dst.Len())
+
+	// Nothing is recorded for an empty result or for one in host memory.
+	useEvent := x.event && r.Dst.Len() > 0 && dst.Kind() == mem.OnDevice
+	done := make(chan struct{})
+	if useEvent {
+		r.DoneEvent = done
+	}
+	if err := g.Do(ctx, r); err != nil {
 		return err
 	}
-	<-complete
-	if !bytes.Equal(d.Host(request.Dst), want.Bytes()[dstAt:][:result]) {
+	if useEvent {
+		<-done
+	}
+
+	if !bytes.Equal(d.Host(r.Dst), reference.request.Dst.Bytes()) {
 		return errors.New("GPU and host results differ")
 	}
-	if !x.inPlace && !bytes.Equal(d.Host(src), input) {
+	if !x.inPlace && !bytes.Equal(d.Host(src), reference.before) {
 		return errors.New("src was modified")
 	}
 	return nil
 }
 
-var gpuCollectives = []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast}
-
-// compareAll compares gpuCollectives, in place and out of place, on registered and unregistered
-// buffers.
-func compareAll(ctx context.Context, g *allreduce.Group, d *reducetest.Device, host [2]bool) error {
-	n := 100_003
-	if testing.Short() {
-		n /= 4
-	}
-	for _, collective := range gpuCollectives {
-		for _, inPlace := range []bool{false, true} {
-			for _, registered := range []bool{false, true} {
-				x := deviceCase{collective: collective, n: n, inPlace: inPlace, registered: registered, host: host}
-				if err := x.compare(ctx, g, d); err != nil {
-					return fmt.Errorf("%+v: %w", x, err)
-				}
-			}
+// compareCases compares the cases in order, and describes the first that fails.
+func compareCases(ctx context.Context, g *allreduce.Group, d *reducetest.Device, cases ...deviceCase) error {
+	for _, x := range cases {
+		if err := x.compare(ctx, g, d); err != nil {
+			return fmt.Errorf("%+v: %w", x, err)
 		}
 	}
 	return nil
 }
+
+var gpuCollectives = []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast}

@@ -1,9 +1,7 @@
 package allreduce_test
 
 import (
-	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"runtime"
@@ -20,7 +18,6 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 // TestDeviceBuffers checks that GPU and host buffers give the same bits on every transport,
@@ -32,33 +29,27 @@ func TestDeviceBuffers(t *testing.T) {
 	if testing.Short() {
 		sizes = []int{0, 1, 300_001}
 	}
+
+	shortModeRanks := map[string]int{"tcp": 2, "inproc": 3} // and shm is skipped
 	for name, driver := range sorted(drivers()) {
 		for _, ranks := range []int{2, 3} {
-			if testing.Short() && ranks != map[string]int{"tcp": 2, "inproc": 3}[name] {
+			if testing.Short() && ranks != shortModeRanks[name] {
 				continue
 			}
-			for _, variant := range sample(rnd, 1, "none", "host", "private", "split") {
-				t.Run(fmt.Sprintf("%s/P=%d/odd=%s", name, ranks, variant), func(t *testing.T) {
-					c := allreduce.Config{Drivers: []transport.Driver{driver()}, Tuning: allreduce.Tuning{SubChunk: 8 << 10}}
-					devices := newDevices(t, ranks)
-					devices[0].NoExport = variant == "private"
+			for _, odd := range sample(rnd, 1, []oddity{noOddity, hostRank0, privateRank0, hostDst}) {
+				t.Run(fmt.Sprintf("%s/P=%d/odd=%s", name, ranks, odd), func(t *testing.T) {
+					c := using(driver())
+					c.Tuning.SubChunk = 8 << 10
+					devices := odd.newDevices(t, ranks)
 					requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
-						d := devices[g.Rank()]
-						for _, n := range sizes {
-							for _, collective := range gpuCollectives {
-								for _, inPlace := range []bool{false, true} {
-									x := deviceCase{collective: collective, n: n, inPlace: inPlace, host: hostBuffers(variant, g.Rank())}
-									if err := x.compare(ctx, g, d); err != nil {
-										return fmt.Errorf("%+v: %w", x, err)
-									}
-								}
-							}
-						}
-						return nil
+						cases := casesOfSizes(sizes, odd.hostBuffers(g.Rank()))
+						return compareCases(ctx, g, devices[g.Rank()], cases...)
 					}))
-					onDevice := ranks > 1 && variant == "none" && name != "tcp"
-					if n := devices[ranks-1].Reductions.Load(); (n > 0) != onDevice && variant != "split" {
-						t.Errorf("%d reductions ran on the device; want any: %v", n, onDevice)
+
+					// The GPUs reduce only with peer access, which needs shared memory and all ranks' GPUs.
+					peerAccess := name != "tcp" && odd == noOddity
+					if odd != hostDst {
+						assertReducedOnDevice(t, devices[ranks-1], peerAccess)
 					}
 				})
 			}
@@ -66,44 +57,49 @@ func TestDeviceBuffers(t *testing.T) {
 	}
 }
 
+// casesOfSizes returns gpuCollectives in each size, in place and out of place.
+func casesOfSizes(sizes []int, host hostBuffers) []deviceCase {
+	var cases []deviceCase
+	for _, n := range sizes {
+		for _, collective := range gpuCollectives {
+			for _, inPlace := range []bool{false, true} {
+				cases = append(cases, deviceCase{collective: collective, n: n, inPlace: inPlace, host: host})
+			}
+		}
+	}
+	return cases
+}
+
 // TestDeviceRandom checks random combinations of settings, collectives and buffers.
 func TestDeviceRandom(t *testing.T) {
 	leak.Check(t)
-	rnd, rounds := testenv.Rand(t), 12
-	if testing.Short() {
-		rounds = 1
-	}
-	oneOf := func(of ...int) int { return of[rnd.IntN(len(of))] }
-	collectives, types := schedule.Collectives(), []reduce.Type{reduce.Float32, reduce.BF16, reduce.F16}
-	for range rounds {
-		hosts := [][]int{{1}, {1, 1}, {3}, {2, 1}, {2, 2}}[rnd.IntN(5)]
-		path := []string{"tcp", "direct", "staged", "host-reduce"}[rnd.IntN(4)]
-		c := gpuConfig(path)
-		c.Tuning.SubChunk, c.Tuning.Depth, c.Tuning.Conns = oneOf(1000, 4<<10, 64<<10, 0), rnd.IntN(4), oneOf(1, 2, 3)
-		c.Tuning.RegisterThreshold, c.Tuning.CollectStats = oneOf(0, 1, -1), rnd.IntN(4) == 0
-		c.Tuning.Algorithm = []string{"auto", chainWherePossible, ringWherePossible}[rnd.IntN(3)]
-		if c.Tuning.Algorithm != ringWherePossible && rnd.IntN(2) == 0 {
-			c = inRankOrder(c)
-		}
+	rnd := testenv.Rand(t)
+	for range iterations(1, 12) {
+		hosts := pick(rnd, []int{1}, []int{1, 1}, []int{3}, []int{2, 1}, []int{2, 2})
+		path := pick(rnd, "tcp", "direct", "staged", "host-reduce")
+		c := withRandomTuning(rnd, gpuConfig(path))
 		label := fmt.Sprintf("%v %s, %v order, %+v", hosts, path, c.ReductionOrder, c.Tuning)
-		var plan []deviceCase
-		for range 10 {
-			plan = append(plan, deviceCase{
-				collective: collectives[rnd.IntN(len(collectives))], typ: types[rnd.IntN(len(types))],
-				n: oneOf(0, 1, 100, 5000, 20_000, 100_003, 400_000),
-			})
-		}
-		a, b := newDevices(t, 4), newDevices(t, 4)
+		cases := generate(10, func() deviceCase {
+			return deviceCase{
+				collective: pick(rnd, schedule.Collectives()...),
+				typ:        pick(rnd, reduce.Float32, reduce.BF16, reduce.F16),
+				n:          pick(rnd, 0, 1, 100, 5000, 20_000, 100_003, 400_000),
+			}
+		})
+		firstGPUs := newDevices(t, 4)
+		secondGPUs := newDevices(t, 4)
 		seed := rnd.Uint64()
+
 		requireNoErrors(t, runOnHosts(t, hosts, c, func(ctx context.Context, g *allreduce.Group) error {
-			// the remaining choices differ between ranks
-			rnd := rand.New(rand.NewPCG(seed, uint64(g.Rank())))
-			for _, x := range plan {
-				oneIn := func(n int) bool { return rnd.IntN(n) == 0 }
-				x.inPlace, x.registered, x.event = oneIn(2) && !x.collective.HasPairBlocks(), oneIn(2), oneIn(2)
-				x.host = [2]bool{oneIn(4), oneIn(4)}
-				if err := x.compare(ctx, g, [2]*reducetest.Device{a[g.Rank()], b[g.Rank()]}[rnd.IntN(2)]); err != nil {
-					return fmt.Errorf("%s: %+v: %w", label, x, err)
+			rnd := rankRand(seed, g.Rank()) // the remaining choices differ between ranks
+			for _, x := range cases {
+				x.inPlace = oneIn(rnd, 2) && !x.collective.HasPairBlocks()
+				x.registered = oneIn(rnd, 2)
+				x.event = oneIn(rnd, 2)
+				x.host = hostBuffers{src: oneIn(rnd, 4), dst: oneIn(rnd, 4)}
+				d := pick(rnd, firstGPUs[g.Rank()], secondGPUs[g.Rank()])
+				if err := compareCases(ctx, g, d, x); err != nil {
+					return fmt.Errorf("%s: %w", label, err)
 				}
 			}
 			return nil
@@ -111,31 +107,55 @@ func TestDeviceRandom(t *testing.T) {
 	}
 }
 
+func withRandomTuning(rnd *rand.Rand, c allreduce.Config) allreduce.Config {
+	c.Tuning.SubChunk = pick(rnd, 1000, 4<<10, 64<<10, 0)
+	c.Tuning.Depth = pick(rnd, 0, 1, 2, 3)
+	c.Tuning.Conns = pick(rnd, 1, 2, 3)
+	c.Tuning.RegisterThreshold = pick(rnd, 0, 1, -1)
+	c.Tuning.CollectStats = oneIn(rnd, 4)
+	c.Tuning.Algorithm = pick(rnd, "auto", chainWherePossible, ringWherePossible)
+
+	allowsRankOrder := c.Tuning.Algorithm != ringWherePossible
+	if allowsRankOrder && oneIn(rnd, 2) {
+		c = inRankOrder(c)
+	}
+	return c
+}
+
 // TestDeviceRandomHierarchy runs the hierarchical algorithms on random hosts, first with all buffers on
 // GPUs and then with some in host memory.
 func TestDeviceRandomHierarchy(t *testing.T) {
 	testenv.Long(t)
 	rnd := testenv.Rand(t)
-	path, seed := pick(rnd, "direct", "staged", "host-reduce"), rnd.Uint64()
-	configs, name := randomHierarchy(rnd, gpuConfig(path))
-	t.Log(path, name)
-	plan := generate(4, func() deviceCase {
-		x := deviceCase{collective: pick(rnd, gpuCollectives...), typ: pick(rnd, reduce.Float32, reduce.BF16)}
-		if x.n = rnd.IntN(5 * configs[0].Tuning.SubChunk); !x.collective.HasBlocks() {
+	path := pick(rnd, "direct", "staged", "host-reduce")
+	seed := rnd.Uint64()
+	configs, description := randomHierarchy(rnd, gpuConfig(path))
+	t.Log(path, description)
+
+	cases := generate(4, func() deviceCase {
+		x := deviceCase{
+			collective: pick(rnd, gpuCollectives...),
+			typ:        pick(rnd, reduce.Float32, reduce.BF16),
+			n:          rnd.IntN(5 * configs[0].Tuning.SubChunk),
+		}
+		if !x.collective.HasBlocks() { // about as large as the blocks of all ranks
 			x.n *= len(configs) - 1
 		}
 		return x
 	})
+
 	devices := newDevices(t, len(configs))
 	requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
-		rnd := rand.New(rand.NewPCG(seed, uint64(g.Rank())))
-		for i, x := range plan {
-			x.inPlace, x.registered, x.event = rnd.IntN(2) == 0, rnd.IntN(2) == 0, rnd.IntN(2) == 0
-			if i >= len(plan)/2 {
-				x.host = [2]bool{rnd.IntN(3) == 0, rnd.IntN(3) == 0}
+		rnd := rankRand(seed, g.Rank())
+		for i, x := range cases {
+			x.inPlace = oneIn(rnd, 2)
+			x.registered = oneIn(rnd, 2)
+			x.event = oneIn(rnd, 2)
+			if i >= len(cases)/2 {
+				x.host = hostBuffers{src: oneIn(rnd, 3), dst: oneIn(rnd, 3)}
 			}
-			if err := x.compare(ctx, g, devices[g.Rank()]); err != nil {
-				return fmt.Errorf("%+v: %w", x, err)
+			if err := compareCases(ctx, g, devices[g.Rank()], x); err != nil {
+				return err
 			}
 		}
 		return nil
@@ -146,7 +166,7 @@ func TestDeviceRandomHierarchy(t *testing.T) {
 // when DoneEvent completes.
 func TestDeviceEvents(t *testing.T) {
 	leak.Check(t)
-	for _, name := range sample(testenv.Rand(t), 1, "tcp", "inproc", "direct", "staged") {
+	for _, name := range sample(testenv.Rand(t), 1, []string{"tcp", "inproc", "direct", "staged"}) {
 		for _, n := range []int{100, 10_000, 400_000} {
 			devices := newDevices(t, 2)
 			requireNoErrors(t, runGroup(t, 2, gpuConfig(name), func(ctx context.Context, g *allreduce.Group) error {
@@ -155,25 +175,31 @@ func TestDeviceEvents(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				written, complete := make(chan struct{}), make(chan struct{})
+
+				written := make(chan struct{})
+				complete := make(chan struct{})
 				r := sumRequest(x)
-				r.WaitEvent, r.DoneEvent = written, complete
+				r.WaitEvent = written
+				r.DoneEvent = complete
 				work, err := g.Start(ctx, r)
 				if err != nil {
 					return err
 				}
-				for range 20_000 * g.Rank() { // long enough for the other rank to read too early
-					runtime.Gosched()
+
+				// Rank 1 is late, which gives rank 0 time to read its buffer too early.
+				if g.Rank() == 1 {
+					for range 20_000 {
+						runtime.Gosched()
+					}
 				}
-				copy(d.Host(x), mem.Of(reducetest.Noise(g.Rank(), n)).Bytes())
+				upload(d, x, reducetest.Noise(g.Rank(), n))
 				close(written)
+
 				if err := work.Wait(ctx); err != nil {
 					return err
 				}
 				<-complete
-				if !bytes.Equal(d.Host(x), mem.Of(reducetest.SumOfNoise(2, n)).Bytes()) {
-					t.Errorf("%s, %d elements: wrong sum on rank %d", name, n, g.Rank())
-				}
+				assert.True(t, holds(d, x, reducetest.SumOfNoise(2, n)), "%s, %d elements: wrong sum on rank %d", name, n, g.Rank())
 				return nil
 			}))
 		}
@@ -185,42 +211,45 @@ func TestDeviceEvents(t *testing.T) {
 func TestDeviceReturnsEarly(t *testing.T) {
 	leak.Check(t)
 	for _, n := range []int{1000, 300_000} { // one window and several
+		input := func(round, rank int) []float32 { return reducetest.Noise(2*round+rank, n) }
 		devices := newDevices(t, 2)
+
 		requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 			d := devices[g.Rank()]
 			d.BlockUploads = make(chan struct{})
-			var results []mem.Memory
-			var complete []chan struct{}
-			for round := range 2 {
-				x, err := d.Alloc(4 * n)
+
+			var results [2]mem.Memory // by round
+			var complete [2]chan struct{}
+			for round := range results {
+				x, err := allocWith(d, input(round, g.Rank()))
 				if err != nil {
 					return err
 				}
-				copy(d.Host(x), mem.Of(reducetest.Noise(g.Rank()+2*round, n)).Bytes())
-				results, complete = append(results, x), append(complete, make(chan struct{}))
+				results[round] = x
+				complete[round] = make(chan struct{})
+
 				r := sumRequest(x)
 				r.DoneEvent = complete[round]
 				work, err := g.Start(ctx, r)
 				if err != nil {
 					return err
 				}
-				if round == 1 { // the second collective waits for the first one's upload
+
+				// The first Wait returns although the upload is blocked. The second collective waits for that
+				// upload.
+				if round == 1 {
 					close(d.BlockUploads)
 				}
 				if err := work.Wait(ctx); err != nil {
 					return err
 				}
 			}
+
 			for round, x := range results {
 				<-complete[round]
-				want := make([]float32, n)
-				a, b := reducetest.Noise(2*round, n), reducetest.Noise(1+2*round, n)
-				for i := range want {
-					want[i] = a[i] + b[i]
-				}
-				if !bytes.Equal(d.Host(x), mem.Of(want).Bytes()) {
-					t.Errorf("%d elements, round %d: wrong sum on rank %d", n, round, g.Rank())
-				}
+				want := input(round, 0)
+				addTo(input(round, 1), want)
+				assert.True(t, holds(d, x, want), "%d elements, round %d: wrong sum on rank %d", n, round, g.Rank())
 			}
 			return nil
 		}))
@@ -228,35 +257,38 @@ func TestDeviceReturnsEarly(t *testing.T) {
 }
 
 // TestSlowDevice checks that any number of sub-chunks may arrive before the GPU has provided the
-// rank's own input.
+// rank's own input. Only rank 0 has a GPU.
 func TestSlowDevice(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
 	const ranks, n = 20, 20 * 4 << 10 // one window, with 76 sub-chunks from the ring neighbor
 	d := newDevices(t, 1)[0]
 	d.DelayPolls = 200_000 // long enough for all of them to arrive
+
 	for _, name := range []string{"tcp", "direct", "staged"} {
-		c := gpuConfig(name)
-		c.Tuning.Algorithm, c.Tuning.SubChunk, c.Tuning.Depth = "ring", 4<<10, 4
+		c := withAlgorithm(gpuConfig(name), "ring")
+		c.Tuning.SubChunk = 4 << 10
+		c.Tuning.Depth = 4
+
 		var sums [ranks][]float32
 		requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
-			x := mem.Of(reducetest.Noise(g.Rank(), n))
+			input := reducetest.Noise(g.Rank(), n)
+			x := mem.Of(input)
 			if g.Rank() == 0 {
-				host := x.Bytes()
-				var err error
-				if x, err = d.Alloc(4 * n); err != nil {
+				onDevice, err := allocWith(d, input)
+				if err != nil {
 					return err
 				}
-				copy(d.Host(x), host)
+				x = onDevice
 			}
+
 			err := g.Do(ctx, sumRequest(x))
 			sums[g.Rank()] = slices.Clone(mem.SliceOf[float32](d.Host(x)))
 			return err
 		}))
-		for rank := range sums {
-			if !reducetest.SameBits(sums[rank], sums[0]) {
-				t.Errorf("%s: rank %d and rank 0 have different sums", name, rank)
-			}
+
+		for rank, sum := range sums {
+			assert.True(t, reducetest.SameBits(sum, sums[0]), "%s: rank %d and rank 0 have different sums", name, rank)
 		}
 	}
 }
@@ -267,20 +299,27 @@ func TestDeviceSendRecv(t *testing.T) {
 	for _, name := range []string{"tcp", "direct", "staged"} {
 		devices := newDevices(t, 2)
 		requireNoErrors(t, runGroup(t, 2, gpuConfig(name), func(ctx context.Context, g *allreduce.Group) error {
-			d, peer := devices[g.Rank()], 1-g.Rank()
-			out, err1 := d.Alloc(4 * n)
-			in, err2 := d.Alloc(4 * n)
-			if err := errors.Join(err1, err2); err != nil {
+			d := devices[g.Rank()]
+			out, err := allocWith(d, reducetest.Noise(g.Rank(), n))
+			if err != nil {
 				return err
 			}
-			copy(d.Host(out), mem.Of(reducetest.Noise(g.Rank(), n)).Bytes())
-			send, recv := allreduce.SendRequest[float32](nil, peer), allreduce.RecvRequest[float32](nil, peer)
-			send.Src, recv.Dst = out, in
-			err := g.Do(ctx, allreduce.Batch(send, recv))
-			if err == nil && !bytes.Equal(d.Host(in), mem.Of(reducetest.Noise(peer, n)).Bytes()) {
-				err = fmt.Errorf("%s: received wrong data", name)
+			in, err := d.Alloc(4 * n)
+			if err != nil {
+				return err
 			}
-			return err
+
+			peer := 1 - g.Rank()
+			send := allreduce.SendRequest[float32](nil, peer)
+			send.Src = out
+			recv := allreduce.RecvRequest[float32](nil, peer)
+			recv.Dst = in
+			if err := g.Do(ctx, allreduce.Batch(send, recv)); err != nil {
+				return err
+			}
+
+			assert.True(t, holds(d, in, reducetest.Noise(peer, n)), "%s: received wrong data", name)
+			return nil
 		}))
 	}
 }
@@ -292,6 +331,7 @@ func TestGPUDirectIsZeroCopy(t *testing.T) {
 	c := gpuConfig("direct")
 	c.Tuning.CollectStats = true
 	devices := newDevices(t, 4)
+
 	requireNoErrors(t, runOnHosts(t, []int{2, 2}, c, func(ctx context.Context, g *allreduce.Group) error {
 		d := devices[g.Rank()]
 		x, err := d.Alloc(2 << 20)
@@ -304,14 +344,11 @@ func TestGPUDirectIsZeroCopy(t *testing.T) {
 			return err
 		}
 		defer region.Close()
+
 		if err := g.Do(ctx, sumRequest(x)); err != nil {
 			return err
 		}
-		for i, n := range g.Stats().Bytes {
-			if stage := observe.Stage(i); stage.String() == "copy" {
-				assert.Zero(t, n, "rank %d: bytes copied", g.Rank())
-			}
-		}
+		assert.Zero(t, g.Stats().Bytes[observe.Copying], "rank %d: bytes copied", g.Rank())
 		return g.Barrier(ctx)
 	}))
 }
@@ -321,43 +358,63 @@ func TestGPUDirectIsZeroCopy(t *testing.T) {
 func TestGPUPaths(t *testing.T) {
 	leak.Check(t)
 	rnd := testenv.Rand(t)
-	for _, ranks := range sample(rnd, 1, 2, 3) {
-		for _, path := range sample(rnd, 1, "direct", "staged", "tcp") {
-			for _, variant := range append(sample(rnd, 1, "private", "host", "split"), "none") {
-				for _, algorithm := range []string{"auto", "ring", "halving-doubling"} {
-					if (ranks == 2) != (algorithm == "auto") || path == "tcp" && variant != "none" {
-						continue // slow and redundant
-					}
-					if testing.Short() && variant != "none" && algorithm == "halving-doubling" {
+
+	// Other combinations, like those skipped below, would be slow and redundant.
+	algorithmsByRanks := map[int][]string{2: {"auto"}, 3: {"ring", "halving-doubling"}}
+
+	for _, ranks := range sample(rnd, 1, []int{2, 3}) {
+		for _, path := range sample(rnd, 1, []string{"direct", "staged", "tcp"}) {
+			oddities := sample(rnd, 1, []oddity{privateRank0, hostRank0, hostDst})
+			for _, odd := range append(oddities, noOddity) {
+				for _, algorithm := range algorithmsByRanks[ranks] {
+					skipOddities := path == "tcp" || testing.Short() && algorithm == "halving-doubling"
+					if skipOddities && odd != noOddity {
 						continue
 					}
-					t.Run(fmt.Sprintf("P=%d/%s/odd=%s/%s", ranks, path, variant, algorithm), func(t *testing.T) {
-						c := gpuConfig(path)
-						c.Tuning.SubChunk, c.Tuning.Algorithm = 8<<10, "allreduce:"+algorithm
-						if algorithm == "ring" {
-							c.Tuning.Algorithm = ringWherePossible
-						}
-						devices := newDevices(t, ranks)
-						devices[0].NoExport = variant == "private"
-						requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
-							return compareAll(ctx, g, devices[g.Rank()], hostBuffers(variant, g.Rank()))
-						}))
-						for rank, d := range devices {
-							if variant == "host" && rank == 0 || variant == "split" {
-								continue
-							}
-							onDevice := path == "staged" || path == "direct" && (variant != "private" || rank > 0)
-							if n := d.Reductions.Load(); (n > 0) != onDevice {
-								t.Errorf("rank %d: %d reductions ran on the device; want any: %v", rank, n, onDevice)
-							}
-							if n := d.HostTransferBytes.Load(); (n == 0) != (path == "direct" && onDevice) {
-								t.Errorf("rank %d: %d bytes were copied between host and device", rank, n)
-							}
-						}
+					t.Run(fmt.Sprintf("P=%d/%s/odd=%s/%s", ranks, path, odd, algorithm), func(t *testing.T) {
+						checkGPUPath(t, ranks, path, odd, algorithm)
 					})
 				}
 			}
 		}
+	}
+}
+
+func checkGPUPath(t *testing.T, ranks int, path string, odd oddity, algorithm string) {
+	c := withAlgorithm(gpuConfig(path), "allreduce:"+algorithm)
+	if algorithm == "ring" {
+		c.Tuning.Algorithm = ringWherePossible
+	}
+	c.Tuning.SubChunk = 8 << 10
+	n := 100_003
+	if testing.Short() {
+		n /= 4
+	}
+
+	devices := odd.newDevices(t, ranks)
+	requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
+		for _, unregistered := range casesOfSizes([]int{n}, odd.hostBuffers(g.Rank())) {
+			registered := unregistered
+			registered.registered = true
+			if err := compareCases(ctx, g, devices[g.Rank()], unregistered, registered); err != nil {
+				return err
+			}
+		}
+		return nil
+	}))
+
+	for rank, d := range devices {
+		if host := odd.hostBuffers(rank); host.src || host.dst {
+			continue
+		}
+
+		// A rank whose GPU the NIC cannot access falls back to HostReduction, unless it asked for staging.
+		private := odd == privateRank0 && rank == 0
+		direct := path == "direct" && !private
+		assertReducedOnDevice(t, d, direct || path == "staged")
+
+		copied := d.HostTransferBytes.Load()
+		assert.Equal(t, direct, copied == 0, "rank %d: %d bytes were copied between host and device", rank, copied)
 	}
 }
 
@@ -366,9 +423,12 @@ func TestGPUPaths(t *testing.T) {
 func TestDeviceSegments(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
+	const segment = 64 << 20 // bytes
+	x := deviceCase{collective: schedule.AllReduce, n: (segment + 4096) / 4, inPlace: true}
+
 	devices := newDevices(t, 2)
 	requireNoErrors(t, runGroup(t, 2, gpuConfig("inproc"), func(ctx context.Context, g *allreduce.Group) error {
-		return deviceCase{collective: schedule.AllReduce, n: (64<<20 + 4096) / 4, inPlace: true}.compare(ctx, g, devices[g.Rank()])
+		return x.compare(ctx, g, devices[g.Rank()])
 	}))
 }
 
@@ -377,67 +437,78 @@ func TestDeviceSegments(t *testing.T) {
 func TestDeviceHosts(t *testing.T) {
 	rnd := testenv.Rand(t)
 	leak.Check(t)
-	sizes := []int{1000, 400_000, 5_000_000}
-	if testing.Short() {
-		sizes = sizes[:2]
-	}
-	for _, hosts := range sample(rnd, 1, []int{2, 2}, []int{3, 1}) {
-		for _, path := range sample(rnd, 1, "direct", "tcp", "host-reduce") {
-			for _, variant := range []string{"none", "private", "host"} {
-				if testing.Short() && variant != "none" && hosts[1] == 1 {
+	for _, hosts := range sample(rnd, 1, [][]int{{2, 2}, {3, 1}}) {
+		for _, path := range sample(rnd, 1, []string{"direct", "tcp", "host-reduce"}) {
+			for _, odd := range []oddity{noOddity, privateRank0, hostRank0} {
+				if testing.Short() && odd != noOddity && hosts[1] == 1 {
 					continue
 				}
-				t.Run(fmt.Sprintf("%v/%s/odd=%s", hosts, path, variant), func(t *testing.T) {
-					c := inRankOrder(gpuConfig(path))
-					devices := newDevices(t, 4)
-					devices[0].NoExport = variant == "private"
-					requireNoErrors(t, runOnHosts(t, hosts, c, func(ctx context.Context, g *allreduce.Group) error {
-						a, err := g.Explain(sumRequest(mem.Of(make([]float32, 1<<20))))
-						if err != nil || a.Algorithm != "hierarchical-ordered" {
-							return fmt.Errorf("algorithm %q: %w", a.Algorithm, err)
-						}
-						for _, n := range sizes {
-							for _, inPlace := range []bool{true, false} {
-								if n > 1<<20 && (variant != "none" || inPlace) {
-									continue
-								}
-								x := deviceCase{collective: schedule.AllReduce, n: n, inPlace: inPlace, registered: inPlace}
-								x.host = hostBuffers(variant, g.Rank())
-								if err := x.compare(ctx, g, devices[g.Rank()]); err != nil {
-									return fmt.Errorf("%+v: %w", x, err)
-								}
-							}
-						}
-						return nil
-					}))
-					for rank, d := range devices {
-						onDevice := path != "host-reduce" && (variant != "host" || rank > 0) &&
-							(hosts[1] > 1 || rank < hosts[0] || path == "direct")
-						if n := d.Reductions.Load(); (n > 0) != onDevice {
-							t.Errorf("rank %d: %d reductions ran on the device; want any: %v", rank, n, onDevice)
-						}
-					}
+				t.Run(fmt.Sprintf("%v/%s/odd=%s", hosts, path, odd), func(t *testing.T) {
+					checkDeviceHosts(t, hosts, path, odd)
 				})
 			}
 		}
 	}
 }
 
+func checkDeviceHosts(t *testing.T, hosts []int, path string, odd oddity) {
+	var cases []deviceCase
+	for _, n := range []int{1000, 400_000} {
+		cases = append(cases,
+			deviceCase{collective: schedule.AllReduce, n: n, inPlace: true, registered: true},
+			deviceCase{collective: schedule.AllReduce, n: n})
+	}
+	if !testing.Short() && odd == noOddity {
+		cases = append(cases, deviceCase{collective: schedule.AllReduce, n: 5_000_000})
+	}
+
+	devices := odd.newDevices(t, 4)
+	requireNoErrors(t, runOnHosts(t, hosts, inRankOrder(gpuConfig(path)), func(ctx context.Context, g *allreduce.Group) error {
+		choice, err := g.Explain(sumRequest(mem.Of(make([]float32, 1<<20))))
+		if err != nil {
+			return err
+		}
+		assert.Equal(t, "hierarchical-ordered", choice.Algorithm)
+
+		for _, x := range cases {
+			x.host = odd.hostBuffers(g.Rank())
+			if err := compareCases(ctx, g, devices[g.Rank()], x); err != nil {
+				return err
+			}
+		}
+		return nil
+	}))
+
+	// Without GPUDirect RDMA, ranks that share a host fall back to HostStaging, which reduces on the GPU.
+	// A rank that is alone on its host falls back to HostReduction.
+	for rank, host := range fillHosts(hosts) {
+		usesGPU := odd != hostRank0 || rank > 0
+		alone := hosts[host] == 1
+		reducesOnHost := path == "host-reduce" || path == "tcp" && alone
+		assertReducedOnDevice(t, devices[rank], usesGPU && !reducesOnHost)
+	}
+}
+
 // TestMultipleDevicesPerRank alternates between two GPUs on each rank.
 func TestMultipleDevicesPerRank(t *testing.T) {
 	leak.Check(t)
-	for _, path := range sample(testenv.Rand(t), 1, "direct", "staged", "tcp") {
+	x := deviceCase{collective: schedule.AllReduce, n: 300_000}
+	for _, path := range sample(testenv.Rand(t), 1, []string{"direct", "staged", "tcp"}) {
 		for _, hosts := range [][]int{{1, 1}, {2, 2}} {
-			a, b := newDevices(t, 4), newDevices(t, 4)
+			firstGPUs := newDevices(t, 4)
+			secondGPUs := newDevices(t, 4)
+			reducesOnHost := path == "tcp" && hosts[0] == 1 // the fallback with one rank per host
+
 			requireNoErrors(t, runOnHosts(t, hosts, gpuConfig(path), func(ctx context.Context, g *allreduce.Group) error {
-				for _, d := range []*reducetest.Device{a[g.Rank()], b[g.Rank()], a[g.Rank()]} {
-					x := deviceCase{collective: schedule.AllReduce, n: 300_000}
+				first, second := firstGPUs[g.Rank()], secondGPUs[g.Rank()]
+				for _, d := range []*reducetest.Device{first, second, first} {
 					if err := x.compare(ctx, g, d); err != nil {
 						return fmt.Errorf("%s, %v: %w", path, hosts, err)
 					}
 				}
-				if n := b[g.Rank()].Reductions.Load(); n == 0 && (path != "tcp" || len(hosts) < g.Size()) {
-					return fmt.Errorf("%s, %v: the second device ran no reductions", path, hosts)
+
+				if !reducesOnHost {
+					assert.NotZero(t, second.Reductions.Load(), "%s, %v: reductions on the second device", path, hosts)
 				}
 				return nil
 			}))
@@ -449,12 +520,9 @@ func TestMultipleDevicesPerRank(t *testing.T) {
 // name on the other. The ranks must agree not to reduce on the GPU.
 func TestDeviceUserOperator(t *testing.T) {
 	leak.Check(t)
-	userSum := reduce.Func("sum", true, func(in, inout []int32) {
-		for i := range in {
-			inout[i] += in[i]
-		}
-	})
+	ops := []reduce.Op{reduce.Sum, reduce.Func("sum", true, addTo[int32])} // by rank
 	devices := newDevices(t, 2)
+
 	requireNoErrors(t, runGroup(t, 2, gpuConfig("inproc"), func(ctx context.Context, g *allreduce.Group) error {
 		d := devices[g.Rank()]
 		x, err := d.Alloc(4 << 20)
@@ -465,14 +533,17 @@ func TestDeviceUserOperator(t *testing.T) {
 		for i := range v {
 			v[i] = int32(i)
 		}
+
 		r := sumRequest(x)
-		r.Type, r.Op = reduce.Int32, []reduce.Op{reduce.Sum, userSum}[g.Rank()]
+		r.Type = reduce.Int32
+		r.Op = ops[g.Rank()]
 		if err := g.Do(ctx, r); err != nil {
 			return err
 		}
+
 		for i := range v {
 			if v[i] != int32(2*i) {
-				return fmt.Errorf("element %d is %d", i, v[i])
+				return fmt.Errorf("element %d is %d, want %d", i, v[i], 2*i)
 			}
 		}
 		return nil
@@ -483,28 +554,32 @@ func TestDeviceUserOperator(t *testing.T) {
 // whether no rank, one rank or all have registered their buffers.
 func TestDevicesOfOneHost(t *testing.T) {
 	leak.Check(t)
+	const ranks = 3
 	sizes := []int{1, 1000, 20_001, 1_400_001}
 	if testing.Short() {
 		sizes = sizes[1:3]
 	}
+
 	var cases []deviceCase
 	for _, c := range schedule.Collectives() {
 		for _, n := range sizes {
-			if c.HasBlocks() && !c.Replicates() {
-				n = (n + 2) / 3
-			} else if c.Prefix() { // uses the whole staging area
-				n *= 3
+			switch {
+			case c.HasBlocks() && !c.Replicates(): // about n elements in all blocks together
+				n = (n + ranks - 1) / ranks
+			case c.Prefix(): // uses the whole staging area
+				n *= ranks
 			}
 			cases = append(cases, deviceCase{collective: c, n: n, inPlace: !c.HasPairBlocks()})
 		}
 	}
-	devices := newDevices(t, 3)
-	requireNoErrors(t, runGroup(t, 3, gpuConfig("inproc"), func(ctx context.Context, g *allreduce.Group) error {
-		for _, registering := range []int{0, 1, 3} {
+
+	devices := newDevices(t, ranks)
+	requireNoErrors(t, runGroup(t, ranks, gpuConfig("inproc"), func(ctx context.Context, g *allreduce.Group) error {
+		for _, registeringRanks := range []int{0, 1, ranks} {
 			for _, x := range cases {
-				x.registered = g.Rank() < registering
-				if err := x.compare(ctx, g, devices[g.Rank()]); err != nil {
-					return fmt.Errorf("%+v: %w", x, err)
+				x.registered = g.Rank() < registeringRanks
+				if err := compareCases(ctx, g, devices[g.Rank()], x); err != nil {
+					return err
 				}
 				assert.Equal(t, allreduce.GPUInfo{PeerAccess: true}, g.Info().GPU, "%+v", x)
 			}
@@ -519,50 +594,62 @@ func TestDeviceAllToAllV(t *testing.T) {
 	if !testing.Short() {
 		counts[2][1] = 5 << 20
 	}
+	block := func(from, to int) []float32 { return reducetest.Noise(3*from+to, counts[from][to]) }
+
 	devices := newDevices(t, 3)
 	requireNoErrors(t, runGroup(t, 3, gpuConfig("inproc"), func(ctx context.Context, g *allreduce.Group) error {
-		self, d := g.Rank(), devices[g.Rank()]
-		r := allreduce.Request{Collective: schedule.AllToAll, Type: reduce.Float32, Counts: counts[self]}
 		var input, want []float32
-		for peer := range counts {
-			input = append(input, reducetest.Noise(3*self+peer, counts[self][peer])...)
-			want = append(want, reducetest.Noise(3*peer+self, counts[peer][self])...)
-			r.RecvCounts = append(r.RecvCounts, counts[peer][self])
+		for peer := range g.Size() {
+			input = append(input, block(g.Rank(), peer)...)
+			want = append(want, block(peer, g.Rank())...)
 		}
-		x, err := d.Alloc(4 * (len(input) + len(want)))
-		if err == nil && self == 0 {
-			_, err = g.Register(x)
-		}
+
+		// One allocation holds dst, followed by src.
+		d := devices[g.Rank()]
+		x, err := d.Alloc(4 * (len(want) + len(input)))
 		if err != nil {
 			return err
 		}
-		r.Dst, r.Src = x.Slice(0, 4*len(want)), x.Slice(4*len(want), 4*len(input))
-		copy(d.Host(r.Src), mem.Of(input).Bytes())
+		if g.Rank() == 0 {
+			if _, err := g.Register(x); err != nil {
+				return err
+			}
+		}
+		r := allreduce.AllToAllVRequest[float32](nil, nil, counts[g.Rank()], countsTo(counts, g.Rank()))
+		r.Dst = x.Slice(0, 4*len(want))
+		r.Src = x.Slice(4*len(want), 4*len(input))
+
+		upload(d, r.Src, input)
 		err = g.Do(ctx, r)
-		assert.True(t, bytes.Equal(d.Host(r.Dst), mem.Of(want).Bytes()), "rank %d", self)
+		assert.True(t, holds(d, r.Dst, want), "rank %d", g.Rank())
 		assert.Equal(t, allreduce.GPUInfo{PeerAccess: true}, g.Info().GPU)
 		return err
 	}))
 }
 
+// TestPeerAccessHasSpans checks that work that stays on the GPUs appears in the statistics.
 func TestPeerAccessHasSpans(t *testing.T) {
-	c, devices := gpuConfig("inproc"), newDevices(t, 2)
+	c := gpuConfig("inproc")
 	c.Tuning.CollectStats = true
+	devices := newDevices(t, 2)
+
 	requireNoErrors(t, runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
 		x, err := devices[g.Rank()].Alloc(1000)
-		if err == nil {
-			err = g.Do(ctx, sumRequest(x))
-		}
 		if err != nil {
 			return err
 		}
-		s := g.Stats()
+		if err := g.Do(ctx, sumRequest(x)); err != nil {
+			return err
+		}
 		assert.True(t, g.Info().GPU.PeerAccess)
-		assert.EqualValues(t, x.Len(), s.Bytes[observe.Copying])
-		assert.EqualValues(t, x.Len(), s.Bytes[observe.Reducing])
-		assert.True(t, slices.ContainsFunc(s.Last.Spans, func(s observe.Span) bool {
-			return s.Stage == observe.Waiting && s.Peer == g.Rank()
-		}), "no wait for the GPU")
+
+		// x is unregistered, so it is copied to the staging area, and so small that each rank reduces all of it.
+		stats := g.Stats()
+		assert.EqualValues(t, x.Len(), stats.Bytes[observe.Copying])
+		assert.EqualValues(t, x.Len(), stats.Bytes[observe.Reducing])
+
+		waitsForGPU := func(s observe.Span) bool { return s.Stage == observe.Waiting && s.Peer == g.Rank() }
+		assert.True(t, slices.ContainsFunc(stats.Last.Spans, waitsForGPU), "no wait for the GPU")
 		return nil
 	}))
 }

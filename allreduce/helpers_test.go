@@ -1,17 +1,19 @@
 package allreduce_test
 
+// The tests of this package run ranks as goroutines. This file forms their groups (start with
+// runRanks) and has the checks that many tests share. fakes_test.go has the drivers that inject faults,
+// and random_test.go the sampling that keeps -short fast.
+//
+// Package allreducetest is not used here, because it installs an Observer, and that turns off some of
+// the fast paths under test.
+
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"log/slog"
-	"maps"
-	"math/rand/v2"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,8 +21,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/reducetest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
-	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
@@ -30,20 +33,136 @@ import (
 	"github.com/ringo-ccl/ringo/verbs"
 )
 
-// rankFunc is the body of one rank.
+// rankFunc is the body of one rank. It does not run on the test's goroutine, so it may use package
+// assert but not require.
 type rankFunc = func(ctx context.Context, g *allreduce.Group) error
 
 // discard suppresses log output.
 var discard = slog.New(slog.DiscardHandler)
 
-// drivers returns a constructor for each transport that needs no special hardware.
-func drivers() map[string]func() transport.Driver {
-	return map[string]func() transport.Driver{
-		"tcp":    func() transport.Driver { return tcp.New(tcp.Config{Listen: "127.0.0.1"}) },
-		"shm":    func() transport.Driver { return shm.New(shm.Config{}) },
-		"inproc": func() transport.Driver { return inproc.NewNetwork(inproc.Config{}) },
-	}
+// runRanks forms a group with one rank per configuration. Each rank runs f on its own goroutine and
+// closes the group. runRanks returns the errors by rank, which may come from Join, f or Close.
+//
+// It sets Rank and WorldSize. Store and Logger default to a store in memory and to discard.
+func runRanks(t testing.TB, configs []allreduce.Config, f rankFunc) []error {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+
+	store := rendezvous.NewMemory()
+	return concurrently(len(configs), func(rank int) error {
+		c := configs[rank]
+		c.Rank = rank
+		c.WorldSize = len(configs)
+		if c.Logger == nil {
+			c.Logger = discard
+		}
+		if c.Store == nil {
+			c.Store = store.Client()
+		}
+		defer c.Store.Close()
+
+		return joinAndRun(ctx, c, f)
+	})
 }
+
+// joinAndRun joins a group, calls f and closes the group, unless f has done so. It returns the first
+// error.
+func joinAndRun(ctx context.Context, c allreduce.Config, f rankFunc) error {
+	g, err := allreduce.Join(ctx, c)
+	if err != nil {
+		return err
+	}
+
+	err = f(ctx, g)
+	closeErr := g.Close()
+	if err != nil || errors.Is(closeErr, allreduce.ErrClosed) {
+		return err
+	}
+	return closeErr
+}
+
+// concurrently calls f(0) to f(n-1), each on its own goroutine, and returns their errors in that order.
+func concurrently(n int, f func(i int) error) []error {
+	errs := make([]error, n)
+	var wg sync.WaitGroup
+	for i := range n {
+		wg.Go(func() { errs[i] = f(i) })
+	}
+	wg.Wait()
+	return errs
+}
+
+// runGroup is runRanks with the same configuration on all ranks. The default transport is TCP.
+func runGroup(t testing.TB, ranks int, c allreduce.Config, f rankFunc) []error {
+	t.Helper()
+	if c.Drivers == nil {
+		c.Drivers = []transport.Driver{tcpDriver()}
+	}
+	return runRanks(t, sameConfigs(ranks, c), f)
+}
+
+// runOnHosts is runRanks with sizes[h] consecutive ranks on emulated host h; see hostConfigs.
+func runOnHosts(t *testing.T, sizes []int, c allreduce.Config, f rankFunc) []error {
+	t.Helper()
+	return runRanks(t, hostConfigs(fillHosts(sizes), c), f)
+}
+
+// joinAll is runRanks with a single barrier, which reports a failure that a rank learns of only after
+// Join has returned.
+func joinAll(t *testing.T, configs ...allreduce.Config) []error {
+	t.Helper()
+	return runRanks(t, configs, runBarrier)
+}
+
+func runBarrier(ctx context.Context, g *allreduce.Group) error { return g.Barrier(ctx) }
+
+// joinSingle returns a group of one rank.
+func joinSingle(t *testing.T, d transport.Driver) *allreduce.Group {
+	t.Helper()
+	g, err := allreduce.Join(t.Context(), allreduce.Config{WorldSize: 1, Drivers: []transport.Driver{d}, Logger: discard})
+	require.NoError(t, err)
+	return g
+}
+
+// A launcher runs f on every rank of a new group and returns the errors by rank.
+type launcher func(t *testing.T, ranks int, c allreduce.Config, f rankFunc) []error
+
+// launchers returns a launcher for each transport, and one that spreads the ranks over two hosts.
+func launchers() map[string]launcher {
+	all := map[string]launcher{
+		"two hosts": func(t *testing.T, ranks int, c allreduce.Config, f rankFunc) []error {
+			return runOnHosts(t, []int{(ranks + 1) / 2, ranks / 2}, c, f)
+		},
+	}
+	for name, driver := range drivers() {
+		all[name] = func(t *testing.T, ranks int, c allreduce.Config, f rankFunc) []error {
+			c.Drivers = []transport.Driver{driver()}
+			return runGroup(t, ranks, c, f)
+		}
+	}
+	return all
+}
+
+// launchersWithVerbs is launchers with one more, which uses only RDMA and skips the test if there is
+// no device. verbs/guest/test.sh selects its subtests by the name "verbs".
+func launchersWithVerbs() map[string]launcher {
+	all := launchers()
+	all["verbs"] = func(t *testing.T, ranks int, c allreduce.Config, f rankFunc) []error {
+		c.Drivers = []transport.Driver{needVerbs(t)}
+		return runGroup(t, ranks, c, f)
+	}
+	return all
+}
+
+func tcpDriver() transport.Driver { return tcp.New(tcp.Config{Listen: "127.0.0.1"}) }
+
+func shmDriver() transport.Driver { return shm.New(shm.Config{}) }
+
+// inprocDriver returns a new in-process network. It connects only the ranks that share the result.
+func inprocDriver() transport.Driver { return inproc.NewNetwork(inproc.Config{}) }
+
+func verbsDriver() *verbs.Driver { return verbs.New(verbs.Config{Control: tcpDriver()}) }
 
 // needVerbs returns the RDMA driver, or skips the test if there is no usable device.
 func needVerbs(t *testing.T) transport.Driver {
@@ -53,8 +172,15 @@ func needVerbs(t *testing.T) transport.Driver {
 	return d
 }
 
-func verbsDriver() *verbs.Driver {
-	return verbs.New(verbs.Config{Control: tcp.New(tcp.Config{Listen: "127.0.0.1"})})
+// drivers returns a constructor for each transport that needs no special hardware.
+func drivers() map[string]func() transport.Driver {
+	return map[string]func() transport.Driver{"tcp": tcpDriver, "shm": shmDriver, "inproc": inprocDriver}
+}
+
+// driverNamed returns a new driver for a key of drivers.
+func driverNamed(name string) transport.Driver {
+	newDriver := drivers()[name]
+	return newDriver()
 }
 
 // using returns a configuration that allows only the given drivers.
@@ -78,114 +204,106 @@ const (
 	chainWherePossible = "allreduce:chain,reduce:chain,reducescatter:chain,scan:chain"
 )
 
-// runRanks forms a group with one rank per configuration. Each rank runs f on its own goroutine and
-// closes the group. runRanks returns the errors by rank.
-func runRanks(t testing.TB, configs []allreduce.Config, f rankFunc) []error {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	store := rendezvous.NewMemory()
-	errs := make([]error, len(configs))
-	var wg sync.WaitGroup
-	for rank, c := range configs {
-		wg.Go(func() {
-			c.Rank, c.WorldSize, c.Logger = rank, len(configs), cmp.Or(c.Logger, discard)
-			if c.Store == nil {
-				c.Store = store.Client()
-			}
-			defer c.Store.Close()
-			g, err := allreduce.Join(ctx, c)
-			if err != nil {
-				errs[rank] = err
-				return
-			}
-			errs[rank] = f(ctx, g)
-			if err := g.Close(); errs[rank] == nil && !errors.Is(err, allreduce.ErrClosed) { // f may close g
-				errs[rank] = err
-			}
-		})
-	}
-	wg.Wait()
-	return errs
+// sameConfigs returns a copy of c for each rank.
+func sameConfigs(ranks int, c allreduce.Config) []allreduce.Config {
+	return slices.Repeat([]allreduce.Config{c}, ranks)
 }
 
-// runGroup is runRanks with the same configuration on all ranks. The default transport is TCP.
-func runGroup(t testing.TB, ranks int, c allreduce.Config, f rankFunc) []error {
-	t.Helper()
-	if c.Drivers == nil {
-		c.Drivers = []transport.Driver{drivers()["tcp"]()}
+// fillHosts returns the host of each rank if host h has sizes[h] consecutive ranks.
+func fillHosts(sizes []int) (hostOf []int) {
+	for host, n := range sizes {
+		hostOf = append(hostOf, slices.Repeat([]int{host}, n)...)
 	}
-	return runRanks(t, slices.Repeat([]allreduce.Config{c}, ranks), f)
+	return hostOf
 }
 
 // hostConfigs returns the configurations of ranks on emulated hosts, with rank r on host hostOf[r].
-// The ranks of a host share memory. Between hosts they use c.Drivers, or TCP by default.
-func hostConfigs(hostOf []int, c allreduce.Config) (configs []allreduce.Config) {
-	network, memory := c.Drivers, map[int]transport.Driver{}
+// The ranks of a host share memory through an inproc network of their own. Between hosts they use
+// c.Drivers, or TCP by default.
+func hostConfigs(hostOf []int, c allreduce.Config) []allreduce.Config {
+	network := c.Drivers
 	if network == nil {
-		network = []transport.Driver{drivers()["tcp"]()}
+		network = []transport.Driver{tcpDriver()}
 	}
-	for _, host := range hostOf {
-		if memory[host] == nil {
-			memory[host] = drivers()["inproc"]()
+
+	configs := sameConfigs(len(hostOf), c)
+	memoryOf := map[int]transport.Driver{}
+	for rank, host := range hostOf {
+		if memoryOf[host] == nil {
+			memoryOf[host] = inprocDriver()
 		}
-		c.Drivers = append([]transport.Driver{memory[host]}, network...)
-		configs = append(configs, c)
+		configs[rank].Drivers = append([]transport.Driver{memoryOf[host]}, network...)
 	}
 	return configs
 }
 
-// runOnHosts is runRanks with sizes[h] consecutive ranks on emulated host h.
-func runOnHosts(t *testing.T, sizes []int, c allreduce.Config, f rankFunc) []error {
-	t.Helper()
-	var hostOf []int
-	for host, n := range sizes {
-		hostOf = append(hostOf, slices.Repeat([]int{host}, n)...)
+// shmHostConfigs is hostConfigs with the shm transport within hosts and TCP between them.
+func shmHostConfigs(hostOf []int, c allreduce.Config) []allreduce.Config {
+	configs := sameConfigs(len(hostOf), c)
+	for rank, host := range hostOf {
+		configs[rank].Drivers = []transport.Driver{hostDriver{shmDriver(), host}, tcpDriver()}
 	}
-	return runRanks(t, hostConfigs(hostOf, c), f)
+	return configs
 }
 
-// joinAll is runRanks with a single barrier.
-func joinAll(t *testing.T, configs ...allreduce.Config) []error {
-	t.Helper()
-	return runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error { return g.Barrier(ctx) })
+// defaultsOnHosts is hostConfigs with the default drivers.
+func defaultsOnHosts(hostOf ...int) []allreduce.Config {
+	var configs []allreduce.Config
+	for _, host := range hostOf {
+		list := allreduce.DefaultDrivers()
+		for i, d := range list {
+			if d.Name() == "inproc" || d.Name() == "shm" {
+				list[i] = hostDriver{d, host}
+			}
+		}
+		configs = append(configs, using(list...))
+	}
+	return configs
 }
 
-// joinSingle returns a group of one rank.
-func joinSingle(t *testing.T, d transport.Driver) *allreduce.Group {
-	t.Helper()
-	g, err := allreduce.Join(t.Context(), allreduce.Config{WorldSize: 1, Drivers: []transport.Driver{d}, Logger: discard})
-	require.NoError(t, err)
-	return g
-}
+// A topology derives the configurations of up to 8 ranks from c.
+type topology func(ranks int, c allreduce.Config) []allreduce.Config
 
-// launcher runs f on every rank of a new group and returns the errors by rank.
-type launcher func(t *testing.T, ranks int, c allreduce.Config, f rankFunc) []error
-
-// launchers returns a launcher for each transport, and one that spreads the ranks over two hosts.
-func launchers() map[string]launcher {
-	all := map[string]launcher{
-		"two hosts": func(t *testing.T, ranks int, c allreduce.Config, f rankFunc) []error {
-			return runOnHosts(t, []int{(ranks + 1) / 2, ranks / 2}, c, f)
+// topologies returns a topology for each transport and for several multi-host layouts.
+func topologies() map[string]topology {
+	all := map[string]topology{
+		"even hosts": func(ranks int, c allreduce.Config) []allreduce.Config {
+			hostOf := []int{0, 0, 1, 1, 2, 2, 3, 3}
+			return shmHostConfigs(hostOf[:ranks], c)
+		},
+		"interleaved hosts": func(ranks int, c allreduce.Config) []allreduce.Config {
+			hostOf := []int{0, 1, 0, 1, 2, 0, 1, 2}
+			return shmHostConfigs(hostOf[:ranks], c)
+		},
+		"uneven hosts with pinning": func(ranks int, c allreduce.Config) []allreduce.Config {
+			hostOf := []int{0, 1, 1, 1, 2, 2, 2, 2}
+			c.Drivers = []transport.Driver{withPinning(tcpDriver())}
+			return hostConfigs(hostOf[:ranks], c)
 		},
 	}
 	for name, driver := range drivers() {
-		all[name] = func(t *testing.T, ranks int, c allreduce.Config, f rankFunc) []error {
+		all[name] = func(ranks int, c allreduce.Config) []allreduce.Config {
 			c.Drivers = []transport.Driver{driver()}
-			return runGroup(t, ranks, c, f)
+			return sameConfigs(ranks, c)
 		}
 	}
 	return all
 }
 
-// launchOverVerbs is a launcher that uses only RDMA. It skips the test if there is no device.
-func launchOverVerbs(t *testing.T, ranks int, c allreduce.Config, f rankFunc) []error {
-	c.Drivers = []transport.Driver{needVerbs(t)}
-	return runGroup(t, ranks, c, f)
+// attachStore gives each configuration a client of one new store. It returns the clients, for tests
+// that crash or wrap them.
+func attachStore(configs []allreduce.Config) []*rendezvous.MemoryClient {
+	store := rendezvous.NewMemory()
+	clients := make([]*rendezvous.MemoryClient, len(configs))
+	for rank := range configs {
+		clients[rank] = store.Client()
+		configs[rank].Store = clients[rank]
+	}
+	return clients
 }
 
-// requireNoErrors stops the test if any rank failed.
-func requireNoErrors(t *testing.T, errs []error) {
+// requireNoErrors stops the test if any rank has returned an error or failed an assertion.
+func requireNoErrors(t testing.TB, errs []error) {
 	t.Helper()
 	for rank, err := range errs {
 		assert.NoError(t, err, "rank %d", rank)
@@ -195,51 +313,81 @@ func requireNoErrors(t *testing.T, errs []error) {
 	}
 }
 
-// sample returns all values or, in -short mode, n random ones.
-func sample[T any](rnd *rand.Rand, n int, values ...T) []T {
-	if !testing.Short() || n >= len(values) {
-		return values
-	}
-	chosen := make([]T, n)
-	for i, k := range rnd.Perm(len(values))[:n] {
-		chosen[i] = values[k]
-	}
-	return chosen
-}
-
-// sampleMap is sample for the entries of a map.
-func sampleMap[V any](rnd *rand.Rand, n int, m map[string]V) iter.Seq2[string, V] {
-	chosen := map[string]V{}
-	for _, key := range sample(rnd, n, slices.Sorted(maps.Keys(m))...) {
-		chosen[key] = m[key]
-	}
-	return sorted(chosen)
-}
-
-// iterations returns short in -short mode, and long otherwise.
-func iterations(short, long int) int {
-	if testing.Short() {
-		return short
-	}
-	return long
-}
-
-// sorted iterates over m in key order, so that a seed reproduces the random choices made in the loop.
-func sorted[V any](m map[string]V) iter.Seq2[string, V] {
-	return func(yield func(string, V) bool) {
-		for _, key := range slices.Sorted(maps.Keys(m)) {
-			if !yield(key, m[key]) {
-				return
-			}
-		}
+// assertBlames checks that err is a RankError that holds the rank culprit responsible.
+func assertBlames(t *testing.T, err error, culprit int, msgAndArgs ...any) {
+	t.Helper()
+	var failure *allreduce.RankError
+	if assert.ErrorAs(t, err, &failure, msgAndArgs...) && failure.Rank != culprit {
+		assert.Fail(t, fmt.Sprintf("the error blames rank %d, want %d: %v", failure.Rank, culprit, err), msgAndArgs...)
 	}
 }
 
-// callArgs are the arguments of a collective. A collective ignores those it does not take.
-type callArgs struct {
-	count, root int
-	op          reduce.Op
+// alreadyCanceled returns a child of ctx that is canceled.
+func alreadyCanceled(ctx context.Context) context.Context {
+	ctx, cancel := context.WithCancel(ctx)
+	cancel()
+	return ctx
 }
+
+// spin busy-waits for d.
+func spin(d time.Duration) {
+	start := time.Now()
+	for time.Since(start) < d {
+	}
+}
+
+func total(counts []int) int {
+	n := 0
+	for _, count := range counts {
+		n += count
+	}
+	return n
+}
+
+// indexOfOther returns the index of the first element of x that is not want, or -1.
+func indexOfOther[T comparable](x []T, want T) int {
+	return slices.IndexFunc(x, func(v T) bool { return v != want })
+}
+
+// addTo is the function of a user-defined sum.
+func addTo[T int32 | float32](in, inout []T) {
+	for i := range inout {
+		inout[i] += in[i]
+	}
+}
+
+// ringNeighbors returns the ranks after and before this one, in rank order with wraparound.
+func ringNeighbors(g *allreduce.Group) (next, previous int) {
+	next = (g.Rank() + 1) % g.Size()
+	previous = (g.Rank() + g.Size() - 1) % g.Size()
+	return next, previous
+}
+
+// exchangeRequest returns a batch that sends src to peer and receives dst from it.
+func exchangeRequest[T any](dst, src []T, peer int) allreduce.Request {
+	return allreduce.Batch(allreduce.SendRequest(src, peer), allreduce.RecvRequest(dst, peer))
+}
+
+// startAndWait is Group.Do by way of Start and Wait.
+func startAndWait(ctx context.Context, g *allreduce.Group, r allreduce.Request) error {
+	work, err := g.Start(ctx, r)
+	if err != nil {
+		return err
+	}
+	return work.Wait(ctx)
+}
+
+// startPersistentAndWait is Persistent.Run by way of Start and Wait.
+func startPersistentAndWait(ctx context.Context, p *allreduce.Persistent) error {
+	work, err := p.Start(ctx)
+	if err != nil {
+		return err
+	}
+	return work.Wait(ctx)
+}
+
+// sentBytes returns the payload that g has passed to its transport since the last call of g.Stats.
+func sentBytes(g *allreduce.Group) int64 { return g.Stats().Bytes[observe.Sending] }
 
 // collectiveNames lists the collectives that callCollective can run.
 var collectiveNames = []string{
@@ -247,10 +395,19 @@ var collectiveNames = []string{
 	"Gather", "GatherV", "Scatter", "ScatterV", "AllToAll", "AllToAllV", "Broadcast", "Barrier",
 }
 
+// callArgs are the arguments of a collective. A collective ignores those it does not take.
+type callArgs struct {
+	count int // elements per block, or per buffer if the collective has no blocks
+	root  int
+	op    reduce.Op
+}
+
 // callCollective runs the named collective on zeroed buffers of the right size.
 func callCollective[T any](ctx context.Context, g *allreduce.Group, name string, a callArgs) error {
-	block, all := make([]T, a.count), make([]T, a.count*g.Size())
+	block := make([]T, a.count)
+	all := make([]T, a.count*g.Size())
 	counts := slices.Repeat([]int{a.count}, g.Size())
+
 	switch name {
 	case "AllReduce":
 		return allreduce.AllReduce(ctx, g, block, a.op)
@@ -286,50 +443,44 @@ func callCollective[T any](ctx context.Context, g *allreduce.Group, name string,
 	return fmt.Errorf("unknown collective %q", name)
 }
 
+// checkSum fills x with values that depend on salt, sums it over g and verifies the result. Calls with
+// different salts cannot mistake each other's data for their own.
+func checkSum(ctx context.Context, g *allreduce.Group, x []int, salt int) error {
+	for i := range x {
+		x[i] = g.Rank() + salt*i
+	}
+	if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
+		return err
+	}
+
+	ranks := g.Size()
+	sumOfRanks := ranks * (ranks - 1) / 2
+	for i, got := range x {
+		if want := sumOfRanks + ranks*salt*i; got != want {
+			return fmt.Errorf("sum with salt %d on %d ranks: element %d is %d, want %d", salt, ranks, i, got, want)
+		}
+	}
+	return nil
+}
+
+// checkSumOfNoise fills x with data whose sum depends on the reduction order, sums it over g and
+// compares the result with that of a serial loop.
+func checkSumOfNoise(ctx context.Context, g *allreduce.Group, x []float32) error {
+	copy(x, reducetest.Noise(g.Rank(), len(x)))
+	if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
+		return err
+	}
+	if !reducetest.SameBits(x, reducetest.SumOfNoise(g.Size(), len(x))) {
+		return fmt.Errorf("the sum of %d elements differs from a serial loop", len(x))
+	}
+	return nil
+}
+
 // checkBasicCollectives verifies AllReduce, AllGather and ReduceScatter on small integer buffers.
 func checkBasicCollectives(ctx context.Context, g *allreduce.Group) error {
-	p, r := int64(g.Size()), int64(g.Rank())
 	for _, n := range []int{0, 1, 5, 1000} {
-		src, dst := make([]int64, n), make([]int64, n)
-		for i := range src {
-			src[i] = r + int64(i)
-		}
-		if err := allreduce.AllReduceTo(ctx, g, dst, src, reduce.Sum); err != nil {
-			return err
-		}
-		for i := range dst {
-			if want := p*(p-1)/2 + p*int64(i); dst[i] != want || src[i] != r+int64(i) {
-				return fmt.Errorf("allreduce of %d: element %d is %d, want %d", n, i, dst[i], want)
-			}
-		}
-		all := make([]int64, n*g.Size())
-		if err := allreduce.AllGather(ctx, g, all, src); err != nil {
-			return err
-		}
-		for i := range all {
-			if want := int64(i/n) + int64(i%n); all[i] != want {
-				return fmt.Errorf("allgather of %d: element %d is %d, want %d", n, i, all[i], want)
-			}
-		}
-		if err := allreduce.ReduceScatter(ctx, g, dst, all, reduce.Max); err != nil {
-			return err
-		}
-		for i := range dst {
-			if want := r + int64(i); dst[i] != want {
-				return fmt.Errorf("reducescatter of %d: element %d is %d, want %d", n, i, dst[i], want)
-			}
-		}
-		own := all[int(r)*n:][:n]
-		if err := allreduce.ReduceScatter(ctx, g, own, all, reduce.Sum); err != nil {
-			return err
-		}
-		if err := allreduce.AllGather(ctx, g, all, own); err != nil {
-			return err
-		}
-		for i := range all {
-			if want := p * (int64(i/n) + int64(i%n)); all[i] != want {
-				return fmt.Errorf("in place, %d: element %d is %d, want %d", n, i, all[i], want)
-			}
+		if err := checkBasicCollectivesOfLength(ctx, g, n); err != nil {
+			return fmt.Errorf("%d elements: %w", n, err)
 		}
 		if err := g.Barrier(ctx); err != nil {
 			return err
@@ -338,212 +489,62 @@ func checkBasicCollectives(ctx context.Context, g *allreduce.Group) error {
 	return nil
 }
 
-// faultyDriver wraps a driver with hooks that inject faults. Any hook may be nil.
-type faultyDriver struct {
-	transport.Driver
-	name     string
-	dial     func(rank, peer int) error // fails Dial
-	accept   func(rank int)             // delays Accept
-	register func(rank int) error       // fails Register
-	drop     func(rank, bytes int) bool // reports whether to drop a message on a dialed connection
-}
+func checkBasicCollectivesOfLength(ctx context.Context, g *allreduce.Group, n int) error {
+	rank, ranks := g.Rank(), g.Size()
 
-func (f faultyDriver) Name() string { return f.name }
+	// These functions return element i of each expected buffer.
+	input := func(i int) int { return rank + i }
+	summed := func(i int) int { return ranks*(ranks-1)/2 + ranks*i }
+	gathered := func(i int) int { return i/n + i%n } // element i%n of the input of rank i/n
+	gatheredAndSummed := func(i int) int { return ranks * gathered(i) }
 
-func (f faultyDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
-	tr, err := f.Driver.Open(ctx, id)
-	return faultyTransport{tr, f, id.Rank}, err
-}
-
-// withFaults returns the faulty drivers on top of TCP, named faulty0, faulty1 and so on, followed
-// by plain TCP.
-func withFaults(faults ...faultyDriver) (ds []transport.Driver) {
-	for i, f := range faults {
-		f.Driver, f.name = drivers()["tcp"](), fmt.Sprintf("faulty%d", i)
-		ds = append(ds, f)
+	src := make([]int64, n)
+	for i := range src {
+		src[i] = int64(input(i))
 	}
-	return append(ds, drivers()["tcp"]())
-}
-
-type faultyTransport struct {
-	transport.Transport
-	faultyDriver
-	rank int
-}
-
-func (t faultyTransport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
-	if t.dial != nil {
-		if err := t.dial(t.rank, peer.Rank); err != nil {
-			return nil, err
-		}
-	}
-	c, err := t.Transport.Dial(ctx, addr, peer)
-	return faultyConn{c, t}, err
-}
-
-func (t faultyTransport) Listen(ctx context.Context) (transport.Listener, error) {
-	l, err := t.Transport.Listen(ctx)
-	return faultyListener{l, t}, err
-}
-
-func (t faultyTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
-	if t.register != nil {
-		if err := t.register(t.rank); err != nil {
-			return nil, err
-		}
-	}
-	return t.Transport.Register(m)
-}
-
-type faultyListener struct {
-	transport.Listener
-	t faultyTransport
-}
-
-func (l faultyListener) Accept(ctx context.Context) (transport.Conn, error) {
-	if l.t.accept != nil {
-		l.t.accept(l.t.rank)
-	}
-	return l.Listener.Accept(ctx)
-}
-
-type faultyConn struct {
-	transport.Conn
-	t faultyTransport
-}
-
-func (c faultyConn) PostSend(r transport.Request) error {
-	if c.t.drop != nil && c.t.drop(c.t.rank, r.Len) {
-		return nil
-	}
-	return c.Conn.PostSend(r)
-}
-
-// noRouteDriver is a driver whose Dial fails on one rank.
-type noRouteDriver struct {
-	transport.Driver
-	rank int
-}
-
-func (d noRouteDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
-	tr, err := d.Driver.Open(ctx, id)
-	if err == nil && id.Rank == d.rank {
-		tr = noRouteTransport{tr}
-	}
-	return tr, err
-}
-
-type noRouteTransport struct{ transport.Transport }
-
-func (noRouteTransport) Dial(context.Context, string, transport.Peer) (transport.Conn, error) {
-	return nil, errors.New("no route to host")
-}
-
-// pinningDriver emulates RDMA memory registration. It counts registrations and can reject them.
-type pinningDriver struct {
-	transport.Driver
-	maxRegion  int // size limit of a registration in bytes
-	registered atomic.Int64
-	full       atomic.Bool // rejects all registrations
-}
-
-func (d *pinningDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
-	tr, err := d.Driver.Open(ctx, id)
-	return &pinningTransport{tr, d}, err
-}
-
-type pinningTransport struct {
-	transport.Transport
-	d *pinningDriver
-}
-
-func (t *pinningTransport) Caps() transport.Caps {
-	c := t.Transport.Caps()
-	c.PinsMemory = true
-	return c
-}
-
-func (t *pinningTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
-	if m.Len() > t.d.maxRegion || t.d.full.Load() {
-		return nil, errors.New("registration limit exceeded")
-	}
-	t.d.registered.Add(1)
-	return t.Transport.Register(m)
-}
-
-// hostDriver restricts a shared-memory driver to the ranks of one emulated host.
-type hostDriver struct {
-	transport.Driver
-	host int
-}
-
-type hostTransport struct {
-	sharedTransport
-	host int
-}
-
-type sharedTransport interface {
-	transport.Transport
-	transport.SharedMemory
-}
-
-func (d hostDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
-	tr, err := d.Driver.Open(ctx, id)
-	if err != nil {
-		return nil, err
-	}
-	return hostTransport{tr.(sharedTransport), d.host}, nil
-}
-
-func (t hostTransport) Locality(string) string { return fmt.Sprint("host", t.host) }
-
-// shmHostConfigs is hostConfigs with the shm transport within hosts and TCP between them.
-func shmHostConfigs(hostOf []int, c allreduce.Config) (configs []allreduce.Config) {
-	for _, host := range hostOf {
-		c.Drivers = []transport.Driver{hostDriver{drivers()["shm"](), host}, drivers()["tcp"]()}
-		configs = append(configs, c)
-	}
-	return configs
-}
-
-// A topology derives the configurations of up to 8 ranks from c.
-type topology func(ranks int, c allreduce.Config) []allreduce.Config
-
-// topologies returns a topology for each transport and for several multi-host layouts.
-func topologies() map[string]topology {
-	all := map[string]topology{
-		"even hosts": func(ranks int, c allreduce.Config) []allreduce.Config {
-			return shmHostConfigs([]int{0, 0, 1, 1, 2, 2, 3, 3}[:ranks], c)
-		},
-		"interleaved hosts": func(ranks int, c allreduce.Config) []allreduce.Config {
-			return shmHostConfigs([]int{0, 1, 0, 1, 2, 0, 1, 2}[:ranks], c)
-		},
-		"uneven hosts with pinning": func(ranks int, c allreduce.Config) []allreduce.Config {
-			c.Drivers = []transport.Driver{&pinningDriver{Driver: drivers()["tcp"](), maxRegion: 1 << 30}}
-			return hostConfigs([]int{0, 1, 1, 1, 2, 2, 2, 2}[:ranks], c)
-		},
-	}
-	for name, driver := range drivers() {
-		all[name] = func(ranks int, c allreduce.Config) []allreduce.Config {
-			c.Drivers = []transport.Driver{driver()}
-			return slices.Repeat([]allreduce.Config{c}, ranks)
-		}
-	}
-	return all
-}
-
-// checkSum fills x with values that depend on salt, sums it over g and verifies the result.
-func checkSum(ctx context.Context, g *allreduce.Group, x []int, salt int) error {
-	for i := range x {
-		x[i] = g.Rank() + salt*i
-	}
-	if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
+	dst := make([]int64, n)
+	if err := allreduce.AllReduceTo(ctx, g, dst, src, reduce.Sum); err != nil {
 		return err
 	}
-	p := g.Size()
+	if err := checkElements("allreduce", dst, summed); err != nil {
+		return err
+	}
+	if err := checkElements("src of allreduce", src, input); err != nil {
+		return err
+	}
+
+	all := make([]int64, n*ranks)
+	if err := allreduce.AllGather(ctx, g, all, src); err != nil {
+		return err
+	}
+	if err := checkElements("allgather", all, gathered); err != nil {
+		return err
+	}
+
+	// Now all is the same on every rank, so the maximum of this rank's block is its input.
+	if err := allreduce.ReduceScatter(ctx, g, dst, all, reduce.Max); err != nil {
+		return err
+	}
+	if err := checkElements("reducescatter", dst, input); err != nil {
+		return err
+	}
+
+	// A ReduceScatter and an AllGather in place amount to an AllReduce of all.
+	own := all[rank*n:][:n]
+	if err := allreduce.ReduceScatter(ctx, g, own, all, reduce.Sum); err != nil {
+		return err
+	}
+	if err := allreduce.AllGather(ctx, g, all, own); err != nil {
+		return err
+	}
+	return checkElements("in place", all, gatheredAndSummed)
+}
+
+// checkElements returns an error for the first x[i] that differs from want(i).
+func checkElements(name string, x []int64, want func(i int) int) error {
 	for i, got := range x {
-		if want := p*(p-1)/2 + p*salt*i; got != want {
-			return fmt.Errorf("sum with salt %d on %d ranks: element %d is %d, want %d", salt, p, i, got, want)
+		if got != int64(want(i)) {
+			return fmt.Errorf("%s: element %d is %d, want %d", name, i, got, want(i))
 		}
 	}
 	return nil

@@ -2,7 +2,6 @@ package allreduce_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"iter"
 	"math/rand/v2"
@@ -15,100 +14,116 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
-	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/rendezvous"
-	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
-
-// modeledNetwork returns an in-process transport that provides no shared memory.
-func modeledNetwork(c inproc.Config) transport.Driver {
-	return faultyDriver{Driver: inproc.NewNetwork(c), name: "network"}
-}
-
-// sentBytes returns the payload that g has passed to its transport since the last call.
-func sentBytes(g *allreduce.Group) int64 {
-	for i, bytes := range g.Stats().Bytes {
-		if observe.Stage(i).String() == "send" {
-			return bytes
-		}
-	}
-	return 0
-}
 
 // TestEachRankSendsItsShard checks that only the traffic between hosts reaches the transport, divided
 // evenly among the local ranks, and that results travel as half types.
 func TestEachRankSendsItsShard(t *testing.T) {
 	const hosts, local, block = 2, 3, 1000
-	c := allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "hierarchical", CollectStats: true}}
-	requireNoErrors(t, runOnHosts(t, []int{local, local}, c, func(ctx context.Context, g *allreduce.Group) (err error) {
-		for _, c := range []struct {
-			name         string
-			count, bytes int
-		}{
-			{"AllReduce", hosts * local * block, block * (4 + 2)},
-			{"ReduceScatter", block, block * 4},
-			{"AllGather", block, block * 2},
-			{"Broadcast", local * block, block * 2 * (1 - g.Rank()/local)},
-		} {
-			sentBytes(g)
-			err = errors.Join(err, callCollective[reduce.BFloat16](ctx, g, c.name, callArgs{c.count, 1, reduce.Sum}))
-			assert.EqualValues(t, c.bytes, sentBytes(g), "%s on rank %d", c.name, g.Rank())
+	const partialSize, resultSize = 4, 2 // bytes of a partial sum and of a bfloat16
+	const root = 1
+
+	cfg := allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "hierarchical", CollectStats: true}}
+	requireNoErrors(t, runOnHosts(t, []int{local, local}, cfg, func(ctx context.Context, g *allreduce.Group) error {
+		broadcastBytes := 0
+		if g.Rank() < local { // only the root's host sends
+			broadcastBytes = block * resultSize
 		}
-		return err
+
+		// The counts are such that each message to the other host is one block.
+		for _, c := range []struct {
+			name             string
+			count, wantBytes int
+		}{
+			{"AllReduce", hosts * local * block, block * (partialSize + resultSize)},
+			{"ReduceScatter", block, block * partialSize},
+			{"AllGather", block, block * resultSize},
+			{"Broadcast", local * block, broadcastBytes},
+		} {
+			g.Stats() // resets the counters
+			args := callArgs{count: c.count, root: root, op: reduce.Sum}
+			if err := callCollective[reduce.BFloat16](ctx, g, c.name, args); err != nil {
+				return err
+			}
+			assert.EqualValues(t, c.wantBytes, sentBytes(g), "%s on rank %d", c.name, g.Rank())
+		}
+		return nil
 	}))
 }
 
 // randomHierarchy returns the configurations of ranks on random hosts that use a hierarchical algorithm
 // with many windows, and a description.
 func randomHierarchy(rnd *rand.Rand, c allreduce.Config) ([]allreduce.Config, string) {
-	sizes := generate(2+rnd.IntN(2), func() int { return 1 + rnd.IntN(3) })
-	if sizes[0]++; rnd.IntN(3) == 0 {
-		sizes = slices.Repeat(sizes[:1], len(sizes))
+	hostOf := randomHosts(rnd)
+
+	c.PeerTimeout = time.Minute
+	c.Tuning.Algorithm = "hierarchical"
+	c.Tuning.SubChunk = pick(rnd, 1000, 4096)
+	c.Tuning.Depth = pick(rnd, 1, 2, 4)
+	c.Tuning.Conns = pick(rnd, 1, 2)
+	switch pick(rnd, "rank order", "interleaved", "consecutive") {
+	case "rank order": // needs consecutive ranks on each host
+		c = withAlgorithm(inRankOrder(c), "allreduce:hierarchical-ordered")
+	case "interleaved":
+		shuffle(rnd, hostOf)
 	}
-	var hostOf []int
-	for _, host := range rnd.Perm(len(sizes)) {
+
+	// Keep the network of c, but use shm instead of inproc within the hosts.
+	configs := hostConfigs(hostOf, c)
+	for rank, host := range hostOf {
+		configs[rank].Drivers[0] = hostDriver{shmDriver(), host}
+	}
+
+	description := fmt.Sprintf("hosts %v, %s, sub-chunk %d, depth %d, %d connections",
+		hostOf, c.Tuning.Algorithm, c.Tuning.SubChunk, c.Tuning.Depth, c.Tuning.Conns)
+	return configs, description
+}
+
+// randomHosts returns the host of each rank, for 2 or 3 hosts with up to 4 consecutive ranks each.
+func randomHosts(rnd *rand.Rand) (hostOf []int) {
+	hosts := pick(rnd, 2, 3)
+	sizes := generate(hosts, func() int { return pick(rnd, 1, 2, 3) })
+	sizes[0]++ // at least one host has several ranks
+	if oneIn(rnd, 3) {
+		sizes = slices.Repeat([]int{sizes[0]}, hosts)
+	}
+
+	for _, host := range rnd.Perm(hosts) {
 		hostOf = append(hostOf, slices.Repeat([]int{host}, sizes[host])...)
 	}
-	c.PeerTimeout, c.Tuning.Algorithm = time.Minute, "hierarchical"
-	c.Tuning.SubChunk, c.Tuning.Depth, c.Tuning.Conns = pick(rnd, 1000, 4096), pick(rnd, 1, 2, 4), pick(rnd, 1, 2)
-	switch rnd.IntN(3) {
-	case 0:
-		c = withAlgorithm(inRankOrder(c), "allreduce:hierarchical-ordered")
-	case 1:
-		rnd.Shuffle(len(hostOf), func(i, j int) { hostOf[i], hostOf[j] = hostOf[j], hostOf[i] })
-	}
-	configs := hostConfigs(hostOf, c)
-	for rank := range configs {
-		configs[rank].Drivers[0] = hostDriver{drivers()["shm"](), hostOf[rank]}
-	}
-	return configs, fmt.Sprintf("hosts %v, %s, sub-chunk %d, depth %d, %d connections",
-		hostOf, c.Tuning.Algorithm, c.Tuning.SubChunk, c.Tuning.Depth, c.Tuning.Conns)
+	return hostOf
 }
 
 // TestHierarchicalDifferential is TestDifferential for the hierarchical algorithms.
 func TestHierarchicalDifferential(t *testing.T) {
 	testenv.Long(t)
 	rnd := testenv.Rand(t)
+	collectives := []string{"AllReduce", "AllReduceTo", "ReduceScatter", "ReduceScatterV", "AllGather", "AllGatherV", "BroadcastTo"}
+
 	for range 2 {
 		network := modeledNetwork(inproc.Config{})
-		if rnd.IntN(2) == 0 {
-			network = &pinningDriver{Driver: network, maxRegion: 1 << 30}
+		if oneIn(rnd, 2) {
+			network = withPinning(network)
 		}
-		configs, name := randomHierarchy(rnd, using(network))
-		t.Log(name)
+		configs, description := randomHierarchy(rnd, using(network))
+		t.Log(description)
+
 		gen := &generator{Rand: rnd, ranks: len(configs), order: configs[0].ReductionOrder}
 		types := []stepFactory{
-			integerSteps[int8](gen), floatSteps[float32](gen), complexSteps[complex128](gen),
+			integerSteps[int8](gen),
+			floatSteps[float32](gen),
+			complexSteps[complex128](gen),
 			halfSteps(gen, reduce.NewBFloat16, reduce.BFloat16.Float32),
 		}
 		var steps []step
-		for _, name := range []string{
-			"AllReduce", "AllReduceTo", "ReduceScatter", "ReduceScatterV", "AllGather", "AllGatherV", "BroadcastTo",
-		} {
-			steps = append(steps, pick(rnd, types...)(name))
+		for _, name := range collectives {
+			newStep := pick(rnd, types...)
+			steps = append(steps, newStep(name))
 		}
+
 		requireNoErrors(t, runRanks(t, configs, gen.inRandomOrder(steps)))
 	}
 }
@@ -139,43 +154,47 @@ func (s laggingStore) Watch(ctx context.Context, prefix string) iter.Seq2[rendez
 func TestHierarchicalCancelWhileRead(t *testing.T) {
 	testenv.Long(t)
 	const block = 8192
-	canceled, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	returned := make(chan struct{})
-	c := allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "hierarchical"}}
-	resumed, resume := context.WithCancel(t.Context())
-	defer resume()
-	configs, store := shmHostConfigs([]int{0, 0, 1, 1}, c), rendezvous.NewMemory()
-	for rank := range configs {
-		if configs[rank].Store = store.Client(); rank != 0 {
-			configs[rank].Store = laggingStore{configs[rank].Store, canceled.Done(), resumed.Done()}
+	counts := []int{0, 0, 0, block} // only rank 3, on the other host, has a result
+
+	// These three events happen in this order.
+	rank0Ctx, cancelRank0 := context.WithCancel(t.Context())
+	defer cancelRank0()
+	rank0Returned := make(chan struct{})
+	storeResumed, resumeStore := context.WithCancel(t.Context())
+	defer resumeStore()
+
+	// From the first event to the last, the store does not tell the other ranks of the abort.
+	configs := shmHostConfigs([]int{0, 0, 1, 1}, withAlgorithm(allreduce.Config{}, "hierarchical"))
+	for rank, client := range attachStore(configs) {
+		if rank != 0 {
+			configs[rank].Store = laggingStore{Store: client, pause: rank0Ctx.Done(), resume: storeResumed.Done()}
 		}
 	}
+
 	errs := runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
 		src, err := allreduce.Alloc[int32](g, block)
 		if err != nil {
 			return err
 		}
 		defer allreduce.Free(g, src)
+		dst := make([]int32, counts[g.Rank()])
+
 		sum := reduce.Func("sum", true, func(in, inout []int32) {
 			if g.Rank() == 1 {
-				cancel()
-				<-returned
-				time.AfterFunc(200*time.Millisecond, resume)
+				cancelRank0()
+				<-rank0Returned
+				time.AfterFunc(200*time.Millisecond, resumeStore) // time for a forwarded sum to arrive
 			}
-			for i := range inout {
-				inout[i] += in[i]
-			}
+			addTo(in, inout)
 		})
 		if g.Rank() == 0 {
-			ctx = canceled
-			defer close(returned)
+			ctx = rank0Ctx
+			defer close(rank0Returned)
 		}
-		counts := []int{0, 0, 0, block}
-		dst := make([]int32, counts[g.Rank()])
 		return allreduce.ReduceScatterV(ctx, g, dst, src, counts, sum)
 	})
-	assert.Error(t, errs[3])
+
+	assert.Error(t, errs[3], "rank 3 received a sum of data that rank 0 had taken back")
 	assert.ErrorIs(t, errs[0], allreduce.ErrAborted)
 }
 
@@ -186,35 +205,48 @@ func TestTripIsPaidOnce(t *testing.T) {
 	if testenv.Race {
 		t.Skip("too slow with the race detector")
 	}
-	const hosts, local, bytes, depth, subChunk, delay = 8, 2, 28 << 20, 4, 128 << 10, time.Millisecond
-	const shard = bytes / local / (depth * subChunk) // delays to send a shard once
+
+	const (
+		hosts    = 8
+		local    = 2 // ranks per host
+		bytes    = 28 << 20
+		depth    = 4
+		subChunk = 128 << 10
+		delay    = time.Millisecond
+		shard    = bytes / local / (depth * subChunk) // delays to send one rank's shard once
+	)
 	for _, c := range []struct {
 		collective, algorithm string
-		delays                int
+		maxDelays             int
 	}{
-		{"AllReduce", "hierarchical-ordered", shard + 2*hosts},
-		{"AllReduce", "hierarchical", 2*shard*(hosts-1)/hosts + 2*hosts},
+		{"AllReduce", "hierarchical-ordered", shard + 2*hosts},           // along the chain of hosts and back
+		{"AllReduce", "hierarchical", 2*shard*(hosts-1)/hosts + 2*hosts}, // twice around the ring of hosts
 		{"Broadcast", "hierarchical", shard + hosts},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			cfg := using(modeledNetwork(inproc.Config{Latency: delay}))
 			cfg.Tuning = allreduce.Tuning{Algorithm: c.algorithm, Depth: depth, SubChunk: subChunk}
 			elapsed := make([]time.Duration, hosts*local)
+
 			requireNoErrors(t, runOnHosts(t, slices.Repeat([]int{local}, hosts), cfg, func(ctx context.Context, g *allreduce.Group) error {
 				x := make([]float32, bytes/4)
 				r := allreduce.AllReduceRequest(x, x, reduce.Sum)
 				if c.collective == "Broadcast" {
 					r = allreduce.BroadcastRequest(x, x, 0)
 				}
+
+				// All ranks start at the next whole second. A barrier would release them at different times.
 				start := time.Now().Truncate(time.Second).Add(time.Second)
 				time.Sleep(time.Until(start)) //nolint:forbidigo // the delay is part of the scenario
 				err := g.Do(ctx, r)
 				elapsed[g.Rank()] = time.Since(start)
 				return err
 			}))
-			name, delays := fmt.Sprint(c.collective, " ", c.algorithm), int(slices.Max(elapsed)/delay)
+
+			name := c.collective + " " + c.algorithm
+			delays := int(slices.Max(elapsed) / delay)
 			t.Logf("%s: %d delays", name, delays)
-			assert.LessOrEqual(t, delays, c.delays, name)
+			assert.LessOrEqual(t, delays, c.maxDelays, name)
 		})
 	}
 }

@@ -15,11 +15,12 @@ func TestEnvironmentDefaults(t *testing.T) {
 	t.Setenv("RINGO_OP_TIMEOUT", "none")
 	t.Setenv("RINGO_PEER_TIMEOUT", "3s")
 	t.Setenv("RINGO_LOG", "error")
+
 	c, err := Config{PeerTimeout: time.Second}.complete()
 	require.NoError(t, err)
 	assert.Equal(t, 7*time.Second, c.JoinTimeout)
 	assert.Negative(t, c.OpTimeout)
-	assert.Equal(t, time.Second, c.PeerTimeout)
+	assert.Equal(t, time.Second, c.PeerTimeout, "the field takes precedence")
 	assert.False(t, c.Logger.Enabled(t.Context(), slog.LevelWarn))
 
 	logger := slog.New(slog.DiscardHandler)
@@ -27,7 +28,12 @@ func TestEnvironmentDefaults(t *testing.T) {
 	require.NoError(t, err)
 	assert.Same(t, logger, c.Logger)
 
-	for name, value := range map[string]string{"RINGO_PEER_TIMEOUT": "none", "RINGO_JOIN_TIMEOUT": "30", "RINGO_LOG": "x"} {
+	malformed := map[string]string{
+		"RINGO_PEER_TIMEOUT": "none", // cannot be disabled
+		"RINGO_JOIN_TIMEOUT": "30",   // has no unit
+		"RINGO_LOG":          "x",
+	}
+	for name, value := range malformed {
 		t.Run(name, func(t *testing.T) {
 			t.Setenv(name, value)
 			_, err := Config{}.complete()

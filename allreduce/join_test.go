@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -19,141 +18,186 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/transport/inproc"
-	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
 // TestJoinFailureReachesAll checks that all ranks report one rank's failure without waiting for the
 // timeout.
 func TestJoinFailureReachesAll(t *testing.T) {
 	leak.Check(t)
-	c := allreduce.Config{Drivers: []transport.Driver{noRouteDriver{tcp.New(tcp.Config{Listen: "127.0.0.1"}), 1}},
-		JoinTimeout: time.Hour}
-	for rank, err := range joinAll(t, c, c, c, c, c) {
-		if err == nil || !strings.Contains(err.Error(), "no route to host") || !strings.Contains(err.Error(), "rank 1 (") {
-			t.Errorf("rank %d: %v", rank, err)
-		}
+	c := using(noRouteDriver{Driver: tcpDriver(), rank: 1})
+	c.JoinTimeout = time.Hour
+	for rank, err := range joinAll(t, sameConfigs(5, c)...) {
+		assert.ErrorContains(t, err, "no route to host", "rank %d", rank)
+		assert.ErrorContains(t, err, "rank 1 (", "rank %d", rank)
 	}
 }
 
 func TestJoinNamesMissingRanks(t *testing.T) {
 	leak.Check(t)
-	store := rendezvous.NewMemory()
-	cfg := allreduce.Config{Rank: 1, WorldSize: 4, Store: store.Client(), JoinTimeout: 50 * time.Millisecond, Logger: discard}
+	cfg := allreduce.Config{
+		Rank:        1,
+		WorldSize:   4,
+		Store:       rendezvous.NewMemory().Client(),
+		JoinTimeout: 50 * time.Millisecond,
+		Logger:      discard,
+	}
 	_, err := allreduce.Join(t.Context(), cfg)
 	require.ErrorContains(t, err, "1 of 4 joined; missing 0, 2, 3")
+}
+
+// A joinVictim is the rank of a job whose Join a test disrupts. It has its own context and store client,
+// so that a driver's hook can cancel or crash it.
+type joinVictim struct {
+	rank   int
+	store  *rendezvous.Memory // of the job
+	client *rendezvous.MemoryClient
+	ctx    context.Context
+	cancel context.CancelFunc
+	resume chan struct{} // closed when all other ranks have returned
+}
+
+func newJoinVictim(t *testing.T, rank int) *joinVictim {
+	v := &joinVictim{rank: rank, store: rendezvous.NewMemory(), resume: make(chan struct{})}
+	v.client = v.store.Client()
+	v.ctx, v.cancel = context.WithCancel(t.Context())
+	t.Cleanup(v.cancel)
+	return v
+}
+
+// checkBlamed joins one rank per configuration, and runs afterJoin on those that get a group. All ranks
+// but the victim must fail with an error that blames it and contains want.
+func (v *joinVictim) checkBlamed(t *testing.T, configs []allreduce.Config, afterJoin rankFunc, want string) {
+	t.Helper()
+	var others sync.WaitGroup
+	others.Add(len(configs) - 1)
+	go func() {
+		others.Wait()
+		close(v.resume)
+	}()
+
+	errs := concurrently(len(configs), func(rank int) error {
+		c := configs[rank]
+		c.Rank = rank
+		c.WorldSize = len(configs)
+		c.Logger = discard
+		if rank == v.rank {
+			c.Store = v.client
+			defer c.Store.Close()
+			return joinAndRun(v.ctx, c, afterJoin)
+		}
+
+		defer others.Done()
+		c.Store = v.store.Client()
+		defer c.Store.Close()
+		return joinAndRun(t.Context(), c, afterJoin)
+	})
+
+	for rank, err := range errs {
+		if rank != v.rank {
+			assertBlames(t, err, v.rank, "rank %d", rank)
+			assert.ErrorContains(t, err, want, "rank %d", rank)
+		}
+	}
+}
+
+// crashInDial returns drivers with which the victim's process exits as it opens a connection.
+func (v *joinVictim) crashInDial() []transport.Driver {
+	return withFaults(faultyDriver{dial: func(rank, _ int) error {
+		if rank == v.rank {
+			v.client.Crash()
+			return errors.New("dead")
+		}
+		return nil
+	}})
+}
+
+// cancelInSend returns drivers that lose all test messages, and cancel the victim as it sends one.
+func (v *joinVictim) cancelInSend() []transport.Driver {
+	return withFaults(faultyDriver{drop: func(rank, _ int) bool {
+		if rank == v.rank {
+			v.cancel()
+		}
+		return true
+	}})
+}
+
+func (v *joinVictim) failInRegister() []transport.Driver {
+	return withFaultAndNoFallback(faultyDriver{register: func(rank int) error {
+		if rank == v.rank {
+			return errors.New("out of lockable memory")
+		}
+		return nil
+	}})
+}
+
+func (v *joinVictim) stallInAccept() []transport.Driver {
+	return withFaultAndNoFallback(faultyDriver{accept: func(rank int) {
+		if rank == v.rank {
+			<-v.resume
+		}
+	}})
 }
 
 // TestJoinFailures checks that when a rank fails after the rendezvous, the others promptly return
 // an error that identifies it, even if a fallback transport exists.
 func TestJoinFailures(t *testing.T) {
 	leak.Check(t)
-	for name, c := range map[string]struct {
-		drivers     func(crash, cancel func(), resume <-chan struct{}) []transport.Driver
-		joinTimeout time.Duration
+	cases := map[string]struct {
+		drivers     func(*joinVictim) []transport.Driver
+		joinTimeout time.Duration // an hour if the failure must be detected without it
 		want        string
 	}{
-		"crash": {func(crash, _ func(), _ <-chan struct{}) []transport.Driver {
-			return withFaults(faultyDriver{dial: func(rank, _ int) error {
-				if rank == 1 {
-					crash()
-					return errors.New("dead")
-				}
-				return nil
-			}})
-		}, time.Hour, "its process exited"},
-		"canceled": {func(_, cancel func(), _ <-chan struct{}) []transport.Driver {
-			return withFaults(faultyDriver{drop: func(rank, _ int) bool {
-				if rank == 1 {
-					cancel()
-				}
-				return true
-			}})
-		}, time.Hour, "context canceled"},
-		"out of memory": {func(_, _ func(), _ <-chan struct{}) []transport.Driver {
-			return withFaults(faultyDriver{register: func(rank int) error {
-				if rank == 1 {
-					return errors.New("out of lockable memory")
-				}
-				return nil
-			}})[:1]
-		}, time.Hour, "out of lockable memory"},
-		"stall": {func(_, _ func(), resume <-chan struct{}) []transport.Driver {
-			return withFaults(faultyDriver{accept: func(rank int) {
-				if rank == 1 {
-					<-resume
-				}
-			}})[:1]
-		}, 500 * time.Millisecond, "timed out after 500ms: no response from rank 1"},
-	} {
+		"crash":         {(*joinVictim).crashInDial, time.Hour, "its process exited"},
+		"canceled":      {(*joinVictim).cancelInSend, time.Hour, "context canceled"},
+		"out of memory": {(*joinVictim).failInRegister, time.Hour, "out of lockable memory"},
+		"stall":         {(*joinVictim).stallInAccept, 500 * time.Millisecond, "timed out after 500ms: no response from rank 1"},
+	}
+
+	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
-			store := rendezvous.NewMemory()
-			ctx, cancel := context.WithCancel(t.Context())
-			defer cancel()
-			client, resume := store.Client(), make(chan struct{})
-			ds := c.drivers(client.Crash, cancel, resume)
-			var others, all sync.WaitGroup
-			others.Add(2)
-			for rank := range 3 {
-				all.Go(func() {
-					rankClient, rankCtx := store.Client(), t.Context()
-					if rank == 1 {
-						rankClient, rankCtx = client, ctx
-					} else {
-						defer others.Done()
-					}
-					defer rankClient.Close()
-					cfg := allreduce.Config{Rank: rank, WorldSize: 3, Store: rankClient, Logger: discard, Drivers: ds, JoinTimeout: c.joinTimeout}
-					g, err := allreduce.Join(rankCtx, cfg)
-					if err == nil { // the failure may be detected only after Join
-						err = g.Barrier(rankCtx)
-						g.Close()
-					}
-					var e *allreduce.RankError
-					if rank != 1 && (!errors.As(err, &e) || e.Rank != 1 || !strings.Contains(err.Error(), c.want)) {
-						t.Errorf("rank %d: %v", rank, err)
-					}
-				})
-			}
-			others.Wait()
-			close(resume)
-			all.Wait()
+			victim := newJoinVictim(t, 1)
+			configs := sameConfigs(3, allreduce.Config{Drivers: c.drivers(victim), JoinTimeout: c.joinTimeout})
+			victim.checkBlamed(t, configs, runBarrier, c.want) // the failure may be detected only after Join
 		})
 	}
 }
 
 // TestStoreOutlivesJoin checks that the rank that hosts the store keeps it available until all
-// other ranks know the outcome of Join.
+// other ranks know the outcome of Join. Each rank closes its group at once.
 func TestStoreOutlivesJoin(t *testing.T) {
 	leak.Check(t)
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := net.Listen("tcp", "127.0.0.1:0") // finds a free port
 	require.NoError(t, err)
 	l.Close()
-	unreachable := using(noRouteDriver{drivers()["tcp"](), 0})
+
+	// Unlike runRanks, this leaves Config.Store nil, so that the ranks open RINGO_STORE themselves.
+	joinAndClose := func(round int, c allreduce.Config) []error {
+		const ranks = 4
+		return concurrently(ranks, func(rank int) error {
+			c := c
+			c.Name = fmt.Sprint("round", round)
+			c.Rank = rank
+			c.WorldSize = ranks
+			c.Logger = discard
+			return joinAndRun(t.Context(), c, doNothing)
+		})
+	}
+
+	unreachable := using(noRouteDriver{Driver: tcpDriver(), rank: 0})
 	for _, store := range []string{"file://" + t.TempDir() + "/store", "tcp://" + l.Addr().String()} {
 		t.Setenv("RINGO_STORE", store)
-		for round := range iterations(4, 10) {
-			c, want := using(drivers()["shm"]()), "<nil>"
-			if round == 0 {
-				c, want = unreachable, "no route to host"
+		for rank, err := range joinAndClose(0, unreachable) {
+			assert.ErrorContains(t, err, "no route to host", "%s, rank %d", store, rank)
+		}
+		for round := 1; round < iterations(4, 10); round++ {
+			for rank, err := range joinAndClose(round, using(shmDriver())) {
+				assert.NoError(t, err, "%s, rank %d", store, rank)
 			}
-			c.WorldSize, c.Name, c.Logger = 4, fmt.Sprint("round", round), discard
-			var all sync.WaitGroup
-			for rank := range c.WorldSize {
-				c := c
-				c.Rank = rank
-				all.Go(func() {
-					g, err := allreduce.Join(t.Context(), c)
-					if err == nil {
-						err = g.Close()
-					}
-					assert.Contains(t, fmt.Sprint(err), want, "%s, rank %d", store, rank)
-				})
-			}
-			all.Wait()
 		}
 	}
 }
+
+func doNothing(context.Context, *allreduce.Group) error { return nil }
 
 // stallingDriver is a shared-memory driver whose Map blocks until resume is closed.
 type stallingDriver struct {
@@ -179,61 +223,28 @@ func (s stallingTransport) Map(ctx context.Context, members map[int]string, n in
 	return s.sharedTransport.Map(ctx, members, n)
 }
 
-// checkJoinStraggler checks that Join times out on all other ranks with an error that identifies
-// the straggler. It then closes resume, which the straggler's driver waits for.
-func checkJoinStraggler(t *testing.T, ranks, straggler int, timeout time.Duration,
-	drivers func(rank int) []transport.Driver, resume chan struct{}) {
-	t.Helper()
-	store := rendezvous.NewMemory()
-	var others, all sync.WaitGroup
-	others.Add(ranks - 1)
-	for rank := range ranks {
-		all.Go(func() {
-			client := store.Client()
-			defer client.Close()
-			if rank != straggler {
-				defer others.Done()
-			}
-			_, err := allreduce.Join(t.Context(), allreduce.Config{Rank: rank, WorldSize: ranks, Store: client, Logger: discard,
-				Drivers: drivers(rank), JoinTimeout: timeout})
-			var e *allreduce.RankError
-			if rank != straggler && (!errors.As(err, &e) || e.Rank != straggler ||
-				!strings.Contains(err.Error(), "timed out after "+timeout.String())) {
-				t.Errorf("rank %d: %v", rank, err)
-			}
-		})
-	}
-	others.Wait()
-	close(resume)
-	all.Wait()
-}
-
-// TestJoinStragglerInMap stalls a rank while shared memory is being mapped.
+// TestJoinStragglerInMap stalls a rank while shared memory is being mapped. As in the following tests,
+// Join must time out on all other ranks with an error that identifies the straggler.
 func TestJoinStragglerInMap(t *testing.T) {
 	testenv.Long(t) // TestJoinStragglerOnOtherHost stalls at the same point
 	leak.Check(t)
-	resume := make(chan struct{})
-	checkJoinStraggler(t, 3, 1, time.Second, func(rank int) []transport.Driver {
-		if rank == 1 {
-			return []transport.Driver{stallingDriver{drivers()["shm"](), resume}}
-		}
-		return []transport.Driver{drivers()["shm"]()}
-	}, resume)
+	straggler := newJoinVictim(t, 1)
+	configs := sameConfigs(3, allreduce.Config{Drivers: []transport.Driver{shmDriver()}, JoinTimeout: time.Second})
+	configs[straggler.rank].Drivers = []transport.Driver{stallingDriver{shmDriver(), straggler.resume}}
+
+	straggler.checkBlamed(t, configs, doNothing, "timed out after 1s")
 }
 
 // TestJoinStragglerOnOtherHost checks ranks that wait for the straggler only indirectly.
 func TestJoinStragglerOnOtherHost(t *testing.T) {
 	leak.Check(t)
 	for range iterations(1, 2) {
-		resume := make(chan struct{})
-		hosts := []transport.Driver{inproc.NewNetwork(inproc.Config{}), inproc.NewNetwork(inproc.Config{})}
-		checkJoinStraggler(t, 4, 3, time.Second/2, func(rank int) []transport.Driver {
-			memory := hosts[rank/2]
-			if rank == 3 {
-				memory = stallingDriver{memory, resume}
-			}
-			return []transport.Driver{memory, drivers()["tcp"]()}
-		}, resume)
+		straggler := newJoinVictim(t, 3)
+		configs := hostConfigs([]int{0, 0, 1, 1}, allreduce.Config{JoinTimeout: 500 * time.Millisecond})
+		memory := configs[straggler.rank].Drivers[0]
+		configs[straggler.rank].Drivers[0] = stallingDriver{memory, straggler.resume}
+
+		straggler.checkBlamed(t, configs, doNothing, "timed out after 500ms")
 	}
 }
 
@@ -242,13 +253,18 @@ func TestJoinStragglerOnOtherHost(t *testing.T) {
 func TestJoinStragglerInAccept(t *testing.T) {
 	leak.Check(t)
 	for range iterations(1, 3) {
-		resume := make(chan struct{})
-		var calls atomic.Int32
-		ds := withFaults(faultyDriver{accept: func(rank int) {
-			if rank == 2 && calls.Add(1) == 2 {
-				<-resume
+		straggler := newJoinVictim(t, 2)
+		var accepts atomic.Int32
+		stallInSecondAccept := faultyDriver{accept: func(rank int) {
+			if rank != straggler.rank {
+				return
 			}
-		}})[:1]
-		checkJoinStraggler(t, 3, 2, time.Second/2, func(int) []transport.Driver { return ds }, resume)
+			if n := accepts.Add(1); n == 2 {
+				<-straggler.resume
+			}
+		}}
+		c := allreduce.Config{Drivers: withFaultAndNoFallback(stallInSecondAccept), JoinTimeout: 500 * time.Millisecond}
+
+		straggler.checkBlamed(t, sameConfigs(3, c), doNothing, "timed out after 500ms")
 	}
 }

@@ -16,6 +16,79 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
+// TestMatrix checks that RankOrder matches a serial loop for random collectives, datatypes,
+// built-in operators, counts, roots and buffers on 1 to 9 ranks. It uses untyped requests and
+// derives the expected results from package schedule, so it covers new collectives automatically.
+func TestMatrix(t *testing.T) {
+	leak.Check(t)
+	rnd := testenv.Rand(t)
+	m := matrix{rnd: rnd, collectives: schedule.Collectives(), casesPerGroup: 30}
+	if testing.Short() || testenv.Race {
+		m.casesPerGroup = iterations(3, 6)
+	}
+
+	const maxRanks = 9
+	ranksInShortMode := 1 + rnd.IntN(maxRanks) // forming the groups dominates the run time
+	for ranks := 1; ranks <= maxRanks; ranks++ {
+		if testing.Short() && ranks != ranksInShortMode {
+			continue
+		}
+		for name, driver := range sampleMap(rnd, 1, drivers()) {
+			m.run(t, name, sameConfigs(ranks, inRankOrder(using(driver()))))
+		}
+		if ranks <= 2 {
+			continue
+		}
+
+		// These configurations send partial results.
+		chain := withAlgorithm(using(tcpDriver()), chainWherePossible)
+		m.run(t, "chain", sameConfigs(ranks, inRankOrder(chain)))
+
+		onFirstHost := 1 + rnd.IntN(ranks-2)
+		hosts := []int{onFirstHost, 1, ranks - onFirstHost - 1}
+		m.run(t, fmt.Sprint("hosts ", hosts), hostConfigs(fillHosts(hosts), inRankOrder(allreduce.Config{})))
+	}
+}
+
+// TestLastCollective is TestMatrix for the most recently added collective.
+func TestLastCollective(t *testing.T) {
+	testenv.Long(t)
+	all := schedule.Collectives()
+	m := matrix{rnd: testenv.Rand(t), collectives: all[len(all)-1:], casesPerGroup: 10}
+
+	for ranks := 2; ranks <= 4; ranks++ {
+		for name, driver := range sorted(drivers()) {
+			m.run(t, name, sameConfigs(ranks, inRankOrder(using(driver()))))
+		}
+	}
+}
+
+// A matrix runs random cases of its collectives.
+type matrix struct {
+	rnd           *rand.Rand
+	collectives   []schedule.Collective
+	casesPerGroup int
+}
+
+// run forms one group and runs new cases on it, as a subtest.
+func (m matrix) run(t *testing.T, name string, configs []allreduce.Config) {
+	ranks := len(configs)
+	t.Run(fmt.Sprintf("%d/%s", ranks, name), func(t *testing.T) {
+		cases := generate(m.casesPerGroup, func() matrixCase { return randomMatrixCase(m.rnd, ranks, m.collectives) })
+		seed := m.rnd.Uint64()
+
+		requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
+			rnd := rankRand(seed, g.Rank())
+			for i, c := range cases {
+				if err := c.run(ctx, g, rnd); err != nil {
+					return fmt.Errorf("case %d: %w", i, err)
+				}
+			}
+			return g.Barrier(ctx) // ranks without a result may finish early
+		}))
+	})
+}
+
 // A matrixCase holds the arguments of a collective that all ranks have in common.
 type matrixCase struct {
 	collective schedule.Collective
@@ -26,7 +99,7 @@ type matrixCase struct {
 	root       int
 	count      int     // elements per buffer or per block
 	sendCounts [][]int // by sender and receiver; only AllToAll uses more than row 0; nil for equal blocks
-	seed       uint64
+	seed       uint64  // determines the inputs of all ranks
 }
 
 func (m matrixCase) String() string {
@@ -35,25 +108,37 @@ func (m matrixCase) String() string {
 }
 
 // randomMatrixCase returns a random case for one of the given collectives.
-func randomMatrixCase(rnd *rand.Rand, ranks int, all []schedule.Collective) matrixCase {
-	m := matrixCase{collective: all[rnd.IntN(len(all))], root: rnd.IntN(ranks), seed: rnd.Uint64()}
-	for ok := false; !ok; {
-		m.typ, m.op = reduce.Types()[rnd.IntN(len(reduce.Types()))], reduce.Ops()[rnd.IntN(len(reduce.Ops()))]
-		m.op = []reduce.Op{m.op, m.op, m.op.Narrow(), m.op.Wide()}[rnd.IntN(4)]
-		ok = m.op.Supports(m.typ)
+func randomMatrixCase(rnd *rand.Rand, ranks int, collectives []schedule.Collective) matrixCase {
+	m := matrixCase{
+		collective: pick(rnd, collectives...),
+		root:       rnd.IntN(ranks),
+		seed:       rnd.Uint64(),
 	}
-	m.prescaled = m.op.Prescale(1).Supports(m.typ) && rnd.IntN(4) == 0
-	m.count = []int{0, 1, ranks - 1, 7, 100, 1000, 5000, 40_001}[rnd.IntN(8)]
-	if m.collective.HasBlocks() && rnd.IntN(2) == 0 {
+	m.typ, m.op = randomTypeAndOp(rnd)
+	if m.op.Prescale(1).Supports(m.typ) {
+		m.prescaled = oneIn(rnd, 4)
+	}
+
+	m.count = pick(rnd, 0, 1, ranks-1, 7, 100, 1000, 5000, 40_001)
+	if m.collective.HasBlocks() && oneIn(rnd, 2) {
 		for range ranks {
-			var counts []int
-			for range ranks {
-				counts = append(counts, rnd.IntN(m.count+1))
-			}
+			counts := generate(ranks, func() int { return rnd.IntN(m.count + 1) })
 			m.sendCounts = append(m.sendCounts, counts)
 		}
 	}
 	return m
+}
+
+// randomTypeAndOp returns a datatype and a built-in operator that supports it.
+func randomTypeAndOp(rnd *rand.Rand) (reduce.Type, reduce.Op) {
+	for {
+		typ := pick(rnd, reduce.Types()...)
+		op := pick(rnd, reduce.Ops()...)
+		op = pick(rnd, op, op, op.Narrow(), op.Wide())
+		if op.Supports(typ) {
+			return typ, op
+		}
+	}
 }
 
 // countsOf returns Request.Counts and Request.RecvCounts for a rank.
@@ -64,28 +149,48 @@ func (m *matrixCase) countsOf(rank int) (sendCounts, recvCounts []int) {
 	if !m.collective.HasPairBlocks() {
 		return m.sendCounts[0], nil
 	}
-	for _, counts := range m.sendCounts {
-		recvCounts = append(recvCounts, counts[rank])
-	}
-	return m.sendCounts[rank], recvCounts
+	return m.sendCounts[rank], countsTo(m.sendCounts, rank)
 }
 
 // layout returns the layout of a rank's buffers, with one chunk per block.
 func (m *matrixCase) layout(rank, ranks int) schedule.Layout {
-	l := schedule.Layout{Collective: m.collective, Ranks: ranks, Rank: rank, Root: m.root, Chunks: 1, Elem: m.typ.Size(), Count: m.count}
+	l := schedule.Layout{
+		Collective: m.collective,
+		Ranks:      ranks,
+		Rank:       rank,
+		Root:       m.root,
+		Chunks:     1,
+		Elem:       m.typ.Size(),
+		Count:      m.count,
+	}
 	if m.collective.HasBlocks() {
 		l.Chunks = ranks
 	}
 	if m.collective.HasPairBlocks() {
 		l.Chunks = ranks * ranks
 	}
-	if sendCounts, recvCounts := m.countsOf(rank); sendCounts != nil {
+
+	sendCounts, recvCounts := m.countsOf(rank)
+	if sendCounts != nil {
 		l.BlockEnds = schedule.BlockEnds(sendCounts, l.Elem)
-		if recvCounts != nil {
-			l.RecvBlockEnds = schedule.BlockEnds(recvCounts, l.Elem)
-		}
+	}
+	if recvCounts != nil {
+		l.RecvBlockEnds = schedule.BlockEnds(recvCounts, l.Elem)
 	}
 	return l
+}
+
+// inPlaceOffsets returns the offsets of the source and the result of l.Rank in their common buffer.
+// They make the rank's own block coincide in both.
+func inPlaceOffsets(l *schedule.Layout) (src, dst int) {
+	if !l.Collective.HasBlocks() {
+		return 0, 0
+	}
+
+	inSource, _ := l.Source(l.Rank, l.Rank)
+	inResult, _ := l.Result(l.Rank, l.Rank)
+	inCommon := max(inSource, inResult)
+	return inCommon - inSource, inCommon - inResult
 }
 
 // factor returns a rank's prescale factor.
@@ -96,15 +201,17 @@ func (m *matrixCase) factor(rank int) float64 {
 	return 1 / float64(rank+1)
 }
 
-// source returns a rank's input.
+// source returns a rank's input. Any rank can compute it, because it depends only on m.seed.
 func (m *matrixCase) source(rank, ranks int) []byte {
 	l := m.layout(rank, ranks)
-	rnd := rand.New(rand.NewPCG(m.seed, uint64(rank)))
 	n := l.SourceLen(rank)
+
+	rnd := rankRand(m.seed, rank)
 	next := rnd.NormFloat64
 	if m.exact {
 		next = func() float64 { return float64(rnd.IntN(200)) }
 	}
+
 	switch m.typ.Component() {
 	case reduce.F16:
 		return generateBytes(n, func() reduce.Float16 { return reduce.NewFloat16(float32(next())) })
@@ -121,12 +228,9 @@ func (m *matrixCase) source(rank, ranks int) []byte {
 	return generateBytes(n, func() uint8 { return uint8(rnd.Uint32()) })
 }
 
-func generateBytes[T reduce.Number](bytes int, next func() T) []byte {
-	var zero T
-	x := make([]T, bytes/mem.Of([]T{zero}).Len())
-	for i := range x {
-		x[i] = next()
-	}
+// generateBytes returns n bytes of elements from next.
+func generateBytes[T reduce.Number](n int, next func() T) []byte {
+	x := generate(n/reduce.TypeOf[T]().Size(), next)
 	return mem.Of(x).Bytes()
 }
 
@@ -137,95 +241,121 @@ func (m *matrixCase) want(rank, ranks int) ([]byte, error) {
 	if len(dst) == 0 {
 		return dst, nil
 	}
-	for _, c := range l.ResultChunks(rank) {
-		at, _ := l.Result(rank, c)
-		n := l.Len(c)
-		part := func(from int) []byte {
+
+	for _, chunk := range l.ResultChunks(rank) {
+		offset, _ := l.Result(rank, chunk)
+		result := dst[offset:][:l.Len(chunk)]
+		inputOf := func(from int) []byte {
 			theirs := m.layout(from, ranks)
-			off, _ := theirs.Source(from, c)
-			return m.source(from, ranks)[off:][:n]
+			start, _ := theirs.Source(from, chunk)
+			return m.source(from, ranks)[start:][:len(result)]
 		}
+
 		if !m.collective.Reduces() {
-			copy(dst[at:], part(l.Origin(c)))
+			copy(result, inputOf(l.Origin(chunk)))
 			continue
 		}
-		var parts [][]byte
+		var inputs [][]byte
 		for from := range m.collective.NumInputs(rank, ranks) {
-			parts = append(parts, part(from))
+			inputs = append(inputs, inputOf(from))
 		}
-		if err := m.reduceInputs(dst[at:][:n], parts); err != nil {
+		if err := m.reduceInputs(result, inputs); err != nil {
 			return nil, err
 		}
 	}
 	return dst, nil
 }
 
-// reduceInputs reduces parts in rank order and rounds once.
-func (m *matrixCase) reduceInputs(dst []byte, parts [][]byte) error {
-	if !m.prescaled {
-		reducer, err := reducetest.ReferenceReducer(m.op, m.typ)
-		if err == nil {
-			reducer(dst, len(parts), parts...)
-		}
-		return err
+// reduceInputs reduces the inputs in rank order and rounds once.
+func (m *matrixCase) reduceInputs(dst []byte, inputs [][]byte) error {
+	if m.prescaled {
+		return m.reducePrescaled(dst, inputs)
 	}
-	wide := m.op.Accumulator(m.typ)
-	reducer, err := reducetest.ReferenceReducer(m.op.Narrow(), wide)
+
+	reducer, err := reducetest.ReferenceReducer(m.op, m.typ)
 	if err != nil {
 		return err
 	}
-	n := len(dst) / m.typ.Size() * wide.Size()
-	for from, part := range parts {
-		parts[from] = make([]byte, n)
-		reduce.Convert(parts[from], wide, part, m.typ, m.factor(from))
-	}
-	sum := make([]byte, n)
-	reducer(sum, len(parts), parts...)
-	reduce.Convert(dst, m.typ, sum, wide, 1)
+	reducer(dst, len(inputs), inputs...)
 	return nil
 }
 
-// run runs the collective and checks this rank's result. rankRand selects the kind of memory and
-// whether the call is in place.
-func (m *matrixCase) run(ctx context.Context, g *allreduce.Group, rankRand *rand.Rand) error {
-	rank, ranks := g.Rank(), g.Size()
-	l, input := m.layout(rank, ranks), m.source(rank, ranks)
-	want, err := m.want(rank, ranks)
+// reducePrescaled scales and reduces the inputs in the accumulator type, and then converts back.
+func (m *matrixCase) reducePrescaled(dst []byte, inputs [][]byte) error {
+	accumulator := m.op.Accumulator(m.typ)
+	reducer, err := reducetest.ReferenceReducer(m.op.Narrow(), accumulator) // Narrow: do not widen again
 	if err != nil {
 		return err
 	}
-	whole := make([]byte, len(input)+len(want))
-	if rankRand.IntN(2) == 0 && len(whole) > 0 {
-		if whole, err = allreduce.Alloc[byte](g, len(whole)); err != nil {
-			return err
-		}
-		defer allreduce.Free(g, whole)
+
+	n := len(dst) / m.typ.Size() * accumulator.Size()
+	scaled := make([][]byte, len(inputs))
+	for from, input := range inputs {
+		scaled[from] = make([]byte, n)
+		reduce.Convert(scaled[from], accumulator, input, m.typ, m.factor(from))
 	}
-	src, dst := whole[:len(input):len(input)], whole[len(input):]
-	inPlace := rankRand.IntN(2) == 0 && !m.collective.HasPairBlocks() && l.HasSource(rank) && l.HasResult(rank)
-	if inPlace {
-		from, to := 0, 0
-		if m.collective.HasBlocks() {
-			from, _ = l.Source(rank, rank)
-			to, _ = l.Result(rank, rank)
-		}
-		src, dst = whole[max(0, to-from):][:len(input)], whole[max(0, from-to):][:len(want)]
+
+	sum := make([]byte, n)
+	reducer(sum, len(scaled), scaled...)
+	reduce.Convert(dst, m.typ, sum, accumulator, 1)
+	return nil
+}
+
+// request returns a rank's request on the given buffers.
+func (m *matrixCase) request(rank int, dst, src []byte) allreduce.Request {
+	r := allreduce.Request{
+		Collective: m.collective,
+		Type:       m.typ,
+		Op:         m.op,
+		Root:       m.root,
+		Src:        mem.Bytes(src),
+		Dst:        mem.Bytes(dst),
 	}
-	copy(src, input)
-	r := allreduce.Request{Collective: m.collective, Type: m.typ, Op: m.op, Root: m.root, Src: mem.Bytes(src), Dst: mem.Bytes(dst)}
 	r.Counts, r.RecvCounts = m.countsOf(rank)
 	if m.prescaled {
 		r.Op = m.op.Prescale(m.factor(rank))
 	}
-	if err := g.Do(ctx, r); err != nil {
+	return r
+}
+
+// run runs the collective and checks this rank's result. rnd selects the kind of memory and whether
+// the call is in place.
+func (m *matrixCase) run(ctx context.Context, g *allreduce.Group, rnd *rand.Rand) error {
+	rank, ranks := g.Rank(), g.Size()
+	input := m.source(rank, ranks)
+	want, err := m.want(rank, ranks)
+	if err != nil {
+		return err
+	}
+
+	// One buffer holds src and dst, either side by side or in place.
+	whole := make([]byte, len(input)+len(want))
+	useAlloc := oneIn(rnd, 2)
+	if useAlloc && len(whole) > 0 {
+		whole, err = allreduce.Alloc[byte](g, len(whole))
+		if err != nil {
+			return err
+		}
+		defer allreduce.Free(g, whole)
+	}
+
+	l := m.layout(rank, ranks)
+	canRunInPlace := !m.collective.HasPairBlocks() && l.HasSource(rank) && l.HasResult(rank)
+	inPlace := oneIn(rnd, 2) && canRunInPlace
+	srcOffset, dstOffset := 0, len(input)
+	if inPlace {
+		srcOffset, dstOffset = inPlaceOffsets(&l)
+	}
+	src := whole[srcOffset:][:len(input):len(input)]
+	dst := whole[dstOffset:][:len(want)]
+
+	copy(src, input)
+	if err := g.Do(ctx, m.request(rank, dst, src)); err != nil {
 		return fmt.Errorf("%v, in place %v: %w", m, inPlace, err)
 	}
+
 	if !bytes.Equal(dst, want) {
-		at := 0
-		for dst[at] == want[at] {
-			at++
-		}
-		return fmt.Errorf("%v, in place %v: wrong result on rank %d at byte %d", m, inPlace, rank, at)
+		return fmt.Errorf("%v, in place %v: wrong result on rank %d at byte %d", m, inPlace, rank, firstDifference(dst, want))
 	}
 	if !inPlace && !bytes.Equal(src, input) {
 		return fmt.Errorf("%v: src was modified", m)
@@ -233,67 +363,11 @@ func (m *matrixCase) run(ctx context.Context, g *allreduce.Group, rankRand *rand
 	return nil
 }
 
-// TestMatrix checks that RankOrder matches a serial loop for random collectives, datatypes,
-// built-in operators, counts, roots and buffers on 1 to 9 ranks. It uses untyped requests and
-// derives the expected results from package schedule, so it covers new collectives automatically.
-func TestMatrix(t *testing.T) {
-	leak.Check(t)
-	rnd, cases, all := testenv.Rand(t), 30, schedule.Collectives()
-	if testing.Short() || testenv.Race {
-		cases = iterations(3, 6)
+// firstDifference returns the first index at which a and b differ. There must be one.
+func firstDifference(a, b []byte) int {
+	i := 0
+	for a[i] == b[i] {
+		i++
 	}
-	only := 1 + rnd.IntN(9)
-	for ranks := 1; ranks <= 9; ranks++ {
-		if testing.Short() && ranks != only {
-			continue // forming the groups dominates the run time
-		}
-		for name, driver := range sampleMap(rnd, 1, drivers()) {
-			runMatrix(t, rnd, ranks, cases, all, name, func(f rankFunc) []error {
-				return runGroup(t, ranks, inRankOrder(using(driver())), f)
-			})
-		}
-		if ranks > 2 { // these configurations send partial results
-			runMatrix(t, rnd, ranks, cases, all, "chain", func(f rankFunc) []error {
-				return runGroup(t, ranks, inRankOrder(withAlgorithm(allreduce.Config{}, chainWherePossible)), f)
-			})
-			hosts := []int{1 + rnd.IntN(ranks-2)}
-			hosts = append(hosts, 1, ranks-1-hosts[0])
-			runMatrix(t, rnd, ranks, cases, all, fmt.Sprint("hosts ", hosts), func(f rankFunc) []error {
-				return runOnHosts(t, hosts, inRankOrder(allreduce.Config{}), f)
-			})
-		}
-	}
-}
-
-// TestLastCollective is TestMatrix for the most recently added collective.
-func TestLastCollective(t *testing.T) {
-	testenv.Long(t)
-	rnd, all := testenv.Rand(t), schedule.Collectives()
-	for ranks := 2; ranks <= 4; ranks++ {
-		for name, driver := range sorted(drivers()) {
-			runMatrix(t, rnd, ranks, 10, all[len(all)-1:], name, func(f rankFunc) []error {
-				return runGroup(t, ranks, inRankOrder(using(driver())), f)
-			})
-		}
-	}
-}
-
-func runMatrix(t *testing.T, rnd *rand.Rand, ranks, cases int, collectives []schedule.Collective, name string,
-	launch func(f rankFunc) []error) {
-	t.Run(fmt.Sprintf("%d/%s", ranks, name), func(t *testing.T) {
-		var all []matrixCase
-		for range cases {
-			all = append(all, randomMatrixCase(rnd, ranks, collectives))
-		}
-		seed := rnd.Uint64()
-		requireNoErrors(t, launch(func(ctx context.Context, g *allreduce.Group) error {
-			rankRand := rand.New(rand.NewPCG(seed, uint64(g.Rank())))
-			for i, m := range all {
-				if err := m.run(ctx, g, rankRand); err != nil {
-					return fmt.Errorf("case %d: %w", i, err)
-				}
-			}
-			return g.Barrier(ctx) // ranks without a result may finish early
-		}))
-	})
+	return i
 }

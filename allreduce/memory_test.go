@@ -2,11 +2,9 @@ package allreduce_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 
@@ -18,17 +16,14 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/rendezvous"
-	"github.com/ringo-ccl/ringo/transport/inproc"
-	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
 func TestAllocArguments(t *testing.T) {
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 1, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-		if x, err := allreduce.Alloc[float64](g, 1<<61+1); !errors.Is(err, allreduce.ErrInvalid) {
-			t.Errorf("Alloc of 2^61+1 elements returned %d elements, %v; want ErrInvalid", len(x), err)
-		}
+		_, err := allreduce.Alloc[float64](g, 1<<61+1) // the size in bytes overflows to 8
+		assert.ErrorIs(t, err, allreduce.ErrInvalid, "Alloc of 2^61+1 elements")
+
 		x, err := allreduce.Alloc[float64](g, 100)
 		if err != nil {
 			return err
@@ -40,14 +35,18 @@ func TestAllocArguments(t *testing.T) {
 
 func TestAllocEmpty(t *testing.T) {
 	leak.Check(t)
-	g := joinSingle(t, drivers()["shm"]())
+	g := joinSingle(t, shmDriver())
 	defer g.Close()
+
 	x, err := allreduce.Alloc[float32](g, 0)
 	require.NoError(t, err)
-	assert.NoError(t, errors.Join(allreduce.AllReduce(t.Context(), g, x, reduce.Sum), allreduce.Free(g, x)))
+	assert.NoError(t, allreduce.AllReduce(t.Context(), g, x, reduce.Sum))
+	assert.NoError(t, allreduce.Free(g, x))
+
 	b, err := g.Alloc(0)
 	require.NoError(t, err)
 	assert.NoError(t, b.Close())
+
 	assert.ErrorIs(t, allreduce.Free(g, make([]float32, 3)), allreduce.ErrInvalid, "Free of an ordinary slice")
 }
 
@@ -58,10 +57,13 @@ func TestAllocTooMuch(t *testing.T) {
 			leak.Check(t)
 			g := joinSingle(t, driver())
 			defer g.Close()
+
 			for _, n := range []int{math.MaxInt / 1024, math.MaxInt / 2, math.MaxInt} {
 				_, err := g.Alloc(n)
 				assert.Error(t, err, "%d bytes", n)
 			}
+
+			// The group is still usable.
 			x, err := allreduce.Alloc[float32](g, 100)
 			require.NoError(t, err)
 			assert.NoError(t, allreduce.AllReduce(t.Context(), g, x, reduce.Sum))
@@ -76,50 +78,62 @@ func TestFreeInUse(t *testing.T) {
 		for _, n := range []int{10, 1 << 20} {
 			t.Run(fmt.Sprintf("%s/n=%d", name, n), func(t *testing.T) {
 				leak.Check(t)
-				tried := make(chan struct{})
-				requireNoErrors(t, runGroup(t, 2, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
-					x, err := allreduce.Alloc[float32](g, n)
-					if err != nil {
-						return err
-					}
-					if g.Rank() == 1 { // delays the collective
-						<-tried
-						return errors.Join(allreduce.AllReduce(ctx, g, x, reduce.Sum), g.Barrier(ctx), allreduce.Free(g, x))
-					}
-					defer close(tried)
-					first, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
-					if err != nil {
-						return err
-					}
-					if err := allreduce.Free(g, x); !errors.Is(err, allreduce.ErrInvalid) || !strings.Contains(err.Error(), "in use by allreduce") {
-						t.Errorf("Free of a buffer in use: got %v, want ErrInvalid", err)
-					}
-					tried <- struct{}{}
-					if err := errors.Join(first.Wait(ctx), allreduce.Free(g, x)); err != nil {
-						return err
-					}
-					return g.Barrier(ctx)
-				}))
+				checkFreeInUse(t, using(driver()), n)
 			})
 		}
 	}
 }
 
+func checkFreeInUse(t *testing.T, c allreduce.Config, n int) {
+	tried := make(chan struct{})
+	releaseRank1 := sync.OnceFunc(func() { close(tried) })
+
+	requireNoErrors(t, runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
+		x, err := allreduce.Alloc[float32](g, n)
+		if err != nil {
+			return err
+		}
+
+		// Rank 1 keeps the collective from completing until rank 0 has tried to free its buffer.
+		if g.Rank() == 1 {
+			<-tried
+			assert.NoError(t, allreduce.AllReduce(ctx, g, x, reduce.Sum))
+			assert.NoError(t, g.Barrier(ctx))
+			return allreduce.Free(g, x)
+		}
+
+		defer releaseRank1()
+		work, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
+		if err != nil {
+			return err
+		}
+		err = allreduce.Free(g, x)
+		assert.ErrorIs(t, err, allreduce.ErrInvalid)
+		assert.ErrorContains(t, err, "in use by allreduce")
+
+		releaseRank1()
+		assert.NoError(t, work.Wait(ctx))
+		assert.NoError(t, allreduce.Free(g, x))
+		return g.Barrier(ctx)
+	}))
+}
+
 func TestUseAfterFree(t *testing.T) {
 	leak.Check(t)
-	g := joinSingle(t, drivers()["shm"]())
+	g := joinSingle(t, shmDriver())
 	defer g.Close()
 	x, err := allreduce.Alloc[float32](g, 100)
 	require.NoError(t, err)
 	neighbor, err := g.Alloc(100) // keeps the slab mapped
 	require.NoError(t, err)
 	defer neighbor.Close()
+
 	require.NoError(t, allreduce.AllReduce(t.Context(), g, x, reduce.Sum), "first call, which caches the binding")
 	require.NoError(t, allreduce.Free(g, x))
+
 	err = allreduce.AllReduce(t.Context(), g, x, reduce.Sum)
-	if !errors.Is(err, allreduce.ErrInvalid) || !strings.Contains(err.Error(), "has been freed") {
-		t.Error(err)
-	}
+	assert.ErrorIs(t, err, allreduce.ErrInvalid)
+	assert.ErrorContains(t, err, "has been freed")
 	assert.ErrorIs(t, allreduce.Free(g, x), allreduce.ErrInvalid, "freed twice")
 }
 
@@ -129,24 +143,28 @@ func TestMixedSharedAndOrdinaryBuffers(t *testing.T) {
 	leak.Check(t)
 	const n = 1 << 19
 	for _, allocated := range []string{"source", "result"} {
-		requireNoErrors(t, runGroup(t, 2, using(drivers()["shm"]()), func(ctx context.Context, g *allreduce.Group) error {
+		requireNoErrors(t, runGroup(t, 2, using(shmDriver()), func(ctx context.Context, g *allreduce.Group) error {
 			arena, err := allreduce.Alloc[uint32](g, 8<<20)
 			if err != nil {
 				return err
 			}
 			defer allreduce.Free(g, arena)
+
 			// If the offset of 5 MiB were mistaken for an address, it would point into the executable.
-			src, dst := arena[1<<20+1<<18:][:n], make([]uint32, n)
+			const offset = (5 << 20) / 4
+			src := arena[offset:][:n]
+			dst := make([]uint32, n)
 			if allocated == "result" {
 				src, dst = dst, src
 			}
 			for i := range src {
 				src[i] = 1
 			}
+
 			if err := allreduce.AllReduceTo(ctx, g, dst, src, reduce.Sum); err != nil {
 				return err
 			}
-			if i := slices.IndexFunc(dst, func(v uint32) bool { return v != 2 }); i >= 0 {
+			if i := indexOfOther(dst, 2); i >= 0 {
 				return fmt.Errorf("%s from Alloc: element %d is %d, want 2", allocated, i, dst[i])
 			}
 			return nil
@@ -158,29 +176,33 @@ func TestMixedSharedAndOrdinaryBuffers(t *testing.T) {
 // subrange gets its own because it may outlive the others.
 func TestRegister(t *testing.T) {
 	leak.Check(t)
-	d := &pinningDriver{Driver: inproc.NewNetwork(inproc.Config{}), maxRegion: 1 << 30}
-	requireNoErrors(t, runGroup(t, 1, using(d), func(ctx context.Context, g *allreduce.Group) error {
-		x := make([]float32, 1000)
-		before := d.registered.Load()
-		count := func(want int64, err error) {
-			t.Helper()
-			if n := d.registered.Load() - before; err != nil || n != want {
-				t.Errorf("registered %d times, %v; want %d", n, err, want)
-			}
-		}
-		first, err := allreduce.RegisterSlice(g, x)
-		count(1, err)
-		second, err := allreduce.RegisterSlice(g, x)
-		count(1, errors.Join(err, first.Close()))
-		assert.ErrorIs(t, first.Close(), allreduce.ErrInvalid, "closed twice")
-		third, err := allreduce.RegisterSlice(g, x)
-		count(1, err)
-		part, err := allreduce.RegisterSlice(g, x[10:20])
-		count(2, errors.Join(err, part.Close(), second.Close(), third.Close()))
-		last, err := allreduce.RegisterSlice(g, x)
-		count(3, err)
-		return last.Close()
-	}))
+	d := withPinning(inprocDriver())
+	g := joinSingle(t, d)
+	x := make([]float32, 1000)
+
+	before := d.registered.Load()
+	register := func(x []float32, wantRegistrations int64) *allreduce.Registration {
+		t.Helper()
+		r, err := allreduce.RegisterSlice(g, x)
+		require.NoError(t, err)
+		assert.Equal(t, wantRegistrations, d.registered.Load()-before, "registrations with the transport so far")
+		return r
+	}
+
+	first := register(x, 1)
+	second := register(x, 1)
+	assert.NoError(t, first.Close())
+	assert.ErrorIs(t, first.Close(), allreduce.ErrInvalid, "closed twice")
+	third := register(x, 1) // second has kept the range registered
+
+	part := register(x[10:20], 2)
+	assert.NoError(t, part.Close())
+	assert.NoError(t, second.Close())
+	assert.NoError(t, third.Close())
+
+	last := register(x, 3)
+	assert.NoError(t, last.Close())
+	assert.NoError(t, g.Close())
 }
 
 // TestUnregisteredBuffer uses memory from Alloc that the transport refuses to register, with src
@@ -188,23 +210,25 @@ func TestRegister(t *testing.T) {
 func TestUnregisteredBuffer(t *testing.T) {
 	leak.Check(t)
 	const n, ranks = 200_000, 3
-	for _, threshold := range []int{1, -1} {
-		d := &pinningDriver{Driver: inproc.NewNetwork(inproc.Config{}), maxRegion: 256 << 10}
-		want := reducetest.SumOfNoise(ranks, n)
-		c := inRankOrder(using(d))
+	want := reducetest.SumOfNoise(ranks, n)
+	for _, threshold := range []int{1, -1} { // register every piece, or copy every piece
+		// A sub-chunk is small enough to be registered, but the allocation is not.
+		c := inRankOrder(using(&pinningDriver{Driver: inprocDriver(), maxRegion: 256 << 10}))
 		c.Tuning.RegisterThreshold = threshold
+
 		requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
 			x, err := allreduce.Alloc[float32](g, 2*n)
 			if err != nil {
 				return err
 			}
 			defer allreduce.Free(g, x)
+
+			input := reducetest.Noise(g.Rank(), n)
 			src, dst := x[:n], x[n:]
-			copy(src, reducetest.Noise(g.Rank(), n))
+			copy(src, input)
 			err = allreduce.AllReduceTo(ctx, g, dst, src, reduce.Sum)
-			if !reducetest.SameBits(dst, want) || !reducetest.SameBits(src, reducetest.Noise(g.Rank(), n)) {
-				t.Errorf("threshold %d: wrong sum or modified src on rank %d", threshold, g.Rank())
-			}
+			assert.True(t, reducetest.SameBits(dst, want), "threshold %d: wrong sum on rank %d", threshold, g.Rank())
+			assert.True(t, reducetest.SameBits(src, input), "threshold %d: modified src on rank %d", threshold, g.Rank())
 			return err
 		}))
 	}
@@ -214,15 +238,9 @@ func TestUnregisteredBuffer(t *testing.T) {
 // registered.
 func TestUnregisteredOnHosts(t *testing.T) {
 	leak.Check(t)
-	const n = 200_000
-	d := &pinningDriver{Driver: tcp.New(tcp.Config{Listen: "127.0.0.1"}), maxRegion: 256 << 10}
+	d := &pinningDriver{Driver: tcpDriver(), maxRegion: 256 << 10}
 	requireNoErrors(t, runOnHosts(t, []int{2, 2}, inRankOrder(using(d)), func(ctx context.Context, g *allreduce.Group) error {
-		x := reducetest.Noise(g.Rank(), n)
-		err := allreduce.AllReduce(ctx, g, x, reduce.Sum)
-		if !reducetest.SameBits(x, reducetest.SumOfNoise(4, n)) {
-			t.Errorf("wrong sum on rank %d", g.Rank())
-		}
-		return err
+		return checkSumOfNoise(ctx, g, make([]float32, 200_000))
 	}))
 }
 
@@ -230,12 +248,17 @@ func TestUnregisteredOnHosts(t *testing.T) {
 // the conversion buffer cannot be registered.
 func TestWireTypeWithoutRegistration(t *testing.T) {
 	leak.Check(t)
-	d := &pinningDriver{Driver: inproc.NewNetwork(inproc.Config{}), maxRegion: 1 << 30}
+	d := withPinning(inprocDriver())
 	requireNoErrors(t, runGroup(t, 3, withAlgorithm(using(d), "chain"), func(ctx context.Context, g *allreduce.Group) error {
-		if err := errors.Join(allreduce.AllReduce(ctx, g, make([]float32, 200_000), reduce.Sum), g.Barrier(ctx)); err != nil {
+		// All ranks get the scratch memory for an ordinary call before registrations begin to fail.
+		if err := allreduce.AllReduce(ctx, g, make([]float32, 200_000), reduce.Sum); err != nil {
+			return err
+		}
+		if err := g.Barrier(ctx); err != nil {
 			return err
 		}
 		d.full.Store(true)
+
 		x := slices.Repeat([]reduce.BFloat16{reduce.NewBFloat16(1)}, 200_000)
 		if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
 			return err
@@ -256,17 +279,19 @@ func TestAllocOutlivesGroup(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				sub, err := g.Split(ctx, g.Rank()/3, -g.Rank())
+				sub, err := g.Split(ctx, g.Rank()/3, -g.Rank()) // ranks 2, 1 and 0, and rank 3 alone
 				if err != nil {
 					return err
 				}
+
 				for i, group := range []*allreduce.Group{g, sub} {
 					assert.NoError(t, checkSum(ctx, group, x, i+1))
 					want := slices.Clone(x)
 					assert.NoError(t, group.Close())
 					assert.True(t, slices.Equal(x, want), "Close modified the buffer")
 				}
-				clear(x)
+
+				clear(x) // faults if the memory has been unmapped
 				return allreduce.Free(g, x)
 			}))
 		})
@@ -282,27 +307,30 @@ func TestAllocSurvivesShrink(t *testing.T) {
 		victim := rnd.IntN(ranks)
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			store, configs := rendezvous.NewMemory(), configure(ranks, allreduce.Config{})
-			var crash func()
-			for rank := range configs {
-				client := store.Client()
-				if configs[rank].Store = client; rank == victim {
-					crash = client.Crash
-				}
-			}
-			var ready sync.WaitGroup
+			configs := configure(ranks, allreduce.Config{})
+			clients := attachStore(configs)
+			var ready sync.WaitGroup // counts the ranks that have not summed the weights
 			ready.Add(ranks)
+
 			requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
-				weights, err1 := allreduce.Alloc[int](g, n)
-				gradients, err2 := allreduce.Alloc[int](g, n)
-				defer func() { assert.NoError(t, errors.Join(allreduce.Free(g, weights), allreduce.Free(g, gradients))) }()
-				assert.NoError(t, errors.Join(err1, err2, checkSum(ctx, g, weights, 1)))
+				weights, err := allreduce.Alloc[int](g, n)
+				assert.NoError(t, err)
+				gradients, err := allreduce.Alloc[int](g, n)
+				assert.NoError(t, err)
+				defer func() {
+					assert.NoError(t, allreduce.Free(g, weights))
+					assert.NoError(t, allreduce.Free(g, gradients))
+				}()
+
+				assert.NoError(t, checkSum(ctx, g, weights, 1))
 				want := slices.Clone(weights)
-				if ready.Done(); g.Rank() == victim {
+				ready.Done()
+				if g.Rank() == victim {
 					ready.Wait()
-					crash()
+					clients[victim].Crash()
 					return nil
 				}
+
 				assert.ErrorAs(t, checkSum(ctx, g, gradients, 2), new(*allreduce.RankError))
 				next, err := g.Shrink(ctx)
 				if err != nil {
@@ -310,8 +338,11 @@ func TestAllocSurvivesShrink(t *testing.T) {
 				}
 				assert.NoError(t, g.Close())
 				assert.Equal(t, ranks-1, next.Size())
+
 				assert.True(t, slices.Equal(weights, want), "the failure modified an unrelated buffer")
-				return errors.Join(checkSum(ctx, next, gradients, 3), checkSum(ctx, next, weights, 4), next.Close())
+				assert.NoError(t, checkSum(ctx, next, gradients, 3))
+				assert.NoError(t, checkSum(ctx, next, weights, 4))
+				return next.Close()
 			}))
 		})
 	}
@@ -333,24 +364,32 @@ func TestAllocInConcurrentGroups(t *testing.T) {
 				if err != nil {
 					return err
 				}
+
 				var wg sync.WaitGroup
-				for i, group := range []*allreduce.Group{g, other} {
-					wg.Go(func() {
-						for round := range iterations(5, 50) {
-							y, err := allreduce.Alloc[int](group, 1000)
-							assert.NoError(t, err)
-							assert.NoError(t, checkSum(ctx, group, x[i*n:][:n], 2*round+i))
-							assert.NoError(t, errors.Join(checkSum(ctx, group, y, round), allreduce.Free(group, y)))
-						}
-					})
-				}
+				wg.Go(func() { sumWhileAllocating(ctx, t, g, x[:n], 0) })
+				wg.Go(func() { sumWhileAllocating(ctx, t, other, x[n:], 1) })
 				wg.Wait()
+
+				// The persistent request holds x until its group is closed.
 				if _, err := other.Prepare(allreduce.BroadcastRequest(x, x, 0)); err != nil {
 					return err
 				}
 				assert.ErrorIs(t, allreduce.Free(g, x), allreduce.ErrInvalid, "Free of a buffer that another group holds")
-				return errors.Join(other.Close(), allreduce.Free(g, x))
+				assert.NoError(t, other.Close())
+				return allreduce.Free(g, x)
 			}))
 		})
+	}
+}
+
+// sumWhileAllocating repeatedly sums x and a new allocation. parity, 0 or 1, makes the values in x differ
+// from those of the other caller.
+func sumWhileAllocating(ctx context.Context, t *testing.T, g *allreduce.Group, x []int, parity int) {
+	for round := range iterations(5, 50) {
+		y, err := allreduce.Alloc[int](g, 1000)
+		assert.NoError(t, err)
+		assert.NoError(t, checkSum(ctx, g, x, 2*round+parity))
+		assert.NoError(t, checkSum(ctx, g, y, round))
+		assert.NoError(t, allreduce.Free(g, y))
 	}
 }

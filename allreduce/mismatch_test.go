@@ -18,71 +18,96 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// TestMismatchMessages checks that the error on every rank describes the calls and their
-// difference.
-func TestMismatchMessages(t *testing.T) {
-	rnd := testenv.Rand(t)
+// A mismatchCase has one rank make a different call than the others.
+type mismatchCase struct {
+	name           string
+	common, odd    rankFunc
+	wantCall       string // in the description of the odd call
+	wantDifference string
+}
+
+func mismatchCases() []mismatchCase {
 	allReduce := func(n int, op reduce.Op) rankFunc {
 		return func(ctx context.Context, g *allreduce.Group) error {
 			return allreduce.AllReduce(ctx, g, make([]float32, n), op)
 		}
 	}
-	named := func(name string, commutes bool) reduce.Op {
-		return reduce.Func(name, commutes, func(in, inout []float32) {})
+	sum := func(n int) rankFunc { return allReduce(n, reduce.Sum) }
+	sumOfInts := func(ctx context.Context, g *allreduce.Group) error {
+		return allreduce.AllReduce(ctx, g, make([]int32, 1000), reduce.Sum)
+	}
+	withOperator := func(name string, commutes bool) rankFunc {
+		return allReduce(1000, reduce.Func(name, commutes, func(in, inout []float32) {}))
 	}
 	broadcastFrom := func(root int) rankFunc {
 		return func(ctx context.Context, g *allreduce.Group) error {
-			return errors.Join(allreduce.Broadcast(ctx, g, make([]float32, 1000), root), g.Barrier(ctx))
+			if err := allreduce.Broadcast(ctx, g, make([]float32, 1000), root); err != nil {
+				return err
+			}
+			return g.Barrier(ctx) // a root receives nothing, so it may learn of the mismatch only here
 		}
 	}
-	for _, c := range sample(rnd, 5, []struct {
-		name                     string
-		all, other               rankFunc
-		wantCall, wantDifference string
-	}{
-		{"count", allReduce(1000, reduce.Sum), allReduce(1001, reduce.Sum), "of 1001 float32", "they differ in the count"},
-		{"count 0", allReduce(1000, reduce.Sum), allReduce(0, reduce.Sum), "of 0 float32", "they differ in the count"},
-		{"large", allReduce(1<<20, reduce.Sum), allReduce(1<<20+1, reduce.Sum), "of 1048577 float32", "they differ in the count"},
-		{"small and large", allReduce(1000, reduce.Sum), allReduce(1<<20, reduce.Sum), "of 1048576 float32", "they differ in the count"},
-		{"large and small", allReduce(1<<20, reduce.Sum), allReduce(1000, reduce.Sum), "of 1000 float32", "they differ in the count"},
-		{"operator", allReduce(1000, reduce.Sum), allReduce(1000, reduce.Max), "with max", "they differ in the operator"},
-		{"type", allReduce(1000, reduce.Sum), func(ctx context.Context, g *allreduce.Group) error {
-			return allreduce.AllReduce(ctx, g, make([]int32, 1000), reduce.Sum)
-		}, "of 1000 int32", "they differ in the type"},
-		{"long operator", allReduce(1000, named("largest value by absolute magnitude", true)),
-			allReduce(1000, named("largest value by signed magnitude", true)), "with largest val~", "they differ in the operator"},
-		{"commutativity", allReduce(1000, named("f", true)), allReduce(1000, named("f", false)),
-			"with f (which does not commute)", "they differ in whether the operator commutes"},
-		{"root", broadcastFrom(0), broadcastFrom(1), "of 1000 float32 with root 1", "they differ in the root"},
-		{"order", allReduce(1, reduce.Max), func(ctx context.Context, g *allreduce.Group) error { return g.Barrier(ctx) },
-			"barrier #1", "they differ in the collective"},
-	}...) {
+
+	return []mismatchCase{
+		{name: "count", common: sum(1000), odd: sum(1001), wantCall: "of 1001 float32", wantDifference: "the count"},
+		{name: "count 0", common: sum(1000), odd: sum(0), wantCall: "of 0 float32", wantDifference: "the count"},
+		{name: "large", common: sum(1 << 20), odd: sum(1<<20 + 1), wantCall: "of 1048577 float32", wantDifference: "the count"},
+		{name: "small and large", common: sum(1000), odd: sum(1 << 20), wantCall: "of 1048576 float32", wantDifference: "the count"},
+		{name: "large and small", common: sum(1 << 20), odd: sum(1000), wantCall: "of 1000 float32", wantDifference: "the count"},
+		{name: "operator", common: sum(1000), odd: allReduce(1000, reduce.Max), wantCall: "with max", wantDifference: "the operator"},
+		{name: "type", common: sum(1000), odd: sumOfInts, wantCall: "of 1000 int32", wantDifference: "the type"},
+		{
+			name:           "long operator", // the names differ only in the part that the description cuts off
+			common:         withOperator("largest value by absolute magnitude", true),
+			odd:            withOperator("largest value by signed magnitude", true),
+			wantCall:       "with largest val~",
+			wantDifference: "the operator",
+		},
+		{
+			name:           "commutativity",
+			common:         withOperator("f", true),
+			odd:            withOperator("f", false),
+			wantCall:       "with f (which does not commute)",
+			wantDifference: "whether the operator commutes",
+		},
+		{name: "root", common: broadcastFrom(0), odd: broadcastFrom(1), wantCall: "of 1000 float32 with root 1", wantDifference: "the root"},
+		{name: "order", common: allReduce(1, reduce.Max), odd: runBarrier, wantCall: "barrier #1", wantDifference: "the collective"},
+	}
+}
+
+// TestMismatchMessages checks that the error on every rank describes the calls and their
+// difference.
+func TestMismatchMessages(t *testing.T) {
+	rnd := testenv.Rand(t)
+	for _, c := range sample(rnd, 5, mismatchCases()) {
 		for name, driver := range sampleMap(rnd, 1, drivers()) {
-			// TestArgumentMismatch covers this, without checking the text
 			if c.name == "root" && name == "tcp" {
-				continue
+				continue // TestArgumentMismatch covers this, without checking the text
 			}
 			t.Run(c.name+"/"+name, func(t *testing.T) {
 				leak.Check(t)
-				errs := runGroup(t, 4, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
-					call := c.all
-					if g.Rank() == 2 {
-						call = c.other
-					}
-					err := call(ctx, g)
-					if again := g.Barrier(ctx); !errors.Is(again, allreduce.ErrAborted) {
-						return fmt.Errorf("Barrier after the mismatch: got %v, want ErrAborted", again)
-					}
-					return err
-				})
-				for rank, err := range errs {
-					if !errors.Is(err, allreduce.ErrMismatch) || !strings.Contains(err.Error(), c.wantCall) ||
-						!strings.Contains(err.Error(), "rank 2 called") || !strings.Contains(err.Error(), c.wantDifference) {
-						t.Errorf("rank %d: %v", rank, err)
-					}
-				}
+				c.check(t, using(driver()))
 			})
 		}
+	}
+}
+
+func (c mismatchCase) check(t *testing.T, cfg allreduce.Config) {
+	errs := runGroup(t, 4, cfg, func(ctx context.Context, g *allreduce.Group) error {
+		call := c.common
+		if g.Rank() == 2 {
+			call = c.odd
+		}
+		err := call(ctx, g)
+		assert.ErrorIs(t, g.Barrier(ctx), allreduce.ErrAborted, "Barrier after the mismatch on rank %d", g.Rank())
+		return err
+	})
+
+	for rank, err := range errs {
+		assert.ErrorIs(t, err, allreduce.ErrMismatch, "rank %d", rank)
+		assert.ErrorContains(t, err, "rank 2 called", "rank %d", rank)
+		assert.ErrorContains(t, err, c.wantCall, "rank %d", rank)
+		assert.ErrorContains(t, err, "they differ in "+c.wantDifference, "rank %d", rank)
 	}
 }
 
@@ -118,8 +143,12 @@ func wantMismatch(t *testing.T, launch launcher, f rankFunc) {
 		if err := f(ctx, g); err != nil {
 			return err
 		}
-		return cmp.Or(g.Barrier(ctx), g.Barrier(ctx))
+		if err := g.Barrier(ctx); err != nil {
+			return err
+		}
+		return g.Barrier(ctx)
 	})
+
 	for rank, err := range errs {
 		assert.ErrorIs(t, err, allreduce.ErrMismatch, "rank %d", rank)
 	}
@@ -129,41 +158,16 @@ func wantMismatch(t *testing.T, launch launcher, f rankFunc) {
 func TestArgumentMismatch(t *testing.T) {
 	rnd := testenv.Rand(t)
 	for transportName, launch := range sorted(launchers()) {
-		for _, name := range sample(rnd, 5, collectiveNames...) {
-			arguments := []string{"collective"}
-			if name != "Barrier" {
-				arguments = append(arguments, "count", "zero count", "type")
-			}
-			if strings.Contains(name, "Reduce") || name == "Scan" {
-				arguments = append(arguments, "operator")
-			}
-			switch strings.TrimSuffix(name, "V") {
-			case "Reduce", "Gather", "Scatter", "Broadcast":
-				arguments = append(arguments, "root")
-			}
-			for _, argument := range sample(rnd, 1, arguments...) {
+		for _, name := range sample(rnd, 5, collectiveNames) {
+			for _, argument := range sample(rnd, 1, argumentsOf(name)) {
 				t.Run(transportName+"/"+name+"/"+argument, func(t *testing.T) {
 					t.Parallel()
-					for badRank := range 2 { // the root, and another rank
+					for oddRank := range 2 { // the root, and another rank
 						wantMismatch(t, launch, func(ctx context.Context, g *allreduce.Group) error {
-							a := callArgs{count: 4, op: reduce.Sum}
-							if g.Rank() == badRank {
-								switch argument {
-								case "collective":
-									return allreduce.AllGather(ctx, g, make([]byte, 3), []byte{0})
-								case "type":
-									return callCollective[float32](ctx, g, name, a)
-								case "count":
-									a.count++
-								case "zero count":
-									a.count = 0
-								case "operator":
-									a.op = reduce.Max
-								case "root":
-									a.root = 1
-								}
+							if g.Rank() == oddRank {
+								return callWithChange(ctx, g, name, argument)
 							}
-							return callCollective[int32](ctx, g, name, a)
+							return callWithChange(ctx, g, name, "nothing")
 						})
 					}
 				})
@@ -172,25 +176,66 @@ func TestArgumentMismatch(t *testing.T) {
 	}
 }
 
+// argumentsOf returns what callWithChange can change in the named collective.
+func argumentsOf(name string) []string {
+	arguments := []string{"collective"}
+	if name != "Barrier" {
+		arguments = append(arguments, "count", "zero count", "type")
+	}
+	if strings.Contains(name, "Reduce") || name == "Scan" {
+		arguments = append(arguments, "operator")
+	}
+	switch strings.TrimSuffix(name, "V") {
+	case "Reduce", "Gather", "Scatter", "Broadcast":
+		arguments = append(arguments, "root")
+	}
+	return arguments
+}
+
+// callWithChange runs the named collective on 4 int32 with Sum and root 0, except for the given change.
+func callWithChange(ctx context.Context, g *allreduce.Group, name, change string) error {
+	a := callArgs{count: 4, op: reduce.Sum}
+	switch change {
+	case "collective":
+		return allreduce.AllGather(ctx, g, make([]byte, 3), []byte{0})
+	case "type":
+		return callCollective[float32](ctx, g, name, a)
+	case "count":
+		a.count++
+	case "zero count":
+		a.count = 0
+	case "operator":
+		a.op = reduce.Max
+	case "root":
+		a.root = 1
+	}
+	return callCollective[int32](ctx, g, name, a)
+}
+
+// TestAllToAllVCountMismatch has rank 0 send rank 1 a block of another length than it expects. No other
+// rank knows either length, so rank 1 has to detect this.
 func TestAllToAllVCountMismatch(t *testing.T) {
-	cases := [][2]int{{10, 0}, {0, 10}, {10, 12}, {12, 10}, {1 << 17, 1 << 16}, {1 << 16, 1 << 17}, {1 << 16, 0}}
-	all := launchers()
-	all["verbs"] = launchOverVerbs
-	for name, launch := range all {
+	cases := []struct{ sent, expected int }{
+		{10, 0}, {0, 10}, {10, 12}, {12, 10}, {1 << 17, 1 << 16}, {1 << 16, 1 << 17}, {1 << 16, 0},
+	}
+	for name, launch := range launchersWithVerbs() {
 		for _, c := range cases {
-			t.Run(fmt.Sprintf("%s/send %d receive %d", name, c[0], c[1]), func(t *testing.T) {
+			t.Run(fmt.Sprintf("%s/send %d receive %d", name, c.sent, c.expected), func(t *testing.T) {
 				wantMismatch(t, launch, func(ctx context.Context, g *allreduce.Group) error {
-					send, recv := []int{4, 4, 4}, []int{4, 4, 4}
+					sendCounts := []int{4, 4, 4}
+					recvCounts := []int{4, 4, 4}
 					switch g.Rank() {
 					case 0:
-						send[1] = c[0]
+						sendCounts[1] = c.sent
 					case 1:
-						recv[0] = c[1]
+						recvCounts[0] = c.expected
 					}
-					dst, src := make([]int32, 8+recv[0]), make([]int32, 8+send[1])
-					err := allreduce.AllToAllV(ctx, g, dst, src, send, recv)
+
+					src := make([]int32, total(sendCounts))
+					dst := make([]int32, total(recvCounts))
+					err := allreduce.AllToAllV(ctx, g, dst, src, sendCounts, recvCounts)
 					if g.Rank() == 1 {
-						assert.ErrorContains(t, err, fmt.Sprintf("of %d int32 from rank 0", c[0]))
+						assert.ErrorContains(t, err, fmt.Sprintf("of %d int32 from rank 0", c.sent))
 					}
 					return err
 				})
@@ -202,26 +247,41 @@ func TestAllToAllVCountMismatch(t *testing.T) {
 // TestGroupCreationMismatch checks the calls that are built from other collectives.
 func TestGroupCreationMismatch(t *testing.T) {
 	sub := func(ranks ...int) rankFunc {
-		return func(ctx context.Context, g *allreduce.Group) error { _, err := g.Sub(ctx, ranks); return err }
+		return func(ctx context.Context, g *allreduce.Group) error {
+			_, err := g.Sub(ctx, ranks)
+			return err
+		}
 	}
-	split := func(ctx context.Context, g *allreduce.Group) error { _, err := g.Split(ctx, 0, 0); return err }
-	grow := func(ctx context.Context, g *allreduce.Group) error { _, err := g.Grow(ctx); return err }
+	split := func(ctx context.Context, g *allreduce.Group) error {
+		_, err := g.Split(ctx, 0, 0)
+		return err
+	}
+	grow := func(ctx context.Context, g *allreduce.Group) error {
+		_, err := g.Grow(ctx)
+		return err
+	}
 	collective := func(name string) rankFunc {
 		return func(ctx context.Context, g *allreduce.Group) error {
 			return callCollective[int32](ctx, g, name, callArgs{count: 1})
 		}
 	}
-	for name, calls := range map[string][2]rankFunc{
+
+	// Split and Sub begin with an AllGather, and Grow with a Broadcast.
+	cases := map[string]struct{ onEvenRanks, onOddRanks rankFunc }{
 		"Sub members":         {sub(0, 1), sub(1, 2)},
 		"Sub order":           {sub(0, 1), sub(1, 0)},
 		"Sub and Split":       {sub(0, 1, 2), split},
 		"Split and AllGather": {split, collective("AllGather")},
 		"Grow and Broadcast":  {grow, collective("Broadcast")},
-	} {
+	}
+	for name, c := range cases {
 		for transportName, launch := range launchers() {
 			t.Run(transportName+"/"+name, func(t *testing.T) {
 				wantMismatch(t, launch, func(ctx context.Context, g *allreduce.Group) error {
-					return calls[g.Rank()%2](ctx, g)
+					if g.Rank()%2 == 0 {
+						return c.onEvenRanks(ctx, g)
+					}
+					return c.onOddRanks(ctx, g)
 				})
 			})
 		}
@@ -247,11 +307,15 @@ func (t slowTransport) Caps() transport.Caps {
 // fails gets a group, and the error from its own first collective.
 func TestMismatchDuringJoin(t *testing.T) {
 	leak.Check(t)
-	driver := drivers()["tcp"]()
+	driver := tcpDriver()
 	configs := []allreduce.Config{using(driver), using(driver), using(slowDriver{driver})}
+
 	requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
-		err := allreduce.Broadcast(ctx, g, make([]int, 1+g.Rank()), 0)
-		assert.ErrorIs(t, cmp.Or(err, g.Barrier(ctx)), allreduce.ErrMismatch)
+		x := make([]int, 1+g.Rank()) // a different length on each rank
+		broadcastErr := allreduce.Broadcast(ctx, g, x, 0)
+		barrierErr := g.Barrier(ctx) // the root may learn of the mismatch only here
+		firstErr := cmp.Or(broadcastErr, barrierErr)
+		assert.ErrorIs(t, firstErr, allreduce.ErrMismatch)
 		return nil
 	}))
 }
@@ -264,17 +328,22 @@ func TestMismatchAfterPeersMovedOn(t *testing.T) {
 	errs := runGroup(t, 3, c, func(ctx context.Context, g *allreduce.Group) error {
 		ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
 		defer cancel()
+
 		x := make([]int, 1)
 		for root := range g.Size() { // opens all connections, so that small sends do not block
 			if err := allreduce.Broadcast(ctx, g, x, root); err != nil {
 				return err
 			}
 		}
-		if err := allreduce.Broadcast(ctx, g, x, []int{0, 0, 1}[g.Rank()]); err != nil {
+
+		// Only rank 2 disagrees. It waits for a message from rank 1, which sends none.
+		rootByRank := []int{0, 0, 1}
+		if err := allreduce.Broadcast(ctx, g, x, rootByRank[g.Rank()]); err != nil {
 			return err
 		}
 		return allreduce.Broadcast(ctx, g, x, 2)
 	})
+
 	for rank, err := range errs {
 		assert.ErrorIs(t, err, allreduce.ErrMismatch, "rank %d", rank)
 	}
@@ -285,23 +354,29 @@ func TestMismatchAfterPeersMovedOn(t *testing.T) {
 func TestMismatchAcrossAlgorithms(t *testing.T) {
 	testenv.Long(t) // ranks that wait for different peers detect the mismatch only after a delay
 	rnd := testenv.Rand(t)
-	counts := [][2]int{{0, 1000}, {1000, 0}, {0, 1 << 20}, {1 << 20, 0}, {1, 20_000}, {20_000, 1}, {1 << 20, 3000}, {3000, 1 << 20}}
+	counts := []struct{ common, odd int }{
+		{0, 1000}, {1000, 0}, {0, 1 << 20}, {1 << 20, 0}, {1, 20_000}, {20_000, 1}, {1 << 20, 3000}, {3000, 1 << 20},
+	}
+
 	for name, configure := range sorted(topologies()) {
-		for _, c := range counts {
+		for _, count := range counts {
 			ranks := pick(rnd, 4, 5, 8)
-			badRank := rnd.IntN(ranks)
-			t.Run(fmt.Sprintf("%s/P=%d/%d but %d on rank %d", name, ranks, c[0], c[1], badRank), func(t *testing.T) {
+			oddRank := rnd.IntN(ranks)
+			t.Run(fmt.Sprintf("%s/P=%d/%d but %d on rank %d", name, ranks, count.common, count.odd, oddRank), func(t *testing.T) {
 				t.Parallel()
 				errs := runRanks(t, configure(ranks, allreduce.Config{}), func(ctx context.Context, g *allreduce.Group) error {
-					n := c[0]
-					if g.Rank() == badRank {
-						n = c[1]
+					n := count.common
+					if g.Rank() == oddRank {
+						n = count.odd
 					}
-					if err := allreduce.AllReduce(ctx, g, make([]float32, n), reduce.Sum); err != nil || n > 0 {
-						return err
+
+					err := allreduce.AllReduce(ctx, g, make([]float32, n), reduce.Sum)
+					if err == nil && n == 0 { // an empty result does not depend on the peer that disagrees
+						return g.Barrier(ctx)
 					}
-					return g.Barrier(ctx) // an empty result does not depend on the peer that disagrees
+					return err
 				})
+
 				for rank, err := range errs {
 					assert.ErrorIs(t, err, allreduce.ErrMismatch, "rank %d", rank)
 				}

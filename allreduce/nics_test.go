@@ -3,6 +3,7 @@ package allreduce_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
 
@@ -24,15 +25,15 @@ type assigningDriver struct {
 	assigned []string
 }
 
+func (d *assigningDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	tr, err := d.Driver.Open(ctx, id)
+	return assigningTransport{Transport: tr, driver: d, gpu: id.Device.String()}, err
+}
+
 type assigningTransport struct {
 	transport.Transport
 	driver *assigningDriver
 	gpu    string
-}
-
-func (d *assigningDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
-	tr, err := d.Driver.Open(ctx, id)
-	return assigningTransport{tr, d, id.Device.String()}, err
 }
 
 func (t assigningTransport) Affinity() transport.Affinity { return transport.Affinity{GPU: t.gpu} }
@@ -40,28 +41,35 @@ func (t assigningTransport) Affinity() transport.Affinity { return transport.Aff
 func (t assigningTransport) AssignNIC(local []transport.Affinity, self int) transport.NIC {
 	t.driver.mu.Lock()
 	defer t.driver.mu.Unlock()
+
 	name := fmt.Sprintf("%s %d/%d", local[self].GPU, self, len(local))
 	t.driver.assigned = append(t.driver.assigned, name)
 	return transport.NIC{Name: name, Rate: 400}
 }
 
-// All ranks learn each other's NICs, and a rank keeps its NIC for Send and Recv, in subgroups and after
-// Shrink.
+// TestNICAssignment checks that all ranks learn each other's NICs, and that a rank keeps its NIC for
+// Send and Recv, in subgroups and after Shrink.
 func TestNICAssignment(t *testing.T) {
 	leak.Check(t)
-	var want []transport.NIC
 	var assigners [4]assigningDriver
-	configs := defaultsOnHosts(0, 0, 1, 1)
+	var want []transport.NIC
+	configs := sameConfigs(len(assigners), allreduce.Config{})
 	for rank := range configs {
-		assigners[rank].Driver = drivers()["tcp"]()
-		configs[rank].Drivers = []transport.Driver{configs[rank].Drivers[1], &assigners[rank]}
+		host, localRank := rank/2, rank%2
+		assigners[rank].Driver = tcpDriver()
+		configs[rank].Drivers = []transport.Driver{hostDriver{shmDriver(), host}, &assigners[rank]}
 		configs[rank].Device = namedGPU(fmt.Sprint("gpu", rank))
-		want = append(want, transport.NIC{Name: fmt.Sprintf("gpu%d %d/2", rank, rank%2), Rate: 400})
+		want = append(want, transport.NIC{Name: fmt.Sprintf("gpu%d %d/2", rank, localRank), Rate: 400})
 	}
+
 	requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
 		assert.Equal(t, want, g.Info().NICs)
-		rail, peer := g.LocalRank(), g.Rank()^2
-		assert.NoError(t, g.Do(ctx, allreduce.Batch(allreduce.SendRequest([]int{1}, peer), allreduce.RecvRequest([]int{0}, peer))))
+
+		peer := g.Rank() ^ 2 // has the same local rank on the other host
+		assert.NoError(t, g.Do(ctx, exchangeRequest([]int{0}, []int{1}, peer)))
+
+		// In its rail's subgroup, each rank is alone on its host. A new assignment would name its NIC 0/1.
+		rail := g.LocalRank()
 		sub, err := g.Split(ctx, rail, 0)
 		if err != nil {
 			return err
@@ -75,7 +83,9 @@ func TestNICAssignment(t *testing.T) {
 		assert.Equal(t, []transport.NIC{want[rail], want[rail+2]}, next.Info().NICs)
 		return g.Barrier(ctx)
 	}))
+
+	// Each rank has opened four transports: in Join, for Send and Recv, in Split and in Shrink.
 	for rank, nic := range want {
-		assert.Equal(t, []string{nic.Name, nic.Name, nic.Name, nic.Name}, assigners[rank].assigned)
+		assert.Equal(t, slices.Repeat([]string{nic.Name}, 4), assigners[rank].assigned)
 	}
 }

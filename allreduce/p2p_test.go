@@ -17,7 +17,6 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
 // TestBatch sends three messages between every pair of ranks, with each rank ordering its batch
@@ -25,44 +24,13 @@ import (
 func TestBatch(t *testing.T) {
 	leak.Check(t)
 	rnd := testenv.Rand(t)
-	const ranks = 4
 	for name, driver := range sorted(drivers()) {
 		for range iterations(1, 3) {
-			var lengths [ranks][ranks][3]int // by sender, receiver and message
-			for i := range lengths {
-				for j := range lengths[i] {
-					for k := range lengths[i][j] {
-						lengths[i][j][k] = []int{0, 1, 1000, 300_000}[rnd.IntN(4)]
-					}
-				}
-			}
+			lengths := randomBatchLengths(rnd)
 			seed := rnd.Uint64()
-			requireNoErrors(t, runGroup(t, ranks, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
-				me, rankRand := g.Rank(), rand.New(rand.NewPCG(seed, uint64(g.Rank())))
-				var requests []allreduce.Request
-				type arrival struct {
-					x    []float32
-					from int
-					k    int
-				}
-				var received []arrival
-				for k := range 3 {
-					for _, peer := range rankRand.Perm(ranks) {
-						if peer != me {
-							in := make([]float32, lengths[peer][me][k])
-							received = append(received, arrival{in, peer, k})
-							out := reducetest.Noise(100*me+10*peer+k, lengths[me][peer][k])
-							requests = append(requests, allreduce.SendRequest(out, peer), allreduce.RecvRequest(in, peer))
-						}
-					}
-				}
-				if err := g.Do(ctx, allreduce.Batch(requests...)); err != nil {
-					return err
-				}
-				for _, a := range received {
-					if !reducetest.SameBits(a.x, reducetest.Noise(100*a.from+10*me+a.k, len(a.x))) {
-						return fmt.Errorf("%s: rank %d received wrong data from rank %d", name, me, a.from)
-					}
+			requireNoErrors(t, runGroup(t, batchRanks, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
+				if err := lengths.exchange(ctx, g, rankRand(seed, g.Rank())); err != nil {
+					return fmt.Errorf("%s: %w", name, err)
 				}
 				return allreduce.AllReduce(ctx, g, make([]float32, 10), reduce.Sum)
 			}))
@@ -70,66 +38,120 @@ func TestBatch(t *testing.T) {
 	}
 }
 
+const batchRanks, messagesPerPair = 4, 3
+
+// batchLengths holds the lengths of the messages in TestBatch, by sender, receiver and message.
+type batchLengths [batchRanks][batchRanks][messagesPerPair]int
+
+func randomBatchLengths(rnd *rand.Rand) *batchLengths {
+	var lengths batchLengths
+	for from := range batchRanks {
+		for to := range batchRanks {
+			for k := range messagesPerPair {
+				lengths[from][to][k] = pick(rnd, 0, 1, 1000, 300_000)
+			}
+		}
+	}
+	return &lengths
+}
+
+// message returns the kth message from one rank to another. No two messages have the same data.
+func (l *batchLengths) message(from, to, k int) []float32 {
+	return reducetest.Noise(100*from+10*to+k, l[from][to][k])
+}
+
+// exchange sends and receives all of this rank's messages in one batch. The order of the peers is random,
+// but the messages of each pair stay in order, because that is how they are matched.
+func (l *batchLengths) exchange(ctx context.Context, g *allreduce.Group, rnd *rand.Rand) error {
+	me := g.Rank()
+	var received [batchRanks][][]float32 // by sender and message
+	var requests []allreduce.Request
+	for k := range messagesPerPair {
+		for _, peer := range rnd.Perm(batchRanks) {
+			if peer == me {
+				continue
+			}
+			in := make([]float32, l[peer][me][k])
+			received[peer] = append(received[peer], in)
+			requests = append(requests, exchangeRequest(in, l.message(me, peer, k), peer))
+		}
+	}
+
+	if err := g.Do(ctx, allreduce.Batch(requests...)); err != nil {
+		return err
+	}
+
+	for from, messages := range received {
+		for k, got := range messages {
+			if !reducetest.SameBits(got, l.message(from, me, k)) {
+				return fmt.Errorf("message %d from rank %d has wrong data", k, from)
+			}
+		}
+	}
+	return nil
+}
+
 // TestSendAndRecv checks a message between two of three ranks, invalid arguments and a length
 // mismatch.
 func TestSendAndRecv(t *testing.T) {
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-		x := make([]int64, 5)
+		message := []int64{0, 1, 2, 3, 4}
+		x := make([]int64, len(message))
 		switch g.Rank() {
 		case 0:
-			for i := range x {
-				x[i] = int64(i)
-			}
-			if err := allreduce.Send(ctx, g, x, 2); err != nil {
-				return err
-			}
+			assert.NoError(t, allreduce.Send(ctx, g, message, 2))
 		case 2:
-			work, err := g.Start(ctx, allreduce.RecvRequest(x, 0))
-			if err != nil {
-				return err
-			}
-			if err := work.Wait(ctx); err != nil || x[4] != 4 {
-				return fmt.Errorf("%v, %w", x, err)
-			}
+			assert.NoError(t, startAndWait(ctx, g, allreduce.RecvRequest(x, 0)))
+			assert.Equal(t, message, x)
 		}
-		assert.ErrorIs(t, allreduce.Send(ctx, g, x, -1), allreduce.ErrInvalid)
-		assert.ErrorIs(t, allreduce.Recv(ctx, g, x, 3), allreduce.ErrInvalid)
-		next := (g.Rank() + 1) % 3
-		overlapping := allreduce.Batch(allreduce.SendRequest(x, next), allreduce.RecvRequest(x, next))
-		assert.ErrorIs(t, g.Do(ctx, overlapping), allreduce.ErrInvalid)
+
+		next, _ := ringNeighbors(g)
+		assert.ErrorIs(t, allreduce.Send(ctx, g, x, -1), allreduce.ErrInvalid, "negative peer")
+		assert.ErrorIs(t, allreduce.Recv(ctx, g, x, 3), allreduce.ErrInvalid, "peer beyond the last rank")
+		assert.ErrorIs(t, g.Do(ctx, exchangeRequest(x, x, next)), allreduce.ErrInvalid, "overlapping buffers")
 		return g.Barrier(ctx)
 	}))
-	for _, err := range runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+
+	errs := runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		if g.Rank() == 0 {
-			// may complete before the mismatch is detected
-			_ = allreduce.Send(ctx, g, make([]float32, 7), 1)
+			_ = allreduce.Send(ctx, g, make([]float32, 7), 1) // may complete before the mismatch is detected
 			return g.Barrier(ctx)
 		}
 		return allreduce.Recv(ctx, g, make([]float32, 8), 0)
-	}) {
+	})
+	for _, err := range errs {
 		assert.ErrorContains(t, err, "send/recv #1 of 7 float32 from rank 0")
 		assert.ErrorContains(t, err, "they differ in the count")
 	}
 }
 
 // TestBatchWithBlockedPeer checks that a batch makes progress with one peer while another is
-// blocked, even if the connections do not exist yet.
+// blocked, even if the connections do not exist yet. Rank 0 sends to both peers, but the blocked one
+// receives only after the other has received and forwarded its message.
 func TestBatchWithBlockedPeer(t *testing.T) {
 	leak.Check(t)
 	for name, driver := range drivers() {
-		for _, first := range []int{1, 2} {
+		for _, forwarder := range []int{1, 2} {
+			blocked := 3 - forwarder
 			requireNoErrors(t, runGroup(t, 3, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
 				ctx, cancel := context.WithTimeoutCause(ctx, 10*time.Second, errors.New(name))
 				defer cancel()
-				x, y := make([]float32, 100_000), make([]float32, 10)
+				large := make([]float32, 100_000)
+				small := make([]float32, 10)
+
 				switch g.Rank() {
 				case 0:
-					return g.Do(ctx, allreduce.Batch(allreduce.SendRequest(x, first), allreduce.SendRequest(y, 3-first)))
-				case first:
-					return errors.Join(allreduce.Recv(ctx, g, x, 0), allreduce.Send(ctx, g, x, 3-first))
+					batch := allreduce.Batch(allreduce.SendRequest(large, forwarder), allreduce.SendRequest(small, blocked))
+					assert.NoError(t, g.Do(ctx, batch))
+				case forwarder:
+					assert.NoError(t, allreduce.Recv(ctx, g, large, 0))
+					assert.NoError(t, allreduce.Send(ctx, g, large, blocked))
+				case blocked:
+					assert.NoError(t, allreduce.Recv(ctx, g, large, forwarder))
+					assert.NoError(t, allreduce.Recv(ctx, g, small, 0))
 				}
-				return errors.Join(allreduce.Recv(ctx, g, x, first), allreduce.Recv(ctx, g, y, 0))
+				return nil
 			}))
 		}
 	}
@@ -141,21 +163,24 @@ func TestLargeBatch(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
 	const ranks, n = 40, 50_000
-	d := &pinningDriver{Driver: inproc.NewNetwork(inproc.Config{}), maxRegion: 1 << 30}
-	requireNoErrors(t, runGroup(t, ranks, using(d), func(ctx context.Context, g *allreduce.Group) error {
-		x, in := reducetest.Noise(g.Rank(), n), make([][]float32, ranks)
+	c := using(withPinning(inprocDriver()))
+
+	requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
+		x := reducetest.Noise(g.Rank(), n)
+		received := map[int][]float32{} // by peer
 		var requests []allreduce.Request
 		for peer := range ranks {
 			if peer != g.Rank() {
-				in[peer] = make([]float32, n)
-				requests = append(requests, allreduce.SendRequest(x, peer), allreduce.RecvRequest(in[peer], peer))
+				received[peer] = make([]float32, n)
+				requests = append(requests, exchangeRequest(received[peer], x, peer))
 			}
 		}
 		if err := g.Do(ctx, allreduce.Batch(requests...)); err != nil {
 			return err
 		}
-		for peer, y := range in {
-			if y != nil && !reducetest.SameBits(y, reducetest.Noise(peer, n)) {
+
+		for peer, got := range received {
+			if !reducetest.SameBits(got, reducetest.Noise(peer, n)) {
 				return fmt.Errorf("rank %d received wrong data from rank %d", g.Rank(), peer)
 			}
 		}
@@ -168,15 +193,17 @@ func TestLargeBatch(t *testing.T) {
 func TestEmptyBatchAndFreedBuffer(t *testing.T) {
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		assert.NoError(t, g.Do(ctx, allreduce.Batch()))
 		x := make([]float32, 10)
-		if err := g.Do(ctx, allreduce.Batch()); err != nil || g.Rank() == 1 {
-			return errors.Join(err, allreduce.Recv(ctx, g, x, 0))
+		if g.Rank() == 1 {
+			return allreduce.Recv(ctx, g, x, 0)
 		}
-		keep, err := g.Alloc(4096)
+
+		neighbor, err := g.Alloc(4096) // keeps the slab mapped
 		if err != nil {
 			return err
 		}
-		defer keep.Close()
+		defer neighbor.Close()
 		b, err := g.Alloc(4096)
 		if err != nil {
 			return err
@@ -185,6 +212,7 @@ func TestEmptyBatchAndFreedBuffer(t *testing.T) {
 		if err := b.Close(); err != nil {
 			return err
 		}
+
 		assert.ErrorIs(t, allreduce.Send(ctx, g, freed.Bytes(), 1), allreduce.ErrInvalid)
 		return allreduce.Send(ctx, g, x, 1)
 	}))
@@ -195,57 +223,35 @@ func TestRecvTimeout(t *testing.T) {
 	leak.Check(t)
 	done := make(chan struct{})
 	cfg := allreduce.Config{OpTimeout: 200 * time.Millisecond}
-	for _, err := range runGroup(t, 2, cfg, func(ctx context.Context, g *allreduce.Group) error {
+
+	requireNoErrors(t, runGroup(t, 2, cfg, func(ctx context.Context, g *allreduce.Group) error {
 		if g.Rank() == 1 {
 			<-done
 			return nil
 		}
 		defer close(done)
-		assert.NoError(t, allreduce.Send(ctx, g, []int{0}, 0)) // a buffered message must not attract the blame
+
+		// This message to itself stays buffered, and must not attract the blame.
+		assert.NoError(t, allreduce.Send(ctx, g, []int{0}, 0))
+
 		err := allreduce.Recv(ctx, g, make([]float32, 10), 1)
 		assert.ErrorIs(t, err, allreduce.ErrTimeout)
 		assert.ErrorContains(t, err, "rank 1")
 		return nil
-	}) {
-		assert.NoError(t, err)
-	}
+	}))
 }
 
 // TestP2PIsIndependent checks patterns that deadlock if sends, receives and collectives wait for each
 // other.
 func TestP2PIsIndependent(t *testing.T) {
 	leak.Check(t)
-	all := launchers()
-	all["verbs"] = launchOverVerbs
-	for name, launch := range sorted(all) {
+	for name, launch := range sorted(launchersWithVerbs()) {
 		t.Run(name, func(t *testing.T) {
 			requireNoErrors(t, launch(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-				me, peer := g.Rank(), 1-g.Rank()
 				for _, n := range []int{0, 1, 257, 1_100_000} {
-					data, in := [][]float32{reducetest.Noise(0, n), reducetest.Noise(1, n)}, make([]float32, n)
-					check := func(pattern string, from int, errs ...error) {
-						assert.NoError(t, errors.Join(errs...), "%s: %s of %d", name, pattern, n)
-						assert.True(t, reducetest.SameBits(in, data[from]), "%s: %s of %d", name, pattern, n)
-						clear(in)
-					}
-					w, err := g.Start(ctx, allreduce.RecvRequest(in, peer))
-					if err != nil {
+					if err := checkIndependentPatterns(ctx, t, g, n); err != nil {
 						return err
 					}
-					check("started receive", peer, allreduce.Send(ctx, g, data[me], peer), w.Wait(ctx))
-					if w, err = g.Start(ctx, allreduce.SendRequest(data[me], peer)); err != nil {
-						return err
-					}
-					if me == 0 { // only the background goroutine can send the message
-						check("started send", peer, g.Barrier(ctx), allreduce.Recv(ctx, g, in, peer))
-					} else {
-						check("started send", peer, allreduce.Recv(ctx, g, in, peer), g.Barrier(ctx))
-					}
-					<-w.Done()
-					received := make(chan error)
-					go func() { received <- allreduce.Recv(ctx, g, in, peer) }()
-					check("concurrent receive", peer, g.Barrier(ctx), allreduce.Send(ctx, g, data[me], peer), <-received)
-					check("send to self", me, allreduce.Send(ctx, g, data[me], me), allreduce.Recv(ctx, g, in, me))
 				}
 				return nil
 			}))
@@ -253,34 +259,96 @@ func TestP2PIsIndependent(t *testing.T) {
 	}
 }
 
+// checkIndependentPatterns exchanges n elements between two ranks in each pattern.
+func checkIndependentPatterns(ctx context.Context, t *testing.T, g *allreduce.Group, n int) error {
+	me, peer := g.Rank(), 1-g.Rank()
+	out := reducetest.Noise(me, n)
+	in := make([]float32, n)
+	checkReceived := func(pattern string, from int) {
+		assert.True(t, reducetest.SameBits(in, reducetest.Noise(from, n)), "%s of %d", pattern, n)
+		clear(in)
+	}
+
+	// Both ranks block in Send, so the started receives must progress meanwhile.
+	work, err := g.Start(ctx, allreduce.RecvRequest(in, peer))
+	if err != nil {
+		return err
+	}
+	assert.NoError(t, allreduce.Send(ctx, g, out, peer))
+	assert.NoError(t, work.Wait(ctx))
+	checkReceived("started receive", peer)
+
+	// Rank 0 blocks in a barrier that rank 1 enters only after it has received. Only rank 0's background
+	// goroutine can send that message.
+	work, err = g.Start(ctx, allreduce.SendRequest(out, peer))
+	if err != nil {
+		return err
+	}
+	if me == 0 {
+		assert.NoError(t, g.Barrier(ctx))
+		assert.NoError(t, allreduce.Recv(ctx, g, in, peer))
+	} else {
+		assert.NoError(t, allreduce.Recv(ctx, g, in, peer))
+		assert.NoError(t, g.Barrier(ctx))
+	}
+	checkReceived("started send", peer)
+	<-work.Done()
+
+	// A goroutine that is blocked in Recv must hold up neither a collective nor a Send.
+	received := make(chan error)
+	go func() { received <- allreduce.Recv(ctx, g, in, peer) }()
+	assert.NoError(t, g.Barrier(ctx))
+	assert.NoError(t, allreduce.Send(ctx, g, out, peer))
+	assert.NoError(t, <-received)
+	checkReceived("concurrent receive", peer)
+
+	// A Send to this rank must not wait for its Recv.
+	assert.NoError(t, allreduce.Send(ctx, g, out, me))
+	assert.NoError(t, allreduce.Recv(ctx, g, in, me))
+	checkReceived("send to self", me)
+	return nil
+}
+
+// TestP2PAllocations checks that round trips allocate nothing, with blocking calls and with a persistent
+// batch. Rank 0 measures, which covers both ranks because they share the process.
 func TestP2PAllocations(t *testing.T) {
 	const runs = 50
 	for name, driver := range sorted(drivers()) {
-		requireNoErrors(t, runGroup(t, 2, using(driver()), func(ctx context.Context, g *allreduce.Group) (err error) {
-			x, y := make([]byte, 64), make([]byte, 64<<10)
+		requireNoErrors(t, runGroup(t, 2, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
+			small := make([]byte, 64)
+			large := make([]byte, 64<<10)
+			check := func(err error) { // does not allocate on success
+				if err != nil {
+					t.Errorf("%s: rank %d: %v", name, g.Rank(), err)
+				}
+			}
+
 			if g.Rank() == 1 {
-				for range 1 + runs {
-					err = errors.Join(err, allreduce.Recv(ctx, g, x, 0), allreduce.Send(ctx, g, y, 0))
+				for range 1 + runs { // AllocsPerRun has one warm-up
+					check(allreduce.Recv(ctx, g, small, 0))
+					check(allreduce.Send(ctx, g, large, 0))
 				}
 				for range 1 + runs {
-					err = errors.Join(err, allreduce.Recv(ctx, g, y, 0), allreduce.Send(ctx, g, x, 0))
+					check(allreduce.Recv(ctx, g, large, 0))
+					check(allreduce.Send(ctx, g, small, 0))
 				}
-				return errors.Join(err, allreduce.Recv(ctx, g, x, 0))
+				return allreduce.Recv(ctx, g, small, 0) // delays Close, which allocates, until rank 0 is done
 			}
-			assert.Zero(t, testing.AllocsPerRun(runs, func() {
-				err = errors.Join(err, allreduce.Send(ctx, g, x, 1), allreduce.Recv(ctx, g, y, 1))
-			}), name)
-			p, prepareErr := g.Prepare(allreduce.Batch(allreduce.SendRequest(y, 1), allreduce.RecvRequest(x, 1)))
-			if prepareErr != nil {
-				return prepareErr
+
+			allocs := testing.AllocsPerRun(runs, func() {
+				check(allreduce.Send(ctx, g, small, 1))
+				check(allreduce.Recv(ctx, g, large, 1))
+			})
+			assert.Zero(t, allocs, "%s: blocking", name)
+
+			p, err := g.Prepare(exchangeRequest(small, large, 1))
+			if err != nil {
+				return err
 			}
-			assert.Zero(t, testing.AllocsPerRun(runs, func() {
-				w, startErr := p.Start(ctx)
-				if err = errors.Join(err, startErr); err == nil {
-					err = w.Wait(ctx)
-				}
-			}), name)
-			return errors.Join(err, allreduce.Send(ctx, g, x, 1))
+			allocs = testing.AllocsPerRun(runs, func() { check(startPersistentAndWait(ctx, p)) })
+			assert.Zero(t, allocs, "%s: persistent", name)
+
+			return allreduce.Send(ctx, g, small, 1)
 		}))
 	}
 }
@@ -290,27 +358,34 @@ func TestP2PAllocations(t *testing.T) {
 func TestP2PPeerLeaves(t *testing.T) {
 	leak.Check(t)
 	for name, driver := range sorted(drivers()) {
-		for i := range 4 {
-			leaver, connected := i%2, i >= 2
-			requireNoErrors(t, runGroup(t, 2, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
-				x, peer := make([]byte, 1<<20), 1-g.Rank()
-				if connected {
-					assert.NoError(t, g.Do(ctx, allreduce.Batch(allreduce.SendRequest(x[:1], peer), allreduce.RecvRequest(x[1:2], peer))))
-				}
-				if g.Rank() == leaver {
-					return errors.Join(g.Barrier(ctx), g.Close())
-				}
-				assert.NoError(t, g.Barrier(ctx))
-				var e *allreduce.RankError
-				if err := allreduce.Recv(ctx, g, x, peer); assert.ErrorAs(t, err, &e, name) {
-					assert.ErrorIs(t, err, allreduce.ErrPeerLeft, name)
-					assert.Equal(t, leaver, e.Rank, name)
-				}
-				clear(x)
-				return nil
-			}))
+		for _, connected := range []bool{false, true} {
+			for leaver := range 2 {
+				t.Run(fmt.Sprintf("%s/connected=%v/rank=%d", name, connected, leaver), func(t *testing.T) {
+					checkP2PPeerLeaves(t, using(driver()), connected, leaver)
+				})
+			}
 		}
 	}
+}
+
+func checkP2PPeerLeaves(t *testing.T, c allreduce.Config, connected bool, leaver int) {
+	requireNoErrors(t, runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
+		peer := 1 - g.Rank()
+		x := make([]byte, 1<<20)
+		if connected {
+			assert.NoError(t, g.Do(ctx, exchangeRequest(x[1:2], x[:1], peer)))
+		}
+		assert.NoError(t, g.Barrier(ctx))
+		if g.Rank() == leaver {
+			return g.Close()
+		}
+
+		err := allreduce.Recv(ctx, g, x, peer)
+		assert.ErrorIs(t, err, allreduce.ErrPeerLeft)
+		assertBlames(t, err, leaver)
+		clear(x) // the race detector reports a transport that still uses x
+		return nil
+	}))
 }
 
 // TestP2PWithinHost checks that ranks of one host do not use the network, which drops their message.
@@ -319,8 +394,8 @@ func TestP2PWithinHost(t *testing.T) {
 	const n = 5000
 	network := withFaults(faultyDriver{drop: func(_, bytes int) bool { return bytes == n }})
 	requireNoErrors(t, runOnHosts(t, []int{2, 2}, using(network...), func(ctx context.Context, g *allreduce.Group) error {
-		x, peer := make([]byte, 2*n), g.Rank()^1
-		return g.Do(ctx, allreduce.Batch(allreduce.SendRequest(x[:n], peer), allreduce.RecvRequest(x[n:], peer)))
+		neighbor := g.Rank() ^ 1 // on the same host
+		return g.Do(ctx, exchangeRequest(make([]byte, n), make([]byte, n), neighbor))
 	}))
 }
 
@@ -328,31 +403,61 @@ func TestP2PWithinHost(t *testing.T) {
 // at once. A rank then leaves during such a wait.
 func TestP2POnTwoTransports(t *testing.T) {
 	leak.Check(t)
+	const ranks = 4
 	for _, name := range []string{"even hosts", "uneven hosts with pinning"} {
+		configure := topologies()[name]
 		var finished sync.WaitGroup
-		finished.Add(4)
-		requireNoErrors(t, runRanks(t, topologies()[name](4, allreduce.Config{}), func(ctx context.Context, g *allreduce.Group) error {
-			me, next, previous := g.Rank(), (g.Rank()+1)%4, (g.Rank()+3)%4
+		finished.Add(ranks)
+
+		requireNoErrors(t, runRanks(t, configure(ranks, allreduce.Config{}), func(ctx context.Context, g *allreduce.Group) error {
+			// Nothing is ever sent backward, so this rank always waits for next as well.
+			next, previous := ringNeighbors(g)
 			unmatched, err := g.Start(ctx, allreduce.RecvRequest([]int{0}, next))
 			for _, n := range []int{1, 300, 300_000} {
-				want, x := reducetest.Noise(0, n), make([]float32, n)
-				if me == 0 {
-					time.Sleep(5 * time.Millisecond) //nolint:forbidigo // the delay lets the waiting peer go to sleep
-					err = errors.Join(err, allreduce.Send(ctx, g, want, next), allreduce.Recv(ctx, g, x, previous))
-				} else {
-					err = errors.Join(err, allreduce.Recv(ctx, g, x, previous), allreduce.Send(ctx, g, x, next))
-				}
-				assert.True(t, reducetest.SameBits(x, want), name)
+				assert.NoError(t, passAroundRing(ctx, g, n), name)
 			}
+
 			finished.Done()
-			if finished.Wait(); err != nil || me == 0 {
+			finished.Wait()
+			if err != nil {
 				return err
 			}
+			if g.Rank() == 0 {
+				return nil // leaves the group
+			}
+
 			assert.ErrorContains(t, allreduce.Recv(ctx, g, []int{0}, previous), "rank 0", name)
 			assert.ErrorContains(t, unmatched.Wait(ctx), "rank 0", name)
 			return nil
 		}))
 	}
+}
+
+// passAroundRing passes n elements from rank 0 through all other ranks and back.
+func passAroundRing(ctx context.Context, g *allreduce.Group, n int) error {
+	next, previous := ringNeighbors(g)
+	want := reducetest.Noise(0, n)
+	if g.Rank() == 0 {
+		time.Sleep(5 * time.Millisecond) //nolint:forbidigo // the delay lets the waiting peer go to sleep
+		if err := allreduce.Send(ctx, g, want, next); err != nil {
+			return err
+		}
+	}
+
+	x := make([]float32, n)
+	if err := allreduce.Recv(ctx, g, x, previous); err != nil {
+		return err
+	}
+	if g.Rank() != 0 {
+		if err := allreduce.Send(ctx, g, x, next); err != nil {
+			return err
+		}
+	}
+
+	if !reducetest.SameBits(x, want) {
+		return fmt.Errorf("%d elements: received wrong data", n)
+	}
+	return nil
 }
 
 // killableDriver records the latest transport of rank 1.
@@ -373,29 +478,34 @@ func (d *killableDriver) Open(ctx context.Context, id transport.Identity) (trans
 func TestP2PPeerDies(t *testing.T) {
 	leak.Check(t)
 	for _, name := range []string{"inproc", "shm", "tcp"} {
-		d, done := &killableDriver{Driver: drivers()[name]()}, make(chan struct{})
+		d := &killableDriver{Driver: driverNamed(name)}
+		done := make(chan struct{})
+
 		requireNoErrors(t, runGroup(t, 2, using(d), func(ctx context.Context, g *allreduce.Group) error {
+			// Sends and receives have a transport of their own, which the first message opens.
+			assert.NoError(t, sendFromRank0ToRank1(ctx, g, []int{0}), name)
 			if g.Rank() == 1 {
-				err := errors.Join(allreduce.Recv(ctx, g, []int{0}, 0), g.Barrier(ctx))
+				err := g.Barrier(ctx) // rank 0 has started its large message
 				d.latest.Kill()
 				<-done
 				return err
 			}
+
 			defer close(done)
-			assert.NoError(t, allreduce.Send(ctx, g, []int{0}, 1))
 			x := make([]byte, 32<<20)
-			w, err := g.Start(ctx, allreduce.SendRequest(x, 1))
+			work, err := g.Start(ctx, allreduce.SendRequest(x, 1))
 			if err != nil {
 				return err
 			}
 			_ = g.Barrier(ctx) // may already report the crash
-			for _, err := range []error{allreduce.Recv(ctx, g, []int{0}, 1), w.Wait(ctx)} {
-				if e := (*allreduce.RankError)(nil); assert.ErrorAs(t, err, &e, name) {
-					assert.ErrorIs(t, err, transport.ErrPeerLost, name)
-					assert.Equal(t, 1, e.Rank, name)
-				}
+
+			recvErr := allreduce.Recv(ctx, g, []int{0}, 1)
+			sendErr := work.Wait(ctx)
+			for _, err := range []error{recvErr, sendErr} {
+				assert.ErrorIs(t, err, transport.ErrPeerLost, name)
+				assertBlames(t, err, 1, name)
 			}
-			clear(x)
+			clear(x) // the race detector reports a transport that still uses x
 			return nil
 		}))
 	}
@@ -405,16 +515,28 @@ func TestP2PPeerDies(t *testing.T) {
 func TestP2PMismatchWhenConnected(t *testing.T) {
 	leak.Check(t)
 	for name, driver := range sorted(drivers()) {
-		for _, err := range runGroup(t, 2, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
+		errs := runGroup(t, 2, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
 			x := make([]float32, 8)
-			if g.Rank() == 0 {
-				assert.NoError(t, errors.Join(allreduce.Send(ctx, g, x, 1), allreduce.Send(ctx, g, x, 1)))
-				_, err := g.Start(ctx, allreduce.SendRequest(x[:7], 1))
-				return errors.Join(err, g.Barrier(ctx), g.Barrier(ctx))
+			for range 2 { // messages #1 and #2 connect the ranks
+				assert.NoError(t, sendFromRank0ToRank1(ctx, g, x))
 			}
-			assert.NoError(t, errors.Join(allreduce.Recv(ctx, g, x, 0), allreduce.Recv(ctx, g, x, 0), g.Barrier(ctx)))
-			return allreduce.Recv(ctx, g, x, 0)
-		}) {
+
+			// Rank 1 receives only after the barrier, when message #3 is already on its way.
+			if g.Rank() == 1 {
+				assert.NoError(t, g.Barrier(ctx))
+				return allreduce.Recv(ctx, g, x, 0)
+			}
+
+			if _, err := g.Start(ctx, allreduce.SendRequest(x[:7], 1)); err != nil {
+				return err
+			}
+			if err := g.Barrier(ctx); err != nil {
+				return err
+			}
+			return g.Barrier(ctx) // waits for rank 1's error
+		})
+
+		for _, err := range errs {
 			assert.ErrorContains(t, err, "send/recv #3 of 7 float32 from rank 0", name)
 		}
 	}

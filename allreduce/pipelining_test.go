@@ -2,11 +2,9 @@ package allreduce_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -19,34 +17,43 @@ import (
 )
 
 // conversionCases returns cases with and without widening, prescaling and per-rank counts. Their
-// results do not depend on the reduction order.
-func conversionCases(rnd *rand.Rand, c schedule.Collective, ranks, count int) (all []matrixCase) {
-	for _, m := range []matrixCase{
+// results do not depend on the reduction order. In the accumulator type, each has the size of count to
+// 2×count float32 values.
+func conversionCases(rnd *rand.Rand, collective schedule.Collective, ranks, count int) []matrixCase {
+	cases := []matrixCase{
 		{typ: reduce.Float32, op: reduce.Sum},
 		{typ: reduce.BF16, op: reduce.Sum},
 		{typ: reduce.Int8, op: reduce.Avg},
 		{typ: reduce.Float32, op: reduce.Avg, prescaled: true},
 		{typ: reduce.F16, op: reduce.Sum, prescaled: true},
-	} {
-		m.collective, m.exact, m.root, m.seed, m.count = c, true, rnd.IntN(ranks), rnd.Uint64(), count+rnd.IntN(count)
-		m.count = m.count * 4 / m.op.Accumulator(m.typ).Size()
-		if c.HasBlocks() {
-			if m.count /= ranks; rnd.IntN(2) == 0 {
-				m.sendCounts = [][]int{make([]int, ranks)}
-				for rank := range ranks {
-					m.sendCounts[0][rank] = rnd.IntN(4) * m.count / 2
-				}
-			}
-		}
-		all = append(all, m)
 	}
-	return all
+
+	for i := range cases {
+		m := &cases[i]
+		m.collective = collective
+		m.exact = true
+		m.root = rnd.IntN(ranks)
+		m.seed = rnd.Uint64()
+		bytes := 4 * (count + rnd.IntN(count))
+		m.count = bytes / m.op.Accumulator(m.typ).Size()
+		if !collective.HasBlocks() {
+			continue
+		}
+
+		m.count /= ranks
+		if oneIn(rnd, 2) {
+			counts := generate(ranks, func() int { return rnd.IntN(4) * m.count / 2 }) // 0 to 1.5 blocks
+			m.sendCounts = [][]int{counts}
+		}
+	}
+	return cases
 }
 
 func runCases(t *testing.T, configs []allreduce.Config, cases []matrixCase) {
 	requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
 		for _, m := range cases {
-			if err := m.run(ctx, g, rand.New(rand.NewPCG(^m.seed, uint64(g.Rank())))); err != nil {
+			rnd := rankRand(^m.seed, g.Rank()) // m.seed itself generates the inputs
+			if err := m.run(ctx, g, rnd); err != nil {
 				return err
 			}
 		}
@@ -59,84 +66,117 @@ func runCases(t *testing.T, configs []allreduce.Config, cases []matrixCase) {
 func TestManyWindows(t *testing.T) {
 	rnd := testenv.Rand(t)
 	layouts := [][]int{{0, 0, 1, 1}, {0, 0, 0, 1, 2, 3, 3, 3, 4, 4}, {0, 1, 2, 3, 0, 1, 2, 3}, {0, 1, 1}}
-	others := sample(rnd, 2, "hierarchical-ordered", "ring", "chain", "pairwise", "halving-doubling",
-		"recursive-doubling", "double-tree", "binomial")
-	for _, algorithm := range append(others, "hierarchical") {
-		for _, hostOf := range sample(rnd, 1, layouts...) {
-			if algorithm == "hierarchical-ordered" {
+	algorithms := sample(rnd, 2, []string{
+		"hierarchical-ordered", "ring", "chain", "pairwise", "halving-doubling", "recursive-doubling", "double-tree", "binomial",
+	})
+	algorithms = append(algorithms, "hierarchical") // in every run
+
+	for _, algorithm := range algorithms {
+		for _, hostOf := range sample(rnd, 1, layouts) {
+			if algorithm == "hierarchical-ordered" { // needs consecutive ranks on each host
 				hostOf = slices.Sorted(slices.Values(hostOf))
 			}
-			c := allreduce.Config{Tuning: allreduce.Tuning{
-				Algorithm: algorithm, SubChunk: 256, Depth: 1 + rnd.IntN(3), Conns: 1 + rnd.IntN(2),
-			}}
-			if rnd.IntN(2) == 0 {
-				c.Drivers = []transport.Driver{&pinningDriver{Driver: drivers()["tcp"](), maxRegion: 1 << 30}}
-				c.Tuning.RegisterThreshold = rnd.IntN(2) * 256
-			}
-			var cases []matrixCase
-			for _, collective := range schedule.Collectives() {
-				if slices.Contains(schedule.Names(collective), algorithm) && (collective.Reduces() || algorithm == "hierarchical") {
-					cases = append(cases, conversionCases(rnd, collective, len(hostOf), iterations(2500, 8000))...)
-					cases = append(cases, conversionCases(rnd, collective, len(hostOf), 3)...)
-				}
-			}
+			c := tinySubChunkConfig(rnd, algorithm)
+			cases := manyWindowCases(rnd, algorithm, len(hostOf))
 			t.Run(fmt.Sprint(algorithm, hostOf), func(t *testing.T) { runCases(t, hostConfigs(hostOf, c), cases) })
 		}
 	}
+}
+
+func tinySubChunkConfig(rnd *rand.Rand, algorithm string) allreduce.Config {
+	const subChunk = 256
+	c := allreduce.Config{Tuning: allreduce.Tuning{
+		Algorithm: algorithm,
+		SubChunk:  subChunk,
+		Depth:     pick(rnd, 1, 2, 3),
+		Conns:     pick(rnd, 1, 2),
+	}}
+	if oneIn(rnd, 2) {
+		c.Drivers = []transport.Driver{withPinning(tcpDriver())}
+		c.Tuning.RegisterThreshold = pick(rnd, 0, subChunk) // copy the buffers (the default), or register them
+	}
+	return c
+}
+
+// manyWindowCases returns large and tiny cases for the reductions that the algorithm implements. For
+// "hierarchical", it includes the collectives that only move data.
+func manyWindowCases(rnd *rand.Rand, algorithm string, ranks int) []matrixCase {
+	var cases []matrixCase
+	for _, collective := range schedule.Collectives() {
+		implemented := slices.Contains(schedule.Names(collective), algorithm)
+		wanted := collective.Reduces() || algorithm == "hierarchical"
+		if implemented && wanted {
+			cases = append(cases, conversionCases(rnd, collective, ranks, iterations(2500, 8000))...)
+			cases = append(cases, conversionCases(rnd, collective, ranks, 3)...)
+		}
+	}
+	return cases
 }
 
 // TestConversionInSharedMemory runs reductions that span several staging blocks or segments.
 func TestConversionInSharedMemory(t *testing.T) {
 	rnd := testenv.Rand(t)
 	var cases []matrixCase
-	for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce} {
-		cases = append(cases, conversionCases(rnd, c, 2, 100_000)[3:]...)
+	for _, collective := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce} {
+		cases = append(cases, conversionCases(rnd, collective, 2, 100_000)...)
 	}
-	runCases(t, shmHostConfigs([]int{0, 0}, allreduce.Config{}), cases)
-	if !testing.Short() && !testenv.Race {
-		c := withAlgorithm(allreduce.Config{}, "hierarchical")
-		runCases(t, shmHostConfigs([]int{0, 0, 1}, c), conversionCases(rnd, schedule.AllReduce, 3, 2<<20)[2:4])
+	prescaled := slices.DeleteFunc(cases, func(m matrixCase) bool { return !m.prescaled })
+	runCases(t, shmHostConfigs([]int{0, 0}, allreduce.Config{}), prescaled)
+
+	if testing.Short() || testenv.Race {
+		return
 	}
+	large := conversionCases(rnd, schedule.AllReduce, 3, 2<<20)
+	averages := slices.DeleteFunc(large, func(m matrixCase) bool { return m.op != reduce.Avg })
+	c := withAlgorithm(allreduce.Config{}, "hierarchical")
+	runCases(t, shmHostConfigs([]int{0, 0, 1}, c), averages)
 }
 
 // TestLargeElementsInSegments reduces elements of which a staging block cannot hold one per rank.
 func TestLargeElementsInSegments(t *testing.T) {
 	testenv.Long(t)
-	type large [2 << 10]int64
+	const ranks = 17
+	type large [2 << 10]int64 // only the first word is used
 	add := reduce.Func("add", true, func(in, inout []large) {
 		for i := range inout {
 			inout[i][0] += in[i][0]
 		}
 	})
-	const ranks = 17
-	var counts, starts []int
-	total := 0
-	for rank := range ranks {
-		counts, starts, total = append(counts, 4*rank), append(starts, total), total+4*rank
+
+	counts := make([]int, ranks)
+	for rank := range counts {
+		counts[rank] = 4 * rank
 	}
-	src := make([]large, total) // 8.5 MiB
+	src := make([]large, total(counts)) // 8.5 MiB, shared by all ranks
 	for i := range src {
 		src[i][0] = int64(i)
 	}
+
 	requireNoErrors(t, runOnHosts(t, []int{ranks}, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-		all, block := make([]large, total), make([]large, counts[g.Rank()])
-		scatter := allreduce.ReduceScatterRequest(block, src, add)
-		scatter.Counts = counts
-		err := errors.Join(g.Do(ctx, scatter), allreduce.AllReduceTo(ctx, g, all, src, add))
+		block := make([]large, counts[g.Rank()])
+		if err := g.Do(ctx, allreduce.ReduceScatterVRequest(block, src, counts, add)); err != nil {
+			return err
+		}
+		all := make([]large, len(src))
+		if err := allreduce.AllReduceTo(ctx, g, all, src, add); err != nil {
+			return err
+		}
+
 		for i := range all {
 			assert.EqualValues(t, ranks*i, all[i][0])
 		}
-		assert.True(t, slices.Equal(block, all[starts[g.Rank()]:][:len(block)]))
-		return err
+		assert.True(t, slices.Equal(block, blockOf(all, counts, g.Rank())))
+		return nil
 	}))
 }
 
-// TestResultsTravelAsHalfTypes counts the bytes of a ring: partial sums have 4 and results 2.
+// TestResultsTravelAsHalfTypes counts the bytes of a ring. Each rank sends ranks-1 chunks of partial
+// sums, with 4 bytes per element, and as many chunks of results, with 2.
 func TestResultsTravelAsHalfTypes(t *testing.T) {
 	const ranks, chunk = 3, 1000
 	c := allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "ring", CollectStats: true}}
 	requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
-		g.Stats()
+		g.Stats() // resets the counters
 		err := allreduce.AllReduce(ctx, g, make([]reduce.BFloat16, ranks*chunk), reduce.Sum)
 		assert.EqualValues(t, (ranks-1)*chunk*(4+2), sentBytes(g))
 		return err
@@ -145,51 +185,76 @@ func TestResultsTravelAsHalfTypes(t *testing.T) {
 
 // TestNewFactorDoesNotReplan checks that each call uses its own factor without allocating a plan.
 func TestNewFactorDoesNotReplan(t *testing.T) {
-	g := joinSingle(t, drivers()["inproc"]())
+	g := joinSingle(t, inprocDriver())
+	defer g.Close()
+
 	for _, n := range []int{10, 100_000} {
-		src, dst, factor := slices.Repeat([]float32{1}, n), make([]float32, n), float32(0)
-		var err error
-		allocs := func(step float32) float64 {
+		src := slices.Repeat([]float32{1}, n)
+		dst := make([]float32, n)
+		var factor float32
+
+		// With one rank and an input of 1, the result is the factor. The checks must not allocate.
+		allocsPerCall := func(increment float32) float64 {
 			return testing.AllocsPerRun(50, func() {
-				factor += step
-				err = errors.Join(err, allreduce.AllReduceTo(t.Context(), g, dst, src, reduce.Sum.Prescale(float64(factor))))
+				factor += increment
+				op := reduce.Sum.Prescale(float64(factor))
+				if err := allreduce.AllReduceTo(t.Context(), g, dst, src, op); err != nil {
+					t.Error(err)
+				}
 				if dst[0] != factor || dst[n-1] != factor {
 					t.Errorf("got %v and %v, want %v", dst[0], dst[n-1], factor)
 				}
 			})
 		}
-		assert.LessOrEqual(t, allocs(1), allocs(0))
-		assert.NoError(t, err)
+
+		withNewFactors := allocsPerCall(1)
+		withSameFactor := allocsPerCall(0)
+		assert.LessOrEqual(t, withNewFactors, withSameFactor)
 	}
 }
 
+// BenchmarkPrescale compares a plain sum with one whose factor changes in every call.
 func BenchmarkPrescale(b *testing.B) {
 	for _, bytes := range []int{1 << 10, 64 << 10, 4 << 20} {
-		for _, name := range []string{"ordinary/plain", "ordinary/prescaled", "shared/plain", "shared/prescaled"} {
-			b.Run(fmt.Sprint(bytes, "/", name), func(b *testing.B) {
-				errs := runGroup(b, 2, using(drivers()["shm"]()), func(ctx context.Context, g *allreduce.Group) (err error) {
-					x := make([]float32, bytes/4)
-					if strings.HasPrefix(name, "shared") {
-						x, err = allreduce.Alloc[float32](g, len(x))
-						defer allreduce.Free(g, x)
-					}
-					for i := -5; i < b.N && err == nil; i++ {
-						if i == 0 && g.Rank() == 0 {
-							b.ResetTimer()
-						}
-						op := reduce.Sum
-						if strings.HasSuffix(name, "prescaled") {
-							op = op.Prescale(float64(i))
-						}
-						err = allreduce.AllReduce(ctx, g, x, op)
-					}
-					if g.Rank() == 0 {
-						b.StopTimer()
-					}
-					return err
+		for _, memory := range []string{"ordinary", "shared"} {
+			for _, sum := range []string{"plain", "prescaled"} {
+				b.Run(fmt.Sprintf("%d/%s/%s", bytes, memory, sum), func(b *testing.B) {
+					requireNoErrors(b, runGroup(b, 2, using(shmDriver()), func(ctx context.Context, g *allreduce.Group) error {
+						return measurePrescale(ctx, b, g, bytes/4, memory == "shared", sum == "prescaled")
+					}))
 				})
-				assert.NoError(b, errors.Join(errs...))
-			})
+			}
 		}
 	}
+}
+
+func measurePrescale(ctx context.Context, b *testing.B, g *allreduce.Group, n int, shared, prescaled bool) error {
+	x := make([]float32, n)
+	if shared {
+		allocated, err := allreduce.Alloc[float32](g, n)
+		if err != nil {
+			return err
+		}
+		defer allreduce.Free(g, allocated)
+		x = allocated
+	}
+
+	const warmUps = 5
+	for i := -warmUps; i < b.N; i++ {
+		if i == 0 && g.Rank() == 0 {
+			b.ResetTimer()
+		}
+		op := reduce.Sum
+		if prescaled {
+			op = op.Prescale(float64(i))
+		}
+		if err := allreduce.AllReduce(ctx, g, x, op); err != nil {
+			return err
+		}
+	}
+
+	if g.Rank() == 0 {
+		b.StopTimer()
+	}
+	return nil
 }

@@ -8,27 +8,23 @@ import (
 	"fmt"
 	"os"
 	"runtime"
-	"slices"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
-	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
 // runInProcess runs f on three ranks, with the default drivers and then with the inproc driver alone.
 func runInProcess(t *testing.T, f rankFunc) {
 	t.Helper()
 	leak.Check(t)
-	for _, c := range []allreduce.Config{{}, using(inproc.NewNetwork(inproc.Config{}))} {
-		requireNoErrors(t, runRanks(t, slices.Repeat([]allreduce.Config{c}, 3), f))
+	for _, c := range []allreduce.Config{{}, using(inprocDriver())} {
+		requireNoErrors(t, runRanks(t, sameConfigs(3, c), f))
 	}
 }
 
@@ -71,7 +67,7 @@ func TestPlatformFlightRecord(t *testing.T) {
 	require.NoError(t, err)
 	defer os.RemoveAll(dir)
 
-	configs := slices.Repeat([]allreduce.Config{{DumpDir: dir}}, 2)
+	configs := sameConfigs(2, allreduce.Config{DumpDir: dir})
 	ops := []reduce.Op{reduce.Sum, reduce.Max}
 	errs := runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
 		return allreduce.AllReduce(ctx, g, make([]float32, 10), ops[g.Rank()])
@@ -80,17 +76,13 @@ func TestPlatformFlightRecord(t *testing.T) {
 		assert.ErrorIs(t, err, allreduce.ErrMismatch)
 	}
 
-	bothDumped := func() bool { // a slow dump continues in the background
-		dumps, _ := observe.Load(dir)
-		return len(dumps) == 2
-	}
-	assert.Eventually(t, bothDumped, time.Minute, time.Millisecond)
+	awaitDumps(t, dir, 2)
 }
 
 // unsupportedTCP returns the TCP driver on Windows, and a driver that fails in the same way elsewhere.
 func unsupportedTCP() transport.Driver {
 	if runtime.GOOS == "windows" {
-		return drivers()["tcp"]()
+		return tcpDriver()
 	}
 	return fakeDriver{"tcp", fmt.Errorf("%w: use WSL 2", transport.ErrNotSupported)}
 }
@@ -99,12 +91,12 @@ func unsupportedTCP() transport.Driver {
 // that only receive the error from a peer.
 func TestPlatformUnsupportedTransport(t *testing.T) {
 	// Ranks on different inproc networks are like ranks in different processes.
-	network := func() transport.Driver { return inproc.NewNetwork(inproc.Config{}) }
-	for name, configs := range map[string][]allreduce.Config{
+	cases := map[string][]allreduce.Config{
 		"requested by all ranks": {using(unsupportedTCP()), using(unsupportedTCP())},
-		"requested by one rank":  {using(network()), using(unsupportedTCP())},
-		"separate processes":     {using(network(), unsupportedTCP()), using(network(), unsupportedTCP())},
-	} {
+		"requested by one rank":  {using(inprocDriver()), using(unsupportedTCP())},
+		"separate processes":     {using(inprocDriver(), unsupportedTCP()), using(inprocDriver(), unsupportedTCP())},
+	}
+	for name, configs := range cases {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
 			for rank, err := range joinAll(t, configs...) {

@@ -19,23 +19,23 @@ func TestManyRanksWithPinning(t *testing.T) {
 	if testenv.Race {
 		t.Skip("too slow with the race detector")
 	}
+
 	rnd := testenv.Rand(t)
 	for _, ranks := range []int{48, 128} {
 		for _, local := range []int{1, 8} {
 			gen := &generator{Rand: rnd, ranks: ranks}
-			var calls []rankFunc
-			for _, name := range collectiveNames {
-				for _, count := range []int{1, 256} {
-					calls = append(calls, gen.checkedCall(name, count))
-				}
-			}
-			rnd.Shuffle(len(calls), func(i, j int) { calls[i], calls[j] = calls[j], calls[i] })
-			c := using(&pinningDriver{Driver: modeledNetwork(inproc.Config{}), maxRegion: 1 << 30})
-			c.Tuning.Depth, c.PeerTimeout = 4, time.Minute
-			if local == 1 { // the last rank of the chain connects to all others before it has eager buffers
+			calls := gen.allCheckedCalls()
+
+			c := using(withPinning(modeledNetwork(inproc.Config{})))
+			c.Tuning.Depth = 4
+			c.PeerTimeout = time.Minute
+			if local == 1 {
+				// In rank order, this call is a chain, whose last rank connects to all others before it has
+				// eager buffers.
 				c = inRankOrder(c)
 				calls = slices.Insert(calls, 0, gen.checkedCall("ReduceScatter", 2048))
 			}
+
 			t.Run(fmt.Sprintf("%dx%d", ranks/local, local), func(t *testing.T) {
 				hosts := slices.Repeat([]int{local}, ranks/local)
 				requireNoErrors(t, runOnHosts(t, hosts, c, func(ctx context.Context, g *allreduce.Group) error {
@@ -51,22 +51,41 @@ func TestManyRanksWithPinning(t *testing.T) {
 	}
 }
 
+// allCheckedCalls returns a checkedCall for every collective in two sizes, in random order.
+func (gen *generator) allCheckedCalls() []rankFunc {
+	var calls []rankFunc
+	for _, name := range collectiveNames {
+		for _, count := range []int{1, 256} {
+			calls = append(calls, gen.checkedCall(name, count))
+		}
+	}
+	shuffle(gen.Rand, calls)
+	return calls
+}
+
 // checkedCall returns a rank body that runs the named collective on count elements per block, and compares
 // the result with the reference.
 func (gen *generator) checkedCall(name string, count int) rankFunc {
+	equalCounts := slices.Repeat([]int{count}, gen.ranks)
 	o := &operation[float32]{
-		operator: floatOperators[float32]()[0], name: name, n: count, root: gen.IntN(gen.ranks),
-		counts: slices.Repeat([][]int{slices.Repeat([]int{count}, gen.ranks)}, gen.ranks),
+		operator: sumOperator[float32](),
+		name:     name,
+		n:        count,
+		root:     gen.IntN(gen.ranks),
+		counts:   slices.Repeat([][]int{equalCounts}, gen.ranks),
 	}
-	values, src := generate((count+1)*gen.ranks, func() float32 { return float32(gen.float()) }), make([][]float32, gen.ranks)
+
+	// To save time and memory, the inputs are overlapping parts of one array, each shifted by one element.
+	values := generate((count+1)*gen.ranks, func() float32 { return float32(gen.float()) })
+	src := make([][]float32, gen.ranks)
 	for rank := range src {
 		src[rank] = values[rank:][:o.srcLen(rank)]
 	}
 	want := o.results(src)
+
 	return func(ctx context.Context, g *allreduce.Group) error {
 		dst := make([]float32, len(want[g.Rank()]))
-		request, _ := o.forms(ctx, g, dst, src[g.Rank()])
-		if err := g.Do(ctx, request); err != nil {
+		if err := g.Do(ctx, o.request(g, dst, src[g.Rank()])); err != nil {
 			return fmt.Errorf("%s of %d elements: %w", name, count, err)
 		}
 		if !slices.Equal(dst, want[g.Rank()]) {
@@ -81,10 +100,12 @@ func (gen *generator) checkedCall(name string, count int) rankFunc {
 func TestEagerBuffersGrow(t *testing.T) {
 	testenv.Long(t)
 	c := withAlgorithm(using(modeledNetwork(inproc.Config{})), "flat")
-	requireNoErrors(t, runGroup(t, 64, c, func(ctx context.Context, g *allreduce.Group) (err error) {
-		for count := 128; count <= 1024 && err == nil; count *= 2 {
-			err = checkSum(ctx, g, make([]int, count), count)
+	requireNoErrors(t, runGroup(t, 64, c, func(ctx context.Context, g *allreduce.Group) error {
+		for count := 128; count <= 1024; count *= 2 {
+			if err := checkSum(ctx, g, make([]int, count), count); err != nil {
+				return err
+			}
 		}
-		return err
+		return nil
 	}))
 }

@@ -16,7 +16,7 @@ import (
 // TestProgressWithoutWait checks that started work completes on the peer while this rank computes on
 // every CPU and does not call the library.
 func TestProgressWithoutWait(t *testing.T) {
-	for _, n := range []int{1, 1 << 16} {
+	for _, n := range []int{1, 1 << 16} { // the worker starts after a delay, or at once
 		var received atomic.Bool
 		requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 			x := make([]float32, n)
@@ -24,22 +24,27 @@ func TestProgressWithoutWait(t *testing.T) {
 				defer received.Store(true)
 				return allreduce.AllReduce(ctx, g, x, reduce.Sum)
 			}
+
 			w, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
 			if err != nil {
 				return err
 			}
-			var busy sync.WaitGroup
-			for range runtime.GOMAXPROCS(0) {
-				busy.Go(func() {
-					for done := false; !done; {
-						done = received.Load()
-					}
-				})
-			}
-			busy.Wait()
+			occupyCPUsUntil(&received)
 			return w.Wait(ctx)
 		}))
 	}
+}
+
+func occupyCPUsUntil(done *atomic.Bool) {
+	var busy sync.WaitGroup
+	for range runtime.GOMAXPROCS(0) {
+		busy.Go(func() {
+			for !done.Load() {
+				continue
+			}
+		})
+	}
+	busy.Wait()
 }
 
 // TestWaitHonorsItsOwnContext checks that Wait does not get stuck running work that has another context,
@@ -51,13 +56,14 @@ func TestWaitHonorsItsOwnContext(t *testing.T) {
 			<-gaveUp
 			return g.Barrier(ctx)
 		}
+
+		// The barrier cannot complete yet, so a Wait that ran it would block.
 		w, err := g.Start(ctx, allreduce.BarrierRequest())
 		if err != nil {
 			return err
 		}
-		canceled, cancel := context.WithCancel(ctx)
-		cancel()
-		assert.ErrorIs(t, w.Wait(canceled), context.Canceled)
+		assert.ErrorIs(t, w.Wait(alreadyCanceled(ctx)), context.Canceled)
+
 		var waiters sync.WaitGroup
 		for range 3 {
 			waiters.Go(func() { assert.NoError(t, w.Wait(ctx)) })
@@ -71,21 +77,19 @@ func TestWaitHonorsItsOwnContext(t *testing.T) {
 
 func TestPersistentStartDoesNotAllocate(t *testing.T) {
 	requireNoErrors(t, runGroup(t, 1, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-		for _, n := range []int{1, 1 << 16} {
+		for _, n := range []int{1, 1 << 16} { // the worker starts after a delay, or at once
 			x := make([]float32, n)
 			p, err := g.Prepare(allreduce.AllReduceRequest(x, x, reduce.Sum))
 			if err != nil {
 				return err
 			}
-			assert.Zero(t, testing.AllocsPerRun(200, func() {
-				w, err := p.Start(ctx)
-				if err == nil {
-					err = w.Wait(ctx)
-				}
-				if err != nil {
+
+			allocs := testing.AllocsPerRun(200, func() {
+				if err := startPersistentAndWait(ctx, p); err != nil {
 					t.Error(err)
 				}
-			}), "%d elements", n)
+			})
+			assert.Zero(t, allocs, "%d elements", n)
 		}
 		return nil
 	}))

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -20,29 +19,37 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A cluster lets one goroutine direct the ranks of a job. Its arrays are indexed by launch rank.
+// A cluster lets one goroutine direct the ranks of a job, one call at a time:
+//
+//	c.crash(0)
+//	c.requireOn(c.shrink, 1, 2)
+//
+// It identifies ranks by their launch rank, which stays the same in every group.
 type cluster struct {
 	t       *testing.T
 	store   *rendezvous.Memory
-	cfg     allreduce.Config
+	cfg     allreduce.Config // for the next join
 	clients [8]*rendezvous.MemoryClient
-	groups  [8]*allreduce.Group
+	groups  [8]*allreduce.Group // the current group of each rank, or nil
 }
 
+// newCluster returns a cluster whose ranks 0 to size-1 have joined. The default transport is TCP.
 func newCluster(t *testing.T, size int, cfg allreduce.Config) *cluster {
 	leak.Check(t)
-	if cfg.WorldSize = size; cfg.Logger == nil {
+	cfg.WorldSize = size
+	if cfg.Logger == nil {
 		cfg.Logger = discard
 	}
 	if cfg.Drivers == nil {
-		cfg.Drivers = []transport.Driver{drivers()["tcp"]()}
+		cfg.Drivers = []transport.Driver{tcpDriver()}
 	}
+
 	c := &cluster{t: t, store: rendezvous.NewMemory(), cfg: cfg}
 	t.Cleanup(func() {
 		c.close()
 		c.store.Close()
 	})
-	c.ok(c.join, []int{0, 1, 2, 3, 4, 5, 6, 7}[:size]...)
+	requireNoErrors(t, concurrently(size, c.join))
 	return c
 }
 
@@ -54,106 +61,142 @@ func (c *cluster) close() {
 	}
 }
 
-// on runs f concurrently on the given ranks.
+// on runs f concurrently on the given ranks, and returns the errors in their order.
 func (c *cluster) on(f func(rank int) error, ranks ...int) []error {
-	errs := make([]error, len(ranks))
-	var wg sync.WaitGroup
-	for i, rank := range ranks {
-		wg.Go(func() { errs[i] = f(rank) })
-	}
-	wg.Wait()
-	return errs
+	return concurrently(len(ranks), func(i int) error { return f(ranks[i]) })
 }
 
-func (c *cluster) ok(f func(rank int) error, ranks ...int) {
+// requireOn is like on, but stops the test if a rank fails.
+func (c *cluster) requireOn(f func(rank int) error, ranks ...int) {
 	c.t.Helper()
-	require.NoError(c.t, errors.Join(c.on(f, ranks...)...))
+	errs := c.on(f, ranks...)
+	require.NoError(c.t, errors.Join(errs...))
 }
 
-func (c *cluster) join(rank int) (err error) {
-	cfg := c.cfg
+func (c *cluster) join(rank int) error {
 	c.clients[rank] = c.store.Client()
-	cfg.Rank, cfg.WorldSize, cfg.Store = rank, max(cfg.WorldSize, rank+1), c.clients[rank]
-	c.groups[rank], err = allreduce.Join(c.t.Context(), cfg)
+	cfg := c.cfg
+	cfg.Rank = rank
+	cfg.WorldSize = max(cfg.WorldSize, rank+1) // an additional rank only needs a size that exceeds it
+	cfg.Store = c.clients[rank]
+
+	g, err := allreduce.Join(c.t.Context(), cfg)
+	c.groups[rank] = g
 	return err
 }
 
+// crash disconnects the rank from the store first, so that its Close cannot announce a departure.
 func (c *cluster) crash(rank int) {
 	c.clients[rank].Crash()
 	c.groups[rank].Close()
 	c.groups[rank] = nil
 }
 
+// replace makes next the group of rank, and closes the previous one.
+func (c *cluster) replace(rank int, next *allreduce.Group) error {
+	previous := c.groups[rank]
+	c.groups[rank] = next
+	return previous.Close()
+}
+
 func (c *cluster) barrier(rank int) error { return c.groups[rank].Barrier(c.t.Context()) }
 
-func (c *cluster) shrink(exclude ...int) func(int) error {
-	return func(rank int) error {
-		next, err := c.groups[rank].Shrink(c.t.Context(), exclude...)
-		if err == nil {
-			err, c.groups[rank] = c.groups[rank].Close(), next
-		}
+func (c *cluster) shrink(rank int) error { return c.shrinkExcluding(rank) }
+
+func (c *cluster) shrinkExcluding(rank int, exclude ...int) error {
+	next, err := c.groups[rank].Shrink(c.t.Context(), exclude...)
+	if err != nil {
 		return err
 	}
+	return c.replace(rank, next)
 }
 
 // grow joins on a rank without a group, and elsewhere calls Grow until it returns a new one.
 func (c *cluster) grow(rank int) error {
-	for g := c.groups[rank]; g != nil; runtime.Gosched() {
-		if next, err := g.Grow(c.t.Context()); next != g {
-			c.groups[rank] = next
-			return errors.Join(err, g.Close())
-		}
+	g := c.groups[rank]
+	if g == nil {
+		return c.join(rank)
 	}
-	return c.join(rank)
+
+	for {
+		next, err := g.Grow(c.t.Context())
+		if err != nil {
+			return err
+		}
+		if next != g {
+			return c.replace(rank, next)
+		}
+		runtime.Gosched()
+	}
 }
 
-func requireBlame(t *testing.T, rank int, kind error, errs ...error) {
+// requireBlame stops the test unless each error wraps kind and holds the rank culprit responsible.
+func requireBlame(t *testing.T, culprit int, kind error, errs ...error) {
 	t.Helper()
 	for _, err := range errs {
-		var e *allreduce.RankError
+		var failure *allreduce.RankError
 		require.ErrorIs(t, err, kind)
-		require.ErrorAs(t, err, &e)
-		require.Equal(t, rank, e.Rank, "%v", err)
+		require.ErrorAs(t, err, &failure)
+		require.Equal(t, culprit, failure.Rank, "%v", err)
 	}
 }
 
+// TestShrinkExcludesStuckRank has rank 0 stay alive without calling Shrink.
 func TestShrinkExcludesStuckRank(t *testing.T) {
 	c := newCluster(t, 3, allreduce.Config{})
-	before, old := c.groups[0].Members(), c.groups[2]
+	before := c.groups[0].Members()
+
+	// Shrink waits for every live rank, and names the first that is missing.
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	_, err := old.Shrink(ctx)
+	_, err := c.groups[2].Shrink(ctx)
 	requireBlame(t, 0, context.DeadlineExceeded, err)
-	_, err = old.Shrink(t.Context(), 3)
-	require.ErrorIs(t, err, allreduce.ErrInvalid)
 
-	c.ok(func(rank int) error { return c.shrink(make([]int, rank-1)...)(rank) }, 1, 2) // only rank 2 excludes rank 0
-	c.ok(c.barrier, 1, 2)
+	const noSuchRank = 3
+	require.ErrorIs(t, c.shrinkExcluding(2, noSuchRank), allreduce.ErrInvalid)
+
+	// It is enough that one rank excludes rank 0.
+	shrink := func(rank int) error {
+		if rank == 2 {
+			return c.shrinkExcluding(rank, 0)
+		}
+		return c.shrink(rank)
+	}
+	c.requireOn(shrink, 1, 2)
+	c.requireOn(c.barrier, 1, 2)
+
 	g := c.groups[2]
 	assert.Equal(t, 2, g.Generation())
 	assert.Equal(t, before[:1], g.Lost())
 	assert.Equal(t, before[2].ID, g.MemberID())
 	assert.Equal(t, allreduce.Member{ID: before[2].ID, Rank: 1, LaunchRank: 2, Host: before[2].Host}, g.Members()[1])
-	assert.ErrorIs(t, c.shrink()(0), allreduce.ErrEvicted)
+
+	assert.ErrorIs(t, c.shrink(0), allreduce.ErrEvicted)
 	assert.Error(t, c.barrier(0))
 }
 
+// TestAgreeDespiteFailure checks that Agree works in an aborted group, and that Shrink respects MinSize.
 func TestAgreeDespiteFailure(t *testing.T) {
 	c := newCluster(t, 4, allreduce.Config{MinSize: 3})
-	agree := func(want uint64) func(int) error {
+
+	// Each rank clears its own bit, so the result shows which ranks took part.
+	agreeOn := func(want uint64) func(int) error {
 		return func(rank int) error {
 			got, err := c.groups[rank].Agree(t.Context(), 0b11111&^(1<<rank))
 			assert.Equal(t, want, got)
 			return err
 		}
 	}
-	c.ok(agree(0b10000), 0, 1, 2, 3)
+	c.requireOn(agreeOn(0b10000), 0, 1, 2, 3)
+
 	c.crash(0)
-	requireBlame(t, 0, allreduce.ErrPeerLost, c.on(c.barrier, 1, 2, 3)...)
-	c.ok(agree(0b10001), 1, 2, 3)
-	c.ok(c.shrink(), 1, 2, 3)
+	errs := c.on(c.barrier, 1, 2, 3)
+	requireBlame(t, 0, allreduce.ErrPeerLost, errs...)
+	c.requireOn(agreeOn(0b10001), 1, 2, 3)
+	c.requireOn(c.shrink, 1, 2, 3)
+
 	c.crash(3)
-	for _, err := range c.on(c.shrink(), 1, 2) {
+	for _, err := range c.on(c.shrink, 1, 2) {
 		assert.ErrorIs(t, err, allreduce.ErrTooFewRanks)
 	}
 }
@@ -166,133 +209,175 @@ func (w failOnLog) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
+// TestGrowBeyondInitialSize adds launch rank 5 to a job of two ranks, which must not log any warning.
 func TestGrowBeyondInitialSize(t *testing.T) {
-	c := newCluster(t, 2, allreduce.Config{Logger: slog.New(slog.NewTextHandler(failOnLog{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))})
+	logger := slog.New(slog.NewTextHandler(failOnLog{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	c := newCluster(t, 2, allreduce.Config{Logger: logger})
+
+	// A newcomer fails if the members do not admit it, or if its rank is taken.
 	c.cfg.JoinTimeout = 20 * time.Millisecond
 	assert.ErrorContains(t, c.join(5), "neither called Grow")
-	assert.ErrorContains(t, func() error {
-		cfg := c.cfg
-		cfg.Rank, cfg.Store = 1, c.store.Client()
-		_, err := allreduce.Join(t.Context(), cfg)
-		return err
-	}(), "each process needs its own rank")
+
+	duplicate := c.cfg
+	duplicate.Rank = 1
+	duplicate.Store = c.store.Client()
+	_, err := allreduce.Join(t.Context(), duplicate)
+	assert.ErrorContains(t, err, "each process needs its own rank")
+
 	c.cfg.JoinTimeout = 0
-	c.ok(c.grow, 0, 1, 5)
-	c.ok(c.barrier, 0, 1, 5)
+	c.requireOn(c.grow, 0, 1, 5)
+	c.requireOn(c.barrier, 0, 1, 5)
 	assert.Equal(t, 2, c.groups[5].Rank())
 }
 
+// TestGrowRejectsDifferentSettings checks that only the newcomer fails, and the members continue.
 func TestGrowRejectsDifferentSettings(t *testing.T) {
 	c := newCluster(t, 2, allreduce.Config{})
 	c.cfg.Tuning.Conns = 2
+
 	errs := c.on(c.grow, 0, 1, 2)
-	require.NoError(t, errors.Join(errs[:2]...))
+	requireNoErrors(t, errs[:2])
 	require.ErrorIs(t, errs[2], allreduce.ErrConfigMismatch)
-	c.ok(c.barrier, 0, 1)
+	c.requireOn(c.barrier, 0, 1)
 }
 
-// TestStoreSizeIsConstant also leaves a subgroup behind in each crash.
+// TestStoreSizeIsConstant replaces one rank after another. The store must not grow with the number of
+// replacements, and must be empty at the end. Each crash also leaves a subgroup behind.
 func TestStoreSizeIsConstant(t *testing.T) {
 	c := newCluster(t, 3, allreduce.Config{})
 	var first rendezvous.Stats
 	for i := range iterations(20, 1000) {
 		victim := i % 3
-		var sub *allreduce.Group
-		c.ok(func(rank int) error {
-			g, err := c.groups[rank].Sub(t.Context(), []int{victim})
+		var victimsSubgroup *allreduce.Group
+		createSubgroup := func(rank int) error {
+			sub, err := c.groups[rank].Sub(t.Context(), []int{victim})
 			if rank == victim {
-				sub = g
+				victimsSubgroup = sub
 			}
 			return err
-		}, 0, 1, 2)
+		}
+		c.requireOn(createSubgroup, 0, 1, 2)
+
 		c.crash(victim)
-		sub.Close()
-		c.ok(c.shrink(), (victim+1)%3, (victim+2)%3)
-		c.ok(c.grow, 0, 1, 2)
+		victimsSubgroup.Close() // can no longer reach the store
+		c.requireOn(c.shrink, (victim+1)%3, (victim+2)%3)
+		c.requireOn(c.grow, 0, 1, 2)
+
 		if i == 0 {
 			first = c.store.Stats()
 		}
 		require.Less(t, c.store.Stats().Bytes, 3*first.Bytes, "after %d replacements", i+1)
 	}
 	t.Logf("after the first replacement: %+v; after the last: %+v", first, c.store.Stats())
+
 	c.close()
 	assert.Zero(t, c.store.Stats())
 }
 
-// TestLeave covers ranks that were never connected, with and without the store.
+// TestLeave checks that a rank that closes the group fails only the operations that need it. It covers
+// ranks that were never connected, with and without the store.
 func TestLeave(t *testing.T) {
 	for name, driver := range sorted(drivers()) {
 		for _, storeLost := range []bool{false, true} {
 			for _, leaver := range []int{0, 2} { // the dialing and the accepting side
 				t.Run(fmt.Sprintf("%s/storeLost=%v/rank=%d", name, storeLost, leaver), func(t *testing.T) {
-					cfg := using(driver())
-					cfg.PeerTimeout = time.Second
-					c, ctx := newCluster(t, 4, cfg), t.Context()
-					if storeLost {
-						c.store.Close()
-					}
-					require.NoError(t, c.groups[leaver].Close())
-					c.ok(func(rank int) error {
-						return c.groups[rank].Do(ctx, allreduce.Batch(allreduce.SendRequest([]int{1}, rank^2), allreduce.RecvRequest([]int{0}, rank^2)))
-					}, 1, 3)
-					kind, err := allreduce.ErrPeerLeft, allreduce.Recv(ctx, c.groups[leaver^2], []int{0}, leaver)
-					if storeLost && !errors.Is(err, kind) { // indistinguishable without the store
-						kind = allreduce.ErrPeerLost
-					}
-					requireBlame(t, leaver, kind, err)
-					if storeLost {
-						require.ErrorIs(t, c.shrink()(1), allreduce.ErrStoreLost)
-					} else {
-						c.ok(c.shrink(), 1, leaver^2, 3)
-					}
+					checkLeave(t, using(driver()), storeLost, leaver)
 				})
 			}
 		}
 	}
 }
 
+func checkLeave(t *testing.T, cfg allreduce.Config, storeLost bool, leaver int) {
+	opposite := func(rank int) int { return (rank + 2) % 4 } // not a ring neighbor
+
+	cfg.PeerTimeout = time.Second
+	c := newCluster(t, 4, cfg)
+	if storeLost {
+		c.store.Close()
+	}
+	require.NoError(t, c.groups[leaver].Close())
+
+	exchange := func(rank int) error {
+		return c.groups[rank].Do(t.Context(), exchangeRequest([]int{0}, []int{1}, opposite(rank)))
+	}
+	c.requireOn(exchange, 1, 3)
+
+	err := allreduce.Recv(t.Context(), c.groups[opposite(leaver)], []int{0}, leaver)
+	kind := allreduce.ErrPeerLeft
+	if storeLost && !errors.Is(err, kind) { // without the store, leaving can look like a crash
+		kind = allreduce.ErrPeerLost
+	}
+	requireBlame(t, leaver, kind, err)
+
+	if storeLost {
+		require.ErrorIs(t, c.shrink(1), allreduce.ErrStoreLost)
+	} else {
+		c.requireOn(c.shrink, 1, opposite(leaver), 3)
+	}
+}
+
+// TestSubgroupShrinks checks that a subgroup keeps its order when it shrinks, and that MinSize does not
+// apply to it.
 func TestSubgroupShrinks(t *testing.T) {
 	c := newCluster(t, 3, allreduce.Config{MinSize: 3})
-	c.ok(func(rank int) (err error) {
-		parent := c.groups[rank]
-		c.groups[rank], err = parent.Split(t.Context(), 0, -rank)
-		return errors.Join(err, parent.Close())
-	}, 0, 1, 2)
+	reverseOrder := func(rank int) error {
+		sub, err := c.groups[rank].Split(t.Context(), 0, -rank)
+		if err != nil {
+			return err
+		}
+		return c.replace(rank, sub)
+	}
+	c.requireOn(reverseOrder, 0, 1, 2)
+
 	c.crash(1)
-	c.ok(c.shrink(), 0, 2)
+	c.requireOn(c.shrink, 0, 2)
 	assert.Equal(t, 1, c.groups[0].Rank())
 }
 
+// TestSplitNamesStraggler calls Split on only one of two ranks.
 func TestSplitNamesStraggler(t *testing.T) {
 	c := newCluster(t, 2, allreduce.Config{JoinTimeout: 500 * time.Millisecond})
 	_, err := c.groups[0].Split(t.Context(), 0, 0)
 	requireBlame(t, 1, allreduce.ErrTimeout, err)
 }
 
+// TestBrokenLink keeps rank 1 from connecting to rank 3, while both are alive. Shrink must keep all ranks
+// if the link recovers, and evict one end if it does not.
 func TestBrokenLink(t *testing.T) {
 	for name, permanent := range map[string]bool{"transient": false, "permanent": true} {
 		t.Run(name, func(t *testing.T) {
+			const transientFailures = 2
 			var dials atomic.Int32
-			c := newCluster(t, 4, allreduce.Config{PeerTimeout: 200 * time.Millisecond, Drivers: withFaults(faultyDriver{
-				dial: func(rank, peer int) error {
-					if rank == 1 && peer == 3 && (permanent || dials.Add(1) < 3) {
-						return &transport.OpError{Op: "dial", Peer: peer, Err: errors.New("no route")}
-					}
+			brokenLink := faultyDriver{dial: func(rank, peer int) error {
+				if rank != 1 || peer != 3 {
 					return nil
-				},
-			})[:1]})
+				}
+				attempt := dials.Add(1)
+				if permanent || attempt <= transientFailures {
+					return &transport.OpError{Op: "dial", Peer: peer, Err: errors.New("no route")}
+				}
+				return nil
+			}}
+
+			// Join succeeds, because ranks 1 and 3 are not ring neighbors.
+			c := newCluster(t, 4, allreduce.Config{PeerTimeout: 200 * time.Millisecond, Drivers: withFaultAndNoFallback(brokenLink)})
 			require.ErrorContains(t, allreduce.Send(t.Context(), c.groups[1], []int{0}, 3), "no route")
-			errs := c.on(c.shrink(), 0, 1, 2, 3)
+
+			errs := c.on(c.shrink, 0, 1, 2, 3)
+			survivors := 4
 			if permanent {
 				require.ErrorIs(t, errs[3], allreduce.ErrEvicted)
-				errs = errs[:3]
+				survivors = 3
 			}
-			require.NoError(t, errors.Join(errs...))
-			assert.Equal(t, len(errs), c.groups[0].Size())
+			requireNoErrors(t, errs[:survivors])
+			assert.Equal(t, survivors, c.groups[0].Size())
 		})
 	}
 }
 
+// TestChildProcessJoinsAlone checks that a private group ignores the environment of a job, as a process
+// that a rank has started would inherit it.
 func TestChildProcessJoinsAlone(t *testing.T) {
 	t.Setenv("RINGO_STORE", "ringo://127.0.0.1:1")
 	t.Setenv("RINGO_MIN_SIZE", "4")

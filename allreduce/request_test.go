@@ -2,10 +2,8 @@ package allreduce_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -18,9 +16,9 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
+// TestStart queues several collectives, and a blocking one behind them.
 func TestStart(t *testing.T) {
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
@@ -32,11 +30,14 @@ func TestStart(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			started, xs = append(started, work), append(xs, x)
+			started = append(started, work)
+			xs = append(xs, x)
 		}
-		if err := g.Barrier(ctx); err != nil { // queued behind the started requests
+
+		if err := g.Barrier(ctx); err != nil {
 			return err
 		}
+
 		for i, work := range started {
 			if err := work.Wait(ctx); err != nil {
 				return err
@@ -56,35 +57,8 @@ func TestPrepare(t *testing.T) {
 	for name, driver := range sampleMap(testenv.Rand(t), 1, drivers()) {
 		for _, n := range []int{1, 3000, 300_000} {
 			requireNoErrors(t, runGroup(t, 3, inRankOrder(using(driver())), func(ctx context.Context, g *allreduce.Group) error {
-				x, y := make([]float32, n), make([]float32, n)
-				request := allreduce.AllReduceRequest(y, x, reduce.Sum)
-				run := func(ctx context.Context) error { return g.Do(ctx, request) }
-				if g.Rank() != 1 {
-					p, err := g.Prepare(request)
-					if err != nil {
-						return err
-					}
-					defer p.Close()
-					run = p.Run
-				}
-				for round := range 4 {
-					copy(x, reducetest.Noise(g.Rank()+round, n))
-					work, err := g.Start(ctx, allreduce.AllReduceRequest(slices.Clone(x), x, reduce.Max))
-					if err != nil {
-						return err
-					}
-					if err := errors.Join(run(ctx), work.Wait(ctx)); err != nil {
-						return err
-					}
-					want := make([]float32, n)
-					for rank := range 3 {
-						for i, v := range reducetest.Noise(rank+round, n) {
-							want[i] += v
-						}
-					}
-					if !reducetest.SameBits(want, y) {
-						return fmt.Errorf("%s: %d elements, round %d: wrong sum on rank %d", name, n, round, g.Rank())
-					}
+				if err := checkPreparedSum(ctx, g, n); err != nil {
+					return fmt.Errorf("%s, %d elements: %w", name, n, err)
 				}
 				return g.Barrier(ctx)
 			}))
@@ -92,38 +66,85 @@ func TestPrepare(t *testing.T) {
 	}
 }
 
+func checkPreparedSum(ctx context.Context, g *allreduce.Group, n int) error {
+	src := make([]float32, n)
+	dst := make([]float32, n)
+	request := allreduce.AllReduceRequest(dst, src, reduce.Sum)
+
+	runSum := func(ctx context.Context) error { return g.Do(ctx, request) }
+	if g.Rank() != 1 {
+		p, err := g.Prepare(request)
+		if err != nil {
+			return err
+		}
+		defer p.Close()
+		runSum = p.Run
+	}
+
+	for round := range 4 {
+		input := func(rank int) []float32 { return reducetest.Noise(rank+round, n) }
+		copy(src, input(g.Rank()))
+
+		other, err := g.Start(ctx, allreduce.AllReduceRequest(slices.Clone(src), src, reduce.Max))
+		if err != nil {
+			return err
+		}
+		if err := runSum(ctx); err != nil {
+			return err
+		}
+		if err := other.Wait(ctx); err != nil {
+			return err
+		}
+
+		want := make([]float32, n)
+		for rank := range g.Size() {
+			addTo(input(rank), want)
+		}
+		if !reducetest.SameBits(dst, want) {
+			return fmt.Errorf("round %d: wrong sum", round)
+		}
+	}
+	return nil
+}
+
 // TestPreparedMemory checks that buffers stay registered and cannot be freed between Prepare and
 // Close.
 func TestPreparedMemory(t *testing.T) {
 	leak.Check(t)
-	d := &pinningDriver{Driver: inproc.NewNetwork(inproc.Config{}), maxRegion: 1 << 30}
+	d := withPinning(inprocDriver())
 	requireNoErrors(t, runGroup(t, 2, using(d), func(ctx context.Context, g *allreduce.Group) error {
 		_, err := g.Prepare(allreduce.Request{Collective: schedule.AllReduce})
-		assert.ErrorIs(t, err, allreduce.ErrInvalid)
-		b, err := g.Alloc(4 << 20)
+		assert.ErrorIs(t, err, allreduce.ErrInvalid, "no type and no operator")
+
+		dst, err := g.Alloc(4 << 20)
 		if err != nil {
 			return err
 		}
-		x := mem.Bytes(make([]byte, 4<<20))
 		p, err := g.Prepare(allreduce.Request{
-			Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: x, Dst: b.Memory(),
+			Collective: schedule.AllReduce,
+			Type:       reduce.Float32,
+			Op:         reduce.Sum,
+			Src:        mem.Bytes(make([]byte, 4<<20)),
+			Dst:        dst.Memory(),
 		})
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(p.Run(ctx), g.Barrier(ctx)); err != nil {
-			return err
-		}
+
+		// The first run may register scratch memory. The ranks share the counter, hence the barriers.
+		assert.NoError(t, p.Run(ctx))
+		assert.NoError(t, g.Barrier(ctx))
 		before := d.registered.Load()
-		if err := errors.Join(p.Run(ctx), p.Run(ctx), g.Barrier(ctx)); err != nil {
-			return err
-		}
+		assert.NoError(t, p.Run(ctx))
+		assert.NoError(t, p.Run(ctx))
+		assert.NoError(t, g.Barrier(ctx))
 		assert.Equal(t, before, d.registered.Load(), "registrations")
-		assert.ErrorIs(t, b.Close(), allreduce.ErrInvalid)
-		if err := errors.Join(p.Close(), p.Close(), b.Close()); err != nil {
-			return err
-		}
-		assert.ErrorIs(t, p.Run(ctx), allreduce.ErrInvalid)
+
+		assert.ErrorIs(t, dst.Close(), allreduce.ErrInvalid, "freeing a prepared buffer")
+		assert.NoError(t, p.Close())
+		assert.NoError(t, p.Close(), "second Close")
+		assert.NoError(t, dst.Close())
+		assert.ErrorIs(t, p.Run(ctx), allreduce.ErrInvalid, "Run after Close")
 		return g.Barrier(ctx)
 	}))
 }
@@ -134,6 +155,7 @@ type incomparableContext struct {
 	_ []string
 }
 
+// TestIncomparableContext checks that a call never compares its context with that of an earlier call.
 func TestIncomparableContext(t *testing.T) {
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
@@ -155,30 +177,32 @@ func TestQueuedCallHonorsContext(t *testing.T) {
 			<-done
 			return nil
 		}
+
 		defer close(done)
 		x := []float32{1}
 		if _, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum)); err != nil {
 			return err
 		}
-		ctx, cancel := context.WithCancel(ctx)
-		cancel()
-		return g.Barrier(ctx)
+		return g.Barrier(alreadyCanceled(ctx)) // queued behind the AllReduce
 	})
-	if !errors.Is(errs[0], allreduce.ErrAborted) || !strings.Contains(errs[0].Error(), "context canceled") {
-		t.Fatal(errs[0])
-	}
+
+	assert.ErrorIs(t, errs[0], allreduce.ErrAborted)
+	assert.ErrorContains(t, errs[0], "context canceled")
 }
 
 // TestCancelQueuedCall checks that a canceled call returns even though the call ahead of it is
 // blocked in an operator.
 func TestCancelQueuedCall(t *testing.T) {
 	leak.Check(t)
-	inside, resume := make(chan struct{}), make(chan struct{})
+	inside := make(chan struct{})
+	resume := make(chan struct{})
+
 	errs := runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]float32, 10)
 		if g.Rank() == 1 {
 			return allreduce.AllReduce(ctx, g, x, reduce.Func("slow", true, func(in, inout []float32) {}))
 		}
+
 		slow := reduce.Func("slow", true, func(in, inout []float32) {
 			close(inside)
 			select {
@@ -191,17 +215,16 @@ func TestCancelQueuedCall(t *testing.T) {
 		if err != nil {
 			return err
 		}
+
 		<-inside
-		canceled, cancel := context.WithCancel(ctx)
-		cancel()
-		err = g.Barrier(canceled)
+		err = g.Barrier(alreadyCanceled(ctx))
 		close(resume)
 		_ = first.Wait(ctx) // may succeed or fail
 		return err
 	})
-	if !errors.Is(errs[0], allreduce.ErrAborted) || !strings.Contains(errs[0].Error(), "context canceled") {
-		t.Error(errs[0])
-	}
+
+	assert.ErrorIs(t, errs[0], allreduce.ErrAborted)
+	assert.ErrorContains(t, errs[0], "context canceled")
 }
 
 // hookContext calls onDone whenever its Done method is called.
@@ -210,9 +233,9 @@ type hookContext struct {
 	onDone func()
 }
 
-func (p hookContext) Done() <-chan struct{} {
-	p.onDone()
-	return p.Context.Done()
+func (c hookContext) Done() <-chan struct{} {
+	c.onDone()
+	return c.Context.Done()
 }
 
 // TestCompletionWinsOverCancel checks that a queued call that has completed does not abort the
@@ -221,17 +244,24 @@ func TestCompletionWinsOverCancel(t *testing.T) {
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 1, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]float32, 1<<20)
-		for range 20 { // select chooses at random
-			if _, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum)); err != nil {
+		sum := allreduce.AllReduceRequest(x, x, reduce.Sum)
+
+		for range 20 { // select chooses at random between the two events
+			// This request makes the barrier go through the queue.
+			if _, err := g.Start(ctx, sum); err != nil {
 				return err
 			}
+
+			// The queued barrier calls Done before it begins to wait. The hook makes both events happen by
+			// then: the barrier is complete once a later request is.
 			callCtx, cancel := context.WithCancel(ctx)
-			if err := g.Barrier(hookContext{callCtx, func() {
-				if next, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum)); err == nil {
-					<-next.Done()
+			completeAndCancel := func() {
+				if later, err := g.Start(ctx, sum); err == nil {
+					<-later.Done()
 				}
 				cancel()
-			}}); err != nil {
+			}
+			if err := g.Barrier(hookContext{callCtx, completeAndCancel}); err != nil {
 				return err
 			}
 		}
@@ -254,30 +284,39 @@ func TestOperatorCallsGroup(t *testing.T) {
 				if err != nil {
 					return err
 				}
+
 				called := false
 				op := reduce.Func("reentrant", true, func(in, inout []float32) {
-					for method, call := range groupCalls(context.Background(), g, b, r) {
-						if err := call(); !errors.Is(err, allreduce.ErrInvalid) && method != "accessors" {
-							t.Errorf("%s: %v, want ErrInvalid", method, err)
-						}
-					}
-					if err := g.Close(); !errors.Is(err, allreduce.ErrInvalid) || !strings.Contains(err.Error(), "operator") {
-						t.Errorf("Close: %v, want ErrInvalid about the operator", err)
-					}
+					checkCallsFromOperator(t, g, b, r)
 					called = true
 				})
-				x := make([]float32, 10)
-				if err := allreduce.AllReduce(ctx, g, x, op); err != nil {
+				if err := allreduce.AllReduce(ctx, g, make([]float32, 10), op); err != nil {
 					return err
 				}
-				if !called && g.Rank() == 0 {
-					return errors.New("the operator was not called")
+				if g.Rank() == 0 {
+					assert.True(t, called, "the operator was not called")
 				}
-				// The request that the operator started runs now, on both ranks.
-				return errors.Join(g.Barrier(ctx), b.Close(), r.Close())
+
+				// Only the Wait of the operator's Start has failed. Its request runs before this barrier, on both ranks.
+				assert.NoError(t, g.Barrier(ctx))
+				assert.NoError(t, b.Close())
+				return r.Close()
 			}))
 		})
 	}
+}
+
+func checkCallsFromOperator(t *testing.T, g *allreduce.Group, b *allreduce.Buffer, r *allreduce.Registration) {
+	for method, call := range groupCalls(context.Background(), g, b, r) {
+		err := call()
+		if method != "accessors" { // they do not wait for the running collective
+			assert.ErrorIs(t, err, allreduce.ErrInvalid, method)
+		}
+	}
+
+	err := g.Close()
+	assert.ErrorIs(t, err, allreduce.ErrInvalid, "Close")
+	assert.ErrorContains(t, err, "operator", "Close")
 }
 
 // TestOperatorCallsAnotherGroup checks that the deadlock check applies only to the operator's own
@@ -290,26 +329,34 @@ func TestOperatorCallsAnotherGroup(t *testing.T) {
 			return err
 		}
 		defer other.Close()
-		busy, called := make(chan struct{}), make(chan struct{})
-		x, y := make([]float32, 10), make([]float32, 10)
-		running, err := other.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Func("slow", true, func(in, inout []float32) {
+
+		// Keep the other group inside an operator, on another goroutine.
+		busy := make(chan struct{})
+		called := make(chan struct{})
+		slow := reduce.Func("slow", true, func(in, inout []float32) {
 			close(busy)
 			<-called
-		})))
+		})
+		x := make([]float32, 10)
+		running, err := other.Start(ctx, allreduce.AllReduceRequest(x, x, slow))
 		if err != nil {
 			return err
 		}
 		<-busy
-		err = allreduce.AllReduce(ctx, g, y, reduce.Func("reentrant", true, func(in, inout []float32) {
+
+		// A Wait on that group must fail because of its context, not with ErrInvalid.
+		y := make([]float32, 10)
+		callOther := reduce.Func("reentrant", true, func(in, inout []float32) {
+			defer close(called)
 			later, err := other.Start(ctx, allreduce.AllReduceRequest(y[:0], y[:0], reduce.Sum))
-			canceled, cancel := context.WithCancel(ctx)
-			cancel()
-			if err = errors.Join(err, later.Wait(canceled)); !errors.Is(err, context.Canceled) {
-				t.Errorf("Wait in the operator: got %v, want context.Canceled", err)
+			if assert.NoError(t, err) {
+				assert.ErrorIs(t, later.Wait(alreadyCanceled(ctx)), context.Canceled, "Wait in the operator")
 			}
-			close(called)
-		}))
-		return errors.Join(err, running.Wait(ctx), other.Barrier(ctx))
+		})
+		assert.NoError(t, allreduce.AllReduce(ctx, g, y, callOther))
+
+		assert.NoError(t, running.Wait(ctx))
+		return other.Barrier(ctx)
 	}))
 }
 
@@ -318,82 +365,95 @@ func runOrStart(ctx context.Context, p *allreduce.Persistent, i int) error {
 	if i%2 == 0 {
 		return p.Run(ctx)
 	}
-	work, err := p.Start(ctx)
-	if err != nil {
-		return err
-	}
-	return work.Wait(ctx)
+	return startPersistentAndWait(ctx, p)
 }
 
+// TestPersistentBarrier checks that every run waits for all ranks, and when a Persistent may be closed.
 func TestPersistentBarrier(t *testing.T) {
-	const ranks = 3
 	for name, launch := range launchers() {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			var entered atomic.Int64
-			tried := make(chan struct{})
-			requireNoErrors(t, launch(t, ranks, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-				p, err := g.Prepare(allreduce.BarrierRequest())
-				if err != nil {
-					return err
-				}
-				for round := 1; round <= 10; round++ {
-					entered.Add(1)
-					assert.NoError(t, runOrStart(ctx, p, round+g.Rank()))
-					assert.GreaterOrEqual(t, entered.Load(), int64(ranks*round), "left barrier %d early", round)
-				}
-				if g.Rank() == 0 {
-					work, err := p.Start(ctx)
-					assert.ErrorIs(t, p.Close(), allreduce.ErrInvalid, "Close before the run has completed")
-					if close(tried); err != nil {
-						return err
-					}
-					assert.NoError(t, work.Wait(ctx))
-				} else {
-					<-tried
-					assert.NoError(t, g.Barrier(ctx))
-				}
-				assert.NoError(t, p.Close())
-				for i := range 2 {
-					assert.ErrorIs(t, runOrStart(ctx, p, i), allreduce.ErrInvalid, "run after Close")
-				}
-				return g.Barrier(ctx)
-			}))
+			checkPersistentBarrier(t, launch)
 		})
 	}
+}
+
+func checkPersistentBarrier(t *testing.T, launch launcher) {
+	const ranks = 3
+	var entered atomic.Int64 // over all ranks and rounds
+	triedClose := make(chan struct{})
+
+	requireNoErrors(t, launch(t, ranks, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		p, err := g.Prepare(allreduce.BarrierRequest())
+		if err != nil {
+			return err
+		}
+		for round := 1; round <= 10; round++ {
+			entered.Add(1)
+			assert.NoError(t, runOrStart(ctx, p, round+g.Rank()))
+			assert.GreaterOrEqual(t, entered.Load(), int64(ranks*round), "left barrier %d early", round)
+		}
+
+		// The other ranks keep rank 0's next run from completing until it has tried to close p.
+		if g.Rank() == 0 {
+			work, err := p.Start(ctx)
+			assert.ErrorIs(t, p.Close(), allreduce.ErrInvalid, "Close before the run has completed")
+			close(triedClose)
+			if err != nil {
+				return err
+			}
+			assert.NoError(t, work.Wait(ctx))
+		} else {
+			<-triedClose
+			assert.NoError(t, g.Barrier(ctx))
+		}
+
+		assert.NoError(t, p.Close())
+		assert.ErrorIs(t, p.Run(ctx), allreduce.ErrInvalid, "Run after Close")
+		assert.ErrorIs(t, startPersistentAndWait(ctx, p), allreduce.ErrInvalid, "Start after Close")
+		return g.Barrier(ctx)
+	}))
 }
 
 // TestPersistentBatch passes data around a ring, one hop per run.
 func TestPersistentBatch(t *testing.T) {
-	const ranks, n = 3, 70_000
 	for name, launch := range launchers() {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			requireNoErrors(t, launch(t, ranks, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-				behind := func(hops int) int { return (g.Rank() + ranks - hops) % ranks }
-				out := reducetest.Noise(g.Rank(), n)
-				in, err := allreduce.Alloc[float32](g, n)
-				if err != nil {
-					return err
-				}
-				_, err = g.Prepare(allreduce.Batch(allreduce.BarrierRequest()))
-				assert.ErrorIs(t, err, allreduce.ErrInvalid, "collective in a batch")
-				p, err := g.Prepare(allreduce.Batch(allreduce.SendRequest(out, behind(-1)), allreduce.RecvRequest(in, behind(1))))
-				if err != nil {
-					return err
-				}
-				for hop := 1; hop <= ranks; hop++ {
-					assert.NoError(t, runOrStart(ctx, p, hop+g.Rank()))
-					assert.True(t, reducetest.SameBits(in, reducetest.Noise(behind(hop), n)), "rank %d, hop %d", g.Rank(), hop)
-					copy(out, in)
-				}
-				assert.ErrorIs(t, allreduce.Free(g, in), allreduce.ErrInvalid, "Free before Close")
-				assert.NoError(t, p.Close())
-				assert.ErrorIs(t, p.Run(ctx), allreduce.ErrInvalid, "Run after Close")
-				return allreduce.Free(g, in)
-			}))
+			checkPersistentBatch(t, launch)
 		})
 	}
+}
+
+func checkPersistentBatch(t *testing.T, launch launcher) {
+	const ranks, n = 3, 70_000
+	requireNoErrors(t, launch(t, ranks, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		_, err := g.Prepare(allreduce.Batch(allreduce.BarrierRequest()))
+		assert.ErrorIs(t, err, allreduce.ErrInvalid, "collective in a batch")
+
+		out := reducetest.Noise(g.Rank(), n)
+		in, err := allreduce.Alloc[float32](g, n)
+		if err != nil {
+			return err
+		}
+		next, previous := ringNeighbors(g)
+		p, err := g.Prepare(allreduce.Batch(allreduce.SendRequest(out, next), allreduce.RecvRequest(in, previous)))
+		if err != nil {
+			return err
+		}
+
+		for hop := 1; hop <= ranks; hop++ {
+			assert.NoError(t, runOrStart(ctx, p, hop+g.Rank()))
+			origin := (g.Rank() + ranks - hop) % ranks
+			assert.True(t, reducetest.SameBits(in, reducetest.Noise(origin, n)), "rank %d, hop %d", g.Rank(), hop)
+			copy(out, in)
+		}
+
+		assert.ErrorIs(t, allreduce.Free(g, in), allreduce.ErrInvalid, "Free before Close")
+		assert.NoError(t, p.Close())
+		assert.ErrorIs(t, p.Run(ctx), allreduce.ErrInvalid, "Run after Close")
+		return allreduce.Free(g, in)
+	}))
 }
 
 // TestStartRejectsInvalidOperator checks that Start, rather than Wait, reports an operator that is
@@ -401,7 +461,8 @@ func TestPersistentBatch(t *testing.T) {
 func TestStartRejectsInvalidOperator(t *testing.T) {
 	requireNoErrors(t, runGroup(t, 1, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]complex64, 1)
-		for _, op := range []reduce.Op{{}, reduce.Max, reduce.Func("ints", true, func(_, _ []int) {})} {
+		opOnInts := reduce.Func("ints", true, func(_, _ []int) {})
+		for _, op := range []reduce.Op{{}, reduce.Max, opOnInts} {
 			_, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, op))
 			assert.ErrorIs(t, err, allreduce.ErrInvalid, "operator %v", op)
 		}

@@ -14,17 +14,21 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
 // sharedBytes returns the amount of shared memory that this process has mapped.
-func sharedBytes(t *testing.T) (n int) {
+func sharedBytes(t *testing.T) int {
 	t.Helper()
-	maps, err := os.ReadFile("/proc/self/maps")
-	require.NoError(t, err)
-	for line := range strings.Lines(string(maps)) {
+	mappings, err := os.ReadFile("/proc/self/maps")
+	assert.NoError(t, err)
+
+	n := 0
+	for line := range strings.Lines(string(mappings)) {
+		if !strings.Contains(line, "memfd:ringo") {
+			continue
+		}
 		var from, to int
-		if _, err := fmt.Sscanf(line, "%x-%x", &from, &to); err == nil && strings.Contains(line, "memfd:ringo") {
+		if _, err := fmt.Sscanf(line, "%x-%x", &from, &to); err == nil {
 			n += to - from
 		}
 	}
@@ -41,58 +45,85 @@ func TestManyBuffers(t *testing.T) {
 		t.Skip(err)
 	}
 	defer unix.Setrlimit(unix.RLIMIT_NOFILE, &old)
-	const tensors, n = 10_000, 1000
+
 	for _, name := range []string{"shm", "tcp"} {
-		ready, measured := make(chan struct{}), make(chan struct{})
-		requireNoErrors(t, runGroup(t, 2, using(drivers()[name]()), func(ctx context.Context, g *allreduce.Group) error {
-			if g.Rank() == 1 {
-				<-ready // so that rank 0 measures only its own allocations
-			}
-			before := sharedBytes(t)
-			xs := make([][]float32, tensors)
-			for i := range xs {
-				var err error
-				if xs[i], err = allreduce.Alloc[float32](g, n); err != nil {
-					return fmt.Errorf("tensor %d: %w", i, err)
-				}
-			}
-			if mapped := sharedBytes(t) - before; g.Rank() == 0 && mapped > 4*n*tensors*5/4 {
-				t.Errorf("%s: %d buffers of %d bytes mapped %d bytes", name, tensors, 4*n, mapped)
-			}
-			if g.Rank() == 0 {
-				close(ready)
-			}
-			for i := 0; i < tensors; i += 97 {
-				for k := range xs[i] {
-					xs[i][k] = float32(i)
-				}
-				if err := allreduce.AllReduce(ctx, g, xs[i], reduce.Sum); err != nil {
-					return err
-				}
-				if xs[i][0] != float32(2*i) || xs[i][n-1] != float32(2*i) {
-					return fmt.Errorf("tensor %d: wrong sum %v", i, xs[i][0])
-				}
-			}
-			if err := g.Barrier(ctx); err != nil {
+		checkManyBuffers(t, name)
+	}
+}
+
+func checkManyBuffers(t *testing.T, driver string) {
+	const count, length = 10_000, 1000
+	const totalBytes = 4 * count * length
+
+	// The ranks share the process, so rank 1 waits while rank 0 allocates or frees, and measures.
+	rank0Allocated := make(chan struct{})
+	rank0Freed := make(chan struct{})
+
+	requireNoErrors(t, runGroup(t, 2, using(driverNamed(driver)), func(ctx context.Context, g *allreduce.Group) error {
+		if g.Rank() == 1 {
+			<-rank0Allocated
+		}
+		before := sharedBytes(t)
+		tensors, err := allocTensors(g, count, length)
+		if g.Rank() == 0 {
+			assert.LessOrEqual(t, sharedBytes(t)-before, totalBytes*5/4, "%s: bytes mapped", driver)
+			close(rank0Allocated)
+			defer close(rank0Freed)
+		}
+		if err != nil {
+			return err
+		}
+
+		if err := sumSomeTensors(ctx, g, tensors); err != nil {
+			return err
+		}
+		if err := g.Barrier(ctx); err != nil {
+			return err
+		}
+
+		if g.Rank() == 1 {
+			<-rank0Freed
+		}
+		before = sharedBytes(t)
+		for _, x := range tensors {
+			if err := allreduce.Free(g, x); err != nil {
 				return err
 			}
-			if g.Rank() == 1 {
-				<-measured
-			} else {
-				defer close(measured)
-			}
-			before = sharedBytes(t)
-			for _, x := range xs {
-				if err := allreduce.Free(g, x); err != nil {
-					return err
-				}
-			}
-			if unmapped := before - sharedBytes(t); g.Rank() == 0 && name == "shm" && unmapped < 4*n*tensors {
-				t.Errorf("freeing %d bytes unmapped only %d", 4*n*tensors, unmapped)
-			}
-			return nil
-		}))
+		}
+		if g.Rank() == 0 && driver == "shm" { // over TCP, the memory is not shared
+			assert.GreaterOrEqual(t, before-sharedBytes(t), totalBytes, "bytes unmapped")
+		}
+		return nil
+	}))
+}
+
+func allocTensors(g *allreduce.Group, count, length int) ([][]float32, error) {
+	tensors := make([][]float32, count)
+	for i := range tensors {
+		x, err := allreduce.Alloc[float32](g, length)
+		if err != nil {
+			return nil, fmt.Errorf("tensor %d: %w", i, err)
+		}
+		tensors[i] = x
 	}
+	return tensors, nil
+}
+
+// sumSomeTensors sums about one in a hundred tensors over two ranks.
+func sumSomeTensors(ctx context.Context, g *allreduce.Group, tensors [][]float32) error {
+	for i := 0; i < len(tensors); i += 97 {
+		x := tensors[i]
+		for k := range x {
+			x[k] = float32(i)
+		}
+		if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
+			return err
+		}
+		if k := indexOfOther(x, float32(2*i)); k >= 0 {
+			return fmt.Errorf("tensor %d: element %d is %v, want %d", i, k, x[k], 2*i)
+		}
+	}
+	return nil
 }
 
 // TestSplitDescriptorCount checks that a subgroup uses at most two file descriptors per rank and
@@ -100,12 +131,13 @@ func TestManyBuffers(t *testing.T) {
 func TestSplitDescriptorCount(t *testing.T) {
 	leak.Check(t)
 	const ranks, neighbors = 4, 3
-	c := using(tcp.New(tcp.Config{Listen: "127.0.0.1"}))
-	requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, ranks, using(tcpDriver()), func(ctx context.Context, g *allreduce.Group) error {
 		before, err := countDescriptors(ctx, g)
 		if err != nil {
 			return err
 		}
+
+		// A subgroup connects on demand, so it has to run a collective.
 		sub, err := g.Split(ctx, 0, 0)
 		if err != nil {
 			return err
@@ -114,6 +146,7 @@ func TestSplitDescriptorCount(t *testing.T) {
 		if err := allreduce.AllReduce(ctx, sub, make([]float32, 100_000), reduce.Sum); err != nil {
 			return err
 		}
+
 		after, err := countDescriptors(ctx, g)
 		assert.LessOrEqual(t, after-before, 2*ranks*neighbors)
 		return err

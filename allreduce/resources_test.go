@@ -2,7 +2,6 @@ package allreduce_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"runtime"
 	"sync/atomic"
@@ -22,51 +21,64 @@ import (
 // TestSteadyStateAllocatesNothing checks repeated collectives on registered memory.
 func TestSteadyStateAllocatesNothing(t *testing.T) {
 	leak.Check(t)
-	const rounds = 50
 	large := 1 << 20
 	if testing.Short() {
 		large /= 4
 	}
-	rnd := testenv.Rand(t)
-	for name, driver := range sampleMap(rnd, 1, drivers()) {
+
+	for name, driver := range sampleMap(testenv.Rand(t), 1, drivers()) {
 		for _, n := range []int{1, large} {
 			t.Run(fmt.Sprintf("%s/n=%d", name, n), func(t *testing.T) {
-				measured := make(chan struct{})
-				requireNoErrors(t, runGroup(t, 2, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
-					x := make([]float32, n)
-					reg, err := allreduce.RegisterSlice(g, x)
-					if err != nil {
-						return err
-					}
-					defer reg.Close()
-					block := x[g.Rank()*(n/2):][:n/2]
-					once := func() {
-						if err == nil {
-							err = allreduce.AllReduce(ctx, g, x, reduce.Max)
-						}
-						if err == nil { // alternate between two plans
-							err = allreduce.ReduceScatter(ctx, g, block, x[:n/2*2], reduce.Max)
-						}
-					}
-					for range 20 { // warm up until the copy strategy is tuned
-						once()
-					}
-					if g.Rank() == 1 {
-						for range rounds + 1 { // AllocsPerRun has one warm-up
-							once()
-						}
-						<-measured // Close allocates
-						return err
-					}
-					defer close(measured)
-					if a := testing.AllocsPerRun(rounds, once); a != 0 && !testenv.Race {
-						return fmt.Errorf("%v allocations per round on both ranks together, want 0", a)
-					}
-					return err
-				}))
+				checkSteadyState(t, using(driver()), n)
 			})
 		}
 	}
+}
+
+func checkSteadyState(t *testing.T, c allreduce.Config, n int) {
+	const warmUps, rounds = 20, 50
+	measured := make(chan struct{})
+
+	requireNoErrors(t, runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
+		x := make([]float32, n)
+		reg, err := allreduce.RegisterSlice(g, x)
+		if err != nil {
+			return err
+		}
+		defer reg.Close()
+
+		// A round alternates between two plans. After an error, it does nothing.
+		half := n / 2
+		own := x[g.Rank()*half:][:half]
+		var roundErr error
+		round := func() {
+			if roundErr == nil {
+				roundErr = allreduce.AllReduce(ctx, g, x, reduce.Max)
+			}
+			if roundErr == nil {
+				roundErr = allreduce.ReduceScatter(ctx, g, own, x[:2*half], reduce.Max)
+			}
+		}
+		for range warmUps {
+			round()
+		}
+
+		// Rank 0 measures the whole process, so rank 1 must not allocate meanwhile either.
+		if g.Rank() == 1 {
+			for range 1 + rounds { // AllocsPerRun has one warm-up
+				round()
+			}
+			<-measured // Close allocates
+			return roundErr
+		}
+
+		defer close(measured)
+		allocs := testing.AllocsPerRun(rounds, round)
+		if !testenv.Race {
+			assert.Zero(t, allocs, "allocations per round on both ranks together")
+		}
+		return roundErr
+	}))
 }
 
 // TestGoroutineCountIsConstant checks that the number of goroutines during a collective does not
@@ -74,78 +86,98 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 func TestGoroutineCountIsConstant(t *testing.T) {
 	leak.Check(t)
 	var peak atomic.Int64
-	count := reduce.Func("count", true, func(in, inout []float32) {
+	countGoroutines := reduce.Func("count", true, func(in, inout []float32) {
 		if n := int64(runtime.NumGoroutine()); n > peak.Load() {
 			peak.Store(n)
 		}
 	})
+
 	cfg := allreduce.Config{Tuning: allreduce.Tuning{Conns: 2}}
 	requireNoErrors(t, runGroup(t, 2, cfg, func(ctx context.Context, g *allreduce.Group) error {
-		var first int64
-		for _, n := range []int{2, 1 << 22} {
-			if err := errors.Join(allreduce.AllReduce(ctx, g, make([]float32, n), count), g.Barrier(ctx)); err != nil {
-				return err
-			}
-			if first == 0 {
-				first = peak.Load()
-			}
+		peakAfter := func(n int) int64 {
+			assert.NoError(t, allreduce.AllReduce(ctx, g, make([]float32, n), countGoroutines))
+			assert.NoError(t, g.Barrier(ctx)) // the other rank's operator has run, too
+			return peak.Load()
 		}
-		if last := peak.Load(); last > first {
-			return fmt.Errorf("%d goroutines at 16 MiB, %d at 8 bytes", last, first)
-		}
+
+		small := peakAfter(2)
+		large := peakAfter(1 << 22)
+		assert.LessOrEqual(t, large, small, "goroutines at 16 MiB, compared with 8 bytes")
 		return g.Barrier(ctx)
 	}))
 }
 
 // TestBuffersAreNotRetained checks that a group keeps only the most recent buffers reachable.
 func TestBuffersAreNotRetained(t *testing.T) {
-	const calls = 40
-	requireNoErrors(t, runGroup(t, 2, using(drivers()["inproc"]()), func(ctx context.Context, g *allreduce.Group) error {
+	const calls, mayRemain = 40, 2
+	requireNoErrors(t, runGroup(t, 2, using(inprocDriver()), func(ctx context.Context, g *allreduce.Group) error {
+		// Each call has another length, and so its own entry in the cache of compiled calls.
 		var collected atomic.Int32
 		for n := 1; n <= calls; n++ {
 			x := make([]float32, 1<<16) // the collective uses only a small part
 			runtime.AddCleanup(&x[0], func(int) { collected.Add(1) }, 0)
 			assert.NoError(t, allreduce.AllGather(ctx, g, make([]float32, 2*n), x[:n]))
 		}
-		assert.Eventually(t, func() bool { runtime.GC(); return collected.Load() >= calls-2 }, 10*time.Second, time.Millisecond)
+
+		mostAreCollected := func() bool {
+			runtime.GC()
+			return collected.Load() >= calls-mayRemain
+		}
+		assert.Eventually(t, mostAreCollected, 10*time.Second, time.Millisecond)
 		return nil
 	}))
 }
 
-// TestStats checks the bytes and times of each pipeline stage. Each of the two ranks reduces half
-// of the buffer.
+// TestStats checks the bytes and times of each pipeline stage.
 func TestStats(t *testing.T) {
 	const n = 1 << 18
+	const size = 4 * n
+
+	// Each of the two ranks reduces half of the buffer. It sends one half before that and the other
+	// afterward. TCP needs neither registration nor copies.
+	wantBytes := map[observe.Stage]int64{
+		observe.Registering:   0,
+		observe.Copying:       0,
+		observe.Sending:       size,
+		observe.Receiving:     size,
+		observe.Reducing:      size / 2,
+		observe.Deregistering: 0,
+	}
+
 	cfg := allreduce.Config{Tuning: allreduce.Tuning{CollectStats: true}}
 	requireNoErrors(t, runGroup(t, 2, cfg, func(ctx context.Context, g *allreduce.Group) error {
-		g.Stats()
-		x := reducetest.Noise(g.Rank(), n)
-		if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
+		g.Stats() // resets the counters
+		if err := allreduce.AllReduce(ctx, g, reducetest.Noise(g.Rank(), n), reduce.Sum); err != nil {
 			return err
 		}
+
 		s := g.Stats()
-		wantBytes := map[string]int64{"register": 0, "copy": 0, "send": 4 * n, "receive": 4 * n, "reduce": 2 * n, "deregister": 0}
 		for stage, want := range wantBytes {
-			for i, bytes := range s.Bytes {
-				if observe.Stage(i).String() == stage && (bytes != want || (s.Time[i] > 0) != (want > 0) || s.Time[i] > s.Busy) {
-					t.Errorf("%s: %d bytes in %v of %v, want %d", stage, bytes, s.Time[i], s.Busy, want)
-				}
-			}
+			assert.Equal(t, want, s.Bytes[stage], "bytes of %v", stage)
+			assert.Equal(t, want > 0, s.Time[stage] > 0, "whether %v took time", stage)
+			assert.LessOrEqual(t, s.Time[stage], s.Busy, "time of %v", stage)
 		}
-		var seen [len(s.Bytes)]int64
-		for _, span := range s.Last.Spans {
-			seen[span.Stage] += int64(span.Bytes)
-			if span.Start < 0 || span.End < span.Start || span.End.Sub(span.Start) > s.Time[span.Stage] {
-				t.Errorf("%+v is not within %v", span, s.Time[span.Stage])
-			}
-		}
-		assert.Equal(t, s.Bytes, seen, "bytes in the timeline")
-		if o := s.Overlap(); o <= 0 || o > 1 {
-			t.Errorf("overlap is %v, want a value in (0, 1]", o)
-		}
-		if again := g.Stats(); again.Busy != 0 || again.Last != nil {
-			t.Errorf("second call returned %+v, want no measurements", again)
-		}
+		assert.Positive(t, s.Overlap())
+		assert.LessOrEqual(t, s.Overlap(), 1.0)
+		checkSpansMatchTotals(t, &s)
+
+		again := g.Stats()
+		assert.Zero(t, again.Busy, "second call")
+		assert.Nil(t, again.Last, "second call")
 		return nil
 	}))
+}
+
+// checkSpansMatchTotals checks the statistics of a single collective against its spans.
+func checkSpansMatchTotals(t *testing.T, s *allreduce.Stats) {
+	var spanBytes [observe.StageCount]int64
+	for _, span := range s.Last.Spans {
+		spanBytes[span.Stage] += int64(span.Bytes)
+
+		wellFormed := 0 <= span.Start && span.Start <= span.End
+		if !wellFormed || span.End.Sub(span.Start) > s.Time[span.Stage] {
+			t.Errorf("%+v is not within %v", span, s.Time[span.Stage])
+		}
+	}
+	assert.Equal(t, s.Bytes, spanBytes, "bytes in the timeline")
 }

@@ -26,48 +26,75 @@ var testToken = []byte("a-token-for-these-tests")
 func tamperingDriver(t *testing.T) transport.Driver {
 	proxy, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	port := proxy.Addr().(*net.TCPAddr).Port // also free on 127.0.0.2
-	var wg sync.WaitGroup
-	t.Cleanup(func() { proxy.Close(); wg.Wait() })
-	wg.Go(func() {
-		in, err := proxy.Accept()
-		if err != nil {
-			return
-		}
-		defer in.Close()
-		second := net.IPv4(127, 0, 0, 2) // both ranks see a connection within the host
-		out, err := net.DialTCP("tcp", &net.TCPAddr{IP: second}, &net.TCPAddr{IP: second, Port: port})
-		if !assert.NoError(t, err) {
-			return
-		}
-		done := make(chan struct{})
-		go func() { io.Copy(in, out); close(done) }()
-		var b [1]byte
-		io.CopyN(out, in, 10000)
-		in.Read(b[:])
-		out.Write([]byte{b[0] ^ 1})
-		io.Copy(out, in)
-		out.CloseWrite()
-		<-done
-		out.Close()
+	port := proxy.Addr().(*net.TCPAddr).Port // also free on 127.0.0.2, where the rank listens
+	rankAddr := &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2), Port: port}
+
+	var running sync.WaitGroup
+	running.Go(func() { proxyOneConnection(t, proxy, rankAddr) })
+	t.Cleanup(func() {
+		proxy.Close()
+		running.Wait()
 	})
-	return tcp.New(tcp.Config{Listen: "127.0.0.2", Ports: tcp.PortRange{Min: port, Max: port}, Advertise: proxy.Addr().String()})
+
+	return tcp.New(tcp.Config{
+		Listen:    rankAddr.IP.String(),
+		Ports:     tcp.PortRange{Min: port, Max: port},
+		Advertise: proxy.Addr().String(),
+	})
 }
 
+// proxyOneConnection forwards the first connection of proxy to target, and flips one bit on the way there.
+func proxyOneConnection(t *testing.T, proxy net.Listener, target *net.TCPAddr) {
+	client, err := proxy.Accept()
+	if err != nil {
+		return
+	}
+	defer client.Close()
+
+	// With the target's address as the source, both ranks see a connection within the host.
+	server, err := net.DialTCP("tcp", &net.TCPAddr{IP: target.IP}, target)
+	if !assert.NoError(t, err) {
+		return
+	}
+	defer server.Close()
+
+	var replies sync.WaitGroup
+	replies.Go(func() { io.Copy(client, server) })
+
+	const intactBytes = 10_000 // more than the handshake and the test message of Join
+	io.CopyN(server, client, intactBytes)
+	var b [1]byte
+	client.Read(b[:])
+	server.Write([]byte{b[0] ^ 1})
+	io.Copy(server, client)
+
+	server.CloseWrite()
+	replies.Wait()
+}
+
+// TestModifiedPayload sums zeros while one bit flips on the way to rank 1. With TLS, rank 1 must report
+// this before it uses the data. The plaintext case shows that the bit would reach the result.
 func TestModifiedPayload(t *testing.T) {
-	for name, c := range map[string]allreduce.Config{
+	issueCertificate := testenv.NewAuthority(t)
+	cases := map[string]allreduce.Config{
 		"token":        {Token: testToken},
-		"certificates": {TLS: testenv.NewAuthority(t)(time.Hour)},
+		"certificates": {TLS: issueCertificate(time.Hour)},
 		"plaintext":    {Token: testToken, Plaintext: true},
-	} {
+	}
+
+	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
-			configs := []allreduce.Config{c, c}
-			configs[0].Drivers, configs[1].Drivers = []transport.Driver{drivers()["tcp"]()}, []transport.Driver{tamperingDriver(t)}
+			configs := sameConfigs(2, c)
+			configs[0].Drivers = []transport.Driver{tcpDriver()}
+			configs[1].Drivers = []transport.Driver{tamperingDriver(t)}
 			results := [2][]int32{make([]int32, 1<<18), make([]int32, 1<<18)}
+
 			errs := runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
 				return allreduce.AllReduce(ctx, g, results[g.Rank()], reduce.Sum)
 			})
-			assert.Equal(t, c.Plaintext, slices.Max(results[1]) != 0, "whether the result is corrupt")
+
+			corrupt := slices.Max(results[1]) != 0
+			assert.Equal(t, c.Plaintext, corrupt, "whether the result is corrupt")
 			if !c.Plaintext {
 				assert.ErrorContains(t, errs[1], "data was modified in transit")
 			}
@@ -75,14 +102,21 @@ func TestModifiedPayload(t *testing.T) {
 	}
 }
 
+// TestSecuritySettings checks the errors for ranks that disagree about encryption, for a short token and
+// for an expired certificate.
 func TestSecuritySettings(t *testing.T) {
-	for _, err := range joinAll(t, allreduce.Config{Token: testToken}, allreduce.Config{Token: testToken, Plaintext: true}) {
+	encrypted := allreduce.Config{Token: testToken}
+	plaintext := allreduce.Config{Token: testToken, Plaintext: true}
+	for _, err := range joinAll(t, encrypted, plaintext) {
 		assert.ErrorIs(t, err, allreduce.ErrConfigMismatch)
 		assert.ErrorContains(t, err, "RINGO_PLAINTEXT")
 	}
+
 	_, err := allreduce.Join(t.Context(), allreduce.Config{Token: []byte("hunter2")})
 	require.ErrorContains(t, err, "openssl rand -hex 32")
-	assert.NotContains(t, err.Error(), "hunter2")
-	_, err = allreduce.Join(t.Context(), allreduce.Config{TLS: testenv.NewAuthority(t)(-time.Hour)})
+	assert.NotContains(t, err.Error(), "hunter2", "the error must not reveal the token")
+
+	issueCertificate := testenv.NewAuthority(t)
+	_, err = allreduce.Join(t.Context(), allreduce.Config{TLS: issueCertificate(-time.Hour)})
 	assert.ErrorContains(t, err, "certificate has expired")
 }

@@ -4,9 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
@@ -16,58 +17,86 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// An elasticRank is a rank of a training job that recovers from failures.
+const (
+	elasticRanks  = 4
+	trainingSteps = 30
+	never         = -1 // as a crashStep
+)
+
+// An elasticRank is one process of a training job that recovers from failures.
 type elasticRank struct {
 	server     *rendezvous.Memory
 	launchRank int
-	crashStep  int // the step at which the rank crashes, or -1
+	crashStep  int  // the step at which the process crashes, or never
+	grow       bool // admit restarted ranks, and continue until the group is complete
+
+	g        *allreduce.Group
+	step     int // the next to run
+	lastSize int // of the group in the latest step
 }
 
-const trainingSteps = 30
-
-// train runs trainingSteps steps, shrinking the group after failures, and returns the world size of
-// the last step. If grow is set, it also admits joining ranks and continues until the group is
-// complete.
-func (r elasticRank) train(ctx context.Context, ranks int, grow bool) (last int, err error) {
+// train joins the job and runs trainingSteps steps. It returns the size of the group in the last step,
+// or 0 if the process has crashed.
+func (r *elasticRank) train(ctx context.Context) (lastSize int, err error) {
 	store := r.server.Client()
 	defer store.Close()
-	g, err := allreduce.Join(ctx, allreduce.Config{Rank: r.launchRank, WorldSize: ranks, Store: store, Logger: discard})
+	r.g, err = allreduce.Join(ctx, allreduce.Config{Rank: r.launchRank, WorldSize: elasticRanks, Store: store, Logger: discard})
 	if err != nil {
 		return 0, err
 	}
-	defer func() { err = errors.Join(err, g.Close()) }()
-	for step := int64(0); step < trainingSteps || grow && last < ranks; {
-		if step == int64(r.crashStep) {
-			store.Crash() // simulates a crash
+	defer func() { err = errors.Join(err, r.g.Close()) }()
+
+	for !r.finished() {
+		if r.step == r.crashStep {
+			store.Crash()
 			return 0, nil
 		}
-		state := []int64{1, step}
-		err := allreduce.AllReduce(ctx, g, state[:1], reduce.Sum)
-		if err == nil {
-			// gives a joining rank the current step
-			err = allreduce.AllReduce(ctx, g, state[1:], reduce.Max)
-		}
-		next := g
-		if err == nil {
-			if last = int(state[0]); last != g.Size() {
-				return 0, fmt.Errorf("step %d: the sum is %d in a group of %d", step, last, g.Size())
-			}
-			if step = state[1] + 1; grow {
-				next, err = g.Grow(ctx)
-			}
-		}
-		if errors.As(err, new(*allreduce.RankError)) {
-			next, err = g.Shrink(ctx)
+
+		next, err := r.runStep(ctx)
+		var failure *allreduce.RankError
+		if errors.As(err, &failure) {
+			next, err = r.g.Shrink(ctx)
 		}
 		if err != nil {
-			return 0, fmt.Errorf("step %d: %w", step, err)
+			return 0, fmt.Errorf("step %d: %w", r.step, err)
 		}
-		if next != g {
-			g.Close()
-			g = next
+
+		if next != r.g {
+			r.g.Close()
+			r.g = next
 		}
 	}
-	return last, nil
+	return r.lastSize, nil
+}
+
+func (r *elasticRank) finished() bool {
+	awaitsRanks := r.grow && r.lastSize < elasticRanks
+	return r.step >= trainingSteps && !awaitsRanks
+}
+
+// runStep runs one step and returns the group for the next.
+func (r *elasticRank) runStep(ctx context.Context) (*allreduce.Group, error) {
+	count := []int64{1}
+	if err := allreduce.AllReduce(ctx, r.g, count, reduce.Sum); err != nil {
+		return nil, err
+	}
+
+	// A rank that has just joined, or that has failed a step that others completed, catches up here.
+	step := []int64{int64(r.step)}
+	if err := allreduce.AllReduce(ctx, r.g, step, reduce.Max); err != nil {
+		return nil, err
+	}
+
+	r.lastSize = int(count[0])
+	if r.lastSize != r.g.Size() {
+		return nil, fmt.Errorf("the sum is %d in a group of %d", r.lastSize, r.g.Size())
+	}
+	r.step = int(step[0]) + 1
+
+	if r.grow {
+		return r.g.Grow(ctx)
+	}
+	return r.g, nil
 }
 
 // TestShrink checks that the survivors continue after a rank crashes at a random step.
@@ -76,22 +105,24 @@ func TestShrink(t *testing.T) {
 	for range iterations(8, 25) {
 		leak.Check(t)
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-		server, victim := rendezvous.NewMemory(), rnd.IntN(4)
-		var all sync.WaitGroup
-		for launchRank := range 4 {
-			r := elasticRank{server, launchRank, -1}
-			if launchRank == victim {
-				r.crashStep = rnd.IntN(trainingSteps)
+		server := rendezvous.NewMemory()
+		victim := rnd.IntN(elasticRanks)
+		crashStep := rnd.IntN(trainingSteps)
+
+		errs := concurrently(elasticRanks, func(rank int) error {
+			r := elasticRank{server: server, launchRank: rank, crashStep: never}
+			wantSize := elasticRanks - 1
+			if rank == victim {
+				r.crashStep = crashStep
+				wantSize = 0
 			}
-			all.Go(func() {
-				last, err := r.train(ctx, 4, false)
-				if want := map[bool]int{true: 0, false: 3}[launchRank == victim]; err != nil || last != want {
-					t.Errorf("rank %d (victim %d): final world size is %d, want %d; error: %v", launchRank, victim, last, want, err)
-				}
-			})
-		}
-		all.Wait()
+
+			size, err := r.train(ctx)
+			assert.Equal(t, wantSize, size, "final size on rank %d (victim %d)", rank, victim)
+			return err
+		})
 		cancel()
+		requireNoErrors(t, errs)
 	}
 }
 
@@ -101,25 +132,24 @@ func TestGrow(t *testing.T) {
 	for range iterations(1, 5) {
 		leak.Check(t)
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-		server, victim := rendezvous.NewMemory(), rnd.IntN(4)
-		var all sync.WaitGroup
-		for launchRank := range 4 {
-			all.Go(func() {
-				r := elasticRank{server, launchRank, -1}
-				if launchRank == victim {
-					r.crashStep = rnd.IntN(trainingSteps)
-					if _, err := r.train(ctx, 4, true); err != nil {
-						t.Errorf("rank %d before its crash: %v", launchRank, err)
-					}
-					r.crashStep = -1
-				}
-				if last, err := r.train(ctx, 4, true); err != nil || last != 4 {
-					t.Errorf("rank %d (victim %d): final world size is %d, want 4; error: %v", launchRank, victim, last, err)
-				}
-			})
-		}
-		all.Wait()
+		server := rendezvous.NewMemory()
+		victim := rnd.IntN(elasticRanks)
+		crashStep := rnd.IntN(trainingSteps)
+
+		errs := concurrently(elasticRanks, func(rank int) error {
+			if rank == victim {
+				doomed := elasticRank{server: server, launchRank: rank, crashStep: crashStep, grow: true}
+				_, err := doomed.train(ctx)
+				assert.NoError(t, err, "rank %d before its crash", rank)
+			}
+
+			r := elasticRank{server: server, launchRank: rank, crashStep: never, grow: true}
+			size, err := r.train(ctx)
+			assert.Equal(t, elasticRanks, size, "final size on rank %d (victim %d)", rank, victim)
+			return err
+		})
 		cancel()
+		requireNoErrors(t, errs)
 	}
 }
 
@@ -133,16 +163,21 @@ func (d *absentDriver) Open(context.Context, transport.Identity) (transport.Tran
 	return nil, transport.ErrNotSupported
 }
 
+// TestShrinkCanceledWhileConnecting cancels Shrink as it opens the transports. It must return the context's
+// error and cause, not the error of the transport that is missing anyway.
 func TestShrinkCanceledWhileConnecting(t *testing.T) {
-	absent, cause := &absentDriver{func() {}}, errors.New("preempted")
-	err := runGroup(t, 1, using(absent, drivers()["tcp"]()), func(ctx context.Context, g *allreduce.Group) error {
+	absent := &absentDriver{onOpen: func() {}}
+	cause := errors.New("preempted")
+
+	errs := runGroup(t, 1, using(absent, tcpDriver()), func(ctx context.Context, g *allreduce.Group) error {
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
 		absent.onOpen = func() { cancel(cause) }
 		_, err := g.Shrink(ctx)
 		return err
-	})[0]
-	if !errors.Is(err, context.Canceled) || !errors.Is(err, cause) || errors.Is(err, transport.ErrNotSupported) {
-		t.Errorf("Shrink returned %v, want only the context's error and cause", err)
-	}
+	})
+
+	assert.ErrorIs(t, errs[0], context.Canceled)
+	assert.ErrorIs(t, errs[0], cause)
+	assert.NotErrorIs(t, errs[0], transport.ErrNotSupported)
 }

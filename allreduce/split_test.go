@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"testing"
 
@@ -16,34 +15,38 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// gatherRanks returns the parent-group rank of each member of g. rank is the caller's.
-func gatherRanks(ctx context.Context, g *allreduce.Group, rank int) ([]int64, error) {
-	all := make([]int64, g.Size())
-	return all, allreduce.AllGather(ctx, g, all, []int64{int64(rank)})
+// assertMembers checks which ranks of parent form sub, and in which order.
+func assertMembers(ctx context.Context, t *testing.T, parent, sub *allreduce.Group, want []int64) {
+	t.Helper()
+	members := make([]int64, sub.Size())
+	assert.NoError(t, allreduce.AllGather(ctx, sub, members, []int64{int64(parent.Rank())}))
+	assert.Equal(t, want, members, "the subgroup of rank %d", parent.Rank())
 }
 
 // TestSplit checks that ranks with the same color form a working group, ordered by key.
 func TestSplit(t *testing.T) {
+	colors := []int{0, 1, 0, 1, allreduce.NoColor} // by rank
+	membersByColor := [][]int64{{2, 0}, {3, 1}}    // the keys reverse the order
+
 	for name, driver := range drivers() {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			requireNoErrors(t, runGroup(t, 5, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
-				color := g.Rank() % 2
-				if g.Rank() == 4 {
-					color = allreduce.NoColor
-				}
+			requireNoErrors(t, runGroup(t, len(colors), using(driver()), func(ctx context.Context, g *allreduce.Group) error {
+				color := colors[g.Rank()]
 				half, err := g.Split(ctx, color, -g.Rank())
-				if err != nil || half == nil {
-					if g.Rank() != 4 || half != nil {
-						err = fmt.Errorf("group %v: %w", half, err)
-					}
+				if err != nil {
 					return err
 				}
-				defer half.Close()
-				want := [][]int64{{2, 0}, {3, 1}}[color]
-				if got, err := gatherRanks(ctx, half, g.Rank()); err != nil || !slices.Equal(got, want) {
-					return fmt.Errorf("the group of color %d is %v, want %v: %w", color, got, want, err)
+				if color == allreduce.NoColor {
+					assert.Nil(t, half)
+					return nil
 				}
+				if half == nil {
+					return errors.New("no subgroup")
+				}
+				defer half.Close()
+
+				assertMembers(ctx, t, g, half, membersByColor[color])
 				return checkBasicCollectives(ctx, half)
 			}))
 		})
@@ -61,30 +64,27 @@ func TestSub(t *testing.T) {
 		if err := g.Barrier(ctx); err != nil {
 			return err
 		}
-		if err := g.Close(); err != nil || g.Rank() == 1 {
-			return errors.Join(err, checkNoGroup(sub))
+		if err := g.Close(); err != nil {
+			return err
 		}
-		got, err := gatherRanks(ctx, sub, g.Rank())
-		if want := []int64{3, 0, 2}; err == nil && !slices.Equal(got, want) {
-			err = fmt.Errorf("the group is %v, want %v", got, want)
-		}
-		return errors.Join(err, sub.Close())
-	}))
-}
 
-func checkNoGroup(g *allreduce.Group) error {
-	if g != nil {
-		return errors.New("Sub returned a group on an unlisted rank")
-	}
-	return nil
+		if g.Rank() == 1 {
+			assert.Nil(t, sub, "Sub returned a group on an unlisted rank")
+			return nil
+		}
+		assertMembers(ctx, t, g, sub, []int64{3, 0, 2})
+		return sub.Close()
+	}))
 }
 
 func TestSplitInvalidArguments(t *testing.T) {
 	leak.Check(t)
-	g := joinSingle(t, drivers()["tcp"]())
+	g := joinSingle(t, tcpDriver())
 	defer g.Close()
-	_, err := g.Split(t.Context(), -2, 0)
+
+	_, err := g.Split(t.Context(), -2, 0) // below NoColor
 	require.ErrorIs(t, err, allreduce.ErrInvalid)
+
 	for _, ranks := range [][]int{{1}, {0, 0}, {-1}} {
 		_, err := g.Sub(t.Context(), ranks)
 		assert.ErrorIs(t, err, allreduce.ErrInvalid, "%v", ranks)
@@ -97,111 +97,128 @@ func TestGroupsAreIndependent(t *testing.T) {
 	for name, driver := range drivers() {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			requireNoErrors(t, runGroup(t, 3, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
-				var gs [3]*allreduce.Group
-				for i := range gs {
-					var err error
-					if gs[i], err = g.Split(ctx, 0, g.Rank()); err != nil {
-						return err
-					}
-					defer gs[i].Close()
-				}
-				var running [3]*allreduce.Work
-				x := make([][]float32, 3)
-				for k := range gs { // each rank starts with a different group
-					i := (k + g.Rank()) % 3
-					x[i] = []float32{float32(i + 1)}
-					var err error
-					if running[i], err = gs[i].Start(ctx, allreduce.AllReduceRequest(x[i], x[i], reduce.Sum)); err != nil {
-						return err
-					}
-				}
-				for i, work := range running {
-					if err := work.Wait(ctx); err != nil || x[i][0] != float32(3*(i+1)) {
-						return fmt.Errorf("group %d: %v, %w", i, x[i], err)
-					}
-				}
-				return nil
-			}))
+			requireNoErrors(t, runGroup(t, 3, using(driver()), checkGroupsAreIndependent))
 		})
 	}
 }
 
-// TestConcurrentGroups uses eight subgroups per rank concurrently.
+// checkGroupsAreIndependent starts a sum in each of three copies of g. Each rank begins with a different
+// one, which would deadlock if the groups shared a queue.
+func checkGroupsAreIndependent(ctx context.Context, g *allreduce.Group) error {
+	var groups [3]*allreduce.Group
+	for i := range groups {
+		sub, err := g.Split(ctx, 0, g.Rank())
+		if err != nil {
+			return err
+		}
+		defer sub.Close()
+		groups[i] = sub
+	}
+
+	var buffers [len(groups)][]float32
+	var running [len(groups)]*allreduce.Work
+	for k := range groups {
+		i := (g.Rank() + k) % len(groups)
+		buffers[i] = []float32{float32(i + 1)}
+		work, err := groups[i].Start(ctx, allreduce.AllReduceRequest(buffers[i], buffers[i], reduce.Sum))
+		if err != nil {
+			return err
+		}
+		running[i] = work
+	}
+
+	for i, work := range running {
+		if err := work.Wait(ctx); err != nil {
+			return fmt.Errorf("group %d: %w", i, err)
+		}
+		if want := float32(g.Size() * (i + 1)); buffers[i][0] != want {
+			return fmt.Errorf("group %d: the sum is %v, want %v", i, buffers[i][0], want)
+		}
+	}
+	return nil
+}
+
+// TestConcurrentGroups uses eight subgroups per rank concurrently. The first ones are already running
+// while the later ones are created.
 func TestConcurrentGroups(t *testing.T) {
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 4, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-		errs := make(chan error, 8)
-		var all sync.WaitGroup
-		for i := range cap(errs) {
-			sub, err := g.Split(ctx, (g.Rank()+i)%2, 0)
+		var running sync.WaitGroup
+		defer running.Wait()
+
+		for i := range 8 {
+			pair, err := g.Split(ctx, (g.Rank()+i)%2, 0)
 			if err != nil {
 				return err
 			}
-			all.Go(func() {
-				defer sub.Close()
-				for range 50 {
-					x := []int64{1}
-					if err := allreduce.AllReduce(ctx, sub, x, reduce.Sum); err != nil || x[0] != 2 {
-						errs <- fmt.Errorf("group %d: %v, %w", i, x, err)
-						return
-					}
-				}
-				errs <- sub.Barrier(ctx)
+			running.Go(func() {
+				defer pair.Close()
+				assert.NoError(t, countPairRepeatedly(ctx, pair), "group %d on rank %d", i, g.Rank())
 			})
-		}
-		all.Wait()
-		close(errs)
-		for err := range errs {
-			if err != nil {
-				return err
-			}
 		}
 		return nil
 	}))
+}
+
+func countPairRepeatedly(ctx context.Context, pair *allreduce.Group) error {
+	for range 50 {
+		x := []int64{1}
+		if err := allreduce.AllReduce(ctx, pair, x, reduce.Sum); err != nil {
+			return err
+		}
+		if x[0] != 2 {
+			return fmt.Errorf("the sum is %d, want 2", x[0])
+		}
+	}
+	return pair.Barrier(ctx)
 }
 
 // TestLocalRank checks LocalRank and LocalSize in a group and in subgroups that reverse the rank
 // order.
 func TestLocalRank(t *testing.T) {
 	leak.Check(t)
-	colors := []int{0, 0, 0, 1, 1}
+	colors := []int{0, 0, 0, 1, 1} // by rank
 	type local struct{ rank, size int }
-	for name, c := range map[string]struct {
+	cases := map[string]struct {
 		configs     []allreduce.Config
 		parent, sub []local // by rank in the parent
 	}{
 		"two hosts": {
-			shmHostConfigs([]int{0, 1, 0, 0, 1}, allreduce.Config{}),
-			[]local{{0, 3}, {0, 2}, {1, 3}, {2, 3}, {1, 2}},
-			[]local{{1, 2}, {0, 1}, {0, 2}, {0, 1}, {0, 1}},
+			configs: shmHostConfigs([]int{0, 1, 0, 0, 1}, allreduce.Config{}),
+			parent:  []local{{0, 3}, {0, 2}, {1, 3}, {2, 3}, {1, 2}},
+			sub:     []local{{1, 2}, {0, 1}, {0, 2}, {0, 1}, {0, 1}},
 		},
 		"one rank per host": {
-			shmHostConfigs([]int{0, 1, 2}, allreduce.Config{}),
-			[]local{{0, 1}, {0, 1}, {0, 1}},
-			[]local{{0, 1}, {0, 1}, {0, 1}},
+			configs: shmHostConfigs([]int{0, 1, 2}, allreduce.Config{}),
+			parent:  []local{{0, 1}, {0, 1}, {0, 1}},
+			sub:     []local{{0, 1}, {0, 1}, {0, 1}},
 		},
 		"default drivers": {
-			defaultsOnHosts(0, 0, 1),
-			[]local{{0, 2}, {1, 2}, {0, 1}},
-			[]local{{1, 2}, {0, 2}, {0, 1}},
+			configs: defaultsOnHosts(0, 0, 1),
+			parent:  []local{{0, 2}, {1, 2}, {0, 1}},
+			sub:     []local{{1, 2}, {0, 2}, {0, 1}},
 		},
 		"one host over TCP": {
-			topologies()["tcp"](4, allreduce.Config{}),
-			[]local{{0, 4}, {1, 4}, {2, 4}, {3, 4}},
-			[]local{{2, 3}, {1, 3}, {0, 3}, {0, 1}},
+			configs: sameConfigs(4, using(tcpDriver())),
+			parent:  []local{{0, 4}, {1, 4}, {2, 4}, {3, 4}},
+			sub:     []local{{2, 3}, {1, 3}, {0, 3}, {0, 1}},
 		},
-	} {
+	}
+
+	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
 			requireNoErrors(t, runRanks(t, c.configs, func(ctx context.Context, g *allreduce.Group) error {
 				rank := g.Rank()
 				assert.Equal(t, c.parent[rank], local{g.LocalRank(), g.LocalSize()}, "rank %d", rank)
+
 				sub, err := g.Split(ctx, colors[rank], -rank)
 				if err != nil {
 					return err
 				}
 				assert.Equal(t, c.sub[rank], local{sub.LocalRank(), sub.LocalSize()}, "rank %d after Split", rank)
-				return errors.Join(g.Barrier(ctx), sub.Close())
+
+				assert.NoError(t, g.Barrier(ctx))
+				return sub.Close()
 			}))
 		})
 	}
