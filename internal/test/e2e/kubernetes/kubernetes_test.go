@@ -22,7 +22,8 @@ import (
 
 const (
 	rackLabel = "cloud.google.com/gce-topology-subblock"
-	node      = `---
+	// node is formatted with the name, the pool, the key of its taint and the memory.
+	node = `---
 apiVersion: v1
 kind: Node
 metadata: {name: %s, labels: {kubernetes.io/hostname: %[1]s, pool: %s, ` + rackLabel + `: %.1[1]s}}
@@ -45,6 +46,7 @@ spec:
       containers:
         - {name: rank, image: train, resources: {limits: {nvidia.com/gpu: 1, memory: 32Gi}}}
 `
+	// definition is formatted with the plural, the group, the kind and the version.
 	definition = `---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -68,28 +70,41 @@ type cluster struct {
 
 func TestHints(t *testing.T) {
 	testenv.Long(t)
-	testenv.Need(t, "kubernetes", func() error { _, err := exec.LookPath("kube-apiserver"); return err })
+	testenv.Need(t, "kubernetes", func() error {
+		_, err := exec.LookPath("kube-apiserver")
+		return err
+	})
 	ringo, err := testenv.Build(t.TempDir(), "../../../../cmd/ringo")
 	require.NoError(t, err)
+
 	plane, err := kubetest.Start(t.Context(), kubetest.Config{Controllers: "resourcequota-controller"}, exec.LookPath)
 	t.Cleanup(func() { assert.NoError(t, plane.Stop()) })
 	require.NoError(t, err)
 	t.Setenv("KUBECONFIG", plane.Kubeconfig)
 	t.Setenv("KUBECACHEDIR", t.TempDir())
 
-	// A node's first letter is its rack. The job fits only in racks d and e.
-	nodes := fmt.Sprintf(node, "a2", "gpu", "broken", "512Gi") + fmt.Sprintf(node, "b2", "other", "sku", "512Gi") +
-		fmt.Sprintf(node, "c2", "gpu", "sku", "64Gi")
+	// A node's first letter is its rack. The job fits only in racks d and e: a2 has a taint that it does
+	// not tolerate, b2 is in another pool, and c2 has too little memory.
+	nodes := fmt.Sprintf(node, "a2", "gpu", "broken", "512Gi")
+	nodes += fmt.Sprintf(node, "b2", "other", "sku", "512Gi")
+	nodes += fmt.Sprintf(node, "c2", "gpu", "sku", "64Gi")
 	for name := range strings.FieldsSeq("a1 b1 c1 d1 d2 e1 e2") {
 		nodes += fmt.Sprintf(node, name, "gpu", "sku", "512Gi")
 	}
 	cluster{T: t}.kubectl(nodes, "create -f -")
+
+	// The subtests share the cluster, and later ones install resources that earlier ones expect to be missing.
 	for _, test := range []struct {
 		name string
 		run  func(cluster)
 	}{
-		{"Examples", testExamples}, {"Verify", testVerify}, {"Affinity", testAffinity}, {"Quota", testQuota},
-		{"FailedJob", testFailedJob}, {"CustomResources", testCustomResources}, {"Attempts", testAttempts},
+		{"Examples", testExamples},
+		{"Verify", testVerify},
+		{"Affinity", testAffinity},
+		{"Quota", testQuota},
+		{"FailedJob", testFailedJob},
+		{"CustomResources", testCustomResources},
+		{"Attempts", testAttempts},
 	} {
 		t.Run(test.name, func(t *testing.T) { test.run(cluster{t, ringo}) })
 	}
@@ -98,13 +113,17 @@ func TestHints(t *testing.T) {
 func (c cluster) run(input, program string, args ...string) (stdout, stderr string, err error) {
 	ctx, cancel := context.WithTimeout(c.Context(), 3*time.Minute)
 	defer cancel()
+
 	cmd := exec.CommandContext(ctx, program, args...)
 	var out, log strings.Builder
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(input), &out, &log
+	cmd.Stdin = strings.NewReader(input)
+	cmd.Stdout = &out
+	cmd.Stderr = &log
 	err = cmd.Run()
 	return out.String(), log.String(), err
 }
 
+// kubectl runs a command that must succeed. args are separated by spaces.
 func (c cluster) kubectl(input, args string) string {
 	c.Helper()
 	stdout, stderr, err := c.run(input, "kubectl", strings.Fields(args)...)
@@ -112,6 +131,7 @@ func (c cluster) kubectl(input, args string) string {
 	return stdout
 }
 
+// file writes text to a new file and returns its path.
 func (c cluster) file(text string) string {
 	name := filepath.Join(c.TempDir(), "file")
 	require.NoError(c, os.WriteFile(name, []byte(text), 0o600))
@@ -132,6 +152,7 @@ func (c cluster) succeeds(description, manifest, flags, message string) string {
 	return stdout
 }
 
+// fails checks that ringo hint fails with message and prints no manifest.
 func (c cluster) fails(description, manifest, flags, message string) {
 	c.Helper()
 	stdout, stderr, err := c.hint(description, manifest, flags)
@@ -152,8 +173,10 @@ func (c cluster) nodesOf(name string) (nodes []string) {
 	return slices.Compact(nodes)
 }
 
+// edited returns job with pairs of old and new strings replaced.
 func edited(oldNew ...string) string { return strings.NewReplacer(oldNew...).Replace(job) }
 
+// read returns a file of the repository.
 func (c cluster) read(name string) string {
 	text, err := os.ReadFile(filepath.Join("../../../..", name))
 	require.NoError(c, err)
@@ -188,6 +211,7 @@ func testVerify(c cluster) {
 	assert.Empty(c, c.kubectl("", "get jobs,pods -o name"))
 }
 
+// queued is job with the label that submits it to Kueue's queue q.
 var queued = edited("{name: train}", "{name: train, labels: {kueue.x-k8s.io/queue-name: q}}")
 
 func testAffinity(c cluster) {
@@ -197,6 +221,7 @@ func testAffinity(c cluster) {
 	assert.Greater(c, len(scattered), 2)
 	c.kubectl("", "delete jobs --all --cascade=foreground")
 
+	// With a hint, two jobs take the two racks that fit, one rendered offline and one submitted.
 	offline := "--topology " + c.file(c.kubectl("", "get nodes -o yaml"))
 	c.kubectl(c.succeeds(preferRack, job, offline, "untolerated taint broken"), "apply -f -")
 	assert.Equal(c, []string{"d1", "d2"}, c.nodesOf("train"))
@@ -204,6 +229,7 @@ func testAffinity(c cluster) {
 	c.succeeds(requireRack, edited("train", "second"), "--submit", "placed: all ranks are in one rack")
 	assert.Equal(c, []string{"e1", "e2"}, c.nodesOf("second"))
 
+	// What is left is enough for a third job, but not in one rack.
 	third := edited("{name: train}", "{generateName: third-}")
 	c.fails(requireRack, third, "--verify", "cannot be scheduled until others finish: in one rack, 10 of the 16 pods")
 	c.fails(requireRack, third, "--submit", "could start partially")
@@ -231,6 +257,7 @@ func (c cluster) define(resources ...string) {
 		f := strings.Fields(r)
 		text += fmt.Sprintf(definition, f[0], f[1], f[2], f[3])
 	}
+
 	c.kubectl(text, "create -f -")
 	c.kubectl(text, "wait --for=condition=Established --timeout=2m -f -")
 }
@@ -244,17 +271,22 @@ func testCustomResources(c cluster) {
 		manifest := tolerant(c.read("cmd/ringo/internal/render/testdata/input/" + file))
 		c.kubectl(c.succeeds(requireRack, manifest, "--verify", "verified"), "create --dry-run=server -f -")
 	}
+
 	apply := func(kind, body string) {
 		c.kubectl("apiVersion: kueue.x-k8s.io/v1\nmetadata: {name: q}\nkind: "+kind+"\n"+body, "apply -f -")
 	}
+
 	const flags = "--verify --for kueue"
+	// Verification follows the chain from the LocalQueue to the Topology.
 	apply("LocalQueue", "")
 	c.fails(preferRack, queued, flags, "LocalQueue q is not active")
+
 	apply("LocalQueue", "spec: {clusterQueue: q}\nstatus: {conditions: [{type: Active, status: 'True'}]}")
 	apply("ClusterQueue", "spec: {resourceGroups: [{flavors: [{name: q}]}]}")
 	apply("ResourceFlavor", "spec: {topologyName: q}")
 	apply("Topology", "spec: {levels: [{nodeLabel: other}]}")
 	c.fails(preferRack, queued, flags, "has a Topology with the levels")
+
 	apply("Topology", "spec: {levels: [{nodeLabel: "+rackLabel+"}]}")
 	c.succeeds(preferRack, queued, flags, "verified")
 }
@@ -264,8 +296,10 @@ func testCustomResources(c cluster) {
 func testAttempts(c cluster) {
 	c.define("queues scheduling.volcano.sh Queue v1beta1", "podgroups scheduling.volcano.sh PodGroup v1beta1")
 	c.kubectl("apiVersion: scheduling.volcano.sh/v1beta1\nkind: Queue\nmetadata: {name: default}\nstatus: {state: Open}", "create -f -")
+
 	const settings = "---\napiVersion: v1\nkind: ConfigMap\nmetadata: {name: settings}\n"
 	uid := c.kubectl(settings, "apply -f - -o jsonpath={.metadata.uid}")
+
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() {
@@ -273,6 +307,7 @@ func testAttempts(c cluster) {
 		assert.NoError(c, err, stderr)
 		assert.Contains(c, stderr, "no rack had capacity")
 	})
+
 	nextPod := func(previous string) (name string) {
 		require.Eventually(c, func() bool {
 			name, _, _ = c.run("", "kubectl", "get", "pods", "-o", "jsonpath={.items[*].metadata.name}")
@@ -280,9 +315,12 @@ func testAttempts(c cluster) {
 		}, 2*time.Minute, 200*time.Millisecond)
 		return name
 	}
+
 	first := nextPod("")
 	assert.Equal(c, "hard", c.kubectl("", "get podgroups train -o jsonpath={..mode}"))
 	c.kubectl("", "patch pod "+first+` --subresource=status -p {"status":{"conditions":[{"type":"PodScheduled","status":"False"}]}}`)
-	c.kubectl("apiVersion: v1\nkind: Binding\ntarget: {name: a1}\nmetadata: {name: "+nextPod(first)+"}", "create -f -")
+
+	second := nextPod(first)
+	c.kubectl("apiVersion: v1\nkind: Binding\ntarget: {name: a1}\nmetadata: {name: "+second+"}", "create -f -")
 	assert.Equal(c, uid, c.kubectl("", "get configmap settings -o jsonpath={.metadata.uid}"))
 }

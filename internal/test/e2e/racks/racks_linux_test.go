@@ -32,15 +32,18 @@ var arbench string
 func TestMain(m *testing.M) { os.Exit(testMain(m)) }
 
 func testMain(m *testing.M) int {
-	if flag.Parse(); testing.Short() {
+	flag.Parse()
+	if testing.Short() {
 		return m.Run() // skips all tests
 	}
+
 	dir, err := os.MkdirTemp("", "racks")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
 	defer os.RemoveAll(dir)
+
 	if arbench, err = testenv.Build(dir, "../../../../cmd/arbench"); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
@@ -56,7 +59,8 @@ func hosts(t *testing.T, racks int) *testhosts.Network {
 	return n
 }
 
-// run runs arbench with rank i on host on[i] and returns the output of rank 0.
+// run runs arbench with rank i on host on[i] and returns the output of rank 0. env, if not nil, returns
+// one more variable for each host.
 func run(t *testing.T, n *testhosts.Network, on []int, env func(host int) string, args ...string) string {
 	t.Helper()
 	text := ""
@@ -77,11 +81,17 @@ func launch(t *testing.T, n *testhosts.Network, on []int, env func(host int) str
 	t.Helper()
 	for rank, host := range on {
 		cmd := exec.Command(arbench, args...)
-		cmd.Env = append(cmd.Environ(), fmt.Sprint("RINGO_RANK=", rank), fmt.Sprint("RINGO_WORLD_SIZE=", len(on)),
-			"RINGO_STORE=tcp://"+n.Hosts[on[0]].Addresses[0]+":7000", "RINGO_JOB=racks", "RINGO_TOKEN=racks-token-for-tests", "RINGO_LOG=error")
+		cmd.Env = append(cmd.Environ(),
+			fmt.Sprint("RINGO_RANK=", rank),
+			fmt.Sprint("RINGO_WORLD_SIZE=", len(on)),
+			"RINGO_STORE=tcp://"+n.Hosts[on[0]].Addresses[0]+":7000",
+			"RINGO_JOB=racks",
+			"RINGO_TOKEN=racks-token-for-tests",
+			"RINGO_LOG=error")
 		if env != nil {
 			cmd.Env = append(cmd.Env, env(host))
 		}
+
 		p, err := n.Hosts[host].Launch(fmt.Sprint("rank ", rank), cmd)
 		require.NoError(t, err)
 		ranks = append(ranks, p)
@@ -103,6 +113,7 @@ func TestCalibration(t *testing.T) {
 	output := run(t, n, allHosts, nil, "tune", "-o", file)
 	t.Log(output)
 	assert.Contains(t, output, "No slow hosts or links found.")
+
 	text, err := os.ReadFile(file)
 	require.NoError(t, err)
 	profile, err := calibration.Parse(text)
@@ -111,8 +122,10 @@ func TestCalibration(t *testing.T) {
 		assert.Equal(t, fmt.Sprint("rack", host/4+1), node.Location, "rack inferred for %s", node.Name)
 	}
 
+	// The measured profile must predict the times, and must not make the library choose worse.
 	plain := measure(t, n, profile.Topology, alternating, sweep())
-	for i, m := range parseResults(t, run(t, n, alternating, locationEnv, append(sweep(), "--profile", file)...)) {
+	tuned := parseResults(t, run(t, n, alternating, locationEnv, append(sweep(), "--profile", file)...))
+	for i, m := range tuned {
 		t.Logf("with the profile, %.0f bytes: measured %.4f s", m.bytes, m.seconds)
 		assert.Less(t, m.seconds, 1.1*plain[i].seconds)
 	}
@@ -132,6 +145,7 @@ func nominal(t *testing.T, n *testhosts.Network) *placement.Topology {
 	for host := range n.Hosts {
 		nodes = append(nodes, placement.Node{Name: n.Hosts[host].Name, Location: fmt.Sprint("rack", host/4+1), Slots: 1})
 	}
+
 	topology, err := placement.NewTopology([]placement.Level{
 		{Name: "node", GBPerS: 1},
 		{Name: "rack", GBPerS: 0.05},
@@ -145,8 +159,12 @@ func nominal(t *testing.T, n *testhosts.Network) *placement.Topology {
 func TestPredictions(t *testing.T) {
 	n := hosts(t, 2)
 	for name, on := range map[string][]int{
-		"one-rack": {4, 5, 6, 7}, "two-racks": alternating[:4], "all": alternating,
-		"two-per-host": {0, 0, 4, 4}, "uneven": {0, 0, 0, 1, 2, 2}, "random": testenv.Rand(t).Perm(8)[:5],
+		"one-rack":     {4, 5, 6, 7},
+		"two-racks":    alternating[:4],
+		"all":          alternating,
+		"two-per-host": {0, 0, 4, 4},
+		"uneven":       {0, 0, 0, 1, 2, 2},
+		"random":       testenv.Rand(t).Perm(8)[:5],
 	} {
 		t.Run(name, func(t *testing.T) { measure(t, n, nominal(t, n), on, sweep()) })
 	}
@@ -157,7 +175,9 @@ func TestLocationBenefit(t *testing.T) {
 	n := hosts(t, 2)
 	args := append(sweep(), "-b", "4M") // large enough for the ring
 	located := parseResults(t, run(t, n, alternating, locationEnv, args...))
-	for i, m := range parseResults(t, run(t, n, alternating, nil, args...)) {
+
+	unlocated := parseResults(t, run(t, n, alternating, nil, args...))
+	for i, m := range unlocated {
 		t.Logf("%.0f bytes: %.4f s with locations, %.4f s without", m.bytes, located[i].seconds, m.seconds)
 		assert.Greater(t, m.seconds, 2.5*located[i].seconds)
 	}
@@ -169,22 +189,25 @@ func TestLocationBenefit(t *testing.T) {
 func TestUplinkContention(t *testing.T) {
 	n := hosts(t, 2)
 	topology := nominal(t, n)
-	args := []string{"-b", "4M", "-e", "4M",
-		"-w", "1", "-c", "0", "--repeats", "0", "-J", "-"}
+	args := []string{"-b", "4M", "-e", "4M", "-w", "1", "-c", "0", "--repeats", "0", "-J", "-"}
+	job := &placement.Job{Bytes: 4 << 20}
+
+	// The measured job spans both racks. The competing one does too, and then stays in one.
 	on := placement.Placement{0, 4}
 	for _, other := range []placement.Placement{{1, 5}, {1, 2}} {
-		busy := launch(t, n, other, nil, append(args, "-n", "100000")...)
 		traffic := topology.NewTraffic()
-		job := &placement.Job{Bytes: 4 << 20}
 		cost := topology.AllReduce(on, job)
 		traffic.Add(cost, 1)
 		traffic.Add(topology.AllReduce(other, job), 1)
+
+		busy := launch(t, n, other, nil, append(args, "-n", "100000")...)
 		for _, a := range parseResults(t, run(t, n, on, nil, append(args, "-n", "7")...)) {
 			predicted := traffic.AllReduce(cost, 1)
 			t.Logf("ring on hosts %v, competing ring on %v, %.0f bytes: predicted %.4f s, measured %.4f s",
 				on, other, a.bytes, predicted, a.seconds)
 			assert.InEpsilon(t, a.seconds, predicted, 0.3, "the jobs should share bandwidth about equally")
 		}
+
 		for _, p := range busy {
 			_, ended := p.Lines()
 			assert.False(t, ended, "the competing job exited early")
@@ -208,7 +231,7 @@ func measure(t *testing.T, n *testhosts.Network, topology *placement.Topology, o
 
 type measurement struct{ bytes, seconds float64 }
 
-// parseResults parses the JSON output of arbench.
+// parseResults parses the JSON in the output of arbench, which also has its table.
 func parseResults(t *testing.T, text string) (all []measurement) {
 	var r struct {
 		Results []struct {
@@ -216,9 +239,11 @@ func parseResults(t *testing.T, text string) (all []measurement) {
 			P50  float64 `json:"p50_us"`
 		} `json:"results"`
 	}
+
 	start, end := strings.Index(text, "{\n"), strings.LastIndex(text, "}")
 	require.True(t, start >= 0 && end > start, "no results: %s", text)
 	require.NoError(t, json.Unmarshal([]byte(text[start:end+1]), &r), text)
+
 	for _, result := range r.Results {
 		all = append(all, measurement{bytes: result.Size, seconds: result.P50 / 1e6})
 	}
@@ -238,9 +263,11 @@ func TestSlowLinkIsReported(t *testing.T) {
 		}
 		return slow
 	}
+
 	for range *healthy {
 		assert.Empty(t, tune())
 	}
+
 	for _, host := range testenv.Rand(t).Perm(8)[:*slowed] {
 		require.NoError(t, n.Limit(n.Hosts[host], "133mbit"))
 		slow := tune()

@@ -46,18 +46,24 @@ type cluster struct {
 // newCluster returns a host that runs only MUNGE. Call configure and boot to start Slurm.
 func newCluster(t *testing.T) *cluster {
 	need(t, "slurmctld", "slurmd", "munged", "sbatch")
+
 	c := &cluster{t: t, dir: t.TempDir(), host: testhosts.New(t, 1).Hosts[0]}
 	c.write("munge.key", strings.Repeat("not a secret ", 100))
+
 	munge := func(name string) string { return filepath.Join(c.dir, "munge."+name) }
 	c.daemon("munged", "--foreground", "--force", "--key-file="+munge("key"), "--socket="+munge("sock"),
 		"--pid-file="+munge("pid"), "--log-file="+munge("log"), "--seed-file="+munge("seed"))
 	return c
 }
 
-func need(t *testing.T, tools ...string) {
+// need skips the test in short mode or if a program is missing.
+func need(t *testing.T, programs ...string) {
 	testenv.Long(t)
-	for _, tool := range tools {
-		testenv.Need(t, "slurm", func() error { _, err := exec.LookPath(tool); return err })
+	for _, program := range programs {
+		testenv.Need(t, "slurm", func() error {
+			_, err := exec.LookPath(program)
+			return err
+		})
 	}
 }
 
@@ -91,6 +97,7 @@ func (c *cluster) configure(nodes int, resources, settings string) {
 			i+1, 17001+i, resources)
 		require.NoError(c.t, os.Mkdir(c.path(fmt.Sprint("n", i+1)), 0o755))
 	}
+
 	require.NoError(c.t, os.Chmod(c.write("slurm.conf", config), 0o644))
 }
 
@@ -100,6 +107,7 @@ func (c *cluster) configureGPUs(nodes int, settings string) {
 	c.configure(nodes, "CPUs=2 Gres=gpu:2", "GresTypes=gpu\n"+settings)
 }
 
+// boot starts the controller and one daemon per node.
 func (c *cluster) boot() {
 	c.daemon("slurmctld", "-D", "-c")
 	for i := range c.nodes {
@@ -114,9 +122,11 @@ func (c *cluster) run(name string, args ...string) string {
 	return output
 }
 
+// try runs a command that may fail.
 func (c *cluster) try(name string, args ...string) (output string, status int) {
 	p, err := c.host.Launch(name, c.command(name, args...))
 	require.NoError(c.t, err)
+
 	status, err = p.Wait(c.t.Context())
 	require.NoError(c.t, err)
 	lines, _ := p.Lines()
@@ -125,15 +135,19 @@ func (c *cluster) try(name string, args ...string) (output string, status int) {
 
 // await repeats a command until it succeeds with the given output.
 func (c *cluster) await(limit time.Duration, want, name string, args ...string) {
-	for deadline := time.Now().Add(limit); ; time.Sleep(time.Second) { //nolint:forbidigo // Slurm must be polled
+	deadline := time.Now().Add(limit)
+	for {
 		output, status := c.try(name, args...)
 		if status == 0 && output == want {
 			return
 		}
+
 		require.True(c.t, time.Now().Before(deadline), "%s %v: got %q, want %q", name, args, output, want)
+		time.Sleep(time.Second) //nolint:forbidigo // Slurm must be polled
 	}
 }
 
+// awaitNodes waits until all nodes are ready.
 func (c *cluster) awaitNodes() { c.await(time.Minute, "idle", "sinfo", "--noheader", "--format=%T") }
 
 func (c *cluster) command(name string, args ...string) *exec.Cmd {
@@ -146,8 +160,10 @@ func (c *cluster) command(name string, args ...string) *exec.Cmd {
 func (c *cluster) daemon(name string, args ...string) {
 	p, err := c.host.Launch(name, c.command(name, args...))
 	require.NoError(c.t, err)
+
 	c.t.Cleanup(func() {
-		if lines, _ := p.Lines(); c.t.Failed() {
+		if c.t.Failed() {
+			lines, _ := p.Lines()
 			c.t.Logf("%s: %s", name, strings.Join(lines[max(0, len(lines)-15):], "\n"))
 		}
 	})

@@ -3,6 +3,7 @@ package slurm
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -12,8 +13,9 @@ import (
 
 // deploy runs "ringsim deploy" in an allocation of the whole cluster.
 func (c *cluster) deploy(ringsim string, args ...string) string {
-	return c.run("salloc", append([]string{fmt.Sprint("--nodes=", c.nodes), "--exclusive", "--gpus-per-node=2",
-		ringsim, "deploy", "--cluster", c.path("slurm.conf")}, args...)...)
+	allocation := []string{fmt.Sprint("--nodes=", c.nodes), "--exclusive", "--gpus-per-node=2"}
+	command := []string{ringsim, "deploy", "--cluster", c.path("slurm.conf")}
+	return c.run("salloc", slices.Concat(allocation, command, args)...)
 }
 
 // Jobs 2 and 3 preempt job 1, which never ends unless it resumes from a checkpoint.
@@ -30,18 +32,28 @@ func TestDeploy(t *testing.T) {
 	c := newCluster(t)
 	c.configureGPUs(2, "")
 	c.boot()
-	build(t, c.dir, "cmd/ringo")
-	ringsim, job := build(t, c.dir, "cmd/ringsim"), build(t, c.dir, "examples/scheduled")
+	build(t, c.dir, "cmd/ringo") // ringsim looks for the launcher next to itself
+	ringsim := build(t, c.dir, "cmd/ringsim")
+	job := build(t, c.dir, "examples/scheduled")
 	c.awaitNodes()
-	for launcher, devices := range map[string]map[string]int{"local": {":0,1,2": 6}, "slurm": {"n1:0,1": 4, "n2:0": 2}} {
+
+	// The three ranks of job 1 start twice, so each launcher prints six lists of devices.
+	devicesByLauncher := map[string]map[string]int{
+		"local": {":0,1,2": 6},
+		"slurm": {"n1:0,1": 4, "n2:0": 2},
+	}
+	order := regexp.MustCompile(`(?s)stopped job=1 step=(\d+).*started job=2.*completed job=2.*started job=1.*completed job=1`)
+
+	for launcher, devices := range devicesByLauncher {
 		log := c.deploy(ringsim, "--launcher", launcher, "--dir", c.path(launcher), "--until", "2m", "--retries", "0",
 			"--policy", "srtf", "--trace", c.write("jobs.csv", preemptionTrace), "--command", fmt.Sprintf(preemptionJob, job))
-		order := regexp.MustCompile(`(?s)stopped job=1 step=(\d+).*started job=2.*completed job=2.*started job=1.*completed job=1`)
 		match := order.FindStringSubmatch(log)
 		require.NotNil(t, match, log)
+		step := match[1]
+
 		output := c.read(launcher + "/job-1/output.log")
 		for _, state := range []string{"stopped", "running"} {
-			assert.Equal(t, 3, strings.Count(output, state+" at step "+match[1]+"\n"), output)
+			assert.Equal(t, 3, strings.Count(output, state+" at step "+step+"\n"), output)
 		}
 		for list, ranks := range devices {
 			assert.Equal(t, ranks, strings.Count(output, "devices "+list+"."), output)

@@ -30,12 +30,15 @@ type timedJob struct {
 	user             string
 }
 
+// nodes returns the number of two-GPU nodes that j needs.
 func (j timedJob) nodes() int { return (j.gpus + 1) / 2 }
 
 // timedJobs returns 24 jobs that keep 8 GPUs busy for about four minutes.
 func timedJobs(seed uint64) (jobs []timedJob) {
-	r, now := rand.New(rand.NewPCG(seed, 0)), 0.0
-	sizes := []int{1, 1, 1, 1, 1, 2, 2, 2, 2, 4, 4, 6}
+	r := rand.New(rand.NewPCG(seed, 0))
+	sizes := []int{1, 1, 1, 1, 1, 2, 2, 2, 2, 4, 4, 6} // each is used twice
+
+	now := 0.0
 	for _, i := range r.Perm(2 * len(sizes)) {
 		jobs = append(jobs, timedJob{
 			submit:   now,
@@ -62,10 +65,15 @@ func TestFidelity(t *testing.T) {
 		t.Skip("takes five minutes; run make study NAME=fidelity")
 	}
 	t.Log("seed", *fidelitySeed)
+
 	bin := t.TempDir()
 	share(t, bin)
-	base := trial{jobs: timedJobs(*fidelitySeed)}
-	base.ringsim, base.program = build(t, bin, "cmd/ringsim"), build(t, bin, "examples/scheduled")
+	base := trial{
+		jobs:    timedJobs(*fidelitySeed),
+		ringsim: build(t, bin, "cmd/ringsim"),
+		program: build(t, bin, "examples/scheduled"),
+	}
+
 	for name, compare := range map[string]func(*trial){
 		"fifo":      func(tr *trial) { tr.compareDeployment("fifo") },
 		"las":       func(tr *trial) { tr.compareDeployment("las,round=10s") },
@@ -111,14 +119,19 @@ func (tr *trial) compareDeployment(policy string) {
 	tr.configureGPUs(4, "")
 	tr.boot()
 	tr.awaitNodes()
+
 	log := tr.deploy(tr.ringsim, "--launcher", "slurm", "--dir", tr.dir, "--trace", tr.trace, "--policy", policy,
 		"--retries", "0", "--jobs", tr.path("real.csv"),
 		"--command", tr.program+` -dir "$RINGSIM_DIR" -duration $RINGSIM_DURATION`)
 	tr.t.Logf("%d preemptions", strings.Count(log, "stopped job="))
+
+	// Despite preemptions, every job must have run all its steps, of which there are four per second.
 	for i, j := range tr.jobs {
 		assert.Regexp(tr.t, fmt.Sprintf("^%g ", 4*j.duration), tr.read(fmt.Sprintf("job-%d/checkpoint", i+1)))
 	}
-	assert.Less(tr.t, tr.predictionError(tr.trace, policy, tr.column(tr.read("real.csv"), "jct_s")), 0.061)
+
+	measured := tr.column(tr.read("real.csv"), "jct_s")
+	assert.Less(tr.t, tr.predictionError(tr.trace, policy, measured), 0.061)
 }
 
 // The jobs last seconds instead of hours, so Slurm's intervals are shortened too.
@@ -144,17 +157,12 @@ func (tr *trial) compareSlurm(priority, options string) {
 	tr.startAccounting()
 	tr.boot()
 	tr.awaitNodes()
+
 	withLaunch := tr.writeTrace("with-launch.csv", tr.measureLaunch())
 	tr.submitAll()
 	tr.await(10*time.Minute, "", "squeue", "--noheader")
-	sacct := []string{"sacct", "--user=" + strings.Join(users, ","), "--allocations", "--parsable2", "--starttime=now-1hour"}
-	tr.await(time.Minute, "State"+strings.Repeat("\nCOMPLETED", len(tr.jobs)), "env", append(sacct, "--format=State")...)
-	history := tr.run("env", append(sacct, "--format=JobID,User,Submit,Eligible,Start,End,Elapsed,Timelimit,State,AllocTRES")...)
-	times := tr.run("env", slices.Concat([]string{"SLURM_TIME_FORMAT=%s"}, sacct, []string{"--delimiter=,", "--format=Submit,End"})...)
-	measured := tr.column(times, "End")
-	for i, submit := range tr.column(times, "Submit") {
-		measured[i] -= submit
-	}
+	history, measured := tr.readHistory()
+
 	policy := "slurm,interval=2s," + options
 	for _, trace := range []string{withLaunch, tr.write("sacct.txt", history)} {
 		assert.Less(tr.t, tr.predictionError(trace, policy, measured), 0.1, history)
@@ -162,6 +170,22 @@ func (tr *trial) compareSlurm(priority, options string) {
 	for _, control := range []string{policy, "fifo", "fifo-backfill"} { // logged for comparison
 		tr.predictionError(tr.trace, control, measured)
 	}
+}
+
+// readHistory waits until sacct has all jobs, and returns its records and the completion times.
+func (tr *trial) readHistory() (history string, completionTimes []float64) {
+	// The commands run through env so that the last one can set a variable.
+	sacct := []string{"sacct", "--user=" + strings.Join(users, ","), "--allocations", "--parsable2", "--starttime=now-1hour"}
+	allCompleted := "State" + strings.Repeat("\nCOMPLETED", len(tr.jobs))
+	tr.await(time.Minute, allCompleted, "env", append(sacct, "--format=State")...)
+	history = tr.run("env", append(sacct, "--format=JobID,User,Submit,Eligible,Start,End,Elapsed,Timelimit,State,AllocTRES")...)
+
+	times := tr.run("env", slices.Concat([]string{"SLURM_TIME_FORMAT=%s"}, sacct, []string{"--delimiter=,", "--format=Submit,End"})...)
+	completionTimes = tr.column(times, "End")
+	for i, submit := range tr.column(times, "Submit") {
+		completionTimes[i] -= submit
+	}
+	return history, completionTimes
 }
 
 const accounting = `AuthInfo=socket=%[1]s/munge.sock
@@ -177,13 +201,16 @@ StorageUser=root
 func (c *cluster) startAccounting() {
 	need(c.t, "slurmdbd", "mariadbd", "mariadb")
 	require.NoError(c.t, os.Mkdir(c.path("db"), 0o700))
+
 	server := []string{"--no-defaults", "--user=root", "--datadir=" + c.path("db"), "--innodb-flush-log-at-trx-commit=0"}
 	c.run("mariadb-install-db", append(server, "--force", "--auth-root-authentication-method=normal")...)
 	c.daemon("mariadbd", append(server, "--socket="+c.path("db/socket"), "--bind-address=127.0.0.1")...)
 	c.await(time.Minute, "", "mariadb", "--no-defaults", "--host=127.0.0.1", "--execute=do 1")
+
 	c.write("slurmdbd.conf", fmt.Sprintf(accounting, c.dir))
 	c.daemon("slurmdbd", "-D")
 	c.await(time.Minute, "", "sacctmgr", "--noheader", "list", "cluster")
+
 	c.run("sacctmgr", "--immediate", "add", "cluster", "test")
 	c.run("sacctmgr", "--immediate", "add", "account", "lab")
 	c.run("sacctmgr", "--immediate", "add", "user", strings.Join(users, ","), "account=lab")
@@ -199,10 +226,16 @@ func (tr *trial) submitAll() {
 		if j.gpus > 1 { // the node names do not resolve
 			script = "RINGO_STORE=file://$PWD/store " + script
 		}
-		time.Sleep(time.Duration(j.submit*float64(time.Second)) - time.Since(began)) //nolint:forbidigo // replays the arrivals
-		tr.run("setpriv", "--reuid="+j.user, "--regid="+j.user, "--clear-groups", "sbatch", "--chdir="+dir,
-			fmt.Sprint("--nodes=", j.nodes()), fmt.Sprint("--ntasks=", j.gpus), fmt.Sprint("--gres=gpu:", j.gpus/j.nodes()),
-			fmt.Sprint("--time=", j.limit/60), "--wrap="+script)
+
+		arrival := began.Add(time.Duration(j.submit * float64(time.Second)))
+		time.Sleep(time.Until(arrival)) //nolint:forbidigo // replays the arrivals
+		tr.run("setpriv", "--reuid="+j.user, "--regid="+j.user, "--clear-groups",
+			"sbatch", "--chdir="+dir,
+			fmt.Sprint("--nodes=", j.nodes()),
+			fmt.Sprint("--ntasks=", j.gpus),
+			fmt.Sprint("--gres=gpu:", j.gpus/j.nodes()),
+			fmt.Sprint("--time=", j.limit/60),
+			"--wrap="+script)
 	}
 }
 
@@ -210,6 +243,7 @@ func (tr *trial) submitAll() {
 func (tr *trial) predictionError(trace, policy string, measured []float64) float64 {
 	tr.run(tr.ringsim, "run", "--cluster", tr.path("slurm.conf"), "--trace", trace, "--policy", policy,
 		"--jobs", tr.path("simulated.csv"))
+
 	var actual, simulated, perJob float64
 	n := float64(len(measured))
 	for i, jct := range tr.column(tr.read("simulated.csv"), "jct_s") {
@@ -217,6 +251,7 @@ func (tr *trial) predictionError(trace, policy string, measured []float64) float
 		simulated += jct / n
 		perJob += math.Abs(jct/measured[i]-1) / n
 	}
+
 	tr.t.Logf("%s on %s: mean JCT %.1f s real, %.1f s simulated (%+.1f%%); mean error per job %.1f%%",
 		policy, filepath.Base(trace), actual, simulated, 100*(simulated/actual-1), 100*perJob)
 	return math.Abs(simulated-actual) / min(simulated, actual)
@@ -227,6 +262,7 @@ func (tr *trial) column(table, name string) (values []float64) {
 	rows, err := csv.NewReader(strings.NewReader(table)).ReadAll()
 	require.NoError(tr.t, err)
 	require.Len(tr.t, rows, 1+len(tr.jobs), table)
+
 	for _, row := range rows[1:] {
 		x, err := strconv.ParseFloat(row[slices.Index(rows[0], name)], 64)
 		require.NoError(tr.t, err)

@@ -70,32 +70,44 @@ func start(t *testing.T) *cluster {
 const linkCosts = `{"version": 1, "cores": 1, "topology": {"version": 1, "nodes": [{"name": "n1", "location": "leafA"}],
 	"levels": [{"name": "node", "gb_per_s": 10}, {"name": "rack", "gb_per_s": 1.25}, {"name": "cluster", "gb_per_s": 0.625}]}}`
 
-// submit runs the test binary with a batch script patched by ringo hint and returns the job's output.
-func (c *cluster) submit(job placement.Job) string {
+// hintedScript returns the path of a batch script that runs the test binary, as patched by ringo hint.
+func (c *cluster) hintedScript(job placement.Job) string {
 	job.Version = placement.Version
 	spec, err := json.Marshal(job)
 	require.NoError(c.t, err)
-	base := filepath.Join(c.dir, job.Name)
-	file, script, output := base+".json", base+".sh", base+".out"
-	require.NoError(c.t, os.WriteFile(file, spec, 0o600))
-	require.NoError(c.t, os.WriteFile(script, fmt.Appendf(nil, "#!/bin/sh\n#SBATCH -n %d\nsrun %s\n", job.Ranks, os.Args[0]), 0o700))
-	profile := base + ".profile"
-	require.NoError(c.t, os.WriteFile(profile, []byte(linkCosts), 0o600))
-	text, err := exec.Command(c.ringo, "hint", "--script", script, "--job", file, "--profile", profile,
-		"--topology", filepath.Join(c.dir, "topology.conf"), "--topology", filepath.Join(c.dir, "slurm.conf")).Output()
-	require.NoError(c.t, err)
-	require.NoError(c.t, os.WriteFile(script, text, 0o700))
+	script := fmt.Sprintf("#!/bin/sh\n#SBATCH -n %d\nsrun %s\n", job.Ranks, os.Args[0])
 
+	patched, err := exec.Command(c.ringo, "hint",
+		"--script", c.write(job.Name+".sh", script),
+		"--job", c.write(job.Name+".json", string(spec)),
+		"--profile", c.write(job.Name+".profile", linkCosts),
+		"--topology", c.path("topology.conf"),
+		"--topology", c.path("slurm.conf")).Output()
+	require.NoError(c.t, err)
+	return c.write(job.Name+".sh", string(patched))
+}
+
+// submit runs the test binary as job, with its hint, and returns the job's output.
+func (c *cluster) submit(job placement.Job) string {
 	workerEnv, err := harness.WorkerEnv(struct{}{})
 	require.NoError(c.t, err)
-	batch := c.command("sbatch", "--wait", "--output="+output, script)
+
+	output := c.path(job.Name + ".out")
+	batch := c.command("sbatch", "--wait", "--output="+output, c.hintedScript(job))
 	// The node names do not resolve, so set the store address explicitly.
 	batch.Env = append(batch.Env, workerEnv, "RINGO_STORE=tcp://127.0.0.1:29000")
+	return c.runBatch(batch, output, 15*time.Second)
+}
+
+// runBatch runs "sbatch --wait", which must succeed within limit, and returns the job's output file.
+func (c *cluster) runBatch(batch *exec.Cmd, output string, limit time.Duration) string {
 	p, err := c.host.Launch("sbatch", batch)
 	require.NoError(c.t, err)
-	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute/4)
+
+	ctx, cancel := context.WithTimeout(c.t.Context(), limit)
 	defer cancel()
 	status, err := p.Wait(ctx)
+
 	lines, _ := p.Lines()
 	out, _ := os.ReadFile(output) // missing if sbatch failed
 	require.NoError(c.t, err, "%v\n%s", lines, out)
@@ -125,6 +137,7 @@ func crossings(locations []string, order []int) (n int) {
 // that spans both crosses between them only twice.
 func TestHintsOnSlurm(t *testing.T) {
 	c := start(t)
+
 	output := c.submit(placement.Job{Name: "small", Ranks: 4, Bytes: 1e8, StepS: 1, RemainingS: 600})
 	small := parseGroupInfo(t, output)
 	assert.Len(t, small.Locations, 4)
@@ -135,7 +148,8 @@ func TestHintsOnSlurm(t *testing.T) {
 
 	all := parseGroupInfo(t, c.submit(placement.Job{Name: "all", Ranks: 8, Bytes: 1e8}))
 	require.Len(t, all.Order, 8, "%+v", all)
-	before, after := crossings(all.Locations, []int{0, 1, 2, 3, 4, 5, 6, 7}), crossings(all.Locations, all.Order)
+	before := crossings(all.Locations, []int{0, 1, 2, 3, 4, 5, 6, 7})
+	after := crossings(all.Locations, all.Order)
 	t.Logf("switch crossings with 8 ranks: %d in rank order, %d in topology order", before, after)
 	assert.Equal(t, 8, before)
 	assert.Equal(t, 2, after)
@@ -145,9 +159,12 @@ func TestHintsOnSlurm(t *testing.T) {
 // outweighs the benefit, and logs the placement that it got.
 func TestNoCapacityUnderOneSwitch(t *testing.T) {
 	c := start(t)
+
+	// Take one node under each switch.
 	for _, node := range []string{"n1", "n2"} {
 		c.run("sbatch", "--nodelist="+node, "--output=/dev/null", "--wrap=sleep 600")
 	}
+
 	output := c.submit(placement.Job{Name: "ring", Ranks: 4, Bytes: 1e8, StepS: 1, RemainingS: 10})
 	assert.Positive(t, crossings(parseGroupInfo(t, output).Locations, []int{0, 1, 2, 3}), "want both switches: %s", output)
 	assert.Contains(t, output, "placement: the hint prefers one rack, but the ranks span the cluster")
@@ -157,21 +174,27 @@ func TestNoCapacityUnderOneSwitch(t *testing.T) {
 // entry.
 func TestHostsForOpenMPI(t *testing.T) {
 	testenv.Long(t)
-	testenv.Need(t, "mpirun", func() error { _, err := exec.LookPath("mpirun"); return err })
+	testenv.Need(t, "mpirun", func() error {
+		_, err := exec.LookPath("mpirun")
+		return err
+	})
 	host := testhosts.New(t, 1).Hosts[0]
 	dir := t.TempDir()
-	ringo, err := testenv.Build(dir, "../../../../cmd/ringo")
-	require.NoError(t, err)
-	job, file := filepath.Join(dir, "job.json"), filepath.Join(dir, "hosts")
+	ringo := build(t, dir, "cmd/ringo")
+
+	job := filepath.Join(dir, "job.json")
 	require.NoError(t, os.WriteFile(job, []byte(`{"version": 1, "ranks": 3}`), 0o600))
 	hint := exec.Command(ringo, "hint", "--for", "openmpi", "--job", job, "--topology", "-")
 	hint.Stdin = strings.NewReader("NodeName=" + host.Name + " CPUs=3")
 	text, err := hint.Output()
 	require.NoError(t, err)
+	file := filepath.Join(dir, "hosts")
 	require.NoError(t, os.WriteFile(file, text, 0o600))
+
 	p, err := host.Launch("mpirun", exec.Command("mpirun", "--allow-run-as-root", "--hostfile", file, "--map-by", "seq",
 		"sh", "-c", "echo rank $OMPI_COMM_WORLD_RANK of $OMPI_COMM_WORLD_SIZE"))
 	require.NoError(t, err)
+
 	status, err := p.Wait(t.Context())
 	require.NoError(t, err)
 	lines, _ := p.Lines()
@@ -183,17 +206,13 @@ func TestHostsForOpenMPI(t *testing.T) {
 func TestExampleScript(t *testing.T) {
 	c := start(t)
 	train := build(t, c.dir, "examples/recovery")
+
+	// The first process of rank 0 creates the FIFO, and is killed when it writes its first line to it.
 	const rank = `if [ $SLURM_PROCID = 0 ] && mkfifo first; then "$@" >first & read line <first; kill -9 $!; exit 1; fi; exec "$@"`
 	batch := c.command("sbatch", "--wait", "--nodes=3", "--chdir="+c.dir, "--output=train.out", "../../../../deploy/slurm/train.sh",
 		"sh", "-c", rank, "sh", train, "-steps", "300", "-pause", "10ms")
 	batch.Env = append(batch.Env, "PATH="+c.dir+":"+os.Getenv("PATH"), "STORE_LISTEN=127.0.0.1:0")
-	p, err := c.host.Launch("sbatch", batch)
-	require.NoError(t, err)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	status, err := p.Wait(ctx)
-	out, _ := os.ReadFile(filepath.Join(c.dir, "train.out")) // missing if sbatch failed
-	require.NoError(t, err, "%s", out)
-	assert.Zero(t, status, "%s", out)
-	assert.Equal(t, 3, strings.Count(string(out), "3 ranks"), "%s", out)
+
+	out := c.runBatch(batch, c.path("train.out"), time.Minute)
+	assert.Equal(t, 3, strings.Count(out, "3 ranks"), "all ranks must finish in a full group: %s", out)
 }
