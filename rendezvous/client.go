@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"iter"
 	"net"
-	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -18,60 +17,76 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 )
 
-const (
-	// ticksPerTTL is the minimum number of checks of a lease per TTL. Time is counted in ticks, so
-	// that a suspension of this process counts as a single one.
-	ticksPerTTL = 8
-	// maxRenewInterval keeps firewalls from forgetting a connection whose leases are long.
-	maxRenewInterval = 15 * time.Second
-	// idleTTL replaces the lease TTL in keepAlive while the client has no leases.
-	idleTTL = 16 * time.Second
-)
-
-var errSilent = errors.New("the server does not respond")
-
 // client implements Store over a succession of TCP connections to one server.
+//
+//	               the link fails (detach)
+//	--> connected ---------------------------> reconnecting
+//	       |      <---------------------------      |
+//	       |       a dial succeeds (attach)         |
+//	       | opClosed or opDrop                     | the server has exited, is shutting
+//	       |                                        | down, or was replaced by another
+//	       +----------------> lost <----------------+
+//
+//	connected or reconnecting --Close--> closed
+//
+// The goroutine in run makes all transitions except the last. Lost and closed are final, and end all
+// leases of the client. A failed connection alone proves nothing about the store (ADR 2), so calls
+// wait while the client reconnects and then repeat their requests (retry).
 type client struct {
 	addr      string // for error messages
 	localAddr net.Addr
 	server    hello
 	ctx       context.Context // its cause is ErrClosed or ErrLost
 	stop      context.CancelCauseFunc
-	received  atomic.Uint64 // counts responses to renewals, and reads of long responses that delay them
-	watches   atomic.Int32
+	watches   atomic.Int32 // running
 	wg        sync.WaitGroup
 
-	mu        sync.Mutex
-	link      *link         // nil while disconnected
-	connected chan struct{} // closed when link is set
-	lastErr   error         // why link is nil
-	leases    map[LeaseID]context.CancelFunc
-	ttl       time.Duration // shortest so far; paces reconnection
+	// signsOfLife counts answers to renewals, and reads of long responses that delay them. Other
+	// frames do not count, because a watch also delivers on a connection that can no longer send.
+	signsOfLife atomic.Uint64
+
+	mu          sync.Mutex                     // acquired before a link's
+	link        *link                          // nil while disconnected
+	connected   chan struct{}                  // closed when link is set
+	lastErr     error                          // why link is nil
+	leases      map[LeaseID]context.CancelFunc // stops the keepAlive and closes Lease.Expired
+	shortestTTL time.Duration                  // of all leases so far; paces reconnection
 }
 
 // newClient takes ownership of the connection of a successful attempt.
-func newClient(d storeDialer, a attempt) *client {
+func newClient(dialer storeDialer, a attempt) *client {
 	c := &client{
-		addr: a.endpoint.addr, localAddr: a.conn.LocalAddr(), server: a.server,
-		connected: make(chan struct{}), leases: make(map[LeaseID]context.CancelFunc), ttl: idleTTL,
+		addr:        a.endpoint.addr,
+		localAddr:   a.conn.LocalAddr(),
+		server:      a.server,
+		connected:   make(chan struct{}),
+		leases:      make(map[LeaseID]context.CancelFunc),
+		shortestTTL: idleTTL,
 	}
 	c.ctx, c.stop = context.WithCancelCause(context.Background())
-	a.endpoint.server = a.server.Server
+
+	home := a.endpoint
+	home.server = a.server.Server // no other server has this client's keys and leases
 	first := c.attach(a.conn)
-	c.wg.Go(func() {
-		for l := first; l != nil; l = c.reconnect(&d, a.endpoint) {
-			c.serve(l)
-		}
-	})
-	c.wg.Go(func() { c.keepAlive(c.ctx, 0, idleTTL) })
+	c.wg.Go(func() { c.run(first, &dialer, home) })
+	c.wg.Go(func() { newKeepAlive(c, 0, idleTTL).run(c.ctx) })
 	return c
+}
+
+// run serves l and its successors until the client is closed or the store is lost.
+func (c *client) run(l *link, dialer *storeDialer, home endpoint) {
+	for l != nil {
+		c.serve(l)
+		l = c.reconnect(dialer, home)
+	}
 }
 
 // attach makes conn the current connection and resumes the leases on it.
 func (c *client) attach(conn net.Conn) *link {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.link = newLink(conn, &c.received)
+
+	c.link = newLink(conn, &c.signsOfLife)
 	for id := range c.leases {
 		c.link.send(frame{op: opRenew, lease: id})
 	}
@@ -79,42 +94,60 @@ func (c *client) attach(conn net.Conn) *link {
 	return c.link
 }
 
-// serve runs a connection until it ends.
-func (c *client) serve(l *link) {
-	c.wg.Go(l.writeLoop)
-	defer context.AfterFunc(c.ctx, func() {
-		l.conn.SetDeadline(time.Now().Add(closeTimeout))
-		l.send(frame{op: opClose})
-	})()
-	err := c.readLoop(l)
-	if errors.Is(err, ErrLost) {
-		c.stop(err)
-	}
+// detach ends the current connection, l, after its reader has returned err.
+func (c *client) detach(l *link, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	l.fail(err)
-	c.link, c.connected, c.lastErr = nil, make(chan struct{}), context.Cause(l.ctx)
+	c.link = nil
+	c.connected = make(chan struct{})
+	c.lastErr = context.Cause(l.ctx) // not err if keepAlive failed the link first
 	close(l.done)
 }
 
+// serve runs a connection until it ends.
+func (c *client) serve(l *link) {
+	c.wg.Go(l.writeLoop)
+
+	// After Close, the reader goes on until the server has revoked the leases and disconnected.
+	unregister := context.AfterFunc(c.ctx, func() {
+		l.conn.SetDeadline(time.Now().Add(closeTimeout))
+		l.send(frame{op: opClose})
+	})
+	defer unregister()
+
+	err := c.readLoop(l)
+	if errors.Is(err, ErrLost) {
+		c.stop(err) // before detach wakes the callers
+	}
+	c.detach(l, err)
+}
+
+// readLoop dispatches the frames that arrive on l, until it fails or the server sends a final one.
 func (c *client) readLoop(l *link) error {
-	for r := bufio.NewReaderSize(l, 16<<10); ; {
+	r := bufio.NewReaderSize(l, bufferSize)
+	for {
+		// Wait for the frame to begin, so that link.Read can tell the first read of a response from
+		// the later ones.
 		if _, err := r.Peek(1); err != nil {
 			return err
 		}
 		l.inResponse = true
 		f, err := readFrame(r)
-		l.inResponse = f.op == opPut || f.op == opDelete
-		switch {
-		case err != nil:
+		if err != nil {
 			return err
+		}
+		l.inResponse = f.isEntry()
+
+		switch {
 		case f.op == opClosed:
 			return errShutdown
 		case f.op == opDrop:
 			return fmt.Errorf("%w: server dropped this client: %s", ErrLost, sanitize(string(f.value)))
 		case f.op == opRenew:
-			c.received.Add(1)
-		case f.op == opExpired && f.id == 0:
+			c.signsOfLife.Add(1)
+		case f.op == opExpired && f.id == 0: // with an ID, it answers a transaction
 			c.endLease(f.lease)
 		default:
 			l.deliver(f)
@@ -122,102 +155,85 @@ func (c *client) readLoop(l *link) error {
 	}
 }
 
-// reconnect dials p until it succeeds. It returns nil if the client is closed or the store is lost.
-func (c *client) reconnect(d *storeDialer, p endpoint) *link {
-	for tries, backoff := 0, time.Millisecond; ; tries, backoff = tries+1, min(2*backoff, maxBackoff) {
+// reconnect dials the server until it succeeds. It returns nil if the client is closed or the store
+// is lost.
+func (c *client) reconnect(dialer *storeDialer, home endpoint) *link {
+	backoff := time.Millisecond
+	for tries := 0; ; tries++ {
 		c.mu.Lock()
-		ttl := c.ttl
+		ttl := c.shortestTTL
 		c.mu.Unlock()
+
 		sleep.For(c.ctx, min(backoff, ttl/ticksPerTTL))
+		backoff = nextBackoff(backoff)
 		if c.server.exited() {
 			c.stop(fmt.Errorf("%w: the store server process exited: %s", ErrLost, c.server.label()))
 		}
 		if c.ctx.Err() != nil {
 			return nil
 		}
-		// Give up on the first attempts early enough to try again before the lease expires.
-		ctx, cancel := context.WithTimeout(c.ctx, max(ttl/4, maxBackoff)*time.Duration(1+tries%4/2))
-		target := p
-		if d.resolves && tries%3 == 2 { // a restarted container may have a new address
-			all, _ := d.endpoints(ctx)
-			if len(all) > 0 && !slices.ContainsFunc(all, func(e endpoint) bool { return e.addr == p.addr }) {
-				target.addr = all[tries/3%len(all)].addr
-			}
-		}
-		d.attempt++
-		a := d.try(ctx, target)
+
+		ctx, cancel := context.WithTimeout(c.ctx, redialTimeout(ttl, tries))
+		target := redialTarget(ctx, dialer, home, tries)
+		dialer.attempt++
+		a := dialer.try(ctx, target)
 		cancel()
-		switch {
-		case a.err == nil:
+		if a.err == nil {
 			return c.attach(a.conn)
-		case errors.Is(a.err, ErrLost):
-			c.stop(errShutdown)
-		case a.server.Server != "":
-			c.stop(fmt.Errorf("%w: another store answers at its address, served by %s", ErrLost, a.server.label()))
-		case isConflict(a.err) && !errors.Is(a.err, auth.ErrProtocol): // a proxy may send an error page
-			c.stop(fmt.Errorf("%w: another store answers at its address: %w", ErrLost, a.err))
-		case errors.Is(a.err, net.ErrClosed):
-			a.err = errSilent
 		}
-		c.mu.Lock()
-		c.lastErr = a.err
-		c.mu.Unlock()
+		c.redialFailed(a)
 	}
 }
 
-// keepAlive renews a lease every second tick and replaces a connection that leaves a renewal
-// unanswered for two more. It returns when ctx is done or the server has been silent for ttl. For ID
-// 0 it only monitors the connection while the client has no leases.
-func (c *client) keepAlive(ctx context.Context, id LeaseID, ttl time.Duration) {
-	tick := min(ttl/ticksPerTTL, maxRenewInterval/2)
-	var (
-		received = c.received.Load()
-		silent   time.Duration // since c.received last changed
-		awaited  *link         // has been silent since the last renewal
-		age      int           // ticks since the last renewal
-	)
-	for {
-		start := time.Now()
-		if !sleep.For(ctx, tick) {
-			return
-		}
-		late := time.Since(start) > 2*tick // responses may be waiting to be read
-		c.mu.Lock()
-		l, leases := c.link, len(c.leases)
-		c.mu.Unlock()
-		if n := c.received.Load(); n != received {
-			received, silent, awaited = n, 0, nil
-		}
-		silent += tick
-		age++
-		switch {
-		case l == nil || id == 0 && leases > 0:
-		case l != awaited && (age >= 2 || late):
-			// Renewals wait for a response, so a client that cannot receive loses its lease.
-			l.send(frame{op: opRenew, lease: id})
-			awaited, age = l, 0
-		case age < 2:
-		case late || c.server.starved():
-			silent, age = 0, 0
-		default:
-			l.fail(errSilent)
-		}
-		if id != 0 && silent > ttl {
-			if l != nil {
-				l.fail(errSilent) // the server must not extend the lease for a starved client
-			}
-			return
-		}
+// redialTimeout returns the time limit for a reconnection attempt after the given number of failures.
+// Two short attempts, which leave time to try again before a lease expires, alternate with two longer
+// ones.
+func redialTimeout(ttl time.Duration, tries int) time.Duration {
+	short := max(ttl/4, maxBackoff)
+	if tries%4 < 2 {
+		return short
 	}
+	return 2 * short
 }
 
-func (c *client) endLease(id LeaseID) {
+// redialTarget returns the endpoint for a reconnection attempt after the given number of failures. It
+// is usually home. However, a restarted container may have a new address. If the host name no longer
+// resolves to home, every third attempt therefore goes to the name's addresses in turn.
+func redialTarget(ctx context.Context, dialer *storeDialer, home endpoint, tries int) endpoint {
+	const triesPerLookup = 3
+	lookupDue := tries%triesPerLookup == triesPerLookup-1
+	if !dialer.resolves || !lookupDue {
+		return home
+	}
+
+	current, _ := dialer.endpoints(ctx)
+	if len(current) == 0 || containsAddr(current, home.addr) {
+		return home
+	}
+
+	lookups := tries / triesPerLookup
+	target := home // keeps the required server ID
+	target.addr = current[lookups%len(current)].addr
+	return target
+}
+
+// redialFailed records a failed attempt, and stops the client if it shows that the store is gone.
+func (c *client) redialFailed(a attempt) {
+	reason := a.err
+	switch {
+	case errors.Is(a.err, ErrLost):
+		c.stop(errShutdown)
+	case a.serverResponded():
+		c.stop(fmt.Errorf("%w: another store answers at its address, served by %s", ErrLost, a.server.label()))
+	case isConflict(a.err) && !errors.Is(a.err, auth.ErrProtocol): // a proxy may send an error page
+		c.stop(fmt.Errorf("%w: another store answers at its address: %w", ErrLost, a.err))
+	case errors.Is(a.err, net.ErrClosed): // the attempt's timeout closed the connection
+		reason = errSilent
+	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if end, ok := c.leases[id]; ok {
-		end()
-		delete(c.leases, id)
-	}
+	c.lastErr = reason
 }
 
 // Connected reports whether the client has a connection to the server.
@@ -227,48 +243,66 @@ func (c *client) Connected() bool {
 	return c.link != nil && c.ctx.Err() == nil
 }
 
-// retry calls do with the current connection until it returns something other than errRetry.
+// retry calls do with the current connection until it returns something other than errRetry. action
+// and key describe the call in errors.
 func (c *client) retry(ctx context.Context, action, key string, do func(*link) error) error {
 	err := errRetry
 	for err == errRetry {
-		c.mu.Lock()
-		l, connected, lastErr := c.link, c.connected, c.lastErr
-		c.mu.Unlock()
-		switch {
-		case c.ctx.Err() != nil:
-			err = context.Cause(c.ctx)
-		case ctx.Err() != nil && l == nil:
-			err = fmt.Errorf("%w (%w): %w", ErrUnreachable, lastErr, ctxerr.Of(ctx))
-		case ctx.Err() != nil:
-			err = ctxerr.Of(ctx)
-		case l != nil:
-			err = do(l)
-		default:
-			select {
-			case <-connected:
-			case <-ctx.Done():
-			case <-c.ctx.Done():
-			}
-		}
+		err = c.doOrWait(ctx, do)
 	}
 	if err == nil {
 		return nil
 	}
+
 	if key != "" {
 		action += " " + strconv.Quote(key)
 	}
 	return fmt.Errorf("rendezvous store at %s: %s: %w", c.addr, action, err)
 }
 
+// doOrWait calls do if the client is connected. While it is reconnecting, doOrWait waits for a change
+// and returns errRetry. It returns another error if the client has stopped or ctx is done.
+func (c *client) doOrWait(ctx context.Context, do func(*link) error) error {
+	c.mu.Lock()
+	l := c.link
+	connected := c.connected
+	lastErr := c.lastErr
+	c.mu.Unlock()
+
+	switch {
+	case c.ctx.Err() != nil:
+		return context.Cause(c.ctx)
+	case ctx.Err() != nil && l == nil:
+		return fmt.Errorf("%w (%w): %w", ErrUnreachable, lastErr, ctxerr.Of(ctx))
+	case ctx.Err() != nil:
+		return ctxerr.Of(ctx)
+	case l != nil:
+		return do(l)
+	}
+
+	select {
+	case <-connected:
+	case <-ctx.Done():
+	case <-c.ctx.Done():
+	}
+	return errRetry
+}
+
 // call sends a request until it gets a response.
-func (c *client) call(ctx context.Context, action string, request ...frame) (r response, err error) {
-	err = c.retry(ctx, action, request[0].key, func(l *link) error {
+func (c *client) call(ctx context.Context, action string, request ...frame) (response, error) {
+	last := request[len(request)-1]
+	writes := last.op == opCommit || last.op == opRevoke
+
+	var r response
+	err := c.retry(ctx, action, request[0].key, func(l *link) error {
 		// A client that can send but not receive must not report its healthy peers as failed.
-		if op := request[len(request)-1].op; (op == opCommit || op == opRevoke) && !l.receivedRecently() {
+		if writes && !l.receivedRecently() {
 			if _, err := l.roundTrip(ctx, frame{op: opPing}); err != nil {
 				return err
 			}
 		}
+
+		var err error
 		r, err = l.roundTrip(ctx, request...)
 		return err
 	})
@@ -290,7 +324,8 @@ func (c *client) List(ctx context.Context, prefix string) ([]KeyValue, int64, er
 		return nil, 0, err
 	}
 	r, err := c.call(ctx, "list", frame{op: opList, key: prefix})
-	return r.batch().update().Put, r.number, err
+	snapshot := r.batch()
+	return snapshot.update().Put, snapshot.revision, err
 }
 
 // Txn implements [Store].
@@ -298,6 +333,7 @@ func (c *client) Txn(ctx context.Context, conds []Cond, ops ...Op) (bool, error)
 	if err := CheckTxn(conds, ops); err != nil {
 		return false, err
 	}
+
 	var request []frame
 	for _, o := range ops {
 		request = append(request, frame{op: opPut + op(o.Kind), key: o.Key, value: o.Value, lease: o.Lease})
@@ -305,40 +341,62 @@ func (c *client) Txn(ctx context.Context, conds []Cond, ops ...Op) (bool, error)
 	for _, cond := range conds {
 		request = append(request, frame{op: opCond, key: cond.Key, number: cond.Revision})
 	}
-	r, err := c.call(ctx, "write", append(request, frame{op: opCommit})...)
-	return r.number == 1, err
+	request = append(request, frame{op: opCommit})
+
+	r, err := c.call(ctx, "write", request...)
+	return r.number == txnApplied, err
 }
 
 // Watch implements [Store].
 func (c *client) Watch(ctx context.Context, prefix string) iter.Seq2[Update, error] {
 	return func(yield func(Update, error) bool) {
-		err := CheckPrefix(prefix)
-		defer c.watches.Add(-1)
-		if c.watches.Add(1) > maxWatches {
-			err = fmt.Errorf("%w: more than %d concurrent watches", ErrTooLarge, maxWatches)
-		}
-		if err != nil {
-			yield(Update{}, err)
-			return
-		}
-		var after int64
-		err = c.retry(ctx, "watch", prefix, func(l *link) error {
-			s := l.open(frame{op: opWatch, key: prefix, number: after})
-			defer l.send(frame{id: s.id, op: opCancel})
-			defer l.release(s)
-			for ctx.Err() == nil {
-				r, err := l.receive(ctx, s)
-				if err != nil || !r.batch().deliver(yield) {
-					return err
-				}
-				after = r.number
-			}
-			return errRetry
-		})
-		if err != nil {
+		if err := c.watch(ctx, prefix, yield); err != nil {
 			yield(Update{}, err)
 		}
 	}
+}
+
+// watch yields updates until an error occurs or the caller stops, in which case it returns nil.
+//
+//	           opWatch with the last revision seen
+//	--> idle ---------------------------------------> streaming --the caller stops--> return nil
+//	     |   <---------------------------------------
+//	     |     the link ends, the caller is too slow
+//	     |     (link.deliver), or ctx is done
+//	     |
+//	     +--ctx is done, or the client is closed or lost--> return the error
+//
+// The server decides whether a stream begins with a snapshot or with the missed changes (table.watch).
+func (c *client) watch(ctx context.Context, prefix string, yield func(Update, error) bool) error {
+	// The server would drop a client that exceeds the limit.
+	running := c.watches.Add(1)
+	defer c.watches.Add(-1)
+	if running > maxWatches {
+		return fmt.Errorf("%w: more than %d concurrent watches", ErrTooLarge, maxWatches)
+	}
+	if err := CheckPrefix(prefix); err != nil {
+		return err
+	}
+
+	var lastSeen int64 // 0 requests a snapshot
+	return c.retry(ctx, "watch", prefix, func(l *link) error {
+		s := l.open(frame{op: opWatch, key: prefix, number: lastSeen})
+		defer l.send(frame{id: s.id, op: opCancel})
+		defer l.release(s)
+
+		for ctx.Err() == nil {
+			r, err := l.receive(ctx, s)
+			if err != nil {
+				return err
+			}
+			b := r.batch()
+			if more := b.deliver(yield); !more {
+				return nil
+			}
+			lastSeen = b.revision
+		}
+		return errRetry
+	})
 }
 
 // Grant implements [Store].
@@ -346,36 +404,57 @@ func (c *client) Grant(ctx context.Context, ttl time.Duration) (Lease, error) {
 	if err := checkTTL(ttl); err != nil {
 		return Lease{}, err
 	}
-	id, ttl := newLeaseID(), max(ttl, minTTL) // choosing the ID here makes retries idempotent
+	ttl = max(ttl, minTTL)
+
+	id := newLeaseID() // choosing the ID here makes retries idempotent
 	if _, err := c.call(ctx, "grant a lease", frame{op: opGrant, lease: id, number: int64(ttl)}); err != nil {
 		return Lease{}, err
 	}
+	return c.startLease(id, ttl), nil
+}
+
+// startLease starts renewing a lease that the server has granted.
+func (c *client) startLease(id LeaseID, ttl time.Duration) Lease {
 	alive, end := context.WithCancel(c.ctx)
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.leases[id], c.ttl = end, min(c.ttl, ttl)
+
+	c.leases[id] = end
+	c.shortestTTL = min(c.shortestTTL, ttl)
 	if c.link != nil {
 		c.link.send(frame{op: opRenew, lease: id}) // the connection may have changed since the grant
 	}
 	go func() {
-		c.keepAlive(alive, id, ttl)
+		newKeepAlive(c, id, ttl).run(alive)
 		c.endLease(id)
 	}()
-	return Lease{id, alive.Done()}, nil
+	return Lease{ID: id, Expired: alive.Done()}
+}
+
+// endLease stops renewing a lease, if it is this client's, and closes its Expired channel.
+func (c *client) endLease(id LeaseID) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if end, ok := c.leases[id]; ok {
+		end()
+		delete(c.leases, id)
+	}
 }
 
 // Revoke implements [Store].
 func (c *client) Revoke(ctx context.Context, id LeaseID) error {
-	_, err := c.call(ctx, "revoke a lease", frame{op: opRevoke, lease: id})
-	if err == nil {
-		c.endLease(id)
+	if _, err := c.call(ctx, "revoke a lease", frame{op: opRevoke, lease: id}); err != nil {
+		return err
 	}
-	return err
+	c.endLease(id)
+	return nil
 }
 
 // Close implements [Store]. It blocks for at most closeTimeout.
 func (c *client) Close() error {
-	c.stop(ErrClosed)
+	c.stop(ErrClosed) // serve then sends opClose
 	c.wg.Wait()
 	return nil
 }

@@ -28,79 +28,40 @@ func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) 
 	if err := auth.Check(config.Token, config.TLS); err != nil {
 		return nil, fmt.Errorf("rendezvous: %w", err)
 	}
-	host, port, err := net.SplitHostPort(addr)
-	if err == nil {
-		var number int
-		number, err = net.LookupPort("tcp", port)
-		port = fmt.Sprint(number)
-	}
+	host, port, err := splitAddress(addr)
 	if err != nil {
 		return nil, fmt.Errorf("rendezvous: dial the store at %q: %w", addr, err)
 	}
-	names := resolver{host: host}
-	s := storeDialer{ClientConfig: config, name: addr, resolves: true, endpoints: func(ctx context.Context) ([]endpoint, error) {
-		all, err := names.addresses(ctx)
-		endpoints := make([]endpoint, len(all))
-		for i, a := range all {
-			endpoints[i] = endpoint{addr: net.JoinHostPort(a, port), token: config.Token}
+
+	names := &resolver{host: host}
+	listEndpoints := func(ctx context.Context) ([]endpoint, error) {
+		ips, err := names.addresses(ctx)
+		endpoints := make([]endpoint, len(ips))
+		for i, ip := range ips {
+			endpoints[i] = endpoint{addr: net.JoinHostPort(ip, port), token: config.Token}
 		}
 		return endpoints, err
-	}}
-	c, err := s.run(ctx)
+	}
+
+	dialer := storeDialer{ClientConfig: config, name: addr, endpoints: listEndpoints, resolves: true}
+	c, err := dialer.run(ctx)
 	if err != nil {
-		return nil, err
+		return nil, err // not c, which would be a non-nil Store
 	}
 	return c, nil
 }
 
-// resolver resolves a host name periodically, since a restarted container may change its address.
-type resolver struct {
-	host string
-
-	mu         sync.Mutex
-	found      []string
-	err        error // result of the last lookup
-	nextLookup time.Time
-	done       chan struct{} // closed when the latest lookup completes
-}
-
-// addresses returns the cached addresses and refreshes them in the background. It blocks only if no
-// lookup has succeeded yet.
-func (r *resolver) addresses(ctx context.Context) ([]string, error) {
-	if _, err := netip.ParseAddr(r.host); err == nil || r.host == "" {
-		return []string{r.host}, nil
+// splitAddress is like net.SplitHostPort, but converts a service name to its port number.
+func splitAddress(addr string) (host, port string, err error) {
+	host, service, err := net.SplitHostPort(addr)
+	if err != nil {
+		return "", "", err
 	}
-	r.mu.Lock()
-	if time.Now().After(r.nextLookup) {
-		r.nextLookup = time.Now().Add(2 * time.Second)
-		r.done = make(chan struct{})
-		go r.resolve(ctx, r.done)
+	number, err := net.LookupPort("tcp", service)
+	if err != nil {
+		return "", "", err
 	}
-	found, err, done := r.found, r.err, r.done
-	r.mu.Unlock()
-	if found != nil {
-		return found, nil
-	}
-	select {
-	case <-done:
-	case <-ctx.Done():
-		return nil, err
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.found, r.err
-}
-
-func (r *resolver) resolve(ctx context.Context, done chan struct{}) {
-	defer close(done)
-	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
-	defer cancel()
-	found, err := net.DefaultResolver.LookupHost(ctx, r.host)
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.err = err; err == nil {
-		r.found = found
-	}
+	return host, fmt.Sprint(number), nil
 }
 
 // LocalAddr returns this host's address on the network that connects it to s. It returns the zero
@@ -131,6 +92,10 @@ const (
 	defaultConflictTimeout = 5 * time.Second
 )
 
+func nextBackoff(backoff time.Duration) time.Duration {
+	return min(2*backoff, maxBackoff)
+}
+
 // ClientConfig configures [Dial]. The zero value connects to an unnamed job without a token.
 type ClientConfig struct {
 	// Token is the job's shared secret; see ServerConfig.
@@ -146,6 +111,11 @@ type ClientConfig struct {
 	dial            func(context.Context) (net.Conn, error) // replaces the network in tests
 }
 
+// conflictWait returns how long to wait for an occupied address to become free.
+func (c ClientConfig) conflictWait() time.Duration {
+	return cmp.Or(c.conflictTimeout, defaultConflictTimeout)
+}
+
 // endpoint is a candidate address of a store.
 type endpoint struct {
 	addr   string // host and port, both numeric
@@ -153,80 +123,196 @@ type endpoint struct {
 	server string // required server ID; "" accepts any
 }
 
-// storeDialer dials several endpoints in parallel, so that an unresponsive one does not delay the
-// others.
-type storeDialer struct {
-	ClientConfig
-	name      string                                    // store address, for errors
-	endpoints func(context.Context) ([]endpoint, error) // called before every retry
-	probe     bool                                      // only request the server's hello
-	id        string                                    // see hello.Client
-	attempt   int
-	resolves  bool // endpoints looks up a host name
+func containsAddr(endpoints []endpoint, addr string) bool {
+	return slices.ContainsFunc(endpoints, func(e endpoint) bool { return e.addr == addr })
 }
 
 // attempt is the result of one connection attempt.
 type attempt struct {
 	endpoint endpoint
-	conn     net.Conn
-	server   hello // zero if no server responded
+	conn     net.Conn // nil if err is set
+	server   hello    // may be set even if err is
 	err      error
 }
 
+// serverResponded reports whether a store server identified itself.
+func (a attempt) serverResponded() bool { return a.server.Server != "" }
+
+// storeDialer makes the connections of one client. For the first, it dials several endpoints in
+// parallel, so that an unresponsive one does not delay the others.
+type storeDialer struct {
+	ClientConfig
+	name      string                                    // store address, for errors
+	endpoints func(context.Context) ([]endpoint, error) // called before every retry
+	resolves  bool                                      // endpoints looks up a host name
+	probe     bool                                      // only request the server's hello
+	id        string                                    // see hello.Client
+	attempt   int                                       // see hello.Attempt
+}
+
 // run retries with exponential backoff and returns the first client that connects.
-func (s *storeDialer) run(ctx context.Context) (*client, error) {
+func (d *storeDialer) run(ctx context.Context) (*client, error) {
+	d.id = nonce()
+	rounds := &dialRounds{
+		dialer:  d,
+		backoff: minBackoff,
+		busy:    make(map[string]bool),
+		results: make(chan attempt),
+		history: dialHistory{start: time.Now(), lastErr: make(map[string]error)},
+	}
+
+	// On return, cancel the remaining attempts and then wait for them.
 	ctx, cancel := context.WithCancel(ctx)
-	var tries sync.WaitGroup
-	defer tries.Wait()
+	defer rounds.running.Wait()
 	defer cancel()
-	s.id = nonce()
-	h := dialHistory{start: time.Now(), lastErr: make(map[string]error)}
-	results := make(chan attempt)
-	busy := make(map[string]bool)
-	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
-		endpoints, err := s.endpoints(ctx)
-		h.setEndpoints(endpoints, err)
-		for _, p := range endpoints {
-			if busy[p.addr] {
-				continue
-			}
-			busy[p.addr] = true
-			h.tries++
-			tries.Go(func() {
-				a := s.try(ctx, p)
-				select {
-				case results <- a:
-				case <-ctx.Done():
-					if a.conn != nil {
-						a.conn.Close()
-					}
-				}
-			})
+
+	for {
+		rounds.startAttempts(ctx)
+		c, err := rounds.collectResults(ctx)
+		if c != nil || err != nil {
+			return c, err
 		}
-		for next := time.After(backoff); next != nil; {
-			select {
-			case a := <-results:
-				delete(busy, a.endpoint.addr)
-				if a.err == nil {
-					return newClient(*s, a), nil
-				}
-				if errors.Is(a.err, errShutdown) {
-					backoff = minBackoff // a new server may start immediately
-				}
-				if end, ok := ctx.Deadline(); ok && !time.Now().Before(end) && h.lastErr[a.endpoint.addr] != nil {
-					continue // keep the earlier error, which is more informative than the deadline
-				}
-				if err := h.add(a, cmp.Or(s.conflictTimeout, defaultConflictTimeout)); err != nil {
-					return nil, fmt.Errorf("rendezvous: dial the store at %s: %w", s.name, err)
-				}
-			case <-next:
-				next = nil
-			case <-ctx.Done():
-				return nil, fmt.Errorf("rendezvous: no store at %s after %v (tried %d times; last error: %s): %w",
-					s.name, time.Since(h.start).Round(time.Millisecond), h.tries, h.summary(), ctxerr.Of(ctx))
-			}
+		rounds.backoff = nextBackoff(rounds.backoff)
+	}
+}
+
+// try connects to target once and runs the handshake.
+func (d *storeDialer) try(ctx context.Context, target endpoint) attempt {
+	conn, err := d.connect(ctx, target.addr)
+	if err != nil {
+		return attempt{endpoint: target, err: err}
+	}
+
+	// The handshake does not take a context, so interrupt it by closing the connection.
+	conn.SetDeadline(time.Now().Add(handshakeTimeout))
+	unregister := context.AfterFunc(ctx, func() { conn.Close() })
+	var server hello
+	secured, err := auth.Client(conn, auth.Config{Protocol: protocol, Token: target.token, TLS: d.TLS})
+	if err == nil {
+		server, err = d.handshake(secured, target)
+	}
+	if inTime := unregister(); !inTime && err == nil {
+		err = ctx.Err() // the connection is being closed
+	}
+
+	if err != nil {
+		conn.Close()
+		return attempt{endpoint: target, server: server, err: fmt.Errorf("%s: %w", target.addr, err)}
+	}
+	conn.SetDeadline(time.Time{})
+	return attempt{endpoint: target, conn: secured, server: server}
+}
+
+func (d *storeDialer) connect(ctx context.Context, addr string) (net.Conn, error) {
+	if d.dial != nil {
+		return d.dial(ctx)
+	}
+	dialer := net.Dialer{Timeout: connectTimeout, KeepAlive: -1} // the client has its own keepAlive
+	return dialer.DialContext(ctx, "tcp", addr)
+}
+
+// handshake exchanges hellos. It returns the server's hello, if one was received, even when the
+// server rejects the client.
+func (d *storeDialer) handshake(conn net.Conn, target endpoint) (hello, error) {
+	local := newHello(d.Job, d.Name)
+	local.Probe = d.probe
+	local.Client = d.id
+	local.Attempt = d.attempt
+	local.Server = target.server
+	request := frame{op: opHello, value: local.encode(conn)}
+	if _, err := conn.Write(request.bytes()); err != nil {
+		return hello{}, err
+	}
+
+	server, answer, err := readHello(conn)
+	if err != nil {
+		return server, fmt.Errorf("reading the server's hello: %w", err)
+	}
+	switch answer.op {
+	case opHello:
+		return server, nil
+	case opInUse:
+		return server, server.inUseError(d.name, d.Job)
+	case opClosed:
+		return server, errShutdown
+	}
+	return server, fmt.Errorf("server rejected this client: %s", sanitize(string(answer.value)))
+}
+
+// dialRounds is the state of storeDialer.run. Each round starts an attempt for every endpoint that has
+// none, and then collects results for the backoff interval. An attempt may span several rounds. Its
+// goroutine uses only dialer and results, so no lock is needed.
+type dialRounds struct {
+	dialer  *storeDialer
+	backoff time.Duration
+	busy    map[string]bool // addresses with an attempt in progress
+	results chan attempt
+	running sync.WaitGroup
+	history dialHistory
+}
+
+func (r *dialRounds) startAttempts(ctx context.Context) {
+	endpoints, err := r.dialer.endpoints(ctx)
+	r.history.setEndpoints(endpoints, err)
+
+	for _, target := range endpoints {
+		if r.busy[target.addr] {
+			continue
+		}
+		r.busy[target.addr] = true
+		r.history.tries++
+		r.running.Go(func() { r.runAttempt(ctx, target) })
+	}
+}
+
+func (r *dialRounds) runAttempt(ctx context.Context, target endpoint) {
+	a := r.dialer.try(ctx, target)
+	select {
+	case r.results <- a:
+	case <-ctx.Done(): // another attempt has won, or the dial has failed
+		if a.conn != nil {
+			a.conn.Close()
 		}
 	}
+}
+
+// collectResults returns a client or an error to end the dial, or neither at the end of the round.
+func (r *dialRounds) collectResults(ctx context.Context) (*client, error) {
+	endOfRound := time.After(r.backoff)
+	for {
+		select {
+		case a := <-r.results:
+			delete(r.busy, a.endpoint.addr)
+			if a.err == nil {
+				return newClient(*r.dialer, a), nil
+			}
+			if err := r.recordFailure(ctx, a); err != nil {
+				return nil, fmt.Errorf("rendezvous: dial the store at %s: %w", r.dialer.name, err)
+			}
+
+		case <-endOfRound:
+			return nil, nil
+
+		case <-ctx.Done():
+			elapsed := time.Since(r.history.start).Round(time.Millisecond)
+			return nil, fmt.Errorf("rendezvous: no store at %s after %v (tried %d times; last error: %s): %w",
+				r.dialer.name, elapsed, r.history.tries, r.history.summary(), ctxerr.Of(ctx))
+		}
+	}
+}
+
+// recordFailure returns an error if further attempts are pointless.
+func (r *dialRounds) recordFailure(ctx context.Context, a attempt) error {
+	if errors.Is(a.err, errShutdown) {
+		r.backoff = minBackoff // a new server may start immediately
+	}
+
+	deadline, hasDeadline := ctx.Deadline()
+	timedOut := hasDeadline && !time.Now().Before(deadline)
+	if timedOut && r.history.lastErr[a.endpoint.addr] != nil {
+		return nil // keep the earlier error, which is more informative than the deadline
+	}
+	return r.history.add(a, r.dialer.conflictWait())
 }
 
 // dialHistory tracks failed connection attempts.
@@ -242,7 +328,7 @@ type dialHistory struct {
 func (h *dialHistory) setEndpoints(endpoints []endpoint, err error) {
 	h.lookupErr = err
 	for addr := range h.lastErr {
-		if !slices.ContainsFunc(endpoints, func(p endpoint) bool { return p.addr == addr }) {
+		if !containsAddr(endpoints, addr) {
 			delete(h.lastErr, addr)
 		}
 	}
@@ -252,15 +338,14 @@ func (h *dialHistory) setEndpoints(endpoints []endpoint, err error) {
 // conflictTimeout.
 func (h *dialHistory) add(a attempt, conflictTimeout time.Duration) error {
 	h.lastErr[a.endpoint.addr] = a.err
-	for addr, err := range h.lastErr {
-		if !isConflict(err) && !isUnusedLoopback(addr, err) {
-			h.conflictSince = time.Time{}
-			return nil
-		}
-	}
-	if !isConflict(a.err) {
+	if h.anyEndpointMayWork() {
+		h.conflictSince = time.Time{}
 		return nil
 	}
+	if !isConflict(a.err) {
+		return nil // an unused loopback address
+	}
+
 	if h.conflictSince.IsZero() {
 		h.conflictSince = time.Now()
 	}
@@ -270,88 +355,49 @@ func (h *dialHistory) add(a attempt, conflictTimeout time.Duration) error {
 	return a.err
 }
 
+// anyEndpointMayWork reports whether an endpoint failed for a reason other than a conflict, so that the
+// server may still appear there.
+func (h *dialHistory) anyEndpointMayWork() bool {
+	for addr, err := range h.lastErr {
+		if !isConflict(err) && !isUnusedLoopback(addr, err) {
+			return true
+		}
+	}
+	return false
+}
+
 // summary formats the most recent errors.
 func (h *dialHistory) summary() string {
 	if h.lookupErr != nil {
 		return h.lookupErr.Error()
 	}
-	var all []string
-	for _, err := range h.lastErr {
-		if len(all) == 4 {
-			all = append(all, fmt.Sprintf("and errors at %d more addresses", len(h.lastErr)-4))
-			break
-		}
-		all = append(all, err.Error())
-	}
-	if len(all) == 0 {
+	if len(h.lastErr) == 0 {
 		return "no response yet"
 	}
-	return strings.Join(all, "; ")
+
+	const maxShown = 4
+	var parts []string
+	for _, err := range h.lastErr {
+		if len(parts) == maxShown {
+			parts = append(parts, fmt.Sprintf("and errors at %d more addresses", len(h.lastErr)-maxShown))
+			break
+		}
+		parts = append(parts, err.Error())
+	}
+	return strings.Join(parts, "; ")
 }
 
 // isConflict reports whether err means that another job or service occupies the address.
 func isConflict(err error) bool {
-	return auth.IsRejection(err) || errors.Is(err, auth.ErrProtocol) || errors.As(err, new(*InUseError))
+	_, otherStore := errors.AsType[*InUseError](err)
+	return otherStore || auth.IsRejection(err) || errors.Is(err, auth.ErrProtocol)
 }
 
 // isUnusedLoopback reports whether a loopback address refused the connection. Such an address is
 // ignored when detecting conflicts, since localhost resolves to several and the occupant may listen
 // on only one.
 func isUnusedLoopback(addr string, err error) bool {
-	p, parseErr := netip.ParseAddrPort(addr)
-	return parseErr == nil && p.Addr().IsLoopback() && errors.Is(err, connlimit.ErrRefused)
-}
-
-// try connects to p once and runs the handshake.
-func (s *storeDialer) try(ctx context.Context, p endpoint) attempt {
-	conn, err := s.connect(ctx, p.addr)
-	if err != nil {
-		return attempt{endpoint: p, err: err}
-	}
-	conn.SetDeadline(time.Now().Add(handshakeTimeout))
-	stop := context.AfterFunc(ctx, func() { conn.Close() })
-	var server hello
-	secured, err := auth.Client(conn, auth.Config{Protocol: protocol, Token: p.token, TLS: s.TLS})
-	if err == nil {
-		server, err = s.handshake(secured, p)
-	}
-	if !stop() && err == nil {
-		err = ctx.Err()
-	}
-	if err != nil {
-		conn.Close()
-		return attempt{endpoint: p, server: server, err: fmt.Errorf("%s: %w", p.addr, err)}
-	}
-	conn.SetDeadline(time.Time{})
-	return attempt{endpoint: p, conn: secured, server: server}
-}
-
-func (s *storeDialer) connect(ctx context.Context, addr string) (net.Conn, error) {
-	if s.dial != nil {
-		return s.dial(ctx)
-	}
-	dialer := net.Dialer{Timeout: connectTimeout, KeepAlive: -1}
-	return dialer.DialContext(ctx, "tcp", addr)
-}
-
-// handshake exchanges hellos. It returns the server's hello, if one was received,
-// even when the server rejects the client.
-func (s *storeDialer) handshake(conn net.Conn, p endpoint) (hello, error) {
-	local := newHello(s.Job, s.Name)
-	local.Probe, local.Client, local.Attempt, local.Server = s.probe, s.id, s.attempt, p.server
-	if _, err := conn.Write(frame{op: opHello, value: local.encode(conn)}.bytes()); err != nil {
-		return hello{}, err
-	}
-	server, f, err := readHello(conn)
-	switch {
-	case err != nil:
-		return server, fmt.Errorf("reading the server's hello: %w", err)
-	case f.op == opHello:
-		return server, nil
-	case f.op == opInUse:
-		return server, server.inUseError(s.name, s.Job)
-	case f.op == opClosed:
-		return server, errShutdown
-	}
-	return server, fmt.Errorf("server rejected this client: %s", sanitize(string(f.value)))
+	addrPort, parseErr := netip.ParseAddrPort(addr)
+	loopback := parseErr == nil && addrPort.Addr().IsLoopback()
+	return loopback && errors.Is(err, connlimit.ErrRefused)
 }

@@ -2,7 +2,6 @@ package rendezvous
 
 import (
 	"context"
-	"errors"
 	"io"
 	"net"
 	"strings"
@@ -16,21 +15,29 @@ import (
 )
 
 // failFast does not wait for an occupied address to become free.
-var failFast = ClientConfig{conflictTimeout: time.Nanosecond}
+var failFast = ClientConfig{conflictTimeout: noConflictWait}
 
-// freeAddr returns an unused loopback address.
-func freeAddr(t *testing.T) string {
+// listenTest opens a listener for a fake server.
+func listenTest(t *testing.T) net.Listener {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	defer l.Close()
-	return l.Addr().String()
+	t.Cleanup(func() { l.Close() })
+	return l
+}
+
+// answerHandshake reads part of a client's preamble, writes answer and closes conn.
+func answerHandshake(conn net.Conn, answer string) {
+	defer conn.Close()
+	io.ReadFull(conn, make([]byte, 40))
+	conn.Write([]byte(answer))
 }
 
 func TestDialDeadline(t *testing.T) {
 	addr := freeAddr(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
+
 	_, err := Dial(ctx, addr, failFast)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	for _, word := range []string{addr, "connection refused", "tried", "ms"} {
@@ -48,6 +55,7 @@ func TestDialBeforeServe(t *testing.T) {
 		}
 		dialed <- err
 	}()
+
 	s, err := Serve(t.Context(), addr, ServerConfig{})
 	if err != nil {
 		t.Skipf("%s is no longer free: %v", addr, err)
@@ -57,39 +65,35 @@ func TestDialBeforeServe(t *testing.T) {
 }
 
 func TestDialForeignProtocol(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer l.Close()
+	l := listenTest(t)
 	go func() {
 		for {
 			conn, err := l.Accept()
 			if err != nil {
 				return
 			}
-			io.ReadFull(conn, make([]byte, 40)) // part of the hello
-			conn.Write([]byte("SSH-2.0-OpenSSH_9.6\r\n"))
-			conn.Close()
+			answerHandshake(conn, "SSH-2.0-OpenSSH_9.6\r\n")
 		}
 	}()
-	_, err = Dial(t.Context(), l.Addr().String(), failFast)
+
+	_, err := Dial(t.Context(), l.Addr().String(), failFast)
 	assert.ErrorIs(t, err, auth.ErrProtocol)
 }
 
 func TestDialVersionMismatch(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer l.Close()
+	l := listenTest(t)
 	go func() {
-		if conn, err := l.Accept(); err == nil { // accept only once, so that a retry would hang
-			defer conn.Close()
-			io.ReadFull(conn, make([]byte, 40))
-			conn.Write([]byte("RNGO\x09" + strings.Repeat("x", 48)))
+		conn, err := l.Accept() // only once, so that a retry would hang
+		if err != nil {
+			return
 		}
+		version9Preamble := "RNGO\x09" + strings.Repeat("x", 48)
+		answerHandshake(conn, version9Preamble)
 	}()
+
+	_, err := Dial(t.Context(), l.Addr().String(), failFast)
 	var version *auth.VersionError
-	if _, err := Dial(t.Context(), l.Addr().String(), failFast); !errors.As(err, &version) {
-		t.Errorf("got %v", err)
-	}
+	assert.ErrorAs(t, err, &version)
 }
 
 func TestDialInvalidAddress(t *testing.T) {
@@ -101,20 +105,23 @@ func TestDialInvalidAddress(t *testing.T) {
 
 // An unresponsive server must not delay cancellation.
 func TestDialCanceledDuringHandshake(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer l.Close()
+	l := listenTest(t)
 	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan struct{})
-	defer close(done)
+	defer cancel()
+	testDone := make(chan struct{})
+	defer close(testDone)
+
 	go func() {
-		if conn, err := l.Accept(); err == nil {
-			defer conn.Close()
-			conn.Read(make([]byte, 1)) // the handshake has begun
-			cancel()
-			<-done
+		conn, err := l.Accept()
+		if err != nil {
+			return
 		}
+		defer conn.Close()
+		conn.Read(make([]byte, 1)) // the handshake has begun
+		cancel()
+		<-testDone
 	}()
-	_, err = Dial(ctx, l.Addr().String(), failFast)
+
+	_, err := Dial(ctx, l.Addr().String(), failFast)
 	assert.ErrorIs(t, err, context.Canceled)
 }

@@ -22,7 +22,7 @@ type directory struct{ dir string }
 
 const (
 	addressFileName = "ringo-store"
-	maxAddressFile  = 64 << 10
+	maxAddressFile  = 64 << 10 // bytes
 	// lockTimeout limits the wait for the directory lock and for a partially written file.
 	lockTimeout = time.Second
 )
@@ -65,100 +65,43 @@ func (d directory) read() (addressFile, error) {
 	return readAddressFile(root)
 }
 
-func readAddressFile(root *os.Root) (af addressFile, err error) {
-	existing, err := root.Lstat(addressFileName)
-	if err != nil {
-		return af, err
-	}
-	path := filepath.Join(root.Name(), addressFileName)
-	if !existing.Mode().IsRegular() {
-		return af, fmt.Errorf("%s is not a regular file; choose another directory", path)
-	}
-	file, err := root.OpenFile(addressFileName, os.O_RDONLY|syscall.O_NONBLOCK, 0)
-	if err != nil {
-		return af, err
-	}
-	defer file.Close()
-	info, err := file.Stat()
-	if err != nil {
-		return af, err
-	}
-	if err := checkOwner(root, path, info); err != nil {
-		return af, err
-	}
-	text, err := io.ReadAll(io.LimitReader(file, maxAddressFile))
-	if err != nil {
-		return af, err
-	}
-	if json.Unmarshal(text, &af) != nil || af.Server == "" {
-		return addressFile{}, fmt.Errorf("%s: %w", path, errIncomplete)
-	}
-	return af, nil
-}
-
-// checkOwner rejects a file owned by another user, who could redirect the ranks to a rogue store.
-// Network file systems may remap UIDs, so it also compares the owner with that of a probe file.
-func checkOwner(root *os.Root, path string, info fs.FileInfo) error {
-	owner, uid := ownerOf(info), os.Geteuid()
-	if owner == uid || owner < 0 {
-		return nil
-	}
-	probe := "." + addressFileName + "-" + nonce()
-	if file, err := root.OpenFile(probe, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600); err == nil {
-		probeInfo, err := file.Stat()
-		file.Close()
-		root.Remove(probe)
-		if err == nil && ownerOf(probeInfo) == owner {
-			return nil
-		}
-	}
-	return fmt.Errorf("%s belongs to user %d, not to this user (%d): choose another directory", path, owner, uid)
-}
-
-// publish writes the address file. It replaces an incomplete file or that of the dead server with
-// ID old, and returns fs.ErrExist if another server published first.
-func (d directory) publish(af addressFile, old string) error {
-	err := os.MkdirAll(filepath.Dir(d.dir), 0o700)
-	if err == nil {
-		err = os.Mkdir(d.dir, 0o700)
-		af.CreatedDir = err == nil
-	}
+// publish writes the address file. It replaces an incomplete file or that of the server with the ID
+// deadServer, and returns fs.ErrExist if another server published first.
+func (d directory) publish(af addressFile, deadServer string) error {
+	err := d.create()
 	if err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
+	af.CreatedDir = err == nil
+
 	return d.withLock(func(root *os.Root) error {
 		existing, err := readAddressFile(root)
 		switch {
-		case err == nil && existing.Server == old, errors.Is(err, errIncomplete):
-			af.CreatedDir = af.CreatedDir || existing.CreatedDir
-			err = root.Remove(addressFileName)
 		case errors.Is(err, fs.ErrNotExist):
-			err = nil
-		case err == nil:
-			err = fs.ErrExist
+			return writeAddressFile(root, af)
+		case err != nil && !errors.Is(err, errIncomplete):
+			return err
+		case err == nil && existing.Server != deadServer:
+			return fs.ErrExist
 		}
-		if err != nil {
+
+		// The file is stale. Take over the duty of removing the directory.
+		if existing.CreatedDir {
+			af.CreatedDir = true
+		}
+		if err := root.Remove(addressFileName); err != nil {
 			return err
 		}
 		return writeAddressFile(root, af)
 	})
 }
 
-// writeAddressFile creates the file. A partial write is invalid JSON, so readers can detect it.
-func writeAddressFile(root *os.Root, af addressFile) error {
-	text, err := json.Marshal(af)
-	if err != nil {
+// create makes the directory and its parents. It returns fs.ErrExist if the directory exists.
+func (d directory) create() error {
+	if err := os.MkdirAll(filepath.Dir(d.dir), 0o700); err != nil {
 		return err
 	}
-	file, err := root.OpenFile(addressFileName, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = file.Write(text)
-	if err = errors.Join(err, file.Close()); err != nil { // NFS may report write errors at close
-		root.Remove(addressFileName)
-	}
-	return err
+	return os.Mkdir(d.dir, 0o700)
 }
 
 // remove deletes the address file if it belongs to server. It also deletes the directory if the
@@ -173,6 +116,7 @@ func (d directory) remove(server string) error {
 		created = af.CreatedDir
 		return root.Remove(addressFileName)
 	})
+
 	if created && err == nil {
 		os.Remove(d.dir) // fails harmlessly if not empty
 	}
@@ -195,20 +139,121 @@ func (d directory) withLock(do func(*os.Root) error) error {
 		return err
 	}
 	defer self.Close() // unlocks
-	for end := time.Now().Add(lockTimeout); errors.Is(tryLock(self), syscall.EWOULDBLOCK) && time.Now().Before(end); {
-		time.Sleep(minBackoff)
-	}
+
+	waitForLock(self)
 	return do(root)
 }
 
 // wrapError adds the directory path to err.
 func (d directory) wrapError(err error) error {
-	var other *InUseError
-	if errors.As(err, &other) {
+	if _, ok := errors.AsType[*InUseError](err); ok { // it names the directory already
 		return fmt.Errorf("rendezvous: %w", err)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("rendezvous: %s: the store server has not published its address yet: %w", d.dir, err)
 	}
 	return fmt.Errorf("rendezvous: directory %s: %w", d.dir, err)
+}
+
+// waitForLock locks f, unless that is unsupported or takes longer than lockTimeout.
+func waitForLock(f *os.File) {
+	deadline := time.Now().Add(lockTimeout)
+	for {
+		err := tryLock(f)
+		heldByAnother := errors.Is(err, syscall.EWOULDBLOCK)
+		if !heldByAnother || !time.Now().Before(deadline) {
+			return
+		}
+		time.Sleep(minBackoff)
+	}
+}
+
+// readAddressFile reads the address file, if it is a regular file that belongs to this user.
+func readAddressFile(root *os.Root) (addressFile, error) {
+	path := filepath.Join(root.Name(), addressFileName)
+	linkInfo, err := root.Lstat(addressFileName)
+	if err != nil {
+		return addressFile{}, err
+	}
+	if !linkInfo.Mode().IsRegular() {
+		return addressFile{}, fmt.Errorf("%s is not a regular file; choose another directory", path)
+	}
+
+	// The file may have been replaced since Lstat. O_NONBLOCK keeps a FIFO from blocking the open,
+	// and the owner that counts is that of the opened file.
+	file, err := root.OpenFile(addressFileName, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		return addressFile{}, err
+	}
+	defer file.Close()
+	info, err := file.Stat()
+	if err != nil {
+		return addressFile{}, err
+	}
+	if err := checkOwner(root, path, info); err != nil {
+		return addressFile{}, err
+	}
+
+	text, err := io.ReadAll(io.LimitReader(file, maxAddressFile))
+	if err != nil {
+		return addressFile{}, err
+	}
+	var af addressFile
+	if err := json.Unmarshal(text, &af); err != nil || af.Server == "" {
+		return addressFile{}, fmt.Errorf("%s: %w", path, errIncomplete)
+	}
+	return af, nil
+}
+
+// writeAddressFile creates the file. A partial write is invalid JSON, so readers can detect it.
+func writeAddressFile(root *os.Root, af addressFile) error {
+	text, err := json.Marshal(af)
+	if err != nil {
+		return err
+	}
+	file, err := root.OpenFile(addressFileName, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+
+	_, writeErr := file.Write(text)
+	closeErr := file.Close() // NFS may report write errors at close
+	if err := errors.Join(writeErr, closeErr); err != nil {
+		root.Remove(addressFileName)
+		return err
+	}
+	return nil
+}
+
+// unknownOwner stands for the UID on platforms and file systems that report none.
+const unknownOwner = -1
+
+// checkOwner rejects a file owned by another user, who could redirect the ranks to a rogue store.
+func checkOwner(root *os.Root, path string, info fs.FileInfo) error {
+	owner := ownerOf(info)
+	uid := os.Geteuid()
+	if owner == uid || owner < 0 {
+		return nil
+	}
+	if owner == ownerOfNewFiles(root) { // network file systems may remap UIDs
+		return nil
+	}
+	return fmt.Errorf("%s belongs to user %d, not to this user (%d): choose another directory", path, owner, uid)
+}
+
+// ownerOfNewFiles returns the UID that files get if this process creates them in root, or unknownOwner.
+func ownerOfNewFiles(root *os.Root) int {
+	probe := "." + addressFileName + "-" + nonce()
+	file, err := root.OpenFile(probe, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err != nil {
+		return unknownOwner
+	}
+	defer root.Remove(probe)
+	defer file.Close()
+
+	info, err := file.Stat()
+	if err != nil {
+		return unknownOwner
+	}
+	return ownerOf(info)
 }

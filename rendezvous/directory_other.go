@@ -8,6 +8,6 @@ import (
 	"os"
 )
 
-func ownerOf(fs.FileInfo) int { return -1 }
+func ownerOf(fs.FileInfo) int { return unknownOwner }
 
 func tryLock(*os.File) error { return errors.ErrUnsupported }

@@ -8,13 +8,15 @@ import (
 	"syscall"
 )
 
-// ownerOf returns the UID of a file's owner, or -1 if it is unknown.
+// ownerOf returns the UID of a file's owner, or unknownOwner.
 func ownerOf(info fs.FileInfo) int {
 	if stat, ok := info.Sys().(*syscall.Stat_t); ok {
 		return int(stat.Uid)
 	}
-	return -1
+	return unknownOwner
 }
 
 // tryLock takes an exclusive lock on f without blocking. Closing f releases the lock.
-func tryLock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) }
+func tryLock(f *os.File) error {
+	return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+}

@@ -22,3 +22,20 @@
 // With a token or certificates, the TCP store uses mutually authenticated TLS 1.3. The server validates
 // lengths before allocating and drops clients that violate the protocol.
 package rendezvous
+
+// Both stores keep their data in a table (table.go), which also serves watches (watch.go) and times
+// leases (lease.go). A call reaches the table on one of two paths:
+//
+//	MemoryClient ----------------------------------------> table
+//	client --> link --> frames over TCP --> session -----> table
+//
+// A client (client.go) outlives its connections, and has one link (link.go) for each. Likewise, a
+// Server (server.go) has one session (session.go) for each connection. open.go decides whether a
+// rank serves or dials, and docs/WIRE.md specifies the protocol.
+//
+// A goroutine that holds the lock on the left may acquire the one on the right, never the reverse:
+//
+//	Server.mu   -> table.mu
+//	session.mu  -> table.mu
+//	table.mu    -> MemoryClient.mu
+//	client.mu   -> link.mu

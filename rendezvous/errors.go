@@ -21,10 +21,11 @@ type InUseError struct {
 // Error describes the existing server and how to resolve the conflict.
 func (e *InUseError) Error() string {
 	since := e.Since.Format(time.TimeOnly)
-	if time.Since(e.Since) > 12*time.Hour {
+	if time.Since(e.Since) > 12*time.Hour { // the time of day alone could be ambiguous
 		since = e.Since.Format(time.DateTime)
 	}
 	inUse := fmt.Sprintf("%s is in use by %s, serving %s since %s", e.Location, e.Server, describeJob(e.Job), since)
+
 	const fix = "use a different RINGO_STORE or launcher port"
 	if e.Job == e.LocalJob {
 		return fmt.Sprintf("%s; stop that process, or %s and a unique RINGO_JOB for each concurrent run", inUse, fix)

@@ -14,6 +14,7 @@ func TestMissingErrorIncludesCause(t *testing.T) {
 	cause := errors.New("interrupted")
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(cause)
+
 	for _, test := range []struct {
 		missing []int
 		want    string
@@ -22,9 +23,9 @@ func TestMissingErrorIncludesCause(t *testing.T) {
 		{nil, "all 3 joined, but interrupted"},
 	} {
 		err := &MissingError{WorldSize: 3, Missing: test.missing, Err: ctxerr.Of(ctx)}
-		if err.Error() != test.want || !errors.Is(err, context.Canceled) || !errors.Is(err, cause) {
-			t.Errorf("got %q, want %q", err, test.want)
-		}
+		assert.EqualError(t, err, test.want)
+		assert.ErrorIs(t, err, context.Canceled)
+		assert.ErrorIs(t, err, cause)
 	}
 }
 
@@ -33,6 +34,7 @@ func TestFormatMissing(t *testing.T) {
 	for i := range odd {
 		odd[i] = 2*i + 1
 	}
+
 	for _, test := range []struct {
 		ranks   int
 		missing []int
@@ -49,7 +51,9 @@ func TestFormatMissing(t *testing.T) {
 	}
 }
 
-func rangeOf(from, to int) (all []int) {
+// rangeOf returns the integers in [from, to).
+func rangeOf(from, to int) []int {
+	var all []int
 	for i := from; i < to; i++ {
 		all = append(all, i)
 	}

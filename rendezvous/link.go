@@ -3,74 +3,84 @@ package rendezvous
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"sync"
 	"sync/atomic"
 	"time"
 )
 
+// recentInterval is the time after a read during which the connection is assumed to work.
+const recentInterval = 100 * time.Millisecond
+
 // errRetry indicates that a request was interrupted. client.retry repeats it or reports the cause.
 var errRetry = errors.New("request interrupted")
 
-// link multiplexes a client's requests over one connection.
+// link multiplexes a client's requests over one connection. Callers queue frames for the writer
+// (writeLoop), and the reader (client.readLoop) queues responses in their streams.
+//
+//	open --fail: cancels ctx--> failed --client.detach: closes done--> detached
+//
+// Any goroutine may fail the link. The reader detaches it after delivering its last frame, so
+// callers wait for done rather than ctx, and miss no response.
 type link struct {
-	conn     net.Conn
-	ctx      context.Context // its cause is the first failure
-	cancel   context.CancelCauseFunc
-	done     chan struct{}  // closed once the client has detached the link
-	wake     chan struct{}  // signals the writer
-	received *atomic.Uint64 // see client
+	conn        net.Conn
+	ctx         context.Context // its cause is the first failure
+	cancel      context.CancelCauseFunc
+	done        chan struct{}
+	wakeWriter  chan struct{}
+	signsOfLife *atomic.Uint64 // the client's counter
 
-	inResponse bool // the reader is in the middle of a response
+	inResponse bool // the reader is in the middle of a response; used only by the reader
 
-	mu       sync.Mutex
+	mu       sync.Mutex // never held during I/O
 	lastRead time.Time
 	unsent   []byte
 	lastID   uint32
-	streams  map[uint32]*stream
+	streams  map[uint32]*stream // by request ID
 }
 
-// stream holds the responses to one request. It is guarded by the link's lock.
+// stream holds the responses to one request: many for a watch, and otherwise one. It is guarded by
+// the link's lock.
 type stream struct {
 	id      uint32
-	wake    chan struct{}
-	partial []*entry
+	wake    chan struct{} // signals that queue has grown
+	partial []*entry      // of the response that is arriving
 	queue   []response
 	size    int // bytes received since the queue was last empty
 }
 
-func newLink(conn net.Conn, received *atomic.Uint64) *link {
+func newLink(conn net.Conn, signsOfLife *atomic.Uint64) *link {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	return &link{
-		conn: conn, ctx: ctx, cancel: cancel, received: received,
-		done: make(chan struct{}), wake: make(chan struct{}, 1), streams: make(map[uint32]*stream),
+		conn:        conn,
+		ctx:         ctx,
+		cancel:      cancel,
+		done:        make(chan struct{}),
+		wakeWriter:  make(chan struct{}, 1),
+		signsOfLife: signsOfLife,
+		streams:     make(map[uint32]*stream),
 	}
 }
 
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
+// fail stops the reader and the writer.
 func (l *link) fail(err error) {
-	l.cancel(err)
+	l.cancel(err) // first, so that the cause is not the reader's error from the closed connection
 	l.conn.Close()
 }
 
 // Read reads from the connection and records that the server is responsive.
 func (l *link) Read(p []byte) (int, error) {
 	n, err := l.conn.Read(p)
-	if n > 0 {
-		if l.inResponse {
-			l.received.Add(1)
-		}
-		l.mu.Lock()
-		l.lastRead = time.Now()
-		l.mu.Unlock()
+	if n == 0 {
+		return 0, err
 	}
+
+	if l.inResponse {
+		l.signsOfLife.Add(1) // the answer to a renewal may be queued behind a long response
+	}
+	l.mu.Lock()
+	l.lastRead = time.Now()
+	l.mu.Unlock()
 	return n, err
 }
 
@@ -78,17 +88,19 @@ func (l *link) Read(p []byte) (int, error) {
 func (l *link) receivedRecently() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return time.Since(l.lastRead) < 100*time.Millisecond
+	return time.Since(l.lastRead) < recentInterval
 }
 
-// send queues a copy of the frames without blocking.
+// send queues a copy of the frames without blocking. They stay contiguous, as the frames of a
+// transaction must.
 func (l *link) send(frames ...frame) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	for _, f := range frames {
 		l.unsent = f.appendTo(l.unsent)
 	}
-	signal(l.wake)
+	signal(l.wakeWriter)
 }
 
 // writeLoop writes queued frames. It leaves errors to the reader, which may have a final frame to
@@ -98,77 +110,101 @@ func (l *link) writeLoop() {
 		select {
 		case <-l.ctx.Done():
 			return
-		case <-l.wake:
+		case <-l.wakeWriter:
 		}
+
 		l.mu.Lock()
 		b := l.unsent
 		l.unsent = nil
 		l.mu.Unlock()
+
 		if _, err := l.conn.Write(b); err != nil {
 			return
 		}
 	}
 }
 
+// roundTrip sends a request that has a single response, and waits for it.
+func (l *link) roundTrip(ctx context.Context, request ...frame) (response, error) {
+	s := l.open(request...)
+	defer l.release(s)
+	return l.receive(ctx, s)
+}
+
 // open assigns an ID to a request and sends it. The caller must release the stream.
 func (l *link) open(request ...frame) *stream {
-	l.mu.Lock()
-	for l.lastID++; l.lastID == 0 || l.streams[l.lastID] != nil; {
-		l.lastID++
-	}
-	s := &stream{id: l.lastID, wake: make(chan struct{}, 1)}
-	l.streams[s.id] = s
-	l.mu.Unlock()
-	request[len(request)-1].id = s.id
+	s := l.newStream()
+	request[len(request)-1].id = s.id // the server answers only the last frame
 	l.send(request...)
 	return s
 }
 
+func (l *link) newStream() *stream {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	// After the counter has wrapped around, skip 0 and the IDs of long-lived watches.
+	l.lastID++
+	for l.lastID == 0 || l.streams[l.lastID] != nil {
+		l.lastID++
+	}
+
+	s := &stream{id: l.lastID, wake: make(chan struct{}, 1)}
+	l.streams[s.id] = s
+	return s
+}
+
+// release discards all further responses for s.
 func (l *link) release(s *stream) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.streams, s.id)
 }
 
-// deliver adds a frame to its stream. It releases the stream of a watcher that has fallen too far
-// behind, which then resumes as it does after a reconnect.
+// deliver adds a frame to its stream. It never waits, so a slow watcher delays no other request.
 func (l *link) deliver(f frame) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	switch s := l.streams[f.id]; {
-	case s == nil:
-	case len(s.queue) > 0 && s.size > maxHistory:
-		delete(l.streams, s.id)
-	case f.op == opPut || f.op == opDelete:
-		e := &entry{KeyValue{f.key, f.value, f.number, f.lease}, f.op == opDelete}
-		s.partial, s.size = append(s.partial, e), s.size+e.footprint()
-	default:
-		s.queue, s.partial = append(s.queue, response{s.partial, f}), nil
-		signal(s.wake)
+
+	s := l.streams[f.id]
+	if s == nil {
+		return // released
 	}
+	if tooFarBehind := len(s.queue) > 0 && s.size > maxHistory; tooFarBehind {
+		// The watcher drains its queue, gets errRetry, and resumes as it does after a reconnect.
+		delete(l.streams, s.id)
+		return
+	}
+
+	if f.isEntry() {
+		e := &entry{
+			KeyValue: KeyValue{Key: f.key, Value: f.value, Revision: f.number, Lease: f.lease},
+			deleted:  f.op == opDelete,
+		}
+		s.partial = append(s.partial, e)
+		s.size += e.footprint()
+		return
+	}
+	s.queue = append(s.queue, response{entries: s.partial, frame: f})
+	s.partial = nil
+	signal(s.wake)
 }
 
 // receive returns the next response, even if the connection has since ended, or else errRetry.
-func (l *link) receive(ctx context.Context, s *stream) (r response, err error) {
+func (l *link) receive(ctx context.Context, s *stream) (response, error) {
 	for {
 		l.mu.Lock()
 		ended := isDone(l.done) || l.streams[s.id] != s
-		if len(s.queue) > 0 {
-			if r, s.queue = s.queue[0], s.queue[1:]; len(s.queue) == 0 {
-				s.queue, s.size = nil, 0
-			}
-		}
+		r, found := s.pop()
 		l.mu.Unlock()
-		switch {
-		case r.op == opExpired:
-			return r, ErrLeaseExpired
-		case r.op == opTooLarge:
-			return r, fmt.Errorf("%w: %s", ErrTooLarge, sanitize(string(r.value)))
-		case r.op != 0:
-			return r, nil
-		case ended || ctx.Err() != nil:
-			return r, errRetry
+
+		if found {
+			return r, r.err()
 		}
+		if ended || ctx.Err() != nil {
+			return response{}, errRetry
+		}
+
 		select {
 		case <-s.wake:
 		case <-l.done:
@@ -177,8 +213,25 @@ func (l *link) receive(ctx context.Context, s *stream) (r response, err error) {
 	}
 }
 
-func (l *link) roundTrip(ctx context.Context, request ...frame) (response, error) {
-	s := l.open(request...)
-	defer l.release(s)
-	return l.receive(ctx, s)
+// pop removes the oldest response, if there is one. The caller holds the link's lock.
+func (s *stream) pop() (response, bool) {
+	if len(s.queue) == 0 {
+		return response{}, false
+	}
+
+	r := s.queue[0]
+	s.queue = s.queue[1:]
+	if len(s.queue) == 0 {
+		s.queue = nil // for the garbage collector
+		s.size = 0
+	}
+	return r, true
+}
+
+// signal wakes the receiver of c, which has capacity 1, without blocking.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
 }

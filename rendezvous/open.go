@@ -58,14 +58,16 @@ func Open(ctx context.Context, l Launch, log *slog.Logger) (*Handle, error) {
 // Close closes the client and, on the serving rank, the server. It does not wait for other ranks to
 // finish using the store.
 func (h *Handle) Close() error {
-	c, remote := h.Store.(*client)
-	if !remote {
+	c, isTCP := h.Store.(*client)
+	if !isTCP {
 		return h.Store.Close()
 	}
 	orphaned := c.server.exited()
 	errs := []error{c.Close()}
-	if h.directory != nil && (h.server != nil || orphaned) {
-		// Clients remove the file on behalf of a server that has exited.
+
+	// Clients remove the address file on behalf of a server that has exited.
+	removesFile := h.directory != nil && (h.server != nil || orphaned)
+	if removesFile {
 		errs = append(errs, h.directory.remove(c.server.Server))
 	}
 	if h.server != nil {
@@ -77,17 +79,19 @@ func (h *Handle) Close() error {
 // Connected reports whether the client currently has a connection to the store. It returns true for
 // a store that has no Connected method.
 func (h *Handle) Connected() bool {
-	c, ok := h.Store.(interface{ Connected() bool })
-	return !ok || c.Connected()
+	if c, ok := h.Store.(interface{ Connected() bool }); ok {
+		return c.Connected()
+	}
+	return true
 }
 
 // AcceptError returns the error of the server's latest accept call, such as EMFILE. It returns nil
 // if that call succeeded or this rank is not the server.
 func (h *Handle) AcceptError() error {
-	if h.server == nil || h.server.acceptErr.Load() == nil {
+	if h.server == nil {
 		return nil
 	}
-	return *h.server.acceptErr.Load()
+	return h.server.acceptError()
 }
 
 // opener holds the state of one Open call.
@@ -98,8 +102,11 @@ type opener struct {
 }
 
 func newOpener(l Launch, log *slog.Logger) *opener {
+	if log == nil {
+		log = slog.New(slog.DiscardHandler)
+	}
 	client := ClientConfig{Token: l.Token, TLS: l.TLS, Job: l.Job, Name: fmt.Sprint("rank ", l.Rank)}
-	return &opener{Launch: l, log: cmp.Or(log, slog.New(slog.DiscardHandler)), client: client}
+	return &opener{Launch: l, log: log, client: client}
 }
 
 func (o *opener) open(ctx context.Context) (*Handle, error) {
@@ -109,36 +116,50 @@ func (o *opener) open(ctx context.Context) (*Handle, error) {
 		}
 		return &Handle{Store: NewMemory(), Token: o.Token, IsServer: true, Embedded: true}, nil
 	}
-	a, err := launcher.ParseAddress(o.Store)
+
+	address, err := launcher.ParseAddress(o.Store)
 	if err != nil {
 		return nil, fmt.Errorf("rendezvous: store %q: %w", launcher.Redact(o.Store), err)
 	}
-	if a.URL != nil {
-		return openScheme(ctx, a.URL, o.Launch)
+	if address.URL != nil {
+		return openScheme(ctx, address.URL, o.Launch)
 	}
-	if a.Dir == "" && !o.HasCredentials() && !o.SingleHost() {
+	if address.Dir != "" {
+		d := directory{dir: address.Dir}
+		if o.OwnsStore() {
+			return o.serveInDirectory(ctx, d)
+		}
+		return o.dialDirectory(ctx, d)
+	}
+
+	if !o.HasCredentials() && !o.SingleHost() {
 		o.log.Warn("rendezvous store has no token, so any process that can connect may join; set RINGO_TOKEN", "store", o.Store)
 	}
-	switch {
-	case a.Dir != "" && o.OwnsStore():
-		return o.serveInDirectory(ctx, directory{a.Dir})
-	case a.Dir != "":
-		return o.dialDirectory(ctx, directory{a.Dir})
-	case o.OwnsStore():
-		return o.serveAt(ctx, a.HostPort)
+	if o.OwnsStore() {
+		return o.serveAt(ctx, address.HostPort)
 	}
-	s, err := Dial(ctx, a.HostPort, o.client)
+	return o.dialAt(ctx, address.HostPort)
+}
+
+func (o *opener) serverConfig(token []byte) ServerConfig {
+	return ServerConfig{
+		Token:    token,
+		TLS:      o.TLS,
+		Job:      o.Job,
+		Name:     o.client.Name,
+		Log:      o.log,
+		embedded: true,
+	}
+}
+
+// dialAt connects to the embedded or standalone store at hostPort.
+func (o *opener) dialAt(ctx context.Context, hostPort string) (*Handle, error) {
+	store, err := Dial(ctx, hostPort, o.client)
 	if err != nil {
 		return nil, err
 	}
-	return &Handle{Store: s, Token: o.Token, Embedded: s.(*client).server.Embedded}, nil
-}
-
-// probeTimeout limits the wait for a server to identify itself.
-const probeTimeout = 2 * time.Second
-
-func (o *opener) config(token []byte) ServerConfig {
-	return ServerConfig{Token: token, TLS: o.TLS, Job: o.Job, Name: o.client.Name, Log: o.log, embedded: true}
+	server := store.(*client).server
+	return &Handle{Store: store, Token: o.Token, Embedded: server.Embedded}, nil
 }
 
 // serveAt serves a store on the port of hostPort. Except for a single-host job on loopback, it
@@ -148,72 +169,264 @@ func (o *opener) serveAt(ctx context.Context, hostPort string) (*Handle, error) 
 	if err != nil {
 		return nil, fmt.Errorf("rendezvous: %w", err)
 	}
-	listen := net.JoinHostPort("", port)
-	if ip := net.ParseIP(host); o.SingleHost() && (ip.IsLoopback() || host == "localhost") {
-		listen = hostPort
+	listenAddr := net.JoinHostPort("", port)
+	loopback := host == "localhost" || net.ParseIP(host).IsLoopback()
+	if loopback && o.SingleHost() {
+		listenAddr = hostPort
 	}
-	server, err := o.claimPort(ctx, listen)
+
+	server, err := o.claimPort(ctx, listenAddr)
 	if err != nil {
 		return nil, err
 	}
-	h := &Handle{Token: o.Token, IsServer: true, Embedded: true, server: server}
-	if h.localAddr, err = o.checkAddress(ctx, host, port, server); err == nil {
-		h.Store, err = Dial(ctx, server.Addr(), o.client) // a wildcard address dials this host
-	}
+	localAddr, err := o.checkAddress(ctx, host, port, server)
 	if err != nil {
 		return nil, server.fail(err)
 	}
-	return h, nil
+	store, err := Dial(ctx, server.Addr(), o.client) // a wildcard address dials this host
+	if err != nil {
+		return nil, server.fail(err)
+	}
+
+	return &Handle{
+		Store:     store,
+		Token:     o.Token,
+		IsServer:  true,
+		Embedded:  true,
+		localAddr: localAddr,
+		server:    server,
+	}, nil
 }
 
-// claimPort starts a server at listen, retrying while the port is in use.
-func (o *opener) claimPort(ctx context.Context, listen string) (*Server, error) {
+// claimPort starts a server at listenAddr, retrying while the port is in use.
+func (o *opener) claimPort(ctx context.Context, listenAddr string) (*Server, error) {
 	var conflict error
-	deadline := time.Now().Add(cmp.Or(o.client.conflictTimeout, defaultConflictTimeout))
-	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
-		server, err := Serve(ctx, listen, o.config(o.Token))
+	deadline := time.Now().Add(o.client.conflictWait())
+	for backoff := minBackoff; ; backoff = nextBackoff(backoff) {
+		server, err := Serve(ctx, listenAddr, o.serverConfig(o.Token))
 		if !errors.Is(err, connlimit.ErrAddrInUse) {
 			return server, err
 		}
+
+		// Identifying the occupant can take seconds, so do not repeat it during the quick retries.
 		if conflict == nil || backoff == maxBackoff {
-			conflict = o.portConflict(ctx, listen, err)
+			conflict = o.portConflict(ctx, listenAddr, err)
 		}
-		if !sleep.For(ctx, backoff) {
-			return nil, fmt.Errorf("%w (%w)", conflict, ctxerr.Of(ctx))
-		}
-		if time.Now().After(deadline) {
-			return nil, conflict
+		if err := waitToRetry(ctx, backoff, deadline, conflict); err != nil {
+			return nil, err
 		}
 	}
 }
 
-// portConflict returns an InUseError if the port's owner is a store server, and err otherwise.
-func (o *opener) portConflict(ctx context.Context, listen string, err error) error {
-	_, port, _ := net.SplitHostPort(listen)
+// portConflict returns an InUseError if the port's owner is a store server, and listenErr otherwise.
+func (o *opener) portConflict(ctx context.Context, listenAddr string, listenErr error) error {
+	_, port, _ := net.SplitHostPort(listenAddr)
 	var endpoints []endpoint
-	for _, a := range localAddrs(port) {
-		endpoints = append(endpoints, endpoint{addr: a, token: o.Token})
+	for _, addr := range localAddrs(port) {
+		endpoints = append(endpoints, endpoint{addr: addr, token: o.Token})
 	}
-	if peer, err := probeServer(ctx, o.client, endpoints); err == nil {
-		return fmt.Errorf("rendezvous: %w", peer.inUseError(fmt.Sprintf("port %s of host %s", port, hostname()), o.Job))
+
+	occupant, err := probeServer(ctx, o.client, endpoints)
+	if err != nil {
+		return listenErr
 	}
-	return err
+	location := fmt.Sprintf("port %s of host %s", port, hostname())
+	return fmt.Errorf("rendezvous: %w", occupant.inUseError(location, o.Job))
 }
+
+// checkAddress verifies, as far as is possible locally, that host:port leads to server. It returns
+// the matching local address, if there is one other than loopback.
+func (o *opener) checkAddress(ctx context.Context, host, port string, server *Server) (netip.Addr, error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+
+	names := &resolver{host: host}
+	ips, err := names.addresses(ctx)
+	networks := hostinfo.Networks()
+	if err != nil || len(ips) == 0 || len(networks) == 0 {
+		return netip.Addr{}, nil // the name may resolve only later or on other hosts
+	}
+	if own, ok := findOwnAddr(ips, networks); ok {
+		return own, nil
+	}
+	if o.Forwarded || slices.ContainsFunc(ips, isLoopbackOrUnspecified) {
+		return netip.Addr{}, nil
+	}
+
+	// The address belongs to another host, which may still forward the port to this one.
+	var endpoints []endpoint
+	for _, ip := range ips {
+		endpoints = append(endpoints, endpoint{addr: net.JoinHostPort(ip, port), token: o.Token})
+	}
+	peer, err := probeServer(ctx, o.client, endpoints)
+	if err != nil {
+		return netip.Addr{}, o.wrongHostError(host, port, "no store responds there")
+	}
+	if peer.Server != server.hello.Server {
+		return netip.Addr{}, o.wrongHostError(host, port, peer.label()+" serves a store there")
+	}
+	return netip.Addr{}, nil
+}
+
+// wrongHostError reports that host is not this one. status describes what a probe found there.
+func (o *opener) wrongHostError(host, port, status string) error {
+	addrs := localAddrs(port)
+	withoutLoopback := addrs[:len(addrs)-1]
+	return fmt.Errorf("rendezvous: %s cannot serve the store: %s is not an address of this host, %s (%s), and %s; "+
+		"start this rank on that host, set RINGO_STORE=tcp://%s on all ranks, "+
+		"or set RINGO_SERVE=true on this rank if the port is forwarded to it",
+		o.client.Name, net.JoinHostPort(host, port), hostname(), strings.Join(withoutLoopback, ", "), status, addrs[0])
+}
+
+// dialDirectory connects to the store whose address is published in d.
+func (o *opener) dialDirectory(ctx context.Context, d directory) (*Handle, error) {
+	// Read the file again for each retry: it may be missing, or stale and about to be replaced.
+	var latest addressFile
+	listEndpoints := func(context.Context) ([]endpoint, error) {
+		af, err := d.read()
+		if err != nil {
+			return nil, d.wrapError(err)
+		}
+		latest = af
+		return af.endpoints(o.Token), nil
+	}
+
+	dialer := storeDialer{ClientConfig: o.client, name: "file://" + d.dir, endpoints: listEndpoints}
+	c, err := dialer.run(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &Handle{Store: c, Token: latest.token(o.Token), Embedded: true, directory: &d}, nil
+}
+
+// serveInDirectory serves a store on a free port and publishes its address in d.
+func (o *opener) serveInDirectory(ctx context.Context, d directory) (*Handle, error) {
+	// Only this user can read the address file, so it can carry a token if none is configured.
+	var generated string
+	token := o.Token
+	if len(token) == 0 {
+		generated = nonce() + nonce()
+		token = []byte(generated)
+	}
+
+	l, err := listen(ctx, o.Launch)
+	if err != nil {
+		return nil, fmt.Errorf("rendezvous: serve the store: %w", err)
+	}
+	server := ServeListener(l, o.serverConfig(token))
+
+	af := addressFile{hello: server.hello, Addrs: []string{server.Addr()}, Secret: generated}
+	if !o.SingleHost() {
+		_, port, _ := net.SplitHostPort(server.Addr())
+		af.Addrs = localAddrs(port)
+	}
+	if err := o.claimDirectory(ctx, d, af); err != nil {
+		closeErr := server.Close()
+		return nil, errors.Join(d.wrapError(err), closeErr)
+	}
+
+	o.client.Token = token
+	store, err := Dial(ctx, server.Addr(), o.client)
+	if err != nil {
+		err = server.fail(err)
+		removeErr := d.remove(server.hello.Server)
+		return nil, errors.Join(err, removeErr)
+	}
+
+	return &Handle{
+		Store:     store,
+		Token:     token,
+		IsServer:  true,
+		Embedded:  true,
+		server:    server,
+		directory: &d,
+	}, nil
+}
+
+// claimDirectory publishes the address file, first waiting for any previous server to exit.
+func (o *opener) claimDirectory(ctx context.Context, d directory, af addressFile) error {
+	deadline := time.Now().Add(o.client.conflictWait())
+	writerDeadline := time.Now().Add(lockTimeout)
+	for backoff := minBackoff; ; backoff = nextBackoff(backoff) {
+		occupied, err := o.tryClaimDirectory(ctx, d, af, writerDeadline)
+		if !occupied {
+			return err
+		}
+		if err := waitToRetry(ctx, backoff, deadline, err); err != nil {
+			return err
+		}
+	}
+}
+
+// tryClaimDirectory publishes the address file unless the directory is occupied, in which case the
+// error describes the conflict. An incomplete file is presumed to have a writer until writerDeadline.
+func (o *opener) tryClaimDirectory(
+	ctx context.Context, d directory, af addressFile, writerDeadline time.Time,
+) (occupied bool, err error) {
+	existing, err := d.read()
+	switch {
+	case err == nil:
+		if conflict := o.directoryConflict(ctx, d, existing); conflict != nil {
+			return true, conflict
+		}
+	case errors.Is(err, errIncomplete):
+		if time.Now().Before(writerDeadline) {
+			return true, err
+		}
+	case !errors.Is(err, fs.ErrNotExist):
+		return false, err
+	}
+
+	// Another server may publish its file or remove the directory in the meantime.
+	err = d.publish(af, existing.Server)
+	lostRace := errors.Is(err, fs.ErrExist) || errors.Is(err, fs.ErrNotExist)
+	return lostRace, err
+}
+
+// directoryConflict returns an error if the server in the existing address file may still be running.
+func (o *opener) directoryConflict(ctx context.Context, d directory, existing addressFile) error {
+	peer, err := probeServer(ctx, o.client, existing.endpoints(o.Token))
+	if err == nil && peer.Server == existing.Server {
+		return peer.inUseError("directory "+d.dir, o.Job)
+	}
+	if isConflict(err) { // for example, it has another token
+		return fmt.Errorf("directory %s is in use by another job: %w", d.dir, err)
+	}
+	return nil
+}
+
+// waitToRetry pauses between two attempts to claim an occupied address. It returns conflict if the
+// caller should give up, because ctx is done or the deadline has passed.
+func waitToRetry(ctx context.Context, pause time.Duration, deadline time.Time, conflict error) error {
+	if !sleep.For(ctx, pause) {
+		return fmt.Errorf("%w (%w)", conflict, ctxerr.Of(ctx))
+	}
+	if time.Now().After(deadline) {
+		return conflict
+	}
+	return nil
+}
+
+// probeTimeout limits the wait for a server to identify itself.
+const probeTimeout = 2 * time.Second
 
 // probeServer queries all endpoints in parallel and returns the first server hello. If all fail, it
 // prefers an error that indicates a conflict.
-func probeServer(ctx context.Context, c ClientConfig, endpoints []endpoint) (hello, error) {
+func probeServer(ctx context.Context, config ClientConfig, endpoints []endpoint) (hello, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
+
+	// A server refuses every probe, so no attempt leaves a connection to close.
+	dialer := storeDialer{ClientConfig: config, probe: true}
 	answers := make(chan attempt, len(endpoints))
-	s := storeDialer{ClientConfig: c, probe: true}
-	for _, p := range endpoints {
-		go func() { answers <- s.try(ctx, p) }()
+	for _, target := range endpoints {
+		go func() { answers <- dialer.try(ctx, target) }()
 	}
+
 	cause := errors.New("no address to probe")
-	for i := range endpoints {
+	for i := range len(endpoints) {
 		a := <-answers
-		if a.server.Server != "" {
+		if a.serverResponded() {
 			return a.server, nil
 		}
 		if i == 0 || isConflict(a.err) {
@@ -224,139 +437,41 @@ func probeServer(ctx context.Context, c ClientConfig, endpoints []endpoint) (hel
 }
 
 // localAddrs returns this host's addresses joined with port. The loopback address is last.
-func localAddrs(port string) (all []string) {
-	ips := []netip.Addr{netip.MustParseAddr("127.0.0.1")}
-	for _, p := range hostinfo.Networks() {
-		if a := p.Addr(); !a.IsLoopback() && (a.Is4() || !a.IsLinkLocalUnicast()) { // zones are host-specific
-			ips = slices.Insert(ips, len(ips)-1, a)
+func localAddrs(port string) []string {
+	var addrs []string
+	for _, network := range hostinfo.Networks() {
+		ip := network.Addr()
+		needsZone := !ip.Is4() && ip.IsLinkLocalUnicast() // zones are host-specific
+		if !ip.IsLoopback() && !needsZone {
+			addrs = append(addrs, net.JoinHostPort(ip.String(), port))
 		}
 	}
-	for _, ip := range ips {
-		all = append(all, net.JoinHostPort(ip.String(), port))
-	}
-	return all
+	return append(addrs, net.JoinHostPort("127.0.0.1", port))
 }
 
-// checkAddress verifies, as far as is possible locally, that host:port leads to server. It returns
-// the matching local address, if there is one other than loopback.
-func (o *opener) checkAddress(ctx context.Context, host, port string, server *Server) (netip.Addr, error) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	found, err := (&resolver{host: host}).addresses(ctx)
-	networks := hostinfo.Networks()
-	if err != nil || len(found) == 0 || len(networks) == 0 {
-		return netip.Addr{}, nil // the name may resolve only later or on other hosts
-	}
-	var endpoints []endpoint
-	loopback := false
-	for _, text := range found {
-		a, err := netip.ParseAddr(text)
-		if err == nil && !a.IsLoopback() &&
-			slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Addr() == a.WithZone("") }) {
-			return a, nil
+// findOwnAddr returns the first of ips, other than loopback, that is this host's address in one of
+// its networks.
+func findOwnAddr(ips []string, networks []netip.Prefix) (netip.Addr, bool) {
+	for _, text := range ips {
+		ip, err := netip.ParseAddr(text)
+		if err != nil || ip.IsLoopback() {
+			continue
 		}
-		loopback = loopback || err == nil && (a.IsLoopback() || a.IsUnspecified())
-		endpoints = append(endpoints, endpoint{addr: net.JoinHostPort(text, port), token: o.Token})
-	}
-	if loopback || o.Forwarded {
-		return netip.Addr{}, nil
-	}
-	status := "no store responds there"
-	if peer, err := probeServer(ctx, o.client, endpoints); err == nil {
-		if peer.Server == server.hello.Server {
-			return netip.Addr{}, nil // a forwarded port
+		for _, network := range networks {
+			if network.Addr() == ip.WithZone("") {
+				return ip, true
+			}
 		}
-		status = peer.label() + " serves a store there"
 	}
-	addrs := localAddrs(port)
-	return netip.Addr{}, fmt.Errorf("rendezvous: %s cannot serve the store: %s is not an address of this host, %s (%s), and %s; "+
-		"start this rank on that host, set RINGO_STORE=tcp://%s on all ranks, "+
-		"or set RINGO_SERVE=true on this rank if the port is forwarded to it",
-		o.client.Name, net.JoinHostPort(host, port), hostname(), strings.Join(addrs[:len(addrs)-1], ", "), status, addrs[0])
+	return netip.Addr{}, false
 }
 
-// serveInDirectory serves a store on a free port and publishes its address in d.
-func (o *opener) serveInDirectory(ctx context.Context, d directory) (*Handle, error) {
-	token, secret := o.Token, ""
-	if len(token) == 0 {
-		secret = nonce() + nonce()
-		token = []byte(secret)
-	}
-	l, err := listen(ctx, o.Launch)
+func isLoopbackOrUnspecified(text string) bool {
+	ip, err := netip.ParseAddr(text)
 	if err != nil {
-		return nil, fmt.Errorf("rendezvous: serve the store: %w", err)
+		return false
 	}
-	server := ServeListener(l, o.config(token))
-	h := &Handle{Token: token, IsServer: true, Embedded: true, server: server, directory: &d}
-	af := addressFile{hello: server.hello, Addrs: []string{server.Addr()}, Secret: secret}
-	if !o.SingleHost() {
-		_, port, _ := net.SplitHostPort(server.Addr())
-		af.Addrs = localAddrs(port)
-	}
-	if err = o.claimDirectory(ctx, d, af); err != nil {
-		return nil, errors.Join(d.wrapError(err), server.Close())
-	}
-	o.client.Token = token
-	if h.Store, err = Dial(ctx, server.Addr(), o.client); err != nil {
-		return nil, errors.Join(server.fail(err), d.remove(server.hello.Server))
-	}
-	return h, nil
-}
-
-// claimDirectory publishes the address file, first waiting for any previous server to exit.
-func (o *opener) claimDirectory(ctx context.Context, d directory, af addressFile) error {
-	deadline := time.Now().Add(cmp.Or(o.client.conflictTimeout, defaultConflictTimeout))
-	incompleteUntil := time.Now().Add(lockTimeout)
-	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
-		existing, err := d.read()
-		old, conflict := existing.Server, error(nil)
-		switch {
-		case errors.Is(err, errIncomplete):
-			if time.Now().Before(incompleteUntil) {
-				conflict = err // probably still being written
-			}
-		case err != nil && !errors.Is(err, fs.ErrNotExist):
-			return err
-		case err == nil:
-			peer, err := probeServer(ctx, o.client, existing.endpoints(o.Token))
-			if err == nil && peer.Server == old {
-				conflict = peer.inUseError("directory "+d.dir, o.Job)
-			} else if isConflict(err) {
-				conflict = fmt.Errorf("directory %s is in use by another job: %w", d.dir, err)
-			}
-		}
-		if conflict == nil {
-			err := d.publish(af, old)
-			if err == nil || !errors.Is(err, fs.ErrExist) && !errors.Is(err, fs.ErrNotExist) {
-				return err
-			}
-			conflict = err // raced with another server's publish or remove
-		}
-		if !sleep.For(ctx, backoff) {
-			return fmt.Errorf("%w (%w)", conflict, ctxerr.Of(ctx))
-		}
-		if time.Now().After(deadline) {
-			return conflict
-		}
-	}
-}
-
-// dialDirectory connects to the store whose address is published in d.
-func (o *opener) dialDirectory(ctx context.Context, d directory) (*Handle, error) {
-	var last addressFile
-	s := storeDialer{ClientConfig: o.client, name: "file://" + d.dir, endpoints: func(context.Context) ([]endpoint, error) {
-		af, err := d.read()
-		if err != nil {
-			return nil, d.wrapError(err)
-		}
-		last = af
-		return af.endpoints(o.Token), nil
-	}}
-	c, err := s.run(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return &Handle{Store: c, Token: last.token(o.Token), Embedded: true, directory: &d}, nil
+	return ip.IsLoopback() || ip.IsUnspecified()
 }
 
 // listen opens a store listener on a free port, on loopback for a single-host job. It searches
@@ -365,12 +480,15 @@ func listen(ctx context.Context, l Launch) (net.Listener, error) {
 	if l.SingleHost() {
 		return connlimit.Listen(ctx, "127.0.0.1", 0, 0)
 	}
+
 	first, last, err := env.Ports()
 	if err != nil {
 		return nil, err
 	}
+	restricted := last != 0
+	have := last - first + 1
 	needed := 1 + cmp.Or(l.LocalSize, 1) // the store and each local rank
-	if have := last - first + 1; last != 0 && have < needed {
+	if restricted && have < needed {
 		return nil, fmt.Errorf("RINGO_PORTS has %d ports, but this host may need %d; "+
 			"widen the range or set RINGO_LOCAL_WORLD_SIZE", have, needed)
 	}

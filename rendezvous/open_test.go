@@ -2,12 +2,12 @@ package rendezvous
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"net/url"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -21,110 +21,137 @@ import (
 // openFailFast is like Open but does not wait for an occupied address.
 func openFailFast(ctx context.Context, l Launch) (*Handle, error) {
 	o := newOpener(l, nil)
-	o.client.conflictTimeout = time.Nanosecond
+	o.client.conflictTimeout = noConflictWait
 	return o.open(ctx)
 }
 
-// stores returns one store address for each URL scheme.
-func stores(t *testing.T) map[string]string {
-	return map[string]string{"tcp": "tcp://" + freeAddr(t), "file": (&url.URL{Scheme: "file", Path: t.TempDir() + "/a b"}).String()}
+// embeddedStores returns an unused address of each kind of embedded store, by URL scheme.
+func embeddedStores(t *testing.T) map[string]string {
+	dir := url.URL{Scheme: "file", Path: t.TempDir() + "/a b"} // does not exist yet, and needs escaping
+	return map[string]string{
+		"tcp":  "tcp://" + freeAddr(t),
+		"file": dir.String(),
+	}
 }
 
-// launch returns the settings for one rank of a three-rank job.
-func launch(store string, rank int) Launch {
-	l := Launch{Rank: rank, WorldSize: 3, Store: store, Job: "a"}
-	l.Serve = rank == 0 && store[0] == 't'
-	return l
+const testWorldSize = 3
+
+// launch returns the settings for one rank of a job in which rank 0 runs the store.
+func launch(store, job string, rank int) Launch {
+	return Launch{
+		Rank:      rank,
+		WorldSize: testWorldSize,
+		Store:     store,
+		Job:       job,
+		Serve:     rank == 0 && strings.HasPrefix(store, "tcp://"),
+	}
 }
 
 func TestOpen(t *testing.T) {
-	for kind, store := range stores(t) {
-		t.Run(kind, func(t *testing.T) {
+	for scheme, store := range embeddedStores(t) {
+		t.Run(scheme, func(t *testing.T) {
+			generatesToken := scheme == "file"
 			for range 3 { // consecutive jobs reuse the address
-				var all sync.WaitGroup
-				for rank := range 3 {
-					all.Go(func() {
-						m, err := Open(t.Context(), launch(store, rank), nil)
-						if err != nil {
-							t.Error(err)
-							return
-						}
-						assert.Equal(t, rank == 0, m.IsServer, "rank %d", rank)
-						assert.Equal(t, kind == "file", len(m.Token) > 0, "a token")
-						assert.True(t, m.Embedded && m.Connected())
-						put(t, m, fmt.Sprintf("%s/%d", m.Token, rank))
-						if rank == 0 {
-							assert.NoError(t, awaitKeys(t.Context(), m, string(m.Token)+"/", 3))
-						}
-						assert.NoError(t, m.Close())
-					})
+				var ranks sync.WaitGroup
+				for rank := range testWorldSize {
+					ranks.Go(func() { runRank(t, launch(store, "a", rank), generatesToken) })
 				}
-				all.Wait()
+				ranks.Wait()
 			}
 		})
 	}
 }
 
+// runRank opens the store, checks the handle, and closes it. Rank 0 first waits for all ranks.
+func runRank(t *testing.T, l Launch, wantToken bool) {
+	h, err := Open(t.Context(), l, nil)
+	if !assert.NoError(t, err) {
+		return
+	}
+	assert.Equal(t, l.Rank == 0, h.IsServer, "rank %d", l.Rank)
+	assert.Equal(t, wantToken, len(h.Token) > 0, "a token")
+	assert.True(t, h.Embedded)
+	assert.True(t, h.Connected())
+
+	// Rank 0 sees all keys only if all ranks have the same token.
+	prefix := string(h.Token) + "/"
+	put(t, h, fmt.Sprint(prefix, l.Rank))
+	if l.Rank == 0 {
+		assert.NoError(t, awaitKeys(t.Context(), h, prefix, testWorldSize))
+	}
+	assert.NoError(t, h.Close())
+}
+
 // A second job at the same address gets an InUseError and does not disturb the first.
 func TestStoreInUse(t *testing.T) {
-	for kind, store := range stores(t) {
-		t.Run(kind, func(t *testing.T) {
-			m, err := Open(t.Context(), launch(store, 0), nil)
+	intruders := []struct {
+		job  string
+		rank int
+	}{
+		{"b", 0},
+		{"b", 1},
+		{"", 0},
+		{"", 1},
+		{"a", 0}, // a second server; the other ranks of job a are legitimate members
+	}
+	for scheme, store := range embeddedStores(t) {
+		t.Run(scheme, func(t *testing.T) {
+			server, err := Open(t.Context(), launch(store, "a", 0), nil)
 			require.NoError(t, err)
-			defer m.Close()
-			for _, job := range []string{"b", "", "a"} {
-				for rank := range 2 {
-					if job == "a" && rank > 0 {
-						continue // a legitimate member of the first job
-					}
-					l := launch(store, rank)
-					l.Job = job
-					_, err := openFailFast(t.Context(), l)
-					var other *InUseError
-					if !errors.As(err, &other) || other.Job != "a" || other.LocalJob != job || time.Since(other.Since) > time.Hour {
-						t.Errorf("job %q, rank %d: %v", job, rank, err)
-					}
-					assert.ErrorContains(t, err, `rank 0 (host `)
-				}
+			defer server.Close()
+
+			for _, intruder := range intruders {
+				_, err := openFailFast(t.Context(), launch(store, intruder.job, intruder.rank))
+				var inUse *InUseError
+				require.ErrorAs(t, err, &inUse, "%+v", intruder)
+				assert.Equal(t, "a", inUse.Job, "%+v", intruder)
+				assert.Equal(t, intruder.job, inUse.LocalJob, "%+v", intruder)
+				assert.LessOrEqual(t, time.Since(inUse.Since), time.Hour, "%+v", intruder)
+				assert.ErrorContains(t, err, `rank 0 (host `)
 			}
-			m1, err := Open(t.Context(), launch(store, 1), nil)
+
+			member, err := Open(t.Context(), launch(store, "a", 1), nil)
 			require.NoError(t, err)
-			_, err = m1.Txn(t.Context(), nil, Put("key", nil, 0))
+			_, err = member.Txn(t.Context(), nil, Put("key", nil, 0))
 			assert.NoError(t, err)
-			m1.Close()
+			member.Close()
 		})
 	}
 }
 
 func TestOpenWaitsForAnEarlierRun(t *testing.T) {
-	for kind, store := range stores(t) {
-		t.Run(kind, func(t *testing.T) {
-			first, err := Open(t.Context(), launch(store, 0), nil)
+	for scheme, store := range embeddedStores(t) {
+		t.Run(scheme, func(t *testing.T) {
+			earlier, err := Open(t.Context(), launch(store, "a", 0), nil)
 			require.NoError(t, err)
-			opened := make(chan error, 2)
+
+			// Two ranks of job b start while job a still has the address.
+			results := make(chan error, 2)
 			for rank := range 2 {
-				l := launch(store, rank)
-				l.Job = "b"
-				go func() {
-					m, err := Open(t.Context(), l, nil)
-					if err == nil {
-						if rank == 0 {
-							awaitKeys(t.Context(), m, "joined", 1)
-						} else {
-							m.Txn(t.Context(), nil, Put("joined", nil, 0))
-						}
-						err = m.Close()
-					}
-					opened <- err
-				}()
+				go func() { results <- meetAndClose(t.Context(), launch(store, "b", rank)) }()
 			}
-			_, err = first.Txn(t.Context(), nil, Put("key", nil, 0))
+			_, err = earlier.Txn(t.Context(), nil, Put("key", nil, 0))
 			require.NoError(t, err)
-			first.Close()
-			assert.NoError(t, <-opened)
-			assert.NoError(t, <-opened)
+			earlier.Close()
+
+			assert.NoError(t, <-results)
+			assert.NoError(t, <-results)
 		})
 	}
+}
+
+// meetAndClose opens and closes the store. Rank 0 keeps it open until another rank has reached it.
+func meetAndClose(ctx context.Context, l Launch) error {
+	h, err := Open(ctx, l, nil)
+	if err != nil {
+		return err
+	}
+	if l.Rank == 0 {
+		awaitKeys(ctx, h, "joined", 1)
+	} else {
+		h.Txn(ctx, nil, Put("joined", nil, 0))
+	}
+	return h.Close()
 }
 
 func TestOpenSingleRank(t *testing.T) {
@@ -136,12 +163,13 @@ func TestOpenSingleRank(t *testing.T) {
 }
 
 func TestOpenErrors(t *testing.T) {
-	taken, _ := serveTest(t, ServerConfig{Token: []byte("right-token-for-tests")})
+	taken, _ := serveTest(t, ServerConfig{Token: []byte(rightToken)})
 	_, port, err := net.SplitHostPort(taken.Addr())
 	require.NoError(t, err)
+
 	for name, test := range map[string]struct {
 		launch Launch
-		word   string
+		want   string // part of the error
 	}{
 		"no store":     {Launch{WorldSize: 2}, "2 ranks"},
 		"bad store":    {Launch{WorldSize: 2, Store: "x"}, "tcp://HOST:PORT"},
@@ -151,43 +179,53 @@ func TestOpenErrors(t *testing.T) {
 		"port taken":   {Launch{WorldSize: 2, Store: "tcp://" + taken.Addr(), Serve: true}, "is in use"},
 		"wrong token":  {Launch{Rank: 1, WorldSize: 2, Store: "tcp://" + taken.Addr()}, auth.ErrToken.Error()},
 		"no directory": {Launch{WorldSize: 2, Store: "file:///dev/null/x"}, "/dev/null"},
-		"another host": {Launch{WorldSize: 2, Store: "tcp://192.0.2.1:" + port, Serve: true, Token: []byte("wrong-token-of-16")}, "is in use"},
+		"another host": { // the occupied port is reported before the wrong host
+			Launch{WorldSize: 2, Store: "tcp://192.0.2.1:" + port, Serve: true, Token: []byte("wrong-token-of-16")},
+			"is in use",
+		},
 	} {
 		_, err := openFailFast(t.Context(), test.launch)
-		assert.ErrorContains(t, err, test.word, name)
+		assert.ErrorContains(t, err, test.want, name)
 	}
 }
 
 // Another user with write access to the directory must not be able to redirect the ranks.
 func TestForgedAddressFile(t *testing.T) {
-	link, foreign := t.TempDir(), t.TempDir()
-	require.NoError(t, os.Symlink("/etc/passwd", filepath.Join(link, addressFileName)))
-	dirs := map[string]string{link: "is not a regular file"}
-	if os.Geteuid() == 0 { // chown requires root
-		path := filepath.Join(foreign, addressFileName)
-		require.NoError(t, os.WriteFile(path, []byte(`{"server":"x"}`), 0o644))
-		require.NoError(t, os.Chown(path, 12345, 12345))
-		dirs[foreign] = "belongs to user 12345"
-	}
-	for dir, word := range dirs {
+	assertRejected := func(dir, want string) {
+		t.Helper()
 		_, err := openFailFast(t.Context(), Launch{WorldSize: 2, LocalSize: 2, Store: "file://" + dir})
-		assert.ErrorContains(t, err, word)
+		assert.ErrorContains(t, err, want)
 	}
+
+	withSymlink := t.TempDir()
+	require.NoError(t, os.Symlink("/etc/passwd", filepath.Join(withSymlink, addressFileName)))
+	assertRejected(withSymlink, "is not a regular file")
+
+	if os.Geteuid() != 0 {
+		return // chown requires root
+	}
+	withForeignFile := t.TempDir()
+	path := filepath.Join(withForeignFile, addressFileName)
+	require.NoError(t, os.WriteFile(path, []byte(`{"server":"x"}`), 0o644))
+	require.NoError(t, os.Chown(path, 12345, 12345))
+	assertRejected(withForeignFile, "belongs to user 12345")
 }
 
 func TestServeOnTheWrongHost(t *testing.T) {
 	_, port, err := net.SplitHostPort(freeAddr(t))
 	require.NoError(t, err)
-	l := Launch{WorldSize: 2, Store: "tcp://192.0.2.1:" + port, Serve: true} // TEST-NET-1
+	l := Launch{WorldSize: 2, Store: "tcp://192.0.2.1:" + port, Serve: true} // reserved for documentation
+
 	start := time.Now()
 	_, err = Open(t.Context(), l, nil)
 	assert.ErrorContains(t, err, "is not an address of this host")
 	assert.ErrorContains(t, err, "no store responds there")
 	assert.Less(t, time.Since(start), 2*probeTimeout)
+
 	l.Forwarded = true
-	m, err := Open(t.Context(), l, nil)
+	h, err := Open(t.Context(), l, nil)
 	require.NoError(t, err)
-	assert.NoError(t, m.Close())
+	assert.NoError(t, h.Close())
 }
 
 func TestStandaloneSeparatesJobs(t *testing.T) {
@@ -196,28 +234,38 @@ func TestStandaloneSeparatesJobs(t *testing.T) {
 		h, err := Open(t.Context(), Launch{WorldSize: 2, Store: "ringo://" + s.Addr(), Serve: true, Job: job}, nil)
 		require.NoError(t, err)
 		t.Cleanup(func() { h.Close() })
-		assert.False(t, h.IsServer || h.Embedded)
+		assert.False(t, h.IsServer)
+		assert.False(t, h.Embedded)
 		return h
 	}
-	a, b := open("a"), open("")
+	a := open("a")
+	unnamed := open("")
 	lease := hold(t, a, time.Minute)
-	require.NoError(t, b.Revoke(t.Context(), lease.ID))
-	_, err := b.Txn(t.Context(), nil, DeletePrefix(""))
+
+	// Another job can neither revoke the lease nor delete or see the key.
+	require.NoError(t, unnamed.Revoke(t.Context(), lease.ID))
+	_, err := unnamed.Txn(t.Context(), nil, DeletePrefix(""))
 	require.NoError(t, err)
-	assert.False(t, held(t, b))
-	assert.True(t, held(t, open("a")))
-	assert.Equal(t, Stats{Keys: 1, Bytes: 16 + len("held"), Leases: 1, Clients: 3}, s.Stats())
+	assert.False(t, held(t, unnamed))
+
+	peerOfA := open("a")
+	assert.True(t, held(t, peerOfA))
+	assert.Equal(t, Stats{Keys: 1, Bytes: namespaceSize + len("held"), Leases: 1, Clients: 3}, s.Stats())
+
 	a.Close()
 	eventually(t, func() bool { return s.Stats() == Stats{Clients: 2} })
 }
 
 func TestRegisterScheme(t *testing.T) {
 	RegisterScheme("test", func(_ context.Context, u *url.URL, l Launch) (Store, error) {
-		assert.Equal(t, "a:1,b:2 job", u.Host+" "+l.Job)
+		assert.Equal(t, "a:1,b:2", u.Host)
+		assert.Equal(t, "job", l.Job)
 		return NewMemory(), nil
 	})
+
 	h, err := Open(t.Context(), Launch{Store: "test://a:1,b:2", Job: "job"}, nil)
 	require.NoError(t, err)
-	assert.True(t, h.Connected() && !h.Embedded)
+	assert.True(t, h.Connected())
+	assert.False(t, h.Embedded)
 	assert.NoError(t, h.Close())
 }

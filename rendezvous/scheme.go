@@ -28,6 +28,7 @@ func openScheme(ctx context.Context, u *url.URL, l Launch) (*Handle, error) {
 		}
 		return nil, fmt.Errorf("rendezvous: no store is registered for %s://; %s", u.Scheme, fix)
 	}
+
 	s, err := open.(openFunc)(ctx, u, l)
 	if err != nil {
 		return nil, err

@@ -39,7 +39,9 @@ type ServerConfig struct {
 	// MaxClients limits the number of connected clients. The default is 16384.
 	MaxClients int
 
-	embedded         bool
+	embedded bool // the server runs inside a rank
+
+	// Only tests change these.
 	handshakeTimeout time.Duration
 	maxHandshakes    int           // concurrent; see connlimit.Limiter
 	logInterval      time.Duration // between warnings about rejected connections
@@ -63,20 +65,22 @@ type Server struct {
 	limiter    *connlimit.Limiter
 	rejections connlimit.RejectionLog
 	acceptErr  atomic.Pointer[error] // result of the latest Accept
-	wg         sync.WaitGroup
+	wg         sync.WaitGroup        // all goroutines of the server and its sessions
 
+	// mu is acquired before the table's lock. shutdown holds it to close the table, so a connection
+	// is either in sessions by then or is refused.
 	mu       sync.Mutex
-	sessions map[net.Conn]*session // nil values for connections in the handshake
+	sessions map[net.Conn]*session // by accepted connection; nil until the client is admitted
 	clients  int                   // number of non-nil sessions
 }
 
-// Serve listens on addr ("host:port"; an empty host means all interfaces, port
-// 0 any free port) and serves an empty store there until Close. ctx bounds only
-// the call.
+// Serve listens on addr ("host:port"; an empty host means all interfaces, port 0 any free port) and
+// serves an empty store there until Close. ctx bounds only the call.
 func Serve(ctx context.Context, addr string, config ServerConfig) (*Server, error) {
 	if err := auth.Check(config.Token, config.TLS); err != nil {
 		return nil, fmt.Errorf("rendezvous: %w", err)
 	}
+
 	var lc net.ListenConfig
 	l, err := lc.Listen(ctx, "tcp", addr)
 	if errors.Is(err, connlimit.ErrAddrInUse) {
@@ -91,16 +95,22 @@ func Serve(ctx context.Context, addr string, config ServerConfig) (*Server, erro
 
 // ServeListener serves an empty store on l. The server takes ownership of l.
 func ServeListener(l net.Listener, config ServerConfig) *Server {
+	config = config.withDefaults()
+
+	identity := newHello(config.Job, config.Name)
+	identity.Server = nonce()
+	identity.Since = time.Now().Unix()
+	identity.Embedded = config.embedded
+
 	s := &Server{
-		config:   config.withDefaults(),
-		listener: l,
-		table:    newTable(),
-		sessions: make(map[net.Conn]*session),
+		config:     config,
+		hello:      identity,
+		listener:   l,
+		table:      newTable(),
+		limiter:    connlimit.New(config.maxHandshakes),
+		rejections: connlimit.RejectionLog{Interval: config.logInterval},
+		sessions:   make(map[net.Conn]*session),
 	}
-	s.hello = newHello(config.Job, config.Name)
-	s.hello.Server, s.hello.Since, s.hello.Embedded = nonce(), time.Now().Unix(), config.embedded
-	s.limiter = connlimit.New(s.config.maxHandshakes)
-	s.rejections = connlimit.RejectionLog{Interval: s.config.logInterval}
 	s.wg.Go(s.acceptLoop)
 	return s
 }
@@ -111,6 +121,7 @@ func (s *Server) Addr() string { return s.listener.Addr().String() }
 // Stats returns the current size of the store, summed over all jobs.
 func (s *Server) Stats() Stats {
 	stats := s.table.stats()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	stats.Clients = s.clients
@@ -121,7 +132,8 @@ func (s *Server) Stats() Stats {
 // child has exited.
 func (s *Server) ProcessExited(pid int) {
 	s.table.eachLease(func(id LeaseID, l *lease) {
-		if peer := &l.holder.(*session).client; peer.local && peer.PID == pid {
+		client := &l.holder.(*session).client
+		if client.local && client.PID == pid {
 			s.table.revoke(id, l)
 		}
 	})
@@ -138,25 +150,37 @@ func (s *Server) Close() error {
 // fail closes a server whose local client could not connect. It returns err, annotated with any
 // accept error.
 func (s *Server) fail(err error) error {
-	if acceptErr := s.acceptErr.Load(); acceptErr != nil && *acceptErr != nil {
-		err = fmt.Errorf("%w: the store server in this process cannot accept connections: %w", err, *acceptErr)
+	if acceptErr := s.acceptError(); acceptErr != nil {
+		err = fmt.Errorf("%w: the store server in this process cannot accept connections: %w", err, acceptErr)
 	}
-	return errors.Join(err, s.Close())
+	closeErr := s.Close()
+	return errors.Join(err, closeErr)
+}
+
+// acceptError returns the error of the latest Accept, if there was one.
+func (s *Server) acceptError() error {
+	latest := s.acceptErr.Load()
+	if latest == nil {
+		return nil
+	}
+	return *latest
 }
 
 // shutdown starts closing the server and its sessions.
 func (s *Server) shutdown() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.isClosing() {
 		return nil
 	}
+
 	s.table.close()
-	for conn, session := range s.sessions {
-		if session == nil {
-			conn.Close()
+	for conn, sess := range s.sessions {
+		if sess == nil {
+			conn.Close() // still in the handshake
 		} else {
-			s.wg.Go(session.shutdown)
+			s.wg.Go(sess.shutdown)
 		}
 	}
 	return s.listener.Close()
@@ -166,21 +190,28 @@ func (s *Server) isClosing() bool { return isDone(s.table.closed) }
 
 // acceptLoop accepts connections until Close.
 func (s *Server) acceptLoop() {
-	for backoff := time.Millisecond; ; {
+	const (
+		firstPause = time.Millisecond
+		maxPause   = time.Second
+	)
+	pause := firstPause
+	for {
 		conn, err := s.listener.Accept()
 		s.acceptErr.Store(&err)
 		if err == nil {
-			backoff = time.Millisecond
+			pause = firstPause
 			s.startConn(conn)
 			continue
 		}
 		if errors.Is(err, net.ErrClosed) || s.isClosing() {
 			return
 		}
+
+		// The process is usually out of file descriptors, which may pass.
 		s.config.Log.Warn("rendezvous store cannot accept connections; retrying",
-			"addr", s.Addr(), "reason", err, "backoff", backoff)
-		sleep.UnlessClosed(s.table.closed, backoff) // usually out of file descriptors
-		backoff = min(2*backoff, time.Second)
+			"addr", s.Addr(), "reason", err, "backoff", pause)
+		sleep.UnlessClosed(s.table.closed, pause)
+		pause = min(2*pause, maxPause)
 	}
 }
 
@@ -190,8 +221,10 @@ func (s *Server) startConn(conn net.Conn) {
 	if evicted != nil {
 		s.reject(evicted, errors.New("evicted: too many pending handshakes"))
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.isClosing() {
 		conn.Close()
 		return
@@ -199,38 +232,48 @@ func (s *Server) startConn(conn net.Conn) {
 	s.sessions[conn] = nil
 	s.wg.Go(func() {
 		s.serve(pc)
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if s.sessions[conn] != nil {
-			s.clients--
-		}
-		delete(s.sessions, conn)
+		s.forget(conn)
 	})
+}
+
+// forget removes a connection that has ended.
+func (s *Server) forget(conn net.Conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if s.sessions[conn] != nil {
+		s.clients--
+	}
+	delete(s.sessions, conn)
 }
 
 // serve runs the handshake and then the session of one connection.
 func (s *Server) serve(pc *connlimit.PendingConn) {
 	conn := pc.Conn
 	defer conn.Close()
+
 	conn.SetDeadline(time.Now().Add(s.config.handshakeTimeout))
-	secured, peer, err := s.handshake(pc)
-	if pending := s.limiter.Done(pc, err == nil); err != nil {
-		if pending && !s.isClosing() && !isHangup(err) {
+	secured, client, err := s.handshake(pc)
+	stillPending := s.limiter.Done(pc, err == nil)
+	if err != nil {
+		// A connection that is no longer pending was evicted, which startConn has logged.
+		if stillPending && !s.isClosing() && !isHangup(err) {
 			s.reject(conn, err)
 		}
 		return
 	}
 	conn.SetDeadline(time.Time{})
-	session := newSession(s, secured, peer)
-	if last, err := s.admit(conn, session); err != nil {
+
+	sess := newSession(s, secured, client)
+	if r := s.admit(conn, sess); r != nil {
 		conn.SetDeadline(time.Now().Add(closeTimeout))
-		secured.Write(last.bytes())
-		if !errors.Is(err, ErrClosed) {
-			s.reject(conn, err)
+		secured.Write(r.answer.bytes())
+		if r.warning != nil {
+			s.reject(conn, r.warning)
 		}
 		return
 	}
-	session.run()
+	sess.run()
 }
 
 // isHangup reports whether the peer closed the connection. That is normal during a handshake, because
@@ -241,45 +284,76 @@ func isHangup(err error) bool {
 
 // handshake authenticates a client and returns the connection to use and its hello.
 func (s *Server) handshake(pc *connlimit.PendingConn) (net.Conn, hello, error) {
-	conn, err := auth.Server(pc.Conn, pc, auth.Config{Protocol: protocol, Token: s.config.Token, TLS: s.config.TLS})
+	config := auth.Config{Protocol: protocol, Token: s.config.Token, TLS: s.config.TLS}
+	conn, err := auth.Server(pc.Conn, pc, config)
 	if err != nil {
 		return nil, hello{}, err
 	}
-	peer, f, err := readHello(conn)
-	if err == nil && f.op != opHello {
-		err = fmt.Errorf("%w: got op %d, want hello", errFrame, f.op)
+
+	client, f, err := readHello(conn)
+	if err != nil {
+		return nil, hello{}, err
 	}
-	return conn, peer, err
+	if f.op != opHello {
+		return nil, hello{}, fmt.Errorf("%w: got op %d, want hello", errFrame, f.op)
+	}
+	return conn, client, nil
 }
 
-// admit registers the session on conn. If the client is rejected, admit returns the final frame to send to it
-// and the reason, which is ErrClosed if it needs no warning.
-func (s *Server) admit(conn net.Conn, sess *session) (last frame, err error) {
+// refusal describes why an authenticated client gets no session.
+type refusal struct {
+	answer  frame // replaces the server's hello
+	warning error // for the log; nil if the refusal is routine
+}
+
+// admit registers sess as the session on conn and returns nil, unless it refuses the client.
+func (s *Server) admit(conn net.Conn, sess *session) *refusal {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if sess.client.Attempt > 0 {
-		for _, old := range s.sessions {
-			if old != nil && old.client.Client == sess.client.Client && old.client.Attempt < sess.client.Attempt {
-				old.conn.Close()
-				sess.replaces = append(sess.replaces, old.done)
-			}
-		}
+
+	if reconnecting := sess.client.Attempt > 0; reconnecting {
+		s.closeEarlierSessions(sess)
 	}
-	switch peer := sess.client; {
-	case s.isClosing():
-		return frame{op: opClosed}, ErrClosed
-	case peer.Probe, peer.Server != "" && peer.Server != s.hello.Server: // the latter is a client of an earlier server
-		return frame{op: opInUse, value: s.hello.encode(sess.conn)}, ErrClosed
-	case peer.Job != s.config.Job && !s.config.AnyJob:
-		err := fmt.Errorf("%s belongs to %s, want %s", peer.label(), describeJob(peer.Job), describeJob(s.config.Job))
-		return frame{op: opInUse, value: s.hello.encode(sess.conn)}, err
-	case s.clients >= s.config.MaxClients:
-		err := fmt.Errorf("client limit of %d reached", s.clients)
-		return frame{op: opDrop, value: []byte(err.Error())}, err
+	if r := s.checkClient(sess); r != nil {
+		return r
 	}
 	s.sessions[conn] = sess
 	s.clients++
-	return frame{}, nil
+	return nil
+}
+
+// closeEarlierSessions disconnects the sessions that sess replaces, and makes it wait for them. It
+// compares attempt numbers, because the hello of an abandoned attempt can arrive after that of a later
+// one. The caller holds mu.
+func (s *Server) closeEarlierSessions(sess *session) {
+	for _, old := range s.sessions {
+		sameClient := old != nil && old.client.Client == sess.client.Client
+		if sameClient && old.client.Attempt < sess.client.Attempt {
+			old.conn.Close()
+			sess.replaces = append(sess.replaces, old.done)
+		}
+	}
+}
+
+// checkClient returns the reason to refuse the client of sess, or nil. The caller holds mu.
+func (s *Server) checkClient(sess *session) *refusal {
+	client := sess.client
+	wantsOtherServer := client.Server != "" && client.Server != s.hello.Server // an earlier one at this address
+	wrongJob := client.Job != s.config.Job && !s.config.AnyJob
+
+	switch {
+	case s.isClosing():
+		return &refusal{answer: frame{op: opClosed}}
+	case client.Probe, wantsOtherServer:
+		return &refusal{answer: frame{op: opInUse, value: s.hello.encode(sess.conn)}}
+	case wrongJob:
+		err := fmt.Errorf("%s belongs to %s, want %s", client.label(), describeJob(client.Job), describeJob(s.config.Job))
+		return &refusal{answer: frame{op: opInUse, value: s.hello.encode(sess.conn)}, warning: err}
+	case s.clients >= s.config.MaxClients:
+		err := fmt.Errorf("client limit of %d reached", s.clients)
+		return &refusal{answer: frame{op: opDrop, value: []byte(err.Error())}, warning: err}
+	}
+	return nil
 }
 
 // reject logs the reason and closes conn.

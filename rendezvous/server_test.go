@@ -1,13 +1,12 @@
 package rendezvous
 
 import (
+	"context"
 	"errors"
 	"io"
-	"log/slog"
 	"net"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -19,60 +18,15 @@ import (
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 )
 
-// logLines is a log destination from which tests receive lines.
-type logLines chan string
-
-func (l logLines) Write(p []byte) (int, error) {
-	l <- string(p)
-	return len(p), nil
-}
-
-// next waits for a line and checks that it contains all words.
-func (l logLines) next(t *testing.T, words ...string) {
+// assertClosedSilently waits until the server closes conn, and checks that it has sent nothing.
+func assertClosedSilently(t *testing.T, conn net.Conn, what string) {
 	t.Helper()
-	select {
-	case line := <-l:
-		for _, word := range words {
-			assert.Contains(t, line, word)
-		}
-	case <-time.After(10 * time.Second):
-		t.Fatalf("no log line with %q", words)
-	}
-}
-
-func (l logLines) logger() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
-
-// serveTest starts a server and captures its log.
-func serveTest(t *testing.T, config ServerConfig) (*Server, logLines) {
-	t.Helper()
-	lines := make(logLines, 1000)
-	config.Log = lines.logger()
-	config.logInterval = time.Nanosecond
-	s, err := Serve(t.Context(), "127.0.0.1:0", config)
-	require.NoError(t, err)
-	t.Cleanup(func() { s.Close() })
-	return s, lines
-}
-
-func dialTest(t *testing.T, addr, token string) *client {
-	t.Helper()
-	s, err := Dial(t.Context(), addr, ClientConfig{Token: []byte(token), conflictTimeout: time.Nanosecond})
-	require.NoError(t, err)
-	t.Cleanup(func() { s.Close() })
-	return s.(*client)
-}
-
-// dialRaw connects to s without performing the handshake.
-func dialRaw(t *testing.T, s *Server) net.Conn {
-	t.Helper()
-	conn, err := net.Dial("tcp", s.Addr())
-	require.NoError(t, err)
-	t.Cleanup(func() { conn.Close() })
-	return conn
+	answer, _ := io.ReadAll(conn) // a reset is as good as a close
+	assert.Empty(t, string(answer), "the server answered %s", what)
 }
 
 func TestForeignProtocolsAreRejected(t *testing.T) {
-	s, lines := serveTest(t, ServerConfig{Token: []byte("right-token-for-tests")})
+	s, lines := serveTest(t, ServerConfig{Token: []byte(rightToken)})
 	for name, text := range map[string]string{
 		"http":   "GET / HTTP/1.1\r\nHost: x\r\n\r\n",
 		"tls":    "\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
@@ -80,25 +34,24 @@ func TestForeignProtocolsAreRejected(t *testing.T) {
 	} {
 		conn := dialRaw(t, s)
 		conn.Write([]byte(text))
-		if answer, _ := io.ReadAll(conn); len(answer) > 0 {
-			t.Errorf("%s: the server answered %q", name, answer)
-		}
+		assertClosedSilently(t, conn, name)
 		lines.next(t, "refused", conn.LocalAddr().String(), "does not speak this protocol")
 	}
-	dialTest(t, s.Addr(), "right-token-for-tests")
+
+	dialTest(t, s.Addr(), rightToken) // the server still works
 }
 
 func TestHandshakeTimeout(t *testing.T) {
 	s, lines := serveTest(t, ServerConfig{handshakeTimeout: 10 * time.Millisecond})
 	conn := dialRaw(t, s)
-	if answer, _ := io.ReadAll(conn); len(answer) > 0 {
-		t.Errorf("the server answered %q", answer)
-	}
+	assertClosedSilently(t, conn, "an idle connection")
 	lines.next(t, "refused", conn.LocalAddr().String(), "timeout")
 }
 
 func TestAbandonedHandshakesAndProbesAreNotLogged(t *testing.T) {
 	s, lines := serveTest(t, ServerConfig{})
+
+	// Hang up before and after authentication, and wait until the server has done the same.
 	for _, authenticate := range []bool{false, true} {
 		conn := dialRaw(t, s)
 		if authenticate {
@@ -109,61 +62,92 @@ func TestAbandonedHandshakesAndProbesAreNotLogged(t *testing.T) {
 		_, err := io.ReadAll(conn)
 		require.NoError(t, err)
 	}
+
 	prober := storeDialer{probe: true}
-	assert.Equal(t, s.hello.Server, prober.try(t.Context(), endpoint{addr: s.Addr()}).server.Server)
-	require.NoError(t, s.Close())
+	probe := prober.try(t.Context(), endpoint{addr: s.Addr()})
+	assert.Equal(t, s.hello.Server, probe.server.Server)
+
+	require.NoError(t, s.Close()) // waits for the goroutines that could log
 	assert.Empty(t, lines)
 }
 
 func TestWrongToken(t *testing.T) {
-	s, lines := serveTest(t, ServerConfig{Token: []byte("right-token-for-tests")})
+	s, lines := serveTest(t, ServerConfig{Token: []byte(rightToken)})
 	for _, token := range []string{"wrong-token-for-tests", ""} {
-		_, err := Dial(t.Context(), s.Addr(), ClientConfig{Token: []byte(token), conflictTimeout: time.Nanosecond})
-		if !errors.Is(err, auth.ErrToken) || !strings.Contains(err.Error(), s.Addr()) {
-			t.Errorf("token %q: %v", token, err)
-		}
+		_, err := Dial(t.Context(), s.Addr(), ClientConfig{Token: []byte(token), conflictTimeout: noConflictWait})
+		assert.ErrorIs(t, err, auth.ErrToken, "token %q", token)
+		assert.ErrorContains(t, err, s.Addr(), "token %q", token)
 		lines.next(t, "refused", "different job token")
 	}
 }
 
+// Both sides must report both versions.
 func TestVersionMismatch(t *testing.T) {
 	s, lines := serveTest(t, ServerConfig{})
-	_, err := auth.Client(dialRaw(t, s), auth.Config{Protocol: "ringo store v0"})
-	if err == nil || !strings.Contains(err.Error(), "v0") || !strings.Contains(err.Error(), protocol) {
-		t.Errorf("got %v, want an error with both versions", err)
-	}
+	conn := dialRaw(t, s)
+
+	_, err := auth.Client(conn, auth.Config{Protocol: "ringo store v0"})
+	assert.ErrorContains(t, err, "v0")
+	assert.ErrorContains(t, err, protocol)
 	lines.next(t, "refused", "v0", protocol)
 }
 
 // A client must be able to connect while idle connections saturate the handshake limit.
 func TestIdleHandshakesAreEvicted(t *testing.T) {
-	s, lines := serveTest(t, ServerConfig{maxHandshakes: 4, handshakeTimeout: time.Minute})
-	var held []net.Conn
-	for range 4 {
-		held = append(held, dialRaw(t, s))
+	const limit = 4
+	s, lines := serveTest(t, ServerConfig{maxHandshakes: limit, handshakeTimeout: time.Minute})
+	var idle []net.Conn // not yet evicted, oldest first
+	for range limit {
+		idle = append(idle, dialRaw(t, s))
 	}
+
 	for i := range 20 {
-		held = append(held, dialRaw(t, s))
-		if answer, _ := io.ReadAll(held[i]); len(answer) > 0 { // the oldest is evicted
-			t.Errorf("the server answered %q", answer)
+		// Another idle connection evicts the oldest.
+		idle = append(idle, dialRaw(t, s))
+		oldest := idle[0]
+		idle = idle[1:]
+		assertClosedSilently(t, oldest, "an evicted connection")
+		lines.next(t, "refused", oldest.LocalAddr().String(), "too many pending handshakes")
+
+		if i%5 != 0 {
+			continue
 		}
-		lines.next(t, "refused", held[i].LocalAddr().String(), "too many pending handshakes")
-		if i%5 == 0 {
-			c := dialTest(t, s.Addr(), "")
-			_, err := c.Txn(t.Context(), nil, Put("key", nil, 0))
-			require.NoError(t, err)
-			lines.next(t, "refused", "too many pending handshakes") // evicted by the client
-			held = slices.Delete(held, i+1, i+2)
-			held = append(held, dialRaw(t, s))
-		}
+
+		// So does a real client. It frees its place after the handshake, so fill that again.
+		c := dialTest(t, s.Addr(), "")
+		_, err := c.Txn(t.Context(), nil, Put("key", nil, 0))
+		require.NoError(t, err)
+		lines.next(t, "refused", "too many pending handshakes")
+		idle = append(idle[1:], dialRaw(t, s))
 	}
+}
+
+func TestTooManyClientsAreRefused(t *testing.T) {
+	s, lines := serveTest(t, ServerConfig{MaxClients: 1})
+	first := dialTest(t, s.Addr(), "")
+	_, err := first.Txn(t.Context(), nil, Put("key", nil, 0))
+	require.NoError(t, err)
+
+	// Dial retries until its deadline, and then reports the last refusal.
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	_, err = Dial(ctx, s.Addr(), ClientConfig{})
+	assert.ErrorContains(t, err, "client limit of 1 reached")
+	lines.next(t, "refused", "client limit of 1 reached")
+
+	first.Close()
+	eventually(t, func() bool { return s.Stats().Clients == 0 })
+	next := dialTest(t, s.Addr(), "")
+	_, err = next.Txn(t.Context(), nil, Put("key", nil, 0))
+	assert.NoError(t, err, "the next client")
 }
 
 func TestBadFramesDropTheClient(t *testing.T) {
 	var watches []frame
-	for id := range uint32(maxWatches + 1) {
-		watches = append(watches, frame{id: 1000 + id, op: opWatch})
+	for i := range uint32(maxWatches + 1) {
+		watches = append(watches, frame{id: 1000 + i, op: opWatch}) // an ID that Get does not use
 	}
+
 	for name, frames := range map[string][]frame{
 		"oversized":    {{op: opPut, value: make([]byte, MaxValue+1)}},
 		"unknown op":   {{op: opEnd}},
@@ -174,7 +158,8 @@ func TestBadFramesDropTheClient(t *testing.T) {
 	} {
 		s, lines := serveTest(t, ServerConfig{})
 		c := dialTest(t, s.Addr(), "")
-		c.link.send(frames...)
+		c.link.send(frames...) // bypasses the client's checks
+
 		_, err := c.Get(t.Context(), "key")
 		assert.ErrorIs(t, err, ErrLost, name)
 		assert.ErrorContains(t, err, "dropped this client", name)
@@ -185,9 +170,10 @@ func TestBadFramesDropTheClient(t *testing.T) {
 func TestEndedWatchesAreReleased(t *testing.T) {
 	s, _ := serveTest(t, ServerConfig{})
 	c := dialTest(t, s.Addr(), "")
-	for range maxWatches + 1 {
+	for range maxWatches + 1 { // exceeds the limit if either side keeps counting ended watches
 		require.NoError(t, awaitKeys(t.Context(), c, "key", 0))
 	}
+
 	eventually(t, func() bool {
 		s.table.mu.Lock()
 		defer s.table.mu.Unlock()
@@ -201,14 +187,18 @@ func BenchmarkFanOut(b *testing.B) {
 	for b.Loop() {
 		s, err := Serve(b.Context(), "127.0.0.1:0", ServerConfig{})
 		require.NoError(b, err)
+
 		var all sync.WaitGroup
 		for i := range clients {
 			all.Go(func() {
-				if c, err := Dial(b.Context(), s.Addr(), ClientConfig{}); assert.NoError(b, err) {
-					defer c.Close()
-					put(b, c, strconv.Itoa(i))
-					assert.NoError(b, awaitKeys(b.Context(), c, "", clients))
+				c, err := Dial(b.Context(), s.Addr(), ClientConfig{})
+				if !assert.NoError(b, err) {
+					return
 				}
+				defer c.Close()
+
+				put(b, c, strconv.Itoa(i))
+				assert.NoError(b, awaitKeys(b.Context(), c, "", clients))
 			})
 		}
 		all.Wait()
@@ -218,39 +208,41 @@ func BenchmarkFanOut(b *testing.B) {
 
 func TestStoreHasALimit(t *testing.T) {
 	s, _ := serveTest(t, ServerConfig{})
-	s.table.size = MaxStored - 10
+	const free = 10
+	s.table.size = MaxStored - free
 	c := dialTest(t, s.Addr(), "")
-	_, err := c.Txn(t.Context(), nil, Put("key", make([]byte, 8), 0))
+
+	const fits = free - len("key")
+	_, err := c.Txn(t.Context(), nil, Put("key", make([]byte, fits+1), 0))
 	assert.ErrorIs(t, err, ErrTooLarge)
-	_, err = c.Txn(t.Context(), nil, Put("key", make([]byte, 7), 0))
+	_, err = c.Txn(t.Context(), nil, Put("key", make([]byte, fits), 0))
 	assert.NoError(t, err)
 }
 
 func TestPortTaken(t *testing.T) {
 	s, _ := serveTest(t, ServerConfig{})
 	_, err := Serve(t.Context(), s.Addr(), ServerConfig{})
-	if err == nil || !strings.Contains(err.Error(), s.Addr()) || !strings.Contains(err.Error(), "RINGO_STORE") {
-		t.Errorf("got %v", err)
-	}
+	assert.ErrorContains(t, err, s.Addr())
+	assert.ErrorContains(t, err, "RINGO_STORE")
 }
 
 func TestServerClosesGracefully(t *testing.T) {
 	s, _ := serveTest(t, ServerConfig{})
-	waits, idle := dialTest(t, s.Addr(), ""), dialTest(t, s.Addr(), "")
+	watching := dialTest(t, s.Addr(), "")
+	idle := dialTest(t, s.Addr(), "")
 	lease := hold(t, idle, time.Hour)
-	got := make(chan error, 1)
-	go func() {
-		got <- awaitKeys(t.Context(), waits, "never", 1)
-	}()
-	waits.List(t.Context(), "")
-	dialRaw(t, s) // a pending handshake must not delay Close
+
+	watchErr := make(chan error, 1)
+	go func() { watchErr <- awaitKeys(t.Context(), watching, "never", 1) }()
+	watching.List(t.Context(), "") // gives the watch time to start
+	dialRaw(t, s)                  // a pending handshake must not delay Close
+
 	start := time.Now()
 	s.Close()
-	s.Close()
-	if took := time.Since(start); took > 5*time.Second {
-		t.Errorf("Close took %v", took)
-	}
-	assert.ErrorIs(t, <-got, ErrLost)
+	s.Close() // is idempotent
+	assert.LessOrEqual(t, time.Since(start), 5*time.Second, "duration of Close")
+
+	assert.ErrorIs(t, <-watchErr, ErrLost)
 	<-lease.Expired
 	_, err := idle.Txn(t.Context(), nil, Put("key", nil, 0))
 	assert.ErrorIs(t, err, ErrLost)
@@ -266,9 +258,10 @@ func (exhaustedListener) Accept() (net.Conn, error) { return nil, syscall.EMFILE
 func TestAcceptErrorIsReported(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	lines := make(logLines, 1000)
+	lines := newLogLines()
 	s := ServeListener(exhaustedListener{l}, ServerConfig{Log: lines.logger()})
 	lines.next(t, "cannot accept")
+
 	err = s.fail(errors.New("no store here"))
 	require.ErrorIs(t, err, syscall.EMFILE)
 	require.ErrorContains(t, err, "no store here")

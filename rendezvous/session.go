@@ -22,60 +22,72 @@ const (
 	maxWatches = 1024
 	// closeTimeout limits how long a graceful close waits for the peer.
 	closeTimeout = time.Second
-	// watchPace times the number of watchers of a prefix is the pause between two batches to each of
-	// them. It turns a burst of P writes into a few messages per watcher instead of P.
-	watchPace = 100 * time.Microsecond
 	// idleTimeout is the time after which the server closes a silent connection, but not its leases.
 	idleTimeout = 20 * maxRenewInterval
+	// namespaceSize is the length of a job's key prefix. It is fixed, so that no namespace is a
+	// prefix of another.
+	namespaceSize = 16
 )
 
-// session is the server side of a connection. One goroutine executes requests, one writes responses,
-// and one serves each watch.
+// If a prefix has many watchers, the server pauses between two batches to each of them. This turns a
+// burst of P writes into a few messages per watcher instead of P.
+const (
+	maxUnpacedWatchers = 16
+	pausePerWatcher    = 100 * time.Microsecond
+	maxWatchPause      = closeTimeout / 4 // a shutdown waits for the pause
+)
+
+// session is the server side of a connection. One goroutine executes requests (run), one writes
+// responses (writeLoop), and one serves each watch (serveWatch).
+//
+//	admitted
+//	   | the client's earlier sessions are done
+//	   v
+//	serving --opClose: revoke the client's leases-----------------------------------> done
+//	   +------the connection fails, is idle, or is replaced (Server.admit)----------> done
+//	   +------protocol violation--> dropping: send opDrop, discard input -----+
+//	   +------Server.Close--------> closing: finish watches, send opClosed ---+
+//	                                                                          |
+//	                                the client disconnects, or closeTimeout   +-----> done
+//
+// Watches and a partly received transaction end with the session. Leases do not: they pass to the
+// session on which the client next renews them.
 type session struct {
 	server    *Server
 	client    hello
 	conn      net.Conn
 	namespace string          // prepended to all keys
 	replaces  []chan struct{} // done channels of the client's earlier sessions
-	out       chan response
-	done      chan struct{} // closed when no more requests will be executed
+	out       chan response   // to writeLoop
+	done      chan struct{}   // closed when no more requests will be executed
 
-	conds   []Cond // of the transaction being received
-	ops     []Op
-	txnSize int
-	watches map[uint32]context.CancelFunc
+	// Used only by the goroutine that executes requests.
+	txn     pendingTxn
+	watches map[uint32]context.CancelFunc // by request ID
 
-	mu       sync.Mutex // held to execute a request, so that shutdown follows its response
+	// mu is held to execute a request. Once shutdown has acquired it, the last response has been
+	// queued and no more watchers start.
+	mu       sync.Mutex
 	watchers sync.WaitGroup
 }
 
-// response is a frame, preceded by one frame for each entry.
-type response struct {
-	entries []*entry
-	frame
-}
-
-func (b batch) response(id uint32) response {
-	r := response{b.entries, frame{id: id, op: opOK, number: b.revision}}
-	if b.snapshot {
-		r.op = opSnapshot
+func newSession(server *Server, conn net.Conn, client hello) *session {
+	s := &session{
+		server:  server,
+		client:  client,
+		conn:    conn,
+		out:     make(chan response, maxUnsent),
+		done:    make(chan struct{}),
+		watches: make(map[uint32]context.CancelFunc),
 	}
-	return r
-}
-
-func (r response) batch() batch { return batch{r.entries, r.number, r.op == opSnapshot} }
-
-func newSession(s *Server, conn net.Conn, client hello) *session {
-	sess := &session{
-		server: s, client: client, conn: conn,
-		out: make(chan response, maxUnsent), done: make(chan struct{}), watches: make(map[uint32]context.CancelFunc),
-	}
-	if s.config.AnyJob {
+	if server.config.AnyJob {
 		sum := sha256.Sum256([]byte(client.Job))
-		sess.namespace = string(sum[:16])
+		s.namespace = string(sum[:namespaceSize])
 	}
-	sess.send(frame{op: opHello, value: s.hello.encode(conn)})
-	return sess
+
+	// Queued now so that it is the first frame, but written only if the session runs.
+	s.send(frame{op: opHello, value: server.hello.encode(conn)})
+	return s
 }
 
 // run serves the connection until it ends.
@@ -83,130 +95,61 @@ func (s *session) run() {
 	for _, done := range s.replaces {
 		<-done // a request delayed on an old connection must not overtake newer ones
 	}
+
 	s.server.wg.Go(s.writeLoop)
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancelWatches := context.WithCancel(context.Background())
 	err := s.readLoop(ctx)
-	cancel()
+	cancelWatches()
+
 	if errors.Is(err, errFrame) {
-		s.server.rejections.Record(s.server.config.Log, "rendezvous store dropped a client", s.conn.RemoteAddr(), err)
-		s.conn.SetDeadline(time.Now().Add(closeTimeout))
-		s.send(frame{op: opDrop, value: []byte(err.Error())})
-		io.Copy(io.Discard, s.conn) // closing with unread input could destroy the frame
+		s.drop(err)
 	}
 	close(s.done)
-	if s.client.local && err != ErrClosed {
+
+	closedByClient := err == ErrClosed
+	if s.client.local && !closedByClient {
 		s.server.wg.Go(s.awaitExit)
 	}
 }
 
-// awaitExit ends the leases of a disconnected local client as soon as its process is gone.
-func (s *session) awaitExit() {
-	for backoff := time.Millisecond; s.eachLease(func(LeaseID, *lease) {}); backoff = min(2*backoff, maxBackoff) {
-		if s.client.exited() {
-			s.eachLease(s.server.table.revoke)
-			return
-		}
-		sleep.UnlessClosed(s.server.table.closed, backoff)
-	}
+// drop tells a client that it has violated the protocol, and waits for it to disconnect.
+func (s *session) drop(reason error) {
+	s.server.rejections.Record(s.server.config.Log, "rendezvous store dropped a client", s.conn.RemoteAddr(), reason)
+	s.conn.SetDeadline(time.Now().Add(closeTimeout))
+	s.send(frame{op: opDrop, value: []byte(reason.Error())})
+	io.Copy(io.Discard, s.conn) // closing with unread input could destroy the frame
 }
 
-// eachLease calls do for the leases last renewed on this session and reports whether there are any.
-func (s *session) eachLease(do func(LeaseID, *lease)) (found bool) {
-	s.server.table.eachLease(func(id LeaseID, l *lease) {
-		if l.holder == s {
-			found = true
-			do(id, l)
-		}
-	})
-	return found
-}
-
-func (s *session) renew(_ LeaseID, l *lease) {
-	l.holder = s
-	l.schedule(0)
-}
-
-func (s *session) overdue(ttl time.Duration) bool {
-	if !isDone(s.done) && s.client.starved() {
-		return false
-	}
-	s.server.wg.Go(func() { // a blocked log must not block the table
-		s.server.config.Log.Warn("rendezvous lease expired", "client", s.client.label(), "remote", s.conn.RemoteAddr(), "ttl", ttl)
-	})
-	return true
-}
-
-func (s *session) leaseEnded(id LeaseID) {
-	if !s.server.isClosing() {
-		s.trySend(frame{op: opExpired, lease: id}) // otherwise the next renewal reports it
-	}
-}
-
-// shutdown announces that the server is closing, once the watches have sent their last changes.
+// shutdown announces that the server is closing, once the watches have sent their last changes. The
+// table must be closed already, which makes the watches return.
 func (s *session) shutdown() {
-	defer time.AfterFunc(closeTimeout, func() { s.conn.Close() }).Stop()
+	// If the client does not read or disconnect, closing the connection ends each wait below.
+	timeout := time.AfterFunc(closeTimeout, func() { s.conn.Close() })
+	defer timeout.Stop()
+
 	s.mu.Lock()
 	s.watchers.Wait()
 	s.mu.Unlock()
+
 	s.send(frame{op: opClosed})
 	<-s.done
 }
 
-func (s *session) send(f frame, entries ...*entry) {
-	select {
-	case s.out <- response{entries, f}:
-	case <-s.done:
-	}
-}
-
-// trySend drops f if the queue is full.
-func (s *session) trySend(f frame) {
-	select {
-	case s.out <- response{frame: f}:
-	default:
-	}
-}
-
-// writeLoop writes responses. After an error it discards them, so that senders do not block.
-func (s *session) writeLoop() {
-	w := bufio.NewWriterSize(s.conn, 16<<10)
-	for {
-		select {
-		case <-s.done:
-			return
-		case r := <-s.out:
-			for _, e := range r.entries {
-				f := frame{r.id, opPut, e.Revision, e.Lease, e.Key[len(s.namespace):], e.Value}
-				if e.deleted {
-					f.op = opDelete
-				}
-				writeFrame(w, f)
-			}
-			writeFrame(w, r.frame)
-			if len(s.out) == 0 && w.Flush() != nil {
-				s.conn.Close()
-			}
-		}
-	}
-}
-
+// readLoop executes requests until one ends the session or the connection fails. It returns ErrClosed
+// after opClose. ctx bounds the watches that it starts.
 func (s *session) readLoop(ctx context.Context) error {
 	r := bufio.NewReader(s.conn)
-	progress := func() { // renewals may be queued behind a large value
-		s.eachLease(s.renew)
-		s.trySend(frame{op: opRenew})
-	}
 	for {
 		s.conn.SetDeadline(time.Now().Add(idleTimeout))
 		h, err := readHeader(r)
 		if err != nil {
 			return err
 		}
-		f, err := h.readBody(r, progress)
-		if err == nil {
-			err = s.handle(ctx, f)
-		}
+		f, err := h.readBody(r, s.renewAll)
 		if err != nil {
+			return err
+		}
+		if err := s.handle(ctx, f); err != nil {
 			return err
 		}
 	}
@@ -216,58 +159,33 @@ func (s *session) readLoop(ctx context.Context) error {
 func (s *session) handle(ctx context.Context, f frame) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.server.isClosing() {
-		return nil
+		return nil // opClosed answers all outstanding requests
 	}
-	table, ok := s.server.table, frame{id: f.id, op: opOK}
+
+	table := s.server.table
 	switch f.op {
 	case opPing:
-		s.send(ok)
+		s.send(frame{id: f.id, op: opOK})
 	case opGet, opList:
-		r := table.read(s.namespace+f.key, f.op == opList).response(f.id)
-		s.send(r.frame, r.entries...)
+		snapshot := table.read(s.namespace+f.key, f.op == opList)
+		s.sendResponse(snapshot.response(f.id))
 	case opCond, opPut, opDelete, opDeletePrefix:
-		if f.op == opCond {
-			s.conds = append(s.conds, Cond{f.key, f.number})
-		} else {
-			s.ops = append(s.ops, Op{OpKind(f.op - opPut), f.key, f.value, f.lease})
-		}
-		if s.txnSize += len(f.value); s.txnSize > MaxTxnBytes || max(len(s.conds), len(s.ops)) > MaxTxnOps {
-			return fmt.Errorf("%w: oversized transaction", errFrame)
-		}
+		return s.txn.add(f)
 	case opCommit:
-		if err := CheckTxn(s.conds, s.ops); err != nil {
-			return fmt.Errorf("%w: %w", errFrame, err)
-		}
-		applied, err := table.txn(s.namespace, s.conds, s.ops)
-		s.conds, s.ops, s.txnSize = nil, nil, 0
-		if applied {
-			ok.number = 1
-		}
-		s.reply(ok, err)
+		return s.handleCommit(f)
 	case opWatch:
-		return s.watch(ctx, f)
+		return s.handleWatch(ctx, f)
 	case opCancel:
-		if cancel := s.watches[f.id]; cancel != nil {
-			cancel()
-			delete(s.watches, f.id)
-		}
+		s.handleCancel(f)
 	case opGrant:
-		if f.lease == 0 {
-			return fmt.Errorf("%w: lease ID is 0", errFrame)
-		}
-		err := table.grant(s.namespace, f.lease, time.Duration(f.number), s)
-		table.withLease(s.namespace, f.lease, s.renew) // in case of a retry
-		s.reply(ok, err)
+		return s.handleGrant(f)
 	case opRenew:
-		if f.lease != 0 && !table.withLease(s.namespace, f.lease, s.renew) {
-			s.leaseEnded(f.lease)
-		} else {
-			s.send(frame{op: opRenew})
-		}
+		s.handleRenew(f)
 	case opRevoke:
 		table.withLease(s.namespace, f.lease, table.revoke)
-		s.send(ok)
+		s.send(frame{id: f.id, op: opOK})
 	case opClose:
 		s.eachLease(table.revoke)
 		return ErrClosed
@@ -277,7 +195,150 @@ func (s *session) handle(ctx context.Context, f frame) error {
 	return nil
 }
 
-// reply sends ok or an error from the table. The final frame reports a shutdown.
+func (s *session) handleCommit(f frame) error {
+	// The client makes the same check, so a failure is a protocol violation.
+	if err := CheckTxn(s.txn.conds, s.txn.ops); err != nil {
+		return fmt.Errorf("%w: %w", errFrame, err)
+	}
+
+	applied, err := s.server.table.txn(s.namespace, s.txn.conds, s.txn.ops)
+	s.txn = pendingTxn{}
+
+	ok := frame{id: f.id, op: opOK}
+	if applied {
+		ok.number = txnApplied
+	}
+	s.reply(ok, err)
+	return nil
+}
+
+func (s *session) handleWatch(ctx context.Context, f frame) error {
+	if s.watches[f.id] != nil || len(s.watches) >= maxWatches {
+		return fmt.Errorf("%w: watch %d with %d active, want a unique ID and at most %d",
+			errFrame, f.id, len(s.watches), maxWatches)
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	s.watches[f.id] = cancel
+
+	// The goroutine must not retain f, whose value may be large.
+	id := f.id
+	prefix := s.namespace + f.key
+	after := f.number
+	s.watchers.Go(func() { s.serveWatch(ctx, id, prefix, after) })
+	return nil
+}
+
+// serveWatch answers request id with the changes after a revision, until ctx is done or the table is
+// closed.
+func (s *session) serveWatch(ctx context.Context, id uint32, prefix string, after int64) {
+	s.server.table.watch(ctx, prefix, after, func(b batch, watchers int) bool {
+		select {
+		case s.out <- b.response(id):
+		case <-ctx.Done():
+		}
+
+		if watchers > maxUnpacedWatchers && !b.snapshot {
+			pause := min(time.Duration(watchers)*pausePerWatcher, maxWatchPause)
+			sleep.For(ctx, pause)
+		}
+		return true
+	})
+}
+
+func (s *session) handleCancel(f frame) {
+	if cancel := s.watches[f.id]; cancel != nil {
+		cancel()
+		delete(s.watches, f.id)
+	}
+}
+
+func (s *session) handleGrant(f frame) error {
+	if f.lease == 0 {
+		return fmt.Errorf("%w: lease ID is 0", errFrame)
+	}
+
+	table := s.server.table
+	err := table.grant(s.namespace, f.lease, time.Duration(f.number), s)
+	table.withLease(s.namespace, f.lease, s.renew) // after a retry, an earlier session may hold it
+	s.reply(frame{id: f.id, op: opOK}, err)
+	return nil
+}
+
+// handleRenew renews a lease. Lease 0 only tests the connection.
+func (s *session) handleRenew(f frame) {
+	if f.lease != 0 {
+		found := s.server.table.withLease(s.namespace, f.lease, s.renew)
+		if !found {
+			s.leaseEnded(f.lease)
+			return
+		}
+	}
+	s.send(frame{op: opRenew})
+}
+
+// renew makes s the holder of l and restarts its TTL. The caller holds the table's lock.
+func (s *session) renew(_ LeaseID, l *lease) {
+	l.holder = s
+	l.startPeriod(0)
+}
+
+// renewAll acts as if the client had renewed all its leases. It is called while a large value
+// arrives, because the real renewals may be queued behind it.
+func (s *session) renewAll() {
+	s.eachLease(s.renew)
+	s.trySend(frame{op: opRenew})
+}
+
+// eachLease calls do, with the table locked, for the leases last renewed on this session.
+func (s *session) eachLease(do func(LeaseID, *lease)) {
+	s.server.table.eachLease(func(id LeaseID, l *lease) {
+		if l.holder == s {
+			do(id, l)
+		}
+	})
+}
+
+func (s *session) holdsLeases() bool {
+	found := false
+	s.eachLease(func(LeaseID, *lease) { found = true })
+	return found
+}
+
+// awaitExit ends the leases of a disconnected local client as soon as its process is gone. It gives
+// up when they have ended or passed to a new session.
+func (s *session) awaitExit() {
+	for backoff := time.Millisecond; s.holdsLeases(); backoff = nextBackoff(backoff) {
+		if s.client.exited() {
+			s.eachLease(s.server.table.revoke)
+			return
+		}
+		sleep.UnlessClosed(s.server.table.closed, backoff)
+	}
+}
+
+// overdue implements holder. It spares a connected client that only lacks CPU time.
+func (s *session) overdue(ttl time.Duration) bool {
+	connected := !isDone(s.done)
+	if connected && s.client.starved() {
+		return false
+	}
+
+	s.server.wg.Go(func() { // a blocked log must not block the table
+		s.server.config.Log.Warn("rendezvous lease expired",
+			"client", s.client.label(), "remote", s.conn.RemoteAddr(), "ttl", ttl)
+	})
+	return true
+}
+
+// leaseEnded implements holder. If the notice is dropped, the client's next renewal gets another.
+func (s *session) leaseEnded(id LeaseID) {
+	if !s.server.isClosing() {
+		s.trySend(frame{op: opExpired, lease: id})
+	}
+}
+
+// reply sends ok or an error from the table. It sends nothing for errShutdown, which opClosed reports.
 func (s *session) reply(ok frame, err error) {
 	switch {
 	case err == nil:
@@ -285,28 +346,118 @@ func (s *session) reply(ok frame, err error) {
 	case errors.Is(err, ErrLeaseExpired):
 		s.send(frame{id: ok.id, op: opExpired})
 	case errors.Is(err, ErrTooLarge):
-		s.send(frame{id: ok.id, op: opTooLarge, value: []byte(strings.TrimPrefix(err.Error(), ErrTooLarge.Error()+": "))})
+		detail := strings.TrimPrefix(err.Error(), ErrTooLarge.Error()+": ") // the client adds it again
+		s.send(frame{id: ok.id, op: opTooLarge, value: []byte(detail)})
 	}
 }
 
-// watch starts a goroutine that serves the request f.
-func (s *session) watch(ctx context.Context, f frame) error {
-	if s.watches[f.id] != nil || len(s.watches) >= maxWatches {
-		return fmt.Errorf("%w: watch %d with %d active, want a unique ID and at most %d", errFrame, f.id, len(s.watches), maxWatches)
+// send queues a response without entries.
+func (s *session) send(f frame) { s.sendResponse(response{frame: f}) }
+
+// sendResponse queues r. It blocks while the queue is full, so the table must not be locked.
+func (s *session) sendResponse(r response) {
+	select {
+	case s.out <- r:
+	case <-s.done:
 	}
-	ctx, s.watches[f.id] = context.WithCancel(ctx)
-	id, prefix, after := f.id, s.namespace+f.key, f.number
-	s.watchers.Go(func() {
-		s.server.table.watch(ctx, prefix, after, func(b batch, watchers int) bool {
-			select {
-			case s.out <- b.response(id):
-			case <-ctx.Done():
-			}
-			if watchers > 16 && !b.snapshot {
-				sleep.For(ctx, min(time.Duration(watchers)*watchPace, closeTimeout/4))
-			}
-			return true
-		})
-	})
+}
+
+// trySend is like send, but drops f if the queue is full.
+func (s *session) trySend(f frame) {
+	select {
+	case s.out <- response{frame: f}:
+	default:
+	}
+}
+
+// writeLoop writes responses. After an error it discards them, so that senders do not block.
+func (s *session) writeLoop() {
+	w := bufio.NewWriterSize(s.conn, bufferSize)
+	for {
+		select {
+		case <-s.done:
+			return
+		case r := <-s.out:
+			s.writeResponse(w, r)
+		}
+
+		if len(s.out) > 0 {
+			continue // flush once for all queued responses
+		}
+		if err := w.Flush(); err != nil {
+			s.conn.Close() // ends readLoop
+		}
+	}
+}
+
+func (s *session) writeResponse(w *bufio.Writer, r response) {
+	for _, e := range r.entries {
+		f := frame{
+			id:     r.id,
+			op:     opPut,
+			number: e.Revision,
+			lease:  e.Lease,
+			key:    e.Key[len(s.namespace):],
+			value:  e.Value,
+		}
+		if e.deleted {
+			f.op = opDelete
+		}
+		writeFrame(w, f)
+	}
+	writeFrame(w, r.frame)
+}
+
+// pendingTxn collects the frames that precede opCommit.
+type pendingTxn struct {
+	conds []Cond
+	ops   []Op
+	size  int // bytes of all values
+}
+
+// add appends a condition or an operation. It checks the limits at once, so that a client that never
+// commits cannot exhaust the server's memory.
+func (p *pendingTxn) add(f frame) error {
+	if f.op == opCond {
+		p.conds = append(p.conds, Cond{Key: f.key, Revision: f.number})
+	} else {
+		p.ops = append(p.ops, Op{Kind: OpKind(f.op - opPut), Key: f.key, Value: f.value, Lease: f.lease})
+	}
+	p.size += len(f.value)
+
+	if p.size > MaxTxnBytes || len(p.conds) > MaxTxnOps || len(p.ops) > MaxTxnOps {
+		return fmt.Errorf("%w: oversized transaction", errFrame)
+	}
+	return nil
+}
+
+// response is a frame from the server, preceded on the wire by one frame for each entry.
+type response struct {
+	entries []*entry
+	frame
+}
+
+// response returns b as the answer to request id.
+func (b batch) response(id uint32) response {
+	last := frame{id: id, op: opOK, number: b.revision}
+	if b.snapshot {
+		last.op = opSnapshot
+	}
+	return response{entries: b.entries, frame: last}
+}
+
+// batch is the inverse of batch.response.
+func (r response) batch() batch {
+	return batch{entries: r.entries, revision: r.number, snapshot: r.op == opSnapshot}
+}
+
+// err returns the error that session.reply encoded in r, or nil.
+func (r response) err() error {
+	switch r.op {
+	case opExpired:
+		return ErrLeaseExpired
+	case opTooLarge:
+		return fmt.Errorf("%w: %s", ErrTooLarge, sanitize(string(r.value)))
+	}
 	return nil
 }

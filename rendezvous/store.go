@@ -73,7 +73,9 @@ type Op struct {
 }
 
 // Put creates or replaces key. Unless lease is 0, the key is deleted when the lease ends.
-func Put(key string, value []byte, lease LeaseID) Op { return Op{OpPut, key, value, lease} }
+func Put(key string, value []byte, lease LeaseID) Op {
+	return Op{Kind: OpPut, Key: key, Value: value, Lease: lease}
+}
 
 // Delete deletes key if it exists.
 func Delete(key string) Op { return Op{Kind: OpDelete, Key: key} }
@@ -83,7 +85,20 @@ func DeletePrefix(prefix string) Op { return Op{Kind: OpDeletePrefix, Key: prefi
 
 // covers reports whether o writes key.
 func (o Op) covers(key string) bool {
-	return o.Key == key || o.Kind == OpDeletePrefix && strings.HasPrefix(key, o.Key)
+	if o.Kind == OpDeletePrefix {
+		return strings.HasPrefix(key, o.Key)
+	}
+	return o.Key == key
+}
+
+// anyCovers reports whether one of ops writes key.
+func anyCovers(ops []Op, key string) bool {
+	for _, o := range ops {
+		if o.covers(key) {
+			return true
+		}
+	}
+	return false
 }
 
 // Update holds the changes of one or more whole transactions. It mentions each key at most once.
@@ -153,42 +168,49 @@ func CheckPrefix(prefix string) error {
 // CheckTxn verifies that a transaction is within the size limits and that no key it puts is written
 // by another of its operations. It is for implementations of [Store].
 func CheckTxn(conds []Cond, ops []Op) error {
-	if max(len(conds), len(ops)) > MaxTxnOps {
-		return fmt.Errorf("%w: %d conditions and %d operations, want at most %d of each", ErrTooLarge, len(conds), len(ops), MaxTxnOps)
+	if len(conds) > MaxTxnOps || len(ops) > MaxTxnOps {
+		return fmt.Errorf("%w: %d conditions and %d operations, want at most %d of each",
+			ErrTooLarge, len(conds), len(ops), MaxTxnOps)
 	}
 	for _, c := range conds {
 		if err := CheckKey(c.Key); err != nil {
 			return err
 		}
 	}
+
 	size := 0
 	for i, o := range ops {
-		size += len(o.Value)
-		switch err := CheckKey(o.Key); {
-		case err != nil && (o.Key != "" || o.Kind != OpDeletePrefix):
+		if err := checkOp(o); err != nil {
 			return err
-		case o.Kind > OpDeletePrefix:
-			return fmt.Errorf("rendezvous: unknown operation %d on %q", o.Kind, o.Key)
-		case len(o.Value) > MaxValue:
-			return fmt.Errorf("%w: value of %d bytes for %q, want at most %d", ErrTooLarge, len(o.Value), o.Key, MaxValue)
-		case size > MaxTxnBytes:
+		}
+
+		size += len(o.Value)
+		if size > MaxTxnBytes {
 			return fmt.Errorf("%w: transaction of at least %d bytes, want at most %d", ErrTooLarge, size, MaxTxnBytes)
 		}
-		for j, other := range ops {
-			if o.Kind == OpPut && i != j && other.covers(o.Key) {
-				return fmt.Errorf("rendezvous: transaction writes %q twice", o.Key)
-			}
+
+		if o.Kind != OpPut {
+			continue // deletions may overlap
+		}
+		if anyCovers(ops[:i], o.Key) || anyCovers(ops[i+1:], o.Key) {
+			return fmt.Errorf("rendezvous: transaction writes %q twice", o.Key)
 		}
 	}
 	return nil
 }
 
-// minTTL is the shortest lease. It bounds the frequency of timers and renewals.
-const minTTL = 10 * time.Millisecond
-
-func checkTTL(ttl time.Duration) error {
-	if ttl <= 0 {
-		return fmt.Errorf("rendezvous: lease TTL is %v, want a positive duration", ttl)
+func checkOp(o Op) error {
+	deletesAll := o.Kind == OpDeletePrefix && o.Key == ""
+	if !deletesAll {
+		if err := CheckKey(o.Key); err != nil {
+			return err
+		}
+	}
+	if o.Kind > OpDeletePrefix {
+		return fmt.Errorf("rendezvous: unknown operation %d on %q", o.Kind, o.Key)
+	}
+	if len(o.Value) > MaxValue {
+		return fmt.Errorf("%w: value of %d bytes for %q, want at most %d", ErrTooLarge, len(o.Value), o.Key, MaxValue)
 	}
 	return nil
 }

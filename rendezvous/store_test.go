@@ -20,14 +20,22 @@ func TestMemory(t *testing.T) {
 }
 
 func TestTCP(t *testing.T) {
-	for name, addr := range map[string]string{"IPv4": "127.0.0.1:0", "IPv6": "[::1]:0"} {
-		t.Run(name, func(t *testing.T) {
-			l, err := net.Listen("tcp", addr)
+	for _, test := range []struct {
+		name   string
+		addr   string
+		anyJob bool // adds a namespace to all keys
+	}{
+		{name: "IPv4", addr: "127.0.0.1:0"},
+		{name: "IPv6", addr: "[::1]:0", anyJob: true},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			l, err := net.Listen("tcp", test.addr)
 			if err != nil {
-				t.Skipf("this machine has no %s: %v", name, err)
+				t.Skipf("this machine has no %s: %v", test.name, err)
 			}
 			l.Close()
-			rendezvoustest.Run(t, tcpStore(addr, name == "IPv6"))
+
+			rendezvoustest.Run(t, tcpStore(test.addr, test.anyJob))
 		})
 	}
 }
@@ -35,10 +43,11 @@ func TestTCP(t *testing.T) {
 func tcpStore(addr string, anyJob bool) rendezvoustest.Open {
 	return func(t *testing.T) func() rendezvous.Store {
 		token := []byte("a-token-for-these-tests")
-		config := rendezvous.ServerConfig{Token: token, AnyJob: anyJob, Log: slog.New(slog.NewTextHandler(t.Output(), nil))}
-		server, err := rendezvous.Serve(t.Context(), addr, config)
+		log := slog.New(slog.NewTextHandler(t.Output(), nil))
+		server, err := rendezvous.Serve(t.Context(), addr, rendezvous.ServerConfig{Token: token, AnyJob: anyJob, Log: log})
 		require.NoError(t, err)
 		t.Cleanup(func() { server.Close() })
+
 		return func() rendezvous.Store {
 			s, err := rendezvous.Dial(t.Context(), server.Addr(), rendezvous.ClientConfig{Token: token})
 			require.NoError(t, err)

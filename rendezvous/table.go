@@ -1,53 +1,53 @@
 package rendezvous
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"sort"
 	"strings"
 	"sync"
-	"time"
 )
 
-const (
-	// Bytes of changes retained for watchers that fall behind. A small job needs few, because its
-	// snapshots are cheap.
-	minHistory      = 256 << 10
-	historyPerLease = 16 << 10
-	maxHistory      = 4 << 20
-
-	maxLeases = 1 << 16
-	maxKeys   = 1 << 18
-)
+// maxKeys limits the number of keys in a table. MaxStored limits their size.
+const maxKeys = 1 << 18
 
 var errShutdown = fmt.Errorf("%w: its server shut down", ErrLost)
 
 // table holds the data of a Memory store or a Server. Callers validate the arguments.
+//
+// Each transaction, and the end of each lease, advances the revision by one. All keys that it changes
+// carry that revision.
+//
+// A namespace is a key prefix that separates the jobs of a Server with AnyJob. Otherwise it is empty.
+// The stored keys include it.
 type table struct {
 	closed chan struct{}
 
-	mu          sync.Mutex
-	revision    int64
-	entries     []*entry // sorted by key
-	size        int      // bytes of all keys and values
-	leases      map[LeaseID]*lease
-	feeds       map[string]*feed // by prefix
-	history     []*entry         // includes all changes after the revision compacted
-	historySize int
-	compacted   int64
+	mu       sync.Mutex
+	revision int64    // starts at 1, because 0 stands for an absent key and for a new watch
+	entries  []*entry // sorted by key
+	size     int      // bytes of all keys and values
+	leases   map[LeaseID]*lease
+
+	feeds       map[string]*feed // by watched prefix
+	history     []*entry         // recent changes, oldest first
+	historySize int              // total footprint of history
+	compacted   int64            // history includes all changes after this revision
 }
 
-// entry is an immutable version of a key, or its deletion.
+// entry is a version of a key, or its deletion. It is immutable, so it may be read without the lock.
 type entry struct {
 	KeyValue
 	deleted bool
 }
 
+// entryOverhead approximates the bytes that an entry occupies apart from its key and value.
+const entryOverhead = 80
+
 func (e *entry) size() int { return len(e.Key) + len(e.Value) }
 
 // footprint approximates the memory that e occupies.
-func (e *entry) footprint() int { return e.size() + 80 }
+func (e *entry) footprint() int { return e.size() + entryOverhead }
 
 // Stats describes the contents of a store.
 type Stats struct {
@@ -58,7 +58,12 @@ type Stats struct {
 }
 
 func newTable() *table {
-	return &table{closed: make(chan struct{}), revision: 1, leases: make(map[LeaseID]*lease), feeds: make(map[string]*feed)}
+	return &table{
+		closed:   make(chan struct{}),
+		revision: 1,
+		leases:   make(map[LeaseID]*lease),
+		feeds:    make(map[string]*feed),
+	}
 }
 
 func (t *table) stats() Stats {
@@ -71,6 +76,7 @@ func (t *table) stats() Stats {
 func (t *table) close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if !isDone(t.closed) {
 		close(t.closed)
 	}
@@ -81,15 +87,6 @@ func (t *table) close() {
 	}
 }
 
-// span returns the range of entries for a key or a prefix. The caller holds mu.
-func (t *table) span(key string, isPrefix bool) (from, to int) {
-	from = sort.Search(len(t.entries), func(i int) bool { return t.entries[i].Key >= key })
-	rest := t.entries[from:]
-	return from, from + sort.Search(len(rest), func(i int) bool {
-		return rest[i].Key != key && !(isPrefix && strings.HasPrefix(rest[i].Key, key))
-	})
-}
-
 // read returns a snapshot of a key or a prefix.
 func (t *table) read(key string, isPrefix bool) batch {
 	t.mu.Lock()
@@ -97,306 +94,135 @@ func (t *table) read(key string, isPrefix bool) batch {
 	return t.snapshot(key, isPrefix)
 }
 
+// snapshot is like read, but the caller holds mu.
 func (t *table) snapshot(key string, isPrefix bool) batch {
 	from, to := t.span(key, isPrefix)
 	return batch{entries: slices.Clone(t.entries[from:to]), revision: t.revision, snapshot: true}
+}
+
+// span returns the range of entries for a key or a prefix. If the range is empty, it is located where
+// key would be inserted. The caller holds mu.
+func (t *table) span(key string, isPrefix bool) (from, to int) {
+	from = sort.Search(len(t.entries), func(i int) bool { return t.entries[i].Key >= key })
+
+	// In sorted order, the matching keys come first among those that are not less than key.
+	rest := t.entries[from:]
+	count := sort.Search(len(rest), func(i int) bool {
+		if isPrefix {
+			return !strings.HasPrefix(rest[i].Key, key)
+		}
+		return rest[i].Key != key
+	})
+	return from, from + count
 }
 
 // txn implements Store.Txn for a client in the given namespace. The table retains the values.
 func (t *table) txn(namespace string, conds []Cond, ops []Op) (bool, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
+	// All checks precede the first write, so that a transaction never has to be undone.
 	if isDone(t.closed) {
 		return false, errShutdown
 	}
 	for _, c := range conds {
-		from, to := t.span(namespace+c.Key, false)
-		if from == to && c.Revision != 0 || from < to && t.entries[from].Revision != c.Revision {
+		if t.revisionOf(namespace+c.Key) != c.Revision {
 			return false, nil
 		}
 	}
-	size, keys := t.size, len(t.entries)
-	for i, o := range ops {
-		if o.Kind == OpPut {
-			if o.Lease != 0 && t.findLease(namespace, o.Lease) == nil {
-				return false, ErrLeaseExpired
-			}
-			size, keys = size+len(namespace)+len(o.Key)+len(o.Value), keys+1
-		}
-		from, to := t.span(namespace+o.Key, o.Kind == OpDeletePrefix)
-		for _, e := range t.entries[from:to] {
-			if !slices.ContainsFunc(ops[:i], func(earlier Op) bool { return earlier.covers(e.Key[len(namespace):]) }) {
-				size, keys = size-e.size(), keys-1
-			}
+	for _, o := range ops {
+		needsLease := o.Kind == OpPut && o.Lease != 0
+		if needsLease && t.findLease(namespace, o.Lease) == nil {
+			return false, ErrLeaseExpired
 		}
 	}
-	if size > MaxStored || keys > maxKeys {
-		return false, fmt.Errorf("%w: %d of %d bytes and %d of %d keys are in use", ErrTooLarge, t.size, MaxStored, len(t.entries), maxKeys)
+	if size, keys := t.usageAfter(namespace, ops); size > MaxStored || keys > maxKeys {
+		return false, fmt.Errorf("%w: %d of %d bytes and %d of %d keys are in use",
+			ErrTooLarge, t.size, MaxStored, len(t.entries), maxKeys)
 	}
+
 	t.revision++
 	for _, o := range ops {
-		o.Key = namespace + o.Key
-		t.apply(o)
+		key := namespace + o.Key
+		if o.Kind == OpPut {
+			t.put(key, o.Value, o.Lease)
+		} else {
+			t.remove(key, o.Kind == OpDeletePrefix)
+		}
 	}
 	return true, nil
 }
 
-// apply executes o at the current revision. The caller holds mu.
-func (t *table) apply(o Op) {
-	from, to := t.span(o.Key, o.Kind == OpDeletePrefix)
-	for _, e := range t.entries[from:to] {
-		t.size -= e.size()
-		if l := t.leases[e.Lease]; l != nil {
-			delete(l.keys, e.Key)
+// revisionOf returns the revision of the last write to key, or 0 if the key does not exist. The
+// caller holds mu.
+func (t *table) revisionOf(key string) int64 {
+	from, to := t.span(key, false)
+	if from == to {
+		return 0
+	}
+	return t.entries[from].Revision
+}
+
+// usageAfter returns the bytes and keys that the table would hold after ops. The caller holds mu.
+func (t *table) usageAfter(namespace string, ops []Op) (size, keys int) {
+	size = t.size
+	keys = len(t.entries)
+	for i, o := range ops {
+		if o.Kind == OpPut {
+			size += len(namespace) + len(o.Key) + len(o.Value)
+			keys++
 		}
-		if o.Kind != OpPut {
-			t.publish(&entry{KeyValue{Key: e.Key, Revision: t.revision}, true})
+
+		// Subtract the entries that o replaces or deletes. Deletions may overlap, so skip those
+		// that an earlier operation has accounted for.
+		from, to := t.span(namespace+o.Key, o.Kind == OpDeletePrefix)
+		for _, e := range t.entries[from:to] {
+			if !anyCovers(ops[:i], e.Key[len(namespace):]) {
+				size -= e.size()
+				keys--
+			}
 		}
 	}
-	if o.Kind != OpPut {
-		t.entries = slices.Delete(t.entries, from, to)
-		return
+	return size, keys
+}
+
+// put creates or replaces key at the current revision. The lease must be 0 or live. The caller holds
+// mu.
+func (t *table) put(key string, value []byte, id LeaseID) {
+	from, to := t.span(key, false)
+	if from < to {
+		t.release(t.entries[from])
 	}
-	e := &entry{KeyValue: KeyValue{o.Key, o.Value, t.revision, o.Lease}}
+
+	e := &entry{KeyValue: KeyValue{Key: key, Value: value, Revision: t.revision, Lease: id}}
 	t.entries = slices.Replace(t.entries, from, to, e)
 	t.size += e.size()
-	if o.Lease != 0 {
-		t.leases[o.Lease].keys[o.Key] = true
+	if id != 0 {
+		t.leases[id].keys[key] = true
 	}
 	t.publish(e)
 }
 
-// feed is shared by the watchers of a prefix, so that a write does not have to visit each of them.
-type feed struct {
-	watchers int
-	next     *wakeup
-}
-
-// wakeup signals the next change under a prefix.
-type wakeup struct {
-	done     chan struct{}
-	revision int64 // of the change; set before done is closed
-}
-
-// publish records a change and wakes its watchers. The caller holds mu.
-func (t *table) publish(e *entry) {
-	t.history = append(t.history, e)
-	limit := min(minHistory+historyPerLease*len(t.leases), maxHistory)
-	for t.historySize += e.footprint(); t.historySize > limit; t.history = t.history[1:] {
-		t.historySize -= t.history[0].footprint()
-		t.compacted, t.history[0] = t.history[0].Revision, nil
+// remove deletes a key or a prefix at the current revision. The caller holds mu.
+func (t *table) remove(key string, isPrefix bool) {
+	from, to := t.span(key, isPrefix)
+	for _, e := range t.entries[from:to] {
+		t.release(e)
+		t.publish(&entry{KeyValue: KeyValue{Key: e.Key, Revision: t.revision}, deleted: true})
 	}
-	for n := range len(e.Key) + 1 {
-		if f := t.feeds[e.Key[:n]]; f != nil && f.next != nil {
-			f.next.revision = e.Revision
-			close(f.next.done)
-			f.next = nil
-		}
+	t.entries = slices.Delete(t.entries, from, to)
+}
+
+// release takes an entry that is being replaced or deleted out of the table's size and out of its
+// lease. The caller holds mu.
+func (t *table) release(e *entry) {
+	t.size -= e.size()
+	if l := t.leases[e.Lease]; l != nil {
+		delete(l.keys, e.Key)
 	}
 }
 
-// watch passes the changes after a revision to send, with the number of watchers of prefix. If after
-// is 0 or too old, it sends a snapshot instead. It returns when send returns false, ctx is done, or
-// the table is closed and all changes have been sent.
-func (t *table) watch(ctx context.Context, prefix string, after int64, send func(b batch, watchers int) bool) {
-	t.mu.Lock()
-	f := t.feeds[prefix]
-	if f == nil {
-		f = new(feed)
-		t.feeds[prefix] = f
-	}
-	f.watchers++
-	t.mu.Unlock()
-	defer func() {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		if f.watchers--; f.watchers == 0 {
-			delete(t.feeds, prefix)
-		}
-	}()
-	for ctx.Err() == nil {
-		t.mu.Lock()
-		if f.next == nil {
-			f.next = &wakeup{done: make(chan struct{})}
-		}
-		b, next, watchers := t.changes(prefix, after), f.next, f.watchers
-		t.mu.Unlock()
-		if (b.snapshot || len(b.entries) > 0) && !send(b, watchers) {
-			return
-		}
-		select {
-		case <-next.done:
-		case <-t.closed:
-		case <-ctx.Done():
-		}
-		if !isDone(next.done) {
-			return
-		}
-		after = next.revision - 1
-	}
-}
-
-// changes returns the next batch for a watcher. The caller holds mu.
-func (t *table) changes(prefix string, after int64) batch {
-	if after == 0 || after < t.compacted {
-		return t.snapshot(prefix, true)
-	}
-	b := batch{revision: t.revision}
-	for _, e := range t.history[sort.Search(len(t.history), func(i int) bool { return t.history[i].Revision > after }):] {
-		if strings.HasPrefix(e.Key, prefix) {
-			b.entries = append(b.entries, e)
-		}
-	}
-	return b
-}
-
-// batch is a snapshot at a revision, or a sequence of changes up to it.
-type batch struct {
-	entries  []*entry
-	revision int64
-	snapshot bool
-}
-
-// value returns the result of a Get.
-func (b batch) value(key string) KeyValue {
-	if len(b.entries) == 0 {
-		return KeyValue{Key: key}
-	}
-	return b.entries[0].KeyValue
-}
-
-func (b batch) update() Update {
-	u := Update{Snapshot: b.snapshot}
-	for _, e := range b.entries {
-		if e.deleted {
-			u.Deleted = append(u.Deleted, e.Key)
-		} else {
-			u.Put = append(u.Put, e.KeyValue)
-		}
-	}
-	return u
-}
-
-// deliver yields b in as few updates as possible and reports whether the caller wants more. A
-// transaction that repeats a key starts a new update.
-func (b batch) deliver(yield func(Update, error) bool) bool {
-	if b.snapshot {
-		return yield(b.update(), nil)
-	}
-	latest := make(map[string]int, len(b.entries))
-	start, txn := 0, 0 // first entries of the current update and transaction
-	for i, e := range b.entries {
-		if e.Revision != b.entries[txn].Revision {
-			txn = i
-		}
-		if j, seen := latest[e.Key]; seen && j >= start {
-			if !yield(batch{entries: b.entries[start:txn]}.update(), nil) {
-				return false
-			}
-			start = txn
-		}
-		latest[e.Key] = i
-	}
-	return yield(batch{entries: b.entries[start:]}.update(), nil)
-}
-
-// holder is the client that renews a lease. Its methods run with the table locked.
-type holder interface {
-	// overdue reports whether a lease that was not renewed for its TTL should end.
-	overdue(ttl time.Duration) bool
-	leaseEnded(LeaseID)
-}
-
-// leaseSteps is the number of timer periods per TTL. A period that ends late does not count,
-// because this process was suspended or starved and may have unread renewals.
-const leaseSteps = 3
-
-type lease struct {
-	namespace string
-	ttl       time.Duration
-	keys      map[string]bool
-	holder    holder
-	timer     *time.Timer
-	due       time.Time // of the timer
-	steps     int       // since the last renewal
-}
-
-func (l *lease) schedule(steps int) {
-	l.steps, l.due = steps, time.Now().Add(l.ttl/leaseSteps)
-	l.timer.Reset(l.ttl / leaseSteps)
-}
-
-// findLease returns a live lease, or nil. The caller holds mu.
-func (t *table) findLease(namespace string, id LeaseID) *lease {
-	if l := t.leases[id]; l != nil && l.namespace == namespace {
-		return l
-	}
-	return nil
-}
-
-// grant creates a lease unless it exists.
-func (t *table) grant(namespace string, id LeaseID, ttl time.Duration, h holder) error {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	switch {
-	case isDone(t.closed):
-		return errShutdown
-	case t.leases[id] != nil:
-		return nil
-	case len(t.leases) >= maxLeases:
-		return fmt.Errorf("%w: all %d leases are in use", ErrTooLarge, maxLeases)
-	}
-	l := &lease{namespace: namespace, ttl: max(ttl, minTTL), keys: make(map[string]bool), holder: h}
-	l.timer = time.AfterFunc(l.ttl, func() { t.withLease(namespace, id, t.age) })
-	l.schedule(0)
-	t.leases[id] = l
-	return nil
-}
-
-// withLease calls do with the table locked if the lease exists, and reports whether it does.
-func (t *table) withLease(namespace string, id LeaseID, do func(LeaseID, *lease)) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	l := t.findLease(namespace, id)
-	if l != nil {
-		do(id, l)
-	}
-	return l != nil
-}
-
-// eachLease calls do for every lease, with the table locked.
-func (t *table) eachLease(do func(LeaseID, *lease)) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for id, l := range t.leases {
-		do(id, l)
-	}
-}
-
-// age handles the end of a timer period. The caller holds mu.
-func (t *table) age(id LeaseID, l *lease) {
-	switch late := time.Since(l.due); {
-	case late < 0: // renewed since the timer fired
-	case late > l.ttl/leaseSteps/4+minTTL:
-		l.schedule(l.steps)
-	case l.steps+1 < leaseSteps || !l.holder.overdue(l.ttl):
-		l.schedule(l.steps + 1)
-	default:
-		t.revoke(id, l)
-	}
-}
-
-// revoke ends a lease and deletes its keys atomically. The caller holds mu.
-func (t *table) revoke(id LeaseID, l *lease) {
-	l.timer.Stop()
-	t.revision++
-	for key := range l.keys {
-		t.apply(Delete(key))
-	}
-	delete(t.leases, id)
-	l.holder.leaseEnded(id)
-}
-
+// isDone reports whether c, on which nothing is ever sent, is closed.
 func isDone(c <-chan struct{}) bool {
 	select {
 	case <-c:

@@ -1,0 +1,152 @@
+package rendezvous
+
+import (
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"time"
+)
+
+const (
+	// maxLeases limits the number of leases in a table.
+	maxLeases = 1 << 16
+	// minTTL is the shortest lease. It bounds the frequency of timers and renewals.
+	minTTL = 10 * time.Millisecond
+	// periodsPerTTL is the number of timer periods after which an unrenewed lease is overdue.
+	periodsPerTTL = 3
+)
+
+func checkTTL(ttl time.Duration) error {
+	if ttl <= 0 {
+		return fmt.Errorf("rendezvous: lease TTL is %v, want a positive duration", ttl)
+	}
+	return nil
+}
+
+// newLeaseID returns a random ID other than 0.
+func newLeaseID() LeaseID {
+	return LeaseID(1 + rand.Int64N(math.MaxInt64))
+}
+
+// holder is the client that renews a lease: a session or a MemoryClient. The table calls its methods
+// with the lock held, so they must not block or call the table.
+type holder interface {
+	// overdue reports whether a lease that was not renewed for its TTL should end.
+	overdue(ttl time.Duration) bool
+	leaseEnded(LeaseID)
+}
+
+// lease is the table's side of a lease; keepAlive is that of a TCP client. The table's lock guards
+// it. Its state is the number of timer periods that have elapsed since the last renewal:
+//
+//	grant --> 0 --period--> 1 --period--> 2 or more --period, and holder.overdue--> ended
+//
+//	any --> 0       a renewal (session.renew, MemoryClient.syncLease)
+//	any --> ended   Revoke, the client's Close, the exit of its process, or table.close
+//
+// The TTL is divided into periods so that one that ends late can be left uncounted: this process was
+// suspended or starved, and may have unread renewals.
+type lease struct {
+	namespace string
+	ttl       time.Duration
+	keys      map[string]bool // deleted when the lease is revoked
+	holder    holder
+	timer     *time.Timer // calls table.endPeriod
+	due       time.Time   // when the current period should end
+	elapsed   int         // periods since the last renewal
+}
+
+func (l *lease) period() time.Duration { return l.ttl / periodsPerTTL }
+
+// startPeriod restarts the timer, with the given number of periods behind it.
+func (l *lease) startPeriod(elapsed int) {
+	l.elapsed = elapsed
+	l.due = time.Now().Add(l.period())
+	l.timer.Reset(l.period())
+}
+
+// grant creates a lease unless it exists, as it does if the request is a retry.
+func (t *table) grant(namespace string, id LeaseID, ttl time.Duration, h holder) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	switch {
+	case isDone(t.closed):
+		return errShutdown
+	case t.leases[id] != nil:
+		return nil
+	case len(t.leases) >= maxLeases:
+		return fmt.Errorf("%w: all %d leases are in use", ErrTooLarge, maxLeases)
+	}
+
+	l := &lease{
+		namespace: namespace,
+		ttl:       max(ttl, minTTL),
+		keys:      make(map[string]bool),
+		holder:    h,
+	}
+	l.timer = time.AfterFunc(l.ttl, func() { t.withLease(namespace, id, t.endPeriod) })
+	l.startPeriod(0)
+	t.leases[id] = l
+	return nil
+}
+
+// findLease returns a live lease, or nil. The caller holds mu.
+func (t *table) findLease(namespace string, id LeaseID) *lease {
+	if l := t.leases[id]; l != nil && l.namespace == namespace {
+		return l
+	}
+	return nil
+}
+
+// withLease calls do with the table locked if the lease exists, and reports whether it does.
+func (t *table) withLease(namespace string, id LeaseID, do func(LeaseID, *lease)) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	l := t.findLease(namespace, id)
+	if l == nil {
+		return false
+	}
+	do(id, l)
+	return true
+}
+
+// eachLease calls do for every lease, with the table locked.
+func (t *table) eachLease(do func(LeaseID, *lease)) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for id, l := range t.leases {
+		do(id, l)
+	}
+}
+
+// endPeriod handles the lease's timer. The caller holds mu.
+func (t *table) endPeriod(id LeaseID, l *lease) {
+	delay := time.Since(l.due)
+	if delay < 0 {
+		return // a renewal restarted the timer while this call was waiting for the lock
+	}
+	if tolerance := l.period()/4 + minTTL; delay > tolerance {
+		l.startPeriod(l.elapsed) // a late period does not count
+		return
+	}
+
+	elapsed := l.elapsed + 1
+	if elapsed >= periodsPerTTL && l.holder.overdue(l.ttl) {
+		t.revoke(id, l)
+		return
+	}
+	l.startPeriod(elapsed)
+}
+
+// revoke ends a lease and deletes its keys atomically. The caller holds mu.
+func (t *table) revoke(id LeaseID, l *lease) {
+	l.timer.Stop()
+	t.revision++
+	for key := range l.keys {
+		t.remove(key, false)
+	}
+	delete(t.leases, id)
+	l.holder.leaseEnded(id)
+}
