@@ -54,7 +54,8 @@ func Run(t *testing.T, open Open) {
 			t.Cleanup(func() { checkGoroutineLeaks(t) }) // after open's own cleanup
 			ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 			defer cancel()
-			s := &suite{T: t, ctx: ctx, open: open(t)}
+
+			s := &suite{T: t, ctx: ctx, newClient: open(t)}
 			defer s.closeAll()
 			test.run(s)
 		})
@@ -64,15 +65,15 @@ func Run(t *testing.T, open Open) {
 // suite holds the state of one test.
 type suite struct {
 	*testing.T
-	ctx     context.Context
-	open    func() rendezvous.Store
-	clients []rendezvous.Store
+	ctx       context.Context
+	newClient func() rendezvous.Store
+	clients   []rendezvous.Store
 }
 
 // client opens a client that is closed when the test ends.
 func (s *suite) client() rendezvous.Store {
 	s.Helper()
-	c := s.open()
+	c := s.newClient()
 	if c == nil {
 		s.Fatal("newClient returned nil")
 	}
@@ -90,6 +91,7 @@ func (s *suite) closeAll() {
 	}
 }
 
+// check stops the test if err is not nil.
 func (s *suite) check(err error) {
 	s.Helper()
 	if err != nil {
@@ -97,6 +99,7 @@ func (s *suite) check(err error) {
 	}
 }
 
+// equal stops the test unless got equals want. It abbreviates both, since values can be large.
 func (s *suite) equal(what string, got, want any) {
 	s.Helper()
 	if !reflect.DeepEqual(got, want) {
@@ -104,6 +107,7 @@ func (s *suite) equal(what string, got, want any) {
 	}
 }
 
+// put writes a permanent key.
 func put(key, value string) rendezvous.Op { return rendezvous.Put(key, []byte(value), 0) }
 
 // write applies ops unconditionally.
@@ -126,10 +130,12 @@ func (s *suite) wantKeys(c rendezvous.Store, prefix string, want ...string) {
 	s.Helper()
 	all, revision, err := c.List(s.ctx, prefix)
 	s.check(err)
+
 	var keys []string
 	for _, kv := range all {
 		keys = append(keys, kv.Key)
-		s.equal("key revision is within the snapshot", 0 < kv.Revision && kv.Revision <= revision, true)
+		inSnapshot := 0 < kv.Revision && kv.Revision <= revision
+		s.equal("key revision is within the snapshot", inSnapshot, true)
 	}
 	s.equal("List "+prefix, keys, want)
 }
@@ -154,35 +160,7 @@ func (s *suite) awaitExpired(lease rendezvous.Lease) {
 	}
 }
 
-// watch starts a watch and returns its snapshot. Each call of next applies one update to state.
-func (s *suite) watch(c rendezvous.Store, prefix string) (state map[string]string, next func() rendezvous.Update) {
-	pull, stop := iter.Pull2(c.Watch(s.ctx, prefix))
-	s.Cleanup(stop)
-	state = make(map[string]string)
-	next = func() rendezvous.Update {
-		s.Helper()
-		u, err, ok := pull()
-		s.check(err)
-		s.equal("watch continues", ok, true)
-		if u.Snapshot {
-			clear(state)
-		}
-		mentioned := make(map[string]bool)
-		for _, kv := range u.Put {
-			state[kv.Key], mentioned[kv.Key] = string(kv.Value), true
-		}
-		for _, key := range u.Deleted {
-			delete(state, key)
-			mentioned[key] = true
-		}
-		s.equal("distinct keys in an update", len(mentioned), len(u.Put)+len(u.Deleted))
-		return u
-	}
-	s.equal("first update is a snapshot", next().Snapshot, true)
-	return state, next
-}
-
-// wantError checks that err matches want.
+// wantError checks that err matches want. It does not stop the test, so any goroutine may call it.
 func (s *suite) wantError(what string, err, want error) {
 	s.Helper()
 	if !errors.Is(err, want) {
@@ -190,22 +168,76 @@ func (s *suite) wantError(what string, err, want error) {
 	}
 }
 
+// watcher reads a watch one update at a time.
+type watcher struct {
+	suite *suite
+	pull  func() (rendezvous.Update, error, bool)
+	state map[string]string // values by key, after the updates read so far
+}
+
+// watch starts a watch and reads its snapshot.
+func (s *suite) watch(c rendezvous.Store, prefix string) *watcher {
+	pull, stop := iter.Pull2(c.Watch(s.ctx, prefix))
+	s.Cleanup(stop)
+
+	w := &watcher{suite: s, pull: pull, state: make(map[string]string)}
+	first := w.next()
+	s.equal("first update is a snapshot", first.Snapshot, true)
+	return w
+}
+
+// next waits for an update, applies it to the state, and checks that it mentions no key twice.
+func (w *watcher) next() rendezvous.Update {
+	s := w.suite
+	s.Helper()
+	u, err, ok := w.pull()
+	s.check(err)
+	s.equal("watch continues", ok, true)
+
+	if u.Snapshot {
+		clear(w.state)
+	}
+	mentioned := make(map[string]bool)
+	for _, kv := range u.Put {
+		w.state[kv.Key] = string(kv.Value)
+		mentioned[kv.Key] = true
+	}
+	for _, key := range u.Deleted {
+		delete(w.state, key)
+		mentioned[key] = true
+	}
+
+	s.equal("distinct keys in an update", len(mentioned), len(u.Put)+len(u.Deleted))
+	return u
+}
+
 // checkGoroutineLeaks fails the test if store goroutines do not exit within testTimeout.
 func checkGoroutineLeaks(t *testing.T) {
-	stacks := make([]byte, 1<<20)
-	for deadline := time.Now().Add(testTimeout); ; runtime.Gosched() {
-		var left []string
-		all := string(stacks[:runtime.Stack(stacks, true)])
-		for _, stack := range strings.Split(all, "\n\n")[1:] { // skip the current goroutine
-			if strings.Contains(stack, "ringo/rendezvous.(") {
-				left = append(left, stack)
-			}
-		}
+	buffer := make([]byte, 1<<20)
+	deadline := time.Now().Add(testTimeout)
+	for {
+		left := storeGoroutines(buffer)
 		if len(left) == 0 {
 			return
 		}
 		if time.Now().After(deadline) {
 			t.Fatalf("%d goroutines leaked, including\n%s", len(left), left[0])
 		}
+		runtime.Gosched()
 	}
+}
+
+// storeGoroutines returns the stack traces of the other goroutines that run in, or were started by, a
+// pointer method of package rendezvous. buffer is scratch space for all traces.
+func storeGoroutines(buffer []byte) []string {
+	size := runtime.Stack(buffer, true)
+	stacks := strings.Split(string(buffer[:size]), "\n\n")
+
+	var found []string
+	for _, stack := range stacks[1:] { // the first is the current goroutine
+		if strings.Contains(stack, "ringo/rendezvous.(") {
+			found = append(found, stack)
+		}
+	}
+	return found
 }
