@@ -43,15 +43,28 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
+// Settings of the gRPC connections.
+const (
+	// Pings move watches off a silent member and keep firewalls open. 10 s is gRPC's minimum.
+	pingInterval = 10 * time.Second
+	pingTimeout  = 3 * time.Second
+
+	connectTimeout    = 10 * time.Second
+	maxReconnectDelay = time.Second
+)
+
 func init() { //nolint:gochecknoinits // importing the package registers it, like a database/sql driver
-	rendezvous.RegisterScheme("etcd", func(ctx context.Context, u *url.URL, l rendezvous.Launch) (rendezvous.Store, error) {
-		cfg, err := parseURL(u)
-		if err != nil {
-			return nil, fmt.Errorf("etcd: invalid store address: %w", err)
-		}
-		cfg.Prefix += url.PathEscape(l.Job) + "/"
-		return Dial(ctx, cfg)
-	})
+	rendezvous.RegisterScheme("etcd", openURL)
+}
+
+// openURL connects to the cluster at an etcd:// address, with a key prefix for the job of l.
+func openURL(ctx context.Context, u *url.URL, l rendezvous.Launch) (rendezvous.Store, error) {
+	cfg, err := parseURL(u)
+	if err != nil {
+		return nil, fmt.Errorf("etcd: invalid store address: %w", err)
+	}
+	cfg.Prefix += url.PathEscape(l.Job) + "/" // escaped, so that job "a/b" is not within job "a"
+	return Dial(ctx, cfg)
 }
 
 // Config configures a connection to an etcd cluster.
@@ -68,23 +81,41 @@ type Config struct {
 }
 
 // parseURL reads the settings in u and the files that it names. Its errors never contain the password.
-func parseURL(u *url.URL) (cfg Config, err error) {
-	if strings.Contains(u.Path+u.RawQuery+u.Fragment, "@") { // the other parts may hold pieces of the password
-		return cfg, errors.New("unexpected @ after the host; percent-encode the password or use password-file")
+func parseURL(u *url.URL) (Config, error) {
+	// An unescaped /, ? or # in the password moves the rest of it into a part that errors quote.
+	if strings.Contains(u.Path+u.RawQuery+u.Fragment, "@") {
+		return Config{}, errors.New("unexpected @ after the host; percent-encode the password or use password-file")
 	}
-	cfg.Prefix = "/" + cmp.Or(strings.Trim(u.Path, "/"), "ringo") + "/"
-	cfg.Endpoints = strings.Split(u.Host, ",")
-	for _, e := range cfg.Endpoints {
-		if host, port, _ := net.SplitHostPort(e); host == "" || port == "" {
-			return cfg, fmt.Errorf("endpoint %q: want HOST:PORT, as in etcd://host1:2379,host2:2379/prefix", e)
+
+	endpoints := strings.Split(u.Host, ",")
+	for _, e := range endpoints {
+		host, port, _ := net.SplitHostPort(e) // both are empty after an error
+		if host == "" || port == "" {
+			return Config{}, fmt.Errorf("endpoint %q: want HOST:PORT, as in etcd://host1:2379,host2:2379/prefix", e)
 		}
 	}
+
+	prefix := cmp.Or(strings.Trim(u.Path, "/"), "ringo")
+	password, _ := u.User.Password()
+	cfg := Config{
+		Endpoints: endpoints,
+		Prefix:    "/" + prefix + "/",
+		Username:  u.User.Username(),
+		Password:  password,
+	}
+
 	options, err := url.ParseQuery(u.RawQuery)
 	if err != nil {
-		return cfg, err
+		return Config{}, err
 	}
-	cfg.Username = u.User.Username()
-	cfg.Password, _ = u.User.Password()
+	if err := cfg.applyOptions(options); err != nil {
+		return Config{}, err
+	}
+	return cfg, nil
+}
+
+// applyOptions applies the query of an address to cfg.
+func (cfg *Config) applyOptions(options url.Values) error {
 	useTLS := false
 	for name := range options {
 		switch name {
@@ -93,17 +124,20 @@ func parseURL(u *url.URL) (cfg Config, err error) {
 		case "password-file":
 			text, err := os.ReadFile(options.Get(name))
 			if err != nil {
-				return cfg, fmt.Errorf("password-file: %w", err)
+				return fmt.Errorf("password-file: %w", err)
 			}
 			cfg.Password = strings.TrimRight(string(text), "\r\n")
 		default:
-			return cfg, fmt.Errorf("unknown option %q; want cacert, cert, key, tls or password-file", name)
+			return fmt.Errorf("unknown option %q; want cacert, cert, key, tls or password-file", name)
 		}
 	}
-	if useTLS {
-		cfg.TLS, err = loadTLS(options)
+	if !useTLS {
+		return nil
 	}
-	return cfg, err
+
+	var err error
+	cfg.TLS, err = loadTLS(options)
+	return err
 }
 
 func loadTLS(options url.Values) (*tls.Config, error) {
@@ -111,17 +145,22 @@ func loadTLS(options url.Values) (*tls.Config, error) {
 		return nil, errors.New("want tls=true; omit the option to disable TLS")
 	}
 	cfg := &tls.Config{}
+
 	if options.Has("cacert") {
-		pem, err := os.ReadFile(options.Get("cacert"))
+		file := options.Get("cacert")
+		pem, err := os.ReadFile(file)
 		if err != nil {
 			return nil, fmt.Errorf("cacert: %w", err)
 		}
-		if cfg.RootCAs = x509.NewCertPool(); !cfg.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("cacert: %s contains no PEM certificate", options.Get("cacert"))
+		cfg.RootCAs = x509.NewCertPool()
+		if ok := cfg.RootCAs.AppendCertsFromPEM(pem); !ok {
+			return nil, fmt.Errorf("cacert: %s contains no PEM certificate", file)
 		}
 	}
+
 	if options.Has("cert") || options.Has("key") {
-		// Load the files for each connection, since a job may outlive its certificate.
+		// Load the files for each connection, since a job may outlive its certificate. Load them
+		// once now to report a mistake early.
 		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			cert, err := tls.LoadX509KeyPair(options.Get("cert"), options.Get("key"))
 			return &cert, err
@@ -136,23 +175,29 @@ func loadTLS(options url.Values) (*tls.Config, error) {
 // Dial connects to an etcd cluster and verifies access to cfg.Prefix. It retries until ctx is done,
 // unless a certificate or the password is rejected.
 func Dial(ctx context.Context, cfg Config) (rendezvous.Store, error) {
-	switch {
-	case len(cfg.Endpoints) == 0 || cfg.Prefix == "":
+	if len(cfg.Endpoints) == 0 || cfg.Prefix == "" {
 		return nil, errors.New("etcd: Config.Endpoints and Config.Prefix must not be empty")
-	case (cfg.Username == "") != (cfg.Password == ""):
+	}
+	hasUser := cfg.Username != ""
+	hasPassword := cfg.Password != ""
+	if hasUser != hasPassword {
 		return nil, errors.New("etcd: only one of user name and password is set; set both or neither")
 	}
+
 	s := &store{
 		name:   "etcd at " + strings.Join(cfg.Endpoints, ","),
 		prefix: cfg.Prefix,
 		login:  login{username: cfg.Username, password: cfg.Password},
 		leases: map[rendezvous.LeaseID]context.CancelFunc{},
 	}
-	var err error
-	if s.client, err = newClient(cfg, &s.login); err != nil {
+	client, err := newClient(cfg, &s.login)
+	if err != nil {
 		return nil, s.translate(err)
 	}
+	s.client = client
 	s.ctx, s.cancel = context.WithCancelCause(context.Background())
+
+	// Counting the keys connects, logs in and tests the user's access, but transfers no data.
 	err = s.retry(ctx, func(ctx context.Context) error {
 		_, err := s.client.Get(ctx, s.prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
 		return err
@@ -167,21 +212,26 @@ func Dial(ctx context.Context, cfg Config) (rendezvous.Store, error) {
 
 // newClient returns a client that connects on first use.
 func newClient(cfg Config, l *login) (*clientv3.Client, error) {
+	reconnect := grpc.ConnectParams{
+		Backoff: backoff.Config{
+			BaseDelay:  retryDelay,
+			Multiplier: 1.6, // gRPC's default, as is the jitter
+			Jitter:     0.2,
+			MaxDelay:   maxReconnectDelay,
+		},
+		MinConnectTimeout: connectTimeout,
+	}
 	return clientv3.New(clientv3.Config{
-		Endpoints: cfg.Endpoints,
-		TLS:       cfg.TLS,
-		Logger:    zap.NewNop(),
-		// Pings move watches off a silent member and keep firewalls open. 10 s is gRPC's minimum.
-		DialKeepAliveTime:    10 * time.Second,
-		DialKeepAliveTimeout: 3 * time.Second,
+		Endpoints:            cfg.Endpoints,
+		TLS:                  cfg.TLS,
+		Logger:               zap.NewNop(),
+		DialKeepAliveTime:    pingInterval,
+		DialKeepAliveTimeout: pingTimeout,
 		MaxUnaryRetries:      1, // store.retry repeats requests
 		DialOptions: []grpc.DialOption{
 			grpc.WithPerRPCCredentials(l),
 			grpc.WithChainUnaryInterceptor(failFast),
-			grpc.WithConnectParams(grpc.ConnectParams{
-				Backoff:           backoff.Config{BaseDelay: retryDelay, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
-				MinConnectTimeout: 10 * time.Second,
-			}),
+			grpc.WithConnectParams(reconnect),
 		},
 	})
 }
@@ -191,5 +241,6 @@ func newClient(cfg Config, l *login) (*clientv3.Client, error) {
 func failFast(
 	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 ) error {
-	return invoke(ctx, method, req, reply, cc, append(opts, grpc.WaitForReady(false))...)
+	opts = append(opts, grpc.WaitForReady(false))
+	return invoke(ctx, method, req, reply, cc, opts...)
 }

@@ -29,10 +29,13 @@ const password = "hunter2"
 // openError returns the error of opening address and checks that it does not reveal the password.
 func openError(ctx context.Context, t *testing.T, address string) error {
 	t.Helper()
-	l, err := rendezvous.StoreFromEnv(func(name string) string { return map[string]string{"RINGO_STORE": address}[name] }, 0, 1)
+	environment := map[string]string{"RINGO_STORE": address}
+	getenv := func(name string) string { return environment[name] }
+	l, err := rendezvous.StoreFromEnv(getenv, 0, 1)
 	if err == nil {
 		_, err = rendezvous.Open(ctx, l, nil)
 	}
+
 	require.Error(t, err, address)
 	assert.NotContains(t, err.Error(), password)
 	return err
@@ -51,7 +54,8 @@ func TestInvalidAddress(t *testing.T) {
 		"a:1?cert=/dev/null":       "cert and key",
 		"u@a:1?password-file=/n/a": "/n/a",
 	} {
-		assert.ErrorContains(t, openError(t.Context(), t, "etcd://"+address), want)
+		err := openError(t.Context(), t, "etcd://"+address)
+		assert.ErrorContains(t, err, want)
 	}
 }
 
@@ -59,13 +63,20 @@ func FuzzParseURL(f *testing.F) {
 	f.Add("u:p@a:1,b:2/prefix?tls=true")
 	f.Fuzz(func(t *testing.T, text string) {
 		u, err := url.Parse("etcd://" + text)
-		if err != nil || u.Query().Has("cacert") || u.Query().Has("cert") || u.Query().Has("password-file") {
+		if err != nil {
+			return
+		}
+		options := u.Query()
+		if options.Has("cacert") || options.Has("cert") || options.Has("password-file") {
 			return // do not read arbitrary files
 		}
-		if cfg, err := parseURL(u); err == nil {
-			require.NotEmpty(t, cfg.Endpoints)
-			require.True(t, strings.HasSuffix(cfg.Prefix, "/"))
+
+		cfg, err := parseURL(u)
+		if err != nil {
+			return
 		}
+		require.NotEmpty(t, cfg.Endpoints)
+		require.True(t, strings.HasSuffix(cfg.Prefix, "/"))
 	})
 }
 
@@ -75,6 +86,7 @@ func TestUnreachable(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		err := openError(ctx, t, "etcd://"+user+"127.0.0.1:1")
 		cancel()
+
 		assert.ErrorIs(t, err, context.DeadlineExceeded)
 		assert.ErrorIs(t, err, rendezvous.ErrUnreachable)
 		assert.ErrorContains(t, err, "connection refused")
@@ -91,50 +103,84 @@ func writeFile(t *testing.T, data []byte) string {
 func selfSigned(t *testing.T) (certFile, keyFile string) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
+
 	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "test"}, IPAddresses: []net.IP{{127, 0, 0, 1}}, NotAfter: time.Now().Add(time.Hour),
+		Subject:     pkix.Name{CommonName: "test"},
+		IPAddresses: []net.IP{{127, 0, 0, 1}},
+		NotAfter:    time.Now().Add(time.Hour),
 	}
-	cert, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	certDER, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	require.NoError(t, err)
-	der, err := x509.MarshalPKCS8PrivateKey(key)
+	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
 	require.NoError(t, err)
-	return writeFile(t, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert})),
-		writeFile(t, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}))
+
+	certFile = writeFile(t, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certDER}))
+	keyFile = writeFile(t, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER}))
+	return certFile, keyFile
 }
 
 func TestTLS(t *testing.T) {
+	// One certificate serves as the CA and as the identity of both sides.
 	cert, key := selfSigned(t)
 	ctx, c := startCluster(t, etcdtest.Config{
-		CertFile: cert, KeyFile: key, Flags: []string{"--client-cert-auth", "--trusted-ca-file", cert},
+		CertFile: cert,
+		KeyFile:  key,
+		Flags:    []string{"--client-cert-auth", "--trusted-ca-file", cert},
 	})
+	trustCA := "?cacert=" + cert
 	identity := "&cert=" + cert + "&key=" + key
-	startSession(ctx, t, open(ctx, t, c.URL()+"?cacert="+cert+identity, "job"), time.Minute).check()
-	assert.ErrorContains(t, openError(ctx, t, c.URL()+"?tls=true"+identity), "unknown authority")
-	assert.ErrorContains(t, openError(ctx, t, c.URL()+"?cacert="+cert), "check the options")
+
+	s := open(ctx, t, c.URL()+trustCA+identity, "job")
+	startSession(ctx, t, s, time.Minute).check(ctx)
+
+	err := openError(ctx, t, c.URL()+"?tls=true"+identity)
+	assert.ErrorContains(t, err, "unknown authority", "without the CA")
+	err = openError(ctx, t, c.URL()+trustCA)
+	assert.ErrorContains(t, err, "check the options", "without a client certificate")
+}
+
+// enableAuth creates the users root and ringo, of whom the latter may use only the keys under /ringo/.
+func enableAuth(ctx context.Context, t *testing.T, admin *clientv3.Client) {
+	t.Helper()
+	for _, name := range []string{"root", "ringo"} {
+		_, err := admin.RoleAdd(ctx, name)
+		require.NoError(t, err)
+		_, err = admin.UserAdd(ctx, name, password)
+		require.NoError(t, err)
+		_, err = admin.UserGrantRole(ctx, name, name)
+		require.NoError(t, err)
+	}
+
+	const prefix = "/ringo/"
+	readWrite := clientv3.PermissionType(clientv3.PermReadWrite)
+	_, err := admin.RoleGrantPermission(ctx, "ringo", prefix, clientv3.GetPrefixRangeEnd(prefix), readWrite)
+	require.NoError(t, err)
+	_, err = admin.AuthEnable(ctx)
+	require.NoError(t, err)
 }
 
 func TestPassword(t *testing.T) {
-	ctx, c := startCluster(t, etcdtest.Config{Flags: []string{"--bcrypt-cost", "4"}})
-	admin := open(ctx, t, c.URL(), "").client
-	must := func(_ any, err error) { t.Helper(); require.NoError(t, err) }
-	for _, name := range []string{"root", "ringo"} {
-		must(admin.RoleAdd(ctx, name))
-		must(admin.UserAdd(ctx, name, password))
-		must(admin.UserGrantRole(ctx, name, name))
-	}
-	must(admin.RoleGrantPermission(ctx, "ringo", "/ringo/", "/ringo0", clientv3.PermissionType(clientv3.PermReadWrite)))
-	must(admin.AuthEnable(ctx))
-	as := func(user string) string { return strings.Replace(c.URL(), "//", "//"+user+"@", 1) }
+	ctx, c := startCluster(t, etcdtest.Config{Flags: []string{"--bcrypt-cost", "4"}}) // the fastest hash
+	admin := open(ctx, t, c.URL(), "")
+	enableAuth(ctx, t, admin.client)
+	urlFor := func(user string) string { return strings.Replace(c.URL(), "//", "//"+user+"@", 1) }
 
-	s := open(ctx, t, as("ringo")+"?password-file="+writeFile(t, []byte(password+"\n")), "job")
+	passwordFile := writeFile(t, []byte(password+"\n"))
+	s := open(ctx, t, urlFor("ringo")+"?password-file="+passwordFile, "job")
 	session := startSession(ctx, t, s, time.Minute)
-	session.check()
-	assert.ErrorContains(t, openError(ctx, t, as("ringo:hunter2x")), "invalid user ID or password")
-	assert.ErrorContains(t, openError(ctx, t, as("ringo:hunter2")+"-other"), "access to /ringo-other/")
-	assert.ErrorContains(t, openError(ctx, t, c.URL()), "connect as a user")
+	session.check(ctx)
+
+	err := openError(ctx, t, urlFor("ringo:hunter2x"))
+	assert.ErrorContains(t, err, "invalid user ID or password")
+	err = openError(ctx, t, urlFor("ringo:hunter2")+"-other")
+	assert.ErrorContains(t, err, "access to /ringo-other/")
+	err = openError(ctx, t, c.URL())
+	assert.ErrorContains(t, err, "connect as a user")
 
 	// Setting the password invalidates the token, as its expiry does.
-	must(open(ctx, t, as("root:hunter2"), "").client.UserChangePassword(ctx, "ringo", password))
-	session.check()
-	startSession(ctx, t, s, time.Minute).check()
+	root := open(ctx, t, urlFor("root:hunter2"), "")
+	_, err = root.client.UserChangePassword(ctx, "ringo", password)
+	require.NoError(t, err)
+	session.check(ctx)
+	startSession(ctx, t, s, time.Minute).check(ctx)
 }

@@ -19,28 +19,49 @@ import (
 // maxRenewInterval bounds the time until a client notices that its lease was revoked.
 const maxRenewInterval = 2 * time.Second
 
+// Grant implements [rendezvous.Store].
 func (s *store) Grant(ctx context.Context, ttl time.Duration) (rendezvous.Lease, error) {
 	if ttl <= 0 {
 		return rendezvous.Lease{}, fmt.Errorf("etcd: lease TTL is %v, want a positive duration", ttl)
 	}
+	seconds := int64((ttl-1)/time.Second) + 1 // rounded up, without overflow
+	seconds = min(seconds, clientv3.MaxLeaseTTL)
+
 	var resp *clientv3.LeaseGrantResponse
-	if err := s.retry(ctx, func(ctx context.Context) (err error) {
-		resp, err = s.client.Grant(ctx, min(int64((ttl-1)/time.Second)+1, clientv3.MaxLeaseTTL))
+	err := s.retry(ctx, func(ctx context.Context) error {
+		var err error
+		resp, err = s.client.Grant(ctx, seconds)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return rendezvous.Lease{}, err
 	}
+
+	granted := time.Duration(resp.TTL) * time.Second // etcd may have raised it to its minimum
+	return s.startLease(rendezvous.LeaseID(resp.ID), granted)
+}
+
+// startLease starts a goroutine that renews a lease for as long as it is held:
+//
+//	--> held --a renewal succeeds--> held
+//	     |
+//	     +--etcd does not know the lease, or no renewal succeeds for the TTL--> forgotten
+//	     +--Revoke by this client, or the store is closed or lost-------------> forgotten
+//
+// Forgetting a lease closes its Expired channel.
+func (s *store) startLease(id rendezvous.LeaseID, ttl time.Duration) (rendezvous.Lease, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.ctx.Err() != nil {
 		return rendezvous.Lease{}, context.Cause(s.ctx)
 	}
-	id := rendezvous.LeaseID(resp.ID)
+
 	held, stop := context.WithCancel(clientv3.WithRequireLeader(s.ctx))
 	s.leases[id] = stop
 	s.renewers.Go(func() {
 		for held.Err() == nil {
-			if !s.renew(held, id, time.Duration(resp.TTL)*time.Second) {
+			if renewed := s.renew(held, id, ttl); !renewed {
 				s.forget(id)
 			}
 		}
@@ -52,6 +73,7 @@ func (s *store) Grant(ctx context.Context, ttl time.Duration) (rendezvous.Lease,
 func (s *store) forget(id rendezvous.LeaseID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if stop := s.leases[id]; stop != nil {
 		stop()
 		delete(s.leases, id)
@@ -64,27 +86,39 @@ func (s *store) forget(id rendezvous.LeaseID) {
 func (s *store) renew(ctx context.Context, id rendezvous.LeaseID, ttl time.Duration) bool {
 	ctx, cancel := runclock.WithTimeout(ctx, ttl, nil)
 	defer cancel()
-	for sleep.For(ctx, min(ttl/5, maxRenewInterval)); ctx.Err() == nil; sleep.For(ctx, retryDelay) {
-		limited, cancel := context.WithTimeout(ctx, ttl/6) // leaves time to try the other members
-		err := s.authenticated(limited, func(ctx context.Context) error {
-			_, err := s.client.KeepAliveOnce(ctx, clientv3.LeaseID(id))
-			return err
-		})
-		cancel()
-		if err == nil || errors.Is(err, rpctypes.ErrLeaseNotFound) {
+
+	interval := min(ttl/5, maxRenewInterval)
+	attemptTimeout := ttl / 6 // leaves time to try the other members
+	sleep.For(ctx, interval)
+
+	for ctx.Err() == nil {
+		err := s.renewOnce(ctx, id, attemptTimeout)
+		if answered := err == nil || errors.Is(err, rpctypes.ErrLeaseNotFound); answered {
 			s.failing.Store(false)
 			return err == nil
 		}
-		if ctx.Err() == nil {
+		if ctx.Err() == nil { // otherwise the attempt was cut short
 			s.failing.Store(true)
 		}
+		sleep.For(ctx, retryDelay)
 	}
 	return false
 }
 
+func (s *store) renewOnce(ctx context.Context, id rendezvous.LeaseID, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	return s.authenticated(ctx, func(ctx context.Context) error {
+		_, err := s.client.KeepAliveOnce(ctx, clientv3.LeaseID(id))
+		return err
+	})
+}
+
+// Revoke implements [rendezvous.Store].
 func (s *store) Revoke(ctx context.Context, id rendezvous.LeaseID) error {
 	err := s.retry(ctx, func(ctx context.Context) error {
-		s.forget(id)
+		s.forget(id) // even if the request fails, the lease then expires
 		_, err := s.client.Revoke(ctx, clientv3.LeaseID(id))
 		return err
 	})
@@ -94,19 +128,27 @@ func (s *store) Revoke(ctx context.Context, id rendezvous.LeaseID) error {
 	return err
 }
 
+// Close implements [rendezvous.Store].
 func (s *store) Close() error {
-	s.once.Do(func() {
-		s.mu.Lock()
-		leases := slices.Collect(maps.Keys(s.leases))
-		s.cancel(rendezvous.ErrClosed)
-		s.mu.Unlock()
-		ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(context.Background()), minAttemptTimeout)
-		defer cancel()
-		for _, id := range leases {
-			_, _ = s.client.Revoke(ctx, clientv3.LeaseID(id)) // otherwise it expires
-		}
-		s.client.Close()
-		s.renewers.Wait()
-	})
+	s.closeOnce.Do(s.close)
 	return nil
+}
+
+func (s *store) close() {
+	// List the leases and cancel in one critical section. After it, startLease adds no lease, and
+	// the renewers forget theirs.
+	s.mu.Lock()
+	leases := slices.Collect(maps.Keys(s.leases))
+	s.cancel(rendezvous.ErrClosed)
+	s.mu.Unlock()
+
+	ctx := clientv3.WithRequireLeader(context.Background())
+	ctx, cancel := context.WithTimeout(ctx, minAttemptTimeout)
+	defer cancel()
+	for _, id := range leases {
+		_, _ = s.client.Revoke(ctx, clientv3.LeaseID(id)) // after an error, the lease expires
+	}
+
+	s.client.Close()
+	s.renewers.Wait()
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -31,77 +30,110 @@ const (
 	maxAttemptTimeout = 16 * time.Second
 )
 
-// store implements rendezvous.Store.
+// store implements rendezvous.Store. gRPC maintains the connections, so the store only tracks whether
+// the cluster answers:
+//
+//	              an attempt fails transiently or times out
+//	--> answering -----------------------------------------> failing
+//	              <-----------------------------------------
+//	                     an attempt gets an answer
+//
+//	either --the cluster's revision goes back (checkRevision)--> lost
+//	either --Close---------------------------------------------> closed
+//
+// Calls (retry) and renewals (renew) make the first two transitions. Lost and closed are final.
 type store struct {
 	name   string // for errors; contains no credentials
 	prefix string
 	client *clientv3.Client
 	login  login
-	dialed bool // Dial has succeeded
+	dialed bool // Dial has succeeded; constant once the store is shared
 
-	ctx      context.Context // canceled with ErrClosed or ErrLost
-	cancel   context.CancelCauseFunc
-	revision atomic.Int64 // a recent revision of the cluster
-	failing  atomic.Bool  // the latest request or renewal got no answer
-	once     sync.Once    // of Close
-	renewers sync.WaitGroup
+	ctx       context.Context // canceled with ErrClosed or ErrLost
+	cancel    context.CancelCauseFunc
+	revision  atomic.Int64 // a recent revision of the cluster
+	failing   atomic.Bool  // the latest request or renewal got no answer
+	closeOnce sync.Once
+	renewers  sync.WaitGroup
 
-	mu     sync.Mutex
+	mu     sync.Mutex                                // never held during a request
 	leases map[rendezvous.LeaseID]context.CancelFunc // stops the renewal
 }
 
 // Connected reports whether a member is reachable and the cluster answered the latest request.
 func (s *store) Connected() bool {
-	return s.ctx.Err() == nil && !s.failing.Load() && s.client.ActiveConnection().GetState() == connectivity.Ready
+	if s.ctx.Err() != nil || s.failing.Load() {
+		return false
+	}
+	return s.client.ActiveConnection().GetState() == connectivity.Ready
 }
 
 // bind returns a context that also ends with the store. Requests made with it fail on a member that
 // has no leader, instead of blocking.
 func (s *store) bind(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
-	stop := context.AfterFunc(s.ctx, cancel)
-	return ctx, func() { stop(); cancel() }
+	unregister := context.AfterFunc(s.ctx, cancel)
+	return ctx, func() {
+		unregister()
+		cancel()
+	}
 }
 
 // retry calls attempt until it succeeds, it fails permanently, or ctx is done.
 func (s *store) retry(ctx context.Context, attempt func(context.Context) error) error {
 	ctx, cancel := s.bind(ctx)
 	defer cancel()
-	var last error
-	for timeout := minAttemptTimeout; ctx.Err() == nil && s.ctx.Err() == nil; sleep.For(ctx, retryDelay) {
-		limited, cancel := context.WithTimeout(ctx, timeout)
-		err := s.authenticated(limited, attempt)
-		timedOut := limited.Err() != nil
-		cancel()
-		switch {
-		case err == nil || !timedOut && !transient(err):
+
+	var lastErr error
+	timeout := minAttemptTimeout
+	for ctx.Err() == nil && s.ctx.Err() == nil { // s.ctx cancels ctx only after a delay
+		attemptCtx, cancelAttempt := context.WithTimeout(ctx, timeout)
+		err := s.authenticated(attemptCtx, attempt)
+		timedOut := attemptCtx.Err() != nil
+		cancelAttempt()
+
+		retryable := err != nil && (timedOut || transient(err))
+		if !retryable {
 			s.failing.Store(false)
 			return s.translate(err)
-		case !s.dialed && strings.Contains(err.Error(), "tls: "): // gRPC keeps only the text of dial errors
+		}
+		if !s.dialed && isTLSError(err) {
 			return fmt.Errorf("%s: %w; check the options cacert, cert and key", s.name, err)
-		case ctx.Err() != nil:
-			continue
-		case timedOut:
-			err = fmt.Errorf("no response within %v", timeout)
+		}
+		if ctx.Err() != nil {
+			break // an attempt that was cut short says nothing about the cluster
+		}
+
+		lastErr = err
+		if timedOut {
+			lastErr = fmt.Errorf("no response within %v", timeout)
 			timeout = min(2*timeout, maxAttemptTimeout)
 		}
-		last = err
 		s.failing.Store(true)
+		sleep.For(ctx, retryDelay)
 	}
+	return s.interruptedError(ctx, lastErr)
+}
+
+// interruptedError returns the error of a call that ended with ctx or with the store. lastErr is that
+// of its last complete attempt, or nil.
+func (s *store) interruptedError(ctx context.Context, lastErr error) error {
 	if s.ctx.Err() != nil {
 		return context.Cause(s.ctx)
 	}
+
 	err := context.Cause(ctx)
 	if !errors.Is(err, ctx.Err()) {
 		err = fmt.Errorf("%w (%w)", err, ctx.Err())
 	}
-	if last == nil && s.failing.Load() {
-		last = errors.New("no response")
+
+	if lastErr == nil {
+		if !s.failing.Load() {
+			return err
+		}
+		lastErr = errors.New("no response") // to another call or a renewal
 	}
-	if last != nil {
-		return fmt.Errorf("%w: %w: %s: %w", err, rendezvous.ErrUnreachable, s.name, last)
-	}
-	return err
+	return fmt.Errorf("%w: %w: %s: %w", err, rendezvous.ErrUnreachable, s.name, lastErr)
 }
 
 // transient reports whether a request that failed with err may succeed later or on another member.
@@ -109,10 +141,23 @@ func transient(err error) bool {
 	if e, ok := errors.AsType[rpctypes.EtcdError](err); ok && e.Code() != codes.Unknown {
 		return e.Code() == codes.Unavailable || errors.Is(err, rpctypes.ErrTooManyRequests) || tokenExpired(err)
 	}
-	// Unknown covers Raft's own errors, such as a proposal dropped during an election.
-	st, ok := status.FromError(err)
-	retried := []codes.Code{codes.Unavailable, codes.Unknown, codes.Internal, codes.DeadlineExceeded, codes.Canceled}
-	return ok && slices.Contains(retried, st.Code())
+
+	st, isGRPC := status.FromError(err)
+	if !isGRPC {
+		return false
+	}
+	switch st.Code() {
+	case codes.Unavailable, codes.Internal, codes.DeadlineExceeded, codes.Canceled:
+		return true
+	case codes.Unknown: // covers Raft's own errors, such as a proposal dropped during an election
+		return true
+	}
+	return false
+}
+
+// isTLSError reports whether a TLS handshake failed. gRPC keeps only the text of dial errors.
+func isTLSError(err error) bool {
+	return strings.Contains(err.Error(), "tls: ")
 }
 
 // translate converts a permanent error to those of package rendezvous and adds advice.
@@ -144,27 +189,38 @@ func (s *store) checkRevision(before, now int64) error {
 	return nil
 }
 
+// keyValue converts kv and removes the store's prefix.
 func (s *store) keyValue(kv *mvccpb.KeyValue) rendezvous.KeyValue {
 	return rendezvous.KeyValue{
-		Key: string(kv.Key[len(s.prefix):]), Value: kv.Value, Revision: kv.ModRevision, Lease: rendezvous.LeaseID(kv.Lease),
+		Key:      string(kv.Key[len(s.prefix):]),
+		Value:    kv.Value,
+		Revision: kv.ModRevision,
+		Lease:    rendezvous.LeaseID(kv.Lease),
 	}
 }
 
-func (s *store) read(ctx context.Context, key string, opts ...clientv3.OpOption) (kvs []rendezvous.KeyValue, rev int64, err error) {
+// read returns the keys that key and opts select, and the revision of this snapshot.
+func (s *store) read(ctx context.Context, key string, opts ...clientv3.OpOption) ([]rendezvous.KeyValue, int64, error) {
 	before := s.revision.Load()
 	var resp *clientv3.GetResponse
-	if err := s.retry(ctx, func(ctx context.Context) (err error) {
+	err := s.retry(ctx, func(ctx context.Context) error {
+		var err error
 		resp, err = s.client.Get(ctx, s.prefix+key, opts...)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, 0, err
 	}
+
+	var kvs []rendezvous.KeyValue
 	for _, kv := range resp.Kvs {
 		kvs = append(kvs, s.keyValue(kv))
 	}
-	return kvs, resp.Header.Revision, s.checkRevision(before, resp.Header.Revision)
+	err = s.checkRevision(before, resp.Header.Revision)
+	return kvs, resp.Header.Revision, err
 }
 
+// Get implements [rendezvous.Store].
 func (s *store) Get(ctx context.Context, key string) (rendezvous.KeyValue, error) {
 	if err := rendezvous.CheckKey(key); err != nil {
 		return rendezvous.KeyValue{}, err
@@ -176,6 +232,7 @@ func (s *store) Get(ctx context.Context, key string) (rendezvous.KeyValue, error
 	return kvs[0], nil
 }
 
+// List implements [rendezvous.Store].
 func (s *store) List(ctx context.Context, prefix string) ([]rendezvous.KeyValue, int64, error) {
 	if err := rendezvous.CheckPrefix(prefix); err != nil {
 		return nil, 0, err
@@ -183,59 +240,88 @@ func (s *store) List(ctx context.Context, prefix string) ([]rendezvous.KeyValue,
 	return s.read(ctx, prefix, clientv3.WithPrefix())
 }
 
+// Txn implements [rendezvous.Store].
 func (s *store) Txn(ctx context.Context, conds []rendezvous.Cond, ops ...rendezvous.Op) (bool, error) {
 	if err := rendezvous.CheckTxn(conds, ops); err != nil {
 		return false, err
 	}
-	var cmps []clientv3.Cmp
+
+	var comparisons []clientv3.Cmp
 	for _, c := range conds {
-		cmps = append(cmps, clientv3.Compare(clientv3.ModRevision(s.prefix+c.Key), "=", c.Revision))
+		lastWrite := clientv3.ModRevision(s.prefix + c.Key) // 0 if the key does not exist
+		comparisons = append(comparisons, clientv3.Compare(lastWrite, "=", c.Revision))
 	}
-	var then []clientv3.Op
-	for _, o := range ops {
-		switch key := s.prefix + o.Key; o.Kind {
-		case rendezvous.OpPut:
-			then = append(then, clientv3.OpPut(key, string(o.Value), clientv3.WithLease(clientv3.LeaseID(o.Lease))))
-		case rendezvous.OpDelete:
-			then = append(then, clientv3.OpDelete(key))
-		case rendezvous.OpDeletePrefix:
-			then = append(then, clientv3.OpDelete(key, clientv3.WithPrefix()))
-		}
-	}
-	if len(then) == 0 { // without a read, a member would evaluate the conditions on its own, possibly stale, data
+	then := s.convertOps(ops)
+	if len(then) == 0 {
+		// Without a read, a member would evaluate the conditions on its own, possibly stale, data.
 		then = append(then, clientv3.OpGet(s.prefix))
 	}
+
 	before := s.revision.Load()
 	var resp *clientv3.TxnResponse
-	err := s.retry(ctx, func(ctx context.Context) (err error) {
-		resp, err = s.client.Txn(ctx).If(cmps...).Then(then...).Commit()
+	err := s.retry(ctx, func(ctx context.Context) error {
+		var err error
+		resp, err = s.client.Txn(ctx).If(comparisons...).Then(then...).Commit()
 		return err
 	})
-	if err == nil {
-		err = s.checkRevision(before, resp.Header.Revision)
+	if err != nil {
+		return false, err
 	}
-	return err == nil && resp.Succeeded, err
+	if err := s.checkRevision(before, resp.Header.Revision); err != nil {
+		return false, err
+	}
+	return resp.Succeeded, nil
 }
 
+func (s *store) convertOps(ops []rendezvous.Op) []clientv3.Op {
+	var converted []clientv3.Op
+	for _, o := range ops {
+		key := s.prefix + o.Key
+		switch o.Kind {
+		case rendezvous.OpPut:
+			lease := clientv3.WithLease(clientv3.LeaseID(o.Lease))
+			converted = append(converted, clientv3.OpPut(key, string(o.Value), lease))
+		case rendezvous.OpDelete:
+			converted = append(converted, clientv3.OpDelete(key))
+		case rendezvous.OpDeletePrefix:
+			converted = append(converted, clientv3.OpDelete(key, clientv3.WithPrefix()))
+		}
+	}
+	return converted
+}
+
+// Watch implements [rendezvous.Store]. It starts over with a new snapshot after every interruption:
+//
+//	--> subscribe --> list ----------> yield the snapshot, then changes --the caller stops--> end
+//	        ^          |                              |
+//	        |          +--fails--> yield the error    | the stream breaks
+//	        +-------------------- pause <-------------+
+//
+// If ctx is done or the store has stopped, the stream breaks and the next List reports the reason.
 func (s *store) Watch(ctx context.Context, prefix string) iter.Seq2[rendezvous.Update, error] {
 	return func(yield func(rendezvous.Update, error) bool) {
-		for s.watch(ctx, prefix, yield) {
+		for {
+			if interrupted := s.watchOnce(ctx, prefix, yield); !interrupted {
+				return
+			}
 			sleep.For(ctx, retryDelay)
 		}
 	}
 }
 
-// watch yields a snapshot and the changes that follow it. It returns true if the watch was interrupted,
-// for example by compaction or the loss of the leader, and false if the sequence has ended.
-func (s *store) watch(ctx context.Context, prefix string, yield func(rendezvous.Update, error) bool) bool {
+// watchOnce yields a snapshot and the changes that follow it. It returns true if the watch was
+// interrupted, for example by compaction or the loss of the leader, and false if the sequence has ended.
+func (s *store) watchOnce(ctx context.Context, prefix string, yield func(rendezvous.Update, error) bool) (interrupted bool) {
 	ctx, cancel := s.bind(ctx)
 	defer cancel()
+
 	// A shared stream would keep its member and its token, either of which may be the problem.
-	w := clientv3.NewWatcher(s.client)
-	defer w.Close()
+	watcher := clientv3.NewWatcher(s.client)
+	defer watcher.Close()
+
 	// Subscribe before reading, because etcd delays a watch that starts in the past by up to 100 ms.
-	changes := w.Watch(ctx, s.prefix+prefix, clientv3.WithPrefix())
-	kvs, revision, err := s.List(ctx, prefix)
+	changes := watcher.Watch(ctx, s.prefix+prefix, clientv3.WithPrefix())
+	kvs, snapshotRevision, err := s.List(ctx, prefix)
 	if err != nil {
 		yield(rendezvous.Update{}, err)
 		return false
@@ -243,11 +329,16 @@ func (s *store) watch(ctx context.Context, prefix string, yield func(rendezvous.
 	if !yield(rendezvous.Update{Snapshot: true, Put: kvs}, nil) {
 		return false
 	}
+
 	for resp := range changes {
 		if resp.Err() != nil {
 			break
 		}
-		if u := s.merge(resp.Events, revision); len(u.Put)+len(u.Deleted) > 0 && !yield(u, nil) {
+		u := s.merge(resp.Events, snapshotRevision)
+		if len(u.Put) == 0 && len(u.Deleted) == 0 {
+			continue // the snapshot included these events
+		}
+		if !yield(u, nil) {
 			return false
 		}
 	}
@@ -255,17 +346,23 @@ func (s *store) watch(ctx context.Context, prefix string, yield func(rendezvous.
 }
 
 // merge returns the net effect of the events after the given revision.
-func (s *store) merge(events []*clientv3.Event, after int64) (u rendezvous.Update) {
-	last := map[string]int{}
+func (s *store) merge(events []*clientv3.Event, after int64) rendezvous.Update {
+	lastEvent := map[string]int{} // index by key
 	for i, e := range events {
-		last[string(e.Kv.Key)] = i
+		lastEvent[string(e.Kv.Key)] = i
 	}
+
+	var u rendezvous.Update
 	for i, e := range events {
-		switch kv := s.keyValue(e.Kv); {
-		case kv.Revision <= after || last[string(e.Kv.Key)] != i:
-		case e.Type == clientv3.EventTypeDelete:
+		superseded := lastEvent[string(e.Kv.Key)] != i
+		if superseded || e.Kv.ModRevision <= after {
+			continue
+		}
+
+		kv := s.keyValue(e.Kv)
+		if e.Type == clientv3.EventTypeDelete {
 			u.Deleted = append(u.Deleted, kv.Key)
-		default:
+		} else {
 			u.Put = append(u.Put, kv)
 		}
 	}

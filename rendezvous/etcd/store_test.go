@@ -24,6 +24,7 @@ func (s *store) Crash() { s.client.Close() }
 func startCluster(t *testing.T, cfg etcdtest.Config) (context.Context, *etcdtest.Cluster) {
 	testenv.Need(t, "etcd", etcdtest.Available)
 	t.Parallel()
+
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	t.Cleanup(cancel)
 	c, err := etcdtest.Start(ctx, cfg)
@@ -32,6 +33,7 @@ func startCluster(t *testing.T, cfg etcdtest.Config) (context.Context, *etcdtest
 	return ctx, c
 }
 
+// open connects to address as a rank of job. The test's cleanup closes the store.
 func open(ctx context.Context, t *testing.T, address, job string) *store {
 	t.Helper()
 	h, err := rendezvous.Open(ctx, rendezvous.Launch{Store: address, Job: job}, nil)
@@ -43,32 +45,46 @@ func open(ctx context.Context, t *testing.T, address, job string) *store {
 // A session holds a lease and a watch, as a rank does.
 type session struct {
 	rendezvous.Lease
-	check func() // writes with the lease and waits for the watch to report it
+	t          *testing.T
+	store      *store
+	key        string // unique to the session, and watched by it
+	nextUpdate func() (rendezvous.Update, error, bool)
 }
 
 func startSession(ctx context.Context, t *testing.T, s *store, ttl time.Duration) session {
 	lease, err := s.Grant(ctx, ttl)
 	require.NoError(t, err)
+
 	key := rand.Text()
 	next, stop := iter.Pull2(s.Watch(ctx, key))
 	t.Cleanup(stop)
-	_, err, _ = next()
+	_, err, _ = next() // the snapshot
 	require.NoError(t, err)
-	return session{lease, func() {
-		t.Helper()
-		value := rand.Text()
-		_, err := s.Txn(ctx, nil, rendezvous.Put(key, []byte(value), lease.ID))
-		require.NoError(t, err)
-		for u := (rendezvous.Update{}); len(u.Put) == 0 || string(u.Put[0].Value) != value; {
-			u, err, _ = next()
-			require.NoError(t, err)
+
+	return session{Lease: lease, t: t, store: s, key: key, nextUpdate: next}
+}
+
+// check writes with the lease and waits for the watch to report it.
+func (s session) check(ctx context.Context) {
+	s.t.Helper()
+	value := rand.Text()
+	_, err := s.store.Txn(ctx, nil, rendezvous.Put(s.key, []byte(value), s.ID))
+	require.NoError(s.t, err)
+
+	// After an outage, a snapshot with an older value may come first.
+	for {
+		u, err, _ := s.nextUpdate()
+		require.NoError(s.t, err)
+		if len(u.Put) > 0 && string(u.Put[0].Value) == value {
+			break
 		}
-		select {
-		case <-lease.Expired:
-			t.Fatal("the lease expired")
-		default:
-		}
-	}}
+	}
+
+	select {
+	case <-s.Expired:
+		s.t.Fatal("the lease expired")
+	default:
+	}
 }
 
 func TestConformance(t *testing.T) {
@@ -76,13 +92,15 @@ func TestConformance(t *testing.T) {
 	rendezvoustest.Run(t, func(t *testing.T) func() rendezvous.Store {
 		return func() rendezvous.Store { return open(ctx, t, c.URL(), t.Name()) }
 	})
+
 	t.Run("JobsAreSeparate", func(t *testing.T) {
+		// Each job leaves a key, which a later one would see if the IDs were plain prefixes.
 		for _, job := range []string{"a/b", "ab", "a", ""} {
 			s := open(ctx, t, c.URL(), job)
 			kvs, _, err := s.List(ctx, "")
 			require.NoError(t, err)
 			assert.Empty(t, kvs, job)
-			startSession(ctx, t, s, time.Minute).check()
+			startSession(ctx, t, s, time.Minute).check(ctx)
 		}
 	})
 }
@@ -91,37 +109,45 @@ func TestConformance(t *testing.T) {
 // does not reset its connections.
 func TestLeaderFails(t *testing.T) {
 	t.Parallel()
+	t.Run("killed", func(t *testing.T) { testLeaderFails(t, syscall.SIGKILL) })
+	t.Run("frozen", func(t *testing.T) { testLeaderFails(t, syscall.SIGSTOP) })
+}
+
+func testLeaderFails(t *testing.T, signal syscall.Signal) {
 	const ttl = 10 * time.Second
-	for name, signal := range map[string]syscall.Signal{"killed": syscall.SIGKILL, "frozen": syscall.SIGSTOP} {
-		t.Run(name, func(t *testing.T) {
-			ctx, c := startCluster(t, etcdtest.Config{})
-			var sessions []session
-			for range 3 * etcdtest.Size { // so that some use the leader
-				sessions = append(sessions, startSession(ctx, t, open(ctx, t, c.URL(), "job"), ttl))
-			}
-			leader, err := c.Leader(ctx)
-			require.NoError(t, err)
-			require.NoError(t, c.Signal(leader, signal))
-			start, outlived := time.Now(), time.After(ttl*3/2)
-			for _, s := range sessions {
-				s.check()
-			}
-			t.Log("all clients recovered after", time.Since(start))
-			<-outlived
-			require.NoError(t, c.Restart(leader))
-			for _, s := range sessions {
-				s.check()
-			}
-		})
+	ctx, c := startCluster(t, etcdtest.Config{})
+	var sessions []session
+	for range 3 * etcdtest.Size { // so that some use the leader
+		s := open(ctx, t, c.URL(), "job")
+		sessions = append(sessions, startSession(ctx, t, s, ttl))
+	}
+
+	leader, err := c.Leader(ctx)
+	require.NoError(t, err)
+	require.NoError(t, c.Signal(leader, signal))
+	start := time.Now()
+	ttlPassed := time.After(ttl * 3 / 2)
+	for _, s := range sessions {
+		s.check(ctx)
+	}
+	t.Log("all clients recovered after", time.Since(start))
+
+	// By now, only the leases that were renewed without the old leader are left.
+	<-ttlPassed
+	require.NoError(t, c.Restart(leader))
+	for _, s := range sessions {
+		s.check(ctx)
 	}
 }
 
 func TestOutage(t *testing.T) {
 	ctx, c := startCluster(t, etcdtest.Config{})
 	s := open(ctx, t, c.URL(), "job")
-	long, short := startSession(ctx, t, s, time.Hour), startSession(ctx, t, s, 3*time.Second)
+	long := startSession(ctx, t, s, time.Hour)
+	short := startSession(ctx, t, s, 3*time.Second)
 	assert.True(t, s.Connected())
 
+	// Without a quorum, the short lease ends and calls fail.
 	c.Kill(0)
 	c.Kill(1)
 	<-short.Expired
@@ -131,16 +157,19 @@ func TestOutage(t *testing.T) {
 	assert.ErrorIs(t, err, rendezvous.ErrUnreachable)
 	assert.False(t, s.Connected())
 
+	// The long lease and its watch survive a restart of the whole cluster.
 	for i := range etcdtest.Size {
 		require.NoError(t, c.Restart(i))
 	}
-	long.check()
-	startSession(ctx, t, s, time.Hour).check()
+	long.check(ctx)
+	startSession(ctx, t, s, time.Hour).check(ctx)
 
-	for _, step := range []func(int) error{c.Wipe, c.Restart} {
-		for i := range etcdtest.Size {
-			require.NoError(t, step(i))
-		}
+	// A cluster that has lost its data is another store.
+	for i := range etcdtest.Size {
+		require.NoError(t, c.Wipe(i))
+	}
+	for i := range etcdtest.Size {
+		require.NoError(t, c.Restart(i))
 	}
 	_, err = s.Get(ctx, "key")
 	assert.ErrorIs(t, err, rendezvous.ErrLost)
