@@ -223,6 +223,8 @@ func (c *client) redialFailed(a attempt) {
 	switch {
 	case errors.Is(a.err, ErrLost):
 		c.stop(errShutdown)
+	case errors.Is(a.err, context.DeadlineExceeded):
+		// The server may even have accepted the attempt, too late. That says nothing against it.
 	case a.serverResponded():
 		c.stop(fmt.Errorf("%w: another store answers at its address, served by %s", ErrLost, a.server.label()))
 	case isConflict(a.err) && !errors.Is(a.err, auth.ErrProtocol): // a proxy may send an error page

@@ -3,6 +3,7 @@ package rendezvous
 
 import (
 	"context"
+	"net"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -279,4 +280,48 @@ func TestMemoryPause(t *testing.T) {
 		m.Close()
 		assert.ErrorIs(t, awaitKeys(t.Context(), c, "", 1), ErrLost)
 	})
+}
+
+// A stallingConn pauses after its nth Read, like a process that is starved of CPU time.
+type stallingConn struct {
+	net.Conn
+	n int
+}
+
+func (c *stallingConn) Read(b []byte) (int, error) {
+	size, err := c.Conn.Read(b)
+	c.n--
+	if c.n == 0 {
+		<-time.After(5 * time.Second)
+	}
+	return size, err
+}
+
+// A reconnection may time out at any point of its handshake, even after the server has accepted it. The
+// client must try again instead of concluding that the store is gone.
+func TestStallDuringReconnection(t *testing.T) {
+	for read := 1; read <= 6; read++ {
+		synctest.Test(t, func(t *testing.T) {
+			n := newNetwork(t)
+			var first net.Conn
+			connect := func(ctx context.Context) (net.Conn, error) {
+				conn, err := n.connect(ctx)
+				switch n.dials.Load() {
+				case 1:
+					first = conn
+				case 2:
+					conn = &stallingConn{Conn: conn, n: read}
+				}
+				return conn, err
+			}
+			store, err := Dial(t.Context(), "192.0.2.1:1", ClientConfig{dial: connect})
+			require.NoError(t, err)
+			defer store.Close()
+
+			first.Close()
+			synctest.Wait()
+			_, err = store.Get(t.Context(), "key")
+			assert.NoError(t, err, "stall after read %d", read)
+		})
+	}
 }
