@@ -361,7 +361,7 @@ func TestDeviceWaitEventTimeout(t *testing.T) {
 // again while it was registered, until the registration is closed.
 func TestStaleRegistration(t *testing.T) {
 	devices := newDevices(t, 2)
-	runGroup(t, 2, gpuConfig("direct"), func(ctx context.Context, g *allreduce.Group) error {
+	errs := runGroup(t, 2, gpuConfig("direct"), func(ctx context.Context, g *allreduce.Group) error {
 		d := devices[g.Rank()]
 		x, err := d.Alloc(1 << 18)
 		assert.NoError(t, err)
@@ -387,6 +387,7 @@ func TestStaleRegistration(t *testing.T) {
 		checkRecvIntoStaleMemory(ctx, t, g, d, x)
 		return nil
 	})
+	requireNoErrors(t, errs)
 }
 
 // checkRecvIntoStaleMemory registers x again, and has rank 1 send to rank 0, whose x is then stale.

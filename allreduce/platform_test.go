@@ -46,6 +46,8 @@ func TestPlatformAlloc(t *testing.T) {
 		if err != nil {
 			return err
 		}
+		defer allreduce.Free(g, x)
+
 		return checkSum(ctx, g, x, 1)
 	})
 }
