@@ -17,20 +17,16 @@ func newRoot(args []string) *cobra.Command {
 		if err := o.complete(c.Flags().Changed); err != nil {
 			return err
 		}
-		if s := runBenchmark(o, args); s != cli.OK {
-			return cli.Status(s)
+		status := runBenchmark(o, args)
+		if status != cli.OK {
+			return cli.Status(status)
 		}
 		return nil
 	}
 	root.Args = func(c *cobra.Command, stray []string) error {
-		if err := rejectMoved(stray); err != nil { // as in: arbench -np 4 exec ./train
-			return err
-		}
-		if list := suggestList(c, args, stray); list != "" {
-			return cli.Usagef("multiple values must be separated by commas: %s", list)
-		}
-		return cli.NoArguments(c, stray)
+		return rejectStray(c, args, stray)
 	}
+
 	ncclTestsTopic := &cobra.Command{
 		Use:         "nccl-tests",
 		Short:       "compatibility with nccl-tests command lines",
@@ -46,19 +42,35 @@ func newRoot(args []string) *cobra.Command {
 // measureCommand returns the root command without subcommands, and the options its flags set.
 func measureCommand() (*cobra.Command, *options) {
 	c := &cobra.Command{
-		Use:         "arbench [flags]",
-		Short:       "benchmark and validate collective operations",
-		Long:        arbenchHelp,
-		Example:     examples,
-		Annotations: map[string]string{cli.ExitStatus: exitStatus, cli.HiddenGroup: compatGroup},
-		Version:     cli.VersionLine("arbench"),
-		Args:        cli.NoArguments, ValidArgsFunction: cli.NoCompletion, SilenceErrors: true, SilenceUsage: true,
+		Use:               "arbench [flags]",
+		Short:             "benchmark and validate collective operations",
+		Long:              arbenchHelp,
+		Example:           examples,
+		Annotations:       map[string]string{cli.ExitStatus: exitStatus, cli.HiddenGroup: compatGroup},
+		Version:           cli.VersionLine("arbench"),
+		Args:              cli.NoArguments,
+		ValidArgsFunction: cli.NoCompletion,
+		SilenceErrors:     true,
+		SilenceUsage:      true,
 	}
 	cli.AcceptUnderscores(c)
 	c.Flags().SortFlags = false
+
 	o := defaults()
 	o.declare(&cli.Flags{Command: c})
 	return c, o
+}
+
+// rejectStray returns a usage error if the command line args has positional arguments, which stray
+// lists. The error suggests what the user probably meant.
+func rejectStray(c *cobra.Command, args, stray []string) error {
+	if err := rejectMoved(stray); err != nil { // as in: arbench -np 4 exec ./train
+		return err
+	}
+	if list := suggestList(c, args, stray); list != "" {
+		return cli.Usagef("multiple values must be separated by commas: %s", list)
+	}
+	return cli.NoArguments(c, stray)
 }
 
 // suggestList returns the corrected flag if the stray arguments look like a space-separated list,
@@ -67,23 +79,38 @@ func suggestList(c *cobra.Command, args, stray []string) string {
 	if len(stray) == 0 {
 		return ""
 	}
-	first := slices.Index(args, stray[0])
-	if first < 2 {
+
+	// The flag has consumed the first value, so the first stray argument is the second value.
+	second := slices.Index(args, stray[0])
+	if second < 2 {
 		return ""
 	}
-	flag, values := args[first-2], args[first-1:]
-	if end := slices.IndexFunc(values, func(v string) bool { return strings.HasPrefix(v, "-") }); end >= 0 {
+	flag := args[second-2]
+	if !isListFlag(c, flag) {
+		return ""
+	}
+
+	values := args[second-1:]
+	if end := slices.IndexFunc(values, isFlag); end >= 0 {
 		values = values[:end]
 	}
-	name := strings.TrimLeft(flag, "-")
-	f := c.Flags().Lookup(name)
-	if len(name) == 1 {
-		f = c.Flags().ShorthandLookup(name)
-	}
-	if f == nil || f.Value.Type() != "LIST" || !strings.HasPrefix(flag, "-") {
-		return ""
-	}
 	return flag + " " + strings.Join(values, ",")
+}
+
+func isFlag(arg string) bool { return strings.HasPrefix(arg, "-") }
+
+// isListFlag reports whether arg, such as "-d", is a flag of c that takes a comma-separated list.
+func isListFlag(c *cobra.Command, arg string) bool {
+	if !isFlag(arg) {
+		return false
+	}
+
+	name := strings.TrimLeft(arg, "-")
+	flag := c.Flags().Lookup(name)
+	if len(name) == 1 {
+		flag = c.Flags().ShorthandLookup(name)
+	}
+	return flag != nil && flag.Value.Type() == "LIST"
 }
 
 // Text shared by the help output and the man page.

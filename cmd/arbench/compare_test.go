@@ -3,9 +3,9 @@ package main
 import (
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/bench"
@@ -17,12 +17,12 @@ func TestCompare(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	name := func(n string) string { return filepath.Join(dir, n) }
-	if r := arbench(t, "-np", "2", "-e", "4K", "-J", name("old.json")); r.Status != 0 {
-		t.Fatalf("status %d\n%s", r.Status, r.Stderr)
-	}
-	if r := arbench(t, "-np", "3", "-e", "4K", "-J", name("three.json")); r.Status != 0 {
-		t.Fatalf("status %d\n%s", r.Status, r.Stderr)
-	}
+	r := arbench(t, "-np", "2", "-e", "4K", "-J", name("old.json"))
+	require.Zero(t, r.Status, r.Stderr)
+	r = arbench(t, "-np", "3", "-e", "4K", "-J", name("three.json"))
+	require.Zero(t, r.Status, r.Stderr)
+
+	// The report has rows for 1K and 4K, so this changes two of its four measurements.
 	slow := readJSON(t, name("old.json"))
 	for _, row := range slow.Results {
 		for i := range row.Repeats.InPlace {
@@ -33,24 +33,27 @@ func TestCompare(t *testing.T) {
 	require.NoError(t, err)
 	defer f.Close()
 	require.NoError(t, bench.WriteJSON(f, &slow))
-	for _, c := range []struct {
+
+	cases := []struct {
 		old, new string
 		status   int
 		message  string
 	}{
-		{"old.json", "old.json", cli.OK, "# slower: 0 of 4 measurements; faster: 0\n"},
-		{"old.json", "slow.json", cli.Failed, "# slower: 2 of 4 measurements; faster: 0\n"},
-		{"slow.json", "old.json", cli.OK, "# slower: 0 of 4 measurements; faster: 2\n"},
-		{"old.json", "three.json", cli.Usage, "differ in number of ranks: 2 vs. 3\n"},
-		{"old.json", "none.json", cli.Usage, "no such file"},
-	} {
+		{old: "old.json", new: "old.json", status: cli.OK, message: "# slower: 0 of 4 measurements; faster: 0\n"},
+		{old: "old.json", new: "slow.json", status: cli.Failed, message: "# slower: 2 of 4 measurements; faster: 0\n"},
+		{old: "slow.json", new: "old.json", status: cli.OK, message: "# slower: 0 of 4 measurements; faster: 2\n"},
+		{old: "old.json", new: "three.json", status: cli.Usage, message: "differ in number of ranks: 2 vs. 3\n"},
+		{old: "old.json", new: "none.json", status: cli.Usage, message: "no such file"},
+	}
+	for _, c := range cases {
 		r := arbench(t, "compare", name(c.old), name(c.new), "-J", name("c.json"))
-		if r.Status != c.status || !strings.Contains(r.Stdout+r.Stderr, c.message) {
-			t.Errorf("%s and %s: status %d, want %d and %q\n%s%s",
-				c.old, c.new, r.Status, c.status, c.message, r.Stdout, r.Stderr)
-		}
+		output := r.Stdout + r.Stderr
+		assert.Equal(t, c.status, r.Status, "%s and %s:\n%s", c.old, c.new, output)
+		assert.Contains(t, output, c.message, "%s and %s", c.old, c.new)
 	}
-	if text, err := os.ReadFile(name("c.json")); err != nil || !strings.Contains(string(text), `"faster": 2`) {
-		t.Errorf("want a JSON report with 2 faster results, got: %v\n%s", err, text)
-	}
+
+	// The usage errors have not replaced the file of the third case.
+	text, err := os.ReadFile(name("c.json"))
+	require.NoError(t, err)
+	assert.Contains(t, string(text), `"faster": 2`)
 }

@@ -14,11 +14,12 @@ import (
 // compatOptions holds flags accepted for compatibility with nccl-tests and the OSU
 // Micro-Benchmarks.
 type compatOptions struct {
-	gpus, threads int      // nccl-tests -g and -t; their product is the number of ranks
-	aggregated    int      // nccl-tests -m: operations per iteration
-	warmUp        int      // OSU -x
-	osu           bool     // -m MIN:MAX was given, so -i and -x have their OSU meanings
-	notes         []string // differences in behavior to report to the user
+	gpus       int      // nccl-tests -g
+	threads    int      // nccl-tests -t; gpus × threads is the number of ranks
+	aggregated int      // nccl-tests -m: operations per iteration
+	warmUp     int      // -x: warmup iterations in OSU; in nccl-tests a CTA policy, which must be 0
+	osu        bool     // -m MIN:MAX was given, so -i and -x have their OSU meanings
+	notes      []string // differences in behavior to report to the user
 }
 
 // ncclTestsHelp is the text of "arbench help nccl-tests".
@@ -32,48 +33,40 @@ transport, algorithm or collective. Unsupported features cause an error.`
 // declareCompat registers the compatibility flags.
 func (o *options) declareCompat(f *cli.Flags) {
 	f.Group = compatGroup
-	x := &o.compat
-	f.Add("g", "ngpus", "N", "1", "launch ngpus x nthreads local ranks", cli.Into(&x.gpus, cli.Int), cli.NoCompletion)
-	f.Add("", "nthreads", "N", "1", "see --ngpus; same as -t N", o.number(o.setThreads), cli.NoCompletion)
+
+	// Flags that map to native options.
+	f.Add("g", "ngpus", "N", "1", "launch ngpus x nthreads local ranks", cli.Into(&o.compat.gpus, cli.Int), cli.NoCompletion)
+	f.Add("", "nthreads", "N", "1", "see --ngpus; same as -t N", number(o.setThreads), cli.NoCompletion)
 	f.Add("m", "agg-iters", "N", "1",
 		"multiply the iteration count by N; "+
 			"MIN:MAX instead sets the size range as in OSU, and makes -i and -x the timed and warmup iteration counts",
 		o.setAggregated, cli.NoCompletion)
-	f.Add("z", "blocking", "0|1", "0", "1 selects --mode latency", o.number(func(n int) error {
-		if n != 0 {
-			o.bench.Mode = bench.Latency
-		}
-		return nil
-	}), bits.Complete)
+	f.Add("z", "blocking", "0|1", "0", "1 selects --mode latency", number(o.setBlocking), bits.Complete)
 	f.Add("R", "local-register", "0|1|2", "1", "0 selects --memory unregistered; 1 and 2 select --memory registered",
-		o.number(func(n int) error {
-			o.bench.Memory = bench.Registered
-			if n == 0 {
-				o.bench.Memory = bench.Unregistered
-			}
-			return nil
-		}), cli.NoCompletion)
+		number(o.setLocalRegister), cli.NoCompletion)
+
+	// Flags without effect.
 	f.Add("", "average", "0|1|2|3", "3", "ignored: the maximum across ranks is always reported; same as -a N",
-		o.number(o.setAverage), cli.NoCompletion)
+		number(o.setAverage), cli.NoCompletion)
 	f.Add("", "report-cputime", "0|1", "0", "ignored: -J always includes CPU time as cpu_us; same as -C N",
-		o.number(o.setCPUTime), bits.Complete)
+		number(o.setCPUTime), bits.Complete)
 	f.Add("p", "parallel-init", "0|1", "1", "ignored: ranks always join in parallel",
-		o.number(func(int) error { return nil }), bits.Complete)
-	f.Add("y", "stream-null", "0", "0", "unsupported", o.unsupported("the null stream is not supported"), cli.NoCompletion)
-	f.Add("G", "cudagraph", "0", "0", "unsupported", o.unsupported("CUDA graph capture is not supported"), cli.NoCompletion)
-	f.Add("x", "cta-policy", "0", "0", "unsupported; see -m for the OSU meaning of -x", func(text string) error {
-		return cli.Into(&x.warmUp, cli.Int)(text)
-	}, cli.NoCompletion)
-	f.Add("D", "device-implementation", "0", "0", "unsupported",
-		o.unsupported("the device API is not supported"), cli.NoCompletion)
-	f.Add("V", "device-cta-count", "N", "", "unsupported", o.unsupported("the device API is not supported"), cli.NoCompletion)
+		number(func(int) error { return nil }), bits.Complete)
+
+	// Flags that must be 0. completeCompat checks -x, because its meaning depends on -m.
+	f.Add("y", "stream-null", "0", "0", "unsupported", unsupported("the null stream is not supported"), cli.NoCompletion)
+	f.Add("G", "cudagraph", "0", "0", "unsupported", unsupported("CUDA graph capture is not supported"), cli.NoCompletion)
+	f.Add("x", "cta-policy", "0", "0", "unsupported; see -m for the OSU meaning of -x",
+		cli.Into(&o.compat.warmUp, cli.Int), cli.NoCompletion)
+	f.Add("D", "device-implementation", "0", "0", "unsupported", unsupported("the device API is not supported"), cli.NoCompletion)
+	f.Add("V", "device-cta-count", "N", "", "unsupported", unsupported("the device API is not supported"), cli.NoCompletion)
 	f.Add("S", "report-timestamps", "0", "0", "unsupported; -J records the start and end time",
-		o.unsupported("per-row timestamps are not supported (-J records the start and end time)"), cli.NoCompletion)
-	f.Add("M", "memory-report", "0", "0", "unsupported", o.unsupported("memory reports are not supported"), cli.NoCompletion)
+		unsupported("per-row timestamps are not supported (-J records the start and end time)"), cli.NoCompletion)
+	f.Add("M", "memory-report", "0", "0", "unsupported", unsupported("memory reports are not supported"), cli.NoCompletion)
 }
 
 // number returns the setter of an integer flag.
-func (o *options) number(set func(n int) error) func(string) error {
+func number(set func(n int) error) func(string) error {
 	return func(text string) error {
 		n, err := cli.Int(text)
 		if err != nil {
@@ -84,8 +77,8 @@ func (o *options) number(set func(n int) error) func(string) error {
 }
 
 // unsupported returns a setter that rejects nonzero values with the given reason.
-func (o *options) unsupported(reason string) func(string) error {
-	return o.number(func(n int) error {
+func unsupported(reason string) func(string) error {
+	return number(func(n int) error {
 		if n != 0 {
 			return fmt.Errorf("%s; remove this flag", reason)
 		}
@@ -93,16 +86,16 @@ func (o *options) unsupported(reason string) func(string) error {
 	})
 }
 
-// orNumber returns the setter of an overloaded short flag. It passes a number to set (the
-// nccl-tests meaning) and any other value to named.
-func (o *options) orNumber(named func(string) error, letter string, set func(n int) error) func(string) error {
+// orNumber returns the setter of an overloaded short flag, such as "-t". It passes a number to
+// setNumber (the nccl-tests meaning) and any other value to setName.
+func (o *options) orNumber(setName func(string) error, flag string, setNumber func(n int) error) func(string) error {
 	return func(text string) error {
 		n, err := strconv.Atoi(text)
 		if err != nil {
-			return named(text)
+			return setName(text)
 		}
-		o.note("%s %d is interpreted as in nccl-tests; see arbench -h for %s NAME", letter, n, letter)
-		return set(n)
+		o.note("%s %d is interpreted as in nccl-tests; see arbench -h for %s NAME", flag, n, flag)
+		return setNumber(n)
 	}
 }
 
@@ -111,8 +104,25 @@ func (o *options) setThreads(n int) error {
 	return nil
 }
 
+func (o *options) setBlocking(n int) error {
+	if n != 0 {
+		o.bench.Mode = bench.Latency
+	}
+	return nil
+}
+
+func (o *options) setLocalRegister(n int) error {
+	if n == 0 {
+		o.bench.Memory = bench.Unregistered
+	} else {
+		o.bench.Memory = bench.Registered
+	}
+	return nil
+}
+
 func (o *options) setAverage(n int) error {
-	if n != 3 {
+	const maximum = 3 // in the numbering of nccl-tests
+	if n != maximum {
 		o.note("--average is ignored; the maximum across ranks is always reported (--average 3)")
 	}
 	return nil
@@ -134,54 +144,66 @@ func (o *options) setCPUTime(n int) error {
 	return nil
 }
 
+// setAggregated parses -m: a count as in nccl-tests, or a size range MIN:MAX as in OSU. Either bound
+// may be omitted.
 func (o *options) setAggregated(text string) error {
-	first, last, osu := strings.Cut(text, ":")
-	if !osu {
+	first, last, isRange := strings.Cut(text, ":")
+	if !isRange {
 		return cli.Into(&o.compat.aggregated, cli.Int)(text)
 	}
+
 	o.compat.osu = true
-	s := &o.bench.Sizes
-	s.Factor = 2
+	sizes := &o.bench.Sizes
+	sizes.Factor = 2
 	if first != "" {
-		if err := cli.Into(&s.First, bench.ParseSize)(first); err != nil {
+		if err := cli.Into(&sizes.First, bench.ParseSize)(first); err != nil {
 			return err
 		}
 	}
 	if last == "" {
 		return nil
 	}
-	return cli.Into(&s.Last, bench.ParseSize)(last)
+	return cli.Into(&sizes.Last, bench.ParseSize)(last)
 }
 
 // completeCompat translates the compatibility flags to native options.
 func (o *options) completeCompat(isSet func(name string) bool) error {
-	x, b := &o.compat, &o.bench
-	if isSet("ngpus") || x.threads != 1 {
+	compat := &o.compat
+	if isSet("ngpus") || compat.threads != 1 {
 		if isSet("np") {
 			return cli.Usagef("-np and -g both set the number of ranks; use only one")
 		}
-		o.ranks = x.gpus * x.threads
+		o.ranks = compat.gpus * compat.threads
 		if !o.gpu.Enabled {
 			o.note("buffers are in host memory; use --device cuda for GPU memory")
 		}
 	}
-	if x.aggregated > 1 {
-		b.Iterations *= x.aggregated
+
+	if compat.aggregated > 1 {
+		o.bench.Iterations *= compat.aggregated
 	}
-	if !x.osu {
-		if x.warmUp != 0 {
-			return cli.Usagef("-x %d: CTA policies are not supported; remove this flag, or use -w for warmup iterations",
-				x.warmUp)
-		}
+
+	if compat.osu {
+		o.reinterpretAsOSU(isSet)
 		return nil
 	}
-	if isSet("stepbytes") {
-		b.Iterations, b.Sizes.Step = b.Sizes.Step, 0
-	}
-	if isSet("cta-policy") {
-		b.WarmUp = x.warmUp
+	if compat.warmUp != 0 {
+		return cli.Usagef("-x %d: CTA policies are not supported; remove this flag, or use -w for warmup iterations",
+			compat.warmUp)
 	}
 	return nil
+}
+
+// reinterpretAsOSU makes -i the number of timed iterations and -x the number of warmup iterations.
+// Their setters cannot do this, because -m may follow them on the command line.
+func (o *options) reinterpretAsOSU(isSet func(name string) bool) {
+	if isSet("stepbytes") { // -i
+		o.bench.Iterations = o.bench.Sizes.Step
+		o.bench.Sizes.Step = 0
+	}
+	if isSet("cta-policy") { // -x
+		o.bench.WarmUp = o.compat.warmUp
+	}
 }
 
 // note queues a message for printNotes.

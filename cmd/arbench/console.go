@@ -15,7 +15,9 @@ type console struct {
 	table    *bench.Table
 	report   *bench.Report
 	progress *cli.Progress
-	complete int // number of leading report rows that belong to a completed cycle
+	// completedRows is the number of rows of the last completed cycle. They come first in the
+	// report, and are followed by those of the cycle in progress.
+	completedRows int
 }
 
 // newConsole prints the table header and starts the progress bar.
@@ -23,6 +25,7 @@ func newConsole(o *options, g *allreduce.Group, devices []bench.Device, table *b
 	setup := setupOf(o, g)
 	setup.Devices = devices
 	c := &console{options: o, table: table, report: bench.NewReport(setup)}
+
 	table.Header(c.report.Config)
 	c.progress = cli.StartProgress(os.Stderr, "measuring", o.cycles*o.bench.Work(g.Size()))
 	return c
@@ -30,14 +33,34 @@ func newConsole(o *options, g *allreduce.Group, devices []bench.Device, table *b
 
 // setupOf describes the run on g.
 func setupOf(o *options, g *allreduce.Group) bench.Setup {
-	i, b := g.Info(), &o.bench
+	info := g.Info()
+	b := &o.bench
 	return bench.Setup{
-		Program: cli.ProgramName("arbench"), Library: i.Version, Go: cli.GoVersion(),
-		Ranks: g.Size(), Transport: i.Transport, Reason: i.Reason, Interface: i.Network, Algorithm: o.algorithm,
-		SubChunk: i.SubChunk, Depth: i.Depth, Conns: i.Conns, Mode: b.Mode,
-		MinBytes: b.Sizes.First, MaxBytes: b.Sizes.Last, Factor: b.Sizes.Factor, StepBytes: b.Sizes.Step,
-		Iterations: b.Iterations, WarmUp: b.WarmUp, Exact: b.Exact, Check: b.Check,
-		Seed: b.Seed, Percentiles: b.Percentiles, Units: bench.ReportUnits,
+		Program: cli.ProgramName("arbench"),
+		Library: info.Version,
+		Go:      cli.GoVersion(),
+
+		Ranks:     g.Size(),
+		Transport: info.Transport,
+		Reason:    info.Reason,
+		Interface: info.Network,
+		Algorithm: o.algorithm,
+		SubChunk:  info.SubChunk,
+		Depth:     info.Depth,
+		Conns:     info.Conns,
+
+		Mode:        b.Mode,
+		MinBytes:    b.Sizes.First,
+		MaxBytes:    b.Sizes.Last,
+		Factor:      b.Sizes.Factor,
+		StepBytes:   b.Sizes.Step,
+		Iterations:  b.Iterations,
+		WarmUp:      b.WarmUp,
+		Exact:       b.Exact,
+		Check:       b.Check,
+		Seed:        b.Seed,
+		Percentiles: b.Percentiles,
+		Units:       bench.ReportUnits,
 	}
 }
 
@@ -61,22 +84,24 @@ func (c *console) Row(r bench.Result) {
 
 // endCycle drops the previous cycle's rows, so output files hold the last completed cycle.
 func (c *console) endCycle() {
-	r := c.report
-	r.Results = r.Results[c.complete:]
-	c.complete = len(r.Results)
+	c.report.Results = c.report.Results[c.completedRows:]
+	c.completedRows = len(c.report.Results)
 }
 
 // end finalizes the report and, if err is nil, prints the summary.
 func (c *console) end(err error) {
 	c.progress.Stop()
-	if c.complete > 0 {
-		c.report.Results = c.report.Results[:c.complete]
+
+	// Keep the rows of an unfinished cycle only if there are no others.
+	if c.completedRows > 0 {
+		c.report.Results = c.report.Results[:c.completedRows]
 	}
 	c.report.End(err)
 	c.table.Network(c.report.Network)
 	if err != nil {
 		return
 	}
+
 	if want := c.options.minBusBW; want > 0 {
 		c.report.Require(bench.Bandwidth(want))
 	}

@@ -24,7 +24,8 @@ type explainOptions struct {
 	sizes          bench.Sizes
 	query          tuner.Query
 	transport      string
-	nics, nicRate  int
+	nics           int // per host; 0 if --nics is not given
+	nicRate        int // in Gbit/s; 0 selects the rate of the profile
 	reductionOrder allreduce.ReductionOrder
 	profile        *calibration.Profile
 }
@@ -46,11 +47,13 @@ func (e *explainOptions) declare(f *cli.Flags) {
 	f.Add("e", "maxbytes", "SIZE", "64M", "maximum size in bytes", cli.Into(&e.sizes.Last, bench.ParseSize), cli.NoCompletion)
 	f.Add("f", "stepfactor", "K", "8", "multiplication factor between sizes",
 		cli.Into(&e.sizes.Factor, cli.Int), cli.NoCompletion)
+
 	f.Add("", "hosts", "N,N,...", "", "number of ranks on each host; overrides -np",
 		cli.Into(&e.query.Hosts, parseHosts), cli.NoCompletion)
 	f.Add("", "nics", "N", "1", "number of NICs on each host", cli.Into(&e.nics, cli.Int), cli.NoCompletion)
 	f.Add("", "nic-rate", "GBITS", "", "link rate of each NIC in Gbit/s (default from the profile)",
 		cli.Into(&e.nicRate, cli.Int), cli.NoCompletion)
+
 	transports := cli.Choice{Noun: "transport", Available: []string{"auto", "shm", "tcp"}}
 	f.Add("t", "transport", "NAME", "auto", "intra-node transport: auto or shm for shared memory, or tcp",
 		cli.Into(&e.transport, transports.Find), transports.Complete)
@@ -66,6 +69,7 @@ func (e *explainOptions) complete(isSet func(name string) bool) error {
 	if err := e.sizes.Validate(); err != nil {
 		return cli.Usagef("%w; see -b, -e and -f", err)
 	}
+
 	q := &e.query
 	if len(q.Hosts) > 0 {
 		q.Ranks = 0
@@ -78,10 +82,14 @@ func (e *explainOptions) complete(isSet func(name string) bool) error {
 	if q.Ranks < 1 || q.Ranks > schedule.MaxRanks {
 		return cli.Usagef("-np %d: want 1 to %d ranks", q.Ranks, schedule.MaxRanks)
 	}
-	if isSet("nics") && e.nics < 1 || isSet("nic-rate") && e.nicRate < 1 {
+
+	invalidNICs := isSet("nics") && e.nics < 1
+	invalidRate := isSet("nic-rate") && e.nicRate < 1
+	if invalidNICs || invalidRate {
 		return cli.Usagef("--nics and --nic-rate must be at least 1")
 	}
 	q.NICs = tuner.Rails(q.Hosts, max(e.nics, 1), float64(e.nicRate))
+
 	q.Shared = e.transport != "tcp"
 	q.RankOrder = e.reductionOrder == allreduce.RankOrder
 	q.Network = e.profile.NewNetwork(q, nil, nil)
@@ -89,7 +97,8 @@ func (e *explainOptions) complete(isSet func(name string) bool) error {
 }
 
 // parseHosts parses a list of ranks per host, such as "4,4,2".
-func parseHosts(text string) (hosts []int, err error) {
+func parseHosts(text string) ([]int, error) {
+	var hosts []int
 	for word := range strings.SplitSeq(text, ",") {
 		n, err := strconv.Atoi(word)
 		if err != nil || n < 1 {
@@ -100,33 +109,37 @@ func parseHosts(text string) (hosts []int, err error) {
 	return hosts, nil
 }
 
+// print writes a table with the tuner's choice for each size.
 func (e *explainOptions) print(out io.Writer) error {
 	q := &e.query
 	header := fmt.Sprintf("# %v on %d ranks, per host %v; profile %q; rank order %t; depth %d, 1 connection per peer",
 		q.Collective, q.Ranks, q.Hosts, e.profile.Name, q.RankOrder, e.profile.Depth(q.Hosts))
-	_, err := fmt.Fprintf(out, "%s\n#%5s  %-20s  %9s  %8s  %s\n",
+	_, writeErr := fmt.Fprintf(out, "%s\n#%5s  %-20s  %9s  %8s  %s\n",
 		bench.WrapLine(header, "#   ", cli.Columns), "size", "algorithm", "sub-chunk", "estimate", "runner-up")
+
 	for _, size := range e.sizes.List() {
-		e.query.Bytes = tuner.SizeClass(size)
-		c, chooseErr := e.profile.Choose(e.query)
-		if chooseErr != nil {
-			return cli.Usagef("%w", chooseErr)
+		q.Bytes = tuner.SizeClass(size)
+		choice, err := e.profile.Choose(*q)
+		if err != nil {
+			return cli.Usagef("%w", err)
 		}
-		if err == nil {
-			_, err = fmt.Fprintf(out, "%6s  %-20s  %9s  %8v  %s\n",
-				bench.FormatSize(size), c.Algorithm, e.subChunk(c.Algorithm, size), threeDigits(c.CostNS), runnerUp(c.Others))
+		if writeErr != nil {
+			continue // a usage error at a later size takes precedence
 		}
+		_, writeErr = fmt.Fprintf(out, "%6s  %-20s  %9s  %8v  %s\n",
+			bench.FormatSize(size), choice.Algorithm, e.subChunk(choice.Algorithm, size),
+			threeDigits(choice.CostNS), runnerUp(choice.Others))
 	}
-	return err
+	return writeErr
 }
 
 // runnerUp describes the cheapest eligible alternative.
 func runnerUp(others []tuner.Candidate) string {
-	others = slices.DeleteFunc(slices.Clone(others), func(c tuner.Candidate) bool { return c.Excluded != "" })
-	if len(others) == 0 {
+	eligible := slices.DeleteFunc(slices.Clone(others), func(c tuner.Candidate) bool { return c.Excluded != "" })
+	if len(eligible) == 0 {
 		return "none"
 	}
-	next := slices.MinFunc(others, func(a, b tuner.Candidate) int { return cmp.Compare(a.CostNS, b.CostNS) })
+	next := slices.MinFunc(eligible, func(a, b tuner.Candidate) int { return cmp.Compare(a.CostNS, b.CostNS) })
 	return fmt.Sprintf("%s, %v", next.Algorithm, threeDigits(next.CostNS))
 }
 
@@ -146,5 +159,7 @@ func (e *explainOptions) subChunk(algorithm string, size int) string {
 	if err != nil || algorithm == tuner.Direct {
 		return "-" // nothing is sent
 	}
-	return bench.FormatSize(pipeline.MaxMessageSize(sched, size, 4, pipeline.DefaultSubChunk))
+
+	const elementSize = 4 // float32
+	return bench.FormatSize(pipeline.MaxMessageSize(sched, size, elementSize, pipeline.DefaultSubChunk))
 }

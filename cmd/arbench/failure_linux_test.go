@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
@@ -40,18 +41,23 @@ func skipHeading(t *testing.T, r *cmdtest.Process) {
 }
 
 // children returns the PIDs of parent's children in ascending order.
-func children(t *testing.T, parent int) (pids []int) {
+func children(t *testing.T, parent int) []int {
 	t.Helper()
 	stats, err := filepath.Glob("/proc/[0-9]*/stat")
 	require.NoError(t, err)
+
+	var pids []int
 	for _, path := range stats {
 		text, err := os.ReadFile(path)
 		if err != nil {
 			continue // the process has exited
 		}
-		after := strings.Fields(string(text[bytes.LastIndexByte(text, ')')+1:]))
-		if after[1] == strconv.Itoa(parent) {
-			pid, _ := strconv.Atoi(strings.Split(path, "/")[2])
+
+		// The format is "PID (NAME) STATE PPID ...", and NAME may contain spaces and parentheses.
+		afterName := text[bytes.LastIndexByte(text, ')')+1:]
+		ppid := strings.Fields(string(afterName))[1]
+		if ppid == strconv.Itoa(parent) {
+			pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(path)))
 			pids = append(pids, pid)
 		}
 	}
@@ -59,63 +65,72 @@ func children(t *testing.T, parent int) (pids []int) {
 	return pids
 }
 
+// killedBySignal is the exit status that Wait returns for a process that a signal has killed.
+const killedBySignal = -1
+
 func TestKilledRank(t *testing.T) {
 	for victim := range 3 {
 		report := filepath.Join(t.TempDir(), "r.json")
 		r := start(t, append(longRun, "-J", report)...)
 		require.Len(t, r.Ranks, 3)
+
 		require.NoError(t, syscall.Kill(r.Ranks[victim], syscall.SIGKILL))
-		if status := r.Wait(t, 15*time.Second); status != cli.Failed {
-			t.Errorf("exit status is %d, want %d", status, cli.Failed)
-		}
+		status := r.Wait(t, 15*time.Second)
+		assert.Equal(t, cli.Failed, status, "victim %d", victim)
+
 		text := r.Stderr.String()
 		want := fmt.Sprintf("arbench: rank %d (pid %d) was killed by signal 9 (killed)", victim, r.Ranks[victim])
 		if !strings.HasPrefix(text, want) || strings.Count(text, "\n") > 3 {
 			t.Errorf("victim %d: want %q and at most two lines more:\n%s", victim, want, text)
 		}
-		if victim != 0 && len(readJSON(t, report).Errors) != 1 {
-			t.Errorf("victim %d: want exactly one error in the JSON report", victim)
+		if victim != 0 { // rank 0 writes the report
+			assert.Len(t, readJSON(t, report).Errors, 1, "victim %d", victim)
 		}
 	}
 }
 
 // TestParentDeathSignal checks that the kernel kills a rank whose parent is killed.
 func TestParentDeathSignal(t *testing.T) {
-	cmd := exec.Command(os.Args[0])
-	cmd.Env = append(os.Environ(), sleeperVariable+"=1")
-	stdout, err := cmd.StdoutPipe()
+	parent := exec.Command(os.Args[0])
+	parent.Env = append(os.Environ(), sleeperVariable+"=1")
+	stdout, err := parent.StdoutPipe()
 	require.NoError(t, err)
-	require.NoError(t, cmd.Start())
+	require.NoError(t, parent.Start())
+
+	// The parent prints a line when it has started its child.
 	_, err = bufio.NewReader(stdout).ReadString('\n')
 	require.NoError(t, err)
-	pids := children(t, cmd.Process.Pid)
-	if err := cmd.Process.Kill(); err != nil || len(pids) != 1 {
-		t.Fatalf("kill: %v; children are %v, want one", err, pids)
-	}
-	_ = cmd.Wait()
+	pids := children(t, parent.Process.Pid)
+
+	require.NoError(t, parent.Process.Kill())
+	require.Len(t, pids, 1)
+	_ = parent.Wait()
 	cmdtest.CheckExited(t, pids)
 }
 
 func TestKilledArbench(t *testing.T) {
 	r := start(t, longRun...)
 	require.NoError(t, r.Cmd.Process.Kill())
-	if status := r.Wait(t, 5*time.Second); status != -1 {
-		t.Errorf("exit status is %d, want -1 (killed)", status)
-	}
+	status := r.Wait(t, 5*time.Second)
+	assert.Equal(t, killedBySignal, status)
 }
 
 func TestInterrupt(t *testing.T) {
+	cases := []struct {
+		signal syscall.Signal
+		status int
+	}{
+		{syscall.SIGINT, killedBySignal}, // so that an enclosing shell loop stops
+		{syscall.SIGTERM, cli.Failed},
+	}
 	for _, transport := range []string{"tcp", "inproc"} {
-		for _, signal := range []syscall.Signal{syscall.SIGINT, syscall.SIGTERM} {
+		for _, c := range cases {
 			r := start(t, append(longRun, "-t", transport)...)
-			require.NoError(t, r.Cmd.Process.Signal(signal))
-			want := cli.Failed
-			if signal == syscall.SIGINT {
-				want = -1 // killed by the signal, so that an enclosing shell loop stops
-			}
-			if status := r.Wait(t, 5*time.Second); status != want || r.Stderr.String() != "arbench: interrupted\n" {
-				t.Errorf("%s %v: status %d, %s", transport, signal, status, r.Stderr)
-			}
+			require.NoError(t, r.Cmd.Process.Signal(c.signal))
+
+			status := r.Wait(t, 5*time.Second)
+			assert.Equal(t, c.status, status, "%s %v", transport, c.signal)
+			assert.Equal(t, "arbench: interrupted\n", r.Stderr.String(), "%s %v", transport, c.signal)
 		}
 	}
 }
@@ -127,15 +142,15 @@ func TestUntilInterrupt(t *testing.T) {
 		report := filepath.Join(t.TempDir(), "r.json")
 		r := start(t, "-np", "2", "-b", "1K", "-e", "4K", "-N", "0", "-t", transport, "-J", report)
 		skipHeading(t, r) // of the second cycle
+
 		require.NoError(t, r.Cmd.Process.Signal(syscall.SIGINT))
 		rest := r.ReadRest()
-		if status := r.Wait(t, 10*time.Second); status != cli.OK || r.Stderr.String() != "" ||
-			!strings.Contains(rest, "# Avg bus bandwidth") {
-			t.Errorf("%s: status %d, %s\n%s", transport, status, r.Stderr, rest)
-		}
-		if results := readJSON(t, report).Results; len(results) != 2 {
-			t.Errorf("%s: report has %d rows, want the 2 of the last completed cycle", transport, len(results))
-		}
+		status := r.Wait(t, 10*time.Second)
+
+		assert.Equal(t, cli.OK, status, transport)
+		assert.Empty(t, r.Stderr.String(), transport)
+		assert.Contains(t, rest, "# Avg bus bandwidth", transport)
+		assert.Len(t, readJSON(t, report).Results, 2, "%s: want the rows of the last completed cycle", transport)
 	}
 }
 
@@ -145,10 +160,9 @@ func TestStalledRank(t *testing.T) {
 	t.Parallel()
 	r := start(t, append(longRun, "--timeout", "1s")...)
 	require.NoError(t, syscall.Kill(r.Ranks[1], syscall.SIGSTOP))
-	if status := r.Wait(t, 30*time.Second); status != cli.Failed {
-		t.Errorf("exit status is %d, want %d", status, cli.Failed)
-	}
-	if text := r.Stderr.String(); !strings.Contains(text, "timed out") || !strings.Contains(text, "rank 1 (pid") {
-		t.Errorf("want a timeout that names rank 1, got:\n%s", text)
-	}
+
+	status := r.Wait(t, 30*time.Second)
+	assert.Equal(t, cli.Failed, status)
+	assert.Contains(t, r.Stderr.String(), "timed out")
+	assert.Contains(t, r.Stderr.String(), "rank 1 (pid")
 }

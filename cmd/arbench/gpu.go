@@ -9,15 +9,19 @@ import (
 // describe returns this rank's entry in the report's device list.
 func (o *options) describe(g *allreduce.Group) bench.Device {
 	d := bench.HostDevice()
-	d.Rank, d.Host = g.Rank(), g.Info().Hosts[g.Rank()]
+	d.Rank = g.Rank()
+	d.Host = g.Info().Hosts[g.Rank()]
 	if o.gpuPCI == "" {
 		return d
 	}
-	d.PCI, d.Info = o.gpuPCI, "GPU"
+
+	d.PCI = o.gpuPCI
+	d.Info = "GPU"
 	gpus, _ := cuda.GPUs() // on error, report only the PCI address
-	for _, x := range gpus {
-		if x.PCI == o.gpuPCI {
-			d.Number, d.Info = x.Index, x.Name
+	for _, gpu := range gpus {
+		if gpu.PCI == o.gpuPCI {
+			d.Number = gpu.Index
+			d.Info = gpu.Name
 		}
 	}
 	return d

@@ -17,17 +17,20 @@ func runGoroutines(ctx context.Context, o *options, job selflaunch.Job) int {
 	defer stop()
 	store := rendezvous.NewMemory()
 	defer store.Close()
-	network := inproc.Local{}
+
 	errs := make([]error, o.ranks)
 	var all sync.WaitGroup
 	for rank := range o.ranks {
 		all.Go(func() {
-			c := o.config()
+			config := o.config()
 			client := store.Client()
 			defer client.Close()
-			c.Rank, c.WorldSize, c.Store = rank, o.ranks, client
-			c.Drivers = []transport.Driver{network}
-			err := runRank(running, o, rank, c)
+			config.Rank = rank
+			config.WorldSize = o.ranks
+			config.Store = client
+			config.Drivers = []transport.Driver{inproc.Local{}}
+
+			err := runRank(running, o, rank, config)
 			if err != nil {
 				client.Crash() // ending its lease aborts the other ranks' collectives
 			}

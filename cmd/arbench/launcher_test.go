@@ -3,10 +3,10 @@ package main
 import (
 	"fmt"
 	"net"
-	"strings"
 	"sync"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
@@ -37,36 +37,45 @@ func freePort(t *testing.T) int {
 func TestUnderLauncher(t *testing.T) {
 	port := freePort(t)
 	torchrun := func(rank int) []string {
-		return []string{fmt.Sprint("RANK=", rank), "WORLD_SIZE=2", fmt.Sprint("LOCAL_RANK=", rank),
-			"MASTER_ADDR=127.0.0.1", fmt.Sprint("MASTER_PORT=", port)}
+		return []string{
+			fmt.Sprint("RANK=", rank),
+			"WORLD_SIZE=2",
+			fmt.Sprint("LOCAL_RANK=", rank),
+			"MASTER_ADDR=127.0.0.1",
+			fmt.Sprint("MASTER_PORT=", port),
+		}
 	}
-	r := underLauncher(t, torchrun, "-np", "7", "-e", "1K", "-n", "2")
-	if r[0].Status != 0 || len(rows(r[0].Stdout)) != 1 || !strings.Contains(r[0].Stdout, "# ranks: 2 ") {
-		t.Errorf("rank 0: status %d\n%s%s", r[0].Status, r[0].Stdout, r[0].Stderr)
-	}
-	if r[1].Status != 0 || r[1].Stdout != "" {
-		t.Errorf("rank 1: status %d\n%s%s", r[1].Status, r[1].Stdout, r[1].Stderr)
-	}
-	if !strings.Contains(r[0].Stderr, "-np 7 has no effect under a launcher") || strings.Contains(r[1].Stderr, "-np") {
-		t.Errorf("standard error of rank 0: %s rank 1: %s", r[0].Stderr, r[1].Stderr)
-	}
+	results := underLauncher(t, torchrun, "-np", "7", "-e", "1K", "-n", "2")
+
+	// Only rank 0 prints the table and the warning.
+	rank0 := results[0]
+	assert.Zero(t, rank0.Status, rank0.Stderr)
+	assert.Len(t, rows(rank0.Stdout), 1)
+	assert.Contains(t, rank0.Stdout, "# ranks: 2 ")
+	assert.Contains(t, rank0.Stderr, "-np 7 has no effect under a launcher")
+
+	rank1 := results[1]
+	assert.Zero(t, rank1.Status, rank1.Stderr)
+	assert.Empty(t, rank1.Stdout)
+	assert.NotContains(t, rank1.Stderr, "-np")
 }
 
 func TestLaunchersDisagree(t *testing.T) {
 	cmd := binary.Command(t)
 	cmd.Env = append(cmd.Env, "RANK=0", "WORLD_SIZE=2", "MASTER_ADDR=127.0.0.1", "MASTER_PORT=1",
 		"OMPI_COMM_WORLD_RANK=1", "OMPI_COMM_WORLD_SIZE=3")
+
 	r := cmdtest.Run(t, cmd)
-	if r.Status != cli.Usage || !strings.Contains(r.Stderr, "WORLD_SIZE=2") ||
-		!strings.Contains(r.Stderr, "OMPI_COMM_WORLD_SIZE=3") {
-		t.Errorf("status %d, %s", r.Status, r.Stderr)
-	}
+	assert.Equal(t, cli.Usage, r.Status, r.Stderr)
+	assert.Contains(t, r.Stderr, "WORLD_SIZE=2")
+	assert.Contains(t, r.Stderr, "OMPI_COMM_WORLD_SIZE=3")
 }
 
 func TestInprocUnderLauncher(t *testing.T) {
 	cmd := binary.Command(t, "-t", "inproc")
 	cmd.Env = append(cmd.Env, "RINGO_RANK=0", "RINGO_WORLD_SIZE=1")
-	if r := cmdtest.Run(t, cmd); r.Status != cli.Usage || !strings.Contains(r.Stderr, "use -t tcp") {
-		t.Errorf("status %d, %s", r.Status, r.Stderr)
-	}
+
+	r := cmdtest.Run(t, cmd)
+	assert.Equal(t, cli.Usage, r.Status, r.Stderr)
+	assert.Contains(t, r.Stderr, "use -t tcp")
 }

@@ -69,7 +69,8 @@ func launchRanks(ctx context.Context, o *options, args []string) int {
 
 // reraiseIfInterrupted kills this process with SIGINT if that signal canceled ctx.
 func reraiseIfInterrupted(ctx context.Context) {
-	if cause := context.Cause(ctx); cause != nil && strings.HasPrefix(cause.Error(), os.Interrupt.String()) {
+	cause := context.Cause(ctx)
+	if cause != nil && strings.HasPrefix(cause.Error(), os.Interrupt.String()) {
 		cli.ReraiseInterrupt()
 	}
 }

@@ -22,12 +22,14 @@ func testMain(m *testing.M) int {
 	if os.Getenv(sleeperVariable) != "" {
 		return startSleeper()
 	}
+
 	dir, err := os.MkdirTemp("", "arbench")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
 	defer os.RemoveAll(dir)
+
 	path, err := testenv.Build(dir, ".")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -42,7 +44,7 @@ const sleeperVariable = "ARBENCH_TEST_SLEEPER"
 
 // startSleeper runs sleep(1) with the process attributes of a rank and waits for it.
 func startSleeper() int {
-	runtime.LockOSThread()
+	runtime.LockOSThread() // the child is killed when this thread exits
 	cmd := exec.Command("sleep", "60")
 	cmd.SysProcAttr = ranks.SysProcAttr()
 	if err := cmd.Start(); err != nil {
@@ -57,7 +59,8 @@ func startSleeper() int {
 func arbench(t *testing.T, args ...string) cmdtest.Result { return binary.Run(t, args...) }
 
 // rows splits the non-comment lines of table into fields.
-func rows(table string) (all [][]string) {
+func rows(table string) [][]string {
+	var all [][]string
 	for line := range strings.Lines(table) {
 		if !strings.HasPrefix(line, "#") {
 			all = append(all, strings.Fields(line))

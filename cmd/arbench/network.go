@@ -16,46 +16,59 @@ import (
 // networkMonitor tracks the error counters of the transport that this rank uses.
 type networkMonitor struct {
 	group  *allreduce.Group
-	ports  []verbs.Port
-	read   func() counters.Snapshot
-	before counters.Snapshot
+	ports  []verbs.Port             // empty unless the group uses RDMA
+	read   func() counters.Snapshot // returns the current values
+	before counters.Snapshot        // the values at the start of the run
 }
 
 // watchNetwork takes the initial counter snapshot. drivers are the drivers that g was joined with.
 func watchNetwork(g *allreduce.Group, drivers []transport.Driver) *networkMonitor {
-	n := &networkMonitor{group: g, read: func() counters.Snapshot { return nil }}
-	i := g.Info()
-	switch hosts := slices.Compact(slices.Sorted(slices.Values(i.Hosts))); {
-	case strings.Contains(i.Transport, verbs.Name):
-		for _, d := range drivers {
-			if d, ok := d.(*verbs.Driver); ok {
-				n.ports = d.Ports()
-			}
-		}
+	info := g.Info()
+	hosts := slices.Compact(slices.Sorted(slices.Values(info.Hosts)))
+
+	n := &networkMonitor{group: g}
+	switch {
+	case strings.Contains(info.Transport, verbs.Name):
+		n.ports = rdmaPorts(drivers)
 		n.read = func() counters.Snapshot { return counters.RDMA(n.ports) }
-	case strings.Contains(i.Transport, "tcp") && len(hosts) > 1: // loopback is lossless
+	case strings.Contains(info.Transport, "tcp") && len(hosts) > 1: // loopback is lossless
 		n.read = counters.TCP
+	default:
+		n.read = func() counters.Snapshot { return nil }
 	}
 	n.before = n.read()
 	return n
 }
 
+// rdmaPorts returns the ports of the RDMA driver among drivers.
+func rdmaPorts(drivers []transport.Driver) []verbs.Port {
+	var ports []verbs.Port
+	for _, driver := range drivers {
+		if rdma, ok := driver.(*verbs.Driver); ok {
+			ports = rdma.Ports()
+		}
+	}
+	return ports
+}
+
 // deltas returns the counters that increased since watchNetwork. After a successful run it is a
-// collective call that gathers all hosts' counters on rank 0. If err is non-nil or ctx is canceled,
-// it returns only the local counters.
-func (n *networkMonitor) deltas(ctx context.Context, err error) []bench.NetworkCounter {
+// collective call that gathers all hosts' counters on rank 0. If runErr is non-nil or ctx is
+// canceled, it returns only the local counters.
+func (n *networkMonitor) deltas(ctx context.Context, runErr error) []bench.NetworkCounter {
 	local := n.read().Since(n.before)
-	for i, c := range local {
-		local[i].Host = n.group.Info().Hosts[n.group.Rank()]
-		for _, p := range n.ports {
-			if p.String() == c.Device {
-				local[i].Interface = counters.Interface(p)
+	for i := range local {
+		counter := &local[i]
+		counter.Host = n.group.Info().Hosts[n.group.Rank()]
+		for _, port := range n.ports {
+			if port.String() == counter.Device {
+				counter.Interface = counters.Interface(port)
 			}
 		}
 	}
-	if err != nil || ctx.Err() != nil {
+	if runErr != nil || ctx.Err() != nil {
 		return local
 	}
+
 	all, err := bench.GatherNetwork(ctx, bench.FromGroup(n.group), local)
 	if err != nil {
 		slog.Warn("cannot gather network counters from other hosts", "error", err)

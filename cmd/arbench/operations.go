@@ -89,8 +89,11 @@ func (o *options) validateOperations() error {
 
 	for _, operation := range b.Operations {
 		undefined := undefinedCombinations(operation, b.Types, b.Ops)
+		if len(undefined) == 0 {
+			continue
+		}
 		nothingLeft := len(undefined) == len(b.Types)*len(b.Ops)
-		if nothingLeft || len(undefined) > 0 && !skipUndefined {
+		if nothingLeft || !skipUndefined {
 			return undefined[0]
 		}
 	}

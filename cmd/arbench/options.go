@@ -2,6 +2,7 @@ package main
 
 import (
 	"os"
+	"slices"
 	"strconv"
 	"time"
 
@@ -16,45 +17,67 @@ import (
 
 // options holds the flags of the root command.
 type options struct {
-	ranks    int
-	ranksSet bool
-	bench    bench.Config
-	listed   []int // value of --sizes
-	cycles   int   // number of benchmark cycles; 0 runs until interrupted
+	// Benchmark options.
+	ranks       int
+	ranksSet    bool // -np was given
+	bench       bench.Config
+	listedSizes []int // value of --sizes
+	cycles      int   // number of benchmark cycles; 0 runs until interrupted
+
 	// Communication options.
-	algorithm, transport   string
-	subChunk, depth, conns int
-	reductionOrder         allreduce.ReductionOrder
-	gpuPath                allreduce.GPUPath
-	profile                *calibration.Profile
-	tcp                    tcp.Config
-	rdma                   []string
-	registerThreshold      int
-	gpu                    gpuflag.Selection
-	gpuPCI                 string // the PCI address of the rank's GPU
-	timeout, joinTimeout   time.Duration
-	// Output options.
-	json, csv, plot, timeline string
-	minBusBW                  float64
-	compat                    compatOptions
+	algorithm         string
+	transport         string
+	subChunk          int
+	depth             int
+	conns             int
+	reductionOrder    allreduce.ReductionOrder
+	gpuPath           allreduce.GPUPath
+	profile           *calibration.Profile
+	tcp               tcp.Config
+	rdma              []string
+	registerThreshold int
+	gpu               gpuflag.Selection
+	gpuPCI            string        // the PCI address of the rank's GPU
+	timeout           time.Duration // 0 leaves the choice to the environment
+	joinTimeout       time.Duration // likewise
+
+	// Output options. An empty path selects no file.
+	json     string
+	csv      string
+	plot     string
+	timeline string
+	minBusBW float64 // in GB/s; 0 for no minimum
+
+	compat compatOptions
 }
 
 // defaults returns the default options.
 func defaults() *options {
 	return &options{
-		ranks: 4, cycles: 1,
+		ranks:  4,
+		cycles: 1,
 		compat: compatOptions{gpus: 1, threads: 1},
 		bench: bench.Config{
 			Operations: []bench.Operation{bench.AllReduce},
 			Types:      []reduce.Type{reduce.Float32},
 			Ops:        []reduce.Op{reduce.Sum},
 			Sizes:      bench.Sizes{First: 1 << 10, Last: 64 << 20, Factor: 4},
-			Iterations: 20, WarmUp: 5, Check: true, Mode: bench.Throughput, Memory: bench.Registered, Seed: 1,
+			Iterations: 20,
+			WarmUp:     5,
+			Check:      true,
+			Mode:       bench.Throughput,
+			Memory:     bench.Registered,
+			Seed:       1,
 		},
-		algorithm: "auto", transport: "auto",
-		timeout: 5 * time.Minute, joinTimeout: 2 * time.Minute,
+		algorithm:   "auto",
+		transport:   "auto",
+		timeout:     5 * time.Minute,
+		joinTimeout: 2 * time.Minute,
 	}
 }
+
+// defaultRepeats is the default of --repeats with -J.
+const defaultRepeats = 9
 
 // Flag group titles.
 const (
@@ -68,6 +91,11 @@ const (
 func (o *options) declare(f *cli.Flags) {
 	o.declareMeasurement(f)
 	o.declareCommunication(f)
+	o.declareOutput(f)
+	o.declareCompat(f)
+}
+
+func (o *options) declareOutput(f *cli.Flags) {
 	f.Group = outputGroup
 	f.Add("J", "output-file", "FILE", "", "write JSON to FILE; - writes it to stdout and the table to stderr",
 		cli.Into(&o.json, cli.String), cli.Files)
@@ -77,6 +105,7 @@ func (o *options) declare(f *cli.Flags) {
 	f.Add("", "percentiles", "LIST", "",
 		"print percentiles of the in-place time, as in p50,p99.9,max; all selects p50,p95,p99,max",
 		cli.Into(&o.bench.Percentiles, bench.ParsePercentiles), percentiles.CompleteList)
+
 	f.Add("", "csv", "FILE", "", "write CSV to FILE; - writes it to stdout and the table to stderr",
 		cli.Into(&o.csv, cli.String), cli.Files)
 	f.Add("", "plot", "FILE", "", "plot bus bandwidth against size (.svg or .png)", cli.Into(&o.plot, cli.String), cli.Images)
@@ -85,17 +114,18 @@ func (o *options) declare(f *cli.Flags) {
 		cli.Into(&o.timeline, cli.String), cli.Images)
 	f.Add("", "min-busbw", "X", "", "exit with status 1 if bus bandwidth at the largest size is below X GB/s",
 		cli.Into(&o.minBusBW, cli.Float), cli.NoCompletion)
-	o.declareCompat(f)
 }
 
 func (o *options) declareMeasurement(f *cli.Flags) {
 	f.Group = benchmarkGroup
 	b := &o.bench
+
 	f.Add("", "np", "N", "4", "number of local ranks; ignored under a launcher", cli.Into(&o.ranks, cli.Int), cli.NoCompletion)
 	f.Add("C", "collective", "LIST", "allreduce", operationsHelp(),
 		o.orNumber(cli.Into(&b.Operations, parseOperations), "-C", o.setCPUTime),
 		collectives.CompleteList)
 	f.Add("r", "root", "N", "", "root rank of rooted collectives (default 0)", cli.Into(&b.Root, cli.Int), cli.NoCompletion)
+
 	f.Add("b", "minbytes", "SIZE", "1K", "minimum size in bytes; K, M and G are binary",
 		cli.Into(&b.Sizes.First, bench.ParseSize), cli.NoCompletion)
 	f.Add("e", "maxbytes", "SIZE", "64M", "maximum size in bytes", cli.Into(&b.Sizes.Last, bench.ParseSize), cli.NoCompletion)
@@ -104,11 +134,13 @@ func (o *options) declareMeasurement(f *cli.Flags) {
 	f.Add("i", "stepbytes", "SIZE", "", "fixed increment between sizes, instead of -f",
 		cli.Into(&b.Sizes.Step, bench.ParseSize), cli.NoCompletion)
 	f.Add("", "sizes", "LIST", "", "comma-separated sizes, instead of -b, -e, -f and -i",
-		cli.Into(&o.listed, parseSizes), cli.NoCompletion)
+		cli.Into(&o.listedSizes, parseSizes), cli.NoCompletion)
+
 	f.Add("d", "datatype", "LIST", "float32", "datatypes: "+types.Help()+", or all",
 		cli.Into(&b.Types, cli.ListOf(types, reduce.ParseType)), types.CompleteList)
 	f.Add("o", "op", "LIST", "sum", "reduction operators: "+operators.Help()+"; all selects every operator",
 		cli.Into(&b.Ops, cli.ListOf(operators, reduce.ParseOp)), operators.CompleteList)
+
 	f.Add("n", "iters", "N", "20", "number of timed iterations; scaled down above 64M unless -n or -w is given",
 		cli.Into(&b.Iterations, cli.Int), cli.NoCompletion)
 	f.Add("w", "warmup-iters", "N", "5", "number of warmup iterations (not timed)",
@@ -117,6 +149,7 @@ func (o *options) declareMeasurement(f *cli.Flags) {
 		cli.Into(&o.cycles, cli.Int), cli.NoCompletion)
 	f.Add("", "budget", "TIME", "", "approximate time limit per measurement; reduces -n and -w to fit",
 		cli.Into(&b.Budget, cli.Duration), cli.NoCompletion)
+
 	f.Add("c", "check", "0|1", "1", "validate every element of the result", o.setCheck, bits.Complete)
 	f.Add("", "mode", "MODE", "throughput",
 		"throughput (back-to-back iterations, like nccl-tests) or latency (barrier before each, like OSU)",
@@ -134,22 +167,26 @@ func (o *options) declareMeasurement(f *cli.Flags) {
 
 func (o *options) declareCommunication(f *cli.Flags) {
 	f.Group = communicationGroup
+
 	f.Add("t", "transport", "NAME", "auto", "transport: auto, inproc, shm, tcp, verbs",
 		o.orNumber(cli.Into(&o.transport, transports.Find), "-t", o.setThreads), transports.Complete)
 	f.Add("a", "algorithm", "NAME", "auto", "algorithm: "+algorithms.Help(),
 		o.orNumber(cli.Into(&o.algorithm, algorithms.Find), "-a", o.setAverage), algorithms.Complete)
+
 	f.Add("", "device", "DEVICE", "cpu", "buffer location: cpu, cuda or cuda:N",
 		cli.Into(&o.gpu, gpuflag.Parse), gpuflag.Kinds.Complete)
 	f.Add("", "gpu-path", "NAME", "",
 		"data path for GPU buffers: direct (GPUDirect RDMA), staged (copy through the host, reduce on the GPU) "+
 			"or hosted (reduce on the host) (default direct if available, otherwise hosted)",
 		cli.Into(&o.gpuPath, parseGPUPath), gpuPaths.Complete)
+
 	f.Add("", "rdma", "LIST", "",
 		"RDMA devices to divide among a host's ranks, as in mlx5_0,mlx5_1:2 (default the fastest fabric)",
 		cli.Into(&o.rdma, cli.Strings), completeRDMA)
 	f.Add("", "register-threshold", "SIZE", "512K",
 		"minimum size at which RDMA registers an unregistered buffer instead of copying it, or never",
 		cli.Into(&o.registerThreshold, parseRegisterThreshold), cli.NoCompletion)
+
 	f.Add("", "reduction-order", "ORDER", "algorithm", "algorithm, or rank to match a serial loop",
 		cli.Into(&o.reductionOrder, parseReductionOrder), orders.Complete)
 	f.Add("", "profile", "FILE", "", "cost model for algorithm selection, from arbench tune",
@@ -159,12 +196,14 @@ func (o *options) declareCommunication(f *cli.Flags) {
 	f.Add("", "depth", "N", "", "number of sub-chunks in flight (default 4, or 2 if CPUs are oversubscribed)",
 		cli.Into(&o.depth, cli.Int), cli.NoCompletion)
 	f.Add("", "conns", "N", "1", "number of connections per peer", cli.Into(&o.conns, cli.Int), cli.NoCompletion)
+
 	f.Add("", "listen", "ADDR", "", "IP address to listen on (default all)",
 		cli.Into(&o.tcp.Listen, cli.String), cli.NoCompletion)
 	f.Add("", "advertise", "ADDR", "", "host or host:port advertised to other ranks (default listen address)",
 		cli.Into(&o.tcp.Advertise, cli.String), cli.NoCompletion)
 	f.Add("", "port-range", "A-B", "", "ports to listen on (default any)",
 		cli.Into(&o.tcp.Ports, tcp.ParsePortRange), cli.NoCompletion)
+
 	f.Add("", "join-timeout", "TIME", "2m", "timeout for all ranks to join",
 		cli.Into(&o.joinTimeout, cli.Duration), cli.NoCompletion)
 	f.Add("T", "timeout", "TIME", "5m", "timeout for each collective", cli.Into(&o.timeout, cli.Duration), cli.NoCompletion)
@@ -172,38 +211,52 @@ func (o *options) declareCommunication(f *cli.Flags) {
 
 // complete validates the flags and derives the remaining options.
 func (o *options) complete(isSet func(name string) bool) error {
-	b := &o.bench
 	if err := o.completeCompat(isSet); err != nil {
 		return err
 	}
-	// nccl-tests allows -f 1 together with -i.
-	if isSet("stepfactor") && isSet("stepbytes") && b.Sizes.Factor > 1 {
-		return cli.Usagef("-f and -i are mutually exclusive")
+	if err := o.completeSizes(isSet); err != nil {
+		return err
 	}
-	if isSet("sizes") {
-		if isSet("minbytes") || isSet("maxbytes") || isSet("stepfactor") || isSet("stepbytes") {
-			return cli.Usagef("--sizes cannot be combined with -b, -e, -f or -i")
-		}
-		b.Sizes = bench.ListSizes(o.listed)
-	}
+
 	o.ranksSet = isSet("np")
-	b.Exact = isSet("iters") || isSet("warmup-iters") // explicit counts are not scaled down
-	b.Stages = b.Stages || o.timeline != ""
-	if o.json != "" && !isSet("repeats") {
-		b.Repeats = 9
+	o.bench.Exact = isSet("iters") || isSet("warmup-iters") // explicit counts are not scaled down
+	if o.timeline != "" {
+		o.bench.Stages = true
 	}
-	fitSizes(&b.Sizes, isSet)
+	if o.json != "" && !isSet("repeats") {
+		o.bench.Repeats = defaultRepeats
+	}
 	if err := o.validate(); err != nil {
 		return cli.Usagef("%w", err)
 	}
-	for _, v := range []struct {
-		flag, variable string
-		to             *time.Duration
-	}{{"timeout", "RINGO_OP_TIMEOUT", &o.timeout}, {"join-timeout", "RINGO_JOIN_TIMEOUT", &o.joinTimeout}} {
-		if !isSet(v.flag) && os.Getenv(v.variable) != "" {
-			*v.to = 0 // allreduce.Join reads the variable
-		}
+
+	// A variable overrides the default of a flag: allreduce.Join reads it if the timeout is 0. This
+	// must follow validate, which rejects 0.
+	if !isSet("timeout") && os.Getenv("RINGO_OP_TIMEOUT") != "" {
+		o.timeout = 0
 	}
+	if !isSet("join-timeout") && os.Getenv("RINGO_JOIN_TIMEOUT") != "" {
+		o.joinTimeout = 0
+	}
+	return nil
+}
+
+// completeSizes derives the sizes to measure, either from --sizes or from -b, -e, -f and -i.
+func (o *options) completeSizes(isSet func(name string) bool) error {
+	sizes := &o.bench.Sizes
+	// nccl-tests allows -f 1 together with -i.
+	if isSet("stepfactor") && isSet("stepbytes") && sizes.Factor > 1 {
+		return cli.Usagef("-f and -i are mutually exclusive")
+	}
+
+	if isSet("sizes") {
+		rangeFlags := []string{"minbytes", "maxbytes", "stepfactor", "stepbytes"}
+		if slices.ContainsFunc(rangeFlags, isSet) {
+			return cli.Usagef("--sizes cannot be combined with -b, -e, -f or -i")
+		}
+		*sizes = bench.ListSizes(o.listedSizes)
+	}
+	fitSizes(sizes, isSet)
 	return nil
 }
 

@@ -19,10 +19,13 @@ type outputs struct {
 	files []output
 }
 
+// writeFunc writes a report in one format.
+type writeFunc func(io.Writer, *bench.Report) error
+
 // output is an output file and the function that writes it.
 type output struct {
 	file      *bench.OutFile // nil for standard output
-	write     func(io.Writer, *bench.Report) error
+	write     writeFunc
 	needsRows bool // skip the file if the report has no results
 }
 
@@ -32,24 +35,37 @@ func openOutputs(o *options) (*outputs, error) {
 	if o.json == "-" || o.csv == "-" {
 		out.table = newTable(os.Stderr)
 	}
-	plot, _ := chart.PlotFormat(o.plot) // both formats were checked by validate
-	timeline, _ := chart.TimelineFormat(o.timeline)
-	for _, f := range []struct {
+
+	requested := []struct {
 		path  string
-		write func(io.Writer, *bench.Report) error
-	}{{o.json, bench.WriteJSON}, {o.csv, bench.WriteCSV},
-		{o.plot, func(w io.Writer, r *bench.Report) error { return chart.Plot(w, r, plot) }},
-		{o.timeline, func(w io.Writer, r *bench.Report) error { return chart.WriteTimeline(w, r, timeline) }},
-	} {
+		write writeFunc
+	}{
+		{o.json, bench.WriteJSON},
+		{o.csv, bench.WriteCSV},
+		{o.plot, o.writePlot},
+		{o.timeline, o.writeTimeline},
+	}
+	for _, f := range requested {
 		if f.path == "" {
 			continue
 		}
-		if err := out.add(f.path, f.write, f.path != o.json); err != nil {
+		needsRows := f.path != o.json // the JSON report also records errors
+		if err := out.add(f.path, f.write, needsRows); err != nil {
 			out.close()
 			return nil, cli.Usagef("%w", err)
 		}
 	}
 	return out, nil
+}
+
+func (o *options) writePlot(w io.Writer, r *bench.Report) error {
+	format, _ := chart.PlotFormat(o.plot) // checked by validate
+	return chart.Plot(w, r, format)
+}
+
+func (o *options) writeTimeline(w io.Writer, r *bench.Report) error {
+	format, _ := chart.TimelineFormat(o.timeline) // checked by validate
+	return chart.WriteTimeline(w, r, format)
 }
 
 // checkOutputs verifies that the output files are writable. It does not open devices or pipes.
@@ -68,29 +84,26 @@ func newTable(f *os.File) *bench.Table {
 	return bench.NewTable(f, width)
 }
 
-func (out *outputs) add(path string, write func(io.Writer, *bench.Report) error, rows bool) error {
-	if path == "-" {
-		out.files = append(out.files, output{write: write, needsRows: rows})
-		return nil
+// add creates the file at path, or selects standard output for "-".
+func (out *outputs) add(path string, write writeFunc, needsRows bool) error {
+	f := output{write: write, needsRows: needsRows}
+	if path != "-" {
+		file, err := bench.CreateOutFile(path)
+		if err != nil {
+			return err
+		}
+		f.file = file
 	}
-	file, err := bench.CreateOutFile(path)
-	if err == nil {
-		out.files = append(out.files, output{file, write, rows})
-	}
-	return err
+	out.files = append(out.files, f)
+	return nil
 }
 
-// finish writes r to all output files.
+// finish writes r to all output files, even if some of them fail.
 func (out *outputs) finish(r *bench.Report) error {
 	var errs []error
 	for _, f := range out.files {
-		if f.file == nil {
-			errs = append(errs, f.write(os.Stdout, r))
-		} else if f.needsRows && len(r.Results) == 0 {
-			continue // do not replace an existing file with an empty one
-		} else {
-			errs = append(errs, f.file.Finish(func(w io.Writer) error { return f.write(w, r) }))
-		}
+		err := f.finish(r)
+		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
 }
@@ -102,4 +115,14 @@ func (out *outputs) close() {
 			_ = f.file.Close() // usually already closed by finish
 		}
 	}
+}
+
+func (f output) finish(r *bench.Report) error {
+	if f.file == nil {
+		return f.write(os.Stdout, r)
+	}
+	if f.needsRows && len(r.Results) == 0 {
+		return nil // do not replace an existing file with an empty one
+	}
+	return f.file.Finish(func(w io.Writer) error { return f.write(w, r) })
 }

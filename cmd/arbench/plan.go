@@ -124,6 +124,7 @@ func makePlan(c schedule.Collective, algorithm string, s schedule.Shape) (schedu
 	if s.Ranks < 1 || s.Ranks > maxRanks {
 		return schedule.Plan{}, cli.Usagef("-np %d: want 1 to %d ranks", s.Ranks, maxRanks)
 	}
+
 	algorithms := cli.Choice{Noun: c.String() + " algorithm", Available: schedule.Names(c)}
 	if algorithm == "" {
 		algorithm = tuner.Ring
@@ -134,7 +135,9 @@ func makePlan(c schedule.Collective, algorithm string, s schedule.Shape) (schedu
 	if _, err := algorithms.Find(algorithm); err != nil {
 		return schedule.Plan{}, cli.Usagef("-a %s: %w", algorithm, err)
 	}
-	if c.Rooted() && (s.Root < 0 || s.Root >= s.Ranks) {
+
+	rootInRange := s.Root >= 0 && s.Root < s.Ranks
+	if c.Rooted() && !rootInRange {
 		return schedule.Plan{}, cli.Usagef("-r %d: want a rank from 0 to %d", s.Root, s.Ranks-1)
 	}
 	if s.Order != nil {
@@ -142,6 +145,7 @@ func makePlan(c schedule.Collective, algorithm string, s schedule.Shape) (schedu
 			return schedule.Plan{}, cli.Usagef("--order: %w", err)
 		}
 	}
+
 	s.Hosts = schedule.TwoRanksPerHost(s.Ranks)
 	sched, err := schedule.Lookup(c, algorithm, s)
 	if err != nil {
@@ -151,7 +155,8 @@ func makePlan(c schedule.Collective, algorithm string, s schedule.Shape) (schedu
 }
 
 // parseRanks parses a comma-separated list of ranks.
-func parseRanks(text string) (list []int, err error) {
+func parseRanks(text string) ([]int, error) {
+	var list []int
 	for word := range strings.SplitSeq(text, ",") {
 		rank, err := strconv.Atoi(strings.TrimSpace(word))
 		if err != nil {
@@ -167,9 +172,10 @@ func checkPlan(p schedule.Plan, out io.Writer) error {
 	if err := verify.Check(p); err != nil {
 		return err
 	}
+
 	steps := 0
-	for _, s := range p.Steps {
-		steps += len(s)
+	for _, rankSteps := range p.Steps {
+		steps += len(rankSteps)
 	}
 	return cli.WriteErr(fmt.Fprintf(out, "%v %s: %d ranks, %d chunks, %d steps: verified; %s\n",
 		p.Collective, p.Name, p.Ranks, p.Chunks, steps, orderOf(p)))

@@ -26,16 +26,23 @@ func (o *options) config() allreduce.Config {
 	if selflaunch.IsChild() && tcpConfig.Listen == "" && tcpConfig.Advertise == "" {
 		tcpConfig.Listen = "127.0.0.1" // ranks launched by arbench are all local
 	}
+
 	return allreduce.Config{
 		Drivers:        o.drivers(tcpConfig),
 		ReductionOrder: o.reductionOrder,
 		Tuning: allreduce.Tuning{
-			Algorithm: o.algorithmSelection(), Profile: o.profile, SubChunk: o.subChunk, Depth: o.depth, Conns: o.conns,
+			Algorithm:         o.algorithmSelection(),
+			Profile:           o.profile,
+			SubChunk:          o.subChunk,
+			Depth:             o.depth,
+			Conns:             o.conns,
 			RegisterThreshold: o.registerThreshold,
-			GPUPath:           o.gpuPath, CollectStats: o.bench.Stages,
+			GPUPath:           o.gpuPath,
+			CollectStats:      o.bench.Stages,
 		},
-		JoinTimeout: o.joinTimeout, OpTimeout: o.timeout,
-		DumpDir: cmp.Or(os.Getenv("RINGO_DUMP_DIR"), "none"), // arbench reports failures itself
+		JoinTimeout: o.joinTimeout,
+		OpTimeout:   o.timeout,
+		DumpDir:     cmp.Or(os.Getenv("RINGO_DUMP_DIR"), "none"), // arbench reports failures itself
 	}
 }
 
@@ -58,84 +65,109 @@ func (o *options) verbs(tcpConfig tcp.Config) *verbs.Driver {
 }
 
 // runRank joins the group, runs the benchmark and closes the group. Rank 0 writes all output.
-func runRank(ctx context.Context, o *options, rank int, c allreduce.Config) error {
+func runRank(ctx context.Context, o *options, rank int, config allreduce.Config) error {
 	if o.gpu.Enabled {
-		d, err := o.gpu.Open(rank)
+		gpu, err := o.gpu.Open(rank)
 		if err != nil {
 			return err
 		}
-		defer d.Close()
-		local := *o
-		local.bench.Device, local.gpuPCI = d, d.PCI()
-		o, c.Device = &local, d
+		defer gpu.Close()
+
+		own := *o // with -t inproc, all ranks share o
+		own.bench.Device = gpu
+		own.gpuPCI = gpu.PCI()
+		o = &own
+		config.Device = gpu
 	}
-	g, err := allreduce.Join(ctx, c)
+
+	g, err := allreduce.Join(ctx, config)
+	if errors.Is(err, allreduce.ErrInvalid) {
+		return cli.Usagef("%w", err)
+	}
 	if err != nil {
-		if errors.Is(err, allreduce.ErrInvalid) {
-			return cli.Usagef("%w", err)
-		}
 		return err
 	}
+
 	var out *outputs
 	if rank == 0 { // open after Join, so that a failure reaches the other ranks
-		if out, err = openOutputs(o); err != nil {
-			return errors.Join(err, g.Close())
+		out, err = openOutputs(o)
+		if err != nil {
+			closeErr := g.Close()
+			return errors.Join(err, closeErr)
 		}
 		defer out.close()
 	}
-	err = measure(ctx, o, g, out, watchNetwork(g, c.Drivers))
-	if closeErr := g.Close(); err == nil && closeErr != nil && ctx.Err() == nil {
-		err = fmt.Errorf("close group: %w", closeErr)
+
+	monitor := watchNetwork(g, config.Drivers)
+	err = measure(ctx, o, g, out, monitor)
+	closeErr := g.Close()
+	if err != nil {
+		return err
 	}
-	return err
+	interrupted := ctx.Err() != nil
+	if closeErr != nil && !interrupted {
+		return fmt.Errorf("close group: %w", closeErr)
+	}
+	return nil
 }
 
 // measure runs the benchmark on g. out is nil except on rank 0.
-func measure(ctx context.Context, o *options, g *allreduce.Group, out *outputs, n *networkMonitor) error {
+func measure(ctx context.Context, o *options, g *allreduce.Group, out *outputs, monitor *networkMonitor) error {
 	devices, err := bench.Devices(ctx, bench.FromGroup(g), o.describe(g))
 	if err != nil {
 		return err
 	}
 	if out == nil {
-		wrong, err := o.measureCycles(ctx, g, nopReporter{}, func() {})
-		n.deltas(ctx, err)
-		if err == nil && wrong > 0 {
-			err = fmt.Errorf("validation failed: %d wrong elements on this rank", wrong)
-		}
-		return err
+		return measureSilently(ctx, o, g, monitor)
 	}
+
 	c := newConsole(o, g, devices, out.table)
-	wrong, err := o.measureCycles(ctx, g, c, c.endCycle)
-	c.report.Network = append(c.report.Network, n.deltas(ctx, err)...)
-	c.end(err)
-	if writeErr := out.finish(c.report); err == nil {
-		err = writeErr
+	wrong, runErr := o.measureCycles(ctx, g, c, c.endCycle)
+	network := monitor.deltas(ctx, runErr)
+	c.report.Network = append(c.report.Network, network...)
+	c.end(runErr)
+
+	// A failed run also gets a report, which holds the error and the rows measured so far.
+	writeErr := out.finish(c.report)
+	if runErr != nil {
+		return runErr
 	}
-	if err == nil {
-		err = errors.Join(c.table.Err(), o.checkResults(c.report, wrong))
+	if writeErr != nil {
+		return writeErr
 	}
-	return err
+	return errors.Join(c.table.Err(), o.checkResults(c.report, wrong))
 }
 
-// measureCycles runs the benchmark o.cycles times, calling ended after each cycle, and returns the
-// number of wrong elements. For an unbounded run, cancellation of ctx is not an error.
-func (o *options) measureCycles(
-	ctx context.Context, g *allreduce.Group, reporter bench.Reporter, ended func(),
-) (wrong int64, err error) {
-	for n := 1; ; n++ {
-		more, err := bench.Run(ctx, bench.FromGroup(g), o.bench, reporter, slog.Default())
-		wrong += more
-		if err != nil && o.cycles == 0 && signaled(ctx) {
-			return wrong, nil
-		}
-		if err != nil {
-			return wrong, err
-		}
-		ended()
-		if n == o.cycles {
-			return wrong, nil
-		}
+// measureSilently runs the benchmark on a rank other than 0.
+func measureSilently(ctx context.Context, o *options, g *allreduce.Group, monitor *networkMonitor) error {
+	wrong, err := o.measureCycles(ctx, g, nopReporter{}, func() {})
+	monitor.deltas(ctx, err) // contributes the local counters to rank 0's report
+	if err != nil {
+		return err
 	}
+	if wrong > 0 {
+		return fmt.Errorf("validation failed: %d wrong elements on this rank", wrong)
+	}
+	return nil
+}
+
+// measureCycles runs the benchmark o.cycles times, calling endCycle after each cycle, and returns the
+// number of wrong elements. For an unbounded run, cancellation of ctx is not an error.
+func (o *options) measureCycles(ctx context.Context, g *allreduce.Group, reporter bench.Reporter, endCycle func()) (int64, error) {
+	unbounded := o.cycles == 0
+	var total int64
+	for cycle := 0; unbounded || cycle < o.cycles; cycle++ {
+		wrong, err := bench.Run(ctx, bench.FromGroup(g), o.bench, reporter, slog.Default())
+		total += wrong
+		if err != nil {
+			if unbounded && signaled(ctx) {
+				return total, nil
+			}
+			return total, err
+		}
+		endCycle()
+	}
+	return total, nil
 }
 
 // signaled reports whether ctx is canceled within one second. Another rank may receive the signal

@@ -15,25 +15,49 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
+// Indices of the fields of a table row, and their number without --percentiles.
+const (
+	sizeColumn            = 0
+	typeColumn            = 2
+	operatorColumn        = 3
+	rootColumn            = 4
+	outOfPlaceBusBWColumn = 7
+	outOfPlaceWrongColumn = 8
+	inPlaceWrongColumn    = 12
+	columnCount           = 13
+)
+
 func TestSmallRun(t *testing.T) {
 	t.Parallel()
+	comments := []string{
+		"# ranks: 2 ",
+		"# transport: ",
+		"# algorithm: auto",
+		"# Checked elements     : 87380",
+		"# Out of bounds values : 0 OK",
+		"# Avg bus bandwidth",
+	}
+
 	for _, transport := range []string{"auto", "shm", "tcp", "inproc"} {
 		r := arbench(t, "-np", "2", "-b", "0", "-e", "64K", "-n", "3", "-t", transport)
-		if r.Status != 0 || r.Stderr != "" {
-			t.Fatalf("%s: status %d\n%s%s", transport, r.Status, r.Stdout, r.Stderr)
+		require.Zero(t, r.Status, "%s\n%s%s", transport, r.Stdout, r.Stderr)
+		require.Empty(t, r.Stderr, transport)
+		for _, comment := range comments {
+			assert.Contains(t, r.Stdout, comment, transport)
 		}
+
 		table := rows(r.Stdout)
-		if len(table) != 9 || table[0][0] != "0" || table[8][0] != "65536" {
-			t.Errorf("%s: want 9 rows from 0 to 65536 bytes, got:\n%s", transport, r.Stdout)
-		}
+		require.Len(t, table, 9, transport) // 0, 4, 16, ..., 64K
+		assert.Equal(t, "0", table[0][sizeColumn], transport)
+		assert.Equal(t, "65536", table[8][sizeColumn], transport)
+
 		for _, row := range table {
-			if len(row) != 13 || row[2] != "float32" || row[3] != "sum" || row[4] != "-1" || row[8] != "0" || row[12] != "0" {
-				t.Errorf("%s: unexpected row %v", transport, row)
-			}
-		}
-		for _, text := range []string{"# ranks: 2 ", "# transport: ", "# algorithm: auto",
-			"# Checked elements     : 87380", "# Out of bounds values : 0 OK", "# Avg bus bandwidth"} {
-			assert.Contains(t, r.Stdout, text, transport)
+			require.Len(t, row, columnCount, transport)
+			assert.Equal(t, "float32", row[typeColumn], transport)
+			assert.Equal(t, "sum", row[operatorColumn], transport)
+			assert.Equal(t, "-1", row[rootColumn], transport)
+			assert.Equal(t, "0", row[outOfPlaceWrongColumn], transport)
+			assert.Equal(t, "0", row[inPlaceWrongColumn], transport)
 		}
 	}
 }
@@ -43,14 +67,14 @@ func TestListedSizes(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "r.json")
 	r := arbench(t, "-np", "2", "--sizes", "4,96,8K", "-n", "1000", "--budget", "1ns", "-J", path)
-	if r.Status != 0 {
-		t.Fatalf("status %d\n%s", r.Status, r.Stderr)
-	}
+	require.Zero(t, r.Status, r.Stderr)
+
 	results := readJSON(t, path).Results
-	if len(results) != 3 || results[0].Size != 4 || results[1].Size != 96 || results[2].Size != 8192 ||
-		results[2].Iterations != 3 {
-		t.Errorf("unexpected results %+v", results)
+	require.Len(t, results, 3)
+	for i, size := range []int{4, 96, 8192} {
+		assert.Equal(t, size, results[i].Size)
 	}
+	assert.Equal(t, 3, results[2].Iterations, "the budget should reduce -n to its minimum")
 }
 
 // TestAllCollectives checks each type and operator of each collective.
@@ -61,18 +85,17 @@ func TestAllCollectives(t *testing.T) {
 		if r.Status != 0 || !strings.Contains(r.Stdout, "# Out of bounds values : 0 OK") {
 			t.Errorf("%s: status %d\n%s%s", transport, r.Status, r.Stdout, r.Stderr)
 		}
-		if n := len(rows(r.Stdout)); n < 400 {
-			t.Errorf("%s: only %d rows", transport, n)
-		}
+		assert.GreaterOrEqual(t, len(rows(r.Stdout)), 400, transport)
 	}
 }
 
+// TestOneRank checks that a single rank, which sends nothing, reports no bus bandwidth.
 func TestOneRank(t *testing.T) {
 	for _, transport := range []string{"tcp", "inproc"} {
 		r := arbench(t, "-np", "1", "-e", "1K", "-C", "all", "-t", transport)
-		if r.Status != 0 || !strings.Contains(r.Stdout, "# Avg bus bandwidth    : -") || rows(r.Stdout)[0][7] != "-" {
-			t.Errorf("status %d\n%s%s", r.Status, r.Stdout, r.Stderr)
-		}
+		require.Zero(t, r.Status, "%s\n%s%s", transport, r.Stdout, r.Stderr)
+		assert.Contains(t, r.Stdout, "# Avg bus bandwidth    : -", transport)
+		assert.Equal(t, "-", rows(r.Stdout)[0][outOfPlaceBusBWColumn], transport)
 	}
 }
 
@@ -80,39 +103,45 @@ func TestFiles(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	name := func(n string) string { return filepath.Join(dir, n) }
-	r := arbench(t, "-np", "2", "-e", "4K", "-n", "3", "-J", name("r.json"), "--csv",
-		name("r.csv"), "--plot", name("r.svg"), "--mode", "latency", "--seed", "7", "--percentiles", "p90")
-	if r.Status != 0 {
-		t.Fatalf("status %d\n%s", r.Status, r.Stderr)
-	}
+	r := arbench(t, "-np", "2", "-e", "4K", "-n", "3", "--mode", "latency", "--seed", "7", "--percentiles", "p90",
+		"-J", name("r.json"), "--csv", name("r.csv"), "--plot", name("r.svg"))
+	require.Zero(t, r.Status, r.Stderr)
+	assert.Len(t, rows(r.Stdout)[0], columnCount+1, "want a column for p90")
+
 	report := readJSON(t, name("r.json"))
-	if len(report.Results) != 2 || report.Config.Mode != bench.Latency || report.Config.Seed != 7 ||
-		report.Results[0].Transport != "shm" || report.Results[0].Algorithm != "direct" {
-		t.Errorf("unexpected report %+v", report)
-	}
-	if row := rows(r.Stdout)[0]; len(row) != 14 || report.Results[0].Percentiles["p90"] == 0 ||
-		len(report.Config.Devices) != 2 || report.EndTime.Before(report.StartTime) {
-		t.Errorf("row %v, report %+v", row, report)
-	}
+	assert.Equal(t, bench.Latency, report.Config.Mode)
+	assert.EqualValues(t, 7, report.Config.Seed)
+	assert.Len(t, report.Config.Devices, 2)
+	assert.False(t, report.EndTime.Before(report.StartTime), "from %v to %v", report.StartTime, report.EndTime)
 	require.Equal(t, []bench.NetworkCounter{}, report.Network, "shared memory has no network counters")
+
+	require.Len(t, report.Results, 2)
+	assert.Equal(t, "shm", report.Results[0].Transport)
+	assert.Equal(t, "direct", report.Results[0].Algorithm)
+	assert.NotZero(t, report.Results[0].Percentiles["p90"])
+
 	f, err := os.Open(name("r.csv"))
 	require.NoError(t, err)
 	defer f.Close()
-	if lines, err := csv.NewReader(f).ReadAll(); err != nil || len(lines) != 3 {
-		t.Errorf("csv: %v, %v; want 3 lines", lines, err)
-	}
-	if svg, err := os.ReadFile(name("r.svg")); err != nil || !strings.Contains(string(svg), "bus bandwidth") {
-		t.Errorf("svg: %v", err)
-	}
-	if left, _ := os.ReadDir(dir); len(left) != 3 {
-		t.Errorf("files: %v, want 3", left)
-	}
+	lines, err := csv.NewReader(f).ReadAll()
+	require.NoError(t, err)
+	assert.Len(t, lines, 3, "want a header and two rows")
+
+	svg, err := os.ReadFile(name("r.svg"))
+	require.NoError(t, err)
+	assert.Contains(t, string(svg), "bus bandwidth")
+
+	files, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	assert.Len(t, files, 3, "no temporary file should remain")
 }
 
-func readJSON(t *testing.T, path string) (report bench.Report) {
+func readJSON(t *testing.T, path string) bench.Report {
 	t.Helper()
 	text, err := os.ReadFile(path)
 	require.NoError(t, err)
+
+	var report bench.Report
 	require.NoError(t, json.Unmarshal(text, &report))
 	return report
 }
@@ -121,10 +150,11 @@ func readJSON(t *testing.T, path string) (report bench.Report) {
 func TestStandardOutput(t *testing.T) {
 	t.Parallel()
 	r := arbench(t, "-np", "2", "-e", "1K", "-J", "-")
+	assert.Zero(t, r.Status, r.Stderr)
+	assert.Len(t, rows(r.Stderr), 1)
+
 	var report bench.Report
-	if err := json.Unmarshal([]byte(r.Stdout), &report); err != nil || r.Status != 0 || len(rows(r.Stderr)) != 1 {
-		t.Errorf("status %d, %v\n%s", r.Status, err, r.Stderr)
-	}
+	assert.NoError(t, json.Unmarshal([]byte(r.Stdout), &report))
 }
 
 func TestFullDisk(t *testing.T) {
@@ -134,29 +164,29 @@ func TestFullDisk(t *testing.T) {
 		t.Skip("no /dev/full here")
 	}
 	defer full.Close()
+
 	for _, flag := range []string{"-J", "--csv"} {
 		r := arbench(t, "-np", "2", "-e", "1K", flag, "/dev/full")
-		if r.Status != cli.Failed || !strings.Contains(r.Stderr, "cannot write /dev/full: ") ||
-			strings.Count(r.Stderr, "\n") != 1 {
-			t.Errorf("%s: status %d, %s", flag, r.Status, r.Stderr)
-		}
+		assert.Equal(t, cli.Failed, r.Status, flag)
+		assert.Contains(t, r.Stderr, "cannot write /dev/full: ", flag)
+		assert.Equal(t, 1, strings.Count(r.Stderr, "\n"), "%s: want one line, got %s", flag, r.Stderr)
 	}
+
 	cmd := binary.Command(t, "-np", "2", "-e", "1K")
 	cmd.Stdout = full
-	if err := cmd.Run(); err == nil || cmd.ProcessState.ExitCode() != cli.Failed {
-		t.Errorf("unwritable stdout: got %v, want exit status 1", err)
-	}
+	err = cmd.Run()
+	require.Error(t, err, "the table cannot be written")
+	assert.Equal(t, cli.Failed, cmd.ProcessState.ExitCode())
 }
 
 func TestMinBusBW(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "r.json")
 	r := arbench(t, "-np", "2", "-e", "1K", "--min-busbw", "1e9", "-J", path)
-	if r.Status != cli.Failed || !strings.Contains(r.Stderr, "below --min-busbw 1e+09") ||
-		readJSON(t, path).AverageBusBandwidth.Okay {
-		t.Errorf("status %d, %s", r.Status, r.Stderr)
-	}
-	if r := arbench(t, "-np", "2", "-b", "64K", "-e", "64K", "--min-busbw", "1e-9"); r.Status != 0 {
-		t.Errorf("status %d, %s", r.Status, r.Stderr)
-	}
+	assert.Equal(t, cli.Failed, r.Status, r.Stderr)
+	assert.Contains(t, r.Stderr, "below --min-busbw 1e+09")
+	assert.False(t, readJSON(t, path).AverageBusBandwidth.Okay)
+
+	r = arbench(t, "-np", "2", "-b", "64K", "-e", "64K", "--min-busbw", "1e-9")
+	assert.Zero(t, r.Status, r.Stderr)
 }

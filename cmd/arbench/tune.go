@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -24,50 +25,67 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// tuneCommand returns the "tune" subcommand.
-func tuneCommand() *cobra.Command {
-	var path, network string
-	c, f := cli.Subcommand("tune", "measure link costs and write a tuning profile",
-		`Measure latency, bandwidth and reduction speed on this host and write a tuning
+const tuneHelp = `Measure latency, bandwidth and reduction speed on this host and write a tuning
 profile for use with --profile or allreduce.Config. This takes a few seconds.
 
 Under a launcher, also measure the links between hosts and racks, and report
-slow hosts and links. These costs are used by ringo hint and to order rings.`,
-		func(c *cobra.Command) error {
-			l, err := selflaunch.Detect()
-			if err != nil {
-				return err
-			}
-			runtime.LockOSThread() // child processes are killed when this thread exits (Pdeathsig)
-			if path == "" {
-				dir, err := os.UserConfigDir()
-				if err != nil {
-					return cli.Usagef("%w; specify a file with -o", err)
-				}
-				path = filepath.Join(dir, "ringo", "profile.json")
-			}
-			var p *calibration.Profile
-			if l.Rank == 0 {
-				if p, err = tune(network, os.Stderr); err != nil {
-					return err
-				}
-			}
-			if l.Found && l.Ranks > 1 {
-				if err := tuneCluster(c.Context(), p, os.Stderr); err != nil || l.Rank != 0 {
-					return err
-				}
-			}
-			return saveProfile(p, path, c.OutOrStdout())
-		})
+slow hosts and links. These costs are used by ringo hint and to order rings.`
+
+// tuneOptions holds the flags of "arbench tune".
+type tuneOptions struct {
+	output  string // path of the profile; empty for the default
+	network string // path of a report from two hosts, or empty
+}
+
+// tuneCommand returns the "tune" subcommand.
+func tuneCommand() *cobra.Command {
+	o := &tuneOptions{}
+	c, f := cli.Subcommand("tune", "measure link costs and write a tuning profile", tuneHelp, o.run)
 	f.Add("o", "output", "FILE", "",
 		"output file, or - for stdout (default ringo/profile.json in the user configuration directory)",
-		cli.Into(&path, cli.String), cli.Files)
+		cli.Into(&o.output, cli.String), cli.Files)
 	f.Add("", "network", "FILE", "",
 		"read network costs from the report of a two-host run of arbench -np 2 -a flat -b 4 -e 4M -f 1024 -J FILE",
-		cli.Into(&network, cli.String), cli.Files)
+		cli.Into(&o.network, cli.String), cli.Files)
 	return c
 }
 
+// run measures the costs and saves the profile. Under a launcher, all ranks measure the links between
+// their hosts, and rank 0 does everything else.
+func (o *tuneOptions) run(c *cobra.Command) error {
+	launcher, err := selflaunch.Detect()
+	if err != nil {
+		return err
+	}
+	runtime.LockOSThread() // child processes are killed when this thread exits (Pdeathsig)
+
+	if o.output == "" {
+		dir, err := os.UserConfigDir()
+		if err != nil {
+			return cli.Usagef("%w; specify a file with -o", err)
+		}
+		o.output = filepath.Join(dir, "ringo", "profile.json")
+	}
+
+	var profile *calibration.Profile
+	if launcher.Rank == 0 {
+		profile, err = tune(o.network, os.Stderr)
+		if err != nil {
+			return err
+		}
+	}
+	if launcher.Found && launcher.Ranks > 1 {
+		if err := tuneCluster(c.Context(), profile, os.Stderr); err != nil {
+			return err
+		}
+		if launcher.Rank != 0 {
+			return nil
+		}
+	}
+	return saveProfile(profile, o.output, c.OutOrStdout())
+}
+
+// saveProfile writes p to the file at path, or to out if path is "-".
 func saveProfile(p *calibration.Profile, path string, out io.Writer) error {
 	text, err := json.MarshalIndent(p, "", "  ")
 	if err != nil {
@@ -77,6 +95,7 @@ func saveProfile(p *calibration.Profile, path string, out io.Writer) error {
 	if path == "-" {
 		return cli.WriteErr(out.Write(text))
 	}
+
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
@@ -90,67 +109,83 @@ func saveProfile(p *calibration.Profile, path string, out io.Writer) error {
 // derive the network costs.
 func tune(network string, log io.Writer) (*calibration.Profile, error) {
 	p := calibration.Default()
-	p.Name, p.Cores = hostName(), runtime.NumCPU()
-	for _, l := range []struct {
-		name string
-		args []string
-		to   *tuner.Link
-	}{
-		{"shared memory", []string{"-t", "shm"}, &p.Shared},
-		{"loopback", []string{"-t", "tcp", "-a", "flat"}, &p.Loopback},
-	} {
-		report, err := measureLocal(l.args)
-		if err != nil {
-			fmt.Fprintf(log, "%s: %v; keeping the default costs\n", l.name, err)
-			continue
-		}
-		*l.to = fitLink(report, l.to.MessageNS, log, l.name)
-	}
+	p.Name = hostName()
+	p.Cores = runtime.NumCPU()
+
+	tuneLocalLink(&p.Shared, "shared memory", []string{"-t", "shm"}, log)
+	tuneLocalLink(&p.Loopback, "loopback", []string{"-t", "tcp", "-a", "flat"}, log)
 	p.ReducePSPerByte = reduceCost()
 	fmt.Fprintf(log, "%-14s %d ps per byte\n", "reduction", p.ReducePSPerByte)
+
 	if network != "" {
-		text, err := os.ReadFile(network)
+		report, err := readNetworkReport(network)
 		if err != nil {
 			return nil, err
-		}
-		var report bench.Report
-		if err := json.Unmarshal(text, &report); err != nil {
-			return nil, fmt.Errorf("parse report %s: %w", network, err)
-		}
-		if n := len(report.Results); n < 2 {
-			return nil, fmt.Errorf("report %s has %d sizes, want at least 2", network, n)
 		}
 		p.Network = fitLink(report, p.Network.MessageNS, log, "network")
 	}
 	return p, p.Validate()
 }
 
-// measureLocal benchmarks two local ranks at a small and a large size.
-func measureLocal(args []string) (report bench.Report, err error) {
+// tuneLocalLink updates link from a benchmark with the flags args. If that fails, it logs the error
+// and leaves link unchanged.
+func tuneLocalLink(link *tuner.Link, name string, args []string, log io.Writer) {
+	report, err := measureLocal(args)
+	if err != nil {
+		fmt.Fprintf(log, "%s: %v; keeping the default costs\n", name, err)
+		return
+	}
+	*link = fitLink(report, link.MessageNS, log, name)
+}
+
+// readNetworkReport reads the file of --network.
+func readNetworkReport(path string) (*bench.Report, error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+
+	var report bench.Report
+	if err := json.Unmarshal(text, &report); err != nil {
+		return nil, fmt.Errorf("parse report %s: %w", path, err)
+	}
+	if n := len(report.Results); n < 2 {
+		return nil, fmt.Errorf("report %s has %d sizes, want at least 2", path, n)
+	}
+	return &report, nil
+}
+
+// measureLocal benchmarks two local ranks at 4 B and 4 MiB, with the additional flags args.
+func measureLocal(args []string) (*bench.Report, error) {
 	self, err := os.Executable()
 	if err != nil {
-		return report, err
+		return nil, err
 	}
-	args = append([]string{"-np", "2", "-b", "4", "-e", "4M", "-f", "1048576", "-n", "200",
-		"-c", "0", "--mode", "latency", "-J", "-"}, args...)
-	cmd := exec.Command(self, args...)
+
+	cmd := exec.Command(self, "-np", "2", "-b", "4", "-e", "4M", "-f", "1048576", "-n", "200",
+		"-c", "0", "--mode", "latency", "-J", "-")
+	cmd.Args = append(cmd.Args, args...)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	cmd.SysProcAttr = ranks.SysProcAttr()
 	// Omit the launcher's variables so that the child launches its own ranks.
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.Getenv("HOME"),
-		"TMPDIR=" + os.Getenv("TMPDIR"), "LD_LIBRARY_PATH=" + os.Getenv("LD_LIBRARY_PATH")}
+	for _, name := range []string{"PATH", "HOME", "TMPDIR", "LD_LIBRARY_PATH"} {
+		cmd.Env = append(cmd.Env, name+"="+os.Getenv(name))
+	}
+
 	text, err := cmd.Output()
 	if err != nil {
-		return report, fmt.Errorf("%w: %s", err, lastLine(stderr.Bytes()))
+		return nil, fmt.Errorf("%w: %s", err, lastLine(stderr.Bytes()))
 	}
+
+	var report bench.Report
 	if err := json.Unmarshal(text, &report); err != nil {
-		return report, err
+		return nil, err
 	}
 	if len(report.Results) != 2 {
-		return report, fmt.Errorf("got %d results, want 2", len(report.Results))
+		return nil, fmt.Errorf("got %d results, want 2", len(report.Results))
 	}
-	return report, nil
+	return &report, nil
 }
 
 func lastLine(text []byte) []byte {
@@ -160,31 +195,53 @@ func lastLine(text []byte) []byte {
 
 // fitLink derives latency and time per byte from the first and last results of r. It assumes two
 // ranks that each send their whole buffer to the other.
-func fitLink(r bench.Report, message int64, log io.Writer, name string) tuner.Link {
+func fitLink(r *bench.Report, maxMessageNS int64, log io.Writer, name string) tuner.Link {
 	small, large := r.Results[0], r.Results[len(r.Results)-1]
-	total := int64(small.Quantiles.P50 * 1e3)
-	l := tuner.Link{MessageNS: min(message, total/4)}
-	l.LatencyNS = max(total-2*l.MessageNS, 1)
-	l.PSPerByte = max(int64((large.Quantiles.P50-small.Quantiles.P50)*1e6/float64(max(large.Size-small.Size, 1))), 1)
-	fmt.Fprintf(log, "%-14s latency %v, %d ps per byte\n", name, time.Duration(total), l.PSPerByte)
-	return l
+	oneWayNS := int64(small.Quantiles.P50 * 1e3) // quantiles are in microseconds
+	link := splitLatency(oneWayNS, maxMessageNS)
+
+	// The time per byte is the slope between the two results.
+	extraPS := (large.Quantiles.P50 - small.Quantiles.P50) * 1e6
+	extraBytes := max(large.Size-small.Size, 1)
+	link.PSPerByte = max(int64(extraPS/float64(extraBytes)), 1)
+
+	fmt.Fprintf(log, "%-14s latency %v, %d ps per byte\n", name, time.Duration(oneWayNS), link.PSPerByte)
+	return link
+}
+
+// splitLatency returns a link on which a small message takes oneWayNS. The cost model divides that
+// time into LatencyNS + 2 × MessageNS, but only the sum was measured. MessageNS is therefore taken to
+// be maxMessageNS, unless the two ends would then account for more than half of the time.
+func splitLatency(oneWayNS, maxMessageNS int64) tuner.Link {
+	messageNS := min(maxMessageNS, oneWayNS/4)
+	return tuner.Link{
+		MessageNS: messageNS,
+		LatencyNS: max(oneWayNS-2*messageNS, 1),
+	}
 }
 
 // reduceCost measures a memory-bound float32 sum and returns picoseconds per byte.
 func reduceCost() int64 {
-	const n = 16 << 20
-	a, b := make([]byte, n), make([]byte, n)
+	const (
+		size             = 16 << 20
+		attempts         = 5
+		defaultPSPerByte = 40 // as in the built-in profile
+	)
 	kernel, err := reduce.Sum.Kernel(reduce.Float32)
 	if err != nil {
-		return 40
+		return defaultPSPerByte
 	}
-	best := time.Duration(1 << 62)
-	for range 5 {
+
+	a, b := make([]byte, size), make([]byte, size)
+	best := time.Duration(math.MaxInt64)
+	for range attempts {
 		start := time.Now()
 		kernel(a, a, b)
 		best = min(best, time.Since(start))
 	}
-	return max(int64(best)*1000/n, 1)
+
+	picoseconds := best.Nanoseconds() * 1000
+	return max(picoseconds/size, 1)
 }
 
 func hostName() string {

@@ -133,7 +133,8 @@ func TestUsageErrors(t *testing.T) {
 // TestUndefinedOperators checks that an explicit but undefined combination of type and operator is
 // rejected, while "all" skips such combinations.
 func TestUndefinedOperators(t *testing.T) {
-	for line, message := range map[string]string{
+	// An empty message means that the line is valid.
+	cases := map[string]string{
 		"-d float32 -o and": "-o and is not defined for -d float32; " +
 			"operators for float32: sum, prod, min, max, avg; types for and: int8, ",
 		"-o xor":                             "for -d float32",
@@ -149,7 +150,9 @@ func TestUndefinedOperators(t *testing.T) {
 		"-C prescaled,userop -d all -o all":  "",
 		"-C sendrecv -d bool":                "",
 		"-d bool,float16 -o all":             "",
-	} {
+	}
+
+	for line, message := range cases {
 		_, err := parsed(line)
 		if message == "" {
 			assert.NoError(t, err, line)
@@ -164,9 +167,8 @@ func TestUndefinedOperators(t *testing.T) {
 // spelling suggestion.
 func TestEmptyArgument(t *testing.T) {
 	r := arbench(t, "")
-	if r.Status != cli.Usage || !strings.Contains(r.Stderr, `unexpected argument ""; `) {
-		t.Errorf("status %d: %s", r.Status, r.Stderr)
-	}
+	assert.Equal(t, cli.Usage, r.Status, r.Stderr)
+	assert.Contains(t, r.Stderr, `unexpected argument ""; `)
 }
 
 // TestHelp checks that each command prints its help to standard output within 80 columns.
@@ -194,7 +196,7 @@ func TestExplainChoice(t *testing.T) {
 	r := arbench(t, "plan", "--explain", "--hosts", "4,4", "-e", "1G")
 	assert.Regexp(t, `(?m)^   64M  hierarchical  .* hierarchical-ordered, `, r.Stdout)
 	for line := range strings.Lines(r.Stdout) {
-		assert.LessOrEqual(t, utf8.RuneCountInString(line), cli.Columns+1, line)
+		assert.LessOrEqual(t, utf8.RuneCountInString(line), cli.Columns+len("\n"), line)
 	}
 }
 
@@ -204,36 +206,52 @@ func TestExplainChoiceUsesSizeClasses(t *testing.T) {
 	assert.Contains(t, r.Stderr, "full mesh")
 }
 
+// TestExplainChoiceWithRails checks that the estimate uses both NICs of a host. Together they carry
+// 1 GB/s, so 1 GiB takes 1.07 s.
 func TestExplainChoiceWithRails(t *testing.T) {
 	r := arbench(t, "plan", "--explain", "--hosts", "2,2", "--nics", "2", "--nic-rate", "4", "-b", "1G", "-e", "1G")
 	assert.Regexp(t, `1G  hierarchical .* 1\.07s `, r.Stdout)
 }
 
 func TestVersion(t *testing.T) {
-	if r := arbench(t, "--version"); r.Status != 0 || !strings.HasPrefix(r.Stdout, "arbench ") ||
-		!strings.Contains(r.Stdout, "ringo ") {
-		t.Errorf("status %d, %q", r.Status, r.Stdout)
-	}
+	r := arbench(t, "--version")
+	assert.Zero(t, r.Status, r.Stderr)
+	assert.Regexp(t, `^arbench `, r.Stdout)
+	assert.Contains(t, r.Stdout, "ringo ")
 }
 
 // TestFlagSyntax checks that mpirun-style, getopt-style and Go-style flags are all accepted.
 func TestFlagSyntax(t *testing.T) {
-	for _, line := range []string{"-np 2 -b 8 -e 8", "--np 2 --minbytes 8 --maxbytes 8",
-		"-np=2 -b8 -e8", "--np=2 -minbytes=8 -maxbytes 8"} {
+	lines := []string{
+		"-np 2 -b 8 -e 8",
+		"--np 2 --minbytes 8 --maxbytes 8",
+		"-np=2 -b8 -e8",
+		"--np=2 -minbytes=8 -maxbytes 8",
+	}
+	for _, line := range lines {
 		o, err := parsed(line)
 		require.NoError(t, err, line)
-		if s := o.bench.Sizes; o.ranks != 2 || s.First != 8 || s.Last != 8 {
-			t.Errorf("%s: %d ranks, %+v", line, o.ranks, s)
-		}
+		assert.Equal(t, 2, o.ranks, line)
+		assert.Equal(t, 8, o.bench.Sizes.First, line)
+		assert.Equal(t, 8, o.bench.Sizes.Last, line)
 	}
 }
 
 // TestSizeRangeDefaults checks that setting only -b or -e adjusts the other bound if necessary.
 func TestSizeRangeDefaults(t *testing.T) {
-	for line, want := range map[string][2]int{"-e 512": {512, 512}, "-b 128M": {128 << 20, 128 << 20},
-		"-e 2K": {1 << 10, 2 << 10}, "-b 0": {0, 64 << 20}} {
-		o, err := parsed(line)
+	cases := []struct {
+		line        string
+		first, last int
+	}{
+		{"-e 512", 512, 512},
+		{"-b 128M", 128 << 20, 128 << 20},
+		{"-e 2K", 1 << 10, 2 << 10},
+		{"-b 0", 0, 64 << 20},
+	}
+	for _, c := range cases {
+		o, err := parsed(c.line)
 		require.NoError(t, err)
-		assert.Equal(t, want, [2]int{o.bench.Sizes.First, o.bench.Sizes.Last}, line)
+		assert.Equal(t, c.first, o.bench.Sizes.First, c.line)
+		assert.Equal(t, c.last, o.bench.Sizes.Last, c.line)
 	}
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"math"
 	"net"
 	"path/filepath"
 	"slices"
@@ -23,10 +24,24 @@ const (
 
 // validate returns an error for the first invalid option.
 func (o *options) validate() error {
-	b := &o.bench
-	if err := b.Sizes.Validate(); err != nil {
+	if err := o.bench.Sizes.Validate(); err != nil {
 		return fmt.Errorf("%w; see -b, -e, -f and -i", err)
 	}
+	if err := o.validateValues(); err != nil {
+		return err
+	}
+	if err := o.validateOperations(); err != nil {
+		return err
+	}
+	return o.validateOutputs()
+}
+
+// validateValues checks the numeric flags, the listen address and the flags that depend on --device.
+func (o *options) validateValues() error {
+	b := &o.bench
+	needsHostMemory := b.Rewrite || b.Memory == bench.HugePages
+	choseGPUPath := o.gpuPath != allreduce.GPUDirectRDMA // the default
+
 	switch {
 	case o.ranks < 1 || o.ranks > maxRanks:
 		return fmt.Errorf("-np %d: want 1 to %d ranks", o.ranks, maxRanks)
@@ -40,6 +55,7 @@ func (o *options) validate() error {
 		return fmt.Errorf("--repeats %d: want 0 or more", b.Repeats)
 	case b.Budget < 0:
 		return fmt.Errorf("--budget %v: want a positive duration, such as 500ms, or 0 for no limit", b.Budget)
+
 	case o.depth < 0:
 		return fmt.Errorf("--depth %d: want at least 1, or 0 for the default", o.depth)
 	case o.conns < 0 || o.conns > maxConns:
@@ -48,23 +64,22 @@ func (o *options) validate() error {
 		return fmt.Errorf("--timeout %v: want a positive duration, such as 30s", o.timeout)
 	case o.joinTimeout <= 0:
 		return fmt.Errorf("--join-timeout %v: want a positive duration, such as 30s", o.joinTimeout)
-	case o.gpu.Enabled && (b.Rewrite || b.Memory == bench.HugePages):
+
+	case needsHostMemory && o.gpu.Enabled:
 		return fmt.Errorf("--rewrite and --memory huge require host memory and cannot be combined with --device cuda")
-	case !o.gpu.Enabled && o.gpuPath != allreduce.GPUDirectRDMA:
+	case choseGPUPath && !o.gpu.Enabled:
 		return fmt.Errorf("--gpu-path %v requires GPU buffers; add --device cuda", o.gpuPath)
+
 	case b.Root < 0:
 		return fmt.Errorf("-r %d: want a non-negative rank; benchmark each root separately", b.Root)
 	case o.minBusBW > 0 && !slices.ContainsFunc(b.Operations, movesData):
 		return fmt.Errorf("--min-busbw: a barrier moves no data and has no bandwidth")
-	case !(o.minBusBW >= 0):
+	case o.minBusBW < 0 || math.IsNaN(o.minBusBW):
 		return fmt.Errorf("--min-busbw %v: want a positive number of GB/s", o.minBusBW)
 	case o.tcp.Listen != "" && net.ParseIP(o.tcp.Listen) == nil:
 		return fmt.Errorf("--listen %s: want a local IP address without a port", o.tcp.Listen)
 	}
-	if err := o.validateOperations(); err != nil {
-		return err
-	}
-	return o.validateOutputs()
+	return nil
 }
 
 // resultFile is an output path and the flag that set it.
@@ -78,19 +93,24 @@ func (o *options) resultFiles() []resultFile {
 
 // validateOutputs checks the output paths for duplicates and unsupported extensions.
 func (o *options) validateOutputs() error {
-	names := map[string]string{}
+	flagOf := map[string]string{} // by path
 	for _, out := range o.resultFiles() {
 		path := filepath.Clean(out.path)
-		if names[path] != "" {
-			return fmt.Errorf("%s and %s both write to %q; use different files", names[path], out.flag, out.path)
+		if other, used := flagOf[path]; used {
+			return fmt.Errorf("%s and %s both write to %q; use different files", other, out.flag, out.path)
 		}
-		names[path] = out.flag
+		flagOf[path] = out.flag
 	}
-	if _, err := chart.PlotFormat(o.plot); o.plot != "" && err != nil {
-		return fmt.Errorf("--plot: %w", err)
+
+	if o.plot != "" {
+		if _, err := chart.PlotFormat(o.plot); err != nil {
+			return fmt.Errorf("--plot: %w", err)
+		}
 	}
-	if _, err := chart.TimelineFormat(o.timeline); o.timeline != "" && err != nil {
-		return fmt.Errorf("--timeline: %w", err)
+	if o.timeline != "" {
+		if _, err := chart.TimelineFormat(o.timeline); err != nil {
+			return fmt.Errorf("--timeline: %w", err)
+		}
 	}
 	return nil
 }
@@ -100,14 +120,11 @@ func (o *options) validateEnvironment(l selflaunch.Launcher) error {
 	worldSize := o.ranks
 	if l.Found {
 		worldSize = l.Ranks
-		if n := o.compat.gpus * o.compat.threads; n > 1 && !l.Self {
-			return cli.Usagef("-g and -t N are not supported under a launcher, where each process is one rank; "+
-				"launch %d processes instead", n*l.Ranks)
-		}
-		if o.transport == "inproc" {
-			return cli.Usagef("-t inproc runs all ranks in one process and cannot be used under a launcher; use -t tcp")
+		if err := o.validateUnderLauncher(l); err != nil {
+			return err
 		}
 	}
+
 	if o.transport == "verbs" || o.rdma != nil { // fail once, before launching the ranks
 		if err := o.verbs(tcp.Config{}).Check(); err != nil {
 			return cli.Usagef("%w; see ringo devices", err)
@@ -116,6 +133,25 @@ func (o *options) validateEnvironment(l selflaunch.Launcher) error {
 	if err := o.gpu.Check(); err != nil {
 		return err
 	}
+	return o.validateWorldSize(worldSize)
+}
+
+// validateUnderLauncher rejects the options that ask for several ranks in one process.
+func (o *options) validateUnderLauncher(l selflaunch.Launcher) error {
+	// If arbench is the launcher, it has already turned -g and -t into processes.
+	ranksPerProcess := o.compat.gpus * o.compat.threads
+	if ranksPerProcess > 1 && !l.Self {
+		return cli.Usagef("-g and -t N are not supported under a launcher, where each process is one rank; "+
+			"launch %d processes instead", ranksPerProcess*l.Ranks)
+	}
+	if o.transport == "inproc" {
+		return cli.Usagef("-t inproc runs all ranks in one process and cannot be used under a launcher; use -t tcp")
+	}
+	return nil
+}
+
+// validateWorldSize rejects the options that need more than worldSize ranks.
+func (o *options) validateWorldSize(worldSize int) error {
 	if o.timeline != "" && worldSize == 1 {
 		return cli.Usagef("--timeline requires at least 2 ranks; use -np 2 or more")
 	}

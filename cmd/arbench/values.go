@@ -23,10 +23,17 @@ var (
 	collectives     = cli.Choice{Noun: "collective", Available: namesOf(bench.Operations())}
 	planCollectives = cli.Choice{Noun: "data-moving collective", Available: namesOf(schedule.Collectives())}
 	operators       = cli.Choice{Noun: "operator", Available: namesOf(reduce.Ops())}
-	types           = cli.Choice{Noun: "type", Available: namesOf(reduce.Types()),
-		Aliases: map[string]string{"half": "float16", "float": "float32", "double": "float64"}}
-	memoryKinds = cli.Choice{Noun: "memory kind",
-		Available: []string{string(bench.Registered), string(bench.Unregistered), string(bench.HugePages)}}
+
+	types = cli.Choice{
+		Noun:      "type",
+		Available: namesOf(reduce.Types()),
+		Aliases:   map[string]string{"half": "float16", "float": "float32", "double": "float64"},
+	}
+	memoryKinds = cli.Choice{
+		Noun:      "memory kind",
+		Available: []string{string(bench.Registered), string(bench.Unregistered), string(bench.HugePages)},
+	}
+
 	modes       = cli.Choice{Noun: "mode", Available: []string{string(bench.Throughput), string(bench.Latency)}}
 	orders      = cli.Choice{Noun: "reduction order", Available: []string{"algorithm", "rank"}}
 	percentiles = cli.Choice{Noun: "percentile", Available: namesOf(bench.DefaultPercentiles())}
@@ -35,7 +42,8 @@ var (
 )
 
 // namesOf formats each value with fmt.Sprint.
-func namesOf[T any](values []T) (names []string) {
+func namesOf[T any](values []T) []string {
+	var names []string
 	for _, v := range values {
 		names = append(names, fmt.Sprint(v))
 	}
@@ -52,7 +60,8 @@ func parseRegisterThreshold(text string) (int, error) {
 }
 
 // parseSizes parses a comma-separated list of sizes.
-func parseSizes(text string) (list []int, err error) {
+func parseSizes(text string) ([]int, error) {
+	var list []int
 	for word := range strings.SplitSeq(text, ",") {
 		n, err := bench.ParseSize(word)
 		if err != nil {
@@ -71,27 +80,36 @@ func parseBit(text string) (bool, error) {
 
 func parseReductionOrder(text string) (allreduce.ReductionOrder, error) {
 	name, err := orders.Find(text)
-	if name == allreduce.RankOrder.String() {
-		return allreduce.RankOrder, err
+	if err != nil {
+		return allreduce.AlgorithmOrder, err
 	}
-	return allreduce.AlgorithmOrder, err
+	if name == allreduce.RankOrder.String() {
+		return allreduce.RankOrder, nil
+	}
+	return allreduce.AlgorithmOrder, nil
 }
 
-func parseGPUPath(name string) (allreduce.GPUPath, error) {
-	all := []allreduce.GPUPath{allreduce.GPUDirectRDMA, allreduce.HostStaging, allreduce.HostReduction}
-	name, err := gpuPaths.Find(name)
+func parseGPUPath(text string) (allreduce.GPUPath, error) {
+	name, err := gpuPaths.Find(text)
 	if err != nil {
 		return 0, err
 	}
-	return all[slices.Index(gpuPaths.Available, name)], nil
+
+	// In the order of gpuPaths.Available.
+	paths := []allreduce.GPUPath{allreduce.GPUDirectRDMA, allreduce.HostStaging, allreduce.HostReduction}
+	return paths[slices.Index(gpuPaths.Available, name)], nil
 }
 
 // completeRDMA completes the names of the local RDMA ports.
-func completeRDMA(*cobra.Command, []string, string) (names []string, _ cobra.ShellCompDirective) {
-	if topology, err := verbs.Discover(verbs.Config{}); err == nil {
-		for _, p := range topology.Ports {
-			names = append(names, p.String())
-		}
+func completeRDMA(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
+	topology, err := verbs.Discover(verbs.Config{})
+	if err != nil {
+		return nil, cobra.ShellCompDirectiveNoFileComp
+	}
+
+	var names []string
+	for _, port := range topology.Ports {
+		names = append(names, port.String())
 	}
 	return names, cobra.ShellCompDirectiveNoFileComp
 }

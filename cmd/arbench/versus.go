@@ -2,8 +2,6 @@ package main
 
 import (
 	"cmp"
-	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -16,48 +14,73 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/bench/chart"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/versus"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/cmd/internal/gpuflag"
-	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
-	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
 // versusOptions holds the flags of "arbench vs".
 type versusOptions struct {
-	transports      []string
-	operations      []workload.Case // a size of 0 stands for all sizes
-	sizes           []int
-	ranks           []int
-	suite           versus.Suite
-	rounds          int
-	preset          string
-	named           bool // the peers were selected explicitly
-	limit, duration time.Duration
-	json, csv, plot string
-	series          bench.Sizes // set by -b, -e and -f
+	suite      versus.Suite
+	peersNamed bool // the peers were selected explicitly
+	preset     string
+
+	// Each transport is measured with each number of ranks.
+	transports []string
+	ranks      []int
+
+	// Each operation is measured at each size. complete stores the combinations in suite.Cases.
+	operations []workload.Case // a size of 0 stands for all sizes
+	sizes      []int
+	series     bench.Sizes // set by -b, -e and -f; replaces sizes
+
+	rounds   int
+	limit    time.Duration // for each measurement
+	duration time.Duration // for the whole comparison; 0 for no limit
+
+	// Output files. An empty path selects none.
+	json string
+	csv  string
+	plot string
 }
 
-// versusCommand returns the "vs" subcommand.
-func versusCommand() *cobra.Command {
-	v := &versusOptions{ranks: []int{2}, transports: []string{"shm"}, rounds: 9, limit: time.Minute,
-		operations: []workload.Case{{Operation: "allreduce"}}, sizes: []int{64, 64 << 10, 4 << 20},
-		series: bench.Sizes{First: 4, Factor: 4},
-		suite: versus.Suite{Peers: versus.Peers(), Options: workload.Options{
-			Type: "float32", Iterations: 5000, WarmUp: 5000, Budget: 20 * time.Millisecond, Mode: bench.Latency}}}
-	peers := cli.Choice{Noun: "peer", Available: versus.Peers()}
-	c, f := cli.Subcommand("vs", "compare Ringo with other libraries",
-		`Benchmark Ringo and other libraries in interleaved rounds, and report times in
+// Values of the enumerated arguments of "arbench vs".
+var (
+	versusPeers      = cli.Choice{Noun: "peer", Available: versus.Peers()}
+	versusOperations = cli.Choice{Noun: "operation", Available: workload.Operations()}
+)
+
+// newVersusOptions returns the defaults.
+func newVersusOptions() *versusOptions {
+	return &versusOptions{
+		suite: versus.Suite{
+			Peers: versus.Peers(),
+			Options: workload.Options{
+				Type:       "float32",
+				Iterations: 5000,
+				WarmUp:     5000,
+				Budget:     20 * time.Millisecond,
+				Mode:       bench.Latency,
+			},
+		},
+		transports: []string{"shm"},
+		ranks:      []int{2},
+		operations: []workload.Case{{Operation: "allreduce"}},
+		sizes:      []int{64, 64 << 10, 4 << 20},
+		series:     bench.Sizes{First: 4, Factor: 4},
+		rounds:     9,
+		limit:      time.Minute,
+	}
+}
+
+func versusHelp() string {
+	return `Benchmark Ringo and other libraries in interleaved rounds, and report times in
 microseconds and ratios with confidence intervals.
 
 PEERS is a comma-separated list of:
-  `+peers.Help()+`
+  ` + versusPeers.Help() + `
 The default is all that are installed. "make peers" builds their benchmarks, and
 "make peers MPI=PREFIX" adds any MPI installation. bench/peers/README.md
 describes the operations and the method.
@@ -67,91 +90,114 @@ ones as Ringo. Naming nccl or cuda-openmpi implies --device cuda.
 
 "--preset reference --hosts H1,...,H8" sums 256 MiB of float32 on 8 hosts with
 one GPU each. It compares the median of 10 calls with those of NCCL, Open MPI,
-CUDA-aware Open MPI and Baidu's ring. Other flags override the preset.`, nil)
-	c.Use, c.ValidArgsFunction = "vs [PEERS] [flags]", peers.CompleteList
-	c.Args = func(_ *cobra.Command, args []string) error {
-		if len(args) == 0 {
-			return nil
-		}
-		if err := cli.Into(&v.suite.Peers, peers.List)(strings.Join(args, ",")); err != nil {
-			return cli.Usagef("%w", err)
-		}
-		v.named = len(v.suite.Peers) < len(versus.Peers())
-		return nil
-	}
-	c.RunE = func(c *cobra.Command, _ []string) error {
-		if config := os.Getenv(versus.RankVariable); config != "" {
-			return runVersusRanks(config)
-		}
-		if err := v.applyPreset(c.Flags()); err != nil {
-			return err
-		}
-		if err := v.complete(c.Flags().Changed); err != nil {
-			return err
-		}
-		return v.run(c.OutOrStdout())
-	}
-	v.declare(f)
+CUDA-aware Open MPI and Baidu's ring. Other flags override the preset.`
+}
+
+// versusCommand returns the "vs" subcommand.
+func versusCommand() *cobra.Command {
+	o := newVersusOptions()
+	c, f := cli.Subcommand("vs", "compare Ringo with other libraries", versusHelp(), o.run)
+	c.Use = "vs [PEERS] [flags]"
+	c.ValidArgsFunction = versusPeers.CompleteList
+	c.Args = o.selectPeers
+	o.declare(f)
 	return c
 }
 
-func (c *versusOptions) declare(f *cli.Flags) {
-	j := &c.suite.Options
+// selectPeers parses the positional arguments.
+func (o *versusOptions) selectPeers(_ *cobra.Command, args []string) error {
+	if len(args) == 0 {
+		return nil
+	}
+
+	peers, err := versusPeers.List(strings.Join(args, ","))
+	if err != nil {
+		return cli.Usagef("%w", err)
+	}
+	o.suite.Peers = peers
+	o.peersNamed = len(peers) < len(versus.Peers()) // "all" is the same as no argument
+	return nil
+}
+
+func (o *versusOptions) declare(f *cli.Flags) {
+	shared := &o.suite.Options // apply to all libraries
 	transports := cli.Choice{Noun: "transport", Available: []string{"shm", "tcp", versus.Auto}}
 	elements := cli.Choice{Noun: "type", Available: []string{"float32", "bfloat16"}, Aliases: types.Aliases}
-	f.Add("", "np", "N,N,...", "2", "rank counts to benchmark", cli.Into(&c.ranks, parseRankCounts), cli.NoCompletion)
+
+	f.Add("", "np", "N,N,...", "2", "rank counts to benchmark", cli.Into(&o.ranks, parseRankCounts), cli.NoCompletion)
 	f.Add("t", "transport", "LIST", "",
 		"shm, tcp, or auto for each library's own choice (default shm, or auto with --hosts or GPUs)",
-		cli.Into(&c.transports, transports.List), transports.CompleteList)
-	c.declareCluster(f)
+		cli.Into(&o.transports, transports.List), transports.CompleteList)
+	o.declareCluster(f)
+
 	f.Add("C", "collective", "LIST", "allreduce", "operations, as NAME or NAME:SIZE: all, "+versusOperations.Help(),
-		cli.Into(&c.operations, parseCases), versusOperations.CompleteList)
-	f.Add("d", "datatype", "TYPE", "float32", "float32 or bfloat16", cli.Into(&j.Type, elements.Find), elements.Complete)
-	f.Add("", "sizes", "LIST", "64,64K,4M", "comma-separated sizes", cli.Into(&c.sizes, parseSizes), cli.NoCompletion)
+		cli.Into(&o.operations, parseCases), versusOperations.CompleteList)
+	f.Add("d", "datatype", "TYPE", "float32", "float32 or bfloat16", cli.Into(&shared.Type, elements.Find), elements.Complete)
+	f.Add("", "sizes", "LIST", "64,64K,4M", "comma-separated sizes", cli.Into(&o.sizes, parseSizes), cli.NoCompletion)
 	f.Add("b", "minbytes", "SIZE", "", "minimum size, instead of --sizes",
-		cli.Into(&c.series.First, bench.ParseSize), cli.NoCompletion)
+		cli.Into(&o.series.First, bench.ParseSize), cli.NoCompletion)
 	f.Add("e", "maxbytes", "SIZE", "", "maximum size, instead of --sizes",
-		cli.Into(&c.series.Last, bench.ParseSize), cli.NoCompletion)
+		cli.Into(&o.series.Last, bench.ParseSize), cli.NoCompletion)
 	f.Add("f", "stepfactor", "K", "4", "multiplication factor between sizes",
-		cli.Into(&c.series.Factor, cli.Int), cli.NoCompletion)
-	f.Add("n", "iters", "N", "5000", "maximum timed iterations per size", cli.Into(&j.Iterations, cli.Int), cli.NoCompletion)
-	f.Add("w", "warmup-iters", "N", "5000", "maximum warmup iterations per size", cli.Into(&j.WarmUp, cli.Int), cli.NoCompletion)
+		cli.Into(&o.series.Factor, cli.Int), cli.NoCompletion)
+
+	f.Add("n", "iters", "N", "5000", "maximum timed iterations per size", cli.Into(&shared.Iterations, cli.Int), cli.NoCompletion)
+	f.Add("w", "warmup-iters", "N", "5000", "maximum warmup iterations per size", cli.Into(&shared.WarmUp, cli.Int), cli.NoCompletion)
 	f.Add("", "budget", "TIME", "20ms", "approximate time limit per size, applied equally to all libraries",
-		cli.Into(&j.Budget, cli.Duration), cli.NoCompletion)
-	f.Add("", "rounds", "N", "9", "number of rounds; verdicts need at least 6", cli.Into(&c.rounds, cli.Int), cli.NoCompletion)
+		cli.Into(&shared.Budget, cli.Duration), cli.NoCompletion)
+	f.Add("", "rounds", "N", "9", "number of rounds; verdicts need at least 6", cli.Into(&o.rounds, cli.Int), cli.NoCompletion)
 	f.Add("", "duration", "TIME", "", "run fewer rounds if needed to finish in about TIME",
-		cli.Into(&c.duration, cli.Duration), cli.NoCompletion)
+		cli.Into(&o.duration, cli.Duration), cli.NoCompletion)
 	f.Add("", "quick", "", "", "skip the lower bound and peer configurations that rarely win",
-		cli.Into(&c.suite.Quick, strconv.ParseBool), cli.NoCompletion)
+		cli.Into(&o.suite.Quick, strconv.ParseBool), cli.NoCompletion)
+
 	f.Add("", "mode", "MODE", "latency", "latency (barrier before each iteration) or throughput (no barrier)",
-		cli.Into(&j.Mode, cli.OneOf[bench.Mode](modes)), modes.Complete)
+		cli.Into(&shared.Mode, cli.OneOf[bench.Mode](modes)), modes.Complete)
 	f.Add("", "memory", "LIST", "",
 		"buffer allocation for Ringo: registered, unregistered, huge (default unregistered, and registered except for tcp)",
-		cli.Into(&c.suite.Memory, memoryKinds.List), memoryKinds.CompleteList)
+		cli.Into(&o.suite.Memory, memoryKinds.List), memoryKinds.CompleteList)
 	f.Add("", "rewrite", "", "", "rewrite the input and read the result in each iteration",
-		cli.Into(&j.Rewrite, strconv.ParseBool), cli.NoCompletion)
-	f.Add("", "limit", "TIME", "1m", "timeout for each measurement", cli.Into(&c.limit, cli.Duration), cli.NoCompletion)
+		cli.Into(&shared.Rewrite, strconv.ParseBool), cli.NoCompletion)
+	f.Add("", "limit", "TIME", "1m", "timeout for each measurement", cli.Into(&o.limit, cli.Duration), cli.NoCompletion)
 	f.Add("", "peers", "DIR", "",
 		"directory of the programs built by bench/peers (default peers next to the arbench executable)",
-		cli.Into(&c.suite.Bin, cli.String), cli.Dirs)
-	f.Add("J", "output-file", "FILE", "", "write JSON to FILE", cli.Into(&c.json, cli.String), cli.Files)
-	f.Add("", "csv", "FILE", "", "write the raw samples to FILE as CSV", cli.Into(&c.csv, cli.String), cli.Files)
-	f.Add("", "plot", "FILE", "", "plot time against size (.svg or .png)", cli.Into(&c.plot, cli.String), cli.Images)
+		cli.Into(&o.suite.Bin, cli.String), cli.Dirs)
+
+	f.Add("J", "output-file", "FILE", "", "write JSON to FILE", cli.Into(&o.json, cli.String), cli.Files)
+	f.Add("", "csv", "FILE", "", "write the raw samples to FILE as CSV", cli.Into(&o.csv, cli.String), cli.Files)
+	f.Add("", "plot", "FILE", "", "plot time against size (.svg or .png)", cli.Into(&o.plot, cli.String), cli.Images)
+}
+
+func (o *versusOptions) run(c *cobra.Command) error {
+	// A comparison starts Ringo's ranks as "arbench vs" with this variable set.
+	if encoded := os.Getenv(versus.RankVariable); encoded != "" {
+		return runVersusRanks(encoded)
+	}
+
+	if err := o.applyPreset(c.Flags()); err != nil {
+		return err
+	}
+	if err := o.complete(c.Flags().Changed); err != nil {
+		return err
+	}
+	return o.compare(c.OutOrStdout())
 }
 
 // validate returns an error for the first invalid option.
-func (c *versusOptions) validate() error {
-	o := c.suite.Options
+func (o *versusOptions) validate() error {
+	shared := o.suite.Options
 	switch {
-	case c.rounds < 1:
-		return cli.Usagef("--rounds %d: want at least 1", c.rounds)
-	case o.Iterations < 1 || o.WarmUp < 0 || o.Budget <= 0:
+	case o.rounds < 1:
+		return cli.Usagef("--rounds %d: want at least 1", o.rounds)
+	case shared.Iterations < 1 || shared.WarmUp < 0 || shared.Budget <= 0:
 		return cli.Usagef("-n %d -w %d --budget %v: want -n of at least 1, non-negative -w and a positive budget",
-			o.Iterations, o.WarmUp, o.Budget)
-	case c.limit <= 0:
-		return cli.Usagef("--limit %v: want a positive duration", c.limit)
-	case c.plot != "":
-		if _, err := chart.PlotFormat(c.plot); err != nil {
+			shared.Iterations, shared.WarmUp, shared.Budget)
+	case o.limit <= 0:
+		return cli.Usagef("--limit %v: want a positive duration", o.limit)
+	}
+
+	if o.plot != "" {
+		if _, err := chart.PlotFormat(o.plot); err != nil {
 			return cli.Usagef("--plot: %w", err)
 		}
 	}
@@ -159,210 +205,215 @@ func (c *versusOptions) validate() error {
 }
 
 // complete validates the flags and derives the remaining options.
-func (c *versusOptions) complete(isSet func(name string) bool) error {
-	if err := c.validate(); err != nil {
+func (o *versusOptions) complete(isSet func(name string) bool) error {
+	if err := o.validate(); err != nil {
 		return err
 	}
+	if err := o.locatePrograms(); err != nil {
+		return err
+	}
+
+	if isSet("minbytes") || isSet("maxbytes") {
+		fitSizes(&o.series, isSet)
+		if err := o.series.Validate(); err != nil {
+			return cli.Usagef("%w; see -b, -e and -f", err)
+		}
+		o.sizes = o.series.List()
+	}
+	if err := o.expandCases(); err != nil {
+		return err
+	}
+
+	// The cluster options may change the transports and ranks that the peers must support.
+	if err := o.completeCluster(isSet); err != nil {
+		return err
+	}
+	return o.checkPeers()
+}
+
+// locatePrograms sets the paths of arbench itself and of the directory with the peers' benchmarks.
+func (o *versusOptions) locatePrograms() error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	c.suite.Arbench = self
-	if c.suite.Bin == "" {
-		c.suite.Bin = filepath.Join(filepath.Dir(self), "peers")
+	o.suite.Arbench = self
+
+	if o.suite.Bin == "" {
+		o.suite.Bin = filepath.Join(filepath.Dir(self), "peers")
 	}
-	if c.suite.Bin, err = filepath.Abs(c.suite.Bin); err != nil {
-		return err
-	}
-	if isSet("minbytes") || isSet("maxbytes") {
-		fitSizes(&c.series, isSet)
-		if err := c.series.Validate(); err != nil {
-			return cli.Usagef("%w; see -b, -e and -f", err)
-		}
-		c.sizes = c.series.List()
-	}
-	if err := c.expandCases(); err != nil {
-		return err
-	}
-	if err := c.completeCluster(isSet); err != nil {
-		return err
-	}
-	return c.checkPeers()
+	o.suite.Bin, err = filepath.Abs(o.suite.Bin)
+	return err
 }
 
 // expandCases combines the operations with the sizes.
-func (c *versusOptions) expandCases() error {
+func (o *versusOptions) expandCases() error {
 	var cases []workload.Case
-	for _, k := range c.operations {
-		if c.plot != "" && (!k.Sized() || k.Operation != c.operations[0].Operation) {
+	for _, requested := range o.operations {
+		plottable := requested.Sized() && requested.Operation == o.operations[0].Operation
+		if o.plot != "" && !plottable {
 			return cli.Usagef("--plot: want a single operation that takes a size; see -C")
 		}
-		if !k.Sized() {
-			cases = append(cases, k)
+		if !requested.Sized() {
+			cases = append(cases, requested)
 			continue
 		}
-		sizes := c.sizes
-		if k.Bytes != 0 {
-			sizes = []int{k.Bytes}
+
+		sizes := o.sizes
+		if requested.Bytes != 0 {
+			sizes = []int{requested.Bytes}
 		}
 		if err := checkElementSizes(sizes); err != nil {
 			return err
 		}
-		for _, k.Bytes = range sizes {
-			cases = append(cases, k)
+		for _, size := range sizes {
+			cases = append(cases, workload.Case{Operation: requested.Operation, Bytes: size})
 		}
 	}
-	order := workload.Operations()
-	slices.SortFunc(cases, func(a, b workload.Case) int {
-		return cmp.Or(slices.Index(order, a.Operation)-slices.Index(order, b.Operation), a.Bytes-b.Bytes)
-	})
-	c.suite.Cases = slices.Compact(cases)
+
+	sortCases(cases)
+	o.suite.Cases = slices.Compact(cases)
 	return nil
 }
 
-func (c *versusOptions) jobs() (jobs []versus.Job) {
-	for _, name := range c.transports {
-		for _, ranks := range c.ranks {
+// jobs returns each combination of a transport and a number of ranks.
+func (o *versusOptions) jobs() []versus.Job {
+	var jobs []versus.Job
+	for _, name := range o.transports {
+		for _, ranks := range o.ranks {
 			jobs = append(jobs, versus.Job{Transport: name, Ranks: ranks})
 		}
 	}
 	return jobs
 }
 
-// checkPeers rejects an explicitly named peer that has no configuration for the job.
-func (c *versusOptions) checkPeers() error {
-	unsupported := func(peer string) bool {
-		return !slices.ContainsFunc(c.jobs(), func(j versus.Job) bool { return c.suite.Supports(peer, j) })
+// checkPeers deals with the peers that can run none of the jobs. It rejects them if they were named,
+// and drops them otherwise.
+func (o *versusOptions) checkPeers() error {
+	if !o.peersNamed {
+		o.suite.Peers = slices.DeleteFunc(o.suite.Peers, o.runsNoJob)
+		return nil
 	}
-	if !c.named { // with all peers selected, unsupported ones are skipped
-		c.suite.Peers = slices.DeleteFunc(c.suite.Peers, unsupported)
-	}
-	for _, peer := range c.suite.Peers {
-		if unsupported(peer) {
+
+	for _, peer := range o.suite.Peers {
+		if o.runsNoJob(peer) {
 			return cli.Usagef("%s has no benchmark for -t %s -d %s with this device, these operations and sizes; "+
-				"change the options or omit this peer", peer, strings.Join(c.transports, ","), c.suite.Options.Type)
+				"change the options or omit this peer", peer, strings.Join(o.transports, ","), o.suite.Options.Type)
 		}
 	}
 	return nil
 }
 
-// run checks the output paths and runs the comparison. If interrupted, it reports partial results.
-func (c *versusOptions) run(out io.Writer) error {
+func (o *versusOptions) runsNoJob(peer string) bool {
+	for _, job := range o.jobs() {
+		if o.suite.Supports(peer, job) {
+			return false
+		}
+	}
+	return true
+}
+
+// compare checks the output paths and runs the comparison. If interrupted, it reports partial results.
+func (o *versusOptions) compare(out io.Writer) error {
 	ctx, stop := cli.SignalContext()
 	defer stop()
-	var r *versus.Results
+
+	// The files are created now, so that a bad path fails early, and written by Finish.
+	var results *versus.Results
 	var files cli.OutputFiles
 	defer files.Close()
-	files.Add(c.json, func(w io.Writer) error { return r.WriteJSON(w) })
-	files.Add(c.csv, func(w io.Writer) error { return r.WriteCSV(w) })
-	format, _ := chart.PlotFormat(c.plot) // checked by validate
-	files.Add(c.plot, func(w io.Writer) error { return r.Plot(w, format) })
-	err := files.Err()
+	plotFormat, _ := chart.PlotFormat(o.plot) // checked by validate
+	files.Add(o.json, func(w io.Writer) error { return results.WriteJSON(w) })
+	files.Add(o.csv, func(w io.Writer) error { return results.WriteCSV(w) })
+	files.Add(o.plot, func(w io.Writer) error { return results.Plot(w, plotFormat) })
+	if err := files.Err(); err != nil {
+		return err
+	}
+
+	missing, err := o.suite.Discover(ctx)
 	if err != nil {
 		return err
 	}
-	config := versus.Config{Rounds: c.rounds, Limit: c.limit, Duration: c.duration, Options: c.suite.Options, Cases: c.suite.Cases,
-		GPU: c.suite.GPU, Log: func(line string) { fmt.Fprintln(os.Stderr, line) }}
-	if config.Missing, err = c.suite.Discover(ctx); err != nil {
+	config, err := o.config(missing)
+	if err != nil {
 		return err
 	}
-	if c.named && (c.suite.GPU || c.preset != "") {
-		config.Required = c.suite.Peers
-		if len(config.Missing) > 0 {
-			return cli.Usagef("not installed in %s: %s; run make peers MPI=PREFIX with a CUDA-aware Open MPI",
-				c.suite.Bin, strings.Join(config.Missing, ", "))
+
+	results, runErr := versus.Run(ctx, config)
+	if runErr == nil {
+		runErr = results.Err()
+	}
+	printErr := results.WriteMarkdown(out)
+	filesErr := files.Finish()
+	return errors.Join(runErr, printErr, filesErr)
+}
+
+// config returns the configuration for versus.Run. missing lists the peers that are not installed.
+func (o *versusOptions) config(missing []string) (versus.Config, error) {
+	config := versus.Config{
+		Options:  o.suite.Options,
+		Cases:    o.suite.Cases,
+		Missing:  missing,
+		GPU:      o.suite.GPU,
+		Rounds:   o.rounds,
+		Duration: o.duration,
+		Limit:    o.limit,
+		Log:      func(line string) { fmt.Fprintln(os.Stderr, line) },
+	}
+
+	needsEveryPeer := o.peersNamed && (o.suite.GPU || o.preset != "")
+	if needsEveryPeer {
+		if len(missing) > 0 {
+			return versus.Config{}, cli.Usagef("not installed in %s: %s; run make peers MPI=PREFIX with a CUDA-aware Open MPI",
+				o.suite.Bin, strings.Join(missing, ", "))
 		}
+		config.Required = o.suite.Peers
 	}
-	for _, j := range c.jobs() {
-		config.Commands = append(config.Commands, c.suite.Commands(j))
+
+	for _, job := range o.jobs() {
+		config.Commands = append(config.Commands, o.suite.Commands(job))
 	}
-	r, err = versus.Run(ctx, config)
-	return errors.Join(cmp.Or(err, r.Err()), r.WriteMarkdown(out), files.Finish())
+	return config, nil
 }
 
-// runVersusRanks runs Ringo's side of a comparison: either one rank, or the parent of local ranks.
-// encoded is the value of versus.RankVariable, which those ranks inherit.
-func runVersusRanks(encoded string) error {
-	var c versus.RankConfig
-	if err := json.Unmarshal([]byte(encoded), &c); err != nil {
-		return fmt.Errorf("%s: %w", versus.RankVariable, err)
-	}
-	ctx := context.Background()
-
-	if c.LocalRanks > 0 && !selflaunch.IsChild() {
-		job := selflaunch.Job{Program: "arbench", Args: []string{"vs"}, Ranks: c.LocalRanks}
-		return cli.Status(job.Run(ctx))
-	}
-
-	launcher, err := selflaunch.Detect()
-	if err != nil {
-		return err
-	}
-	status := launcher.RunRank("arbench", func() error { return runVersusRank(ctx, c) })
-	return cli.Status(status)
-}
-
-// runVersusRank runs one of Ringo's ranks. Apart from forcing TCP, it uses the default settings.
-func runVersusRank(ctx context.Context, c versus.RankConfig) (err error) {
-	var config allreduce.Config
-	if c.Transport == "tcp" {
-		config.Drivers = []transport.Driver{tcp.New(tcp.Config{Listen: "127.0.0.1"})}
-	}
-	var device reduce.Device
-	memory := workload.HostMemory
-	if c.GPU {
-		selection := gpuflag.Selection{Enabled: true, Index: gpuflag.ByLocalRank}
-		gpu, err := selection.Open(0) // the launcher provides the local rank
-		if err != nil {
-			return err
+// sortCases sorts cases by operation, in the order of workload.Operations, and then by size.
+func sortCases(cases []workload.Case) {
+	order := workload.Operations()
+	slices.SortFunc(cases, func(a, b workload.Case) int {
+		if a.Operation != b.Operation {
+			return cmp.Compare(slices.Index(order, a.Operation), slices.Index(order, b.Operation))
 		}
-		defer gpu.Close()
-		config.Device, device, memory = gpu, gpu, gpu.PCI()
-	}
-	g, err := allreduce.Join(ctx, config)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, g.Close()) }()
-	info, version := g.Info(), "Ringo "+allreduce.Version
-	if c.Transport == versus.Auto {
-		version += " over " + info.Transport
-	} else if info.Transport != c.Transport {
-		return fmt.Errorf("transport is %s, want %s: %s", info.Transport, c.Transport, info.Reason)
-	}
-	control, err := workload.Dial(ctx, g.Rank(), memory, version)
-	if err != nil {
-		return err
-	}
-	defer control.Close()
-	return workload.Serve(ctx, g, c.Options, c.Memory, device, control)
+		return cmp.Compare(a.Bytes, b.Bytes)
+	})
 }
-
-var versusOperations = cli.Choice{Noun: "operation", Available: workload.Operations()}
 
 // parseCases parses a comma-separated list of NAME or NAME:SIZE.
-func parseCases(text string) (cases []workload.Case, err error) {
+func parseCases(text string) ([]workload.Case, error) {
+	var cases []workload.Case
 	for word := range strings.SplitSeq(text, ",") {
-		name, size, hasSize := strings.Cut(word, ":")
-		names, err := versusOperations.List(name)
+		selection, size, hasSize := strings.Cut(word, ":")
+		names, err := versusOperations.List(selection) // "all" yields several
 		if err != nil {
 			return nil, err
 		}
+
 		for _, name := range names {
-			k := workload.Case{Operation: name}
-			if hasSize && k.Sized() {
-				if k.Bytes, err = bench.ParseSize(size); err != nil || k.Bytes == 0 {
+			c := workload.Case{Operation: name}
+			if hasSize && c.Sized() {
+				c.Bytes, err = bench.ParseSize(size)
+				if err != nil || c.Bytes == 0 {
 					return nil, fmt.Errorf("%s: want a positive size, as in %s:64K", word, name)
 				}
 			}
-			cases = append(cases, k)
+			cases = append(cases, c)
 		}
 	}
 	return cases, nil
 }
 
 // parseRankCounts parses a comma-separated list of world sizes.
-func parseRankCounts(text string) (counts []int, err error) {
+func parseRankCounts(text string) ([]int, error) {
+	var counts []int
 	for word := range strings.SplitSeq(text, ",") {
 		n, err := strconv.Atoi(word)
 		if err != nil || n < 2 || n > maxRanks {
@@ -375,8 +426,9 @@ func parseRankCounts(text string) (counts []int, err error) {
 
 // checkElementSizes rejects sizes that the libraries might round differently.
 func checkElementSizes(sizes []int) error {
+	const float32Size = 4
 	for _, n := range sizes {
-		if n < 4 || n%4 != 0 {
+		if n < float32Size || n%float32Size != 0 {
 			return cli.Usagef("size %d is not a whole number of float32 elements; use positive multiples of 4", n)
 		}
 	}

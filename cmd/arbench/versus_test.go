@@ -8,29 +8,54 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
+
+// installFakeMPI writes to dir the benchmark and the mpiexec of an MPICH installation named "fake".
+// Its mpiexec runs Ringo's ranks instead of the benchmark.
+func installFakeMPI(t *testing.T, dir string) {
+	t.Helper()
+	// $2 is the number of ranks.
+	rankConfig := `'{"LocalRanks": '$2', "Transport": "tcp", "Options": {"Type": "float32", "Iterations": 3}}'`
+	scripts := map[string]string{
+		"mpi.fake":     "echo MPICH Version: 9",
+		"mpiexec.fake": "LD_PRELOAD= ARBENCH_VS_RANK=" + rankConfig + " exec " + string(binary) + " vs",
+	}
+	for file, script := range scripts {
+		err := os.WriteFile(filepath.Join(dir, file), []byte("#!/bin/sh\n"+script+"\n"), 0o755)
+		require.NoError(t, err)
+	}
+}
 
 // TestVersus runs against a fake MPI, which is Ringo itself, and a peer that is not installed.
 func TestVersus(t *testing.T) {
 	dir := t.TempDir()
 	name := func(n string) string { return filepath.Join(dir, n) }
-	for file, script := range map[string]string{
-		"mpi.fake": "echo MPICH Version: 9",
-		"mpiexec.fake": `LD_PRELOAD= ARBENCH_VS_RANK='{"LocalRanks": '$2', "Transport": "tcp", ` +
-			`"Options": {"Type": "float32", "Iterations": 3}}' exec ` + string(binary) + " vs",
-	} {
-		require.NoError(t, os.WriteFile(name(file), []byte("#!/bin/sh\n"+script+"\n"), 0o755))
-	}
+	installFakeMPI(t, dir)
+
 	r := arbench(t, "vs", "gloo,mpich", "--peers", dir, "-np", "2,3", "-t", "tcp", "-C", "allgather,allgather:1K",
 		"--sizes", "8", "--quick", "--rounds", "2", "-n", "3", "-w", "1",
 		"-J", name("r.json"), "--csv", name("r.csv"), "--plot", name("r.svg"))
 	require.Zero(t, r.Status, "%s%s", r.Stdout, r.Stderr)
-	for _, want := range []string{"- mpich/fake: Ringo ", "README.md): gloo", "| allgather | 8 / 1K |",
-		"| tcp, 2 ranks, unregistered | 2 of 2 |", "| tcp, 3 ranks, unregistered | 1 of 1 |"} {
+
+	wantOutput := []string{
+		"- mpich/fake: Ringo ",
+		"README.md): gloo", // listed as not installed
+		"| allgather | 8 / 1K |",
+		"| tcp, 2 ranks, unregistered | 2 of 2 |",
+		"| tcp, 3 ranks, unregistered | 1 of 1 |",
+	}
+	for _, want := range wantOutput {
 		assert.Contains(t, r.Stdout, want)
 	}
-	for file, want := range map[string]string{"r.json": `"peer": "mpich/fake ucx128k+huge"`,
-		"r.csv": "2,tcp,3,ringo,unregistered,allgather,1024,3,", "r.svg": "2 ranks"} {
+
+	wantInFile := map[string]string{
+		"r.json": `"peer": "mpich/fake ucx128k+huge"`,
+		"r.csv":  "2,tcp,3,ringo,unregistered,allgather,1024,3,",
+		"r.svg":  "2 ranks",
+	}
+	for file, want := range wantInFile {
 		text, err := os.ReadFile(name(file))
 		require.NoError(t, err)
 		assert.Contains(t, string(text), want, file)
@@ -38,7 +63,7 @@ func TestVersus(t *testing.T) {
 }
 
 func TestVersusRefusesUnfairComparisons(t *testing.T) {
-	for args, want := range map[string]string{
+	cases := map[string]string{
 		"nccl -np 999":                   "Ringo needs one GPU per rank",
 		"nccl --device cpu":              "not comparable with --device cpu",
 		"nccl -t tcp":                    "omit -t",
@@ -47,9 +72,10 @@ func TestVersusRefusesUnfairComparisons(t *testing.T) {
 		"--preset reference --hosts a,b": "needs 8 hosts, but --hosts lists 2",
 		"--hosts a,b -np 3":              "not a multiple",
 		"gloo --hosts 127.0.0.1,b":       "gloo has no benchmark",
-	} {
+	}
+	for args, want := range cases {
 		r := arbench(t, strings.Fields("vs "+args)...)
-		assert.Equal(t, 2, r.Status, args)
+		assert.Equal(t, cli.Usage, r.Status, args)
 		assert.Contains(t, r.Stderr, want)
 	}
 }

@@ -31,57 +31,83 @@ Each PATH is a trace, a flight-recorder dump, a directory of either, or the JSON
 output of arbench or arbench vs. Without PATH, --export records a ring AllReduce
 of 4 MiB on four ranks. See docs/VIEWER.md.`
 
+// viewCommand returns the "view" subcommand.
 func viewCommand() *cobra.Command {
 	var o viewer.Options
 	c := &cobra.Command{
-		Use: "view [PATH...] [flags]", Short: "run and inspect collectives in a web browser", Long: viewHelp,
+		Use:     "view [PATH...] [flags]",
+		Short:   "run and inspect collectives in a web browser",
+		Long:    viewHelp,
 		Example: "arbench view\narbench view /scratch/trace result.json --export run.html",
-		RunE: func(c *cobra.Command, paths []string) error {
-			return o.Show(c.OutOrStdout(), func(ctx context.Context, v *view.Viewer) error {
-				v.Runner = &view.Runner{
-					Algorithms: tuner.SingleHostAlgorithms(), Types: types.Available, Transports: transports.Available,
-					Run: runTraced,
-				}
-				if len(paths) == 0 && o.Export != "" {
-					return v.Run(ctx, view.RunRequest{
-						Collective: "allreduce", Algorithm: "ring", Ranks: 4, Bytes: 4 << 20, Type: "float32", Transport: "tcp",
-					}, func(view.Progress) {})
-				}
-				return openAll(v, paths)
-			})
-		},
+	}
+	c.RunE = func(c *cobra.Command, paths []string) error {
+		return o.Show(c.OutOrStdout(), func(ctx context.Context, v *view.Viewer) error {
+			v.Runner = newRunner()
+			if len(paths) == 0 && o.Export != "" {
+				return recordExample(ctx, v)
+			}
+			return openAll(v, paths)
+		})
 	}
 	o.AddFlags(&cli.Flags{Command: c, Group: "Flags"})
 	return c
 }
 
+// newRunner returns the runner with which the web page starts benchmarks on this host.
+func newRunner() *view.Runner {
+	return &view.Runner{
+		Algorithms: tuner.SingleHostAlgorithms(),
+		Types:      types.Available,
+		Transports: transports.Available,
+		Run:        runTraced,
+	}
+}
+
+// recordExample adds to v the run that --export shows if there are no paths.
+func recordExample(ctx context.Context, v *view.Viewer) error {
+	request := view.RunRequest{
+		Collective: "allreduce",
+		Algorithm:  "ring",
+		Ranks:      4,
+		Bytes:      4 << 20,
+		Type:       "float32",
+		Transport:  "tcp",
+	}
+	return v.Run(ctx, request, func(view.Progress) {})
+}
+
 // openAll adds paths to v. The files that ranks write form one trace together.
 func openAll(v *view.Viewer, paths []string) error {
-	var all []*observe.Record
+	var trace []*observe.Record
 	for _, path := range paths {
-		var records []*observe.Record
-		var err error
-		if strings.HasSuffix(path, observe.Extension) {
-			records, err = observe.Load(path)
-		} else {
-			err = v.Open(path)
+		writtenByRank := strings.HasSuffix(path, observe.Extension)
+		if !writtenByRank {
+			if err := v.Open(path); err != nil {
+				return cli.Usagef("%w", err)
+			}
+			continue
 		}
+
+		records, err := observe.Load(path)
 		if err != nil {
 			return cli.Usagef("%w", err)
 		}
-		all = append(all, records...)
+		trace = append(trace, records...)
 	}
-	if len(all) > 0 {
-		v.AddRecords("*"+observe.Extension, all)
+
+	if len(trace) > 0 {
+		v.AddRecords("*"+observe.Extension, trace)
 	}
 	return nil
 }
 
 // runTraced implements view.Runner.Run. It benchmarks a range of sizes up to the requested one.
 func runTraced(ctx context.Context, r view.RunRequest, progress func(view.Progress)) ([]byte, []*observe.Record, error) {
-	if l, err := selflaunch.Detect(); err != nil || l.Found {
+	launcher, err := selflaunch.Detect()
+	if err != nil || launcher.Found {
 		return nil, nil, errors.Join(err, errors.New("cannot start ranks under a launcher; run arbench view outside it"))
 	}
+
 	self, err := os.Executable()
 	if err != nil {
 		return nil, nil, err
@@ -91,10 +117,8 @@ func runTraced(ctx context.Context, r view.RunRequest, progress func(view.Progre
 		return nil, nil, err
 	}
 	defer os.RemoveAll(dir)
-	var sizes []string
-	for size := r.Bytes; size >= 1<<10; size /= 4 {
-		sizes = slices.Insert(sizes, 0, strconv.Itoa(size))
-	}
+
+	sizes := sizesUpTo(r.Bytes)
 	reportFile := filepath.Join(dir, "report.json")
 	cmd := exec.CommandContext(ctx, self, "-C", r.Collective, "-a", r.Algorithm, "--np", strconv.Itoa(r.Ranks),
 		"-d", r.Type, "-t", r.Transport, "--sizes", strings.Join(sizes, ","),
@@ -108,12 +132,23 @@ func runTraced(ctx context.Context, r view.RunRequest, progress func(view.Progre
 	if err := followTable(cmd, len(sizes), progress); err != nil {
 		return nil, nil, err
 	}
+
 	report, err := os.ReadFile(reportFile)
 	if err != nil {
 		return nil, nil, err
 	}
 	records, err := observe.Load(dir)
 	return report, records, err
+}
+
+// sizesUpTo returns the ascending sizes of at least 1 KiB that grow by a factor of 4 and end at largest.
+func sizesUpTo(largest int) []string {
+	var sizes []string
+	for size := largest; size >= 1<<10; size /= 4 {
+		sizes = append(sizes, strconv.Itoa(size))
+	}
+	slices.Reverse(sizes)
+	return sizes
 }
 
 // followTable runs a benchmark whose table has the given number of rows, and reports each line.
@@ -127,13 +162,18 @@ func followTable(cmd *exec.Cmd, rows int, progress func(view.Progress)) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	for lines, done := bufio.NewScanner(stdout), 0; lines.Scan(); {
+
+	rowsDone := 0
+	lines := bufio.NewScanner(stdout)
+	for lines.Scan() {
 		line := lines.Text()
-		if line != "" && line[0] != '#' {
-			done++
+		isRow := line != "" && line[0] != '#'
+		if isRow {
+			rowsDone++
 		}
-		progress(view.Progress{Line: line, Done: float64(done) / float64(rows)})
+		progress(view.Progress{Line: line, Done: float64(rowsDone) / float64(rows)})
 	}
+
 	if err := cmd.Wait(); err != nil {
 		return fmt.Errorf("the run failed (%w): %s", err, bytes.TrimSpace(stderr.Bytes()))
 	}

@@ -68,38 +68,54 @@ type Comparison struct {
 	Faster int `json:"faster"`
 }
 
+// measurementsPerRow counts the out-of-place and the in-place time.
+const measurementsPerRow = 2
+
 // Compare compares each row of old with the matching row of new. It returns an error if a row is
 // missing from new or has too few samples.
 func Compare(old, new ResultSet, o Options) (*Comparison, error) {
-	keys, before := old.rows()
-	newKeys, after := new.rows()
-	if err := checkComparable(old, new, keys, newKeys); err != nil {
+	oldKeys, oldSamples := old.rows()
+	newKeys, newSamples := new.rows()
+	if err := checkComparable(old, new, oldKeys, newKeys); err != nil {
 		return nil, err
 	}
+
+	// Each measurement is another chance of a false positive, so they divide Alpha among them
+	// (the Bonferroni correction).
+	perMeasurement := o
+	perMeasurement.Alpha /= float64(measurementsPerRow * len(oldKeys))
+
 	c := &Comparison{Old: old, New: new, Differences: differences(old, new), Options: o}
-	o.Alpha /= float64(2 * len(keys)) // Bonferroni correction
-	for _, k := range keys {
-		b, a := before[k], after[k]
-		if p := minPValue(len(b.inPlace), len(a.inPlace)); p >= o.Alpha {
+	for _, key := range oldKeys {
+		before, after := oldSamples[key], newSamples[key]
+		if minPValue(len(before.inPlace), len(after.inPlace)) >= perMeasurement.Alpha {
 			return nil, fmt.Errorf("%v has %d and %d samples, too few for a significance test; "+
-				"increase --repeats or compare directories of several runs", k, len(b.inPlace), len(a.inPlace))
+				"increase --repeats or compare directories of several runs", key, len(before.inPlace), len(after.inPlace))
 		}
-		c.Rows = append(c.Rows, Row{k, c.count(o.change(b.outOfPlace, a.outOfPlace)), c.count(o.change(b.inPlace, a.inPlace))})
+
+		row := Row{
+			Key:        key,
+			OutOfPlace: perMeasurement.change(before.outOfPlace, after.outOfPlace),
+			InPlace:    perMeasurement.change(before.inPlace, after.inPlace),
+		}
+		c.Rows = append(c.Rows, row)
+		c.count(row.OutOfPlace.Verdict)
+		c.count(row.InPlace.Verdict)
 	}
 	return c, nil
 }
 
-func (c *Comparison) count(x Change) Change {
-	switch x.Verdict {
+func (c *Comparison) count(v Verdict) {
+	switch v {
 	case Slower:
 		c.Slower++
 	case Faster:
 		c.Faster++
 	}
-	return x
 }
 
-// minPValue returns the smallest p-value attainable with sample sizes n and m.
+// minPValue returns the smallest p-value attainable with sample sizes n and m. The test considers only
+// the order of the values, so this is the p-value of any two samples that do not overlap.
 func minPValue(n, m int) float64 {
 	low, high := make([]float64, n), make([]float64, m)
 	for i := range low {
@@ -115,25 +131,44 @@ func sampleOf(values []float64) *benchmath.Sample {
 	return benchmath.NewSample(values, &benchmath.DefaultThresholds)
 }
 
-// change compares the samples of one measurement.
+// change compares the samples of one measurement. o.Alpha applies to this measurement alone.
 func (o Options) change(old, new []float64) Change {
 	before, after := sampleOf(old), sampleOf(new)
-	c := Change{Old: timeOf(before), New: timeOf(after), Verdict: Same, P: benchmath.AssumeNothing.Compare(before, after).P}
-	c.Ratio = c.New.Median / c.Old.Median
-	switch {
-	case c.P >= o.Alpha:
-	case c.Ratio > 1+o.Threshold:
-		c.Verdict = Slower
-	case c.Ratio < 1/(1+o.Threshold):
-		c.Verdict = Faster
+	c := Change{
+		Old: timeOf(before),
+		New: timeOf(after),
+		P:   benchmath.AssumeNothing.Compare(before, after).P,
 	}
+	c.Ratio = c.New.Median / c.Old.Median
+	c.Verdict = o.verdict(c.Ratio, c.P)
 	return c
 }
 
+// verdict classifies a ratio of medians with the p-value p. Exchanging old and new exchanges Slower and
+// Faster.
+func (o Options) verdict(ratio, p float64) Verdict {
+	switch {
+	case p >= o.Alpha:
+		return Same
+	case ratio > 1+o.Threshold:
+		return Slower
+	case ratio < 1/(1+o.Threshold):
+		return Faster
+	}
+	return Same
+}
+
 func timeOf(s *benchmath.Sample) Time {
-	x := benchmath.AssumeNothing.Summary(s, 0.95)
-	// Small samples have an infinite interval, which JSON cannot encode. Clamp it to the sorted
-	// values.
-	last := len(s.Values) - 1
-	return Time{Median: x.Center, Low: max(x.Lo, s.Values[0]), High: min(x.Hi, s.Values[last]), Samples: len(s.Values)}
+	const confidence = 0.95
+	summary := benchmath.AssumeNothing.Summary(s, confidence)
+
+	// Small samples have an infinite interval, which JSON cannot encode. Clamp it to the range of the
+	// values, which are sorted.
+	smallest, largest := s.Values[0], s.Values[len(s.Values)-1]
+	return Time{
+		Median:  summary.Center,
+		Low:     max(summary.Lo, smallest),
+		High:    min(summary.Hi, largest),
+		Samples: len(s.Values),
+	}
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/bench"
@@ -22,30 +23,51 @@ var update = flag.Bool("update", false, "rewrite the golden file in testdata")
 // machine generates reports with exponentially distributed delays. noise is their mean relative to
 // the base time.
 type machine struct {
-	*rand.Rand
-	noise float64
+	random *rand.Rand
+	noise  float64
 }
 
-func newMachine(noise float64) machine { return machine{rand.New(rand.NewPCG(1, 2)), noise} }
+func newMachine(noise float64) machine {
+	return machine{random: rand.New(rand.NewPCG(1, 2)), noise: noise}
+}
+
+// largest is the index of the last row of a generated report.
+const largest = 2
 
 // run returns an AllReduce report with three sizes. slower scales the times of the largest.
 func (m machine) run(slower float64) *bench.Report {
 	r := bench.NewReport(bench.Setup{Program: "arbench 1", Transport: "shm", Ranks: 4, Devices: []bench.Device{{Host: "alpha"}}})
-	r.StartTime, r.Env = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), nil
-	for i, size := range []int{1 << 10, 1 << 20, 64 << 20} {
-		times := bench.Repeats{}
-		for range 10 {
-			micros := []float64{20, 300, 15000}[i]
-			if i == 2 {
-				micros *= slower
-			}
-			times.OutOfPlace = append(times.OutOfPlace, micros*(1+m.noise*m.ExpFloat64()))
-			times.InPlace = append(times.InPlace, micros*(1+m.noise*m.ExpFloat64()))
-		}
-		r.Add(bench.Result{Size: size, Type: "float32", Op: "sum", Collective: "allreduce",
-			Ranks: 4, Mode: bench.Throughput, Algorithm: "direct", Repeats: &times})
-	}
+	r.StartTime = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+	r.Env = nil
+
+	r.Add(m.result(1<<10, 20))
+	r.Add(m.result(1<<20, 300))
+	r.Add(m.result(64<<20, 15000*slower))
 	return r
+}
+
+// result returns a row with ten samples of each measurement. micros is the time without noise.
+func (m machine) result(size int, micros float64) bench.Result {
+	var times bench.Repeats
+	for range 10 {
+		times.OutOfPlace = append(times.OutOfPlace, m.delayed(micros))
+		times.InPlace = append(times.InPlace, m.delayed(micros))
+	}
+
+	return bench.Result{
+		Size:       size,
+		Type:       "float32",
+		Op:         "sum",
+		Collective: "allreduce",
+		Ranks:      4,
+		Mode:       bench.Throughput,
+		Algorithm:  "direct",
+		Repeats:    &times,
+	}
+}
+
+func (m machine) delayed(micros float64) float64 {
+	return micros * (1 + m.noise*m.random.ExpFloat64())
 }
 
 func (m machine) resultSet(name string, runs int, slower float64) ResultSet {
@@ -69,7 +91,9 @@ func TestNothingChanged(t *testing.T) {
 		m := newMachine(noise)
 		for range 100 {
 			for _, runs := range []int{1, 3} {
-				if c := compared(t, m.resultSet("old", runs, 1), m.resultSet("new", runs, 1), Default); c.Slower+c.Faster > 0 {
+				old, new := m.resultSet("old", runs, 1), m.resultSet("new", runs, 1)
+				c := compared(t, old, new, Default)
+				if c.Slower+c.Faster > 0 {
 					t.Errorf("noise %v, %d runs: %+v", noise, runs, c.Rows)
 				}
 			}
@@ -81,34 +105,36 @@ func TestSlowerAndFaster(t *testing.T) {
 	m := newMachine(0.1)
 	for _, runs := range []int{1, 2, 5, 20} {
 		slow := compared(t, m.resultSet("old", runs, 1), m.resultSet("new", runs, 1.5), Default)
-		if slow.Slower != 2 || slow.Faster != 0 || slow.Rows[2].InPlace.Verdict != Slower ||
-			slow.Rows[2].OutOfPlace.Verdict != Slower {
-			t.Errorf("%d runs, slower by half: %+v", runs, slow.Rows)
-		}
+		assert.Equal(t, 2, slow.Slower, "%d runs: %+v", runs, slow.Rows)
+		assert.Zero(t, slow.Faster, "%d runs: %+v", runs, slow.Rows)
+		assert.Equal(t, Slower, slow.Rows[largest].InPlace.Verdict, "%d runs", runs)
+		assert.Equal(t, Slower, slow.Rows[largest].OutOfPlace.Verdict, "%d runs", runs)
+
 		fast := compared(t, m.resultSet("old", runs, 1.5), m.resultSet("new", runs, 1), Default)
-		if fast.Slower != 0 || fast.Faster != 2 {
-			t.Errorf("%d runs, faster by a third: %+v", runs, fast.Rows)
-		}
+		assert.Zero(t, fast.Slower, "%d runs: %+v", runs, fast.Rows)
+		assert.Equal(t, 2, fast.Faster, "%d runs: %+v", runs, fast.Rows)
 	}
 }
 
 func TestThreshold(t *testing.T) {
 	m := newMachine(0.001)
 	old, new := m.resultSet("old", 1, 1), m.resultSet("new", 1, 1.05)
-	if c := compared(t, old, new, Default); c.Slower != 0 {
-		t.Errorf("5%% slowdown reported with the default threshold: %+v", c.Rows[2])
-	}
-	if c := compared(t, old, new, Options{Threshold: 0.02, Alpha: 0.001}); c.Slower != 2 {
-		t.Errorf("5%% slowdown not reported with a 2%% threshold: %+v", c.Rows[2])
-	}
+
+	c := compared(t, old, new, Default)
+	assert.Zero(t, c.Slower, "5%% slowdown reported with the default threshold: %+v", c.Rows[largest])
+
+	c = compared(t, old, new, Options{Threshold: 0.02, Alpha: 0.001})
+	assert.Equal(t, 2, c.Slower, "5%% slowdown not reported with a 2%% threshold: %+v", c.Rows[largest])
 }
 
 // TestFewSamples checks that a large alpha permits few samples and that the result encodes as JSON.
 func TestFewSamples(t *testing.T) {
 	few := newMachine(0.1).resultSet("few", 1, 1)
 	forEachResult(few.Runs[0], func(x *bench.Result) {
-		x.Repeats.OutOfPlace, x.Repeats.InPlace = x.Repeats.OutOfPlace[:4], x.Repeats.InPlace[:4]
+		x.Repeats.OutOfPlace = x.Repeats.OutOfPlace[:4]
+		x.Repeats.InPlace = x.Repeats.InPlace[:4]
 	})
+
 	c := compared(t, few, few, Options{Threshold: 0.1, Alpha: 0.5})
 	require.NoError(t, c.WriteJSON(io.Discard))
 	require.LessOrEqual(t, c.Rows[0].InPlace.Old.Low, c.Rows[0].InPlace.Old.Median)
@@ -116,28 +142,29 @@ func TestFewSamples(t *testing.T) {
 
 // TestIncomparable changes one property of the new report at a time.
 func TestIncomparable(t *testing.T) {
-	for want, change := range map[string]func(r *bench.Report){
-		"collective: allreduce vs. broadcast": func(r *bench.Report) { forEachResult(r, func(x *bench.Result) { x.Collective = "broadcast" }) },
-		"number of ranks: 4 vs. 8":            func(r *bench.Report) { forEachResult(r, func(x *bench.Result) { x.Ranks = 8 }) },
-		"type: float32 vs. int8":              func(r *bench.Report) { forEachResult(r, func(x *bench.Result) { x.Type = "int8" }) },
-		"operator: sum vs. max":               func(r *bench.Report) { forEachResult(r, func(x *bench.Result) { x.Op = "max" }) },
-		"mode: throughput vs. latency":        func(r *bench.Report) { forEachResult(r, func(x *bench.Result) { x.Mode = bench.Latency }) },
-		"sizes: 1K 1M 64M vs. 1K 1M":          func(r *bench.Report) { r.Results = r.Results[:2] },
-		"too few for a significance test": func(r *bench.Report) {
-			forEachResult(r, func(x *bench.Result) { x.Repeats.InPlace = x.Repeats.InPlace[:3] })
-		},
-		"new has no row for allreduce float32 sum 64M": func(r *bench.Report) {
-			r.Results = append(r.Results[:2],
-				bench.Result{Size: 64 << 20, Collective: "allreduce", Type: "float32",
-					Op: "max", Ranks: 4, Mode: bench.Throughput, Repeats: r.Results[2].Repeats})
-		},
-	} {
+	inEveryRow := func(change func(*bench.Result)) func(*bench.Report) {
+		return func(r *bench.Report) { forEachResult(r, change) }
+	}
+	changes := map[string]func(r *bench.Report){
+		"collective: allreduce vs. broadcast": inEveryRow(func(x *bench.Result) { x.Collective = "broadcast" }),
+		"number of ranks: 4 vs. 8":            inEveryRow(func(x *bench.Result) { x.Ranks = 8 }),
+		"type: float32 vs. int8":              inEveryRow(func(x *bench.Result) { x.Type = "int8" }),
+		"operator: sum vs. max":               inEveryRow(func(x *bench.Result) { x.Op = "max" }),
+		"mode: throughput vs. latency":        inEveryRow(func(x *bench.Result) { x.Mode = bench.Latency }),
+		"too few for a significance test":     inEveryRow(func(x *bench.Result) { x.Repeats.InPlace = x.Repeats.InPlace[:3] }),
+		"sizes: 1K 1M 64M vs. 1K 1M":          func(r *bench.Report) { r.Results = r.Results[:largest] },
+
+		// Both sum and 64M still occur, but not together.
+		"new has no row for allreduce float32 sum 64M": func(r *bench.Report) { r.Results[largest].Op = "max" },
+	}
+
+	for want, change := range changes {
 		m := newMachine(0.1)
 		old, new := m.resultSet("old", 1, 1), m.resultSet("new", 1, 1)
 		change(new.Runs[0])
-		if _, err := Compare(old, new, Default); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%v; want %q", err, want)
-		}
+
+		_, err := Compare(old, new, Default)
+		assert.ErrorContains(t, err, want)
 	}
 }
 
@@ -152,9 +179,9 @@ func TestMoreSizes(t *testing.T) {
 	m := newMachine(0.1)
 	old, new := m.resultSet("old", 1, 1), m.resultSet("new", 1, 1)
 	old.Runs[0].Results = old.Runs[0].Results[1:]
-	if c := compared(t, old, new, Default); len(c.Rows) != 2 {
-		t.Errorf("got rows %+v, want 2", c.Rows)
-	}
+
+	c := compared(t, old, new, Default)
+	assert.Len(t, c.Rows, 2)
 }
 
 func write(t *testing.T, path string, reports ...*bench.Report) {
@@ -168,41 +195,57 @@ func write(t *testing.T, path string, reports ...*bench.Report) {
 }
 
 func TestRead(t *testing.T) {
-	dir, m := t.TempDir(), newMachine(0.1)
+	dir := t.TempDir()
+	m := newMachine(0.1)
 	name := func(n string) string { return filepath.Join(dir, n) }
 	write(t, name("a.json"), m.run(1))
 	write(t, name("b.json"), m.run(1), m.run(1))
-	for path, runs := range map[string]int{name("a.json"): 1, name("b.json"): 2, dir: 3} {
-		if s, err := Read(path); err != nil || len(s.Runs) != runs {
-			t.Errorf("%s: %d runs, %v; want %d", path, len(s.Runs), err, runs)
-		}
+
+	wantRuns := map[string]int{name("a.json"): 1, name("b.json"): 2, dir: 3}
+	for path, runs := range wantRuns {
+		s, err := Read(path)
+		assert.NoError(t, err, path)
+		assert.Len(t, s.Runs, runs, path)
 	}
 }
 
+// TestUnusable checks that Read rejects each kind of defective report, and names the file.
 func TestUnusable(t *testing.T) {
 	wrong := int64(3)
-	for want, change := range map[string]func(r *bench.Report){
+	changes := map[string]func(r *bench.Report){
 		"not a report from arbench -J": func(r *bench.Report) { r.SchemaVersion = 0 },
 		"schema_version is 1":          func(r *bench.Report) { r.SchemaVersion = 1 },
-		"the run failed: rank 2":       func(r *bench.Report) { r.End(os.ErrDeadlineExceeded); r.Errors[0] = "rank 2" },
 		"report has no results":        func(r *bench.Report) { r.Results = nil },
 		"3 wrong elements":             func(r *bench.Report) { r.Add(bench.Result{InPlace: bench.Measurement{NWrong: &wrong}}) },
 		"no repeated samples":          func(r *bench.Report) { r.Results[1].Repeats = nil },
-	} {
+		"the run failed: rank 2": func(r *bench.Report) {
+			r.End(os.ErrDeadlineExceeded)
+			r.Errors[0] = "rank 2"
+		},
+	}
+
+	for want, change := range changes {
 		r := newMachine(0.1).run(1)
 		change(r)
 		path := filepath.Join(t.TempDir(), "r.json")
 		write(t, path, r)
-		if _, err := Read(path); err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), path) {
-			t.Errorf("%v; want %q", err, want)
-		}
+
+		_, err := Read(path)
+		assert.ErrorContains(t, err, want)
+		assert.ErrorContains(t, err, path)
 	}
-	text := filepath.Join(t.TempDir(), "table.txt")
-	require.NoError(t, os.WriteFile(text, []byte("# arbench"), 0o644))
-	for _, path := range []string{text, t.TempDir(), filepath.Join(t.TempDir(), "none.json")} {
-		if _, err := Read(path); err == nil || !strings.Contains(err.Error(), path) {
-			t.Errorf("%s: %v, want an error that names the file", path, err)
-		}
+}
+
+// TestNoReport checks that Read names a path that holds no report.
+func TestNoReport(t *testing.T) {
+	textFile := filepath.Join(t.TempDir(), "table.txt")
+	require.NoError(t, os.WriteFile(textFile, []byte("# arbench"), 0o644))
+	emptyDir := t.TempDir()
+	missingFile := filepath.Join(t.TempDir(), "none.json")
+
+	for _, path := range []string{textFile, emptyDir, missingFile} {
+		_, err := Read(path)
+		assert.ErrorContains(t, err, path)
 	}
 }
 
@@ -213,24 +256,26 @@ func TestTable(t *testing.T) {
 	c := compared(t, old, new, Default)
 	var out strings.Builder
 	require.NoError(t, c.WriteTable(&out))
+
 	path := filepath.Join("testdata", "table.txt")
 	if *update {
 		require.NoError(t, os.WriteFile(path, []byte(out.String()), 0o644))
 	}
-	if want, err := os.ReadFile(path); err != nil || string(want) != out.String() {
-		t.Errorf("%s differs (run go test -update and review the diff): %v\n%s", path, err, out.String())
-	}
+	want, err := os.ReadFile(path)
+	require.NoError(t, err)
+	assert.Equal(t, string(want), out.String(), "%s differs; run go test -update and review the diff", path)
+
 	for line := range strings.Lines(out.String()) {
-		if utf8.RuneCountInString(line) > 81 {
-			t.Errorf("too wide: %s", line)
-		}
+		assert.LessOrEqual(t, utf8.RuneCountInString(line), 80+len("\n"), line)
 	}
 }
 
 func TestJSON(t *testing.T) {
 	m := newMachine(0.1)
+	c := compared(t, m.resultSet("old", 1, 1), m.resultSet("new", 1, 2), Default)
 	var out strings.Builder
-	require.NoError(t, compared(t, m.resultSet("old", 1, 1), m.resultSet("new", 1, 2), Default).WriteJSON(&out))
+	require.NoError(t, c.WriteJSON(&out))
+
 	var doc struct {
 		Old, New struct{ Name string }
 		Slower   int
@@ -240,7 +285,8 @@ func TestJSON(t *testing.T) {
 		}
 	}
 	require.NoError(t, json.Unmarshal([]byte(out.String()), &doc))
-	if doc.New.Name != "new" || doc.Slower != 2 || doc.Rows[2].Size != 64<<20 || doc.Rows[2].InPlace.Verdict != Slower {
-		t.Errorf("unexpected comparison %+v in\n%s", doc, out.String())
-	}
+	assert.Equal(t, "new", doc.New.Name)
+	assert.Equal(t, 2, doc.Slower)
+	assert.Equal(t, 64<<20, doc.Rows[largest].Size)
+	assert.Equal(t, Slower, doc.Rows[largest].InPlace.Verdict)
 }

@@ -40,28 +40,32 @@ var setupFields = []struct {
 	}},
 }
 
-// envDiff formats the entries of env that are not in other, ignoring variables that change on every
-// run.
+// perRunVariables are the environment variables that change on every run.
+var perRunVariables = []string{"MASTER_PORT", "SLURM_JOB_ID", "SLURM_STEP_ID"}
+
+// envDiff formats the entries of env that are not in other, ignoring perRunVariables.
 func envDiff(env, other []string) string {
-	return listOf(env, func(variable string) string {
-		name, _, _ := strings.Cut(variable, "=")
-		if slices.Contains(other, variable) || slices.Contains([]string{"MASTER_PORT", "SLURM_JOB_ID", "SLURM_STEP_ID"}, name) {
+	return listOf(env, func(entry string) string {
+		name, _, _ := strings.Cut(entry, "=")
+		if slices.Contains(other, entry) || slices.Contains(perRunVariables, name) {
 			return ""
 		}
-		return variable
+		return entry
 	})
 }
 
 // listOf joins the distinct non-empty texts of items, or returns "none".
-func listOf[T any](items []T, text func(T) string) string {
+func listOf[T any](items []T, textOf func(T) string) string {
 	var list []string
-	seen := map[string]bool{"": true}
-	for _, x := range items {
-		if t := text(x); !seen[t] {
-			seen[t] = true
-			list = append(list, t)
+	seen := map[string]bool{}
+	for _, item := range items {
+		text := textOf(item)
+		if text != "" && !seen[text] {
+			seen[text] = true
+			list = append(list, text)
 		}
 	}
+
 	if len(list) == 0 {
 		return "none"
 	}
@@ -70,15 +74,22 @@ func listOf[T any](items []T, text func(T) string) string {
 
 // differences compares the setup of the first run of each set.
 func differences(old, new ResultSet) []Difference {
-	list := []Difference{}
-	for _, c := range setupFields {
-		if oldValue, newValue := c.get(old.Runs[0]), c.get(new.Runs[0]); oldValue != newValue {
-			list = append(list, Difference{c.name, oldValue, newValue})
+	before, after := old.Runs[0], new.Runs[0]
+	list := []Difference{} // not nil, which JSON would encode as null
+	for _, field := range setupFields {
+		d := Difference{What: field.name, Old: field.get(before), New: field.get(after)}
+		if d.Old != d.New {
+			list = append(list, d)
 		}
 	}
-	before, after := old.Runs[0].Env, new.Runs[0].Env
-	if oldValue, newValue := envDiff(before, after), envDiff(after, before); oldValue != newValue {
-		list = append(list, Difference{"environment", oldValue, newValue})
+
+	env := Difference{
+		What: "environment",
+		Old:  envDiff(before.Env, after.Env),
+		New:  envDiff(after.Env, before.Env),
+	}
+	if env.Old != env.New {
+		list = append(list, env)
 	}
 	return list
 }

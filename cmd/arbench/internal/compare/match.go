@@ -19,8 +19,21 @@ type Key struct {
 	Size       int        `json:"size"` // bytes
 }
 
+// String returns a short description of the row.
+func (k Key) String() string {
+	return fmt.Sprintf("%s %s %s %s", k.Collective, k.Type, k.Op, bench.FormatSize(k.Size))
+}
+
 func keyOf(r *bench.Result) Key {
-	return Key{Collective: r.Collective, Ranks: r.Ranks, Type: r.Type, Op: r.Op, Root: r.Root, Mode: r.Mode, Size: r.Size}
+	return Key{
+		Collective: r.Collective,
+		Ranks:      r.Ranks,
+		Type:       r.Type,
+		Op:         r.Op,
+		Root:       r.Root,
+		Mode:       r.Mode,
+		Size:       r.Size,
+	}
 }
 
 // properties lists the fields of a Key in the order in which mismatches are reported.
@@ -40,27 +53,30 @@ var properties = []struct {
 // series holds the samples of one row.
 type series struct{ outOfPlace, inPlace []float64 }
 
-// rows collects the samples of all runs, and their keys in the order of the first run.
-func (s ResultSet) rows() (keys []Key, samples map[Key]series) {
-	samples = map[Key]series{}
+// rows returns the keys of all runs in the order of their first appearance, and the samples of each.
+func (s ResultSet) rows() ([]Key, map[Key]series) {
+	// Downsampling depends on the number of runs that have a row, so count them first.
+	var keys []Key
 	runs := map[Key]int{}
 	for _, run := range s.Runs {
 		for i := range run.Results {
-			k := keyOf(&run.Results[i])
-			if runs[k] == 0 {
-				keys = append(keys, k)
+			key := keyOf(&run.Results[i])
+			if runs[key] == 0 {
+				keys = append(keys, key)
 			}
-			runs[k]++
+			runs[key]++
 		}
 	}
+
+	samples := map[Key]series{}
 	for _, run := range s.Runs {
 		for i := range run.Results {
 			row := &run.Results[i]
-			k := keyOf(row)
-			x := samples[k]
-			x.outOfPlace = append(x.outOfPlace, downsample(row.Repeats.OutOfPlace, runs[k])...)
-			x.inPlace = append(x.inPlace, downsample(row.Repeats.InPlace, runs[k])...)
-			samples[k] = x
+			key := keyOf(row)
+			merged := samples[key]
+			merged.outOfPlace = append(merged.outOfPlace, downsample(row.Repeats.OutOfPlace, runs[key])...)
+			merged.inPlace = append(merged.inPlace, downsample(row.Repeats.InPlace, runs[key])...)
+			samples[key] = merged
 		}
 	}
 	return keys, samples
@@ -70,43 +86,49 @@ func (s ResultSet) rows() (keys []Key, samples map[Key]series) {
 const targetSamples = 10
 
 // downsample replaces groups of adjacent times from one of several runs with their medians. Times
-// within a run are correlated and must not be weighted like independent runs.
-func downsample(times []float64, runs int) (samples []float64) {
-	groupSize := max(1, len(times)*runs/max(targetSamples, runs))
-	for part := range slices.Chunk(times, groupSize) {
-		if len(part) == groupSize {
-			samples = append(samples, bench.Median(part))
+// within a run are correlated and must not be weighted like independent runs. For example, each of 5
+// runs with 10 times yields 2 samples. An incomplete last group is dropped.
+func downsample(times []float64, runs int) []float64 {
+	totalTimes := len(times) * runs
+	totalSamples := max(targetSamples, runs) // at least one per run
+	groupSize := max(1, totalTimes/totalSamples)
+
+	var samples []float64
+	for group := range slices.Chunk(times, groupSize) {
+		if len(group) == groupSize {
+			samples = append(samples, bench.Median(group))
 		}
 	}
 	return samples
 }
 
 // checkComparable returns an error that describes the mismatch if new lacks a row of old.
-func checkComparable(old, new ResultSet, before, after []Key) error {
-	for _, p := range properties {
-		oldValues, newValues := distinct(before, p.get), distinct(after, p.get)
-		if slices.ContainsFunc(oldValues, func(v string) bool { return !slices.Contains(newValues, v) }) {
-			return fmt.Errorf("%s and %s differ in %s: %s vs. %s",
-				old.Name, new.Name, p.name, strings.Join(oldValues, " "), strings.Join(newValues, " "))
+func checkComparable(old, new ResultSet, oldKeys, newKeys []Key) error {
+	// If possible, name the property that differs, which says more than one missing row.
+	for _, property := range properties {
+		oldValues := distinct(oldKeys, property.get)
+		newValues := distinct(newKeys, property.get)
+		for _, value := range oldValues {
+			if !slices.Contains(newValues, value) {
+				return fmt.Errorf("%s and %s differ in %s: %s vs. %s",
+					old.Name, new.Name, property.name, strings.Join(oldValues, " "), strings.Join(newValues, " "))
+			}
 		}
 	}
-	for _, k := range before {
-		if !slices.Contains(after, k) {
-			return fmt.Errorf("%s has no row for %v, but %s does", new.Name, k, old.Name)
+
+	for _, key := range oldKeys {
+		if !slices.Contains(newKeys, key) {
+			return fmt.Errorf("%s has no row for %v, but %s does", new.Name, key, old.Name)
 		}
 	}
 	return nil
 }
 
-// String returns a short description of the row.
-func (k Key) String() string {
-	return fmt.Sprintf("%s %s %s %s", k.Collective, k.Type, k.Op, bench.FormatSize(k.Size))
-}
-
 // distinct returns the distinct values of a property among keys.
-func distinct(keys []Key, get func(Key) string) (values []string) {
-	for _, k := range keys {
-		if v := get(k); !slices.Contains(values, v) {
+func distinct(keys []Key, get func(Key) string) []string {
+	var values []string
+	for _, key := range keys {
+		if v := get(key); !slices.Contains(values, v) {
 			values = append(values, v)
 		}
 	}

@@ -21,14 +21,11 @@ type ResultSet struct {
 // several concatenated reports.
 func Read(path string) (ResultSet, error) {
 	s := ResultSet{Name: path}
-	files := []string{path}
-	if info, err := os.Stat(path); err != nil {
+	files, err := reportFiles(path)
+	if err != nil {
 		return s, err
-	} else if info.IsDir() {
-		if files, err = filepath.Glob(filepath.Join(path, "*.json")); err != nil {
-			return s, err
-		}
 	}
+
 	for _, file := range files {
 		if err := s.read(file); err != nil {
 			return s, fmt.Errorf("%s: %w", file, err)
@@ -40,20 +37,37 @@ func Read(path string) (ResultSet, error) {
 	return s, nil
 }
 
+// reportFiles returns the *.json files in the directory at path, or path itself if it is a file.
+func reportFiles(path string) ([]string, error) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return nil, err
+	}
+	if !info.IsDir() {
+		return []string{path}, nil
+	}
+	return filepath.Glob(filepath.Join(path, "*.json"))
+}
+
+// read appends the reports in file to s.
 func (s *ResultSet) read(file string) error {
 	f, err := os.Open(file)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	for d := json.NewDecoder(f); ; {
+
+	decoder := json.NewDecoder(f)
+	for {
 		r := new(bench.Report)
-		switch err := d.Decode(r); {
-		case errors.Is(err, io.EOF):
+		err := decoder.Decode(r)
+		if errors.Is(err, io.EOF) {
 			return nil
-		case err != nil:
+		}
+		if err != nil {
 			return fmt.Errorf("not a report from arbench -J: %w", err)
 		}
+
 		if err := validate(r); err != nil {
 			return err
 		}
@@ -76,6 +90,7 @@ func validate(r *bench.Report) error {
 	case r.OutOfBounds.Count > 0:
 		return fmt.Errorf("the run failed validation with %d wrong elements", r.OutOfBounds.Count)
 	}
+
 	for _, row := range r.Results {
 		if row.Repeats == nil || len(row.Repeats.InPlace) == 0 || len(row.Repeats.OutOfPlace) == 0 {
 			return errors.New("report has no repeated samples; rerun the benchmark without --repeats 0")

@@ -21,54 +21,85 @@ func (c *Comparison) WriteJSON(w io.Writer) error {
 // columns is the width of the table. Long file names may exceed it.
 const columns = 80
 
+// enoughRuns is the number of runs, old and new together, below which a change gets a warning.
+const enoughRuns = 6
+
 // WriteTable writes c as a text table.
 func (c *Comparison) WriteTable(w io.Writer) error {
 	var b strings.Builder
-	note := func(format string, args ...any) {
-		text := strings.TrimSpace("# " + fmt.Sprintf(format, args...))
-		fmt.Fprintln(&b, bench.WrapLine(text, "#   ", columns))
-	}
-	note("old: %v", c.Old)
-	note("new: %v", c.New)
-	for _, d := range c.Differences {
-		note("%s: %s, was %s", d.What, d.New, d.Old)
-	}
-	note("time: median in us ± 95 %% confidence interval")
-	var last Key
-	for _, row := range c.Rows {
-		series := row.Key
-		if series.Size = 0; series != last {
-			last = series
-			note("")
-			note("%s %s %s, %d ranks, %s mode", row.Collective, row.Type, row.Op, row.Ranks, row.Mode)
-			fmt.Fprintf(&b, "#%9s  %-12s  %16s  %16s  %s\n", "size", "buffers", "old (us)", "new (us)", "change")
-		}
-		line(&b, bench.FormatSize(row.Size), "out-of-place", row.OutOfPlace)
-		line(&b, "", "in-place", row.InPlace)
-	}
-	note("")
-	note("slower: %d of %d measurements; faster: %d", c.Slower, 2*len(c.Rows), c.Faster)
-	note("Changes below %g %% are ignored. False positive rate: 1 in %.0f comparisons.", 100*c.Threshold, 1/c.Alpha)
-	if c.Slower+c.Faster > 0 && len(c.Old.Runs)+len(c.New.Runs) < 6 {
-		note("Sustained background load can look like a change. " +
-			"To rule it out, compare directories of three or more interleaved runs each.")
-	}
+	c.writeHeader(&b)
+	c.writeRows(&b)
+	c.writeSummary(&b)
+
 	_, err := io.WriteString(w, b.String())
 	return err
 }
 
-func line(w io.Writer, size, placement string, c Change) {
-	text := fmt.Sprintf("%10s  %-12s  %16v  %16v", size, placement, c.Old, c.New)
-	if c.Verdict != Same {
-		text += fmt.Sprintf("  %+.0f %% %s", 100*(c.Ratio-1), c.Verdict)
+func (c *Comparison) writeHeader(b *strings.Builder) {
+	writeComment(b, "old: %v", c.Old)
+	writeComment(b, "new: %v", c.New)
+	for _, d := range c.Differences {
+		writeComment(b, "%s: %s, was %s", d.What, d.New, d.Old)
 	}
-	fmt.Fprintln(w, text)
+	writeComment(b, "time: median in us ± 95 %% confidence interval")
+}
+
+// writeRows writes the rows in sections. The rows of a section differ only in their size.
+func (c *Comparison) writeRows(b *strings.Builder) {
+	var previous Key
+	for _, row := range c.Rows {
+		section := row.Key
+		section.Size = 0
+		if section != previous {
+			writeComment(b, "")
+			writeComment(b, "%s %s %s, %d ranks, %s mode", row.Collective, row.Type, row.Op, row.Ranks, row.Mode)
+			fmt.Fprintf(b, "#%9s  %-12s  %16s  %16s  %s\n", "size", "buffers", "old (us)", "new (us)", "change")
+			previous = section
+		}
+
+		writeChange(b, bench.FormatSize(row.Size), "out-of-place", row.OutOfPlace)
+		writeChange(b, "", "in-place", row.InPlace)
+	}
+}
+
+func (c *Comparison) writeSummary(b *strings.Builder) {
+	writeComment(b, "")
+	writeComment(b, "slower: %d of %d measurements; faster: %d", c.Slower, measurementsPerRow*len(c.Rows), c.Faster)
+	writeComment(b, "Changes below %g %% are ignored. False positive rate: 1 in %.0f comparisons.", 100*c.Threshold, 1/c.Alpha)
+
+	changed := c.Slower+c.Faster > 0
+	runs := len(c.Old.Runs) + len(c.New.Runs)
+	if changed && runs < enoughRuns {
+		writeComment(b, "Sustained background load can look like a change. "+
+			"To rule it out, compare directories of three or more interleaved runs each.")
+	}
+}
+
+// writeComment writes text that starts with "#", wrapped to the width of the table.
+func writeComment(b *strings.Builder, format string, args ...any) {
+	text := strings.TrimSpace("# " + fmt.Sprintf(format, args...))
+	fmt.Fprintln(b, bench.WrapLine(text, "#   ", columns))
+}
+
+// writeChange writes the line of one measurement.
+func writeChange(b *strings.Builder, size, placement string, c Change) {
+	fmt.Fprintf(b, "%10s  %-12s  %16v  %16v", size, placement, c.Old, c.New)
+	if c.Verdict != Same {
+		fmt.Fprintf(b, "  %+.0f %% %s", 100*(c.Ratio-1), c.Verdict)
+	}
+	fmt.Fprintln(b)
 }
 
 // String formats the median and the wider side of its interval, as in "61.4 ± 12 %".
 func (t Time) String() string {
-	decimals := max(0, min(2, 2-int(math.Log10(t.Median))))
-	return fmt.Sprintf("%.*f ±%3.0f %%", decimals, t.Median, min(999, 100*math.Max(t.High/t.Median-1, 1-t.Low/t.Median)))
+	// Aim for three significant digits: 6.14, 61.4, 614.
+	magnitude := int(math.Log10(t.Median))
+	decimals := max(0, min(2, 2-magnitude))
+
+	above := t.High/t.Median - 1
+	below := 1 - t.Low/t.Median
+	percent := min(999, 100*math.Max(above, below)) // the column has three digits
+	return fmt.Sprintf("%.*f ±%3.0f %%", decimals, t.Median, percent)
 }
 
 // String returns the name, run count and start time of s.
