@@ -13,9 +13,12 @@ import (
 const (
 	formatPlain = iota + 1
 	formatDeflate
+)
 
-	deflateAbove = 32 << 10 // bytes
-	maxInflated  = 64 << 20
+const (
+	deflateAbove = 32 << 10 // bytes; smaller values are stored plain
+	maxInflated  = 64 << 20 // bytes; limits what a malformed value can inflate to
+	maxList      = 1 << 20  // elements; limits what a malformed length can allocate
 )
 
 var errMalformed = errors.New("malformed value; check that all ranks run the same version and that no other program writes these keys")
@@ -23,6 +26,8 @@ var errMalformed = errors.New("malformed value; check that all ranks run the sam
 // A message lists its fields to a codec, which either encodes or decodes them.
 type message interface{ code(c *codec) }
 
+// A codec appends the fields that it is given to buf or, if decoding, fills them from buf. Malformed
+// input sets failed, which is checked once at the end.
 type codec struct {
 	buf      []byte // the output so far, or the remaining input
 	input    string // the whole input; decoded strings are substrings
@@ -31,98 +36,136 @@ type codec struct {
 }
 
 func encode(m message) []byte {
-	c := codec{buf: append(make([]byte, 0, 64), formatPlain)}
-	if m.code(&c); len(c.buf) <= deflateAbove {
+	c := codec{buf: make([]byte, 0, 64)}
+	c.buf = append(c.buf, formatPlain)
+	m.code(&c)
+	if len(c.buf) <= deflateAbove {
 		return c.buf
 	}
+
+	body := c.buf[1:]
 	out := bytes.NewBuffer([]byte{formatDeflate})
 	w, _ := flate.NewWriter(out, flate.BestSpeed) // fails only for an invalid level
-	_, _ = w.Write(c.buf[1:])                     // writing to memory cannot fail
+	_, _ = w.Write(body)                          // writing to memory cannot fail
 	_ = w.Close()
 	return out.Bytes()
 }
 
-func decode(b []byte, m message) (err error) {
-	if len(b) == 0 || b[0] != formatPlain && b[0] != formatDeflate {
-		return errMalformed
+func decode(b []byte, m message) error {
+	body, err := plainBody(b)
+	if err != nil {
+		return err
 	}
-	body := b[1:]
-	if b[0] == formatDeflate {
-		if body, err = io.ReadAll(io.LimitReader(flate.NewReader(bytes.NewReader(body)), maxInflated)); err != nil {
-			return errMalformed
-		}
-	}
+
 	c := codec{buf: body, input: string(body), decoding: true}
-	if m.code(&c); c.failed || len(c.buf) > 0 {
+	m.code(&c)
+	if c.failed || len(c.buf) > 0 {
 		return errMalformed
 	}
 	return nil
 }
 
-// varint appends n, or returns the next number of the input.
-func (c *codec) varint(n int64) int64 {
-	if !c.decoding {
-		c.buf = binary.AppendVarint(c.buf, n)
-		return n
+// plainBody removes the format byte from a value, and inflates the rest if necessary.
+func plainBody(b []byte) ([]byte, error) {
+	if len(b) == 0 {
+		return nil, errMalformed
 	}
+
+	format, body := b[0], b[1:]
+	switch format {
+	case formatPlain:
+		return body, nil
+	case formatDeflate:
+		inflater := flate.NewReader(bytes.NewReader(body))
+		inflated, err := io.ReadAll(io.LimitReader(inflater, maxInflated))
+		if err != nil {
+			return nil, errMalformed
+		}
+		return inflated, nil
+	default:
+		return nil, errMalformed
+	}
+}
+
+func (c *codec) writeVarint(n int64) { c.buf = binary.AppendVarint(c.buf, n) }
+
+func (c *codec) readVarint() int64 {
 	n, size := binary.Varint(c.buf)
-	c.buf, c.failed = c.buf[max(size, 0):], c.failed || size <= 0
+	if size <= 0 {
+		c.failed = true
+		return 0
+	}
+	c.buf = c.buf[size:]
 	return n
 }
 
-// length is like varint for a number of elements that each take at least one byte.
+// length writes and returns n or, if decoding, ignores n and returns the length that it reads. Each of
+// the elements that follow must take at least one byte.
 func (c *codec) length(n int) int {
-	if n = int(c.varint(int64(n))); c.decoding && (n < 0 || n > len(c.buf)) {
+	if !c.decoding {
+		c.writeVarint(int64(n))
+		return n
+	}
+
+	n = int(c.readVarint())
+	if n < 0 || n > len(c.buf) {
 		c.failed = true
 		return 0
 	}
 	return n
 }
 
-func codeNumbers[T int | uint64](c *codec, fields []*T) {
-	for _, f := range fields {
-		if n := c.varint(int64(*f)); c.decoding {
-			*f = T(n)
-		}
-	}
-}
-
 func (c *codec) int(fields ...*int)     { codeNumbers(c, fields) }
 func (c *codec) uint(fields ...*uint64) { codeNumbers(c, fields) }
-func (c *codec) ints(list *[]int)       { codeList(c, list, func(n *int, c *codec) { c.int(n) }) }
+
+func (c *codec) ints(list *[]int) {
+	codeList(c, list, func(n *int, c *codec) { c.int(n) })
+}
 
 func (c *codec) bool(fields ...*bool) {
 	for _, f := range fields {
 		switch {
 		case c.decoding:
-			*f = c.varint(0) != 0
+			*f = c.readVarint() != 0
 		case *f:
-			c.varint(1)
+			c.writeVarint(1)
 		default:
-			c.varint(0)
+			c.writeVarint(0)
 		}
 	}
 }
 
 func (c *codec) string(fields ...*string) {
 	for _, f := range fields {
-		if n := c.length(len(*f)); c.decoding {
-			*f, c.buf = c.input[len(c.input)-len(c.buf):][:n], c.buf[n:]
+		n := c.length(len(*f))
+		if c.decoding {
+			start := len(c.input) - len(c.buf)
+			*f = c.input[start : start+n]
+			c.buf = c.buf[n:]
 		} else {
 			c.buf = append(c.buf, *f...)
 		}
 	}
 }
 
-// maxList limits what a malformed length can allocate.
-const maxList = 1 << 20
+func codeNumbers[T int | uint64](c *codec, fields []*T) {
+	for _, f := range fields {
+		if c.decoding {
+			*f = T(c.readVarint())
+		} else {
+			c.writeVarint(int64(*f))
+		}
+	}
+}
 
 func codeList[T any](c *codec, list *[]T, element func(*T, *codec)) {
-	if n := c.length(len(*list)); n > maxList {
+	n := c.length(len(*list))
+	if n > maxList {
 		c.failed = true
-	} else if c.decoding && n > 0 {
+	} else if c.decoding && n > 0 { // an empty list stays nil
 		*list = make([]T, n)
 	}
+
 	for i := range *list {
 		element(&(*list)[i], c)
 	}

@@ -8,12 +8,49 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// A tally sorts the members of a record by the state of their keys.
+// coordinate returns the coordinator's next transaction, or nil.
+func (m *machine) coordinate(timers timers) *txn {
+	if m.all.coordinator.value != m.self.ID {
+		// The views advance independently. This one does not show the claim yet, or already shows the
+		// loss of the role.
+		return nil
+	}
+
+	t := m.all.tally()
+	if timers.patient && len(t.missing) > 0 {
+		// The missing members may be healthy and about to register again.
+		return nil
+	}
+	if t.abandoned() {
+		return t.fence(t.form(m.lease))
+	}
+	if !t.hasMember(m.self.ID) {
+		// A member will take over; see shouldClaim.
+		return nil
+	}
+	return t.fence(t.serveMembers(timers.deferSummary))
+}
+
+// A tally sorts the members of a record by the state of their keys. Its methods are the coordinator's
+// rules, which move a lineage through these states:
+//
+//	              form                detectFailure, or a member's abort
+//	abandoned ------------> running ------------------------------------> aborted
+//	    ^                   | ^   |                                        |   |
+//	    |                   | |   | commit                          commit |   |
+//	    |                   | +---+----------------------------------------+   |
+//	    |                   |      (the next generation)                       |
+//	    +-------------------+--------------------------------------------------+
+//	      every member has left or lost its lease
+//
+// A lineage without a record counts as abandoned. Any participant may delete an abandoned record; see
+// cleanUp. All-gathers complete and summaries are published only while a generation is running, whereas
+// Agree also works in an aborted one.
 type tally struct {
 	*view
 	requests []*presence // by rank; nil unless the member is present
-	left     []int
-	missing  []int // ranks that have no lease although they have not left
+	departed []int       // ranks that have announced their departure
+	missing  []int       // ranks that have no lease although they have not left
 }
 
 // noRequest stands for the presence of a member that has written nothing for this generation yet.
@@ -24,180 +61,282 @@ func (v *view) tally() tally {
 	t := tally{view: v, requests: make([]*presence, len(r.Members))}
 	for rank := range r.Members {
 		id := r.Members[rank].ID
-		switch p := v.present[id]; {
+		stored := v.present[id]
+		switch {
 		case v.left[id] != nil:
-			t.left = append(t.left, rank)
-		case p == nil:
+			// Leaving is not failing, whether or not the lease has ended since.
+			t.departed = append(t.departed, rank)
+		case stored == nil:
 			t.missing = append(t.missing, rank)
-		case p.value.record == r.ID:
-			t.requests[rank] = &p.value
+		case stored.value.record == r.ID:
+			t.requests[rank] = &stored.value
 		default:
+			// The member is alive, but a vote or contribution for an earlier generation must not count.
 			t.requests[rank] = &noRequest
 		}
 	}
 	return t
 }
 
-// abandoned reports whether no member is present.
-func (t *tally) abandoned() bool { return len(t.left)+len(t.missing) == len(t.requests) }
-
-// whenStillMissing makes tx fail if a missing member has registered again. This avoids needless
-// evictions but is not required for safety, so the conditions that do not fit are omitted.
-func (t *tally) whenStillMissing(tx *txn) *txn {
-	for _, rank := range t.missing[:min(len(t.missing), rendezvous.MaxTxnOps-len(tx.conds))] {
-		tx.when(presencePrefix+t.record.value.Members[rank].ID, 0)
-	}
-	return tx
-}
-
-// coordinate returns the coordinator's next transaction, or nil.
-func (m *machine) coordinate(timers timers) *txn {
-	if m.all.coordinator.value != m.self.ID {
+// cleanUp returns a transaction that deletes an abandoned lineage, or nil.
+func (v *view) cleanUp() *txn {
+	t := v.tally()
+	if !v.record.exists() || !t.abandoned() {
 		return nil
 	}
-	switch t := m.all.tally(); {
-	case timers.patient && len(t.missing) > 0:
-	case t.abandoned():
-		return t.fence(t.form(m.lease))
-	case t.record.value.Rank(m.self.ID) >= 0:
-		for _, rule := range []func() *txn{t.completeGather, t.detectFailure, t.completeAgree, t.commit} {
-			if tx := rule(); tx != nil {
-				return t.fence(tx)
-			}
-		}
-		return t.fence(t.summarize(timers.deferSummary))
-	}
-	return nil
-}
-
-// fence makes tx fail if the coordinator has itself lost its lease. tx may be nil.
-func (t *tally) fence(tx *txn) *txn {
-	if tx == nil {
-		return nil
-	}
-	return t.whenStillMissing(tx.when(coordinatorKey, t.coordinator.revision))
+	return t.whenStillMissing(v.endGeneration(rendezvous.Delete(recordKey)))
 }
 
 // candidates returns the earliest join request for each slot, in slot order, and the later ones.
 func (v *view) candidates() (first []Member, later duplicates) {
 	var requests []*entry[presence]
-	members := v.record.value.Members
 	for id, p := range v.present {
-		if p.value.record != 0 {
-			continue
-		}
-		if i, found := findSlot(members, p.value.self.Slot); !found || members[i].ID != id {
+		// The join request of an admitted member remains until it has something else to request.
+		if p.value.isJoinRequest() && !holdsSlot(v.record.value.Members, p.value.self.Slot, id) {
 			requests = append(requests, p)
 		}
 	}
+
 	slices.SortFunc(requests, func(a, b *entry[presence]) int {
-		return cmp.Or(cmp.Compare(a.value.self.Slot, b.value.self.Slot), cmp.Compare(a.revision, b.revision))
+		bySlot := cmp.Compare(a.value.self.Slot, b.value.self.Slot)
+		byArrival := cmp.Compare(a.revision, b.revision)
+		return cmp.Or(bySlot, byArrival)
 	})
+
 	first = make([]Member, 0, len(requests))
 	for _, p := range requests {
-		if n := len(first); n > 0 && first[n-1].Slot == p.value.self.Slot {
-			later = append(later, duplicate{first[n-1], p.value.self})
+		candidate := p.value.self
+		last := len(first) - 1
+		if last >= 0 && first[last].Slot == candidate.Slot {
+			later = append(later, duplicate{first: first[last], second: candidate})
 		} else {
-			first = append(first, p.value.self)
+			first = append(first, candidate)
 		}
 	}
 	return first, later
 }
 
-func findSlot(members []Member, slot int) (int, bool) {
-	return slices.BinarySearchFunc(members, slot, func(m Member, slot int) int { return cmp.Compare(m.Slot, slot) })
-}
-
-// admit adds the candidates whose slots are free to a copy of members.
+// admit returns members together with the candidates whose slots are free. It does not modify members.
 func (v *view) admit(members []Member) []Member {
 	candidates, _ := v.candidates()
 	for _, c := range candidates {
 		if i, taken := findSlot(members, c.Slot); !taken {
-			members = slices.Insert(slices.Clip(members), i, c)
+			members = slices.Insert(slices.Clip(members), i, c) // Clip makes Insert copy
 		}
 	}
 	return members
 }
 
-// form commits generation 1, replacing any abandoned record, once all ranks have asked to join. If
-// they disagree on the size, it commits those that are present, which then report the mismatch.
-func (t *tally) form(lease rendezvous.LeaseID) *txn {
-	members, later := t.candidates()
-	if len(members) > 0 && members[0].Slot == 0 {
-		size := members[0].WorldSize
-		n, _ := findSlot(members, size)
-		if n == size || slices.ContainsFunc(members[:n], func(m Member) bool { return m.WorldSize != size }) {
-			return t.replaceRecord(Record{Generation: 1, Members: members[:n]})
+// abandoned reports whether no member is present.
+func (t *tally) abandoned() bool { return len(t.departed)+len(t.missing) == len(t.requests) }
+
+// anyPresent reports whether the request of some present member satisfies f.
+func (t *tally) anyPresent(f func(*presence) bool) bool {
+	for _, p := range t.requests {
+		if p != nil && f(p) {
+			return true
 		}
 	}
+	return false
+}
+
+// fence makes tx fail if the coordinator has lost its lease or its role, or if a missing member is
+// back. tx may be nil.
+func (t *tally) fence(tx *txn) *txn {
+	if tx == nil {
+		return nil
+	}
+	tx.when(coordinatorKey, t.coordinator.revision)
+	return t.whenStillMissing(tx)
+}
+
+// whenStillMissing makes tx fail if a missing member has registered again. This avoids needless
+// evictions but is not required for safety, so the conditions that do not fit are omitted.
+func (t *tally) whenStillMissing(tx *txn) *txn {
+	for _, rank := range t.missing {
+		if len(tx.conds) == rendezvous.MaxTxnOps {
+			break
+		}
+		tx.when(presencePrefix+t.record.value.Members[rank].ID, absent)
+	}
+	return tx
+}
+
+// form commits generation 1, replacing any abandoned record, once all ranks have asked to join. Until
+// then, it publishes the requests that compete for a slot, so that the later ones can give up.
+func (t *tally) form(lease rendezvous.LeaseID) *txn {
+	candidates, later := t.candidates()
+	if members, ready := firstGeneration(candidates); ready {
+		return t.replaceRecord(Record{Generation: 1, Members: members})
+	}
+
 	if slices.Equal(later, t.duplicates.value) {
 		return nil
 	}
-	return write(rendezvous.Put(duplicatesKey, encode(&later), lease)).when(duplicatesKey, t.duplicates.revision)
+	put := rendezvous.Put(duplicatesKey, encode(&later), lease)
+	return write(put).when(duplicatesKey, t.duplicates.revision)
 }
 
-// replaceRecord returns the transaction that commits r. The ID of r is a hash chain over random
-// member IDs.
+// firstGeneration returns the candidates within the world size that rank 0 has requested, and whether
+// to commit them.
+func firstGeneration(candidates []Member) (members []Member, ready bool) {
+	if len(candidates) == 0 || candidates[0].Slot != 0 {
+		return nil, false
+	}
+	size := candidates[0].WorldSize
+	end, _ := findSlot(candidates, size)
+	members = candidates[:end]
+
+	// If the ranks disagree on the size, the rest may never arrive. Those that are present form a
+	// group, and then report the mismatch.
+	complete := len(members) == size
+	mismatch := slices.ContainsFunc(members, func(m Member) bool { return m.WorldSize != size })
+	return members, complete || mismatch
+}
+
+// replaceRecord assigns r an ID and returns the transaction that commits it.
 func (t *tally) replaceRecord(r Record) *txn {
+	// The ID is a hash chain: it covers the previous ID, the coordinator's claim and the random member
+	// IDs. That makes it unique without a source of randomness in the state machine.
 	r.ID = t.record.value.ID ^ uint64(t.coordinator.revision)
 	h := fnv.New64a()
 	h.Write(encode(&r))
-	r.ID = max(1, h.Sum64())
+	r.ID = max(1, h.Sum64()) // 0 means no record
+
 	tx := t.endGeneration(rendezvous.Put(recordKey, encode(&r), 0))
 	tx.ops = append(tx.ops, rendezvous.Delete(duplicatesKey))
 	return tx
 }
 
+// serveMembers returns the transaction of the first rule that applies to a group with present members,
+// or nil.
+func (t *tally) serveMembers(deferDepartures bool) *txn {
+	if tx := t.completeGather(); tx != nil {
+		return tx
+	}
+	if tx := t.detectFailure(); tx != nil {
+		return tx
+	}
+	if tx := t.completeAgree(); tx != nil {
+		return tx
+	}
+	if tx := t.commit(); tx != nil {
+		return tx
+	}
+	return t.summarize(deferDepartures)
+}
+
 // completeGather publishes the values of an all-gather, unless the generation is aborted first.
 func (t *tally) completeGather() *txn {
-	round := t.gathered.value.round + 1
-	if t.abort.exists() || slices.ContainsFunc(t.requests, func(p *presence) bool { return p == nil || p.gatherRound != round }) {
+	if t.abort.exists() {
 		return nil
 	}
+	round := t.gathered.value.round + 1
+	for _, p := range t.requests {
+		if p == nil || p.gatherRound != round {
+			return nil
+		}
+	}
+
 	result := gathered{round: round}
 	for _, p := range t.requests {
 		result.values = append(result.values, p.value)
 	}
-	return t.publish(gatheredKey, t.gathered.revision, &result).when(abortKey, 0)
+
+	// A member that sees an abort but no result gives up. No result may follow that abort, or the
+	// all-gather would succeed on the other members.
+	return t.publish(gatheredKey, t.gathered.revision, &result).when(abortKey, absent)
 }
 
 // detectFailure aborts the generation if a member has lost its lease or left during an all-gather.
 func (t *tally) detectFailure() *txn {
-	gathering := func(p *presence) bool { return p != nil && p.gatherRound > t.gathered.value.round }
-	switch {
-	case t.abort.exists():
-	case len(t.missing) > 0:
-		return t.publish(abortKey, 0, &Abort{Kind: LeaseEnded, Rank: t.missing[0], Reporter: -1})
-	case len(t.left) > 0 && slices.ContainsFunc(t.requests, gathering):
-		return t.publish(abortKey, 0, &Abort{Kind: LeftEarly, Rank: t.left[0], Reporter: -1})
+	if t.abort.exists() {
+		return nil
+	}
+	if len(t.missing) > 0 {
+		return t.publish(abortKey, absent, &Abort{Kind: LeaseEnded, Rank: t.missing[0], Reporter: noReporter})
+	}
+
+	// A departure alone is no failure: the others may still be finishing the last collective. But an
+	// all-gather needs every member, and would wait forever.
+	gathering := func(p *presence) bool { return p.gatherRound > t.gathered.value.round }
+	if len(t.departed) > 0 && t.anyPresent(gathering) {
+		return t.publish(abortKey, absent, &Abort{Kind: LeftEarly, Rank: t.departed[0], Reporter: noReporter})
 	}
 	return nil
 }
 
 // completeAgree publishes the result of Agree once every present member has contributed or voted.
 func (t *tally) completeAgree() *txn {
-	last, contributed := &t.agreement.value, false
-	flags, skipped := ^uint64(0), []int(nil)
+	last := &t.agreement.value
+	next := agreement{round: last.round + 1, flags: ^uint64(0)}
+	contributed := false
 	for rank, p := range t.requests {
 		switch {
-		case p == nil || slices.Contains(last.failed, rank):
+		case p == nil:
+			// It has left or lost its lease.
+		case slices.Contains(last.failed, rank):
+			// It has registered again, but has missed a round and cannot catch up.
 		case p.agreeRound > last.round:
-			flags, contributed = flags&p.flags, true
+			next.flags &= p.flags
+			contributed = true
 		case p.voted:
-			skipped = append(skipped, rank)
+			// It waits for the others to vote, so waiting for its flags would be a deadlock.
+			next.skipped = append(next.skipped, rank)
 		default:
+			// It is healthy, so the result must include its flags.
 			return nil
 		}
 	}
 	if !contributed {
-		return nil
+		return nil // nobody has called Agree
 	}
+
 	failed := slices.Concat(last.failed, t.missing)
 	slices.Sort(failed)
-	return t.publish(agreementKey, t.agreement.revision, &agreement{last.round + 1, flags, slices.Compact(failed), skipped})
+	next.failed = slices.Compact(failed)
+
+	// The compare-and-swap gives a round one result, even if two coordinators saw different members.
+	return t.publish(agreementKey, t.agreement.revision, &next)
 }
 
-// excluded returns the ranks that the next generation omits even if they are present.
+// commit replaces the record once every member has voted, left, lost its lease or been excluded.
+func (t *tally) commit() *txn {
+	if !t.anyPresent(hasVoted) {
+		// A failure alone changes no membership: the application has to ask for it.
+		return nil
+	}
+
+	old := &t.record.value
+	next := Record{Generation: old.Generation + 1}
+	excluded := t.excluded()
+	allGrow := true
+	for rank, p := range t.requests {
+		if p == nil || excluded[rank] {
+			continue
+		}
+		if !p.voted {
+			// A healthy member is never left out, however slow it is.
+			return nil
+		}
+		next.Members = append(next.Members, old.Members[rank])
+		allGrow = allGrow && p.vote.Grow
+	}
+
+	// A member that called Shrink expects no new ranks. Nor can new ranks continue a group alone,
+	// because they have none of its state.
+	if allGrow && len(next.Members) > 0 {
+		next.Members = t.admit(next.Members)
+	}
+	next.SuspectLink = t.suspectLink(&next)
+
+	// A round of Agree that this view does not show may have declared more ranks failed. They are told
+	// that they are evicted, so the record must omit them.
+	return t.replaceRecord(next).when(agreementKey, t.agreement.revision)
+}
+
+// excluded reports for each rank whether the next generation omits it even if it is present. The vote
+// of a single member is enough.
 func (t *tally) excluded() []bool {
 	excluded := make([]bool, len(t.requests))
 	mark := func(ranks []int) {
@@ -207,6 +346,7 @@ func (t *tally) excluded() []bool {
 			}
 		}
 	}
+
 	mark(t.agreement.value.failed)
 	for _, p := range t.requests {
 		if p != nil {
@@ -216,31 +356,21 @@ func (t *tally) excluded() []bool {
 	return excluded
 }
 
-// commit replaces the record once every member has voted, left, lost its lease or been excluded.
-func (t *tally) commit() *txn {
-	if !slices.ContainsFunc(t.requests, func(p *presence) bool { return p != nil && p.voted }) {
+// suspectLink returns the ranks in next of the two members whose connection aborted this generation.
+// It returns nil if there was no such abort, or if next omits either end.
+func (t *tally) suspectLink(next *Record) []int {
+	old := &t.record.value
+	abort := &t.abort.value
+	if abort.Kind != LinkFailure || !old.has(abort.Rank) || !old.has(abort.Reporter) {
 		return nil
 	}
-	old, excluded, grow := &t.record.value, t.excluded(), true
-	next := Record{Generation: old.Generation + 1}
-	for rank, p := range t.requests {
-		switch {
-		case p == nil || excluded[rank]:
-		case !p.voted:
-			return nil
-		default:
-			next.Members, grow = append(next.Members, old.Members[rank]), grow && p.vote.Grow
-		}
+
+	reporter := next.Rank(old.Members[abort.Reporter].ID)
+	peer := next.Rank(old.Members[abort.Rank].ID)
+	if reporter < 0 || peer < 0 {
+		return nil
 	}
-	if grow && len(next.Members) > 0 {
-		next.Members = t.admit(next.Members)
-	}
-	if a := t.abort.value; a.Kind == LinkFailure && old.has(a.Rank) && old.has(a.Reporter) {
-		if link := []int{next.Rank(old.Members[a.Reporter].ID), next.Rank(old.Members[a.Rank].ID)}; slices.Min(link) >= 0 {
-			next.SuspectLink = link
-		}
-	}
-	return t.replaceRecord(next).when(agreementKey, t.agreement.revision)
+	return []int{reporter, peer}
 }
 
 // summarize publishes departures and the existence of joining ranks.
@@ -248,26 +378,33 @@ func (t *tally) summarize(deferDepartures bool) *txn {
 	if t.abort.exists() {
 		return nil
 	}
-	members, last := t.record.value.Members, &t.summary.value
+
+	members := t.record.value.Members
+	next := summary{
+		departures: t.departures(),
+		joining:    len(t.admit(members)) > len(members),
+	}
+
+	last := &t.summary.value
+	departuresDue := !deferDepartures && !slices.Equal(next.departures, last.departures)
+	if next.joining == last.joining && !departuresDue {
+		return nil
+	}
+	return t.publish(summaryKey, t.summary.revision, &next)
+}
+
+// departures returns the members that have left or are waiting in Shrink. No member may be missing,
+// which holds if the generation is not aborted and detectFailure has found nothing.
+func (t *tally) departures() []Departure {
 	var departures []Departure
 	for rank, p := range t.requests {
-		if p == nil {
-			departures = append(departures, Departure{Rank: rank, Collectives: t.view.left[members[rank].ID].value.Collectives})
-		} else if p.voted && !p.vote.Grow {
+		switch {
+		case p == nil:
+			announced := t.left[t.record.value.Members[rank].ID].value
+			departures = append(departures, Departure{Rank: rank, Collectives: announced.Collectives})
+		case p.voted && !p.vote.Grow:
 			departures = append(departures, Departure{Rank: rank, Collectives: p.vote.Collectives, Shrinking: true})
 		}
 	}
-	joining := len(t.admit(members)) > len(members)
-	if joining == last.joining && (deferDepartures || slices.Equal(departures, last.departures)) {
-		return nil
-	}
-	return t.publish(summaryKey, t.summary.revision, &summary{joining, departures})
-}
-
-// cleanUp returns a transaction that deletes an abandoned lineage, or nil.
-func (v *view) cleanUp() *txn {
-	if t := v.tally(); v.record.exists() && t.abandoned() {
-		return t.whenStillMissing(v.endGeneration(rendezvous.Delete(recordKey)))
-	}
-	return nil
+	return departures
 }

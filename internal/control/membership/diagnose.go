@@ -13,6 +13,7 @@ import (
 const diagnosisTimeout = time.Second
 
 // diagnose adds to a timeout the ranks that this node was waiting for. It returns other errors unchanged.
+// arrived reports whether a member has done its part of the operation that timed out.
 func (n *Node) diagnose(ctx context.Context, err error, arrived func(*presence) bool) error {
 	if !errors.Is(err, context.DeadlineExceeded) {
 		return err
@@ -20,19 +21,21 @@ func (n *Node) diagnose(ctx context.Context, err error, arrived func(*presence) 
 	if acceptErr := n.store.AcceptError(); acceptErr != nil {
 		err = fmt.Errorf("%w: the store server in this process cannot accept connections: %w", err, acceptErr)
 	}
+
+	// Only the coordinator watches the other participants' keys, so read them now.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), diagnosisTimeout)
 	defer cancel()
 	var v view
 	kvs, _, listErr := n.store.List(ctx, n.prefix)
-	if listErr = errors.Join(listErr, v.apply(n.prefix, rendezvous.Update{Put: kvs})); listErr != nil {
-		return fmt.Errorf("%w (cannot list the missing ranks: %w)", err, listErr)
+	decodeErr := v.apply(n.prefix, rendezvous.Update{Put: kvs})
+	if readErr := errors.Join(listErr, decodeErr); readErr != nil {
+		return fmt.Errorf("%w (cannot list the missing ranks: %w)", err, readErr)
 	}
-	t, self := v.tally(), &n.m.self
-	if members := v.record.value.Members; !t.abandoned() && v.record.value.Rank(self.ID) < 0 {
-		if i, taken := findSlot(members, self.Slot); taken && t.requests[i] != nil {
-			return fmt.Errorf("%w: %w", err, duplicate{members[i], *self}.err())
-		}
-		return fmt.Errorf("%w: the group is already running, and its ranks have neither called Grow nor closed it", err)
+
+	t := v.tally()
+	self := &n.m.self
+	if !t.abandoned() && !v.hasMember(self.ID) {
+		return fmt.Errorf("%w: %w", err, t.whyNotAdmitted(self))
 	}
 	if dup := v.duplicateOf(self); dup != nil {
 		return fmt.Errorf("%w: %w", err, dup)
@@ -41,17 +44,22 @@ func (n *Node) diagnose(ctx context.Context, err error, arrived func(*presence) 
 	return &rendezvous.MissingError{WorldSize: size, Missing: missing, Err: err}
 }
 
+// whyNotAdmitted explains why a running group does not include self.
+func (t *tally) whyNotAdmitted(self *Member) error {
+	members := t.record.value.Members
+	rank, taken := findSlot(members, self.Slot)
+	if taken && t.requests[rank] != nil {
+		return duplicate{first: members[rank], second: *self}.err()
+	}
+	return errors.New("the group is already running, and its ranks have neither called Grow nor closed it")
+}
+
 // awaited returns the members that have not arrived or, before the group forms, the empty slots.
 func (t *tally) awaited(worldSize int, arrived func(*presence) bool) (size int, ranks []int) {
 	if t.abandoned() {
-		candidates, _ := t.candidates()
-		for slot := range worldSize {
-			if _, ok := findSlot(candidates, slot); !ok {
-				ranks = append(ranks, slot)
-			}
-		}
-		return worldSize, ranks
+		return worldSize, t.emptySlots(worldSize)
 	}
+
 	excluded := t.excluded()
 	for rank, p := range t.requests {
 		if p != nil && !excluded[rank] && !arrived(p) {
@@ -59,6 +67,18 @@ func (t *tally) awaited(worldSize int, arrived func(*presence) bool) (size int, 
 		}
 	}
 	return len(t.requests), ranks
+}
+
+// emptySlots returns the slots below worldSize that have no join request.
+func (v *view) emptySlots(worldSize int) []int {
+	var empty []int
+	candidates, _ := v.candidates()
+	for slot := range worldSize {
+		if _, found := findSlot(candidates, slot); !found {
+			empty = append(empty, slot)
+		}
+	}
+	return empty
 }
 
 func (d duplicate) err() error {
@@ -85,27 +105,49 @@ type progressReporter struct {
 // report logs at doubling intervals. It returns an error if another process has held this one's slot
 // for longer than the lease of a crashed process can last.
 func (r *progressReporter) report() error {
-	n, waited := r.n, time.Since(r.start)
+	n := r.n
+	waited := time.Since(r.start)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	m := &n.m
-	if err := m.public.duplicateOf(&m.self); err != nil && waited > n.ttl+n.ttl/5 {
-		return err
+
+	longestLease := n.ttl + n.ttl/5 // the TTL with a margin
+	if waited > longestLease {
+		if err := n.m.public.duplicateOf(&n.m.self); err != nil {
+			return err
+		}
 	}
-	if waited < r.next {
-		return nil
-	}
-	r.next = 2 * waited
-	t := m.all.tally()
-	size, missing := t.awaited(m.self.WorldSize, hasVoted)
-	switch waited = waited.Round(time.Second); {
-	case m.current.ID == 0 && m.public.record.value.Rank(m.public.coordinator.value) >= 0:
-		n.log.Info("the group is already running; waiting until its ranks call Grow or close it", "rank", m.self.Slot, "for", waited)
-	case !m.all.loaded || len(missing) == 0:
-	case t.abandoned():
-		n.log.Info("waiting for ranks: "+rendezvous.FormatMissing(size, missing), "for", waited)
-	case m.current.ID != 0:
-		n.log.Warn("waiting for ranks to call Shrink or Grow, or for their leases to expire", "ranks", missing, "for", waited)
+
+	if waited >= r.next {
+		r.next = 2 * waited
+		r.log(waited.Round(time.Second))
 	}
 	return nil
+}
+
+// log says what the node is waiting for, if it knows. The caller holds the node's lock.
+func (r *progressReporter) log(waited time.Duration) {
+	m := &r.n.m
+	log := r.n.log
+
+	groupIsRunning := m.public.hasMember(m.public.coordinator.value)
+	if !m.joined() && groupIsRunning {
+		log.Info("the group is already running; waiting until its ranks call Grow or close it", "rank", m.self.Slot, "for", waited)
+		return
+	}
+
+	if !m.all.loaded {
+		return // only the coordinator knows who is missing
+	}
+	t := m.all.tally()
+	size, missing := t.awaited(m.self.WorldSize, hasVoted)
+	if len(missing) == 0 {
+		return
+	}
+
+	switch {
+	case t.abandoned():
+		log.Info("waiting for ranks: "+rendezvous.FormatMissing(size, missing), "for", waited)
+	case m.joined():
+		log.Warn("waiting for ranks to call Shrink or Grow, or for their leases to expire", "ranks", missing, "for", waited)
+	}
 }

@@ -10,5 +10,6 @@
 // because every write is conditional on the state it was derived from.
 //
 // The protocol (machine.go and coordinator.go) is a state machine without I/O or clocks, which the
-// tests run in a deterministic simulation. [Node] drives it with a real store.
+// tests run in a deterministic simulation. [Node] drives it with a real store. To read the code, start
+// with the keys in view.go and the diagrams above the types machine and tally.
 package membership

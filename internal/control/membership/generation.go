@@ -24,31 +24,49 @@ func (n *Node) Next(ctx context.Context, vote *Vote) (*Generation, error) {
 	if vote != nil {
 		n.update(func() { n.m.vote(vote) })
 	}
+
+	g, err := n.awaitGeneration(ctx)
+	if err != nil {
+		err = n.diagnose(ctx, err, hasVoted)
+		if vote != nil {
+			n.update(func() { n.m.vote(nil) })
+		}
+		return nil, err
+	}
+	return g, nil
+}
+
+// awaitGeneration waits until the machine advances, and reports at intervals why it has not.
+func (n *Node) awaitGeneration(ctx context.Context) (*Generation, error) {
 	var g *Generation
 	advance := func() (bool, error) {
 		ok, err := n.m.advance()
 		if ok {
-			g = &Generation{Record: n.m.current, Self: n.m.rank(), node: n, revision: n.m.public.record.revision}
+			g = &Generation{
+				Record:   n.m.current,
+				Self:     n.m.rank(),
+				node:     n,
+				revision: n.m.public.record.revision,
+			}
 		}
 		return ok, err
 	}
+
 	progress := progressReporter{n: n, start: time.Now()}
 	interval := 2*time.Second + time.Duration(n.m.self.WorldSize)*10*time.Millisecond // exceeds a normal start-up
 	for {
 		untilReport, cancel := context.WithTimeout(ctx, interval)
 		err := n.wait(untilReport, advance)
-		if err != nil && untilReport.Err() != nil && ctx.Err() == nil {
-			err = progress.report()
-		}
+		reportDue := untilReport.Err() != nil && ctx.Err() == nil
 		cancel()
-		if g != nil {
+		if err == nil {
 			return g, nil
 		}
-		if err != nil {
-			err = n.diagnose(ctx, err, hasVoted)
-			if vote != nil {
-				n.update(func() { n.m.vote(nil) })
-			}
+		if !reportDue {
+			return nil, err
+		}
+
+		if err := progress.report(); err != nil {
 			return nil, err
 		}
 	}
@@ -58,46 +76,60 @@ func hasVoted(p *presence) bool { return p.voted }
 
 // AllGather exchanges one value per member through the store. It returns ErrAborted on all members
 // or on none.
-func (g *Generation) AllGather(ctx context.Context, value string) (values []string, err error) {
-	n, round := g.node, 0
+func (g *Generation) AllGather(ctx context.Context, value string) ([]string, error) {
+	n := g.node
+	var round int
 	n.update(func() {
 		n.m.gather(value)
 		round = n.m.request.gatherRound
 	})
-	err = n.wait(ctx, func() (_ bool, err error) {
+
+	var values []string
+	err := n.wait(ctx, func() (done bool, err error) {
 		values, err = n.m.gatherResult()
 		return values != nil, err
 	})
-	return values, n.diagnose(ctx, err, func(p *presence) bool { return p.gatherRound >= round })
+
+	arrived := func(p *presence) bool { return p.gatherRound >= round }
+	return values, n.diagnose(ctx, err, arrived)
 }
 
 // Agree returns the bitwise AND of the flags of all members that have not failed, left or voted.
-func (g *Generation) Agree(ctx context.Context, flags uint64) (result uint64, err error) {
-	n, round := g.node, 0
+func (g *Generation) Agree(ctx context.Context, flags uint64) (uint64, error) {
+	n := g.node
+	var isCurrent bool
+	var round int
 	n.update(func() {
-		if n.m.current.ID == g.ID {
+		isCurrent = n.m.current.ID == g.ID
+		if isCurrent {
 			n.m.agree(flags)
 			round = n.m.request.agreeRound
 		}
 	})
-	if round == 0 {
+	if !isCurrent {
+		// The node has moved on, and the flags must not count in another generation.
 		if g.State().Evicted {
 			return 0, ErrEvicted
 		}
 		return 0, ErrSkipped
 	}
-	err = n.wait(ctx, func() (done bool, err error) {
+
+	var result uint64
+	err := n.wait(ctx, func() (done bool, err error) {
 		result, done, err = n.m.agreeResult()
 		return done, err
 	})
-	return result, n.diagnose(ctx, err, func(p *presence) bool { return p.voted || p.agreeRound >= round })
+
+	arrived := func(p *presence) bool { return p.voted || p.agreeRound >= round }
+	return result, n.diagnose(ctx, err, arrived)
 }
 
 // Abort publishes a in the background, unless the generation has already been aborted.
 func (g *Generation) Abort(a Abort) {
-	g.node.update(func() {
-		if m := &g.node.m; m.current.ID == g.ID && m.failure == nil {
-			m.failure = &a
+	n := g.node
+	n.update(func() {
+		if n.m.current.ID == g.ID && n.m.failure == nil {
+			n.m.failure = &a
 		}
 	})
 }
@@ -105,7 +137,7 @@ func (g *Generation) Abort(a Abort) {
 // HasLeft asks the store whether rank has left. State reports the same with a delay.
 func (g *Generation) HasLeft(ctx context.Context, rank int) (bool, error) {
 	kv, err := g.node.store.Get(ctx, g.node.prefix+leftPrefix+g.Members[rank].ID)
-	return kv.Revision != 0, err
+	return kv.Revision != absent, err
 }
 
 // A Topic is a public key that holds the latest notice of one kind.
@@ -145,17 +177,29 @@ func (g *Generation) State() State {
 	n := g.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	s, v := State{StoreErr: cmp.Or(n.err, n.unreachable), Lost: n.lost(), Changed: n.changed}, &n.m.public
+
+	s := State{
+		StoreErr: cmp.Or(n.err, n.unreachable),
+		Lost:     n.lost(),
+		Changed:  n.changed,
+	}
+	v := &n.m.public
 	if v.record.value.ID != g.ID {
-		s.Replaced, s.Evicted = true, n.m.evicted()
+		// The other keys describe another generation.
+		s.Replaced = true
+		s.Evicted = n.m.evicted()
 		return s
 	}
+
 	if v.abort.exists() {
-		abort := v.abort.value
+		abort := v.abort.value // a copy, because the view changes once the lock is released
 		s.Abort = &abort
 	}
-	s.Joining, s.Departures, s.Notices = v.summary.value.joining, v.summary.value.departures, v.notices
+	s.Joining = v.summary.value.joining
+	s.Notices = v.notices
+	s.Departures = v.summary.value.departures
 	if v.hostLeft.exists() {
+		// Other callers share the slice, so Clip makes append copy it.
 		s.Departures = append(slices.Clip(s.Departures), v.hostLeft.value)
 	}
 	return s
@@ -167,29 +211,41 @@ func (g *Generation) Store() *rendezvous.Handle { return g.node.store }
 // Post replaces the notice last, unless another member has already done so.
 func (g *Generation) Post(ctx context.Context, topic Topic, last Notice, text string) error {
 	key := topicKeys[topic]
-	return g.write(ctx, write(rendezvous.Put(key, []byte(text), 0)).when(key, last.Revision))
+	put := rendezvous.Put(key, []byte(text), 0)
+	return g.execute(ctx, write(put).when(key, last.Revision))
 }
 
 // Reply answers a notice of the topic Query.
 func (g *Generation) Reply(ctx context.Context, query Notice, status string) error {
-	return g.write(ctx, write(rendezvous.Put(replyPrefix+strconv.Itoa(g.Self), encode(&reply{g.Self, uint64(query.Revision), status}), 0)))
+	key := replyPrefix + strconv.Itoa(g.Self)
+	value := encode(&reply{rank: g.Self, query: uint64(query.Revision), status: status})
+	return g.execute(ctx, write(rendezvous.Put(key, value, 0)))
 }
 
-func (g *Generation) write(ctx context.Context, t *txn) error {
-	_, err := g.node.execute(ctx, g.node.prefix, t.when(recordKey, g.revision))
+// execute runs tx unless g has been replaced. A condition that does not hold is not an error.
+func (g *Generation) execute(ctx context.Context, tx *txn) error {
+	tx.when(recordKey, g.revision)
+	_, err := g.node.execute(ctx, g.node.prefix, tx)
 	return err
 }
 
 // Ask posts a query and returns the replies that arrive before ctx is done, by rank. Concurrent queries
 // share their replies.
 func (g *Generation) Ask(ctx context.Context, text string) map[int]string {
-	replies, last := map[int]string{}, g.State().Notices[Query]
-	if g.Post(ctx, Query, last, text) != nil {
+	replies := map[int]string{}
+	previous := g.State().Notices[Query]
+	if err := g.Post(ctx, Query, previous, text); err != nil {
 		return replies
 	}
+
 	for u := range g.node.store.Watch(ctx, g.node.prefix+replyPrefix) {
 		for _, kv := range u.Put {
-			if r := (reply{}); decode(kv.Value, &r) == nil && r.query > uint64(last.Revision) {
+			var r reply
+			if err := decode(kv.Value, &r); err != nil {
+				continue
+			}
+			// Replies to earlier queries stay in the store until they are overwritten.
+			if r.query > uint64(previous.Revision) {
 				replies[r.rank] = r.status
 			}
 		}

@@ -7,7 +7,6 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -17,6 +16,9 @@ import (
 // An outside process inspects a job by adding a request with the ID of its lease to each lineage, together
 // with a notice. Notices overwrite each other, so members answer all requests when they see one. They
 // attach their replies to the inspector's lease, so that they disappear with it.
+
+// inspectorTTL bounds how long the keys of an inspector that has crashed remain.
+const inspectorTTL = 10 * time.Second
 
 func requestPrefix(lineage string) string { return "inspectors/" + lineage }
 
@@ -32,9 +34,12 @@ func (g *Generation) ServeInspections(ctx context.Context, reply func(context.Co
 	var answered map[string]bool
 	for ctx.Err() == nil {
 		s := g.State()
-		if notice := s.Notices[Inspection]; notice != seen && notice.Text != "" {
-			seen, answered = notice, g.answerInspections(ctx, answered, reply)
+		notice := s.Notices[Inspection]
+		if notice != seen && notice.Text != "" {
+			seen = notice
+			answered = g.answerInspections(ctx, answered, reply)
 		}
+
 		select {
 		case <-s.Changed:
 		case <-ctx.Done():
@@ -46,19 +51,28 @@ func (g *Generation) ServeInspections(ctx context.Context, reply func(context.Co
 // errors, because the inspector reports a missing reply.
 func (g *Generation) answerInspections(ctx context.Context, old map[string]bool, reply func(context.Context) []byte) map[string]bool {
 	requests, _, _ := g.node.store.List(ctx, requestPrefix(g.node.prefix))
-	current, value := map[string]bool{}, sync.OnceValue(func() []byte { return reply(ctx) })
+	sharedReply := sync.OnceValue(func() []byte { return reply(ctx) })
+
+	current := map[string]bool{}
 	for _, kv := range requests {
 		current[kv.Key] = true
-		if id, err := strconv.ParseInt(string(kv.Value), 10, 64); err == nil && !old[kv.Key] {
-			lease := rendezvous.LeaseID(id)
-			_, _ = g.node.store.Txn(ctx, nil, rendezvous.Put(inspectionKey(lease, g.ID, g.Self), value(), lease))
+		if old[kv.Key] {
+			continue
 		}
+		id, err := strconv.ParseInt(string(kv.Value), 10, 64)
+		if err != nil {
+			continue
+		}
+
+		lease := rendezvous.LeaseID(id)
+		put := rendezvous.Put(inspectionKey(lease, g.ID, g.Self), sharedReply(), lease)
+		_, _ = g.node.store.Txn(ctx, nil, put)
 	}
 	return current
 }
 
 // IsSubgroup reports whether g descends from [Node.Child].
-func (g *Generation) IsSubgroup() bool { return strings.HasPrefix(g.node.prefix, g.node.childPrefix) }
+func (g *Generation) IsSubgroup() bool { return g.node.isChild() }
 
 // A Lineage is the state of a group as seen from outside.
 type Lineage struct {
@@ -85,52 +99,81 @@ func Inspect(ctx context.Context, store rendezvous.Store, timeout time.Duration)
 	if err != nil {
 		return nil, err
 	}
-	lease, err := store.Grant(ctx, 10*time.Second)
+	lease, err := store.Grant(ctx, inspectorTTL)
 	if err != nil {
 		return nil, err
 	}
 	defer store.Revoke(ctx, lease.ID)
+
+	if err := requestReplies(ctx, store, lineages, lease.ID); err != nil {
+		return nil, err
+	}
+	awaited := awaitedReplies(lineages, lease.ID)
+	if err := collectReplies(ctx, store, inspectionPrefix(lease.ID), awaited, timeout); err != nil {
+		return lineages, err
+	}
+	if len(awaited) > 0 {
+		return refresh(ctx, store, lineages)
+	}
+	return lineages, nil
+}
+
+// requestReplies adds the request and the notice of the inspector with the given lease to each lineage.
+func requestReplies(ctx context.Context, store rendezvous.Store, lineages []*Lineage, lease rendezvous.LeaseID) error {
+	id := fmt.Sprint(lease)
+	for _, l := range lineages {
+		request := rendezvous.Put(requestPrefix(l.prefix)+id, []byte(id), lease)
+		notice := rendezvous.Put(l.prefix+topicKeys[Inspection], []byte(id), lease)
+		if _, err := store.Txn(ctx, nil, request, notice); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// awaitedReplies maps the key of each live member's reply to its element of Lineage.Replies.
+func awaitedReplies(lineages []*Lineage, lease rendezvous.LeaseID) map[string]*[]byte {
 	awaited := map[string]*[]byte{}
 	for _, l := range lineages {
 		for rank := range l.Members {
 			if !l.Left[rank] && !l.Failed[rank] {
-				awaited[inspectionKey(lease.ID, l.ID, rank)] = &l.Replies[rank]
+				awaited[inspectionKey(lease, l.ID, rank)] = &l.Replies[rank]
 			}
 		}
 	}
-	id := fmt.Append(nil, lease.ID)
-	for _, l := range lineages {
-		request := rendezvous.Put(requestPrefix(l.prefix)+string(id), id, lease.ID)
-		if _, err := store.Txn(ctx, nil, request, rendezvous.Put(l.prefix+topicKeys[Inspection], id, lease.ID)); err != nil {
-			return nil, err
-		}
-	}
-	if err := collectReplies(ctx, store, inspectionPrefix(lease.ID), awaited, timeout); err != nil || len(awaited) == 0 {
-		return lineages, err
-	}
-	return refresh(ctx, store, lineages)
+	return awaited
 }
 
 // refresh accounts for the members that did not reply because they have left their generation.
-func refresh(ctx context.Context, store rendezvous.Store, lineages []*Lineage) (live []*Lineage, err error) {
+func refresh(ctx context.Context, store rendezvous.Store, lineages []*Lineage) ([]*Lineage, error) {
 	latest, err := listLineages(ctx, store)
+	if err != nil {
+		return nil, err
+	}
+
+	var live []*Lineage
 	for _, l := range lineages {
 		i := slices.IndexFunc(latest, func(now *Lineage) bool { return now.prefix == l.prefix })
 		if i < 0 {
-			continue
+			continue // the lineage has ended
 		}
-		if l.Replaced = latest[i].ID != l.ID; !l.Replaced {
-			l.Left, l.Failed = latest[i].Left, latest[i].Failed
+		now := latest[i]
+		l.Replaced = now.ID != l.ID
+		if !l.Replaced { // otherwise the ranks differ
+			l.Left = now.Left
+			l.Failed = now.Failed
 		}
 		live = append(live, l)
 	}
-	return live, err
+	return live, nil
 }
 
-// collectReplies stores the values of the awaited keys and removes them from the map.
+// collectReplies stores the values of the awaited keys and removes them from the map. Reaching the
+// timeout is not an error.
 func collectReplies(ctx context.Context, store rendezvous.Store, prefix string, awaited map[string]*[]byte, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	for u, err := range store.Watch(ctx, prefix) {
 		if err != nil && ctx.Err() == nil {
 			return err
@@ -148,17 +191,21 @@ func collectReplies(ctx context.Context, store rendezvous.Store, prefix string, 
 	return nil
 }
 
-func listLineages(ctx context.Context, store rendezvous.Store) (lineages []*Lineage, err error) {
+// listLineages returns the lineages in which some participant holds a lease, ordered by prefix.
+func listLineages(ctx context.Context, store rendezvous.Store) ([]*Lineage, error) {
 	kvs, _, err := store.List(ctx, "")
 	if err != nil {
 		return nil, err
 	}
+
 	keys := map[string][]rendezvous.KeyValue{}
 	for _, kv := range kvs {
 		if prefix := lineagePrefix.FindString(kv.Key); prefix != "" {
 			keys[prefix] = append(keys[prefix], kv)
 		}
 	}
+
+	var lineages []*Lineage
 	for _, prefix := range slices.Sorted(maps.Keys(keys)) {
 		var v view
 		if err := v.apply(prefix, rendezvous.Update{Put: keys[prefix]}); err != nil {
@@ -171,17 +218,26 @@ func listLineages(ctx context.Context, store rendezvous.Store) (lineages []*Line
 	return lineages, nil
 }
 
+// newLineage describes the lineage in v. It removes the members from v.present.
 func newLineage(prefix string, v *view) *Lineage {
-	names := lineagePrefix.FindStringSubmatch(prefix)
-	l := &Lineage{Name: names[1] + names[2], Record: v.record.value, prefix: prefix}
-	l.Replies = make([][]byte, len(l.Members))
+	match := lineagePrefix.FindStringSubmatch(prefix)
+	l := &Lineage{
+		Name:    match[1] + match[2], // only one of the alternatives has matched
+		Record:  v.record.value,
+		Replies: make([][]byte, len(v.record.value.Members)),
+		prefix:  prefix,
+	}
+
 	for _, m := range l.Members {
 		left := v.left[m.ID] != nil
-		l.Left, l.Failed = append(l.Left, left), append(l.Failed, !left && v.present[m.ID] == nil)
+		failed := !left && v.present[m.ID] == nil
+		l.Left = append(l.Left, left)
+		l.Failed = append(l.Failed, failed)
 		delete(v.present, m.ID)
 	}
+
 	for _, p := range v.present {
-		if p.value.record == 0 {
+		if p.value.isJoinRequest() { // as opposed to the key of an evicted member
 			l.Joining = append(l.Joining, p.value.self)
 		}
 	}

@@ -11,6 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// The members are held up in their first reply while the notices of later inspectors overwrite each
+// other. All inspectors must still get their replies.
 func TestConcurrentInspections(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
 		release := make(chan struct{})
@@ -20,6 +22,7 @@ func TestConcurrentInspections(t *testing.T) {
 				return []byte{byte(g.Self)}
 			})
 		}
+
 		var inspectors sync.WaitGroup
 		start := time.Now()
 		for range 8 {
@@ -31,6 +34,7 @@ func TestConcurrentInspections(t *testing.T) {
 			})
 			synctest.Wait()
 		}
+
 		close(release)
 		inspectors.Wait()
 		assert.Zero(t, time.Since(start), "an inspector waited for a timeout, in virtual time")
@@ -39,11 +43,13 @@ func TestConcurrentInspections(t *testing.T) {
 
 func TestInspectOmitsEndedLineage(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
+		// No member serves inspections, so Inspect is still waiting when they all disappear.
 		time.AfterFunc(time.Millisecond, func() {
 			for _, c := range j.clients {
 				c.Close()
 			}
 		})
+
 		lineages, err := Inspect(t.Context(), j.store, time.Second)
 		require.NoError(t, err)
 		assert.Empty(t, lineages)

@@ -19,7 +19,29 @@ var (
 
 // A machine is one participant's side of the protocol. Its driver feeds it views, a lease and timer
 // states, and executes the transactions that step returns. Views may be arbitrarily stale, and
-// transactions may be lost, delayed or repeated.
+// transactions may be lost, delayed or repeated. Every transaction therefore has conditions that reject
+// it once it would do harm, and step derives it again until its effect is known.
+//
+//	newMachine
+//	    |
+//	    v       advance             vote(v)
+//	 joining ------------> member ------------> voting
+//	    |                  |  |  ^                | |
+//	    |                  |  |  +----------------+ |
+//	    |                  |  |  advance, vote(nil) |
+//	    |                  |  +----------+----------+
+//	    |                  |             | a newer record omits this member
+//	    | the driver sets leaving        v
+//	    +------------------+          evicted
+//	    |  (also while voting)
+//	    v        the store acknowledges the departure
+//	 leaving ------------------------------------------> left
+//
+// The driver makes all transitions except the eviction, which a coordinator commits. A member takes
+// part in all-gathers and in Agree without changing its state. A participant that is not in the
+// record has no departure to announce, and is finished as soon as it is leaving.
+//
+// A participant that is joining, a member or voting may also be the coordinator; see shouldClaim.
 type machine struct {
 	self Member
 
@@ -29,13 +51,13 @@ type machine struct {
 
 	lease rendezvous.LeaseID // 0 while there is none
 
-	current  Record // the latest generation that advance returned
-	request  presence
-	agreed   int    // completed rounds of Agree
-	failure  *Abort // to publish for current
-	tookOver bool   // the current vote has displaced a coordinator
-	leaving  *Departure
-	left     bool
+	current  Record     // the latest generation that advance returned; zero while joining
+	request  presence   // what this participant's key should hold
+	agreed   int        // completed rounds of Agree
+	failure  *Abort     // to publish for current
+	tookOver bool       // has claimed the coordinator's role since the last call of vote
+	leaving  *Departure // to publish; its Rank is not set
+	left     bool       // there is no departure to publish anymore
 }
 
 // timers holds the time-dependent inputs of a step. They affect only progress.
@@ -49,50 +71,101 @@ func newMachine(self Member) machine {
 	return machine{self: self, request: presence{version: 1, self: self}}
 }
 
+// rank returns this participant's rank in the latest known record, which may be newer than m.current,
+// or -1.
 func (m *machine) rank() int { return m.public.record.value.Rank(m.self.ID) }
+
+// inRecord reports whether the latest known record includes this participant.
+func (m *machine) inRecord() bool { return m.rank() >= 0 }
+
+// joined reports whether this participant has entered a generation.
+func (m *machine) joined() bool { return m.current.ID != 0 }
 
 // upToDate reports whether m.current is the latest known generation.
 func (m *machine) upToDate() bool { return m.public.record.value.ID == m.current.ID }
 
-func (m *machine) evicted() bool { return !m.upToDate() && m.current.ID != 0 && m.rank() < 0 }
+// evicted reports whether the lineage has continued, or ended, without this former member.
+func (m *machine) evicted() bool { return !m.upToDate() && m.joined() && !m.inRecord() }
+
+// aborted reports whether the generation has been aborted, or this member is about to abort it.
+func (m *machine) aborted() bool { return m.public.abort.exists() || m.failure != nil }
 
 // finished reports whether the participant has left, withdrawn its join request or been evicted.
-func (m *machine) finished() bool { return m.left || m.evicted() || m.leaving != nil && m.rank() < 0 }
+func (m *machine) finished() bool {
+	withdrawn := m.leaving != nil && !m.inRecord()
+	return m.left || m.evicted() || withdrawn
+}
 
 func (m *machine) coordinating() bool { return m.public.coordinator.value == m.self.ID }
 
 // step returns the next transaction, or nil if there is none until an input changes.
 func (m *machine) step(t timers) *txn {
-	v := &m.public
-	switch {
-	case !v.loaded || !m.own.loaded || m.finished():
-		return nil
-	case m.failure != nil && m.upToDate() && !v.abort.exists():
-		return v.publish(abortKey, 0, m.failure)
-	case m.leaving != nil:
-		departure := encode(&Departure{Rank: m.rank(), Collectives: m.leaving.Collectives})
-		tx := write(rendezvous.Put(leftPrefix+m.self.ID, departure, 0))
-		if m.self.HostsStore {
-			tx.ops = append(tx.ops, rendezvous.Put(hostLeftKey, departure, 0))
-		}
-		return tx.when(recordKey, v.record.revision)
-	case m.lease == 0:
+	if !m.public.loaded || !m.own.loaded {
+		// Before the first snapshot, an unknown key would look like an absent one.
 		return nil
 	}
-	if own := m.own.present[m.self.ID]; own == nil || own.value.version != m.request.version {
-		key, revision := presencePrefix+m.self.ID, int64(0)
-		if own != nil {
-			revision = own.revision
-		}
-		return write(rendezvous.Put(key, encode(&m.request), m.lease)).when(key, revision)
+	if m.finished() {
+		return nil
 	}
+
+	// A failure precedes the departure, after which this member writes nothing. Its ranks refer to
+	// m.current, so it must not abort a newer generation. Only the first abort is stored, which gives
+	// all members the same cause.
+	if m.failure != nil && m.upToDate() && !m.public.abort.exists() {
+		return m.public.publish(abortKey, absent, m.failure)
+	}
+	if m.leaving != nil {
+		return m.announceDeparture()
+	}
+
+	if m.lease == 0 {
+		// The presence and the coordinator's role must disappear if this process fails.
+		return nil
+	}
+	if tx := m.storeRequest(); tx != nil {
+		// This precedes coordinating, or a coordinator could count itself as missing.
+		return tx
+	}
+
 	if m.coordinating() {
 		return m.coordinate(t)
 	}
 	if m.shouldClaim(t) {
-		return write(rendezvous.Put(coordinatorKey, []byte(m.self.ID), m.lease)).when(coordinatorKey, v.coordinator.revision)
+		// Of the participants that saw the same vacancy or holder, only one succeeds.
+		claim := rendezvous.Put(coordinatorKey, []byte(m.self.ID), m.lease)
+		return write(claim).when(coordinatorKey, m.public.coordinator.revision)
 	}
 	return nil
+}
+
+// announceDeparture returns the transaction that tells the others that this member has left. Its keys
+// outlive the lease, whose end would otherwise look like a failure.
+func (m *machine) announceDeparture() *txn {
+	departure := encode(&Departure{Rank: m.rank(), Collectives: m.leaving.Collectives})
+	tx := write(rendezvous.Put(leftPrefix+m.self.ID, departure, 0))
+	if m.self.HostsStore {
+		// The store may end with this process, before the coordinator has published a summary.
+		tx.ops = append(tx.ops, rendezvous.Put(hostLeftKey, departure, 0))
+	}
+
+	// The rank is valid only in this record, and the keys must not outlive the generation.
+	return tx.when(recordKey, m.public.record.revision)
+}
+
+// storeRequest returns the transaction that writes m.request to this participant's key, or nil if the
+// key is up to date. It also restores a key that disappeared with an expired lease.
+func (m *machine) storeRequest() *txn {
+	revision := int64(absent)
+	if stored := m.own.present[m.self.ID]; stored != nil {
+		if stored.value.version == m.request.version {
+			return nil
+		}
+		revision = stored.revision
+	}
+
+	// Without the condition, a delayed copy of this request could overwrite a later one.
+	key := presencePrefix + m.self.ID
+	return write(rendezvous.Put(key, encode(&m.request), m.lease)).when(key, revision)
 }
 
 // shouldClaim reports whether the coordinator's role is vacant, or held by a participant that the
@@ -101,43 +174,65 @@ func (m *machine) shouldClaim(t timers) bool {
 	if !m.public.coordinator.exists() {
 		return !t.deferClaim
 	}
+
 	holder := m.public.record.value.Rank(m.public.coordinator.value)
 	if holder < 0 {
-		return m.rank() >= 0
+		// An outsider can form the first generation, but does nothing for a running group.
+		return m.inRecord()
 	}
-	return m.upToDate() && !m.tookOver && slices.Contains(m.request.vote.Exclude, holder)
+
+	if !m.upToDate() {
+		// The ranks in the vote refer to m.current, and holder to a newer record.
+		return false
+	}
+	if m.tookOver {
+		// Two ranks that exclude each other would take the role back and forth forever.
+		return false
+	}
+	// An excluded coordinator may be frozen. Taking over avoids waiting for its lease to expire.
+	return slices.Contains(m.request.vote.Exclude, holder)
 }
 
-// applied records that the store has acknowledged t.
-func (m *machine) applied(t *txn) {
-	m.left = m.left || strings.HasPrefix(t.key(), leftPrefix)
-	m.tookOver = m.tookOver || t.key() == coordinatorKey // once per vote, or mutually excluding ranks would livelock
+// applied records that the store has acknowledged tx.
+func (m *machine) applied(tx *txn) {
+	switch {
+	case strings.HasPrefix(tx.key(), leftPrefix):
+		m.left = true
+	case tx.key() == coordinatorKey:
+		m.tookOver = true
+	}
 }
 
 // setLease moves the participant's presence to a new lease.
 func (m *machine) setLease(id rendezvous.LeaseID) {
 	m.lease = id
+	// The key may still exist under the old lease. A new version makes step write it again.
 	m.request.version++
 }
 
 // vote requests a successor of the current generation. A nil vote withdraws the request.
 func (m *machine) vote(v *Vote) {
 	m.request.version++
-	m.request.voted, m.request.vote, m.tookOver = v != nil, Vote{}, false
+	m.request.voted = v != nil
+	m.request.vote = Vote{}
 	if v != nil {
 		m.request.vote = *v
 	}
+	m.tookOver = false
 }
 
-// advance moves to a newer generation that includes this member, if there is one.
+// advance moves to a newer generation that includes this member, and reports whether there is one.
 func (m *machine) advance() (bool, error) {
-	switch {
-	case m.evicted():
+	if m.evicted() {
 		return false, ErrEvicted
-	case m.upToDate() || m.rank() < 0:
+	}
+	if m.upToDate() || !m.inRecord() {
 		return false, nil
 	}
-	m.current, m.agreed, m.failure = m.public.record.value, 0, nil
+
+	m.current = m.public.record.value
+	m.agreed = 0
+	m.failure = nil
 	// The stored request refers to another generation and is void, so it need not be rewritten yet.
 	m.request = presence{version: m.request.version, record: m.current.ID}
 	return true, nil
@@ -153,33 +248,58 @@ func (m *machine) gather(value string) {
 // gatherResult returns the values by rank, or nil if the all-gather is pending. It succeeds on all
 // members that remain in the lineage, or on none.
 func (m *machine) gatherResult() ([]string, error) {
-	switch g := &m.public.gathered.value; {
-	case m.upToDate() && g.round == m.request.gatherRound && len(g.values) == len(m.current.Members):
-		return g.values, nil
-	case !m.upToDate() || m.public.abort.exists():
+	if !m.upToDate() {
+		// Any result was deleted with the generation.
+		return nil, ErrAborted
+	}
+
+	// The result takes precedence over an abort. If both exist, the result was written first (see
+	// completeGather), and other members may already have returned it.
+	result := &m.public.gathered.value
+	if result.round == m.request.gatherRound && len(result.values) == len(m.current.Members) {
+		return result.values, nil
+	}
+	if m.public.abort.exists() {
 		return nil, ErrAborted
 	}
 	return nil, nil
 }
 
-// agree contributes flags to the next round of Agree, unless an interrupted call has done so.
+// agree contributes flags to the next round of Agree.
 func (m *machine) agree(flags uint64) {
-	if m.request.agreeRound == m.agreed {
-		m.request.version++
-		m.request.agreeRound, m.request.flags = m.agreed+1, flags
+	if m.request.agreeRound != m.agreed {
+		// An interrupted call has contributed to this round. The coordinator may have used its flags,
+		// so they must not change.
+		return
 	}
+	m.request.version++
+	m.request.agreeRound = m.agreed + 1
+	m.request.flags = flags
 }
 
+// agreeResult returns the result of the round that this member has contributed to, if there is one yet.
 func (m *machine) agreeResult() (flags uint64, done bool, err error) {
-	switch a := &m.public.agreement.value; {
-	case m.evicted() || slices.Contains(a.failed, m.rank()):
+	result := &m.public.agreement.value
+	switch {
+	case m.evicted():
 		return 0, false, ErrEvicted
-	case m.upToDate() && a.round < m.request.agreeRound:
-		return 0, false, nil
-	case !m.upToDate() || a.round > m.request.agreeRound || slices.Contains(a.skipped, m.rank()):
+	case slices.Contains(result.failed, m.rank()):
+		// The others went on without this member's flags. Even with a new lease, it will not be in
+		// the next record.
+		return 0, false, ErrEvicted
+	case !m.upToDate():
+		// Any result was deleted with the generation.
 		return 0, false, ErrSkipped
-	default:
-		m.agreed = a.round
-		return a.flags, true, nil
+	case result.round < m.request.agreeRound:
+		return 0, false, nil // pending
+	case result.round > m.request.agreeRound:
+		// A later round has overwritten the result.
+		return 0, false, ErrSkipped
+	case slices.Contains(result.skipped, m.rank()):
+		// The coordinator saw a vote instead of this member's flags, so the result omits them.
+		return 0, false, ErrSkipped
 	}
+
+	m.agreed = result.round
+	return result.flags, true, nil
 }

@@ -21,15 +21,20 @@ import (
 
 const ttl = time.Minute
 
+// open starts a node that is closed when the test ends.
 func open(t *testing.T, store rendezvous.Store, rank, size int) *Node {
 	n, err := Open(t.Context(), Config{
-		Store: store, Launch: rendezvous.Launch{Rank: rank, WorldSize: size}, PeerTimeout: ttl, Log: slog.New(slog.DiscardHandler),
+		Store:       store,
+		Launch:      rendezvous.Launch{Rank: rank, WorldSize: size},
+		PeerTimeout: ttl,
+		Log:         slog.New(slog.DiscardHandler),
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { n.Close() })
 	return n
 }
 
+// next calls Next on all nodes concurrently and returns their generations.
 func next(t *testing.T, vote *Vote, nodes ...*Node) []*Generation {
 	gens := make([]*Generation, len(nodes))
 	var wg sync.WaitGroup
@@ -44,6 +49,7 @@ func next(t *testing.T, vote *Vote, nodes ...*Node) []*Generation {
 	return gens
 }
 
+// A job is a group in its first generation. Its slices are indexed by rank.
 type job struct {
 	store   *rendezvous.Memory
 	clients []*rendezvous.MemoryClient
@@ -56,13 +62,17 @@ func withJob(t *testing.T, f func(t *testing.T, j *job)) {
 	synctest.Test(t, func(t *testing.T) {
 		j := &job{store: rendezvous.NewMemory()}
 		defer j.store.Close()
-		for rank := range 3 {
-			j.clients = append(j.clients, j.store.Client())
-			defer j.clients[rank].Close()
-			j.nodes = append(j.nodes, open(t, j.clients[rank], rank, 3))
-			synctest.Wait()
+
+		const size = 3
+		for rank := range size {
+			client := j.store.Client()
+			defer client.Close()
+			j.clients = append(j.clients, client)
+			j.nodes = append(j.nodes, open(t, client, rank, size))
+			synctest.Wait() // lets rank 0 claim the role before the others start
 		}
 		j.gens = next(t, nil, j.nodes...)
+
 		f(t, j)
 	})
 }
@@ -79,11 +89,14 @@ func TestMissingRanksAreLoggedAfterTwoSeconds(t *testing.T) {
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 			return log.String()
 		}
+
 		assert.Empty(t, logOfWait(2*time.Second))
 		assert.Contains(t, logOfWait(3*time.Second), "1 of 2 joined")
 	})
 }
 
+// All leases expire in an outage, and the members return one by one. The coordinator must wait for the
+// others instead of reporting them as failed.
 func TestSharedOutageBlamesNobody(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
 		for _, c := range j.clients {
@@ -91,11 +104,13 @@ func TestSharedOutageBlamesNobody(t *testing.T) {
 		}
 		<-time.After(3 * ttl)
 		require.ErrorIs(t, j.gens[0].State().StoreErr, rendezvous.ErrUnreachable)
+
 		for _, c := range j.clients {
 			c.Resume()
 			<-time.After(ttl / 3)
 		}
 		<-time.After(2 * ttl)
+
 		assert.Nil(t, j.gens[0].State().Abort)
 		assert.NoError(t, j.gens[0].State().StoreErr)
 	})
@@ -105,8 +120,10 @@ func TestPartitionedMemberIsFenced(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
 		j.clients[0].Pause()
 		start := time.Now()
-		assert.Len(t, next(t, &Vote{}, j.nodes[1:]...)[0].Members, 2)
-		assert.InDelta(t, ttl, time.Since(start), float64(time.Second))
+		survivors := next(t, &Vote{}, j.nodes[1:]...)
+		assert.Len(t, survivors[0].Members, 2)
+		assert.InDelta(t, ttl, time.Since(start), float64(time.Second)) // they waited for rank 0's lease
+
 		j.clients[0].Resume()
 		_, err := j.nodes[0].Next(t.Context(), &Vote{})
 		assert.ErrorIs(t, err, ErrEvicted)
@@ -118,6 +135,8 @@ func TestAgreeInOlderGenerationReportsEviction(t *testing.T) {
 		next(t, &Vote{}, j.nodes...)
 		next(t, &Vote{Exclude: []int{2}}, j.nodes[:2]...)
 		synctest.Wait()
+
+		// j.gens holds generation 1. Rank 2 has entered generation 2 and is not in generation 3.
 		_, err := j.gens[2].Agree(t.Context(), 1)
 		assert.ErrorIs(t, err, ErrEvicted)
 	})
@@ -138,7 +157,9 @@ func TestCrashedRunDoesNotBlockTheNext(t *testing.T) {
 			c.Pause()
 			c.Crash()
 		}
-		g := next(t, nil, open(t, j.store, 0, 2), open(t, j.store, 1, 2))[0]
+
+		nodes := []*Node{open(t, j.store, 0, 2), open(t, j.store, 1, 2)}
+		g := next(t, nil, nodes...)[0]
 		assert.Equal(t, 1, g.Generation)
 		assert.NotEqual(t, j.gens[0].ID, g.ID)
 	})
@@ -148,28 +169,43 @@ func TestDuplicateRank(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := rendezvous.NewMemory()
 		defer store.Close()
+
+		// Two processes request rank 1, and rank 0 never arrives.
 		open(t, store.Client(), 1, 2)
 		synctest.Wait()
-		_, err := open(t, store.Client(), 1, 2).Next(t.Context(), nil)
+		second := open(t, store.Client(), 1, 2)
+
+		_, err := second.Next(t.Context(), nil)
 		assert.ErrorAs(t, err, new(*rendezvous.DuplicateRankError))
 	})
 }
 
 func TestExitedProcessIsEvictedEarly(t *testing.T) {
-	cmd := exec.Command("true")
-	if hostinfo.PIDNamespace() == "" || cmd.Run() != nil {
-		t.Skip("requires /proc and true(1)")
+	const requirement = "requires /proc and true(1)"
+	if hostinfo.PIDNamespace() == "" {
+		t.Skip(requirement)
 	}
+	exitedProcess := exec.Command("true")
+	if err := exitedProcess.Run(); err != nil {
+		t.Skip(requirement)
+	}
+
 	synctest.Test(t, func(t *testing.T) {
 		store := rendezvous.NewMemory()
 		defer store.Close()
 		n := open(t, store, 0, 2)
+
+		// Forge the join request of a rank on this host whose process has exited.
 		peer := n.m.self
-		peer.ID, peer.Slot, peer.PID = "peer", 1, cmd.Process.Pid
+		peer.ID = "peer"
+		peer.Slot = 1
+		peer.PID = exitedProcess.Process.Pid
 		lease, err := store.Grant(t.Context(), ttl) // never expires
 		require.NoError(t, err)
-		_, err = n.execute(t.Context(), n.prefix, write(rendezvous.Put(presencePrefix+peer.ID, encode(&presence{self: peer}), lease.ID)))
+		request := rendezvous.Put(presencePrefix+peer.ID, encode(&presence{self: peer}), lease.ID)
+		_, err = n.execute(t.Context(), n.prefix, write(request))
 		require.NoError(t, err)
+
 		g := next(t, nil, n)[0]
 		<-time.After(time.Second)
 		assert.Equal(t, &Abort{Kind: LeaseEnded, Rank: 1, Reporter: -1}, g.State().Abort)
@@ -189,17 +225,21 @@ func (s *countingStore) Txn(ctx context.Context, conds []rendezvous.Cond, ops ..
 
 func (s *countingStore) Watch(ctx context.Context, prefix string) iter.Seq2[rendezvous.Update, error] {
 	return func(yield func(rendezvous.Update, error) bool) {
-		s.Store.Watch(ctx, prefix)(func(u rendezvous.Update, err error) bool {
+		for u, err := range s.Store.Watch(ctx, prefix) {
 			s.count.Add(int64(len(u.Put) + len(u.Deleted)))
-			return yield(u, err)
-		})
+			if !yield(u, err) {
+				return
+			}
+		}
 	}
 }
 
 func TestTrafficIsLinear(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		store, nodes := &countingStore{Store: rendezvous.NewMemory()}, make([]*Node, 256)
+		store := &countingStore{Store: rendezvous.NewMemory()}
 		defer store.Close()
+
+		nodes := make([]*Node, 256)
 		for rank := range nodes {
 			nodes[rank] = open(t, store, rank, len(nodes))
 		}
@@ -208,6 +248,9 @@ func TestTrafficIsLinear(t *testing.T) {
 		for _, n := range nodes {
 			n.Leave(0)
 		}
-		assert.Less(t, int(store.count.Load())/len(nodes), 40, "messages per member")
+
+		// If every member saw a key of every other, this would be at least 256.
+		perMember := int(store.count.Load()) / len(nodes)
+		assert.Less(t, perMember, 40, "messages per member")
 	})
 }

@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 )
@@ -47,9 +48,10 @@ func (r *Record) Rank(id string) int {
 }
 
 // Without returns the ranks of the members of r that are not in other, a record of the same lineage.
-func (r *Record) Without(other *Record) (ranks []int) {
+func (r *Record) Without(other *Record) []int {
+	var ranks []int
 	for rank, m := range r.Members {
-		if i, found := findSlot(other.Members, m.Slot); !found || other.Members[i].ID != m.ID {
+		if !holdsSlot(other.Members, m.Slot, m.ID) {
 			ranks = append(ranks, rank)
 		}
 	}
@@ -70,6 +72,21 @@ func (r *Record) code(c *codec) {
 	c.ints(&r.SuspectLink)
 }
 
+// findSlot returns the index of slot in members, which are ordered by slot, or the index at which it
+// would be inserted.
+func findSlot(members []Member, slot int) (index int, found bool) {
+	return slices.BinarySearchFunc(members, slot, func(m Member, slot int) int {
+		return cmp.Compare(m.Slot, slot)
+	})
+}
+
+// holdsSlot reports whether members includes the one with the given slot and ID. Unlike Record.Rank,
+// it takes logarithmic time.
+func holdsSlot(members []Member, slot int, id string) bool {
+	i, found := findSlot(members, slot)
+	return found && members[i].ID == id
+}
+
 // AbortKind classifies an [Abort].
 type AbortKind int
 
@@ -80,6 +97,9 @@ const (
 	LeaseEnded                   // Rank's process exited or stopped renewing its lease
 	LeftEarly                    // Rank left while the generation was connecting
 )
+
+// noReporter is the Reporter of an abort that the coordinator derived from the members' keys.
+const noReporter = -1
 
 // An Abort is the first failure of a generation.
 type Abort struct {
@@ -120,20 +140,30 @@ type presence struct {
 	record uint64 // the ID of the generation that the fields below refer to; 0 for a join request
 	self   Member // encoded only in a join request
 
-	voted       bool
-	vote        Vote
+	// For the next generation.
+	voted bool
+	vote  Vote
+
+	// For the latest all-gather. Rounds count from 1 in each generation.
 	gatherRound int
 	value       string
-	agreeRound  int
-	flags       uint64
+
+	// For the latest round of Agree.
+	agreeRound int
+	flags      uint64
 }
+
+// isJoinRequest reports whether p was written before its participant had entered any generation.
+func (p *presence) isJoinRequest() bool { return p.record == 0 }
 
 func (p *presence) code(c *codec) {
 	c.int(&p.version)
-	if c.uint(&p.record); p.record == 0 {
+	c.uint(&p.record)
+	if p.isJoinRequest() {
 		p.self.code(c)
 		return
 	}
+
 	c.bool(&p.voted, &p.vote.Grow)
 	c.ints(&p.vote.Exclude)
 	c.uint(&p.vote.Collectives, &p.flags)

@@ -24,14 +24,20 @@ var (
 
 // TestSimulation runs the real state machine under seeded fault schedules.
 func TestSimulation(t *testing.T) {
-	var next, generations, agreements, faults atomic.Int64
+	var started, generations, agreements, faults atomic.Int64
 	var wg sync.WaitGroup
 	for range runtime.GOMAXPROCS(0) {
 		wg.Go(func() {
-			for i := int(next.Add(1)) - 1; i < *schedules && !t.Failed(); i = int(next.Add(1)) - 1 {
-				s := simulate(*firstSeed+i, nil)
+			for !t.Failed() {
+				i := int(started.Add(1)) - 1
+				if i >= *schedules {
+					return
+				}
+
+				seed := *firstSeed + i
+				s := simulate(seed, nil)
 				if s.violation != "" {
-					t.Errorf("%s (repeat with -first-seed %d -schedules 1)", s.violation, *firstSeed+i)
+					t.Errorf("%s (repeat with -first-seed %d -schedules 1)", s.violation, seed)
 				}
 				generations.Add(int64(len(s.records)))
 				agreements.Add(int64(len(s.agreed)))
@@ -40,71 +46,97 @@ func TestSimulation(t *testing.T) {
 		})
 	}
 	wg.Wait()
+
 	t.Logf("%d schedules from seed %d: %d faults, %d generations, %d agreements",
 		*schedules, *firstSeed, faults.Load(), generations.Load(), agreements.Load())
 }
 
 func TestSimulationIsDeterministic(t *testing.T) {
 	for seed := range 30 {
-		if a, b := simulate(seed, nil), simulate(seed, nil); fmt.Sprint(a.log) != fmt.Sprint(b.log) {
+		first := simulate(seed, nil)
+		second := simulate(seed, nil)
+		if fmt.Sprint(first.log) != fmt.Sprint(second.log) {
 			t.Fatalf("two runs of seed %d differ", seed)
 		}
 	}
 }
 
 // A bug replaces a transaction of the state machine.
-type bug func(m *machine, t *txn) *txn
+type bug func(m *machine, tx *txn) *txn
 
+// withoutConditions makes the writes of key unconditional.
 func withoutConditions(key string) bug {
-	return func(_ *machine, t *txn) *txn {
-		if t.key() == key {
-			t.conds = nil
+	return func(_ *machine, tx *txn) *txn {
+		if tx.key() == key {
+			tx.conds = nil
 		}
-		return t
+		return tx
 	}
 }
 
+// neverRegisterAgain drops the transaction with which a member restores its expired key.
+func neverRegisterAgain(m *machine, tx *txn) *txn {
+	createsPresence := strings.HasPrefix(tx.key(), presencePrefix) && tx.conds[0].Revision == absent
+	if createsPresence && m.joined() {
+		return nil
+	}
+	return tx
+}
+
+// commitEarly replaces a summary with a record that omits the members that have not voted yet.
+func commitEarly(m *machine, tx *txn) *txn {
+	if tx.key() != summaryKey {
+		return tx
+	}
+
+	all := m.all.tally()
+	for rank, p := range all.requests {
+		if p != nil && !p.voted {
+			all.requests[rank] = nil
+		}
+	}
+	if early := all.commit(); early != nil {
+		return early
+	}
+	return tx
+}
+
 func TestSimulationCatchesBugs(t *testing.T) {
-	for name, c := range map[string]struct {
+	tests := []struct {
+		name string
 		bug  bug
-		want string
+		want string // in the violation
 	}{
-		"commit without compare-and-swap": {withoutConditions(recordKey), "second successor"},
-		"Agree without compare-and-swap":  {withoutConditions(agreementKey), "Agree"},
-		"all-gather ignores an abort":     {withoutConditions(gatheredKey), "connected on some members only"},
-		"no registration after a lease expired": {func(m *machine, t *txn) *txn {
-			if strings.HasPrefix(t.key(), presencePrefix) && m.current.ID != 0 && t.conds[0].Revision == 0 {
-				return nil
-			}
-			return t
-		}, "stuck"},
-		"commit does not wait for slow members": {func(m *machine, t *txn) *txn {
-			if all := m.all.tally(); t.key() == summaryKey {
-				for rank, p := range all.requests {
-					if p != nil && !p.voted {
-						all.requests[rank] = nil
-					}
-				}
-				if early := all.commit(); early != nil {
-					return early
-				}
-			}
-			return t
-		}, "evicted the healthy"},
-	} {
-		t.Run(name, func(t *testing.T) {
+		{"commit without compare-and-swap", withoutConditions(recordKey), "second successor"},
+		{"Agree without compare-and-swap", withoutConditions(agreementKey), "Agree"},
+		{"all-gather ignores an abort", withoutConditions(gatheredKey), "connected on some members only"},
+		{"no registration after a lease expired", neverRegisterAgain, "stuck"},
+		{"commit does not wait for slow members", commitEarly, "evicted the healthy"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			for seed := range 20_000 {
-				if v := simulate(seed, c.bug).violation; strings.Contains(v, c.want) {
-					t.Logf("seed %d: %s", seed, v)
+				violation := simulate(seed, test.bug).violation
+				if strings.Contains(violation, test.want) {
+					t.Logf("seed %d: %s", seed, violation)
 					return
 				}
 			}
-			t.Errorf("no schedule reported %q", c.want)
+			t.Errorf("no schedule reported %q", test.want)
 		})
 	}
 }
 
 // phase is the position of a simulated process in the recovery loop of an application.
+//
+//	           a new record                all-gather                 an abort
+//	waiting ----------------> connecting --------------> running ----------------> agreeing
+//	   ^                          |                       |   ^                      |  |
+//	   |                          |                       |   +------- a result -----+  |
+//	   +------------ vote --------+-----------------------+-----------------------------+
+//
+// A process starts in waiting. An eviction or an injected departure moves it to leaving, and then to
+// exited. A crash moves it there directly.
 type phase string
 
 const (
@@ -116,25 +148,48 @@ const (
 	exited     phase = "exited"
 )
 
+// cursors holds the positions of a process's watches in the store's log. A watch at 0 starts with a
+// snapshot.
+type cursors struct{ public, own, all int }
+
 type process struct {
 	machine
 	phase       phase
 	bit         uint64 // cleared in its input to Agree
-	cursors     [3]int // positions of its watches in the log
-	paused      bool   // takes no steps
-	partitioned bool   // cannot reach the store
-	suspect     bool   // has lost a lease, left or been excluded, so it may be evicted
+	cursors     cursors
+	paused      bool // takes no steps
+	partitioned bool // cannot reach the store
+	suspect     bool // has lost a lease, left or been excluded, so it may be evicted
 }
 
+func (p *process) leave() {
+	p.phase = leaving
+	p.leaving = &Departure{}
+	p.suspect = true
+}
+
+// requestSuccessor starts Shrink or Grow.
+func (p *process) requestSuccessor(v Vote) {
+	p.phase = waiting
+	p.vote(&v)
+}
+
+func (p *process) heal() {
+	p.paused = false
+	p.partitioned = false
+}
+
+// A round identifies one round of Agree.
 type round struct {
 	record uint64
 	number int
 }
 
+// A simulation runs processes against a model of the store. All its decisions come from rand.
 type simulation struct {
 	rand      *rand.Rand
-	bug       bug
-	size      int
+	bug       bug  // may be nil
+	size      int  // of the first generation
 	faulty    bool // faults are still being injected
 	faults    int
 	processes []*process
@@ -142,16 +197,47 @@ type simulation struct {
 
 	// The store.
 	keys   map[string]rendezvous.KeyValue
-	log    []rendezvous.Update
-	leases []bool // whether each is alive
+	log    []rendezvous.Update // revision r is log[r-1]
+	leases []bool              // whether each is alive, by ID
 
 	// The history that the invariants refer to.
 	latest    Record
-	records   map[uint64]Record
-	connected map[uint64]bool
+	records   map[uint64]Record // by ID
+	connected map[uint64]bool   // whether the all-gather succeeded, by record ID
 	agreed    map[round]uint64
 	inputs    map[round]uint64 // the bits that some contribution has cleared
-	violation string
+	violation string           // the first one
+}
+
+// simulate runs one schedule. Safety is checked throughout, and liveness once the faults have stopped.
+func simulate(seed int, b bug) *simulation {
+	s := &simulation{
+		rand:      rand.New(rand.NewPCG(uint64(seed), 0)),
+		bug:       b,
+		keys:      map[string]rendezvous.KeyValue{},
+		leases:    []bool{false}, // ID 0 means no lease
+		records:   map[uint64]Record{},
+		connected: map[uint64]bool{},
+		agreed:    map[round]uint64{},
+		inputs:    map[round]uint64{},
+	}
+	s.size = 2 + s.rand.IntN(4)
+	for slot := range s.size {
+		s.start(slot)
+	}
+
+	s.runWithFaults()
+	s.runUntilRecovered()
+	s.checkRecovered()
+
+	for _, p := range s.processes {
+		if p.phase != exited {
+			p.leave()
+		}
+	}
+	s.settle()
+	s.check(len(s.keys) == 0, "%d keys remain after all processes have left", len(s.keys))
+	return s
 }
 
 func (s *simulation) check(ok bool, format string, args ...any) {
@@ -163,20 +249,14 @@ func (s *simulation) check(ok bool, format string, args ...any) {
 // chance returns true once in n calls, until the faults stop.
 func (s *simulation) chance(n int) bool { return s.faulty && s.rand.IntN(n) == 0 }
 
-func simulate(seed int, b bug) *simulation {
-	s := &simulation{
-		rand: rand.New(rand.NewPCG(uint64(seed), 0)), bug: b, leases: []bool{false},
-		keys: map[string]rendezvous.KeyValue{}, records: map[uint64]Record{},
-		connected: map[uint64]bool{}, agreed: map[round]uint64{}, inputs: map[round]uint64{},
-	}
-	s.size, s.faulty = 2+s.rand.IntN(4), true
-	for slot := range s.size {
-		s.start(slot)
-	}
-	rarity := 6 + s.rand.IntN(30)
-	for range 50 + s.rand.IntN(300) {
+// runWithFaults runs random processes for a random number of steps.
+func (s *simulation) runWithFaults() {
+	s.faulty = true
+	stepsPerFault := 6 + s.rand.IntN(30)
+	steps := 50 + s.rand.IntN(300)
+	for range steps {
 		p := s.processes[s.rand.IntN(len(s.processes))]
-		if s.chance(rarity) {
+		if s.chance(stepsPerFault) {
 			s.inject(p)
 		}
 		if len(s.delayed) > 0 && s.chance(10) {
@@ -184,45 +264,73 @@ func simulate(seed int, b bug) *simulation {
 		}
 		s.run(p)
 	}
-
 	s.faulty = false
+}
+
+// runUntilRecovered ends all pauses and partitions, and restarts the job if no member has survived.
+func (s *simulation) runUntilRecovered() {
 	for _, p := range s.processes {
 		if p.partitioned && s.rand.IntN(3) == 0 { // never heals
 			p.phase = exited
 		}
-		p.paused, p.partitioned = false, false
+		p.heal()
 	}
-	for s.settle(); s.violation == "" && s.restart(); {
+
+	s.settle()
+	for s.violation == "" {
+		if started := s.restart(); !started {
+			return
+		}
 		s.settle()
 	}
-	for _, p := range s.processes {
-		if p.phase != exited {
-			_, taken := findSlot(s.latest.Members, p.self.Slot)
-			spare := p.current.ID == 0 && taken && s.latest.Rank(p.self.ID) < 0
-			s.check(spare || p.phase == running && p.current.ID == s.latest.ID, "process %s is stuck %s", p.self.ID, p.phase)
-			p.leave()
-		} else {
-			s.check(s.latest.Rank(p.self.ID) < 0, "process %s has exited but is still a member", p.self.ID)
-		}
-	}
-	s.settle()
-	s.check(len(s.keys) == 0, "%d keys remain after all processes have left", len(s.keys))
-	return s
 }
 
+// checkRecovered checks that the latest generation consists of the live processes, apart from those
+// that wait for a slot that is taken.
+func (s *simulation) checkRecovered() {
+	for _, p := range s.processes {
+		isMember := s.latest.Rank(p.self.ID) >= 0
+		if p.phase == exited {
+			s.check(!isMember, "process %s has exited but is still a member", p.self.ID)
+			continue
+		}
+
+		_, slotTaken := findSlot(s.latest.Members, p.self.Slot)
+		spare := !p.joined() && slotTaken && !isMember
+		inLatest := p.phase == running && p.current.ID == s.latest.ID
+		s.check(spare || inLatest, "process %s is stuck %s", p.self.ID, p.phase)
+	}
+}
+
+// firstID is the member ID of the first process. IDs have the same length, so that the watch of one
+// presence key matches no other.
+const firstID = 100
+
 func (s *simulation) start(slot int) {
-	n := len(s.processes)
-	self := Member{ID: strconv.Itoa(100 + n), Slot: slot, WorldSize: max(s.size, slot+1)}
-	s.processes = append(s.processes, &process{machine: newMachine(self), phase: waiting, bit: 1 << (n % 64)})
+	index := len(s.processes)
+	self := Member{ID: strconv.Itoa(firstID + index), Slot: slot, WorldSize: max(s.size, slot+1)}
+	p := &process{machine: newMachine(self), phase: waiting, bit: 1 << (index % 64)}
+	s.processes = append(s.processes, p)
+}
+
+func (s *simulation) process(id string) *process {
+	n, _ := strconv.Atoi(id)
+	return s.processes[n-firstID]
+}
+
+// anyLive reports whether f holds for a process that has not exited.
+func (s *simulation) anyLive(f func(*process) bool) bool {
+	return slices.ContainsFunc(s.processes, func(p *process) bool { return p.phase != exited && f(p) })
 }
 
 // restart starts a process in each empty slot, as a supervisor would, unless a group is running.
 func (s *simulation) restart() (started bool) {
-	if slices.ContainsFunc(s.processes, func(p *process) bool { return p.phase != exited && p.current.ID != 0 }) {
+	if s.anyLive((*process).joined) {
 		return false
 	}
 	for slot := range s.size {
-		if !slices.ContainsFunc(s.processes, func(p *process) bool { return p.phase != exited && p.self.Slot == slot }) {
+		occupied := s.anyLive(func(p *process) bool { return p.self.Slot == slot })
+		if !occupied {
 			s.start(slot)
 			started = true
 		}
@@ -230,57 +338,74 @@ func (s *simulation) restart() (started bool) {
 	return started
 }
 
-func (p *process) leave() { p.phase, p.leaving, p.suspect = leaving, &Departure{}, true }
+// The faults that inject draws from. The remaining values, and faults that do not apply to a process,
+// interrupt its Shrink or Grow.
+const (
+	faultNewProcess = iota
+	faultCrash
+	faultLeave
+	faultPause
+	faultPartition
+	faultLeaseEnds
+	faultWatchesRestart
+	faultLinkFails
+	faultExclusion
+
+	numFaults = 11
+)
 
 func (s *simulation) inject(p *process) {
 	s.faults++
-	switch fault := s.rand.IntN(11); {
-	case fault == 0 || p.phase == exited: // a replacement, a duplicate or an additional rank
+	fault := s.rand.IntN(numFaults)
+	switch {
+	case fault == faultNewProcess || p.phase == exited: // a replacement, a duplicate or an additional rank
 		s.start(s.rand.IntN(s.size + 1))
-	case fault == 1: // crash
+	case fault == faultCrash:
 		p.phase = exited
 		s.start(p.self.Slot)
-	case fault == 2:
+	case fault == faultLeave:
 		p.leave()
-	case fault == 3:
+	case fault == faultPause:
 		p.paused = true
-	case fault == 4:
+	case fault == faultPartition:
 		p.partitioned = true
-	case fault == 5:
+	case fault == faultLeaseEnds:
 		s.endLease(p)
-	case fault == 6: // a reset after which the watches start over
-		p.cursors = [3]int{}
-	case fault == 7 && p.current.ID != 0:
-		p.failure = &Abort{Kind: LinkFailure, Rank: s.rand.IntN(len(p.current.Members)), Reporter: p.rank()}
-	case fault == 8 && p.phase == running:
+	case fault == faultWatchesRestart: // as after a connection reset
+		p.cursors = cursors{}
+	case fault == faultLinkFails && p.joined():
+		peer := s.rand.IntN(len(p.current.Members))
+		p.failure = &Abort{Kind: LinkFailure, Rank: peer, Reporter: p.rank()}
+	case fault == faultExclusion && p.phase == running:
 		rank := s.rand.IntN(len(p.current.Members))
 		s.process(p.current.Members[rank].ID).suspect = true
-		p.phase = waiting
-		p.vote(&Vote{Exclude: []int{rank}})
-	case p.phase == waiting && p.current.ID != 0: // Shrink times out and is retried
-		p.phase, p.failure = running, &Abort{}
+		p.requestSuccessor(Vote{Exclude: []int{rank}})
+	case p.phase == waiting && p.joined(): // Shrink times out and is retried
+		p.phase = running
+		p.failure = &Abort{}
 		p.vote(nil)
 	}
 }
 
-func (s *simulation) process(id string) *process {
-	n, _ := strconv.Atoi(id)
-	return s.processes[n-100]
-}
-
 // settle runs all processes without faults until nothing changes.
 func (s *simulation) settle() {
-	for range 200 {
-		before, busy := len(s.log), len(s.delayed) > 0
-		if busy {
+	const maxPasses = 200
+	for range maxPasses {
+		revision := len(s.log)
+		busy := false
+		if len(s.delayed) > 0 {
 			s.deliverDelayed()
+			busy = true
 		}
 		for _, p := range s.processes {
-			phase := p.phase
+			before := p.phase
 			s.run(p)
-			busy = busy || p.phase != phase
+			if p.phase != before {
+				busy = true
+			}
 		}
-		if !busy && len(s.log) == before {
+
+		if !busy && len(s.log) == revision {
 			return
 		}
 	}
@@ -290,47 +415,69 @@ func (s *simulation) settle() {
 // run lets p take one step, doing what Node does with a real store.
 func (s *simulation) run(p *process) {
 	if p.phase == exited || p.paused || p.partitioned {
-		if p.phase != exited && !p.paused {
-			s.application(p)
-		}
-		if !s.faulty || s.chance(5) {
-			s.endLease(p)
-		}
-		if s.chance(6) {
-			p.paused, p.partitioned = false, false
-		}
+		s.runDisconnected(p)
 		return
 	}
-	if !s.leases[p.lease] && !s.chance(3) {
-		p.setLease(rendezvous.LeaseID(len(s.leases)))
-		s.leases = append(s.leases, true)
+
+	if !s.leases[p.lease] && !s.chance(3) { // a grant may be slow
+		p.setLease(s.grant())
 	}
-	s.watch(&p.public, &p.cursors[0], publicPrefix)
-	s.watch(&p.own, &p.cursors[1], presencePrefix+p.self.ID)
-	if p.coordinating() {
-		s.watch(&p.all, &p.cursors[2], "")
-	} else {
-		p.all, p.cursors[2] = view{}, 0
-	}
+	s.updateViews(p)
 	s.application(p)
-	t := p.step(timers{deferClaim: s.chance(4), deferSummary: s.chance(4), patient: s.chance(4)})
-	if t != nil && s.bug != nil {
-		t = s.bug(&p.machine, t)
+
+	tx := p.step(timers{deferClaim: s.chance(4), deferSummary: s.chance(4), patient: s.chance(4)})
+	if tx != nil && s.bug != nil {
+		tx = s.bug(&p.machine, tx)
 	}
-	if t != nil && s.send(t) {
-		p.applied(t)
+	if tx == nil {
+		return
+	}
+	if acknowledged := s.send(tx); acknowledged {
+		p.applied(tx)
 	}
 }
 
-// send submits t over an unreliable connection and reports whether it was acknowledged.
-func (s *simulation) send(t *txn) bool {
+// runDisconnected takes a step for a process that does not reach the store.
+func (s *simulation) runDisconnected(p *process) {
+	onlyPartitioned := p.phase != exited && !p.paused
+	if onlyPartitioned {
+		s.application(p) // on stale views
+	}
+
+	// Nothing renews the lease, so it expires sooner or later.
+	if !s.faulty || s.chance(5) {
+		s.endLease(p)
+	}
 	if s.chance(6) {
-		s.delayed = append(s.delayed, t)
+		p.heal()
+	}
+}
+
+func (s *simulation) updateViews(p *process) {
+	s.watch(&p.public, &p.cursors.public, publicPrefix)
+	s.watch(&p.own, &p.cursors.own, presencePrefix+p.self.ID)
+	if p.coordinating() {
+		s.watch(&p.all, &p.cursors.all, "")
+	} else {
+		p.all = view{}
+		p.cursors.all = 0
+	}
+}
+
+// send submits tx over an unreliable connection and reports whether it was acknowledged.
+func (s *simulation) send(tx *txn) bool {
+	if s.chance(6) {
+		s.delayed = append(s.delayed, tx)
 		if s.chance(2) { // otherwise a retry overtakes it
 			return false
 		}
 	}
-	return s.execute(t) && !s.chance(10)
+
+	if applied := s.execute(tx); !applied {
+		return false
+	}
+	responseLost := s.chance(10)
+	return !responseLost
 }
 
 func (s *simulation) deliverDelayed() {
@@ -343,49 +490,33 @@ func (s *simulation) deliverDelayed() {
 func (s *simulation) application(p *process) {
 	switch p.phase {
 	case waiting:
-		if ok, err := p.advance(); err != nil {
-			p.leave()
-		} else if ok {
-			s.check(slices.Equal(p.current.Members, s.records[p.current.ID].Members), "members disagree on a generation")
-			p.phase = connecting
-			p.gather(p.self.ID)
-		}
+		s.awaitRecord(p)
 	case connecting:
 		s.connect(p)
 	case running:
-		switch v := &p.public; {
-		case v.abort.exists() && s.rand.IntN(3) > 0:
-			p.phase = agreeing
-			p.agree(^p.bit)
-			s.inputs[round{p.current.ID, p.request.agreeRound}] |= p.bit
-		case v.abort.exists() || !p.upToDate():
-			p.phase = waiting
-			p.vote(&Vote{})
-		case len(v.summary.value.departures) > 0: // the next collective fails
-			p.failure = &Abort{}
-		case v.summary.value.joining || s.growing(p.current.ID):
-			p.phase = waiting
-			p.vote(&Vote{Grow: true})
-		}
+		s.work(p)
 	case agreeing:
 		s.agree(p)
 	case leaving:
-		if p.finished() {
-			p.phase = exited
-			s.endLease(p)
-			var v view
-			s.snapshot(&v, "")
-			if t := v.cleanUp(); t != nil {
-				s.send(t)
-			}
-		}
+		s.exit(p)
 	case exited:
 	}
 }
 
-// growing stands for the broadcast that makes all ranks vote in Grow if one does.
-func (s *simulation) growing(record uint64) bool {
-	return slices.ContainsFunc(s.processes, func(p *process) bool { return p.current.ID == record && p.request.vote.Grow })
+func (s *simulation) awaitRecord(p *process) {
+	advanced, err := p.advance()
+	if err != nil {
+		p.leave()
+		return
+	}
+	if !advanced {
+		return
+	}
+
+	committed := s.records[p.current.ID]
+	s.check(slices.Equal(p.current.Members, committed.Members), "members disagree on a generation")
+	p.phase = connecting
+	p.gather(p.self.ID)
 }
 
 func (s *simulation) connect(p *process) {
@@ -393,50 +524,102 @@ func (s *simulation) connect(p *process) {
 	if values == nil && err == nil {
 		return
 	}
+
+	// A member that already sees the next record can no longer learn the outcome.
+	succeeded := err == nil
 	if p.upToDate() {
 		others, known := s.connected[p.current.ID]
-		s.check(!known || others == (err == nil), "generation %d connected on some members only", p.current.Generation)
-		s.connected[p.current.ID] = err == nil
+		s.check(!known || others == succeeded, "generation %d connected on some members only", p.current.Generation)
+		s.connected[p.current.ID] = succeeded
 	}
-	if err != nil {
-		p.phase = waiting
-		p.vote(&Vote{})
+	if !succeeded {
+		p.requestSuccessor(Vote{})
 		return
 	}
+
 	p.phase = running
-	s.check(slices.EqualFunc(values, p.current.Members, func(v string, m Member) bool { return v == m.ID }), "wrong all-gather result")
+	isID := func(value string, m Member) bool { return value == m.ID }
+	s.check(slices.EqualFunc(values, p.current.Members, isID), "wrong all-gather result")
+}
+
+// work reacts to the events that interrupt the collectives of a running process.
+func (s *simulation) work(p *process) {
+	aborted := p.public.abort.exists()
+	summary := &p.public.summary.value
+	switch {
+	case aborted && s.rand.IntN(3) > 0: // some call Agree while others call Shrink
+		p.phase = agreeing
+		p.agree(^p.bit)
+		r := round{record: p.current.ID, number: p.request.agreeRound}
+		s.inputs[r] |= p.bit
+	case aborted || !p.upToDate():
+		p.requestSuccessor(Vote{})
+	case len(summary.departures) > 0: // the next collective fails
+		p.failure = &Abort{}
+	case summary.joining || s.growing(p.current.ID):
+		p.requestSuccessor(Vote{Grow: true})
+	}
+}
+
+// growing stands for the broadcast that makes all ranks vote in Grow if one does.
+func (s *simulation) growing(record uint64) bool {
+	return slices.ContainsFunc(s.processes, func(p *process) bool {
+		return p.current.ID == record && p.request.vote.Grow
+	})
 }
 
 func (s *simulation) agree(p *process) {
-	switch flags, done, err := p.agreeResult(); {
+	flags, done, err := p.agreeResult()
+	switch {
 	case errors.Is(err, ErrEvicted):
 		s.check(p.suspect, "Agree evicted the healthy process %s", p.self.ID)
 		p.leave()
 	case err != nil:
-		p.phase = waiting
-		p.vote(&Vote{})
+		p.requestSuccessor(Vote{})
 	case done:
-		r := round{p.current.ID, p.agreed}
+		r := round{record: p.current.ID, number: p.agreed}
 		others, known := s.agreed[r]
+		cleared := ^flags
 		s.check(!known || others == flags, "Agree returned both %x and %x", others, flags)
-		s.check(flags&p.bit == 0, "Agree ignored the input of process %s", p.self.ID)
-		s.check(^flags&^s.inputs[r] == 0, "Agree cleared a bit that every input has")
-		s.agreed[r], p.phase = flags, running
+		s.check(cleared&p.bit != 0, "Agree ignored the input of process %s", p.self.ID)
+		s.check(cleared&^s.inputs[r] == 0, "Agree cleared a bit that every input has")
+
+		s.agreed[r] = flags
+		p.phase = running
 	}
 }
 
-// committed checks a change of the record.
+// exit does what Node.Leave does after the announcement.
+func (s *simulation) exit(p *process) {
+	if !p.finished() {
+		return
+	}
+	p.phase = exited
+	s.endLease(p)
+
+	var v view
+	s.snapshot(&v, "")
+	if tx := v.cleanUp(); tx != nil {
+		s.send(tx)
+	}
+}
+
+// committed checks a change of the record. value is nil if the record is deleted.
 func (s *simulation) committed(value []byte) {
 	var r Record
 	if value != nil {
-		s.check(decode(value, &r) == nil, "malformed record")
+		err := decode(value, &r)
+		s.check(err == nil, "malformed record")
+
 		_, repeated := s.records[r.ID]
-		s.check(!repeated && (r.Generation == 1 || r.Generation == s.latest.Generation+1),
-			"generation %d has a second successor", r.Generation-1)
+		inSequence := r.Generation == 1 || r.Generation == s.latest.Generation+1
+		s.check(!repeated && inSequence, "generation %d has a second successor", r.Generation-1)
 		s.records[r.ID] = r
 	}
+
 	for _, m := range s.latest.Members {
-		s.check(r.Rank(m.ID) >= 0 || s.process(m.ID).suspect, "generation %d evicted the healthy process %s", r.Generation, m.ID)
+		stays := r.Rank(m.ID) >= 0
+		s.check(stays || s.process(m.ID).suspect, "generation %d evicted the healthy process %s", r.Generation, m.ID)
 	}
 	for rank := 1; rank < len(r.Members); rank++ {
 		s.check(r.Members[rank-1].Slot < r.Members[rank].Slot, "slots are not unique and ordered")
@@ -446,30 +629,50 @@ func (s *simulation) committed(value []byte) {
 
 // The rest of this file models the store.
 
-func (s *simulation) execute(t *txn) bool {
-	s.check(rendezvous.CheckTxn(t.conds, t.ops) == nil, "invalid transaction")
-	if slices.ContainsFunc(t.conds, func(c rendezvous.Cond) bool { return s.keys[c.Key].Revision != c.Revision }) ||
-		slices.ContainsFunc(t.ops, func(o rendezvous.Op) bool { return o.Lease != 0 && !s.leases[o.Lease] }) {
+// execute applies tx if it can, and reports whether it did.
+func (s *simulation) execute(tx *txn) bool {
+	s.check(rendezvous.CheckTxn(tx.conds, tx.ops) == nil, "invalid transaction")
+	if !s.canApply(tx) {
 		return false
 	}
+
 	var u rendezvous.Update
-	for _, o := range t.ops {
-		if o.Kind == rendezvous.OpPut {
-			s.keys[o.Key] = rendezvous.KeyValue{Key: o.Key, Value: o.Value, Revision: int64(len(s.log) + 1), Lease: o.Lease}
-			u.Put = append(u.Put, s.keys[o.Key])
-		} else {
-			s.remove(&u, func(kv rendezvous.KeyValue) bool {
-				return kv.Key == o.Key || o.Kind == rendezvous.OpDeletePrefix && strings.HasPrefix(kv.Key, o.Key)
-			})
+	revision := int64(len(s.log) + 1)
+	for _, op := range tx.ops {
+		switch op.Kind {
+		case rendezvous.OpPut:
+			kv := rendezvous.KeyValue{Key: op.Key, Value: op.Value, Revision: revision, Lease: op.Lease}
+			s.keys[op.Key] = kv
+			u.Put = append(u.Put, kv)
+		case rendezvous.OpDelete:
+			s.remove(&u, func(kv rendezvous.KeyValue) bool { return kv.Key == op.Key })
+		case rendezvous.OpDeletePrefix:
+			s.remove(&u, func(kv rendezvous.KeyValue) bool { return strings.HasPrefix(kv.Key, op.Key) })
 		}
-		if o.Key == recordKey {
-			s.committed(o.Value)
+		if op.Key == recordKey {
+			s.committed(op.Value)
 		}
 	}
 	s.log = append(s.log, u)
 	return true
 }
 
+// canApply reports whether the conditions of tx hold and its leases are alive.
+func (s *simulation) canApply(tx *txn) bool {
+	for _, c := range tx.conds {
+		if s.keys[c.Key].Revision != c.Revision {
+			return false
+		}
+	}
+	for _, op := range tx.ops {
+		if op.Lease != 0 && !s.leases[op.Lease] {
+			return false
+		}
+	}
+	return true
+}
+
+// remove deletes the matching keys and adds them to u.
 func (s *simulation) remove(u *rendezvous.Update, match func(rendezvous.KeyValue) bool) {
 	for key, kv := range s.keys {
 		if match(kv) {
@@ -477,19 +680,30 @@ func (s *simulation) remove(u *rendezvous.Update, match func(rendezvous.KeyValue
 			u.Deleted = append(u.Deleted, key)
 		}
 	}
-	slices.Sort(u.Deleted)
+	slices.Sort(u.Deleted) // the log must not depend on the order of the map
+}
+
+func (s *simulation) grant() rendezvous.LeaseID {
+	id := rendezvous.LeaseID(len(s.leases))
+	s.leases = append(s.leases, true)
+	return id
 }
 
 func (s *simulation) endLease(p *process) {
-	if s.leases[p.lease] {
-		var u rendezvous.Update
-		s.remove(&u, func(kv rendezvous.KeyValue) bool { return kv.Lease == p.lease })
-		s.log, s.leases[p.lease], p.suspect = append(s.log, u), false, true
+	if !s.leases[p.lease] {
+		return
 	}
+	s.leases[p.lease] = false
+	p.suspect = true
+
+	var u rendezvous.Update
+	s.remove(&u, func(kv rendezvous.KeyValue) bool { return kv.Lease == p.lease })
+	s.log = append(s.log, u)
 }
 
 func (s *simulation) snapshot(v *view, prefix string) {
-	s.deliver(v, prefix, rendezvous.Update{Snapshot: true, Put: slices.Collect(maps.Values(s.keys))})
+	all := slices.Collect(maps.Values(s.keys))
+	s.deliver(v, prefix, rendezvous.Update{Snapshot: true, Put: all})
 }
 
 // watch advances v by some or all of the pending updates.
@@ -498,11 +712,16 @@ func (s *simulation) watch(v *view, cursor *int, prefix string) {
 		*cursor = len(s.log)
 		s.snapshot(v, prefix)
 	}
-	for ; *cursor < len(s.log) && !s.chance(12); *cursor++ {
+	for *cursor < len(s.log) {
+		if s.chance(12) {
+			return // the view stays stale
+		}
 		s.deliver(v, prefix, s.log[*cursor])
+		*cursor++
 	}
 }
 
+// deliver applies to v the changes in u of the keys that start with prefix.
 func (s *simulation) deliver(v *view, prefix string, u rendezvous.Update) {
 	part := rendezvous.Update{Snapshot: u.Snapshot}
 	for _, kv := range u.Put {
@@ -515,5 +734,7 @@ func (s *simulation) deliver(v *view, prefix string, u rendezvous.Update) {
 			part.Deleted = append(part.Deleted, key)
 		}
 	}
-	s.check(v.apply("", part) == nil, "malformed value")
+
+	err := v.apply("", part)
+	s.check(err == nil, "malformed value")
 }

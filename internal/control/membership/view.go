@@ -29,8 +29,14 @@ const (
 )
 
 var topicKeys = [numTopics]string{
-	Query: "pub/gen/query", Warning: "pub/gen/warning", Fallback: "pub/gen/fallback", Inspection: "pub/gen/inspection",
+	Query:      "pub/gen/query",
+	Warning:    "pub/gen/warning",
+	Fallback:   "pub/gen/fallback",
+	Inspection: "pub/gen/inspection",
 }
+
+// absent is the revision of a key that does not exist.
+const absent = 0
 
 // An entry is a decoded key. It is zero if the key does not exist.
 type entry[T any] struct {
@@ -38,16 +44,36 @@ type entry[T any] struct {
 	revision int64
 }
 
-func (e *entry[T]) exists() bool { return e.revision != 0 }
+func (e *entry[T]) exists() bool { return e.revision != absent }
 
-func load[T any, P interface {
+// messagePointer is satisfied by *T if that is a message.
+type messagePointer[T any] interface {
 	*T
 	message
-}](e *entry[T], kv rendezvous.KeyValue) error {
-	if *e = (entry[T]{revision: kv.Revision}); !e.exists() {
+}
+
+// load replaces e with the decoded kv.
+func load[T any, P messagePointer[T]](e *entry[T], kv rendezvous.KeyValue) error {
+	*e = entry[T]{revision: kv.Revision}
+	if !e.exists() {
 		return nil
 	}
 	return decode(kv.Value, P(&e.value))
+}
+
+// loadInMap replaces the entry for id with the decoded kv, or removes it if kv does not exist.
+func loadInMap[T any, P messagePointer[T]](entries *map[string]*entry[T], id string, kv rendezvous.KeyValue) error {
+	if kv.Revision == absent {
+		delete(*entries, id)
+		return nil
+	}
+
+	if *entries == nil {
+		*entries = map[string]*entry[T]{}
+	}
+	e := new(entry[T])
+	(*entries)[id] = e
+	return load[T, P](e, kv)
 }
 
 // A view is the state of the watched keys of a lineage at some past revision.
@@ -59,7 +85,7 @@ type view struct {
 	agreement   entry[agreement]
 	duplicates  entry[duplicates]
 	hostLeft    entry[Departure]
-	coordinator entry[string]
+	coordinator entry[string] // its member ID
 	notices     [numTopics]Notice
 	present     map[string]*entry[presence]  // by member ID
 	left        map[string]*entry[Departure] // by member ID
@@ -71,6 +97,7 @@ func (v *view) apply(prefix string, u rendezvous.Update) error {
 	if u.Snapshot {
 		*v = view{loaded: true}
 	}
+
 	for _, key := range u.Deleted {
 		_ = v.set(strings.TrimPrefix(key, prefix), rendezvous.KeyValue{}) // nothing to decode
 	}
@@ -82,6 +109,8 @@ func (v *view) apply(prefix string, u rendezvous.Update) error {
 	return nil
 }
 
+// set stores kv under a key that is relative to the lineage's prefix. A zero kv deletes the key. Keys
+// that a view does not track, such as replies, are ignored.
 func (v *view) set(key string, kv rendezvous.KeyValue) error {
 	switch key {
 	case recordKey:
@@ -96,35 +125,42 @@ func (v *view) set(key string, kv rendezvous.KeyValue) error {
 		return load(&v.agreement, kv)
 	case duplicatesKey:
 		return load(&v.duplicates, kv)
-	case coordinatorKey:
-		v.coordinator = entry[string]{string(kv.Value), kv.Revision}
 	case hostLeftKey:
 		return load(&v.hostLeft, kv)
+	case coordinatorKey:
+		v.coordinator = entry[string]{value: string(kv.Value), revision: kv.Revision}
+		return nil
 	}
+
 	if topic := slices.Index(topicKeys[:], key); topic >= 0 {
-		v.notices[topic] = Notice{string(kv.Value), kv.Revision}
+		v.notices[topic] = Notice{Text: string(kv.Value), Revision: kv.Revision}
+		return nil
 	}
 	if id, ok := strings.CutPrefix(key, presencePrefix); ok {
-		return load(replace(&v.present, id, kv), kv)
+		return loadInMap(&v.present, id, kv)
 	}
 	if id, ok := strings.CutPrefix(key, leftPrefix); ok {
-		return load(replace(&v.left, id, kv), kv)
+		return loadInMap(&v.left, id, kv)
 	}
 	return nil
 }
 
-// replace returns a new entry for kv, which it adds to m only if kv exists.
-func replace[T any](m *map[string]*entry[T], id string, kv rendezvous.KeyValue) *entry[T] {
-	e := new(entry[T])
-	switch {
-	case kv.Revision == 0:
-		delete(*m, id)
-	case *m == nil:
-		*m = map[string]*entry[T]{id: e}
-	default:
-		(*m)[id] = e
-	}
-	return e
+// hasMember reports whether the record includes the participant with the given ID.
+func (v *view) hasMember(id string) bool { return v.record.value.Rank(id) >= 0 }
+
+// publish returns a compare-and-swap on a key of the generation in v. The condition on the record keeps
+// a delayed transaction out of a later generation, in which the key is absent again.
+func (v *view) publish(key string, revision int64, m message) *txn {
+	return write(rendezvous.Put(key, encode(m), 0)).
+		when(recordKey, v.record.revision).
+		when(key, revision)
+}
+
+// endGeneration returns a transaction that applies op to the record and deletes the generation's keys.
+// Of all such transactions for one record, at most one succeeds: a generation has one successor.
+func (v *view) endGeneration(op rendezvous.Op) *txn {
+	return write(op, rendezvous.DeletePrefix(publicGenPrefix), rendezvous.DeletePrefix(genPrefix)).
+		when(recordKey, v.record.revision)
 }
 
 // A txn is a transaction on keys relative to the lineage's prefix.
@@ -133,6 +169,7 @@ type txn struct {
 	ops   []rendezvous.Op
 }
 
+// write returns a transaction without conditions.
 func write(ops ...rendezvous.Op) *txn { return &txn{ops: ops} }
 
 // when adds the condition that key has the given revision.
@@ -143,13 +180,3 @@ func (t *txn) when(key string, revision int64) *txn {
 
 // key returns the first key that t writes, which identifies its purpose.
 func (t *txn) key() string { return t.ops[0].Key }
-
-// publish returns a compare-and-swap on a key of the generation in v.
-func (v *view) publish(key string, revision int64, m message) *txn {
-	return write(rendezvous.Put(key, encode(m), 0)).when(recordKey, v.record.revision).when(key, revision)
-}
-
-// endGeneration returns a transaction that applies op to the record and deletes the generation's keys.
-func (v *view) endGeneration(op rendezvous.Op) *txn {
-	return write(op, rendezvous.DeletePrefix(publicGenPrefix), rendezvous.DeletePrefix(genPrefix)).when(recordKey, v.record.revision)
-}
