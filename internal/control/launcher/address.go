@@ -22,44 +22,68 @@ type Address struct {
 // external store.
 func ParseAddress(text string) (Address, error) {
 	u, err := url.Parse(text)
-	if err != nil && text != Redact(text) { // err may quote a part of the password
-		return Address{}, errors.New("invalid store address: check the ports and percent-encode the password")
-	}
 	if err != nil {
+		hasCredentials := text != Redact(text)
+		if hasCredentials { // err may quote a part of the password
+			return Address{}, errors.New("invalid store address: check the ports and percent-encode the password")
+		}
 		return Address{}, fmt.Errorf("invalid store address: %w", errors.Unwrap(err))
 	}
-	switch u.Scheme {
-	case "tcp", "ringo":
-		port, err := strconv.ParseUint(u.Port(), 10, 16)
-		if err != nil || port == 0 || u.Hostname() == "" || u.Path != "" || u.RawQuery != "" || u.User != nil {
-			return Address{}, fmt.Errorf("want %s://HOST:PORT, with a port from 1 to 65535", u.Scheme)
-		}
-		return Address{HostPort: net.JoinHostPort(u.Hostname(), u.Port()), Standalone: u.Scheme == "ringo"}, nil
-	case "file":
-		dir := localPath(u)
-		if u.Host != "" || !filepath.IsAbs(dir) || u.RawQuery != "" {
-			return Address{}, errors.New("want file:///DIR, with three slashes")
-		}
-		return Address{Dir: filepath.Clean(dir)}, nil
-	}
-	if u.Scheme != "" && u.Host != "" {
+
+	switch {
+	case u.Scheme == "tcp" || u.Scheme == "ringo":
+		return parseHostPort(u)
+	case u.Scheme == "file":
+		return parseDir(u)
+	case u.Scheme != "" && u.Host != "":
 		return Address{URL: u}, nil
 	}
 	return Address{}, errors.New("want tcp://HOST:PORT or file:///DIR, or ringo://HOST:PORT or etcd://HOST:PORT for an external store")
 }
 
+// parseHostPort converts a tcp:// or ringo:// URL.
+func parseHostPort(u *url.URL) (Address, error) {
+	port, err := strconv.ParseUint(u.Port(), 10, 16)
+	validPort := err == nil && port != 0
+	hasOtherParts := u.Path != "" || u.RawQuery != "" || u.User != nil
+	if !validPort || u.Hostname() == "" || hasOtherParts {
+		return Address{}, fmt.Errorf("want %s://HOST:PORT, with a port from 1 to 65535", u.Scheme)
+	}
+	return Address{
+		HostPort:   net.JoinHostPort(u.Hostname(), u.Port()),
+		Standalone: u.Scheme == "ringo",
+	}, nil
+}
+
+// parseDir converts a file:// URL.
+func parseDir(u *url.URL) (Address, error) {
+	dir := localPath(u)
+	if u.Host != "" || !filepath.IsAbs(dir) || u.RawQuery != "" {
+		return Address{}, errors.New("want file:///DIR, with three slashes")
+	}
+	return Address{Dir: filepath.Clean(dir)}, nil
+}
+
 // Redact removes the credentials from a store address, which need not be valid.
 func Redact(address string) string {
 	scheme, rest, _ := strings.Cut(address, "://")
-	if i := strings.LastIndexByte(rest, '@'); i >= 0 && scheme != "file" {
-		return scheme + "://" + rest[i+1:]
+	at := strings.LastIndexByte(rest, '@')
+	if at < 0 || scheme == "file" { // a directory's name may contain "@"
+		return address
 	}
-	return address
+	return scheme + "://" + rest[at+1:]
 }
+
+// A store port that is derived from a job's ID lies between 28000 and 28999.
+const (
+	firstDerivedPort = 28000
+	numDerivedPorts  = 1000
+)
 
 // tcpAddress returns the URL of a TCP store.
 func tcpAddress(host string, port int) string {
-	return (&url.URL{Scheme: "tcp", Host: net.JoinHostPort(host, strconv.Itoa(port))}).String()
+	u := url.URL{Scheme: "tcp", Host: net.JoinHostPort(host, strconv.Itoa(port))}
+	return u.String()
 }
 
 // fileAddress returns the URL of a rendezvous directory.
@@ -68,12 +92,14 @@ func fileAddress(dir string) string {
 	if filepath.VolumeName(dir) != "" {
 		path = "/" + path
 	}
-	return (&url.URL{Scheme: "file", Path: path}).String()
+	u := url.URL{Scheme: "file", Path: path}
+	return u.String()
 }
 
 // localPath returns the path of a file URL. On Windows, file:///C:/dir stands for C:/dir (RFC 8089).
 func localPath(u *url.URL) string {
-	if path := strings.TrimPrefix(u.Path, "/"); filepath.VolumeName(path) != "" {
+	path := strings.TrimPrefix(u.Path, "/")
+	if filepath.VolumeName(path) != "" {
 		return path
 	}
 	return u.Path

@@ -23,23 +23,33 @@ func daemonOf(parent int, variable string) daemon {
 		if err != nil {
 			return daemon{}
 		}
-		// Treat a process with an unreadable environment as a privileged wrapper.
-		env, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
-		inherits := err != nil || slices.Contains(strings.Split(string(env), "\x00"), variable)
-		if !inherits || slices.Contains(hydraDaemons, p.Name) {
-			return daemon{id: fmt.Sprintf("%s %d started at %s", p.Name, pid, p.Start), launcher: argument(pid, "--control-port")}
+		if !inherits(pid, variable) || slices.Contains(hydraDaemons, p.Name) {
+			return daemon{
+				id:       fmt.Sprintf("%s %d started at %s", p.Name, pid, p.Start),
+				launcher: argument(pid, "--control-port"),
+			}
 		}
 		pid = p.Parent
 	}
 	return daemon{}
 }
 
+// inherits reports whether a process was started with variable, which has the form "NAME=value".
+func inherits(pid int, variable string) bool {
+	environ, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
+	if err != nil {
+		return true // treat a process with an unreadable environment as a privileged wrapper
+	}
+	return slices.Contains(strings.Split(string(environ), "\x00"), variable)
+}
+
 // argument returns the value of option on the process's command line, or "".
 func argument(pid int, option string) string {
 	line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 	arguments := strings.Split(string(line), "\x00")
-	if i := slices.Index(arguments, option); i >= 0 && i+1 < len(arguments) {
-		return arguments[i+1]
+	i := slices.Index(arguments, option)
+	if i < 0 || i+1 == len(arguments) {
+		return ""
 	}
-	return ""
+	return arguments[i+1]
 }

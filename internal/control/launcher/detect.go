@@ -1,7 +1,6 @@
 package launcher
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -23,6 +22,8 @@ type intVar struct {
 	name  string
 	value int
 }
+
+func (v intVar) isSet() bool { return v.name != "" }
 
 func (v intVar) String() string { return v.name + "=" + strconv.Itoa(v.value) }
 
@@ -48,8 +49,36 @@ type detection struct {
 	rank, worldSize      intVar
 	localRank, localSize intVar // both zero if unknown
 	localVars            string // names of their variables, for error messages
-	job                  func(environment, detection) string
-	store                func(environment, detection) (store string, err error)
+	job                  jobFunc
+	store                storeFunc
+}
+
+// readVars returns the values of l's rank and size variables, without relating them to each other.
+func (l launcher) readVars(e environment) (detection, error) {
+	d := detection{
+		launcher:  l.name,
+		localVars: strings.Join(slices.Concat(l.localRank, l.localSize), " and "),
+		job:       l.job,
+		store:     l.store,
+	}
+
+	vars := []struct {
+		to    *intVar
+		names []string
+	}{
+		{&d.rank, l.rank},
+		{&d.worldSize, l.worldSize},
+		{&d.localRank, l.localRank},
+		{&d.localSize, l.localSize},
+	}
+	for _, v := range vars {
+		parsed, err := e.lookupInt(v.names...)
+		if err != nil {
+			return detection{}, err
+		}
+		*v.to = parsed
+	}
+	return d, nil
 }
 
 // read returns the launcher's rank assignment, or nil if it did not start this process.
@@ -57,50 +86,47 @@ func (l launcher) read(e environment) (*detection, error) {
 	if l.absent != nil && l.absent(e) {
 		return nil, nil
 	}
-	c := detection{
-		launcher: l.name, job: l.job, store: l.store,
-		localVars: strings.Join(slices.Concat(l.localRank, l.localSize), " and "),
+	d, err := l.readVars(e)
+	if err != nil {
+		return nil, err
 	}
-	for _, v := range []struct {
-		to    *intVar
-		names []string
-	}{{&c.rank, l.rank}, {&c.worldSize, l.worldSize}, {&c.localRank, l.localRank}, {&c.localSize, l.localSize}} {
-		parsed, err := e.lookupInt(v.names...)
-		if err != nil {
-			return nil, err
-		}
-		*v.to = parsed
-	}
-	if c.rank.name == "" {
+
+	if !d.rank.isSet() {
 		return nil, nil
 	}
-	if c.worldSize.name == "" {
-		return nil, fmt.Errorf("%v is set but %s is not; set both or neither", c.rank, l.worldSize[0])
+	if !d.worldSize.isSet() {
+		return nil, fmt.Errorf("%v is set but %s is not; set both or neither", d.rank, l.worldSize[0])
 	}
-	if l.countLocal != nil && c.localSize.name == "" {
-		c.localSize = l.countLocal(e)
+
+	if l.countLocal != nil && !d.localSize.isSet() {
+		d.localSize = l.countLocal(e)
 	}
-	if c.localRank.name == "" || c.localSize.name == "" {
-		c.localRank, c.localSize = intVar{}, intVar{}
+	if !d.localRank.isSet() || !d.localSize.isSet() {
+		d.localRank = intVar{}
+		d.localSize = intVar{}
 	}
-	return &c, c.check()
+	return &d, d.check()
 }
 
 // check validates the ranks against the sizes.
-func (c *detection) check() error {
-	if c.rank.value >= c.worldSize.value {
-		return fmt.Errorf("%v with %v: the rank must be less than the world size", c.rank, c.worldSize)
+func (d *detection) check() error {
+	if d.rank.value >= d.worldSize.value {
+		return fmt.Errorf("%v with %v: the rank must be less than the world size", d.rank, d.worldSize)
 	}
-	if c.localSize.name != "" && (c.localRank.value >= c.localSize.value || c.localSize.value > c.worldSize.value) {
-		return fmt.Errorf("%v with %v and %v: want local rank < local size <= world size", c.localRank, c.localSize, c.worldSize)
+	localInRange := d.localRank.value < d.localSize.value && d.localSize.value <= d.worldSize.value
+	if d.localSize.isSet() && !localInRange {
+		return fmt.Errorf("%v with %v and %v: want local rank < local size <= world size", d.localRank, d.localSize, d.worldSize)
 	}
 	return nil
 }
 
-// agrees reports whether c and o have the same rank and world size.
-func (c *detection) agrees(o detection) bool {
-	return c.rank.value == o.rank.value && c.worldSize.value == o.worldSize.value
+// agrees reports whether d and other have the same rank and world size.
+func (d *detection) agrees(other detection) bool {
+	return d.rank.value == other.rank.value && d.worldSize.value == other.worldSize.value
 }
+
+// singleHost reports whether all ranks are known to run on this host.
+func (d *detection) singleHost() bool { return d.localSize.value == d.worldSize.value }
 
 // detect returns the effective rank assignment, or nil if there is none, and the launchers that
 // agree with it, innermost first.
@@ -109,48 +135,61 @@ func (e environment) detect() (*detection, []detection, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	detections, err := e.detections()
-	if explicit.rank.name != "" && explicit.worldSize.name != "" {
-		agreeing := slices.DeleteFunc(detections, func(c detection) bool { return !explicit.agrees(c) })
-		return &explicit, agreeing, explicit.check()
+	if !explicit.rank.isSet() || !explicit.worldSize.isSet() {
+		return e.detectLauncher(explicit)
 	}
+
+	// RINGO_RANK and RINGO_WORLD_SIZE together override all launchers, even invalid ones. Those that
+	// agree can still supply the job ID, the store address and the local rank.
+	detections, _ := e.detections()
+	agreeing := slices.DeleteFunc(detections, func(d detection) bool { return !explicit.agrees(d) })
+	return &explicit, agreeing, explicit.check()
+}
+
+// detectLauncher is detect for an explicit assignment that lacks the rank or the world size.
+func (e environment) detectLauncher(explicit detection) (*detection, []detection, error) {
+	detections, err := e.detections()
 	if err != nil {
 		return nil, nil, err
 	}
 	if len(detections) == 0 {
 		return nil, nil, checkIncomplete(explicit)
 	}
-	first := detections[0]
-	for _, c := range detections[1:] {
-		if !first.agrees(c) {
-			return nil, nil, conflictError(first, c)
+
+	innermost := &detections[0]
+	for _, outer := range detections[1:] {
+		if !innermost.agrees(outer) {
+			return nil, nil, conflictError(*innermost, outer)
 		}
 	}
-	if explicit.localSize.name != "" {
-		first.localRank, first.localSize = explicit.localRank, explicit.localSize
-		detections[0] = first
+	if err := checkConflict(explicit, *innermost); err != nil {
+		return nil, nil, err
 	}
-	return &first, detections, cmp.Or(checkConflict(explicit, first), first.check())
+
+	if explicit.localSize.isSet() {
+		innermost.localRank = explicit.localRank
+		innermost.localSize = explicit.localSize
+	}
+	return innermost, detections, innermost.check()
 }
 
-// explicitRank reads the rank assignment from the RINGO_* variables.
-func (e environment) explicitRank() (explicit detection, err error) {
-	explicit.launcher = "ringo"
-	for _, v := range []struct {
-		to   *intVar
-		name string
-	}{
-		{&explicit.rank, "RINGO_RANK"},
-		{&explicit.worldSize, "RINGO_WORLD_SIZE"},
-		{&explicit.localRank, "RINGO_LOCAL_RANK"},
-		{&explicit.localSize, "RINGO_LOCAL_WORLD_SIZE"},
-	} {
-		if *v.to, err = e.lookupInt(v.name); err != nil {
-			return explicit, err
-		}
+// explicitVars lists the variables with which a user assigns the ranks.
+var explicitVars = launcher{
+	name:      "ringo",
+	rank:      []string{"RINGO_RANK"},
+	worldSize: []string{"RINGO_WORLD_SIZE"},
+	localRank: []string{"RINGO_LOCAL_RANK"},
+	localSize: []string{"RINGO_LOCAL_WORLD_SIZE"},
+}
+
+// explicitRank reads the rank assignment from the RINGO_* variables. It may be incomplete.
+func (e environment) explicitRank() (detection, error) {
+	explicit, err := explicitVars.readVars(e)
+	if err != nil {
+		return detection{}, err
 	}
-	if (explicit.localRank.name == "") != (explicit.localSize.name == "") {
-		return explicit, errors.New("only one of RINGO_LOCAL_RANK and RINGO_LOCAL_WORLD_SIZE is set; set both or neither")
+	if explicit.localRank.isSet() != explicit.localSize.isSet() {
+		return detection{}, errors.New("only one of RINGO_LOCAL_RANK and RINGO_LOCAL_WORLD_SIZE is set; set both or neither")
 	}
 	return explicit, nil
 }
@@ -158,22 +197,22 @@ func (e environment) explicitRank() (explicit detection, err error) {
 // checkIncomplete returns an error for a lone RINGO_RANK or RINGO_WORLD_SIZE.
 func checkIncomplete(explicit detection) error {
 	switch {
-	case explicit.rank.name != "":
+	case explicit.rank.isSet():
 		return fmt.Errorf("%v is set but RINGO_WORLD_SIZE is not; set both or neither", explicit.rank)
-	case explicit.worldSize.name != "":
+	case explicit.worldSize.isSet():
 		return fmt.Errorf("%v is set but no launcher provides a rank; set RINGO_RANK", explicit.worldSize)
 	}
 	return nil
 }
 
-// checkConflict returns an error if a lone RINGO_RANK or RINGO_WORLD_SIZE contradicts c.
-func checkConflict(explicit, c detection) error {
+// checkConflict returns an error if a lone RINGO_RANK or RINGO_WORLD_SIZE contradicts d.
+func checkConflict(explicit, d detection) error {
 	const fix = "unset the former, or set both RINGO_RANK and RINGO_WORLD_SIZE to override the launcher"
 	switch {
-	case explicit.rank.name != "" && explicit.rank.value != c.rank.value:
-		return fmt.Errorf("%v and %v (%s) disagree: %s", explicit.rank, c.rank, c.launcher, fix)
-	case explicit.worldSize.name != "" && explicit.worldSize.value != c.worldSize.value:
-		return fmt.Errorf("%v and %v (%s) disagree: %s", explicit.worldSize, c.worldSize, c.launcher, fix)
+	case explicit.rank.isSet() && explicit.rank.value != d.rank.value:
+		return fmt.Errorf("%v and %v (%s) disagree: %s", explicit.rank, d.rank, d.launcher, fix)
+	case explicit.worldSize.isSet() && explicit.worldSize.value != d.worldSize.value:
+		return fmt.Errorf("%v and %v (%s) disagree: %s", explicit.worldSize, d.worldSize, d.launcher, fix)
 	}
 	return nil
 }

@@ -3,8 +3,11 @@ package launcher
 // job returns the job ID, or "". It falls back to the enclosing Slurm allocation if there is no run
 // ID. detections are ordered innermost first.
 func (e environment) job(detections []detection) string {
-	if job := e.runID(detections); job != "" || len(detections) == 0 {
+	if job := e.runID(detections); job != "" {
 		return job
+	}
+	if len(detections) == 0 {
+		return "" // no launcher ties this process to the allocation
 	}
 	if id := e.slurmAllocation(); id != "" {
 		return "slurm " + id
@@ -17,12 +20,12 @@ func (e environment) runID(detections []detection) string {
 	if job := e.get("RINGO_JOB"); job != "" {
 		return job
 	}
-	for _, c := range detections {
-		if c.job == nil {
+	for _, d := range detections {
+		if d.job == nil {
 			continue
 		}
-		if job := c.job(e, c); job != "" {
-			return c.launcher + " " + job
+		if job := d.job(e, d); job != "" {
+			return d.launcher + " " + job
 		}
 	}
 	return ""
@@ -36,8 +39,9 @@ func (e environment) joinVars(names ...string) string {
 		return ""
 	}
 	for _, name := range names[1:] {
-		if more := e.get(name); more != "" && more != "0" {
-			id += "." + more
+		suffix := e.get(name)
+		if suffix != "" && suffix != "0" {
+			id += "." + suffix
 		}
 	}
 	return id
@@ -47,10 +51,11 @@ func (e environment) joinVars(names ...string) string {
 // counts only the failures of its own workers. Workers of an earlier attempt are fenced by the store's
 // incarnation and the membership record instead.
 func torchrunJob(e environment, _ detection) string {
-	if e.get("TORCHELASTIC_RUN_ID") == "none" { // torchrun's default
+	id := e.get("TORCHELASTIC_RUN_ID")
+	if id == "none" { // torchrun's default
 		return ""
 	}
-	return e.get("TORCHELASTIC_RUN_ID")
+	return id
 }
 
 // pmixJob returns the PMIx namespace and Open MPI's random transport key. The namespace alone
@@ -61,21 +66,24 @@ func pmixJob(e environment, _ detection) string {
 
 // hydraJob returns the job ID set by Intel MPI or another PMI launcher. MPICH sets none, so the
 // fallback is the daemon's ID on a single host and mpiexec's control address on multiple hosts.
-func hydraJob(e environment, c detection) string {
+func hydraJob(e environment, d detection) string {
 	for _, name := range []string{"I_MPI_HYDRA_UUID", "PMI_JOBID"} {
 		if id := e.get(name); id != "" {
 			return id
 		}
 	}
-	d := e.hydraDaemon(c)
-	if c.localSize.value == c.worldSize.value {
-		return d.id
+
+	daemon := e.hydraDaemon(d)
+	if d.singleHost() {
+		return daemon.id
 	}
-	return d.launcher
+	return daemon.launcher
 }
 
-func (e environment) hydraDaemon(c detection) daemon {
-	return e.machine.daemon(c.rank.name + "=" + e.get(c.rank.name))
+// hydraDaemon returns the process that assigned this rank.
+func (e environment) hydraDaemon(d detection) daemon {
+	rankVariable := d.rank.name + "=" + e.get(d.rank.name)
+	return e.machine.daemon(rankVariable)
 }
 
 // slurmStep returns the ID of the Slurm job step.

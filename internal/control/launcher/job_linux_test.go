@@ -24,29 +24,36 @@ func TestHelperRank(t *testing.T) {
 	fmt.Printf("rank %d of %d, found %v, error %v, store %s, job %s\n", l.Rank, l.WorldSize, found, err, l.Store, l.Job)
 }
 
-// launchRanks starts two ranks, each wrapped in timeout(1) and a shell, and returns their common
-// store address and job ID.
+// wrappedRank returns a command line that runs TestHelperRank inside timeout(1) and a shell. The final
+// exit keeps the shell from replacing itself with the test.
+func wrappedRank() []string {
+	return []string{"timeout", "60", "sh", "-c", `"$0" -test.run '^TestHelperRank$'; exit $?`, os.Args[0]}
+}
+
+// launchRanks starts two wrapped ranks and returns their common store address and job ID.
 func launchRanks(t *testing.T, launcher ...string) string {
 	t.Helper()
-	wrapped := []string{"timeout", "60", "sh", "-c", `"$0" -test.run '^TestHelperRank$'; exit $?`, os.Args[0]}
-	cmd := exec.Command(launcher[0], append(launcher[1:], wrapped...)...)
+	cmd := exec.Command(launcher[0], append(launcher[1:], wrappedRank()...)...)
 	for _, name := range []string{"PATH", "HOME"} { // do not inherit launcher variables
 		cmd.Env = append(cmd.Env, name+"="+os.Getenv(name))
 	}
 	cmd.Env = append(cmd.Env, "LAUNCHER_TEST_RANK=1")
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	output := map[string]string{}
+
+	settings := map[string]string{} // by "rank R of N"
 	for line := range strings.Lines(string(out)) {
 		if rank, rest, ok := strings.Cut(line, ", "); ok {
-			output[rank] = strings.TrimSpace(rest)
+			settings[rank] = strings.TrimSpace(rest)
 		}
 	}
-	require.Contains(t, output, "rank 0 of 2", "%s", out)
-	assert.Equal(t, output["rank 0 of 2"], output["rank 1 of 2"])
-	assert.Contains(t, output["rank 0 of 2"], "found true, error <nil>, store file:///")
-	assert.NotRegexp(t, "job $", output["rank 0 of 2"])
-	return output["rank 0 of 2"]
+
+	require.Contains(t, settings, "rank 0 of 2", "%s", out)
+	first := settings["rank 0 of 2"]
+	assert.Equal(t, first, settings["rank 1 of 2"])
+	assert.Contains(t, first, "found true, error <nil>, store file:///")
+	assert.NotRegexp(t, "job $", first)
+	return first
 }
 
 // The job ID and store address must be the same within a run, despite wrapper processes, and differ
@@ -61,7 +68,10 @@ func TestJobOfRealLaunchers(t *testing.T) {
 				_, err := exec.LookPath(launcher[0])
 				return err
 			})
-			assert.NotEqual(t, launchRanks(t, launcher...), launchRanks(t, launcher...), "two runs have the same job ID and store")
+
+			first := launchRanks(t, launcher...)
+			second := launchRanks(t, launcher...)
+			assert.NotEqual(t, first, second, "two runs have the same job ID and store")
 		})
 	}
 }
@@ -71,12 +81,16 @@ func TestDaemonOf(t *testing.T) {
 	self, err := hostinfo.ReadProcess("self")
 	require.NoError(t, err)
 	want := fmt.Sprintf("%s %d started at %s", self.Name, os.Getpid(), self.Start)
-	cmd := exec.Command("timeout", "60", "sh", "-c", `"$0" -test.run '^TestHelperRank$'; exit $?`, os.Args[0])
+
+	// This process is the nearest ancestor without PMI_RANK, so it counts as the daemon.
+	args := wrappedRank()
+	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Env = append(os.Environ(), "LAUNCHER_TEST_RANK=1", "PMI_RANK=0", "PMI_SIZE=2", "MPI_LOCALRANKID=0", "MPI_LOCALNRANKS=2")
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err)
 	assert.Contains(t, string(out), "job mpich "+want)
 
-	_, err = hostinfo.ReadProcess("1073741824")
+	const impossiblePID = "1073741824"
+	_, err = hostinfo.ReadProcess(impossiblePID)
 	assert.True(t, errors.Is(err, os.ErrNotExist), "%v", err)
 }

@@ -35,19 +35,22 @@ func FromEnv(getenv func(string) string) (Launch, bool, error) {
 	return fromEnv(environment{get: getenv, machine: localMachine(os.Getppid())})
 }
 
-func fromEnv(e environment) (l Launch, found bool, err error) {
-	c, others, err := e.detect()
-	if err != nil || c == nil {
+func fromEnv(e environment) (Launch, bool, error) {
+	d, agreeing, err := e.detect()
+	if err != nil || d == nil {
 		return Launch{}, false, err
 	}
-	l = Launch{Launcher: c.launcher, Rank: c.rank.value, WorldSize: c.worldSize.value}
-	for _, o := range append([]detection{*c}, others...) {
-		if l.LocalSize == 0 && o.localSize.name != "" {
-			l.LocalRank, l.LocalSize = o.localRank.value, o.localSize.value
-		}
+
+	l := Launch{
+		Launcher:  d.launcher,
+		Rank:      d.rank.value,
+		WorldSize: d.worldSize.value,
+		Job:       e.job(agreeing),
 	}
-	l.Job = e.job(others)
-	if l.Store, err = e.store(c, others); err != nil {
+	l.LocalRank, l.LocalSize = localPosition(d, agreeing)
+
+	l.Store, err = e.store(d, agreeing)
+	if err != nil {
 		return Launch{}, false, err
 	}
 	if err := e.readStoreOptions(&l); err != nil {
@@ -56,17 +59,33 @@ func fromEnv(e environment) (l Launch, found bool, err error) {
 	return l, true, nil
 }
 
+// localPosition returns the local rank and size of d, or else of the first agreeing launcher that has
+// them, or else zeros.
+func localPosition(d *detection, agreeing []detection) (rank, size int) {
+	if d.localSize.isSet() {
+		return d.localRank.value, d.localSize.value
+	}
+	for _, other := range agreeing {
+		if other.localSize.isSet() {
+			return other.localRank.value, other.localSize.value
+		}
+	}
+	return 0, 0
+}
+
 // StoreFromEnv reads only the job, store and token variables. See rendezvous.StoreFromEnv.
 func StoreFromEnv(getenv func(string) string, rank, worldSize int) (Launch, error) {
 	if rank < 0 || rank >= worldSize {
 		return Launch{}, fmt.Errorf("launcher: rank %d is out of range for world size %d", rank, worldSize)
 	}
+
 	e := environment{get: getenv}
-	l := Launch{Rank: rank, WorldSize: worldSize, Job: e.get("RINGO_JOB")}
-	var err error
-	if l.Store, err = e.explicitStore(); err != nil {
+	store, err := e.explicitStore()
+	if err != nil {
 		return Launch{}, err
 	}
+
+	l := Launch{Rank: rank, WorldSize: worldSize, Job: e.get("RINGO_JOB"), Store: store}
 	if err := e.readStoreOptions(&l); err != nil {
 		return Launch{}, err
 	}
@@ -74,57 +93,84 @@ func StoreFromEnv(getenv func(string) string, rank, worldSize int) (Launch, erro
 }
 
 // readStoreOptions sets l.Serve, l.Forwarded and the credentials. l.Store must already be set.
-func (e environment) readStoreOptions(l *Launch) (err error) {
-	if l.Serve, err = e.serve(*l); err == nil {
-		l.Token, err = e.token()
+func (e environment) readStoreOptions(l *Launch) error {
+	serve, err := e.serve(*l)
+	if err != nil {
+		return err
 	}
+	token, err := e.token()
+	if err != nil {
+		return err
+	}
+
+	l.Serve = serve
+	l.Forwarded = serve && e.get("RINGO_SERVE") != ""
+	l.Token = token
 	l.TLS = TLSFiles(e.get)
-	l.Forwarded = l.Serve && e.get("RINGO_SERVE") != ""
-	return err
+	return nil
 }
 
-// store returns RINGO_STORE or else the first valid address provided by a launcher.
-func (e environment) store(c *detection, launchers []detection) (string, error) {
-	if address, err := e.explicitStore(); address != "" || err != nil {
-		return address, err
+// store returns RINGO_STORE or else the first valid address provided by a launcher that agrees with d.
+func (e environment) store(d *detection, agreeing []detection) (string, error) {
+	explicit, err := e.explicitStore()
+	if err != nil {
+		return "", err
 	}
-	if c.worldSize.value == 1 {
-		return "", nil
+	if explicit != "" {
+		return explicit, nil
 	}
-	var first error
-	for _, l := range launchers {
-		address, err := l.store(e, l)
-		if err == nil {
-			_, err = ParseAddress(address)
-		}
+	if d.worldSize.value == 1 {
+		return "", nil // there is nobody to meet
+	}
+
+	var firstErr error
+	for _, l := range agreeing {
+		address, err := e.launcherStore(l)
 		if err == nil {
 			return address, nil
 		}
-		if first == nil {
-			first = fmt.Errorf("%s: %w", l.launcher, err)
+		if firstErr == nil {
+			firstErr = fmt.Errorf("%s: %w", l.launcher, err)
 		}
 	}
-	if first == nil {
-		first = fmt.Errorf("%v and %v are set but the store address is not", c.rank, c.worldSize)
+
+	if len(agreeing) == 0 {
+		firstErr = fmt.Errorf("%v and %v are set but the store address is not", d.rank, d.worldSize)
 	}
-	return "", fmt.Errorf("%w; %s", first, e.storeAdvice(c))
+	return "", fmt.Errorf("%w; %s", firstErr, e.storeAdvice(d))
 }
 
-// storeAdvice explains how to set RINGO_STORE with c's launcher.
-func (e environment) storeAdvice(c *detection) string {
+// launcherStore returns the validated store address of d's launcher.
+func (e environment) launcherStore(d detection) (string, error) {
+	address, err := d.store(e, d)
+	if err != nil {
+		return "", err
+	}
+	if _, err := ParseAddress(address); err != nil {
+		return "", err
+	}
+	return address, nil
+}
+
+// storeAdvice explains how to set RINGO_STORE with d's launcher.
+func (e environment) storeAdvice(d *detection) string {
 	host := "HOST"
-	if c.rank.value == 0 && e.machine.hostname != "" {
+	if d.rank.value == 0 && e.machine.hostname != "" {
 		host = e.machine.hostname
 	}
-	format := map[string]string{
-		"openmpi": "mpirun -x RINGO_STORE=%s …",
-		"mpich":   "mpiexec -genv RINGO_STORE %s …",
-	}[c.launcher]
-	if format == "" {
-		format = "RINGO_STORE=%s"
+	address := tcpAddress(host, defaultPort)
+
+	var setting string
+	switch d.launcher {
+	case "openmpi":
+		setting = "mpirun -x RINGO_STORE=" + address + " …"
+	case "mpich":
+		setting = "mpiexec -genv RINGO_STORE " + address + " …"
+	default:
+		setting = "RINGO_STORE=" + address
 	}
-	return fmt.Sprintf("set the store address on all ranks with "+format+" (rank 0's host), "+
-		"or use a new shared directory (file:///DIR)", tcpAddress(host, defaultPort))
+	return "set the store address on all ranks with " + setting + " (rank 0's host), " +
+		"or use a new shared directory (file:///DIR)"
 }
 
 // explicitStore returns the validated value of RINGO_STORE, or "" if it is not set.
@@ -145,6 +191,7 @@ func (e environment) serve(l Launch) (bool, error) {
 	if err != nil || a.HostPort == "" || a.Standalone {
 		return false, nil // not a tcp:// address
 	}
+
 	text := e.get("RINGO_SERVE")
 	if text == "" {
 		return l.Rank == 0, nil
@@ -158,12 +205,17 @@ func (e environment) serve(l Launch) (bool, error) {
 
 // TLSFiles returns the certificates that the environment names.
 func TLSFiles(getenv func(string) string) transport.TLSFiles {
-	return transport.TLSFiles{Cert: getenv("RINGO_TLS_CERT"), Key: getenv("RINGO_TLS_KEY"), CA: getenv("RINGO_TLS_CA")}
+	return transport.TLSFiles{
+		Cert: getenv("RINGO_TLS_CERT"),
+		Key:  getenv("RINGO_TLS_KEY"),
+		CA:   getenv("RINGO_TLS_CA"),
+	}
 }
 
 // token returns the job token, or nil if none is configured.
 func (e environment) token() ([]byte, error) {
-	token, file := e.get("RINGO_TOKEN"), e.get("RINGO_TOKEN_FILE")
+	token := e.get("RINGO_TOKEN")
+	file := e.get("RINGO_TOKEN_FILE")
 	switch {
 	case token != "" && file != "":
 		return nil, errors.New("RINGO_TOKEN and RINGO_TOKEN_FILE are both set: unset one")

@@ -12,46 +12,64 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// environ returns a fake environment with variables given as "A=1 B=2".
+// environ returns a fake environment with variables given as "A=1 B=2". The last value of a variable
+// wins, so tests can append to the constants below. Two made-up variables describe the launcher daemon:
+// IN_A_CONTAINER hides it, and CONTROL_PORT is mpiexec's address on its command line.
 func environ(text string) environment {
 	vars := map[string]string{}
 	for _, field := range strings.Fields(text) {
 		name, value, _ := strings.Cut(field, "=")
 		vars[name] = value
 	}
+
+	findDaemon := func(variable string) daemon {
+		if vars["IN_A_CONTAINER"] != "" {
+			return daemon{}
+		}
+		return daemon{id: "daemon of " + variable[:len("PMI_RANK")], launcher: vars["CONTROL_PORT"]}
+	}
 	return environment{
 		get: func(name string) string { return vars[name] },
-		machine: machine{tempDir: "/tmp", hostname: "train-2", uid: 1000, daemon: func(variable string) daemon {
-			if vars["IN_A_CONTAINER"] != "" {
-				return daemon{}
-			}
-			return daemon{id: "daemon of " + variable[:8], launcher: vars["CONTROL_PORT"]}
-		}, networks: func() (all []netip.Prefix) {
-			for _, text := range []string{"127.0.0.1/8", "172.17.0.1/16", "10.1.0.2/24"} {
-				all = append(all, netip.MustParsePrefix(text))
-			}
-			return all
-		}},
+		machine: machine{
+			tempDir:  "/tmp",
+			hostname: "train-2",
+			uid:      1000,
+			networks: fakeNetworks,
+			daemon:   findDaemon,
+		},
 	}
 }
 
+func fakeNetworks() []netip.Prefix {
+	return []netip.Prefix{
+		netip.MustParsePrefix("127.0.0.1/8"),
+		netip.MustParsePrefix("172.17.0.1/16"), // a container bridge
+		netip.MustParsePrefix("10.1.0.2/24"),
+	}
+}
+
+// The variables that each launcher sets.
 const (
 	torchrun = "RANK=5 WORLD_SIZE=8 LOCAL_RANK=1 LOCAL_WORLD_SIZE=4 MASTER_ADDR=node-0 MASTER_PORT=29500 "
 	openmpi  = "OMPI_COMM_WORLD_RANK=2 OMPI_COMM_WORLD_SIZE=4 OMPI_COMM_WORLD_LOCAL_RANK=2 OMPI_COMM_WORLD_LOCAL_SIZE=4 " +
 		"PMIX_NAMESPACE=prterun-h-9@1 "
 	mpich = "PMI_RANK=1 PMI_SIZE=2 MPI_LOCALRANKID=1 MPI_LOCALNRANKS=2 "
+
+	// Slurm: the script of sbatch, a task of srun, and a task of srun that starts the ranks of its node.
 	batch = "SLURM_JOB_ID=4711 SLURM_PROCID=0 SLURM_NTASKS=8 SLURM_LOCALID=0 SLURM_NODEID=0 SLURM_JOB_NODELIST=n[1-2] "
 	step  = "SLURM_JOB_ID=4711 SLURM_STEP_ID=2 SLURM_PROCID=5 SLURM_STEP_NUM_TASKS=8 SLURM_NTASKS=8 " +
 		"SLURM_LOCALID=1 SLURM_NODEID=1 " +
 		"SLURM_STEP_TASKS_PER_NODE=4(x2) SLURM_STEP_NODELIST=n[09-10],login1 "
 	agents = "SLURM_JOB_ID=4711 SLURM_STEP_ID=0 SLURM_PROCID=1 SLURM_STEP_NUM_TASKS=2 SLURM_LOCALID=0 SLURM_NODEID=1 " +
 		"SLURM_STEP_TASKS_PER_NODE=1(x2) SLURM_STEP_NODELIST=n[09-10] "
-	pod = "JOB_COMPLETION_INDEX=2 RINGO_WORLD_SIZE=3 RINGO_SERVICE=ring.jobs.svc "
+
+	pod = "JOB_COMPLETION_INDEX=2 RINGO_WORLD_SIZE=3 RINGO_SERVICE=ring.jobs.svc " // of an indexed Job in Kubernetes
 )
 
 func TestFromEnv(t *testing.T) {
 	openmpiDir := fileAddress(environ("").machine.jobDir("openmpi prterun-h-9@1"))
 	mpichDir := fileAddress(environ("").machine.jobDir("mpich daemon of PMI_RANK"))
+
 	for _, test := range []struct {
 		name, env string
 		want      Launch
@@ -110,6 +128,7 @@ func TestFromEnv(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			got, found, err := fromEnv(environ(test.env))
 			got.Job = "" // see TestJob
+
 			if err != nil || !found || !reflect.DeepEqual(got, test.want) {
 				t.Errorf("got  %+v, %v, %v\nwant %+v", got, found, err, test.want)
 			}
@@ -138,7 +157,7 @@ func TestFromEnvNoLauncher(t *testing.T) {
 func TestFromEnvErrors(t *testing.T) {
 	for _, test := range []struct {
 		name, env string
-		words     []string
+		words     []string // that the error must contain
 	}{
 		{"not a number", torchrun + "RANK=five", []string{"RANK=five"}},
 		{"negative", torchrun + "RANK=-1", []string{"RANK=-1"}},
@@ -193,12 +212,15 @@ func TestTokenFile(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "token")
 	os.WriteFile(file, []byte("secret\n"), 0o600)
 	vars := "RINGO_RANK=0 RINGO_WORLD_SIZE=1 RINGO_TOKEN_FILE=" + file
-	if l, _, err := fromEnv(environ(vars)); err != nil || string(l.Token) != "secret" {
+	l, _, err := fromEnv(environ(vars))
+	if err != nil || string(l.Token) != "secret" {
 		t.Errorf("got %q, %v", l.Token, err)
 	}
-	_, _, err := fromEnv(environ(vars + "x"))
+
+	_, _, err = fromEnv(environ(vars + "x")) // another file name
 	assert.ErrorIs(t, err, os.ErrNotExist)
-	os.WriteFile(file, []byte("\n"), 0o600)
+
+	os.WriteFile(file, []byte("\n"), 0o600) // an empty token
 	_, _, err = fromEnv(environ(vars))
 	assert.ErrorContains(t, err, file)
 }
@@ -233,6 +255,7 @@ func TestJob(t *testing.T) {
 		assert.True(t, found, test.env)
 		assert.Equal(t, test.want, l.Job, test.env)
 	}
+
 	l, err := StoreFromEnv(environ(openmpi+"RINGO_JOB=mine").get, 0, 1)
 	require.NoError(t, err)
 	assert.Equal(t, "mine", l.Job)
@@ -242,9 +265,12 @@ func TestJobDir(t *testing.T) {
 	m := machine{tempDir: "/tmp", uid: 1}
 	assert.Equal(t, m.jobDir("a"), m.jobDir("a"), "the directory must be deterministic")
 	assert.NotEqual(t, m.jobDir("a"), m.jobDir("b"), "jobs must not share a directory")
-	assert.NotEqual(t, m.jobDir("a"), machine{tempDir: "/tmp", uid: 2}.jobDir("a"), "users must not share a directory")
+
+	otherUser := machine{tempDir: "/tmp", uid: 2}
+	assert.NotEqual(t, m.jobDir("a"), otherUser.jobDir("a"), "users must not share a directory")
 }
 
+// With the real machine, repeated calls must find the same directory.
 func TestFromEnvOfThisProcess(t *testing.T) {
 	get := environ(openmpi).get
 	a, found, err := FromEnv(get)
@@ -268,12 +294,14 @@ func TestStoreFromEnv(t *testing.T) {
 		{"RINGO_STORE=file:///d RINGO_SERVE=1", 1, Launch{Store: "file:///d"}},
 	} {
 		got, err := StoreFromEnv(environ(test.env).get, test.rank, 2)
-		test.want.Rank, test.want.WorldSize = test.rank, 2
-		if err != nil || got.Store != test.want.Store || got.Serve != test.want.Serve ||
-			string(got.Token) != string(test.want.Token) || got.Rank != test.rank || got.WorldSize != 2 {
+		sameStore := got.Store == test.want.Store && got.Serve == test.want.Serve
+		sameToken := string(got.Token) == string(test.want.Token)
+		sameRank := got.Rank == test.rank && got.WorldSize == 2
+		if err != nil || !sameStore || !sameToken || !sameRank {
 			t.Errorf("%q: got %+v, %v", test.env, got, err)
 		}
 	}
+
 	for _, text := range []string{"RINGO_STORE=x", "RINGO_STORE=tcp://h:1 RINGO_SERVE=maybe", "RINGO_TOKEN=a RINGO_TOKEN_FILE=b"} {
 		if got, err := StoreFromEnv(environ(text).get, 0, 2); err == nil {
 			t.Errorf("%q: got %+v", text, got)
@@ -290,9 +318,15 @@ func FuzzParseAddress(f *testing.F) {
 	} {
 		f.Add(text)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		a, err := ParseAddress(text)
-		if err == nil && (a.HostPort == "") == (a.Dir == "") {
+		if err != nil {
+			return
+		}
+		hasHostPort := a.HostPort != ""
+		hasDir := a.Dir != ""
+		if hasHostPort == hasDir {
 			t.Fatalf("%q parsed as %+v", text, a)
 		}
 	})
@@ -303,6 +337,7 @@ func TestLocalRankOverridesLauncher(t *testing.T) {
 		l, _, err := fromEnv(environ(vars + "RINGO_LOCAL_RANK=0 RINGO_LOCAL_WORLD_SIZE=2"))
 		require.NoError(t, err, vars)
 		assert.Equal(t, [2]int{0, 2}, [2]int{l.LocalRank, l.LocalSize}, vars)
+
 		_, _, err = fromEnv(environ(vars + "RINGO_LOCAL_RANK=2 RINGO_LOCAL_WORLD_SIZE=2"))
 		assert.ErrorContains(t, err, "RINGO_LOCAL_RANK=2", vars)
 	}

@@ -13,12 +13,18 @@ import (
 type launcher struct {
 	name                                  string
 	rank, worldSize, localRank, localSize []string
-	countLocal                            func(environment) intVar // optional fallback for localSize
-	absent                                func(environment) bool   // optional; true ignores this launcher
-	// optional; returns the job ID
-	job   func(environment, detection) string
-	store func(environment, detection) (store string, err error)
+
+	countLocal func(environment) intVar // optional fallback for localSize
+	absent     func(environment) bool   // optional; true ignores this launcher
+	job        jobFunc                  // optional
+	store      storeFunc
 }
+
+// A jobFunc returns the job ID that a launcher provides, or "".
+type jobFunc func(environment, detection) string
+
+// A storeFunc derives the store address from a launcher's variables.
+type storeFunc func(environment, detection) (address string, err error)
 
 // launchers lists the supported launchers, innermost first: each can run inside a later one.
 var launchers = []launcher{
@@ -38,7 +44,7 @@ var launchers = []launcher{
 		localRank: []string{"OMPI_COMM_WORLD_LOCAL_RANK"},
 		localSize: []string{"OMPI_COMM_WORLD_LOCAL_SIZE"},
 		job:       pmixJob,
-		store:     mpiStore(ompiHost),
+		store:     ompiStore,
 	},
 	{
 		name:      "mpich",
@@ -47,7 +53,7 @@ var launchers = []launcher{
 		localRank: []string{"MPI_LOCALRANKID"},
 		localSize: []string{"MPI_LOCALNRANKS"},
 		job:       hydraJob,
-		store:     mpiStore(hydraHost),
+		store:     hydraStore,
 	},
 	{
 		name:       "slurm",
@@ -75,56 +81,81 @@ func (e environment) detections() ([]detection, error) {
 		if l.name == "kubernetes" && len(detections) > 0 {
 			continue // the index identifies the pod, not the rank
 		}
-		c, err := l.read(e)
+		d, err := l.read(e)
 		if err != nil {
 			return nil, err
 		}
-		if c == nil || c.launcher == "slurm" && e.startedAgents(*c, detections) {
+		if d == nil {
 			continue
 		}
-		detections = append(detections, *c)
+		if d.launcher == "slurm" && e.startedAgents(*d, detections) {
+			continue
+		}
+		detections = append(detections, *d)
 	}
 	return detections, nil
 }
 
 // torchrunStore derives the store address from MASTER_ADDR and MASTER_PORT.
 func torchrunStore(e environment, _ detection) (string, error) {
-	host, text := e.get("MASTER_ADDR"), e.get("MASTER_PORT")
-	if host == "" || text == "" {
-		return "", fmt.Errorf("MASTER_ADDR=%s and MASTER_PORT=%s: both must be set", host, text)
+	host := e.get("MASTER_ADDR")
+	portText := e.get("MASTER_PORT")
+	if host == "" || portText == "" {
+		return "", fmt.Errorf("MASTER_ADDR=%s and MASTER_PORT=%s: both must be set", host, portText)
 	}
-	port, err := strconv.ParseUint(text, 10, 16)
-	if agent, _ := strconv.ParseBool(e.get("TORCHELASTIC_USE_AGENT_STORE")); agent {
+
+	port, err := strconv.ParseUint(portText, 10, 16)
+	agentHoldsPort, _ := strconv.ParseBool(e.get("TORCHELASTIC_USE_AGENT_STORE"))
+	if agentHoldsPort {
 		port++
 	}
 	if err != nil || port == 0 || port > 65535 {
-		return "", fmt.Errorf("MASTER_PORT=%s: the resulting store port must be from 1 to 65535", text)
+		return "", fmt.Errorf("MASTER_PORT=%s: the resulting store port must be from 1 to 65535", portText)
 	}
 	return tcpAddress(host, int(port)), nil
 }
 
-// kubernetesStore returns the address of pod 0 of an indexed Job.
-func kubernetesStore(e environment, c detection) (string, error) {
-	service := e.get("RINGO_SERVICE")
-	if service == "" {
-		return "", errors.New("RINGO_SERVICE, the Job's headless service, is not set")
+// kubernetesStore returns the address of pod 0 of an indexed Job, whose DNS name is JOB-0.SERVICE.
+func kubernetesStore(e environment, d detection) (string, error) {
+	service, port, err := kubernetesService(e)
+	if err != nil {
+		return "", err
 	}
-	port := defaultPort
-	if host, text, err := net.SplitHostPort(service); err == nil {
-		n, err := strconv.ParseUint(text, 10, 16)
-		if err != nil || n == 0 {
-			return "", fmt.Errorf("RINGO_SERVICE=%s: want a name, or name:port", service)
-		}
-		service, port = host, int(n)
-	}
-	job := e.get("JOB_NAME")
-	if job == "" {
-		var ok bool
-		job, ok = strings.CutSuffix(e.machine.hostname, "-"+strconv.Itoa(c.rank.value))
-		if !ok || job == "" {
-			return "", fmt.Errorf("host name %s does not end in -%d (%v): set JOB_NAME to the Job's name",
-				e.machine.hostname, c.rank.value, c.rank)
-		}
+	job, err := kubernetesJobName(e, d)
+	if err != nil {
+		return "", err
 	}
 	return tcpAddress(job+"-0."+service, port), nil
+}
+
+// kubernetesService parses RINGO_SERVICE, which is a name with an optional port.
+func kubernetesService(e environment) (name string, port int, err error) {
+	service := e.get("RINGO_SERVICE")
+	if service == "" {
+		return "", 0, errors.New("RINGO_SERVICE, the Job's headless service, is not set")
+	}
+
+	name, portText, err := net.SplitHostPort(service)
+	if err != nil { // there is no port
+		return service, defaultPort, nil
+	}
+	n, err := strconv.ParseUint(portText, 10, 16)
+	if err != nil || n == 0 {
+		return "", 0, fmt.Errorf("RINGO_SERVICE=%s: want a name, or name:port", service)
+	}
+	return name, int(n), nil
+}
+
+// kubernetesJobName returns JOB_NAME, or else derives the name from the pod's host name, JOB-INDEX.
+func kubernetesJobName(e environment, d detection) (string, error) {
+	if job := e.get("JOB_NAME"); job != "" {
+		return job, nil
+	}
+
+	job, ok := strings.CutSuffix(e.machine.hostname, "-"+strconv.Itoa(d.rank.value))
+	if !ok || job == "" {
+		return "", fmt.Errorf("host name %s does not end in -%d (%v): set JOB_NAME to the Job's name",
+			e.machine.hostname, d.rank.value, d.rank)
+	}
+	return job, nil
 }

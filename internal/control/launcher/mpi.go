@@ -5,104 +5,82 @@ import (
 	"fmt"
 	"hash/fnv"
 	"net"
-	"net/netip"
-	"slices"
 	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/control/hostlist"
 )
 
-// mpiStore returns a function that derives the store address for an MPI launcher. A single-host job
-// uses a directory. Other jobs use the first host of the Slurm allocation, if any, or else the
-// launcher's host. The host function returns that host and whether it is the local one.
-func mpiStore(host func(environment, detection) (host string, local bool)) func(environment, detection) (string, error) {
-	return func(e environment, c detection) (string, error) {
-		if c.localSize.name == "" {
-			return "", fmt.Errorf("cannot derive a store address for %v: %s must both be set", c.worldSize, c.localVars)
-		}
-		job := e.runID([]detection{c})
-		if c.localSize.value == c.worldSize.value {
-			if job == "" {
-				return "", errors.New("cannot determine a job ID: set RINGO_JOB to a unique name for each run")
-			}
-			return fileAddress(e.machine.jobDir(job)), nil
-		}
-		if first, err := hostlist.First(e.get("SLURM_JOB_NODELIST")); err == nil {
-			return tcpAddress(first, portFor(e.job([]detection{c}))), nil
-		}
-		launcherHost, local := host(e, c)
-		switch {
-		case launcherHost == "":
-			return "", fmt.Errorf("cannot derive a store address for a multi-host job (%v with %v)", c.worldSize, c.localSize)
-		case c.rank.value == 0 && !local:
-			return "", fmt.Errorf("rank 0 must run on the launcher's host %s, but runs on %s", launcherHost, e.machine.hostname)
-		}
-		return tcpAddress(launcherHost, portFor(job)), nil
+// A hostFunc returns the host on which mpirun or mpiexec runs, or "", and whether it is this host.
+type hostFunc func(environment, detection) (host string, local bool)
+
+func ompiStore(e environment, d detection) (string, error) { return mpiStore(e, d, ompiHost) }
+
+func hydraStore(e environment, d detection) (string, error) { return mpiStore(e, d, hydraHost) }
+
+// mpiStore derives the store address for an MPI launcher. A single-host job uses a directory. Other
+// jobs use the first host of the Slurm allocation, if any, or else the launcher's host.
+func mpiStore(e environment, d detection, launcherHost hostFunc) (string, error) {
+	if !d.localSize.isSet() {
+		return "", fmt.Errorf("cannot derive a store address for %v: %s must both be set", d.worldSize, d.localVars)
 	}
+
+	runID := e.runID([]detection{d})
+	if d.singleHost() {
+		if runID == "" {
+			return "", errors.New("cannot determine a job ID: set RINGO_JOB to a unique name for each run")
+		}
+		return fileAddress(e.machine.jobDir(runID)), nil
+	}
+
+	if firstHost, err := hostlist.First(e.get("SLURM_JOB_NODELIST")); err == nil {
+		job := e.job([]detection{d}) // unlike runID, it falls back to the allocation's ID
+		return tcpAddress(firstHost, portFor(job)), nil
+	}
+
+	host, local := launcherHost(e, d)
+	if host == "" {
+		return "", fmt.Errorf("cannot derive a store address for a multi-host job (%v with %v)", d.worldSize, d.localSize)
+	}
+	if d.rank.value == 0 && !local {
+		// Rank 0 serves the store, and the others look for it on the launcher's host.
+		return "", fmt.Errorf("rank 0 must run on the launcher's host %s, but runs on %s", host, e.machine.hostname)
+	}
+	return tcpAddress(host, portFor(runID)), nil
 }
 
-// portFor hashes a job ID to a port from 28000 to 28999.
+// portFor hashes a job ID to a port.
 func portFor(job string) int {
 	h := fnv.New32a()
 	h.Write([]byte(job))
-	return 28000 + int(h.Sum32()%1000)
+	return firstDerivedPort + int(h.Sum32()%numDerivedPorts)
 }
 
-// ompiHost returns the host of Open MPI's mpirun. Version 4 exports its addresses; version 5 embeds
-// its host name in the PMIx namespace.
+// ompiHost returns the host of Open MPI's mpirun.
 func ompiHost(e environment, _ detection) (host string, local bool) {
-	// Example: 21364736.0;tcp://192.0.2.2,10.0.0.2:58659;tcp6://[fd00::2]:53895
+	// Version 4 exports mpirun's addresses: 21364736.0;tcp://192.0.2.2,10.0.0.2:58659;tcp6://[fd00::2]:53895
 	uri := e.get("OMPI_MCA_orte_hnp_uri")
 	if _, rest, ok := strings.Cut(uri, ";tcp://"); ok {
-		list, _, _ := strings.Cut(rest, ":")
+		addresses, _, _ := strings.Cut(rest, ":")
 		local = uri == e.get("OMPI_MCA_orte_local_daemon_uri")
-		return e.machine.nearest(strings.Split(list, ","), local), local
+		return e.machine.nearest(strings.Split(addresses, ","), local), local
 	}
-	name, _, _ := strings.Cut(e.get("PMIX_NAMESPACE"), "@") // prterun-HOST-PID@1
-	name, ok := strings.CutPrefix(name, "prterun-")
-	last := strings.LastIndexByte(name, '-')
-	if !ok || last <= 0 {
+
+	// Version 5 embeds its host name, which may contain dashes, in the namespace: prterun-HOST-PID@1
+	namespace, _, _ := strings.Cut(e.get("PMIX_NAMESPACE"), "@")
+	hostAndPID, ok := strings.CutPrefix(namespace, "prterun-")
+	dash := strings.LastIndexByte(hostAndPID, '-')
+	if !ok || dash <= 0 {
 		return "", false
 	}
-	return name[:last], e.machine.isLocal(name[:last])
+	host = hostAndPID[:dash]
+	return host, e.machine.isLocal(host)
 }
 
 // hydraHost returns the host of MPICH's mpiexec, taken from the local daemon's command line.
-func hydraHost(e environment, c detection) (host string, local bool) {
-	host, _, err := net.SplitHostPort(e.hydraDaemon(c).launcher)
+func hydraHost(e environment, d detection) (host string, local bool) {
+	host, _, err := net.SplitHostPort(e.hydraDaemon(d).launcher)
 	if err != nil {
 		return "", false
 	}
 	return host, e.machine.isLocal(host)
-}
-
-// isLocal reports whether host is this machine's name, ignoring the domain, or one of its
-// addresses.
-func (m machine) isLocal(host string) bool {
-	if a, err := netip.ParseAddr(host); err == nil {
-		return slices.ContainsFunc(m.networks(), func(p netip.Prefix) bool { return p.Addr() == a })
-	}
-	host, _, _ = strings.Cut(host, ".")
-	name, _, _ := strings.Cut(m.hostname, ".")
-	return strings.EqualFold(host, name)
-}
-
-// nearest returns the address most likely to be reachable, preferring directly attached subnets.
-// Unless local is true, it skips addresses that this host also has, such as a container bridge's.
-func (m machine) nearest(addresses []string, local bool) string {
-	networks := m.networks()
-	best := ""
-	for _, text := range addresses {
-		a, err := netip.ParseAddr(text)
-		if err != nil || !local && slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Addr() == a }) {
-			continue
-		}
-		if slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Contains(a) }) {
-			return text
-		}
-		if best == "" {
-			best = text
-		}
-	}
-	return best
 }

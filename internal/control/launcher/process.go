@@ -21,21 +21,38 @@ func OfProcess(pid int) (Launch, bool, error) {
 	if err != nil {
 		return Launch{}, false, fmt.Errorf("%w: %w", ErrNoEnvironment, err)
 	}
-	environ, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
+	variables, err := readEnviron(pid)
 	if err != nil {
 		return Launch{}, false, fmt.Errorf("%w: %w", ErrNoEnvironment, err)
 	}
+
+	// Relative paths refer to that process's working directory.
+	for _, name := range []string{"RINGO_TOKEN_FILE", "RINGO_TLS_CERT", "RINGO_TLS_KEY", "RINGO_TLS_CA"} {
+		file := variables[name]
+		if file != "" && !filepath.IsAbs(file) {
+			variables[name] = fmt.Sprintf("/proc/%d/cwd/%s", pid, file)
+		}
+	}
+
+	e := environment{
+		get:     func(name string) string { return variables[name] },
+		machine: localMachine(p.Parent),
+	}
+	e.machine.tempDir = cmp.Or(variables["TMPDIR"], "/tmp") // what os.TempDir returns in that process
+	return fromEnv(e)
+}
+
+// readEnviron returns the variables with which a process was started.
+func readEnviron(pid int) (map[string]string, error) {
+	environ, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
+	if err != nil {
+		return nil, err
+	}
+
 	variables := map[string]string{}
 	for v := range strings.SplitSeq(string(environ), "\x00") {
 		name, value, _ := strings.Cut(v, "=")
 		variables[name] = value
 	}
-	for _, name := range []string{"RINGO_TOKEN_FILE", "RINGO_TLS_CERT", "RINGO_TLS_KEY", "RINGO_TLS_CA"} {
-		if file := variables[name]; file != "" && !filepath.IsAbs(file) {
-			variables[name] = fmt.Sprintf("/proc/%d/cwd/%s", pid, file)
-		}
-	}
-	m := localMachine(p.Parent)
-	m.tempDir = cmp.Or(variables["TMPDIR"], "/tmp")
-	return fromEnv(environment{get: func(name string) string { return variables[name] }, machine: m})
+	return variables, nil
 }

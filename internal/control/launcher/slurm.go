@@ -11,23 +11,28 @@ import (
 // noSlurmStep reports whether this process is outside a regular Slurm job step. Batch and
 // interactive steps have a name or a reserved ID near 2^32.
 func noSlurmStep(e environment) bool {
+	const firstReservedStep = 0xfffffff0
 	step, err := strconv.ParseUint(e.get("SLURM_STEP_ID"), 10, 32)
-	return err != nil || step >= 0xfffffff0
+	return err != nil || step >= firstReservedStep
 }
 
 // startedAgents reports whether the Slurm step's tasks are torchrun agents or MPI daemons rather
-// than ranks. The ranks then merely inherit the step's variables.
+// than ranks. The ranks then merely inherit the step's variables. inner holds the launchers that were
+// detected inside the step.
 func (e environment) startedAgents(step detection, inner []detection) bool {
 	if step.worldSize.value == 1 {
 		return true // a single agent or a shell
 	}
+
 	tasks := e.get("SLURM_STEP_TASKS_PER_NODE") // "1(x4)" is one task on each of four nodes
-	onePerNode := tasks == "1" || strings.HasPrefix(tasks, "1(x") && strings.HasSuffix(tasks, ")")
+	onePerNode := tasks == "1" || (strings.HasPrefix(tasks, "1(x") && strings.HasSuffix(tasks, ")"))
 	if !onePerNode || len(inner) == 0 {
 		return false
 	}
-	agent := inner[0].launcher == "torchrun" && e.get("TORCHELASTIC_RUN_ID") != ""
-	return agent || inner[0].worldSize.value > step.worldSize.value
+
+	torchrunAgent := inner[0].launcher == "torchrun" && e.get("TORCHELASTIC_RUN_ID") != ""
+	moreRanksThanTasks := inner[0].worldSize.value > step.worldSize.value
+	return torchrunAgent || moreRanksThanTasks
 }
 
 // slurmLocalSize returns the number of tasks on node SLURM_NODEID, or the zero intVar if unknown.
@@ -39,22 +44,33 @@ func slurmLocalSize(e environment) intVar {
 	if err != nil {
 		return intVar{}
 	}
+
 	for item := range strings.SplitSeq(e.get(name), ",") {
-		text, times, repeated := strings.Cut(strings.TrimSuffix(item, ")"), "(x")
-		tasks, err := strconv.ParseUint(text, 10, 20)
-		nodes := uint64(1)
-		if repeated && err == nil {
-			nodes, err = strconv.ParseUint(times, 10, 32)
-		}
-		if err != nil || tasks == 0 {
+		tasks, nodes, ok := parseTaskCount(item)
+		if !ok {
 			return intVar{}
 		}
 		if node < nodes {
 			return intVar{name: name, value: int(tasks)}
 		}
-		node -= nodes
+		node -= nodes // now relative to the next item
 	}
 	return intVar{}
+}
+
+// parseTaskCount parses "TASKS(xNODES)", or "TASKS" for a single node.
+func parseTaskCount(item string) (tasks, nodes uint64, ok bool) {
+	tasksText, nodesText, repeated := strings.Cut(strings.TrimSuffix(item, ")"), "(x")
+	tasks, err := strconv.ParseUint(tasksText, 10, 20) // less than maxRanks
+	if err != nil || tasks == 0 {
+		return 0, 0, false
+	}
+	if !repeated {
+		return tasks, 1, true
+	}
+
+	nodes, err = strconv.ParseUint(nodesText, 10, 32)
+	return tasks, nodes, err == nil
 }
 
 // slurmStore returns an address on the step's first host, with a port derived from the job and step
@@ -65,10 +81,12 @@ func slurmStore(e environment, _ detection) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("SLURM_STEP_NODELIST=%s: %w", list, err)
 	}
+
 	job, err := strconv.ParseUint(e.get("SLURM_JOB_ID"), 10, 32)
 	if err != nil {
 		return "", fmt.Errorf("SLURM_JOB_ID=%s: want a number", e.get("SLURM_JOB_ID"))
 	}
 	step, _ := strconv.ParseUint(e.get("SLURM_STEP_ID"), 10, 32) // validated by noSlurmStep
-	return tcpAddress(host, 28000+int((job*31+step)%1000)), nil
+	port := firstDerivedPort + int((job*31+step)%numDerivedPorts)
+	return tcpAddress(host, port), nil
 }

@@ -9,7 +9,7 @@ import (
 func TestSlurmLocalSize(t *testing.T) {
 	for _, test := range []struct {
 		tasks, node string
-		want        int
+		want        int // 0 if unknown
 	}{
 		{"4", "0", 4},
 		{"4(x2),1", "0", 4},
@@ -23,7 +23,8 @@ func TestSlurmLocalSize(t *testing.T) {
 		{"4(x", "0", 0},
 		{"0(x2)", "0", 0},
 	} {
-		got := slurmLocalSize(environ("SLURM_STEP_TASKS_PER_NODE=" + test.tasks + " SLURM_NODEID=" + test.node))
+		e := environ("SLURM_STEP_TASKS_PER_NODE=" + test.tasks + " SLURM_NODEID=" + test.node)
+		got := slurmLocalSize(e)
 		assert.Equal(t, test.want, got.value, "%q on node %q", test.tasks, test.node)
 	}
 }
