@@ -314,7 +314,7 @@ func TestStoreFromEnv(t *testing.T) {
 
 func FuzzParseAddress(f *testing.F) {
 	for _, text := range []string{
-		"tcp://h:1", "tcp://[::1]:29500", "tcp://[fe80::1%25eth0]:9", "file:///a/b%20c", "tcp://:1", "file://h/d",
+		"tcp://h:1", "tcp://[::1]:29500", "tcp://[fe80::1%25eth0]:9", "file:///a/b%20c", "tcp://:1", "file://h/d", "etcd://h:1",
 	} {
 		f.Add(text)
 	}
@@ -324,11 +324,14 @@ func FuzzParseAddress(f *testing.F) {
 		if err != nil {
 			return
 		}
-		hasHostPort := a.HostPort != ""
-		hasDir := a.Dir != ""
-		if hasHostPort == hasDir {
-			t.Fatalf("%q parsed as %+v", text, a)
+
+		forms := 0
+		for _, set := range []bool{a.HostPort != "", a.Dir != "", a.URL != nil} {
+			if set {
+				forms++
+			}
 		}
+		require.Equal(t, 1, forms, "%q parsed as %+v", text, a)
 	})
 }
 
