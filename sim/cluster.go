@@ -28,20 +28,36 @@ type Node struct {
 	Links [][]float64
 }
 
+// maxNodeGPUs is the number of bits in a Pool's bitmap of one node.
+const maxNodeGPUs = 64
+
 func (n *Node) validate() error {
-	if n.GPUs < 0 || n.GPUs > 64 {
-		return fmt.Errorf("sim: node %s has %d GPUs; want 0 to 64", n.Name, n.GPUs)
+	if n.GPUs < 0 || n.GPUs > maxNodeGPUs {
+		return fmt.Errorf("sim: node %s has %d GPUs; want 0 to %d", n.Name, n.GPUs, maxNodeGPUs)
 	}
-	if !(min(n.CPUs, n.MemoryGB) >= 0) || n.Speed != 0 && !(n.Speed >= 1e-3 && n.Speed <= 1e3) {
+
+	// Both conditions are false for NaN.
+	validResources := n.CPUs >= 0 && n.MemoryGB >= 0
+	validSpeed := n.Speed == 0 || (n.Speed >= 1e-3 && n.Speed <= 1e3)
+	if !validResources || !validSpeed {
 		return fmt.Errorf("sim: node %s: CPUs and memory must not be negative, and speed must be from 0.001 to 1000", n.Name)
 	}
-	if n.Links != nil &&
-		(len(n.Links) != n.GPUs || slices.ContainsFunc(n.Links, func(row []float64) bool { return len(row) != n.GPUs })) {
+	return n.validateLinks()
+}
+
+func (n *Node) validateLinks() error {
+	if n.Links == nil {
+		return nil
+	}
+	hasWrongLength := func(row []float64) bool { return len(row) != n.GPUs }
+	if len(n.Links) != n.GPUs || slices.ContainsFunc(n.Links, hasWrongLength) {
 		return fmt.Errorf("sim: node %s has %d GPUs, so links must be a %[2]dx%[2]d matrix", n.Name, n.GPUs)
 	}
+
 	for from, row := range n.Links {
 		for to, gbPerS := range row {
-			if from != to && !(gbPerS > 0) {
+			positive := gbPerS > 0 // false for NaN
+			if from != to && !positive {
 				return fmt.Errorf("sim: node %s: the link from GPU %d to GPU %d has %g GB/s; want a positive bandwidth",
 					n.Name, from, to, gbPerS)
 			}
@@ -55,8 +71,8 @@ func (n *Node) validate() error {
 type Cluster struct {
 	Nodes    []Node
 	Topology *placement.Topology
-	first    []GPU // first GPU of each node, followed by the total GPU count
-	node     []int32
+	first    []GPU   // first GPU of each node, followed by the total GPU count
+	node     []int32 // index of each GPU's node
 }
 
 // New returns a cluster that retains nodes. As in [placement.NewTopology], levels are ordered from
@@ -75,6 +91,7 @@ func New(levels []placement.Level, nodes []Node) (*Cluster, error) {
 		}
 	}
 	c.first = append(c.first, GPU(len(c.node)))
+
 	var err error
 	c.Topology, err = placement.NewTopology(levels, topoNodes)
 	return c, err
@@ -97,6 +114,7 @@ func Uniform(nodes, gpus int, levels []placement.Level) (*Cluster, error) {
 	if nodes < 1 || nodes > MaxNodes || gpus < 1 {
 		return nil, fmt.Errorf("sim: got %d nodes of %d GPUs; want 1 to %d nodes with at least 1 GPU each", nodes, gpus, MaxNodes)
 	}
+
 	all := make([]Node, nodes)
 	for i := range all {
 		all[i] = Node{Name: fmt.Sprintf("n%d", i), GPUs: gpus}
@@ -112,6 +130,11 @@ func (c *Cluster) NodeOf(g GPU) int { return int(c.node[g]) }
 
 // FirstGPU returns the lowest-numbered GPU of a node.
 func (c *Cluster) FirstGPU(node int) GPU { return c.first[node] }
+
+// nodeNamed returns the index of the node with the given name, or -1.
+func (c *Cluster) nodeNamed(name string) int {
+	return slices.IndexFunc(c.Nodes, func(n Node) bool { return n.Name == name })
+}
 
 // NodeCount is a number of GPUs on one node.
 type NodeCount struct{ Node, GPUs int }

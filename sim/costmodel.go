@@ -32,14 +32,20 @@ func (c *Constant) Update(jobs []*JobState) []*JobState { return jobs }
 
 // Rate implements [CostModel].
 func (c *Constant) Rate(j *JobState) Rate {
-	r := Rate{int64(len(j.Alloc)), int64(j.GPUs)}
-	if c.Factor <= 1 {
-		return r
+	linear := Rate{Work: int64(len(j.Alloc)), Time: int64(j.GPUs)}
+	if c.Factor <= 1 || !c.spansNodes(j.Alloc) {
+		return linear
 	}
-	for _, g := range j.Alloc {
-		if c.Cluster.node[g] != c.Cluster.node[j.Alloc[0]] {
-			return Rate{r.Work * 1e6, r.Time * int64(c.Factor*1e6)}
+	const precision = 1e6 // a Rate consists of integers, so Factor keeps six decimal places
+	return Rate{Work: linear.Work * precision, Time: linear.Time * int64(c.Factor*precision)}
+}
+
+// spansNodes reports whether alloc has GPUs on more than one node.
+func (c *Constant) spansNodes(alloc []GPU) bool {
+	for _, g := range alloc {
+		if c.Cluster.NodeOf(g) != c.Cluster.NodeOf(alloc[0]) {
+			return true
 		}
 	}
-	return r
+	return false
 }

@@ -20,12 +20,19 @@ type event struct {
 	job     *JobState
 }
 
+// stale reports whether e is a jobEvent that no longer applies, because the job's allocation or rate
+// has changed since. Such events stay in the heap until they reach its head.
+func (e *event) stale() bool {
+	return e.kind == jobEvent && e.version != e.job.version
+}
+
 // eventQueue is a min-heap ordered by time, kind and sequence number.
 type eventQueue []event
 
-func (e eventQueue) Len() int { return len(e) }
-func (e eventQueue) Less(i, j int) bool {
-	a, b := &e[i], &e[j]
+func (q eventQueue) Len() int { return len(q) }
+
+func (q eventQueue) Less(i, j int) bool {
+	a, b := &q[i], &q[j]
 	switch {
 	case a.at != b.at:
 		return a.at < b.at
@@ -34,30 +41,42 @@ func (e eventQueue) Less(i, j int) bool {
 	}
 	return a.seq < b.seq
 }
-func (e eventQueue) Swap(i, j int) { e[i], e[j] = e[j], e[i] }
+
+func (q eventQueue) Swap(i, j int) { q[i], q[j] = q[j], q[i] }
 
 // Push implements heap.Interface.
-func (e *eventQueue) Push(x any) { *e = append(*e, x.(event)) }
+func (q *eventQueue) Push(x any) { *q = append(*q, x.(event)) }
 
 // Pop implements heap.Interface.
-func (e *eventQueue) Pop() any {
-	last := (*e)[len(*e)-1]
-	*e = (*e)[:len(*e)-1]
+func (q *eventQueue) Pop() any {
+	last := (*q)[len(*q)-1]
+	*q = (*q)[:len(*q)-1]
 	return last
 }
 
-func (e *eventQueue) add(x event) {
-	if x.at < Never {
-		heap.Push(e, x)
+// add queues e, unless its time is Never.
+func (q *eventQueue) add(e event) {
+	if e.at < Never {
+		heap.Push(q, e)
 	}
 }
 
-func (e *eventQueue) next() event { return heap.Pop(e).(event) }
+// next removes and returns the first event, which may be stale.
+func (q *eventQueue) next() event { return heap.Pop(q).(event) }
 
-// pending discards stale events from the head of the queue and returns the queue's length.
-func (e *eventQueue) pending() int {
-	for len(*e) > 0 && (*e)[0].kind == jobEvent && (*e)[0].version != (*e)[0].job.version {
-		heap.Pop(e)
+// hasEventAt reports whether the first event has the given time.
+func (q eventQueue) hasEventAt(at Time) bool {
+	return len(q) > 0 && q[0].at == at
+}
+
+// nextTime returns the time of the first event that is not stale, or Never if there is none. It
+// discards the stale events before it.
+func (q *eventQueue) nextTime() Time {
+	for len(*q) > 0 {
+		if first := &(*q)[0]; !first.stale() {
+			return first.at
+		}
+		heap.Pop(q)
 	}
-	return len(*e)
+	return Never
 }

@@ -47,18 +47,22 @@ func (j *JobState) ReportedLoss() (loss float64, ok bool) {
 // await lets real time pass until next, unless a report comes first. It returns the new time. A
 // simulation does not wait.
 func (s *simulation) await(ctx context.Context, next Time) (Time, *Report, error) {
-	if s.c.Executor == nil {
+	if s.config.Executor == nil {
 		return next, nil, nil
 	}
+
 	until := next
-	if s.c.Until > 0 {
-		until = min(next, s.c.Until)
+	if s.config.Until > 0 {
+		until = min(next, s.config.Until)
 	}
-	r, err := s.c.Executor.Wait(ctx, until)
-	if r == nil {
+	report, err := s.config.Executor.Wait(ctx, until)
+	if report == nil {
 		return next, nil, err
 	}
-	return min(max(r.At, s.now+1), until), r, err
+
+	// The clock must move forward, but not past the next event, even if the report took longer.
+	at := max(report.At, s.now+1)
+	return min(at, until), report, err
 }
 
 // handleReport applies r and reports whether the scheduler must run.
@@ -67,15 +71,17 @@ func (s *simulation) handleReport(r *Report) bool {
 	if j == nil {
 		return false
 	}
+
 	switch r.Kind {
 	case Progressed:
 		s.recordProgress(j, r)
-		if t, ok := s.c.Scheduler.(Terminator); !ok || !t.Converged(j) {
+		terminator, canStopEarly := s.config.Scheduler.(Terminator)
+		if !canStopEarly || !terminator.Converged(j) {
 			return false
 		}
-		s.end(j, s.now, false)
+		s.complete(j, s.now)
 	case Completed:
-		s.end(j, s.now, false)
+		s.complete(j, s.now)
 	case Failed:
 		if !j.Waiting() {
 			s.fail(j)
@@ -90,13 +96,16 @@ func (s *simulation) handleReport(r *Report) bool {
 func (s *simulation) recordProgress(j *JobState, r *Report) {
 	if r.Done > 0 {
 		s.updateProgress(j)
-		j.done = min(j.target, Time(min(r.Done, 1)*float64(j.Duration)))
+		reported := Time(min(r.Done, 1) * float64(j.Duration))
+		j.done = min(j.target, reported)
 		j.saved = min(j.saved, j.done)
 	}
+
 	if math.IsNaN(r.Loss) || math.IsInf(r.Loss, 0) {
 		return
 	}
-	if j.lastLoss = r.Loss; j.firstLoss == 0 {
+	j.lastLoss = r.Loss
+	if j.firstLoss == 0 {
 		j.firstLoss = max(r.Loss, 0)
 	}
 }

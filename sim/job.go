@@ -69,7 +69,9 @@ type Job struct {
 
 // LacksDuration reports whether the job's work is given only as steps or a batch size. Such a job
 // can be simulated only with a [Progress] model.
-func (j *Job) LacksDuration() bool { return j.Duration == 0 && (j.Steps > 0 || j.Batch > 0) }
+func (j *Job) LacksDuration() bool {
+	return j.Duration == 0 && (j.Steps > 0 || j.Batch > 0)
+}
 
 // Label returns the job's name, or its ID if it has no name.
 func (j *Job) Label() string { return cmp.Or(j.Name, strconv.Itoa(j.ID)) }
@@ -86,6 +88,21 @@ func (j *Job) MinGPUs() int {
 func (j *Job) MaxGPUs() int { return max(j.Max, j.GPUs) }
 
 // JobState is the runtime state of a submitted job. Schedulers must not modify it.
+//
+// A job goes through these states. Each transition is labeled with the type of its [Event]:
+//
+//	submit  +---------+ ----- start -----> +---------+ ---+
+//	------> | waiting |                    | running |    | start (a migration)
+//	        +---------+ <--- stop, fail -- +---------+ <--+
+//	             |                              |
+//	             | cancel       +-------+       | end, cancel
+//	             +------------> | ended | <-----+
+//	                            +-------+
+//
+// A [Submitter] causes submit, and the scheduler's decisions cause start and stop. A job ends when it
+// completes or reaches its time limit. A [Change] causes fail or cancel, and [Job.Cancel] causes
+// cancel. For a real job, a [Report] can also cause fail, cancel or end, the last even while the
+// job is waiting.
 type JobState struct {
 	*Job
 	// Alloc holds the job's GPUs, indexed by rank. It is nil unless the job is running.
@@ -102,49 +119,28 @@ type JobState struct {
 	// Speed is the relative speed set by the scheduler; see [Decision].
 	Speed float64
 
-	now             *Time
-	seq             int  // position in submission order
+	now     *Time       // the simulation's clock
+	seq     int         // position in submission order
+	version int         // incremented to invalidate queued events
+	grants  []Resources // see Decision.Grants
+
 	runTime         Time // run time accumulated before Since
 	gpuTime         Time // GPU time accumulated before Since
-	done            Time // work completed before rateSince
-	target          Time // work at which the job completes
-	rateSince       Time // start of the interval to which rate applies
-	rate            Rate // baseRate scaled by Speed and nodeSpeed
-	baseRate        Rate // rate given by the cost model
+	failedAfter     Time // run time at the last failure
 	networkOverhead Time // GPU time lost relative to the ideal placement
-	version         int  // incremented to invalidate queued events
-	progress        Progress
-	saved           Time        // work completed when the job last started
-	failedAfter     Time        // run time at the last failure
-	nodeSpeed       float64     // see simulation.nodeSpeed
-	grants          []Resources // see Decision.Grants
+
+	// Work is measured in the units of Job.Duration.
+	done   Time // work completed before rateSince
+	saved  Time // work completed when the job last started
+	target Time // work at which the job completes
+
+	rateSince Time     // start of the interval to which rate applies; in the future during Decision.Delay
+	rate      Rate     // baseRate scaled by Speed and nodeSpeed
+	baseRate  Rate     // rate given by the cost model
+	nodeSpeed float64  // see simulation.nodeSpeed
+	progress  Progress // if non-nil, replaces the rates
 
 	firstLoss, lastLoss float64 // see ReportedLoss
-}
-
-// Rate is a job's speed, expressed as the fraction Work/Time. A job with rate 1 completes in
-// [Job.Duration].
-type Rate struct{ Work, Time int64 }
-
-// scaled returns r multiplied by factor. It first expands the fraction to minimize rounding error.
-func (r Rate) scaled(factor float64) Rate {
-	k := (1 << 62) / max(r.Work, r.Time)
-	if factor > 1 {
-		return Rate{r.Work * k, int64(float64(r.Time*k) / factor)}
-	}
-	return Rate{int64(float64(r.Work*k) * factor), r.Time * k}
-}
-
-// Progress is a progress model for a job whose speed varies during training.
-type Progress interface {
-	// Place sets the job's allocation; nil stops the job. Training resumes after the launch delay.
-	Place(now Time, alloc []GPU, launch Time)
-	// Advance updates the model to now and reports whether, and when, the job completed.
-	Advance(now Time) (end Time, ended bool)
-	// Next returns the time of the next call to Advance, or Never if the job is waiting.
-	Next(now Time) Time
-	// Remaining estimates the remaining run time on the requested number of GPUs.
-	Remaining() Time
 }
 
 // Waiting reports whether the job has no GPUs.
@@ -164,7 +160,8 @@ func (j *JobState) GPUTime() Time {
 	if j.Waiting() {
 		return j.gpuTime
 	}
-	return min(j.gpuTime+scale(*j.now-j.Since, int64(len(j.Alloc)), 1, false), Never/2)
+	sinceChange := scale(*j.now-j.Since, int64(len(j.Alloc)), 1, roundDown)
+	return min(j.gpuTime+sinceChange, Never/2)
 }
 
 // WaitTime returns the total time the job has spent queued.
@@ -175,7 +172,8 @@ func (j *JobState) Done() Time {
 	if j.Waiting() || *j.now <= j.rateSince {
 		return j.done
 	}
-	return min(j.target, j.done+scale(*j.now-j.rateSince, j.rate.Work, j.rate.Time, false))
+	atCurrentRate := scale(*j.now-j.rateSince, j.rate.Work, j.rate.Time, roundDown)
+	return min(j.target, j.done+atCurrentRate)
 }
 
 // Remaining returns the remaining run time with the ideal placement.
@@ -203,7 +201,8 @@ func (j *JobState) Deadline() Time {
 	if j.Limit <= 0 {
 		return Never
 	}
-	return *j.now + j.Limit - (j.RunTime() - j.failedAfter)
+	sinceFailure := j.RunTime() - j.failedAfter
+	return *j.now + j.Limit - sinceFailure
 }
 
 // endTime returns the time at which the job completes at its current rate.
@@ -211,32 +210,80 @@ func (j *JobState) endTime() Time {
 	if j.rate.Work <= 0 {
 		return Never
 	}
-	return j.rateSince + scale(j.target-j.done, j.rate.Time, j.rate.Work, true)
-}
-
-// scale returns t*num/den, rounded down or up. It uses a 128-bit product and saturates at Never/2.
-func scale(t Time, num, den int64, up bool) Time {
-	if num == den {
-		return t
-	}
-	hi, lo := bits.Mul64(uint64(t), uint64(num))
-	if hi >= uint64(den) {
-		return Never / 2
-	}
-	q, r := bits.Div64(hi, lo, uint64(den))
-	if up && r > 0 {
-		q++
-	}
-	return Time(min(q, uint64(Never/2)))
+	// Rounding up ensures that Done has reached the target at that time.
+	return j.rateSince + scale(j.target-j.done, j.rate.Time, j.rate.Work, roundUp)
 }
 
 // useEstimate replaces j's progress model with a fixed amount of remaining work.
 func (j *JobState) useEstimate(work Time, costs CostModel) {
-	job := *j.Job
-	job.Duration, job.Steps, job.Batch = work, 0, 0
-	j.Job, j.progress, j.done, j.target, j.rateSince = &job, nil, 0, work, max(j.rateSince, *j.now)
+	job := *j.Job // the original simulation still uses j.Job
+	job.Duration = work
+	job.Steps = 0
+	job.Batch = 0
+
+	j.Job = &job
+	j.progress = nil
+	j.done = 0
+	j.target = work
+	j.rateSince = max(j.rateSince, *j.now)
 	if !j.Waiting() {
 		j.baseRate = costs.Rate(j)
 		j.rate = j.baseRate
 	}
+}
+
+// Progress is a progress model for a job whose speed varies during training.
+type Progress interface {
+	// Place sets the job's allocation; nil stops the job. Training resumes after the launch delay.
+	Place(now Time, alloc []GPU, launch Time)
+	// Advance updates the model to now and reports whether, and when, the job completed.
+	Advance(now Time) (end Time, ended bool)
+	// Next returns the time of the next call to Advance, or Never if the job is waiting.
+	Next(now Time) Time
+	// Remaining estimates the remaining run time on the requested number of GPUs.
+	Remaining() Time
+}
+
+// Rate is a job's speed, expressed as the fraction Work/Time. A job with rate 1 completes in
+// [Job.Duration].
+type Rate struct{ Work, Time int64 }
+
+// scaled returns r multiplied by factor. It first expands the fraction to minimize rounding error.
+func (r Rate) scaled(factor float64) Rate {
+	expansion := (1 << 62) / max(r.Work, r.Time)
+	r.Work *= expansion
+	r.Time *= expansion
+
+	// Neither term has room to grow, so one of them shrinks.
+	if factor > 1 {
+		r.Time = int64(float64(r.Time) / factor)
+	} else {
+		r.Work = int64(float64(r.Work) * factor)
+	}
+	return r
+}
+
+// rounding is the direction in which scale rounds.
+type rounding uint8
+
+const (
+	roundDown rounding = iota
+	roundUp
+)
+
+// scale returns t*num/den. It uses a 128-bit product and saturates at Never/2.
+func scale(t Time, num, den int64, round rounding) Time {
+	if num == den {
+		return t
+	}
+
+	hi, lo := bits.Mul64(uint64(t), uint64(num))
+	if hi >= uint64(den) { // the quotient does not fit in 64 bits
+		return Never / 2
+	}
+	quotient, remainder := bits.Div64(hi, lo, uint64(den))
+	if round == roundUp && remainder > 0 {
+		quotient++
+	}
+	return Time(min(quotient, uint64(Never/2)))
 }

@@ -8,7 +8,7 @@ import "math"
 type LossCurve float64
 
 // EarlyConvergence comes within 0.002 of the final loss after 40% of the job, like the converging
-// jobs in S. Agarwal et al., "Blox", 2024.
+// jobs in S. Agarwal et al., "Blox", 2024. It solves exp(-0.4k) = 0.002, which is 2/10^3.
 const EarlyConvergence LossCurve = (3*math.Ln10 - math.Ln2) / 0.4
 
 // At returns the normalized loss after the fraction p of the job.
@@ -16,6 +16,7 @@ func (k LossCurve) At(p float64) float64 {
 	if k == 0 {
 		return 1 - p
 	}
+	// Expm1(-k*p) is the change of exp(-k*p) since the start, and Expm1(-k) is its total change.
 	return 1 - math.Expm1(-float64(k)*p)/math.Expm1(-float64(k))
 }
 
@@ -24,5 +25,7 @@ func (k LossCurve) Reaches(loss float64) float64 {
 	if k == 0 {
 		return 1 - loss
 	}
-	return min(1, -math.Log1p((1-loss)*math.Expm1(-float64(k)))/float64(k))
+	// This is the formula of At, solved for p.
+	p := -math.Log1p((1-loss)*math.Expm1(-float64(k))) / float64(k)
+	return min(1, p)
 }

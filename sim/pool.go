@@ -8,19 +8,22 @@ import (
 // Pool is a set of free GPUs, together with the CPUs and memory left on their nodes. Schedulers
 // plan allocations on the copy returned by [View.Free].
 type Pool struct {
-	c     *Cluster
-	free  []uint64 // one bitmap per node
-	total int
-	held  []Resources // reserved along with each GPU; empty if no node limits CPUs or memory
-	job   *Job        // see For; nil if only GPUs need to be counted
+	cluster *Cluster
+	free    []uint64    // by node; bit i is set if the node's GPU i is free
+	total   int         // number of free GPUs
+	held    []Resources // reserved along with each GPU; empty if no node limits CPUs or memory
+	job     *Job        // see For; nil if only GPUs need to be counted
 }
 
+// newPool returns a pool in which all GPUs of c are free.
 func newPool(c *Cluster) *Pool {
-	p := &Pool{c: c, free: make([]uint64, len(c.Nodes)), total: c.GPUs()}
+	p := &Pool{cluster: c, free: make([]uint64, len(c.Nodes)), total: c.GPUs()}
 	for n := range c.Nodes {
 		p.free[n] = 1<<c.Nodes[n].GPUs - 1
 	}
-	if slices.ContainsFunc(c.Nodes, func(n Node) bool { return n.CPUs > 0 || n.MemoryGB > 0 }) {
+
+	limitsResources := func(n Node) bool { return n.CPUs > 0 || n.MemoryGB > 0 }
+	if slices.ContainsFunc(c.Nodes, limitsResources) {
 		p.held = make([]Resources, c.GPUs())
 	}
 	return p
@@ -28,7 +31,9 @@ func newPool(c *Cluster) *Pool {
 
 // set makes p a copy of from.
 func (p *Pool) set(from *Pool) {
-	p.c, p.total, p.job = from.c, from.total, from.job
+	p.cluster = from.cluster
+	p.total = from.total
+	p.job = from.job
 	p.free = append(p.free[:0], from.free...)
 	p.held = append(p.held[:0], from.held...)
 }
@@ -53,7 +58,10 @@ func (p *Pool) For(j *Job) *Pool {
 
 // Constrains reports whether CPUs, memory or GPU types can keep j from using a free GPU.
 func (p *Pool) Constrains(j *Job) bool {
-	return j.Speeds != nil || len(p.held) > 0 && (j.CPUs > 0 || j.MemoryGB > 0)
+	if j.Speeds != nil {
+		return true
+	}
+	return len(p.held) > 0 && (j.CPUs > 0 || j.MemoryGB > 0)
 }
 
 // Total returns the number of free GPUs, whether or not the selected job can use them.
@@ -83,39 +91,59 @@ func (p *Pool) usableOn(node int) int {
 	if p.free[node] == 0 {
 		return 0
 	}
-	return min(bits.OnesCount64(p.free[node]), p.c.Nodes[node].ranksWithin(p.job, p.unreserved(node)))
+	freeGPUs := bits.OnesCount64(p.free[node])
+	ranksThatFit := p.cluster.Nodes[node].ranksWithin(p.job, p.unreserved(node))
+	return min(freeGPUs, ranksThatFit)
 }
 
 // unreserved returns the CPUs and memory left on a node.
 func (p *Pool) unreserved(node int) Resources {
-	left := p.c.Nodes[node].Capacity()
-	if len(p.held) > 0 {
-		for _, r := range p.held[p.c.first[node]:p.c.first[node+1]] {
-			left.CPUs -= r.CPUs
-			left.MemoryGB -= r.MemoryGB
-		}
+	left := p.cluster.Nodes[node].Capacity()
+	if len(p.held) == 0 {
+		return left
+	}
+	first, end := p.cluster.first[node], p.cluster.first[node+1]
+	for _, r := range p.held[first:end] {
+		left.CPUs -= r.CPUs
+		left.MemoryGB -= r.MemoryGB
 	}
 	return left
 }
 
+// locate returns g's node and the mask of g in that node's bitmap.
+func (p *Pool) locate(g GPU) (node int32, mask uint64) {
+	node = p.cluster.node[g]
+	return node, 1 << (g - p.cluster.first[node])
+}
+
 // Contains reports whether g is free.
 func (p *Pool) Contains(g GPU) bool {
-	n := p.c.node[g]
-	return p.free[n]>>(g-p.c.first[n])&1 == 1
+	node, mask := p.locate(g)
+	return p.free[node]&mask != 0
 }
 
 // Fits reports whether the selected job can take gpus.
 func (p *Pool) Fits(gpus []GPU) bool {
-	return !slices.ContainsFunc(gpus, func(g GPU) bool { return !p.Contains(g) }) &&
-		!slices.ContainsFunc(p.c.CountByNode(gpus), func(nc NodeCount) bool { return p.OnNode(nc.Node) < nc.GPUs })
+	for _, g := range gpus {
+		if !p.Contains(g) {
+			return false
+		}
+	}
+	for _, wanted := range p.cluster.CountByNode(gpus) {
+		if p.OnNode(wanted.Node) < wanted.GPUs {
+			return false
+		}
+	}
+	return true
 }
 
 // Pick removes a node's n lowest-numbered free GPUs from the pool and appends them to gpus. n must
 // not exceed OnNode(node).
 func (p *Pool) Pick(gpus []GPU, node, n int) []GPU {
 	for range n {
-		gpus = append(gpus, p.c.first[node]+GPU(bits.TrailingZeros64(p.free[node])))
-		p.Take(gpus[len(gpus)-1:])
+		lowestFree := p.cluster.first[node] + GPU(bits.TrailingZeros64(p.free[node]))
+		p.Take([]GPU{lowestFree})
+		gpus = append(gpus, lowestFree)
 	}
 	return gpus
 }
@@ -123,10 +151,10 @@ func (p *Pool) Pick(gpus []GPU, node, n int) []GPU {
 // Take removes gpus from the pool. All of them must be free.
 func (p *Pool) Take(gpus []GPU) {
 	for _, g := range gpus {
-		n := p.c.node[g]
-		p.free[n] &^= 1 << (g - p.c.first[n])
+		node, mask := p.locate(g)
+		p.free[node] &^= mask
 		if p.job != nil {
-			p.hold(g, p.c.Nodes[n].Request(p.job))
+			p.hold(g, p.cluster.Nodes[node].Request(p.job))
 		}
 	}
 	p.total -= len(gpus)
@@ -136,8 +164,8 @@ func (p *Pool) Take(gpus []GPU) {
 // already be free.
 func (p *Pool) Release(gpus []GPU) {
 	for _, g := range gpus {
-		n := p.c.node[g]
-		p.free[n] |= 1 << (g - p.c.first[n])
+		node, mask := p.locate(g)
+		p.free[node] |= mask
 		p.hold(g, Resources{})
 	}
 	p.total += len(gpus)

@@ -27,7 +27,10 @@ func (r Resources) Holds(each Resources, limit int) int {
 
 // Capacity returns the node's resources. Those that it does not limit are infinite.
 func (n *Node) Capacity() Resources {
-	return Resources{cmp.Or(n.CPUs, math.Inf(1)), cmp.Or(n.MemoryGB, math.Inf(1))}
+	return Resources{
+		CPUs:     cmp.Or(n.CPUs, math.Inf(1)),
+		MemoryGB: cmp.Or(n.MemoryGB, math.Inf(1)),
+	}
 }
 
 // Request returns what one rank of j reserves on n unless [Decision.Grants] says otherwise.
@@ -35,16 +38,19 @@ func (n *Node) Request(j *Job) Resources {
 	if j.ProportionalSpeed > 0 {
 		return n.Share(j, n.GPUs)
 	}
-	return Resources{j.CPUs, j.MemoryGB}
+	return Resources{CPUs: j.CPUs, MemoryGB: j.MemoryGB}
 }
 
 // Share returns the demand of one rank of j, limited to one of so many equal parts of n. Memory is
 // limited only if the job can run with less; see [Job.ProportionalSpeed].
 func (n *Node) Share(j *Job, parts int) Resources {
-	all := n.Capacity()
-	share := Resources{min(j.CPUs, all.CPUs/float64(parts)), j.MemoryGB}
+	capacity := n.Capacity()
+	share := Resources{
+		CPUs:     min(j.CPUs, capacity.CPUs/float64(parts)),
+		MemoryGB: j.MemoryGB,
+	}
 	if j.ProportionalSpeed > 0 {
-		share.MemoryGB = min(j.MemoryGB, all.MemoryGB/float64(parts))
+		share.MemoryGB = min(j.MemoryGB, capacity.MemoryGB/float64(parts))
 	}
 	return share
 }
@@ -52,6 +58,7 @@ func (n *Node) Share(j *Job, parts int) Resources {
 // MaxRanks returns the number of j's ranks that fit on n when it is idle.
 func (n *Node) MaxRanks(j *Job) int { return n.ranksWithin(j, n.Capacity()) }
 
+// ranksWithin returns the number of j's ranks that fit on n with only the available resources.
 func (n *Node) ranksWithin(j *Job, available Resources) int {
 	if n.GPUSpeed(j) == 0 {
 		return 0
@@ -74,9 +81,12 @@ func (n *Node) HostSpeed(j *Job, granted Resources) float64 {
 	if j.ProportionalSpeed == 0 {
 		return 1 - shortfall(0, granted.CPUs, j.CPUs)
 	}
+
+	// The scarcer of the two resources determines the speed.
 	least := n.Share(j, n.GPUs)
-	return 1 - (1-j.ProportionalSpeed)*
-		max(shortfall(least.CPUs, granted.CPUs, j.CPUs), shortfall(least.MemoryGB, granted.MemoryGB, j.MemoryGB))
+	cpuShortfall := shortfall(least.CPUs, granted.CPUs, j.CPUs)
+	memoryShortfall := shortfall(least.MemoryGB, granted.MemoryGB, j.MemoryGB)
+	return 1 - (1-j.ProportionalSpeed)*max(cpuShortfall, memoryShortfall)
 }
 
 // shortfall returns 1 if has equals least and 0 if it reaches want, and is linear in between.
@@ -92,9 +102,11 @@ func (c *Cluster) Check(j *Job) error {
 	if j.MinGPUs() > c.GPUs() {
 		return fmt.Errorf("job %s needs %d GPUs, but the cluster has %d", j.Label(), j.MinGPUs(), c.GPUs())
 	}
+
 	ranks := 0
 	for n := range c.Nodes {
-		if ranks += c.Nodes[n].MaxRanks(j); ranks >= j.MinGPUs() {
+		ranks += c.Nodes[n].MaxRanks(j)
+		if ranks >= j.MinGPUs() {
 			return nil
 		}
 	}
@@ -104,11 +116,11 @@ func (c *Cluster) Check(j *Job) error {
 
 // granted returns the node of one of j's ranks and the resources that the rank reserves there.
 func (s *simulation) granted(j *JobState, rank int) (node int, r Resources) {
-	node = s.c.Cluster.NodeOf(j.Alloc[rank])
+	node = s.config.Cluster.NodeOf(j.Alloc[rank])
 	if j.grants != nil {
 		return node, j.grants[rank]
 	}
-	return node, s.c.Cluster.Nodes[node].Request(j.Job)
+	return node, s.config.Cluster.Nodes[node].Request(j.Job)
 }
 
 // reserve records the CPUs and memory of jobs whose allocations changed. It returns an error if a
@@ -120,21 +132,39 @@ func (s *simulation) reserve(jobs []*JobState) error {
 			s.free.hold(g, r)
 		}
 	}
+
+	// Check only now, since one job may have given up what another one receives.
 	for _, j := range jobs {
 		for rank := range j.Alloc {
-			n, r := s.granted(j, rank)
-			node, left := &s.c.Cluster.Nodes[n], s.free.unreserved(n)
-			switch speed := node.GPUSpeed(j.Job); {
-			case speed == 0:
-				return fmt.Errorf("sim: scheduler assigned node %s to job %s, which cannot use GPU type %q",
-					node.Name, j.Label(), node.Type)
-			case min(left.CPUs, left.MemoryGB, r.MemoryGB-node.Request(j.Job).MemoryGB) < -2*tolerance:
-				return fmt.Errorf("sim: scheduler assigned node %s to job %s without enough CPUs or memory", node.Name, j.Label())
-			case speed != 1 && j.progress != nil:
-				return fmt.Errorf("sim: job %s has measured step times, which cannot be combined with the GPU speed of node %s",
-					j.Label(), node.Name)
+			if err := s.checkRank(j, rank); err != nil {
+				return err
 			}
 		}
+	}
+	return nil
+}
+
+// checkRank returns an error if a rank of j, whose resources are reserved, cannot run on its node.
+func (s *simulation) checkRank(j *JobState, rank int) error {
+	n, granted := s.granted(j, rank)
+	node := &s.config.Cluster.Nodes[n]
+	speed := node.GPUSpeed(j.Job)
+	if speed == 0 {
+		return fmt.Errorf("sim: scheduler assigned node %s to job %s, which cannot use GPU type %q",
+			node.Name, j.Label(), node.Type)
+	}
+
+	// The node must not be overcommitted, and the rank needs all the memory that it requests. The
+	// margin exceeds that of Resources.Holds, so that it accepts whatever a Pool considers to fit.
+	left := s.free.unreserved(n)
+	extraMemoryGB := granted.MemoryGB - node.Request(j.Job).MemoryGB
+	if min(left.CPUs, left.MemoryGB, extraMemoryGB) < -2*tolerance {
+		return fmt.Errorf("sim: scheduler assigned node %s to job %s without enough CPUs or memory", node.Name, j.Label())
+	}
+
+	if speed != 1 && j.progress != nil {
+		return fmt.Errorf("sim: job %s has measured step times, which cannot be combined with the GPU speed of node %s",
+			j.Label(), node.Name)
 	}
 	return nil
 }
@@ -147,15 +177,17 @@ func (s *simulation) shareCPUs() (changed []*JobState) {
 	if s.cpus == nil {
 		return nil
 	}
+
 	clear(s.cpus)
 	for _, j := range s.running {
 		for rank := range j.Alloc {
-			n, r := s.granted(j, rank)
-			usage := cmp.Or(j.CPUUsage, r.CPUs)
-			s.cpus[n].reserved += min(usage, r.CPUs)
-			s.cpus[n].excess += max(0, usage-r.CPUs)
+			n, granted := s.granted(j, rank)
+			usage := cmp.Or(j.CPUUsage, granted.CPUs)
+			s.cpus[n].reserved += min(usage, granted.CPUs)
+			s.cpus[n].excess += max(0, usage-granted.CPUs)
 		}
 	}
+
 	for _, j := range s.running {
 		if j.CPUUsage > 0 && s.nodeSpeed(j) != j.nodeSpeed {
 			changed = append(changed, j)
@@ -169,14 +201,16 @@ func (s *simulation) shareCPUs() (changed []*JobState) {
 func (s *simulation) nodeSpeed(j *JobState) float64 {
 	slowest := math.Inf(1)
 	for rank := range j.Alloc {
-		n, r := s.granted(j, rank)
-		node := &s.c.Cluster.Nodes[n]
-		host := node.HostSpeed(j.Job, r)
-		if excess := j.CPUUsage - r.CPUs; excess > 0 {
+		n, granted := s.granted(j, rank)
+		node := &s.config.Cluster.Nodes[n]
+
+		hostSpeed := node.HostSpeed(j.Job, granted)
+		if excess := j.CPUUsage - granted.CPUs; excess > 0 {
 			spare := max(0, node.Capacity().CPUs-s.cpus[n].reserved)
-			host = min(host, (r.CPUs+spare*excess/s.cpus[n].excess)/j.CPUUsage)
+			available := granted.CPUs + spare*excess/s.cpus[n].excess
+			hostSpeed = min(hostSpeed, available/j.CPUUsage)
 		}
-		slowest = min(slowest, node.GPUSpeed(j.Job)*host)
+		slowest = min(slowest, node.GPUSpeed(j.Job)*hostSpeed)
 	}
 	return slowest
 }

@@ -39,14 +39,7 @@ type Result struct {
 	SchedulerCalls             int
 }
 
-// accumulate adds the GPU time allocated between s.now and at.
-func (r *Result) accumulate(s *simulation, at Time) {
-	if len(s.running) > 0 {
-		busy := s.online.total - s.free.total
-		r.GPUSeconds += (at - s.now).Seconds() * float64(busy)
-	}
-}
-
+// add records the metrics of j, which completed or timed out and has not been retired yet.
 func (r *Result) add(s *simulation, j *JobState, end Time, timedOut bool) {
 	s.updateProgress(j)
 	jr := JobResult{
@@ -55,17 +48,19 @@ func (r *Result) add(s *simulation, j *JobState, end Time, timedOut bool) {
 		End:         end,
 		GPUTime:     j.GPUTime(),
 		Preemptions: j.Preemptions,
-		Nodes:       len(s.c.Cluster.CountByNode(j.Alloc)),
+		Nodes:       len(s.config.Cluster.CountByNode(j.Alloc)),
 		Slowdown:    1,
 		TimedOut:    timedOut,
 	}
 	if useful := jr.GPUTime - j.networkOverhead; useful > 0 {
 		jr.Slowdown = float64(jr.GPUTime) / float64(useful)
 	}
+
 	r.LostGPUSeconds += j.networkOverhead.Seconds()
 	r.Jobs = append(r.Jobs, jr)
 }
 
+// finish completes r when the simulation stops.
 func (r *Result) finish(s *simulation) {
 	r.End = s.now
 	slices.SortFunc(r.Jobs, func(a, b JobResult) int { return a.ID - b.ID })
@@ -93,31 +88,40 @@ type Summary struct {
 
 // Summary aggregates r. AvgWait is the mean queueing delay before a job's first start.
 func (r *Result) Summary() Summary {
-	s := Summary{Jobs: len(r.Jobs), Preemptions: r.Preemptions, Makespan: r.End.Seconds()}
-	s.Canceled, s.Redone = r.Canceled, r.RedoneGPUSeconds
+	s := Summary{
+		Jobs:        len(r.Jobs),
+		Makespan:    r.End.Seconds(),
+		Preemptions: r.Preemptions,
+		Canceled:    r.Canceled,
+		Redone:      r.RedoneGPUSeconds,
+	}
 	if r.End > 0 {
 		s.Utilization = r.GPUSeconds / (r.End.Seconds() * float64(r.GPUs))
 	}
 	if len(r.Jobs) == 0 {
 		return s
 	}
+
 	s.Unstable = r.unstable()
-	times := make([]float64, len(r.Jobs))
+	if r.GPUSeconds > 0 {
+		s.LostToNetwork = r.LostGPUSeconds / r.GPUSeconds
+	}
+
+	jcts := make([]float64, len(r.Jobs))
 	for i := range r.Jobs {
 		jr := &r.Jobs[i]
 		if jr.TimedOut {
 			s.TimedOut++
 		}
-		times[i] = jr.JCT().Seconds()
+		jcts[i] = jr.JCT().Seconds()
 		s.AvgIdeal += jr.Duration.Seconds() / float64(len(r.Jobs))
 		s.AvgWait += (jr.Start - jr.Submit).Seconds() / float64(len(r.Jobs))
 	}
-	s.AvgJCT = stat.Mean(times, nil)
-	slices.Sort(times)
-	quantile := func(p float64) float64 { return stat.Quantile(p, stat.Empirical, times, nil) }
-	s.MedianJCT, s.P95JCT, s.P99JCT = quantile(0.5), quantile(0.95), quantile(0.99)
-	if r.GPUSeconds > 0 {
-		s.LostToNetwork = r.LostGPUSeconds / r.GPUSeconds
-	}
+	s.AvgJCT = stat.Mean(jcts, nil)
+
+	slices.Sort(jcts)
+	s.MedianJCT = stat.Quantile(0.5, stat.Empirical, jcts, nil)
+	s.P95JCT = stat.Quantile(0.95, stat.Empirical, jcts, nil)
+	s.P99JCT = stat.Quantile(0.99, stat.Empirical, jcts, nil)
 	return s
 }

@@ -11,12 +11,12 @@ import (
 // contend for it, each weighted by the fraction of time it would spend communicating without
 // contention.
 type Ring struct {
-	c          *Cluster
-	traffic    *placement.Traffic
-	rings      map[*JobState]*ring
-	jobsByLink map[int][]*JobState // see placement.Cost.Links
-	ideal      map[idealKey]float64
-	changed    []*JobState
+	cluster    *Cluster
+	traffic    *placement.Traffic   // the sum of rings
+	rings      map[*JobState]*ring  // of the running jobs that communicate
+	jobsByLink map[int][]*JobState  // see placement.Cost.Links
+	ideal      map[idealKey]float64 // cache of idealAllReduce
+	changed    []*JobState          // result of Update
 	links      linkModel
 }
 
@@ -36,15 +36,25 @@ type idealKey struct {
 // NewRing returns a cost model for one simulation of c.
 func NewRing(c *Cluster) *Ring {
 	return &Ring{
-		c: c, traffic: c.Topology.NewTraffic(), links: linkModel{c: c},
-		rings: map[*JobState]*ring{}, jobsByLink: map[int][]*JobState{}, ideal: map[idealKey]float64{},
+		cluster:    c,
+		traffic:    c.Topology.NewTraffic(),
+		rings:      map[*JobState]*ring{},
+		jobsByLink: map[int][]*JobState{},
+		ideal:      map[idealKey]float64{},
+		links:      linkModel{cluster: c},
 	}
 }
 
 // Hint returns the description of j on the given number of GPUs for package placement. It reveals
 // nothing about the job's duration.
 func (j *Job) Hint(gpus int) *placement.Job {
-	return &placement.Job{Ranks: gpus, Bytes: j.Bytes, StepS: j.Step.Seconds(), Overlap: j.Overlap, RanksPerPod: j.GPUsPerPod}
+	return &placement.Job{
+		Ranks:       gpus,
+		Bytes:       j.Bytes,
+		StepS:       j.Step.Seconds(),
+		Overlap:     j.Overlap,
+		RanksPerPod: j.GPUsPerPod,
+	}
 }
 
 // Progress implements [CostModel].
@@ -52,61 +62,86 @@ func (r *Ring) Progress(*Job) Progress { return nil }
 
 // Speedup implements [CostModel].
 func (r *Ring) Speedup(j *Job, gpus int) float64 {
-	rate := float64(gpus) / float64(j.GPUs)
+	linear := float64(gpus) / float64(j.GPUs)
 	if j.Bytes == 0 {
-		return rate
+		return linear
 	}
-	return rate * r.idealStep(j, j.GPUs) / r.idealStep(j, gpus)
+	return linear * r.idealStep(j, j.GPUs) / r.idealStep(j, gpus)
 }
 
 // idealStep returns j's step time in seconds with the ideal placement of gpus.
-func (r *Ring) idealStep(j *Job, gpus int) float64 { return stepTime(j, r.idealAllReduce(j, gpus)) }
+func (r *Ring) idealStep(j *Job, gpus int) float64 {
+	return stepTime(j, r.idealAllReduce(j, gpus))
+}
 
+// idealAllReduce returns j's AllReduce time in seconds with the ideal placement of gpus.
 func (r *Ring) idealAllReduce(j *Job, gpus int) float64 {
-	key := idealKey{gpus, j.GPUsPerPod, j.Bytes}
+	key := idealKey{gpus: gpus, perPod: j.GPUsPerPod, bytes: j.Bytes}
 	allReduce, ok := r.ideal[key]
 	if !ok {
-		allReduce = r.c.Topology.MinAllReduce(j.Hint(gpus))
+		allReduce = r.cluster.Topology.MinAllReduce(j.Hint(gpus))
 		r.ideal[key] = allReduce
 	}
 	return allReduce
 }
 
+// newRing describes the traffic of j on nodes, without adding it to r.
 func (r *Ring) newRing(j *Job, nodes placement.Placement) *ring {
-	cost := r.c.Topology.AllReduce(nodes, j.Hint(len(nodes)))
-	return &ring{cost: cost, dutyCycle: min(1, cost.Seconds/stepTime(j, cost.Seconds)), ideal: r.idealAllReduce(j, j.GPUs)}
+	cost := r.cluster.Topology.AllReduce(nodes, j.Hint(len(nodes)))
+	return &ring{
+		cost:      cost,
+		dutyCycle: min(1, cost.Seconds/stepTime(j, cost.Seconds)),
+		ideal:     r.idealAllReduce(j, j.GPUs),
+	}
 }
 
 // Update implements [CostModel].
 func (r *Ring) Update(jobs []*JobState) []*JobState {
 	r.changed = append(r.changed[:0], jobs...)
 	for _, j := range jobs {
-		if old := r.rings[j]; old != nil {
-			delete(r.rings, j)
-			r.traffic.Add(old.cost, -old.dutyCycle)
-			for _, link := range old.cost.Links() {
-				r.jobsByLink[link] = slices.DeleteFunc(r.jobsByLink[link], func(b *JobState) bool { return b == j })
-				r.changed = append(r.changed, r.jobsByLink[link]...)
-			}
-		}
-		if len(j.Alloc) < 2 || j.Bytes == 0 {
-			continue
-		}
-		added := r.newRing(j.Job, r.c.placementOf(nil, j.Alloc))
-		r.rings[j] = added
-		r.traffic.Add(added.cost, added.dutyCycle)
-		for _, link := range added.cost.Links() {
-			r.changed = append(r.changed, r.jobsByLink[link]...)
-			r.jobsByLink[link] = append(r.jobsByLink[link], j)
+		r.removeRing(j)
+		communicates := len(j.Alloc) >= 2 && j.Bytes != 0
+		if communicates {
+			r.addRing(j)
 		}
 	}
 	r.changed = distinct(r.changed)
 	return r.changed
 }
 
+// removeRing removes j's traffic, if any, and adds the jobs that shared a link with it to r.changed.
+func (r *Ring) removeRing(j *JobState) {
+	old := r.rings[j]
+	if old == nil {
+		return
+	}
+	delete(r.rings, j)
+	r.traffic.Add(old.cost, -old.dutyCycle)
+	for _, link := range old.cost.Links() {
+		r.jobsByLink[link] = without(r.jobsByLink[link], j)
+		r.changed = append(r.changed, r.jobsByLink[link]...)
+	}
+}
+
+// addRing adds the traffic of j's allocation, and adds the jobs that share a link with it to r.changed.
+func (r *Ring) addRing(j *JobState) {
+	added := r.newRing(j.Job, r.cluster.placementOf(nil, j.Alloc))
+	r.rings[j] = added
+	r.traffic.Add(added.cost, added.dutyCycle)
+	for _, link := range added.cost.Links() {
+		r.changed = append(r.changed, r.jobsByLink[link]...)
+		r.jobsByLink[link] = append(r.jobsByLink[link], j)
+	}
+}
+
+// without deletes j from jobs, which need not be sorted.
+func without(jobs []*JobState, j *JobState) []*JobState {
+	return slices.DeleteFunc(jobs, func(other *JobState) bool { return other == j })
+}
+
 // distinct sorts jobs in submission order and removes duplicates.
 func distinct(jobs []*JobState) []*JobState {
-	slices.SortFunc(jobs, func(a, b *JobState) int { return a.seq - b.seq })
+	slices.SortFunc(jobs, bySubmission)
 	return slices.Compact(jobs)
 }
 
@@ -114,51 +149,66 @@ func distinct(jobs []*JobState) []*JobState {
 func stepTime(j *Job, allReduce float64) float64 { return j.Hint(j.GPUs).StepTime(allReduce) }
 
 // step returns the step time of a job whose ring has been added to the traffic.
-func (r *Ring) step(j *Job, n *ring) float64 {
-	return stepTime(j, r.traffic.AllReduce(n.cost, n.dutyCycle))
+func (r *Ring) step(j *Job, own *ring) float64 {
+	return stepTime(j, r.traffic.AllReduce(own.cost, own.dutyCycle))
 }
 
 // Rate implements [CostModel].
 func (r *Ring) Rate(j *JobState) Rate {
-	work, time := int64(len(j.Alloc)), int64(j.GPUs)
-	n := r.rings[j]
-	if n == nil {
-		return Rate{work, time}
+	allocated := int64(len(j.Alloc))
+	requested := int64(j.GPUs)
+	own := r.rings[j]
+	if own == nil {
+		return Rate{Work: allocated, Time: requested}
 	}
-	ideal, actual := r.links.adjust(j, n.ideal, r.traffic.AllReduce(n.cost, n.dutyCycle))
-	idealStep, step := stepTime(j.Job, ideal), stepTime(j.Job, actual)
-	if work >= time {
+
+	contended := r.traffic.AllReduce(own.cost, own.dutyCycle)
+	ideal, actual := r.links.adjust(j, own.ideal, contended)
+	idealStep := stepTime(j.Job, ideal)
+	step := stepTime(j.Job, actual)
+	if allocated >= requested {
+		// idealStep applies to the requested GPUs. Only a smaller ring may be faster.
 		step = max(step, idealStep)
 	}
-	return Rate{work * nanoseconds(idealStep), time * nanoseconds(step)}
+	return Rate{Work: allocated * nanoseconds(idealStep), Time: requested * nanoseconds(step)}
 }
 
 // Waste predicts the GPU time that would be lost if j ran on nodes, relative to the GPU time that j
 // needs with the ideal placement. It includes the loss of the running jobs that j would slow down.
 // j must communicate.
 func (r *Ring) Waste(j *JobState, nodes placement.Placement) float64 {
+	// The candidate replaces j's current ring in r.traffic until Waste returns.
 	if old := r.rings[j]; old != nil {
 		r.traffic.Add(old.cost, -old.dutyCycle)
 		defer r.traffic.Add(old.cost, old.dutyCycle)
 	}
-	n := r.newRing(j.Job, nodes)
-	var neighbors []*JobState
-	for _, link := range n.cost.Links() {
-		neighbors = append(neighbors, r.jobsByLink[link]...)
+	candidate := r.newRing(j.Job, nodes)
+	neighbors := without(r.jobsSharingLinks(candidate), j)
+	usefulBefore := r.usefulGPUs(neighbors)
+	r.traffic.Add(candidate.cost, candidate.dutyCycle)
+	defer r.traffic.Add(candidate.cost, -candidate.dutyCycle)
+
+	// j would run slowdown times as long as it needs to, and the neighbors would lose the work of
+	// lostByNeighbors GPUs for all of that time.
+	slowdown := max(1, r.step(j.Job, candidate)/r.idealStep(j.Job, len(nodes)))
+	lostByNeighbors := usefulBefore - r.usefulGPUs(neighbors)
+	return slowdown - 1 + slowdown*lostByNeighbors/float64(len(nodes))
+}
+
+// jobsSharingLinks returns the running jobs that use any link of candidate, in submission order.
+func (r *Ring) jobsSharingLinks(candidate *ring) []*JobState {
+	var jobs []*JobState
+	for _, link := range candidate.cost.Links() {
+		jobs = append(jobs, r.jobsByLink[link]...)
 	}
-	neighbors = slices.DeleteFunc(distinct(neighbors), func(b *JobState) bool { return b == j })
-	before := r.usefulGPUs(neighbors)
-	r.traffic.Add(n.cost, n.dutyCycle)
-	defer r.traffic.Add(n.cost, -n.dutyCycle)
-	slowdown := max(1, r.step(j.Job, n)/r.idealStep(j.Job, len(nodes)))
-	return slowdown - 1 + slowdown*(before-r.usefulGPUs(neighbors))/float64(len(nodes))
+	return distinct(jobs)
 }
 
 // usefulGPUs returns the number of ideally placed GPUs that would match the throughput of jobs.
 func (r *Ring) usefulGPUs(jobs []*JobState) (gpus float64) {
 	for _, j := range jobs {
-		n := r.rings[j]
-		gpus += float64(len(j.Alloc)) * stepTime(j.Job, n.ideal) / r.step(j.Job, n)
+		own := r.rings[j]
+		gpus += float64(len(j.Alloc)) * stepTime(j.Job, own.ideal) / r.step(j.Job, own)
 	}
 	return gpus
 }
@@ -166,7 +216,7 @@ func (r *Ring) usefulGPUs(jobs []*JobState) (gpus float64) {
 // Network returns the model of the running jobs' traffic, which a scheduler can derive from their
 // hints. If the simulation uses another cost model, it returns the model of an idle network.
 func (v *View) Network() *Ring {
-	if r, ok := v.s.c.Costs.(*Ring); ok {
+	if r, ok := v.s.config.Costs.(*Ring); ok {
 		return r
 	}
 	return NewRing(v.Cluster())

@@ -1,12 +1,10 @@
 package sim
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 )
 
 // Config configures a simulation. Cluster and Scheduler are required.
@@ -37,21 +35,6 @@ type Config struct {
 // [Job.Submit].
 type Submitter func(v *View) (jobs []*Job, next Time)
 
-// Change is a scheduled failure, recovery or cancellation. Changes may be listed in any order.
-type Change struct {
-	At   Time
-	Node string
-	GPU  int // index within the node, or -1 for all of its GPUs
-	// Up brings the GPUs online instead of taking them offline. If the earliest change to a GPU has
-	// Up set, and no other GPU of its node failed before, the GPU starts offline.
-	Up bool
-	// Job, if Node is empty, is the [Job.Label] of a job that loses a rank. The job is requeued and
-	// resumes from its last checkpoint.
-	Job string
-	// Cancel cancels Job instead. It has no effect unless the job is queued or running.
-	Cancel bool
-}
-
 // Event reports a state change to [Config.Observe].
 type Event struct {
 	At Time
@@ -65,34 +48,60 @@ type Event struct {
 	TimedOut bool
 }
 
-// maxIdleCalls limits consecutive scheduler calls that decide nothing while no events are pending.
-const maxIdleCalls = 1000
+// ErrStuck indicates that jobs are queued but no future event can start them.
+var ErrStuck = errors.New("queued jobs can never be scheduled")
 
-// simulation is the state of one run.
+const (
+	// maxIdleCalls limits consecutive scheduler calls that decide nothing while no events are pending.
+	maxIdleCalls = 1000
+	// contextCheckInterval is the number of iterations of the event loop between checks of its context.
+	contextCheckInterval = 1024
+)
+
+// simulation is the state of one run. Its event loop jumps from one instant to the next:
+//
+//	+--> Move the clock to the first queued event or the scheduler's wakeup, whichever is
+//	|    earlier. With an Executor, wait for that time or for a report.      (await)
+//	|         |
+//	|    Handle the report and then all events of this instant.              (handleInstant)
+//	|         |
+//	+--- no - Does the scheduler have to run, and are there unfinished jobs?
+//	|         | yes
+//	|    Call the scheduler, once for the whole instant.                     (schedule)
+//	|         |
+//	|    Preempt, move and start jobs as it decided.                         (apply)
+//	|         |
+//	+--- Recompute the rates of the affected jobs and queue their events.    (updateRates)
+//
+// Rates are constant between two instants, so a job's progress is computed on demand and needs no
+// events of its own, unless the job has a [Progress] model. [JobState] shows the life of a job.
 type simulation struct {
-	c                *Config
-	now              Time
-	events           eventQueue
-	view             View
-	free             *Pool       // online GPUs that are not allocated
-	online           *Pool       // online GPUs, allocated or not
-	arrived          []*JobState // submitted since the last View.Arrived
-	waiting          []*JobState
-	running          []*JobState
-	jobs             map[int]*JobState
-	rand             *rand.Rand
+	config *Config
+	view   View
+	rand   *rand.Rand
+
+	now    Time
+	events eventQueue
+	wake   Time // when the scheduler asked to be called again, or Never
+
+	free   *Pool     // online GPUs that are not allocated
+	online *Pool     // online GPUs, allocated or not
+	cpus   []cpuLoad // by node; nil until a job has a CPUUsage
+
+	// Every unfinished job is in jobs and in either waiting or running. The lists are sorted in
+	// submission order.
+	jobs    map[int]*JobState // by ID
+	waiting []*JobState
+	running []*JobState
+	arrived []*JobState // submitted since the last View.Arrived
+	moved   []*JobState // changed by the decisions that are being applied
+
 	submitted        int // number of jobs submitted
 	activeSubmitters int // submitters that will be called again
-	wake             Time
-	moved            []*JobState
-	cpus             []cpuLoad // by node; nil until a job has a CPUUsage
 
 	totalJCT float64 // nanoseconds over all completed jobs, which can overflow Time
 	result   *Result
 }
-
-// ErrStuck indicates that jobs are queued but no future event can start them.
-var ErrStuck = errors.New("queued jobs can never be scheduled")
 
 // Run simulates until all jobs complete or c.Until is reached. If the scheduler fails or makes an
 // invalid decision, jobs are stuck ([ErrStuck]), or ctx is canceled, Run returns a partial result
@@ -104,439 +113,206 @@ func Run(ctx context.Context, c Config) (*Result, error) {
 	if c.Costs == nil {
 		c.Costs = &Constant{Cluster: c.Cluster}
 	}
-	s := &simulation{
-		c:      &c,
-		free:   newPool(c.Cluster),
-		online: newPool(c.Cluster),
-		jobs:   map[int]*JobState{},
-		rand:   rand.New(rand.NewPCG(c.Seed, 0)),
-		wake:   Never,
-		result: &Result{GPUs: c.Cluster.GPUs()},
-	}
-	s.view.s = s
-	if err := s.prepare(); err != nil {
+
+	s := newSimulation(&c)
+	if err := s.queueChanges(); err != nil {
 		return nil, err
 	}
+
 	err := s.run(ctx)
 	s.result.finish(s)
 	return s.result, err
 }
 
-// stuckError explains why the first queued job cannot start.
-func (s *simulation) stuckError() error {
-	j, cause := s.waiting[0], "it fits on the online nodes, but the policy does not start it"
-	if usable := s.online.Clone().For(j.Job).Usable(); usable < j.GPUs {
-		cause = fmt.Sprintf("only %d GPUs are online and have the type, CPUs and memory it requires", usable)
+// newSimulation returns a simulation at time zero in which every submitter is due.
+func newSimulation(c *Config) *simulation {
+	s := &simulation{
+		config:           c,
+		rand:             rand.New(rand.NewPCG(c.Seed, 0)),
+		wake:             Never,
+		free:             newPool(c.Cluster),
+		online:           newPool(c.Cluster),
+		jobs:             map[int]*JobState{},
+		activeSubmitters: len(c.Submitters),
+		result:           &Result{GPUs: c.Cluster.GPUs()},
 	}
-	return fmt.Errorf("sim: %w: %d queued, starting with job %s (%d GPUs): %s", ErrStuck, len(s.waiting), j.Label(), j.GPUs, cause)
-}
-
-// prepare queues the initial events and takes GPUs that join later offline.
-func (s *simulation) prepare() error {
-	s.activeSubmitters = len(s.c.Submitters)
-	for i := range s.c.Submitters {
+	s.view.s = s
+	for i := range c.Submitters {
 		s.events.add(event{kind: submitEvent, seq: i})
 	}
-	s.c.Changes = slices.SortedStableFunc(slices.Values(s.c.Changes), func(a, b Change) int { return cmp.Compare(a.At, b.At) })
-	failed := map[string]bool{}
-	for i, ch := range s.c.Changes {
-		if ch.Node != "" {
-			n := slices.IndexFunc(s.c.Cluster.Nodes, func(n Node) bool { return n.Name == ch.Node })
-			if n < 0 || ch.GPU >= s.c.Cluster.Nodes[n].GPUs {
-				return fmt.Errorf("sim: change refers to an unknown node or GPU (node %q, GPU %d)", ch.Node, ch.GPU)
-			}
-			if ch.Up && !failed[ch.Node] {
-				s.takeOffline(s.gpusOf(&ch))
-			}
-			failed[ch.Node] = failed[ch.Node] || !ch.Up
-		}
-		s.events.add(event{at: ch.At, kind: changeEvent, seq: i})
-	}
-	return nil
+	return s
 }
 
+// run is the event loop.
 func (s *simulation) run(ctx context.Context) error {
 	idleCalls := 0
-	for iter := 0; s.activeSubmitters+len(s.waiting)+len(s.running) > 0 && (s.expectsEvents() || s.wake < Never); iter++ {
-		if iter%1024 == 0 && ctx.Err() != nil {
+	for iteration := 0; s.canContinue(); iteration++ {
+		if iteration%contextCheckInterval == 0 && ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		at := s.wake
-		if len(s.events) > 0 {
-			at = min(at, s.events[0].at)
-		}
-		at, report, err := s.await(ctx, at)
+
+		next := min(s.wake, s.events.nextTime())
+		at, report, err := s.await(ctx, next)
 		if err != nil {
 			return err
 		}
-		if s.c.Until > 0 && at > s.c.Until {
-			s.result.accumulate(s, s.c.Until)
-			s.now = s.c.Until
+		if s.config.Until > 0 && at > s.config.Until {
+			s.setClock(s.config.Until)
 			return nil
 		}
-		if at < 0 {
+		if at < 0 { // the time of an event has overflowed
 			return errors.New("sim: the simulated time exceeds 292 years; check the units of the durations, or use a larger cluster")
 		}
-		s.result.accumulate(s, at)
-		s.now = at
-		due := report != nil && s.handleReport(report) || at == s.wake
-		for len(s.events) > 0 && s.events[0].at == at {
-			if s.handle(s.events.next()) {
-				due = true
-			}
-		}
-		if !due || len(s.waiting)+len(s.running) == 0 {
-			if due {
-				s.wake = Never
-			}
+		s.setClock(at)
+
+		mustSchedule := s.handleInstant(report)
+		if !mustSchedule {
 			continue
 		}
-		s.result.SchedulerCalls++
-		decisions, wake := s.c.Scheduler.Schedule(&s.view)
-		if f, ok := s.c.Scheduler.(Failer); ok && f.Err() != nil {
-			return fmt.Errorf("sim: %w", f.Err())
+		if !s.hasJobs() {
+			s.wake = Never // the next arrival will call the scheduler
+			continue
 		}
-		if wake <= at {
-			return fmt.Errorf("sim: scheduler requested a wakeup at %v; want a time after %v", wake, at)
-		}
-		s.wake = wake
-		if err := s.apply(decisions); err != nil {
+		decided, err := s.schedule()
+		if err != nil {
 			return err
 		}
-		if idleCalls++; len(decisions) > 0 || s.expectsEvents() {
+
+		// A scheduler that only ever asks for another wakeup would keep the loop running forever.
+		if decided || s.expectsEvents() {
 			idleCalls = 0
-		} else if idleCalls > maxIdleCalls {
-			break // the scheduler is polling without making progress
+		} else {
+			idleCalls++
+		}
+		if idleCalls > maxIdleCalls {
+			break
 		}
 	}
+
 	if len(s.waiting) > 0 {
 		return s.stuckError()
 	}
 	return nil
 }
 
+// canContinue reports whether there is work left and a next instant to go to. Changes that come
+// after the last job do not prolong the simulation.
+func (s *simulation) canContinue() bool {
+	if s.activeSubmitters == 0 && !s.hasJobs() {
+		return false
+	}
+	return s.expectsEvents() || s.wake < Never
+}
+
+// hasJobs reports whether any job is queued or running.
+func (s *simulation) hasJobs() bool {
+	return len(s.waiting) > 0 || len(s.running) > 0
+}
+
 // expectsEvents reports whether anything can happen without a decision of the scheduler.
 func (s *simulation) expectsEvents() bool {
-	return s.events.pending() > 0 || s.c.Executor != nil && len(s.running) > 0
+	expectsReports := s.config.Executor != nil && len(s.running) > 0
+	return s.events.nextTime() < Never || expectsReports
+}
+
+// setClock moves the clock forward to at, and accounts for the GPUs that were allocated meanwhile.
+func (s *simulation) setClock(at Time) {
+	if len(s.running) > 0 {
+		busy := s.online.total - s.free.total
+		s.result.GPUSeconds += (at - s.now).Seconds() * float64(busy)
+	}
+	s.now = at
+}
+
+// handleInstant processes report, which may be nil, and the events at the current time, including
+// any that they queue for the same time. It reports whether the scheduler must run.
+func (s *simulation) handleInstant(report *Report) bool {
+	mustSchedule := s.now == s.wake
+	if report != nil {
+		changed := s.handleReport(report)
+		mustSchedule = mustSchedule || changed
+	}
+	for s.events.hasEventAt(s.now) {
+		e := s.events.next()
+		changed := s.handle(e)
+		mustSchedule = mustSchedule || changed
+	}
+	return mustSchedule
 }
 
 // handle processes one event and reports whether the scheduler must run.
 func (s *simulation) handle(e event) bool {
 	switch e.kind {
 	case jobEvent:
-		return e.version == e.job.version && s.advance(e.job)
+		if e.stale() {
+			return false
+		}
+		return s.advance(e.job)
 	case submitEvent:
-		jobs, next := s.c.Submitters[e.seq](&s.view)
-		for _, j := range jobs {
-			s.submit(j)
-		}
-		if next < Never {
-			s.events.add(event{at: max(next, s.now+1), kind: submitEvent, seq: e.seq})
-		} else {
-			s.activeSubmitters--
-		}
-		return len(jobs) > 0
+		return s.callSubmitter(e.seq)
 	case cancelEvent:
 		if e.job.Ended {
 			return false
 		}
 		s.cancel(e.job)
 	case changeEvent:
-		s.applyChange(&s.c.Changes[e.seq])
+		s.applyChange(&s.config.Changes[e.seq])
 	}
 	return true
 }
 
-func (s *simulation) submit(j *Job) {
-	js := &JobState{Job: j, Since: s.now, Started: -1, Speed: 1, now: &s.now, seq: s.submitted, progress: s.c.Costs.Progress(j)}
-	s.submitted++
-	js.target = j.Duration
-	if s.c.Executor != nil {
-		js.progress, js.target = nil, max(0, j.Duration-1) // a job that overruns its estimate still has work left
-	} else if t, ok := s.c.Scheduler.(Terminator); ok {
-		if part := t.StopFraction(j); part < 1 {
-			js.target = Time(float64(j.Duration) * part)
-		}
+// callSubmitter submits the jobs of the submitter with the given index and queues its next call. It
+// reports whether any job arrived.
+func (s *simulation) callSubmitter(index int) bool {
+	jobs, next := s.config.Submitters[index](&s.view)
+	for _, j := range jobs {
+		s.submit(j)
 	}
-	if j.Cancel > 0 {
-		s.events.add(event{at: max(j.Cancel, s.now), kind: cancelEvent, seq: js.seq, job: js})
+
+	if next < Never {
+		// The call must come at a later instant, or the current one might never end.
+		s.events.add(event{at: max(next, s.now+1), kind: submitEvent, seq: index})
+	} else {
+		s.activeSubmitters--
 	}
-	if j.CPUUsage > 0 && s.cpus == nil {
-		s.cpus = make([]cpuLoad, len(s.c.Cluster.Nodes))
-	}
-	s.jobs[j.ID] = js
-	s.waiting, s.arrived = append(s.waiting, js), append(s.arrived, js)
-	s.emit("submit", js, nil)
+	return len(jobs) > 0
 }
 
-// advance handles a job event. It ends the job or queues the job's next event.
-func (s *simulation) advance(j *JobState) (ended bool) {
-	end, completed := s.now, s.c.Executor == nil && j.endTime() <= s.now
-	if j.progress != nil {
-		end, completed = j.progress.Advance(s.now)
+// schedule calls the scheduler and applies its decisions. It reports whether there were any.
+func (s *simulation) schedule() (decided bool, err error) {
+	s.result.SchedulerCalls++
+	decisions, wake := s.config.Scheduler.Schedule(&s.view)
+	if f, ok := s.config.Scheduler.(Failer); ok && f.Err() != nil {
+		return false, fmt.Errorf("sim: %w", f.Err())
 	}
-	if !completed {
-		if end = j.Deadline(); end > s.now {
-			s.scheduleEvent(j)
-			return false
-		}
+	if wake <= s.now {
+		return false, fmt.Errorf("sim: scheduler requested a wakeup at %v; want a time after %v", wake, s.now)
 	}
-	s.end(j, end, !completed)
-	return true
+
+	s.wake = wake
+	if err := s.apply(decisions); err != nil {
+		return false, err
+	}
+	return len(decisions) > 0, nil
 }
 
-// end records that j completed or timed out at the given time.
-func (s *simulation) end(j *JobState, at Time, timedOut bool) {
-	s.publish(Event{Type: "end", Job: j, GPUs: j.Alloc, TimedOut: timedOut})
-	s.result.add(s, j, at, timedOut)
-	s.totalJCT += float64(at - j.Submit)
-	s.retire(j)
+// stuckError explains why the first queued job cannot start.
+func (s *simulation) stuckError() error {
+	j := s.waiting[0]
+	cause := "it fits on the online nodes, but the policy does not start it"
+	if usable := s.online.Clone().For(j.Job).Usable(); usable < j.GPUs {
+		cause = fmt.Sprintf("only %d GPUs are online and have the type, CPUs and memory it requires", usable)
+	}
+	return fmt.Errorf("sim: %w: %d queued, starting with job %s (%d GPUs): %s", ErrStuck, len(s.waiting), j.Label(), j.GPUs, cause)
 }
 
-func (s *simulation) cancel(j *JobState) {
-	s.emit("cancel", j, j.Alloc)
-	s.result.Canceled++
-	s.arrived = remove(s.arrived, j)
-	s.retire(j)
-}
-
-// retire removes a queued or running job from the simulation.
-func (s *simulation) retire(j *JobState) {
-	s.release(j)
-	j.Ended = true
-	s.running, s.waiting = remove(s.running, j), remove(s.waiting, j)
-	delete(s.jobs, j.ID)
-	s.updateRates([]*JobState{j})
-}
-
-// release frees j's GPUs and invalidates its queued event.
-func (s *simulation) release(j *JobState) {
-	s.updateProgress(j)
-	j.runTime, j.gpuTime = j.RunTime(), j.GPUTime()
-	s.free.Release(j.Alloc)
-	j.Alloc, j.Since = nil, s.now
-	j.version++
-}
-
-// updateProgress credits j with the work done since j.rateSince.
-func (s *simulation) updateProgress(j *JobState) {
-	if j.Waiting() || s.now <= j.rateSince {
-		return
-	}
-	done := j.Done()
-	if slower := j.baseRate.Time*int64(len(j.Alloc)) - j.baseRate.Work*int64(j.GPUs); slower > 0 {
-		j.networkOverhead += scale(s.now-j.rateSince, slower, j.baseRate.Time, false)
-	}
-	j.done, j.rateSince = done, s.now
-}
-
-// apply executes decisions. All GPUs are released before any are allocated, so one job can take
-// over another's GPUs within the same batch.
-func (s *simulation) apply(decisions []Decision) error {
-	s.moved = s.moved[:0]
-	for _, d := range decisions {
-		j := d.Job
-		if j.Ended {
-			return fmt.Errorf("sim: scheduler made a decision for job %s, which has ended", j.Label())
-		}
-		if d.Grants != nil && len(d.Grants) != len(d.Alloc) {
-			return fmt.Errorf("sim: scheduler gave job %s %d grants, want %d", j.Label(), len(d.Grants), len(d.Alloc))
-		}
-		if j.Waiting() || slices.Equal(j.Alloc, d.Alloc) {
-			continue
-		}
-		old := j.Alloc
-		s.release(j)
-		s.running = remove(s.running, j)
-		s.waiting = insert(s.waiting, j)
-		s.moved = append(s.moved, j)
-		if d.Alloc == nil {
-			j.Preemptions++
-			s.result.Preemptions++
-			s.emit("stop", j, old)
-		} else {
-			j.Migrations++
-		}
-	}
-	for _, d := range decisions {
-		j := d.Job
-		if d.Alloc == nil || !j.Waiting() {
-			if !j.Waiting() && (d.Speed > 0 && d.Speed != j.Speed || !slices.Equal(d.Grants, j.grants)) {
-				s.updateProgress(j)
-				j.Speed, j.grants = cmp.Or(d.Speed, j.Speed), d.Grants
-				s.moved = append(s.moved, j)
-			}
-			continue
-		}
-		if j.LacksDuration() && j.progress == nil {
-			return fmt.Errorf("sim: job %s has neither a duration nor measured step times", j.Label())
-		}
-		for _, g := range d.Alloc {
-			if !s.free.Contains(g) {
-				return fmt.Errorf("sim: scheduler assigned GPU %d to job %d, but the GPU is not free", g, j.ID)
-			}
-			s.free.Take([]GPU{g})
-		}
-		j.Alloc, j.Since, j.rateSince, j.Speed = d.Alloc, s.now, s.now+d.Delay, cmp.Or(d.Speed, 1)
-		j.grants, j.saved = d.Grants, j.done
-		if j.Started < 0 {
-			j.Started = s.now
-		}
-		s.waiting = remove(s.waiting, j)
-		s.running = insert(s.running, j)
-		s.moved = append(s.moved, j)
-		s.emit("start", j, d.Alloc)
-	}
-	if err := s.reserve(s.moved); err != nil {
-		return err
-	}
-	for _, j := range s.moved {
-		if j.progress != nil {
-			j.progress.Place(s.now, j.Alloc, max(0, j.rateSince-s.now))
-		}
-	}
-	s.updateRates(s.moved)
-	return nil
-}
-
-// updateRates reports changed allocations to the cost model and recomputes the rates and completion
-// times of all affected jobs.
-func (s *simulation) updateRates(jobs []*JobState) {
-	if len(jobs) == 0 {
-		return
-	}
-	for _, j := range append(s.shareCPUs(), s.c.Costs.Update(jobs)...) {
-		if j.Waiting() {
-			continue
-		}
-		s.updateProgress(j)
-		if j.progress == nil {
-			j.baseRate = s.c.Costs.Rate(j)
-			j.rate, j.nodeSpeed = j.baseRate, s.nodeSpeed(j)
-			if speed := j.Speed * j.nodeSpeed; speed != 1 {
-				j.rate = j.baseRate.scaled(speed)
-			}
-		}
-		s.scheduleEvent(j)
-	}
-}
-
-// scheduleEvent queues j's next event and invalidates the previous one.
-func (s *simulation) scheduleEvent(j *JobState) {
-	j.version++
-	var at Time
-	if s.c.Executor != nil {
-		at = Never
-	} else if j.progress != nil {
-		at = j.progress.Next(s.now)
-	} else if at = j.endTime(); s.c.Quantum > 0 && at < Never {
-		at = (at + s.c.Quantum - 1) / s.c.Quantum * s.c.Quantum
-	}
-	s.events.add(event{at: min(at, j.Deadline()), kind: jobEvent, seq: j.seq, version: j.version, job: j})
-}
-
-func (s *simulation) emit(eventType string, j *JobState, alloc []GPU) {
-	s.publish(Event{Type: eventType, Job: j, GPUs: alloc})
-}
-
+// publish stamps e with the current time and passes it to the observers.
 func (s *simulation) publish(e Event) {
 	e.At = s.now
-	if s.c.Executor != nil {
-		s.c.Executor.Observe(e)
+	if s.config.Executor != nil {
+		s.config.Executor.Observe(e)
 	}
-	if s.c.Observe != nil {
-		s.c.Observe(e)
+	if s.config.Observe != nil {
+		s.config.Observe(e)
 	}
-}
-
-// insert adds j to jobs, which is sorted in submission order.
-func insert(jobs []*JobState, j *JobState) []*JobState {
-	i, _ := slices.BinarySearchFunc(jobs, j.seq, func(b *JobState, n int) int { return b.seq - n })
-	return slices.Insert(jobs, i, j)
-}
-
-func remove(jobs []*JobState, j *JobState) []*JobState {
-	i, ok := slices.BinarySearchFunc(jobs, j.seq, func(b *JobState, n int) int { return b.seq - n })
-	if !ok {
-		return jobs
-	}
-	return slices.Delete(jobs, i, i+1)
-}
-
-// gpusOf returns the GPUs affected by a node change.
-func (s *simulation) gpusOf(ch *Change) (gpus []GPU) {
-	c := s.c.Cluster
-	n := slices.IndexFunc(c.Nodes, func(n Node) bool { return n.Name == ch.Node })
-	for g := c.first[n]; g < c.first[n+1]; g++ {
-		if ch.GPU < 0 || int(g-c.first[n]) == ch.GPU {
-			gpus = append(gpus, g)
-		}
-	}
-	return gpus
-}
-
-// takeOffline removes GPUs from service. They must not be allocated to a job.
-func (s *simulation) takeOffline(gpus []GPU) {
-	for _, g := range gpus {
-		if s.online.Contains(g) {
-			s.online.Take([]GPU{g})
-			if s.free.Contains(g) {
-				s.free.Take([]GPU{g})
-			}
-		}
-	}
-}
-
-// applyChange applies a node or GPU failure or recovery, a rank failure or a cancellation.
-func (s *simulation) applyChange(ch *Change) {
-	if ch.Node == "" {
-		for _, j := range slices.Concat(s.running, s.waiting) {
-			switch {
-			case j.Label() != ch.Job:
-			case ch.Cancel:
-				s.cancel(j)
-			case !j.Waiting():
-				s.fail(j)
-			}
-		}
-		return
-	}
-	gpus := s.gpusOf(ch)
-	eventType := "down"
-	if ch.Up {
-		eventType = "up"
-		for _, g := range gpus {
-			if !s.online.Contains(g) {
-				s.online.Release([]GPU{g})
-				s.free.Release([]GPU{g})
-			}
-		}
-	} else {
-		for _, j := range slices.Clone(s.running) {
-			if slices.ContainsFunc(j.Alloc, func(g GPU) bool { return slices.Contains(gpus, g) }) {
-				s.fail(j)
-			}
-		}
-		s.takeOffline(gpus)
-	}
-	s.publish(Event{Type: eventType, GPUs: gpus, Node: ch.Node})
-}
-
-// fail requeues a job that lost a rank. The work since its last checkpoint is lost.
-func (s *simulation) fail(j *JobState) {
-	s.emit("fail", j, j.Alloc)
-	s.release(j)
-	if j.Checkpoint > 0 && j.progress == nil {
-		lost := (j.done - j.saved) % j.Checkpoint
-		j.done -= lost
-		s.result.RedoneGPUSeconds += lost.Seconds() * float64(j.GPUs)
-	}
-	j.failedAfter = j.runTime
-	j.Preemptions++
-	s.running = remove(s.running, j)
-	s.waiting = insert(s.waiting, j)
-	if j.progress != nil {
-		j.progress.Place(s.now, nil, 0)
-	}
-	s.updateRates([]*JobState{j})
 }

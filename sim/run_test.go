@@ -10,16 +10,21 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// runOnNode simulates jobs 0 and 1 on the GPUs of the same numbers of a node with 8 CPUs.
+// runOnNode simulates up to two jobs of one hour on a node with 2 GPUs, 8 CPUs and 16 GB. Job i gets
+// the ID i and GPU i.
 func runOnNode(t *testing.T, c sim.Config, jobs ...*sim.Job) (*sim.Result, error) {
 	t.Helper()
 	var err error
 	c.Cluster, err = sim.New(sim.FlatNetwork(10), []sim.Node{{Name: "n", GPUs: 2, CPUs: 8, MemoryGB: 16}})
 	require.NoError(t, err)
+
 	for i, j := range jobs {
-		j.ID, j.GPUs, j.Duration = i, 1, time.Hour
+		j.ID = i
+		j.GPUs = 1
+		j.Duration = time.Hour
 	}
-	c.Scheduler, c.Submitters = staticScheduler{0: {0}, 1: {1}}, []sim.Submitter{submit(jobs...)}
+	c.Scheduler = staticScheduler{0: {0}, 1: {1}}
+	c.Submitters = []sim.Submitter{submit(jobs...)}
 	return sim.Run(t.Context(), c)
 }
 
@@ -27,23 +32,34 @@ func TestUntil(t *testing.T) {
 	result, err := runOnNode(t, sim.Config{Until: time.Minute}, &sim.Job{})
 	require.NoError(t, err)
 	assert.InDelta(t, 60, result.GPUSeconds, 1e-9)
-	assert.InDelta(t, 0.5, result.Summary().Utilization, 1e-9)
+	assert.InDelta(t, 0.5, result.Summary().Utilization, 1e-9) // one of two GPUs
 }
 
-// TestLostWork also lists its changes out of order.
+// TestLostWork checks that a job resumes from its last checkpoint with a new time limit. It also lists
+// its changes out of order.
 func TestLostWork(t *testing.T) {
-	changes := []sim.Change{{At: time.Hour, Node: "n", GPU: -1, Up: true}, {At: 50 * time.Minute, Node: "n", GPU: -1}}
-	result, err := runOnNode(t, sim.Config{Changes: changes}, &sim.Job{Checkpoint: 20 * time.Minute, Limit: time.Hour})
+	changes := []sim.Change{
+		{At: time.Hour, Node: "n", GPU: -1, Up: true},
+		{At: 50 * time.Minute, Node: "n", GPU: -1},
+	}
+	job := &sim.Job{Checkpoint: 20 * time.Minute, Limit: time.Hour}
+	result, err := runOnNode(t, sim.Config{Changes: changes}, job)
 	require.NoError(t, err)
+
+	// The job loses the 10 minutes since its checkpoint at minute 40, and has 20 left at minute 60.
 	assert.Equal(t, 80*time.Minute, result.End)
 	assert.InDelta(t, 600, result.RedoneGPUSeconds, 1e-9)
 }
 
 // TestCancel checks that a job has the spare CPUs until its neighbor is canceled, and then all.
 func TestCancel(t *testing.T) {
-	result, err := runOnNode(t, sim.Config{Changes: []sim.Change{{At: 40 * time.Minute, Job: "b", Cancel: true}}},
-		&sim.Job{CPUUsage: 8}, &sim.Job{Name: "b", CPUs: 6})
+	cancelNeighbor := []sim.Change{{At: 40 * time.Minute, Job: "b", Cancel: true}}
+	job := &sim.Job{CPUUsage: 8}
+	neighbor := &sim.Job{Name: "b", CPUs: 6}
+	result, err := runOnNode(t, sim.Config{Changes: cancelNeighbor}, job, neighbor)
 	require.NoError(t, err)
+
+	// With 2 of its 8 CPUs, the job does 10 minutes of work in the first 40, which leaves 50.
 	assert.Equal(t, 90*time.Minute, result.End)
 	assert.Equal(t, 1, result.Canceled)
 	assert.Len(t, result.Jobs, 1)
@@ -59,6 +75,7 @@ func TestTimeLimit(t *testing.T) {
 func TestOvercommit(t *testing.T) {
 	_, err := runOnNode(t, sim.Config{}, &sim.Job{MemoryGB: 10}, &sim.Job{MemoryGB: 10})
 	assert.ErrorContains(t, err, "without enough CPUs or memory")
+
 	_, err = runOnNode(t, sim.Config{}, &sim.Job{Speeds: map[string]float64{"h100": 1}})
 	assert.ErrorContains(t, err, "cannot use GPU type")
 }
@@ -68,12 +85,19 @@ func TestTimeOverflow(t *testing.T) {
 	c, err := sim.Uniform(1, 4, sim.FlatNetwork(10))
 	require.NoError(t, err)
 	run := func(at sim.Time) (*sim.Result, error) {
-		return sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: staticScheduler{0: {0, 1, 2, 3}},
-			Submitters: []sim.Submitter{workload.FromJobs(&sim.Job{GPUs: 4, Submit: at, Duration: century}).Submitter()}})
+		job := &sim.Job{GPUs: 4, Submit: at, Duration: century}
+		return sim.Run(t.Context(), sim.Config{
+			Cluster:    c,
+			Scheduler:  staticScheduler{0: {0, 1, 2, 3}},
+			Submitters: []sim.Submitter{submit(job)},
+		})
 	}
+
+	// Four centuries of GPU time must saturate instead of wrapping around.
 	result, err := run(0)
 	require.NoError(t, err)
 	assert.Greater(t, result.Jobs[0].GPUTime, century)
+
 	_, err = run(2 * century)
 	assert.ErrorContains(t, err, "exceeds 292 years")
 }
@@ -82,16 +106,27 @@ func TestMeanJCTDoesNotOverflow(t *testing.T) {
 	const wait = 200 * 365 * 24 * time.Hour
 	c, err := sim.Uniform(1, 2, sim.FlatNetwork(10))
 	require.NoError(t, err)
-	late := workload.Trace{Jobs: []workload.Arrival{{At: wait, Job: &sim.Job{GPUs: 1}}, {At: wait, Job: &sim.Job{ID: 1, GPUs: 1}}}}
+
+	// Both jobs have a Submit of zero but arrive much later, so the sum of their JCTs is 400 years.
+	late := workload.Trace{Jobs: []workload.Arrival{
+		{At: wait, Job: &sim.Job{ID: 0, GPUs: 1}},
+		{At: wait, Job: &sim.Job{ID: 1, GPUs: 1}},
+	}}
+
+	// probe submits nothing. Its second call reads the mean after both jobs have ended.
 	var mean sim.Time
 	probe := func(v *sim.View) ([]*sim.Job, sim.Time) {
-		if _, mean = v.Ended(); v.Now() == 0 {
+		_, mean = v.Ended()
+		if v.Now() == 0 {
 			return nil, wait + time.Hour
 		}
 		return nil, sim.Never
 	}
+
 	_, err = sim.Run(t.Context(), sim.Config{
-		Cluster: c, Scheduler: staticScheduler{0: {0}, 1: {1}}, Submitters: []sim.Submitter{late.Submitter(), probe},
+		Cluster:    c,
+		Scheduler:  staticScheduler{0: {0}, 1: {1}},
+		Submitters: []sim.Submitter{late.Submitter(), probe},
 	})
 	require.NoError(t, err)
 	assert.Equal(t, wait, mean)

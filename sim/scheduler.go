@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 )
@@ -43,23 +44,37 @@ type Decision struct {
 	Grants []Resources
 }
 
+// validate returns an error if d is invalid regardless of the state of the cluster.
+func (d *Decision) validate() error {
+	if d.Job.Ended {
+		return fmt.Errorf("sim: scheduler made a decision for job %s, which has ended", d.Job.Label())
+	}
+	if d.Grants != nil && len(d.Grants) != len(d.Alloc) {
+		return fmt.Errorf("sim: scheduler gave job %s %d grants, want %d", d.Job.Label(), len(d.Grants), len(d.Alloc))
+	}
+	return nil
+}
+
 // View exposes the simulation state to schedulers and submitters, which must not modify it.
 type View struct {
 	s       *simulation
-	scratch Pool
-	arrived []*JobState
+	scratch Pool        // returned by Free
+	arrived []*JobState // returned by Arrived
 }
 
 // Now returns the current simulated time.
 func (v *View) Now() Time { return v.s.now }
 
 // Cluster returns the simulated cluster.
-func (v *View) Cluster() *Cluster { return v.s.c.Cluster }
+func (v *View) Cluster() *Cluster { return v.s.config.Cluster }
 
 // Arrived returns the jobs submitted since the previous call. The slice is valid until the next
 // call.
 func (v *View) Arrived() []*JobState {
-	v.arrived, v.s.arrived = v.s.arrived, v.arrived[:0]
+	// The view and the simulation swap their slices, so that neither has to allocate.
+	previous := v.arrived
+	v.arrived = v.s.arrived
+	v.s.arrived = previous[:0]
 	return v.arrived
 }
 
@@ -85,7 +100,8 @@ func (v *View) NodeGPUs(node int) int { return v.s.online.OnNode(node) }
 
 // Ended returns the number of completed jobs and their mean job completion time.
 func (v *View) Ended() (jobs int, mean Time) {
-	if jobs = len(v.s.result.Jobs); jobs == 0 {
+	jobs = len(v.s.result.Jobs)
+	if jobs == 0 {
 		return 0, 0
 	}
 	return jobs, Time(v.s.totalJCT / float64(jobs))
@@ -96,12 +112,14 @@ func (v *View) Rand() *rand.Rand { return v.s.rand }
 
 // Explaining reports whether explanations were requested for j. Use it to avoid formatting reasons
 // that would be discarded.
-func (v *View) Explaining(j *JobState) bool { return v.s.c.Explain != nil && j.ID == v.s.c.ExplainID }
+func (v *View) Explaining(j *JobState) bool {
+	return v.s.config.Explain != nil && j.ID == v.s.config.ExplainID
+}
 
 // Explain reports why j is still queued. It does nothing unless [View.Explaining] is true.
 func (v *View) Explain(j *JobState, reason string) {
 	if v.Explaining(j) {
-		v.s.c.Explain(v.Now(), reason)
+		v.s.config.Explain(v.Now(), reason)
 	}
 }
 
@@ -109,43 +127,59 @@ func (v *View) Explain(j *JobState, reason string) {
 // under s, assuming no further arrivals. Running jobs keep their current rate until they are
 // reallocated; new allocations have no communication cost.
 func (v *View) PredictJCT(ctx context.Context, s Scheduler) (Time, error) {
-	from := v.s
-	c := Config{Cluster: from.c.Cluster, Scheduler: s, Costs: &Constant{Cluster: from.c.Cluster}, Quantum: from.c.Quantum}
-	f := &simulation{
-		c:         &c,
-		now:       from.now,
-		free:      from.free.Clone(),
-		online:    from.online.Clone(),
-		jobs:      map[int]*JobState{},
-		rand:      rand.New(rand.NewPCG(from.c.Seed, 1)),
-		wake:      from.now + 1,
-		result:    &Result{GPUs: from.result.GPUs},
-		submitted: from.submitted,
-		cpus:      slices.Clone(from.cpus),
-	}
-	f.view.s = f
-	clone := func(jobs []*JobState) (copies []*JobState) {
-		for _, j := range jobs {
-			b := *j
-			b.now = &f.now
-			if b.progress != nil {
-				b.useEstimate(j.Remaining(), c.Costs)
-			}
-			f.jobs[b.ID] = &b
-			copies = append(copies, &b)
-		}
-		return copies
-	}
-	f.waiting, f.running = clone(from.waiting), clone(from.running)
-	f.arrived = append(f.arrived, f.waiting...)
-	for _, j := range f.running {
-		f.arrived = insert(f.arrived, j)
-		if j.endTime() < f.now { // a real job has overrun its estimate
-			f.updateProgress(j)
-		}
-		f.scheduleEvent(j)
-	}
-	err := f.run(ctx)
-	_, mean := f.view.Ended()
+	fork := v.s.fork(s)
+	err := fork.run(ctx)
+	_, mean := fork.view.Ended()
 	return mean, err
+}
+
+// fork returns a copy of s that has only its unfinished jobs and is run by scheduler. It has no
+// submitters, changes, observers or executor.
+func (s *simulation) fork(scheduler Scheduler) *simulation {
+	fork := &simulation{
+		config: &Config{
+			Cluster:   s.config.Cluster,
+			Scheduler: scheduler,
+			Costs:     &Constant{Cluster: s.config.Cluster},
+			Quantum:   s.config.Quantum,
+		},
+		rand:      rand.New(rand.NewPCG(s.config.Seed, 1)), // a separate stream leaves the draws of s unchanged
+		now:       s.now,
+		wake:      s.now + 1, // call the scheduler at once
+		free:      s.free.Clone(),
+		online:    s.online.Clone(),
+		cpus:      slices.Clone(s.cpus),
+		jobs:      map[int]*JobState{},
+		submitted: s.submitted,
+		result:    &Result{GPUs: s.result.GPUs},
+	}
+	fork.view.s = fork
+	fork.waiting = fork.adopt(s.waiting)
+	fork.running = fork.adopt(s.running)
+
+	// The new scheduler has seen no job yet, so all of them count as arrivals.
+	fork.arrived = append(fork.arrived, fork.waiting...)
+	for _, j := range fork.running {
+		fork.arrived = insert(fork.arrived, j)
+		if j.endTime() < fork.now { // a real job has overrun its estimate
+			fork.updateProgress(j)
+		}
+		fork.scheduleEvent(j)
+	}
+	return fork
+}
+
+// adopt adds copies of another simulation's jobs to s.jobs and returns them.
+func (s *simulation) adopt(jobs []*JobState) []*JobState {
+	var copies []*JobState
+	for _, original := range jobs {
+		j := *original
+		j.now = &s.now
+		if j.progress != nil { // the model cannot be copied, and must not be shared
+			j.useEstimate(original.Remaining(), s.config.Costs)
+		}
+		s.jobs[j.ID] = &j
+		copies = append(copies, &j)
+	}
+	return copies
 }

@@ -11,19 +11,24 @@ type Window struct {
 
 var (
 	// WholeRun selects all jobs.
-	WholeRun = Window{0, 1}
+	WholeRun = Window{From: 0, To: 1}
 	// SteadyState omits the first jobs, which find the cluster empty, and the last ones, which do not
 	// compete with later arrivals.
-	SteadyState = Window{0.2, 0.9}
+	SteadyState = Window{From: 0.2, To: 0.9}
 )
 
 // bounds returns the times that w stands for. r must have jobs.
 func (r *Result) bounds(w Window) (from, to Time) {
 	first, last := Never, Time(0)
 	for i := range r.Jobs {
-		first, last = min(first, r.Jobs[i].Submit), max(last, r.Jobs[i].Submit)
+		first = min(first, r.Jobs[i].Submit)
+		last = max(last, r.Jobs[i].Submit)
 	}
-	return first + Time(w.From*float64(last-first)), last - Time((1-w.To)*float64(last-first))
+
+	period := float64(last - first)
+	from = first + Time(w.From*period)
+	to = last - Time((1-w.To)*period)
+	return from, to
 }
 
 // SummaryOf is like [Result.Summary], but covers only the jobs submitted within w. Utilization is the
@@ -33,29 +38,53 @@ func (r *Result) SummaryOf(w Window) Summary {
 	if w == WholeRun || len(r.Jobs) == 0 {
 		return r.Summary()
 	}
+
 	from, to := r.bounds(w)
-	part, used := *r, 0.0
-	part.Jobs, part.Preemptions, part.GPUSeconds, part.LostGPUSeconds = nil, 0, 0, 0
-	for _, j := range r.Jobs {
-		gpuSeconds := j.GPUTime.Seconds()
-		used += gpuSeconds * covered(j.Start, j.End, from, to)
-		if from <= j.Submit && j.Submit <= to {
-			part.Jobs = append(part.Jobs, j)
-			part.Preemptions += j.Preemptions
-			part.GPUSeconds += gpuSeconds
-			part.LostGPUSeconds += gpuSeconds * (1 - 1/j.Slowdown)
-		}
-	}
-	s := part.Summary()
-	if s.Unstable = r.unstable(); to > from {
-		s.Utilization = min(1, used/((to-from).Seconds()*float64(r.GPUs)))
+	s := r.submittedWithin(from, to).Summary()
+	s.Unstable = r.unstable()
+	if to > from {
+		s.Utilization = r.utilizationWithin(from, to)
 	}
 	return s
 }
 
+// submittedWithin returns a copy of r whose jobs, preemptions and GPU times cover only the jobs that
+// were submitted between from and to.
+func (r *Result) submittedWithin(from, to Time) *Result {
+	part := *r
+	part.Jobs = nil
+	part.Preemptions = 0
+	part.GPUSeconds = 0
+	part.LostGPUSeconds = 0
+
+	for _, j := range r.Jobs {
+		if j.Submit < from || j.Submit > to {
+			continue
+		}
+		gpuSeconds := j.GPUTime.Seconds()
+		part.Jobs = append(part.Jobs, j)
+		part.Preemptions += j.Preemptions
+		part.GPUSeconds += gpuSeconds
+		part.LostGPUSeconds += gpuSeconds * (1 - 1/j.Slowdown)
+	}
+	return &part
+}
+
+// utilizationWithin returns the fraction of the GPU time between from and to that any job used.
+func (r *Result) utilizationWithin(from, to Time) float64 {
+	used := 0.0
+	for _, j := range r.Jobs {
+		used += j.GPUTime.Seconds() * covered(j.Start, j.End, from, to)
+	}
+	available := (to - from).Seconds() * float64(r.GPUs)
+	return min(1, used/available)
+}
+
 // covered returns the fraction of the interval from start to end that lies between from and to.
 func covered(start, end, from, to Time) float64 {
-	return float64(max(0, min(end, to)-max(start, from))) / float64(max(end-start, 1))
+	overlap := max(0, min(end, to)-max(start, from))
+	length := max(end-start, 1)
+	return float64(overlap) / float64(length)
 }
 
 // unstable reports whether the backlog kept growing while jobs arrived. The mean number of GPUs that
@@ -66,13 +95,17 @@ func (r *Result) unstable() bool {
 	if len(r.Jobs) < minJobs {
 		return false
 	}
+
 	var demand [4]float64
-	for q := range demand {
-		from, to := r.bounds(Window{float64(q) / 4, float64(q+1) / 4})
+	for quarter := range demand {
+		from, to := r.bounds(Window{From: float64(quarter) / 4, To: float64(quarter+1) / 4})
 		for i := range r.Jobs {
 			j := &r.Jobs[i]
-			demand[q] += float64(j.GPUs) * covered(from, to, j.Submit, j.End)
+			demand[quarter] += float64(j.GPUs) * covered(from, to, j.Submit, j.End)
 		}
 	}
-	return slices.IsSorted(demand[:]) && demand[3] > max(2*float64(r.GPUs), 1.5*demand[1])
+
+	rising := slices.IsSorted(demand[:])
+	second, last := demand[1], demand[3]
+	return rising && last > 2*float64(r.GPUs) && last > 1.5*second
 }
