@@ -44,15 +44,25 @@ type Config struct {
 // Before it returns, even if ctx is canceled, Run revokes all leases and waits for the jobs to exit,
 // which c.Grace bounds.
 func Run(ctx context.Context, scenario sim.Config, c Config) (*sim.Result, error) {
-	if c.Launcher == nil || c.Dir == "" || c.Grace < 0 || c.Retries < 0 {
+	incomplete := c.Launcher == nil || c.Dir == ""
+	if incomplete || c.Grace < 0 || c.Retries < 0 {
 		return nil, errors.New("deploy: Config needs a Launcher and a Dir, and Grace and Retries must not be negative")
 	}
-	var err error
-	if c.Dir, err = filepath.Abs(c.Dir); err != nil {
+
+	dir, err := filepath.Abs(c.Dir)
+	if err != nil {
 		return nil, fmt.Errorf("deploy: %w", err)
 	}
-	c.Grace, c.Logger = cmp.Or(c.Grace, DefaultGrace), cmp.Or(c.Logger, slog.Default())
-	e := &executor{Config: c, began: time.Now(), updates: make(chan update), failures: map[int]int{}}
+	c.Dir = dir
+	c.Grace = cmp.Or(c.Grace, DefaultGrace)
+	c.Logger = cmp.Or(c.Logger, slog.Default())
+
+	e := &executor{
+		Config:   c,
+		began:    time.Now(),
+		updates:  make(chan update),
+		failures: map[int]int{},
+	}
 	scenario.Executor = e
 	result, err := sim.Run(ctx, scenario)
 	e.shutDown()
@@ -63,11 +73,11 @@ func Run(ctx context.Context, scenario sim.Config, c Config) (*sim.Result, error
 type executor struct {
 	Config
 	began     time.Time
-	pending   []*lease // granted, but waiting for earlier leases to end
-	active    []*lease // with a process
-	updates   chan update
+	pending   []*lease    // granted, but waiting for earlier leases to end
+	active    []*lease    // with a process
+	updates   chan update // from the goroutines of the active leases
 	failures  map[int]int // by job ID
-	abandoned error
+	abandoned error       // joins the errors of the jobs that ran out of retries
 }
 
 // An update is a job's report or, without one, the end of its lease.
@@ -82,11 +92,14 @@ func (e *executor) Observe(event sim.Event) {
 	if event.Job == nil {
 		return
 	}
+
 	ofJob := func(l *lease) bool { return l.job.ID == event.Job.ID }
 	e.pending = slices.DeleteFunc(e.pending, ofJob)
 	if i := slices.IndexFunc(e.active, ofJob); i >= 0 {
 		e.active[i].revoke()
 	}
+
+	// Observe must not block, so Wait starts the process.
 	if event.Type == "start" {
 		e.pending = append(e.pending, newLease(event.Job.Job, event.GPUs, e.Dir))
 	}
@@ -96,19 +109,23 @@ func (e *executor) Observe(event sim.Event) {
 func (e *executor) Wait(ctx context.Context, until sim.Time) (*sim.Report, error) {
 	timer := time.NewTimer(until - time.Since(e.began))
 	defer timer.Stop()
+
 	for ctx.Err() == nil {
 		if err := e.startLeases(); err != nil {
 			return nil, err
 		}
 		select {
-		case <-ctx.Done():
+		case <-ctx.Done(): // ends the loop
 		case <-timer.C:
 			return nil, nil
 		case u := <-e.updates:
-			if r := e.handle(u); r != nil {
-				r.At, r.Job = time.Since(e.began), u.lease.job.ID
-				return r, nil
+			report := e.handle(u)
+			if report == nil {
+				continue
 			}
+			report.At = time.Since(e.began)
+			report.Job = u.lease.job.ID
+			return report, nil
 		}
 	}
 	return nil, context.Cause(ctx)
@@ -134,51 +151,64 @@ func (e *executor) startLeases() error {
 
 // handle returns what the engine must learn from u, if anything.
 func (e *executor) handle(u update) *sim.Report {
-	switch r := u.report; {
-	case r == nil:
+	if u.report == nil {
 		return e.endLease(u.lease, u.err)
-	case r.Kind == progress.Stopped:
-		u.lease.stopped = r
+	}
+	if u.report.Kind == progress.Stopped {
+		// What this means depends on how the process exits.
+		u.lease.stopped = u.report
 		return nil
-	case r.Steps == 0:
-		return &sim.Report{Kind: sim.Progressed, Loss: r.Loss}
+	}
+
+	report := &sim.Report{Kind: sim.Progressed, Loss: u.report.Loss}
+	if u.report.Steps != 0 {
+		report.Done = float64(u.report.Step) / float64(u.report.Steps)
+	}
+	return report
+}
+
+// endLease handles the exit of l's process, and returns what the engine must learn from it, if anything.
+func (e *executor) endLease(l *lease, exitErr error) *sim.Report {
+	e.active = slices.DeleteFunc(e.active, func(other *lease) bool { return other == l })
+
+	switch {
+	case exitErr != nil:
+		return e.recordFailure(l, exitErr)
+	case l.stopped == nil:
+		e.Logger.Info("completed", "job", l.job.Label())
+		return &sim.Report{Kind: sim.Completed}
+	case l.revoked():
+		e.Logger.Info("stopped", "job", l.job.Label(), "step", l.stopped.Step)
+		return nil
 	default:
-		return &sim.Report{Kind: sim.Progressed, Loss: r.Loss, Done: float64(r.Step) / float64(r.Steps)}
+		return e.recordFailure(l, errors.New("stopped although its lease was not revoked"))
 	}
 }
 
-func (e *executor) endLease(l *lease, err error) *sim.Report {
-	e.active = slices.DeleteFunc(e.active, func(other *lease) bool { return other == l })
-	log, revoked := e.Logger.With("job", l.job.Label()), l.valid.Err() != nil
-	switch {
-	case err != nil:
-	case l.stopped == nil:
-		log.Info("completed")
-		return &sim.Report{Kind: sim.Completed}
-	case revoked:
-		log.Info("stopped", "step", l.stopped.Step)
-		return nil
-	default:
-		err = errors.New("stopped although its lease was not revoked")
-	}
-	log.Warn("failed", "error", err, "output", l.outputFile())
-	if e.failures[l.job.ID]++; e.failures[l.job.ID] > e.Retries {
-		e.abandoned = errors.Join(e.abandoned,
-			fmt.Errorf("deploy: job %s failed with no retries left: %w; see %s", l.job.Label(), err, l.outputFile()))
+// recordFailure counts a failure of l's job, and returns what the engine must learn from it, if anything.
+func (e *executor) recordFailure(l *lease, cause error) *sim.Report {
+	e.Logger.Warn("failed", "job", l.job.Label(), "error", cause, "output", l.outputFile())
+	e.failures[l.job.ID]++
+
+	if e.failures[l.job.ID] > e.Retries {
+		err := fmt.Errorf("deploy: job %s failed with no retries left: %w; see %s", l.job.Label(), cause, l.outputFile())
+		e.abandoned = errors.Join(e.abandoned, err)
 		return &sim.Report{Kind: sim.Abandoned}
 	}
-	if revoked { // the scheduler has already requeued or moved the job
+	if l.revoked() { // the scheduler has already requeued or moved the job
 		return nil
 	}
 	return &sim.Report{Kind: sim.Failed}
 }
 
+// shutDown revokes the active leases and waits until their processes have exited.
 func (e *executor) shutDown() {
 	for _, l := range e.active {
 		e.Logger.Info("waiting for a checkpoint", "job", l.job.Label(), "grace", e.Grace)
 		l.revoke()
 	}
 	for len(e.active) > 0 {
-		e.handle(<-e.updates)
+		u := <-e.updates
+		e.handle(u) // the engine has stopped, so the report has no recipient
 	}
 }

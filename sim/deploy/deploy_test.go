@@ -20,8 +20,10 @@ import (
 )
 
 // These tests use shell scripts as jobs. Those in internal/test/e2e/slurm run ddp jobs with both launchers.
-//
-// train runs until SIGUSR1, and then runs its argument or stops as a ddp job does.
+// Each script can call these functions:
+//   - note appends a word to a file that all jobs share.
+//   - stop saves a checkpoint and exits, as a ddp job does when it is preempted.
+//   - train runs until SIGUSR1, and then runs its argument or else stop.
 const functions = `note() { echo "$1" >>../notes; }
 stop() { echo ringo-report: stopped at step 1; : >checkpoint; note saved; exit 0; }
 train() { trap "${1-stop}" USR1; echo ringo-report: running at step 0; while :; do sleep 0.01; done; }
@@ -37,10 +39,13 @@ type fixture struct {
 func newFixture(t *testing.T) *fixture {
 	c, err := sim.Uniform(1, 1, sim.FlatNetwork(10))
 	require.NoError(t, err)
-	s, err := policy.New("srtf", &policy.Setup{Cluster: c, Customize: (&policy.Overrides{Termination: "loss=0.1"}).Apply})
+	overrides := &policy.Overrides{Termination: "loss=0.1"}
+	s, err := policy.New("srtf", &policy.Setup{Cluster: c, Customize: overrides.Apply})
 	require.NoError(t, err)
+
 	f := &fixture{t: t, scenario: sim.Config{Cluster: c, Scheduler: s, Until: time.Minute}}
-	f.Dir, f.Logger = t.TempDir(), slog.New(slog.NewTextHandler(t.Output(), nil))
+	f.Dir = t.TempDir()
+	f.Logger = slog.New(slog.NewTextHandler(t.Output(), nil))
 	f.Launcher = func(script string, _ []sim.GPU, dir string) *exec.Cmd {
 		cmd := exec.Command("/bin/sh", "-c", functions+script)
 		cmd.Dir = dir
@@ -53,33 +58,72 @@ func newFixture(t *testing.T) *fixture {
 func (f *fixture) run(ctx context.Context, commands ...string) (*sim.Result, []string, error) {
 	var jobs []*sim.Job
 	for i, command := range commands {
-		jobs = append(jobs, &sim.Job{ID: i, GPUs: 1, Submit: sim.Time(i), Duration: time.Hour >> (40 * i), Command: command})
+		// The second job arrives after 1 ns with an estimate of 3 ns, so it is always the shorter one.
+		jobs = append(jobs, &sim.Job{
+			ID:       i,
+			GPUs:     1,
+			Submit:   sim.Time(i),
+			Duration: time.Hour >> (40 * i),
+			Command:  command,
+		})
 	}
 	f.scenario.Submitters = []sim.Submitter{workload.FromJobs(jobs...).Submitter()}
+
 	result, err := Run(ctx, f.scenario, f.Config)
 	require.NotNil(f.t, result, "%v", err)
 	notes, _ := os.ReadFile(filepath.Join(f.Dir, "notes")) // missing if there are none
 	return result, strings.Fields(string(notes)), err
 }
 
+// TestLeases checks the ways in which a job can react to being preempted by a second one. In the
+// scripts, mkdir succeeds only in the first lease that reaches it.
 func TestLeases(t *testing.T) {
-	for name, c := range map[string]struct {
-		first, notes string
-		completed    int
+	tests := []struct {
+		name      string
+		script    string // of the first job
+		notes     string
+		completed int
 	}{
-		"resumes":                  {"[ -e checkpoint ] || train; note resumed", "saved second resumed", 2},
-		"completes when preempted": {"train 'note done; exit 0'", "done second", 2},
-		"fails to save":            {"mkdir once && train 'exit 1'; note resumed", "second resumed", 2},
-		"stops on its own":         {"mkdir once && train; mkdir twice && stop; note done", "saved second saved done", 2},
-		"keeps failing":            {"mkdir once && train; note failed; exit 3", "saved second failed failed", 1},
-	} {
-		t.Run(name, func(t *testing.T) {
+		{
+			name:      "resumes",
+			script:    "[ -e checkpoint ] || train; note resumed",
+			notes:     "saved second resumed",
+			completed: 2,
+		},
+		{
+			name:      "completes when preempted",
+			script:    "train 'note done; exit 0'",
+			notes:     "done second",
+			completed: 2,
+		},
+		{
+			name:      "fails to save",
+			script:    "mkdir once && train 'exit 1'; note resumed",
+			notes:     "second resumed",
+			completed: 2,
+		},
+		{
+			name:      "stops on its own",
+			script:    "mkdir once && train; mkdir twice && stop; note done",
+			notes:     "saved second saved done",
+			completed: 2,
+		},
+		{
+			name:      "keeps failing",
+			script:    "mkdir once && train; note failed; exit 3",
+			notes:     "saved second failed failed",
+			completed: 1,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			f := newFixture(t)
 			f.Retries = 1
-			result, notes, err := f.run(t.Context(), c.first, "note second")
-			assert.Equal(t, strings.Fields(c.notes), notes)
-			assert.Len(t, result.Jobs, c.completed)
-			if c.completed == 2 {
+			result, notes, err := f.run(t.Context(), test.script, "note second")
+
+			assert.Equal(t, strings.Fields(test.notes), notes)
+			assert.Len(t, result.Jobs, test.completed)
+			if test.completed == 2 {
 				assert.NoError(t, err)
 			} else {
 				assert.ErrorContains(t, err, "job 0 failed with no retries left: exit status 3; see "+f.Dir)
@@ -91,20 +135,24 @@ func TestLeases(t *testing.T) {
 func TestGrace(t *testing.T) {
 	f := newFixture(t)
 	f.Grace = time.Millisecond
-	_, notes, err := f.run(t.Context(), "train :", "note second")
+	const ignoresSignal = "train :"
+	_, notes, err := f.run(t.Context(), ignoresSignal, "note second")
 	assert.ErrorContains(t, err, "still running 1ms after its lease was revoked")
 	assert.Equal(t, []string{"second"}, notes)
 }
 
+// TestReportedLossEndsJob checks that a job is stopped at the first loss within 0.1 of its first one,
+// which is 0.5 after 8. Losses that are not finite are ignored.
 func TestReportedLossEndsJob(t *testing.T) {
 	f := newFixture(t)
 	f.scenario.Observe = func(e sim.Event) {
 		if e.Type == "end" {
 			loss, _ := e.Job.ReportedLoss()
 			assert.Equal(t, 0.5/8, loss)
-			assert.Equal(t, 15*time.Minute, e.Job.Remaining())
+			assert.Equal(t, 15*time.Minute, e.Job.Remaining()) // one of four steps
 		}
 	}
+
 	result, notes, err := f.run(t.Context(), "printf 'ringo-report: loss %s at step 3 of 4\\n' NaN 8 1 -Inf 0.5 0.1; train")
 	require.NoError(t, err)
 	assert.Len(t, result.Jobs, 1)
@@ -116,10 +164,11 @@ func TestCancellationWaitsForCheckpoints(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	f.scenario.Observe = func(e sim.Event) {
-		if e.Job.ID == 1 {
+		if e.Job.ID == 1 { // the second job has arrived, so the first one has a process
 			cancel()
 		}
 	}
+
 	_, notes, err := f.run(ctx, "train", "note second")
 	assert.ErrorIs(t, err, context.Canceled)
 	assert.Equal(t, []string{"saved"}, notes)
@@ -128,7 +177,8 @@ func TestCancellationWaitsForCheckpoints(t *testing.T) {
 func TestReportsSpanWrites(t *testing.T) {
 	var got []progress.Report
 	w := reportWriter{handle: func(r progress.Report) { got = append(got, r) }}
-	for _, part := range []string{strings.Repeat("#", 1e5) + "ringo-rep", "ort: stopped at step 1", "2\nother\n"} {
+	parts := []string{strings.Repeat("#", 1e5) + "ringo-rep", "ort: stopped at step 1", "2\nother\n"}
+	for _, part := range parts {
 		_, err := w.Write([]byte(part))
 		require.NoError(t, err)
 	}
@@ -136,11 +186,15 @@ func TestReportsSpanWrites(t *testing.T) {
 }
 
 func TestSelectDevices(t *testing.T) {
-	for variable, want := range map[string]string{"OTHER=": "2,0\n", "CUDA_VISIBLE_DEVICES=4,5,GPU-6": "GPU-6,4\n"} {
+	tests := []struct{ env, want string }{
+		{env: "OTHER=", want: "2,0\n"},
+		{env: "CUDA_VISIBLE_DEVICES=4,5,GPU-6", want: "GPU-6,4\n"},
+	}
+	for _, test := range tests {
 		cmd := exec.Command("/bin/sh", "-c", selectDevices([]sim.GPU{2, 0})+"; printenv CUDA_VISIBLE_DEVICES")
-		cmd.Env = []string{variable}
+		cmd.Env = []string{test.env}
 		got, err := cmd.Output()
 		require.NoError(t, err)
-		assert.Equal(t, want, string(got))
+		assert.Equal(t, test.want, string(got))
 	}
 }

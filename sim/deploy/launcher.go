@@ -23,7 +23,8 @@ type Launcher func(script string, gpus []sim.GPU, dir string) *exec.Cmd
 // GPU i of the cluster is the machine's visible device i.
 func Local(ringo string) Launcher {
 	return func(script string, gpus []sim.GPU, _ string) *exec.Cmd {
-		cmd := exec.Command(ringo, "run", "-np", strconv.Itoa(len(gpus)), "/bin/sh", "-c", selectDevices(gpus)+"\n"+script)
+		rankScript := selectDevices(gpus) + "\n" + script
+		cmd := exec.Command(ringo, "run", "-np", strconv.Itoa(len(gpus)), "/bin/sh", "-c", rankScript)
 		cmd.Env = append(os.Environ(), "RINGO_JOB=", "RINGO_STORE=") // jobs must not share these
 		return cmd
 	}
@@ -39,31 +40,60 @@ func Slurm(c *sim.Cluster, hosts []string) (Launcher, error) {
 	if err != nil {
 		return nil, fmt.Errorf("deploy: %w", err)
 	}
+
 	return func(script string, gpus []sim.GPU, dir string) *exec.Cmd {
-		var byRank []string
-		devices := map[string][]sim.GPU{}
+		var hostOfRank []string
+		devices := map[string][]sim.GPU{} // by host; numbered within the host
 		for _, g := range gpus {
 			node := c.NodeOf(g)
-			byRank = append(byRank, hosts[node])
-			devices[hosts[node]] = append(devices[hosts[node]], g-c.FirstGPU(node))
+			host := hosts[node]
+			hostOfRank = append(hostOfRank, host)
+			devices[host] = append(devices[host], g-c.FirstGPU(node))
 		}
-		var setup strings.Builder
-		// Without an explicit rank, a step with one task is taken for an interactive shell.
-		fmt.Fprintf(&setup, "export RINGO_RANK=$SLURM_PROCID RINGO_WORLD_SIZE=%d\ncase $SLURMD_NODENAME in\n", len(gpus))
-		for host, indexes := range devices {
-			fmt.Fprintf(&setup, "%q) %s;;\n", host, selectDevices(indexes))
-		}
-		cmd := exec.Command(srun, "--overlap", "--cpu-bind=none", "--kill-on-bad-exit", "--label", "--export=ALL",
-			"--job-name="+filepath.Base(dir), "--nodes="+strconv.Itoa(len(devices)), "--ntasks="+strconv.Itoa(len(gpus)),
-			"--distribution=arbitrary", "--nodelist="+strings.Join(byRank, ","),
-			"/bin/sh", "-c", setup.String()+"esac\n"+script)
-		// The default store is on the step's first node, which need not be that of rank 0.
-		id := rand.Text()
-		store := url.URL{Scheme: "file", Path: filepath.Join(dir, "rendezvous", id)}
-		cmd.Env = append(os.Environ(), "RINGO_JOB="+id, "RINGO_STORE="+store.String(),
-			"RINGO_TOKEN="+auth.NewToken(), "RINGO_TOKEN_FILE=")
+
+		cmd := exec.Command(srun,
+			"--overlap",
+			"--cpu-bind=none",
+			"--kill-on-bad-exit",
+			"--label",
+			"--export=ALL",
+			"--job-name="+filepath.Base(dir),
+			"--nodes="+strconv.Itoa(len(devices)),
+			"--ntasks="+strconv.Itoa(len(gpus)),
+			"--distribution=arbitrary", // task i runs on entry i of the node list
+			"--nodelist="+strings.Join(hostOfRank, ","),
+			"/bin/sh", "-c", slurmPreamble(len(gpus), devices)+script,
+		)
+		cmd.Env = append(os.Environ(), rendezvousEnv(dir)...)
 		return cmd
 	}, nil
+}
+
+// slurmPreamble returns shell commands that give each task its rank and the devices of its host.
+func slurmPreamble(ranks int, devices map[string][]sim.GPU) string {
+	var script strings.Builder
+	// Without an explicit rank, a step with one task is taken for an interactive shell.
+	fmt.Fprintf(&script, "export RINGO_RANK=$SLURM_PROCID RINGO_WORLD_SIZE=%d\n", ranks)
+
+	script.WriteString("case $SLURMD_NODENAME in\n")
+	for host, indexes := range devices {
+		fmt.Fprintf(&script, "%q) %s;;\n", host, selectDevices(indexes))
+	}
+	script.WriteString("esac\n")
+	return script.String()
+}
+
+// rendezvousEnv returns the variables that give one lease its own job ID, token, and store in dir. The
+// default store is on the step's first node, which need not be that of rank 0.
+func rendezvousEnv(dir string) []string {
+	id := rand.Text()
+	store := url.URL{Scheme: "file", Path: filepath.Join(dir, "rendezvous", id)}
+	return []string{
+		"RINGO_JOB=" + id,
+		"RINGO_STORE=" + store.String(),
+		"RINGO_TOKEN=" + auth.NewToken(),
+		"RINGO_TOKEN_FILE=",
+	}
 }
 
 // selectDevices returns shell commands that narrow CUDA_VISIBLE_DEVICES to the entries with the given
@@ -71,8 +101,11 @@ func Slurm(c *sim.Cluster, hosts []string) (Launcher, error) {
 func selectDevices(indexes []sim.GPU) string {
 	var numbers, entries []string
 	for _, i := range indexes {
-		numbers, entries = append(numbers, fmt.Sprint(i)), append(entries, fmt.Sprintf("${%d}", i+1))
+		numbers = append(numbers, fmt.Sprint(i))
+		entries = append(entries, fmt.Sprintf("${%d}", i+1))
 	}
+
+	// The subshell splits the variable at its commas into positional parameters, which count from 1.
 	return fmt.Sprintf(`if [ "${CUDA_VISIBLE_DEVICES+set}" ]; `+
 		`then CUDA_VISIBLE_DEVICES=$(IFS=,; set -- $CUDA_VISIBLE_DEVICES; echo "%s"); `+
 		`else export CUDA_VISIBLE_DEVICES=%s; fi`, strings.Join(entries, ","), strings.Join(numbers, ","))

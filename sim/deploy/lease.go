@@ -2,7 +2,6 @@ package deploy
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,6 +21,17 @@ import (
 )
 
 // A lease is one run of a job's command on a set of GPUs.
+//
+//	"start"  +---------+  no active lease  +--------+  next event  +---------+
+//	-------> | pending | ----------------> | active | -----------> | revoked |
+//	event    +---------+  conflicts        +--------+  of the job  +---------+
+//	              |                            |                        |
+//	              | next event of the job      | the process exits      | the process exits, or is
+//	              v                            v                        v terminated after Grace
+//	           dropped                       ended                    ended
+//
+// The executor makes all transitions. A revoked lease stays in executor.active, and so blocks its job
+// and its GPUs, until its goroutine has reported the exit.
 type lease struct {
 	job     *sim.Job
 	gpus    []sim.GPU
@@ -43,18 +53,26 @@ func newLease(job *sim.Job, gpus []sim.GPU, root string) *lease {
 
 func (l *lease) outputFile() string { return filepath.Join(l.dir, "output.log") }
 
+func (l *lease) revoked() bool { return l.valid.Err() != nil }
+
 // conflicts reports whether two leases have their job or a GPU in common.
 func (l *lease) conflicts(other *lease) bool {
-	return l.job.ID == other.job.ID ||
-		slices.ContainsFunc(l.gpus, func(g sim.GPU) bool { return slices.Contains(other.gpus, g) })
+	if l.job.ID == other.job.ID {
+		return true
+	}
+	return slices.ContainsFunc(l.gpus, func(g sim.GPU) bool { return slices.Contains(other.gpus, g) })
 }
 
 // command returns the launcher's command for the job.
 func (l *lease) command(launch Launcher) *exec.Cmd {
 	// SIGUSR1 reaches every process of a rank, and would kill shells and other wrappers.
 	cmd := launch("trap '' USR1\n"+l.job.Command, l.gpus, l.dir)
-	cmd.Env = append(cmd.Environ(), progress.Variable+"=1", "RINGSIM_JOB="+l.job.Label(), "RINGSIM_DIR="+l.dir,
-		"RINGSIM_DURATION="+l.job.Duration.String())
+	cmd.Env = append(cmd.Environ(),
+		progress.Variable+"=1",
+		"RINGSIM_JOB="+l.job.Label(),
+		"RINGSIM_DIR="+l.dir,
+		"RINGSIM_DURATION="+l.job.Duration.String(),
+	)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Ctrl-C must leave time for a checkpoint
 	cmd.WaitDelay = killDelay
 	return cmd
@@ -72,23 +90,32 @@ func (l *lease) start(c *Config, updates chan<- update) error {
 	if err != nil {
 		return err
 	}
+
 	running := make(chan struct{})
 	markRunning := sync.OnceFunc(func() { close(running) })
-	cmd := l.command(c.Launcher)
-	cmd.Stderr = output
-	cmd.Stdout = io.MultiWriter(output, &reportWriter{handle: func(r progress.Report) {
+	handleReport := func(r progress.Report) {
 		if r.Kind == progress.Running {
 			markRunning()
 		} else {
 			updates <- update{lease: l, report: &r}
 		}
-	}})
+	}
+
+	cmd := l.command(c.Launcher)
+	cmd.Stderr = output
+	cmd.Stdout = io.MultiWriter(output, &reportWriter{handle: handleReport})
 	if err := cmd.Start(); err != nil {
 		return errors.Join(err, output.Close())
 	}
+
 	go func() {
+		// cmd.Wait also waits for the output to be copied, so no report follows this update.
 		err := l.supervise(cmd, running, c.Grace)
-		updates <- update{lease: l, err: cmp.Or(err, output.Close())}
+		closeErr := output.Close()
+		if err == nil {
+			err = closeErr
+		}
+		updates <- update{lease: l, err: err}
 	}()
 	return nil
 }
@@ -106,13 +133,15 @@ func (l *lease) supervise(cmd *exec.Cmd, running <-chan struct{}, grace time.Dur
 		return err
 	case <-l.valid.Done():
 	}
+
 	signal := func(s os.Signal) { _ = cmd.Process.Signal(s) } // fails only after the exit
-	for expired := time.After(grace); ; {
+	expired := time.After(grace)
+	for {
 		select {
 		case err := <-exited:
 			return err
 		case <-running:
-			running = nil
+			running = nil // signal only once
 			signal(syscall.SIGUSR1)
 		case <-expired:
 			signal(syscall.SIGTERM)
@@ -136,13 +165,19 @@ type reportWriter struct {
 func (w *reportWriter) Write(b []byte) (int, error) {
 	for part := range bytes.Lines(b) {
 		w.tail = append(w.tail, part...)
-		w.tail = slices.Delete(w.tail, 0, max(0, len(w.tail)-maxReportLen))
-		if part[len(part)-1] == '\n' {
-			if r, ok := progress.Parse(string(w.tail)); ok {
-				w.handle(r)
-			}
-			w.tail = w.tail[:0]
+		// A report ends its line, so the start of a long line can be dropped.
+		if excess := len(w.tail) - maxReportLen; excess > 0 {
+			w.tail = slices.Delete(w.tail, 0, excess)
 		}
+
+		endsLine := part[len(part)-1] == '\n'
+		if !endsLine {
+			continue
+		}
+		if r, ok := progress.Parse(string(w.tail)); ok {
+			w.handle(r)
+		}
+		w.tail = w.tail[:0]
 	}
 	return len(b), nil
 }

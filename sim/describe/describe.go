@@ -57,6 +57,7 @@ type nodeGroup struct {
 	Links    [][]float64 `yaml:"links"`
 }
 
+// change is the schema of a [sim.Change].
 type change struct {
 	At   time.Duration `yaml:"at"`
 	Node string        `yaml:"node"`
@@ -74,72 +75,118 @@ const DefaultGbits = 10
 // not zero, overrides the description's NIC bandwidth, which defaults to [DefaultGbits]. It must be
 // zero if the description has levels.
 func Parse(text []byte, gbitPerS float64) (*sim.Cluster, []sim.Change, error) {
-	d := yaml.NewDecoder(bytes.NewReader(text))
-	d.KnownFields(true)
+	decoder := yaml.NewDecoder(bytes.NewReader(text))
+	decoder.KnownFields(true)
 	var f file
-	if err := d.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
+	// An empty description gives io.EOF. It is rejected later for having no nodes.
+	if err := decoder.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
 		return nil, nil, fmt.Errorf("describe: %s", errorRewriter.Replace(err.Error()))
 	}
-	if f.Levels != nil && (f.Gbits != 0 || gbitPerS != 0) {
-		return nil, nil, errors.New("describe: levels cannot be combined with gbit_per_s or --gbit")
-	}
-	levels := sim.FlatNetwork(cmp.Or(gbitPerS, f.Gbits, DefaultGbits))
-	if f.Levels != nil {
-		levels = nil
-		for _, l := range f.Levels {
-			levels = append(levels, placement.Level{Name: l.Name, LatencyUS: l.LatencyUS, GBPerS: l.GBPerS})
-		}
-	}
-	var all []sim.Node
-	for _, n := range f.Nodes {
-		if n.Count < 0 || n.Count > sim.MaxNodes-len(all) {
-			return nil, nil, fmt.Errorf("describe: node %q: count %d is negative or gives the cluster more than %d nodes",
-				n.Name, n.Count, sim.MaxNodes)
-		}
-		for i := range max(n.Count, 1) {
-			name := n.Name
-			if n.Count > 1 {
-				name += strconv.Itoa(i)
-			}
-			all = append(all, sim.Node{
-				Name:     name,
-				Location: n.Location,
-				GPUs:     n.GPUs,
-				Type:     n.Type,
-				Speed:    n.Speed,
-				CPUs:     n.CPUs,
-				MemoryGB: n.MemoryGB,
-				NICs:     n.NICs,
-				Links:    n.Links,
-			})
-		}
-	}
-	c, err := sim.New(levels, all)
+
+	levels, err := f.topologyLevels(gbitPerS)
 	if err != nil {
 		return nil, nil, err
 	}
-	var changes []sim.Change
-	for i, x := range f.Changes {
-		ch := sim.Change{At: x.At, Node: x.Node, GPU: -1, Up: x.Up, Job: x.Job, Cancel: x.Cancel}
-		if x.GPU != nil {
-			ch.GPU = *x.GPU
-		}
-		if (x.Node == "") == (x.Job == "") || x.At < 0 || x.GPU != nil && *x.GPU < 0 {
-			return nil, nil, fmt.Errorf("describe: change %d: set either node or job; at and gpu must not be negative", i+1)
-		}
-		if x.Cancel && x.Job == "" || (x.Up || x.GPU != nil) && x.Node == "" {
-			return nil, nil, fmt.Errorf("describe: change %d: cancel requires a job; up and gpu require a node", i+1)
-		}
-		changes = append(changes, ch)
+	nodes, err := f.expandNodes()
+	if err != nil {
+		return nil, nil, err
 	}
-	return c, changes, nil
+	cluster, err := sim.New(levels, nodes)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	var changes []sim.Change
+	for i, c := range f.Changes {
+		if err := c.validate(); err != nil {
+			return nil, nil, fmt.Errorf("describe: change %d: %w", i+1, err)
+		}
+		changes = append(changes, c.convert())
+	}
+	return cluster, changes, nil
+}
+
+// topologyLevels returns the levels that f lists, or else those of a flat network. gbitPerS is as in Parse.
+func (f *file) topologyLevels(gbitPerS float64) ([]placement.Level, error) {
+	if f.Levels == nil {
+		return sim.FlatNetwork(cmp.Or(gbitPerS, f.Gbits, DefaultGbits)), nil
+	}
+	if f.Gbits != 0 || gbitPerS != 0 {
+		return nil, errors.New("describe: levels cannot be combined with gbit_per_s or --gbit")
+	}
+
+	var levels []placement.Level
+	for _, l := range f.Levels {
+		levels = append(levels, placement.Level{Name: l.Name, LatencyUS: l.LatencyUS, GBPerS: l.GBPerS})
+	}
+	return levels, nil
+}
+
+// expandNodes returns the nodes of all groups.
+func (f *file) expandNodes() ([]sim.Node, error) {
+	var nodes []sim.Node
+	for _, group := range f.Nodes {
+		if group.Count < 0 || group.Count > sim.MaxNodes-len(nodes) {
+			return nil, fmt.Errorf("describe: node %q: count %d is negative or gives the cluster more than %d nodes",
+				group.Name, group.Count, sim.MaxNodes)
+		}
+		for i := range max(group.Count, 1) {
+			nodes = append(nodes, group.node(i))
+		}
+	}
+	return nodes, nil
+}
+
+// node returns the group's node with the given index.
+func (g *nodeGroup) node(index int) sim.Node {
+	name := g.Name
+	if g.Count > 1 {
+		name += strconv.Itoa(index)
+	}
+	return sim.Node{
+		Name:     name,
+		Location: g.Location,
+		GPUs:     g.GPUs,
+		Type:     g.Type,
+		Speed:    g.Speed,
+		CPUs:     g.CPUs,
+		MemoryGB: g.MemoryGB,
+		NICs:     g.NICs,
+		Links:    g.Links,
+	}
+}
+
+func (c *change) validate() error {
+	hasNode := c.Node != ""
+	hasJob := c.Job != ""
+	hasGPU := c.GPU != nil
+
+	negative := c.At < 0 || (hasGPU && *c.GPU < 0)
+	if hasNode == hasJob || negative {
+		return errors.New("set either node or job; at and gpu must not be negative")
+	}
+
+	missingJob := c.Cancel && !hasJob
+	missingNode := (c.Up || hasGPU) && !hasNode
+	if missingJob || missingNode {
+		return errors.New("cancel requires a job; up and gpu require a node")
+	}
+	return nil
+}
+
+func (c *change) convert() sim.Change {
+	gpu := -1 // all GPUs of the node
+	if c.GPU != nil {
+		gpu = *c.GPU
+	}
+	return sim.Change{At: c.At, Node: c.Node, GPU: gpu, Up: c.Up, Job: c.Job, Cancel: c.Cancel}
 }
 
 // ParseSize parses a cluster size such as "32x4" (32 nodes with 4 GPUs each) and reports whether
 // text has that form.
 func ParseSize(text string) (nodes, gpus int, ok bool) {
 	left, right, found := strings.Cut(text, "x")
-	nodes, err := strconv.Atoi(left)
+	nodes, nodesErr := strconv.Atoi(left)
 	gpus, gpusErr := strconv.Atoi(right)
-	return nodes, gpus, found && err == nil && gpusErr == nil
+	return nodes, gpus, found && nodesErr == nil && gpusErr == nil
 }

@@ -29,36 +29,42 @@ changes:
 func TestBandwidthOverride(t *testing.T) {
 	c, _, err := describe.Parse([]byte("gbit_per_s: 25\nnodes: [{name: a, gpus: 2}]"), 400)
 	require.NoError(t, err)
-	assert.InDelta(t, 50, c.Topology.NIC().GBPerS, 1e-9)
+	assert.InDelta(t, 50, c.Topology.NIC().GBPerS, 1e-9) // 400 Gbit/s
 }
 
 func TestParse(t *testing.T) {
 	c, changes, err := describe.Parse([]byte(racks), 0)
 	require.NoError(t, err)
+
 	assert.Equal(t, []sim.Node{
 		{Name: "a0", Location: "rack0", GPUs: 4, Type: "h200", CPUs: 64, MemoryGB: 512},
 		{Name: "a1", Location: "rack0", GPUs: 4, Type: "h200", CPUs: 64, MemoryGB: 512},
 		{Name: "b", Location: "rack1", GPUs: 2, Links: [][]float64{{0, 300}, {300, 0}}},
 	}, c.Nodes)
 	assert.Equal(t, 2.5, c.Topology.Levels()[2].GBPerS)
-	assert.Equal(t, []sim.Change{{At: time.Hour, Node: "b", GPU: -1}, {At: 2 * time.Hour, Node: "a1", GPU: 3},
-		{At: 150 * time.Minute, Node: "b", GPU: -1, Up: true}, {At: 3 * time.Hour, GPU: -1, Job: "7"}}, changes)
+	assert.Equal(t, []sim.Change{
+		{At: time.Hour, Node: "b", GPU: -1},
+		{At: 2 * time.Hour, Node: "a1", GPU: 3},
+		{At: 150 * time.Minute, Node: "b", GPU: -1, Up: true},
+		{At: 3 * time.Hour, GPU: -1, Job: "7"},
+	}, changes)
 }
 
 func TestParseErrors(t *testing.T) {
-	for text, want := range map[string]string{
-		"nodes: [{name: a, gpu: 2}]":                                        "field gpu is unknown",
-		"nodes: [{name: a, gpus: 65}]":                                      "node a has 65 GPUs; want 0 to 64",
-		"nodes: [{name: a, count: 2000000, gpus: 1}]":                       "more than 100000 nodes",
-		"nodes: [{name: a, gpus: 2}]\nchanges: [{at: 1h, node: a, job: 1}]": "set either node or job",
-		"nodes: [{name: a, gpus: 2, links: [[1]]}]":                         "links must be a 2x2 matrix",
-		"nodes: [{name: a, gpus: 2, links: [[1], [1]]}]":                    "links must be a 2x2 matrix",
-		"nodes: [{name: a, gpus: 2}, {name: a, gpus: 2}]":                   "duplicate node a",
-		"nodes: []": "no nodes",
-		"levels: [{name: node}]\nnodes: [{name: a, gpus: 2}]": "level",
-	} {
-		_, _, err := describe.Parse([]byte(text), 0)
-		assert.ErrorContains(t, err, want, text)
+	tests := []struct{ text, want string }{
+		{"nodes: [{name: a, gpu: 2}]", "field gpu is unknown"},
+		{"nodes: [{name: a, gpus: 65}]", "node a has 65 GPUs; want 0 to 64"},
+		{"nodes: [{name: a, count: 2000000, gpus: 1}]", "more than 100000 nodes"},
+		{"nodes: [{name: a, gpus: 2}]\nchanges: [{at: 1h, node: a, job: 1}]", "set either node or job"},
+		{"nodes: [{name: a, gpus: 2, links: [[1]]}]", "links must be a 2x2 matrix"},
+		{"nodes: [{name: a, gpus: 2, links: [[1], [1]]}]", "links must be a 2x2 matrix"},
+		{"nodes: [{name: a, gpus: 2}, {name: a, gpus: 2}]", "duplicate node a"},
+		{"nodes: []", "no nodes"},
+		{"levels: [{name: node}]\nnodes: [{name: a, gpus: 2}]", "level"},
+	}
+	for _, test := range tests {
+		_, _, err := describe.Parse([]byte(test.text), 0)
+		assert.ErrorContains(t, err, test.want, test.text)
 	}
 }
 

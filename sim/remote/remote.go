@@ -98,21 +98,28 @@ func Run(
 	if err != nil {
 		return nil, err
 	}
+
 	var stderr bytes.Buffer
-	p := exec.CommandContext(ctx, program)
-	p.Stdin, p.Stderr = bytes.NewReader(input), &stderr
-	response, err := p.StdoutPipe()
+	cmd := exec.CommandContext(ctx, program)
+	cmd.Stdin = bytes.NewReader(input)
+	cmd.Stderr = &stderr
+	response, err := cmd.StdoutPipe()
 	if err != nil {
 		return nil, err
 	}
-	if err := p.Start(); err != nil {
+	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
+
 	result, err := r.readResponse(response, observe, explain)
 	_, _ = io.Copy(io.Discard, response) // drain the pipe so that the subprocess can exit
-	if exitErr := p.Wait(); errors.Is(err, errTruncated) {
-		err = fmt.Errorf("%s: %w",
-			program, errors.Join(context.Cause(ctx), exitErr, err, errors.New(strings.TrimSpace(stderr.String()))))
+	exitErr := cmd.Wait()
+
+	// A final message describes the outcome. Without one, report everything that may explain why.
+	if errors.Is(err, errTruncated) {
+		diagnostics := errors.New(strings.TrimSpace(stderr.String()))
+		causes := errors.Join(context.Cause(ctx), exitErr, err, diagnostics)
+		return result, fmt.Errorf("%s: %w", program, causes)
 	}
 	return result, err
 }
@@ -126,9 +133,11 @@ func (r *Request) readResponse(response io.Reader, observe func(sim.Event), expl
 	for _, j := range r.Jobs {
 		jobs[j.ID] = &sim.JobState{Job: j.Job}
 	}
-	for lines := json.NewDecoder(response); ; {
+
+	decoder := json.NewDecoder(response)
+	for {
 		var m Message
-		if err := lines.Decode(&m); err != nil {
+		if err := decoder.Decode(&m); err != nil {
 			return nil, fmt.Errorf("%w: %w", errTruncated, err)
 		}
 		switch {

@@ -30,7 +30,7 @@ func TestMain(m *testing.M) {
 	if os.Getenv("RINGO_REMOTE") == "" {
 		os.Exit(m.Run())
 	}
-	if remote.Serve(os.Stdin, os.Stdout, fifo) != nil {
+	if err := remote.Serve(os.Stdin, os.Stdout, fifo); err != nil {
 		os.Exit(1)
 	}
 }
@@ -46,7 +46,15 @@ func request() *remote.Request {
 	}
 	for i, gpus := range []int{5, 6, 2} {
 		at := time.Duration(i) * time.Second
-		j := &sim.Job{ID: i + 1, User: "u", GPUs: gpus, Submit: at, Duration: 10 * time.Second, Bytes: 1e9, Step: time.Second}
+		j := &sim.Job{
+			ID:       i + 1,
+			User:     "u",
+			GPUs:     gpus,
+			Submit:   at,
+			Duration: 10 * time.Second,
+			Bytes:    1e9,
+			Step:     time.Second,
+		}
 		r.Jobs = append(r.Jobs, workload.Arrival{At: at, Job: j})
 	}
 	return r
@@ -58,47 +66,66 @@ type recordedEvent struct {
 	job *sim.Job
 }
 
+// A recorder collects what a simulation passes to its callbacks.
+type recorder struct {
+	events  []recordedEvent
+	reasons []string
+}
+
+func (r *recorder) observe(e sim.Event) {
+	recorded := recordedEvent{Event: e}
+	if e.Job != nil {
+		recorded.job = e.Job.Job
+		recorded.Event.Job = nil // the rest of the JobState stays in the subprocess
+	}
+	r.events = append(r.events, recorded)
+}
+
+func (r *recorder) explain(_ sim.Time, reason string) {
+	r.reasons = append(r.reasons, reason)
+}
+
+// runInProcess simulates r without the protocol.
+func runInProcess(t *testing.T, r *remote.Request, rec *recorder) *sim.Result {
+	t.Helper()
+	cluster, err := sim.New(r.Levels, r.Nodes)
+	require.NoError(t, err)
+	costs, err := remote.ParseCostModel(r.Cost, cluster)
+	require.NoError(t, err)
+
+	trace := &workload.Trace{Jobs: r.Jobs}
+	c := sim.Config{
+		Cluster:    cluster,
+		Costs:      costs,
+		Submitters: []sim.Submitter{trace.Submitter()},
+		Changes:    r.Changes,
+		Observe:    rec.observe,
+		ExplainID:  *r.ExplainID,
+		Explain:    rec.explain,
+	}
+	result, err := fifo(t.Context(), c, remote.Options{})
+	require.NoError(t, err)
+	return result
+}
+
 // TestRun checks that remote and in-process simulations produce the same events and result.
 func TestRun(t *testing.T) {
 	t.Setenv("RINGO_REMOTE", "1")
 	program, err := os.Executable()
 	require.NoError(t, err)
+
 	for _, costs := range []string{"ring", "none", "constant=2"} {
 		r := request()
 		r.Cost = costs
-		var localEvents, remoteEvents []recordedEvent
-		var localReasons, remoteReasons []string
-		record := func(to *[]recordedEvent) func(sim.Event) {
-			return func(e sim.Event) {
-				event := recordedEvent{Event: e}
-				if e.Job != nil {
-					event.job, event.Job = e.Job.Job, nil
-				}
-				*to = append(*to, event)
-			}
-		}
-		cluster, err := sim.New(r.Levels, r.Nodes)
+		var inProcess, subprocess recorder
+		want := runInProcess(t, r, &inProcess)
+		got, err := remote.Run(t.Context(), program, r, subprocess.observe, subprocess.explain)
 		require.NoError(t, err)
-		c := sim.Config{
-			Cluster:    cluster,
-			Submitters: []sim.Submitter{(&workload.Trace{Jobs: r.Jobs}).Submitter()},
-			Changes:    r.Changes,
-			Observe:    record(&localEvents),
-			ExplainID:  2,
-			Explain:    func(_ sim.Time, text string) { localReasons = append(localReasons, text) },
-		}
-		c.Costs, err = remote.ParseCostModel(costs, cluster)
-		require.NoError(t, err)
-		want, err := fifo(t.Context(), c, remote.Options{})
-		require.NoError(t, err)
-		got, err := remote.Run(t.Context(), program, r, record(&remoteEvents), func(_ sim.Time, text string) {
-			remoteReasons = append(remoteReasons, text)
-		})
-		require.NoError(t, err)
+
 		assert.Equal(t, want, got)
-		assert.Equal(t, localEvents, remoteEvents)
-		assert.NotEmpty(t, localReasons)
-		assert.Equal(t, localReasons, remoteReasons)
+		assert.Equal(t, inProcess.events, subprocess.events)
+		assert.NotEmpty(t, inProcess.reasons)
+		assert.Equal(t, inProcess.reasons, subprocess.reasons)
 	}
 }
 
@@ -107,8 +134,9 @@ func TestFailures(t *testing.T) {
 	t.Setenv("RINGO_REMOTE", "1")
 	program, err := os.Executable()
 	require.NoError(t, err)
+
 	r := request()
-	r.Jobs[1].GPUs = 9
+	r.Jobs[1].GPUs = 9 // more than the cluster has, which also blocks the job behind it
 	result, err := remote.Run(t.Context(), program, r, nil, nil)
 	assert.ErrorContains(t, err, "can never be scheduled")
 	require.NotNil(t, result)
@@ -118,6 +146,7 @@ func TestFailures(t *testing.T) {
 	r.Cost = "free"
 	_, err = remote.Run(t.Context(), program, r, nil, nil)
 	assert.ErrorContains(t, err, `unknown cost model "free"; available: ring, none`)
+
 	_, err = remote.Run(t.Context(), "/bin/false", r, nil, nil)
 	assert.ErrorContains(t, err, "/bin/false: exit status 1")
 	_, err = remote.Run(t.Context(), "/no/such/program", r, nil, nil)

@@ -25,16 +25,8 @@ func Serve(in io.Reader, out io.Writer, run func(context.Context, sim.Config, Op
 			writeErr = response.Encode(m)
 		}
 	}
-	var r Request
-	var result *sim.Result
-	err := json.NewDecoder(in).Decode(&r)
-	if err != nil {
-		err = fmt.Errorf("remote: decode request: %w", err)
-	} else if c, configErr := r.config(write); configErr != nil {
-		err = configErr
-	} else {
-		result, err = run(context.Background(), *c, r.Options)
-	}
+
+	result, err := serveRequest(in, write, run)
 	last := Message{Result: result}
 	if err != nil {
 		last.Error = err.Error()
@@ -43,23 +35,45 @@ func Serve(in io.Reader, out io.Writer, run func(context.Context, sim.Config, Op
 	return errors.Join(err, writeErr)
 }
 
+// serveRequest reads one request and simulates it. It passes all messages but the last to write.
+func serveRequest(
+	in io.Reader,
+	write func(Message),
+	run func(context.Context, sim.Config, Options) (*sim.Result, error),
+) (*sim.Result, error) {
+	var r Request
+	if err := json.NewDecoder(in).Decode(&r); err != nil {
+		return nil, fmt.Errorf("remote: decode request: %w", err)
+	}
+	c, err := r.config(write)
+	if err != nil {
+		return nil, err
+	}
+	return run(context.Background(), *c, r.Options)
+}
+
 // config converts r to a Config whose callbacks send messages to write.
 func (r *Request) config(write func(Message)) (*sim.Config, error) {
 	cluster, err := sim.New(r.Levels, r.Nodes)
 	if err != nil {
 		return nil, err
 	}
+	costs, err := ParseCostModel(r.Cost, cluster)
+	if err != nil {
+		return nil, err
+	}
+
+	trace := &workload.Trace{Jobs: r.Jobs}
 	c := &sim.Config{
 		Cluster:    cluster,
-		Submitters: []sim.Submitter{(&workload.Trace{Jobs: r.Jobs}).Submitter()},
+		Costs:      costs,
+		Submitters: []sim.Submitter{trace.Submitter()},
 		Changes:    r.Changes,
 		Quantum:    r.Quantum,
 		Until:      r.Until,
 		Seed:       r.Seed,
 	}
-	if c.Costs, err = ParseCostModel(r.Cost, cluster); err != nil {
-		return nil, err
-	}
+
 	c.Observe = func(e sim.Event) {
 		m := Message{At: e.At, Type: e.Type, GPUs: e.GPUs, Node: e.Node, TimedOut: e.TimedOut}
 		if e.Job != nil {
@@ -68,7 +82,8 @@ func (r *Request) config(write func(Message)) (*sim.Config, error) {
 		write(m)
 	}
 	if r.ExplainID != nil {
-		c.ExplainID, c.Explain = *r.ExplainID, func(at sim.Time, reason string) { write(Message{At: at, Reason: reason}) }
+		c.ExplainID = *r.ExplainID
+		c.Explain = func(at sim.Time, reason string) { write(Message{At: at, Reason: reason}) }
 	}
 	return c, nil
 }
@@ -88,7 +103,8 @@ func ParseCostModel(name string, c *sim.Cluster) (sim.CostModel, error) {
 	case name == "constant":
 		return &sim.Constant{Cluster: c, Factor: 1}, nil
 	case kind == "constant":
-		if factor, err := strconv.ParseFloat(value, 64); err == nil && factor >= 1 && factor < 1e6 {
+		factor, err := strconv.ParseFloat(value, 64)
+		if err == nil && factor >= 1 && factor < 1e6 {
 			return &sim.Constant{Cluster: c, Factor: factor}, nil
 		}
 	case kind == "table" && hasValue && value != "":
