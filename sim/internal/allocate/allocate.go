@@ -1,6 +1,13 @@
 // Package allocate computes the fraction of time each job should run on each GPU type. It solves
 // the linear programs of Gavel (D. Narayanan et al., "Heterogeneity-Aware Cluster Scheduling
 // Policies for Deep Learning Workloads", 2020).
+//
+// The variables are the shares x[i][t] >= 0 of job i on type t. Job i's throughput is the sum of
+// Rates[t] * x[i][t] over all types. The programs differ in their objectives, and have the same
+// constraints:
+//
+//	for each job i:   the sum over t of x[i][t]                <= 1
+//	for each type t:  the sum over i of Jobs[i].GPUs * x[i][t] <= GPUs[t]
 package allocate
 
 import (
@@ -42,95 +49,126 @@ var errNoConvergence = errors.New("allocate: solver did not converge within the 
 // jobs of normalized throughput * GPUs / Weight. Throughput is normalized to the job's mean rate
 // over all GPUs in the cluster.
 func (p *Problem) Fairness() (Shares, float64, error) {
-	return p.maxMin(func(j *Job) float64 { return floats.Dot(j.Rates, p.GPUs) / floats.Sum(p.GPUs) * j.Weight / j.GPUs })
+	return p.maxMin(func(i int) float64 {
+		j := &p.Jobs[i]
+		meanRate := floats.Dot(j.Rates, p.GPUs) / floats.Sum(p.GPUs)
+		return meanRate * j.Weight / j.GPUs
+	})
 }
 
 // Makespan returns the allocation that minimizes the makespan, and that makespan in seconds.
 func (p *Problem) Makespan() (Shares, float64, error) {
-	x, worst, err := p.maxMin(func(j *Job) float64 { return j.Steps })
-	return x, 1 / worst, err
+	// Throughput divided by remaining steps is the inverse of a job's remaining time.
+	shares, inverseMakespan, err := p.maxMin(func(i int) float64 { return p.Jobs[i].Steps })
+	return shares, 1 / inverseMakespan, err
 }
 
 // FinishTime returns the allocation that minimizes the largest finish-time fairness ratio, and that
 // ratio. A job's ratio is its completion time divided by its completion time with an equal share of
-// the cluster (K. Mahajan et al., "Themis", 2020).
+// the cluster (K. Mahajan et al., "Themis", 2020):
+//
+//	(Elapsed + Steps/throughput) / (Isolated + Steps/EqualRate)
 func (p *Problem) FinishTime() (Shares, float64, error) {
-	isolated := make(map[*Job]float64, len(p.Jobs))
+	const (
+		maxIterations  = 1000
+		minImprovement = 1e-9 // relative
+	)
+
+	equalRates := make([]float64, len(p.Jobs))
+	isolatedTimes := make([]float64, len(p.Jobs))
 	for i := range p.Jobs {
-		isolated[&p.Jobs[i]] = p.Jobs[i].Isolated + p.Jobs[i].Steps/p.EqualRate(&p.Jobs[i])
+		j := &p.Jobs[i]
+		equalRates[i] = p.EqualRate(j)
+		isolatedTimes[i] = j.Isolated + j.Steps/equalRates[i]
 	}
-	largest := func(rate func(i int) float64) (ratio float64) {
-		for i := range p.Jobs {
-			ratio = max(ratio, (p.Jobs[i].Elapsed+p.Jobs[i].Steps/rate(i))/isolated[&p.Jobs[i]])
-		}
-		return ratio
-	}
-	// Start from equal shares. Each iteration targets the throughputs that achieve the current
-	// ratio; any spare capacity lowers the ratio for the next iteration.
-	ratio := largest(func(i int) float64 { return p.EqualRate(&p.Jobs[i]) })
-	for range 1000 {
-		x, _, err := p.maxMin(func(j *Job) float64 { return j.Steps / (ratio*isolated[j] - j.Elapsed) })
+
+	// The ratio is not linear in the shares, so it takes a sequence of linear programs. Start from
+	// equal shares. Each iteration targets the throughputs that achieve the current ratio; any spare
+	// capacity lowers the ratio for the next iteration.
+	ratio := p.worstRatio(equalRates, isolatedTimes)
+	for range maxIterations {
+		shares, _, err := p.maxMin(func(i int) float64 {
+			timeAllowed := ratio*isolatedTimes[i] - p.Jobs[i].Elapsed
+			return p.Jobs[i].Steps / timeAllowed
+		})
 		if err != nil {
 			return nil, 0, err
 		}
-		next := largest(func(i int) float64 { return floats.Dot(p.Jobs[i].Rates, x[i]) })
-		if next > ratio*(1-1e-9) {
-			return x, next, nil
+
+		next := p.worstRatio(p.throughputs(shares), isolatedTimes)
+		if next > ratio*(1-minImprovement) {
+			return shares, next, nil
 		}
 		ratio = next
 	}
 	return nil, 0, errNoConvergence
 }
 
+// worstRatio returns the largest finish-time fairness ratio, given each job's throughput and its
+// completion time with an equal share.
+func (p *Problem) worstRatio(throughputs, isolatedTimes []float64) float64 {
+	worst := 0.0
+	for i, j := range p.Jobs {
+		completionTime := j.Elapsed + j.Steps/throughputs[i]
+		worst = max(worst, completionTime/isolatedTimes[i])
+	}
+	return worst
+}
+
+// throughputs returns each job's steps per second under the given shares.
+func (p *Problem) throughputs(shares Shares) []float64 {
+	throughputs := make([]float64, len(p.Jobs))
+	for i, j := range p.Jobs {
+		throughputs[i] = floats.Dot(j.Rates, shares[i])
+	}
+	return throughputs
+}
+
 // EqualRate returns j's steps per second when all jobs share the cluster equally.
 func (p *Problem) EqualRate(j *Job) float64 {
-	fraction := 1 / (float64(len(p.Jobs)) * j.GPUs)
-	return fraction * floats.Dot(j.Rates, p.GPUs) / max(1, fraction*floats.Sum(p.GPUs))
+	// The job's share of type t is sharePerGPU * p.GPUs[t]. On a cluster with more GPUs than the
+	// jobs can use, these add up to more than 1 and are scaled down.
+	sharePerGPU := 1 / (float64(len(p.Jobs)) * j.GPUs)
+	totalShare := sharePerGPU * floats.Sum(p.GPUs)
+	return sharePerGPU * floats.Dot(j.Rates, p.GPUs) / max(1, totalShare)
 }
 
 // Throughput returns the allocation that maximizes total steps per second, and that total.
 func (p *Problem) Throughput() (Shares, float64, error) {
-	scale := 0.0
+	// The solver needs an objective of at most 1. No allocation beats every job on its best type.
+	upperBound := 0.0
 	for i := range p.Jobs {
-		scale += slices.Max(p.Jobs[i].Rates)
+		upperBound += slices.Max(p.Jobs[i].Rates)
 	}
-	if scale == 0 {
+	if upperBound == 0 {
 		return nil, 0, fmt.Errorf("allocate: %w", ErrNoRate)
 	}
-	x, value, err := p.solve(func(prices []float64) (x Shares, value float64) {
-		x = p.zeroShares()
-		for i := range p.Jobs {
-			best, gain := -1, 0.0
-			for t, rate := range p.Jobs[i].Rates {
-				if g := rate/scale - p.Jobs[i].GPUs*prices[t]; g > gain {
-					best, gain = t, g
-				}
-			}
-			if best >= 0 {
-				x[i][best] = 1
-				value += p.Jobs[i].Rates[best] / scale
-			}
-		}
-		return x, value
-	})
-	return x, value * scale, err
+
+	shares, value, err := p.solve(p.throughputPricer(upperBound))
+	return shares, value * upperBound, err
 }
 
 // maxMin returns the allocation that maximizes the minimum ratio of a job's throughput to its
-// target, and that ratio.
-func (p *Problem) maxMin(target func(j *Job) float64) (Shares, float64, error) {
-	speeds, scale := make([][]float64, len(p.Jobs)), math.Inf(1)
+// target, and that ratio. target returns the target of job i.
+func (p *Problem) maxMin(target func(i int) float64) (Shares, float64, error) {
+	// The solver needs an objective of at most 1. The minimum cannot exceed the ratio that any one
+	// job has on its best type.
+	speeds := make([][]float64, len(p.Jobs))
+	upperBound := math.Inf(1)
 	for i := range p.Jobs {
-		speeds[i] = divided(p.Jobs[i].Rates, target(&p.Jobs[i]))
-		if scale = min(scale, slices.Max(speeds[i])); !(scale > 0) {
+		speeds[i] = divided(p.Jobs[i].Rates, target(i))
+		bestSpeed := slices.Max(speeds[i])
+		if canRun := bestSpeed > 0; !canRun { // also if the speed is 0/0
 			return nil, 0, fmt.Errorf("allocate: job %d: %w", i, ErrNoRate)
 		}
+		upperBound = min(upperBound, bestSpeed)
 	}
 	for i := range speeds {
-		speeds[i] = divided(speeds[i], scale)
+		speeds[i] = divided(speeds[i], upperBound)
 	}
-	x, ratio, err := p.solve(p.equalSpeedPricer(speeds))
-	return x, ratio * scale, err
+
+	shares, ratio, err := p.solve(p.equalSpeedPricer(speeds))
+	return shares, ratio * upperBound, err
 }
 
 // divided returns a new slice holding a[i]/x. Unlike multiplication by 1/x, it yields exactly 1
