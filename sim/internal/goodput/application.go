@@ -41,97 +41,168 @@ type epoch struct {
 // noise holds the squared norm and the variance of the gradient.
 type noise struct{ square, variance float64 }
 
+// gain returns the progress per step when the batch size is scale times the smallest one. A larger
+// batch divides the variance by scale. If the variance dominates, the gain approaches scale. If the
+// gradient is accurate anyway, the additional samples are wasted and the gain approaches 1.
+func (n noise) gain(scale float64) float64 {
+	return (n.variance + n.square) / (n.variance/scale + n.square)
+}
+
 // modelOverrides holds limits that are hard-coded in the Pollux simulator.
 var modelOverrides = map[string]struct {
 	maxLocal  int
 	singleGPU bool
-}{"yolov3": {maxLocal: 8}, "ncf": {singleGPU: true}}
+}{
+	"yolov3": {maxLocal: 8},
+	"ncf":    {singleGPU: true},
+}
 
+// readApplication reads the directory of one model; see [Read].
 func readApplication(model string, files fs.FS, gpusPerNode int) (*application, error) {
+	runs, err := readRuns(files)
+	if err != nil {
+		return nil, err
+	}
+	steps, err := readSteps(files)
+	if err != nil {
+		return nil, err
+	}
+
+	overrides := modelOverrides[model]
 	a := &application{
-		singleGPU:   modelOverrides[model].singleGPU,
+		runs:        runs,
+		steps:       steps,
+		epochs:      len(runs[0].epochs),
+		singleGPU:   overrides.singleGPU,
 		gpusPerNode: gpusPerNode,
 		optionCache: map[size][]batchOption{},
 		stepCache:   map[int][]float64{},
 	}
-	names, err := fs.Glob(files, "validation-*.csv")
-	if err != nil {
-		return nil, err
+	for _, r := range runs {
+		a.epochs = min(a.epochs, len(r.epochs)) // every run must cover every epoch
 	}
-	for _, name := range names {
-		r := run{}
-		if _, err := fmt.Sscanf(name, "validation-%d.csv", &r.batch); err != nil || r.batch < 1 {
-			return nil, fmt.Errorf("%s: want a batch size in the file name, such as validation-128.csv", name)
-		}
-		if err := readCSV(files, name, []string{"progress", "iteration", "grad_sqr", "grad_var"}, func(v []float64) {
-			r.epochs = append(r.epochs, epoch{v[0], v[1], noise{v[2], v[3]}})
-		}); err != nil {
-			return nil, err
-		}
-		if len(a.runs) == 0 || len(r.epochs) < a.epochs {
-			a.epochs = len(r.epochs)
-		}
-		a.runs = append(a.runs, r)
-	}
-	if a.epochs == 0 {
-		return nil, errors.New("want at least one validation-BATCH.csv file")
-	}
-	slices.SortFunc(a.runs, func(a, b run) int { return a.batch - b.batch })
-	if a.steps, err = readSteps(files); err != nil {
-		return nil, err
-	}
-	a.minLocal, a.maxLocal = a.steps.localBatches()
-	if most := modelOverrides[model].maxLocal; most > 0 {
-		a.maxLocal = most
+	a.minLocal, a.maxLocal = steps.localBatches()
+	if overrides.maxLocal > 0 {
+		a.maxLocal = overrides.maxLocal
 	}
 	return a, nil
 }
 
-// readCSV calls line with the values of the named numeric columns for each row of a CSV file. The
-// slice is reused between calls.
-func readCSV(files fs.FS, name string, columns []string, line func(values []float64)) error {
+// readRuns returns a model's runs, sorted by batch size. There is at least one, and each has at
+// least one epoch.
+func readRuns(files fs.FS) ([]run, error) {
+	names, err := fs.Glob(files, "validation-*.csv")
+	if err != nil {
+		return nil, err
+	}
+	if len(names) == 0 {
+		return nil, errors.New("want at least one validation-BATCH.csv file")
+	}
+
+	var runs []run
+	for _, name := range names {
+		r, err := readRun(files, name)
+		if err != nil {
+			return nil, err
+		}
+		runs = append(runs, r)
+	}
+	slices.SortFunc(runs, func(a, b run) int { return a.batch - b.batch })
+	return runs, nil
+}
+
+func readRun(files fs.FS, name string) (run, error) {
+	var r run
+	_, err := fmt.Sscanf(name, "validation-%d.csv", &r.batch)
+	if err != nil || r.batch < 1 {
+		return run{}, fmt.Errorf("%s: want a batch size in the file name, such as validation-128.csv", name)
+	}
+
+	rows, err := readCSV(files, name, "progress", "iteration", "grad_sqr", "grad_var")
+	if err != nil {
+		return run{}, err
+	}
+	for _, row := range rows {
+		r.epochs = append(r.epochs, epoch{
+			progress: row["progress"],
+			steps:    row["iteration"],
+			noise:    noise{square: row["grad_sqr"], variance: row["grad_var"]},
+		})
+	}
+	return r, nil
+}
+
+// csvRow holds the numbers in a row of a CSV file by column name.
+type csvRow map[string]float64
+
+// readCSV returns the named numeric columns of a CSV file with a header and at least one more row.
+func readCSV(files fs.FS, name string, columns ...string) ([]csvRow, error) {
 	f, err := files.Open(name)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer f.Close()
-	rows, err := csv.NewReader(f).ReadAll()
+
+	records, err := csv.NewReader(f).ReadAll()
 	if err != nil {
-		return fmt.Errorf("%s: %w", name, err)
+		return nil, fmt.Errorf("%s: %w", name, err)
 	}
-	if len(rows) < 2 {
-		return fmt.Errorf("%s has no data rows", name)
+	if len(records) < 2 {
+		return nil, fmt.Errorf("%s has no data rows", name)
 	}
-	values := make([]float64, len(columns))
-	for n, row := range rows[1:] {
-		for i, column := range columns {
-			at := slices.Index(rows[0], column)
-			if at < 0 {
-				return fmt.Errorf("%s has no column %s", name, column)
+
+	header := records[0]
+	var rows []csvRow
+	for i, record := range records[1:] {
+		line := i + 2 // the header is line 1
+		row := csvRow{}
+		for _, column := range columns {
+			field := slices.Index(header, column)
+			if field < 0 {
+				return nil, fmt.Errorf("%s has no column %s", name, column)
 			}
-			if values[i], err = strconv.ParseFloat(row[at], 64); err != nil {
-				return fmt.Errorf("%s, line %d: %w", name, n+2, err)
+			row[column], err = strconv.ParseFloat(record[field], 64)
+			if err != nil {
+				return nil, fmt.Errorf("%s, line %d: %w", name, line, err)
 			}
 		}
-		line(values)
+		rows = append(rows, row)
 	}
-	return nil
+	return rows, nil
 }
 
 // minBatch and maxBatch return the range of measured batch sizes.
 func (a *application) minBatch() int { return a.runs[0].batch }
 func (a *application) maxBatch() int { return a.runs[len(a.runs)-1].batch }
 
+// minBatchOn returns the smallest batch size that gives each of so many GPUs a full micro-batch.
+func (a *application) minBatchOn(gpus int) int {
+	return max(a.minBatch(), a.minLocal*gpus)
+}
+
+// maxGPUsFor returns the number of GPUs to which a batch can give a full micro-batch.
+func (a *application) maxGPUsFor(batch int) int {
+	return batch / a.minLocal
+}
+
+// scale returns a batch size relative to the smallest one.
+func (a *application) scale(batch int) float64 {
+	return float64(batch) / float64(a.minBatch())
+}
+
 // interpolate returns an epoch's statistic, interpolated linearly between the nearest measured
 // batch sizes and clamped outside their range.
-func (a *application) interpolate(batch, epoch int, value func(e *epoch) float64) float64 {
+func (a *application) interpolate(batch, epochIndex int, statistic func(e *epoch) float64) float64 {
 	i, exact := slices.BinarySearchFunc(a.runs, batch, func(r run, batch int) int { return r.batch - batch })
 	if exact || i == 0 || i == len(a.runs) {
-		return value(&a.runs[min(i, len(a.runs)-1)].epochs[epoch])
+		nearest := &a.runs[min(i, len(a.runs)-1)]
+		return statistic(&nearest.epochs[epochIndex])
 	}
+
 	low, high := &a.runs[i-1], &a.runs[i]
-	return (float64(batch-low.batch)*value(&high.epochs[epoch]) + float64(high.batch-batch)*value(&low.epochs[epoch])) /
-		float64(high.batch-low.batch)
+	lowValue, highValue := statistic(&low.epochs[epochIndex]), statistic(&high.epochs[epochIndex])
+	lowWeight, highWeight := float64(high.batch-batch), float64(batch-low.batch)
+	return (highWeight*highValue + lowWeight*lowValue) / float64(high.batch-low.batch)
 }
 
 // noise returns the gradient statistics for a batch size and epoch.
@@ -142,19 +213,11 @@ func (a *application) noise(batch, epochIndex int) noise {
 	}
 }
 
-// gain returns the progress per step when the batch size is scale times the smallest one.
-func (n noise) gain(scale float64) float64 {
-	return (n.variance + n.square) / (n.variance/scale + n.square)
-}
-
-// progress returns the progress required to complete the given number of epochs.
-func (a *application) progress(epochs int) float64 {
-	if epochs == 0 {
-		return 0
-	}
+// progressAtEnd returns the progress at which an epoch ends: the least that any run needed.
+func (a *application) progressAtEnd(epochIndex int) float64 {
 	least := math.Inf(1)
 	for _, r := range a.runs {
-		least = min(least, r.epochs[epochs-1].progress)
+		least = min(least, r.epochs[epochIndex].progress)
 	}
 	return least
 }
@@ -165,6 +228,7 @@ func (a *application) stepsLeft(batch, epochIndex int) float64 {
 	if epochIndex >= last {
 		return 1
 	}
+
 	steps := func(e *epoch) float64 { return e.steps }
 	return a.interpolate(batch, last, steps) - a.interpolate(batch, epochIndex, steps)
 }

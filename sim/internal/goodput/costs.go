@@ -3,6 +3,11 @@
 // Co-adaptive Cluster Scheduling for Goodput-Optimized Deep Learning", 2021). Rounding and
 // summation order match the Pollux simulator. Step times that were not measured are interpolated
 // multilinearly, whereas that simulator triangulates.
+//
+// Progress is counted in steps of the model's smallest batch size. A step with a larger batch is
+// worth more than one such step, but less than in proportion to its size:
+//
+//	goodput = gain(batch size, gradient noise in this epoch) / step time(layout, micro-batches)
 package goodput
 
 import (
@@ -29,44 +34,59 @@ type Costs struct {
 //     placement.
 func Read(dir string, c *sim.Cluster) (*Costs, error) {
 	root := os.DirFS(dir)
-	all, err := fs.ReadDir(root, ".")
+	entries, err := fs.ReadDir(root, ".")
 	if err != nil {
 		return nil, err
 	}
-	costs, gpusPerNode := &Costs{Constant: sim.Constant{Cluster: c}, models: map[string]*application{}}, 0
+
+	gpusPerNode := 0
 	for _, n := range c.Nodes {
 		gpusPerNode = max(gpusPerNode, n.GPUs)
 	}
-	for _, f := range all {
-		if !f.IsDir() {
+
+	models := map[string]*application{}
+	for _, entry := range entries {
+		if !entry.IsDir() {
 			continue
 		}
-		files, err := fs.Sub(root, f.Name())
+		model := entry.Name()
+		files, err := fs.Sub(root, model)
 		if err != nil {
 			return nil, err
 		}
-		if costs.models[f.Name()], err = readApplication(f.Name(), files, gpusPerNode); err != nil {
-			return nil, fmt.Errorf("%s/%s: %w", dir, f.Name(), err)
+		models[model], err = readApplication(model, files, gpusPerNode)
+		if err != nil {
+			return nil, fmt.Errorf("%s/%s: %w", dir, model, err)
 		}
 	}
-	if len(costs.models) == 0 {
+	if len(models) == 0 {
 		return nil, fmt.Errorf("goodput: %s has no model subdirectories", dir)
 	}
-	return costs, nil
+	return &Costs{Constant: sim.Constant{Cluster: c}, models: models}, nil
+}
+
+// measurements returns the measurements of j's model, or nil if they do not apply to j.
+func (c *Costs) measurements(j *sim.Job) *application {
+	if j.Batch <= 0 {
+		return nil
+	}
+	return c.models[j.Model]
 }
 
 // Progress implements [sim.CostModel].
 func (c *Costs) Progress(j *sim.Job) sim.Progress {
-	if a := c.models[j.Model]; a != nil && j.Batch > 0 {
-		return &jobProgress{application: a, job: j, cluster: c.Cluster, batch: j.Batch}
+	a := c.measurements(j)
+	if a == nil {
+		return nil
 	}
-	return nil
+	return &jobProgress{application: a, job: j, cluster: c.Cluster, batch: j.Batch}
 }
 
 // Speedup implements [sim.CostModel].
 func (c *Costs) Speedup(j *sim.Job, gpus int) float64 {
-	if a := c.models[j.Model]; a != nil && j.Batch > 0 {
-		return a.packedStepTime(j.Batch, j.GPUs) / a.packedStepTime(j.Batch, gpus)
+	a := c.measurements(j)
+	if a == nil {
+		return c.Constant.Speedup(j, gpus)
 	}
-	return c.Constant.Speedup(j, gpus)
+	return a.packedStepTime(j.Batch, j.GPUs) / a.packedStepTime(j.Batch, gpus)
 }

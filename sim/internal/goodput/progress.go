@@ -10,12 +10,19 @@ import (
 // round is the integration interval of the Pollux simulator.
 const round = time.Minute
 
+// adaptiveBatch is the batch size of a job that tunes it.
+const adaptiveBatch = 0
+
 // jobProgress implements [sim.Progress] and the estimators used by the optimus and pollux policies.
+//
+// The simulation must know a job's next event in advance, so a running job is always computed one
+// round ahead. Advance adopts that projection when the round ends. Place discards it, and computes
+// only the part of the round that has passed.
 type jobProgress struct {
 	*application
 	job     *sim.Job
 	cluster *sim.Cluster
-	batch   int   // global batch size, or 0 if adaptive
+	batch   int   // global batch size, or adaptiveBatch
 	layout  []int // GPUs per node in rank order; nil while queued
 	gpus    int
 
@@ -27,29 +34,36 @@ type jobProgress struct {
 
 // state is a snapshot of a job's training progress.
 type state struct {
-	epoch    int
-	progress float64
+	epoch    int     // index of the epoch in progress
+	progress float64 // in steps of the smallest batch size
 	launch   float64 // remaining launch delay in seconds
 	split    split
 	observed noise    // latest gradient statistics
-	peakGPUs int      // largest GPU count used so far
+	peakGPUs int      // largest GPU count used so far; 0 until the job has trained
 	end      sim.Time // completion time, or 0 if unfinished
 }
 
+func (s *state) finished() bool { return s.end > 0 }
+
 // Place implements [sim.Progress].
 func (jp *jobProgress) Place(now sim.Time, alloc []sim.GPU, launch sim.Time) {
-	if jp.gpus > 0 {
+	if jp.gpus > 0 { // credit the time on the old allocation
 		jp.current = jp.after(now - jp.at)
 	}
-	jp.at, jp.layout, jp.gpus = now, nil, len(alloc)
+	jp.at = now
+
+	jp.gpus = len(alloc)
+	jp.layout = nil
 	for _, nc := range jp.cluster.CountByNode(alloc) {
 		jp.layout = append(jp.layout, nc.GPUs)
 	}
-	if jp.gpus > 0 {
-		jp.current.launch = math.Ceil(launch.Seconds())
-		jp.chooseBatch(&jp.current)
-		jp.project()
+	if jp.gpus == 0 {
+		return
 	}
+
+	jp.current.launch = math.Ceil(launch.Seconds())
+	jp.current.split = jp.chooseSplit(&jp.current)
+	jp.project()
 }
 
 // project computes the state at the end of the current round.
@@ -60,11 +74,13 @@ func (jp *jobProgress) project() {
 
 // Advance implements [sim.Progress].
 func (jp *jobProgress) Advance(now sim.Time) (end sim.Time, ended bool) {
-	if jp.projected.end > 0 && now >= jp.Next(now) {
+	if jp.projected.finished() && now >= jp.Next(now) {
 		return jp.projected.end, true
 	}
+
 	if now >= jp.until {
-		jp.current, jp.at = jp.projected, jp.until
+		jp.current = jp.projected
+		jp.at = jp.until
 		jp.project()
 	}
 	return 0, false
@@ -76,55 +92,72 @@ func (jp *jobProgress) Next(sim.Time) sim.Time {
 	switch {
 	case jp.gpus == 0:
 		return sim.Never
-	case jp.projected.end > 0:
-		return max(jp.projected.end, jp.at+1)
+	case jp.projected.finished():
+		return max(jp.projected.end, jp.at+time.Nanosecond)
+	default:
+		return jp.until
 	}
-	return jp.until
 }
 
 // after returns the state after running for t, truncated to whole seconds.
 func (jp *jobProgress) after(t time.Duration) state {
-	s, seconds := jp.current, math.Floor(t.Seconds())
-	elapsed := min(s.launch, seconds)
+	s := jp.current
+	secondsLeft := math.Floor(t.Seconds())
+
+	// The launch delay passes first.
+	elapsed := min(s.launch, secondsLeft)
 	s.launch -= elapsed
-	seconds -= elapsed
-	for seconds > 0 && s.end == 0 {
-		rate, next := jp.rate(&s), jp.progress(s.epoch+1)
-		if more := rate * seconds; s.progress+more < next {
-			s.progress += more
-			seconds = 0
-		} else {
-			part := min(math.RoundToEven((next-s.progress)/rate), seconds)
-			elapsed += part
-			seconds -= part
-			s.progress = next
-			if s.epoch++; s.epoch == jp.epochs {
-				s.end = jp.at + time.Duration(elapsed)*time.Second
-			}
+	secondsLeft -= elapsed
+
+	// The goodput is constant until the epoch ends, when the gradient noise changes.
+	for secondsLeft > 0 && !s.finished() {
+		seconds := jp.trainWithinEpoch(&s, secondsLeft)
+		elapsed += seconds
+		secondsLeft -= seconds
+		if s.epoch == jp.epochs {
+			s.end = jp.at + time.Duration(elapsed)*time.Second
 		}
-		jp.chooseBatch(&s)
+		s.split = jp.chooseSplit(&s)
 	}
 	return s
 }
 
-// rate returns the job's progress per second and updates s.observed and s.peakGPUs.
-func (jp *jobProgress) rate(s *state) float64 {
-	batch := jp.gpus * s.split.local * s.split.accum
-	s.observed, s.peakGPUs = jp.noise(batch, s.epoch), max(s.peakGPUs, jp.gpus)
-	return s.observed.gain(float64(batch)/float64(jp.minBatch())) / jp.steps.forLayout(jp.layout, s.split.local).accumulated(s.split)
+// trainWithinEpoch advances s by the given number of seconds, or to the start of the next epoch if
+// that comes first. It returns the seconds that this takes, rounded to a whole number.
+func (jp *jobProgress) trainWithinEpoch(s *state, seconds float64) float64 {
+	batch := s.split.batch(jp.gpus)
+	s.observed = jp.noise(batch, s.epoch)
+	s.peakGPUs = max(s.peakGPUs, jp.gpus)
+
+	stepTime := jp.steps.forLayout(jp.layout, s.split.local).accumulated(s.split)
+	goodput := s.observed.gain(jp.scale(batch)) / stepTime
+
+	epochEnd := jp.progressAtEnd(s.epoch)
+	gained := goodput * seconds
+	if s.progress+gained < epochEnd {
+		s.progress += gained
+		return seconds
+	}
+
+	needed := math.RoundToEven((epochEnd - s.progress) / goodput)
+	s.progress = epochEnd
+	s.epoch++
+	return min(needed, seconds)
 }
 
-// chooseBatch sets s.split for the fixed batch size or, for an adaptive job, the best one.
-func (jp *jobProgress) chooseBatch(s *state) {
-	batch := jp.batch
-	if batch == 0 {
-		if s.peakGPUs > 0 {
-			s.split, _ = jp.best(size{len(jp.layout), jp.gpus}, s.observed)
-			return
-		}
-		batch = max(jp.minBatch(), jp.minLocal*jp.gpus)
+// chooseSplit returns the split of the fixed batch size or, for an adaptive job, of the best one.
+func (jp *jobProgress) chooseSplit(s *state) split {
+	if jp.batch == adaptiveBatch && s.peakGPUs > 0 {
+		best, _ := jp.bestSplit(size{nodes: len(jp.layout), gpus: jp.gpus}, s.observed)
+		return best
 	}
-	s.split = jp.splitBatch(float64(batch), jp.gpus, batch > jp.minBatch())
+
+	batch := jp.batch
+	if batch == adaptiveBatch { // the job has not observed any gradients yet
+		batch = jp.minBatchOn(jp.gpus)
+	}
+	scaledUp := batch > jp.minBatch()
+	return jp.splitBatch(float64(batch), jp.gpus, scaledUp)
 }
 
 // Remaining implements [sim.Progress].
@@ -143,13 +176,16 @@ func (jp *jobProgress) MaxGPUs() int {
 	if jp.singleGPU {
 		return 1
 	}
-	return max(1, jp.job.Batch/jp.minLocal)
+	return max(1, jp.maxGPUsFor(jp.job.Batch))
 }
 
-// Adapt enables batch size tuning.
+// Adapt enables batch size tuning. A model that is limited to one GPU uses its largest batch size
+// instead.
 func (jp *jobProgress) Adapt() {
-	if jp.batch = 0; jp.singleGPU {
+	if jp.singleGPU {
 		jp.batch = jp.maxBatch()
+	} else {
+		jp.batch = adaptiveBatch
 	}
 }
 
@@ -158,7 +194,8 @@ func (jp *jobProgress) ScaleLimit() int {
 	if jp.singleGPU {
 		return 1
 	}
-	return max(1, min(2*jp.current.peakGPUs, jp.maxBatch()/jp.minLocal))
+	limit := min(2*jp.current.peakGPUs, jp.maxGPUsFor(jp.maxBatch()))
+	return max(1, limit)
 }
 
 // Goodput estimates the progress per second on the given number of packed GPUs. The estimate is
@@ -168,10 +205,11 @@ func (jp *jobProgress) Goodput(gpus int) float64 {
 	if jp.current.peakGPUs == 0 {
 		return float64(gpus)
 	}
-	on := size{1, min(gpus, jp.maxBatch()/jp.minLocal)}
+
+	on := size{nodes: 1, gpus: min(gpus, jp.maxGPUsFor(jp.maxBatch()))}
 	if jp.current.peakGPUs > jp.gpusPerNode {
 		on.nodes = len(pack(on.gpus, jp.gpusPerNode))
 	}
-	_, rate := jp.best(on, jp.current.observed)
-	return rate
+	_, goodput := jp.bestSplit(on, jp.current.observed)
+	return goodput
 }
