@@ -19,50 +19,67 @@ func auto() Definition {
 			{"loads", "0/1.2/1.4", "admission limits to try with each policy; 0 means unlimited"},
 			{"every", "50m", "interval between evaluations"},
 		},
-		New: func(s *Setup) sim.Scheduler {
-			a := &autoSelector{interval: s.Duration("every")}
-			for name := range strings.SplitSeq(s.Text("candidates"), "/") {
-				for load := range strings.SplitSeq(s.Text("loads"), "/") {
-					a.candidates = append(a.candidates, func() (*Policy, error) { return candidate(name, load, *s) })
-				}
-			}
-			for _, candidate := range a.candidates {
-				p, err := candidate()
-				if err != nil {
-					s.invalid("candidates", "policy names: "+err.Error())
-					break
-				}
-				a.Terminator = p
-			}
-			return a
-		},
+		New: newAuto,
 	}
 }
 
-// candidate builds the named policy with an admission limit.
-func candidate(name, load string, s Setup) (*Policy, error) {
-	scheduler, err := New(name, &s)
+func newAuto(s *Setup) sim.Scheduler {
+	a := &autoSelector{interval: s.Duration("every")}
+	for name := range strings.SplitSeq(s.Text("candidates"), "/") {
+		for load := range strings.SplitSeq(s.Text("loads"), "/") {
+			a.candidates = append(a.candidates, autoCandidate{name: name, load: load, setup: s})
+		}
+	}
+
+	// Build each candidate once, so that errors appear before the simulation starts.
+	for _, candidate := range a.candidates {
+		p, err := candidate.build()
+		if err != nil {
+			s.invalid("candidates", "policy names: "+err.Error())
+			break
+		}
+		a.Terminator = p
+	}
+	return a
+}
+
+// autoCandidate is a policy with an admission limit.
+type autoCandidate struct {
+	name  string
+	load  string // factor for [ByLoad]; 0 means unlimited
+	setup *Setup
+}
+
+// build returns a new instance of the candidate. Policies are stateful, so each prediction needs its
+// own.
+func (c autoCandidate) build() (*Policy, error) {
+	setup := *c.setup // New overwrites its options
+	scheduler, err := New(c.name, &setup)
 	if err != nil {
 		return nil, err
 	}
 	p, ok := scheduler.(*Policy)
 	if !ok {
-		return nil, fmt.Errorf("policy %s cannot be a candidate", name)
+		return nil, fmt.Errorf("policy %s cannot be a candidate", c.name)
 	}
-	s.values = map[string]string{"load": load}
-	if factor := s.Number("load"); factor > 0 {
+
+	// Parse the load as if it were one of the candidate's options.
+	setup.values = map[string]string{"load": c.load}
+	factor := setup.Number("load")
+	if factor > 0 {
 		p.Admission = ByLoad(factor)
 	}
-	return p, s.err
+	return p, setup.err
 }
 
-// autoSelector delegates to the candidate with the lowest predicted JCT. Ties go to the earlier
-// candidate.
+// autoSelector delegates to the candidate with the lowest predicted JCT. At every interval, it
+// simulates the current jobs to completion under each candidate, assuming no further arrivals.
 type autoSelector struct {
-	interval     sim.Time
-	candidates   []func() (*Policy, error)
-	current      *Policy
-	chosen       int
+	interval   sim.Time
+	candidates []autoCandidate
+
+	current      *Policy // nil before the first pass
+	currentIndex int     // in candidates
 	lastCompared sim.Time
 
 	sim.Terminator // the same for all candidates
@@ -71,41 +88,55 @@ type autoSelector struct {
 // Schedule implements [sim.Scheduler].
 func (a *autoSelector) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
 	if a.current == nil || v.Now() >= a.lastCompared+a.interval {
-		a.compare(v)
+		a.switchTo(v, a.predictBest(v))
+		a.lastCompared = v.Now()
 	}
+
 	decisions, next := a.current.Schedule(v)
 	return decisions, min(next, a.lastCompared+a.interval)
 }
 
-// compare simulates every candidate and switches to the best one.
-func (a *autoSelector) compare(v *sim.View) {
-	best, least := a.chosen, sim.Never
+// predictBest returns the index of the first candidate with the lowest predicted mean JCT, or that of
+// the current one if all predictions fail.
+func (a *autoSelector) predictBest(v *sim.View) int {
+	best := a.currentIndex
+	bestJCT := sim.Never
 	for i, candidate := range a.candidates {
-		p, err := candidate()
+		p, err := candidate.build()
 		if err != nil {
 			continue // already reported by New
 		}
-		if mean, err := v.PredictJCT(context.Background(), p); err == nil && mean < least {
-			best, least = i, mean
+		jct, err := v.PredictJCT(context.Background(), p)
+		if err == nil && jct < bestJCT {
+			best = i
+			bestJCT = jct
 		}
 	}
-	if a.lastCompared = v.Now(); a.current != nil && best == a.chosen {
+	return best
+}
+
+// switchTo makes a candidate the current policy. If it already is, it keeps its state.
+func (a *autoSelector) switchTo(v *sim.View, index int) {
+	if a.current != nil && index == a.currentIndex {
 		return
 	}
-	p, err := a.candidates[best]()
+
+	p, err := a.candidates[index].build()
 	if err != nil {
-		return
+		return // already reported by New
 	}
 	if a.current != nil {
 		p.takeOver(v)
 	}
-	a.current, a.chosen = p, best
+	a.current = p
+	a.currentIndex = index
 }
 
 // takeOver takes over from another policy. Queued jobs must pass admission again.
 func (p *Policy) takeOver(v *sim.View) {
 	for _, j := range v.Running() {
-		p.jobs, p.demand = append(p.jobs, j), p.demand+j.GPUs
+		p.jobs = append(p.jobs, j)
+		p.demand += j.GPUs
 	}
 	p.pending = append(p.pending, v.Waiting()...)
 	v.Arrived() // discard: new arrivals are included in Waiting

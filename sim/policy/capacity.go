@@ -1,64 +1,52 @@
 package policy
 
 import (
-	"fmt"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// shortage explains why c does not fit in pool.
-func shortage(pool *sim.Pool, c Claim) string {
-	if usable := pool.For(c.Job).Usable(); usable < pool.Total() {
-		return fmt.Sprintf("needs %d GPUs, but only %d of the %d free GPUs have the type, CPUs and memory it requires",
-			c.GPUs, usable, pool.Total())
-	}
-	return fmt.Sprintf("needs %d GPUs, but does not fit on the %d free GPUs", c.GPUs, pool.Total())
-}
-
-// usable returns the number of GPUs in pool that c can use.
-func (c *Claim) usable(v *sim.View, pool *sim.Pool) (gpus int) {
-	pool.For(c.Job)
-	for n := range v.Cluster().Nodes {
-		if c.accepts(v, n) {
-			gpus += pool.OnNode(n)
-		}
-	}
-	return gpus
-}
-
 // reallocation is one pass of [Reallocate] over jobs that need CPUs, memory or certain GPU types.
 // A count of GPUs cannot tell which of them fit together, so they are placed one at a time.
+//
+// A running job of lower priority keeps its GPUs until another job needs them. Its GPUs are
+// therefore in available, which decides whether a job may run, but not in idle, from which jobs are
+// placed.
 type reallocation struct {
-	p         *Policy
-	v         *sim.View
+	policy    *Policy
+	view      *sim.View
 	idle      *sim.Pool              // not used by any job
 	available *sim.Pool              // not used by a job of higher priority
 	holding   map[*sim.JobState]bool // running jobs that still have their allocations
 }
 
-func reallocateByNode(p *Policy, v *sim.View, pool *sim.Pool, claims []Claim) (decisions []sim.Decision) {
-	r := reallocation{p, v, pool, pool.Clone(), map[*sim.JobState]bool{}}
+func reallocateByNode(p *Policy, v *sim.View, pool *sim.Pool, claims []Claim) []sim.Decision {
+	r := reallocation{
+		policy:    p,
+		view:      v,
+		idle:      pool,
+		available: pool.Clone(),
+		holding:   map[*sim.JobState]bool{},
+	}
 	for _, c := range claims {
 		r.available.Release(c.Alloc)
-		if !c.Waiting() && c.satisfied(v) {
+		if c.satisfied(v) {
 			r.holding[c.JobState] = true
 		} else {
 			r.idle.Release(c.Alloc)
 		}
 	}
-	blocked := false
+
+	var decisions []sim.Decision
+	blocked := false // an earlier job got no GPUs, and the policy does not backfill
 	for i, c := range claims {
-		d := sim.Decision{Job: c.JobState}
-		switch {
-		case blocked:
-		case r.holding[c.JobState]:
-			d.Alloc = c.Alloc
-		case c.GPUs > 0:
-			d = r.place(c, claims[i+1:])
+		d := c.withoutGPUs()
+		if !blocked {
+			d = r.decide(c, claims[i+1:])
 		}
 		r.available.For(c.Job).Take(d.Alloc)
 		blocked = p.Launch.Strict && d.Alloc == nil
+
 		if !slices.Equal(d.Alloc, c.Alloc) {
 			decisions = append(decisions, d)
 		}
@@ -66,39 +54,69 @@ func reallocateByNode(p *Policy, v *sim.View, pool *sim.Pool, claims []Claim) (d
 	return decisions
 }
 
-// place returns the decision for c. It displaces jobs from lower if necessary, last first, and
-// shrinks an elastic claim to the size that fits.
-func (r *reallocation) place(c Claim, lower []Claim) sim.Decision {
-	least := min(c.GPUs, c.MinGPUs())
-	if r.available.Total() < least || c.usable(r.v, r.available) < least {
-		explain(r.v, []Claim{c}, func(Claim) string { return "after higher-priority jobs, " + shortage(r.available, c) })
-		return sim.Decision{Job: c.JobState}
+// decide returns the decision for c, which has priority over the claims in lower. It shrinks an
+// elastic claim to the size that fits.
+func (r *reallocation) decide(c Claim, lower []Claim) sim.Decision {
+	unchanged := sim.Decision{Job: c.JobState, Alloc: c.Alloc}
+	if r.holding[c.JobState] {
+		return unchanged
 	}
-	c.GPUs = min(c.GPUs, c.usable(r.v, r.available))
-	if !c.Waiting() && c.satisfied(r.v) && r.retake(c) {
-		return sim.Decision{Job: c.JobState, Alloc: c.Alloc}
+	if c.GPUs <= 0 {
+		return c.withoutGPUs()
 	}
-	var displaced []Claim
-	d, result := r.p.place(r.v, r.idle, c)
-	for _, victim := range slices.Backward(lower) {
-		if result == placeNoCapacity && r.holding[victim.JobState] {
-			displaced = append(displaced, victim)
-			r.idle.Release(victim.Alloc)
-			d, result = r.p.place(r.v, r.idle, c)
+
+	// Total is checked first because it does not have to visit every node.
+	minGPUs := min(c.GPUs, c.MinGPUs())
+	if r.available.Total() < minGPUs || c.usable(r.view, r.available) < minGPUs {
+		explain(r.view, []Claim{c}, func(Claim) string {
+			return "after higher-priority jobs, " + shortage(r.available, c)
+		})
+		return c.withoutGPUs()
+	}
+
+	// Shrinking may bring the claim back to the job's current size. The job then need not move.
+	c.GPUs = min(c.GPUs, c.usable(r.view, r.available))
+	if c.satisfied(r.view) {
+		if kept := r.retake(c); kept {
+			return unchanged
 		}
 	}
+	return r.displace(c, lower)
+}
+
+// displace places c on idle GPUs. If they do not suffice, it takes the GPUs of the jobs in lower,
+// last first.
+func (r *reallocation) displace(c Claim, lower []Claim) sim.Decision {
+	var displaced []Claim
+	d, result := r.policy.place(r.view, r.idle, c)
+	for _, victim := range slices.Backward(lower) {
+		if result != placeNoCapacity {
+			break
+		}
+		if r.holding[victim.JobState] {
+			displaced = append(displaced, victim)
+			r.idle.Release(victim.Alloc)
+			d, result = r.policy.place(r.view, r.idle, c)
+		}
+	}
+
+	// Victims whose resources c did not use after all get them back, highest priority first. The
+	// others are placed anew when their turn comes.
 	for _, victim := range slices.Backward(displaced) {
 		r.holding[victim.JobState] = r.retake(victim)
 	}
-	d.Job = c.JobState
+
+	if result != placeOK {
+		return c.withoutGPUs()
+	}
 	return d
 }
 
 // retake gives a running job its current allocation if that is idle, and reports whether it did.
 func (r *reallocation) retake(c Claim) bool {
-	fits := r.idle.For(c.Job).Fits(c.Alloc)
-	if fits {
-		r.idle.Take(c.Alloc)
+	if !r.idle.For(c.Job).Fits(c.Alloc) {
+		return false
 	}
-	return fits
+	r.idle.Take(c.Alloc)
+	return true
 }

@@ -1,7 +1,6 @@
 package policy
 
 import (
-	"maps"
 	"slices"
 	"time"
 
@@ -13,7 +12,9 @@ var (
 	fifo = Definition{
 		Name:        "fifo",
 		Description: "first in, first out, with head-of-line blocking",
-		New:         func(s *Setup) sim.Scheduler { return s.emulateBlox(&Policy{Launch: Launch{Strict: true}}) },
+		New: func(s *Setup) sim.Scheduler {
+			return s.emulateBlox(&Policy{Launch: Launch{Strict: true}})
+		},
 	}
 
 	backfill = Definition{
@@ -26,7 +27,7 @@ var (
 		Name:        "smallest",
 		Description: "fewest requested GPUs first, preemptive",
 		New: func(s *Setup) sim.Scheduler {
-			return s.emulateBlox(&Policy{Order: By("fewest GPUs", size), Preemption: Reallocate})
+			return s.emulateBlox(&Policy{Order: By("fewest GPUs", requestedGPUs), Preemption: Reallocate})
 		},
 	}
 
@@ -34,7 +35,7 @@ var (
 		Name:        "srtf",
 		Description: "shortest remaining time first, preemptive",
 		New: func(s *Setup) sim.Scheduler {
-			return s.emulateBlox(&Policy{Order: By("shortest remaining time", remaining), Preemption: Reallocate})
+			return s.emulateBlox(&Policy{Order: By("shortest remaining time", remainingTime), Preemption: Reallocate})
 		},
 	}
 
@@ -42,7 +43,7 @@ var (
 		Name:        "srsf",
 		Description: "shortest remaining service (GPU time) first, preemptive",
 		New: func(s *Setup) sim.Scheduler {
-			return s.emulateBlox(&Policy{Order: By("shortest remaining service", service), Preemption: Reallocate})
+			return s.emulateBlox(&Policy{Order: By("shortest remaining service", remainingService), Preemption: Reallocate})
 		},
 	}
 
@@ -52,7 +53,7 @@ var (
 		Options:     []Option{{"round", "5m", "scheduling interval"}},
 		New: func(s *Setup) sim.Scheduler {
 			return s.emulateBlox(&Policy{
-				Order:      By("least run time", attained),
+				Order:      By("least run time", attainedTime),
 				Preemption: Reallocate,
 				Trigger:    Rounds(s.Duration("round")),
 			})
@@ -60,43 +61,78 @@ var (
 	}
 )
 
-// emulateBlox returns p unchanged unless Blox is being emulated. Blox schedules in 300 s rounds,
-// preempts the lowest-priority jobs, and permanently promotes jobs that have waited 1000 hours.
+// Constants of Blox's simulator.
+const (
+	bloxRound           = 300 * time.Second
+	bloxStarvationLimit = 1000 * time.Hour
+)
+
+// emulateBlox returns p unchanged unless Blox is being emulated. Blox schedules in fixed rounds,
+// preempts the lowest-priority jobs, and does not backfill.
 func (s *Setup) emulateBlox(p *Policy) *Policy {
 	if s.Emulate != "blox" {
 		return p
 	}
-	const round, starvationLimit = 300 * time.Second, 1000 * time.Hour
-	key := func(*sim.View, *sim.JobState) float64 { return 0 }
+
+	o := &bloxOrder{
+		waitingSince: map[*sim.JobState]sim.Time{},
+		starved:      map[*sim.JobState]bool{},
+	}
 	switch s.def.Name {
 	case "las":
-		key = attained
+		o.baseKey = attainedTime
 	case "srtf":
-		key = remaining
+		o.baseKey = remainingTime
+	default: // FIFO: all jobs tie
+		o.baseKey = func(*sim.View, *sim.JobState) float64 { return 0 }
 	}
-	// idle holds the time at which each job started waiting.
-	idle, starving := map[*sim.JobState]sim.Time{}, map[*sim.JobState]bool{}
-	sorted := By(p.Order.Name, func(v *sim.View, j *sim.JobState) float64 {
-		since, known := idle[j]
-		switch {
-		case !j.Waiting():
-			idle[j] = v.Now() + round // if preempted now, the job's wait starts next round
-		case !known:
-			idle[j] = v.Now()
-		case v.Now()-since >= starvationLimit:
-			starving[j] = true
-		}
-		if starving[j] {
-			return key(v, j) - 1e18
-		}
-		return key(v, j)
-	})
-	p.Order = Order{sorted.Name, func(v *sim.View, jobs []*sim.JobState) []Claim {
-		maps.DeleteFunc(idle, func(j *sim.JobState, _ sim.Time) bool { return j.Ended })
-		maps.DeleteFunc(starving, func(j *sim.JobState, _ bool) bool { return j.Ended })
-		slices.SortFunc(jobs, func(a, b *sim.JobState) int { return a.ID - b.ID }) // Break ties by job ID.
-		return sorted.Sort(v, jobs)
-	}}
-	p.Preemption, p.Trigger, p.Launch.Strict = PreemptLowest, Rounds(round), true
+	o.byKey = By(p.Order.Name, o.key)
+
+	p.Order.Sort = o.sort
+	p.Preemption = PreemptLowest
+	p.Trigger = Rounds(bloxRound)
+	p.Launch.Strict = true
 	return p
+}
+
+// bloxOrder sorts jobs by baseKey and then by ID. A job that has once waited for
+// bloxStarvationLimit without running precedes the other jobs for the rest of its life.
+type bloxOrder struct {
+	baseKey      sortKey
+	byKey        Order // sorts by the key method
+	waitingSince map[*sim.JobState]sim.Time
+	starved      map[*sim.JobState]bool
+}
+
+func (o *bloxOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
+	forgetEnded(o.waitingSince)
+	forgetEnded(o.starved)
+	for _, j := range jobs {
+		o.trackWait(v.Now(), j)
+	}
+
+	// The second sort is stable, so the first one breaks its ties.
+	slices.SortFunc(jobs, func(a, b *sim.JobState) int { return a.ID - b.ID })
+	return o.byKey.Sort(v, jobs)
+}
+
+// trackWait records when j began to wait, and whether it has starved.
+func (o *bloxOrder) trackWait(now sim.Time, j *sim.JobState) {
+	since, known := o.waitingSince[j]
+	switch {
+	case !j.Waiting():
+		o.waitingSince[j] = now + bloxRound // if preempted now, the job's wait starts next round
+	case !known:
+		o.waitingSince[j] = now
+	case now-since >= bloxStarvationLimit:
+		o.starved[j] = true
+	}
+}
+
+func (o *bloxOrder) key(v *sim.View, j *sim.JobState) float64 {
+	const promotion = 1e18 // 31 years in nanoseconds, which outweighs the base keys
+	if o.starved[j] {
+		return o.baseKey(v, j) - promotion
+	}
+	return o.baseKey(v, j)
 }

@@ -1,7 +1,6 @@
 package policy
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -39,14 +38,32 @@ var kube = Definition{
 // Option describes a policy parameter.
 type Option struct{ Name, Default, Description string }
 
+// optionsHelp lists the policy's options for an error message.
+func (def *Definition) optionsHelp() string {
+	if len(def.Options) == 0 {
+		return "it takes no options"
+	}
+
+	var list []string
+	for _, o := range def.Options {
+		list = append(list, o.Name+"="+o.Default)
+	}
+	return "available: " + strings.Join(list, ", ")
+}
+
 // Definitions returns the built-in policies.
 func Definitions() []Definition {
-	return []Definition{fifo, backfill, smallest, srtf, srsf, las, tiresias, tiresiasTime, gittins,
-		optimus, themis, gavel, pollux, synergy, drs, runai, specon, slurm, auto(), extender, kube}
+	return []Definition{
+		fifo, backfill, smallest, srtf, srsf, las,
+		tiresias, tiresiasTime, gittins,
+		optimus, themis, gavel, pollux, synergy, drs, runai, specon, slurm, auto(),
+		extender, kube,
+	}
 }
 
 // Names returns the names of the built-in policies.
-func Names() (names []string) {
+func Names() []string {
+	var names []string
 	for _, def := range Definitions() {
 		names = append(names, def.Name)
 	}
@@ -65,78 +82,89 @@ type Setup struct {
 	// Customize, if non-nil, can replace components after the defaults have been filled in.
 	Customize func(p *Policy) error
 
-	def    *Definition
-	values map[string]string
-	err    error
+	def    *Definition       // the policy being built
+	values map[string]string // its options by name, including defaults
+	err    error             // all invalid options so far
 }
 
 // Find parses a policy specification such as "tiresias,limits=325/720". It returns the policy's
 // definition and its option values, including defaults.
 func Find(spec string) (*Definition, map[string]string, error) {
-	name, rest, _ := strings.Cut(spec, ",")
-	table := Definitions()
-	i := slices.IndexFunc(table, func(def Definition) bool { return def.Name == name })
+	name, options, _ := strings.Cut(spec, ",")
+	definitions := Definitions()
+	i := slices.IndexFunc(definitions, func(def Definition) bool { return def.Name == name })
 	if i < 0 {
 		return nil, nil, fmt.Errorf("unknown policy %q; available: %s", name, strings.Join(Names(), ", "))
 	}
-	def, values := &table[i], map[string]string{}
+	def := &definitions[i]
+
+	values := map[string]string{}
 	for _, o := range def.Options {
 		values[o.Name] = o.Default
 	}
-	for word := range strings.SplitSeq(rest, ",") {
-		if word == "" {
+
+	for option := range strings.SplitSeq(options, ",") {
+		if option == "" {
 			continue
 		}
-		key, value, ok := strings.Cut(word, "=")
-		if _, known := values[key]; !known || !ok {
-			return nil, nil, fmt.Errorf("policy %s has no option %q; %s", name, word, def.options())
+		key, value, hasValue := strings.Cut(option, "=")
+		_, known := values[key]
+		if !known || !hasValue {
+			return nil, nil, fmt.Errorf("policy %s has no option %q; %s", name, option, def.optionsHelp())
 		}
 		values[key] = value
 	}
 	return def, values, nil
 }
 
+// composed is a scheduler that is a [Policy] or embeds one.
+type composed interface{ base() *Policy }
+
 // New builds the scheduler described by spec; see [Find] for the syntax.
 func New(spec string, s *Setup) (sim.Scheduler, error) {
-	if s.def, s.values, s.err = Find(spec); s.err != nil {
+	s.def, s.values, s.err = Find(spec)
+	if s.err != nil {
 		return nil, s.err
 	}
 	if s.def.New == nil {
 		return nil, fmt.Errorf("policy %s cannot run in process; it requires the %s executable", s.def.Name, s.def.Program)
 	}
-	scheduler := s.def.New(s)
-	if p, ok := scheduler.(interface{ base() *Policy }); ok {
-		p.base().setDefaults()
-		if s.Customize != nil {
-			s.err = errors.Join(s.err, s.Customize(p.base()))
-		}
+
+	scheduler := s.def.New(s) // records invalid options in s.err
+	c, ok := scheduler.(composed)
+	if !ok {
+		return scheduler, s.err
+	}
+
+	p := c.base()
+	p.setDefaults()
+	if s.Customize != nil {
+		err := s.Customize(p)
+		s.err = errors.Join(s.err, err)
 	}
 	return scheduler, s.err
-}
-
-// options lists the policy's options for an error message.
-func (def *Definition) options() string {
-	if len(def.Options) == 0 {
-		return "it takes no options"
-	}
-	var list []string
-	for _, o := range def.Options {
-		list = append(list, o.Name+"="+o.Default)
-	}
-	return "available: " + strings.Join(list, ", ")
 }
 
 // Text returns an option's unparsed value.
 func (s *Setup) Text(name string) string { return s.values[name] }
 
+// invalid records that an option's value is not what the policy wants.
 func (s *Setup) invalid(name, want string) {
-	s.err = errors.Join(s.err, fmt.Errorf("policy %s: invalid option %s=%s: want %s", s.def.Name, name, s.values[name], want))
+	err := fmt.Errorf("policy %s: invalid option %s=%s: want %s", s.def.Name, name, s.values[name], want)
+	s.err = errors.Join(s.err, err)
 }
+
+// Exclusive upper bounds of option values.
+const (
+	maxNumber  = 1e15
+	maxSeconds = 1e9
+)
 
 // Number parses an option as a non-negative number.
 func (s *Setup) Number(name string) float64 {
 	x, err := strconv.ParseFloat(s.values[name], 64)
-	if err != nil || !(x >= 0 && x < 1e15) {
+	inRange := x >= 0 && x < maxNumber // false for NaN
+	if err != nil || !inRange {
 		s.invalid(name, "a non-negative number below 1e15")
 	}
 	return x
@@ -147,14 +175,15 @@ func (s *Setup) Duration(name string) sim.Time {
 	d, err := time.ParseDuration(s.values[name])
 	if err != nil || d <= 0 {
 		s.invalid(name, "a positive duration, such as 30s or 20m")
-		return time.Second
+		return time.Second // harmless while the rest of the policy is built
 	}
 	return d
 }
 
 // optionalDuration is like Duration but also accepts 0.
 func (s *Setup) optionalDuration(name string) sim.Time {
-	if d, err := time.ParseDuration(s.values[name]); err == nil && d == 0 {
+	d, err := time.ParseDuration(s.values[name])
+	if err == nil && d == 0 {
 		return 0
 	}
 	return s.Duration(name)
@@ -163,29 +192,32 @@ func (s *Setup) optionalDuration(name string) sim.Time {
 // userWeights parses an option such as "alice:3/bob:1".
 func (s *Setup) userWeights(name string) map[string]float64 {
 	weights := map[string]float64{}
-	for word := range strings.SplitSeq(s.values[name], "/") {
-		if word == "" {
+	for entry := range strings.SplitSeq(s.values[name], "/") {
+		if entry == "" {
 			continue
 		}
-		user, text, _ := strings.Cut(word, ":")
-		w, err := strconv.ParseFloat(text, 64)
-		if err != nil || !(w > 0 && w < 1e15) {
+		user, text, _ := strings.Cut(entry, ":")
+		weight, err := strconv.ParseFloat(text, 64)
+		inRange := weight > 0 && weight < maxNumber
+		if err != nil || !inRange {
 			s.invalid(name, "positive weights by user, such as alice:3/bob:1")
 		}
-		weights[user] = w
+		weights[user] = weight
 	}
 	return weights
 }
 
 // Seconds parses an option as a slash-separated list of positive durations in seconds.
-func (s *Setup) Seconds(name string) (list []time.Duration) {
-	for word := range strings.SplitSeq(s.values[name], "/") {
-		x, err := strconv.ParseFloat(word, 64)
-		if err != nil || !(x > 0 && x < 1e9) {
+func (s *Setup) Seconds(name string) []time.Duration {
+	var list []time.Duration
+	for entry := range strings.SplitSeq(s.values[name], "/") {
+		seconds, err := strconv.ParseFloat(entry, 64)
+		inRange := seconds > 0 && seconds < maxSeconds
+		if err != nil || !inRange {
 			s.invalid(name, "a list of seconds, such as 3250/7200")
 			return nil
 		}
-		list = append(list, time.Duration(x*float64(time.Second)))
+		list = append(list, time.Duration(seconds*float64(time.Second)))
 	}
 	return list
 }
@@ -193,11 +225,12 @@ func (s *Setup) Seconds(name string) (list []time.Duration) {
 // Components returns a "kind: name" string for each component of s, or nil if s is not based on a
 // single [Policy].
 func Components(s sim.Scheduler) []string {
-	composed, ok := s.(interface{ base() *Policy })
+	c, ok := s.(composed)
 	if !ok {
 		return nil
 	}
-	p := composed.base()
+
+	p := c.base()
 	return []string{
 		"admission: " + p.Admission.Name,
 		"order: " + p.Order.Name,
@@ -206,39 +239,5 @@ func Components(s sim.Scheduler) []string {
 		"preemption: " + p.Preemption.Name,
 		"termination: " + p.Termination.Name,
 		"trigger: " + p.Trigger.Name,
-	}
-}
-
-// base gives access to the Policy embedded in another scheduler.
-func (p *Policy) base() *Policy { return p }
-
-// setDefaults fills in the components that are unset.
-func (p *Policy) setDefaults() {
-	if p.Admission.Admits == nil {
-		p.Admission = AdmitAll
-	}
-	if p.Order.Sort == nil {
-		p.Order = FIFO
-	}
-	if p.Placement.Find == nil {
-		p.Placement = BestFit
-	}
-	if p.Launch.Name == "" {
-		p.Launch.Name = "backfill"
-		if p.Launch.Strict {
-			p.Launch.Name = "strict"
-		}
-	}
-	if p.Preemption.Run == nil {
-		p.Preemption = NoPreemption
-	}
-	if p.Termination.Fraction == nil {
-		p.Termination = Epochs
-	}
-	if p.Trigger.Due == nil {
-		p.Trigger.Name, p.Trigger.Due = cmp.Or(p.Trigger.Name, OnChange.Name), OnChange.Due
-	}
-	if p.Trigger.Next == nil {
-		p.Trigger.Next = OnChange.Next
 	}
 }

@@ -2,6 +2,7 @@ package policy
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/sim"
@@ -13,8 +14,8 @@ var drs = Definition{
 	Source:      "DRAGON (C. Lin et al., 2019) with OASiS priorities (Y. Bao et al., 2018), as in \"Dynamic resource scheduling\"",
 	New: func(*Setup) sim.Scheduler {
 		return &Policy{
-			Order:      Order{"priority, then CPUs and memory", byWeight},
-			Preemption: Preemption{"shrink lower-priority jobs", rescale},
+			Order:      Order{Name: "priority, then CPUs and memory", Sort: byWeight},
+			Preemption: Preemption{Name: "shrink lower-priority jobs", Run: rescale},
 		}
 	},
 }
@@ -22,95 +23,130 @@ var drs = Definition{
 // byWeight sorts jobs by descending priority, then by the descending sum of their CPUs and
 // gigabytes of memory, then by descending GPU count, and then by submission time.
 func byWeight(_ *sim.View, jobs []*sim.JobState) []Claim {
-	demand := func(j *sim.JobState) float64 { return float64(j.GPUs) * (j.CPUs + j.MemoryGB) }
 	slices.SortStableFunc(jobs, func(a, b *sim.JobState) int {
-		return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(demand(b), demand(a)),
-			cmp.Compare(b.GPUs, a.GPUs), cmp.Compare(a.Submit, b.Submit))
+		return cmp.Or(
+			cmp.Compare(b.Priority, a.Priority),
+			cmp.Compare(hostDemand(b), hostDemand(a)),
+			cmp.Compare(b.GPUs, a.GPUs),
+			cmp.Compare(a.Submit, b.Submit),
+		)
 	})
 	return nil
 }
 
-// scalingPlan holds the tentative allocations of one scheduling pass.
-type scalingPlan struct {
-	p     *Policy
-	v     *sim.View
-	pool  *sim.Pool
-	alloc map[*sim.JobState][]sim.GPU
+// hostDemand returns the sum of j's CPUs and gigabytes of memory over all of its ranks.
+func hostDemand(j *sim.JobState) float64 {
+	return float64(j.GPUs) * (j.CPUs + j.MemoryGB)
 }
 
 // rescale starts queued jobs, shrinking lower-priority jobs if necessary, and then distributes idle
-// GPUs among elastic jobs.
-func rescale(p *Policy, v *sim.View, claims []Claim) (decisions []sim.Decision) {
-	s := &scalingPlan{p, v, v.Free(), map[*sim.JobState][]sim.GPU{}}
+// GPUs among elastic jobs. It never preempts a job. Only the net change of each job becomes a
+// decision, so a job that shrinks and grows back onto the same GPUs is not restarted.
+func rescale(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
+	plan := &scalingPlan{
+		placement: p.Placement,
+		view:      v,
+		pool:      v.Free(),
+		allocs:    map[*sim.JobState][]sim.GPU{},
+	}
 	for _, c := range claims {
 		if !c.Waiting() {
-			s.alloc[c.JobState] = c.Alloc
+			plan.allocs[c.JobState] = c.Alloc
 		}
 	}
+
 	for i, c := range claims {
-		if s.alloc[c.JobState] == nil && !s.start(c) {
-			s.shrink(claims[i+1:], c)
+		if !c.Waiting() {
+			continue
+		}
+		if started := plan.start(c); !started {
+			plan.startByShrinking(c, claims[i+1:])
 		}
 	}
 	for _, c := range claims {
-		s.grow(c)
+		plan.grow(c)
 	}
+
+	var decisions []sim.Decision
 	for _, c := range claims {
-		if alloc := s.alloc[c.JobState]; !slices.Equal(alloc, c.Alloc) {
+		alloc := plan.allocs[c.JobState]
+		if !slices.Equal(alloc, c.Alloc) {
 			decisions = append(decisions, sim.Decision{Job: c.JobState, Alloc: alloc, Delay: p.Launch.delay(c.JobState)})
 		}
 	}
 	return decisions
 }
 
+// scalingPlan holds the tentative allocations of one scheduling pass. They start out as the jobs'
+// own slices, which belong to the simulation, so they are cloned before they are resized.
+type scalingPlan struct {
+	placement Placement
+	view      *sim.View
+	pool      *sim.Pool
+	allocs    map[*sim.JobState][]sim.GPU
+}
+
+// find takes the given number of GPUs for c's job from the pool, like [Placement.Find].
+func (s *scalingPlan) find(c Claim, gpus int) []sim.GPU {
+	return s.placement.Find(s.view, s.pool, Claim{JobState: c.JobState, GPUs: gpus})
+}
+
 // start tries to place c at its requested size and then at its minimum size. It reports whether it
 // succeeded.
 func (s *scalingPlan) start(c Claim) bool {
-	for _, gpus := range slices.Compact([]int{c.JobState.GPUs, c.MinGPUs()}) {
+	sizes := slices.Compact([]int{c.Job.GPUs, c.MinGPUs()})
+	for _, gpus := range sizes {
 		if gpus > s.pool.For(c.Job).Usable() {
 			continue
 		}
-		if alloc := s.p.Placement.Find(s.v, s.pool, Claim{JobState: c.JobState, GPUs: gpus}); len(alloc) > 0 {
-			s.alloc[c.JobState] = alloc
+		alloc := s.find(c, gpus)
+		if len(alloc) > 0 {
+			s.allocs[c.JobState] = alloc
 			return true
 		}
 	}
 	return false
 }
 
-// shrink takes one GPU at a time from lower-priority jobs, lowest priority first, until c starts.
-// If c still does not fit, the plan is rolled back.
-func (s *scalingPlan) shrink(later []Claim, c Claim) {
-	pool, before := s.pool.Clone(), map[*sim.JobState][]sim.GPU{}
-	for _, x := range slices.Backward(later) {
-		alloc := s.alloc[x.JobState]
-		if x.Priority >= c.Priority || alloc == nil {
+// startByShrinking takes one GPU at a time from the later jobs that have a lower priority, lowest
+// first, until c starts. If c still does not fit, the plan is rolled back.
+func (s *scalingPlan) startByShrinking(c Claim, later []Claim) {
+	savedPool := s.pool.Clone()
+	savedAllocs := map[*sim.JobState][]sim.GPU{}
+
+	for _, victim := range slices.Backward(later) {
+		alloc := s.allocs[victim.JobState]
+		if victim.Priority >= c.Priority || alloc == nil {
 			continue
 		}
-		before[x.JobState] = alloc
-		for len(alloc) > x.MinGPUs() {
-			s.pool.Release(alloc[len(alloc)-1:])
-			alloc = slices.Clone(alloc[:len(alloc)-1])
-			s.alloc[x.JobState] = alloc
-			if s.start(c) {
+		savedAllocs[victim.JobState] = alloc
+
+		for len(alloc) > victim.MinGPUs() {
+			last := len(alloc) - 1
+			s.pool.Release(alloc[last:])
+			alloc = slices.Clone(alloc[:last])
+			s.allocs[victim.JobState] = alloc
+			if started := s.start(c); started {
 				return
 			}
 		}
 	}
-	s.pool = pool
-	for j, alloc := range before {
-		s.alloc[j] = alloc
-	}
+
+	s.pool = savedPool
+	maps.Copy(s.allocs, savedAllocs)
 }
 
 // grow adds free GPUs to a running job, up to its maximum size.
 func (s *scalingPlan) grow(c Claim) {
-	alloc := s.alloc[c.JobState]
+	alloc := s.allocs[c.JobState]
 	if alloc == nil {
 		return
 	}
-	if more := min(c.MaxGPUs()-len(alloc), s.pool.For(c.Job).Usable()); more > 0 {
-		s.alloc[c.JobState] = append(slices.Clone(alloc),
-			s.p.Placement.Find(s.v, s.pool, Claim{JobState: c.JobState, GPUs: more})...)
+
+	usable := s.pool.For(c.Job).Usable()
+	more := min(c.MaxGPUs()-len(alloc), usable)
+	if more > 0 {
+		added := s.find(c, more)
+		s.allocs[c.JobState] = append(slices.Clone(alloc), added...)
 	}
 }

@@ -17,40 +17,53 @@ func Example() {
 	if err != nil {
 		panic(err)
 	}
-	scheduler, err := policy.New("srtf", &policy.Setup{Cluster: cluster, Customize: func(p *policy.Policy) error {
+
+	customize := func(p *policy.Policy) error {
 		p.Order = policy.By("highest response ratio", func(_ *sim.View, j *sim.JobState) float64 {
-			return -float64(j.WaitTime()) / float64(j.Duration)
+			return -float64(j.WaitTime()) / float64(j.Duration) // the smallest key comes first
 		})
 		p.Preemption = policy.NoPreemption
 		return nil
-	}})
+	}
+	scheduler, err := policy.New("srtf", &policy.Setup{Cluster: cluster, Customize: customize})
 	if err != nil {
 		panic(err)
 	}
+
 	jobs, err := workload.Generate(workload.Spec{Mix: "multi", Jobs: 200, Seed: 1}, cluster.GPUs())
 	if err != nil {
 		panic(err)
 	}
-	result, err := sim.Run(context.Background(), sim.Config{Cluster: cluster, Scheduler: scheduler, Costs: sim.NewRing(cluster),
-		Submitters: []sim.Submitter{jobs.Submitter()}})
+	result, err := sim.Run(context.Background(), sim.Config{
+		Cluster:    cluster,
+		Scheduler:  scheduler,
+		Costs:      sim.NewRing(cluster),
+		Submitters: []sim.Submitter{jobs.Submitter()},
+	})
 	if err != nil {
 		panic(err)
 	}
-	fmt.Println(len(result.Jobs), "jobs completed; mean JCT exceeds one day:", result.Summary().AvgJCT > (24*time.Hour).Seconds())
+
+	exceedsDay := result.Summary().AvgJCT > (24 * time.Hour).Seconds()
+	fmt.Println(len(result.Jobs), "jobs completed; mean JCT exceeds one day:", exceedsDay)
 	// Output: 200 jobs completed; mean JCT exceeds one day: true
 }
 
 // This placement prefers nodes in racks that already hold ranks of the job.
 func ExampleScored() {
-	together := policy.Scored("same rack", nil,
-		func(v *sim.View, _ *sim.Pool, _ policy.Claim, taken []sim.GPU, node int) (score float64) {
-			for _, g := range taken {
-				if v.Cluster().Nodes[v.Cluster().NodeOf(g)].Location == v.Cluster().Nodes[node].Location {
-					score++
-				}
+	ranksInRack := func(v *sim.View, _ *sim.Pool, _ policy.Claim, taken []sim.GPU, node int) float64 {
+		cluster := v.Cluster()
+		rack := cluster.Nodes[node].Location
+		score := 0.0
+		for _, g := range taken {
+			if cluster.Nodes[cluster.NodeOf(g)].Location == rack {
+				score++
 			}
-			return score
-		})
+		}
+		return score
+	}
+
+	together := policy.Scored("same rack", nil, ranksInRack)
 	fmt.Println(together.Name)
 	// Output: same rack
 }
@@ -65,17 +78,21 @@ func Example_submitter() {
 	if err != nil {
 		panic(err)
 	}
+
 	submitted := 0
 	submit := func(v *sim.View) ([]*sim.Job, sim.Time) {
 		if v.Now() >= 24*time.Hour {
 			return nil, sim.Never
 		}
+		nextCheck := v.Now() + time.Hour
 		if len(v.Waiting()) > 0 {
-			return nil, v.Now() + time.Hour
+			return nil, nextCheck
 		}
 		submitted++
-		return []*sim.Job{{ID: submitted, GPUs: 8, Submit: v.Now(), Duration: 5 * time.Hour}}, v.Now() + time.Hour
+		job := &sim.Job{ID: submitted, GPUs: 8, Submit: v.Now(), Duration: 5 * time.Hour}
+		return []*sim.Job{job}, nextCheck
 	}
+
 	result, err := sim.Run(context.Background(), sim.Config{
 		Cluster:    cluster,
 		Scheduler:  fifo,
@@ -84,6 +101,8 @@ func Example_submitter() {
 	if err != nil {
 		panic(err)
 	}
-	fmt.Println(len(result.Jobs), "jobs; mean GPU busy time", time.Duration(result.GPUSeconds*1e9)/16, "of", result.End)
+
+	busy := time.Duration(result.GPUSeconds*float64(time.Second)) / time.Duration(cluster.GPUs())
+	fmt.Println(len(result.Jobs), "jobs; mean GPU busy time", busy, "of", result.End)
 	// Output: 11 jobs; mean GPU busy time 27h30m0s of 30h0m0s
 }

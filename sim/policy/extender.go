@@ -24,38 +24,39 @@ var extender = Definition{
 		{"prioritize", "prioritize", "path of the scoring endpoint; empty disables scoring"},
 		{"names", "false", "send node names instead of node objects (nodeCacheCapable)"},
 	},
-	New: func(s *Setup) sim.Scheduler {
-		names, err := strconv.ParseBool(s.Text("names"))
-		if err != nil {
-			s.invalid("names", "true or false")
-		}
-		ec := &extenderClient{
-			url:        strings.TrimRight(s.Text("url"), "/"),
-			filter:     s.Text("filter"),
-			prioritize: s.Text("prioritize"),
-			names:      names,
-			client:     &http.Client{Timeout: 30 * time.Second},
-		}
-		return &extenderPolicy{&Policy{Placement: Placement{Name: "extender", Find: ec.find}}, ec}
-	},
+	New: newExtender,
+}
+
+// extenderTimeout limits each request, in real time.
+const extenderTimeout = 30 * time.Second
+
+func newExtender(s *Setup) sim.Scheduler {
+	namesOnly, err := strconv.ParseBool(s.Text("names"))
+	if err != nil {
+		s.invalid("names", "true or false")
+	}
+
+	ec := &extenderClient{
+		url:            strings.TrimRight(s.Text("url"), "/"),
+		filterPath:     s.Text("filter"),
+		prioritizePath: s.Text("prioritize"),
+		namesOnly:      namesOnly,
+		client:         &http.Client{Timeout: extenderTimeout},
+	}
+	return &extenderPolicy{
+		Policy: &Policy{Placement: Placement{Name: "extender", Find: ec.find}},
+		client: ec,
+	}
 }
 
 // extenderPolicy is a Policy that aborts the simulation if the extender fails.
 type extenderPolicy struct {
 	*Policy
-	ec *extenderClient
+	client *extenderClient
 }
 
 // Err implements [sim.Failer].
-func (p *extenderPolicy) Err() error { return p.ec.err }
-
-// extenderClient calls a scheduler extender over HTTP.
-type extenderClient struct {
-	url, filter, prioritize string
-	names                   bool
-	client                  *http.Client
-	err                     error
-}
+func (p *extenderPolicy) Err() error { return p.client.err }
 
 // These types are a subset of the extender protocol. Untagged fields are also untagged in
 // Kubernetes.
@@ -109,15 +110,89 @@ type (
 // gpuResource is the Kubernetes resource name for GPUs.
 const gpuResource = "nvidia.com/gpu"
 
+// podOf returns the pod for one rank of c.
+func podOf(c Claim, rank int) *podObject {
+	pod := &podObject{
+		Metadata: metadata{
+			Name:      fmt.Sprintf("job%d-%d", c.ID, rank),
+			Namespace: "default",
+			UID:       fmt.Sprintf("%d.%d", c.ID, rank),
+			Labels: map[string]string{
+				"job-name": fmt.Sprintf("job%d", c.ID),
+				"ranks":    strconv.Itoa(c.GPUs),
+			},
+		},
+	}
+
+	requests := resources{gpuResource: "1"}
+	if c.CPUs > 0 {
+		milliCPUs := c.CPUs * 1e3
+		requests["cpu"] = fmt.Sprintf("%.0fm", milliCPUs)
+	}
+	if c.MemoryGB > 0 {
+		memoryBytes := c.MemoryGB * (1 << 30)
+		requests["memory"] = fmt.Sprintf("%.0f", memoryBytes)
+	}
+
+	rankContainer := container{Name: "rank"}
+	rankContainer.Resources.Requests = requests
+	rankContainer.Resources.Limits = requests
+	pod.Spec.Containers = []container{rankContainer}
+	return pod
+}
+
+// nodeOf returns a node object that reports the free GPUs as allocatable.
+func nodeOf(spec sim.Node, free int) nodeObject {
+	node := nodeObject{
+		Metadata: metadata{
+			Name: spec.Name,
+			Labels: map[string]string{
+				"kubernetes.io/hostname": spec.Name,
+				"location":               strings.ReplaceAll(spec.Location, "/", "."), // label values cannot contain slashes
+			},
+		},
+	}
+	node.Status.Capacity = resources{gpuResource: strconv.Itoa(spec.GPUs)}
+	node.Status.Allocatable = resources{gpuResource: strconv.Itoa(free)}
+	return node
+}
+
+// names returns the names of the nodes.
+func (o *nodeObjects) names() []string {
+	var names []string
+	for _, n := range o.Items {
+		names = append(names, n.Metadata.Name)
+	}
+	return names
+}
+
+// keep removes the nodes that are not among names.
+func (o *nodeObjects) keep(names []string) {
+	o.Items = filter(o.Items, func(n nodeObject) bool { return slices.Contains(names, n.Metadata.Name) })
+}
+
+// extenderClient calls a scheduler extender over HTTP. Like kube-scheduler, it places one pod at a
+// time: it lets the extender filter the feasible nodes and then score those that remain.
+type extenderClient struct {
+	url            string
+	filterPath     string // empty if there is no such endpoint
+	prioritizePath string // likewise
+	namesOnly      bool   // send node names instead of node objects
+	client         *http.Client
+	// err is the first failure. A placement cannot return it, so no job fits from then on, and the
+	// simulation gets it from Err after the pass.
+	err error
+}
+
 // find places each rank on the node chosen by the extender.
 func (ec *extenderClient) find(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	alloc := make([]sim.GPU, 0, c.GPUs)
 	for rank := range c.GPUs {
-		node, err := ec.pick(v, pool, c, rank)
+		node, err := ec.chooseNode(v, pool, podOf(c, rank))
 		if err != nil {
 			ec.err = fmt.Errorf("extender %s: %w", ec.url, err)
 		}
-		if node < 0 {
+		if node == noNode {
 			pool.Release(alloc)
 			return nil
 		}
@@ -126,122 +201,107 @@ func (ec *extenderClient) find(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	return alloc
 }
 
-// podOf returns the pod for one rank of c.
-func podOf(c Claim, rank int) *podObject {
-	pod := &podObject{
-		Metadata: metadata{Name: fmt.Sprintf("job%d-%d", c.ID, rank), Namespace: "default", UID: fmt.Sprintf("%d.%d", c.ID, rank),
-			Labels: map[string]string{"job-name": fmt.Sprintf("job%d", c.ID), "ranks": strconv.Itoa(c.GPUs)}},
+// chooseNode returns the node for a pod, or noNode if none is feasible or the extender has failed.
+func (ec *extenderClient) chooseNode(v *sim.View, pool *sim.Pool, pod *podObject) (int, error) {
+	if ec.err != nil {
+		return noNode, nil
 	}
-	one := container{Name: "rank"}
-	one.Resources.Requests = resources{gpuResource: "1"}
-	if c.CPUs > 0 {
-		one.Resources.Requests["cpu"] = fmt.Sprintf("%.0fm", c.CPUs*1e3)
-	}
-	if c.MemoryGB > 0 {
-		one.Resources.Requests["memory"] = fmt.Sprintf("%.0f", c.MemoryGB*(1<<30))
-	}
-	one.Resources.Limits = one.Resources.Requests
-	pod.Spec.Containers = []container{one}
-	return pod
-}
 
-// nodeOf returns a node object that reports the free GPUs as allocatable.
-func nodeOf(spec sim.Node, free int) (o nodeObject) {
-	o.Metadata = metadata{
-		Name:   spec.Name,
-		Labels: map[string]string{"kubernetes.io/hostname": spec.Name, "location": strings.ReplaceAll(spec.Location, "/", ".")},
-	}
-	o.Status.Capacity = resources{gpuResource: strconv.Itoa(spec.GPUs)}
-	o.Status.Allocatable = resources{gpuResource: strconv.Itoa(free)}
-	return o
-}
-
-// pick returns the first highest-scoring node for a rank, or -1 if no node is feasible.
-func (ec *extenderClient) pick(v *sim.View, pool *sim.Pool, c Claim, rank int) (node int, err error) {
-	var names []string
-	nodes := nodeObjects{}
+	nodes := &nodeObjects{}
 	for n, spec := range v.Cluster().Nodes {
-		if pool.OnNode(n) == 0 || ec.err != nil {
-			continue
-		}
-		names = append(names, spec.Name)
-		nodes.Items = append(nodes.Items, nodeOf(spec, pool.OnNode(n)))
-	}
-	if len(names) == 0 {
-		return -1, nil
-	}
-	args := extenderArgs{Pod: podOf(c, rank), Nodes: &nodes}
-	if ec.names {
-		args.Nodes, args.NodeNames = nil, &names
-	}
-	if ec.filter != "" {
-		var response filterResult
-		if err := ec.post(ec.filter, args, &response); err != nil {
-			return -1, err
-		}
-		if response.Error != "" {
-			return -1, errors.New(response.Error)
-		}
-		names = response.names()
-		args.Nodes.keep(names)
-		if args.NodeNames != nil {
-			args.NodeNames = &names
+		if free := pool.OnNode(n); free > 0 {
+			nodes.Items = append(nodes.Items, nodeOf(spec, free))
 		}
 	}
-	if len(names) == 0 {
-		return -1, nil
+	if len(nodes.Items) == 0 {
+		return noNode, nil
 	}
-	best := names[0]
-	if ec.prioritize != "" {
-		var scores []hostPriority
-		if err := ec.post(ec.prioritize, args, &scores); err != nil {
-			return -1, err
-		}
-		bestScore := int64(-1)
-		for _, s := range scores {
-			if s.Score > bestScore && slices.Contains(names, s.Host) {
-				best, bestScore = s.Host, s.Score
-			}
-		}
+
+	names, err := ec.filter(pod, nodes)
+	if err != nil || len(names) == 0 {
+		return noNode, err
 	}
-	node = slices.IndexFunc(v.Cluster().Nodes, func(n sim.Node) bool { return n.Name == best })
+	nodes.keep(names)
+
+	best, err := ec.prioritize(pod, nodes, names)
+	if err != nil {
+		return noNode, err
+	}
+
+	// The filter may have returned a name that it was not offered.
+	node := slices.IndexFunc(v.Cluster().Nodes, func(n sim.Node) bool { return n.Name == best })
 	if node < 0 || pool.OnNode(node) == 0 {
-		return -1, fmt.Errorf("pod %s was assigned to node %q, which is not a candidate", args.Pod.Metadata.Name, best)
+		return noNode, fmt.Errorf("pod %s was assigned to node %q, which is not a candidate", pod.Metadata.Name, best)
 	}
 	return node, nil
 }
 
-// names returns the nodes that passed the filter.
-func (r *filterResult) names() (names []string) {
-	if r.NodeNames != nil {
-		return *r.NodeNames
+// filter returns the names of the nodes that the extender accepts for pod.
+func (ec *extenderClient) filter(pod *podObject, nodes *nodeObjects) ([]string, error) {
+	names := nodes.names()
+	if ec.filterPath == "" {
+		return names, nil
 	}
-	if r.Nodes != nil {
-		for _, n := range r.Nodes.Items {
-			names = append(names, n.Metadata.Name)
+
+	var result filterResult
+	if err := ec.post(ec.filterPath, ec.args(pod, nodes, names), &result); err != nil {
+		return nil, err
+	}
+	switch {
+	case result.Error != "":
+		return nil, errors.New(result.Error)
+	case result.NodeNames != nil:
+		return *result.NodeNames, nil
+	case result.Nodes != nil:
+		return result.Nodes.names(), nil
+	default:
+		return nil, nil
+	}
+}
+
+// prioritize returns the name to which the extender first gives its highest score, or the first of
+// names if it scores none of them.
+func (ec *extenderClient) prioritize(pod *podObject, nodes *nodeObjects, names []string) (string, error) {
+	best := hostPriority{Host: names[0], Score: -1}
+	if ec.prioritizePath == "" {
+		return best.Host, nil
+	}
+
+	var scores []hostPriority
+	if err := ec.post(ec.prioritizePath, ec.args(pod, nodes, names), &scores); err != nil {
+		return "", err
+	}
+	for _, s := range scores {
+		if s.Score > best.Score && slices.Contains(names, s.Host) {
+			best = s
 		}
 	}
-	return names
+	return best.Host, nil
 }
 
-func (o *nodeObjects) keep(names []string) {
-	if o != nil {
-		o.Items = slices.DeleteFunc(o.Items, func(n nodeObject) bool { return !slices.Contains(names, n.Metadata.Name) })
+// args returns a request that lists the candidate nodes in the form that the extender expects.
+func (ec *extenderClient) args(pod *podObject, nodes *nodeObjects, names []string) extenderArgs {
+	if ec.namesOnly {
+		return extenderArgs{Pod: pod, NodeNames: &names}
 	}
+	return extenderArgs{Pod: pod, Nodes: nodes}
 }
 
-func (ec *extenderClient) post(path string, args, response any) error {
+// post sends args to an endpoint and decodes the response into result.
+func (ec *extenderClient) post(path string, args extenderArgs, result any) error {
 	body, err := json.Marshal(args)
 	if err != nil {
 		return err
 	}
-	r, err := ec.client.Post(ec.url+"/"+path, "application/json", bytes.NewReader(body))
+
+	response, err := ec.client.Post(ec.url+"/"+path, "application/json", bytes.NewReader(body))
 	if err != nil {
 		return err
 	}
-	defer r.Body.Close()
-	if r.StatusCode != http.StatusOK {
-		return fmt.Errorf("POST /%s: %s", path, r.Status)
+	defer response.Body.Close()
+
+	if response.StatusCode != http.StatusOK {
+		return fmt.Errorf("POST /%s: %s", path, response.Status)
 	}
-	return json.NewDecoder(r.Body).Decode(response)
+	return json.NewDecoder(response.Body).Decode(result)
 }

@@ -12,34 +12,45 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/policy"
-	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
-func fifoOnRacks(t *testing.T, o policy.Overrides, jobs ...sim.Job) []sim.JobResult {
-	return onRacks(t, "fifo", o, jobs...)
-}
-
-// onRacks runs jobs on two racks of three nodes, each with 4 GPUs and 100 GB.
-func onRacks(t *testing.T, name string, o policy.Overrides, jobs ...sim.Job) []sim.JobResult {
+// onRacks runs jobs on two racks of three nodes, each with 4 GPUs and 100 GB. The jobs are submitted
+// one second apart, and compute for one second per step. An AllReduce of 1 GB takes 0.01 s between two
+// GPUs of a node, 0.5 s between two nodes of a rack, and 1 s between racks.
+func onRacks(t *testing.T, spec string, overrides policy.Overrides, jobs ...sim.Job) []sim.JobResult {
+	t.Helper()
+	levels := []placement.Level{{Name: "node", GBPerS: 100}, {Name: "rack", GBPerS: 2}, {Name: "cluster", GBPerS: 1}}
 	var nodes []sim.Node
 	for i := range 6 {
 		nodes = append(nodes, sim.Node{Name: fmt.Sprint(i), Location: fmt.Sprint(i / 3), GPUs: 4, MemoryGB: 100})
 	}
-	c, err := sim.New([]placement.Level{{Name: "node", GBPerS: 100}, {Name: "rack", GBPerS: 2}, {Name: "cluster", GBPerS: 1}}, nodes)
+	c, err := sim.New(levels, nodes)
 	require.NoError(t, err)
-	var all []*sim.Job
+
+	var submitted []*sim.Job
 	for i, j := range jobs {
-		j.ID, j.Submit, j.Step = i, sim.Time(i)*time.Second, time.Second
-		all = append(all, &j)
+		j.ID = i
+		j.Submit = sim.Time(i) * time.Second
+		j.Step = time.Second
+		submitted = append(submitted, &j)
 	}
+
 	costs := sim.NewRing(c)
-	s, err := policy.New(name, &policy.Setup{Cluster: c, Costs: costs, Customize: o.Apply})
+	scheduler, err := policy.New(spec, &policy.Setup{Cluster: c, Costs: costs, Customize: overrides.Apply})
 	require.NoError(t, err)
-	r, err := sim.Run(t.Context(), sim.Config{
-		Cluster: c, Scheduler: s, Costs: costs, Submitters: []sim.Submitter{workload.FromJobs(all...).Submitter()},
+	result, err := sim.Run(t.Context(), sim.Config{
+		Cluster:    c,
+		Scheduler:  scheduler,
+		Costs:      costs,
+		Submitters: submit(submitted...),
 	})
 	require.NoError(t, err)
-	return r.Jobs
+	return result.Jobs
+}
+
+// fragmentingJobs returns six jobs that leave one GPU free on each node of onRacks.
+func fragmentingJobs(duration time.Duration) []sim.Job {
+	return slices.Repeat([]sim.Job{{GPUs: 3, Duration: duration}}, 6)
 }
 
 var (
@@ -47,54 +58,85 @@ var (
 	consolidated = policy.Overrides{Placement: "consolidate"}
 )
 
+// TestWaitingOnFragmentedCluster checks how long a job with two GPUs waits for a single node.
 func TestWaitingOnFragmentedCluster(t *testing.T) {
 	const long = 100 * time.Hour
-	start := func(o policy.Overrides, j sim.Job) sim.Time {
+	startOf := func(overrides policy.Overrides, j sim.Job) sim.Time {
 		j.GPUs = 2
-		jobs := append(slices.Repeat([]sim.Job{{GPUs: 3, Duration: long}}, 6), j, sim.Job{GPUs: 1, Duration: 1})
-		r := fifoOnRacks(t, o, jobs...)
-		assert.GreaterOrEqual(t, r[7].Start, r[6].Start, "no job overtakes under FIFO")
-		return r[6].Start.Truncate(time.Minute)
+		follower := sim.Job{GPUs: 1, Duration: 1}
+		jobs := append(fragmentingJobs(long), j, follower)
+
+		results := onRacks(t, "fifo", overrides, jobs...)
+		start, followerStart := results[6].Start, results[7].Start
+		assert.GreaterOrEqual(t, followerStart, start, "no job overtakes under FIFO")
+		return start.Truncate(time.Minute)
 	}
+
+	// A job that hardly communicates has nothing to wait for.
 	light := sim.Job{Bytes: 1e6, Duration: time.Minute}
-	assert.Equal(t, long, start(consolidated, light))
-	assert.Zero(t, start(withHints, light))
+	assert.Equal(t, long, startOf(consolidated, light))
+	assert.Zero(t, startOf(withHints, light))
 
+	// The terms of placement.Job.MaxWait.
+	const (
+		forecastHours  = 4            // no job has completed yet
+		waste          = 1.5/1.01 - 1 // step time on two nodes against that on one
+		toleratedWaste = 0.05
+		load           = 21.0 / 24
+	)
 	heavy := sim.Job{Bytes: 1e9, Duration: time.Minute}
-	patience := start(withHints, heavy)
-	assert.InDelta(t, 4*(1.5/1.01-1.05)/(1-21.0/24), patience.Hours(), 0.1)
-	heavy.Duration = long
-	assert.Equal(t, patience, start(withHints, heavy), "the scheduler must not know the duration")
-	heavy.Duration, heavy.Limit = time.Minute, time.Hour
-	assert.InDelta(t, patience.Hours()/4, start(withHints, heavy).Hours(), 0.1)
+	patience := startOf(withHints, heavy)
+	assert.InDelta(t, forecastHours*(waste-toleratedWaste)/(1-load), patience.Hours(), 0.1)
+
+	heavyAndLong := sim.Job{Bytes: 1e9, Duration: long}
+	assert.Equal(t, patience, startOf(withHints, heavyAndLong), "the scheduler must not know the duration")
+
+	// A time limit caps the forecast.
+	limitedToOneHour := sim.Job{Bytes: 1e9, Duration: time.Minute, Limit: time.Hour}
+	assert.InDelta(t, patience.Hours()/forecastHours, startOf(withHints, limitedToOneHour).Hours(), 0.1)
 }
 
+// TestNoWaitForImpossiblePlacement runs a job whose GPUs would fit on one node, but whose memory
+// needs two.
 func TestNoWaitForImpossiblePlacement(t *testing.T) {
-	for _, o := range []policy.Overrides{withHints, consolidated} {
-		assert.Zero(t, fifoOnRacks(t, o, sim.Job{GPUs: 4, MemoryGB: 50, Bytes: 1e9, Duration: time.Hour})[0].Start)
+	job := sim.Job{GPUs: 4, MemoryGB: 50, Bytes: 1e9, Duration: time.Hour}
+	for _, overrides := range []policy.Overrides{withHints, consolidated} {
+		results := onRacks(t, "fifo", overrides, job)
+		assert.Zero(t, results[0].Start)
 	}
 }
 
+// TestRackAwareness runs two jobs of two nodes each. Unless the placement knows the racks, the second
+// job gets the last node of one rack and the first node of the other.
 func TestRackAwareness(t *testing.T) {
-	j := sim.Job{GPUs: 8, Bytes: 1e9, Duration: time.Hour}
-	assert.InDelta(t, 2/1.5, fifoOnRacks(t, consolidated, j, j)[1].Slowdown, 0.01)
-	assert.Equal(t, 1.0, fifoOnRacks(t, policy.Overrides{Placement: "consolidate-racks"}, j, j)[1].Slowdown)
-	assert.Equal(t, 1.0, fifoOnRacks(t, withHints, j, j)[1].Slowdown)
-}
-
-// The last job would lose little itself, but shares the NICs of a large one.
-func TestWaitCountsOtherJobs(t *testing.T) {
-	start := func(bytes float64) sim.Time {
-		large := sim.Job{GPUs: 18, MemoryGB: 30, Bytes: bytes, Duration: time.Hour}
-		return fifoOnRacks(t, withHints, large, sim.Job{GPUs: 4, Bytes: 2e8, Overlap: 1, Duration: time.Hour})[1].Start
+	secondSlowdown := func(overrides policy.Overrides) float64 {
+		job := sim.Job{GPUs: 8, Bytes: 1e9, Duration: time.Hour}
+		return onRacks(t, "fifo", overrides, job, job)[1].Slowdown
 	}
-	assert.Equal(t, time.Second, start(0))
-	assert.Greater(t, start(1e9), time.Hour)
+	assert.InDelta(t, 2/1.5, secondSlowdown(consolidated), 0.01)
+	assert.Equal(t, 1.0, secondSlowdown(policy.Overrides{Placement: "consolidate-racks"}))
+	assert.Equal(t, 1.0, secondSlowdown(withHints))
 }
 
+// TestWaitCountsOtherJobs places a small job next to a large one, whose memory needs spread it over all
+// nodes. The small job would lose little itself, but waits if it would slow down the large one.
+func TestWaitCountsOtherJobs(t *testing.T) {
+	smallStart := func(largeBytes float64) sim.Time {
+		large := sim.Job{GPUs: 18, MemoryGB: 30, Bytes: largeBytes, Duration: time.Hour}
+		small := sim.Job{GPUs: 4, Bytes: 2e8, Overlap: 1, Duration: time.Hour}
+		return onRacks(t, "fifo", withHints, large, small)[1].Start
+	}
+	assert.Equal(t, time.Second, smallStart(0))
+	assert.Greater(t, smallStart(1e9), time.Hour)
+}
+
+// TestBackfillKeepsLastGPUs offers six scattered GPUs to a job that wastes nothing on them. The job
+// may take two, but not four, which would leave less than a tenth of the 24 GPUs free.
 func TestBackfillKeepsLastGPUs(t *testing.T) {
-	for gpus, waits := range map[int]bool{2: false, 4: true} {
-		jobs := append(slices.Repeat([]sim.Job{{GPUs: 3, Duration: time.Hour}}, 6), sim.Job{GPUs: gpus, Bytes: 1, Duration: 1})
-		assert.Equal(t, waits, onRacks(t, "fifo-backfill", withHints, jobs...)[6].Start >= time.Hour)
+	for gpus, wantWait := range map[int]bool{2: false, 4: true} {
+		jobs := append(fragmentingJobs(time.Hour), sim.Job{GPUs: gpus, Bytes: 1, Duration: 1})
+		results := onRacks(t, "fifo-backfill", withHints, jobs...)
+		waited := results[6].Start >= time.Hour
+		assert.Equal(t, wantWait, waited)
 	}
 }

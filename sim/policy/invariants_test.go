@@ -2,11 +2,8 @@ package policy_test
 
 import (
 	"crypto/sha256"
-	"encoding/json"
 	"fmt"
-	"math"
-	"net/http"
-	"net/http/httptest"
+	"maps"
 	"slices"
 	"testing"
 	"time"
@@ -24,31 +21,34 @@ type simulation struct {
 	policy   string
 	workload workload.Spec
 	hints    string
-	costs    func(c *sim.Cluster) sim.CostModel
-	observe  func(e sim.Event)
+	observe  func(e sim.Event) // optional
 }
 
-func ring(c *sim.Cluster) sim.CostModel { return sim.NewRing(c) }
+// eventDigest is a hash of all events of a run.
+type eventDigest [sha256.Size]byte
 
-// run simulates 16 nodes of 4 GPUs, and returns the result and a digest of all events.
-func (s simulation) run(t *testing.T) (*sim.Result, [32]byte) {
+// run simulates 16 nodes of 4 GPUs with the ring cost model, and checks that all jobs complete.
+func (s simulation) run(t *testing.T) (*sim.Result, eventDigest) {
 	t.Helper()
-	c, err := sim.Uniform(16, 4, sim.FlatNetwork(10))
-	require.NoError(t, err)
+	const seed = 5
+	c := uniformCluster(t, 16, 4)
 	trace, err := workload.Generate(s.workload, c.GPUs())
 	require.NoError(t, err)
-	setup := &policy.Setup{Cluster: c, Costs: s.costs(c), Seed: 5, Customize: (&policy.Overrides{Hints: s.hints}).Apply}
-	scheduler, err := policy.New(s.policy, setup)
+
+	costs := sim.NewRing(c)
+	overrides := policy.Overrides{Hints: s.hints}
+	scheduler, err := policy.New(s.policy, &policy.Setup{Cluster: c, Costs: costs, Seed: seed, Customize: overrides.Apply})
 	require.NoError(t, err)
-	digest := sha256.New()
+
+	hash := sha256.New()
 	result, err := sim.Run(t.Context(), sim.Config{
 		Cluster:    c,
 		Scheduler:  scheduler,
-		Costs:      setup.Costs,
+		Costs:      costs,
 		Submitters: []sim.Submitter{trace.Submitter()},
-		Seed:       5,
+		Seed:       seed,
 		Observe: func(e sim.Event) {
-			fmt.Fprintln(digest, e.At, e.Type, e.Job.ID, e.GPUs)
+			fmt.Fprintln(hash, e.At, e.Type, e.Job.ID, e.GPUs)
 			if s.observe != nil {
 				s.observe(e)
 			}
@@ -56,115 +56,85 @@ func (s simulation) run(t *testing.T) (*sim.Result, [32]byte) {
 	})
 	require.NoError(t, err, s.policy)
 	require.Equal(t, s.workload.Jobs, len(result.Jobs))
-	return result, [32]byte(digest.Sum(nil))
-}
-
-// forEachPolicy runs test as a subtest for every in-process policy.
-func forEachPolicy(t *testing.T, test func(t *testing.T, spec string)) {
-	server := httptest.NewServer(http.HandlerFunc(firstNode))
-	defer server.Close()
-	for _, def := range policy.Definitions() {
-		if def.New == nil {
-			continue // runs in a subprocess
-		}
-		spec := def.Name
-		switch spec {
-		case "extender":
-			spec += ",url=" + server.URL
-		case "auto":
-			spec += ",candidates=fifo-backfill/srtf,loads=0/1.2,every=12h"
-		}
-		t.Run(def.Name, func(t *testing.T) { test(t, spec) })
-	}
-}
-
-// firstNode is a scheduler extender that prefers the first node offered.
-func firstNode(w http.ResponseWriter, r *http.Request) {
-	var args struct {
-		Nodes struct {
-			Items []struct{ Metadata struct{ Name string } }
-		}
-	}
-	_ = json.NewDecoder(r.Body).Decode(&args)
-	if r.URL.Path == "/filter" {
-		_ = json.NewEncoder(w).Encode(args)
-		return
-	}
-	var scores []map[string]any
-	for i, n := range args.Nodes.Items {
-		scores = append(scores, map[string]any{"Host": n.Metadata.Name, "Score": 100 - i})
-	}
-	_ = json.NewEncoder(w).Encode(scores)
+	return result, eventDigest(hash.Sum(nil))
 }
 
 // TestInvariants checks, for every policy, that no GPU is allocated twice, gangs start atomically,
 // no fixed-size job beats its ideal run time, GPU time stays within capacity, and runs are
 // deterministic.
 func TestInvariants(t *testing.T) {
+	workloads := []workload.Spec{
+		{Jobs: 150, Load: 1.2, Seed: 1},
+		{Mix: "multi", Jobs: 120, Load: 0.9, Seed: 2, Arrivals: "bursty"},
+	}
 	forEachPolicy(t, func(t *testing.T, spec string) {
-		for _, jobs := range []workload.Spec{
-			{Jobs: 150, Load: 1.2, Seed: 1},
-			{Mix: "multi", Jobs: 120, Load: 0.9, Seed: 2, Arrivals: "bursty"},
-		} {
-			owner := map[sim.GPU]int{}
-			release := func(id int) {
-				for g, job := range owner {
-					if job == id {
-						delete(owner, g)
-					}
-				}
-			}
-			s := simulation{policy: spec, workload: jobs, costs: ring, observe: func(e sim.Event) {
-				release(e.Job.ID)
-				if e.Type != "start" {
-					return
-				}
-				if n := len(e.GPUs); n < e.Job.MinGPUs() || n > e.Job.MaxGPUs() {
-					t.Errorf("job %d started with %d GPUs, outside its allowed range", e.Job.ID, n)
-				}
-				for _, g := range e.GPUs {
-					if job, taken := owner[g]; taken {
-						t.Errorf("GPU %d is allocated to both job %d and job %d", g, job, e.Job.ID)
-					}
-					owner[g] = e.Job.ID
-				}
-			}}
-			result, log := s.run(t)
-			served := sim.Time(0)
-			for _, jr := range result.Jobs {
-				served += jr.GPUTime
-				if jr.JCT() < jr.Duration && jr.MaxGPUs() == jr.GPUs {
-					t.Errorf("job %d: ideal run time %v exceeds JCT %v", jr.ID, jr.Duration, jr.JCT())
-				}
-			}
-			assert.LessOrEqual(t, served, result.End*sim.Time(result.GPUs))
-			s.observe = nil
-			_, again := s.run(t)
-			assert.Equal(t, log, again, "the same seed produced different events")
+		for _, jobs := range workloads {
+			result, first := simulation{policy: spec, workload: jobs, observe: allocationChecker(t)}.run(t)
+			checkTimes(t, result)
+
+			_, second := simulation{policy: spec, workload: jobs}.run(t)
+			assert.Equal(t, first, second, "the same seed produced different events")
 		}
 	})
 }
 
+// allocationChecker returns an observer that checks the size of every allocation, and that no other
+// job holds its GPUs.
+func allocationChecker(t *testing.T) func(e sim.Event) {
+	owners := map[sim.GPU]int{} // job IDs
+	return func(e sim.Event) {
+		// After any event, the job no longer holds its previous GPUs. A migration is just another start.
+		maps.DeleteFunc(owners, func(_ sim.GPU, owner int) bool { return owner == e.Job.ID })
+		if e.Type != "start" {
+			return
+		}
+
+		if n := len(e.GPUs); n < e.Job.MinGPUs() || n > e.Job.MaxGPUs() {
+			t.Errorf("job %d started with %d GPUs, outside its allowed range", e.Job.ID, n)
+		}
+		for _, g := range e.GPUs {
+			if owner, taken := owners[g]; taken {
+				t.Errorf("GPU %d is allocated to both job %d and job %d", g, owner, e.Job.ID)
+			}
+			owners[g] = e.Job.ID
+		}
+	}
+}
+
+// checkTimes checks that only jobs that can grow beat their ideal run times, and that the jobs got no
+// more GPU time than the cluster had.
+func checkTimes(t *testing.T, result *sim.Result) {
+	t.Helper()
+	var served sim.Time
+	for _, job := range result.Jobs {
+		served += job.GPUTime
+		canGrow := job.MaxGPUs() > job.GPUs
+		if job.JCT() < job.Duration && !canGrow {
+			t.Errorf("job %d: ideal run time %v exceeds JCT %v", job.ID, job.Duration, job.JCT())
+		}
+	}
+	assert.LessOrEqual(t, served, result.End*sim.Time(result.GPUs))
+}
+
 func TestHintsIgnoreSingleGPUJobs(t *testing.T) {
-	single := workload.Spec{Mix: "blox", Load: 8, Jobs: 200}
+	singleGPUJobs := workload.Spec{Mix: "blox", Load: 8, Jobs: 200}
 	for _, spec := range []string{"fifo", "las", "tiresias"} {
-		_, without := simulation{policy: spec, workload: single, hints: "none", costs: ring}.run(t)
-		_, with := simulation{policy: spec, workload: single, hints: "wait", costs: ring}.run(t)
+		_, without := simulation{policy: spec, workload: singleGPUJobs, hints: "none"}.run(t)
+		_, with := simulation{policy: spec, workload: singleGPUJobs, hints: "wait"}.run(t)
 		assert.Equal(t, without, with, spec)
 	}
 }
 
-// TestFIFO checks that jobs start in submission order.
+// TestFIFO checks that jobs start in submission order, which is that of their IDs.
 func TestFIFO(t *testing.T) {
-	last := -1
+	lastStarted := -1
 	simulation{
 		policy:   "fifo",
 		workload: workload.Spec{Mix: "multi", Jobs: 200, Load: 1.5},
-		costs:    ring,
 		observe: func(e sim.Event) {
 			if e.Type == "start" {
-				assert.Greater(t, e.Job.ID, last)
-				last = e.Job.ID
+				assert.Greater(t, e.Job.ID, lastStarted)
+				lastStarted = e.Job.ID
 			}
 		},
 	}.run(t)
@@ -172,86 +142,98 @@ func TestFIFO(t *testing.T) {
 
 // TestTermination checks that the termination override applies to both fifo and auto.
 func TestTermination(t *testing.T) {
-	c, err := sim.Uniform(1, 4, sim.FlatNetwork(10))
-	require.NoError(t, err)
-	stopFractions := func(spec string) (fractions []float64) {
-		scheduler, err := policy.New(spec, &policy.Setup{
-			Cluster:   c,
-			Costs:     ring(c),
-			Customize: (&policy.Overrides{Termination: "loss=0.002"}).Apply,
-		})
+	c := uniformCluster(t, 1, 4)
+	overrides := policy.Overrides{Termination: "loss=0.002"}
+	stopFractions := func(spec string) []float64 {
+		scheduler, err := policy.New(spec, &policy.Setup{Cluster: c, Costs: sim.NewRing(c), Customize: overrides.Apply})
 		require.NoError(t, err)
+		terminator := scheduler.(sim.Terminator)
+
+		var fractions []float64
 		for id := range 20 {
-			fractions = append(fractions, scheduler.(sim.Terminator).StopFraction(&sim.Job{ID: id}))
+			fractions = append(fractions, terminator.StopFraction(&sim.Job{ID: id}))
 		}
 		return fractions
 	}
+
+	// Jobs that converge early reach this loss after 40% of their work.
 	assert.InDelta(t, 0.4, slices.Min(stopFractions("fifo")), 1e-4)
 	assert.Equal(t, stopFractions("fifo"), stopFractions("auto"))
 }
 
 // TestBandwidthPlacementOnLargeNode checks that the GPU subset search is bounded.
 func TestBandwidthPlacementOnLargeNode(t *testing.T) {
-	links := slices.Repeat([][]float64{slices.Repeat([]float64{1}, 40)}, 40)
-	c, err := sim.New(sim.FlatNetwork(10), []sim.Node{{Name: "n", GPUs: 40, Links: links}})
+	const gpus = 40
+	row := slices.Repeat([]float64{1}, gpus)
+	c := newCluster(t, sim.Node{Name: "n", GPUs: gpus, Links: slices.Repeat([][]float64{row}, gpus)})
+	overrides := policy.Overrides{Placement: "bandwidth"}
+	scheduler, err := policy.New("fifo", &policy.Setup{Cluster: c, Costs: sim.NewRing(c), Customize: overrides.Apply})
 	require.NoError(t, err)
-	scheduler, err := policy.New("fifo", &policy.Setup{
+
+	result, err := sim.Run(t.Context(), sim.Config{
 		Cluster:   c,
-		Costs:     ring(c),
-		Customize: (&policy.Overrides{Placement: "bandwidth"}).Apply,
+		Scheduler: scheduler,
+		Submitters: submit(
+			&sim.Job{ID: 0, GPUs: 8, Duration: time.Hour},
+			&sim.Job{ID: 1, GPUs: 20, Duration: time.Hour},
+		),
 	})
-	require.NoError(t, err)
-	result, err := sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: scheduler, Submitters: []sim.Submitter{
-		submit(&sim.Job{GPUs: 8, Duration: time.Hour}, &sim.Job{ID: 1, GPUs: 20, Duration: time.Hour})}})
 	require.NoError(t, err)
 	assert.Equal(t, time.Hour, result.End)
 }
 
 // TestHintsDoNotIncreaseJCT compares the place level with no hints on one workload.
 func TestHintsDoNotIncreaseJCT(t *testing.T) {
-	before := math.Inf(1)
-	for _, level := range []string{"none", "place"} {
-		result, _ := simulation{
-			policy:   "fifo",
-			workload: workload.Spec{Mix: "multi", Jobs: 200, Load: 0.5, Models: "vgg16"},
-			hints:    level,
-			costs:    ring,
-		}.run(t)
-		mean := result.Summary().AvgJCT
-		assert.LessOrEqual(t, mean, before, level)
-		before = mean
-	}
+	jobs := workload.Spec{Mix: "multi", Jobs: 200, Load: 0.5, Models: "vgg16"}
+	without, _ := simulation{policy: "fifo", workload: jobs, hints: "none"}.run(t)
+	with, _ := simulation{policy: "fifo", workload: jobs, hints: "place"}.run(t)
+	assert.LessOrEqual(t, with.Summary().AvgJCT, without.Summary().AvgJCT)
 }
 
 // TestBlox reproduces results of the Blox artifact: the mean JCT of jobs 1000 to 2000 with 128
 // GPUs, 300 s rounds and 8 arrivals per hour.
 func TestBlox(t *testing.T) {
-	for spec, want := range map[string]float64{"fifo": 77469.6204, "las load=1.2": 89664.4256, "srtf load=1.4": 77520.5694} {
-		var name, admission string
-		_, _ = fmt.Sscan(spec, &name, &admission)
-		c, err := sim.Uniform(32, 4, sim.FlatNetwork(10))
-		require.NoError(t, err)
-		trace, err := workload.Generate(workload.Spec{Mix: "blox", Load: 8, Jobs: 22356}, c.GPUs())
-		require.NoError(t, err)
-		scheduler, err := policy.New(name, &policy.Setup{
-			Cluster:   c,
-			Costs:     &sim.Constant{Cluster: c},
-			Emulate:   "blox",
-			Customize: (&policy.Overrides{Admission: admission}).Apply,
-		})
-		require.NoError(t, err)
-		result, err := sim.Run(t.Context(), sim.Config{
-			Cluster:    c,
-			Scheduler:  scheduler,
-			Submitters: []sim.Submitter{trace.Submitter()},
-			Quantum:    300 * time.Second,
-		})
-		require.NoError(t, err)
-		tracked := slices.DeleteFunc(result.Jobs, func(jr sim.JobResult) bool { return jr.ID < 1000 || jr.ID > 2000 })
-		sum := 0.0
-		for _, jr := range tracked {
-			sum += jr.JCT().Seconds()
+	for _, test := range []struct {
+		policy, admission string
+		wantSeconds       float64
+	}{
+		{"fifo", "", 77469.6204},
+		{"las", "load=1.2", 89664.4256},
+		{"srtf", "load=1.4", 77520.5694},
+	} {
+		result := runAsBlox(t, test.policy, test.admission)
+
+		tracked := slices.DeleteFunc(result.Jobs, func(job sim.JobResult) bool { return job.ID < 1000 || job.ID > 2000 })
+		totalSeconds := 0.0
+		for _, job := range tracked {
+			totalSeconds += job.JCT().Seconds()
 		}
-		assert.InDelta(t, want, sum/float64(len(tracked)), 0.0001, spec)
+		assert.InDelta(t, test.wantSeconds, totalSeconds/float64(len(tracked)), 0.0001, "%s %s", test.policy, test.admission)
 	}
+}
+
+// runAsBlox simulates the cluster and the workload of the Blox artifact.
+func runAsBlox(t *testing.T, spec, admission string) *sim.Result {
+	t.Helper()
+	c := uniformCluster(t, 32, 4)
+	trace, err := workload.Generate(workload.Spec{Mix: "blox", Load: 8, Jobs: 22356}, c.GPUs())
+	require.NoError(t, err)
+
+	overrides := policy.Overrides{Admission: admission}
+	scheduler, err := policy.New(spec, &policy.Setup{
+		Cluster:   c,
+		Costs:     &sim.Constant{Cluster: c},
+		Emulate:   "blox",
+		Customize: overrides.Apply,
+	})
+	require.NoError(t, err)
+
+	result, err := sim.Run(t.Context(), sim.Config{
+		Cluster:    c,
+		Scheduler:  scheduler,
+		Submitters: []sim.Submitter{trace.Submitter()},
+		Quantum:    300 * time.Second,
+	})
+	require.NoError(t, err)
+	return result
 }

@@ -15,9 +15,9 @@ var optimus = Definition{
 	New: func(s *Setup) sim.Scheduler {
 		o := &optimusOrder{costs: s.Costs, maxStep: unlimited}
 		if s.Emulate == "pollux" {
-			o.maxStep = 1
+			o.maxStep = 1 // that simulator adds one GPU at a time
 		}
-		return s.elastic(Order{"largest marginal gain", o.sort})
+		return s.elastic(Order{Name: "largest marginal gain", Sort: o.sort})
 	},
 }
 
@@ -45,28 +45,35 @@ type elasticClaim struct {
 	gain     float64 // cost reduction per GPU added by that step
 }
 
-// planStep finds the growth step with the highest gain, adding at most the given number of GPUs.
+// planStep finds the growth step with the highest gain, adding at most maxStep GPUs. The gain is 0
+// if no step lowers the cost.
 func (ec *elasticClaim) planStep(maxStep int) {
 	ec.gain = 0
-	for k := ec.GPUs + 1; k < min(len(ec.cost), ec.GPUs+maxStep+1); k++ {
-		if gain := (ec.cost[ec.GPUs] - ec.cost[k]) / float64(k-ec.GPUs); gain > ec.gain {
-			ec.nextGPUs, ec.gain = k, gain
+	largest := min(len(ec.cost)-1, ec.GPUs+maxStep)
+	for gpus := ec.GPUs + 1; gpus <= largest; gpus++ {
+		saved := ec.cost[ec.GPUs] - ec.cost[gpus]
+		gain := saved / float64(gpus-ec.GPUs)
+		if gain > ec.gain {
+			ec.nextGPUs = gpus
+			ec.gain = gain
 		}
 	}
 }
 
-// grow greedily distributes left GPUs by marginal gain. A step may add up to maxStep GPUs, which
-// lets a job skip inefficient sizes.
-func grow(jobs []elasticClaim, left, maxStep int) {
-	for i := range jobs {
-		jobs[i].planStep(min(left, maxStep))
+// grow distributes free GPUs greedily: it takes the growth step with the highest gain, until the
+// GPUs run out or no step gains anything. Ties go to the earlier claim. A step may add up to maxStep
+// GPUs, which lets a job skip inefficient sizes.
+func grow(claims []elasticClaim, free, maxStep int) {
+	for i := range claims {
+		claims[i].planStep(min(free, maxStep))
 	}
-	for left > 0 && len(jobs) > 0 {
-		best := &jobs[0]
-		for i := range jobs {
-			ec := &jobs[i]
-			if ec.gain > 0 && ec.nextGPUs > ec.GPUs+left {
-				ec.planStep(left)
+
+	for free > 0 && len(claims) > 0 {
+		best := &claims[0]
+		for i := range claims {
+			ec := &claims[i]
+			if noLongerFits := ec.gain > 0 && ec.nextGPUs > ec.GPUs+free; noLongerFits {
+				ec.planStep(free)
 			}
 			if ec.gain > best.gain {
 				best = ec
@@ -75,26 +82,29 @@ func grow(jobs []elasticClaim, left, maxStep int) {
 		if best.gain == 0 {
 			return
 		}
-		left -= best.nextGPUs - best.GPUs
+
+		free -= best.nextGPUs - best.GPUs
 		best.GPUs = best.nextGPUs
-		best.planStep(min(left, maxStep))
+		best.planStep(min(free, maxStep))
 	}
 }
 
-// bySize returns the claims sorted by GPU count, ascending if sign is 1 and descending if it is -1.
-func bySize(jobs []elasticClaim, sign int) []Claim {
-	claims := make([]Claim, len(jobs))
-	for i := range jobs {
-		claims[i] = jobs[i].Claim
+// bySize returns the claims sorted by GPU count.
+func bySize(elastic []elasticClaim, dir direction) []Claim {
+	claims := make([]Claim, len(elastic))
+	for i := range elastic {
+		claims[i] = elastic[i].Claim
 	}
-	slices.SortStableFunc(claims, func(a, b Claim) int { return sign * cmp.Compare(a.GPUs, b.GPUs) })
+	slices.SortStableFunc(claims, func(a, b Claim) int { return dir.compare(a.GPUs, b.GPUs) })
 	return claims
 }
 
-// optimusOrder sizes jobs to minimize their total remaining run time.
+// optimusOrder sizes jobs to minimize their total remaining run time. Every job first gets its
+// minimum size, so that none starves. Each further GPU goes to the job whose remaining time it
+// shortens the most.
 type optimusOrder struct {
 	costs   sim.CostModel
-	maxStep int
+	maxStep int // see grow
 }
 
 // predictor is a [sim.Progress] that can estimate run times for other job sizes.
@@ -107,32 +117,41 @@ type predictor interface {
 
 // sort grants minimum sizes while GPUs remain, then distributes the rest by marginal gain.
 func (o *optimusOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
-	left, all := v.GPUs(), make([]elasticClaim, len(jobs))
+	claims := make([]elasticClaim, len(jobs))
 	for i, j := range jobs {
-		all[i] = o.minClaim(j, left)
+		claims[i] = o.minClaim(j, v.GPUs())
 	}
-	slices.SortStableFunc(all, func(a, b elasticClaim) int { return cmp.Compare(a.GPUs, b.GPUs) })
-	for i := range all {
-		if ec := &all[i]; ec.GPUs <= left {
-			left -= ec.GPUs
-		} else {
-			ec.GPUs, ec.cost = 0, nil
+	slices.SortStableFunc(claims, func(a, b elasticClaim) int { return cmp.Compare(a.GPUs, b.GPUs) })
+
+	free := v.GPUs()
+	for i := range claims {
+		ec := &claims[i]
+		if ec.GPUs <= free {
+			free -= ec.GPUs
+			continue
 		}
+		// The job does not run in this round. Without costs, it cannot grow either.
+		ec.GPUs = 0
+		ec.cost = nil
 	}
-	grow(all, left, o.maxStep)
-	return bySize(all, 1)
+
+	grow(claims, free, o.maxStep)
+	return bySize(claims, ascending)
 }
 
-// minClaim returns a minimum-size claim for j whose cost is the remaining run time.
-func (o *optimusOrder) minClaim(j *sim.JobState, gpus int) elasticClaim {
-	minGPUs, maxGPUs, left := j.MinGPUs(), j.MaxGPUs(), j.Remaining().Seconds()
-	runTime := func(gpus int) float64 { return left / o.costs.Speedup(j.Job, gpus) }
-	if c, ok := j.Progress().(predictor); ok {
-		minGPUs, maxGPUs, runTime = 1, c.MaxGPUs(), c.RemainingSeconds
+// minClaim returns a minimum-size claim for j whose cost is the remaining run time in seconds.
+func (o *optimusOrder) minClaim(j *sim.JobState, clusterGPUs int) elasticClaim {
+	minGPUs, maxGPUs := j.MinGPUs(), j.MaxGPUs()
+	remaining := j.Remaining().Seconds()
+	remainingOn := func(gpus int) float64 { return remaining / o.costs.Speedup(j.Job, gpus) }
+	if model, ok := j.Progress().(predictor); ok {
+		minGPUs, maxGPUs = 1, model.MaxGPUs()
+		remainingOn = model.RemainingSeconds
 	}
-	ec := elasticClaim{Claim: Claim{JobState: j, GPUs: minGPUs}, cost: make([]float64, min(maxGPUs, gpus)+1)}
-	for k := minGPUs; k < len(ec.cost); k++ {
-		ec.cost[k] = runTime(k)
+
+	cost := make([]float64, min(maxGPUs, clusterGPUs)+1)
+	for gpus := minGPUs; gpus < len(cost); gpus++ {
+		cost[gpus] = remainingOn(gpus)
 	}
-	return ec
+	return elasticClaim{Claim: Claim{JobState: j, GPUs: minGPUs}, cost: cost}
 }

@@ -41,6 +41,7 @@ func (o *Overrides) Apply(p *Policy) error {
 		}
 		p.Admission = ByLoad(factor)
 	}
+
 	if o.Termination != "" && o.Termination != "epochs" {
 		threshold, err := parseValue(o.Termination, "loss")
 		if err != nil || threshold >= 1 {
@@ -48,36 +49,47 @@ func (o *Overrides) Apply(p *Policy) error {
 		}
 		p.Termination = ByLoss(o.Seed, threshold)
 	}
+
 	if o.Placement != "" {
-		found := false
-		var names []string
-		for _, x := range Placements {
-			if x.Name == o.Placement {
-				p.Placement, found = x, true
-			}
-			names = append(names, x.Name)
+		placement, err := placementNamed(o.Placement)
+		if err != nil {
+			return err
 		}
-		if !found {
-			return fmt.Errorf("unknown placement %q; available: %s", o.Placement, strings.Join(names, ", "))
-		}
+		p.Placement = placement
 	}
+
 	if o.Restart > 0 {
 		p.Launch.Restart = o.Restart
 	}
 	if err := p.applyLease(o.Lease); err != nil {
 		return err
 	}
+
+	// Hints come last because they wrap the placement chosen above.
 	if o.Hints == "" {
 		return nil
 	}
 	return p.applyHints(o.Hints)
 }
 
+// placementNamed looks up one of [Placements].
+func placementNamed(name string) (Placement, error) {
+	var names []string
+	for _, placement := range Placements {
+		if placement.Name == name {
+			return placement, nil
+		}
+		names = append(names, placement.Name)
+	}
+	return Placement{}, fmt.Errorf("unknown placement %q; available: %s", name, strings.Join(names, ", "))
+}
+
 // parseValue parses "name=X", where X is a positive number.
 func parseValue(text, name string) (float64, error) {
 	key, number, _ := strings.Cut(text, "=")
 	x, err := strconv.ParseFloat(number, 64)
-	if key != name || err != nil || !(x > 0) {
+	positive := x > 0 // false for NaN
+	if key != name || err != nil || !positive {
 		return 0, fmt.Errorf("got %q, want %s=X with X > 0", text, name)
 	}
 	return x, nil
@@ -88,14 +100,29 @@ func (p *Policy) applyLease(name string) error {
 	switch name {
 	case "", "none":
 	case "central":
-		p.Launch.Speed = func(v *sim.View, _ *sim.JobState) float64 {
-			return 1 - (0.1+0.001*float64(v.Cluster().GPUs()))/300
-		}
+		p.Launch.Speed = centralLeaseSpeed
 	case "optimistic":
-		// Ranks finish the current step and one more.
-		p.Launch.Exit = func(j *sim.JobState) time.Duration { return 2 * j.Step }
+		p.Launch.Exit = optimisticLeaseExit
 	default:
 		return fmt.Errorf("unknown lease model %q; available: %s", name, strings.Join(Leases, ", "))
 	}
 	return nil
+}
+
+// centralLeaseSpeed returns the fraction of a lease that is left for training if every job renews
+// its lease with the scheduler, whose response time grows with the cluster.
+func centralLeaseSpeed(v *sim.View, _ *sim.JobState) float64 {
+	const (
+		leaseSeconds  = 300
+		baseSeconds   = 0.1
+		secondsPerGPU = 0.001
+	)
+	renewalSeconds := baseSeconds + secondsPerGPU*float64(v.Cluster().GPUs())
+	return 1 - renewalSeconds/leaseSeconds
+}
+
+// optimisticLeaseExit returns the time from the revocation of j's lease to its exit. The ranks
+// finish the current step, in which they agree to stop, and one more.
+func optimisticLeaseExit(j *sim.JobState) time.Duration {
+	return 2 * j.Step
 }

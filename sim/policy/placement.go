@@ -1,7 +1,6 @@
 package policy
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/sim"
@@ -9,57 +8,63 @@ import (
 
 // BestFit picks the node with the fewest free GPUs that fits the job. If no node fits, it fills the
 // node with the most free GPUs and repeats for the remaining ranks.
-var BestFit = Placement{Name: "best-fit", Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
+var BestFit = Placement{Name: "best-fit", Find: findBestFit}
+
+func findBestFit(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	alloc := make([]sim.GPU, 0, c.GPUs)
-	for left := c.GPUs; left > 0; left = c.GPUs - len(alloc) {
-		best, most := -1, -1
-		for n := range v.Cluster().Nodes {
-			free := pool.OnNode(n)
-			if free == 0 || !c.accepts(v, n) {
-				continue
-			}
-			if free >= left && (best < 0 || free < pool.OnNode(best)) {
-				best = n
-			}
-			if most < 0 || free > pool.OnNode(most) {
-				most = n
-			}
-		}
-		switch {
-		case best >= 0:
-			alloc = pool.Pick(alloc, best, left)
-		case most >= 0:
-			alloc = pool.Pick(alloc, most, pool.OnNode(most))
-		default:
+	for len(alloc) < c.GPUs {
+		missing := c.GPUs - len(alloc)
+		node := bestFitNode(v, pool, c, missing)
+		if node == noNode {
 			pool.Release(alloc)
 			return nil
 		}
+		alloc = pool.Pick(alloc, node, min(missing, pool.OnNode(node)))
 	}
 	return alloc
-}}
-
-// accepts reports whether node n has the GPU type that c requires.
-func (c *Claim) accepts(v *sim.View, n int) bool {
-	return c.Type == "" || v.Cluster().Nodes[n].Type == c.Type
 }
 
-// satisfied reports whether a running job's allocation has the size and GPU type that c requires.
-func (c *Claim) satisfied(v *sim.View) bool {
-	return len(c.Alloc) == c.GPUs && c.accepts(v, v.Cluster().NodeOf(c.Alloc[0]))
+// noNode is the result of a search for a node that finds none.
+const noNode = -1
+
+// bestFitNode returns the node with the fewest free GPUs that has the given number or, failing that,
+// the node with the most. Ties go to the first node.
+func bestFitNode(v *sim.View, pool *sim.Pool, c Claim, gpus int) int {
+	tightest := noNode
+	emptiest := noNode
+	for n := range v.Cluster().Nodes {
+		free := pool.OnNode(n)
+		if free == 0 || !c.accepts(v, n) {
+			continue
+		}
+		if free >= gpus && (tightest == noNode || free < pool.OnNode(tightest)) {
+			tightest = n
+		}
+		if emptiest == noNode || free > pool.OnNode(emptiest) {
+			emptiest = n
+		}
+	}
+
+	if tightest != noNode {
+		return tightest
+	}
+	return emptiest
 }
 
-// takeFrom allocates GPUs for c by cycling through nodes and taking at most perNode GPUs per visit.
+// takeFrom allocates GPUs for c by cycling through nodes and taking at most perVisit GPUs at a time.
 // It returns nil if the nodes have too few.
-func takeFrom(v *sim.View, pool *sim.Pool, c Claim, nodes []int, perNode int) []sim.GPU {
+func takeFrom(v *sim.View, pool *sim.Pool, c Claim, nodes []int, perVisit int) []sim.GPU {
 	alloc := make([]sim.GPU, 0, c.GPUs)
 	for len(alloc) < c.GPUs {
 		before := len(alloc)
 		for _, n := range nodes {
 			if c.accepts(v, n) {
-				alloc = pool.Pick(alloc, n, min(c.GPUs-len(alloc), pool.OnNode(n), perNode))
+				missing := c.GPUs - len(alloc)
+				alloc = pool.Pick(alloc, n, min(missing, pool.OnNode(n), perVisit))
 			}
 		}
-		if len(alloc) == before {
+
+		if exhausted := len(alloc) == before; exhausted {
 			pool.Release(alloc)
 			return nil
 		}
@@ -75,82 +80,108 @@ func nodeIndexes(v *sim.View) []int {
 	return nodes
 }
 
-// nodesByFree returns node indexes sorted by free GPUs, ascending if sign is 1 and descending if it
-// is -1.
-func nodesByFree(v *sim.View, pool *sim.Pool, sign int) []int {
+// nodesByFree returns node indexes sorted by their number of free GPUs.
+func nodesByFree(v *sim.View, pool *sim.Pool, dir direction) []int {
 	nodes := nodeIndexes(v)
-	slices.SortStableFunc(nodes, func(a, b int) int { return sign * cmp.Compare(pool.OnNode(a), pool.OnNode(b)) })
+	slices.SortStableFunc(nodes, func(a, b int) int {
+		return dir.compare(pool.OnNode(a), pool.OnNode(b))
+	})
 	return nodes
 }
 
+// unlimited is a GPU count that exceeds that of any cluster.
 const unlimited = 1 << 30
 
 // FirstFree takes the lowest-numbered free GPUs.
-var FirstFree = Placement{Name: "first-free", Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
+var FirstFree = Placement{Name: "first-free", Find: findFirstFree}
+
+func findFirstFree(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	return takeFrom(v, pool, c, nodeIndexes(v), unlimited)
-}}
+}
 
 // Spread assigns ranks to nodes round-robin, starting with the node that has the most free GPUs.
-var Spread = Placement{Name: "spread", Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
-	return takeFrom(v, pool, c, nodesByFree(v, pool, -1), 1)
-}}
+var Spread = Placement{Name: "spread", Find: findSpread}
+
+func findSpread(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
+	return takeFrom(v, pool, c, nodesByFree(v, pool, descending), 1)
+}
 
 // Pack fills the nodes with the most free GPUs first.
-var Pack = Placement{Name: "pack", Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
-	return takeFrom(v, pool, c, nodesByFree(v, pool, -1), unlimited)
-}}
+var Pack = Placement{Name: "pack", Find: findPacked}
+
+func findPacked(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
+	return takeFrom(v, pool, c, nodesByFree(v, pool, descending), unlimited)
+}
 
 // LeastFragments fills the nodes with the fewest free GPUs first.
-var LeastFragments = Placement{Name: "least-fragments", Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
-	return takeFrom(v, pool, c, nodesByFree(v, pool, 1), unlimited)
-}}
+var LeastFragments = Placement{Name: "least-fragments", Find: findLeastFragments}
+
+func findLeastFragments(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
+	return takeFrom(v, pool, c, nodesByFree(v, pool, ascending), unlimited)
+}
 
 // Random assigns each rank to a random node that has a free GPU.
-var Random = Placement{Name: "random", Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
+var Random = Placement{Name: "random", Find: findRandom}
+
+func findRandom(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
+	unusable := func(n int) bool {
+		return pool.OnNode(n) == 0 || !c.accepts(v, n)
+	}
+
 	nodes := nodeIndexes(v)
 	alloc := make([]sim.GPU, 0, c.GPUs)
 	for len(alloc) < c.GPUs {
-		nodes = slices.DeleteFunc(nodes, func(n int) bool { return pool.OnNode(n) == 0 || !c.accepts(v, n) })
+		nodes = slices.DeleteFunc(nodes, unusable)
 		if len(nodes) == 0 {
 			pool.Release(alloc)
 			return nil
 		}
-		alloc = pool.Pick(alloc, nodes[v.Rand().IntN(len(nodes))], 1)
+		node := nodes[v.Rand().IntN(len(nodes))]
+		alloc = pool.Pick(alloc, node, 1)
 	}
 	return alloc
-}}
+}
 
 // skewed lists models dominated by one large tensor, which are the most sensitive to placement (J.
 // Gu et al., "Tiresias", 2019). Jobs without a model are treated as skewed.
 var skewed = map[string]bool{"": true, "vgg11": true, "vgg16": true, "vgg19": true, "alexnet": true}
 
 // Skew uses [BestFit] for models dominated by one large tensor and [LeastFragments] for all others.
-var Skew = Placement{Name: "skew", Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
-	if !skewed[c.Model] {
-		return LeastFragments.Find(v, pool, c)
+var Skew = Placement{Name: "skew", Find: findBySkew}
+
+func findBySkew(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
+	if skewed[c.Model] {
+		return BestFit.Find(v, pool, c)
 	}
-	return BestFit.Find(v, pool, c)
-}}
+	return LeastFragments.Find(v, pool, c)
+}
 
 // Bandwidth selects nodes like [BestFit]. Within each node, it uses [sim.Node.Links] to pick the
 // best-connected free GPUs and their ring order.
-var Bandwidth = Placement{Name: "bandwidth", Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
+var Bandwidth = Placement{Name: "bandwidth", Find: findBestConnected}
+
+func findBestConnected(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
+	cluster := v.Cluster()
 	alloc := BestFit.Find(v, pool, c)
-	pool.Release(alloc)
-	for first := 0; first < len(alloc); {
-		n := v.Cluster().NodeOf(alloc[first])
-		last := first + 1
-		for last < len(alloc) && v.Cluster().NodeOf(alloc[last]) == n {
-			last++
+	pool.Release(alloc) // so that all free GPUs of its nodes are candidates
+
+	// Replace the GPUs of each run of ranks, alloc[lo:hi], that shares a node.
+	lo := 0
+	for lo < len(alloc) {
+		node := cluster.NodeOf(alloc[lo])
+		hi := lo + 1
+		for hi < len(alloc) && cluster.NodeOf(alloc[hi]) == node {
+			hi++
 		}
-		if links := v.Cluster().Nodes[n].Links; links != nil && last-first > 1 {
-			copy(alloc[first:], pool.BestConnected(n, last-first))
+		if ranks := hi - lo; ranks > 1 && cluster.Nodes[node].Links != nil {
+			copy(alloc[lo:], pool.BestConnected(node, ranks))
 		}
-		first = last
+		lo = hi
 	}
+
 	pool.Take(alloc)
 	return alloc
-}}
+}
 
 // Scored returns a filter-and-score placement in the style of kube-scheduler. Each rank goes to the
 // first highest-scoring node that has a free GPU and passes filter, which may be nil. taken holds
@@ -160,24 +191,36 @@ func Scored(
 	filter func(v *sim.View, c Claim, node int) bool,
 	score func(v *sim.View, pool *sim.Pool, c Claim, taken []sim.GPU, node int) float64,
 ) Placement {
-	return Placement{Name: name, Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
+	bestNode := func(v *sim.View, pool *sim.Pool, c Claim, taken []sim.GPU) int {
+		best := noNode
+		bestScore := 0.0
+		for n := range v.Cluster().Nodes {
+			if pool.OnNode(n) == 0 || !c.accepts(v, n) {
+				continue
+			}
+			if filter != nil && !filter(v, c, n) {
+				continue
+			}
+			nodeScore := score(v, pool, c, taken, n)
+			if best == noNode || nodeScore > bestScore {
+				best = n
+				bestScore = nodeScore
+			}
+		}
+		return best
+	}
+
+	find := func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 		alloc := make([]sim.GPU, 0, c.GPUs)
 		for range c.GPUs {
-			best, most := -1, 0.0
-			for n := range v.Cluster().Nodes {
-				if pool.OnNode(n) == 0 || !c.accepts(v, n) || filter != nil && !filter(v, c, n) {
-					continue
-				}
-				if s := score(v, pool, c, alloc, n); best < 0 || s > most {
-					best, most = n, s
-				}
-			}
-			if best < 0 {
+			node := bestNode(v, pool, c, alloc)
+			if node == noNode {
 				pool.Release(alloc)
 				return nil
 			}
-			alloc = pool.Pick(alloc, best, 1)
+			alloc = pool.Pick(alloc, node, 1)
 		}
 		return alloc
-	}}
+	}
+	return Placement{Name: name, Find: find}
 }

@@ -5,15 +5,27 @@
 package policy
 
 import (
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// Policy is a [sim.Scheduler] composed of named components. Policies and some components are
-// stateful and must not be shared between simulations. Unset components default to [AdmitAll],
-// [FIFO], [BestFit], [NoPreemption], [Epochs] and [OnChange].
+// Policy is a [sim.Scheduler] composed of named components. A scheduling pass uses them in this
+// order:
+//
+//  1. Trigger decides whether to run a pass now.
+//  2. Admission adds submitted jobs to the admitted ones.
+//  3. Order sorts the admitted jobs into claims for GPUs.
+//  4. Preemption decides which claims to grant and which jobs to stop. It gets the GPUs for a claim
+//     from Placement, and the overhead of starting the job from Launch.
+//  5. Trigger sets the time of the next pass.
+//
+// Termination is not part of a pass; the simulation consults it through [sim.Terminator].
+//
+// Policies and some components are stateful and must not be shared between simulations. Unset
+// components default to [AdmitAll], [FIFO], [BestFit], [NoPreemption], [Epochs] and [OnChange].
 type Policy struct {
 	Admission   Admission
 	Order       Order
@@ -26,7 +38,7 @@ type Policy struct {
 	pending []*sim.JobState // jobs awaiting admission
 	jobs    []*sim.JobState // admitted jobs, as sorted by the last pass
 	demand  int             // GPUs requested by admitted jobs
-	retryAt sim.Time        // earliest deadline of a deferred placement
+	retryAt sim.Time        // earliest time at which a component wants another pass; reset by each pass
 }
 
 // Admission controls when submitted jobs become eligible for scheduling.
@@ -45,11 +57,42 @@ type Order struct {
 	Sort func(v *sim.View, jobs []*sim.JobState) []Claim
 }
 
-// Claim is a job's request for GPUs in one scheduling pass.
+// Claim is a job's request for GPUs in one scheduling pass. Its GPUs field hides the job's requested
+// size, from which it differs if the [Order] resizes jobs.
 type Claim struct {
 	*sim.JobState
 	GPUs int
 	Type string // required GPU type; empty means any
+}
+
+// accepts reports whether a node has the GPU type that c requires.
+func (c *Claim) accepts(v *sim.View, node int) bool {
+	return c.Type == "" || v.Cluster().Nodes[node].Type == c.Type
+}
+
+// satisfied reports whether the job is running with the size and GPU type that c requires.
+func (c *Claim) satisfied(v *sim.View) bool {
+	if c.Waiting() || len(c.Alloc) != c.GPUs {
+		return false
+	}
+	return c.accepts(v, v.Cluster().NodeOf(c.Alloc[0]))
+}
+
+// usable returns the number of GPUs in pool that c can use. It selects c's job in the pool.
+func (c *Claim) usable(v *sim.View, pool *sim.Pool) int {
+	pool.For(c.Job)
+	gpus := 0
+	for n := range v.Cluster().Nodes {
+		if c.accepts(v, n) {
+			gpus += pool.OnNode(n)
+		}
+	}
+	return gpus
+}
+
+// withoutGPUs returns the decision that preempts the job, or leaves it queued.
+func (c *Claim) withoutGPUs() sim.Decision {
+	return sim.Decision{Job: c.JobState}
 }
 
 // Placement selects the GPUs for a claim.
@@ -59,6 +102,9 @@ type Placement struct {
 	// not fit, and an empty non-nil slice if the job should wait for a better placement.
 	Find func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU
 }
+
+// waitForBetter returns the result with which [Placement.Find] declines the available GPUs.
+func waitForBetter() []sim.GPU { return []sim.GPU{} }
 
 // Launch controls backfilling and the overhead of starting and stopping jobs.
 type Launch struct {
@@ -81,7 +127,7 @@ func delayedLaunch(delay sim.Time) Launch {
 
 // delay returns the overhead of starting or resuming j.
 func (l *Launch) delay(j *sim.JobState) sim.Time {
-	if j.Started >= 0 {
+	if hasRun := j.Started >= 0; hasRun {
 		return l.Restart
 	}
 	return l.Start
@@ -115,27 +161,23 @@ type Trigger struct {
 // Schedule implements [sim.Scheduler].
 func (p *Policy) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
 	p.setDefaults()
-	if now, next := p.Trigger.Due(v); !now {
+	if due, next := p.Trigger.Due(v); !due {
 		return nil, next
 	}
+
+	p.dropEnded()
 	p.admit(v)
 	claims := p.Order.Sort(v, p.jobs)
 	if claims == nil {
-		claims = make([]Claim, len(p.jobs))
-		for i, j := range p.jobs {
-			claims[i] = Claim{JobState: j, GPUs: j.GPUs}
-		}
+		claims = claimRequestedSizes(p.jobs)
 	}
+
 	p.retryAt = sim.Never
 	decisions := p.Preemption.Run(p, v, claims)
-	return decisions, min(p.retryAt, p.Trigger.Next(v, func(j *sim.JobState) bool {
-		for i := range decisions {
-			if decisions[i].Job == j {
-				return decisions[i].Alloc != nil
-			}
-		}
-		return !j.Waiting()
-	}))
+
+	runs := func(j *sim.JobState) bool { return runsAfter(decisions, j) }
+	next := p.Trigger.Next(v, runs)
+	return decisions, min(p.retryAt, next)
 }
 
 // StopFraction implements [sim.Terminator].
@@ -146,29 +188,86 @@ func (p *Policy) StopFraction(j *sim.Job) float64 {
 
 // Converged implements [sim.Terminator].
 func (p *Policy) Converged(j *sim.JobState) bool {
-	loss, ok := j.ReportedLoss()
-	return ok && p.Termination.Converged != nil && p.Termination.Converged(loss)
+	loss, reported := j.ReportedLoss()
+	if !reported || p.Termination.Converged == nil {
+		return false
+	}
+	return p.Termination.Converged(loss)
 }
 
-// admit drops ended jobs and admits pending jobs in submission order.
-func (p *Policy) admit(v *sim.View) {
-	p.jobs = slices.DeleteFunc(p.jobs, func(j *sim.JobState) bool {
+// base gives access to the Policy embedded in another scheduler.
+func (p *Policy) base() *Policy { return p }
+
+// setDefaults fills in the components that are unset.
+func (p *Policy) setDefaults() {
+	if p.Admission.Admits == nil {
+		p.Admission = AdmitAll
+	}
+	if p.Order.Sort == nil {
+		p.Order = FIFO
+	}
+	if p.Placement.Find == nil {
+		p.Placement = BestFit
+	}
+	if p.Launch.Name == "" {
+		p.Launch.Name = "backfill"
+		if p.Launch.Strict {
+			p.Launch.Name = "strict"
+		}
+	}
+	if p.Preemption.Run == nil {
+		p.Preemption = NoPreemption
+	}
+	if p.Termination.Fraction == nil {
+		p.Termination = Epochs
+	}
+
+	// The two functions of a trigger default separately.
+	if p.Trigger.Due == nil {
+		p.Trigger.Due = OnChange.Due
+		if p.Trigger.Name == "" {
+			p.Trigger.Name = OnChange.Name
+		}
+	}
+	if p.Trigger.Next == nil {
+		p.Trigger.Next = OnChange.Next
+	}
+}
+
+// dropEnded forgets the jobs that have ended, whether or not they were admitted.
+func (p *Policy) dropEnded() {
+	for _, j := range p.jobs {
 		if j.Ended {
 			p.demand -= j.GPUs
 		}
-		return j.Ended
-	})
-	p.pending = append(slices.DeleteFunc(p.pending, func(j *sim.JobState) bool { return j.Ended }), v.Arrived()...)
-	n := 0
-	for n < len(p.pending) && p.Admission.Admits(v, p.pending[n], p.demand) {
-		p.demand += p.pending[n].GPUs
-		n++
 	}
-	for _, j := range p.pending[n:] {
+	p.jobs = slices.DeleteFunc(p.jobs, hasEnded)
+	p.pending = slices.DeleteFunc(p.pending, hasEnded)
+}
+
+// admit admits jobs in submission order. The first job that is refused holds back all later ones.
+func (p *Policy) admit(v *sim.View) {
+	p.pending = append(p.pending, v.Arrived()...)
+
+	admitted := 0
+	for _, j := range p.pending {
+		if !p.Admission.Admits(v, j, p.demand) {
+			break
+		}
+		p.jobs = append(p.jobs, j)
+		p.demand += j.GPUs
+		admitted++
+	}
+	p.pending = slices.Delete(p.pending, 0, admitted)
+
+	for _, j := range p.pending {
 		v.Explain(j, "held by admission control")
 	}
-	p.jobs = append(p.jobs, p.pending[:n]...)
-	p.pending = slices.Delete(p.pending, 0, n)
+}
+
+// retryBy requests another pass no later than the given time.
+func (p *Policy) retryBy(at sim.Time) {
+	p.retryAt = min(p.retryAt, at)
 }
 
 // placeResult is the outcome of a placement attempt.
@@ -190,6 +289,7 @@ func (p *Policy) placeIn(v *sim.View, pool *sim.Pool, c Claim) (sim.Decision, pl
 	if pool.Total() < c.GPUs || pool.Usable() < c.GPUs {
 		return sim.Decision{}, placeNoCapacity
 	}
+
 	alloc := p.Placement.Find(v, pool, c)
 	switch {
 	case alloc == nil:
@@ -197,6 +297,7 @@ func (p *Policy) placeIn(v *sim.View, pool *sim.Pool, c Claim) (sim.Decision, pl
 	case len(alloc) == 0:
 		return sim.Decision{}, placeDeferred
 	}
+
 	d := sim.Decision{Job: c.JobState, Alloc: alloc, Delay: p.Launch.delay(c.JobState)}
 	if p.Launch.Speed != nil {
 		d.Speed = p.Launch.Speed(v, c.JobState)
@@ -207,12 +308,57 @@ func (p *Policy) placeIn(v *sim.View, pool *sim.Pool, c Claim) (sim.Decision, pl
 	return d, placeOK
 }
 
-// exitDelay returns the longest exit time among the jobs still running on alloc.
-func (p *Policy) exitDelay(v *sim.View, alloc []sim.GPU) (longest time.Duration) {
+// exitDelay returns the longest exit time among the jobs still running on alloc. These are the jobs
+// that the current pass preempts or moves.
+func (p *Policy) exitDelay(v *sim.View, alloc []sim.GPU) time.Duration {
+	inAlloc := func(g sim.GPU) bool { return slices.Contains(alloc, g) }
+	var longest time.Duration
 	for _, j := range v.Running() {
-		if slices.ContainsFunc(j.Alloc, func(g sim.GPU) bool { return slices.Contains(alloc, g) }) {
+		if slices.ContainsFunc(j.Alloc, inAlloc) {
 			longest = max(longest, p.Launch.Exit(j))
 		}
 	}
 	return longest
+}
+
+// claimRequestedSizes returns a claim for the requested size of each job.
+func claimRequestedSizes(jobs []*sim.JobState) []Claim {
+	claims := make([]Claim, len(jobs))
+	for i, j := range jobs {
+		claims[i] = Claim{JobState: j, GPUs: j.GPUs}
+	}
+	return claims
+}
+
+// runsAfter reports whether j will be running once the decisions are applied.
+func runsAfter(decisions []sim.Decision, j *sim.JobState) bool {
+	for i := range decisions {
+		if decisions[i].Job == j {
+			return decisions[i].Alloc != nil
+		}
+	}
+	return !j.Waiting()
+}
+
+// hasDecision reports whether one of the decisions concerns j.
+func hasDecision(decisions []sim.Decision, j *sim.JobState) bool {
+	return slices.ContainsFunc(decisions, func(d sim.Decision) bool { return d.Job == j })
+}
+
+func hasEnded(j *sim.JobState) bool { return j.Ended }
+
+// forgetEnded deletes the entries of jobs that have ended.
+func forgetEnded[V any](byJob map[*sim.JobState]V) {
+	maps.DeleteFunc(byJob, func(j *sim.JobState, _ V) bool { return j.Ended })
+}
+
+// filter returns a new slice with the elements for which keep returns true.
+func filter[E any](all []E, keep func(E) bool) []E {
+	kept := make([]E, 0, len(all))
+	for _, e := range all {
+		if keep(e) {
+			kept = append(kept, e)
+		}
+	}
+	return kept
 }

@@ -8,24 +8,32 @@ import (
 )
 
 // NoPreemption lets running jobs keep their GPUs until they complete.
-var NoPreemption = Preemption{"none", func(p *Policy, v *sim.View, claims []Claim) (decisions []sim.Decision) {
+var NoPreemption = Preemption{Name: "none", Run: startQueued}
+
+// startQueued starts the queued jobs that fit on the free GPUs, in priority order.
+func startQueued(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
+	var decisions []sim.Decision
 	pool := v.Free()
 	for i, c := range claims {
 		if pool.Total() == 0 {
-			explain(v, claims[i:], func(x Claim) string { return fmt.Sprintf("needs %d GPUs, but none are free", x.GPUs) })
+			explain(v, claims[i:], func(queued Claim) string {
+				return fmt.Sprintf("needs %d GPUs, but none are free", queued.GPUs)
+			})
 			break
 		}
 		if !c.Waiting() {
 			continue
 		}
+
 		d, result := p.place(v, pool, c)
-		switch result {
-		case placeOK:
+		if result == placeOK {
 			decisions = append(decisions, d)
 			continue
-		case placeNoCapacity:
-			explain(v, claims[i:i+1], func(Claim) string { return shortage(pool, c) })
-		case placeDeferred: // the placement has given the reason
+		}
+
+		// A placement that defers a job gives the reason itself.
+		if result == placeNoCapacity && v.Explaining(c.JobState) {
+			v.Explain(c.JobState, shortage(pool, c))
 		}
 		if p.Launch.Strict {
 			explain(v, claims[i+1:], func(Claim) string {
@@ -35,73 +43,96 @@ var NoPreemption = Preemption{"none", func(p *Policy, v *sim.View, claims []Clai
 		}
 	}
 	return decisions
-}}
-
-// explain reports a reason for the job being explained, if it is queued and among claims.
-func explain(v *sim.View, claims []Claim, reason func(Claim) string) {
-	for _, c := range claims {
-		if c.Waiting() && v.Explaining(c.JobState) {
-			v.Explain(c.JobState, reason(c))
-		}
-	}
 }
 
 // Reallocate grants claims in priority order on every pass and preempts jobs that no longer fit. A
 // job whose allocation still satisfies its claim is not moved.
-var Reallocate = Preemption{"reallocate", func(p *Policy, v *sim.View, claims []Claim) (decisions []sim.Decision) {
-	pool, left := v.Free(), v.GPUs()
-	if slices.ContainsFunc(claims, func(c Claim) bool { return pool.Constrains(c.Job) }) {
+var Reallocate = Preemption{Name: "reallocate", Run: reallocate}
+
+func reallocate(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
+	pool := v.Free()
+	constrained := func(c Claim) bool { return pool.Constrains(c.Job) }
+	if slices.ContainsFunc(claims, constrained) {
 		return reallocateByNode(p, v, pool, claims)
 	}
-	var chosen []Claim
+	return reallocateByCount(p, v, pool, claims)
+}
+
+// reallocateByCount is one pass of [Reallocate] over jobs that need nothing but GPUs.
+func reallocateByCount(p *Policy, v *sim.View, pool *sim.Pool, claims []Claim) []sim.Decision {
+	// Select the jobs to run by counting GPUs as if the cluster were empty. Nothing is placed until
+	// all the jobs that stop or move have returned their GPUs to the pool.
+	var decisions []sim.Decision
+	var granted []Claim
+	left := v.GPUs()
 	for i, c := range claims {
-		fits := c.GPUs > 0 && c.GPUs <= left && !(p.Launch.Strict && len(chosen) < i)
-		if fits {
+		blocked := p.Launch.Strict && len(granted) < i // an earlier claim was refused
+		if fits := c.GPUs > 0 && c.GPUs <= left; fits && !blocked {
 			left -= c.GPUs
-			chosen = append(chosen, c)
-		} else {
-			explain(v, claims[i:i+1], func(Claim) string {
-				return fmt.Sprintf("needs %d GPUs, but higher-priority jobs leave %d", c.Job.GPUs, left)
-			})
-		}
-		if !c.Waiting() && (!fits || !c.satisfied(v)) {
-			pool.Release(c.Alloc)
-			if !fits {
-				decisions = append(decisions, sim.Decision{Job: c.JobState})
+			granted = append(granted, c)
+			if !c.satisfied(v) {
+				pool.Release(c.Alloc)
 			}
-		}
-	}
-	for _, c := range chosen {
-		if !c.Waiting() && c.satisfied(v) {
 			continue
 		}
-		if d, result := p.place(v, pool, c); result == placeOK {
-			decisions = append(decisions, d)
-		} else if !c.Waiting() {
-			decisions = append(decisions, sim.Decision{Job: c.JobState})
+
+		explain(v, claims[i:i+1], func(Claim) string {
+			return fmt.Sprintf("needs %d GPUs, but higher-priority jobs leave %d", c.Job.GPUs, left)
+		})
+		if !c.Waiting() {
+			pool.Release(c.Alloc)
+			decisions = append(decisions, c.withoutGPUs())
 		}
 	}
-	return decisions
-}}
 
-// PreemptLowest preempts running jobs, lowest priority first, until a queued job fits. A job that
-// still does not fit blocks all jobs behind it.
-var PreemptLowest = Preemption{"lowest priority first", func(p *Policy, v *sim.View, claims []Claim) (decisions []sim.Decision) {
-	pool, last := v.Free(), len(claims)-1
-	stopped := map[*sim.JobState]bool{}
-	for i, c := range claims {
-		if !c.Waiting() && !stopped[c.JobState] {
+	for _, c := range granted {
+		if c.satisfied(v) {
 			continue
 		}
 		d, result := p.place(v, pool, c)
-		for ; result == placeNoCapacity && last > i; last-- {
-			if victim := claims[last]; !victim.Waiting() && !stopped[victim.JobState] {
-				stopped[victim.JobState] = true
-				pool.Release(victim.Alloc)
-				decisions = append(decisions, sim.Decision{Job: victim.JobState})
-				d, result = p.place(v, pool, c)
-			}
+		switch {
+		case result == placeOK:
+			decisions = append(decisions, d)
+		case !c.Waiting(): // its old GPUs were released above
+			decisions = append(decisions, c.withoutGPUs())
 		}
+	}
+	return decisions
+}
+
+// PreemptLowest preempts running jobs, lowest priority first, until a queued job fits. A job that
+// still does not fit blocks all jobs behind it.
+var PreemptLowest = Preemption{Name: "lowest priority first", Run: preemptLowest}
+
+// preemptLowest walks the claims from both ends: it starts jobs from the front and takes victims
+// from the back. As in Blox, a preemption stands even if it does not make enough room.
+func preemptLowest(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
+	stopped := map[*sim.JobState]bool{}
+	holdsGPUs := func(c Claim) bool {
+		return !c.Waiting() && !stopped[c.JobState]
+	}
+
+	var decisions []sim.Decision
+	pool := v.Free()
+	nextVictim := len(claims) - 1
+	for i, c := range claims {
+		if holdsGPUs(c) {
+			continue
+		}
+
+		d, result := p.place(v, pool, c)
+		for result == placeNoCapacity && nextVictim > i {
+			victim := claims[nextVictim]
+			nextVictim--
+			if !holdsGPUs(victim) {
+				continue
+			}
+			stopped[victim.JobState] = true
+			pool.Release(victim.Alloc)
+			decisions = append(decisions, victim.withoutGPUs())
+			d, result = p.place(v, pool, c)
+		}
+
 		if result == placeNoCapacity {
 			explain(v, claims[i:], func(Claim) string {
 				return fmt.Sprintf("job %s at the head of the queue needs %d GPUs, but %d are free", c.Label(), c.GPUs, pool.Total())
@@ -113,4 +144,23 @@ var PreemptLowest = Preemption{"lowest priority first", func(p *Policy, v *sim.V
 		}
 	}
 	return decisions
-}}
+}
+
+// explain reports a reason for the job being explained, if it is queued and among claims.
+func explain(v *sim.View, claims []Claim, reason func(Claim) string) {
+	for _, c := range claims {
+		if c.Waiting() && v.Explaining(c.JobState) {
+			v.Explain(c.JobState, reason(c))
+		}
+	}
+}
+
+// shortage explains why c does not fit in pool.
+func shortage(pool *sim.Pool, c Claim) string {
+	usable := pool.For(c.Job).Usable()
+	if usable < pool.Total() {
+		return fmt.Sprintf("needs %d GPUs, but only %d of the %d free GPUs have the type, CPUs and memory it requires",
+			c.GPUs, usable, pool.Total())
+	}
+	return fmt.Sprintf("needs %d GPUs, but does not fit on the %d free GPUs", c.GPUs, pool.Total())
+}

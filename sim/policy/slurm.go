@@ -26,53 +26,65 @@ var slurm = Definition{
 		{"window", "0", "how far ahead reservations may start (bf_window); 0 means no limit"},
 		{"limit", "8760h", "run time that backfill assumes for jobs without a time limit"},
 	},
-	New: func(s *Setup) sim.Scheduler {
-		m := &multifactor{
-			ageWeight:   s.Number("age"),
-			shareWeight: s.Number("fairshare"),
-			sizeWeight:  s.Number("size"),
-			maxAge:      s.Duration("maxage"),
-			halfLife:    s.Duration("halflife"),
-			period:      s.optionalDuration("period"),
-			shares:      s.userWeights("shares"),
-			users:       map[string]*association{},
-		}
-		m.byPriority = ranked("multifactor priority", func(v *sim.View, j *sim.JobState) float64 { return -m.priority(v, j) })
-		b := &backfiller{
-			interval: s.optionalDuration("interval"),
-			depth:    int(s.Number("depth")),
-			window:   cmp.Or(s.optionalDuration("window"), sim.Never),
-			limit:    s.Duration("limit"),
-		}
-		return &Policy{
-			Order:      Order{m.byPriority.Name, m.sort},
-			Launch:     Launch{Name: "backfill with reservations"},
-			Preemption: Preemption{NoPreemption.Name, b.run},
-			// slurmctld looks for batch jobs to start once a second, so it sees close events together.
-			Trigger: Trigger{"on change, at whole seconds", Rounds(time.Second).Due, m.wakeup},
-		}
-	},
+	New: newSlurm,
+}
+
+func newSlurm(s *Setup) sim.Scheduler {
+	m := &multifactor{
+		ageWeight:   s.Number("age"),
+		shareWeight: s.Number("fairshare"),
+		sizeWeight:  s.Number("size"),
+		maxAge:      s.Duration("maxage"),
+		halfLife:    s.Duration("halflife"),
+		period:      s.optionalDuration("period"),
+		shares:      s.userWeights("shares"),
+		users:       map[string]*association{},
+	}
+	m.byPriority = ranked("multifactor priority", func(v *sim.View, j *sim.JobState) float64 {
+		return -m.priority(v, j) // highest first
+	})
+
+	b := &backfiller{
+		interval:     s.optionalDuration("interval"),
+		depth:        int(s.Number("depth")),
+		window:       s.optionalDuration("window"),
+		defaultLimit: s.Duration("limit"),
+	}
+	if b.window == 0 {
+		b.window = sim.Never
+	}
+
+	return &Policy{
+		Order:      Order{Name: m.byPriority.Name, Sort: m.sort},
+		Launch:     Launch{Name: "backfill with reservations"},
+		Preemption: Preemption{Name: NoPreemption.Name, Run: b.run},
+		// slurmctld looks for batch jobs to start once a second, so it sees close events together.
+		Trigger: Trigger{Name: "on change, at whole seconds", Due: Rounds(time.Second).Due, Next: m.wakeup},
+	}
 }
 
 // multifactor computes a job's priority as a weighted sum of factors from 0 to 1, plus
 // [sim.Job.Priority]. See https://slurm.schedmd.com/priority_multifactor.html.
+//
+// The fair-share factor depends on the user's past GPU usage, which decays exponentially. Usage is
+// brought up to date in every pass, but the factors follow it only at multiples of period.
 type multifactor struct {
 	ageWeight, shareWeight, sizeWeight float64
 	maxAge, halfLife, period           sim.Time
 	shares                             map[string]float64
 	byPriority                         Order
 
-	users      map[string]*association
-	charged    []chargedJob // jobs of the previous pass
-	last       sim.Time     // time up to which usage is charged
-	nextUpdate sim.Time     // time from which the fair-share factors are stale
+	users        map[string]*association
+	jobs         []chargedJob // jobs of the previous pass
+	chargedUntil sim.Time     // time up to which usage is charged
+	nextUpdate   sim.Time     // time from which the fair-share factors are stale
 }
 
 // association is a user's fair-share state.
 type association struct {
-	usage  float64 // decayed GPU seconds per share
-	ranked float64 // usage at the latest fair-share update
-	factor float64
+	usage         float64 // decayed GPU seconds per share
+	usageAtUpdate float64 // usage at the latest fair-share update
+	factor        float64 // fair-share factor, in (0, 1]
 }
 
 // chargedJob records how much of a job's GPU time is included in its user's usage.
@@ -81,25 +93,31 @@ type chargedJob struct {
 	charged sim.Time
 }
 
+// sort updates the usage and the fair-share factors, and sorts jobs by descending priority.
 func (m *multifactor) sort(v *sim.View, jobs []*sim.JobState) []Claim {
-	stale := v.Now() >= m.nextUpdate
-	if stale {
-		m.charge(v.Now().Truncate(m.period))
-		m.nextUpdate = m.last + m.period
+	// An update may have been due between two passes. It must see the usage as of that time.
+	updateDue := v.Now() >= m.nextUpdate
+	if updateDue {
+		updateTime := v.Now().Truncate(m.period)
+		m.charge(updateTime)
+		m.nextUpdate = updateTime + m.period
 		for _, u := range m.users {
-			u.ranked = u.usage
+			u.usageAtUpdate = u.usage
 		}
 	}
 	m.charge(v.Now())
-	m.charged = m.charged[:0]
+
+	m.jobs = m.jobs[:0]
+	hasNewUser := false
 	for _, j := range jobs {
-		m.charged = append(m.charged, chargedJob{j, j.GPUTime()})
+		m.jobs = append(m.jobs, chargedJob{JobState: j, charged: j.GPUTime()})
 		if m.users[j.User] == nil {
 			m.users[j.User] = &association{}
-			stale = true // a new user changes the ranks of the others
+			hasNewUser = true
 		}
 	}
-	if stale {
+
+	if updateDue || hasNewUser { // a new user changes the ranks of the others
 		m.rankUsers()
 	}
 	return m.byPriority.Sort(v, jobs)
@@ -107,34 +125,60 @@ func (m *multifactor) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 
 // wakeup requests a pass at the next fair-share update if that can reorder the queue.
 func (m *multifactor) wakeup(v *sim.View, _ func(*sim.JobState) bool) sim.Time {
-	if m.shareWeight == 0 || m.period == 0 || len(m.users) < 2 || len(v.Waiting()) < 2 {
-		return sim.Never
+	periodicFairShare := m.shareWeight != 0 && m.period != 0
+	competing := len(m.users) >= 2 && len(v.Waiting()) >= 2
+	if periodicFairShare && competing {
+		return m.nextUpdate
 	}
-	return m.nextUpdate
+	return sim.Never
 }
 
 func (m *multifactor) priority(v *sim.View, j *sim.JobState) float64 {
 	age := min(1, float64(v.Now()-j.Submit)/float64(m.maxAge))
+	fairShare := m.users[j.User].factor
 	size := float64(j.GPUs) / float64(v.Cluster().GPUs())
-	return j.Priority + m.ageWeight*age + m.shareWeight*m.users[j.User].factor + m.sizeWeight*size
+	return j.Priority + m.ageWeight*age + m.shareWeight*fairShare + m.sizeWeight*size
 }
 
-// charge decays all usage and adds the GPU time consumed between m.last and now.
-func (m *multifactor) charge(now sim.Time) {
-	lifetimes := func(t sim.Time) float64 { return math.Ln2 * float64(t) / float64(m.halfLife) }
-	decay := math.Exp(-lifetimes(now - m.last))
+// charge decays all usage and adds the GPU time consumed between m.chargedUntil and until.
+func (m *multifactor) charge(until sim.Time) {
+	elapsed := until - m.chargedUntil
+	decay := math.Exp(-m.decayExponent(elapsed))
 	for _, u := range m.users {
 		u.usage *= decay
 	}
-	for i, j := range m.charged {
-		// Jobs start only in a pass, so the job ran from m.last on.
-		if ran := min(now-m.last, (j.GPUTime()-j.charged)/sim.Time(j.GPUs)); ran > 0 {
-			m.charged[i].charged += ran * sim.Time(j.GPUs)
-			seconds := math.Exp(-lifetimes(now-m.last-ran)) * -math.Expm1(-lifetimes(ran)) / lifetimes(time.Second)
-			m.users[j.User].usage += seconds * float64(j.GPUs) / cmp.Or(m.shares[j.User], 1)
+
+	for i := range m.jobs {
+		// Jobs start only in a pass, so a job that has run did so from m.chargedUntil on. Its
+		// GPUTime is that of the present, which may be later than until.
+		j := &m.jobs[i]
+		uncharged := (j.GPUTime() - j.charged) / sim.Time(j.GPUs)
+		ran := min(elapsed, uncharged)
+		if ran <= 0 {
+			continue
 		}
+		j.charged += ran * sim.Time(j.GPUs)
+
+		seconds := m.decayedSeconds(ran, elapsed-ran)
+		shares := cmp.Or(m.shares[j.User], 1)
+		m.users[j.User].usage += seconds * float64(j.GPUs) / shares
 	}
-	m.last = now
+	m.chargedUntil = until
+}
+
+// decayExponent returns k*t, where k = ln(2)/halfLife. In time t, usage decays by exp(-k*t).
+func (m *multifactor) decayExponent(t sim.Time) float64 {
+	return math.Ln2 * float64(t) / float64(m.halfLife)
+}
+
+// decayedSeconds returns what is left of the usage of one GPU that was busy for ran and stopped some
+// time ago. Usage decays while it accrues, so this is the integral of exp(-k*age) over the run:
+//
+//	exp(-k*ago) * (1 - exp(-k*ran)) / k
+func (m *multifactor) decayedSeconds(ran, ago sim.Time) float64 {
+	decaySince := math.Exp(-m.decayExponent(ago))
+	accrued := -math.Expm1(-m.decayExponent(ran))
+	return decaySince * accrued / m.decayExponent(time.Second)
 }
 
 // rankUsers sets each user's factor to the fraction of users with at least as much usage per share.
@@ -142,11 +186,12 @@ func (m *multifactor) charge(now sim.Time) {
 func (m *multifactor) rankUsers() {
 	var usages []float64
 	for _, u := range m.users {
-		usages = append(usages, u.ranked)
+		usages = append(usages, u.usageAtUpdate)
 	}
 	slices.Sort(usages)
+
 	for _, u := range m.users {
-		lighter, _ := slices.BinarySearch(usages, u.ranked)
-		u.factor = 1 - float64(lighter)/float64(len(usages))
+		lighterUsers, _ := slices.BinarySearch(usages, u.usageAtUpdate)
+		u.factor = 1 - float64(lighterUsers)/float64(len(usages))
 	}
 }

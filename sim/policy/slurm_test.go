@@ -12,26 +12,30 @@ import (
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
+// TestSlurmBackfill queues a wide job, which needs both nodes, behind a job whose time limit is 4
+// hours. The nodes are therefore reserved from hour 4, although the wide job starts at hour 2. A small
+// job either is backfilled and ends at hour 1, or follows the wide job and ends at hour 4.
 func TestSlurmBackfill(t *testing.T) {
 	nodes := []sim.Node{{Name: "a", GPUs: 2}, {Name: "b", GPUs: 2}}
 	for _, test := range []struct {
-		name, spec  string
-		limit       time.Duration // of the small job
-		wide, small time.Duration // end times in hours
+		name, spec   string
+		smallLimit   time.Duration
+		wantSmallEnd time.Duration
 	}{
-		{"ends before the reservation", "slurm", 4, 3, 1},
-		{"the limit counts, not the duration", "slurm", 5, 3, 4},
-		{"no limit", "slurm", 0, 3, 4},
-		{"assumed limit", "slurm,limit=2h", 0, 3, 1},
-		{"backfill disabled", "slurm,depth=0", 4, 3, 4},
-		{"reservation beyond the window", "slurm,window=3h", 5, 3, 1},
+		{name: "ends before the reservation", spec: "slurm", smallLimit: 4 * time.Hour, wantSmallEnd: time.Hour},
+		{name: "the limit counts, not the duration", spec: "slurm", smallLimit: 5 * time.Hour, wantSmallEnd: 4 * time.Hour},
+		{name: "no limit", spec: "slurm", wantSmallEnd: 4 * time.Hour},
+		{name: "assumed limit", spec: "slurm,limit=2h", wantSmallEnd: time.Hour},
+		{name: "backfill disabled", spec: "slurm,depth=0", smallLimit: 4 * time.Hour, wantSmallEnd: 4 * time.Hour},
+		{name: "reservation beyond the window", spec: "slurm,window=3h", smallLimit: 5 * time.Hour, wantSmallEnd: time.Hour},
 	} {
-		ends := endTimes(t, test.spec, nodes,
-			&sim.Job{ID: 0, GPUs: 2, Duration: 2 * time.Hour, Limit: 4 * time.Hour},
-			&sim.Job{ID: 1, GPUs: 4, Duration: time.Hour, Limit: time.Hour},
-			&sim.Job{ID: 2, GPUs: 1, Duration: time.Hour, Limit: test.limit * time.Hour})
-		assert.Equal(t, test.wide*time.Hour, ends[1], test.name)
-		assert.Equal(t, test.small*time.Hour, ends[2], test.name)
+		first := &sim.Job{ID: 0, GPUs: 2, Duration: 2 * time.Hour, Limit: 4 * time.Hour}
+		wide := &sim.Job{ID: 1, GPUs: 4, Duration: time.Hour, Limit: time.Hour}
+		small := &sim.Job{ID: 2, GPUs: 1, Duration: time.Hour, Limit: test.smallLimit}
+
+		ends := endTimes(t, test.spec, nodes, first, wide, small)
+		assert.Equal(t, 3*time.Hour, ends[wide.ID], test.name)
+		assert.Equal(t, test.wantSmallEnd, ends[small.ID], test.name)
 	}
 }
 
@@ -43,24 +47,35 @@ func TestSlurmReservesForAllJobs(t *testing.T) {
 	}
 	late := job(4, 1, time.Minute)
 	late.Submit = time.Second
-	ends := endTimes(t, "slurm", []sim.Node{{Name: "a", GPUs: 1}, {Name: "b", GPUs: 1}, {Name: "c", GPUs: 1}},
-		job(0, 2, time.Hour), job(1, 2, time.Hour), job(2, 3, time.Hour), job(3, 1, 5*time.Hour), late)
-	assert.Equal(t,
-		map[int]time.Duration{0: time.Hour, 1: 2 * time.Hour, 2: 3 * time.Hour, 3: 8 * time.Hour, 4: 90 * time.Second}, ends)
+	nodes := []sim.Node{{Name: "a", GPUs: 1}, {Name: "b", GPUs: 1}, {Name: "c", GPUs: 1}}
+
+	ends := endTimes(t, "slurm", nodes,
+		job(0, 2, time.Hour),
+		job(1, 2, time.Hour),
+		job(2, 3, time.Hour),
+		job(3, 1, 5*time.Hour),
+		late)
+	assert.Equal(t, map[int]time.Duration{
+		0: time.Hour,
+		1: 2 * time.Hour,
+		2: 3 * time.Hour,
+		3: 8 * time.Hour,
+		4: 90 * time.Second, // backfilled after 30 s
+	}, ends)
 }
 
 // TestSlurmPriority runs a job of Alice's for 10 hours and then one of Bob's for 2, while each of
-// them queues another.
+// them queues another. Alice's second job is half an hour older than Bob's, and half as large.
 func TestSlurmPriority(t *testing.T) {
 	for spec, aliceFirst := range map[string]bool{
-		"slurm":                       false,
-		"slurm,fairshare=0":           true,
-		"slurm,shares=alice:10":       true,
-		"slurm,halflife=1h":           true,
-		"slurm,halflife=1h,period=8h": false,
-		"slurm,age=100000,maxage=1h":  true,
-		"slurm,age=100000,maxage=1m":  false,
-		"slurm,fairshare=0,size=1000": false,
+		"slurm":                       false, // Alice has used more
+		"slurm,fairshare=0":           true,  // only age counts
+		"slurm,shares=alice:10":       true,  // she has used less per share
+		"slurm,halflife=1h":           true,  // her usage has decayed more than Bob's
+		"slurm,halflife=1h,period=8h": false, // the ranks predate Bob's usage
+		"slurm,age=100000,maxage=1h":  true,  // age outweighs fair share
+		"slurm,age=100000,maxage=1m":  false, // both jobs have the maximum age
+		"slurm,fairshare=0,size=1000": false, // size outweighs age
 	} {
 		ends := endTimes(t, spec, []sim.Node{{Name: "a", GPUs: 2}},
 			&sim.Job{ID: 0, User: "alice", GPUs: 2, Duration: 10 * time.Hour},
@@ -71,35 +86,46 @@ func TestSlurmPriority(t *testing.T) {
 	}
 }
 
+// TestSlurmNodeCount leaves one GPU free on each of two nodes. A job with two GPUs has to wait only
+// if it asks for a single node.
 func TestSlurmNodeCount(t *testing.T) {
-	for nodes, want := range map[int]time.Duration{0: time.Hour, 1: 2 * time.Hour, 2: time.Hour} {
-		ends := endTimes(t, "slurm", []sim.Node{{Name: "a", GPUs: 2}, {Name: "b", GPUs: 2}},
-			&sim.Job{ID: 0, GPUs: 2, Nodes: 2, Duration: time.Hour}, &sim.Job{ID: 1, GPUs: 2, Nodes: nodes, Duration: time.Hour})
-		assert.Equal(t, want, ends[1], "%d nodes", nodes)
+	nodes := []sim.Node{{Name: "a", GPUs: 2}, {Name: "b", GPUs: 2}}
+	for nodeCount, wantEnd := range map[int]time.Duration{0: time.Hour, 1: 2 * time.Hour, 2: time.Hour} {
+		ends := endTimes(t, "slurm", nodes,
+			&sim.Job{ID: 0, GPUs: 2, Nodes: 2, Duration: time.Hour},
+			&sim.Job{ID: 1, GPUs: 2, Nodes: nodeCount, Duration: time.Hour})
+		assert.Equal(t, wantEnd, ends[1], "%d nodes", nodeCount)
 	}
 }
 
 func TestSlurmStartsJobsAtWholeSeconds(t *testing.T) {
 	ends := endTimes(t, "slurm", []sim.Node{{Name: "a", GPUs: 1}},
-		&sim.Job{ID: 0, GPUs: 1, Duration: 1500 * time.Millisecond}, &sim.Job{ID: 1, GPUs: 1, Duration: time.Second})
+		&sim.Job{ID: 0, GPUs: 1, Duration: 1500 * time.Millisecond},
+		&sim.Job{ID: 1, GPUs: 1, Duration: time.Second})
 	assert.Equal(t, 3*time.Second, ends[1])
 }
 
-// TestSlurmHistory replays two schedules of Slurm 22.05 from "make fidelity".
+// TestSlurmHistory replays two schedules of Slurm 22.05 from "make study NAME=fidelity", and checks
+// the mean relative error of the jobs' completion times.
 func TestSlurmHistory(t *testing.T) {
 	nodes := []sim.Node{{Name: "a", GPUs: 2}, {Name: "b", GPUs: 2}, {Name: "c", GPUs: 2}, {Name: "d", GPUs: 2}}
 	for name, options := range map[string]string{"backfill": "age=0,fairshare=0", "fairshare": "period=1m"} {
 		trace, err := workload.ReadFile("testdata/sacct-"+name+".txt", "")
 		require.NoError(t, err)
 		require.Len(t, trace.Jobs, 24)
+
 		var jobs []*sim.Job
-		for _, a := range trace.Jobs {
-			jobs = append(jobs, a.Job)
+		for _, recorded := range trace.Jobs {
+			jobs = append(jobs, recorded.Job)
 		}
 		ends := endTimes(t, "slurm,interval=2s,"+options, nodes, jobs...)
+
 		meanError := 0.0
-		for _, a := range trace.Jobs {
-			meanError += math.Abs(float64(ends[a.ID]-a.Submit)/float64(*a.Wait+a.Duration)-1) / float64(len(jobs))
+		for _, recorded := range trace.Jobs {
+			simulatedJCT := ends[recorded.ID] - recorded.Submit
+			recordedJCT := *recorded.Wait + recorded.Duration
+			relativeError := math.Abs(float64(simulatedJCT)/float64(recordedJCT) - 1)
+			meanError += relativeError / float64(len(jobs))
 		}
 		assert.Less(t, meanError, 0.05, name)
 	}

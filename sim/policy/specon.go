@@ -2,7 +2,6 @@ package policy
 
 import (
 	"cmp"
-	"maps"
 	"math"
 	"slices"
 
@@ -19,217 +18,312 @@ var specon = Definition{
 		{"migrate", "5s", "migration overhead"},
 		{"curve", "5.25", "loss decay rate of jobs that have no loss_decay"},
 	},
-	New: func(s *Setup) sim.Scheduler {
-		state := &speconState{
-			interval: s.Duration("every"),
-			alpha:    s.Number("alpha"),
-			migrate:  s.Duration("migrate"),
-			curve:    s.Number("curve"),
-			jobs:     map[*sim.JobState]*speconJob{},
-		}
-		rounds := Rounds(state.interval)
-		return &Policy{
-			Placement:  roundRobin(),
-			Preemption: Preemption{"migrate converged jobs", state.run},
-			Trigger:    Trigger{rounds.Name, OnChange.Due, rounds.Next},
-		}
-	},
+	New: newSpecon,
+}
+
+func newSpecon(s *Setup) sim.Scheduler {
+	state := &speconState{
+		interval:       s.Duration("every"),
+		alpha:          s.Number("alpha"),
+		migrationDelay: s.Duration("migrate"),
+		defaultCurve:   sim.LossCurve(s.Number("curve")),
+		jobs:           map[*sim.JobState]*speconJob{},
+	}
+	rounds := Rounds(state.interval)
+	return &Policy{
+		Placement:  roundRobin(),
+		Preemption: Preemption{Name: "migrate converged jobs", Run: state.run},
+		Trigger:    Trigger{Name: rounds.Name, Due: OnChange.Due, Next: rounds.Next},
+	}
 }
 
 // roundRobin places each job on the next node that fits it, falling back to [BestFit].
 func roundRobin() Placement {
 	next := 0
-	return Placement{Name: "round-robin", Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
-		nodes := len(v.Cluster().Nodes)
-		for i := range nodes {
-			if n := (next + i) % nodes; pool.OnNode(n) >= c.GPUs && c.accepts(v, n) {
+	find := func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
+		numNodes := len(v.Cluster().Nodes)
+		for i := range numNodes {
+			n := (next + i) % numNodes
+			if pool.OnNode(n) >= c.GPUs && c.accepts(v, n) {
 				next = n + 1
 				return pool.Pick(nil, n, c.GPUs)
 			}
 		}
 		return BestFit.Find(v, pool, c)
-	}}
+	}
+	return Placement{Name: "round-robin", Find: find}
 }
 
-// class is a job's convergence category.
+// class is a job's convergence category. Each sample of the job's loss can change it:
+//
+//	             slow             slow              slow
+//	progressing ------> watching ------> converged ------> asks to migrate
+//	     ^                 |                 |
+//	     +----- fast ------+----- fast ------+
+//
+// A sample is fast if the loss changed by more than alpha. It is slow if the loss changed by less
+// than alpha and by less than in the previous interval. Other samples leave the class unchanged.
+// Once a request to migrate has been considered, the job stays converged.
 type class uint8
 
 const (
-	progressing class = iota // the loss is still falling quickly
-	watching                 // the change in loss fell below the threshold once
+	progressing class = iota
+	watching
 	converged
 )
 
-// weight returns a job's contribution to its node's load score.
-func (c class) weight() float64 { return [...]float64{2, 1.5, 1}[c] }
+// weight returns a job's contribution to its node's load score, as given in the paper.
+func (c class) weight() float64 {
+	switch c {
+	case progressing:
+		return 2
+	case watching:
+		return 1.5
+	default:
+		return 1
+	}
+}
 
-// speconJob is the per-job state.
+// speconJob is the state of a job whose loss has been sampled.
 type speconJob struct {
-	class       class
-	loss, delta float64
-	samples     int
-	migrated    bool // already considered for migration after converging
-	rebalanced  bool // already moved by rebalance
-	moved       sim.Time
+	class      class
+	samples    int
+	loss       float64 // at the latest sample
+	delta      float64 // absolute change in loss up to the latest sample
+	migrated   bool    // its request to migrate has been considered, even if it stayed
+	migratedAt sim.Time
+	rebalanced bool // already moved by rebalance
 }
 
-type speconState struct {
-	interval, migrate sim.Time
-	alpha, curve      float64
-	jobs              map[*sim.JobState]*speconJob
-}
-
-// run starts queued jobs. At sampling times, it also migrates converged jobs and rebalances.
-func (s *speconState) run(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
-	decisions := NoPreemption.Run(p, v, claims)
-	if v.Now()%s.interval != 0 {
-		return decisions
-	}
-	maps.DeleteFunc(s.jobs, func(j *sim.JobState, _ *speconJob) bool { return j.Ended })
-	pool := v.Free()
-	jobNode := map[*sim.JobState]int{}
-	for _, d := range decisions {
-		pool.For(d.Job.Job).Take(d.Alloc)
-		jobNode[d.Job] = v.Cluster().NodeOf(d.Alloc[0])
-	}
-	for _, c := range claims {
-		if !c.Waiting() {
-			jobNode[c.JobState] = v.Cluster().NodeOf(c.Alloc[0])
-		}
-	}
-	for _, c := range claims {
-		if c.Waiting() || !s.sample(c.JobState, s.contended(claims, jobNode, jobNode[c.JobState])) {
-			continue
-		}
-		s.jobs[c.JobState].migrated, s.jobs[c.JobState].moved = true, v.Now()
-		if to := s.best(v, pool, claims, jobNode, c); to != jobNode[c.JobState] {
-			decisions = append(decisions, s.move(pool, c, to, jobNode))
-		}
-	}
-	return append(decisions, s.rebalance(v, pool, claims, jobNode)...)
-}
-
-// sample updates a's loss and class, and reports whether the job should migrate.
-func (s *speconState) sample(a *sim.JobState, contended bool) bool {
-	j := s.jobs[a]
-	if j == nil {
-		j = &speconJob{}
-		s.jobs[a] = j
-	}
-	loss, reported := a.ReportedLoss()
-	if !reported {
-		loss = cmp.Or(a.Loss, sim.LossCurve(s.curve)).At(float64(a.Done()) / float64(a.Duration))
-	}
-	delta, before := math.Abs(loss-j.loss), j.delta
-	j.loss, j.delta = loss, delta
-	if j.samples++; j.samples == 1 || j.migrated {
+// observe records a sample of the loss and makes the transitions shown at class. It reports whether
+// the job asks to migrate.
+func (j *speconJob) observe(loss, alpha float64) bool {
+	previousDelta := j.delta
+	j.delta = math.Abs(loss - j.loss)
+	j.loss = loss
+	j.samples++
+	if j.samples == 1 || j.migrated {
 		return false
 	}
+
+	// It takes two samples to get a change, and three to compare two changes.
+	notSlowing := j.samples > 2 && j.delta >= previousDelta
 	switch {
-	case delta > s.alpha:
+	case j.delta > alpha:
 		j.class = progressing
-	case delta == s.alpha || j.samples > 2 && delta >= before:
-	case j.class < converged:
-		j.class++
+	case j.delta == alpha || notSlowing: // neither fast nor slow
+	case j.class == converged:
+		return true
 	default:
-		return contended
+		j.class++
 	}
 	return false
 }
 
-// contended reports whether node n runs more than one unconverged job.
-func (s *speconState) contended(claims []Claim, jobNode map[*sim.JobState]int, n int) bool {
-	learning := 0
-	for _, c := range claims {
-		if at, ok := jobNode[c.JobState]; ok && at == n && (s.jobs[c.JobState] == nil || s.jobs[c.JobState].class < converged) {
-			learning++
-		}
-	}
-	return learning > 1
+// speconState implements SpeCon. Jobs on a node compete for its CPUs, and a job whose loss hardly
+// changes any more gains the least from them. SpeCon moves such jobs away from those that are still
+// learning, and then evens out the number of jobs per node.
+type speconState struct {
+	interval       sim.Time // between samples of the loss
+	alpha          float64  // convergence threshold; see class
+	migrationDelay sim.Time
+	defaultCurve   sim.LossCurve
+	jobs           map[*sim.JobState]*speconJob
 }
 
-// best returns the feasible node with the lowest load score. Ties favor the job's current node,
-// then the node with the fewest jobs.
-func (s *speconState) best(v *sim.View, pool *sim.Pool, claims []Claim, jobNode map[*sim.JobState]int, mover Claim) int {
-	weights, jobs := make([]float64, len(v.Cluster().Nodes)), make([]int, len(v.Cluster().Nodes))
+// run starts queued jobs. At sampling times, it also migrates converged jobs and rebalances.
+func (s *speconState) run(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
+	starts := NoPreemption.Run(p, v, claims)
+	if v.Now()%s.interval != 0 {
+		return starts
+	}
+
+	forgetEnded(s.jobs)
+	pass := s.newPass(v, claims, starts)
 	for _, c := range claims {
-		if n, ok := jobNode[c.JobState]; ok {
-			jobs[n]++
-			weights[n] += class.weight(s.classOf(c.JobState))
+		if c.Waiting() {
+			continue
+		}
+		asksToMigrate := s.sample(c.JobState)
+		if asksToMigrate && pass.contended(pass.nodeOf[c.JobState]) {
+			pass.migrate(c)
 		}
 	}
-	own := jobNode[mover.JobState]
-	best := own
-	for n := range weights {
-		if pool.For(mover.Job).OnNode(n) >= mover.GPUs &&
-			(weights[n] < weights[best] || best != own && weights[n] == weights[best] && jobs[n] < jobs[best]) {
+	pass.rebalance()
+	return pass.decisions
+}
+
+// sample samples a running job's loss, and reports whether the job asks to migrate.
+func (s *speconState) sample(j *sim.JobState) bool {
+	if s.jobs[j] == nil {
+		s.jobs[j] = &speconJob{}
+	}
+
+	loss, reported := j.ReportedLoss()
+	if !reported {
+		curve := cmp.Or(j.Loss, s.defaultCurve)
+		loss = curve.At(float64(j.Done()) / float64(j.Duration))
+	}
+	return s.jobs[j].observe(loss, s.alpha)
+}
+
+// classOf returns j's class. A job that has not been sampled is progressing.
+func (s *speconState) classOf(j *sim.JobState) class {
+	if state := s.jobs[j]; state != nil {
+		return state.class
+	}
+	return progressing
+}
+
+// newPass returns a pass in which the given jobs have already started.
+func (s *speconState) newPass(v *sim.View, claims []Claim, starts []sim.Decision) *speconPass {
+	pass := &speconPass{
+		speconState: s,
+		view:        v,
+		claims:      claims,
+		pool:        v.Free(),
+		nodeOf:      map[*sim.JobState]int{},
+		decisions:   starts,
+	}
+	for _, d := range starts {
+		pass.pool.For(d.Job.Job).Take(d.Alloc)
+		pass.nodeOf[d.Job] = v.Cluster().NodeOf(d.Alloc[0])
+	}
+	for _, c := range claims {
+		if !c.Waiting() {
+			pass.nodeOf[c.JobState] = v.Cluster().NodeOf(c.Alloc[0])
+		}
+	}
+	return pass
+}
+
+// speconPass is the state of a scheduling pass at a sampling time. pool and nodeOf reflect the
+// decisions so far.
+type speconPass struct {
+	*speconState
+	view      *sim.View
+	claims    []Claim
+	pool      *sim.Pool
+	nodeOf    map[*sim.JobState]int // the node of each running job's first rank
+	decisions []sim.Decision
+}
+
+// contended reports whether a node runs more than one unconverged job.
+func (p *speconPass) contended(node int) bool {
+	unconverged := 0
+	for j, n := range p.nodeOf {
+		if n == node && p.classOf(j) != converged {
+			unconverged++
+		}
+	}
+	return unconverged > 1
+}
+
+// jobsPerNode returns the number of jobs on each node.
+func (p *speconPass) jobsPerNode() []int {
+	counts := make([]int, len(p.view.Cluster().Nodes))
+	for _, n := range p.nodeOf {
+		counts[n]++
+	}
+	return counts
+}
+
+// fits reports whether all of c's ranks fit on the free GPUs of a node.
+func (p *speconPass) fits(c Claim, node int) bool {
+	return p.pool.For(c.Job).OnNode(node) >= c.GPUs
+}
+
+// migrate moves a converged job to the least loaded node, unless it is already there. Either way,
+// the job does not ask again.
+func (p *speconPass) migrate(c Claim) {
+	state := p.jobs[c.JobState]
+	state.migrated = true
+	state.migratedAt = p.view.Now()
+
+	if to := p.leastLoadedNode(c); to != p.nodeOf[c.JobState] {
+		p.move(c, to)
+	}
+}
+
+// leastLoadedNode returns the feasible node for mover with the lowest load score, which is the total
+// weight of its jobs. Ties favor the job's current node, then the node with the fewest jobs.
+func (p *speconPass) leastLoadedNode(mover Claim) int {
+	counts := p.jobsPerNode()
+	loads := make([]float64, len(counts))
+	for _, c := range p.claims {
+		if n, runs := p.nodeOf[c.JobState]; runs {
+			loads[n] += p.classOf(c.JobState).weight()
+		}
+	}
+
+	current := p.nodeOf[mover.JobState]
+	best := current
+	for n := range loads {
+		if !p.fits(mover, n) {
+			continue
+		}
+		winsTie := loads[n] == loads[best] && best != current && counts[n] < counts[best]
+		if loads[n] < loads[best] || winsTie {
 			best = n
 		}
 	}
 	return best
 }
 
-func (s *speconState) classOf(j *sim.JobState) class {
-	if j := s.jobs[j]; j != nil {
-		return j.class
-	}
-	return progressing
+// move adds the decision that moves all of c's ranks to one node.
+func (p *speconPass) move(c Claim, to int) {
+	alloc := p.pool.For(c.Job).Pick(nil, to, c.GPUs)
+	p.pool.Release(c.Alloc)
+	p.nodeOf[c.JobState] = to
+	p.decisions = append(p.decisions, sim.Decision{Job: c.JobState, Alloc: alloc, Delay: p.migrationDelay})
 }
 
-func (s *speconState) move(pool *sim.Pool, c Claim, to int, jobNode map[*sim.JobState]int) sim.Decision {
-	alloc := pool.For(c.Job).Pick(nil, to, c.GPUs)
-	pool.Release(c.Alloc)
-	jobNode[c.JobState] = to
-	return sim.Decision{Job: c.JobState, Alloc: alloc, Delay: s.migrate}
-}
-
-// rebalance fills idle nodes up to the mean job count or, if there are none, moves jobs to nodes
-// well below it. Each job is rebalanced at most once.
-func (s *speconState) rebalance(
-	v *sim.View,
-	pool *sim.Pool,
-	claims []Claim,
-	jobNode map[*sim.JobState]int,
-) (decisions []sim.Decision) {
-	jobs := make([]int, len(v.Cluster().Nodes))
-	for _, n := range jobNode {
-		jobs[n]++
+// rebalance fills idle nodes up to the mean job count. If there are none, it fills all nodes up to
+// one below the mean. It takes jobs from nodes above the mean, and moves each job at most once.
+func (p *speconPass) rebalance() {
+	counts := p.jobsPerNode()
+	mean := max(1, len(p.nodeOf)/len(counts))
+	onlyIdle := slices.Contains(counts, 0)
+	target := mean - 1
+	if onlyIdle {
+		target = mean
 	}
-	even := len(jobNode) / len(jobs)
-	anyIdle := slices.Contains(jobs, 0)
-	for n := range jobs {
-		target := even - 1
-		if jobs[n] == 0 {
-			target = max(even, 1)
-		} else if anyIdle {
+
+	for to := range counts {
+		if onlyIdle && counts[to] > 0 {
 			continue
 		}
-		for jobs[n] < target {
-			i := slices.IndexFunc(s.movable(claims), func(c Claim) bool {
-				from := jobNode[c.JobState]
-				justMoved := from != v.Cluster().NodeOf(c.Alloc[0])
-				return !justMoved && jobs[from] > max(even, 1) && pool.For(c.Job).OnNode(n) >= c.GPUs
-			})
-			if i < 0 {
+		for counts[to] < target {
+			c, found := p.nextToRebalance(to, counts, mean)
+			if !found {
 				break
 			}
-			c := s.movable(claims)[i]
-			s.jobs[c.JobState].rebalanced = true
-			jobs[jobNode[c.JobState]]--
-			jobs[n]++
-			decisions = append(decisions, s.move(pool, c, n, jobNode))
+			from := p.nodeOf[c.JobState]
+			counts[from]--
+			counts[to]++
+			p.jobs[c.JobState].rebalanced = true
+			p.move(c, to)
 		}
 	}
-	return decisions
 }
 
-// movable returns the running jobs eligible for rebalancing, most recently migrated first.
-func (s *speconState) movable(claims []Claim) []Claim {
-	candidates := slices.DeleteFunc(slices.Clone(claims), func(c Claim) bool {
-		return c.Waiting() || s.jobs[c.JobState] == nil || s.jobs[c.JobState].rebalanced
+// nextToRebalance returns a job that can move to the given node from one with more than mean jobs.
+// It prefers the job that asked to migrate most recently.
+func (p *speconPass) nextToRebalance(to int, counts []int, mean int) (Claim, bool) {
+	movable := filter(p.claims, func(c Claim) bool {
+		state := p.jobs[c.JobState]
+		return !c.Waiting() && state != nil && !state.rebalanced
 	})
-	slices.SortStableFunc(candidates, func(a, b Claim) int {
-		return cmp.Compare(s.jobs[b.JobState].moved, s.jobs[a.JobState].moved)
+	slices.SortStableFunc(movable, func(a, b Claim) int {
+		return cmp.Compare(p.jobs[b.JobState].migratedAt, p.jobs[a.JobState].migratedAt)
 	})
-	return candidates
+
+	for _, c := range movable {
+		from := p.nodeOf[c.JobState]
+		movedInThisPass := from != p.view.Cluster().NodeOf(c.Alloc[0])
+		if !movedInThisPass && counts[from] > mean && p.fits(c, to) {
+			return c, true
+		}
+	}
+	return Claim{}, false
 }

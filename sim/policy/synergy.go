@@ -18,257 +18,365 @@ var synergy = Definition{
 		{"alloc", "tune", "CPU and memory allocation: tune (by demand) or fair (GPU-proportional)"},
 		{"round", "5m", "scheduling interval"},
 	},
-	New: func(s *Setup) sim.Scheduler {
-		sp := &synergyPlanner{fair: s.Text("alloc") == "fair", round: s.Duration("round"), emulate: s.Emulate == "synergy"}
-		if !sp.fair && s.Text("alloc") != "tune" {
-			s.invalid("alloc", "tune or fair")
-		}
-		p := &Policy{Preemption: Preemption{"reallocate GPUs, CPUs and memory", sp.run}, Trigger: Rounds(sp.round)}
-		if sp.emulate {
-			p.Placement = FirstFree
-		}
-		p.Order = map[string]Order{
-			"fifo": FIFO,
-			"las":  ranked("least attained service", func(_ *sim.View, j *sim.JobState) float64 { return float64(j.GPUTime()) }),
-			"srtf": ranked("shortest remaining time", sp.remaining),
-			"ftf":  ranked("finish-time fairness", sp.finishTimeRatio),
-		}[s.Text("order")]
-		if p.Order.Sort == nil {
-			s.invalid("order", "fifo, las, srtf or ftf")
-		}
-		return p
-	},
+	New: newSynergy,
 }
 
-// synergyPlanner decides in each round which jobs run and how much CPU and memory they get.
-type synergyPlanner struct {
-	fair  bool // limit all jobs to GPU-proportional shares
-	round sim.Time
-	// emulate matches the Synergy simulator: only whole steps count in a round, jobs are placed
-	// again every round, the ftf order is reversed, and remaining time is estimated from the
-	// previous round's resources.
-	emulate bool
-	capped  map[*sim.JobState]bool // jobs limited to a proportional share in the last round
+func newSynergy(s *Setup) sim.Scheduler {
+	sp := &synergyPlanner{
+		fair:    s.Text("alloc") == "fair",
+		round:   s.Duration("round"),
+		emulate: s.Emulate == "synergy",
+	}
+	if !sp.fair && s.Text("alloc") != "tune" {
+		s.invalid("alloc", "tune or fair")
+	}
 
-	p     *Policy
-	v     *sim.View
-	pool  *sim.Pool  // GPUs not yet assigned in this round
-	nodes []nodePlan // indexed by node
+	p := &Policy{
+		Preemption: Preemption{Name: "reallocate GPUs, CPUs and memory", Run: sp.run},
+		Trigger:    Rounds(sp.round),
+	}
+	if sp.emulate {
+		p.Placement = FirstFree
+	}
+
+	switch s.Text("order") {
+	case "fifo":
+		p.Order = FIFO
+	case "las":
+		p.Order = ranked("least attained service", attainedService)
+	case "srtf":
+		p.Order = ranked("shortest remaining time", sp.remainingTime)
+	case "ftf":
+		p.Order = ranked("finish-time fairness", sp.finishTimeRatio)
+	default:
+		s.invalid("order", "fifo, las, srtf or ftf")
+	}
+	return p
 }
 
-// nodePlan holds a node's unassigned resources and its planned jobs.
-type nodePlan struct {
-	sim.Resources
-	jobs []*plannedJob
-}
+// A hostShare determines the CPUs and memory that each rank of a job gets.
+type hostShare uint8
 
-// plannedJob is a job selected for this round. It gets its full CPU and memory demand unless
-// proportional limits it to a GPU-proportional share.
-type plannedJob struct {
-	sim.Decision
-	proportional bool
-}
+const (
+	fullDemand        hostShare = iota // what the job needs for its full speed, as far as a node has it
+	proportionalShare                  // at most the node's resources divided by its GPUs
+)
 
-func (sp *synergyPlanner) run(p *Policy, v *sim.View, claims []Claim) (decisions []sim.Decision) {
-	sp.begin(p, v, claims)
-	capped := map[*sim.JobState]bool{} // has an entry for every planned job
-	var plan []*plannedJob
-	for _, c := range sp.choose(claims) {
-		if pj := sp.allocate(c); pj != nil {
-			plan = append(plan, pj)
-			capped[c.JobState] = false
-		}
-	}
-	for _, c := range claims {
-		if _, planned := capped[c.JobState]; !planned && !c.Waiting() {
-			decisions = append(decisions, sim.Decision{Job: c.JobState})
-		}
-	}
-	for _, pj := range plan {
-		capped[pj.Job] = pj.proportional
-		for _, g := range pj.Alloc {
-			pj.Grants = append(pj.Grants, sp.perGPU(pj.Job.Job, v.Cluster().NodeOf(g), pj.proportional))
-		}
-		pj.Speed = sp.roundingLoss(pj)
-		if p.Launch.Speed != nil {
-			pj.Speed *= p.Launch.Speed(v, pj.Job)
-		}
-		decisions = append(decisions, pj.Decision)
-	}
-	sp.capped = capped
-	return decisions
-}
-
-// begin starts a new plan with all resources unassigned.
-func (sp *synergyPlanner) begin(p *Policy, v *sim.View, claims []Claim) {
-	sp.p, sp.v, sp.pool = p, v, v.Free().Clone()
-	for _, c := range claims {
-		sp.pool.Release(c.Alloc)
-	}
-	sp.nodes = make([]nodePlan, len(v.Cluster().Nodes))
-	for n := range sp.nodes {
-		sp.nodes[n].Resources = v.Cluster().Nodes[n].Capacity()
-	}
-}
-
-// choose selects the highest-priority claims that fit. It returns them in placement order: jobs
-// that keep their GPUs first, then by descending size.
-func (sp *synergyPlanner) choose(claims []Claim) (chosen []Claim) {
-	left := sp.pool.Total()
-	for _, c := range claims {
-		if c.GPUs <= left {
-			left -= c.GPUs
-			chosen = append(chosen, c)
-		} else if sp.v.Explaining(c.JobState) {
-			sp.v.Explain(c.JobState, fmt.Sprintf("needs %d GPUs, but higher-priority jobs leave %d", c.GPUs, left))
-		}
-	}
-	slices.SortStableFunc(chosen, func(a, b Claim) int {
-		return cmp.Or(boolToInt(sp.stays(b))-boolToInt(sp.stays(a)), b.GPUs-a.GPUs)
-	})
-	return chosen
-}
-
-// stays reports whether c keeps its current GPUs if selected.
-func (sp *synergyPlanner) stays(c Claim) bool { return !c.Waiting() && !sp.emulate }
-
-// allocate places c with its full demand if possible, and otherwise with a proportional share,
-// reclaiming resources from other jobs if necessary. It returns nil if c cannot be placed.
-func (sp *synergyPlanner) allocate(c Claim) *plannedJob {
-	if !sp.fair {
-		if pj := sp.tryPlace(c, false); pj != nil {
-			return pj
-		}
-	}
-	if pj := sp.tryPlace(c, true); pj != nil {
-		return pj
-	}
-	sp.reclaim(c)
-	return sp.tryPlace(c, true)
-}
-
-// tryPlace places c on nodes with enough CPUs and memory, or returns nil.
-func (sp *synergyPlanner) tryPlace(c Claim, proportional bool) *plannedJob {
-	pj := &plannedJob{sim.Decision{Job: c.JobState, Alloc: c.Alloc}, proportional}
-	if sp.stays(c) {
-		for _, nc := range sp.v.Cluster().CountByNode(c.Alloc) {
-			if sp.supportedGPUs(c.Job, nc.Node, proportional) < nc.GPUs {
-				return nil
-			}
-		}
-		sp.pool.Take(c.Alloc)
-	} else {
-		var unusable []sim.GPU
-		for n := range sp.nodes {
-			unusable = sp.pool.Pick(unusable, n, max(0, sp.pool.OnNode(n)-sp.supportedGPUs(c.Job, n, proportional)))
-		}
-		pj.Decision, _ = sp.p.placeIn(sp.v, sp.pool, c)
-		sp.pool.Release(unusable)
-	}
-	if pj.Alloc == nil {
-		return nil
-	}
-	sp.charge(pj, -1)
-	for _, nc := range sp.v.Cluster().CountByNode(pj.Alloc) {
-		sp.nodes[nc.Node].jobs = append(sp.nodes[nc.Node].jobs, pj)
-	}
-	return pj
-}
-
-// supportedGPUs returns how many of j's ranks the unassigned CPUs and memory of node n can support.
-func (sp *synergyPlanner) supportedGPUs(j *sim.Job, n int, proportional bool) int {
-	if sp.v.Cluster().Nodes[n].GPUSpeed(j) == 0 {
-		return 0
-	}
-	return sp.nodes[n].Holds(sp.perGPU(j, n, proportional), sp.v.Cluster().Nodes[n].GPUs)
-}
-
-// perGPU returns the resources that j gets per GPU on node n.
-func (sp *synergyPlanner) perGPU(j *sim.Job, n int, proportional bool) sim.Resources {
-	node := &sp.v.Cluster().Nodes[n]
-	if proportional {
+// perGPU returns the resources that each rank of j gets on a node.
+func (s hostShare) perGPU(j *sim.Job, node *sim.Node) sim.Resources {
+	if s == proportionalShare {
 		return node.Share(j, node.GPUs)
 	}
 	return node.Share(j, min(node.GPUs, j.GPUs))
 }
 
-// charge subtracts (sign -1) or restores (sign 1) pj's resources on its nodes.
-func (sp *synergyPlanner) charge(pj *plannedJob, sign float64) {
-	for _, nc := range sp.v.Cluster().CountByNode(pj.Alloc) {
-		granted, gpus := sp.perGPU(pj.Job.Job, nc.Node, pj.proportional), sign*float64(nc.GPUs)
-		sp.nodes[nc.Node].CPUs += gpus * granted.CPUs
-		sp.nodes[nc.Node].MemoryGB += gpus * granted.MemoryGB
-	}
+// speed returns j's relative speed with the resources that it gets on a node.
+func (s hostShare) speed(j *sim.Job, node *sim.Node) float64 {
+	return node.HostSpeed(j, s.perGPU(j, node))
 }
 
-// reclaim limits jobs on c's target nodes to proportional shares until c fits. It starts with the
-// jobs that span the fewest nodes, and among those with the largest consumers.
-func (sp *synergyPlanner) reclaim(c Claim) {
-	for _, nc := range sp.target(c) {
-		jobs := sp.nodes[nc.Node].jobs
-		slices.SortStableFunc(jobs, func(a, b *plannedJob) int {
-			x, y := sp.perGPU(a.Job.Job, nc.Node, a.proportional), sp.perGPU(b.Job.Job, nc.Node, b.proportional)
-			return cmp.Or(len(sp.v.Cluster().CountByNode(a.Alloc))-len(sp.v.Cluster().CountByNode(b.Alloc)),
-				cmp.Compare(y.CPUs, x.CPUs), cmp.Compare(y.MemoryGB, x.MemoryGB))
-		})
-		for _, pj := range jobs {
-			if sp.supportedGPUs(c.Job, nc.Node, true) >= nc.GPUs {
-				break
-			}
-			sp.charge(pj, 1)
-			pj.proportional = true
-			sp.charge(pj, -1)
+// synergyPlanner decides in each round which jobs run and how much CPU and memory they get.
+//
+// Jobs are selected by their GPUs alone. Each then gets its full demand if that fits, and otherwise
+// a proportional share. If even that does not fit, jobs that were placed earlier are cut back to
+// their proportional shares. Thus a job can use what its neighbors do not need, but never gets less
+// than under proportional allocation.
+type synergyPlanner struct {
+	fair  bool // limit all jobs to proportional shares
+	round sim.Time
+	// emulate matches the Synergy simulator: only whole steps count in a round, jobs are placed
+	// again every round, the ftf order is reversed, and remaining time is estimated from the
+	// previous round's resources.
+	emulate bool
+	shares  map[*sim.JobState]hostShare // of the jobs in the latest plan
+
+	// State of the current round.
+	policy *Policy
+	view   *sim.View
+	pool   *sim.Pool  // GPUs not yet assigned
+	nodes  []nodePlan // indexed by node
+}
+
+// nodePlan holds a node's unassigned resources and its planned jobs.
+type nodePlan struct {
+	spec       *sim.Node
+	unassigned sim.Resources
+	jobs       []*plannedJob
+}
+
+// ranksSupported returns how many of j's ranks the unassigned CPUs and memory can support.
+func (n *nodePlan) ranksSupported(j *sim.Job, share hostShare) int {
+	if n.spec.GPUSpeed(j) == 0 {
+		return 0
+	}
+	return n.unassigned.Holds(share.perGPU(j, n.spec), n.spec.GPUs)
+}
+
+// plannedJob is a job selected for this round.
+type plannedJob struct {
+	sim.Decision
+	share hostShare
+	nodes []sim.NodeCount // Alloc, counted by node
+}
+
+// perGPU returns the resources that each of the job's ranks gets on a node.
+func (pj *plannedJob) perGPU(node *nodePlan) sim.Resources {
+	return pj.share.perGPU(pj.Job.Job, node.spec)
+}
+
+// run plans one round, starting from an empty cluster.
+func (sp *synergyPlanner) run(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
+	sp.begin(p, v, claims)
+	var plan []*plannedJob
+	for _, c := range sp.choose(claims) {
+		pj := sp.allocate(c)
+		if pj != nil {
+			plan = append(plan, pj)
 		}
 	}
+
+	// The shares are final only now, because a later job may have reduced an earlier one's.
+	sp.shares = map[*sim.JobState]hostShare{}
+	for _, pj := range plan {
+		sp.shares[pj.Job] = pj.share
+	}
+
+	var decisions []sim.Decision
+	for _, c := range claims {
+		_, planned := sp.shares[c.JobState]
+		if !planned && !c.Waiting() {
+			decisions = append(decisions, c.withoutGPUs())
+		}
+	}
+	for _, pj := range plan {
+		decisions = append(decisions, sp.decision(pj))
+	}
+	return decisions
 }
 
-// target returns the nodes intended for c: its current nodes if it stays, otherwise the fullest
-// node that fits it, otherwise several nodes, fullest first.
-func (sp *synergyPlanner) target(c Claim) (counts []sim.NodeCount) {
+// begin starts a new plan with all resources unassigned.
+func (sp *synergyPlanner) begin(p *Policy, v *sim.View, claims []Claim) {
+	sp.policy = p
+	sp.view = v
+
+	sp.pool = v.Free().Clone()
+	for _, c := range claims {
+		sp.pool.Release(c.Alloc)
+	}
+
+	sp.nodes = make([]nodePlan, len(v.Cluster().Nodes))
+	for n := range sp.nodes {
+		spec := &v.Cluster().Nodes[n]
+		sp.nodes[n] = nodePlan{spec: spec, unassigned: spec.Capacity()}
+	}
+}
+
+// choose selects the highest-priority claims that fit. It returns them in placement order: jobs
+// that keep their GPUs first, so that no other job takes these, and then by descending size.
+func (sp *synergyPlanner) choose(claims []Claim) []Claim {
+	var chosen []Claim
+	left := sp.pool.Total()
+	for _, c := range claims {
+		if c.GPUs <= left {
+			left -= c.GPUs
+			chosen = append(chosen, c)
+		} else if sp.view.Explaining(c.JobState) {
+			sp.view.Explain(c.JobState, fmt.Sprintf("needs %d GPUs, but higher-priority jobs leave %d", c.GPUs, left))
+		}
+	}
+
+	slices.SortStableFunc(chosen, func(a, b Claim) int {
+		return cmp.Or(trueFirst(sp.stays(a), sp.stays(b)), descending.compare(a.GPUs, b.GPUs))
+	})
+	return chosen
+}
+
+// stays reports whether c keeps its current GPUs if selected.
+func (sp *synergyPlanner) stays(c Claim) bool {
+	return !c.Waiting() && !sp.emulate
+}
+
+// allocate places c with its full demand if possible, and otherwise with a proportional share,
+// reclaiming resources from other jobs if necessary. It returns nil if c cannot be placed.
+func (sp *synergyPlanner) allocate(c Claim) *plannedJob {
+	if !sp.fair {
+		if pj := sp.tryPlace(c, fullDemand); pj != nil {
+			return pj
+		}
+	}
+	if pj := sp.tryPlace(c, proportionalShare); pj != nil {
+		return pj
+	}
+
+	for _, nc := range sp.intendedNodes(c) {
+		sp.reclaim(&sp.nodes[nc.Node], c.Job, nc.GPUs)
+	}
+	return sp.tryPlace(c, proportionalShare)
+}
+
+// tryPlace adds c to the plan, on nodes with enough CPUs and memory, or returns nil.
+func (sp *synergyPlanner) tryPlace(c Claim, share hostShare) *plannedJob {
+	var d sim.Decision
 	if sp.stays(c) {
-		return sp.v.Cluster().CountByNode(c.Alloc)
+		d = sp.keepGPUs(c, share)
+	} else {
+		d = sp.findGPUs(c, share)
 	}
-	nodes, left := nodesByFree(sp.v, sp.pool, 1), c.GPUs
-	if i := slices.IndexFunc(nodes, func(n int) bool { return sp.pool.OnNode(n) >= c.GPUs }); i >= 0 {
-		return []sim.NodeCount{{Node: nodes[i], GPUs: c.GPUs}}
+	if d.Alloc == nil {
+		return nil
 	}
-	for _, n := range nodes {
-		gpus := min(left, sp.pool.OnNode(n))
-		left -= gpus
+
+	pj := &plannedJob{Decision: d, share: share, nodes: sp.view.Cluster().CountByNode(d.Alloc)}
+	sp.charge(pj)
+	for _, nc := range pj.nodes {
+		node := &sp.nodes[nc.Node]
+		node.jobs = append(node.jobs, pj)
+	}
+	return pj
+}
+
+// keepGPUs takes c's current GPUs from the pool. The decision has no GPUs if their nodes cannot
+// support the share.
+func (sp *synergyPlanner) keepGPUs(c Claim, share hostShare) sim.Decision {
+	for _, nc := range sp.view.Cluster().CountByNode(c.Alloc) {
+		if sp.nodes[nc.Node].ranksSupported(c.Job, share) < nc.GPUs {
+			return c.withoutGPUs()
+		}
+	}
+	sp.pool.Take(c.Alloc)
+	return sim.Decision{Job: c.JobState, Alloc: c.Alloc}
+}
+
+// findGPUs lets the policy's placement take GPUs for c from the pool. The decision has no GPUs if
+// that fails.
+func (sp *synergyPlanner) findGPUs(c Claim, share hostShare) sim.Decision {
+	// The pool knows nothing about shares and counts only GPUs. Hide from the placement those that
+	// lack the CPUs or memory.
+	var hidden []sim.GPU
+	for n := range sp.nodes {
+		unsupported := sp.pool.OnNode(n) - sp.nodes[n].ranksSupported(c.Job, share)
+		hidden = sp.pool.Pick(hidden, n, max(0, unsupported))
+	}
+
+	d, _ := sp.policy.placeIn(sp.view, sp.pool, c)
+	sp.pool.Release(hidden)
+	return d
+}
+
+// charge subtracts pj's resources from its nodes, and refund restores them.
+func (sp *synergyPlanner) charge(pj *plannedJob) { sp.addToUnassigned(pj, -1) }
+func (sp *synergyPlanner) refund(pj *plannedJob) { sp.addToUnassigned(pj, 1) }
+
+func (sp *synergyPlanner) addToUnassigned(pj *plannedJob, sign float64) {
+	for _, nc := range pj.nodes {
+		node := &sp.nodes[nc.Node]
+		perGPU := pj.perGPU(node)
+		gpus := sign * float64(nc.GPUs)
+		node.unassigned.CPUs += gpus * perGPU.CPUs
+		node.unassigned.MemoryGB += gpus * perGPU.MemoryGB
+	}
+}
+
+// intendedNodes returns the nodes on which to make room for c: its current nodes if it stays,
+// otherwise the fullest node that fits it, otherwise several nodes, fullest first.
+func (sp *synergyPlanner) intendedNodes(c Claim) []sim.NodeCount {
+	if sp.stays(c) {
+		return sp.view.Cluster().CountByNode(c.Alloc)
+	}
+
+	fullestFirst := nodesByFree(sp.view, sp.pool, ascending)
+	for _, n := range fullestFirst {
+		if sp.pool.OnNode(n) >= c.GPUs {
+			return []sim.NodeCount{{Node: n, GPUs: c.GPUs}}
+		}
+	}
+
+	var counts []sim.NodeCount
+	missing := c.GPUs
+	for _, n := range fullestFirst {
+		gpus := min(missing, sp.pool.OnNode(n))
+		missing -= gpus
 		counts = append(counts, sim.NodeCount{Node: n, GPUs: gpus})
 	}
 	return counts
 }
 
+// reclaim limits the jobs on a node to proportional shares until it supports the given number of j's
+// ranks. A job is limited on all of its nodes, so reclaim starts with the jobs that span the fewest
+// nodes, and among those with the largest consumers.
+func (sp *synergyPlanner) reclaim(node *nodePlan, j *sim.Job, ranks int) {
+	slices.SortStableFunc(node.jobs, func(a, b *plannedJob) int {
+		return cmp.Or(
+			cmp.Compare(len(a.nodes), len(b.nodes)),
+			cmp.Compare(b.perGPU(node).CPUs, a.perGPU(node).CPUs),
+			cmp.Compare(b.perGPU(node).MemoryGB, a.perGPU(node).MemoryGB),
+		)
+	})
+
+	for _, pj := range node.jobs {
+		if node.ranksSupported(j, proportionalShare) >= ranks {
+			return
+		}
+		sp.refund(pj)
+		pj.share = proportionalShare
+		sp.charge(pj)
+	}
+}
+
+// decision returns pj's decision, completed with its grants and speed.
+func (sp *synergyPlanner) decision(pj *plannedJob) sim.Decision {
+	d := pj.Decision
+	for _, g := range d.Alloc {
+		node := &sp.nodes[sp.view.Cluster().NodeOf(g)]
+		d.Grants = append(d.Grants, pj.perGPU(node))
+	}
+
+	d.Speed = sp.roundingLoss(pj)
+	if launchSpeed := sp.policy.Launch.Speed; launchSpeed != nil {
+		d.Speed *= launchSpeed(sp.view, d.Job)
+	}
+	return d
+}
+
 // roundingLoss returns the factor by which the Synergy simulator slows pj by counting only whole
 // steps in a round, or 1 outside of emulation.
 func (sp *synergyPlanner) roundingLoss(pj *plannedJob) float64 {
-	speed, j := 1.0, pj.Job.Job
+	j := pj.Job.Job
 	if !sp.emulate || j.Steps == 0 {
 		return 1
 	}
-	for _, nc := range sp.v.Cluster().CountByNode(pj.Alloc) {
-		speed = min(speed, sp.speedOn(j, nc.Node, pj.proportional))
+
+	speed := 1.0
+	for _, nc := range pj.nodes {
+		speed = min(speed, pj.share.speed(j, sp.nodes[nc.Node].spec))
 	}
-	steps := speed * sp.round.Seconds() / (j.Duration.Seconds() / float64(j.Steps))
-	return math.Floor(steps+1e-6) / steps * (1 + 1e-9)
+	stepSeconds := j.Duration.Seconds() / float64(j.Steps)
+	stepsPerRound := speed * sp.round.Seconds() / stepSeconds
+
+	// The margins keep floating-point error from dropping a step, or from leaving a job just short
+	// of completion at the end of a round.
+	const stepMargin, speedMargin = 1e-6, 1e-9
+	wholeSteps := math.Floor(stepsPerRound + stepMargin)
+	return wholeSteps / stepsPerRound * (1 + speedMargin)
 }
 
-// speedOn returns j's relative speed with the CPUs and memory it would get on node n.
-func (sp *synergyPlanner) speedOn(j *sim.Job, n int, proportional bool) float64 {
-	return sp.v.Cluster().Nodes[n].HostSpeed(j, sp.perGPU(j, n, proportional))
-}
-
-// remaining estimates j's remaining run time in nanoseconds, assuming that all nodes match node 0.
-func (sp *synergyPlanner) remaining(v *sim.View, j *sim.JobState) float64 {
-	sp.v = v
-	return float64(j.Remaining()) / sp.speedOn(j.Job, 0, sp.fair || sp.emulate && sp.capped[j])
+// remainingTime estimates j's remaining run time in nanoseconds, assuming that all nodes match the
+// first one.
+func (sp *synergyPlanner) remainingTime(v *sim.View, j *sim.JobState) float64 {
+	share := fullDemand
+	wasLimited := sp.emulate && sp.shares[j] == proportionalShare
+	if sp.fair || wasLimited {
+		share = proportionalShare
+	}
+	return float64(j.Remaining()) / share.speed(j.Job, &v.Cluster().Nodes[0])
 }
 
 // finishTimeRatio returns the sort key for finish-time fairness: the projected JCT divided by the
 // run time with a proportional share. It is negated, except in emulation, so the worst sorts first.
 func (sp *synergyPlanner) finishTimeRatio(v *sim.View, j *sim.JobState) float64 {
-	ratio := (float64(v.Now()-j.Submit) + sp.remaining(v, j)) * sp.speedOn(j.Job, 0, true) / idealRunTime(j)
+	projectedJCT := float64(v.Now()-j.Submit) + sp.remainingTime(v, j)
+	proportionalSpeed := proportionalShare.speed(j.Job, &v.Cluster().Nodes[0])
+	ratio := projectedJCT * proportionalSpeed / idealRunTime(j)
 	if sp.emulate {
 		return ratio
 	}

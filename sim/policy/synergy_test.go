@@ -16,8 +16,14 @@ func TestSynergyCPUs(t *testing.T) {
 	job := func(id int, cpus float64) *sim.Job {
 		return &sim.Job{ID: id, GPUs: 1, Duration: time.Hour, CPUs: cpus, MemoryGB: 32, ProportionalSpeed: 0.5}
 	}
-	hour := time.Hour
-	assert.Equal(t, map[int]time.Duration{0: hour, 1: hour}, endTimes(t, "synergy", node, job(0, 1), job(1, 3)))
-	assert.Equal(t, map[int]time.Duration{0: hour, 1: 2 * hour}, endTimes(t, "synergy,alloc=fair", node, job(0, 1), job(1, 3)))
-	assert.Equal(t, map[int]time.Duration{0: 2 * hour, 1: 2 * hour}, endTimes(t, "synergy", node, job(0, 3), job(1, 3)))
+
+	ends := endTimes(t, "synergy", node, job(0, 1), job(1, 3))
+	assert.Equal(t, map[int]time.Duration{0: time.Hour, 1: time.Hour}, ends)
+
+	ends = endTimes(t, "synergy,alloc=fair", node, job(0, 1), job(1, 3))
+	assert.Equal(t, map[int]time.Duration{0: time.Hour, 1: 2 * time.Hour}, ends)
+
+	// The second job needs its proportional share, so the first is cut back as well.
+	ends = endTimes(t, "synergy", node, job(0, 3), job(1, 3))
+	assert.Equal(t, map[int]time.Duration{0: 2 * time.Hour, 1: 2 * time.Hour}, ends)
 }

@@ -1,7 +1,6 @@
 package policy
 
 import (
-	"cmp"
 	"math"
 	"slices"
 
@@ -16,48 +15,67 @@ var themis = Definition{
 		{"lease", "20m", "lease duration; all leases expire together"},
 		{"fairness", "0.8", "fairness knob f in [0, 1]: GPUs are offered first to the worst-off fraction 1-f of jobs"},
 	},
-	New: func(s *Setup) sim.Scheduler {
-		o := &themisOrder{
-			length:   s.Duration("lease"),
-			fairness: s.Number("fairness"),
-			byRho:    ranked("finish-time fairness", negativeRho),
-		}
-		if o.fairness > 1 {
-			s.invalid("fairness", "a number from 0 to 1")
-		}
-		return &Policy{
-			Order:      Order{o.byRho.Name, o.sort},
-			Preemption: Reallocate,
-			Trigger:    Trigger{"on change or lease expiry", OnChange.Due, Rounds(o.length).Next},
-		}
-	},
+	New: newThemis,
 }
 
-// negativeRho returns the finish-time fairness metric rho (projected JCT divided by ideal run
-// time), negated so that the worst-off job sorts first.
+func newThemis(s *Setup) sim.Scheduler {
+	o := &themisOrder{
+		lease:    s.Duration("lease"),
+		fairness: s.Number("fairness"),
+		byRho:    ranked("finish-time fairness", negativeRho),
+	}
+	if o.fairness > 1 {
+		s.invalid("fairness", "a number from 0 to 1")
+	}
+
+	return &Policy{
+		Order:      Order{Name: o.byRho.Name, Sort: o.sort},
+		Preemption: Reallocate,
+		Trigger:    Trigger{Name: "on change or lease expiry", Due: OnChange.Due, Next: Rounds(o.lease).Next},
+	}
+}
+
+// negativeRho returns the finish-time fairness metric rho, negated so that the worst-off job sorts
+// first. Rho is the job's JCT if it ran from now on, divided by its run time on an idle cluster.
 func negativeRho(v *sim.View, j *sim.JobState) float64 {
-	return -float64(v.Now()-j.Submit+j.Remaining()) / idealRunTime(j)
+	projectedJCT := v.Now() - j.Submit + j.Remaining()
+	return -float64(projectedJCT) / idealRunTime(j)
 }
 
-// themisOrder orders jobs by lease state and finish-time fairness.
+// themisOrder orders jobs by lease state and finish-time fairness. Themis auctions the GPUs of
+// expired leases among the worst-off jobs. Here, those jobs are served in order of descending rho.
 type themisOrder struct {
-	length   sim.Time
-	fairness float64
+	lease    sim.Time // all leases expire at the multiples of this duration
+	fairness float64  // GPUs are offered first to the worst-off fraction 1-fairness of the jobs
 	byRho    Order
 }
 
-// sort puts jobs with unexpired leases first, followed by the worst-off jobs. Among the rest,
-// running jobs precede queued ones to avoid preemptions.
+// sort arranges jobs in three groups:
+//
+//  1. Running jobs whose leases have not expired.
+//  2. The worst-off fraction of the other jobs, but at least one.
+//  3. The rest, with running jobs before queued ones to avoid preemptions.
+//
+// The sorts are stable, so rho decides all that is left open.
 func (o *themisOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 	o.byRho.Sort(v, jobs)
-	waits := func(a, b *sim.JobState) int { return cmp.Compare(boolToInt(a.Waiting()), boolToInt(b.Waiting())) }
-	if v.Now()%o.length != 0 {
-		slices.SortStableFunc(jobs, waits)
-		for len(jobs) > 0 && !jobs[0].Waiting() {
-			jobs = jobs[1:]
+
+	unleased := jobs
+	if leasesExpire := v.Now()%o.lease == 0; !leasesExpire {
+		slices.SortStableFunc(jobs, runningFirst)
+		for len(unleased) > 0 && !unleased[0].Waiting() {
+			unleased = unleased[1:]
 		}
 	}
-	offered := math.Ceil((1-o.fairness)*float64(len(jobs)) - 1e-9)
-	slices.SortStableFunc(jobs[min(len(jobs), max(1, int(offered))):], waits)
+
+	const epsilon = 1e-9 // keeps floating-point error from rounding an integer up
+	worstOff := int(math.Ceil((1-o.fairness)*float64(len(unleased)) - epsilon))
+	worstOff = min(len(unleased), max(1, worstOff))
+	slices.SortStableFunc(unleased[worstOff:], runningFirst)
 	return nil
+}
+
+// runningFirst is a comparison function that sorts running jobs before queued ones.
+func runningFirst(a, b *sim.JobState) int {
+	return trueFirst(!a.Waiting(), !b.Waiting())
 }

@@ -12,10 +12,16 @@ import (
 // TestThemisLease checks that a lease survives scheduling passes triggered by arrivals, and that
 // the worst-off job runs when it expires.
 func TestThemisLease(t *testing.T) {
-	unusable, other := singleGPUJob(1, 1.0/6), singleGPUJob(2, 2)
-	unusable.Submit, other.Submit = time.Minute, 11*time.Minute
-	at := endTimes(t, "themis", []sim.Node{{Name: "n", GPUs: 1}}, singleGPUJob(0, 1), unusable, other)
-	assert.Equal(t, map[int]time.Duration{0: 90 * time.Minute, 1: 30 * time.Minute, 2: 190 * time.Minute}, at)
+	first := singleGPUJob(0, 1)
+	short := singleGPUJob(1, 1.0/6)
+	short.Submit = time.Minute
+	long := singleGPUJob(2, 2)
+	long.Submit = 11 * time.Minute
+
+	// The short job is the worst off as soon as it waits, but gets the GPU only after 20 minutes.
+	// The long job then runs for the 20 minutes of one lease before the first job ends.
+	ends := endTimes(t, "themis", []sim.Node{{Name: "n", GPUs: 1}}, first, short, long)
+	assert.Equal(t, map[int]time.Duration{0: 90 * time.Minute, 1: 30 * time.Minute, 2: 190 * time.Minute}, ends)
 }
 
 // TestThemisFairness runs four jobs on two GPUs. By default only the worst-off job preempts
@@ -24,12 +30,16 @@ func TestThemisFairness(t *testing.T) {
 	jobs := func() []*sim.Job {
 		return []*sim.Job{singleGPUJob(0, 10), singleGPUJob(1, 9), singleGPUJob(2, 1), singleGPUJob(3, 2)}
 	}
-	nodes := []sim.Node{{Name: "n", GPUs: 2}}
-	_, byJob, stops := simulate(t, "themis", 1, 2, 21*time.Minute, jobs()...)
-	assert.Equal(t, map[int]int{0: 1, 1: 0, 2: 1}, byJob)
-	assert.Equal(t, 1, stops)
-	_, byJob, stops = simulate(t, "themis,fairness=0", 1, 2, 21*time.Minute, jobs()...)
-	assert.Equal(t, map[int]int{0: 0, 1: 0, 2: 1, 3: 1}, byJob)
-	assert.Equal(t, 2, stops)
-	assert.Len(t, endTimes(t, "themis", nodes, jobs()...), 4)
+	const afterFirstLease = 21 * time.Minute
+
+	got := snapshotAt(t, afterFirstLease, "themis", uniformCluster(t, 1, 2), jobs()...)
+	assert.Equal(t, map[int]int{0: 1, 1: 0, 2: 1}, got.gpusByJob)
+	assert.Equal(t, 1, got.preemptions)
+
+	got = snapshotAt(t, afterFirstLease, "themis,fairness=0", uniformCluster(t, 1, 2), jobs()...)
+	assert.Equal(t, map[int]int{0: 0, 1: 0, 2: 1, 3: 1}, got.gpusByJob)
+	assert.Equal(t, 2, got.preemptions)
+
+	ends := endTimes(t, "themis", []sim.Node{{Name: "n", GPUs: 2}}, jobs()...)
+	assert.Len(t, ends, 4)
 }

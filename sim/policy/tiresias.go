@@ -17,7 +17,7 @@ var (
 		Description: "multilevel feedback queue by attained GPU time (discretized 2D-LAS)",
 		Source:      tiresiasPaper,
 		Options:     tiresiasOptions,
-		New:         func(s *Setup) sim.Scheduler { return s.tiresias(s.queues()) },
+		New:         func(s *Setup) sim.Scheduler { return s.tiresias(s.feedbackQueue()) },
 	}
 
 	tiresiasTime = Definition{
@@ -26,7 +26,7 @@ var (
 		Source:      tiresiasPaper,
 		Options:     tiresiasOptions,
 		New: func(s *Setup) sim.Scheduler {
-			q := s.queues()
+			q := s.feedbackQueue()
 			q.byTime = true
 			return s.tiresias(q)
 		},
@@ -38,168 +38,233 @@ var (
 	}
 )
 
-func (s *Setup) queues() *queues {
+// Constants of the Tiresias policy in the Pollux simulator.
+const (
+	polluxQueueLimit  = 16 * time.Hour // of GPU time; there are two queues
+	polluxRound       = time.Minute
+	polluxLaunchDelay = 30 * time.Second
+)
+
+// feedbackQueue returns an empty queue that is configured by tiresiasOptions.
+func (s *Setup) feedbackQueue() *feedbackQueue {
 	limits := s.Seconds("limits")
-	if s.Emulate == "pollux" && s.Text("limits") == tiresiasOptions[0].Default {
-		limits = []time.Duration{16 * time.Hour}
+	hasDefaultLimits := s.Text("limits") == tiresiasOptions[0].Default
+	if s.Emulate == "pollux" && hasDefaultLimits {
+		limits = []time.Duration{polluxQueueLimit}
 	}
-	q := newQueues(limits)
-	q.promote, q.emulateTimer, q.fixedOrder = s.Number("promote"), s.Emulate == "tiresias", s.Emulate == "pollux"
-	return q
+
+	return &feedbackQueue{
+		limits:       limits,
+		promote:      s.Number("promote"),
+		emulateTimer: s.Emulate == "tiresias",
+		fixedOrder:   s.Emulate == "pollux",
+		byJob:        map[*sim.JobState]*tiresiasJob{},
+		levels:       make([][]*tiresiasJob, len(limits)+1),
+	}
 }
 
-// tiresias builds a policy around q. When emulating the Pollux simulator, it uses one-minute
-// rounds, [Pack] placement and a 30 s launch delay.
-func (s *Setup) tiresias(q *queues) *Policy {
+// tiresias builds a policy around q.
+func (s *Setup) tiresias(q *feedbackQueue) *Policy {
 	p := &Policy{
-		Order:      Order{"multilevel feedback queue", q.sort},
+		Order:      Order{Name: "multilevel feedback queue", Sort: q.sort},
 		Preemption: Reallocate,
-		Trigger:    Trigger{"on change or queue threshold", OnChange.Due, q.next},
+		Trigger:    Trigger{Name: "on change or queue threshold", Due: OnChange.Due, Next: q.afterPass},
 	}
 	if s.Emulate == "pollux" {
-		p.Placement, p.Launch, p.Trigger = Pack, delayedLaunch(30*time.Second), p.Trigger.InRounds(time.Minute)
+		p.Placement = Pack
+		p.Launch = delayedLaunch(polluxLaunchDelay)
+		p.Trigger = p.Trigger.InRounds(polluxRound)
 	}
 	return p
 }
 
-// queues is the multilevel feedback queue of Tiresias. Jobs enter the first queue and are demoted
-// when their attained service reaches its limit. Within a queue, running jobs precede waiting ones.
-type queues struct {
-	limits       []time.Duration // demotion threshold of each queue
+// feedbackQueue is the multilevel feedback queue of Tiresias. It favors short jobs without knowing
+// their durations: the more service a job has received, the lower its priority. A few discrete
+// levels keep similar jobs from preempting each other all the time.
+//
+//	               service >= limits[0]           service >= limits[1]
+//	new -> level 0 -------------------> level 1 -------------------> level 2
+//	          ^                            |                            |
+//	          +----------------------------+----------------------------+
+//	                waited >= promote * ran; resets ran and waited
+//
+// The account method makes these transitions at the start of each pass. A job joins the end of its
+// new level. Within a level, running jobs precede waiting ones, so they are not preempted by them.
+type feedbackQueue struct {
+	limits       []time.Duration // demotion threshold of each level but the last
 	byTime       bool            // measure service in run time, not GPU time
 	promote      float64         // ratio of wait to run time for promotion; 0 disables
 	emulateTimer bool            // reproduce the Tiresias simulator's late demotions
 	fixedOrder   bool            // do not move running jobs ahead of waiting ones
-	// rank, if non-nil, orders each queue by descending value.
+	// rank, if non-nil, orders each level by descending value.
 	rank func(service time.Duration) float64
 
-	jobs   []*sim.JobState // in submission order
-	state  map[*sim.JobState]*tiresiasJob
-	queues [][]*sim.JobState
+	jobs   []*tiresiasJob // in submission order
+	byJob  map[*sim.JobState]*tiresiasJob
+	levels [][]*tiresiasJob // highest priority first
 }
 
-// tiresiasJob is the per-job state.
+// tiresiasJob is a job and its state in a feedbackQueue.
 type tiresiasJob struct {
-	queue       int
-	runs        bool
-	since       sim.Time      // time of the last call to account
-	ran, waited time.Duration // since the job last entered the first queue
+	*sim.JobState
+	level       int
+	runs        bool          // since the previous pass
+	accountedAt sim.Time      // time of the last call to account
+	ran, waited time.Duration // since the job last entered level 0
 	rank        float64
 }
 
-func newQueues(limits []time.Duration) *queues {
-	return &queues{limits: limits, state: map[*sim.JobState]*tiresiasJob{}, queues: make([][]*sim.JobState, len(limits)+1)}
-}
+// sort moves jobs between levels as due and writes the levels to jobs, one after the other.
+func (q *feedbackQueue) sort(v *sim.View, jobs []*sim.JobState) []Claim {
+	q.addNew(jobs)
+	q.dropEnded()
+	for _, j := range q.jobs {
+		q.account(v.Now(), j)
+	}
 
-// service returns the attained service that determines a's queue.
-func (qs *queues) service(a *sim.JobState, j *tiresiasJob) time.Duration {
-	if qs.byTime {
-		return j.ran
-	}
-	return j.ran * time.Duration(a.GPUs)
-}
-
-func (qs *queues) sort(v *sim.View, jobs []*sim.JobState) []Claim {
-	for _, j := range jobs {
-		if qs.state[j] == nil {
-			qs.state[j] = &tiresiasJob{since: j.Submit}
-			qs.jobs, qs.queues[0] = append(qs.jobs, j), append(qs.queues[0], j)
-		}
-	}
-	gone := func(j *sim.JobState) bool { return j.Ended }
-	for i := range qs.queues {
-		qs.queues[i] = slices.DeleteFunc(qs.queues[i], gone)
-	}
-	qs.jobs = slices.DeleteFunc(qs.jobs, func(j *sim.JobState) bool {
-		if j.Ended {
-			delete(qs.state, j)
-		}
-		return j.Ended
-	})
-	for _, j := range qs.jobs {
-		qs.account(v.Now(), j, qs.state[j])
-	}
-	jobs = jobs[:0]
-	for _, queue := range qs.queues {
-		if qs.rank != nil {
-			slices.SortStableFunc(queue, func(a, b *sim.JobState) int {
-				return cmp.Or(cmp.Compare(qs.state[b].rank, qs.state[a].rank), cmp.Compare(a.Submit, b.Submit))
+	jobs = jobs[:0] // the levels hold the same jobs, so this overwrites the caller's slice
+	for _, level := range q.levels {
+		if q.rank != nil {
+			slices.SortStableFunc(level, func(a, b *tiresiasJob) int {
+				return cmp.Or(cmp.Compare(b.rank, a.rank), cmp.Compare(a.Submit, b.Submit))
 			})
 		}
-		jobs = append(jobs, queue...)
+		for _, j := range level {
+			jobs = append(jobs, j.JobState)
+		}
 	}
 	return nil
 }
 
-// account adds the time since the previous pass to j and demotes or promotes the job if due.
-func (qs *queues) account(now sim.Time, a *sim.JobState, j *tiresiasJob) {
-	elapsed := now - j.since
-	j.since = now
+// addNew appends the jobs that q has not seen before to level 0.
+func (q *feedbackQueue) addNew(jobs []*sim.JobState) {
+	for _, job := range jobs {
+		if q.byJob[job] != nil {
+			continue
+		}
+		j := &tiresiasJob{JobState: job, accountedAt: job.Submit}
+		q.byJob[job] = j
+		q.jobs = append(q.jobs, j)
+		q.levels[0] = append(q.levels[0], j)
+	}
+}
+
+func (q *feedbackQueue) dropEnded() {
+	for _, j := range q.jobs {
+		if j.Ended {
+			delete(q.byJob, j.JobState)
+		}
+	}
+
+	ended := func(j *tiresiasJob) bool { return j.Ended }
+	q.jobs = slices.DeleteFunc(q.jobs, ended)
+	for i := range q.levels {
+		q.levels[i] = slices.DeleteFunc(q.levels[i], ended)
+	}
+}
+
+// account adds the time since the previous pass to j. It then promotes the job or demotes it by one
+// level, if due.
+func (q *feedbackQueue) account(now sim.Time, j *tiresiasJob) {
+	elapsed := now - j.accountedAt
+	j.accountedAt = now
+
 	switch {
 	case j.runs:
 		j.ran += elapsed
-		if j.queue < len(qs.limits) && qs.service(a, j) >= qs.limits[j.queue] {
-			qs.move(a, j, j.queue+1)
+		if q.canDemote(j) && q.service(j) >= q.limits[j.level] {
+			q.move(j, j.level+1)
 		}
-	case j.ran > 0:
+	case j.ran > 0: // the wait before a job first runs does not count
 		j.waited += elapsed
-		if qs.promote > 0 && j.queue > 0 && j.waited >= qs.promoteAfter(j) {
-			j.ran, j.waited = 0, 0
-			qs.move(a, j, 0)
+		if q.canPromote(j) && j.waited >= q.promoteAfter(j) {
+			j.ran = 0
+			j.waited = 0
+			q.move(j, 0)
 		}
 	}
-	if qs.rank != nil {
-		j.rank = qs.rank(qs.service(a, j))
+
+	if q.rank != nil {
+		j.rank = q.rank(q.service(j))
 	}
 }
 
-// promoteAfter returns the waiting time after which j returns to the first queue.
-func (qs *queues) promoteAfter(j *tiresiasJob) time.Duration {
-	return time.Duration(float64(j.ran) * qs.promote).Truncate(time.Second)
+// service returns the attained service that determines j's level.
+func (q *feedbackQueue) service(j *tiresiasJob) time.Duration {
+	if q.byTime {
+		return j.ran
+	}
+	return j.ran * time.Duration(j.GPUs)
 }
 
-func (qs *queues) move(a *sim.JobState, j *tiresiasJob, to int) {
-	qs.queues[to] = append(qs.queues[to], a)
-	qs.queues[j.queue] = slices.DeleteFunc(qs.queues[j.queue], func(b *sim.JobState) bool { return b == a })
-	j.queue = to
+func (q *feedbackQueue) canDemote(j *tiresiasJob) bool {
+	return j.level < len(q.limits)
 }
 
-// next records which jobs are running, reorders the queues accordingly, and returns the time of the
-// next demotion or promotion.
-func (qs *queues) next(v *sim.View, runs func(*sim.JobState) bool) sim.Time {
+func (q *feedbackQueue) canPromote(j *tiresiasJob) bool {
+	return q.promote > 0 && j.level > 0
+}
+
+// promoteAfter returns the waiting time after which j returns to level 0.
+func (q *feedbackQueue) promoteAfter(j *tiresiasJob) time.Duration {
+	return time.Duration(float64(j.ran) * q.promote).Truncate(time.Second)
+}
+
+// move moves j to the end of another level.
+func (q *feedbackQueue) move(j *tiresiasJob, to int) {
+	from := j.level
+	q.levels[from] = slices.DeleteFunc(q.levels[from], func(other *tiresiasJob) bool { return other == j })
+	q.levels[to] = append(q.levels[to], j)
+	j.level = to
+}
+
+// afterPass records which jobs are running, reorders the levels accordingly, and returns the time of
+// the next demotion or promotion.
+func (q *feedbackQueue) afterPass(v *sim.View, runs func(*sim.JobState) bool) sim.Time {
 	next := sim.Never
-	for _, a := range qs.jobs {
-		j := qs.state[a]
-		j.runs = runs(a)
-		switch {
-		case j.runs && j.queue < len(qs.limits):
-			next = min(next, v.Now()+qs.untilLimit(a, j))
-		case !j.runs && j.ran > 0 && j.queue > 0 && qs.promote > 0:
-			if left := qs.promoteAfter(j) - j.waited; left > 0 {
-				next = min(next, v.Now()+left)
-			}
+	for _, j := range q.jobs {
+		j.runs = runs(j.JobState)
+		next = min(next, q.nextMove(v.Now(), j))
+	}
+
+	if !q.fixedOrder {
+		for _, level := range q.levels {
+			slices.SortStableFunc(level, func(a, b *tiresiasJob) int { return trueFirst(a.runs, b.runs) })
 		}
-	}
-	if qs.fixedOrder {
-		return next
-	}
-	for i, queue := range qs.queues {
-		slices.SortStableFunc(queue, func(a, b *sim.JobState) int {
-			return cmp.Compare(boolToInt(qs.state[b].runs), boolToInt(qs.state[a].runs))
-		})
-		qs.queues[i] = queue
 	}
 	return next
 }
 
-// untilLimit returns the run time, in whole seconds, until a reaches its queue's limit.
-func (qs *queues) untilLimit(a *sim.JobState, j *tiresiasJob) time.Duration {
-	left, gpus := qs.limits[j.queue]-qs.service(a, j), time.Duration(a.GPUs)
-	switch {
-	case qs.byTime:
-		gpus = 1
-	case qs.emulateTimer:
-		return max(time.Second, ((qs.limits[j.queue] - j.ran) / gpus).Truncate(time.Second))
+// nextMove returns the time at which j changes its level if it keeps running or waiting, or
+// [sim.Never].
+func (q *feedbackQueue) nextMove(now sim.Time, j *tiresiasJob) sim.Time {
+	if j.runs && q.canDemote(j) {
+		return now + q.untilDemotion(j)
 	}
-	return max(time.Second, time.Duration(math.Ceil((left/gpus).Seconds()))*time.Second)
+	if !j.runs && j.ran > 0 && q.canPromote(j) {
+		if left := q.promoteAfter(j) - j.waited; left > 0 {
+			return now + left
+		}
+	}
+	return sim.Never
+}
+
+// untilDemotion returns the run time until j reaches its level's limit, in whole seconds and at
+// least one.
+func (q *feedbackQueue) untilDemotion(j *tiresiasJob) time.Duration {
+	limit := q.limits[j.level]
+	gpus := time.Duration(j.GPUs)
+	if q.emulateTimer && !q.byTime {
+		// That simulator subtracts the run time from a limit in GPU time, so its timer fires late
+		// for jobs with several GPUs. It also rounds down.
+		left := (limit - j.ran) / gpus
+		return max(time.Second, left.Truncate(time.Second))
+	}
+
+	left := limit - q.service(j)
+	if !q.byTime {
+		left /= gpus
+	}
+	roundedUp := time.Duration(math.Ceil(left.Seconds())) * time.Second
+	return max(time.Second, roundedUp)
 }
