@@ -10,11 +10,19 @@ import (
 
 // conversions lists the pairs of formats to generate. All of them use float32 lanes.
 var conversions = []struct{ from, to format }{
-	{half, float}, {bfloat, float}, {float, half}, {float, bfloat}, {float, float},
+	{half, float},
+	{bfloat, float},
+	{float, half},
+	{float, bfloat},
+	{float, float},
 }
 
-// stride is the granularity of conversions, in elements.
-const stride = 32
+const (
+	// stride is the granularity of conversions, in elements.
+	stride = 32
+	// laneSize is the size of a float32 in bytes.
+	laneSize = 4
+)
 
 // emitConvert emits a function that computes dst = factor·src over n elements, a multiple of
 // stride.
@@ -23,34 +31,44 @@ func (s isa) emitConvert(from, to format) {
 	TEXT(name, NOSPLIT, "func(dst, src *byte, n int, factor float32)")
 	Doc(fmt.Sprintf("%s scales and converts n elements, a multiple of %d.", name, stride))
 	Pragma("noescape")
+
+	toBF16 := to.name == bfloat.name
 	consts := constants{}
-	for _, c := range to.constants {
-		consts.broadcast(s, c)
-	}
-	if to.name == "BF16" {
+	consts.broadcast(s, to.constants...)
+	if toBF16 {
 		consts.broadcast(s, nan32)
 	}
-	dst, src, n := Load(Param("dst"), GP64()), Load(Param("src"), GP64()), Load(Param("n"), GP64())
-	factor, scalar, first := s.vector(), Load(Param("factor"), XMM()), GP64()
+
+	dst := loadParam("dst")
+	src := loadParam("src")
+	n := loadParam("n")
+	factor := s.vector()
+	scalar := Load(Param("factor"), XMM())
 	VBROADCASTSS(scalar, factor)
-	XORQ(first, first)
-	address := func(f format, base reg.Register, i int) Mem {
-		size := 4
+
+	// The elements of dst and src can differ in size, so the loop advances an element index
+	// instead of the pointers.
+	index := GP64()
+	XORQ(index, index)
+	address := func(f format, base reg.Register, register int) Mem {
+		elementSize := laneSize
 		if f.narrow {
-			size = 2
+			elementSize /= 2
 		}
-		return Mem{Base: base, Index: first, Scale: uint8(size), Disp: i * f.bytes(s)}
+		return Mem{Base: base, Index: index, Scale: uint8(elementSize), Disp: register * f.bytes(s)}
 	}
-	loop("main", stride, n, func(registers int) {
+
+	registers := stride * laneSize / s.width
+	loop("main", stride, n, []reg.Register{index}, func() {
 		for i := range registers {
 			v := from.load(s, address(from, src, i))
 			VMULPS(factor, v, v)
-			if to.name == "BF16" {
+			if toBF16 {
 				s.canonicalizeNaN(consts, v)
 			}
 			to.store(s, consts, v, address(to, dst, i), false)
 		}
-	}, stride*4/s.width, first)
+	})
 	VZEROUPPER()
 	RET()
 }
@@ -64,6 +82,7 @@ func (s isa) canonicalizeNaN(consts constants, v reg.VecVirtual) {
 		VMOVAPS(consts[nan32], nan, v)
 		return
 	}
+
 	nan := s.vector()
 	VCMPPS(unordered, v, v, nan)
 	VBLENDVPS(nan, consts[nan32], v, v)

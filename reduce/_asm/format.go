@@ -12,10 +12,13 @@ type format struct {
 	narrow    bool       // half as wide in memory as in a register
 	constants []Constant // needed to store rounded results
 	load      func(s isa, m Mem) reg.VecVirtual
-	store     func(s isa, consts constants, v reg.VecVirtual, m Mem, exact bool)
-	sum       func(ops ...Op) // lane-wise addition for emitSum, nil for integers
-	quotient  func(ops ...Op) // lane-wise division, nil for integers
-	divisor   string          // Go type of the divisor of quotient
+
+	// store may overwrite v. exact promises that v needs no rounding.
+	store func(s isa, consts constants, v reg.VecVirtual, m Mem, exact bool)
+
+	sum      func(ops ...Op) // lane-wise addition for emitSum, nil for integers
+	quotient func(ops ...Op) // lane-wise division, nil for integers
+	divisor  string          // Go type of the divisor of quotient
 }
 
 var formats = []format{
@@ -36,18 +39,49 @@ var formats = []format{
 
 // Formats that are also used outside the formats list.
 var (
-	float  = format{name: "Float32", load: loadFull, store: storeFull, sum: VADDPS, quotient: VDIVPS, divisor: "float32"}
-	half   = format{name: "F16", narrow: true, load: loadF16, store: storeF16, sum: VADDPS, quotient: VDIVPS, divisor: "float32"}
-	bfloat = format{name: "BF16", narrow: true, constants: []Constant{lowBit, halfway},
-		load: loadBF16, store: storeBF16, sum: VADDPS, quotient: VDIVPS, divisor: "float32"}
+	float = format{
+		name:     "Float32",
+		load:     loadFull,
+		store:    storeFull,
+		sum:      VADDPS,
+		quotient: VDIVPS,
+		divisor:  "float32",
+	}
+	half = format{
+		name:     "F16",
+		narrow:   true,
+		load:     loadF16,
+		store:    storeF16,
+		sum:      VADDPS,
+		quotient: VDIVPS,
+		divisor:  "float32",
+	}
+	bfloat = format{
+		name:      "BF16",
+		narrow:    true,
+		constants: []Constant{lowBit, belowMidpoint},
+		load:      loadBF16,
+		store:     storeBF16,
+		sum:       VADDPS,
+		quotient:  VDIVPS,
+		divisor:   "float32",
+	}
 	// wide is float32 in memory and float64 in registers.
-	wide = format{name: "Wide", narrow: true, load: loadWide, store: storeWide, sum: VADDPD, quotient: VDIVPD, divisor: "float64"}
+	wide = format{
+		name:     "Wide",
+		narrow:   true,
+		load:     loadWide,
+		store:    storeWide,
+		sum:      VADDPD,
+		quotient: VDIVPD,
+		divisor:  "float64",
+	}
 )
 
 // Constants for rounding float32 to bfloat16.
 const (
-	lowBit  = U32(1)
-	halfway = U32(0x7fff)
+	lowBit        = U32(1)
+	belowMidpoint = U32(0x7fff)
 )
 
 // unordered is the comparison predicate "either operand is NaN".
@@ -104,6 +138,7 @@ func storeF16(_ isa, _ constants, v reg.VecVirtual, m Mem, _ bool) {
 	VCVTPS2PH(nearestEven, v, m)
 }
 
+// loadBF16 widens each element to a float32 by moving it to the high half of its lane.
 func loadBF16(s isa, m Mem) reg.VecVirtual {
 	v := s.vector()
 	VPMOVZXWD(m, v)
@@ -119,16 +154,21 @@ func storeBF16(s isa, consts constants, v reg.VecVirtual, m Mem, exact bool) {
 		v = roundBF16(s, consts, v)
 	}
 	VPSRLD(U8(16), v, v)
+
 	if s == avx512 {
 		VPMOVDW(v, m)
 		return
 	}
+
+	// AVX2 packs each 128-bit half separately, which leaves the results in quadwords 0 and 2.
+	const quadwords0And2 = U8(0b10_00)
 	VPACKUSDW(v, v, v)
-	VPERMQ(U8(0x08), v, v)
+	VPERMQ(quadwords0And2, v, v)
 	VMOVDQU(s.half(v), m)
 }
 
-// roundBF16 adds the bias that makes truncating v to 16 bits round to nearest even.
+// roundBF16 adds the bias that makes truncating v to 16 bits round to nearest even. Like
+// reduce.NewBFloat16, it computes v + 0x7fff + (v>>16)&1.
 func roundBF16(s isa, consts constants, v reg.VecVirtual) reg.VecVirtual {
 	r := s.vector()
 	VPSRLD(U8(16), v, r)
@@ -137,7 +177,7 @@ func roundBF16(s isa, consts constants, v reg.VecVirtual) reg.VecVirtual {
 	} else {
 		VPAND(consts[lowBit], r, r)
 	}
-	VPADDD(consts[halfway], r, r)
+	VPADDD(consts[belowMidpoint], r, r)
 	VPADDD(v, r, r)
 	return r
 }

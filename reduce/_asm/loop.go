@@ -17,37 +17,44 @@ const (
 )
 
 // emitPairwise emits a function that computes dst = a ∘ b over n bytes, a multiple of block.
-func (s isa) emitPairwise(p step, f format) {
-	name := p.name + f.name + s.name
+func (s isa) emitPairwise(op step, f format) {
+	name := op.name + f.name + s.name
 	TEXT(name, NOSPLIT, "func(dst, a, b *byte, n int)")
 	Doc(fmt.Sprintf("%s reduces n bytes, a multiple of %d.", name, block))
 	Pragma("noescape")
+
 	consts := constants{}
-	for _, c := range p.constants {
-		consts.broadcast(s, c)
+	consts.broadcast(s, op.constants...)
+	if !op.exact {
+		consts.broadcast(s, f.constants...)
 	}
-	if !p.exact {
-		for _, c := range f.constants {
-			consts.broadcast(s, c)
-		}
+
+	dst := loadParam("dst")
+	a := loadParam("a")
+	b := loadParam("b")
+	n := loadParam("n")
+
+	registerBytes := f.bytes(s)
+	emitLoop := func(label string, chunk int) {
+		loop(label, chunk, n, []reg.Register{a, b, dst}, func() {
+			results := make([]reg.VecVirtual, chunk/registerBytes)
+			for i := range results {
+				results[i] = f.load(s, at(a, i*registerBytes))
+			}
+			for i, x := range results {
+				y := f.operand(s, at(b, i*registerBytes))
+				results[i] = op.emit(s, consts, x, y)
+			}
+			for i, v := range results {
+				f.store(s, consts, v, at(dst, i*registerBytes), op.exact)
+			}
+		})
 	}
-	dst, a, b := Load(Param("dst"), GP64()), Load(Param("a"), GP64()), Load(Param("b"), GP64())
-	n := Load(Param("n"), GP64())
-	body := func(registers int) {
-		results := make([]reg.VecVirtual, registers)
-		for i := range results {
-			results[i] = f.load(s, at(a, i*f.bytes(s)))
-		}
-		for i := range results {
-			results[i] = p.emit(s, consts, results[i], f.operand(s, at(b, i*f.bytes(s))))
-		}
-		for i, v := range results {
-			f.store(s, consts, v, at(dst, i*f.bytes(s)), p.exact)
-		}
-	}
-	loop("main", unroll*f.bytes(s), n, body, unroll, a, b, dst)
-	if unroll*f.bytes(s) > block {
-		loop("rest", block, n, body, block/f.bytes(s), a, b, dst)
+
+	unrolledBytes := unroll * registerBytes
+	emitLoop("main", unrolledBytes)
+	if unrolledBytes > block {
+		emitLoop("rest", block)
 	}
 	VZEROUPPER()
 	RET()
@@ -59,50 +66,58 @@ func (s isa) emitQuotient(f format) {
 	TEXT(name, NOSPLIT, "func(x *byte, n int, by "+f.divisor+")")
 	Doc(fmt.Sprintf("%s divides n bytes, a multiple of %d.", name, block))
 	Pragma("noescape")
+
 	consts := constants{}
-	for _, c := range f.constants {
-		consts.broadcast(s, c)
-	}
-	x, n := Load(Param("x"), GP64()), Load(Param("n"), GP64())
-	by, scalar := s.vector(), Load(Param("by"), XMM())
+	consts.broadcast(s, f.constants...)
+
+	x := loadParam("x")
+	n := loadParam("n")
+	by := s.vector()
+	scalar := Load(Param("by"), XMM())
 	if f.divisor == "float64" {
 		VBROADCASTSD(scalar, by)
 	} else {
 		VBROADCASTSS(scalar, by)
 	}
-	body := func(registers int) {
-		for i := range registers {
+
+	loop("main", block, n, []reg.Register{x}, func() {
+		for i := range block / f.bytes(s) {
 			m := at(x, i*f.bytes(s))
 			v := f.load(s, m)
 			f.quotient(by, v, v)
 			f.store(s, consts, v, m, false)
 		}
-	}
-	loop("main", block, n, body, block/f.bytes(s), x)
+	})
 	VZEROUPPER()
 	RET()
 }
 
-// loop emits a loop that runs body while n >= chunk. Each iteration subtracts chunk from n and adds
-// it to the pointers.
-func loop(name string, chunk int, n Op, body func(registers int), registers int, pointers ...reg.Register) {
+// loop emits a loop that runs the code emitted by body while n >= chunk. Each iteration subtracts
+// chunk from n and adds it to the cursors, which are pointers or indexes.
+func loop(label string, chunk int, n Op, cursors []reg.Register, body func()) {
+	// Inside the loop, n is one chunk too small, so that the subtraction is also the comparison.
 	SUBQ(U32(chunk), n)
-	JL(LabelRef(name + "Done"))
+	JL(LabelRef(label + "Done"))
+
 	align()
-	Label(name)
-	body(registers)
-	for _, p := range pointers {
-		ADDQ(U32(chunk), p)
+	Label(label)
+	body()
+	for _, cursor := range cursors {
+		ADDQ(U32(chunk), cursor)
 	}
 	SUBQ(U32(chunk), n)
-	JGE(LabelRef(name))
-	Label(name + "Done")
-	ADDQ(U32(chunk), n)
+	JGE(LabelRef(label))
+
+	Label(label + "Done")
+	ADDQ(U32(chunk), n) // the remainder, for a following loop
 }
 
 // align aligns the next instruction to a cache line.
 func align() {
 	Instruction(&ir.Instruction{Opcode: "PCALIGN", Operands: []Op{U8(64)}})
 }
+
+// loadParam emits code that loads a pointer or integer parameter into a new register.
+func loadParam(name string) reg.Register { return Load(Param(name), GP64()) }
 
 func at(base reg.Register, offset int) Mem { return Mem{Base: base, Disp: offset} }

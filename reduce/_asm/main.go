@@ -1,5 +1,9 @@
 // Command _asm generates the vector kernels of package reduce. Run it with go generate in that
 // package's directory.
+//
+// It uses avo: calling a function that is named after an instruction emits that instruction, and
+// GP64, XMM and the like allocate virtual registers. As in Go assembly, the destination is the last
+// operand.
 package main
 
 import (
@@ -12,24 +16,30 @@ import (
 func main() {
 	flag.Parse()
 	build.ConstraintExpr("amd64,!purego")
-	for _, set := range []isa{avx2, avx512} {
-		for _, f := range formats {
-			for _, s := range steps {
-				if slices.Contains(s.formats, f.name) && (!s.avx512Only || set == avx512) {
-					set.emitPairwise(s, f)
-				}
-			}
-			if f.quotient != nil {
-				set.emitQuotient(f)
-			}
-			if f.sum != nil {
-				set.emitSum(f)
+	avx2.emitAll()
+	avx512.emitAll()
+	build.Generate()
+}
+
+// emitAll emits every function for one instruction set.
+func (s isa) emitAll() {
+	for _, f := range formats {
+		for _, op := range steps {
+			available := s == avx512 || !op.avx512Only
+			if available && slices.Contains(op.formats, f.name) {
+				s.emitPairwise(op, f)
 			}
 		}
-		set.emitSum(wide)
-		for _, c := range conversions {
-			set.emitConvert(c.from, c.to)
+		if f.quotient != nil {
+			s.emitQuotient(f)
+		}
+		if f.sum != nil {
+			s.emitSum(f)
 		}
 	}
-	build.Generate()
+
+	s.emitSum(wide)
+	for _, c := range conversions {
+		s.emitConvert(c.from, c.to)
+	}
 }

@@ -13,10 +13,14 @@ type step struct {
 	avx512Only bool       // has no AVX2 equivalent
 	exact      bool       // the result is one of the operands: no rounding
 	constants  []Constant // broadcast before the loop
-	// emit emits x ∘ y, where y is a register or a memory operand.
-	emit func(s isa, consts constants, x reg.VecVirtual, y Op) reg.VecVirtual
+	emit       emitFunc
 }
 
+// An emitFunc emits x ∘ y and returns the register that holds the result. It may overwrite x. y is
+// a register or a memory operand.
+type emitFunc func(s isa, consts constants, x reg.VecVirtual, y Op) reg.VecVirtual
+
+// The formats whose lanes are float32 and float64.
 var (
 	single = []string{"Float32", "F16", "BF16"}
 	double = []string{"Float64"}
@@ -70,7 +74,7 @@ var steps = []step{
 }
 
 // plain returns an emit function for a single instruction.
-func plain(instruction func(ops ...Op)) func(isa, constants, reg.VecVirtual, Op) reg.VecVirtual {
+func plain(instruction func(ops ...Op)) emitFunc {
 	return func(_ isa, _ constants, x reg.VecVirtual, y Op) reg.VecVirtual {
 		instruction(y, x, x)
 		return x
@@ -86,8 +90,9 @@ const (
 
 // extreme32 returns an emit function for min or max of float32 lanes. VMIN and VMAX return their
 // second operand when both are zero, so the AVX2 code computes both operand orders and merges the
-// sign bits with join, which leaves other results unchanged. NaNs are blended in last.
-func extreme32(pick, join func(ops ...Op), choice U8) func(isa, constants, reg.VecVirtual, Op) reg.VecVirtual {
+// sign bits with join, which leaves other results unchanged: OR prefers -0, and AND prefers +0.
+// AVX-512 needs only VRANGE with the immediate choice. NaNs are blended in last.
+func extreme32(pick, join func(ops ...Op), choice U8) emitFunc {
 	return func(s isa, consts constants, x reg.VecVirtual, y Op) reg.VecVirtual {
 		y = register(s, y)
 		if s == avx512 {
@@ -97,7 +102,9 @@ func extreme32(pick, join func(ops ...Op), choice U8) func(isa, constants, reg.V
 			VMOVAPS(consts[nan32], nan, x)
 			return x
 		}
-		r, nan := s.vector(), s.vector()
+
+		r := s.vector()
+		nan := s.vector()
 		VCMPPS(unordered, y, x, nan)
 		pick(y, x, r)
 		pick(x, y, x)
@@ -108,7 +115,7 @@ func extreme32(pick, join func(ops ...Op), choice U8) func(isa, constants, reg.V
 }
 
 // extreme64 is extreme32 for float64 lanes.
-func extreme64(pick, join func(ops ...Op), choice U8) func(isa, constants, reg.VecVirtual, Op) reg.VecVirtual {
+func extreme64(pick, join func(ops ...Op), choice U8) emitFunc {
 	return func(s isa, consts constants, x reg.VecVirtual, y Op) reg.VecVirtual {
 		y = register(s, y)
 		if s == avx512 {
@@ -118,7 +125,9 @@ func extreme64(pick, join func(ops ...Op), choice U8) func(isa, constants, reg.V
 			VMOVAPD(consts[nan64], nan, x)
 			return x
 		}
-		r, nan := s.vector(), s.vector()
+
+		r := s.vector()
+		nan := s.vector()
 		VCMPPD(unordered, y, x, nan)
 		pick(y, x, r)
 		pick(x, y, x)
