@@ -30,14 +30,16 @@ type Device struct {
 	DelayPolls int
 	// BlockUploads, if not nil, blocks copies from the host until it is closed.
 	BlockUploads chan struct{}
+
 	// Reductions counts the reductions except for Or, which the peer-access test uses.
+	Reductions atomic.Int64
 	// HostTransferBytes counts the bytes copied between the host and the device.
-	Reductions, HostTransferBytes atomic.Int64
+	HostTransferBytes atomic.Int64
 
 	name        string
 	allocations []*allocation // guarded by allocationsMu
 	open        atomic.Int64  // open streams, imports and host registrations
-	posted      atomic.Int64
+	started     atomic.Int64  // operations that the streams have started, for FailAfter
 	lost        atomic.Bool
 }
 
@@ -61,6 +63,40 @@ type allocation struct {
 	imports         int // guarded by allocationsMu
 }
 
+// newAllocation returns size bytes of poisoned memory.
+func newAllocation(size int) (*allocation, error) {
+	fd, err := unix.MemfdCreate("device", unix.MFD_CLOEXEC)
+	if err != nil {
+		return nil, err
+	}
+	if err := unix.Ftruncate(fd, int64(size)); err != nil {
+		return nil, errors.Join(err, unix.Close(fd))
+	}
+
+	a := &allocation{fd: fd}
+	a.id.Store(lastID.Add(1))
+	a.protected, err = unix.Mmap(fd, 0, size, unix.PROT_NONE, unix.MAP_SHARED)
+	if err != nil {
+		return nil, err
+	}
+	a.data, err = unix.Mmap(fd, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	if err != nil {
+		return nil, err
+	}
+
+	for off := 0; off < size; off += len(poison) {
+		copy(a.data[off:], poison)
+	}
+	return a, nil
+}
+
+// address returns the device address of a.
+func (a *allocation) address() uintptr { return mem.Bytes(a.protected).Address() }
+
+func (a *allocation) unmap() error {
+	return errors.Join(unix.Munmap(a.protected), unix.Munmap(a.data), unix.Close(a.fd))
+}
+
 // poison is the initial content of device memory.
 var poison = bytes.Repeat([]byte{0xa5}, 1<<16)
 
@@ -82,28 +118,16 @@ func (d *Device) Alloc(n int) (mem.Memory, error) {
 	if d.OutOfMemory {
 		return mem.Memory{}, fmt.Errorf("%v: out of memory", d)
 	}
-	fd, err := unix.MemfdCreate("device", unix.MFD_CLOEXEC)
+	a, err := newAllocation(max(n, 1)) // a mapping cannot be empty
 	if err != nil {
 		return mem.Memory{}, err
 	}
-	size := max(n, 1)
-	if err := unix.Ftruncate(fd, int64(size)); err != nil {
-		return mem.Memory{}, errors.Join(err, unix.Close(fd))
-	}
-	a := &allocation{fd: fd}
-	a.id.Store(lastID.Add(1))
-	if a.protected, err = unix.Mmap(fd, 0, size, unix.PROT_NONE, unix.MAP_SHARED); err != nil {
-		return mem.Memory{}, err
-	}
-	if a.data, err = unix.Mmap(fd, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED); err != nil {
-		return mem.Memory{}, err
-	}
-	for off := 0; off < size; off += copy(a.data[off:], poison[:]) {
-	}
+
 	allocationsMu.Lock()
 	defer allocationsMu.Unlock()
-	allocations, d.allocations = append(allocations, a), append(d.allocations, a)
-	return mem.At(d, mem.Bytes(a.protected).Address(), n), nil
+	allocations = append(allocations, a)
+	d.allocations = append(d.allocations, a)
+	return mem.At(d, a.address(), n), nil
 }
 
 // Free releases memory from Alloc. It fails while the memory is imported.
@@ -111,19 +135,21 @@ func (d *Device) Free(m mem.Memory) error {
 	if m.Len() == 0 {
 		return nil // released by Close
 	}
+
 	allocationsMu.Lock()
 	defer allocationsMu.Unlock()
-	for _, a := range d.allocations {
-		if mem.Bytes(a.protected).Address() == m.Address() {
-			if a.imports > 0 {
-				return fmt.Errorf("%v: free: memory is still imported by another rank", d)
-			}
-			same := func(have *allocation) bool { return have == a }
-			allocations, d.allocations = slices.DeleteFunc(allocations, same), slices.DeleteFunc(d.allocations, same)
-			return a.unmap()
-		}
+	i := slices.IndexFunc(d.allocations, func(a *allocation) bool { return a.address() == m.Address() })
+	if i < 0 {
+		return fmt.Errorf("%v: free: memory was not allocated by this device", d)
 	}
-	return fmt.Errorf("%v: free: memory was not allocated by this device", d)
+	a := d.allocations[i]
+	if a.imports > 0 {
+		return fmt.Errorf("%v: free: memory is still imported by another rank", d)
+	}
+
+	d.allocations = slices.Delete(d.allocations, i, i+1)
+	allocations = slices.DeleteFunc(allocations, func(other *allocation) bool { return other == a })
+	return a.unmap()
 }
 
 // AllocationID returns the ID of the allocation that contains the start of m.
@@ -141,10 +167,6 @@ func (d *Device) Reallocate(m mem.Memory) {
 	a.id.Store(lastID.Add(1))
 }
 
-func (a *allocation) unmap() error {
-	return errors.Join(unix.Munmap(a.protected), unix.Munmap(a.data), unix.Close(a.fd))
-}
-
 // QueryEvent reports whether e, a chan struct{}, is closed.
 func (d *Device) QueryEvent(e reduce.Event) (bool, error) {
 	c, ok := e.(chan struct{})
@@ -159,32 +181,47 @@ func (d *Device) QueryEvent(e reduce.Event) (bool, error) {
 	}
 }
 
+// handleSize is the length of a handle: an address and a length of 8 bytes each.
+const handleSize = 16
+
 // Export returns a handle that holds the address and length of m.
 func (d *Device) Export(m mem.Memory) ([]byte, error) {
 	if d.NoExport {
 		return nil, errors.ErrUnsupported
 	}
-	return binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, uint64(m.Address())), uint64(m.Len())), nil
+	handle := make([]byte, handleSize)
+	binary.LittleEndian.PutUint64(handle, uint64(m.Address()))
+	binary.LittleEndian.PutUint64(handle[8:], uint64(m.Len()))
+	return handle, nil
 }
 
 // Import returns the memory identified by a handle from Export.
 func (d *Device) Import(handle []byte) (mem.Memory, func() error, error) {
-	if len(handle) != 16 {
+	if len(handle) != handleSize {
 		return mem.Memory{}, nil, errors.ErrUnsupported
 	}
-	m := mem.At(d, uintptr(binary.LittleEndian.Uint64(handle)), int(binary.LittleEndian.Uint64(handle[8:])))
+	address := uintptr(binary.LittleEndian.Uint64(handle))
+	length := int(binary.LittleEndian.Uint64(handle[8:]))
+	m := mem.At(d, address, length)
 	a, _ := find(m)
 	if a == nil {
 		return mem.Memory{}, nil, errors.ErrUnsupported
 	}
-	count := func(n int) {
-		allocationsMu.Lock()
-		defer allocationsMu.Unlock()
-		a.imports += n
-		d.open.Add(int64(n))
+
+	d.addImports(a, 1)
+	release := func() error {
+		d.addImports(a, -1)
+		return nil
 	}
-	count(1)
-	return m, func() error { count(-1); return nil }, nil
+	return m, release, nil
+}
+
+// addImports changes the number of times that d has imported a by delta.
+func (d *Device) addImports(a *allocation, delta int) {
+	allocationsMu.Lock()
+	defer allocationsMu.Unlock()
+	a.imports += delta
+	d.open.Add(int64(delta))
 }
 
 // Host returns the contents of m, which a test may read and write while no work is pending. It
@@ -203,14 +240,16 @@ func (d *Device) Host(m mem.Memory) []byte {
 	return nil
 }
 
-// find returns the allocation that contains the start of m, and m's offset in it.
+// find returns the allocation that contains the start of m, and m's offset in it. It returns nil if
+// there is none.
 func find(m mem.Memory) (a *allocation, off int) {
 	allocationsMu.Lock()
 	defer allocationsMu.Unlock()
 	for _, a := range allocations {
-		first := mem.Bytes(a.protected).Address()
-		if off := m.Address() - first; m.Address() >= first && off < uintptr(len(a.protected)) {
-			return a, int(off)
+		start := a.address()
+		end := start + uintptr(len(a.protected))
+		if start <= m.Address() && m.Address() < end {
+			return a, int(m.Address() - start)
 		}
 	}
 	return nil, 0
@@ -243,38 +282,56 @@ var registered sync.Map
 
 // RegisterHost records a registration. Like the CUDA driver, it rejects duplicates.
 func (d *Device) RegisterHost(m mem.Memory) (func() error, error) {
-	if _, held := registered.LoadOrStore(m.Address(), d); held {
+	_, duplicate := registered.LoadOrStore(m.Address(), d)
+	if duplicate {
 		return nil, fmt.Errorf("%v: host memory is already registered", d)
 	}
+
 	d.open.Add(1)
-	return func() error { d.open.Add(-1); registered.Delete(m.Address()); return nil }, nil
+	unregister := func() error {
+		d.open.Add(-1)
+		registered.Delete(m.Address())
+		return nil
+	}
+	return unregister, nil
 }
 
 // NewStream returns a stream that runs its work on a new goroutine.
 func (d *Device) NewStream() (reduce.Stream, error) {
 	d.open.Add(1)
-	s := &stream{d: d, tasks: make(chan func() error, 1<<16), done: make(chan struct{})}
+	s := &stream{
+		d:     d,
+		tasks: make(chan func() error, 1<<16), // large, so that enqueuing does not block
+		done:  make(chan struct{}),
+	}
 	go s.run()
 	return s, nil
 }
 
+// stream implements reduce.Stream. Its methods enqueue tasks, which run executes in order.
 type stream struct {
-	d         *Device
-	host      reduce.HostStream
-	tasks     chan func() error
-	done      chan struct{}
-	marks     uint64
-	polls     int
-	completed atomic.Uint64
-	failed    atomic.Pointer[error]
+	d     *Device
+	tasks chan func() error
+	done  chan struct{}     // closed when run returns
+	host  reduce.HostStream // used only by tasks
+
+	// Used only by the stream's owner.
+	marks uint64 // calls to Mark
+	polls int    // calls to Completed, for Device.DelayPolls
+
+	// Written by run and read by Completed.
+	completed atomic.Uint64         // the last marker reached
+	failed    atomic.Pointer[error] // the first error; all later tasks are skipped
 }
 
 func (s *stream) run() {
 	defer close(s.done)
 	for task := range s.tasks {
+		// A random delay exposes callers that do not wait for their work.
 		for range rand.IntN(20) {
 			runtime.Gosched()
 		}
+
 		if s.failed.Load() != nil {
 			continue
 		}
@@ -284,12 +341,16 @@ func (s *stream) run() {
 	}
 }
 
-func (s *stream) post(name string, task func()) error {
+// post enqueues an operation. It always returns nil: as on a GPU, a failure is reported later, by
+// Completed.
+func (s *stream) post(name string, operation func()) error {
 	s.tasks <- func() error {
-		if n := s.d.posted.Add(1); s.d.FailAfter > 0 && n > s.d.FailAfter || s.d.lost.Load() {
+		started := s.d.started.Add(1)
+		overLimit := s.d.FailAfter > 0 && started > s.d.FailAfter
+		if overLimit || s.d.lost.Load() {
 			return fmt.Errorf("%v: %s: %w", s.d, name, ErrLost)
 		}
-		task()
+		operation()
 		return nil
 	}
 	return nil
@@ -302,6 +363,7 @@ func (s *stream) Copy(dst, src mem.Memory) error {
 	if dst.Kind() != src.Kind() {
 		s.d.HostTransferBytes.Add(int64(dst.Len()))
 	}
+
 	return s.post("copy", func() {
 		if s.d.BlockUploads != nil && src.Kind() != mem.OnDevice {
 			<-s.d.BlockUploads
@@ -332,9 +394,11 @@ func (s *stream) postReduction(reducer *reduce.Reducer, dst mem.Memory, xs []mem
 	if onHost(dst) || slices.ContainsFunc(xs, onHost) {
 		return fmt.Errorf("%v: reduce: an operand is in host memory", s.d)
 	}
-	if !slices.Contains(reduce.Ops(), reducer.Op().Base()) || len(xs) > reduce.MaxOperands {
+	builtin := slices.Contains(reduce.Ops(), reducer.Op().Base())
+	if !builtin || len(xs) > reduce.MaxOperands {
 		return fmt.Errorf("%v: cannot run %v with %d operands: %w", s.d, reducer, len(xs), errors.ErrUnsupported)
 	}
+
 	own, err := reducer.Op().Reducer(reducer.Type())
 	if err != nil {
 		return err
@@ -342,6 +406,7 @@ func (s *stream) postReduction(reducer *reduce.Reducer, dst mem.Memory, xs []mem
 	if reducer.Op() != reduce.Or {
 		s.d.Reductions.Add(1)
 	}
+
 	xs = slices.Clone(xs)
 	return s.post("reduce", func() {
 		for i, x := range xs {
@@ -357,9 +422,13 @@ func (s *stream) Convert(dst mem.Memory, to reduce.Type, src mem.Memory, from re
 
 func (s *stream) Mark() (uint64, error) {
 	s.marks++
-	n := s.marks
-	s.tasks <- func() error { s.completed.Store(n); return nil }
-	return n, nil
+	marker := s.marks
+	// A marker is not an operation, so it does not count toward Device.FailAfter.
+	s.tasks <- func() error {
+		s.completed.Store(marker)
+		return nil
+	}
+	return marker, nil
 }
 
 // Record enqueues closing e, a chan struct{}.
@@ -375,8 +444,10 @@ func (s *stream) Completed() (uint64, error) {
 	if err := s.failed.Load(); err != nil {
 		return s.completed.Load(), *err
 	}
+
 	reached := s.completed.Load()
-	if s.polls++; s.polls <= s.d.DelayPolls {
+	s.polls++
+	if s.polls <= s.d.DelayPolls {
 		return 0, nil
 	}
 	return reached, nil

@@ -33,15 +33,16 @@ func (t *gpuDirectTransport) Caps() transport.Caps {
 // Register registers a mapping of the file that backs a fake GPU's buffer. Offsets are relative to the
 // file position.
 func (t *gpuDirectTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
-	d, ok := m.Device().(mem.DMABufExporter)
+	exporter, ok := m.Device().(mem.DMABufExporter)
 	if !ok {
 		return t.Transport.Register(m)
 	}
-	fd, off, err := d.ExportDMABuf(m)
+	fd, off, err := exporter.ExportDMABuf(m)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %v cannot export memory: %w", transport.ErrNotSupported, d, err)
+		return nil, fmt.Errorf("%w: %v cannot export memory: %w", transport.ErrNotSupported, exporter, err)
 	}
 	defer unix.Close(fd)
+
 	start, err := unix.Seek(fd, 0, io.SeekCurrent)
 	if err != nil {
 		return nil, err
@@ -50,11 +51,12 @@ func (t *gpuDirectTransport) Register(m mem.Memory) (transport.MemoryRegion, err
 	if err != nil {
 		return nil, err
 	}
+
 	inner, err := t.Transport.Register(mem.Bytes(mapping[off:]))
 	if err != nil {
 		return nil, errors.Join(err, unix.Munmap(mapping))
 	}
-	return &gpuDirectRegion{inner, m, mapping}, nil
+	return &gpuDirectRegion{MemoryRegion: inner, device: m, mapping: mapping}, nil
 }
 
 func (t *gpuDirectTransport) Listen(ctx context.Context) (transport.Listener, error) {
@@ -67,9 +69,11 @@ func (t *gpuDirectTransport) Dial(ctx context.Context, addr string, peer transpo
 	return gpuDirectConn{c}, err
 }
 
+// gpuDirectRegion presents the inner transport's registration of a host mapping as one of device
+// memory.
 type gpuDirectRegion struct {
 	transport.MemoryRegion
-	m       mem.Memory
+	device  mem.Memory
 	mapping []byte
 }
 
@@ -77,7 +81,7 @@ func (r *gpuDirectRegion) Close() error {
 	return errors.Join(r.MemoryRegion.Close(), unix.Munmap(r.mapping))
 }
 
-func (r *gpuDirectRegion) Memory() mem.Memory { return r.m }
+func (r *gpuDirectRegion) Memory() mem.Memory { return r.device }
 
 type gpuDirectListener struct{ transport.Listener }
 
@@ -91,6 +95,7 @@ type gpuDirectConn struct{ transport.Conn }
 func (c gpuDirectConn) PostSend(r transport.Request) error { return c.Conn.PostSend(unwrapRegion(r)) }
 func (c gpuDirectConn) PostRecv(r transport.Request) error { return c.Conn.PostRecv(unwrapRegion(r)) }
 
+// unwrapRegion returns r with a region that the inner transport recognizes.
 func unwrapRegion(r transport.Request) transport.Request {
 	if region, ok := r.Region.(*gpuDirectRegion); ok {
 		r.Region = region.MemoryRegion

@@ -41,17 +41,23 @@ type comparison struct {
 	got, want reduce.Kernel
 }
 
+// misalignments returns the offsets in bytes at which operands are tested: aligned for vectors,
+// aligned only for elements, and not aligned at all.
+func (c comparison) misalignments() []int { return []int{0, c.typ.Size(), 1} }
+
 func (c comparison) run(v *values) error {
-	for _, start := range []int{0, c.typ.Size(), 1} {
+	for _, start := range c.misalignments() {
 		for n := range maxLength + 1 {
 			if err := c.checkAliasing(v.mixed(n), v.mixed(n), start); err != nil {
 				return err
 			}
 		}
+
 		a, b := v.pairs()
 		if err := c.checkAliasing(a, b, start); err != nil {
 			return fmt.Errorf("special values: %w", err)
 		}
+
 		if err := c.checkAliasing(v.random(1<<12), v.random(1<<12), start); err != nil {
 			return fmt.Errorf("random bits: %w", err)
 		}
@@ -63,28 +69,39 @@ func (c comparison) run(v *values) error {
 func (c comparison) checkAliasing(a, b []byte, start int) error {
 	want := make([]byte, len(a))
 	c.want(want, a, b)
+
 	for _, alias := range []string{"neither", "a", "b"} {
-		pa, pb, dst := newGuardedBuffer(a, start), newGuardedBuffer(b, start), newGuardedBuffer(make([]byte, len(a)), start)
-		switch alias {
-		case "a":
-			dst = pa
-		case "b":
-			dst = pb
-		}
-		c.got(dst.bytes(), pa.bytes(), pb.bytes())
-		err := c.diff(dst.bytes(), want, a, b)
-		switch {
-		case err != nil:
-		case !dst.intact() || !pa.intact() || !pb.intact():
-			err = fmt.Errorf("wrote outside dst")
-		case alias != "a" && !bytes.Equal(pa.bytes(), a):
-			err = fmt.Errorf("wrote to a")
-		case alias != "b" && !bytes.Equal(pb.bytes(), b):
-			err = fmt.Errorf("wrote to b")
-		}
-		if err != nil {
+		if err := c.checkCall(want, a, b, start, alias); err != nil {
 			return fmt.Errorf("%d elements, start +%d bytes, dst is %s: %w", len(a)/c.typ.Size(), start, alias, err)
 		}
+	}
+	return nil
+}
+
+// checkCall calls the kernel once, on guarded copies of a and b. alias names the one that is dst.
+func (c comparison) checkCall(want, a, b []byte, start int, alias string) error {
+	guardedA := newGuardedBuffer(a, start)
+	guardedB := newGuardedBuffer(b, start)
+	dst := newGuardedBuffer(make([]byte, len(a)), start)
+	switch alias {
+	case "a":
+		dst = guardedA
+	case "b":
+		dst = guardedB
+	}
+
+	c.got(dst.bytes(), guardedA.bytes(), guardedB.bytes())
+
+	if err := c.diff(dst.bytes(), want, a, b); err != nil {
+		return err
+	}
+	switch {
+	case !dst.intact() || !guardedA.intact() || !guardedB.intact():
+		return fmt.Errorf("wrote outside dst")
+	case alias != "a" && !bytes.Equal(guardedA.bytes(), a):
+		return fmt.Errorf("wrote to a")
+	case alias != "b" && !bytes.Equal(guardedB.bytes(), b):
+		return fmt.Errorf("wrote to b")
 	}
 	return nil
 }
@@ -94,18 +111,34 @@ func (c comparison) diff(got, want []byte, operands ...[]byte) error {
 	if bytes.Equal(got, want) {
 		return nil
 	}
-	exact := c.op == reduce.Min || c.op == reduce.Max
-	part := c.typ.Component()
+
+	part := c.typ.Component() // complex numbers are compared one part at a time
 	for i := range len(got) / part.Size() {
-		g, w := bitsAt(part, got, i), bitsAt(part, want, i)
-		if g == w || !exact && isNaN(part, g) && isNaN(part, w) {
+		gotBits := bitsAt(part, got, i)
+		wantBits := bitsAt(part, want, i)
+		if c.equivalent(gotBits, wantBits) {
 			continue
 		}
+
 		var inputs []uint64
 		for _, x := range operands {
 			inputs = append(inputs, bitsAt(part, x, i))
 		}
-		return fmt.Errorf("element %d: %#x gave %#x, want %#x", i*part.Size()/c.typ.Size(), inputs, g, w)
+		element := i * part.Size() / c.typ.Size()
+		return fmt.Errorf("element %d: %#x gave %#x, want %#x", element, inputs, gotBits, wantBits)
 	}
 	return nil
+}
+
+// equivalent reports whether two results are equal, or are NaNs whose bits the operator does not
+// specify.
+func (c comparison) equivalent(got, want uint64) bool {
+	if got == want {
+		return true
+	}
+	if c.op == reduce.Min || c.op == reduce.Max {
+		return false // they return the canonical NaN
+	}
+	part := c.typ.Component()
+	return isNaN(part, got) && isNaN(part, want)
 }

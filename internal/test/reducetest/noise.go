@@ -14,7 +14,9 @@ var noise = sync.OnceValue(func() []float32 {
 	random := rand.New(rand.NewPCG(1, 7))
 	x := make([]float32, 200_003) // prime, so that chunks of a message differ
 	for i := range x {
-		x[i] = float32(random.NormFloat64()) * float32(uint(1)<<random.UintN(20))
+		value := float32(random.NormFloat64())
+		scale := float32(uint(1) << random.UintN(20))
+		x[i] = value * scale
 	}
 	return x
 })
@@ -22,10 +24,15 @@ var noise = sync.OnceValue(func() []float32 {
 // Noise returns n deterministic pseudorandom values for a rank. Their magnitudes vary so widely
 // that a sum across ranks depends on the reduction order.
 func Noise(rank, n int) []float32 {
-	all := noise()
+	// Each rank starts at a different place in the table and wraps around at its end.
+	const rankStride = 10_007
+	table := noise()
+	start := rank * rankStride % len(table)
+
 	x := make([]float32, n)
-	for i := copy(x, all[rank*10_007%len(all):]); i < n; {
-		i += copy(x[i:], all)
+	filled := copy(x, table[start:])
+	for filled < n {
+		filled += copy(x[filled:], table)
 	}
 	return x
 }
@@ -33,19 +40,23 @@ func Noise(rank, n int) []float32 {
 // SumOfNoise returns the sum of all ranks' Noise, in rank order. The result is cached and must not
 // be modified.
 func SumOfNoise(ranks, n int) []float32 {
-	once, _ := sums.LoadOrStore([2]int{ranks, n}, sync.OnceValue(func() []float32 {
-		sum := Noise(0, n)
-		for rank := 1; rank < ranks; rank++ {
-			for i, v := range Noise(rank, n) {
-				sum[i] += v
-			}
-		}
-		return sum
-	}))
-	return once.(func() []float32)()
+	// The cache holds functions, so that ranks that ask at the same time share one computation.
+	compute := sync.OnceValue(func() []float32 { return sumOfNoise(ranks, n) })
+	cached, _ := sums.LoadOrStore([2]int{ranks, n}, compute)
+	return cached.(func() []float32)()
 }
 
 var sums sync.Map // cache of SumOfNoise, keyed by ranks and n
+
+func sumOfNoise(ranks, n int) []float32 {
+	sum := Noise(0, n)
+	for rank := 1; rank < ranks; rank++ {
+		for i, v := range Noise(rank, n) {
+			sum[i] += v
+		}
+	}
+	return sum
+}
 
 // SameBits reports whether a and b are bitwise equal. It is fast even under the race detector.
 func SameBits(a, b []float32) bool { return bytes.Equal(mem.Of(a).Bytes(), mem.Of(b).Bytes()) }

@@ -3,7 +3,6 @@ package reducetest
 import (
 	"bytes"
 	"fmt"
-	"slices"
 	"testing"
 
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
@@ -12,15 +11,20 @@ import (
 
 // Ops returns the built-in operators that support typ, including the Narrow and Wide forms that
 // change the accumulator type.
-func Ops(typ reduce.Type) (all []reduce.Op) {
+func Ops(typ reduce.Type) []reduce.Op {
+	var all []reduce.Op
 	for _, op := range reduce.Ops() {
-		for _, variant := range []reduce.Op{op, op.Narrow(), op.Wide()} {
-			if op.Supports(typ) && (variant == op || variant.Accumulator(typ) != op.Accumulator(typ)) {
-				all = append(all, variant)
+		if !op.Supports(typ) {
+			continue
+		}
+		all = append(all, op)
+		for _, form := range []reduce.Op{op.Narrow(), op.Wide()} {
+			if form.Accumulator(typ) != op.Accumulator(typ) {
+				all = append(all, form)
 			}
 		}
 	}
-	return slices.Compact(all)
+	return all
 }
 
 // RunReducer runs a subtest that compares got, an implementation of reduce.Reducer.Reduce for op on
@@ -38,7 +42,13 @@ func RunReducer(t *testing.T, name string, op reduce.Op, typ reduce.Type,
 		if err != nil {
 			t.Fatal(err)
 		}
-		c := reducerCheck{comparison: comparison{op: op, typ: typ}, got: got, want: want, values: newValues(typ, testenv.Rand(t))}
+		c := reducerCheck{
+			comparison: comparison{op: op, typ: typ},
+			got:        got,
+			want:       want,
+			values:     newValues(typ, testenv.Rand(t)),
+		}
+
 		for _, count := range counts {
 			c.generate(count)
 			for n := range maxLength + 1 {
@@ -47,7 +57,10 @@ func RunReducer(t *testing.T, name string, op reduce.Op, typ reduce.Type,
 				}
 			}
 		}
-		if err := c.checkRandom(c.repeat(17_001)); err != nil {
+
+		const severalTiles = 17_001 // bytes; a Reducer's tiles have at most 8 KiB
+		n := c.repeat(severalTiles)
+		if err := c.checkRandom(n); err != nil {
 			t.Errorf("%v on %v: %v", op, typ, err)
 		}
 	})
@@ -65,15 +78,21 @@ type reducerCheck struct {
 // generate creates count operands of maxLength elements and the expected results. Shorter tests use
 // prefixes of them.
 func (c *reducerCheck) generate(count int) {
-	c.operands, c.results = nil, map[int][]byte{}
+	c.operands = nil
 	for range count {
 		c.operands = append(c.operands, c.values.summands(maxLength))
 	}
-	for _, ranks := range []int{0, count + 2} {
+
+	c.results = map[int][]byte{}
+	for _, ranks := range []int{0, c.finalRanks()} {
 		c.results[ranks] = make([]byte, len(c.operands[0]))
 		c.want(c.results[ranks], ranks, c.operands...)
 	}
 }
+
+// finalRanks returns the ranks argument for a final result. It differs from the number of operands,
+// so that dividing by the wrong one is noticed.
+func (c *reducerCheck) finalRanks() int { return len(c.operands) + 2 }
 
 // repeat extends the operands and results to at least n bytes by repeating them, and returns the
 // new number of elements.
@@ -90,10 +109,16 @@ func (c *reducerCheck) repeat(n int) int {
 
 // checkRandom checks the first n elements with random alignment and aliasing.
 func (c *reducerCheck) checkRandom(n int) error {
+	random := c.values.rand
 	count := len(c.operands)
-	ranks := (count + 2) * c.values.rand.IntN(2)
-	start := []int{0, c.typ.Size(), 1}[c.values.rand.IntN(3)]
-	alias := c.values.rand.IntN(count + 1)
+	ranks := 0
+	if final := random.IntN(2) == 1; final {
+		ranks = c.finalRanks()
+	}
+	starts := c.misalignments()
+	start := starts[random.IntN(len(starts))]
+	alias := random.IntN(count + 1)
+
 	if err := c.check(n*c.typ.Size(), start, alias, ranks); err != nil {
 		return fmt.Errorf("%d elements of %d operands, start +%d bytes, dst is operand %d, %d ranks: %w",
 			n, count, start, alias, ranks, err)
@@ -105,21 +130,25 @@ func (c *reducerCheck) checkRandom(n int) error {
 // alias is out of range.
 func (c *reducerCheck) check(n, start, alias, ranks int) error {
 	dst := newGuardedBuffer(make([]byte, n), start)
-	var all []guardedBuffer
+	var inputs []guardedBuffer
 	var xs [][]byte
 	for i, x := range c.operands {
 		g := newGuardedBuffer(x[:n], start)
 		if i == alias {
 			dst = g
 		}
-		all, xs = append(all, g), append(xs, g.bytes())
+		inputs = append(inputs, g)
+		xs = append(xs, g.bytes())
 	}
+
 	c.got(dst.bytes(), ranks, xs...)
+
 	if !dst.intact() {
 		return fmt.Errorf("wrote outside dst")
 	}
-	for i, g := range all {
-		if !g.intact() || i != alias && !bytes.Equal(g.bytes(), c.operands[i][:n]) {
+	for i, g := range inputs {
+		overwritten := i != alias && !bytes.Equal(g.bytes(), c.operands[i][:n])
+		if overwritten || !g.intact() {
 			return fmt.Errorf("wrote to operand %d", i)
 		}
 	}

@@ -11,17 +11,31 @@ import (
 type values struct {
 	typ     reduce.Type // the element type, or its component type if it is complex
 	parts   int         // values of typ per element
-	special []uint64
+	special []uint64    // bits of the edge cases of typ
 	rand    *rand.Rand
 }
 
 func newValues(typ reduce.Type, random *rand.Rand) *values {
 	part := typ.Component()
-	return &values{typ: part, parts: typ.Size() / part.Size(), special: special(part), rand: random}
+	return &values{
+		typ:     part,
+		parts:   typ.Size() / part.Size(),
+		special: special(part),
+		rand:    random,
+	}
 }
 
 // layout is the number of fraction and exponent bits of a floating point type.
 type layout struct{ fraction, exponent int }
+
+// signBit returns the mask of the sign. The bits below it sort like the magnitudes.
+func (l layout) signBit() uint64 { return 1 << (l.fraction + l.exponent) }
+
+// bias returns the exponent field of 1.0.
+func (l layout) bias() uint64 { return 1<<(l.exponent-1) - 1 }
+
+// infinity returns the bits of +Inf: the largest exponent and a zero fraction.
+func (l layout) infinity() uint64 { return (1<<l.exponent - 1) << l.fraction }
 
 var layouts = map[reduce.Type]layout{
 	reduce.F16:     {10, 5},
@@ -31,33 +45,48 @@ var layouts = map[reduce.Type]layout{
 }
 
 // special returns the bit patterns of the edge cases of typ.
-func special(typ reduce.Type) (bits []uint64) {
-	l, float := layouts[typ]
-	sign := uint64(1) << (8*typ.Size() - 1)
+func special(typ reduce.Type) []uint64 {
 	if typ == reduce.Bool {
 		return []uint64{0, 1}
 	}
-	if !float {
-		return []uint64{0, 1, 2, 3, 0x55, sign - 1, sign, sign + 1, 2*sign - 1, 2*sign - 2}
+	if l, isFloat := layouts[typ]; isFloat {
+		return specialFloats(l)
 	}
-	unit := uint64(1) << l.fraction
-	infinity := (uint64(1)<<l.exponent - 1) * unit
-	one := (uint64(1)<<(l.exponent-1) - 1) * unit
+
+	sign := uint64(1) << (8*typ.Size() - 1)
+	return []uint64{
+		0, 1, 2, 3, 0x55,
+		sign - 1, sign, sign + 1, // around the signed overflow
+		2*sign - 1, 2*sign - 2, // -1 and -2, or the largest unsigned values
+	}
+}
+
+// specialFloats returns the bit patterns of the edge cases of a floating-point type, in both signs.
+func specialFloats(l layout) []uint64 {
+	unit := uint64(1) << l.fraction // the lowest bit of the exponent
+	infinity := l.infinity()
+	one := l.bias() * unit
+
+	var bits []uint64
 	for _, magnitude := range []uint64{
 		0, 1, unit / 2, unit - 1, unit, // zero, subnormals, the smallest normal
 		one, one + 1, one + unit, // 1, its successor, 2
 		infinity - unit, infinity - 1, infinity, // large, the largest, infinity
 		infinity + 1, infinity + unit/2, infinity + unit - 1, // signaling NaN, quiet NaNs
 	} {
-		bits = append(bits, magnitude, magnitude|sign)
+		bits = append(bits, magnitude, magnitude|l.signBit())
 	}
 	return bits
 }
 
 // isNaN reports whether bits are a NaN of typ.
 func isNaN(typ reduce.Type, bits uint64) bool {
-	l, float := layouts[typ]
-	return float && bits&(1<<(l.fraction+l.exponent)-1) > (1<<l.exponent-1)<<l.fraction
+	l, isFloat := layouts[typ]
+	if !isFloat {
+		return false
+	}
+	magnitude := bits & (l.signBit() - 1)
+	return magnitude > l.infinity()
 }
 
 // random returns n elements with random bits. Bool elements are 0 or 1.
@@ -77,7 +106,8 @@ func (v *values) mixed(n int) []byte {
 	b := v.random(n)
 	for i := range n * v.parts {
 		if v.rand.IntN(4) == 0 {
-			putBits(v.typ, b, i, v.special[v.rand.IntN(len(v.special))])
+			edgeCase := v.special[v.rand.IntN(len(v.special))]
+			putBits(v.typ, b, i, edgeCase)
 		}
 	}
 	return b
@@ -87,12 +117,17 @@ func (v *values) mixed(n int) []byte {
 // so that all their bits affect a sum.
 func (v *values) summands(n int) []byte {
 	b := v.mixed(n)
-	l, float := layouts[v.typ]
+	l, isFloat := layouts[v.typ]
+	if !isFloat {
+		return b
+	}
+
 	for i := range n * v.parts {
-		if float && v.rand.IntN(2) == 0 {
-			one := uint64(1)<<(l.exponent-1) - 1
-			sign := v.rand.Uint64N(2) << (l.fraction + l.exponent)
-			putBits(v.typ, b, i, sign|(one+v.rand.Uint64N(4))<<l.fraction|v.rand.Uint64N(1<<l.fraction))
+		if v.rand.IntN(2) == 0 {
+			sign := v.rand.Uint64N(2) * l.signBit()
+			exponent := l.bias() + v.rand.Uint64N(4)
+			fraction := v.rand.Uint64N(1 << l.fraction)
+			putBits(v.typ, b, i, sign|exponent<<l.fraction|fraction)
 		}
 	}
 	return b
@@ -101,7 +136,8 @@ func (v *values) summands(n int) []byte {
 // pairs returns all pairs of special values.
 func (v *values) pairs() (a, b []byte) {
 	n := len(v.special)
-	a, b = make([]byte, n*n*v.typ.Size()), make([]byte, n*n*v.typ.Size())
+	a = make([]byte, n*n*v.typ.Size())
+	b = make([]byte, n*n*v.typ.Size())
 	for i := range n * n {
 		putBits(v.typ, a, i, v.special[i/n])
 		putBits(v.typ, b, i, v.special[i%n])
