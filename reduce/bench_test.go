@@ -2,6 +2,7 @@ package reduce_test
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/ringo-ccl/ringo/reduce"
@@ -12,7 +13,12 @@ var sizes = []struct {
 	name  string
 	bytes int
 }{
-	{"32K", 32 << 10}, {"256K", 256 << 10}, {"1M", 1 << 20}, {"8M", 8 << 20}, {"64M", 64 << 20}, {"256M", 256 << 20},
+	{"32K", 32 << 10},
+	{"256K", 256 << 10},
+	{"1M", 1 << 20},
+	{"8M", 8 << 20},
+	{"64M", 64 << 20},
+	{"256M", 256 << 20},
 }
 
 // benchA and benchB are page-aligned operands of the largest size, shared by all benchmarks.
@@ -20,10 +26,15 @@ var benchA, benchB []byte
 
 func operands(n int) (a, b []byte) {
 	if benchA == nil {
-		most := sizes[len(sizes)-1].bytes
-		benchA, benchB = make([]byte, most), make([]byte, most)
-		for i := 0; i < most; i += 4096 {
-			benchA[i], benchB[i] = 0, 0 // fault the pages in
+		const pageSize = 4096
+		largest := sizes[len(sizes)-1].bytes
+		benchA = make([]byte, largest)
+		benchB = make([]byte, largest)
+
+		// Fault the pages in before anything is timed.
+		for i := 0; i < largest; i += pageSize {
+			benchA[i] = 0
+			benchB[i] = 0
 		}
 	}
 	return benchA[:n], benchB[:n]
@@ -49,33 +60,38 @@ func BenchmarkSumFloat32(b *testing.B) {
 // result.
 func BenchmarkReducer(b *testing.B) {
 	for _, typ := range []reduce.Type{reduce.F16, reduce.BF16, reduce.Float32} {
-		r, _ := reduce.Sum.Reducer(typ)
-		k, _ := reduce.Sum.Kernel(typ)
 		for _, size := range []int{16 << 10, 1 << 20} {
 			for _, count := range []int{2, 4} {
-				all, _ := operands((count + 1) * size)
-				dst, xs := all[:size], [][]byte{}
-				for i := range count {
-					xs = append(xs, all[(i+1)*size:][:size])
-				}
-				run := func(name string, do func()) {
-					b.Run(fmt.Sprintf("%v/%dK/%d/%s", typ, size>>10, count, name), func(b *testing.B) {
-						b.SetBytes(int64(size))
-						for b.Loop() {
-							do()
-						}
-					})
-				}
-				run("reducer", func() { r.Reduce(dst, 0, xs...) })
-				run("pairs", func() {
-					k(dst, xs[0], xs[1])
-					for _, x := range xs[2:] {
-						k(dst, dst, x)
-					}
-				})
+				benchmarkSum(b, typ, size, count)
 			}
 		}
 	}
+}
+
+// benchmarkSum sums count inputs of size bytes in both ways.
+func benchmarkSum(b *testing.B, typ reduce.Type, size, count int) {
+	reducer, _ := reduce.Sum.Reducer(typ)
+	kernel, _ := reduce.Sum.Kernel(typ)
+
+	memory, _ := operands((count + 1) * size)
+	buffers := slices.Collect(slices.Chunk(memory, size))
+	dst, xs := buffers[0], buffers[1:]
+
+	run := func(name string, sum func()) {
+		b.Run(fmt.Sprintf("%v/%dK/%d/%s", typ, size>>10, count, name), func(b *testing.B) {
+			b.SetBytes(int64(size))
+			for b.Loop() {
+				sum()
+			}
+		})
+	}
+	run("reducer", func() { reducer.Reduce(dst, 0, xs...) })
+	run("pairs", func() {
+		kernel(dst, xs[0], xs[1])
+		for _, x := range xs[2:] {
+			kernel(dst, dst, x)
+		}
+	})
 }
 
 // BenchmarkKernels runs each kernel in place on operands that fit in the L2 cache.

@@ -3,6 +3,7 @@ package reduce_test
 import (
 	"bytes"
 	"math"
+	"math/rand/v2"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -15,45 +16,67 @@ import (
 // TestConversions compares the assembly conversions with the portable ones, ignoring NaN payloads.
 func TestConversions(t *testing.T) {
 	random := testenv.Rand(t)
-	guard := bytes.Repeat([]byte{0xa5}, 64)
 	for from := range reduce.Int128 + 1 {
 		for to := range reduce.Int128 + 1 {
-			all := reduce.Conversions(to, from)
 			for n := range 300 {
-				start, factor := random.IntN(2), []float64{1, 0.3, math.NaN()}[random.IntN(3)]
-				src := make([]byte, start+n*from.Size())
-				for i := range src {
-					src[i] = byte(random.Uint32())
-				}
-				want := make([]byte, n*to.Size())
-				for i, convert := range all {
-					got := append(make([]byte, start+len(want)), guard...)
-					dst := got[start:][:len(want)]
-					if i == 0 {
-						dst = want
-					}
-					convert(dst, src[start:], factor)
-					assert.True(t, sameNumbers(to, dst, want), "%d elements of %v to %v, factor %v, variant %d", n, from, to, factor, i)
-					assert.Equal(t, guard, got[start+len(want):], "wrote past the end")
-				}
+				checkConversions(t, random, to, from, n)
 			}
 		}
 	}
 }
 
+// checkConversions converts n random elements with every implementation, if the types have any.
+func checkConversions(t *testing.T, random *rand.Rand, to, from reduce.Type, n int) {
+	misalignment := random.IntN(2)
+	factors := []float64{1, 0.3, math.NaN()}
+	factor := factors[random.IntN(len(factors))]
+	src := randomBytes(random, misalignment+n*from.Size())[misalignment:]
+
+	guard := bytes.Repeat([]byte{0xa5}, 64)
+	want := make([]byte, n*to.Size())
+	end := misalignment + len(want)
+	for i, convert := range reduce.Conversions(to, from) {
+		if portable := i == 0; portable {
+			convert(want, src, factor)
+			continue
+		}
+
+		buffer := append(make([]byte, end), guard...)
+		got := buffer[misalignment:end]
+		convert(got, src, factor)
+		assert.True(t, sameNumbers(to, got, want), "%d elements of %v to %v, factor %v, variant %d", n, from, to, factor, i)
+		assert.Equal(t, guard, buffer[end:], "wrote past the end")
+	}
+}
+
+func randomBytes(random *rand.Rand, n int) []byte {
+	b := make([]byte, n)
+	for i := range b {
+		b[i] = byte(random.Uint32())
+	}
+	return b
+}
+
 // TestHalfConversionBoundaries widens every half-precision value and narrows every float32 that is at
 // or next to a tie.
 func TestHalfConversionBoundaries(t *testing.T) {
-	halves, singles := make([]uint16, 1<<16), make([]uint32, 0, 3<<20)
+	halves := make([]uint16, 1<<16)
 	for i := range halves {
 		halves[i] = uint16(i)
 	}
+
+	// Narrowing drops at least 13 bits, so every tie is among the multiples of 2^12.
+	singles := make([]uint32, 0, 3<<20)
 	for i := range uint32(1 << 20) {
-		singles = append(singles, i<<12-1, i<<12, i<<12+1)
+		bits := i << 12
+		singles = append(singles, bits-1, bits, bits+1)
 	}
+
 	compare := func(to, from reduce.Type, src []byte) {
-		all, size := reduce.Conversions(to, from), len(src)/from.Size()*to.Size()
-		want, got := make([]byte, size), make([]byte, size)
+		all := reduce.Conversions(to, from)
+		size := len(src) / from.Size() * to.Size()
+		want := make([]byte, size)
+		got := make([]byte, size)
 		all[0](want, src, 1)
 		for i, convert := range all[1:] {
 			convert(got, src, 1)
@@ -71,21 +94,26 @@ func sameNumbers(t reduce.Type, a, b []byte) bool {
 	if bytes.Equal(a, b) {
 		return true
 	}
-	x, y := make([]float32, len(a)/t.Size()), make([]float32, len(a)/t.Size())
 	if t != reduce.F16 && t != reduce.BF16 && t != reduce.Float32 {
-		return false
+		return false // only these types have assembly conversions
 	}
+
+	x := make([]float32, len(a)/t.Size())
+	y := make([]float32, len(x))
 	widen := reduce.Conversions(reduce.Float32, t)[0]
 	widen(mem.Of(x).Bytes(), a, 1)
 	widen(mem.Of(y).Bytes(), b, 1)
+
 	for i := range x {
-		if math.Float32bits(x[i]) != math.Float32bits(y[i]) && (x[i] == x[i] || y[i] == y[i]) {
+		bothNaN := isNaN(x[i]) && isNaN(y[i])
+		if math.Float32bits(x[i]) != math.Float32bits(y[i]) && !bothNaN {
 			return false
 		}
 	}
 	return true
 }
 
+// converted returns the result of reduce.Convert on xs.
 func converted[To, From reduce.Number](factor float64, xs ...From) []To {
 	dst := make([]To, len(xs))
 	reduce.Convert(mem.Of(dst).Bytes(), reduce.TypeOf[To](), mem.Of(xs).Bytes(), reduce.TypeOf[From](), factor)
@@ -102,6 +130,7 @@ func TestRoundsFloat64Once(t *testing.T) {
 			middle := (h.decode(bits) + h.decode(bits+1)) / 2
 			xs = append(xs, middle, -math.Nextafter(middle, 0), math.Nextafter(middle, math.Inf(1)))
 		}
+
 		got := make([]uint16, len(xs))
 		reduce.Convert(mem.Of(got).Bytes(), typ, mem.Of(xs).Bytes(), reduce.Float64, 1)
 		for i, x := range xs {
@@ -117,12 +146,15 @@ func TestConvert(t *testing.T) {
 	assert.Equal(t, []float32{1.5, -0x1p-24}, converted[float32](1, half(1.5), half(-0x1p-24)))
 	assert.Equal(t, []reduce.Float16{half(3), half(2048)}, converted[reduce.Float16](2, float32(1.5), 1024.5), "ties to even")
 	assert.Equal(t, []reduce.BFloat16{bf16(-0.5)}, converted[reduce.BFloat16](0.5, bf16(-1)))
+
 	tenth := 0.1
 	assert.Equal(t, []float32{float32(tenth) * 3}, converted[float32](tenth, float32(3)))
 	assert.Equal(t, []float64{tenth * 3}, converted[float64](tenth, float32(3)), "the factor keeps float64 precision")
+
 	assert.Equal(t, []int64{-1, 127}, converted[int64](1, int8(-1), 127))
 	assert.Equal(t, []int8{-1, -128}, converted[int8](1, int64(-1), 128), "keeps the low bits")
 	assert.Equal(t, []bool{true, false}, converted[bool](1, true, false))
+
 	assert.Panics(t, func() { converted[int64](1, float32(1)) }, "float32 to int64")
 	assert.Panics(t, func() { reduce.Convert(make([]byte, 8), reduce.Float32, make([]byte, 8), reduce.F16, 1) }, "lengths")
 }

@@ -17,6 +17,8 @@ func TestNEONIsSelected(t *testing.T) {
 			variants := reduce.Variants(op, typ)
 			assert.Equal(t, "neon", variants[len(variants)-1].Name, "%v of %v", op, typ)
 		}
+
+		// Each has a portable and a NEON implementation.
 		assert.Len(t, reduce.Reducers(reduce.Avg, typ), 2, typ)
 		assert.Len(t, reduce.Conversions(typ, reduce.Float32), 2, typ)
 		assert.Len(t, reduce.Conversions(reduce.Float32, typ), 2, typ)

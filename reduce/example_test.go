@@ -12,9 +12,13 @@ func Example() {
 	if err != nil {
 		panic(err)
 	}
-	received, own := []float32{1, 2, 3}, []float32{3, 2, 2}
+	divide := reduce.Avg.Finish(reduce.Float32)
+
+	// Average the values of two ranks in place.
+	received := []float32{1, 2, 3}
+	own := []float32{3, 2, 2}
 	sum(mem.Of(own).Bytes(), mem.Of(received).Bytes(), mem.Of(own).Bytes())
-	reduce.Avg.Finish(reduce.Float32)(mem.Of(own).Bytes(), 2)
+	divide(mem.Of(own).Bytes(), 2)
 	fmt.Println(own)
 	// Output: [2 2 2.5]
 }
@@ -32,7 +36,9 @@ func ExampleFunc() {
 	if err != nil {
 		panic(err)
 	}
-	earlier, later := []int32{-7, 2, 5}, []int32{7, 3, -4}
+
+	earlier := []int32{-7, 2, 5}
+	later := []int32{7, 3, -4}
 	k(mem.Of(later).Bytes(), mem.Of(earlier).Bytes(), mem.Of(later).Bytes())
 	fmt.Println(later)
 	// Output: [-7 3 5]
@@ -46,7 +52,9 @@ func ExampleFunc_maxLoc() {
 	}
 	maxLoc := reduce.Func("maxloc", true, func(in, inout []valueRank) {
 		for i, a := range in {
-			if b := inout[i]; a.Value > b.Value || a.Value == b.Value && a.Rank < b.Rank {
+			b := inout[i]
+			winsTie := a.Value == b.Value && a.Rank < b.Rank
+			if a.Value > b.Value || winsTie {
 				inout[i] = a
 			}
 		}
@@ -57,7 +65,9 @@ func ExampleFunc_maxLoc() {
 	if err != nil {
 		panic(err)
 	}
-	rank0, rank1 := []valueRank{{1.5, 0}, {7, 0}}, []valueRank{{2.5, 1}, {7, 1}}
+
+	rank0 := []valueRank{{1.5, 0}, {7, 0}}
+	rank1 := []valueRank{{2.5, 1}, {7, 1}}
 	result := make([]valueRank, 2)
 	r.Reduce(mem.Of(result).Bytes(), 2, mem.Of(rank0).Bytes(), mem.Of(rank1).Bytes())
 	fmt.Printf("%+v\n", result)

@@ -12,6 +12,7 @@ func Reducers(op Op, t Type) map[string]*Reducer {
 		if err != nil {
 			return nil
 		}
+
 		if r.simd != nil && i > 0 {
 			r.simd.sum = sums[i-1]
 		} else {
@@ -23,7 +24,8 @@ func Reducers(op Op, t Type) map[string]*Reducer {
 }
 
 // Conversions returns all implementations of Convert for two types. The first is portable Go.
-func Conversions(to, from Type) (all []func(dst, src []byte, factor float64)) {
+func Conversions(to, from Type) []func(dst, src []byte, factor float64) {
+	var all []func(dst, src []byte, factor float64)
 	for _, c := range conversions(to, from) {
 		all = append(all, c)
 	}

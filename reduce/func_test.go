@@ -3,7 +3,6 @@ package reduce_test
 import (
 	"errors"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -26,21 +25,26 @@ var appendDigit = reduce.Func("appendDigit", false, func(in, inout []int64) {
 func TestFuncPreservesRankOrder(t *testing.T) {
 	k, err := appendDigit.Kernel(reduce.Int64)
 	require.NoError(t, err)
+
 	const n = 5000 // several tiles
 	fill := func(x int64) []int64 { return slices.Repeat([]int64{x}, n) }
 	for _, alias := range []string{"neither", "a", "b"} {
-		a, b, dst := fill(1), fill(2), fill(0)
+		a := fill(1)
+		b := fill(2)
+		dst := fill(0)
 		switch alias {
 		case "a":
 			dst = a
 		case "b":
 			dst = b
 		}
+
 		k(mem.Of(dst).Bytes(), mem.Of(a).Bytes(), mem.Of(b).Bytes())
 		if !slices.Equal(dst, fill(12)) {
 			t.Errorf("dst is %s: %v..., want 12", alias, dst[:4])
 		}
 	}
+
 	if appendDigit.Commutative() {
 		t.Error("Commutative() = true, want false")
 	}
@@ -48,12 +52,12 @@ func TestFuncPreservesRankOrder(t *testing.T) {
 }
 
 func TestFuncRejectsOtherTypes(t *testing.T) {
-	for _, lookup := range []func() error{
-		func() error { _, err := appendDigit.Kernel(reduce.Float32); return err },
-		func() error { _, err := reducetest.ReferenceKernel(appendDigit, reduce.Float32); return err },
-	} {
-		assert.ErrorContains(t, lookup(), `"appendDigit" was created for int64, not for float32`)
-	}
+	const want = `"appendDigit" was created for int64, not for float32`
+	_, err := appendDigit.Kernel(reduce.Float32)
+	assert.ErrorContains(t, err, want)
+	_, err = reducetest.ReferenceKernel(appendDigit, reduce.Float32)
+	assert.ErrorContains(t, err, want)
+
 	if v := reduce.Variants(appendDigit, reduce.Float32); len(v) != 0 {
 		t.Errorf("variants for another type: %v", v)
 	}
@@ -66,10 +70,13 @@ func TestFuncDoesNotAllocate(t *testing.T) {
 	if testenv.Race {
 		t.Skip("sync.Pool drops items at random under the race detector")
 	}
+
 	k, _ := appendDigit.Kernel(reduce.Int64)
-	a, b, dst := make([]byte, 1<<16), make([]byte, 1<<16), make([]byte, 1<<16)
-	for _, to := range [][]byte{dst, a, b} {
-		assert.Zero(t, testing.AllocsPerRun(100, func() { k(to, a, b) }))
+	a := make([]byte, 1<<16)
+	b := make([]byte, 1<<16)
+	separate := make([]byte, 1<<16)
+	for _, dst := range [][]byte{separate, a, b} {
+		assert.Zero(t, testing.AllocsPerRun(100, func() { k(dst, a, b) }))
 	}
 }
 
@@ -78,60 +85,83 @@ func TestFuncPanicNamesOperator(t *testing.T) {
 	op := reduce.Func("failing", true, func(in, inout []uint8) { panic(cause) })
 	k, err := op.Kernel(reduce.Uint8)
 	require.NoError(t, err)
-	for _, same := range []bool{false, true} {
-		a, b := make([]byte, 8), make([]byte, 8)
-		dst := b
-		if same {
-			dst = a
-		}
-		func() {
-			defer func() {
-				e, ok := recover().(*reduce.PanicError)
-				if !ok || e.Op != "failing" || !errors.Is(e, cause) || !strings.Contains(string(e.Stack), "func_test.go") {
-					t.Errorf("recovered %v", e)
-				}
-			}()
-			k(dst, a, b)
-		}()
+
+	// The kernel calls the function from a different place if dst is a.
+	a, b := make([]byte, 8), make([]byte, 8)
+	for _, dst := range [][]byte{b, a} {
+		value := panicValue(func() { k(dst, a, b) })
+		panicErr, ok := value.(*reduce.PanicError)
+		require.True(t, ok, "recovered %v", value)
+		assert.Equal(t, "failing", panicErr.Op)
+		assert.ErrorIs(t, panicErr, cause)
+		assert.Contains(t, string(panicErr.Stack), "func_test.go")
 	}
 }
 
-// checkElementSize reduces several tiles of T with an operator that is sensitive to element
-// boundaries and operand order, with dst aliasing each input in turn.
-func checkElementSize[T any](t *testing.T) {
-	typ, random := reduce.TypeOf[T](), testenv.Rand(t)
-	size := typ.Size()
-	combine := func(in, inout []byte) {
-		for i := range inout {
-			inout[i] += 3*in[i] + in[i/size*size]
-		}
+// panicValue calls f and returns the value with which it panicked, or nil.
+func panicValue(f func()) (value any) {
+	defer func() { value = recover() }()
+	f()
+	return nil
+}
+
+// combine computes inout = in ∘ inout for elements of size bytes. Every byte of a result depends on
+// the first byte of its element, so the operator is sensitive to element boundaries, and also to
+// operand order.
+func combine(in, inout []byte, size int) {
+	for i := range inout {
+		elementStart := i - i%size
+		inout[i] += 3*in[i] + in[elementStart]
 	}
-	op := reduce.Func("combine", false, func(in, inout []T) { combine(mem.Of(in).Bytes(), mem.Of(inout).Bytes()) })
+}
+
+// combineAll returns the reduction of xs with combine, from left to right.
+func combineAll(xs [][]byte, size int) []byte {
+	result := slices.Clone(xs[0])
+	for _, x := range xs[1:] {
+		next := slices.Clone(x)
+		combine(result, next, size)
+		result = next
+	}
+	return result
+}
+
+// checkElementSize reduces several tiles of T with combine, with dst aliasing each input in turn.
+func checkElementSize[T any](t *testing.T) {
+	random := testenv.Rand(t)
+	typ := reduce.TypeOf[T]()
+	size := typ.Size()
+	op := reduce.Func("combine", false, func(in, inout []T) {
+		combine(mem.Of(in).Bytes(), mem.Of(inout).Bytes(), size)
+	})
 	r, err := op.Reducer(typ)
 	require.NoError(t, err)
 	reference, err := reducetest.ReferenceReducer(op, typ)
 	require.NoError(t, err)
-	for _, n := range []int{0, 1, 3 + 20_000/size} {
+
+	check := func(n, count, dstIndex int) {
+		// The inputs are followed by one buffer that can serve as a separate dst.
+		buffers := make([][]byte, count+1)
+		for i := range buffers {
+			buffers[i] = randomBytes(random, n*size)
+		}
+		xs := buffers[:count]
+		want := combineAll(xs, size)
+
+		got := make([]byte, n*size)
+		reference(got, count, xs...)
+		require.True(t, slices.Equal(want, got), "reference: %d elements, %d inputs", n, count)
+
+		dst := buffers[dstIndex]
+		r.Reduce(dst, count, xs...)
+		require.True(t, slices.Equal(want, dst), "%d elements, %d inputs, dst is buffer %d", n, count, dstIndex)
+	}
+
+	severalTiles := 3 + 20_000/size
+	for _, n := range []int{0, 1, severalTiles} {
 		for count := 1; count <= 4; count++ {
-			for alias := range count + 1 {
-				buffers := make([][]byte, count+1)
-				for i := range buffers {
-					buffers[i] = make([]byte, n*size)
-					for j := range buffers[i] {
-						buffers[i][j] = byte(random.Uint32())
-					}
-				}
-				xs, want := buffers[:count], slices.Clone(buffers[0])
-				for _, x := range xs[1:] {
-					next := slices.Clone(x)
-					combine(want, next)
-					want = next
-				}
-				got := make([]byte, n*size)
-				reference(got, count, xs...)
-				require.True(t, slices.Equal(want, got), "reference: %d elements, %d inputs", n, count)
-				r.Reduce(buffers[alias], count, xs...)
-				require.True(t, slices.Equal(want, buffers[alias]), "%d elements, %d inputs, dst is buffer %d", n, count, alias)
+			for dstIndex := range count + 1 {
+				check(n, count, dstIndex)
 			}
 		}
 	}

@@ -17,6 +17,7 @@ func TestNamesParse(t *testing.T) {
 			t.Errorf("%v has size %d", typ, typ.Size())
 		}
 	}
+
 	for _, op := range reduce.Ops() {
 		if got, err := reduce.ParseOp(op.String()); got != op || err != nil {
 			t.Errorf("ParseOp(%q) is %v, %v", op, got, err)
@@ -25,12 +26,18 @@ func TestNamesParse(t *testing.T) {
 			t.Errorf("%v is not valid and commutative", op)
 		}
 	}
+
 	for name, op := range map[string]reduce.Op{
-		"sum-narrow": reduce.Sum.Narrow(), "prod-wide": reduce.Prod.Narrow().Wide(), "max": reduce.Max.Wide(),
+		"sum-narrow": reduce.Sum.Narrow(),
+		"prod-wide":  reduce.Prod.Narrow().Wide(), // the last call wins
+		"max":        reduce.Max.Wide(),           // Wide does not affect Max
 	} {
 		got, err := reduce.ParseOp(name)
-		assert.True(t, got == op && err == nil && op.String() == name, "%s is %v, %v", name, got, err)
+		assert.NoError(t, err)
+		assert.True(t, got == op, "%s is %v", name, got)
+		assert.Equal(t, name, op.String())
 	}
+
 	_, err := reduce.ParseType("half")
 	assert.ErrorContains(t, err, "int8, uint8, int16, uint16, int32, uint32, int64, uint64, "+
 		"float16, bfloat16, float32, float64, bool, complex64, complex128", "ParseType")
@@ -41,19 +48,27 @@ func TestNamesParse(t *testing.T) {
 func TestZeroValuesAreInvalid(t *testing.T) {
 	var op reduce.Op
 	var typ reduce.Type
-	if op.Valid() || op.Commutative() || op.Finish(reduce.Int8) != nil || typ.Size() != 0 {
-		t.Error("the zero Op or Type is reported as valid")
-	}
+	assert.False(t, op.Valid())
+	assert.False(t, op.Commutative())
+	assert.Nil(t, op.Finish(reduce.Int8))
+	assert.Zero(t, typ.Size())
+
 	for _, c := range []struct {
 		op  reduce.Op
 		typ reduce.Type
-	}{{op, reduce.Int8}, {reduce.Sum, 0}, {reduce.Sum, 200}, {op.Wide().Prescale(2), reduce.Int8}} {
+	}{
+		{op, reduce.Int8},
+		{reduce.Sum, 0},
+		{reduce.Sum, 200}, // neither built in nor opaque
+		{op.Wide().Prescale(2), reduce.Int8},
+	} {
 		_, err := c.op.Kernel(c.typ)
 		assert.Error(t, err, "Kernel of %v on %v", c.op, c.typ)
 		if reduce.Variants(c.op, c.typ) != nil {
 			t.Errorf("%v on %v has variants", c.op, c.typ)
 		}
 	}
+
 	if op.String() == "" || typ.String() != "reduce.Type(0)" {
 		t.Errorf("zero values print as %q and %q", op, typ)
 	}
@@ -63,6 +78,7 @@ func TestZeroValuesAreInvalid(t *testing.T) {
 func TestSupports(t *testing.T) {
 	user := reduce.Func("user", false, func(in, inout []bool) {})
 	type foreignHalf reduce.BFloat16
+
 	for _, c := range []struct {
 		op      reduce.Op
 		typ     reduce.Type
@@ -78,27 +94,32 @@ func TestSupports(t *testing.T) {
 		{reduce.Avg.Prescale(2), reduce.Complex128, ""},
 		{reduce.Func("half", true, func(in, inout []foreignHalf) {}), reduce.TypeOf[foreignHalf](), ""},
 		{reduce.Avg, reduce.Int128, ""},
+
 		{reduce.Or, reduce.Float32, `"or" is not defined for float32`},
 		{reduce.Sum, reduce.Bool, `"sum" is not defined for bool`},
 		{reduce.Avg.Narrow(), reduce.Bool, `"avg-narrow" is not defined for bool`},
 		{reduce.Min, reduce.Int128, `"min" is not defined for int128`},
+
 		{reduce.Sum.Prescale(2), reduce.Int8, `"sum-scaled" is not defined for int8: only sum and avg of floating-point`},
 		{reduce.Prod.Prescale(1), reduce.Float32, `"prod-scaled" is not defined for float32: only sum and avg of floating-point`},
 		{reduce.Prod.Prescale(1), reduce.Complex64, "only sum and avg"},
 		{user.Prescale(2), reduce.Bool, "only sum and avg"},
+
 		{reduce.Min, reduce.Complex64, `"min" is not defined for complex64: complex numbers support only`},
 		{reduce.Max, reduce.Complex128, "complex numbers support only"},
 		{reduce.Xor, reduce.Complex128, "complex numbers support only"},
+
 		{reduce.Avg, reduce.TypeOf[[3]float32](), "create one with reduce.Func"},
 		{reduce.Sum, reduce.TypeOf[foreignHalf](), "convert the slice with mem.SliceOf"},
 		{user, reduce.TypeOf[[3]bool](), "was created for bool, not for opaque(3 bytes"},
 		{user, 0, "invalid element type"},
 		{reduce.Func("concat", false, func(in, inout []string) {}), 0, `string contains pointers`},
 	} {
-		_, kernel := c.op.Kernel(c.typ)
-		_, reducer := c.op.Reducer(c.typ)
 		assert.Equal(t, c.wantErr == "", c.op.Supports(c.typ), "%v on %v", c.op, c.typ)
-		for _, err := range []error{kernel, reducer} {
+
+		_, kernelErr := c.op.Kernel(c.typ)
+		_, reducerErr := c.op.Reducer(c.typ)
+		for _, err := range []error{kernelErr, reducerErr} {
 			if c.wantErr == "" {
 				assert.NoError(t, err)
 			} else {
@@ -111,12 +132,16 @@ func TestSupports(t *testing.T) {
 func TestPrescale(t *testing.T) {
 	op := reduce.Sum.Wide().Prescale(3).Prescale(0.5)
 	factor, scaled := op.Factor()
-	assert.True(t, scaled && factor == 1.5, "factor %v", factor)
+	assert.True(t, scaled)
+	assert.Equal(t, 1.5, factor)
 	assert.Equal(t, "sum-wide-scaled", op.String())
 	assert.Equal(t, reduce.Sum.Prescale(2).String(), reduce.Sum.Prescale(1).String(), "the name must not depend on the factor")
-	assert.True(t, op.Unscaled() == reduce.Sum.Wide() && op.Base() == reduce.Sum, "%v and %v", op.Unscaled(), op.Base())
+
+	assert.True(t, op.Unscaled() == reduce.Sum.Wide(), "Unscaled is %v", op.Unscaled())
+	assert.True(t, op.Base() == reduce.Sum, "Base is %v", op.Base())
 	factor, scaled = op.Unscaled().Factor()
-	assert.True(t, !scaled && factor == 1, "without a factor: %v", factor)
+	assert.False(t, scaled)
+	assert.Equal(t, 1.0, factor)
 }
 
 func TestAccumulators(t *testing.T) {

@@ -3,6 +3,8 @@ package reduce
 import (
 	"bytes"
 	"math"
+	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -14,45 +16,57 @@ import (
 // checkQuotients compares every implementation of Avg's final division for T with divide.
 func checkQuotients[T Number](t *testing.T, divide func(x T, ranks int) T) {
 	t.Helper()
-	typ, random := TypeOf[T](), testenv.Rand(t)
-	guard := bytes.Repeat([]byte{0xa5}, 64)
-	for variant, finish := range quotients(typ) {
+	random := testenv.Rand(t)
+	for variant := range quotients(TypeOf[T]()) {
 		for n := range 300 {
-			for _, start := range []int{0, 1} {
-				ranks := 1 + random.IntN(300)
-				want := make([]T, n)
-				raw := mem.Of(want).Bytes()
-				for i := range raw {
-					raw[i] = byte(random.Uint32())
-				}
-				all := append(append(make([]byte, start), raw...), guard...)
-				x := all[start : start+len(raw)]
-				finish(x, ranks)
-				for i := range want {
-					want[i] = divide(want[i], ranks)
-					got := mem.SliceOf[T](x)[i]
-					if got != want[i] && (got == got || want[i] == want[i]) && !halfNaN(got, want[i]) {
-						t.Fatalf("%v variant %d, %d elements, element %d over %d ranks: %v, want %v",
-							typ, variant, n, i, ranks, got, want[i])
-					}
-				}
-				if !bytes.Equal(all[start+len(raw):], guard) {
-					t.Fatalf("%v variant %d, %d elements: wrote past the end", typ, variant, n)
-				}
+			for _, misalignment := range []int{0, 1} {
+				checkQuotient(t, random, divide, variant, n, misalignment)
 			}
 		}
 	}
 }
 
-// halfNaN reports whether x and y are both half-precision NaNs.
-func halfNaN[T Number](x, y T) bool {
+// checkQuotient divides n random elements by a random number of ranks with one implementation.
+func checkQuotient[T Number](t *testing.T, random *rand.Rand, divide func(x T, ranks int) T, variant, n, misalignment int) {
+	t.Helper()
+	typ := TypeOf[T]()
+	ranks := 1 + random.IntN(300)
+	sums := make([]T, n)
+	raw := mem.Of(sums).Bytes()
+	for i := range raw {
+		raw[i] = byte(random.Uint32())
+	}
+
+	guard := bytes.Repeat([]byte{0xa5}, 64)
+	buffer := slices.Concat(make([]byte, misalignment), raw, guard)
+	end := misalignment + len(raw)
+	x := buffer[misalignment:end]
+	finish := quotients(typ)[variant]
+	finish(x, ranks)
+
+	for i, sum := range sums {
+		got := mem.SliceOf[T](x)[i]
+		want := divide(sum, ranks)
+		bothNaN := isNaN(got) && isNaN(want)
+		if got != want && !bothNaN {
+			t.Fatalf("%v variant %d, %d elements, element %d over %d ranks: %v, want %v",
+				typ, variant, n, i, ranks, got, want)
+		}
+	}
+	if !bytes.Equal(buffer[end:], guard) {
+		t.Fatalf("%v variant %d, %d elements: wrote past the end", typ, variant, n)
+	}
+}
+
+// isNaN reports whether x is a NaN of any type, including the half types.
+func isNaN[T Number](x T) bool {
 	switch x := any(x).(type) {
 	case Float16:
-		return math.IsNaN(float64(x.Float32())) && math.IsNaN(float64(any(y).(Float16).Float32()))
+		return math.IsNaN(float64(x.Float32()))
 	case BFloat16:
-		return math.IsNaN(float64(x.Float32())) && math.IsNaN(float64(any(y).(BFloat16).Float32()))
+		return math.IsNaN(float64(x.Float32()))
 	}
-	return false
+	return x != x
 }
 
 func TestQuotients(t *testing.T) {
@@ -71,12 +85,15 @@ func TestQuotients(t *testing.T) {
 }
 
 func TestQuotientExamples(t *testing.T) {
+	// The number of ranks does not fit in an int8.
 	x := []int8{-7, 7, -128, 127}
 	Avg.Finish(Int8)(mem.Of(x).Bytes(), 200)
 	assert.Equal(t, [4]int8{}, [4]int8(x), "over 200 ranks")
+
 	x = []int8{-7, 7, -128, 127}
 	Avg.Finish(Int8)(mem.Of(x).Bytes(), 2)
 	assert.Equal(t, [4]int8{-3, 3, -64, 63}, [4]int8(x), "quotients are truncated toward zero")
+
 	for _, op := range []Op{Sum, Prod, Min, Max, {}} {
 		if op.Finish(Float32) != nil {
 			t.Errorf("Finish of %v is not nil", op)

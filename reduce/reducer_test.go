@@ -19,7 +19,8 @@ func TestReducers(t *testing.T) {
 	for _, typ := range reduce.Types() {
 		for _, op := range reducetest.Ops(typ) {
 			for name, r := range reduce.Reducers(op, typ) {
-				reducetest.RunReducer(t, op.String()+"/"+typ.String()+"/"+name, op, typ, r.Reduce, 1, 2, 3, 4, 5, 6, 7, 8, 9)
+				subtest := op.String() + "/" + typ.String() + "/" + name
+				reducetest.RunReducer(t, subtest, op, typ, r.Reduce, 1, 2, 3, 4, 5, 6, 7, 8, 9)
 			}
 		}
 	}
@@ -30,6 +31,7 @@ func reduceValues[T reduce.Number](t *testing.T, op reduce.Op, xs ...T) T {
 	t.Helper()
 	r, err := op.Reducer(reduce.TypeOf[T]())
 	require.NoError(t, err)
+
 	var operands [][]byte
 	for i := range xs {
 		operands = append(operands, mem.Of(xs[i:i+1]).Bytes())
@@ -42,22 +44,31 @@ func reduceValues[T reduce.Number](t *testing.T, op reduce.Op, xs ...T) T {
 // TestRoundsOnce uses inputs whose result changes if every step is rounded.
 func TestRoundsOnce(t *testing.T) {
 	half, bf16 := reduce.NewFloat16, reduce.NewBFloat16
+
+	// An intermediate result exceeds 65504, the largest float16.
 	assert.Equal(t, half(40000), reduceValues(t, reduce.Avg, half(40000), half(40000)))
 	assert.Equal(t, reduce.Float16(0x7c00), reduceValues(t, reduce.Avg.Narrow(), half(40000), half(40000)), "the sum is infinite")
 	assert.Equal(t, half(60000), reduceValues(t, reduce.Sum, half(60000), half(60000), half(-60000)))
 	assert.Equal(t, half(60000), reduceValues(t, reduce.Prod, half(60000), half(2), half(0.5)))
-	sixteen := append(slices.Repeat([]reduce.BFloat16{bf16(1. / 256)}, 15), bf16(1))
-	slices.Reverse(sixteen)
+
+	// The bfloat16 after 1 is 1 + 1/128, so 1 + 1/256 is a tie that rounds back to 1.
+	smallTerms := slices.Repeat([]reduce.BFloat16{bf16(1. / 256)}, 15)
+	sixteen := append([]reduce.BFloat16{bf16(1)}, smallTerms...)
 	assert.Equal(t, bf16(1+15./256), reduceValues(t, reduce.Sum, sixteen...))
 	assert.Equal(t, bf16(1), reduceValues(t, reduce.Sum.Narrow(), sixteen...), "each small term is rounded away")
+
+	// 1e8 + 1 needs more than the 24 bits of a float32.
 	assert.Equal(t, float32(1), reduceValues(t, reduce.Sum.Wide(), float32(1e8), 1, -1e8))
 	assert.Equal(t, float32(0), reduceValues(t, reduce.Sum, float32(1e8), 1, -1e8))
+
+	// The sums overflow the element type. In int8, 200 wraps to -56.
 	assert.Equal(t, int8(100), reduceValues(t, reduce.Avg, int8(100), 100))
 	assert.Equal(t, int8(-28), reduceValues(t, reduce.Avg.Narrow(), int8(100), 100))
 	assert.Equal(t, uint16(65535), reduceValues(t, reduce.Avg, uint16(65535), 65535, 65535))
 	assert.Equal(t, int64(math.MaxInt64), reduceValues(t, reduce.Avg, int64(math.MaxInt64), math.MaxInt64))
 	assert.Equal(t, int64(math.MinInt64), reduceValues(t, reduce.Avg, int64(math.MinInt64), math.MinInt64, math.MinInt64))
 	assert.Equal(t, uint64(math.MaxUint64-1), reduceValues(t, reduce.Avg, uint64(math.MaxUint64), math.MaxUint64-2))
+
 	assert.Equal(t, int32(-1), reduceValues(t, reduce.Avg, int32(-1), -2), "truncated toward zero")
 	assert.True(t, reduceValues(t, reduce.Or, false, true, false))
 	assert.False(t, reduceValues(t, reduce.Min, true, false))
@@ -68,11 +79,13 @@ func TestRoundsOnce(t *testing.T) {
 func checkAverages[T int8 | uint8 | int32 | uint32 | int64 | uint64](t *testing.T, exact func(T) *big.Int) {
 	random := testenv.Rand(t)
 	for range 2000 {
-		xs, sum := make([]T, 1+random.IntN(20)), new(big.Int)
+		xs := make([]T, 1+random.IntN(20))
+		sum := new(big.Int)
 		for i := range xs {
-			xs[i] = T(random.Uint64()) >> random.IntN(3)
+			xs[i] = T(random.Uint64()) >> random.IntN(3) // the shift varies the magnitude
 			sum.Add(sum, exact(xs[i]))
 		}
+
 		want := new(big.Int).Quo(sum, big.NewInt(int64(len(xs))))
 		if got := reduceValues(t, reduce.Avg, xs...); exact(got).Cmp(want) != 0 {
 			t.Fatalf("the average of %v is %v, want %v", xs, got, want)
@@ -109,21 +122,32 @@ func TestHalfTypesAccumulateInFloat32(t *testing.T) {
 func TestForwardedPartialResults(t *testing.T) {
 	for _, typ := range reduce.Types() {
 		for _, op := range reducetest.Ops(typ) {
-			acc := op.Accumulator(typ)
-			r, err := op.Narrow().Reducer(acc)
-			require.NoError(t, err)
-			reducetest.RunReducer(t, op.String()+"/"+typ.String(), op, typ, func(dst []byte, ranks int, xs ...[]byte) {
-				size := len(dst) / typ.Size() * acc.Size()
-				sum, own := make([]byte, size), make([]byte, size)
-				reduce.Convert(sum, acc, xs[0], typ, 1)
-				for _, x := range xs[1:] {
-					reduce.Convert(own, acc, x, typ, 1)
-					r.Reduce(sum, 0, sum, own)
-				}
-				r.Reduce(sum, ranks, sum)
-				reduce.Convert(dst, typ, sum, acc, 1)
-			}, 1, 2, 3)
+			name := op.String() + "/" + typ.String()
+			reducetest.RunReducer(t, name, op, typ, forwardingReducer(t, op, typ), 1, 2, 3)
 		}
+	}
+}
+
+// forwardingReducer returns a function that reduces like the ranks of a ring: each converts its
+// input to the accumulator type and adds it to the partial result of the previous one.
+func forwardingReducer(t *testing.T, op reduce.Op, typ reduce.Type) func(dst []byte, ranks int, xs ...[]byte) {
+	acc := op.Accumulator(typ)
+	r, err := op.Narrow().Reducer(acc)
+	require.NoError(t, err)
+
+	return func(dst []byte, ranks int, xs ...[]byte) {
+		size := len(dst) / typ.Size() * acc.Size()
+		sum := make([]byte, size)
+		own := make([]byte, size)
+
+		reduce.Convert(sum, acc, xs[0], typ, 1)
+		for _, x := range xs[1:] {
+			reduce.Convert(own, acc, x, typ, 1)
+			r.Reduce(sum, 0, sum, own)
+		}
+
+		r.Reduce(sum, ranks, sum) // divides, for Avg
+		reduce.Convert(dst, typ, sum, acc, 1)
 	}
 }
 
@@ -132,11 +156,18 @@ func TestReducerWithFunc(t *testing.T) {
 	require.NoError(t, err)
 	reducetest.RunReducer(t, "aliases", appendDigit, reduce.Int64, r.Reduce, 1, 2, 3)
 	assert.Equal(t, int64(1234), reduceValues(t, appendDigit, int64(1), 2, 3, 4))
-	assert.True(t, r.Op() == appendDigit && r.Type() == reduce.Int64 && r.String() == "appendDigit of int64", "%v", r)
+
+	assert.True(t, r.Op() == appendDigit, "the operator is %v", r.Op())
+	assert.Equal(t, reduce.Int64, r.Type())
+	assert.Equal(t, "appendDigit of int64", r.String())
 }
 
 func TestReducerDoesNotAllocate(t *testing.T) {
-	a, b, c := make([]byte, 1008), make([]byte, 1008), make([]byte, 1008)
+	const size = 1008 // whole elements of every type, and a partial last block of 64 bytes
+	a := make([]byte, size)
+	b := make([]byte, size)
+	c := make([]byte, size)
+
 	for _, typ := range reduce.Types() {
 		for _, op := range reducetest.Ops(typ) {
 			r, err := op.Reducer(typ)

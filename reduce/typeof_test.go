@@ -31,9 +31,11 @@ func TestTypeOf(t *testing.T) {
 		reduce.TypeOf[reduce.Float16](), reduce.TypeOf[reduce.BFloat16](), reduce.TypeOf[float32](), reduce.TypeOf[float64](),
 		reduce.TypeOf[bool](), reduce.TypeOf[complex64](), reduce.TypeOf[complex128](),
 	})
+
 	for _, typ := range append(reduce.Types(), 0, reduce.Int128) {
 		assert.False(t, typ.Opaque(), "%v", typ)
 	}
+
 	assert.Equal(t, fmt.Sprint("int", strconv.IntSize), reduce.TypeOf[int]().String())
 	assert.Equal(t, fmt.Sprint("uint", strconv.IntSize), reduce.TypeOf[uint]().String())
 }
@@ -55,16 +57,23 @@ func TestNamedTypes(t *testing.T) {
 // TestOpaqueEncoding pins the encoding, which must be the same in every process.
 func TestOpaqueEncoding(t *testing.T) {
 	typ := reduce.TypeOf[sample]()
-	assert.Equal(t, reduce.Type(12<<32|0x024e102a), typ)
+	assert.Equal(t, reduce.Type(12<<32|0x024e102a), typ) // the size and the layout hash
 	assert.Equal(t, "opaque(12 bytes, layout 024e102a)", typ.String())
 	assert.Equal(t, typ, reduce.TypeOf[pair[weight, [2]int32]](), "names must not affect the Type")
 }
 
+// TestOpaqueLayoutsDiffer uses types that all have 8 bytes, so only the hash can tell them apart.
 func TestOpaqueLayoutsDiffer(t *testing.T) {
 	all := []reduce.Type{
-		reduce.TypeOf[pair[float32, int32]](), reduce.TypeOf[pair[int32, float32]](), reduce.TypeOf[pair[int32, int8]](),
-		reduce.TypeOf[[8]byte](), reduce.TypeOf[[2][4]byte](), reduce.TypeOf[[4][2]byte](),
-		reduce.TypeOf[[4]uint16](), reduce.TypeOf[[4]reduce.Float16](), reduce.TypeOf[[4]reduce.BFloat16](),
+		reduce.TypeOf[pair[float32, int32]](),
+		reduce.TypeOf[pair[int32, float32]](),
+		reduce.TypeOf[pair[int32, int8]](),
+		reduce.TypeOf[[8]byte](),
+		reduce.TypeOf[[2][4]byte](),
+		reduce.TypeOf[[4][2]byte](),
+		reduce.TypeOf[[4]uint16](),
+		reduce.TypeOf[[4]reduce.Float16](),
+		reduce.TypeOf[[4]reduce.BFloat16](),
 	}
 	for i, typ := range all {
 		assert.True(t, typ.Opaque())
@@ -83,6 +92,7 @@ func TestCheckType(t *testing.T) {
 	assert.NoError(t, reduce.CheckType[int]())
 	assert.NoError(t, reduce.CheckType[sample]())
 	assert.NoError(t, reduce.CheckType[pair[[0]func(), int]]())
+
 	checkInvalid[*int](t, "*int contains pointers")
 	checkInvalid[[2]string](t, ": string contains pointers")
 	checkInvalid[any](t, "contains pointers")
@@ -90,6 +100,7 @@ func TestCheckType(t *testing.T) {
 	checkInvalid[chan int](t, "contains pointers")
 	checkInvalid[func()](t, "contains pointers")
 	checkInvalid[pair[int, [2]pair[[]byte, int]]](t, "field B[0].A of type []uint8 contains pointers")
+
 	checkInvalid[struct{}](t, "size is 0 bytes")
 	checkInvalid[[0]int](t, "size is 0 bytes")
 }

@@ -24,14 +24,8 @@ func TestKernelRejectsLengthMismatch(t *testing.T) {
 		for short := range 3 {
 			operands := [3][]byte{make([]byte, 64), make([]byte, 64), make([]byte, 64)}
 			operands[short] = operands[short][:60]
-			func() {
-				defer func() {
-					if recover() == nil {
-						t.Errorf("%s: no panic when operand %d has 60 bytes and the others have 64", v.Name, short)
-					}
-				}()
-				v.Kernel(operands[0], operands[1], operands[2])
-			}()
+			assert.Panics(t, func() { v.Kernel(operands[0], operands[1], operands[2]) },
+				"%s: operand %d has 60 bytes and the others have 64", v.Name, short)
 		}
 	}
 }
