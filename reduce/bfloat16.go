@@ -11,9 +11,17 @@ type BFloat16 uint16
 func NewBFloat16(f float32) BFloat16 {
 	bits := math.Float32bits(f)
 	if f != f {
-		return BFloat16(bits>>16 | 0x0040)
+		// Dropping the low half could leave a zero fraction, which would be an infinity.
+		const quietBit = 0x0040
+		return BFloat16(bits>>16 | quietBit)
 	}
-	return BFloat16((bits + 0x7fff + bits>>16&1) >> 16)
+
+	// The low half is dropped. Adding just under half of its range carries into the high half if
+	// the low half is above the midpoint. Adding the last kept bit as well makes a tie carry only
+	// if that bit is odd. A carry out of the fraction increments the exponent, up to infinity.
+	const belowMidpoint = 0x7fff
+	lastKeptBit := bits >> 16 & 1
+	return BFloat16((bits + belowMidpoint + lastKeptBit) >> 16)
 }
 
 // Float32 returns f as a float32. The conversion is exact.

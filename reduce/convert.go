@@ -18,11 +18,13 @@ import (
 // except that they may be identical if the types are equal. Convert panics if the types or lengths
 // do not match.
 func Convert(dst []byte, to Type, src []byte, from Type, factor float64) {
-	if to == from && (factor == 1 || !to.Component().isFloat()) {
+	unscaled := factor == 1 || !to.Component().isFloat()
+	if to == from && unscaled {
 		checkLengths(dst, src, src)
 		copy(dst, src)
 		return
 	}
+
 	convert := converterFor(to, from)
 	if convert == nil || len(dst)/to.Size() != len(src)/from.Size() {
 		//nolint:forbidigo // mismatched operands are a programmer error
@@ -31,7 +33,8 @@ func Convert(dst []byte, to Type, src []byte, from Type, factor float64) {
 	convert(dst, src, factor)
 }
 
-// converterFor returns the fastest converter between two types, or nil if there is none.
+// converterFor returns the fastest converter between two types, or nil if there is none. Complex
+// numbers are converted as twice as many floating-point numbers.
 func converterFor(to, from Type) converter {
 	if !to.builtin() || !from.builtin() || to.isComplex() != from.isComplex() {
 		return nil
@@ -43,24 +46,27 @@ func converterFor(to, from Type) converter {
 type converter func(dst, src []byte, factor float64)
 
 // converters holds the fastest converters, indexed by source and destination type.
-var converters = func() (all [numTypes][numTypes]converter) {
-	for from := range all {
-		for to := range all[from] {
-			if c := conversions(Type(to), Type(from)); len(c) > 0 {
-				all[from][to] = c[len(c)-1]
+var converters = fastestConverters()
+
+func fastestConverters() [numTypes][numTypes]converter {
+	var table [numTypes][numTypes]converter
+	for from := range Type(numTypes) {
+		for to := range Type(numTypes) {
+			if candidates := conversions(to, from); len(candidates) > 0 {
+				table[from][to] = fastest(candidates)
 			}
 		}
 	}
-	return all
-}()
+	return table
+}
 
 // conversions returns the converters that this CPU supports for two types, slowest first.
 func conversions(to, from Type) []converter {
-	plain := genericConversions[from][to]
-	if plain == nil {
+	generic := genericConversions[from][to]
+	if generic == nil {
 		return nil
 	}
-	return append([]converter{plain}, vectorConversions(to, from, plain)...)
+	return append([]converter{generic}, vectorConversions(to, from, generic)...)
 }
 
 // genericConversions holds the portable converters, indexed by source and destination type.
@@ -73,9 +79,12 @@ var genericConversions = [numTypes][numTypes]converter{
 	Uint32: {Int64: convertInt[int64, uint32]},
 	Uint64: {Int128: toInt128[uint64]},
 	Int64: {
-		Int8: convertInt[int8, int64], Uint8: convertInt[uint8, int64],
-		Int16: convertInt[int16, int64], Uint16: convertInt[uint16, int64],
-		Int32: convertInt[int32, int64], Uint32: convertInt[uint32, int64],
+		Int8:   convertInt[int8, int64],
+		Uint8:  convertInt[uint8, int64],
+		Int16:  convertInt[int16, int64],
+		Uint16: convertInt[uint16, int64],
+		Int32:  convertInt[int32, int64],
+		Uint32: convertInt[uint32, int64],
 		Int128: toInt128[int64],
 	},
 	Int128: {Int64: fromInt128[int64], Uint64: fromInt128[uint64]},
@@ -106,7 +115,8 @@ var genericConversions = [numTypes][numTypes]converter{
 // elementwise returns a converter that applies f to each element.
 func elementwise[To, From Number](f func(x From, factor float64) To) converter {
 	return func(dst, src []byte, factor float64) {
-		d, s := mem.SliceOf[To](dst), mem.SliceOf[From](src)
+		d := mem.SliceOf[To](dst)
+		s := mem.SliceOf[From](src)
 		for i := range d {
 			d[i] = f(s[i], factor)
 		}
@@ -114,8 +124,8 @@ func elementwise[To, From Number](f func(x From, factor float64) To) converter {
 }
 
 func convertInt[To, From integer](dst, src []byte, _ float64) {
-	d, s := mem.SliceOf[To](dst), mem.SliceOf[From](src)
-	s = s[:len(d)]
+	d := mem.SliceOf[To](dst)
+	s := mem.SliceOf[From](src)[:len(d)]
 	for i := range d {
 		d[i] = To(s[i])
 	}
@@ -123,8 +133,8 @@ func convertInt[To, From integer](dst, src []byte, _ float64) {
 
 // convertFloat converts between floating-point types, multiplying in the type Wider.
 func convertFloat[To, From, Wider float](dst, src []byte, factor float64) {
-	d, s := mem.SliceOf[To](dst), mem.SliceOf[From](src)
-	s = s[:len(d)]
+	d := mem.SliceOf[To](dst)
+	s := mem.SliceOf[From](src)[:len(d)]
 	for i := range d {
 		d[i] = To(Wider(s[i]) * Wider(factor))
 	}
@@ -132,14 +142,17 @@ func convertFloat[To, From, Wider float](dst, src []byte, factor float64) {
 
 // roundToOdd converts f to float32. If f is not representable, it returns the neighbor whose last
 // bit is 1. Rounding that to a half type gives the same result as rounding f directly, which avoids
-// a double-rounding error.
+// a double-rounding error: the nearest float32 could be exactly halfway between two half-precision
+// values when f is not, but such a midpoint is never odd.
 func roundToOdd(f float64) float32 {
-	r := float32(f)
-	if float64(r) == f || f != f {
-		return r
+	nearest := float32(f)
+	if float64(nearest) == f || f != f {
+		return nearest
 	}
-	bits := math.Float32bits(r)
-	if math.Abs(float64(r)) > math.Abs(f) {
+
+	// Find the neighbor that is closer to zero. If it is even, setting its last bit gives the other.
+	bits := math.Float32bits(nearest)
+	if math.Abs(float64(nearest)) > math.Abs(f) {
 		bits--
 	}
 	return math.Float32frombits(bits | 1)

@@ -76,17 +76,26 @@ type Stream interface {
 // Synchronize busy-waits until all work enqueued on s has finished or s has failed.
 func Synchronize(s Stream) error {
 	last, err := s.Mark()
-	for reached := uint64(0); err == nil && reached < last; runtime.Gosched() {
-		reached, err = s.Completed()
+	if err != nil {
+		return err
 	}
-	return err
+
+	var reached uint64
+	for reached < last {
+		reached, err = s.Completed()
+		runtime.Gosched()
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // HostStream is a [Stream] for host memory that runs each operation synchronously on the calling
 // goroutine. The zero value is ready to use.
 type HostStream struct {
-	marks    uint64
-	operands [][]byte
+	marks    uint64   // number of calls to Mark
+	operands [][]byte // reused by Reduce to avoid allocation
 	tiles    [][]byte // one per scaled operand
 }
 
@@ -114,20 +123,27 @@ func (s *HostStream) ReduceScaled(r *Reducer, t Type, dst mem.Memory, factors []
 	for len(s.tiles) < len(xs) {
 		s.tiles = append(s.tiles, make([]byte, scaleTile))
 	}
-	tiles, acc := s.tiles[:len(xs)], r.Type()
-	from, to := t.Size(), acc.Size()
-	for off, step := 0, scaleTile/to*from; off < dst.Len(); off += step {
+	tiles := s.tiles[:len(xs)]
+	ranks := len(xs) // the reduction is complete, so every rank has one operand
+
+	acc := r.Type()
+	elementSize, accSize := t.Size(), acc.Size()
+	step := scaleTile / accSize * elementSize // input bytes that fill a tile once converted
+	for off := 0; off < dst.Len(); off += step {
 		end := min(off+step, dst.Len())
+		accBytes := (end - off) / elementSize * accSize
 		for i, x := range xs {
-			tiles[i] = tiles[i][:(end-off)/from*to]
+			tiles[i] = tiles[i][:accBytes]
 			Convert(tiles[i], acc, x.Bytes()[off:end], t, factors[i])
 		}
+
+		result := dst.Bytes()[off:end]
 		if t == acc {
-			r.Reduce(dst.Bytes()[off:end], len(tiles), tiles...)
-			continue
+			r.Reduce(result, ranks, tiles...)
+		} else {
+			r.Reduce(tiles[0], ranks, tiles...)
+			Convert(result, t, tiles[0], acc, 1)
 		}
-		r.Reduce(tiles[0], len(tiles), tiles...)
-		Convert(dst.Bytes()[off:end], t, tiles[0], acc, 1)
 	}
 	return nil
 }

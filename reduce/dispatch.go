@@ -3,38 +3,48 @@ package reduce
 // asmKernel computes dst = a ∘ b over n bytes, a multiple of blockSize.
 type asmKernel func(dst, a, b *byte, n int)
 
-// instructionSet holds the assembly kernels for one instruction set.
+// instructionSet holds the assembly kernels for one instruction set. An operation without an entry
+// falls back to a slower instruction set or to portable Go.
 type instructionSet struct {
-	name       string
-	supported  bool
-	kernels    [numOpcodes][numTypes]asmKernel
-	bitwise    [numOpcodes]asmKernel // independent of the element type
+	name      string
+	supported bool // by this CPU
+
+	kernels [numOpcodes][numTypes]asmKernel
+	bitwise [numOpcodes]asmKernel // independent of the element type
+
+	// Avg's final division of n bytes, a multiple of blockSize. A type is in at most one table.
 	quotient32 [numTypes]func(x *byte, n int, by float32)
 	quotient64 [numTypes]func(x *byte, n int, by float64)
-	sums       map[[2]Type]sumFunc // Keyed by element type and accumulator type.
-	// Keyed by source type and destination type.
+
+	// Keyed by element type and accumulator type.
+	sums map[[2]Type]sumFunc
+	// Keyed by source type and destination type. n counts elements and is a multiple of stride.
 	converts map[[2]Type]func(dst, src *byte, n int, factor float32)
 }
 
 // vectorKernels returns the assembly variants of o for t that this CPU supports.
-func vectorKernels(o opcode, t Type) (found []Variant) {
+func vectorKernels(o opcode, t Type) []Variant {
+	var found []Variant
 	for _, set := range instructionSets {
-		k := set.kernels[o][t]
-		if o >= opAnd {
-			k = set.bitwise[o]
+		asm := set.kernels[o][t]
+		if o.isBitwise() {
+			asm = set.bitwise[o]
 		}
-		if k != nil && set.supported {
-			found = append(found, Variant{set.name, k.kernel(genericKernel(o, t))})
+		if asm == nil || !set.supported {
+			continue
 		}
+
+		kernel := asm.withTail(genericKernel(o, t))
+		found = append(found, Variant{Name: set.name, Kernel: kernel})
 	}
 	return found
 }
 
-// kernel returns a Kernel that runs k on whole blocks and tail on the remainder.
-func (k asmKernel) kernel(tail Kernel) Kernel {
+// withTail returns a Kernel that runs k on whole blocks and tail on the remainder.
+func (k asmKernel) withTail(tail Kernel) Kernel {
 	return func(dst, a, b []byte) {
 		checkLengths(dst, a, b)
-		n := len(dst) &^ (blockSize - 1)
+		n := len(dst) &^ (blockSize - 1) // in whole blocks
 		if n > 0 {
 			k(&dst[0], &a[0], &b[0], n)
 		}
@@ -46,33 +56,40 @@ func (k asmKernel) kernel(tail Kernel) Kernel {
 
 // vectorQuotients returns the assembly implementations of Avg's final division for t. They call
 // tail for a partial last block.
-func vectorQuotients(t Type, tail finisher) (found []finisher) {
+func vectorQuotients(t Type, tail finisher) []finisher {
+	var found []finisher
 	for _, set := range instructionSets {
-		if set.supported && set.quotient32[t] != nil {
-			found = append(found, blockwise(set.quotient32[t], tail))
+		if !set.supported {
+			continue
 		}
-		if set.supported && set.quotient64[t] != nil {
-			found = append(found, blockwise(set.quotient64[t], tail))
+		if asm := set.quotient32[t]; asm != nil {
+			found = append(found, quotientWithTail(asm, tail))
+		}
+		if asm := set.quotient64[t]; asm != nil {
+			found = append(found, quotientWithTail(asm, tail))
 		}
 	}
 	return found
 }
 
-func blockwise[T float](f func(x *byte, n int, by T), tail finisher) finisher {
+// quotientWithTail returns a finisher that runs asm on whole blocks and tail on the remainder.
+func quotientWithTail[T float](asm func(x *byte, n int, by T), tail finisher) finisher {
 	return func(x []byte, ranks int) {
-		n := len(x) &^ (blockSize - 1)
+		n := len(x) &^ (blockSize - 1) // in whole blocks
 		if n > 0 {
-			f(&x[0], n, T(ranks))
+			asm(&x[0], n, T(ranks))
 		}
 		tail(x[n:], ranks)
 	}
 }
 
 // vectorSums returns the assembly functions that sum inputs of type t in accumulators of type acc.
-func vectorSums(t, acc Type) (found []sumFunc) {
+func vectorSums(t, acc Type) []sumFunc {
+	var found []sumFunc
 	for _, set := range instructionSets {
-		if f := set.sums[[2]Type{t, acc}]; f != nil && set.supported {
-			found = append(found, f)
+		asm := set.sums[[2]Type{t, acc}]
+		if asm != nil && set.supported {
+			found = append(found, asm)
 		}
 	}
 	return found
@@ -83,16 +100,19 @@ const stride = 32
 
 // vectorConversions returns the assembly implementations of Convert. They call tail for a partial
 // last stride.
-func vectorConversions(to, from Type, tail converter) (found []converter) {
+func vectorConversions(to, from Type, tail converter) []converter {
+	var found []converter
 	for _, set := range instructionSets {
-		f := set.converts[[2]Type{from, to}]
-		if f == nil || !set.supported {
+		asm := set.converts[[2]Type{from, to}]
+		if asm == nil || !set.supported {
 			continue
 		}
+
 		found = append(found, func(dst, src []byte, factor float64) {
-			n := len(dst) / to.Size() &^ (stride - 1)
+			elements := len(dst) / to.Size()
+			n := elements &^ (stride - 1) // in whole strides
 			if n > 0 {
-				f(&dst[0], &src[0], n, float32(factor))
+				asm(&dst[0], &src[0], n, float32(factor))
 			}
 			tail(dst[n*to.Size():], src[n*from.Size():], factor)
 		})

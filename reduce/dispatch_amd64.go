@@ -4,7 +4,8 @@ package reduce
 
 import "golang.org/x/sys/cpu"
 
-// instructionSets is ordered slowest first.
+// instructionSets is ordered slowest first. Signed and unsigned integers share their sums and
+// products, which have the same bits in two's complement.
 var instructionSets = []*instructionSet{
 	{
 		name:      "avx2",
@@ -45,13 +46,17 @@ var instructionSets = []*instructionSet{
 		},
 		quotient64: [numTypes]func(*byte, int, float64){Float64: quotientFloat64AVX2},
 		sums: map[[2]Type]sumFunc{
-			{F16, Float32}: multiSumF16AVX2, {BF16, Float32}: multiSumBF16AVX2,
-			{Float32, Float32}: multiSumFloat32AVX2, {Float32, Float64}: multiSumWideAVX2,
+			{F16, Float32}:     multiSumF16AVX2,
+			{BF16, Float32}:    multiSumBF16AVX2,
+			{Float32, Float32}: multiSumFloat32AVX2,
+			{Float32, Float64}: multiSumWideAVX2,
 			{Float64, Float64}: multiSumFloat64AVX2,
 		},
 		converts: map[[2]Type]func(*byte, *byte, int, float32){
-			{F16, Float32}: convertF16ToFloat32AVX2, {Float32, F16}: convertFloat32ToF16AVX2,
-			{BF16, Float32}: convertBF16ToFloat32AVX2, {Float32, BF16}: convertFloat32ToBF16AVX2,
+			{F16, Float32}:     convertF16ToFloat32AVX2,
+			{Float32, F16}:     convertFloat32ToF16AVX2,
+			{BF16, Float32}:    convertBF16ToFloat32AVX2,
+			{Float32, BF16}:    convertFloat32ToBF16AVX2,
 			{Float32, Float32}: convertFloat32ToFloat32AVX2,
 		},
 	},
@@ -97,13 +102,17 @@ var instructionSets = []*instructionSet{
 		},
 		quotient64: [numTypes]func(*byte, int, float64){Float64: quotientFloat64AVX512},
 		sums: map[[2]Type]sumFunc{
-			{F16, Float32}: multiSumF16AVX512, {BF16, Float32}: multiSumBF16AVX512,
-			{Float32, Float32}: multiSumFloat32AVX512, {Float32, Float64}: multiSumWideAVX512,
+			{F16, Float32}:     multiSumF16AVX512,
+			{BF16, Float32}:    multiSumBF16AVX512,
+			{Float32, Float32}: multiSumFloat32AVX512,
+			{Float32, Float64}: multiSumWideAVX512,
 			{Float64, Float64}: multiSumFloat64AVX512,
 		},
 		converts: map[[2]Type]func(*byte, *byte, int, float32){
-			{F16, Float32}: convertF16ToFloat32AVX512, {Float32, F16}: convertFloat32ToF16AVX512,
-			{BF16, Float32}: convertBF16ToFloat32AVX512, {Float32, BF16}: convertFloat32ToBF16AVX512,
+			{F16, Float32}:     convertF16ToFloat32AVX512,
+			{Float32, F16}:     convertFloat32ToF16AVX512,
+			{BF16, Float32}:    convertBF16ToFloat32AVX512,
+			{Float32, BF16}:    convertFloat32ToBF16AVX512,
 			{Float32, Float32}: convertFloat32ToFloat32AVX512,
 		},
 	},

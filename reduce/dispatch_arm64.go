@@ -15,11 +15,15 @@ var instructionSets = []*instructionSet{{
 		F16: quotientF16NEON, BF16: quotientBF16NEON, Float32: quotientFloat32NEON,
 	},
 	sums: map[[2]Type]sumFunc{
-		{F16, Float32}: multiSumF16NEON, {BF16, Float32}: multiSumBF16NEON, {Float32, Float32}: multiSumFloat32NEON,
+		{F16, Float32}:     multiSumF16NEON,
+		{BF16, Float32}:    multiSumBF16NEON,
+		{Float32, Float32}: multiSumFloat32NEON,
 	},
 	converts: map[[2]Type]func(*byte, *byte, int, float32){
-		{F16, Float32}: convertF16ToFloat32NEON, {Float32, F16}: convertFloat32ToF16NEON,
-		{BF16, Float32}: convertBF16ToFloat32NEON, {Float32, BF16}: convertFloat32ToBF16NEON,
+		{F16, Float32}:     convertF16ToFloat32NEON,
+		{Float32, F16}:     convertFloat32ToF16NEON,
+		{BF16, Float32}:    convertBF16ToFloat32NEON,
+		{Float32, BF16}:    convertFloat32ToBF16NEON,
 		{Float32, Float32}: convertFloat32ToFloat32NEON,
 	},
 }}

@@ -24,10 +24,15 @@ import (
 // deterministic and elementwise. Its arguments have equal lengths and do not overlap. f must not
 // modify in, retain either slice, or call the group that is running the collective.
 func Func[T any](name string, commutative bool, f func(in, inout []T)) Op {
-	d := &definition{name: name, commutative: commutative, userType: TypeOf[T](), userErr: CheckType[T]()}
+	d := &definition{
+		name:        name,
+		commutative: commutative,
+		userType:    TypeOf[T](),
+		userErr:     CheckType[T](),
+	}
 	if d.userErr == nil {
 		u := &userOp[T]{name: name, f: f, tile: tileElements(d.userType)}
-		d.userVariants = []Variant{{"generic", u.kernel}}
+		d.userVariants = []Variant{{Name: "generic", Kernel: u.kernel}}
 	}
 	return Op{definition: d}
 }
@@ -58,12 +63,15 @@ type userOp[T any] struct {
 	scratch sync.Pool // of *[]T
 }
 
+// kernel is the operator's Kernel. f computes only b = a ∘ b, so unless dst is b, it has to work on
+// a copy of b.
 func (u *userOp[T]) kernel(dst, a, b []byte) {
 	checkLengths(dst, a, b)
 	if len(dst) == 0 {
 		return
 	}
 	defer u.wrapPanic()
+
 	if &dst[0] == &a[0] {
 		u.intoA(mem.SliceOf[T](a), mem.SliceOf[T](b))
 		return
@@ -82,11 +90,12 @@ func (u *userOp[T]) intoA(a, b []T) {
 		scratch = new([]T)
 		*scratch = make([]T, u.tile)
 	}
-	s := *scratch
+
+	tile := *scratch
 	for len(a) > 0 {
-		n := copy(s, b)
-		u.f(a[:n:n], s[:n:n])
-		copy(a, s[:n])
+		n := copy(tile, b)
+		u.f(a[:n:n], tile[:n:n])
+		copy(a, tile[:n])
 		a, b = a[n:], b[n:]
 	}
 	u.scratch.Put(scratch)

@@ -15,9 +15,10 @@ type float interface{ float32 | float64 }
 // genericKernel returns the portable kernel of o for t. o must be defined for t, and must be opProd
 // if t is complex.
 func genericKernel(o opcode, t Type) Kernel {
-	if o >= opAnd {
-		return bitwise(o)
+	if o.isBitwise() {
+		return bitwiseKernel(o)
 	}
+
 	switch t {
 	case Int8:
 		return integerKernel[int8](o)
@@ -61,7 +62,7 @@ func typedKernel[T any](loop func(dst, a, b []T)) Kernel {
 }
 
 func integerKernel[T integer](o opcode) Kernel {
-	return typedKernel([numOpcodes]func(dst, a, b []T){
+	loops := [numOpcodes]func(dst, a, b []T){
 		opSum:  add[T],
 		opProd: multiply[T],
 		opMin: func(dst, a, b []T) {
@@ -76,11 +77,13 @@ func integerKernel[T integer](o opcode) Kernel {
 				dst[i] = max(a[i], b[i])
 			}
 		},
-	}[o])
+	}
+	return typedKernel(loops[o])
 }
 
+// floatKernel relies on Go's min and max, which propagate NaNs and order -0 below +0.
 func floatKernel[T float](o opcode) Kernel {
-	return typedKernel([numOpcodes]func(dst, a, b []T){
+	loops := [numOpcodes]func(dst, a, b []T){
 		opSum:  add[T],
 		opProd: multiply[T],
 		opMin: func(dst, a, b []T) {
@@ -95,7 +98,8 @@ func floatKernel[T float](o opcode) Kernel {
 				dst[i] = canonicalNaN(max(a[i], b[i]))
 			}
 		},
-	}[o])
+	}
+	return typedKernel(loops[o])
 }
 
 func float16Kernel(o opcode) Kernel {
@@ -149,7 +153,10 @@ func multiplyComplex[T float](dst, a, b []complexOf[T]) {
 	a, b = a[:len(dst)], b[:len(dst)]
 	for i := range dst {
 		x, y := a[i], b[i]
-		dst[i] = complexOf[T]{T(x.re*y.re) - T(x.im*y.im), T(x.re*y.im) + T(x.im*y.re)}
+		dst[i] = complexOf[T]{
+			re: T(x.re*y.re) - T(x.im*y.im),
+			im: T(x.re*y.im) + T(x.im*y.re),
+		}
 	}
 }
 
@@ -157,24 +164,25 @@ func multiplyComplex[T float](dst, a, b []complexOf[T]) {
 // NaN gives the canonical float64 NaN.
 func canonicalNaN[T float](x T) T {
 	if x != x {
-		return T(math.Float32frombits(0x7fc00000))
+		return T(math.Float32frombits(f32QuietNaN))
 	}
 	return x
 }
 
-// bitwise returns the kernel for opAnd, opOr or opXor. It processes eight bytes at a time,
-// regardless of the element type.
-func bitwise(o opcode) Kernel {
-	words, bytes := logic[uint64](o), logic[uint8](o)
+// bitwiseKernel returns the kernel for opAnd, opOr or opXor. It processes eight bytes at a time,
+// regardless of the element type, and then any remaining bytes.
+func bitwiseKernel(o opcode) Kernel {
+	wordLoop := bitwiseLoop[uint64](o)
+	byteLoop := bitwiseLoop[uint8](o)
 	return func(dst, a, b []byte) {
 		checkLengths(dst, a, b)
-		words(mem.SliceOf[uint64](dst), mem.SliceOf[uint64](a), mem.SliceOf[uint64](b))
-		n := len(dst) &^ 7
-		bytes(dst[n:], a[n:], b[n:])
+		wordLoop(mem.SliceOf[uint64](dst), mem.SliceOf[uint64](a), mem.SliceOf[uint64](b))
+		done := len(dst) &^ 7 // SliceOf ignores a partial last word
+		byteLoop(dst[done:], a[done:], b[done:])
 	}
 }
 
-func logic[T uint8 | uint64](o opcode) func(dst, a, b []T) {
+func bitwiseLoop[T uint8 | uint64](o opcode) func(dst, a, b []T) {
 	switch o {
 	case opAnd:
 		return func(dst, a, b []T) {

@@ -20,22 +20,25 @@ type Variant struct {
 // Kernel returns the fastest kernel of op for t on this CPU. It returns an error if op or t is
 // invalid or if op does not support t. It allocates only on error.
 func (op Op) Kernel(t Type) (Kernel, error) {
-	v, err := op.lookup(t)
+	variants, err := op.lookup(t)
 	if err != nil {
 		return nil, err
 	}
-	return v[len(v)-1].Kernel, nil
+	return fastest(variants).Kernel, nil
 }
 
 // Variants returns the implementations of op for t that this CPU supports, slowest first, for use
 // in tests and benchmarks. It returns nil if op does not support t.
 func Variants(op Op, t Type) []Variant {
-	v, err := op.lookup(t)
+	variants, err := op.lookup(t)
 	if err != nil {
 		return nil
 	}
-	return append([]Variant(nil), v...)
+	return append([]Variant(nil), variants...)
 }
+
+// fastest returns the last of one or more implementations. This package lists them slowest first.
+func fastest[T any](implementations []T) T { return implementations[len(implementations)-1] }
 
 // checkLengths panics when a kernel's operands differ in length.
 func checkLengths(dst, a, b []byte) {

@@ -22,8 +22,8 @@ type definition struct {
 	commutative bool
 
 	// Built-in operators.
-	variants [numTypes][]Variant // slowest first
-	finish   [numTypes]finisher
+	variants [numTypes][]Variant // slowest first; nil for an unsupported type
+	finish   [numTypes]finisher  // nil unless the operator is Avg
 
 	// User-defined operators.
 	userType     Type
@@ -36,15 +36,15 @@ type definition struct {
 // And, Or and Xor to integers and bool. The package documentation specifies overflow, NaNs and
 // signed zeros.
 var (
-	Sum  = builtin("sum", opSum, false)
-	Prod = builtin("prod", opProd, false)
-	Min  = builtin("min", opMin, false)
-	Max  = builtin("max", opMax, false)
+	Sum  = builtin("sum", opSum)
+	Prod = builtin("prod", opProd)
+	Min  = builtin("min", opMin)
+	Max  = builtin("max", opMax)
 	// Avg is Sum followed by one division by the number of ranks.
-	Avg = builtin("avg", opSum, true)
-	And = builtin("and", opAnd, false)
-	Or  = builtin("or", opOr, false)
-	Xor = builtin("xor", opXor, false)
+	Avg = builtinAverage()
+	And = builtin("and", opAnd)
+	Or  = builtin("or", opOr)
+	Xor = builtin("xor", opXor)
 )
 
 // opcode identifies the elementwise operation of a built-in kernel.
@@ -63,37 +63,66 @@ const (
 	numOpcodes = iota
 )
 
+func (o opcode) isArithmetic() bool { return o == opSum || o == opProd }
+
+func (o opcode) isBitwise() bool { return o == opAnd || o == opOr || o == opXor }
+
 // forType returns the opcode that implements o for t, or opNone if o is not defined for t.
 func (o opcode) forType(t Type) opcode {
 	switch {
+	case !o.definedFor(t):
+		return opNone
 	case t == Bool && o == opMin:
 		return opAnd
 	case t == Bool && o == opMax:
 		return opOr
-	case t == Bool && (o == opSum || o == opProd), t.isComplex() && o > opProd, t == Int128 && o != opSum, t.isFloat() && o >= opAnd:
-		return opNone
 	}
 	return o
 }
 
-func builtin(name string, o opcode, average bool) Op {
+// definedFor reports whether o applies to the built-in type t.
+func (o opcode) definedFor(t Type) bool {
+	switch {
+	case t == Bool:
+		return !o.isArithmetic()
+	case t == Int128:
+		return o == opSum
+	case t.isComplex():
+		return o.isArithmetic()
+	case t.isFloat():
+		return !o.isBitwise()
+	}
+	return true
+}
+
+// builtin returns an operator with the kernels of o for every type that o is defined for.
+func builtin(name string, o opcode) Op {
 	d := &definition{name: name, code: o, commutative: true}
 	for t := Type(1); t < numTypes; t++ {
 		code := o.forType(t)
 		if code == opNone {
 			continue
 		}
+
 		kernelType := t
 		if code == opSum {
 			kernelType = t.Component() // complex sums use the floating-point kernels
 		}
-		d.variants[t] = append([]Variant{{"generic", genericKernel(code, kernelType)}}, vectorKernels(code, kernelType)...)
-		if average {
-			q := quotients(kernelType)
-			d.finish[t] = q[len(q)-1]
-		}
+		generic := Variant{Name: "generic", Kernel: genericKernel(code, kernelType)}
+		d.variants[t] = append([]Variant{generic}, vectorKernels(code, kernelType)...)
 	}
 	return Op{definition: d}
+}
+
+// builtinAverage returns a sum that has a final division for every type.
+func builtinAverage() Op {
+	op := builtin("avg", opSum)
+	for t := Type(1); t < numTypes; t++ {
+		if opSum.definedFor(t) {
+			op.finish[t] = fastest(quotients(t.Component()))
+		}
+	}
+	return op
 }
 
 // Ops returns the built-in operators, without their Narrow, Wide and Prescale forms.
@@ -103,13 +132,13 @@ func Ops() []Op { return []Op{Sum, Prod, Min, Max, Avg, And, Or, Xor} }
 // lists the valid names.
 func ParseOp(name string) (Op, error) {
 	var names []string
-	for _, op := range Ops() {
-		for _, op := range []Op{op, op.Narrow(), op.Wide()} {
+	for _, base := range Ops() {
+		for _, op := range []Op{base, base.Narrow(), base.Wide()} {
 			if op.String() == name {
 				return op, nil
 			}
 		}
-		names = append(names, op.String())
+		names = append(names, base.String())
 	}
 	return Op{}, fmt.Errorf("reduce: unknown operator %q; valid operators: %s; "+
 		"sum, prod and avg also accept the suffix -narrow or -wide", name, strings.Join(names, ", "))
@@ -166,19 +195,28 @@ func (op Op) variantsFor(t Type) []Variant {
 
 // lookup returns at least one kernel of op for t, or an error that explains why t is unsupported.
 func (op Op) lookup(t Type) ([]Variant, error) {
+	if !op.Supports(t) {
+		return nil, op.unsupportedError(t)
+	}
+	return op.variantsFor(t), nil
+}
+
+// unsupportedError explains why op does not support t.
+func (op Op) unsupportedError(t Type) error {
+	switch {
+	case !op.Valid():
+		return errors.New("reduce: the zero Op is invalid; use a built-in operator or reduce.Func")
+	case op.userErr != nil:
+		return fmt.Errorf("%w (operator %q)", op.userErr, op.name)
+	case t.Size() == 0:
+		return fmt.Errorf("reduce: invalid element type %v", t)
+	case op.userDefined() && t != op.userType:
+		return fmt.Errorf("reduce: operator %q was created for %v, not for %v", op.name, op.userType, t)
+	}
+
 	var hint string
 	switch {
-	case op.Supports(t):
-		return op.variantsFor(t), nil
-	case !op.Valid():
-		return nil, errors.New("reduce: the zero Op is invalid; use a built-in operator or reduce.Func")
-	case op.userErr != nil:
-		return nil, fmt.Errorf("%w (operator %q)", op.userErr, op.name)
-	case t.Size() == 0:
-		return nil, fmt.Errorf("reduce: invalid element type %v", t)
-	case op.code == opNone && t != op.userType:
-		return nil, fmt.Errorf("reduce: operator %q was created for %v, not for %v", op.name, op.userType, t)
-	case op.variantsFor(t) != nil:
+	case op.variantsFor(t) != nil: // there are kernels, so the prescale factor is the obstacle
 		hint = ": only sum and avg of floating-point or complex numbers can be prescaled"
 	case t == namedUint16:
 		hint = ": a named uint16 type may hold integers, float16 or bfloat16; convert the slice with " +
@@ -188,8 +226,11 @@ func (op Op) lookup(t Type) ([]Variant, error) {
 	case t.isComplex():
 		hint = ": complex numbers support only sum, prod and avg"
 	}
-	return nil, fmt.Errorf("reduce: operator %q is not defined for %v%s", op, t, hint)
+	return fmt.Errorf("reduce: operator %q is not defined for %v%s", op, t, hint)
 }
+
+// userDefined reports whether op, which must be valid, was created by Func.
+func (op Op) userDefined() bool { return op.code == opNone }
 
 // precision selects the accumulator type relative to the element type.
 type precision int8
@@ -201,7 +242,15 @@ const (
 )
 
 // String returns the suffix of the operator's name.
-func (p precision) String() string { return [...]string{"-narrow", "", "-wide"}[p-narrow] }
+func (p precision) String() string {
+	switch p {
+	case narrow:
+		return "-narrow"
+	case wide:
+		return "-wide"
+	}
+	return ""
+}
 
 // Narrow returns an operator that accumulates in the element type, rounding after every step. It is
 // less accurate, but algorithms that forward partial results send fewer bytes. The sum in an
@@ -220,7 +269,7 @@ func (op Op) withPrecision(p precision) Op {
 }
 
 // accumulates reports whether a result of op can need more range or precision than its operands.
-func (op Op) accumulates() bool { return op.Valid() && (op.code == opSum || op.code == opProd) }
+func (op Op) accumulates() bool { return op.Valid() && op.code.isArithmetic() }
 
 // Accumulator returns the type in which op reduces elements of type t before rounding the result to
 // t. It returns t if op does not widen t or does not support it.
@@ -231,7 +280,9 @@ func (op Op) Accumulator(t Type) Type {
 	if !op.Supports(t) || !op.accumulates() || op.precision == narrow {
 		return t
 	}
+
 	average := op.finish[t] != nil
+
 	switch t {
 	case F16, BF16:
 		if op.precision == wide {
@@ -266,7 +317,8 @@ func (op Op) Prescale(factor float64) Op {
 	if op.scaled {
 		factor *= op.factor
 	}
-	op.scaled, op.factor = true, factor
+	op.scaled = true
+	op.factor = factor
 	return op
 }
 
@@ -280,11 +332,15 @@ func (op Op) Factor() (factor float64, scaled bool) {
 
 // Unscaled returns op without its prescale factor, for inputs that are already scaled.
 func (op Op) Unscaled() Op {
-	op.scaled, op.factor = false, 0
+	op.scaled = false
+	op.factor = 0
 	return op
 }
 
 // validPrescale reports whether op is either not prescaled or can be prescaled for t.
 func (op Op) validPrescale(t Type) bool {
-	return !op.scaled || op.code == opSum && t.Component().isFloat()
+	if !op.scaled {
+		return true
+	}
+	return op.code == opSum && t.Component().isFloat()
 }

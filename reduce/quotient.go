@@ -8,8 +8,8 @@ type finisher func(x []byte, ranks int)
 // quotients returns the implementations of Avg's final division for t that this CPU supports,
 // slowest first.
 func quotients(t Type) []finisher {
-	plain := genericQuotient(t)
-	return append([]finisher{plain}, vectorQuotients(t, plain)...)
+	generic := genericQuotient(t)
+	return append([]finisher{generic}, vectorQuotients(t, generic)...)
 }
 
 // genericQuotient returns the portable implementation of Avg's final division for t.

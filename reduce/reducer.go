@@ -8,17 +8,21 @@ import "fmt"
 //
 // A Reducer holds scratch memory and is not safe for concurrent use.
 type Reducer struct {
-	op      Op
-	t       Type
-	acc     Type      // accumulator type
-	pair    Kernel    // fast path for two inputs; nil if it would round differently than acc
-	widen   converter // t to acc
-	narrow  converter // acc to t
+	op  Op
+	t   Type // element type
+	acc Type // accumulator type
+
+	// Reduce uses pair or simd if it can.
+	pair Kernel   // for two inputs; nil if it would round differently than acc
+	simd *simdSum // for any number of inputs; nil unless op is a sum with assembly for t and acc
+
+	// Otherwise it makes one pass over each input, a tile at a time.
+	widen   converter // t to acc; nil if they are equal
+	narrow  converter // acc to t; nil if they are equal
 	step    Kernel    // operates on acc
 	finish  finisher  // operates on acc; nil unless op is Avg
-	simd    *simdSum
-	tile    int // input bytes per tile, a multiple of the element size
-	scratch [2][]byte
+	tile    int       // input bytes per tile, a multiple of the element size
+	scratch [2][]byte // see buffer
 }
 
 // tileSize is the number of accumulator bytes processed at a time. It keeps intermediate results in
@@ -31,26 +35,35 @@ func tileElements(t Type) int { return max(1, tileSize/t.Size()) }
 // Reducer returns a new Reducer for op on elements of type t. It returns an error if op or t is
 // invalid or if op does not support t.
 func (op Op) Reducer(t Type) (*Reducer, error) {
-	v, err := op.lookup(t)
+	variants, err := op.lookup(t)
 	if err != nil {
 		return nil, err
 	}
+
 	acc := op.Accumulator(t)
-	steps := op.variantsFor(acc)
 	r := &Reducer{
-		op: op, t: t, acc: acc, tile: tileElements(acc) * t.Size(),
-		step: steps[len(steps)-1].Kernel, finish: op.Finish(acc),
+		op:     op,
+		t:      t,
+		acc:    acc,
+		step:   fastest(op.variantsFor(acc)).Kernel,
+		finish: op.Finish(acc),
+		tile:   tileElements(acc) * t.Size(),
 	}
 	if acc != t {
-		r.widen, r.narrow = converterFor(acc, t), converterFor(t, acc)
+		r.widen = converterFor(acc, t)
+		r.narrow = converterFor(t, acc)
 	}
+
 	// A single arithmetic operation gives the same bits with or without a wider accumulator, but a
 	// complex product consists of several.
-	if acc == t || op.code != opProd || !t.isComplex() {
-		r.pair = v[len(v)-1].Kernel
+	complexProduct := op.code == opProd && t.isComplex()
+	if acc == t || !complexProduct {
+		r.pair = fastest(variants).Kernel
 	}
-	if all := vectorSums(t.Component(), acc.Component()); op.code == opSum && len(all) > 0 {
-		r.simd = &simdSum{sum: all[len(all)-1]}
+
+	sums := vectorSums(t.Component(), acc.Component())
+	if op.code == opSum && len(sums) > 0 {
+		r.simd = &simdSum{sum: fastest(sums)}
 	}
 	return r, nil
 }
@@ -72,15 +85,17 @@ func (r *Reducer) Type() Type { return r.t }
 // user-defined operator panics.
 func (r *Reducer) Reduce(dst []byte, ranks int, xs ...[]byte) {
 	if r.finish == nil {
-		ranks = 0
+		ranks = 0 // from here on, ranks is the divisor, or 0 for no division
 	}
-	if ranks == 0 && len(xs) == 2 && r.pair != nil && (r.simd == nil || len(dst)%blockSize <= maxScalarTail) {
-		r.pair(dst, xs[0], xs[1])
+	if ranks == 0 && len(xs) == 2 && r.prefersPair(len(dst)) {
+		r.pair(dst, xs[0], xs[1]) // checks the lengths
 		return
 	}
+
 	for _, x := range xs {
 		checkLengths(dst, x, x)
 	}
+
 	switch {
 	case ranks == 0 && len(xs) == 1:
 		copy(dst, xs[0])
@@ -88,30 +103,46 @@ func (r *Reducer) Reduce(dst []byte, ranks int, xs ...[]byte) {
 		r.simd.run(dst, ranks, xs)
 	case r.acc == r.t:
 		for off := 0; off < len(dst); off += r.tile {
-			r.reduceTile(off, dst[off:min(off+r.tile, len(dst))], ranks, xs)
+			end := min(off+r.tile, len(dst))
+			r.reduceTile(off, dst[off:end], ranks, xs)
 		}
 	default:
 		for off := 0; off < len(dst); off += r.tile {
-			r.reduceTileWide(off, dst[off:min(off+r.tile, len(dst))], ranks, xs)
+			end := min(off+r.tile, len(dst))
+			r.reduceTileWide(off, dst[off:end], ranks, xs)
 		}
 	}
+}
+
+// prefersPair reports whether r.pair is the fastest correct way to reduce two inputs of n bytes.
+// It handles a partial last block with a scalar loop, so r.simd is faster unless that is short.
+func (r *Reducer) prefersPair(n int) bool {
+	if r.pair == nil {
+		return false
+	}
+	return r.simd == nil || n%blockSize <= maxScalarTail
 }
 
 // reduceTile reduces the tile at byte offset off of xs into dst, accumulating in the element type.
 // Intermediate results go to scratch memory because dst may alias an input.
 func (r *Reducer) reduceTile(off int, dst []byte, ranks int, xs [][]byte) {
-	end, last := off+len(dst), len(xs)-1
+	end := off + len(dst)
+	last := len(xs) - 1
+
 	sum := xs[0][off:end]
 	for i := 1; i < last; i++ {
 		out := r.buffer(0)[:len(dst)]
 		r.step(out, sum, xs[i][off:end])
 		sum = out
 	}
+
+	// The last step may write to dst, because no input is read after it.
 	if last > 0 {
 		r.step(dst, sum, xs[last][off:end])
 	} else {
 		copy(dst, sum)
 	}
+
 	if ranks > 0 {
 		r.finish(dst, ranks)
 	}
@@ -119,13 +150,17 @@ func (r *Reducer) reduceTile(off int, dst []byte, ranks int, xs [][]byte) {
 
 // reduceTileWide is like reduceTile for an accumulator that is wider than the element type.
 func (r *Reducer) reduceTileWide(off int, dst []byte, ranks int, xs [][]byte) {
-	end, n := off+len(dst), len(dst)/r.t.Size()*r.acc.Size()
-	sum, next := r.buffer(0)[:n], r.buffer(1)[:n]
+	end := off + len(dst)
+	accBytes := len(dst) / r.t.Size() * r.acc.Size()
+	sum := r.buffer(0)[:accBytes]
+	next := r.buffer(1)[:accBytes]
+
 	r.widen(sum, xs[0][off:end], 1)
 	for _, x := range xs[1:] {
 		r.widen(next, x[off:end], 1)
 		r.step(sum, sum, next)
 	}
+
 	if ranks > 0 {
 		r.finish(sum, ranks)
 	}
@@ -154,7 +189,7 @@ const (
 // simdSum sums any number of inputs in assembly, keeping the accumulators in vector registers.
 type simdSum struct {
 	sum      sumFunc
-	operands []*byte
+	operands []*byte           // argument of sum, reused to avoid allocation
 	tails    [][blockSize]byte // padded copy of each input's partial last block
 }
 
@@ -164,7 +199,7 @@ type sumFunc func(dst *byte, operands **byte, count, n, ranks int)
 
 // run implements Reducer.Reduce.
 func (s *simdSum) run(dst []byte, ranks int, xs [][]byte) {
-	n := len(dst) &^ (blockSize - 1)
+	n := len(dst) &^ (blockSize - 1) // in whole blocks
 	if n > 0 {
 		s.operands = s.operands[:0]
 		for _, x := range xs {
@@ -172,6 +207,7 @@ func (s *simdSum) run(dst []byte, ranks int, xs [][]byte) {
 		}
 		s.sum(&dst[0], &s.operands[0], len(xs), n, ranks)
 	}
+
 	if n < len(dst) {
 		s.tail(dst[n:], n, ranks, xs)
 	}
@@ -184,11 +220,14 @@ func (s *simdSum) tail(dst []byte, off, ranks int, xs [][]byte) {
 	for len(s.tails) < len(xs) {
 		s.tails = append(s.tails, [blockSize]byte{})
 	}
+
 	s.operands = s.operands[:0]
 	for i, x := range xs {
 		copy(s.tails[i][:], x[off:])
 		s.operands = append(s.operands, &s.tails[i][0])
 	}
+
+	// The padding holds bytes from earlier calls. Their sums are computed and ignored.
 	s.sum(&s.tails[0][0], &s.operands[0], len(xs), blockSize, ranks)
 	copy(dst, s.tails[0][:])
 }

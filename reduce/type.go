@@ -51,14 +51,22 @@ var types = [numTypes]struct {
 	name string
 	size int
 }{
-	Int8: {"int8", 1}, Uint8: {"uint8", 1},
-	Int16: {"int16", 2}, Uint16: {"uint16", 2},
-	Int32: {"int32", 4}, Uint32: {"uint32", 4},
-	Int64: {"int64", 8}, Uint64: {"uint64", 8},
-	F16: {"float16", 2}, BF16: {"bfloat16", 2},
-	Float32: {"float32", 4}, Float64: {"float64", 8},
-	Bool: {"bool", 1}, Int128: {"int128", 16},
-	Complex64: {"complex64", 8}, Complex128: {"complex128", 16},
+	Int8:       {"int8", 1},
+	Uint8:      {"uint8", 1},
+	Int16:      {"int16", 2},
+	Uint16:     {"uint16", 2},
+	Int32:      {"int32", 4},
+	Uint32:     {"uint32", 4},
+	Int64:      {"int64", 8},
+	Uint64:     {"uint64", 8},
+	F16:        {"float16", 2},
+	BF16:       {"bfloat16", 2},
+	Float32:    {"float32", 4},
+	Float64:    {"float64", 8},
+	Bool:       {"bool", 1},
+	Int128:     {"int128", 16},
+	Complex64:  {"complex64", 8},
+	Complex128: {"complex128", 16},
 }
 
 // Types returns the built-in element types.
@@ -121,6 +129,7 @@ func (t Type) String() string {
 
 func (t Type) builtin() bool { return t > 0 && t < numTypes }
 
+// isFloat reports whether t is F16, BF16, Float32 or Float64, which are consecutive.
 func (t Type) isFloat() bool { return t >= F16 && t <= Float64 }
 
 func (t Type) isComplex() bool { return t == Complex64 || t == Complex128 }

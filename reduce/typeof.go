@@ -1,7 +1,6 @@
 package reduce
 
 import (
-	"cmp"
 	"fmt"
 	"hash/fnv"
 	"io"
@@ -99,7 +98,8 @@ func CheckType[T any]() error {
 	return inspect(reflect.TypeFor[T]()).err
 }
 
-// intType and uintType are the Types of int and uint on this architecture.
+// intType and uintType are the Types of int and uint on this architecture. bits.UintSize/64 is 1 if
+// they have 64 bits, and 0 if they have 32.
 const (
 	intType  = Int32 + (Int64-Int32)*(bits.UintSize/64)
 	uintType = Uint32 + (Uint64-Uint32)*(bits.UintSize/64)
@@ -107,17 +107,29 @@ const (
 
 // scalarTypes maps a kind to its Type, or to 0 if it is not a number or bool.
 var scalarTypes = [32]Type{
-	reflect.Bool: Bool,
-	reflect.Int:  intType, reflect.Uint: uintType, reflect.Uintptr: uintType,
-	reflect.Int8: Int8, reflect.Int16: Int16, reflect.Int32: Int32, reflect.Int64: Int64,
-	reflect.Uint8: Uint8, reflect.Uint16: namedUint16, reflect.Uint32: Uint32, reflect.Uint64: Uint64,
-	reflect.Float32: Float32, reflect.Float64: Float64,
-	reflect.Complex64: Complex64, reflect.Complex128: Complex128,
+	reflect.Bool:       Bool,
+	reflect.Int:        intType,
+	reflect.Int8:       Int8,
+	reflect.Int16:      Int16,
+	reflect.Int32:      Int32,
+	reflect.Int64:      Int64,
+	reflect.Uint:       uintType,
+	reflect.Uint8:      Uint8,
+	reflect.Uint16:     namedUint16, // except for uint16Types
+	reflect.Uint32:     Uint32,
+	reflect.Uint64:     Uint64,
+	reflect.Uintptr:    uintType,
+	reflect.Float32:    Float32,
+	reflect.Float64:    Float64,
+	reflect.Complex64:  Complex64,
+	reflect.Complex128: Complex128,
 }
 
 // uint16Types holds the types of kind Uint16 that are not opaque.
 var uint16Types = map[reflect.Type]Type{
-	reflect.TypeFor[uint16](): Uint16, reflect.TypeFor[Float16](): F16, reflect.TypeFor[BFloat16](): BF16,
+	reflect.TypeFor[uint16]():   Uint16,
+	reflect.TypeFor[Float16]():  F16,
+	reflect.TypeFor[BFloat16](): BF16,
 }
 
 // typeInfo is a cached result of opaqueType.
@@ -143,6 +155,7 @@ func opaqueType(t reflect.Type) (Type, error) {
 	if t.Size() == 0 || t.Size() > maxOpaqueSize {
 		return 0, fmt.Errorf("reduce: invalid element type %v: size is %d bytes, want 1 to %d", t, t.Size(), maxOpaqueSize)
 	}
+
 	hash := fnv.New32a()
 	if err := writeLayout(hash, t, ""); err != nil {
 		return 0, fmt.Errorf("reduce: invalid element type %v: %w; use only numbers, bools, arrays and structs", t, err)
@@ -153,30 +166,44 @@ func opaqueType(t reflect.Type) (Type, error) {
 // writeLayout writes a description of t's memory layout, such as "{0:float64;8:[2]int32;}", to w.
 // It returns an error if t contains pointers. path locates t within the element type.
 func writeLayout(w io.Writer, t reflect.Type, path string) error {
-	switch kind := t.Kind(); {
-	case scalarTypes[kind] != 0:
-		fmt.Fprint(w, cmp.Or(uint16Types[t], scalarTypes[kind]))
-	case kind == reflect.Array:
+	if scalar := scalarTypes[t.Kind()]; scalar != 0 {
+		if exact, ok := uint16Types[t]; ok {
+			scalar = exact
+		}
+		fmt.Fprint(w, scalar)
+		return nil
+	}
+
+	switch t.Kind() {
+	case reflect.Array:
 		fmt.Fprintf(w, "[%d]", t.Len())
 		return writeLayout(w, t.Elem(), path+"[0]")
-	case kind == reflect.Struct:
-		fmt.Fprint(w, "{")
-		for i := range t.NumField() {
-			field := t.Field(i)
-			if field.Type.Size() == 0 {
-				continue // a marker such as [0]func() holds no data
-			}
-			fmt.Fprintf(w, "%d:", field.Offset)
-			if err := writeLayout(w, field.Type, path+"."+field.Name); err != nil {
-				return err
-			}
-			fmt.Fprint(w, ";")
-		}
-		fmt.Fprint(w, "}")
-	case strings.Contains(path, "."):
-		return fmt.Errorf("field %s of type %v contains pointers", strings.TrimPrefix(path, "."), t)
-	default:
-		return fmt.Errorf("%v contains pointers", t)
+	case reflect.Struct:
+		return writeStructLayout(w, t, path)
 	}
+
+	// All other kinds are or contain pointers.
+	if inStruct := strings.Contains(path, "."); inStruct {
+		return fmt.Errorf("field %s of type %v contains pointers", strings.TrimPrefix(path, "."), t)
+	}
+	return fmt.Errorf("%v contains pointers", t)
+}
+
+// writeStructLayout is writeLayout for a struct. It writes the offset and layout of each field.
+func writeStructLayout(w io.Writer, t reflect.Type, path string) error {
+	fmt.Fprint(w, "{")
+	for i := range t.NumField() {
+		field := t.Field(i)
+		if field.Type.Size() == 0 {
+			continue // a marker such as [0]func() holds no data
+		}
+
+		fmt.Fprintf(w, "%d:", field.Offset)
+		if err := writeLayout(w, field.Type, path+"."+field.Name); err != nil {
+			return err
+		}
+		fmt.Fprint(w, ";")
+	}
+	fmt.Fprint(w, "}")
 	return nil
 }
