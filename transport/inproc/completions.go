@@ -22,34 +22,39 @@ type completions struct {
 	wake  chan struct{} // capacity 1; wakes Wait
 }
 
+// push queues done and wakes the owner.
 func (c *completions) push(done completion) {
 	c.mu.Lock()
 	c.queue.push(done)
 	c.ready.Store(int64(c.queue.len()))
 	c.mu.Unlock()
+
 	c.signal()
 }
 
-// signal wakes a sleeping Wait.
+// signal wakes a sleeping Wait. The channel keeps the signal if the owner is not asleep yet, so a
+// signal that arrives between its last check and its sleep is not lost.
 func (c *completions) signal() {
 	select {
 	case c.wake <- struct{}{}:
-	default:
+	default: // a signal is already pending
 	}
 }
 
 // take moves the oldest completions into done and frees their slots in the connections' queues.
 func (c *completions) take(done []transport.Completion) int {
 	if c.ready.Load() == 0 {
-		return 0
+		return 0 // an idle Poll does not contend with push for the lock
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	n := min(len(done), c.queue.len())
 	for i := range n {
-		f := c.queue.pop()
-		f.conn.outstanding[f.opKind]--
-		done[i] = f.Completion
+		oldest := c.queue.pop()
+		oldest.conn.outstanding[oldest.opKind]--
+		done[i] = oldest.Completion
 	}
 	c.ready.Store(int64(c.queue.len()))
 	return n

@@ -21,26 +21,30 @@ func suite(cfg inproc.Config) transporttest.Config {
 // open opens all ranks of a job on a new Network.
 func open(t testing.TB, cfg inproc.Config, ranks int) []transport.Transport {
 	t.Helper()
-	n := inproc.NewNetwork(cfg)
-	trs := make([]transport.Transport, ranks)
-	for i := range trs {
-		var err error
-		trs[i], err = n.Open(context.Background(), transport.Identity{Rank: i, WorldSize: ranks})
+	network := inproc.NewNetwork(cfg)
+	transports := make([]transport.Transport, ranks)
+	for rank := range transports {
+		tr, err := network.Open(context.Background(), transport.Identity{Rank: rank, WorldSize: ranks})
 		require.NoError(t, err)
+		transports[rank] = tr
 	}
-	return trs
+	return transports
 }
 
 func TestConformance(t *testing.T) {
-	for _, cfg := range []inproc.Config{
+	configs := []inproc.Config{
 		{},
-		{QueueDepth: 4},
+		{QueueDepth: 4}, // the minimum
 		{Latency: 10 * time.Microsecond, Bandwidth: 2e9, QueueDepth: 7},
-	} {
-		t.Run(fmt.Sprintf("%v,%g,%d", cfg.Latency, cfg.Bandwidth, cfg.QueueDepth), func(t *testing.T) {
+	}
+	for _, cfg := range configs {
+		name := fmt.Sprintf("%v,%g,%d", cfg.Latency, cfg.Bandwidth, cfg.QueueDepth)
+		t.Run(name, func(t *testing.T) {
 			transporttest.Run(t, suite(cfg))
 		})
 	}
 }
 
-func BenchmarkTransport(b *testing.B) { transporttest.Bench(b, suite(inproc.Config{})) }
+func BenchmarkTransport(b *testing.B) {
+	transporttest.Bench(b, suite(inproc.Config{}))
+}

@@ -6,17 +6,18 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Conn implements [transport.Conn].
+// Conn implements [transport.Conn]. It is one end of a link.
 type Conn struct {
 	t           *Transport
 	peer        transport.Peer
 	accepted    bool // created by Accept and not by Dial
 	link        *link
 	side        int      // index in link.ends
-	outstanding [2]int   // by opKind: posted and not yet polled
-	errFull     [2]error // by opKind: preallocated ErrQueueFull errors
+	outstanding [2]int   // by opKind: posted and not yet polled; used only by the owner
+	errFull     [2]error // by opKind: preallocated, because a full queue is part of steady state
 }
 
+// newConn returns a Conn that becomes usable once it is passed to newLink.
 func newConn(t *Transport, peer transport.Peer, accepted bool) *Conn {
 	c := &Conn{t: t, peer: peer, accepted: accepted}
 	for kind, name := range opNames {
@@ -34,29 +35,36 @@ func (c *Conn) PostSend(req transport.Request) error { return c.post(opSend, req
 // PostRecv posts a receive. It copies the data if the matching send has already arrived.
 func (c *Conn) PostRecv(req transport.Request) error { return c.post(opRecv, req) }
 
-func (c *Conn) post(kind opKind, q transport.Request) error {
-	buf, reg, err := requestBytes(c.t, opNames[kind], c.peer.Rank, q)
+func (c *Conn) post(kind opKind, req transport.Request) error {
+	buf, reg, err := requestBytes(c.t, opNames[kind], c.peer.Rank, req)
 	if err != nil {
 		return err
 	}
-	if c.outstanding[kind] == c.t.job.net.cfg.QueueDepth {
+	network := c.t.job.net
+	if c.outstanding[kind] == network.cfg.QueueDepth {
 		return c.errFull[kind]
 	}
-	var now time.Time
-	if c.t.job.net.modeled() {
+
+	var now time.Time // stays zero if messages take no time
+	if network.modeled() {
 		now = time.Now()
 	}
-	req := request{buf: buf, region: reg, id: q.ID, seq: q.Seq, tag: q.Tag}
-	delayed, ok, err := c.link.direction(c.side, kind).post(kind, req, now)
+	posted := request{buf: buf, region: reg, id: req.ID, seq: req.Seq, tag: req.Tag}
+	dir := c.link.direction(c.side, kind)
+	delayed, broke, err := dir.post(kind, posted, now)
 	if err != nil {
 		return opError(opNames[kind], c.peer.Rank, err)
 	}
 	c.outstanding[kind]++
-	if !ok {
+
+	// A failed copy is reported in the completions, so the post itself succeeds.
+	if broke {
 		c.link.failTruncated()
 	}
-	if delayed { // a sleeping peer must set its timer for this arrival
-		c.link.ends[1-c.side].t.completions.signal()
+	if delayed {
+		// The peer may be asleep without a timer for this arrival.
+		peerEnd := c.link.ends[1-c.side]
+		peerEnd.t.completions.signal()
 	}
 	return nil
 }

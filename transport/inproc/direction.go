@@ -19,125 +19,141 @@ type request struct {
 }
 
 // direction is one direction of a link. It matches one end's sends with the other end's receives.
+//
+//	open ----- match: truncation or memory fault -----> failed
+//	     ----- fail: called by link.fail -------------->
+//
+// Either rank may make the transition, which completes all queued requests. A failed direction
+// rejects every post and keeps its first errors.
 type direction struct {
 	cfg  *Config
-	ends [2]*Conn // by opKind
+	ends [2]*Conn // by opKind: the sender and the receiver
 
-	mu     sync.Mutex
+	mu     sync.Mutex       // guards the fields below; held during the copy
 	queues [2]ring[request] // by opKind
-	errs   [2]error         // by opKind; set once the direction has failed
+	errs   [2]error         // by opKind; both are set once the direction has failed
 }
 
-// post queues req and matches requests. delayed reports whether a matched pair is waiting for its
-// modeled arrival time. ok is the result of match.
-func (d *direction) post(kind opKind, req request, now time.Time) (delayed, ok bool, err error) {
+// post queues req and matches requests. now is zero unless the network is modeled.
+//
+// delayed reports whether a matched pair is waiting for its modeled arrival time, and broke is the
+// result of match. If the direction had failed before, post queues nothing and returns the error.
+func (d *direction) post(kind opKind, req request, now time.Time) (delayed, broke bool, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.errs[kind] != nil {
-		return false, true, d.errs[kind]
+		return false, false, d.errs[kind]
 	}
+
 	if kind == opSend && !now.IsZero() {
 		req.arrival = d.transmit(len(req.buf), now)
 	}
 	if req.region != nil {
-		req.region.users.Add(1)
+		req.region.users.Add(1) // until finish
 	}
 	d.queues[kind].push(req)
-	ok = d.match(now)
-	return d.paired(), ok, nil
+
+	broke = d.match(now)
+	delayed = d.paired() // match leaves a pair only if its message has not arrived
+	return delayed, broke, nil
 }
 
-// transmit schedules the transmission of n bytes and returns their arrival time.
+// transmit schedules the transmission of n bytes and returns their arrival time, by the formula in
+// the package comment. Only the sender's owner may call it.
 func (d *direction) transmit(n int, now time.Time) time.Time {
 	sender := d.ends[opSend].t
 	if sender.busyUntil.Before(now) {
 		sender.busyUntil = now
 	}
 	if d.cfg.Bandwidth > 0 {
-		sender.busyUntil = sender.busyUntil.Add(time.Duration(float64(n) / d.cfg.Bandwidth * float64(time.Second)))
+		seconds := float64(n) / d.cfg.Bandwidth
+		sender.busyUntil = sender.busyUntil.Add(time.Duration(seconds * float64(time.Second)))
 	}
 	return sender.busyUntil.Add(d.cfg.Latency)
 }
 
 // advance locks d and calls match.
-func (d *direction) advance(now time.Time) (ok bool) {
+func (d *direction) advance(now time.Time) (broke bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.match(now)
 }
 
-// match copies each send that has arrived into its receive. It returns false after a truncation or
-// a memory fault, in which case the caller must fail the link.
-func (d *direction) match(now time.Time) (ok bool) {
-	for d.paired() && !d.queues[opSend].front().arrival.After(now) {
-		s, r := d.queues[opSend].pop(), d.queues[opRecv].pop()
-		if len(s.buf) > len(r.buf) {
-			err := fmt.Errorf("%w: got %d bytes, want at most %d", transport.ErrTruncated, len(s.buf), len(r.buf))
-			d.errs = [2]error{err, err}
-			d.finish(opSend, s, transport.Completion{Seq: s.seq, Tag: s.tag}, err)
-			d.finish(opRecv, r, transport.Completion{Seq: s.seq, Tag: s.tag}, err)
-			d.drain()
-			return false
+// match copies each send that has arrived into its receive. The caller holds d.mu.
+//
+// It reports whether a truncation or a memory fault broke the direction. The caller must then
+// release d.mu and fail the link, so that the opposite direction fails too.
+func (d *direction) match(now time.Time) (broke bool) {
+	for d.paired() {
+		if d.queues[opSend].front().arrival.After(now) {
+			break // still in transit, and later sends must not overtake it
 		}
-		if faults := safeCopy(r.buf, s.buf); faults != nil {
-			d.errs = *faults
-			d.finish(opSend, s, transport.Completion{Seq: s.seq, Tag: s.tag}, d.errs[opSend])
-			d.finish(opRecv, r, transport.Completion{Seq: s.seq, Tag: s.tag}, d.errs[opRecv])
-			d.drain()
-			return false
+		send := d.queues[opSend].pop()
+		recv := d.queues[opRecv].pop()
+
+		if len(send.buf) > len(recv.buf) {
+			err := fmt.Errorf("%w: got %d bytes, want at most %d", transport.ErrTruncated, len(send.buf), len(recv.buf))
+			d.failPair(send, recv, [2]error{opSend: err, opRecv: err})
+			return true
 		}
-		c := transport.Completion{Seq: s.seq, Tag: s.tag, N: len(s.buf)}
-		d.finish(opSend, s, c, nil)
-		d.finish(opRecv, r, c, nil)
+		if faults := safeCopy(recv.buf, send.buf); faults != nil {
+			d.failPair(send, recv, *faults)
+			return true
+		}
+
+		c := transport.Completion{Seq: send.seq, Tag: send.tag, N: len(send.buf)}
+		d.finish(opSend, send, c, nil)
+		d.finish(opRecv, recv, c, nil)
 	}
-	return true
+	return false
 }
 
-// safeCopy copies src to dst. If the goroutine has enabled debug.SetPanicOnFault and the copy
-// faults, it returns the errors for the sender and the receiver.
-func safeCopy(dst, src []byte) (faults *[2]error) {
-	defer func() {
-		if v := recover(); v != nil {
-			faults = &[2]error{opSend: transport.ErrPeerFault, opRecv: transport.ErrFault}
-			at, ok := v.(interface{ Addr() uintptr })
-			if ok && at.Addr()-mem.Bytes(src).Address() < uintptr(len(src)) {
-				faults = &[2]error{opSend: transport.ErrFault, opRecv: transport.ErrPeerFault}
-			}
-		}
-	}()
-	copy(dst, src)
-	return nil
-}
-
-// paired reports whether both a send and a receive are queued.
+// paired reports whether both a send and a receive are queued. The caller holds d.mu.
 func (d *direction) paired() bool {
 	return d.queues[opSend].len() > 0 && d.queues[opRecv].len() > 0
 }
 
-// finish queues the completion of req on the transport that posted it.
+// finish queues the completion of req on the transport that posted it. The caller holds d.mu, which
+// keeps the completions in posting order.
 func (d *direction) finish(kind opKind, req request, c transport.Completion, err error) {
+	// Release the region first: its owner may close it as soon as it sees the completion.
 	if req.region != nil {
 		req.region.users.Add(-1)
 	}
+
 	conn := d.ends[kind]
-	c.ID, c.Peer = req.id, conn.peer
+	c.ID = req.id
+	c.Peer = conn.peer
 	if err != nil {
 		c.Err = opError(opNames[kind], conn.peer.Rank, err)
 	}
 	conn.t.completions.push(completion{Completion: c, conn: conn, opKind: kind})
 }
 
-// fail fails the direction with the given errors, unless it has already failed.
-func (d *direction) fail(sender, receiver error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.errs[opSend] == nil {
-		d.errs = [2]error{opSend: sender, opRecv: receiver}
-		d.drain()
-	}
+// failPair fails the direction with errs, starting with a pair that match has already dequeued. The
+// caller holds d.mu.
+func (d *direction) failPair(send, recv request, errs [2]error) {
+	d.errs = errs
+
+	c := transport.Completion{Seq: send.seq, Tag: send.tag}
+	d.finish(opSend, send, c, errs[opSend])
+	d.finish(opRecv, recv, c, errs[opRecv])
+	d.drain()
 }
 
-// drain completes all queued requests with the direction's errors.
+// fail fails the direction with the given errors, unless it has already failed.
+func (d *direction) fail(senderErr, receiverErr error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.errs[opSend] != nil {
+		return
+	}
+
+	d.errs = [2]error{opSend: senderErr, opRecv: receiverErr}
+	d.drain()
+}
+
+// drain completes all queued requests with the direction's errors. The caller holds d.mu.
 func (d *direction) drain() {
 	for _, kind := range []opKind{opSend, opRecv} {
 		for d.queues[kind].len() > 0 {
@@ -157,8 +173,33 @@ func (d *direction) nextArrival() (at time.Time, ok bool) {
 	return d.queues[opSend].front().arrival, true
 }
 
-func (d *direction) err(kind opKind) error {
+// failed reports whether the direction has failed.
+func (d *direction) failed() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.errs[kind]
+	return d.errs[opSend] != nil
+}
+
+// safeCopy copies src to dst and returns nil. If the goroutine has enabled debug.SetPanicOnFault
+// and the copy faults, it returns the errors for the sender and the receiver, indexed by opKind.
+func safeCopy(dst, src []byte) (faults *[2]error) {
+	defer func() {
+		if v := recover(); v != nil {
+			faults = faultErrors(v, src)
+		}
+	}()
+	copy(dst, src)
+	return nil
+}
+
+// faultErrors assigns ErrFault to the side whose buffer caused a recovered panic, and ErrPeerFault
+// to the other. It blames the receiver unless the faulting address is in src.
+func faultErrors(recovered any, src []byte) *[2]error {
+	if fault, ok := recovered.(interface{ Addr() uintptr }); ok {
+		offset := fault.Addr() - mem.Bytes(src).Address() // wraps around for an address below src
+		if offset < uintptr(len(src)) {
+			return &[2]error{opSend: transport.ErrFault, opRecv: transport.ErrPeerFault}
+		}
+	}
+	return &[2]error{opSend: transport.ErrPeerFault, opRecv: transport.ErrFault}
 }

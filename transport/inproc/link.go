@@ -17,15 +17,21 @@ const (
 var opNames = [2]string{opSend: "send", opRecv: "recv"}
 
 // link connects two Conns. Its directions share no state, so both ranks can copy concurrently.
+//
+//	          sends ---- dirs[0] ---> receives
+//	ends[0]                                       ends[1]
+//	       receives <--- dirs[1] ---- sends
 type link struct {
-	ends [2]*Conn
-	dirs [2]direction // dirs[i] carries what ends[i] sends
+	ends [2]*Conn     // by side: the dialer and the acceptor; 1-side is the other end
+	dirs [2]direction // dirs[side] carries what ends[side] sends
 }
 
+// newLink connects the two Conns to each other.
 func newLink(cfg *Config, dialer, acceptor *Conn) *link {
 	l := &link{ends: [2]*Conn{dialer, acceptor}}
 	for side, c := range l.ends {
-		c.link, c.side = l, side
+		c.link = l
+		c.side = side
 		l.dirs[side].cfg = cfg
 		l.dirs[side].ends = [2]*Conn{opSend: c, opRecv: l.ends[1-side]}
 	}
@@ -40,39 +46,51 @@ func (l *link) direction(side int, kind opKind) *direction {
 	return &l.dirs[side]
 }
 
-// fail fails the link with the error local for ends[side] and remote for its peer. It does not
-// overwrite an earlier error.
-func (l *link) fail(side int, local, remote error) {
-	var cause [2]error
-	cause[side], cause[1-side] = local, remote
-	for i := range l.dirs {
-		l.dirs[i].fail(cause[i], cause[1-i])
+// fail fails the link with localErr for ends[side] and remoteErr for its peer. It does not overwrite
+// an earlier error.
+func (l *link) fail(side int, localErr, remoteErr error) {
+	var errBySide [2]error
+	errBySide[side] = localErr
+	errBySide[1-side] = remoteErr
+
+	for sender := range l.dirs {
+		receiver := 1 - sender
+		l.dirs[sender].fail(errBySide[sender], errBySide[receiver])
 	}
+}
+
+// failTruncated fails both ends with ErrTruncated after match has broken one direction. That
+// direction keeps its own errors.
+func (l *link) failTruncated() {
+	l.fail(0, transport.ErrTruncated, transport.ErrTruncated)
 }
 
 // progress delivers the messages that have arrived by now, in both directions.
 func (l *link) progress(now time.Time) {
 	for i := range l.dirs {
-		if !l.dirs[i].advance(now) {
+		broke := l.dirs[i].advance(now)
+		if broke {
 			l.failTruncated()
 		}
 	}
 }
 
-// failTruncated fails the link with ErrTruncated.
-func (l *link) failTruncated() { l.fail(0, transport.ErrTruncated, transport.ErrTruncated) }
-
 // nextArrival returns the earliest time at which progress can deliver a message.
-func (l *link) nextArrival() (at time.Time, ok bool) {
+func (l *link) nextArrival() (earliest time.Time, found bool) {
 	for i := range l.dirs {
-		if d, found := l.dirs[i].nextArrival(); found && (!ok || d.Before(at)) {
-			at, ok = d, true
+		arrival, ok := l.dirs[i].nextArrival()
+		if !ok {
+			continue
+		}
+		if !found || arrival.Before(earliest) {
+			earliest = arrival
+			found = true
 		}
 	}
-	return at, ok
+	return earliest, found
 }
 
 // alive reports whether neither direction has failed.
 func (l *link) alive() bool {
-	return l.dirs[0].err(opSend) == nil && l.dirs[1].err(opSend) == nil
+	return !l.dirs[0].failed() && !l.dirs[1].failed()
 }

@@ -10,19 +10,20 @@ import (
 
 // Listener accepts connections from the other ranks of its Network.
 type Listener struct {
-	t      *Transport
-	dials  chan dialRequest // unbuffered, so every request that is sent gets a result
-	once   sync.Once
-	closed chan struct{}
+	t         *Transport
+	dials     chan dialRequest // unbuffered, so every request that is sent gets a result
+	closeOnce sync.Once
+	closed    chan struct{}
 }
 
 // dialRequest is a Dial waiting for an Accept.
 type dialRequest struct {
 	from   *Transport
 	lane   int
-	result chan dialResult // capacity 1
+	result chan dialResult // capacity 1, so that Accept does not wait for the dialer
 }
 
+// dialResult is the dialer's end of the connection, or the reason for refusing it.
 type dialResult struct {
 	conn *Conn
 	err  error
@@ -39,45 +40,50 @@ func (l *Listener) Addr() string { return l.t.job.net.addr(l.t.id.Rank) }
 func (l *Listener) Accept(ctx context.Context) (transport.Conn, error) {
 	for {
 		if err := ctx.Err(); err != nil {
-			return nil, opError("accept", -1, err)
+			return nil, opError("accept", noPeer, err)
 		}
+
 		select {
 		case req := <-l.dials:
-			local, remote, err := l.admit(req)
-			req.result <- dialResult{remote, err}
+			accepted, dialed, err := l.admit(req)
+			req.result <- dialResult{conn: dialed, err: err}
 			if err == nil {
-				return local, nil
+				return accepted, nil
 			}
 			l.t.id.Logger.Warn("refused a connection", "transport", driverName, "from", req.from.id.Rank, "cause", err)
-		case <-ctx.Done():
+		case <-ctx.Done(): // reported at the top of the loop
 		case <-l.closed:
-			return nil, opError("accept", -1, transport.ErrClosed)
+			return nil, opError("accept", noPeer, transport.ErrClosed)
 		}
 	}
 }
 
 // admit authenticates the dialer and creates both ends of the connection.
-func (l *Listener) admit(req dialRequest) (local, remote *Conn, err error) {
-	if !sameJob(l.t.id, req.from.id) {
+func (l *Listener) admit(req dialRequest) (accepted, dialed *Conn, err error) {
+	acceptor, dialer := l.t, req.from
+	if !sameJob(acceptor.id, dialer.id) {
 		return nil, nil, fmt.Errorf("%w: the peer has a different token or world size", transport.ErrProtocol)
 	}
-	local = newConn(l.t, transport.Peer{Rank: req.from.id.Rank, Lane: req.lane}, true)
-	remote = newConn(req.from, transport.Peer{Rank: l.t.id.Rank, Lane: req.lane}, false)
-	link := newLink(&l.t.job.net.cfg, remote, local)
-	if err := l.t.addConn(local); err != nil {
+
+	// Link the ends before adding them, because a concurrent Close fails the link of every added Conn.
+	accepted = newConn(acceptor, transport.Peer{Rank: dialer.id.Rank, Lane: req.lane}, true)
+	dialed = newConn(dialer, transport.Peer{Rank: acceptor.id.Rank, Lane: req.lane}, false)
+	link := newLink(&acceptor.job.net.cfg, dialed, accepted)
+
+	if err := acceptor.addConn(accepted); err != nil {
 		return nil, nil, err
 	}
-	if err := req.from.addConn(remote); err != nil {
-		l.t.removeConn(local)
-		link.fail(remote.side, transport.ErrClosed, transport.ErrPeerClosed)
+	if err := dialer.addConn(dialed); err != nil {
+		acceptor.removeConn(accepted)
+		link.fail(dialed.side, transport.ErrClosed, transport.ErrPeerClosed)
 		return nil, nil, err
 	}
-	return local, remote, nil
+	return accepted, dialed, nil
 }
 
 // Close stops accepting connections. Established connections stay open.
 func (l *Listener) Close() error {
-	l.once.Do(func() {
+	l.closeOnce.Do(func() {
 		close(l.closed)
 		l.t.removeListener(l)
 	})

@@ -10,13 +10,13 @@ import (
 // Network value. It cannot reach other processes. The zero value is ready to use.
 type Local struct{}
 
-// local is the process-wide Network.
-var local = NewNetwork(Config{})
+// processNetwork is the Network of every Local.
+var processNetwork = NewNetwork(Config{})
 
 // Name returns "inproc".
 func (Local) Name() string { return driverName }
 
 // Open joins the process's Network. The result is a *Transport.
 func (Local) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
-	return local.Open(ctx, id)
+	return processNetwork.Open(ctx, id)
 }

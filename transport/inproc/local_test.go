@@ -21,9 +21,11 @@ func TestLocalJobs(t *testing.T) {
 		tr, err := inproc.Local{}.Open(t.Context(), transport.Identity{Job: job, WorldSize: 2})
 		require.NoError(t, err)
 		defer tr.Close()
+
 		l, err := tr.Listen(t.Context())
 		require.NoError(t, err)
 		return tr.(transport.SharedMemory).Locality(l.Addr())
 	}
+
 	assert.Equal(t, locality(1), locality(2))
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -19,36 +20,45 @@ import (
 // wire models a link with a latency of 1 ms and a bandwidth of 1 byte/ns.
 var wire = inproc.Config{Latency: time.Millisecond, Bandwidth: 1e9}
 
+// transferTime returns how long n bytes take to arrive over an idle wire.
+func transferTime(n int) time.Duration {
+	return time.Duration(n)*time.Nanosecond + wire.Latency
+}
+
 // endpoint is one end of a connection with a registered buffer.
 type endpoint struct {
 	t      *testing.T
 	tr     transport.Transport
 	conn   transport.Conn
-	b      []byte
+	buf    []byte
 	region transport.MemoryRegion
 }
 
-// connect connects two ranks of a new Network.
-func connect(t *testing.T, cfg inproc.Config, bytes int) (a, b *endpoint) {
-	trs := open(t, cfg, 2)
-	ends := [2]*endpoint{}
-	for i, tr := range trs {
-		ends[i] = &endpoint{t: t, tr: tr, b: make([]byte, bytes)}
-		var err error
-		ends[i].region, err = tr.Register(mem.Bytes(ends[i].b))
-		require.NoError(t, err)
-		t.Cleanup(func() { tr.Close() })
-	}
-	a, b = ends[0], ends[1]
-	ctx := context.Background()
-	l, err := b.tr.Listen(ctx)
+// newEndpoint returns an unconnected endpoint with a buffer of size bytes.
+func newEndpoint(t *testing.T, tr transport.Transport, size int) *endpoint {
+	buf := make([]byte, size)
+	region, err := tr.Register(mem.Bytes(buf))
 	require.NoError(t, err)
+	t.Cleanup(func() { tr.Close() })
+	return &endpoint{t: t, tr: tr, buf: buf, region: region}
+}
+
+// connect connects two ranks of a new Network. Each has a buffer of size bytes.
+func connect(t *testing.T, cfg inproc.Config, size int) (a, b *endpoint) {
+	transports := open(t, cfg, 2)
+	a = newEndpoint(t, transports[0], size)
+	b = newEndpoint(t, transports[1], size)
+
+	ctx := context.Background()
+	listener, err := b.tr.Listen(ctx)
+	require.NoError(t, err)
+
 	dialed := make(chan transport.Conn)
 	go func() {
-		c, _ := a.tr.Dial(ctx, l.Addr(), transport.Peer{Rank: 1})
-		dialed <- c
+		conn, _ := a.tr.Dial(ctx, listener.Addr(), transport.Peer{Rank: 1})
+		dialed <- conn
 	}()
-	b.conn, err = l.Accept(ctx)
+	b.conn, err = listener.Accept(ctx)
 	require.NoError(t, err)
 	a.conn = <-dialed
 	return a, b
@@ -59,44 +69,57 @@ func (e *endpoint) request(off, n int) transport.Request {
 	return transport.Request{Region: e.region, Off: off, Len: n, ID: uint64(off)}
 }
 
-// post fails the test if posting returned an error.
-func (e *endpoint) post(err error) {
+// send posts a send of n bytes at off.
+func (e *endpoint) send(off, n int) {
 	e.t.Helper()
-	require.NoError(e.t, err)
+	require.NoError(e.t, e.conn.PostSend(e.request(off, n)))
 }
 
-// finish waits for n completions and returns their times.
-func (e *endpoint) finish(n int) (at []time.Time) {
+// recv posts a receive of n bytes at off.
+func (e *endpoint) recv(off, n int) {
+	e.t.Helper()
+	require.NoError(e.t, e.conn.PostRecv(e.request(off, n)))
+}
+
+// finish waits for n completions and returns their times. After an error it fails the test and
+// returns early.
+func (e *endpoint) finish(n int) []time.Time {
+	var times []time.Time
 	var done [8]transport.Completion
-	for len(at) < n {
-		k, err := e.tr.Poll(done[:])
-		for _, c := range done[:k] {
+	for len(times) < n {
+		polled, err := e.tr.Poll(done[:])
+		for _, c := range done[:polled] {
 			err = errors.Join(err, c.Err)
-			at = append(at, time.Now())
+			times = append(times, time.Now())
 		}
-		if err == nil && k == 0 {
+
+		if err == nil && polled == 0 {
 			err = e.tr.Wait(context.Background())
 		}
 		if err != nil {
 			e.t.Error(err)
-			return at
+			break
 		}
 	}
-	return at
+	return times
 }
 
 // runBoth runs both ends until each has n completions, and returns their times relative to start.
 func runBoth(a, b *endpoint, n int, start time.Time) (atA, atB []time.Duration) {
 	var wg sync.WaitGroup
-	since := func(e *endpoint, out *[]time.Duration) {
-		for _, at := range e.finish(n) {
-			*out = append(*out, at.Sub(start))
-		}
-	}
-	wg.Go(func() { since(a, &atA) })
-	wg.Go(func() { since(b, &atB) })
+	wg.Go(func() { atA = since(start, a.finish(n)) })
+	wg.Go(func() { atB = since(start, b.finish(n)) })
 	wg.Wait()
 	return atA, atB
+}
+
+// since returns times relative to start.
+func since(start time.Time, times []time.Time) []time.Duration {
+	var elapsed []time.Duration
+	for _, at := range times {
+		elapsed = append(elapsed, at.Sub(start))
+	}
+	return elapsed
 }
 
 // advanceClock advances virtual time by d.
@@ -106,57 +129,64 @@ func advanceClock(d time.Duration) { time.Sleep(d) }
 
 func wantTimes(t *testing.T, what string, got []time.Duration, want ...time.Duration) {
 	t.Helper()
-	for i := range want {
-		if len(got) != len(want) || got[i] != want[i] {
-			t.Errorf("%s: completions after %v, want %v", what, got, want)
-			return
-		}
+	if !slices.Equal(got, want) {
+		t.Errorf("%s: completions after %v, want %v", what, got, want)
 	}
 }
 
+// TestModelOneWay checks that transmissions are serialized, but their latencies overlap.
 func TestModelOneWay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const n = 1 << 20
 		a, b := connect(t, wire, 2*n)
-		copy(a.b, bytes.Repeat([]byte("ringo"), n/4))
+		copy(a.buf, bytes.Repeat([]byte("ringo"), n/4))
+
 		start := time.Now()
-		a.post(a.conn.PostSend(a.request(0, n)))
-		a.post(a.conn.PostSend(a.request(n, n)))
-		b.post(b.conn.PostRecv(b.request(0, n)))
-		b.post(b.conn.PostRecv(b.request(n, n)))
+		a.send(0, n)
+		a.send(n, n)
+		b.recv(0, n)
+		b.recv(n, n)
 		atA, atB := runBoth(a, b, 2, start)
-		// Transmissions are serialized, but latencies overlap.
-		wantTimes(t, "sender", atA, n+time.Millisecond, 2*n+time.Millisecond)
-		wantTimes(t, "receiver", atB, n+time.Millisecond, 2*n+time.Millisecond)
-		if !bytes.Equal(a.b, b.b) {
+
+		wantTimes(t, "sender", atA, transferTime(n), transferTime(2*n))
+		wantTimes(t, "receiver", atB, transferTime(n), transferTime(2*n))
+		if !bytes.Equal(a.buf, b.buf) {
 			t.Error("the bytes differ")
 		}
 	})
 }
 
+// TestModelFullDuplex checks that the two directions do not share their bandwidth.
 func TestModelFullDuplex(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const n = 1 << 20
 		a, b := connect(t, wire, 2*n)
+
 		start := time.Now()
 		for _, e := range []*endpoint{a, b} {
-			e.post(e.conn.PostRecv(e.request(n, n)))
-			e.post(e.conn.PostSend(e.request(0, n)))
+			e.recv(n, n)
+			e.send(0, n)
 		}
 		atA, atB := runBoth(a, b, 2, start)
-		wantTimes(t, "rank 0", atA, n+time.Millisecond, n+time.Millisecond)
-		wantTimes(t, "rank 1", atB, n+time.Millisecond, n+time.Millisecond)
+
+		wantTimes(t, "rank 0", atA, transferTime(n), transferTime(n))
+		wantTimes(t, "rank 1", atB, transferTime(n), transferTime(n))
 	})
 }
 
+// TestModelLateReceive checks that a message that has already arrived completes on both sides at the
+// moment its receive is posted.
 func TestModelLateReceive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, b := connect(t, wire, 1000)
+		const n = 1000
+		a, b := connect(t, wire, n)
+
 		start := time.Now()
-		a.post(a.conn.PostSend(a.request(0, 1000)))
+		a.send(0, n)
 		advanceClock(time.Second)
-		b.post(b.conn.PostRecv(b.request(0, 1000)))
+		b.recv(0, n)
 		atA, atB := runBoth(a, b, 1, start)
+
 		wantTimes(t, "sender", atA, time.Second)
 		wantTimes(t, "receiver", atB, time.Second)
 	})
@@ -165,13 +195,16 @@ func TestModelLateReceive(t *testing.T) {
 // TestModelIdleWire checks that idle time does not affect later transfers.
 func TestModelIdleWire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, b := connect(t, wire, 1000)
+		const n = 1000
+		a, b := connect(t, wire, n)
+
 		for range 3 {
 			start := time.Now()
-			b.post(b.conn.PostRecv(b.request(0, 1000)))
-			a.post(a.conn.PostSend(a.request(0, 1000)))
+			b.recv(0, n)
+			a.send(0, n)
 			_, atB := runBoth(a, b, 1, start)
-			wantTimes(t, "receiver", atB, time.Microsecond+time.Millisecond)
+
+			wantTimes(t, "receiver", atB, transferTime(n))
 			advanceClock(time.Hour)
 		}
 	})
@@ -180,28 +213,33 @@ func TestModelIdleWire(t *testing.T) {
 // TestModelSleeper checks that a sleeping end wakes on time when its peer posts and never polls.
 func TestModelSleeper(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const n = 1000
+		const (
+			n         = 1000
+			headStart = time.Millisecond / 2 // between the two posts; less than the latency
+		)
 		a, b := connect(t, wire, n)
-		for i, v := range []struct {
-			asleep, idle          *endpoint
-			postFirst, postSecond func(transport.Request) error
+		tests := []struct {
+			sleeper, peer         *endpoint
+			sleeperPost, peerPost func(off, n int)
+			want                  time.Duration // from the peer's post until the sleeper wakes
 		}{
-			{b, a, b.conn.PostRecv, a.conn.PostSend},
-			{a, b, a.conn.PostSend, b.conn.PostRecv},
-		} {
-			v.asleep.post(v.postFirst(v.asleep.request(0, n)))
-			woke := make(chan time.Time, 1)
-			go func() { woke <- v.asleep.finish(1)[0] }()
-			advanceClock(time.Millisecond / 2)
+			{sleeper: b, sleeperPost: b.recv, peer: a, peerPost: a.send, want: transferTime(n)},
+			// The message is already in transit when the peer posts its receive.
+			{sleeper: a, sleeperPost: a.send, peer: b, peerPost: b.recv, want: transferTime(n) - headStart},
+		}
+
+		for _, tt := range tests {
+			tt.sleeperPost(0, n)
+			woke := make(chan []time.Time, 1)
+			go func() { woke <- tt.sleeper.finish(1) }()
+			advanceClock(headStart)
+
 			start := time.Now()
-			v.idle.post(v.postSecond(v.idle.request(0, n)))
+			tt.peerPost(0, n)
 			advanceClock(time.Hour)
-			want := time.Microsecond + time.Millisecond
-			if i == 1 { // the send was posted half a millisecond before start
-				want -= time.Millisecond / 2
-			}
-			wantTimes(t, "sleeper", []time.Duration{(<-woke).Sub(start)}, want)
-			v.idle.finish(1)
+
+			wantTimes(t, "sleeper", since(start, <-woke), tt.want)
+			tt.peer.finish(1)
 		}
 	})
 }

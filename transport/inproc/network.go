@@ -17,6 +17,7 @@ const (
 	defaultQueueDepth = 64
 	minQueueDepth     = 4 // required by the transport contract
 	maxMessage        = 1 << 30
+	noPeer            = -1 // OpError.Peer of an operation that involves no peer
 )
 
 // Config describes the links of a Network. The zero value delivers messages immediately.
@@ -38,17 +39,7 @@ type Network struct {
 	id  uint64 // random, so that it is unique across processes
 
 	mu   sync.Mutex
-	jobs map[uint64]*job
-}
-
-// job holds the ranks with the same Identity.Job. Network.mu guards its maps and listenerAdded.
-type job struct {
-	net           *Network
-	number        uint64
-	ranks         map[int]*Transport
-	listeners     map[int]*Listener // each rank's most recent listener, even if closed
-	listenerAdded chan struct{}     // closed and replaced by addListener
-	sharedState   sharedState
+	jobs map[uint64]*job // by Identity.Job; a job exists while one of its ranks is open
 }
 
 // NewNetwork returns an empty Network.
@@ -67,24 +58,26 @@ func (n *Network) Name() string { return driverName }
 // is a *Transport.
 func (n *Network) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
 	if err := ctx.Err(); err != nil {
-		return nil, &transport.OpError{Transport: driverName, Op: "open", Peer: -1, Err: err}
+		return nil, opError("open", noPeer, err)
 	}
 	if id.Rank < 0 || id.Rank >= id.WorldSize {
-		return nil, invalid("open", -1, "rank %d is out of range for world size %d", id.Rank, id.WorldSize)
+		return nil, invalid("open", noPeer, "rank %d is out of range for world size %d", id.Rank, id.WorldSize)
 	}
 	if id.Logger == nil {
 		id.Logger = slog.New(slog.DiscardHandler)
 	}
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	j := n.jobs[id.Job]
 	if j == nil {
-		j = &job{net: n, number: id.Job, ranks: map[int]*Transport{}, sharedState: newSharedState(),
-			listeners: map[int]*Listener{}, listenerAdded: make(chan struct{})}
+		j = newJob(n, id.Job)
 		n.jobs[id.Job] = j
 	}
+
 	if j.ranks[id.Rank] != nil {
-		return nil, invalid("open", -1, "rank %d is already open", id.Rank)
+		return nil, invalid("open", noPeer, "rank %d is already open", id.Rank)
 	}
 	t := newTransport(j, id)
 	j.ranks[id.Rank] = t
@@ -92,15 +85,41 @@ func (n *Network) Open(ctx context.Context, id transport.Identity) (transport.Tr
 }
 
 // modeled reports whether the Network simulates latency or bandwidth.
-func (n *Network) modeled() bool { return n.cfg.Latency > 0 || n.cfg.Bandwidth > 0 }
+func (n *Network) modeled() bool {
+	return n.cfg.Latency > 0 || n.cfg.Bandwidth > 0
+}
 
 // addr returns the listener address of rank.
 func (n *Network) addr(rank int) string { return fmt.Sprintf("inproc:%x/%d", n.id, rank) }
 
-// remove removes t from the job so that its rank can be opened again.
+// job holds the ranks with the same Identity.Job. Network.mu guards its maps and listenerAdded.
+type job struct {
+	net           *Network
+	number        uint64 // Identity.Job
+	ranks         map[int]*Transport
+	listeners     map[int]*Listener // each rank's most recent listener, even if closed
+	listenerAdded chan struct{}     // closed and replaced by addListener
+	sharedState   sharedState
+}
+
+func newJob(n *Network, number uint64) *job {
+	return &job{
+		net:           n,
+		number:        number,
+		ranks:         map[int]*Transport{},
+		listeners:     map[int]*Listener{},
+		listenerAdded: make(chan struct{}),
+		sharedState:   newSharedState(),
+	}
+}
+
+// remove removes t from the job so that its rank can be opened again. The last rank also removes
+// the job from the Network.
 func (j *job) remove(t *Transport) {
 	j.net.mu.Lock()
 	defer j.net.mu.Unlock()
+
+	// If t is closed for the second time, the rank or the job may have a successor, which must stay.
 	if j.ranks[t.id.Rank] == t {
 		delete(j.ranks, t.id.Rank)
 	}
@@ -113,6 +132,7 @@ func (j *job) remove(t *Transport) {
 func (j *job) addListener(l *Listener) {
 	j.net.mu.Lock()
 	defer j.net.mu.Unlock()
+
 	j.listeners[l.t.id.Rank] = l
 	close(j.listenerAdded)
 	j.listenerAdded = make(chan struct{})
@@ -131,6 +151,7 @@ func sameJob(a, b transport.Identity) bool {
 	return a.Job == b.Job && a.WorldSize == b.WorldSize && subtle.ConstantTimeCompare(a.Token, b.Token) == 1
 }
 
+// invalid returns an OpError that wraps ErrInvalid.
 func invalid(op string, peer int, format string, args ...any) error {
 	return opError(op, peer, fmt.Errorf("%w: %s", transport.ErrInvalid, fmt.Sprintf(format, args...)))
 }

@@ -3,7 +3,6 @@ package inproc_test
 import (
 	"bytes"
 	"context"
-	"errors"
 	"log/slog"
 	"strings"
 	"testing"
@@ -16,21 +15,23 @@ import (
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
+// TestOpenTwice checks that a rank can be opened again only after it is closed.
 func TestOpenTwice(t *testing.T) {
 	ctx := context.Background()
-	n := inproc.NewNetwork(inproc.Config{})
+	network := inproc.NewNetwork(inproc.Config{})
 	id := transport.Identity{Rank: 1, WorldSize: 2}
-	tr, err := n.Open(ctx, id)
+	tr, err := network.Open(ctx, id)
 	require.NoError(t, err)
-	if _, err := n.Open(ctx, id); !errors.Is(err, transport.ErrInvalid) {
-		t.Errorf("opening a rank twice: got %v, want ErrInvalid", err)
-	}
+
+	_, err = network.Open(ctx, id)
+	assert.ErrorIs(t, err, transport.ErrInvalid, "opening a rank twice")
+
 	tr.Close()
-	if tr, err = n.Open(ctx, id); err != nil {
-		t.Fatalf("open after close: %v", err)
-	}
+	tr, err = network.Open(ctx, id)
+	require.NoError(t, err, "open after close")
 	tr.Close()
-	_, err = n.Open(ctx, transport.Identity{Rank: 2, WorldSize: 2})
+
+	_, err = network.Open(ctx, transport.Identity{Rank: 2, WorldSize: 2})
 	assert.ErrorIs(t, err, transport.ErrInvalid, "rank 2 of 2")
 }
 
@@ -38,73 +39,88 @@ func TestOpenTwice(t *testing.T) {
 func TestOtherJob(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	n := inproc.NewNetwork(inproc.Config{})
+	network := inproc.NewNetwork(inproc.Config{})
+
 	var log bytes.Buffer
-	id := transport.Identity{Job: 7, Token: []byte("secret"), Rank: 0, WorldSize: 4, Logger: slog.New(slog.NewTextHandler(&log, nil))}
-	listening, err := n.Open(ctx, id)
+	id := transport.Identity{
+		Job:       7,
+		Token:     []byte("secret"),
+		Rank:      0,
+		WorldSize: 4,
+		Logger:    slog.New(slog.NewTextHandler(&log, nil)),
+	}
+	listening, err := network.Open(ctx, id)
 	require.NoError(t, err)
 	defer listening.Close()
-	l, err := listening.Listen(ctx)
+
+	listener, err := listening.Listen(ctx)
 	require.NoError(t, err)
 	accepted := make(chan error)
 	go func() {
-		_, err := l.Accept(ctx)
+		_, err := listener.Accept(ctx)
 		accepted <- err
 	}()
-	for rank, intruder := range []transport.Identity{
-		1: {Job: 7, Token: []byte("guess!"), WorldSize: 4},
-		2: {Job: 7, Token: id.Token, WorldSize: 5},
-	} {
-		if rank == 0 {
-			continue
-		}
-		intruder.Rank = rank
-		tr, err := n.Open(ctx, intruder)
+
+	// The intruders have the right job number, so they find the listener.
+	intruders := []transport.Identity{
+		{Job: 7, Rank: 1, Token: []byte("guess!"), WorldSize: 4},
+		{Job: 7, Rank: 2, Token: id.Token, WorldSize: 5},
+	}
+	for _, intruder := range intruders {
+		tr, err := network.Open(ctx, intruder)
 		require.NoError(t, err)
 		defer tr.Close()
-		dialing, stop := context.WithTimeout(ctx, 5*time.Second)
-		_, err = tr.Dial(dialing, l.Addr(), transport.Peer{Rank: 0})
-		stop()
-		if !errors.Is(err, transport.ErrProtocol) || !strings.Contains(err.Error(), l.Addr()) {
-			t.Errorf("rank %d: got %v, want ErrProtocol with the address", rank, err)
-		}
+
+		dialCtx, cancelDial := context.WithTimeout(ctx, 5*time.Second)
+		_, err = tr.Dial(dialCtx, listener.Addr(), transport.Peer{Rank: 0})
+		cancelDial()
+		assert.ErrorIs(t, err, transport.ErrProtocol, "rank %d", intruder.Rank)
+		assert.ErrorContains(t, err, listener.Addr(), "rank %d", intruder.Rank)
 	}
+
+	// Accept has returned neither intruder. Once it ends, the log is safe to read.
 	cancel()
 	assert.ErrorIs(t, <-accepted, context.Canceled, "Accept")
-	if lines := strings.Count(log.String(), "refused"); lines != 2 {
-		t.Errorf("the log has %d refusals, want 2:\n%s", lines, &log)
+	if refusals := strings.Count(log.String(), "refused"); refusals != 2 {
+		t.Errorf("the log has %d refusals, want 2:\n%s", refusals, &log)
 	}
 }
 
 // TestSameLaneTwice checks that a lane can be reused only after its connection is closed.
 func TestSameLaneTwice(t *testing.T) {
-	ctx := context.Background()
-	trs := open(t, inproc.Config{}, 2)
-	defer trs[0].Close()
-	defer trs[1].Close()
-	l, err := trs[1].Listen(ctx)
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	transports := open(t, inproc.Config{}, 2)
+	dialer, acceptor := transports[0], transports[1]
+	defer dialer.Close()
+	defer acceptor.Close()
+
+	listener, err := acceptor.Listen(ctx)
 	require.NoError(t, err)
-	ctx, cancel := context.WithCancel(ctx)
-	conns := make(chan transport.Conn, 4)
+	accepted := make(chan transport.Conn, 4)
 	go func() {
-		defer close(conns)
+		defer close(accepted)
 		for {
-			c, err := l.Accept(ctx)
+			conn, err := listener.Accept(ctx)
 			if err != nil {
 				return
 			}
-			conns <- c
+			accepted <- conn
 		}
 	}()
+
 	peer := transport.Peer{Rank: 1, Lane: 3}
-	_, err = trs[0].Dial(ctx, l.Addr(), peer)
+	_, err = dialer.Dial(ctx, listener.Addr(), peer)
 	require.NoError(t, err)
-	_, err = trs[0].Dial(ctx, l.Addr(), peer)
+	_, err = dialer.Dial(ctx, listener.Addr(), peer)
 	assert.ErrorIs(t, err, transport.ErrInvalid, "the same lane again")
-	(<-conns).Close()
-	_, err = trs[0].Dial(ctx, l.Addr(), peer)
+
+	first := <-accepted
+	first.Close()
+	_, err = dialer.Dial(ctx, listener.Addr(), peer)
 	assert.NoError(t, err, "the same lane after it was closed")
+
 	cancel()
-	for range conns {
+	for range accepted { // wait for the goroutine to end
 	}
 }

@@ -11,7 +11,7 @@ import (
 type region struct {
 	t       *Transport
 	m       mem.Memory
-	segment uint64       // unique within the rank
+	segment uint64       // Address.Segment; unique within the rank
 	users   atomic.Int64 // outstanding requests; the peer's goroutine may decrement it
 	closed  bool         // accessed only by the owner
 }
@@ -25,8 +25,9 @@ func (r *region) Rebind(m mem.Memory) { r.m = m }
 // Close deregisters the memory.
 func (r *region) Close() error {
 	if r.users.Load() > 0 {
-		return opError("close region", -1, transport.ErrRegionInUse)
+		return opError("close region", noPeer, transport.ErrRegionInUse)
 	}
+
 	if !r.closed {
 		r.t.job.sharedState.remove(r)
 	}
@@ -34,7 +35,8 @@ func (r *region) Close() error {
 	return nil
 }
 
-// requestBytes validates req and returns its buffer and region.
+// requestBytes validates req and returns its buffer and region. Both are nil for an empty request
+// without a region. op and peer are used only in errors.
 func requestBytes(t *Transport, op string, peer int, req transport.Request) ([]byte, *region, error) {
 	if req.Off < 0 || req.Len < 0 || req.Len > maxMessage {
 		return nil, nil, invalid(op, peer, "length %d at offset %d, want length 0 to %d and offset >= 0", req.Len, req.Off, maxMessage)
@@ -45,6 +47,7 @@ func requestBytes(t *Transport, op string, peer int, req transport.Request) ([]b
 		}
 		return nil, nil, nil
 	}
+
 	r, ok := req.Region.(*region)
 	if !ok || r.t != t {
 		return nil, nil, invalid(op, peer, "region belongs to another transport")
@@ -52,8 +55,12 @@ func requestBytes(t *Transport, op string, peer int, req transport.Request) ([]b
 	if r.closed {
 		return nil, nil, invalid(op, peer, "region is closed")
 	}
-	if n := r.m.Len(); req.Off > n || req.Len > n-req.Off {
-		return nil, nil, invalid(op, peer, "%d bytes at offset %d exceed the region size %d", req.Len, req.Off, n)
+
+	// Subtract instead of adding, because Off+Len can overflow.
+	size := r.m.Len()
+	if req.Off > size || req.Len > size-req.Off {
+		return nil, nil, invalid(op, peer, "%d bytes at offset %d exceed the region size %d", req.Len, req.Off, size)
 	}
-	return r.m.Bytes()[req.Off : req.Off+req.Len : req.Off+req.Len], r, nil
+	end := req.Off + req.Len
+	return r.m.Bytes()[req.Off:end:end], r, nil
 }

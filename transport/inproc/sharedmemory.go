@@ -21,29 +21,124 @@ var _ transport.SharedMemory = (*Transport)(nil)
 // sharedState holds the control segments and regions of all ranks in a job.
 type sharedState struct {
 	mu         sync.Mutex
-	controls   map[int][]byte
-	transports map[int]*Transport
-	regions    map[transport.Address]*region // keyed by regionKey
-	changed    chan struct{}                 // closed and replaced when a rank calls Map
+	controls   map[int][]byte     // by rank, from its Map until it closes
+	transports map[int]*Transport // likewise
+	regions    map[regionKey]*region
+	changed    chan struct{} // closed and replaced when a rank calls Map
+}
+
+// regionKey identifies a region within a job.
+type regionKey struct {
+	rank    int
+	segment uint64
 }
 
 func newSharedState() sharedState {
 	return sharedState{
 		controls:   map[int][]byte{},
 		transports: map[int]*Transport{},
-		regions:    map[transport.Address]*region{},
+		regions:    map[regionKey]*region{},
 		changed:    make(chan struct{}),
 	}
 }
 
+// publishControl creates t's control segment and wakes the ranks that wait in Map.
+func (s *sharedState) publishControl(t *Transport, size int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.controls[t.id.Rank] = alignedBytes(size)
+	s.transports[t.id.Rank] = t
+	close(s.changed)
+	s.changed = make(chan struct{})
+}
+
+// withdrawControl undoes publishControl and wakes the remaining ranks. Those that have completed Map
+// keep their reference to the segment.
+func (s *sharedState) withdrawControl(t *Transport) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if s.transports[t.id.Rank] == t {
+		delete(s.transports, t.id.Rank)
+		delete(s.controls, t.id.Rank)
+	}
+	for _, other := range s.transports {
+		other.localGroup.signal()
+	}
+}
+
+// add makes r available to View.
+func (s *sharedState) add(r *region) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.regions[regionKey{rank: r.t.id.Rank, segment: r.segment}] = r
+}
+
+// remove undoes add.
+func (s *sharedState) remove(r *region) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.regions, regionKey{rank: r.t.id.Rank, segment: r.segment})
+}
+
+// lookup returns the region with the given key, or nil.
+func (s *sharedState) lookup(key regionKey) *region {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.regions[key]
+}
+
 // localGroup is one rank's shared-memory state. Only the transport's owner uses peers and controls.
 type localGroup struct {
-	peers    []*Transport // excludes this rank; nil before Map
-	controls map[int][]byte
-	asleep   atomic.Bool
-	wake     chan struct{} // capacity 1; wakes Await
-	closeErr atomic.Pointer[error]
-	onWake   atomic.Value // func(); see OnPeerWake
+	peers    []*Transport          // excludes this rank; nil before Map
+	controls map[int][]byte        // by rank; includes this rank
+	asleep   atomic.Bool           // Await has stopped spinning, so Notify must signal
+	wake     chan struct{}         // capacity 1; wakes Await
+	closeErr atomic.Pointer[error] // what peers report once this rank is closed or killed
+	onWake   atomic.Value          // func(); see OnPeerWake
+}
+
+// signal wakes a sleeping Await, or ends its next sleep.
+func (g *localGroup) signal() {
+	select {
+	case g.wake <- struct{}{}:
+	default: // a signal is already pending
+	}
+}
+
+// arrived reports whether the flag at off in rank's control segment has reached value.
+func (g *localGroup) arrived(rank, off int, value uint64) bool {
+	flag := &mem.SliceOf[uint64](g.controls[rank][off:])[0]
+	return atomic.LoadUint64(flag) >= value
+}
+
+// skipArrived returns ranks from the first one that has not arrived.
+func (g *localGroup) skipArrived(ranks []int, off int, value uint64) []int {
+	for len(ranks) > 0 && g.arrived(ranks[0], off, value) {
+		ranks = ranks[1:]
+	}
+	return ranks
+}
+
+// peerError returns an error if any peer has died, or if one of ranks closed before it arrived.
+func (g *localGroup) peerError(ranks []int, off int, value uint64) error {
+	for _, peer := range g.peers {
+		cause := peer.localGroup.closeErr.Load()
+		if cause == nil {
+			continue
+		}
+
+		rank := peer.id.Rank
+		if *cause == transport.ErrPeerLost {
+			return opError("await", rank, *cause)
+		}
+		// The flag is loaded after closeErr, because a peer may set it and close at once.
+		if slices.Contains(ranks, rank) && !g.arrived(rank, off, value) {
+			return opError("await", rank, *cause)
+		}
+	}
+	return nil
 }
 
 // Locality returns the Network's name, since all its ranks can share memory.
@@ -54,15 +149,11 @@ func (t *Transport) Locality(addr string) string {
 
 // Map publishes this rank's control segment and waits for those of the other local ranks.
 func (t *Transport) Map(ctx context.Context, localRanks map[int]string, controlSize int) error {
-	s := &t.job.sharedState
-	s.mu.Lock()
-	s.controls[t.id.Rank], s.transports[t.id.Rank] = alignedBytes(controlSize), t
-	close(s.changed)
-	s.changed = make(chan struct{})
-	s.mu.Unlock()
+	t.job.sharedState.publishControl(t, controlSize)
+
 	for {
 		changed, missing := t.tryMap(localRanks)
-		if missing < 0 {
+		if missing == noPeer {
 			break
 		}
 		select {
@@ -71,46 +162,47 @@ func (t *Transport) Map(ctx context.Context, localRanks map[int]string, controlS
 			return opError("map", missing, ctx.Err())
 		}
 	}
-	for _, o := range t.localGroup.peers {
-		if !sameJob(t.id, o.id) {
-			return opError("map", o.id.Rank, fmt.Errorf("%w: the peer has a different token or world size", transport.ErrProtocol))
+
+	for _, peer := range t.localGroup.peers {
+		if !sameJob(t.id, peer.id) {
+			return opError("map", peer.id.Rank, fmt.Errorf("%w: the peer has a different token or world size", transport.ErrProtocol))
 		}
 	}
 	return nil
 }
 
-// tryMap completes Map and returns missing == -1 if all control segments are published. Otherwise
-// it returns a missing rank and a channel that is closed on the next change.
+// tryMap fills in t.localGroup and returns missing == noPeer if all control segments are published.
+// Otherwise it returns a missing rank and a channel that is closed when the next one is published.
 func (t *Transport) tryMap(localRanks map[int]string) (changed chan struct{}, missing int) {
 	s := &t.job.sharedState
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	controls := map[int][]byte{}
-	var others []*Transport
+	var peers []*Transport
 	for rank := range localRanks {
 		if s.controls[rank] == nil {
 			return s.changed, rank
 		}
 		controls[rank] = s.controls[rank]
 		if rank != t.id.Rank {
-			others = append(others, s.transports[rank])
+			peers = append(peers, s.transports[rank])
 		}
 	}
-	t.localGroup.controls, t.localGroup.peers = controls, others
-	return nil, -1
-}
 
-// alignedBytes returns n zeroed bytes with 8-byte alignment.
-func alignedBytes(n int) []byte { return mem.Of(make([]uint64, (n+7)/8)).Bytes()[:n:n] }
+	t.localGroup.controls = controls
+	t.localGroup.peers = peers
+	return nil, noPeer
+}
 
 // ControlSegment implements [transport.SharedMemory].
 func (t *Transport) ControlSegment(rank int) []byte { return t.localGroup.controls[rank] }
 
 // Notify wakes all sleeping local ranks.
 func (t *Transport) Notify() {
-	for _, o := range t.localGroup.peers {
-		if o.localGroup.asleep.Load() {
-			o.localGroup.signal()
+	for _, peer := range t.localGroup.peers {
+		if peer.localGroup.asleep.Load() {
+			peer.localGroup.signal()
 		}
 	}
 }
@@ -118,95 +210,143 @@ func (t *Transport) Notify() {
 // OnPeerWake implements [transport.SharedMemory].
 func (t *Transport) OnPeerWake(f func()) { t.localGroup.onWake.Store(f) }
 
-// WakePeer implements [transport.SharedMemory].
+// WakePeer implements [transport.SharedMemory]. It runs the peer's function on the caller's goroutine.
 func (t *Transport) WakePeer(rank int) {
-	for _, o := range t.localGroup.peers {
-		if o.id.Rank != rank {
+	for _, peer := range t.localGroup.peers {
+		if peer.id.Rank != rank {
 			continue
 		}
-		if f, _ := o.localGroup.onWake.Load().(func()); f != nil {
-			f()
+		onWake, _ := peer.localGroup.onWake.Load().(func())
+		if onWake != nil {
+			onWake()
 		}
-	}
-}
-
-func (g *localGroup) signal() {
-	select {
-	case g.wake <- struct{}{}:
-	default:
 	}
 }
 
 // Await implements [transport.SharedMemory].
 func (t *Transport) Await(ctx context.Context, ranks []int, off int, value uint64) (bool, error) {
-	arrived := func(rank int) bool {
-		return atomic.LoadUint64(&mem.SliceOf[uint64](t.localGroup.controls[rank][off:])[0]) >= value
-	}
-	satisfied := func() bool {
-		for len(ranks) > 0 && arrived(ranks[0]) {
-			ranks = ranks[1:]
-		}
-		return len(ranks) == 0
-	}
-	if satisfied() {
+	g := &t.localGroup
+	missing := g.skipArrived(ranks, off, value)
+	if len(missing) == 0 {
 		return true, nil
 	}
-	missing := len(ranks) // return when this shrinks, so that the caller knows the straggler
+	initiallyMissing := len(missing)
+
 	for range spinPolls {
-		if satisfied() {
+		missing = g.skipArrived(missing, off, value)
+		if len(missing) == 0 {
 			return true, nil
 		}
 		runtime.Gosched()
 	}
-	t.localGroup.asleep.Store(true)
-	defer t.localGroup.asleep.Store(false)
+
+	// A peer stores its flag and then loads asleep in Notify; this rank stores asleep and then loads
+	// the flag. At least one of them sees the other's store, so no wakeup is lost.
+	g.asleep.Store(true)
+	defer g.asleep.Store(false)
 	for {
-		switch {
-		case satisfied():
+		missing = g.skipArrived(missing, off, value)
+		if len(missing) == 0 {
 			return true, nil
-		case t.woken.Swap(false) || len(ranks) < missing:
+		}
+
+		woken := t.woken.Swap(false)
+		progressed := len(missing) < initiallyMissing // return, so that the caller knows the straggler
+		switch {
+		case woken || progressed:
 			return false, nil
 		case ctx.Err() != nil:
 			return false, ctx.Err()
 		case t.isClosed():
-			return false, opError("await", ranks[0], transport.ErrClosed)
+			return false, opError("await", missing[0], transport.ErrClosed)
 		}
-		if err := t.peerError(ranks, arrived); err != nil && !satisfied() {
-			return false, err
+
+		if err := g.peerError(missing, off, value); err != nil {
+			// The error does not matter if the last flags were set in the meantime.
+			missing = g.skipArrived(missing, off, value)
+			if len(missing) > 0 {
+				return false, err
+			}
 		}
+
 		select {
-		case <-t.localGroup.wake:
+		case <-g.wake:
 		case <-ctx.Done():
 		}
 	}
 }
 
-// peerError returns an error if any peer has died, or if one of ranks closed before it arrived.
-func (t *Transport) peerError(ranks []int, arrived func(rank int) bool) error {
-	for _, o := range t.localGroup.peers {
-		cause := o.localGroup.closeErr.Load()
-		if cause != nil && (*cause == transport.ErrPeerLost || slices.Contains(ranks, o.id.Rank) && !arrived(o.id.Rank)) {
-			return opError("await", o.id.Rank, *cause)
-		}
-	}
-	return nil
+// notifyClosed records the error that peers get for this rank, and wakes every Await of the job.
+func (t *Transport) notifyClosed(remoteErr error) {
+	t.localGroup.closeErr.CompareAndSwap(nil, &remoteErr) // a Close after Kill keeps ErrPeerLost
+	t.job.sharedState.withdrawControl(t)
+	t.localGroup.signal()
 }
 
-// notifyClosed records the error that peers get for this rank and wakes them.
-func (t *Transport) notifyClosed(remote error) {
-	s := &t.job.sharedState
-	t.localGroup.closeErr.CompareAndSwap(nil, &remote)
-	s.mu.Lock()
-	others := s.transports
-	if s.transports[t.id.Rank] == t {
-		delete(s.transports, t.id.Rank)
-		delete(s.controls, t.id.Rank)
+// Alloc allocates n zeroed bytes on the Go heap.
+func (t *Transport) Alloc(n int) (transport.Allocation, error) {
+	if n < 0 {
+		return nil, invalid("alloc", noPeer, "negative size %d", n)
 	}
-	for _, o := range others {
-		o.localGroup.signal()
+
+	// A failed heap allocation is fatal, so first check that the system grants this much memory.
+	probe, err := mem.Alloc(n)
+	if err != nil {
+		return nil, opError("alloc", noPeer, err)
 	}
-	s.mu.Unlock()
-	t.localGroup.signal()
+	if err := probe.Close(); err != nil {
+		return nil, opError("alloc", noPeer, err)
+	}
+
+	memory := mem.Bytes(alignedBytes(n))
+	a := &allocation{}
+	a.memory.Store(&memory)
+	return a, nil
+}
+
+// Share registers a, which may come from any kind of transport but must not be revoked.
+func (t *Transport) Share(a transport.Allocation) (transport.MemoryRegion, error) {
+	if a.Revoked() {
+		return nil, opError("share", noPeer, fmt.Errorf("%w: the allocation is revoked", transport.ErrNotSupported))
+	}
+	return t.Register(a.Memory())
+}
+
+// Address implements [transport.SharedMemory]. It also accepts regions from Register.
+func (t *Transport) Address(r transport.MemoryRegion, off int) (transport.Address, bool) {
+	reg, ok := r.(*region)
+	if !ok || reg.t != t {
+		return transport.Address{}, false
+	}
+	if off < 0 || off > reg.m.Len() {
+		return transport.Address{}, false
+	}
+	return transport.Address{Segment: reg.segment, Offset: uint64(off)}, true
+}
+
+// Revoke returns ErrNotSupported. A goroutine cannot be suspended separately from its process.
+func (t *Transport) Revoke(r transport.MemoryRegion, off, n int) error {
+	return opError("revoke", noPeer, fmt.Errorf("%w: all ranks share one address space", transport.ErrNotSupported))
+}
+
+// View returns a range of a region that peer has registered.
+func (t *Transport) View(peer int, a transport.Address, n int) (mem.Memory, error) {
+	r := t.job.sharedState.lookup(regionKey{rank: peer, segment: a.Segment})
+	if r == nil || !inBounds(a.Offset, n, r.m.Len()) {
+		return mem.Memory{}, invalid("view", peer, "%d bytes at offset %d of segment %d are not registered", n, a.Offset, a.Segment)
+	}
+	return r.m.Slice(int(a.Offset), n), nil
+}
+
+// ReadCMA returns ErrNotSupported, because View can access all registered memory.
+func (t *Transport) ReadCMA(dst []byte, peer int, from uintptr) error {
+	return opError("CMA read", peer, fmt.Errorf("%w: all ranks share one address space; use View", transport.ErrNotSupported))
+}
+
+// Unmap drops the references to the control segments.
+func (t *Transport) Unmap() error {
+	t.localGroup.controls = nil
+	return nil
 }
 
 // allocation is memory on the Go heap, which all ranks of a process can access.
@@ -224,88 +364,20 @@ func (a *allocation) Memory() mem.Memory {
 func (a *allocation) Revoked() bool { return false }
 
 func (a *allocation) Close() error {
-	if a.memory.Swap(nil) == nil {
-		return opError("free", -1, transport.ErrClosed)
+	previous := a.memory.Swap(nil)
+	if previous == nil {
+		return opError("free", noPeer, transport.ErrClosed)
 	}
 	return nil
 }
 
-// Alloc allocates n zeroed bytes on the Go heap.
-func (t *Transport) Alloc(n int) (transport.Allocation, error) {
-	if n < 0 {
-		return nil, invalid("alloc", -1, "negative size %d", n)
-	}
-	probe, err := mem.Alloc(n) // probe first, because a failed heap allocation is fatal
-	if err != nil {
-		return nil, opError("alloc", -1, err)
-	}
-	if err := probe.Close(); err != nil {
-		return nil, opError("alloc", -1, err)
-	}
-	a, m := &allocation{}, mem.Bytes(alignedBytes(n))
-	a.memory.Store(&m)
-	return a, nil
+// alignedBytes returns n zeroed bytes with 8-byte alignment.
+func alignedBytes(n int) []byte {
+	words := make([]uint64, (n+7)/8)
+	return mem.Of(words).Bytes()[:n:n]
 }
 
-// Share registers a, which may come from any kind of transport but must not be revoked.
-func (t *Transport) Share(a transport.Allocation) (transport.MemoryRegion, error) {
-	if a.Revoked() {
-		return nil, opError("share", -1, fmt.Errorf("%w: the allocation is revoked", transport.ErrNotSupported))
-	}
-	return t.Register(a.Memory())
-}
-
-// regionKey returns the key in sharedState.regions for a rank's segment.
-func regionKey(rank int, segment uint64) transport.Address {
-	return transport.Address{Segment: segment, Offset: uint64(rank)}
-}
-
-// Address implements [transport.SharedMemory]. It also accepts regions from Register.
-func (t *Transport) Address(r transport.MemoryRegion, off int) (transport.Address, bool) {
-	have, ok := r.(*region)
-	if !ok || have.t != t || off < 0 || off > have.m.Len() {
-		return transport.Address{}, false
-	}
-	return transport.Address{Segment: have.segment, Offset: uint64(off)}, true
-}
-
-// Revoke returns ErrNotSupported. A goroutine cannot be suspended separately from its process.
-func (t *Transport) Revoke(r transport.MemoryRegion, off, n int) error {
-	return opError("revoke", -1, fmt.Errorf("%w: all ranks share one address space", transport.ErrNotSupported))
-}
-
-// View returns a range of a region that peer has registered.
-func (t *Transport) View(peer int, a transport.Address, n int) (mem.Memory, error) {
-	s := &t.job.sharedState
-	s.mu.Lock()
-	r := s.regions[regionKey(peer, a.Segment)]
-	s.mu.Unlock()
-	if r == nil || n < 0 || a.Offset > uint64(r.m.Len()) || n > r.m.Len()-int(a.Offset) {
-		return mem.Memory{}, invalid("view", peer, "%d bytes at offset %d of segment %d are not registered", n, a.Offset, a.Segment)
-	}
-	return r.m.Slice(int(a.Offset), n), nil
-}
-
-// ReadCMA returns ErrNotSupported, because View can access all registered memory.
-func (t *Transport) ReadCMA(dst []byte, peer int, from uintptr) error {
-	return opError("CMA read", peer, fmt.Errorf("%w: all ranks share one address space; use View", transport.ErrNotSupported))
-}
-
-// add makes r available to View.
-func (s *sharedState) add(r *region) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.regions[regionKey(r.t.id.Rank, r.segment)] = r
-}
-
-func (s *sharedState) remove(r *region) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(s.regions, regionKey(r.t.id.Rank, r.segment))
-}
-
-// Unmap drops the references to the control segments.
-func (t *Transport) Unmap() error {
-	t.localGroup.controls = nil
-	return nil
+// inBounds reports whether n bytes at off fit into size bytes. It avoids off+n, which can overflow.
+func inBounds(off uint64, n, size int) bool {
+	return n >= 0 && off <= uint64(size) && n <= size-int(off)
 }

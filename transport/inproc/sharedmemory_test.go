@@ -18,28 +18,35 @@ type foreignAllocation struct {
 
 func (a foreignAllocation) Revoked() bool { return a.revoked }
 
+// TestShare checks that an allocation outlives its transport and can be shared through another one.
 func TestShare(t *testing.T) {
-	first := open(t, inproc.Config{}, 1)[0].(*inproc.Transport)
-	a, err := first.Alloc(2)
+	allocator := open(t, inproc.Config{}, 1)[0].(*inproc.Transport)
+	allocation, err := allocator.Alloc(2)
 	require.NoError(t, err)
-	require.NoError(t, first.Close())
+	require.NoError(t, allocator.Close())
 
-	trs := open(t, inproc.Config{}, 2)
-	owner, peer := trs[0].(*inproc.Transport), trs[1].(*inproc.Transport)
+	transports := open(t, inproc.Config{}, 2)
+	owner := transports[0].(*inproc.Transport)
+	peer := transports[1].(*inproc.Transport)
 	defer owner.Close()
 	defer peer.Close()
-	for i, a := range []transport.Allocation{a, foreignAllocation{Allocation: a}} {
-		r, err := owner.Share(a)
+
+	// The peer writes byte 0 through the allocation itself, and byte 1 through a foreign one.
+	for off, shared := range []transport.Allocation{allocation, foreignAllocation{Allocation: allocation}} {
+		region, err := owner.Share(shared)
 		require.NoError(t, err)
-		addr, _ := owner.Address(r, i)
-		v, err := peer.View(0, addr, 1)
+		addr, _ := owner.Address(region, off)
+
+		view, err := peer.View(0, addr, 1)
 		require.NoError(t, err)
-		v.Bytes()[0] = 7
-		require.NoError(t, r.Close())
+		view.Bytes()[0] = 7
+		require.NoError(t, region.Close())
 	}
-	assert.Equal(t, []byte{7, 7}, a.Memory().Bytes())
-	_, err = owner.Share(foreignAllocation{Allocation: a, revoked: true})
+	assert.Equal(t, []byte{7, 7}, allocation.Memory().Bytes())
+
+	_, err = owner.Share(foreignAllocation{Allocation: allocation, revoked: true})
 	assert.ErrorIs(t, err, transport.ErrNotSupported)
-	require.NoError(t, a.Close())
-	assert.ErrorIs(t, a.Close(), transport.ErrClosed)
+
+	require.NoError(t, allocation.Close())
+	assert.ErrorIs(t, allocation.Close(), transport.ErrClosed)
 }

@@ -33,15 +33,19 @@ type Transport struct {
 }
 
 func newTransport(j *job, id transport.Identity) *Transport {
-	return &Transport{job: j, id: id, completions: completions{wake: make(chan struct{}, 1)},
-		localGroup: localGroup{wake: make(chan struct{}, 1)}}
+	return &Transport{
+		job:         j,
+		id:          id,
+		completions: completions{wake: make(chan struct{}, 1)},
+		localGroup:  localGroup{wake: make(chan struct{}, 1)},
+	}
 }
 
 // Caps returns the transport's capabilities. It supports host and pinned memory.
 func (t *Transport) Caps() transport.Caps {
 	return transport.Caps{
 		Name:       driverName,
-		InProcess:  t.job.net == local, // other Networks may simulate separate hosts
+		InProcess:  t.job.net == processNetwork, // other Networks may simulate separate hosts
 		Kinds:      []mem.Kind{mem.Host, mem.Pinned},
 		MaxMessage: maxMessage,
 		QueueDepth: t.job.net.cfg.QueueDepth,
@@ -50,10 +54,12 @@ func (t *Transport) Caps() transport.Caps {
 
 // Register makes m usable in requests.
 func (t *Transport) Register(m mem.Memory) (transport.MemoryRegion, error) {
-	if k := m.Kind(); k != mem.Host && k != mem.Pinned {
-		return nil, opError("register", -1, fmt.Errorf("%w: %v memory", transport.ErrNotSupported, k))
+	if kind := m.Kind(); kind != mem.Host && kind != mem.Pinned {
+		return nil, opError("register", noPeer, fmt.Errorf("%w: %v memory", transport.ErrNotSupported, kind))
 	}
-	r := &region{t: t, m: m, segment: t.segments.Add(1)}
+
+	segment := t.segments.Add(1) // starts at 1, because the zero Address is invalid
+	r := &region{t: t, m: m, segment: segment}
 	t.job.sharedState.add(r)
 	return r, nil
 }
@@ -62,14 +68,16 @@ func (t *Transport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	switch {
 	case ctx.Err() != nil:
-		return nil, opError("listen", -1, ctx.Err())
+		return nil, opError("listen", noPeer, ctx.Err())
 	case t.closed:
-		return nil, opError("listen", -1, transport.ErrClosed)
+		return nil, opError("listen", noPeer, transport.ErrClosed)
 	case t.listener != nil:
-		return nil, invalid("listen", -1, "already listening")
+		return nil, invalid("listen", noPeer, "already listening")
 	}
+
 	t.listener = newListener(t)
 	t.job.addListener(t.listener)
 	return t.listener, nil
@@ -77,39 +85,57 @@ func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
 
 // Dial connects to the listener at addr, waiting for the peer to call Listen if necessary.
 func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
-	fail := func(err error) error {
-		return opError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
+	conn, err := t.dial(ctx, addr, peer)
+	if err != nil {
+		return nil, opError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
 	}
+	return conn, nil
+}
+
+// dial hands a request to the peer's Accept, which creates both ends of the connection.
+func (t *Transport) dial(ctx context.Context, addr string, peer transport.Peer) (*Conn, error) {
 	if addr != t.job.net.addr(peer.Rank) {
-		return nil, fail(fmt.Errorf("%w: the rank has no listener at this address", transport.ErrPeerLost))
+		return nil, fmt.Errorf("%w: the rank has no listener at this address", transport.ErrPeerLost)
 	}
-	l, listenerAdded := t.job.listener(peer.Rank)
-	for l == nil {
-		select {
-		case <-listenerAdded:
-			l, listenerAdded = t.job.listener(peer.Rank)
-		case <-ctx.Done():
-			return nil, fail(ctx.Err())
-		}
+	l, err := t.awaitListener(ctx, peer.Rank)
+	if err != nil {
+		return nil, err
 	}
+
 	req := dialRequest{from: t, lane: peer.Lane, result: make(chan dialResult, 1)}
 	select {
 	case l.dials <- req:
 	case <-l.closed:
-		return nil, fail(fmt.Errorf("%w: the listener is closed", transport.ErrPeerLost))
+		return nil, fmt.Errorf("%w: the listener is closed", transport.ErrPeerLost)
 	case <-ctx.Done():
-		return nil, fail(ctx.Err())
+		return nil, ctx.Err()
 	}
-	res := <-req.result
-	if res.err != nil {
-		return nil, fail(res.err)
-	}
-	return res.conn, nil
+
+	// Accept answers promptly once it has the request, so this need not watch ctx.
+	result := <-req.result
+	return result.conn, result.err
 }
 
-// Ping implements [transport.Pinger].
+// awaitListener waits until rank has called Listen and returns its listener, which may be closed.
+func (t *Transport) awaitListener(ctx context.Context, rank int) (*Listener, error) {
+	for {
+		l, listenerAdded := t.job.listener(rank)
+		if l != nil {
+			return l, nil
+		}
+
+		select {
+		case <-listenerAdded: // possibly that of another rank
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// Ping implements [transport.Pinger]. It fails only if rank has listened and its transport is closed.
 func (t *Transport) Ping(_ context.Context, _ string, rank int) error {
-	if l, _ := t.job.listener(rank); l != nil && l.t.isClosed() {
+	l, _ := t.job.listener(rank)
+	if l != nil && l.t.isClosed() {
 		return opError("ping", rank, transport.ErrPeerClosed)
 	}
 	return nil
@@ -117,7 +143,7 @@ func (t *Transport) Ping(_ context.Context, _ string, rank int) error {
 
 // Wake makes the current or the next Wait return.
 func (t *Transport) Wake() {
-	t.woken.Store(true)
+	t.woken.Store(true) // before the signals, so that a sleeper finds it when it wakes
 	t.completions.signal()
 	t.localGroup.signal()
 }
@@ -131,21 +157,25 @@ func (t *Transport) Close() error {
 // Kill simulates a crash for tests: it closes the transport so that peers get ErrPeerLost.
 func (t *Transport) Kill() { t.shutdown(transport.ErrPeerLost) }
 
-// shutdown closes the transport. The peers' requests fail with remote.
-func (t *Transport) shutdown(remote error) {
+// shutdown closes the transport. The peers' requests fail with remoteErr.
+func (t *Transport) shutdown(remoteErr error) {
 	t.mu.Lock()
-	conns, l := t.conns, t.listener
-	t.conns, t.closed = nil, true
+	conns := t.conns
+	listener := t.listener
+	t.conns = nil
+	t.closed = true // addConn and Listen fail from now on
 	t.mu.Unlock()
-	if l != nil {
-		l.Close()
+
+	if listener != nil {
+		listener.Close() // locks t.mu
 	}
 	for _, c := range conns {
-		c.link.fail(c.side, transport.ErrClosed, remote)
+		c.link.fail(c.side, transport.ErrClosed, remoteErr)
 	}
 	t.job.remove(t)
-	t.notifyClosed(remote)
-	t.completions.signal()
+
+	t.notifyClosed(remoteErr)
+	t.completions.signal() // interrupts Wait even if no request was outstanding
 }
 
 // addConn adds c, unless a live connection has the same peer, lane and dialer.
@@ -155,8 +185,10 @@ func (t *Transport) addConn(c *Conn) error {
 	if t.closed {
 		return transport.ErrClosed
 	}
-	for _, o := range t.conns {
-		if o.peer == c.peer && o.accepted == c.accepted && o.link.alive() {
+
+	for _, other := range t.conns {
+		sameLane := other.peer == c.peer && other.accepted == c.accepted
+		if sameLane && other.link.alive() {
 			return fmt.Errorf("%w: lane %d to rank %d is already connected", transport.ErrInvalid, c.peer.Lane, c.peer.Rank)
 		}
 	}

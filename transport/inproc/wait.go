@@ -18,49 +18,60 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	if t.job.net.modeled() {
 		t.progress(time.Now())
 	}
+
 	n := t.completions.take(done)
-	if n == 0 && t.completions.ready.Load() == 0 && t.isClosed() {
-		return 0, opError("poll", -1, transport.ErrClosed)
+	if n > 0 {
+		return n, nil
 	}
-	return n, nil
+
+	// A closed transport fails only when its queue is empty. n is also 0 if done has no room.
+	if t.completions.ready.Load() == 0 && t.isClosed() {
+		return 0, opError("poll", noPeer, transport.ErrClosed)
+	}
+	return 0, nil
 }
 
 // Wait blocks until a completion is available, Wake or Close is called, or ctx is done.
 func (t *Transport) Wait(ctx context.Context) error {
-	spin := spinPolls
+	spinsLeft := spinPolls
 	if t.job.net.modeled() {
-		spin = 0 // virtual time advances only while all goroutines are blocked
+		spinsLeft = 0 // virtual time advances only while all goroutines are blocked
 	}
+
 	for {
-		if done, err := t.waitDone(ctx); done {
+		done, err := t.waitDone(ctx)
+		if done {
 			return err
 		}
-		if spin > 0 {
-			spin--
+
+		if spinsLeft > 0 {
+			spinsLeft--
 			runtime.Gosched()
-			continue
+		} else {
+			t.sleep(ctx)
 		}
-		t.sleep(ctx)
 	}
 }
 
-// waitDone reports whether Wait should return, and its result.
+// waitDone reports whether Wait should return, and its result. It consumes a pending Wake.
 func (t *Transport) waitDone(ctx context.Context) (bool, error) {
-	if t.woken.Swap(false) || t.completions.ready.Load() > 0 {
+	woken := t.woken.Swap(false)
+	if woken || t.completions.ready.Load() > 0 {
 		return true, nil
 	}
 	if err := ctx.Err(); err != nil {
 		return true, err
 	}
 	if t.isClosed() {
-		return true, opError("wait", -1, transport.ErrClosed)
+		return true, opError("wait", noPeer, transport.ErrClosed)
 	}
 	return false, nil
 }
 
-// sleep blocks until the transport is signaled, a modeled message arrives or ctx is done.
+// sleep blocks until the transport is signaled, a modeled message arrives or ctx is done. If a
+// message is already due, it delivers it instead.
 func (t *Transport) sleep(ctx context.Context) {
-	var arrival <-chan time.Time
+	var arrival <-chan time.Time // stays nil, and so never fires, if no message is in transit
 	if at, ok := t.nextArrival(); ok {
 		now := time.Now()
 		if !at.After(now) {
@@ -70,9 +81,10 @@ func (t *Transport) sleep(ctx context.Context) {
 		arrival = t.startTimer(at.Sub(now))
 		defer t.timer.Stop()
 	}
+
 	select {
 	case <-t.completions.wake:
-	case <-arrival:
+	case <-arrival: // the next sleep or Poll delivers the message
 	case <-ctx.Done():
 	}
 }
@@ -97,16 +109,22 @@ func (t *Transport) progress(now time.Time) {
 }
 
 // nextArrival returns the earliest arrival time of a matched message on any connection.
-func (t *Transport) nextArrival() (at time.Time, ok bool) {
+func (t *Transport) nextArrival() (earliest time.Time, found bool) {
 	if !t.job.net.modeled() {
 		return time.Time{}, false
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range t.conns {
-		if d, found := c.link.nextArrival(); found && (!ok || d.Before(at)) {
-			at, ok = d, true
+		arrival, ok := c.link.nextArrival()
+		if !ok {
+			continue
+		}
+		if !found || arrival.Before(earliest) {
+			earliest = arrival
+			found = true
 		}
 	}
-	return at, ok
+	return earliest, found
 }
