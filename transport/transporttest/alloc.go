@@ -13,7 +13,8 @@ import (
 func DefaultAlloc(kind mem.Kind, n int) (m mem.Memory, free func() error, err error) {
 	switch kind {
 	case mem.Host:
-		return mem.Bytes(make([]byte, n)), func() error { return nil }, nil
+		leaveToCollector := func() error { return nil }
+		return mem.Bytes(make([]byte, n)), leaveToCollector, nil
 	case mem.Pinned:
 		return pinned(n)
 	}

@@ -24,39 +24,37 @@ func Bench(b *testing.B, cfg Config) {
 	}
 }
 
-// benchEndpoint is an endpoint that counts its completions.
-type benchEndpoint struct {
-	*endpoint
-	ctx        context.Context
-	reg        *region
-	sent, rcvd int
-	batch      [window]transport.Completion
-}
-
-// Request IDs in benchmarks.
+// Request IDs in benchmarks, which tell sends from receives.
 const (
 	idSend = iota
 	idRecv
 )
 
-// progressUntil makes progress until count, which points to e.sent or e.rcvd, reaches n.
-func (e *benchEndpoint) progressUntil(count *int, n int) error {
-	for *count < n {
-		k, err := e.tr.Poll(e.batch[:])
+// benchEndpoint is an endpoint that counts its completions. It calls the transport directly, because
+// the fixture's helpers allocate.
+type benchEndpoint struct {
+	*endpoint
+	ctx       context.Context
+	reg       *region
+	completed [2]int // by request ID
+	batch     [window]transport.Completion
+}
+
+// awaitCompleted polls and waits until a total of n requests with the given ID have completed.
+func (e *benchEndpoint) awaitCompleted(id uint64, n int) error {
+	for e.completed[id] < n {
+		polled, err := e.tr.Poll(e.batch[:])
 		if err != nil {
 			return err
 		}
-		for _, c := range e.batch[:k] {
+		for _, c := range e.batch[:polled] {
 			if c.Err != nil {
 				return c.Err
 			}
-			if c.ID == idSend {
-				e.sent++
-			} else {
-				e.rcvd++
-			}
+			e.completed[c.ID]++
 		}
-		if k == 0 {
+
+		if polled == 0 {
 			if err := e.tr.Wait(e.ctx); err != nil {
 				return err
 			}
@@ -74,90 +72,112 @@ func (e *benchEndpoint) post(id uint64, off, n int) error {
 	return e.conn.PostRecv(req)
 }
 
-// runBench runs client and server concurrently and times them.
-func runBench(b *testing.B, cfg Config, bytes int, client, server func(*benchEndpoint) error) {
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	f := &fixture{TB: b, cfg: cfg, kind: mem.Host, ctx: ctx}
-	out, in := f.pair()
-	e := &benchEndpoint{endpoint: out, ctx: ctx, reg: out.filled(bytes, 1)}
-	peer := &benchEndpoint{endpoint: in, ctx: ctx, reg: in.region(bytes)}
-	ended := make(chan error, 1)
-	b.ReportAllocs()
-	b.ResetTimer()
-	go func() {
-		err := server(peer)
-		if err != nil {
-			cancel()
+// sendAfter sends the first n bytes of the region once the given number of earlier sends are done.
+func (e *benchEndpoint) sendAfter(earlier, n int) error {
+	if err := e.awaitCompleted(idSend, earlier); err != nil {
+		return err
+	}
+	return e.post(idSend, 0, n)
+}
+
+// ping is the client of PingPong. It posts the receive for each reply before it sends. Like pong, it
+// sends from the first n bytes of its region and receives into the next n.
+func (e *benchEndpoint) ping(rounds, n int) error {
+	for round := range rounds {
+		if err := e.post(idRecv, n, n); err != nil {
+			return err
 		}
-		ended <- err
-	}()
-	err := client(e)
-	if err != nil {
-		cancel()
+		if err := e.sendAfter(round, n); err != nil {
+			return err
+		}
+		if err := e.awaitCompleted(idRecv, round+1); err != nil {
+			return err
+		}
 	}
-	if other := <-ended; err != nil || other != nil {
-		b.Fatalf("client: %v; server: %v", err, other)
+	return e.awaitCompleted(idSend, rounds)
+}
+
+// pong is the server of PingPong. It posts the receive for the next round before it replies.
+func (e *benchEndpoint) pong(rounds, n int) error {
+	if err := e.post(idRecv, n, n); err != nil {
+		return err
 	}
-	b.StopTimer()
+
+	for round := range rounds {
+		if err := e.awaitCompleted(idRecv, round+1); err != nil {
+			return err
+		}
+		if round+1 < rounds {
+			if err := e.post(idRecv, n, n); err != nil {
+				return err
+			}
+		}
+		if err := e.sendAfter(round, n); err != nil {
+			return err
+		}
+	}
+	return e.awaitCompleted(idSend, rounds)
+}
+
+// stream keeps a window of sends or receives of n bytes in flight, each in its own slot of the region.
+func (e *benchEndpoint) stream(id uint64, messages, n int) error {
+	slots := min(window, e.tr.Caps().QueueDepth)
+	for i := range messages {
+		previous := i - slots // the last message in the same slot; negative if there is none
+		if err := e.awaitCompleted(id, previous+1); err != nil {
+			return err
+		}
+		slot := i % slots
+		if err := e.post(id, slot*n, n); err != nil {
+			return err
+		}
+	}
+	return e.awaitCompleted(id, messages)
 }
 
 func benchPingPong(b *testing.B, cfg Config, n int) {
 	b.SetBytes(int64(n))
 	runBench(b, cfg, 2*n,
-		func(e *benchEndpoint) error { return e.pingPong(b.N, n, true) },
-		func(e *benchEndpoint) error { return e.pingPong(b.N, n, false) })
-}
-
-// pingPong runs the given number of round trips. Each side posts the receive for the reply before
-// it sends.
-func (e *benchEndpoint) pingPong(rounds, n int, first bool) error {
-	sends := 0
-	send := func() error {
-		if err := e.progressUntil(&e.sent, sends); err != nil {
-			return err
-		}
-		sends++
-		return e.post(idSend, 0, n)
-	}
-	for i := range rounds {
-		if err := e.post(idRecv, n, n); err != nil {
-			return err
-		}
-		if first || i > 0 { // the server replies to the previous round
-			if err := send(); err != nil {
-				return err
-			}
-		}
-		if err := e.progressUntil(&e.rcvd, i+1); err != nil {
-			return err
-		}
-	}
-	if !first {
-		if err := send(); err != nil {
-			return err
-		}
-	}
-	return e.progressUntil(&e.sent, rounds)
+		func(e *benchEndpoint) error { return e.ping(b.N, n) },
+		func(e *benchEndpoint) error { return e.pong(b.N, n) })
 }
 
 func benchStream(b *testing.B, cfg Config, n int) {
 	b.SetBytes(int64(n))
 	runBench(b, cfg, window*n,
-		func(e *benchEndpoint) error { return e.stream(idSend, &e.sent, b.N, n) },
-		func(e *benchEndpoint) error { return e.stream(idRecv, &e.rcvd, b.N, n) })
+		func(e *benchEndpoint) error { return e.stream(idSend, b.N, n) },
+		func(e *benchEndpoint) error { return e.stream(idRecv, b.N, n) })
 }
 
-// stream keeps a window of sends or receives in flight.
-func (e *benchEndpoint) stream(id uint64, done *int, messages, n int) error {
-	slots := min(window, e.tr.Caps().QueueDepth)
-	for i := range messages {
-		if err := e.progressUntil(done, i-slots+1); err != nil {
-			return err
+// runBench runs client and server concurrently and times them. If one fails, it cancels the other.
+func runBench(b *testing.B, cfg Config, regionSize int, client, server func(*benchEndpoint) error) {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+
+	// Unlike newFixture, this sets no deadline.
+	f := &fixture{TB: b, cfg: cfg, kind: mem.Host, ctx: ctx}
+	dialed, accepted := f.pair()
+	clientEnd := &benchEndpoint{endpoint: dialed, ctx: ctx, reg: dialed.filled(regionSize, 1)}
+	serverEnd := &benchEndpoint{endpoint: accepted, ctx: ctx, reg: accepted.region(regionSize)}
+	serverDone := make(chan error, 1)
+
+	b.ReportAllocs()
+	b.ResetTimer()
+	go func() {
+		err := server(serverEnd)
+		if err != nil {
+			cancel()
 		}
-		if err := e.post(id, i%slots*n, n); err != nil {
-			return err
-		}
+		serverDone <- err
+	}()
+	clientErr := client(clientEnd)
+	if clientErr != nil {
+		cancel()
 	}
-	return e.progressUntil(done, messages)
+
+	serverErr := <-serverDone
+	if clientErr != nil || serverErr != nil {
+		b.Fatalf("client: %v; server: %v", clientErr, serverErr)
+	}
+	b.StopTimer()
 }

@@ -13,11 +13,11 @@ import (
 	"github.com/ringo-ccl/ringo/transport/transporttest"
 )
 
-// broken is a transport that violates the contract rule named by how.
+// broken is a transport that violates the contract rule named by defect.
 type broken struct {
 	transport.Transport
 	defect string
-	waste  []*int
+	waste  []*int                // keeps an allocation from being optimized away
 	again  *transport.Completion // a completion to deliver twice
 }
 
@@ -37,12 +37,14 @@ func (b *broken) Poll(done []transport.Completion) (int, error) {
 		time.Sleep(50 * time.Millisecond)
 	}
 	if b.defect == "SteadyStateAllocs" {
-		b.waste = append(b.waste[:0:0], new(int))
+		b.waste = []*int{new(int)}
 	}
 	if b.again != nil && len(done) > 0 {
-		done[0], b.again = *b.again, nil
+		done[0] = *b.again
+		b.again = nil
 		return 1, nil
 	}
+
 	n, err := b.Transport.Poll(done)
 	for i := range done[:n] {
 		b.corrupt(&done[i])
@@ -50,28 +52,36 @@ func (b *broken) Poll(done []transport.Completion) (int, error) {
 	return n, err
 }
 
+// corrupt applies the defects that concern completions.
 func (b *broken) corrupt(c *transport.Completion) {
-	switch {
-	case b.defect == "TagEcho":
-		c.Tag &= 1<<31 - 1
-	case b.defect == "ShorterSend":
-		c.N++
-	case b.defect == "CloseUnblocks" && c.Err != nil:
-		again := *c
-		b.again = &again
-	case b.defect == "CloseDelivers" && c.N == 10000:
-		c.Err = errors.New("injected failure")
-	case b.defect == "PeerDeath" && c.Err != nil, b.defect == "Truncated" && c.Err != nil:
-		c.Err = &transport.OpError{Err: transport.ErrProtocol}
-	case b.defect == "ZeroLength":
+	switch b.defect {
+	case "TagEcho":
+		c.Tag &^= 1 << 31
+	case "ZeroLength":
 		c.Seq = 0
+	case "ShorterSend":
+		c.N++
+	case "CloseUnblocks":
+		if c.Err != nil {
+			again := *c
+			b.again = &again
+		}
+	case "CloseDelivers":
+		if c.N == 10000 { // the size of that check's messages
+			c.Err = errors.New("injected failure")
+		}
+	case "PeerDeath", "Truncated":
+		if c.Err != nil {
+			c.Err = &transport.OpError{Err: transport.ErrProtocol}
+		}
 	}
 }
 
 func (b *broken) Wait(ctx context.Context) error {
 	if b.defect == "WaitSleeps" {
-		return ctx.Err()
+		return ctx.Err() // makes the caller spin
 	}
+
 	err := b.Transport.Wait(ctx)
 	if b.defect == "WaitCancel" && err != nil {
 		return errors.New("something else")
@@ -83,17 +93,18 @@ func (b *broken) Dial(ctx context.Context, addr string, peer transport.Peer) (tr
 	c, err := b.Transport.Dial(ctx, addr, peer)
 	if err != nil {
 		if b.defect == "DialRefused" {
-			err = &transport.OpError{Peer: peer.Rank, Err: transport.ErrPeerLost}
+			err = &transport.OpError{Peer: peer.Rank, Err: transport.ErrPeerLost} // lacks the address
 		}
 		return nil, err
 	}
 	return &brokenConn{Conn: c, b: b}, nil
 }
 
+// brokenConn is a connection that a broken transport has dialed.
 type brokenConn struct {
 	transport.Conn
 	b     *broken
-	stash *transport.Request
+	stash *transport.Request // a send that waits to be overtaken
 }
 
 func (c *brokenConn) Peer() transport.Peer {
@@ -113,20 +124,24 @@ func (c *brokenConn) PostSend(req transport.Request) error {
 		}
 		first := *c.stash
 		c.stash = nil
-		return errors.Join(c.Conn.PostSend(req), c.Conn.PostSend(first))
+		secondErr := c.Conn.PostSend(req)
+		firstErr := c.Conn.PostSend(first)
+		return errors.Join(secondErr, firstErr)
 	case "SubRange":
 		req.Off = 0
 	case "MaxMessage":
 		req.Len = min(req.Len, 1<<20)
-	case "InvalidRange":
-		if err := c.Conn.PostSend(req); !errors.Is(err, transport.ErrInvalid) {
-			return err
+	case "InvalidRange": // hide the error
+		err := c.Conn.PostSend(req)
+		if errors.Is(err, transport.ErrInvalid) {
+			return nil
 		}
-		return nil
+		return err
 	}
 	return c.Conn.PostSend(req)
 }
 
+// breakEnv names the defect of TestBrokenTransport.
 const breakEnv = "RINGO_TEST_BREAK"
 
 // TestBrokenTransport runs in a child process of TestSuiteDetectsViolations.
@@ -140,22 +155,26 @@ func TestBrokenTransport(t *testing.T) {
 	}))
 }
 
-// TestSuiteDetectsViolations checks that violating a rule fails the corresponding subtest.
+// TestSuiteDetectsViolations checks that violating a rule fails the corresponding subtest. That
+// subtest runs in a child process, so that its failure does not fail this test.
 func TestSuiteDetectsViolations(t *testing.T) {
-	for _, defect := range []string{
+	defects := []string{
 		"Order", "TagEcho", "ZeroLength", "MaxMessage", "SubRange", "ShorterSend", "Truncated",
 		"QueueFull", "InvalidRange", "PollNeverBlocks", "WaitSleeps", "WaitCancel",
 		"CloseUnblocks", "CloseDelivers", "PeerDeath", "Lanes", "DialRefused", "SteadyStateAllocs",
-	} {
+	}
+	for _, defect := range defects {
 		t.Run(defect, func(t *testing.T) {
 			t.Parallel()
 			cmd := exec.Command(os.Args[0], "-test.run=^TestBrokenTransport$/^"+defect+"$", "-test.v")
 			cmd.Env = append(os.Environ(), breakEnv+"="+defect)
 			out, err := cmd.CombinedOutput()
+
 			if defect == "SteadyStateAllocs" && strings.Contains(string(out), "race detector") {
 				t.Skip("the race detector allocates")
 			}
-			if err == nil || !strings.Contains(string(out), "--- FAIL: TestBrokenTransport/"+defect) {
+			subtestFailed := strings.Contains(string(out), "--- FAIL: TestBrokenTransport/"+defect)
+			if err == nil || !subtestFailed {
 				t.Errorf("the suite did not detect the violation: %v\n%s", err, out)
 			}
 		})

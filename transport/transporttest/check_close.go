@@ -8,25 +8,34 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// backlog is a set of unmatched receives and large unmatched sends on one endpoint.
+// backlog is a set of requests on one endpoint that the peer never matches.
 type backlog struct {
 	recvs, sends []*operation
 }
 
+// postBacklog posts empty receives and large sends.
 func postBacklog(e *endpoint) backlog {
 	const size = 128 << 10
-	var bl backlog
-	reg := e.filled(size, 1)
+	src := e.filled(size, 1)
+
+	var posted backlog
 	for range 3 {
-		bl.recvs = append(bl.recvs, e.recv(nil, 0, 0))
-		bl.sends = append(bl.sends, e.send(reg, 0, size, 0, 0))
+		posted.recvs = append(posted.recvs, e.recv(nil, 0, 0))
+		posted.sends = append(posted.sends, e.send(src, 0, size))
 	}
-	return bl
+	return posted
+}
+
+// postRecvBacklog posts one receive without a region and one with a region.
+func postRecvBacklog(e *endpoint) backlog {
+	withoutRegion := e.recv(nil, 0, 0)
+	withRegion := e.postUnmatchedRecv(9)
+	return backlog{recvs: []*operation{withoutRegion, withRegion}}
 }
 
 // done reports whether all operations have completed.
-func (bl backlog) done() bool {
-	for _, op := range slices.Concat(bl.recvs, bl.sends) {
+func (b backlog) done() bool {
+	for _, op := range slices.Concat(b.recvs, b.sends) {
 		if !op.done {
 			return false
 		}
@@ -35,50 +44,60 @@ func (bl backlog) done() bool {
 }
 
 // wantError checks that all requests failed with cause. Sends may also have succeeded.
-func (bl backlog) wantError(f *fixture, cause error) {
+func (b backlog) wantError(f *fixture, cause error) {
 	f.Helper()
-	for _, op := range bl.recvs {
+	for _, op := range b.recvs {
 		f.wantError(op.got.Err, cause)
 	}
-	for _, op := range bl.sends {
+	for _, op := range b.sends {
 		if op.got.Err != nil {
 			f.wantError(op.got.Err, cause)
 		}
 	}
 }
 
+// checkCloseUnblocks tests rule 21 (CloseUnblocks): Close completes every outstanding request once,
+// with ErrClosed locally and ErrPeerClosed at the peer, and later posts fail.
 func checkCloseUnblocks(f *fixture) {
 	for _, wholeTransport := range []bool{false, true} {
-		for _, peerLoaded := range []bool{false, true} {
-			checkClose(f, wholeTransport, peerLoaded)
+		for _, backlogAtPeer := range []bool{false, true} {
+			checkClose(f, wholeTransport, backlogAtPeer)
 		}
 	}
 	checkCloseBothReceive(f)
 }
 
 // checkClose closes a connection or its transport while one end has a backlog.
-func checkClose(f *fixture, wholeTransport, peerLoaded bool) {
-	a, b := f.pair()
-	loaded, cause := a, transport.ErrClosed
-	if peerLoaded {
-		loaded, cause = b, transport.ErrPeerClosed
+func checkClose(f *fixture, wholeTransport, backlogAtPeer bool) {
+	closer, peer := f.pair()
+	loaded := closer
+	wantErr := transport.ErrClosed
+	if backlogAtPeer {
+		loaded = peer
+		wantErr = transport.ErrPeerClosed
 	}
-	bl := postBacklog(loaded)
-	end := a.conn.Close
+	posted := postBacklog(loaded)
+
+	var err error
 	if wholeTransport {
-		a.closed, end = true, a.tr.Close
+		closer.closed = true
+		err = closer.tr.Close()
+	} else {
+		err = closer.conn.Close()
 	}
-	if err := end(); err != nil {
+	if err != nil {
 		f.Errorf("close: %v", err)
 	}
-	f.mustPollUntil(testTimeout, bl.done)
-	bl.wantError(f, cause)
+
+	f.mustPollUntil(testTimeout, posted.done)
+	posted.wantError(f, wantErr)
 	f.pollBriefly()
-	a.wantPostError(a.trySend, transport.ErrClosed)
-	a.wantPostError(a.tryRecv, transport.ErrClosed)
-	b.wantPostError(b.tryRecv, transport.ErrPeerClosed)
-	b.wantPostError(b.trySend, transport.ErrPeerClosed)
-	if err := b.conn.Close(); err != nil {
+
+	closer.wantPostError(closer.trySend, transport.ErrClosed)
+	closer.wantPostError(closer.tryRecv, transport.ErrClosed)
+	peer.wantPostError(peer.tryRecv, transport.ErrPeerClosed)
+	peer.wantPostError(peer.trySend, transport.ErrPeerClosed)
+	if err := peer.conn.Close(); err != nil {
 		f.Errorf("close a connection that the peer has closed: %v", err)
 	}
 }
@@ -86,84 +105,88 @@ func checkClose(f *fixture, wholeTransport, peerLoaded bool) {
 // checkCloseBothReceive closes a connection while both ends have outstanding receives and the peer
 // sleeps in Wait.
 func checkCloseBothReceive(f *fixture) {
-	a, b := f.pair()
-	local := []*operation{a.recv(nil, 0, 0), a.recv(a.region(9), 0, 9)}
-	remote := []*operation{b.recv(nil, 0, 0), b.recv(b.region(9), 0, 9)}
-	asleep := b.waitAsync(testTimeout, func() bool { return remote[0].done && remote[1].done })
+	closer, peer := f.pair()
+	local := postRecvBacklog(closer)
+	remote := postRecvBacklog(peer)
+	peerWait := peer.waitAsync(testTimeout, remote.done)
 	time.Sleep(pause)
-	if err := a.conn.Close(); err != nil {
+
+	if err := closer.conn.Close(); err != nil {
 		f.Errorf("close: %v", err)
 	}
-	if err := a.waitFor(f.ctx, func() bool { return local[0].done && local[1].done }); err != nil {
+	if err := closer.waitFor(f.ctx, local.done); err != nil {
 		f.Errorf("wait for the requests of a closed connection: %v", err)
 	}
-	if err := <-asleep; err != nil {
+	if err := <-peerWait; err != nil {
 		f.Fatalf("Wait did not return after the peer closed: %v%s", err, f.outstanding())
 	}
-	for i := range local {
-		f.wantError(local[i].got.Err, transport.ErrClosed)
-		f.wantError(remote[i].got.Err, transport.ErrPeerClosed)
-	}
-	if err := a.conn.Close(); err != nil {
+
+	local.wantError(f, transport.ErrClosed)
+	remote.wantError(f, transport.ErrPeerClosed)
+	if err := closer.conn.Close(); err != nil {
 		f.Errorf("close again: %v", err)
 	}
 }
 
-// pollBriefly polls all ranks for a short time to detect duplicate or unexpected completions.
-func (f *fixture) pollBriefly() {
-	f.Helper()
-	f.pollUntil(2*time.Millisecond, func() bool { return false })
-}
-
+// checkCloseDelivers tests rule 22 (CloseDelivers): a send that succeeded is delivered even if the
+// sender closes immediately.
 func checkCloseDelivers(f *fixture) {
 	const size = 10000
 	a, b := f.pair()
-	src, dst := a.filled(size, 1), b.region(2*size)
-	op := b.recv(dst, 0, size)
-	send, late := a.send(src, 0, size, 0, 0), a.send(src, 0, size, 0, 0)
-	for i := 0; i < 1000 && !late.done; i++ {
-		a.poll()
-	}
-	f.mustPollUntil(testTimeout, func() bool { return send.done })
+	src := a.filled(size, 1)
+	dst := b.region(2 * size)
+
+	// Only the first send has a receive. The second may or may not complete without one.
+	recv := b.recv(dst, 0, size)
+	matched := a.send(src, 0, size)
+	unmatched := a.send(src, 0, size)
+	a.pollAlone(unmatched)
+	f.await(matched)
 	if err := a.conn.Close(); err != nil {
 		f.Errorf("close: %v", err)
 	}
-	f.await(late, op)
-	b.wantSuccess(op, size)
-	dst.wantBytes("a message whose sender closed", 0, src.b)
-	if late.got.Err == nil { // it completed before its receive was posted
-		op = b.recv(dst, size, size)
-		f.await(op)
-		b.wantSuccess(op, size)
-		dst.wantBytes("message received after its sender closed", size, src.b)
+
+	f.await(unmatched, recv)
+	b.wantSuccess(recv, size)
+	dst.wantBytes("a message whose sender closed", 0, src.data)
+
+	if unmatched.got.Err == nil { // it succeeded, so it must be delivered too
+		lateRecv := b.recv(dst, size, size)
+		f.await(lateRecv)
+		b.wantSuccess(lateRecv, size)
+		dst.wantBytes("message received after its sender closed", size, src.data)
 	}
 	b.wantPostError(b.tryRecv, transport.ErrPeerClosed)
 }
 
+// checkPeerDeath tests rule 23 (PeerDeath): if the peer dies, a sleeping Wait returns and every
+// request fails with ErrPeerLost.
 func checkPeerDeath(f *fixture) {
 	if f.cfg.Kill == nil {
 		f.Skip("Config.Kill is nil")
 	}
-	for _, sending := range []bool{false, true} {
-		a, b := f.pair()
-		a.exchange(b)
-		var bl backlog
-		if sending {
-			bl = postBacklog(a)
-		} else {
-			bl.recvs = append(bl.recvs, a.recv(nil, 0, 0), a.recv(a.region(9), 0, 9))
-		}
-		asleep := a.waitAsync(f.cfg.PeerTimeout+testTimeout/2, bl.done)
-		time.Sleep(pause)
-		died := time.Now()
-		b.kill()
-		if err := <-asleep; err != nil && !errors.Is(err, transport.ErrPeerLost) {
-			f.Fatalf("Wait did not return within %v of the peer's death: %v%s", time.Since(died), err, f.outstanding())
-		}
-		f.mustPollUntil(testTimeout, bl.done)
-		bl.wantError(f, transport.ErrPeerLost)
-		a.wantPostError(a.tryRecv, transport.ErrPeerLost)
-		a.wantPostError(a.trySend, transport.ErrPeerLost)
-		f.pollBriefly()
+	checkKill(f, postRecvBacklog)
+	checkKill(f, postBacklog)
+}
+
+// checkKill kills a rank while its peer sleeps in Wait with the requests of post outstanding.
+func checkKill(f *fixture, post func(*endpoint) backlog) {
+	survivor, victim := f.pair()
+	survivor.exchange(victim)
+	posted := post(survivor)
+	survivorWait := survivor.waitAsync(f.cfg.PeerTimeout+testTimeout/2, posted.done)
+	time.Sleep(pause)
+
+	died := time.Now()
+	victim.kill()
+	err := <-survivorWait
+	if err != nil && !errors.Is(err, transport.ErrPeerLost) {
+		f.Fatalf("Wait did not return within %v of the peer's death: %v%s", time.Since(died), err, f.outstanding())
 	}
+
+	f.mustPollUntil(testTimeout, posted.done)
+	posted.wantError(f, transport.ErrPeerLost)
+	survivor.wantPostError(survivor.tryRecv, transport.ErrPeerLost)
+	survivor.wantPostError(survivor.trySend, transport.ErrPeerLost)
+	f.pollBriefly()
 }

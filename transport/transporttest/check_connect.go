@@ -9,192 +9,256 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
+// laneEnds holds both ends of one of the connections in checkLanes.
+type laneEnds struct {
+	dialed, accepted *endpoint
+}
+
+// connectLane connects two ranks and checks the Peer of both ends.
+func connectLane(f *fixture, from, to *rank, lane int) laneEnds {
+	dialed, accepted := f.connect(from, to, lane)
+	equal(f, "the dialer's Peer", dialed.conn.Peer(), transport.Peer{Rank: to.number, Lane: lane})
+	equal(f, "the acceptor's Peer", accepted.conn.Peer(), transport.Peer{Rank: from.number, Lane: lane})
+	return laneEnds{dialed: dialed, accepted: accepted}
+}
+
+// checkLanes tests rule 24 (Lanes): connections between the same two ranks are independent.
 func checkLanes(f *fixture) {
+	const size = 4
 	ranks := f.open(2)
-	var out, in []*endpoint
-	add := func(from, to *rank, lane int) {
-		d, a := f.connect(from, to, lane)
-		equal(f, "the dialer's Peer", d.conn.Peer(), transport.Peer{Rank: to.n, Lane: lane})
-		equal(f, "the acceptor's Peer", a.conn.Peer(), transport.Peer{Rank: from.n, Lane: lane})
-		out, in = append(out, d), append(in, a)
+	lanes := []laneEnds{
+		connectLane(f, ranks[0], ranks[1], 0),
+		connectLane(f, ranks[0], ranks[1], 1),
+		connectLane(f, ranks[0], ranks[1], 7),
+		connectLane(f, ranks[1], ranks[0], 0), // differs from the first only in who dialed
 	}
-	add(ranks[0], ranks[1], 0)
-	add(ranks[0], ranks[1], 1)
-	add(ranks[0], ranks[1], 7)
-	add(ranks[1], ranks[0], 0)
+	last := len(lanes) - 1
 
 	// Post a receive on every lane, then send in reverse order on all lanes but the last.
 	var recvs, sends []*operation
-	var got []*region
-	for _, e := range in {
-		got = append(got, e.region(4))
-		recvs = append(recvs, e.recv(got[len(got)-1], 0, 4))
+	var dsts []*region
+	for _, lane := range lanes {
+		dst := lane.accepted.region(size)
+		dsts = append(dsts, dst)
+		recvs = append(recvs, lane.accepted.recv(dst, 0, size))
 	}
-	for i := len(out) - 2; i >= 0; i-- {
-		sends = append(sends, out[i].send(out[i].filled(4, uint64(i)), 0, 4, uint32(i), 0))
+	for i := last - 1; i >= 0; i-- {
+		src := lanes[i].dialed.filled(size, uint64(i))
+		sends = append(sends, lanes[i].dialed.sendTagged(src, 0, size, uint32(i), 0))
 	}
-	last := len(in) - 1
-	f.await(append(sends, recvs[:last]...)...)
+
+	f.await(sends...)
+	f.await(recvs[:last]...)
 	for i := range last {
-		in[i].wantSuccess(recvs[i], 4)
+		lanes[i].accepted.wantSuccess(recvs[i], size)
 		equal(f, "Seq", recvs[i].got.Seq, uint32(i))
-		got[i].wantBytes("a lane's message", 0, pattern(4, uint64(i)))
+		dsts[i].wantBytes("a lane's message", 0, pattern(size, uint64(i)))
 	}
-	if err := out[1].conn.Close(); err != nil {
+
+	// Closing one lane neither completes the remaining receive nor breaks the other lanes.
+	if err := lanes[1].dialed.conn.Close(); err != nil {
 		f.Errorf("close lane: %v", err)
 	}
-	if f.pollBriefly(); recvs[last].done {
+	f.pollBriefly()
+	if recvs[last].done {
 		f.Errorf("receive completed without a send: %+v", recvs[last].got)
 	}
-	send := out[last].send(nil, 0, 0, 9, 0)
+
+	send := lanes[last].dialed.sendTagged(nil, 0, 0, 9, 0)
 	f.await(send, recvs[last])
-	in[last].wantSuccess(recvs[last], 0)
-	out[0].exchange(in[0])
-	in[2].exchange(out[2])
+	lanes[last].accepted.wantSuccess(recvs[last], 0)
+	lanes[0].dialed.exchange(lanes[0].accepted)
+	lanes[2].accepted.exchange(lanes[2].dialed)
 }
 
+// checkAcceptCancel tests rule 25 (AcceptCancel): a canceled context or Close ends Accept, and
+// affects no connection.
 func checkAcceptCancel(f *fixture) {
 	ranks := f.open(2)
-	l := ranks[1].listen()
-	accept := func(ctx context.Context) <-chan error {
-		ended := make(chan error, 1)
-		go func() {
-			c, err := l.Accept(ctx)
-			if err == nil {
-				c.Close()
-			}
-			ended <- err
-		}()
-		return ended
-	}
+	listener := ranks[1].listen()
+
 	ctx, cancel := context.WithCancel(f.ctx)
-	waiting := accept(ctx)
+	accepting := acceptAsync(ctx, listener)
 	time.Sleep(pause)
 	cancel()
-	f.wantReturn(waiting, "Accept after its context was canceled", context.Canceled)
-	f.wantReturn(accept(ctx), "Accept on a canceled context", context.Canceled)
+	f.wantReturn(accepting, "Accept after its context was canceled", context.Canceled)
+	f.wantReturn(acceptAsync(ctx, listener), "Accept on a canceled context", context.Canceled)
 
+	// The listener still works.
 	a, b := f.connect(ranks[0], ranks[1], 0)
 	a.exchange(b)
 
-	waiting = accept(f.ctx)
+	accepting = acceptAsync(f.ctx, listener)
 	time.Sleep(pause)
-	if err := l.Close(); err != nil {
+	if err := listener.Close(); err != nil {
 		f.Errorf("close listener: %v", err)
 	}
-	f.wantReturn(waiting, "Accept of a closed listener", transport.ErrClosed)
+	f.wantReturn(accepting, "Accept of a closed listener", transport.ErrClosed)
 	ranks[1].listener = nil // closed already
+
+	// The connection outlives the listener.
 	b.exchange(a)
+}
+
+// acceptAsync calls Accept in a new goroutine and sends its error. It closes any connection.
+func acceptAsync(ctx context.Context, listener transport.Listener) <-chan error {
+	result := make(chan error, 1)
+	go func() {
+		conn, err := listener.Accept(ctx)
+		if err == nil {
+			conn.Close()
+		}
+		result <- err
+	}()
+	return result
 }
 
 // wantDialError checks that dialing addr fails in time, and returns the error.
 func (r *rank) wantDialError(what, addr string, peer transport.Peer) error {
 	r.Helper()
-	const limit = 150 * time.Millisecond
+	const (
+		limit = 150 * time.Millisecond
+		slack = testTimeout / 4 // for a busy host
+	)
 	ctx, cancel := context.WithTimeout(r.ctx, limit)
 	defer cancel()
+
 	start := time.Now()
-	c, err := r.tr.Dial(ctx, addr, peer)
-	if took := time.Since(start); took > limit+testTimeout/4 {
+	conn, err := r.tr.Dial(ctx, addr, peer)
+	if took := time.Since(start); took > limit+slack {
 		r.Errorf("%s: Dial took %v with a timeout of %v", what, took, limit)
 	}
 	if err == nil {
-		c.Close()
+		conn.Close()
 		r.Errorf("%s: Dial succeeded", what)
 		return nil
 	}
-	var op *transport.OpError
-	if !errors.As(err, &op) || op.Peer != peer.Rank {
+
+	var opErr *transport.OpError
+	if !errors.As(err, &opErr) || opErr.Peer != peer.Rank {
 		r.Errorf("%s: got error %v (%T), want an *OpError with peer %d", what, err, err, peer.Rank)
 	}
 	return err
 }
 
+// checkGroups tests rule 26 (Groups): two jobs of a process share an address, and Dial waits for the
+// listener of its own job.
 func checkGroups(f *fixture) {
-	first, second := f.open(2), f.open(3)
-	addr := first[1].listen().Addr()
-	second[0].wantDialError("job is not listening", addr, transport.Peer{Rank: 1})
-	dialed := make(chan transport.Conn, 1)
+	firstJob := f.open(2)
+	secondJob := f.open(3)
+	addr := firstJob[1].listen().Addr()
+	secondJob[0].wantDialError("job is not listening", addr, transport.Peer{Rank: 1})
+
+	// This Dial starts before the second job listens.
+	dialDone := make(chan transport.Conn, 1)
 	go func() {
-		c, err := second[0].tr.Dial(f.ctx, addr, transport.Peer{Rank: 1})
+		conn, err := secondJob[0].tr.Dial(f.ctx, addr, transport.Peer{Rank: 1})
 		if err != nil {
 			f.Errorf("Dial before Listen: %v", err)
 		}
-		dialed <- c
+		dialDone <- conn
 	}()
 	time.Sleep(pause)
-	equal(f, "the address for another job", second[1].listen().Addr(), addr)
+	listener := secondJob[1].listen()
+	equal(f, "the address for another job", listener.Addr(), addr)
+
 	ctx, cancel := context.WithTimeout(f.ctx, testTimeout)
 	defer cancel()
-	in, err := second[1].listen().Accept(ctx)
-	if out := <-dialed; err == nil && out != nil {
-		(&endpoint{second[0], out}).exchange(&endpoint{second[1], in})
-	} else {
+	acceptedConn, err := listener.Accept(ctx)
+	dialedConn := <-dialDone
+	if err != nil || dialedConn == nil {
 		f.Errorf("Accept: %v", err)
+	} else {
+		dialed := &endpoint{rank: secondJob[0], conn: dialedConn}
+		accepted := &endpoint{rank: secondJob[1], conn: acceptedConn}
+		dialed.exchange(accepted)
 	}
-	a, b := f.connect(first[0], first[1], 0)
+
+	// The first job is unaffected.
+	a, b := f.connect(firstJob[0], firstJob[1], 0)
 	a.exchange(b)
 }
 
+// checkDialRefused tests rule 27 (DialRefused): Dial fails with the address in its error, at its
+// deadline if nobody accepts and immediately if the listener is closed.
 func checkDialRefused(f *fixture) {
 	ranks := f.open(2)
-	l := ranks[1].listen()
-	addr := l.Addr()
-	notAccepted := ranks[0].wantDialError("no Accept", addr, transport.Peer{Rank: 1})
-	if err := l.Close(); err != nil {
+	listener := ranks[1].listen()
+	addr := listener.Addr()
+	notAcceptedErr := ranks[0].wantDialError("no Accept", addr, transport.Peer{Rank: 1})
+
+	if err := listener.Close(); err != nil {
 		f.Fatal(err)
 	}
 	ranks[1].listener = nil // closed already
-	closed := ranks[0].wantDialError("closed listener", addr, transport.Peer{Rank: 1})
-	if errors.Is(closed, context.DeadlineExceeded) {
-		f.Errorf("Dial to a closed listener timed out instead of failing immediately: %v", closed)
+	closedErr := ranks[0].wantDialError("closed listener", addr, transport.Peer{Rank: 1})
+	if errors.Is(closedErr, context.DeadlineExceeded) {
+		f.Errorf("Dial to a closed listener timed out instead of failing immediately: %v", closedErr)
 	}
-	for _, err := range []error{notAccepted, closed} {
+
+	for _, err := range []error{notAcceptedErr, closedErr} {
 		if err != nil && !strings.Contains(err.Error(), addr) {
 			f.Errorf("error %q does not name %s", err, addr)
 		}
 	}
 }
 
+// checkUnauthorized tests rule 28 (Unauthorized): a Dial from another job or to the wrong rank fails,
+// and Accept never returns the connection.
 func checkUnauthorized(f *fixture) {
-	ranks, others := f.open(3), f.open(3)
-	l := ranks[1].listen()
+	ranks := f.open(3)
+	otherJob := f.open(3)
+	listener := ranks[1].listen()
+
 	ctx, cancel := context.WithCancel(f.ctx)
 	defer cancel()
-	accepted := make(chan error, 1)
+	accepting := make(chan error, 1)
 	go func() {
-		c, err := l.Accept(ctx)
+		conn, err := listener.Accept(ctx)
 		if err == nil {
-			f.Errorf("accepted %+v", c.Peer())
-			c.Close()
+			f.Errorf("accepted %+v", conn.Peer())
+			conn.Close()
 		}
-		accepted <- err
+		accepting <- err
 	}()
-	others[0].wantDialError("a rank of another job", l.Addr(), transport.Peer{Rank: 1})
-	others[1].wantDialError("the same rank of another job", l.Addr(), transport.Peer{Rank: 1})
-	ranks[0].wantDialError("the wrong rank", l.Addr(), transport.Peer{Rank: 2})
+
+	otherJob[0].wantDialError("a rank of another job", listener.Addr(), transport.Peer{Rank: 1})
+	otherJob[1].wantDialError("the same rank of another job", listener.Addr(), transport.Peer{Rank: 1})
+	ranks[0].wantDialError("the wrong rank", listener.Addr(), transport.Peer{Rank: 2})
 	cancel()
-	f.wantReturn(accepted, "Accept with only unauthorized dialers", context.Canceled)
+	f.wantReturn(accepting, "Accept with only unauthorized dialers", context.Canceled)
+
+	// The listener still accepts its own job.
 	a, b := f.connect(ranks[0], ranks[1], 0)
 	a.exchange(b)
 }
 
-// checkNoLeak abandons requests and connections in various states. The fixture checks for leaks
-// after every subtest.
+// checkNoLeak tests rule 30 (NoLeak): Close releases everything. It only abandons requests and
+// connections in various states; the fixture checks for leaks after every subtest.
 func checkNoLeak(f *fixture) {
-	for i := range 3 {
-		ranks := f.open(3)
-		a, b := f.connect(ranks[0], ranks[1], 0)
-		c, _ := f.connect(ranks[2], ranks[1], i)
-		a.exchange(b)
-		b.recv(b.region(10), 0, 10)
-		c.send(c.filled(1<<20, 1), 0, 1<<20, 0, 0)
-		ranks[2].wantDialError("no Accept", ranks[0].listen().Addr(), transport.Peer{Rank: 0})
-		if i == 1 {
-			ranks[1].close()
-		}
-		if i == 2 && f.cfg.Kill != nil {
-			ranks[1].kill()
-		}
+	openAbandonedJob(f, 0)
+
+	closedEarly := openAbandonedJob(f, 1)
+	closedEarly[1].close()
+
+	crashed := openAbandonedJob(f, 2)
+	if f.cfg.Kill != nil {
+		crashed[1].kill()
 	}
+}
+
+// openAbandonedJob opens three ranks and leaves behind an unmatched receive of rank 1, an unmatched
+// send to it on the given lane, and a Dial to rank 0 that was never accepted.
+func openAbandonedJob(f *fixture, lane int) []*rank {
+	const sendSize = 1 << 20
+	ranks := f.open(3)
+	a, b := f.connect(ranks[0], ranks[1], 0)
+	sender, _ := f.connect(ranks[2], ranks[1], lane)
+	a.exchange(b)
+
+	b.postUnmatchedRecv(10)
+	sender.send(sender.filled(sendSize, 1), 0, sendSize)
+	addr := ranks[0].listen().Addr()
+	ranks[2].wantDialError("no Accept", addr, transport.Peer{Rank: 0})
+	return ranks
 }

@@ -9,105 +9,152 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// stream is one direction of ManyInFlight.
+// Limits on the sizes of the messages of a stream, half of which are small.
+const (
+	maxStreamMessage = 300 << 10
+	maxSmallMessage  = 300
+)
+
+// stream is one direction of ManyInFlight. Message i has the same range in src and dst, the Seq i
+// and the Tag ^i.
 type stream struct {
-	from, to   *endpoint
-	sizes      []int
-	src, dst   *region
-	sent, rcvd []*operation
-	offs       []int
+	from, to       *endpoint
+	src, dst       *region
+	offsets, sizes []int        // by message
+	sends, recvs   []*operation // posted so far
 }
 
-const maxStreamMessage = 300 << 10
-
+// newStream returns a stream of n messages with random sizes, filled with the pattern of seed.
 func newStream(from, to *endpoint, n int, rnd *rand.Rand, seed uint64) *stream {
 	s := &stream{from: from, to: to}
 	total := 0
 	for range n {
 		size := rnd.IntN(maxStreamMessage)
 		if rnd.IntN(2) == 0 {
-			size = rnd.IntN(300) // small messages are the most likely to be reordered
+			size = rnd.IntN(maxSmallMessage) // small messages are the most likely to be reordered
 		}
-		s.sizes, s.offs = append(s.sizes, size), append(s.offs, total)
+		s.sizes = append(s.sizes, size)
+		s.offsets = append(s.offsets, total)
 		total += size
 	}
-	s.src, s.dst = from.filled(total, seed), to.region(total)
+
+	s.src = from.filled(total, seed)
+	s.dst = to.region(total)
 	return s
 }
 
-// post posts the next send or receive, if any, unless the queue is full.
-func (s *stream) post(f *fixture, send bool) {
-	e, posted, reg := s.to, &s.rcvd, s.dst
-	try := e.tryRecv
-	if send {
-		e, posted, reg = s.from, &s.sent, s.src
-		try = e.trySend
-	}
-	i := len(*posted)
-	if i == len(s.sizes) {
-		return
-	}
-	op, err := try(request(reg, s.offs[i], s.sizes[i], uint32(i), ^uint32(i)))
-	if err != nil {
-		f.wantError(err, transport.ErrQueueFull)
-		return
-	}
-	*posted = append(*posted, op)
+// postSend posts the next send, if any, unless the queue is full.
+func (s *stream) postSend(f *fixture) {
+	s.sends = s.postNext(f, s.sends, s.from.trySend, s.src)
 }
 
+// postRecv posts the next receive, if any, unless the queue is full.
+func (s *stream) postRecv(f *fixture) {
+	s.recvs = s.postNext(f, s.recvs, s.to.tryRecv, s.dst)
+}
+
+// postNext tries to post the request that follows posted, and returns the updated list.
+func (s *stream) postNext(f *fixture, posted []*operation, try tryFunc, reg *region) []*operation {
+	i := len(posted)
+	if i == len(s.sizes) {
+		return posted
+	}
+
+	op, err := try(taggedRequest(reg, s.offsets[i], s.sizes[i], uint32(i), ^uint32(i)))
+	if err != nil {
+		f.wantError(err, transport.ErrQueueFull)
+		return posted
+	}
+	return append(posted, op)
+}
+
+// done reports whether all requests have been posted and have completed.
 func (s *stream) done() bool {
-	return s.from.idle() && s.to.idle() && len(s.sent) == len(s.sizes) && len(s.rcvd) == len(s.sizes)
+	allPosted := len(s.sends) == len(s.sizes) && len(s.recvs) == len(s.sizes)
+	return allPosted && s.from.idle() && s.to.idle()
 }
 
 func (s *stream) check(f *fixture) {
-	for i, n := range s.sizes {
-		s.from.wantSuccess(s.sent[i], n)
-		s.to.wantSuccess(s.rcvd[i], n)
-		equal(f, "Seq", s.rcvd[i].got.Seq, uint32(i))
-		equal(f, "Tag", s.rcvd[i].got.Tag, ^uint32(i))
+	for i, size := range s.sizes {
+		s.from.wantSuccess(s.sends[i], size)
+		s.to.wantSuccess(s.recvs[i], size)
+		equal(f, "Seq", s.recvs[i].got.Seq, uint32(i))
+		equal(f, "Tag", s.recvs[i].got.Tag, ^uint32(i))
 	}
-	s.dst.wantBytes("a stream", 0, s.src.b)
+	s.dst.wantBytes("a stream", 0, s.src.data)
 }
 
+// checkManyInFlight tests rule 11 (ManyInFlight): many requests of any size may be outstanding in
+// both directions at once.
 func checkManyInFlight(f *fixture) {
-	const n = 150
+	const (
+		messages = 150 // per direction
+		maxBurst = 40  // posts between two polls
+	)
 	rnd := testenv.Rand(f)
 	a, b := f.pair()
-	both := []*stream{newStream(a, b, n, rnd, 1), newStream(b, a, n, rnd, 2)}
-	f.mustPollUntil(testTimeout, func() bool {
-		for range rnd.IntN(40) {
-			both[rnd.IntN(2)].post(f, rnd.IntN(2) == 0)
+	forward := newStream(a, b, messages, rnd, 1)
+	backward := newStream(b, a, messages, rnd, 2)
+	streams := []*stream{forward, backward}
+
+	// The condition runs before every round of polling, so it also posts the requests.
+	postBurstAndCheckDone := func() bool {
+		for range rnd.IntN(maxBurst) {
+			s := streams[rnd.IntN(len(streams))]
+			if rnd.IntN(2) == 0 {
+				s.postSend(f)
+			} else {
+				s.postRecv(f)
+			}
 		}
-		return f.Failed() || both[0].done() && both[1].done()
-	})
-	if !f.Failed() {
-		both[0].check(f)
-		both[1].check(f)
+		finished := forward.done() && backward.done()
+		return finished || f.Failed()
 	}
+	f.mustPollUntil(testTimeout, postBurstAndCheckDone)
+	if f.Failed() {
+		return // some requests may not have been posted
+	}
+
+	forward.check(f)
+	backward.check(f)
 }
 
+// checkBufferOwnership tests rule 12 (BufferOwnership): the transport does not access a buffer after
+// its request has completed.
 func checkBufferOwnership(f *fixture) {
+	const (
+		firstMessage = iota + 1 // seeds of the patterns
+		background
+		secondMessage
+		reusedBuffer
+	)
 	a, b := f.pair()
 	for _, n := range []int{1, 4096, 256 << 10} {
-		src, dst := a.filled(n, 1), b.filled(2*n, 2)
-		op, send := b.recv(dst, 0, n), a.send(src, 0, n, 0, 0)
-		for i := 0; i < 1000 && !send.done; i++ {
-			a.poll() // try to complete the send without polling the receiver
-		}
-		f.mustPollUntil(testTimeout, func() bool { return send.done })
-		fill(src.b, 3)
-		f.await(op)
-		dst.wantBytes("a message whose source was overwritten after its send", 0, pattern(n, 1))
+		src := a.filled(n, firstMessage)
+		dst := b.filled(2*n, background)
 
-		fill(dst.b[:n], 4)
-		op, send = b.recv(dst, n, n), a.send(src, 0, n, 0, 0)
-		f.await(op, send)
-		dst.wantBytes("a later message", n, pattern(n, 3))
-		dst.wantBytes("memory of a completed receive", 0, pattern(n, 4))
-		src.wantBytes("memory of a completed send", 0, pattern(n, 3))
+		// Overwrite the source as soon as the send completes, if possible before the receiver polls.
+		recv := b.recv(dst, 0, n)
+		send := a.send(src, 0, n)
+		a.pollAlone(send)
+		f.await(send)
+		fill(src.data, secondMessage)
+		f.await(recv)
+		dst.wantBytes("a message whose source was overwritten after its send", 0, pattern(n, firstMessage))
+
+		// Reuse the first receive's buffer while a second message arrives next to it.
+		fill(dst.data[:n], reusedBuffer)
+		recv = b.recv(dst, n, n)
+		send = a.send(src, 0, n)
+		f.await(recv, send)
+		dst.wantBytes("a later message", n, pattern(n, secondMessage))
+		dst.wantBytes("memory of a completed receive", 0, pattern(n, reusedBuffer))
+		src.wantBytes("memory of a completed send", 0, pattern(n, secondMessage))
 	}
 }
 
+// checkSteadyStateAllocs tests rule 31 (SteadyStateAllocs): posting and polling do not allocate. It
+// calls the transport directly, because the fixture's helpers allocate.
 func checkSteadyStateAllocs(f *fixture) {
 	if f.cfg.Encrypted {
 		f.Skip("crypto/tls allocates")
@@ -115,42 +162,53 @@ func checkSteadyStateAllocs(f *fixture) {
 	if testenv.Race {
 		f.Skip("the race detector allocates")
 	}
+
+	const (
+		size     = 4096
+		messages = 50
+	)
 	a, b := f.pair()
-	const n = 4096
-	src, dst := a.filled(n, 1), b.region(n)
-	send, recv := request(src, 0, n, 0, 0), request(dst, 0, n, 0, 0)
-	var done [4]transport.Completion
-	exchange := func() {
-		if err := b.conn.PostRecv(recv); err != nil {
-			f.Fatal(err)
-		}
-		if err := a.conn.PostSend(send); err != nil {
-			f.Fatal(err)
-		}
-		for left := 2; left > 0; {
-			i, errA := a.tr.Poll(done[:])
-			j, errB := b.tr.Poll(done[i:])
-			for _, c := range done[:i+j] {
-				if c.Err != nil {
-					f.Fatal(c.Err)
-				}
+	send := request(a.filled(size, 1), 0, size)
+	recv := request(b.region(size), 0, size)
+	scratch := make([]transport.Completion, 4)
+	sendMessages := func() {
+		for range messages {
+			if err := b.conn.PostRecv(recv); err != nil {
+				f.Fatal(err)
 			}
-			if errA != nil || errB != nil {
-				f.Fatal(errA, errB)
+			if err := a.conn.PostSend(send); err != nil {
+				f.Fatal(err)
 			}
-			if i+j == 0 {
-				runtime.Gosched()
-			}
-			left -= i + j
+			pollSendAndRecv(f, a.tr, b.tr, scratch)
 		}
 	}
-	many := func() {
-		for range 50 {
-			exchange()
-		}
+
+	sendMessages() // reach the steady state
+	allocs := testing.AllocsPerRun(5, sendMessages)
+	if allocs > 0 {
+		f.Errorf("%d messages made %v allocations", messages, allocs)
 	}
-	many()
-	if got := testing.AllocsPerRun(5, many); got > 0 {
-		f.Errorf("50 messages made %v allocations", got)
+}
+
+// pollSendAndRecv polls both transports until two requests have succeeded. It does not allocate.
+func pollSendAndRecv(f *fixture, sender, receiver transport.Transport, scratch []transport.Completion) {
+	for remaining := 2; remaining > 0; {
+		sent, sendErr := sender.Poll(scratch)
+		received, recvErr := receiver.Poll(scratch[sent:])
+		completed := scratch[:sent+received]
+
+		for _, c := range completed {
+			if c.Err != nil {
+				f.Fatal(c.Err)
+			}
+		}
+		if sendErr != nil || recvErr != nil {
+			f.Fatal(sendErr, recvErr)
+		}
+
+		if len(completed) == 0 {
+			runtime.Gosched()
+		}
+		remaining -= len(completed)
 	}
 }

@@ -2,6 +2,7 @@ package transporttest
 
 import (
 	"bytes"
+	"math"
 	"testing"
 
 	"github.com/ringo-ccl/ringo/mem"
@@ -15,64 +16,96 @@ const (
 	maxShortMessage = 1 << 20
 )
 
+// checkOrder tests rule 1 (Order): in each direction, receives match sends in posting order.
 func checkOrder(f *fixture) {
 	a, b := f.pair()
-	const size = 100
-	n := min(16, a.tr.Caps().QueueDepth)
-	for _, dir := range [][2]*endpoint{{a, b}, {b, a}} {
-		from, to := dir[0], dir[1]
-		src, dst := from.filled(n*size, 1), to.region(n*size)
-		var all []*operation
-		for i := range n {
-			all = append(all, to.recv(dst, i*size, size))
-			all = append(all, from.send(src, i*size, size-i, uint32(i), 0))
-		}
-		f.await(all...)
-		for i := range n {
-			to.wantSuccess(all[2*i], size-i)
-			from.wantSuccess(all[2*i+1], size-i)
-			equal(f, "Seq", all[2*i].got.Seq, uint32(i))
-			dst.wantBytes("message contents", i*size, src.b[i*size:i*size+size-i])
-		}
+	messages := min(16, a.tr.Caps().QueueDepth)
+	checkOrderOneWay(f, a, b, messages)
+	checkOrderOneWay(f, b, a, messages)
+}
+
+// checkOrderOneWay sends messages that differ in their length, contents and Seq.
+func checkOrderOneWay(f *fixture, from, to *endpoint, messages int) {
+	const stride = 100 // message i has stride-i bytes at offset i*stride
+	src := from.filled(messages*stride, 1)
+	dst := to.region(messages * stride)
+
+	var recvs, sends []*operation
+	for i := range messages {
+		recvs = append(recvs, to.recv(dst, i*stride, stride))
+		sends = append(sends, from.sendTagged(src, i*stride, stride-i, uint32(i), 0))
+	}
+	f.await(recvs...)
+	f.await(sends...)
+
+	for i := range messages {
+		off := i * stride
+		size := stride - i
+		to.wantSuccess(recvs[i], size)
+		from.wantSuccess(sends[i], size)
+		equal(f, "Seq", recvs[i].got.Seq, uint32(i))
+		dst.wantBytes("message contents", off, src.data[off:off+size])
 	}
 }
 
+// checkTagEcho tests rule 2 (TagEcho): both completions have the Seq and Tag of the send.
+// rank.complete checks the ID and the Peer.
 func checkTagEcho(f *fixture) {
+	const size = 8
 	a, b := f.pair()
-	src, dst := a.filled(8, 1), b.region(8)
-	for _, v := range [][2]uint32{{0, 0}, {1, 2}, {1<<32 - 1, 1 << 31}} {
-		send := a.send(src, 0, 8, v[0], v[1])
-		req := request(dst, 0, 8, 12345, 54321) // a receive's Seq and Tag are ignored
-		recv := b.must(b.tryRecv(req))
+	src := a.filled(size, 1)
+	dst := b.region(size)
+
+	tests := []struct{ seq, tag uint32 }{
+		{seq: 0, tag: 0},
+		{seq: 1, tag: 2},
+		{seq: math.MaxUint32, tag: 1 << 31}, // all 32 bits must arrive
+	}
+	for _, tt := range tests {
+		send := a.sendTagged(src, 0, size, tt.seq, tt.tag)
+		recv := b.mustPost(b.tryRecv, taggedRequest(dst, 0, size, 12345, 54321)) // its Seq and Tag are ignored
 		f.await(send, recv)
-		for _, done := range []*operation{send, recv} {
-			equal(f, done.kind+"'s Seq", done.got.Seq, v[0])
-			equal(f, done.kind+"'s Tag", done.got.Tag, v[1])
+
+		for _, op := range []*operation{send, recv} {
+			equal(f, op.kind+"'s Seq", op.got.Seq, tt.seq)
+			equal(f, op.kind+"'s Tag", op.got.Tag, tt.tag)
 		}
 	}
 }
 
+// checkZeroLength tests rule 3 (ZeroLength): a message may be empty, with or without a region, and
+// is ordered like any other.
 func checkZeroLength(f *fixture) {
 	a, b := f.pair()
-	src, dst := a.filled(8, 1), b.region(24)
-	all := []*operation{
-		b.recv(nil, 0, 0), a.send(nil, 0, 0, 1, 10),
-		b.recv(dst, 0, 8), a.send(src, 0, 8, 2, 20),
-		b.recv(dst, 8, 8), a.send(nil, 0, 0, 3, 30),
-		b.recv(dst, 16, 0), a.send(src, 8, 0, 4, 40),
+	src := a.filled(8, 1)
+	dst := b.region(24)
+	messages := []struct{ recv, send transport.Request }{
+		{recv: request(nil, 0, 0), send: taggedRequest(nil, 0, 0, 1, 10)},  // no regions
+		{recv: request(dst, 0, 8), send: taggedRequest(src, 0, 8, 2, 20)},  // not empty
+		{recv: request(dst, 8, 8), send: taggedRequest(nil, 0, 0, 3, 30)},  // only the send is empty
+		{recv: request(dst, 16, 0), send: taggedRequest(src, 8, 0, 4, 40)}, // at the very end of src
 	}
-	f.await(all...)
-	for i, n := range []int{0, 8, 0, 0} {
-		recv, send := all[2*i], all[2*i+1]
-		b.wantSuccess(recv, n)
-		a.wantSuccess(send, n)
-		equal(f, "Seq", recv.got.Seq, uint32(i+1))
-		equal(f, "Tag", recv.got.Tag, uint32(10*(i+1)))
+
+	var recvs, sends []*operation
+	for _, m := range messages {
+		recvs = append(recvs, b.mustPost(b.tryRecv, m.recv))
+		sends = append(sends, a.mustPost(a.trySend, m.send))
 	}
-	dst.wantBytes("the message between empty ones", 0, src.b)
+	f.await(recvs...)
+	f.await(sends...)
+
+	for i, m := range messages {
+		b.wantSuccess(recvs[i], m.send.Len)
+		a.wantSuccess(sends[i], m.send.Len)
+		equal(f, "Seq", recvs[i].got.Seq, m.send.Seq)
+		equal(f, "Tag", recvs[i].got.Tag, m.send.Tag)
+	}
+	dst.wantBytes("the message between empty ones", 0, src.data)
 	dst.wantBytes("memory of an empty receive", 16, make([]byte, 8))
 }
 
+// checkMaxMessage tests rule 4 (MaxMessage): the largest message is delivered, and a longer request is
+// invalid. If the limit is too large to allocate, it only sends the largest message that it can.
 func checkMaxMessage(f *fixture) {
 	a, b := f.pair()
 	limit := a.tr.Caps().MaxMessage
@@ -80,54 +113,80 @@ func checkMaxMessage(f *fixture) {
 	if testing.Short() || f.kind != mem.Host {
 		n = min(n, maxShortMessage)
 	}
-	extra := 0
-	if n == limit {
-		extra = 1 // allows a request that exceeds the limit but not the region
+
+	reachesLimit := n == limit
+	regionSize := n
+	if reachesLimit {
+		regionSize++ // allows a request that exceeds the limit but not the region
 	}
-	src, dst := a.filled(n+extra, 1), b.region(n+extra)
-	if extra > 0 {
-		_, err := a.trySend(request(src, 0, n+1, 0, 0))
+	src := a.filled(regionSize, 1)
+	dst := b.region(regionSize)
+
+	if reachesLimit {
+		_, err := a.trySend(request(src, 0, limit+1))
 		f.wantError(err, transport.ErrInvalid)
-		_, err = b.tryRecv(request(dst, 0, n+1, 0, 0))
+		_, err = b.tryRecv(request(dst, 0, limit+1))
 		f.wantError(err, transport.ErrInvalid)
 	}
-	send, recv := a.send(src, 0, n, 0, 0), b.recv(dst, 0, n)
+
+	send := a.send(src, 0, n)
+	recv := b.recv(dst, 0, n)
 	f.await(send, recv)
 	a.wantSuccess(send, n)
 	b.wantSuccess(recv, n)
-	dst.wantBytes("a message of the largest size", 0, src.b[:n])
+	dst.wantBytes("a message of the largest size", 0, src.data[:n])
 }
 
+// checkSubRange tests rule 5 (SubRange): a request accesses only its own range of a region.
 func checkSubRange(f *fixture) {
-	a, b := f.pair()
 	const size = 9000
+	a, b := f.pair()
 	src := a.filled(size, 1)
-	for i, v := range []struct{ from, to, n int }{
-		{0, 0, 1}, {1, 2, 1}, {7, 4097, 4096}, {size - 1, 0, 1}, {3, size - 5, 5}, {0, 0, size},
-	} {
-		dst := b.filled(size, uint64(i+2))
-		want := bytes.Clone(dst.b)
-		copy(want[v.to:], src.b[v.from:v.from+v.n])
-		send, recv := a.send(src, v.from, v.n, 0, 0), b.recv(dst, v.to, v.n)
+
+	tests := []struct{ srcOff, dstOff, n int }{
+		{srcOff: 0, dstOff: 0, n: 1},
+		{srcOff: 1, dstOff: 2, n: 1},
+		{srcOff: 7, dstOff: 4097, n: 4096},
+		{srcOff: size - 1, dstOff: 0, n: 1},
+		{srcOff: 3, dstOff: size - 5, n: 5},
+		{srcOff: 0, dstOff: 0, n: size},
+	}
+	for i, tt := range tests {
+		dst := b.filled(size, uint64(i+2)) // differs from src, so that a stray write shows
+		want := bytes.Clone(dst.data)
+		copy(want[tt.dstOff:], src.data[tt.srcOff:tt.srcOff+tt.n])
+
+		send := a.send(src, tt.srcOff, tt.n)
+		recv := b.recv(dst, tt.dstOff, tt.n)
 		f.await(send, recv)
-		a.wantSuccess(send, v.n)
-		b.wantSuccess(recv, v.n)
+
+		a.wantSuccess(send, tt.n)
+		b.wantSuccess(recv, tt.n)
 		dst.wantBytes("a region around a message", 0, want)
 	}
 	src.wantBytes("the sender's region", 0, pattern(size, 1))
 }
 
+// checkShorterSend tests rule 6 (ShorterSend): a receive may be longer than its send, whose length
+// it reports.
 func checkShorterSend(f *fixture) {
+	const (
+		regionSize = 8192
+		recvLen    = 5000
+	)
 	a, b := f.pair()
-	const size, capacity = 8192, 5000
-	for _, n := range []int{0, 1, 4095, capacity - 1} {
-		src, dst := a.filled(n+1, 1), b.filled(size, 2)
-		send, recv := a.send(src, 0, n, 0, 0), b.recv(dst, 0, capacity)
+	for _, n := range []int{0, 1, 4095, recvLen - 1} {
+		src := a.filled(n+1, 1)
+		dst := b.filled(regionSize, 2)
+
+		send := a.send(src, 0, n)
+		recv := b.recv(dst, 0, recvLen)
 		f.await(send, recv)
+
 		a.wantSuccess(send, n)
 		b.wantSuccess(recv, n)
-		dst.wantBytes("a message shorter than its receive", 0, src.b[:n])
-		dst.wantBytes("memory past the receive", capacity, pattern(size, 2)[capacity:])
+		dst.wantBytes("a message shorter than its receive", 0, src.data[:n])
+		dst.wantBytes("memory past the receive", recvLen, pattern(regionSize, 2)[recvLen:])
 	}
 	a.exchange(b)
 }
@@ -137,108 +196,157 @@ var connErrors = []error{
 	transport.ErrTruncated, transport.ErrPeerLost, transport.ErrPeerClosed, transport.ErrClosed,
 }
 
+// checkTruncated tests rule 7 (Truncated): a send that is longer than its receive writes nothing
+// outside the receive, and breaks the connection in both directions.
 func checkTruncated(f *fixture) {
-	for _, n := range []int{51, 100 << 10} {
+	const (
+		recvOff = 50
+		recvLen = 50
+		recvEnd = recvOff + recvLen
+	)
+	for _, sendLen := range []int{recvLen + 1, 100 << 10} {
 		a, b := f.pair()
-		src, dst := a.filled(n, 1), b.filled(n+100, 2)
-		first, behind := b.recv(dst, 50, 50), b.recv(dst, 0, 10)
-		reverse, long := a.recv(a.region(10), 0, 10), a.send(src, 0, n, 0, 0)
-		f.await(first, behind, reverse, long)
-		f.wantError(first.got.Err, transport.ErrTruncated)
+		src := a.filled(sendLen, 1)
+		dst := b.filled(sendLen+recvEnd, 2) // has room for an overrun
+		original := pattern(sendLen+recvEnd, 2)
+
+		tooShort := b.recv(dst, recvOff, recvLen)
+		behind := b.recv(dst, 0, 10)
+		reverse := a.postUnmatchedRecv(10)
+		send := a.send(src, 0, sendLen)
+		f.await(tooShort, behind, reverse, send)
+
+		f.wantError(tooShort.got.Err, transport.ErrTruncated)
 		f.wantError(behind.got.Err, connErrors...)
 		f.wantError(reverse.got.Err, connErrors...)
-		if long.got.Err != nil { // the send may complete before the truncation is detected
-			f.wantError(long.got.Err, connErrors...)
+		if send.got.Err != nil { // the send may complete before the truncation is detected
+			f.wantError(send.got.Err, connErrors...)
 		}
-		dst.wantBytes("memory before the receive", 0, pattern(50, 2))
-		dst.wantBytes("memory past the receive", 100, pattern(n+100, 2)[100:])
+
+		dst.wantBytes("memory before the receive", 0, original[:recvOff])
+		dst.wantBytes("memory past the receive", recvEnd, original[recvEnd:])
 		a.wantPostError(a.trySend, connErrors...)
 		b.wantPostError(b.tryRecv, connErrors...)
 	}
 }
 
-func checkSendFirst(f *fixture) {
-	a, b := f.pair()
-	for _, n := range []int{1, 4096, 1 << 20} {
-		src, dst := a.filled(n, 1), b.region(n)
-		send := a.send(src, 0, n, 5, 6)
-		for range 100 {
-			a.poll()
-			b.poll()
-		}
-		recv := b.recv(dst, 0, n)
-		f.await(send, recv)
-		a.wantSuccess(send, n)
-		b.wantSuccess(recv, n)
-		dst.wantBytes("a message sent before its receive was posted", 0, src.b)
+// pollBoth lets both ends process a request before its match is posted.
+func pollBoth(a, b *endpoint) {
+	for range 100 {
+		a.poll()
+		b.poll()
 	}
 }
 
+// checkSendFirst tests rule 8 (SendFirst): a send may be posted before its receive.
+func checkSendFirst(f *fixture) {
+	a, b := f.pair()
+	for _, n := range []int{1, 4096, 1 << 20} {
+		src := a.filled(n, 1)
+		dst := b.region(n)
+
+		send := a.sendTagged(src, 0, n, 5, 6)
+		pollBoth(a, b)
+		recv := b.recv(dst, 0, n)
+		f.await(send, recv)
+
+		a.wantSuccess(send, n)
+		b.wantSuccess(recv, n)
+		dst.wantBytes("a message sent before its receive was posted", 0, src.data)
+	}
+}
+
+// checkRecvFirst tests rule 9 (RecvFirst): a receive may be posted before its send.
 func checkRecvFirst(f *fixture) {
 	a, b := f.pair()
 	for _, n := range []int{1, 4096, 1 << 20} {
-		src, dst := a.filled(n, 1), b.region(n)
+		src := a.filled(n, 1)
+		dst := b.region(n)
+
 		recv := b.recv(dst, 0, n)
-		for range 100 {
-			a.poll()
-			b.poll()
-		}
+		pollBoth(a, b)
 		if recv.done {
 			f.Fatalf("%v completed before its send was posted: %+v", recv, recv.got)
 		}
 		dst.wantBytes("receive buffer before the send", 0, make([]byte, n))
-		send := a.send(src, 0, n, 5, 6)
+
+		send := a.sendTagged(src, 0, n, 5, 6)
 		f.await(send, recv)
 		a.wantSuccess(send, n)
 		b.wantSuccess(recv, n)
-		dst.wantBytes("a message sent after its receive was posted", 0, src.b)
+		dst.wantBytes("a message sent after its receive was posted", 0, src.data)
 	}
 }
 
+// checkDuplex tests rule 10 (Duplex): an unmatched send does not block the opposite direction.
 func checkDuplex(f *fixture) {
 	const size = 8 << 20 // larger than a socket buffer
 	a, b := f.pair()
-	src, dst := a.filled(size, 1), b.region(size)
-	stuck := a.send(src, 0, size, 0, 0)
+	src := a.filled(size, 1)
+	dst := b.region(size)
+
+	stuck := a.send(src, 0, size)
 	for range 10 {
 		b.exchange(a)
 	}
+
 	recv := b.recv(dst, 0, size)
 	f.await(stuck, recv)
 	b.wantSuccess(recv, size)
-	dst.wantBytes("a message that waited for its receive", 0, src.b)
+	dst.wantBytes("a message that waited for its receive", 0, src.data)
 }
 
-// checkImmediate mixes the optional transport.ImmediateConn methods with requests. Messages must keep
-// their order, and a failed attempt must have no effect.
+// checkImmediate tests rule 32 (Immediate): the optional transport.ImmediateConn methods keep the
+// order of messages when they are mixed with requests, and a failed attempt has no effect.
 func checkImmediate(f *fixture) {
 	a, b := f.pair()
 	sender, ok := a.conn.(transport.ImmediateConn)
-	receiver, _ := b.conn.(transport.ImmediateConn)
 	if !ok {
 		return
 	}
-	const size = 4000
-	src, dst, buf := a.filled(size, 1), b.region(size), make([]byte, size)
-	for i := range uint32(500) { // enough to wrap around a ring
-		message := src.b[i:][:1+i*i%(size-500)]
-		if i%3 == 0 || !sender.TrySend(message, i) {
-			f.await(a.send(src, int(i), len(message), i, 0))
+	receiver, _ := b.conn.(transport.ImmediateConn)
+
+	const (
+		messages = 500 // enough to wrap around a ring
+		size     = 4000
+	)
+	src := a.filled(size, 1)
+	dst := b.region(size)
+	buf := make([]byte, size)
+
+	for seq := range uint32(messages) {
+		// Every message starts at another offset, has an irregular length and fits into src.
+		off := int(seq)
+		length := 1 + off*off%(size-messages)
+		message := src.data[off : off+length]
+
+		// Every third message is posted, as is any that TrySend declines.
+		sent := false
+		if seq%3 != 0 {
+			sent = sender.TrySend(message, seq)
 		}
-		_, _, ok := receiver.TryRecv(buf[:len(message)-1])
-		equal(f, "result of TryRecv with a short buffer", ok, false)
-		if i%5 != 0 {
-			if n, seq, ok := receiver.TryRecv(buf); ok {
-				equal(f, "Seq", seq, i)
+		if !sent {
+			f.await(a.sendTagged(src, off, length, seq, 0))
+		}
+
+		_, _, received := receiver.TryRecv(buf[:length-1])
+		equal(f, "result of TryRecv with a short buffer", received, false)
+
+		// Every fifth message goes to a posted receive, as does any that TryRecv declines.
+		if seq%5 != 0 {
+			n, gotSeq, received := receiver.TryRecv(buf)
+			if received {
+				equal(f, "Seq", gotSeq, seq)
 				equal(f, "message from TryRecv", string(buf[:n]), string(message))
 				continue
 			}
 		}
+
 		recv := b.recv(dst, 0, size)
-		_, _, ok = receiver.TryRecv(buf)
-		equal(f, "result of TryRecv behind a posted receive", ok, false)
+		_, _, received = receiver.TryRecv(buf)
+		equal(f, "result of TryRecv behind a posted receive", received, false)
 		f.await(recv)
-		equal(f, "Seq", recv.got.Seq, i)
+		equal(f, "Seq", recv.got.Seq, seq)
 		dst.wantBytes("message contents", 0, message)
 	}
 }

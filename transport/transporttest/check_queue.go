@@ -8,84 +8,111 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
+// checkQueueFull tests rule 13 (QueueFull): a Conn accepts QueueDepth sends and as many receives, and
+// further posts fail without any effect.
 func checkQueueFull(f *fixture) {
 	a, b := f.pair()
 	depth := a.tr.Caps().QueueDepth
 	if depth < 4 {
 		f.Fatalf("Caps.QueueDepth is %d, want at least 4", depth)
 	}
-	src, dst := a.filled(depth+1, 1), b.region(depth+1)
-	var sent, rcvd []*operation
-	for i := range depth { // without polling
-		sent = append(sent, a.send(src, i, 1, uint32(i), 0))
-		rcvd = append(rcvd, b.recv(dst, i, 1))
+	src := a.filled(depth+1, 1) // one byte per message
+	dst := b.region(depth + 1)
+
+	// Nothing is polled, so even the requests that have matched keep their slots.
+	var sends, recvs []*operation
+	for i := range depth {
+		sends = append(sends, a.sendTagged(src, i, 1, uint32(i), 0))
+		recvs = append(recvs, b.recv(dst, i, 1))
 	}
 	for range 3 {
-		_, err := a.trySend(request(src, depth, 1, 99, 99))
+		_, err := a.trySend(taggedRequest(src, depth, 1, 99, 99))
 		f.wantError(err, transport.ErrQueueFull)
-		_, err = b.tryRecv(request(dst, depth, 1, 0, 0))
+		_, err = b.tryRecv(request(dst, depth, 1))
 		f.wantError(err, transport.ErrQueueFull)
 	}
-	a.recv(a.region(1), 0, 1) // the receive queue is independent of the full send queue
-	f.await(sent...)
-	f.await(rcvd...)
-	for i, op := range rcvd {
-		b.wantSuccess(op, 1)
-		equal(f, "Seq", op.got.Seq, uint32(i))
+	a.postUnmatchedRecv(1) // the receive queue is independent of the full send queue
+
+	f.await(sends...)
+	f.await(recvs...)
+	for i, recv := range recvs {
+		b.wantSuccess(recv, 1)
+		equal(f, "Seq", recv.got.Seq, uint32(i))
 	}
-	send, op := a.send(src, depth, 1, 7, 0), b.recv(dst, depth, 1)
-	f.await(send, op)
-	equal(f, "Seq after the queue was full", op.got.Seq, 7)
-	dst.wantBytes("all messages", 0, src.b)
+
+	// If a rejected send had been queued, this receive would get its Seq.
+	const lastSeq = 7
+	send := a.sendTagged(src, depth, 1, lastSeq, 0)
+	recv := b.recv(dst, depth, 1)
+	f.await(send, recv)
+	equal(f, "Seq after the queue was full", recv.got.Seq, lastSeq)
+	dst.wantBytes("all messages", 0, src.data)
 }
 
+// checkInvalidRange tests rule 14 (InvalidRange): a post with a bad range or region returns
+// ErrInvalid and has no effect.
 func checkInvalidRange(f *fixture) {
-	a, b := f.pair()
 	const size = 100
-	mine, others := a.filled(size, 1), b.filled(size, 2)
-	gone := a.region(size)
-	if err := gone.release(); err != nil {
+	a, b := f.pair()
+	own := a.filled(size, 1)
+	foreign := b.filled(size, 2)
+	closed := a.region(size)
+	if err := closed.release(); err != nil {
 		f.Fatal(err)
 	}
-	for what, req := range map[string]transport.Request{
-		"negative length":        request(mine, 0, -1, 0, 0),
-		"negative offset":        request(mine, -1, 1, 0, 0),
-		"past the end":           request(mine, 1, size, 0, 0),
-		"offset past the end":    request(mine, size+1, 0, 0, 0),
-		"overflow":               request(mine, math.MaxInt, math.MaxInt, 0, 0),
-		"overflow into range":    request(mine, math.MaxInt-1, 3, 0, 0),
-		"bytes without a region": request(nil, 0, 1, 0, 0),
-		"foreign region":         request(others, 0, 1, 0, 0),
-		"closed region":          request(gone, 0, 1, 0, 0),
-	} {
-		for _, try := range []func(transport.Request) (*operation, error){a.trySend, a.tryRecv} {
-			if op, err := try(req); err == nil {
+
+	invalid := map[string]transport.Request{
+		"negative length":        request(own, 0, -1),
+		"negative offset":        request(own, -1, 1),
+		"past the end":           request(own, 1, size),
+		"offset past the end":    request(own, size+1, 0),
+		"overflow":               request(own, math.MaxInt, math.MaxInt),
+		"overflow into range":    request(own, math.MaxInt-1, 3),
+		"bytes without a region": request(nil, 0, 1),
+		"foreign region":         request(foreign, 0, 1),
+		"closed region":          request(closed, 0, 1),
+	}
+	for what, req := range invalid {
+		for _, try := range []tryFunc{a.trySend, a.tryRecv} {
+			op, err := try(req)
+			if err == nil {
 				f.Errorf("%s: %v was accepted", what, op)
-				delete(op.rank.pending, op.req.ID)
-			} else {
-				f.wantError(err, transport.ErrInvalid)
+				delete(op.rank.pending, op.req.ID) // do not wait for it at the end of the test
+				continue
 			}
+			f.wantError(err, transport.ErrInvalid)
 		}
 	}
+
+	// The rejected requests have left nothing in either direction.
 	a.exchange(b)
 	b.exchange(a)
 }
 
+// checkRegionInUse tests rule 15 (RegionInUse): a region cannot be closed until its last request has
+// completed, and stays usable after an attempt.
 func checkRegionInUse(f *fixture) {
+	const half = 5
 	a, b := f.pair()
-	src, dst := a.filled(10, 1), b.region(10)
-	if !bytes.Equal(dst.Memory().Bytes(), dst.b) {
+	src := a.filled(2*half, 1)
+	dst := b.region(2 * half)
+	if !bytes.Equal(dst.Memory().Bytes(), dst.data) {
 		f.Errorf("Memory differs from the registered memory")
 	}
-	first, second := b.recv(dst, 0, 5), b.recv(dst, 5, 5)
+
+	firstRecv := b.recv(dst, 0, half)
+	secondRecv := b.recv(dst, half, half)
 	f.wantError(dst.Close(), transport.ErrRegionInUse)
-	send := a.send(src, 0, 5, 0, 0)
-	f.await(send, first)
+
+	firstSend := a.send(src, 0, half)
+	f.await(firstSend, firstRecv)
 	f.wantError(dst.Close(), transport.ErrRegionInUse)
-	send = a.send(src, 5, 5, 0, 0)
-	f.await(send, second)
-	b.wantSuccess(second, 5)
-	dst.wantBytes("region after a rejected Close", 0, src.b)
+
+	secondSend := a.send(src, half, half)
+	f.await(secondSend, secondRecv)
+	b.wantSuccess(secondRecv, half)
+	dst.wantBytes("region after a rejected Close", 0, src.data)
+
 	for _, reg := range []*region{src, dst} {
 		if err := reg.release(); err != nil {
 			f.Errorf("close region after all its requests: %v", err)
@@ -93,37 +120,64 @@ func checkRegionInUse(f *fixture) {
 	}
 }
 
+// checkPollNeverBlocks tests rule 16 (PollNeverBlocks): Poll returns immediately, and keeps the
+// completions for which the caller has no room.
 func checkPollNeverBlocks(f *fixture) {
+	const messages = 3 // of one byte each
 	a, b := f.pair()
-	src, dst := a.filled(4, 1), b.region(4)
-	recvs := []*operation{b.recv(dst, 0, 1), b.recv(dst, 1, 1), b.recv(dst, 2, 1)}
+	src := a.filled(4, 1)
+	dst := b.region(4)
+
+	var recvs, sends []*operation
+	for i := range messages {
+		recvs = append(recvs, b.recv(dst, i, 1))
+	}
+	checkIdlePolls(f, b)
+
+	for i := range messages {
+		sends = append(sends, a.sendTagged(src, i, 1, uint32(i), 0))
+	}
+	checkPollOneAtATime(f, a, b, messages)
+	f.await(sends...)
+	f.await(recvs...)
+}
+
+// checkIdlePolls checks that Poll returns quickly while none of e's requests can complete.
+func checkIdlePolls(f *fixture, e *endpoint) {
 	start := time.Now()
 	for i := range 1000 {
-		if n := b.poll(); n != 0 {
+		n := e.poll()
+		if n != 0 {
 			f.Fatalf("Poll returned %d completions, want 0", n)
 		}
 		if took := time.Since(start); took > time.Second {
 			f.Fatalf("%d idle calls to Poll took %v", i+1, took)
 		}
 	}
-	sends := []*operation{a.send(src, 0, 1, 0, 0), a.send(src, 1, 1, 1, 0), a.send(src, 2, 1, 2, 0)}
+}
 
-	var none, one [1]transport.Completion
-	end := time.Now().Add(testTimeout)
-	for i := 0; i < len(recvs) && time.Now().Before(end); {
-		a.poll()
-		if n, err := b.tr.Poll(none[:0]); n != 0 || err != nil {
+// checkPollOneAtATime polls the receiver with room for zero and for one completion in turn, until it
+// has returned the given number of messages in order.
+func checkPollOneAtATime(f *fixture, sender, receiver *endpoint, messages int) {
+	var done [1]transport.Completion
+	deadline := time.Now().Add(testTimeout)
+	received := 0
+	for received < messages && time.Now().Before(deadline) {
+		sender.poll()
+
+		n, err := receiver.tr.Poll(done[:0])
+		if n != 0 || err != nil {
 			f.Fatalf("Poll with an empty slice returned %d, %v; want 0, nil", n, err)
 		}
-		n, err := b.tr.Poll(one[:])
+
+		n, err = receiver.tr.Poll(done[:])
 		if err != nil {
 			f.Fatal(err)
 		}
 		if n == 1 {
-			b.complete(one[0])
-			equal(f, "Seq when polling one completion at a time", one[0].Seq, uint32(i))
-			i++
+			receiver.complete(done[0])
+			equal(f, "Seq when polling one completion at a time", done[0].Seq, uint32(received))
+			received++
 		}
 	}
-	f.await(append(sends, recvs...)...)
 }

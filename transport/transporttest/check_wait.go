@@ -11,85 +11,78 @@ import (
 // pause is long enough for a waiting rank to stop spinning and sleep.
 const pause = 30 * time.Millisecond
 
-// waitFor alternates Poll and Wait until done returns true.
-func (r *rank) waitFor(ctx context.Context, done func() bool) error {
-	for {
-		if r.poll(); done() {
-			return nil
-		}
-		if err := r.tr.Wait(ctx); err != nil {
-			return err
-		}
-	}
-}
-
-// waitAsync runs waitFor with a timeout in a new goroutine, which owns r until it sends the result.
-func (r *rank) waitAsync(limit time.Duration, done func() bool) <-chan error {
-	ended := make(chan error, 1)
-	go func() {
-		defer close(ended) // poll may fail the test and end the goroutine
-		ctx, cancel := context.WithTimeout(r.ctx, limit)
-		defer cancel()
-		ended <- r.waitFor(ctx, done)
-	}()
-	return ended
-}
-
+// checkWaitWakes tests rule 17 (WaitWakes): Wait returns when a completion is available.
 func checkWaitWakes(f *fixture) {
+	const size = 100
 	a, b := f.pair()
-	src, dst := a.filled(100, 1), b.region(100)
+	src := a.filled(size, 1)
+	dst := b.region(size)
 
-	op := b.recv(dst, 0, 100)
-	asleep := b.waitAsync(testTimeout, func() bool { return op.done })
+	// The message arrives while the receiver sleeps.
+	recv := b.recv(dst, 0, size)
+	receiverWait := b.waitAsync(testTimeout, allDone(recv))
 	time.Sleep(pause)
-	send := a.send(src, 0, 100, 0, 0)
-	if err := a.waitFor(f.ctx, func() bool { return send.done }); err != nil {
+	send := a.send(src, 0, size)
+	if err := a.waitFor(f.ctx, allDone(send)); err != nil {
 		f.Fatalf("the sender's Wait: %v", err)
 	}
-	if err := <-asleep; err != nil {
+	if err := <-receiverWait; err != nil {
 		f.Fatalf("the receiver's Wait did not return for a message: %v", err)
 	}
-	b.wantSuccess(op, 100)
+	b.wantSuccess(recv, size)
 
 	// The message arrives before Wait is called.
-	op = b.recv(dst, 0, 100)
-	send = a.send(src, 0, 100, 0, 0)
-	for i := 0; i < 1000 && !send.done; i++ {
-		a.poll()
-	}
+	recv = b.recv(dst, 0, size)
+	send = a.send(src, 0, size)
+	a.pollAlone(send)
 	time.Sleep(pause)
-	sender := a.waitAsync(testTimeout, func() bool { return send.done })
-	if err := b.waitFor(f.ctx, func() bool { return op.done }); err != nil {
+	senderWait := a.waitAsync(testTimeout, allDone(send))
+	if err := b.waitFor(f.ctx, allDone(recv)); err != nil {
 		f.Fatalf("a Wait after the message arrived: %v", err)
 	}
-	if err := <-sender; err != nil {
+	if err := <-senderWait; err != nil {
 		f.Fatalf("the sender's Wait: %v", err)
 	}
 }
 
+// checkWaitSleeps tests rule 18 (WaitSleeps): an idle Wait uses no CPU. Its limits allow for the
+// initial spin and for some spurious returns.
 func checkWaitSleeps(f *fixture) {
+	const (
+		idle       = 300 * time.Millisecond
+		maxCPUTime = idle / 4
+		maxWakeups = 1000
+	)
 	a, b := f.pair()
-	a.recv(a.region(1), 0, 1)
+	a.postUnmatchedRecv(1)
 	b.poll()
-	const idle = 300 * time.Millisecond
+
 	ctx, cancel := context.WithTimeout(f.ctx, idle)
 	defer cancel()
-	before, ok := cpuTime()
+	before, haveCPUTime := cpuTime()
 	wakeups := 0
-	for ; a.tr.Wait(ctx) == nil; wakeups++ { // spurious returns are allowed
+	for {
+		if err := a.tr.Wait(ctx); err != nil {
+			break
+		}
+		wakeups++
 	}
 	after, _ := cpuTime()
-	if wakeups > 1000 {
+
+	if wakeups > maxWakeups {
 		f.Errorf("idle Wait returned %d times in %v", wakeups, idle)
 	}
-	if used := after - before; ok && used > idle/4 {
+	used := after - before
+	if haveCPUTime && used > maxCPUTime {
 		f.Errorf("idle Wait of %v used %v of CPU time", idle, used)
 	}
 }
 
+// checkWaitCancel tests rule 19 (WaitCancel): Wait returns ctx.Err() when ctx is done.
 func checkWaitCancel(f *fixture) {
 	a, _ := f.pair()
-	a.recv(a.region(1), 0, 1)
+	a.postUnmatchedRecv(1)
+
 	ctx, cancel := context.WithCancel(f.ctx)
 	asleep := a.waitUntilError(ctx)
 	time.Sleep(pause)
@@ -102,93 +95,92 @@ func checkWaitCancel(f *fixture) {
 	f.wantReturn(a.waitUntilError(ctx), "Wait with a deadline", context.DeadlineExceeded)
 }
 
-// waitUntilError calls Wait in a new goroutine until it fails, and sends the error.
-func (r *rank) waitUntilError(ctx context.Context) <-chan error {
-	ended := make(chan error, 1)
-	go func() {
-		for {
-			if err := r.tr.Wait(ctx); err != nil {
-				ended <- err
-				return
-			}
-		}
-	}()
-	return ended
-}
-
-// wantReturn checks that err delivers an error matching want within testTimeout.
-func (f *fixture) wantReturn(err <-chan error, what string, want error) {
-	f.Helper()
-	select {
-	case got := <-err:
-		if !errors.Is(got, want) {
-			f.Errorf("%s: got %v, want %v", what, got, want)
-		}
-	case <-time.After(testTimeout):
-		f.Fatalf("%s: did not return", what)
-	}
-}
-
+// checkWake tests rule 20 (Wake): Wake makes the current Wait return, or else the next one.
 func checkWake(f *fixture) {
 	a, _ := f.pair()
-	a.recv(a.region(1), 0, 1)
-	wait := func() <-chan error {
-		ended := make(chan error, 1)
-		go func() { ended <- a.tr.Wait(f.ctx) }()
-		return ended
+	a.postUnmatchedRecv(1)
+	startWait := func() <-chan error {
+		result := make(chan error, 1)
+		go func() { result <- a.tr.Wait(f.ctx) }()
+		return result
 	}
+
 	for range 3 {
-		asleep := wait()
+		asleep := startWait()
 		time.Sleep(pause)
 		go a.tr.Wake()
 		f.wantReturn(asleep, "Wait that was woken", nil)
 
 		a.tr.Wake()
 		a.tr.Wake() // must not block
-		f.wantReturn(wait(), "Wait after Wake", nil)
+		f.wantReturn(startWait(), "Wait after Wake", nil)
 	}
 }
 
+// checkOneOwner tests rule 29 (OneOwner): ownership may move between goroutines, and any goroutine
+// may call Wake and Close. It is most effective with the race detector.
 func checkOneOwner(f *fixture) {
 	a, b := f.pair()
-	stop := make(chan struct{})
-	noise := make(chan struct{})
-	go func() {
-		defer close(noise)
-		for {
-			select {
-			case <-stop:
-				return
-			case <-time.After(100 * time.Microsecond):
-				a.tr.Wake()
-				b.tr.Wake()
-			}
-		}
-	}()
+
+	stopWaking := keepWaking(a.tr, b.tr)
 	for range 20 {
-		done := make(chan struct{})
-		go func() { // a new owner
-			defer close(done)
-			src, dst := a.filled(1000, 1), b.region(1000)
-			send, op := a.send(src, 0, 1000, 0, 0), b.recv(dst, 0, 1000)
-			if !f.pollUntil(testTimeout, func() bool { return send.done && op.done }) {
-				f.Errorf("message did not arrive after a change of owner")
-			}
-		}()
-		<-done
+		exchangeAsNewOwner(f, a, b)
 	}
-	close(stop)
-	<-noise
+	stopWaking()
 
 	// Close while the owner is in Wait.
-	op := a.recv(a.region(1), 0, 1)
-	asleep := a.waitAsync(testTimeout, func() bool { return op.done })
+	recv := a.postUnmatchedRecv(1)
+	ownerWait := a.waitAsync(testTimeout, allDone(recv))
 	time.Sleep(pause)
 	a.closed = true
 	if err := a.tr.Close(); err != nil {
 		f.Errorf("Close: %v", err)
 	}
-	if err := <-asleep; err != nil && !errors.Is(err, transport.ErrClosed) {
+
+	err := <-ownerWait
+	if err != nil && !errors.Is(err, transport.ErrClosed) {
 		f.Errorf("Wait during Close: %v", err)
 	}
+}
+
+// keepWaking calls Wake on both transports from a new goroutine. stop ends it and waits for it.
+func keepWaking(a, b transport.Transport) (stop func()) {
+	stopping := make(chan struct{})
+	stopped := make(chan struct{})
+	go func() {
+		defer close(stopped)
+		for {
+			select {
+			case <-stopping:
+				return
+			case <-time.After(100 * time.Microsecond):
+				a.Wake()
+				b.Wake()
+			}
+		}
+	}()
+
+	return func() {
+		close(stopping)
+		<-stopped
+	}
+}
+
+// exchangeAsNewOwner sends a message from a to b in a new goroutine, and waits for it.
+func exchangeAsNewOwner(f *fixture, a, b *endpoint) {
+	const size = 1000
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		src := a.filled(size, 1)
+		dst := b.region(size)
+
+		send := a.send(src, 0, size)
+		recv := b.recv(dst, 0, size)
+		arrived := f.pollUntil(testTimeout, allDone(send, recv))
+		if !arrived {
+			f.Errorf("message did not arrive after a change of owner")
+		}
+	}()
+	<-done
 }

@@ -3,6 +3,7 @@ package transporttest
 import (
 	"os"
 	"regexp"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -11,18 +12,22 @@ import (
 
 // TestContract checks that the numbered rules in package transport match the subtests.
 func TestContract(t *testing.T) {
-	text, err := os.ReadFile("../doc.go")
-	require.NoError(t, err)
-	var names []string
-	for _, s := range append(append([]subtest{}, memoryTests...), hostTests...) {
-		names = append(names, s.name)
+	var subtests []string
+	for _, test := range slices.Concat(memoryTests, hostTests) {
+		subtests = append(subtests, test.name)
 	}
-	names = append(names, "Memory")
-	rules := regexp.MustCompile(`(?m)^//\s+(\d+)\. (\w+): `).FindAllStringSubmatch(string(text), -1)
-	assert.Len(t, rules, len(names), "number of contract rules")
-	for i := range min(len(rules), len(names)) {
-		if rules[i][2] != names[i] {
-			t.Errorf("rule %s is %s, but subtest %d is %s", rules[i][1], rules[i][2], i+1, names[i])
+	subtests = append(subtests, "Memory")
+
+	doc, err := os.ReadFile("../doc.go")
+	require.NoError(t, err)
+	ruleStart := regexp.MustCompile(`(?m)^//\s+(\d+)\. (\w+): `) // such as "//  1. Order: "
+	rules := ruleStart.FindAllStringSubmatch(string(doc), -1)
+
+	assert.Len(t, rules, len(subtests), "number of contract rules")
+	for i := range min(len(rules), len(subtests)) {
+		number, name := rules[i][1], rules[i][2]
+		if name != subtests[i] {
+			t.Errorf("rule %s is %s, but subtest %d is %s", number, name, i+1, subtests[i])
 		}
 	}
 }

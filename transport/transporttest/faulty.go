@@ -30,13 +30,19 @@ func Faulty(tr transport.Transport, faults Faults) transport.Transport {
 	return &faulty{Transport: tr, faults: faults, depth: tr.Caps().QueueDepth}
 }
 
-// faulty replaces request IDs with slot indexes and buffers completions before returning them.
+// faulty delays and alters the completions of the transport that it wraps. A request passes through
+// three places:
+//
+//	post --> slots --- the wrapped Poll returns it ---> held --- it is due ---> the caller's Poll
+//
+// The wrapped transport gets the index of the slot as the request's ID, so that a completion leads
+// back to its connection and queue.
 type faulty struct {
 	transport.Transport
 	faults Faults
-	depth  int
+	depth  int // Caps.QueueDepth
 
-	posts, polls, waits, completed int
+	posts, polls, waits, completed int // counts so far, which trigger the faults
 
 	slots    []slot   // outstanding requests, indexed by their replacement ID
 	free     []uint64 // unused slots
@@ -48,7 +54,7 @@ type faulty struct {
 // slot is an outstanding request.
 type slot struct {
 	conn  *faultyConn
-	queue int
+	queue int    // sendQueue or recvQueue
 	id    uint64 // the original request ID
 }
 
@@ -67,7 +73,7 @@ func (f *faulty) Listen(ctx context.Context) (transport.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &faultyListener{l, f}, nil
+	return &faultyListener{Listener: l, f: f}, nil
 }
 
 func (f *faulty) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
@@ -84,8 +90,9 @@ func (f *faulty) Poll(done []transport.Completion) (int, error) {
 	for _, c := range f.batch[:n] {
 		f.hold(c)
 	}
+
 	if len(f.held) == 0 {
-		return 0, err
+		return 0, err // an error such as ErrClosed must follow the held completions
 	}
 	return f.deliver(done), nil
 }
@@ -96,15 +103,18 @@ func (f *faulty) hold(c transport.Completion) {
 	f.slots[c.ID] = slot{}
 	f.free = append(f.free, c.ID)
 	c.ID = s.id
+
 	f.completed++
 	if f.completed == f.faults.LosePeerAt {
 		s.conn.lost = true
 		s.conn.Conn.Close() // flushes the outstanding requests
 	}
 	if s.conn.lost {
-		c.N, c.Err = 0, s.conn.error(s.queue, transport.ErrPeerLost)
+		c.N = 0
+		c.Err = s.conn.error(s.queue, transport.ErrPeerLost)
 	}
-	f.held = append(f.held, held{c, s, f.polls + f.faults.HoldPolls})
+
+	f.held = append(f.held, held{Completion: c, slot: s, due: f.polls + f.faults.HoldPolls})
 }
 
 // deliver moves the completions that are due into done.
@@ -112,22 +122,26 @@ func (f *faulty) deliver(done []transport.Completion) int {
 	if f.faults.OneAtATime && len(done) > 1 {
 		done = done[:1]
 	}
+
+	limit := min(len(done), len(f.held))
 	n := 0
-	for n < len(done) && n < len(f.held) && f.held[n].due <= f.polls {
+	for n < limit && f.held[n].due <= f.polls {
 		h := f.held[n]
 		h.conn.outstanding[h.queue]--
 		done[n] = h.Completion
 		n++
 	}
-	f.held = f.held[:copy(f.held, f.held[n:])]
+
+	remaining := copy(f.held, f.held[n:]) // in place, so that hold does not allocate
+	f.held = f.held[:remaining]
 	return n
 }
 
 func (f *faulty) Wait(ctx context.Context) error {
 	f.waits++
-	every := f.faults.SpuriousWaitEvery
-	spurious := every > 0 && f.waits%every == 0
-	if skipWait := f.skipWait; skipWait || spurious || len(f.held) > 0 {
+	spurious := isNth(f.waits, f.faults.SpuriousWaitEvery)
+	holding := len(f.held) > 0 // only Poll releases these; the wrapped Wait knows nothing of them
+	if f.skipWait || spurious || holding {
 		f.skipWait = false
 		return ctx.Err()
 	}
@@ -140,38 +154,46 @@ func (f *faulty) allocSlot(s slot) uint64 {
 		f.slots = append(f.slots, s)
 		return uint64(len(f.slots) - 1)
 	}
+
 	id := f.free[len(f.free)-1]
 	f.free = f.free[:len(f.free)-1]
 	f.slots[id] = s
 	return id
 }
 
+// isNth reports whether a fault that recurs every nth time is due at count. It never is if n <= 0.
+func isNth(count, n int) bool {
+	return n > 0 && count%n == 0
+}
+
 // faultyConn is a connection of a faulty transport.
 type faultyConn struct {
 	transport.Conn
 	f           *faulty
-	lost        bool
-	outstanding [2]int // indexed by sends and recvs
+	lost        bool   // Faults.LosePeerAt has hit this connection
+	outstanding [2]int // by queue: posted and not yet delivered
 }
 
 // The two queues of a faultyConn.
 const (
-	sends = iota
-	recvs
+	sendQueue = iota
+	recvQueue
 )
 
+var queueNames = [2]string{sendQueue: "send", recvQueue: "recv"}
+
 func (c *faultyConn) PostSend(req transport.Request) error {
-	return c.post(sends, c.Conn.PostSend, req)
+	return c.post(sendQueue, c.Conn.PostSend, req)
 }
 
 func (c *faultyConn) PostRecv(req transport.Request) error {
-	return c.post(recvs, c.Conn.PostRecv, req)
+	return c.post(recvQueue, c.Conn.PostRecv, req)
 }
 
 func (c *faultyConn) post(queue int, post func(transport.Request) error, req transport.Request) error {
 	f := c.f
 	f.posts++
-	if every := f.faults.QueueFullEvery; every > 0 && f.posts%every == 0 {
+	if isNth(f.posts, f.faults.QueueFullEvery) {
 		f.skipWait = true
 		return c.error(queue, transport.ErrQueueFull)
 	}
@@ -182,19 +204,25 @@ func (c *faultyConn) post(queue int, post func(transport.Request) error, req tra
 	if c.outstanding[queue] == f.depth {
 		return c.error(queue, transport.ErrQueueFull)
 	}
-	id := f.allocSlot(slot{c, queue, req.ID})
-	req.ID = id
+
+	index := f.allocSlot(slot{conn: c, queue: queue, id: req.ID})
+	req.ID = index
 	if err := post(req); err != nil {
-		f.free = append(f.free, id)
+		f.free = append(f.free, index)
 		return err
 	}
 	c.outstanding[queue]++
 	return nil
 }
 
+// error returns the error that the wrapped transport would report for cause.
 func (c *faultyConn) error(queue int, cause error) error {
-	op := [2]string{sends: "send", recvs: "recv"}[queue]
-	return &transport.OpError{Transport: c.f.Caps().Name, Op: op, Peer: c.Peer().Rank, Err: cause}
+	return &transport.OpError{
+		Transport: c.f.Caps().Name,
+		Op:        queueNames[queue],
+		Peer:      c.Peer().Rank,
+		Err:       cause,
+	}
 }
 
 // faultyListener wraps each accepted connection in a faultyConn.

@@ -19,24 +19,26 @@ func wrappedConfig(wrap func(transport.Transport) transport.Transport) transport
 	bare := transporttest.ForDriver(inproc.NewNetwork(inproc.Config{}))
 	return transporttest.Config{
 		Open: func(t testing.TB, ranks int) []transport.Transport {
-			trs := bare.Open(t, ranks)
-			for i := range trs {
-				trs[i] = wrap(trs[i])
+			transports := bare.Open(t, ranks)
+			for i := range transports {
+				transports[i] = wrap(transports[i])
 			}
-			return trs
+			return transports
 		},
 		Kill: func(tr transport.Transport) error {
-			return bare.Kill(tr.(interface{ Unwrap() transport.Transport }).Unwrap())
+			wrapper := tr.(interface{ Unwrap() transport.Transport })
+			return bare.Kill(wrapper.Unwrap())
 		},
 	}
 }
 
 // TestFaultyConformance runs the suite without faults and with the faults that the contract allows.
 func TestFaultyConformance(t *testing.T) {
-	for name, faults := range map[string]transporttest.Faults{
+	tests := map[string]transporttest.Faults{
 		"None":    {},
 		"Allowed": {HoldPolls: 3, OneAtATime: true, SpuriousWaitEvery: 2},
-	} {
+	}
+	for name, faults := range tests {
 		t.Run(name, func(t *testing.T) {
 			transporttest.Run(t, wrappedConfig(func(tr transport.Transport) transport.Transport {
 				return transporttest.Faulty(tr, faults)
@@ -45,73 +47,100 @@ func TestFaultyConformance(t *testing.T) {
 	}
 }
 
+// connEnd is a transport with one connection.
+type connEnd struct {
+	tr   transport.Transport
+	conn transport.Conn
+}
+
 // faultyPair connects a faulty rank 0 to an unmodified rank 1.
-func faultyPair(t *testing.T, faults transporttest.Faults) (a, b transport.Transport, ac, bc transport.Conn) {
+func faultyPair(t *testing.T, faults transporttest.Faults) (faulty, peer connEnd) {
 	ctx := context.Background()
-	trs := wrappedConfig(func(tr transport.Transport) transport.Transport { return tr }).Open(t, 2)
-	a, b = transporttest.Faulty(trs[0], faults), trs[1]
-	t.Cleanup(func() { a.Close(); b.Close() })
-	l, err := b.Listen(ctx)
+	transports := transporttest.ForDriver(inproc.NewNetwork(inproc.Config{})).Open(t, 2)
+	faulty.tr = transporttest.Faulty(transports[0], faults)
+	peer.tr = transports[1]
+	t.Cleanup(func() {
+		faulty.tr.Close()
+		peer.tr.Close()
+	})
+
+	listener, err := peer.tr.Listen(ctx)
 	require.NoError(t, err)
 	dialed := make(chan transport.Conn)
 	go func() {
-		c, _ := a.Dial(ctx, l.Addr(), transport.Peer{Rank: 1})
-		dialed <- c
+		conn, _ := faulty.tr.Dial(ctx, listener.Addr(), transport.Peer{Rank: 1})
+		dialed <- conn
 	}()
-	bc, err = l.Accept(ctx)
+	peer.conn, err = listener.Accept(ctx)
 	require.NoError(t, err)
-	return a, b, <-dialed, bc
+	faulty.conn = <-dialed
+	return faulty, peer
 }
 
 func TestFaultyHolds(t *testing.T) {
-	a, _, ac, bc := faultyPair(t, transporttest.Faults{HoldPolls: 3, OneAtATime: true})
-	for i := range 2 {
-		require.NoError(t, errors.Join(bc.PostRecv(transport.Request{}), ac.PostSend(transport.Request{ID: uint64(i)})))
+	const holdPolls = 3
+	faulty, peer := faultyPair(t, transporttest.Faults{HoldPolls: holdPolls, OneAtATime: true})
+	for id := range uint64(2) {
+		require.NoError(t, peer.conn.PostRecv(transport.Request{}))
+		require.NoError(t, faulty.conn.PostSend(transport.Request{ID: id}))
 	}
+
+	// Both sends have already finished. They are held for three polls and then returned one by one.
 	var done [4]transport.Completion
 	for poll, want := range []int{0, 0, 0, 1, 1, 0} {
-		n, err := a.Poll(done[:])
+		n, err := faulty.tr.Poll(done[:])
 		if n != want || err != nil {
 			t.Errorf("Poll %d returned %d, %v, want %d", poll, n, err, want)
 		}
-		if n == 1 && done[0].ID != uint64(poll-3) {
+		if n == 1 && done[0].ID != uint64(poll-holdPolls) {
 			t.Errorf("Poll %d returned ID %d", poll, done[0].ID)
 		}
 	}
 }
 
 func TestFaultyQueueFull(t *testing.T) {
-	a, _, ac, _ := faultyPair(t, transporttest.Faults{QueueFullEvery: 3})
-	for post := 1; post <= 9; post++ {
-		err := ac.PostSend(transport.Request{})
-		assert.Equal(t, post%3 == 0, errors.Is(err, transport.ErrQueueFull), "post %d: %v", post, err)
+	const every = 3
+	faulty, _ := faultyPair(t, transporttest.Faults{QueueFullEvery: every})
+	for post := 1; post <= 3*every; post++ {
+		err := faulty.conn.PostSend(transport.Request{})
+		wantFull := post%every == 0
+		assert.Equal(t, wantFull, errors.Is(err, transport.ErrQueueFull), "post %d: %v", post, err)
 	}
-	assert.NoError(t, a.Wait(context.Background()), "Wait after a full queue")
+
+	// No send can complete, so this returns only because the last post was rejected.
+	assert.NoError(t, faulty.tr.Wait(context.Background()), "Wait after a full queue")
 }
 
 func TestFaultyLosesPeer(t *testing.T) {
-	a, b, ac, bc := faultyPair(t, transporttest.Faults{LosePeerAt: 2})
-	m, err := a.Register(mem.Bytes(make([]byte, 8)))
+	const recvs = 3
+	faulty, peer := faultyPair(t, transporttest.Faults{LosePeerAt: 2})
+	region, err := faulty.tr.Register(mem.Bytes(make([]byte, 8)))
 	require.NoError(t, err)
-	for i := range 3 {
-		require.NoError(t, ac.PostRecv(transport.Request{Region: m, Len: 8, ID: uint64(i)}))
+	for id := range uint64(recvs) {
+		require.NoError(t, faulty.conn.PostRecv(transport.Request{Region: region, Len: 8, ID: id}))
 	}
 	for range 2 {
-		require.NoError(t, bc.PostSend(transport.Request{}))
+		require.NoError(t, peer.conn.PostSend(transport.Request{}))
 	}
+
+	// The second receive fails although it has a message, and the third fails without one.
+	var completions []transport.Completion
 	var done [8]transport.Completion
-	for i := 0; i < 3; {
-		n, err := a.Poll(done[:])
+	for len(completions) < recvs {
+		n, err := faulty.tr.Poll(done[:])
 		require.NoError(t, err)
-		for _, c := range done[:n] {
-			if lost := errors.Is(c.Err, transport.ErrPeerLost); lost != (i > 0) || c.ID != uint64(i) {
-				t.Errorf("completion %d: %+v", i, c)
-			}
-			i++
+		completions = append(completions, done[:n]...)
+	}
+	for i, c := range completions {
+		lost := errors.Is(c.Err, transport.ErrPeerLost)
+		wantLost := i > 0
+		if lost != wantLost || c.ID != uint64(i) {
+			t.Errorf("completion %d: %+v", i, c)
 		}
 	}
-	assert.ErrorIs(t, ac.PostSend(transport.Request{}), transport.ErrPeerLost, "post on a lost connection")
-	assert.ErrorIs(t, bc.PostSend(transport.Request{}), transport.ErrPeerClosed, "the peer's post")
-	_, err = b.Poll(done[:])
+
+	assert.ErrorIs(t, faulty.conn.PostSend(transport.Request{}), transport.ErrPeerLost, "post on a lost connection")
+	assert.ErrorIs(t, peer.conn.PostSend(transport.Request{}), transport.ErrPeerClosed, "the peer's post")
+	_, err = peer.tr.Poll(done[:])
 	assert.NoError(t, err)
 }

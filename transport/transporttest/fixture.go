@@ -12,36 +12,56 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// fixture holds the ranks and the deadline of one subtest.
+const (
+	// idleSpins is the number of rounds without a completion after which pollUntil starts to sleep.
+	idleSpins = 100
+	// idleSleep is the time between two rounds of polling when nothing completes.
+	idleSleep = 20 * time.Microsecond
+	// maxValueLength limits a value in a failure message.
+	maxValueLength = 200
+)
+
+// fixture holds the ranks and the deadline of one subtest. The test's goroutine owns all ranks and
+// polls them in turn, unless a check hands one to another goroutine.
+//
+// An endpoint embeds its rank, which embeds the fixture, which embeds the testing.TB. Each can
+// therefore poll and fail the test.
 type fixture struct {
 	testing.TB
 	cfg   Config
-	kind  mem.Kind
+	kind  mem.Kind        // of the regions that the subtest allocates
 	ctx   context.Context // expires well after testTimeout
-	ranks []*rank
+	ranks []*rank         // of all jobs that the subtest has opened
 }
 
 func newFixture(t testing.TB, cfg Config, kind mem.Kind) *fixture {
-	leak.Check(t)
-	ctx, cancel := context.WithTimeout(context.Background(), 2*testTimeout+cfg.PeerTimeout)
-	watchdog := time.AfterFunc(4*testTimeout+2*cfg.PeerTimeout, func() {
+	leak.Check(t) // first, so that its cleanup runs after the ranks are closed
+
+	// The context ends calls that wait too long, and the watchdog those that ignore the context.
+	timeout := 2*testTimeout + cfg.PeerTimeout
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	watchdog := time.AfterFunc(2*timeout, func() {
 		//nolint:forbidigo // aborts a hung test and dumps all goroutines
 		panic(t.Name() + ": timed out in a blocked transport call")
 	})
-	t.Cleanup(func() { watchdog.Stop(); cancel() })
+	t.Cleanup(func() {
+		watchdog.Stop()
+		cancel()
+	})
 	return &fixture{TB: t, cfg: cfg, kind: kind, ctx: ctx}
 }
 
 // open opens a new job of n ranks. They are closed and drained when the subtest ends.
 func (f *fixture) open(n int) []*rank {
 	f.Helper()
-	trs := f.cfg.Open(f, n)
-	if len(trs) != n {
-		f.Fatalf("Config.Open returned %d transports, want %d", len(trs), n)
+	transports := f.cfg.Open(f, n)
+	if len(transports) != n {
+		f.Fatalf("Config.Open returned %d transports, want %d", len(transports), n)
 	}
+
 	var opened []*rank
-	for i, tr := range trs {
-		r := &rank{fixture: f, n: i, tr: tr, pending: map[uint64]*operation{}}
+	for i, tr := range transports {
+		r := &rank{fixture: f, number: i, tr: tr, pending: map[uint64]*operation{}}
 		opened = append(opened, r)
 		f.Cleanup(r.finish)
 	}
@@ -49,7 +69,7 @@ func (f *fixture) open(n int) []*rank {
 	return opened
 }
 
-// pair opens a job of two ranks and connects them.
+// pair opens a job of two ranks and connects them. a is rank 0, the dialer.
 func (f *fixture) pair() (a, b *endpoint) {
 	f.Helper()
 	ranks := f.open(2)
@@ -59,72 +79,79 @@ func (f *fixture) pair() (a, b *endpoint) {
 // connect dials from one rank to another and returns both ends.
 func (f *fixture) connect(from, to *rank, lane int) (dialed, accepted *endpoint) {
 	f.Helper()
-	l := to.listen()
+	listener := to.listen()
 	ctx, cancel := context.WithTimeout(f.ctx, testTimeout)
 	defer cancel()
-	type result struct {
+
+	type dialResult struct {
 		conn transport.Conn
 		err  error
 	}
-	dial := make(chan result, 1)
+	dialDone := make(chan dialResult, 1)
 	go func() {
-		c, err := from.tr.Dial(ctx, l.Addr(), transport.Peer{Rank: to.n, Lane: lane})
+		conn, err := from.tr.Dial(ctx, listener.Addr(), transport.Peer{Rank: to.number, Lane: lane})
 		if err != nil {
 			cancel() // unblock Accept
 		}
-		dial <- result{c, err}
+		dialDone <- dialResult{conn: conn, err: err}
 	}()
-	in, err := l.Accept(ctx)
-	if err != nil {
-		cancel()
+
+	acceptedConn, acceptErr := listener.Accept(ctx)
+	if acceptErr != nil {
+		cancel() // unblock Dial
 	}
-	out := <-dial
-	if err != nil || out.err != nil {
-		f.Fatalf("connect: dial: %v; accept: %v", out.err, err)
+	dial := <-dialDone
+	if acceptErr != nil || dial.err != nil {
+		f.Fatalf("connect: dial: %v; accept: %v", dial.err, acceptErr)
 	}
-	return &endpoint{from, out.conn}, &endpoint{to, in}
+	return &endpoint{rank: from, conn: dial.conn}, &endpoint{rank: to, conn: acceptedConn}
 }
 
 // await polls all ranks until the operations complete. It fails the test after testTimeout.
-func (f *fixture) await(pending ...*operation) {
+func (f *fixture) await(ops ...*operation) {
 	f.Helper()
-	f.mustPollUntil(testTimeout, func() bool {
-		for _, op := range pending {
-			if !op.done {
-				return false
-			}
-		}
-		return true
-	})
+	f.mustPollUntil(testTimeout, allDone(ops...))
 }
 
 // mustPollUntil is like pollUntil but fails the test on timeout.
 func (f *fixture) mustPollUntil(limit time.Duration, done func() bool) {
 	f.Helper()
-	if !f.pollUntil(limit, done) {
+	inTime := f.pollUntil(limit, done)
+	if !inTime {
 		f.Fatalf("timed out%s", f.outstanding())
 	}
 }
 
 // pollUntil polls all ranks until done returns true or limit elapses, and returns done's last
-// result.
+// result. It checks the limit only while the ranks are idle.
 func (f *fixture) pollUntil(limit time.Duration, done func() bool) bool {
 	f.Helper()
-	end := time.Now().Add(limit)
-	for idle := 0; !done(); idle++ {
+	deadline := time.Now().Add(limit)
+	idleRounds := 0
+	for !done() {
 		for _, r := range f.ranks {
-			if r.poll() > 0 {
-				idle = 0
+			completed := r.poll()
+			if completed > 0 {
+				idleRounds = 0
 			}
 		}
-		if idle > 100 {
-			time.Sleep(20 * time.Microsecond)
-			if time.Now().After(end) {
+
+		if idleRounds > idleSpins {
+			time.Sleep(idleSleep)
+			if time.Now().After(deadline) {
 				return done()
 			}
 		}
+		idleRounds++
 	}
 	return true
+}
+
+// pollBriefly polls all ranks for a short time to detect duplicate or unexpected completions.
+func (f *fixture) pollBriefly() {
+	f.Helper()
+	never := func() bool { return false }
+	f.pollUntil(2*time.Millisecond, never)
 }
 
 // outstanding lists the outstanding requests of all ranks for a failure message.
@@ -141,17 +168,31 @@ func (f *fixture) outstanding() string {
 // wantError fails the test unless err is an OpError that wraps one of the causes.
 func (f *fixture) wantError(err error, causes ...error) {
 	f.Helper()
-	var op *transport.OpError
-	if !errors.As(err, &op) {
+	var opErr *transport.OpError
+	if !errors.As(err, &opErr) {
 		f.Errorf("got error %v (%T), want an *OpError of %v", err, err, causes)
 		return
 	}
+
 	for _, cause := range causes {
 		if errors.Is(err, cause) {
 			return
 		}
 	}
 	f.Errorf("got error %q, want one of %v", err, causes)
+}
+
+// wantReturn checks that a call in another goroutine sends a result matching want within testTimeout.
+func (f *fixture) wantReturn(result <-chan error, what string, want error) {
+	f.Helper()
+	select {
+	case got := <-result:
+		if !errors.Is(got, want) {
+			f.Errorf("%s: got %v, want %v", what, got, want)
+		}
+	case <-time.After(testTimeout):
+		f.Fatalf("%s: did not return", what)
+	}
 }
 
 // equal checks that got == want.
@@ -162,9 +203,11 @@ func equal[T comparable](f *fixture, what string, got, want T) {
 	}
 }
 
+// truncate formats v for a failure message.
 func truncate(v any) string {
-	if s := fmt.Sprint(v); len(s) <= 200 {
+	s := fmt.Sprint(v)
+	if len(s) <= maxValueLength {
 		return s
 	}
-	return fmt.Sprintf("%.200s…", fmt.Sprint(v))
+	return fmt.Sprintf("%.*s…", maxValueLength, s)
 }

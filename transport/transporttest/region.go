@@ -11,7 +11,7 @@ import (
 type region struct {
 	transport.MemoryRegion
 	rank *rank
-	b    []byte
+	data []byte       // a view of the memory that the host can access
 	free func() error // frees the memory; nil after release
 }
 
@@ -25,11 +25,20 @@ func (r *rank) region(n int) *region {
 	mr, err := r.tr.Register(m)
 	if err != nil {
 		free()
-		r.Fatalf("rank %d: Register: %v", r.n, err)
+		r.Fatalf("rank %d: Register: %v", r.number, err)
 	}
-	reg := &region{MemoryRegion: mr, rank: r, b: r.cfg.Bytes(m), free: free}
-	clear(reg.b) // device memory is uninitialized
+
+	reg := &region{MemoryRegion: mr, rank: r, data: r.cfg.Bytes(m), free: free}
+	clear(reg.data) // device memory is uninitialized
 	r.regions = append(r.regions, reg)
+	return reg
+}
+
+// filled returns a region that holds pattern(n, seed).
+func (r *rank) filled(n int, seed uint64) *region {
+	r.Helper()
+	reg := r.region(n)
+	fill(reg.data, seed)
 	return reg
 }
 
@@ -41,26 +50,20 @@ func (reg *region) release() error {
 	if err := reg.Close(); err != nil {
 		return err
 	}
+
 	free := reg.free
 	reg.free = nil
 	return free()
 }
 
-// filled returns a region that holds pattern(n, seed).
-func (r *rank) filled(n int, seed uint64) *region {
-	r.Helper()
-	reg := r.region(n)
-	fill(reg.b, seed)
-	return reg
-}
-
 // wantBytes checks that the bytes at off equal want.
 func (reg *region) wantBytes(what string, off int, want []byte) {
 	reg.rank.Helper()
-	got := reg.b[off : off+len(want)]
+	got := reg.data[off : off+len(want)]
 	if bytes.Equal(got, want) {
 		return
 	}
+
 	for i := range want {
 		if got[i] != want[i] {
 			reg.rank.Errorf("%s: byte %d of %d is %#x, want %#x", what, i, len(want), got[i], want[i])
@@ -69,24 +72,27 @@ func (reg *region) wantBytes(what string, off int, want []byte) {
 	}
 }
 
-// fill writes a non-repeating pseudorandom pattern determined by seed.
+// fill writes a non-repeating pseudorandom pattern determined by seed. A shorter pattern is a prefix
+// of a longer one with the same seed.
 func fill(b []byte, seed uint64) {
-	for i := uint64(0); len(b) > 0; i++ {
-		// The finalizer of splitmix64.
-		x := (seed<<32 + i + 1) * 0x9e3779b97f4a7c15
-		x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
-		x = (x ^ x>>27) * 0x94d049bb133111eb
-		x ^= x >> 31
-		if len(b) >= 8 {
-			binary.LittleEndian.PutUint64(b, x)
-			b = b[8:]
-			continue
-		}
-		for j := range b {
-			b[j] = byte(x >> (8 * j))
-		}
-		return
+	state := seed<<32 + 1
+	for len(b) >= 8 {
+		binary.LittleEndian.PutUint64(b, splitmix64(state))
+		b = b[8:]
+		state++
 	}
+
+	var last [8]byte
+	binary.LittleEndian.PutUint64(last[:], splitmix64(state))
+	copy(b, last[:])
+}
+
+// splitmix64 returns the nth output of the SplitMix64 generator.
+func splitmix64(n uint64) uint64 {
+	x := n * 0x9e3779b97f4a7c15
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	return x ^ x>>31
 }
 
 // pattern returns n bytes initialized by fill.

@@ -35,18 +35,21 @@ func ForDriver(d transport.Driver) Config {
 	job := rand.Uint64() // avoids collisions with other tests of the same driver
 	open := func(t testing.TB, ranks int) []transport.Transport {
 		job++
-		var trs []transport.Transport
+		var transports []transport.Transport
 		for rank := range ranks {
-			tr, err := d.Open(t.Context(), transport.Identity{Job: job, Token: []byte("token"), Rank: rank, WorldSize: ranks})
+			id := transport.Identity{Job: job, Token: []byte("token"), Rank: rank, WorldSize: ranks}
+			tr, err := d.Open(t.Context(), id)
 			if err != nil {
 				t.Fatal(err)
 			}
-			trs = append(trs, tr)
+			transports = append(transports, tr)
 		}
-		return trs
+		return transports
 	}
+
 	kill := func(tr transport.Transport) error {
-		tr.(interface{ Kill() }).Kill()
+		killable := tr.(interface{ Kill() })
+		killable.Kill()
 		return nil
 	}
 	return Config{Open: open, Kill: kill}
@@ -55,7 +58,8 @@ func ForDriver(d transport.Driver) Config {
 // testTimeout bounds operations that should complete promptly.
 const testTimeout = 10 * time.Second
 
-// subtest verifies one rule of the contract.
+// subtest verifies one rule of the contract in the package comment of transport. The rules are
+// numbered in the order of memoryTests, hostTests and "Memory", which TestContract verifies.
 type subtest struct {
 	name  string
 	check func(*fixture)
@@ -130,19 +134,22 @@ func Run(t *testing.T, cfg Config) {
 }
 
 func runAll(t *testing.T, cfg Config, kind mem.Kind, tests []subtest) {
-	for _, s := range tests {
-		t.Run(s.name, func(t *testing.T) { s.check(newFixture(t, cfg, kind)) })
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			test.check(newFixture(t, cfg, kind))
+		})
 	}
 }
 
-// runMemory runs memoryTests if the transport supports kind, and otherwise checks that Register
-// rejects it.
+// runMemory tests rule 33 (Memory): memoryTests pass if the transport supports kind, and otherwise
+// Register rejects it.
 func runMemory(t *testing.T, cfg Config, kind mem.Kind) {
 	m, free, err := cfg.Alloc(kind, 4096)
 	if err != nil {
 		t.Skipf("cannot allocate %v memory: %v", kind, err)
 	}
 	defer free()
+
 	f := newFixture(t, cfg, kind)
 	tr := f.open(1)[0].tr
 	if tr.Caps().Supports(kind) {
@@ -151,6 +158,7 @@ func runMemory(t *testing.T, cfg Config, kind mem.Kind) {
 		}
 		return
 	}
+
 	reg, err := tr.Register(m)
 	if err == nil {
 		reg.Close()
