@@ -18,19 +18,21 @@ type Choice struct {
 
 // Find resolves aliases and returns the canonical name. The error lists the valid names.
 func (c Choice) Find(name string) (string, error) {
-	if other := c.Aliases[name]; other != "" {
-		name = other
+	if canonical := c.Aliases[name]; canonical != "" {
+		name = canonical
 	}
 	if slices.Contains(c.Available, name) {
 		return name, nil
 	}
+
 	known := slices.Concat(c.Available, slices.Sorted(maps.Keys(c.Aliases)))
-	return "", fmt.Errorf("unknown %s %q%s; available: %s",
-		c.Noun, name, DidYouMean(Suggestions(name, known)), strings.Join(c.Available, ", "))
+	guess := DidYouMean(Suggestions(name, known))
+	return "", fmt.Errorf("unknown %s %q%s; available: %s", c.Noun, name, guess, strings.Join(c.Available, ", "))
 }
 
 // List parses a comma-separated list of names. "all" selects every name.
-func (c Choice) List(text string) (names []string, err error) {
+func (c Choice) List(text string) ([]string, error) {
+	var names []string
 	for word := range strings.SplitSeq(text, ",") {
 		if word == "all" {
 			return c.Available, nil
@@ -53,10 +55,13 @@ func (c Choice) Complete(*cobra.Command, []string, string) ([]string, cobra.Shel
 }
 
 // CompleteList is the shell completion function for a comma-separated list of names.
-func (c Choice) CompleteList(_ *cobra.Command, _ []string, typed string) (completions []string, _ cobra.ShellCompDirective) {
-	before := typed[:strings.LastIndexByte(typed, ',')+1]
+func (c Choice) CompleteList(_ *cobra.Command, _ []string, typed string) ([]string, cobra.ShellCompDirective) {
+	// A completion replaces the whole word, so it must repeat the list up to the last comma.
+	earlierNames := typed[:strings.LastIndexByte(typed, ',')+1]
+
+	var completions []string
 	for _, name := range append(slices.Clone(c.Available), "all") {
-		completions = append(completions, before+name)
+		completions = append(completions, earlierNames+name)
 	}
 	return completions, cobra.ShellCompDirectiveNoFileComp
 }

@@ -13,8 +13,14 @@ import (
 
 // Subcommand returns a command without positional arguments, and the Flags for declaring its flags.
 func Subcommand(name, short, long string, run func(c *cobra.Command) error) (*cobra.Command, *Flags) {
-	c := &cobra.Command{Use: name + " [flags]", Short: short, Long: long, Args: NoArguments, ValidArgsFunction: NoCompletion,
-		RunE: func(c *cobra.Command, _ []string) error { return run(c) }}
+	c := &cobra.Command{
+		Use:               name + " [flags]",
+		Short:             short,
+		Long:              long,
+		Args:              NoArguments,
+		ValidArgsFunction: NoCompletion,
+		RunE:              func(c *cobra.Command, _ []string) error { return run(c) },
+	}
 	c.Flags().SortFlags = false
 	return c, &Flags{Command: c, Group: "Flags"}
 }
@@ -24,6 +30,7 @@ func NoArguments(c *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
+
 	var guess string
 	if !c.HasParent() {
 		guess = DidYouMean(Suggestions(args[0], commandNames(c)))
@@ -33,10 +40,11 @@ func NoArguments(c *cobra.Command, args []string) error {
 }
 
 // commandNames returns the names of c's visible subcommands.
-func commandNames(c *cobra.Command) (names []string) {
-	for _, c := range c.Commands() {
-		if !c.Hidden {
-			names = append(names, c.Name())
+func commandNames(c *cobra.Command) []string {
+	var names []string
+	for _, sub := range c.Commands() {
+		if !sub.Hidden {
+			names = append(names, sub.Name())
 		}
 	}
 	return names
@@ -44,39 +52,56 @@ func commandNames(c *cobra.Command) (names []string) {
 
 // flagError converts a pflag error to a usage error that names the flag and suggests corrections.
 func flagError(c *cobra.Command, err error, args []string) error {
-	similar := func(word string) (flags []string) {
-		var names []string
-		c.Flags().VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
-		for _, name := range Suggestions(word, names) {
-			flags = append(flags, LongForm(name))
-		}
-		return flags
-	}
-	unknown := func(word string) error {
-		dashes := "--"
-		if len(word) == 1 || slices.Contains(args, "-"+word) {
-			dashes = "-"
-		}
-		return Usagef("unknown flag %s%s%s; see %s -h", dashes, word, DidYouMean(similar(word)), c.CommandPath())
-	}
-	var value *pflag.InvalidValueError
-	var none *pflag.ValueRequiredError
-	var other *pflag.NotExistError
+	var invalidValue *pflag.InvalidValueError
+	var missingValue *pflag.ValueRequiredError
+	var unknown *pflag.NotExistError
 	switch {
-	case errors.As(err, &value):
-		f := value.GetFlag()
-		if word := f.Shorthand + value.GetValue(); slices.Contains(args, "-"+word) && similar(word) != nil {
-			return unknown(word) // treat -nq as a typo for -np, not as -n q
+	case errors.As(err, &invalidValue):
+		return invalidValueError(c, invalidValue, args)
+	case errors.As(err, &missingValue):
+		f := missingValue.GetFlag()
+		return Usagef("%s requires a value: %s", flagName(f), f.Value.Type())
+	case errors.As(err, &unknown):
+		word := unknown.GetSpecifiedShortnames()
+		if word == "" {
+			word = unknown.GetSpecifiedName()
 		}
-		return Usagef("%s %s: %w", flagName(f), value.GetValue(), value.Unwrap())
-	case errors.As(err, &none):
-		return Usagef("%s requires a value: %s", flagName(none.GetFlag()), none.GetFlag().Value.Type())
-	case errors.As(err, &other) && other.GetSpecifiedShortnames() != "":
-		return unknown(other.GetSpecifiedShortnames())
-	case errors.As(err, &other):
-		return unknown(other.GetSpecifiedName())
+		return unknownFlagError(c, word, args)
 	}
 	return Usagef("%w; see %s -h", err, c.CommandPath())
+}
+
+func invalidValueError(c *cobra.Command, err *pflag.InvalidValueError, args []string) error {
+	f := err.GetFlag()
+
+	// pflag reads -nq as -n with the value q, but it is more likely a typo for -np.
+	word := f.Shorthand + err.GetValue()
+	isTypo := slices.Contains(args, "-"+word) && similarFlags(c, word) != nil
+	if isTypo {
+		return unknownFlagError(c, word, args)
+	}
+	return Usagef("%s %s: %w", flagName(f), err.GetValue(), err.Unwrap())
+}
+
+// unknownFlagError returns the error for the flag named word, with the dashes that the user typed.
+func unknownFlagError(c *cobra.Command, word string, args []string) error {
+	dashes := "--"
+	if len(word) == 1 || slices.Contains(args, "-"+word) {
+		dashes = "-"
+	}
+	return Usagef("unknown flag %s%s%s; see %s -h", dashes, word, DidYouMean(similarFlags(c, word)), c.CommandPath())
+}
+
+// similarFlags returns the long flags of c, with their dashes, whose names resemble word.
+func similarFlags(c *cobra.Command, word string) []string {
+	var names []string
+	c.Flags().VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
+
+	var flags []string
+	for _, name := range Suggestions(word, names) {
+		flags = append(flags, LongForm(name))
+	}
+	return flags
 }
 
 // Configure installs the shared help, completion and error handling on root. args is the command
@@ -98,20 +123,26 @@ func PrintHelp(c *cobra.Command, _ []string) error {
 // helpCommand returns the "help" subcommand.
 func helpCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "help [command]", Short: "show help for a command",
-		ValidArgsFunction: func(c *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
-			if len(args) > 0 {
-				return nil, cobra.ShellCompDirectiveNoFileComp
-			}
-			return commandNames(c.Root()), cobra.ShellCompDirectiveNoFileComp
-		},
-		RunE: func(c *cobra.Command, args []string) error {
-			target, rest, err := c.Root().Find(args)
-			if err != nil || len(rest) > 0 {
-				return Usagef("unknown command %q%s; see %s help",
-					strings.Join(args, " "), DidYouMean(Suggestions(args[0], commandNames(c.Root()))), c.Root().Name())
-			}
-			return WriteErr(fmt.Fprint(c.OutOrStdout(), HelpText(target)))
-		},
+		Use:               "help [command]",
+		Short:             "show help for a command",
+		ValidArgsFunction: completeHelpTopic,
+		RunE:              printHelpTopic,
 	}
+}
+
+func completeHelpTopic(c *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+	if len(args) > 0 {
+		return nil, cobra.ShellCompDirectiveNoFileComp
+	}
+	return commandNames(c.Root()), cobra.ShellCompDirectiveNoFileComp
+}
+
+func printHelpTopic(c *cobra.Command, args []string) error {
+	root := c.Root()
+	target, rest, err := root.Find(args)
+	if err != nil || len(rest) > 0 {
+		guess := DidYouMean(Suggestions(args[0], commandNames(root)))
+		return Usagef("unknown command %q%s; see %s help", strings.Join(args, " "), guess, root.Name())
+	}
+	return WriteErr(fmt.Fprint(c.OutOrStdout(), HelpText(target)))
 }

@@ -22,6 +22,13 @@ declare -F _filedir >/dev/null || _filedir() {
 }
 `
 
+const bashHelp = `Generate the bash completion script for commands, flags and values.
+
+source <(PROGRAM completion bash)                          # current shell
+PROGRAM completion bash > /etc/bash_completion.d/PROGRAM   # all new shells
+
+Installing the script for all shells requires the bash-completion package.`
+
 // configureCompletion makes cobra's bash completion work without the bash-completion package.
 func configureCompletion(root *cobra.Command) {
 	completion, _, err := root.Find([]string{"completion"})
@@ -29,22 +36,22 @@ func configureCompletion(root *cobra.Command) {
 		return
 	}
 	completion.Short = "generate a shell completion script"
+
 	for _, shell := range completion.Commands() {
-		if shell.Name() != "bash" {
-			continue
+		if shell.Name() == "bash" {
+			shell.Long = strings.ReplaceAll(bashHelp, "PROGRAM", root.Name())
+			appendBashFunctions(shell)
 		}
-		shell.Long = strings.ReplaceAll(`Generate the bash completion script for commands, flags and values.
+	}
+}
 
-source <(PROGRAM completion bash)                          # current shell
-PROGRAM completion bash > /etc/bash_completion.d/PROGRAM   # all new shells
-
-Installing the script for all shells requires the bash-completion package.`, "PROGRAM", root.Name())
-		write := shell.RunE
-		shell.RunE = func(c *cobra.Command, args []string) error {
-			if err := write(c, args); err != nil {
-				return err
-			}
-			return WriteErr(io.WriteString(c.OutOrStdout(), bashFunctions))
+// appendBashFunctions makes the command "completion bash" print bashFunctions after its script.
+func appendBashFunctions(bash *cobra.Command) {
+	printScript := bash.RunE
+	bash.RunE = func(c *cobra.Command, args []string) error {
+		if err := printScript(c, args); err != nil {
+			return err
 		}
+		return WriteErr(io.WriteString(c.OutOrStdout(), bashFunctions))
 	}
 }

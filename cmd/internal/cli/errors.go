@@ -22,6 +22,7 @@ func Finish(program string, err error) int {
 	case errors.As(err, &status):
 		return int(status)
 	}
+
 	fmt.Fprintf(os.Stderr, "%s: %v\n", program, err)
 	return StatusOf(err)
 }
@@ -34,11 +35,11 @@ func (s Status) Error() string { return fmt.Sprintf("exit status %d", int(s)) }
 
 // StatusOf returns the exit status for err.
 func StatusOf(err error) int {
-	var u *UsageError
+	var usage *UsageError
 	switch {
 	case err == nil:
 		return OK
-	case errors.As(err, &u):
+	case errors.As(err, &usage):
 		return Usage
 	}
 	return Failed

@@ -23,11 +23,13 @@ const groupKey = "group"
 // complete provides shell completion of the value.
 func (f *Flags) Add(shorthand, name, value, def, usage string, set func(string) error, complete cobra.CompletionFunc) {
 	v := &flagValue{placeholder: value, text: def, set: set}
-	x := f.Command.Flags().VarPF(v, name, shorthand, usage)
-	x.Annotations = map[string][]string{groupKey: {f.Group}}
+	flag := f.Command.Flags().VarPF(v, name, shorthand, usage)
+	flag.Annotations = map[string][]string{groupKey: {f.Group}}
 	if value == "" {
-		v.placeholder, x.NoOptDefVal = "boolfunc", "true" // pflag prints no placeholder for this type
+		v.placeholder = "boolfunc" // pflag prints no placeholder for this type
+		flag.NoOptDefVal = "true"
 	}
+
 	_ = f.Command.RegisterFlagCompletionFunc(name, complete) // fails only for an undeclared flag
 }
 
@@ -65,13 +67,16 @@ type FlagGroup struct {
 }
 
 // GroupsOf returns c's flag groups in declaration order.
-func GroupsOf(c *cobra.Command) (groups []FlagGroup) {
+func GroupsOf(c *cobra.Command) []FlagGroup {
+	var groups []FlagGroup
 	c.Flags().VisitAll(func(f *pflag.Flag) {
 		if len(f.Annotations[groupKey]) == 0 {
 			return // -h and --version appear under Usage
 		}
+
 		title := f.Annotations[groupKey][0]
-		if len(groups) == 0 || groups[len(groups)-1].Title != title {
+		startsGroup := len(groups) == 0 || groups[len(groups)-1].Title != title
+		if startsGroup {
 			set := pflag.NewFlagSet(title, pflag.ContinueOnError)
 			set.SortFlags = false
 			groups = append(groups, FlagGroup{title, set})
@@ -105,20 +110,30 @@ func AcceptUnderscores(root *cobra.Command) {
 // NormalizeDashes returns a copy of args in which single-dash long flags, such as mpirun's -np,
 // have the two dashes that pflag requires. Shorthand forms such as -b8 and -b=8 are unchanged.
 func NormalizeDashes(c *cobra.Command, args []string) []string {
-	long := map[string]bool{}
-	for _, c := range append(c.Commands(), c) {
-		c.InitDefaultHelpFlag()
-		c.InitDefaultVersionFlag()
-		c.Flags().VisitAll(func(f *pflag.Flag) { long[f.Name] = len(f.Name) > 1 })
-	}
-	args = append([]string(nil), args...)
+	isLong := longFlagNames(c)
+	normalized := append([]string(nil), args...)
 	for i, arg := range args {
-		name, _, _ := strings.Cut(strings.TrimPrefix(arg, "-"), "=")
-		if strings.HasPrefix(arg, "-") && long[strings.ReplaceAll(name, "_", "-")] {
-			args[i] = "-" + arg
+		// An argument with two dashes keeps one here, and so matches no name.
+		flag, hasDash := strings.CutPrefix(arg, "-")
+		name, _, _ := strings.Cut(flag, "=")
+		name = strings.ReplaceAll(name, "_", "-")
+		if hasDash && isLong[name] {
+			normalized[i] = "-" + arg
 		}
 	}
-	return args
+	return normalized
+}
+
+// longFlagNames returns the flag names of root and its subcommands that have several letters.
+func longFlagNames(root *cobra.Command) map[string]bool {
+	isLong := map[string]bool{}
+	for _, c := range append(root.Commands(), root) {
+		// Cobra would declare --help and --version only when it executes c.
+		c.InitDefaultHelpFlag()
+		c.InitDefaultVersionFlag()
+		c.Flags().VisitAll(func(f *pflag.Flag) { isLong[f.Name] = len(f.Name) > 1 })
+	}
+	return isLong
 }
 
 // flagName returns the shortest spelling of f, including dashes.

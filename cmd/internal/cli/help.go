@@ -21,47 +21,70 @@ const (
 // HelpText returns the help text of c.
 func HelpText(c *cobra.Command) string {
 	var b strings.Builder
-	section := func(title, text string) {
-		if text = strings.Trim(text, "\n"); text != "" {
-			fmt.Fprintf(&b, "\n%s\n%s\n", title, text)
-		}
-	}
 	fmt.Fprintln(&b, c.Long)
 	if c.Runnable() {
-		usage := "  " + c.UseLine()
-		if !c.HasParent() {
-			usage += fmt.Sprintf("\n  %[1]s COMMAND -h\n  %[1]s --version", c.Name())
-		}
-		section("Usage", usage)
+		writeSection(&b, "Usage", usageLines(c))
 	}
-	section("Examples", indented(c.Example))
-	var commands strings.Builder
+	writeSection(&b, "Examples", indented(c.Example))
+	writeSection(&b, "Commands", commandList(c))
+	for _, g := range shownGroups(c) {
+		writeSection(&b, g.Title, usageOf(g))
+	}
+	if !c.HasParent() {
+		writeSection(&b, "Exit status", indented(c.Annotations[ExitStatus]))
+	}
+	return b.String()
+}
+
+// writeSection writes a section of a help text, unless it is empty.
+func writeSection(b *strings.Builder, title, text string) {
+	text = strings.Trim(text, "\n")
+	if text != "" {
+		fmt.Fprintf(b, "\n%s\n%s\n", title, text)
+	}
+}
+
+func usageLines(c *cobra.Command) string {
+	usage := "  " + c.UseLine()
+	if !c.HasParent() {
+		usage += fmt.Sprintf("\n  %[1]s COMMAND -h\n  %[1]s --version", c.Name())
+	}
+	return usage
+}
+
+// commandList returns one line for each subcommand of c.
+func commandList(c *cobra.Command) string {
+	var b strings.Builder
 	for _, sub := range c.Commands() {
-		fmt.Fprintf(&commands, "  %-*s  %s\n", c.Commands()[0].NamePadding(), sub.Name(), sub.Short)
+		fmt.Fprintf(&b, "  %-*s  %s\n", sub.NamePadding(), sub.Name(), sub.Short)
 	}
-	section("Commands", commands.String())
+	return b.String()
+}
+
+// shownGroups returns the flag groups in the help text of c; see HiddenGroup and ShowGroup.
+func shownGroups(c *cobra.Command) []FlagGroup {
+	var groups []FlagGroup
 	for _, g := range GroupsOf(c) {
 		if g.Title != c.Annotations[HiddenGroup] {
-			section(g.Title, usageOf(g))
+			groups = append(groups, g)
 		}
 	}
-	if shown := c.Annotations[ShowGroup]; shown != "" {
+
+	if title := c.Annotations[ShowGroup]; title != "" {
 		for _, g := range GroupsOf(c.Root()) {
-			if g.Title == shown {
-				section(g.Title, usageOf(g))
+			if g.Title == title {
+				groups = append(groups, g)
 			}
 		}
 	}
-	if !c.HasParent() {
-		section("Exit status", indented(c.Annotations[ExitStatus]))
-	}
-	return b.String()
+	return groups
 }
 
 // ranksFlag matches pflag's rendering of -np with two dashes.
 var ranksFlag = regexp.MustCompile(`(?m)^      --np (\S+)`)
 
-// usageOf formats the flags of a group.
+// usageOf formats the flags of a group. It spells -np with one dash, and pads it so that its
+// description stays in the same column.
 func usageOf(g FlagGroup) string {
 	return ranksFlag.ReplaceAllString(g.Flags.FlagUsagesWrapped(Columns), "  -np $1     ")
 }

@@ -76,6 +76,7 @@ func manFlags(b *strings.Builder, title string, g FlagGroup) {
 	if title != "" {
 		fmt.Fprintf(b, "# %s\n", title)
 	}
+
 	g.Flags.VisitAll(func(f *pflag.Flag) {
 		if f.Shorthand != "" {
 			fmt.Fprintf(b, "**-%s**, ", f.Shorthand)
@@ -84,6 +85,7 @@ func manFlags(b *strings.Builder, title string, g FlagGroup) {
 		if f.NoOptDefVal == "" {
 			fmt.Fprintf(b, " *%s*", f.Value.Type())
 		}
+
 		fmt.Fprintf(b, "\n: %s", escaped(f.Usage))
 		if f.DefValue != "" && f.DefValue != "0" {
 			fmt.Fprintf(b, " (default %s)", f.DefValue)
@@ -106,5 +108,9 @@ func manText(text string) string {
 	if block == nil {
 		return escaped(text)
 	}
-	return escaped(text[:block[0]]) + "\n\n```" + text[block[0]:block[1]] + "\n```\n" + manText(text[block[1]:])
+
+	before := text[:block[0]]
+	verbatim := text[block[0]:block[1]]
+	after := text[block[1]:]
+	return escaped(before) + "\n\n```" + verbatim + "\n```\n" + manText(after)
 }

@@ -29,17 +29,23 @@ func (o *OutputFiles) Add(path string, write func(io.Writer) error) {
 	if path == "" || o.err != nil {
 		return
 	}
-	f := outputFile{path: path, write: write}
-	if path != "-" {
-		if slices.ContainsFunc(o.files, func(other outputFile) bool { return other.path == path }) {
-			o.err = fmt.Errorf("%s is used for two outputs; use different files", path)
-			return
-		}
-		if f.file, o.err = bench.CreateOutFile(path); o.err != nil {
-			return
-		}
+	if path == "-" {
+		o.files = append(o.files, outputFile{path: path, write: write})
+		return
 	}
-	o.files = append(o.files, f)
+
+	isTaken := slices.ContainsFunc(o.files, func(other outputFile) bool { return other.path == path })
+	if isTaken {
+		o.err = fmt.Errorf("%s is used for two outputs; use different files", path)
+		return
+	}
+
+	file, err := bench.CreateOutFile(path)
+	if err != nil {
+		o.err = err
+		return
+	}
+	o.files = append(o.files, outputFile{path: path, file: file, write: write})
 }
 
 // Err returns the first error from Add as a UsageError.

@@ -35,9 +35,15 @@ func StartProgress(to *os.File, label string, work int) *Progress {
 	if work == 0 || !term.IsTerminal(int(to.Fd())) {
 		return nil
 	}
+
 	p := &Progress{label: label, total: int64(work), quit: make(chan struct{})}
-	p.bar = progressbar.NewOptions64(p.total, progressbar.OptionSetWriter(to), progressbar.OptionSetDescription(label),
-		progressbar.OptionSetWidth(30), progressbar.OptionSetPredictTime(false), progressbar.OptionSetElapsedTime(false))
+	p.bar = progressbar.NewOptions64(p.total,
+		progressbar.OptionSetWriter(to),
+		progressbar.OptionSetDescription(label),
+		progressbar.OptionSetWidth(30),
+		progressbar.OptionSetPredictTime(false),
+		progressbar.OptionSetElapsedTime(false),
+	)
 	p.wg.Go(p.run)
 	return p
 }
@@ -45,20 +51,27 @@ func StartProgress(to *os.File, label string, work int) *Progress {
 // run redraws the bar until Stop.
 func (p *Progress) run() {
 	began := time.Now()
-	for next := time.After(progressDelay); ; next = time.After(redrawInterval) {
+	delay := progressDelay
+	for {
 		select {
-		case <-next:
+		case <-time.After(delay):
 		case <-p.quit:
 			return
 		}
-		done := p.done.Load()
-		p.mu.Lock()
-		if done > 0 {
-			p.bar.Describe(p.label + ", " + timeLeft(time.Since(began), done, p.total))
-		}
-		_ = p.bar.Set64(done) // drawing errors are harmless
-		p.mu.Unlock()
+		p.draw(time.Since(began))
+		delay = redrawInterval
 	}
+}
+
+func (p *Progress) draw(elapsed time.Duration) {
+	done := p.done.Load()
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if done > 0 {
+		p.bar.Describe(p.label + ", " + timeLeft(elapsed, done, p.total))
+	}
+	_ = p.bar.Set64(done) // drawing errors are harmless
 }
 
 // timeLeft formats the remaining time, assuming a constant rate.

@@ -13,10 +13,10 @@ func TestTimeLeft(t *testing.T) {
 		done, total int64
 		want        string
 	}{
-		{10 * time.Second, 25, 100, "30s left"},
-		{time.Minute, 1, 121, "2h0m0s left"},
-		{time.Minute, 1000, 1001, "1s left"},
-		{2100 * time.Millisecond, 1 << 50, 1 << 51, "2s left"},
+		{elapsed: 10 * time.Second, done: 25, total: 100, want: "30s left"},
+		{elapsed: time.Minute, done: 1, total: 121, want: "2h0m0s left"},
+		{elapsed: time.Minute, done: 1000, total: 1001, want: "1s left"},                   // never "0s left"
+		{elapsed: 2100 * time.Millisecond, done: 1 << 50, total: 1 << 51, want: "2s left"}, // would overflow an int64
 	} {
 		assert.Equal(t, c.want, timeLeft(c.elapsed, c.done, c.total))
 	}

@@ -12,16 +12,20 @@ func Suggestions(word string, names []string) []string {
 	if word == "" { // a prefix of every name
 		return nil
 	}
+
 	// Cobra exposes its edit-distance search only for subcommand names.
 	c := &cobra.Command{}
 	for _, name := range names {
 		c.AddCommand(&cobra.Command{Use: name, Run: func(*cobra.Command, []string) {}})
 	}
+
 	maxDistance := 2
 	if len(word) < 3 {
 		maxDistance = 1
 	}
-	for c.SuggestionsMinimumDistance = 1; c.SuggestionsMinimumDistance <= maxDistance; c.SuggestionsMinimumDistance++ {
+	// Widen the search step by step, so that only the closest names are returned.
+	for distance := 1; distance <= maxDistance; distance++ {
+		c.SuggestionsMinimumDistance = distance
 		if near := c.SuggestionsFor(word); len(near) > 0 {
 			return near
 		}

@@ -15,10 +15,11 @@ import (
 func Into[T any](to *T, parse func(string) (T, error)) func(string) error {
 	return func(text string) error {
 		v, err := parse(text)
-		if err == nil {
-			*to = v
+		if err != nil {
+			return err
 		}
-		return err
+		*to = v
+		return nil
 	}
 }
 
@@ -54,10 +55,13 @@ func Float(text string) (float64, error) {
 
 // Duration parses a Go duration or, like nccl-tests, an integer number of seconds.
 func Duration(text string) (time.Duration, error) {
-	d, err := time.ParseDuration(text)
-	if seconds, e := strconv.Atoi(text); e == nil && max(seconds, -seconds) <= math.MaxInt64/int(time.Second) {
+	const maxSeconds = math.MaxInt64 / int(time.Second) // more would overflow a Duration
+	seconds, err := strconv.Atoi(text)
+	if err == nil && max(seconds, -seconds) <= maxSeconds {
 		return time.Duration(seconds) * time.Second, nil
 	}
+
+	d, err := time.ParseDuration(text)
 	if err != nil {
 		return 0, errors.New("want a duration, such as 500ms, 30s or 5m")
 	}
@@ -86,8 +90,13 @@ func OneOf[T ~string](c Choice) func(string) (T, error) {
 
 // ListOf returns a parser for a comma-separated list of c's names, each converted by parse.
 func ListOf[T any](c Choice, parse func(string) (T, error)) func(string) ([]T, error) {
-	return func(text string) (values []T, err error) {
+	return func(text string) ([]T, error) {
 		names, err := c.List(text)
+		if err != nil {
+			return nil, err
+		}
+
+		var values []T
 		for _, name := range names {
 			v, err := parse(name)
 			if err != nil {
@@ -95,6 +104,6 @@ func ListOf[T any](c Choice, parse func(string) (T, error)) func(string) ([]T, e
 			}
 			values = append(values, v)
 		}
-		return values, err
+		return values, nil
 	}
 }
