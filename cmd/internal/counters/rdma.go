@@ -2,6 +2,7 @@ package counters
 
 import (
 	"net"
+	"slices"
 
 	"github.com/Mellanox/rdmamap"
 
@@ -12,18 +13,22 @@ import (
 func RDMA(ports []verbs.Port) Snapshot {
 	s := Snapshot{}
 	for _, p := range ports {
-		values := map[string]uint64{}
-		// Either directory may be missing: Soft-RoCE has only hw_counters, and old drivers have
-		// only counters.
-		for _, read := range []func(string, int) ([]rdmamap.RdmaStatEntry, error){rdmamap.GetRdmaSysfsStats, rdmamap.GetRdmaSysfsHwStats} {
-			entries, _ := read(p.Device, p.Number)
-			for _, e := range entries {
-				values[e.Name] = e.Value
-			}
-		}
-		s[p.String()] = values
+		s[p.String()] = portCounters(p)
 	}
 	return s
+}
+
+func portCounters(p verbs.Port) map[string]uint64 {
+	// Either directory may be missing: Soft-RoCE has only hw_counters, and old drivers have only
+	// counters.
+	standard, _ := rdmamap.GetRdmaSysfsStats(p.Device, p.Number)
+	hardware, _ := rdmamap.GetRdmaSysfsHwStats(p.Device, p.Number)
+
+	values := map[string]uint64{}
+	for _, e := range slices.Concat(standard, hardware) {
+		values[e.Name] = e.Value
+	}
+	return values
 }
 
 // Interface returns the network interface of p, such as "ens1f0" or "ib0", or "" if none is visible
@@ -32,10 +37,12 @@ func Interface(p verbs.Port) string {
 	if p.NetDevice != "" || len(rdmamap.GetPorts(p.Device)) > 1 { // rdmamap cannot distinguish ports
 		return p.NetDevice
 	}
+
+	const macAddressLen = 6 // InfiniBand addresses have 20 bytes
 	interfaces, _ := net.Interfaces()
 	for _, i := range interfaces {
-		const ethernet = 6 // MAC address length; InfiniBand addresses have 20 bytes
-		if (len(i.HardwareAddr) == ethernet) != p.Ethernet {
+		isEthernet := len(i.HardwareAddr) == macAddressLen
+		if isEthernet != p.Ethernet {
 			continue
 		}
 		if device, err := rdmamap.GetRdmaDeviceForNetdevice(i.Name); err == nil && device == p.Device {
