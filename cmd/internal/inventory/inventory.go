@@ -90,17 +90,20 @@ type File struct {
 func Read(names []string, stdin io.Reader) ([]File, error) {
 	files := make([]File, len(names))
 	for i, name := range names {
-		var err error
-		if files[i].Name = name; name == "-" {
-			files[i].Text, err = io.ReadAll(stdin)
-		} else {
-			files[i].Text, err = os.ReadFile(name)
-		}
+		text, err := readFile(name, stdin)
 		if err != nil {
 			return nil, err
 		}
+		files[i] = File{Name: name, Text: text}
 	}
 	return files, nil
+}
+
+func readFile(name string, stdin io.Reader) ([]byte, error) {
+	if name == "-" {
+		return io.ReadAll(stdin)
+	}
+	return os.ReadFile(name)
 }
 
 // Parse detects the format of each file and combines them into one cluster. It reads further files
@@ -112,13 +115,18 @@ func Parse(opts Options, files ...File) (*Cluster, error) {
 			return nil, fmt.Errorf("%s: %w", f.Name, err)
 		}
 	}
+
+	mixesFormats := (in.native != nil && len(files) > 1) || (in.kube != nil && in.slurm != nil)
 	switch {
-	case in.native != nil && len(files) > 1, in.kube != nil && in.slurm != nil:
+	case mixesFormats:
 		return nil, errors.New("cannot combine Kubernetes, Slurm and Ringo topologies")
 	case in.kube == nil && opts.Levels != nil:
 		return nil, errors.New("topology labels require a Kubernetes node list")
 	case in.slurm == nil && opts.Topology != "":
 		return nil, errors.New("a topology name requires Slurm's topology.yaml")
+	}
+
+	switch {
 	case in.native != nil:
 		return fromNative(in.native), nil
 	case in.slurm != nil:
@@ -142,10 +150,12 @@ func (in *input) slurmConfig() *slurmConfig {
 }
 
 func (in *input) add(f File) error {
-	f.Text = bytes.TrimPrefix(f.Text, []byte("\uFEFF"))
+	const byteOrderMark = "\uFEFF"
+	f.Text = bytes.TrimPrefix(f.Text, []byte(byteOrderMark))
 	if slurmSyntax.Match(f.Text) {
 		return in.slurmConfig().parseConf(f, 0)
 	}
+
 	documents, err := toJSON(f.Text)
 	if err != nil {
 		return err
@@ -161,25 +171,22 @@ func (in *input) add(f File) error {
 	return nil
 }
 
+// addDocument adds a JSON document, whose format it infers from the keys.
 func (in *input) addDocument(doc []byte) error {
 	if doc[0] == '[' {
-		var entries []struct{ Metadata json.RawMessage }
-		if json.Unmarshal(doc, &entries) != nil || len(entries) == 0 {
-			return ErrUnknownFormat
-		}
-		if entries[0].Metadata == nil {
-			return in.slurmConfig().parseYAML(doc)
-		}
-		return in.addKubernetes(doc)
+		return in.addArray(doc)
 	}
+
 	var keys struct{ Version, Items, Cluster, Metadata json.RawMessage }
-	switch err := json.Unmarshal(doc, &keys); {
-	case err != nil:
+	if err := json.Unmarshal(doc, &keys); err != nil {
+		return ErrUnknownFormat
+	}
+	switch {
 	case keys.Items != nil:
 		return in.addKubernetes(keys.Items)
 	case keys.Cluster != nil: // the configuration of k8s-cluster-simulator
 		return in.addKubernetes(keys.Cluster)
-	case keys.Metadata != nil:
+	case keys.Metadata != nil: // a single Kubernetes object
 		return in.addKubernetes(slices.Concat([]byte("["), doc, []byte("]")))
 	case keys.Version != nil:
 		return json.Unmarshal(doc, &in.native)
@@ -187,25 +194,44 @@ func (in *input) addDocument(doc []byte) error {
 	return ErrUnknownFormat
 }
 
+// addArray adds a JSON array of Kubernetes objects, which have metadata, or of Slurm topologies.
+func (in *input) addArray(doc []byte) error {
+	var entries []struct{ Metadata json.RawMessage }
+	if err := json.Unmarshal(doc, &entries); err != nil || len(entries) == 0 {
+		return ErrUnknownFormat
+	}
+	if entries[0].Metadata == nil {
+		return in.slurmConfig().parseYAML(doc)
+	}
+	return in.addKubernetes(doc)
+}
+
 // toJSON returns the JSON encoding of each nonempty document in a JSON or YAML file.
-func toJSON(text []byte) (documents [][]byte, err error) {
+func toJSON(text []byte) ([][]byte, error) {
 	if json.Valid(text) {
 		return [][]byte{bytes.TrimSpace(text)}, nil
 	}
-	for d := yaml.NewDecoder(bytes.NewReader(text)); ; {
-		var v any
-		if err := d.Decode(&v); errors.Is(err, io.EOF) {
+
+	var documents [][]byte
+	decoder := yaml.NewDecoder(bytes.NewReader(text))
+	for {
+		var value any
+		err := decoder.Decode(&value)
+		if errors.Is(err, io.EOF) {
 			return documents, nil
-		} else if err != nil {
-			return nil, err
 		}
-		doc, err := json.Marshal(v)
 		if err != nil {
 			return nil, err
 		}
-		if v != nil {
-			documents = append(documents, doc)
+		if value == nil {
+			continue
 		}
+
+		doc, err := json.Marshal(value)
+		if err != nil {
+			return nil, err
+		}
+		documents = append(documents, doc)
 	}
 }
 

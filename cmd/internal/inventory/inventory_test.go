@@ -15,12 +15,14 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// summary lists the selected nodes with their slots unless they have one, or returns the error.
+// summary parses texts and selects nodes. It lists them as LOCATION/NAME:SLOTS, without the number of
+// slots if that is 1, or returns the text of the error.
 func summary(opts Options, d Demand, texts ...string) string {
 	var files []File
 	for _, text := range texts {
 		files = append(files, File{"file", []byte(text)})
 	}
+
 	c, err := Parse(opts, files...)
 	if err != nil {
 		return err.Error()
@@ -29,9 +31,14 @@ func summary(opts Options, d Demand, texts ...string) string {
 	if err != nil {
 		return err.Error()
 	}
+
 	var words []string
 	for _, n := range s.Topology.Nodes() {
-		words = append(words, strings.TrimSuffix(fmt.Sprint(path.Join(n.Location, n.Name), ":", n.Slots), ":1"))
+		word := path.Join(n.Location, n.Name)
+		if n.Slots != 1 {
+			word += fmt.Sprintf(":%d", n.Slots)
+		}
+		words = append(words, word)
 	}
 	if s.Fabric != "" {
 		words = append(words, "fabric="+s.Fabric)
@@ -80,22 +87,36 @@ items:
 )
 
 var slurmTopologies = []struct{ text, want string }{
+	// A root that contains all nodes is omitted. Without one, the leaves are separate fabrics.
 	{twoLeaves + "switchname=top switches=a,b LinkSpeed=9 # root", "a/n1 b/n2"},
 	{twoLeaves, "a/n1 b/n2 fabric=rack"},
+
+	// Two roots share leaves; the larger one keeps them.
 	{twoLeaves + "SwitchName=s Switches=a,b\nSwitchName=t Switches=b,a", "a/n1 b/n2"},
 	{twoLeaves + "SwitchName=s Switches=a\nSwitchName=t Switches=a,b", "a/n1 b/n2"},
+
+	// A leaf stands in for the levels at which it has no switch above it.
 	{twoLeaves + "SwitchName=s Switches=a,b\nSwitchName=c Nodes=n3", "s/a/n1 s/b/n2 c/c/n3 fabric=block"},
 	{twoLeaves + "SwitchName=s Switches=a\nSwitchName=t Switches=s,b", "s/a/n1 b/b/n2"},
+
+	// scontrol repeats the nodes of the leaves, and a node on two leaves stays on the first.
 	{twoLeaves + "SwitchName=s Level=1 Nodes=n[1-2] Switches=a,b", "a/n1 b/n2"},
 	{"SwitchName=a Nodes=n[1-2]\nSwitchName=b Nodes=n[2-3]", "a/n1 a/n2 b/n3 fabric=rack"},
+
+	// Details of the syntax.
 	{"# x\r\nSwitchName=a:1 \\\r\n Nodes=\"n[08-09]\"\r\nSwitchName=empty\r\n", "a_3a1/n08 a_3a1/n09"},
 	{twoLeaves + "TopologyParam = TopoOptional", "a/n1 b/n2"},
 	{"SwitchName= a Switches= Nodes = n1", "a/n1"},
+
+	// A larger block is named after its first base block.
 	{threeBlocks + "BlockSizes=1", "a/n1 b/n2 c/n3"},
 	{threeBlocks + "BlockSizes=1,2,8", "a/a/n1 a/b/n2 c/c/n3"},
 	{threeBlocks, "a/a/n1 a/b/n2 c/c/n3"},
+
 	{topologyYAML, "l1/n1 l2/n2"},
 	{threeBlocks + "DownNodes=n3 State=DRAIN Reason=\"bad fan\" # CPUTot=8", "a/n1 b/n2"},
+
+	// A node's Topology parameter moves it, and creates the missing switches.
 	{threeBlocks + "NodeName=n1,d Topology=other:a,default:b", "b/n1 b/d"},
 	{"SwitchName=top\nNodeName=d1 Topology=default:top:a\nNodeName=d2 Topology=default:top:b", "a/d1 b/d2"},
 }
@@ -131,7 +152,10 @@ func TestInvalidInput(t *testing.T) {
 }
 
 func TestSlurmNodes(t *testing.T) {
-	cpu, gpu := Demand{Resources: Resources{CPU: 1}}, Demand{Resources: Resources{"nvidia.com/gpu": 1}}
+	cpu := Demand{Resources: Resources{CPU: 1}}
+	gpu := Demand{Resources: Resources{"nvidia.com/gpu": 1}}
+
+	// In slurmConf, each node has 8 CPUs, n1 has 4 GPUs, and n3 is drained.
 	assert.Equal(t, "l1/n1:4", summary(Options{}, gpu, topologyYAML, slurmConf))
 	assert.Equal(t, "l2/n2:8", summary(Options{DefaultPartition: true}, cpu, topologyYAML, slurmConf))
 	assert.Equal(t, "x/n1:8", summary(Options{Partition: "gpu"}, cpu, slurmConf, topologyYAML))
@@ -143,8 +167,10 @@ func TestSlurmNodes(t *testing.T) {
 		"NodeName=n2\n   CPUAlloc=0 CPUTot=4\n   Gres=gpu:2\n   State=IDLE+DRAIN\n   Partitions=q\n"
 	assert.Equal(t, "n1:2", summary(Options{Partition: "q"}, gpu, scontrol))
 	assert.Equal(t, `unknown partition "x"; available: p, q`, summary(Options{Partition: "q,x"}, gpu, scontrol))
+
 	const partitions = "PartitionName=q\n   AllocNodes=ALL Default=YES\n   Nodes=n2\n   State=UP TotalCPUs=8\n"
 	assert.Equal(t, "b/n2", summary(Options{DefaultPartition: true}, gpu, twoLeaves, partitions))
+
 	oneLine := strings.ReplaceAll(scontrol, "\n   ", " ")
 	assert.Equal(t, "n1:2", summary(Options{Partition: "q"}, gpu, oneLine))
 
@@ -160,7 +186,10 @@ func TestPodDemand(t *testing.T) {
 		affinity = anywhere + "affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [%s]}}}"
 		twoCPUs  = "resources: {requests: {cpu: 2}, limits: {cpu: 9}}"
 	)
-	for _, c := range [][2]string{
+
+	// Of the usable nodes, a and b have 8 GPUs, 7.91 CPUs, 64 GiB and room for 6 pods. The taint of a
+	// needs an explicit toleration, whereas requesting a GPU tolerates that of b.
+	cases := []struct{ spec, want string }{
 		{gpu, "b:4"},
 		{anywhere, "a:4 b:4"},
 		{gpu + "tolerations: [{key: sku, value: gpu}]", "a:4 b:4"},
@@ -177,12 +206,16 @@ func TestPodDemand(t *testing.T) {
 		{"hostNetwork: yes\ncontainers: [{ports: [{containerPort: 80}], " + twoCPUs + "}]", "cpu"},
 		{gpu + "overhead: {example.com/nic: 1}", "no node can run the job: cordoned (1), insufficient example.com/nic (2), " +
 			"not ready (1), untolerated taint sku=gpu:NoSchedule (1)"},
-	} {
-		docs, err := toJSON([]byte(c[0]))
+	}
+
+	for _, c := range cases {
+		docs, err := toJSON([]byte(c.spec))
 		require.NoError(t, err)
 		var p Pod
 		require.NoError(t, json.Unmarshal(docs[0], &p.Spec))
-		assert.Equal(t, c[1], summary(Options{}, p.WithResourceTolerations().Demand(), nodeList), c[0])
+
+		demand := p.WithResourceTolerations().Demand()
+		assert.Equal(t, c.want, summary(Options{}, demand, nodeList), c.spec)
 	}
 }
 
@@ -191,6 +224,8 @@ func TestFreeSlots(t *testing.T) {
 	require.NoError(t, err)
 	s, err := c.Select(Demand{Ranks: 2, Resources: Resources{GPU: 2}})
 	require.NoError(t, err)
+
+	// The running pod takes 3 of the 8 GPUs of b, which leaves room for two units of two ranks.
 	assert.Equal(t, []int{8, 4}, s.Free)
 }
 
@@ -201,6 +236,7 @@ func TestPartialLabels(t *testing.T) {
 - metadata: {name: c, labels: &rack {<<: *zone, fabric.topograph.run/tier-0: r, row: "7"}}
 - metadata: {name: d, labels: *rack}`
 	assert.Equal(t, "none-none-a/none-a/a s/none-b/b none-r/r/c none-r/r/d", summary(Options{}, Demand{}, list))
+
 	custom := func(label string) string {
 		return summary(Options{Levels: []placement.Level{{Name: "row", Label: label}}}, Demand{}, list)
 	}

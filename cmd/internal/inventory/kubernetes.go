@@ -34,12 +34,52 @@ type kubeObject struct {
 	}
 }
 
+// isNode reports whether o is a Node. Without a kind, the containers give away a Pod.
+func (o *kubeObject) isNode() bool {
+	return (o.Kind == "Node" || o.Kind == "") && o.Spec.Containers == nil
+}
+
+// node converts a Node object.
+func (o *kubeObject) node() *Node {
+	labels := o.Metadata.Labels
+	n := &Node{
+		Name:      o.Metadata.Name,
+		Labels:    labels,
+		Taints:    o.Spec.Taints,
+		Resources: Resources{},
+		Used:      Resources{},
+	}
+
+	maps.Copy(n.Resources, o.Status.Allocatable)
+	if len(n.Resources) == 0 {
+		maps.Copy(n.Resources, o.Status.Capacity)
+	}
+	n.Resources[GPU] = float64(n.Resources.GPUs())
+	n.GPUType = cmp.Or(
+		labels["nvidia.com/gpu.product"],
+		labels["amd.com/gpu.product-name"],
+		labels["cloud.google.com/gke-accelerator"],
+		labels["k8s.amazonaws.com/accelerator"],
+	)
+
+	for _, condition := range o.Status.Conditions {
+		if condition.Type == "Ready" && condition.Status != "True" {
+			n.Unavailable = "not ready"
+		}
+	}
+	if o.Spec.Unschedulable {
+		n.Unavailable = "cordoned"
+	}
+	return n
+}
+
 // addKubernetes adds a JSON array of objects.
 func (in *input) addKubernetes(list []byte) error {
 	var items []json.RawMessage
 	if err := json.Unmarshal(list, &items); err != nil {
 		return fmt.Errorf("want a list of nodes: %w", err)
 	}
+
 	for i, item := range items {
 		var o kubeObject
 		if err := json.Unmarshal(item, &o); err != nil {
@@ -50,15 +90,18 @@ func (in *input) addKubernetes(list []byte) error {
 	return nil
 }
 
+// fromKubernetes returns the cluster of the nodes among objects. The pods among them count as Used.
 func fromKubernetes(objects []kubeObject, levels []placement.Level) (*Cluster, error) {
 	c := &Cluster{Format: Kubernetes, levels: levels}
 	byName := map[string]*Node{}
 	for _, o := range objects {
-		if cmp.Or(o.Kind, "Node") != "Node" || o.Spec.Containers != nil {
+		if !o.isNode() {
 			continue
 		}
 		n := o.node()
-		c.Nodes, byName[n.Name] = append(c.Nodes, n), n
+		c.Nodes = append(c.Nodes, n)
+		byName[n.Name] = n
+
 		var minor int
 		if _, err := fmt.Sscanf(o.Status.NodeInfo.KubeletVersion, "v1.%d", &minor); err == nil {
 			c.Minor = max(c.Minor, minor)
@@ -67,12 +110,16 @@ func fromKubernetes(objects []kubeObject, levels []placement.Level) (*Cluster, e
 	if len(c.Nodes) == 0 {
 		return nil, errors.New("the list has no nodes; check the output of kubectl get nodes -o json")
 	}
+
 	for _, o := range objects {
-		if n := byName[o.Spec.NodeName]; n != nil && o.Status.Phase != "Succeeded" && o.Status.Phase != "Failed" {
+		n := byName[o.Spec.NodeName] // nil unless o is a pod on one of the nodes
+		finished := o.Status.Phase == "Succeeded" || o.Status.Phase == "Failed"
+		if n != nil && !finished {
 			n.Used.Add(o.Spec.Requests(), 1)
 			n.Used[GPU] = float64(n.Used.GPUs())
 		}
 	}
+
 	for _, l := range levels {
 		if err := c.CheckLabel(l.Label); err != nil {
 			return nil, err
@@ -90,28 +137,9 @@ func (c *Cluster) CheckLabel(key string) error {
 		}
 		maps.Copy(all, n.Labels)
 	}
-	return fmt.Errorf("no node has the label %s; available labels: %s", key, strings.Join(slices.Sorted(maps.Keys(all)), ", "))
-}
 
-func (o *kubeObject) node() *Node {
-	labels := o.Metadata.Labels
-	n := &Node{Name: o.Metadata.Name, Labels: labels, Taints: o.Spec.Taints, Resources: Resources{}, Used: Resources{}}
-	maps.Copy(n.Resources, o.Status.Allocatable)
-	if len(n.Resources) == 0 {
-		maps.Copy(n.Resources, o.Status.Capacity)
-	}
-	n.Resources[GPU] = float64(n.Resources.GPUs())
-	n.GPUType = cmp.Or(labels["nvidia.com/gpu.product"], labels["amd.com/gpu.product-name"],
-		labels["cloud.google.com/gke-accelerator"], labels["k8s.amazonaws.com/accelerator"])
-	for _, condition := range o.Status.Conditions {
-		if condition.Type == "Ready" && condition.Status != "True" {
-			n.Unavailable = "not ready"
-		}
-	}
-	if o.Spec.Unschedulable {
-		n.Unavailable = "cordoned"
-	}
-	return n
+	available := slices.Sorted(maps.Keys(all))
+	return fmt.Errorf("no node has the label %s; available labels: %s", key, strings.Join(available, ", "))
 }
 
 // labelHierarchy returns the levels, which it infers if they are nil, and each node's domains. If a
@@ -124,11 +152,16 @@ func labelHierarchy(nodes []*Node, levels []placement.Level) ([]placement.Level,
 		}
 		levels = placement.LevelsFromLabels(labels)
 	}
+
 	domains := make([][]string, len(nodes))
 	for i, n := range nodes {
 		domain := n.Name
 		for _, l := range levels {
-			domain = cmp.Or(n.Labels[l.Label], "none-"+domain)
+			if label := n.Labels[l.Label]; label != "" {
+				domain = label
+			} else {
+				domain = "none-" + domain
+			}
 			domains[i] = append(domains[i], domain)
 		}
 	}
@@ -136,7 +169,8 @@ func labelHierarchy(nodes []*Node, levels []placement.Level) ([]placement.Level,
 }
 
 // ParseLevels parses a list of LEVEL=LABEL pairs.
-func ParseLevels(text string) (levels []placement.Level, err error) {
+func ParseLevels(text string) ([]placement.Level, error) {
+	var levels []placement.Level
 	for word := range strings.SplitSeq(text, ",") {
 		name, label, found := strings.Cut(word, "=")
 		if !found || name == "" || label == "" {

@@ -68,11 +68,14 @@ func (r Requirements) Effective() Resources {
 
 // Requests returns the resources that the scheduler reserves for the pod.
 func (s *PodSpec) Requests() Resources {
-	running, peak := Resources{pods: 1}, Resources{}
+	// Init containers run one after the other, each next to the sidecars that started before it. The
+	// sidecars then keep running next to the regular containers.
+	running := Resources{pods: 1}
+	initPeak := Resources{}
 	for _, c := range s.InitContainers {
 		requests := c.Resources.Effective()
 		for name, amount := range requests {
-			peak[name] = max(peak[name], running[name]+amount)
+			initPeak[name] = max(initPeak[name], running[name]+amount)
 		}
 		if c.RestartPolicy == "Always" { // a sidecar
 			running.Add(requests, 1)
@@ -81,10 +84,16 @@ func (s *PodSpec) Requests() Resources {
 	for _, c := range s.Containers {
 		running.Add(c.Resources.Effective(), 1)
 	}
-	for name, amount := range peak {
+
+	// The pod needs the larger amount of the two phases.
+	for name, amount := range initPeak {
 		running[name] = max(running[name], amount)
 	}
-	total := Requirements{Requests: running, Limits: s.Resources.Limits}.Effective()
+
+	// The pod's own requests override those of its containers, which override its own limits.
+	total := Resources{}
+	maps.Copy(total, s.Resources.Limits)
+	maps.Copy(total, running)
 	maps.Copy(total, s.Resources.Requests)
 	total.Add(s.Overhead, 1)
 	return total
@@ -93,36 +102,37 @@ func (s *PodSpec) Requests() Resources {
 // Demand returns the pod's demand, for one rank.
 func (p *Pod) Demand() Demand {
 	d := Demand{Resources: p.Spec.Requests(), Reject: p.Spec.reject}
-	if slices.ContainsFunc(p.Spec.Affinity.PodAntiAffinity.Required, p.excludesItself) {
+	hasAntiAffinity := slices.ContainsFunc(p.Spec.Affinity.PodAntiAffinity.Required, p.excludesItself)
+	if hasAntiAffinity || p.Spec.usesHostPort() {
 		d.MaxPerNode = 1
-	}
-	for _, c := range p.Spec.Containers {
-		for _, port := range c.Ports {
-			if port.HostPort != 0 || bool(p.Spec.HostNetwork) {
-				d.MaxPerNode = 1
-			}
-		}
 	}
 	return d
 }
 
+// excludesItself reports whether the anti-affinity term t keeps copies of p on different nodes.
 func (p *Pod) excludesItself(t affinityTerm) bool {
-	return t.TopologyKey == hostnameLabel && t.LabelSelector != nil && t.LabelSelector.matches("", p.Metadata.Labels)
+	if t.TopologyKey != hostnameLabel || t.LabelSelector == nil {
+		return false
+	}
+	return t.LabelSelector.matches("", p.Metadata.Labels)
 }
 
 // Unmodeled names the pod's scheduling constraints that [Pod.Demand] does not fully reflect.
-func (p *Pod) Unmodeled() (names []string) {
-	for name, count := range map[string]int{
-		"resourceClaims":            len(p.Spec.ResourceClaims),
-		"schedulingGates":           len(p.Spec.SchedulingGates),
-		"topologySpreadConstraints": len(p.Spec.TopologySpreadConstraints),
-		"affinity to other pods":    len(p.Spec.Affinity.PodAffinity.Required) + len(p.Spec.Affinity.PodAntiAffinity.Required),
-	} {
-		if count > 0 {
-			names = append(names, name)
-		}
+func (p *Pod) Unmodeled() []string {
+	var names []string
+	affinity := &p.Spec.Affinity
+	if len(affinity.PodAffinity.Required) > 0 || len(affinity.PodAntiAffinity.Required) > 0 {
+		names = append(names, "affinity to other pods")
 	}
-	slices.Sort(names)
+	if len(p.Spec.ResourceClaims) > 0 {
+		names = append(names, "resourceClaims")
+	}
+	if len(p.Spec.SchedulingGates) > 0 {
+		names = append(names, "schedulingGates")
+	}
+	if len(p.Spec.TopologySpreadConstraints) > 0 {
+		names = append(names, "topologySpreadConstraints")
+	}
 	return names
 }
 
@@ -130,34 +140,66 @@ func (p *Pod) Unmodeled() (names []string) {
 // resources that it requests, as the ExtendedResourceToleration admission plugin arranges.
 func (p *Pod) WithResourceTolerations() *Pod {
 	admitted := *p
+	admitted.Spec.Tolerations = slices.Clip(p.Spec.Tolerations) // so that append leaves p's array alone
 	for name := range p.Spec.Requests() {
-		if strings.Contains(name, "/") {
-			admitted.Spec.Tolerations = append(slices.Clip(admitted.Spec.Tolerations),
-				toleration{Key: name, Operator: "Exists", Effect: "NoSchedule"})
+		isExtended := strings.Contains(name, "/")
+		if isExtended {
+			added := toleration{Key: name, Operator: "Exists", Effect: "NoSchedule"}
+			admitted.Spec.Tolerations = append(admitted.Spec.Tolerations, added)
 		}
 	}
 	return &admitted
 }
 
+// usesHostPort reports whether the pod occupies a port of its node, which a copy of it then cannot.
+func (s *PodSpec) usesHostPort() bool {
+	for _, c := range s.Containers {
+		for _, port := range c.Ports {
+			if port.HostPort != 0 || bool(s.HostNetwork) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// reject implements [Demand.Reject].
 func (s *PodSpec) reject(n *Node) string {
 	if s.NodeName != "" && s.NodeName != n.Name {
 		return "nodeName does not match"
 	}
-	if !(selector{MatchLabels: s.NodeSelector}).matches(n.Name, n.Labels) {
+	nodeSelector := selector{MatchLabels: s.NodeSelector}
+	if !nodeSelector.matches(n.Name, n.Labels) {
 		return "nodeSelector does not match"
 	}
-	matches := func(term selector) bool {
-		return len(term.MatchExpressions)+len(term.MatchFields) > 0 && term.matches(n.Name, n.Labels)
-	}
-	if required := s.Affinity.NodeAffinity.Required; required != nil && !slices.ContainsFunc(required.NodeSelectorTerms, matches) {
+	if !s.matchesNodeAffinity(n) {
 		return "node affinity does not match"
 	}
+
 	for _, t := range n.Taints {
 		if t.Effect != "PreferNoSchedule" && !slices.ContainsFunc(s.Tolerations, t.toleratedBy) {
-			return "untolerated taint " + strings.TrimSuffix(t.Key+"="+t.Value, "=") + ":" + t.Effect
+			keyAndValue := strings.TrimSuffix(t.Key+"="+t.Value, "=")
+			return "untolerated taint " + keyAndValue + ":" + t.Effect
 		}
 	}
 	return ""
+}
+
+// matchesNodeAffinity reports whether n satisfies the required node affinity, if there is one. One
+// matching term suffices, but an empty term matches no node.
+func (s *PodSpec) matchesNodeAffinity(n *Node) bool {
+	required := s.Affinity.NodeAffinity.Required
+	if required == nil {
+		return true
+	}
+
+	for _, term := range required.NodeSelectorTerms {
+		isEmpty := len(term.MatchExpressions) == 0 && len(term.MatchFields) == 0
+		if !isEmpty && term.matches(n.Name, n.Labels) {
+			return true
+		}
+	}
+	return false
 }
 
 // Taint is a Kubernetes node taint.
@@ -166,13 +208,19 @@ type Taint struct{ Key, Value, Effect string }
 type toleration struct{ Key, Operator, Value, Effect string }
 
 func (t Taint) toleratedBy(o toleration) bool {
-	switch {
-	case o.Effect != "" && o.Effect != t.Effect, o.Key != "" && o.Key != t.Key:
+	// An empty effect or key matches all.
+	effectMatches := o.Effect == "" || o.Effect == t.Effect
+	keyMatches := o.Key == "" || o.Key == t.Key
+	if !effectMatches || !keyMatches {
 		return false
-	case o.Operator == "" || o.Operator == "Equal":
+	}
+	if o.Operator == "" || o.Operator == "Equal" {
 		return o.Value == t.Value
 	}
-	return expression{t.Key, o.Operator, []string{o.Value}}.matches(map[string]string{t.Key: t.Value})
+
+	// Exists, Gt and Lt mean the same as in a selector, with the taint as the only label.
+	e := expression{Key: t.Key, Operator: o.Operator, Values: []string{o.Value}}
+	return e.matches(map[string]string{t.Key: t.Value})
 }
 
 type affinityTerm struct {
@@ -186,16 +234,24 @@ type selector struct {
 	MatchExpressions, MatchFields []expression
 }
 
+// matches reports whether the object with the given name and labels meets all conditions of s.
 func (s selector) matches(name string, labels map[string]string) bool {
 	for key, want := range s.MatchLabels {
 		if value, ok := labels[key]; !ok || value != want {
 			return false
 		}
 	}
-	all := func(list []expression, values map[string]string) bool {
-		return !slices.ContainsFunc(list, func(e expression) bool { return !e.matches(values) })
+	fields := map[string]string{"metadata.name": name}
+	return allMatch(s.MatchExpressions, labels) && allMatch(s.MatchFields, fields)
+}
+
+func allMatch(expressions []expression, values map[string]string) bool {
+	for _, e := range expressions {
+		if !e.matches(values) {
+			return false
+		}
 	}
-	return all(s.MatchExpressions, labels) && all(s.MatchFields, map[string]string{"metadata.name": name})
+	return true
 }
 
 type expression struct {
@@ -214,8 +270,22 @@ func (e expression) matches(labels map[string]string) bool {
 		return exists
 	case "DoesNotExist":
 		return !exists
+	case "Gt":
+		number, bound, ok := e.integerOperands(value)
+		return ok && number > bound
+	case "Lt":
+		number, bound, ok := e.integerOperands(value)
+		return ok && number < bound
 	}
-	number, err := strconv.Atoi(value)
-	bound, boundErr := strconv.Atoi(strings.Join(e.Values, ","))
-	return err == nil && boundErr == nil && (e.Operator == "Gt" && number > bound || e.Operator == "Lt" && number < bound)
+	return false
+}
+
+// integerOperands parses the value of a label and the only value of e.
+func (e expression) integerOperands(value string) (number, bound int, ok bool) {
+	if len(e.Values) != 1 {
+		return 0, 0, false
+	}
+	number, numberErr := strconv.Atoi(value)
+	bound, boundErr := strconv.Atoi(e.Values[0])
+	return number, bound, numberErr == nil && boundErr == nil
 }

@@ -24,7 +24,8 @@ const (
 func IsGPU(name string) bool { return strings.HasSuffix(name, "/gpu") }
 
 // GPUs returns the sum of the vendors' GPU resources.
-func (r Resources) GPUs() (count int) {
+func (r Resources) GPUs() int {
+	count := 0
 	for name, amount := range r {
 		if IsGPU(name) {
 			count += int(min(amount, maxUnits))
@@ -46,6 +47,7 @@ func (r *Resources) UnmarshalJSON(text []byte) error {
 	if err := json.Unmarshal(text, &quantities); err != nil {
 		return err
 	}
+
 	*r = Resources{}
 	for name, q := range quantities {
 		amount, ok := parseQuantity(strings.Trim(string(q), `"`))
@@ -71,7 +73,11 @@ func parseQuantity(text string) (amount float64, ok bool) {
 	if m == nil {
 		return 0, false
 	}
+
 	number, err := strconv.ParseFloat(m[1], 64)
-	unit, ok := quantityUnits[m[2]]
-	return min(number*unit, math.MaxInt64), ok && err == nil
+	unit, isUnit := quantityUnits[m[2]]
+	if err != nil || !isUnit {
+		return 0, false
+	}
+	return min(number*unit, math.MaxInt64), true
 }

@@ -1,7 +1,6 @@
 package inventory
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"math"
@@ -32,29 +31,50 @@ const maxUnits = 1 << 20
 // Fit returns how many units fit on n next to the used resources. If none does, it also returns the
 // reason. A node whose resources are all unknown holds MaxPerNode units, or else one.
 func (c *Cluster) Fit(n *Node, d Demand, used Resources) (units int, reason string) {
-	if reason = n.Unavailable; reason == "" && d.Reject != nil {
-		reason = d.Reject(n)
+	if n.Unavailable != "" {
+		return 0, n.Unavailable
 	}
-	if reason != "" {
-		return 0, reason
+	if d.Reject != nil {
+		if reason := d.Reject(n); reason != "" {
+			return 0, reason
+		}
 	}
-	units = d.MaxPerNode
+
+	units = d.MaxPerNode // 0 as long as nothing limits it
 	for _, name := range slices.Sorted(maps.Keys(d.Resources)) {
 		want := d.Resources[name]
 		if c.Format != Kubernetes && IsGPU(name) {
-			name = GPU
+			name = GPU // only Kubernetes distinguishes vendors
 		}
-		have, known := n.Resources[name]
-		if want == 0 || !known && (c.Format != Kubernetes || name == pods) {
+		have, known := c.amount(n, name)
+		if want == 0 || !known {
 			continue
 		}
-		fit := int(min(math.Floor(max(have-used[name], 0)/want+1e-9), maxUnits))
+
+		fit := timesFitting(want, have-used[name])
 		if fit == 0 {
 			return 0, "insufficient " + name
 		}
-		units = min(cmp.Or(units, fit), fit)
+		if units == 0 || fit < units {
+			units = fit
+		}
 	}
 	return max(units, 1), ""
+}
+
+// amount returns how much of a resource n has, and whether that is known. A Kubernetes node has none
+// of a resource that it does not list, except that the number of pods is then not limited.
+func (c *Cluster) amount(n *Node, resource string) (amount float64, known bool) {
+	amount, listed := n.Resources[resource]
+	missingMeansNone := c.Format == Kubernetes && resource != pods
+	return amount, listed || missingMeansNone
+}
+
+// timesFitting returns how many times want fits in free, which may be negative.
+func timesFitting(want, free float64) int {
+	const tolerance = 1e-9 // 0.3 / 0.1 is slightly less than 3 in floating point
+	times := math.Floor(max(free, 0)/want + tolerance)
+	return int(min(times, maxUnits))
 }
 
 // Selection is the part of a cluster that can run a job.
@@ -83,11 +103,12 @@ func (r Reasons) String() string {
 
 // Select returns the nodes that satisfy d. If there is none, the error gives the reasons.
 func (c *Cluster) Select(d Demand) (*Selection, error) {
-	s := &Selection{Excluded: Reasons{}}
-	ranks := max(d.Ranks, 1)
+	d.Ranks = max(d.Ranks, 1)
 	if c.Format == Native { // slots are ranks, whatever they request
-		d.Resources = Resources{GPU: float64(ranks)}
+		d.Resources = Resources{GPU: float64(d.Ranks)}
 	}
+
+	s := &Selection{Excluded: Reasons{}}
 	var nodes []placement.Node
 	for _, n := range c.Nodes {
 		units, reason := c.Fit(n, d, nil)
@@ -95,62 +116,101 @@ func (c *Cluster) Select(d Demand) (*Selection, error) {
 			s.Excluded[reason]++
 			continue
 		}
-		free, _ := c.Fit(n, d, n.Used)
-		if d.Slots > 0 {
-			if free == units {
-				free = d.Slots
-			}
-			units = d.Slots / ranks
-		}
-		nodes = append(nodes, placement.Node{Name: n.Name, Slots: units * ranks, NICs: n.nics})
-		s.Nodes, s.Free = append(s.Nodes, n), append(s.Free, min(free, units)*ranks)
+		freeUnits, _ := c.Fit(n, d, n.Used)
+		slots, freeSlots := d.slots(units, freeUnits)
+		nodes = append(nodes, placement.Node{Name: n.Name, Slots: slots, NICs: n.nics})
+		s.Nodes = append(s.Nodes, n)
+		s.Free = append(s.Free, freeSlots)
 	}
 	if len(nodes) == 0 {
 		return nil, fmt.Errorf("no node can run the job: %v", s.Excluded)
 	}
+
 	levels, domains := c.hierarchy(s.Nodes)
+	depth := len(levels) - 2 // a location names neither the node nor the cluster
 	for i := range nodes {
-		path := slices.Clone(domains[i][:len(levels)-2])
-		slices.Reverse(path)
-		nodes[i].Location = strings.Join(path, "/")
+		nodes[i].Location = location(domains[i][:depth])
 	}
-	if top := len(c.levels) - 1; c.Format == SlurmTree && !c.spanFabrics && !sameDomain(domains, top) {
+
+	// Slurm does not let a job span trees that have no switch in common.
+	top := len(c.levels) - 1
+	if c.Format == SlurmTree && !c.spanFabrics && !sameDomain(domains, top) {
 		s.Fabric = c.levels[top].Name
 	}
+
 	var err error
 	s.Topology, err = placement.NewTopology(levels, nodes)
 	return s, err
 }
 
+// slots converts the units that fit on a node, in total and next to its pods, to numbers of ranks.
+// d.Ranks must be positive.
+func (d Demand) slots(units, freeUnits int) (total, free int) {
+	if d.Slots > 0 {
+		allFree := freeUnits == units
+		units = d.Slots / d.Ranks
+		if allFree {
+			freeUnits = units
+		}
+	}
+	return units * d.Ranks, min(freeUnits, units) * d.Ranks
+}
+
+// location returns the path, such as "spine/leaf", of domains that are listed innermost first.
+func location(domains []string) string {
+	path := slices.Clone(domains)
+	slices.Reverse(path)
+	return strings.Join(path, "/")
+}
+
 // hierarchy returns all levels and the domains of each node, innermost first. It omits the zones,
 // regions and upper switches that contain all nodes.
 func (c *Cluster) hierarchy(nodes []*Node) (levels []placement.Level, domains [][]string) {
-	between, nodeLabel := c.levels, ""
-	optional := func(level int) bool { return level > 0 }
+	between := c.levels // the levels between node and cluster
+	nodeLevel := placement.Level{Name: "node"}
 	if c.Format == Kubernetes {
 		between, domains = labelHierarchy(nodes, c.levels)
-		nodeLabel = hostnameLabel
-		optional = func(level int) bool {
-			return c.levels == nil && strings.HasPrefix(between[level].Label, "topology.kubernetes.io/")
-		}
+		nodeLevel.Label = hostnameLabel
 	} else {
 		for _, n := range nodes {
 			domains = append(domains, n.domains)
 		}
 	}
-	if c.Format == Native {
+	if c.Format == Native { // its levels are complete and have their costs
 		return c.levels, domains
 	}
-	for top := len(between) - 1; top >= 0 && optional(top) && sameDomain(domains, top); top-- {
+
+	for len(between) > 0 {
+		top := len(between) - 1
+		if !c.mayOmit(between[top], top) || !sameDomain(domains, top) {
+			break
+		}
 		between = between[:top]
 	}
-	levels = slices.Concat([]placement.Level{{Name: "node", Label: nodeLabel}}, between, []placement.Level{{Name: "cluster"}})
+
+	levels = slices.Concat([]placement.Level{nodeLevel}, between, []placement.Level{{Name: "cluster"}})
 	placement.SetDefaultCosts(levels)
 	return levels, domains
 }
 
+// mayOmit reports whether a level is an inferred zone or region, or a Slurm level above the lowest,
+// which has height 0.
+func (c *Cluster) mayOmit(level placement.Level, height int) bool {
+	if c.Format != Kubernetes {
+		return height > 0
+	}
+	inferred := c.levels == nil
+	return inferred && strings.HasPrefix(level.Label, "topology.kubernetes.io/")
+}
+
+// sameDomain reports whether all nodes, whose domains are given, are in one domain at level.
 func sameDomain(domains [][]string, level int) bool {
-	return !slices.ContainsFunc(domains, func(d []string) bool { return d[level] != domains[0][level] })
+	for _, ofNode := range domains {
+		if ofNode[level] != domains[0][level] {
+			return false
+		}
+	}
+	return true
 }
 
 func fromNative(t *placement.Topology) *Cluster {
@@ -158,7 +218,12 @@ func fromNative(t *placement.Topology) *Cluster {
 	for _, n := range t.Nodes() {
 		domains := strings.Split(n.Location, "/")
 		slices.Reverse(domains)
-		c.Nodes = append(c.Nodes, &Node{Name: n.Name, Resources: Resources{GPU: float64(n.Slots)}, domains: domains, nics: n.NICs})
+		c.Nodes = append(c.Nodes, &Node{
+			Name:      n.Name,
+			Resources: Resources{GPU: float64(n.Slots)},
+			domains:   domains,
+			nics:      n.NICs,
+		})
 	}
 	return c
 }

@@ -53,8 +53,10 @@ type slurmConfig struct {
 
 func newSlurmConfig() *slurmConfig {
 	return &slurmConfig{
-		memberOf: map[string][]string{}, downStates: map[string]string{},
-		nodeSets: map[string]record{}, defaults: map[string]record{},
+		memberOf:   map[string][]string{},
+		downStates: map[string]string{},
+		nodeSets:   map[string]record{},
+		defaults:   map[string]record{},
 	}
 }
 
@@ -67,8 +69,10 @@ func (s *slurmConfig) expand(list string) ([]string, error) {
 	if strings.Contains(list, "{") {
 		return nil, fmt.Errorf("host list functions such as %s are not supported; use the output of scontrol show nodes", list)
 	}
+
 	names, err := hostlist.Expand(strings.Join(parts, ","))
-	if s.names += len(names); s.names > maxNames {
+	s.names += len(names)
+	if s.names > maxNames {
 		return nil, fmt.Errorf("the host lists have more than %d names", maxNames)
 	}
 	return names, err
@@ -80,26 +84,35 @@ type statement struct {
 }
 
 // statements removes comments and joins continued lines.
-func statements(text string) (all []statement) {
-	scontrol := scontrolOutput.MatchString(text) // indents the further lines of a node or partition
-	continued := false
+func statements(text string) []statement {
+	// The output of scontrol has no comments, and prints # in kernel versions. It indents the further
+	// lines of a node or partition.
+	fromScontrol := scontrolOutput.MatchString(text)
+
+	var all []statement
+	afterBackslash := false
 	for i, line := range strings.Split(text, "\n") {
-		if !scontrol { // which prints # in kernel versions
+		if !fromScontrol {
 			line, _, _ = strings.Cut(line, "#")
 		}
-		line, continues := strings.CutSuffix(strings.TrimRight(line, " \t\r"), `\`)
-		if len(all) > 0 && (continued || scontrol && strings.HasPrefix(line, " ")) {
-			all[len(all)-1].text += line
-		} else if line != "" {
-			all = append(all, statement{i + 1, line})
+		line = strings.TrimRight(line, " \t\r")
+		content, endsInBackslash := strings.CutSuffix(line, `\`)
+
+		isContinuation := afterBackslash || (fromScontrol && strings.HasPrefix(content, " "))
+		if isContinuation && len(all) > 0 {
+			all[len(all)-1].text += content
+		} else if content != "" {
+			all = append(all, statement{line: i + 1, text: content})
 		}
-		continued = continues
+		afterBackslash = endsInBackslash
 	}
 	return all
 }
 
-func (s *slurmConfig) parseConf(f File, depth int) (err error) {
+// parseConf adds a file in the syntax of slurm.conf. depth counts the Include directives that led to it.
+func (s *slurmConfig) parseConf(f File, depth int) error {
 	for _, st := range statements(string(f.Text)) {
+		var err error
 		if m := slurmInclude.FindStringSubmatch(st.text); m != nil {
 			err = s.include(filepath.Dir(f.Name), m[1], depth)
 		} else {
@@ -119,10 +132,12 @@ func (s *slurmConfig) include(dir, name string, depth int) error {
 	if !filepath.IsAbs(name) {
 		name = filepath.Join(dir, name)
 	}
+
 	if info, err := os.Stat(name); err != nil || !info.Mode().IsRegular() {
 		s.warnings = append(s.warnings, "included file "+name+" was not found; any nodes that it defines are missing")
 		return nil
 	}
+
 	text, err := os.ReadFile(name)
 	if err != nil {
 		return err
@@ -133,21 +148,31 @@ func (s *slurmConfig) include(dir, name string, depth int) error {
 	return nil
 }
 
+// parseStatement adds a statement such as "NodeName=n[1-4] CPUs=8". Its first parameter gives its kind.
 func (s *slurmConfig) parseStatement(text string) error {
-	text = spacedValue.ReplaceAllString(spacedName.ReplaceAllString(text, "="), "=$1$2")
+	// Remove the spaces around each equals sign.
+	text = spacedName.ReplaceAllString(text, "=")
+	text = spacedValue.ReplaceAllString(text, "=$1$2")
 	fields := slurmField.FindAllStringSubmatch(text, -1)
 	if fields == nil {
 		return fmt.Errorf("want NAME=VALUE, got %q", text)
 	}
-	kind, r := strings.ToLower(fields[0][1]), record{}
+
+	firstName := fields[0][1]
+	kind := strings.ToLower(firstName)
+	r := record{}
 	maps.Copy(r, s.defaults[kind])
-	for _, f := range fields {
-		r[strings.ToLower(f[1])] = strings.Trim(f[2], `"`)
+	for _, field := range fields {
+		name, value := field[1], field[2]
+		r[strings.ToLower(name)] = strings.Trim(value, `"`)
 	}
-	if (kind == "nodename" || kind == "partitionname") && strings.EqualFold(r[kind], "DEFAULT") {
+
+	hasDefaults := kind == "nodename" || kind == "partitionname"
+	if hasDefaults && strings.EqualFold(r[kind], "DEFAULT") {
 		s.defaults[kind] = r
 		return nil
 	}
+
 	switch kind {
 	case "nodename":
 		return s.addNodes(r)
@@ -164,42 +189,39 @@ func (s *slurmConfig) parseStatement(text string) error {
 			return fmt.Errorf("unexpected %q; values must not contain spaces", extra)
 		}
 		return s.addTopology(kind, r)
-	default: // slurm.conf has many other parameters
-		if kind != "aggregatedblock" && r["nodes"]+r["switches"] != "" {
-			return fmt.Errorf("unsupported parameter %s; want SwitchName or BlockName", fields[0][1])
+	default:
+		// slurm.conf has many other parameters. Reject only what looks like a misspelled topology.
+		listsMembers := r["nodes"] != "" || r["switches"] != ""
+		if listsMembers && kind != "aggregatedblock" {
+			return fmt.Errorf("unsupported parameter %s; want SwitchName or BlockName", firstName)
 		}
 	}
 	return nil
 }
 
+// addNodes adds a NodeName statement.
 func (s *slurmConfig) addNodes(r record) error {
-	names, err := s.expand(r["nodename"])
-	number := func(keys ...string) float64 {
-		for _, key := range keys {
-			if text := r[key]; text != "" {
-				n, parseErr := strconv.ParseUint(text, 10, 40)
-				if parseErr != nil {
-					err = fmt.Errorf("%s=%s: want a number", key, text)
-				}
-				return float64(n)
-			}
-		}
-		return 0
-	}
-	sockets := cmp.Or(number("sockets"), max(number("boards"), 1)*max(number("socketsperboard"), 1))
-	threads := sockets * max(number("corespersocket"), 1) * max(number("threadspercore"), 1)
-	resources := Resources{CPU: cmp.Or(number("cpus", "cputot", "procs"), threads)}
-	if mebibytes := number("realmemory"); mebibytes > 1 { // 1 is the default
-		resources[Memory] = mebibytes * (1 << 20)
-	}
+	resources, err := cpusAndMemory(r)
 	if err != nil {
 		return err
 	}
+	names, err := s.expand(r["nodename"])
+	if err != nil {
+		return err
+	}
+
 	gpus, gpuType := ParseGRES(r["gres"])
 	maps.Copy(resources, gpus)
 	features := strings.Split(cmp.Or(r["features"], r["feature"], r["availablefeatures"]), ",")
+
 	for _, name := range names {
-		n := &Node{Name: name, Resources: resources, GPUType: gpuType, Features: features, units: r["topology"]}
+		n := &Node{
+			Name:      name,
+			Resources: resources,
+			GPUType:   gpuType,
+			Features:  features,
+			units:     r["topology"],
+		}
 		n.setState(r["state"])
 		if list := r["partitions"]; list != "" {
 			s.memberOf[name] = strings.Split(list, ",")
@@ -209,23 +231,87 @@ func (s *slurmConfig) addNodes(r record) error {
 	return nil
 }
 
+// cpusAndMemory returns these resources of a NodeName statement. If it does not give the number of
+// CPUs, each hardware thread is one.
+func cpusAndMemory(r record) (Resources, error) {
+	p := numberParser{record: r}
+	sockets := p.number("sockets")
+	boards := p.count("boards")
+	socketsPerBoard := p.count("socketsperboard")
+	coresPerSocket := p.count("corespersocket")
+	threadsPerCore := p.count("threadspercore")
+	cpus := p.number("cpus", "cputot", "procs")
+	mebibytes := p.number("realmemory")
+	if p.err != nil {
+		return nil, p.err
+	}
+
+	if sockets == 0 {
+		sockets = boards * socketsPerBoard
+	}
+	if cpus == 0 {
+		cpus = sockets * coresPerSocket * threadsPerCore
+	}
+	resources := Resources{CPU: cpus}
+	if mebibytes > 1 { // 1 is the default
+		resources[Memory] = mebibytes * (1 << 20)
+	}
+	return resources, nil
+}
+
+// numberParser reads the numeric parameters of a record, and keeps the last error.
+type numberParser struct {
+	record record
+	err    error
+}
+
+// number returns the value of the first of keys that is set, or 0.
+func (p *numberParser) number(keys ...string) float64 {
+	for _, key := range keys {
+		text := p.record[key]
+		if text == "" {
+			continue
+		}
+		n, err := strconv.ParseUint(text, 10, 40)
+		if err != nil {
+			p.err = fmt.Errorf("%s=%s: want a number", key, text)
+		}
+		return float64(n)
+	}
+	return 0
+}
+
+// count is like number for a parameter that is at least 1.
+func (p *numberParser) count(key string) float64 {
+	return max(p.number(key), 1)
+}
+
 // ParseGRES returns the GPUs in a list of Slurm generic resources, such as "gpu:a100:4(S:0-1),nic:2",
 // and the first GPU type. The total is named [GPU], and the count of each type "gpu:TYPE".
 func ParseGRES(list string) (gpus Resources, firstType string) {
 	gpus = Resources{GPU: 0}
-	for entry := range strings.SplitSeq(parenthesized.ReplaceAllString(list, ""), ",") {
+	list = parenthesized.ReplaceAllString(list, "") // socket lists may contain commas and colons
+	for entry := range strings.SplitSeq(list, ",") {
+		// An entry is NAME[:TYPE][:no_consume][:COUNT].
 		parts := strings.Split(strings.TrimPrefix(entry, "gres/"), ":")
 		if parts[0] != "gpu" {
 			continue
 		}
+
 		count := 1.0
-		if n, err := strconv.ParseUint(parts[len(parts)-1], 10, 20); err == nil {
-			count, parts = float64(n), parts[:len(parts)-1]
+		last := len(parts) - 1
+		if n, err := strconv.ParseUint(parts[last], 10, 20); err == nil {
+			count = float64(n)
+			parts = parts[:last]
 		}
 		gpus[GPU] += count
+
 		if len(parts) > 1 && parts[1] != "no_consume" {
-			gpus[GPU+":"+strings.ToLower(parts[1])] += count
-			firstType = cmp.Or(firstType, parts[1])
+			gpuType := parts[1]
+			gpus[GPU+":"+strings.ToLower(gpuType)] += count
+			if firstType == "" {
+				firstType = gpuType
+			}
 		}
 	}
 	return gpus, firstType
@@ -241,12 +327,16 @@ func (n *Node) setState(state string) {
 // addDownNodes adds a DownNodes statement.
 func (s *slurmConfig) addDownNodes(r record) error {
 	names, err := s.expand(r["downnodes"])
+	if err != nil {
+		return err
+	}
 	for _, name := range names {
 		s.downStates[name] = cmp.Or(r["state"], "DOWN")
 	}
-	return err
+	return nil
 }
 
+// cluster combines the statements of all files.
 func (s *slurmConfig) cluster(opts Options) (*Cluster, error) {
 	c := &Cluster{Nodes: s.nodes, Warnings: s.warnings, spanFabrics: s.spanFabrics}
 	if !c.HasGPUs() { // GPUs, if any, are not configured as generic resources
@@ -254,25 +344,35 @@ func (s *slurmConfig) cluster(opts Options) (*Cluster, error) {
 			delete(n.Resources, GPU)
 		}
 	}
-	partition := opts.Partition
-	for _, p := range s.partitions {
-		if opts.Partition == "" && opts.DefaultPartition && strings.EqualFold(p["default"], "YES") {
-			partition = p["partitionname"]
-		}
-		if p["partitionname"] == partition {
-			opts.Topology = cmp.Or(opts.Topology, p["topology"])
-		}
-	}
-	if err := s.applyTopology(c, opts.Topology); err != nil {
+
+	partition, topology := s.choosePartition(opts)
+	if err := s.applyTopology(c, topology); err != nil {
 		return nil, err
 	}
 	if len(c.Nodes) == 0 {
 		return nil, errors.New("the Slurm configuration lists no nodes; add slurm.conf or the output of scontrol show nodes")
 	}
+
 	for _, n := range c.Nodes {
 		n.setState(s.downStates[n.Name])
 	}
 	return c, s.restrict(c, partition)
+}
+
+// choosePartition returns the list of partitions and the topology that opts selects. Either may be empty.
+func (s *slurmConfig) choosePartition(opts Options) (partition, topology string) {
+	partition = opts.Partition
+	topology = opts.Topology
+	useDefault := opts.Partition == "" && opts.DefaultPartition
+	for _, p := range s.partitions {
+		if useDefault && strings.EqualFold(p["default"], "YES") {
+			partition = p["partitionname"]
+		}
+		if topology == "" && p["partitionname"] == partition {
+			topology = p["topology"]
+		}
+	}
+	return partition, topology
 }
 
 // restrict makes the nodes outside a comma-separated list of partitions unavailable.
@@ -280,35 +380,55 @@ func (s *slurmConfig) restrict(c *Cluster, list string) error {
 	if list == "" {
 		return nil
 	}
-	if len(s.partitions)+len(s.memberOf) == 0 {
+	if len(s.partitions) == 0 && len(s.memberOf) == 0 {
 		c.warnf("the nodes of partition %s are unknown; add slurm.conf or the output of scontrol show nodes", list)
 		return nil
 	}
+
+	wanted := strings.Split(list, ",")
 	known := s.partitionNames()
-	for name := range strings.SplitSeq(list, ",") {
+	for _, name := range wanted {
 		if !slices.Contains(known, name) {
 			return fmt.Errorf("unknown partition %q; available: %s", name, strings.Join(known, ", "))
 		}
 	}
-	wanted := func(name string) bool { return slices.Contains(strings.Split(list, ","), name) }
-	members := map[string]bool{}
-	for _, p := range s.partitions {
-		if wanted(p["partitionname"]) {
-			if err := s.addMembers(members, p["nodes"]); err != nil {
-				return fmt.Errorf("partition %s: %w", p["partitionname"], err)
-			}
-		}
+
+	// A partition may list its nodes, and in the output of scontrol, a node lists its partitions.
+	members, err := s.members(wanted)
+	if err != nil {
+		return err
 	}
+	isWanted := func(partition string) bool { return slices.Contains(wanted, partition) }
 	for _, n := range c.Nodes {
-		if !members["ALL"] && !members[n.Name] && !slices.ContainsFunc(s.memberOf[n.Name], wanted) {
+		listedByPartition := members["ALL"] || members[n.Name]
+		listsPartition := slices.ContainsFunc(s.memberOf[n.Name], isWanted)
+		if !listedByPartition && !listsPartition {
 			n.Unavailable = "not in partition " + list
 		}
 	}
 	return nil
 }
 
+// members returns the names that the PartitionName statements of the given partitions list.
+func (s *slurmConfig) members(partitions []string) (map[string]bool, error) {
+	members := map[string]bool{}
+	for _, p := range s.partitions {
+		name := p["partitionname"]
+		if !slices.Contains(partitions, name) {
+			continue
+		}
+		if err := s.addMembers(members, p["nodes"]); err != nil {
+			return nil, fmt.Errorf("partition %s: %w", name, err)
+		}
+	}
+	return members, nil
+}
+
 func (s *slurmConfig) partitionNames() []string {
-	names := slices.Concat(slices.Collect(maps.Values(s.memberOf))...)
+	var names []string
+	for _, ofNode := range s.memberOf {
+		names = append(names, ofNode...)
+	}
 	for _, p := range s.partitions {
 		names = append(names, p["partitionname"])
 	}
@@ -322,19 +442,32 @@ func (s *slurmConfig) addMembers(members map[string]bool, list string) error {
 	if err != nil {
 		return err
 	}
+
 	for _, name := range names {
-		set := s.nodeSets[name]
-		inSet, err := s.expand(set["nodes"])
-		if err != nil {
-			return err
-		}
-		for _, member := range append(inSet, name) {
-			members[member] = true
-		}
-		if feature := set["feature"]; feature != "" {
-			for _, n := range s.nodes {
-				members[n.Name] = members[n.Name] || slices.Contains(n.Features, feature)
+		members[name] = true
+		if set, isSet := s.nodeSets[name]; isSet {
+			if err := s.addNodeSet(members, set); err != nil {
+				return err
 			}
+		}
+	}
+	return nil
+}
+
+// addNodeSet adds to members the nodes that a NodeSet statement selects by name or by feature.
+func (s *slurmConfig) addNodeSet(members map[string]bool, set record) error {
+	names, err := s.expand(set["nodes"])
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		members[name] = true
+	}
+
+	feature := set["feature"]
+	for _, n := range s.nodes {
+		if feature != "" && slices.Contains(n.Features, feature) {
+			members[n.Name] = true
 		}
 	}
 	return nil

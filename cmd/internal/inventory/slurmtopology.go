@@ -32,38 +32,53 @@ type group struct {
 	name            string
 	nodes, children []string
 
-	height             int     // 0 for a leaf
-	size               float64 // number of paths to nodes
-	measured, attached bool
+	// The remaining fields are set by layout.addTree.
+	height   int     // 0 for a leaf
+	size     float64 // number of paths to nodes
+	measured bool    // height and size are final
+	attached bool    // the switch has its place in the forest
 }
 
-func (s *slurmConfig) addGroup(to *[]*group, name, nodes, children string) (err error) {
-	g := &group{name: name}
-	if g.nodes, err = s.expand(nodes); err != nil {
+var specialCharacter = regexp.MustCompile(`[^\w.-]`)
+
+// domain returns g's name, which is arbitrary in Slurm, in a form that is valid in a location.
+func (g *group) domain() string {
+	toHex := func(c string) string { return fmt.Sprintf("_%x", c) }
+	return specialCharacter.ReplaceAllStringFunc(g.name, toHex)
+}
+
+// addGroup appends a switch or block to *to, given the host lists of its nodes and child switches.
+func (s *slurmConfig) addGroup(to *[]*group, name, nodeList, childList string) error {
+	nodes, err := s.expand(nodeList)
+	if err != nil {
 		return err
 	}
-	if g.children, err = s.expand(children); err != nil {
+	children, err := s.expand(childList)
+	if err != nil {
 		return err
 	}
+
 	switch {
 	case name == "":
 		return errors.New("a switch or block has no name")
-	case g.nodes != nil && g.children != nil:
+	case nodes != nil && children != nil:
 		return fmt.Errorf("switch %s has both nodes and child switches", name)
 	case findGroup(*to, name) != nil:
 		return fmt.Errorf("%s is defined twice", name)
 	}
-	*to = append(*to, g)
+	*to = append(*to, &group{name: name, nodes: nodes, children: children})
 	return nil
 }
 
 // addTopology adds a statement of topology.conf.
 func (s *slurmConfig) addTopology(kind string, r record) error {
+	allowed := []string{kind, "nodes", "switches", "linkspeed", "level", "blockindex", "blocksize"}
 	for key := range r {
-		if !slices.Contains([]string{kind, "nodes", "switches", "linkspeed", "level", "blockindex", "blocksize"}, key) {
+		if !slices.Contains(allowed, key) {
 			return fmt.Errorf("unknown parameter %s; want Nodes, Switches or LinkSpeed", key)
 		}
 	}
+
 	switch kind {
 	case "switchname":
 		if r["level"] != "" && r["switches"] != "" { // scontrol also lists indirectly attached nodes
@@ -72,11 +87,16 @@ func (s *slurmConfig) addTopology(kind string, r record) error {
 		return s.addGroup(&s.conf.switches, r[kind], r["nodes"], r["switches"])
 	case "blockname":
 		return s.addGroup(&s.conf.blocks, r[kind], r["nodes"], "")
+	default:
+		return s.addBlockSizes(r[kind])
 	}
-	for text := range strings.SplitSeq(r[kind], ",") {
+}
+
+func (s *slurmConfig) addBlockSizes(list string) error {
+	for text := range strings.SplitSeq(list, ",") {
 		size, err := strconv.Atoi(text)
 		if err != nil {
-			return fmt.Errorf("BlockSizes=%s: want a list of numbers", r[kind])
+			return fmt.Errorf("BlockSizes=%s: want a list of numbers", list)
 		}
 		s.conf.blockSizes = append(s.conf.blockSizes, size)
 	}
@@ -94,13 +114,20 @@ func (s *slurmConfig) parseYAML(doc []byte) error {
 	if err := json.Unmarshal(doc, &entries); err != nil {
 		return err
 	}
+
 	for i, e := range entries {
 		if e.Topology == "" {
 			return fmt.Errorf("entry %d has no topology name", i+1)
 		}
-		t := slurmTopology{name: e.Topology, isDefault: e.Default, unsupported: e.Tree == nil && e.Block == nil && e.Flat == nil}
-		if err := cmp.Or(s.parseDefinition(&t, e.Tree), s.parseDefinition(&t, e.Block)); err != nil {
-			return fmt.Errorf("topology %s: %w", t.name, err)
+		t := slurmTopology{
+			name:        e.Topology,
+			isDefault:   e.Default,
+			unsupported: e.Tree == nil && e.Block == nil && e.Flat == nil,
+		}
+		for _, definition := range []json.RawMessage{e.Tree, e.Block} {
+			if err := s.parseDefinition(&t, definition); err != nil {
+				return fmt.Errorf("topology %s: %w", t.name, err)
+			}
 		}
 		s.topologies = append(s.topologies, t)
 	}
@@ -112,6 +139,7 @@ func (s *slurmConfig) parseDefinition(t *slurmTopology, text []byte) error {
 	if text == nil {
 		return nil
 	}
+
 	var def struct {
 		Switches []struct{ Switch, Nodes, Children string }
 		Blocks   []struct{ Block, Nodes string }
@@ -122,6 +150,7 @@ func (s *slurmConfig) parseDefinition(t *slurmTopology, text []byte) error {
 	if err := d.Decode(&def); err != nil {
 		return err
 	}
+
 	for _, g := range def.Switches {
 		if err := s.addGroup(&t.switches, g.Switch, g.Nodes, g.Children); err != nil {
 			return err
@@ -140,15 +169,16 @@ func (s *slurmConfig) parseDefinition(t *slurmTopology, text []byte) error {
 func (s *slurmConfig) topology(name string) (*slurmTopology, error) {
 	var names []string
 	for _, t := range s.topologies {
-		if t.name == name || name == "" && t.isDefault {
+		if t.name == name || (name == "" && t.isDefault) {
 			return &t, nil
 		}
 		names = append(names, t.name)
 	}
+
 	switch {
 	case name != "":
 		return nil, fmt.Errorf("unknown topology %s; topology.yaml defines %q", name, names)
-	case names != nil:
+	case len(s.topologies) > 0: // none is marked as the default
 		return &s.topologies[0], nil
 	}
 	return &s.conf, nil
@@ -160,18 +190,24 @@ func (t *slurmTopology) addDynamicNodes(nodes []*Node) error {
 	if t.switches == nil && t.blocks == nil {
 		return nil
 	}
-	target := map[string]*group{}
+
+	prefix := cmp.Or(t.name, "default") + ":"
+	target := map[string]*group{} // by node
 	for _, n := range nodes {
 		for unit := range strings.SplitSeq(n.units, ",") {
-			path, ok := strings.CutPrefix(unit, cmp.Or(t.name, "default")+":")
-			if !ok {
+			path, isForT := strings.CutPrefix(unit, prefix)
+			if !isForT {
 				continue
 			}
-			if target[n.Name] = t.unit(path); target[n.Name] == nil {
+			g := t.unit(path)
+			if g == nil {
 				return fmt.Errorf("node %s: Topology=%s names no block or leaf switch", n.Name, unit)
 			}
+			target[n.Name] = g
 		}
 	}
+
+	// The parameter overrides any place that the topology itself gives the node.
 	for _, g := range slices.Concat(t.switches, t.blocks) {
 		g.nodes = slices.DeleteFunc(g.nodes, func(name string) bool { return target[name] != nil })
 	}
@@ -189,6 +225,7 @@ func (t *slurmTopology) unit(path string) *group {
 	if t.blocks != nil {
 		return findGroup(t.blocks, path)
 	}
+
 	names := strings.Split(path, ":")
 	g := findGroup(t.switches, names[0])
 	if g == nil {
@@ -198,11 +235,13 @@ func (t *slurmTopology) unit(path string) *group {
 		child := findGroup(t.switches, name)
 		if child == nil {
 			child = &group{name: name}
-			t.switches, g.children = append(t.switches, child), append(g.children, name)
+			t.switches = append(t.switches, child)
+			g.children = append(g.children, name)
 		}
 		g = child
 	}
-	if g.children != nil {
+
+	if g.children != nil { // not a leaf
 		return nil
 	}
 	return g
@@ -227,33 +266,31 @@ func (s *slurmConfig) applyTopology(c *Cluster, name string) error {
 	if err := t.addDynamicNodes(c.Nodes); err != nil {
 		return err
 	}
-	l := &layout{domains: map[string][]string{}}
-	switch {
-	case t.unsupported:
-		err = fmt.Errorf("topology %s is not of type tree, block or flat; select another with --topology-name", t.name)
-	case t.switches != nil && t.blocks != nil:
-		err = errors.New("a topology cannot have both switches and blocks")
-	case t.switches != nil:
-		c.Format, err = SlurmTree, l.addTree(t.switches)
-	case t.blocks != nil:
-		c.Format, err = SlurmBlock, l.addBlocks(t.blocks, t.blockSizes)
-	}
-	if err != nil || c.Format == SlurmFlat {
+
+	l, err := t.layout()
+	if err != nil {
 		return err
 	}
+	c.Format = l.format
+	if c.Format == SlurmFlat {
+		return nil
+	}
+
 	for height := range l.levels {
 		c.levels = append(c.levels, placement.Level{Name: placement.SwitchLevel(height)})
 	}
 	if len(l.repeated) > 0 {
 		c.warnf("nodes on several leaf switches or blocks, such as %s, count for only one of them", l.repeated[0])
 	}
+
 	if len(c.Nodes) == 0 {
 		for _, name := range l.nodes {
 			c.Nodes = append(c.Nodes, &Node{Name: name})
 		}
 	}
 	for _, n := range c.Nodes {
-		if n.domains = l.domains[n.Name]; n.domains == nil {
+		n.domains = l.domains[n.Name]
+		if n.domains == nil {
 			n.Unavailable = "not in the topology"
 		}
 	}
@@ -262,27 +299,43 @@ func (s *slurmConfig) applyTopology(c *Cluster, name string) error {
 
 // layout assigns nodes to domains.
 type layout struct {
-	levels          int
-	nodes, repeated []string
-	domains         map[string][]string // by node, innermost first
-	switches        map[string]*group
+	format   Format
+	levels   int
+	nodes    []string            // in the order in which they were assigned
+	repeated []string            // nodes that appeared again after they were assigned
+	domains  map[string][]string // by node, innermost first
+	switches map[string]*group   // by name
 }
 
+// layout returns the domains of the nodes that t lists.
+func (t *slurmTopology) layout() (*layout, error) {
+	l := &layout{format: SlurmFlat, domains: map[string][]string{}}
+	var err error
+	switch {
+	case t.unsupported:
+		return nil, fmt.Errorf("topology %s is not of type tree, block or flat; select another with --topology-name", t.name)
+	case t.switches != nil && t.blocks != nil:
+		return nil, errors.New("a topology cannot have both switches and blocks")
+	case t.switches != nil:
+		l.format = SlurmTree
+		err = l.addTree(t.switches)
+	case t.blocks != nil:
+		l.format = SlurmBlock
+		err = l.addBlocks(t.blocks, t.blockSizes)
+	}
+	return l, err
+}
+
+// addNodes assigns domains to those of nodes that have none yet.
 func (l *layout) addNodes(nodes, domains []string) {
 	for _, name := range nodes {
 		if l.domains[name] != nil {
 			l.repeated = append(l.repeated, name)
 			continue
 		}
-		l.nodes, l.domains[name] = append(l.nodes, name), domains
+		l.nodes = append(l.nodes, name)
+		l.domains[name] = domains
 	}
-}
-
-var specialCharacter = regexp.MustCompile(`[^\w.-]`)
-
-// domain returns g's name, which is arbitrary in Slurm, in a form that is valid in a location.
-func (g *group) domain() string {
-	return specialCharacter.ReplaceAllStringFunc(g.name, func(c string) string { return fmt.Sprintf("_%x", c) })
 }
 
 // addTree reduces the switches to a forest, starting from the largest fabric. A switch with several
@@ -292,20 +345,26 @@ func (l *layout) addTree(switches []*group) error {
 	for _, g := range switches {
 		l.switches[g.name] = g
 	}
+
 	for _, g := range switches {
 		if err := l.measure(g, 0); err != nil {
 			return err
 		}
 		l.levels = max(l.levels, g.height+1)
 	}
-	slices.SortStableFunc(switches, func(a, b *group) int { return cmp.Or(cmp.Compare(b.size, a.size), b.height-a.height) })
+
+	// A parent is at least as large as its children and is higher, so it sorts before them. Each
+	// switch that is still unattached when its turn comes is therefore a root.
+	slices.SortStableFunc(switches, func(a, b *group) int {
+		return cmp.Or(cmp.Compare(b.size, a.size), cmp.Compare(b.height, a.height))
+	})
 	for _, g := range switches {
 		l.attach(g, make([]string, l.levels), l.levels)
 	}
 	return nil
 }
 
-// measure computes the height and size of g.
+// measure computes the height and size of g, which is depth links below the switch where the search began.
 func (l *layout) measure(g *group, depth int) error {
 	if depth+g.height >= maxHeight {
 		return fmt.Errorf("switch %s is part of a cycle or of more than %d levels", g.name, maxHeight)
@@ -313,6 +372,7 @@ func (l *layout) measure(g *group, depth int) error {
 	if g.measured {
 		return nil
 	}
+
 	g.size = float64(len(g.nodes))
 	for _, name := range g.children {
 		child := l.switches[name]
@@ -322,21 +382,26 @@ func (l *layout) measure(g *group, depth int) error {
 		if err := l.measure(child, depth+1); err != nil {
 			return err
 		}
-		g.height, g.size = max(g.height, child.height+1), g.size+child.size
+		g.height = max(g.height, child.height+1)
+		g.size += child.size
 	}
 	g.measured = true
 	return nil
 }
 
-// attach makes g the domain of its nodes at all levels from its own up to its parent's.
-func (l *layout) attach(g *group, domains []string, parentHeight int) {
+// attach makes g the domain of its nodes at all levels from its own up to its parent's, and then
+// attaches its children. The higher levels come from parentDomains.
+func (l *layout) attach(g *group, parentDomains []string, parentHeight int) {
 	if g.attached {
 		return
 	}
-	g.attached, domains = true, slices.Clone(domains)
+	g.attached = true
+
+	domains := slices.Clone(parentDomains)
 	for level := g.height; level < parentHeight; level++ {
 		domains[level] = g.domain()
 	}
+
 	l.addNodes(g.nodes, domains)
 	for _, name := range g.children {
 		l.attach(l.switches[name], domains, g.height)
@@ -351,18 +416,39 @@ func (l *layout) addBlocks(blocks []*group, sizes []int) error {
 			sizes = append(sizes, size)
 		}
 	}
-	for i, size := range sizes {
-		if size < 1 || i > 0 && (size <= sizes[i-1] || size%sizes[0] != 0 || bits.OnesCount(uint(size/sizes[0])) != 1) {
-			return fmt.Errorf("invalid block sizes %v; each must be the previous one times a power of two", sizes)
-		}
+	if !validBlockSizes(sizes) {
+		return fmt.Errorf("invalid block sizes %v; each must be the previous one times a power of two", sizes)
 	}
+
 	l.levels = min(len(sizes), maxHeight)
 	for i, b := range blocks {
 		var domains []string
 		for _, size := range sizes[:l.levels] {
-			domains = append(domains, blocks[i-i%(size/sizes[0])].domain())
+			// A domain is named after the first of its base blocks.
+			blocksPerDomain := size / sizes[0]
+			first := i - i%blocksPerDomain
+			domains = append(domains, blocks[first].domain())
 		}
 		l.addNodes(b.nodes, domains)
 	}
 	return nil
+}
+
+// validBlockSizes reports whether sizes, which must not be empty, increase from a positive base size
+// and are that size times powers of two.
+func validBlockSizes(sizes []int) bool {
+	base := sizes[0]
+	if base < 1 {
+		return false
+	}
+	for i := 1; i < len(sizes); i++ {
+		if sizes[i] <= sizes[i-1] || sizes[i]%base != 0 {
+			return false
+		}
+		isPowerOfTwo := bits.OnesCount(uint(sizes[i]/base)) == 1
+		if !isPowerOfTwo {
+			return false
+		}
+	}
+	return true
 }
