@@ -16,11 +16,11 @@ const (
 // LineWriter buffers one output stream of a rank and writes complete lines through a shared
 // Printer, so that lines from different ranks never interleave.
 type LineWriter struct {
-	printer *Printer
-	to      Destination
-	tail    *tail
-	partial []byte // unterminated last line
-	shown   time.Time
+	printer    *Printer
+	to         Destination
+	tail       *tail
+	partial    []byte // unterminated last line
+	lastRedraw time.Time
 }
 
 // Destination is a writer and a prefix for each line. If Label is empty, output is unmodified.
@@ -31,21 +31,17 @@ type Destination struct {
 
 // Rank returns the writers for a rank's standard output and standard error.
 func (p *Printer) Rank(out, err Destination) (stdout, stderr *LineWriter) {
-	both := &tail{}
-	return &LineWriter{printer: p, to: out, tail: both}, &LineWriter{printer: p, to: err, tail: both}
+	shared := &tail{}
+	stdout = &LineWriter{printer: p, to: out, tail: shared}
+	stderr = &LineWriter{printer: p, to: err, tail: shared}
+	return stdout, stderr
 }
 
 // Write implements io.Writer. It neither blocks nor fails; see Printer.Flush.
 func (l *LineWriter) Write(b []byte) (int, error) {
 	l.partial = append(l.partial, b...)
-	ends := "\n"
-	if l.to.Label == "" {
-		ends = "\r\n" // let the terminal handle carriage returns
-	}
-	end := bytes.LastIndexAny(l.partial, ends) + 1
-	if end == 0 && len(l.partial) >= maxLineLen {
-		end = len(l.partial)
-	}
+
+	end := l.printableLen()
 	if end > 0 {
 		l.print(l.partial[:end])
 		l.partial = append(l.partial[:0], l.partial[end:]...)
@@ -55,18 +51,37 @@ func (l *LineWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
+// printableLen returns the number of bytes at the start of l.partial that need not wait for more.
+func (l *LineWriter) printableLen() int {
+	lineEnds := "\n"
+	if l.to.Label == "" {
+		lineEnds = "\r\n" // let the terminal handle carriage returns
+	}
+
+	end := bytes.LastIndexAny(l.partial, lineEnds) + 1
+	if end == 0 && len(l.partial) >= maxLineLen {
+		return len(l.partial)
+	}
+	return end
+}
+
 // redraw prints the latest state of a line that is overwritten with carriage returns, at most once
-// per redrawInterval.
+// per redrawInterval. In "10%\r20%\r30", that is "20%", since "30" may be incomplete.
 func (l *LineWriter) redraw() {
-	end := bytes.LastIndexByte(l.partial[:max(0, len(l.partial)-1)], '\r') // a final CR may start a CRLF
-	if end <= 0 {
+	withoutLastByte := l.partial[:max(0, len(l.partial)-1)] // a final CR may start a CRLF
+	stateEnd := bytes.LastIndexByte(withoutLastByte, '\r')
+	if stateEnd <= 0 {
 		return
 	}
-	if time.Since(l.shown) >= redrawInterval {
-		l.shown = time.Now()
-		l.print(l.partial[:end])
+
+	if time.Since(l.lastRedraw) >= redrawInterval {
+		l.lastRedraw = time.Now()
+		l.print(l.partial[:stateEnd])
 	}
-	l.partial = append(l.partial[:0], l.partial[bytes.LastIndexByte(l.partial[:end], '\r')+1:]...)
+
+	// Drop the earlier states, so that a progress bar does not grow to maxLineLen.
+	stateStart := bytes.LastIndexByte(l.partial[:stateEnd], '\r') + 1
+	l.partial = append(l.partial[:0], l.partial[stateStart:]...)
 }
 
 // flush writes any unterminated last line.
@@ -83,13 +98,17 @@ func (l *LineWriter) print(text []byte) {
 	if l.to.Label != "" {
 		var labeled []byte
 		for line := range bytes.Lines(text) {
-			line = visible(line)
-			labeled = append(append(append(labeled, l.to.Label...), line...), '\n')
+			labeled = append(labeled, l.to.Label...)
+			labeled = append(labeled, visible(line)...)
+			labeled = append(labeled, '\n')
 		}
 		text = labeled
 	}
 	l.printer.Print(l.to.To, text)
 }
+
+// Last returns up to ten of the rank's most recent non-empty lines from both streams.
+func (l *LineWriter) Last() []string { return l.tail.last() }
 
 // visible returns the part of line after the last carriage return, without the line ending.
 func visible(line []byte) []byte {
@@ -97,12 +116,9 @@ func visible(line []byte) []byte {
 	return line[bytes.LastIndexByte(line, '\r')+1:]
 }
 
-// Last returns up to ten of the rank's most recent non-empty lines from both streams.
-func (l *LineWriter) Last() []string { return l.tail.last() }
-
 // tail retains the most recent output of a rank.
 type tail struct {
-	mu   sync.Mutex
+	mu   sync.Mutex // each of the rank's two streams is copied by a goroutine of its own
 	text []byte
 }
 
@@ -114,18 +130,22 @@ const (
 func (t *tail) add(text []byte) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.text = append(t.text, text[max(0, len(text)-tailBytes):]...)
-	if more := len(t.text) - tailBytes; more > 0 {
-		t.text = slices.Delete(t.text, 0, more)
+
+	newest := text[max(0, len(text)-tailBytes):]
+	t.text = append(t.text, newest...)
+	if excess := len(t.text) - tailBytes; excess > 0 {
+		t.text = slices.Delete(t.text, 0, excess)
 	}
 }
 
-func (t *tail) last() (lines []string) {
+func (t *tail) last() []string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
+	var lines []string
 	for line := range bytes.Lines(t.text) {
-		if line = visible(line); len(line) > 0 {
-			lines = append(lines, string(line))
+		if shown := visible(line); len(shown) > 0 {
+			lines = append(lines, string(shown))
 		}
 	}
 	return lines[max(0, len(lines)-tailLines):]

@@ -16,8 +16,9 @@ func printed(label string, pieces ...string) (string, []string) {
 	for _, piece := range pieces {
 		_, _ = l.Write([]byte(piece))
 	}
+
 	l.flush()
-	l.flush()
+	l.flush()     // must not print the last line again
 	_ = p.Flush() // a bytes.Buffer does not fail
 	return out.String(), l.Last()
 }
@@ -37,6 +38,7 @@ func TestLines(t *testing.T) {
 func TestProgressBar(t *testing.T) {
 	got, _ := printed("> ", "\r10%", "\r20%", "\r30%", "\r100%\r\n", "done\r", "\n")
 	assert.Equal(t, "> 10%\n> 100%\n> done\n", got)
+
 	got, _ = printed("", "\r10%", "\r20%\n")
 	assert.Equal(t, "\r10%\r20%\n", got)
 }
@@ -46,15 +48,18 @@ func TestLongLine(t *testing.T) {
 	var p Printer
 	var out bytes.Buffer
 	l, _ := p.Rank(Destination{&out, "> "}, Destination{})
-	piece := bytes.Repeat([]byte{0xff}, 30<<10)
+
+	piece := bytes.Repeat([]byte{0xff}, 30<<10) // every third piece exceeds maxLineLen
 	for range 100 {
 		_, _ = l.Write(piece)
 		assert.Less(t, len(l.partial), maxLineLen)
 	}
+
 	l.flush()
 	assert.NoError(t, p.Flush())
 	assert.Equal(t, 100*len(piece), strings.Count(out.String(), "\xff"))
 	assert.LessOrEqual(t, len(l.tail.text), tailBytes)
+
 	for line := range strings.Lines(out.String()) {
 		assert.True(t, strings.HasPrefix(line, "> "))
 	}
@@ -62,6 +67,7 @@ func TestLongLine(t *testing.T) {
 
 // TestReadGroups checks that malformed and truncated lines are ignored.
 func TestReadGroups(t *testing.T) {
+	// Group 12 is removed again, 1 and x are invalid, and the line of 67 has no end.
 	groups := readGroups(strings.NewReader("+12\n+345\n\n-12\n+1\n+x\n+67"))
 	assert.Equal(t, map[int]bool{345: true}, groups)
 }

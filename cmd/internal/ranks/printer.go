@@ -2,7 +2,6 @@ package ranks
 
 import (
 	"bytes"
-	"cmp"
 	"io"
 	"sync"
 )
@@ -29,6 +28,7 @@ type chunk struct {
 func (p *Printer) Print(to io.Writer, text []byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.queue = append(p.queue, chunk{to, bytes.Clone(text)})
 	p.queued += len(text)
 	if p.done == nil {
@@ -37,17 +37,27 @@ func (p *Printer) Print(to io.Writer, text []byte) {
 	}
 }
 
+// write empties the queue. At most one goroutine runs it, and p.done is non-nil meanwhile.
 func (p *Printer) write() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for len(p.queue) > 0 {
 		c := p.queue[0]
-		p.queue[0], p.queue = chunk{}, p.queue[1:]
+		p.queue[0] = chunk{} // lets the garbage collector free the text
+		p.queue = p.queue[1:]
+
+		// The write may block, and Print must not.
 		p.mu.Unlock()
 		_, err := c.to.Write(c.text)
 		p.mu.Lock()
-		p.queued, p.err = p.queued-len(c.text), cmp.Or(p.err, err)
+
+		p.queued -= len(c.text)
+		if p.err == nil {
+			p.err = err
+		}
 	}
+
 	close(p.done)
 	p.done = nil
 }
@@ -57,6 +67,7 @@ func (p *Printer) write() {
 func (p *Printer) drained(limit int) <-chan struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.queued > limit {
 		return p.done
 	}
@@ -68,6 +79,7 @@ func (p *Printer) drained(limit int) <-chan struct{} {
 // Flush waits until all output is written and returns the first write error.
 func (p *Printer) Flush() error {
 	<-p.drained(0)
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.err

@@ -42,18 +42,18 @@ func (o *Outcome) ExitCode() int {
 
 // process is a running rank. It leads a process group that includes its children.
 type process struct {
-	rank   int
-	cmd    *exec.Cmd
-	began  time.Time
-	output []*os.File // read ends of the output pipes
-	copied sync.WaitGroup
+	rank    int
+	cmd     *exec.Cmd
+	began   time.Time
+	output  []*os.File     // read ends of the output pipes
+	copying sync.WaitGroup // the goroutines that read output
 
-	exited     context.Context
+	exited     context.Context // canceled once the process has been reaped
 	markExited context.CancelFunc
 
 	mu      sync.Mutex
 	reaped  bool // the PID may have been reused
-	stopped bool
+	stopped bool // see Outcome.Stopped
 }
 
 // startProcess starts cmd and closes the parent's copies of its ExtraFiles. The calling thread must
@@ -61,25 +61,33 @@ type process struct {
 func startProcess(cmd *exec.Cmd, rank int) (*process, error) {
 	p := &process{rank: rank, cmd: cmd, began: time.Now()}
 	p.exited, p.markExited = context.WithCancel(context.Background())
+
+	// A pipe reports its end only after this process has closed its copy of the child's end.
 	childFiles := cmd.ExtraFiles
 	defer func() {
 		for _, f := range childFiles {
 			f.Close()
 		}
 	}()
-	for _, to := range []*io.Writer{&cmd.Stdout, &cmd.Stderr} {
-		lines, ok := (*to).(*LineWriter)
+
+	// Replace each LineWriter with a pipe. The one that os/exec would create would make Wait block
+	// until the rank's children have exited too.
+	for _, stream := range []*io.Writer{&cmd.Stdout, &cmd.Stderr} {
+		lines, ok := (*stream).(*LineWriter)
 		if !ok {
 			continue // the child writes to the file directly
 		}
-		from, childEnd, err := os.Pipe()
+		parentEnd, childEnd, err := os.Pipe()
 		if err != nil {
 			p.closeOutput()
 			return nil, err
 		}
-		*to, childFiles, p.output = childEnd, append(childFiles, childEnd), append(p.output, from)
-		p.copied.Go(func() { p.copyOutput(lines, from) })
+		*stream = childEnd
+		childFiles = append(childFiles, childEnd)
+		p.output = append(p.output, parentEnd)
+		p.copying.Go(func() { p.copyOutput(lines, parentEnd) })
 	}
+
 	cmd.SysProcAttr = SysProcAttr()
 	if err := cmd.Start(); err != nil {
 		p.closeOutput()
@@ -104,12 +112,15 @@ const (
 // copyOutput copies from a pipe. It waits for a slow reader only while the process is running.
 func (p *process) copyOutput(to *LineWriter, from *os.File) {
 	defer to.flush()
+
 	buf := make([]byte, 32<<10)
-	for left := maxOutputAfterExit; left > 0; {
+	readAfterExit := 0
+	for readAfterExit < maxOutputAfterExit {
 		select {
 		case <-to.printer.drained(maxQueued):
 		case <-p.exited.Done():
 		}
+
 		n, err := from.Read(buf)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			n, err = readBuffered(from, buf)
@@ -117,44 +128,67 @@ func (p *process) copyOutput(to *LineWriter, from *os.File) {
 		if n <= 0 || err != nil {
 			return
 		}
+
 		_, _ = to.Write(buf[:n])
 		if p.exited.Err() != nil {
-			left -= n
+			readAfterExit += n
 		}
 	}
 }
 
 // readBuffered reads what a non-blocking pipe holds, even if its deadline has passed.
-func readBuffered(pipe *os.File, buf []byte) (n int, err error) {
+func readBuffered(pipe *os.File, buf []byte) (int, error) {
 	raw, err := pipe.SyscallConn()
-	if err == nil {
-		err = raw.Control(func(fd uintptr) { n, _ = syscall.Read(int(fd), buf) })
+	if err != nil {
+		return 0, err
 	}
+
+	var n int // negative if the pipe is empty
+	err = raw.Control(func(fd uintptr) { n, _ = syscall.Read(int(fd), buf) })
 	return n, err
 }
 
 // wait waits for the process to exit, kills the rest of its group and drains its output.
 func (p *process) wait(onReaped func(pid int)) Outcome {
-	_ = p.cmd.Wait() // the status is read from ProcessState
-	p.mu.Lock()
-	p.signal(syscall.SIGKILL)
-	p.reaped = true
-	o := Outcome{Rank: p.rank, PID: p.cmd.Process.Pid, Status: p.cmd.ProcessState.ExitCode(),
-		Stopped: p.stopped, Elapsed: time.Since(p.began)}
-	p.mu.Unlock()
-	if s, ok := p.cmd.ProcessState.Sys().(syscall.WaitStatus); ok && s.Signaled() {
-		o.Signal = s.Signal()
-	}
+	o := p.reap()
 	if onReaped != nil {
 		onReaped(o.PID)
 	}
+	p.drainOutput()
+	return o
+}
+
+// reap waits for the process to exit and kills the rest of its group.
+func (p *process) reap() Outcome {
+	_ = p.cmd.Wait() // the status is read from ProcessState
+	state := p.cmd.ProcessState
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.signal(syscall.SIGKILL) // before reaped is set, which suppresses signals
+	p.reaped = true
+
+	o := Outcome{
+		Rank:    p.rank,
+		PID:     p.cmd.Process.Pid,
+		Status:  state.ExitCode(),
+		Stopped: p.stopped,
+		Elapsed: time.Since(p.began),
+	}
+	if status, ok := state.Sys().(syscall.WaitStatus); ok && status.Signaled() {
+		o.Signal = status.Signal()
+	}
+	return o
+}
+
+// drainOutput lets copyOutput read what the exited process has left in its pipes, and closes them.
+func (p *process) drainOutput() {
 	p.markExited()
 	for _, f := range p.output {
 		_ = f.SetReadDeadline(time.Now().Add(outputGrace)) // pipes support deadlines
 	}
-	p.copied.Wait()
+	p.copying.Wait()
 	p.closeOutput()
-	return o
 }
 
 // forward sends s to the process group.

@@ -16,6 +16,23 @@ import (
 )
 
 // Supervisor starts, restarts and terminates the processes of a job.
+//
+// The job as a whole is in one of four states. The goroutine that calls Run and Flush makes all
+// transitions, so there is no lock. Run returns, in any state, when the last process has exited.
+//
+//	  running ----------------------------------+
+//	     |  a rank fails and is not restarted   |
+//	     v  (unless KeepGoing is set)           |  the first SIGINT, SIGTERM or SIGHUP:
+//	  failing ----------------------------------+  forward it and allow SignalGrace
+//	     |  FailureGrace expires:               |
+//	     v  send SIGTERM and allow killGrace    |
+//	terminating <-------------------------------+
+//	     |  the grace period expires, or a second signal arrives:
+//	     v  send SIGKILL
+//	  killed
+//
+// The first signal leads to terminating from every state, with a new grace period. The job goes
+// straight to killed if OnExit returns false or one of the initial ranks cannot be started.
 type Supervisor struct {
 	// Ranks is the initial number of ranks.
 	Ranks int
@@ -41,17 +58,29 @@ type Supervisor struct {
 	// Watchdog, if non-nil, kills the ranks if this process is killed.
 	Watchdog *Watchdog
 
-	running   []*process // by rank; nil after exit
-	exits     chan Outcome
-	alive     int       // number of running processes
-	succeeded bool      // some rank has exited with status 0
-	stopping  bool      // a termination signal was sent to the ranks
-	deadline  time.Time // end of the grace period, or zero if none is running
+	state    jobState
+	deadline time.Time // end of the grace period; zero unless the state is failing or terminating
 
-	outcomes []Outcome      // by rank
-	signal   syscall.Signal // the first termination signal that this process received, or 0
-	signaled time.Time      // its arrival
+	processes []*process   // by rank; nil unless the rank is running
+	alive     int          // number of running processes
+	exits     chan Outcome // receives the outcome of each process from the goroutine that waits for it
+	outcomes  []Outcome    // by rank
+	succeeded bool         // some rank has exited with status 0
+
+	canceled      <-chan struct{} // Done of Run's context; nil once the cancellation has been handled
+	firstSignal   syscall.Signal  // the first termination signal that this process received, or 0
+	firstSignalAt time.Time
 }
+
+// jobState is a state in the diagram of [Supervisor].
+type jobState int
+
+const (
+	running     jobState = iota // failed ranks may be restarted, and ranks may be added
+	failing                     // the other ranks have time to notice a failure and exit
+	terminating                 // the ranks were sent a termination signal
+	killed                      // the ranks were sent SIGKILL
+)
 
 // AddSignal makes a Supervisor start another rank. Gunicorn and Unicorn use the same signal.
 const AddSignal = syscall.SIGTTIN
@@ -81,54 +110,68 @@ const killGrace = 2 * time.Second
 func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outcome, error) {
 	// Pdeathsig fires when the thread that started a rank exits, so keep this thread alive.
 	runtime.LockOSThread()
-	c.running, c.exits = make([]*process, c.Ranks), make(chan Outcome, c.Ranks)
+
+	c.processes = make([]*process, c.Ranks)
+	c.exits = make(chan Outcome, c.Ranks)
 	c.outcomes = make([]Outcome, c.Ranks)
-	interrupt := ctx.Done()
+	c.canceled = ctx.Done()
+
+	if err := c.startAll(signals); err != nil {
+		c.killAndWait()
+		return nil, err
+	}
+	c.supervise(signals)
+	return c.outcomes, nil
+}
+
+// startAll starts the initial ranks. That can take seconds, so it handles signals meanwhile, and skips
+// the remaining ranks after a termination signal.
+func (c *Supervisor) startAll(signals <-chan os.Signal) error {
 	for rank := range c.Ranks {
 		throttleStart()
 		select {
 		case s := <-signals:
-			c.forward(s.(syscall.Signal))
-		case <-interrupt:
-			interrupt = nil
-			c.forward(syscall.SIGTERM)
+			c.handleSignal(s.(syscall.Signal))
+		case <-c.canceled:
+			c.handleCancellation()
 		default:
 		}
-		if c.stopping {
+
+		if c.state != running {
 			c.outcomes[rank] = Outcome{Rank: rank, Stopped: true}
 			continue
 		}
 		if err := c.start(rank); err != nil {
-			c.kill()
-			for ; c.alive > 0; c.alive-- {
-				<-c.exits
-			}
-			return nil, fmt.Errorf("start rank %d: %w", rank, err)
+			return fmt.Errorf("start rank %d: %w", rank, err)
 		}
 	}
-	expired := time.NewTimer(0)
-	for c.alive > 0 {
-		expired.Stop()
-		if !c.deadline.IsZero() {
-			expired.Reset(time.Until(c.deadline))
-		}
-		select {
-		case o := <-c.exits:
-			c.alive--
-			c.running[o.Rank], c.outcomes[o.Rank] = nil, o
-			c.handleExit(o)
-		case s := <-signals:
-			c.forward(s.(syscall.Signal))
-		case <-interrupt:
-			interrupt = nil
-			c.forward(syscall.SIGTERM)
-		case <-expired.C:
-			c.expire()
-		}
-	}
-	return c.outcomes, nil
+	return nil
 }
 
+// supervise handles exits, signals and the ends of grace periods until no process is left.
+func (c *Supervisor) supervise(signals <-chan os.Signal) {
+	graceTimer := time.NewTimer(0)
+	for c.alive > 0 {
+		// The previous event may have set, moved or cleared the deadline.
+		graceTimer.Stop()
+		if !c.deadline.IsZero() {
+			graceTimer.Reset(time.Until(c.deadline))
+		}
+
+		select {
+		case o := <-c.exits:
+			c.handleExit(o)
+		case s := <-signals:
+			c.handleSignal(s.(syscall.Signal))
+		case <-c.canceled:
+			c.handleCancellation()
+		case <-graceTimer.C:
+			c.handleDeadline()
+		}
+	}
+}
+
+// start starts a process for rank, and a goroutine that sends its outcome to c.exits.
 func (c *Supervisor) start(rank int) error {
 	cmd, err := c.Command(rank)
 	if err != nil {
@@ -138,10 +181,12 @@ func (c *Supervisor) start(rank int) error {
 	if err != nil {
 		return err
 	}
-	c.running[rank] = p
+
+	c.processes[rank] = p
 	c.alive++
 	c.lowerPriority(cmd.Process.Pid)
 	c.Watchdog.add(cmd.Process.Pid)
+
 	go func() {
 		o := p.wait(c.OnReaped)
 		c.Watchdog.remove(o.PID)
@@ -152,19 +197,25 @@ func (c *Supervisor) start(rank int) error {
 
 // add starts rank, which is the next unused one.
 func (c *Supervisor) add(rank int) error {
-	switch {
-	case rank >= c.MaxRanks:
+	if rank >= c.MaxRanks {
 		return fmt.Errorf("the limit is %d ranks", c.MaxRanks)
-	case c.succeeded || c.stopping || !c.deadline.IsZero() || c.alive == 0:
+	}
+	if c.isEnding() || c.alive == 0 {
 		return errors.New("the job is ending")
 	}
-	c.running = append(c.running, nil)
+
+	c.processes = append(c.processes, nil)
 	if err := c.start(rank); err != nil {
-		c.running = c.running[:rank]
+		c.processes = c.processes[:rank]
 		return err
 	}
 	c.outcomes = append(c.outcomes, Outcome{})
 	return nil
+}
+
+// isEnding reports whether it is too late to restart or add a rank.
+func (c *Supervisor) isEnding() bool {
+	return c.succeeded || c.state != running
 }
 
 // Flush waits after Run until p has written all output. It gives up only after a termination signal,
@@ -172,83 +223,138 @@ func (c *Supervisor) add(rank int) error {
 func (c *Supervisor) Flush(p *Printer, signals <-chan os.Signal) error {
 	for {
 		var expired <-chan time.Time
-		if c.signal != 0 {
+		if c.firstSignal != 0 {
+			// Even if the grace period is over, the reader gets a second to take the rest.
 			expired = time.After(max(time.Until(c.deadline), time.Second))
 		}
+
 		select {
 		case <-p.drained(0):
 			return p.Flush()
 		case s := <-signals:
-			c.forward(s.(syscall.Signal))
+			c.handleSignal(s.(syscall.Signal))
 		case <-expired:
 			return errors.New("stopped by a signal before the reader took all of it")
 		}
 	}
 }
 
-// handleExit restarts a failed rank or starts the grace period, as configured.
+// handleExit records o. If the rank has failed, it restarts it or starts the grace period, as configured.
 func (c *Supervisor) handleExit(o Outcome) {
-	c.succeeded = c.succeeded || !o.Failed()
-	restarted := o.Failed() && !c.succeeded && !c.stopping && c.deadline.IsZero() && c.Restarts > 0
-	if restarted {
+	c.alive--
+	c.processes[o.Rank] = nil
+	c.outcomes[o.Rank] = o
+	if !o.Failed() {
+		c.succeeded = true
+	}
+
+	restarted := false
+	if o.Failed() && !c.isEnding() && c.Restarts > 0 {
 		c.Restarts--
-		restarted = c.start(o.Rank) == nil
+		err := c.start(o.Rank)
+		restarted = err == nil
 	}
-	if c.OnExit != nil && !c.OnExit(o, restarted) {
-		c.kill()
+
+	if c.OnExit != nil {
+		keepOthers := c.OnExit(o, restarted)
+		if !keepOthers {
+			c.kill()
+		}
 	}
-	if o.Failed() && !restarted && !c.KeepGoing && !c.stopping && c.deadline.IsZero() {
+
+	failsJob := o.Failed() && !restarted && !c.KeepGoing
+	if failsJob && c.state == running {
+		c.state = failing
 		c.deadline = time.Now().Add(c.FailureGrace)
 	}
 }
 
-// forward relays a signal received by this process to the ranks.
-func (c *Supervisor) forward(s syscall.Signal) {
+// handleSignal acts on a signal that this process has received.
+func (c *Supervisor) handleSignal(s syscall.Signal) {
 	switch s {
 	case syscall.SIGTSTP: // Ctrl-Z: suspend the ranks, then this process
-		c.each(func(p *process) { p.forward(syscall.SIGSTOP) })
+		c.eachProcess(func(p *process) { p.forward(syscall.SIGSTOP) })
 		_ = syscall.Kill(os.Getpid(), syscall.SIGSTOP)
 	case AddSignal:
-		rank := len(c.running)
-		c.OnAdd(rank, c.add(rank))
+		rank := len(c.processes)
+		err := c.add(rank)
+		c.OnAdd(rank, err)
 	case syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP:
-		switch {
-		case c.signal == 0:
-			c.signal, c.signaled = s, time.Now()
-			c.terminate(s, c.SignalGrace)
-		case s != c.signal || time.Since(c.signaled) > repeatInterval:
-			c.kill()
-		}
+		c.handleTerminationSignal(s)
 	default:
-		c.each(func(p *process) { p.forward(s) })
+		c.eachProcess(func(p *process) { p.forward(s) })
 	}
 }
 
-// terminate sends s to the ranks and starts the grace period.
-func (c *Supervisor) terminate(s syscall.Signal, grace time.Duration) {
-	c.stopping, c.deadline = true, time.Now().Add(grace)
-	c.each(func(p *process) { p.stop(s) })
+// handleTerminationSignal forwards the first such signal to the ranks, and kills them on the second.
+func (c *Supervisor) handleTerminationSignal(s syscall.Signal) {
+	if c.firstSignal == 0 {
+		c.firstSignal = s
+		c.firstSignalAt = time.Now()
+		c.terminate(s, c.SignalGrace)
+		return
+	}
+
+	isDuplicate := s == c.firstSignal && time.Since(c.firstSignalAt) <= repeatInterval
+	if !isDuplicate {
+		c.kill()
+	}
 }
 
-// expire escalates to SIGTERM, then SIGKILL, when a grace period ends.
-func (c *Supervisor) expire() {
-	if !c.stopping {
+// handleCancellation treats the cancellation of Run's context as one SIGTERM.
+func (c *Supervisor) handleCancellation() {
+	c.canceled = nil // the closed channel would be ready in every select
+	c.handleTerminationSignal(syscall.SIGTERM)
+}
+
+// handleDeadline escalates to SIGTERM, then SIGKILL, when a grace period ends.
+func (c *Supervisor) handleDeadline() {
+	if c.state == failing {
 		c.terminate(syscall.SIGTERM, killGrace)
 		return
 	}
 	c.kill()
 }
 
-func (c *Supervisor) kill() {
-	c.stopping, c.deadline = true, time.Time{}
-	c.each(func(p *process) { p.stop(syscall.SIGKILL) })
+// terminate sends s to the ranks and starts the grace period.
+func (c *Supervisor) terminate(s syscall.Signal, grace time.Duration) {
+	c.state = terminating
+	c.deadline = time.Now().Add(grace)
+	c.eachProcess(func(p *process) { p.stop(s) })
 }
 
-func (c *Supervisor) each(do func(*process)) {
-	for _, p := range c.running {
+func (c *Supervisor) kill() {
+	c.state = killed
+	c.deadline = time.Time{}
+	c.eachProcess(func(p *process) { p.stop(syscall.SIGKILL) })
+}
+
+// killAndWait kills the ranks and discards their outcomes.
+func (c *Supervisor) killAndWait() {
+	c.kill()
+	for c.alive > 0 {
+		<-c.exits
+		c.alive--
+	}
+}
+
+func (c *Supervisor) eachProcess(do func(*process)) {
+	for _, p := range c.processes {
 		if p != nil {
 			do(p)
 		}
+	}
+}
+
+// niceRanksPerCPU is the oversubscription above which ranks could starve this process, which serves
+// their rendezvous store.
+const niceRanksPerCPU = 16
+
+// lowerPriority renices a rank if the CPUs are heavily oversubscribed.
+func (c *Supervisor) lowerPriority(pid int) {
+	const niceness = 10
+	if c.Ranks > niceRanksPerCPU*runtime.NumCPU() {
+		_ = syscall.Setpriority(syscall.PRIO_PROCESS, pid, niceness) // best effort
 	}
 }
 
@@ -263,28 +369,19 @@ func throttleStart() {
 	}
 }
 
-// niceRanksPerCPU is the oversubscription above which ranks could starve this process, which serves
-// their rendezvous store.
-const niceRanksPerCPU = 16
-
-// lowerPriority renices a rank if the CPUs are heavily oversubscribed.
-func (c *Supervisor) lowerPriority(pid int) {
-	if c.Ranks > niceRanksPerCPU*runtime.NumCPU() {
-		_ = syscall.Setpriority(syscall.PRIO_PROCESS, pid, 10) // best effort
-	}
-}
-
 // runnable returns the number of runnable threads on this host, or 0 if it is unknown.
 func runnable() int {
 	b, err := os.ReadFile("/proc/loadavg")
 	if err != nil {
 		return 0
 	}
+
+	// The file holds three load averages, then RUNNABLE/TOTAL, as in "0.20 0.18 0.12 1/80 11206".
 	fields := bytes.Fields(b)
 	if len(fields) < 4 {
 		return 0
 	}
-	n, _, _ := bytes.Cut(fields[3], []byte("/"))
-	count, _ := strconv.Atoi(string(n))
+	text, _, _ := bytes.Cut(fields[3], []byte("/"))
+	count, _ := strconv.Atoi(string(text))
 	return count
 }

@@ -16,7 +16,7 @@ import (
 // reason. Pdeathsig alone would kill the ranks but not their children.
 type Watchdog struct {
 	cmd *exec.Cmd
-	to  *os.File
+	to  *os.File // write end of the watchdog's standard input, which also ends if this process dies
 }
 
 // watchdogVariable is set in the environment of the watchdog process.
@@ -33,9 +33,11 @@ func StartWatchdog() (*Watchdog, error) {
 		return nil, err
 	}
 	defer from.Close()
+
 	w := &Watchdog{cmd: exec.Command(self), to: to}
-	w.cmd.Env, w.cmd.Stdin = []string{watchdogVariable + "=1"}, from
-	w.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	w.cmd.Env = []string{watchdogVariable + "=1"}
+	w.cmd.Stdin = from
+	w.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // survives a signal to the parent's group
 	if err := w.cmd.Start(); err != nil {
 		to.Close()
 		return nil, fmt.Errorf("start watchdog process: %w", err)
@@ -69,6 +71,7 @@ func RunWatchdog() bool {
 	if os.Getenv(watchdogVariable) == "" {
 		return false
 	}
+
 	signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	groups := readGroups(os.Stdin)
 	for group := range groups {
@@ -80,17 +83,21 @@ func RunWatchdog() bool {
 // readGroups applies "+PGID" and "-PGID" lines until EOF and returns the remaining groups.
 func readGroups(from io.Reader) map[int]bool {
 	groups := map[int]bool{}
-	for lines := bufio.NewReader(from); ; {
+	lines := bufio.NewReader(from)
+	for {
 		line, err := lines.ReadString('\n')
 		if err != nil {
 			return groups
 		}
+
+		// Killing "group" 1 would signal every process, and 0 the watchdog's own group.
 		group, err := strconv.Atoi(strings.Trim(line, "+-\n"))
-		switch {
-		case err != nil || group <= 1:
-		case line[0] == '+':
+		if err != nil || group <= 1 {
+			continue
+		}
+		if line[0] == '+' {
 			groups[group] = true
-		default:
+		} else {
 			delete(groups, group)
 		}
 	}
