@@ -31,6 +31,7 @@ func (o *Options) Show(out io.Writer, load func(context.Context, *view.Viewer) e
 	case o.Port != 0 && o.Export != "":
 		return cli.Usagef("--port and --export are mutually exclusive")
 	}
+
 	ctx, stop := cli.SignalContext()
 	defer stop()
 	var v view.Viewer
@@ -40,17 +41,20 @@ func (o *Options) Show(out io.Writer, load func(context.Context, *view.Viewer) e
 	if err := files.Err(); err != nil {
 		return err
 	}
+
 	if err := load(ctx, &v); err != nil {
 		return err
 	}
 	if o.Export != "" {
 		return files.Finish()
 	}
+
 	server, err := v.Listen(o.Port)
 	if err != nil {
 		return err
 	}
-	if _, err = fmt.Fprintf(out, "Open %s\nPress Ctrl-C to stop.\n", server.URL); err == nil {
+	_, err = fmt.Fprintf(out, "Open %s\nPress Ctrl-C to stop.\n", server.URL)
+	if err == nil {
 		<-ctx.Done()
 	}
 	return errors.Join(err, server.Close())
