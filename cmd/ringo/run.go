@@ -22,6 +22,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/jobstore"
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 )
 
 const runHelp = `Launch PROGRAM as -np ranks on this host and supervise them.
@@ -357,7 +358,7 @@ func (r *runReporter) reportOtherFailures(outcomes []ranks.Outcome) {
 	}
 
 	for _, reason := range reasons {
-		r.logf("%s %s", ranks.Format(ranksByReason[reason]), reason)
+		r.logf("%s %s", ranklist.Phrase(ranksByReason[reason]), reason)
 	}
 }
 

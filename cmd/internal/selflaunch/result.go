@@ -7,6 +7,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 )
 
 // outcome combines a rank's exit state with its report.
@@ -103,7 +104,7 @@ func (r *result) describeReported() (lines []string) {
 		}
 	}
 	for _, text := range texts {
-		lines = append(lines, fmt.Sprintf("%s: %s", ranks.Format(ranksByError[text]), text))
+		lines = append(lines, fmt.Sprintf("%s: %s", ranklist.Phrase(ranksByError[text]), text))
 	}
 	return lines
 }

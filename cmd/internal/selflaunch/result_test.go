@@ -37,7 +37,7 @@ func TestJobResult(t *testing.T) {
 			status:   cli.Failed,
 			lines: []string{
 				"rank 2 (pid 9) was killed by signal 11 (segmentation fault) during allreduce #7",
-				"ranks 0, 1 and 3: rank 2 (a): peer lost",
+				"ranks 0, 1, 3: rank 2 (a): peer lost",
 			},
 		},
 		"usage error": {
