@@ -104,7 +104,8 @@ func (l *layout) cgroupPath(groups string) string {
 			continue
 		}
 
-		id, controllers, path := fields[0], fields[1], fields[2]
+		id, controllers := fields[0], fields[1]
+		path := fields[2]
 		if l == &cgroup2 && id == "0" {
 			return path
 		}

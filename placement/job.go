@@ -68,7 +68,9 @@ const maxRanks = 1 << 20
 
 // Validate returns an error if a field of j is out of range or inconsistent with another.
 func (j *Job) Validate() error {
-	finite := func(x float64) bool { return x >= 0 && !math.IsInf(x, 0) }
+	finiteNonNegative := func(x float64) bool { return x >= 0 && !math.IsInf(x, 0) }
+	segmented := j.Segment > 1
+	hasSegmentLevel := j.SegmentIn != ""
 
 	// The negated range checks also reject NaN.
 	switch {
@@ -78,7 +80,7 @@ func (j *Job) Validate() error {
 		return fmt.Errorf("placement: job has %d ranks, want 1 to %d", j.Ranks, maxRanks)
 	case j.Min < 0 || j.Min > j.Ranks:
 		return fmt.Errorf("placement: job has min %d, want 0 to %d (ranks)", j.Min, j.Ranks)
-	case !finite(j.Bytes) || !finite(j.StepS) || !finite(j.RemainingS):
+	case !finiteNonNegative(j.Bytes) || !finiteNonNegative(j.StepS) || !finiteNonNegative(j.RemainingS):
 		return errors.New("placement: job's bytes, step_s and remaining_s must be finite and non-negative")
 	case !(j.Overlap >= 0 && j.Overlap <= 1):
 		return fmt.Errorf("placement: job has overlap %v, want 0 to 1", j.Overlap)
@@ -86,9 +88,9 @@ func (j *Job) Validate() error {
 		return fmt.Errorf("placement: job has cluster_load %v, want a fraction below 1", j.ClusterLoad)
 	case j.RanksPerPod < 0:
 		return fmt.Errorf("placement: job has ranks_per_pod %d, want 0 or more", j.RanksPerPod)
-	case j.Segment < 0 || (j.Segment > 1) != (j.SegmentIn != ""):
+	case j.Segment < 0 || segmented != hasSegmentLevel:
 		return errors.New("placement: segment (at least 2 ranks) and segment_in (a level name) must be set together")
-	case j.Segment > 1 && (j.Ranks%j.Segment != 0 || j.Min%j.Segment != 0):
+	case segmented && (j.Ranks%j.Segment != 0 || j.Min%j.Segment != 0):
 		return fmt.Errorf("placement: ranks (%d) and min (%d) must be multiples of segment (%d)", j.Ranks, j.Min, j.Segment)
 	}
 	return nil
@@ -97,7 +99,9 @@ func (j *Job) Validate() error {
 // StepTime returns the duration of a step, given the duration of its AllReduce, both in seconds.
 // Overlap hides at most StepS seconds of the AllReduce.
 func (j *Job) StepTime(allReduce float64) float64 {
-	return j.StepS + max(allReduce*(1-j.Overlap), allReduce-j.StepS)
+	notOverlapped := allReduce * (1 - j.Overlap)
+	beyondComputation := allReduce - j.StepS
+	return j.StepS + max(notOverlapped, beyondComputation)
 }
 
 // defaultClusterLoad is the default of Job.ClusterLoad.
