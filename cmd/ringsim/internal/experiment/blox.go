@@ -1,7 +1,6 @@
 package experiment
 
 import (
-	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -19,10 +18,12 @@ const (
 )
 
 // bloxJobs returns single-GPU jobs with Poisson arrivals.
-func (t *trial) bloxJobs(count int, perHour float64) (jobs []*sim.Job) {
+func (t *trial) bloxJobs(count int, perHour float64) []*sim.Job {
+	var jobs []*sim.Job
 	var at sim.Time
 	for range count {
-		at += sim.Time(t.rand.ExpFloat64() / perHour * float64(time.Hour))
+		gapHours := t.rand.ExpFloat64() / perHour
+		at += sim.Time(gapHours * float64(time.Hour))
 		jobs = append(jobs, t.bloxJob(at))
 	}
 	return jobs
@@ -35,13 +36,21 @@ func (t *trial) bloxJob(submit sim.Time) *sim.Job {
 	if t.rand.Float64() < 0.2 {
 		x = 3 + t.rand.Float64()
 	}
-	return &sim.Job{Submit: submit, GPUs: 1, Duration: sim.Time(math.Pow(10, x) * float64(time.Minute))}
+	minutes := math.Pow(10, x)
+	return &sim.Job{Submit: submit, GPUs: 1, Duration: sim.Time(minutes * float64(time.Minute))}
+}
+
+// bloxCluster returns the cluster of the paper: 128 GPUs in nodes of 4.
+func (t *trial) bloxCluster() *sim.Cluster {
+	return t.cluster(32, sim.Node{GPUs: 4})
 }
 
 // bloxJCT returns the mean JCT of jobs 3,000 to 4,000 on 128 GPUs.
-func (t *trial) bloxJCT(jobs []*sim.Job, spec string, o policy.Overrides) float64 {
-	o.Seed = t.seed
-	return trackedJCT(t.simulate(newScenario(t.cluster(32, sim.Node{GPUs: 4}), jobs), spec, o.Apply), 3000, 4000)
+func (t *trial) bloxJCT(jobs []*sim.Job, spec string, overrides policy.Overrides) float64 {
+	overrides.Seed = t.seed
+	s := newScenario(t.bloxCluster(), jobs)
+	result := t.simulateWith(s, spec, overrides)
+	return trackedJCT(result, 3000, 4000)
 }
 
 var bloxPolicies = Experiment{
@@ -54,10 +63,20 @@ jobs 1,000 to 2,000 are measured. The figures are those of the paper's artifact.
 	differences: "The generator and the rounding follow the artifact (--generate blox --as blox), so none are expected.",
 	run: func(t *trial) {
 		jobs, err := workload.Generate(workload.Spec{Mix: "blox", Load: 8, Jobs: 22356}, 128)
-		t.err = cmp.Or(t.err, err)
-		s := scenario{sim.Config{Cluster: t.cluster(32, sim.Node{GPUs: 4}), Quantum: bloxRound}, jobs, "blox"}
-		for _, run := range []struct{ policy, published string }{{"fifo", "77469.62"}, {"las", "89664.43"}, {"srtf", "78551.54"}} {
-			result := t.simulate(s, run.policy, (&policy.Overrides{Admission: "load=1.2"}).Apply)
+		t.keepError(err)
+		s := scenario{
+			Config:  sim.Config{Cluster: t.bloxCluster(), Quantum: bloxRound},
+			jobs:    jobs,
+			emulate: "blox",
+		}
+
+		runs := []struct{ policy, published string }{
+			{"fifo", "77469.62"},
+			{"las", "89664.43"},
+			{"srtf", "78551.54"},
+		}
+		for _, run := range runs {
+			result := t.simulateWith(s, run.policy, policy.Overrides{Admission: "load=1.2"})
 			t.report(run.policy+", admission 1.2: mean JCT, s", run.published, trackedJCT(result, 1000, 2000))
 		}
 	},
@@ -75,24 +94,47 @@ the longest jobs until arrivals stop, so even the sign of the result depends on 
 trace, which is an assumption here.`,
 	run: func(t *trial) {
 		jobs := t.bloxJobs(16000, 8)
-		t.admission("6,000 jobs, ", jobs[:6000], [][2]string{{"1.2", "15"}})
-		t.admission("16,000 jobs, ", jobs, [][2]string{{"1.5", "5"}, {"1.2", "15"}, {"1.0", "30"}})
-		for day, end := sim.Time(0), jobs[len(jobs)-1].Submit; day < end; day += 24 * time.Hour {
-			for range 16 {
-				jobs = append(jobs, t.bloxJob(t.between(day, day+time.Hour)))
-			}
-		}
-		t.admission("with spikes, ", jobs, [][2]string{{"1.5", "15.4"}, {"1.2", "27.3"}})
+		t.reportAdmission("6,000 jobs, ", jobs[:6000], []admissionRun{
+			{limit: "1.2", published: "15"},
+		})
+		t.reportAdmission("16,000 jobs, ", jobs, []admissionRun{
+			{limit: "1.5", published: "5"},
+			{limit: "1.2", published: "15"},
+			{limit: "1.0", published: "30"},
+		})
+
+		jobs = t.addDailySpikes(jobs)
+		t.reportAdmission("with spikes, ", jobs, []admissionRun{
+			{limit: "1.5", published: "15.4"},
+			{limit: "1.2", published: "27.3"},
+		})
 	},
 }
 
-// admission reports a figure for each pair of an admission limit and its published result.
-func (t *trial) admission(prefix string, jobs []*sim.Job, limits [][2]string) {
+// addDailySpikes appends 16 jobs for the first hour of each day of jobs, which must be sorted by
+// submission time. The result is not sorted.
+func (t *trial) addDailySpikes(jobs []*sim.Job) []*sim.Job {
+	end := jobs[len(jobs)-1].Submit
+	for day := sim.Time(0); day < end; day += 24 * time.Hour {
+		for range 16 {
+			submit := t.between(day, day+time.Hour)
+			jobs = append(jobs, t.bloxJob(submit))
+		}
+	}
+	return jobs
+}
+
+// admissionRun is a limit on the admitted load and the published reduction of the mean JCT.
+type admissionRun struct {
+	limit, published string
+}
+
+// reportAdmission reports by how much each limit lowers the mean JCT of LAS.
+func (t *trial) reportAdmission(prefix string, jobs []*sim.Job, runs []admissionRun) {
 	unlimited := t.bloxJCT(jobs, "las", policy.Overrides{})
-	for _, pair := range limits {
-		limit, published := pair[0], pair[1]
-		limited := t.bloxJCT(jobs, "las", policy.Overrides{Admission: "load=" + limit})
-		t.report(prefix+"limit "+limit+": mean JCT, % lower", published, reduction(unlimited, limited))
+	for _, run := range runs {
+		limited := t.bloxJCT(jobs, "las", policy.Overrides{Admission: "load=" + run.limit})
+		t.report(prefix+"limit "+run.limit+": mean JCT, % lower", run.published, reduction(unlimited, limited))
 	}
 }
 
@@ -106,9 +148,15 @@ after 40% of their epochs. Assumed: their loss decays exponentially, and that of
 	differences: `The published workload saves 45% of the work by construction; shorter queues add to that. The other
 thresholds depend on the assumed curves.`,
 	run: func(t *trial) {
-		jobs := t.bloxJobs(4001, 7)
+		jobs := t.bloxJobs(4001, 7) // up to the last job that bloxJCT measures
 		full := t.bloxJCT(jobs, "fifo", policy.Overrides{})
-		for _, run := range []struct{ threshold, published string }{{"0.002", "44"}, {"0.0002", "-"}, {"0.02", "-"}} {
+
+		runs := []struct{ threshold, published string }{
+			{"0.002", "44"},
+			{"0.0002", "-"},
+			{"0.02", "-"},
+		}
+		for _, run := range runs {
 			early := t.bloxJCT(jobs, "fifo", policy.Overrides{Termination: "loss=" + run.threshold})
 			t.report("threshold "+run.threshold+": mean JCT, % lower", run.published, reduction(full, early))
 		}
@@ -125,23 +173,26 @@ Assumed: 1,000 jobs of five common models; 70% use 1 GPU, and 10% each use 2, 4 
 	differences: `The source gives a chart, so only the direction can be compared. It uses profiled step times, whereas
 these come from the network model, in which a fragmented job is slow even on an idle cluster.`,
 	run: func(t *trial) {
-		for _, run := range []struct {
-			perHour   float64
-			published string
-		}{{1, "-"}, {3, "above 0"}} {
-			jobs := t.bloxJobs(1000, run.perHour)
-			for _, j := range jobs {
-				j.GPUs = 1 << max(0, t.rand.IntN(10)-6)
-			}
-			s := newScenario(t.cluster(32, sim.Node{GPUs: 4}), jobs)
-			t.err = cmp.Or(t.err, s.jobs.AssignModels("mixed", t.seed))
-			jct := func(placement string) float64 {
-				return meanJCT(t.simulate(s, "tiresias", (&policy.Overrides{Placement: placement}).Apply))
-			}
-			t.report(fmt.Sprintf("%g jobs/h: mean JCT, %% lower", run.perHour), run.published,
-				reduction(jct("skew"), jct("consolidate")))
-		}
+		t.reportConsolidation(1, "-")
+		t.reportConsolidation(3, "above 0")
 	},
+}
+
+// reportConsolidation reports by how much consolidating all jobs lowers the mean JCT at an arrival rate.
+func (t *trial) reportConsolidation(jobsPerHour float64, published string) {
+	jobs := t.bloxJobs(1000, jobsPerHour)
+	for _, j := range jobs {
+		// Draws 0 to 6 give 1 GPU, and 7, 8 and 9 give 2, 4 and 8.
+		draw := t.rand.IntN(10)
+		j.GPUs = 1 << max(0, draw-6)
+	}
+	s := newScenario(t.bloxCluster(), jobs)
+	t.keepError(s.jobs.AssignModels("mixed", t.seed))
+
+	skew := t.simulateWith(s, "tiresias", policy.Overrides{Placement: "skew"})
+	consolidated := t.simulateWith(s, "tiresias", policy.Overrides{Placement: "consolidate"})
+	name := fmt.Sprintf("%g jobs/h: mean JCT, %% lower", jobsPerHour)
+	t.report(name, published, reduction(meanJCT(skew), meanJCT(consolidated)))
 }
 
 var bloxBandwidth = Experiment{
@@ -155,29 +206,42 @@ on 32 nodes. Bandwidth is averaged over the 2-GPU jobs that run on one node.`,
 	differences: `A random pair has 4/3 of the lower bandwidth, so the expected ratio is 1.5 on idle nodes. On busy
 nodes, a fast pair is not always free.`,
 	run: func(t *trial) {
-		const slow, fast = 6.25, 12.5
-		links := [][]float64{{0, slow, slow, fast}, {slow, 0, fast, slow}, {slow, fast, 0, slow}, {fast, slow, slow, 0}}
+		const slow, fast = 6.25, 12.5 // GB/s
+		links := [][]float64{
+			{0, slow, slow, fast},
+			{slow, 0, fast, slow},
+			{slow, fast, 0, slow},
+			{fast, slow, slow, 0},
+		}
+
 		jobs := t.bloxJobs(1000, 4)
 		for _, j := range jobs {
 			j.GPUs += t.rand.IntN(2)
 		}
 		s := newScenario(t.cluster(32, sim.Node{GPUs: 4, Links: links}), jobs)
-		t.err = cmp.Or(t.err, s.jobs.AssignModels("vgg16", t.seed))
-		randomGBPerS, randomJCT := t.bandwidth(s, policy.Placement{Name: "random GPUs", Find: randomGPUs})
-		awareGBPerS, awareJCT := t.bandwidth(s, policy.Bandwidth)
+		t.keepError(s.jobs.AssignModels("vgg16", t.seed))
+
+		randomGBPerS, randomJCT := t.measurePlacement(s, policy.Placement{Name: "random GPUs", Find: randomGPUs})
+		awareGBPerS, awareJCT := t.measurePlacement(s, policy.Bandwidth)
 		t.report("bandwidth, ratio", "1.47", awareGBPerS/randomGBPerS)
 		t.report("mean JCT, % lower", "-", reduction(randomJCT, awareJCT))
 	},
 }
 
-// bandwidth returns the mean link bandwidth and the mean JCT under FIFO with the given placement.
-func (t *trial) bandwidth(s scenario, placement policy.Placement) (gbPerS, jct float64) {
+// measurePlacement returns the mean link bandwidth and the mean JCT under FIFO with the given placement.
+func (t *trial) measurePlacement(s scenario, placement policy.Placement) (gbPerS, jct float64) {
 	var samples []float64
 	s.Observe = func(e sim.Event) {
-		if gbPerS := s.Cluster.LinkBandwidth(e.GPUs); e.Type == "start" && !math.IsInf(gbPerS, 1) {
-			samples = append(samples, gbPerS)
+		if e.Type != "start" {
+			return
+		}
+		bandwidth := s.Cluster.LinkBandwidth(e.GPUs)
+		usesLinkWithinNode := !math.IsInf(bandwidth, 1)
+		if usesLinkWithinNode {
+			samples = append(samples, bandwidth)
 		}
 	}
+
 	result := t.simulate(s, "fifo", func(p *policy.Policy) error {
 		p.Placement = placement
 		return nil
@@ -187,10 +251,13 @@ func (t *trial) bandwidth(s scenario, placement policy.Placement) (gbPerS, jct f
 
 // randomGPUs takes random free GPUs from the nodes that [policy.BestFit] selects.
 func randomGPUs(v *sim.View, pool *sim.Pool, c policy.Claim) []sim.GPU {
+	// Only the nodes of this allocation matter, so its GPUs go back into the pool.
 	alloc := policy.BestFit.Find(v, pool, c)
 	pool.Release(alloc)
+
 	for rank, g := range alloc {
 		node := v.Cluster().NodeOf(g)
+		// Picking all of the node's free GPUs from a copy lists them without taking them.
 		free := pool.Clone().Pick(nil, node, pool.OnNode(node))
 		alloc[rank] = free[v.Rand().IntN(len(free))]
 		pool.Take(alloc[rank : rank+1])
@@ -209,14 +276,17 @@ Scaled down: 100 jobs at 1 per hour on 8 GPUs.`,
 durations, but not the future arrivals.`,
 	run: func(t *trial) {
 		s := newScenario(t.cluster(2, sim.Node{GPUs: 4}), t.bloxJobs(100, 1))
-		var static []float64
+
+		var fixedJCTs []float64
 		for _, spec := range []string{"fifo", "srtf", "las"} {
 			for _, admission := range []string{"all", "load=1.2", "load=1.4"} {
-				static = append(static, meanJCT(t.simulate(s, spec, (&policy.Overrides{Admission: admission}).Apply)))
+				result := t.simulateWith(s, spec, policy.Overrides{Admission: admission})
+				fixedJCTs = append(fixedJCTs, meanJCT(result))
 			}
 		}
-		auto := meanJCT(t.simulate(s, "auto", nil))
-		t.report("mean JCT / best fixed policy's", "about 1", auto/slices.Min(static))
-		t.report("mean JCT / worst fixed policy's", "-", auto/slices.Max(static))
+		autoJCT := meanJCT(t.simulate(s, "auto", nil))
+
+		t.report("mean JCT / best fixed policy's", "about 1", autoJCT/slices.Min(fixedJCTs))
+		t.report("mean JCT / worst fixed policy's", "-", autoJCT/slices.Max(fixedJCTs))
 	},
 }

@@ -34,10 +34,11 @@ parameter server.`,
 				MemoryGB: float64(2 + t.rand.IntN(7)),
 			})
 		}
+
 		// A GPU stands for a worker slot; CPUs and memory run out first.
 		s := newScenario(t.cluster(3, sim.Node{GPUs: 8, CPUs: 8, MemoryGB: 30}), jobs)
 		fixed := t.simulate(s, "fifo-backfill", nil)
-		scaled := t.simulate(s, "drs", (&policy.Overrides{Restart: 30 * time.Second}).Apply)
+		scaled := t.simulateWith(s, "drs", policy.Overrides{Restart: 30 * time.Second})
 		t.report("mean JCT, % lower", "up to 26.56", reduction(meanJCT(fixed), meanJCT(scaled)))
 	},
 }

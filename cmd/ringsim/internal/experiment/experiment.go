@@ -22,12 +22,17 @@ import (
 
 // Experiment describes a published experiment.
 type Experiment struct {
-	Name, Title string
+	Name  string
+	Title string
 	// Seeds is the default number of seeds. It is 1 if the workload does not depend on the seed.
 	Seeds int
 
-	source, setup, differences string
-	run                        func(t *trial)
+	source      string // the publication
+	setup       string // what the source specifies, and what is assumed
+	differences string // why the simulated figures may differ from the published ones
+
+	// run simulates the experiment with one seed and reports each figure once.
+	run func(t *trial)
 }
 
 // All lists the experiments.
@@ -37,8 +42,9 @@ var All = []*Experiment{
 
 // Figure is one result of an experiment.
 type Figure struct {
-	Name, Published string
-	Values          []float64 // by seed
+	Name      string
+	Published string    // "-" if the source has no such figure
+	Values    []float64 // by seed
 }
 
 // Run runs the experiment with seeds 1 to seeds and calls done after each.
@@ -46,10 +52,13 @@ func (e *Experiment) Run(ctx context.Context, seeds int, done func()) ([]Figure,
 	if e.Seeds == 1 {
 		seeds = 1
 	}
+
 	t := &trial{ctx: ctx}
-	for t.seed = 1; t.seed <= uint64(seeds); t.seed++ {
-		t.rand = rand.New(rand.NewPCG(t.seed, 0))
-		if e.run(t); t.err != nil {
+	for seed := uint64(1); seed <= uint64(seeds); seed++ {
+		t.seed = seed
+		t.rand = rand.New(rand.NewPCG(seed, 0))
+		e.run(t)
+		if t.err != nil {
 			return nil, fmt.Errorf("%s, seed %d: %w", e.Name, t.seed, t.err)
 		}
 		done()
@@ -60,24 +69,37 @@ func (e *Experiment) Run(ctx context.Context, seeds int, done func()) ([]Figure,
 // Write prints the experiment's setup, its figures and the reasons for differences.
 func (e *Experiment) Write(w io.Writer, figures []Figure) error {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(table, "%s: %s\n%s\n\n%s\n\n\tpublished\tsimulated", e.Name, e.Title, e.source, e.setup)
-	n := float64(len(figures[0].Values))
-	if n > 1 {
-		fmt.Fprintf(table, " (95%% CI)\trange of %g seeds", n)
+	fmt.Fprintf(table, "%s: %s\n%s\n\n%s\n\n", e.Name, e.Title, e.source, e.setup)
+
+	seeds := float64(len(figures[0].Values))
+	fmt.Fprint(table, "\tpublished\tsimulated")
+	if seeds > 1 {
+		fmt.Fprintf(table, " (95%% CI)\trange of %g seeds", seeds)
 	}
 	for _, f := range figures {
 		mean, deviation := stat.MeanStdDev(f.Values, nil)
 		fmt.Fprintf(table, "\n%s\t%s\t%.2f", f.Name, f.Published, mean)
-		if n > 1 {
-			margin := distuv.StudentsT{Sigma: 1, Nu: n - 1}.Quantile(0.975) * stat.StdErr(deviation, n)
+		if seeds > 1 {
+			margin := confidenceMargin(deviation, seeds)
 			fmt.Fprintf(table, " ± %.2f\t%.2f to %.2f", margin, slices.Min(f.Values), slices.Max(f.Values))
 		}
 	}
+
 	fmt.Fprintf(table, "\n\n%s\n\n", e.differences)
 	return table.Flush()
 }
 
-// trial is the state of a running experiment. After the first error, simulations are skipped.
+// confidenceMargin returns half the width of the 95% confidence interval of the mean of n values with
+// the given standard deviation.
+func confidenceMargin(deviation, n float64) float64 {
+	student := distuv.StudentsT{Sigma: 1, Nu: n - 1}
+	return student.Quantile(0.975) * stat.StdErr(deviation, n)
+}
+
+// trial is the state of a running experiment. After the first error, simulations are skipped, so an
+// experiment need not check for errors: [Experiment.Run] does when it returns.
+//
+// The workloads are drawn from rand, so the figures depend on the order of the draws.
 type trial struct {
 	ctx     context.Context
 	seed    uint64
@@ -86,11 +108,19 @@ type trial struct {
 	err     error
 }
 
+// keepError records err, which may be nil, unless there was an earlier error.
+func (t *trial) keepError(err error) {
+	if t.err == nil {
+		t.err = err
+	}
+}
+
 // report records this seed's value of a figure.
 func (t *trial) report(name, published string, value float64) {
 	i := slices.IndexFunc(t.figures, func(f Figure) bool { return f.Name == name })
 	if i < 0 {
-		i, t.figures = len(t.figures), append(t.figures, Figure{Name: name, Published: published})
+		i = len(t.figures)
+		t.figures = append(t.figures, Figure{Name: name, Published: published})
 	}
 	t.figures[i].Values = append(t.figures[i].Values, value)
 }
@@ -107,8 +137,41 @@ func (t *trial) cluster(count int, node sim.Node) *sim.Cluster {
 		nodes[i].Name = "n" + strconv.Itoa(i)
 	}
 	c, err := sim.New(sim.FlatNetwork(10), nodes)
-	t.err = cmp.Or(t.err, err)
+	t.keepError(err)
 	return c
+}
+
+// simulate runs s under a policy. customize may be nil. The result is never nil, even after an error.
+func (t *trial) simulate(s scenario, spec string, customize func(*policy.Policy) error) *sim.Result {
+	if t.err != nil {
+		return &sim.Result{}
+	}
+
+	s.Costs = sim.NewRing(s.Cluster)
+	s.Seed = t.seed
+	s.Submitters = []sim.Submitter{s.jobs.Submitter()}
+	s.Scheduler, t.err = policy.New(spec, &policy.Setup{
+		Cluster:   s.Cluster,
+		Costs:     s.Costs,
+		Seed:      t.seed,
+		Emulate:   s.emulate,
+		Customize: customize,
+	})
+	if t.err != nil {
+		return &sim.Result{}
+	}
+
+	result, err := sim.Run(t.ctx, s.Config)
+	t.keepError(err)
+	if result == nil {
+		return &sim.Result{}
+	}
+	return result
+}
+
+// simulateWith runs s under a policy with overrides.
+func (t *trial) simulateWith(s scenario, spec string, overrides policy.Overrides) *sim.Result {
+	return t.simulate(s, spec, overrides.Apply)
 }
 
 // scenario is the part of a simulation that is common to the policies being compared.
@@ -116,20 +179,6 @@ type scenario struct {
 	sim.Config
 	jobs    *workload.Trace
 	emulate string
-}
-
-// simulate runs s under a policy. customize may be nil.
-func (t *trial) simulate(s scenario, spec string, customize func(*policy.Policy) error) *sim.Result {
-	var result *sim.Result
-	if t.err == nil {
-		s.Costs, s.Seed, s.Submitters = sim.NewRing(s.Cluster), t.seed, []sim.Submitter{s.jobs.Submitter()}
-		s.Scheduler, t.err = policy.New(spec,
-			&policy.Setup{Cluster: s.Cluster, Costs: s.Costs, Seed: t.seed, Emulate: s.emulate, Customize: customize})
-	}
-	if t.err == nil {
-		result, t.err = sim.Run(t.ctx, s.Config)
-	}
-	return cmp.Or(result, &sim.Result{})
 }
 
 // newScenario sorts jobs by submission time and numbers them.
@@ -142,7 +191,9 @@ func newScenario(c *sim.Cluster, jobs []*sim.Job) scenario {
 }
 
 // meanJCT returns the mean completion time in seconds.
-func meanJCT(r *sim.Result) float64 { return trackedJCT(r, 0, math.MaxInt) }
+func meanJCT(r *sim.Result) float64 {
+	return trackedJCT(r, 0, math.MaxInt)
+}
 
 // trackedJCT returns the mean completion time, in seconds, of the jobs with IDs from first to last.
 func trackedJCT(r *sim.Result, first, last int) float64 {
@@ -156,4 +207,6 @@ func trackedJCT(r *sim.Result, first, last int) float64 {
 }
 
 // reduction returns by how many percent after is lower than before.
-func reduction(before, after float64) float64 { return 100 * (1 - after/before) }
+func reduction(before, after float64) float64 {
+	return 100 * (1 - after/before)
+}

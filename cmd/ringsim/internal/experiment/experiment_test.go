@@ -10,30 +10,36 @@ import (
 
 // TestEffects checks that each mechanism has an effect in the published direction.
 func TestEffects(t *testing.T) {
-	for _, test := range []struct {
-		*Experiment
-		figure, seeds int
-		low, high     float64
-		long          bool
+	tests := []struct {
+		experiment *Experiment
+		figure     int // index in the order of reporting
+		seeds      int
+		low, high  float64 // bounds of the figure's mean
+		long       bool
 	}{
-		{&drs, 0, 10, 5, 50, false},
-		{&specon, 1, 10, 3, 50, false},
-		{&runai, 5, 1, 2, 2, false},
-		{&bloxLoss, 0, 1, 35, 60, false},
-		{&bloxBandwidth, 0, 1, 1.1, 1.55, false},
-		{&bloxPolicies, 2, 1, 78551.53, 78551.55, true},
-		{&bloxPlacement, 1, 1, 1, 99, true},
-		{&bloxAuto, 0, 1, 0.9, 1.1, true},
-	} {
-		t.Run(test.Name, func(t *testing.T) {
+		{experiment: &drs, figure: 0, seeds: 10, low: 5, high: 50},              // mean JCT, % lower
+		{experiment: &specon, figure: 1, seeds: 10, low: 3, high: 50},           // makespan of 20 jobs, % lower
+		{experiment: &runai, figure: 5, seeds: 1, low: 2, high: 2},              // Alice's GPUs after a node failure
+		{experiment: &bloxLoss, figure: 0, seeds: 1, low: 35, high: 60},         // mean JCT at the published threshold, % lower
+		{experiment: &bloxBandwidth, figure: 0, seeds: 1, low: 1.1, high: 1.55}, // ratio of the bandwidths
+
+		{experiment: &bloxPolicies, figure: 2, seeds: 1, low: 78551.53, high: 78551.55, long: true}, // mean JCT of SRTF
+		{experiment: &bloxPlacement, figure: 1, seeds: 1, low: 1, high: 99, long: true},             // mean JCT at 3 jobs/h, % lower
+		{experiment: &bloxAuto, figure: 0, seeds: 1, low: 0.9, high: 1.1, long: true},               // ratio to the best fixed policy
+	}
+	for _, test := range tests {
+		t.Run(test.experiment.Name, func(t *testing.T) {
 			if test.long && testing.Short() {
 				t.Skip("long simulation")
 			}
-			figures, err := test.Run(t.Context(), test.seeds, func() {})
+
+			figures, err := test.experiment.Run(t.Context(), test.seeds, func() {})
 			require.NoError(t, err)
-			f := figures[test.figure]
-			assert.GreaterOrEqual(t, stat.Mean(f.Values, nil), test.low, f.Name)
-			assert.LessOrEqual(t, stat.Mean(f.Values, nil), test.high, f.Name)
+
+			figure := figures[test.figure]
+			mean := stat.Mean(figure.Values, nil)
+			assert.GreaterOrEqual(t, mean, test.low, figure.Name)
+			assert.LessOrEqual(t, mean, test.high, figure.Name)
 		})
 	}
 }

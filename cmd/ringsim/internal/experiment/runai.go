@@ -15,19 +15,28 @@ var runai = Experiment{
 Added: the same on a cluster of 8 GPUs, 4 of which have failed.`,
 	differences: "The source gives a worked example rather than a measurement, so the counts should be equal.",
 	run: func(t *trial) {
-		t.shares("", "2", nil)
-		t.shares(" after a node failure", "-", []sim.Change{{Node: "n1", GPU: -1}})
+		t.reportShares("", "2", nil)
+		t.reportShares(" after a node failure", "-", []sim.Change{{Node: "n1", GPU: allGPUs}})
 	},
 }
 
-func (t *trial) shares(suffix, published string, failures []sim.Change) {
+// allGPUs is the [sim.Change.GPU] of a change that affects a whole node.
+const allGPUs = -1
+
+// reportShares reports the preemptions, and each user's GPUs a minute after Alice submits her jobs.
+// The cluster has an extra node for each failure, so that 4 GPUs remain.
+func (t *trial) reportShares(suffix, published string, failures []sim.Change) {
 	var jobs []*sim.Job
 	for range 4 {
-		jobs = append(jobs, &sim.Job{User: "Bob", GPUs: 1, Duration: time.Hour},
+		jobs = append(jobs,
+			&sim.Job{User: "Bob", GPUs: 1, Duration: time.Hour},
 			&sim.Job{User: "Alice", GPUs: 1, Duration: time.Hour, Submit: time.Minute})
 	}
-	s, gpus := newScenario(t.cluster(1+len(failures), sim.Node{GPUs: 4}), jobs), map[string]float64{}
-	s.Changes, s.Until = failures, 2*time.Minute
+	s := newScenario(t.cluster(1+len(failures), sim.Node{GPUs: 4}), jobs)
+	s.Changes = failures
+	s.Until = 2 * time.Minute
+
+	gpus := map[string]float64{} // by user
 	s.Observe = func(e sim.Event) {
 		switch e.Type {
 		case "start":
@@ -36,7 +45,9 @@ func (t *trial) shares(suffix, published string, failures []sim.Change) {
 			gpus[e.Job.User]--
 		}
 	}
-	t.report("preemptions"+suffix, published, float64(t.simulate(s, "runai", nil).Preemptions))
+	result := t.simulate(s, "runai", nil)
+
+	t.report("preemptions"+suffix, published, float64(result.Preemptions))
 	t.report("Bob's GPUs"+suffix, published, gpus["Bob"])
 	t.report("Alice's GPUs"+suffix, published, gpus["Alice"])
 }
