@@ -45,7 +45,8 @@ func (cf *clusterFiles) addFlags(f *cli.Flags) {
 
 // rejectFlags returns an error if a flag was given that only applies to imported clusters.
 func (cf *clusterFiles) rejectFlags() error {
-	if o := cf.options; cf.gpusPerNode != 0 || o.Partition != "" || o.Topology != "" || o.Levels != nil {
+	importOnlyFlagGiven := cf.gpusPerNode != 0 || cf.options.Partition != "" || cf.options.Topology != "" || cf.options.Levels != nil
+	if importOnlyFlagGiven {
 		return errors.New("--gpus-per-node, --partition, --topology-name and --labels require Kubernetes or Slurm files in --cluster")
 	}
 	return nil
@@ -61,47 +62,78 @@ func (cf *clusterFiles) load(list string, gbits float64) (*sim.Cluster, []sim.Ch
 	return cf.cluster, slices.Clone(cf.changes), cf.err
 }
 
+// parse reads the named files into cf.cluster and cf.changes. gbits is zero if --gbit was not given.
 func (cf *clusterFiles) parse(names []string, gbits float64) error {
 	files, err := inventory.Read(names, os.Stdin)
 	if err != nil {
 		return fmt.Errorf("want a size such as 32x4 or a readable file: %w", err)
 	}
-	c, err := inventory.Parse(cf.options, files...)
+
+	imported, err := inventory.Parse(cf.options, files...)
 	if errors.Is(err, inventory.ErrUnknownFormat) && len(files) == 1 {
+		// What remains is the simulator's own YAML description.
 		cf.cluster, cf.changes, err = describe.Parse(files[0].Text, gbits)
-		return cmp.Or(err, cf.rejectFlags())
+		if err != nil {
+			return err
+		}
+		return cf.rejectFlags()
 	}
 	if err != nil {
 		return err
 	}
-	if cf.options.Partition != "" && (c.Format == inventory.Kubernetes || c.Format == inventory.Native) {
-		return errors.New("--partition requires Slurm files")
+
+	cf.cluster, err = cf.convert(imported, gbits)
+	return err
+}
+
+// convert builds a simulated cluster from the usable nodes of an imported one.
+func (cf *clusterFiles) convert(imported *inventory.Cluster, gbits float64) (*sim.Cluster, error) {
+	lacksPartitions := imported.Format == inventory.Kubernetes || imported.Format == inventory.Native
+	if cf.options.Partition != "" && lacksPartitions {
+		return nil, errors.New("--partition requires Slurm files")
 	}
-	s, err := cf.selectNodes(c)
+	selected, err := cf.selectNodes(imported)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	levels := slices.Clone(s.Topology.Levels())
-	if c.Format != inventory.Native {
-		setNICBandwidth(levels, cmp.Or(gbits, describe.DefaultGbits))
-		clusterNote("the files give no link speeds; assuming NICs of %v Gbit/s (--gbit)", cmp.Or(gbits, describe.DefaultGbits))
-	} else if gbits != 0 {
-		return errors.New("a topology with link costs cannot be combined with --gbit")
+
+	hasLinkCosts := imported.Format == inventory.Native
+	if hasLinkCosts && gbits != 0 {
+		return nil, errors.New("a topology with link costs cannot be combined with --gbit")
 	}
-	nodes := make([]sim.Node, len(s.Nodes))
-	for i, n := range s.Topology.Nodes() {
-		resources := s.Nodes[i].Resources
+	levels := slices.Clone(selected.Topology.Levels())
+	if !hasLinkCosts {
+		nicGbits := cmp.Or(gbits, describe.DefaultGbits)
+		setNICBandwidth(levels, nicGbits)
+		clusterNote("the files give no link speeds; assuming NICs of %v Gbit/s (--gbit)", nicGbits)
+	}
+
+	nodes := simulatedNodes(selected)
+	if selected.Fabric != "" {
+		nodes = largestFabric(nodes)
+		clusterNote("the switches form separate fabrics; simulating the largest, with %d of %d nodes", len(nodes), len(selected.Nodes))
+	}
+	return sim.New(levels, nodes)
+}
+
+// simulatedNodes combines each selected node's place in the topology with its resources.
+func simulatedNodes(selected *inventory.Selection) []sim.Node {
+	const bytesPerGB = 1 << 30
+
+	nodes := make([]sim.Node, len(selected.Nodes))
+	for i, placed := range selected.Topology.Nodes() {
+		listed := selected.Nodes[i]
 		nodes[i] = sim.Node{
-			Name: n.Name, Location: n.Location, GPUs: n.Slots, NICs: n.NICs, Type: s.Nodes[i].GPUType,
-			CPUs: resources[inventory.CPU], MemoryGB: resources[inventory.Memory] / (1 << 30),
+			Name:     placed.Name,
+			Location: placed.Location,
+			GPUs:     placed.Slots,
+			NICs:     placed.NICs,
+			Type:     listed.GPUType,
+			CPUs:     listed.Resources[inventory.CPU],
+			MemoryGB: listed.Resources[inventory.Memory] / bytesPerGB,
 		}
 	}
-	if s.Fabric != "" {
-		nodes = largestFabric(nodes)
-		clusterNote("the switches form separate fabrics; simulating the largest, with %d of %d nodes", len(nodes), len(s.Nodes))
-	}
-	cf.cluster, err = sim.New(levels, nodes)
-	return err
+	return nodes
 }
 
 // selectNodes returns the available nodes with GPUs. Simulated jobs tolerate all taints.
@@ -109,61 +141,83 @@ func (cf *clusterFiles) selectNodes(c *inventory.Cluster) (*inventory.Selection,
 	for _, warning := range c.Warnings {
 		clusterNote("%s", warning)
 	}
-	d := inventory.Demand{Slots: cf.gpusPerNode}
+
+	demand := inventory.Demand{Slots: cf.gpusPerNode}
 	switch {
-	case d.Slots < 0:
+	case cf.gpusPerNode < 0:
 		return nil, errors.New("--gpus-per-node must be positive")
 	case c.HasGPUs():
-		d.Resources = inventory.Resources{inventory.GPU: 1}
-	case d.Slots == 0 && c.Format == inventory.Kubernetes:
+		demand.Resources = inventory.Resources{inventory.GPU: 1}
+	case cf.gpusPerNode == 0 && c.Format == inventory.Kubernetes:
 		return nil, errors.New("no node has an allocatable GPU; set --gpus-per-node to assume some")
-	case d.Slots == 0:
-		d.Slots = assumedGPUs
+	case cf.gpusPerNode == 0:
+		demand.Slots = assumedGPUs
 		clusterNote("the files list no GPUs; assuming %d per node (add slurm.conf or set --gpus-per-node)", assumedGPUs)
 	}
-	s, err := c.Select(d)
-	if err == nil && len(s.Excluded) > 0 {
-		clusterNote("excluded nodes: %v", s.Excluded)
+
+	selected, err := c.Select(demand)
+	if err != nil {
+		return nil, err
 	}
-	return s, err
+	if len(selected.Excluded) > 0 {
+		clusterNote("excluded nodes: %v", selected.Excluded)
+	}
+	return selected, nil
 }
 
 // setNICBandwidth scales the assumed network links so that a NIC has the given Gbit/s. The result is
 // no longer an assumption, since the simulation runs at these speeds.
 func setNICBandwidth(levels []placement.Level, gbits float64) {
-	nic := 1 + slices.IndexFunc(levels[1:], func(l placement.Level) bool { return !l.NVLink })
-	scale := gbits / 8 / levels[nic].GBPerS
+	// Level 0 is the node. The first level after it that is not an NVLink domain describes the NICs.
+	nicLevel := 1 + slices.IndexFunc(levels[1:], func(l placement.Level) bool { return !l.NVLink })
+	scale := gbits / 8 / levels[nicLevel].GBPerS
+	nicGBPerS := levels[nicLevel].GBPerS * scale
+
 	for i := range levels {
-		l := &levels[i]
-		if l.Assumed = false; i < nic {
-			l.GBPerS = max(l.GBPerS, levels[nic].GBPerS*scale)
+		level := &levels[i]
+		level.Assumed = false
+		if i < nicLevel {
+			// Links below the NICs keep their speed, unless the NICs would then be faster.
+			level.GBPerS = max(level.GBPerS, nicGBPerS)
 		} else {
-			l.GBPerS *= scale
+			level.GBPerS *= scale
 		}
 	}
 }
 
 // largestFabric returns the nodes of the outermost domain that has the most GPUs.
 func largestFabric(nodes []sim.Node) []sim.Node {
-	fabric := func(n sim.Node) string { name, _, _ := strings.Cut(n.Location, "/"); return name }
-	gpus := map[string]int{}
+	gpus := map[string]int{} // by fabric
 	for _, n := range nodes {
-		gpus[fabric(n)] += n.GPUs
+		gpus[fabricOf(n)] += n.GPUs
 	}
-	largest := slices.MaxFunc(slices.Sorted(maps.Keys(gpus)), func(a, b string) int { return gpus[a] - gpus[b] })
-	return slices.DeleteFunc(nodes, func(n sim.Node) bool { return fabric(n) != largest })
+
+	fabrics := slices.Sorted(maps.Keys(gpus)) // so that the name breaks ties
+	largest := slices.MaxFunc(fabrics, func(a, b string) int { return gpus[a] - gpus[b] })
+	return slices.DeleteFunc(nodes, func(n sim.Node) bool { return fabricOf(n) != largest })
+}
+
+// fabricOf returns the outermost domain of n.
+func fabricOf(n sim.Node) string {
+	name, _, _ := strings.Cut(n.Location, "/")
+	return name
 }
 
 // checkChanges returns an error if a change refers to a job that is not in the trace.
 func checkChanges(changes []sim.Change, trace *workload.Trace) error {
-	for i, ch := range changes {
-		if ch.Job != "" && !slices.ContainsFunc(trace.Jobs, func(a workload.Arrival) bool { return a.Label() == ch.Job }) {
-			return fmt.Errorf("change %d: the workload has no job %s", i+1, ch.Job)
+	for i, change := range changes {
+		if change.Job == "" {
+			continue
+		}
+		exists := slices.ContainsFunc(trace.Jobs, func(a workload.Arrival) bool { return a.Label() == change.Job })
+		if !exists {
+			return fmt.Errorf("change %d: the workload has no job %s", i+1, change.Job)
 		}
 	}
 	return nil
 }
 
+// clusterNote tells the user how the cluster files were interpreted.
 func clusterNote(format string, args ...any) {
 	fmt.Fprintf(os.Stderr, "ringsim: "+format+"\n", args...)
 }

@@ -29,6 +29,9 @@ type compareOptions struct {
 	plot     string
 }
 
+// maxSeeds limits --seeds.
+const maxSeeds = 1000
+
 const compareHelp = `Simulates every combination of policy and hint level with several seeds.
 Reports the reduction in mean job completion time (JCT) relative to the first
 hint level, paired by seed, with its 95% confidence interval.
@@ -38,9 +41,14 @@ baseline: --placement consolidate starts a job only on the fewest possible
 nodes. Use consolidate-racks for a baseline that also knows the topology.`
 
 func compareCommand() *cobra.Command {
-	o := &compareOptions{policies: []string{"fifo", "las", "tiresias"}, hints: []string{"none", "wait"}, seeds: 5}
+	o := &compareOptions{
+		policies: []string{"fifo", "las", "tiresias"},
+		hints:    []string{"none", "wait"},
+		seeds:    5,
+	}
 	c, f := cli.Subcommand("compare", "compare scheduling policies and hint levels", compareHelp,
 		func(c *cobra.Command) error { return o.run(c.OutOrStdout()) })
+
 	f.Add("", "policy", "LIST", "fifo,las,tiresias", "comma-separated scheduling policies",
 		cli.Into(&o.policies, parsePolicies), policies.CompleteList)
 	f.Add("", "hints", "LIST", "none,wait",
@@ -56,9 +64,11 @@ func compareCommand() *cobra.Command {
 
 // parsePolicies splits a comma-separated list of policies, keeping options with their policy. For
 // example, "tiresias,limits=325/720,las" has two elements.
-func parsePolicies(text string) (list []string, err error) {
+func parsePolicies(text string) ([]string, error) {
+	var list []string
 	for word := range strings.SplitSeq(text, ",") {
-		if strings.Contains(word, "=") && len(list) > 0 {
+		isOption := strings.Contains(word, "=")
+		if isOption && len(list) > 0 {
 			list[len(list)-1] += "," + word
 		} else {
 			list = append(list, word)
@@ -70,25 +80,23 @@ func parsePolicies(text string) (list []string, err error) {
 func (o *compareOptions) run(out io.Writer) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	if o.seeds < 1 || o.seeds > 1000 {
-		return cli.Usagef("--seeds %d: want 1 to 1000", o.seeds)
+
+	if o.seeds < 1 || o.seeds > maxSeeds {
+		return cli.Usagef("--seeds %d: want 1 to %d", o.seeds, maxSeeds)
 	}
 	if o.trace != "" {
 		o.seeds = 1 // a trace has the same jobs for every seed
 	} else {
 		o.window = cmp.Or(o.window, sim.SteadyState)
 	}
-	o.consolidate = o.emulate == ""
+	o.consolidate = o.emulate == "" // an emulation keeps the placement of the published simulator
+
+	// The files are created before the runs, so that a bad path fails at once. The functions that
+	// write them run only in files.Finish, after the runs.
 	var all []report.Series
 	var files cli.OutputFiles
 	defer files.Close()
-	files.Add(o.summary, func(w io.Writer) error {
-		var runs []report.Run
-		for _, s := range all {
-			runs = append(runs, s.Runs...)
-		}
-		return report.WriteSummary(w, runs...)
-	})
+	files.Add(o.summary, func(w io.Writer) error { return report.WriteSummary(w, runsOf(all)...) })
 	if o.plot != "" {
 		format, err := chart.PlotFormat(o.plot)
 		if err != nil {
@@ -96,44 +104,54 @@ func (o *compareOptions) run(out io.Writer) error {
 		}
 		files.Add(o.plot, func(w io.Writer) error { return report.Plot(w, all, format) })
 	}
-	err := files.Err()
+	if err := files.Err(); err != nil {
+		return err
+	}
+
+	var err error
+	all, err = o.simulateAll(ctx)
 	if err != nil {
 		return err
 	}
-	if all, err = o.simulate(ctx); err != nil {
-		return err
-	}
+
 	printCaveats(all...)
-	return errors.Join(report.WriteTable(out, all), files.Finish())
+	tableErr := report.WriteTable(out, all)
+	filesErr := files.Finish()
+	return errors.Join(tableErr, filesErr)
 }
 
-// simulate runs all combinations, up to GOMAXPROCS at a time.
-func (o *compareOptions) simulate(ctx context.Context) ([]report.Series, error) {
+// simulateAll runs all combinations, up to GOMAXPROCS at a time. The first error cancels the rest.
+func (o *compareOptions) simulateAll(ctx context.Context) ([]report.Series, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	all := make([]report.Series, 0, len(o.policies)*len(o.hints))
 	for _, p := range o.policies {
 		for _, h := range o.hints {
 			all = append(all, report.Series{Policy: p, Hints: h, Runs: make([]report.Run, o.seeds)})
 		}
 	}
+
 	progress := cli.StartProgress(os.Stderr, "simulating", len(all)*o.seeds)
 	defer progress.Stop()
+
 	var running sync.WaitGroup
 	slots := make(chan struct{}, runtime.GOMAXPROCS(0))
-	for i := range all {
-		for seed := range o.seeds {
-			sc := o.scenario
-			sc.seed, sc.overrides.Hints = o.seed+uint64(seed), all[i].Hints
+	for _, series := range all {
+		for i := range o.seeds {
+			sc := o.scenario // each simulation has its own copy
+			sc.seed = o.seed + uint64(i)
+			sc.overrides.Hints = series.Hints
+
 			slots <- struct{}{}
 			running.Go(func() {
 				defer func() { <-slots }()
-				run, err := sc.simulate(ctx, all[i].Policy)
+				run, err := sc.simulate(ctx, series.Policy)
 				if err != nil {
 					cancel(err)
 					return
 				}
-				all[i].Runs[seed] = *run
+				series.Runs[i] = *run
 				progress.Add(1)
 			})
 		}
@@ -142,11 +160,21 @@ func (o *compareOptions) simulate(ctx context.Context) ([]report.Series, error) 
 	return all, context.Cause(ctx)
 }
 
+// runsOf returns the runs of all series, in order.
+func runsOf(all []report.Series) []report.Run {
+	var runs []report.Run
+	for _, series := range all {
+		runs = append(runs, series.Runs...)
+	}
+	return runs
+}
+
 // simulate runs the scenario under one policy.
 func (sc *scenario) simulate(ctx context.Context, spec string) (*report.Run, error) {
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
+
 	s, err := sc.prepare(spec)
 	if err != nil {
 		return nil, cli.Usagef("%w", err)
@@ -155,5 +183,8 @@ func (sc *scenario) simulate(ctx context.Context, spec string) (*report.Run, err
 	if err != nil {
 		return nil, err
 	}
-	return &s.report, s.measure(result)
+	if err := s.measure(result); err != nil {
+		return nil, err
+	}
+	return &s.report, nil
 }

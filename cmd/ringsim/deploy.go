@@ -30,18 +30,23 @@ var launchers = cli.Choice{Noun: "launcher", Available: []string{"local", "slurm
 // deployOptions holds the flags of "ringsim deploy".
 type deployOptions struct {
 	runOptions
-	config            deploy.Config
-	launcher, command string
+	config   deploy.Config
+	launcher string
+	command  string
 }
 
 func deployCommand() *cobra.Command {
-	o := &deployOptions{launcher: "local", config: deploy.Config{Grace: deploy.DefaultGrace, Retries: 2}}
+	o := &deployOptions{
+		launcher: "local",
+		config:   deploy.Config{Grace: deploy.DefaultGrace, Retries: 2},
+	}
 	c, f := cli.Subcommand("deploy", "schedule real jobs with a policy", deployHelp, func(c *cobra.Command) error {
 		if !c.Flags().Changed("cluster") || o.trace == "" {
 			return cli.Usagef("--cluster and --trace are required, as in: ringsim deploy --cluster 1x4 --trace jobs.csv")
 		}
 		return o.run(c.OutOrStdout(), o.prepareDeployment)
 	})
+
 	f.Add("", "command", "TEXT", "", "shell command of the jobs that have none in the trace's command column",
 		cli.Into(&o.command, cli.String), cli.NoCompletion)
 	f.Add("", "launcher", "NAME", o.launcher, "local (processes on this machine) or slurm (steps of the current allocation)",
@@ -51,7 +56,7 @@ func deployCommand() *cobra.Command {
 	f.Add("", "grace", "D", "2m", "time that a preempted job has to exit", cli.Into(&o.config.Grace, cli.Duration), cli.NoCompletion)
 	f.Add("", "retries", "N", "2", "times that a failed job is requeued", cli.Into(&o.config.Retries, cli.Int), cli.NoCompletion)
 	o.addRunFlags(f)
-	c.Flags().Lookup("cluster").DefValue = ""
+	c.Flags().Lookup("cluster").DefValue = "" // the flag is required here, so the help shows no default
 	return c
 }
 
@@ -60,6 +65,7 @@ func (o *deployOptions) prepareDeployment(spec string) (*simulation, error) {
 	if o.config.Grace <= 0 || o.config.Retries < 0 {
 		return nil, errors.New("--grace must be positive, and --retries must not be negative")
 	}
+
 	o.real = true
 	s, err := o.prepare(spec)
 	if err != nil {
@@ -68,29 +74,41 @@ func (o *deployOptions) prepareDeployment(spec string) (*simulation, error) {
 	if s.program != "" {
 		return nil, fmt.Errorf("policy %s can only be simulated", spec)
 	}
+
 	for _, a := range s.jobs {
-		if a.Command = cmp.Or(a.Command, o.command); a.Command == "" {
+		a.Command = cmp.Or(a.Command, o.command)
+		if a.Command == "" {
 			return nil, fmt.Errorf("%s: line %d: the job has no command; add a command column or use --command", o.trace, a.Line)
 		}
 	}
-	if o.config.Launcher, err = o.newLauncher(s.Cluster); err != nil {
+
+	o.config.Launcher, err = o.newLauncher(s.Cluster)
+	if err != nil {
 		return nil, fmt.Errorf("--launcher %s: %w", o.launcher, err)
 	}
 	if o.config.Dir == "" {
-		if o.config.Dir, err = os.MkdirTemp(".", "ringsim-jobs-"); err != nil {
+		o.config.Dir, err = os.MkdirTemp(".", "ringsim-jobs-")
+		if err != nil {
 			return nil, err
 		}
 		o.warn("checkpoints and output are in " + o.config.Dir)
 	}
+
 	s.deployment = &o.config
 	return s, nil
 }
 
+// newLauncher returns the launcher selected by --launcher.
 func (o *deployOptions) newLauncher(c *sim.Cluster) (deploy.Launcher, error) {
 	if o.launcher == "local" {
 		ringo, err := findProgram("ringo", "build")
 		return deploy.Local(ringo), err
 	}
+	return o.newSlurmLauncher(c)
+}
+
+// newSlurmLauncher maps the nodes of c to hosts of the current Slurm allocation.
+func (o *deployOptions) newSlurmLauncher(c *sim.Cluster) (deploy.Launcher, error) {
 	list := os.Getenv("SLURM_JOB_NODELIST")
 	if list == "" {
 		return nil, errors.New("SLURM_JOB_NODELIST is not set; run ringsim under salloc or sbatch")
@@ -99,9 +117,12 @@ func (o *deployOptions) newLauncher(c *sim.Cluster) (deploy.Launcher, error) {
 	if err != nil {
 		return nil, fmt.Errorf("SLURM_JOB_NODELIST=%s: %w", list, err)
 	}
-	if _, _, unnamed := describe.ParseSize(o.cluster); unnamed {
+
+	// A size such as 2x4 names no hosts, so those of the allocation are used.
+	if _, _, isSize := describe.ParseSize(o.cluster); isSize {
 		return deploy.Slurm(c, allocated)
 	}
+
 	var hosts []string
 	for _, n := range c.Nodes {
 		if !slices.Contains(allocated, n.Name) {

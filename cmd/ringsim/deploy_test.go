@@ -15,8 +15,8 @@ func TestDeployUsage(t *testing.T) {
 		"--cluster 1x4 --command true": "ringo not found",
 		"--cluster 1x4 --command true --launcher slurm": "run ringsim under salloc or sbatch",
 	} {
-		status, _, stderr, _ := ringsim(t, strings.Fields("deploy --trace jobs.csv "+args)...)
-		assert.Equal(t, 2, status, args)
-		assert.Contains(t, stderr, want)
+		got := ringsim(t, strings.Fields("deploy --trace jobs.csv "+args)...)
+		assert.Equal(t, 2, got.status, args)
+		assert.Contains(t, got.stderr, want)
 	}
 }

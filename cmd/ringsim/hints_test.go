@@ -1,7 +1,6 @@
 package main
 
 import (
-	"encoding/json"
 	"os"
 	"path/filepath"
 	"testing"
@@ -13,36 +12,39 @@ import (
 )
 
 // summaryOf returns the summary and the standard error of one simulation.
-func summaryOf(t *testing.T, args ...string) (r report.Run, stderr string) {
-	status, _, stderr, dir := ringsim(t, append(args, "--summary", "s.json")...)
-	require.Zero(t, status, stderr)
-	text, err := os.ReadFile(filepath.Join(dir, "s.json"))
-	require.NoError(t, err)
-	require.NoError(t, json.Unmarshal(text, &r))
-	return r, stderr
+func summaryOf(t *testing.T, args ...string) (report.Run, string) {
+	t.Helper()
+	got := mustRun(t, append(args, "--summary", "s.json")...)
+
+	var summary report.Run
+	got.readJSON(t, "s.json", &summary)
+	return summary, got.stderr
 }
 
 func TestModelOfGeneratedJobs(t *testing.T) {
-	for model, loses := range map[string]bool{"none": false, "llama-7b": true} {
+	for model, communicates := range map[string]bool{"none": false, "llama-7b": true} {
 		r, _ := summaryOf(t, "run", "--generate", "modern,jobs=30", "--placement", "spread", "--model", model)
-		assert.Equal(t, loses, r.LostToNetwork > 0, model)
+		assert.Equal(t, communicates, r.LostToNetwork > 0, model)
 	}
 }
 
 func TestSummaryHasBandwidthOfFile(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "cluster.yaml")
 	require.NoError(t, os.WriteFile(file, []byte("gbit_per_s: 200\nnodes: [{name: a, gpus: 4}]"), 0o644))
+
 	r, _ := summaryOf(t, "run", "--generate", "philly,jobs=3", "--cluster", file)
 	assert.Equal(t, 200.0, r.Gbits)
 }
 
 func TestCompareMeasuresSteadyState(t *testing.T) {
 	args := []string{"compare", "--policy", "fifo", "--hints", "none", "--seeds", "1", "--generate"}
+
 	r, stderr := summaryOf(t, append(args, "uniform,mix=multi,jobs=500,load=0.5")...)
 	assert.Equal(t, "consolidate", r.Placement)
-	assert.InDelta(t, 350, r.Jobs, 1)
+	assert.InDelta(t, 350, r.Jobs, 1) // those from 20% to 90% of the arrival period
 	assert.InDelta(t, 0.5, r.Utilization, 0.1)
 	assert.NotContains(t, stderr, "unstable")
+
 	_, stderr = summaryOf(t, append(args, "uniform,mix=multi,jobs=500,load=1.2")...)
 	assert.Contains(t, stderr, "the queue looks unstable in 1 of 1 runs")
 }
@@ -51,6 +53,7 @@ func TestKubeOptions(t *testing.T) {
 	options := map[string]string{"pack": "yes", "ringsched": "yes", "pods": "node"}
 	level, err := hintLevels.Find("require")
 	require.NoError(t, err)
+
 	_, err = kubeOptions(options, level)
 	assert.NoError(t, err)
 	_, err = kubeOptions(options, "wait")

@@ -23,6 +23,7 @@ func (sc *scenario) loadJobs(c *sim.Cluster, costs sim.CostModel) (*workload.Tra
 	if sc.skipOversized {
 		trace.Skip("the job does not fit on the cluster", func(j *sim.Job) bool { return c.Check(j) != nil })
 	}
+
 	source := cmp.Or(sc.trace, "--generate")
 	for _, note := range trace.Notes {
 		sc.warn(source + ": " + note.String())
@@ -30,6 +31,7 @@ func (sc *scenario) loadJobs(c *sim.Cluster, costs sim.CostModel) (*workload.Tra
 	if len(trace.Jobs) == 0 {
 		return nil, fmt.Errorf("%s: no job fits; use a larger --cluster", source)
 	}
+
 	for _, a := range trace.Jobs {
 		a.Checkpoint = cmp.Or(a.Checkpoint, sc.checkpoint)
 		if err := sc.checkJob(a.Job, c, costs); err != nil {
@@ -39,19 +41,32 @@ func (sc *scenario) loadJobs(c *sim.Cluster, costs sim.CostModel) (*workload.Tra
 			return nil, fmt.Errorf("%s: %w", source, err)
 		}
 	}
+
+	// Generated jobs already have their models.
 	if sc.trace == "" {
 		return trace, nil
 	}
 	if err := trace.AssignModels(cmp.Or(sc.model, "none"), sc.seed); err != nil {
 		return nil, fmt.Errorf("--model: %w", err)
 	}
-	if !trace.Communicates() && sc.cost == "ring" && sc.emulate == "" && (!sc.real || sc.overrides.Hints != "") {
+	if !trace.Communicates() && sc.needsMessageSizes() {
 		sc.warn("no multi-GPU job in the trace has a message size (column bytes), " +
 			"so communication is free and hints have no effect; use --model mixed to assign common models")
 	}
 	return trace, nil
 }
 
+// needsMessageSizes reports whether the flags ask for something that depends on the message sizes of
+// the jobs. Real jobs communicate by themselves, so only their hints do.
+func (sc *scenario) needsMessageSizes() bool {
+	modelsNetwork := sc.cost == "ring" && sc.emulate == ""
+	if !modelsNetwork {
+		return false
+	}
+	return !sc.real || sc.overrides.Hints != ""
+}
+
+// readOrGenerate returns the jobs of --trace or, without it, of --generate.
 func (sc *scenario) readOrGenerate(c *sim.Cluster) (*workload.Trace, error) {
 	if sc.trace != "" {
 		if sc.generate != "" {
@@ -59,6 +74,7 @@ func (sc *scenario) readOrGenerate(c *sim.Cluster) (*workload.Trace, error) {
 		}
 		return workload.ReadFile(sc.trace, sc.format)
 	}
+
 	spec, err := workload.ParseSpec(cmp.Or(sc.generate, "philly"))
 	if err != nil {
 		return nil, err
@@ -66,10 +82,12 @@ func (sc *scenario) readOrGenerate(c *sim.Cluster) (*workload.Trace, error) {
 	if spec.Models != "" && sc.model != "" {
 		return nil, errors.New("--model and the model option of --generate are mutually exclusive")
 	}
-	spec.Seed, spec.Models = sc.seed, cmp.Or(spec.Models, sc.model)
+	spec.Seed = sc.seed
+	spec.Models = cmp.Or(spec.Models, sc.model)
 	return workload.Generate(spec, c.GPUs())
 }
 
+// applyThroughputs applies the table of --throughputs, if any, to the jobs.
 func (sc *scenario) applyThroughputs(trace *workload.Trace, c *sim.Cluster) error {
 	if sc.throughputs == "" {
 		return nil
@@ -82,16 +100,21 @@ func (sc *scenario) applyThroughputs(trace *workload.Trace, c *sim.Cluster) erro
 	return trace.ApplyThroughputs(f, c)
 }
 
+// checkJob returns an error unless j fits on c and its run time can be determined.
 func (sc *scenario) checkJob(j *sim.Job, c *sim.Cluster, costs sim.CostModel) error {
 	if err := c.Check(j); err != nil {
 		return fmt.Errorf("%w; use a larger --cluster or --skip-oversized", err)
 	}
-	switch measured := costs.Progress(j) != nil; {
-	case measured && strings.HasPrefix(sc.overrides.Termination, "loss"):
+
+	hasStepTimes := costs.Progress(j) != nil
+	if hasStepTimes && strings.HasPrefix(sc.overrides.Termination, "loss") {
 		return errors.New("--termination loss cannot be combined with measured step times")
-	case measured || !j.LacksDuration():
+	}
+	if hasStepTimes || !j.LacksDuration() {
 		return nil
-	case j.Batch > 0:
+	}
+
+	if j.Batch > 0 {
 		return fmt.Errorf("the job has no duration; use --cost table=DIR with step times of %q", j.Model)
 	}
 	return fmt.Errorf("the job has no duration; use --throughputs with a table that lists %q on %d GPUs", j.Model, j.GPUs)
@@ -99,7 +122,8 @@ func (sc *scenario) checkJob(j *sim.Job, c *sim.Cluster, costs sim.CostModel) er
 
 // warn prints a message once, however many simulations share the scenario.
 func (sc *scenario) warn(message string) {
-	if _, printed := sc.warned.LoadOrStore(message, true); !printed {
+	_, alreadyPrinted := sc.warned.LoadOrStore(message, true)
+	if !alreadyPrinted {
 		fmt.Fprintln(os.Stderr, "ringsim:", message)
 	}
 }

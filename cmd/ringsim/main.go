@@ -41,6 +41,7 @@ func run(args []string) int {
 		RunE:          cli.PrintHelp,
 	}
 	root.AddCommand(runCommand(), compareCommand(), viewCommand(), deployCommand(), policiesCommand(), reproduceCommand())
+
 	cli.Configure(root, args)
 	root.SetArgs(cli.NormalizeDashes(root, args))
 	return cli.Finish("ringsim", root.Execute())

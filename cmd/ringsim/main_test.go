@@ -23,25 +23,66 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// ringsim runs the command in a temporary directory with no executables in PATH.
-func ringsim(t *testing.T, args ...string) (status int, stdout, stderr, dir string) {
-	t.Helper()
-	program, err := os.Executable()
-	require.NoError(t, err)
-	cmd := exec.CommandContext(t.Context(), program, args...)
-	cmd.Dir, cmd.Env = t.TempDir(), []string{"RINGSIM_TEST=1", "PATH=/nowhere"}
-	for name, text := range files {
-		require.NoError(t, os.WriteFile(filepath.Join(cmd.Dir, name), []byte(text), 0o644))
-	}
-	var out, errOut bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &errOut
-	_ = cmd.Run() // callers check the exit status
-	require.NotNil(t, cmd.ProcessState)
-	return cmd.ProcessState.ExitCode(), out.String(), errOut.String(), cmd.Dir
+// outcome is what one execution of ringsim left behind.
+type outcome struct {
+	status int
+	stdout string
+	stderr string
+	dir    string // working directory
 }
 
-// files holds the inputs written to each temporary directory.
-var files = map[string]string{
+// readFile returns the contents of an output file.
+func (o outcome) readFile(t *testing.T, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(o.dir, name))
+	require.NoError(t, err)
+	return string(text)
+}
+
+// readJSON decodes an output file into v.
+func (o outcome) readJSON(t *testing.T, name string, v any) {
+	t.Helper()
+	text := o.readFile(t, name)
+	require.NoError(t, json.Unmarshal([]byte(text), v))
+}
+
+// ringsim runs the command in a temporary directory with no executables in PATH.
+func ringsim(t *testing.T, args ...string) outcome {
+	t.Helper()
+	dir := t.TempDir()
+	for name, text := range inputFiles {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
+	}
+
+	program, err := os.Executable()
+	require.NoError(t, err)
+	var stdout, stderr bytes.Buffer
+	cmd := exec.CommandContext(t.Context(), program, args...)
+	cmd.Dir = dir
+	cmd.Env = []string{"RINGSIM_TEST=1", "PATH=/nowhere"}
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
+
+	_ = cmd.Run() // callers check the exit status
+	require.NotNil(t, cmd.ProcessState)
+	return outcome{
+		status: cmd.ProcessState.ExitCode(),
+		stdout: stdout.String(),
+		stderr: stderr.String(),
+		dir:    dir,
+	}
+}
+
+// mustRun is like ringsim, but ends the test unless the command succeeds.
+func mustRun(t *testing.T, args ...string) outcome {
+	t.Helper()
+	got := ringsim(t, args...)
+	require.Zero(t, got.status, got.stderr)
+	return got
+}
+
+// inputFiles holds the inputs written to each temporary directory.
+var inputFiles = map[string]string{
 	"jobs.csv":   "job_id,submit_s,duration_s,gpus\n7,0,100,4\n8,10,50,2\n9,20,1.5,1\n",
 	"long.csv":   "job_id,submit_s,duration_s,gpus\n1,0,36000,4\n2,3600,100,4\n",
 	"large.csv":  "job_id,submit_s,duration_s,gpus\n1,0,100,40\n",
@@ -58,30 +99,26 @@ var files = map[string]string{
 	"empty.yaml": "",
 }
 
+// TestJobs checks every output of a run. Job 7 occupies all 4 GPUs for 100 s, so jobs 8 and 9 wait
+// until then, and job 8 ends last, 50 s later.
 func TestJobs(t *testing.T) {
-	status, stdout, stderr, dir := ringsim(t, "run", "--cluster", "2x2", "--trace", "jobs.csv",
+	got := mustRun(t, "run", "--cluster", "2x2", "--trace", "jobs.csv",
 		"--jobs", "out.csv", "--summary", "out.json", "--plot", "out.svg", "--why", "8")
-	require.Zero(t, status, stderr)
-	assert.Contains(t, stdout, "3 jobs completed in 2m30s, policy fifo, placement best-fit")
-	assert.Contains(t, stdout, "10s: job 8: needs 2 GPUs, but none are free")
-	assert.Contains(t, stdout, "1m40s: job 8: started with 2 GPUs on n0")
+	assert.Contains(t, got.stdout, "3 jobs completed in 2m30s, policy fifo, placement best-fit")
+	assert.Contains(t, got.stdout, "10s: job 8: needs 2 GPUs, but none are free")
+	assert.Contains(t, got.stdout, "1m40s: job 8: started with 2 GPUs on n0")
 
-	text, err := os.ReadFile(filepath.Join(dir, "out.csv"))
-	require.NoError(t, err)
-	rows, err := csv.NewReader(bytes.NewReader(text)).ReadAll()
+	table := got.readFile(t, "out.csv")
+	rows, err := csv.NewReader(strings.NewReader(table)).ReadAll()
 	require.NoError(t, err)
 	require.Equal(t, "job,user,gpus,submit_s,start_s,end_s,jct_s,gpu_s,preemptions,nodes,slowdown", strings.Join(rows[0], ","))
 	assert.Equal(t, []string{"7", "", "4", "0", "0", "100", "100", "400", "0", "2"}, rows[1][:10])
 	assert.Equal(t, []string{"9", "", "1", "20", "100", "101.5", "81.5", "1.5", "0", "1"}, rows[3][:10])
 
-	text, err = os.ReadFile(filepath.Join(dir, "out.svg"))
-	require.NoError(t, err)
-	assert.Contains(t, string(text), "requested")
+	assert.Contains(t, got.readFile(t, "out.svg"), "requested")
 
 	var summary map[string]any
-	text, err = os.ReadFile(filepath.Join(dir, "out.json"))
-	require.NoError(t, err)
-	require.NoError(t, json.Unmarshal(text, &summary))
+	got.readJSON(t, "out.json", &summary)
 	for name, want := range map[string]any{
 		"jobs":         3.0,
 		"makespan_s":   150.0,
@@ -99,14 +136,13 @@ func TestJobs(t *testing.T) {
 
 func TestDeterministicEvents(t *testing.T) {
 	events := func(seed int) string {
-		status, _, stderr, dir := ringsim(t, "run", "--generate", "multi,jobs=200", "--policy",
-			"tiresias", "--hints", "wait", "--events", "log", "--seed", fmt.Sprint(seed))
-		require.Zero(t, status, stderr)
-		text, err := os.ReadFile(filepath.Join(dir, "log"))
-		require.NoError(t, err)
-		require.NotEmpty(t, text)
-		return string(text)
+		got := mustRun(t, "run", "--generate", "multi,jobs=200", "--policy", "tiresias", "--hints", "wait",
+			"--events", "log", "--seed", fmt.Sprint(seed))
+		log := got.readFile(t, "log")
+		require.NotEmpty(t, log)
+		return log
 	}
+
 	assert.Equal(t, events(1), events(1))
 	assert.NotEqual(t, events(1), events(2))
 }
@@ -114,76 +150,73 @@ func TestDeterministicEvents(t *testing.T) {
 // TestTraceWithoutMessageSizes checks the warning for such a trace, and that --model adds
 // communication costs.
 func TestTraceWithoutMessageSizes(t *testing.T) {
-	lost := func(args ...string) (fraction float64, stderr string) {
-		status, _, stderr, dir := ringsim(t,
-			append([]string{"run", "--cluster", "2x2", "--trace", "jobs.csv", "--summary", "out"}, args...)...)
-		require.Zero(t, status, stderr)
+	lost := func(flags ...string) (fraction float64, stderr string) {
+		args := append([]string{"run", "--cluster", "2x2", "--trace", "jobs.csv", "--summary", "out"}, flags...)
+		got := mustRun(t, args...)
+
 		var summary struct {
 			Lost float64 `json:"lost_to_network"`
 		}
-		text, err := os.ReadFile(filepath.Join(dir, "out"))
-		require.NoError(t, err)
-		require.NoError(t, json.Unmarshal(text, &summary))
-		return summary.Lost, stderr
+		got.readJSON(t, "out", &summary)
+		return summary.Lost, got.stderr
 	}
+
 	fraction, stderr := lost()
 	assert.Zero(t, fraction)
 	assert.Contains(t, stderr, "use --model mixed")
+
 	fraction, stderr = lost("--model", "vgg16", "--placement", "spread", "--gbit", "1")
 	assert.Greater(t, fraction, 0.1)
 	assert.NotContains(t, stderr, "--model")
+
 	_, stderr = lost("--cost", "none")
 	assert.NotContains(t, stderr, "--model")
 }
 
+// TestNodeFailure runs a job that needs both nodes, one of which is down from 30 s to 70 s.
 func TestNodeFailure(t *testing.T) {
-	status, stdout, stderr, _ := ringsim(t, "run", "--cluster", "cluster.yaml", "--trace", "jobs.csv", "--why", "7")
-	require.Zero(t, status, stderr)
-	assert.Contains(t, stdout, "30s: job 7: requeued after a rank failure")
-	assert.Contains(t, stdout, "1m10s: job 7: started with 4 GPUs on a0, a1")
-	assert.Contains(t, stdout, "2m50s: job 7: completed", "the first 30 s should be lost")
+	got := mustRun(t, "run", "--cluster", "cluster.yaml", "--trace", "jobs.csv", "--why", "7")
+	assert.Contains(t, got.stdout, "30s: job 7: requeued after a rank failure")
+	assert.Contains(t, got.stdout, "1m10s: job 7: started with 4 GPUs on a0, a1")
+	assert.Contains(t, got.stdout, "2m50s: job 7: completed", "the first 30 s should be lost")
 }
 
+// TestReplay replays a Slurm accounting log. Bob's job, submitted at 10 s, started at 65 s in the log
+// and starts at 60 s in the simulation, which gives the two waits in the table.
 func TestReplay(t *testing.T) {
-	status, stdout, stderr, _ := ringsim(t, "run", "--cluster", "small.yaml", "--trace", "sacct",
+	got := mustRun(t, "run", "--cluster", "small.yaml", "--trace", "sacct",
 		"--policy", "slurm", "--skip-oversized", "--why", "2_1")
-	require.Zero(t, status, stderr)
-	assert.Contains(t, stderr, "sacct: skipped 1 row (line 3): a step of another job")
-	assert.Contains(t, stderr, "sacct: skipped 1 row (line 5): the job does not fit")
-	assert.Contains(t, stdout, "1m0s: job 2_1: started")
-	assert.Regexp(t, `user bob +1 +55s +50s`, stdout)
-	assert.Regexp(t, `gpus 3-4 +1 +0s +0s`, stdout)
+	assert.Contains(t, got.stderr, "sacct: skipped 1 row (line 3): a step of another job")
+	assert.Contains(t, got.stderr, "sacct: skipped 1 row (line 5): the job does not fit")
+	assert.Contains(t, got.stdout, "1m0s: job 2_1: started")
+	assert.Regexp(t, `user bob +1 +55s +50s`, got.stdout)
+	assert.Regexp(t, `gpus 3-4 +1 +0s +0s`, got.stdout)
 }
 
 func TestReproduce(t *testing.T) {
-	status, stdout, stderr, _ := ringsim(t, "reproduce", "drs", "--seeds", "3")
-	require.Zero(t, status, stderr)
-	assert.Regexp(t, `up to 26.56 +[\d.]+ ± `, stdout)
+	got := mustRun(t, "reproduce", "drs", "--seeds", "3")
+	assert.Regexp(t, `up to 26.56 +[\d.]+ ± `, got.stdout)
 }
 
-// TestRounds checks that Tiresias still tracks attained service with --round.
+// TestRounds checks that Tiresias still tracks attained service with --round. Job 2 arrives after an
+// hour and preempts job 1 in the next round, which starts at 9 × 7 minutes.
 func TestRounds(t *testing.T) {
-	status, stdout, stderr, _ := ringsim(t, "run", "--cluster", "1x4", "--trace", "long.csv",
-		"--policy", "tiresias", "--round", "7m", "--why", "2")
-	require.Zero(t, status, stderr)
-	assert.Contains(t, stdout, "1h3m0s: job 2: started with 4 GPUs on n0")
+	got := mustRun(t, "run", "--cluster", "1x4", "--trace", "long.csv", "--policy", "tiresias", "--round", "7m", "--why", "2")
+	assert.Contains(t, got.stdout, "1h3m0s: job 2: started with 4 GPUs on n0")
 }
 
 func TestCompare(t *testing.T) {
-	status, stdout, stderr, dir := ringsim(t, "compare", "--policy",
-		"fifo-backfill,tiresias,limits=325/720", "--hints", "none,wait", "--generate", "multi,jobs=100", "--seeds", "2",
-		"--plot", "out.svg", "--summary", "out.json")
-	require.Zero(t, status, stderr)
-	assert.Len(t, strings.Split(strings.TrimSpace(stdout), "\n"), 5, stdout)
-	assert.Contains(t, stdout, "tiresias,limits=325/720")
+	got := mustRun(t, "compare", "--policy", "fifo-backfill,tiresias,limits=325/720", "--hints", "none,wait",
+		"--generate", "multi,jobs=100", "--seeds", "2", "--plot", "out.svg", "--summary", "out.json")
+	lines := strings.Split(strings.TrimSpace(got.stdout), "\n")
+	assert.Len(t, lines, 5, got.stdout) // a header, and 2 policies × 2 hint levels
+	assert.Contains(t, got.stdout, "tiresias,limits=325/720")
+
 	var runs []map[string]any
-	text, err := os.ReadFile(filepath.Join(dir, "out.json"))
-	require.NoError(t, err)
-	require.NoError(t, json.Unmarshal(text, &runs))
-	assert.Len(t, runs, 8)
-	text, err = os.ReadFile(filepath.Join(dir, "out.svg"))
-	require.NoError(t, err)
-	assert.Contains(t, string(text), "</svg>")
+	got.readJSON(t, "out.json", &runs)
+	assert.Len(t, runs, 8) // each combination with 2 seeds
+
+	assert.Contains(t, got.readFile(t, "out.svg"), "</svg>")
 }
 
 // TestUsageErrors checks that invalid input produces exit status 2 and a specific message.
@@ -231,8 +264,8 @@ func TestUsageErrors(t *testing.T) {
 		"compare --plot out.pdf2 --generate multi,jobs=2": "--plot",
 		"simulate": `"simulate"`,
 	} {
-		status, _, stderr, _ := ringsim(t, strings.Fields(args)...)
-		assert.Equal(t, 2, status, args)
-		assert.Contains(t, stderr, want, args)
+		got := ringsim(t, strings.Fields(args)...)
+		assert.Equal(t, 2, got.status, args)
+		assert.Contains(t, got.stderr, want, args)
 	}
 }

@@ -20,12 +20,14 @@ open. NAME is one of the following, "blox" for all of Blox's, or "all":
 `
 
 func reproduceCommand() *cobra.Command {
-	help, names := reproduceHelp, cli.Choice{Noun: "experiment", Available: []string{"all", "blox"}}
+	help := reproduceHelp
+	names := cli.Choice{Noun: "experiment", Available: []string{"all", "blox"}}
 	for _, e := range experiment.All {
 		help += fmt.Sprintf("\n  %-15s %s", e.Name, e.Title)
 		names.Available = append(names.Available, e.Name)
 	}
-	seeds := 0
+
+	seeds := 0 // zero selects the default of each experiment
 	c, f := cli.Subcommand("reproduce", "repeat a published experiment", help, func(c *cobra.Command) error {
 		if c.Flags().NArg() != 1 {
 			return cli.Usagef("reproduce needs the name of one experiment; available: %s", names.Help())
@@ -34,27 +36,35 @@ func reproduceCommand() *cobra.Command {
 		if err != nil {
 			return cli.Usagef("%w", err)
 		}
-		if c.Flags().Changed("seeds") && seeds < 1 || seeds > 1000 {
-			return cli.Usagef("--seeds %d: want 1 to 1000", seeds)
+		tooFew := c.Flags().Changed("seeds") && seeds < 1
+		if tooFew || seeds > maxSeeds {
+			return cli.Usagef("--seeds %d: want 1 to %d", seeds, maxSeeds)
 		}
 		return reproduce(c.OutOrStdout(), name, seeds)
 	})
-	c.Use, c.Args, c.ValidArgsFunction = "reproduce NAME [flags]", cobra.ArbitraryArgs, names.Complete
+
+	c.Use = "reproduce NAME [flags]"
+	c.Args = cobra.ArbitraryArgs
+	c.ValidArgsFunction = names.Complete
 	f.Add("", "seeds", "N", "", "number of random workloads; the default depends on the experiment",
 		cli.Into(&seeds, cli.Int), cli.NoCompletion)
 	return c
 }
 
+// reproduce runs the experiments whose names start with name, or all of them.
 func reproduce(w io.Writer, name string, seeds int) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
+
 	for _, e := range experiment.All {
-		if name != "all" && !strings.HasPrefix(e.Name, name) {
+		selected := name == "all" || strings.HasPrefix(e.Name, name)
+		if !selected {
 			continue
 		}
-		seeds := cmp.Or(seeds, e.Seeds)
-		progress := cli.StartProgress(os.Stderr, e.Name, seeds)
-		figures, err := e.Run(ctx, seeds, func() { progress.Add(1) })
+
+		trials := cmp.Or(seeds, e.Seeds)
+		progress := cli.StartProgress(os.Stderr, e.Name, trials)
+		figures, err := e.Run(ctx, trials, func() { progress.Add(1) })
 		progress.Stop()
 		if err != nil {
 			return err

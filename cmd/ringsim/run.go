@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -15,7 +14,6 @@ import (
 	"github.com/ringo-ccl/ringo/bench/chart"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/sim"
-	"github.com/ringo-ccl/ringo/sim/deploy"
 	"github.com/ringo-ccl/ringo/sim/report"
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
@@ -23,8 +21,14 @@ import (
 // runOptions holds the flags of "ringsim run".
 type runOptions struct {
 	scenario
-	policy, jobs, summary, events, plot string
-	why                                 string
+	policy string
+	why    string // label of the job to explain
+
+	// Paths of the output files; empty if not wanted.
+	jobs    string
+	summary string
+	events  string
+	plot    string
 }
 
 const runHelp = `Simulates one scheduling policy and prints summary metrics.
@@ -44,6 +48,7 @@ func runCommand() *cobra.Command {
 // addRunFlags registers the flags that "ringsim deploy" shares.
 func (o *runOptions) addRunFlags(f *cli.Flags) {
 	o.policy = "fifo"
+
 	f.Add("", "policy", "NAME,K=V", o.policy, "scheduling policy and its options",
 		cli.Into(&o.policy, cli.String), policies.Complete)
 	f.Add("", "hints", "NAME", "none",
@@ -51,122 +56,149 @@ func (o *runOptions) addRunFlags(f *cli.Flags) {
 		cli.Into(&o.overrides.Hints, hintLevels.Find), hintLevels.Complete)
 	f.Add("", "why", "JOB", "", "print this job's events and the reasons it is queued",
 		cli.Into(&o.why, cli.String), cli.NoCompletion)
+
 	f.Add("", "jobs", "FILE", "", "write per-job results as CSV", cli.Into(&o.jobs, cli.String), cli.Files)
 	f.Add("", "summary", "FILE", "", "write the summary as JSON", cli.Into(&o.summary, cli.String), cli.Files)
 	f.Add("", "plot", "FILE", "", "write a chart of allocated and requested GPUs (.svg or .png)",
 		cli.Into(&o.plot, cli.String), cli.Images)
 	f.Add("", "events", "FILE", "", "write the event log as JSON Lines", cli.Into(&o.events, cli.String), cli.Files)
+
 	o.addFlags(f)
 }
 
+// run runs the simulation that prepare returns, prints its summary to out and writes the output files.
 func (o *runOptions) run(out io.Writer, prepare func(policy string) (*simulation, error)) error {
 	ctx, stop := cli.SignalContext()
 	defer stop()
-	prepared, err := prepare(o.policy)
+
+	s, err := prepare(o.policy)
 	if err != nil {
 		return cli.Usagef("%w", err)
 	}
-	if err := o.explain(out, prepared); err != nil {
+	if err := o.explain(out, s); err != nil {
 		return err
 	}
+
+	// The files are created before the run, so that a bad path fails at once. The functions that
+	// write them run only in files.Finish, after the run.
 	var result *sim.Result
 	var files cli.OutputFiles
 	defer files.Close()
-	files.Add(o.jobs, func(w io.Writer) error { return report.WriteJobs(w, result, prepared.waits) })
-	files.Add(o.summary, func(w io.Writer) error { return report.WriteSummary(w, prepared.report) })
-	if o.plot != "" {
-		format, err := chart.PlotFormat(o.plot)
-		if err != nil {
-			return cli.Usagef("--plot: %w", err)
-		}
-		var usage report.Usage
-		prepared.observe(usage.Observe)
-		files.Add(o.plot, func(w io.Writer) error { return usage.Plot(w, format) })
+	files.Add(o.jobs, func(w io.Writer) error { return report.WriteJobs(w, result, s.waits) })
+	files.Add(o.summary, func(w io.Writer) error { return report.WriteSummary(w, s.report) })
+	if err := o.addPlot(&files, s); err != nil {
+		return err
 	}
 	if err := files.Err(); err != nil {
 		return err
 	}
+
+	// Events are written during the run.
 	flushEvents := func() error { return nil }
 	if o.events != "" {
-		f, err := os.Create(o.events)
+		eventLog, err := os.Create(o.events)
 		if err != nil {
 			return cli.Usagef("%w", err)
 		}
-		defer f.Close()
-		var observe func(sim.Event)
-		observe, flushEvents = report.EventWriter(f)
-		prepared.observe(observe)
+		defer eventLog.Close()
+
+		writeEvent, flush := report.EventWriter(eventLog)
+		s.observe(writeEvent)
+		flushEvents = flush
 	}
-	result, err = prepared.runWithProgress(ctx)
+
+	// A run that fails may have a partial result, which is reported along with the error.
+	var runErr error
+	result, runErr = s.runWithProgress(ctx)
 	if result == nil {
-		return err
+		return runErr
 	}
-	err = errors.Join(err, prepared.measure(result))
-	printCaveats(report.Series{Policy: o.policy, Hints: prepared.report.Hints, Runs: []report.Run{prepared.report}})
-	prepared.report.Waits = report.CompareWaits(result, prepared.waits)
-	return errors.Join(err, flushEvents(), summarize(out, &prepared.report, len(prepared.jobs)),
-		writeDetails(out, &prepared.report), files.Finish())
+	measureErr := s.measure(result)
+	printCaveats(s.series())
+	s.report.Waits = report.CompareWaits(result, s.waits)
+
+	eventsErr := flushEvents()
+	summaryErr := summarize(out, &s.report, len(s.jobs))
+	detailsErr := writeDetails(out, &s.report)
+	filesErr := files.Finish()
+	return errors.Join(runErr, measureErr, eventsErr, summaryErr, detailsErr, filesErr)
 }
 
-// runWithProgress runs s and shows its progress on standard error.
-func (s *simulation) runWithProgress(ctx context.Context) (*sim.Result, error) {
-	if s.deployment != nil {
-		return deploy.Run(ctx, s.Config, *s.deployment)
+// addPlot adds the chart of --plot to files, and makes s record the GPU usage that it shows.
+func (o *runOptions) addPlot(files *cli.OutputFiles, s *simulation) error {
+	if o.plot == "" {
+		return nil
 	}
-	progress := cli.StartProgress(os.Stderr, "simulating", len(s.jobs))
-	s.observe(func(e sim.Event) {
-		if e.Type == "end" || e.Type == "cancel" {
-			progress.Add(1)
-		}
-	})
-	defer progress.Stop()
-	return s.run(ctx)
+	format, err := chart.PlotFormat(o.plot)
+	if err != nil {
+		return cli.Usagef("--plot: %w", err)
+	}
+
+	var usage report.Usage
+	s.observe(usage.Observe)
+	files.Add(o.plot, func(w io.Writer) error { return usage.Plot(w, format) })
+	return nil
 }
 
 // explain installs callbacks that print status changes of the job selected by --why.
-func (o *runOptions) explain(out io.Writer, prepared *simulation) error {
+func (o *runOptions) explain(out io.Writer, s *simulation) error {
 	if o.why == "" {
 		return nil
 	}
-	i := slices.IndexFunc(prepared.jobs, func(a workload.Arrival) bool { return a.Label() == o.why })
+	i := slices.IndexFunc(s.jobs, func(a workload.Arrival) bool { return a.Label() == o.why })
 	if i < 0 {
 		return cli.Usagef("--why %s: no job with that ID", o.why)
 	}
-	last := ""
+
+	lastStatus := ""
 	printStatus := func(at time.Duration, status string) {
-		if status != last {
-			last = status
+		if status != lastStatus {
+			lastStatus = status
 			fmt.Fprintf(out, "%v: job %s: %s\n", at.Round(time.Second), o.why, status)
 		}
 	}
-	prepared.ExplainID, prepared.Explain = prepared.jobs[i].ID, printStatus
-	prepared.observe(func(e sim.Event) {
-		if e.Job == nil || e.Job.ID != prepared.ExplainID {
-			return
+
+	// Explain gives the reasons why the job is queued, and the events give everything else.
+	s.ExplainID = s.jobs[i].ID
+	s.Explain = printStatus
+	s.observe(func(e sim.Event) {
+		if e.Job != nil && e.Job.ID == s.ExplainID {
+			printStatus(e.At, describeEvent(s.Cluster, e))
 		}
-		status := map[string]string{
-			"submit": "submitted",
-			"stop":   "preempted",
-			"end":    "completed",
-			"cancel": "canceled",
-			"fail":   "requeued after a rank failure",
-		}[e.Type]
-		if e.Type == "start" {
-			status = fmt.Sprintf("started with %d GPUs on %s", len(e.GPUs), nodeNames(prepared.Cluster, e.GPUs))
-		}
-		if e.TimedOut {
-			status = "killed at its time limit"
-		}
-		printStatus(e.At, status)
 	})
 	return nil
+}
+
+// describeEvent returns the status of a job after the event e.
+func describeEvent(c *sim.Cluster, e sim.Event) string {
+	if e.TimedOut {
+		return "killed at its time limit"
+	}
+
+	switch e.Type {
+	case "submit":
+		return "submitted"
+	case "start":
+		return fmt.Sprintf("started with %d GPUs on %s", len(e.GPUs), nodeNames(c, e.GPUs))
+	case "stop":
+		return "preempted"
+	case "end":
+		return "completed"
+	case "cancel":
+		return "canceled"
+	case "fail":
+		return "requeued after a rank failure"
+	default:
+		return ""
+	}
 }
 
 // nodeNames returns the comma-separated names of the nodes in alloc.
 func nodeNames(c *sim.Cluster, alloc []sim.GPU) string {
 	var names []string
 	for _, g := range alloc {
-		if name := c.Nodes[c.NodeOf(g)].Name; !slices.Contains(names, name) {
+		name := c.Nodes[c.NodeOf(g)].Name
+		if !slices.Contains(names, name) {
 			names = append(names, name)
 		}
 	}
@@ -179,14 +211,24 @@ func summarize(w io.Writer, r *report.Run, jobs int) error {
 	if r.Jobs < jobs {
 		ended = fmt.Sprintf("%d of %d", r.Jobs, jobs)
 	}
-	duration := func(seconds float64) time.Duration { return time.Duration(seconds) * time.Second }
-	return cli.WriteErr(fmt.Fprintf(w, `%s jobs completed in %v, policy %s, placement %s
+
+	_, err := fmt.Fprintf(w, `%s jobs completed in %v, policy %s, placement %s
 job completion time  mean %v, median %v, p95 %v
 queueing delay       mean %v
 GPU utilization      %.0f %% (network overhead: %.1f %% of allocated GPU time)
 preemptions          %d
-`, ended, duration(r.Makespan), r.Policy, r.Placement, duration(r.AvgJCT), duration(r.MedianJCT),
-		duration(r.P95JCT), duration(r.AvgWait), 100*r.Utilization, 100*r.LostToNetwork, r.Preemptions))
+`,
+		ended, wholeSeconds(r.Makespan), r.Policy, r.Placement,
+		wholeSeconds(r.AvgJCT), wholeSeconds(r.MedianJCT), wholeSeconds(r.P95JCT),
+		wholeSeconds(r.AvgWait),
+		100*r.Utilization, 100*r.LostToNetwork,
+		r.Preemptions)
+	return err
+}
+
+// wholeSeconds converts seconds to a duration, dropping the fraction.
+func wholeSeconds(seconds float64) time.Duration {
+	return time.Duration(seconds) * time.Second
 }
 
 // maxWaitRows limits the printed table of waits.
@@ -203,9 +245,11 @@ func writeDetails(w io.Writer, r *report.Run) error {
 	if len(r.Waits) == 0 {
 		return nil
 	}
+
 	fmt.Fprintln(w)
-	err := report.WriteWaits(w, r.Waits[:min(len(r.Waits), maxWaitRows)])
-	if more := len(r.Waits) - maxWaitRows; more > 0 {
+	shown := min(len(r.Waits), maxWaitRows)
+	err := report.WriteWaits(w, r.Waits[:shown])
+	if more := len(r.Waits) - shown; more > 0 {
 		fmt.Fprintf(w, "and %d more users; --summary lists all\n", more)
 	}
 	return err

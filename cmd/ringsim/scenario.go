@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -15,7 +14,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/sim"
-	"github.com/ringo-ccl/ringo/sim/deploy"
 	"github.com/ringo-ccl/ringo/sim/describe"
 	"github.com/ringo-ccl/ringo/sim/policy"
 	"github.com/ringo-ccl/ringo/sim/remote"
@@ -23,29 +21,40 @@ import (
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
-// scenario holds the flags shared by "ringsim run" and "ringsim compare".
+// scenario holds the flags that describe what to simulate, which run, compare, view and deploy
+// share. A comparison gives each simulation a copy; the copies share clusterFiles and warned.
 type scenario struct {
-	cluster       string
-	clusterFiles  *clusterFiles
-	gbits         float64
+	// The cluster.
+	cluster      string
+	clusterFiles *clusterFiles
+	gbits        float64 // zero if --gbit was not given
+
+	// The workload.
 	trace         string
 	format        string
 	generate      string
-	cost          string
-	round         time.Duration
-	emulate       string
-	seed          uint64
-	until         time.Duration
-	overrides     policy.Overrides
 	model         string
 	throughputs   string
 	checkpoint    time.Duration
 	skipOversized bool
-	warned        *sync.Map  // warnings already printed
-	window        sim.Window // zero means the default of the command
-	consolidate   bool       // replace best-fit placement with the baseline for hints
-	real          bool       // the jobs are run, not simulated
+
+	// The policy.
+	overrides   policy.Overrides
+	round       time.Duration
+	emulate     string
+	consolidate bool // replace best-fit placement with the baseline for hints
+
+	// The run.
+	cost   string
+	seed   uint64
+	until  time.Duration
+	window sim.Window // zero means the default of the command
+	real   bool       // the jobs are run, not simulated
+	warned *sync.Map  // warnings already printed
 }
+
+// emulatedRound is the length of a round in the simulators of Blox and Synergy.
+const emulatedRound = 300 * time.Second
 
 // Values of enumerated flags.
 var (
@@ -56,7 +65,8 @@ var (
 	placements = cli.Choice{Noun: "placement", Available: placementNames()}
 )
 
-func placementNames() (names []string) {
+func placementNames() []string {
+	var names []string
 	for _, p := range policy.Placements {
 		names = append(names, p.Name)
 	}
@@ -65,15 +75,24 @@ func placementNames() (names []string) {
 
 // addFlags registers the shared flags and sets their defaults.
 func (sc *scenario) addFlags(f *cli.Flags) {
-	sc.cluster, sc.cost, sc.seed = "32x4", "ring", 1
+	sc.cluster = "32x4"
+	sc.cost = "ring"
+	sc.seed = 1
 	sc.warned = &sync.Map{}
+	sc.clusterFiles = &clusterFiles{}
+
+	sc.addClusterAndWorkloadFlags(f)
+	sc.addOverrideFlags(f)
+}
+
+func (sc *scenario) addClusterAndWorkloadFlags(f *cli.Flags) {
 	f.Group = "Cluster and workload"
 	f.Add("", "cluster", "NxG|FILE", sc.cluster,
 		"N nodes with G GPUs each, a YAML cluster description, a Kubernetes node list, "+
 			"or comma-separated Slurm files (topology.conf or topology.yaml, and slurm.conf)", cli.Into(&sc.cluster, cli.String), cli.Files)
-	sc.clusterFiles = &clusterFiles{}
 	sc.clusterFiles.addFlags(f)
 	f.Add("", "gbit", "X", "10", "NIC bandwidth per node in Gbit/s", cli.Into(&sc.gbits, positive), cli.NoCompletion)
+
 	f.Add("", "trace", "FILE", "",
 		"job trace, optionally gzipped, to use instead of a synthetic workload", cli.Into(&sc.trace, cli.String), cli.Files)
 	f.Add("", "format", "NAME", "", "trace format, detected by default: "+formats.Help(),
@@ -87,6 +106,7 @@ func (sc *scenario) addFlags(f *cli.Flags) {
 		cli.Into(&sc.throughputs, cli.String), cli.Files)
 	f.Add("", "skip-oversized", "", "", "skip jobs that do not fit on the idle cluster instead of failing",
 		cli.Into(&sc.skipOversized, strconv.ParseBool), cli.NoCompletion)
+
 	f.Add("", "cost", "KIND", sc.cost,
 		"communication cost model: ring, table=DIR (measured step times), constant=X (multi-node slowdown) or none",
 		cli.Into(&sc.cost, cli.String), cli.NoCompletion)
@@ -95,6 +115,9 @@ func (sc *scenario) addFlags(f *cli.Flags) {
 		cli.Into(&sc.until, cli.Duration), cli.NoCompletion)
 	f.Add("", "window", "FROM:TO", "", "measure the jobs submitted in this part of the arrival period, in percent "+
 		"(default 0:100; 20:90 to compare generated workloads)", cli.Into(&sc.window, parseWindow), cli.NoCompletion)
+}
+
+func (sc *scenario) addOverrideFlags(f *cli.Flags) {
 	f.Group = "Policy overrides"
 	f.Add("", "admission", "all|load=X", "",
 		"admit all jobs, or admit while GPU demand is at most X times the cluster size",
@@ -111,6 +134,7 @@ func (sc *scenario) addFlags(f *cli.Flags) {
 // addSimulationFlags registers the flags that do not apply to real jobs.
 func (sc *scenario) addSimulationFlags(f *cli.Flags) {
 	sc.checkpoint = time.Hour
+
 	f.Group = "Simulated jobs"
 	f.Add("", "generate", "KIND,K=V", "philly",
 		"synthetic workload: a job mix (philly, multi, modern, blox) or an arrival process (poisson, uniform, "+
@@ -131,84 +155,78 @@ func (sc *scenario) addSimulationFlags(f *cli.Flags) {
 // positive parses a positive number.
 func positive(text string) (float64, error) {
 	x, err := cli.Float(text)
-	if err == nil && !(x > 0) {
-		err = errors.New("want a positive number")
+	if err != nil {
+		return x, err
 	}
-	return x, err
+	if x > 0 {
+		return x, nil
+	}
+	return x, errors.New("want a positive number")
 }
 
 // loadCluster builds the cluster specified by --cluster.
 func (sc *scenario) loadCluster() (*sim.Cluster, []sim.Change, error) {
-	if nodes, gpus, ok := describe.ParseSize(sc.cluster); ok {
-		c, err := sim.Uniform(nodes, gpus, sim.FlatNetwork(cmp.Or(sc.gbits, describe.DefaultGbits)))
-		return c, nil, cmp.Or(err, sc.clusterFiles.rejectFlags())
+	nodes, gpus, isSize := describe.ParseSize(sc.cluster)
+	if !isSize {
+		return sc.clusterFiles.load(sc.cluster, sc.gbits)
 	}
-	return sc.clusterFiles.load(sc.cluster, sc.gbits)
-}
 
-// simulation is a fully configured run.
-type simulation struct {
-	sim.Config
-	report  report.Run // Summary is filled in after the run
-	jobs    []workload.Arrival
-	waits   map[int]sim.Time // recorded queueing delays by job ID
-	program string           // subprocess to run; empty for in-process policies
-	request *remote.Request  // input to the subprocess
-
-	deployment *deploy.Config // nil unless the jobs are real
-}
-
-// observe adds f to the event observers.
-func (s *simulation) observe(f func(sim.Event)) {
-	before := s.Observe
-	s.Observe = func(e sim.Event) {
-		if before != nil {
-			before(e)
-		}
-		f(e)
+	network := sim.FlatNetwork(cmp.Or(sc.gbits, describe.DefaultGbits))
+	cluster, err := sim.Uniform(nodes, gpus, network)
+	if err != nil {
+		return nil, nil, err
 	}
-}
-
-// run executes the simulation, in a subprocess if the policy requires one.
-func (s *simulation) run(ctx context.Context) (*sim.Result, error) {
-	if s.program == "" {
-		return sim.Run(ctx, s.Config)
+	if err := sc.clusterFiles.rejectFlags(); err != nil {
+		return nil, nil, err
 	}
-	if s.Explain != nil {
-		s.request.ExplainID = &s.ExplainID
-	}
-	return remote.Run(ctx, s.program, s.request, s.Observe, s.Explain)
+	return cluster, nil, nil
 }
 
 // prepare configures a simulation of one policy. All of its errors are usage errors.
 func (sc *scenario) prepare(spec string) (*simulation, error) {
-	if min(sc.until, sc.round, sc.checkpoint, sc.overrides.Restart) < 0 {
+	if sc.until < 0 || sc.round < 0 || sc.checkpoint < 0 || sc.overrides.Restart < 0 {
 		return nil, errors.New("--until, --round, --checkpoint and --restart must not be negative")
 	}
 	def, options, err := policy.Find(spec)
 	if err != nil {
 		return nil, err
 	}
-	c, changes, err := sc.loadCluster()
+	s, trace, err := sc.newSimulation(spec)
 	if err != nil {
 		return nil, err
 	}
-	costs, err := remote.ParseCostModel(sc.cost, c)
-	if err != nil {
-		return nil, fmt.Errorf("--cost: %w", err)
+
+	if def.Program != "" {
+		err = sc.prepareRemote(s, def, options, trace)
+	} else {
+		err = sc.prepareInProcess(s, spec, trace)
 	}
-	trace, err := sc.loadJobs(c, costs)
+	return s, err
+}
+
+// newSimulation loads the cluster and the workload. The simulation has no scheduler yet.
+func (sc *scenario) newSimulation(spec string) (*simulation, *workload.Trace, error) {
+	cluster, changes, err := sc.loadCluster()
 	if err != nil {
-		return nil, err
+		return nil, nil, err
+	}
+	costs, err := remote.ParseCostModel(sc.cost, cluster)
+	if err != nil {
+		return nil, nil, fmt.Errorf("--cost: %w", err)
+	}
+	trace, err := sc.loadJobs(cluster, costs)
+	if err != nil {
+		return nil, nil, err
 	}
 	if err := checkChanges(changes, trace); err != nil {
-		return nil, fmt.Errorf("--cluster %s: %w", sc.cluster, err)
+		return nil, nil, fmt.Errorf("--cluster %s: %w", sc.cluster, err)
 	}
+
 	s := &simulation{
 		jobs:  trace.Jobs,
 		waits: trace.RecordedWaits(),
 		Config: sim.Config{
-			Cluster:    c,
+			Cluster:    cluster,
 			Changes:    changes,
 			Costs:      costs,
 			Submitters: []sim.Submitter{trace.Submitter()},
@@ -219,7 +237,7 @@ func (sc *scenario) prepare(spec string) (*simulation, error) {
 			Policy:   spec,
 			Hints:    cmp.Or(sc.overrides.Hints, "none"),
 			Cluster:  sc.cluster,
-			Gbits:    8 * c.Topology.NIC().GBPerS,
+			Gbits:    8 * cluster.Topology.NIC().GBPerS,
 			Window:   cmp.Or(sc.window, sim.WholeRun),
 			Workload: cmp.Or(sc.trace, sc.generate, "philly"),
 			Cost:     sc.cost,
@@ -227,30 +245,43 @@ func (sc *scenario) prepare(spec string) (*simulation, error) {
 		},
 	}
 	if sc.emulate == "blox" || sc.emulate == "synergy" {
-		s.Quantum = 300 * time.Second
+		s.Quantum = emulatedRound
 	}
-	if def.Program != "" {
-		return s, sc.prepareRemote(s, def, options, trace)
-	}
-	setup := &policy.Setup{Cluster: c, Costs: costs, Seed: sc.seed, Emulate: sc.emulate, Customize: func(p *policy.Policy) error {
-		sc.overrides.Seed = sc.seed
+	return s, trace, nil
+}
+
+// prepareInProcess gives s a scheduler: the policy named by spec, with the overrides of the flags.
+func (sc *scenario) prepareInProcess(s *simulation, spec string, trace *workload.Trace) error {
+	customize := func(p *policy.Policy) error {
 		if sc.round > 0 {
 			p.Trigger = p.Trigger.InRounds(sc.round)
 		}
+		// The overrides come later, so that --placement takes precedence over this baseline.
 		if sc.consolidate && p.Placement.Name == policy.BestFit.Name && trace.Communicates() {
 			p.Placement = policy.Consolidate
 		}
+
+		sc.overrides.Seed = sc.seed
 		err := sc.overrides.Apply(p)
 		s.report.Placement = p.Placement.Name
 		return err
-	}}
-	s.Scheduler, err = policy.New(spec, setup)
-	return s, err
+	}
+
+	var err error
+	s.Scheduler, err = policy.New(spec, &policy.Setup{
+		Cluster:   s.Cluster,
+		Costs:     s.Costs,
+		Seed:      sc.seed,
+		Emulate:   sc.emulate,
+		Customize: customize,
+	})
+	return err
 }
 
 // prepareRemote configures s to run in a subprocess.
 func (sc *scenario) prepareRemote(s *simulation, def *policy.Definition, options map[string]string, trace *workload.Trace) error {
-	if own := (policy.Overrides{Hints: sc.overrides.Hints}); sc.overrides != own || sc.round > 0 || sc.emulate != "" {
+	onlyHints := policy.Overrides{Hints: sc.overrides.Hints}
+	if sc.overrides != onlyHints || sc.round > 0 || sc.emulate != "" {
 		return fmt.Errorf("policy %s does not support --admission, --placement, --termination, "+
 			"--lease, --restart, --round or --as", def.Name)
 	}
@@ -258,7 +289,9 @@ func (sc *scenario) prepareRemote(s *simulation, def *policy.Definition, options
 	if err != nil {
 		return fmt.Errorf("policy %s: %w", def.Name, err)
 	}
-	setPodSizes(trace, s.Cluster, options["pods"] == "node")
+
+	podPerNode := options["pods"] == "node"
+	setPodSizes(trace, s.Cluster, podPerNode)
 	s.report.Placement = def.Name
 	s.request = &remote.Request{
 		Levels:  s.Cluster.Topology.Levels(),
@@ -271,7 +304,9 @@ func (sc *scenario) prepareRemote(s *simulation, def *policy.Definition, options
 		Seed:    s.Seed,
 		Options: kube,
 	}
-	if s.program, err = findProgram(def.Program, def.Program); err != nil {
+
+	s.program, err = findProgram(def.Program, def.Program)
+	if err != nil {
 		return fmt.Errorf("policy %s: %w", def.Name, err)
 	}
 	return nil
@@ -279,11 +314,13 @@ func (sc *scenario) prepareRemote(s *simulation, def *policy.Definition, options
 
 // findProgram looks for an executable in ringsim's directory and then in PATH.
 func findProgram(name, makeTarget string) (string, error) {
-	if own, err := os.Executable(); err == nil {
-		if path, err := exec.LookPath(filepath.Join(filepath.Dir(own), name)); err == nil {
+	if self, err := os.Executable(); err == nil {
+		sibling := filepath.Join(filepath.Dir(self), name)
+		if path, err := exec.LookPath(sibling); err == nil {
 			return path, nil
 		}
 	}
+
 	path, err := exec.LookPath(name)
 	if err != nil {
 		return "", fmt.Errorf("%s not found in ringsim's directory or PATH; build it with make %s", name, makeTarget)

@@ -10,14 +10,14 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/viewer"
 	"github.com/ringo-ccl/ringo/observe/view"
 	"github.com/ringo-ccl/ringo/sim"
-	"github.com/ringo-ccl/ringo/sim/report"
 )
 
 // viewOptions holds the flags of "ringsim view".
 type viewOptions struct {
 	scenario
 	viewer.Options
-	policies, hints []string
+	policies []string
+	hints    []string
 }
 
 const viewHelp = `Simulates two policies, or one policy with two hint levels, and serves a web
@@ -27,6 +27,7 @@ func viewCommand() *cobra.Command {
 	o := &viewOptions{policies: []string{"fifo", "tiresias"}, hints: []string{"none"}}
 	c, f := cli.Subcommand("view", "compare two schedules in a web browser", viewHelp,
 		func(c *cobra.Command) error { return o.Show(c.OutOrStdout(), o.load) })
+
 	f.Add("", "policy", "LIST", "fifo,tiresias", "one or two scheduling policies",
 		cli.Into(&o.policies, parsePolicies), policies.CompleteList)
 	f.Add("", "hints", "LIST", "none", "one or two placement hint levels: "+hintLevels.Help(),
@@ -37,18 +38,21 @@ func viewCommand() *cobra.Command {
 	return c
 }
 
-// side returns the options of the left (0) or right (1) schedule.
+// side returns the options of the left (0) or right (1) schedule. A list with one value applies to
+// both sides.
 func (o *viewOptions) side(i int) *runOptions {
 	side := &runOptions{scenario: o.scenario, policy: o.policies[i%len(o.policies)]}
 	side.overrides.Hints = o.hints[i%len(o.hints)]
 	return side
 }
 
+// load simulates each side and stores the schedules in v.
 func (o *viewOptions) load(ctx context.Context, v *view.Viewer) error {
 	sides := max(len(o.policies), len(o.hints))
 	if sides > 2 {
 		return cli.Usagef("--policy and --hints take at most two values, got %d; use ringsim compare for more", sides)
 	}
+
 	v.Cluster = &view.Cluster{Explain: o.explain}
 	for i := range sides {
 		side := o.side(i)
@@ -61,6 +65,8 @@ func (o *viewOptions) load(ctx context.Context, v *view.Viewer) error {
 			return err
 		}
 		v.Cluster.Schedules = append(v.Cluster.Schedules, schedule)
+
+		// Both sides have the same cluster.
 		if i == 0 {
 			for _, n := range s.Cluster.Nodes {
 				v.Cluster.Nodes = append(v.Cluster.Nodes, view.Node{Name: n.Name, GPUs: n.GPUs})
@@ -78,6 +84,7 @@ func (o *viewOptions) explain(ctx context.Context, i int, job string) (string, e
 	if err != nil {
 		return "", err
 	}
+
 	var log strings.Builder
 	if err := side.explain(&log, s); err != nil {
 		return "", err
@@ -91,27 +98,30 @@ const ongoing = -1
 
 // recordSchedule runs s and returns the history of its jobs.
 func recordSchedule(ctx context.Context, s *simulation) (view.Schedule, error) {
-	schedule, byID := view.Schedule{Policy: s.report.Policy, Jobs: []*view.Job{}}, map[int]*view.Job{}
+	schedule := view.Schedule{Policy: s.report.Policy, Jobs: []*view.Job{}}
 	if s.report.Hints != "none" {
 		schedule.Policy += ", hints " + s.report.Hints
 	}
+
+	byID := map[int]*view.Job{}
 	s.observe(func(e sim.Event) {
-		j := e.Job
-		if j == nil {
+		if e.Job == nil {
 			return
 		}
-		if byID[j.ID] == nil {
-			byID[j.ID] = &view.Job{
-				Name: j.Label(), Model: j.Model, GPUs: j.GPUs, Bytes: j.Bytes, Submit: j.Submit.Seconds(), End: ongoing,
-			}
-			schedule.Jobs = append(schedule.Jobs, byID[j.ID])
+		job := byID[e.Job.ID]
+		if job == nil {
+			job = newViewJob(e.Job)
+			byID[e.Job.ID] = job
+			schedule.Jobs = append(schedule.Jobs, job)
 		}
-		recordEvent(byID[j.ID], e)
+		recordEvent(job, e)
 	})
 	result, err := s.run(ctx)
 	if err != nil {
 		return schedule, err
 	}
+
+	// Jobs that --until cut off end with the simulation.
 	for _, j := range schedule.Jobs {
 		if j.End == ongoing {
 			recordEvent(j, sim.Event{At: result.End, Type: "end"})
@@ -120,17 +130,39 @@ func recordSchedule(ctx context.Context, s *simulation) (view.Schedule, error) {
 	for _, j := range result.Jobs {
 		byID[j.ID].Slowdown = j.Slowdown
 	}
+
 	err = s.measure(result)
-	printCaveats(report.Series{Policy: s.report.Policy, Hints: s.report.Hints, Runs: []report.Run{s.report}})
-	schedule.End, schedule.MeanJCT, schedule.Utilization = result.End.Seconds(), s.report.AvgJCT, s.report.Utilization
+	printCaveats(s.series())
+	schedule.End = result.End.Seconds()
+	schedule.MeanJCT = s.report.AvgJCT
+	schedule.Utilization = s.report.Utilization
 	return schedule, err
 }
 
+// newViewJob returns the history of a job that has not yet started.
+func newViewJob(j *sim.JobState) *view.Job {
+	return &view.Job{
+		Name:   j.Label(),
+		Model:  j.Model,
+		GPUs:   j.GPUs,
+		Bytes:  j.Bytes,
+		Submit: j.Submit.Seconds(),
+		End:    ongoing,
+	}
+}
+
+// recordEvent adds e to the history of j.
 func recordEvent(j *view.Job, e sim.Event) {
 	now := e.At.Seconds()
-	if n := len(j.Allocations); n > 0 && j.Allocations[n-1].End == ongoing {
-		j.Allocations[n-1].End = now
+
+	// Any event ends the current allocation, even a "start", which is then a migration.
+	if len(j.Allocations) > 0 {
+		last := &j.Allocations[len(j.Allocations)-1]
+		if last.End == ongoing {
+			last.End = now
+		}
 	}
+
 	switch e.Type {
 	case "start":
 		a := view.Allocation{Start: now, End: ongoing, GPUs: make([]int, len(e.GPUs))}
