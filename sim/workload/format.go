@@ -17,21 +17,27 @@ import (
 type format struct {
 	name    string
 	history bool // the log of a real cluster, with an arbitrary time origin
+
 	// required lists the columns that a header must have. Alternatives are separated by " or ".
 	required []string
 	// optional, if non-nil, lists all other columns that a header may have.
 	optional []string
+
 	// columns names the fields of a format that needs no header.
 	columns []string
 	comment string // prefix of comment lines
+
 	// detect reports whether a file with this first line has the format. By default, the line must
 	// be a header with the required columns.
 	detect func(line string) bool
 	// splitter returns the function that splits the lines of a file with the given first line. The
 	// default is CSV.
 	splitter func(first string) func(line string) []string
-	job      func(r *record) sim.Job
-	read     func(in io.Reader, t *Trace) error
+
+	// job converts a row. It leaves an error, or a reason to skip the row, in r.
+	job func(r *record) sim.Job
+	// read adds all jobs of a file that is not a table to t.
+	read func(in io.Reader, t *Trace) error
 }
 
 // formats lists the supported formats. Detection picks the first match.
@@ -40,7 +46,8 @@ var formats = []*format{
 }
 
 // Formats returns the format names accepted by [Read].
-func Formats() (names []string) {
+func Formats() []string {
+	var names []string
 	for _, f := range formats {
 		names = append(names, f.name)
 	}
@@ -50,10 +57,13 @@ func Formats() (names []string) {
 // findFormat returns the named format or, if name is empty, that of a file with this first line.
 func findFormat(line, name string) (*format, error) {
 	for _, f := range formats {
-		if name == f.name || name == "" && f.matches(line) {
+		detected := name == "" && f.matches(line)
+		if name == f.name || detected {
 			return f, nil
 		}
 	}
+
+	// Explain the common mistakes.
 	available := strings.Join(Formats(), ", ")
 	switch {
 	case name != "":
@@ -69,6 +79,7 @@ func findFormat(line, name string) (*format, error) {
 		"a custom trace needs the header job_id,submit_s,duration_s,gpus", line, available)
 }
 
+// matches reports whether a file with this first line has the format.
 func (f *format) matches(line string) bool {
 	if f.detect != nil {
 		return f.detect(line)
@@ -76,15 +87,20 @@ func (f *format) matches(line string) bool {
 	return f.checkHeader(splitCSV(line)) == nil
 }
 
+// checkHeader checks that names includes the required columns. If the format lists its optional
+// columns, it also rejects unknown and repeated ones.
 func (f *format) checkHeader(names []string) error {
+	inHeader := func(name string) bool { return slices.Contains(names, name) }
 	for _, column := range f.required {
-		if !slices.ContainsFunc(strings.Split(column, " or "), func(c string) bool { return slices.Contains(names, c) }) {
+		alternatives := strings.Split(column, " or ")
+		if !slices.ContainsFunc(alternatives, inHeader) {
 			return fmt.Errorf("column %s is missing; the %s format needs %s", column, f.name, strings.Join(f.required, ", "))
 		}
 	}
 	if f.optional == nil {
 		return nil
 	}
+
 	known := slices.Concat(f.required, f.optional)
 	for i, name := range names {
 		if !slices.Contains(known, name) && !strings.HasPrefix(name, "x_") {
@@ -100,45 +116,90 @@ func (f *format) checkHeader(names []string) error {
 
 // scan calls visit for each row. It stops at the first error that visit leaves in a record.
 func (f *format) scan(in io.Reader, visit func(*record)) error {
-	var names []string
-	split, columns := splitCSV, map[string]int{}
-	lines, line := bufio.NewScanner(in), 1
-	lines.Buffer(nil, maxLine)
-	for ; lines.Scan(); line++ {
-		text := lines.Text()
-		if rest := strings.TrimSpace(text); rest == "" || f.comment != "" && strings.HasPrefix(rest, f.comment) {
+	scanner := bufio.NewScanner(in)
+	scanner.Buffer(nil, maxLine)
+
+	var table *layout // nil until the first line with content
+	line := 0
+	for scanner.Scan() {
+		line++
+		text := scanner.Text()
+		if f.isBlankOrComment(text) {
 			continue
 		}
-		r := record{columns: columns, line: line}
-		if names == nil {
-			if f.splitter != nil {
-				split = f.splitter(text)
-			}
-			if names = f.columns; names == nil {
-				names = split(text)
-				r.err = f.checkHeader(names)
-			}
-			for i, name := range names {
-				columns[name] = i
+
+		if table == nil {
+			var err error
+			table, err = f.layout(text)
+			if err != nil {
+				return fmt.Errorf("line %d: %w", line, err)
 			}
 		}
-		switch r.values = split(text); {
-		case slices.Equal(r.values, names): // the header, which concatenated files repeat
-		case len(r.values) < len(names):
-			r.err = fmt.Errorf("%s is missing: got %d fields, want %d", names[len(r.values)], len(r.values), len(names))
-		case len(r.values) > len(names):
-			r.err = fmt.Errorf("got %d fields, want %d; a value may contain the separator", len(r.values), len(names))
-		default:
-			visit(&r)
-		}
-		if r.err != nil {
-			return fmt.Errorf("line %d: %w", line, r.err)
+		if err := table.visitRow(text, line, visit); err != nil {
+			return fmt.Errorf("line %d: %w", line, err)
 		}
 	}
-	if err := lines.Err(); err != nil {
-		return fmt.Errorf("line %d: %w", line, err)
+
+	if err := scanner.Err(); err != nil {
+		return fmt.Errorf("line %d: %w", line+1, err) // the line that could not be read
 	}
 	return nil
+}
+
+func (f *format) isBlankOrComment(line string) bool {
+	line = strings.TrimSpace(line)
+	if line == "" {
+		return true
+	}
+	return f.comment != "" && strings.HasPrefix(line, f.comment)
+}
+
+// layout returns the layout of a file with this first line, which must be a valid header unless the
+// format has fixed columns.
+func (f *format) layout(first string) (*layout, error) {
+	split := splitCSV
+	if f.splitter != nil {
+		split = f.splitter(first)
+	}
+
+	names := f.columns
+	if names == nil {
+		names = split(first)
+		if err := f.checkHeader(names); err != nil {
+			return nil, err
+		}
+	}
+
+	columns := map[string]int{}
+	for i, name := range names {
+		columns[name] = i
+	}
+	return &layout{split: split, names: names, columns: columns}, nil
+}
+
+// layout describes how the lines of one file are divided into columns.
+type layout struct {
+	split   func(line string) []string
+	names   []string
+	columns map[string]int // index in names, by name
+}
+
+// visitRow passes a line to visit, unless it is a header, and returns the error that visit leaves in
+// the record.
+func (l *layout) visitRow(text string, line int, visit func(*record)) error {
+	values := l.split(text)
+	switch {
+	case slices.Equal(values, l.names): // the header, which concatenated files repeat
+		return nil
+	case len(values) < len(l.names):
+		return fmt.Errorf("%s is missing: got %d fields, want %d", l.names[len(values)], len(values), len(l.names))
+	case len(values) > len(l.names):
+		return fmt.Errorf("got %d fields, want %d; a value may contain the separator", len(values), len(l.names))
+	}
+
+	r := record{columns: l.columns, values: values, line: line}
+	visit(&r)
+	return r.err
 }
 
 // splitCSV returns the fields of a line of CSV without surrounding spaces. Quotes that violate the
@@ -146,10 +207,12 @@ func (f *format) scan(in io.Reader, visit func(*record)) error {
 func splitCSV(line string) []string {
 	fields := strings.Split(line, ",")
 	if strings.Contains(line, `"`) {
-		if unquoted, err := csv.NewReader(strings.NewReader(line)).Read(); err == nil {
+		unquoted, err := csv.NewReader(strings.NewReader(line)).Read()
+		if err == nil {
 			fields = unquoted
 		}
 	}
+
 	for i := range fields {
 		fields[i] = strings.TrimSpace(fields[i])
 	}

@@ -4,14 +4,11 @@ import (
 	"cmp"
 	"fmt"
 	"math"
-	"math/bits"
 	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
-
-	"gonum.org/v1/gonum/mathext/prng"
 
 	"github.com/ringo-ccl/ringo/sim"
 )
@@ -28,6 +25,164 @@ type Spec struct {
 	Seed     uint64
 }
 
+// ParseSpec parses a job mix or arrival process followed by options, such as
+// "philly,load=0.8,jobs=2000" or "bursty,mix=multi".
+func ParseSpec(text string) (Spec, error) {
+	var spec Spec
+	kind, options, _ := strings.Cut(text, ",")
+	switch {
+	case isMix(kind):
+		spec.Mix = kind
+	case arrivals[kind] != nil:
+		spec.Arrivals = kind
+	default:
+		return spec, fmt.Errorf("workload: unknown kind %q; want a job mix (philly, multi, modern, blox) "+
+			"or an arrival process (poisson, uniform, binomial, bursty, diurnal)", kind)
+	}
+
+	for option := range strings.SplitSeq(options, ",") {
+		if option == "" {
+			continue
+		}
+		key, value, _ := strings.Cut(option, "=")
+		if err := spec.setOption(key, value); err != nil {
+			return spec, err
+		}
+	}
+	return spec, nil
+}
+
+// setOption applies one option of ParseSpec. It leaves range checks to validate, except that it
+// rejects a zero that setDefaults would silently replace.
+func (s *Spec) setOption(key, value string) error {
+	number, err := strconv.ParseFloat(value, 64)
+	isNumeric := err == nil
+	isNonzero := isNumeric && number != 0
+
+	valid := true
+	switch key {
+	case "arrivals":
+		s.Arrivals = value
+	case "mix":
+		s.Mix = value
+	case "model":
+		s.Models = value
+	case "load":
+		s.Load = number
+		valid = isNonzero
+	case "jobs":
+		s.Jobs = int(number)
+		valid = isNonzero
+	case "users":
+		s.Users = int(number)
+		valid = isNonzero
+	case "elastic":
+		s.Elastic = number
+		valid = isNumeric
+	default:
+		return fmt.Errorf("workload: unknown option %q; available: load, jobs, users, elastic, model, mix, arrivals", key)
+	}
+
+	if !valid {
+		return fmt.Errorf("workload: invalid option %s=%s: want a positive number", key, value)
+	}
+	return nil
+}
+
+func (s *Spec) setDefaults() {
+	s.Arrivals = cmp.Or(s.Arrivals, "poisson")
+	s.Mix = cmp.Or(s.Mix, "philly")
+	s.Models = cmp.Or(s.Models, "mixed")
+	s.Load = cmp.Or(s.Load, 0.8)
+	s.Jobs = cmp.Or(s.Jobs, 5000)
+	s.Users = cmp.Or(s.Users, 10)
+}
+
+// validate checks all fields but Models, which selectModels checks.
+func (s *Spec) validate() error {
+	if !isMix(s.Mix) {
+		return fmt.Errorf("workload: unknown job mix %q; available: blox, modern, multi, philly", s.Mix)
+	}
+	if arrivals[s.Arrivals] == nil {
+		return fmt.Errorf("workload: unknown arrival process %q; available: binomial, bursty, diurnal, poisson, uniform",
+			s.Arrivals)
+	}
+
+	validLoad := s.Load > 0 && s.Load <= 100
+	validJobs := s.Jobs >= 1 && s.Jobs <= 1e7
+	validUsers := s.Users >= 1
+	validElastic := s.Elastic >= 0 && s.Elastic <= 1
+	if !validLoad || !validJobs || !validUsers || !validElastic {
+		return fmt.Errorf("workload: got load=%g, jobs=%d, users=%d, elastic=%g; "+
+			"want load in (0, 100], jobs in [1, 1e7], users >= 1 and elastic in [0, 1]",
+			s.Load, s.Jobs, s.Users, s.Elastic)
+	}
+	return nil
+}
+
+// Generate returns a synthetic workload for a cluster with the given number of GPUs. Job sizes are
+// capped at that number.
+func Generate(spec Spec, gpus int) (*Trace, error) {
+	spec.setDefaults()
+	if err := spec.validate(); err != nil {
+		return nil, err
+	}
+	if spec.Mix == "blox" {
+		return blox(spec), nil
+	}
+	candidates, err := selectModels(spec.Models, spec.Mix)
+	if err != nil {
+		return nil, err
+	}
+
+	// Draw all jobs first, because the arrival rate depends on their total work. The published
+	// figures depend on the number and order of the draws from r.
+	r := rand.New(rand.NewPCG(spec.Seed, 1))
+	t := &Trace{Format: "synthetic"}
+	gpuSeconds := 0.0
+	for id := range spec.Jobs {
+		j := &sim.Job{ID: id}
+		j.User = fmt.Sprintf("user%d", r.IntN(spec.Users))
+		j.GPUs, j.Duration = drawSize(mixes[spec.Mix], r)
+		j.GPUs = min(j.GPUs, gpus)
+		assignModel(j, candidates, r)
+
+		elastic := r.Float64() < spec.Elastic
+		if elastic && j.GPUs > 1 {
+			j.Min = max(1, j.GPUs/4)
+			j.Max = min(4*j.GPUs, gpus)
+		}
+
+		gpuSeconds += j.Duration.Seconds() * float64(j.GPUs)
+		t.Jobs = append(t.Jobs, Arrival{Job: j})
+	}
+
+	// Space the arrivals so that the jobs keep spec.Load of the GPUs busy on average.
+	gpuSecondsPerJob := gpuSeconds / float64(spec.Jobs)
+	meanGap := gpuSecondsPerJob / (spec.Load * float64(gpus))
+	relativeGap := arrivals[spec.Arrivals]
+	now := 0.0 // seconds
+	for i := range t.Jobs {
+		now += meanGap * relativeGap(r, now)
+		t.Jobs[i].At = sim.Time(now) * time.Second
+		t.Jobs[i].Submit = t.Jobs[i].At
+	}
+	return t, nil
+}
+
+// drawSize returns the GPU count and the duration of a random job of the mix.
+func drawSize(mix []sizeClass, r *rand.Rand) (gpus int, duration sim.Time) {
+	remaining := r.Float64()
+	for _, class := range mix {
+		remaining -= class.fraction
+		if remaining < 0 {
+			return class.gpus, class.duration(r.Float64())
+		}
+	}
+	// Rounding can leave the sum of the fractions just below 1.
+	return mix[len(mix)-1].gpus, time.Second
+}
+
 // sizeClass describes the jobs with a given GPU count: their fraction of all jobs and their
 // duration at each of the quantiles.
 type sizeClass struct {
@@ -37,6 +192,24 @@ type sizeClass struct {
 }
 
 var quantiles = [10]float64{0, 0.05, 0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 1}
+
+// duration returns the q-quantile of the job duration, interpolated geometrically and truncated to
+// seconds.
+func (s *sizeClass) duration(q float64) sim.Time {
+	above, _ := slices.BinarySearch(quantiles[:], q)
+	above = max(above, 1) // q may be 0
+	below := above - 1
+
+	share := (q - quantiles[below]) / (quantiles[above] - quantiles[below])
+	growth := s.seconds[above] / s.seconds[below]
+	seconds := s.seconds[below] * math.Pow(growth, share)
+	return sim.Time(seconds) * time.Second
+}
+
+// isMix reports whether name is a valid [Spec.Mix]. The blox mix has a generator of its own.
+func isMix(name string) bool {
+	return name == "blox" || mixes[name] != nil
+}
 
 // mixes holds the job distributions. "philly" is derived from the 82,247 jobs of Microsoft's Philly
 // trace (M. Jeon et al., "Analysis of Large-Scale Multi-Tenant GPU Clusters for DNN Training
@@ -52,9 +225,16 @@ var mixes = map[string][]sizeClass{
 		{16, 0.003, [10]float64{20, 36, 51, 380, 52548, 167367, 341346, 511238, 1036800, 1036800}},
 	},
 	"modern": {
-		{1, 0.35, shortRuns}, {2, 0.10, shortRuns}, {4, 0.12, shortRuns},
-		{8, 0.20, mediumRuns}, {16, 0.09, mediumRuns}, {32, 0.06, mediumRuns},
-		{64, 0.04, longRuns}, {128, 0.025, longRuns}, {256, 0.01, longRuns}, {512, 0.005, longRuns},
+		{1, 0.35, shortRuns},
+		{2, 0.10, shortRuns},
+		{4, 0.12, shortRuns},
+		{8, 0.20, mediumRuns},
+		{16, 0.09, mediumRuns},
+		{32, 0.06, mediumRuns},
+		{64, 0.04, longRuns},
+		{128, 0.025, longRuns},
+		{256, 0.01, longRuns},
+		{512, 0.005, longRuns},
 	},
 	"multi": {
 		{1, 0.38, [10]float64{60, 300, 790, 5000, 26878, 70000, 113675, 200000, 500000, 1036800}},
@@ -72,252 +252,36 @@ var (
 	longRuns   = [10]float64{60, 120, 300, 1500, 7200, 25000, 60000, 100000, 200000, 345600}
 )
 
-// model describes a neural network by its gradient size, its compute time per step, and the
-// fraction of the AllReduce that overlaps computation.
-type model struct {
-	name    string
-	bytes   float64
-	step    time.Duration
-	overlap float64
-}
-
-// models lists common networks with float32 gradients on a V100. Step times are approximate; only
-// their ratio to the AllReduce time matters.
-var models = []model{
-	{"resnet50", 102e6, 180 * time.Millisecond, 0.5},
-	{"vgg16", 553e6, 270 * time.Millisecond, 0.5},
-	{"bert-base", 438e6, 300 * time.Millisecond, 0.5},
-	{"inception3", 95e6, 230 * time.Millisecond, 0.5},
-	{"lstm", 260e6, 150 * time.Millisecond, 0.3},
-}
-
-// modernModels lists the networks of the modern mix, with bfloat16 gradients. Step times are estimates
-// for 400 TFLOP/s, at 6 operations per parameter and token (4 for LoRA).
-var modernModels = []model{
-	{"llama-7b-lora", 80e6, 550 * time.Millisecond, 0.5}, // 8,192 tokens per GPU
-	{"vit-large", 610e6, 230 * time.Millisecond, 0.5},    // 256 images
-	{"gpt2-xl", 3.1e9, 380 * time.Millisecond, 0.5},      // 16,384 tokens
-	{"llama-7b", 13.5e9, 830 * time.Millisecond, 0.5},    // 8,192 tokens
-	{"llama-13b", 26e9, 6400 * time.Millisecond, 0.5},    // 32,768 tokens
-}
-
-// Generate returns a synthetic workload for a cluster with the given number of GPUs. Job sizes are
-// capped at that number.
-func Generate(spec Spec, gpus int) (*Trace, error) {
-	spec.Arrivals, spec.Mix, spec.Models = cmp.Or(spec.Arrivals, "poisson"), cmp.Or(spec.Mix, "philly"), cmp.Or(spec.Models, "mixed")
-	spec.Load, spec.Jobs, spec.Users = cmp.Or(spec.Load, 0.8), cmp.Or(spec.Jobs, 5000), cmp.Or(spec.Users, 10)
-	mix, gap := mixes[spec.Mix], arrivals[spec.Arrivals]
-	switch {
-	case mix == nil && spec.Mix != "blox":
-		return nil, fmt.Errorf("workload: unknown job mix %q; available: blox, modern, multi, philly", spec.Mix)
-	case gap == nil:
-		return nil, fmt.Errorf("workload: unknown arrival process %q; available: binomial, bursty, diurnal, poisson, uniform",
-			spec.Arrivals)
-	case !(spec.Load > 0 && spec.Load <= 100) || spec.Jobs < 1 || spec.Jobs > 1e7 || spec.Users < 1 ||
-		!(spec.Elastic >= 0 && spec.Elastic <= 1):
-		return nil, fmt.Errorf("workload: got load=%g, jobs=%d, users=%d, elastic=%g; "+
-			"want load in (0, 100], jobs in [1, 1e7], users >= 1 and elastic in [0, 1]",
-			spec.Load, spec.Jobs, spec.Users, spec.Elastic)
-	case spec.Mix == "blox":
-		return blox(spec), nil
-	}
-	candidates, err := selectModels(spec.Models, spec.Mix)
-	if err != nil {
-		return nil, err
-	}
-	r := rand.New(rand.NewPCG(spec.Seed, 1))
-	t := &Trace{Format: "synthetic"}
-	work := 0.0 // GPU seconds
-	for i := range spec.Jobs {
-		j := &sim.Job{ID: i, User: fmt.Sprintf("user%d", r.IntN(spec.Users)), Duration: time.Second}
-		pick := r.Float64()
-		for _, s := range mix {
-			j.GPUs = min(s.gpus, gpus)
-			if pick -= s.fraction; pick < 0 {
-				j.Duration = s.duration(r.Float64())
-				break
-			}
-		}
-		assignModel(j, candidates, r)
-		if elastic := r.Float64() < spec.Elastic; elastic && j.GPUs > 1 {
-			j.Min, j.Max = max(1, j.GPUs/4), min(4*j.GPUs, gpus)
-		}
-		work += j.Duration.Seconds() * float64(j.GPUs)
-		t.Jobs = append(t.Jobs, Arrival{Job: j})
-	}
-	mean, at := work/float64(spec.Jobs)/(spec.Load*float64(gpus)), 0.0
-	for i := range t.Jobs {
-		at += mean * gap(r, at)
-		t.Jobs[i].At = sim.Time(at) * time.Second
-		t.Jobs[i].Submit = t.Jobs[i].At
-	}
-	return t, nil
-}
-
-// selectModels returns the named model, the models of the job mix for "mixed", or none for "none".
-func selectModels(name, mix string) ([]model, error) {
-	switch {
-	case name == "none":
-		return nil, nil
-	case name == "mixed" && mix == "modern":
-		return modernModels, nil
-	case name == "mixed":
-		return models, nil
-	}
-	all := slices.Concat(models, modernModels)
-	if i := slices.IndexFunc(all, func(m model) bool { return m.name == name }); i >= 0 {
-		return all[i : i+1], nil
-	}
-	return nil, fmt.Errorf("workload: unknown model %q; available: mixed, none, %s", name, modelNames(all))
-}
-
-// assignModel assigns j a random model from candidates, if there are any.
-func assignModel(j *sim.Job, candidates []model, r *rand.Rand) {
-	if len(candidates) > 0 {
-		m := candidates[r.IntN(len(candidates))]
-		j.Model, j.Bytes, j.Step, j.Overlap = m.name, m.bytes, m.step, m.overlap
-	}
-}
-
-// AssignModels assigns the named model to every job without a message size. See [Spec.Models] for
-// the names; "mixed" picks a random model for each job.
-func (t *Trace) AssignModels(name string, seed uint64) error {
-	candidates, err := selectModels(name, "")
-	r := rand.New(rand.NewPCG(seed, 2))
-	for _, a := range t.Jobs {
-		if a.Bytes == 0 {
-			assignModel(a.Job, candidates, r)
-		}
-	}
-	return err
-}
-
-// Communicates reports whether any multi-GPU job has a nonzero message size.
-func (t *Trace) Communicates() bool {
-	return slices.ContainsFunc(t.Jobs, func(a Arrival) bool { return a.GPUs > 1 && a.Bytes > 0 })
-}
-
-func modelNames(models []model) string {
-	var list []string
-	for _, m := range models {
-		list = append(list, m.name)
-	}
-	return strings.Join(list, ", ")
-}
-
-// duration returns the q-quantile of the job duration, interpolated geometrically and truncated to
-// seconds.
-func (s *sizeClass) duration(q float64) sim.Time {
-	i, _ := slices.BinarySearch(quantiles[:], q)
-	i = max(i, 1)
-	share := (q - quantiles[i-1]) / (quantiles[i] - quantiles[i-1])
-	return sim.Time(s.seconds[i-1]*math.Pow(s.seconds[i]/s.seconds[i-1], share)) * time.Second
-}
-
 // arrivals holds the arrival processes. Each takes the current time in seconds and returns an
 // interarrival time as a multiple of the mean.
-var arrivals = map[string]func(r *rand.Rand, at float64) float64{
-	"uniform": func(*rand.Rand, float64) float64 { return 1 },
-	"poisson": func(r *rand.Rand, _ float64) float64 { return r.ExpFloat64() },
-	// One Bernoulli trial per tenth of the mean interarrival time.
-	"binomial": func(r *rand.Rand, _ float64) float64 { return math.Ceil(math.Log(1-r.Float64())/math.Log(0.9)) / 10 },
-	"bursty": func(r *rand.Rand, _ float64) float64 { // 90% of jobs arrive in bursts
-		if r.Float64() < 0.9 {
-			return 0.05 * r.ExpFloat64()
-		}
-		return 9.55 * r.ExpFloat64()
-	},
-	"diurnal": func(r *rand.Rand, at float64) float64 { // the rate triples from midnight to noon
-		return r.ExpFloat64() / (1 - 0.5*math.Cos(2*math.Pi*at/86400))
-	},
+var arrivals = map[string]func(r *rand.Rand, now float64) float64{
+	"uniform":  func(*rand.Rand, float64) float64 { return 1 },
+	"poisson":  func(r *rand.Rand, _ float64) float64 { return r.ExpFloat64() },
+	"binomial": binomialGap,
+	"bursty":   burstyGap,
+	"diurnal":  diurnalGap,
 }
 
-// ParseSpec parses a job mix or arrival process followed by options, such as
-// "philly,load=0.8,jobs=2000" or "bursty,mix=multi".
-func ParseSpec(text string) (spec Spec, err error) {
-	kind, rest, _ := strings.Cut(text, ",")
-	switch {
-	case kind == "blox" || mixes[kind] != nil:
-		spec.Mix = kind
-	case arrivals[kind] != nil:
-		spec.Arrivals = kind
-	default:
-		return spec, fmt.Errorf("workload: unknown kind %q; want a job mix (philly, multi, modern, blox) "+
-			"or an arrival process (poisson, uniform, binomial, bursty, diurnal)", kind)
-	}
-	for word := range strings.SplitSeq(rest, ",") {
-		if word == "" {
-			continue
-		}
-		key, value, _ := strings.Cut(word, "=")
-		number, parseErr := strconv.ParseFloat(value, 64)
-		switch key {
-		case "arrivals":
-			spec.Arrivals, parseErr = value, nil
-		case "mix":
-			spec.Mix, parseErr = value, nil
-		case "model":
-			spec.Models, parseErr = value, nil
-		case "load":
-			spec.Load = number
-		case "jobs":
-			spec.Jobs = int(number)
-		case "users":
-			spec.Users = int(number)
-		case "elastic":
-			spec.Elastic = number
-		default:
-			return spec, fmt.Errorf("workload: unknown option %q; available: load, jobs, users, elastic, model, mix, arrivals", key)
-		}
-		if parseErr != nil || number == 0 && (key == "load" || key == "jobs" || key == "users") {
-			return spec, fmt.Errorf("workload: invalid option %s=%s: want a positive number", key, value)
-		}
-	}
-	return spec, nil
+// binomialGap models ten trials per mean interarrival time, each of which yields no job with
+// probability 0.9. The number of trials until the next job has a geometric distribution, which is
+// sampled by inverting it.
+func binomialGap(r *rand.Rand, _ float64) float64 {
+	trials := math.Ceil(math.Log(1-r.Float64()) / math.Log(0.9))
+	return trials / 10
 }
 
-// blox generates the workload of S. Agarwal et al., "Blox: A Modular Toolkit for Deep Learning
-// Schedulers", 2024. Single-GPU jobs of 10 to 24 hours arrive at spec.Load jobs per hour, and a burst
-// of 4*m.Load jobs of up to one hour arrives every four hours. The random sequence matches Python's
-// random module with seed 1.
-func blox(spec Spec) *Trace {
-	source := prng.NewMT19937()
-	source.SeedFromKeys([]uint32{1})
-	uniform := func() float64 {
-		a, b := source.Uint32()>>5, source.Uint32()>>6
-		return (float64(a)*(1<<26) + float64(b)) / (1 << 53)
+// burstyGap lets 90% of jobs arrive in bursts. Its mean is 0.9 × 0.05 + 0.1 × 9.55 = 1.
+func burstyGap(r *rand.Rand, _ float64) float64 {
+	inBurst := r.Float64() < 0.9
+	if inBurst {
+		return 0.05 * r.ExpFloat64()
 	}
-	randInt := func(lo, hi int) int {
-		n := hi - lo + 1
-		for {
-			if r := int(source.Uint32() >> bits.LeadingZeros32(uint32(n))); r < n {
-				return lo + r
-			}
-		}
-	}
-	t := &Trace{Format: "synthetic"}
-	add := func(round, submit, seconds int) {
-		t.Jobs = append(t.Jobs, Arrival{At: sim.Time(round) * time.Second, Job: &sim.Job{ID: len(t.Jobs), GPUs: 1,
-			Submit: sim.Time(submit) * time.Second, Duration: sim.Time(seconds) * time.Second}})
-	}
-	at, seconds := 0, 0
-	next := func() {
-		at += int(math.Ceil(-math.Log(1-uniform()) / spec.Load * 60 * 60))
-		randInt(0, 8) // Blox draws a model here
-		seconds = randInt(36000, 86400)
-	}
-	next()
-	for round := 0; len(t.Jobs) < spec.Jobs; round += 300 {
-		for at <= round {
-			add(round, at, seconds)
-			next()
-		}
-		if round%14400 == 0 {
-			for range int(4 * spec.Load) {
-				add(round, at, randInt(600, 3600))
-			}
-		}
-	}
-	t.Jobs = t.Jobs[:spec.Jobs]
-	return t
+	return 9.55 * r.ExpFloat64()
+}
+
+// diurnalGap varies the arrival rate from 0.5 times the mean at midnight to 1.5 times at noon.
+func diurnalGap(r *rand.Rand, now float64) float64 {
+	const secondsPerDay = 86400
+	rate := 1 - 0.5*math.Cos(2*math.Pi*now/secondsPerDay)
+	return r.ExpFloat64() / rate
 }

@@ -12,29 +12,40 @@ import (
 func TestBlox(t *testing.T) {
 	trace, err := Generate(Spec{Mix: "blox", Load: 8, Jobs: 20000}, 128)
 	require.NoError(t, err)
-	for _, want := range [][4]int{
-		{0, 0, 65, 1082},
-		{1, 0, 65, 2629},
-		{2, 0, 65, 2441},
-		{32, 300, 65, 52716},
-		{33, 900, 648, 50528},
-		{14998, 3340800, 3340832, 2926},
+
+	// All times are in seconds.
+	for _, want := range []struct{ job, visible, submit, duration int }{
+		// The first burst has the submission time of job 32, the first long job.
+		{job: 0, visible: 0, submit: 65, duration: 1082},
+		{job: 1, visible: 0, submit: 65, duration: 2629},
+		{job: 2, visible: 0, submit: 65, duration: 2441},
+		{job: 32, visible: 300, submit: 65, duration: 52716},
+		{job: 33, visible: 900, submit: 648, duration: 50528},
+		{job: 14998, visible: 3340800, submit: 3340832, duration: 2926},
 	} {
-		job := trace.Jobs[want[0]]
-		assert.Equal(t, []time.Duration{time.Duration(want[1]), time.Duration(want[2]), time.Duration(want[3])},
-			[]time.Duration{job.At / time.Second, job.Submit / time.Second, job.Duration / time.Second}, "job %d", want[0])
+		got := trace.Jobs[want.job]
+		assert.Equal(t, want.visible, int(got.At/time.Second), "job %d", want.job)
+		assert.Equal(t, want.submit, int(got.Submit/time.Second), "job %d", want.job)
+		assert.Equal(t, want.duration, int(got.Duration/time.Second), "job %d", want.job)
 	}
 }
 
 // TestLoad checks that every arrival process produces the requested offered load.
 func TestLoad(t *testing.T) {
+	const (
+		load = 0.7
+		gpus = 100
+	)
 	for name := range arrivals {
-		trace, err := Generate(Spec{Arrivals: name, Load: 0.7, Jobs: 20000, Seed: 3}, 100)
+		trace, err := Generate(Spec{Arrivals: name, Load: load, Jobs: 20000, Seed: 3}, gpus)
 		require.NoError(t, err)
-		requested := 0.0
+
+		requested := 0.0 // GPU seconds
 		for _, job := range trace.Jobs {
 			requested += job.Duration.Seconds() * float64(job.GPUs)
 		}
-		assert.InEpsilon(t, 0.7, requested/(trace.Jobs[len(trace.Jobs)-1].At.Seconds()*100), 0.05, name)
+		lastArrival := trace.Jobs[len(trace.Jobs)-1].At
+		capacity := lastArrival.Seconds() * gpus
+		assert.InEpsilon(t, load, requested/capacity, 0.05, name)
 	}
 }

@@ -30,18 +30,69 @@ var philly = format{
 var phillyJSON = format{
 	name:    "philly-json",
 	history: true,
-	detect:  func(line string) bool { return strings.IndexAny(strings.TrimSpace(line), "[{") == 0 },
+	detect:  startsJSON,
 	read:    readPhilly,
 }
 
+func startsJSON(line string) bool {
+	line = strings.TrimSpace(line)
+	return strings.HasPrefix(line, "[") || strings.HasPrefix(line, "{")
+}
+
+// phillyEntry is one job of cluster_job_log.
 type phillyEntry struct {
 	JobID, User string
 	Submitted   string `json:"submitted_time"`
 	Attempts    []struct {
-		Start  string `json:"start_time"`
-		End    string `json:"end_time"`
-		Detail []struct{ GPUs []string }
+		Start  string                    `json:"start_time"`
+		End    string                    `json:"end_time"`
+		Detail []struct{ GPUs []string } // one element per node
 	}
+}
+
+// phillyColumns presents the times of one attempt as a row, so that a record can parse them.
+var phillyColumns = map[string]int{"submitted_time": 0, "start_time": 1, "end_time": 2}
+
+// job returns a job that runs for as long as all complete attempts together, with the resources and
+// the wait of the first.
+func (e *phillyEntry) job(r *record) sim.Job {
+	r.values = []string{e.Submitted, "", ""}
+	r.require("submitted_time")
+	if len(e.Attempts) == 0 {
+		r.skipped = neverRan
+		return sim.Job{}
+	}
+
+	var j sim.Job
+	var firstWait *sim.Time
+	for _, a := range e.Attempts {
+		r.values = []string{e.Submitted, a.Start, a.End}
+		r.skipped = ""
+		attempt := r.timed("submitted_time", "start_time", "end_time")
+		switch {
+		case r.skipped != "":
+			r.adjusted = "attempts without a valid start and end are left out"
+		case j.Duration > 0: // a later complete attempt
+			total := j.Duration + attempt.Duration
+			j.Duration = r.toTime("end_time", total.Seconds())
+		default: // the first complete attempt
+			j = attempt
+			j.Name = e.JobID
+			j.User = e.User
+			j.Nodes = len(a.Detail)
+			for _, node := range a.Detail {
+				j.GPUs += len(node.GPUs)
+			}
+			firstWait = r.wait
+		}
+	}
+
+	// r describes the last attempt. If none was complete, that is the reason to skip the job.
+	if j.Duration > 0 {
+		r.skipped = ""
+		r.wait = firstWait
+	}
+	return j
 }
 
 // readPhilly reads an array or a sequence of entries. Errors name the line on which an entry starts.
@@ -50,56 +101,47 @@ func readPhilly(in io.Reader, t *Trace) error {
 	if err != nil {
 		return err
 	}
-	d, array := json.NewDecoder(bytes.NewReader(text)), bytes.HasPrefix(bytes.TrimSpace(text), []byte("["))
-	if array {
-		_, _ = d.Token() // the bracket
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	lines := lineCounter{text: text}
+
+	wantTrailer := ""
+	if isArray := bytes.HasPrefix(bytes.TrimSpace(text), []byte("[")); isArray {
+		_, _ = decoder.Token() // the opening bracket
+		wantTrailer = "]"
 	}
-	line, counted := 1, 0
-	nextLine := func() int {
-		offset := len(text) - len(bytes.TrimLeft(text[d.InputOffset():], ", \t\r\n"))
-		line, counted = line+bytes.Count(text[counted:offset], []byte("\n")), offset
-		return line
-	}
-	columns := map[string]int{"submitted_time": 0, "start_time": 1, "end_time": 2}
-	for d.More() {
+
+	for decoder.More() {
+		r := record{columns: phillyColumns, line: lines.lineOfNextValue(decoder)}
 		var e phillyEntry
-		r := record{columns: columns, line: nextLine()}
-		if r.err = d.Decode(&e); r.err == nil {
+		r.err = decoder.Decode(&e)
+		if r.err == nil {
 			t.add(&r, e.job(&r))
 		}
 		if r.err != nil {
 			return fmt.Errorf("line %d: Philly job: %w", r.line, r.err)
 		}
 	}
-	if rest := string(bytes.TrimSpace(text[d.InputOffset():])); array && rest != "]" || !array && rest != "" {
-		return fmt.Errorf("line %d: the list of jobs is truncated or followed by other text", nextLine())
+
+	trailer := bytes.TrimSpace(text[decoder.InputOffset():])
+	if string(trailer) != wantTrailer {
+		return fmt.Errorf("line %d: the list of jobs is truncated or followed by other text", lines.lineOfNextValue(decoder))
 	}
 	return nil
 }
 
-// job returns a job that runs for as long as all complete attempts together, with the resources of
-// the first.
-func (e *phillyEntry) job(r *record) (j sim.Job) {
-	r.values, r.skipped = []string{e.Submitted, "", ""}, neverRan
-	r.require("submitted_time")
-	var wait *sim.Time
-	for _, a := range e.Attempts {
-		r.values[1], r.values[2], r.skipped = a.Start, a.End, ""
-		switch attempt := r.timed("submitted_time", "start_time", "end_time"); {
-		case r.skipped != "":
-			r.adjusted = "attempts without a valid start and end are left out"
-		case j.Duration > 0:
-			j.Duration = r.toTime("end_time", (j.Duration + attempt.Duration).Seconds())
-		default:
-			j, wait = attempt, r.wait
-			j.Name, j.User, j.Nodes = e.JobID, e.User, len(a.Detail)
-			for _, node := range a.Detail {
-				j.GPUs += len(node.GPUs)
-			}
-		}
-	}
-	if j.Duration > 0 {
-		r.skipped, r.wait = "", wait
-	}
-	return j
+// lineCounter finds the line numbers of successive JSON values in one pass over the text.
+type lineCounter struct {
+	text     []byte
+	counted  int // offset up to which newlines were counted
+	newlines int
+}
+
+// lineOfNextValue returns the line on which the next value of a decoder of c.text starts.
+func (c *lineCounter) lineOfNextValue(decoder *json.Decoder) int {
+	rest := bytes.TrimLeft(c.text[decoder.InputOffset():], ", \t\r\n")
+	start := len(c.text) - len(rest)
+
+	c.newlines += bytes.Count(c.text[c.counted:start], []byte("\n"))
+	c.counted = start
+	return c.newlines + 1
 }

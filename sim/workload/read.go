@@ -31,7 +31,8 @@ func Read(r io.Reader, format string) (*Trace, error) {
 	if err != nil {
 		return nil, err
 	}
-	return t, t.normalize()
+	err = t.normalize()
+	return t, err
 }
 
 // ReadFile is like [Read] but includes the path in errors. For Alibaba's 2020 task table, it takes
@@ -42,14 +43,18 @@ func ReadFile(path, format string) (*Trace, error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	t, err := parse(f, format)
-	if err == nil && t.Format == alibaba2020.name {
-		err = t.joinJobTable(filepath.Join(filepath.Dir(path), "pai_job_table.csv"))
-	}
-	if err == nil {
-		err = t.normalize()
-	}
 	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	if t.Format == alibaba2020.name {
+		jobTable := filepath.Join(filepath.Dir(path), "pai_job_table.csv")
+		if err := t.joinJobTable(jobTable); err != nil {
+			return nil, fmt.Errorf("%s: %w", path, err)
+		}
+	}
+	if err := t.normalize(); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return t, nil
@@ -60,21 +65,32 @@ const maxLine = 1 << 18
 
 // decompress returns the text of r, without gzip compression and without a byte order mark.
 func decompress(r io.Reader) (*bufio.Reader, error) {
+	const (
+		gzipMagic     = "\x1f\x8b"
+		byteOrderMark = '\ufeff'
+	)
+
 	b := bufio.NewReaderSize(r, maxLine)
-	if magic, _ := b.Peek(2); string(magic) == "\x1f\x8b" {
+	magic, _ := b.Peek(len(gzipMagic)) // input that is too short is not compressed
+	if string(magic) == gzipMagic {
 		z, err := gzip.NewReader(b)
 		if err != nil {
 			return nil, err
 		}
 		b = bufio.NewReaderSize(z, maxLine)
 	}
-	switch first, _, err := b.ReadRune(); {
+
+	first, _, err := b.ReadRune()
+	switch {
 	case errors.Is(err, io.EOF):
 		return nil, errors.New("empty file")
-	case err != nil || first == '\ufeff':
-		return b, err
+	case err != nil:
+		return nil, err
+	case first == byteOrderMark:
+		return b, nil
 	}
-	return b, b.UnreadRune()
+	err = b.UnreadRune()
+	return b, err
 }
 
 // parse returns the jobs of a trace in file order, with its own times and identifiers.
@@ -83,31 +99,45 @@ func parse(in io.Reader, name string) (*Trace, error) {
 	if err != nil {
 		return nil, err
 	}
-	head, err := b.Peek(maxLine)
-	if err != nil && !errors.Is(err, io.EOF) {
-		return nil, err
-	}
-	line, _, _ := strings.Cut(strings.TrimLeft(string(head), "\r\n"), "\n")
-	f, err := findFormat(strings.TrimSuffix(line, "\r"), name)
+	line, err := peekFirstLine(b)
 	if err != nil {
 		return nil, err
 	}
+	f, err := findFormat(line, name)
+	if err != nil {
+		return nil, err
+	}
+
 	t := &Trace{Format: f.name}
 	if f.read != nil {
-		return t, f.read(b, t)
+		err = f.read(b, t)
+	} else {
+		err = f.scan(b, func(r *record) { t.add(r, f.job(r)) })
 	}
-	return t, f.scan(b, func(r *record) { t.add(r, f.job(r)) })
+	return t, err
+}
+
+// peekFirstLine returns the first line that is not empty, without consuming any input.
+func peekFirstLine(b *bufio.Reader) (string, error) {
+	head, err := b.Peek(maxLine)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return "", err
+	}
+	text := strings.TrimLeft(string(head), "\r\n")
+	line, _, _ := strings.Cut(text, "\n")
+	return strings.TrimSuffix(line, "\r"), nil
 }
 
 // add appends the job described by r, unless the row is to be skipped.
 func (t *Trace) add(r *record, j sim.Job) {
 	if r.skipped != "" {
-		t.note(r.skipped, true, r.line)
+		t.noteSkipped(r.skipped, r.line)
 		return
 	}
 	if r.adjusted != "" {
-		t.note(r.adjusted, false, r.line)
+		t.noteAdjusted(r.adjusted, r.line)
 	}
+
 	a := Arrival{At: j.Submit, Job: &j, Line: r.line, Wait: r.wait}
 	if r.has("visible_round_s") {
 		a.At = r.seconds("visible_round_s")
@@ -115,8 +145,8 @@ func (t *Trace) add(r *record, j sim.Job) {
 	t.Jobs = append(t.Jobs, a)
 }
 
-// unixTimes is the time from which submissions are taken to count from 1970.
-const unixTimes = 1e9 * time.Second
+// minUnixTime is the earliest submission time that is taken to count from 1970. It is in 2001.
+const minUnixTime = 1e9 * time.Second
 
 // normalize drops jobs without GPUs, assigns IDs, sorts the jobs and makes their times relative.
 func (t *Trace) normalize() error {
@@ -124,6 +154,7 @@ func (t *Trace) normalize() error {
 	if err != nil {
 		return err
 	}
+
 	if f == &sacct {
 		t.skipRepeatedJobs()
 		t.replayCPUJobs()
@@ -136,41 +167,56 @@ func (t *Trace) normalize() error {
 		}
 		return errors.New(message)
 	}
+
 	if err := t.assignIDs(f.history); err != nil {
 		return err
 	}
-	slices.SortStableFunc(t.Jobs, func(a, b Arrival) int { return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.ID, b.ID)) })
+	slices.SortStableFunc(t.Jobs, func(a, b Arrival) int {
+		return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.ID, b.ID))
+	})
+
+	// A job may become visible before or after its submission, so the origin is the earliest of both.
 	origin := t.Jobs[0].At
 	for _, a := range t.Jobs {
 		origin = min(origin, a.Submit)
 	}
-	if !f.history && origin < unixTimes {
-		return nil
+	if f.history || origin >= minUnixTime {
+		t.moveOrigin(origin)
 	}
+	return nil
+}
+
+// moveOrigin makes the jobs' times relative to origin.
+func (t *Trace) moveOrigin(origin sim.Time) {
 	for i := range t.Jobs {
 		a := &t.Jobs[i]
 		a.At -= origin
 		a.Submit -= origin
-		a.Cancel = max(0, a.Cancel-origin)
+		a.Cancel = max(0, a.Cancel-origin) // 0 means never, and stays 0
 	}
-	return nil
 }
 
 // assignIDs turns the jobs' names into IDs if they are distinct integers, and otherwise numbers the
 // jobs. A history may repeat a name, as it does for a requeued job.
 func (t *Trace) assignIDs(history bool) error {
-	lines, numeric := make(map[string]int, len(t.Jobs)), true
+	lineOf := make(map[string]int, len(t.Jobs)) // by name
+	namesAreIDs := true
 	for _, a := range t.Jobs {
-		first, repeated := lines[a.Name]
+		previous, repeated := lineOf[a.Name]
 		if repeated && a.Name != "" && !history {
-			return fmt.Errorf("line %d: job_id is %q, a duplicate of line %d", a.Line, a.Name, first)
+			return fmt.Errorf("line %d: job_id is %q, a duplicate of line %d", a.Line, a.Name, previous)
 		}
-		lines[a.Name] = a.Line
+		lineOf[a.Name] = a.Line
+
+		// The ID must print as the name, which rules out "007" as well as "job7".
 		a.ID, _ = strconv.Atoi(a.Name)
-		numeric = numeric && !repeated && strconv.Itoa(a.ID) == a.Name
+		if repeated || strconv.Itoa(a.ID) != a.Name {
+			namesAreIDs = false
+		}
 	}
+
 	for i, a := range t.Jobs {
-		if numeric {
+		if namesAreIDs {
 			a.Name = ""
 		} else {
 			a.ID = i

@@ -3,7 +3,6 @@ package workload
 import (
 	"fmt"
 	"math"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -12,15 +11,18 @@ import (
 )
 
 // record is one row of a trace. Its accessors return zero for an empty or absent field and store
-// the first parse error in err.
+// the first parse error in err. A format can therefore read all fields without checking for errors,
+// and the order in which it reads them decides which error is reported.
 type record struct {
-	columns map[string]int
+	columns map[string]int // index in values, by column name
 	values  []string
 	line    int
 
-	err               error
-	skipped, adjusted string    // see Note.Reason
-	wait              *sim.Time // see Arrival.Wait
+	// Results of converting the row to a job.
+	err      error
+	skipped  string    // why the row cannot be replayed, if so; see Note.Reason
+	adjusted string    // how the job differs from the row, if at all
+	wait     *sim.Time // see Arrival.Wait
 }
 
 // Limits that keep sums of times and counts from overflowing.
@@ -37,7 +39,9 @@ func (r *record) text(column string) string {
 }
 
 // name is like text, but its result does not keep the whole line in memory.
-func (r *record) name(column string) string { return strings.Clone(r.text(column)) }
+func (r *record) name(column string) string {
+	return strings.Clone(r.text(column))
+}
 
 // has reports whether a column has a value.
 func (r *record) has(column string) bool {
@@ -47,8 +51,10 @@ func (r *record) has(column string) bool {
 
 // first returns the first of columns that has a value, or else the last.
 func (r *record) first(columns ...string) string {
-	if i := slices.IndexFunc(columns, r.has); i >= 0 {
-		return columns[i]
+	for _, column := range columns {
+		if r.has(column) {
+			return column
+		}
 	}
 	return columns[len(columns)-1]
 }
@@ -60,22 +66,28 @@ func (r *record) check(ok bool, column, want string) {
 	}
 }
 
+// require records an error unless all columns have a value.
 func (r *record) require(columns ...string) {
 	for _, column := range columns {
 		r.check(r.has(column), column, "a value")
 	}
 }
 
+// signed parses a number that may be negative.
 func (r *record) signed(column string) float64 {
 	text := r.text(column)
 	if text == "" {
 		return 0
 	}
+
 	x, err := strconv.ParseFloat(text, 64)
-	r.check(err == nil && !strings.Contains(text, "_") && math.Abs(x) <= maxNumber, column, "a number of magnitude at most 1e15")
+	// ParseFloat accepts underscores between digits, but 123_4 is the name of a task in a job array.
+	wellFormed := err == nil && !strings.Contains(text, "_")
+	r.check(wellFormed && math.Abs(x) <= maxNumber, column, "a number of magnitude at most 1e15")
 	return x
 }
 
+// number parses a number that is not negative.
 func (r *record) number(column string) float64 {
 	x := r.signed(column)
 	r.check(x >= 0, column, "a number that is not negative")
@@ -88,11 +100,15 @@ func (r *record) integer(column string) int {
 	return int(x)
 }
 
-func (r *record) seconds(column string) sim.Time { return r.toTime(column, r.number(column)) }
+func (r *record) seconds(column string) sim.Time {
+	return r.toTime(column, r.number(column))
+}
 
 // toTime converts a number of seconds that was derived from column.
 func (r *record) toTime(column string, seconds float64) sim.Time {
 	r.check(seconds >= 0 && seconds <= maxSeconds, column, "a time from 0 to 4e9 seconds")
+
+	// A float64 cannot hold a Unix time in nanoseconds exactly, so convert the parts separately.
 	whole, fraction := math.Modf(seconds)
 	return sim.Time(whole)*time.Second + sim.Time(math.Round(fraction*1e9))
 }
@@ -103,6 +119,7 @@ func (r *record) instant(column string) sim.Time {
 	if isNumber(text) {
 		return r.seconds(column)
 	}
+
 	text = strings.Replace(text, " ", "T", 1)
 	t, err := time.Parse("2006-01-02T15:04:05", text)
 	if err != nil {
@@ -118,21 +135,26 @@ const (
 	unfinished = "the job has no end time"
 )
 
-// timed returns a job with the times in the given columns.
-func (r *record) timed(submit, start, end string) (j sim.Job) {
-	switch {
-	case !r.has(start):
+// timed returns a job with the times in the given columns. If the start or the end is missing, it
+// marks the row as skipped.
+func (r *record) timed(submitColumn, startColumn, endColumn string) sim.Job {
+	if !r.has(startColumn) {
 		r.skipped = neverRan
-	case !r.has(end):
-		r.skipped = unfinished
-	default:
-		started := r.instant(start)
-		return r.ran(r.instant(submit), started, r.instant(end)-started)
+		return sim.Job{}
 	}
-	return j
+	if !r.has(endColumn) {
+		r.skipped = unfinished
+		return sim.Job{}
+	}
+
+	start := r.instant(startColumn)
+	submit := r.instant(submitColumn)
+	end := r.instant(endColumn)
+	return r.ran(submit, start, end-start)
 }
 
-// ran returns a job with the given times and records its wait.
+// ran returns a job with the given times and records its wait. If the times are inconsistent, it
+// marks the row as skipped or adjusted instead.
 func (r *record) ran(submit, start, duration sim.Time) sim.Job {
 	switch {
 	case duration < 0:
@@ -151,7 +173,9 @@ func (r *record) ran(submit, start, duration sim.Time) sim.Job {
 // GPUs keeps the totals.
 func setResources(j *sim.Job, gpus int, cpus, memoryGB float64) {
 	ranks := float64(max(gpus, 1))
-	j.GPUs, j.CPUs, j.MemoryGB = gpus, cpus/ranks, memoryGB/ranks
+	j.GPUs = gpus
+	j.CPUs = cpus / ranks
+	j.MemoryGB = memoryGB / ranks
 }
 
 // setLimit sets a recorded time limit. Schedulers grant some overtime, so the limit is raised to

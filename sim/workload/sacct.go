@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/ringo-ccl/ringo/sim"
 )
@@ -20,143 +21,230 @@ var sacct = format{
 		"JobID or JobIDRaw", "Submit", "Start", "End or Elapsed or ElapsedRaw",
 		"AllocTRES or ReqTRES or AllocGRES or ReqGRES or AllocCPUS or NCPUS or ReqCPUS",
 	},
-	detect: func(line string) bool {
-		delimiter := sacctDelimiter.FindString(line)
-		return !strings.Contains(delimiter, " ") &&
-			slices.ContainsFunc(strings.Split(line, delimiter), func(c string) bool { return c == "JobID" || c == "JobIDRaw" })
-	},
-	splitter: func(header string) func(string) []string {
-		if delimiter := sacctDelimiter.FindString(header); delimiter != "," {
-			return splitAt(delimiter)
-		}
-		return splitCSV
-	},
-	job: sacctJob,
+	detect:   isSacctHeader,
+	splitter: sacctSplitter,
+	job:      sacctJob,
 }
 
 var (
+	// Column names are words, so whatever follows the first is the delimiter.
 	sacctDelimiter = regexp.MustCompile(`\W+`)
-	slurmDuration  = regexp.MustCompile(`^(?:(?:(\d+)-)?(\d+):)?(\d+):(\d+(?:\.\d+)?)$`)
-	slurmQuantity  = regexp.MustCompile(`^(\d+(?:\.\d+)?)([KMGTP]?)$`)
+	// The groups are days, hours, minutes and seconds.
+	slurmDuration = regexp.MustCompile(`^(?:(?:(\d+)-)?(\d+):)?(\d+):(\d+(?:\.\d+)?)$`)
+	// The groups are the number and the binary prefix.
+	slurmQuantity = regexp.MustCompile(`^(\d+(?:\.\d+)?)([KMGTP]?)$`)
 )
 
-func sacctJob(r *record) (j sim.Job) {
+func isSacctHeader(line string) bool {
+	delimiter := sacctDelimiter.FindString(line)
+	if strings.Contains(delimiter, " ") {
+		return false // aligned output, which findFormat explains
+	}
+	names := strings.Split(line, delimiter)
+	return slices.Contains(names, "JobID") || slices.Contains(names, "JobIDRaw")
+}
+
+func sacctSplitter(header string) func(line string) []string {
+	delimiter := sacctDelimiter.FindString(header)
+	if delimiter == "," {
+		return splitCSV // resource lists contain commas, so they must be quoted
+	}
+	return splitAt(delimiter)
+}
+
+func sacctJob(r *record) sim.Job {
 	id := r.name(r.first("JobID", "JobIDRaw"))
 	r.check(id != "", "JobID", "a value")
-	// Dependencies and holds keep a job out of the queue until it is eligible.
-	submit, elapsed := r.first("Eligible", "Submit"), r.first("ElapsedRaw", "Elapsed")
-	switch {
-	case strings.Contains(id, "."):
+	if strings.Contains(id, ".") {
 		r.skipped = "a step of another job"
-	case r.has("Start") && r.has(elapsed): // also covers running jobs and changes of the clock
-		j = r.ran(r.instant(submit), r.instant("Start"), r.slurmDuration(elapsed, 1))
-		if r.text("State") == "RUNNING" {
-			r.adjusted = "the job was still running; it is replayed with its run time so far"
-		}
-	default:
-		j = r.timed(submit, "Start", "End")
+		return sim.Job{}
 	}
+
+	j := r.sacctTimes()
 	if r.skipped != "" {
 		return j
 	}
-	j.Name, j.User = id, r.name(r.first("User", "UID", "Account"))
-	limit := r.first("TimelimitRaw", "Timelimit")
-	if !slices.Contains([]string{"", "UNLIMITED", "Partition_Limit", "INVALID"}, r.text(limit)) {
-		setLimit(&j, r.slurmDuration(limit, 60))
+	j.Name = id
+	j.User = r.name(r.first("User", "UID", "Account"))
+
+	limitColumn := r.first("TimelimitRaw", "Timelimit")
+	switch r.text(limitColumn) {
+	case "", "UNLIMITED", "Partition_Limit", "INVALID": // no limit of its own
+	default:
+		setLimit(&j, r.slurmDuration(limitColumn, time.Minute))
 	}
+
 	r.sacctResources(&j)
 	return j
 }
 
-// sacctResources reads a list such as "cpu=8,gres/gpu=2,mem=64G,node=1", and takes what it lacks
-// from the columns of older Slurm versions.
+// sacctTimes returns a job with the row's submission time and duration.
+func (r *record) sacctTimes() sim.Job {
+	// Dependencies and holds keep a job out of the queue until it is eligible.
+	submitColumn := r.first("Eligible", "Submit")
+
+	// Prefer the elapsed time to the end, since it also covers running jobs and changes of the clock.
+	elapsedColumn := r.first("ElapsedRaw", "Elapsed")
+	if !r.has("Start") || !r.has(elapsedColumn) {
+		return r.timed(submitColumn, "Start", "End")
+	}
+
+	submit := r.instant(submitColumn)
+	start := r.instant("Start")
+	elapsed := r.slurmDuration(elapsedColumn, time.Second)
+	j := r.ran(submit, start, elapsed)
+	if r.text("State") == "RUNNING" {
+		r.adjusted = "the job was still running; it is replayed with its run time so far"
+	}
+	return j
+}
+
+// sacctResources sets j's resources from the row's list of trackable resources (TRES), and takes
+// what that lacks from the columns of older Slurm versions.
 func (r *record) sacctResources(j *sim.Job) {
-	column, amounts := r.first("AllocTRES", "ReqTRES"), map[string]float64{}
+	total := r.tres(r.first("AllocTRES", "ReqTRES"))
+	if total.nodes == 0 {
+		total.nodes = r.firstCount("AllocNodes", "NNodes")
+	}
+	if total.cpus == 0 {
+		total.cpus = r.firstCount("AllocCPUS", "NCPUS", "ReqCPUS")
+	}
+	if total.gpus == 0 {
+		allocated := r.gresGPUs("AllocGRES")
+		requested := r.gresGPUs("ReqGRES") * max(total.nodes, 1) // a request is per node
+		total.gpus = cmp.Or(allocated, requested)
+	}
+	if total.memoryGB == 0 {
+		total.memoryGB = r.requestedGB(total.nodes, total.cpus)
+	}
+
+	j.Nodes = int(total.nodes)
+	setResources(j, int(total.gpus), total.cpus, total.memoryGB)
+}
+
+// slurmResources holds the totals of a job. Unknown amounts are zero.
+type slurmResources struct {
+	nodes, cpus, gpus, memoryGB float64
+}
+
+// tres parses a list such as "cpu=8,gres/gpu=2,mem=64G,node=1".
+func (r *record) tres(column string) slurmResources {
+	var total slurmResources
+	typedGPUs := 0.0
 	for item := range strings.SplitSeq(r.text(column), ",") {
-		switch name, value, ok := strings.Cut(item, "="); {
-		case name == "cpu" || name == "node" || name == "gres/gpu":
-			amounts[name] = r.slurmCount(column, value)
+		name, value, isPair := strings.Cut(item, "=")
+		switch {
+		case name == "node":
+			total.nodes = r.slurmCount(column, value)
+		case name == "cpu":
+			total.cpus = r.slurmCount(column, value)
 		case name == "mem":
-			amounts[name] = r.slurmGB(column, value)
-		case strings.HasPrefix(name, "gres/gpu:"): // repeats gres/gpu if that is tracked too
-			amounts["typed"] += r.slurmCount(column, value)
+			total.memoryGB = r.slurmGB(column, value)
+		case name == "gres/gpu":
+			total.gpus = r.slurmCount(column, value)
+		case strings.HasPrefix(name, "gres/gpu:"):
+			typedGPUs += r.slurmCount(column, value)
 		default:
-			r.check(ok || item == "", column, "a list such as cpu=8,gres/gpu=2")
+			r.check(isPair || item == "", column, "a list such as cpu=8,gres/gpu=2")
 		}
 	}
-	count := func(name string, columns ...string) float64 {
-		if column := r.first(columns...); amounts[name] == 0 && r.has(column) {
-			return r.slurmCount(column, r.text(column))
-		}
-		return amounts[name]
+
+	// Items such as gres/gpu:a100 repeat gres/gpu if that is tracked too.
+	if total.gpus == 0 {
+		total.gpus = typedGPUs
 	}
-	nodes, cpus := count("node", "AllocNodes", "NNodes"), count("cpu", "AllocCPUS", "NCPUS", "ReqCPUS")
-	gpus, memory := cmp.Or(amounts["gres/gpu"], amounts["typed"]), amounts["mem"]
-	if gpus == 0 {
-		gpus = cmp.Or(r.gresGPUs("AllocGRES"), r.gresGPUs("ReqGRES")*max(nodes, 1))
+	return total
+}
+
+// firstCount parses the first of columns that has a value. It returns 0 if none has.
+func (r *record) firstCount(columns ...string) float64 {
+	column := r.first(columns...)
+	if !r.has(column) {
+		return 0
 	}
-	if text := r.text("ReqMem"); memory == 0 && text != "" {
-		switch memory = r.slurmGB("ReqMem", strings.TrimRight(text, "cn?")); text[len(text)-1] {
-		case 'c':
-			memory *= cpus
-		case 'n':
-			memory *= max(nodes, 1)
-		}
+	return r.slurmCount(column, r.text(column))
+}
+
+// requestedGB returns a job's total memory according to ReqMem, in which the suffix c means per CPU
+// and n means per node.
+func (r *record) requestedGB(nodes, cpus float64) float64 {
+	text := r.text("ReqMem")
+	if text == "" {
+		return 0
 	}
-	j.Nodes = int(nodes)
-	setResources(j, int(gpus), cpus, memory)
+
+	amount := r.slurmGB("ReqMem", strings.TrimRight(text, "cn?"))
+	switch {
+	case strings.HasSuffix(text, "c"):
+		return amount * cpus
+	case strings.HasSuffix(text, "n"):
+		return amount * max(nodes, 1)
+	}
+	return amount
 }
 
 // gresGPUs returns the number of GPUs in a list such as "gpu:v100:2,mps:100".
-func (r *record) gresGPUs(column string) (gpus float64) {
+func (r *record) gresGPUs(column string) float64 {
+	gpus := 0.0
 	for item := range strings.SplitSeq(r.text(column), ",") {
-		switch parts := strings.Split(item, ":"); {
-		case !slices.Contains(parts, "gpu"):
-		case isNumber(parts[len(parts)-1]):
-			gpus += r.slurmCount(column, parts[len(parts)-1])
-		default:
-			gpus++
+		parts := strings.Split(item, ":")
+		if !slices.Contains(parts, "gpu") {
+			continue
+		}
+
+		last := parts[len(parts)-1]
+		if isNumber(last) {
+			gpus += r.slurmCount(column, last)
+		} else {
+			gpus++ // the count defaults to 1
 		}
 	}
 	return gpus
 }
 
-// slurmDuration parses [[DD-]HH:]MM:SS, or a plain number of units of so many seconds.
-func (r *record) slurmDuration(column string, unit float64) sim.Time {
-	parts := slurmDuration.FindStringSubmatch(r.text(column))
-	if parts == nil {
+// slurmDuration parses [[DD-]HH:]MM:SS, or a plain number of the given unit.
+func (r *record) slurmDuration(column string, unit time.Duration) sim.Time {
+	match := slurmDuration.FindStringSubmatch(r.text(column))
+	if match == nil {
 		r.check(isNumber(r.text(column)), column, "a duration such as 1-12:00:00")
-		return r.toTime(column, r.number(column)*unit)
+		return r.toTime(column, r.number(column)*unit.Seconds())
 	}
+
+	groups := match[1:]
 	seconds := 0.0
-	for i, length := range []float64{86400, 3600, 60, 1} {
-		n, _ := strconv.ParseFloat(parts[i+1], 64) // 0 for an omitted part
-		seconds += n * length
+	for i, groupUnit := range []time.Duration{24 * time.Hour, time.Hour, time.Minute, time.Second} {
+		n, _ := strconv.ParseFloat(groups[i], 64) // 0 for an omitted group
+		seconds += n * groupUnit.Seconds()
 	}
 	return r.toTime(column, seconds)
 }
 
 // slurmQuantity parses part of a column: a number with an optional binary prefix, up to limit.
-func (r *record) slurmQuantity(column, text string, limit float64) (x float64) {
-	parts := slurmQuantity.FindStringSubmatch(text)
-	if parts != nil {
-		x, _ = strconv.ParseFloat(parts[1], 64)
-		x = math.Ldexp(x, 10*strings.Index(" KMGTP", parts[2]))
+func (r *record) slurmQuantity(column, text string, limit float64) float64 {
+	x := 0.0
+	match := slurmQuantity.FindStringSubmatch(text)
+	if match != nil {
+		number, _ := strconv.ParseFloat(match[1], 64)
+		powerOf1024 := strings.Index(" KMGTP", match[2]) // 0 without a prefix
+		x = math.Ldexp(number, 10*powerOf1024)
 	}
-	r.check(parts != nil && x <= limit, column, "amounts such as 8 or 64G")
+	r.check(match != nil && x <= limit, column, "amounts such as 8 or 64G")
 	return x
 }
 
+// slurmCount parses a number of nodes, CPUs or GPUs, which Slurm may abbreviate, as in 1.50K.
 func (r *record) slurmCount(column, text string) float64 {
-	return math.Round(r.slurmQuantity(column, text, 1e8))
+	const maxCount = 1e8
+	return math.Round(r.slurmQuantity(column, text, maxCount))
 }
 
 // slurmGB parses an amount of memory, which is in MiB unless it has a prefix.
 func (r *record) slurmGB(column, text string) float64 {
+	const maxBytes = 1e18
 	if isNumber(text) {
 		text += "M"
 	}
-	return r.slurmQuantity(column, text, 1e18) / (1 << 30)
+	return r.slurmQuantity(column, text, maxBytes) / (1 << 30)
 }
 
 // skipRepeatedJobs keeps the longest record of each job. Queries for consecutive periods both list
@@ -168,20 +256,27 @@ func (t *Trace) skipRepeatedJobs() {
 	}
 	longest := map[key]*sim.Job{}
 	for _, a := range t.Jobs {
-		if k := (key{a.Name, a.Submit}); longest[k] == nil || a.Duration > longest[k].Duration {
+		k := key{a.Name, a.Submit}
+		if longest[k] == nil || a.Duration > longest[k].Duration {
 			longest[k] = a.Job
 		}
 	}
-	t.Skip("the job is listed more than once", func(j *sim.Job) bool { return longest[key{j.Name, j.Submit}] != j })
+
+	t.Skip("the job is listed more than once", func(j *sim.Job) bool {
+		return j != longest[key{j.Name, j.Submit}]
+	})
 }
 
 // replayCPUJobs makes a history without any GPU job usable by simulating each CPU as a GPU.
 func (t *Trace) replayCPUJobs() {
-	if slices.ContainsFunc(t.Jobs, func(a Arrival) bool { return a.GPUs > 0 }) {
+	hasGPUJob := slices.ContainsFunc(t.Jobs, func(a Arrival) bool { return a.GPUs > 0 })
+	if hasGPUJob {
 		return
 	}
+
 	for _, a := range t.Jobs {
+		// Without GPUs, a.CPUs and a.MemoryGB are still the job's totals.
 		setResources(a.Job, int(a.CPUs), a.CPUs, a.MemoryGB)
-		t.note("no job has gres/gpu in AllocTRES, so each CPU is simulated as one GPU", false, a.Line)
+		t.noteAdjusted("no job has gres/gpu in AllocTRES, so each CPU is simulated as one GPU", a.Line)
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 // Input formats of this and other simulators.
 
+// ringo is this simulator's own format; docs/SIMULATOR.md describes its columns.
 var ringo = format{
 	name:     "ringo",
 	required: []string{"submit_s", "duration_s", "gpus"},
@@ -18,8 +19,10 @@ var ringo = format{
 		"cpus", "cpu_usage", "memory_gb", "limit_s", "cancel_s", "checkpoint_s", "loss_decay", "wait_s",
 		"visible_round_s", "converges_at_40pct", "command",
 	},
+	// One of these columns suffices, so that the error for a faulty header names the column at fault.
 	detect: func(line string) bool {
-		return slices.ContainsFunc(splitCSV(line), func(c string) bool { return c == "submit_s" || c == "duration_s" })
+		names := splitCSV(line)
+		return slices.Contains(names, "submit_s") || slices.Contains(names, "duration_s")
 	},
 	job: ringoJob,
 }
@@ -48,10 +51,12 @@ func ringoJob(r *record) sim.Job {
 		Checkpoint: r.seconds("checkpoint_s"),
 		Loss:       sim.LossCurve(r.number("loss_decay")),
 	}
+
 	r.check(j.Min <= j.GPUs, "min_gpus", "at most gpus")
 	r.check(j.Max == 0 || j.Max >= j.GPUs, "max_gpus", "at least gpus")
 	r.check(j.Overlap <= 1, "overlap", "a fraction from 0 to 1")
 	r.check(j.Bytes == 0 || r.has("step_s"), "step_s", "the compute time per step, since bytes is set")
+
 	if r.has("cancel_s") {
 		j.Cancel = r.instant("cancel_s")
 		r.check(j.Cancel > j.Submit, "cancel_s", "a time after submit_s")
@@ -59,6 +64,7 @@ func ringoJob(r *record) sim.Job {
 	if r.has("wait_s") {
 		r.wait = new(r.seconds("wait_s"))
 	}
+
 	if r.integer("converges_at_40pct") > 0 {
 		j.Loss = sim.EarlyConvergence
 	} else if r.has("converges_at_40pct") {
@@ -104,7 +110,7 @@ var gavel = format{
 		"job_type", "command", "working_directory", "num_steps_arg", "needs_data_dir",
 		"total_steps", "scale_factor", "priority_weight", "SLO", "arrival_time",
 	},
-	detect:   func(line string) bool { return strings.Count(line, "\t") == 9 },
+	detect:   func(line string) bool { return strings.Count(line, "\t") == 9 }, // ten columns
 	splitter: func(string) func(string) []string { return splitAt("\t") },
 	job: func(r *record) sim.Job {
 		r.require("scale_factor", "arrival_time")

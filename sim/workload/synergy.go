@@ -20,18 +20,19 @@ type profile struct {
 }
 
 var profiles = map[string]profile{
-	"alexnet":     {0.6, 2.94, 12, 125},
-	"deepspeech":  {0.757, 1, 3, 62.5},
-	"gnmt":        {0.12, 1, 1, 20},
-	"lstm":        {0.011, 1, 1, 20},
-	"m5":          {0.6, 2.5, 6, 187.5},
-	"mobilenet":   {0.71, 1.55, 6, 62.5},
-	"res18":       {0.64, 2.4, 9, 62.5},
-	"res50":       {0.78, 1.15, 4, 62.5},
-	"shufflenet":  {0.615, 2.89, 12, 125},
-	"transformer": {0.67, 1, 1, 20},
+	"alexnet":     {step: 0.6, speedup: 2.94, cpus: 12, memory: 125},
+	"deepspeech":  {step: 0.757, speedup: 1, cpus: 3, memory: 62.5},
+	"gnmt":        {step: 0.12, speedup: 1, cpus: 1, memory: 20},
+	"lstm":        {step: 0.011, speedup: 1, cpus: 1, memory: 20},
+	"m5":          {step: 0.6, speedup: 2.5, cpus: 6, memory: 187.5},
+	"mobilenet":   {step: 0.71, speedup: 1.55, cpus: 6, memory: 62.5},
+	"res18":       {step: 0.64, speedup: 2.4, cpus: 9, memory: 62.5},
+	"res50":       {step: 0.78, speedup: 1.15, cpus: 4, memory: 62.5},
+	"shufflenet":  {step: 0.615, speedup: 2.89, cpus: 12, memory: 125},
+	"transformer": {step: 0.67, speedup: 1, cpus: 1, memory: 20},
 }
 
+// synergy is the trace format of that simulator.
 var synergy = format{
 	name:    "synergy",
 	columns: []string{"job_id", "model", "arrival_time", "steps", "gpus"},
@@ -39,23 +40,29 @@ var synergy = format{
 		fields := splitCSV(line)
 		return len(fields) == 5 && isNumber(fields[0])
 	},
-	job: func(r *record) sim.Job {
-		r.require("arrival_time", "steps", "gpus")
-		p, ok := profiles[r.text("model")]
-		if !ok {
-			r.err = fmt.Errorf("unknown model %q; available: %s",
-				r.text("model"), strings.Join(slices.Sorted(maps.Keys(profiles)), ", "))
-		}
-		return sim.Job{
-			Name:              r.name("job_id"),
-			Model:             r.name("model"),
-			Submit:            r.seconds("arrival_time"),
-			Steps:             r.integer("steps"),
-			GPUs:              r.integer("gpus"),
-			Duration:          time.Duration(r.number("steps") * p.step / p.speedup * float64(time.Second)),
-			CPUs:              p.cpus,
-			MemoryGB:          p.memory,
-			ProportionalSpeed: 1 / p.speedup,
-		}
-	},
+	job: synergyJob,
+}
+
+// synergyJob returns a job that asks for the CPUs and memory with which its model runs fastest.
+func synergyJob(r *record) sim.Job {
+	r.require("arrival_time", "steps", "gpus")
+	p, ok := profiles[r.text("model")]
+	if !ok {
+		available := slices.Sorted(maps.Keys(profiles))
+		r.err = fmt.Errorf("unknown model %q; available: %s", r.text("model"), strings.Join(available, ", "))
+	}
+
+	j := sim.Job{
+		Name:              r.name("job_id"),
+		Model:             r.name("model"),
+		Submit:            r.seconds("arrival_time"),
+		Steps:             r.integer("steps"),
+		GPUs:              r.integer("gpus"),
+		CPUs:              p.cpus,
+		MemoryGB:          p.memory,
+		ProportionalSpeed: 1 / p.speedup,
+	}
+	seconds := r.number("steps") * p.step / p.speedup
+	j.Duration = time.Duration(seconds * float64(time.Second))
+	return j
 }

@@ -23,11 +23,12 @@ func TestSynergy(t *testing.T) {
 		Submit:            12500 * time.Millisecond,
 		Steps:             2400,
 		GPUs:              1,
-		Duration:          640 * time.Second,
+		Duration:          640 * time.Second, // 2,400 steps of 0.64 s, with a speedup of 2.4
 		CPUs:              9,
 		MemoryGB:          62.5,
 		ProportionalSpeed: 1 / 2.4,
 	}, *trace.Jobs[0].Job)
+
 	_, err = workload.Read(strings.NewReader("0,tetris,0,1,1\n"), "synergy")
 	assert.ErrorContains(t, err, "alexnet")
 }

@@ -54,13 +54,23 @@ func (n Note) String() string {
 	return fmt.Sprintf("%s %d rows (first on line %d): %s", verb, n.Rows, n.Line, n.Reason)
 }
 
-func (t *Trace) note(reason string, skipped bool, line int) {
-	i := slices.IndexFunc(t.Notes, func(n Note) bool { return n.Reason == reason })
+func (t *Trace) noteSkipped(reason string, line int) {
+	t.countRow(Note{Reason: reason, Skipped: true, Line: line})
+}
+
+func (t *Trace) noteAdjusted(reason string, line int) {
+	t.countRow(Note{Reason: reason, Line: line})
+}
+
+// countRow counts one row in the note with the same reason, which it adds if necessary.
+func (t *Trace) countRow(row Note) {
+	i := slices.IndexFunc(t.Notes, func(n Note) bool { return n.Reason == row.Reason })
 	if i < 0 {
-		i, t.Notes = len(t.Notes), append(t.Notes, Note{reason, skipped, 0, line})
+		i = len(t.Notes)
+		t.Notes = append(t.Notes, row)
 	}
 	t.Notes[i].Rows++
-	t.Notes[i].Line = min(t.Notes[i].Line, line)
+	t.Notes[i].Line = min(t.Notes[i].Line, row.Line) // sorted jobs are not in file order
 }
 
 // Skip removes the jobs for which unwanted returns true and counts them in t.Notes.
@@ -68,7 +78,7 @@ func (t *Trace) Skip(reason string, unwanted func(*sim.Job) bool) {
 	t.Jobs = slices.DeleteFunc(t.Jobs, func(a Arrival) bool {
 		skip := unwanted(a.Job)
 		if skip {
-			t.note(reason, true, a.Line)
+			t.noteSkipped(reason, a.Line)
 		}
 		return skip
 	})
@@ -87,14 +97,15 @@ func (t *Trace) RecordedWaits() map[int]sim.Time {
 
 // Submitter returns a submitter that replays the trace once.
 func (t *Trace) Submitter() sim.Submitter {
-	jobs := t.Jobs
+	pending := t.Jobs
 	return func(v *sim.View) (due []*sim.Job, next sim.Time) {
-		for len(jobs) > 0 && jobs[0].At <= v.Now() {
-			due, jobs = append(due, jobs[0].Job), jobs[1:]
+		for len(pending) > 0 && pending[0].At <= v.Now() {
+			due = append(due, pending[0].Job)
+			pending = pending[1:]
 		}
-		if len(jobs) == 0 {
+		if len(pending) == 0 {
 			return due, sim.Never
 		}
-		return due, jobs[0].At
+		return due, pending[0].At
 	}
 }

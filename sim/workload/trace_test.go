@@ -9,67 +9,160 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ringo-ccl/ringo/sim"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/sim"
 )
 
 const (
 	ringoHeader = "job_id,submit_s,duration_s,gpus"
 	sacctHeader = "JobID|User|Submit|Start|End|Timelimit|AllocTRES\n"
 	taskTable   = "a1,worker,2.0,Terminated,1000.0,1600.0,600.0,30.0,50.0,MISC\n" +
-		"a1,ps,1.0,Terminated,1000.0,1600.0,600.0,30.0,,\nb2,tensorflow,1.0,Running,1100.0,,600.0,30.0,100.0,T4\n"
+		"a1,ps,1.0,Terminated,1000.0,1600.0,600.0,30.0,,\n" + // no GPUs
+		"b2,tensorflow,1.0,Running,1100.0,,600.0,30.0,100.0,T4\n" // no end time
 	gavelTrace = "LM (batch size 5)\tx\tx\t-n\t1\t1000\t1\t1\t-1.000000\t7\n"
 )
 
 // samples holds short traces, their jobs as formatted by describe, and their skipped rows.
 var samples = []struct {
-	format, text, jobs string
-	skipped            int
+	format  string
+	text    string
+	jobs    string
+	skipped int
 }{
-	{"ringo", ringoHeader + ",user\n2,5,1.5,4,ann\n1,0,10,1,bob\n", "1 bob 0s+10s 1; 2 ann 5s+1.5s 4", 0},
-	{"ringo", "\ufeff" + ringoHeader + ", x_note\r\n123_4,1760000001,60,1,\"a,b\"\r\n\r\n5,1760000004,60,2,\r\nc,1760000000,9,0,\r\n",
-		"123_4  0s+1m0s 1; 5  3s+1m0s 2", 1},
-	{"tiresias", "job_id,num_gpu,submit_time,iterations,model_name,duration,interval\n1,4,0,100,vgg16,50,10\n", "1  0s+50s 4", 0},
-	{"pollux", "name,time,application,num_replicas,batch_size\ncifar10-0,30,cifar10,2,256\n", "0  30s+0s 2", 0},
-	{"gavel", gavelTrace, "0  7s+0s 1", 0},
-	{"philly", "timestamp,duration,num_gpus,cluster\n2017-10-09 07:01:55,6.0,1,vc\n", "0 vc 0s+6s 1", 0},
-	{"sacct", sacctHeader +
-		"7_1|u|2025-01-01T00:00:00|2025-01-01T00:00:05|2025-01-01T00:10:05|1-02:00:00|" +
-		"billing=9,cpu=8,gres/gpu:a100=4,gres/gpu=4,gres/gpumem=80G,mem=62.50G,node=2\n" +
-		"7_1.batch||2025-01-01T00:00:05|2025-01-01T00:00:05|2025-01-01T00:10:05||cpu=4,gres/gpu=2,node=1\n" +
-		"7_[2-9%2]|u|2025-01-01T00:00:00|Unknown|Unknown|10:00|\n" + sacctHeader +
-		"8+0|v|1735689660|1735689660|1735689730|01:00|gres/gpu:t4=1\n" +
-		"9|v|1735689660|1735689660|1735689730|UNLIMITED|cpu=1\n",
-		"7_1 u 0s+10m0s 4 cpus=2 gb=15.6 nodes=2 limit=26h0m0s wait=5s; 8+0 v 1m0s+1m10s 1 limit=1m10s wait=0s", 3},
-	{"sacct", "JobID;|;Elapsed;|;Submit;|;Start;|;End;|;NNodes;|;NCPUS;|;ReqMem;|;AllocTRES\n" +
-		"4;|;00:00:17;|;2019-08-01T00:00:00;|;2019-08-01T00:00:01;|;Unknown;|;1;|;2;|;512000Kc;|;\n",
-		"4  0s+17s 2 cpus=1 gb=0.488 nodes=1 wait=1s", 0},
-	{"sacct", "JobIDRaw|Submit|Eligible|Start|ElapsedRaw|TimelimitRaw|NNodes|ReqGRES|\n4|10|20|23|5|2|2|gpu:v100:4|\n",
-		"4  0s+5s 8 nodes=2 limit=2m0s wait=3s", 0},
-	{"sacct", sacctHeader + "1|u|0|0|5||gres/gpu=1\n" + sacctHeader + "1|u|0|0|9||gres/gpu=1\n1|u|9|9|11||gres/gpu=1\n",
-		"1 u 0s+9s 1 wait=0s; 1 u 9s+2s 1 wait=0s", 1},
-	{"swf", "; Version: 2\n1   50 -1 12 16 -1.00 -1 -1 -1 -1 1 -1 -1 -1 0 -1 -1 -1\n" +
-		"2 60 7 30 -1 -1 -1 4 60 -1 1 9 -1 -1 0 -1 -1 -1\n3 60 7 -1 -1 -1 -1 4 60 -1 5 9 -1 -1 0 -1 -1 -1\n",
-		"1  0s+12s 16; 2 9 10s+30s 4 limit=1m0s wait=7s", 1},
-	{"helios", "job_id,user,vc,gpu_num,cpu_num,node_num,state,submit_time,start_time,end_time,duration,queue\n" +
-		"14,uA,vcB,4,16,1,FAILED,2020-06-01 18:00:00,2020-06-01 18:00:02,2020-06-01 18:00:42,40,2\n",
-		"14 uA 0s+40s 4 cpus=4 nodes=1 wait=2s", 0},
-	{"acme", "job_id,user,node_num,gpu_num,cpu_num,mem_per_pod_GB,type,submit_time,start_time,end_time,duration\n" +
-		"dlc1,u1,2,16,240,1000,Other,2023-05-01 11:00:00+08:00,2023-05-01 03:00:10+00:00,2023-05-01 03:00:18+00:00,18\n",
-		"dlc1 u1 0s+8s 16 cpus=15 gb=125 nodes=2 wait=10s", 0},
-	{"alibaba2020", taskTable, "a1/worker  0s+10m0s 2 cpus=6 gb=30", 2},
-	{"alibaba2023", "name,cpu_milli,memory_mib,num_gpu,gpu_milli,gpu_spec,qos,pod_phase,creation_time,deletion_time,scheduled_time\n" +
-		"p0,6000,1024,1,460,,LS,Running,40,90,42\np1,6000,1024,1,1000,,BE,Pending,50,60,\n",
-		"p0  0s+48s 1 cpus=6 gb=1 nodes=1 wait=2s", 1},
-	{"philly-json", `[
+	{
+		format: "ringo",
+		text: ringoHeader + ",user\n" +
+			"2,5,1.5,4,ann\n" +
+			"1,0,10,1,bob\n",
+		jobs: "1 bob 0s+10s 1; 2 ann 5s+1.5s 4",
+	},
+	{
+		// A byte order mark, CRLF, quotes, an ignored column and Unix times.
+		format: "ringo",
+		text: "\ufeff" + ringoHeader + ", x_note\r\n" +
+			"123_4,1760000001,60,1,\"a,b\"\r\n" +
+			"\r\n" +
+			"5,1760000004,60,2,\r\n" +
+			"c,1760000000,9,0,\r\n", // no GPUs
+		jobs:    "123_4  0s+1m0s 1; 5  3s+1m0s 2",
+		skipped: 1,
+	},
+	{
+		format: "tiresias",
+		text: "job_id,num_gpu,submit_time,iterations,model_name,duration,interval\n" +
+			"1,4,0,100,vgg16,50,10\n",
+		jobs: "1  0s+50s 4",
+	},
+	{
+		format: "pollux",
+		text: "name,time,application,num_replicas,batch_size\n" +
+			"cifar10-0,30,cifar10,2,256\n",
+		jobs: "0  30s+0s 2",
+	},
+	{
+		format: "gavel",
+		text:   gavelTrace,
+		jobs:   "0  7s+0s 1",
+	},
+	{
+		format: "philly",
+		text: "timestamp,duration,num_gpus,cluster\n" +
+			"2017-10-09 07:01:55,6.0,1,vc\n",
+		jobs: "0 vc 0s+6s 1",
+	},
+	{
+		// Two concatenated queries, with dates and with Unix times. Job 8+0 exceeds its limit.
+		format: "sacct",
+		text: sacctHeader +
+			"7_1|u|2025-01-01T00:00:00|2025-01-01T00:00:05|2025-01-01T00:10:05|1-02:00:00|" +
+			"billing=9,cpu=8,gres/gpu:a100=4,gres/gpu=4,gres/gpumem=80G,mem=62.50G,node=2\n" +
+			"7_1.batch||2025-01-01T00:00:05|2025-01-01T00:00:05|2025-01-01T00:10:05||cpu=4,gres/gpu=2,node=1\n" + // a step
+			"7_[2-9%2]|u|2025-01-01T00:00:00|Unknown|Unknown|10:00|\n" + // never ran
+			sacctHeader +
+			"8+0|v|1735689660|1735689660|1735689730|01:00|gres/gpu:t4=1\n" +
+			"9|v|1735689660|1735689660|1735689730|UNLIMITED|cpu=1\n", // no GPUs
+		jobs:    "7_1 u 0s+10m0s 4 cpus=2 gb=15.6 nodes=2 limit=26h0m0s wait=5s; 8+0 v 1m0s+1m10s 1 limit=1m10s wait=0s",
+		skipped: 3,
+	},
+	{
+		// A custom delimiter, memory per CPU, and a cluster without GPUs, whose CPUs count as GPUs.
+		format: "sacct",
+		text: "JobID;|;Elapsed;|;Submit;|;Start;|;End;|;NNodes;|;NCPUS;|;ReqMem;|;AllocTRES\n" +
+			"4;|;00:00:17;|;2019-08-01T00:00:00;|;2019-08-01T00:00:01;|;Unknown;|;1;|;2;|;512000Kc;|;\n",
+		jobs: "4  0s+17s 2 cpus=1 gb=0.488 nodes=1 wait=1s",
+	},
+	{
+		// Raw columns and GPUs per node. The wait counts from Eligible.
+		format: "sacct",
+		text: "JobIDRaw|Submit|Eligible|Start|ElapsedRaw|TimelimitRaw|NNodes|ReqGRES|\n" +
+			"4|10|20|23|5|2|2|gpu:v100:4|\n",
+		jobs: "4  0s+5s 8 nodes=2 limit=2m0s wait=3s",
+	},
+	{
+		// A job that two queries list, and that is then requeued.
+		format: "sacct",
+		text: sacctHeader +
+			"1|u|0|0|5||gres/gpu=1\n" +
+			sacctHeader +
+			"1|u|0|0|9||gres/gpu=1\n" +
+			"1|u|9|9|11||gres/gpu=1\n",
+		jobs:    "1 u 0s+9s 1 wait=0s; 1 u 9s+2s 1 wait=0s",
+		skipped: 1,
+	},
+	{
+		format: "swf",
+		text: "; Version: 2\n" +
+			"1   50 -1 12 16 -1.00 -1 -1 -1 -1 1 -1 -1 -1 0 -1 -1 -1\n" +
+			"2 60 7 30 -1 -1 -1 4 60 -1 1 9 -1 -1 0 -1 -1 -1\n" +
+			"3 60 7 -1 -1 -1 -1 4 60 -1 5 9 -1 -1 0 -1 -1 -1\n", // no run time
+		jobs:    "1  0s+12s 16; 2 9 10s+30s 4 limit=1m0s wait=7s",
+		skipped: 1,
+	},
+	{
+		format: "helios",
+		text: "job_id,user,vc,gpu_num,cpu_num,node_num,state,submit_time,start_time,end_time,duration,queue\n" +
+			"14,uA,vcB,4,16,1,FAILED,2020-06-01 18:00:00,2020-06-01 18:00:02,2020-06-01 18:00:42,40,2\n",
+		jobs: "14 uA 0s+40s 4 cpus=4 nodes=1 wait=2s",
+	},
+	{
+		// Mixed time zones, and a duration column that includes the wait.
+		format: "acme",
+		text: "job_id,user,node_num,gpu_num,cpu_num,mem_per_pod_GB,type,submit_time,start_time,end_time,duration\n" +
+			"dlc1,u1,2,16,240,1000,Other,2023-05-01 11:00:00+08:00,2023-05-01 03:00:10+00:00,2023-05-01 03:00:18+00:00,18\n",
+		jobs: "dlc1 u1 0s+8s 16 cpus=15 gb=125 nodes=2 wait=10s",
+	},
+	{
+		format:  "alibaba2020",
+		text:    taskTable,
+		jobs:    "a1/worker  0s+10m0s 2 cpus=6 gb=30",
+		skipped: 2,
+	},
+	{
+		format: "alibaba2023",
+		text: "name,cpu_milli,memory_mib,num_gpu,gpu_milli,gpu_spec,qos,pod_phase,creation_time,deletion_time,scheduled_time\n" +
+			"p0,6000,1024,1,460,,LS,Running,40,90,42\n" +
+			"p1,6000,1024,1,1000,,BE,Pending,50,60,\n", // never ran
+		jobs:    "p0  0s+48s 1 cpus=6 gb=1 nodes=1 wait=2s",
+		skipped: 1,
+	},
+	{
+		// The complete attempts of app_1 take 10 s and 20 s, and app_2 never ran.
+		format: "philly-json",
+		text: `[
 		{"jobid": "app_1", "user": "c", "submitted_time": "2017-10-07 01:00:00", "attempts": [
 			{"start_time": "2017-10-07 01:00:09", "end_time": "2017-10-07 01:00:19", "detail": [{"gpus": ["gpu0", "gpu1"]}]},
 			{"start_time": "None", "end_time": null, "detail": []},
 			{"start_time": "2017-10-07 01:00:30", "end_time": "2017-10-07 01:00:50", "detail": [{"gpus": ["gpu2", "gpu3"]}]}]},
 		{"jobid": "app_2", "submitted_time": "2017-10-07 01:00:00", "attempts": []}]`,
-		"app_1 c 0s+30s 2 nodes=1 wait=9s", 1},
+		jobs:    "app_1 c 0s+30s 2 nodes=1 wait=9s",
+		skipped: 1,
+	},
 }
+
+// zeroField matches the fields that describe omits, such as "cpus=0 " and "limit=0s ".
+var zeroField = regexp.MustCompile(`\w+=0s? `)
 
 // describe lists each job's label, user, submission, duration and GPUs, and its other nonzero fields.
 func describe(t *Trace) string {
@@ -77,7 +170,7 @@ func describe(t *Trace) string {
 	for _, a := range t.Jobs {
 		text := fmt.Sprintf("%s %s %v+%v %d cpus=%g gb=%.3g nodes=%d limit=%v ",
 			a.Label(), a.User, a.Submit, a.Duration, a.GPUs, a.CPUs, a.MemoryGB, a.Nodes, a.Limit)
-		text = regexp.MustCompile(`\w+=0s? `).ReplaceAllString(text, "")
+		text = zeroField.ReplaceAllString(text, "")
 		if a.Wait != nil {
 			text += "wait=" + a.Wait.String()
 		}
@@ -93,6 +186,7 @@ func TestFormats(t *testing.T) {
 			require.NoError(t, err)
 			assert.Equal(t, s.format, trace.Format)
 			assert.Equal(t, s.jobs, describe(trace))
+
 			skipped := 0
 			for _, n := range trace.Notes {
 				if n.Skipped {
@@ -105,7 +199,7 @@ func TestFormats(t *testing.T) {
 }
 
 func TestMalformed(t *testing.T) {
-	for _, test := range [][2]string{
+	for _, test := range []struct{ text, wantError string }{
 		{ringoHeader + ",min_gpus\n1,0,10,2,9", "line 2: min_gpus"},
 		{ringoHeader + ",max_gpus\n1,0,10,2,1", "line 2: max_gpus"},
 		{ringoHeader + ",bytes\n1,0,10,2,-1", "line 2: bytes"},
@@ -126,15 +220,18 @@ func TestMalformed(t *testing.T) {
 		{"[\n{\"submitted_time\": \"1\"},\n{}]", "line 3: Philly job: submitted_time"},
 		{"[\n{\"submitted_time\": \"1\"}", "line 2"},
 	} {
-		_, err := Read(strings.NewReader(test[0]), "")
-		assert.ErrorContains(t, err, test[1])
+		_, err := Read(strings.NewReader(test.text), "")
+		assert.ErrorContains(t, err, test.wantError)
 	}
 }
 
+// TestAlibabaJobTable checks that ReadFile finds the job table, according to which user u submitted
+// job a1 10 s before its task started.
 func TestAlibabaJobTable(t *testing.T) {
 	t.Chdir(t.TempDir())
 	require.NoError(t, os.WriteFile("tasks.csv", []byte(taskTable), 0o600))
 	require.NoError(t, os.WriteFile("pai_job_table.csv", []byte("a1,i,u,Terminated,990.0,1600.0\n"), 0o600))
+
 	trace, err := ReadFile("tasks.csv", "")
 	require.NoError(t, err)
 	assert.Equal(t, "a1/worker u 0s+10m0s 2 cpus=6 gb=30 wait=10s", describe(trace))
@@ -144,10 +241,12 @@ func TestThroughputs(t *testing.T) {
 	const table = `{"v100": {"('LM (batch size 5)', 1)": {"null": 100}}, "k80": {"('LM (batch size 5)', 1)": {"null": 25}}}`
 	trace, err := Read(strings.NewReader(gavelTrace), "")
 	require.NoError(t, err)
+
 	c := &sim.Cluster{Nodes: []sim.Node{{Type: "k80"}}}
 	require.NoError(t, trace.ApplyThroughputs(strings.NewReader(table), c))
-	assert.Equal(t, 10*time.Second, trace.Jobs[0].Duration)
+	assert.Equal(t, 10*time.Second, trace.Jobs[0].Duration) // 1,000 steps on the fastest type
 	assert.InDelta(t, 0.25, c.Nodes[0].GPUSpeed(trace.Jobs[0].Job), 1e-9)
+
 	c.Nodes[0].Type = "h100"
 	assert.ErrorContains(t, trace.ApplyThroughputs(strings.NewReader(table), c), `"h100"; available: k80, v100`)
 }
@@ -163,10 +262,14 @@ func FuzzRead(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		require.NotEmpty(t, trace.Jobs)
 		last := time.Duration(-1)
 		for _, a := range trace.Jobs {
-			require.True(t, a.GPUs >= 1 && a.Duration >= 0 && a.At >= last && a.Submit >= 0, "%+v", a)
+			require.Positive(t, a.GPUs, "%+v", a)
+			require.GreaterOrEqual(t, a.Duration, time.Duration(0), "%+v", a)
+			require.GreaterOrEqual(t, a.Submit, time.Duration(0), "%+v", a)
+			require.GreaterOrEqual(t, a.At, last, "%+v", a)
 			last = a.At
 		}
 	})
