@@ -29,16 +29,17 @@ var colors = []color.Color{
 // Plot writes a chart of mean JCT by policy and hint level. The format is "svg" or "png".
 func Plot(w io.Writer, all []Series, format string) error {
 	var points []Point
-	label := "Mean job completion time (hours)"
 	for _, s := range all {
 		hours := make([]float64, len(s.Runs))
 		for i := range s.Runs {
-			hours[i] = s.Runs[i].AvgJCT / 3600
+			hours[i] = s.Runs[i].AvgJCT / secondsPerHour
 		}
 		mean := meanOf(hours)
-		mean.Low = max(mean.Low, 0)
-		points = append(points, Point{s.Policy, "hints: " + s.Hints, mean})
+		mean.Low = max(mean.Low, 0) // a wide interval may reach below zero, but a JCT cannot
+		points = append(points, Point{Row: s.Policy, Series: "hints: " + s.Hints, Interval: mean})
 	}
+
+	label := "Mean job completion time (hours)"
 	if len(all) > 0 && len(all[0].Runs) > 1 {
 		label += ", 95% confidence"
 	}
@@ -57,20 +58,21 @@ func PlotIntervals(w io.Writer, points []Point, label, format string) error {
 	if len(points) == 0 {
 		return errors.New("report: nothing to plot")
 	}
-	var rows, series []string
-	for _, pt := range points {
-		if !slices.Contains(rows, pt.Row) {
-			rows = slices.Insert(rows, 0, pt.Row) // the axis runs upward
-		}
-		if !slices.Contains(series, pt.Series) {
-			series = append(series, pt.Series)
-		}
-	}
-	p, legend := plot.New(), plot.NewLegend()
+	rows, series := rowsAndSeries(points)
+
+	p := plot.New()
 	p.X.Label.Text = label
 	grid := plotter.NewGrid()
-	grid.Vertical.Color, grid.Horizontal.Color = color.Gray{220}, color.Gray{240}
-	p.Add(grid, &plotter.Line{XYs: plotter.XYs{{Y: -0.5}, {Y: float64(len(rows)) - 0.5}}, LineStyle: plotter.DefaultLineStyle})
+	grid.Vertical.Color = color.Gray{Y: 220}
+	grid.Horizontal.Color = color.Gray{Y: 240}
+	// Row i is at y = i. The line at x = 0 extends half a row beyond the outer ones.
+	zeroLine := &plotter.Line{
+		XYs:       plotter.XYs{{Y: -0.5}, {Y: float64(len(rows)) - 0.5}},
+		LineStyle: plotter.DefaultLineStyle,
+	}
+	p.Add(grid, zeroLine)
+
+	legend := plot.NewLegend()
 	for i, name := range series {
 		shade := colors[i%len(colors)]
 		dots := &plotter.Scatter{GlyphStyle: draw.GlyphStyle{Color: shade, Radius: 3, Shape: draw.CircleGlyph{}}}
@@ -78,39 +80,87 @@ func PlotIntervals(w io.Writer, points []Point, label, format string) error {
 			if pt.Series != name {
 				continue
 			}
-			y := float64(slices.Index(rows, pt.Row)) + 0.6*(0.5-(float64(i)+0.5)/float64(len(series)))
+			y := float64(slices.Index(rows, pt.Row)) + seriesOffset(i, len(series))
 			dots.XYs = append(dots.XYs, plotter.XY{X: pt.Mean, Y: y})
 			if !math.IsInf(pt.High, 0) {
-				bar := plotter.XYs{{X: pt.Low, Y: y}, {X: pt.High, Y: y}}
-				p.Add(&plotter.Line{XYs: bar, LineStyle: draw.LineStyle{Color: shade, Width: 1.5}})
+				p.Add(errorBar(pt.Interval, y, shade))
 			}
 		}
 		p.Add(dots)
 		legend.Add(name, dots)
 	}
 	p.NominalY(rows...)
-	return render(w, p, &legend, vg.Length(80+len(rows)*(12+9*len(series))), format)
+
+	// Heights are in points.
+	const axisAndMargins, rowGap, seriesHeight = 80, 12, 9
+	rowHeight := rowGap + seriesHeight*len(series)
+	height := vg.Length(axisAndMargins + len(rows)*rowHeight)
+	return render(w, p, &legend, height, format)
+}
+
+// rowsAndSeries returns the distinct names in points. Series are in order of first appearance. Rows
+// are in the reverse order, because the axis runs upward.
+func rowsAndSeries(points []Point) (rows, series []string) {
+	for _, pt := range points {
+		if !slices.Contains(rows, pt.Row) {
+			rows = append(rows, pt.Row)
+		}
+		if !slices.Contains(series, pt.Series) {
+			series = append(series, pt.Series)
+		}
+	}
+	slices.Reverse(rows)
+	return rows, series
+}
+
+// seriesOffset returns how far series i of n lies above the center of a row. The series divide a
+// band around the center evenly, with the first on top.
+func seriesOffset(i, n int) float64 {
+	const bandHeight = 0.6 // in rows
+	fromTop := (float64(i) + 0.5) / float64(n)
+	return bandHeight * (0.5 - fromTop)
+}
+
+func errorBar(interval Interval, y float64, shade color.Color) *plotter.Line {
+	return &plotter.Line{
+		XYs:       plotter.XYs{{X: interval.Low, Y: y}, {X: interval.High, Y: y}},
+		LineStyle: draw.LineStyle{Color: shade, Width: 1.5},
+	}
 }
 
 // render writes p with the legend to its right, where it hides no data.
 func render(w io.Writer, p *plot.Plot, legend *plot.Legend, height vg.Length, format string) error {
-	const width, margin = 9 * vg.Inch, 12
-	const maxTicks = 10
-	c, err := draw.NewFormattedCanvas(width, height, format)
+	const (
+		width    = 9 * vg.Inch
+		margin   = 12
+		maxTicks = 10
+	)
+	p.X.Tick.Marker = plot.TickerFunc(func(lo, hi float64) []plot.Tick {
+		return ticks.Round[plot.Tick](lo, hi, maxTicks)
+	})
+	legend.Top = true
+	legend.Left = true
+	legend.Padding = 3
+
+	canvas, err := draw.NewFormattedCanvas(width, height, format)
 	if err != nil {
 		return fmt.Errorf("report: plot: %w", err)
 	}
-	p.X.Tick.Marker = plot.TickerFunc(func(lo, hi float64) []plot.Tick { return ticks.Round[plot.Tick](lo, hi, maxTicks) })
-	page := draw.New(c)
+	page := draw.New(canvas)
 	page.SetColor(color.White)
 	page.Fill(page.Path())
+
+	// Crop adds its arguments to the left, right, bottom and top edges.
 	page = draw.Crop(page, margin, -margin, margin, -margin)
-	legend.Top, legend.Left, legend.Padding = true, true, 3
 	legendWidth := legend.Rectangle(page).Size().X
-	p.Draw(draw.Crop(page, 0, -legendWidth-margin, 0, 0))
-	legend.Draw(draw.Crop(page, page.Size().X-legendWidth, 0, 0, 0))
-	var buf bytes.Buffer // the canvas encoders drop some write errors
-	if _, err := c.WriteTo(&buf); err != nil {
+	plotArea := draw.Crop(page, 0, -legendWidth-margin, 0, 0)
+	legendArea := draw.Crop(page, page.Size().X-legendWidth, 0, 0, 0)
+	p.Draw(plotArea)
+	legend.Draw(legendArea)
+
+	// Encode to memory first, because the canvas encoders drop some write errors.
+	var buf bytes.Buffer
+	if _, err := canvas.WriteTo(&buf); err != nil {
 		return fmt.Errorf("report: plot: %w", err)
 	}
 	_, err = w.Write(buf.Bytes())

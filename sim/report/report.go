@@ -3,7 +3,6 @@ package report
 
 import (
 	"bufio"
-	"cmp"
 	"encoding/csv"
 	"encoding/json"
 	"io"
@@ -14,18 +13,23 @@ import (
 )
 
 // seconds formats t in seconds without trailing zeros.
-func seconds(t time.Duration) string { return strconv.FormatFloat(t.Seconds(), 'f', -1, 64) }
+func seconds(t time.Duration) string {
+	return strconv.FormatFloat(t.Seconds(), 'f', -1, 64)
+}
 
 // WriteJobs writes a CSV header and one row per completed job. If recorded, which holds queueing
 // delays by job ID, is not empty, it adds the column recorded_wait_s.
 func WriteJobs(w io.Writer, r *sim.Result, recorded map[int]sim.Time) error {
-	c := csv.NewWriter(w)
-	lines := [][]string{
-		{"job", "user", "gpus", "submit_s", "start_s", "end_s", "jct_s", "gpu_s", "preemptions", "nodes", "slowdown"},
+	hasWaits := len(recorded) > 0
+	header := []string{"job", "user", "gpus", "submit_s", "start_s", "end_s", "jct_s", "gpu_s", "preemptions", "nodes", "slowdown"}
+	if hasWaits {
+		header = append(header, "recorded_wait_s")
 	}
+
+	rows := [][]string{header}
 	for i := range r.Jobs {
 		jr := &r.Jobs[i]
-		lines = append(lines, []string{
+		row := []string{
 			jr.Label(),
 			jr.User,
 			strconv.Itoa(jr.GPUs),
@@ -37,19 +41,17 @@ func WriteJobs(w io.Writer, r *sim.Result, recorded map[int]sim.Time) error {
 			strconv.Itoa(jr.Preemptions),
 			strconv.Itoa(jr.Nodes),
 			strconv.FormatFloat(jr.Slowdown, 'f', 4, 64),
-		})
-	}
-	if len(recorded) > 0 {
-		lines[0] = append(lines[0], "recorded_wait_s")
-		for i, jr := range r.Jobs {
+		}
+		if hasWaits {
 			text := ""
 			if wait, ok := recorded[jr.ID]; ok {
 				text = seconds(wait)
 			}
-			lines[i+1] = append(lines[i+1], text)
+			row = append(row, text)
 		}
+		rows = append(rows, row)
 	}
-	return c.WriteAll(lines)
+	return csv.NewWriter(w).WriteAll(rows)
 }
 
 // Run holds the parameters and summary metrics of one simulation.
@@ -92,17 +94,28 @@ type event struct {
 // EventWriter returns an observer that writes events to w as JSON Lines and stops at the first
 // error. The caller must call finish, which flushes the output and returns that error.
 func EventWriter(w io.Writer) (observe func(sim.Event), finish func() error) {
-	b := bufio.NewWriter(w)
-	e := json.NewEncoder(b)
-	var err error
-	return func(x sim.Event) {
-		if err != nil {
+	buffer := bufio.NewWriter(w)
+	encoder := json.NewEncoder(buffer)
+	var firstErr error
+
+	observe = func(e sim.Event) {
+		if firstErr != nil {
 			return
 		}
-		line := event{At: x.At.Seconds(), Type: x.Type, GPUs: x.GPUs, Node: x.Node}
-		if x.Job != nil {
-			line.Job, line.Name = &x.Job.ID, x.Job.Name
+		line := event{At: e.At.Seconds(), Type: e.Type, GPUs: e.GPUs, Node: e.Node}
+		if e.Job != nil {
+			line.Job = &e.Job.ID
+			line.Name = e.Job.Name
 		}
-		err = e.Encode(line)
-	}, func() error { return cmp.Or(err, b.Flush()) }
+		firstErr = encoder.Encode(line)
+	}
+
+	finish = func() error {
+		flushErr := buffer.Flush()
+		if firstErr != nil {
+			return firstErr
+		}
+		return flushErr
+	}
+	return observe, finish
 }

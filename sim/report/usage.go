@@ -13,10 +13,11 @@ import (
 
 // Usage tracks allocated and requested GPUs over time. The zero value is ready to use.
 type Usage struct {
-	allocated map[int]int // GPU count by job ID
-	points    []usagePoint
+	allocated map[int]int  // GPU count by job ID
+	points    []usagePoint // in time order, starting at time 0
 }
 
+// usagePoint holds the GPU counts from a time until the next point.
 type usagePoint struct {
 	at              sim.Time
 	used, requested int
@@ -28,24 +29,27 @@ func (u *Usage) Observe(e sim.Event) {
 		return
 	}
 	if u.allocated == nil {
-		u.allocated, u.points = map[int]int{}, []usagePoint{{}}
+		u.allocated = map[int]int{}
+		u.points = []usagePoint{{at: 0}}
 	}
-	now := u.points[len(u.points)-1]
-	now.at = e.At
-	previous := u.allocated[e.Job.ID]
+
+	point := u.points[len(u.points)-1]
+	point.at = e.At
+	heldBefore := u.allocated[e.Job.ID]
 	switch e.Type {
 	case "submit":
-		now.requested += e.Job.GPUs
-	case "start":
+		point.requested += e.Job.GPUs
+	case "start": // also reports a migration, so the job may already hold GPUs
 		u.allocated[e.Job.ID] = len(e.GPUs)
 	case "end", "cancel":
-		now.requested -= e.Job.GPUs
+		point.requested -= e.Job.GPUs
 		delete(u.allocated, e.Job.ID)
-	default:
+	default: // "stop" or "fail": the job returns to the queue
 		delete(u.allocated, e.Job.ID)
 	}
-	now.used += u.allocated[e.Job.ID] - previous
-	u.points = append(u.points, now)
+
+	point.used += u.allocated[e.Job.ID] - heldBefore
+	u.points = append(u.points, point)
 }
 
 // maxBuckets limits the number of points per plotted line.
@@ -58,49 +62,63 @@ func (u *Usage) mean() (used, requested plotter.XYs) {
 		return nil, nil
 	}
 	end := u.points[len(u.points)-1].at
-	length := max(1, (end+maxBuckets-1)/maxBuckets)
-	next, now := 0, usagePoint{}
-	for from := sim.Time(0); from < end; from += length {
-		to := min(from+length, end)
-		sum, want := 0.0, 0.0
+	bucketLength := max(1, (end+maxBuckets-1)/maxBuckets) // rounded up
+
+	points := u.points // starts with the point in effect
+	for from := sim.Time(0); from < end; from += bucketLength {
+		to := min(from+bucketLength, end)
+
+		// Integrate both counts over the bucket, one constant stretch at a time. The last point is at
+		// end, so the point in effect always has a successor.
+		var usedArea, requestedArea float64
 		for at := from; at < to; {
-			for next < len(u.points) && u.points[next].at <= at {
-				now, next = u.points[next], next+1
+			for points[1].at <= at {
+				points = points[1:]
 			}
-			until := to
-			if next < len(u.points) {
-				until = min(until, u.points[next].at)
-			}
-			sum, want = sum+float64(now.used)*float64(until-at), want+float64(now.requested)*float64(until-at)
+			until := min(to, points[1].at)
+			usedArea += float64(points[0].used) * float64(until-at)
+			requestedArea += float64(points[0].requested) * float64(until-at)
 			at = until
 		}
-		x := (from + to).Hours() / 2
-		used = append(used, plotter.XY{X: x, Y: sum / float64(to-from)})
-		requested = append(requested, plotter.XY{X: x, Y: want / float64(to-from)})
+
+		middle := (from + to).Hours() / 2
+		used = append(used, plotter.XY{X: middle, Y: usedArea / float64(to-from)})
+		requested = append(requested, plotter.XY{X: middle, Y: requestedArea / float64(to-from)})
 	}
 	return used, requested
 }
 
 // Plot writes a chart of GPU usage over time. The format is "svg" or "png".
 func (u *Usage) Plot(w io.Writer, format string) error {
-	p, legend := plot.New(), plot.NewLegend()
-	p.Title.Text, p.X.Label.Text, p.Y.Label.Text = "GPU usage", "hours", "GPUs"
-	p.X.Min, p.Y.Min = 0, 0
+	p := plot.New()
+	p.Title.Text = "GPU usage"
+	p.X.Label.Text = "hours"
+	p.Y.Label.Text = "GPUs"
+	p.X.Min = 0
+	p.Y.Min = 0
+
 	used, requested := u.mean()
-	for i, line := range []struct {
-		name string
-		plotter.XYs
-	}{{"requested", requested}, {"allocated", used}} {
-		if len(line.XYs) == 0 {
+	curves := []struct {
+		name   string
+		points plotter.XYs
+	}{
+		{"requested", requested},
+		{"allocated", used},
+	}
+
+	legend := plot.NewLegend()
+	for i, curve := range curves {
+		if len(curve.points) == 0 {
 			continue
 		}
-		drawn, err := plotter.NewLine(line.XYs)
+		line, err := plotter.NewLine(curve.points)
 		if err != nil {
 			return fmt.Errorf("report: plot: %w", err)
 		}
-		drawn.Color, drawn.Width = colors[i], vg.Points(1.5)
-		p.Add(drawn)
-		legend.Add(line.name, drawn)
+		line.Color = colors[i]
+		line.Width = vg.Points(1.5)
+		p.Add(line)
+		legend.Add(curve.name, line)
 	}
 	return render(w, p, &legend, 4.5*vg.Inch, format)
 }

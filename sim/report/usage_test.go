@@ -13,7 +13,8 @@ import (
 
 // TestUsage checks the GPU counts across preemption and resizing.
 func TestUsage(t *testing.T) {
-	one, two := &sim.JobState{Job: &sim.Job{ID: 1, GPUs: 4}}, &sim.JobState{Job: &sim.Job{ID: 2, GPUs: 2}}
+	one := &sim.JobState{Job: &sim.Job{ID: 1, GPUs: 4}}
+	two := &sim.JobState{Job: &sim.Job{ID: 2, GPUs: 2}}
 	var u Usage
 	for _, e := range []sim.Event{
 		{Type: "submit", Job: one},
@@ -28,12 +29,24 @@ func TestUsage(t *testing.T) {
 	} {
 		u.Observe(e)
 	}
+
+	// The run takes 500 hours, so each bucket is one hour.
 	used, requested := u.mean()
 	require.Len(t, used, maxBuckets)
-	for _, at := range []struct{ hour, used, requested int }{{50, 4, 4}, {150, 4, 6}, {250, 2, 6}, {350, 1, 6}, {450, 0, 4}} {
-		assert.Equal(t, []float64{float64(at.used), float64(at.requested)},
-			[]float64{used[at.hour].Y, requested[at.hour].Y}, "hour %d", at.hour)
+	for _, want := range []struct {
+		hour            int
+		used, requested float64
+	}{
+		{hour: 50, used: 4, requested: 4},
+		{hour: 150, used: 4, requested: 6}, // job 2 is queued
+		{hour: 250, used: 2, requested: 6}, // job 2 has replaced job 1
+		{hour: 350, used: 1, requested: 6}, // job 2 has shrunk
+		{hour: 450, used: 0, requested: 4}, // job 2 has ended
+	} {
+		assert.Equal(t, want.used, used[want.hour].Y, "hour %d", want.hour)
+		assert.Equal(t, want.requested, requested[want.hour].Y, "hour %d", want.hour)
 	}
+
 	var image bytes.Buffer
 	require.NoError(t, u.Plot(&image, "svg"))
 	assert.Contains(t, image.String(), "</svg>")

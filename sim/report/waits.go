@@ -10,8 +10,9 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"github.com/ringo-ccl/ringo/sim"
 	"gonum.org/v1/gonum/stat"
+
+	"github.com/ringo-ccl/ringo/sim"
 )
 
 // WaitGroup compares the recorded and simulated queueing delays of a group of jobs.
@@ -29,9 +30,13 @@ type WaitStats struct {
 	P95  float64 `json:"p95_s"`
 }
 
+// waitStats summarizes seconds, which it sorts in place.
 func waitStats(seconds []float64) WaitStats {
 	slices.Sort(seconds)
-	return WaitStats{stat.Mean(seconds, nil), stat.Quantile(0.95, stat.Empirical, seconds, nil)}
+	return WaitStats{
+		Mean: stat.Mean(seconds, nil),
+		P95:  stat.Quantile(0.95, stat.Empirical, seconds, nil),
+	}
 }
 
 // CompareWaits groups the completed jobs that have a recorded wait, which is given by job ID. It
@@ -43,26 +48,44 @@ func CompareWaits(r *sim.Result, recorded map[int]sim.Time) []WaitGroup {
 			jobs = append(jobs, jr)
 		}
 	}
-	slices.SortStableFunc(jobs, func(a, b sim.JobResult) int { return a.GPUs - b.GPUs })
-	groupBy := func(by string, key func(*sim.Job) string) (groups []WaitGroup) {
-		actual, simulated := map[string][]float64{}, map[string][]float64{}
-		for _, jr := range jobs {
-			name := key(jr.Job)
-			if actual[name] == nil {
-				groups = append(groups, WaitGroup{By: by, Name: name})
-			}
-			actual[name] = append(actual[name], recorded[jr.ID].Seconds())
-			simulated[name] = append(simulated[name], (jr.Start - jr.Submit).Seconds())
+
+	// Groups are in order of first appearance, so this also orders the groups by size.
+	slices.SortStableFunc(jobs, func(a, b sim.JobResult) int { return cmp.Compare(a.GPUs, b.GPUs) })
+	all := groupWaits(jobs, recorded, "all", func(*sim.Job) string { return "" })
+	sizes := groupWaits(jobs, recorded, "gpus", sizeRange)
+
+	users := groupWaits(jobs, recorded, "user", func(j *sim.Job) string { return cmp.Or(j.User, "(unknown)") })
+	slices.SortFunc(users, func(a, b WaitGroup) int {
+		return cmp.Or(cmp.Compare(b.Jobs, a.Jobs), cmp.Compare(a.Name, b.Name))
+	})
+	return slices.Concat(all, sizes, users)
+}
+
+// groupWaits returns one group for each name that nameOf gives to a job, in order of first appearance.
+func groupWaits(jobs []sim.JobResult, recorded map[int]sim.Time, by string, nameOf func(*sim.Job) string) []WaitGroup {
+	var names []string
+	recordedWaits := map[string][]float64{}
+	simulatedWaits := map[string][]float64{}
+	for _, jr := range jobs {
+		name := nameOf(jr.Job)
+		if recordedWaits[name] == nil {
+			names = append(names, name)
 		}
-		for i := range groups {
-			g := &groups[i]
-			g.Jobs, g.Recorded, g.Simulated = len(actual[g.Name]), waitStats(actual[g.Name]), waitStats(simulated[g.Name])
-		}
-		return groups
+		recordedWaits[name] = append(recordedWaits[name], recorded[jr.ID].Seconds())
+		simulatedWaits[name] = append(simulatedWaits[name], (jr.Start - jr.Submit).Seconds())
 	}
-	users := groupBy("user", func(j *sim.Job) string { return cmp.Or(j.User, "(unknown)") })
-	slices.SortFunc(users, func(a, b WaitGroup) int { return cmp.Or(b.Jobs-a.Jobs, cmp.Compare(a.Name, b.Name)) })
-	return slices.Concat(groupBy("all", func(*sim.Job) string { return "" }), groupBy("gpus", sizeRange), users)
+
+	var groups []WaitGroup
+	for _, name := range names {
+		groups = append(groups, WaitGroup{
+			By:        by,
+			Name:      name,
+			Jobs:      len(recordedWaits[name]),
+			Recorded:  waitStats(recordedWaits[name]),
+			Simulated: waitStats(simulatedWaits[name]),
+		})
+	}
+	return groups
 }
 
 // sizeRange returns the range of GPU counts that includes j: 1, 2, 3-4, 5-8 and so on.
@@ -70,13 +93,14 @@ func sizeRange(j *sim.Job) string {
 	if j.GPUs <= 2 {
 		return strconv.Itoa(j.GPUs)
 	}
-	most := 1 << bits.Len(uint(j.GPUs-1))
+	most := 1 << bits.Len(uint(j.GPUs-1)) // j.GPUs rounded up to a power of two
 	return fmt.Sprintf("%d-%d", most/2+1, most)
 }
 
 // WriteWaits writes groups as a table.
 func WriteWaits(w io.Writer, groups []WaitGroup) error {
 	duration := func(seconds float64) time.Duration { return time.Duration(seconds) * time.Second }
+
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "wait\tjobs\trecorded mean\tsimulated mean\trecorded p95\tsimulated p95")
 	for _, g := range groups {
