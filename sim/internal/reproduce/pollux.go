@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"os"
-	"path/filepath"
 	"strconv"
 
 	"github.com/ringo-ccl/ringo/sim/policy"
@@ -16,63 +15,101 @@ import (
 // of step times differs. The mean over a load's workloads, which the paper reports, must be within
 // 2%, and each workload within 6%. Under Pollux, whose search differs too, both limits are 15%.
 func (d dataDir) pollux() error {
+	similar := polluxTolerance{mean: 0.02, workload: 0.06}
+	loose := polluxTolerance{mean: 0.15, workload: 0.15}
+
 	var errs []error
 	for _, load := range []string{"0.5", "1.0", "1.5", "2.0"} {
-		errs = append(errs, d.polluxLoad("tiresias", load, 0.02, 0.06), d.polluxLoad("optimus", load, 0.02, 0.06),
-			d.polluxLoad("pollux", load, 0.15, 0.15))
+		errs = append(errs, d.polluxLoad("tiresias", load, similar))
+		errs = append(errs, d.polluxLoad("optimus", load, similar))
+		errs = append(errs, d.polluxLoad("pollux", load, loose))
 	}
 	return errors.Join(errs...)
 }
 
-func (d dataDir) polluxLoad(scheduler, load string, meanTolerance, tolerance float64) error {
-	text, err := os.ReadFile(filepath.Join(string(d),
-		"traces/pollux/results/results-jobload_"+scheduler+"-"+load+".json"))
+// polluxTolerance holds the allowed relative errors of the mean JCT.
+type polluxTolerance struct {
+	mean     float64 // over all workloads of a load
+	workload float64 // of each workload
+}
+
+// polluxLoad simulates every workload of a load, and then compares the mean over the workloads.
+func (d dataDir) polluxLoad(scheduler, load string, tolerance polluxTolerance) error {
+	publishedJCTs, err := d.polluxJCTs(scheduler, load)
 	if err != nil {
-		return err
-	}
-	var published struct {
-		JCTs map[string]map[string]float64 `json:"jcts"` // by workload and job
-	}
-	if err := json.Unmarshal(text, &published); err != nil {
 		return err
 	}
 	dir := "traces/pollux/workloads-" + load + "/"
 	if load == "1.0" {
 		dir = "traces/pollux/workloads/"
 	}
+	prefix := "pollux " + scheduler + " " + load + " "
+
 	var errs []error
-	var want, got float64
-	for i := range len(published.JCTs) {
+	var publishedSum, simulatedSum float64
+	for i := range len(publishedJCTs) {
 		workload := "workload-" + strconv.Itoa(i+1)
-		s := simulation{
-			name:      "pollux " + scheduler + " " + load + " " + workload,
-			policy:    scheduler,
-			setup:     policy.Setup{Emulate: "pollux"},
-			trace:     dir + workload + ".csv",
-			steps:     "traces/pollux/traces",
-			nodes:     16,
-			gpus:      4,
-			ends:      map[int]float64{},
-			tolerance: tolerance,
-		}
-		jobs, err := d.rows(s.trace)
+		trace := dir + workload + ".csv"
+		ends, err := d.polluxEnds(trace, publishedJCTs[workload])
 		if err != nil {
 			return err
 		}
-		for id, job := range jobs {
-			submitted, err := strconv.ParseFloat(job["time"], 64)
-			if err != nil {
-				return err
-			}
-			s.ends[id] = submitted + published.JCTs[workload][job["name"]]
+
+		s := simulation{
+			name:      prefix + workload,
+			policy:    scheduler,
+			setup:     policy.Setup{Emulate: "pollux"},
+			trace:     trace,
+			steps:     "traces/pollux/traces",
+			nodes:     16,
+			gpus:      4,
+			ends:      ends,
+			tolerance: tolerance.workload,
 		}
-		errs = append(errs, d.run(&s))
-		want, got = want+s.published, got+s.simulated
+		errs = append(errs, s.run(d))
+		publishedSum += s.published
+		simulatedSum += s.simulated
 	}
-	name, n := "pollux "+scheduler+" "+load+" mean", float64(len(published.JCTs))
-	fmt.Printf("%-58s %14.4f %14.4f\n", name, want/n, got/n)
-	if math.Abs(got-want) > meanTolerance*want {
+
+	// The name extends over the columns of job counts, which this row lacks.
+	name := prefix + "mean"
+	workloads := float64(len(publishedJCTs))
+	fmt.Printf("%-58s %14.4f %14.4f\n", name, publishedSum/workloads, simulatedSum/workloads)
+	if math.Abs(simulatedSum-publishedSum) > tolerance.mean*publishedSum {
 		errs = append(errs, fmt.Errorf("%s: results differ from the reference", name))
 	}
 	return errors.Join(errs...)
+}
+
+// polluxJCTs returns the published JCTs in seconds, by workload and job name.
+func (d dataDir) polluxJCTs(scheduler, load string) (map[string]map[string]float64, error) {
+	text, err := os.ReadFile(d.path("traces/pollux/results/results-jobload_" + scheduler + "-" + load + ".json"))
+	if err != nil {
+		return nil, err
+	}
+	var results struct {
+		JCTs map[string]map[string]float64 `json:"jcts"`
+	}
+	if err := json.Unmarshal(text, &results); err != nil {
+		return nil, err
+	}
+	return results.JCTs, nil
+}
+
+// polluxEnds converts JCTs by job name to end times by job ID, which is the job's row in the trace.
+func (d dataDir) polluxEnds(trace string, jcts map[string]float64) (map[int]float64, error) {
+	jobs, err := d.rows(trace)
+	if err != nil {
+		return nil, err
+	}
+
+	ends := map[int]float64{}
+	for id, job := range jobs {
+		submitted, err := strconv.ParseFloat(job["time"], 64)
+		if err != nil {
+			return nil, err
+		}
+		ends[id] = submitted + jcts[job["name"]]
+	}
+	return ends, nil
 }

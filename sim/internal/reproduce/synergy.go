@@ -10,18 +10,28 @@ import (
 
 // synergy compares against the Synergy simulator.
 func (d dataDir) synergy() error {
-	rows, err := d.rows("reference/synergy/perjob.csv")
+	references, err := d.references("reference/synergy/perjob.csv", "finish_s", "policy", "alloc")
 	if err != nil {
 		return err
 	}
-	names, ends := groupEndTimes(rows,
-		func(r map[string]string) string { return r["policy"] + " " + r["alloc"] }, "job_id", "finish_s")
+
 	var errs []error
-	for _, name := range names {
-		w := strings.Fields(strings.ToLower(name))
-		errs = append(errs, d.run(&simulation{name: "synergy " + name, policy: "synergy,order=" + w[0] + ",alloc=" + w[1],
-			trace: "traces/synergy/dynamic_srtf.log", nodes: 4, gpus: 8, cpus: 24, memoryGB: 500, quantum: 300 * time.Second,
-			ends: ends[name], setup: policy.Setup{Emulate: "synergy"}}))
+	for _, ref := range references {
+		order := strings.ToLower(ref.parameters["policy"])
+		alloc := strings.ToLower(ref.parameters["alloc"])
+		s := simulation{
+			name:     "synergy " + ref.name,
+			policy:   "synergy,order=" + order + ",alloc=" + alloc,
+			setup:    policy.Setup{Emulate: "synergy"},
+			trace:    "traces/synergy/dynamic_srtf.log",
+			nodes:    4,
+			gpus:     8,
+			cpus:     24,
+			memoryGB: 500,
+			quantum:  300 * time.Second,
+			ends:     ref.ends,
+		}
+		errs = append(errs, s.run(d))
 	}
 	return errors.Join(errs...)
 }
