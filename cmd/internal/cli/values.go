@@ -57,7 +57,7 @@ func Float(text string) (float64, error) {
 func Duration(text string) (time.Duration, error) {
 	const maxSeconds = math.MaxInt64 / int(time.Second) // more would overflow a Duration
 	seconds, err := strconv.Atoi(text)
-	if err == nil && max(seconds, -seconds) <= maxSeconds {
+	if err == nil && -maxSeconds <= seconds && seconds <= maxSeconds {
 		return time.Duration(seconds) * time.Second, nil
 	}
 
