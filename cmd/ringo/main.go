@@ -31,7 +31,7 @@ srun -N 4 --ntasks-per-node 8 ringo doctor  # check a cluster`
 	exitStatus = `0  success
 1  the command failed, or status or doctor found a problem
 2  invalid command line or environment
-ringo run exits with the status of the first rank to fail.`
+ringo run exits with the status of the rank that caused the job to fail.`
 )
 
 func main() {

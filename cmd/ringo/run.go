@@ -39,7 +39,9 @@ others admit it with Group.Grow. With --max-np, each SIGTTIN sent to ringo
 adds a rank to the running group in the same way.
 
 Rank 0 inherits standard input unless it is a terminal. The exit status is that
-of the first rank to fail, or 128+N if that rank was killed by signal N.`
+of the root cause, or 128+N if it was killed by signal N. The root cause is the
+first rank that fails and is not restarted. If that rank exited by itself, a
+later SIGKILL from outside, such as an out-of-memory kill, takes its place.`
 
 // runOptions holds the flags of "ringo run".
 type runOptions struct {
@@ -196,7 +198,7 @@ type runReporter struct {
 	printer    ranks.Printer
 	writers    []*ranks.LineWriter // output of each rank's latest process
 	restarted  int
-	rootCause  *ranks.Outcome // the first failure without a restart, or nil
+	rootCause  *ranks.Outcome // a failure without a restart (see isBetterRootCause), or nil
 	lastOutput []string       // last lines of the root cause's process
 }
 
@@ -215,19 +217,31 @@ func (r *runReporter) supervise(supervisor *ranks.Supervisor) int {
 		status = r.finish(outcomes)
 	}
 
-	if err := supervisor.Flush(&r.printer, signals); err != nil {
-		var p ranks.Printer // standard error may be blocked too
-		p.Print(os.Stderr, fmt.Appendf(nil, "ringo: output is incomplete: %v\n", err))
-		_ = supervisor.Flush(&p, signals)
-		if status == cli.OK {
-			status = cli.Failed
-		}
+	complete := r.flush(supervisor, signals)
+	if !complete && status == cli.OK {
+		status = cli.Failed
 	}
 
 	if status == exitInterrupted && r.rootCause == nil { // ringo itself was interrupted
 		cli.ReraiseInterrupt()
 	}
 	return status
+}
+
+// flush waits until all output is written and reports whether it was. If not, it says so.
+func (r *runReporter) flush(supervisor *ranks.Supervisor, signals <-chan os.Signal) (complete bool) {
+	err := supervisor.Flush(&r.printer, signals)
+	if err == nil {
+		return true
+	}
+
+	// r.printer may be stuck in a write, and the message would wait behind it. A direct write could
+	// block forever if standard error has the same reader. So the message gets a Printer of its own,
+	// for which Flush again waits only a limited time after a signal.
+	var errorPrinter ranks.Printer
+	errorPrinter.Print(os.Stderr, fmt.Appendf(nil, "ringo: output is incomplete: %v\n", err))
+	_ = supervisor.Flush(&errorPrinter, signals) // there is nowhere left to report an error
+	return false
 }
 
 // singleRank reports whether the job can never have more than one rank.
@@ -269,22 +283,28 @@ func (r *runReporter) onAdd(rank int, err error) {
 	r.logf("added rank %d", rank)
 }
 
-// onExit immediately reports the first failure and every failure that the job survives. It always
+// onExit reports and records a failure, unless the supervisor had told the rank to stop. It always
 // returns true, since false would make the supervisor kill the other ranks.
 func (r *runReporter) onExit(o ranks.Outcome, restarting bool) bool {
 	if !o.Failed() || o.Stopped {
 		return true
 	}
 
+	// Once an earlier failure has ended the job, the rest are left to the summary in finish.
 	jobAlreadyFailed := r.rootCause != nil && !r.keepGoing
+	if !jobAlreadyFailed {
+		r.reportFailure(o, restarting)
+	}
+
 	if !restarting && r.isBetterRootCause(o) {
 		r.rootCause = &o
 		r.lastOutput = r.writers[o.Rank].Last()
 	}
-	if jobAlreadyFailed {
-		return true // finish summarizes the later failures
-	}
+	return true
+}
 
+// reportFailure prints the failure o and what happens next.
+func (r *runReporter) reportFailure(o ranks.Outcome, restarting bool) {
 	var consequence string
 	switch {
 	case restarting:
@@ -297,11 +317,11 @@ func (r *runReporter) onExit(o ranks.Outcome, restarting bool) bool {
 		consequence = fmt.Sprintf("; waiting %v for the other ranks to exit", r.grace)
 	}
 	r.logf("%s after %v%s", describeExit(o), o.Elapsed.Round(10*time.Millisecond), consequence)
-	return true
 }
 
-// isBetterRootCause reports whether the failure o should become the root cause. SIGKILL takes
-// precedence over an earlier exit status, since it cannot result from another rank's failure.
+// isBetterRootCause reports whether the failure o should become the root cause. That is the first
+// failure, except that SIGKILL takes precedence over an earlier exit status, since it cannot result
+// from another rank's failure.
 func (r *runReporter) isBetterRootCause(o ranks.Outcome) bool {
 	if r.rootCause == nil {
 		return true
@@ -313,7 +333,8 @@ func describeExit(o ranks.Outcome) string {
 	return fmt.Sprintf("rank %d (pid %d) %s", o.Rank, o.PID, o.Describe())
 }
 
-// finish prints a summary of the failures, ending with the root cause, and returns the exit status.
+// finish returns the exit status. If the job has a root cause and did not survive it, finish prints
+// a summary of the failures that ends with that cause.
 func (r *runReporter) finish(outcomes []ranks.Outcome) int {
 	if r.rootCause == nil { // success, or stopped by a signal
 		for _, o := range outcomes {

@@ -24,7 +24,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
-// exitKilled is the status of ringo run if the first rank to fail received SIGKILL.
+// exitKilled is the status of ringo run if SIGKILL ended the rank that determines it.
 const exitKilled = 128 + int(syscall.SIGKILL)
 
 // execute returns a "ringo run" command whose ranks run scenario.
@@ -81,7 +81,7 @@ func TestRunUsageErrors(t *testing.T) {
 	statuses := map[string]int{
 		"":                cli.Usage,
 		"-np 0 x":         cli.Usage,
-		"--max-np 3 x":    cli.Usage,
+		"--max-np 3 x":    cli.Usage, // below the default of -np
 		"--restarts -1 x": cli.Usage,
 		"nosuchprogram":   exitNotFound,
 		file:              exitNotExecutable,
@@ -157,7 +157,7 @@ func TestRunSignals(t *testing.T) {
 // children.
 func TestRunSecondSignal(t *testing.T) {
 	r := ready(t, "ignore-signals", "--grace", "1h")
-	require.Len(t, r.Ranks, 4)
+	require.Len(t, r.Ranks, 4)                               // two ranks and their children
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGINT)) // identical signals could be coalesced
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGTERM))
 	assert.Equal(t, exitKilled, r.Wait(t, 5*time.Second))
