@@ -348,7 +348,10 @@ func (o *hintOptions) predict(t *placement.Topology, j *placement.Job, fabric st
 	if len(p) < minRanks || len(p) > j.Ranks {
 		return cli.Usagef("--score: the placement has %d ranks, but the job has %d", len(p), j.Ranks)
 	}
-	if fabricLevel, err := t.Level(fabric); err == nil && t.CommonLevel(p) > fabricLevel {
+
+	fabricLevel, err := t.Level(fabric)
+	hasSeparateFabrics := err == nil // otherwise fabric is "", which names no level
+	if hasSeparateFabrics && t.CommonLevel(p) > fabricLevel {
 		return cli.Usagef("--score: no switch connects all of these nodes")
 	}
 

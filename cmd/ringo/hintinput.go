@@ -192,7 +192,7 @@ func (o *hintOptions) selectNodes(c *cobra.Command, cluster *inventory.Cluster, 
 	if len(nodes.Excluded) > 0 {
 		c.PrintErrln("excluded nodes:", nodes.Excluded)
 	}
-	wantsGPUs := d.Resources.GPUs() > 0 || d.Resources[inventory.GPU] > 0
+	wantsGPUs := d.Resources.GPUs() > 0 || d.Resources[inventory.GPU] > 0 // of one vendor, or of any
 	if wantsGPUs && !cluster.HasGPUs() && o.nodes == nil {
 		c.PrintErrln("warning: the topology does not say which nodes have GPUs; add slurm.conf to --topology, or use --nodes")
 	}

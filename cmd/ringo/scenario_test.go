@@ -198,7 +198,7 @@ func train() error {
 			return g.Close()
 		default:
 			next, err = g.Grow(ctx)
-			if err != nil {
+			if err != nil { // the victim may die during Grow
 				next, err = g.Shrink(ctx)
 			}
 		}

@@ -199,7 +199,8 @@ func (o *statusOptions) printReport(r *diagnose.Report) error {
 }
 
 // findJob returns the settings of process pid if it is not 0, else those of the user's only job on this
-// host. RINGO_STORE and RINGO_JOB narrow the search, and describe a remote job if there is no match.
+// host. Either of RINGO_STORE and RINGO_JOB narrows the search. The environment itself describes the
+// job if both are set, or if RINGO_STORE matches no local job.
 func findJob(pid int) (rendezvous.Launch, error) {
 	if pid != 0 {
 		l, _, err := launchenv.OfProcess(pid)
@@ -215,7 +216,7 @@ func findJob(pid int) (rendezvous.Launch, error) {
 	useEnvironment := store != "" && (job != "" || len(jobs) == 0)
 	switch {
 	case useEnvironment:
-		return rendezvous.StoreFromEnv(os.Getenv, 0, 1)
+		return rendezvous.StoreFromEnv(os.Getenv, 0, 1) // as rank 0 of 1; connectToJob removes the rank
 	case len(jobs) == 1:
 		return jobs[0].Launch, nil
 	case len(jobs) == 0:

@@ -50,7 +50,7 @@ func parseHostPort(address string) (string, error) {
 }
 
 func serveStore(listen string) error {
-	l, err := rendezvous.StoreFromEnv(os.Getenv, 0, 1)
+	l, err := rendezvous.StoreFromEnv(os.Getenv, 0, 1) // only for the credentials, so any rank will do
 	if err != nil {
 		return cli.Usagef("%v", err)
 	}

@@ -90,6 +90,7 @@ func CheckWritable(path string) error {
 		return nil
 	}
 
+	// For a regular file, the result holds nothing that would have to be closed.
 	if _, err := bench.CreateOutFile(path); err != nil {
 		return Usagef("%w", err)
 	}

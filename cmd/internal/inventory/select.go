@@ -146,14 +146,17 @@ func (c *Cluster) Select(d Demand) (*Selection, error) {
 // slots converts the units that fit on a node, in total and next to its pods, to numbers of ranks.
 // d.Ranks must be positive.
 func (d Demand) slots(units, freeUnits int) (total, free int) {
-	if d.Slots > 0 {
-		allFree := freeUnits == units
-		units = d.Slots / d.Ranks
-		if allFree {
-			freeUnits = units
-		}
+	if d.Slots <= 0 {
+		return units * d.Ranks, min(freeUnits, units) * d.Ranks
 	}
-	return units * d.Ranks, min(freeUnits, units) * d.Ranks
+
+	// d.Slots overrides the total, in whole units. If the node's pods displace no unit, all of that
+	// is free, even if it is more than would fit.
+	total = d.Slots / d.Ranks * d.Ranks
+	if freeUnits == units {
+		return total, total
+	}
+	return total, min(freeUnits*d.Ranks, total)
 }
 
 // location returns the path, such as "spine/leaf", of domains that are listed innermost first.

@@ -47,6 +47,7 @@ func Open(program string) (*Store, error) {
 		return s, nil
 	}
 
+	// This store replaces any that a rank would have served, so RINGO_SERVE is cleared below.
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, fmt.Errorf("start rendezvous store: %w", err)

@@ -106,9 +106,10 @@ const killGrace = 2 * time.Second
 
 // Run starts the ranks, waits for them, and returns the final outcome of each. It forwards signals
 // to the ranks and treats cancellation of ctx as SIGTERM. A second termination signal kills the
-// ranks. Run returns an error only if a rank cannot be started.
+// ranks. Run returns an error only if one of the initial ranks cannot be started.
 func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outcome, error) {
-	// Pdeathsig fires when the thread that started a rank exits, so keep this thread alive.
+	// Pdeathsig fires when the thread that started a rank exits, so keep this thread alive. It stays
+	// locked after Run returns.
 	runtime.LockOSThread()
 
 	c.processes = make([]*process, c.Ranks)
@@ -218,8 +219,8 @@ func (c *Supervisor) isEnding() bool {
 	return c.succeeded || c.state != running
 }
 
-// Flush waits after Run until p has written all output. It gives up only after a termination signal,
-// when SignalGrace expires or a second signal arrives.
+// Flush waits after Run until p has written all output, and returns the first write error. It gives up
+// only after a termination signal: when SignalGrace expires, or shortly after a second signal.
 func (c *Supervisor) Flush(p *Printer, signals <-chan os.Signal) error {
 	for {
 		var expired <-chan time.Time
@@ -252,7 +253,7 @@ func (c *Supervisor) handleExit(o Outcome) {
 	if o.Failed() && !c.isEnding() && c.Restarts > 0 {
 		c.Restarts--
 		err := c.start(o.Rank)
-		restarted = err == nil
+		restarted = err == nil // otherwise o stands as a failure without a restart
 	}
 
 	if c.OnExit != nil {

@@ -47,7 +47,8 @@ func (r *result) status() int {
 }
 
 // lines returns one line per failure. Ranks killed by a signal come first, as the likely root cause,
-// followed by the distinct reported errors and then any unexplained exits.
+// followed by the distinct reported errors and then any unexplained exits. An interrupt, a usage
+// error or a broken pipe explains all failures, and is then the only line.
 func (r *result) lines() []string {
 	if r.stoppedCleanly() {
 		return nil
@@ -113,10 +114,10 @@ func (r *result) describeReported() (lines []string) {
 func (r *result) describeUnexplained() (lines []string) {
 	for _, o := range r.outcomes {
 		switch {
-		case o.report.Error != "":
+		case o.report.Error != "": // see describeReported
 		case o.Stopped && o.Status != 0:
 			lines = append(lines, fmt.Sprintf("rank %d (pid %d) did not exit and was terminated", o.Rank, o.PID))
-		case o.Status > 0:
+		case o.Status > 0: // not -1, which describeKilled covers
 			lines = append(lines,
 				fmt.Sprintf("rank %d (pid %d) exited with status %d without reporting an error", o.Rank, o.PID, o.Status))
 		}

@@ -217,7 +217,8 @@ func (r *Report) checkLimits(k *Rank) {
 			"run ulimit -n 65536, or set LimitNOFILE in the launcher's systemd unit", k.Rank)
 	}
 	if l := k.Limits.Locked; l != unlimited && len(k.rails()) > 0 {
-		isProblem := l < 1<<30
+		const enoughToLock = 1 << 30 // a limit of this size or more gets only a note
+		isProblem := l < enoughToLock
 		r.add(isProblem, "locked memory is limited to "+formatLimit(l)+", and RDMA locks every registered buffer",
 			"run ulimit -l unlimited, set LimitMEMLOCK=infinity for slurmd, or pass --ulimit memlock=-1 to Docker", k.Rank)
 	}

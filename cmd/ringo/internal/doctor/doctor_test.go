@@ -171,30 +171,35 @@ func TestBlockedStepIsAbandoned(t *testing.T) {
 		release := make(chan error)
 		defer close(release)
 
+		// The step ignores its context, so it is abandoned after the timeout and the 5 s of grace.
 		ok := p.do(t.Context(), stepGPU, func(context.Context) error { return <-release })
 		assert.False(t, ok)
 		assert.Equal(t, []Failure{{stepGPU, "no response for 1m5s"}}, p.snapshot().Failures)
 	})
 }
 
-// TestCollect has one rank that finishes, one that crashes and one that never starts.
+// TestCollect has four ranks. Rank 0 collects and is already done, rank 1 finishes, rank 2 crashes and
+// rank 3 never starts.
 func TestCollect(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx := t.Context()
 		x := &exchange{store: &rendezvous.Handle{Store: rendezvous.NewMemory()}}
 		defer x.store.Close()
 
-		for rank := range 3 {
+		const worldSize, started = 4, 3
+		for rank := range started {
 			require.NoError(t, x.publish(ctx, Rank{Rank: rank, Done: rank == 0}))
 		}
 		collected := make(chan []Rank)
-		go func() { collected <- x.collect(ctx, 4) }()
-		synctest.Wait()
+		go func() { collected <- x.collect(ctx, worldSize) }()
+		synctest.Wait() // collect has seen the first observations and waits for ranks 1 and 2
 
 		// Rank 1 finishes, and the key of rank 2 disappears as it would after a crash.
 		require.NoError(t, x.publish(ctx, Rank{Rank: 1, Done: true}))
 		_, err := x.store.Txn(ctx, nil, rendezvous.Delete(rankKey(2)))
 		require.NoError(t, err)
+
+		// Rank 2 keeps its first observations. Ranks 0 and 3 are left out.
 		assert.Equal(t, []Rank{{Rank: 1, Done: true}, {Rank: 2}}, <-collected)
 	})
 }

@@ -281,13 +281,14 @@ func (p *probe) describe(g *allreduce.Group) {
 func (p *probe) allHaveGPUs(ctx context.Context, g *allreduce.Group) bool {
 	all := []bool{p.device != nil}
 	ok := p.do(ctx, stepHostTest, func(ctx context.Context) error { return allreduce.AllReduce(ctx, g, all, reduce.And) })
-	return ok && all[0]
+	return ok && all[0] // an abandoned step may still write to all
 }
 
 // testMemory validates every collective on buffers of device, or of the host if it is nil. The library
 // tests peer access by itself before it first uses it, and logs every fallback.
 func (p *probe) testMemory(ctx context.Context, g *allreduce.Group, name string, device reduce.Device) bool {
-	small := 64 * g.Size()
+	const smallBytesPerRank = 64
+	small := smallBytesPerRank * g.Size()
 	large := max(p.Bytes, small)
 	for _, kind := range []bench.MemoryKind{bench.Unregistered, bench.Registered} {
 		c := bench.Config{
@@ -318,7 +319,7 @@ func (p *probe) runTest(ctx context.Context, g *allreduce.Group, c bench.Config)
 	}
 	wrong, err := bench.Run(ctx, bench.FromGroup(g), c, &t, slog.New(recorder{probe: p}))
 	if err != nil {
-		g.Abort(err)
+		g.Abort(err) // the other ranks may be waiting for this one in a collective
 	}
 
 	t.Wrong = wrong
@@ -329,7 +330,7 @@ func (p *probe) runTest(ctx context.Context, g *allreduce.Group, c bench.Config)
 // tally is a bench.Reporter that fills in a Test.
 type tally struct {
 	Test
-	afterAllReduce func()
+	afterAllReduce func() // Group.Info knows the GPU data path only after a collective has taken one
 }
 
 func (*tally) Begin(bench.Operation) {}
@@ -338,6 +339,7 @@ func (*tally) Iteration(int)         {}
 func (t *tally) Row(r bench.Result) {
 	t.Checked += r.Checked
 	if r.Collective == "allreduce" {
+		// The sizes increase, so the largest one remains.
 		t.Bytes = r.Size
 		t.Algorithm = r.Algorithm
 		t.Microseconds = r.InPlace.Time

@@ -45,12 +45,14 @@ const (
 // all ranks if there is a problem. Launchers stop a job when a rank fails, so no rank that reaches the
 // store returns before the report is written. If ctx is canceled, Run reports what is known.
 func Run(ctx context.Context, c Config) error {
-	launch, _, err := rendezvous.FromEnv(os.Getenv)
+	launch, _, launchErr := rendezvous.FromEnv(os.Getenv)
 	r := &Report{Format: format, Launcher: launch.Launcher, WorldSize: max(launch.WorldSize, 1)}
 	p := &probe{Config: c, rank: Rank{Rank: launch.Rank, System: inspectSystem()}}
-	p.record(stepLauncher, err)
+	p.record(stepLauncher, launchErr)
+
+	// The devices belong in the report even if this rank cannot find the others.
 	p.inspectDevices(ctx)
-	if err != nil {
+	if launchErr != nil {
 		return p.reportAlone(r)
 	}
 
@@ -150,8 +152,10 @@ func (x *exchange) watch(ctx context.Context, prefix string, done func(map[strin
 func (x *exchange) follow(ctx context.Context, p *probe, r *Report) error {
 	p.testGroup(ctx, x.store)
 
-	// Rank 0 may have to wait for one step and then for the slowest rank.
-	ctx, cancel := context.WithTimeout(ctx, 2*p.Timeout+3*grace)
+	// Rank 0 may have to wait for one step and then for the slowest rank, which gets the time of
+	// another. One more grace period covers writing the report.
+	stepLimit := p.Timeout + grace
+	ctx, cancel := context.WithTimeout(ctx, 2*stepLimit+grace)
 	defer cancel()
 	verdict, err := x.submit(ctx, p.snapshot())
 	switch {
@@ -196,6 +200,8 @@ func (x *exchange) lead(ctx context.Context, p *probe, r *Report) error {
 	// The other ranks have the time of one more step to finish.
 	deadline := time.AfterFunc(p.Timeout+grace, stopCollecting)
 	defer deadline.Stop()
+
+	// collect waits for rank 0 too, so it cannot finish before this marks rank 0 as done.
 	err := x.publish(collecting, p.snapshot())
 	p.record(stepReport, err)
 	r.Ranks = []Rank{p.snapshot()}
@@ -238,7 +244,7 @@ func (x *exchange) collect(ctx context.Context, worldSize int) []Rank {
 		allDone := true
 		for rank := range ranks {
 			kv, connected := keys[rankKey(rank)]
-			if kv.Revision > revisions[rank] {
+			if kv.Revision > revisions[rank] { // a missing key has revision 0, so the last value stays
 				ranks[rank] = decodeRank(rank, kv.Value)
 				revisions[rank] = kv.Revision
 			}

@@ -50,7 +50,7 @@ type Interface struct {
 }
 
 func inspectSystem() System {
-	kernels := reduce.Variants(reduce.Sum, reduce.Float32)
+	kernels := reduce.Variants(reduce.Sum, reduce.Float32) // slowest first
 	s := System{
 		Ringo:     allreduce.Version,
 		Go:        runtime.Version() + " " + runtime.GOOS + "/" + runtime.GOARCH,

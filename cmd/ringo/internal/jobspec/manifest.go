@@ -138,6 +138,7 @@ func (m *Manifest) errorf(format string, args ...any) {
 // classify records o as the workload or as another object.
 func (m *Manifest) classify(o Object) {
 	kind := o.Text("kind")
+	// Any other kind has the empty group, and no valid apiVersion starts with "/".
 	isWorkload := strings.HasPrefix(o.Text("apiVersion"), workloadKinds[kind].group+"/")
 	switch {
 	case kind == "List":

@@ -289,7 +289,10 @@ func (s *Script) Ranks() int {
 		return s.tasksPerNode // Slurm allocates one node
 	}
 
-	gpus := max(s.gpus, max(s.nodes, 1)*s.gpusPerNode, s.tasks*s.gpusPerTask)
+	// Each of the three GPU options gives a lower bound on the job's GPUs.
+	gpusOfNodes := max(s.nodes, 1) * s.gpusPerNode
+	gpusOfTasks := s.tasks * s.gpusPerTask
+	gpus := max(s.gpus, gpusOfNodes, gpusOfTasks)
 	return max(s.tasks, gpus)
 }
 
@@ -323,7 +326,10 @@ func (s *Script) Demand(ranks int) (inventory.Demand, error) {
 		unitTasks = perNode
 		d.MaxPerNode = 1
 	}
-	unitGPUs := max(s.gpusPerNode, unitTasks*s.gpusPerTask, ceilDiv(unitTasks*s.gpus, tasks))
+
+	// The unit must satisfy --gpus-per-node, --gpus-per-task and its share of --gpus.
+	shareOfGPUs := ceilDiv(unitTasks*s.gpus, tasks)
+	unitGPUs := max(s.gpusPerNode, unitTasks*s.gpusPerTask, shareOfGPUs)
 	d.Ranks = unitTasks * ranks / tasks
 	d.Resources = s.resources(unitGPUs, unitTasks)
 	return d, nil

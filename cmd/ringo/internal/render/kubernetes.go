@@ -40,7 +40,7 @@ func (r *request) patch(s Submission, heading string, edit func(*jobspec.Manifes
 		}
 	}
 	edit(m)
-	if r.conflict != nil {
+	if r.conflict != nil { // recorded during edit by set or gangSize
 		return r.conflict
 	}
 
@@ -55,7 +55,8 @@ func (r *request) patch(s Submission, heading string, edit func(*jobspec.Manifes
 	return nil
 }
 
-// set sets a field. If the user gave it another value, the patch fails.
+// set sets a field. If the user gave it another value, the patch fails, unless that value only names
+// the default scheduler.
 func (r *request) set(o jobspec.Object, key, value string) {
 	old := o.Text(key)
 	chosenByUser := old != "" && old != "default-scheduler"
@@ -86,7 +87,8 @@ func (r *request) addVariables(env jobspec.Object, locationAnnotated bool) {
 		addField("RINGO_PLACE", "metadata.annotations['"+placement.LocationAnnotation+"']")
 	default:
 		addField("RINGO_NODE", "spec.nodeName")
-		// The rest applies if the pod may not read its node's labels.
+		// The rest applies if the pod may not read its node's labels. RINGO_PLACE comes last, because
+		// $(NAME) can refer only to earlier variables.
 		addField("TOPOLOGY_ZONE", "metadata.labels['topology.kubernetes.io/zone']")
 		env.Append(fields{"name": "RINGO_PLACE", "value": "zone=$(TOPOLOGY_ZONE)/node=$(RINGO_NODE)"})
 	}

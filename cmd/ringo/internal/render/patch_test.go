@@ -137,7 +137,7 @@ func TestKueueCountsPods(t *testing.T) {
 		j.SegmentIn = "node"
 	})
 	annotationByFile := map[string]string{
-		"jobset.yaml":     `podset-slice-size: "2"`,
+		"jobset.yaml":     `podset-slice-size: "2"`, // a segment of 8 ranks, in pods with 4 GPUs
 		"pytorchjob.yaml": "podset-group-name: ranks",
 	}
 	for file, want := range annotationByFile {
@@ -148,6 +148,7 @@ func TestKueueCountsPods(t *testing.T) {
 }
 
 func TestSlurmOptions(t *testing.T) {
+	// A node holds 8 ranks and a rack, which is a leaf switch or base block, holds 2 nodes.
 	tests := []struct {
 		ranks       int
 		format      inventory.Format

@@ -52,7 +52,8 @@ func (r *request) domainsNeeded(level int) int {
 // slurmNodes keeps Slurm from spreading the tasks over more nodes than the hint uses.
 func (r *request) slurmNodes() string {
 	nodes := max(r.domainsNeeded(nodeLevel), len(r.runs()))
-	if nodes == r.Ranks || r.Script.Has("nodes", "ntasks-per-node", "nodelist", "nodefile") {
+	oneRankPerNode := nodes == r.Ranks // the tasks cannot spread any further
+	if oneRankPerNode || r.Script.Has("nodes", "ntasks-per-node", "nodelist", "nodefile") {
 		return ""
 	}
 	if !r.Levels[nodeLevel].Required {
