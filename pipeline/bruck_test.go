@@ -16,10 +16,16 @@ import (
 
 // TestEagerBruck checks that large groups reduce small inputs in rank order over O(log n)
 // connections per rank, as the message size grows and shrinks.
+//
+// The plans are "flat", because the eager protocol runs no others. In a group of more than
+// program.MaxMeshRanks (32), it replaces their direct sends with a Bruck allgather of the inputs.
 func TestEagerBruck(t *testing.T) {
 	leak.Check(t)
+	// 33 is the smallest such group. With 64, a power of two, the allgather uses recursive doubling.
 	for _, ranks := range []int{33, 50, 64} {
 		g := newUnconnectedGroup(t, ranks, pipeline.Config{WorldSize: ranks}, 1, nil)
+
+		// 64 inputs of 4000 elements are just within program.MaxBruckBytes.
 		for _, count := range []int{1, 0, 1000, 4000, 3} {
 			checkFlatAllReduce(t, g, count)
 			checkFlatAllGather(t, g, count)

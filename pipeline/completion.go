@@ -92,6 +92,7 @@ func (l *loop) markDone(s subChunk) {
 // startIfReady starts s, which is a reduction or a copy, if its dependencies are complete. It is called
 // as each dependency completes, so only the last call starts the work.
 func (l *loop) startIfReady(s subChunk) {
+	// An empty sub-chunk is done from the start of its window.
 	if s.isDone() || !s.isReady() || l.err != nil {
 		return
 	}

@@ -20,8 +20,9 @@ func TestConnectsOnDemand(t *testing.T) {
 	leak.Check(t)
 	const ranks, lanes = 8, 2
 
-	// The last two fields give the number of peers that rank 0 has after the step. With the eager
-	// protocol, a small flat AllReduce is a Bruck allgather, which needs fewer.
+	// The last two fields give the number of peers that rank 0 has after the step. The ring and the chain
+	// connect it to ranks 1 and 7, and the other plans to all ranks. With the eager protocol, however, a
+	// small flat AllReduce is a Bruck allgather, which needs only ranks 1, 2 and 4.
 	steps := []struct {
 		algorithm  string
 		count      int

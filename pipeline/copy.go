@@ -63,6 +63,7 @@ func (l *loop) copyFromBounce(s subChunk, size int) error {
 
 // startCopy starts s, which belongs to a Copy operation of the program.
 func (l *loop) startCopy(s subChunk) error {
+	// Count the copy even if it is skipped below, because markDone subtracts it either way.
 	if l.isAsyncCopy(s.op) {
 		s.window.asyncCopies++
 	}

@@ -306,7 +306,7 @@ func (d *devices) recordDone(j *Job) error {
 	if d.pending != nil {
 		return d.pending.Record(j.DoneEvent)
 	}
-	return queues.intranode.Record(j.DoneEvent)
+	return queues.intranode.Record(j.DoneEvent) // no other queue can have unfinished work
 }
 
 // deviceOf returns the device that holds j's buffers, and its queues. The buffers must not be on

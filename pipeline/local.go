@@ -146,6 +146,8 @@ func (l *loop) postLocalSends(c *channel) (events int) {
 			message.copySeq = l.executor.local.PostedSeq()
 		}
 
+		// Unlike a connection, a local route does not count its sends in c.inFlight. Only the outbox
+		// and the windows limit them.
 		c.local.pending = append(c.local.pending, message)
 		c.advance()
 		events++
@@ -179,7 +181,7 @@ func (l *loop) postLocalReceives(c *channel) (posted int) {
 			break
 		}
 
-		c.inFlight++
+		c.inFlight++ // before receiveLocal, which may complete s at once
 		reader := l.receiveLocal(s, message)
 		c.local.pending = append(c.local.pending, localMessage{id: requestID(reader.id(subChunkDone))})
 		c.advance()
@@ -243,6 +245,7 @@ func (l *loop) messageInPlace(sender int, s subChunk, size int) mem.Memory {
 	chunk := l.chunkOf(s.op)
 	source, result := l.node.Buffers(sender)
 
+	// A chunk is sent from the source, unless the sender has received it or finished reducing it.
 	buffer := source
 	chunkOff, inSource := layout.Source(sender, chunk)
 	isReduced := s.op.Final && layout.Collective.Reduces()

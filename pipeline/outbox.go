@@ -54,7 +54,8 @@ func (b *outboxLayout) size() int {
 
 // nextCell returns the first size bytes of the cell for the next message of c.
 func (b *outboxLayout) nextCell(c *localChannel, size int) mem.Memory {
-	// Links for inputs are numbered after those for results. They move down if there are no others.
+	// With n local ranks, the links for results have the first n-1 indexes and those for inputs the
+	// next n-1. If the collective uses only one kind, the outbox has room only for that kind.
 	link := c.Index % b.links
 	cell := int(c.next() % uint64(b.cells))
 	return c.outbox.Slice((link*b.cells+cell)*b.cellSize, size)

@@ -96,6 +96,8 @@ func MaxMessageSize(sched *schedule.Schedule, bytes, elem, maxSub int) int {
 // subChunkLimit returns the largest sub-chunk size that suits sched, which is a power of two. converts
 // is set if the job has a wire datatype.
 func subChunkLimit(sched *schedule.Schedule, layout *schedule.Layout, converts bool) int {
+	// At depth 1, a window holds its sub-chunks of each partial result. It also needs a slot to receive
+	// from each peer, and one to convert an input for each.
 	scratch := scratchOf(sched, converts)
 	slotsPerWindow := subChunksPerWindow*scratch.Chunks + 2*scratch.Peers
 	limit := maxWindowScratch / max(1, slotsPerWindow)
@@ -142,8 +144,8 @@ func subChunkSize(layout *schedule.Layout, maxSize int) int {
 	return layout.WholeElements(size)
 }
 
-// slotSize returns a slot size of at most limit for messages of up to longest bytes. It rounds up
-// to a power of two because every change of size repartitions the slots.
+// slotSize returns a slot size of at most limit for messages of up to longest bytes. It takes the
+// next power of two above longest, because every change of size repartitions the slots.
 func slotSize(longest, limit int) int {
 	rounded := 1 << bits.Len(uint(longest))
 	return min(limit, max(pageSize, rounded))

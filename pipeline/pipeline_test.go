@@ -184,7 +184,10 @@ func testFaultyRing(t *testing.T, c schedule.Collective, ranks, depth int) {
 	faulty := func(tr transport.Transport) transport.Transport { return transporttest.Faulty(tr, faults) }
 	plan := planOf(c, "ring", ranks)
 	g := newTestGroup(t, plan, pipeline.Config{SubChunk: 64, Depth: depth, RegisterThreshold: 64}, 2, faulty)
-	g.unregistered = depth > 1 // the short last piece is copied, not registered
+
+	// The deeper runs also cover unregistered buffers. They are registered on demand, except for the last
+	// window of a chunk if that is shorter than RegisterThreshold, which is copied.
+	g.unregistered = depth > 1
 
 	sourceCount, resultCount := bufferLengths(c, ranks, count)
 	src := sources(ranks, sourceCount)

@@ -97,7 +97,8 @@ func (l *loop) hasUsedItsShare(c *channel) bool {
 		return false
 	}
 
-	// The sources share what the flow needs for nothing else, that is, with no receive in flight.
+	// The sources divide the slots that remain after all other uses. At depth 0, slotsNeeded counts
+	// only those.
 	otherUses := slotsNeeded(0, sources, l.heldSlots(l.maxWindows)) + l.conversionSlots()
 	share := (l.executor.slots.Count() - otherUses) / sources
 	return c.inFlight >= max(l.depth, share)

@@ -44,11 +44,11 @@ func (l *loop) reduceSubChunk(s subChunk) error {
 // takeOperand returns the memory that the reduction s reads for loc. That is loc itself, unless
 // receiveLocal has left the message for that slot in a local peer's memory.
 func (l *loop) takeOperand(s subChunk, loc program.Location, length int) mem.Memory {
+	// Only a mixed flow, which exchanges some messages through shared memory, sets up l.borrowed.
 	if loc.In == program.Slot && l.program.Mixed() {
 		slot := s.slotOf(loc.N)
-		message := l.borrowed[slot]
-		l.borrowed[slot] = mem.Memory{}
-		if message.Len() > 0 {
+		if message := l.borrowed[slot]; message.Len() > 0 {
+			l.borrowed[slot] = mem.Memory{} // the next reader of the slot must see its real contents
 			return message
 		}
 	}

@@ -23,7 +23,8 @@ import (
 //   - If that part is too small to be worth registering, cannot be pinned or is on a GPU, s passes
 //     through a bounce buffer instead. That is the next stage, copySubChunk.
 //
-// It returns false if s has to wait for a bounce buffer.
+// It returns false if s has to wait for a bounce buffer, or if the run has failed because the memory
+// can be neither registered nor copied.
 func (l *loop) registerSubChunk(c *channel, s subChunk, req *transport.Request) (ok bool) {
 	unregistered, needed := req.Region.(*staging.Unregistered)
 	if !needed || req.Len == 0 {

@@ -22,7 +22,7 @@ type Job = job.Job
 const MaxEagerSize = program.MaxBruckBytes
 
 // A Runner executes jobs sequentially over one transport. It is not safe for concurrent use, except
-// for [Runner.Abort], [Runner.WaitingFor] and [Runner.SetWaitingFor].
+// for [Runner.Abort], [Runner.WaitingFor], [Runner.SetWaitingFor] and [Runner.GPUInfo].
 type Runner struct {
 	cfg         Config
 	tr          transport.Transport
@@ -274,8 +274,10 @@ const maxReservedPeers = 4
 func (r *Runner) reserveScratch(newPeers []int) error {
 	sources := len(r.connections.in)
 	if r.cfg.WorldSize > program.MaxMeshRanks && sources > maxReservedPeers {
-		excess := sources - maxReservedPeers
-		newPeers = newPeers[:max(len(newPeers)-excess, 0)]
+		// The peers past the limit get no bounce buffers. Those are the last of the new ones.
+		earlierPeers := sources - len(newPeers)
+		room := max(maxReservedPeers-earlierPeers, 0)
+		newPeers = newPeers[:room]
 		sources = maxReservedPeers
 	}
 

@@ -25,7 +25,8 @@ const oneSourceWindows = 2
 // that the operations run in order, so the schedule's own figure applies if it is higher.
 func heldChunks(j *Job, p *program.Program) int {
 	bySchedule := scratchOf(p.Schedule, j.Wire != nil).Chunks
-	return max(p.Flow.PeakSlots, min(p.Flow.Slots, bySchedule))
+	bySchedule = min(bySchedule, p.Flow.Slots) // it is a bound for all ranks, and this one may use fewer
+	return max(p.Flow.PeakSlots, bySchedule)
 }
 
 // heldSlots returns the number of slots in which so many windows may keep data until it is forwarded.
@@ -106,7 +107,8 @@ func (l *loop) allocBounces() error {
 	for _, c := range channels {
 		want := l.depth * len(c.conns)
 		if onHost {
-			share := exec.capacity / 4 / size / len(channels) // of a quarter of the capacity
+			// All channels together get a quarter of the capacity, but each gets at least one buffer.
+			share := exec.capacity / 4 / size / len(channels)
 			want = min(want, max(1, share))
 		}
 		c.bounces = exec.bouncesOf(c)

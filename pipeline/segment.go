@@ -47,7 +47,7 @@ func (r *Runner) runSegments(ctx context.Context, j *Job, size int) error {
 		segment.Result.Off += off
 		segment.OnDevice = j.OnDevice
 		segment.WaitEvent = j.WaitEvent
-		if i == len(segments)-1 {
+		if i == len(segments)-1 { // the event stands for the whole result
 			segment.DoneEvent = j.DoneEvent
 		}
 
@@ -60,8 +60,8 @@ func (r *Runner) runSegments(ctx context.Context, j *Job, size int) error {
 }
 
 // runOnCopy runs a reduction on a copy of its input in the wire datatype, in shared memory if there
-// are local peers. It handles small prescaled inputs and elements that are too large for the staging
-// blocks.
+// are local peers. It handles small inputs that must be prescaled or converted, and elements that are
+// too large for the staging blocks.
 func (r *Runner) runOnCopy(ctx context.Context, j *Job) error {
 	whole := j.OnWire()
 	if whole.MaxSourceLen <= maxHostCopy {

@@ -140,7 +140,8 @@ func (l *loop) tagOf(s subChunk) uint32 {
 	return uint32(l.chunkOf(s.op))*0x9e3779b1 ^ uint32(numberInChunk+1)*0x85ebca6b
 }
 
-// locate returns the region and offset of s in loc, which is a slot, the source or the result.
+// locate returns the region and offset of s in loc, which is a slot, the source or the result. A program
+// refers only to buffers that contain the chunk.
 func (l *loop) locate(s subChunk, loc program.Location) (transport.MemoryRegion, int) {
 	j := l.job
 	switch loc.In {

@@ -127,8 +127,12 @@ func testUnregistered(t *testing.T, test unregisteredCase, algorithm string) {
 	g.run(plan, reduce.Sum, count, dst, src)
 	const maxChannels = 2 * ranks
 	const maxBounces = maxChannels * lanes * pipeline.DefaultDepth
-	onDemand := len(observed.regions) - initialRegions - maxBounces
-	assert.Equal(t, test.registers, onDemand > 0, "at least %d on-demand registrations", onDemand)
+	newRegions := len(observed.regions) - initialRegions
+	if test.registers {
+		assert.Greater(t, newRegions, maxBounces, "want on-demand registrations")
+	} else {
+		assert.LessOrEqual(t, newRegions, maxBounces, "want only bounce buffers")
+	}
 
 	// The second run reuses the bounce buffers, so it must release all that it registers.
 	before := observed.registered()
