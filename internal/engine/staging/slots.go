@@ -37,6 +37,7 @@ func slotSize(requested int) int { return alignUp(max(requested, 1), cacheLine) 
 
 // MaxSlots returns the number of slots of size bytes that fit in blocks totaling capacity bytes.
 func MaxSlots(capacity, size int) int {
+	// Count in whole blocks of the largest size that fits, because a slot cannot span two.
 	blockSize := maxBlock
 	for blockSize > capacity {
 		blockSize /= 2
@@ -52,6 +53,7 @@ func (s *Slots) Reset(size, want int) error {
 	size = slotSize(size)
 	want = min(want, maxSlotCount)
 
+	// Even after an error, divide the blocks that there are. The caller may make do with them.
 	allocErr := s.grow(size, want)
 	if size != s.size || len(s.all) < want {
 		s.divide(size, want)

@@ -143,7 +143,7 @@ func (c *compiler) store(chunk int32) {
 // reduce appends a reduction of the given operands and makes its output the chunk's value.
 func (c *compiler) reduce(chunk int32, from []Location) {
 	to := c.target(chunk)
-	if c.mode == Widened {
+	if c.mode == Widened { // a partial result does not fit in the result buffer; see finish
 		to = c.nextSlot()
 	}
 	if to.In == Slot {

@@ -48,12 +48,12 @@ func (c *compiler) flowStep(s schedule.Step, chunk int32) error {
 		c.push(Op{Kind: Send, Chunk: chunk, Peer: peer, From: []Location{from}, Final: c.final[chunk]})
 
 	case schedule.Recv:
-		c.value[chunk] = c.target(chunk)
+		c.value[chunk] = c.target(chunk) // before push, so that addDeps does not take it for an operand
 		c.final[chunk] = true
 		c.push(Op{Kind: Receive, Chunk: chunk, Peer: peer, To: c.value[chunk], Final: true})
 
 	case schedule.RecvReduce:
-		local := c.local(chunk)
+		local := c.local(chunk) // may push a copy, which then precedes the receive
 		incoming := c.receiveOperand(chunk, peer)
 		c.reduce(chunk, []Location{incoming, local})
 

@@ -121,7 +121,8 @@ type Route struct {
 // UsesSharedMemory reports whether the program consists of shared-memory operations.
 func (p *Program) UsesSharedMemory() bool { return p.Flow == nil }
 
-// Mixed reports whether the flow has local routes.
+// Mixed reports whether the flow has local routes, that is, whether some of its messages travel
+// through shared memory. That is so in a hierarchical plan, on a rank that shares memory with others.
 func (p *Program) Mixed() bool { return p.mixed }
 
 // Compile returns the program for rank, using only that rank's steps. The plan of sched must pass

@@ -50,7 +50,7 @@ func (c *compiler) sharedStep(s schedule.Step, chunk int32) error {
 		c.addOperand(chunk, s.Peer)
 	case schedule.Store:
 		c.store(chunk)
-		c.wrote[chunk] = true
+		c.wrote[chunk] = true // push records this only in a flow
 	case schedule.Finish:
 		c.finish(chunk)
 	case schedule.Put:

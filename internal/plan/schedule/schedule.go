@@ -26,7 +26,7 @@ func (sch *Schedule) Steps(rank int) []Step {
 
 	// Run the algorithm on positions in Order, and convert the result back to ranks.
 	shape := sch.Shape
-	shape.Root = max(0, slices.Index(sch.Order, sch.Root))
+	shape.Root = slices.Index(sch.Order, sch.Root)
 	position := slices.Index(sch.Order, rank)
 	steps := sch.steps(position, &shape)
 	return reordered(sch.Collective, steps, sch.Order)

@@ -11,7 +11,7 @@ import (
 // A Candidate is an algorithm that the tuner considered.
 type Candidate struct {
 	Algorithm string
-	CostNS    int64  // estimated time in nanoseconds, or 0 if excluded
+	CostNS    int64  // estimated time in nanoseconds, or 0 if excluded; see also maxExhaustiveRanks
 	Excluded  string // why the algorithm cannot be used, or ""
 }
 
@@ -112,6 +112,8 @@ func selectAuto(candidates []Candidate, q *Query) int {
 		}
 	}
 
+	// A ring can replace any winner but a hierarchical algorithm. With two ranks it has no advantage,
+	// because every algorithm then sends to a single neighbor.
 	if best >= 0 && q.Ranks > 2 && !algorithms[best].multiHost {
 		return preferRing(candidates, best, q.Shared)
 	}

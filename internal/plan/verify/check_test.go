@@ -109,6 +109,8 @@ func TestLongDeadlock(t *testing.T) {
 			{Op: schedule.Send, Peer: next, Lo: 0, Hi: 1},
 		})
 	}
+
+	// The cycle has one message per rank, and the error lists the first 8 of the 20.
 	assert.ErrorContains(t, verify.Check(p), "12 more, the last of which waits for the first")
 }
 
@@ -146,7 +148,7 @@ func TestPlanTooLarge(t *testing.T) {
 		Name:       "x",
 		Ranks:      3,
 		Chunks:     schedule.MaxChunks,
-		Steps:      [][]schedule.Step{slices.Repeat([]schedule.Step{allChunks}, 256), {oneChunk}, nil},
+		Steps:      [][]schedule.Step{slices.Repeat([]schedule.Step{allChunks}, 256), {oneChunk}, nil}, // 256 × 2^20 + 1
 	}
 	assert.ErrorContains(t, verify.Check(p), "3 ranks with 1048576 chunks and 268435457")
 }

@@ -84,6 +84,7 @@ func TestDepsDoNotAlias(t *testing.T) {
 	deps := verify.Deps(p, 0)
 	want := verify.Deps(p, 0)
 
+	// If the lists shared spare capacity, the append to one would show in the check of the next.
 	for i := range deps {
 		_ = append(deps[i], 99)
 		if i > 0 && !slices.Equal(deps[i], want[i]) {

@@ -73,8 +73,10 @@ func compareWithReference(t *testing.T, p schedule.Plan, rng *rand.Rand) bool {
 	t.Helper()
 	buffers, refErr := interpret(p, rng)
 	err := verify.Check(p)
-	assert.Equal(t, refErr == nil, err == nil, "Check returned %v, reference returned %v, for\n%v", err, refErr, p)
-	if err != nil {
+	accepted := err == nil
+	correct := refErr == nil
+	assert.Equal(t, correct, accepted, "Check returned %v, reference returned %v, for\n%v", err, refErr, p)
+	if !accepted {
 		return false
 	}
 

@@ -69,6 +69,7 @@ func TestLeftToRight(t *testing.T) {
 		chain := plantest.PlanOf(schedule.AllReduce, "chain", n)
 		assert.True(t, verify.LeftToRight(chain), "chain with %d ranks", n)
 		ring := plantest.PlanOf(schedule.AllReduce, "ring", n)
-		assert.Equal(t, n <= 2, verify.LeftToRight(ring), "ring with %d ranks", n)
+		atMostOneReduction := n <= 2
+		assert.Equal(t, atMostOneReduction, verify.LeftToRight(ring), "ring with %d ranks", n)
 	}
 }

@@ -72,8 +72,8 @@ func (wg *waitGraph) rounds() ([][]int32, error) {
 	rounds := make([][]int32, 2)
 	for _, e := range order {
 		depths[e] = wg.depth(e, depths)
-		round := max(depths[e], 1)
-		if round == len(rounds) {
+		round := max(depths[e], 1) // the local steps that precede all transfers join the first round
+		if round == len(rounds) {  // an event is at most one deeper than those before it
 			rounds = append(rounds, nil)
 		}
 		rounds[round] = append(rounds[round], e)
