@@ -2,23 +2,28 @@ package reduce
 
 import "fmt"
 
-// Reducers returns a Reducer for each implementation that this CPU supports. Key "0" is the tiled
-// loop; the others are the assembly sums.
+// Reducers returns a Reducer for each implementation of op on t that this CPU supports, or nil if op
+// does not support t. "tiled" is the loop that every operator has. A sum or average that has assembly
+// for any number of inputs also has "simd0", "simd1" and so on, one per instruction set.
 func Reducers(op Op, t Type) map[string]*Reducer {
-	all := map[string]*Reducer{}
-	sums := vectorSums(t.Component(), op.Accumulator(t).Component())
-	for i := range 1 + len(sums) {
-		r, err := op.Reducer(t)
-		if err != nil {
-			return nil
-		}
+	standard, err := op.Reducer(t)
+	if err != nil {
+		return nil
+	}
 
-		if r.simd != nil && i > 0 {
-			r.simd.sum = sums[i-1]
-		} else {
-			r.simd = nil
-		}
-		all[fmt.Sprint(i)] = r
+	// The copies share no scratch memory, because standard has not allocated any.
+	withSIMD := func(simd *simdSum) *Reducer {
+		r := *standard
+		r.simd = simd
+		return &r
+	}
+
+	all := map[string]*Reducer{"tiled": withSIMD(nil)}
+	if standard.simd == nil {
+		return all
+	}
+	for i, sum := range vectorSums(t.Component(), standard.acc.Component()) {
+		all[fmt.Sprint("simd", i)] = withSIMD(&simdSum{sum: sum})
 	}
 	return all
 }

@@ -115,12 +115,13 @@ func TestSupports(t *testing.T) {
 		{user, 0, "invalid element type"},
 		{reduce.Func("concat", false, func(in, inout []string) {}), 0, `string contains pointers`},
 	} {
-		assert.Equal(t, c.wantErr == "", c.op.Supports(c.typ), "%v on %v", c.op, c.typ)
+		supported := c.wantErr == ""
+		assert.Equal(t, supported, c.op.Supports(c.typ), "%v on %v", c.op, c.typ)
 
 		_, kernelErr := c.op.Kernel(c.typ)
 		_, reducerErr := c.op.Reducer(c.typ)
 		for _, err := range []error{kernelErr, reducerErr} {
-			if c.wantErr == "" {
+			if supported {
 				assert.NoError(t, err)
 			} else {
 				assert.ErrorContains(t, err, c.wantErr)

@@ -40,6 +40,7 @@ func (op Op) Reducer(t Type) (*Reducer, error) {
 		return nil, err
 	}
 
+	// Every operator supports the accumulator types that it chooses, so variantsFor(acc) is not empty.
 	acc := op.Accumulator(t)
 	r := &Reducer{
 		op:     op,
