@@ -73,7 +73,16 @@ type boundCall struct {
 	dst, src uintptr // addresses of the buffers
 }
 
+// isSmall reports whether binding the buffers would be a measurable part of a call.
+func (b *boundCall) isSmall() bool {
+	job := &b.compiled.Job
+	return job.Eager != nil || max(job.SourceLen, job.ResultLen) <= pipeline.MaxEagerSize
+}
+
 // dispatch plans r, binds its buffers and runs it. The caller holds g.mu.
+//
+// Every function call is a measurable part of a small collective. That is why binding is written out
+// here, and why resolve and isSmall must stay small enough to be inlined.
 func (g *Group) dispatch(ctx context.Context, r *Request) error {
 	if err := g.health.Err(); err != nil {
 		return err
@@ -85,49 +94,65 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 		return r.persistent.checkOpen()
 	}
 
-	// A barrier is a persistent AllReduce, so it does not displace g.last.
-	if r.kind == barrierRequest {
-		if g.barrier == nil {
-			barrier, err := g.prepare(barrierAllReduce())
-			if err != nil {
-				return err
-			}
-			g.barrier = barrier
+	if r.kind == barrierRequest && g.barrier == nil {
+		if err := g.prepareBarrier(); err != nil {
+			return err
 		}
-		r = &g.barrier.request
+	}
+	request, bound := g.resolve(r)
+	if request.persistent == nil { // Prepare has compiled the others
+		if err := g.selectCall(bound, request); err != nil {
+			return err
+		}
 	}
 
-	bound := &g.last
-	if r.persistent != nil {
-		bound = &r.persistent.bound
-	} else if err := g.selectCall(bound, r); err != nil {
-		return err
-	}
-
-	// A binding that is still valid also means that these buffers have been checked.
+	// If the binding is still valid, these buffers have been checked and the job has the right events.
+	// Those of a persistent request never change. Any other request with events is bound for one run
+	// only (see selectCall and worthKeeping), and Release clears them.
 	job := &bound.compiled.Job
 	if !g.buffers.Valid(&bound.binding) {
-		dst, src, err := r.checkBuffers(&job.Layout)
+		dst, src, err := request.checkBuffers(&job.Layout)
 		if err != nil {
 			return err
 		}
 		if err := g.buffers.Bind(&bound.binding, job, dst, src); err != nil {
 			return err
 		}
-		job.WaitEvent = r.WaitEvent
-		job.DoneEvent = r.DoneEvent
+		job.WaitEvent = request.WaitEvent
+		job.DoneEvent = request.DoneEvent
 	}
 
-	err := g.runCollective(ctx, r, bound)
+	err := g.runCollective(ctx, request, bound)
 
-	// A binding keeps the caller's memory reachable. Unless the request is persistent, keep it only
-	// where binding again would be a measurable part of the next call.
-	small := job.Eager != nil || max(job.SourceLen, job.ResultLen) <= pipeline.MaxEagerSize
-	worthKeeping := r.persistent != nil || (small && !r.usesDevice())
+	// A binding keeps the caller's memory reachable, so keep it only where that pays off.
+	worthKeeping := request.persistent != nil || (bound.isSmall() && !request.usesDevice())
 	if bound.binding.Temporary() || !worthKeeping {
 		bound.binding.Release()
 	}
 	return err
+}
+
+// prepareBarrier sets g.barrier. As a persistent request, it does not displace g.last.
+func (g *Group) prepareBarrier() error {
+	barrier, err := g.prepare(barrierAllReduce())
+	if err != nil {
+		return err
+	}
+	g.barrier = barrier
+	return nil
+}
+
+// resolve returns the request that runs for r, which is r itself unless it is a barrier, and the place
+// where that request's compiled call and binding are kept.
+func (g *Group) resolve(r *Request) (*Request, *boundCall) {
+	switch {
+	case r.kind == barrierRequest:
+		return &g.barrier.request, &g.barrier.bound
+	case r.persistent != nil:
+		return r, &r.persistent.bound
+	default:
+		return r, &g.last
+	}
 }
 
 // selectCall sets b.compiled for r. It keeps the binding only if r repeats the last call on the same
