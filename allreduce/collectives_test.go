@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"reflect"
 	"slices"
 	"sync/atomic"
@@ -135,8 +136,13 @@ func TestMultipleHosts(t *testing.T) {
 		for _, algorithm := range []string{"auto", "hierarchical-ordered", "hierarchical"} {
 			t.Run(fmt.Sprintf("%v/%s", sizes, algorithm), func(t *testing.T) {
 				c := withAlgorithm(allreduce.Config{}, "allreduce:"+algorithm)
-				exact := algorithm != "hierarchical" // the only one that cannot reduce in rank order
-				if exact {
+				ranks := total(sizes)
+				lengths := largeSumLengths(ranks)
+
+				var tolerance []float32
+				if algorithm == "hierarchical" { // the only one that cannot reduce in rank order
+					tolerance = reorderingTolerance(ranks, slices.Max(lengths))
+				} else {
 					c = inRankOrder(c)
 				}
 
@@ -146,23 +152,41 @@ func TestMultipleHosts(t *testing.T) {
 					if err := checkBasicCollectives(ctx, g); err != nil {
 						return err
 					}
-					return checkLargeSums(ctx, g, exact)
+					return checkLargeSums(ctx, g, lengths, tolerance)
 				}))
 			})
 		}
 	}
 }
 
-// checkLargeSums runs AllReduce on ordinary and shared memory. If exact is set, the result must
-// match a serial loop.
-func checkLargeSums(ctx context.Context, g *allreduce.Group, exact bool) error {
-	sizes := []int{1, 1000, 300_000, 5_000_000}
-	slow := testenv.Race || g.Size() > 3
+// largeSumLengths returns the buffer lengths for checkLargeSums.
+func largeSumLengths(ranks int) []int {
+	slow := testenv.Race || ranks > 3
 	if testing.Short() && slow {
-		sizes = sizes[:3]
+		return []int{1, 1000, 300_000}
 	}
+	return []int{1, 1000, 300_000, 5_000_000}
+}
 
-	for _, n := range sizes {
+// reorderingTolerance returns by how much two sums of the ranks' noise may differ in each of the first n
+// elements, if they add in different orders. Each sum rounds ranks-1 times, by at most half an epsilon of
+// a partial sum, and no partial sum exceeds the sum of the magnitudes. The factor ranks instead of
+// ranks-1 leaves room for the errors of second order.
+func reorderingTolerance(ranks, n int) []float32 {
+	const epsilon = 0x1p-23 // the distance from 1 to the next float32
+	tolerance := make([]float32, n)
+	for rank := range ranks {
+		for i, v := range reducetest.Noise(rank, n) {
+			magnitude := float32(math.Abs(float64(v)))
+			tolerance[i] += float32(ranks) * epsilon * magnitude
+		}
+	}
+	return tolerance
+}
+
+// checkLargeSums sums noise of each length in ordinary and in shared memory; see compareSum for tolerance.
+func checkLargeSums(ctx context.Context, g *allreduce.Group, lengths []int, tolerance []float32) error {
+	for _, n := range lengths {
 		want := reducetest.SumOfNoise(g.Size(), n)
 		ordinary := make([]float32, n)
 		shared, err := allreduce.Alloc[float32](g, n)
@@ -175,13 +199,32 @@ func checkLargeSums(ctx context.Context, g *allreduce.Group, exact bool) error {
 			if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
 				return err
 			}
-			if exact && !reducetest.SameBits(x, want) {
-				return fmt.Errorf("%d elements: the sum differs from a serial loop", n)
+			if err := compareSum(x, want, tolerance); err != nil {
+				return fmt.Errorf("%d elements: %w", n, err)
 			}
 		}
 
 		if err := allreduce.Free(g, shared); err != nil {
 			return err
+		}
+	}
+	return nil
+}
+
+// compareSum compares got with want, the result of a serial loop. Element i may differ by tolerance[i].
+// If tolerance is nil, the bits must be the same.
+func compareSum(got, want, tolerance []float32) error {
+	if tolerance == nil {
+		if !reducetest.SameBits(got, want) {
+			return errors.New("the sum differs from a serial loop")
+		}
+		return nil
+	}
+
+	for i := range got {
+		within := math.Abs(float64(got[i]-want[i])) <= float64(tolerance[i]) // false for NaN
+		if !within {
+			return fmt.Errorf("element %d is %v, want %v ± %v", i, got[i], want[i], tolerance[i])
 		}
 	}
 	return nil
