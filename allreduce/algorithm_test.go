@@ -177,7 +177,7 @@ func reproduceSums(t *testing.T, run int, sizes []int, firstSums *sync.Map) rank
 	}
 }
 
-// TestRingRoundsHalfTypesOnce adds a 1 from each of four ranks to a value whose next representable
+// TestRingRoundsHalfTypesOnce sums, over five ranks, four ones and a value whose next representable
 // neighbor is 2 away. Rounding after each step would lose the ones that follow that value.
 func TestRingRoundsHalfTypesOnce(t *testing.T) {
 	leak.Check(t)

@@ -95,8 +95,8 @@ type Config struct {
 	// observe.Multi.
 	Observer Observer
 	// DumpDir is the directory to which each rank writes its [Group.FlightRecord] when the group is
-	// aborted, or "none". The default is RINGO_DUMP_DIR or, unless Store is set, ringo/dumps/JOB in
-	// [os.UserCacheDir], which keeps the last 20 jobs.
+	// aborted, or "none". The default is RINGO_DUMP_DIR or, unless Store is set or the world size is 1,
+	// ringo/dumps/JOB in [os.UserCacheDir], which keeps the last 20 jobs.
 	DumpDir string
 
 	// JoinTimeout limits Join, Split, Sub, Shrink, Grow and Agree. The default is RINGO_JOIN_TIMEOUT
@@ -543,7 +543,8 @@ func (c *Config) sharedSettings() string {
 	}, "\n")
 }
 
-// pipeline returns the part of c that is needed to run collectives.
+// pipeline returns the part of c that is needed to run collectives. The staging block depends on the
+// number of local ranks, which is not known yet, so package bootstrap replaces it.
 func (c *Config) pipeline() pipeline.Config {
 	return pipeline.Config{
 		Rank:              c.Rank,

@@ -133,7 +133,7 @@ func TestConsecutiveStragglers(t *testing.T) {
 
 	var leftFirst, leftSecond sync.WaitGroup
 	leftFirst.Add(3)
-	leftSecond.Add(2)
+	leftSecond.Add(2) // rank 1 never enters it
 	requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
 		if g.Rank() == 2 {
 			<-queried

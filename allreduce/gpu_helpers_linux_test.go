@@ -101,8 +101,11 @@ func holds(d *reducetest.Device, m mem.Memory, values []float32) bool {
 // assertReducedOnDevice checks whether any reduction has run on d.
 func assertReducedOnDevice(t *testing.T, d *reducetest.Device, want bool) {
 	t.Helper()
-	n := d.Reductions.Load()
-	assert.Equal(t, want, n > 0, "%d reductions ran on %v", n, d)
+	if want {
+		assert.Positive(t, d.Reductions.Load(), "reductions on %v", d)
+	} else {
+		assert.Zero(t, d.Reductions.Load(), "reductions on %v", d)
+	}
 }
 
 // sumRequest returns an in-place float32 AllReduce of x.
@@ -156,7 +159,7 @@ func (x deviceCase) compare(ctx context.Context, g *allreduce.Group, d *reducete
 		defer func() { err = errors.Join(err, d.Free(m)) }() // fails if a peer still has m imported
 		buffers = append(buffers, m)
 	}
-	src, dst := buffers[0], buffers[len(buffers)-1]
+	src, dst := buffers[0], buffers[len(buffers)-1] // the same buffer if in place
 
 	if x.registered {
 		for _, m := range []mem.Memory{src, dst} {
@@ -164,7 +167,7 @@ func (x deviceCase) compare(ctx context.Context, g *allreduce.Group, d *reducete
 			if err != nil {
 				return err
 			}
-			defer r.Close()
+			defer r.Close() // runs before Free, and makes the peers drop their imports
 		}
 	}
 	return x.repeatOnDevice(ctx, g, d, reference, dst, src)

@@ -261,7 +261,10 @@ func TestDeviceReturnsEarly(t *testing.T) {
 func TestSlowDevice(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
-	const ranks, n = 20, 20 * 4 << 10 // one window, with 76 sub-chunks from the ring neighbor
+	// A chunk has 16 KiB, or 4 sub-chunks. That makes one window, in which the ring neighbor sends
+	// (ranks-1) × 4 = 76 sub-chunks to be reduced.
+	const ranks, chunk = 20, 4 << 10
+	const n = ranks * chunk
 	d := newDevices(t, 1)[0]
 	d.DelayPolls = 200_000 // long enough for all of them to arrive
 
@@ -414,7 +417,11 @@ func checkGPUPath(t *testing.T, ranks int, path string, odd oddity, algorithm st
 		assertReducedOnDevice(t, d, direct || path == "staged")
 
 		copied := d.HostTransferBytes.Load()
-		assert.Equal(t, direct, copied == 0, "rank %d: %d bytes were copied between host and device", rank, copied)
+		if direct {
+			assert.Zero(t, copied, "rank %d: bytes copied between host and device", rank)
+		} else {
+			assert.NotZero(t, copied, "rank %d: bytes copied between host and device", rank)
+		}
 	}
 }
 

@@ -260,7 +260,7 @@ func (g *Group) Close() error {
 // ranks only if they may be waiting for one of these operations.
 func (g *Group) interruptForClose() {
 	cause := g.health.Blame(g.rank, ErrClosed)
-	running := cause.Op != ""
+	running := cause.Op != "" // Blame names the running collective or batch, if there is one
 	if running || g.queue.busy.Load() {
 		g.health.Publish(cause)
 	} else {

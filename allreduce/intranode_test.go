@@ -70,7 +70,7 @@ func checkAllToAllVSourceSizes(ctx context.Context, g *allreduce.Group) error {
 	sizes := []int{0, 3, 20_000, 400_000, 30_000, 100}
 	block := func(round, from, to int) []byte {
 		size := sizes[(round+from)%len(sizes)] + to
-		tag := byte(32*round + g.Size()*from + to)
+		tag := byte(32*round + g.Size()*from + to) // unique, because 5 ranks have fewer than 32 pairs
 		return bytes.Repeat([]byte{tag}, size)
 	}
 

@@ -99,7 +99,7 @@ func (g *Group) Alloc(n int) (*Buffer, error) {
 	}
 	defer g.mu.Unlock()
 
-	if err := g.health.Err(); err != nil {
+	if err := g.health.Err(); err != nil { // always the case if g.buffers is nil
 		return nil, err
 	}
 	if n == 0 {
@@ -158,7 +158,7 @@ func (g *Group) Register(m mem.Memory) (*Registration, error) {
 	}
 	defer g.mu.Unlock()
 
-	if err := g.health.Err(); err != nil {
+	if err := g.health.Err(); err != nil { // always the case if g.buffers is nil
 		return nil, err
 	}
 	entry, err := g.buffers.Register(m)
@@ -190,6 +190,7 @@ func (r *Registration) Close() error {
 	}
 	r.closed = true
 
+	// If the group is closed, it has already released both registrations, and these calls do nothing.
 	collectiveErr := r.g.buffers.Deregister(r.entry)
 	p2pErr := r.release()
 	return errors.Join(collectiveErr, p2pErr)

@@ -113,6 +113,7 @@ func TestSendAndRecv(t *testing.T) {
 		return g.Barrier(ctx)
 	}))
 
+	// A mismatch aborts its group, so it gets a new one.
 	errs := runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		if g.Rank() == 0 {
 			_ = allreduce.Send(ctx, g, make([]float32, 7), 1) // may complete before the mismatch is detected
@@ -419,7 +420,7 @@ func TestP2POnTwoTransports(t *testing.T) {
 
 			finished.Done()
 			finished.Wait()
-			if err != nil {
+			if err != nil { // of Start; an earlier return would have left the other ranks waiting
 				return err
 			}
 			if g.Rank() == 0 {

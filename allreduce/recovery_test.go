@@ -301,7 +301,7 @@ func checkLeave(t *testing.T, cfg allreduce.Config, storeLost bool, leaver int) 
 	exchange := func(rank int) error {
 		return c.groups[rank].Do(t.Context(), exchangeRequest([]int{0}, []int{1}, opposite(rank)))
 	}
-	c.requireOn(exchange, 1, 3)
+	c.requireOn(exchange, 1, 3) // they are opposite each other, and the leaver is 0 or 2
 
 	err := allreduce.Recv(t.Context(), c.groups[opposite(leaver)], []int{0}, leaver)
 	kind := allreduce.ErrPeerLeft

@@ -360,7 +360,8 @@ func TestOperatorCallsAnotherGroup(t *testing.T) {
 	}))
 }
 
-// runOrStart runs p with Run if i is even, and with Start and Wait otherwise.
+// runOrStart runs p with Run if i is even, and with Start and Wait otherwise. Callers add the rank to i,
+// so that the ranks use different ways in the same run.
 func runOrStart(ctx context.Context, p *allreduce.Persistent, i int) error {
 	if i%2 == 0 {
 		return p.Run(ctx)

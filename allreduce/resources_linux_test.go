@@ -130,7 +130,8 @@ func sumSomeTensors(ctx context.Context, g *allreduce.Group, tensors [][]float32
 // peer.
 func TestSplitDescriptorCount(t *testing.T) {
 	leak.Check(t)
-	const ranks, neighbors = 4, 3
+	const ranks = 4
+	const peers = ranks - 1
 	requireNoErrors(t, runGroup(t, ranks, using(tcpDriver()), func(ctx context.Context, g *allreduce.Group) error {
 		before, err := countDescriptors(ctx, g)
 		if err != nil {
@@ -148,7 +149,7 @@ func TestSplitDescriptorCount(t *testing.T) {
 		}
 
 		after, err := countDescriptors(ctx, g)
-		assert.LessOrEqual(t, after-before, 2*ranks*neighbors)
+		assert.LessOrEqual(t, after-before, 2*ranks*peers)
 		return err
 	}))
 }

@@ -154,7 +154,11 @@ func TestStats(t *testing.T) {
 		s := g.Stats()
 		for stage, want := range wantBytes {
 			assert.Equal(t, want, s.Bytes[stage], "bytes of %v", stage)
-			assert.Equal(t, want > 0, s.Time[stage] > 0, "whether %v took time", stage)
+			if want > 0 {
+				assert.Positive(t, s.Time[stage], "time of %v", stage)
+			} else {
+				assert.Zero(t, s.Time[stage], "time of %v", stage)
+			}
 			assert.LessOrEqual(t, s.Time[stage], s.Busy, "time of %v", stage)
 		}
 		assert.Positive(t, s.Overlap())

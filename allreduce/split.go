@@ -77,7 +77,8 @@ func (g *Group) split(ctx context.Context, caller string, color, key int) (*Grou
 		child, childErr = g.subgroup(ctx, name, ranksWithColor(all, color))
 	}
 
-	// No rank may return before all subgroups have formed, because it might take the store with it.
+	// No rank may return before all subgroups have formed, because it might take the store with it. A rank
+	// whose subgroup has failed enters the barrier too, since the others are waiting for it.
 	if err := g.Barrier(ctx); err != nil {
 		if child != nil {
 			_ = child.Close() // err is more informative

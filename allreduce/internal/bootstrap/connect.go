@@ -101,7 +101,7 @@ func (c *connector) openAll(ctx context.Context, peers []int) error {
 		return nil
 	case ctx.Err() == nil: // one of the errors may only be the result of the other
 		return context.Cause(opening)
-	case dialErr != nil:
+	case dialErr != nil: // ctx has ended; unlike its cause, these errors name the peer
 		return dialErr
 	default:
 		return acceptErr
@@ -175,6 +175,7 @@ func (c *connector) accept(ctx context.Context, peer int) error {
 		}
 	}
 
+	// err does not matter if the connections have arrived all the same.
 	if c.pending(peer) {
 		return fmt.Errorf("%w from rank %d: %w", errNoDial, peer, err)
 	}

@@ -26,7 +26,8 @@ func (m *Mesh) connect(ctx context.Context, verify bool) error {
 			return nil
 		}
 
-		// Without an alternative, the ranks have nothing to agree on: a failure aborts the group.
+		// Without an alternative, the ranks have nothing to agree on: a failure aborts the group. All
+		// ranks take the same branch, because peers is empty on all of them or on none.
 		hasFallback := m.hasFallback()
 		peers := m.initialPeers(hasFallback)
 		if len(peers) == 0 || !hasFallback {
@@ -163,14 +164,16 @@ func (m *Mesh) tryTransport(ctx context.Context, peers []int) (failure string, e
 		if err := m.postFallback(ctx, prefix, connectErr); err != nil {
 			return "", err
 		}
-		failure = <-firstFailure
-		if failure == "" {
+		failure = <-firstFailure // another rank's, if that posted its notice first
+		if failure == "" {       // ctx has ended or the store is lost
 			return "", connectErr
 		}
 	}
 
+	// A rank may have connected before another one failed, so every rank needs all outcomes.
 	failures, err := m.Generation.AllGather(ctx, failure)
-	return cmp.Or(failures...), err
+	firstNonEmpty := cmp.Or(failures...)
+	return firstNonEmpty, err
 }
 
 // trialLimit returns how long tryTransport may take to connect. That exceeds the peer timeout, so that

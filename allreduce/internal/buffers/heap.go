@@ -255,6 +255,7 @@ func (s *slab) reserve(n int) (off, dirty int, ok bool) {
 	}
 	s.buffers[off] = n
 
+	// This is not negative: a free extent starts at 0 or at the end of a buffer, so never beyond s.clean.
 	dirty = min(n, s.clean-off)
 	s.clean = max(s.clean, off+size)
 	return off, dirty, true

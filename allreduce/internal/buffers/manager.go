@@ -113,7 +113,9 @@ func (m *Manager) Alloc(n int) (mem.Memory, error) {
 		}
 		slabBytes += v.slab.memory.Len()
 	}
-	return m.allocInNewSlab(n, roundUp(max(n, minSlab, slabBytes/slabGrowth)))
+
+	preferred := roundUp(max(n, minSlab, slabBytes/slabGrowth))
+	return m.allocInNewSlab(n, preferred)
 }
 
 // allocInNewSlab returns n bytes from a new slab, which has the preferred size if possible.

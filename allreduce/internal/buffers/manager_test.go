@@ -107,10 +107,12 @@ func TestRegistrationReferenceCounts(t *testing.T) {
 	r := f.register(buf)
 	assert.Same(t, r, f.register(buf))
 	assert.Same(t, r, f.RegisterIfNeeded(buf))
+
+	// These take none: r already covers part, and empty memory needs no registration.
 	assert.Nil(t, f.RegisterIfNeeded(part))
 	assert.Nil(t, f.register(mem.Memory{}))
 
-	for range 3 {
+	for range 3 { // r stays in use until its last reference is dropped
 		assert.Equal(t, 1, f.net.regions)
 		assert.Equal(t, job.Buffer{Region: r.region, Off: 64, Registered: true}, f.bind(part).job.Source)
 		require.NoError(t, f.Deregister(r))

@@ -37,8 +37,9 @@ const (
 // inspect returns the reply to "ringo status".
 func (r *Recorder) inspect(ctx context.Context) []byte {
 	record := r.Record(max(inspectionEntries/r.group.Size, minEntries))
-	if w := record.Wait; w != nil && w.Peer != r.group.Rank && record.Blocked() > pingTimeout {
-		r.pingAwaited(ctx, w)
+	waitsForPeer := record.Wait != nil && record.Wait.Peer != r.group.Rank // its own rank stands for the GPU
+	if waitsForPeer && record.Blocked() > pingTimeout {
+		r.pingAwaited(ctx, record.Wait)
 	}
 
 	var b bytes.Buffer

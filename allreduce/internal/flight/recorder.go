@@ -245,14 +245,18 @@ const maxUntimed = 16
 // mergeUntimed returns the operations in timed up to collective last. It fills the gaps in the sequence
 // numbers of the latest maxUntimed collectives with those that were not timed.
 func (r *Recorder) mergeUntimed(timed []entry, last uint64) []observe.Operation {
+	next := uint64(1) // the first collective that may have to be filled in
+	if last > maxUntimed {
+		next = last - maxUntimed + 1
+	}
+
 	var operations []observe.Operation
-	next := last - min(last, maxUntimed) + 1 // the first collective that may have to be filled in
 	for _, e := range timed {
 		if e.IsP2P() {
 			operations = append(operations, e.Operation)
 			continue
 		}
-		if e.Seq > last {
+		if e.Seq > last { // completed after Record read the progress
 			continue
 		}
 

@@ -257,7 +257,9 @@ func (m *Monitor) Publish(e *errs.RankError) error {
 	return m.publish(e, membership.Reported)
 }
 
+// publish is Publish with the kind of abort that the store records.
 func (m *Monitor) publish(e *errs.RankError, kind membership.AbortKind) error {
+	// There is nothing to publish after an earlier error, which setError then returns, or without peers.
 	state := m.gen.State()
 	m.adopt(&state)
 	if m.stopped() || len(m.gen.Members) == 1 {
@@ -270,7 +272,7 @@ func (m *Monitor) publish(e *errs.RankError, kind membership.AbortKind) error {
 		Reporter: m.gen.Self,
 		Detail:   string(encodeCause(e)),
 	})
-	if state.StoreErr != nil {
+	if state.StoreErr != nil { // no answer is to be expected
 		return m.setError(e)
 	}
 

@@ -14,7 +14,7 @@ func (m *Monitor) Limit(timeout time.Duration) {
 
 // watch polls the running operation until the first error.
 func (m *Monitor) watch() {
-	m.watchdog.compareAfter = m.firstComparison()
+	m.watchdog.compareAfter = m.firstComparison() // needs no lock, because only this goroutine uses it
 	interval := m.pollInterval()
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()

@@ -199,7 +199,8 @@ func (c *Call) lengthError(l *schedule.Layout, buffer string, haveBytes, wantByt
 	return c.invalidf("%s has %d elements, want %d (%s)", buffer, haveBytes/l.Elem, wantBytes/l.Elem, reason)
 }
 
-// setUniformCount derives l.Count from the buffer that holds a single block, or from src.
+// setUniformCount derives l.Count from the buffer with the fewest blocks among those that this rank uses,
+// or from src if both have equally many. checkLengths then checks the other buffer against it.
 func (c *Call) setUniformCount(l *schedule.Layout) error {
 	l.Count = 1 // any positive count shows which buffer has fewer blocks
 	useDst := !l.HasSource(l.Rank)

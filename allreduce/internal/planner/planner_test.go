@@ -246,13 +246,15 @@ func checkAgreement(t *testing.T, planners []*Planner, callOf func(rank int) Cal
 	t.Helper()
 	name := fmt.Sprintf("%+v", callOf(0))
 	first := mustLookup(t, planners[0], callOf(0))
+	firstIsEager := first.Job.Eager != nil
 
 	combined := first.Job.Program.Schedule.Plan()
 	for rank, p := range planners {
 		compiled := mustLookup(t, p, callOf(rank))
+		isEager := compiled.Job.Eager != nil
 		require.Equal(t, first.Choice, compiled.Choice, name)
 		require.Equal(t, first.Fingerprint, compiled.Fingerprint, name)
-		require.Equal(t, first.Job.Eager == nil, compiled.Job.Eager == nil, name)
+		require.Equal(t, firstIsEager, isEager, name)
 		combined.Steps[rank] = compiled.Job.Program.Schedule.Steps(rank)
 	}
 

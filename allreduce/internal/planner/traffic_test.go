@@ -42,7 +42,8 @@ func placed(hostOf, rackOf []int) Config {
 
 // traffic returns the most bytes that the compiled programs of all ranks send out of one domain, and
 // into one. A domain is a NIC, a host or a rack, and domainOf holds that of each rank. Above 128 ranks,
-// traffic counts only every ninth sender, which must then have a domain of its own.
+// traffic counts only every ninth sender, which must then have a domain of its own. With 8 ranks per
+// host, that sample includes every local rank.
 func traffic(t *testing.T, compiled *CompiledCall, domainOf []int) (sent, received int) {
 	j := &compiled.Job
 	out := make([]int, len(domainOf))
