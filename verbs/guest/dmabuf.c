@@ -9,23 +9,35 @@
 
 #include "../internal/ibv/abi.h"
 
-static void *library;
-static void *(*find)(void *, const char *, const char *);
+enum { PAGE_BYTES = 4096 };
 
-static struct mr *register_file(struct pd *d, uint64_t off, size_t n, uint64_t addr, int fd, int access) {
-	struct mr *(*reg_mr_iova)(struct pd *, void *, size_t, uint64_t, int) = find(library, "ibv_reg_mr_iova", "IBVERBS_1.7");
-	off += lseek(fd, 0, SEEK_CUR);
-	size_t before = off % 4096;
-	char *p = mmap(NULL, before + n, PROT_READ | PROT_WRITE, MAP_SHARED, fd, off - before);
-	if (!reg_mr_iova || p == MAP_FAILED) return NULL;
-	struct mr *r = reg_mr_iova(d, p + before, n, addr, access);
-	munmap(p, before + n); // the MR keeps the pages pinned
-	return r;
+typedef struct mr *reg_mr_iova_fn(struct pd *, void *start, size_t length, uint64_t iova, int access);
+
+static void *libibverbs;
+static void *(*real_dlvsym)(void *library, const char *name, const char *version);
+
+static struct mr *fake_reg_dmabuf_mr(struct pd *pd, uint64_t offset, size_t length, uint64_t iova, int fd, int access) {
+	reg_mr_iova_fn *reg_mr_iova = real_dlvsym(libibverbs, "ibv_reg_mr_iova", "IBVERBS_1.7");
+	if (!reg_mr_iova) return NULL;
+
+	// A mapping must start at a page boundary of the file.
+	uint64_t file_offset = offset + lseek(fd, 0, SEEK_CUR);
+	size_t padding = file_offset % PAGE_BYTES;
+	char *mapping = mmap(NULL, padding + length, PROT_READ | PROT_WRITE, MAP_SHARED, fd, file_offset - padding);
+	if (mapping == MAP_FAILED) return NULL;
+
+	struct mr *mr = reg_mr_iova(pd, mapping + padding, length, iova, access);
+	munmap(mapping, padding + length); // the MR keeps the pages pinned
+	return mr;
 }
 
-void *dlvsym(void *h, const char *name, const char *version) {
-	if (!find) find = dlsym(RTLD_NEXT, "dlvsym");
-	if (strcmp(name, "ibv_reg_dmabuf_mr") != 0) return find(h, name, version);
-	library = h;
-	return register_file;
+// The transport finds every function with dlvsym, so that is the one to replace.
+void *dlvsym(void *library, const char *name, const char *version) {
+	if (!real_dlvsym) real_dlvsym = dlsym(RTLD_NEXT, "dlvsym");
+
+	if (strcmp(name, "ibv_reg_dmabuf_mr") == 0) {
+		libibverbs = library;
+		return fake_reg_dmabuf_mr;
+	}
+	return real_dlvsym(library, name, version);
 }

@@ -10,39 +10,47 @@
 
 #include "../internal/ibv/abi.h"
 
-static int calls;
-static int (*modify_qp)(struct qp *, struct qp_attr *, int);
-static struct mr *(*reg_mr)(struct pd *, void *, size_t, uint64_t, unsigned);
+static int log_fd;
+static int (*real_modify_qp)(struct qp *, struct qp_attr *, int mask);
+static struct mr *(*real_reg_mr)(struct pd *, void *start, size_t length, uint64_t iova, unsigned access);
 
-static int record_modify_qp(struct qp *q, struct qp_attr *a, int mask) {
-	static int attempts;
-	if (mask & QP_PKEY_INDEX) {
-		dprintf(calls, "pkey=%d\n", a->pkey);
-		a->pkey = 0; // the only one that Soft-RoCE has
+static int record_modify_qp(struct qp *qp, struct qp_attr *attr, int mask) {
+	if (mask & QP_PKEY_INDEX) { // the transition to INIT
+		dprintf(log_fd, "pkey=%d\n", attr->pkey);
+		attr->pkey = 0; // the only one that Soft-RoCE has
 	}
-	if (mask & QP_AV) {
-		if (attempts++ == 0) return ETIMEDOUT;
-		dprintf(calls, "gid=%d sl=%d tc=%d\n", a->ah_attr.gid_index, a->ah_attr.sl, a->ah_attr.traffic_class);
+
+	if (mask & QP_AV) { // the transition to RTR
+		static int attempts;
+		attempts++;
+		if (attempts == 1) return ETIMEDOUT;
+
+		struct ah_attr *address = &attr->ah_attr;
+		dprintf(log_fd, "gid=%d sl=%d tc=%d\n", address->gid_index, address->sl, address->traffic_class);
 	}
-	return modify_qp(q, a, mask);
+
+	return real_modify_qp(qp, attr, mask);
 }
 
-static struct mr *record_reg_mr(struct pd *d, void *p, size_t n, uint64_t address, unsigned access) {
-	dprintf(calls, "%s\n", access & ACCESS_RELAXED_ORDERING ? "relaxed" : "strict");
-	return reg_mr(d, p, n, address, access);
+static struct mr *record_reg_mr(struct pd *pd, void *start, size_t length, uint64_t iova, unsigned access) {
+	dprintf(log_fd, "%s\n", access & ACCESS_RELAXED_ORDERING ? "relaxed" : "strict");
+	return real_reg_mr(pd, start, length, iova, access);
 }
 
-void *dlvsym(void *h, const char *name, const char *version) {
-	void *(*find)(void *, const char *, const char *) = dlsym(RTLD_NEXT, "dlvsym");
-	void *f = find(h, name, version);
-	if (!calls) calls = open("/tmp/calls", O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0666);
-	if (f && strcmp(name, "ibv_modify_qp") == 0) {
-		modify_qp = f;
+// The transport finds every function with dlvsym, so that is the one to replace.
+void *dlvsym(void *library, const char *name, const char *version) {
+	void *(*real_dlvsym)(void *, const char *, const char *) = dlsym(RTLD_NEXT, "dlvsym");
+	void *symbol = real_dlvsym(library, name, version);
+	if (!log_fd) log_fd = open("/tmp/calls", O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0666);
+	if (!symbol) return NULL;
+
+	if (strcmp(name, "ibv_modify_qp") == 0) {
+		real_modify_qp = symbol;
 		return record_modify_qp;
 	}
-	if (f && strcmp(name, "ibv_reg_mr_iova2") == 0) {
-		reg_mr = f;
+	if (strcmp(name, "ibv_reg_mr_iova2") == 0) {
+		real_reg_mr = symbol;
 		return record_reg_mr;
 	}
-	return f;
+	return symbol;
 }

@@ -93,7 +93,7 @@ struct qp_init_attr {
 	int32_t sq_sig_all;
 };
 
-struct ah_attr {
+struct ah_attr { // the address of the peer
 	union gid gid;
 	uint32_t flow;
 	uint8_t gid_index, hop_limit, traffic_class;
@@ -111,7 +111,7 @@ struct qp_attr {
 	uint32_t rate;
 };
 
-struct sge {
+struct sge { // a scatter/gather element
 	uint64_t addr;
 	uint32_t length, lkey;
 };
@@ -134,7 +134,7 @@ struct send_wr {
 	uint8_t rest[96]; // fields of unused operations
 };
 
-struct wc {
+struct wc { // a work completion
 	uint64_t id;
 	uint32_t status, opcode, vendor, bytes, immediate, qp, source;
 	uint32_t flags;
@@ -150,16 +150,50 @@ struct async_event {
 	uint32_t type;
 };
 
-enum { // named as in libibverbs, without the IBV_ prefix
-	WR_SEND = 2, WR_RDMA_WRITE = 0,
-	SEND_SIGNALED = 1 << 1, SEND_INLINE = 1 << 3,
-	ACCESS_LOCAL_WRITE = 1, ACCESS_REMOTE_WRITE = 1 << 1, ACCESS_RELAXED_ORDERING = 1 << 20,
+// The constants are named as in libibverbs, without the IBV_ prefix.
+
+enum { // send_wr.opcode
+	WR_RDMA_WRITE = 0,
+	WR_SEND = 2,
+};
+
+enum { // send_wr.flags
+	SEND_SIGNALED = 1 << 1,
+	SEND_INLINE = 1 << 3,
+};
+
+enum { // access flags of an MR or a QP
+	ACCESS_LOCAL_WRITE = 1 << 0,
+	ACCESS_REMOTE_WRITE = 1 << 1,
+	ACCESS_RELAXED_ORDERING = 1 << 20,
+};
+
+enum { // qp_init_attr.type
 	QPT_RC = 2,
-	QPS_INIT = 1, QPS_RTR = 2, QPS_RTS = 3, QPS_ERR = 6,
-	QP_STATE = 1 << 0, QP_ACCESS_FLAGS = 1 << 3, QP_PKEY_INDEX = 1 << 4, QP_PORT = 1 << 5,
-	QP_AV = 1 << 7, QP_PATH_MTU = 1 << 8, QP_TIMEOUT = 1 << 9, QP_RETRY_CNT = 1 << 10,
-	QP_RNR_RETRY = 1 << 11, QP_RQ_PSN = 1 << 12, QP_MAX_QP_RD_ATOMIC = 1 << 13,
-	QP_MIN_RNR_TIMER = 1 << 15, QP_SQ_PSN = 1 << 16, QP_MAX_DEST_RD_ATOMIC = 1 << 17,
+};
+
+enum { // qp_attr.state
+	QPS_INIT = 1,
+	QPS_RTR = 2,
+	QPS_RTS = 3,
+	QPS_ERR = 6,
+};
+
+enum { // the mask of ibv_modify_qp, which selects fields of qp_attr
+	QP_STATE = 1 << 0,
+	QP_ACCESS_FLAGS = 1 << 3,
+	QP_PKEY_INDEX = 1 << 4,
+	QP_PORT = 1 << 5,
+	QP_AV = 1 << 7,
+	QP_PATH_MTU = 1 << 8,
+	QP_TIMEOUT = 1 << 9,
+	QP_RETRY_CNT = 1 << 10,
+	QP_RNR_RETRY = 1 << 11,
+	QP_RQ_PSN = 1 << 12,
+	QP_MAX_QP_RD_ATOMIC = 1 << 13,
+	QP_MIN_RNR_TIMER = 1 << 15,
+	QP_SQ_PSN = 1 << 16,
+	QP_MAX_DEST_RD_ATOMIC = 1 << 17,
 	QP_DEST_QPN = 1 << 20,
 };
 

@@ -16,14 +16,20 @@ func TestABI(t *testing.T) {
 	if err != nil {
 		t.Skip("no C compiler")
 	}
-	if out, err := exec.Command(cc, "-std=gnu11", "-fsyntax-only", "testdata/abi.c").CombinedOutput(); err != nil {
+
+	// The file consists of static assertions, so compiling it is the test.
+	out, err := exec.Command(cc, "-std=gnu11", "-fsyntax-only", "testdata/abi.c").CombinedOutput()
+	if err != nil {
 		t.Errorf("abi.h does not match the installed libibverbs: %v\n%s", err, out)
 	}
 }
 
 // TestLayout checks that WR and WC have the sizes of their C counterparts in shim.h.
 func TestLayout(t *testing.T) {
-	if w, d := unsafe.Sizeof(WR{}), unsafe.Sizeof(WC{}); w != 40 || d != 24 {
-		t.Errorf("WR has %d bytes and WC %d, want 40 and 24", w, d)
+	if size := unsafe.Sizeof(WR{}); size != 40 {
+		t.Errorf("WR has %d bytes, want 40", size)
+	}
+	if size := unsafe.Sizeof(WC{}); size != 24 {
+		t.Errorf("WC has %d bytes, want 24", size)
 	}
 }
