@@ -3,4 +3,6 @@
 package verbs
 
 // allowedCPUs returns a function that allows every CPU.
-func allowedCPUs() func(cpu int) bool { return func(int) bool { return true } }
+func allowedCPUs() func(cpu int) bool {
+	return func(int) bool { return true }
+}

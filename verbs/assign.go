@@ -22,42 +22,75 @@ func (t *Topology) Rails() ([]Port, error) {
 	if len(t.Ports) == 0 {
 		return nil, errNoDevice
 	}
-	rails := slices.DeleteFunc(slices.Clone(t.Ports), func(p Port) bool { return p.Unusable != "" || p.Excluded })
+
+	rails := filterPorts(t.Ports, func(p Port) bool { return p.Unusable == "" && !p.Excluded })
 	if len(rails) == 0 {
 		return nil, fmt.Errorf("no usable RDMA port: %s", formatPorts(t.Ports))
 	}
-	if !rails[0].Requested {
-		rails = fastestFabric(rails)
+	if !rails[0].Requested { // if one remaining port is requested, all are
+		rails = fastestFabric(rails).ports
 	}
+
 	slices.SortFunc(rails, func(a, b Port) int {
-		return cmp.Or(compareNatural(a.Network, b.Network), compareNatural(a.String(), b.String()))
+		return cmp.Or(
+			compareNatural(a.Network, b.Network),
+			compareNatural(a.String(), b.String()),
+		)
 	})
 	return rails[:min(len(rails), maxRails)], nil
 }
 
-func fastestFabric(ports []Port) []Port {
-	fabric := func(p Port) []Port {
-		return slices.DeleteFunc(slices.Clone(ports), func(q Port) bool { return q.Ethernet != p.Ethernet || q.Rate != p.Rate })
-	}
-	total := func(p Port) float64 { return p.Rate * float64(len(fabric(p))) }
-	return fabric(slices.MaxFunc(ports, func(a, b Port) int {
-		return cmp.Or(cmp.Compare(total(a), total(b)), cmp.Compare(a.Rate, b.Rate), oneIf(b.Ethernet)-oneIf(a.Ethernet))
-	}))
+// A fabric is the ports of a host that have the same link layer and rate.
+type fabric struct {
+	ethernet bool
+	rate     float64 // of one port
+	ports    []Port
 }
 
-func oneIf(b bool) int {
-	if b {
-		return 1
+// fastestFabric returns the best of the fabrics that ports belong to. There must be at least one.
+func fastestFabric(ports []Port) fabric {
+	fastest := fabricOf(ports[0], ports)
+	for _, p := range ports[1:] {
+		if f := fabricOf(p, ports); f.betterThan(fastest) {
+			fastest = f
+		}
 	}
-	return 0
+	return fastest
+}
+
+// fabricOf returns the fabric of p, with its members among ports.
+func fabricOf(p Port, ports []Port) fabric {
+	members := filterPorts(ports, func(q Port) bool { return q.Ethernet == p.Ethernet && q.Rate == p.Rate })
+	return fabric{ethernet: p.Ethernet, rate: p.Rate, ports: members}
+}
+
+func (f fabric) totalRate() float64 {
+	return f.rate * float64(len(f.ports))
+}
+
+// betterThan prefers the higher total rate, then the faster ports, and then InfiniBand.
+func (f fabric) betterThan(other fabric) bool {
+	if f.totalRate() != other.totalRate() {
+		return f.totalRate() > other.totalRate()
+	}
+	if f.rate != other.rate {
+		return f.rate > other.rate
+	}
+	return !f.ethernet && other.ethernet
 }
 
 var digits = regexp.MustCompile(`[0-9]+`)
 
 // compareNatural orders embedded numbers by value, so that mlx5_2 precedes mlx5_10.
 func compareNatural(a, b string) int {
-	pad := func(number string) string { return fmt.Sprintf("%08s", number) }
-	return cmp.Compare(digits.ReplaceAllStringFunc(a, pad), digits.ReplaceAllStringFunc(b, pad))
+	return cmp.Compare(padNumbers(a), padNumbers(b))
+}
+
+// padNumbers adds leading zeros to the numbers in s, so that they have equal widths.
+func padNumbers(s string) string {
+	return digits.ReplaceAllStringFunc(s, func(number string) string {
+		return fmt.Sprintf("%08s", number)
+	})
 }
 
 // An Assignment is the port of one rank.
@@ -70,6 +103,9 @@ type Assignment struct {
 	order []int // indices of all rails by preference, starting with Port's
 	lanes int   // number of leading entries of order over which the connections to one peer are spread
 }
+
+// ownRail returns the index of a.Port among the host's rails.
+func (a Assignment) ownRail() int { return a.order[0] }
 
 // Assign returns the port of each rank of a host. Its error is that of [Topology.Rails].
 //
@@ -84,92 +120,154 @@ func (t *Topology) Assign(ranks []transport.Affinity) ([]Assignment, error) {
 	return t.assign(rails, ranks), nil
 }
 
+// assign divides rails among ranks. It rates every rail for every rank, and then balances the load.
 func (t *Topology) assign(rails []Port, ranks []transport.Affinity) []Assignment {
-	// Give every GPU a default rail first. Jobs and containers that share a host then spread over the
-	// NICs without knowing of each other.
-	gpuCosts := make([][]railCost, len(t.GPUs))
-	for i, gpu := range t.GPUs {
-		gpuCosts[i] = t.costs(rails, gpu, []int{gpu.NUMA})
-	}
-	for i, rail := range balance(gpuCosts) {
-		gpuCosts[i][rail].detail = 0
+	gpuCosts := t.gpuCosts(rails)
+	assignments := make([]Assignment, len(ranks))
+	costs := make([][]railCost, len(ranks))
+	for i, rank := range ranks {
+		if gpu := t.gpuOf(ranks, i); gpu >= 0 {
+			assignments[i].GPU = t.GPUs[gpu].Address
+			costs[i] = gpuCosts[gpu]
+		} else {
+			costs[i] = t.costs(rails, PCIDevice{}, rank.NUMA)
+		}
 	}
 
-	result, costs := make([]Assignment, len(ranks)), make([][]railCost, len(ranks))
-	for i := range ranks {
-		if gpu := t.gpuOf(ranks, i); gpu >= 0 {
-			result[i].GPU, costs[i] = t.GPUs[gpu].Address, gpuCosts[gpu]
-		} else {
-			costs[i] = t.costs(rails, PCIDevice{}, ranks[i].NUMA)
-		}
-	}
 	for i, own := range balance(costs) {
-		a, cost := &result[i], costs[i]
-		a.Port, a.Distance = rails[own], t.Distance(a.GPU, rails[own])
-		for j := range rails {
-			a.order = append(a.order, (own+j)%len(rails))
-			a.lanes += oneIf(a.GPU == "" || cost[j].tier == cost[own].tier)
+		a := &assignments[i]
+		a.Port = rails[own]
+		a.Distance = t.Distance(a.GPU, a.Port)
+		a.order = preferenceOrder(costs[i], own)
+
+		// Further connections may use any rail, unless that would take them farther from a GPU.
+		a.lanes = len(rails)
+		if a.GPU != "" {
+			a.lanes = len(nearestRails(costs[i]))
 		}
-		slices.SortStableFunc(a.order, func(x, y int) int { return cost[x].tier - cost[y].tier })
 	}
-	return result
+	return assignments
 }
 
-// gpuOf returns the index in t.GPUs of the GPU of ranks[i], or -1.
-func (t *Topology) gpuOf(ranks []transport.Affinity, i int) int {
-	if ranks[i].GPU != "" || len(t.GPUs) == 0 {
-		return t.gpuIndex(ranks[i].GPU)
+// gpuCosts returns the cost of each rail for each GPU of the host.
+func (t *Topology) gpuCosts(rails []Port) [][]railCost {
+	costs := make([][]railCost, len(t.GPUs))
+	for i, gpu := range t.GPUs {
+		costs[i] = t.costs(rails, gpu, []int{gpu.NUMA})
 	}
-	if len(ranks) < len(t.GPUs) && t.numaDistance(ranks[i].NUMA, t.GPUs[i].NUMA) >= remoteDistance {
+
+	// Give every GPU a default rail, which wins all ties, whether or not this job uses the GPU. Jobs and
+	// containers that share a host then spread over the NICs without knowing of each other.
+	for i, defaultRail := range balance(costs) {
+		costs[i][defaultRail].detail = 0
+	}
+	return costs
+}
+
+// gpuOf returns the index in t.GPUs of the GPU that ranks[i] uses or is assumed to use, or -1.
+func (t *Topology) gpuOf(ranks []transport.Affinity, i int) int {
+	rank := ranks[i]
+	if rank.GPU != "" {
+		return t.gpuIndex(rank.GPU)
+	}
+	if len(t.GPUs) == 0 {
+		return -1
+	}
+
+	// A job with only part of the host may have any of its GPUs, but hardly one on another socket.
+	partOfHost := len(ranks) < len(t.GPUs)
+	if partOfHost && t.numaDistance(rank.NUMA, t.GPUs[i].NUMA) >= remoteDistance {
 		return -1
 	}
 	return i % len(t.GPUs)
 }
 
-// A railCost rates a rail for one rank or GPU. A lower tier is worth sharing a NIC for, whereas detail
-// only breaks ties between equally used NICs.
-type railCost struct{ tier, detail int }
+// A railCost rates a rail for one rank or GPU. Lower is better.
+type railCost struct {
+	tier   int // a lower tier is worth sharing a NIC for
+	detail int // only breaks ties between equally used NICs
+}
 
+// The tiers name what a NIC has in common with the rank.
 const (
-	tierSwitch = iota
+	tierSwitch = iota // a PCI switch, with the rank's GPU
 	tierSocket
 	tierHost
 )
 
+// costs rates each rail for a rank on the given NUMA nodes. gpu is zero if the rank has none.
 func (t *Topology) costs(rails []Port, gpu PCIDevice, nodes []int) []railCost {
 	costs := make([]railCost, len(rails))
 	for i, p := range rails {
-		pci, numa := gpu.distance(p.PCI), t.numaDistance(nodes, p.PCI.NUMA)
-		costs[i] = railCost{tierHost, int(pci) + numa}
+		pci := gpu.distance(p.PCI)
+		numa := t.numaDistance(nodes, p.PCI.NUMA)
+
+		tier := tierHost
 		if pci == DistancePIX || pci == DistancePXB {
-			costs[i].tier = tierSwitch
+			tier = tierSwitch
 		} else if numa < remoteDistance {
-			costs[i].tier = tierSocket
+			tier = tierSocket
 		}
+		costs[i] = railCost{tier: tier, detail: int(pci) + numa}
 	}
 	return costs
 }
 
-// balance returns a rail for each row of costs. Rows with fewer rails in their best tier choose first,
-// so that those with alternatives do not take them.
-func balance(costs [][]railCost) []int {
-	nearest, rows := make([][]int, len(costs)), make([]int, len(costs))
-	for row, cost := range costs {
-		best := slices.MinFunc(cost, func(a, b railCost) int { return a.tier - b.tier })
-		for rail, c := range cost {
-			if c.tier == best.tier {
-				nearest[row] = append(nearest[row], rail)
-			}
-		}
-		rows[row] = row
+// nearestRails returns the indices of the rails in the lowest tier.
+func nearestRails(costs []railCost) []int {
+	lowest := tierHost
+	for _, cost := range costs {
+		lowest = min(lowest, cost.tier)
 	}
-	slices.SortStableFunc(rows, func(a, b int) int { return len(nearest[a]) - len(nearest[b]) })
-	chosen, load := make([]int, len(costs)), map[int]int{}
-	for _, row := range rows {
-		chosen[row] = slices.MinFunc(nearest[row], func(a, b int) int {
-			return cmp.Or(load[a]-load[b], costs[row][a].detail-costs[row][b].detail)
+
+	var nearest []int
+	for rail, cost := range costs {
+		if cost.tier == lowest {
+			nearest = append(nearest, rail)
+		}
+	}
+	return nearest
+}
+
+// preferenceOrder returns the indices of all rails by tier. Within a tier, they count up from own and
+// wrap around, so that ranks with different rails also differ in their second choice.
+func preferenceOrder(costs []railCost, own int) []int {
+	order := make([]int, len(costs))
+	for i := range order {
+		order[i] = (own + i) % len(costs)
+	}
+	slices.SortStableFunc(order, func(a, b int) int {
+		return cmp.Compare(costs[a].tier, costs[b].tier)
+	})
+	return order
+}
+
+// balance chooses a rail for each user, which is a rank or a GPU: the least used of its nearest rails.
+// costs is indexed by user and then by rail.
+func balance(costs [][]railCost) []int {
+	users := make([]int, len(costs))
+	candidates := make([][]int, len(costs))
+	for user := range costs {
+		users[user] = user
+		candidates[user] = nearestRails(costs[user])
+	}
+
+	// Users with fewer candidates choose first, so that those with alternatives do not take their rails.
+	slices.SortStableFunc(users, func(a, b int) int {
+		return cmp.Compare(len(candidates[a]), len(candidates[b]))
+	})
+
+	chosen := make([]int, len(costs))
+	load := map[int]int{} // number of users by rail
+	for _, user := range users {
+		rail := slices.MinFunc(candidates[user], func(a, b int) int {
+			return cmp.Or(
+				cmp.Compare(load[a], load[b]),
+				cmp.Compare(costs[user][a].detail, costs[user][b].detail),
+			)
 		})
-		load[chosen[row]]++
+		chosen[user] = rail
+		load[rail]++
 	}
 	return chosen
 }

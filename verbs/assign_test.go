@@ -3,11 +3,11 @@ package verbs
 import (
 	"embed"
 	"encoding/json"
-	"fmt"
 	"os"
 	"slices"
 	"strings"
 	"testing"
+	"unicode"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -20,92 +20,119 @@ import (
 //go:embed testdata/*.json testdata/*.xml
 var fixtures embed.FS
 
-// fixture loads a topology. The files are written by hand and have 8 GPUs and 8 NICs of 400 Gbit/s.
-func fixture(t *testing.T, name string) (topology *Topology) {
+// fixture loads a topology. The files are written by hand and have 8 GPUs and 8 NICs of 400 Gbit/s. The
+// first four of each are on NUMA node 0, and the others on node 1.
+func fixture(t *testing.T, name string) *Topology {
 	data, err := fixtures.ReadFile("testdata/" + name + ".json")
 	require.NoError(t, err)
+
+	var topology Topology
 	require.NoError(t, json.Unmarshal(data, &topology))
-	return topology
+	return &topology
 }
 
-// assigned returns the number in the device name of each rank's NIC.
-func assigned(t *testing.T, topology *Topology, ranks ...transport.Affinity) (numbers string) {
-	all, err := topology.Assign(ranks)
+// assigned returns one digit per rank: the number in the device name of its NIC. For example, "45"
+// means that rank 0 gets mlx5_4 and rank 1 gets mlx5_5.
+func assigned(t *testing.T, topology *Topology, ranks []transport.Affinity) string {
+	assignments, err := topology.Assign(ranks)
 	require.NoError(t, err)
-	for _, a := range all {
+
+	numbers := ""
+	for _, a := range assignments {
 		numbers += strings.TrimPrefix(a.Port.Device, "mlx5_")
 	}
 	return numbers
 }
 
+// unbound returns n ranks that name neither a GPU nor a NUMA node.
 func unbound(n int) []transport.Affinity { return make([]transport.Affinity, n) }
 
-func bound(nodes ...int) (ranks []transport.Affinity) {
+// bound returns one rank on each of the given NUMA nodes.
+func bound(nodes ...int) []transport.Affinity {
+	var ranks []transport.Affinity
 	for _, node := range nodes {
 		ranks = append(ranks, transport.Affinity{NUMA: []int{node}})
 	}
 	return ranks
 }
 
+// However the ranks are started, each GPU gets the same NIC, and no fast NIC stays idle.
 func TestFixturesUseEightFastNICs(t *testing.T) {
-	for name, want := range map[string]string{
-		"switch-per-gpu": "01234567", "slow-first-nic": "12345678", "shared-switches": "01234567",
-		"flat-vm": "01234567", "subnet-per-rail": "01234567",
-	} {
+	nicOfEachGPU := map[string]string{
+		"switch-per-gpu":  "01234567",
+		"slow-first-nic":  "12345678",
+		"shared-switches": "01234567",
+		"flat-vm":         "01234567",
+		"subnet-per-rail": "01234567",
+	}
+	for name, want := range nicOfEachGPU {
 		t.Run(name, func(t *testing.T) {
 			host := fixture(t, name)
-			assert.Equal(t, want, assigned(t, host, unbound(8)...), "GPUs not named")
-			assert.Equal(t, want, assigned(t, host, bound(0, 1, 0, 1, 0, 1, 0, 1)...), "bound to alternating sockets")
-			assert.Equal(t, want+want, assigned(t, host, unbound(16)...), "two ranks per GPU")
-			var ranks []transport.Affinity
-			for i, gpu := range host.GPUs {
-				ranks = append(ranks, transport.Affinity{GPU: gpu.Address})
-				assert.Equal(t, want[i:i+1], assigned(t, host, ranks[i]), "one container per GPU")
+			assert.Equal(t, want, assigned(t, host, unbound(8)), "GPUs not named")
+			assert.Equal(t, want, assigned(t, host, bound(0, 1, 0, 1, 0, 1, 0, 1)), "bound to alternating sockets")
+			assert.Equal(t, want+want, assigned(t, host, unbound(16)), "two ranks per GPU")
+
+			var named []transport.Affinity
+			for _, gpu := range host.GPUs {
+				named = append(named, transport.Affinity{GPU: gpu.Address})
 			}
-			assert.Equal(t, want[3:]+want[:3], assigned(t, host, slices.Concat(ranks[3:], ranks[:3])...), "GPUs rotated")
+			for i := range named {
+				assert.Equal(t, want[i:i+1], assigned(t, host, named[i:i+1]), "one container per GPU")
+			}
+			rotated := slices.Concat(named[3:], named[:3])
+			assert.Equal(t, want[3:]+want[:3], assigned(t, host, rotated), "GPUs rotated")
+
 			host.GPUs = nil
-			assert.Equal(t, want, assigned(t, host, unbound(8)...), "no GPUs")
+			assert.Equal(t, want, assigned(t, host, unbound(8)), "no GPUs")
 		})
 	}
 }
 
 func TestAssignByNUMANode(t *testing.T) {
+	// GPUs 0 and 1 are on the other socket, so the ranks are not assumed to use them.
 	host := fixture(t, "switch-per-gpu")
-	assert.Equal(t, "45", assigned(t, host, bound(1, 1)...), "part of a host")
+	assert.Equal(t, "45", assigned(t, host, bound(1, 1)), "part of a host")
+
 	host.GPUs = nil
-	assert.Equal(t, "04152637", assigned(t, host, bound(0, 1, 0, 1, 0, 1, 0, 1)...))
-	assert.Equal(t, "45674", assigned(t, host, bound(1, 1, 1, 1, 1)...))
-	assert.Equal(t, "40123", assigned(t, host, append(unbound(1), bound(0, 0, 0, 0)...)...))
+	assert.Equal(t, "04152637", assigned(t, host, bound(0, 1, 0, 1, 0, 1, 0, 1)), "alternating sockets")
+	assert.Equal(t, "45674", assigned(t, host, bound(1, 1, 1, 1, 1)), "sharing a NIC is better than crossing sockets")
+	mixed := slices.Concat(unbound(1), bound(0, 0, 0, 0))
+	assert.Equal(t, "40123", assigned(t, host, mixed), "bound ranks choose first")
+
 	host.NUMADistances = [][]int{{10, 12}, {12, 10}}
-	assert.Equal(t, "45670", assigned(t, host, bound(1, 1, 1, 1, 1)...), "two nodes of one socket")
+	assert.Equal(t, "45670", assigned(t, host, bound(1, 1, 1, 1, 1)), "two nodes of one socket")
 }
 
 func TestAssignIrregularHosts(t *testing.T) {
 	host := fixture(t, "shared-switches")
 	host.Ports[2].Unusable = "port state is DOWN"
-	assert.Equal(t, "01334567", assigned(t, host, unbound(8)...))
+	assert.Equal(t, "01334567", assigned(t, host, unbound(8)), "two GPUs share the remaining NIC of their switch")
 
 	host = fixture(t, "slow-first-nic")
 	host.Ports[0].Rate = 800
-	assert.Equal(t, "12345678", assigned(t, host, unbound(8)...), "one faster storage NIC")
+	assert.Equal(t, "12345678", assigned(t, host, unbound(8)), "one faster storage NIC")
 
 	host = fixture(t, "subnet-per-rail")
 	host.GPUs = nil
-	host.Ports[0].Network = "10.9.10.0/24"
-	assert.Equal(t, "12345670", assigned(t, host, unbound(8)...), "rails are ordered by subnet")
+	host.Ports[0].Network = "10.9.10.0/24" // after 10.9.7.0/24 in natural order
+	assert.Equal(t, "12345670", assigned(t, host, unbound(8)), "rails are ordered by subnet")
 }
 
+// In the virtual machine, sysfs hides the switches. The file pairs the GPUs with the NICs in reverse order.
 func TestTopologyFile(t *testing.T) {
 	host := fixture(t, "flat-vm")
-	gpu := host.GPUs[0].Address
-	assert.ErrorContains(t, host.checkGPUDirect(gpu, host.Ports[7], DistancePXB), "RINGO_NET_GDR_LEVEL=SYS")
+	firstGPU := host.GPUs[0].Address
+	assert.ErrorContains(t, host.checkGPUDirect(firstGPU, host.Ports[7], DistancePXB), "RINGO_NET_GDR_LEVEL=SYS")
+
 	dir := t.TempDir()
 	require.NoError(t, os.CopyFS(dir, fixtures))
 	require.NoError(t, host.applyFile(dir+"/testdata/flat-vm.xml"))
-	assert.NoError(t, host.checkGPUDirect(gpu, host.Ports[7], DistancePXB))
-	assert.Equal(t, "76543210", assigned(t, host, unbound(8)...))
+
+	assert.NoError(t, host.checkGPUDirect(firstGPU, host.Ports[7], DistancePXB))
+	assert.Equal(t, "76543210", assigned(t, host, unbound(8)))
 }
 
+// Every device in a file gets a location, so it shares a switch or a host bridge with itself.
 func FuzzTopologyFile(f *testing.F) {
 	f.Add([]byte(`<system><cpu numaid="1"><pci busid="a"><pci busid="B"><nic/></pci></pci></cpu></system>`))
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -118,62 +145,81 @@ func FuzzTopologyFile(f *testing.F) {
 
 func TestLanes(t *testing.T) {
 	host := fixture(t, "shared-switches")
-	lanes := func() (rails []int) {
+	railsOfThreeLanes := func() []int {
+		const rank = 3 // its GPU shares a switch with the NICs 2 and 3
+		assignment := host.assign(host.Ports, unbound(8))[rank]
+
+		var rails []int
 		for lane := range 3 {
-			rails = append(rails, newOffer(CrossNICSubnet, host.Ports, host.assign(host.Ports, unbound(8))[3], lane).own)
+			o := newOffer(CrossNICSubnet, host.Ports, assignment, lane)
+			rails = append(rails, o.own)
 		}
 		return rails
 	}
-	assert.Equal(t, []int{3, 2, 3}, lanes(), "lanes stay near the GPU")
+	assert.Equal(t, []int{3, 2, 3}, railsOfThreeLanes(), "lanes stay near the GPU")
+
 	host.GPUs = nil
-	assert.Equal(t, []int{3, 4, 5}, lanes())
+	assert.Equal(t, []int{3, 4, 5}, railsOfThreeLanes(), "without a GPU, they use all rails")
+}
+
+// parseHost returns the offer of a rank and its rails by preference. host has one letter per rail, which
+// names its network. The rank's own is in upper case.
+func parseHost(policy CrossNIC, host string) (o offer, order []int) {
+	o.policy = policy
+	for i, letter := range host {
+		o.networks = append(o.networks, uint32(unicode.ToLower(letter)))
+		if unicode.IsUpper(letter) {
+			o.own = i
+		}
+	}
+
+	for i := range host {
+		order = append(order, (o.own+i)%len(host))
+	}
+	return o, order
 }
 
 func TestSelectRail(t *testing.T) {
-	// A host has one letter per rail, which names its network. The rank's own is in upper case.
-	parse := func(policy CrossNIC, host string) (o offer, order []int) {
-		o.policy = policy
-		for i, network := range strings.ToLower(host) {
-			if o.networks = append(o.networks, uint32(network)); rune(host[i]) != network {
-				o.own = i
-			}
-		}
-		for i := range host {
-			order = append(order, (o.own+i)%len(host))
-		}
-		return o, order
-	}
-	for name, c := range map[string]struct {
-		policy                 CrossNIC
-		leader, follower, want string
+	tests := map[string]struct {
+		policy           CrossNIC // of the leader
+		leader, follower string   // see parseHost
+		want             [2]int   // the rails of the leader and the follower
 	}{
-		"one subnet":                {CrossNICSubnet, "Aaa", "aaA", "0 2"},
-		"same rail":                 {CrossNICSubnet, "aBc", "aBc", "1 1"},
-		"subnet per rail":           {CrossNICSubnet, "aBc", "abC", "1 1"},
-		"follower lacks a rail":     {CrossNICSubnet, "aBc", "aC", "2 1"},
-		"both lack a rail":          {CrossNICSubnet, "Ac", "Bc", "1 1"},
-		"two planes":                {CrossNICSubnet, "aBab", "abAb", "1 3"},
-		"subnet per port":           {CrossNICSubnet, "aBc", "deF", "1 1"},
-		"subnet per rack":           {CrossNICSubnet, "aAa", "bbB", "1 2"},
-		"nothing in common":         {CrossNICSubnet, "abC", "D", "2 0"},
-		"routed rails":              {CrossNICAlways, "aBc", "abC", "1 2"},
-		"isolated with equal names": {CrossNICNever, "aAa", "aaA", "1 1"},
-		"isolated and renumbered":   {CrossNICNever, "aB", "bC", "1 0"},
-	} {
-		leader, leaderOrder := parse(c.policy, c.leader)
-		follower, followerOrder := parse(CrossNICSubnet, c.follower)
-		got := fmt.Sprint(selectRail(leader, follower, true, leaderOrder), selectRail(follower, leader, false, followerOrder))
-		assert.Equal(t, c.want, got, name)
+		"one subnet":                {policy: CrossNICSubnet, leader: "Aaa", follower: "aaA", want: [2]int{0, 2}},
+		"same rail":                 {policy: CrossNICSubnet, leader: "aBc", follower: "aBc", want: [2]int{1, 1}},
+		"subnet per rail":           {policy: CrossNICSubnet, leader: "aBc", follower: "abC", want: [2]int{1, 1}},
+		"follower lacks a rail":     {policy: CrossNICSubnet, leader: "aBc", follower: "aC", want: [2]int{2, 1}},
+		"both lack a rail":          {policy: CrossNICSubnet, leader: "Ac", follower: "Bc", want: [2]int{1, 1}},
+		"two planes":                {policy: CrossNICSubnet, leader: "aBab", follower: "abAb", want: [2]int{1, 3}},
+		"subnet per port":           {policy: CrossNICSubnet, leader: "aBc", follower: "deF", want: [2]int{1, 1}},
+		"subnet per rack":           {policy: CrossNICSubnet, leader: "aAa", follower: "bbB", want: [2]int{1, 2}},
+		"nothing in common":         {policy: CrossNICSubnet, leader: "abC", follower: "D", want: [2]int{2, 0}},
+		"routed rails":              {policy: CrossNICAlways, leader: "aBc", follower: "abC", want: [2]int{1, 2}},
+		"isolated with equal names": {policy: CrossNICNever, leader: "aAa", follower: "aaA", want: [2]int{1, 1}},
+		"isolated and renumbered":   {policy: CrossNICNever, leader: "aB", follower: "bC", want: [2]int{1, 0}},
+	}
+	for name, test := range tests {
+		leader, leaderOrder := parseHost(test.policy, test.leader)
+		follower, followerOrder := parseHost(CrossNICSubnet, test.follower) // this policy must not matter
+
+		leaderRail := selectRail(leader, follower, true, leaderOrder)
+		followerRail := selectRail(follower, leader, false, followerOrder)
+		assert.Equal(t, test.want, [2]int{leaderRail, followerRail}, name)
 	}
 }
 
+// An offer that parses must encode to the same bytes, and must not select a rail that does not exist.
 func FuzzOffer(f *testing.F) {
-	local := offer{CrossNICSubnet, 1, []uint32{7, 8}}
+	local := offer{policy: CrossNICSubnet, own: 1, networks: []uint32{7, 8}}
+	order := []int{1, 0}
 	f.Add(local.encode(), false)
+
 	f.Fuzz(func(t *testing.T, data []byte, leads bool) {
-		if remote, err := parseOffer(data); err == nil {
-			assert.Equal(t, data, remote.encode())
-			assert.Less(t, selectRail(local, remote, leads, []int{1, 0}), 2)
+		remote, err := parseOffer(data)
+		if err != nil {
+			return
 		}
+		assert.Equal(t, data, remote.encode())
+		assert.Less(t, selectRail(local, remote, leads, order), len(local.networks))
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"strconv"
 	"strings"
@@ -55,46 +56,64 @@ const (
 	CrossNICAlways                     // 1: for subnets with routes between them
 )
 
-const maxServiceLevel, maxGIDIndex = 15, 255
+const (
+	maxServiceLevel = 15
+	maxGIDIndex     = 255
+)
 
-// complete applies the environment and the defaults to c, and validates the result.
+// complete applies the environment and the defaults to c, and validates the result. Its error lists
+// all invalid variables.
 func (c Config) complete() (Config, error) {
-	var errs []error
-	number := func(name string, fallback, low, high int) int {
-		text := os.Getenv(name)
-		if text == "" {
-			return fallback
-		}
-		n, err := strconv.ParseInt(text, 0, 32)
-		if err != nil || int(n) < low || int(n) > high {
-			errs = append(errs, fmt.Errorf("%s=%s: want an integer from %d to %d", name, text, low, high))
-			return fallback
-		}
-		return int(n)
-	}
-	if list := os.Getenv("RINGO_IB_HCA"); list != "" && len(c.Devices) == 0 {
-		c.Devices = strings.Split(list, ",")
-	}
-	if i := number("RINGO_IB_GID_INDEX", -1, -1, maxGIDIndex); i >= 0 && c.GIDIndex == nil {
-		c.GIDIndex = &i
-	}
-	c.TrafficClass = cmp.Or(c.TrafficClass, uint8(number("RINGO_IB_TC", 0, 0, 255)))
-	c.ServiceLevel = cmp.Or(c.ServiceLevel, uint8(number("RINGO_IB_SL", 0, 0, maxServiceLevel)))
-	c.PKeyIndex = cmp.Or(c.PKeyIndex, uint16(number("RINGO_IB_PKEY", 0, 0, 1<<16-1)))
-	c.StrictOrdering = c.StrictOrdering || number("RINGO_IB_PCI_RELAXED_ORDERING", 1, 0, 2) == 0
-	policies := []CrossNIC{CrossNICNever, CrossNICAlways, CrossNICSubnet}
-	c.CrossNIC = cmp.Or(c.CrossNIC, policies[number("RINGO_CROSS_NIC", 2, 0, 2)])
-	if level := os.Getenv("RINGO_NET_GDR_LEVEL"); level != "" && c.GPUDirectLevel == DistanceUnknown {
-		if err := c.GPUDirectLevel.UnmarshalText([]byte(level)); err != nil {
-			errs = append(errs, fmt.Errorf("RINGO_NET_GDR_LEVEL=%s: %w", level, err))
-		}
-	}
-	c.GPUDirectLevel = cmp.Or(c.GPUDirectLevel, DistancePXB)
-	c.TopologyFile = cmp.Or(c.TopologyFile, os.Getenv("RINGO_TOPO_FILE"), os.Getenv("NCCL_TOPO_FILE"))
-	if err := errors.Join(append(errs, c.validate())...); err != nil {
+	var env envReader
+	c.completePortSettings(&env)
+	c.completeTopologySettings(&env)
+
+	errs := append(env.errs, c.validate())
+	if err := errors.Join(errs...); err != nil {
 		return c, fmt.Errorf("%w: %w", transport.ErrInvalid, err)
 	}
 	return c, nil
+}
+
+// completePortSettings applies the variables that start with RINGO_IB_.
+func (c *Config) completePortSettings(env *envReader) {
+	devices := os.Getenv("RINGO_IB_HCA")
+	if len(c.Devices) == 0 && devices != "" {
+		c.Devices = strings.Split(devices, ",")
+	}
+
+	const automatic = -1
+	gidIndex := env.integer(intVariable{name: "RINGO_IB_GID_INDEX", min: automatic, max: maxGIDIndex, fallback: automatic})
+	if c.GIDIndex == nil && gidIndex != automatic {
+		c.GIDIndex = &gidIndex
+	}
+
+	trafficClass := env.integer(intVariable{name: "RINGO_IB_TC", max: math.MaxUint8})
+	serviceLevel := env.integer(intVariable{name: "RINGO_IB_SL", max: maxServiceLevel})
+	pkeyIndex := env.integer(intVariable{name: "RINGO_IB_PKEY", max: math.MaxUint16})
+	c.TrafficClass = cmp.Or(c.TrafficClass, uint8(trafficClass))
+	c.ServiceLevel = cmp.Or(c.ServiceLevel, uint8(serviceLevel))
+	c.PKeyIndex = cmp.Or(c.PKeyIndex, uint16(pkeyIndex))
+
+	if !c.StrictOrdering {
+		// Both 1 and 2 turn it on if it is supported, so that values for NCCL work.
+		relaxed := env.integer(intVariable{name: "RINGO_IB_PCI_RELAXED_ORDERING", max: 2, fallback: 1})
+		c.StrictOrdering = relaxed == 0
+	}
+}
+
+// completeTopologySettings applies the variables that describe the host and the network.
+func (c *Config) completeTopologySettings(env *envReader) {
+	policyByValue := []CrossNIC{0: CrossNICNever, 1: CrossNICAlways, 2: CrossNICSubnet}
+	value := env.integer(intVariable{name: "RINGO_CROSS_NIC", max: 2, fallback: 2})
+	c.CrossNIC = cmp.Or(c.CrossNIC, policyByValue[value])
+
+	if c.GPUDirectLevel == DistanceUnknown {
+		level := env.distance("RINGO_NET_GDR_LEVEL")
+		c.GPUDirectLevel = cmp.Or(level, DistancePXB)
+	}
+
+	c.TopologyFile = cmp.Or(c.TopologyFile, os.Getenv("RINGO_TOPO_FILE"), os.Getenv("NCCL_TOPO_FILE"))
 }
 
 func (c Config) validate() error {
@@ -109,4 +128,46 @@ func (c Config) validate() error {
 		return fmt.Errorf("Config.GPUDirectLevel is %d, want one of the Distance constants", c.GPUDirectLevel)
 	}
 	return nil
+}
+
+// An intVariable describes an environment variable with an integer value.
+type intVariable struct {
+	name     string
+	min, max int
+	fallback int // if the variable is unset or invalid
+}
+
+// An envReader parses environment variables and collects the errors.
+type envReader struct {
+	errs []error
+}
+
+// integer returns the value of v.
+func (e *envReader) integer(v intVariable) int {
+	text := os.Getenv(v.name)
+	if text == "" {
+		return v.fallback
+	}
+
+	n, err := strconv.ParseInt(text, 0, 32)
+	if err != nil || int(n) < v.min || int(n) > v.max {
+		e.errs = append(e.errs, fmt.Errorf("%s=%s: want an integer from %d to %d", v.name, text, v.min, v.max))
+		return v.fallback
+	}
+	return int(n)
+}
+
+// distance returns the value of a variable, or DistanceUnknown if it is unset or invalid.
+func (e *envReader) distance(name string) Distance {
+	text := os.Getenv(name)
+	if text == "" {
+		return DistanceUnknown
+	}
+
+	var d Distance
+	if err := d.UnmarshalText([]byte(text)); err != nil {
+		e.errs = append(e.errs, fmt.Errorf("%s=%s: %w", name, text, err))
+		return DistanceUnknown
+	}
+	return d
 }

@@ -3,13 +3,13 @@
 package verbs
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/require"
-
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
@@ -17,51 +17,86 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
+func loopbackTCP() transport.Driver {
+	return tcp.New(tcp.Config{Listen: "127.0.0.1"})
+}
+
+// connect dials peer, which listens on l, and returns both ends of the connection.
+func connect(t *testing.T, dialer transport.Transport, l transport.Listener, peer transport.Peer) (dialed, accepted transport.Conn) {
+	t.Helper()
+	acceptErr := make(chan error, 1)
+	go func() {
+		var err error
+		accepted, err = l.Accept(t.Context())
+		acceptErr <- err
+	}()
+
+	dialed, err := dialer.Dial(t.Context(), l.Addr(), peer)
+	require.NoError(t, err, "dial %+v", peer)
+	require.NoError(t, <-acceptErr, "accept %+v", peer)
+	return dialed, accepted
+}
+
+// nextCompletion waits for a completion of tr.
+func nextCompletion(ctx context.Context, tr transport.Transport) (transport.Completion, error) {
+	for {
+		var done [1]transport.Completion
+		n, err := tr.Poll(done[:])
+		if n > 0 || err != nil {
+			return done[0], err
+		}
+		if err := tr.Wait(ctx); err != nil {
+			return transport.Completion{}, err
+		}
+	}
+}
+
 // TestCloseReasonReachesPeer checks that a failing connection sends its error to the peer. It needs
-// no RDMA device.
+// no RDMA device: rank 0 has connections without QPs, and rank 1 only reads the control connections.
 func TestCloseReasonReachesPeer(t *testing.T) {
-	var trs [2]transport.Transport
-	for rank := range trs {
-		tr, err := tcp.New(tcp.Config{Listen: "127.0.0.1"}).Open(t.Context(), transport.Identity{Job: 1, Rank: rank, WorldSize: 2})
+	var controls [2]transport.Transport
+	for rank := range controls {
+		tr, err := loopbackTCP().Open(t.Context(), transport.Identity{Job: 1, Rank: rank, WorldSize: 2})
 		require.NoError(t, err)
 		defer tr.Close()
-		trs[rank] = tr
+		controls[rank] = tr
 	}
-	l, err := trs[1].Listen(t.Context())
+	listener, err := controls[1].Listen(t.Context())
 	require.NoError(t, err)
+
 	const lanes = 3
-	text := make([]byte, lanes*controlSlotSize)
-	recvRegion, _ := trs[1].Register(mem.Bytes(text))
-	var ends [lanes]*conn
-	for lane := range ends {
-		accepted := make(chan transport.Conn, 1)
-		go func() {
-			c, _ := l.Accept(t.Context())
-			accepted <- c
-		}()
-		near, err := trs[0].Dial(t.Context(), l.Addr(), transport.Peer{Rank: 1, Lane: lane})
-		require.NoError(t, err)
-		far := <-accepted
-		sendRegion, _ := trs[0].Register(mem.Bytes(make([]byte, controlBufferSize)))
+	received := make([]byte, lanes*controlSlotSize) // one slot per lane
+	recvRegion, err := controls[1].Register(mem.Bytes(received))
+	require.NoError(t, err)
+
+	var conns [lanes]*conn
+	for lane := range conns {
+		near, far := connect(t, controls[0], listener, transport.Peer{Rank: 1, Lane: lane})
 		require.NoError(t, far.PostRecv(transport.Request{Region: recvRegion, Off: lane * controlSlotSize, Len: controlSlotSize}))
-		ends[lane] = &conn{t: &Transport{control: trs[0]}, control: near, handshake: handshakeState{region: sendRegion}}
-	}
-	for _, c := range ends { // a port failure affects all connections at once
-		c.fail("use", errors.New("the port is down"))
-	}
-	for left := lanes; left > 0; {
-		var done [1]transport.Completion
-		if n, err := trs[1].Poll(done[:]); err != nil {
-			t.Fatal(err)
-		} else if n == 1 {
-			got := text[done[0].Peer.Lane*controlSlotSize:][:done[0].N]
-			if done[0].Err != nil || string(got) != "the port is down" {
-				t.Fatalf("peer received %q on lane %d, error %v", got, done[0].Peer.Lane, done[0].Err)
-			}
-			left--
-		} else if err := trs[1].Wait(t.Context()); err != nil {
-			t.Fatal(err)
+
+		sendRegion, err := controls[0].Register(mem.Bytes(make([]byte, controlBufferSize)))
+		require.NoError(t, err)
+		conns[lane] = &conn{
+			t:         &Transport{control: controls[0]},
+			control:   near,
+			handshake: handshakeState{region: sendRegion},
 		}
+	}
+
+	// A port failure affects all connections at once.
+	const reason = "the port is down"
+	for _, c := range conns {
+		c.fail("use", errors.New(reason))
+	}
+
+	for range lanes {
+		done, err := nextCompletion(t.Context(), controls[1])
+		require.NoError(t, err)
+
+		lane := done.Peer.Lane
+		slot := received[lane*controlSlotSize:]
+		require.NoError(t, done.Err, "lane %d", lane)
+		require.Equal(t, reason, string(slot[:done.N]), "lane %d", lane)
 	}
 }
 
@@ -74,18 +109,20 @@ func (stubConn) Close() error { return nil }
 // lost. After a graceful close, sends already posted to the QP succeed and the rest fail. If the
 // peer is lost, all fail. The test needs no RDMA device.
 func TestLostAck(t *testing.T) {
+	const queued, posted = 3, 2
 	for _, cause := range []error{transport.ErrPeerClosed, transport.ErrPeerLost} {
-		c := &conn{t: &Transport{}, control: stubConn{}, posted: 2}
-		for i := range 3 {
-			*c.sends.at(i) = pending{Request: transport.Request{ID: uint64(i)}}
-			c.sends.n++
+		c := &conn{t: &Transport{}, control: stubConn{}, posted: posted}
+		for i := range queued {
+			c.sends.push(pending{Request: transport.Request{ID: uint64(i)}})
 		}
+
 		c.fail("use", cause)
-		var done [4]transport.Completion
-		require.Equal(t, 3, c.t.done.Take(done[:]))
-		for i, d := range done[:3] {
+
+		var done [queued + 1]transport.Completion // with room for one too many
+		require.Equal(t, queued, c.t.done.Take(done[:]))
+		for i, d := range done[:queued] {
 			assert.EqualValues(t, i, d.ID)
-			if cause == transport.ErrPeerClosed && i < 2 {
+			if cause == transport.ErrPeerClosed && i < posted {
 				assert.NoError(t, d.Err)
 			} else {
 				assert.ErrorIs(t, d.Err, cause)
@@ -97,71 +134,84 @@ func TestLostAck(t *testing.T) {
 // TestUnresponsivePeer checks that when a peer's QP stops responding while its process stays alive,
 // only the connection to that peer fails.
 func TestUnresponsivePeer(t *testing.T) {
-	driver := New(Config{Control: tcp.New(tcp.Config{Listen: "127.0.0.1"})})
+	const sender, healthy, unresponsive = 0, 1, 2
+	driver := New(Config{Control: loopbackTCP()})
 	testenv.Need(t, "rdma", driver.Check)
-	var trs [3]*Transport
-	for rank := range trs {
-		tr, err := driver.Open(t.Context(), transport.Identity{Job: 1, Rank: rank, WorldSize: 3, PeerTimeout: time.Second})
+
+	ranks := make([]transport.Transport, 3)
+	for rank := range ranks {
+		id := transport.Identity{Job: 1, Rank: rank, WorldSize: len(ranks), PeerTimeout: time.Second}
+		tr, err := driver.Open(t.Context(), id)
 		require.NoError(t, err)
 		defer tr.Close()
-		trs[rank] = tr.(*Transport)
+		ranks[rank] = tr
 	}
-	near, far := [3]transport.Conn{}, [3]transport.Conn{}
-	for rank := 1; rank < 3; rank++ {
-		l, err := trs[rank].Listen(t.Context())
+
+	var near, far [3]transport.Conn // by peer: the sender's end, and the peer's
+	peers := []int{healthy, unresponsive}
+	for _, peer := range peers {
+		listener, err := ranks[peer].Listen(t.Context())
 		require.NoError(t, err)
-		accepted := make(chan error)
-		go func() {
-			far[rank], err = l.Accept(t.Context())
-			accepted <- err
-		}()
-		var failed error
-		near[rank], failed = trs[0].Dial(t.Context(), l.Addr(), transport.Peer{Rank: rank})
-		require.NoError(t, errors.Join(failed, <-accepted))
+		near[peer], far[peer] = connect(t, ranks[sender], listener, transport.Peer{Rank: peer})
 	}
-	// until polls all ranks until rank 0 has a completion or ok returns true.
-	until := func(ok func() bool) (c transport.Completion) {
-		t.Helper()
-		for start := time.Now(); time.Since(start) < 10*time.Second; {
-			for _, tr := range trs {
-				var done [1]transport.Completion
-				if n, err := tr.Poll(done[:]); err != nil {
-					t.Fatal(err)
-				} else if n > 0 && tr == trs[0] {
-					return done[0]
-				}
-			}
-			if ok != nil && ok() {
-				return c
+
+	// Give the sender a credit from each peer, so that its sends go to the QP at once.
+	for _, peer := range peers {
+		require.NoError(t, far[peer].PostRecv(newRequest(t, ranks[peer])))
+		credits := &near[peer].(*conn).credits
+		pollUntil(t, ranks, func() bool { return credits.n > 0 })
+	}
+
+	// Destroy one QP without telling anyone. Its control connection stays open.
+	silent := far[unresponsive].(*conn)
+	silent.qp.Close()
+	silent.qp = nil
+	silent.established = false
+
+	sendTo := func(peer int) transport.Completion {
+		require.NoError(t, near[peer].PostSend(newRequest(t, ranks[sender])))
+		done := pollUntil(t, ranks, func() bool { return false })
+		assert.Equal(t, peer, done.Peer.Rank)
+		return done
+	}
+
+	failed := sendTo(unresponsive)
+	assert.ErrorIs(t, failed.Err, transport.ErrPeerLost, "send to the unresponsive peer")
+	t.Log(failed.Err)
+
+	succeeded := sendTo(healthy)
+	assert.NoError(t, succeeded.Err, "send to the healthy peer")
+}
+
+// newRequest returns a request for a small buffer that is registered with tr.
+func newRequest(t *testing.T, tr transport.Transport) transport.Request {
+	t.Helper()
+	const size = 64
+	region, err := tr.Register(mem.Bytes(make([]byte, size)))
+	require.NoError(t, err)
+	t.Cleanup(func() { region.Close() })
+	return transport.Request{Region: region, Len: size}
+}
+
+// pollUntil polls all ranks until rank 0 has a completion, which it returns, or until stop returns true.
+// It discards the completions of the other ranks.
+func pollUntil(t *testing.T, ranks []transport.Transport, stop func() bool) transport.Completion {
+	t.Helper()
+	deadline := time.Now().Add(10 * time.Second)
+	for time.Now().Before(deadline) {
+		for rank, tr := range ranks {
+			var done [1]transport.Completion
+			n, err := tr.Poll(done[:])
+			require.NoError(t, err)
+			if rank == 0 && n > 0 {
+				return done[0]
 			}
 		}
-		t.Fatal("timed out while polling")
-		return c
-	}
-	post := func(rank int, post func(transport.Request) error) {
-		t.Helper()
-		region, err := trs[rank].Register(mem.Bytes(make([]byte, 64)))
-		require.NoError(t, err)
-		t.Cleanup(func() { region.Close() })
-		require.NoError(t, post(transport.Request{Region: region, Len: 64}))
+		if stop() {
+			return transport.Completion{}
+		}
 	}
 
-	for rank := 1; rank < 3; rank++ {
-		post(rank, far[rank].PostRecv)
-		until(func() bool { return near[rank].(*conn).numCredits > 0 })
-	}
-	silent := far[2].(*conn)
-	silent.qp.Close()
-	silent.qp, silent.established = nil, false
-
-	post(0, near[2].PostSend)
-	if c := until(nil); c.Peer.Rank != 2 || !errors.Is(c.Err, transport.ErrPeerLost) {
-		t.Errorf("send to the unresponsive peer: got %+v, want ErrPeerLost", c)
-	} else {
-		t.Log(c.Err)
-	}
-	post(0, near[1].PostSend)
-	if c := until(nil); c.Peer.Rank != 1 || c.Err != nil {
-		t.Errorf("send to the healthy peer: got %+v, want success", c)
-	}
+	t.Fatal("timed out while polling")
+	return transport.Completion{}
 }

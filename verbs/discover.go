@@ -28,15 +28,21 @@ func Discover(cfg Config) (*Topology, error) {
 
 // discover reads the sysfs tree at root. probe opens a port and completes its description.
 func discover(root string, cfg Config, probe func(*Port) error) (*Topology, error) {
-	t := &Topology{GPUs: readGPUs(root), NUMADistances: readNUMADistances(root)}
+	t := &Topology{
+		GPUs:          readGPUs(root),
+		NUMADistances: readNUMADistances(root),
+	}
 	for _, p := range listPorts(root) {
-		if err := p.read(root, cfg); err != nil {
-			p.Unusable = err.Error()
-		} else if err := probe(&p); err != nil {
+		err := p.read(root, cfg)
+		if err == nil {
+			err = probe(&p)
+		}
+		if err != nil {
 			p.Unusable = err.Error()
 		}
 		t.Ports = append(t.Ports, p)
 	}
+
 	if err := t.restrict(cfg.Devices); err != nil {
 		return nil, err
 	}
@@ -46,204 +52,312 @@ func discover(root string, cfg Config, probe func(*Port) error) (*Topology, erro
 	return t, nil
 }
 
-// restrict applies Config.Devices.
+// restrict applies Config.Devices by setting Requested and Excluded for each port.
 func (t *Topology) restrict(devices []string) error {
 	if len(devices) == 0 || len(t.Ports) == 0 {
 		return nil
 	}
-	exclude, listed := strings.HasPrefix(devices[0], "^"), make([]bool, len(t.Ports))
-	for _, name := range devices {
-		name = strings.Trim(name, "^= ") // NCCL marks exact names with "="
-		found := false
-		for i, p := range t.Ports {
-			if p.Device == name || p.String() == name {
-				listed[i], found = true, true
-			}
-		}
-		if !found && !exclude {
+	isExcludeList := strings.HasPrefix(devices[0], "^")
+
+	var names []string
+	for _, entry := range devices {
+		name := strings.Trim(entry, "^= ") // NCCL marks exact names with "="
+		exists := slices.ContainsFunc(t.Ports, func(p Port) bool { return p.hasName(name) })
+		if !exists && !isExcludeList {
 			return fmt.Errorf("RDMA device %s not found; available: %s", name, formatPorts(t.Ports))
 		}
+		names = append(names, name)
 	}
+
 	for i := range t.Ports {
-		t.Ports[i].Requested, t.Ports[i].Excluded = listed[i] && !exclude, listed[i] == exclude
+		p := &t.Ports[i]
+		listed := slices.ContainsFunc(names, p.hasName)
+		if isExcludeList {
+			p.Excluded = listed
+		} else {
+			p.Requested = listed
+			p.Excluded = !listed
+		}
 	}
 	return nil
 }
 
 // listPorts returns the ports in sysfs with only Device and Number set.
-func listPorts(root string) (ports []Port) {
+func listPorts(root string) []Port {
 	dirs, _ := filepath.Glob(filepath.Join(root, "class/infiniband/*/ports/*"))
 	slices.SortFunc(dirs, compareNatural)
+
+	var ports []Port
 	for _, dir := range dirs {
-		if number, err := strconv.Atoi(filepath.Base(dir)); err == nil {
-			ports = append(ports, Port{Device: filepath.Base(filepath.Join(dir, "../..")), Number: number})
+		number, err := strconv.Atoi(filepath.Base(dir))
+		if err != nil {
+			continue
 		}
+		deviceDir := filepath.Join(dir, "../..")
+		ports = append(ports, Port{Device: filepath.Base(deviceDir), Number: number})
 	}
 	return ports
 }
 
+// hasName reports whether name denotes p or its device.
+func (p Port) hasName(name string) bool {
+	return name == p.Device || name == p.String()
+}
+
+// dir returns the port's directory in the sysfs tree at root.
 func (p Port) dir(root string) string {
 	return filepath.Join(root, "class/infiniband", p.Device, "ports", strconv.Itoa(p.Number))
 }
 
 const stateActive = "ACTIVE"
 
+// readState returns the name of the port's current state.
 func (p Port) readState(root string) string {
-	_, state, _ := strings.Cut(readAttr(p.dir(root), "state"), ": ")
+	text := readAttr(p.dir(root), "state") // such as "4: ACTIVE"
+	_, state, _ := strings.Cut(text, ": ")
 	return state
 }
 
 // read fills in the attributes from sysfs. It returns an error if they make the port unusable.
 func (p *Port) read(root string, cfg Config) error {
 	dir := p.dir(root)
-	device, layer := filepath.Join(dir, "../.."), readAttr(dir, "link_layer")
-	p.PCI, p.Firmware = readPCIDevice(filepath.Join(device, "device")), readAttr(device, "fw_ver")
-	p.Ethernet, p.State = layer == "Ethernet", p.readState(root)
-	if rate, _, ok := strings.Cut(readAttr(dir, "rate"), " Gb/sec"); ok {
-		p.Rate, _ = strconv.ParseFloat(rate, 64)
-	}
-	switch {
-	case p.State != stateActive:
+	deviceDir := filepath.Join(dir, "../..")
+	linkLayer := readAttr(dir, "link_layer")
+
+	// These attributes are also reported for an unusable port.
+	p.PCI = readPCIDevice(filepath.Join(deviceDir, "device"))
+	p.Firmware = readAttr(deviceDir, "fw_ver")
+	p.Ethernet = linkLayer == "Ethernet"
+	p.State = p.readState(root)
+	p.Rate = readRate(dir)
+
+	if p.State != stateActive {
 		return fmt.Errorf("port state is %s", p.State)
-	case !p.Ethernet && layer != "InfiniBand":
-		return fmt.Errorf("unsupported link layer %s; want InfiniBand or Ethernet (Amazon EFA is not supported)", layer)
 	}
-	const fullMember = 0x8000
-	key, err := strconv.ParseUint(readAttr(dir, fmt.Sprint("pkeys/", cfg.PKeyIndex)), 0, 16)
-	if key&^fullMember == 0 && (err == nil || cfg.PKeyIndex > 0) {
+	if !p.Ethernet && linkLayer != "InfiniBand" {
+		return fmt.Errorf("unsupported link layer %s; want InfiniBand or Ethernet (Amazon EFA is not supported)", linkLayer)
+	}
+	if !hasPartitionKey(dir, cfg.PKeyIndex) {
 		return fmt.Errorf("no partition key at index %d; set RINGO_IB_PKEY to an index in %s/pkeys", cfg.PKeyIndex, dir)
 	}
 	if err := p.selectGID(dir, cfg.GIDIndex); err != nil {
 		return err
 	}
+
 	if p.Ethernet {
 		p.Network = networkOf(p.NetDevice, p.GID)
-	} else { // separate fabrics often keep the default prefix
-		p.Network = fmt.Sprintf("%v sm %s", netip.PrefixFrom(p.GID, 64).Masked(), readAttr(dir, "sm_lid"))
+	} else {
+		// Separate fabrics often keep the default prefix, so add the LID of the subnet manager.
+		prefix := netip.PrefixFrom(p.GID, 64).Masked()
+		p.Network = fmt.Sprintf("%v sm %s", prefix, readAttr(dir, "sm_lid"))
 	}
 	return nil
 }
 
-// selectGID sets p.GID from the table entry at index or, if that is nil, from the best entry.
+// selectGID sets GIDIndex, GID and NetDevice from the table entry at index. If that is nil, it takes
+// the best entry on Ethernet, and leaves GIDIndex as it is on InfiniBand.
 func (p *Port) selectGID(dir string, index *int) error {
-	switch {
-	case index != nil:
+	if index != nil {
 		p.GIDIndex = *index
-	case p.Ethernet:
-		best := 0
-		for i := 0; i <= maxGIDIndex && best < bestGIDScore; i++ {
-			if gid := readGID(dir, i); gid.IsValid() {
-				if score := scoreGID(gid, readAttr(dir, fmt.Sprint("gid_attrs/types/", i))); score > best {
-					best, p.GIDIndex = score, i
-				}
-			}
-		}
-		if best == 0 {
+	} else if p.Ethernet {
+		best, ok := bestGIDIndex(dir)
+		if !ok {
 			return errors.New("no routable RoCE v2 GID; assign an IP address to the network interface")
 		}
+		p.GIDIndex = best
 	}
-	if p.GID = readGID(dir, p.GIDIndex); !p.GID.IsValid() {
+
+	p.GID = readGID(dir, p.GIDIndex)
+	if !p.GID.IsValid() {
 		return fmt.Errorf("no GID at index %d; unset RINGO_IB_GID_INDEX or set it to an index in %s/gids", p.GIDIndex, dir)
 	}
 	p.NetDevice = readAttr(dir, fmt.Sprint("gid_attrs/ndevs/", p.GIDIndex))
 	return nil
 }
 
+// readRate returns the rate in Gbit/s of the port in dir, or 0 if it is unknown.
+func readRate(dir string) float64 {
+	text := readAttr(dir, "rate") // such as "400 Gb/sec (4X NDR)"
+	number, _, ok := strings.Cut(text, " Gb/sec")
+	if !ok {
+		return 0
+	}
+	rate, _ := strconv.ParseFloat(number, 64)
+	return rate
+}
+
+// hasPartitionKey reports whether the port in dir has a partition key at index.
+func hasPartitionKey(dir string, index uint16) bool {
+	text := readAttr(dir, fmt.Sprint("pkeys/", index))
+	key, err := strconv.ParseUint(text, 0, 16)
+	if err != nil && index == 0 {
+		return true // the default also works for a port without a table
+	}
+
+	const fullMember = 0x8000 // a flag; the other bits identify the partition
+	return key&^fullMember != 0
+}
+
+// bestGIDIndex returns the first of the entries with the highest score in the GID table of the port in
+// dir. ok is false if no entry is usable.
+func bestGIDIndex(dir string) (index int, ok bool) {
+	bestIndex := 0
+	bestScore := scoreUnusable
+	for i := range maxGIDIndex + 1 {
+		gid := readGID(dir, i)
+		if !gid.IsValid() {
+			continue
+		}
+
+		kind := readAttr(dir, fmt.Sprint("gid_attrs/types/", i))
+		if score := scoreGID(gid, kind); score > bestScore {
+			bestIndex = i
+			bestScore = score
+		}
+		if bestScore == scoreIPv4 {
+			break // no entry can be better
+		}
+	}
+	return bestIndex, bestScore != scoreUnusable
+}
+
+// The scores of GIDs on Ethernet, from worst to best.
+const (
+	scoreUnusable = iota
+	scoreLinkLocalIPv4
+	scoreIPv6
+	scoreIPv4
+)
+
+// scoreGID rates a GID of the given type.
+func scoreGID(gid netip.Addr, kind string) int {
+	switch {
+	case kind != "RoCE v2":
+		return scoreUnusable
+	case gid.IsLinkLocalUnicast() && gid.Is6():
+		return scoreUnusable // every port has one, even if its network is not configured
+	case gid.IsLinkLocalUnicast():
+		return scoreLinkLocalIPv4
+	case gid.Is6():
+		return scoreIPv6
+	default:
+		return scoreIPv4
+	}
+}
+
 // readGID returns an entry of a GID table, or the zero Addr if it is empty.
 func readGID(dir string, index int) netip.Addr {
-	gid, _ := netip.ParseAddr(readAttr(dir, fmt.Sprint("gids/", index)))
-	if gid.IsUnspecified() || gid == netip.AddrFrom16([16]byte{0xfe, 0x80}) {
+	text := readAttr(dir, fmt.Sprint("gids/", index))
+	gid, _ := netip.ParseAddr(text)
+
+	// An empty entry is all zeros, or the default subnet prefix followed by zeros.
+	onlyPrefix := netip.AddrFrom16([16]byte{0xfe, 0x80})
+	if gid.IsUnspecified() || gid == onlyPrefix {
 		return netip.Addr{}
 	}
 	return gid.Unmap()
 }
 
-// readGPUs returns the NVIDIA devices of the PCI class "display controller".
-func readGPUs(root string) (gpus []PCIDevice) {
+// networkOf returns the subnet of addr on the named interface, or "" if it is unknown.
+func networkOf(interfaceName string, addr netip.Addr) string {
+	iface, err := net.InterfaceByName(interfaceName)
+	if err != nil {
+		return ""
+	}
+
+	assigned, _ := iface.Addrs()
+	for _, a := range assigned {
+		prefix, err := netip.ParsePrefix(a.String())
+		if err == nil && prefix.Addr() == addr {
+			return prefix.Masked().String()
+		}
+	}
+	return ""
+}
+
+// readGPUs returns the NVIDIA GPUs. The class distinguishes them from NVIDIA's other PCI devices.
+func readGPUs(root string) []PCIDevice {
+	const (
+		vendorNVIDIA           = "0x10de"
+		classDisplayController = "0x03"
+	)
+
+	var gpus []PCIDevice
 	dirs, _ := filepath.Glob(filepath.Join(root, "bus/pci/devices/*"))
 	for _, dir := range dirs {
-		if readAttr(dir, "vendor") == "0x10de" && strings.HasPrefix(readAttr(dir, "class"), "0x03") {
+		if readAttr(dir, "vendor") != vendorNVIDIA {
+			continue
+		}
+		if strings.HasPrefix(readAttr(dir, "class"), classDisplayController) {
 			gpus = append(gpus, readPCIDevice(dir))
 		}
 	}
 	return gpus
 }
 
-// readPCIDevice returns the location of the device that a sysfs link points to. The target consists of
-// a host bridge, a root port, the upstream and downstream port of each switch, and the device.
+// readPCIDevice returns the location of the device that a sysfs link points to.
 func readPCIDevice(link string) PCIDevice {
 	d := PCIDevice{NUMA: -1}
-	if n, err := strconv.Atoi(readAttr(link, "numa_node")); err == nil {
-		d.NUMA = n
+	if node, err := strconv.Atoi(readAttr(link, "numa_node")); err == nil {
+		d.NUMA = node
 	}
+
 	target, _ := filepath.EvalSymlinks(link)
-	if start := strings.LastIndex(target, "/pci"); start >= 0 {
-		parts := strings.Split(target[start+1:], "/")
-		d.Address = parts[len(parts)-1]
-		for i := 0; i < len(parts)-1; i += 2 {
-			d.Path = append(d.Path, parts[i])
-		}
+	start := strings.LastIndex(target, "/pci")
+	if start < 0 {
+		return d // a software device
+	}
+
+	// The target lists two directories for each bridge or switch on the way to the device. The first of
+	// each pair identifies it:
+	//
+	//	pci0000:00/0000:00:01.0/0000:01:00.0/0000:02:00.0/0000:03:00.0
+	//	host       root port    switch,      switch,      device
+	//	bridge                  upstream     downstream
+	parts := strings.Split(target[start+1:], "/")
+	last := len(parts) - 1
+	d.Address = parts[last]
+	for i := 0; i < last; i += 2 {
+		d.Path = append(d.Path, parts[i])
 	}
 	return d
 }
 
 // readNUMADistances returns the distances between the nodes that are numbered consecutively from 0.
-func readNUMADistances(root string) (rows [][]int) {
-	for {
+func readNUMADistances(root string) [][]int {
+	var rows [][]int
+	for node := 0; ; node++ {
+		text := readAttr(root, fmt.Sprintf("devices/system/node/node%d/distance", node))
+		if text == "" {
+			return rows
+		}
+
 		var row []int
-		for field := range strings.FieldsSeq(readAttr(root, fmt.Sprintf("devices/system/node/node%d/distance", len(rows)))) {
+		for field := range strings.FieldsSeq(text) {
 			distance, _ := strconv.Atoi(field)
 			row = append(row, distance)
-		}
-		if row == nil {
-			return rows
 		}
 		rows = append(rows, row)
 	}
 }
 
 // numaNodes returns the NUMA nodes that contain an allowed CPU.
-func numaNodes(root string, allowed func(cpu int) bool) (list []int) {
-	paths, _ := filepath.Glob(filepath.Join(root, "devices/system/node/node*/cpu[0-9]*"))
-	for _, path := range paths {
+func numaNodes(root string, allowed func(cpu int) bool) []int {
+	var nodes []int
+	cpuDirs, _ := filepath.Glob(filepath.Join(root, "devices/system/node/node*/cpu[0-9]*"))
+	for _, cpuDir := range cpuDirs {
+		nodeDir := filepath.Dir(cpuDir)
+		names := filepath.Base(nodeDir) + " " + filepath.Base(cpuDir)
+
 		var node, cpu int
-		text := filepath.Base(filepath.Dir(path)) + " " + filepath.Base(path)
-		if _, err := fmt.Sscanf(text, "node%d cpu%d", &node, &cpu); err == nil && allowed(cpu) && !slices.Contains(list, node) {
-			list = append(list, node)
+		if _, err := fmt.Sscanf(names, "node%d cpu%d", &node, &cpu); err != nil {
+			continue
+		}
+		if allowed(cpu) && !slices.Contains(nodes, node) {
+			nodes = append(nodes, node)
 		}
 	}
-	return list
-}
-
-// networkOf returns the subnet of address a on the named interface, or "" if it is unknown.
-func networkOf(device string, a netip.Addr) string {
-	d, err := net.InterfaceByName(device)
-	if err != nil {
-		return ""
-	}
-	addrs, _ := d.Addrs()
-	for _, have := range addrs {
-		if n, err := netip.ParsePrefix(have.String()); err == nil && n.Addr() == a {
-			return n.Masked().String()
-		}
-	}
-	return ""
-}
-
-const bestGIDScore = 3
-
-// scoreGID prefers IPv4 to IPv6 to link-local IPv4, and returns 0 for an unusable entry. Every port has
-// a link-local IPv6 GID, even if its network is not configured.
-func scoreGID(gid netip.Addr, kind string) int {
-	switch {
-	case kind != "RoCE v2" || gid.IsLinkLocalUnicast() && gid.Is6():
-		return 0
-	case gid.IsLinkLocalUnicast():
-		return 1
-	case gid.Is6():
-		return 2
-	}
-	return bestGIDScore
+	return nodes
 }
 
 // readAttr returns the trimmed contents of a sysfs file, or "" on error. Reading an unused table

@@ -15,115 +15,189 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// sysfs creates a fake sysfs tree and returns its root. Paths are relative to class/infiniband
-// unless they start with "devices/".
-func sysfs(t *testing.T, files map[string]string) string {
-	root := t.TempDir()
+// A fakeSysfs describes a sysfs tree. All paths are relative to its root.
+type fakeSysfs struct {
+	files map[string]string // contents by path
+	links map[string]string // targets by path
+}
+
+func newFakeSysfs() *fakeSysfs {
+	return &fakeSysfs{files: map[string]string{}, links: map[string]string{}}
+}
+
+// add adds files to a directory.
+func (s *fakeSysfs) add(dir string, files map[string]string) {
 	for name, content := range files {
-		path := filepath.Join(root, "class/infiniband", name)
-		if strings.HasPrefix(name, "devices/") {
-			path = filepath.Join(root, name)
-		}
+		s.files[filepath.Join(dir, name)] = content
+	}
+}
+
+// addPort adds attributes to port 1 of an RDMA device.
+func (s *fakeSysfs) addPort(device string, attributes map[string]string) {
+	s.add("class/infiniband/"+device+"/ports/1", attributes)
+}
+
+// A gidEntry is an entry of a GID table.
+type gidEntry struct{ gid, kind string }
+
+const (
+	linkLocalGID = "fe80:0000:0000:0000:0000:00ff:fe00:0001"
+	ipv4GID      = "0000:0000:0000:0000:0000:ffff:0a09:0001" // 10.9.0.1
+	ipv6GID      = "2001:0db8:0000:0000:0000:0000:0000:0001"
+)
+
+// addRoCE adds an Ethernet port of unknown rate.
+func (s *fakeSysfs) addRoCE(device, state string, table ...gidEntry) {
+	s.addPort(device, map[string]string{"link_layer": "Ethernet", "state": state})
+	for i, entry := range table {
+		s.addPort(device, map[string]string{
+			fmt.Sprint("gids/", i):            entry.gid,
+			fmt.Sprint("gid_attrs/types/", i): entry.kind,
+			fmt.Sprint("gid_attrs/ndevs/", i): "eth0",
+		})
+	}
+}
+
+// addInfiniBand adds an active InfiniBand port with one GID and two partition keys.
+func (s *fakeSysfs) addInfiniBand(device, rate string) {
+	s.addPort(device, map[string]string{
+		"link_layer": "InfiniBand",
+		"state":      "4: ACTIVE",
+		"rate":       rate + " Gb/sec (4X)",
+		"gids/0":     linkLocalGID,
+		"sm_lid":     "0x1",
+		"pkeys/0":    "0xffff",
+		"pkeys/1":    "0x8001",
+		"pkeys/2":    "0x0000", // an empty entry
+	})
+}
+
+// create writes the tree to a temporary directory and returns its root.
+func (s *fakeSysfs) create(t *testing.T) string {
+	root := t.TempDir()
+	for name, content := range s.files {
+		path := filepath.Join(root, name)
 		require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o755))
 		require.NoError(t, os.WriteFile(path, []byte(content+"\n"), 0o644))
+	}
+
+	for name, target := range s.links {
+		path := filepath.Join(root, name)
+		require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o755))
+		require.NoError(t, os.Symlink(filepath.Join(root, target), path))
 	}
 	return root
 }
 
-// roce adds an Ethernet port to files. Each element of gids is a GID and its type.
-func roce(files map[string]string, port, state string, gids ...[2]string) {
-	files[port+"/link_layer"], files[port+"/state"] = "Ethernet", state
-	for i, g := range gids {
-		n := string(rune('0' + i))
-		files[port+"/gids/"+n], files[port+"/gid_attrs/types/"+n], files[port+"/gid_attrs/ndevs/"+n] = g[0], g[1], "eth0"
-	}
-}
+// probeSucceeds is a probe for a host on which every device can be opened.
+func probeSucceeds(*Port) error { return nil }
 
-const (
-	local = "fe80:0000:0000:0000:0000:00ff:fe00:0001"
-	v4    = "0000:0000:0000:0000:0000:ffff:0a09:0001"
-	v6    = "2001:0db8:0000:0000:0000:0000:0000:0001"
-)
+// mixedHost returns the sysfs root and the probe of a host with seven ports. Only mlx5_1 (RoCE), mlx5_3
+// and mlx5_11 (InfiniBand) are usable.
+func mixedHost(t *testing.T) (root string, probe func(*Port) error) {
+	s := newFakeSysfs()
+	s.addPort("efa_0", map[string]string{"link_layer": "Unknown", "state": "4: ACTIVE"})
+	s.addRoCE("mlx5_0", "1: DOWN", gidEntry{ipv4GID, "RoCE v2"})
+	s.addRoCE("mlx5_1", "4: ACTIVE",
+		gidEntry{linkLocalGID, "RoCE v2"},
+		gidEntry{ipv4GID, "IB/RoCE v1"},
+		gidEntry{ipv6GID, "RoCE v2"},
+		gidEntry{ipv4GID, "RoCE v2"}, // the best entry
+	)
+	s.addRoCE("mlx5_10", "4: ACTIVE", gidEntry{linkLocalGID, "RoCE v2"})
+	s.addInfiniBand("mlx5_2", "400")
+	s.addInfiniBand("mlx5_3", "400")
+	s.addInfiniBand("mlx5_11", "400")
 
-func infiniBand(files map[string]string, device, rate string) {
-	for name, value := range map[string]string{
-		"link_layer": "InfiniBand", "state": "4: ACTIVE", "rate": rate + " Gb/sec (4X)",
-		"gids/0": local, "sm_lid": "0x1", "pkeys/0": "0xffff", "pkeys/1": "0x8001", "pkeys/2": "0x0000",
-	} {
-		files[device+"/ports/1/"+name] = value
-	}
-}
-
-func opens(*Port) error { return nil }
-
-func TestDiscoverPorts(t *testing.T) {
-	files := map[string]string{"efa_0/ports/1/link_layer": "Unknown", "efa_0/ports/1/state": "4: ACTIVE"}
-	roce(files, "mlx5_0/ports/1", "1: DOWN", [2]string{v4, "RoCE v2"})
-	roce(files, "mlx5_1/ports/1", "4: ACTIVE",
-		[2]string{local, "RoCE v2"}, [2]string{v4, "IB/RoCE v1"}, [2]string{v6, "RoCE v2"}, [2]string{v4, "RoCE v2"})
-	roce(files, "mlx5_10/ports/1", "4: ACTIVE", [2]string{local, "RoCE v2"})
-	for _, device := range []string{"mlx5_2", "mlx5_3", "mlx5_11"} {
-		infiniBand(files, device, "400")
-	}
-	root := sysfs(t, files)
-	probe := func(p *Port) error {
+	probe = func(p *Port) error {
 		if p.Device == "mlx5_2" {
 			return os.ErrPermission
 		}
 		return nil
 	}
+	return s.create(t), probe
+}
+
+func TestDiscoverPorts(t *testing.T) {
+	root, probe := mixedHost(t)
 	topology, err := discover(root, Config{}, probe)
 	require.NoError(t, err)
 	require.Len(t, topology.Ports, 7)
-	p := topology.Ports[2]
-	assert.Equal(t, "mlx5_1:1 3 10.9.0.1 eth0 -1\n", fmt.Sprintln(p, p.GIDIndex, p.GID, p.NetDevice, p.PCI.NUMA))
-	assert.Equal(t, "fe80::/64 sm 0x1", topology.Ports[4].Network)
 
+	// The ports are in natural order: efa_0, mlx5_0, mlx5_1, mlx5_2, mlx5_3, mlx5_10, mlx5_11.
+	roce := topology.Ports[2]
+	assert.Equal(t, "mlx5_1:1", roce.String())
+	assert.Equal(t, 3, roce.GIDIndex)
+	assert.Equal(t, "10.9.0.1", roce.GID.String())
+	assert.Equal(t, "eth0", roce.NetDevice)
+	assert.Equal(t, -1, roce.PCI.NUMA)
+
+	infiniBand := topology.Ports[4]
+	assert.Equal(t, "fe80::/64 sm 0x1", infiniBand.Network)
+
+	// The topology survives being saved as JSON.
 	data, err := json.Marshal(topology)
 	require.NoError(t, err)
 	var loaded Topology
 	require.NoError(t, json.Unmarshal(data, &loaded))
 	assert.Equal(t, topology, &loaded)
+}
 
-	for _, c := range []struct{ variable, value, rails, err string }{
-		{"RINGO_IB_HCA", "", "mlx5_3:1, mlx5_11:1", ""},
-		{"RINGO_IB_HCA", "=mlx5_3, mlx5_1:1", "mlx5_1:1, mlx5_3:1", ""},
-		{"RINGO_IB_HCA", "^mlx5_3,mlx5_99", "mlx5_11:1", ""},
-		{"RINGO_IB_HCA", "^=mlx5_3,mlx5_11", "mlx5_1:1", ""},
-		{"RINGO_IB_HCA", "mlx5_0", "", "mlx5_0:1 (port state is DOWN)"},
-		{"RINGO_IB_HCA", "mlx5_2", "", "mlx5_2:1 (permission denied)"},
-		{"RINGO_IB_HCA", "mlx5_10", "", "IP address"},
-		{"RINGO_IB_HCA", "efa_0", "", "EFA is not supported"},
-		{"RINGO_IB_HCA", "mlx5", "", "RDMA device mlx5 not found; available: efa_0:1"},
-		{"RINGO_IB_GID_INDEX", "2", "mlx5_1:1", ""},
-		{"RINGO_IB_GID_INDEX", "9", "", "no GID at index 9"},
-		{"RINGO_IB_PKEY", "1", "mlx5_3:1, mlx5_11:1", ""},
-		{"RINGO_IB_PKEY", "2", "", "no partition key at index 2"},
-		{"RINGO_TOPO_FILE", "missing.xml", "", "topology file missing.xml"},
-		{"NCCL_TOPO_FILE", os.DevNull, "", "EOF"},
-	} {
-		t.Run(c.variable+"="+c.value, func(t *testing.T) {
-			t.Setenv(c.variable, c.value)
+func TestVariablesSelectRails(t *testing.T) {
+	root, probe := mixedHost(t)
+	discoverRails := func(cfg Config) ([]Port, error) {
+		topology, err := discover(root, cfg, probe)
+		if err != nil {
+			return nil, err
+		}
+		return topology.Rails()
+	}
+
+	tests := []struct{ variable, value, wantRails, wantErr string }{
+		{variable: "RINGO_IB_HCA", value: "", wantRails: "mlx5_3:1, mlx5_11:1"}, // the fastest fabric
+		{variable: "RINGO_IB_HCA", value: "=mlx5_3, mlx5_1:1", wantRails: "mlx5_1:1, mlx5_3:1"},
+		{variable: "RINGO_IB_HCA", value: "^mlx5_3,mlx5_99", wantRails: "mlx5_11:1"},
+		{variable: "RINGO_IB_HCA", value: "^=mlx5_3,mlx5_11", wantRails: "mlx5_1:1"},
+		{variable: "RINGO_IB_HCA", value: "mlx5_0", wantErr: "mlx5_0:1 (port state is DOWN)"},
+		{variable: "RINGO_IB_HCA", value: "mlx5_2", wantErr: "mlx5_2:1 (permission denied)"},
+		{variable: "RINGO_IB_HCA", value: "mlx5_10", wantErr: "IP address"},
+		{variable: "RINGO_IB_HCA", value: "efa_0", wantErr: "EFA is not supported"},
+		{variable: "RINGO_IB_HCA", value: "mlx5", wantErr: "RDMA device mlx5 not found; available: efa_0:1"},
+
+		{variable: "RINGO_IB_GID_INDEX", value: "2", wantRails: "mlx5_1:1"}, // no other port has this entry
+		{variable: "RINGO_IB_GID_INDEX", value: "9", wantErr: "no GID at index 9"},
+		{variable: "RINGO_IB_PKEY", value: "1", wantRails: "mlx5_3:1, mlx5_11:1"},
+		{variable: "RINGO_IB_PKEY", value: "2", wantErr: "no partition key at index 2"},
+
+		{variable: "RINGO_TOPO_FILE", value: "missing.xml", wantErr: "topology file missing.xml"},
+		{variable: "NCCL_TOPO_FILE", value: os.DevNull, wantErr: "EOF"},
+	}
+	for _, test := range tests {
+		t.Run(test.variable+"="+test.value, func(t *testing.T) {
+			t.Setenv(test.variable, test.value)
 			cfg, err := Config{}.complete()
 			require.NoError(t, err)
-			var rails []Port
-			topology, err := discover(root, cfg, probe)
-			if err == nil {
-				rails, err = topology.Rails()
-			}
-			assert.Equal(t, c.rails, formatPorts(rails))
-			if c.err != "" {
-				assert.ErrorContains(t, err, c.err)
+
+			rails, err := discoverRails(cfg)
+			assert.Equal(t, test.wantRails, formatPorts(rails))
+			if test.wantErr != "" {
+				assert.ErrorContains(t, err, test.wantErr)
 			}
 		})
 	}
 }
 
 func TestInvalidVariables(t *testing.T) {
-	for name, value := range map[string]string{
-		"RINGO_IB_GID_INDEX": "256", "RINGO_IB_TC": "-1", "RINGO_IB_SL": "16", "RINGO_IB_PKEY": "default",
-		"RINGO_IB_PCI_RELAXED_ORDERING": "off", "RINGO_CROSS_NIC": "3", "RINGO_NET_GDR_LEVEL": "5",
-	} {
+	invalid := map[string]string{
+		"RINGO_IB_GID_INDEX":            "256",
+		"RINGO_IB_TC":                   "-1",
+		"RINGO_IB_SL":                   "16",
+		"RINGO_IB_PKEY":                 "default",
+		"RINGO_IB_PCI_RELAXED_ORDERING": "off",
+		"RINGO_CROSS_NIC":               "3",
+		"RINGO_NET_GDR_LEVEL":           "5",
+	}
+	for name, value := range invalid {
 		t.Run(name, func(t *testing.T) {
 			t.Setenv(name, value)
 			err := New(Config{}).Check()
@@ -133,67 +207,88 @@ func TestInvalidVariables(t *testing.T) {
 	}
 }
 
+// gpuAddress is the PCI address of the GPU in hostWithAllDistances.
+const gpuAddress = "0000:03:00.0"
+
+// hostWithAllDistances returns the sysfs root of a host with two NUMA nodes, one GPU and six NICs. Each
+// NIC is named after its distance from the GPU.
+func hostWithAllDistances(t *testing.T) string {
+	s := newFakeSysfs()
+	s.add("devices/system/node/node0", map[string]string{"distance": "10 21", "cpu0/x": ""})
+	s.add("devices/system/node/node1", map[string]string{"distance": "21 10", "cpu1/x": ""})
+
+	const gpuSwitch = "devices/pci0000:00/0000:00:01.0/0000:01:00.0/"
+	const gpu = gpuSwitch + "0000:02:00.0/" + gpuAddress
+	s.add(gpu, map[string]string{"vendor": "0x10de", "class": "0x030200", "numa_node": "0"})
+	s.links["bus/pci/devices/"+gpuAddress] = gpu
+
+	// An NVSwitch has the same vendor, but is not a GPU.
+	const nvswitch = "devices/pci0000:00/0000:00:09.0"
+	s.add(nvswitch, map[string]string{"vendor": "0x10de", "class": "0x068000"})
+	s.links["bus/pci/devices/0000:00:09.0"] = nvswitch
+
+	nics := []struct{ name, numaNode, dir string }{
+		{"PIX", "0", gpuSwitch + "0000:02:08.0/0000:04:00.0"},
+		{"PXB", "0", gpuSwitch + "0000:02:10.0/0000:05:00.0/0000:06:00.0/0000:07:00.0"},
+		{"PHB", "0", "devices/pci0000:00/0000:00:02.0/0000:08:00.0"},
+		{"NODE", "0", "devices/LNXSYSTM:00/VMBUS:00/pci0101:00/0101:00:00.0"},
+		{"SYS", "1", "devices/pci0000:80/0000:80:01.0/0000:81:00.0"},
+		{"unknown", "0", "devices/virtual/net/dummy0"},
+	}
+	for _, nic := range nics {
+		s.addInfiniBand(nic.name, "100")
+		s.add(nic.dir, map[string]string{"numa_node": nic.numaNode})
+		s.links["class/infiniband/"+nic.name+"/device"] = nic.dir
+	}
+	return s.create(t)
+}
+
 func TestDiscoverLocations(t *testing.T) {
-	const (
-		upstream = "devices/pci0000:00/0000:00:01.0/0000:01:00.0/"
-		gpu      = upstream + "0000:02:00.0/0000:03:00.0"
-		nvswitch = "devices/pci0000:00/0000:00:09.0"
-	)
-	files := map[string]string{
-		gpu + "/vendor": "0x10de", gpu + "/class": "0x030200", gpu + "/numa_node": "0",
-		nvswitch + "/vendor": "0x10de", nvswitch + "/class": "0x068000",
-		"devices/system/node/node0/distance": "10 21", "devices/system/node/node0/cpu0/x": "",
-		"devices/system/node/node1/distance": "21 10", "devices/system/node/node1/cpu1/x": "",
-	}
-	links := map[string]string{"bus/pci/devices/0000:03:00.0": gpu, "bus/pci/devices/0000:00:09.0": nvswitch}
-	for distance, dir := range map[string]string{ // each NIC is named after its distance from the GPU
-		"PIX":     upstream + "0000:02:08.0/0000:04:00.0",
-		"PXB":     upstream + "0000:02:10.0/0000:05:00.0/0000:06:00.0/0000:07:00.0",
-		"PHB":     "devices/pci0000:00/0000:00:02.0/0000:08:00.0",
-		"NODE":    "devices/LNXSYSTM:00/VMBUS:00/pci0101:00/0101:00:00.0",
-		"SYS":     "devices/pci0000:80/0000:80:01.0/0000:81:00.0",
-		"unknown": "devices/virtual/net/dummy0",
-	} {
-		infiniBand(files, distance, "100")
-		files[dir+"/numa_node"], links["class/infiniband/"+distance+"/device"] = fmt.Sprint(oneIf(distance == "SYS")), dir
-	}
-	root := sysfs(t, files)
-	require.NoError(t, os.MkdirAll(filepath.Join(root, "bus/pci/devices"), 0o755))
-	for link, target := range links {
-		require.NoError(t, os.Symlink(filepath.Join(root, target), filepath.Join(root, link)))
-	}
-	topology, err := discover(root, Config{}, opens)
+	root := hostWithAllDistances(t)
+	topology, err := discover(root, Config{}, probeSucceeds)
 	require.NoError(t, err)
+
 	require.Len(t, topology.GPUs, 1)
 	assert.Equal(t, [][]int{{10, 21}, {21, 10}}, topology.NUMADistances)
 	assert.Equal(t, []int{1}, numaNodes(root, func(cpu int) bool { return cpu == 1 }))
-	for level, want := range map[string]string{
-		"LOC": "", "pix": "PIX unknown", "": "PIX PXB unknown",
-		"PHB": "NODE PHB PIX PXB unknown", "SYS": "NODE PHB PIX PXB SYS unknown",
-	} {
+	for _, p := range topology.Ports {
+		assert.Equal(t, p.Device, topology.Distance(gpuAddress, p).String())
+	}
+
+	// Only LOC rules out a NIC whose distance is unknown.
+	allowedByLevel := map[string]string{
+		"LOC": "",
+		"pix": "PIX unknown",
+		"":    "PIX PXB unknown",
+		"PHB": "NODE PHB PIX PXB unknown",
+		"SYS": "NODE PHB PIX PXB SYS unknown",
+	}
+	for level, want := range allowedByLevel {
 		t.Setenv("RINGO_NET_GDR_LEVEL", level)
 		cfg, err := Config{}.complete()
 		require.NoError(t, err)
-		var direct []string
+
+		var allowed []string
 		for _, p := range topology.Ports {
-			assert.Equal(t, p.Device, topology.Distance("0000:03:00.0", p).String())
-			if topology.checkGPUDirect("0000:03:00.0", p, cfg.GPUDirectLevel) == nil {
-				direct = append(direct, p.Device)
+			if topology.checkGPUDirect(gpuAddress, p, cfg.GPUDirectLevel) == nil {
+				allowed = append(allowed, p.Device)
 			}
 		}
-		assert.Equal(t, want, strings.Join(direct, " "), "level %q", level)
+		assert.Equal(t, want, strings.Join(allowed, " "), "level %q", level)
 	}
 }
 
 func TestNoDevices(t *testing.T) {
-	topology, err := discover(t.TempDir(), Config{}, opens)
+	topology, err := discover(t.TempDir(), Config{}, probeSucceeds)
 	require.NoError(t, err)
+
 	_, err = topology.Assign(nil)
 	assert.ErrorIs(t, err, errNoDevice)
 }
 
 func TestGIDPreference(t *testing.T) {
-	for want, gid := range []string{"fe80::1", "169.254.0.1", "fd00::1", "10.0.0.1"} {
-		assert.Equal(t, want, scoreGID(netip.MustParseAddr(gid), "RoCE v2"), gid)
+	worstToBest := []string{"fe80::1", "169.254.0.1", "fd00::1", "10.0.0.1"}
+	for wantScore, gid := range worstToBest {
+		assert.Equal(t, wantScore, scoreGID(netip.MustParseAddr(gid), "RoCE v2"), gid)
 	}
 }

@@ -24,4 +24,10 @@
 // [Discover] describes a host, and [Topology.Assign] divides its ports among the local ranks. If the
 // ports of two ranks are in different subnets, one of the ranks connects through its host's port on the
 // other's rail. Additional lanes between two ranks use further ports round-robin.
+//
+// # Reading the code
+//
+// Start with conn.go, which has the states of a connection. handshake.go sets one up, transfer.go
+// implements the credit protocol, and progress.go has the polling loop that drives both. Ports are
+// found in discover.go, given to ranks in assign.go, and selected for a connection in route.go.
 package verbs

@@ -53,17 +53,21 @@ func (d *Driver) Check() error {
 func (d *Driver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
 	id.Logger = cmp.Or(id.Logger, slog.New(slog.DiscardHandler))
 	id.PeerTimeout = cmp.Or(id.PeerTimeout, transport.DefaultPeerTimeout)
+
 	cfg, err := d.cfg.complete()
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, openError(err)
-	case cfg.Control == nil:
+	}
+	if cfg.Control == nil {
 		return nil, openError(fmt.Errorf("%w: Config.Control is nil; set it to tcp.New(tcp.Config{})", transport.ErrInvalid))
-	case ibv.Load() != nil:
-		return nil, openError(ibv.Load())
-	case !d.HasHardware():
+	}
+	if err := ibv.Load(); err != nil {
+		return nil, openError(err)
+	}
+	if !d.HasHardware() {
 		return nil, openError(errNoDevice)
 	}
+
 	if err := d.awaitPorts(ctx, id); err != nil {
 		return nil, err
 	}
@@ -71,43 +75,67 @@ func (d *Driver) Open(ctx context.Context, id transport.Identity) (transport.Tra
 	if err != nil {
 		return nil, openError(err)
 	}
+
 	rails, err := topology.Rails()
-	first := d.ports.Swap(&rails) == nil
+	previous := d.ports.Swap(&rails) // even if there are none, so that the next Open does not wait again
 	if err != nil {
 		return nil, openError(err)
 	}
-	for _, p := range topology.Ports {
-		if first && p.Requested && p.Unusable != "" {
-			id.Logger.Warn("verbs: skipping a requested port", "rank", id.Rank, "port", p.String(), "cause", p.Unusable)
-		}
+	if previous == nil { // the first Open
+		warnOfUnusablePorts(id, topology.Ports)
 	}
 	return open(ctx, cfg, id, topology, rails)
 }
 
+// warnOfUnusablePorts logs the ports that Config.Devices requests in vain.
+func warnOfUnusablePorts(id transport.Identity, ports []Port) {
+	for _, p := range ports {
+		if p.Requested && p.Unusable != "" {
+			id.Logger.Warn("verbs: skipping a requested port", "rank", id.Rank, "port", p.String(), "cause", p.Unusable)
+		}
+	}
+}
+
+// noPeer is the peer in an error that concerns no particular connection.
+const noPeer = -1
+
+// openError wraps an error of Open. Anything but invalid settings counts as transport.ErrNotSupported.
 func openError(err error) error {
 	if !errors.Is(err, transport.ErrInvalid) {
 		err = fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
 	}
-	return &transport.OpError{Transport: Name, Op: "open", Peer: -1, Err: err}
+	return &transport.OpError{Transport: Name, Op: "open", Peer: noPeer, Err: err}
 }
 
 // linkRetryInterval is the time between attempts to use a link that may be flapping.
 const linkRetryInterval = 100 * time.Millisecond
 
 // awaitPorts gives the rails of the last Open half the peer timeout to come back up. A link flap during
-// Split or the first Send would otherwise move the rank to another NIC or transport.
+// Split or the first Send would otherwise move the rank to another NIC or transport. It fails only if
+// ctx is done.
 func (d *Driver) awaitPorts(ctx context.Context, id transport.Identity) error {
 	deadline := time.Now().Add(id.PeerTimeout / 2)
 	for _, p := range d.Ports() {
-		for attempt := 0; p.readState(sysfsRoot) != stateActive && time.Now().Before(deadline); attempt++ {
-			if attempt == 0 {
-				id.Logger.Warn("verbs: waiting for a port to come back up", "rank", id.Rank, "port", p.String())
-			}
-			select {
-			case <-ctx.Done():
-				return ctx.Err()
-			case <-time.After(linkRetryInterval):
-			}
+		if err := awaitPort(ctx, id, p, deadline); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// awaitPort waits until p is active or the deadline has passed.
+func awaitPort(ctx context.Context, id transport.Identity, p Port, deadline time.Time) error {
+	warned := false
+	for p.readState(sysfsRoot) != stateActive && time.Now().Before(deadline) {
+		if !warned {
+			warned = true
+			id.Logger.Warn("verbs: waiting for a port to come back up", "rank", id.Rank, "port", p.String())
+		}
+
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(linkRetryInterval):
 		}
 	}
 	return nil

@@ -4,7 +4,6 @@ package verbs
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -17,16 +16,49 @@ import (
 	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
-// handshakeState holds the state of QP setup. Each side sends three messages over the control
-// connection: its offer, the address of its QP, and a ready notification. Afterward, one receive stays
-// posted to detect a disconnect. A close reason may arrive in place of any message.
+// handshakeState holds the state of QP setup. The two ends are symmetric: each sends three messages
+// over the control connection, and answers each of the peer's messages with its own next one.
+//
+//	    | beginHandshake: send the offer
+//	    v
+//	waiting for the offer (no QP)
+//	    | handleOffer: select the rail, create the QP, send its address
+//	    v
+//	waiting for the address (QP in INIT)
+//	    | handleAddress
+//	    v
+//	connectQP ---- timeout ----> stalled
+//	    |     <-- retryStalled --
+//	    | send ready
+//	    v
+//	connected (QP in RTS)
+//	    | establish, once the peer's ready has arrived, which may be earlier
+//	    v
+//	established
+//
+// Nothing is sent on the QP before the peer is ready, since its QP would drop the packets. Afterward,
+// one receive stays posted on the control connection to detect a disconnect. A close reason may arrive
+// in place of any message.
 type handshakeState struct {
-	region                   transport.MemoryRegion // an outgoing and an incoming slot for each step
-	active                   bool                   // counted in Transport.connecting
-	offer                    offer
-	params                   ibv.ConnectParams
-	connected, peerConnected bool
-	retryAt, retryUntil      time.Time // see connectQP
+	region transport.MemoryRegion // an outgoing and an incoming slot for each step
+	active bool                   // counted in Transport.connecting
+	offer  offer                  // the one sent by this end
+	params ibv.ConnectParams      // filled in by sendAddress and handleAddress
+
+	connected     bool // this end's QP is connected
+	peerConnected bool // the peer has sent ready
+
+	// While stalled, the times of the next attempt and of the last possible one.
+	retryAt    time.Time
+	retryUntil time.Time
+}
+
+// close deregisters the handshake buffer. The control connection must be closed first.
+func (h *handshakeState) close() {
+	if h.region != nil {
+		h.region.Close()
+		h.region = nil
+	}
 }
 
 // The messages on the control connection, in order. Each is sent with its step as the tag.
@@ -38,54 +70,36 @@ const (
 	numSteps
 )
 
-// Kinds of requests on the control connection.
 const (
-	ctrlSend requestKind = iota
-	ctrlRecv
+	slotsPerStep      = 2 // indexed by ctrlSend and ctrlRecv
+	controlBufferSize = numSteps * slotsPerStep * controlSlotSize
 )
 
-const controlBufferSize = 2 * numSteps * controlSlotSize
-
-// newConn starts QP setup over control and takes ownership of it. Setup finishes during later
-// polls; requests posted in the meantime are queued.
-func (t *Transport) newConn(control transport.Conn) (transport.Conn, error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	peer := control.Peer()
-	if t.closed {
-		control.Close()
-		return nil, t.opError("connect", peer.Rank, transport.ErrClosed)
-	}
-	c := &conn{t: t, index: len(t.conns), peer: peer, control: control,
-		errQueueFull: t.opError("post", peer.Rank, transport.ErrQueueFull)}
-	t.conns = append(t.conns, c)
-	if err := c.beginHandshake(); err != nil {
-		c.fail("connect", err)
-		return nil, c.err
-	}
-	// Reserve space for all possible completions so that the hot path never allocates.
-	t.done.Reserve(len(t.conns) * 2 * queueDepth)
-	return c, nil
-}
-
 // beginHandshake posts the receives of all steps and sends the offer.
-func (c *conn) beginHandshake() (err error) {
-	t, h := c.t, &c.handshake
+func (c *conn) beginHandshake() error {
+	t := c.t
+	h := &c.handshake
 	h.active = true
 	t.connecting++
-	if h.region, err = t.control.Register(mem.Bytes(make([]byte, controlBufferSize))); err != nil {
+
+	buffer, err := t.control.Register(mem.Bytes(make([]byte, controlBufferSize)))
+	if err != nil {
 		return err
 	}
+	h.region = buffer
+
 	for step := range numSteps {
-		r, _ := c.controlRequest(ctrlRecv, step)
-		if err := c.control.PostRecv(r); err != nil {
+		request, _ := c.controlRequest(ctrlRecv, step)
+		if err := c.control.PostRecv(request); err != nil {
 			return err
 		}
 	}
+
 	h.offer = newOffer(t.cfg.CrossNIC, t.ports, t.assigned, c.peer.Lane)
 	return c.sendControl(stepOffer, h.offer.encode())
 }
 
+// endHandshake records that setup has succeeded or failed. It may be called more than once.
 func (c *conn) endHandshake() {
 	if c.handshake.active {
 		c.handshake.active = false
@@ -93,114 +107,98 @@ func (c *conn) endHandshake() {
 	}
 }
 
-// controlRequest returns the request for a step and its buffer.
-func (c *conn) controlRequest(kind requestKind, step int) (transport.Request, []byte) {
-	r := transport.Request{
-		Region: c.handshake.region,
-		Off:    (2*step + int(kind)) * controlSlotSize,
-		Len:    controlSlotSize,
-		Tag:    uint32(step),
-		ID:     c.requestID(kind, step),
-	}
-	return r, r.Region.Memory().Bytes()[r.Off:][:r.Len]
-}
-
-// sendControl sends a message, truncated to controlSlotSize. If the peer is gone, it leaves the error to
-// the posted receives, which may hold a close reason.
-func (c *conn) sendControl(step int, message []byte) error {
-	r, slot := c.controlRequest(ctrlSend, step)
-	r.Len = copy(slot, message)
-	err := c.control.PostSend(r)
-	if errors.Is(err, transport.ErrPeerClosed) || errors.Is(err, transport.ErrPeerLost) {
-		return nil
-	}
-	return err
-}
-
-func (c *conn) sendQPInfo(step int, info qpInfo) error {
-	var b [qpInfoSize]byte
-	info.put(b[:])
-	return c.sendControl(step, b[:])
-}
-
-// sendCloseReason makes a best-effort attempt to send cause to the peer, which would otherwise
-// mistake the failure for a graceful close.
-func (c *conn) sendCloseReason(cause error) {
-	if c.handshake.region == nil || errors.Is(cause, transport.ErrClosed) {
-		return
-	}
-	_ = c.sendControl(stepCloseReason, []byte(cause.Error()))
-	_, _ = c.t.control.Poll(nil) // flush now, since Close discards queued sends
-}
-
 // handleControl processes a completion of the control connection.
 func (c *conn) handleControl(done *transport.Completion) {
 	if c.err != nil {
 		return
 	}
-	kind, step := requestKind(done.ID>>16&0xffff), int(done.ID&0xffff)
-	_, slot := c.controlRequest(kind, step)
-	switch {
-	case done.Err != nil:
-		c.controlErr = cmp.Or(c.controlErr, unwrapOpError(done.Err))
-		c.t.closing++
-	case kind == ctrlSend:
-	case done.Tag == stepCloseReason || step == stepCloseReason:
-		c.controlErr = fmt.Errorf("%w: remote error: %s", transport.ErrPeerLost, bytes.ToValidUTF8(slot[:done.N], []byte("?")))
-		c.t.closing++
-	case c.controlErr == nil:
-		if err := c.handleStep(step, slot[:done.N]); err != nil {
-			c.fail("connect", err)
+
+	if done.Err != nil {
+		if c.controlErr == nil {
+			c.controlErr = unwrapOpError(done.Err)
 		}
+		c.t.draining = true
+		return
+	}
+	if kindOf(done.ID) == ctrlSend {
+		return
+	}
+
+	// Receives match in posting order, so a close reason lands in the slot of whichever step was next.
+	step := slotOf(done.ID)
+	_, slot := c.controlRequest(ctrlRecv, step)
+	received := slot[:done.N]
+	if done.Tag == stepCloseReason || step == stepCloseReason {
+		reason := bytes.ToValidUTF8(received, []byte("?"))
+		c.controlErr = fmt.Errorf("%w: remote error: %s", transport.ErrPeerLost, reason)
+		c.t.draining = true
+		return
+	}
+
+	if c.controlErr != nil {
+		return // the connection is about to fail
+	}
+	if err := c.handleStep(step, received); err != nil {
+		c.fail("connect", err)
 	}
 }
 
-func (c *conn) handleStep(step int, message []byte) error {
-	t, h := c.t, &c.handshake
+// handleStep processes the peer's message for a step of the handshake.
+func (c *conn) handleStep(step int, received []byte) error {
 	if step == stepOffer {
-		remote, err := parseOffer(message)
-		if err != nil {
-			return err
-		}
-		if err := c.createQP(selectRail(h.offer, remote, t.id.Rank < c.peer.Rank, t.assigned.order)); err != nil {
-			return err
-		}
-		return c.sendAddress()
+		return c.handleOffer(received)
 	}
-	info, err := parseQPInfo(message)
-	switch {
-	case err != nil:
+
+	info, err := parseQPInfo(received)
+	if err != nil {
 		return err
-	case info.ready != (step == stepReady):
-		return fmt.Errorf("%w: QP handshake messages are out of order", transport.ErrProtocol)
-	case info.ready:
-		h.peerConnected = true
+	}
+	switch {
+	case step == stepAddress && !info.ready:
+		return c.handleAddress(info)
+	case step == stepReady && info.ready:
+		c.handshake.peerConnected = true
 		c.establish()
 		return nil
+	default:
+		return fmt.Errorf("%w: QP handshake messages are out of order", transport.ErrProtocol)
 	}
-	p := &h.params
-	p.GID, p.LID, p.DestQPNum, p.ReceivePSN, p.MTU = info.gid, info.lid, info.qpn, info.psn, min(p.MTU, uint32(info.mtu))
-	h.retryUntil = time.Now().Add(t.id.PeerTimeout / 2)
-	return c.connectQP()
 }
 
-// maxSendWR is the send queue size: two WRs per send, one per credit, and slack for unsignaled
-// credits.
-const maxSendWR = 3*queueDepth + 2*maxBatch
-
-// createQP creates the QP on the rail with the given index, and registers the queued requests there.
-func (c *conn) createQP(index int) (err error) {
-	if c.rail, err = c.t.openRail(index); err != nil {
+// handleOffer creates the QP on the rail that follows from the two offers, and sends its address.
+func (c *conn) handleOffer(received []byte) error {
+	remote, err := parseOffer(received)
+	if err != nil {
 		return err
 	}
-	r := c.rail
-	if c.cq, err = r.availableCQ(); err == nil {
-		c.qp, err = r.pd.CreateQP(c.cq.CQ, maxSendWR, numRecvBuffers, messageSize)
+
+	leads := c.t.id.Rank < c.peer.Rank
+	railIndex := selectRail(c.handshake.offer, remote, leads, c.t.assigned.order)
+	if err := c.createQP(railIndex); err != nil {
+		return err
 	}
+	return c.sendAddress()
+}
+
+// createQP creates the QP on a rail, moves it to INIT and posts its receive buffers. If it fails,
+// destroyQP releases what it has created.
+func (c *conn) createQP(railIndex int) error {
+	r, err := c.t.openRail(railIndex)
+	if err != nil {
+		return err
+	}
+	c.rail = r
+
+	c.cq, err = r.availableCQ()
+	if err != nil {
+		return c.t.addMemlockHint(err, 0)
+	}
+	c.qp, err = r.pd.CreateQP(c.cq.CQ, maxSendWR, numRecvBuffers, messageSize)
 	if err != nil {
 		return c.t.addMemlockHint(err, 0)
 	}
 	c.cq.free--
+
 	if c.qp.MaxInline < messageSize {
 		return fmt.Errorf("%w: device %v supports %d bytes of inline data, need %d",
 			transport.ErrNotSupported, r.port, c.qp.MaxInline, messageSize)
@@ -208,73 +206,125 @@ func (c *conn) createQP(index int) (err error) {
 	if err := c.qp.Init(r.port.Number, c.t.cfg.PKeyIndex); err != nil {
 		return err
 	}
-	for _, q := range []*queue{&c.sends, &c.recvs} {
+
+	if err := c.registerQueuedRequests(); err != nil {
+		return err
+	}
+	return c.recvBufs.open(c, r.pd)
+}
+
+// registerQueuedRequests registers the buffers of requests that were posted before the rail was known.
+func (c *conn) registerQueuedRequests() error {
+	for _, q := range []*requestQueue{&c.sends, &c.recvs} {
 		for i := range q.n {
 			if err := c.register(q.at(i)); err != nil {
 				return err
 			}
 		}
 	}
-	return c.recvBufs.open(c, r.pd)
+	return nil
 }
 
-// sendAddress sends the address of the QP. It looks up the LID and the GID for each connection, because
-// a link flap or a change of addresses can renumber them.
+// sendAddress sends the address of the QP, and sets the local half of the connection parameters.
 func (c *conn) sendAddress() error {
-	cfg, port := &c.t.cfg, c.rail.port
-	state, err := c.rail.device.QueryPort(port.Number)
-	if err == nil {
-		err = port.selectGID(port.dir(sysfsRoot), cfg.GIDIndex)
-	}
+	cfg := &c.t.cfg
+
+	// Look up the LID and the GID for each connection, because a link flap or a change of addresses
+	// can renumber them.
+	port := c.rail.port
+	attr, err := c.rail.device.QueryPort(port.Number)
 	if err != nil {
 		return fmt.Errorf("RDMA device %v: %w", port, err)
 	}
-	psn := rand.Uint32() & (1<<24 - 1)
+	if err := port.selectGID(port.dir(sysfsRoot), cfg.GIDIndex); err != nil {
+		return fmt.Errorf("RDMA device %v: %w", port, err)
+	}
+
+	psn := rand.Uint32() & maxPSN
 	c.handshake.params = ibv.ConnectParams{
 		SendPSN:      psn,
-		MTU:          state.MTU,
+		MTU:          attr.MTU,
 		Port:         uint8(port.Number),
 		GIDIndex:     uint8(port.GIDIndex),
-		Global:       state.Global,
+		Global:       attr.Global,
 		TrafficClass: cfg.TrafficClass,
 		ServiceLevel: cfg.ServiceLevel,
 		Timeout:      ackTimeout(c.t.id.PeerTimeout),
 		Retries:      retryCount,
 	}
-	return c.sendQPInfo(stepAddress, qpInfo{qpn: c.qp.Number, psn: psn, gid: port.GID.As16(), lid: state.LID, mtu: uint8(state.MTU)})
+	return c.sendQPInfo(stepAddress, qpInfo{
+		qpn: c.qp.Number,
+		psn: psn,
+		gid: port.GID.As16(),
+		lid: attr.LID,
+		mtu: uint8(attr.MTU),
+	})
+}
+
+// handleAddress sets the remote half of the connection parameters and connects the QP.
+func (c *conn) handleAddress(remote qpInfo) error {
+	h := &c.handshake
+	h.params.GID = remote.gid
+	h.params.LID = remote.lid
+	h.params.DestQPNum = remote.qpn
+	h.params.ReceivePSN = remote.psn
+	h.params.MTU = min(h.params.MTU, uint32(remote.mtu))
+
+	h.retryUntil = time.Now().Add(c.t.id.PeerTimeout / 2)
+	return c.connectQP()
 }
 
 // connectQP connects the QP to the peer's and sends the ready notification. On RoCE, the kernel first
 // resolves the peer's MAC address. That times out during a link flap, so it is retried.
 func (c *conn) connectQP() error {
 	h := &c.handshake
-	switch err := c.qp.Connect(&h.params); {
-	case errors.Is(err, syscall.ETIMEDOUT) && time.Now().Before(h.retryUntil):
-		h.retryAt = time.Now().Add(linkRetryInterval)
-		c.t.stalled = append(c.t.stalled, c)
-		time.AfterFunc(linkRetryInterval, c.t.Wake)
+
+	err := c.qp.Connect(&h.params)
+	if errors.Is(err, syscall.ETIMEDOUT) && time.Now().Before(h.retryUntil) {
+		c.stall()
 		return nil
-	case err != nil:
+	}
+	if err != nil {
+		remoteGID := netip.AddrFrom16(h.params.GID).Unmap()
 		return fmt.Errorf("%w (from %v at %v to %v); check the route between these addresses and RINGO_CROSS_NIC",
-			err, c.rail.port, c.rail.port.GID, netip.AddrFrom16(h.params.GID).Unmap())
+			err, c.rail.port, c.rail.port.GID, remoteGID)
 	}
 	h.connected = true
-	err := c.sendQPInfo(stepReady, qpInfo{qpn: c.qp.Number, psn: h.params.SendPSN, mtu: uint8(h.params.MTU), ready: true})
-	if err == nil {
-		c.establish()
+
+	ready := qpInfo{
+		qpn:   c.qp.Number,
+		psn:   h.params.SendPSN,
+		mtu:   uint8(h.params.MTU),
+		ready: true,
 	}
-	return err
+	if err := c.sendQPInfo(stepReady, ready); err != nil {
+		return err
+	}
+	c.establish()
+	return nil
+}
+
+// stall schedules another call of connectQP. The timer only wakes up the transport's owner, whose next
+// poll makes the call.
+func (c *conn) stall() {
+	c.handshake.retryAt = time.Now().Add(linkRetryInterval)
+	c.t.stalled = append(c.t.stalled, c)
+	time.AfterFunc(linkRetryInterval, c.t.Wake)
 }
 
 // retryStalled repeats connectQP for the first connection that is due. It makes only one attempt, since
-// that can block for a second.
+// that can block for a second. The caller must hold t.mu.
 func (t *Transport) retryStalled() {
-	if len(t.stalled) == 0 || time.Now().Before(t.stalled[0].handshake.retryAt) {
+	if len(t.stalled) == 0 {
 		return
 	}
 	c := t.stalled[0]
+	if time.Now().Before(c.handshake.retryAt) {
+		return
+	}
 	t.stalled = t.stalled[1:]
-	if c.qp != nil {
+
+	if c.qp != nil { // nil if the connection has failed in the meantime
 		if err := c.connectQP(); err != nil {
 			c.fail("connect", err)
 		}
@@ -282,7 +332,7 @@ func (t *Transport) retryStalled() {
 	t.Wake() // the next one may be due too
 }
 
-// establish starts the queued requests once both QPs are connected.
+// establish starts the queued requests if both QPs are connected.
 func (c *conn) establish() {
 	if c.handshake.connected && c.handshake.peerConnected {
 		c.established = true
@@ -291,17 +341,49 @@ func (c *conn) establish() {
 	}
 }
 
-// retryCount is the QP's retransmission limit. Soft-RoCE treats the maximum, 7, as infinite.
-const retryCount = 6
-
-// ackTimeout returns the largest local ACK timeout for which all retries fit within the peer
-// timeout. The result t encodes a duration of 4.096 µs × 2^t.
-func ackTimeout(peer time.Duration) uint8 {
-	t := uint8(8) // at least 1 ms; shorter timeouts break connections that are merely slow
-	for t < 31 && time.Duration(4096)<<(t+1)*(retryCount+1) <= peer {
-		t++
+// controlRequest returns the request that sends or receives the message of a step, and its buffer.
+func (c *conn) controlRequest(kind requestKind, step int) (request transport.Request, slot []byte) {
+	offset := (step*slotsPerStep + int(kind)) * controlSlotSize
+	request = transport.Request{
+		Region: c.handshake.region,
+		Off:    offset,
+		Len:    controlSlotSize,
+		Tag:    uint32(step),
+		ID:     c.requestID(kind, step),
 	}
-	return t
+	buffer := c.handshake.region.Memory().Bytes()
+	return request, buffer[offset : offset+controlSlotSize]
+}
+
+// sendControl sends the message of a step, truncated to controlSlotSize.
+func (c *conn) sendControl(step int, encoded []byte) error {
+	request, slot := c.controlRequest(ctrlSend, step)
+	request.Len = copy(slot, encoded)
+
+	err := c.control.PostSend(request)
+	if errors.Is(err, transport.ErrPeerClosed) || errors.Is(err, transport.ErrPeerLost) {
+		// Leave the error to the posted receives, which may hold a close reason.
+		return nil
+	}
+	return err
+}
+
+func (c *conn) sendQPInfo(step int, info qpInfo) error {
+	var encoded [qpInfoSize]byte
+	info.put(encoded[:])
+	return c.sendControl(step, encoded[:])
+}
+
+// sendCloseReason makes a best-effort attempt to send cause to the peer, which would otherwise
+// mistake the failure for a graceful close.
+func (c *conn) sendCloseReason(cause error) {
+	graceful := errors.Is(cause, transport.ErrClosed)
+	if graceful || c.handshake.region == nil {
+		return
+	}
+
+	_ = c.sendControl(stepCloseReason, []byte(cause.Error()))
+	_, _ = c.t.control.Poll(nil) // flush now, since Close discards queued sends
 }
 
 // unwrapOpError strips the control transport's OpError from err.
@@ -313,10 +395,24 @@ func unwrapOpError(err error) error {
 	return err
 }
 
-// close deregisters the handshake buffer. The control connection must be closed first.
-func (h *handshakeState) close() {
-	if h.region != nil {
-		h.region.Close()
-		h.region = nil
+// retryCount is the QP's retransmission limit. Soft-RoCE treats the maximum, 7, as infinite.
+const retryCount = 6
+
+// A QP's local ACK timeout is ackTimeoutUnit × 2^exponent.
+const (
+	ackTimeoutUnit = 4096 * time.Nanosecond
+	minAckExponent = 8 // 1 ms; shorter timeouts break connections that are merely slow
+	maxAckExponent = 31
+)
+
+// ackTimeout returns the exponent of the largest local ACK timeout for which all retries fit within
+// the peer timeout.
+func ackTimeout(peerTimeout time.Duration) uint8 {
+	const attempts = retryCount + 1
+	for exponent := uint8(maxAckExponent); exponent > minAckExponent; exponent-- {
+		if attempts*(ackTimeoutUnit<<exponent) <= peerTimeout {
+			return exponent
+		}
 	}
+	return minAckExponent
 }

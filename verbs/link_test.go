@@ -17,7 +17,6 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
 // needGuest skips tests that reconfigure the devices of the virtual machine in guest/run.sh.
@@ -27,7 +26,7 @@ func needGuest(t *testing.T) {
 	}
 }
 
-// logLines is an io.Writer that delivers log records to a test.
+// logLines is an io.Writer that delivers log records to a test. It drops them while the channel is full.
 type logLines chan string
 
 func (l logLines) Write(b []byte) (int, error) {
@@ -38,115 +37,136 @@ func (l logLines) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// A pair is two ranks in one process.
+// A pair is two ranks in one process. Rank 0 dials, and rank 1 listens.
 type pair struct {
-	*testing.T
+	t        *testing.T
 	driver   *Driver
 	ranks    [2]*Transport
 	listener transport.Listener
-	log      logLines
+	log      logLines // of both ranks
 }
 
+// A link holds the two ends of a connection, indexed by rank.
+type link [2]transport.Conn
+
 func newPair(t *testing.T, cfg Config) *pair {
-	cfg.Control = tcp.New(tcp.Config{Listen: "127.0.0.1"})
-	p := &pair{T: t, driver: New(cfg), log: make(logLines, 100)}
+	cfg.Control = loopbackTCP()
+	p := &pair{t: t, driver: New(cfg), log: make(logLines, 100)}
 	testenv.Need(t, "rdma", p.driver.Check)
+
 	for rank := range p.ranks {
 		tr, err := p.driver.Open(t.Context(), transport.Identity{
-			Job: 1, Rank: rank, WorldSize: 2, PeerTimeout: time.Minute, Logger: slog.New(slog.NewTextHandler(p.log, nil)),
+			Job:         1,
+			Rank:        rank,
+			WorldSize:   2,
+			PeerTimeout: time.Minute,
+			Logger:      slog.New(slog.NewTextHandler(p.log, nil)),
 		})
 		require.NoError(t, err)
 		t.Cleanup(func() { tr.Close() })
 		p.ranks[rank] = tr.(*Transport)
 	}
-	var err error
-	p.listener, err = p.ranks[1].Listen(t.Context())
+
+	listener, err := p.ranks[1].Listen(t.Context())
 	require.NoError(t, err)
+	p.listener = listener
 	return p
 }
 
-func (p *pair) connect(lane int) (ends [2]transport.Conn) {
-	accepted := make(chan error)
-	go func() {
-		var err error
-		ends[1], err = p.listener.Accept(p.Context())
-		accepted <- err
-	}()
-	var err error
-	ends[0], err = p.ranks[0].Dial(p.Context(), p.listener.Addr(), transport.Peer{Rank: 1, Lane: lane})
-	require.NoError(p, errors.Join(err, <-accepted), "lane %d", lane)
-	return ends
+// connect returns a new connection. Its handshake advances only when the ranks poll.
+func (p *pair) connect(lane int) link {
+	dialed, accepted := connect(p.t, p.ranks[0], p.listener, transport.Peer{Rank: 1, Lane: lane})
+	return link{dialed, accepted}
 }
 
 // transfer sends one message from rank 0 to rank 1 on each connection and verifies it.
-func (p *pair) transfer(conns ...[2]transport.Conn) error {
+func (p *pair) transfer(links ...link) error {
 	const size = 8
-	buffers := [2][]byte{nil, make([]byte, size*len(conns))}
-	for i := range conns {
-		buffers[0] = fmt.Appendf(buffers[0], "%*d", size, i)
+	var sent []byte
+	for i := range links {
+		sent = fmt.Appendf(sent, "%*d", size, i) // a different message for each connection
 	}
+	received := make([]byte, len(sent))
+
+	// The handshake needs both ranks to poll, so each gets a goroutine.
 	results := make(chan error)
-	for rank, post := range []func(transport.Conn, transport.Request) error{transport.Conn.PostSend, transport.Conn.PostRecv} {
-		region, err := p.ranks[rank].Register(mem.Bytes(buffers[rank]))
-		require.NoError(p, err)
-		defer region.Close()
-		for i, ends := range conns {
-			require.NoError(p, post(ends[rank], transport.Request{Region: region, Off: i * size, Len: size}))
+	awaitAll := func(tr *Transport) {
+		var errs []error
+		for range links {
+			errs = append(errs, awaitCompletion(p.t.Context(), tr))
 		}
-		go func() {
-			for range conns {
-				err = errors.Join(err, awaitCompletion(p.Context(), p.ranks[rank]))
-			}
-			results <- err
-		}()
+		results <- errors.Join(errs...)
 	}
-	if err := errors.Join(<-results, <-results); err != nil {
+
+	sendRegion, err := p.ranks[0].Register(mem.Bytes(sent))
+	require.NoError(p.t, err)
+	defer sendRegion.Close()
+	for i, ends := range links {
+		require.NoError(p.t, ends[0].PostSend(transport.Request{Region: sendRegion, Off: i * size, Len: size}))
+	}
+	go awaitAll(p.ranks[0])
+
+	recvRegion, err := p.ranks[1].Register(mem.Bytes(received))
+	require.NoError(p.t, err)
+	defer recvRegion.Close()
+	for i, ends := range links {
+		require.NoError(p.t, ends[1].PostRecv(transport.Request{Region: recvRegion, Off: i * size, Len: size}))
+	}
+	go awaitAll(p.ranks[1])
+
+	firstErr := <-results
+	secondErr := <-results
+	if err := errors.Join(firstErr, secondErr); err != nil {
 		return err
 	}
-	require.Equal(p, buffers[0], buffers[1])
+	require.Equal(p.t, sent, received)
 	return nil
 }
 
-func awaitCompletion(ctx context.Context, tr *Transport) error {
-	for {
-		var done [1]transport.Completion
-		if n, err := tr.Poll(done[:]); n > 0 || err != nil {
-			return errors.Join(err, done[0].Err)
-		}
-		if err := tr.Wait(ctx); err != nil {
-			return err
-		}
-	}
-}
-
+// awaitLog consumes log records until one contains text.
 func (p *pair) awaitLog(text string) {
-	for timeout := time.After(time.Minute); ; {
+	timeout := time.After(time.Minute)
+	for {
 		select {
 		case line := <-p.log:
 			if strings.Contains(line, text) {
 				return
 			}
 		case <-timeout:
-			p.Fatalf("%q was not logged", text)
+			p.t.Fatalf("%q was not logged", text)
 		}
 	}
 }
 
+// awaitCompletion waits for the next completion of tr and returns its error.
+func awaitCompletion(ctx context.Context, tr *Transport) error {
+	done, err := nextCompletion(ctx, tr)
+	if err != nil {
+		return err
+	}
+	return done.Err
+}
+
+// One port serves more connections than fit into its first CQs.
 func TestManyConnections(t *testing.T) {
 	needGuest(t)
 	p := newPair(t, Config{Devices: []string{"rxe0"}})
-	var conns [200][2]transport.Conn
-	for lane := range conns {
-		conns[lane] = p.connect(lane)
+
+	links := make([]link, 200)
+	for lane := range links {
+		links[lane] = p.connect(lane)
 	}
-	require.NoError(t, p.transfer(conns[:]...))
+	require.NoError(t, p.transfer(links...))
 }
 
 // A link flap affects neither existing connections nor a transport that is opened meanwhile, as
 // Split and the first Send do.
 func TestLinkFlap(t *testing.T) {
 	needGuest(t)
-	setCarrier := func(on string) { require.NoError(t, os.WriteFile("/sys/class/net/dummy0/carrier", []byte(on), 0)) }
+	setCarrier := func(value string) {
+		require.NoError(t, os.WriteFile("/sys/class/net/dummy0/carrier", []byte(value), 0)) // the interface of rxe0
+	}
+
 	p := newPair(t, Config{Devices: []string{"rxe0"}})
 	ends := p.connect(0)
 	require.NoError(t, p.transfer(ends))
@@ -154,6 +174,8 @@ func TestLinkFlap(t *testing.T) {
 	setCarrier("0")
 	defer setCarrier("1")
 	p.awaitLog("port is down")
+
+	// Open must wait for the port instead of failing.
 	opened := make(chan error)
 	go func() {
 		id := p.ranks[0].id
@@ -165,6 +187,7 @@ func TestLinkFlap(t *testing.T) {
 		opened <- err
 	}()
 	p.awaitLog("waiting for")
+
 	setCarrier("1")
 	require.NoError(t, <-opened)
 	require.NoError(t, p.transfer(ends))
@@ -176,16 +199,22 @@ func TestWatchdog(t *testing.T) {
 	needGuest(t)
 	p := newPair(t, Config{Devices: []string{"rxe0"}})
 	tr := p.ranks[0]
-	tr.id.PeerTimeout = 24 * time.Hour // for the retry limit of the QP
+
+	// The QP derives its retry limit from the timeout during the handshake. Make it retransmit for so
+	// long that only the watchdog can fail the connection.
+	tr.id.PeerTimeout = 24 * time.Hour
 	ends := p.connect(0)
 	require.NoError(t, p.transfer(ends))
-	tr.id.PeerTimeout, tr.watchdog.armed = 2*time.Second, false
+	tr.id.PeerTimeout = 2 * time.Second
+	tr.watchdog.armed = false // the next post restarts the timer with the new interval
 
+	// The peer never sends, but its NIC acknowledges the probes.
 	require.NoError(t, ends[0].PostRecv(transport.Request{}))
 	ctx, cancel := context.WithTimeout(t.Context(), 2*tr.id.PeerTimeout)
 	defer cancel()
 	require.ErrorIs(t, awaitCompletion(ctx, tr), context.DeadlineExceeded)
 
+	// Now its QP is gone, while its control connection stays open.
 	ends[1].(*conn).destroyQP()
 	require.NoError(t, ends[0].PostRecv(transport.Request{}))
 	err := awaitCompletion(t.Context(), tr)
@@ -198,14 +227,17 @@ func TestSeparateRails(t *testing.T) {
 	needGuest(t)
 	p := newPair(t, Config{})
 	for rank, tr := range p.ranks {
-		require.Equal(t, fmt.Sprintf("rxe%d:1", rank), tr.AssignNIC(unbound(2), rank).Name)
+		nic := tr.AssignNIC(unbound(2), rank)
+		require.Equal(t, fmt.Sprintf("rxe%d:1", rank), nic.Name)
 	}
-	for lane, want := range []string{"rxe0", "rxe1"} {
+
+	// Rank 0 leads, so lane 0 uses its own rail and lane 1 its second choice.
+	for lane, wantDevice := range []string{"rxe0", "rxe1"} {
 		ends := p.connect(lane)
 		require.NoError(t, p.transfer(ends), "posted during the handshake")
 		require.NoError(t, p.transfer(ends), "posted afterward")
 		for _, end := range ends {
-			require.Equal(t, want, end.(*conn).rail.port.Device)
+			require.Equal(t, wantDevice, end.(*conn).rail.port.Device)
 		}
 	}
 }
@@ -213,18 +245,24 @@ func TestSeparateRails(t *testing.T) {
 // A container sees all devices in sysfs but can open only those that it was given.
 func TestInaccessibleDevice(t *testing.T) {
 	needGuest(t)
-	require.NoError(t, os.Rename("/dev/infiniband/uverbs0", "/dev/hidden"))
-	defer os.Rename("/dev/hidden", "/dev/infiniband/uverbs0")
+	const rxe0 = "/dev/infiniband/uverbs0"
+	require.NoError(t, os.Rename(rxe0, "/dev/hidden"))
+	defer os.Rename("/dev/hidden", rxe0)
+
 	p := newPair(t, Config{})
 	require.Equal(t, "rxe1:1", formatPorts(p.driver.Ports()))
-	require.NoError(t, p.transfer(p.connect(0)))
+	ends := p.connect(0)
+	require.NoError(t, p.transfer(ends))
 }
 
+// A connection looks up the GID index again instead of using the one that Open found.
 func TestRenumberedGID(t *testing.T) {
 	needGuest(t)
 	p := newPair(t, Config{})
 	p.ranks[0].rails[0].port.GIDIndex += 10 // as if the entry had moved since Open
-	require.NoError(t, p.transfer(p.connect(0)))
+
+	ends := p.connect(0)
+	require.NoError(t, p.transfer(ends))
 }
 
 // locatedGPU is a fake GPU at the first address of the fixtures.
@@ -237,11 +275,17 @@ func (locatedGPU) PCI() string    { return "0000:13:00.0" }
 func TestGPUDirectLevel(t *testing.T) {
 	host := fixture(t, "switch-per-gpu")
 	tr := &Transport{cfg: Config{GPUDirectLevel: DistancePXB}, topology: host, ports: host.Ports}
-	for rank, want := range []string{"cannot export its memory", "RINGO_NET_GDR_LEVEL=NODE"} {
-		tr.rails = []*rail{{port: host.Ports[rank], index: rank}}
+
+	wantErrByRank := []string{
+		0: "cannot export its memory", // this NIC is near enough, so the next step fails instead
+		1: "RINGO_NET_GDR_LEVEL=NODE", // this one is below another host bridge
+	}
+	for rank, wantErr := range wantErrByRank {
+		tr.rails = []*rail{{port: host.Ports[rank], index: rank}} // pretend that the rank's rail is open
 		tr.AssignNIC(unbound(8), rank)
+
 		_, err := tr.Register(mem.At(locatedGPU{}, 1<<20, 64))
 		require.ErrorIs(t, err, transport.ErrNotSupported)
-		require.ErrorContains(t, err, want)
+		require.ErrorContains(t, err, wantErr)
 	}
 }

@@ -20,24 +20,24 @@ func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &listener{l, t}, nil
+	return &listener{Listener: l, t: t}, nil
 }
 
 func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
-	c, err := l.Listener.Accept(ctx)
+	control, err := l.Listener.Accept(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return l.t.newConn(c)
+	return l.t.newConn(control)
 }
 
 // Dial connects to the rank that listens at addr.
 func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
-	c, err := t.control.Dial(ctx, addr, peer)
+	control, err := t.control.Dial(ctx, addr, peer)
 	if err != nil {
 		return nil, err
 	}
-	return t.newConn(c)
+	return t.newConn(control)
 }
 
 // Ping implements [transport.Pinger] through the control transport.

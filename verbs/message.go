@@ -25,10 +25,10 @@ const (
 	msgTruncated                        // the payload exceeded the buffer and was not written
 )
 
-// messageSize is the length of an encoded message in bytes.
-const messageSize = 32
-
-const messageMagic = 0x566e52 // "RnV"
+const (
+	messageSize  = 32       // length of an encoded message in bytes
+	messageMagic = 0x566e52 // "RnV", in the three bytes after the kind
+)
 
 func (m message) put(b *[messageSize]byte) {
 	le := binary.LittleEndian
@@ -38,42 +38,56 @@ func (m message) put(b *[messageSize]byte) {
 	le.PutUint32(b[12:], m.n)
 	le.PutUint64(b[16:], m.addr)
 	le.PutUint32(b[24:], m.rkey)
-	le.PutUint32(b[28:], 0)
+	le.PutUint32(b[28:], 0) // reserved
 }
 
 func parseMessage(b []byte) (message, error) {
 	if len(b) != messageSize {
 		return message{}, fmt.Errorf("%w: message has %d bytes, want %d", transport.ErrProtocol, len(b), messageSize)
 	}
+
 	le := binary.LittleEndian
-	head := le.Uint32(b)
 	m := message{
-		kind: messageKind(head),
+		kind: messageKind(b[0]),
 		seq:  le.Uint32(b[4:]),
 		tag:  le.Uint32(b[8:]),
 		n:    le.Uint32(b[12:]),
 		addr: le.Uint64(b[16:]),
 		rkey: le.Uint32(b[24:]),
 	}
-	if head>>8 != messageMagic || m.kind < msgCredit || m.kind > msgTruncated || le.Uint32(b[28:]) != 0 {
+	magic := le.Uint32(b[0:]) >> 8
+	reserved := le.Uint32(b[28:])
+
+	knownKind := m.kind >= msgCredit && m.kind <= msgTruncated
+	if magic != messageMagic || !knownKind || reserved != 0 {
 		return message{}, fmt.Errorf("%w: malformed message %x", transport.ErrProtocol, b)
 	}
 	return m, nil
 }
 
-// qpInfo is the handshake message that carries a QP's address over the control connection.
+// qpInfo is the handshake message that carries a QP's address over the control connection. See
+// docs/WIRE.md for the layout.
 type qpInfo struct {
-	qpn, psn uint32
-	gid      [16]byte
-	lid      uint16
-	mtu      uint8
-	ready    bool // the sender's QP is connected and can receive
+	qpn   uint32   // QP number
+	psn   uint32   // sequence number of the first packet
+	gid   [16]byte // global address of the port
+	lid   uint16   // address of the port within an InfiniBand subnet
+	mtu   uint8    // enum ibv_mtu
+	ready bool     // the sender's QP is connected and can receive
 }
 
-// qpInfoSize is the length of an encoded qpInfo in bytes.
-const qpInfoSize = 40
+const (
+	qpInfoSize  = 40         // length of an encoded qpInfo in bytes
+	qpInfoMagic = 0x476e5201 // version 1, "RnG"
+)
 
-const qpInfoMagic = 0x476e5201 // version 1, "RnG"
+// InfiniBand defines these ranges for the fields of qpInfo.
+const (
+	maxQPN = 1<<24 - 1
+	maxPSN = 1<<24 - 1
+	minMTU = 1 // 256 bytes
+	maxMTU = 5 // 4096 bytes
+)
 
 func (info *qpInfo) put(b []byte) {
 	le := binary.LittleEndian
@@ -93,16 +107,23 @@ func parseQPInfo(b []byte) (qpInfo, error) {
 	if len(b) != qpInfoSize {
 		return qpInfo{}, fmt.Errorf("%w: QP handshake has %d bytes, want %d", transport.ErrProtocol, len(b), qpInfoSize)
 	}
+
 	le := binary.LittleEndian
+	magic := le.Uint32(b[0:])
+	readyByte := b[31]
 	info := qpInfo{
 		qpn:   le.Uint32(b[4:]),
 		psn:   le.Uint32(b[8:]),
 		gid:   [16]byte(b[12:28]),
 		lid:   le.Uint16(b[28:]),
 		mtu:   b[30],
-		ready: b[31] == 1,
+		ready: readyByte == 1,
 	}
-	if le.Uint32(b) != qpInfoMagic || b[31] > 1 || info.mtu < 1 || info.mtu > 5 || info.psn >= 1<<24 || info.qpn >= 1<<24 {
+
+	validFormat := magic == qpInfoMagic && readyByte <= 1
+	validNumbers := info.qpn <= maxQPN && info.psn <= maxPSN
+	validMTU := info.mtu >= minMTU && info.mtu <= maxMTU
+	if !validFormat || !validNumbers || !validMTU {
 		return qpInfo{}, fmt.Errorf("%w: QP handshake %x is malformed or from another version", transport.ErrProtocol, b)
 	}
 	return info, nil

@@ -9,6 +9,8 @@ import (
 	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
+// In this build, ibv.Load always fails and explains why.
+
 func open(context.Context, Config, transport.Identity, *Topology, []Port) (transport.Transport, error) {
 	return nil, openError(ibv.Load())
 }

@@ -5,21 +5,24 @@ package verbs
 import (
 	"errors"
 	"fmt"
-	"os"
-	"slices"
-	"syscall"
+	"log/slog"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
-// rail holds the resources of one open port. Two goroutines wait for its events in the Go network
-// poller.
+// A rail holds the resources of one open port. It is guarded by Transport.mu.
+//
+// Two goroutines, the watchers, wait for its events in the Go network poller. They must not take
+// Transport.mu, because stopWatchers waits for them while holding it.
 type rail struct {
-	port         Port
-	index        int // in Transport.ports
-	maxCQE       int
+	port   Port
+	index  int // in Transport.ports
+	maxCQE int // the device's limit on the entries of a CQ
+
 	device       *ibv.Device
 	pd           *ibv.PD
 	channel      *ibv.CompChannel
@@ -27,8 +30,9 @@ type rail struct {
 	cqWatcher    *fdWatcher // completion events
 	eventWatcher *fdWatcher // asynchronous device events
 
-	loggedFallback bool // from DMA-BUF
-	loggedDistance bool // to a GPU
+	// These messages are logged only once per rail.
+	loggedFallback bool // DMA-BUF is unavailable
+	loggedDistance bool // a GPU is beyond Config.GPUDirectLevel
 }
 
 // A sharedCQ is a completion queue for a limited number of connections, so that it cannot overflow.
@@ -54,111 +58,168 @@ func probePort(p *Port) error {
 	if err != nil {
 		return err
 	}
-	attr, err := device.QueryPort(p.Number)
-	if err == nil {
-		p.MTU, p.maxMessage = 128<<attr.MTU, attr.MaxMessage
+
+	attr, queryErr := device.QueryPort(p.Number)
+	if queryErr == nil {
+		p.MTU = attr.MTUBytes()
+		p.maxMessage = attr.MaxMessage
 	}
-	return errors.Join(err, device.Close())
+
+	closeErr := device.Close()
+	return errors.Join(queryErr, closeErr)
 }
 
 // openRail returns the rail of t.ports[index], which it opens on first use.
-func (t *Transport) openRail(index int) (r *rail, err error) {
-	if i := slices.IndexFunc(t.rails, func(r *rail) bool { return r.index == index }); i >= 0 {
-		return t.rails[i], nil
-	}
-	p := t.ports[index]
-	r = &rail{port: p, index: index}
-	defer func() {
-		if err != nil {
-			err = errors.Join(fmt.Errorf("RDMA device %v: %w", p, t.addMemlockHint(err, 0)), r.close())
-		} else {
-			t.rails = append(t.rails, r)
+func (t *Transport) openRail(index int) (*rail, error) {
+	for _, r := range t.rails {
+		if r.index == index {
+			return r, nil
 		}
-	}()
-	if r.device, err = ibv.Open(p.Device); err != nil {
-		return r, err
 	}
-	if r.maxCQE, err = r.device.MaxCQE(); err != nil {
-		return r, err
+
+	r := &rail{port: t.ports[index], index: index}
+	if err := r.open(t); err != nil {
+		openErr := fmt.Errorf("RDMA device %v: %w", r.port, t.addMemlockHint(err, 0))
+		closeErr := r.close()
+		return nil, errors.Join(openErr, closeErr)
 	}
-	if r.pd, err = r.device.AllocPD(); err != nil {
-		return r, err
-	}
-	if r.channel, err = r.device.CreateCompChannel(); err != nil {
-		return r, err
-	}
-	if _, err = r.availableCQ(); err != nil {
-		return r, err
-	}
-	if r.cqWatcher, err = watchFD(r.channel.FD, func() error {
-		err := r.channel.ConsumeEvent()
-		t.control.Wake()
-		return err
-	}); err != nil {
-		return r, err
-	}
-	r.eventWatcher, err = watchFD(r.device.AsyncFD(), func() error {
-		name, kind, port, err := r.device.GetAsyncEvent()
-		if err == nil {
-			t.handleEvent(p, name, kind, port)
-		}
-		return err
-	})
-	return r, err
+	t.rails = append(t.rails, r)
+	return r, nil
 }
 
-// Values of enum ibv_event_type.
-const (
-	eventCQError     = 0
-	eventDeviceFatal = 8
-	eventPortActive  = 9
-	eventPortError   = 10
-)
-
-// handleEvent processes an asynchronous event of p's device. A port that goes down is not an error,
-// because its QPs retransmit until their retry limit.
-func (t *Transport) handleEvent(p Port, name string, kind uint32, port int) {
-	switch {
-	case kind == eventCQError || kind == eventDeviceFatal:
-		t.setFatalErr(fmt.Errorf("RDMA device %v reports: %s", p, name))
-	case kind == eventPortError && port == p.Number:
-		t.id.Logger.Warn("verbs: port is down; transfers fail unless it recovers before their retries run out",
-			"rank", t.id.Rank, "port", p.String())
-	case kind == eventPortActive && port == p.Number:
-		t.id.Logger.Info("verbs: port is up", "rank", t.id.Rank, "port", p.String())
-	}
-}
-
-// availableCQ returns a CQ that can take another connection, and creates one if necessary.
-func (r *rail) availableCQ() (*sharedCQ, error) {
-	size := firstCQSize
-	for _, cq := range r.cqs {
-		if cq.free > 0 {
-			return cq, nil
-		}
-		size = laterCQSize
-	}
-	size = max(cqesPerConn, min(size, r.maxCQE))
-	q, err := r.device.CreateCQ(size, r.channel)
+// open creates the rail's resources and starts its watchers, which report to t. The caller must close
+// the rail even if open fails.
+func (r *rail) open(t *Transport) error {
+	var err error
+	r.device, err = ibv.Open(r.port.Device)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	cq := &sharedCQ{q, size / cqesPerConn}
-	r.cqs = append(r.cqs, cq)
-	return cq, cq.Arm() // Wait may already have armed the others
+	r.maxCQE, err = r.device.MaxCQE()
+	if err != nil {
+		return err
+	}
+	r.pd, err = r.device.AllocPD()
+	if err != nil {
+		return err
+	}
+
+	r.channel, err = r.device.CreateCompChannel()
+	if err != nil {
+		return err
+	}
+	if _, err := r.availableCQ(); err != nil {
+		return err
+	}
+
+	return r.startWatchers(t)
+}
+
+func (r *rail) startWatchers(t *Transport) error {
+	onCompletionEvent := func() error {
+		err := r.channel.ConsumeEvent()
+		t.control.Wake() // Sleep blocks on the control transport
+		return err
+	}
+	onDeviceEvent := func() error {
+		name, kind, portNumber, err := r.device.GetAsyncEvent()
+		if err != nil {
+			return err
+		}
+		t.handleEvent(r.port, name, kind, portNumber)
+		return nil
+	}
+
+	var err error
+	r.cqWatcher, err = watchFD(r.channel.FD, onCompletionEvent)
+	if err != nil {
+		return err
+	}
+	r.eventWatcher, err = watchFD(r.device.AsyncFD(), onDeviceEvent)
+	return err
 }
 
 // stopWatchers stops the rail's goroutines and waits for them to exit.
 func (r *rail) stopWatchers() {
 	r.cqWatcher.stop()
+	r.cqWatcher = nil
 	r.eventWatcher.stop()
-	r.cqWatcher, r.eventWatcher = nil, nil
+	r.eventWatcher = nil
 }
 
-// close releases the rail's resources. Its QPs and MRs must be closed first.
+// availableCQ returns a CQ that can take another connection, and creates one if necessary.
+func (r *rail) availableCQ() (*sharedCQ, error) {
+	for _, cq := range r.cqs {
+		if cq.free > 0 {
+			return cq, nil
+		}
+	}
+
+	size := laterCQSize
+	if len(r.cqs) == 0 {
+		size = firstCQSize
+	}
+	size = min(size, r.maxCQE)
+	size = max(size, cqesPerConn)
+
+	created, err := r.device.CreateCQ(size, r.channel)
+	if err != nil {
+		return nil, err
+	}
+	cq := &sharedCQ{CQ: created, free: size / cqesPerConn}
+	r.cqs = append(r.cqs, cq)
+
+	// Sleep may already have armed the other CQs, and would not notice a completion on this one.
+	return cq, cq.Arm()
+}
+
+// register creates an MR for m. relaxed requests PCIe relaxed ordering.
+func (r *rail) register(m mem.Memory, relaxed bool, log *slog.Logger) (*ibv.MR, error) {
+	if m.Kind() == mem.OnDevice {
+		return r.registerDeviceMemory(m, relaxed, log)
+	}
+	return r.pd.Register(m.Address(), m.Len(), relaxed)
+}
+
+// registerDeviceMemory tries DMA-BUF first, and falls back to registration by address.
+func (r *rail) registerDeviceMemory(m mem.Memory, relaxed bool, log *slog.Logger) (*ibv.MR, error) {
+	exporter, ok := m.Device().(mem.DMABufExporter)
+	if !ok {
+		return nil, fmt.Errorf("%w: device %v cannot export its memory for RDMA", transport.ErrNotSupported, m.Device())
+	}
+	fd, offset, err := exporter.ExportDMABuf(m)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
+	}
+
+	dmabufErr := errors.New("no DMA-BUF available")
+	if fd >= 0 {
+		defer unix.Close(fd) // an MR holds its own reference to the DMA-BUF
+		mr, err := r.pd.RegisterDMABUF(fd, offset, m.Len(), m.Address(), relaxed)
+		if err == nil {
+			return mr, nil
+		}
+		dmabufErr = err
+	}
+
+	mr, err := r.pd.Register(m.Address(), m.Len(), relaxed)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %s cannot access the memory of %v: %w; registration by address: %w",
+			transport.ErrNotSupported, r.port.Device, m.Device(), dmabufErr, err)
+	}
+	if !r.loggedFallback {
+		r.loggedFallback = true
+		log.Info("verbs: cannot use DMA-BUF, falling back to registration by address", "device", r.port.Device, "cause", dmabufErr)
+	}
+	return mr, nil
+}
+
+// close releases the rail's resources in reverse order of creation. Its QPs and MRs must be closed
+// first.
 func (r *rail) close() error {
-	var errs []error
 	r.stopWatchers()
+
+	var errs []error
 	for _, cq := range r.cqs {
 		errs = append(errs, cq.Close())
 	}
@@ -171,47 +232,7 @@ func (r *rail) close() error {
 	if r.device != nil {
 		errs = append(errs, r.device.Close())
 	}
-	*r = rail{port: r.port}
+
+	*r = rail{port: r.port} // leave no pointers to freed C memory
 	return errors.Join(errs...)
-}
-
-// fdWatcher is a goroutine that waits on a file descriptor without occupying a thread.
-type fdWatcher struct {
-	file *os.File
-	done chan struct{}
-}
-
-// watchFD calls handle whenever fd is readable, until it returns an error other than EAGAIN.
-func watchFD(fd int, handle func() error) (*fdWatcher, error) {
-	if err := unix.SetNonblock(fd, true); err != nil {
-		return nil, err
-	}
-	dup, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
-	if err != nil {
-		return nil, fmt.Errorf("duplicate file descriptor (check ulimit -n): %w", err)
-	}
-	w := &fdWatcher{os.NewFile(uintptr(dup), "rdma events"), make(chan struct{})}
-	raw, err := w.file.SyscallConn()
-	if err != nil {
-		w.file.Close()
-		return nil, err
-	}
-	go func() {
-		defer close(w.done)
-		raw.Read(func(uintptr) bool { // returning false waits until fd is readable again
-			for {
-				if err := handle(); err != nil {
-					return !errors.Is(err, syscall.EAGAIN)
-				}
-			}
-		})
-	}()
-	return w, nil
-}
-
-func (w *fdWatcher) stop() {
-	if w != nil {
-		w.file.Close()
-		<-w.done
-	}
 }

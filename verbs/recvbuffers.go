@@ -9,7 +9,8 @@ import (
 	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
-// recvBuffers is the ring of buffers posted to a QP for incoming messages.
+// recvBuffers is the ring of buffers posted to a QP for incoming messages. The QP fills them in the
+// order in which they were posted, so the consumed slots are always consecutive, starting at first.
 type recvBuffers struct {
 	block    *mem.Block
 	mr       *ibv.MR
@@ -25,26 +26,39 @@ const (
 	repostBatch = 16
 )
 
-func (rb *recvBuffers) open(c *conn, pd *ibv.PD) (err error) {
-	if rb.block, err = mem.Alloc(numRecvBuffers * messageSize); err != nil {
+// open allocates the buffers and posts all of them to the QP of c. The caller must call close even if
+// open fails.
+func (rb *recvBuffers) open(c *conn, pd *ibv.PD) error {
+	const size = numRecvBuffers * messageSize
+	var err error
+	rb.block, err = mem.Alloc(size)
+	if err != nil {
 		return err
 	}
+
 	// Strict ordering keeps a notification from overtaking its payload.
-	if rb.mr, err = pd.Register(rb.block.Memory().Address(), numRecvBuffers*messageSize, false); err != nil {
-		return fmt.Errorf("receive buffers: %w", c.t.addMemlockHint(err, numRecvBuffers*messageSize))
+	const relaxed = false
+	rb.mr, err = pd.Register(rb.block.Memory().Address(), size, relaxed)
+	if err != nil {
+		return fmt.Errorf("receive buffers: %w", c.t.addMemlockHint(err, size))
 	}
+
 	return rb.post(c, 0, numRecvBuffers)
 }
 
-// post posts n buffers to the QP, starting at slot i.
-func (rb *recvBuffers) post(c *conn, i, n int) error {
-	return c.qp.PostRecv(c.requestID(wrRecv, i), rb.block.Memory().Address()+uintptr(i*messageSize), messageSize, rb.mr.LKey, n)
+// post posts count buffers to the QP, starting at slot. The ID of each WR contains its slot.
+func (rb *recvBuffers) post(c *conn, slot, count int) error {
+	firstID := c.requestID(wrRecv, slot)
+	address := rb.block.Memory().Address() + uintptr(slot*messageSize)
+	return c.qp.PostRecv(firstID, address, messageSize, rb.mr.LKey, count)
 }
 
-// take returns the n-byte message in slot i. It is valid until the slot is reposted.
-func (rb *recvBuffers) take(i, n int) []byte {
+// take marks a slot as consumed and returns its message, which is valid until the slot is reposted.
+func (rb *recvBuffers) take(slot, length int) []byte {
 	rb.consumed++
-	return rb.block.Bytes()[i*messageSize:][:min(n, messageSize)]
+	start := slot * messageSize
+	end := start + min(length, messageSize)
+	return rb.block.Bytes()[start:end]
 }
 
 // repost posts consumed buffers again once a full batch has accumulated.
@@ -52,17 +66,21 @@ func (rb *recvBuffers) repost(c *conn) error {
 	if rb.consumed < repostBatch {
 		return nil
 	}
+
 	slot := rb.first
-	rb.first, rb.consumed = (rb.first+repostBatch)%numRecvBuffers, rb.consumed-repostBatch
+	rb.first = (rb.first + repostBatch) % numRecvBuffers
+	rb.consumed -= repostBatch
 	return rb.post(c, slot, repostBatch) // never wraps: repostBatch divides numRecvBuffers
 }
 
+// close releases the buffers. The QP must be destroyed first.
 func (rb *recvBuffers) close() {
 	if rb.mr != nil {
 		rb.mr.Close()
+		rb.mr = nil
 	}
 	if rb.block != nil {
 		rb.block.Close()
+		rb.block = nil
 	}
-	rb.mr, rb.block = nil, nil
 }

@@ -20,11 +20,14 @@ type offer struct {
 const (
 	offerMagic      = 0x4f6e5201 // version 1, "RnO"
 	offerHeaderSize = 8
+	checksumSize    = 4
 	// controlSlotSize is the maximum length in bytes of a message on the control connection.
 	controlSlotSize = 512
-	maxRails        = (controlSlotSize - offerHeaderSize) / 4
+	// maxRails is the number of rails that fit into an offer.
+	maxRails = (controlSlotSize - offerHeaderSize) / checksumSize
 )
 
+// newOffer returns a rank's offer for one lane. Lanes use the rank's best rails round-robin.
 func newOffer(policy CrossNIC, rails []Port, a Assignment, lane int) offer {
 	o := offer{policy: policy, own: a.order[lane%a.lanes]}
 	for _, p := range rails {
@@ -34,7 +37,9 @@ func newOffer(policy CrossNIC, rails []Port, a Assignment, lane int) offer {
 }
 
 func (o offer) encode() []byte {
-	b := append(binary.LittleEndian.AppendUint32(nil, offerMagic), byte(o.policy), byte(o.own), byte(len(o.networks)), 0)
+	const reserved = 0
+	b := binary.LittleEndian.AppendUint32(nil, offerMagic)
+	b = append(b, byte(o.policy), byte(o.own), byte(len(o.networks)), reserved)
 	for _, network := range o.networks {
 		b = binary.LittleEndian.AppendUint32(b, network)
 	}
@@ -42,23 +47,45 @@ func (o offer) encode() []byte {
 }
 
 func parseOffer(b []byte) (offer, error) {
-	if len(b) < offerHeaderSize || binary.LittleEndian.Uint32(b) != offerMagic ||
-		CrossNIC(b[4]) > CrossNICAlways || b[5] >= b[6] || b[7] != 0 || len(b) != offerHeaderSize+4*int(b[6]) {
-		return offer{}, fmt.Errorf("%w: rail offer %x is malformed or from another version", transport.ErrProtocol, b)
+	if len(b) < offerHeaderSize {
+		return offer{}, malformedOffer(b)
 	}
-	o := offer{policy: CrossNIC(b[4]), own: int(b[5])}
-	for word := range slices.Chunk(b[offerHeaderSize:], 4) {
-		o.networks = append(o.networks, binary.LittleEndian.Uint32(word))
+
+	magic := binary.LittleEndian.Uint32(b[0:])
+	policy := CrossNIC(b[4])
+	own := int(b[5])
+	numRails := int(b[6])
+	reserved := b[7]
+	checksums := b[offerHeaderSize:]
+
+	validHeader := magic == offerMagic && policy <= CrossNICAlways && reserved == 0
+	validRails := own < numRails && len(checksums) == numRails*checksumSize
+	if !validHeader || !validRails {
+		return offer{}, malformedOffer(b)
+	}
+
+	o := offer{policy: policy, own: own}
+	for checksum := range slices.Chunk(checksums, checksumSize) {
+		o.networks = append(o.networks, binary.LittleEndian.Uint32(checksum))
 	}
 	return o, nil
 }
 
-func (o offer) network() uint32 { return o.networks[o.own] }
+func malformedOffer(b []byte) error {
+	return fmt.Errorf("%w: rail offer %x is malformed or from another version", transport.ErrProtocol, b)
+}
 
-func (o offer) hasSeveralNetworks() bool { return slices.Min(o.networks) != slices.Max(o.networks) }
+// ownNetwork returns the network of the sender's preferred rail.
+func (o offer) ownNetwork() uint32 { return o.networks[o.own] }
 
-// selectRail returns the local rail of a connection. Exactly one end leads: its policy applies, and it
-// keeps its own rail if possible. order lists the local rails by preference.
+func (o offer) hasSeveralNetworks() bool {
+	return slices.Min(o.networks) != slices.Max(o.networks)
+}
+
+// selectRail returns the local rail of a connection. order lists the local rails by preference.
+//
+// Both ends call it with the same two offers, so they agree without another message. Exactly one end
+// leads: its policy applies, and it keeps its own rail if possible.
 func selectRail(local, remote offer, leads bool, order []int) int {
 	leader, follower := local, remote
 	if !leads {
@@ -67,30 +94,50 @@ func selectRail(local, remote offer, leads bool, order []int) int {
 	if leader.policy == CrossNICAlways {
 		return local.own
 	}
-	network, common := commonNetwork(leader, follower)
-	// Rails are matched by index if their networks cannot identify them. For example, a routed fabric
-	// may have a subnet for each port.
-	byIndex := len(leader.networks) == len(follower.networks)
-	if common {
-		byIndex = byIndex && leader.policy == CrossNICNever && follower.networks[leader.own] == leader.network()
-	} else {
-		byIndex = byIndex && (leader.policy == CrossNICNever || leader.hasSeveralNetworks())
-	}
-	switch {
-	case byIndex:
+
+	network, haveCommon := commonNetwork(leader, follower)
+	if matchByIndex(leader, follower, haveCommon) {
 		return leader.own
-	case !common || local.network() == network:
+	}
+	if !haveCommon {
+		return local.own // rely on a route between the two networks
+	}
+
+	if local.ownNetwork() == network {
 		return local.own
 	}
-	return order[slices.IndexFunc(order, func(rail int) bool { return local.networks[rail] == network })]
+	best := slices.IndexFunc(order, func(rail int) bool { return local.networks[rail] == network })
+	return order[best]
 }
 
-// commonNetwork returns a network on which both ends have a port, preferably one of their own.
+// commonNetwork returns a network on which both ends have a port. It prefers the leader's own network,
+// and then the follower's.
 func commonNetwork(leader, follower offer) (network uint32, ok bool) {
-	for _, network := range append([]uint32{leader.network(), follower.network()}, leader.networks...) {
+	candidates := []uint32{leader.ownNetwork(), follower.ownNetwork()}
+	candidates = append(candidates, leader.networks...)
+
+	for _, network := range candidates {
 		if slices.Contains(leader.networks, network) && slices.Contains(follower.networks, network) {
 			return network, true
 		}
 	}
 	return 0, false
+}
+
+// matchByIndex reports whether the rails must be matched by index, because their networks do not
+// identify them. haveCommon is whether the two ends have a network in common.
+func matchByIndex(leader, follower offer, haveCommon bool) bool {
+	if len(leader.networks) != len(follower.networks) {
+		return false
+	}
+
+	isolated := leader.policy == CrossNICNever
+	if haveCommon {
+		// Isolated rails may all look like one network. Trust the index unless the networks contradict it.
+		return isolated && follower.networks[leader.own] == leader.ownNetwork()
+	}
+
+	// A routed fabric may have a subnet for each port. If the leader has only one, nothing suggests
+	// that its rails differ.
+	return isolated || leader.hasSeveralNetworks()
 }

@@ -20,33 +20,64 @@ const defaultTopologyFile = "/var/run/nvidia-topologyd/virtualTopology.xml"
 // stands for the default file, which need not exist.
 func (t *Topology) applyFile(name string) error {
 	file := cmp.Or(name, defaultTopologyFile)
-	data, err := os.ReadFile(file)
-	if name == "" && (errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission)) {
+	listed, err := readTopologyFile(file)
+	unavailable := errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission)
+	if name == "" && unavailable {
 		return nil
-	}
-	var devices map[string]PCIDevice
-	if err == nil {
-		devices, err = parseTopologyFile(data)
 	}
 	if err != nil {
 		return fmt.Errorf("%w: topology file %s: %w; check RINGO_TOPO_FILE and NCCL_TOPO_FILE", transport.ErrInvalid, file, err)
 	}
-	relocate := func(d *PCIDevice) {
-		slot, _, _ := strings.Cut(d.Address, ".")
-		for _, address := range []string{slot + ".0", d.Address} { // files list a dual-port NIC once
-			if listed, ok := devices[address]; ok {
-				d.Path, d.NUMA = listed.Path, listed.NUMA
-			}
-		}
-	}
+
 	for i := range t.Ports {
-		relocate(&t.Ports[i].PCI)
+		t.Ports[i].PCI.relocate(listed)
 	}
 	for i := range t.GPUs {
-		relocate(&t.GPUs[i])
+		t.GPUs[i].relocate(listed)
 	}
 	t.File = file
 	return nil
+}
+
+// relocate gives d the location that is listed for its address, if any.
+func (d *PCIDevice) relocate(listed map[string]PCIDevice) {
+	entry, ok := listed[d.Address]
+	if !ok {
+		// Files list a dual-port NIC once, as function 0 of its slot.
+		slot, _, _ := strings.Cut(d.Address, ".")
+		entry, ok = listed[slot+".0"]
+	}
+
+	if ok {
+		d.Path = entry.Path
+		d.NUMA = entry.NUMA
+	}
+}
+
+func readTopologyFile(file string) (map[string]PCIDevice, error) {
+	data, err := os.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+	return parseTopologyFile(data)
+}
+
+// A systemElement is the root of an NCCL topology file:
+//
+//	<system>
+//	  <cpu numaid="0">
+//	    <pci busid="ffff:ff:01.0">
+//	      <pci busid="0001:00:00.0"/>
+//	      ...
+type systemElement struct {
+	XMLName xml.Name     `xml:"system"`
+	CPUs    []cpuElement `xml:"cpu"`
+}
+
+// A cpuElement is a NUMA node.
+type cpuElement struct {
+	NUMA     int          `xml:"numaid,attr"`
+	Children []pciElement `xml:"pci"`
 }
 
 // A pciElement is a device or, if it has children, a switch.
@@ -57,29 +88,28 @@ type pciElement struct {
 
 // parseTopologyFile returns the devices of an NCCL topology file by address.
 func parseTopologyFile(data []byte) (map[string]PCIDevice, error) {
-	var system struct {
-		XMLName xml.Name `xml:"system"`
-		CPUs    []struct {
-			NUMA     int          `xml:"numaid,attr"`
-			Children []pciElement `xml:"pci"`
-		} `xml:"cpu"`
-	}
+	var system systemElement
 	if err := xml.Unmarshal(data, &system); err != nil {
 		return nil, err
 	}
+
 	devices := map[string]PCIDevice{}
-	var visit func(elements []pciElement, path []string, numa int)
-	visit = func(elements []pciElement, path []string, numa int) {
-		for _, e := range elements {
-			address := strings.ToLower(e.Address)
-			if address != "" {
-				devices[address] = PCIDevice{address, path, numa}
-			}
-			visit(e.Children, append(slices.Clip(path), address), numa)
-		}
-	}
 	for _, cpu := range system.CPUs {
-		visit(cpu.Children, []string{fmt.Sprint("cpu", cpu.NUMA)}, cpu.NUMA)
+		hostBridge := fmt.Sprint("cpu", cpu.NUMA) // the file names none, so assume one per node
+		addDevices(devices, cpu.Children, []string{hostBridge}, cpu.NUMA)
 	}
 	return devices, nil
+}
+
+// addDevices adds elements, which are located at path, and their descendants to devices.
+func addDevices(devices map[string]PCIDevice, elements []pciElement, path []string, numa int) {
+	for _, e := range elements {
+		address := strings.ToLower(e.Address)
+		if address != "" {
+			devices[address] = PCIDevice{Address: address, Path: path, NUMA: numa}
+		}
+
+		childPath := append(slices.Clone(path), address)
+		addDevices(devices, e.Children, childPath, numa)
+	}
 }

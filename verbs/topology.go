@@ -57,6 +57,17 @@ type Port struct {
 // String returns "device:number", the format used in Config.Devices.
 func (p Port) String() string { return fmt.Sprintf("%s:%d", p.Device, p.Number) }
 
+// filterPorts returns a new slice with the ports for which keep returns true.
+func filterPorts(ports []Port, keep func(Port) bool) []Port {
+	var kept []Port
+	for _, p := range ports {
+		if keep(p) {
+			kept = append(kept, p)
+		}
+	}
+	return kept
+}
+
 // formatPorts lists ports for an error message, with the reason for each that cannot be used.
 func formatPorts(ports []Port) string {
 	var all []string
@@ -104,7 +115,8 @@ func (d Distance) MarshalText() ([]byte, error) { return []byte(d.String()), nil
 func (d *Distance) UnmarshalText(text []byte) error {
 	i := slices.IndexFunc(distanceNames, func(name string) bool { return strings.EqualFold(name, string(text)) })
 	if i < 0 {
-		return fmt.Errorf("unknown PCI distance %q; want one of %s", text, strings.Join(distanceNames[1:], ", "))
+		known := distanceNames[DistanceLOC:]
+		return fmt.Errorf("unknown PCI distance %q; want one of %s", text, strings.Join(known, ", "))
 	}
 	*d = Distance(i)
 	return nil
@@ -118,59 +130,78 @@ func (t *Topology) Distance(gpu string, p Port) Distance {
 	return DistanceUnknown
 }
 
+// gpuIndex returns the index in t.GPUs of the GPU with the given PCI address, or -1.
 func (t *Topology) gpuIndex(address string) int {
 	return slices.IndexFunc(t.GPUs, func(d PCIDevice) bool { return strings.EqualFold(d.Address, address) })
 }
 
+// distance classifies the path between two devices by the part of their Paths that they share.
 func (d PCIDevice) distance(other PCIDevice) Distance {
 	a, b := d.Path, other.Path
-	switch {
-	case len(a) == 0 || len(b) == 0:
+	if len(a) == 0 || len(b) == 0 {
 		return DistanceUnknown
-	case len(a) > 1 && slices.Equal(a, b):
-		return DistancePIX
-	case len(a) > 1 && len(b) > 1 && slices.Equal(a[:2], b[:2]):
-		return DistancePXB
-	case d.NUMA != other.NUMA && min(d.NUMA, other.NUMA) >= 0:
-		return DistanceSYS
-	case a[0] == b[0]:
-		return DistancePHB
 	}
-	return DistanceNODE
+
+	sameHostBridge := a[0] == b[0]
+	bothBelowSwitches := len(a) > 1 && len(b) > 1
+	sameTopSwitch := sameHostBridge && bothBelowSwitches && a[1] == b[1]
+	nodesKnown := d.NUMA >= 0 && other.NUMA >= 0
+
+	switch {
+	case sameTopSwitch && slices.Equal(a, b):
+		return DistancePIX
+	case sameTopSwitch:
+		return DistancePXB
+	case nodesKnown && d.NUMA != other.NUMA:
+		return DistanceSYS
+	case sameHostBridge:
+		return DistancePHB
+	default:
+		return DistanceNODE
+	}
 }
 
-// Firmware reports these NUMA distances within a node and, at least, between CPU sockets.
-const localDistance, remoteDistance = 10, 20
+// Firmware reports these NUMA distances.
+const (
+	localDistance  = 10 // within a node
+	remoteDistance = 20 // at least this much between CPU sockets
+)
 
 // numaDistance returns the distance from the nearest of nodes to target. Unknown nodes count as local.
 func (t *Topology) numaDistance(nodes []int, target int) int {
+	if len(nodes) == 0 || target < 0 {
+		return localDistance
+	}
+
 	var distances []int
 	for _, node := range nodes {
-		switch {
-		case node == target || node < 0 || target < 0:
+		if node == target || node < 0 {
 			return localDistance
-		case node < len(t.NUMADistances) && target < len(t.NUMADistances[node]):
-			distances = append(distances, t.NUMADistances[node][target])
-		default:
-			distances = append(distances, remoteDistance)
 		}
-	}
-	if distances == nil {
-		return localDistance
+
+		distance := remoteDistance
+		if node < len(t.NUMADistances) && target < len(t.NUMADistances[node]) {
+			distance = t.NUMADistances[node][target]
+		}
+		distances = append(distances, distance)
 	}
 	return slices.Min(distances)
 }
 
-// checkGPUDirect returns an error if the GPU is farther from p than limit.
+// checkGPUDirect returns an error if the GPU is known to be farther from p than limit.
 func (t *Topology) checkGPUDirect(gpu string, p Port, limit Distance) error {
-	switch d := t.Distance(gpu, p); {
-	case limit == DistanceLOC:
+	if limit == DistanceLOC {
 		return fmt.Errorf("GPUDirect RDMA is disabled by the level %v (RINGO_NET_GDR_LEVEL)", limit)
-	case d == DistanceNODE && limit == DistancePHB: // as in NCCL, this level covers the NUMA node
-	case d > limit:
+	}
+
+	farthest := limit
+	if limit == DistancePHB {
+		farthest = DistanceNODE // as in NCCL, this level covers the NUMA node
+	}
+	if d := t.Distance(gpu, p); d > farthest {
 		return fmt.Errorf("the PCI distance from GPU %s to %v is %v, but GPUDirect RDMA is limited to %v; "+
-			"check allreduce.Config.Device, set RINGO_TOPO_FILE in a virtual machine, or set RINGO_NET_GDR_LEVEL=%[3]v",
-			gpu, p, d, limit)
+			"check allreduce.Config.Device, set RINGO_TOPO_FILE in a virtual machine, or set RINGO_NET_GDR_LEVEL=%v",
+			gpu, p, d, limit, d)
 	}
 	return nil
 }

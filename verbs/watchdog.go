@@ -13,9 +13,18 @@ import (
 
 // A watchdog detects QPs that neither complete their WRs nor report an error. The retry limit should
 // rule that out, but the device enforces it, and heartbeats do not pass through the QP.
+//
+//	       postWRs           timer
+//	idle -----------> armed -------> due
+//	 ^                  ^             | progress calls checkSendQueues
+//	 |                  +-------------+ a connection still awaits an ACK
+//	 +--------------------------------+ none does
+//
+// The timer's goroutine only sets due and wakes up the transport's owner, which makes the checks. The
+// other fields are guarded by Transport.mu.
 type watchdog struct {
 	timer *time.Timer
-	armed bool
+	armed bool // stays set while due
 	due   atomic.Bool
 }
 
@@ -29,13 +38,22 @@ const (
 	maxTimePerByte = time.Microsecond
 )
 
+func (w *watchdog) stop() {
+	if w.timer != nil {
+		w.timer.Stop()
+	}
+}
+
 // armWatchdog schedules a call of checkSendQueues, unless one is pending.
 func (t *Transport) armWatchdog() {
-	w, interval := &t.watchdog, t.id.PeerTimeout/checksPerTimeout
+	w := &t.watchdog
+	interval := t.id.PeerTimeout / checksPerTimeout
 	if w.armed || interval <= 0 {
 		return
 	}
-	if w.armed = true; w.timer != nil {
+	w.armed = true
+
+	if w.timer != nil {
 		w.timer.Reset(interval)
 		return
 	}
@@ -45,19 +63,13 @@ func (t *Transport) armWatchdog() {
 	})
 }
 
-func (w *watchdog) stop() {
-	if w.timer != nil {
-		w.timer.Stop()
-	}
-}
-
-// checkSendQueues checks the connections whose requests depend on unacknowledged WRs. The CQs must be
-// drained.
+// checkSendQueues checks the connections that await an ACK. The CQs must be drained.
 func (t *Transport) checkSendQueues() {
 	t.watchdog.due.Store(false)
 	t.watchdog.armed = false
+
 	for _, c := range t.conns {
-		if c.established && c.posted+c.advertised > 0 && c.signaled+c.unsignaled > 0 {
+		if c.awaitsAck() {
 			c.checkSendQueue()
 			t.armWatchdog()
 		} else {
@@ -66,21 +78,40 @@ func (t *Transport) checkSendQueues() {
 	}
 }
 
+// awaitsAck reports whether requests may depend on WRs that the peer's NIC has not acknowledged. If all
+// WRs are acknowledged, the QP works, and the requests wait only for the peer's process.
+func (c *conn) awaitsAck() bool {
+	hasStartedRequests := c.posted > 0 || c.advertised > 0
+	hasUnconfirmedWRs := c.signaled > 0 || c.unsignaled > 0
+	return c.established && hasStartedRequests && hasUnconfirmedWRs
+}
+
+// checkSendQueue probes a QP that has been silent for a while, and eventually fails the connection.
 func (c *conn) checkSendQueue() {
-	limit := c.t.id.PeerTimeout
-	idle := time.Duration(c.idleChecks) * limit / checksPerTimeout
+	peerTimeout := c.t.id.PeerTimeout
+	idle := time.Duration(c.idleChecks) * peerTimeout / checksPerTimeout
+	c.idleChecks++
+
+	limit := peerTimeout
 	if c.posted > 0 {
-		limit += time.Duration(c.sends.at(0).Len) * maxTimePerByte
+		limit += time.Duration(c.sends.oldest().Len) * maxTimePerByte
 	}
-	switch c.idleChecks++; {
-	case idle >= limit:
+	if idle >= limit {
 		c.fail("use", fmt.Errorf("%w: QP %d of %v has completed no request for %v: %s", transport.ErrPeerLost,
 			c.qp.Number, c.rail.port, idle, c.explain(statusRetryExceeded)))
-	case c.idleChecks >= checksBeforeProbe && !c.probing:
-		// The peer's NIC acknowledges an empty write even if its process is busy. The completion also
-		// confirms the unsignaled credits before it.
-		c.wrs[0] = ibv.WR{ID: c.requestID(wrProbe, 0), Signaled: true}
-		c.probing, c.signaled, c.unsignaled = true, c.signaled+1, 0
-		c.postWRs(1)
+		return
 	}
+
+	if c.idleChecks >= checksBeforeProbe && !c.probing {
+		c.probe()
+	}
+}
+
+// probe posts an empty RDMA write, which the peer's NIC acknowledges even if its process is busy. The
+// completion also confirms the unsignaled credits before it, which have none of their own.
+func (c *conn) probe() {
+	c.probing = true
+	c.countSignaledWR()
+	c.wrs[0] = ibv.WR{ID: c.requestID(wrProbe, 0), Signaled: true}
+	c.postWRs(1)
 }

@@ -1,0 +1,82 @@
+//go:build linux && cgo
+
+package verbs
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
+)
+
+// noMemlockLimit is the result of memlockLimit if the limit is infinite or unknown.
+const noMemlockLimit = -1
+
+// memlockLimit returns RLIMIT_MEMLOCK in bytes, or noMemlockLimit.
+func memlockLimit() int64 {
+	var limit unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_MEMLOCK, &limit); err != nil {
+		return noMemlockLimit
+	}
+	if limit.Cur > 1<<62 { // RLIM_INFINITY, or as good as that
+		return noMemlockLimit
+	}
+	return int64(limit.Cur)
+}
+
+// memlockApplies reports whether there is a limit from which CAP_IPC_LOCK does not exempt this process.
+func memlockApplies() bool {
+	return memlockLimit() != noMemlockLimit && !hostinfo.CanLockAllMemory()
+}
+
+// memlockPerRail is the locked memory in bytes that a group's scratch buffers may need on each NIC.
+const memlockPerRail = 64 << 20
+
+// affordableRails returns rails, or only those of one network if the locked memory limit is too low to
+// register the scratch buffers on the rails of all peers.
+func affordableRails(rails []Port, policy CrossNIC) []Port {
+	if policy == CrossNICAlways {
+		return rails // no connection moves to the rail of its peer
+	}
+	need := int64(len(rails)) * memlockPerRail
+	if !memlockApplies() || memlockLimit() >= need {
+		return rails
+	}
+
+	if policy == CrossNICNever {
+		return rails[:1] // each rail counts as a network of its own
+	}
+	return filterPorts(rails, func(p Port) bool { return p.Network == rails[0].Network })
+}
+
+// unaffordableRailsWarning limits the warning to one per process, although each group opens transports.
+var unaffordableRailsWarning sync.Once
+
+// warnOfUnaffordableRails logs that affordableRails has left out some of the host's numRails rails.
+func (t *Transport) warnOfUnaffordableRails(numRails int) {
+	unaffordableRailsWarning.Do(func() {
+		t.id.Logger.Warn("verbs: the locked memory limit is too low to use all rails; raise ulimit -l",
+			"rank", t.id.Rank, "limit", memlockLimit(), "need", int64(numRails)*memlockPerRail, "using", formatPorts(t.ports))
+	})
+}
+
+// addMemlockHint adds advice to err if RLIMIT_MEMLOCK is its likely cause. requested is a number of
+// bytes, or 0 for NIC queues, whose size only the provider knows.
+func (t *Transport) addMemlockHint(err error, requested int) error {
+	limit := memlockLimit()
+	if !errors.Is(err, syscall.ENOMEM) || limit == noMemlockLimit {
+		return err
+	}
+
+	what := "memory for NIC queues"
+	if requested > 0 {
+		what = fmt.Sprintf("%d more", requested)
+	}
+	return fmt.Errorf("%w; locked memory limit is %d bytes, this transport has locked %d and requested %s: "+
+		"raise memlock in /etc/security/limits.conf or LimitMEMLOCK= in the systemd unit, "+
+		"or use --ulimit memlock=-1 for a container", err, limit, t.pinned, what)
+}

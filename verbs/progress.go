@@ -1,0 +1,260 @@
+//go:build linux && cgo
+
+package verbs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// Poll makes progress without blocking, stores completions in done and returns their number.
+func (t *Transport) Poll(done []transport.Completion) (int, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	if !t.closed && !t.done.Ready() {
+		t.progress()
+	}
+	return t.done.Take(done), nil
+}
+
+// controlPollInterval is the number of CQ polls per poll of the control transport, which needs
+// system calls.
+const controlPollInterval = 64
+
+// progress polls the CQs and, periodically, the control transport. It reports whether it found any
+// work, in which case there may be more. The caller must hold t.mu.
+func (t *Transport) progress() bool {
+	if fatal := t.fatalErr.Load(); fatal != nil {
+		for _, c := range t.conns {
+			c.fail("use", fmt.Errorf("%w: %w", transport.ErrPeerLost, *fatal))
+		}
+		return false
+	}
+
+	busy, err := t.pollCQs()
+	if err != nil {
+		t.setFatalErr(err)
+		return true
+	}
+
+	// Give up on a connection only when the CQs are empty. Until then, they may hold its last messages,
+	// or proof that its QP works.
+	if !busy && t.draining {
+		t.failDrainingConns()
+	}
+	if !busy && t.watchdog.due.Load() {
+		t.checkSendQueues()
+	}
+
+	t.pollsSinceControl++
+	if t.connecting > 0 || t.pollsSinceControl >= controlPollInterval {
+		t.pollsSinceControl = 0
+		controlBusy := t.pollControl()
+		return busy || controlBusy
+	}
+	return busy
+}
+
+// pollCQs processes one batch of completions from each CQ, and reports whether there were any.
+func (t *Transport) pollCQs() (bool, error) {
+	total := 0
+	for _, r := range t.rails {
+		for _, cq := range r.cqs {
+			n, err := cq.Poll(t.wcs[:])
+			if err != nil {
+				return false, err
+			}
+			for i := range n {
+				wc := &t.wcs[i]
+				t.conns[connIndexOf(wc.ID)].handleWC(wc)
+			}
+			total += n
+		}
+	}
+	return total > 0, nil
+}
+
+// failDrainingConns applies the deferred errors of control connections.
+func (t *Transport) failDrainingConns() {
+	t.draining = false
+	for _, c := range t.conns {
+		if c.controlErr != nil {
+			c.fail("use", c.controlErr)
+		}
+	}
+}
+
+// pollControl processes handshake messages and disconnects on the control transport. It reports
+// whether there were any.
+func (t *Transport) pollControl() bool {
+	t.retryStalled()
+
+	n, err := t.control.Poll(t.controlDone[:])
+	if err != nil {
+		t.setFatalErr(err)
+		return true
+	}
+	if n == 0 {
+		return false
+	}
+
+	for i := range n {
+		done := &t.controlDone[i]
+		t.conns[connIndexOf(done.ID)].handleControl(done)
+	}
+	t.pollControlNextTime() // the handlers may have posted requests
+	return true
+}
+
+// pollControlNextTime makes the next call of progress poll the control transport.
+func (t *Transport) pollControlNextTime() {
+	t.pollsSinceControl = controlPollInterval
+}
+
+// setFatalErr makes the next poll fail all connections with err. It is safe for concurrent use.
+func (t *Transport) setFatalErr(err error) {
+	t.fatalErr.CompareAndSwap(nil, &err)
+	t.Wake()
+}
+
+// Wait blocks until Poll may make progress, Wake is called or ctx is done. It spins briefly and
+// then sleeps on the control transport, which completion events wake up.
+func (t *Transport) Wait(ctx context.Context) error {
+	done, err := t.spin(ctx)
+	if done {
+		return err
+	}
+	return t.Sleep(ctx)
+}
+
+// Wake makes the current or next Wait return.
+func (t *Transport) Wake() {
+	t.woken.Store(true)
+	t.control.Wake()
+}
+
+// consumeWake reports whether Wake has been called, and resets that state.
+func (t *Transport) consumeWake() bool {
+	// Load first, because it is cheaper than Swap in a spin loop.
+	return t.woken.Load() && t.woken.Swap(false)
+}
+
+// pollsBeforeYield is the number of polls before Wait starts to yield the CPU, unless the host is
+// oversubscribed.
+const pollsBeforeYield = 8
+
+// spin polls until the spin budget is used up, yielding the CPU to other ranks or to a software
+// device such as Soft-RoCE. done reports whether Wait should return err instead of sleeping.
+func (t *Transport) spin(ctx context.Context) (done bool, err error) {
+	defer t.spinner.End()
+	keepSpinning := t.spinner.Begin()
+
+	for polls := 1; ; polls++ {
+		if t.consumeWake() {
+			return true, ctx.Err()
+		}
+		ready, _, err := t.pollOnce()
+		if ready || err != nil {
+			return true, err
+		}
+		if !keepSpinning {
+			return false, nil
+		}
+
+		if t.spinner.Oversubscribed || polls > pollsBeforeYield {
+			t.spinner.ExcludeWork()
+			keepSpinning = t.spinner.Yield()
+		}
+	}
+}
+
+// spinDuration returns how long Wait spins for a port of the given rate in Gbit/s. Slow ports
+// extend the default to the transfer time of 4 MiB, or a few sub-chunks in each direction.
+func spinDuration(rate float64) time.Duration {
+	if rate <= 0 {
+		return transport.SpinDuration
+	}
+
+	const bits = 8 * (4 << 20)
+	transferTime := time.Duration(bits / rate) // bits / (Gbit/s) = ns
+	return max(transport.SpinDuration, transferTime)
+}
+
+// Sleep is like Wait but does not spin. It is for callers that have their own spin loop.
+func (t *Transport) Sleep(ctx context.Context) error {
+	// Arm first and drain second. A completion that arrived before its CQ was armed causes no event,
+	// so the opposite order could miss one.
+	if err := t.arm(); err != nil {
+		return t.opError("wait", noPeer, err)
+	}
+	for {
+		ready, busy, err := t.pollOnce()
+		if ready || err != nil {
+			return err
+		}
+		if !busy {
+			break
+		}
+	}
+
+	err := t.sleepOnControl(ctx)
+	if err != nil && !errors.Is(err, transport.ErrClosed) {
+		return err
+	}
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.pollControlNextTime() // the wakeup may be for a control message
+	t.woken.Store(false)
+	return ctx.Err()
+}
+
+// sleeper is implemented by control transports that can block without spinning first.
+type sleeper interface{ Sleep(context.Context) error }
+
+// sleepOnControl blocks until the control transport has work or is woken up. The watchers of the
+// rails wake it up for completion events, so one wait covers both kinds of connections.
+func (t *Transport) sleepOnControl(ctx context.Context) error {
+	if s, ok := t.control.(sleeper); ok {
+		return s.Sleep(ctx)
+	}
+	return t.control.Wait(ctx)
+}
+
+// arm requests an event for the next completion on every CQ.
+func (t *Transport) arm() error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	t.pollControlNextTime() // also poll the control transport before sleeping
+	for _, r := range t.rails {
+		for _, cq := range r.cqs {
+			if err := cq.Arm(); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// pollOnce makes progress. It reports whether completions are ready and whether more work may be
+// pending.
+func (t *Transport) pollOnce() (ready, busy bool, err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	if t.done.Ready() {
+		return true, false, nil
+	}
+	if t.closed {
+		return false, false, t.opError("wait", noPeer, transport.ErrClosed)
+	}
+
+	busy = t.progress()
+	return t.done.Ready(), busy, nil
+}

@@ -1,0 +1,69 @@
+//go:build linux && cgo
+
+package verbs
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
+)
+
+// Values of enum ibv_wc_status.
+const (
+	statusSuccess              = 0
+	statusLocalLength          = 1
+	statusLocalProtection      = 4
+	statusFlushed              = 5
+	statusRemoteInvalidRequest = 9
+	statusRemoteAccess         = 10
+	statusRemoteOperation      = 11
+	statusRetryExceeded        = 12
+	statusRNRRetryExceeded     = 13 // RNR: receiver not ready
+)
+
+// statusHints holds the likely cause of each error status.
+var statusHints = map[uint32]string{
+	statusLocalLength:          "message exceeds the receive buffer; the ranks may run different versions",
+	statusLocalProtection:      "the NIC was denied access to a local buffer",
+	statusFlushed:              "the QP was already in the error state",
+	statusRemoteInvalidRequest: "the peer rejected a request; the ranks may run different versions",
+	statusRemoteAccess:         "the peer's NIC was denied access to the advertised buffer",
+	statusRemoteOperation:      "the peer's NIC failed",
+	statusRNRRetryExceeded:     "the peer did not post a receive buffer in time",
+
+	statusRetryExceeded: "the peer did not respond: its process or host is down, RoCE is blocked between the two addresses, " +
+		"or the network drops packets (check flow control on the switches)",
+}
+
+// handleErrorWC fails the connection after a work completion with an error status.
+func (c *conn) handleErrorWC(wc *ibv.WC) {
+	if errors.Is(c.controlErr, transport.ErrPeerClosed) {
+		c.fail("use", c.controlErr) // the peer's graceful close explains the error
+		return
+	}
+
+	err := fmt.Errorf("%w: %s (status %d, vendor error %#x) on QP %d of %v: %s", transport.ErrPeerLost,
+		ibv.StatusText(wc.Status), wc.Status, wc.VendorErr, wc.QPNum, c.rail.port, c.explain(wc.Status))
+	c.fail("use", err)
+}
+
+// explain returns the likely cause of an error status and its fix.
+func (c *conn) explain(status uint32) string {
+	hint, ok := statusHints[status]
+	if !ok {
+		hint = "check the kernel log"
+	}
+
+	attr, err := c.rail.device.QueryPort(c.rail.port.Number)
+	if err == nil && !attr.Active {
+		return hint + "; the port is down: check the cable and the switch"
+	}
+
+	mayCrossRails := len(c.t.ports) > 1 && c.t.cfg.CrossNIC != CrossNICNever
+	if status == statusRetryExceeded && mayCrossRails {
+		return hint + "; if the rails are not connected to each other, set RINGO_CROSS_NIC=0"
+	}
+	return hint
+}

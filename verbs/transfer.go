@@ -1,0 +1,213 @@
+//go:build linux && cgo
+
+package verbs
+
+import (
+	"fmt"
+
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
+)
+
+// This file implements the credit protocol. An RDMA write needs the address of its destination, so
+// each transfer starts at the receiver:
+//
+//	sender                                                      receiver
+//
+//	PostSend: queued                                            PostRecv: queued
+//	handleMessage       <--- msgCredit (address, key, length)   appendCredits: advertised
+//	appendSends: posted ---- RDMA write of the payload ------>  (unnoticed by the CPU)
+//	                    ---- msgPayload (length, Seq, Tag) -->  handleMessage: complete
+//	handleWC: complete  <--- ACK from the NIC ----------------
+//
+// A send and its credit may be ready in either order. The QP preserves the order of messages, so
+// they need not name a request: the nth credit belongs to the nth send, and a notification to the
+// oldest receive.
+//
+// If the payload exceeds the credit, the sender skips the write and sends msgTruncated instead of
+// msgPayload. Both ends then fail where they would have completed.
+
+const (
+	// maxBatch is the maximum number of work requests (WRs) posted in one call.
+	maxBatch = 32
+	// wrsPerSend counts the RDMA write and the notification.
+	wrsPerSend = 2
+	// signalInterval is the number of consecutive messages of which at least one is signaled.
+	signalInterval = maxBatch / 2
+	// maxSendWR is the size of the QP's send queue. It holds the WRs of all sends, a credit for each
+	// receive, and slack for unsignaled credits, whose entries outlive their receives.
+	maxSendWR = wrsPerSend*queueDepth + queueDepth + 2*maxBatch
+)
+
+// advance posts all credits and sends that are ready to the QP.
+func (c *conn) advance() {
+	for c.established && c.err == nil {
+		n := c.appendCredits(0)
+		n = c.appendSends(n)
+		if n == 0 {
+			return
+		}
+		c.postWRs(n)
+	}
+}
+
+// appendCredits adds a credit to c.wrs[:n] for each receive that has not been advertised, up to
+// maxBatch. It returns the new length.
+func (c *conn) appendCredits(n int) int {
+	for c.advertised < c.recvs.n && n < maxBatch {
+		p := c.recvs.at(c.advertised)
+		credit := message{kind: msgCredit, n: uint32(p.Len)}
+		if p.Len > 0 {
+			credit.addr = p.address()
+			credit.rkey = p.region.mrs[c.rail.index].RKey
+		}
+
+		c.setMessageWR(n, credit, wrCredit)
+		n++
+		c.advertised++
+	}
+	return n
+}
+
+// appendSends adds the WRs of sends that have a credit to c.wrs[:n], up to maxBatch. It returns the
+// new length.
+func (c *conn) appendSends(n int) int {
+	for c.posted < c.sends.n && c.credits.n > 0 && n+wrsPerSend <= maxBatch {
+		p := c.sends.at(c.posted)
+		credit := c.credits.pop()
+		notification := message{kind: msgPayload, seq: p.Seq, tag: p.Tag, n: uint32(p.Len)}
+
+		switch {
+		case p.Len > int(credit.n):
+			notification.kind = msgTruncated
+			p.truncated = true
+		case p.Len > 0:
+			// The write is unsignaled, since the completion of the notification implies its own.
+			c.wrs[n] = ibv.WR{
+				ID:     c.requestID(wrPayload, 0),
+				Local:  p.address(),
+				Remote: credit.addr,
+				Length: uint32(p.Len),
+				LKey:   p.region.mrs[c.rail.index].LKey,
+				RKey:   credit.rkey,
+			}
+			n++
+		}
+
+		c.setMessageWR(n, notification, wrPayload)
+		n++
+		c.posted++
+	}
+	return n
+}
+
+// setMessageWR makes c.wrs[i] a send of m. The send is inline, which means that posting copies the
+// message, so c.inlineData needs no registration and can be reused at once.
+func (c *conn) setMessageWR(i int, m message, kind requestKind) {
+	// A notification is signaled because its completion completes the send. Nothing waits for a
+	// credit, but only completions free the entries of the send queue.
+	c.unsignaled++
+	signaled := kind == wrPayload || c.unsignaled >= signalInterval
+	if signaled {
+		c.countSignaledWR()
+	}
+
+	m.put(&c.inlineData[i])
+	c.wrs[i] = ibv.WR{
+		ID:       c.requestID(kind, 0),
+		Local:    uint64(mem.Bytes(c.inlineData[i][:]).Address()),
+		Length:   messageSize,
+		Send:     true,
+		Inline:   true,
+		Signaled: signaled,
+	}
+}
+
+// countSignaledWR records a new signaled WR, whose completion will also confirm all WRs before it.
+func (c *conn) countSignaledWR() {
+	c.signaled++
+	c.unsignaled = 0
+}
+
+// postWRs posts c.wrs[:n] to the QP.
+func (c *conn) postWRs(n int) {
+	if err := c.qp.PostSend(c.wrs[:n]); err != nil {
+		c.fail("post", fmt.Errorf("%w: %w", transport.ErrPeerLost, err))
+	}
+	c.t.armWatchdog()
+}
+
+// handleWC processes a work completion (WC) of the connection's QP.
+func (c *conn) handleWC(wc *ibv.WC) {
+	if c.err != nil {
+		return // stale completion of a closed connection
+	}
+	if wc.Status != statusSuccess {
+		c.handleErrorWC(wc)
+		return
+	}
+
+	kind := kindOf(wc.ID)
+	if kind != wrRecv { // a signaled WR of the send queue
+		c.signaled--
+		c.idleChecks = 0
+	}
+
+	switch kind {
+	case wrProbe:
+		c.probing = false
+	case wrPayload:
+		c.handleSendWC()
+	case wrRecv:
+		c.handleRecvWC(wc)
+	}
+	c.advance()
+}
+
+// handleSendWC ends the oldest send, whose notification has reached the peer's NIC.
+func (c *conn) handleSendWC() {
+	if p := c.sends.oldest(); p.truncated {
+		c.fail("send", fmt.Errorf("%w: %d bytes", transport.ErrTruncated, p.Len))
+		return
+	}
+	c.completeOldestSend()
+}
+
+// handleRecvWC processes a message that has arrived in a receive buffer.
+func (c *conn) handleRecvWC(wc *ibv.WC) {
+	encoded := c.recvBufs.take(slotOf(wc.ID), int(wc.Bytes))
+	m, err := parseMessage(encoded)
+	if err != nil {
+		c.fail("recv", err)
+		return
+	}
+
+	// Only now may the NIC overwrite the buffer.
+	if err := c.recvBufs.repost(c); err != nil {
+		c.fail("recv", err)
+		return
+	}
+	c.handleMessage(m)
+}
+
+// handleMessage processes a message from the peer. A peer that follows the protocol sends at most
+// queueDepth unused credits, and only notifications that match a credit from this end.
+func (c *conn) handleMessage(m message) {
+	expectNotification := c.advertised > 0
+	switch {
+	case m.kind == msgCredit && c.credits.n < queueDepth:
+		c.credits.push(m)
+
+	case m.kind == msgPayload && expectNotification && int(m.n) <= c.recvs.oldest().Len:
+		c.advertised--
+		c.complete(&c.recvs, transport.Completion{Seq: m.seq, Tag: m.tag, N: int(m.n)})
+
+	case m.kind == msgTruncated && expectNotification:
+		c.fail("recv", fmt.Errorf("%w: got %d bytes (operation %d, tag %#x), receive buffer holds %d",
+			transport.ErrTruncated, m.n, m.seq, m.tag, c.recvs.oldest().Len))
+
+	default:
+		c.fail("recv", fmt.Errorf("%w: unexpected message %+v with %d receives advertised", transport.ErrProtocol, m, c.advertised))
+	}
+}
