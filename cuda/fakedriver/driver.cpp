@@ -44,197 +44,296 @@ struct CUctx_st {
 	std::atomic<unsigned> peers{0}; // bit set of the devices for which peer access is enabled
 };
 
-static const int GPUS = 8;
-static const size_t GPU_MEMORY = 1 << 30;
-static CUctx_st contexts[GPUS] = {{0}, {1}, {2}, {3}, {4}, {5}, {6}, {7}};
-static thread_local CUcontext current;
-static thread_local std::vector<CUcontext> context_stack;
-
 namespace {
 
+const int GPUS = 8;
+const size_t GPU_MEMORY = 1 << 30;
+
+CUctx_st primary_contexts[GPUS] = {{0}, {1}, {2}, {3}, {4}, {5}, {6}, {7}};
+thread_local CUcontext current;
+thread_local std::vector<CUcontext> context_stack;
+
+#define REQUIRE_CONTEXT() \
+	if (!current) return CUDA_ERROR_INVALID_CONTEXT
+
+// variable returns an environment variable, or "" if it is unset.
+std::string variable(const char *name) {
+	const char *value = getenv(name);
+	return value ? value : "";
+}
+
+// Accounting.
+
 // Resources tracked for leak detection.
-enum kind { MEMORY, STREAMS, EVENTS, CONTEXTS, REGISTRATIONS, MAPPINGS, MODULES, KINDS };
+enum resource { MEMORY, STREAMS, EVENTS, CONTEXTS, REGISTRATIONS, MAPPINGS, MODULES, NUM_RESOURCES };
 
 // The order must match type counters in process_test.go.
 enum counter {
-	IPC_OPENS, KERNELS, DEVICE_COPIES, DEVICE_BYTES, BYTES_TO_HOST, BYTES_FROM_HOST, FREED_WHILE_IMPORTED, COUNTERS
+	IPC_OPENS,
+	KERNELS,
+	DEVICE_COPIES,
+	DEVICE_BYTES,
+	BYTES_TO_HOST,
+	BYTES_FROM_HOST,
+	FREED_WHILE_IMPORTED,
+	NUM_COUNTERS,
 };
 
-std::string variable(const char *name) { return getenv(name) ? getenv(name) : ""; }
-
-// map_counts returns n integers, which are stored in the file at path unless that is empty.
+// map_counts returns n integers, which are stored in the file at path unless that is empty. Tests can
+// read the file at any time, even after the process has exited.
 std::atomic<int64_t> *map_counts(const std::string &path, int n) {
 	if (path.empty()) return new std::atomic<int64_t>[n]();
+
+	const size_t size = n * sizeof(int64_t);
 	int fd = open(path.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0600);
-	if (fd < 0 || ftruncate(fd, 8 * n) != 0) abort();
-	return (std::atomic<int64_t> *)mmap(nullptr, 8 * n, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+	if (fd < 0) abort();
+	if (ftruncate(fd, size) != 0) abort();
+	return (std::atomic<int64_t> *)mmap(nullptr, size, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
 }
 
-void count(kind k, int n) {
-	static const std::string dir = variable("RINGO_TEST_CUDA_LEDGER");
-	static auto *ledger = map_counts(dir.empty() ? "" : dir + "/" + std::to_string(getpid()), KINDS);
-	ledger[k] += n;
+// ledger_path returns the file for the unreleased resources of this process, or "".
+std::string ledger_path() {
+	const std::string dir = variable("RINGO_TEST_CUDA_LEDGER");
+	if (dir.empty()) return "";
+	return dir + "/" + std::to_string(getpid());
+}
+
+std::atomic<int64_t> &unreleased(resource r) {
+	static auto *ledger = map_counts(ledger_path(), NUM_RESOURCES);
+	return ledger[r];
 }
 
 void add(counter c, size_t n) {
-	static auto *counters = map_counts(variable("RINGO_TEST_CUDA_COUNTERS"), COUNTERS);
+	static auto *counters = map_counts(variable("RINGO_TEST_CUDA_COUNTERS"), NUM_COUNTERS);
 	counters[c] += n;
 }
 
 // Fault injection.
-bool fault(const char *name) {
+
+// has_fault reports whether RINGO_TEST_CUDA_FAULT selects the named fault.
+bool has_fault(const char *name) {
 	static const std::string selected = variable("RINGO_TEST_CUDA_FAULT");
 	return selected == name;
 }
 
-std::atomic<int> lost{0};
+// The first code that means a lost device, and the code with which the device was lost, if any.
+const int FIRST_STICKY_ERROR = 700;
+std::atomic<CUresult> sticky_error{CUDA_SUCCESS};
 
-CUresult injected_error(const char *call) {
-	static const std::string wanted = variable("RINGO_TEST_CUDA_FAIL");
-	static std::atomic<int> calls{0};
-	if (lost) return (CUresult)lost.load();
-	size_t colon = wanted.find(':');
-	if (colon == std::string::npos || wanted.compare(0, colon, call) != 0) return CUDA_SUCCESS;
-	int n = 0, code = 0;
-	sscanf(wanted.c_str() + colon, ":%d:%d", &n, &code);
-	if (++calls != n) return CUDA_SUCCESS;
-	if (code >= 700) lost = code;
-	return (CUresult)code;
+// A planned_failure is the value of RINGO_TEST_CUDA_FAIL.
+struct planned_failure {
+	std::string call;
+	int nth = 0;
+	int code = 0;
+};
+
+planned_failure parse_failure(const std::string &text) {
+	planned_failure failure;
+	size_t colon = text.find(':');
+	if (colon != std::string::npos) {
+		failure.call = text.substr(0, colon);
+		sscanf(text.c_str() + colon, ":%d:%d", &failure.nth, &failure.code);
+	}
+	return failure;
 }
 
-#define MAYFAIL(call) \
-	if (CUresult e = injected_error(#call)) return e
+// injected_error returns the result that the current call of the named function is to fail with, or
+// CUDA_SUCCESS.
+CUresult injected_error(const char *call) {
+	static const planned_failure failure = parse_failure(variable("RINGO_TEST_CUDA_FAIL"));
+	static std::atomic<int> matching_calls{0};
 
-// An area is a device allocation: a file mapped inaccessibly at the address that the program sees,
-// and read-write for the fake device. IPC peers map the same file.
+	if (sticky_error != CUDA_SUCCESS) return sticky_error;
+	if (failure.call != call) return CUDA_SUCCESS;
+	const int nth = ++matching_calls;
+	if (nth != failure.nth) return CUDA_SUCCESS;
+
+	if (failure.code >= FIRST_STICKY_ERROR) sticky_error = (CUresult)failure.code;
+	return (CUresult)failure.code;
+}
+
+#define MAY_FAIL(call) \
+	if (CUresult error = injected_error(#call)) return error
+
+// Device memory.
+
+// An area is a device allocation: a file that is mapped twice. IPC peers map the same file.
 struct area {
-	char *address, *backing;
+	char *address; // inaccessible; the device address that the program sees
+	char *backing; // read-write, for the fake device
 	size_t size;
-	int fd, device;
+	int fd;
+	int device;        // that has the memory
 	CUcontext context; // that allocated or imported it
 	unsigned long long id;
 };
-std::mutex areas_mutex;
-std::map<char *, area> areas;
 
+std::mutex areas_mutex;
+std::map<char *, area> areas; // by address
+
+// map_area adds an area to the current context. It takes ownership of fd.
 area map_area(int fd, size_t size, int device) {
 	static std::atomic<unsigned long long> last_id{0};
-	area a{nullptr, nullptr, size, fd, device, current, ++last_id};
+
+	area a;
 	a.address = (char *)mmap(nullptr, size, PROT_NONE, MAP_SHARED, fd, 0);
 	a.backing = (char *)mmap(nullptr, size, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
-	std::lock_guard<std::mutex> l(areas_mutex);
+	a.size = size;
+	a.fd = fd;
+	a.device = device;
+	a.context = current;
+	a.id = ++last_id;
+
+	std::lock_guard<std::mutex> lock(areas_mutex);
 	areas[a.address] = a;
 	return a;
 }
 
-// Importers hold a shared lock on the file, which lets the owner detect them.
-bool unmap_area(CUdeviceptr p, bool owner) {
-	std::lock_guard<std::mutex> l(areas_mutex);
-	auto i = areas.find((char *)p);
-	if (i == areas.end()) return false;
-	if (owner && flock(i->second.fd, LOCK_EX | LOCK_NB) != 0) add(FREED_WHILE_IMPORTED, 1);
-	munmap(i->second.address, i->second.size);
-	munmap(i->second.backing, i->second.size);
-	close(i->second.fd);
-	areas.erase(i);
+// unmap_area removes the area that starts at p, and reports whether there was one.
+bool unmap_area(CUdeviceptr p, bool is_owner) {
+	std::lock_guard<std::mutex> lock(areas_mutex);
+	auto entry = areas.find((char *)p);
+	if (entry == areas.end()) return false;
+	const area &a = entry->second;
+
+	if (is_owner) {
+		// Importers hold a shared lock on the file, which lets the owner detect them.
+		const bool imported = flock(a.fd, LOCK_EX | LOCK_NB) != 0;
+		if (imported) add(FREED_WHILE_IMPORTED, 1);
+	}
+
+	munmap(a.address, a.size);
+	munmap(a.backing, a.size);
+	close(a.fd);
+	areas.erase(entry);
 	return true;
 }
 
-// find returns the area that contains the n bytes at p, or null. The caller holds areas_mutex.
-const area *find(CUdeviceptr p, size_t n) {
-	auto i = areas.upper_bound((char *)p);
-	if (i == areas.begin()) return nullptr;
-	const area &a = (--i)->second;
-	return (size_t)((char *)p - a.address) + n <= a.size ? &a : nullptr;
-}
+// find_area returns the area that contains the n bytes at p, or null. The caller holds areas_mutex.
+const area *find_area(CUdeviceptr p, size_t n) {
+	auto next = areas.upper_bound((char *)p);
+	if (next == areas.begin()) return nullptr;
 
-// backing translates device address p to the read-write mapping. It returns null if the range is
-// not allocated or the current context cannot access it. Under the fault zeros, the memory of another
-// GPU reads as zeros.
-char *backing(CUdeviceptr p, size_t n, const char *zeros = "peer-copy-zeros") {
-	std::lock_guard<std::mutex> l(areas_mutex);
-	const area *a = find(p, n);
-	if (!a || (a->context != current && !(current->peers >> a->device & 1))) return nullptr;
-	char *base = a->backing;
-	if (a->device != current->device && (fault("peer-zeros") || fault(zeros))) {
-		static void *empty = mmap(nullptr, GPU_MEMORY, PROT_READ, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-		base = (char *)empty;
-	}
-	return base + ((char *)p - a->address);
+	const area &a = std::prev(next)->second;
+	const size_t offset = (char *)p - a.address;
+	return offset + n <= a.size ? &a : nullptr;
 }
 
 // buffer_id returns the ID of the area that contains p, or 0.
 unsigned long long buffer_id(CUdeviceptr p) {
-	std::lock_guard<std::mutex> l(areas_mutex);
-	const area *a = find(p, 1);
+	std::lock_guard<std::mutex> lock(areas_mutex);
+	const area *a = find_area(p, 1);
 	return a ? a->id : 0;
 }
 
+enum accessor { BY_COPY, BY_KERNEL };
+
+// peers_read_zeros reports whether a fault makes the memory of other GPUs appear to hold zeros.
+bool peers_read_zeros(accessor by) {
+	if (has_fault("peer-zeros")) return true;
+	return has_fault(by == BY_KERNEL ? "peer-kernel-zeros" : "peer-copy-zeros");
+}
+
+// to_backing translates device address p to the read-write mapping. It returns null if the range is
+// not allocated or the current context cannot access it.
+char *to_backing(CUdeviceptr p, size_t n, accessor by) {
+	std::lock_guard<std::mutex> lock(areas_mutex);
+	const area *a = find_area(p, n);
+	if (!a) return nullptr;
+
+	const bool peer_access = current->peers & (1u << a->device);
+	if (a->context != current && !peer_access) return nullptr;
+
+	const size_t offset = (char *)p - a->address;
+	if (a->device != current->device && peers_read_zeros(by)) {
+		static void *zeros = mmap(nullptr, GPU_MEMORY, PROT_READ, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+		return (char *)zeros + offset;
+	}
+	return a->backing + offset;
+}
+
+// reopen opens a file descriptor of a process again, with a position and locks of its own.
+int reopen(const std::string &process, int fd) {
+	const std::string path = "/proc/" + process + "/fd/" + std::to_string(fd);
+	return open(path.c_str(), O_RDWR | O_CLOEXEC);
+}
+
+// Registered host memory.
+
+std::mutex registrations_mutex;
+std::set<void *> registrations;
+
 } // namespace
 
+// A stream is a thread that runs tasks in order.
 struct CUstream_st {
-	std::mutex m;
+	std::mutex mutex; // guards the following fields, except for thread
 	std::condition_variable changed;
 	std::deque<std::function<void()>> tasks;
-	bool stopping = false, idle = true;
-	std::thread thread;
+	bool stopping = false;
+	bool idle = true;   // no task is running
+	std::thread thread; // last, so that it starts when the others are initialized
 
 	CUstream_st() : thread([this] { run(); }) {}
 
 	void run() {
 		std::minstd_rand random((unsigned)(size_t)this);
-		std::unique_lock<std::mutex> l(m);
+		std::unique_lock<std::mutex> lock(mutex);
 		while (true) {
 			idle = tasks.empty();
 			changed.notify_all();
-			changed.wait(l, [&] { return stopping || !tasks.empty(); });
-			if (tasks.empty()) return;
+			changed.wait(lock, [&] { return stopping || !tasks.empty(); });
+			if (tasks.empty()) return; // stopping, and all tasks are done
+
 			idle = false;
 			auto task = std::move(tasks.front());
 			tasks.pop_front();
-			l.unlock();
-			if (random() % 16 == 0) usleep(random() % 60);
+
+			lock.unlock();
+			if (random() % 16 == 0) usleep(random() % 60); // expose callers that do not wait
 			task();
-			l.lock();
+			lock.lock();
 		}
 	}
 
-	CUresult post(std::function<void()> task) {
-		std::lock_guard<std::mutex> l(m);
+	void post(std::function<void()> task) {
+		std::lock_guard<std::mutex> lock(mutex);
 		tasks.push_back(std::move(task));
 		changed.notify_all();
-		return CUDA_SUCCESS;
 	}
 
+	// drain waits until all tasks are done.
 	void drain() {
-		std::unique_lock<std::mutex> l(m);
-		changed.wait(l, [&] { return tasks.empty() && idle; });
+		std::unique_lock<std::mutex> lock(mutex);
+		changed.wait(lock, [&] { return tasks.empty() && idle; });
+	}
+
+	// stop waits until all tasks are done and the thread has exited.
+	void stop() {
+		{
+			std::lock_guard<std::mutex> lock(mutex);
+			stopping = true;
+			changed.notify_all();
+		}
+		thread.join();
 	}
 };
 
+// An event numbers the calls of cuEventRecord. It has completed if a stream has reached the latest one.
 struct CUevent_st {
 	std::atomic<unsigned> recorded{0};
-	std::shared_ptr<std::atomic<unsigned>> done = std::make_shared<std::atomic<unsigned>>(0); // may outlive the event
+	// Tasks share this, because they may run after the event is destroyed.
+	std::shared_ptr<std::atomic<unsigned>> reached = std::make_shared<std::atomic<unsigned>>(0);
 };
 
 struct CUmod_st {};
 
-#define NEEDS_CONTEXT \
-	if (!current) return CUDA_ERROR_INVALID_CONTEXT
-
 extern "C" {
 
-CUresult cuInit(unsigned) { return injected_error("cuInit"); }
+// The driver.
 
-CUresult cuDeviceGetCount(int *n) {
-	*n = GPUS;
-	return CUDA_SUCCESS;
-}
-
-CUresult cuDeviceGet(CUdevice *d, int ordinal) {
-	if (ordinal < 0 || ordinal >= GPUS) return CUDA_ERROR_INVALID_DEVICE;
-	*d = ordinal;
-	return CUDA_SUCCESS;
+CUresult cuInit(unsigned) {
+	return injected_error("cuInit");
 }
 
 CUresult cuDriverGetVersion(int *version) {
@@ -242,13 +341,41 @@ CUresult cuDriverGetVersion(int *version) {
 	return CUDA_SUCCESS;
 }
 
-CUresult cuDeviceGetName(char *name, int n, CUdevice) {
-	snprintf(name, n, "Fake GPU");
+CUresult cuGetErrorName(CUresult error, const char **name) {
+#define NAME(code) \
+	case code: *name = #code; break
+
+	switch (error) {
+	NAME(CUDA_ERROR_INVALID_VALUE);
+	NAME(CUDA_ERROR_OUT_OF_MEMORY);
+	NAME(CUDA_ERROR_NO_DEVICE);
+	NAME(CUDA_ERROR_PEER_ACCESS_UNSUPPORTED);
+	NAME(CUDA_ERROR_SYSTEM_DRIVER_MISMATCH);
+	default: *name = "fake driver error";
+	}
 	return CUDA_SUCCESS;
 }
 
-CUresult cuDeviceGetUuid_v2(CUuuid *uuid, CUdevice d) {
-	memset(uuid, d, sizeof *uuid);
+// GPUs.
+
+CUresult cuDeviceGetCount(int *count) {
+	*count = GPUS;
+	return CUDA_SUCCESS;
+}
+
+CUresult cuDeviceGet(CUdevice *device, int ordinal) {
+	if (ordinal < 0 || ordinal >= GPUS) return CUDA_ERROR_INVALID_DEVICE;
+	*device = ordinal;
+	return CUDA_SUCCESS;
+}
+
+CUresult cuDeviceGetName(char *name, int size, CUdevice) {
+	snprintf(name, size, "Fake GPU");
+	return CUDA_SUCCESS;
+}
+
+CUresult cuDeviceGetUuid_v2(CUuuid *uuid, CUdevice device) {
+	memset(uuid, device, sizeof *uuid);
 	return CUDA_SUCCESS;
 }
 
@@ -257,344 +384,408 @@ CUresult cuDeviceTotalMem(size_t *bytes, CUdevice) {
 	return CUDA_SUCCESS;
 }
 
-CUresult cuDeviceCanAccessPeer(int *can, CUdevice d, CUdevice peer) {
-	*can = d != peer && !fault("peer-refused");
+CUresult cuDeviceGetAttribute(int *value, CUdevice_attribute attribute, CUdevice device) {
+	static const int buses[GPUS] = {0x07, 0x0f, 0x47, 0x4e, 0x87, 0x90, 0xb7, 0xbd};
+	switch (attribute) {
+	case CU_DEVICE_ATTRIBUTE_PCI_BUS_ID:
+		*value = buses[device];
+		break;
+	case CU_DEVICE_ATTRIBUTE_GPU_DIRECT_RDMA_FLUSH_WRITES_OPTIONS:
+		*value = CU_FLUSH_GPU_DIRECT_RDMA_WRITES_OPTION_HOST;
+		break;
+	default: // this includes the ordering of GPUDirect RDMA writes, which must therefore be flushed
+		*value = 0;
+	}
 	return CUDA_SUCCESS;
 }
 
-CUresult cuCtxEnablePeerAccess(CUcontext peer, unsigned) {
-	NEEDS_CONTEXT;
-	if (peer->device == current->device || fault("peer-refused")) return CUDA_ERROR_PEER_ACCESS_UNSUPPORTED;
-	const unsigned bit = 1u << peer->device;
-	return current->peers.fetch_or(bit) & bit ? CUDA_ERROR_PEER_ACCESS_ALREADY_ENABLED : CUDA_SUCCESS;
-}
-
-CUresult cuCtxGetDevice(CUdevice *d) {
-	NEEDS_CONTEXT;
-	*d = current->device;
+CUresult cuDeviceCanAccessPeer(int *can, CUdevice device, CUdevice peer) {
+	*can = device != peer && !has_fault("peer-refused");
 	return CUDA_SUCCESS;
 }
 
-CUresult cuCtxPushCurrent(CUcontext c) {
+// Contexts.
+
+CUresult cuDevicePrimaryCtxRetain(CUcontext *context, CUdevice device) {
+	MAY_FAIL(cuDevicePrimaryCtxRetain);
+	unreleased(CONTEXTS)++;
+	*context = &primary_contexts[device];
+	return CUDA_SUCCESS;
+}
+
+CUresult cuDevicePrimaryCtxRelease(CUdevice) {
+	unreleased(CONTEXTS)--;
+	return CUDA_SUCCESS;
+}
+
+CUresult cuCtxSetCurrent(CUcontext context) {
+	current = context;
+	return CUDA_SUCCESS;
+}
+
+CUresult cuCtxPushCurrent(CUcontext context) {
 	context_stack.push_back(current);
-	current = c;
+	current = context;
 	return CUDA_SUCCESS;
 }
 
-CUresult cuCtxPopCurrent(CUcontext *c) {
+CUresult cuCtxPopCurrent(CUcontext *context) {
 	if (context_stack.empty()) return CUDA_ERROR_INVALID_CONTEXT;
-	*c = current;
+	*context = current;
 	current = context_stack.back();
 	context_stack.pop_back();
 	return CUDA_SUCCESS;
 }
 
-CUresult cuCtxCreate_v2(CUcontext *c, unsigned, CUdevice d) { return cuCtxPushCurrent(*c = new CUctx_st{d}); }
+CUresult cuCtxCreate_v2(CUcontext *context, unsigned, CUdevice device) {
+	*context = new CUctx_st{device};
+	return cuCtxPushCurrent(*context);
+}
 
-CUresult cuCtxDestroy(CUcontext c) {
-	delete c;
+CUresult cuCtxDestroy(CUcontext context) {
+	delete context;
 	return CUDA_SUCCESS;
 }
 
-CUresult cuDevicePrimaryCtxRetain(CUcontext *c, CUdevice d) {
-	MAYFAIL(cuDevicePrimaryCtxRetain);
-	count(CONTEXTS, 1);
-	*c = &contexts[d];
+CUresult cuCtxGetDevice(CUdevice *device) {
+	REQUIRE_CONTEXT();
+	*device = current->device;
 	return CUDA_SUCCESS;
 }
 
-CUresult cuDevicePrimaryCtxRelease(CUdevice) {
-	count(CONTEXTS, -1);
-	return CUDA_SUCCESS;
+CUresult cuCtxEnablePeerAccess(CUcontext peer, unsigned) {
+	REQUIRE_CONTEXT();
+	if (peer->device == current->device || has_fault("peer-refused")) return CUDA_ERROR_PEER_ACCESS_UNSUPPORTED;
+
+	const unsigned bit = 1u << peer->device;
+	const unsigned before = current->peers.fetch_or(bit);
+	return (before & bit) ? CUDA_ERROR_PEER_ACCESS_ALREADY_ENABLED : CUDA_SUCCESS;
 }
 
-CUresult cuCtxSetCurrent(CUcontext c) {
-	current = c;
-	return CUDA_SUCCESS;
-}
+// Memory.
 
 CUresult cuMemAlloc(CUdeviceptr *p, size_t n) {
-	NEEDS_CONTEXT;
-	MAYFAIL(cuMemAlloc);
+	REQUIRE_CONTEXT();
+	MAY_FAIL(cuMemAlloc);
 	if (n == 0) return CUDA_ERROR_INVALID_VALUE;
 	if (n > GPU_MEMORY) return CUDA_ERROR_OUT_OF_MEMORY;
+
 	int fd = memfd_create("fakedriver", MFD_CLOEXEC);
-	if (fd < 0 || ftruncate(fd, n) != 0) return CUDA_ERROR_OUT_OF_MEMORY;
+	if (fd < 0) return CUDA_ERROR_OUT_OF_MEMORY;
+	if (ftruncate(fd, n) != 0) return CUDA_ERROR_OUT_OF_MEMORY;
+
+	const int POISON = 0xa5;
 	area a = map_area(fd, n, current->device);
-	memset(a.backing, 0xa5, n);
-	count(MEMORY, 1);
+	memset(a.backing, POISON, n);
+	unreleased(MEMORY)++;
 	*p = (CUdeviceptr)a.address;
 	return CUDA_SUCCESS;
 }
 
 CUresult cuMemFree(CUdeviceptr p) {
-	NEEDS_CONTEXT;
-	if (!unmap_area(p, true)) return CUDA_ERROR_INVALID_VALUE;
-	count(MEMORY, -1);
+	REQUIRE_CONTEXT();
+	if (!unmap_area(p, /*is_owner=*/true)) return CUDA_ERROR_INVALID_VALUE;
+	unreleased(MEMORY)--;
 	return CUDA_SUCCESS;
 }
 
 CUresult cuMemGetAddressRange(CUdeviceptr *base, size_t *size, CUdeviceptr p) {
-	std::lock_guard<std::mutex> l(areas_mutex);
-	const area *a = find(p, 1);
+	std::lock_guard<std::mutex> lock(areas_mutex);
+	const area *a = find_area(p, 1);
 	if (!a) return CUDA_ERROR_INVALID_VALUE;
-	*base = (CUdeviceptr)a->address, *size = a->size;
+
+	*base = (CUdeviceptr)a->address;
+	*size = a->size;
 	return CUDA_SUCCESS;
 }
 
-static std::mutex registrations_mutex;
-static std::set<void *> registrations;
+CUresult cuPointerGetAttribute(void *value, CUpointer_attribute attribute, CUdeviceptr p) {
+	REQUIRE_CONTEXT();
+	if (attribute != CU_POINTER_ATTRIBUTE_BUFFER_ID) return CUDA_ERROR_NOT_SUPPORTED;
+
+	const unsigned long long id = buffer_id(p);
+	*(unsigned long long *)value = id;
+	return id != 0 ? CUDA_SUCCESS : CUDA_ERROR_INVALID_VALUE;
+}
 
 CUresult cuMemHostRegister(void *p, size_t n, unsigned) {
-	NEEDS_CONTEXT;
-	MAYFAIL(cuMemHostRegister);
+	REQUIRE_CONTEXT();
+	MAY_FAIL(cuMemHostRegister);
 	if (n == 0) return CUDA_ERROR_INVALID_VALUE;
-	std::lock_guard<std::mutex> l(registrations_mutex);
-	if (!registrations.insert(p).second) return CUDA_ERROR_HOST_MEMORY_ALREADY_REGISTERED;
-	count(REGISTRATIONS, 1);
+
+	std::lock_guard<std::mutex> lock(registrations_mutex);
+	const bool inserted = registrations.insert(p).second;
+	if (!inserted) return CUDA_ERROR_HOST_MEMORY_ALREADY_REGISTERED;
+	unreleased(REGISTRATIONS)++;
 	return CUDA_SUCCESS;
 }
 
 CUresult cuMemHostUnregister(void *p) {
-	NEEDS_CONTEXT;
-	std::lock_guard<std::mutex> l(registrations_mutex);
-	if (!registrations.erase(p)) return CUDA_ERROR_HOST_MEMORY_NOT_REGISTERED;
-	count(REGISTRATIONS, -1);
+	REQUIRE_CONTEXT();
+	std::lock_guard<std::mutex> lock(registrations_mutex);
+	const bool erased = registrations.erase(p) > 0;
+	if (!erased) return CUDA_ERROR_HOST_MEMORY_NOT_REGISTERED;
+	unreleased(REGISTRATIONS)--;
 	return CUDA_SUCCESS;
 }
 
-CUresult cuStreamCreate(CUstream *s, unsigned) {
-	NEEDS_CONTEXT;
-	MAYFAIL(cuStreamCreate);
-	count(STREAMS, 1);
-	*s = new CUstream_st;
+// Copies.
+
+CUresult cuMemcpyHtoDAsync(CUdeviceptr dst, const void *src, size_t n, CUstream stream) {
+	REQUIRE_CONTEXT();
+	MAY_FAIL(cuMemcpyHtoDAsync);
+	char *to = to_backing(dst, n, BY_COPY);
+	if (!to) return CUDA_ERROR_INVALID_VALUE;
+
+	add(BYTES_FROM_HOST, n);
+	stream->post([=] { memcpy(to, src, n); });
 	return CUDA_SUCCESS;
 }
+
+CUresult cuMemcpyDtoHAsync(void *dst, CUdeviceptr src, size_t n, CUstream stream) {
+	REQUIRE_CONTEXT();
+	MAY_FAIL(cuMemcpyDtoHAsync);
+	char *from = to_backing(src, n, BY_COPY);
+	if (!from) return CUDA_ERROR_INVALID_VALUE;
+
+	add(BYTES_TO_HOST, n);
+	stream->post([=] { memcpy(dst, from, n); });
+	return CUDA_SUCCESS;
+}
+
+CUresult cuMemcpyDtoDAsync(CUdeviceptr dst, CUdeviceptr src, size_t n, CUstream stream) {
+	REQUIRE_CONTEXT();
+	MAY_FAIL(cuMemcpyDtoDAsync);
+	char *to = to_backing(dst, n, BY_COPY);
+	char *from = to_backing(src, n, BY_COPY);
+	if (!to || !from) return CUDA_ERROR_INVALID_VALUE;
+
+	add(DEVICE_COPIES, 1);
+	add(DEVICE_BYTES, n);
+	stream->post([=] { memmove(to, from, n); });
+	return CUDA_SUCCESS;
+}
+
+// Streams.
+
+// As in the real driver, a lower number is a higher priority.
+const int HIGHEST_PRIORITY = -5;
 
 CUresult cuCtxGetStreamPriorityRange(int *least, int *greatest) {
-	NEEDS_CONTEXT;
-	*least = 0, *greatest = -5;
+	REQUIRE_CONTEXT();
+	*least = 0;
+	*greatest = HIGHEST_PRIORITY;
+	return CUDA_SUCCESS;
+}
+
+CUresult cuStreamCreate(CUstream *stream, unsigned) {
+	REQUIRE_CONTEXT();
+	MAY_FAIL(cuStreamCreate);
+	unreleased(STREAMS)++;
+	*stream = new CUstream_st;
 	return CUDA_SUCCESS;
 }
 
 // Only the highest priority is accepted, so that every test checks it.
-CUresult cuStreamCreateWithPriority(CUstream *s, unsigned flags, int priority) {
-	return priority == -5 ? cuStreamCreate(s, flags) : CUDA_ERROR_INVALID_VALUE;
+CUresult cuStreamCreateWithPriority(CUstream *stream, unsigned flags, int priority) {
+	if (priority != HIGHEST_PRIORITY) return CUDA_ERROR_INVALID_VALUE;
+	return cuStreamCreate(stream, flags);
 }
 
-CUresult cuStreamWaitEvent(CUstream s, CUevent e, unsigned) {
-	NEEDS_CONTEXT;
-	return s->post([done = e->done, n = e->recorded.load()] {
-		while (*done < n) usleep(10);
+CUresult cuStreamWaitEvent(CUstream stream, CUevent event, unsigned) {
+	REQUIRE_CONTEXT();
+	const auto reached = event->reached;
+	const unsigned latest = event->recorded; // later calls of cuEventRecord do not affect this wait
+	stream->post([=] {
+		while (*reached < latest) usleep(10);
 	});
-}
-
-CUresult cuStreamDestroy(CUstream s) {
-	NEEDS_CONTEXT;
-	{
-		std::lock_guard<std::mutex> l(s->m);
-		s->stopping = true;
-		s->changed.notify_all();
-	}
-	s->thread.join();
-	delete s;
-	count(STREAMS, -1);
 	return CUDA_SUCCESS;
 }
 
-CUresult cuStreamSynchronize(CUstream s) {
-	NEEDS_CONTEXT;
-	s->drain();
-	return (CUresult)lost.load();
+CUresult cuStreamSynchronize(CUstream stream) {
+	REQUIRE_CONTEXT();
+	stream->drain();
+	return sticky_error;
 }
 
-CUresult cuEventCreate(CUevent *e, unsigned) {
-	NEEDS_CONTEXT;
-	MAYFAIL(cuEventCreate);
-	count(EVENTS, 1);
-	*e = new CUevent_st;
+CUresult cuStreamDestroy(CUstream stream) {
+	REQUIRE_CONTEXT();
+	stream->stop();
+	delete stream;
+	unreleased(STREAMS)--;
 	return CUDA_SUCCESS;
 }
 
-CUresult cuEventDestroy(CUevent e) {
-	NEEDS_CONTEXT;
-	delete e;
-	count(EVENTS, -1);
+// Events.
+
+CUresult cuEventCreate(CUevent *event, unsigned) {
+	REQUIRE_CONTEXT();
+	MAY_FAIL(cuEventCreate);
+	unreleased(EVENTS)++;
+	*event = new CUevent_st;
 	return CUDA_SUCCESS;
 }
 
-CUresult cuEventRecord(CUevent e, CUstream s) {
-	NEEDS_CONTEXT;
-	MAYFAIL(cuEventRecord);
-	unsigned n = ++e->recorded;
-	return s->post([done = e->done, n] { *done = n; });
-}
-
-CUresult cuEventQuery(CUevent e) {
-	NEEDS_CONTEXT;
-	MAYFAIL(cuEventQuery);
-	return *e->done == e->recorded ? CUDA_SUCCESS : CUDA_ERROR_NOT_READY;
-}
-
-CUresult cuMemcpyHtoDAsync(CUdeviceptr dst, const void *src, size_t n, CUstream s) {
-	NEEDS_CONTEXT;
-	MAYFAIL(cuMemcpyHtoDAsync);
-	char *to = backing(dst, n);
-	if (!to) return CUDA_ERROR_INVALID_VALUE;
-	add(BYTES_FROM_HOST, n);
-	return s->post([=] { memcpy(to, src, n); });
-}
-
-CUresult cuMemcpyDtoHAsync(void *dst, CUdeviceptr src, size_t n, CUstream s) {
-	NEEDS_CONTEXT;
-	MAYFAIL(cuMemcpyDtoHAsync);
-	char *from = backing(src, n);
-	if (!from) return CUDA_ERROR_INVALID_VALUE;
-	add(BYTES_TO_HOST, n);
-	return s->post([=] { memcpy(dst, from, n); });
-}
-
-CUresult cuMemcpyDtoDAsync(CUdeviceptr dst, CUdeviceptr src, size_t n, CUstream s) {
-	NEEDS_CONTEXT;
-	MAYFAIL(cuMemcpyDtoDAsync);
-	char *to = backing(dst, n), *from = backing(src, n);
-	if (!to || !from) return CUDA_ERROR_INVALID_VALUE;
-	add(DEVICE_COPIES, 1), add(DEVICE_BYTES, n);
-	return s->post([=] { memmove(to, from, n); });
-}
-
-CUresult cuIpcGetMemHandle(CUipcMemHandle *h, CUdeviceptr p) {
-	NEEDS_CONTEXT;
-	MAYFAIL(cuIpcGetMemHandle);
-	std::lock_guard<std::mutex> l(areas_mutex);
-	auto i = areas.find((char *)p);
-	if (i == areas.end() || fault("export-refused")) return CUDA_ERROR_INVALID_VALUE;
-	const area &a = i->second;
-	memset(h, 0, sizeof *h);
-	snprintf(h->reserved, sizeof h->reserved, "%d %d %d %zu", getpid(), a.fd, a.device, a.size);
+CUresult cuEventDestroy(CUevent event) {
+	REQUIRE_CONTEXT();
+	delete event;
+	unreleased(EVENTS)--;
 	return CUDA_SUCCESS;
 }
 
-CUresult cuIpcOpenMemHandle(CUdeviceptr *p, CUipcMemHandle h, unsigned) {
-	NEEDS_CONTEXT;
-	MAYFAIL(cuIpcOpenMemHandle);
+CUresult cuEventRecord(CUevent event, CUstream stream) {
+	REQUIRE_CONTEXT();
+	MAY_FAIL(cuEventRecord);
+	const auto reached = event->reached;
+	const unsigned number = ++event->recorded;
+	stream->post([=] { *reached = number; });
+	return CUDA_SUCCESS;
+}
+
+CUresult cuEventQuery(CUevent event) {
+	REQUIRE_CONTEXT();
+	MAY_FAIL(cuEventQuery);
+	return *event->reached == event->recorded ? CUDA_SUCCESS : CUDA_ERROR_NOT_READY;
+}
+
+// CUDA IPC. A handle is a text with the owner's PID and the area's file descriptor, device and size.
+
+#define IPC_HANDLE_FORMAT "%d %d %d %zu"
+
+CUresult cuIpcGetMemHandle(CUipcMemHandle *handle, CUdeviceptr p) {
+	REQUIRE_CONTEXT();
+	MAY_FAIL(cuIpcGetMemHandle);
+	std::lock_guard<std::mutex> lock(areas_mutex);
+	auto entry = areas.find((char *)p);
+	if (entry == areas.end() || has_fault("export-refused")) return CUDA_ERROR_INVALID_VALUE;
+
+	const area &a = entry->second;
+	memset(handle, 0, sizeof *handle);
+	snprintf(handle->reserved, sizeof handle->reserved, IPC_HANDLE_FORMAT, getpid(), a.fd, a.device, a.size);
+	return CUDA_SUCCESS;
+}
+
+CUresult cuIpcOpenMemHandle(CUdeviceptr *p, CUipcMemHandle handle, unsigned) {
+	REQUIRE_CONTEXT();
+	MAY_FAIL(cuIpcOpenMemHandle);
 	add(IPC_OPENS, 1);
-	int pid, peer, device;
+
+	int owner_pid, owner_fd, device;
 	size_t size;
-	// Like the real driver, reject a handle from the same process.
-	if (sscanf(h.reserved, "%d %d %d %zu", &pid, &peer, &device, &size) != 4 || pid == getpid())
-		return CUDA_ERROR_INVALID_CONTEXT;
-	if (device != current->device && fault("peer-refused")) return CUDA_ERROR_PEER_ACCESS_UNSUPPORTED;
-	int fd = open(("/proc/" + std::to_string(pid) + "/fd/" + std::to_string(peer)).c_str(), O_RDWR | O_CLOEXEC);
+	const int fields = sscanf(handle.reserved, IPC_HANDLE_FORMAT, &owner_pid, &owner_fd, &device, &size);
+	if (fields != 4) return CUDA_ERROR_INVALID_CONTEXT;
+	if (owner_pid == getpid()) return CUDA_ERROR_INVALID_CONTEXT; // like the real driver
+	if (device != current->device && has_fault("peer-refused")) return CUDA_ERROR_PEER_ACCESS_UNSUPPORTED;
+
+	int fd = reopen(std::to_string(owner_pid), owner_fd);
 	if (fd < 0) return CUDA_ERROR_MAP_FAILED;
-	flock(fd, LOCK_SH);
-	*p = (CUdeviceptr)map_area(fd, size, device).address;
-	count(MAPPINGS, 1);
+	flock(fd, LOCK_SH); // see unmap_area
+
+	area a = map_area(fd, size, device);
+	unreleased(MAPPINGS)++;
+	*p = (CUdeviceptr)a.address;
 	return CUDA_SUCCESS;
 }
 
 CUresult cuIpcCloseMemHandle(CUdeviceptr p) {
-	NEEDS_CONTEXT;
-	if (!unmap_area(p, false)) return CUDA_ERROR_INVALID_VALUE;
-	count(MAPPINGS, -1);
+	REQUIRE_CONTEXT();
+	if (!unmap_area(p, /*is_owner=*/false)) return CUDA_ERROR_INVALID_VALUE;
+	unreleased(MAPPINGS)--;
 	return CUDA_SUCCESS;
 }
 
-// Emulate a GPU whose GPUDirect RDMA writes must be flushed.
-CUresult cuDeviceGetAttribute(int *v, CUdevice_attribute a, CUdevice d) {
-	static const int buses[GPUS] = {0x07, 0x0f, 0x47, 0x4e, 0x87, 0x90, 0xb7, 0xbd};
-	if (a == CU_DEVICE_ATTRIBUTE_PCI_BUS_ID) *v = buses[d];
-	else *v = a == CU_DEVICE_ATTRIBUTE_GPU_DIRECT_RDMA_FLUSH_WRITES_OPTIONS;
-	return CUDA_SUCCESS;
-}
+// GPUDirect RDMA.
 
 CUresult cuFlushGPUDirectRDMAWrites(CUflushGPUDirectRDMAWritesTarget, CUflushGPUDirectRDMAWritesScope) {
-	NEEDS_CONTEXT;
+	REQUIRE_CONTEXT();
 	return injected_error("cuFlushGPUDirectRDMAWrites");
 }
 
-CUresult cuPointerGetAttribute(void *value, CUpointer_attribute a, CUdeviceptr p) {
-	NEEDS_CONTEXT;
-	if (a != CU_POINTER_ATTRIBUTE_BUFFER_ID) return CUDA_ERROR_NOT_SUPPORTED;
-	return (*(unsigned long long *)value = buffer_id(p)) ? CUDA_SUCCESS : CUDA_ERROR_INVALID_VALUE;
-}
-
 CUresult cuPointerSetAttribute(const void *, CUpointer_attribute, CUdeviceptr p) {
-	NEEDS_CONTEXT;
-	return backing(p, 1) ? CUDA_SUCCESS : CUDA_ERROR_INVALID_VALUE;
+	REQUIRE_CONTEXT();
+	return to_backing(p, 1, BY_COPY) ? CUDA_SUCCESS : CUDA_ERROR_INVALID_VALUE;
 }
 
 // Instead of a DMA-BUF, return the area's file, positioned at the start of the range. The dmabuf.c
 // shim of the RDMA tests relies on this convention.
-CUresult cuMemGetHandleForAddressRange(void *fd, CUdeviceptr p, size_t n, CUmemRangeHandleType, unsigned long long) {
-	NEEDS_CONTEXT;
-	MAYFAIL(cuMemGetHandleForAddressRange);
-	if (p % 4096 || n % 4096) return CUDA_ERROR_INVALID_VALUE;
-	std::lock_guard<std::mutex> l(areas_mutex);
-	const area *a = find(p, 1);
+CUresult cuMemGetHandleForAddressRange(void *handle, CUdeviceptr p, size_t n, CUmemRangeHandleType, unsigned long long) {
+	REQUIRE_CONTEXT();
+	MAY_FAIL(cuMemGetHandleForAddressRange);
+	const size_t PAGE_BYTES = 4096;
+	if (p % PAGE_BYTES != 0 || n % PAGE_BYTES != 0) return CUDA_ERROR_INVALID_VALUE;
+
+	std::lock_guard<std::mutex> lock(areas_mutex);
+	const area *a = find_area(p, 1);
 	if (!a) return CUDA_ERROR_INVALID_VALUE;
-	int f = open(("/proc/self/fd/" + std::to_string(a->fd)).c_str(), O_RDWR | O_CLOEXEC);
-	if (f < 0) return CUDA_ERROR_OPERATING_SYSTEM;
-	lseek(f, (char *)p - a->address, SEEK_SET);
-	*(int *)fd = f;
+
+	int fd = reopen("self", a->fd);
+	if (fd < 0) return CUDA_ERROR_OPERATING_SYSTEM;
+	lseek(fd, (char *)p - a->address, SEEK_SET);
+	*(int *)handle = fd;
 	return CUDA_SUCCESS;
 }
 
-CUresult cuModuleLoadData(CUmodule *m, const void *image) {
-	NEEDS_CONTEXT;
-	MAYFAIL(cuModuleLoadData);
+// Modules and kernels. The kernels are linked into this library, so only their own PTX can be loaded.
+
+CUresult cuModuleLoadData(CUmodule *module, const void *image) {
+	REQUIRE_CONTEXT();
+	MAY_FAIL(cuModuleLoadData);
 	if (strcmp((const char *)image, ptx::source) != 0) return CUDA_ERROR_INVALID_PTX; // run build.sh again
-	count(MODULES, 1);
-	*m = new CUmod_st;
+	unreleased(MODULES)++;
+	*module = new CUmod_st;
 	return CUDA_SUCCESS;
 }
 
-CUresult cuModuleUnload(CUmodule m) {
-	NEEDS_CONTEXT;
-	delete m;
-	count(MODULES, -1);
+CUresult cuModuleUnload(CUmodule module) {
+	REQUIRE_CONTEXT();
+	delete module;
+	unreleased(MODULES)--;
 	return CUDA_SUCCESS;
 }
 
-CUresult cuModuleGetFunction(CUfunction *f, CUmodule, const char *name) {
-	for (const ptx::kernel *k = ptx::kernels; k->name; k++) {
-		if (strcmp(k->name, name) != 0) continue;
-		*f = (CUfunction)k;
-		return CUDA_SUCCESS;
+CUresult cuModuleGetFunction(CUfunction *function, CUmodule, const char *name) {
+	for (const ptx::kernel *kernel = ptx::kernels; kernel->name; kernel++) {
+		if (strcmp(kernel->name, name) == 0) {
+			*function = (CUfunction)kernel;
+			return CUDA_SUCCESS;
+		}
 	}
 	return CUDA_ERROR_NOT_FOUND;
 }
 
-CUresult cuLaunchKernel(CUfunction f, unsigned blocks, unsigned, unsigned, unsigned threads, unsigned, unsigned,
-                        unsigned, CUstream s, void **params, void **) {
-	NEEDS_CONTEXT;
-	MAYFAIL(cuLaunchKernel);
-	if (blocks == 0 || threads == 0 || threads > 1024) return CUDA_ERROR_INVALID_VALUE;
-	const auto *k = (const ptx::kernel *)f;
-	std::vector<uint64_t> words((k->parameter_size + 7) / 8);
-	memcpy(words.data(), params[0], k->parameter_size);
-	for (uint64_t &word : words) { // translate the words that are device addresses
-		if (word == 0 || !buffer_id(word)) continue;
-		if (!(word = (uint64_t)backing(word, 1, "peer-kernel-zeros"))) return CUDA_ERROR_ILLEGAL_ADDRESS;
-	}
-	add(KERNELS, 1);
-	return s->post([=] {
-		for (unsigned block = 0; block < blocks; block++)
-			for (unsigned thread = 0; thread < threads; thread++)
-				k->run({block, blocks, thread, threads}, (char *)words.data());
-	});
-}
+// Only one-dimensional grids and kernels with one parameter are supported.
+CUresult cuLaunchKernel(CUfunction function, unsigned blocks, unsigned, unsigned, unsigned threads, unsigned, unsigned,
+                        unsigned, CUstream stream, void **parameters, void **) {
+	REQUIRE_CONTEXT();
+	MAY_FAIL(cuLaunchKernel);
+	const unsigned MAX_THREADS = 1024;
+	if (blocks == 0 || threads == 0 || threads > MAX_THREADS) return CUDA_ERROR_INVALID_VALUE;
 
-CUresult cuGetErrorName(CUresult e, const char **name) {
-	switch (e) {
-#define NAME(code) case code: *name = #code; break
-	NAME(CUDA_ERROR_INVALID_VALUE);
-	NAME(CUDA_ERROR_OUT_OF_MEMORY);
-	NAME(CUDA_ERROR_NO_DEVICE);
-	NAME(CUDA_ERROR_PEER_ACCESS_UNSUPPORTED);
-	NAME(CUDA_ERROR_SYSTEM_DRIVER_MISMATCH);
-	default: *name = "fake driver error";
+	// Copy the parameter, which the caller may reuse.
+	const auto *kernel = (const ptx::kernel *)function;
+	std::vector<uint64_t> words((kernel->parameter_size + 7) / 8);
+	memcpy(words.data(), parameters[0], kernel->parameter_size);
+
+	// The kernel runs on the CPU, so it needs accessible addresses. The layout of the parameter is unknown
+	// here, so treat every word that points into an area as an address.
+	for (uint64_t &word : words) {
+		const bool is_address = word != 0 && buffer_id(word) != 0;
+		if (!is_address) continue;
+
+		char *backing = to_backing(word, 1, BY_KERNEL);
+		if (!backing) return CUDA_ERROR_ILLEGAL_ADDRESS;
+		word = (uint64_t)backing;
 	}
+
+	// The threads are independent, so they can run one after the other.
+	add(KERNELS, 1);
+	stream->post([=] {
+		for (unsigned block = 0; block < blocks; block++) {
+			for (unsigned thread = 0; thread < threads; thread++) {
+				kernel->run({block, blocks, thread, threads}, (char *)words.data());
+			}
+		}
+	});
 	return CUDA_SUCCESS;
 }
 

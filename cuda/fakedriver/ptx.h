@@ -8,7 +8,10 @@ namespace ptx {
 
 // The special registers of one GPU thread.
 struct thread {
-	unsigned ctaid, nctaid, tid, ntid;
+	unsigned ctaid;  // index of the block
+	unsigned nctaid; // number of blocks
+	unsigned tid;    // index within the block
+	unsigned ntid;   // threads per block
 };
 
 struct kernel {
@@ -18,7 +21,7 @@ struct kernel {
 };
 
 extern const kernel kernels[]; // ends with a null name
-extern const char source[];
+extern const char source[];    // the PTX that was translated
 
 typedef uint8_t u8, b8;
 typedef uint16_t u16, b16;
@@ -46,21 +49,33 @@ static inline void *aligned(u64 address, size_t size) {
 	return (void *)address;
 }
 
-static inline u64 low_bits(u32 n) { return n < 64 ? ((u64)1 << n) - 1 : ~(u64)0; }
+// low_bits returns a mask of the n lowest bits.
+static inline u64 low_bits(u32 n) {
+	return n < 64 ? ((u64)1 << n) - 1 : ~(u64)0;
+}
 
+// insert_field implements bfi. It replaces n bits of x, from bit start, with the low bits of field.
 static inline u64 insert_field(u64 field, u64 x, u32 start, u32 n) {
-	return (x & ~(low_bits(n) << start)) | (field & low_bits(n)) << start;
+	const u64 mask = low_bits(n) << start;
+	return (x & ~mask) | ((field << start) & mask);
 }
 
 // select_byte returns the byte of x that the low three bits of selector name, or its sign if bit 3 is set.
 static inline u32 select_byte(u64 x, u32 selector) {
-	const s8 byte = x >> 8 * (selector & 7);
-	return (u8)(selector & 8 ? byte >> 7 : byte);
+	const u32 index = selector & 7;
+	const s8 byte = x >> (8 * index);
+	const bool replicate_sign = selector & 8;
+	return (u8)(replicate_sign ? byte >> 7 : byte);
 }
 
-static inline u32 permute(u32 low, u32 high, u32 s) {
-	const u64 x = (u64)high << 32 | low;
-	return select_byte(x, s) | select_byte(x, s >> 4) << 8 | select_byte(x, s >> 8) << 16 | select_byte(x, s >> 12) << 24;
+// permute implements prmt. Each four bits of selectors choose one byte of the result.
+static inline u32 permute(u32 low, u32 high, u32 selectors) {
+	const u64 bytes = (u64)high << 32 | low;
+	u32 result = 0;
+	for (int i = 0; i < 4; i++) {
+		result |= select_byte(bytes, selectors >> (4 * i)) << (8 * i);
+	}
+	return result;
 }
 
 } // namespace ptx
