@@ -28,25 +28,32 @@ var errBitsDiffer = errors.New("GPU and host results differ")
 // when messages are staged through the host and when they stay on the GPU.
 func TestSameBits(t *testing.T) {
 	const ranks = 3
-	for name, driver := range map[string]transport.Driver{
+	drivers := map[string]transport.Driver{
 		"tcp":    tcp.New(tcp.Config{Listen: "127.0.0.1"}),
 		"inproc": inproc.NewNetwork(inproc.Config{}),
-	} {
+	}
+	for name, driver := range drivers {
 		store := rendezvous.NewMemory()
 		var all sync.WaitGroup
 		for rank := range ranks {
 			d := openDevice(t)
+			cfg := allreduce.Config{
+				Rank:      rank,
+				WorldSize: ranks,
+				Store:     store.Client(),
+				Drivers:   []transport.Driver{driver},
+			}
 			all.Go(func() {
-				c := allreduce.Config{Rank: rank, WorldSize: ranks, Store: store.Client(), Drivers: []transport.Driver{driver}}
-				assert.NoError(t, compareBits(t.Context(), d, c), "%s, rank %d", name, rank)
+				assert.NoError(t, compareBits(t.Context(), d, cfg), "%s, rank %d", name, rank)
 			})
 		}
 		all.Wait()
 	}
 }
 
-func compareBits(ctx context.Context, d Device, c allreduce.Config) error {
-	g, err := allreduce.Join(ctx, c)
+// compareBits is one rank of TestSameBits.
+func compareBits(ctx context.Context, d Device, cfg allreduce.Config) error {
+	g, err := allreduce.Join(ctx, cfg)
 	if err != nil {
 		return err
 	}
@@ -56,35 +63,42 @@ func compareBits(ctx context.Context, d Device, c allreduce.Config) error {
 		return err
 	}
 	defer s.Close()
+
 	for _, n := range []int{1000, 100_000, 1_000_000} {
-		host, back := mem.Of(reducetest.Noise(c.Rank, n)), mem.Bytes(make([]byte, 4*n))
-		m, err := d.Alloc(4 * n)
+		onHost := mem.Of(reducetest.Noise(cfg.Rank, n))
+		onDevice, err := d.Alloc(onHost.Len())
 		if err != nil {
 			return err
 		}
-		defer d.Free(m)
-		if err := copySync(s, m, host); err != nil {
+		defer d.Free(onDevice)
+		if err := copySync(s, onDevice, onHost); err != nil {
 			return err
 		}
-		for _, buffer := range []mem.Memory{host, m} {
-			err := g.Do(ctx, allreduce.Request{
-				Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Avg, Src: buffer, Dst: buffer,
-			})
-			if err != nil {
-				return err
-			}
-		}
-		if err := copySync(s, back, m); err != nil {
+
+		if err := averageInPlace(ctx, g, onHost); err != nil {
 			return err
 		}
-		if !bytes.Equal(back.Bytes(), host.Bytes()) {
+		if err := averageInPlace(ctx, g, onDevice); err != nil {
+			return err
+		}
+
+		downloaded := make([]byte, onDevice.Len())
+		if err := copySync(s, mem.Bytes(downloaded), onDevice); err != nil {
+			return err
+		}
+		if !bytes.Equal(downloaded, onHost.Bytes()) {
 			return errBitsDiffer
 		}
 	}
 	return nil
 }
 
-// copySync copies src to dst and waits for the copy.
-func copySync(s reduce.Stream, dst, src mem.Memory) error {
-	return errors.Join(s.Copy(dst, src), reduce.Synchronize(s))
+func averageInPlace(ctx context.Context, g *allreduce.Group, buffer mem.Memory) error {
+	return g.Do(ctx, allreduce.Request{
+		Collective: schedule.AllReduce,
+		Type:       reduce.Float32,
+		Op:         reduce.Avg,
+		Src:        buffer,
+		Dst:        buffer,
+	})
 }

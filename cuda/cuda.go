@@ -3,6 +3,12 @@
 //
 // The package loads the NVIDIA driver when it is first used. It needs Linux and cgo, but no CUDA
 // toolkit, and a program that imports it also runs on hosts without a GPU.
+//
+// # Reading the code
+//
+// device.go has the thread that makes a GPU's driver calls, and stream.go the queues that feed it.
+// kernels.go turns a reduction into a launch of a kernel from kernels/reduce.cu. peer.go and dmabuf.go
+// share memory with other GPUs and with NICs. Only driver.go calls the CUDA driver.
 package cuda
 
 import (

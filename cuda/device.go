@@ -15,20 +15,37 @@ import (
 )
 
 // device implements Device. CUDA contexts are bound to threads, so other goroutines send their
-// driver calls as tasks to the device thread, a goroutine locked to its OS thread. Between tasks,
-// it polls the streams' pending events.
+// driver calls as tasks to the device thread, a goroutine locked to its OS thread:
+//
+//	first Open --> starting ------ error ------+
+//	                  |                        |
+//	                  v                        v
+//	+-------------> idle ---- last Close --> stopped
+//	|                 | task
+//	|                 v
+//	|              running <-----+
+//	|                 |          | task
+//	|                 v          |
+//	+-- no marker -- polling ----+
+//	    is pending
+//
+// Starting binds the context and loads the kernels. An idle thread blocks, whereas a polling one spins
+// on the markers of the streams.
 type device struct {
-	name          string
-	key           deviceKey
-	gpu           gpu
-	context       handle
-	tasks         chan func()
-	done          chan struct{}
-	registrations atomic.Int64 // active host registrations
+	key deviceKey
 
-	mu     sync.RWMutex // read-locked while sending to tasks
+	// The device thread sets these while starting, and they do not change afterward.
+	name    string
+	gpu     gpu
+	context handle
+
+	tasks         chan func()   // closed by the last Close
+	done          chan struct{} // closed when the device thread has stopped
+	registrations atomic.Int64  // active host registrations
+	users         int           // reference count, guarded by opened.mu
+
+	mu     sync.RWMutex // read-locked while sending to tasks, so that it is not closed meanwhile
 	closed bool
-	users  int // reference count, guarded by opened.mu
 
 	// Owned by the device thread.
 	module  handle
@@ -37,17 +54,22 @@ type device struct {
 	visible scope // where NIC writes are visible without a flush; see ExportDMABuf
 }
 
+// maxQueuedTasks is the number of tasks by which callers may run ahead of the device thread.
+const maxQueuedTasks = 1024
+
+var errClosed = errors.New("the device was closed")
+
 // A deviceKey identifies the caller's context, or else the primary context of a GPU.
 type deviceKey struct {
 	context handle
-	ordinal int
+	ordinal int // if context is 0
 }
 
 // opened holds the open devices.
 var opened = struct {
-	mu   sync.Mutex
-	list map[deviceKey]*device
-}{list: map[deviceKey]*device{}}
+	mu      sync.Mutex
+	devices map[deviceKey]*device
+}{devices: map[deviceKey]*device{}}
 
 func open(ordinal int) (Device, error) {
 	n, err := count()
@@ -74,35 +96,40 @@ func openContext(context uintptr) (Device, error) {
 func acquire(key deviceKey) (Device, error) {
 	opened.mu.Lock()
 	defer opened.mu.Unlock()
-	d := opened.list[key]
-	if d == nil {
-		d = &device{
-			key: key, name: "cuda", tasks: make(chan func(), 1024), done: make(chan struct{}),
-			kernels: map[string]handle{}, visible: scopeAllDevices,
-		}
-		started := make(chan error)
-		go d.run(started)
-		if err := <-started; err != nil {
-			<-d.done
+
+	d, ok := opened.devices[key]
+	if !ok {
+		d = newDevice(key)
+		if err := d.start(); err != nil {
 			return nil, err
 		}
-		opened.list[key] = d
+		opened.devices[key] = d
 	}
 	d.users++
 	return d, nil
 }
 
-// String returns "cuda:" followed by the ordinal.
-func (d *device) String() string { return d.name }
-
-func (d *device) PCI() string { return d.gpu.pci() }
-
-// wrapError adds the device and call names to a non-nil driver error.
-func (d *device) wrapError(call string, err error) error {
-	if err == nil {
-		return nil
+func newDevice(key deviceKey) *device {
+	return &device{
+		key:     key,
+		name:    "cuda", // until the GPU is known
+		tasks:   make(chan func(), maxQueuedTasks),
+		done:    make(chan struct{}),
+		kernels: map[string]handle{},
+		visible: scopeAllDevices, // no NIC has access yet
 	}
-	return fmt.Errorf("%s: %s: %w", d.name, call, err)
+}
+
+// start starts the device thread and waits until it is ready, or has failed and cleaned up.
+func (d *device) start() error {
+	started := make(chan error)
+	go d.run(started)
+
+	err := <-started
+	if err != nil {
+		<-d.done
+	}
+	return err
 }
 
 // run is the body of the device thread. It reports the result of initialization on started.
@@ -110,56 +137,78 @@ func (d *device) run(started chan<- error) {
 	runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 	defer close(d.done)
 	defer d.cleanUp()
+
 	err := d.bindContext()
 	if err == nil {
 		err = d.loadKernels()
 	}
-	if started <- err; err != nil {
+	started <- err
+	if err != nil {
 		return
 	}
-	for task := d.next(); task != nil; task = d.next() {
+
+	for {
+		task := d.nextTask()
+		if task == nil {
+			return
+		}
 		task()
 	}
 }
 
 // bindContext makes the device's context current on the calling thread.
-func (d *device) bindContext() (err error) {
-	if d.context = d.key.context; d.context == 0 {
-		d.name = fmt.Sprintf("cuda:%d", d.key.ordinal)
-		if d.gpu, err = getGPU(d.key.ordinal); err != nil {
-			return d.wrapError("cuDeviceGet", err)
-		}
-		if d.context, err = d.gpu.retainContext(); err != nil {
-			return d.wrapError("cuDevicePrimaryCtxRetain", err)
+func (d *device) bindContext() error {
+	d.context = d.key.context
+	if d.context == 0 {
+		if err := d.retainPrimaryContext(); err != nil {
+			return err
 		}
 	}
+
+	// For a context of the caller, this is the first opportunity to learn its GPU.
 	current, err := setContext(d.context)
 	if err != nil {
 		return d.wrapError("cuCtxSetCurrent", err)
 	}
-	d.gpu, d.name = current, fmt.Sprintf("cuda:%d", current)
+	d.gpu = current
+	d.name = fmt.Sprintf("cuda:%d", current)
 	return nil
 }
 
+// retainPrimaryContext sets d.context to the primary context of the GPU that d.key names.
+func (d *device) retainPrimaryContext() error {
+	d.name = fmt.Sprintf("cuda:%d", d.key.ordinal)
+
+	var err error
+	d.gpu, err = getGPU(d.key.ordinal)
+	if err != nil {
+		return d.wrapError("cuDeviceGet", err)
+	}
+	d.context, err = d.gpu.retainContext()
+	return d.wrapError("cuDevicePrimaryCtxRetain", err)
+}
+
+// cleanUp releases what initialization has acquired, even if it did not finish.
 func (d *device) cleanUp() {
 	if d.module != 0 {
 		unloadModule(d.module)
 	}
-	if d.context != d.key.context {
+
+	retainedPrimary := d.key.context == 0 && d.context != 0
+	if retainedPrimary {
 		d.gpu.releaseContext()
 	}
 }
 
-// next returns the next task, or nil after Close. It polls pending events while it waits.
-func (d *device) next() func() {
+// nextTask returns the next task, or nil after Close. It blocks only if no marker is pending, because
+// nothing would wake it up when the GPU reaches one.
+func (d *device) nextTask() func() {
 	for {
-		pending := false
-		for _, s := range d.streams {
-			pending = s.poll() || pending
-		}
-		if !pending {
+		markersPending := d.pollStreams()
+		if !markersPending {
 			return <-d.tasks
 		}
+
 		select {
 		case task := <-d.tasks:
 			return task
@@ -169,10 +218,27 @@ func (d *device) next() func() {
 	}
 }
 
+// pollStreams polls every stream and reports whether any has pending markers.
+func (d *device) pollStreams() bool {
+	anyPending := false
+	for _, s := range d.streams {
+		if pending := s.poll(); pending {
+			anyPending = true
+		}
+	}
+	return anyPending
+}
+
+// removeStream stops polling s. It runs on the device thread.
+func (d *device) removeStream(s *stream) {
+	d.streams = slices.DeleteFunc(d.streams, func(other *stream) bool { return other == s })
+}
+
 // send enqueues a task for the device thread.
 func (d *device) send(task func()) error {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
+
 	if d.closed {
 		return errClosed
 	}
@@ -180,19 +246,31 @@ func (d *device) send(task func()) error {
 	return nil
 }
 
-var errClosed = errors.New("the device was closed")
-
 // do runs f on the device thread and waits for it. call names the operation in errors.
 func (d *device) do(call string, f func() error) error {
-	done := make(chan error, 1)
-	if err := d.send(func() { done <- f() }); err != nil {
+	result := make(chan error, 1)
+	task := func() { result <- f() }
+	if err := d.send(task); err != nil {
 		return d.wrapError(call, err)
 	}
-	return d.wrapError(call, <-done)
+	return d.wrapError(call, <-result)
 }
 
-// event converts e to an Event, or returns an error if it has another type.
-func (d *device) event(e reduce.Event) (Event, error) {
+// wrapError adds the device and call names to err. It returns nil if err is nil.
+func (d *device) wrapError(call string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%s: %s: %w", d.name, call, err)
+}
+
+// String returns "cuda:" followed by the ordinal.
+func (d *device) String() string { return d.name }
+
+func (d *device) PCI() string { return d.gpu.pci() }
+
+// asEvent converts e to an Event, or returns an error if it has another type.
+func (d *device) asEvent(e reduce.Event) (Event, error) {
 	event, ok := e.(Event)
 	if !ok {
 		return 0, fmt.Errorf("%s: %w: event has type %T, want cuda.Event", d.name, errors.ErrUnsupported, e)
@@ -201,28 +279,36 @@ func (d *device) event(e reduce.Event) (Event, error) {
 }
 
 // QueryEvent reports whether e, which must be an Event, has completed.
-func (d *device) QueryEvent(e reduce.Event) (done bool, err error) {
-	event, err := d.event(e)
+func (d *device) QueryEvent(e reduce.Event) (bool, error) {
+	event, err := d.asEvent(e)
 	if err != nil {
 		return false, err
 	}
-	err = d.do("cuEventQuery", func() (err error) { done, err = queryEvent(event); return err })
-	return done, err
+
+	var completed bool
+	err = d.do("cuEventQuery", func() (err error) {
+		completed, err = queryEvent(event)
+		return err
+	})
+	return completed, err
 }
 
-func (d *device) Alloc(n int) (m mem.Memory, err error) {
-	if n == 0 {
+func (d *device) At(address uintptr, n int) mem.Memory { return mem.At(d, address, n) }
+
+func (d *device) Alloc(n int) (mem.Memory, error) {
+	if n == 0 { // the driver rejects an empty allocation
 		return d.At(0, 0), nil
 	}
-	var p uintptr
-	err = d.do(fmt.Sprintf("cuMemAlloc of %d bytes", n), func() (err error) {
-		p, err = memAlloc(n)
+
+	var address uintptr
+	err := d.do(fmt.Sprintf("cuMemAlloc of %d bytes", n), func() (err error) {
+		address, err = memAlloc(n)
 		return err
 	})
 	if err != nil {
-		return m, err
+		return mem.Memory{}, err
 	}
-	return d.At(p, n), nil
+	return d.At(address, n), nil
 }
 
 func (d *device) Free(m mem.Memory) error {
@@ -233,54 +319,76 @@ func (d *device) Free(m mem.Memory) error {
 }
 
 // AllocationID returns the driver's buffer ID.
-func (d *device) AllocationID(m mem.Memory) (id uint64, err error) {
-	err = d.do("cuPointerGetAttribute", func() (err error) { id, err = bufferID(m.Address()); return err })
+func (d *device) AllocationID(m mem.Memory) (uint64, error) {
+	var id uint64
+	err := d.do("cuPointerGetAttribute", func() (err error) {
+		id, err = bufferID(m.Address())
+		return err
+	})
 	return id, err
 }
 
-func (d *device) At(address uintptr, n int) mem.Memory { return mem.At(d, address, n) }
-
 // RegisterHost page-locks host memory, which asynchronous, full-speed copies require.
-func (d *device) RegisterHost(m mem.Memory) (func() error, error) {
+func (d *device) RegisterHost(m mem.Memory) (unregister func() error, err error) {
 	if m.Len() == 0 {
-		return func() error { return nil }, nil
+		return nothingToRelease, nil
 	}
+
 	b := m.Bytes()
-	if err := d.do(fmt.Sprintf("cuMemHostRegister of %d bytes", len(b)), func() error { return hostRegister(b) }); err != nil {
+	call := fmt.Sprintf("cuMemHostRegister of %d bytes", len(b))
+	err = d.do(call, func() error { return hostRegister(b) })
+	if err != nil {
 		return nil, err
 	}
 	d.registrations.Add(1)
-	return func() error {
+
+	unregister = func() error {
 		d.registrations.Add(-1)
 		return d.do("cuMemHostUnregister", func() error { return hostUnregister(b) })
-	}, nil
+	}
+	return unregister, nil
 }
+
+func nothingToRelease() error { return nil }
 
 // Close drops a reference. The last Close stops the device thread.
 func (d *device) Close() error {
 	opened.mu.Lock()
 	defer opened.mu.Unlock()
+
 	if d.users > 1 {
 		d.users--
 		return nil
 	}
-	left := int(d.registrations.Load())
-	if err := d.do("close", func() error { left += len(d.streams); return nil }); err != nil {
+	if err := d.checkUnused(); err != nil {
 		return err
 	}
-	if left > 0 {
-		return fmt.Errorf("%s: close: the device is in use; close the groups that use it first", d.name)
-	}
+
 	d.mu.Lock()
 	d.closed = true
 	close(d.tasks)
 	d.mu.Unlock()
+
 	<-d.done
-	delete(opened.list, d.key)
+	delete(opened.devices, d.key)
 	return nil
 }
 
-// removeStream stops polling s.
-func (d *device) removeStream(s *stream) {
-	d.streams = slices.DeleteFunc(d.streams, func(have *stream) bool { return have == s })
+// checkUnused returns an error if the device has streams or host registrations, or is already closed.
+func (d *device) checkUnused() error {
+	registrations := d.registrations.Load()
+
+	var streams int
+	err := d.do("close", func() error {
+		streams = len(d.streams)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+
+	if registrations+int64(streams) > 0 {
+		return fmt.Errorf("%s: close: the device is in use; close the groups that use it first", d.name)
+	}
+	return nil
 }

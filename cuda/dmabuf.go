@@ -23,18 +23,25 @@ func (d *device) ExportDMABuf(m mem.Memory) (fd, off int, err error) {
 	if ordering < scopeAllDevices && !canFlush {
 		return 0, 0, fmt.Errorf("%s: %w: the driver cannot flush GPUDirect RDMA writes", d.name, errors.ErrUnsupported)
 	}
-	page := uintptr(os.Getpagesize())
-	first := m.Address() &^ (page - 1)
-	size := (m.Address() + uintptr(m.Len()) + page - 1 - first) &^ (page - 1)
+
+	// The driver exports only whole pages.
+	pageMask := uintptr(os.Getpagesize() - 1)
+	start := m.Address() &^ pageMask
+	end := (m.Address() + uintptr(m.Len()) + pageMask) &^ pageMask
+
 	err = d.do("cuMemGetHandleForAddressRange", func() error {
 		// Not all memory supports this; docs/CUDA.md tells applications to synchronize.
 		_ = setSyncMemops(m.Address())
-		var failed error
-		if fd, failed = dmaBufFD(first, int(size)); failed != nil {
+
+		var exportErr error
+		fd, exportErr = dmaBufFD(start, int(end-start))
+		if exportErr != nil {
 			fd = -1
 		}
+
+		// Either kind of registration lets a NIC write to this GPU, so start flushing.
 		d.visible = ordering
 		return nil
 	})
-	return fd, int(m.Address() - first), err
+	return fd, int(m.Address() - start), err
 }

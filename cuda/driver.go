@@ -21,18 +21,23 @@ package cuda
 	static int symbol parameters { \
 		static void *_Atomic resolved; \
 		if (!resolved) resolved = dlsym(RTLD_DEFAULT, #symbol); \
-		return resolved ? ((int (*) parameters)resolved) arguments : CUDA_ERROR_NOT_SUPPORTED; \
+		if (!resolved) return CUDA_ERROR_NOT_SUPPORTED; \
+		int (*function) parameters = resolved; \
+		return function arguments; \
 	}
 #include "abi.h"
 
 // open_driver loads the driver, or writes the reason why it cannot to message.
 static void open_driver(char *message, size_t n) {
-	if (!dlopen("libcuda.so.1", RTLD_NOW | RTLD_GLOBAL)) snprintf(message, n, "%s", dlerror());
+	void *library = dlopen("libcuda.so.1", RTLD_NOW | RTLD_GLOBAL);
+	if (!library) snprintf(message, n, "%s", dlerror());
 }
 
-// launch launches a kernel that has one parameter.
-static int launch(handle f, unsigned blocks, unsigned threads, handle s, void *parameter) {
-	return cuLaunchKernel(f, blocks, 1, 1, threads, 1, 1, 0, s, &parameter, NULL);
+// launch launches a kernel with one parameter, on a one-dimensional grid and without shared memory. It
+// builds the parameter array in C, because cgo forbids passing a Go pointer to a Go pointer.
+static int launch(handle kernel, unsigned blocks, unsigned threads, handle stream, void *parameter) {
+	void *parameters[] = {parameter};
+	return cuLaunchKernel(kernel, blocks, 1, 1, threads, 1, 1, 0, stream, parameters, NULL);
 }
 */
 import "C"
@@ -49,26 +54,47 @@ import (
 // A handle is a CUcontext, CUmodule, CUfunction or CUstream.
 type handle uintptr
 
+// success is CUDA_SUCCESS.
+const success = 0
+
 // driverError converts a CUresult to an error, which is nil on success.
 func driverError(result C.int) error {
-	if result == 0 {
+	if result == success {
 		return nil
 	}
+
 	var name *C.char
 	C.cuGetErrorName(result, &name)
-	return fmt.Errorf("%s (%d)", cmp.Or(C.GoString(name), "unknown error"), int(result))
+	text := cmp.Or(C.GoString(name), "unknown error")
+	return fmt.Errorf("%s (%d)", text, int(result))
 }
+
+// bytePointer returns a typed pointer, which cgo accepts even if b is part of an object with Go pointers.
+func bytePointer(b []byte) *C.uint8_t {
+	return (*C.uint8_t)(unsafe.SliceData(b))
+}
+
+// cString returns a NUL-terminated copy of s in Go memory.
+func cString(s string) *C.uint8_t {
+	return bytePointer([]byte(s + "\x00"))
+}
+
+// yield yields the CPU to other OS threads.
+func yield() { C.sched_yield() }
+
+// The driver.
 
 // load loads and initializes the driver. It must succeed before any other call.
 var load = sync.OnceValue(func() error {
 	var message [512]C.char
 	C.open_driver(&message[0], C.size_t(len(message)))
-	if message[0] != 0 {
-		return fmt.Errorf("%w: %s; install the NVIDIA driver, or start the container with --gpus all",
-			ErrNoGPU, C.GoString(&message[0]))
+	if reason := C.GoString(&message[0]); reason != "" {
+		return fmt.Errorf("%w: %s; install the NVIDIA driver, or start the container with --gpus all", ErrNoGPU, reason)
 	}
-	switch result := C.cuInit(0); result {
-	case 0:
+
+	result := C.cuInit(0)
+	switch result {
+	case success:
 		return nil
 	case C.CUDA_ERROR_NO_DEVICE:
 		return fmt.Errorf("%w: cuInit: %w; check nvidia-smi -L and CUDA_VISIBLE_DEVICES", ErrNoGPU, driverError(result))
@@ -84,6 +110,7 @@ func count() (int, error) {
 	if err := load(); err != nil {
 		return 0, err
 	}
+
 	var n C.int
 	if err := driverError(C.cuDeviceGetCount(&n)); err != nil {
 		return 0, fmt.Errorf("cuda: cuDeviceGetCount: %w", err)
@@ -94,140 +121,170 @@ func count() (int, error) {
 	return int(n), nil
 }
 
+// cudaVersion returns the latest CUDA version that the driver supports.
 func cudaVersion() string {
-	var v C.int
-	C.cuDriverGetVersion(&v) // fails only for a null pointer
-	return fmt.Sprintf("%d.%d", v/1000, v%1000/10)
+	var version C.int              // 12040 for CUDA 12.4
+	C.cuDriverGetVersion(&version) // fails only for a null pointer
+	major := version / 1000
+	minor := version % 1000 / 10
+	return fmt.Sprintf("%d.%d", major, minor)
 }
+
+// GPUs and contexts.
 
 // A gpu is a CUdevice.
 type gpu int32
 
 func getGPU(ordinal int) (gpu, error) {
 	var g C.int
-	err := driverError(C.cuDeviceGet(&g, C.int(ordinal)))
-	return gpu(g), err
+	result := C.cuDeviceGet(&g, C.int(ordinal))
+	return gpu(g), driverError(result)
 }
 
 // attribute returns 0 if the driver lacks the attribute.
-func (g gpu) attribute(a C.int) uint32 {
-	var v C.int
-	C.cuDeviceGetAttribute(&v, a, C.int(g))
-	return uint32(v)
+func (g gpu) attribute(id C.int) uint32 {
+	var value C.int
+	C.cuDeviceGetAttribute(&value, id, C.int(g))
+	return uint32(value)
 }
 
 func (g gpu) pci() string {
-	return pciAddress(g.attribute(C.CU_DEVICE_ATTRIBUTE_PCI_DOMAIN_ID),
-		g.attribute(C.CU_DEVICE_ATTRIBUTE_PCI_BUS_ID), g.attribute(C.CU_DEVICE_ATTRIBUTE_PCI_DEVICE_ID))
+	domain := g.attribute(C.CU_DEVICE_ATTRIBUTE_PCI_DOMAIN_ID)
+	bus := g.attribute(C.CU_DEVICE_ATTRIBUTE_PCI_BUS_ID)
+	device := g.attribute(C.CU_DEVICE_ATTRIBUTE_PCI_DEVICE_ID)
+	return pciAddress(domain, bus, device)
 }
 
 // describe returns the name, UUID, memory size and PCI address of g.
 func (g gpu) describe() (GPU, error) {
 	var name [256]C.char
+	if err := driverError(C.cuDeviceGetName(&name[0], C.int(len(name)), C.int(g))); err != nil {
+		return GPU{}, err
+	}
 	var id [16]byte
-	var bytes C.size_t
-	err := driverError(cmp.Or(C.cuDeviceGetName(&name[0], C.int(len(name)), C.int(g)),
-		C.cuDeviceGetUuid_v2(unsafe.Pointer(&id), C.int(g)), C.cuDeviceTotalMem_v2(&bytes, C.int(g))))
-	uuid := fmt.Sprintf("GPU-%x-%x-%x-%x-%x", id[:4], id[4:6], id[6:8], id[8:10], id[10:])
-	return GPU{Name: C.GoString(&name[0]), UUID: uuid, Memory: int64(bytes), PCI: g.pci()}, err
+	if err := driverError(C.cuDeviceGetUuid_v2(unsafe.Pointer(&id), C.int(g))); err != nil {
+		return GPU{}, err
+	}
+	var memory C.size_t
+	if err := driverError(C.cuDeviceTotalMem_v2(&memory, C.int(g))); err != nil {
+		return GPU{}, err
+	}
+
+	return GPU{
+		Name:   C.GoString(&name[0]),
+		UUID:   fmt.Sprintf("GPU-%x-%x-%x-%x-%x", id[:4], id[4:6], id[6:8], id[8:10], id[10:]),
+		Memory: int64(memory),
+		PCI:    g.pci(),
+	}, nil
 }
 
 func (g gpu) canAccess(peer gpu) bool {
 	var can C.int
-	return C.cuDeviceCanAccessPeer(&can, C.int(g), C.int(peer)) == 0 && can != 0
+	result := C.cuDeviceCanAccessPeer(&can, C.int(g), C.int(peer))
+	return result == success && can != 0
 }
 
-// scope is the set of devices to which a NIC's writes to GPU memory are visible.
-type scope int
-
-const (
-	scopeOwner      scope = C.CU_FLUSH_GPU_DIRECT_RDMA_WRITES_TO_OWNER
-	scopeAllDevices scope = C.CU_FLUSH_GPU_DIRECT_RDMA_WRITES_TO_ALL_DEVICES
-)
-
-// rdmaOrdering returns the scope that needs no flush, and whether flush works.
-func (g gpu) rdmaOrdering() (_ scope, canFlush bool) {
-	options := g.attribute(C.CU_DEVICE_ATTRIBUTE_GPU_DIRECT_RDMA_FLUSH_WRITES_OPTIONS)
-	return scope(g.attribute(C.CU_DEVICE_ATTRIBUTE_GPU_DIRECT_RDMA_WRITES_ORDERING)),
-		options&C.CU_FLUSH_GPU_DIRECT_RDMA_WRITES_OPTION_HOST != 0
-}
-
+// retainContext adds a reference to the primary context of g.
 func (g gpu) retainContext() (handle, error) {
 	var context C.handle
-	err := driverError(C.cuDevicePrimaryCtxRetain(&context, C.int(g)))
-	return handle(context), err
+	result := C.cuDevicePrimaryCtxRetain(&context, C.int(g))
+	return handle(context), driverError(result)
 }
 
-func (g gpu) releaseContext() { C.cuDevicePrimaryCtxRelease_v2(C.int(g)) }
+func (g gpu) releaseContext() {
+	C.cuDevicePrimaryCtxRelease_v2(C.int(g))
+}
 
 // setContext makes context current and returns its GPU.
 func setContext(context handle) (gpu, error) {
+	if err := driverError(C.cuCtxSetCurrent(C.handle(context))); err != nil {
+		return 0, err
+	}
+
 	var g C.int
-	err := driverError(cmp.Or(C.cuCtxSetCurrent(C.handle(context)), C.cuCtxGetDevice(&g)))
-	return gpu(g), err
+	result := C.cuCtxGetDevice(&g)
+	return gpu(g), driverError(result)
 }
 
 // enablePeerAccess lets the current context access the memory of another one.
 func enablePeerAccess(context handle) error {
-	if result := C.cuCtxEnablePeerAccess(C.handle(context), 0); result != C.CUDA_ERROR_PEER_ACCESS_ALREADY_ENABLED {
-		return driverError(result)
+	result := C.cuCtxEnablePeerAccess(C.handle(context), 0)
+	if result == C.CUDA_ERROR_PEER_ACCESS_ALREADY_ENABLED {
+		return nil
 	}
-	return nil
+	return driverError(result)
 }
 
-// pointer returns a typed pointer, which cgo accepts even if b is part of an object with Go pointers.
-func pointer(b []byte) *C.uint8_t { return (*C.uint8_t)(unsafe.SliceData(b)) }
+// Modules and kernels.
 
 func loadModule(ptx string) (handle, error) {
 	var module C.handle
-	err := driverError(C.cuModuleLoadData(&module, pointer([]byte(ptx+"\x00"))))
-	return handle(module), err
+	result := C.cuModuleLoadData(&module, cString(ptx))
+	return handle(module), driverError(result)
 }
 
-func unloadModule(module handle) { C.cuModuleUnload(C.handle(module)) }
+func unloadModule(module handle) {
+	C.cuModuleUnload(C.handle(module))
+}
 
 func getFunction(module handle, name string) (handle, error) {
-	var f C.handle
-	err := driverError(C.cuModuleGetFunction(&f, C.handle(module), pointer([]byte(name+"\x00"))))
-	return handle(f), err
+	var kernel C.handle
+	result := C.cuModuleGetFunction(&kernel, C.handle(module), cString(name))
+	return handle(kernel), driverError(result)
 }
 
-func launch(f handle, blocks int, s handle, parameter unsafe.Pointer) error {
-	return driverError(C.launch(C.handle(f), C.uint(blocks), threads, C.handle(s), parameter))
+func launchKernel(kernel handle, blocks int, stream handle, parameter unsafe.Pointer) error {
+	return driverError(C.launch(C.handle(kernel), C.uint(blocks), threadsPerBlock, C.handle(stream), parameter))
 }
+
+// Memory.
 
 func memAlloc(n int) (uintptr, error) {
-	var p C.address
-	err := driverError(C.cuMemAlloc_v2(&p, C.size_t(n)))
-	return uintptr(p), err
+	var address C.address
+	result := C.cuMemAlloc_v2(&address, C.size_t(n))
+	return uintptr(address), driverError(result)
 }
 
-func memFree(p uintptr) error { return driverError(C.cuMemFree_v2(C.address(p))) }
+func memFree(address uintptr) error {
+	return driverError(C.cuMemFree_v2(C.address(address)))
+}
 
-func bufferID(p uintptr) (id uint64, err error) {
-	err = driverError(C.cuPointerGetAttribute(unsafe.Pointer(&id), C.CU_POINTER_ATTRIBUTE_BUFFER_ID, C.address(p)))
-	return id, err
+// bufferID returns the ID of the allocation that contains address.
+func bufferID(address uintptr) (uint64, error) {
+	var id uint64
+	result := C.cuPointerGetAttribute(unsafe.Pointer(&id), C.CU_POINTER_ATTRIBUTE_BUFFER_ID, C.address(address))
+	return id, driverError(result)
 }
 
 // hostRegister page-locks b for all contexts.
 func hostRegister(b []byte) error {
-	return driverError(C.cuMemHostRegister_v2(pointer(b), C.size_t(len(b)), C.CU_MEMHOSTREGISTER_PORTABLE))
+	return driverError(C.cuMemHostRegister_v2(bytePointer(b), C.size_t(len(b)), C.CU_MEMHOSTREGISTER_PORTABLE))
 }
 
-func hostUnregister(b []byte) error { return driverError(C.cuMemHostUnregister(pointer(b))) }
-
-func copyHtoD(dst, src mem.Memory, s handle) error {
-	return driverError(C.cuMemcpyHtoDAsync_v2(C.address(dst.Address()), pointer(src.Bytes()), C.size_t(dst.Len()), C.handle(s)))
+func hostUnregister(b []byte) error {
+	return driverError(C.cuMemHostUnregister(bytePointer(b)))
 }
 
-func copyDtoH(dst, src mem.Memory, s handle) error {
-	return driverError(C.cuMemcpyDtoHAsync_v2(pointer(dst.Bytes()), C.address(src.Address()), C.size_t(dst.Len()), C.handle(s)))
+// copyHtoD enqueues a copy from host to device memory. copyDtoH and copyDtoD are named likewise.
+func copyHtoD(dst, src mem.Memory, stream handle) error {
+	to := C.address(dst.Address())
+	from := bytePointer(src.Bytes())
+	return driverError(C.cuMemcpyHtoDAsync_v2(to, from, C.size_t(dst.Len()), C.handle(stream)))
 }
 
-func copyDtoD(dst, src mem.Memory, s handle) error {
-	to, from := C.address(dst.Address()), C.address(src.Address())
-	return driverError(C.cuMemcpyDtoDAsync_v2(to, from, C.size_t(dst.Len()), C.handle(s)))
+func copyDtoH(dst, src mem.Memory, stream handle) error {
+	to := bytePointer(dst.Bytes())
+	from := C.address(src.Address())
+	return driverError(C.cuMemcpyDtoHAsync_v2(to, from, C.size_t(dst.Len()), C.handle(stream)))
 }
+
+func copyDtoD(dst, src mem.Memory, stream handle) error {
+	to := C.address(dst.Address())
+	from := C.address(src.Address())
+	return driverError(C.cuMemcpyDtoDAsync_v2(to, from, C.size_t(dst.Len()), C.handle(stream)))
+}
+
+// Streams and events.
 
 // createStream returns a stream of the highest priority, so that the application's pending kernels
 // do not delay a collective that other ranks are waiting for.
@@ -236,76 +293,110 @@ func createStream() (handle, error) {
 	if err := driverError(C.cuCtxGetStreamPriorityRange(&least, &greatest)); err != nil {
 		return 0, err
 	}
-	var s C.handle
-	err := driverError(C.cuStreamCreateWithPriority(&s, C.CU_STREAM_NON_BLOCKING, greatest))
-	return handle(s), err
+
+	var stream C.handle
+	result := C.cuStreamCreateWithPriority(&stream, C.CU_STREAM_NON_BLOCKING, greatest)
+	return handle(stream), driverError(result)
 }
 
-func synchronize(s handle) error { return driverError(C.cuStreamSynchronize(C.handle(s))) }
+func synchronize(stream handle) error {
+	return driverError(C.cuStreamSynchronize(C.handle(stream)))
+}
 
-func destroyStream(s handle) error { return driverError(C.cuStreamDestroy_v2(C.handle(s))) }
+func destroyStream(stream handle) error {
+	return driverError(C.cuStreamDestroy_v2(C.handle(stream)))
+}
 
 func createEvent() (Event, error) {
-	var e C.handle
-	err := driverError(C.cuEventCreate(&e, C.CU_EVENT_DISABLE_TIMING))
-	return Event(e), err
+	var event C.handle
+	result := C.cuEventCreate(&event, C.CU_EVENT_DISABLE_TIMING)
+	return Event(event), driverError(result)
 }
 
-// recordEvent records e after the work enqueued on s.
-func recordEvent(e Event, s handle) error {
-	return driverError(C.cuEventRecord(C.handle(e), C.handle(s)))
+// recordEvent records event after the work enqueued on stream.
+func recordEvent(event Event, stream handle) error {
+	return driverError(C.cuEventRecord(C.handle(event), C.handle(stream)))
 }
 
-// queryEvent reports whether e has completed.
-func queryEvent(e Event) (bool, error) {
-	result := C.cuEventQuery(C.handle(e))
-	if result == C.CUDA_ERROR_NOT_READY {
+// queryEvent reports whether event has completed.
+func queryEvent(event Event) (bool, error) {
+	result := C.cuEventQuery(C.handle(event))
+	switch result {
+	case success:
+		return true, nil
+	case C.CUDA_ERROR_NOT_READY:
 		return false, nil
+	default:
+		return false, driverError(result)
 	}
-	return result == 0, driverError(result)
 }
 
-func destroyEvent(e Event) { C.cuEventDestroy_v2(C.handle(e)) }
+func destroyEvent(event Event) {
+	C.cuEventDestroy_v2(C.handle(event))
+}
+
+// CUDA IPC.
 
 // An ipcHandle lets other processes map an allocation.
 type ipcHandle [64]byte
 
-// ipcGetHandle returns the handle of the allocation that contains p, and the offset of p in it.
-func ipcGetHandle(p uintptr) (h ipcHandle, off uint64, err error) {
+// ipcGetHandle returns the handle of the allocation that contains address, and the offset of address in it.
+func ipcGetHandle(address uintptr) (h ipcHandle, offset uint64, err error) {
 	var base C.address
 	var size C.size_t
-	if err = driverError(C.cuMemGetAddressRange_v2(&base, &size, C.address(p))); err == nil {
-		err = driverError(C.cuIpcGetMemHandle((*C.ipc_handle)(unsafe.Pointer(&h)), base))
+	if err := driverError(C.cuMemGetAddressRange_v2(&base, &size, C.address(address))); err != nil {
+		return ipcHandle{}, 0, err
 	}
-	return h, uint64(p) - uint64(base), err
+
+	result := C.cuIpcGetMemHandle((*C.ipc_handle)(unsafe.Pointer(&h)), base)
+	return h, uint64(address) - uint64(base), driverError(result)
 }
 
+// ipcOpenHandle maps an allocation of another process and returns its base address.
 func ipcOpenHandle(h ipcHandle) (uintptr, error) {
-	var p C.address
-	err := driverError(C.cuIpcOpenMemHandle_v2(&p, *(*C.ipc_handle)(unsafe.Pointer(&h)), C.CU_IPC_MEM_LAZY_ENABLE_PEER_ACCESS))
-	return uintptr(p), err
+	var base C.address
+	cHandle := *(*C.ipc_handle)(unsafe.Pointer(&h))
+	result := C.cuIpcOpenMemHandle_v2(&base, cHandle, C.CU_IPC_MEM_LAZY_ENABLE_PEER_ACCESS)
+	return uintptr(base), driverError(result)
 }
 
-func ipcCloseHandle(base uintptr) error { return driverError(C.cuIpcCloseMemHandle(C.address(base))) }
-
-// dmaBufFD returns a DMA-BUF file descriptor for a page-aligned range.
-func dmaBufFD(p uintptr, n int) (int, error) {
-	var fd C.int
-	err := driverError(C.cuMemGetHandleForAddressRange(&fd, C.address(p), C.size_t(n), C.CU_MEM_RANGE_HANDLE_TYPE_DMA_BUF_FD, 0))
-	return int(fd), err
+func ipcCloseHandle(base uintptr) error {
+	return driverError(C.cuIpcCloseMemHandle(C.address(base)))
 }
 
-// flush blocks until GPUDirect RDMA writes to the current context are visible in scope s.
-func flush(s scope) error {
+// GPUDirect RDMA.
+
+// scope is the set of devices to which a NIC's writes to GPU memory are visible. A greater value includes
+// the smaller ones, and 0 is the empty set.
+type scope int
+
+const (
+	scopeOwner      scope = C.CU_FLUSH_GPU_DIRECT_RDMA_WRITES_TO_OWNER // the GPU that has the memory
+	scopeAllDevices scope = C.CU_FLUSH_GPU_DIRECT_RDMA_WRITES_TO_ALL_DEVICES
+)
+
+// rdmaOrdering returns the scope that needs no flush, and whether flushRDMAWrites works.
+func (g gpu) rdmaOrdering() (withoutFlush scope, canFlush bool) {
+	flushOptions := g.attribute(C.CU_DEVICE_ATTRIBUTE_GPU_DIRECT_RDMA_FLUSH_WRITES_OPTIONS)
+	ordering := g.attribute(C.CU_DEVICE_ATTRIBUTE_GPU_DIRECT_RDMA_WRITES_ORDERING) // has the values of scope
+	return scope(ordering), flushOptions&C.CU_FLUSH_GPU_DIRECT_RDMA_WRITES_OPTION_HOST != 0
+}
+
+// flushRDMAWrites blocks until GPUDirect RDMA writes to the current context are visible in scope s.
+func flushRDMAWrites(s scope) error {
 	return driverError(C.cuFlushGPUDirectRDMAWrites(C.CU_FLUSH_GPU_DIRECT_RDMA_WRITES_TARGET_CURRENT_CTX, C.int(s)))
 }
 
-// setSyncMemops makes synchronous copies on p's allocation finish before they return, so that a NIC
-// does not read stale data.
-func setSyncMemops(p uintptr) error {
-	on := C.uint(1)
-	return driverError(C.cuPointerSetAttribute(unsafe.Pointer(&on), C.CU_POINTER_ATTRIBUTE_SYNC_MEMOPS, C.address(p)))
+// dmaBufFD returns a DMA-BUF file descriptor for a page-aligned range.
+func dmaBufFD(address uintptr, n int) (int, error) {
+	var fd C.int
+	result := C.cuMemGetHandleForAddressRange(&fd, C.address(address), C.size_t(n), C.CU_MEM_RANGE_HANDLE_TYPE_DMA_BUF_FD, 0)
+	return int(fd), driverError(result)
 }
 
-// yield yields the CPU to other OS threads.
-func yield() { C.sched_yield() }
+// setSyncMemops makes synchronous copies on the allocation that contains address finish before they
+// return, so that a NIC does not read stale data.
+func setSyncMemops(address uintptr) error {
+	on := C.uint(1)
+	return driverError(C.cuPointerSetAttribute(unsafe.Pointer(&on), C.CU_POINTER_ATTRIBUTE_SYNC_MEMOPS, C.address(address)))
+}

@@ -13,16 +13,26 @@ import (
 	"github.com/NVIDIA/go-nvml/pkg/nvml"
 )
 
+// unknown is the value of GPU.NUMA and GPU.NVLinks if the host does not report them.
+const unknown = -1
+
 func driverVersion() (Version, error) {
 	if err := load(); err != nil {
 		return Version{}, err
 	}
-	v := Version{CUDA: cudaVersion()}
-	if lib := nvml.New(); lib.Init() == nvml.SUCCESS {
-		defer lib.Shutdown()
-		v.Release, _ = lib.SystemGetDriverVersion()
+	return Version{CUDA: cudaVersion(), Release: driverRelease()}, nil
+}
+
+// driverRelease returns the driver's release number, or "" if NVML is unavailable.
+func driverRelease() string {
+	lib := nvml.New()
+	if status := lib.Init(); status != nvml.SUCCESS {
+		return ""
 	}
-	return v, nil
+	defer lib.Shutdown()
+
+	release, _ := lib.SystemGetDriverVersion()
+	return release
 }
 
 func gpus() ([]GPU, error) {
@@ -30,65 +40,86 @@ func gpus() ([]GPU, error) {
 	if err != nil {
 		return nil, err
 	}
-	devices, list := make([]gpu, n), make([]GPU, n)
+
+	devices := make([]gpu, n)
+	list := make([]GPU, n)
 	for i := range n {
-		if devices[i], err = getGPU(i); err == nil {
+		devices[i], err = getGPU(i)
+		if err == nil {
 			list[i], err = devices[i].describe()
 		}
 		if err != nil {
 			return nil, fmt.Errorf("cuda: query GPU %d: %w", i, err)
 		}
 	}
+
 	for i := range list {
 		g := &list[i]
-		g.Index, g.NUMA, g.NVLinks = i, numaNode(os.DirFS("/sys"), g.PCI), -1
-		for peer := range n {
-			if peer != i && devices[i].canAccess(devices[peer]) {
-				g.Peers = append(g.Peers, peer)
-			}
-		}
+		g.Index = i
+		g.NUMA = numaNode(os.DirFS("/sys"), g.PCI)
+		g.Peers = accessiblePeers(devices, i)
+		g.NVLinks = unknown
 	}
 	addNVLinks(nvml.New(), list)
 	return list, nil
 }
 
+// accessiblePeers returns the indices of the other devices whose memory devices[self] can access.
+func accessiblePeers(devices []gpu, self int) []int {
+	var peers []int
+	for i, peer := range devices {
+		if i != self && devices[self].canAccess(peer) {
+			peers = append(peers, i)
+		}
+	}
+	return peers
+}
+
+// pciAddress formats the address of function 0 of a PCI device as in sysfs.
 func pciAddress(domain, bus, device uint32) string {
 	return fmt.Sprintf("%04x:%02x:%02x.0", domain, bus, device)
 }
 
-// numaNode returns the NUMA node of a PCI device, or -1.
+// numaNode returns the NUMA node of a PCI device, or unknown.
 func numaNode(sys fs.FS, pci string) int {
-	b, _ := fs.ReadFile(sys, path.Join("bus/pci/devices", pci, "numa_node"))
-	if node, err := strconv.Atoi(strings.TrimSpace(string(b))); err == nil {
-		return node
+	content, _ := fs.ReadFile(sys, path.Join("bus/pci/devices", pci, "numa_node"))
+	node, err := strconv.Atoi(strings.TrimSpace(string(content)))
+	if err != nil {
+		return unknown
 	}
-	return -1
+	return node
 }
 
 // addNVLinks sets the links of the GPUs that NVML knows.
 func addNVLinks(lib nvml.Interface, list []GPU) {
-	if lib.Init() != nvml.SUCCESS {
+	if status := lib.Init(); status != nvml.SUCCESS {
 		return
 	}
 	defer lib.Shutdown()
+
 	for i := range list {
-		if d, r := lib.DeviceGetHandleByPciBusId(list[i].PCI); r == nvml.SUCCESS {
-			list[i].NVLinks, list[i].NVLinkPeers = activeLinks(d)
+		g := &list[i]
+		device, status := lib.DeviceGetHandleByPciBusId(g.PCI)
+		if status == nvml.SUCCESS {
+			g.NVLinks, g.NVLinkPeers = activeLinks(device)
 		}
 	}
 }
 
-// activeLinks counts the active links of d, in total and by peer. A virtual machine may hide peers.
-func activeLinks(d nvml.Device) (total int, peers map[string]int) {
-	peers = map[string]int{}
+// activeLinks counts the active links of device, in total and by peer. A virtual machine may hide peers.
+func activeLinks(device nvml.Device) (total int, byPeer map[string]int) {
+	byPeer = map[string]int{}
 	for link := range nvml.NVLINK_MAX_LINKS {
-		if state, r := d.GetNvLinkState(link); r != nvml.SUCCESS || state != nvml.FEATURE_ENABLED {
+		state, status := device.GetNvLinkState(link)
+		if status != nvml.SUCCESS || state != nvml.FEATURE_ENABLED {
 			continue
 		}
 		total++
-		if p, r := d.GetNvLinkRemotePciInfo(link); r == nvml.SUCCESS {
-			peers[pciAddress(p.Domain, p.Bus, p.Device)]++
+
+		peer, status := device.GetNvLinkRemotePciInfo(link)
+		if status == nvml.SUCCESS {
+			byPeer[pciAddress(peer.Domain, peer.Bus, peer.Device)]++
 		}
 	}
-	return total, peers
+	return total, byPeer
 }

@@ -15,13 +15,13 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// kernels is the PTX compiled from kernels/reduce.cu. The driver JIT-compiles it for the device.
+// kernelsPTX is the PTX compiled from kernels/reduce.cu. The driver JIT-compiles it for the device.
 //
 //go:embed kernels/reduce.ptx
-var kernels string
+var kernelsPTX string
 
 const (
-	threads = 256 // per block
+	threadsPerBlock = 256
 	// maxBlocks is enough to occupy every multiprocessor of the largest GPUs. For larger buffers,
 	// each thread processes several vectors.
 	maxBlocks = 2048
@@ -29,69 +29,154 @@ const (
 	vectorSize = 16
 )
 
-// The kernels identify operators and types by their index in these lists. Integer types come first,
-// and each unsigned type follows the signed type of the same size.
+// The kernels identify operators and types by their index in these lists, which mirror enum operation
+// and enum type in kernels/reduce.cu.
 var (
-	operations = []reduce.Op{reduce.Sum, reduce.Prod, reduce.Min, reduce.Max, reduce.And, reduce.Or, reduce.Xor}
-	types      = []reduce.Type{
+	kernelOps = []reduce.Op{reduce.Sum, reduce.Prod, reduce.Min, reduce.Max, reduce.And, reduce.Or, reduce.Xor}
+
+	kernelTypes = []reduce.Type{
 		reduce.Int8, reduce.Uint8, reduce.Int16, reduce.Uint16, reduce.Int32, reduce.Uint32, reduce.Int64, reduce.Uint64,
 		reduce.Int128, reduce.F16, reduce.BF16, reduce.Float32, reduce.Float64,
 	}
 )
 
-// foldParams and convertParams mirror struct fold and struct conversion in kernels/reduce.cu.
-type (
-	foldParams struct {
-		dst                      uint64
-		n                        uint64 // number of elements
-		head                     uint64 // elements before the first aligned vector
-		body                     uint64 // number of aligned vectors
-		sign                     uint64 // sign bit of a signed integer type, otherwise 0
-		op, ranks, narrow, count uint32
-		xs                       [reduce.MaxOperands]uint64
-		scaled                   uint64 // 1 if factors is set
-		factors                  [reduce.MaxOperands]float64
-	}
-	convertParams struct {
-		dst, src, n uint64
-		factor      float64
-		to, from    uint32
-	}
-)
+// foldParams is the parameter of the reduction kernels. It mirrors struct fold in kernels/reduce.cu.
+//
+// A kernel processes the body in aligned vectors, and the elements around it one at a time:
+//
+//	| head elements | body vectors ...           | remaining elements |
+//	                ^ multiple of vectorSize
+type foldParams struct {
+	dst     uint64
+	n       uint64 // number of elements
+	head    uint64 // elements before the first aligned vector
+	body    uint64 // number of aligned vectors
+	sign    uint64 // sign bit of a signed integer type, otherwise 0
+	op      uint32 // index in kernelOps
+	ranks   uint32 // divisor of an average, or 0
+	narrow  uint32 // 1 to round to the element type after each step
+	count   uint32 // number of operands in xs
+	xs      [reduce.MaxOperands]uint64
+	scaled  uint64 // 1 if factors is set
+	factors [reduce.MaxOperands]float64
+}
 
-// kernelName returns the name of the kernel for element type t and accumulator type acc.
-func kernelName(t, acc reduce.Type) string {
-	switch i := slices.Index(types, t); {
-	case i > slices.Index(types, reduce.Int128):
-		// For Narrow, the float32 kernel rounds to t after each step.
-		return fmt.Sprintf("fold_%v_%v", t, max(acc, reduce.Float32))
-	case i < 0:
-		return "fold_int8" // bool
-	default:
-		return fmt.Sprintf("fold_%v", types[i&^1])
+// setOperands sets the buffers, and the factors if there are any.
+func (p *foldParams) setOperands(dst mem.Memory, xs []mem.Memory, factors []float64) {
+	p.dst = uint64(dst.Address())
+	p.count = uint32(len(xs))
+	for i, x := range xs {
+		p.xs[i] = uint64(x.Address())
+	}
+
+	if len(factors) > 0 {
+		p.scaled = 1
+		copy(p.factors[:], factors)
 	}
 }
 
-// loadKernels resolves all kernels in advance, on the device thread. Resolving a kernel may
-// synchronize the whole device, which must not happen during a collective.
-func (d *device) loadKernels() (err error) {
-	if d.module, err = loadModule(kernels); err != nil {
-		return d.wrapError("cuModuleLoadData", err)
+// setLayout splits buffers of the given length in bytes into the head and the body. It must follow
+// setOperands.
+func (p *foldParams) setLayout(length, elementSize uint64) {
+	p.n = length / elementSize
+	if !p.canVectorize(elementSize) {
+		p.head = p.n
+		return
 	}
-	names := []string{"convert", "fold_bits"}
-	for _, t := range types {
-		for _, op := range []reduce.Op{reduce.Sum, reduce.Sum.Narrow(), reduce.Sum.Wide()} {
-			names = append(names, kernelName(t, op.Accumulator(t)))
+
+	bytesToBoundary := (vectorSize - p.dst%vectorSize) % vectorSize
+	p.head = min(p.n, bytesToBoundary/elementSize)
+	p.body = (p.n - p.head) * elementSize / vectorSize
+}
+
+// canVectorize reports whether all buffers reach a vector boundary at the same element.
+func (p *foldParams) canVectorize(elementSize uint64) bool {
+	for _, x := range p.xs[:p.count] {
+		sameOffset := x%vectorSize == p.dst%vectorSize
+		elementAligned := x%elementSize == 0
+		if !sameOffset || !elementAligned {
+			return false
 		}
 	}
-	for _, name := range names {
-		f, err := getFunction(d.module, name)
+	return true
+}
+
+// convertParams is the parameter of the conversion kernel. It mirrors struct conversion in
+// kernels/reduce.cu.
+type convertParams struct {
+	dst    uint64
+	src    uint64
+	n      uint64 // number of elements
+	factor float64
+	to     uint32 // index in kernelTypes
+	from   uint32 // index in kernelTypes
+}
+
+// These kernels serve all types. The others are named by foldKernel.
+const (
+	convertKernel = "convert"
+	bitwiseKernel = "fold_bits"
+)
+
+// foldKernel returns the name of the arithmetic kernel for element type t, which is not complex, and
+// accumulator type acc. Signed and unsigned integers share a kernel; see foldParams.sign.
+func foldKernel(t, acc reduce.Type) string {
+	switch t {
+	case reduce.F16, reduce.BF16, reduce.Float32, reduce.Float64:
+		// No kernel accumulates in a half type. For Narrow, the float32 kernel rounds to t after each step.
+		if acc != reduce.Float64 {
+			acc = reduce.Float32
+		}
+		return fmt.Sprintf("fold_%v_%v", t, acc)
+	case reduce.Int128:
+		return "fold_int128"
+	case reduce.Int64, reduce.Uint64:
+		return "fold_int64"
+	case reduce.Int32, reduce.Uint32:
+		return "fold_int32"
+	case reduce.Int16, reduce.Uint16:
+		return "fold_int16"
+	default: // Int8, Uint8 and Bool
+		return "fold_int8"
+	}
+}
+
+// needsSignExtension reports whether t is a signed integer type that the kernels load as unsigned.
+func needsSignExtension(t reduce.Type) bool {
+	return t == reduce.Int8 || t == reduce.Int16 || t == reduce.Int32 || t == reduce.Int64
+}
+
+func isComplex(t reduce.Type) bool { return t != t.Component() }
+
+// loadKernels resolves all kernels in advance, on the device thread. Resolving a kernel may
+// synchronize the whole device, which must not happen during a collective.
+func (d *device) loadKernels() error {
+	var err error
+	d.module, err = loadModule(kernelsPTX)
+	if err != nil {
+		return d.wrapError("cuModuleLoadData", err)
+	}
+
+	for _, name := range kernelNames() {
+		kernel, err := getFunction(d.module, name)
 		if err != nil {
 			return d.wrapError("cuModuleGetFunction of "+name, err)
 		}
-		d.kernels[name] = f
+		d.kernels[name] = kernel
 	}
 	return nil
+}
+
+// kernelNames returns the names of all kernels, some of them more than once.
+func kernelNames() []string {
+	names := []string{convertKernel, bitwiseKernel}
+	for _, t := range kernelTypes {
+		// The three variants of Sum cover all accumulator types.
+		for _, op := range []reduce.Op{reduce.Sum, reduce.Sum.Narrow(), reduce.Sum.Wide()} {
+			names = append(names, foldKernel(t, op.Accumulator(t)))
+		}
+	}
+	return names
 }
 
 // Reduce implements reduce.Stream for the built-in operators.
@@ -110,92 +195,105 @@ func (s *stream) ReduceScaled(r *reduce.Reducer, t reduce.Type, dst mem.Memory, 
 
 // enqueueReduce enqueues a reduction of elements of type t. factors may be nil.
 func (s *stream) enqueueReduce(r *reduce.Reducer, t reduce.Type, dst mem.Memory, ranks int, factors []float64, xs []mem.Memory) error {
-	op, acc := r.Op().Base(), r.Op().Accumulator(r.Type())
+	// The kernels compute an average as a sum with a divisor.
+	op := r.Op().Base()
+	divisor := 0
 	if op == reduce.Avg {
 		op = reduce.Sum
-	} else {
-		ranks = 0
+		divisor = ranks
 	}
-	code := slices.Index(operations, op)
-	if code < 0 || len(xs) > reduce.MaxOperands {
+
+	opCode := slices.Index(kernelOps, op)
+	if opCode < 0 || len(xs) > reduce.MaxOperands {
 		return fmt.Errorf("%v: cannot run %v with %d operands: %w", s.d, r, len(xs), errors.ErrUnsupported)
 	}
-	p := foldParams{dst: uint64(dst.Address()), op: uint32(code), ranks: uint32(ranks), count: uint32(len(xs))}
-	for i, x := range xs {
+	for _, x := range xs {
 		if x.Len() != dst.Len() {
 			return fmt.Errorf("%v: reduce: operand lengths differ: %d and %d bytes", s.d, dst.Len(), x.Len())
 		}
-		p.xs[i] = uint64(x.Address())
 	}
-	if copy(p.factors[:], factors) > 0 {
-		p.scaled = 1
-	} else if len(xs) == 1 && ranks == 0 {
+
+	// Two cases do not use a kernel.
+	if len(xs) == 1 && len(factors) == 0 && divisor == 0 {
 		return s.Copy(dst, xs[0])
 	}
-	if op == reduce.Prod && t != t.Component() {
-		return s.reduceOnHost(r, dst, xs)
+	if op == reduce.Prod && isComplex(t) {
+		return s.enqueueReduceOnHost(r, dst, xs)
 	}
-	t, acc = t.Component(), acc.Component() // complex sums use the floating-point kernels
-	name, size := kernelName(t, acc), t.Size()
+
+	// A complex sum is a floating-point sum of twice as many elements.
+	t = t.Component()
+	acc := r.Op().Accumulator(r.Type()).Component()
+	kernel := foldKernel(t, acc)
+	elementSize := t.Size()
 	if op == reduce.And || op == reduce.Or || op == reduce.Xor {
-		name, size = "fold_bits", 1
+		kernel = bitwiseKernel
+		elementSize = 1
 	}
-	if i := slices.Index(types, t); i%2 == 0 && i < slices.Index(types, reduce.Int128) {
-		p.sign = 1 << (8*size - 1)
+
+	p := &foldParams{op: uint32(opCode), ranks: uint32(divisor)}
+	p.setOperands(dst, xs, factors)
+	p.setLayout(uint64(dst.Len()), uint64(elementSize))
+	if needsSignExtension(t) {
+		p.sign = 1 << (8*elementSize - 1)
 	}
 	if acc == t {
 		p.narrow = 1
 	}
-	p.align(dst.Len(), size)
-	s.launch(fmt.Sprintf("%v_%v", r.Op(), t), name, dst.Len(), unsafe.Pointer(&p))
+
+	label := fmt.Sprintf("%v_%v", r.Op(), t)
+	s.launch(label, kernel, dst.Len(), unsafe.Pointer(p))
+	return nil
+}
+
+// enqueueReduceOnHost is the fallback for complex products, which have no kernel.
+func (s *stream) enqueueReduceOnHost(r *reduce.Reducer, dst mem.Memory, xs []mem.Memory) error {
+	// The caller may reuse r and xs before the task runs.
+	reducer, err := r.Op().Reducer(r.Type())
+	if err != nil {
+		return err
+	}
+	operands := slices.Clone(xs)
+
+	s.post(reducer.String()+" on the host", func() error { return s.reduceOnHost(reducer, dst, operands) })
 	return nil
 }
 
 // hostChunkSize is the number of bytes per operand that reduceOnHost stages at a time.
 const hostChunkSize = 256 << 10
 
-// reduceOnHost is the fallback for complex products, which have no kernel. It copies the operands
-// to the host, reduces them there and copies the result back, blocking the device thread meanwhile.
+// reduceOnHost copies the operands to the host, reduces them there and copies the result back. It blocks
+// the device thread meanwhile.
 func (s *stream) reduceOnHost(r *reduce.Reducer, dst mem.Memory, xs []mem.Memory) error {
-	// The caller may reuse r and xs before the task runs.
-	r, err := r.Op().Reducer(r.Type())
-	if err != nil {
-		return err
-	}
-	xs = slices.Clone(xs)
-	s.post(r.String()+" on the host", func() (err error) {
-		staging, operands := make([]byte, len(xs)*min(hostChunkSize, dst.Len())), make([][]byte, len(xs))
-		defer runtime.KeepAlive(staging)
-		for off := 0; off < dst.Len() && err == nil; off += hostChunkSize {
-			n := min(hostChunkSize, dst.Len()-off)
-			for i, x := range xs {
-				operands[i] = staging[i*n:][:n]
-				err = cmp.Or(err, copyDtoH(mem.Bytes(operands[i]), x.Slice(off, n), s.s))
-			}
-			if err = cmp.Or(err, synchronize(s.s)); err != nil {
-				break
-			}
-			r.Reduce(operands[0], 0, operands...)
-			err = copyHtoD(dst.Slice(off, n), mem.Bytes(operands[0]), s.s)
-			err = cmp.Or(err, synchronize(s.s))
-		}
-		return err
-	})
-	return nil
-}
+	staging := make([]byte, len(xs)*min(hostChunkSize, dst.Len()))
+	defer runtime.KeepAlive(staging) // the garbage collector does not know of the asynchronous copies
+	staged := make([][]byte, len(xs))
 
-// align splits n bytes of elements of the given size into a scalar head and a vectorized body. The
-// body is empty unless all operands have the same offset from a vector boundary.
-func (p *foldParams) align(n, size int) {
-	p.n = uint64(n / size)
-	p.head = p.n
-	for _, x := range p.xs[:p.count] {
-		if (x-p.dst)%vectorSize != 0 || x%uint64(size) != 0 {
-			return
+	// Each phase synchronizes even after an error, because earlier copies may still be using staging.
+	for off := 0; off < dst.Len(); off += hostChunkSize {
+		n := min(hostChunkSize, dst.Len()-off)
+
+		var downloadErr error
+		for i, x := range xs {
+			staged[i] = staging[i*n : (i+1)*n]
+			err := copyDtoH(mem.Bytes(staged[i]), x.Slice(off, n), s.handle)
+			downloadErr = cmp.Or(downloadErr, err)
+		}
+		syncErr := synchronize(s.handle)
+		if err := cmp.Or(downloadErr, syncErr); err != nil {
+			return err
+		}
+
+		result := staged[0]
+		r.Reduce(result, 0, staged...)
+
+		uploadErr := copyHtoD(dst.Slice(off, n), mem.Bytes(result), s.handle)
+		syncErr = synchronize(s.handle)
+		if err := cmp.Or(uploadErr, syncErr); err != nil {
+			return err
 		}
 	}
-	p.head = min(p.n, (vectorSize-p.dst%vectorSize)%vectorSize/uint64(size))
-	p.body = (p.n - p.head) * uint64(size) / vectorSize
+	return nil
 }
 
 // Convert implements reduce.Stream. A single kernel handles all types.
@@ -203,29 +301,43 @@ func (s *stream) Convert(dst mem.Memory, to reduce.Type, src mem.Memory, from re
 	if to == from && factor == 1 {
 		return s.Copy(dst, src)
 	}
-	if to != to.Component() && from != from.Component() {
-		to, from = to.Component(), from.Component()
+	if isComplex(to) && isComplex(from) {
+		to = to.Component()
+		from = from.Component()
 	}
-	p := convertParams{
-		dst: uint64(dst.Address()), src: uint64(src.Address()), factor: factor,
-		to: uint32(slices.Index(types, to)), from: uint32(slices.Index(types, from)),
-	}
-	if max(p.to, p.from) >= uint32(len(types)) || dst.Len()/to.Size() != src.Len()/from.Size() {
+
+	toCode := slices.Index(kernelTypes, to)
+	fromCode := slices.Index(kernelTypes, from)
+	supported := toCode >= 0 && fromCode >= 0
+	if !supported || dst.Len()/to.Size() != src.Len()/from.Size() {
 		return fmt.Errorf("%v: cannot convert %d bytes of %v to %d bytes of %v: %w",
 			s.d, src.Len(), from, dst.Len(), to, errors.ErrUnsupported)
 	}
-	p.n = uint64(dst.Len() / to.Size())
-	s.launch(fmt.Sprintf("convert_%v_%v", from, to), "convert", dst.Len(), unsafe.Pointer(&p))
+
+	p := &convertParams{
+		dst:    uint64(dst.Address()),
+		src:    uint64(src.Address()),
+		n:      uint64(dst.Len() / to.Size()),
+		factor: factor,
+		to:     uint32(toCode),
+		from:   uint32(fromCode),
+	}
+	label := fmt.Sprintf("convert_%v_%v", from, to)
+	s.launch(label, convertKernel, dst.Len(), unsafe.Pointer(p))
 	return nil
 }
 
-// launch enqueues the named kernel, which writes n bytes. label identifies it in errors.
-func (s *stream) launch(label, name string, n int, parameters unsafe.Pointer) {
+// launch enqueues the named kernel, which writes n bytes. label identifies it in errors. The parameter
+// must not change afterward, because the device thread reads it later.
+func (s *stream) launch(label, kernel string, n int, parameter unsafe.Pointer) {
 	if n == 0 {
 		return
 	}
+
+	// Use one thread per vector, up to the limit.
+	const bytesPerBlock = threadsPerBlock * vectorSize
+	blocks := min((n+bytesPerBlock-1)/bytesPerBlock, maxBlocks)
 	s.post("cuLaunchKernel of "+label, func() error {
-		blocks := min((n+threads*vectorSize-1)/(threads*vectorSize), maxBlocks)
-		return launch(s.d.kernels[name], blocks, s.s, parameters)
+		return launchKernel(s.d.kernels[kernel], blocks, s.handle, parameter)
 	})
 }

@@ -14,18 +14,30 @@ import (
 // processID identifies this process. It is random because PIDs are not unique across containers.
 var processID = rand.Uint64()
 
-// exported is the content of a handle from Export.
+// exported is the content of a handle from Export. The exporter does not know who will import it, so it
+// describes the memory in both ways.
 type exported struct {
-	Process, Len     uint64
-	Context, Address uint64 // for the same process
-	Offset           uint64 // in the allocation, for other processes
-	Allocation       ipcHandle
+	Process uint64
+	Len     uint64
+
+	// For the same process.
+	Context uint64
+	Address uint64
+
+	// For other processes, which can map only whole allocations.
+	Offset     uint64
+	Allocation ipcHandle
 }
 
 // Export fails for memory from a pool or the virtual memory API, which neither CUDA IPC nor peer
 // access between contexts covers.
 func (d *device) Export(m mem.Memory) ([]byte, error) {
-	e := exported{Process: processID, Len: uint64(m.Len()), Context: uint64(d.context), Address: uint64(m.Address())}
+	e := exported{
+		Process: processID,
+		Len:     uint64(m.Len()),
+		Context: uint64(d.context),
+		Address: uint64(m.Address()),
+	}
 	err := d.do("cuIpcGetMemHandle", func() (err error) {
 		e.Allocation, e.Offset, err = ipcGetHandle(m.Address())
 		return err
@@ -36,25 +48,45 @@ func (d *device) Export(m mem.Memory) ([]byte, error) {
 	return binary.Append(nil, binary.LittleEndian, e)
 }
 
-// Import uses CUDA IPC between processes and peer access within one. Peer access stays enabled,
-// because the application may also rely on it.
+// Import uses CUDA IPC between processes. Within one, where the driver refuses IPC handles, it uses peer
+// access.
 func (d *device) Import(encoded []byte) (m mem.Memory, release func() error, err error) {
 	var e exported
-	if n, err := binary.Decode(encoded, binary.LittleEndian, &e); err != nil || n != len(encoded) {
-		return m, nil, fmt.Errorf("%s: import: %w: malformed memory handle", d.name, errors.ErrUnsupported)
+	n, err := binary.Decode(encoded, binary.LittleEndian, &e)
+	if err != nil || n != len(encoded) {
+		return mem.Memory{}, nil, fmt.Errorf("%s: import: %w: malformed memory handle", d.name, errors.ErrUnsupported)
 	}
-	address, release := uintptr(e.Address), func() error { return nil }
-	switch {
-	case e.Process != processID:
-		var base uintptr
-		err = d.do("cuIpcOpenMemHandle", func() (err error) { base, err = ipcOpenHandle(e.Allocation); return err })
-		address = base + uintptr(e.Offset)
-		release = func() error { return d.do("cuIpcCloseMemHandle", func() error { return ipcCloseHandle(base) }) }
-	case handle(e.Context) != d.context:
-		err = d.do("cuCtxEnablePeerAccess", func() error { return enablePeerAccess(handle(e.Context)) })
+
+	if e.Process == processID {
+		return d.importFromThisProcess(e)
 	}
+	return d.importFromOtherProcess(e)
+}
+
+func (d *device) importFromThisProcess(e exported) (m mem.Memory, release func() error, err error) {
+	if owner := handle(e.Context); owner != d.context {
+		err := d.do("cuCtxEnablePeerAccess", func() error { return enablePeerAccess(owner) })
+		if err != nil {
+			return mem.Memory{}, nil, err
+		}
+	}
+
+	// Peer access stays enabled, because the application may also rely on it.
+	return d.At(uintptr(e.Address), int(e.Len)), nothingToRelease, nil
+}
+
+func (d *device) importFromOtherProcess(e exported) (m mem.Memory, release func() error, err error) {
+	var base uintptr
+	err = d.do("cuIpcOpenMemHandle", func() (err error) {
+		base, err = ipcOpenHandle(e.Allocation)
+		return err
+	})
 	if err != nil {
-		return m, nil, err
+		return mem.Memory{}, nil, err
 	}
-	return d.At(address, int(e.Len)), release, nil
+
+	release = func() error {
+		return d.do("cuIpcCloseMemHandle", func() error { return ipcCloseHandle(base) })
+	}
+	return d.At(base+uintptr(e.Offset), int(e.Len)), release, nil
 }

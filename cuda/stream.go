@@ -4,27 +4,39 @@ package cuda
 
 import (
 	"fmt"
+	"slices"
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// stream implements reduce.Stream by forwarding its operations to the device thread.
+// stream implements reduce.Stream by forwarding its operations to the device thread, which enqueues them
+// on a CUDA stream. The caller learns of their progress through markers:
+//
+//	caller                 device thread                      GPU
+//
+//	Copy, Reduce --post--> makes the driver call -----------> runs the operation
+//	Mark ----------post--> records an event: pending -------> reaches the event
+//	                       poll: the event has completed <---------+
+//	Completed <----------- stores the marker's number
+//
+// A stream is healthy until its first error, and failed from then on. A failed stream skips the posted
+// operations and retires no more markers, and Completed returns the error.
 type stream struct {
 	d         *device
-	marks     uint64 // owned by the calling goroutine
-	completed atomic.Uint64
-	failed    atomic.Pointer[error]
+	marks     uint64                // number of the last marker; owned by the calling goroutine
+	completed atomic.Uint64         // number of the last marker that the GPU has reached
+	failed    atomic.Pointer[error] // the first error
 
 	// Owned by the device thread.
-	s          handle
-	pending    []mark
-	freeEvents []Event
+	handle     handle
+	pending    []marker // oldest first
+	freeEvents []Event  // of retired markers
 }
 
-// mark is a marker's CUDA event and sequence number.
-type mark struct {
+// A marker is a CUDA event with the sequence number that Mark returned for it.
+type marker struct {
 	event  Event
 	number uint64
 }
@@ -32,10 +44,12 @@ type mark struct {
 func (d *device) NewStream() (reduce.Stream, error) {
 	s := &stream{d: d}
 	err := d.do("cuStreamCreateWithPriority", func() (err error) {
-		if s.s, err = createStream(); err == nil {
-			d.streams = append(d.streams, s)
+		s.handle, err = createStream()
+		if err != nil {
+			return err
 		}
-		return err
+		d.streams = append(d.streams, s)
+		return nil
 	})
 	if err != nil {
 		return nil, err
@@ -43,36 +57,41 @@ func (d *device) NewStream() (reduce.Stream, error) {
 	return s, nil
 }
 
-// post runs f on the device thread without waiting for it. Completed reports any error.
+// post runs f on the device thread without waiting for it. Completed reports any error, under the name
+// call.
 func (s *stream) post(call string, f func() error) {
-	err := s.d.send(func() {
+	task := func() {
 		if s.failed.Load() != nil {
 			return
 		}
-		if s.flush(scopeOwner) {
-			if err := f(); err != nil {
-				s.fail(call, err)
-			}
+		// The operation may read data that a NIC has written.
+		if ok := s.flush(scopeOwner); !ok {
+			return
 		}
-	})
-	if err != nil {
+		if err := f(); err != nil {
+			s.fail(call, err)
+		}
+	}
+
+	if err := s.d.send(task); err != nil {
 		s.fail(call, err)
 	}
 }
 
-// flush makes NIC writes visible in the given scope, if necessary, and reports whether it
-// succeeded.
-func (s *stream) flush(to scope) bool {
-	if s.d.visible >= to {
+// flush makes NIC writes visible in the given scope, if necessary. If that does not succeed, it fails the
+// stream and returns false. It runs on the device thread.
+func (s *stream) flush(needed scope) (ok bool) {
+	if s.d.visible >= needed {
 		return true
 	}
-	err := flush(to)
-	if err != nil {
+	if err := flushRDMAWrites(needed); err != nil {
 		s.fail("cuFlushGPUDirectRDMAWrites", err)
+		return false
 	}
-	return err == nil
+	return true
 }
 
+// fail records err, unless the stream has already failed. It is safe for concurrent use.
 func (s *stream) fail(call string, err error) {
 	err = s.d.wrapError(call, err)
 	s.failed.CompareAndSwap(nil, &err)
@@ -81,70 +100,84 @@ func (s *stream) fail(call string, err error) {
 // Copy selects the driver call by the kinds of dst and src. A host-to-host copy runs directly on
 // the device thread.
 func (s *stream) Copy(dst, src mem.Memory) error {
-	switch {
-	case src.Len() != dst.Len():
+	if src.Len() != dst.Len() {
 		return fmt.Errorf("%v: copy: src has %d bytes, dst has %d", s.d, src.Len(), dst.Len())
-	case dst.Len() == 0:
-	case dst.Kind() != mem.OnDevice && src.Kind() != mem.OnDevice:
-		s.post("copy", func() error { copy(dst.Bytes(), src.Bytes()); return nil })
-	case dst.Kind() != mem.OnDevice:
-		s.post("cuMemcpyDtoHAsync", func() error { return copyDtoH(dst, src, s.s) })
-	case src.Kind() != mem.OnDevice:
-		s.post("cuMemcpyHtoDAsync", func() error { return copyHtoD(dst, src, s.s) })
+	}
+	if dst.Len() == 0 {
+		return nil
+	}
+
+	fromDevice := src.Kind() == mem.OnDevice
+	toDevice := dst.Kind() == mem.OnDevice
+	switch {
+	case fromDevice && toDevice:
+		s.post("cuMemcpyDtoDAsync", func() error { return copyDtoD(dst, src, s.handle) })
+	case fromDevice:
+		s.post("cuMemcpyDtoHAsync", func() error { return copyDtoH(dst, src, s.handle) })
+	case toDevice:
+		s.post("cuMemcpyHtoDAsync", func() error { return copyHtoD(dst, src, s.handle) })
 	default:
-		s.post("cuMemcpyDtoDAsync", func() error { return copyDtoD(dst, src, s.s) })
+		s.post("copy", func() error {
+			copy(dst.Bytes(), src.Bytes())
+			return nil
+		})
 	}
 	return nil
 }
 
 func (s *stream) Mark() (uint64, error) {
 	s.marks++
-	n := s.marks
-	s.post("cuEventRecord", func() (err error) {
-		if !s.flush(scopeAllDevices) {
-			return nil // flush stored the error
-		}
-		var e Event
-		if k := len(s.freeEvents); k > 0 {
-			e, s.freeEvents = s.freeEvents[k-1], s.freeEvents[:k-1]
-		} else if e, err = createEvent(); err != nil {
-			return err
-		}
-		s.pending = append(s.pending, mark{e, n})
-		return recordEvent(e, s.s)
-	})
-	return n, nil
+	number := s.marks
+	s.post("cuEventRecord", func() error { return s.recordMarker(number) })
+	return number, nil
 }
 
-// Record waits until the driver has recorded e, because waiting on an unrecorded event is a no-op.
-func (s *stream) Record(e reduce.Event) error {
-	event, err := s.d.event(e)
+// recordMarker enqueues the event of a marker. It runs on the device thread.
+func (s *stream) recordMarker(number uint64) error {
+	// Once the marker has completed, the caller may let other GPUs read data that a NIC has written.
+	if ok := s.flush(scopeAllDevices); !ok {
+		return nil // flush has stored the error
+	}
+
+	event, err := s.takeEvent()
 	if err != nil {
 		return err
 	}
-	err = s.d.do("cuEventRecord", func() error { return recordEvent(event, s.s) })
-	if _, failed := s.Completed(); failed != nil { // e would complete although work was skipped
-		return failed
-	}
-	return err
+	// Append first, so that Close destroys the event even if recording fails.
+	s.pending = append(s.pending, marker{event: event, number: number})
+	return recordEvent(event, s.handle)
 }
 
-// poll retires completed markers and reports whether any are still pending. It runs on the device
-// thread.
+// takeEvent returns the event of a retired marker, or else a new one. It runs on the device thread.
+func (s *stream) takeEvent() (Event, error) {
+	if len(s.freeEvents) == 0 {
+		return createEvent()
+	}
+
+	last := len(s.freeEvents) - 1
+	event := s.freeEvents[last]
+	s.freeEvents = s.freeEvents[:last]
+	return event, nil
+}
+
+// poll retires completed markers and reports whether it needs to be called again for others. It runs on
+// the device thread.
 func (s *stream) poll() bool {
+	// The GPU reaches the markers in order, so only the oldest needs a query.
 	for len(s.pending) > 0 && s.failed.Load() == nil {
-		m := s.pending[0]
-		done, err := queryEvent(m.event)
-		if !done && err == nil {
-			return true
-		}
+		oldest := s.pending[0]
+		reached, err := queryEvent(oldest.event)
 		if err != nil {
 			s.fail("cuEventQuery", err)
 			return false
 		}
-		s.pending = append(s.pending[:0], s.pending[1:]...)
-		s.freeEvents = append(s.freeEvents, m.event)
-		s.completed.Store(m.number)
+		if !reached {
+			return true
+		}
+
+		s.pending = slices.Delete(s.pending, 0, 1)
+		s.freeEvents = append(s.freeEvents, oldest.event)
+		s.completed.Store(oldest.number)
 	}
 	return false
 }
@@ -161,20 +194,40 @@ func (s *stream) Completed() (uint64, error) {
 	return s.completed.Load(), nil
 }
 
-func (s *stream) Close() error {
-	return s.d.do("cuStreamDestroy", func() error {
-		s.d.removeStream(s)
-		_ = synchronize(s.s) // stream errors are reported by Completed
-		for _, m := range s.pending {
-			s.freeEvents = append(s.freeEvents, m.event)
-		}
-		for _, e := range s.freeEvents {
-			destroyEvent(e)
-		}
-		err := destroyStream(s.s)
-		if s.failed.Load() != nil {
-			return nil // cleanup errors are expected after a failure
-		}
+// Record waits until the driver has recorded e, because waiting on an unrecorded event is a no-op.
+func (s *stream) Record(e reduce.Event) error {
+	event, err := s.d.asEvent(e)
+	if err != nil {
 		return err
-	})
+	}
+	recordErr := s.d.do("cuEventRecord", func() error { return recordEvent(event, s.handle) })
+
+	// All earlier tasks have run by now. If one failed, e would complete although work was skipped.
+	if _, streamErr := s.Completed(); streamErr != nil {
+		return streamErr
+	}
+	return recordErr
+}
+
+func (s *stream) Close() error {
+	return s.d.do("cuStreamDestroy", s.destroy)
+}
+
+// destroy waits for the GPU and releases the stream and its events. It runs on the device thread.
+func (s *stream) destroy() error {
+	s.d.removeStream(s)
+	_ = synchronize(s.handle) // stream errors are reported by Completed
+
+	for _, event := range s.freeEvents {
+		destroyEvent(event)
+	}
+	for _, m := range s.pending {
+		destroyEvent(m.event)
+	}
+
+	err := destroyStream(s.handle)
+	if s.failed.Load() != nil {
+		return nil // cleanup errors are expected after a failure
+	}
+	return err
 }

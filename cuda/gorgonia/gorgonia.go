@@ -30,7 +30,7 @@ func Open(c cu.CUContext) (*Device, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Device{d, c}, nil
+	return &Device{Device: d, context: c}, nil
 }
 
 // Memory returns a view of n bytes at p, which must have been allocated in d's context. The caller
@@ -44,8 +44,10 @@ func Event(e cu.Event) cuda.Event { return cuda.Event(handleOf(e)) }
 // and work enqueued after Do returns sees the result. Do blocks until only GPU work remains. It
 // replaces the events of r. The calling thread needs no current context.
 func (d *Device) Do(ctx context.Context, g *allreduce.Group, r allreduce.Request, s cu.Stream) (err error) {
+	// A context is current on a thread, so the goroutine must not move.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
+
 	if err := cu.PushCurrentCtx(d.context); err != nil {
 		return d.wrapError("cuCtxPushCurrent", err)
 	}
@@ -53,21 +55,30 @@ func (d *Device) Do(ctx context.Context, g *allreduce.Group, r allreduce.Request
 		_, popErr := cu.PopCurrentCtx()
 		err = errors.Join(err, d.wrapError("cuCtxPopCurrent", popErr))
 	}()
+
 	event, err := cu.MakeEvent(cu.DisableTiming)
 	if err != nil {
 		return d.wrapError("cuEventCreate", err)
 	}
-	defer func() { err = errors.Join(err, d.wrapError("cuEventDestroy", cu.DestroyEvent(&event))) }()
+	defer func() {
+		destroyErr := cu.DestroyEvent(&event)
+		err = errors.Join(err, d.wrapError("cuEventDestroy", destroyErr))
+	}()
+
+	// One event orders the collective in both directions. That is safe because the collective records it
+	// again only after it has completed.
 	if err := event.Record(s); err != nil {
 		return d.wrapError("cuEventRecord", err)
 	}
-	r.WaitEvent, r.DoneEvent = Event(event), Event(event) // recorded again only after it has completed
+	r.WaitEvent = Event(event)
+	r.DoneEvent = Event(event)
 	if err := g.Do(ctx, r); err != nil {
 		return err
 	}
 	return d.wrapError("cuStreamWaitEvent", s.Wait(event, 0))
 }
 
+// wrapError adds the device and call names to err. It returns nil if err is nil.
 func (d *Device) wrapError(call string, err error) error {
 	if err == nil {
 		return nil

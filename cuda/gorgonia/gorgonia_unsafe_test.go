@@ -22,45 +22,61 @@ func TestDo(t *testing.T) {
 	store := rendezvous.NewMemory()
 	var ranks sync.WaitGroup
 	for rank := range 2 {
-		c := allreduce.Config{Rank: rank, WorldSize: 2, Store: store.Client()}
-		ranks.Go(func() { t.Run(strconv.Itoa(rank), func(t *testing.T) { runRank(t, c) }) })
+		cfg := allreduce.Config{Rank: rank, WorldSize: 2, Store: store.Client()}
+		ranks.Go(func() {
+			t.Run(strconv.Itoa(rank), func(t *testing.T) { runRank(t, cfg) })
+		})
 	}
 	ranks.Wait()
 }
 
-func runRank(t *testing.T, c allreduce.Config) {
-	const n = 1 << 18
+func runRank(t *testing.T, cfg allreduce.Config) {
+	const (
+		n    = 1 << 18
+		size = 4 * n // in bytes
+	)
+
+	// Set up the GPU as an application would, with package cu alone.
 	runtime.LockOSThread()
-	context, err := cu.Device(c.Rank).MakeContext(cu.SchedAuto)
+	context, err := cu.Device(cfg.Rank).MakeContext(cu.SchedAuto)
 	require.NoError(t, err)
 	defer context.Destroy()
-	p, err := cu.MemAlloc(4 * n)
+	buffer, err := cu.MemAlloc(size)
 	require.NoError(t, err)
-	defer cu.MemFree(p)
-	s, err := cu.MakeStream(cu.NonBlocking)
+	defer cu.MemFree(buffer)
+	stream, err := cu.MakeStream(cu.NonBlocking)
 	require.NoError(t, err)
-	defer s.Destroy()
+	defer stream.Destroy()
 
 	d, err := Open(context)
 	require.NoError(t, err)
 	defer d.Close()
-	require.Equal(t, "cuda:"+strconv.Itoa(c.Rank), d.String())
-	g, err := allreduce.Join(t.Context(), c)
+	require.Equal(t, "cuda:"+strconv.Itoa(cfg.Rank), d.String())
+	g, err := allreduce.Join(t.Context(), cfg)
 	require.NoError(t, err)
 	defer g.Close()
+
 	r := allreduce.AllReduceRequest[float32](nil, nil, reduce.Sum)
-	r.Src, r.Dst = d.Memory(p, 4*n), d.Memory(p, 4*n)
+	r.Src = d.Memory(buffer, size)
+	r.Dst = r.Src
+
 	for round := range 5 {
-		in, out := slices.Repeat([]float32{float32(round + c.Rank)}, n), make([]float32, n)
-		for range 100 { // delay the upload
-			require.NoError(t, cu.MemcpyDtoHAsync(unsafe.Pointer(&out[0]), p, 4*n, s))
+		in := slices.Repeat([]float32{float32(round + cfg.Rank)}, n)
+		out := make([]float32, n)
+
+		// Delay the upload, so that a collective that ignores the stream reads old data.
+		for range 100 {
+			require.NoError(t, cu.MemcpyDtoHAsync(unsafe.Pointer(&out[0]), buffer, size, stream))
 		}
-		require.NoError(t, cu.MemcpyHtoDAsync(p, unsafe.Pointer(&in[0]), 4*n, s))
-		require.NoError(t, d.Do(t.Context(), g, r, s))
-		require.NoError(t, cu.MemcpyDtoHAsync(unsafe.Pointer(&out[0]), p, 4*n, s))
-		require.NoError(t, s.Synchronize())
-		runtime.KeepAlive(in)
-		require.Equal(t, []float32{float32(2*round + 1)}, slices.Compact(out))
+		require.NoError(t, cu.MemcpyHtoDAsync(buffer, unsafe.Pointer(&in[0]), size, stream))
+		require.NoError(t, d.Do(t.Context(), g, r, stream))
+		require.NoError(t, cu.MemcpyDtoHAsync(unsafe.Pointer(&out[0]), buffer, size, stream))
+		require.NoError(t, stream.Synchronize())
+		runtime.KeepAlive(in) // until the asynchronous upload has finished
+
+		// Compact leaves one element if all are equal.
+		sum := float32(round + (round + 1))
+		require.Equal(t, []float32{sum}, slices.Compact(out))
 	}
 }
 
