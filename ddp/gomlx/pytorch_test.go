@@ -17,7 +17,7 @@ import (
 
 func TestAgainstPyTorch(t *testing.T) {
 	if !testenv.Required("pytorch") {
-		t.Skip("run make test-pytorch")
+		t.Skip("run make e2e SUITE=pytorch")
 	}
 	const batch, steps = 64, 200
 	// The first step supplies the initial weights.
