@@ -1,0 +1,336 @@
+//go:build unix
+
+package kubectl_test
+
+import (
+	"cmp"
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
+	"github.com/ringo-ccl/ringo/placement"
+)
+
+// Patterns of the calls with which Submit watches a job.
+const (
+	getPods     = "get pods -l ringo-ccl.github.io/group=train"
+	getJob      = "get Job.batch train"
+	getPodGroup = "get podgroups.scheduling.k8s.io train"
+)
+
+// States of a job of two pods.
+var (
+	inRackA      = list(boundPod("a1"), boundPod("a2"))
+	acrossRacks  = list(boundPod("a1"), boundPod("b1"))
+	rejectedPod  = withCondition("PodScheduled", "False", "no room")
+	bothRejected = list(rejectedPod, rejectedPod)
+)
+
+// Lines of the log.
+const (
+	submittedToRack    = "submitted Job train, constrained to one rack\n"
+	submittedToCluster = "submitted Job train, constrained to one cluster\n"
+	fallingBack        = "no rack had capacity within 1s; falling back to the next level\n"
+	noRoom             = "pending: no room\n"
+	placedInRack       = "placed: all ranks are in one rack, as the hint prefers\n"
+)
+
+var requiresRack = &placement.Hint{Levels: []placement.Preference{
+	{Level: placement.Level{Name: "node"}},
+	{Level: placement.Level{Name: "rack", Label: "rack"}, Required: true},
+	{Level: placement.Level{Name: "cluster"}},
+}}
+
+// A submitTest is a call of Submit for a Job of two pods, in virtual time. It waits for one rack for a
+// second, and then for the cluster. The context ends after a minute.
+type submitTest struct {
+	name    string
+	target  string // by default the default scheduler
+	replies replies
+	// later holds the replies that apply from a given time on.
+	later map[time.Duration]replies
+
+	wantErr     string
+	wantLog     string
+	wantChanges []string // by default, only the Job is created
+	wantElapsed time.Duration
+}
+
+func (test submitTest) run(t *testing.T) {
+	c := newCluster(t)
+	c.answer(test.replies)
+	for at, r := range test.later {
+		time.AfterFunc(at-time.Millisecond, func() { c.answer(r) }) // not at the same instant as a query
+	}
+
+	submissions := []render.Submission{inOneRack(t, job(2)), anywhere(t, job(2))}
+	submissions[0].Wait = time.Second
+	for i := range submissions {
+		submissions[i].Target = cmp.Or(test.target, "kubernetes")
+	}
+
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	start := time.Now()
+	err := c.Submit(ctx, requiresRack, &render.Result{Submissions: submissions})
+
+	requireError(t, err, test.wantErr)
+	assert.Equal(t, test.wantLog, c.log.String())
+	assert.Equal(t, test.wantElapsed, time.Since(start))
+	if test.wantChanges == nil {
+		test.wantChanges = []string{"create Job"}
+	}
+	assert.Equal(t, test.wantChanges, c.changes())
+}
+
+func runSubmitTests(t *testing.T, tests []submitTest) {
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) { synctest.Test(t, test.run) })
+	}
+}
+
+func TestSubmitWaitsForPods(t *testing.T) {
+	const terminatingPod = `{"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "spec": {"nodeName": "b1"}}`
+	scheduledAt := func(at time.Duration) map[time.Duration]replies {
+		return map[time.Duration]replies{at: {getPods: inRackA}}
+	}
+
+	runSubmitTests(t, []submitTest{
+		{name: "scheduled at once", replies: replies{getPods: inRackA}, wantLog: submittedToRack + placedInRack},
+		{
+			name:        "pods of an earlier attempt do not count",
+			replies:     replies{getPods: list(terminatingPod, terminatingPod)},
+			later:       scheduledAt(time.Second),
+			wantLog:     submittedToRack + placedInRack,
+			wantElapsed: time.Second,
+		},
+		{
+			name:        "scheduled within the waiting time",
+			replies:     replies{getPods: bothRejected},
+			later:       scheduledAt(time.Second),
+			wantLog:     submittedToRack + noRoom + placedInRack,
+			wantElapsed: time.Second,
+		},
+		{
+			name:        "the last submission is kept",
+			replies:     replies{getPods: bothRejected},
+			later:       scheduledAt(3 * time.Second),
+			wantLog:     submittedToRack + noRoom + fallingBack + submittedToCluster + placedInRack,
+			wantChanges: []string{"create Job", "delete Job", "create Job"},
+			wantElapsed: 3 * time.Second,
+		},
+		{
+			name:        "fallback cannot delete",
+			replies:     replies{getPods: bothRejected, "delete": unavailable},
+			wantErr:     "kubectl delete --cascade=foreground --wait: connection refused",
+			wantLog:     submittedToRack + noRoom + fallingBack,
+			wantChanges: []string{"create Job", "delete Job"},
+			wantElapsed: time.Second,
+		},
+		{
+			name:        "a job that has started is kept",
+			replies:     replies{getPods: list(boundPod("a1"), rejectedPod)},
+			later:       scheduledAt(2 * time.Second),
+			wantLog:     submittedToRack + noRoom + placedInRack,
+			wantElapsed: 2 * time.Second,
+		},
+		{
+			name:        "a job that the scheduler has not seen is kept",
+			replies:     replies{getPods: list("{}", "{}")},
+			later:       scheduledAt(21 * time.Second),
+			wantLog:     submittedToRack + "pending: 2 of 2 pods exist and 0 are scheduled; see kubectl describe Job\n" + placedInRack,
+			wantElapsed: 21 * time.Second,
+		},
+	})
+}
+
+func TestSubmitStopsWaiting(t *testing.T) {
+	const stopped = "stopped waiting for Job train without deleting it: "
+
+	runSubmitTests(t, []submitTest{
+		{
+			name:    "the job has failed",
+			replies: replies{getPods: list(), getJob: prints(withCondition("Failed", "True", "deadline"))},
+			wantErr: stopped + "it ended before its placement could be checked (Failed: deadline)",
+			wantLog: submittedToRack,
+		},
+		{
+			name:    "the job has completed, but its pods remain",
+			replies: replies{getPods: inRackA, getJob: prints(withCondition("Complete", "True", ""))},
+			wantLog: submittedToRack + placedInRack,
+		},
+		{
+			// Errors are tolerated for 20 s after the last good query, which is at 0.5 s.
+			name:        "the job was deleted",
+			replies:     replies{getPods: list()},
+			later:       map[time.Duration]replies{time.Second: {getJob: notFound}},
+			wantErr:     stopped + "kubectl get Job.batch train",
+			wantLog:     submittedToRack,
+			wantElapsed: 21 * time.Second,
+		},
+		{
+			name:        "the API server is down",
+			replies:     replies{getPods: unavailable},
+			wantErr:     stopped + "kubectl get pods",
+			wantLog:     submittedToRack,
+			wantElapsed: 20500 * time.Millisecond,
+		},
+	})
+}
+
+func TestSubmitWatchesPodGroup(t *testing.T) {
+	podGroup := func(status string) reply {
+		return prints(withCondition("PodGroupInitiallyScheduled", status, "no room"))
+	}
+	scheduledAt := func(at time.Duration) map[time.Duration]replies {
+		return map[time.Duration]replies{at: {getPods: inRackA, getPodGroup: podGroup("True")}}
+	}
+	rejected := func(target string) submitTest {
+		return submitTest{
+			name:        "rejected by " + target,
+			target:      target,
+			replies:     replies{getPods: list("{}", "{}"), getPodGroup: podGroup("False")},
+			later:       scheduledAt(2 * time.Second),
+			wantLog:     submittedToRack + noRoom + fallingBack + submittedToCluster + placedInRack,
+			wantChanges: []string{"create Job", "delete Job", "create Job"},
+			wantElapsed: 2 * time.Second,
+		}
+	}
+
+	runSubmitTests(t, []submitTest{
+		rejected("podgroup"),
+		rejected("ringsched"),
+		{
+			name:        "only the PodGroup can reject",
+			target:      "podgroup",
+			replies:     replies{getPods: bothRejected, getPodGroup: prints("{}")},
+			later:       scheduledAt(21 * time.Second),
+			wantLog:     submittedToRack + "pending: 2 of 2 pods exist and 0 are scheduled; see kubectl describe Job\n" + placedInRack,
+			wantElapsed: 21 * time.Second,
+		},
+		{
+			name:        "the scheduler ignores the PodGroup",
+			target:      "podgroup",
+			replies:     replies{getPods: inRackA, getPodGroup: prints("{}")},
+			wantErr:     "2 of 2 pods are bound but the PodGroup has no status: gang scheduling is disabled",
+			wantLog:     submittedToRack,
+			wantElapsed: 20500 * time.Millisecond,
+		},
+		{
+			name:        "the PodGroup is unavailable",
+			target:      "podgroup",
+			replies:     replies{getPods: inRackA, getPodGroup: unavailable},
+			wantErr:     "connection refused",
+			wantLog:     submittedToRack,
+			wantElapsed: 20500 * time.Millisecond,
+		},
+		{
+			name:        "the pods are unavailable for a while",
+			target:      "podgroup",
+			replies:     replies{getPods: unavailable, getPodGroup: podGroup("False")},
+			later:       scheduledAt(2 * time.Second),
+			wantLog:     submittedToRack + placedInRack,
+			wantElapsed: 2 * time.Second,
+		},
+	})
+}
+
+func TestSubmitChecksPlacement(t *testing.T) {
+	runSubmitTests(t, []submitTest{
+		{
+			name:    "violated",
+			replies: replies{getPods: acrossRacks},
+			wantErr: "the scheduler ignored the hint: it requires one rack, but the ranks span the cluster",
+			wantLog: submittedToRack,
+		},
+		{
+			name:    "unknown node",
+			replies: replies{getPods: list(boundPod("gone"), boundPod("a1"))},
+			wantLog: submittedToRack + "placed, but cannot check the placement against the hint: " +
+				"placement: rank 0 has location \"\", which does not name a node\n",
+		},
+		{
+			name:        "nodes unavailable",
+			replies:     replies{getPods: list()},
+			later:       map[time.Duration]replies{time.Second: {getPods: inRackA, "get nodes": unavailable}},
+			wantErr:     "connection refused",
+			wantLog:     submittedToRack,
+			wantElapsed: time.Second,
+		},
+	})
+}
+
+func TestSubmitCreates(t *testing.T) {
+	busy := list(boundPod("a1"), boundPod("a1"), boundPod("a2"), boundPod("b1"))
+	for _, test := range []struct {
+		name        string
+		target      string
+		replies     replies
+		wantErr     string
+		wantLog     string
+		wantChanges []string
+	}{
+		{name: "everything", wantChanges: []string{"apply Service", "create PodGroup", "create Job"}},
+		{name: "invalid", replies: replies{"create --dry-run": fails("invalid")}, wantErr: "invalid"},
+		{name: "never fits", replies: replies{"get nodes": list(node("a1", "a", 1))}, wantErr: neverFits},
+		{name: "busy without gangs", replies: replies{"get pods --all": busy}, wantErr: "the job could start partially"},
+		{
+			name:        "busy with gangs",
+			target:      "podgroup",
+			replies:     replies{"get pods --all": busy, getPodGroup: prints(withCondition("PodGroupInitiallyScheduled", "True", ""))},
+			wantLog:     fitsLater,
+			wantChanges: []string{"apply Service", "create PodGroup", "create Job"},
+		},
+		{name: "other object fails", replies: replies{"apply -o": unavailable}, wantErr: "refused", wantChanges: []string{"apply Service"}},
+		{
+			name:        "first object fails",
+			replies:     replies{"create -o *PodGroup": unavailable},
+			wantErr:     "refused",
+			wantChanges: []string{"apply Service", "create PodGroup"},
+		},
+		{
+			name:        "workload fails",
+			replies:     replies{"create -o *Job": unavailable},
+			wantErr:     "refused",
+			wantChanges: []string{"apply Service", "create PodGroup", "create Job", "delete PodGroup"},
+		},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			c := newCluster(t)
+			c.answer(replies{getPods: inRackA})
+			c.answer(test.replies)
+			s := inOneRack(t, job(2)+other("Service", "train", ""))
+			s.Target = cmp.Or(test.target, s.Target)
+			s.Manifest.Add("v1", "PodGroup")
+
+			err := c.Submit(t.Context(), requiresRack, &render.Result{Submissions: []render.Submission{s}})
+			requireError(t, err, test.wantErr)
+			assert.Contains(t, c.log.String(), test.wantLog)
+			assert.Equal(t, test.wantChanges, c.changes())
+		})
+	}
+}
+
+func TestSubmitIsCanceled(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		c.answer(replies{getPods: bothRejected})
+		const timeout = 700 * time.Millisecond // between two queries
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
+		defer cancel()
+
+		start := time.Now()
+		err := c.Submit(ctx, requiresRack, &render.Result{Submissions: []render.Submission{inOneRack(t, job(2))}})
+		assert.ErrorIs(t, err, context.DeadlineExceeded)
+		assert.Equal(t, timeout, time.Since(start))
+		assert.Equal(t, []string{"create Job"}, c.changes())
+	})
+}
+
+func TestSubmitNothing(t *testing.T) {
+	assert.EqualError(t, newCluster(t).Submit(t.Context(), requiresRack, &render.Result{}), "hint has no submissions")
+}
