@@ -1,5 +1,9 @@
 // Package kubectl submits jobs with placement hints to Kubernetes and verifies that the cluster
 // honors them. The API server silently drops fields whose feature gate is disabled.
+//
+// [Client.Verify] checks the scheduler and the objects (verify.go), the pods (admit.go) and whether
+// they fit on the nodes (fit.go). [Client.Submit] runs the same checks, creates the job and waits
+// until it is scheduled. A check for which the user lacks permission is logged and skipped.
 package kubectl
 
 import (
@@ -19,6 +23,13 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
 )
 
+// featureGates enables topology-aware gang scheduling in kube-apiserver and kube-scheduler.
+const featureGates = "GenericWorkload=true,TopologyAwareWorkloadScheduling=true"
+
+// ErrNoPodGroups explains what kube-scheduler's gangs require.
+var ErrNoPodGroups = errors.New("the cluster does not support PodGroups, which require Kubernetes 1.37 with " +
+	"--runtime-config=" + render.PodGroupAPI + "=true and --feature-gates=" + featureGates)
+
 // Client accesses the cluster through kubectl, using the user's context and credentials.
 type Client struct {
 	// Command is the executable and its leading arguments, such as {"kubectl", "--context", "lab"}.
@@ -31,24 +42,24 @@ type Client struct {
 	logged map[string]bool
 }
 
-// object is a decoded Kubernetes object.
-type object = map[string]any
-
 // output runs kubectl and returns its output. It passes input, if any, as a file.
 func (c *Client) output(ctx context.Context, input []object, args ...string) ([]byte, error) {
-	cmd := exec.CommandContext(ctx, c.Command[0], slices.Concat(c.Command[1:], args)...)
 	var stdin, stderr bytes.Buffer
 	for _, o := range input {
 		if err := json.NewEncoder(&stdin).Encode(o); err != nil {
 			return nil, err
 		}
 	}
+
+	cmd := exec.CommandContext(ctx, c.Command[0], slices.Concat(c.Command[1:], args)...)
+	cmd.Stdin = &stdin
+	cmd.Stderr = &stderr
 	if input != nil { // the objects name their own namespaces
 		cmd.Args = append(cmd.Args, "-f", "-")
 	} else if c.Namespace != "" {
 		cmd.Args = append(cmd.Args, "--namespace="+c.Namespace)
 	}
-	cmd.Stdin, cmd.Stderr = &stdin, &stderr
+
 	out, err := cmd.Output()
 	switch {
 	case errors.Is(err, exec.ErrNotFound):
@@ -56,17 +67,21 @@ func (c *Client) output(ctx context.Context, input []object, args ...string) ([]
 	case ctx.Err() != nil:
 		return nil, context.Cause(ctx)
 	case err != nil:
-		return nil, fmt.Errorf("kubectl %s: %s", strings.Join(args, " "), cmp.Or(strings.TrimSpace(stderr.String()), err.Error()))
+		// The text is all that tells kubectl's errors apart; see skipForbidden and HasPodGroups.
+		message := cmp.Or(strings.TrimSpace(stderr.String()), err.Error())
+		return nil, fmt.Errorf("kubectl %s: %s", strings.Join(args, " "), message)
 	}
 	return out, nil
 }
 
 // decode runs kubectl and stores the object that it prints in v.
 func (c *Client) decode(ctx context.Context, v any, input []object, args ...string) error {
-	out, err := c.output(ctx, input, append(slices.Clip(args), "-o", "json")...)
+	args = slices.Concat(args, []string{"-o", "json"})
+	out, err := c.output(ctx, input, args...)
 	if err != nil {
 		return err
 	}
+
 	if err := json.Unmarshal(out, v); err != nil {
 		return fmt.Errorf("parse kubectl output: %w", err)
 	}
@@ -74,8 +89,9 @@ func (c *Client) decode(ctx context.Context, v any, input []object, args ...stri
 }
 
 // get returns an object or a list.
-func (c *Client) get(ctx context.Context, args ...string) (o object, err error) {
-	err = c.decode(ctx, &o, nil, append([]string{"get"}, args...)...)
+func (c *Client) get(ctx context.Context, args ...string) (object, error) {
+	var o object
+	err := c.decode(ctx, &o, nil, append([]string{"get"}, args...)...)
 	return o, err
 }
 
@@ -96,9 +112,18 @@ func (c *Client) send(ctx context.Context, objects []jobspec.Object, args ...str
 
 // serves reports whether the API server has the group of a resource, given as "plural.group".
 func (c *Client) serves(ctx context.Context, resource string) (bool, error) {
+	versions, err := c.output(ctx, nil, "api-versions") // one group/version per line
+	if err != nil {
+		return false, err
+	}
+
 	_, group, _ := strings.Cut(resource, ".")
-	versions, err := c.output(ctx, nil, "api-versions")
-	return strings.Contains("\n"+string(versions), "\n"+group+"/"), err
+	for line := range strings.Lines(string(versions)) {
+		if strings.HasPrefix(line, group+"/") {
+			return true, nil
+		}
+	}
+	return false, nil
 }
 
 // HasPodGroups reports whether the API server supports kube-scheduler's gangs.
@@ -109,10 +134,6 @@ func (c *Client) HasPodGroups(ctx context.Context) (bool, error) {
 	}
 	return bytes.Contains(resources, []byte(`"podgroups"`)), nil
 }
-
-// ErrNoPodGroups explains what kube-scheduler's gangs require.
-var ErrNoPodGroups = errors.New("the cluster does not support PodGroups, which require Kubernetes 1.37 with " +
-	"--runtime-config=" + render.PodGroupAPI + "=true and --feature-gates=" + featureGates)
 
 // forbidden matches an authorization failure, but not a rejection by an admission controller.
 var forbidden = regexp.MustCompile(`is forbidden: User .* cannot \w+ resource`)
@@ -126,66 +147,16 @@ func (c *Client) skipForbidden(err error, check string) error {
 	return err
 }
 
-// logf logs each distinct message once.
+// logf logs each distinct message once, because every poll and every submission repeats them.
 func (c *Client) logf(format string, args ...any) {
+	message := fmt.Sprintf(format, args...)
+	if c.logged[message] {
+		return
+	}
+
 	if c.logged == nil {
 		c.logged = map[string]bool{}
 	}
-	if message := fmt.Sprintf(format, args...); !c.logged[message] {
-		c.logged[message] = true
-		fmt.Fprintln(c.Log, message)
-	}
-}
-
-// featureGates enables topology-aware gang scheduling in kube-apiserver and kube-scheduler.
-const featureGates = "GenericWorkload=true,TopologyAwareWorkloadScheduling=true"
-
-// stringAt returns the string at path in o, or "".
-func stringAt(o object, path ...string) string {
-	s, _ := valueAt(o, path...).(string)
-	return s
-}
-
-// labelsOf returns the labels of node.
-func labelsOf(node object) map[string]string {
-	labels := map[string]string{}
-	all, _ := valueAt(node, "metadata", "labels").(object)
-	for key, value := range all {
-		labels[key], _ = value.(string)
-	}
-	return labels
-}
-
-// valueAt returns the value at path in o, or nil.
-func valueAt(o object, path ...string) any {
-	var v any = o
-	for _, name := range path {
-		m, ok := v.(object)
-		if !ok {
-			return nil
-		}
-		v = m[name]
-	}
-	return v
-}
-
-// listAt returns the objects in the list at path in o.
-func listAt(o object, path ...string) (objects []object) {
-	list, _ := valueAt(o, path...).([]any)
-	for _, item := range list {
-		if o, ok := item.(object); ok {
-			objects = append(objects, o)
-		}
-	}
-	return objects
-}
-
-// condition returns a status condition of o. The status is "True", "False", or "" if it is not set.
-func condition(o object, name string) (status, message string) {
-	for _, c := range listAt(o, "status", "conditions") {
-		if stringAt(c, "type") == name {
-			return stringAt(c, "status"), stringAt(c, "message")
-		}
-	}
-	return "", ""
+	c.logged[message] = true
+	fmt.Fprintln(c.Log, message)
 }
