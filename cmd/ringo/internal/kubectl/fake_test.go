@@ -106,9 +106,11 @@ func (c *fakeCluster) calls() (calls []call) {
 // changes returns the calls that modify the cluster, without their flags, as in "create Job".
 func (c *fakeCluster) changes() (changes []string) {
 	for _, call := range c.calls() {
-		command, kinds, hasInput := strings.Cut(call.description, " -f - ")
-		if hasInput && !strings.Contains(command, "--dry-run=server") {
-			changes = append(changes, strings.Fields(command)[0]+" "+kinds)
+		verb, flags, _ := strings.Cut(call.description, " ")
+		readOnly := verb == "get" || verb == "api-versions" || strings.Contains(flags, "--dry-run=server")
+		if !readOnly {
+			_, kinds, _ := strings.Cut(flags, " -f - ")
+			changes = append(changes, verb+" "+kinds)
 		}
 	}
 	return changes

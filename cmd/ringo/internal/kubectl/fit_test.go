@@ -4,6 +4,7 @@ package kubectl_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -38,20 +39,20 @@ func TestVerifyAdmission(t *testing.T) {
 // TestAdmissionOmitsFutureObjects checks that the dry run of a pod does not refer to objects that only
 // the submission will create.
 func TestAdmissionOmitsFutureObjects(t *testing.T) {
-	c := newCluster(t)
-	manifest := job(4, `"schedulingGroup": {}, "serviceAccountName": "new", "priorityClassName": "old"`) +
-		other("ServiceAccount", "new", "")
-	require.NoError(t, c.Verify(t.Context(), inOneRack(t, manifest)))
+	manifest := job(4, `"schedulingGroup": {}, "serviceAccountName": "mine", "priorityClassName": "mine"`)
+	for _, test := range []struct{ defined, omitted, kept string }{
+		{"ServiceAccount", "serviceAccountName", "priorityClassName"},
+		{"PriorityClass", "priorityClassName", "serviceAccountName"},
+	} {
+		c := newCluster(t)
+		require.NoError(t, c.Verify(t.Context(), inOneRack(t, manifest+other(test.defined, "mine", ""))))
 
-	var pod string
-	for _, call := range c.calls() {
-		if strings.HasSuffix(call.description, " Pod") {
-			pod = call.input
-		}
+		calls := c.calls()
+		pod := calls[slices.IndexFunc(calls, func(c call) bool { return strings.HasSuffix(c.description, " Pod") })].input
+		assert.Contains(t, pod, test.kept)
+		assert.NotContains(t, pod, test.omitted)
+		assert.NotContains(t, pod, "schedulingGroup")
 	}
-	assert.Contains(t, pod, "priorityClassName")
-	assert.NotContains(t, pod, "serviceAccountName")
-	assert.NotContains(t, pod, "schedulingGroup")
 }
 
 func TestVerifyClaims(t *testing.T) {
@@ -77,6 +78,12 @@ func TestVerifyClaims(t *testing.T) {
 			manifest:      volume,
 			replies:       replies{"get PersistentVolumeClaim": forbidden},
 			wantUnchecked: []string{"PersistentVolumeClaim data (permission denied)", mounts},
+		},
+		{
+			name:          "existing claim",
+			manifest:      claim,
+			replies:       replies{"get ResourceClaim nic": prints("{}")},
+			wantUnchecked: []string{"resourceClaims"},
 		},
 		{name: "missing claim", manifest: claim, wantErr: "get ResourceClaim nic"},
 		{name: "missing template", manifest: template + computeDomain("another"), wantErr: "get ResourceClaimTemplate imex"},

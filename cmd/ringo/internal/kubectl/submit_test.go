@@ -140,7 +140,7 @@ func TestSubmitWaitsForPods(t *testing.T) {
 		},
 		{
 			name:        "a job that the scheduler has not seen is kept",
-			replies:     replies{getPods: list("{}", "{}")},
+			replies:     replies{getPods: list("{}", "null", "{}")}, // null is no pod
 			later:       scheduledAt(21 * time.Second),
 			wantLog:     submittedToRack + "pending: 2 of 2 pods exist and 0 are scheduled; see kubectl describe Job\n" + placedInRack,
 			wantElapsed: 21 * time.Second,
@@ -156,6 +156,13 @@ func TestSubmitStopsWaiting(t *testing.T) {
 			name:    "the job has failed",
 			replies: replies{getPods: list(), getJob: prints(withCondition("Failed", "True", "deadline"))},
 			wantErr: stopped + "it ended before its placement could be checked (Failed: deadline)",
+			wantLog: submittedToRack,
+		},
+		{
+			name:    "a job with a PodGroup has failed",
+			target:  "podgroup",
+			replies: replies{getPods: list(), getPodGroup: prints("{}"), getJob: prints(withCondition("Failed", "True", ""))},
+			wantErr: stopped + "it ended",
 			wantLog: submittedToRack,
 		},
 		{
