@@ -4,4 +4,7 @@
 //
 // All ranks call [Measure]. Disjoint host pairs are measured concurrently in a round-robin schedule
 // of at most 63 rounds.
+//
+// Every measurement ends with an exchange of its results. All ranks therefore hold the same numbers,
+// take the same branches and agree on what to measure next.
 package links

@@ -3,6 +3,7 @@ package links
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -16,138 +17,71 @@ type sample struct {
 	gb, seconds float64 // volume per direction and duration of the bandwidth test
 }
 
-// prober measures the links between the hosts of a group, using one leader rank per host.
-type prober struct {
-	g           *allreduce.Group
-	hosts       []string // ordered by lowest rank
-	locations   []string // domain path of each host, outermost first
-	names       []string // level names, innermost first
-	hostOf      []int    // by rank
-	leader      []int    // by host
-	minDuration time.Duration
-}
+func (s sample) measured() bool { return s.gbPerS > 0 }
 
-// rounds returns a round-robin tournament for n hosts, built with the circle method. all[r][h] is
-// the partner of host h in round r, or -1 if h is idle.
-func rounds(n int) (all [][]int) {
-	even := n + n%2
-	for r := range even - 1 {
-		partner := make([]int, even)
-		partner[even-1], partner[r] = r, even-1
-		for i := 1; i < even/2; i++ {
-			a, b := (r+i)%(even-1), (r-i+even-1)%(even-1)
-			partner[a], partner[b] = b, a
-		}
-		partner = partner[:n]
-		for i, p := range partner {
-			if p >= n {
-				partner[i] = -1
-			}
-		}
-		all = append(all, partner)
+// medianSample returns the median latency and the median bandwidth of samples, or zeros if there are none.
+func medianSample(samples []sample) sample {
+	var us, gbPerS []float64
+	for _, s := range samples {
+		us = append(us, s.us)
+		gbPerS = append(gbPerS, s.gbPerS)
 	}
-	return all
-}
-
-// measurePairs measures host pairs concurrently and returns the samples by host. partner[h] is the
-// partner of host h, or -1. All ranks must call it with the same partners.
-func (p *prober) measurePairs(ctx context.Context, partner []int) ([]sample, error) {
-	me, color := p.hostOf[p.g.Rank()], allreduce.NoColor
-	if partner[me] >= 0 && p.leader[me] == p.g.Rank() {
-		color = min(me, partner[me])
-	}
-	return p.measure(ctx, color)
-}
-
-// measure measures each pair of ranks with the same color: first the latency, then the bandwidth
-// while all pairs are active.
-func (p *prober) measure(ctx context.Context, color int) ([]sample, error) {
-	pair, err := p.g.Split(ctx, color, 0)
-	if err != nil {
-		return nil, err
-	}
-	if pair != nil {
-		defer pair.Close()
-	}
-	var latency, once, mean time.Duration
-	size := firstSize
-	if pair != nil {
-		if latency, err = timeAllReduce(ctx, pair, 1, 50); err != nil {
-			return nil, err
-		}
-	}
-	if err := p.g.Barrier(ctx); err != nil { // keep bulk traffic out of the latency test
-		return nil, err
-	}
-	if pair != nil {
-		for ; ; size *= 2 {
-			if once, err = timeAllReduce(ctx, pair, size, 2); err != nil {
-				return nil, err
-			}
-			if once >= p.minDuration/8 || size >= lastSize {
-				break
-			}
-		}
-	}
-	// Run all pairs for the same duration, so that they contend for shared links throughout.
-	slowest := []float64{once.Seconds()}
-	if err := allreduce.AllReduce(ctx, p.g, slowest, reduce.Max); err != nil {
-		return nil, err
-	}
-	local := make([]float64, 4)
-	if pair != nil {
-		duration := max(p.minDuration, time.Duration(4*slowest[0]*1e9))
-		times := int(duration/max(once, 1)) + 1
-		start := time.Now()
-		if _, err = timeAllReduce(ctx, pair, size, times); err != nil {
-			return nil, err
-		}
-		// Use the mean, because pairs that share a link alternate between fast and slow iterations.
-		mean = time.Since(start) / time.Duration(times)
-		local[0], local[1] = latency.Seconds()*1e6, float64(4*size)/max(mean-latency, 1).Seconds()/1e9
-		local[2], local[3] = float64(4*size*times)/1e9, mean.Seconds()*float64(times)
-	}
-	all := make([]float64, 4*p.g.Size())
-	if err := allreduce.AllGather(ctx, p.g, all, local); err != nil {
-		return nil, err
-	}
-	samples := make([]sample, len(p.hosts))
-	for rank, host := range p.hostOf {
-		if values := all[4*rank:][:4]; values[0] > 0 {
-			samples[host] = sample{values[0], values[1], values[2], values[3]}
-		}
-	}
-	return samples, nil
-}
-
-// Size range of the bandwidth test in float32 elements, chosen to exceed switch burst buffers.
-const (
-	firstSize = 128 << 10
-	lastSize  = 4 << 20
-)
-
-// timeAllReduce runs an AllReduce the given number of times and returns the largest per-rank
-// median. The result is identical on all ranks.
-func timeAllReduce(ctx context.Context, g *allreduce.Group, elements, times int) (time.Duration, error) {
-	x := make([]float32, elements)
-	took := make([]float64, times)
-	for i := range times {
-		start := time.Now()
-		if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
-			return 0, fmt.Errorf("measure %d bytes: %w", 4*elements, err)
-		}
-		took[i] = time.Since(start).Seconds()
-	}
-	slowest := []float64{bench.Median(took)}
-	err := allreduce.AllReduce(ctx, g, slowest, reduce.Max)
-	return time.Duration(slowest[0] * 1e9), err
+	return sample{us: bench.Median(us), gbPerS: bench.Median(gbPerS)}
 }
 
 // matrix holds the sample for each pair of hosts.
 type matrix [][]sample
 
+// best returns the bandwidth of host's fastest link.
+func (m matrix) best(host int) (gbPerS float64) {
+	for _, s := range m[host] {
+		gbPerS = max(gbPerS, s.gbPerS)
+	}
+	return gbPerS
+}
+
+// A pairing holds the partner of each host, or idle.
+type pairing []int
+
+const idle = -1
+
+// newPairing returns a pairing in which all n hosts are idle.
+func newPairing(n int) pairing { return slices.Repeat(pairing{idle}, n) }
+
+func (partner pairing) connect(a, b int) {
+	partner[a] = b
+	partner[b] = a
+}
+
 // maxRounds limits the number of partners per host.
 const maxRounds = 63
+
+// rounds returns a round-robin tournament for n hosts, or evenly spaced rounds of it if it has more
+// than maxRounds.
+//
+// It uses the circle method. An odd number of hosts sit in a circle. In round r, the hosts at equal
+// distances on either side of host r are partners. Host r itself plays the last host if that is not
+// part of the circle, which is the case for even n.
+func rounds(n int) []pairing {
+	if n < 2 {
+		return nil
+	}
+	circle := n - 1 + n%2
+	step := (circle + maxRounds - 1) / maxRounds
+
+	var all []pairing
+	for r := 0; r < circle; r += step {
+		partner := newPairing(n)
+		for distance := 1; distance <= circle/2; distance++ {
+			partner.connect((r+distance)%circle, (r-distance+circle)%circle)
+		}
+		if circle < n {
+			partner.connect(r, n-1)
+		}
+		all = append(all, partner)
+	}
+	return all
+}
 
 // measureAll measures all host pairs, or a subset if that would exceed maxRounds.
 func (p *prober) measureAll(ctx context.Context) (matrix, error) {
@@ -156,18 +90,14 @@ func (p *prober) measureAll(ctx context.Context) (matrix, error) {
 	for i := range m {
 		m[i] = make([]sample, n)
 	}
-	if n < 2 {
-		return m, nil
-	}
-	plan := rounds(n)
-	step := (len(plan) + maxRounds - 1) / maxRounds
-	for r := 0; r < len(plan); r += step {
-		samples, err := p.measurePairs(ctx, plan[r])
+
+	for _, partner := range rounds(n) {
+		samples, err := p.measurePairs(ctx, partner)
 		if err != nil {
 			return nil, err
 		}
-		for a, b := range plan[r] {
-			if b >= 0 {
+		for a, b := range partner {
+			if b != idle {
 				m[a][b] = samples[a]
 			}
 		}
@@ -175,10 +105,145 @@ func (p *prober) measureAll(ctx context.Context) (matrix, error) {
 	return m, nil
 }
 
-// best returns the bandwidth of host's fastest link.
-func (m matrix) best(host int) (gbPerS float64) {
-	for _, s := range m[host] {
-		gbPerS = max(gbPerS, s.gbPerS)
+// measurePairs measures host pairs concurrently and returns the samples by host.
+func (p *prober) measurePairs(ctx context.Context, partner pairing) ([]sample, error) {
+	me := p.hostOf[p.g.Rank()]
+	isLeader := p.g.Rank() == p.hosts[me].ranks[0]
+
+	color := allreduce.NoColor
+	if isLeader && partner[me] != idle {
+		color = min(me, partner[me])
 	}
-	return gbPerS
+	return p.measure(ctx, color)
+}
+
+// measure measures each pair of ranks with the same color, and returns the samples by host. Unlike
+// the other arguments of a prober's methods, color differs between the ranks.
+func (p *prober) measure(ctx context.Context, color int) ([]sample, error) {
+	pair, err := p.g.Split(ctx, color, 0)
+	if err != nil {
+		return nil, err
+	}
+	if pair != nil {
+		defer pair.Close()
+	}
+
+	mine, err := p.measureOwnLink(ctx, pair)
+	if err != nil {
+		return nil, err
+	}
+	byRank := make([]sample, p.g.Size())
+	if err := allreduce.AllGather(ctx, p.g, byRank, []sample{mine}); err != nil {
+		return nil, err
+	}
+
+	byHost := make([]sample, len(p.hosts))
+	for rank, s := range byRank {
+		if s.us > 0 {
+			byHost[p.hostOf[rank]] = s
+		}
+	}
+	return byHost, nil
+}
+
+const (
+	// elementSize is the size of a float32, of which all measured messages consist.
+	elementSize = 4
+	// The bandwidth test sends between firstSize and lastSize elements, to exceed switch burst buffers.
+	firstSize, lastSize = 128 << 10, 4 << 20
+	// minDuration is the minimum duration of the bandwidth test.
+	minDuration = 100 * time.Millisecond
+	// latencyCalls is the number of calls in the latency test.
+	latencyCalls = 50
+)
+
+// measureOwnLink measures the link between the two ranks of pair: first the latency, then the
+// bandwidth while all pairs are active. A rank whose pair is nil only keeps step with the others, and
+// gets the zero sample.
+func (p *prober) measureOwnLink(ctx context.Context, pair *allreduce.Group) (sample, error) {
+	var latency time.Duration
+	var err error
+	if pair != nil {
+		latency, err = timeAllReduce(ctx, pair, 1, latencyCalls)
+		if err != nil {
+			return sample{}, err
+		}
+	}
+	if err := p.g.Barrier(ctx); err != nil { // keep bulk traffic out of the latency test
+		return sample{}, err
+	}
+
+	var elements int
+	var perCall time.Duration
+	if pair != nil {
+		elements, perCall, err = chooseSize(ctx, pair)
+		if err != nil {
+			return sample{}, err
+		}
+	}
+
+	// Run all pairs for the same duration, so that they contend for shared links throughout. It allows
+	// the slowest pair four calls.
+	slowest := []float64{perCall.Seconds()}
+	if err := allreduce.AllReduce(ctx, p.g, slowest, reduce.Max); err != nil {
+		return sample{}, err
+	}
+	if pair == nil {
+		return sample{}, nil
+	}
+	duration := max(minDuration, time.Duration(4*slowest[0]*1e9))
+	calls := int(duration/max(perCall, 1)) + 1
+	return measureBandwidth(ctx, pair, elements, calls, latency)
+}
+
+// chooseSize doubles the message size until a call takes an eighth of minDuration. It returns the
+// size and the duration of a call.
+func chooseSize(ctx context.Context, pair *allreduce.Group) (elements int, perCall time.Duration, err error) {
+	for elements = firstSize; ; elements *= 2 {
+		perCall, err = timeAllReduce(ctx, pair, elements, 2)
+		if err != nil {
+			return 0, 0, err
+		}
+		if perCall >= minDuration/8 || elements >= lastSize {
+			return elements, perCall, nil
+		}
+	}
+}
+
+// measureBandwidth completes the sample of a link whose latency is known. With the flat algorithm, an
+// AllReduce of two ranks sends the whole message in each direction.
+func measureBandwidth(ctx context.Context, pair *allreduce.Group, elements, calls int, latency time.Duration) (sample, error) {
+	start := time.Now()
+	if _, err := timeAllReduce(ctx, pair, elements, calls); err != nil {
+		return sample{}, err
+	}
+	// Use the mean, because pairs that share a link alternate between fast and slow iterations.
+	mean := time.Since(start) / time.Duration(calls)
+
+	bytes := elementSize * elements
+	transferTime := max(mean-latency, 1)
+	return sample{
+		us:      latency.Seconds() * 1e6,
+		gbPerS:  float64(bytes) / transferTime.Seconds() / 1e9,
+		gb:      float64(bytes*calls) / 1e9,
+		seconds: mean.Seconds() * float64(calls),
+	}, nil
+}
+
+// timeAllReduce runs an AllReduce the given number of times and returns the largest per-rank
+// median. The result is identical on all ranks.
+func timeAllReduce(ctx context.Context, g *allreduce.Group, elements, calls int) (time.Duration, error) {
+	x := make([]float32, elements)
+	seconds := make([]float64, calls)
+	for i := range calls {
+		start := time.Now()
+		if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
+			return 0, fmt.Errorf("measure %d bytes: %w", elementSize*elements, err)
+		}
+		seconds[i] = time.Since(start).Seconds()
+	}
+
+	slowest := []float64{bench.Median(seconds)}
+	err := allreduce.AllReduce(ctx, g, slowest, reduce.Max)
+	return time.Duration(slowest[0] * 1e9), err
 }

@@ -3,7 +3,6 @@ package links
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"github.com/ringo-ccl/ringo/bench"
 )
@@ -13,77 +12,117 @@ const slowRatio = 0.7
 
 // findSlow describes unusually slow hosts and links, confirming each by measuring it again in
 // isolation. It also returns the number of hosts checked; hosts alone in their rack are skipped.
+//
+// Only links within a rack count, because the others were measured while they shared an uplink.
 func (p *prober) findSlow(ctx context.Context, m matrix) (found []string, compared int, err error) {
-	typical := make([]float64, len(m)) // median intra-rack bandwidth by host
-	var all []float64
-	for a := range m {
-		if typical[a] = bench.Median(m.intraRack(a, p.locations)); typical[a] > 0 {
-			all = append(all, typical[a])
+	s := &slowSearch{prober: p, links: m, isSlow: make([]bool, len(m))}
+	var comparedBandwidths []float64
+	for host := range m {
+		gbPerS := p.intraRackBandwidth(m, host)
+		s.hostBandwidth = append(s.hostBandwidth, gbPerS)
+		if gbPerS > 0 {
+			comparedBandwidths = append(comparedBandwidths, gbPerS)
 		}
 	}
-	median := bench.Median(all)
-	isSlow := make([]bool, len(m))
-	for host, t := range typical {
-		if t == 0 || t >= slowRatio*median {
-			continue
-		}
-		healthy := -1
-		for other, o := range typical {
-			if other != host && p.locations[other] == p.locations[host] && o >= slowRatio*median {
-				healthy = other
-			}
-		}
-		if healthy < 0 {
-			continue
-		}
-		retry, err := p.measurePair(ctx, host, healthy)
-		if err != nil {
+	s.typical = bench.Median(comparedBandwidths)
+
+	// Hosts come first, so that the links of a slow host are not reported as well.
+	for host := range m {
+		if err := s.checkHost(ctx, host); err != nil {
 			return nil, 0, err
-		}
-		if isSlow[host] = retry.gbPerS < slowRatio*median; isSlow[host] {
-			found = append(found,
-				fmt.Sprintf("host %s: %s (typical: %s)", p.hosts[host], formatRate(retry.gbPerS), formatRate(median)))
 		}
 	}
 	for a := range m {
 		for b := a + 1; b < len(m); b++ {
-			if l := m[a][b].gbPerS; l == 0 || p.locations[a] != p.locations[b] || isSlow[a] ||
-				isSlow[b] || l >= slowRatio*min(typical[a], typical[b]) {
-				continue
-			}
-			retry, err := p.measurePair(ctx, a, b)
-			if err != nil {
+			if err := s.checkLink(ctx, a, b); err != nil {
 				return nil, 0, err
-			}
-			if retry.gbPerS < slowRatio*min(typical[a], typical[b]) {
-				found = append(found,
-					fmt.Sprintf("link between %s and %s: %s (typical for these hosts: %s)",
-						p.hosts[a], p.hosts[b], formatRate(retry.gbPerS), formatRate(min(typical[a], typical[b]))))
 			}
 		}
 	}
-	return found, len(all), nil
+	return s.found, len(comparedBandwidths), nil
 }
 
-// intraRack returns the bandwidths of host's links within its rack.
-func (m matrix) intraRack(host int, locations []string) (gbPerS []float64) {
+// intraRackBandwidth returns the median bandwidth of host's links within its rack, or 0 if it has none.
+func (p *prober) intraRackBandwidth(m matrix, host int) float64 {
+	var gbPerS []float64
 	for other, s := range m[host] {
-		if s.gbPerS > 0 && locations[other] == locations[host] {
+		if s.measured() && p.sameRack(host, other) {
 			gbPerS = append(gbPerS, s.gbPerS)
 		}
 	}
-	return gbPerS
+	return bench.Median(gbPerS)
 }
 
-// measurePair measures hosts a and b while all others are idle.
-func (p *prober) measurePair(ctx context.Context, a, b int) (sample, error) {
-	partner := slices.Repeat([]int{-1}, len(p.hosts))
-	partner[a], partner[b] = b, a
+// slowSearch is the state of findSlow. Bandwidths are in GB/s.
+type slowSearch struct {
+	*prober
+	links         matrix
+	hostBandwidth []float64 // by host; see intraRackBandwidth
+	typical       float64   // the median of those that are not 0
+
+	isSlow []bool // by host
+	found  []string
+}
+
+// checkHost reports host if most of its links are slow, and the link to a healthy neighbor is slow again.
+func (s *slowSearch) checkHost(ctx context.Context, host int) error {
+	threshold := slowRatio * s.typical
+	if gbPerS := s.hostBandwidth[host]; gbPerS == 0 || gbPerS >= threshold {
+		return nil
+	}
+
+	healthy := -1
+	for other, gbPerS := range s.hostBandwidth {
+		if s.sameRack(host, other) && gbPerS >= threshold {
+			healthy = other
+		}
+	}
+	if healthy < 0 { // the fault could be at either end of any link
+		return nil
+	}
+
+	gbPerS, err := s.measureAlone(ctx, host, healthy)
+	if err != nil {
+		return err
+	}
+	if gbPerS < threshold {
+		s.isSlow[host] = true
+		s.found = append(s.found, fmt.Sprintf("host %s: %s (typical: %s)", s.hosts[host].name, formatRate(gbPerS), formatRate(s.typical)))
+	}
+	return nil
+}
+
+// checkLink reports the link between a and b if it is twice found to be slow for these hosts.
+func (s *slowSearch) checkLink(ctx context.Context, a, b int) error {
+	link := s.links[a][b]
+	if !link.measured() || !s.sameRack(a, b) || s.isSlow[a] || s.isSlow[b] {
+		return nil
+	}
+	typical := min(s.hostBandwidth[a], s.hostBandwidth[b])
+	if link.gbPerS >= slowRatio*typical {
+		return nil
+	}
+
+	gbPerS, err := s.measureAlone(ctx, a, b)
+	if err != nil {
+		return err
+	}
+	if gbPerS < slowRatio*typical {
+		s.found = append(s.found, fmt.Sprintf("link between %s and %s: %s (typical for these hosts: %s)",
+			s.hosts[a].name, s.hosts[b].name, formatRate(gbPerS), formatRate(typical)))
+	}
+	return nil
+}
+
+// measureAlone returns the bandwidth between hosts a and b while all others are idle.
+func (p *prober) measureAlone(ctx context.Context, a, b int) (gbPerS float64, err error) {
+	partner := newPairing(len(p.hosts))
+	partner.connect(a, b)
 	samples, err := p.measurePairs(ctx, partner)
 	if err != nil {
-		return sample{}, err
+		return 0, err
 	}
-	return samples[a], nil
+	return samples[a].gbPerS, nil
 }
 
 // formatRate formats a bandwidth in MB/s or GB/s.
