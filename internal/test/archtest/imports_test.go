@@ -227,6 +227,7 @@ var allowedTestImports = map[string][]string{
 	"cuda": {"allreduce", "rendezvous", "internal/plan/schedule", "transport/shm", "transport/inproc",
 		"transport/tcp"},
 	"bench":                      {"transport", "transport/inproc"},
+	"cmd/arbench/internal/links": {"observe"},
 	"cuda/gorgonia":              {"reduce", "rendezvous"},
 	"pipeline":                   {"transport/inproc"},
 	"sim":                        {"sim/workload"},
