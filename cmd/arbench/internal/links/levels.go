@@ -37,7 +37,7 @@ var assumedNodeCost = sample{us: 5, gbPerS: 10}
 // assumed to cost as much as the one inside it.
 func newLevels(names []string, costs []sample) []placement.Level {
 	levels := make([]placement.Level, len(names))
-	var cost sample
+	cost := assumedNodeCost
 	for i, name := range names {
 		if costs[i].measured() {
 			cost = costs[i]
@@ -45,14 +45,9 @@ func newLevels(names []string, costs []sample) []placement.Level {
 		levels[i] = placement.Level{Name: name, LatencyUS: cost.us, GBPerS: cost.gbPerS, Assumed: !costs[i].measured()}
 	}
 
-	node := &levels[0]
-	if node.Assumed {
-		node.LatencyUS = assumedNodeCost.us
-		node.GBPerS = assumedNodeCost.gbPerS
-	}
-
 	// Placement assumes that intra-node links are no slower than inter-node links. An uplink may have
 	// more bandwidth, because many hosts share it.
+	node := &levels[0]
 	node.GBPerS = max(node.GBPerS, levels[1].GBPerS)
 	for _, outer := range levels[1:] {
 		node.LatencyUS = min(node.LatencyUS, outer.LatencyUS)

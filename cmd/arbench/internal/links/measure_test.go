@@ -176,3 +176,17 @@ func TestMeasure(t *testing.T) {
 		assert.Positive(t, p.Measured)
 	}
 }
+
+// TestSingleRank checks a group that has no link to measure.
+func TestSingleRank(t *testing.T) {
+	allreducetest.Run(t, 1, func(ctx context.Context, g *allreduce.Group) error {
+		r, err := Measure(ctx, g, g)
+		if err != nil {
+			return err
+		}
+		assert.Equal(t, []string{"node 5 µs 10 GB/s assumed", "cluster 5 µs 10 GB/s assumed"}, describe(r.Topology.Levels()))
+		assert.Empty(t, r.Predictions)
+		assert.Zero(t, r.Overlap)
+		return nil
+	}, allreducetest.InProcess())
+}
