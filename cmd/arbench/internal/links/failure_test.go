@@ -2,7 +2,7 @@ package links
 
 import (
 	"context"
-	"sync"
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -28,36 +28,28 @@ type interruption struct {
 	steps     int
 	current   step
 	usesQueue bool
+	operation string // the interrupted one as errors name it, or ""
 
-	mu            sync.Mutex
-	cancel        context.CancelFunc
-	happened      bool
-	startedBeyond bool // rank 1 went on after the interruption
+	cancel atomic.Pointer[context.CancelFunc] // of rank 1
 }
 
 func (i *interruption) WantsSpans() bool { return false }
 
 func (i *interruption) Observe(_ context.Context, e observe.Event) {
-	if e.Kind != observe.OperationStarted {
+	if e.Kind != observe.OperationStarted || e.Group.LaunchRank != 0 {
 		return
 	}
-
-	switch e.Group.LaunchRank {
-	case 0:
-		if i.reachedBy(e) {
-			<-time.After(time.Second) // until rank 1 waits in the same operation
-			i.interrupt()
-			<-time.After(time.Second) // until it has failed
-		}
-	case 1:
-		i.mu.Lock()
-		defer i.mu.Unlock()
-		i.startedBeyond = i.happened
+	if i.advance(e) {
+		i.operation = fmt.Sprintf("%s #%d:", e.Operation.Name, e.Operation.Seq)
+		<-time.After(time.Second) // until rank 1 waits in the same operation
+		cancel := *i.cancel.Load()
+		cancel()
+		<-time.After(time.Second) // until it has failed
 	}
 }
 
-// reachedBy reports whether e starts the chosen step.
-func (i *interruption) reachedBy(e observe.Event) bool {
+// advance counts the operation that e starts, and reports whether it begins the chosen step.
+func (i *interruption) advance(e observe.Event) bool {
 	if i.usesQueue || i.worldOnly && e.Group.Name != "world" {
 		return false
 	}
@@ -75,13 +67,6 @@ func (i *interruption) reachedBy(e observe.Event) bool {
 	return i.steps == i.step
 }
 
-func (i *interruption) interrupt() {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	i.happened = true
-	i.cancel()
-}
-
 // run runs f on n. It checks that rank 1 returns the error of the interrupted operation, and not that of
 // a later one. It reports whether f has that many steps.
 func (i *interruption) run(t *testing.T, n *fakeNetwork, f func(context.Context, *prober) error) bool {
@@ -92,21 +77,20 @@ func (i *interruption) run(t *testing.T, n *fakeNetwork, f func(context.Context,
 			return nil
 		}
 
-		i.mu.Lock()
-		ctx, i.cancel = context.WithCancel(ctx)
-		i.mu.Unlock()
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		i.cancel.Store(&cancel)
 		err = f(ctx, p)
 		return nil
 	}, i)
 
-	if !i.happened {
+	if i.operation == "" {
 		assert.NoError(t, err)
 		return false
 	}
-	if assert.ErrorContains(t, err, "context canceled", "step %d", i.step) {
+	if assert.ErrorContains(t, err, i.operation, "step %d", i.step) {
 		assert.NotContains(t, err.Error(), "no longer usable", "step %d", i.step)
 	}
-	assert.False(t, i.startedBeyond, "step %d", i.step)
 	return true
 }
 

@@ -49,6 +49,25 @@ func TestPredictionsTakeAboutASecond(t *testing.T) {
 	}
 }
 
+func TestOverlapCalls(t *testing.T) {
+	// There are three calls alone and five together with a computation.
+	for ranks, want := range map[int]int{1: 0, 2: 3 + 5} {
+		calls := 0
+		count := observerFunc(func(e observe.Event) {
+			if e.Kind == observe.OperationStarted && e.Group.Rank == 0 && e.Operation.Bytes == overlapBytes {
+				calls++
+			}
+		})
+
+		n := &fakeNetwork{locations: make([]string, ranks)}
+		n.run(t, func(ctx context.Context, p *prober) error {
+			_, err := measureOverlap(ctx, p.g)
+			return err
+		}, count)
+		assert.Equal(t, want, calls, "%d ranks", ranks)
+	}
+}
+
 func TestMedianFraction(t *testing.T) {
 	assert.Equal(t, 0.0, medianFraction([]float64{-2, -1, 0.5}))
 	assert.Equal(t, 0.5, medianFraction([]float64{-2, 0.5, 3}))
