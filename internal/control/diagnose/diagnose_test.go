@@ -1,4 +1,4 @@
-package diagnose
+package diagnose_test
 
 import (
 	"bytes"
@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/control/diagnose"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -51,7 +52,7 @@ func onTime(int, int) observe.Time { return 0 }
 func fast(int) observe.Time        { return ms }
 
 func TestStraggler(t *testing.T) {
-	r := FromRecords(ring(256, 25, func(rank, seq int) observe.Time { return delayIf(rank == 3 && seq > 2) }, fast))
+	r := diagnose.FromRecords(ring(256, 25, func(rank, seq int) observe.Time { return delayIf(rank == 3 && seq > 2) }, fast))
 	assert.Equal(t, `Group "world", generation 1, size 256
 RANKS  HOSTS               STATE                     FOR   WAITING FOR
 0-255  node0 and 255 more  idle after allreduce #25  1 ms  -
@@ -64,10 +65,10 @@ Diagnosis:
 func TestSlowLink(t *testing.T) {
 	for _, size := range []int{2, 4} {
 		for slow := range size {
-			r := FromRecords(ring(size, 5, onTime, func(from int) observe.Time { return ms + delayIf(from == slow) }))
+			r := diagnose.FromRecords(ring(size, 5, onTime, func(from int) observe.Time { return ms + delayIf(from == slow) }))
 			require.Len(t, r.Groups[0].Findings, 1)
 			f := r.Groups[0].Findings[0]
-			assert.Equal(t, Finding{SlowLink, []int{slow, (slow + 1) % size}, f.Text}, f)
+			assert.Equal(t, diagnose.Finding{Cause: diagnose.SlowLink, Ranks: []int{slow, (slow + 1) % size}, Text: f.Text}, f)
 		}
 	}
 }
@@ -78,7 +79,7 @@ func TestNoFault(t *testing.T) {
 		"one pause":        ring(4, 40, func(rank, seq int) observe.Time { return delayIf(rank == 0 && seq == 9) }, fast),
 		"all links slow":   ring(4, 40, onTime, func(int) observe.Time { return 140 * ms }),
 	} {
-		r := FromRecords(records)
+		r := diagnose.FromRecords(records)
 		assert.True(t, r.Healthy(), "%s:\n%v", name, r)
 	}
 }
@@ -86,7 +87,7 @@ func TestNoFault(t *testing.T) {
 func TestOverloadIsNoted(t *testing.T) {
 	records := ring(2, 3, onTime, fast)
 	records[1].CPUWait = 20
-	assert.Contains(t, FromRecords(records).String(), "the CPUs of rank 1 (node1) are overloaded")
+	assert.Contains(t, diagnose.FromRecords(records).String(), "the CPUs of rank 1 (node1) are overloaded")
 }
 
 // waiting returns the records of a subgroup in which launch rank a waits in a barrier for launch rank b.
@@ -112,7 +113,7 @@ func TestStuckSubgroups(t *testing.T) {
 			"deadlock across groups: launch rank 5 waits in barrier #1 for launch rank 7, launch rank 7 waits"},
 		{waiting(4, 5)[:1], "there is no record of rank 1"},
 	} {
-		tables, findings, _ := strings.Cut(FromRecords(c.records).String(), "Diagnosis:\n")
+		tables, findings, _ := strings.Cut(diagnose.FromRecords(c.records).String(), "Diagnosis:\n")
 		assert.Contains(t, tables, "size 2, launch ranks 4")
 		assert.Contains(t, findings, c.want)
 		assert.Equal(t, 1, strings.Count(findings, "\n"), "want only the root cause:\n%s", findings)
@@ -127,11 +128,11 @@ func FuzzFromRecords(f *testing.F) {
 	}
 	var b bytes.Buffer
 	require.NoError(f, observe.Write(&b, records...))
-	require.Contains(f, FromRecords(records).String(), "deadlock of ranks 0, 1")
+	require.Contains(f, diagnose.FromRecords(records).String(), "deadlock of ranks 0, 1")
 	f.Add(b.Bytes())
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if records, err := observe.Read(bytes.NewReader(data)); err == nil {
-			assert.Contains(t, FromRecords(records).String(), "Diagnosis")
+			assert.Contains(t, diagnose.FromRecords(records).String(), "Diagnosis")
 		}
 	})
 }

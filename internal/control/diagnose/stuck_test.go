@@ -1,0 +1,229 @@
+package diagnose_test
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/ringo-ccl/ringo/internal/control/diagnose"
+	"github.com/ringo-ccl/ringo/observe"
+)
+
+// called returns a group in which rank r has completed collectives with the descriptions in calls[r].
+func called(calls ...[]string) group {
+	return world(len(calls)).with(func(r *observe.Record) {
+		for _, call := range calls[r.Group.Rank] {
+			r.Collectives++
+			r.Operations = append(r.Operations, observe.Operation{Name: "allreduce", Seq: r.Collectives, Call: call})
+		}
+	})
+}
+
+func TestMismatch(t *testing.T) {
+	runDiagnosisTests(t, []diagnosisTest{
+		{name: "equal calls", records: called([]string{"a", "b"}, []string{"a", "b"})},
+		{name: "unknown call", records: called([]string{"a"}, []string{""})},
+		{
+			name:     "the minority of the first mismatch",
+			records:  called([]string{"a", "b", "c"}, []string{"a", "x", "c"}, []string{"a", "x", "y"}),
+			want:     []string{"world: mismatch [0]"},
+			wantText: "rank 0 (node0) called b, but ranks 1, 2 called x",
+		},
+		{name: "a tie goes against the higher rank", records: called([]string{"a"}, []string{"b"}), want: []string{"world: mismatch [1]"}},
+		{
+			name:    "it explains a stall",
+			records: called([]string{"a"}, nil, nil).running(1, observe.Operation{Name: "barrier", Seq: 1, Call: "b", Start: second}, 2),
+			want:    []string{"world: mismatch [1]"},
+		},
+	})
+}
+
+func TestAbort(t *testing.T) {
+	runDiagnosisTests(t, []diagnosisTest{
+		{name: "by a rank", records: world(3).aborted(1), want: []string{"world: aborted [1]"}, wantText: "aborted: timed out"},
+		{name: "by no single rank", records: world(3).aborted(-1), want: []string{"world: aborted []"}},
+		{
+			name:    "known only to one rank",
+			records: slices.Concat(world(2)[:1], world(2).aborted(0)[1:]),
+			want:    []string{"world: aborted [0]"},
+		},
+		{
+			name:    "because of a missing call",
+			records: world(2).inBarrier(0, 1).aborted(1),
+			want:    []string{"world: aborted [1]", "world: missing-call [1]"},
+		},
+		{
+			name:    "it explains a stall",
+			records: world(2).inBarrier(0, 1).without(1).aborted(1),
+			want:    []string{"world: aborted [1]"},
+		},
+	})
+}
+
+func pinged(result string) func(*observe.Record) {
+	return func(r *observe.Record) { r.Wait.Ping = result }
+}
+
+func TestPartition(t *testing.T) {
+	inBarrier := func() group { return world(2).inBarrier(0, 1).inBarrier(1, 0) }
+	runDiagnosisTests(t, []diagnosisTest{
+		{
+			name:     "both ends have a record",
+			records:  inBarrier().with(pinged(observe.Unreachable), 0),
+			want:     []string{"world: partition [1 0]"},
+			wantText: "rank 0 (node0) is waiting for rank 1 (node1) and cannot connect to it",
+		},
+		{name: "the peer is reachable", records: inBarrier().with(pinged(observe.Unresponsive), 0), want: []string{"world: stalled [0 1]"}},
+		{
+			name:    "the peer has no record",
+			records: inBarrier().with(pinged(observe.Unreachable), 0).without(1),
+			want:    []string{"world: stalled [1]"},
+		},
+	})
+
+	t.Run("at most eight links", func(t *testing.T) {
+		g := world(12)
+		for rank := range g {
+			g.inBarrier(rank, (rank+1)%len(g))
+		}
+		assert.Len(t, findings(diagnose.FromRecords(g.with(pinged(observe.Unreachable)))), 8)
+	})
+}
+
+func TestMissingCall(t *testing.T) {
+	startedAgo := func(d observe.Time) func(*observe.Record) {
+		return func(r *observe.Record) { r.Running[0].Start = now - d }
+	}
+
+	runDiagnosisTests(t, []diagnosisTest{
+		{
+			name:     "collective",
+			records:  world(4).inBarrier(0, 3).inBarrier(2, noPeer),
+			want:     []string{"world: missing-call [1 3]"},
+			wantText: "ranks 1, 3 did not call barrier #1, for which rank 0 (node0) has waited 5.0 s",
+		},
+		{name: "not yet stuck", records: world(2).inBarrier(0, 1).with(startedAgo(2*second-1), 0)},
+		{name: "just stuck", records: world(2).inBarrier(0, 1).with(startedAgo(2*second), 0), want: []string{"world: missing-call [1]"}},
+		{
+			name:     "send",
+			records:  world(2).in(observe.Recv, 0, 1),
+			want:     []string{"world: missing-call [1]"},
+			wantText: "rank 1 (node1) did not call the counterpart of recv #1",
+		},
+		{name: "nobody waits for a started receive", records: world(2).in(observe.Recv, 0, 1).with(func(r *observe.Record) { r.Wait = nil })},
+		{
+			name:     "the second of two messages",
+			records:  world(3).in(observe.Recv, 0, 1).in(observe.Send, 0, 2).in(observe.Send, 1, 0),
+			want:     []string{"world: missing-call [2]"},
+			wantText: "the counterpart of send #1",
+		},
+		{
+			name:    "the peer sends to another rank",
+			records: world(3).in(observe.Recv, 0, 1).in(observe.Send, 1, 2),
+			want:    []string{"world: missing-call [2]"},
+		},
+		{
+			name:    "only the ranks that are not stuck themselves",
+			records: world(3).inBarrier(0, 1).in(observe.Recv, 1, 0),
+			want:    []string{"world: missing-call [2]"},
+		},
+		{
+			name:    "in another group",
+			records: slices.Concat(newGroup("a", 0, 1).inBarrier(0, 1), newGroup("b", 1, 2).inBarrier(0, 1)),
+			want:    []string{"b: missing-call [1]"},
+		},
+	})
+}
+
+func TestDeadlock(t *testing.T) {
+	ring := world(10)
+	for rank := range ring {
+		ring.in(observe.Recv, rank, (rank+1)%len(ring))
+	}
+
+	runDiagnosisTests(t, []diagnosisTest{
+		{
+			name:     "two sends",
+			records:  world(2).in(observe.Send, 0, 1).in(observe.Send, 1, 0),
+			want:     []string{"world: deadlock [0 1]"},
+			wantText: "deadlock of ranks 0, 1: rank 0 waits in send #1 for rank 1, rank 1 waits in send #1 for rank 0;",
+		},
+		{
+			// The Peer of a collective is 0, which does not make it the counterpart of rank 0's receive.
+			name:    "a receive and a collective",
+			records: world(2).in(observe.Recv, 0, 1).inBarrier(1, 0),
+			want:    []string{"world: deadlock [0 1]"},
+		},
+		{
+			name:    "ranks outside the cycle",
+			records: world(4).in(observe.Recv, 0, 1).in(observe.Recv, 1, 2).in(observe.Recv, 2, 1).without(3),
+			want:    []string{"world: deadlock [1 2]"},
+		},
+		{
+			name:     "at most eight steps",
+			records:  ring,
+			want:     []string{"world: deadlock [0 1 2 3 4 5 6 7 8 9]"},
+			wantText: "rank 7 waits in recv #1 for rank 8; reorder",
+		},
+		{
+			name:     "across groups",
+			records:  slices.Concat(newGroup("a", 3, 4).inBarrier(0, 1), newGroup("b", 3, 4).inBarrier(1, 0)),
+			want:     []string{"a: deadlock [0 1]"},
+			wantText: "deadlock across groups: launch rank 3 waits in barrier #1 for launch rank 4, launch rank 4 waits",
+		},
+		{
+			name: "a group that depends on it",
+			records: slices.Concat(
+				newGroup("a", 0, 1).in(observe.Recv, 0, 1).in(observe.Recv, 1, 0),
+				newGroup("b", 2, 0).inBarrier(0, 1)),
+			want: []string{"a: deadlock [0 1]"},
+		},
+		{
+			// Launch rank 1 is stuck in both groups, on different goroutines.
+			name: "the same group takes precedence",
+			records: slices.Concat(
+				newGroup("a", 0, 1).in(observe.Recv, 0, 1).in(observe.Recv, 1, 0),
+				newGroup("b", 1, 2).inBarrier(0, 1)),
+			want: []string{"a: deadlock [0 1]", "b: missing-call [1]"},
+		},
+	})
+}
+
+func TestUnexplainedStall(t *testing.T) {
+	inBarrier := func() group { return world(2).inBarrier(0, 1).inBarrier(1, 0) }
+	receivedAgo := func(d observe.Time) func(*observe.Record) {
+		return func(r *observe.Record) {
+			r.Spans = observe.Spans{{Stage: observe.Receiving, Start: now - d, End: now - d}}
+		}
+	}
+
+	runDiagnosisTests(t, []diagnosisTest{
+		{
+			name:     "all wait for each other",
+			records:  inBarrier(),
+			want:     []string{"world: stalled [0 1]"},
+			wantText: "barrier #1 has run for 5.0 s on ranks 0, 1 although all ranks have called it; the transfer is very large",
+		},
+		{name: "matching messages", records: world(2).in(observe.Send, 0, 1).in(observe.Recv, 1, 0), want: []string{"world: stalled [0 1]"}},
+		{name: "data is flowing", records: inBarrier().with(receivedAgo(2*second-1), 1)},
+		{name: "data has stopped", records: inBarrier().with(receivedAgo(2*second), 1), want: []string{"world: stalled [0 1]"}},
+		{
+			name:     "local work",
+			records:  world(4).inBarrier(0, 1).inBarrier(1, noPeer).inBarrier(2, 2).with(func(r *observe.Record) { r.Collectives = 1 }),
+			want:     []string{"world: stalled [1 2]"},
+			wantText: "the time goes to local work",
+		},
+		{
+			name:     "the peer has no record",
+			records:  world(2).in(observe.Recv, 0, 1).without(1),
+			want:     []string{"world: stalled [1]"},
+			wantText: "recv #1 is stuck on rank 0 (node0), and there is no record of rank 1\n",
+		},
+		{
+			name:    "only in the group that has the cause",
+			records: slices.Concat(newGroup("a", 0, 1).inBarrier(0, 1), newGroup("b", 1, 2).inBarrier(0, 1).inBarrier(1, 0)),
+			want:    []string{"b: stalled [0 1]"},
+		},
+	})
+}
