@@ -216,7 +216,7 @@ func TestStragglerThresholds(t *testing.T) {
 // TestStragglerEvidence checks which collectives count. A collective that a record lacks must not be
 // mistaken for one in which the rank did not have to wait.
 func TestStragglerEvidence(t *testing.T) {
-	late := func() group { return steps(3, 10, 100*ms, lateIn(10, 50*ms)) }
+	late := func() group { return steps(5, 10, 100*ms, lateIn(10, 50*ms)) }
 	eachOperation := func(change func(*observe.Operation)) func(*observe.Record) {
 		return func(r *observe.Record) {
 			for i := range r.Operations {
@@ -234,6 +234,10 @@ func TestStragglerEvidence(t *testing.T) {
 			records:  late().with(eachOperation(func(o *observe.Operation) { o.Start, o.End = 0, 0 }), 0),
 			want:     straggler,
 			wantText: "51 ms late",
+		},
+		{
+			name:    "the elapsed time comes from the longest record",
+			records: steps(5, 10, second, lateIn(10, 50*ms)).with(func(r *observe.Record) { r.Operations = r.Operations[9:] }, 4),
 		},
 		{name: "broadcasts do not synchronize", records: late().with(eachOperation(func(o *observe.Operation) { o.Name = "broadcast" }))},
 		{

@@ -129,9 +129,12 @@ func TestMissingCall(t *testing.T) {
 			want:    []string{"world: missing-call [2]"},
 		},
 		{
-			name:    "in another group",
-			records: slices.Concat(newGroup("a", 0, 1).inBarrier(0, 1), newGroup("b", 1, 2).inBarrier(0, 1)),
-			want:    []string{"b: missing-call [1]"},
+			name: "once, in the group that two others depend on",
+			records: slices.Concat(
+				newGroup("a", 0, 2).inBarrier(0, 1),
+				newGroup("b", 1, 2).inBarrier(0, 1),
+				newGroup("c", 2, 3).inBarrier(0, 1)),
+			want: []string{"c: missing-call [1]"},
 		},
 	})
 }
@@ -154,6 +157,11 @@ func TestDeadlock(t *testing.T) {
 			name:    "a receive and a collective",
 			records: world(2).in(observe.Recv, 0, 1).inBarrier(1, 0),
 			want:    []string{"world: deadlock [0 1]"},
+		},
+		{
+			name:    "a send to the wrong rank",
+			records: world(3).in(observe.Recv, 0, 1).in(observe.Send, 1, 2).in(observe.Recv, 2, 0),
+			want:    []string{"world: deadlock [0 1 2]"},
 		},
 		{
 			name:    "ranks outside the cycle",
