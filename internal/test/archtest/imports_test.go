@@ -224,6 +224,7 @@ var allowedTestImports = map[string][]string{
 	"allreduce/internal/buffers":   {"internal/plan/program", "internal/plan/schedule"},
 	"allreduce/internal/bootstrap": {"transport/inproc", "transport/tcp"},
 	"allreduce/internal/planner":   {"placement"},
+	"allreduce/internal/flight":    {"rendezvous"},
 	"cuda": {"allreduce", "rendezvous", "internal/plan/schedule", "transport/shm", "transport/inproc",
 		"transport/tcp"},
 	"bench":                      {"transport", "transport/inproc"},

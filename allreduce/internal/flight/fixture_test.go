@@ -1,0 +1,155 @@
+package flight_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
+	"github.com/ringo-ccl/ringo/allreduce/internal/health"
+	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/rendezvous"
+)
+
+// A rank is a Recorder with a real monitor and store. The test takes the place of the group that runs
+// the operations. The store has only this rank, whatever the configuration says about the group.
+type rank struct {
+	flight.Recorder
+	t     *testing.T
+	cfg   flight.Config
+	store *rendezvous.Memory
+	node  *membership.Node
+	log   strings.Builder
+	close func() error
+
+	// The state of the group.
+	waitingFor int
+	pending    []observe.Operation
+	blocked    bool // a caller waits for one of pending
+	ping       func(context.Context) error
+}
+
+// newRank returns rank 0 of 2. The test may change its cfg before it calls start.
+func newRank(t *testing.T) *rank {
+	r := &rank{t: t, store: rendezvous.NewMemory(), waitingFor: -1}
+	t.Cleanup(func() { r.store.Close() })
+
+	var err error
+	r.node, err = membership.Open(t.Context(), membership.Config{
+		Store:       r.store,
+		Launch:      rendezvous.Launch{WorldSize: 1},
+		PeerTimeout: time.Minute,
+		Log:         slog.New(slog.DiscardHandler),
+	})
+	require.NoError(t, err)
+
+	r.cfg = flight.Config{
+		Group:      observe.Group{ID: "id", Job: "job1", Name: "world", Size: 2},
+		Generation: firstGeneration(t, r.node),
+		Tracer:     new(trace.Tracer),
+		Pending:    func() ([]observe.Operation, bool) { return r.pending, r.blocked },
+		Logger:     slog.New(slog.NewTextHandler(&r.log, nil)),
+	}
+	return r
+}
+
+// firstGeneration joins, and closes node when the test ends.
+func firstGeneration(t *testing.T, node *membership.Node) *membership.Generation {
+	t.Cleanup(func() { node.Close() })
+	generation, err := node.Next(t.Context(), nil)
+	require.NoError(t, err)
+	return generation
+}
+
+func (r *rank) start() *rank {
+	r.cfg.Health = health.New(r.cfg.Generation, health.Config{PeerTimeout: time.Minute, Logger: slog.New(slog.DiscardHandler)})
+	r.cfg.Health.Attach(r)
+	r.Start(r.cfg)
+
+	r.close = sync.OnceValue(func() error {
+		r.cfg.Health.Close()
+		return r.Close()
+	})
+	r.t.Cleanup(func() { _ = r.close() })
+	return r
+}
+
+// Interrupt, WaitingFor and Ping implement health.DataPlane.
+func (r *rank) Interrupt(error)                       {}
+func (r *rank) WaitingFor() int                       { return r.waitingFor }
+func (r *rank) Ping(ctx context.Context, _ int) error { return r.ping(ctx) }
+
+// abort fails the group because of the given rank.
+func (r *rank) abort(blamed int) {
+	_ = r.cfg.Health.Publish(r.cfg.Health.Blame(blamed, errors.New("out of coffee")))
+}
+
+// barrier returns a collective with a source of the given size.
+func barrier(bytes int) *planner.CompiledCall {
+	c := &planner.CompiledCall{Fingerprint: wire.Fingerprint{Collective: wire.Barrier}}
+	c.Job.MaxSourceLen = bytes
+	return c
+}
+
+// Only large collectives are always timed.
+var (
+	small = barrier(trace.MinTimed - 1)
+	large = barrier(trace.MinTimed)
+)
+
+func (r *rank) begin(c *planner.CompiledCall) {
+	seq := r.cfg.Health.Progress.Begin(&c.Fingerprint)
+	r.Begin(r.t.Context(), c, seq)
+}
+
+func (r *rank) end(c *planner.CompiledCall, err error) {
+	r.End(c, err)
+	r.cfg.Health.Progress.End()
+}
+
+// run runs c the given number of times.
+func (r *rank) run(c *planner.CompiledCall, times int) {
+	for range times {
+		r.begin(c)
+		r.end(c, nil)
+	}
+}
+
+// send records a completed send.
+func (r *rank) send(seq uint64) {
+	o := observe.Operation{Name: observe.Send, Seq: seq, Peer: 1, Start: observe.Now()}
+	r.Started(r.t.Context(), o)
+	r.Ended(r.t.Context(), o, nil)
+}
+
+// describe lists operations, as in "barrier #1 timed".
+func describe(operations []observe.Operation) (list []string) {
+	for _, o := range operations {
+		text := fmt.Sprintf("%s #%d", o.Name, o.Seq)
+		if o.Start != 0 {
+			text += " timed"
+		}
+		list = append(list, text)
+	}
+	return list
+}
+
+// An observer calls f for every event.
+type observer struct {
+	spans bool
+	f     func(observe.Event)
+}
+
+func (o observer) WantsSpans() bool                           { return o.spans }
+func (o observer) Observe(_ context.Context, e observe.Event) { o.f(e) }

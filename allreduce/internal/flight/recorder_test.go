@@ -1,0 +1,226 @@
+package flight_test
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	gotrace "runtime/trace"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/observe"
+)
+
+func TestWhichCollectivesAreTimed(t *testing.T) {
+	onGPU := barrier(1)
+	onGPU.Job.OnDevice = true
+
+	r := newRank(t)
+	r.cfg.Tracer.Blocked() // as during the bootstrap
+	r.start()
+	r.run(small, 1)
+	r.run(large, 1)
+	r.run(small, 1)
+	r.run(onGPU, 1)
+	r.begin(small)
+	r.cfg.Tracer.Blocked()
+	r.end(small, nil)
+	r.run(small, 1)
+
+	operations := r.Record(trace.RingSize).Operations
+	want := []string{"barrier #1", "barrier #2 timed", "barrier #3", "barrier #4 timed", "barrier #5 timed", "barrier #6"}
+	assert.Equal(t, want, describe(operations))
+	for _, o := range operations {
+		assert.Equal(t, fmt.Sprint("barrier #", o.Seq), o.Call)
+	}
+}
+
+func TestBytesAreThoseOfTheLargerBuffer(t *testing.T) {
+	r := newRank(t).start()
+	for _, lengths := range [][2]int{{1, 8}, {8, 1}} {
+		c := barrier(trace.MinTimed)
+		c.Job.SourceLen, c.Job.ResultLen = lengths[0], lengths[1]
+		r.run(c, 1)
+		assert.Equal(t, 8, r.Record(1).Operations[0].Bytes)
+	}
+}
+
+func TestEvents(t *testing.T) {
+	failure := errors.New("failure")
+	var events []observe.Event
+	r := newRank(t)
+	r.cfg.Observer = observer{f: func(e observe.Event) {
+		if e.Kind == observe.OperationEnded {
+			r.Record(1) // must not deadlock
+		}
+		events = append(events, e)
+	}}
+
+	r.start()
+	assert.True(t, r.Observed())
+	r.send(7)
+	r.begin(small)
+	r.end(small, failure)
+	r.abort(0)
+	require.NoError(t, r.close())
+
+	var kinds []observe.Kind
+	for _, e := range events {
+		kinds = append(kinds, e.Kind)
+		assert.Equal(t, r.cfg.Group, *e.Group)
+	}
+	require.Equal(t, []observe.Kind{
+		observe.GroupOpened,
+		observe.OperationStarted, observe.OperationEnded,
+		observe.OperationStarted, observe.OperationEnded,
+		observe.GroupAborted, observe.GroupClosed,
+	}, kinds)
+	assert.Equal(t, failure, events[4].Err)
+	assert.ErrorContains(t, events[5].Err, "out of coffee")
+}
+
+// TestSpans checks that spans cost nothing unless an observer wants them.
+func TestSpans(t *testing.T) {
+	for _, wanted := range []bool{false, true} {
+		var got bool
+		r := newRank(t)
+		r.cfg.Observer = observer{spans: wanted, f: func(e observe.Event) { got = got || e.Kind == observe.SpanEnded }}
+		r.start()
+
+		r.cfg.Tracer.Begin(trace.Reducing, 1, 8)
+		r.cfg.Tracer.End(trace.Reducing, 1)
+		assert.Equal(t, wanted, r.cfg.Tracer.Detailed())
+		assert.Equal(t, wanted, got)
+	}
+}
+
+func TestExecutionTrace(t *testing.T) {
+	if gotrace.IsEnabled() {
+		t.Skip("the test binary is being traced")
+	}
+	r := newRank(t).start()
+
+	var execution bytes.Buffer
+	require.NoError(t, gotrace.Start(&execution))
+	r.run(small, 1)
+	gotrace.Stop()
+	assert.True(t, bytes.Contains(execution.Bytes(), []byte("ringo.barrier")), "no region in the execution trace")
+}
+
+func TestRecordingDoesNotAllocate(t *testing.T) {
+	r := newRank(t).start()
+	assert.Zero(t, testing.AllocsPerRun(10, func() {
+		r.run(large, 1)
+		r.run(small, 1)
+		r.send(1)
+	}))
+}
+
+func TestRunningOperations(t *testing.T) {
+	r := newRank(t).start()
+	r.pending = []observe.Operation{{Name: observe.Send, Seq: 1}, {Name: observe.Recv, Seq: 2}, {Name: observe.Recv, Seq: 3}}
+	r.run(large, 1)
+	r.begin(large)
+	r.End(large, nil) // it is in the ring before it counts as completed
+
+	record := r.Record(2)
+	assert.EqualValues(t, 2, record.Collectives)
+	assert.Equal(t, []string{"barrier #2", "send #1", "recv #2"}, describe(record.Running))
+	assert.Equal(t, []string{"barrier #1 timed"}, describe(record.Operations))
+}
+
+func TestWait(t *testing.T) {
+	for _, test := range []struct {
+		name                string
+		waitingFor          int
+		collective, blocked bool
+		want                *observe.Wait
+	}{
+		{name: "in a collective", waitingFor: 0, collective: true, want: &observe.Wait{Peer: 0}},
+		{name: "in a receive", waitingFor: 1, blocked: true, want: &observe.Wait{Peer: 1}},
+		{name: "in local work", waitingFor: -1, collective: true},
+		{name: "nobody waits for a started receive", waitingFor: 1},
+	} {
+		r := newRank(t).start()
+		r.waitingFor = test.waitingFor
+		r.blocked = test.blocked
+		if test.collective {
+			r.begin(small)
+		}
+		assert.Equal(t, test.want, r.Record(1).Wait, test.name)
+	}
+}
+
+func TestAbortInRecord(t *testing.T) {
+	r := newRank(t).start()
+	assert.Nil(t, r.Record(1).Abort)
+	r.abort(1)
+	assert.Equal(t, &observe.Abort{Rank: 1, Error: "rank 1: out of coffee"}, r.Record(1).Abort)
+}
+
+func TestUntimedHistory(t *testing.T) {
+	r := newRank(t).start()
+	r.run(large, 1)
+	r.run(small, 20)
+	r.send(99)
+	r.run(large, 1)
+
+	// Of the untimed collectives, only those among the latest 16 appear.
+	want := []string{"barrier #1 timed", "send #99 timed"}
+	for seq := 7; seq <= 21; seq++ {
+		want = append(want, fmt.Sprint("barrier #", seq))
+	}
+	want = append(want, "barrier #22 timed")
+	assert.Equal(t, want, describe(r.Record(trace.RingSize).Operations))
+}
+
+// TestCollectivesOvertakeRecord runs so many collectives during Record that the calls that it was going
+// to describe are forgotten.
+func TestCollectivesOvertakeRecord(t *testing.T) {
+	r := newRank(t)
+	r.cfg.Pending = func() ([]observe.Operation, bool) {
+		r.run(small, 100)
+		r.run(large, 1)
+		return nil, false
+	}
+	r.start()
+	r.run(large, 1)
+	r.run(small, 2)
+
+	record := r.Record(trace.RingSize)
+	assert.EqualValues(t, 3, record.Collectives)
+	assert.Equal(t, []string{"barrier #1 timed"}, describe(record.Operations))
+}
+
+func TestDropped(t *testing.T) {
+	r := newRank(t).start()
+	r.run(large, 2)
+	r.send(99)
+	r.run(large, trace.RingSize-3)
+	assert.Zero(t, r.Record(trace.RingSize).Dropped)
+
+	r.run(large, 3) // overwrites the send last, whose sequence number does not count
+	record := r.Record(trace.RingSize)
+	assert.Len(t, record.Operations, trace.RingSize)
+	assert.EqualValues(t, 2, record.Dropped)
+
+	record = r.Record(10)
+	assert.Len(t, record.Operations, 10)
+	assert.Equal(t, record.Collectives-10, record.Dropped)
+}
+
+func TestLatestSpans(t *testing.T) {
+	r := newRank(t).start()
+	for peer := range 3 {
+		r.cfg.Tracer.BeginPeer(trace.Sending, 1, peer, trace.MinTimed)
+		r.cfg.Tracer.End(trace.Sending, 1)
+	}
+
+	assert.Len(t, r.Record(4).Spans, 3)
+	spans := r.Record(1).Spans
+	require.Len(t, spans, 1)
+	assert.Equal(t, 2, spans[0].Peer)
+}
