@@ -115,9 +115,10 @@ func (r *Recorder) dump() {
 	}
 }
 
-// reporterOf returns the one rank that logs the dump. That is rank 0, unless it is the rank that failed.
+// reporterOf returns the one rank that logs the dump. That is rank 0, unless it is the rank that failed
+// and there is another.
 func reporterOf(record *observe.Record) int {
-	if record.Abort != nil && record.Abort.Rank == 0 {
+	if record.Abort != nil && record.Abort.Rank == 0 && record.Group.Size > 1 {
 		return 1
 	}
 	return 0

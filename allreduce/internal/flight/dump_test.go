@@ -158,7 +158,7 @@ func TestSubgroupHasItsOwnDump(t *testing.T) {
 	})
 }
 
-// TestOneRankLogsTheDump checks that the hint appears once per job, and not on the rank that failed.
+// TestOneRankLogsTheDump checks that the hint appears once, and if possible not on the rank that failed.
 func TestOneRankLogsTheDump(t *testing.T) {
 	for _, test := range []struct {
 		rank, size, blamed int
@@ -168,6 +168,7 @@ func TestOneRankLogsTheDump(t *testing.T) {
 		{rank: 1, size: 2, blamed: 1, want: false},
 		{rank: 0, size: 2, blamed: 0, want: false},
 		{rank: 1, size: 2, blamed: 0, want: true},
+		{rank: 0, size: 1, blamed: 0, want: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRank(t)
