@@ -1,0 +1,319 @@
+package p2p_test
+
+import (
+	"context"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/inproc"
+)
+
+// TestProgressWithoutCaller checks that started operations complete although nobody calls Wait.
+func TestProgressWithoutCaller(t *testing.T) {
+	withPair(t, setup{options: options{pins: true}}, func(t *testing.T, a, b *rank) {
+		for range 3 {
+			src, dst := random(large), make([]byte, large)
+			sending, receiving := a.start(send(src, b)), b.start(recv(dst, a))
+			await(t, sending.Done())
+			await(t, receiving.Done())
+			assertSame(t, src, dst)
+
+			settle()
+			assert.Zero(t, a.spy.waiting.Load(), "an idle rank is using its transport")
+		}
+	})
+}
+
+// TestStartPostsAtOnce checks that a started operation does not wait for a background goroutine.
+func TestStartPostsAtOnce(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		exchange(a, b, small)
+		start := time.Now()
+
+		b.start(recv(make([]byte, small), a))
+		sending := a.start(send(random(small), b))
+		await(t, sending.Done())
+		assert.Zero(t, time.Since(start))
+	})
+}
+
+// TestFrequentStartsDoNotDelayProgress keeps starting operations more often than the background
+// goroutine waits for a caller.
+func TestFrequentStartsDoNotDelayProgress(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		a.do(send(random(small), b))
+		first := b.start(recv(make([]byte, small), a))
+		for range 100 {
+			b.start(recv(make([]byte, small), b))
+			<-time.After(10 * time.Microsecond)
+		}
+
+		select {
+		case <-first.Done():
+		default:
+			assert.Fail(t, "the first receive has not completed")
+		}
+	})
+}
+
+// TestConcurrentCallers blocks three callers of one rank, and lets them finish in different orders. No
+// time may pass, which shows that those who remain need no help from the background.
+func TestConcurrentCallers(t *testing.T) {
+	for _, order := range [][]int{{0, 1, 2}, {2, 1, 0}, {1, 0, 2}} {
+		synctest.Test(t, func(t *testing.T) {
+			ranks := join(t, setup{size: 4})
+			receiver := ranks[3]
+			start := time.Now()
+
+			var receiving []*call
+			for _, sender := range ranks[:3] {
+				receiving = append(receiving, receiver.do(recv(make([]byte, small), sender)))
+				synctest.Wait()
+			}
+			for _, i := range order {
+				ranks[i].do(send(random(small), receiver)).succeeds()
+				receiving[i].succeeds()
+				synctest.Wait()
+			}
+			assert.Zero(t, time.Since(start))
+		})
+	}
+}
+
+// TestOperationsWhileAnotherWaits uses a rank whose transport is in the hands of another goroutine.
+func TestOperationsWhileAnotherWaits(t *testing.T) {
+	for _, blocking := range []bool{true, false} {
+		withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+			exchange(a, b, small)
+			var unmatched <-chan struct{}
+			if request := recv(make([]byte, small), b); blocking {
+				unmatched = a.do(request).done
+			} else {
+				unmatched = a.start(request).Done()
+			}
+
+			settle()
+			exchange(a, b, medium)
+			settle()
+			started := a.start(send(random(medium), b))
+			b.do(recv(make([]byte, medium), a)).succeeds()
+			await(t, started.Done())
+			settle()
+			exchange(a, a, small)
+
+			assertPending(t, unmatched)
+			b.do(send(random(small), a)).succeeds()
+			await(t, unmatched)
+		})
+	}
+}
+
+// TestSeveralWaiters waits for one operation on several goroutines.
+func TestSeveralWaiters(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		w := b.start(recv(make([]byte, small), a))
+		done := w.Done()
+		waiters := []*call{b.wait(w), b.wait(w), b.wait(w)}
+		assertPending(t, w.Done())
+
+		a.do(send(random(small), b)).succeeds()
+		for _, c := range waiters {
+			c.succeeds()
+		}
+		await(t, done)
+	})
+}
+
+func TestCanceledWaitLeavesOperationRunning(t *testing.T) {
+	for _, anotherCaller := range []bool{false, true} {
+		withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+			if anotherCaller {
+				b.do(recv(make([]byte, small), b))
+				settle()
+			}
+			w := b.start(recv(make([]byte, small), a))
+			settle()
+
+			ctx, cancel := context.WithTimeoutCause(t.Context(), time.Second, errInjected)
+			defer cancel()
+			assert.Equal(t, errInjected, async(t, func() error { return w.Wait(ctx) }).result())
+
+			a.do(send(random(small), b)).succeeds()
+			await(t, w.Done())
+			b.wait(w).succeeds()
+		})
+	}
+}
+
+func TestPersistentRequest(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		p, err := b.Prepare(recv(make([]byte, small), a))
+		require.NoError(t, err)
+		start := func() *allreduce.Work {
+			w, err := p.Start(t.Context())
+			require.NoError(t, err)
+			return w
+		}
+
+		// Runs that overlap complete separately.
+		first, second := start(), start()
+		a.do(send(random(small), b)).succeeds()
+		b.wait(first).succeeds()
+		assertPending(t, second.Done())
+		assert.ErrorIs(t, p.Close(), allreduce.ErrInvalid)
+		a.do(send(random(small), b)).succeeds()
+		b.wait(second).succeeds()
+
+		// A later run may reuse the handle, but not its state.
+		third := start()
+		assertPending(t, third.Done())
+		a.do(send(random(small), b)).succeeds()
+		b.wait(third).succeeds()
+		assert.NoError(t, p.Close())
+	})
+}
+
+// TestPersistentRequestCompletesInStart checks that a run that never was pending does not count as running.
+func TestPersistentRequestCompletesInStart(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, _ *rank) {
+		p, err := a.Prepare(allreduce.Batch(send(random(small), a), recv(make([]byte, small), a)))
+		require.NoError(t, err)
+		w, err := p.Start(t.Context())
+		require.NoError(t, err)
+
+		a.wait(w).succeeds()
+		assert.NoError(t, p.Close())
+	})
+}
+
+// running lists the operations that r reports as incomplete.
+func (r *rank) running() (operations []observe.Operation) {
+	for _, o := range r.FlightRecord().Running {
+		operations = append(operations, observe.Operation{Name: o.Name, Seq: o.Seq, Peer: o.Peer, Bytes: o.Bytes})
+	}
+	return operations
+}
+
+func TestRunningOperations(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		exchange(a, b, small)
+		a.start(send(random(medium), b))
+		a.start(send(random(small), b))
+		a.start(recv(make([]byte, small), b))
+
+		// Only the oldest of each direction appears.
+		assert.Equal(t, []observe.Operation{
+			{Name: observe.Send, Seq: 2, Peer: 1, Bytes: medium},
+			{Name: observe.Recv, Seq: 1, Peer: 1, Bytes: small},
+		}, a.running())
+	})
+}
+
+// TestBlockedOnlyWithCaller checks that a started operation does not make a rank look stuck.
+func TestBlockedOnlyWithCaller(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		w := a.start(recv(make([]byte, small), b))
+		settle()
+		assert.Nil(t, a.FlightRecord().Wait)
+
+		ctx, cancel := context.WithCancel(t.Context())
+		waiting := async(t, func() error { return w.Wait(ctx) })
+		settle()
+		assert.Equal(t, &observe.Wait{Peer: 1}, a.FlightRecord().Wait)
+
+		cancel()
+		_ = waiting.result()
+		assert.Nil(t, a.FlightRecord().Wait)
+	})
+}
+
+// joinOnTwoHosts returns a rank and two peers to which it is connected. It shares memory with one, and
+// reaches the other through its spy. localFirst selects the order in which it has first used them.
+//
+// The tests that use this run in real time, because waiting for both kinds of peers at once begins with
+// a spin that only the clock ends.
+func joinOnTwoHosts(t *testing.T, localFirst bool) (a *rank, peers []*rank) {
+	memory := []transport.Driver{inproc.NewNetwork(inproc.Config{}), inproc.NewNetwork(inproc.Config{})}
+	ranks := join(t, setup{
+		size:   3,
+		driver: named{inproc.NewNetwork(inproc.Config{}), "network"},
+		configure: func(c *allreduce.Config) {
+			c.Drivers = append([]transport.Driver{memory[c.Rank/2]}, c.Drivers...)
+		},
+	})
+
+	a, peers = ranks[0], ranks[1:]
+	if !localFirst {
+		slices.Reverse(peers)
+	}
+	for _, peer := range peers {
+		exchange(a, peer, small)
+	}
+	return a, peers
+}
+
+// named gives a driver another name.
+type named struct {
+	transport.Driver
+	name string
+}
+
+func (d named) Name() string { return d.name }
+
+// awaitSleep waits until r sleeps in the transport of its spy, and stays there.
+func (r *rank) awaitSleep() {
+	r.t.Helper()
+	eventually(r.t, func() bool {
+		before := len(r.spy.buffers(wait))
+		<-time.After(time.Millisecond)
+		return r.spy.waiting.Load() == 1 && len(r.spy.buffers(wait)) == before
+	})
+}
+
+// TestTwoTransports wakes a rank that sleeps on two transports, through either of them. The order of
+// the first messages decides which of the two it waits for on its own goroutine.
+func TestTwoTransports(t *testing.T) {
+	for _, localFirst := range []bool{true, false} {
+		a, peers := joinOnTwoHosts(t, localFirst)
+		for i, peer := range peers {
+			other := peers[1-i]
+			fromPeer, fromOther := a.do(recv(make([]byte, medium), peer)), a.do(recv(make([]byte, medium), other))
+			eventually(t, func() bool { return len(a.running()) == 2 })
+			a.awaitSleep()
+			exchange(a, peer, small)
+			a.awaitSleep()
+
+			peer.do(send(random(medium), a)).succeeds()
+			fromPeer.succeeds()
+			other.do(send(random(medium), a)).succeeds()
+			fromOther.succeeds()
+		}
+	}
+}
+
+// TestIdleTransportIsLeftAlone checks that messages within a host do not pay for the network.
+func TestIdleTransportIsLeftAlone(t *testing.T) {
+	a, peers := joinOnTwoHosts(t, true)
+	a.spy.forget()
+
+	exchange(peers[0], a, medium)
+	assert.Empty(t, a.spy.buffers(poll))
+	assert.Empty(t, a.spy.buffers(wait))
+}
+
+func TestFailureOnOneOfTwoTransports(t *testing.T) {
+	for _, localFirst := range []bool{true, false} {
+		a, peers := joinOnTwoHosts(t, localFirst)
+		a.spy.failOnce(wait)
+		err := a.do(allreduce.Batch(recv(make([]byte, small), peers[0]), recv(make([]byte, small), peers[1]))).result()
+		assert.ErrorContains(t, err, errInjected.Error())
+	}
+}

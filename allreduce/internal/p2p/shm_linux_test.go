@@ -1,0 +1,192 @@
+package p2p_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/shm"
+)
+
+// In shared memory, a small blocking operation may bypass the queues; see transport.ImmediateConn.
+// These tests check that it then behaves like any other. They run in real time.
+
+// joinOverSharedMemory returns two ranks that are connected. A small send between them completes
+// before its receive is called.
+func joinOverSharedMemory(t *testing.T, observer observe.Observer) (a, b *rank) {
+	ranks := join(t, setup{driver: shm.New(shm.Config{}), configure: func(c *allreduce.Config) { c.Observer = observer }})
+	exchange(ranks[0], ranks[1], small)
+	return ranks[0], ranks[1]
+}
+
+// sendThenRecv transfers a message that has arrived by the time of its receive.
+func sendThenRecv(from, to *rank, n int) {
+	from.t.Helper()
+	src, dst := random(n), make([]byte, n)
+	from.do(send(src, to)).succeeds()
+	to.do(recv(dst, from)).succeeds()
+	assertSame(from.t, src, dst)
+}
+
+// TestBypass alternates between both ways, which must agree on the numbers of the messages.
+func TestBypass(t *testing.T) {
+	a, b := joinOverSharedMemory(t, nil)
+	for _, n := range []int{0, small, maxInline} {
+		sendThenRecv(a, b, n)
+		exchange(a, b, maxInline+1)
+		exchange(b, b, small)
+	}
+	assert.Len(t, a.spy.buffers(trySend), 3)
+	assert.Len(t, b.spy.buffers(tryRecv), 3)
+
+	// The whole batch is sent, not just its first message.
+	transfer(a, b, allreduce.Batch(send(nil, b), send(nil, b)), allreduce.Batch(recv(nil, a), recv(nil, a)))
+	operations := b.FlightRecord().Operations
+	assert.EqualValues(t, 1+2*3+2, operations[len(operations)-1].Seq)
+}
+
+// TestBypassKeepsOrder calls Send while started sends are still waiting for their turn. There are more
+// of them than Start posts at once, and the connection is idle, because the first ones have completed.
+func TestBypassKeepsOrder(t *testing.T) {
+	const started = 20
+	a, b := joinOverSharedMemory(t, nil)
+
+	// The background goroutine may post the remaining sends first, so try several times.
+	for range 10 {
+		want := random(started + 1)
+		var sends, recvs []allreduce.Request
+		got := make([]byte, len(want))
+		for i := range want {
+			sends = append(sends, send(want[i:i+1], b))
+			recvs = append(recvs, recv(got[i:i+1], a))
+		}
+
+		sending := async(t, func() error {
+			w, err := a.Start(t.Context(), allreduce.Batch(sends[:started]...))
+			if err != nil {
+				return err
+			}
+			return errors.Join(a.Do(t.Context(), sends[started]), w.Wait(t.Context()))
+		})
+		b.do(allreduce.Batch(recvs...)).succeeds()
+		sending.succeeds()
+		require.Equal(t, want, got)
+	}
+}
+
+// TestBypassWithFullConnection sends more than the connection buffers, while nobody receives.
+func TestBypassWithFullConnection(t *testing.T) {
+	const count = 2000
+	a, b := joinOverSharedMemory(t, nil)
+	src := random(count * maxInline)
+	sending := async(t, func() error {
+		for message := range slices.Chunk(src, maxInline) {
+			if err := a.Do(t.Context(), send(message, b)); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	eventually(t, func() bool { return len(a.running()) > 0 })
+
+	dst := make([]byte, len(src))
+	for message := range slices.Chunk(dst, maxInline) {
+		b.do(recv(message, a)).succeeds()
+	}
+	sending.succeeds()
+	assertSame(t, src, dst)
+}
+
+func TestBypassDetectsMismatch(t *testing.T) {
+	for _, difference := range []string{"the type", "the count"} {
+		a, b := joinOverSharedMemory(t, nil)
+		sendThenRecv(a, b, small)
+
+		a.do(send(random(small), b)).succeeds()
+		err := b.do(mismatches(small, a)[difference]).result()
+		assert.ErrorContains(t, err, "send/recv #3 of")
+		assert.ErrorContains(t, err, "they differ in "+difference)
+	}
+}
+
+func TestBypassAfterFailure(t *testing.T) {
+	for name, fail := range map[string]func(a *rank, cancel func()){
+		"aborted":  func(a *rank, _ func()) { a.Abort(nil) },
+		"canceled": func(_ *rank, cancel func()) { cancel() },
+	} {
+		a, b := joinOverSharedMemory(t, nil)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+
+		fail(a, cancel)
+		assert.ErrorIs(t, a.doWith(ctx, send(random(small), b)).result(), allreduce.ErrAborted, name)
+		assert.Empty(t, a.spy.buffers(trySend), name)
+	}
+}
+
+func TestBypassWithGPUBuffers(t *testing.T) {
+	g := newGPU(t)
+	a, b := joinOverSharedMemory(t, nil)
+	src, dst := g.alloc(small), g.alloc(small)
+	a.do(sendMemory(src, b)).succeeds()
+	b.do(recvMemory(dst, a)).succeeds()
+	assertSame(t, g.Host(src), g.Host(dst))
+}
+
+// endCounter counts the operations that have ended.
+type endCounter struct{ atomic.Int64 }
+
+func (*endCounter) WantsSpans() bool { return false }
+
+func (c *endCounter) Observe(_ context.Context, e observe.Event) {
+	if e.Kind == observe.OperationEnded {
+		c.Add(1)
+	}
+}
+
+func TestObserverSeesEveryMessage(t *testing.T) {
+	var ended endCounter
+	a, b := joinOverSharedMemory(t, &ended)
+	sendThenRecv(a, b, small)
+	assert.EqualValues(t, 4, ended.Load())
+}
+
+// inaccessible returns memory that can be neither read nor written.
+func inaccessible(t *testing.T) []byte {
+	page, err := unix.Mmap(-1, 0, small, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON)
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, unix.Munmap(page)) })
+	return page
+}
+
+func TestInaccessibleBuffer(t *testing.T) {
+	for name, run := range map[string]func(a, b *rank, x []byte) *call{
+		"send":         func(a, b *rank, x []byte) *call { return a.do(send(x, b)) },
+		"send to self": func(a, _ *rank, x []byte) *call { return a.do(send(x, a)) },
+		"receive": func(a, b *rank, x []byte) *call {
+			b.do(send(random(small), a)).succeeds()
+			return a.do(recv(x, b))
+		},
+		"started receive": func(a, b *rank, x []byte) *call {
+			b.do(send(random(small), a)).succeeds()
+			return a.wait(a.start(recv(x, b)))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			x := inaccessible(t)
+			a, b := joinOverSharedMemory(t, nil)
+			err := run(a, b, x).result()
+			assert.ErrorContains(t, err, transport.ErrFault.Error())
+			assertBlames(t, err, a)
+		})
+	}
+}
