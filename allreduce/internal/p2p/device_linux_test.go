@@ -1,6 +1,7 @@
 package p2p_test
 
 import (
+	"bytes"
 	"context"
 	"math"
 	"testing"
@@ -55,8 +56,9 @@ func recvMemory(m mem.Memory, from *rank) allreduce.Request {
 // exchange sends src to dst and checks the result. Either may be on any GPU or on the host.
 func (g gpu) exchange(from, to *rank, src, dst mem.Memory) {
 	g.t.Helper()
+	want := bytes.Clone(g.Host(src))
 	transfer(from, to, sendMemory(src, to), recvMemory(dst, from))
-	assertSame(g.t, g.Host(src), g.Host(dst))
+	assertSame(g.t, want, g.Host(dst))
 }
 
 func TestGPUBuffers(t *testing.T) {
@@ -70,6 +72,16 @@ func TestGPUBuffers(t *testing.T) {
 				g.exchange(ranks[0], to, mem.Bytes(random(n)), g.alloc(n))
 			}
 		}
+	}
+}
+
+func TestGPUDataIsCopiedOnce(t *testing.T) {
+	g := newGPU(t)
+	ranks := join(t, setup{})
+	for _, n := range []int{small, medium} {
+		g.HostTransferBytes.Store(0)
+		g.exchange(ranks[0], ranks[1], g.alloc(n), g.alloc(n))
+		assert.EqualValues(t, 2*n, g.HostTransferBytes.Load())
 	}
 }
 
@@ -88,31 +100,39 @@ func TestSendToSelfOnGPUs(t *testing.T) {
 	assert.EqualValues(t, 2*medium, hostBytes(g.alloc(medium), other.alloc(medium)))
 }
 
-// pinCounter is a GPU that records the host memory that is pinned for it.
-type pinCounter struct {
+// recordingGPU records the resources that are acquired for it.
+type recordingGPU struct {
 	*reducetest.Device
-	pinned []int // the sizes
+	pinned  []int // the sizes of the host memory
+	streams int
 }
 
-func (d *pinCounter) RegisterHost(m mem.Memory) (func() error, error) {
+func (d *recordingGPU) NewStream() (reduce.Stream, error) {
+	d.streams++
+	return d.Device.NewStream()
+}
+
+func (d *recordingGPU) RegisterHost(m mem.Memory) (func() error, error) {
 	d.pinned = append(d.pinned, m.Len())
 	return d.Device.RegisterHost(m)
 }
 
-// TestBounceBuffersArePinnedForGPU checks that they are replaced once, and keep their size.
-func TestBounceBuffersArePinnedForGPU(t *testing.T) {
+// TestGPUResourcesAreReused checks that the bounce buffers are replaced once with pinned ones of the
+// same size, and that one stream serves all copies.
+func TestGPUResourcesAreReused(t *testing.T) {
 	g := newGPU(t)
 	ranks := join(t, pinning)
 	a, b := ranks[0], ranks[1]
 	exchange(a, b, large)
 
-	d := &pinCounter{Device: g.Device}
+	d := &recordingGPU{Device: g.Device}
 	src := mem.At(d, g.alloc(medium).Address(), medium)
 	for range 4 {
 		g.exchange(a, b, src, mem.Bytes(make([]byte, medium)))
 	}
 	exchange(a, b, large)
 	assert.Equal(t, []int{pinnedFragment, pinnedFragment}, d.pinned)
+	assert.Equal(t, 1, d.streams)
 }
 
 // TestGPUCannotPin fails the allocation of a bounce buffer.

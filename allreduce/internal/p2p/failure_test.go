@@ -110,15 +110,25 @@ func TestFaultIsBlamedOnOwner(t *testing.T) {
 	})
 }
 
-// TestBuffersAreReleasedOnFailure checks that the transport no longer has a buffer when its operation fails.
+// TestBuffersAreReleasedOnFailure checks that the transport no longer has the buffers when their
+// operation fails. There are more requests than one Poll returns.
 func TestBuffersAreReleasedOnFailure(t *testing.T) {
-	withPair(t, setup{options: options{noRebind: true}}, func(t *testing.T, a, b *rank) {
-		exchange(a, b, small)
-		before := a.spy.openRegions.Load()
+	synctest.Test(t, func(t *testing.T) {
+		ranks := join(t, setup{size: 4, options: options{noRebind: true}})
+		a := ranks[0]
+		var recvs []allreduce.Request
+		for _, peer := range ranks[1:] {
+			exchange(a, peer, small)
+			for range 10 {
+				recvs = append(recvs, recv(make([]byte, medium), peer))
+			}
+		}
+		regions, requests := a.spy.openRegions.Load(), a.spy.outstanding.Load()
 
 		a.spy.failOnce(wait)
-		assertInjected(t, a.do(recv(make([]byte, medium), b)).result())
-		assert.Equal(t, before, a.spy.openRegions.Load())
+		assertInjected(t, a.do(allreduce.Batch(recvs...)).result())
+		assert.Equal(t, regions, a.spy.openRegions.Load())
+		assert.Equal(t, requests, a.spy.outstanding.Load())
 	})
 }
 
@@ -293,6 +303,19 @@ func TestContextEndsAfterCompletion(t *testing.T) {
 		cancel()
 		settle()
 		exchange(a, b, small)
+	})
+}
+
+func TestContextIsUsedAgain(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		ctx, cancel := context.WithCancel(t.Context())
+		first := b.startWith(ctx, recv(make([]byte, small), a))
+		a.do(send(random(small), b)).succeeds()
+		b.wait(first).succeeds()
+
+		second := b.startWith(ctx, recv(make([]byte, small), a))
+		cancel()
+		assertBlames(t, b.wait(second).result(), b)
 	})
 }
 

@@ -223,9 +223,11 @@ func transfer(from, to *rank, sendRequest, recvRequest allreduce.Request) {
 // exchange sends n random bytes and checks that they arrive.
 func exchange(from, to *rank, n int) {
 	from.t.Helper()
-	src, dst := random(n), make([]byte, n)
-	transfer(from, to, send(src, to), recv(dst, from))
-	assertSame(from.t, src, dst)
+	want, got := random(n), make([]byte, n)
+	src := bytes.Clone(want) // a faulty engine might overwrite it with what it delivers
+	transfer(from, to, send(src, to), recv(got, from))
+	assertSame(from.t, want, got)
+	assertSame(from.t, want, src)
 }
 
 func random(n int) []byte {

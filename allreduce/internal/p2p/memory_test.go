@@ -1,13 +1,19 @@
 package p2p_test
 
 import (
+	"context"
+	"slices"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
 var pinning = setup{options: options{pins: true}}
@@ -98,6 +104,68 @@ func TestAllocatedMemoryWorksInPlace(t *testing.T) {
 		transfer(a, b, send(x[:large], b), recv(dst, a))
 		assertSame(t, x[:large], dst)
 		assert.Positive(t, b.spy.callsOn(postRecv, mem.Bytes(dst)))
+	})
+}
+
+// TestInPlaceThenStaged queues a message that needs bounce buffers behind one that does not.
+func TestInPlaceThenStaged(t *testing.T) {
+	withPair(t, pinning, func(t *testing.T, a, b *rank) {
+		inPlace, staged := a.alloc(large), random(large)
+		got := make([]byte, 2*large)
+		startThenDo(
+			a, []allreduce.Request{send(inPlace, b), send(staged, b)},
+			b, []allreduce.Request{recv(got[:large], a), recv(got[large:], a)})
+		assertSame(t, slices.Concat(inPlace, staged), got)
+	})
+}
+
+// A revokingDriver shares memory whose pages count as replaced once revoked is set.
+type revokingDriver struct {
+	transport.Driver
+	revoked *atomic.Bool
+}
+
+func (d revokingDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	tr, err := d.Driver.Open(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	return revokingTransport{tr.(*inproc.Transport), d.revoked}, nil
+}
+
+type revokingTransport struct {
+	*inproc.Transport
+	revoked *atomic.Bool
+}
+
+func (t revokingTransport) Alloc(n int) (transport.Allocation, error) {
+	a, err := t.Transport.Alloc(n)
+	return revocable{a, t.revoked}, err
+}
+
+type revocable struct {
+	transport.Allocation
+	revoked *atomic.Bool
+}
+
+func (a revocable) Revoked() bool { return a.revoked.Load() }
+
+// TestRevokedDuringReceive checks that a receive fails if the NIC has written to pages that are no
+// longer those of the buffer.
+func TestRevokedDuringReceive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var revoked atomic.Bool
+		s := onTwoHosts(revokingDriver{inproc.NewNetwork(inproc.Config{}), &revoked})
+		s.pins = true
+		ranks := join(t, s)
+		a, remote := ranks[0], ranks[2]
+		exchange(remote, a, small)
+
+		receiving := a.do(recv(a.alloc(medium), remote))
+		settle()
+		revoked.Store(true)
+		remote.do(send(random(medium), a))
+		assert.Error(t, receiving.result())
 	})
 }
 

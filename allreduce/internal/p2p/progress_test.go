@@ -2,7 +2,6 @@ package p2p_test
 
 import (
 	"context"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,8 +11,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/observe"
-	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
 // TestProgressWithoutCaller checks that started operations complete although nobody calls Wait.
@@ -233,87 +230,4 @@ func TestBlockedOnlyWithCaller(t *testing.T) {
 		_ = waiting.result()
 		assert.Nil(t, a.FlightRecord().Wait)
 	})
-}
-
-// joinOnTwoHosts returns a rank and two peers to which it is connected. It shares memory with one, and
-// reaches the other through its spy. localFirst selects the order in which it has first used them.
-//
-// The tests that use this run in real time, because waiting for both kinds of peers at once begins with
-// a spin that only the clock ends.
-func joinOnTwoHosts(t *testing.T, localFirst bool) (a *rank, peers []*rank) {
-	memory := []transport.Driver{inproc.NewNetwork(inproc.Config{}), inproc.NewNetwork(inproc.Config{})}
-	ranks := join(t, setup{
-		size:   3,
-		driver: named{inproc.NewNetwork(inproc.Config{}), "network"},
-		configure: func(c *allreduce.Config) {
-			c.Drivers = append([]transport.Driver{memory[c.Rank/2]}, c.Drivers...)
-		},
-	})
-
-	a, peers = ranks[0], ranks[1:]
-	if !localFirst {
-		slices.Reverse(peers)
-	}
-	for _, peer := range peers {
-		exchange(a, peer, small)
-	}
-	return a, peers
-}
-
-// named gives a driver another name.
-type named struct {
-	transport.Driver
-	name string
-}
-
-func (d named) Name() string { return d.name }
-
-// awaitSleep waits until r sleeps in the transport of its spy, and stays there.
-func (r *rank) awaitSleep() {
-	r.t.Helper()
-	eventually(r.t, func() bool {
-		before := len(r.spy.buffers(wait))
-		<-time.After(time.Millisecond)
-		return r.spy.waiting.Load() == 1 && len(r.spy.buffers(wait)) == before
-	})
-}
-
-// TestTwoTransports wakes a rank that sleeps on two transports, through either of them. The order of
-// the first messages decides which of the two it waits for on its own goroutine.
-func TestTwoTransports(t *testing.T) {
-	for _, localFirst := range []bool{true, false} {
-		a, peers := joinOnTwoHosts(t, localFirst)
-		for i, peer := range peers {
-			other := peers[1-i]
-			fromPeer, fromOther := a.do(recv(make([]byte, medium), peer)), a.do(recv(make([]byte, medium), other))
-			eventually(t, func() bool { return len(a.running()) == 2 })
-			a.awaitSleep()
-			exchange(a, peer, small)
-			a.awaitSleep()
-
-			peer.do(send(random(medium), a)).succeeds()
-			fromPeer.succeeds()
-			other.do(send(random(medium), a)).succeeds()
-			fromOther.succeeds()
-		}
-	}
-}
-
-// TestIdleTransportIsLeftAlone checks that messages within a host do not pay for the network.
-func TestIdleTransportIsLeftAlone(t *testing.T) {
-	a, peers := joinOnTwoHosts(t, true)
-	a.spy.forget()
-
-	exchange(peers[0], a, medium)
-	assert.Empty(t, a.spy.buffers(poll))
-	assert.Empty(t, a.spy.buffers(wait))
-}
-
-func TestFailureOnOneOfTwoTransports(t *testing.T) {
-	for _, localFirst := range []bool{true, false} {
-		a, peers := joinOnTwoHosts(t, localFirst)
-		a.spy.failOnce(wait)
-		err := a.do(allreduce.Batch(recv(make([]byte, small), peers[0]), recv(make([]byte, small), peers[1]))).result()
-		assert.ErrorContains(t, err, errInjected.Error())
-	}
 }

@@ -46,6 +46,7 @@ type spy struct {
 	t           *testing.T
 	openRegions atomic.Int64
 	waiting     atomic.Int64 // goroutines in Transport.Wait
+	outstanding atomic.Int64 // requests that are posted and not yet polled
 
 	mu     sync.Mutex
 	calls  map[method][]mem.Memory // the buffer of each call, if it has one
@@ -199,6 +200,7 @@ func (t *spyTransport) Poll(done []transport.Completion) (int, error) {
 		return 0, err
 	}
 	n, err := t.Transport.Poll(done)
+	t.spy.outstanding.Add(-int64(n))
 
 	t.spy.mu.Lock()
 	defer t.spy.mu.Unlock()
@@ -249,7 +251,11 @@ func (c spyConn) post(m method, post func(transport.Request) error, r transport.
 	if err := c.tr.spy.call(m, buffer); err != nil {
 		return err
 	}
-	return post(r)
+	if err := post(r); err != nil {
+		return err
+	}
+	c.tr.spy.outstanding.Add(1)
+	return nil
 }
 
 type spyImmediateConn struct {
