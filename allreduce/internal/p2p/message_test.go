@@ -89,7 +89,8 @@ func TestEmptyBatch(t *testing.T) {
 func TestStreamsAreIndependent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ranks := join(t, setup{size: 3, options: options{pins: true}})
-		a, b, c := ranks[0], ranks[1], ranks[2]
+		a, b := ranks[0], ranks[1]
+		c := ranks[2]
 
 		batch := a.do(allreduce.Batch(send(random(large), b), send(random(small), c)))
 		c.do(recv(make([]byte, small), a)).succeeds()

@@ -91,7 +91,8 @@ func TestOperationsWhileAnotherWaits(t *testing.T) {
 		withPair(t, setup{}, func(t *testing.T, a, b *rank) {
 			exchange(a, b, small)
 			var unmatched <-chan struct{}
-			if request := recv(make([]byte, small), b); blocking {
+			request := recv(make([]byte, small), b)
+			if blocking {
 				unmatched = a.do(request).done
 			} else {
 				unmatched = a.start(request).Done()

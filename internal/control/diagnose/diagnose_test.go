@@ -26,7 +26,9 @@ func ring(size, count int, late func(rank, seq int) observe.Time, transfer func(
 		}
 		from := (rank + size - 1) % size
 		for seq := 1; seq <= count; seq++ {
-			start, ready, end := r.Time+late(rank, seq), r.Time+max(late(rank, seq), late(from, seq)), r.Time
+			start := r.Time + late(rank, seq)
+			ready := r.Time + max(late(rank, seq), late(from, seq))
+			end := r.Time
 			for other := range size {
 				end = max(end, r.Time+late(other, seq)+transfer(other))
 			}

@@ -183,7 +183,12 @@ func TestStragglerThresholds(t *testing.T) {
 	always := lateIn(10, 50*ms)
 
 	runDiagnosisTests(t, []diagnosisTest{
-		{name: "five times", records: steps(3, 6, period, lateIn(5, 50*ms)), want: straggler, wantText: "50 ms late in 83% of collectives (5 of 6)"},
+		{
+			name:     "five times",
+			records:  steps(3, 6, period, lateIn(5, 50*ms)),
+			want:     straggler,
+			wantText: "50 ms late in 83% of collectives (5 of 6)",
+		},
 		{name: "four times", records: steps(3, 6, period, lateIn(4, 50*ms))},
 		{name: "by 5 ms", records: steps(3, 10, 10*ms, lateIn(10, 5*ms)), want: straggler},
 		{name: "by 4 ms", records: steps(3, 10, 10*ms, lateIn(10, 4*ms))},

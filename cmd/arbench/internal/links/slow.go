@@ -95,7 +95,8 @@ func (s *slowSearch) checkHost(ctx context.Context, host int) error {
 // checkLink reports the link between a and b if it is twice found to be slow for these hosts.
 func (s *slowSearch) checkLink(ctx context.Context, a, b int) error {
 	link := s.links[a][b]
-	if !link.measured() || !s.sameRack(a, b) || s.isSlow[a] || s.isSlow[b] {
+	hostIsSlow := s.isSlow[a] || s.isSlow[b]
+	if hostIsSlow || !link.measured() || !s.sameRack(a, b) {
 		return nil
 	}
 	typical := min(s.hostBandwidth[a], s.hostBandwidth[b])
