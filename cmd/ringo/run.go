@@ -317,6 +317,10 @@ func (r *runReporter) reportFailure(o ranks.Outcome, restarting bool) {
 		consequence = fmt.Sprintf("; waiting %v for the other ranks to exit", r.grace)
 	}
 	r.logf("%s after %v%s", describeExit(o), o.Elapsed.Round(10*time.Millisecond), consequence)
+
+	if o.RestartErr != nil {
+		r.logf("cannot restart rank %d: %v", o.Rank, o.RestartErr)
+	}
 }
 
 // isBetterRootCause reports whether the failure o should become the root cause. That is the first

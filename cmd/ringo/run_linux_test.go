@@ -101,6 +101,16 @@ func TestRunRestarts(t *testing.T) {
 	assert.Contains(t, r.Stderr, "restarting (1 of 1)")
 }
 
+// The program deletes itself, so its restart fails.
+func TestRunReportsFailedRestart(t *testing.T) {
+	script := filepath.Join(t.TempDir(), "once")
+	require.NoError(t, os.WriteFile(script, []byte("#!/bin/sh\nrm $0\nexit 3\n"), 0o700))
+
+	r := cmdtest.Run(t, binary.Command(t, "run", "-np", "1", "--restarts", "1", script))
+	assert.Equal(t, 3, r.Status)
+	assert.Regexp(t, "cannot restart rank 0: .*no such file", r.Stderr)
+}
+
 // TestRunTraining kills each rank, including rank 0, at a random step. The others must recover
 // and admit its replacement.
 func TestRunTraining(t *testing.T) {

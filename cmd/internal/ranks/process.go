@@ -19,6 +19,9 @@ type Outcome struct {
 	Signal    syscall.Signal // the fatal signal, or 0
 	Stopped   bool           // the Supervisor sent a termination signal
 	Elapsed   time.Duration  // run time
+
+	// RestartErr is set if the rank was due for a restart, but its new process could not be started.
+	RestartErr error
 }
 
 // Failed reports whether the process was killed or exited with a nonzero status.

@@ -252,8 +252,8 @@ func (c *Supervisor) handleExit(o Outcome) {
 	restarted := false
 	if o.Failed() && !c.isEnding() && c.Restarts > 0 {
 		c.Restarts--
-		err := c.start(o.Rank)
-		restarted = err == nil // otherwise o stands as a failure without a restart
+		o.RestartErr = c.start(o.Rank)
+		restarted = o.RestartErr == nil // otherwise o stands as a failure without a restart
 	}
 
 	if c.OnExit != nil {
