@@ -106,6 +106,7 @@ func TestSurvivorsOneStepApart(t *testing.T) {
 			require.NoError(t, err)
 
 			require.NoError(t, m.train(ctx, steps))
+			// The first step adds 3, and each later one 1.
 			assert.EqualValues(t, 3+steps-1, m.weights[1], "the step includes the failed rank's gradient")
 			assert.Equal(t, steps*batchSize, m.samples)
 		})
@@ -155,7 +156,7 @@ func TestRandomFailures(t *testing.T) {
 
 			if role >= 2 {
 				ctx, cancel := context.WithCancel(ctx)
-				time.AfterFunc(delay*time.Duration(role*role), cancel)
+				time.AfterFunc(delay*time.Duration(role*role), cancel) // after 4 and 9 delays
 				assert.ErrorIs(t, m.train(ctx, math.MaxInt), context.Canceled)
 				return
 			}
@@ -260,8 +261,14 @@ func TestStopAndLeave(t *testing.T) {
 				test.actions[rank](j)
 				err := m.train(ctx, 4)
 				assert.ErrorIs(t, err, test.want[rank])
-				assert.Equal(t, err != nil, j.Step() == 2, "a rank with an error takes no further step")
+				if err != nil {
+					assert.Equal(t, 2, j.Step(), "a rank with an error takes no further step")
+				} else {
+					assert.Equal(t, 4, j.Step())
+				}
 				assert.Equal(t, j.Step()*batchSize, m.samples)
+
+				// If rank 0 has gone, it keeps its number and the others move down by one.
 				assert.Equal(t, max(rank-test.first, 0), j.Rank())
 			})
 		})
@@ -289,6 +296,7 @@ func TestStuckRankIsEvicted(t *testing.T) {
 
 func TestRankRunsOutOfData(t *testing.T) {
 	newCluster(t, Config{}).run(2, func(ctx context.Context, j *Job) {
+		// Rank 1 ends after two steps and goes on to Mean, while rank 0 starts a third.
 		err := newModel(t, j).train(ctx, 3-j.Rank())
 		if err == nil {
 			_, err = j.Mean(ctx, 1, 1)
@@ -297,6 +305,8 @@ func TestRankRunsOutOfData(t *testing.T) {
 	})
 }
 
+// Rank 3 fails, and the other three start over. With n = 2, some ranks have no samples, but the last
+// one always has.
 func TestEvaluateCountsEverySampleOnce(t *testing.T) {
 	for _, n := range []int{2, 11} {
 		newCluster(t, Config{}).run(4, func(ctx context.Context, j *Job) {

@@ -162,8 +162,10 @@ func (r *Reducer[T]) Begin(ctx context.Context, samples int) {
 
 	r.ctx = ctx
 	r.samples = samples
-	r.divisor = 1
+	r.divisor = 1 // until awaitTotal knows the total
 	r.job.reducing = true
+
+	// The previous step has left missing at 0, so this counts the gradients of each bucket.
 	for i := range r.slots {
 		r.slots[i].ready = false
 		r.buckets[r.slots[i].bucket].missing++
@@ -214,9 +216,10 @@ func (r *Reducer[T]) Ready(i int, gradient []T) {
 func (r *Reducer[T]) Wait() (samples int, err error) {
 	j := r.job
 	if r.ctx == nil {
-		r.misuse("Wait: call Begin first")
+		r.misuse("Wait: call Begin first") // sets j.err, which is returned below
 	}
 
+	// The gradients that the caller has omitted count as zero.
 	for i := range r.slots {
 		if !r.slots[i].ready {
 			r.Ready(i, nil)
@@ -355,10 +358,12 @@ func (r *Reducer[T]) startBuckets() {
 // finishAttempt waits for the buckets and commits. In a new group, it first starts them again.
 func (r *Reducer[T]) finishAttempt() error {
 	if r.group != r.job.group {
+		// input is still divided by the old group's total, so rescale it. If the exchange fails, the
+		// divisor stays, no bucket starts, and r.err is returned below.
 		previous := r.divisor
 		r.startAttempt()
 		r.awaitTotal()
-		convert(r.input, r.input, previous/r.divisor) // the survivors have a different total
+		convert(r.input, r.input, previous/r.divisor)
 		r.startBuckets()
 	}
 
@@ -391,7 +396,7 @@ func (r *Reducer[T]) checkBatch(method string, samples int) bool {
 	case samples < 0:
 		r.misuse("%s: %d samples, want 0 or more", method, samples)
 	}
-	return r.job.err == nil
+	return r.job.err == nil // set by misuse, or by an earlier failure
 }
 
 // checkGradient reports whether gradient can be stored at index i.
@@ -405,7 +410,7 @@ func (r *Reducer[T]) checkGradient(method string, i int, gradient []T) bool {
 	if gradient != nil && len(gradient) != want {
 		r.misuse("%s: gradient %d has %d elements, want %d", method, i, len(gradient), want)
 	}
-	return r.job.err == nil
+	return r.job.err == nil // set by misuse, or by an earlier failure
 }
 
 // misuse fails the job with an error that Wait will return.

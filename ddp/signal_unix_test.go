@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// Both ranks share this process, so only rank 0 handles signals. Each signal has the expected errors of
+// ranks 0 and 1.
 func TestSignals(t *testing.T) {
 	for sig, want := range map[syscall.Signal][2]error{
 		syscall.SIGUSR1: {ErrStopped, ErrStopped},
@@ -25,8 +27,9 @@ func TestSignals(t *testing.T) {
 		})
 		peer := cluster{c.Cluster, t, Config{NoSignals: true}}
 		peer.start(1, 2, func(ctx context.Context, j *Job) {
+			m := newModel(t, j)
 			var err error
-			for m := newModel(t, j); err == nil && j.Size() == 2; {
+			for err == nil && j.Size() == 2 {
 				err = m.step(ctx, 1)
 			}
 			assert.ErrorIs(t, err, want[1])

@@ -60,6 +60,7 @@ func (t Tensors) Tensors() ([]Tensor, error) { return t, nil }
 
 // replicate copies the best state to the ranks that do not have the job's state yet.
 func (j *Job) replicate(ctx context.Context, state State) error {
+	// Among equals, MaxFunc and Index both select the lowest rank.
 	source := slices.MaxFunc(j.statuses, func(a, b status) int {
 		return cmp.Or(cmp.Compare(a.origin, b.origin), cmp.Compare(a.step, b.step))
 	})
@@ -86,7 +87,7 @@ func (j *Job) replicate(ctx context.Context, state State) error {
 		return err
 	}
 	if j.origin == replicated {
-		return nil
+		return nil // this rank took part only for the sake of the others
 	}
 
 	for _, array := range arrays {
@@ -166,7 +167,7 @@ func (j *Job) checksum(tensors []Tensor) uint32 {
 	j.checksums = j.checksums[:0]
 	for _, t := range tensors {
 		if t.Local {
-			t.Data = nil
+			t.Data = nil // in this copy only; the checksum is then the same on all ranks
 		}
 		j.checksums = append(j.checksums, crc32.ChecksumIEEE(t.Data))
 	}
@@ -178,7 +179,6 @@ func (j *Job) checksum(tensors []Tensor) uint32 {
 // describeDivergence returns an error that names the first rank and tensor that differ from the
 // most common state.
 func (j *Job) describeDivergence(ctx context.Context, tensors []Tensor) error {
-
 	votes := map[uint32]int{}
 	for _, s := range j.statuses {
 		votes[s.checksum]++
@@ -198,6 +198,7 @@ func (j *Job) describeDivergence(ctx context.Context, tensors []Tensor) error {
 		return err
 	}
 
+	// The overall checksums differ, so if all earlier tensors agree, the last one does not.
 	got, want := all[outlier*n:], all[reference*n:]
 	i := 0
 	for i < n-1 && got[i] == want[i] {

@@ -33,8 +33,10 @@ func (j *Job) Next(ctx context.Context, state State) error {
 			return err
 		}
 
-		// Only a stop needs the barrier: a rank that missed the exchange assumes that training continues.
+		// Adopt the request, so that a repeated attempt also stops if the rank that made it has failed.
 		j.Stop()
+
+		// Only a stop needs the barrier: a rank that missed the exchange assumes that training continues.
 		return j.barrier(j.group, ctx)
 	})
 	j.startedAt = j.step
@@ -77,7 +79,7 @@ func (j *Job) startStep(ctx context.Context, state State) (stopped bool, err err
 			previous := j.group
 			err = j.admit(ctx)
 			if j.group == previous {
-				return false, err
+				return false, err // nobody joined, so the step can start unless Grow failed
 			}
 		}
 		if err != nil {
@@ -128,6 +130,7 @@ func (j *Job) checkIsDue() bool {
 // continueAfterLeave forms a group of the ranks that stay. If that is impossible, they still have equal
 // state, so it renumbers them and reports a stop, which lets the first one save a checkpoint.
 func (j *Job) continueAfterLeave(ctx context.Context) error {
+	// A successful recovery overwrites this numbering with that of the new group.
 	j.rank, j.size = 0, 0
 	for rank, s := range j.statuses {
 		if rank == j.group.Rank() {
@@ -138,6 +141,7 @@ func (j *Job) continueAfterLeave(ctx context.Context) error {
 		}
 	}
 
+	// If recover fails, it also stores its error in j.err. Otherwise j.err stays nil.
 	err := j.recover(ctx, errDeparture)
 	if errors.Is(err, allreduce.ErrStoreLost) || errors.Is(err, allreduce.ErrTooFewRanks) {
 		j.err = fmt.Errorf("%w: %w", ErrStopped, err)
@@ -148,7 +152,9 @@ func (j *Job) continueAfterLeave(ctx context.Context) error {
 // admit switches to a group that includes the processes waiting in Join, if there are any.
 func (j *Job) admit(ctx context.Context) error {
 	g, err := j.group.Grow(ctx)
-	if g == j.group || errors.Is(err, allreduce.ErrStoreLost) { // training does not need the store
+	nobodyWaits := g == j.group
+	storeLost := errors.Is(err, allreduce.ErrStoreLost) // training does not need the store
+	if nobodyWaits || storeLost {
 		return nil
 	}
 	if err != nil {

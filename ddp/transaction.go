@@ -102,6 +102,7 @@ func (j *Job) compareCalls() error {
 			allreduce.ErrMismatch, j.own[0].call)
 	}
 
+	// A rank that is closing, or has just failed the check above, is about to leave the group.
 	someClose := j.anyRank(func(s status) bool { return s.call == callClose })
 	if someClose || j.anyRank(outOfPlace) {
 		return errDeparture
@@ -133,6 +134,7 @@ func (j *Job) switchTo(ctx context.Context, g *allreduce.Group) (err error) {
 		return err
 	}
 
+	// All ranks of a new group make this exchange, whichever call they are in, so only commits matters.
 	if err := j.gather(ctx, status{}); err != nil {
 		return err
 	}

@@ -16,8 +16,8 @@ type Adam[T ddp.Float] struct {
 	LearningRate, Beta1, Beta2, Epsilon float64
 
 	weights        gg.Nodes
-	steps          [1]int64
-	means, squares [][]T // moving averages, by weight
+	steps          [1]int64 // an array, so that Tensors can return a view of it
+	means, squares [][]T    // moving averages, by weight
 }
 
 // NewAdam returns a solver for the weights with Beta1 = 0.9, Beta2 = 0.999 and Epsilon = 1e-8.

@@ -162,7 +162,7 @@ func TestJoiningRanks(t *testing.T) {
 			require.NoError(t, n.train(solver, 5))
 			afterWarmUp(job)
 			assert.ErrorIs(t, n.train(solver, math.MaxInt), ddp.ErrStopped)
-			assert.Greater(t, job.Step(), 10)
+			assert.Greater(t, job.Step(), 10) // the warm-ups of ranks 0 and 2 come one after the other
 		})
 	}
 

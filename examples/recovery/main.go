@@ -61,7 +61,7 @@ func (m *model) train(ctx context.Context) error {
 
 		g.Close()
 		if next == nil {
-			return nil
+			return nil // training is complete
 		}
 
 		for _, lost := range next.Lost() {
@@ -94,11 +94,13 @@ func (m *model) trainWithGroup(ctx context.Context, g *allreduce.Group) (next *a
 			return nil, err
 		}
 
-		// Without the store no rank can join, but training can continue.
+		// Grow returns g itself if no rank is waiting. Without the store no rank can join, but
+		// training can continue.
 		next, err := g.Grow(ctx)
-		if next != g && !errors.Is(err, allreduce.ErrStoreLost) {
-			return next, err
+		if next == g || errors.Is(err, allreduce.ErrStoreLost) {
+			continue
 		}
+		return next, err
 	}
 
 	fmt.Printf("step %d: y = %.3fx + %.3f, by %d ranks\n", m.step, m.slope, m.intercept, g.Size())
