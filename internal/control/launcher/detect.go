@@ -140,7 +140,8 @@ func (e environment) detect() (*detection, []detection, error) {
 	}
 
 	// RINGO_RANK and RINGO_WORLD_SIZE together override all launchers, even invalid ones. Those that
-	// agree can still supply the job ID, the store address and the local rank.
+	// agree can still supply the job ID, the store address and the local rank, unless the variables of
+	// any launcher are invalid: detections then returns none.
 	detections, _ := e.detections()
 	agreeing := slices.DeleteFunc(detections, func(d detection) bool { return !explicit.agrees(d) })
 	return &explicit, agreeing, explicit.check()

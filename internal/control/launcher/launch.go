@@ -13,7 +13,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// defaultPort is the store port of a Kubernetes Job unless RINGO_SERVICE specifies one.
+// defaultPort is the store port of a Kubernetes Job unless RINGO_SERVICE specifies one. It is also the
+// port that storeAdvice suggests, with any launcher.
 const defaultPort = 29000
 
 // Launch holds the settings that a launcher passed to this process. It is convertible to
@@ -104,13 +105,14 @@ func (e environment) readStoreOptions(l *Launch) error {
 	}
 
 	l.Serve = serve
-	l.Forwarded = serve && e.get("RINGO_SERVE") != ""
+	l.Forwarded = serve && e.get("RINGO_SERVE") != "" // as opposed to serving by default, as rank 0
 	l.Token = token
 	l.TLS = TLSFiles(e.get)
 	return nil
 }
 
 // store returns RINGO_STORE or else the first valid address provided by a launcher that agrees with d.
+// A single rank without RINGO_STORE gets "".
 func (e environment) store(d *detection, agreeing []detection) (string, error) {
 	explicit, err := e.explicitStore()
 	if err != nil {
@@ -123,21 +125,28 @@ func (e environment) store(d *detection, agreeing []detection) (string, error) {
 		return "", nil // there is nobody to meet
 	}
 
-	var firstErr error
-	for _, l := range agreeing {
-		address, err := e.launcherStore(l)
+	if len(agreeing) == 0 {
+		return "", fmt.Errorf("%v and %v are set but the store address is not; %s", d.rank, d.worldSize, e.storeAdvice(d))
+	}
+	address, err := e.firstLauncherStore(agreeing)
+	if err != nil {
+		return "", fmt.Errorf("%w; %s", err, e.storeAdvice(d))
+	}
+	return address, nil
+}
+
+// firstLauncherStore returns the address of the innermost launcher that provides a valid one, or else
+// the error of the innermost launcher. detections must not be empty.
+func (e environment) firstLauncherStore(detections []detection) (string, error) {
+	var errs []error
+	for _, d := range detections {
+		address, err := e.launcherStore(d)
 		if err == nil {
 			return address, nil
 		}
-		if firstErr == nil {
-			firstErr = fmt.Errorf("%s: %w", l.launcher, err)
-		}
+		errs = append(errs, err)
 	}
-
-	if len(agreeing) == 0 {
-		firstErr = fmt.Errorf("%v and %v are set but the store address is not", d.rank, d.worldSize)
-	}
-	return "", fmt.Errorf("%w; %s", firstErr, e.storeAdvice(d))
+	return "", fmt.Errorf("%s: %w", detections[0].launcher, errs[0])
 }
 
 // launcherStore returns the validated store address of d's launcher.
@@ -189,7 +198,7 @@ func (e environment) explicitStore() (string, error) {
 func (e environment) serve(l Launch) (bool, error) {
 	a, err := ParseAddress(l.Store)
 	if err != nil || a.HostPort == "" || a.Standalone {
-		return false, nil // not a tcp:// address
+		return false, nil // no address, or not a tcp:// one
 	}
 
 	text := e.get("RINGO_SERVE")

@@ -70,6 +70,7 @@ func TestFromEnv(t *testing.T) {
 	openmpiDir := fileAddress(environ("").machine.jobDir("openmpi prterun-h-9@1"))
 	mpichDir := fileAddress(environ("").machine.jobDir("mpich daemon of PMI_RANK"))
 
+	// The Slurm step's port is 28000 + (4711*31 + 2) mod 1000 = 28043.
 	for _, test := range []struct {
 		name, env string
 		want      Launch

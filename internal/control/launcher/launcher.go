@@ -105,7 +105,7 @@ func torchrunStore(e environment, _ detection) (string, error) {
 	}
 
 	port, err := strconv.ParseUint(portText, 10, 16)
-	agentHoldsPort, _ := strconv.ParseBool(e.get("TORCHELASTIC_USE_AGENT_STORE"))
+	agentHoldsPort, _ := strconv.ParseBool(e.get("TORCHELASTIC_USE_AGENT_STORE")) // false if unset
 	if agentHoldsPort {
 		port++
 	}

@@ -35,7 +35,8 @@ func (g *Generation) ServeInspections(ctx context.Context, reply func(context.Co
 	for ctx.Err() == nil {
 		s := g.State()
 		notice := s.Notices[Inspection]
-		if notice != seen && notice.Text != "" {
+		posted := notice.Text != "" // a notice disappears with its inspector's lease
+		if posted && notice != seen {
 			seen = notice
 			answered = g.answerInspections(ctx, answered, reply)
 		}
@@ -168,8 +169,8 @@ func refresh(ctx context.Context, store rendezvous.Store, lineages []*Lineage) (
 	return live, nil
 }
 
-// collectReplies stores the values of the awaited keys and removes them from the map. Reaching the
-// timeout is not an error.
+// collectReplies stores the values of the awaited keys and removes them from the map. It is not an
+// error if the timeout passes or ctx is done first.
 func collectReplies(ctx context.Context, store rendezvous.Store, prefix string, awaited map[string]*[]byte, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -209,7 +209,7 @@ func (n *Node) wait(ctx context.Context, done func() (bool, error)) error {
 }
 
 // lost returns the error that ends all waits for the store, or nil. An embedded store counts as lost
-// after the peer timeout, like the rank that runs it.
+// after the peer timeout, like the rank that runs it. The caller holds n.mu.
 func (n *Node) lost() error {
 	switch {
 	case n.err != nil:
@@ -555,14 +555,15 @@ func (n *Node) depart(collectives uint64) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 
-	// Stopping revokes the lease. Unless the departure is stored by then, the others see a failure.
+	// Stopping revokes the lease. Unless the departure is stored by then, the others see a failure. A
+	// store that is known to be unreachable ends the wait at once.
 	err := n.wait(ctx, func() (bool, error) { return n.m.finished(), n.unreachable })
 	n.stop()
 	n.tasks.Wait()
 	n.update(func() { n.m.left = true }) // ends all waits, even if the announcement failed
 	n.removeRoot(n)
 
-	// The last member deletes the lineage.
+	// The last member deletes the lineage. The node's goroutines have ended, so the views are constant.
 	if err == nil && n.m.joined() && n.mayBeLast(ctx) {
 		n.sweep(ctx, n.prefix, func(string) string { return n.prefix })
 		n.sweepChildren(ctx)

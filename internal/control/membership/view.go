@@ -9,7 +9,8 @@ import (
 )
 
 // The keys of a lineage, relative to its prefix. Those under a "gen/" belong to the current generation:
-// they are written only on condition that the record is unchanged, and deleted when it is replaced.
+// they are deleted when the record is replaced, and participants write them only on condition that it is
+// unchanged. An inspector's notice has no such condition; see requestReplies.
 const (
 	publicPrefix    = "pub/" // watched by every participant
 	recordKey       = "pub/record"
