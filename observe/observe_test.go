@@ -101,6 +101,7 @@ func TestTraceIsBounded(t *testing.T) {
 		trace.Observe(t.Context(), observe.Event{Kind: observe.GroupClosed, Group: g})
 	}
 
+	// The last 64 groups remain, each with operations 91 to 100.
 	records := trace.Records()
 	require.Len(t, records, 64)
 	assert.Len(t, records[0].Spans, 10)

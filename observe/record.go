@@ -44,6 +44,7 @@ type Record struct {
 // Blocked returns for how long the rank has had an incomplete operation without completing any.
 func (r *Record) Blocked() time.Duration {
 	since := r.Time
+	// A running collective is the first element, so it alone determines the result.
 	for _, o := range r.Running {
 		if o.Start != 0 {
 			since = min(since, o.Start)
@@ -163,12 +164,14 @@ func (r *Record) validate() error {
 	g := &r.Group
 	isRank := func(rank int) bool { return rank >= 0 && rank < g.Size }
 
+	waitsForUnknownPeer := r.Wait != nil && !isRank(r.Wait.Peer)
+	blamesUnknownPeer := r.Abort != nil && r.Abort.Rank >= g.Size // a negative rank blames nobody
 	switch {
 	case g.ID == "":
 		return errors.New("no group ID; want a flight-recorder dump or a trace from RINGO_TRACE_DIR")
 	case g.Size > maxSize || !isRank(g.Rank):
 		return fmt.Errorf("rank %d of %d is out of range", g.Rank, g.Size)
-	case r.Wait != nil && !isRank(r.Wait.Peer), r.Abort != nil && r.Abort.Rank >= g.Size:
+	case waitsForUnknownPeer || blamesUnknownPeer:
 		return fmt.Errorf("a peer is not among the %d ranks", g.Size)
 	}
 
@@ -249,7 +252,7 @@ func Load(path string) ([]*Record, error) {
 func recordFiles(path string) []string {
 	entries, err := os.ReadDir(path)
 	if err != nil {
-		return []string{path}
+		return []string{path} // if it is not a readable file either, readFile reports that
 	}
 
 	var files []string

@@ -31,9 +31,10 @@ func Best(t *Topology, free []int, j *Job) (Placement, error) {
 }
 
 // Candidates returns a few distinct placements for j. The first uses the fewest nodes, and the
-// second the innermost level that can hold the job. Each takes the domain with the fewest slots left
-// over (best fit). An elastic job (see Job.Min) also gets candidates for the largest size that fits
-// each level. The ranks of each domain are consecutive.
+// second the innermost level that can hold the job. The first is omitted if it violates a constraint
+// or equals the second. Each takes the domain with the fewest slots left over (best fit). An elastic
+// job (see Job.Min) gets such candidates for the largest size that fits each level, smallest size
+// first. The ranks of each domain are consecutive.
 //
 // free[i] is the number of free slots on t.Nodes()[i]; nil means that all slots are free. If the
 // job does not fit, Candidates returns a [*CapacityError].
@@ -68,7 +69,8 @@ func Candidates(t *Topology, free []int, j *Job) (candidates []Placement, err er
 func emptiest(free []int, ranks int) []int {
 	ascending := slices.Sorted(slices.Values(free))
 
-	// Take nodes from the emptiest down until the ranks fit. The last one sets the threshold.
+	// Take nodes from the emptiest down until the ranks fit. The last one sets the threshold, except
+	// that any node that holds all ranks is as good as the emptiest.
 	threshold := 0
 	unplaced := ranks
 	for i := len(ascending) - 1; unplaced > 0; i-- {

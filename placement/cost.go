@@ -68,6 +68,7 @@ func (t *Topology) linkID(level, node int) int {
 // MinAllReduce returns the predicted time in seconds of j's AllReduce on the fewest nodes of the
 // smallest domain that can hold j.Ranks ranks when the cluster is empty.
 func (t *Topology) MinAllReduce(j *Job) float64 {
+	// maxSlots grows with the level. A job that fits no inner level gets the last one, the cluster.
 	level, _ := slices.BinarySearch(t.maxSlots[:len(t.levels)-1], j.Ranks)
 	return t.plan(t.spanning(level, j.Ranks), j).seconds
 }
@@ -141,8 +142,10 @@ func (t *Topology) tiers(common int, domains func(level int) []int, bytes float6
 		return nil
 	}
 
+	// The NICs are a tier even if common is an NVLink level below them.
 	nic := t.nicLevel()
-	for i, l := range t.levels[nic : max(common, nic)+1] {
+	outermost := max(common, nic)
+	for i, l := range t.levels[nic : outermost+1] {
 		tier := l.tier(bytes)
 		tier.Domains = domains(t.tierDomains(i))
 		tiers = append(tiers, tier)
@@ -150,7 +153,8 @@ func (t *Topology) tiers(common int, domains func(level int) []int, bytes float6
 	return tiers
 }
 
-// tier returns the latency and bandwidth of l. If bytes is positive, they match l.Times at that size.
+// tier returns the latency and bandwidth of l. If l has measured Times and bytes is positive, they are
+// those of the line through the times for 0 and for bytes, provided that it rises.
 func (l *Level) tier(bytes float64) Tier {
 	latency, total := l.seconds(0), l.seconds(bytes)
 	if len(l.Times) < 2 || total <= latency {

@@ -124,7 +124,9 @@ func (t *Topology) preferences(j *Job, empty *search) []Preference {
 	// A level is worth the additional wait that avoiding the next outer level justifies.
 	for i := range empty.outermost {
 		if !t.assumed(i+1, j) {
-			prefs[i].WaitS = max(0, j.MaxWait(prefs[i+1].Slowdown-1)-j.MaxWait(prefs[i].Slowdown-1))
+			waitHere := j.MaxWait(prefs[i].Slowdown - 1) // a slowdown of 1.2 is a waste of 0.2
+			waitOuter := j.MaxWait(prefs[i+1].Slowdown - 1)
+			prefs[i].WaitS = max(0, waitOuter-waitHere)
 		}
 	}
 	return prefs

@@ -37,10 +37,12 @@ func TestAdvise(t *testing.T) {
 
 	feasible := h.FeasibleLevels()
 	require.Equal(t, []string{"rack", "block", "cluster"}, []string{feasible[0].Name, feasible[1].Name, feasible[2].Name})
+	// A ring of the 8 ranks of a node moves 2(8-1)/8 = 1.75 times the 0.256 GB.
 	assert.InEpsilon(t, 1.75*0.256/300, feasible[0].AllReduceS, 0.15, "limited by the links within a node")
 	assert.InEpsilon(t, 0.256/40, feasible[1].AllReduceS, 0.05, "the data crosses the uplink once")
 	assert.InDelta(t, 1.16, feasible[1].Slowdown, 0.01)
-	assert.InEpsilon(t, 4*3600*(feasible[1].Slowdown-1.05)/(1-0.8), feasible[0].WaitS, 0.01, "Job.MaxWait at the default load")
+	waste := feasible[1].Slowdown - 1.05 // beyond the tolerated 5%
+	assert.InEpsilon(t, 4*3600*waste/(1-0.8), feasible[0].WaitS, 0.01, "Job.MaxWait at the default load")
 	assert.Equal(t, slices.Concat(slices.Repeat([]string{"n0"}, 8), slices.Repeat([]string{"n1"}, 8)), h.Nodes)
 	assert.Regexp(t, `In one rack, an AllReduce of 256 MB among 16 ranks takes 1\.\d+ms; this placement is worth waiting up to 2h`,
 		h.Reasons[0])

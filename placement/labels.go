@@ -123,7 +123,8 @@ func SwitchLevel(height int) string {
 func LocationFromSwitches(switches ...string) string {
 	location := make([]string, len(switches))
 	for i, name := range switches {
-		if height := len(switches) - 2 - i; height >= 0 {
+		height := len(switches) - 2 - i // the last name is the node, and the one before it the leaf
+		if height >= 0 {
 			location[i] = SwitchLevel(height) + "=" + name
 		} else {
 			location[i] = "node=" + name

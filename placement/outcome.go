@@ -37,6 +37,7 @@ func (h *Hint) Outcome(locations []string) (o Outcome, err error) {
 		}
 	}
 
+	// The innermost of them that could have held the ranks is the preferred one.
 	for _, pref := range h.Levels[:actual] {
 		if pref.Capacity >= len(locations) {
 			o.Preferred = pref.Name

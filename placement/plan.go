@@ -80,13 +80,14 @@ func (t *Topology) newPlan(s shape, j *Job) *plan {
 	}
 	p := &plan{algorithm: defaultAlgorithm(q, s, tiers)}
 
+	// From here on, q describes the scaled network, so the choice above has to come first.
 	profile, scale := scaledProfile(&q, t.localLink(s, j, &q), tiers)
 	if len(tiers) > 0 {
 		q.NICs = s.nics(q.Tiers[0].GBPerS)
 	}
 	q.Network = profile.NewNetwork(&q, nil, nil)
 
-	repeats := max(1, j.Bytes/maxTunedBytes)
+	repeats := max(1, j.Bytes/maxTunedBytes) // extrapolates from q.Bytes
 	scaledNS := float64(profile.Estimate(&q, p.algorithm))
 	p.seconds = repeats * scaledNS / scale / 1e9
 	for i, tier := range tiers {
@@ -119,13 +120,13 @@ func (t *Topology) hosts(s shape, j *Job) (hosts []int) {
 // usesNVLink reports whether j communicates over NVLink between nodes.
 func (t *Topology) usesNVLink(j *Job) bool { return j.MultiNodeNVLink && t.nicLevel() > 1 }
 
-// nics distributes the ranks of each node over its NICs.
+// nics distributes the ranks of each node over its NICs. A gbPerS of 0 leaves their rate to the profile.
 func (s shape) nics(gbPerS float64) (nics []tuner.NIC) {
 	first := 0 // ID of the node's first NIC
 	for _, n := range s {
 		for rank := range n.ranks {
 			id := first + rank*n.nics/n.ranks
-			nics = append(nics, tuner.NewNIC(id, 8*gbPerS))
+			nics = append(nics, tuner.NewNIC(id, 8*gbPerS)) // in Gbit/s
 		}
 		first += n.nics
 	}
@@ -158,7 +159,7 @@ func (t *Topology) localLink(s shape, j *Job, q *tuner.Query) Tier {
 	link := t.levels[level].tier(j.Bytes / float64(q.Ranks))
 
 	if len(q.Hosts) > len(s) { // pods on one node use TCP or loop back through the NIC
-		tcp := 1000 / float64(tuner.Default().Loopback.PSPerByte)
+		tcp := 1000 / float64(tuner.Default().Loopback.PSPerByte) // in GB/s
 		link.GBPerS = min(link.GBPerS, max(tcp, t.NIC().GBPerS))
 	}
 	return link

@@ -20,12 +20,13 @@ func (t *Topology) shapeOf(p Placement) (s shape, nodes []int) {
 	// Make the nodes of each domain adjacent: compare two nodes by the outermost domains that differ.
 	sorted := slices.Clone(p)
 	slices.SortFunc(sorted, func(u, v int) int {
-		domains := t.domains[max(t.sharedLevel(u, v)-1, 0)]
+		differing := max(t.sharedLevel(u, v)-1, 0) // level 0 if u and v are the same node
+		domains := t.domains[differing]
 		return int(domains[u] - domains[v])
 	})
 
 	for i, n := range sorted {
-		previous := sorted[max(i-1, 0)]
+		previous := sorted[max(i-1, 0)] // the first node is its own predecessor, which gives level 0
 		if i == 0 || n != previous {
 			s = append(s, shapeNode{level: t.sharedLevel(previous, n)})
 			nodes = append(nodes, n)
@@ -66,7 +67,7 @@ func (t *Topology) spanning(level, ranks int) shape {
 	if level > 0 && ranks <= t.maxSlots[level-1] {
 		limit = (ranks + 1) / 2
 		if slots := t.maxSlots[0]; ranks > slots {
-			limit = (limit + slots - 1) / slots * slots
+			limit = (limit + slots - 1) / slots * slots // rounded up to a multiple of slots
 		}
 	}
 

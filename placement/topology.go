@@ -50,7 +50,7 @@ func (l *Level) seconds(bytes float64) float64 {
 
 	// Interpolate between the two nearest samples, or extrapolate from the first or last two.
 	above, _ := slices.BinarySearchFunc(l.Times, bytes, func(t Sample, b float64) int { return cmp.Compare(t.Bytes, b) })
-	above = min(max(above, 1), n-1)
+	above = min(max(above, 1), n-1) // so that both above-1 and above are samples
 	a, b := l.Times[above-1], l.Times[above]
 	microseconds := a.US + (b.US-a.US)*(bytes-a.Bytes)/(b.Bytes-a.Bytes)
 	return max(0, microseconds) / 1e6
@@ -250,6 +250,7 @@ func (t *Topology) Nodes() []Node { return t.nodes }
 func (t *Topology) Location(n Node) string {
 	location := splitLocation(n.Location)
 	for i, domain := range location {
+		// location is outermost first and ends at level 1.
 		location[i] = t.levels[len(location)-i].Name + "=" + domain
 	}
 	return strings.Join(append(location, "node="+n.Name), "/")
@@ -289,7 +290,7 @@ func (t *Topology) WithCosts(links []Level) (*Topology, error) {
 			costs = links[0]
 		case i == t.nicLevel():
 			costs = links[1]
-		case named > 1:
+		case named > 1: // links[0] and links[1] match only by position
 			costs = links[named]
 		default:
 			costs = levels[i-1]

@@ -81,7 +81,7 @@ func (g graph) criticalPath() (path [][2]int64, critical map[resource]float64) {
 		e := &g[i]
 		path = append(path, [2]int64{int64(e.at), int64(e.rank)})
 		critical[resource{e.rank, e.rank}] += e.rankTime
-		critical[e.link] += e.linkTime
+		critical[e.link] += e.linkTime // without a link, this adds 0 to rank 0
 	}
 
 	slices.Reverse(path)
@@ -89,7 +89,7 @@ func (g graph) criticalPath() (path [][2]int64, critical map[resource]float64) {
 	return path, critical
 }
 
-// cause returns the latest of e's causes.
+// cause returns the latest of e's causes, which has the highest index.
 func (e *event) cause() int32 { return slices.Max(e.causes[:]) }
 
 // replay returns the duration of the collective if one resource is faster. times is scratch space.
@@ -210,10 +210,13 @@ func (b *builder) connect(i int32) {
 		b.connectPeer(i)
 	}
 
+	// Anything but the wait for a peer counts as local work. A rank's first event has no cause.
 	var busy observe.Time
 	if h.last != 0 {
 		ready := b.graph[e.cause()].at
-		if e.link.From != e.link.To { // a rank cannot notice a completion while it computes
+		endsTransfer := e.link.From != e.link.To // otherwise link is zero
+		if endsTransfer {
+			// A rank cannot notice a completion while it computes, so that time is not the link's.
 			e.linkTime = float64(e.at - ready - h.busySince(ready))
 		}
 		e.rankTime = float64(e.at-ready) - e.linkTime

@@ -122,7 +122,7 @@ const maxExported = 64 // collectives per trace
 
 // Export writes the page as one HTML file that needs no server. It has up to 64 collectives of each
 // trace, around a typical one, with their plans, and the plans of all algorithms for four ranks.
-func (v *Viewer) Export(ctx context.Context, w io.Writer) (err error) {
+func (v *Viewer) Export(ctx context.Context, w io.Writer) error {
 	s := v.state()
 	s.Runner = nil
 	s.Live = false
@@ -138,16 +138,21 @@ func (v *Viewer) Export(ctx context.Context, w io.Writer) (err error) {
 		}
 	}
 	for _, path := range collectives {
-		if resources[path], err = v.resource(ctx, path); err != nil {
+		data, err := v.resource(ctx, path)
+		if err != nil {
 			return err
 		}
 		if err := ctx.Err(); err != nil {
 			return err
 		}
+		resources[path] = data
 	}
-	if resources["state"], err = json.Marshal(s); err != nil {
+
+	encodedState, err := json.Marshal(s)
+	if err != nil {
 		return err
 	}
+	resources["state"] = encodedState
 
 	return writePage(w, resources)
 }
@@ -182,7 +187,9 @@ func (s *source) truncated() *source {
 		t := *original
 
 		// Center the range on the typical collective, as far as the ends allow.
-		first := max(0, min(t.Typical-maxExported/2, len(t.Collectives)-maxExported))
+		centered := t.Typical - maxExported/2
+		latest := len(t.Collectives) - maxExported // negative if all of them fit
+		first := max(0, min(centered, latest))
 		end := min(first+maxExported, len(t.Collectives))
 		t.Collectives = t.Collectives[first:end]
 		t.Typical -= first

@@ -115,7 +115,11 @@ func TestAuthorization(t *testing.T) {
 		} {
 			status, _, err := call(t.Context(), s.URL, route, edit)
 			require.NoError(t, err)
-			assert.Equal(t, name != "tunnel", status == http.StatusForbidden, "%s, %s", route, name)
+			if name == "tunnel" {
+				assert.NotEqual(t, http.StatusForbidden, status, "%s, %s", route, name)
+			} else {
+				assert.Equal(t, http.StatusForbidden, status, "%s, %s", route, name)
+			}
 		}
 	}
 }
@@ -161,7 +165,9 @@ var save = flag.String("save", "", "write the trace of BenchmarkOpen to this fil
 
 // BenchmarkOpen opens one collective with a million spans on 64 ranks.
 func BenchmarkOpen(b *testing.B) {
-	data := encode(b, ringTrace(64, 1_000_000/(64*3)+1, resource{5, 6}))
+	const ranks, spansPerStep = 64, 3
+	steps := 1_000_000/(ranks*spansPerStep) + 1
+	data := encode(b, ringTrace(ranks, steps, resource{5, 6}))
 	if *save != "" {
 		require.NoError(b, os.WriteFile(*save, data, 0o600))
 	}
