@@ -206,7 +206,7 @@ func redialTarget(ctx context.Context, dialer *storeDialer, home endpoint, tries
 		return home
 	}
 
-	current, _ := dialer.endpoints(ctx)
+	current, _ := dialer.endpoints(ctx) // none if no lookup has succeeded
 	if len(current) == 0 || containsAddr(current, home.addr) {
 		return home
 	}
@@ -397,7 +397,7 @@ func (c *client) watch(ctx context.Context, prefix string, yield func(Update, er
 			}
 			lastSeen = b.revision
 		}
-		return errRetry
+		return errRetry // doOrWait then reports that ctx is done
 	})
 }
 

@@ -268,11 +268,18 @@ func TestMemoryPause(t *testing.T) {
 		c := m.Client()
 		lease := hold(t, c, testTTL)
 
-		for _, pause := range []time.Duration{testTTL - time.Second, testTTL - time.Second, testTTL + time.Second} {
+		for _, test := range []struct {
+			pause    time.Duration
+			survives bool
+		}{
+			{testTTL - time.Second, true},
+			{testTTL - time.Second, true},
+			{testTTL + time.Second, false},
+		} {
 			c.Pause()
-			time.AfterFunc(pause, c.Resume)
+			time.AfterFunc(test.pause, c.Resume)
 			survived := held(t, c) // blocks until Resume
-			assert.Equal(t, pause < testTTL, survived)
+			assert.Equal(t, test.survives, survived)
 			time.Sleep(time.Hour)
 		}
 		<-lease.Expired

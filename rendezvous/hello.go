@@ -108,7 +108,7 @@ func readHello(conn net.Conn) (hello, frame, error) {
 		return hello{}, frame{}, err
 	}
 	if f.op != opHello && f.op != opInUse {
-		return hello{}, f, nil
+		return hello{}, f, nil // a refusal or a protocol violation, which the caller tells apart
 	}
 
 	var h hello

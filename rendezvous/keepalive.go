@@ -68,7 +68,7 @@ func (k *keepAlive) run(ctx context.Context) {
 		k.client.mu.Unlock()
 
 		k.advance(tick)
-		redundant := k.lease == 0 && hasLeases
+		redundant := k.lease == 0 && hasLeases // their renewals already test the connection
 		if l != nil && !redundant {
 			k.renewOrFail(l, late)
 		}
@@ -98,7 +98,8 @@ func (k *keepAlive) advance(tick time.Duration) {
 // suspended or starved during the tick.
 func (k *keepAlive) renewOrFail(l *link, late bool) {
 	due := k.ticks >= ticksPerRenewal
-	if waiting := k.waitingOn == l; !waiting {
+	waiting := k.waitingOn == l // a renewal that was sent on an earlier link does not count
+	if !waiting {
 		if due || late {
 			l.send(frame{op: opRenew, lease: k.lease})
 			k.waitingOn = l

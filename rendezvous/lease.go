@@ -86,7 +86,7 @@ func (t *table) grant(namespace string, id LeaseID, ttl time.Duration, h holder)
 		holder:    h,
 	}
 	l.timer = time.AfterFunc(l.ttl, func() { t.withLease(namespace, id, t.endPeriod) })
-	l.startPeriod(0)
+	l.startPeriod(0) // replaces the timer's initial duration
 	t.leases[id] = l
 	return nil
 }

@@ -194,7 +194,8 @@ func (l *link) deliver(f frame) {
 func (l *link) receive(ctx context.Context, s *stream) (response, error) {
 	for {
 		l.mu.Lock()
-		ended := isDone(l.done) || l.streams[s.id] != s
+		abandoned := l.streams[s.id] != s // by deliver, because the caller is too far behind
+		ended := abandoned || isDone(l.done)
 		r, found := s.pop()
 		l.mu.Unlock()
 

@@ -377,7 +377,8 @@ func (o *opener) tryClaimDirectory(
 		return false, err
 	}
 
-	// Another server may publish its file or remove the directory in the meantime.
+	// existing.Server is "" unless the file is complete and its server is gone. Another server may
+	// publish its file or remove the directory in the meantime.
 	err = d.publish(af, existing.Server)
 	lostRace := errors.Is(err, fs.ErrExist) || errors.Is(err, fs.ErrNotExist)
 	return lostRace, err
@@ -485,7 +486,7 @@ func listen(ctx context.Context, l Launch) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	restricted := last != 0
+	restricted := last != 0 // otherwise the range is 0 to 0, which selects any free port
 	have := last - first + 1
 	needed := 1 + cmp.Or(l.LocalSize, 1) // the store and each local rank
 	if restricted && have < needed {

@@ -26,8 +26,9 @@ type resolver struct {
 // lookup has succeeded yet. If ctx is done first, it returns the error of the previous lookup, which
 // may be nil.
 func (r *resolver) addresses(ctx context.Context) ([]string, error) {
-	_, err := netip.ParseAddr(r.host)
-	if numeric := err == nil; numeric || r.host == "" {
+	_, parseErr := netip.ParseAddr(r.host)
+	numeric := parseErr == nil
+	if numeric || r.host == "" { // an empty host dials this one
 		return []string{r.host}, nil
 	}
 
