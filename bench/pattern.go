@@ -39,7 +39,6 @@ func (p pattern) fill(dst []byte, rank, first int) {
 		fillFloats(p, mem.SliceOf[float32](dst), rank, first, toFloat32)
 	case reduce.Float64:
 		fillFloats(p, mem.SliceOf[float64](dst), rank, first, toFloat64)
-		fillFloats(p, mem.SliceOf[float64](dst), rank, first, func(v float64) float64 { return v })
 	case reduce.Complex64:
 		fillComplex(p, mem.SliceOf[complex64](dst), rank, first)
 	case reduce.Complex128:
