@@ -83,8 +83,9 @@ func (c *call) placeCollective(inPlace bool) {
 
 	var inputOffset, outputOffset int
 	if c.aliased {
-		// The rank's own chunk is in both. Shift the shorter one so that it has the same address.
-		own := c.rank % l.Chunks
+		// The rank's own chunk is in both and must have one address. It is at offset 0 of the shorter
+		// one, which therefore starts at the chunk's offset in the longer one.
+		own := c.rank % l.Chunks // 0 if there is only one chunk
 		outputOffset, _ = l.Source(c.rank, own)
 		inputOffset, _ = l.Result(c.rank, own)
 	}

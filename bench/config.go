@@ -26,7 +26,8 @@ type Config struct {
 	// It never reduces their number below 3. Warm-up gets an additional third of it, or up to twice
 	// the budget for its first 15 iterations.
 	Budget time.Duration
-	// Check validates every element of one extra call after each timed loop.
+	// Check validates every element of one extra call after each timed loop, except for a barrier, a
+	// [Measurement] that is Separate, and the repeat passes.
 	Check bool
 	Mode  Mode
 	// Memory selects how buffers are allocated. The default is Registered.

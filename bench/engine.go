@@ -84,7 +84,7 @@ func (e *engine) pattern(p *point) pattern {
 // fillInput writes the rank's input to c and returns the checker that generated it.
 func (e *engine) fillInput(c *call) (*checker, error) {
 	ck := newChecker(e.pattern(c.point), c.bufferLen()/c.typ.Size())
-	_, ck.doubled = c.request.Op.Factor()
+	_, ck.doubled = c.request.Op.Factor() // the only factor in use is that of prescaledByTwo
 	ck.fillInput(c.input.Bytes(), c.rank)
 	return ck, c.input.upload()
 }

@@ -2,6 +2,7 @@ package bench
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"slices"
 	"testing"
@@ -43,11 +44,13 @@ func sizedOperations() []Operation {
 	return slices.DeleteFunc(Operations(), func(o Operation) bool { return !o.Sized() })
 }
 
-// TestEveryOperation covers the three ways to make a call: persistent requests on registered memory,
-// and otherwise slices for float32 and bfloat16 and requests for int32. With three ranks, one has no
-// partner.
+// TestEveryOperation runs the sized operations in each of the three ways to make a call:
+//
+//   - as a persistent request, on registered memory unless the operation is a scenario;
+//   - otherwise with slices, for float32 and bfloat16;
+//   - otherwise with a Request, for int32.
 func TestEveryOperation(t *testing.T) {
-	const ranks = 3
+	const ranks = 3 // odd, so that one rank has no partner in "pingpong" and "stream"
 	for _, memory := range []MemoryKind{Registered, Unregistered} {
 		c := Config{
 			Operations: sizedOperations(),
@@ -65,11 +68,30 @@ func TestEveryOperation(t *testing.T) {
 		assert.Equal(t, c.Operations, seen.begun)
 		assert.Equal(t, c.Work(ranks), seen.work)
 		for _, row := range seen.rows {
-			require.NotNil(t, row.OutOfPlace.NWrong, row.Collective)
-			assert.Equal(t, row.InPlace.Separate, row.InPlace.NWrong == nil, row.Collective)
-			assert.Equal(t, row.Size > 0, row.Checked > 0, "%s of %d bytes", row.Collective, row.Size)
-			assert.Equal(t, row.Size > 0, row.OutOfPlace.BusBW > 0, "%s of %d bytes", row.Collective, row.Size)
+			checkValidated(t, row)
 		}
+	}
+}
+
+// checkValidated checks that a row was validated in each placement that its operation has, and that
+// it counts elements and bandwidth unless it is empty.
+func checkValidated(t *testing.T, row Result) {
+	t.Helper()
+	name := fmt.Sprintf("%s of %d bytes", row.Collective, row.Size)
+
+	require.NotNil(t, row.OutOfPlace.NWrong, name)
+	if row.InPlace.Separate {
+		assert.Nil(t, row.InPlace.NWrong, name)
+	} else {
+		assert.NotNil(t, row.InPlace.NWrong, name)
+	}
+
+	if row.Size == 0 {
+		assert.Zero(t, row.Checked, name)
+		assert.Zero(t, row.OutOfPlace.BusBW, name)
+	} else {
+		assert.Positive(t, row.Checked, name)
+		assert.Positive(t, float64(row.OutOfPlace.BusBW), name)
 	}
 }
 
@@ -91,12 +113,18 @@ func TestOperatorScenariosWithEveryType(t *testing.T) {
 	assert.Equal(t, map[string]int{"userop": len(c.Types) - 1, "prescaled": 2 * 6}, rows)
 }
 
-// wrongAfter runs each operation once on three ranks with its iteration replaced by faulty, and
-// returns the number of wrong elements that validation finds.
+// The group and the float32 array of wrongAfter.
+const (
+	faultyRanks    = 3
+	faultyElements = 600
+)
+
+// wrongAfter runs each operation once with its iteration replaced by faulty, and returns the number of
+// wrong elements that validation finds on all ranks together.
 func wrongAfter(t *testing.T, operations []Operation, faulty func(ctx context.Context, c *call, do step) error) map[Operation]int64 {
 	t.Helper()
 	wrong := map[Operation]int64{}
-	runRealGroup(t, 3, func(g Group) error {
+	runRealGroup(t, faultyRanks, func(g Group) error {
 		m, err := NewMeter(g, MeterConfig{Type: reduce.Float32}, discardLog)
 		if err != nil {
 			return err
@@ -104,7 +132,7 @@ func wrongAfter(t *testing.T, operations []Operation, faulty func(ctx context.Co
 		defer m.Close()
 
 		for _, o := range operations {
-			c, err := m.newCall(o, 2400)
+			c, err := m.newCall(o, faultyElements*reduce.Float32.Size())
 			if err != nil {
 				return err
 			}
@@ -159,10 +187,14 @@ func TestValidationFindsOwnData(t *testing.T) {
 		return nil
 	})
 
-	assert.EqualValues(t, 3*600, wrong["sendrecv"])
-	assert.EqualValues(t, 2*600, wrong["pingpong"])
-	assert.EqualValues(t, 600+1, wrong["stream"])
-	assert.Greater(t, wrong["alltoallv"], int64(600))
+	assert.EqualValues(t, faultyRanks*faultyElements, wrong["sendrecv"], "every rank receives the array")
+	assert.EqualValues(t, 2*faultyElements, wrong["pingpong"], "ranks 0 and 1 receive it; rank 2 has no partner")
+	assert.EqualValues(t, faultyElements+1, wrong["stream"], "rank 1 receives it, and rank 0 a reply of one element")
+
+	// Uneven blocks have at least half of their full length, and most have more.
+	const blocksFromPeers = faultyRanks * (faultyRanks - 1)
+	const shortestBlock = faultyElements / faultyRanks / 2
+	assert.Greater(t, wrong["alltoallv"], int64(blocksFromPeers*shortestBlock))
 }
 
 func TestValidationFindsMissingPrescale(t *testing.T) {
@@ -171,7 +203,7 @@ func TestValidationFindsMissingPrescale(t *testing.T) {
 		unscaled.Op = reduce.Sum
 		return c.group.Do(ctx, unscaled)
 	})
-	assert.EqualValues(t, 3*600, wrong["prescaled"])
+	assert.EqualValues(t, faultyRanks*faultyElements, wrong["prescaled"])
 }
 
 func TestInvalidOperations(t *testing.T) {

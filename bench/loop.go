@@ -29,7 +29,7 @@ type loop struct {
 
 // timing is the result of a loop, in microseconds. It is identical on all ranks.
 type timing struct {
-	mean    float64   // mean iteration time of the slowest rank
+	mean    float64   // the mean of times in Latency mode, and otherwise that of the slowest rank
 	times   []float64 // per iteration: maximum across ranks, or mean in Throughput mode
 	elapsed float64   // per iteration on the slowest rank, including the parts that are not timed
 	cpu     float64   // CPU time per iteration, summed over ranks, including spin-waiting
@@ -71,7 +71,7 @@ func (l *loop) runWithBudget(ctx context.Context, warmUp, n int) (timing, error)
 		return timing{}, err
 	}
 
-	skipped := warmUp + n - warmedUp - timed
+	skipped := warmUp + n - warmedUp - timed // can be -1, because the first batch runs even if warmUp is 0
 	for range skipped {
 		l.reportProgress()
 	}
@@ -198,7 +198,7 @@ func (l *loop) combine(ctx context.Context, times []float64, elapsed, cpu float6
 	if err := reduceOverRanks(ctx, l.group, reduce.Max, longest); err != nil {
 		return timing{}, err
 	}
-	total, elapsed := longest[0], longest[1]
+	total, longestElapsed := longest[0], longest[1]
 
 	op := reduce.Avg
 	if l.mode == Latency {
@@ -217,7 +217,7 @@ func (l *loop) combine(ctx context.Context, times []float64, elapsed, cpu float6
 	}
 
 	n := float64(len(times))
-	return timing{mean: total / n, times: times, elapsed: elapsed / n, cpu: cpuSum[0] / n}, nil
+	return timing{mean: total / n, times: times, elapsed: longestElapsed / n, cpu: cpuSum[0] / n}, nil
 }
 
 // cpuTime returns the CPU time of this process in microseconds. Ranks that share a process each see

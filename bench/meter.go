@@ -13,7 +13,7 @@ import (
 // libraries. It shares the operations, the validation and the timing loop with [Run], and differs
 // where those libraries require it:
 //
-//   - AllReduce and Broadcast run only in place, and the other operations only out of place.
+//   - Operations that call AllReduce or Broadcast run only in place, and the others only out of place.
 //   - Reductions are sums, the root is rank 0, and there are no persistent requests.
 //   - The first call is validated instead of the last one.
 //   - Unregistered buffers are ordinary Go slices.
@@ -81,8 +81,9 @@ func (m *Meter) Measure(ctx context.Context, o Operation, size int) (Sample, err
 	}
 
 	l := e.newLoop(c)
+	// In place, each result is the next input unless l.before rewrites it. Zeros keep the sums finite.
 	if runsInPlace(o) && l.before == nil {
-		clear(c.buffer.Bytes()) // keeps repeated sums finite
+		clear(c.buffer.Bytes())
 		if err := c.buffer.upload(); err != nil {
 			return Sample{}, err
 		}

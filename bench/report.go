@@ -27,8 +27,9 @@ type Report struct {
 	EndTime time.Time        `json:"end_time"`
 
 	// Totals over all rows passed to Add, including rows since removed from Results.
-	busBW, bandwidths Bandwidth
-	checked           int64
+	busBW      Bandwidth // the sum of the defined bus bandwidths
+	busBWCount int       // their number
+	checked    int64
 }
 
 // Setup records the configuration and environment of a run.
@@ -174,9 +175,9 @@ func (r *Report) Add(row Result) {
 	both := row.OutOfPlace.BusBW + row.InPlace.BusBW
 	if both.defined() {
 		r.busBW += both
-		r.bandwidths += 2
+		r.busBWCount += 2
 	}
-	r.AverageBusBandwidth.Bandwidth = r.busBW / r.bandwidths // NaN while there are none
+	r.AverageBusBandwidth.Bandwidth = r.busBW / Bandwidth(r.busBWCount) // NaN while there are none
 }
 
 // Checked returns the number of elements validated in all rows passed to Add.
@@ -198,12 +199,12 @@ func (r *Report) LargestBusBW() Bandwidth {
 		}
 	}
 
-	lowest := Bandwidth(math.NaN())
+	if len(largest) == 0 {
+		return Bandwidth(math.NaN())
+	}
+	lowest := Bandwidth(math.Inf(1))
 	for _, row := range largest {
-		bw := min(row.OutOfPlace.BusBW, row.InPlace.BusBW)
-		if !lowest.defined() || !bw.defined() || bw < lowest {
-			lowest = bw
-		}
+		lowest = min(lowest, row.OutOfPlace.BusBW, row.InPlace.BusBW) // NaN if any of them is
 	}
 	return lowest
 }

@@ -250,10 +250,12 @@ func TestCSV(t *testing.T) {
 
 func TestReportTotals(t *testing.T) {
 	r := sampleReport(4)
+	// Of the rows of sampleReport, one has 7 wrong elements in each placement, and each counts half
+	// of its size as checked.
 	assert.Equal(t, OutOfBounds{Count: 2 * 7, Okay: false}, r.OutOfBounds)
 	assert.EqualValues(t, (4096+1<<20+128<<20)/2, r.Checked())
 
-	lowest := r.Results[3].OutOfPlace.BusBW
+	lowest := r.Results[3].OutOfPlace.BusBW // of the 128M row, which is slower than the bfloat16 one
 	assert.Equal(t, lowest, r.LargestBusBW(), "bus bandwidth at the largest size")
 	assert.True(t, r.Require(lowest))
 	assert.False(t, r.Require(lowest+0.001))

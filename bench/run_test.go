@@ -147,7 +147,7 @@ func TestRunFindsOneWrongElement(t *testing.T) {
 		c.Root = victim
 		w := newFakeWorld(3)
 		w.corrupt = func(_, rank int, r allreduce.Request) {
-			if rank == victim && r.Type == reduce.Int32 {
+			if rank == victim && r.Type == reduce.Int32 { // other types carry the benchmark's own counts and timings
 				r.Dst.Bytes()[r.Dst.Len()-1] ^= 0x10
 			}
 		}
@@ -179,8 +179,10 @@ func TestRunFindsSwappedBlocks(t *testing.T) {
 		seen, _ := measure(t, w, c)
 
 		row := seen.rows[0]
+		// Checked covers both placements. AllToAll has only one, so the bound is looser for it.
 		perPlacement := row.Checked / 2
-		assert.GreaterOrEqual(t, row.OutOfPlace.Wrong(), perPlacement*9/10, collective)
+		most := perPlacement * 9 / 10 // some elements may be equal by chance
+		assert.GreaterOrEqual(t, row.OutOfPlace.Wrong(), most, collective)
 	}
 }
 
@@ -190,6 +192,7 @@ func TestRunFindsStaleResults(t *testing.T) {
 	const ranks = 2
 	for _, typ := range []reduce.Type{reduce.F16, reduce.BF16, reduce.Int32} {
 		w := newFakeWorld(ranks)
+		// After a warm-up call and a barrier, rounds 2 to 4 are the first timed loop.
 		w.corrupt = func(round, _ int, _ allreduce.Request) { w.skipWrites = round >= 3 }
 		seen, _ := measure(t, w, oneRowConfig(AllReduce, typ, reduce.Max, 4096))
 

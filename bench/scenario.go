@@ -106,7 +106,7 @@ func bindVarying(c *call) {
 	c.do = func(ctx context.Context) error {
 		n := count - omitted
 		omitted = (omitted + varyingStride) % lengths
-		result.length = n * elem
+		result.length = n * elem // validation covers only what this call writes
 		return reducePrefix(ctx, n)
 	}
 }

@@ -27,7 +27,8 @@ func TestInFlightTensors(t *testing.T) {
 	}
 }
 
-// TestPayload checks the bytes from which the bandwidth of a 160-byte row is computed.
+// TestPayload checks the bytes from which the bandwidth of a 160-byte row is computed. That is 40
+// elements of 4 bytes, or 10 for each of the four ranks.
 func TestPayload(t *testing.T) {
 	for o, want := range map[Operation]int{
 		"allreduce":  160,
@@ -36,7 +37,7 @@ func TestPayload(t *testing.T) {
 		"stream":     16 * 160,
 		"inflight":   64 * 160,
 		"varying":    4 * (40 + 21) / 2,    // 21 to 40 elements
-		"allgatherv": 4 * (10 + 5 + 6 + 7), // 977 is 5 modulo 6
+		"allgatherv": 4 * (10 + 5 + 6 + 7), // by unevenCount, rank r has 10 - 977*r%6 elements
 		"training":   4 * 25_557_032,
 	} {
 		assert.Equal(t, want, float32Point(o, 160).payloadBytes, o)

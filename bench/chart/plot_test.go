@@ -89,10 +89,16 @@ func TestPlotLegend(t *testing.T) {
 }
 
 func TestPlotFormat(t *testing.T) {
-	for path, want := range map[string]string{"a.svg": "svg", "b/c.PNG": "png", "a": "", "a.jpg": "", "svg": ""} {
+	for path, want := range map[string]string{"a.svg": "svg", "b/c.PNG": "png"} {
 		got, err := PlotFormat(path)
+		assert.NoError(t, err, path)
 		assert.Equal(t, want, got, path)
-		assert.Equal(t, want == "", err != nil, "%s: %v", path, err)
+	}
+
+	for _, path := range []string{"a", "a.jpg", "svg"} {
+		got, err := PlotFormat(path)
+		assert.Error(t, err, path)
+		assert.Empty(t, got, path)
 	}
 }
 

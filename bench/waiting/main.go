@@ -15,7 +15,8 @@
 //	process  ranks are goroutines in one process
 //	halves   ranks are goroutines in two processes
 //
-// -programs lists builds of this command from different commits, which run alternately.
+// -programs lists builds of this command from different commits, which run alternately. If WAITING_TCP
+// is set, the ranks use loopback TCP.
 package main
 
 import (
@@ -169,7 +170,8 @@ func (sc scenario) run(ctx context.Context, program string) (median, mean float6
 	j := job{program: program, storeDir: dir, worldSize: sc.ranks}
 
 	for range sc.busy {
-		c, err := j.start(ctx, busyRole, sc.group != "load")
+		ownSession := sc.group != "load"
+		c, err := j.start(ctx, busyRole, ownSession)
 		if err != nil {
 			return 0, 0, err
 		}
@@ -193,7 +195,8 @@ func (sc scenario) run(ctx context.Context, program string) (median, mean float6
 			env = append(env, cgroupVar+"="+cgroup)
 		}
 
-		c, err := j.start(ctx, role, sc.group == "session", env...)
+		ownSession := sc.group == "session"
+		c, err := j.start(ctx, role, ownSession, env...)
 		if err != nil {
 			return 0, 0, err
 		}
