@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"cmp"
 	"errors"
 	"fmt"
@@ -109,28 +110,28 @@ func parseHosts(text string) ([]int, error) {
 	return hosts, nil
 }
 
-// print writes a table with the tuner's choice for each size.
+// print writes a table with the tuner's choice for each size. If the tuner rejects a size, the table
+// ends before it.
 func (e *explainOptions) print(out io.Writer) error {
+	w := bufio.NewWriter(out) // Flush reports any write error
 	q := &e.query
 	header := fmt.Sprintf("# %v on %d ranks, per host %v; profile %q; rank order %t; depth %d, 1 connection per peer",
 		q.Collective, q.Ranks, q.Hosts, e.profile.Name, q.RankOrder, e.profile.Depth(q.Hosts))
-	_, writeErr := fmt.Fprintf(out, "%s\n#%5s  %-20s  %9s  %8s  %s\n",
-		bench.WrapLine(header, "#   ", cli.Columns), "size", "algorithm", "sub-chunk", "estimate", "runner-up")
+	fmt.Fprintln(w, bench.WrapLine(header, "#   ", cli.Columns))
+	fmt.Fprintf(w, "#%5s  %-20s  %9s  %8s  %s\n", "size", "algorithm", "sub-chunk", "estimate", "runner-up")
 
 	for _, size := range e.sizes.List() {
 		q.Bytes = tuner.SizeClass(size)
 		choice, err := e.profile.Choose(*q)
 		if err != nil {
+			_ = w.Flush() // the usage error takes precedence
 			return cli.Usagef("%w", err)
 		}
-		if writeErr != nil {
-			continue // a usage error at a later size takes precedence
-		}
-		_, writeErr = fmt.Fprintf(out, "%6s  %-20s  %9s  %8v  %s\n",
+		fmt.Fprintf(w, "%6s  %-20s  %9s  %8v  %s\n",
 			bench.FormatSize(size), choice.Algorithm, e.subChunk(choice.Algorithm, size),
 			threeDigits(choice.CostNS), runnerUp(choice.Others))
 	}
-	return writeErr
+	return w.Flush()
 }
 
 // runnerUp describes the cheapest eligible alternative.
@@ -152,12 +153,18 @@ func threeDigits(ns int64) time.Duration {
 	return time.Duration(ns).Round(unit)
 }
 
-// subChunk returns the size of the largest message that algorithm sends for a buffer of the given size.
+// subChunk returns the size of the largest message that algorithm sends for a buffer of the given size,
+// or "-" if it has no such size.
 func (e *explainOptions) subChunk(algorithm string, size int) string {
+	if algorithm == tuner.Direct {
+		return "-" // it works in shared memory and sends no messages
+	}
+
 	q := &e.query
-	sched, err := schedule.Lookup(q.Collective, algorithm, q.Network.Shape(algorithm, 0))
-	if err != nil || algorithm == tuner.Direct {
-		return "-" // nothing is sent
+	const root = 0
+	sched, err := schedule.Lookup(q.Collective, algorithm, q.Network.Shape(algorithm, root))
+	if err != nil {
+		return "-" // not expected, because the tuner has accepted the algorithm for these ranks
 	}
 
 	const elementSize = 4 // float32

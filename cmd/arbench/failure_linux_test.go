@@ -30,7 +30,7 @@ func start(t *testing.T, args ...string) *cmdtest.Process {
 	t.Helper()
 	r := cmdtest.Start(t, binary.Command(t, args...))
 	skipHeading(t, r)
-	r.Ranks = children(t, r.Cmd.Process.Pid)
+	r.Ranks = children(t, r.Cmd.Process.Pid) // the tests assume that PIDs ascend with the rank
 	return r
 }
 

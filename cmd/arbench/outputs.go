@@ -49,7 +49,8 @@ func openOutputs(o *options) (*outputs, error) {
 		if f.path == "" {
 			continue
 		}
-		needsRows := f.path != o.json // the JSON report also records errors
+		// The JSON report also records errors. Its path identifies it, because validate rejects duplicates.
+		needsRows := f.path != o.json
 		if err := out.add(f.path, f.write, needsRows); err != nil {
 			out.close()
 			return nil, cli.Usagef("%w", err)

@@ -181,8 +181,11 @@ func signaled(ctx context.Context) bool {
 	}
 }
 
-// checkResults returns an error if validation failed or the bandwidth is below --min-busbw.
+// checkResults returns an error if validation failed or the bandwidth is below --min-busbw. wrong is
+// the number of wrong elements on this rank. It must follow console.end, which judges the bandwidth.
 func (o *options) checkResults(r *bench.Report, wrong int64) error {
+	// The report's count includes this rank, but it was summed by the library under test and could be
+	// wrong itself.
 	if n := max(wrong, r.OutOfBounds.Count); n > 0 {
 		return fmt.Errorf("validation failed: %d wrong elements", n)
 	}

@@ -67,6 +67,7 @@ func (o *tuneOptions) run(c *cobra.Command) error {
 		o.output = filepath.Join(dir, "ringo", "profile.json")
 	}
 
+	// Without a launcher, Rank is 0. On the other ranks, profile stays nil.
 	var profile *calibration.Profile
 	if launcher.Rank == 0 {
 		profile, err = tune(o.network, os.Stderr)
@@ -162,6 +163,7 @@ func measureLocal(args []string) (*bench.Report, error) {
 		return nil, err
 	}
 
+	// With this factor, 4M is the size that follows 4.
 	cmd := exec.Command(self, "-np", "2", "-b", "4", "-e", "4M", "-f", "1048576", "-n", "200",
 		"-c", "0", "--mode", "latency", "-J", "-")
 	cmd.Args = append(cmd.Args, args...)

@@ -74,7 +74,7 @@ const (
 // maxPSPerByte is the highest cost that a profile accepts, equivalent to 10 MB/s.
 const maxPSPerByte = 1e5
 
-// addClusterCosts copies the measurements of r into p.
+// addClusterCosts copies the measurements of r into p. They replace any costs from --network.
 func addClusterCosts(p *calibration.Profile, r *links.Report) {
 	nic := r.Topology.Levels()[nicLevel]
 	oneWayNS := int64(nic.LatencyUS * 1000)

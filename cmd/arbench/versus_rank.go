@@ -18,7 +18,8 @@ import (
 )
 
 // runVersusRanks runs Ringo's side of a comparison: either one rank, or the parent of local ranks.
-// encoded is the value of versus.RankVariable, which those ranks inherit.
+// encoded is the value of versus.RankVariable, which those ranks inherit. Even success is returned as
+// a cli.Status, which only sets the exit status.
 func runVersusRanks(encoded string) error {
 	var c versus.RankConfig
 	if err := json.Unmarshal([]byte(encoded), &c); err != nil {

@@ -44,7 +44,7 @@ func TestVersus(t *testing.T) {
 		"README.md): gloo", // listed as not installed
 		"| allgather | 8 / 1K |",
 		"| tcp, 2 ranks, unregistered | 2 of 2 |",
-		"| tcp, 3 ranks, unregistered | 1 of 1 |",
+		"| tcp, 3 ranks, unregistered | 1 of 1 |", // 8 bytes are too few for an element per rank
 	}
 	for _, want := range wantOutput {
 		assert.Contains(t, r.Stdout, want)

@@ -104,6 +104,7 @@ func openAll(v *view.Viewer, paths []string) error {
 // runTraced implements view.Runner.Run. It benchmarks a range of sizes up to the requested one.
 func runTraced(ctx context.Context, r view.RunRequest, progress func(view.Progress)) ([]byte, []*observe.Record, error) {
 	launcher, err := selflaunch.Detect()
+	// Detect fails if a launcher's variables are invalid, so the advice applies to that case too.
 	if err != nil || launcher.Found {
 		return nil, nil, errors.Join(err, errors.New("cannot start ranks under a launcher; run arbench view outside it"))
 	}

@@ -125,7 +125,7 @@ func (p *process) runToExit(cmd *exec.Cmd) {
 		err = errors.New("exited early")
 	}
 	p.status = fmt.Errorf("%w: %.300s", err, oneLine(string(out)))
-	p.kill()
+	p.kill() // the command is gone, but this also closes its store
 	close(p.exited)
 }
 

@@ -90,7 +90,7 @@ func (c *contender) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.running = p
+	c.running = p // even if a check fails, so that the caller can stop it
 
 	hosts := max(len(c.hosts), 1)
 	if err := p.placement.check(hosts); err != nil {
@@ -195,6 +195,7 @@ func Run(ctx context.Context, config Config) (*Results, error) {
 // round measures every case of a job once. It uses new processes, so that the rounds are
 // independent samples of effects such as memory placement.
 func (r *Results) round(ctx context.Context, job []*contender) {
+	// Start all commands at once to save time. If one fails to start, measure tries again.
 	var wg sync.WaitGroup
 	for _, c := range job {
 		wg.Go(func() { r.ensureRunning(ctx, c) })

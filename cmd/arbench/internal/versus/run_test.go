@@ -116,7 +116,8 @@ func TestRun(t *testing.T) {
 	assert.Contains(t, report, "wrong x, allreduce:1M: 5 wrong elements")
 	assert.Contains(t, report, "shell x, start: exit status 3: no license")
 
-	assert.Len(t, r.failures(), 4*maxAttempts)
+	const failingCommands = 4 // all but the first two
+	assert.Len(t, r.failures(), failingCommands*maxAttempts)
 	crashes := r.jobs[0][2]
 	assert.Len(t, crashes.samples[scanCase], 3, "a library that crashed must be restarted for the next case")
 

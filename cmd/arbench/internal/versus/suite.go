@@ -213,7 +213,9 @@ func (s *Suite) ringoCommand(memory string, j Job) Command {
 		connections: j.Ranks,
 	}
 	if len(s.Hosts) > 0 {
-		// launch provides the store and its credentials. The peers do not encrypt their payloads either.
+		// place forwards only the variables that it sees, so name those of the store here; launch sets
+		// their values later. The other empty ones override the user's credentials. The peers do not
+		// encrypt their payloads either.
 		c.env = append(c.env, "RINGO_STORE=", "RINGO_JOB=", "RINGO_TOKEN=", "RINGO_TOKEN_FILE=",
 			"RINGO_TLS_CERT=", "RINGO_TLS_KEY=", "RINGO_TLS_CA=", "RINGO_PLAINTEXT=true")
 		s.place(&c, s.installed["openmpi"][0].launcher, s.Arbench, "vs")

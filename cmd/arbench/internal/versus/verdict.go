@@ -132,7 +132,8 @@ func verdict(ratios []ratio, ownTime float64, complete bool) string {
 		if q.hasInterval() && q.High < 1 {
 			return behind
 		}
-		if q.Low <= 1 || q.Time <= ownTime {
+		mayBeFaster := q.Low <= 1 || q.Time <= ownTime // Low is 0 if there is no interval
+		if mayBeFaster {
 			leadsAll = false
 		}
 	}

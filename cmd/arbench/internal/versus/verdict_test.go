@@ -73,7 +73,7 @@ func TestVerdict(t *testing.T) {
 		"one outlier":       {timed("b", 5, 20, 20, 20, 20, 20, 20, 20, 20), ahead},
 		"two outliers":      {timed("b", 5, 5, 20, 20, 20, 20, 20, 20, 20), undecided},
 		"failed library":    {timed("b"), undecided},
-		"unusable setting":  {timed("a"), ahead},
+		"unusable setting":  {timed("a"), ahead}, // "a" has results in its other configuration
 	}
 	for name, test := range cases {
 		assert.Equal(t, test.want, judge(own, slow, test.other).Verdict, name)
