@@ -360,6 +360,8 @@ func (d *device) Close() error {
 		d.users--
 		return nil
 	}
+	// users stays at 1 from here on. After an error, the caller can try again, and a Close of a closed
+	// device gets errClosed from checkUnused.
 	if err := d.checkUnused(); err != nil {
 		return err
 	}
@@ -378,7 +380,7 @@ func (d *device) Close() error {
 func (d *device) checkUnused() error {
 	registrations := d.registrations.Load()
 
-	var streams int
+	var streams int // only the device thread may read d.streams
 	err := d.do("close", func() error {
 		streams = len(d.streams)
 		return nil

@@ -91,6 +91,7 @@ func TestReduceScaled(t *testing.T) {
 			if !op.Prescale(0.3).Supports(typ) {
 				continue
 			}
+			// ReduceScaled takes a Narrow reducer of the accumulator type.
 			r, err := op.Narrow().Reducer(op.Accumulator(typ))
 			require.NoError(t, err)
 			onHost := mem.Bytes(make([]byte, onDevice.Len()))

@@ -82,7 +82,7 @@ func pciAddress(domain, bus, device uint32) string {
 
 // numaNode returns the NUMA node of a PCI device, or unknown.
 func numaNode(sys fs.FS, pci string) int {
-	content, _ := fs.ReadFile(sys, path.Join("bus/pci/devices", pci, "numa_node"))
+	content, _ := fs.ReadFile(sys, path.Join("bus/pci/devices", pci, "numa_node")) // Atoi fails if it is missing
 	node, err := strconv.Atoi(strings.TrimSpace(string(content)))
 	if err != nil {
 		return unknown

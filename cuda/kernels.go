@@ -80,7 +80,7 @@ func (p *foldParams) setOperands(dst mem.Memory, xs []mem.Memory, factors []floa
 func (p *foldParams) setLayout(length, elementSize uint64) {
 	p.n = length / elementSize
 	if !p.canVectorize(elementSize) {
-		p.head = p.n
+		p.head = p.n // no body: all elements are processed one at a time
 		return
 	}
 
@@ -186,6 +186,7 @@ func (s *stream) Reduce(r *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.
 
 // ReduceScaled implements reduce.Stream with a single kernel.
 func (s *stream) ReduceScaled(r *reduce.Reducer, t reduce.Type, dst mem.Memory, factors []float64, xs ...mem.Memory) error {
+	// A factor of 1 serves only to ask whether the operator can be prescaled for t.
 	if len(factors) != len(xs) || !r.Op().Prescale(1).Supports(t) {
 		return fmt.Errorf("%v: cannot run %v with %d factors for %d operands of type %v: %w",
 			s.d, r, len(factors), len(xs), t, errors.ErrUnsupported)
@@ -193,7 +194,8 @@ func (s *stream) ReduceScaled(r *reduce.Reducer, t reduce.Type, dst mem.Memory, 
 	return s.enqueueReduce(r, t, dst, len(xs), factors, xs)
 }
 
-// enqueueReduce enqueues a reduction of elements of type t. factors may be nil.
+// enqueueReduce enqueues a reduction of elements of type t. factors may be nil. With factors, the type
+// of r is that of the accumulator and may differ from t.
 func (s *stream) enqueueReduce(r *reduce.Reducer, t reduce.Type, dst mem.Memory, ranks int, factors []float64, xs []mem.Memory) error {
 	// The kernels compute an average as a sum with a divisor.
 	op := r.Op().Base()
@@ -227,6 +229,7 @@ func (s *stream) enqueueReduce(r *reduce.Reducer, t reduce.Type, dst mem.Memory,
 	kernel := foldKernel(t, acc)
 	elementSize := t.Size()
 	if op == reduce.And || op == reduce.Or || op == reduce.Xor {
+		// These operators do not depend on the boundaries of elements, so treat all types as bytes.
 		kernel = bitwiseKernel
 		elementSize = 1
 	}
@@ -301,6 +304,7 @@ func (s *stream) Convert(dst mem.Memory, to reduce.Type, src mem.Memory, from re
 	if to == from && factor == 1 {
 		return s.Copy(dst, src)
 	}
+	// Convert the real and imaginary parts as separate elements.
 	if isComplex(to) && isComplex(from) {
 		to = to.Component()
 		from = from.Component()

@@ -99,7 +99,7 @@ func TestPeerFaults(t *testing.T) {
 
 	// The first call is for the staging area. If only the second fails, which is for the caller's buffer,
 	// the data still stays on the GPUs.
-	const failSecondCall = ":2:1" // with CUDA_ERROR_INVALID_VALUE
+	const failSecondCall = ":2:1" // call number 2 returns 1, CUDA_ERROR_INVALID_VALUE
 	for _, call := range []string{"cuIpcGetMemHandle", "cuIpcOpenMemHandle"} {
 		t.Run(call, func(t *testing.T) {
 			out := twoRanks(2, false).run(t, "RINGO_TEST_CUDA_FAIL="+call+failSecondCall)
@@ -303,9 +303,9 @@ func (c childRank) inPlace(r allreduce.Request, m mem.Memory) allreduce.Request 
 
 	r.Src = m
 	r.Dst = m
-	if r.Collective.ReducesBlocks() {
+	if r.Collective.ReducesBlocks() { // ReduceScatter
 		r.Dst = ownBlock
-	} else if r.Collective.HasBlocks() {
+	} else if r.Collective.HasBlocks() { // AllGather
 		r.Src = ownBlock
 	}
 	return r

@@ -98,7 +98,7 @@ func (s *stream) fail(call string, err error) {
 }
 
 // Copy selects the driver call by the kinds of dst and src. A host-to-host copy runs directly on
-// the device thread.
+// the device thread, so it does not wait for the GPU to finish earlier operations.
 func (s *stream) Copy(dst, src mem.Memory) error {
 	if src.Len() != dst.Len() {
 		return fmt.Errorf("%v: copy: src has %d bytes, dst has %d", s.d, src.Len(), dst.Len())

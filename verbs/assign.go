@@ -17,7 +17,7 @@ var errNoDevice = errors.New("no RDMA device found")
 // and rate with the highest total rate. This leaves out management and storage networks.
 //
 // The result is ordered by network and then by name, so that an index denotes the same rail on all
-// hosts of a cluster.
+// hosts of a cluster. It has at most 126 ports, the number that fits into a handshake message.
 func (t *Topology) Rails() ([]Port, error) {
 	if len(t.Ports) == 0 {
 		return nil, errNoDevice
@@ -101,7 +101,9 @@ type Assignment struct {
 	Distance Distance `json:"distance"` // from GPU to Port
 
 	order []int // indices of all rails by preference, starting with Port's
-	lanes int   // number of leading entries of order over which the connections to one peer are spread
+	// lanes is the number of leading entries of order over which the connections to one peer are spread.
+	// transport.Peer.Lane numbers these connections.
+	lanes int
 }
 
 // ownRail returns the index of a.Port among the host's rails.
@@ -159,7 +161,7 @@ func (t *Topology) gpuCosts(rails []Port) [][]railCost {
 	// Give every GPU a default rail, which wins all ties, whether or not this job uses the GPU. Jobs and
 	// containers that share a host then spread over the NICs without knowing of each other.
 	for i, defaultRail := range balance(costs) {
-		costs[i][defaultRail].detail = 0
+		costs[i][defaultRail].detail = 0 // any other is positive, since it includes a NUMA distance
 	}
 	return costs
 }
@@ -179,7 +181,7 @@ func (t *Topology) gpuOf(ranks []transport.Affinity, i int) int {
 	if partOfHost && t.numaDistance(rank.NUMA, t.GPUs[i].NUMA) >= remoteDistance {
 		return -1
 	}
-	return i % len(t.GPUs)
+	return i % len(t.GPUs) // ranks share GPUs if there are too few
 }
 
 // A railCost rates a rail for one rank or GPU. Lower is better.
@@ -208,6 +210,7 @@ func (t *Topology) costs(rails []Port, gpu PCIDevice, nodes []int) []railCost {
 		} else if numa < remoteDistance {
 			tier = tierSocket
 		}
+		// Only the order of the sums matters: a shorter PCI path or a nearer NUMA node is better.
 		costs[i] = railCost{tier: tier, detail: int(pci) + numa}
 	}
 	return costs

@@ -61,8 +61,8 @@ const (
 	maxGIDIndex     = 255
 )
 
-// complete applies the environment and the defaults to c, and validates the result. Its error lists
-// all invalid variables.
+// complete applies the environment and the defaults to c, and validates the result. It goes on after an
+// invalid variable, so that one error lists all that it has read.
 func (c Config) complete() (Config, error) {
 	var env envReader
 	c.completePortSettings(&env)

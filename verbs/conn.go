@@ -108,7 +108,7 @@ func (c *conn) post(q *requestQueue, op string, r transport.Request) error {
 	if q.n == queueDepth {
 		return c.errQueueFull
 	}
-	reg, _ := r.Region.(*region)
+	reg, _ := r.Region.(*region) // nil for no region or a foreign one; Check decides whether that is valid
 	registered := reg != nil && reg.t == c.t && !reg.closed
 	if err := r.Check(c.t.maxMessage, registered); err != nil {
 		return c.t.opError(op, c.peer.Rank, err)
@@ -131,7 +131,7 @@ func (c *conn) post(q *requestQueue, op string, r transport.Request) error {
 
 // register makes the buffer of p accessible on the connection's rail.
 func (c *conn) register(p *pending) error {
-	if p.Len == 0 || p.region.mrs[c.rail.index] != nil {
+	if p.Len == 0 || p.region.mrs[c.rail.index] != nil { // an empty request may have no region
 		return nil
 	}
 	return p.region.registerOn(c.rail)
@@ -182,6 +182,7 @@ func (c *conn) fail(op string, err error) {
 		c.complete(&c.recvs, transport.Completion{Err: c.err})
 	}
 
+	// Closing the control connection without a reason would look like a graceful close to the peer.
 	c.sendCloseReason(err)
 	c.control.Close()
 	c.handshake.close()
@@ -189,7 +190,8 @@ func (c *conn) fail(op string, err error) {
 
 // completePostedSends reports success for sends already posted to the QP. A peer that closed
 // gracefully may have received them even though its ACKs were lost. As with a socket, a completed
-// send means only that the buffer can be reused.
+// send means only that the buffer can be reused. It stops at a truncated send, whose payload was never
+// written.
 func (c *conn) completePostedSends() {
 	for c.posted > 0 && !c.sends.oldest().truncated {
 		c.completeOldestSend()

@@ -170,7 +170,7 @@ func TestUnresponsivePeer(t *testing.T) {
 
 	sendTo := func(peer int) transport.Completion {
 		require.NoError(t, near[peer].PostSend(newRequest(t, ranks[sender])))
-		done := pollUntil(t, ranks, func() bool { return false })
+		done := pollUntil(t, ranks, func() bool { return false }) // until the sender has a completion
 		assert.Equal(t, peer, done.Peer.Rank)
 		return done
 	}

@@ -62,6 +62,7 @@ func (t *Topology) restrict(devices []string) error {
 	var names []string
 	for _, entry := range devices {
 		name := strings.Trim(entry, "^= ") // NCCL marks exact names with "="
+		// An exclude list may name devices that this host lacks.
 		exists := slices.ContainsFunc(t.Ports, func(p Port) bool { return p.hasName(name) })
 		if !exists && !isExcludeList {
 			return fmt.Errorf("RDMA device %s not found; available: %s", name, formatPorts(t.Ports))
@@ -194,6 +195,7 @@ func hasPartitionKey(dir string, index uint16) bool {
 		return true // the default also works for a port without a table
 	}
 
+	// An empty entry is partition 0. So is a missing one, for which ParseUint has returned 0.
 	const fullMember = 0x8000 // a flag; the other bits identify the partition
 	return key&^fullMember != 0
 }
@@ -248,7 +250,7 @@ func scoreGID(gid netip.Addr, kind string) int {
 // readGID returns an entry of a GID table, or the zero Addr if it is empty.
 func readGID(dir string, index int) netip.Addr {
 	text := readAttr(dir, fmt.Sprint("gids/", index))
-	gid, _ := netip.ParseAddr(text)
+	gid, _ := netip.ParseAddr(text) // the zero Addr for an unreadable entry
 
 	// An empty entry is all zeros, or the default subnet prefix followed by zeros.
 	onlyPrefix := netip.AddrFrom16([16]byte{0xfe, 0x80})

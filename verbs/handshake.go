@@ -113,6 +113,8 @@ func (c *conn) handleControl(done *transport.Completion) {
 		return
 	}
 
+	// Do not fail the connection yet; see the draining state of conn. Each outstanding control request
+	// reports an error, so keep the first one, or a close reason that preceded it.
 	if done.Err != nil {
 		if c.controlErr == nil {
 			c.controlErr = unwrapOpError(done.Err)
@@ -121,7 +123,7 @@ func (c *conn) handleControl(done *transport.Completion) {
 		return
 	}
 	if kindOf(done.ID) == ctrlSend {
-		return
+		return // the slot is never reused, so nothing waits for a send
 	}
 
 	// Receives match in posting order, so a close reason lands in the slot of whichever step was next.
@@ -129,6 +131,7 @@ func (c *conn) handleControl(done *transport.Completion) {
 	_, slot := c.controlRequest(ctrlRecv, step)
 	received := slot[:done.N]
 	if done.Tag == stepCloseReason || step == stepCloseReason {
+		// The reason replaces an earlier error, which can only say that the connection has ended.
 		reason := bytes.ToValidUTF8(received, []byte("?"))
 		c.controlErr = fmt.Errorf("%w: remote error: %s", transport.ErrPeerLost, reason)
 		c.t.draining = true
@@ -172,7 +175,7 @@ func (c *conn) handleOffer(received []byte) error {
 		return err
 	}
 
-	leads := c.t.id.Rank < c.peer.Rank
+	leads := c.t.id.Rank < c.peer.Rank // see selectRail
 	railIndex := selectRail(c.handshake.offer, remote, leads, c.t.assigned.order)
 	if err := c.createQP(railIndex); err != nil {
 		return err
@@ -197,7 +200,7 @@ func (c *conn) createQP(railIndex int) error {
 	if err != nil {
 		return c.t.addMemlockHint(err, 0)
 	}
-	c.cq.free--
+	c.cq.free-- // together with c.qp, because destroyQP returns the place only if there is a QP
 
 	if c.qp.MaxInline < messageSize {
 		return fmt.Errorf("%w: device %v supports %d bytes of inline data, need %d",
@@ -305,7 +308,7 @@ func (c *conn) connectQP() error {
 }
 
 // stall schedules another call of connectQP. The timer only wakes up the transport's owner, whose next
-// poll makes the call.
+// poll makes the call: c still counts as connecting, so progress does not skip pollControl.
 func (c *conn) stall() {
 	c.handshake.retryAt = time.Now().Add(linkRetryInterval)
 	c.t.stalled = append(c.t.stalled, c)

@@ -152,7 +152,7 @@ func TestManyConnections(t *testing.T) {
 	needGuest(t)
 	p := newPair(t, Config{Devices: []string{"rxe0"}})
 
-	links := make([]link, 200)
+	links := make([]link, 200) // the first two CQs take 20 and 81; see firstCQSize
 	for lane := range links {
 		links[lane] = p.connect(lane)
 	}

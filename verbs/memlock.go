@@ -47,6 +47,7 @@ func affordableRails(rails []Port, policy CrossNIC) []Port {
 		return rails
 	}
 
+	// Every rank keeps the first rail, whose index means the same on all hosts; see Topology.Rails.
 	if policy == CrossNICNever {
 		return rails[:1] // each rail counts as a network of its own
 	}

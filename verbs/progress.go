@@ -33,13 +33,13 @@ func (t *Transport) progress() bool {
 		for _, c := range t.conns {
 			c.fail("use", fmt.Errorf("%w: %w", transport.ErrPeerLost, *fatal))
 		}
-		return false
+		return false // nothing is left to poll
 	}
 
 	busy, err := t.pollCQs()
 	if err != nil {
 		t.setFatalErr(err)
-		return true
+		return true // the next call fails the connections
 	}
 
 	// Give up on a connection only when the CQs are empty. Until then, they may hold its last messages,
@@ -51,6 +51,7 @@ func (t *Transport) progress() bool {
 		t.checkSendQueues()
 	}
 
+	// Handshakes advance only through the control transport, so poll it every time while there are any.
 	t.pollsSinceControl++
 	if t.connecting > 0 || t.pollsSinceControl >= controlPollInterval {
 		t.pollsSinceControl = 0
@@ -97,7 +98,7 @@ func (t *Transport) pollControl() bool {
 	n, err := t.control.Poll(t.controlDone[:])
 	if err != nil {
 		t.setFatalErr(err)
-		return true
+		return true // the next call of progress fails the connections
 	}
 	if n == 0 {
 		return false
@@ -202,6 +203,8 @@ func (t *Transport) Sleep(ctx context.Context) error {
 		}
 	}
 
+	// If Close has ended the sleep, return as for any wakeup. The caller can then take the completions
+	// of the failed requests, and a later Wait returns ErrClosed.
 	err := t.sleepOnControl(ctx)
 	if err != nil && !errors.Is(err, transport.ErrClosed) {
 		return err
@@ -210,7 +213,7 @@ func (t *Transport) Sleep(ctx context.Context) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.pollControlNextTime() // the wakeup may be for a control message
-	t.woken.Store(false)
+	t.woken.Store(false)    // this return answers any Wake so far
 	return ctx.Err()
 }
 

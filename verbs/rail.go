@@ -160,7 +160,7 @@ func (r *rail) availableCQ() (*sharedCQ, error) {
 		size = firstCQSize
 	}
 	size = min(size, r.maxCQE)
-	size = max(size, cqesPerConn)
+	size = max(size, cqesPerConn) // a smaller CQ could take no connection; let CreateCQ fail instead
 
 	created, err := r.device.CreateCQ(size, r.channel)
 	if err != nil {

@@ -97,12 +97,13 @@ func selectRail(local, remote offer, leads bool, order []int) int {
 
 	network, haveCommon := commonNetwork(leader, follower)
 	if matchByIndex(leader, follower, haveCommon) {
-		return leader.own
+		return leader.own // both ends have equally many rails, so the index is valid here
 	}
 	if !haveCommon {
 		return local.own // rely on a route between the two networks
 	}
 
+	// The network is common to both ends, so the search below finds a rail.
 	if local.ownNetwork() == network {
 		return local.own
 	}

@@ -154,6 +154,8 @@ func (c *conn) handleWC(wc *ibv.WC) {
 		c.idleChecks = 0
 	}
 
+	// A wrCredit needs nothing more. A successful wrPayload is always a notification, because the write
+	// before it is unsignaled.
 	switch kind {
 	case wrProbe:
 		c.probing = false

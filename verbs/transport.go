@@ -88,7 +88,8 @@ func open(ctx context.Context, cfg Config, id transport.Identity, topology *Topo
 	t.control = control
 
 	// Until the caller knows better, assume that this rank is alone on its host. Open its rail now, in
-	// order to fail while the group can still fall back to another transport.
+	// order to fail while the group can still fall back to another transport. openRail needs no lock
+	// here, because no caller has t yet.
 	t.AssignNIC([]transport.Affinity{t.Affinity()}, 0)
 	if _, err := t.openRail(t.assigned.ownRail()); err != nil {
 		t.Close()
@@ -146,7 +147,7 @@ func (t *Transport) AssignNIC(local []transport.Affinity, self int) transport.NI
 	guessedWrong := len(t.rails) == 1 && t.rails[0].index != t.assigned.ownRail()
 	unused := t.regions == 0 && len(t.conns) == 0
 	if guessedWrong && unused {
-		_ = t.rails[0].close()
+		_ = t.rails[0].close() // nothing uses the rail, so an error cannot affect a transfer
 		t.rails = nil
 	}
 

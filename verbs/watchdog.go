@@ -89,7 +89,7 @@ func (c *conn) awaitsAck() bool {
 // checkSendQueue probes a QP that has been silent for a while, and eventually fails the connection.
 func (c *conn) checkSendQueue() {
 	peerTimeout := c.t.id.PeerTimeout
-	idle := time.Duration(c.idleChecks) * peerTimeout / checksPerTimeout
+	idle := time.Duration(c.idleChecks) * peerTimeout / checksPerTimeout // since the first idle check
 	c.idleChecks++
 
 	limit := peerTimeout

@@ -74,7 +74,7 @@ func runRank(t *testing.T, cfg allreduce.Config) {
 		require.NoError(t, stream.Synchronize())
 		runtime.KeepAlive(in) // until the asynchronous upload has finished
 
-		// Compact leaves one element if all are equal.
+		// Rank 0 contributes round, and rank 1 round + 1. Compact leaves one element if all are equal.
 		sum := float32(round + (round + 1))
 		require.Equal(t, []float32{sum}, slices.Compact(out))
 	}
