@@ -15,7 +15,7 @@ import (
 // readText returns a file of the repository.
 func readText(t *testing.T, name string) string {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join("../../..", name))
+	text, err := os.ReadFile(filepath.Join(rootDir, name))
 	require.NoError(t, err)
 	return string(text)
 }
@@ -29,12 +29,15 @@ func submatches(pattern, text string) []string {
 	return found
 }
 
-// workflowTargets returns the arguments with which a workflow calls make.
+// workflowTargets returns the arguments with which a workflow calls make. They are the entries of its
+// matrices, which are the only list items with an indent of 10 spaces.
 func workflowTargets(t *testing.T, name string) []string {
 	return submatches(`^ {10}- (.+)$`, readText(t, ".github/workflows/"+name))
 }
 
 func TestEverySuiteRunsInAWorkflow(t *testing.T) {
+	// A suite is a documented target such as "test-cuda", or a recipe such as "e2e.field", which is run
+	// as "make e2e SUITE=field".
 	makefile := readText(t, "Makefile")
 	suites := submatches(`^(test[a-z-]*|lint|vuln|fuzz):.*## `, makefile)
 	for _, recipe := range submatches(`^## ((?:check|e2e)\.\w+):`, makefile) {
@@ -53,7 +56,7 @@ func TestEverySuiteRunsInAWorkflow(t *testing.T) {
 func TestREADMELinksToStages(t *testing.T) {
 	link := regexp.MustCompile("\\[`(\\w+)`\\]\\((pipeline/\\w+\\.go)\\)")
 	links := link.FindAllStringSubmatch(readText(t, "README.md"), -1)
-	require.Len(t, links, 5)
+	require.Len(t, links, 5, "one link for each stage")
 
 	for _, match := range links {
 		function, file := match[1], match[2]

@@ -98,7 +98,7 @@ func (il *Interleaver) runnable(r int) bool {
 	case schedule.Recv, schedule.RecvReduce, schedule.RecvLoad, schedule.RecvFold:
 		return len(il.inFlight[link{s.Peer, r}]) > 0
 	case schedule.Await:
-		return il.signals[s.Peer] > s.Lo
+		return il.signals[s.Peer] > s.Lo // Lo is the number of the awaited signal, from 0
 	}
 	return true
 }
@@ -195,7 +195,7 @@ func (il *Interleaver) correct(r, c int) bool {
 		return v == Letter(layout.Origin(c))
 	}
 	if p.Collective.ReplicatesReduction() && v != il.held[0][c] {
-		return false
+		return false // all ranks must reduce in the same order
 	}
 
 	inputs := p.Collective.NumInputs(r, p.Ranks)

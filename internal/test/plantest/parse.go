@@ -91,6 +91,7 @@ func (ps *parser) parseHeader() error {
 		return err
 	}
 
+	// A field that does not parse only sets f.bad or err, so that one check at the end covers all.
 	f := fields{line: line}
 	p := &ps.plan
 	p.Collective, err = schedule.ParseCollective(f.upTo(" ", maxKeyword))
@@ -151,7 +152,7 @@ func parseStep(line []byte) (schedule.Step, error) {
 
 	afterRange := " from "
 	switch s.Op {
-	case 0:
+	case 0: // an unknown name
 		f.bad = true
 	case schedule.Send, schedule.Put:
 		afterRange = " to "

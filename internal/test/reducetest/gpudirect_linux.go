@@ -30,8 +30,9 @@ func (t *gpuDirectTransport) Caps() transport.Caps {
 	return c
 }
 
-// Register registers a mapping of the file that backs a fake GPU's buffer. Offsets are relative to the
-// file position.
+// Register registers a mapping of the file that backs a fake GPU's buffer. The fake CUDA driver exports
+// the file of a whole allocation, positioned at the start of the exported range, so the offset from
+// ExportDMABuf counts from the file position.
 func (t *gpuDirectTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	exporter, ok := m.Device().(mem.DMABufExporter)
 	if !ok {

@@ -15,7 +15,7 @@ func Need(t testing.TB, capability string, probe func() error) {
 	}
 	if Required(capability) {
 		t.Fatalf("%s is required by RINGO_TEST_REQUIRE: %v", capability, err)
-	} else {
+	} else { // Fatalf returns in the fake testing.TB of TestNeed
 		t.Skipf("needs %s: %v", capability, err)
 	}
 }

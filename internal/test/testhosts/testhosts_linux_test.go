@@ -66,7 +66,8 @@ func checkReachable(t *testing.T, want bool, from, to *testhosts.Host, lan, size
 			break
 		}
 	}
-	assert.Equal(t, want, err == nil, "%d bytes from %s to %s: %v", size, from.Name, to.Name, err)
+	reachable := err == nil
+	assert.Equal(t, want, reachable, "%d bytes from %s to %s: %v", size, from.Name, to.Name, err)
 }
 
 // echo returns datagrams to their senders until server is closed.

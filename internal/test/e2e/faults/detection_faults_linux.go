@@ -190,7 +190,7 @@ func (t *trial) markFaulty(ranks []int) {
 func (t *trial) exhaustMemory() error {
 	t.markFaulty(oneRank(t))
 	err := t.job.Ranks[t.faulty[0]].ExhaustMemory(t.ctx)
-	t.began = time.Now()
+	t.began = time.Now() // ExhaustMemory returns when the rank has crashed
 	return err
 }
 

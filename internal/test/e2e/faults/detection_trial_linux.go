@@ -39,7 +39,8 @@ type trial struct {
 	faulty []int
 	// frozen lists the ranks to thaw after the healthy ones have failed.
 	frozen []int
-	// suspects returns the ranks that the error of a healthy rank may name.
+	// suspects returns the ranks that the error of a healthy rank may name. It is nil for a harmless
+	// fault.
 	suspects func(*harness.Rank) []int
 	// wantText, if not nil, returns a substring that the rank's error must contain.
 	wantText func(*harness.Rank) string
@@ -101,6 +102,7 @@ func (t *trial) chooseJob() {
 	if t.random.IntN(3) == 0 {
 		hosts = slices.Repeat(hosts, 2)
 		if t.random.IntN(2) == 0 {
+			// Sorting by name puts the two ranks of a host next to each other.
 			slices.SortFunc(hosts, func(a, b *testhosts.Host) int { return strings.Compare(a.Name, b.Name) })
 		}
 	}

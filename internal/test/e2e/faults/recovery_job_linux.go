@@ -79,7 +79,7 @@ func (p *process) mayHaveExited() bool {
 		return false
 	case doomed:
 		return true
-	default:
+	default: // suspect or fenced
 		return p.last.Kind == harness.Evicted
 	}
 }
@@ -293,6 +293,7 @@ func (j *recoveryJob) restore() {
 		return len(j.commonGroup(j.ranks, since)) == len(j.ranks)
 	})
 
+	// The ranks that exited have been replaced, and the suspects that remain were not evicted.
 	for _, p := range j.ranks {
 		p.fate = healthy
 	}

@@ -77,7 +77,7 @@ func timeRecovery(j *recoveryJob, group []*process, victim *process, kill func()
 		for _, p := range survivors {
 			members := j.history.members[p.firstStep.Generation]
 			if slices.Contains(members, victim.memberID) {
-				return false
+				return false // p has not completed a step in the new group yet
 			}
 			elapsed = max(elapsed, p.firstStep.Time.Sub(start))
 		}
@@ -119,6 +119,7 @@ func killUnderLauncher(j *recoveryJob) []time.Duration {
 		var group []*process
 		var victimPID int
 		j.await("the full group", func() bool {
+			// The oldest workers are those that were killed. The last replacement may not have started yet.
 			group = workers.all[killed:]
 			if len(group) != latencyRanks {
 				return false

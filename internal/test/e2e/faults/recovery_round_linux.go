@@ -122,8 +122,10 @@ func (r *round) victims() []*process {
 // addJoiner starts an additional rank on the spared host, and waits until it is about to call Join. It
 // returns nil if the rank cannot be started, which fails the job.
 func (r *round) addJoiner(f fate, override harness.Override) *process {
-	// An unused launch rank that the round-robin order would put on the spared host.
-	rank := (len(r.ranks)+len(r.joiners))*len(r.hosts) + slices.Index(r.hosts, r.spared)
+	// An unused launch rank that the round-robin order would put on the spared host. Each joiner takes
+	// it from a later cycle over the hosts, all of which are beyond the job's own ranks.
+	cycle := len(r.ranks) + len(r.joiners)
+	rank := cycle*len(r.hosts) + slices.Index(r.hosts, r.spared)
 	started, err := r.job.StartExtra(rank, r.spared, override)
 	if err != nil {
 		r.fail(err)

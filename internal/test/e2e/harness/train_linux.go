@@ -240,11 +240,11 @@ func (t *trainer) recoverFrom(ctx context.Context, g *allreduce.Group, cause err
 
 // rejoin joins a new group that has the ranks of g except failed.
 func (t *trainer) rejoin(ctx context.Context, g *allreduce.Group, failed int) (*allreduce.Group, error) {
-	_ = g.Close() // already aborted
+	_ = g.Close() // already aborted; train closes it again and ignores that error too
 
 	c := allreduce.Config{Name: "smaller", Rank: g.Rank(), WorldSize: g.Size() - 1}
 	if c.Rank > failed {
-		c.Rank--
+		c.Rank-- // close the gap
 	}
 	return t.join(ctx, c)
 }
@@ -305,7 +305,7 @@ func (t *trainer) grow(ctx context.Context, g *allreduce.Group) (*allreduce.Grou
 	}
 	crash.now()
 	if err != nil {
-		return nil, err
+		return nil, err // useGroup emits Failed and recovers, as for a step
 	}
 
 	t.emitGroup(Grown, next, start)

@@ -203,7 +203,8 @@ func testVerify(c cluster) {
 	c.fails(preferRack, edited("hostIPC: false", "hostnameOverride: x"), "--verify", "dropped Job.spec.template.spec.hostnameOverride")
 	c.fails(preferRack, edited("emptyDir: {sizeLimit: 1024Mi}", "persistentVolumeClaim: {claimName: data}"), "--verify", `"data" not found`)
 
-	// Verification must use the cluster, not the topology file.
+	// Verification must use the cluster, not the topology file. Of the 10 nodes, 9 are in the pool "gpu",
+	// 8 of those have the taint "sku", and 7 of those have memory for two pods of 200Gi.
 	stale := "--verify --topology " + c.file("NodeName=n[1-4] Gres=gpu:8")
 	c.fails(preferRack, edited("key: sku", "key: other"), stale, "untolerated taint sku:NoSchedule (8)")
 	c.fails(preferRack, edited("32Gi", "200Gi"), stale, "14 of the 16 pods of train fit")
@@ -218,7 +219,7 @@ func testAffinity(c cluster) {
 	c.kubectl(job, "create -f -")
 	scattered := c.nodesOf("train")
 	c.Logf("nodes without a hint: %v", scattered)
-	assert.Greater(c, len(scattered), 2)
+	assert.Greater(c, len(scattered), 2) // two nodes with 8 GPUs each would be enough
 	c.kubectl("", "delete jobs --all --cascade=foreground")
 
 	// With a hint, two jobs take the two racks that fit, one rendered offline and one submitted.
@@ -229,7 +230,8 @@ func testAffinity(c cluster) {
 	c.succeeds(requireRack, edited("train", "second"), "--submit", "placed: all ranks are in one rack")
 	assert.Equal(c, []string{"e1", "e2"}, c.nodesOf("second"))
 
-	// What is left is enough for a third job, but not in one rack.
+	// What is left is enough for a third job, but not in one rack. Rack c has the most room: 8 pods on
+	// c1, and 2 in the memory of c2.
 	third := edited("{name: train}", "{generateName: third-}")
 	c.fails(requireRack, third, "--verify", "cannot be scheduled until others finish: in one rack, 10 of the 16 pods")
 	c.fails(requireRack, third, "--submit", "could start partially")
@@ -316,6 +318,7 @@ func testAttempts(c cluster) {
 		return name
 	}
 
+	// The first attempt requires a rack. Report its pod as unschedulable, and bind that of the second.
 	first := nextPod("")
 	assert.Equal(c, "hard", c.kubectl("", "get podgroups train -o jsonpath={..mode}"))
 	c.kubectl("", "patch pod "+first+` --subresource=status -p {"status":{"conditions":[{"type":"PodScheduled","status":"False"}]}}`)

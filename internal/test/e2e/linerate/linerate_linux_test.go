@@ -34,14 +34,15 @@ func TestBytesSent(t *testing.T) {
 	for _, l := range layouts {
 		t.Run(l.name, func(t *testing.T) {
 			for _, r := range l.run(t, 1, "allreduce", "allreduce-bf16", "reducescatter", "allgather", "broadcast") {
-				limit := 1.1
+				limit := 1.1 // 10% for headers and acknowledgments
 				if r.Operation == "allreduce-bf16" {
 					limit = 1.55 // partial sums travel as float32, so half of the traffic doubles
 				}
 
 				ratio := float64(r.BytesSent) / l.minimumBytes(r.Operation)
 				t.Logf("%-15s %-21s %.3f times the minimum", r.Operation, r.Algorithm, ratio)
-				assert.True(t, ratio >= 1 && ratio <= limit, "%s: want 1 to %v", r.Operation, limit)
+				assert.GreaterOrEqual(t, ratio, 1.0, r.Operation)
+				assert.LessOrEqual(t, ratio, limit, r.Operation)
 			}
 		})
 	}
@@ -108,7 +109,7 @@ func (l layout) run(t *testing.T, calls int, operations ...string) []result {
 	j.InheritEnv = true
 	j.Env = []string{"RINGO_LOG=error"}
 	for rank, host := range l.hostOf {
-		rack := host * l.racks / l.hosts()
+		rack := host * l.racks / l.hosts() // as in Network.Racks
 		place := fmt.Sprintf("RINGO_PLACE=rack=rack%d/node=%s", rack, n.Hosts[host].Name)
 		require.NoError(t, j.StartWith(rank, harness.Override{Env: []string{place}}))
 	}

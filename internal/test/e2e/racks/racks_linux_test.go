@@ -101,9 +101,15 @@ func launch(t *testing.T, n *testhosts.Network, on []int, env func(host int) str
 
 var allHosts = []int{0, 1, 2, 3, 4, 5, 6, 7}
 
+// rackOf returns the name of the rack of a host, if the 8 hosts are divided among two racks.
+func rackOf(host int) string {
+	const hostsPerRack = 4
+	return fmt.Sprint("rack", host/hostsPerRack+1)
+}
+
 // locationEnv returns the location variable that a scheduler would set for a host.
 func locationEnv(host int) string {
-	return fmt.Sprintf("RINGO_PLACE=rack=rack%d/node=host%d", host/4+1, host+1)
+	return fmt.Sprintf("RINGO_PLACE=rack=%s/node=host%d", rackOf(host), host+1)
 }
 
 // TestCalibration checks the racks that arbench tune infers and the predictions from its profile.
@@ -119,7 +125,7 @@ func TestCalibration(t *testing.T) {
 	profile, err := calibration.Parse(text)
 	require.NoError(t, err)
 	for host, node := range profile.Topology.Nodes() {
-		assert.Equal(t, fmt.Sprint("rack", host/4+1), node.Location, "rack inferred for %s", node.Name)
+		assert.Equal(t, rackOf(host), node.Location, "rack inferred for %s", node.Name)
 	}
 
 	// The measured profile must predict the times, and must not make the library choose worse.
@@ -134,7 +140,8 @@ func TestCalibration(t *testing.T) {
 // alternating puts consecutive ranks in different racks.
 var alternating = []int{0, 4, 1, 5, 2, 6, 3, 7}
 
-// sweep returns the arguments that measure AllReduce with the library's default settings.
+// sweep returns the arguments that measure AllReduce with the library's default settings. The sizes go
+// from 1 MiB to -largest in factors of 4, and the results are printed as JSON.
 func sweep() []string {
 	return []string{"-b", "1M", "-e", *largest, "-f", "4", "-n", "5", "-w", "1", "-c", "0", "--repeats", "0", "-J", "-"}
 }
@@ -143,13 +150,13 @@ func sweep() []string {
 func nominal(t *testing.T, n *testhosts.Network) *placement.Topology {
 	var nodes []placement.Node
 	for host := range n.Hosts {
-		nodes = append(nodes, placement.Node{Name: n.Hosts[host].Name, Location: fmt.Sprint("rack", host/4+1), Slots: 1})
+		nodes = append(nodes, placement.Node{Name: n.Hosts[host].Name, Location: rackOf(host), Slots: 1})
 	}
 
 	topology, err := placement.NewTopology([]placement.Level{
 		{Name: "node", GBPerS: 1},
-		{Name: "rack", GBPerS: 0.05},
-		{Name: "cluster", GBPerS: 0.025},
+		{Name: "rack", GBPerS: 0.05},     // a NIC
+		{Name: "cluster", GBPerS: 0.025}, // an uplink
 	}, nodes)
 	require.NoError(t, err)
 	return topology
@@ -176,6 +183,7 @@ func TestLocationBenefit(t *testing.T) {
 	args := append(sweep(), "-b", "4M") // large enough for the ring
 	located := parseResults(t, run(t, n, alternating, locationEnv, args...))
 
+	// Without locations, the ring is in rank order and uses each uplink four times instead of once.
 	unlocated := parseResults(t, run(t, n, alternating, nil, args...))
 	for i, m := range unlocated {
 		t.Logf("%.0f bytes: %.4f s with locations, %.4f s without", m.bytes, located[i].seconds, m.seconds)
@@ -240,8 +248,10 @@ func parseResults(t *testing.T, text string) (all []measurement) {
 		} `json:"results"`
 	}
 
-	start, end := strings.Index(text, "{\n"), strings.LastIndex(text, "}")
-	require.True(t, start >= 0 && end > start, "no results: %s", text)
+	start := strings.Index(text, "{\n")
+	end := strings.LastIndex(text, "}")
+	found := start >= 0 && end > start
+	require.True(t, found, "no results: %s", text)
 	require.NoError(t, json.Unmarshal([]byte(text[start:end+1]), &r), text)
 
 	for _, result := range r.Results {

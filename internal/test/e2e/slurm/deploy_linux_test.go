@@ -51,6 +51,7 @@ func TestDeploy(t *testing.T) {
 		require.NotNil(t, match, log)
 		step := match[1]
 
+		// All three ranks stopped at that step, and resumed from it.
 		output := c.read(launcher + "/job-1/output.log")
 		for _, state := range []string{"stopped", "running"} {
 			assert.Equal(t, 3, strings.Count(output, state+" at step "+step+"\n"), output)

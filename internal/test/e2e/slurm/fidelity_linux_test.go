@@ -42,9 +42,9 @@ func timedJobs(seed uint64) (jobs []timedJob) {
 	for _, i := range r.Perm(2 * len(sizes)) {
 		jobs = append(jobs, timedJob{
 			submit:   now,
-			duration: float64(40+r.IntN(160)) / 4, // whole steps
+			duration: float64(40+r.IntN(160)) / 4, // 10 to 50 s, in whole steps of a quarter of a second
 			gpus:     sizes[i/2],
-			limit:    60 * (1 + r.IntN(3)),
+			limit:    60 * (1 + r.IntN(3)), // whole minutes, as sbatch needs
 			user:     users[r.IntN(len(users))],
 		})
 		now += 3 * r.ExpFloat64()
@@ -131,7 +131,7 @@ func (tr *trial) compareDeployment(policy string) {
 	}
 
 	measured := tr.column(tr.read("real.csv"), "jct_s")
-	assert.Less(tr.t, tr.predictionError(tr.trace, policy, measured), 0.061)
+	assert.Less(tr.t, tr.predictionError(tr.trace, policy, measured), 0.061) // the error that Blox reports; see docs/SIMULATOR.md
 }
 
 // The jobs last seconds instead of hours, so Slurm's intervals are shortened too.
@@ -239,12 +239,13 @@ func (tr *trial) submitAll() {
 	}
 }
 
-// predictionError simulates a trace and returns the relative error of its mean completion time.
+// predictionError simulates a trace and returns the error of its mean completion time, relative to the
+// smaller of the two means.
 func (tr *trial) predictionError(trace, policy string, measured []float64) float64 {
 	tr.run(tr.ringsim, "run", "--cluster", tr.path("slurm.conf"), "--trace", trace, "--policy", policy,
 		"--jobs", tr.path("simulated.csv"))
 
-	var actual, simulated, perJob float64
+	var actual, simulated, perJob float64 // means over the jobs
 	n := float64(len(measured))
 	for i, jct := range tr.column(tr.read("simulated.csv"), "jct_s") {
 		actual += measured[i] / n

@@ -125,7 +125,8 @@ func parseGroupInfo(t *testing.T, output string) groupInfo {
 // crossings counts how often a ring leaves a leaf switch.
 func crossings(locations []string, order []int) (n int) {
 	for i := range locations {
-		a, b := locations[order[i]], locations[order[(i+1)%len(order)]]
+		a := locations[order[i]]
+		b := locations[order[(i+1)%len(order)]]
 		if placement.Domain(a, "rack") != placement.Domain(b, "rack") {
 			n++
 		}

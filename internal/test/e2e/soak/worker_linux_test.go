@@ -210,7 +210,7 @@ func runOperations(ctx context.Context, g *allreduce.Group, random *rand.Rand) e
 		if slices.Min(allocated) != int32(size) || slices.Max(allocated) != int32(size) {
 			return errors.New("wrong sum")
 		}
-		copy(allocated, ones)
+		copy(allocated, ones) // the AllGather takes its input from allocated
 	}
 
 	if err := sum.Close(); err != nil {

@@ -204,7 +204,8 @@ func (j *job) status(args ...string) *diagnose.Report {
 
 	var report diagnose.Report
 	require.NoError(j.t, json.Unmarshal(stdout.Bytes(), &report), "%s", &stderr)
-	assert.Equal(j.t, report.Healthy(), exitErr == nil, "exit status")
+	succeeded := exitErr == nil
+	assert.Equal(j.t, report.Healthy(), succeeded, "exit status")
 	return &report
 }
 

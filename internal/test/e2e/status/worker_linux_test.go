@@ -65,7 +65,7 @@ func step(ctx context.Context, g *allreduce.Group, x []float32, b behavior) erro
 	<-time.After(computeTime)
 
 	if b == deadlock && g.Rank() >= 2 {
-		partner := g.Rank() ^ 1
+		partner := g.Rank() ^ 1 // 3 for rank 2, and 2 for rank 3
 		return allreduce.Recv(ctx, g, x, partner)
 	}
 	if g.Rank() == culprit {
