@@ -48,7 +48,8 @@ func (c *availableCache) reserve(n int) bool {
 func (c *availableCache) update(left int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.left, c.when = left, time.Now()
+	c.left = left
+	c.when = time.Now()
 }
 
 // CheckAvailable returns an error that wraps ENOMEM and names the limit if the host or one of the

@@ -20,7 +20,7 @@ func availableUnder(root string) (a availability, known bool) {
 	a.left = math.MaxInt
 	if kib, ok := readNumber(filepath.Join(root, "proc/meminfo"), "MemAvailable:"); ok {
 		a = availability{
-			left:  min(kib, math.MaxInt>>10) << 10,
+			left:  min(kib, math.MaxInt>>10) << 10, // in bytes, without overflowing
 			limit: "this machine's memory (MemAvailable)",
 			fix:   "stop other processes",
 		}
@@ -34,7 +34,8 @@ func availableUnder(root string) (a availability, known bool) {
 			}
 		}
 	}
-	return a, a.limit != ""
+	known = a.limit != "" // every limit that was found has a description
+	return a, known
 }
 
 // hierarchy is a mounted cgroup hierarchy. The limits of the process's cgroup and of all its
@@ -119,14 +120,14 @@ func (l *layout) cgroupPath(groups string) string {
 // available returns the memory available in the cgroup at dir. ok is false if it has no limit.
 func (h *hierarchy) available(dir string) (a availability, ok bool) {
 	file := filepath.Join(dir, h.limit)
-	limit, limited := readNumber(file, "")
+	limit, limited := readNumber(file, "") // cgroup v2 reports no limit as "max"
 	used, known := readNumber(filepath.Join(dir, h.used), "")
 	if !limited || !known || uint64(limit) > 1<<60 { // cgroup v1 reports no limit as a huge value
 		return a, false
 	}
 
 	for _, name := range h.cached {
-		n, _ := readNumber(filepath.Join(dir, "memory.stat"), name+" ")
+		n, _ := readNumber(filepath.Join(dir, "memory.stat"), name+" ") // 0 if the key is missing
 		used -= n
 	}
 

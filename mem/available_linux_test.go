@@ -82,7 +82,8 @@ func TestAvailable(t *testing.T) {
 			}
 
 			a, known := availableUnder(root)
-			require.Equal(t, c.limit != "", known)
+			wantKnown := c.limit != ""
+			require.Equal(t, wantKnown, known)
 			if known {
 				assert.Equal(t, c.left, a.left)
 			}

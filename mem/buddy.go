@@ -31,7 +31,7 @@ func (b *buddyAllocator) whenFree(i int) uint8 {
 
 // alloc allocates a run of 1<<order units and returns the index of its first unit.
 func (b *buddyAllocator) alloc(order int) (unit int, ok bool) {
-	need := uint8(order + 1)
+	need := uint8(order + 1) // the value of a node whose largest free run is just long enough
 	if order > b.order || b.largest[1] < need {
 		return 0, false
 	}
@@ -53,7 +53,8 @@ func (b *buddyAllocator) alloc(order int) (unit int, ok bool) {
 	b.update(i)
 
 	// The leaves are numbered from 1<<b.order, and those of node i from i<<order.
-	return i<<order - 1<<b.order, true
+	firstLeaf := i << order
+	return firstLeaf - (1 << b.order), true
 }
 
 // allFree reports whether no units are allocated.
@@ -61,7 +62,8 @@ func (b *buddyAllocator) allFree() bool { return int(b.largest[1]) == b.order+1 
 
 // release frees the run of 1<<order units that starts at unit.
 func (b *buddyAllocator) release(unit, order int) {
-	i := (1<<b.order + unit) >> order
+	firstLeaf := (1 << b.order) + unit
+	i := firstLeaf >> order // the node that alloc chose
 	b.largest[i] = uint8(order + 1)
 	b.update(i)
 }
@@ -72,7 +74,8 @@ func (b *buddyAllocator) update(i int) {
 		i /= 2
 		left, right := b.largest[2*i], b.largest[2*i+1]
 		whole := b.whenFree(i)
-		if left == whole-1 && right == whole-1 { // two free buddies merge
+		half := whole - 1                  // the value of a child that is entirely free
+		if left == half && right == half { // two free buddies merge
 			b.largest[i] = whole
 		} else {
 			b.largest[i] = max(left, right)

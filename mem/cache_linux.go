@@ -7,9 +7,9 @@ import (
 
 // lastLevelCacheSize returns the size of the largest cache listed in sysfs, or 0.
 func lastLevelCacheSize() (size int) {
-	for level := 0; ; level++ {
-		text, err := os.ReadFile(fmt.Sprintf("/sys/devices/system/cpu/cpu0/cache/index%d/size", level))
-		if err != nil {
+	for index := 0; ; index++ {
+		text, err := os.ReadFile(fmt.Sprintf("/sys/devices/system/cpu/cpu0/cache/index%d/size", index))
+		if err != nil { // past the last cache
 			return size
 		}
 		var kib int

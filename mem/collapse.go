@@ -4,5 +4,12 @@ package mem
 // or later), and reports whether it did. The page may extend beyond m, and becomes resident as a whole.
 // Addresses and contents do not change, so the memory may be in use. The call takes about a millisecond.
 func (m Memory) Collapse(off int) bool {
-	return off >= 0 && off < len(m.b) && m.Kind() != OnDevice && collapse((m.Address()+uintptr(off))&^(HugePageSize-1))
+	inRange := 0 <= off && off < len(m.b)
+	if !inRange || m.Kind() == OnDevice {
+		return false
+	}
+
+	address := m.Address() + uintptr(off)
+	pageStart := address &^ (HugePageSize - 1)
+	return collapse(pageStart)
 }

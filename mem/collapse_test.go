@@ -9,9 +9,10 @@ import (
 // TestCollapse checks that Collapse preserves the contents, also outside the range.
 func TestCollapse(t *testing.T) {
 	const huge = 2 << 20
+	const runLength = 4099 // just over a page, so that neighboring pages differ
 	b := make([]byte, 3*huge)
 	for i := range b {
-		b[i] = byte(i / 4099)
+		b[i] = byte(i / runLength)
 	}
 
 	// Whether the kernel agrees depends on the host. The view is deliberately unaligned.
@@ -30,8 +31,8 @@ func TestCollapse(t *testing.T) {
 	}
 
 	for i := range b {
-		if b[i] != byte(i/4099) {
-			t.Fatalf("byte %d is %d, want %d", i, b[i], byte(i/4099))
+		if want := byte(i / runLength); b[i] != want {
+			t.Fatalf("byte %d is %d, want %d", i, b[i], want)
 		}
 	}
 }

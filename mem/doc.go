@@ -5,5 +5,5 @@
 //   - A [Pool] hands out reusable slots from a bounded set of blocks, which it pins if possible.
 //
 // The race detector cannot see memory outside the Go heap, so builds with -race allocate blocks on
-// the Go heap instead. So do builds for systems other than Linux and macOS.
+// the Go heap instead. So do builds for systems other than Linux, macOS and Windows.
 package mem

@@ -12,9 +12,12 @@ func Of[T any](s []T) Memory {
 
 // At returns a view of n bytes of d's memory starting at address. The caller retains ownership.
 func At(d Device, address uintptr, n int) Memory {
-	m := Memory{loc: &location{OnDevice, d}}
+	m := Memory{loc: &location{kind: OnDevice, device: d}}
 	if n > 0 {
-		m.b = unsafe.Slice((*byte)(*(*unsafe.Pointer)(unsafe.Pointer(&address))), n)
+		// This is unsafe.Pointer(address), which go vet rejects because a uintptr does not keep Go
+		// memory alive. Device memory is not Go memory, and the slice is never dereferenced.
+		start := *(*unsafe.Pointer)(unsafe.Pointer(&address))
+		m.b = unsafe.Slice((*byte)(start), n)
 	}
 	return m
 }
@@ -41,11 +44,11 @@ func Contains(outer, inner Memory) (off int, ok bool) {
 	if len(inner.b) == 0 || len(outer.b) == 0 {
 		return 0, false
 	}
-	o, i := outer.Address(), inner.Address()
-	if i < o || i+uintptr(len(inner.b)) > o+uintptr(len(outer.b)) {
+	outerStart, innerStart := outer.Address(), inner.Address()
+	if innerStart < outerStart || innerStart+uintptr(len(inner.b)) > outerStart+uintptr(len(outer.b)) {
 		return 0, false
 	}
-	return int(i - o), true
+	return int(innerStart - outerStart), true
 }
 
 // Overlap reports whether a and b share at least one byte.
@@ -53,6 +56,6 @@ func Overlap(a, b Memory) bool {
 	if len(a.b) == 0 || len(b.b) == 0 {
 		return false
 	}
-	p, q := a.Address(), b.Address()
-	return p < q+uintptr(len(b.b)) && q < p+uintptr(len(a.b))
+	aStart, bStart := a.Address(), b.Address()
+	return aStart < bStart+uintptr(len(b.b)) && bStart < aStart+uintptr(len(a.b)) // each starts before the other ends
 }

@@ -35,7 +35,7 @@ func memlockLimit() string {
 	if err := unix.Getrlimit(unix.RLIMIT_MEMLOCK, &r); err != nil {
 		return "unknown"
 	}
-	if r.Cur > 1<<62 {
+	if r.Cur > 1<<62 { // RLIM_INFINITY is 2⁶⁴-1 on Linux and 2⁶³-1 on macOS
 		return "unlimited"
 	}
 	return bytesize.Format(int(r.Cur))

@@ -97,18 +97,21 @@ func (p *Pool) Get(n int) (*Slot, error) {
 	if err != nil {
 		return nil, err
 	}
-	slot := s.alloc(n, order)
+	slot := s.alloc(n, order) // not nil, because grow made the slab large enough
 	p.stats.recordGet(p.unit << order)
 	return slot, nil
 }
 
-// order returns log2 of the number of units that a slot of n bytes occupies.
+// order returns log2 of the number of units that a slot of n bytes occupies. That number is a power
+// of two, and at least 1.
 func (p *Pool) order(n int) int {
-	return bits.Len(uint((max(n, 1) - 1) / p.unit))
+	lastByte := max(n, 1) - 1
+	lastUnit := lastByte / p.unit
+	return bits.Len(uint(lastUnit)) // the smallest order with lastUnit < 1<<order
 }
 
-// grow maps a new slab that can hold a slot of unit<<order bytes. The caller holds p.mu, as it does for
-// trim and pin.
+// grow maps a new slab that can hold a slot of unit<<order bytes. n, the requested size, appears only
+// in the error. The caller holds p.mu, as it does for trim and pin.
 func (p *Pool) grow(n, order int) (*slab, error) {
 	slot := p.unit << order
 	if p.config.Limit-p.stats.Mapped < slot {
@@ -121,6 +124,7 @@ func (p *Pool) grow(n, order int) (*slab, error) {
 			bytesize.Format(n), ErrPoolExhausted, bytesize.Format(p.stats.InUse), bytesize.Format(p.config.Limit), p.stats.Slots)
 	}
 
+	// The buddy allocator needs a power of two. Each of the three bounds is one, and is at least slot.
 	largestPowerOfTwo := 1 << (bits.Len(uint(left)) - 1)
 	bytes := min(MaxSlot, slot*slotsPerSlab, largestPowerOfTwo)
 	s, err := newSlab(p, bytes, p.unit)
@@ -131,7 +135,7 @@ func (p *Pool) grow(n, order int) (*slab, error) {
 		return nil, errors.Join(err, s.block.Close())
 	}
 
-	s.memory = s.block.Memory()
+	s.memory = s.block.Memory() // after pin, which changes its Kind
 	p.slabs = append(p.slabs, s)
 	p.stats.Mapped += bytes
 	return s, nil

@@ -11,9 +11,9 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// FuzzPool runs a script in which odd bytes release a slot and even bytes get one. It checks that
-// live slots never overlap and keep their contents, that the statistics are consistent, and that
-// all free memory is merged at the end.
+// FuzzPool runs a script in which an odd byte releases a slot, if there is one, and any other byte
+// gets one. It checks that live slots never overlap and keep their contents, that the statistics are
+// consistent, and that all free memory is merged at the end.
 func FuzzPool(f *testing.F) {
 	rng := testenv.Rand(f)
 	for range 20 {
@@ -34,7 +34,7 @@ type held struct {
 }
 
 func playScript(t *testing.T, script []byte) {
-	const limit = 3*mem.MaxSlot/2 + 100
+	const limit = 3*mem.MaxSlot/2 + 100 // one and a half full-size slabs, and not whole pages
 	p := mem.NewPool(mem.PoolConfig{Limit: limit, Pin: mem.PinNever})
 
 	var live []held
@@ -66,10 +66,13 @@ func playScript(t *testing.T, script []byte) {
 	assert.NoError(t, p.Close())
 }
 
-// scriptSize spreads sizes over all powers of two and between them.
+// scriptSize returns the size that byte b requests at step i. The sizes cover all powers of two and
+// the ranges between them.
 func scriptSize(b byte, i int) int {
-	const powers = 23 // 1 byte to MaxSlot
-	return min(mem.MaxSlot, 1<<(b/2%powers)+i*31)
+	const powers = 23            // 1 byte to MaxSlot
+	exponent := (b / 2) % powers // the lowest bit has selected the action
+	excess := i * 31
+	return min(mem.MaxSlot, (1<<exponent)+excess)
 }
 
 // hold checks that s overlaps no live slot and marks its first and last byte.

@@ -26,7 +26,12 @@ func TestSlotSize(t *testing.T) {
 	page := os.Getpagesize()
 
 	for n, rounded := range map[int]int{
-		0: page, 1: page, page: page, page + 1: 2 * page, 5 * page: 8 * page, mem.MaxSlot: mem.MaxSlot,
+		0:           page,
+		1:           page,
+		page:        page,
+		page + 1:    2 * page,
+		5 * page:    8 * page,
+		mem.MaxSlot: mem.MaxSlot,
 	} {
 		s := get(t, p, n)
 		if s.Memory().Len() != n || cap(s.Bytes()) != n {
@@ -107,9 +112,13 @@ func TestZeroConfigTriesToPin(t *testing.T) {
 	assert.Equal(t, mem.DefaultPoolLimit, st.Limit)
 
 	// Whether pinning works depends on the host, but the statistics must agree with the slot.
-	pinned := s.Memory().Kind() == mem.Pinned
-	assert.Equal(t, pinned, st.Pinned == st.Mapped, "%+v", st)
-	assert.Equal(t, pinned, st.PinError == nil, "%+v", st)
+	if s.Memory().Kind() == mem.Pinned {
+		assert.Equal(t, st.Mapped, st.Pinned)
+		assert.NoError(t, st.PinError)
+	} else {
+		assert.NotEqual(t, st.Mapped, st.Pinned)
+		assert.Error(t, st.PinError)
+	}
 }
 
 func TestMisusePanics(t *testing.T) {
