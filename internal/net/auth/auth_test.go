@@ -248,7 +248,7 @@ func TestForeignProtocolRejectedAfterPreamble(t *testing.T) {
 	before := r.Len()
 	runServer(&scriptedPeer{Reader: r})
 	if read := before - r.Len(); read > prefixSize {
-		t.Errorf("server read %d bytes, want only the preamble", read)
+		t.Errorf("server read %d bytes, want only the magic and the version", read)
 	}
 }
 

@@ -66,7 +66,8 @@ func Client(nc net.Conn, c Config) (net.Conn, error) {
 func Server(nc net.Conn, first io.Reader, c Config) (net.Conn, error) {
 	remote, err := readHello(first)
 	if errors.As(err, new(*VersionError)) {
-		// Closing with unread data would reset the connection and discard the reply.
+		// Reply anyway, so that the client can name both versions too. Read the rest of its hello
+		// first: closing with unread data would reset the connection and discard the reply.
 		io.CopyN(io.Discard, first, int64(helloSize-prefixSize))
 		c.hello().write(nc) // best effort
 	}

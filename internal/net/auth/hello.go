@@ -90,8 +90,8 @@ func readHello(r io.Reader) (hello, error) {
 	return hello{protocol: string(protocol), mode: mode(b[modeOffset])}, nil
 }
 
-// shortHelloError returns the error for an incomplete preamble: ErrProtocol if the received bytes
-// do not match the magic, and the I/O error otherwise.
+// shortHelloError returns the error for a hello that ends before its version: ErrProtocol if the
+// received bytes do not match the magic, and the I/O error otherwise.
 func shortHelloError(got []byte, err error) error {
 	if !bytes.HasPrefix([]byte(magic), got) {
 		return fmt.Errorf("%w: received %q", ErrProtocol, got)

@@ -85,6 +85,7 @@ func (l *Limiter) compareForEviction(a, b *PendingConn) int {
 // below that of every untrusted one. The caller holds mu.
 func (l *Limiter) load(addr netip.Addr) int {
 	if l.trusted[addr] {
+		// During Add, an address has at most capacity+1 connections, so this is at most 0.
 		return l.perAddr[addr] - l.capacity - 1
 	}
 	return l.perAddr[addr]

@@ -40,12 +40,12 @@ func (f Frame) Put(b []byte) {
 	_ = b[FrameSize-1]
 	le := binary.LittleEndian
 	le.PutUint32(b[0:], frameMagic)
-	le.PutUint32(b[4:], Version|uint32(f.Kind)<<8)
+	le.PutUint32(b[4:], Version|uint32(f.Kind)<<8) // the version, the kind and two reserved bytes
 	le.PutUint64(b[8:], f.Job)
 	le.PutUint32(b[16:], f.Seq)
 	le.PutUint32(b[20:], f.Tag)
 	le.PutUint32(b[24:], uint32(f.Len))
-	le.PutUint32(b[28:], 0)
+	le.PutUint32(b[28:], 0) // reserved
 }
 
 // ParseFrame decodes b[:FrameSize]. It rejects frames whose job ID is not job.

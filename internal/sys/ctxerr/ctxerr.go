@@ -10,14 +10,16 @@ import (
 // Of returns an error that prints as context.Cause(ctx) and matches both it and ctx.Err(). It returns
 // nil if ctx is not done.
 func Of(ctx context.Context) error {
-	err, cause := ctx.Err(), context.Cause(ctx)
+	err := ctx.Err()
 	if err == nil {
 		return nil
 	}
+
+	cause := context.Cause(ctx)
 	if errors.Is(cause, err) {
 		return cause
 	}
-	return &causeError{cause, err}
+	return &causeError{cause: cause, err: err}
 }
 
 // Wrap returns an error that matches err, which must not be nil, and Of(ctx) if ctx is done. It is for
@@ -27,12 +29,13 @@ func Wrap(ctx context.Context, err error) error {
 	switch {
 	case done == nil:
 		return err
-	case errors.Is(err, context.Cause(ctx)):
-		return &causeError{err, done}
+	case errors.Is(err, context.Cause(ctx)): // a prefix would only repeat the cause
+		return &causeError{cause: err, err: done}
 	}
 	return fmt.Errorf("%w: %w", done, err)
 }
 
+// causeError prints as cause alone, but matches both cause and err.
 type causeError struct{ cause, err error }
 
 func (e *causeError) Error() string   { return e.cause.Error() }

@@ -26,7 +26,10 @@ import (
 //	                             an effective yield
 //
 // Independently of that, a lost yield ends the wait, and the next backoff waits do not spin at all.
-// backoff doubles with each loss, and decreases by one with each wait that spins.
+// backoff doubles with each loss, and decreases by one with each wait that spins, down to skipMin.
+//
+// Yields are not classified while several goroutines of this process spin. Their duration then says
+// nothing about other processes, and counts only against MaxSpin.
 type Spinner struct {
 	// MaxSpin is the maximum time that one wait spins.
 	MaxSpin time.Duration
@@ -78,7 +81,8 @@ func (s *Spinner) Begin() (spin bool) {
 	}
 
 	s.waits++
-	yieldsEffective := !s.yieldsUseless && s.backoff <= skipMin
+	recentLoss := s.backoff > skipMin
+	yieldsEffective := !s.yieldsUseless && !recentLoss
 	s.untimed = yieldsEffective && s.waits%sampleInterval != 0
 	s.idleYields = 0
 	s.backoff = max(s.backoff-1, skipMin)
@@ -103,7 +107,7 @@ func (s *Spinner) Yield() (again bool) {
 	}
 	yield()
 
-	if s.untimed {
+	if s.untimed { // only the first yield of a wait can be untimed; see sampleInterval
 		s.untimed = false
 		return true
 	}
@@ -115,8 +119,7 @@ func (s *Spinner) Yield() (again bool) {
 // recordYield updates the policy with the duration of a yield and reports whether to keep spinning.
 func (s *Spinner) recordYield(took time.Duration, inProcess bool) (again bool) {
 	switch {
-	case inProcess:
-	// Other goroutines used the time, and sleeping in the kernel would delay them.
+	case inProcess: // other goroutines used the time, and sleeping in the kernel would delay them
 	case took > timeSlice: // lost
 		s.skip = s.backoff
 		s.backoff = min(2*s.backoff, skipMax)
