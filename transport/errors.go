@@ -39,7 +39,7 @@ type OpError struct {
 	Transport string // the driver's name
 	Op        string // "dial", "send", "recv", …
 	Peer      int    // the peer's rank, or -1 if there is no peer
-	Err       error  // the cause; wraps one of the sentinels
+	Err       error  // the cause; usually wraps one of the sentinels or the error of a context
 }
 
 // Error returns a message such as "tcp: send rank 3: peer lost".

@@ -32,7 +32,7 @@ type Identity struct {
 	TLS TLSFiles
 	// Plaintext ends the encryption after the handshake, if the peer has set it too.
 	Plaintext bool
-	// Rank is the caller's rank, from 0 to WorldSize-1.
+	// Rank is the caller's rank, from 0 to WorldSize-1. WorldSize is the number of ranks in the job.
 	Rank, WorldSize int
 	// RendezvousIP is this host's address on the network used for rendezvous, if any. Inter-node
 	// transports try that network first.

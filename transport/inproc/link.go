@@ -59,8 +59,8 @@ func (l *link) fail(side int, localErr, remoteErr error) {
 	}
 }
 
-// failTruncated fails both ends with ErrTruncated after match has broken one direction. That
-// direction keeps its own errors.
+// failTruncated fails both ends with ErrTruncated after match has broken one direction, even if the
+// cause was a memory fault. That direction keeps its own errors.
 func (l *link) failTruncated() {
 	l.fail(0, transport.ErrTruncated, transport.ErrTruncated)
 }

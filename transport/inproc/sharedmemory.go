@@ -207,7 +207,8 @@ func (t *Transport) Notify() {
 	}
 }
 
-// OnPeerWake implements [transport.SharedMemory].
+// OnPeerWake implements [transport.SharedMemory]. WakePeer does not clear the request, which is
+// allowed because f may be called spuriously.
 func (t *Transport) OnPeerWake(f func()) { t.localGroup.onWake.Store(f) }
 
 // WakePeer implements [transport.SharedMemory]. It runs the peer's function on the caller's goroutine.
@@ -262,7 +263,8 @@ func (t *Transport) Await(ctx context.Context, ranks []int, off int, value uint6
 		}
 
 		if err := g.peerError(missing, off, value); err != nil {
-			// The error does not matter if the last flags were set in the meantime.
+			// The error does not matter if the last flags were set in the meantime. Their writers'
+			// Notify then ends the sleep below, and the next iteration returns true.
 			missing = g.skipArrived(missing, off, value)
 			if len(missing) > 0 {
 				return false, err

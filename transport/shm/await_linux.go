@@ -74,6 +74,7 @@ func (a *arrivals) complete(g *localGroup, p *localPeer) bool {
 		return true // invalid offset; a spurious wakeup is harmless
 	}
 
+	// The zero value of the cache is valid: no rank is missing from a flag with the value 0.
 	if a.value != value || a.off != off {
 		a.count(g, off, value)
 	}

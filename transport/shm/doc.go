@@ -19,9 +19,9 @@
 // Each connection has an unnamed file with one queue per direction; it does not require Map. Small
 // messages are copied through the queue without system calls. The receiver copies a large message
 // straight from the send buffer, through a mapping if the buffer lies in any allocation of the
-// sending process. Other large messages are pipelined through the queue or, from 1 MiB and in large or
-// oversubscribed groups, read with cross-memory attach. A Unix socket wakes a sleeping peer and
-// signals its death.
+// sending process. Other large messages are pipelined through the queue, or read with cross-memory
+// attach (CMA). CMA is used from 1 MiB, and in large or oversubscribed groups for every message that
+// exceeds the queue. A Unix socket wakes a sleeping peer and signals its death.
 //
 // # Memory
 //

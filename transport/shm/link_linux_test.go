@@ -120,7 +120,11 @@ func testLinkDataPath(t *testing.T, path string) {
 		from.self.pidNS++ // rules out CMA, because the sender seems to be in another PID namespace
 	}
 	transfer(t, from, to, dst, src)
-	assert.Equal(t, path == "fragments", from.tx.bytes > 0, "the ring was used")
+	if path == "fragments" {
+		assert.NotZero(t, from.tx.bytes, "bytes sent through the ring")
+	} else {
+		assert.Zero(t, from.tx.bytes, "bytes sent through the ring")
+	}
 
 	// Move the empty queue forward, so that both counters overflow during the next messages.
 	nearOverflow := position{slots: math.MaxUint32 - 100, bytes: math.MaxUint32 &^ 4095}
@@ -242,10 +246,10 @@ func TestLinkMemoryBound(t *testing.T) {
 // of the ring.
 func TestLinkKeepsUsingRing(t *testing.T) {
 	from, to := linkPair(t)
-	small := make([]byte, 300)
+	small := make([]byte, 300) // above maxInline, and not a multiple of ringUnit
 	dst := make([]byte, minFragment)
 
-	for range 2 * len(from.tx.ring) / len(small) {
+	for range 2 * len(from.tx.ring) / len(small) { // at least twice around the ring
 		before := from.tx.slots
 		transfer(t, from, to, dst, small)
 		require.LessOrEqual(t, from.tx.slots-before, uint32(2))

@@ -196,6 +196,7 @@ func (g *localGroup) attach(s *setup, controlSize int) error {
 	}
 
 	// The neighbor is the next local rank, cyclically. It has index me, because peers omits this rank.
+	// The last rank wraps around to 0, and max covers a rank without peers.
 	g.neighbor = me % max(1, len(g.peers))
 	return nil
 }

@@ -156,7 +156,8 @@ func (s *sender) hasRoom(size int) bool {
 		end.bytes-s.consumed.bytes <= uint32(len(s.ring))
 }
 
-// nextSlot returns the slot for a fragment of the given size, or nil if the queue is full.
+// nextSlot returns the slot for a fragment of the given size, or nil if the queue is full. Only
+// publish uses the slot up, so the caller may abandon it.
 func (l *link) nextSlot(size int) *slot {
 	if !l.tx.hasRoom(size) {
 		// The receiver keeps writing its position, so reading it usually misses the cache. An old

@@ -115,6 +115,8 @@ func (g *localGroup) configureWaiting(localSize, worldSize int) {
 		MaxIdleYields:  4,
 		OnContention:   g.t.MoveToHomeCPU,
 	}
+
+	// crowding is 0 or 1, and has no effect, below twice sleepersPerCPU ranks per CPU.
 	crowding := worldSize / (sleepersPerCPU * runtime.NumCPU())
 	g.firstSleep = minSleep * time.Duration(max(1, crowding))
 }
@@ -289,7 +291,7 @@ func (s *setup) follow(ctx context.Context) error {
 	case errors.Is(err, transport.ErrNotSupported):
 		// Without the cause, the leader would take the closed connection for a death.
 		_ = s.resultOf(err).send(nc) // fails only if the leader has already given up
-		return err
+		return err                   // unlike the errors below, it is not attributed to the leader
 	}
 	return s.wrap(leaderRank, err)
 }

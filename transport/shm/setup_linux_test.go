@@ -18,6 +18,10 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
+// setupControlSize is the control segment size of a setupTest. Two segments fit into the 1 MiB of
+// TestNoSpaceForControlSegments, but three do not.
+const setupControlSize = 400_000
+
 // setupTest runs Map on several ranks in this process.
 type setupTest struct {
 	cfg    Config
@@ -38,7 +42,7 @@ func (st setupTest) run(t *testing.T, ctx context.Context) []error {
 			if st.before != nil {
 				st.before(rank, tr)
 			}
-			errs[rank] = tr.Map(ctx, addrs, 400_000)
+			errs[rank] = tr.Map(ctx, addrs, setupControlSize)
 		})
 	}
 	wg.Wait()
@@ -130,7 +134,7 @@ func TestCannotConnect(t *testing.T) {
 // ErrNotSupported on all ranks.
 func TestFewDescriptors(t *testing.T) {
 	leak.Check(t)
-	const maxFree = 15
+	const maxFree = 15       // more than the 11 that descriptorsNeeded returns for the leader of three ranks
 	for limited := range 2 { // the leader, and then a follower
 		succeeded := 0
 		for free := 1; free <= maxFree; free++ {

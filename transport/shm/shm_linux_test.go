@@ -344,22 +344,21 @@ func TestShrinkableMemoryIsRefused(t *testing.T) {
 		me          = 1
 		ranks       = 2
 		controlSize = 8192
+		noSeals     = 0
 	)
-	for name, seals := range map[string]int{"not sealed": 0, "sealed": sizeSeals} {
-		wantAccepted := seals != 0
+	control, err := openControlFile(Config{}, memoryFile(t, fileSize, sizeSeals), me, ranks, controlSize)
+	require.NoError(t, err, "sealed control file")
+	assert.NoError(t, control.close())
+	_, err = openControlFile(Config{}, memoryFile(t, fileSize, noSeals), me, ranks, controlSize)
+	assert.Error(t, err, "unsealed control file")
 
-		control, err := openControlFile(Config{}, memoryFile(t, fileSize, seals), me, ranks, controlSize)
-		assert.Equal(t, wantAccepted, err == nil, "%s: %v", name, err)
-		if err == nil {
-			assert.NoError(t, control.close())
-		}
+	a, err := importArena(file{fd: memoryFile(t, fileSize, sizeSeals)})
+	require.NoError(t, err, "sealed arena")
+	a.release()
+	_, err = importArena(file{fd: memoryFile(t, fileSize, noSeals)})
+	assert.Error(t, err, "unsealed arena")
 
-		a, err := importArena(file{fd: memoryFile(t, fileSize, seals)})
-		assert.Equal(t, wantAccepted, err == nil, "arena, %s: %v", name, err)
-		a.release()
-	}
-
-	_, err := openControlFile(Config{}, memoryFile(t, 4096, sizeSeals), me, ranks, controlSize)
+	_, err = openControlFile(Config{}, memoryFile(t, 4096, sizeSeals), me, ranks, controlSize)
 	assert.ErrorIs(t, err, transport.ErrProtocol, "file too small for the control segments")
 }
 

@@ -47,7 +47,7 @@ func open(cfg Config, id transport.Identity) (transport.Transport, error) {
 		Divert:    t.divert,
 		OpenLink:  t.openLink,
 	}, id)
-	t.cfg = cfg.withFallbackDir(t.Identity().Logger)
+	t.cfg = cfg.withFallbackDir(t.Identity().Logger) // unlike id.Logger, this is never nil
 
 	err := t.cfg.probe()
 	if err == nil {
@@ -135,7 +135,7 @@ func (t *Transport) dial(ctx context.Context, addr string) (*net.UnixConn, error
 	}
 
 	// On a Unix socket, Authenticate returns nc itself. The name is random, so no socket ID is needed
-	// to tell listeners apart.
+	// to tell listeners apart. After an error, Authenticate has closed nc.
 	_, err = t.Authenticate(ctx, nc, 0)
 	return nc.(*net.UnixConn), err
 }

@@ -209,11 +209,14 @@ func TestShareAcrossProcesses(t *testing.T) {
 // flight, and then one with a follower that can connect but cannot hold all arenas.
 func TestArenaDescriptorLimits(t *testing.T) {
 	leak.Check(t)
+
+	// The leader needs 65 descriptors for 21 ranks, but sends 21 arenas to each of 20 followers.
 	workers := startWorkers(t, 20, 128)
 	tr, _, err := mapWorkers(t, 1, workers)
 	assert.NoError(t, err)
 	closeAll(t, tr)
 
+	// Rank 20 may open 24 descriptors in all, which leaves no room for 22 arenas.
 	workers = append(workers, startWorker(t, 24))
 	tr, _, err = mapWorkers(t, 2, workers)
 	assert.ErrorIs(t, err, transport.ErrNotSupported)

@@ -141,7 +141,7 @@ func withDefaultPort(addr, port string) string {
 // service addresses, which are listed after its own.
 const maxAddrs = 16
 
-// orderAddrs returns "host:port" strings in order of preference: loopback, via, IPv4, IPv6. Link-local
+// orderAddrs returns "host:port" strings in order of preference: 127.0.0.1, via, IPv4, IPv6. Link-local
 // addresses other than via are included only if no address is routable.
 func orderAddrs(addrs []netip.Addr, via netip.Addr, port string) []string {
 	via = via.WithZone("") // addrs have no zones
@@ -150,7 +150,7 @@ func orderAddrs(addrs []netip.Addr, via netip.Addr, port string) []string {
 	var v4, v6 []netip.Addr
 	for _, a := range addrs {
 		switch {
-		case a == via || a.IsLoopback(): // listed first
+		case a == via || a.IsLoopback(): // via is listed below, and 127.0.0.1 stands for all of loopback
 		case anyRoutable && !a.IsGlobalUnicast(): // link-local
 		case a.Is4():
 			v4 = append(v4, a)

@@ -78,7 +78,8 @@ func TestParsePortRange(t *testing.T) {
 // FuzzParseEndpoint checks that a valid endpoint has only one encoding, and hides its loopback
 // addresses from other hosts.
 func FuzzParseEndpoint(f *testing.F) {
-	f.Add("host|127.0.0.1:80,[::1]:80")
+	f.Add("host|1f|127.0.0.1:80,[::1]:80")
+	f.Add("host|127.0.0.1:80,[::1]:80") // invalid: it has no socket ID
 	f.Fuzz(func(t *testing.T, s string) {
 		e, err := parseEndpoint(s)
 		if err != nil {

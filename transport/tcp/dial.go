@@ -45,7 +45,7 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 // Ping implements [transport.Pinger].
 func (t *Transport) Ping(ctx context.Context, addr string, rank int) error {
 	e, err := parseEndpoint(addr)
-	candidates := t.candidates(e)
+	candidates := t.candidates(e) // none if err is set
 	if err != nil || len(candidates) == 0 {
 		return t.OpError("ping", rank, fmt.Errorf("%w: this host cannot dial %s", transport.ErrNotSupported, addr))
 	}
@@ -110,6 +110,7 @@ func (t *Transport) dialParallel(ctx context.Context, addrs []string, socketID u
 	if winner.addr != addrs[0] {
 		t.logFallback(winner.addr, race.failed)
 	}
+	// This also counts the attempts that were still connecting when the winner canceled them.
 	recordDialOutcome(winner.addr, race.failed.unresponsive())
 	return winner.nc, nil
 }
@@ -270,7 +271,7 @@ func (failed dialErrors) classify(ctx context.Context) error {
 		return fmt.Errorf("%w: %w", context.Cause(ctx), failed)
 	case auth.IsRejection(failed): // then it is irrelevant that another address is unreachable
 		return failed
-	case errors.Is(failed, transport.ErrPeerLost):
+	case errors.Is(failed, transport.ErrPeerLost): // from Authenticate; do not add it twice
 		return failed
 	case stream.IsPeerGone(failed) || errors.Is(failed, errNoResponse):
 		return fmt.Errorf("%w: %w", transport.ErrPeerLost, failed)

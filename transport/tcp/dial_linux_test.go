@@ -2,7 +2,6 @@ package tcp
 
 import (
 	"context"
-	"errors"
 	"net"
 	"strconv"
 	"testing"
@@ -84,8 +83,11 @@ func TestDialNoResponse(t *testing.T) {
 
 		assert.ErrorContains(t, err, dead+": no response")
 		assert.ErrorContains(t, err, "firewall")
-		callerExpired := c.callerTimeout < c.peerTimeout
-		assert.Equal(t, callerExpired, errors.Is(err, context.DeadlineExceeded), err)
+		if c.callerTimeout < c.peerTimeout {
+			assert.ErrorIs(t, err, context.DeadlineExceeded)
+		} else {
+			assert.NotErrorIs(t, err, context.DeadlineExceeded)
+		}
 		tr.Close()
 	}
 }

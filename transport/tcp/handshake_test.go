@@ -120,10 +120,11 @@ func TestBadHandshakesAreRejected(t *testing.T) {
 
 			if c.token != "" {
 				secured, err := auth.Client(nc, auth.Config{Protocol: authPurpose, Token: []byte(c.token)})
-				rightToken := c.token == "token"
-				require.Equal(t, rightToken, err == nil, "authenticate: %v", err)
-				if secured != nil {
+				if c.token == "token" {
+					require.NoError(t, err, "authenticate")
 					nc = secured
+				} else {
+					require.Error(t, err, "authenticate with the wrong token")
 				}
 			}
 			nc.Write(c.input)

@@ -67,6 +67,9 @@ func (t *Transport) setOptions(fd int, nc net.Conn, peerTimeout time.Duration) {
 // or 4 s if that is longer. A healthy connection is probed at least every 5 s, whatever the timeout,
 // because firewalls and NAT gateways forget idle connections.
 func keepAlive(peerTimeout time.Duration) net.KeepAliveConfig {
+	// With the shortest idle time and interval, this many probes give the 4 s above.
+	const minCount = 3
+
 	// Linux's limits. Its resolution is one second.
 	const maxCount = 127
 	const maxInterval = 32767 * time.Second
@@ -76,7 +79,7 @@ func keepAlive(peerTimeout time.Duration) net.KeepAliveConfig {
 	idle := clamp((peerTimeout / 4).Truncate(time.Second), time.Second, 5*time.Second)
 	interval := clamp((peerTimeout / maxCount).Truncate(time.Second), idle, maxInterval)
 	remaining := peerTimeout - idle - time.Nanosecond // give up strictly before the timeout
-	count := clamp(int(remaining/interval), 3, maxCount)
+	count := clamp(int(remaining/interval), minCount, maxCount)
 
 	return net.KeepAliveConfig{
 		Enable:   true,

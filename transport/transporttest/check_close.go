@@ -80,7 +80,7 @@ func checkClose(f *fixture, wholeTransport, backlogAtPeer bool) {
 
 	var err error
 	if wholeTransport {
-		closer.closed = true
+		closer.closed = true // lets poll accept ErrClosed
 		err = closer.tr.Close()
 	} else {
 		err = closer.conn.Close()
@@ -91,7 +91,7 @@ func checkClose(f *fixture, wholeTransport, backlogAtPeer bool) {
 
 	f.mustPollUntil(testTimeout, posted.done)
 	posted.wantError(f, wantErr)
-	f.pollBriefly()
+	f.pollBriefly() // fails the test if a request completes again
 
 	closer.wantPostError(closer.trySend, transport.ErrClosed)
 	closer.wantPostError(closer.tryRecv, transport.ErrClosed)
@@ -180,6 +180,7 @@ func checkKill(f *fixture, post func(*endpoint) backlog) {
 	died := time.Now()
 	victim.kill()
 	err := <-survivorWait
+	// Wait may report the death itself. The completions are then left for the polling below.
 	if err != nil && !errors.Is(err, transport.ErrPeerLost) {
 		f.Fatalf("Wait did not return within %v of the peer's death: %v%s", time.Since(died), err, f.outstanding())
 	}

@@ -132,7 +132,7 @@ func checkOneOwner(f *fixture) {
 	recv := a.postUnmatchedRecv(1)
 	ownerWait := a.waitAsync(testTimeout, allDone(recv))
 	time.Sleep(pause)
-	a.closed = true
+	a.closed = true // lets poll accept ErrClosed
 	if err := a.tr.Close(); err != nil {
 		f.Errorf("Close: %v", err)
 	}

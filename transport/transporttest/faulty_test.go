@@ -103,8 +103,11 @@ func TestFaultyQueueFull(t *testing.T) {
 	faulty, _ := faultyPair(t, transporttest.Faults{QueueFullEvery: every})
 	for post := 1; post <= 3*every; post++ {
 		err := faulty.conn.PostSend(transport.Request{})
-		wantFull := post%every == 0
-		assert.Equal(t, wantFull, errors.Is(err, transport.ErrQueueFull), "post %d: %v", post, err)
+		if post%every == 0 {
+			assert.ErrorIs(t, err, transport.ErrQueueFull, "post %d", post)
+		} else {
+			assert.NotErrorIs(t, err, transport.ErrQueueFull, "post %d", post)
+		}
 	}
 
 	// No send can complete, so this returns only because the last post was rejected.

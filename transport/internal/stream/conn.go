@@ -219,7 +219,8 @@ func (c *conn) Close() error {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
 
-	if !errors.Is(c.err, transport.ErrClosed) {
+	alreadyClosed := errors.Is(c.err, transport.ErrClosed) // by closeLocked or Kill
+	if !alreadyClosed {
 		c.closeLocked()
 	}
 	return nil

@@ -103,7 +103,7 @@ func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 		c, err := l.establish(in)
 		if err == nil {
 			if err := l.t.addConn(c); err != nil {
-				return nil, err
+				return nil, err // already an OpError, and addConn has closed c
 			}
 			return c, nil
 		}

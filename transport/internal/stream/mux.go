@@ -237,6 +237,8 @@ func (m *mux) handleConn(pending *connlimit.PendingConn) {
 		return
 	}
 
+	// Leave the limiter before dispatch, which may wait indefinitely for the target rank to listen.
+	// An authenticated connection must not be evicted meanwhile.
 	secured, hello, err := m.handshakeWithTimeout(pending)
 	evicted := !m.limiter.Done(pending, err == nil)
 	if err == nil {
@@ -334,7 +336,7 @@ func (m *mux) dispatch(nc net.Conn, hello wire.Hello) error {
 		}
 	}
 	if status == wire.Accepted {
-		return nil
+		return nil // nc has a new owner, which sends the status
 	}
 
 	writeHelloStatus(nc, status)

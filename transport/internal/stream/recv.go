@@ -130,7 +130,8 @@ func (c *conn) readHeader() (n int, more bool) {
 	rx.payloadRead = n - headerBytes
 	if rx.payloadRead > rx.frame.Len {
 		// The message is shorter than the receive buffer, which now also holds the start of the
-		// following frames. Copy them before the completion returns the buffer to the user.
+		// following frames. Copy them before the completion returns the buffer to the user. Only a
+		// speculative read gets here, so rx.buffered is empty.
 		excess := p.bytes()[rx.frame.Len:rx.payloadRead]
 		rx.buffered = append([]byte(nil), excess...)
 		rx.payloadRead = rx.frame.Len
@@ -209,7 +210,7 @@ func (c *conn) readVector() (n int, more bool) {
 	if ok := c.checkRead(n, err, v.bytes); !ok {
 		return 0, false
 	}
-	return n, n == v.bytes
+	return n, n == v.bytes // a short read has emptied the socket
 }
 
 // readBytes is like read(2), and decrypts if necessary.

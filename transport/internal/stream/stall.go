@@ -95,7 +95,7 @@ func (t *Transport) hasOutstanding(rank int) bool {
 // peer is lost.
 func (c *conn) updateStall(elapsed time.Duration) (lost bool) {
 	s := &c.stall
-	s.stalledFor += elapsed
+	s.stalledFor += elapsed // meaningful only while s.stalled; a new stall resets it below
 
 	if overdue := c.sampleAcks(); !overdue {
 		s.stalled = false
@@ -111,6 +111,7 @@ func (c *conn) updateStall(elapsed time.Duration) (lost bool) {
 	timeout := c.t.id.PeerTimeout
 	canProbe := s.reachable == nil && c.t.cfg.Probe != nil
 	if canProbe && s.stalledFor >= timeout/2 {
+		// The probe ends by 3/4 of the timeout, and so before its result is needed at 14/16.
 		s.reachable = c.t.cfg.Probe(c.fd, timeout/4)
 		return false
 	}

@@ -25,7 +25,7 @@ const (
 //	poll -- pollsBeforeYield --> yield and poll -- the spinner says stop --> sleep in poll(2)
 //
 // An oversubscribed rank skips the first phase. A completion or Wake ends the wait in any phase, but
-// ctx ends it only in the last.
+// ctx is watched only from the last phase on.
 func (t *Transport) Wait(ctx context.Context) error {
 	done, err := t.spin(ctx)
 	if done {
@@ -37,6 +37,8 @@ func (t *Transport) Wait(ctx context.Context) error {
 // spin polls until the spin budget is used up, and at least once. done reports whether Wait should
 // return err instead of sleeping.
 func (t *Transport) spin(ctx context.Context) (done bool, err error) {
+	// Only ranks with a peer on another host have a budget; see spinBudget. The others keep the
+	// MaxSpin that Open has set.
 	if t.remote.Load() {
 		t.spinner.MaxSpin = t.reserveSpin()
 		start := time.Now()
@@ -53,7 +55,7 @@ func (t *Transport) spin(ctx context.Context) (done bool, err error) {
 	for polls := 1; ; polls++ {
 		if t.woken.Load() { // cheaper than an unconditional swap
 			t.woken.Store(false)
-			return true, ctx.Err()
+			return true, ctx.Err() // the context watcher of an earlier Sleep also calls Wake
 		}
 
 		ready, closed := t.pollOnce()
@@ -67,7 +69,7 @@ func (t *Transport) spin(ctx context.Context) (done bool, err error) {
 		}
 
 		if t.spinner.Oversubscribed || polls > pollsBeforeYield {
-			t.spinner.ExcludeWork()
+			t.spinner.ExcludeWork() // a slow poll must not look like another process running
 			again = t.spinner.Yield()
 		}
 	}
@@ -132,6 +134,7 @@ func (t *Transport) Sleep(ctx context.Context) error {
 	w.ctxWatcher.Watch(ctx)
 
 	if maySleep := t.buildPollSet(); !maySleep {
+		// Return as after a spurious wakeup. The caller's next Poll reads the buffered input.
 		return ctx.Err()
 	}
 	if t.cfg.OpenLink != nil {
@@ -155,7 +158,7 @@ func (t *Transport) Sleep(ctx context.Context) error {
 
 	t.MoveToHomeCPU()
 	t.failStalledPeers()
-	if woken := w.fds[0].Revents != 0; woken {
+	if woken := w.fds[0].Revents != 0; woken { // fds[0] is the wakeup descriptor
 		w.drainWakeups()
 		t.woken.Store(false)
 	}
