@@ -62,6 +62,8 @@ func (s *simulation) applyChange(change *Change) {
 		s.publish(Event{Type: "up", GPUs: gpus, Node: change.Node})
 		return
 	}
+
+	// The failed jobs return their GPUs to the free pool, so they must fail before the GPUs leave it.
 	s.failJobsOn(gpus)
 	s.takeOffline(gpus)
 	s.publish(Event{Type: "down", GPUs: gpus, Node: change.Node})

@@ -44,8 +44,8 @@ func (j *JobState) ReportedLoss() (loss float64, ok bool) {
 	return j.lastLoss / j.firstLoss, true
 }
 
-// await lets real time pass until next, unless a report comes first. It returns the new time. A
-// simulation does not wait.
+// await lets real time pass until next or [Config.Until], unless a report comes first. It returns the
+// time of the report, or else next. A simulation does not wait.
 func (s *simulation) await(ctx context.Context, next Time) (Time, *Report, error) {
 	if s.config.Executor == nil {
 		return next, nil, nil
@@ -57,6 +57,8 @@ func (s *simulation) await(ctx context.Context, next Time) (Time, *Report, error
 	}
 	report, err := s.config.Executor.Wait(ctx, until)
 	if report == nil {
+		// Even if the wait ended earlier, at Config.Until, the result is next: a time beyond that limit
+		// is what tells run to stop.
 		return next, nil, err
 	}
 
@@ -83,7 +85,7 @@ func (s *simulation) handleReport(r *Report) bool {
 	case Completed:
 		s.complete(j, s.now)
 	case Failed:
-		if !j.Waiting() {
+		if !j.Waiting() { // a queued job has no allocation to lose
 			s.fail(j)
 		}
 	case Abandoned:

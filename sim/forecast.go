@@ -25,6 +25,7 @@ const priorRunTime = 4 * time.Hour
 // Remaining estimates j's remaining run time as the mean of the completed jobs of a similar size,
 // or as j's run time so far if that is longer. It never exceeds the time limit.
 func (f *Forecast) Remaining(v *View, j *JobState) Time {
+	// During a run, results are only appended. They are sorted by ID when it ends.
 	f.addCompleted(v.s.result.Jobs[f.seen:])
 
 	class := f.classOf(j.Job)

@@ -187,7 +187,8 @@ func (j *JobState) Remaining() Time {
 // Progress returns the job's progress model, or nil if it has none.
 func (j *JobState) Progress() Progress { return j.progress }
 
-// Slowdown returns the inverse of the job's current rate, or 1 if the job is waiting.
+// Slowdown returns the inverse of the job's current rate. It returns 1 if the job is waiting, has a
+// rate of zero, or has a [Progress] model instead of a rate.
 func (j *JobState) Slowdown() float64 {
 	if j.Waiting() || j.rate.Work == 0 {
 		return 1

@@ -161,7 +161,7 @@ func (s *simulation) start(d Decision) error {
 // fail requeues a job that lost a rank. The work since its last checkpoint is lost.
 func (s *simulation) fail(j *JobState) {
 	s.publish(Event{Type: "fail", Job: j, GPUs: j.Alloc})
-	s.release(j)
+	s.release(j) // also brings j.done and j.runTime up to date, which are read below
 
 	if j.Checkpoint > 0 && j.progress == nil {
 		// The checkpoint intervals count from the job's latest start.
@@ -170,7 +170,7 @@ func (s *simulation) fail(j *JobState) {
 		s.result.RedoneGPUSeconds += lost.Seconds() * float64(j.GPUs)
 	}
 	j.failedAfter = j.runTime
-	j.Preemptions++
+	j.Preemptions++ // Result.Preemptions counts only those of the scheduler
 
 	s.requeue(j)
 	if j.progress != nil {
@@ -181,6 +181,7 @@ func (s *simulation) fail(j *JobState) {
 
 // advance handles a job event. It ends the job or queues the job's next event.
 func (s *simulation) advance(j *JobState) (ended bool) {
+	// Completion is checked first, so a job that completes exactly at its time limit does not time out.
 	at, completed := s.pollCompletion(j)
 	if completed {
 		s.complete(j, at)
@@ -281,7 +282,7 @@ func (s *simulation) updateRates(changed []*JobState) {
 	if len(changed) == 0 {
 		return
 	}
-	affected := s.shareCPUs()
+	affected := s.shareCPUs() // also updates s.cpus, on which recomputeRate depends
 	affectedByNetwork := s.config.Costs.Update(changed)
 	affected = append(affected, affectedByNetwork...)
 
@@ -325,7 +326,7 @@ func (s *simulation) nextPoll(j *JobState) Time {
 
 	end := j.endTime()
 	if quantum := s.config.Quantum; quantum > 0 && end < Never {
-		return (end + quantum - 1) / quantum * quantum
+		return (end + quantum - 1) / quantum * quantum // rounded up to a multiple
 	}
 	return end
 }

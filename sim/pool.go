@@ -19,7 +19,7 @@ type Pool struct {
 func newPool(c *Cluster) *Pool {
 	p := &Pool{cluster: c, free: make([]uint64, len(c.Nodes)), total: c.GPUs()}
 	for n := range c.Nodes {
-		p.free[n] = 1<<c.Nodes[n].GPUs - 1
+		p.free[n] = 1<<c.Nodes[n].GPUs - 1 // for 64 GPUs, this is 0 - 1, which wraps around to all ones
 	}
 
 	limitsResources := func(n Node) bool { return n.CPUs > 0 || n.MemoryGB > 0 }

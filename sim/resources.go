@@ -89,9 +89,10 @@ func (n *Node) HostSpeed(j *Job, granted Resources) float64 {
 	return 1 - (1-j.ProportionalSpeed)*max(cpuShortfall, memoryShortfall)
 }
 
-// shortfall returns 1 if has equals least and 0 if it reaches want, and is linear in between.
+// shortfall returns 1 if has equals least and 0 if it reaches want, and is linear in between. If least
+// already reaches want, there is no shortfall.
 func shortfall(least, has, want float64) float64 {
-	if want <= max(least, has) {
+	if has >= want || least >= want {
 		return 0
 	}
 	return (want - has) / (want - least)

@@ -35,8 +35,10 @@ type Result struct {
 	// communication beyond that of ideal placements. They are floats because a year on a large
 	// cluster overflows Time.
 	GPUSeconds, LostGPUSeconds float64
-	Preemptions                int
-	SchedulerCalls             int
+	// Preemptions counts those decided by the scheduler. Unlike [JobResult.Preemptions], it excludes
+	// failures.
+	Preemptions    int
+	SchedulerCalls int
 }
 
 // add records the metrics of j, which completed or timed out and has not been retired yet.

@@ -94,7 +94,7 @@ type simulation struct {
 	waiting []*JobState
 	running []*JobState
 	arrived []*JobState // submitted since the last View.Arrived
-	moved   []*JobState // changed by the decisions that are being applied
+	moved   []*JobState // changed by the decisions that are being applied; a migration adds its job twice
 
 	submitted        int // number of jobs submitted
 	activeSubmitters int // submitters that will be called again

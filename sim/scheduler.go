@@ -9,8 +9,8 @@ import (
 
 // A Scheduler allocates GPUs to jobs. Package policy builds schedulers from reusable components.
 type Scheduler interface {
-	// Schedule is called after arrivals, completions, failures and recoveries, and at the wakeup
-	// time returned by the previous call, provided that unfinished jobs exist. It returns
+	// Schedule is called after arrivals, completions, cancellations, failures and recoveries, and at
+	// the wakeup time returned by the previous call, provided that unfinished jobs exist. It returns
 	// allocation changes and the next wakeup time, which must be in the future or Never.
 	Schedule(v *View) ([]Decision, Time)
 }
@@ -98,7 +98,7 @@ func (v *View) GPUs() int { return v.s.online.Total() }
 // NodeGPUs returns the number of online GPUs on a node.
 func (v *View) NodeGPUs(node int) int { return v.s.online.OnNode(node) }
 
-// Ended returns the number of completed jobs and their mean job completion time.
+// Ended returns the number of jobs that completed or timed out, and their mean job completion time.
 func (v *View) Ended() (jobs int, mean Time) {
 	jobs = len(v.s.result.Jobs)
 	if jobs == 0 {
@@ -124,7 +124,8 @@ func (v *View) Explain(j *JobState, reason string) {
 }
 
 // PredictJCT forks the simulation and returns the mean job completion time of the current jobs
-// under s, assuming no further arrivals. Running jobs keep their current rate until they are
+// under s. It assumes that no job arrives, no [Change] takes effect, and no job is canceled, even one
+// with a [Job.Cancel]. Time limits still apply. Running jobs keep their current rate until they are
 // reallocated; new allocations have no communication cost.
 func (v *View) PredictJCT(ctx context.Context, s Scheduler) (Time, error) {
 	fork := v.s.fork(s)
@@ -134,7 +135,7 @@ func (v *View) PredictJCT(ctx context.Context, s Scheduler) (Time, error) {
 }
 
 // fork returns a copy of s that has only its unfinished jobs and is run by scheduler. It has no
-// submitters, changes, observers or executor.
+// submitters, changes, cancellations, observers or executor.
 func (s *simulation) fork(scheduler Scheduler) *simulation {
 	fork := &simulation{
 		config: &Config{

@@ -33,7 +33,7 @@ func (r *Result) bounds(w Window) (from, to Time) {
 
 // SummaryOf is like [Result.Summary], but covers only the jobs submitted within w. Utilization is the
 // mean over the window, with each job's GPU time spread evenly from its first start to its end.
-// Makespan and Unstable describe the whole run.
+// Makespan, Canceled, Redone and Unstable describe the whole run.
 func (r *Result) SummaryOf(w Window) Summary {
 	if w == WholeRun || len(r.Jobs) == 0 {
 		return r.Summary()
@@ -101,7 +101,9 @@ func (r *Result) unstable() bool {
 		from, to := r.bounds(Window{From: float64(quarter) / 4, To: float64(quarter+1) / 4})
 		for i := range r.Jobs {
 			j := &r.Jobs[i]
-			demand[quarter] += float64(j.GPUs) * covered(from, to, j.Submit, j.End)
+			// The fraction of the quarter during which j was queued or running.
+			unfinished := covered(from, to, j.Submit, j.End)
+			demand[quarter] += float64(j.GPUs) * unfinished
 		}
 	}
 

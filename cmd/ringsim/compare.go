@@ -151,7 +151,7 @@ func (o *compareOptions) simulateAll(ctx context.Context) ([]report.Series, erro
 					cancel(err)
 					return
 				}
-				series.Runs[i] = *run
+				series.Runs[i] = *run // series is a copy, but shares Runs with its element of all
 				progress.Add(1)
 			})
 		}

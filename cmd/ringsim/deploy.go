@@ -75,6 +75,7 @@ func (o *deployOptions) prepareDeployment(spec string) (*simulation, error) {
 		return nil, fmt.Errorf("policy %s can only be simulated", spec)
 	}
 
+	// s.jobs shares its jobs with the submitter, which therefore supplies them with their commands.
 	for _, a := range s.jobs {
 		a.Command = cmp.Or(a.Command, o.command)
 		if a.Command == "" {

@@ -22,10 +22,12 @@ func summaryOf(t *testing.T, args ...string) (report.Run, string) {
 }
 
 func TestModelOfGeneratedJobs(t *testing.T) {
-	for model, communicates := range map[string]bool{"none": false, "llama-7b": true} {
+	lostToNetwork := func(model string) float64 {
 		r, _ := summaryOf(t, "run", "--generate", "modern,jobs=30", "--placement", "spread", "--model", model)
-		assert.Equal(t, communicates, r.LostToNetwork > 0, model)
+		return r.LostToNetwork
 	}
+	assert.Zero(t, lostToNetwork("none"))
+	assert.Positive(t, lostToNetwork("llama-7b"))
 }
 
 func TestSummaryHasBandwidthOfFile(t *testing.T) {

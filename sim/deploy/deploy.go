@@ -174,10 +174,10 @@ func (e *executor) endLease(l *lease, exitErr error) *sim.Report {
 	switch {
 	case exitErr != nil:
 		return e.recordFailure(l, exitErr)
-	case l.stopped == nil:
+	case l.stopped == nil: // a clean exit without a stop report, even if the lease was revoked
 		e.Logger.Info("completed", "job", l.job.Label())
 		return &sim.Report{Kind: sim.Completed}
-	case l.revoked():
+	case l.revoked(): // the engine caused the stop, so it needs no report
 		e.Logger.Info("stopped", "job", l.job.Label(), "step", l.stopped.Step)
 		return nil
 	default:

@@ -54,16 +54,17 @@ func newFixture(t *testing.T) *fixture {
 	return f
 }
 
-// run submits jobs of which each preempts the previous one, and returns what they noted.
+// run submits one or two jobs, of which the second preempts the first, and returns what they noted.
 func (f *fixture) run(ctx context.Context, commands ...string) (*sim.Result, []string, error) {
+	// The second job arrives after 1 ns, and its estimate makes it the shorter one.
+	estimates := []sim.Time{time.Hour, 3 * time.Nanosecond}
 	var jobs []*sim.Job
 	for i, command := range commands {
-		// The second job arrives after 1 ns with an estimate of 3 ns, so it is always the shorter one.
 		jobs = append(jobs, &sim.Job{
 			ID:       i,
 			GPUs:     1,
 			Submit:   sim.Time(i),
-			Duration: time.Hour >> (40 * i),
+			Duration: estimates[i],
 			Command:  command,
 		})
 	}
@@ -141,8 +142,8 @@ func TestGrace(t *testing.T) {
 	assert.Equal(t, []string{"second"}, notes)
 }
 
-// TestReportedLossEndsJob checks that a job is stopped at the first loss within 0.1 of its first one,
-// which is 0.5 after 8. Losses that are not finite are ignored.
+// TestReportedLossEndsJob checks that a job is stopped once its loss is at most 0.1 times its first
+// one, which happens at 0.5 after 8. Losses that are not finite are ignored.
 func TestReportedLossEndsJob(t *testing.T) {
 	f := newFixture(t)
 	f.scenario.Observe = func(e sim.Event) {

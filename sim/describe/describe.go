@@ -161,8 +161,9 @@ func (c *change) validate() error {
 	hasJob := c.Job != ""
 	hasGPU := c.GPU != nil
 
+	hasOneTarget := (hasNode && !hasJob) || (hasJob && !hasNode)
 	negative := c.At < 0 || (hasGPU && *c.GPU < 0)
-	if hasNode == hasJob || negative {
+	if !hasOneTarget || negative {
 		return errors.New("set either node or job; at and gpu must not be negative")
 	}
 

@@ -45,7 +45,7 @@ func reallocateByNode(p *Policy, v *sim.View, pool *sim.Pool, claims []Claim) []
 			d = r.decide(c, claims[i+1:])
 		}
 		r.available.For(c.Job).Take(d.Alloc)
-		blocked = p.Launch.Strict && d.Alloc == nil
+		blocked = p.Launch.Strict && d.Alloc == nil // a blocked job gets no GPUs, so this stays true
 
 		if !slices.Equal(d.Alloc, c.Alloc) {
 			decisions = append(decisions, d)

@@ -25,7 +25,7 @@ func TestNodeModel(t *testing.T) {
 		"enough of everything": {sim.Node{CPUs: 8, MemoryGB: 16}, sim.Job{CPUs: 4, MemoryGB: 8}, 1},
 		"memory":               {sim.Node{MemoryGB: 16}, sim.Job{MemoryGB: 10}, 2},
 		"CPU reservations":     {sim.Node{CPUs: 8}, sim.Job{CPUs: 8}, 2},
-		"CPU contention":       {sim.Node{CPUs: 8}, sim.Job{CPUs: 1, CPUUsage: 6}, 1.5},
+		"CPU contention":       {sim.Node{CPUs: 8}, sim.Job{CPUs: 1, CPUUsage: 6}, 1.5}, // each gets 4 of its 6
 		"slow GPUs":            {sim.Node{Speed: 0.25}, sim.Job{}, 4},
 		"fast GPUs":            {sim.Node{Speed: 4}, sim.Job{}, 0.25},
 		"time limit":           {sim.Node{}, sim.Job{Limit: 30 * time.Minute}, 0.5},

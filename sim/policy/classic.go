@@ -68,7 +68,8 @@ const (
 )
 
 // emulateBlox returns p unchanged unless Blox is being emulated. Blox schedules in fixed rounds,
-// preempts the lowest-priority jobs, and does not backfill.
+// preempts the lowest-priority jobs, and does not backfill. Only las and srtf keep their order; the
+// other policies of this file become FIFO.
 func (s *Setup) emulateBlox(p *Policy) *Policy {
 	if s.Emulate != "blox" {
 		return p

@@ -202,6 +202,7 @@ func (g *gavelState) closeInterval(gj *gavelJob, elapsed, workLeft float64) {
 	}
 	gj.workLeft = workLeft
 
+	// A job that arrived after the last solve has no share, and so gets no deficit.
 	for t := range gj.share {
 		target := gj.share[t]*elapsed + g.initialRan() // what ran[t] should have reached
 		gj.deficit[t] += target - gj.ran[t]

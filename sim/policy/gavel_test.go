@@ -36,6 +36,7 @@ func TestGavelTypes(t *testing.T) {
 	sensitive := singleGPUJob(1, 2)
 	sensitive.Speeds = map[string]float64{"new": 1, "old": 0.125}
 
+	// In two hours on the old GPU, job 0 does 96 of its 120 minutes of work.
 	ends := endTimes(t, "gavel,objective=throughput", nodes, tolerant, sensitive)
 	assert.Equal(t, map[int]time.Duration{0: 144 * time.Minute, 1: 2 * time.Hour}, ends,
 		"job 0 should move to the fast GPU after two hours")

@@ -155,7 +155,7 @@ func (h *hintPlacer) decline(v *sim.View, c Claim, waste float64) bool {
 	hint := c.Hint(c.GPUs)
 	hint.RemainingS = h.forecast.Remaining(v, c.JobState).Seconds()
 	hint.ClusterLoad = min(float64(h.policy.demand)/float64(v.GPUs()), maxLoad)
-	if hint.MaxWait(waste) == 0 {
+	if hint.MaxWait(waste) == 0 { // nothing to wait for, so this does not count as a first refusal
 		return false
 	}
 
@@ -256,7 +256,7 @@ func (h *hintPlacer) planMoves(v *sim.View, c Claim, node int) []sim.Decision {
 		if alloc == nil {
 			return nil
 		}
-		if alloc[0] != j.Alloc[0] {
+		if alloc[0] != j.Alloc[0] { // the job may get its own GPU back if c did not take it
 			moves = append(moves, sim.Decision{Job: j, Alloc: alloc, Delay: delay})
 		}
 	}

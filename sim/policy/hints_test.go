@@ -67,7 +67,7 @@ func TestWaitingOnFragmentedCluster(t *testing.T) {
 		jobs := append(fragmentingJobs(long), j, follower)
 
 		results := onRacks(t, "fifo", overrides, jobs...)
-		start, followerStart := results[6].Start, results[7].Start
+		start, followerStart := results[6].Start, results[7].Start // the six fragmenting jobs come first
 		assert.GreaterOrEqual(t, followerStart, start, "no job overtakes under FIFO")
 		return start.Truncate(time.Minute)
 	}
@@ -82,7 +82,7 @@ func TestWaitingOnFragmentedCluster(t *testing.T) {
 		forecastHours  = 4            // no job has completed yet
 		waste          = 1.5/1.01 - 1 // step time on two nodes against that on one
 		toleratedWaste = 0.05
-		load           = 21.0 / 24
+		load           = 21.0 / 24 // the six jobs of 3 GPUs, this job's 2 and the follower's 1
 	)
 	heavy := sim.Job{Bytes: 1e9, Duration: time.Minute}
 	patience := startOf(withHints, heavy)

@@ -120,6 +120,7 @@ func preemptLowest(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
 			continue
 		}
 
+		// c is queued, or is a victim of this pass and may start again.
 		d, result := p.place(v, pool, c)
 		for result == placeNoCapacity && nextVictim > i {
 			victim := claims[nextVictim]
@@ -139,7 +140,7 @@ func preemptLowest(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
 			})
 			break
 		}
-		if result == placeOK {
+		if result == placeOK { // a job that waits for a better placement blocks no other
 			decisions = append(decisions, d)
 		}
 	}

@@ -55,8 +55,9 @@ func newSlurm(s *Setup) sim.Scheduler {
 	}
 
 	return &Policy{
-		Order:      Order{Name: m.byPriority.Name, Sort: m.sort},
-		Launch:     Launch{Name: "backfill with reservations"},
+		Order:  Order{Name: m.byPriority.Name, Sort: m.sort},
+		Launch: Launch{Name: "backfill with reservations"},
+		// The name tells hintPlacer.crowdsOut that the policy does not preempt.
 		Preemption: Preemption{Name: NoPreemption.Name, Run: b.run},
 		// slurmctld looks for batch jobs to start once a second, so it sees close events together.
 		Trigger: Trigger{Name: "on change, at whole seconds", Due: Rounds(time.Second).Due, Next: m.wakeup},
@@ -98,7 +99,7 @@ func (m *multifactor) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 	// An update may have been due between two passes. It must see the usage as of that time.
 	updateDue := v.Now() >= m.nextUpdate
 	if updateDue {
-		updateTime := v.Now().Truncate(m.period)
+		updateTime := v.Now().Truncate(m.period) // now, if the period is 0
 		m.charge(updateTime)
 		m.nextUpdate = updateTime + m.period
 		for _, u := range m.users {
@@ -107,6 +108,7 @@ func (m *multifactor) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 	}
 	m.charge(v.Now())
 
+	// Replace m.jobs only after charging them, since they include the jobs that have ended meanwhile.
 	m.jobs = m.jobs[:0]
 	hasNewUser := false
 	for _, j := range jobs {

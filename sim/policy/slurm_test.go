@@ -82,7 +82,12 @@ func TestSlurmPriority(t *testing.T) {
 			&sim.Job{ID: 1, User: "bob", GPUs: 2, Duration: 2 * time.Hour, Submit: time.Hour},
 			&sim.Job{ID: 2, User: "alice", GPUs: 1, Duration: time.Hour, Submit: 11 * time.Hour},
 			&sim.Job{ID: 3, User: "bob", GPUs: 2, Duration: time.Hour, Submit: 690 * time.Minute})
-		assert.Equal(t, aliceFirst, ends[2] < ends[3], spec)
+		aliceEnd, bobEnd := ends[2], ends[3]
+		if aliceFirst {
+			assert.Less(t, aliceEnd, bobEnd, spec)
+		} else {
+			assert.GreaterOrEqual(t, aliceEnd, bobEnd, spec)
+		}
 	}
 }
 

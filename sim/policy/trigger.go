@@ -2,7 +2,7 @@ package policy
 
 import "github.com/ringo-ccl/ringo/sim"
 
-// OnChange runs a scheduling pass on every arrival, completion, failure and recovery.
+// OnChange runs a scheduling pass on every arrival, completion, cancellation, failure and recovery.
 var OnChange = Trigger{
 	Name: "on change",
 	Due:  func(*sim.View) (bool, sim.Time) { return true, sim.Never },

@@ -121,7 +121,7 @@ func (s *Spec) validate() error {
 }
 
 // Generate returns a synthetic workload for a cluster with the given number of GPUs. Job sizes are
-// capped at that number.
+// capped at that number. The blox mix uses only spec.Load and spec.Jobs, and so ignores the seed.
 func Generate(spec Spec, gpus int) (*Trace, error) {
 	spec.setDefaults()
 	if err := spec.validate(); err != nil {

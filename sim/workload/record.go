@@ -10,9 +10,10 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// record is one row of a trace. Its accessors return zero for an empty or absent field and store
-// the first parse error in err. A format can therefore read all fields without checking for errors,
-// and the order in which it reads them decides which error is reported.
+// record is one row of a trace. Its accessors store the first parse error in err. All but instant,
+// which requires a value, return zero for an empty or absent field. A format can therefore read all
+// fields without checking for errors, and the order in which it reads them decides which error is
+// reported.
 type record struct {
 	columns map[string]int // index in values, by column name
 	values  []string

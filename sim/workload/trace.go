@@ -16,7 +16,8 @@ type Trace struct {
 }
 
 // Arrival pairs a job with the time at which it becomes visible to the scheduler, which is usually
-// its submission time.
+// its submission time. Copies of an Arrival share the job, so a loop over [Trace.Jobs] can set the
+// job's fields through its loop variable.
 type Arrival struct {
 	At sim.Time
 	*sim.Job

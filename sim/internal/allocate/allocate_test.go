@@ -27,7 +27,7 @@ func TestAnalyticFairness(t *testing.T) {
 
 	shares, least, err := p.Fairness()
 	require.NoError(t, err)
-	assert.InDelta(t, 1.0/3, least, 1e-9)
+	assert.InDelta(t, 1.0/3, least, 1e-9) // each job's share divided by its weight
 	assert.InDelta(t, 2.0/3, shares[0][0], 1e-9)
 	assert.InDelta(t, 1.0/3, shares[1][0], 1e-9)
 }

@@ -84,9 +84,11 @@ func (a *application) bestSplit(on size, n noise) (split, float64) {
 
 // packedStepTime returns the step time in seconds when the GPUs occupy as few nodes as possible.
 func (a *application) packedStepTime(batch, gpus int) float64 {
+	const estimatesNoise = true // even at the smallest batch size, unlike in jobProgress.chooseSplit
+
 	// The cache holds the times for 1, 2, 3, ... GPUs without gaps.
 	for n := len(a.stepCache[batch]) + 1; n <= gpus; n++ {
-		s := a.splitBatch(float64(batch), n, true)
+		s := a.splitBatch(float64(batch), n, estimatesNoise)
 		layout := pack(n, a.gpusPerNode)
 		seconds := a.steps.forLayout(layout, s.local).accumulated(s)
 		a.stepCache[batch] = append(a.stepCache[batch], seconds)

@@ -135,7 +135,7 @@ func TestProgress(t *testing.T) {
 			allocs:  allocations{0: oneGPU, 60 * s: oneNode},
 			launch:  30 * s,
 			batch:   8,
-			wantEnd: 175 * s,
+			wantEnd: 175 * s, // 60 s, another launch, and 170 steps of 0.5 s
 		},
 		{
 			name:    "preempted for a minute",
@@ -147,7 +147,7 @@ func TestProgress(t *testing.T) {
 			name:    "batch size 16 makes 5/3 the progress per step",
 			allocs:  allocations{0: oneNode},
 			batch:   16,
-			wantEnd: 120 * s,
+			wantEnd: 120 * s, // steps of 1 s, each with a gain of (4+1)/(4/2+1)
 		},
 	} {
 		scheduler := &script{allocs: test.allocs, launch: test.launch}

@@ -74,8 +74,13 @@ func (jp *jobProgress) project() {
 
 // Advance implements [sim.Progress].
 func (jp *jobProgress) Advance(now sim.Time) (end sim.Time, ended bool) {
-	if jp.projected.finished() && now >= jp.Next(now) {
-		return jp.projected.end, true
+	// The projection may hold a completion that is still to come, because the simulation also calls
+	// Advance at the job's time limit. For a finished projection, Next is when the completion is due.
+	if jp.projected.finished() {
+		completionDue := jp.Next(now)
+		if now >= completionDue {
+			return jp.projected.end, true
+		}
 	}
 
 	if now >= jp.until {

@@ -47,7 +47,8 @@ type Figure struct {
 	Values    []float64 // by seed
 }
 
-// Run runs the experiment with seeds 1 to seeds and calls done after each.
+// Run runs the experiment with seeds 1 to seeds and calls done after each. If e.Seeds is 1, it runs
+// only once.
 func (e *Experiment) Run(ctx context.Context, seeds int, done func()) ([]Figure, error) {
 	if e.Seeds == 1 {
 		seeds = 1
