@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"gonum.org/v1/plot"
 	"gonum.org/v1/plot/vg"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/internal/report/plural"
+	"github.com/ringo-ccl/ringo/internal/report/ticks"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -66,37 +68,33 @@ func hasTimeline(row bench.Result) bool {
 }
 
 const (
-	laneHeight  = vg.Length(13)  // points
+	laneHeight  = vg.Length(20)  // points
 	laneGap     = 0.12           // margin above and below a bar, as a fraction of the lane
-	barGap      = vg.Length(0.4) // points between adjacent bars, and the minimum width of a bar
-	frameHeight = 1.6 * vg.Inch  // for the title, the x axis and the margins
+	barGap      = vg.Length(1.5) // points between adjacent bars
+	minBarWidth = vg.Length(0.6) // points
+	frameHeight = 2.2 * vg.Inch  // for the title, the x axis, the caption and the margins
+	maxXTicks   = 10
 )
+
+const timelineCaption = `Each bar is one sub-chunk in one stage. Sub-chunks that overlap in a stage get separate lanes.
+A send or receive lasts from posting to completion, so it includes the wait for the peer.`
 
 func drawTimeline(w io.Writer, lanes bars, title, format string) error {
 	p := plot.New()
 	p.Title.Text = title
 	style(p)
 
-	p.X.Label.Text = "time (us)"
-	p.X.Min = 0
-	origin := lanes.origin()
-	for _, lane := range lanes {
-		for _, s := range lane {
-			p.X.Max = max(p.X.Max, microsecondsSince(origin, s.End))
-		}
-	}
+	_, unitName := lanes.timeUnit()
+	p.X.Label.Text = "time (" + unitName + ")\n\n" + timelineCaption
+	p.X.Min, p.X.Max = 0, lanes.timeAxis()(lanes.end())
+	p.X.Tick.Marker = plot.TickerFunc(func(lo, hi float64) []plot.Tick { return ticks.Round[plot.Tick](lo, hi, maxXTicks) })
 
 	p.Y.Min, p.Y.Max = 0, float64(len(lanes))
-	p.Y.Tick.Marker = lanes.stageLabels()
+	p.Y.Tick.Marker = lanes.labels()
 	p.Y.Tick.Length = 0
 
 	p.Add(lanes)
 	return writeImage(w, p, frameHeight+laneHeight*vg.Length(len(lanes)), format)
-}
-
-// microsecondsSince returns the x coordinate of t.
-func microsecondsSince(origin, t observe.Time) float64 {
-	return float64(t.Sub(origin).Nanoseconds()) / 1e3
 }
 
 // bars draws lanes, each sub-chunk as a rectangle. No lane is empty, and all its spans have one stage.
@@ -111,21 +109,54 @@ func (b bars) origin() observe.Time {
 	return earliest[0].Start
 }
 
-// stageLabels returns a tick with the name of each stage at its first lane.
-func (b bars) stageLabels() plot.ConstantTicks {
+// end returns the end of the last span.
+func (b bars) end() observe.Time {
+	var latest observe.Time
+	for _, lane := range b {
+		latest = max(latest, lane[len(lane)-1].End)
+	}
+	return latest
+}
+
+// timeUnit returns the unit of the x axis and its name.
+func (b bars) timeUnit() (unit time.Duration, name string) {
+	if b.end().Sub(b.origin()) < time.Millisecond {
+		return time.Microsecond, "microseconds"
+	}
+	return time.Millisecond, "milliseconds"
+}
+
+// timeAxis returns a function that converts a time to its x coordinate.
+func (b bars) timeAxis() func(observe.Time) float64 {
+	origin := b.origin()
+	unit, _ := b.timeUnit()
+	return func(t observe.Time) float64 { return float64(t.Sub(origin)) / float64(unit) }
+}
+
+// labels returns a tick for each lane, such as "send, lane 2", or "reduce" for a stage's only lane.
+func (b bars) labels() plot.ConstantTicks {
+	total := map[observe.Stage]int{}
+	for _, lane := range b {
+		total[lane[0].Stage]++
+	}
+
 	var labels plot.ConstantTicks
+	seen := map[observe.Stage]int{}
 	for i, lane := range b {
 		stage := lane[0].Stage
-		if i == 0 || b[i-1][0].Stage != stage {
-			labels = append(labels, plot.Tick{Value: b.center(i), Label: stage.String()})
+		seen[stage]++
+		label := stage.String()
+		if total[stage] > 1 {
+			label = fmt.Sprintf("%s, lane %d", stage, seen[stage])
 		}
+		labels = append(labels, plot.Tick{Value: b.center(i), Label: label})
 	}
 	return labels
 }
 
 // Plot implements plot.Plotter.
 func (b bars) Plot(c draw.Canvas, p *plot.Plot) {
-	origin := b.origin()
+	timeAxis := b.timeAxis()
 	x, y := p.Transforms(&c)
 	for i, lane := range b {
 		fill := Palette[int(lane[0].Stage)%len(Palette)]
@@ -133,9 +164,9 @@ func (b bars) Plot(c draw.Canvas, p *plot.Plot) {
 		high := y(b.center(i) + 0.5 - laneGap)
 
 		for _, s := range lane {
-			left := x(microsecondsSince(origin, s.Start))
-			right := x(microsecondsSince(origin, s.End))
-			right = max(right-barGap, left+barGap)
+			left := x(timeAxis(s.Start))
+			right := x(timeAxis(s.End))
+			right = max(right-barGap, left+minBarWidth)
 			c.FillPolygon(fill, []vg.Point{{X: left, Y: low}, {X: left, Y: high}, {X: right, Y: high}, {X: right, Y: low}})
 		}
 	}

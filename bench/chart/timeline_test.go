@@ -70,10 +70,20 @@ func TestTimeline(t *testing.T) {
 	assert.EqualValues(t, 199*200/2, bytesSeen, "want every span exactly once")
 }
 
+func TestTimelineUnit(t *testing.T) {
+	const start = observe.Time(5e9)
+	for nanoseconds, want := range map[observe.Time]string{250e3: "microseconds", 250e6: "milliseconds"} {
+		lanes := bars{{{Start: start, End: start + nanoseconds}}}
+		_, name := lanes.timeUnit()
+		assert.Equal(t, want, name)
+		assert.Equal(t, 250.0, lanes.timeAxis()(lanes.end()))
+	}
+}
+
 func TestTimelinePicture(t *testing.T) {
 	var svg bytes.Buffer
 	require.NoError(t, WriteTimeline(&svg, withTimeline(), "svg"))
-	for _, want := range []string{"send", "receive", "reduce", "time (us)", "4 ranks over tcp"} {
+	for _, want := range []string{"send, lane 2", "receive", "reduce", "seconds)", "Each bar is one sub-chunk", "4 ranks over tcp"} {
 		assert.Contains(t, svg.String(), want)
 	}
 
