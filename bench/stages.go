@@ -83,8 +83,13 @@ func (p *Pipeline) empty() bool {
 	return true
 }
 
-// stagesWidth is the minimum terminal width for showing the byte columns.
-const stagesWidth = 140
+// extraStages explains the stages other than the five of the pipeline. The table shows one only if it
+// was active.
+var extraStages = map[string]string{
+	observe.Deregistering.String(): "releasing memory that was registered for one call",
+	observe.Fetching.String():      "copying between the ranks of a host",
+	observe.Waiting.String():       "waiting for a rank of the same host, or for the GPU",
+}
 
 // printStages prints the time per stage for each size, if the run collected it.
 func (t *Table) printStages(r *Report) {
@@ -97,27 +102,62 @@ func (t *Table) printStages(r *Report) {
 		return
 	}
 
-	showBytes := t.width == 0 || t.width >= stagesWidth
-	var text bytes.Buffer
-	w := tabwriter.NewWriter(&text, 0, 8, 2, ' ', tabwriter.AlignRight)
-	writeStageHeading(w, r.Results[0].Pipeline, showBytes)
-	for _, row := range r.Results {
-		writeStageRow(w, row, showBytes)
+	stages := stagesToShow(r.Results)
+	showBytes := true
+	lines := formatStages(r.Results, stages, showBytes)
+	if t.width > 0 && len(lines[0]) > t.width { // all lines have the same length
+		showBytes = false
+		lines = formatStages(r.Results, stages, showBytes)
 	}
-	_ = w.Flush() // writes to a bytes.Buffer cannot fail
 
 	t.printComment("Time (us)%s per pipeline stage: in-place, mean across ranks, including waits for peers",
 		ifElse(showBytes, " and bytes", ""))
+	for _, stage := range stages {
+		if meaning, extra := extraStages[stage]; extra {
+			t.printComment("%s: %s", stage, meaning)
+		}
+	}
 	t.printComment("overlap: fraction of the time with at least two stages active")
-	for line := range strings.Lines(text.String()) {
-		t.printf("# %s", line)
+	for _, line := range lines {
+		t.printf("%s\n", line)
 	}
 }
 
-func writeStageHeading(w io.Writer, p *Pipeline, showBytes bool) {
+// stagesToShow returns the names of the five pipeline stages, and of the extra stages that were active
+// in some row.
+func stagesToShow(rows []Result) []string {
+	var names []string
+	for i, s := range rows[0].Pipeline.Stages {
+		_, extra := extraStages[s.Stage]
+		active := slices.ContainsFunc(rows, func(row Result) bool { return row.Pipeline.Stages[i].Time > 0 })
+		if active || !extra {
+			names = append(names, s.Stage)
+		}
+	}
+	return names
+}
+
+// formatStages returns the heading and the rows of a table of the named stages, as aligned "#" lines.
+func formatStages(rows []Result, stages []string, showBytes bool) []string {
+	var text bytes.Buffer
+	w := tabwriter.NewWriter(&text, 0, 8, 2, ' ', tabwriter.AlignRight)
+	writeStageHeading(w, stages, showBytes)
+	for _, row := range rows {
+		writeStageRow(w, row, stages, showBytes)
+	}
+	_ = w.Flush() // writes to a bytes.Buffer cannot fail
+
+	var lines []string
+	for line := range strings.Lines(text.String()) {
+		lines = append(lines, "#"+strings.TrimSuffix(line, "\n"))
+	}
+	return lines
+}
+
+func writeStageHeading(w io.Writer, stages []string, showBytes bool) {
 	fmt.Fprint(w, "size\t")
-	for _, s := range p.Stages {
-		fmt.Fprintf(w, "%s\t", s.Stage)
+	for _, stage := range stages {
+		fmt.Fprintf(w, "%s\t", stage)
 		if showBytes {
 			fmt.Fprint(w, "bytes\t")
 		}
@@ -125,9 +165,12 @@ func writeStageHeading(w io.Writer, p *Pipeline, showBytes bool) {
 	fmt.Fprintln(w, "overlap\t")
 }
 
-func writeStageRow(w io.Writer, row Result, showBytes bool) {
+func writeStageRow(w io.Writer, row Result, stages []string, showBytes bool) {
 	fmt.Fprintf(w, "%d\t", row.Size)
 	for _, s := range row.Pipeline.Stages {
+		if !slices.Contains(stages, s.Stage) {
+			continue
+		}
 		fmt.Fprintf(w, "%s\t", formatTime(s.Time))
 		if showBytes {
 			fmt.Fprintf(w, "%.0f\t", s.Bytes)

@@ -17,6 +17,8 @@ type Table struct {
 	err     error // first write error
 	columns []column
 	series  string // type and operator last printed above the rows
+
+	minBytes int // smallest requested size
 }
 
 // NewTable returns a Table that writes to w. If width is nonzero, the table drops columns and wraps
@@ -40,6 +42,7 @@ func (t *Table) printComment(format string, args ...any) {
 // Header prints the configuration. It must be called before Title and Row.
 func (t *Table) Header(s Setup) {
 	t.columns = fitColumns(columnsFor(s), t.width, s.MaxBytes)
+	t.minBytes = s.MinBytes
 
 	t.printComment("%s (ringo %s, %s)", s.Program, s.Library, s.Go)
 	t.printComment("ranks: %d (%s)", s.Ranks, RanksPerHost(s.Devices))
@@ -54,7 +57,7 @@ func (t *Table) Header(s Setup) {
 	t.printComment("iters: %d%s, warmup iters: %d, validation: %s, seed: %d",
 		s.Iterations, scalingNote(s), s.WarmUp, ifElse(s.Check, "on", "off"), s.Seed)
 	t.printComment("units: size in bytes (K, M, G are binary), time in us, 1 GB/s = 10^9 bytes/s")
-	t.printComment("busbw = algbw x 2(P-1)/P for allreduce, x 1 for broadcast, reduce and scan, else x (P-1)/P")
+	t.printComment("busbw = algbw x 2(P-1)/P for allreduce, x 1 for broadcast, reduce, scan and point-to-point, else x (P-1)/P")
 }
 
 // scalingNote returns a remark for the header if iteration counts are scaled down in this run.
@@ -74,7 +77,10 @@ func (t *Table) Title(o Operation) {
 	if d.note != "" {
 		t.printComment("%s", d.note)
 	}
-	if !d.hasInPlaceVariant() {
+	switch {
+	case d.isPointToPoint():
+		t.printComment("A send and a receive cannot share a buffer, so the in-place columns also use separate buffers.")
+	case !d.hasInPlaceVariant():
 		t.printComment("This collective has no in-place variant; both runs use separate buffers.")
 	}
 	t.printf("#\n")
@@ -102,6 +108,9 @@ func (t *Table) Row(r Result) {
 		t.series = series
 		t.printf("# %s\n", series)
 	}
+	if t.roundedToZero(r) {
+		t.printComment("The next row moves no data: its size was rounded down to 0 elements. Use a larger size.")
+	}
 
 	for i, c := range t.columns {
 		cell := c.cell(&r)
@@ -111,6 +120,12 @@ func (t *Table) Row(r Result) {
 		t.printf("%*s", c.width, cell)
 	}
 	t.printf("\n")
+}
+
+// roundedToZero reports whether r has no elements although size 0 was not requested. That happens if
+// the size is less than one element, or one per rank for a collective with blocks.
+func (t *Table) roundedToZero(r Result) bool {
+	return r.Count == 0 && t.minBytes > 0 && Operation(r.Collective).Sized()
 }
 
 // hasColumn reports whether the table includes the named column.
@@ -124,9 +139,23 @@ func (t *Table) Footer(r *Report) {
 		t.printComment("Algorithms           : %s", a)
 	}
 	t.printComment("Checked elements     : %d", r.Checked())
+	t.printRoundedToZero(r.Results)
 	t.printComment("Out of bounds values : %d %s", r.OutOfBounds.Count, ifElse(r.OutOfBounds.Okay, "OK", "FAILED"))
 	t.printComment("Avg bus bandwidth    : %s", r.AverageBusBandwidth.Bandwidth)
 	t.printStages(r)
+}
+
+// printRoundedToZero prints the number of rows that are unintentionally empty, if there are any.
+func (t *Table) printRoundedToZero(rows []Result) {
+	empty := 0
+	for _, row := range rows {
+		if t.roundedToZero(row) {
+			empty++
+		}
+	}
+	if empty > 0 {
+		t.printComment("Rounded to 0 elements: %s, in which nothing was moved or checked", plural.Count(empty, "row"))
+	}
 }
 
 // Algorithms summarizes the algorithms used for each collective and the sizes at which they change.
