@@ -59,6 +59,7 @@ func runCommand(args []string) *cobra.Command {
 	c := &cobra.Command{
 		Use:                   "run [flags] [--] PROGRAM [ARGUMENT…]",
 		DisableFlagsInUseLine: true,
+		SuggestFor:            []string{"exec", "launch"},
 		Short:                 "launch a program as multiple local ranks",
 		Long:                  runHelp,
 		Example:               "ringo run -np 4 ./train -lr 0.1\nringo run -np 4 --restarts 3 -- ./train",

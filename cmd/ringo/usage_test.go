@@ -9,6 +9,9 @@ import (
 func TestUsageErrors(t *testing.T) {
 	binary.CheckUsageErrors(t, map[string]string{
 		"stauts":                        "did you mean status?",
+		"exec":                          `unknown command "exec" (did you mean run?); commands: `,
+		"exec -np 2 --frob ./train":     `unknown command "exec" (did you mean run?)`,
+		"frob":                          "doctor, hint, man, run, status, store",
 		"help dcotor":                   "did you mean doctor?",
 		"--frob":                        "ringo: unknown flag --frob; see ringo -h",
 		"run":                           "missing program, as in: ringo run",

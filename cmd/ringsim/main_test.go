@@ -222,6 +222,7 @@ func TestCompare(t *testing.T) {
 // TestUsageErrors checks that invalid input produces exit status 2 and a specific message.
 func TestUsageErrors(t *testing.T) {
 	for args, want := range map[string]string{
+		"exec --policy fifo":                              `unknown command "exec" (did you mean run?); commands: `,
 		"run --policy fifi":                               `unknown policy "fifi"; available: fifo,`,
 		"run --policy tiresias,limit=3":                   `policy tiresias has no option "limit=3"; available: `,
 		"run --policy las,round=x":                        "policy las: invalid option round=x: want a positive duration",

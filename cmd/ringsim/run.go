@@ -40,6 +40,7 @@ func runCommand() *cobra.Command {
 	o := &runOptions{}
 	c, f := cli.Subcommand("run", "simulate one scheduling policy", runHelp,
 		func(c *cobra.Command) error { return o.run(c.OutOrStdout(), o.prepare) })
+	c.SuggestFor = []string{"exec"}
 	o.addRunFlags(f)
 	o.addSimulationFlags(f)
 	return c

@@ -39,6 +39,27 @@ func NoArguments(c *cobra.Command, args []string) error {
 		args[0], guess, c.CommandPath())
 }
 
+// startsWithWord reports whether the command line args begins with what can only be a command name.
+func startsWithWord(args []string) bool {
+	return len(args) > 0 && args[0] != "" && !strings.HasPrefix(args[0], "-")
+}
+
+// unknownCommandError returns the error for a word that names no subcommand of root.
+func unknownCommandError(root *cobra.Command, word string) error {
+	var available []string
+	guesses := Suggestions(word, commandNames(root))
+	for _, sub := range root.Commands() {
+		if sub.IsAvailableCommand() {
+			available = append(available, sub.Name())
+		}
+		if slices.Contains(sub.SuggestFor, word) {
+			guesses = []string{sub.Name()}
+		}
+	}
+	return Usagef("unknown command %q%s; commands: %s (see %s -h)",
+		word, DidYouMean(guesses), strings.Join(available, ", "), root.Name())
+}
+
 // commandNames returns the names of c's visible subcommands.
 func commandNames(c *cobra.Command) []string {
 	var names []string
@@ -105,14 +126,29 @@ func similarFlags(c *cobra.Command, word string) []string {
 }
 
 // Configure installs the shared help, completion and error handling on root. args is the command
-// line. Call it after adding all subcommands.
+// line. Call it after setting root.Args and adding all subcommands.
 func Configure(root *cobra.Command, args []string) {
 	root.SetVersionTemplate("{{.Version}}\n")
 	root.SetHelpCommand(helpCommand())
 	root.InitDefaultCompletionCmd()
 	configureCompletion(root)
 	root.SetHelpFunc(func(c *cobra.Command, _ []string) { _, _ = io.WriteString(c.OutOrStdout(), HelpText(c)) })
-	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error { return flagError(c, err, args) })
+
+	// Cobra passes a command line whose first word is unknown to root, which parses the flags before
+	// it checks the arguments. Either step may fail, and both must blame that word.
+	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
+		if c == root && startsWithWord(args) {
+			return unknownCommandError(root, args[0])
+		}
+		return flagError(c, err, args)
+	})
+	checkArguments := root.Args
+	root.Args = func(c *cobra.Command, stray []string) error {
+		if startsWithWord(args) {
+			return unknownCommandError(root, args[0])
+		}
+		return checkArguments(c, stray)
+	}
 }
 
 // PrintHelp is the RunE of a root command that does nothing without a subcommand.
@@ -141,8 +177,7 @@ func printHelpTopic(c *cobra.Command, args []string) error {
 	root := c.Root()
 	target, rest, err := root.Find(args)
 	if err != nil || len(rest) > 0 {
-		guess := DidYouMean(Suggestions(args[0], commandNames(root)))
-		return Usagef("unknown command %q%s; see %s help", strings.Join(args, " "), guess, root.Name())
+		return unknownCommandError(root, strings.Join(args, " "))
 	}
 	return WriteErr(fmt.Fprint(c.OutOrStdout(), HelpText(target)))
 }
