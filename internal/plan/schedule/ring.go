@@ -16,6 +16,10 @@ package schedule
 //	gather, step 0    .   .   abc     bca .   .       .   cab .
 //	gather, step 1    .   cab .       .   .   abc     bca .   .
 //	result            bca cab abc     bca cab abc     bca cab abc
+//
+// This file moves no data. It only lists the steps of rank r, each of which is an operation on the
+// chunks [Lo, Hi). Package pipeline executes them: it divides each chunk into sub-chunks and passes
+// those through its five stages. See pipeline/doc.go, and then loop.progress in pipeline/loop.go.
 func ringSteps(r int, s *Shape) []Step {
 	steps := appendRingReduce(make([]Step, 0, 4*s.Ranks-3), r, s.Ranks)
 	return appendRingGather(steps, r, s.Ranks)
@@ -40,10 +44,10 @@ func appendRingReduce(steps []Step, r, n int) []Step {
 	for s := range n - 1 {
 		out, in := (r-s-1+n)%n, (r-s-2+2*n)%n
 		steps = append(steps,
-			Step{Send, next, out, out + 1},
-			Step{RecvReduce, prev, in, in + 1})
+			Step{Op: Send, Peer: next, Lo: out, Hi: out + 1},
+			Step{Op: RecvReduce, Peer: prev, Lo: in, Hi: in + 1})
 	}
-	return append(steps, Step{Finish, -1, r, r + 1})
+	return append(steps, Step{Op: Finish, Peer: -1, Lo: r, Hi: r + 1})
 }
 
 // appendRingGather appends the AllGather phase for rank r of n, which starts with chunk r.
@@ -52,8 +56,8 @@ func appendRingGather(steps []Step, r, n int) []Step {
 	for s := range n - 1 {
 		out, in := (r-s+n)%n, (r-s-1+n)%n
 		steps = append(steps,
-			Step{Send, next, out, out + 1},
-			Step{Recv, prev, in, in + 1})
+			Step{Op: Send, Peer: next, Lo: out, Hi: out + 1},
+			Step{Op: Recv, Peer: prev, Lo: in, Hi: in + 1})
 	}
 	return steps
 }
