@@ -12,6 +12,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -65,6 +66,8 @@ func measure(t *testing.T, w *fakeWorld, c Config) (*recorder, []int64) {
 }
 
 func TestRunAllCollectives(t *testing.T) {
+	testenv.Long(t)
+
 	for mode, worldSizes := range map[Mode][]int{Throughput: {1, 2, 5}, Latency: {3}} {
 		for _, ranks := range worldSizes {
 			c := fullConfig()

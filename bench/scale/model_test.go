@@ -22,6 +22,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -43,6 +44,8 @@ const (
 // TestCostModel checks that the tuner predicts the AllReduce time on a simulated network with exact
 // latency and bandwidth.
 func TestCostModel(t *testing.T) {
+	testenv.Long(t)
+
 	out := os.Stdout
 	if *csvPath != "" {
 		f, err := os.Create(*csvPath)

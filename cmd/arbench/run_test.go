@@ -13,6 +13,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // Indices of the fields of a table row, and their number without --percentiles.
@@ -79,6 +80,8 @@ func TestListedSizes(t *testing.T) {
 
 // TestAllCollectives checks each type and operator of each collective.
 func TestAllCollectives(t *testing.T) {
+	testenv.Long(t)
+
 	for _, transport := range []string{"tcp", "shm", "inproc"} {
 		r := arbench(t, "-np", "3", "-b", "0", "-e", "8K", "-f", "8", "-n", "2", "-w", "1",
 			"-C", "all", "-d", "all", "-o", "all", "-t", transport, "--subchunk", "1K")

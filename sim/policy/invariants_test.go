@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/policy"
 	"github.com/ringo-ccl/ringo/sim/workload"
@@ -193,6 +194,8 @@ func TestHintsDoNotIncreaseJCT(t *testing.T) {
 // TestBlox reproduces results of the Blox artifact: the mean JCT of jobs 1000 to 2000 with 128
 // GPUs, 300 s rounds and 8 arrivals per hour.
 func TestBlox(t *testing.T) {
+	testenv.Long(t)
+
 	for _, test := range []struct {
 		policy, admission string
 		wantSeconds       float64

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -17,6 +18,8 @@ const exceedsSocketBuffers = 64 << 20
 // TestUnreachableHost checks that a partition causes ErrPeerLost while sending, while waiting for a
 // reply, and while blocked on the peer's receive window.
 func TestUnreachableHost(t *testing.T) {
+	testenv.Long(t)
+
 	// Each function partitions the peer and leaves one request outstanding.
 	for name, setup := range map[string]func(*testing.T, *remotePeer){
 		"sending": func(t *testing.T, p *remotePeer) {
