@@ -169,6 +169,7 @@ func (sc scenario) run(ctx context.Context, program string) (median, mean float6
 	defer os.RemoveAll(dir)
 	j := job{program: program, storeDir: dir, worldSize: sc.ranks}
 
+	// The busy processes never exit on their own, so they compete until run returns.
 	for range sc.busy {
 		ownSession := sc.group != "load"
 		c, err := j.start(ctx, busyRole, ownSession)
@@ -200,10 +201,15 @@ func (sc scenario) run(ctx context.Context, program string) (median, mean float6
 		if err != nil {
 			return 0, 0, err
 		}
-		defer c.Process.Kill()
+		defer c.Process.Kill() // in case of an error; otherwise it has exited
 		processes = append(processes, c)
 	}
+	return waitForLatencies(processes)
+}
 
+// waitForLatencies waits for all processes to exit and parses the output of the first, which runs
+// rank 0.
+func waitForLatencies(processes []*exec.Cmd) (median, mean float64, err error) {
 	for _, c := range processes {
 		if err := c.Wait(); err != nil {
 			return 0, 0, err

@@ -17,7 +17,8 @@ func TestTrain(t *testing.T) {
 			return err
 		}
 
-		assert.InDelta(t, []float64{1.5, 2}[g.Rank()], got, 1e-4)
+		wantByRank := []float64{1.5, 2} // a and b, from which sample computes the labels
+		assert.InDelta(t, wantByRank[g.Rank()], got, 1e-4)
 		return nil
 	})
 }

@@ -83,7 +83,7 @@ func (m *Metrics) Observe(_ context.Context, e observe.Event) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	g := m.groups[e.Group] // nil until GroupOpened
+	g := m.groups[e.Group] // nil only for GroupOpened, which is a group's first event
 	name := e.Group.Name
 	o := &e.Operation
 

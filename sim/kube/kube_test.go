@@ -214,7 +214,8 @@ func TestHints(t *testing.T) {
 		{Options: remote.Options{Hints: "place"}, work: 1000 * second},
 		{Options: remote.Options{Hints: "place", Ringsched: true}, work: 1000 * second},
 		{Options: remote.Options{Hints: "wait"}, work: 1000 * second, start: 100 * second, oneRack: true},
-		// Waiting for the rack would save less than 100 s.
+		// Waiting for the rack would save less than 100 s. The job gives up after the hint's WaitS,
+		// which is between 10 and 20 s.
 		{Options: remote.Options{Hints: "wait"}, work: second, start: 10 * second},
 		{Options: remote.Options{Hints: "require"}, work: 10 * second, start: 100 * second, oneRack: true},
 		{Options: remote.Options{Hints: "require", Ringsched: true}, work: 10 * second, start: 100 * second, oneRack: true},
@@ -225,7 +226,10 @@ func TestHints(t *testing.T) {
 				c.Changes = append(c.Changes, sim.Change{Node: "n0", GPU: gpu}, sim.Change{Node: "n2", GPU: gpu})
 			}
 			if !x.free {
-				c.Changes = append(c.Changes, sim.Change{Node: "n5"}, sim.Change{Node: "n5", At: 100 * second, Up: true})
+				// One missing GPU is enough to keep the job from fitting in the third rack.
+				down := sim.Change{Node: "n5", GPU: 0}
+				up := sim.Change{Node: "n5", GPU: 0, At: 100 * second, Up: true}
+				c.Changes = append(c.Changes, down, up)
 			}
 
 			j := job(1, 8, 0, x.work)

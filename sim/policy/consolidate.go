@@ -13,6 +13,8 @@ var Consolidate = Placement{Name: "consolidate", Find: findConsolidated}
 
 func findConsolidated(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	alloc := BestFit.Find(v, pool, c)
+
+	// If the job does not fit, alloc is nil and spans no nodes. One node cannot be improved on.
 	nodes := nodesSpanned(v, alloc)
 	if nodes > 1 && nodes > fewestNodes(v, c) {
 		pool.Release(alloc)

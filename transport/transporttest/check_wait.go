@@ -31,7 +31,8 @@ func checkWaitWakes(f *fixture) {
 	}
 	b.wantSuccess(recv, size)
 
-	// The message arrives before Wait is called.
+	// The message arrives before Wait is called. A transport need not complete the send until the
+	// receiver makes progress, so the sender keeps waiting in the background.
 	recv = b.recv(dst, 0, size)
 	send = a.send(src, 0, size)
 	a.pollAlone(send)

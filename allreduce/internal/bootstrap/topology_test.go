@@ -198,7 +198,7 @@ func TestTopologyHasNICs(t *testing.T) {
 	}
 	query, _ := m.Topology()
 
-	// At 400 Gbit/s, a byte takes 20 ps.
+	// A NIC's ID is the lowest rank that uses it. At 400 Gbit/s, a byte takes 20 ps.
 	want := []tuner.NIC{{ID: 0, PSPerByte: 20}, {ID: 1, PSPerByte: 80}, {ID: 0, PSPerByte: 20}, {ID: 3}}
 	assert.Equal(t, want, query.NICs)
 }

@@ -49,19 +49,20 @@ func TestTwoLargeJobs(t *testing.T) {
 		}
 	}
 
-	full := 0
+	// The jobs share the 128 GPUs about evenly, so each gets at least half of its pods, but not all.
+	scheduled := 0
 	for _, name := range names {
 		pods := c.pods(name, func(pods []v1.Pod) bool { return len(nodeNames(pods)) >= 40 })
-		full += len(nodeNames(pods))
+		scheduled += len(nodeNames(pods))
 		assert.Less(t, len(nodeNames(pods)), 80, "%s must be only partially scheduled", name)
 	}
-	assert.LessOrEqual(t, full, nodes*gpusPerNode)
+	assert.LessOrEqual(t, scheduled, nodes*gpusPerNode)
 	c.clear()
 
 	// Gangs.
 	for _, name := range names {
 		c.submit(job(t, name, 80, nil), "podgroup")
-		c.scheduledStatus(name)
+		c.scheduledStatus(name) // waits for the decision, so that "first" gets the GPUs
 	}
 	c.placed("first", 80)
 	assert.Empty(t, nodeNames(c.created("second", 80)))
@@ -104,12 +105,12 @@ func TestChurn(t *testing.T) {
 	}
 
 	var all []gang
-	complete := 0
+	checked := 0 // placements; a gang counts once in each round in which it runs
 	for i := range 60 {
 		g := gang{name: fmt.Sprint("gang", i), ranks: 2 + r.IntN(39), size: sizes[r.IntN(len(sizes))]}
 		g.ranks = min(g.ranks, g.size*gpusPerNode)
 		c.submit(job(t, g.name, g.ranks, requiring(levels[g.size])), "podgroup")
-		c.scheduledStatus(g.name)
+		c.scheduledStatus(g.name) // waits for the decision, which may go either way
 
 		all = append(all, g)
 		if len(all) > 5 { // finish the oldest job
@@ -123,8 +124,8 @@ func TestChurn(t *testing.T) {
 			}
 			pods := c.placed(g.name, g.ranks) // binding is not atomic
 			assert.Len(t, domains(pods, g.size), 1, "%+v", g)
-			complete++
+			checked++
 		}
 	}
-	assert.Greater(t, complete, 30)
+	assert.Greater(t, checked, 30) // the test proves nothing if the gangs stay pending
 }

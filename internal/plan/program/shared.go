@@ -93,7 +93,8 @@ func (c *compiler) copyFromPeer(chunk int32, peer int) {
 }
 
 // copyLocalChunks adds source-to-result copies of unmodified local chunks to a shared-memory
-// program. They follow the first signal so that they do not delay peers.
+// program. They follow the first signal so that they do not delay peers. In a program without
+// signals, they come first.
 func (c *compiler) copyLocalChunks() {
 	var copies []Op
 	for _, chunk := range c.localChunks() {
@@ -102,7 +103,7 @@ func (c *compiler) copyLocalChunks() {
 		}
 	}
 
-	firstSignal := slices.IndexFunc(c.ops, func(o Op) bool { return o.Kind == Signal })
+	firstSignal := slices.IndexFunc(c.ops, func(o Op) bool { return o.Kind == Signal }) // -1 if none
 	c.ops = slices.Insert(c.ops, firstSignal+1, copies...)
 }
 

@@ -10,4 +10,5 @@ import (
 // yield lets another goroutine run.
 func yield() { runtime.Gosched() }
 
+// noopSyscall makes a system call of minimal cost.
 func noopSyscall() { os.Getppid() }

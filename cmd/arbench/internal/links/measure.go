@@ -65,8 +65,10 @@ type host struct {
 // newProber returns a prober for g, given the host name and the location of each rank.
 func newProber(g *allreduce.Group, hostNames, locations []string) *prober {
 	p := &prober{g: g}
-	p.levelNames, _, _ = parseLocation(locations[0])
 
+	// The levels are those of rank 0, unless any rank disagrees. Without levels, survey replaces the
+	// hosts' locations with inferred racks or clears them.
+	p.levelNames, _, _ = parseLocation(locations[0])
 	for rank, name := range hostNames {
 		levelNames, domains, node := parseLocation(locations[rank])
 		if !slices.Equal(levelNames, p.levelNames) {

@@ -87,11 +87,13 @@ func TestGolden(t *testing.T) {
 	h := hint(t, cluster(t, true), nil)
 	// Fixed predictions keep the files independent of the cost model.
 	h.Reasons = []string{"One rack is fastest."}
+	slowdowns := []float64{1, 1, 2, 3} // node, rack, block, cluster
+	waits := []float64{0, 4000, 8000, 0}
 	for i := range h.Levels {
 		pref := &h.Levels[i]
 		pref.AllReduceS = float64(i + 1)
-		pref.Slowdown = float64(max(i, 1))
-		pref.WaitS = float64(i % 3 * 4000) // 0 for the node and the cluster
+		pref.Slowdown = slowdowns[i]
+		pref.WaitS = waits[i]
 	}
 
 	for _, target := range render.Targets() {
