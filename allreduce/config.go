@@ -119,6 +119,8 @@ type Config struct {
 	launch     rendezvous.Launch // the launcher's settings, overridden by the fields above
 	location   string            // of this process in the cluster, or ""
 	algorithms tuner.Selection   // parsed Tuning.Algorithm
+
+	hookSlot // filled by package allreducetest
 }
 
 // ReductionOrder specifies the order in which the ranks' inputs are combined. It matters because
@@ -239,7 +241,7 @@ func (c Config) complete() (Config, error) {
 	}
 
 	var err error
-	c.Drivers, err = selectDrivers(c.Drivers, os.Getenv("RINGO_TRANSPORT"))
+	c.Drivers, err = selectDrivers(c.Drivers, c.getenv("RINGO_TRANSPORT"))
 	return c, err
 }
 
@@ -280,7 +282,7 @@ func (c *Config) readLauncher() error {
 		c.launch = rendezvous.Launch{WorldSize: 1}
 		c.MinSize = cmp.Or(c.MinSize, 1)
 	default:
-		c.launch, err = rendezvous.StoreFromEnv(os.Getenv, c.Rank, c.WorldSize)
+		c.launch, err = rendezvous.StoreFromEnv(c.getenv, c.Rank, c.WorldSize)
 	}
 	if err != nil {
 		return err
@@ -300,13 +302,13 @@ func (c *Config) readLauncher() error {
 // detectLaunch returns the settings of the launcher that started this process, or those of a single
 // rank if there is no launcher.
 func (c *Config) detectLaunch() (rendezvous.Launch, error) {
-	launch, found, err := rendezvous.FromEnv(os.Getenv)
+	launch, found, err := rendezvous.FromEnv(c.getenv)
 	if found || err != nil {
 		return launch, err
 	}
 
 	// A store means that the user expects other ranks, so running alone would hide a mistake.
-	if c.Store != nil || os.Getenv("RINGO_STORE") != "" {
+	if c.Store != nil || c.getenv("RINGO_STORE") != "" {
 		return launch, errors.New("a store is configured but no launcher was detected; " +
 			"set Config.Rank and Config.WorldSize, or RINGO_RANK and RINGO_WORLD_SIZE")
 	}
@@ -324,6 +326,9 @@ func (c *Config) readVariables() error {
 			return err
 		}
 		c.Logger = logger
+	}
+	if c.underTest() { // see getenv
+		return nil
 	}
 
 	if err := c.readTimeouts(); err != nil {

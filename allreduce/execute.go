@@ -9,6 +9,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
+	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
@@ -41,6 +42,9 @@ func (g *Group) doAs(ctx context.Context, caller string, r Request) error {
 func (g *Group) do(ctx context.Context, r *Request) error {
 	if r.isP2P() {
 		return g.doP2P(ctx, r)
+	}
+	if err := g.announce(testhook.Collective); err != nil {
+		return err
 	}
 
 	// A free lock does not prove that the group is idle: started collectives may be queued without

@@ -13,6 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
+	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -56,6 +57,7 @@ type Group struct {
 	lost       []Member        // see Lost
 	p2p        *p2p.Engine     // runs sends and receives, without mu
 	recorder   *flight.Recorder
+	hooks      testhook.Group // nil except under package allreducetest
 
 	// These fields are safe for concurrent use.
 	splits            atomic.Uint64           // number of calls of Split and Sub
@@ -121,6 +123,9 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 		g.buffers = buffers.NewManager(memory)
 	}
 
+	if rank := testhook.Installed(cfg.hookSlot); rank != nil {
+		g.hooks = rank.Opened(g.describe(), g, g.health.Failure)
+	}
 	g.startRecorder()
 	return g
 }

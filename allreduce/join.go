@@ -3,7 +3,6 @@ package allreduce
 import (
 	"context"
 	"fmt"
-	"os"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/locality"
@@ -33,7 +32,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	defer cancel()
 
 	// The location only improves the ring order and the choice of algorithms, so Join continues without it.
-	c.location, err = locality.Detect(limited, os.Getenv, c.Hint)
+	c.location, err = locality.Detect(limited, c.getenv, c.Hint)
 	if err != nil {
 		c.Logger.Warn("cannot fully determine this rank's location in the cluster", "rank", c.Rank, "cause", err)
 	}

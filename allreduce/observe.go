@@ -73,7 +73,7 @@ func (g *Group) describe() observe.Group {
 
 // dumpDir returns the effective value of c.DumpDir, or "" for none.
 func (c *Config) dumpDir() string {
-	dir := cmp.Or(c.DumpDir, os.Getenv("RINGO_DUMP_DIR"))
+	dir := cmp.Or(c.DumpDir, c.getenv("RINGO_DUMP_DIR"))
 	if dir == "none" {
 		return ""
 	}

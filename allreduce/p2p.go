@@ -5,6 +5,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
+	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -43,6 +44,9 @@ func transferSlice[T any](ctx context.Context, g *Group, kind requestKind, x []T
 		r := Request{kind: kind, peer: peer}
 		setBuffers(&r, x, x)
 		return g.doP2P(ctx, &r)
+	}
+	if err := g.announce(testhook.PointToPoint); err != nil {
+		return err
 	}
 
 	messages := []p2p.Message{{
@@ -143,6 +147,9 @@ func (g *Group) appendMessage(batch []p2p.Message, r *Request) ([]p2p.Message, e
 
 // doP2P runs a send, a receive or a batch.
 func (g *Group) doP2P(ctx context.Context, r *Request) error {
+	if err := g.announce(testhook.PointToPoint); err != nil {
+		return err
+	}
 	if p := r.persistent; p != nil { // keeps p.Close from releasing the buffers meanwhile
 		p.transfers.Add(1)
 		defer p.transfers.Add(-1)
@@ -157,6 +164,9 @@ func (g *Group) doP2P(ctx context.Context, r *Request) error {
 
 // startP2P starts a send, a receive or a batch.
 func (g *Group) startP2P(ctx context.Context, r *Request) (*Work, error) {
+	if err := g.announce(testhook.PointToPoint); err != nil {
+		return nil, err
+	}
 	if err := g.health.Err(); err != nil {
 		return nil, err
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
+	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 )
 
 // A Persistent is a request that is prepared once and run many times on the same buffers, like a
@@ -110,6 +111,9 @@ func (p *Persistent) Run(ctx context.Context) error {
 func (p *Persistent) Start(ctx context.Context) (*Work, error) {
 	if p.request.isP2P() {
 		return p.g.startP2P(ctx, &p.request)
+	}
+	if err := p.g.announce(testhook.Collective); err != nil {
+		return nil, err
 	}
 	if err := p.g.health.Err(); err != nil {
 		return nil, err

@@ -8,6 +8,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
+	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 )
 
 // Work is the handle of a started request. It is safe for concurrent use.
@@ -37,6 +38,9 @@ func (g *Group) Start(ctx context.Context, r Request) (*Work, error) {
 	if r.isP2P() {
 		return g.startP2P(ctx, &r)
 	}
+	if err := g.announce(testhook.Collective); err != nil {
+		return nil, err
+	}
 	if err := g.validateRequest(&r); err != nil {
 		return nil, err
 	}
@@ -51,6 +55,7 @@ func (w *Work) Wait(ctx context.Context) error {
 	if w.transfer != nil {
 		return w.transfer.Wait(ctx)
 	}
+	w.g.announceWait()
 	if !w.complete.Load() && w.g.inOperator() {
 		return errInOperator
 	}
@@ -103,6 +108,7 @@ func (w *Work) Done() <-chan struct{} {
 	if w.transfer != nil {
 		return w.transfer.Done()
 	}
+	w.g.announceWait()
 	q := &w.g.queue
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -161,6 +167,9 @@ const (
 
 // enqueue appends a copy of r to the queue.
 func (g *Group) enqueue(ctx context.Context, r *Request) *Work {
+	if g.hooks != nil {
+		g.hooks.Queued()
+	}
 	q := &g.queue
 	q.mu.Lock()
 	defer q.mu.Unlock()

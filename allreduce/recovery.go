@@ -194,5 +194,8 @@ func (g *Group) Agree(ctx context.Context, flags uint64) (uint64, error) {
 	if err != nil {
 		return 0, fmt.Errorf("agree: %w", ctxerr.Wrap(ctx, err))
 	}
+	if g.hooks != nil {
+		g.hooks.Agreed()
+	}
 	return agreed, nil
 }

@@ -20,13 +20,12 @@
 // [FailRank] and [DelayRank] inject faults. A [Cluster] runs code that calls allreduce.Join itself, and
 // can start ranks while others are running. See docs/TESTING.md for a guide.
 //
-// Unlike the processes of a real job, the ranks share their package-level variables.
+// Unlike the processes of a real job, the ranks share their package-level variables. They ignore
+// the RINGO_* environment variables, except those for diagnostic output; use [Configure] instead.
 package allreducetest
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"sync/atomic"
 	"testing"
 
@@ -34,8 +33,8 @@ import (
 )
 
 // Run forms a group of n ranks, calls f concurrently on all of them, and returns when all calls have
-// returned. It closes g after f returns. It must be called on the goroutine that runs the test, and
-// works in parallel tests.
+// returned. It closes g, and the groups derived from it, after f returns. It must be called on the
+// goroutine that runs the test, and works in parallel tests.
 //
 // A rank fails if f returns an error, panics or calls t.Fatal. Run then cancels ctx on all ranks, reports
 // the rank and stops the test like t.Fatal. It does the same if the ranks hang; see [Timeout]. A test
@@ -49,17 +48,11 @@ func Run(t testing.TB, n int, f func(ctx context.Context, g *allreduce.Group) er
 	allJoined := make(chan struct{})
 
 	cluster := NewCluster(t, options...)
-	cluster.Run(n, func(ctx context.Context, config allreduce.Config) (err error) {
-		g, err := allreduce.Join(ctx, config)
+	cluster.Run(n, func(ctx context.Context, config allreduce.Config) error {
+		g, err := allreduce.Join(ctx, config) // the cluster closes g, after it has recorded the result
 		if err != nil {
 			return err
 		}
-		defer func() {
-			closeErr := g.Close()
-			if err == nil && closeErr != nil && !errors.Is(closeErr, allreduce.ErrClosed) { // f may close g
-				err = fmt.Errorf("close the group: %w", closeErr)
-			}
-		}()
 
 		if joined.Add(1) == int64(n) {
 			close(allJoined)

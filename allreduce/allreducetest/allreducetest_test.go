@@ -166,7 +166,7 @@ func TestFailedRankIsNamed(t *testing.T) {
 		{"error", func() error { return errors.New("bad batch") }, "rank 1 failed: bad batch"},
 		{"panic", func() error { panic("bad index") }, "rank 1 failed: panic: bad index"},
 		{"fatal", func() error { runtime.Goexit(); return nil }, "rank 1 failed: it called t.Fatal"},
-		{"early return", func() error { return nil }, "failed: rank 1 ("},
+		{"early return", func() error { return nil }, "allreducetest: rank 1 returned early"},
 	}
 	forEachTransport(t, func(t *testing.T, transport allreducetest.Option) {
 		for _, tt := range tests {
@@ -214,7 +214,7 @@ func TestHungRankIsNamed(t *testing.T) {
 	assert.Contains(t, message, "blockForever", "the stack of rank 2")
 }
 
-// Agree produces no events, so only the stacks show that ranks 0 and 1 are waiting.
+// A pending Agree produces no events, so only the stacks show that ranks 0 and 1 are waiting.
 func TestHungRankWithPendingReceive(t *testing.T) {
 	t.Parallel()
 	message := failureOf(t, func(ctx context.Context, g *allreduce.Group) error {
@@ -369,7 +369,7 @@ func TestFailRankInSend(t *testing.T) {
 
 func TestUnhandledCrashFailsTheTest(t *testing.T) {
 	leak.Check(t)
-	assert.Contains(t, failureOf(t, barrier, allreducetest.FailRank(2, 1)), "failed: rank 2 (")
+	assert.Contains(t, failureOf(t, barrier, allreducetest.FailRank(2, 1)), "allreducetest: FailRank(2, 1) crashed rank 2")
 }
 
 // Rank 1 replaces the crashed rank 0, which must not crash again.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
@@ -40,13 +41,14 @@ type Cluster struct {
 	cancel context.CancelFunc
 
 	// mu guards the fields below, and the mutable fields of the processes and faults.
-	mu        sync.Mutex
-	changed   sync.Cond  // broadcast after every change, and when ctx is canceled
-	processes []*process // in the order of their start
-	failed    []*process // in the order of their failure
-	events    uint64     // counts everything that shows progress
-	groups    map[string]groupProgress
-	waited    bool // Wait has covered all processes
+	mu          sync.Mutex
+	changed     sync.Cond  // broadcast after every change, and when ctx is canceled
+	processes   []*process // in the order of their start
+	firstFailed *process   // the one whose failure or t.Skip canceled ctx, if any
+	events      uint64     // counts everything that shows progress
+	groups      map[string]groupProgress
+	stopping    bool // a hang has been reported, so later errors are its consequences
+	waited      bool // Wait has covered all processes
 }
 
 // NewCluster returns a cluster without ranks. It is shut down when the test ends.
@@ -92,8 +94,8 @@ func (c *Cluster) Run(n int, f func(ctx context.Context, config allreduce.Config
 }
 
 // Start calls f on a new goroutine, as if a launcher had started one rank of a job of the given size. f
-// passes config to allreduce.Join and closes the group. To set its own Observer, it must combine that
-// with config.Observer through observe.Multi.
+// passes config to allreduce.Join. The groups that it leaves open are closed when it returns. To set its
+// own Observer, it must combine that with config.Observer through observe.Multi.
 //
 // A running rank may call Start to add or replace a rank. Faults apply only to the first start of a rank.
 func (c *Cluster) Start(rank, size int, f func(ctx context.Context, config allreduce.Config) error) {
@@ -127,6 +129,7 @@ func (c *Cluster) configOf(p *process, size int) allreduce.Config {
 	}
 
 	config.Observer = observe.Multi(p, config.Observer)
+	testhook.Install(&config, p)
 	return config
 }
 
@@ -139,20 +142,27 @@ func (c *Cluster) Wait() {
 	var problems []string
 	if hung {
 		problems = append(problems, c.describeHang()) // before the cancellation unblocks the ranks
-		c.cancel()
+		c.stop()
 	}
 	c.awaitStop()
 
-	// A rank that called t.Skip has stopped the others, whose errors mean nothing.
-	if c.t.Skipped() {
-		c.t.SkipNow()
+	problems = append(problems, c.describeFailures()...)
+	skipped := c.t.Skipped()
+	if !hung && !skipped {
+		problems = append(problems, c.describeUnfinished()...)
 	}
-	problems = append(problems, c.describeOutcome(hung)...)
+	if len(problems) == 0 && !skipped {
+		problems = c.describeMistakes()
+	}
+
 	for _, problem := range problems {
 		c.t.Errorf("allreducetest: %s", problem)
 	}
 	if len(problems) > 0 {
 		c.t.FailNow()
+	}
+	if skipped { // by a rank, which has ended only its own goroutine
+		c.t.SkipNow()
 	}
 }
 
@@ -175,8 +185,20 @@ func (c *Cluster) awaitWhileProgressing() bool {
 		if c.events != before {
 			idleTicks = 0
 		}
+		if idleTicks == ticksPerTimeout && c.forceCrash() {
+			idleTicks = 0
+		}
 	}
 	return false
+}
+
+// stop cancels the ranks after a hang.
+func (c *Cluster) stop() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	c.stopping = true
+	c.cancel()
 }
 
 // awaitStop releases the crashed ranks and gives all ranks stopGrace to return.

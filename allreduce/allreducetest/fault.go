@@ -1,9 +1,12 @@
 package allreducetest
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 )
 
 // A fault is the effect of [FailRank] or [DelayRank].
@@ -24,56 +27,105 @@ func (f *fault) String() string {
 	return fmt.Sprintf("DelayRank(%d, %d, %v)", f.rank, f.operation, f.delay)
 }
 
-// injectFaults applies the faults of the operation that p has just started. Like the methods below, it
-// is called with cluster.mu held and releases it while it waits.
-func (p *process) injectFaults() {
-	operation := p.operations
+// errCrashed is the result of the operations of a crashed rank, once it is released.
+var errCrashed = fmt.Errorf("allreducetest: FailRank has crashed this rank, which now runs only to clean up: %w", context.Canceled)
+
+// injectFaults counts the operation that p is calling, and applies its faults. It returns errCrashed if
+// the operation must not run. Like the methods below, it is called with cluster.mu held and releases it
+// while it waits.
+func (p *process) injectFaults() error {
+	if !p.doomed() {
+		p.operations++
+		p.injectFaultsOf(p.operations)
+	}
+	if !p.doomed() {
+		return nil
+	}
+
+	// The other goroutines of the process also stop here, at their next operation.
+	for !p.released {
+		p.cluster.changed.Wait()
+	}
+	return errCrashed
+}
+
+func (p *process) injectFaultsOf(operation int) {
 	for _, f := range p.cluster.settings.faults {
 		if p.restarted || f.rank != p.rank || f.operation != operation {
 			continue
 		}
 
 		f.injected = true
-		p.fault = f
 		if f.crash {
-			p.crash()
+			p.crashFault = f
+			p.crashAfterPeers()
 		} else {
+			p.delayFault = f
 			p.delay(f.delay)
 		}
 	}
+}
 
-	// This also stops the other goroutines of a crashed process at their next operation.
-	for p.crashed && !p.released {
-		p.cluster.changed.Wait()
+// doomed reports whether p has crashed or is waiting to.
+func (p *process) doomed() bool { return p.crashFault != nil }
+
+// crashAfterPeers crashes p when its earlier collectives have completed on all ranks. A crash aborts the
+// operations that are running anywhere in the group, so a test would otherwise fail at a different step
+// in each run.
+func (p *process) crashAfterPeers() {
+	c := p.cluster
+	for !p.crashed && len(p.ranksBehind()) > 0 && c.ctx.Err() == nil {
+		c.changed.Wait()
+	}
+	if !p.crashed { // by forceCrash
+		p.crash()
 	}
 }
 
 // crash makes the other ranks see p as a process that has exited.
 func (p *process) crash() {
 	c := p.cluster
-
-	// A crash aborts the operations that are running anywhere in the group. Let the peers complete
-	// the earlier collectives first, so that a test fails at the same step in every run.
-	for !p.peersCaughtUp() && c.ctx.Err() == nil {
-		c.changed.Wait()
-	}
-
 	p.crashed = true
 	p.released = c.ctx.Err() != nil // Wait may already have released the others
 	p.store.Crash()                 // ends its lease, which the peers are watching
 	c.changed.Broadcast()
 }
 
-// peersCaughtUp reports whether all ranks of p's groups have completed as many collectives as p.
-func (p *process) peersCaughtUp() bool {
-	for _, g := range p.groups {
-		progress := p.cluster.progressOf(g)
-		own := progress[g.Rank]
-		if own != gone && slices.Min(progress) < own {
-			return false
+// ranksBehind returns the ranks that have yet to complete a collective that p has called. They are those
+// of the first group that has any, numbered as in that group.
+func (p *process) ranksBehind() []int {
+	for _, m := range p.members {
+		progress := p.cluster.progressOf(&m.identity)
+		if progress[m.identity.Rank] == gone {
+			continue
+		}
+
+		var behind []int
+		for rank, completed := range progress {
+			if completed < m.collectives {
+				behind = append(behind, rank)
+			}
+		}
+		if len(behind) > 0 {
+			return behind
 		}
 	}
-	return true
+	return nil
+}
+
+// forceCrash crashes a process that is waiting for its peers, and reports whether there was one. It is
+// the last resort before a hang is reported, because those peers may in turn be waiting for the process.
+// The caller holds c.mu.
+func (c *Cluster) forceCrash() bool {
+	for _, p := range c.processes {
+		if p.doomed() && !p.crashed {
+			fmt.Fprintf(c.log, "allreducetest: %v waited %v for %s of its group to complete an earlier collective; crashing anyway\n",
+				p.crashFault, c.settings.timeout, ranklist.Phrase(p.ranksBehind()))
+			p.crash()
+			return true
+		}
+	}
+	return false
 }
 
 // delay waits for d, or until no other rank is left to notice.
@@ -86,6 +138,6 @@ func (p *process) delay(d time.Duration) {
 		return peersGone || c.ctx.Err() != nil
 	})
 
-	p.fault = nil
+	p.delayFault = nil
 	c.events++
 }

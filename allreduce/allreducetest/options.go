@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -27,9 +28,9 @@ type settings struct {
 }
 
 // Timeout sets how long the ranks may go without progress before the test fails. Progress means that any
-// rank starts or completes a collective, a send or a receive, joins a group or returns. The timeout thus
-// limits the longest computation or injected delay, not the duration of the test. Time during which a
-// debugger has stopped the test does not count.
+// rank starts or completes a collective, a send or a receive, joins a group, completes Agree or returns.
+// The timeout thus limits the longest computation or injected delay, not the duration of the test. Time
+// during which a debugger has stopped the test does not count.
 func Timeout(d time.Duration) Option {
 	return func(s *settings) { s.timeout = d }
 }
@@ -46,16 +47,21 @@ func Configure(f func(*allreduce.Config)) Option {
 	return func(s *settings) { s.configure = append(s.configure, f) }
 }
 
-// FailRank makes a rank crash as it starts an operation. rank is the rank with which it joined.
-// operation counts its collectives, sends and receives in all its groups, from 1. Split, Sub, Grow and
-// BroadcastBytes count as the collectives that they run. The test fails if the rank never gets that far.
+// FailRank makes a rank crash as it calls an operation. rank is the rank with which it joined.
+// operation counts, from 1, its calls that run or start a collective, a send, a receive or a batch, in
+// all its groups and whether or not they succeed. Split and Sub count as two operations, Grow and
+// BroadcastBytes as the collectives that they run, and Shrink and Agree not at all. The test fails if the
+// rank never gets that far, or if all ranks crash.
 //
-// The other ranks complete the collectives that the crashed rank has completed. Their next operation
-// that needs it returns an [allreduce.RankError] that names it and wraps [allreduce.ErrPeerLost], and
-// they can continue with Shrink. Messages that they have not yet received are lost.
+// The crash waits until the other ranks have completed the collectives that the rank called earlier, or
+// else until nothing has progressed for the [Timeout]. Their next operation that needs the rank returns
+// an [allreduce.RankError] that names it and wraps [allreduce.ErrPeerLost], and they can continue with
+// Shrink. Messages that they have not yet received may be lost, even if Send has returned.
 //
-// The crashed rank stays blocked in the operation until the other ranks have returned. Its context is
-// then canceled so that it can clean up, and the error that it returns is ignored.
+// The crashed rank stays blocked in the call until the other ranks have returned. It then resumes so
+// that it can clean up: its context is canceled, and that operation and all later ones return an error
+// that wraps [context.Canceled]. The error that the rank returns is ignored, but a panic or a call of
+// t.Error or t.Fatal fails the test.
 func FailRank(rank, operation int) Option {
 	return func(s *settings) {
 		s.faults = append(s.faults, &fault{rank: rank, operation: operation, crash: true})
@@ -91,7 +97,12 @@ func (s *settings) validate() error {
 
 // driver returns the transport that all ranks of a cluster use.
 func (s *settings) driver(ctx context.Context) transport.Driver {
-	loopback := tcp.New(tcp.Config{Listen: "127.0.0.1"})
+	// Package tcp would take unset fields from the environment.
+	loopback := tcp.New(tcp.Config{
+		Listen:    "127.0.0.1",
+		Advertise: "127.0.0.1",
+		Ports:     tcp.PortRange{Min: 0, Max: math.MaxUint16}, // it tries 0 first, which lets the system choose
+	})
 	if s.inProcess || !supported(ctx, loopback) {
 		return inproc.NewNetwork(inproc.Config{})
 	}

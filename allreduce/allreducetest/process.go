@@ -4,16 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math"
 	"runtime/debug"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // A process is one call of [Cluster.Start]: a goroutine that stands for an operating system process. It
-// observes its own groups to detect progress and to inject faults.
+// observes its own groups to detect progress, and hooks their calls to inject faults.
 //
 //	          DelayRank
 //	running <-----------> delayed
@@ -30,10 +32,12 @@ type process struct {
 
 	// Guarded by cluster.mu.
 	goroutine  string             // its ID in stack traces
-	operations int                // number started
+	operations int                // number called
 	running    []runningOperation // started and not ended
-	groups     []*observe.Group   // opened so far
-	fault      *fault             // that is blocking it, or has crashed it
+	members    []*member          // one for each group opened so far
+	delayFault *fault             // that is blocking it
+	crashFault *fault             // that has crashed it, or is waiting to
+	disruption disruption         // the latest, unless it has opened a group since
 	crashed    bool
 	released   bool
 	returned   bool
@@ -45,8 +49,18 @@ type runningOperation struct {
 	observe.Operation
 }
 
-// errGoexit is the result of a function that ended its goroutine.
-var errGoexit = errors.New("it called t.Fatal, t.FailNow or runtime.Goexit")
+// A disruption is an error of a group that names another process. The zero value stands for none.
+type disruption struct {
+	culprit *process
+	err     error
+}
+
+// The results of a function that did not return.
+var (
+	errGoexit  = errors.New("it called t.Fatal, t.FailNow or runtime.Goexit")
+	errSkipped = errors.New("it called t.Skip")
+	errPanic   = errors.New("panic")
+)
 
 // run calls f and records how it ended.
 func (p *process) run(f func() error) {
@@ -54,18 +68,30 @@ func (p *process) run(f func() error) {
 	p.goroutine = currentGoroutine()
 	p.cluster.mu.Unlock()
 
-	err := errGoexit // unless f returns or panics
+	exited := true // unless f returns
+	var err error
 	defer func() {
-		if v := recover(); v != nil {
-			err = fmt.Errorf("panic: %v\n\n%s", v, debug.Stack())
+		v := recover()
+		switch {
+		case v != nil:
+			err = fmt.Errorf("%w: %v\n\n%s", errPanic, v, debug.Stack())
+		case exited && p.cluster.t.Skipped():
+			err = errSkipped
+		case exited:
+			err = errGoexit
 		}
 		p.finish(err)
 	}()
+
 	err = f()
+	exited = false
 }
 
-// finish records the result of p. A failure stops all ranks.
+// finish records the result of p and releases its resources.
 func (p *process) finish(err error) {
+	// Closing a group can make the peers fail, so the result comes first.
+	p.fail(err)
+	p.fail(p.closeGroups())
 	p.store.Close()
 	p.cancel()
 
@@ -74,17 +100,55 @@ func (p *process) finish(err error) {
 	defer c.mu.Unlock()
 
 	p.returned = true
-	if err != nil && !p.crashed {
-		p.err = err
-		c.failed = append(c.failed, p)
-		c.cancel()
-	}
-	for _, g := range p.groups { // in case it did not close them
-		c.progressOf(g)[g.Rank] = gone
-	}
-
 	c.events++
 	c.changed.Broadcast()
+}
+
+// fail records the first error of p and stops all ranks. It ignores nil, and the errors of a crashed
+// process other than a panic.
+func (p *process) fail(err error) {
+	c := p.cluster
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	expected := p.crashed && !errors.Is(err, errPanic)
+	if err == nil || expected || p.err != nil {
+		return
+	}
+
+	// A call can return the error of its group before the observer hears of the abort.
+	for _, m := range p.members {
+		if m.group != nil && m.abortErr == nil {
+			p.recordDisruption(m.identity.ID, m.failure())
+		}
+	}
+
+	p.err = err
+	if c.firstFailed == nil && !c.stopping {
+		c.firstFailed = p
+	}
+	c.cancel()
+}
+
+// closeGroups closes the groups that p has left open, the newest first.
+func (p *process) closeGroups() error {
+	var open []io.Closer
+	p.cluster.mu.Lock()
+	for _, m := range slices.Backward(p.members) {
+		if m.group != nil {
+			m.leftOpen = true
+			open = append(open, m.group)
+		}
+	}
+	p.cluster.mu.Unlock()
+
+	var errs []error
+	for _, group := range open {
+		if err := group.Close(); err != nil && !errors.Is(err, allreduce.ErrClosed) {
+			errs = append(errs, fmt.Errorf("close the group: %w", err))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // alive reports whether p has neither returned nor crashed. The caller holds cluster.mu.
@@ -102,20 +166,16 @@ func (p *process) release() {
 // WantsSpans implements [observe.Observer].
 func (p *process) WantsSpans() bool { return false }
 
-// Observe implements [observe.Observer]. The library calls it synchronously, so blocking here holds an
-// operation back before it has sent anything.
+// Observe implements [observe.Observer].
 func (p *process) Observe(_ context.Context, e observe.Event) {
 	c := p.cluster
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
 	p.record(e)
+	p.recordDisruption(e.Group.ID, e.Err)
 	c.events++
 	c.changed.Broadcast()
-
-	if e.Kind == observe.OperationStarted {
-		p.injectFaults()
-	}
 }
 
 // record updates the state of p and of the event's group. The caller holds cluster.mu.
@@ -125,11 +185,10 @@ func (p *process) record(e observe.Event) {
 
 	switch e.Kind {
 	case observe.GroupOpened:
-		p.groups = append(p.groups, e.Group)
+		p.disruption = disruption{} // it has recovered
 		progress[rank] = max(progress[rank], 0)
 
 	case observe.OperationStarted:
-		p.operations++
 		p.running = append(p.running, runningOperation{e.Group, e.Operation})
 
 	case observe.OperationEnded:
@@ -141,8 +200,29 @@ func (p *process) record(e observe.Event) {
 			progress[rank] = max(progress[rank], int64(ended.Seq))
 		}
 
-	case observe.GroupAborted, observe.GroupClosed:
+	case observe.GroupAborted:
 		progress[rank] = gone
+		p.memberOf(e.Group.ID).abortErr = e.Err
+
+	case observe.GroupClosed:
+		progress[rank] = gone
+		p.memberOf(e.Group.ID).release()
+	}
+}
+
+// recordDisruption notes whom an error of the given group names. err may be nil. The caller holds
+// cluster.mu.
+func (p *process) recordDisruption(groupID string, err error) {
+	rankErr, ok := errors.AsType[*allreduce.RankError](err)
+	if !ok || p.cluster.ctx.Err() != nil { // after the cancellation, the ranks blame each other at random
+		return
+	}
+
+	for _, q := range p.cluster.processes {
+		m := q.memberOf(groupID)
+		if q != p && m != nil && m.identity.Rank == rankErr.Rank {
+			p.disruption = disruption{culprit: q, err: err}
+		}
 	}
 }
 

@@ -9,57 +9,122 @@ import (
 	"runtime/debug"
 	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// describeOutcome returns the problems of ranks that have been stopped. After a hang, which has its own
-// report, it leaves out the consequences of the cancellation.
-func (c *Cluster) describeOutcome(hung bool) []string {
+// describeFailures reports the failure that stopped the ranks. Later errors are probably its consequences
+// and are left out, except for panics, and for errors that a hang may have held back.
+func (c *Cluster) describeFailures() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	var problems []string
+	cause := c.rootCause()
+	if cause != nil && !errors.Is(cause.err, errSkipped) {
+		problems = append(problems, cause.describeFailure())
+	}
+	for _, p := range c.processes {
+		heldBack := c.stopping && isOwnError(p.err) // for example by a deferred call that is collective
+		if p != cause && (heldBack || errors.Is(p.err, errPanic)) {
+			problems = append(problems, p.describeFailure())
+		}
+	}
+	return problems
+}
+
+// isOwnError reports whether err is a returned error that shows no sign of coming from a group or from the
+// cancellation.
+func isOwnError(err error) bool {
+	if err == nil || errors.Is(err, errGoexit) || errors.Is(err, errSkipped) {
+		return false
+	}
+	_, fromGroup := errors.AsType[*allreduce.RankError](err)
+	canceled := strings.Contains(err.Error(), context.Canceled.Error()) // also if it was formatted with %v
+	return !fromGroup && !canceled
+}
+
+// rootCause returns the process whose failure stopped the ranks, or nil. That is not always the first to
+// return: a failing rank runs its deferred Close first, and its peers may then overtake it. The caller
+// holds c.mu.
+func (c *Cluster) rootCause() *process {
+	cause := c.firstFailed
+	if cause == nil {
+		return nil
+	}
+
+	for range c.processes { // bounded, because two ranks can name each other
+		culprit := cause.disruption.culprit
+		failedItself := culprit != nil && culprit.err != nil && !errors.Is(culprit.err, context.Canceled)
+		onlySlow := errors.Is(cause.disruption.err, allreduce.ErrTimeout) // the timeout came before its error
+		if !failedItself || onlySlow {
+			break
+		}
+		cause = culprit
+	}
+	return cause
+}
+
+// describeFailure reports the error of p, after the rank that provoked it if there is one. The caller
+// holds cluster.mu.
+func (p *process) describeFailure() string {
+	failure := fmt.Sprintf("rank %d failed: %v", p.rank, p.err)
+	culprit := p.disruption.culprit
+
+	switch {
+	case p.crashed:
+		return fmt.Sprintf("while cleaning up after %v, %s", p.crashFault, failure)
+	case culprit == nil:
+		return failure
+	case culprit.crashed:
+		return fmt.Sprintf("%v crashed rank %d, and then %s", culprit.crashFault, culprit.rank, failure)
+	case isDeparture(p.disruption.err):
+		return fmt.Sprintf("rank %d returned early or closed a group that was still in use, and then %s", culprit.rank, failure)
+	}
+	return failure
+}
+
+// describeUnfinished reports the ranks that have ignored the cancellation.
+func (c *Cluster) describeUnfinished() []string {
 	stacks := allStacks()
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
 	var problems []string
-	for _, p := range c.rootCauses(hung) {
-		problems = append(problems, fmt.Sprintf("rank %d failed: %v", p.rank, p.err))
-	}
-	if hung {
-		return problems
-	}
-
 	for _, p := range c.unfinished() {
 		problems = append(problems, fmt.Sprintf("rank %d did not return within %v after its context was canceled\n\n%s",
 			p.rank, stopGrace, stacks[p.goroutine]))
 	}
-	if len(problems) > 0 {
-		return problems
-	}
+	return problems
+}
 
+// describeMistakes reports why a test in which no rank failed has not checked what it was meant to.
+func (c *Cluster) describeMistakes() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	var problems []string
 	for _, f := range c.settings.faults {
 		if !f.injected {
 			problems = append(problems, c.describeUnusedFault(f))
 		}
 	}
-	return problems
-}
 
-// rootCauses returns the failed processes, without those that only passed on the failure of another.
-// The caller holds c.mu.
-func (c *Cluster) rootCauses(hung bool) []*process {
-	causes := slices.DeleteFunc(slices.Clone(c.failed), func(p *process) bool {
-		_, fromGroup := errors.AsType[*allreduce.RankError](p.err)
-		return fromGroup || errors.Is(p.err, context.Canceled)
-	})
-
-	// Otherwise the group itself failed. All ranks get the same error, which names the culprit.
-	if len(causes) == 0 && len(c.failed) > 0 && !hung {
-		return c.failed[:1]
+	survivors := slices.DeleteFunc(slices.Clone(c.processes), (*process).doomed)
+	if len(survivors) == 0 && len(c.processes) > 0 {
+		problems = append(problems, "FailRank crashed every rank, so no result was checked")
 	}
-	return causes
+	for _, p := range survivors {
+		if slices.ContainsFunc(p.members, (*member).abandonedCollective) {
+			problems = append(problems, fmt.Sprintf("rank %d started a collective and returned without waiting for it", p.rank))
+		}
+	}
+	return problems
 }
 
 // describeUnusedFault explains why f was not injected. The caller holds c.mu.
@@ -84,16 +149,21 @@ func (c *Cluster) describeHang() string {
 
 	var b strings.Builder
 	culprits := culpritsOfHang(alive, stacks)
-	if len(culprits) > 0 {
+	absent := slices.DeleteFunc(slices.Clone(processes), func(p *process) bool { return !p.returned || len(p.members) > 0 })
+	someoneJoining := slices.ContainsFunc(alive, func(p *process) bool { return len(p.members) == 0 })
+	switch {
+	case len(culprits) > 0:
 		fmt.Fprintf(&b, "%s hung", rankList(culprits))
-	} else {
+	case len(absent) > 0 && someoneJoining:
+		fmt.Fprintf(&b, "%s returned without joining", rankList(absent))
+	default:
 		fmt.Fprintf(&b, "deadlock of %s", rankList(alive))
 		culprits = alive
 	}
 	fmt.Fprintf(&b, ": no progress for %v (if the test is only slow, raise allreducetest.Timeout)\n", c.settings.timeout)
 
 	for _, p := range processes {
-		fmt.Fprintf(&b, "\nrank %d %s", p.rank, p.activity(stacks[p.goroutine]))
+		fmt.Fprintf(&b, "\nrank %d %s", p.rank, p.activity(stacks))
 	}
 	for _, p := range culprits {
 		fmt.Fprintf(&b, "\n\nrank %d is %s", p.rank, stacks[p.goroutine])
@@ -106,18 +176,18 @@ func culpritsOfHang(alive []*process, stacks map[string]string) []*process {
 	var idle, withPendingOperations []*process
 	for _, p := range alive {
 		switch {
-		case p.fault != nil && !p.fault.crash:
+		case p.delayFault != nil, inOperator(stacks[p.goroutine]):
 			idle = append(idle, p)
 		case libraryCall(stacks[p.goroutine]) != "":
-		case len(p.running) == 0:
+		case len(p.running) == 0 && p.workerCall(stacks) == "":
 			idle = append(idle, p)
 		default:
 			withPendingOperations = append(withPendingOperations, p)
 		}
 	}
 
-	// A rank with pending operations may be waiting for a goroutine of its own that runs them, so it
-	// is named only if there is no better explanation.
+	// A rank with pending operations or calls may be waiting for a goroutine of its own that runs them,
+	// so it is named only if there is no better explanation.
 	if len(idle) > 0 {
 		return idle
 	}
@@ -132,18 +202,25 @@ func rankList(processes []*process) string {
 	return ranklist.Phrase(ranks)
 }
 
-// activity describes the state of p, whose goroutine has the given stack. The caller holds cluster.mu.
-func (p *process) activity(stack string) string {
+// activity describes the state of p, given the stacks of all goroutines. The caller holds cluster.mu.
+func (p *process) activity(stacks map[string]string) string {
+	stack := stacks[p.goroutine]
 	switch {
 	case p.returned:
 		return "has returned"
-	case p.fault != nil:
-		return fmt.Sprintf("is stopped by %v", p.fault)
+	case p.crashFault != nil:
+		return fmt.Sprintf("is stopped by %v", p.crashFault)
+	case p.delayFault != nil:
+		return fmt.Sprintf("is stopped by %v", p.delayFault)
+	case inOperator(stack):
+		return "is in a reduction operator"
 	}
 
 	text := "is outside the library"
 	if call := libraryCall(stack); call != "" {
 		text = "is waiting in " + call
+	} else if call := p.workerCall(stacks); call != "" {
+		text = "has a goroutine that is waiting in " + call
 	}
 	if len(p.running) == 0 {
 		return text
@@ -180,6 +257,32 @@ func libraryCall(stack string) string {
 	frame, _, _ := strings.Cut(stack[i+len(libraryFrame):], "\n")
 	withoutArguments := frame[:strings.LastIndex(frame, "(")]
 	return strings.TrimSuffix(withoutArguments, "[...]")
+}
+
+// operatorFrame starts the lines of a stack trace that name a function of package reduce.
+var operatorFrame = "\n" + reflect.TypeFor[reduce.Op]().PkgPath() + "."
+
+// inOperator reports whether a stack trace is inside a reduction operator. Package reduce waits for
+// nothing itself, so in a hang that operator is the user's.
+func inOperator(stack string) bool { return strings.Contains(stack, operatorFrame) }
+
+// workerCall returns the library call of a goroutine that p's own goroutine has created, or "".
+func (p *process) workerCall(stacks map[string]string) string {
+	createdByP := " in goroutine " + p.goroutine + "\n"
+	for id, stack := range stacks {
+		isRank := slices.ContainsFunc(p.cluster.processes, func(q *process) bool { return q.goroutine == id })
+		if isRank || !strings.Contains(stack, createdByP) {
+			continue
+		}
+
+		// The library's own goroutines start in unexported functions.
+		call := libraryCall(stack)
+		name := call[strings.LastIndex(call, ".")+1:]
+		if name != "" && unicode.IsUpper(rune(name[0])) {
+			return call
+		}
+	}
+	return ""
 }
 
 // allStacks returns the stack traces of all goroutines by ID.

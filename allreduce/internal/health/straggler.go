@@ -49,7 +49,7 @@ func (m *Monitor) reportSlowBatch(seq uint64, waited, timeout time.Duration) {
 		m.Publish(m.Blame(m.gen.Self, fmt.Errorf("%w after %v", errs.ErrTimeout, timeout)))
 	case peer >= 0:
 		text := fmt.Sprintf("send/recv has been waiting for rank %d (%s) for %v: %s",
-			peer, m.gen.Members[peer].Label(), waited.Round(time.Second), reason)
+			peer, m.gen.Members[peer].Label(), roundWait(waited), reason)
 		m.cfg.Logger.Warn(text, "rank", m.gen.Self)
 	}
 }
@@ -83,7 +83,7 @@ func (m *Monitor) warnStraggler(seq uint64, waited time.Duration) {
 	if rank >= 0 {
 		straggler = fmt.Sprintf("rank %d (%s)", rank, m.gen.Members[rank].Label())
 	}
-	text := fmt.Sprintf("%s #%d has been waiting for %s for %v: %s", name, seq, straggler, waited.Round(time.Second), reason)
+	text := fmt.Sprintf("%s #%d has been waiting for %s for %v: %s", name, seq, straggler, roundWait(waited), reason)
 
 	if len(m.gen.Members) > 1 {
 		ctx, cancel := context.WithTimeout(m.ctx, PublishTimeout)
@@ -253,4 +253,12 @@ func (m *Monitor) reply(query membership.Notice) {
 
 	text, _ := json.Marshal(s)                  // cannot fail: strings and numbers only
 	_ = m.gen.Reply(m.ctx, query, string(text)) // the querying rank reports a missing reply
+}
+
+// roundWait rounds the duration in a warning to seconds, or to milliseconds if it is shorter than one.
+func roundWait(d time.Duration) time.Duration {
+	if d < time.Second {
+		return d.Round(time.Millisecond)
+	}
+	return d.Round(time.Second)
 }

@@ -84,8 +84,9 @@ var allowedImports = map[string][]string{
 		"internal/engine/trace", "internal/engine/staging", "internal/sys/spinwait",
 		"pipeline/internal/intranode"},
 	"allreduce/allreducetest": {"allreduce", "observe", "rendezvous", "transport", "transport/inproc", "transport/tcp",
-		"internal/control/ranklist"},
-	"allreduce/internal/errs": {},
+		"internal/control/ranklist", "allreduce/internal/testhook", "reduce"},
+	"allreduce/internal/testhook": {"observe"},
+	"allreduce/internal/errs":     {},
 	"allreduce/internal/flight": {"allreduce/internal/errs", "allreduce/internal/health", "allreduce/internal/planner", "observe",
 		"transport", "internal/engine/trace", "internal/sys/hostinfo", "internal/control/membership", "internal/net/wire"},
 	"allreduce/internal/health": {"internal/control/ranklist", "allreduce/internal/errs", "internal/control/membership",
@@ -104,7 +105,7 @@ var allowedImports = map[string][]string{
 		"internal/sys/safecopy", "internal/sys/spinwait", "internal/net/wire", "internal/engine/staging", "internal/engine/trace",
 		"observe", "allreduce/internal/flight"},
 	"allreduce": {"mem", "internal/plan/schedule", "reduce", "transport", "rendezvous", "internal/control/membership",
-		"internal/plan/program", "pipeline", "internal/engine/job", "internal/engine/trace",
+		"internal/plan/program", "pipeline", "internal/engine/job", "internal/engine/trace", "allreduce/internal/testhook",
 		"internal/engine/staging", "internal/plan/tuner", "internal/plan/calibration", "placement",
 
 		"allreduce/internal/errs", "allreduce/internal/buffers", "allreduce/internal/planner",
@@ -214,7 +215,6 @@ const anything = "*"
 
 // allowedTestImports lists the additional packages that a package's tests may import.
 var allowedTestImports = map[string][]string{
-	"allreduce/allreducetest":      {"reduce"},
 	"ddp/gomlx":                    {"rendezvous"},
 	"internal/test/e2e/training":   {"allreduce", "ddp", "reduce", "internal/report/quantile"},
 	"observe/otel":                 {"allreduce", "reduce"},

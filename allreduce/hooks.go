@@ -1,0 +1,36 @@
+package allreduce
+
+import (
+	"os"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
+)
+
+// hookSlot lets Config embed a testhook.Slot under an unexported name.
+type hookSlot = testhook.Slot
+
+// underTest reports whether c comes from package allreducetest.
+func (c *Config) underTest() bool { return testhook.Installed(c.hookSlot) != nil }
+
+// getenv is os.Getenv, except that a test does not inherit the settings of the shell that runs it.
+func (c *Config) getenv(name string) string {
+	if c.underTest() {
+		return ""
+	}
+	return os.Getenv(name)
+}
+
+// announce tells the test hooks, if there are any, about a call. An error ends the call.
+func (g *Group) announce(call testhook.Call) error {
+	if g.hooks == nil {
+		return nil
+	}
+	return g.hooks.Calling(call)
+}
+
+// announceWait tells the test hooks, if there are any, that the user waits for a started collective.
+func (g *Group) announceWait() {
+	if g.hooks != nil {
+		g.hooks.Waiting()
+	}
+}

@@ -1,0 +1,51 @@
+// Package testhook connects package allreducetest to the groups of a rank, without adding to the public
+// API. An observer does not suffice: it cannot fail a call, and it misses those on an aborted group.
+package testhook
+
+import (
+	"io"
+
+	"github.com/ringo-ccl/ringo/observe"
+)
+
+// A Rank is told about each group that derives from a call of Join. Such a Join ignores the environment.
+type Rank interface {
+	// Opened is called before the group is returned to the user. failure returns the error that has
+	// aborted the group, or nil, and does not block.
+	Opened(identity observe.Group, group io.Closer, failure func() error) Group
+}
+
+// A Group is told about the calls on one group. Its methods run on the caller's goroutine, which holds
+// no lock of the group unless it is in a user-defined operator.
+type Group interface {
+	// Calling precedes an operation, even if the group is aborted. It may block. If it returns an error,
+	// the call returns that error and does nothing else.
+	Calling(call Call) error
+	// Queued reports that a collective is about to enter the queue.
+	Queued()
+	// Waiting reports a call of Wait or Done for a queued collective.
+	Waiting()
+	// Agreed reports that Agree has succeeded.
+	Agreed()
+}
+
+// A Call is the kind of operation that a call runs or starts.
+type Call uint8
+
+// The calls.
+const (
+	Collective   Call = iota
+	PointToPoint      // a send, a receive or a batch
+)
+
+// A Slot holds a Rank. allreduce.Config embeds one, which makes it an argument for [Install] although
+// the field is not exported.
+type Slot struct{ rank Rank }
+
+func (s *Slot) slot() *Slot { return s }
+
+// Install stores rank in config, which is an *allreduce.Config.
+func Install(config interface{ slot() *Slot }, rank Rank) { config.slot().rank = rank }
+
+// Installed returns the Rank in s, or nil.
+func Installed(s Slot) Rank { return s.rank }
