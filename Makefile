@@ -66,15 +66,15 @@ help: ## list the targets
 	  /^[a-z0-9-]+:.*## / { printf "  %-15s %s\n", $$1, $$2 }' Makefile
 
 .PHONY: run
-run: build ## benchmark AllReduce on NP=4 local ranks: the default, then the pipelined ring
-	@mkdir -p out
+run: ## benchmark AllReduce on NP=4 local ranks: the default, then the pipelined ring
+	$(NO_ETCD) $(GO) build -buildvcs=$(VCS) -o out/ ./cmd/arbench
 	@printf '\n== 1. The default on this host: shared memory on Linux\n\n'
-	bin/arbench -np $(NP) --plot out/busbw.png
+	out/arbench -np $(NP) --plot out/busbw.png
 	@printf '\n== 2. The pipelined ring, as between hosts, but over loopback TCP\n\n'
-	bin/arbench -np $(NP) -t tcp -a ring -b 1M -n 5 -w 2 --stages
+	out/arbench -np $(NP) -t tcp -a ring -b 1M -n 5 -w 2 --stages
 	@printf '\nTCP reads and writes host buffers in place, so only RDMA and GPUs need register and copy.\n'
 	@printf '\n== 3. A timeline of one call, in which each of 2 ranks sends 16 sub-chunks, 2 at a time\n\n'
-	bin/arbench -np 2 -t tcp -a ring -b 16M -e 16M --subchunk 1M --depth 2 --timeline out/pipeline.png >/dev/null
+	out/arbench -np 2 -t tcp -a ring -b 16M -e 16M --subchunk 1M --depth 2 --timeline out/pipeline.png >/dev/null
 	@printf '\nWrote out/busbw.png (bandwidth) and out/pipeline.png (the stages of each sub-chunk).\n'
 	@cpus=$$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN); test $(NP) -le $$cpus || \
 	  echo "Note: the $(NP) ranks outnumber the $$cpus CPUs, so the times include waiting for a CPU. Try: make run NP=$$cpus"

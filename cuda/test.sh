@@ -78,7 +78,7 @@ collectives() {
 rdma() {
   build_commands
   echo "== over RDMA, in the virtual machine of make test-rdma"
-  verbs/guest/run.sh --limit 600 "$work/arbench" "$lib/libcuda.so.1" "$work/dmabuf.so" -- '
+  verbs/guest/run.sh --limit 900 "$work/arbench" "$lib/libcuda.so.1" "$work/dmabuf.so" -- '
   set -e
   echo
   export LD_LIBRARY_PATH=/bin RINGO_TEST_CUDA_LEDGER=/tmp/ledger
@@ -91,9 +91,11 @@ rdma() {
   grep -q "GPUDirect RDMA is unavailable" /tmp/out
 
   export LD_PRELOAD=/bin/dmabuf.so
-  for run in "registered 3 all sum" "unregistered 2 float32 avg" "unregistered 3 float16 sum"; do
+  # Emulation is slow, so only the collectives with fixed counts run with every type.
+  fixed=allreduce,reducescatter,allgather,broadcast,reduce,gather,scatter,alltoall,scan,barrier
+  for run in "registered 3 $fixed all sum" "unregistered 2 all float32 avg" "unregistered 3 all float16 sum"; do
     set -- $run
-    measure --memory $1 -np $2 -C all -d $3 -o $4 --sizes 40000,300000
+    measure --memory $1 -np $2 -C $3 -d $4 -o $5 --sizes 40000,300000
     echo "GPUDirect RDMA with $1 buffers, $2 ranks: $(grep -cE "^ +[0-9]" /tmp/out) rows passed"
   done
   measure -np 2 -b 1M -e 1M --stages

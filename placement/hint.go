@@ -271,7 +271,8 @@ func formatSeconds(seconds float64) string {
 	return d.Round(unit).String()
 }
 
-// formatBytes formats a size in decimal units.
+// formatBytes formats an estimated size. Unlike bytesize.Format, it rounds and uses decimal units,
+// as link rates do.
 func formatBytes(bytes float64) string {
 	switch {
 	case bytes >= 1e9:

@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/report/quantile"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -83,14 +84,9 @@ func printMetrics(all []usage) {
 
 	emit := func(metric string, value float64) { fmt.Printf("%s,%d,%.4g\n", metric, len(all), value) }
 	emit("job startup time (s)", slices.Max(ready)-slices.Min(started))
-	emit("CPU time per rank (s)", upperMedian(cpu))
-	emit("memory per rank (MiB)", upperMedian(memory))
-	emit("file descriptors per rank", upperMedian(descriptors))
-}
-
-func upperMedian(x []float64) float64 {
-	slices.Sort(x)
-	return x[len(x)/2]
+	emit("CPU time per rank (s)", quantile.Of(cpu, 0.5))
+	emit("memory per rank (MiB)", quantile.Of(memory, 0.5))
+	emit("file descriptors per rank", quantile.Of(descriptors, 0.5))
 }
 
 var startTime = time.Now()

@@ -137,7 +137,7 @@ var allowedImports = map[string][]string{
 	"bench/waiting":              {"allreduce", "reduce", "rendezvous", "transport", "transport/tcp"},
 	"cmd/arbench/internal/links": {"allreduce", "bench", "placement", "reduce"},
 	"bench/scale": {"allreduce", "reduce", "bench", "bench/chart", "internal/plan/tuner", "mem", "pipeline", "internal/engine/job",
-		"internal/plan/program", "internal/plan/schedule", "transport", "transport/inproc"},
+		"internal/plan/program", "internal/plan/schedule", "internal/report/quantile", "transport", "transport/inproc"},
 	"cmd/arbench":         {anything},
 	"cmd/ringo":           {anything},
 	"examples/quickstart": {"allreduce", "reduce"},

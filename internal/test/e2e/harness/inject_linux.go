@@ -58,7 +58,8 @@ func (r *Rank) Stall() {
 	r.send(command{Stall: true})
 }
 
-// Unstall undoes Stall.
+// Unstall undoes Stall. Each command replaces the previous one, so it also cancels a pending CrashIn,
+// Leave or Stop.
 func (r *Rank) Unstall() {
 	r.send(command{})
 }
