@@ -1,4 +1,4 @@
-# Requires Go, make, git and, for the race detector, gcc. `make help` lists the targets.
+# Requires Go, gcc, make and git. `make help` lists the targets.
 
 GO        ?= go
 NP        ?= 4
@@ -23,14 +23,13 @@ EXPORTERS := observe/otel observe/prometheus
 WEB       := observe/view/web
 E2E       := internal/test/e2e
 
-# ALL:       all packages except the etcd store.
-# RACE:      packages that `make test` runs with the race detector.
-# RACE_ONLY: the subset of RACE that `make test` does not run again without it.
-# NO_RACE:   packages that `make check SUITE=race` skips: they are sequential or run ranks as processes.
-ALL       := $(patsubst %,./%/...,$(filter-out $(ETCD),$(MODULES)))
-RACE      := ./allreduce $(addprefix ./allreduce/internal/,bootstrap buffers health) ./mem ./rendezvous
-RACE_ONLY := ^$(ROOT)/rendezvous(/|$$)
-NO_RACE   := ^$(ROOT)/(allreduce/)?internal/(planner|plan/(tuner|schedule|verify|program)|net/wire|test/(archtest|e2e/.*))$$|/(sim/policy|experiment)$$
+# ALL:     all packages except the etcd store.
+# NO_RACE: packages that `make check SUITE=race` skips: they are sequential or run ranks as processes.
+ALL     := $(patsubst %,./%/...,$(filter-out $(ETCD),$(MODULES)))
+NO_RACE := ^$(ROOT)/(allreduce/)?internal/(planner|plan/(tuner|schedule|verify|program)|net/wire|test/(archtest|e2e/.*))$$|/(sim/policy|experiment)$$
+
+# Many short tests wait for a timeout or a process, so `make test` runs two packages per CPU.
+CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 
 # `make test` has already run all of go vet, so the tests skip the subset that they would repeat.
 GOTEST := $(GO) test -vet=off -timeout $(TIMEOUT)
@@ -76,17 +75,16 @@ run: ## benchmark AllReduce on NP=4 local ranks: the default, then the pipelined
 	@printf '\n== 3. A timeline of one call, in which each of 2 ranks sends 16 sub-chunks, 2 at a time\n\n'
 	out/arbench -np 2 -t tcp -a ring -b 16M -e 16M --subchunk 1M --depth 2 --timeline out/pipeline.png >/dev/null
 	@printf '\nWrote out/busbw.png (bandwidth) and out/pipeline.png (the stages of each sub-chunk).\n'
-	@cpus=$$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN); test $(NP) -le $$cpus || \
-	  echo "Note: the $(NP) ranks outnumber the $$cpus CPUs, so the times include waiting for a CPU. Try: make run NP=$$cpus"
+	@test $(NP) -le $(CPUS) || \
+	  echo "Note: the $(NP) ranks outnumber the $(CPUS) CPUs, so the times include waiting for a CPU. Try: make run NP=$(CPUS)"
 
 .PHONY: test
 test: ## run gofmt, vet and the short tests; use before every commit
 	@files=$$(find . -name '*.go' -not -path './.*' -not -path '*/testdata/*' -not -path '*/node_modules/*' | xargs gofmt -l) && \
 	  test -z "$$files" || { echo "not formatted; run gofmt -w on:"; echo "$$files"; exit 1; }
 	$(NO_ETCD) $(GO) vet $(ALL)
-	@echo "== short tests only; .ci/run also runs lint, long tests, other build modes, etcd, RDMA and CUDA"
-	$(NO_ETCD) CGO_ENABLED=1 $(GOTEST) -short -race $(RACE)
-	$(NO_ETCD) $(GOTEST) -short $$($(GO) list $(ALL) | grep -Ev '$(RACE_ONLY)')
+	@echo "== short tests only; .ci/run adds lint, long tests, the race detector, etcd, RDMA and CUDA"
+	$(NO_ETCD) $(GOTEST) -short -p $$((2 * $(CPUS))) ./allreduce/... $(ALL)
 
 .PHONY: train
 train: build ## train a language model on 2 local ranks; KILL=1 kills and replaces one
