@@ -64,7 +64,7 @@ func TestOnePortTwoJobs(t *testing.T) {
 // TestManyGroups creates sequential and concurrent groups configured only by the environment.
 func TestManyGroups(t *testing.T) {
 	h := newHosts(t, 2)
-	plans := []harness.Plan{{Groups: 5}, {Concurrent: 2}, {Groups: 3, Concurrent: 3}}
+	plans := []harness.Plan{{Rounds: 5}, {GroupsPerRound: 2}, {Rounds: 3, GroupsPerRound: 3}}
 	layouts := [][]*testhosts.Host{{h[0], h[0], h[0]}, {h[0], h[1], h[0]}}
 
 	var jobs []*harness.Job

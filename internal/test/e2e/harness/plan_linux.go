@@ -21,9 +21,9 @@ type Plan struct {
 	// Shared uses a buffer from allreduce.Alloc. It is filled only once, so that the rank spends most
 	// of its time in the collective. Job.Stop has no effect.
 	Shared bool
-	// Groups is the number of sequential rounds, and Concurrent is the number of groups open in
-	// each round. Both default to 1.
-	Groups, Concurrent int
+	// Rounds is the number of times that the rank joins GroupsPerRound groups, trains with each and
+	// closes them. Both default to 1.
+	Rounds, GroupsPerRound int
 	// These timeouts are copied to allreduce.Config.
 	JoinTimeout, OpTimeout, PeerTimeout time.Duration
 
@@ -36,7 +36,8 @@ type Plan struct {
 	Watch time.Duration
 	// Rejoin makes the ranks join a new group without the failed rank after a step has failed.
 	Rejoin bool
-	// Shrink makes the ranks call Group.Shrink instead. With Agree, they often call Group.Agree first.
+	// Shrink makes the ranks call Group.Shrink instead; Rejoin takes precedence. With Agree, they often
+	// call Group.Agree first.
 	Shrink, Agree bool
 	// Grow makes the ranks call Group.Grow after each step, to admit replacements.
 	Grow bool
@@ -47,8 +48,8 @@ const Endless = math.MaxInt
 
 func (p Plan) withDefaults() Plan {
 	p.Steps = cmp.Or(p.Steps, 5)
-	p.Groups = cmp.Or(p.Groups, 1)
-	p.Concurrent = cmp.Or(p.Concurrent, 1)
+	p.Rounds = cmp.Or(p.Rounds, 1)
+	p.GroupsPerRound = cmp.Or(p.GroupsPerRound, 1)
 	if len(p.Elements) == 0 {
 		p.Elements = []int{1000}
 	}

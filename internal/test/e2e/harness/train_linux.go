@@ -29,8 +29,8 @@ var (
 // Train is the standard workload. It imitates a training loop: it calls AllReduce repeatedly, verifies
 // every result, and reacts to failures as the plan says.
 func Train(ctx context.Context, w *Worker, plan Plan) error {
-	t := &trainer{Worker: w, Plan: plan.withDefaults()}
-	for range t.Groups {
+	t := &trainer{Worker: w, plan: plan.withDefaults()}
+	for range t.plan.Rounds {
 		err := t.runRound(ctx)
 		if errors.Is(err, errToldToLeave) {
 			return nil
@@ -45,16 +45,16 @@ func Train(ctx context.Context, w *Worker, plan Plan) error {
 // trainer is the state of Train.
 type trainer struct {
 	*Worker
-	Plan
+	plan       Plan
 	lastReport time.Time // of the latest Stepped event
 }
 
-// runRound joins t.Concurrent groups and then trains with each in turn.
+// runRound joins t.plan.GroupsPerRound groups and then trains with each in turn.
 func (t *trainer) runRound(ctx context.Context) error {
 	var groups []*allreduce.Group
-	for i := range t.Concurrent {
+	for i := range t.plan.GroupsPerRound {
 		var c allreduce.Config
-		if t.Concurrent > 1 {
+		if t.plan.GroupsPerRound > 1 {
 			c.Name = fmt.Sprint("group", i)
 		}
 		g, err := t.join(ctx, c)
@@ -74,9 +74,9 @@ func (t *trainer) runRound(ctx context.Context) error {
 
 // join calls Join with the plan's timeouts.
 func (t *trainer) join(ctx context.Context, c allreduce.Config) (*allreduce.Group, error) {
-	c.JoinTimeout = t.JoinTimeout
-	c.OpTimeout = t.OpTimeout
-	c.PeerTimeout = t.PeerTimeout
+	c.JoinTimeout = t.plan.JoinTimeout
+	c.OpTimeout = t.plan.OpTimeout
+	c.PeerTimeout = t.plan.PeerTimeout
 	return t.Join(ctx, c)
 }
 
@@ -104,7 +104,7 @@ func (t *trainer) train(ctx context.Context, g *allreduce.Group) error {
 // useGroup runs steps on g and recovers if one fails. It returns the group that replaces g, or nil after
 // the last step.
 func (t *trainer) useGroup(ctx context.Context, g *allreduce.Group) (*allreduce.Group, error) {
-	buffer, err := newBuffer(g, t.Plan)
+	buffer, err := newBuffer(g, t.plan)
 	if err != nil {
 		t.emitFailure(err)
 		return nil, err
@@ -131,7 +131,7 @@ func (t *trainer) useGroup(ctx context.Context, g *allreduce.Group) (*allreduce.
 // runSteps runs steps on g until the last one, an error or the growth of the group. Only in the last
 // case does it return a group.
 func (t *trainer) runSteps(ctx context.Context, g *allreduce.Group, buffer *buffer) (*allreduce.Group, error) {
-	for step := range t.Steps {
+	for step := range t.plan.Steps {
 		if t.command.Load().Leave {
 			return nil, errToldToLeave
 		}
@@ -144,14 +144,14 @@ func (t *trainer) runSteps(ctx context.Context, g *allreduce.Group, buffer *buff
 			return nil, err
 		}
 
-		if t.Grow {
+		if t.plan.Grow {
 			next, err := t.grow(ctx, g)
 			if err != nil || next != g {
 				return next, err
 			}
 		}
 
-		time.Sleep(t.Pause)
+		time.Sleep(t.plan.Pause)
 		for t.command.Load().Stall {
 			time.Sleep(pollInterval)
 		}
@@ -160,8 +160,8 @@ func (t *trainer) runSteps(ctx context.Context, g *allreduce.Group, buffer *buff
 }
 
 func (t *trainer) injectPlannedFault() {
-	time.Sleep(t.Delay)
-	if t.Crash {
+	time.Sleep(t.plan.Delay)
+	if t.plan.Crash {
 		Crash()
 	}
 }
@@ -191,9 +191,9 @@ func (t *trainer) wrongResult(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", errWrongResult, text)
 }
 
-// watch fills x with a sentinel and emits Overwritten if it changes within t.Watch.
+// watch fills x with a sentinel and emits Overwritten if it changes within t.plan.Watch.
 func (t *trainer) watch(x []float32) {
-	if t.Watch == 0 {
+	if t.plan.Watch == 0 {
 		return
 	}
 
@@ -203,7 +203,7 @@ func (t *trainer) watch(x []float32) {
 	}
 	t.emit(Event{Kind: Watching})
 
-	deadline := time.Now().Add(t.Watch)
+	deadline := time.Now().Add(t.plan.Watch)
 	for time.Now().Before(deadline) {
 		i := slices.IndexFunc(x, func(value float32) bool { return value != sentinel })
 		if i >= 0 {
@@ -221,9 +221,9 @@ func (t *trainer) recoverFrom(ctx context.Context, g *allreduce.Group, cause err
 	stuck := errors.Is(cause, allreduce.ErrTimeout) && blamed != NoRank
 
 	switch {
-	case t.Rejoin && blamed != NoRank:
+	case t.plan.Rejoin && blamed != NoRank:
 		return t.rejoin(ctx, g, blamed)
-	case !t.Shrink:
+	case !t.plan.Shrink:
 		return nil, cause
 	case stuck:
 		// The rank is alive, so Agree would wait for it, and so would Shrink unless it is excluded.
@@ -252,7 +252,7 @@ func (t *trainer) rejoin(ctx context.Context, g *allreduce.Group, failed int) (*
 // shouldAgree reports whether to call Agree before Shrink. It is skipped in every third generation, so
 // that both sequences occur.
 func (t *trainer) shouldAgree(g *allreduce.Group) bool {
-	if !t.Agree {
+	if !t.plan.Agree {
 		return false
 	}
 	return g.Generation()%3 != 0 || t.command.Load().CrashIn == InAgree
