@@ -84,6 +84,7 @@ func (e *executor) openQueues(tracer *trace.Tracer) error {
 	if e.local, err = staging.NewQueue(e.device, tracer, trace.Fetching, false); err != nil {
 		return err
 	}
+	// in has the same trace stage as out, so it is marked as the second queue of that stage.
 	if e.in, err = staging.NewQueue(e.device, tracer, trace.Copying, true); err != nil {
 		return err
 	}
@@ -104,8 +105,9 @@ func (e *executor) canAccess(m mem.Memory) bool {
 	return memoryOnDevice == worksOnDevice
 }
 
-// resetSlots provides want slots of size bytes. If the pool is exhausted, it first frees the bounce
-// buffers, which accumulate as collectives use more peers.
+// resetSlots provides want slots of size bytes. If the pool is exhausted, it frees the bounce buffers,
+// which accumulate as collectives use more peers, and tries again. The flow that is starting allocates
+// its own bounce buffers afterwards.
 func (e *executor) resetSlots(size, want int) error {
 	err := e.slots.Reset(size, want)
 	if !errors.Is(err, mem.ErrPoolExhausted) {
@@ -157,7 +159,7 @@ func (e *executor) allocError(err error) error {
 	return fmt.Errorf("%w: %w", errNoDeviceMemory, err)
 }
 
-// stop stops all queues.
+// stop stops all queues. Those that openQueues failed to create are nil, which Stop allows.
 func (e *executor) stop() error {
 	return errors.Join(e.work.Stop(), e.out.Stop(), e.in.Stop(), e.local.Stop())
 }

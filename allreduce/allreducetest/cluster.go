@@ -42,7 +42,7 @@ type Cluster struct {
 
 	// mu guards the fields below, and the mutable fields of the processes and faults.
 	mu          sync.Mutex
-	changed     sync.Cond  // broadcast after every change, and when ctx is canceled
+	changed     sync.Cond  // broadcast when a waiter's condition may have changed, and when ctx is canceled
 	processes   []*process // in the order of their start
 	firstFailed *process   // the one whose failure or t.Skip canceled ctx, if any
 	events      uint64     // counts everything that shows progress
@@ -70,7 +70,7 @@ func NewCluster(t testing.TB, options ...Option) *Cluster {
 		driver:   s.driver(t.Context()),
 		log:      &testLog{w: t.Output()},
 		groups:   map[string]groupProgress{},
-		waited:   true,
+		waited:   true, // there is no process to wait for yet
 	}
 	c.changed.L = &c.mu
 	c.ctx, c.cancel = context.WithCancel(t.Context())
@@ -148,10 +148,10 @@ func (c *Cluster) Wait() {
 
 	problems = append(problems, c.describeFailures()...)
 	skipped := c.t.Skipped()
-	if !hung && !skipped {
+	if !hung && !skipped { // the report of a hang already says what each rank is doing
 		problems = append(problems, c.describeUnfinished()...)
 	}
-	if len(problems) == 0 && !skipped {
+	if len(problems) == 0 && !skipped { // ranks that were stopped early may not have reached their faults
 		problems = c.describeMistakes()
 	}
 
@@ -185,6 +185,7 @@ func (c *Cluster) awaitWhileProgressing() bool {
 		if c.events != before {
 			idleTicks = 0
 		}
+		// Before giving up, carry out a crash that is waiting for peers. It may unblock them.
 		if idleTicks == ticksPerTimeout && c.forceCrash() {
 			idleTicks = 0
 		}

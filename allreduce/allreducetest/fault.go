@@ -36,7 +36,7 @@ var errCrashed = fmt.Errorf("allreducetest: FailRank has crashed this rank, whic
 func (p *process) injectFaults() error {
 	if !p.doomed() {
 		p.operations++
-		p.injectFaultsOf(p.operations)
+		p.injectFaultsOf(p.operations) // may doom p
 	}
 	if !p.doomed() {
 		return nil
@@ -77,7 +77,7 @@ func (p *process) crashAfterPeers() {
 	for !p.crashed && len(p.ranksBehind()) > 0 && c.ctx.Err() == nil {
 		c.changed.Wait()
 	}
-	if !p.crashed { // by forceCrash
+	if !p.crashed { // forceCrash may have crashed it during the wait
 		p.crash()
 	}
 }
@@ -97,7 +97,7 @@ func (p *process) ranksBehind() []int {
 	for _, m := range p.members {
 		progress := p.cluster.progressOf(&m.identity)
 		if progress[m.identity.Rank] == gone {
-			continue
+			continue // p has closed this group or seen it abort
 		}
 
 		var behind []int
@@ -134,6 +134,7 @@ func (p *process) delay(d time.Duration) {
 	isLivePeer := func(q *process) bool { return q != p && q.alive() }
 
 	c.awaitFor(d, func() bool {
+		// The only rank of a cluster has no peers to lose, and waits for all of d.
 		peersGone := len(c.processes) > 1 && !slices.ContainsFunc(c.processes, isLivePeer)
 		return peersGone || c.ctx.Err() != nil
 	})

@@ -69,8 +69,8 @@ func FailRank(rank, operation int) Option {
 }
 
 // DelayRank makes a rank wait for d before an operation, which is counted as in [FailRank]. The rank
-// stays alive, so its peers see a straggler. The delay ends early if all other ranks have returned.
-// Raise [Timeout] for a delay that is longer than it.
+// stays alive, so its peers see a straggler. The delay ends early if all other ranks have returned or
+// crashed, or if a rank fails. Raise [Timeout] for a delay that is longer than it.
 func DelayRank(rank, operation int, d time.Duration) Option {
 	return func(s *settings) {
 		s.faults = append(s.faults, &fault{rank: rank, operation: operation, delay: d})

@@ -20,9 +20,11 @@ import (
 //	          DelayRank
 //	running <-----------> delayed
 //	 |   |
-//	 |   +--- FailRank --> crashed --- Wait, when no rank is alive ---> released
-//	 |                                                                     |
-//	 +--- its function returns, panics or exits ---> returned <------------+
+//	 |   +- FailRank -> doomed -> crashed -- Wait, or a canceled cluster -> released
+//	 |                                                                         |
+//	 +--- its function returns, panics or exits ---> returned <----------------+
+//
+// A doomed process waits for its peers to catch up; see crashAfterPeers.
 type process struct {
 	cluster   *Cluster
 	rank      int // with which it joins
@@ -185,8 +187,8 @@ func (p *process) record(e observe.Event) {
 
 	switch e.Kind {
 	case observe.GroupOpened:
-		p.disruption = disruption{} // it has recovered
-		progress[rank] = max(progress[rank], 0)
+		p.disruption = disruption{}             // it has recovered
+		progress[rank] = max(progress[rank], 0) // no longer joining
 
 	case observe.OperationStarted:
 		p.running = append(p.running, runningOperation{e.Group, e.Operation})

@@ -57,6 +57,7 @@ func (c *Cluster) rootCause() *process {
 		return nil
 	}
 
+	// Follow the blame from rank to rank, as long as the blamed rank has an error of its own.
 	for range c.processes { // bounded, because two ranks can name each other
 		culprit := cause.disruption.culprit
 		failedItself := culprit != nil && culprit.err != nil && !errors.Is(culprit.err, context.Canceled)
@@ -147,10 +148,11 @@ func (c *Cluster) describeHang() string {
 	slices.SortStableFunc(processes, func(p, q *process) int { return p.rank - q.rank })
 	alive := slices.DeleteFunc(slices.Clone(processes), func(p *process) bool { return !p.alive() })
 
-	var b strings.Builder
 	culprits := culpritsOfHang(alive, stacks)
-	absent := slices.DeleteFunc(slices.Clone(processes), func(p *process) bool { return !p.returned || len(p.members) > 0 })
+	absent := slices.DeleteFunc(slices.Clone(processes), func(p *process) bool { return !p.returnedWithoutJoining() })
 	someoneJoining := slices.ContainsFunc(alive, func(p *process) bool { return len(p.members) == 0 })
+
+	var b strings.Builder
 	switch {
 	case len(culprits) > 0:
 		fmt.Fprintf(&b, "%s hung", rankList(culprits))
@@ -158,7 +160,7 @@ func (c *Cluster) describeHang() string {
 		fmt.Fprintf(&b, "%s returned without joining", rankList(absent))
 	default:
 		fmt.Fprintf(&b, "deadlock of %s", rankList(alive))
-		culprits = alive
+		culprits = alive // show the stacks of all
 	}
 	fmt.Fprintf(&b, ": no progress for %v (if the test is only slow, raise allreducetest.Timeout)\n", c.settings.timeout)
 
@@ -171,6 +173,9 @@ func (c *Cluster) describeHang() string {
 	return b.String()
 }
 
+// returnedWithoutJoining reports whether p has returned and never had a group. The caller holds cluster.mu.
+func (p *process) returnedWithoutJoining() bool { return p.returned && len(p.members) == 0 }
+
 // culpritsOfHang returns those of the live processes that are not waiting for a peer.
 func culpritsOfHang(alive []*process, stacks map[string]string) []*process {
 	var idle, withPendingOperations []*process
@@ -179,6 +184,7 @@ func culpritsOfHang(alive []*process, stacks map[string]string) []*process {
 		case p.delayFault != nil, inOperator(stacks[p.goroutine]):
 			idle = append(idle, p)
 		case libraryCall(stacks[p.goroutine]) != "":
+			// It is waiting for a peer, so it is no culprit.
 		case len(p.running) == 0 && p.workerCall(stacks) == "":
 			idle = append(idle, p)
 		default:

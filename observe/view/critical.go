@@ -184,15 +184,16 @@ type rankHistory struct {
 
 // busySince returns the time spent on local work from t until the rank's latest event.
 func (h *rankHistory) busySince(t observe.Time) observe.Time {
-	i, _ := slices.BinarySearch(h.times, t)
-	if i == len(h.times) {
+	next, _ := slices.BinarySearch(h.times, t) // the first event at or after t
+	if next == len(h.times) {
 		return 0
 	}
+	busy := h.busy[len(h.busy)-1] - h.busy[next]
 
-	busy := h.busy[len(h.busy)-1] - h.busy[i]
-	busyAtT := i > 0 && h.busy[i] > h.busy[i-1] // t lies between events i-1 and i
+	// t lies between two events. If the rank worked between them, count the part after t.
+	busyAtT := next > 0 && h.busy[next] > h.busy[next-1]
 	if busyAtT {
-		busy += h.times[i] - t
+		busy += h.times[next] - t
 	}
 	return busy
 }
@@ -210,8 +211,8 @@ func (b *builder) connect(i int32) {
 		b.connectPeer(i)
 	}
 
-	// Anything but the wait for a peer counts as local work. A rank's first event has no cause.
-	var busy observe.Time
+	// A rank's first event has no cause, so it has no time to divide.
+	var busy observe.Time // the rank's total local work until e
 	if h.last != 0 {
 		ready := b.graph[e.cause()].at
 		endsTransfer := e.link.From != e.link.To // otherwise link is zero
@@ -221,6 +222,7 @@ func (b *builder) connect(i int32) {
 		}
 		e.rankTime = float64(e.at-ready) - e.linkTime
 
+		// Anything but the wait for a peer counts as local work.
 		busy = h.busy[len(h.busy)-1]
 		waitedForPeer := remote && e.end
 		if !waitedForPeer {

@@ -18,8 +18,11 @@ func TestThemisLease(t *testing.T) {
 	long := singleGPUJob(2, 2)
 	long.Submit = 11 * time.Minute
 
-	// The short job is the worst off as soon as it waits, but gets the GPU only after 20 minutes.
-	// The long job then runs for the 20 minutes of one lease before the first job ends.
+	// The jobs need 60, 10 and 120 minutes, and leases expire every 20. The short job is the worst
+	// off as soon as it waits, but gets the GPU only at the first expiry:
+	//
+	//	minute  0       20      30      40     60      90     190
+	//	job     | first | short | first | long | first | long |
 	ends := endTimes(t, "themis", []sim.Node{{Name: "n", GPUs: 1}}, first, short, long)
 	assert.Equal(t, map[int]time.Duration{0: 90 * time.Minute, 1: 30 * time.Minute, 2: 190 * time.Minute}, ends)
 }
@@ -32,6 +35,8 @@ func TestThemisFairness(t *testing.T) {
 	}
 	const afterFirstLease = 21 * time.Minute
 
+	// Jobs 0 and 1 hold the first leases. The shorter a queued job, the worse off it is, so job 2
+	// comes before job 3. A preempted job has 0 GPUs, and one that has never run has no entry.
 	got := snapshotAt(t, afterFirstLease, "themis", uniformCluster(t, 1, 2), jobs()...)
 	assert.Equal(t, map[int]int{0: 1, 1: 0, 2: 1}, got.gpusByJob)
 	assert.Equal(t, 1, got.preemptions)

@@ -16,7 +16,7 @@ func TestContract(t *testing.T) {
 	for _, test := range slices.Concat(memoryTests, hostTests) {
 		subtests = append(subtests, test.name)
 	}
-	subtests = append(subtests, "Memory")
+	subtests = append(subtests, "Memory") // the last subtest, which is in neither table
 
 	doc, err := os.ReadFile("../doc.go")
 	require.NoError(t, err)

@@ -141,7 +141,7 @@ func (m *Mesh) WarnOfFallbacks() {
 	for _, driver := range m.cfg.Drivers {
 		name := driver.Name()
 		if name == m.links.messages {
-			return
+			return // the drivers are in order of preference
 		}
 		rank, failure := mostTellingFailure(m.members, name)
 		if rank >= 0 && !absentEverywhere(m.members, name) {

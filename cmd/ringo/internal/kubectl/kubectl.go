@@ -129,7 +129,10 @@ func (c *Client) serves(ctx context.Context, resource string) (bool, error) {
 // HasPodGroups reports whether the API server supports kube-scheduler's gangs.
 func (c *Client) HasPodGroups(ctx context.Context) (bool, error) {
 	resources, err := c.output(ctx, nil, "get", "--raw", "/apis/"+render.PodGroupAPI)
-	if err != nil && !strings.Contains(err.Error(), "(NotFound)") {
+	if err != nil {
+		if strings.Contains(err.Error(), "(NotFound)") { // the API version is not served at all
+			return false, nil
+		}
 		return false, err
 	}
 	return bytes.Contains(resources, []byte(`"podgroups"`)), nil

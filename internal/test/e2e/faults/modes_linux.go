@@ -41,7 +41,7 @@ func startEtcdStore(ctx context.Context, h *testhosts.Host) (harness.Store, erro
 
 	store, err := harness.StartEtcdStore(ctx, h)
 	if err != nil {
-		return nil, err
+		return nil, err // not store, whose nil pointer would make a non-nil interface
 	}
 	return store, nil
 }

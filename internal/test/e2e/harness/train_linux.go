@@ -146,8 +146,11 @@ func (t *trainer) runSteps(ctx context.Context, g *allreduce.Group, buffer *buff
 
 		if t.plan.Grow {
 			next, err := t.grow(ctx, g)
-			if err != nil || next != g {
-				return next, err
+			if err != nil {
+				return nil, err
+			}
+			if grown := next != g; grown {
+				return next, nil
 			}
 		}
 
@@ -249,8 +252,8 @@ func (t *trainer) rejoin(ctx context.Context, g *allreduce.Group, failed int) (*
 	return t.join(ctx, c)
 }
 
-// shouldAgree reports whether to call Agree before Shrink. It is skipped in every third generation, so
-// that both sequences occur.
+// shouldAgree reports whether to call Agree before Shrink. If the plan asks for Agree, it is still skipped
+// in every third generation, so that both sequences occur, unless this rank is to crash in it.
 func (t *trainer) shouldAgree(g *allreduce.Group) bool {
 	if !t.plan.Agree {
 		return false
@@ -261,7 +264,7 @@ func (t *trainer) shouldAgree(g *allreduce.Group) bool {
 // agree clears this rank's bit in an agreement. The test can compare the results of all ranks.
 func (t *trainer) agree(ctx context.Context, g *allreduce.Group) error {
 	crash := t.armCrash(InAgree)
-	defer crash.now()
+	defer crash.now() // an armed crash also happens if Agree returns before the timer fires
 
 	ownBit := uint64(1) << g.Rank()
 	flags, err := g.Agree(ctx, ^ownBit)
