@@ -189,7 +189,11 @@ func TestAgreeIsProgress(t *testing.T) {
 }
 
 func TestEnvironmentIsIgnored(t *testing.T) {
-	dumps := t.TempDir()
+	// Not t.TempDir, whose cleanup needs a system call that Wine lacks.
+	dumps, err := os.MkdirTemp("", "dumps")
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, os.Remove(dumps)) })
+
 	for name, value := range map[string]string{
 		"RINGO_TRANSPORT":  "shm,verbs",
 		"RINGO_STORE":      "invalid",
