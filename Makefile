@@ -383,7 +383,7 @@ SIBLINGS := $(ROOT)=$(CURDIR) $(foreach m,bench sim cuda $(ETCD) deploy/ringsche
 
 .PHONY: tidy
 tidy: ## run go mod tidy in every module
-	@for m in $(MODULES) $(ADAPTERS) $(EXPORTERS) reduce/_asm cuda/gorgonia deploy/ringsched sim/kube; do \
+	@for m in $(MODULES) $(ADAPTERS) $(EXPORTERS) reduce/_asm interop/gorgonia deploy/ringsched sim/kube; do \
 	  echo "== $$m: go mod tidy"; \
 	  (cd $$m && export GOWORK=off && $(GO) mod edit $(SIBLINGS:%=-replace=%) && $(GO) mod tidy; status=$$?; \
 	    $(GO) mod edit $(foreach s,$(SIBLINGS),-dropreplace=$(firstword $(subst =, ,$(s)))); exit $$status) || exit 1; \

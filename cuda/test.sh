@@ -54,7 +54,7 @@ cuda12() {
   # Unlike CGO_CFLAGS, these variables do not invalidate the build cache. Lazy binding lets the
   # program start although the fake driver lacks most functions.
   C_INCLUDE_PATH=$toolkit/include LIBRARY_PATH=$toolkit/lib/stubs \
-    go test -C cuda/gorgonia -count 1 -ldflags=-extldflags=-Wl,-z,lazy .
+    go test -C interop/gorgonia -count 1 -ldflags=-extldflags=-Wl,-z,lazy .
   check_leaks
 }
 

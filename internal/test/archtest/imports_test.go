@@ -69,7 +69,7 @@ var allowedImports = map[string][]string{
 		"internal/sys/hostinfo"},
 	"verbs/internal/ibv": {},
 	"cuda":               {"mem", "reduce", "transport"},
-	"cuda/gorgonia":      {"allreduce", "cuda", "mem"},
+	"interop/gorgonia":   {"allreduce", "cuda", "mem"},
 	"cuda/internal/ptx":  {},
 
 	// Execution engine and main API.
@@ -230,7 +230,7 @@ var allowedTestImports = map[string][]string{
 		"transport/tcp"},
 	"bench":                      {"transport", "transport/inproc"},
 	"cmd/arbench/internal/links": {"observe"},
-	"cuda/gorgonia":              {"reduce", "rendezvous"},
+	"interop/gorgonia":           {"reduce", "rendezvous"},
 	"pipeline":                   {"transport/inproc"},
 	"sim":                        {"sim/workload"},
 	"sim/kube":                   {"sim/workload"},

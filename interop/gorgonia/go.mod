@@ -1,4 +1,4 @@
-module github.com/ringo-ccl/ringo/cuda/gorgonia
+module github.com/ringo-ccl/ringo/interop/gorgonia
 
 go 1.26.0
 
