@@ -46,7 +46,10 @@ func (r *rank) poll() int {
 	}
 
 	n, err := r.tr.Poll(r.scratch[:])
-	expected := r.closed && errors.Is(err, transport.ErrClosed)
+
+	// checkOneOwner sets r.closed from another goroutine, just before Close. Only ErrClosed orders that
+	// write before this read, so the error must be tested first.
+	expected := errors.Is(err, transport.ErrClosed) && r.closed
 	if err != nil && !expected {
 		r.Fatalf("rank %d: Poll: %v%s", r.number, err, r.outstanding())
 	}
