@@ -61,7 +61,7 @@ type executorKey struct {
 	path   GPUPath
 }
 
-// deviceQueues holds the queues of a device that belong to no on-device executor.
+// deviceQueues holds a device's queues, except those that on-device executors own.
 type deviceQueues struct {
 	out       *staging.Queue // copies to the host
 	in        *staging.Queue // copies from the host

@@ -76,7 +76,7 @@ func (l *loop) shrinkToFit(capacity int) (slots int) {
 		l.maxWindows--
 	}
 
-	// A small job might need fewer even if it never reused a slot.
+	// No job needs more slots than it would use without reuse. For a small job, that limit applies.
 	withoutReuse := l.flow.Slots*l.partition.perWindow*l.partition.windows + l.conversionSlots()
 	return min(l.slotDemand(), withoutReuse)
 }

@@ -136,7 +136,7 @@ func (l *link) answerOffer(s *slot, answer uint32) bool {
 	l.rx.copied = 0
 	answered := atomic.CompareAndSwapUint32(&s.state, offerOpen, answer)
 	if answered {
-		l.consume(0) // also wakes the sender, which must find the answer in place
+		l.consume(0) // wakes the sender, so it must follow the store of the answer
 	}
 	return answered
 }
