@@ -4,11 +4,12 @@ package safecopy
 import (
 	"runtime/debug"
 
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Copy is like the built-in copy, but returns [transport.ErrFault] instead of crashing.
-func Copy(dst, src []byte) error { return Do(func() { copy(dst, src) }) }
+// Copy is like [preempt.Copy], but returns [transport.ErrFault] instead of crashing.
+func Copy(dst, src []byte) error { return Do(func() { preempt.Copy(dst, src) }) }
 
 // Do calls f and returns [transport.ErrFault] if it panics, as it does on a memory fault.
 func Do(f func()) (err error) {

@@ -29,7 +29,8 @@ var allowedImports = map[string][]string{
 	"observe":                   {},
 	"internal/sys/prefetch":     {},
 	"internal/control/progress": {},
-	"internal/sys/safecopy":     {"transport"},
+	"internal/sys/preempt":      {},
+	"internal/sys/safecopy":     {"transport", "internal/sys/preempt"},
 	"internal/net/wire":         {},
 
 	// Helpers for messages, tables and charts.
