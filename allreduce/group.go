@@ -160,6 +160,8 @@ type Info struct {
 	ReductionOrder ReductionOrder
 	// LocalRanks lists the ranks that share memory with this one, including itself.
 	LocalRanks []int
+	// Host describes how the ranks on this machine share its CPUs, which determines how they wait.
+	Host transport.Host
 	// Profile is the name of the cost model.
 	Profile string
 	// SubChunk, Depth and Conns are the effective values of the fields in [Tuning].
@@ -192,6 +194,7 @@ func (g *Group) Info() Info {
 		NICs:           slices.Clone(g.mesh.NICs),
 		Algorithm:      tuning.Algorithm,
 		ReductionOrder: g.cfg.ReductionOrder,
+		Host:           g.mesh.Host,
 		Profile:        tuning.Profile.Name,
 		SubChunk:       tuning.SubChunk,
 		Depth:          g.mesh.Depth,
@@ -205,7 +208,7 @@ func (g *Group) Info() Info {
 		info.Hosts = append(info.Hosts, member.Host)
 	}
 
-	if describer, ok := g.mesh.Transport.(interface{ Network() string }); ok {
+	if describer, ok := g.mesh.Transport.(transport.NetworkDescriber); ok {
 		info.Network = describer.Network()
 	}
 	if g.mesh.Runner != nil {

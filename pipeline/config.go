@@ -6,6 +6,7 @@ import (
 	"math"
 
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 const (
@@ -31,6 +32,8 @@ type Config struct {
 	Depth int
 	// Rank and WorldSize identify this rank. A zero WorldSize disables the eager protocol.
 	Rank, WorldSize int
+	// Host determines how long this rank spins before it yields or sleeps.
+	Host transport.Host
 	// StagingBlock is the size in bytes of the shared-memory blocks through which local ranks copy
 	// non-shared buffers. It must be a multiple of 4096, at most 16 MiB. Zero means
 	// DefaultStagingBlock(2).
@@ -109,6 +112,7 @@ func (c *Config) intranode() intranode.Config {
 		BlockSize:         c.StagingBlock,
 		CopyStrategy:      c.copyStrategy,
 		DisablePeerAccess: c.DisablePeerAccess || c.GPUPath == HostReduction,
+		Host:              c.Host,
 		Logger:            c.Logger,
 	}
 	if local.BlockSize == 0 { // SegmentSize does not require a validated Config

@@ -100,7 +100,7 @@ func (r *Runner) initLoop() {
 		variants:    map[variantKey]*program.Program{},
 	}
 	if r.node != nil {
-		r.loop.waiter = newMixedWaiter(r.tr, len(r.node.Ranks))
+		r.loop.waiter = newMixedWaiter(r.tr, r.cfg.Host)
 	}
 }
 

@@ -2,7 +2,6 @@ package pipeline
 
 import (
 	"context"
-	"runtime"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
@@ -28,14 +27,14 @@ const (
 	maxIdleYields = 8
 )
 
-func newMixedWaiter(tr transport.Transport, localRanks int) mixedWaiter {
+func newMixedWaiter(tr transport.Transport, host transport.Host) mixedWaiter {
 	w := mixedWaiter{
-		spinner:  spinwait.Spinner{Oversubscribed: localRanks > runtime.NumCPU(), MaxIdleYields: maxIdleYields},
+		spinner:  spinwait.Spinner{Oversubscribed: host.Oversubscribed(), MaxIdleYields: maxIdleYields},
 		bulkSpin: socketBulkSpin,
 		sleep:    tr.Wait,
 		wake:     tr.Wake,
 	}
-	if sleeper, ok := tr.(interface{ Sleep(context.Context) error }); ok {
+	if sleeper, ok := tr.(transport.Sleeper); ok {
 		w.spins = true
 		w.sleep = sleeper.Sleep
 	}

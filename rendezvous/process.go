@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"runtime"
 
 	"github.com/ringo-ccl/ringo/internal/net/connlimit"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
@@ -68,5 +67,5 @@ func overloaded() bool {
 	_, _ = fmt.Sscanf(string(text), "%f %f %f %d", &lastMinute, &unused, &unused, &runnable) // zero without /proc
 
 	load := max(int(lastMinute), runnable)
-	return load > maxLoadPerCPU*runtime.NumCPU()
+	return load > maxLoadPerCPU*hostinfo.OnlineCPUs()
 }

@@ -80,9 +80,8 @@ const SpinDuration = time.Millisecond
 // One goroutine at a time, the owner, may use a Transport and the objects created from it. Only
 // Wake, Close, Dial and Listener.Accept may be called concurrently with the owner.
 //
-// A Transport may also have a method Network() string, safe for concurrent use, that describes its
-// NIC and link speed, for example "eth0 10.0.0.5/24, 100 Gbit/s". It may have a method
-// Sleep(context.Context) error, which is Wait without spinning, for callers with their own spin loop.
+// A Transport may also implement [HostSetter], [Sleeper], [NetworkDescriber], [NICAssigner], [Pinger]
+// and [SharedMemory].
 type Transport interface {
 	// Caps returns the transport's capabilities, which never change.
 	Caps() Caps
@@ -193,15 +192,20 @@ type Completion struct {
 }
 
 // MemoryRegion is memory that is registered with a Transport for use in requests.
-//
-// If the Transport does not pin memory, a region may also have a method Rebind(mem.Memory) that points
-// it at other host memory while no request is outstanding. That saves Send and Recv an allocation.
 type MemoryRegion interface {
 	// Memory returns the registered memory.
 	Memory() mem.Memory
 	// Close deregisters the memory. It fails with ErrRegionInUse while a request on the region is
 	// outstanding.
 	io.Closer
+}
+
+// A RebindableRegion is a MemoryRegion that can be reused, which saves Send and Recv an allocation. Only
+// a Transport that does not pin memory may implement it.
+type RebindableRegion interface {
+	MemoryRegion
+	// Rebind points the region at other host memory. No request on it may be outstanding.
+	Rebind(m mem.Memory)
 }
 
 // Caps describes a transport's capabilities and limits.
@@ -234,6 +238,19 @@ type HardwareDriver interface {
 	Driver
 	// HasHardware reports whether this host has the device, usable or not.
 	HasHardware() bool
+}
+
+// A Sleeper is a Transport that can wait without spinning, for callers with a spin loop of their own.
+type Sleeper interface {
+	// Sleep is like Transport.Wait, but does not spin. The caller must have just polled.
+	Sleep(ctx context.Context) error
+}
+
+// A NetworkDescriber is a Transport that can name the network that it uses.
+type NetworkDescriber interface {
+	// Network describes the NIC and its link speed, as in "eth0 10.0.0.5/24, 100 Gbit/s". It is safe for
+	// concurrent use.
+	Network() string
 }
 
 // A NICAssigner is a Transport that divides the NICs of a host among its ranks.

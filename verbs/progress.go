@@ -217,13 +217,10 @@ func (t *Transport) Sleep(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// sleeper is implemented by control transports that can block without spinning first.
-type sleeper interface{ Sleep(context.Context) error }
-
 // sleepOnControl blocks until the control transport has work or is woken up. The watchers of the
 // rails wake it up for completion events, so one wait covers both kinds of connections.
 func (t *Transport) sleepOnControl(ctx context.Context) error {
-	if s, ok := t.control.(sleeper); ok {
+	if s, ok := t.control.(transport.Sleeper); ok {
 		return s.Sleep(ctx)
 	}
 	return t.control.Wait(ctx)

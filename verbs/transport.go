@@ -6,10 +6,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime"
 	"sync"
 	"sync/atomic"
 
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
@@ -53,8 +53,11 @@ type Transport struct {
 }
 
 var (
-	_ transport.Transport   = (*Transport)(nil)
-	_ transport.NICAssigner = (*Transport)(nil)
+	_ transport.Transport        = (*Transport)(nil)
+	_ transport.NICAssigner      = (*Transport)(nil)
+	_ transport.HostSetter       = (*Transport)(nil)
+	_ transport.Sleeper          = (*Transport)(nil)
+	_ transport.NetworkDescriber = (*Transport)(nil)
 )
 
 // maxMessageLimit is the maximum message size in bytes, unless a port has a lower one.
@@ -68,10 +71,7 @@ func open(ctx context.Context, cfg Config, id transport.Identity, topology *Topo
 		topology:   topology,
 		ports:      affordableRails(rails, cfg.CrossNIC),
 		maxMessage: maxMessageLimit,
-		spinner: spinwait.Spinner{
-			Oversubscribed: id.WorldSize > runtime.NumCPU(),
-			MaxIdleYields:  8,
-		},
+		spinner:    spinwait.Spinner{MaxIdleYields: 8},
 	}
 	if len(t.ports) < len(rails) && id.WorldSize > 1 {
 		t.warnOfUnaffordableRails(len(rails))
@@ -120,11 +120,14 @@ func (t *Transport) Caps() transport.Caps {
 	}
 }
 
+// SetHost implements [transport.HostSetter]. The control transport only sleeps, and so does not need h.
+func (t *Transport) SetHost(h transport.Host) { t.spinner.Oversubscribed = h.Oversubscribed() }
+
 // Affinity implements [transport.NICAssigner].
 func (t *Transport) Affinity() transport.Affinity {
 	return transport.Affinity{
 		GPU:  pciAddress(t.id.Device),
-		NUMA: numaNodes(sysfsRoot, allowedCPUs()),
+		NUMA: numaNodes(sysfsRoot, hostinfo.AllowedCPUs().Has),
 	}
 }
 

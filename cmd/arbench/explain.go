@@ -17,6 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/pipeline"
 )
 
@@ -89,6 +90,7 @@ func (e *explainOptions) complete(isSet func(name string) bool) error {
 	if invalidNICs || invalidRate {
 		return cli.Usagef("--nics and --nic-rate must be at least 1")
 	}
+	q.CPUs = slices.Repeat([]int{hostinfo.OnlineCPUs()}, len(q.Hosts)) // as if all hosts were like this one
 	q.NICs = tuner.Rails(q.Hosts, max(e.nics, 1), float64(e.nicRate))
 
 	q.Shared = e.transport != "tcp"
@@ -116,7 +118,7 @@ func (e *explainOptions) print(out io.Writer) error {
 	w := bufio.NewWriter(out) // Flush reports any write error
 	q := &e.query
 	header := fmt.Sprintf("# %v on %d ranks, per host %v; profile %q; rank order %t; depth %d, 1 connection per peer",
-		q.Collective, q.Ranks, q.Hosts, e.profile.Name, q.RankOrder, e.profile.Depth(q.Hosts))
+		q.Collective, q.Ranks, q.Hosts, e.profile.Name, q.RankOrder, e.profile.Depth(q))
 	fmt.Fprintln(w, bench.WrapLine(header, "#   ", cli.Columns))
 	fmt.Fprintf(w, "#%5s  %-20s  %9s  %8s  %s\n", "size", "algorithm", "sub-chunk", "estimate", "runner-up")
 

@@ -111,7 +111,6 @@ func saveProfile(p *calibration.Profile, path string, out io.Writer) error {
 func tune(network string, log io.Writer) (*calibration.Profile, error) {
 	p := calibration.Default()
 	p.Name = hostName()
-	p.Cores = runtime.NumCPU()
 
 	tuneLocalLink(&p.Shared, "shared memory", []string{"-t", "shm"}, log)
 	tuneLocalLink(&p.Loopback, "loopback", []string{"-t", "tcp", "-a", "flat"}, log)

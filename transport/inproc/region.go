@@ -16,6 +16,8 @@ type region struct {
 	closed  bool         // accessed only by the owner
 }
 
+var _ transport.RebindableRegion = (*region)(nil)
+
 // Memory returns the registered memory.
 func (r *region) Memory() mem.Memory { return r.m }
 

@@ -110,7 +110,6 @@ type link struct {
 	fd         int    // the socket, which package stream owns
 	mapping    []byte // the connection's file
 	self, peer *endpoint
-	useCMA     bool // see prefersCMA
 	hungUp     bool // the peer's socket is closed
 	tx         sender
 	rx         cursor
@@ -142,7 +141,6 @@ func (t *Transport) openLink(nc net.Conn, fd int, dialer bool) (stream.Link, err
 		t:       t,
 		fd:      fd,
 		mapping: mapping,
-		useCMA:  prefersCMA(ranks),
 		views:   map[uint64]*segment{},
 	}
 	l.tx.ring, l.self = sideOf(mapping, ringSize(ranks), side)

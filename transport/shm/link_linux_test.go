@@ -38,7 +38,7 @@ func linkPair(t *testing.T) (from, to *link) {
 		})
 
 		links[side] = l.(*link)
-		links[side].useCMA = true // whatever the number of CPUs
+		links[side].t.SetHost(transport.Host{Ranks: 2, CPUs: 1}) // which makes it prefer CMA
 	}
 	return links[acceptorSide], links[dialerSide]
 }

@@ -3,7 +3,6 @@ package shm
 import (
 	"errors"
 	"fmt"
-	"runtime"
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
@@ -44,12 +43,11 @@ type offer struct {
 	arenaEpoch        uint64 // the sender's, from before it checked that the segment is shared
 }
 
-// prefersCMA reports whether a group reads medium non-shared messages with cross-memory attach (CMA).
+// prefersCMA reports whether the peer should read medium non-shared messages with cross-memory attach (CMA).
 // Pinning pages makes that single copy slower than two that overlap, but they overlap only if each
 // rank has a CPU and the ring holds enough fragments.
-func prefersCMA(ranks int) bool {
-	oversubscribed := ranks > runtime.NumCPU()
-	return oversubscribed || ringSize(ranks) < fragmentsPerMessage*minFragment
+func (l *link) prefersCMA() bool {
+	return l.t.Host().Oversubscribed() || len(l.tx.ring) < fragmentsPerMessage*minFragment
 }
 
 // makeOffer returns an offer for b, or false if b should be sent in fragments.
@@ -73,7 +71,7 @@ func (l *link) makeOffer(b []byte) (offer, bool) {
 
 	// Any other buffer needs CMA. One that fits into the ring is sent without waiting for the receiver.
 	o.Address = transport.Address{Offset: uint64(m.Address())}
-	worthCMA := (l.useCMA || len(b) >= minCMA) && len(b) > len(l.tx.ring)
+	worthCMA := (l.prefersCMA() || len(b) >= minCMA) && len(b) > len(l.tx.ring)
 	return o, worthCMA && atomic.LoadUint32(&l.peer.noCMA) == 0
 }
 

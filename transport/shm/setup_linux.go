@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"net"
-	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -75,7 +74,7 @@ func (t *Transport) Map(ctx context.Context, localRanks map[int]string, controlS
 	}
 
 	g.controls = make([][]byte, id.WorldSize)
-	g.configureWaiting(len(ranks), id.WorldSize)
+	g.configureWaiting(t.Host())
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -108,16 +107,16 @@ func (t *Transport) Map(ctx context.Context, localRanks map[int]string, controlS
 }
 
 // configureWaiting sets how Await spins and sleeps.
-func (g *localGroup) configureWaiting(localSize, worldSize int) {
+func (g *localGroup) configureWaiting(host transport.Host) {
 	g.spinner = spinwait.Spinner{
 		MaxSpin:        transport.SpinDuration,
-		Oversubscribed: localSize > runtime.NumCPU(),
+		Oversubscribed: host.Oversubscribed(),
 		MaxIdleYields:  4,
 		OnContention:   g.t.MoveToHomeCPU,
 	}
 
 	// crowding is 0 or 1, and has no effect, below twice sleepersPerCPU ranks per CPU.
-	crowding := worldSize / (sleepersPerCPU * runtime.NumCPU())
+	crowding := host.Ranks / (sleepersPerCPU * max(1, host.CPUs))
 	g.firstSleep = minSleep * time.Duration(max(1, crowding))
 }
 

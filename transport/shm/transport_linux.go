@@ -36,6 +36,8 @@ type Transport struct {
 var (
 	_ transport.Transport    = (*Transport)(nil)
 	_ transport.SharedMemory = (*Transport)(nil)
+	_ transport.HostSetter   = (*Transport)(nil)
+	_ transport.Sleeper      = (*Transport)(nil)
 )
 
 func open(cfg Config, id transport.Identity) (transport.Transport, error) {

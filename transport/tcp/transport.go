@@ -32,7 +32,13 @@ type Transport struct {
 	loggedFallback atomic.Bool // see logFallback
 }
 
-var _ transport.Transport = (*Transport)(nil)
+var (
+	_ transport.Transport        = (*Transport)(nil)
+	_ transport.HostSetter       = (*Transport)(nil)
+	_ transport.Sleeper          = (*Transport)(nil)
+	_ transport.NetworkDescriber = (*Transport)(nil)
+	_ transport.Pinger           = (*Transport)(nil)
+)
 
 func open(cfg Config, id transport.Identity) (transport.Transport, error) {
 	return newTransport(cfg, id), nil

@@ -40,9 +40,6 @@ func (m *Mesh) establish(ctx context.Context, parent *Mesh) error {
 	}
 
 	m.closeUnusedTransports()
-	for _, o := range m.open {
-		m.setLocalRank(o.tr)
-	}
 	m.Health.Attach(m)
 	return nil
 }
@@ -96,7 +93,7 @@ func (m *Mesh) isOwnEarlyFailure(first, err error) bool {
 
 // exchangeMembers exchanges addresses and selects the transports. The result is the same on all ranks.
 func (m *Mesh) exchangeMembers(ctx context.Context, parent *Mesh) error {
-	self := member{WireVersion: wire.Version, Settings: m.settings(), Location: m.cfg.Location}
+	self := member{WireVersion: wire.Version, Settings: m.settings(), Location: m.cfg.Location, CPUs: readCPUReport()}
 
 	// All ranks use one profile. Rank 0 publishes it, unless they all have it from the parent.
 	var inherited *calibration.Profile
@@ -134,6 +131,12 @@ func (m *Mesh) adoptMembers(members []member) error {
 	if err != nil {
 		return err
 	}
+	if err := m.describeHost(members); err != nil {
+		return err
+	}
+	for _, o := range m.open {
+		m.setHost(o.tr)
+	}
 
 	m.members = members
 	m.Profile = members[0].Profile
@@ -164,6 +167,7 @@ func (m *Mesh) pipelineConfig() pipeline.Config {
 	c := m.cfg.Pipeline
 	c.Rank = m.rank()
 	c.WorldSize = m.size()
+	c.Host = m.Host
 	c.StagingBlock = pipeline.DefaultStagingBlock(len(m.links.localRanks(c.Rank)))
 	if m.Depth != 0 { // set by connect
 		c.Depth = m.Depth

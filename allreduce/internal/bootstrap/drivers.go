@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/rendezvous"
@@ -101,20 +100,6 @@ func (m *Mesh) closeUnusedTransports() {
 		if name != m.links.messages && name != m.links.memory {
 			_ = o.close() // the group does not depend on it
 			delete(m.open, name)
-		}
-	}
-}
-
-// setLocalRank passes this rank's index on its host and the host's rank count to tr, which uses them
-// to adapt spin-waiting to the available CPUs.
-func (m *Mesh) setLocalRank(tr transport.Transport) {
-	setter, ok := tr.(interface{ SetLocalRank(i, n int) })
-	if !ok {
-		return
-	}
-	for _, ranks := range m.links.machines {
-		if i := slices.Index(ranks, m.rank()); i >= 0 {
-			setter.SetLocalRank(i, len(ranks))
 		}
 	}
 }

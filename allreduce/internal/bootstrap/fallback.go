@@ -11,6 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/pipeline"
 )
 
@@ -56,7 +57,7 @@ func (m *Mesh) selectDepth() int {
 	case c.SubChunk > pipeline.DefaultSubChunk: // these may need the whole pool at the default depth
 		return pipeline.DefaultDepth
 	default:
-		return m.Profile.Depth(m.links.ranksPerHost())
+		return m.Profile.Depth(&tuner.Query{Ranks: m.size(), Hosts: m.links.ranksPerHost(), CPUs: m.onlineCPUs()})
 	}
 }
 

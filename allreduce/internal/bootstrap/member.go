@@ -22,6 +22,7 @@ type member struct {
 	Settings    string               // see Mesh.settings
 	Machine     string               // equal for ranks that can share memory; "" if unknown
 	Location    string               // such as "block=b1/rack=r7/node=n3"; "" if unknown
+	CPUs        cpuReport            // see host.go
 	Transports  []endpoint           // available transports in order of preference
 	Profile     *calibration.Profile // set only for rank 0
 	Unavailable []openFailure        // transports that failed to open
@@ -130,7 +131,8 @@ func compareSettings(reference, other *member) *difference {
 // ranks, so the format must be cheap to parse.
 func (m *member) encode() []byte {
 	profile, _ := json.Marshal(m.Profile) // cannot fail: strings and numbers only
-	b := appendStrings(nil, m.Settings, m.Machine, m.Location, string(profile))
+	b := appendStrings(nil, m.Settings, m.Machine, m.Location, string(profile), m.CPUs.Kernel, m.CPUs.Allowance)
+	b = binary.AppendUvarint(b, uint64(m.CPUs.Online))
 	b = binary.AppendUvarint(b, uint64(m.WireVersion))
 	b = binary.AppendUvarint(b, uint64(len(m.Transports)))
 	b = binary.AppendUvarint(b, uint64(len(m.Unavailable)))
@@ -160,6 +162,9 @@ func (m *member) decode(record string) error {
 	m.Machine = r.string()
 	m.Location = r.string()
 	profile := r.string()
+	m.CPUs.Kernel = r.string()
+	m.CPUs.Allowance = r.string()
+	m.CPUs.Online = r.number()
 	m.WireVersion = r.number()
 	numTransports := r.number()
 	numUnavailable := r.number()

@@ -10,9 +10,10 @@
 //	on each rank                                 all-gather through the store
 //
 //	exchangeMembers (bootstrap.go)
-//	  open every transport and listen    ----->  settings, location, addresses
+//	  open every transport and listen    ----->  settings, location, addresses, CPUs
 //	  compare the settings               <-----
 //	  select transports and ring order
+//	  describe the host (host.go)
 //	shareMemory (memory.go)
 //	  map the local control segments     ----->  did it work? can the rank use CMA?
 //	  or else fall back to messages      <-----
@@ -53,13 +54,15 @@ type Config struct {
 	Location  string // of this process in the cluster, or ""
 	// Settings holds "name=value" lines that must be the same on all ranks.
 	Settings string
-	// Pipeline is completed with the rank, the size, the staging block and the default depth.
+	// Pipeline is completed with the rank, the size, the host, the staging block and the default depth.
 	Pipeline                  pipeline.Config
 	Profile                   *calibration.Profile
 	RingOrder                 []int
 	Conns, MinSize, PoolLimit int
 
-	layout *hostLayout // nil until NICs are first assigned
+	// Subgroups and later generations inherit these, and never modify them in place.
+	layout    *hostLayout      // nil until NICs are first assigned
+	occupants map[int]occupant // by launch rank
 }
 
 // A Mesh is one rank's connections to the other members of a generation. Its exported fields are
@@ -71,6 +74,7 @@ type Mesh struct {
 	Transport  transport.Transport  // carries messages
 	Local      *pipeline.LocalGroup // ranks that share memory with this one, or nil
 	HostRanks  []int                // the ranks on this host
+	Host       transport.Host       // how the job's ranks share the CPUs of this machine
 	Locations  []string             // by rank
 	NICs       []transport.NIC      // by rank; nil if Transport does not assign NICs
 	RingOrder  []int                // nil for rank order
@@ -112,6 +116,7 @@ func (m *Mesh) Topology() (q tuner.Query, hosts [][]int) {
 	q = tuner.Query{
 		Ranks:            m.size(),
 		Hosts:            m.links.ranksPerHost(),
+		CPUs:             m.onlineCPUs(),
 		HostsConsecutive: m.links.hostsConsecutive(),
 		NICs:             m.tunerNICs(),
 		Tiers:            m.measuredTiers(),

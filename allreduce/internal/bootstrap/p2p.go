@@ -42,7 +42,7 @@ func (m *Mesh) OpenP2P(ctx context.Context, name string) (transport.Transport, e
 	if err != nil {
 		return nil, fmt.Errorf("open a transport for Send and Recv: %w", err)
 	}
-	m.setLocalRank(o.tr)
+	m.setHost(o.tr)
 	m.assignNIC(o.tr)
 
 	c := newConnector(m)

@@ -147,6 +147,7 @@ func sampleMember() member {
 		Settings:    "a=b\nc=d",
 		Machine:     "m",
 		Location:    "r/n",
+		CPUs:        cpuReport{Kernel: "k", Online: 8, Allowance: "{}"},
 		Transports: []endpoint{
 			{Name: "shm", Addr: "x", Locality: "y"},
 			{Name: "tcp", Addr: "10.0.0.1:5", Affinity: "{}"},

@@ -39,7 +39,7 @@ func cluster(hosts, localSize int) Config {
 			Shared:           localSize > 1,
 		},
 	}
-	cfg.Profile.Cores = 8 // the default depends on the machine that runs the test
+	cfg.Profile.Cores = 8
 	for rank := range cfg.Query.Ranks {
 		host := rank / localSize
 		cfg.Hosts[host] = append(cfg.Hosts[host], rank)

@@ -101,7 +101,7 @@ func (e *estimate) halvingDoubling() int64 {
 // one message per block, and only Depth of them are in flight at a time. A round of 1, 2, 4, …
 // messages therefore pays one more latency for each batch after the first.
 func (e *estimate) queuingDelay() int64 {
-	depth := int64(e.p.Depth(e.q.Hosts))
+	depth := int64(e.p.Depth(e.q))
 	var ns int64
 	for messages := int64(1); messages < e.ranks; messages *= 2 {
 		extraBatches := (messages - 1) / depth

@@ -44,7 +44,8 @@ func newEstimate(p *Profile, q *Query) *estimate {
 		e.local = int64(slices.Max(q.Hosts))
 		e.link = q.Network.link
 	}
-	e.load = max(fullLoad, fullLoad*e.local/int64(p.Cores))
+	ranks, cpus := p.busiestHost(q)
+	e.load = fullLoad * ranks / cpus
 	return e
 }
 

@@ -2,8 +2,6 @@ package tuner
 
 import (
 	"fmt"
-	"runtime"
-	"slices"
 )
 
 // ProfileVersion is the version of a Profile's JSON form.
@@ -30,8 +28,8 @@ func within(value, limit int64) bool { return value >= 0 && value <= limit }
 type Profile struct {
 	Version int    `json:"version"`
 	Name    string `json:"name"` // "default", or the host that was measured
-	// Cores is the number of CPUs available to the ranks of one host.
-	Cores int `json:"cores"`
+	// Cores, if not zero, is the number of CPUs to assume for every host instead of the actual one.
+	Cores int `json:"cores,omitempty"`
 	// Shared describes shared memory, Loopback messages within a host, and Network messages between
 	// hosts.
 	Shared   Link `json:"shared"`
@@ -41,13 +39,12 @@ type Profile struct {
 	ReducePSPerByte int64 `json:"reduce_ps_per_byte"`
 }
 
-// Default returns the profile of a typical server with a 10 Gbit/s network and this machine's CPU
-// count. The intra-host values were measured on a two-core virtual machine.
+// Default returns the profile of a typical server with a 10 Gbit/s network. The intra-host values
+// were measured on a two-core virtual machine.
 func Default() *Profile {
 	return &Profile{
 		Version:         ProfileVersion,
 		Name:            "default",
-		Cores:           runtime.NumCPU(),
 		Shared:          Link{LatencyNS: 150, MessageNS: 50, PSPerByte: 40},
 		Loopback:        Link{LatencyNS: 1500, MessageNS: 1200, PSPerByte: 100},
 		Network:         Link{LatencyNS: 15000, MessageNS: 2500, PSPerByte: 850},
@@ -67,8 +64,8 @@ func (p *Profile) Validate() error {
 	if p.Version != ProfileVersion {
 		return fmt.Errorf("tuner: profile %q has version %d, want %d; run arbench tune again", p.Name, p.Version, ProfileVersion)
 	}
-	if p.Cores < 1 || p.Cores > maxCores {
-		return fmt.Errorf("tuner: profile %q has %d cores, want 1 to %d", p.Name, p.Cores, maxCores)
+	if p.Cores < 0 || p.Cores > maxCores {
+		return fmt.Errorf("tuner: profile %q has %d cores, want 0 to %d", p.Name, p.Cores, maxCores)
 	}
 
 	links := []struct {
@@ -92,12 +89,33 @@ func (p *Profile) Validate() error {
 	return nil
 }
 
-// Depth returns the number of sub-chunks to keep in flight per connection, given the number of
-// ranks on each host. A depth of 4 absorbs brief delays of a rank. If CPUs are oversubscribed, a
-// depth of 2 is faster because it causes fewer cache misses.
-func (p *Profile) Depth(hosts []int) int {
-	if slices.Max(hosts) > p.Cores {
+// Depth returns the number of sub-chunks to keep in flight per connection in q's group. A depth of 4
+// absorbs brief delays of a rank. If a host has more ranks than CPUs, a depth of 2 is faster because it
+// causes fewer cache misses.
+func (p *Profile) Depth(q *Query) int {
+	if ranks, cpus := p.busiestHost(q); ranks > cpus {
 		return 2
 	}
 	return 4
+}
+
+// busiestHost returns the ranks and CPUs of the host with the most ranks per CPU, or 1 and 1 if no host
+// has more ranks than CPUs.
+func (p *Profile) busiestHost(q *Query) (ranks, cpus int64) {
+	hosts := q.Hosts
+	if len(hosts) <= 1 {
+		hosts = []int{q.Ranks}
+	}
+
+	ranks, cpus = 1, 1
+	for i, hostRanks := range hosts {
+		hostCPUs := p.Cores
+		if hostCPUs == 0 && i < len(q.CPUs) {
+			hostCPUs = q.CPUs[i]
+		}
+		if hostCPUs > 0 && int64(hostRanks)*cpus > ranks*int64(hostCPUs) {
+			ranks, cpus = int64(hostRanks), int64(hostCPUs)
+		}
+	}
+	return ranks, cpus
 }

@@ -25,6 +25,9 @@ type Query struct {
 	Ranks int
 	// Hosts holds the number of ranks on each host.
 	Hosts []int
+	// CPUs holds the number of CPUs of each host, whichever of them its ranks may use: the choice of an
+	// algorithm affects results, so it must not depend on binding. If it is nil, each rank has a CPU.
+	CPUs []int
 	// HostsConsecutive reports whether the ranks of every host are consecutive.
 	HostsConsecutive bool
 	// NICs holds each rank's NIC. If it is nil, each host has one, at the profile's rate.

@@ -97,7 +97,7 @@ var allowedImports = map[string][]string{
 		"allreduce/internal/health", "internal/control/membership", "rendezvous",
 		"internal/sys/ctxerr",
 		"transport", "mem", "pipeline", "placement", "internal/plan/program", "internal/plan/tuner",
-		"internal/net/wire", "internal/sys/runclock", "internal/plan/calibration"},
+		"internal/net/wire", "internal/sys/runclock", "internal/plan/calibration", "internal/sys/hostinfo"},
 	"allreduce/internal/buffers": {"allreduce/internal/errs", "mem", "reduce", "transport",
 		"pipeline", "internal/engine/job", "internal/engine/staging"},
 	"allreduce/internal/planner": {"allreduce/internal/errs", "mem", "reduce", "transport", "pipeline",

@@ -3,7 +3,6 @@ package intranode
 import (
 	"fmt"
 	"log/slog"
-	"runtime"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
@@ -61,6 +60,8 @@ type Config struct {
 	CopyStrategy CopyStrategy
 	// DisablePeerAccess keeps the local ranks from mapping each other's device memory.
 	DisablePeerAccess bool
+	// Host determines how long a wait spins.
+	Host transport.Host
 	// Logger receives warnings.
 	Logger *slog.Logger
 }
@@ -133,7 +134,7 @@ func New(g LocalGroup, c Config, control *job.Control, pool *mem.Pool, queue *st
 			n.localRank = i
 		}
 	}
-	if ranks <= runtime.NumCPU() {
+	if !c.Host.Oversubscribed() {
 		n.spins = spins
 	}
 	if n.localRank < 0 {

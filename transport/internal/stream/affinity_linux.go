@@ -6,52 +6,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// SetLocalRank records that this rank is number i of the n ranks on its host and calls
-// MoveToHomeCPU.
-func (t *Transport) SetLocalRank(i, n int) {
-	t.localRank = i
-	t.localSize = n
-	t.MoveToHomeCPU()
-}
-
-// MoveToHomeCPU migrates the calling thread to the allowed CPU whose index is the local rank, then
-// restores its affinity mask. It does nothing unless there is exactly one local rank per allowed
-// CPU.
+// MoveToHomeCPU migrates the calling thread to the rank's home CPU, if it has one, and then restores
+// its affinity mask.
 //
 // Ranks wake each other, and the scheduler may put the woken thread on the waker's CPU. The two
 // then share that CPU until the load balancer runs, which takes milliseconds, or thousands of
-// collectives. Migrating takes a few microseconds, less than the preceding sleep. On an
-// oversubscribed host the scheduler does better, and migrating would undo its balancing.
+// collectives. Migrating takes a few microseconds, less than the preceding sleep.
 func (t *Transport) MoveToHomeCPU() {
-	if t.localSize < 2 {
+	if !t.host.HasHomeCPU {
 		return
 	}
 	runtime.LockOSThread() // all three system calls must apply to the same thread
 	defer runtime.UnlockOSThread()
 
+	// The program may have bound this thread elsewhere since the bootstrap.
 	var allowed unix.CPUSet
 	err := unix.SchedGetaffinity(0, &allowed)
-	if err != nil || t.localSize != allowed.Count() {
+	if err != nil || !allowed.IsSet(t.host.HomeCPU) {
 		return
 	}
 
 	var home unix.CPUSet
-	home.Set(nthCPU(&allowed, t.localRank))
+	home.Set(t.host.HomeCPU)
 	if err := unix.SchedSetaffinity(0, &home); err != nil {
 		return
 	}
 	_ = unix.SchedSetaffinity(0, &allowed) // this mask was valid a moment ago
-}
-
-// nthCPU returns the n-th CPU of set, counting from 0. n must be less than set.Count().
-func nthCPU(set *unix.CPUSet, n int) int {
-	for cpu := 0; ; cpu++ {
-		if !set.IsSet(cpu) {
-			continue
-		}
-		if n == 0 {
-			return cpu
-		}
-		n--
-	}
 }

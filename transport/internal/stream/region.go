@@ -27,6 +27,8 @@ type region struct {
 	closed bool // guarded by t.mu
 }
 
+var _ transport.RebindableRegion = (*region)(nil)
+
 func (r *region) Memory() mem.Memory { return r.m }
 
 // Rebind replaces the memory of an idle region.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -64,10 +63,9 @@ type Transport struct {
 	sendBuf  [wire.FrameSize + maxCoalescedSend]byte // scratch space for one small frame
 
 	spinner        spinwait.Spinner
-	budget         spinBudget  // guarded by mu; applies only if remote is set
-	remote         atomic.Bool // some connection leaves this host
-	localRank      int         // see SetLocalRank
-	localSize      int
+	budget         spinBudget     // guarded by mu; applies only if remote is set
+	remote         atomic.Bool    // some connection leaves this host
+	host           transport.Host // see SetHost
 	waiter         waiter
 	lastStallCheck time.Time
 	woken          atomic.Bool // set by Wake, and cleared by the Wait that it ends
@@ -84,14 +82,23 @@ func Open(cfg Config, id transport.Identity) *Transport {
 
 	t := &Transport{cfg: cfg, id: id, log: id.Logger}
 	t.spinner = spinwait.Spinner{
-		MaxSpin:        transport.SpinDuration,
-		Oversubscribed: id.WorldSize > runtime.NumCPU(),
-		MaxIdleYields:  8,
-		OnContention:   t.MoveToHomeCPU,
+		MaxSpin:       transport.SpinDuration,
+		MaxIdleYields: 8,
+		OnContention:  t.MoveToHomeCPU,
 	}
 	t.waiter.ctxWatcher.Wake = t.Wake
 	return t
 }
+
+// SetHost implements [transport.HostSetter].
+func (t *Transport) SetHost(h transport.Host) {
+	t.host = h
+	t.spinner.Oversubscribed = h.Oversubscribed()
+	t.MoveToHomeCPU()
+}
+
+// Host returns the argument of SetHost. Unlike the Identity, it may still change while a link opens.
+func (t *Transport) Host() transport.Host { return t.host }
 
 // Caps returns the capabilities of the transport, which supports host memory only.
 func (t *Transport) Caps() transport.Caps {

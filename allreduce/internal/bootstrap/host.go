@@ -1,0 +1,180 @@
+package bootstrap
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// This file is the only place that decides how ranks share CPUs (ADR 43). It has two results:
+//
+//   - Mesh.Host depends on binding and quotas, and tells the transports and engines how to wait.
+//   - onlineCPUs depends on the hardware alone, and goes to the tuner, whose choices affect results.
+
+// A cpuReport is the part of a member record that describes the rank's CPUs.
+type cpuReport struct {
+	Kernel    string // see hostinfo.MachineID; unlike member.Machine, it spans containers
+	Online    int    // the number of CPUs of the machine
+	Allowance string // a hostinfo.Allowance in JSON, which only the ranks of the same machine parse
+}
+
+func readCPUReport() cpuReport {
+	allowance, _ := json.Marshal(hostinfo.ReadAllowance()) // cannot fail: strings and integers only
+	return cpuReport{Kernel: hostinfo.MachineID(), Online: hostinfo.OnlineCPUs(), Allowance: string(allowance)}
+}
+
+// An occupant is a rank of the job that runs on this machine, in this group or not.
+type occupant struct {
+	allowance hostinfo.Allowance
+	pid       int // 0 if the process is in another PID namespace
+}
+
+// describeHost sets m.Host from the records of all ranks and from the occupants that m has inherited.
+func (m *Mesh) describeHost(members []member) error {
+	// A rank outside the group keeps using its CPU until its process exits.
+	occupants := map[int]occupant{}
+	for launchRank, o := range m.cfg.occupants {
+		if o.pid == 0 || !hostinfo.Exited(o.pid) {
+			occupants[launchRank] = o
+		}
+	}
+
+	self := &members[m.rank()]
+	for rank := range members {
+		r := &members[rank]
+		if r.CPUs.Kernel != self.CPUs.Kernel {
+			delete(occupants, r.LaunchRank) // it may replace a rank that ran here
+			continue
+		}
+
+		var o occupant
+		if err := json.Unmarshal([]byte(r.CPUs.Allowance), &o.allowance); err != nil {
+			return fmt.Errorf("malformed CPU allowance from rank %d: %w", rank, err)
+		}
+		if r.PIDNamespace == self.PIDNamespace {
+			o.pid = r.PID
+		}
+		occupants[r.LaunchRank] = o
+	}
+	m.cfg.occupants = occupants
+
+	// Launch ranks give the same order in all subgroups, which therefore agree on the home CPUs.
+	launchRanks := slices.Sorted(maps.Keys(occupants))
+	var allowances []hostinfo.Allowance
+	for _, launchRank := range launchRanks {
+		allowances = append(allowances, occupants[launchRank].allowance)
+	}
+	m.Host = shareCPUs(allowances, slices.Index(launchRanks, self.LaunchRank))
+	return nil
+}
+
+// setHost passes m.Host to tr.
+func (m *Mesh) setHost(tr transport.Transport) {
+	if setter, ok := tr.(transport.HostSetter); ok {
+		setter.SetHost(m.Host)
+	}
+}
+
+// onlineCPUs returns the number of CPUs of each host in m.links.machines.
+func (m *Mesh) onlineCPUs() []int {
+	var counts []int
+	for _, ranks := range m.links.machines {
+		counts = append(counts, m.members[ranks[0]].CPUs.Online)
+	}
+	return counts
+}
+
+// shareCPUs tries to give each rank of a machine a CPU of its own, and describes the outcome for
+// ranks[self].
+//
+// Counting the CPUs in the union of the masks would not do: two ranks that are bound to one CPU compete
+// for it, however many CPUs a third may use.
+func shareCPUs(ranks []hostinfo.Allowance, self int) transport.Host {
+	host := transport.Host{Ranks: len(ranks)}
+	matching := newCPUMatching(ranks)
+	charged := map[string]int{} // thousandths of a CPU, by the ID of the quota
+	exhausted := func(q hostinfo.Quota) bool { return charged[q.ID]+hostinfo.WholeCPU > q.MilliCPUs }
+
+	for rank, allowance := range ranks {
+		if slices.ContainsFunc(allowance.Quotas, exhausted) || !matching.add(rank) {
+			continue
+		}
+		for _, q := range allowance.Quotas {
+			charged[q.ID] += hostinfo.WholeCPU
+		}
+		host.CPUs++
+	}
+
+	// With a spare CPU, the kernel's scheduler finds it. With too few, its balancing must not be undone.
+	exactFit := !host.Oversubscribed() && !slices.Contains(matching.owners, noOwner)
+	if exactFit && len(matching.masks[self]) > 1 {
+		host.HomeCPU = slices.Index(matching.owners, self)
+		host.HasHomeCPU = true
+	}
+	return host
+}
+
+// A cpuMatching assigns distinct CPUs to ranks. It is a maximum bipartite matching, which grows along
+// augmenting paths.
+type cpuMatching struct {
+	masks   [][]int // the allowed CPUs, by rank
+	owners  []int   // by CPU: a rank, noOwner or notAllowed
+	visited []bool  // by CPU: a search has tried to move its owner since the matching last changed
+}
+
+// Values of cpuMatching.owners.
+const (
+	noOwner    = -1
+	notAllowed = -2 // the CPU is in no mask
+)
+
+func newCPUMatching(ranks []hostinfo.Allowance) *cpuMatching {
+	c := &cpuMatching{}
+	for _, allowance := range ranks {
+		mask := allowance.Mask.List()
+		c.masks = append(c.masks, mask)
+		for _, cpu := range mask {
+			for len(c.owners) <= cpu {
+				c.owners = append(c.owners, notAllowed)
+			}
+			c.owners[cpu] = noOwner
+		}
+	}
+	c.visited = make([]bool, len(c.owners))
+	return c
+}
+
+// add gives rank a CPU and reports whether that was possible. Other ranks may move, but none loses out.
+func (c *cpuMatching) add(rank int) bool {
+	added := c.claim(rank)
+	if added { // otherwise the visited CPUs remain dead ends, which keeps a crowded machine cheap
+		clear(c.visited)
+	}
+	return added
+}
+
+// claim makes rank the owner of a free CPU, or else of one whose owner can claim another.
+func (c *cpuMatching) claim(rank int) bool {
+	for _, cpu := range c.masks[rank] {
+		if c.owners[cpu] == noOwner {
+			c.owners[cpu] = rank
+			return true
+		}
+	}
+
+	for _, cpu := range c.masks[rank] {
+		if c.visited[cpu] {
+			continue
+		}
+		c.visited[cpu] = true
+		if c.claim(c.owners[cpu]) {
+			c.owners[cpu] = rank
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,124 @@
+package hostinfo
+
+import (
+	"crypto/rand"
+	"os"
+	"runtime"
+	"strconv"
+	"strings"
+	"sync"
+)
+
+// An Allowance describes the CPU time that a thread may use.
+type Allowance struct {
+	// Mask holds the CPUs on which it may run.
+	Mask CPUSet `json:"mask"`
+	// Quotas holds the limits that it may share with other threads.
+	Quotas []Quota `json:"quotas"`
+}
+
+// A Quota limits the combined CPU time of a set of threads, such as a cgroup.
+type Quota struct {
+	// ID identifies the set among those of one machine.
+	ID string `json:"id"`
+	// MilliCPUs is the limit in thousandths of a CPU.
+	MilliCPUs int `json:"milli_cpus"`
+}
+
+// WholeCPU is one CPU in the unit of [Quota.MilliCPUs].
+const WholeCPU = 1000
+
+// ReadAllowance returns the allowance of the calling thread. It omits limits that it cannot read.
+func ReadAllowance() Allowance {
+	// Goroutines cannot use more CPUs than GOMAXPROCS, which matters if several ranks share the process.
+	process := Quota{ID: processID(), MilliCPUs: WholeCPU * runtime.GOMAXPROCS(0)}
+	return Allowance{Mask: AllowedCPUs(), Quotas: append(cgroupQuotas(), process)}
+}
+
+// processID is unique across containers, unlike a PID.
+var processID = sync.OnceValue(rand.Text)
+
+// MachineID returns a string that is equal for processes that compete for the same CPUs. On Linux it
+// identifies the running kernel, which all containers of a machine share. Elsewhere it is the host name.
+func MachineID() string { return machineID() }
+
+var machineID = sync.OnceValue(func() string {
+	if bootID, err := os.ReadFile("/proc/sys/kernel/random/boot_id"); err == nil {
+		return strings.TrimSpace(string(bootID))
+	}
+	name, _ := os.Hostname()
+	return name
+})
+
+// OnlineCPUs returns the number of CPUs of the machine, whatever this process may use of them. If the
+// system does not reveal that, it returns the number that the process could use when it started.
+func OnlineCPUs() int { return onlineCPUs() }
+
+var onlineCPUs = sync.OnceValue(func() int {
+	list, _ := os.ReadFile("/sys/devices/system/cpu/online")
+	if n := countCPUList(string(list)); n > 0 {
+		return n
+	}
+	return runtime.NumCPU()
+})
+
+// countCPUList returns the number of CPUs in a list such as "0-3,8", or 0 if it is malformed.
+func countCPUList(list string) int {
+	count := 0
+	for span := range strings.SplitSeq(strings.TrimSpace(list), ",") {
+		firstText, lastText, isRange := strings.Cut(span, "-")
+		if !isRange {
+			lastText = firstText
+		}
+		first, firstErr := strconv.Atoi(firstText)
+		last, lastErr := strconv.Atoi(lastText)
+		if firstErr != nil || lastErr != nil || last < first {
+			return 0
+		}
+		count += last - first + 1
+	}
+	return count
+}
+
+// A CPUSet is a set of CPU numbers. Bit i of byte n stands for CPU 8n+i.
+type CPUSet []byte
+
+// Add adds cpu to the set.
+func (s *CPUSet) Add(cpu int) {
+	for len(*s) <= cpu/8 {
+		*s = append(*s, 0)
+	}
+	(*s)[cpu/8] |= 1 << (cpu % 8)
+}
+
+// Has reports whether cpu is in the set.
+func (s CPUSet) Has(cpu int) bool { return cpu/8 < len(s) && s[cpu/8]&(1<<(cpu%8)) != 0 }
+
+// List returns the CPUs in ascending order.
+func (s CPUSet) List() []int {
+	var cpus []int
+	for cpu := range 8 * len(s) {
+		if s.Has(cpu) {
+			cpus = append(cpus, cpu)
+		}
+	}
+	return cpus
+}
+
+// allCPUs stands in for an affinity mask that is unknown.
+func allCPUs() CPUSet {
+	var set CPUSet
+	for cpu := range OnlineCPUs() {
+		set.Add(cpu)
+	}
+	return set
+}
+
+// PinnedCPU reports whether the caller may run on only one of the host's several CPUs, and returns it.
+func PinnedCPU() (cpu int, ok bool) {
+	allowed := AllowedCPUs().List()
+	if len(allowed) != 1 || OnlineCPUs() == 1 {
+		return 0, false
+	}
+	return allowed[0], true
+}

@@ -1,0 +1,29 @@
+package transport
+
+// A Host describes how the ranks of a job share the CPUs of one machine. It counts every rank that runs
+// under the same kernel, including those in other containers and those outside a subgroup.
+//
+// It depends on CPU binding and quotas, so it may influence how a rank waits and copies, but never what
+// it computes. The zero value describes an unknown host, on which each rank is assumed to have a CPU.
+type Host struct {
+	// Ranks is the number of the job's ranks on the machine.
+	Ranks int
+	// CPUs is the number of those ranks that can have a whole CPU each at the same time, given their
+	// affinity masks, their cgroups' quotas and the GOMAXPROCS of their processes.
+	CPUs int
+	// HomeCPU is the CPU that the other ranks leave to this one, if HasHomeCPU is set. That requires
+	// that the ranks need all of their CPUs, and that this rank is not already bound to one.
+	HomeCPU    int
+	HasHomeCPU bool
+}
+
+// Oversubscribed reports whether some rank has no CPU of its own. A waiting rank must then yield or
+// sleep early, because the rank that it waits for may need its CPU.
+func (h Host) Oversubscribed() bool { return h.Ranks > h.CPUs }
+
+// A HostSetter is a Transport that adapts its waiting to the host.
+type HostSetter interface {
+	// SetHost describes the caller's host. The owner calls it at most once, before it uses shared memory
+	// or posts a request. Without it, the transport assumes the zero Host.
+	SetHost(h Host)
+}
