@@ -102,9 +102,11 @@ const (
 //	sleeper                        peer
 //	1. store wakeup                1. publish or consume a slot
 //	2. poll the queues again       2. load wakeup
-//	3. sleep on the socket         3. if it is set, write to the socket
+//	3. if wakeup is still set,     3. if it is set, clear it and
+//	   sleep on the socket            write to the socket
 //
-// Whichever does step 1 last sees the other's store in step 2.
+// Whichever does step 1 last sees the other's store in step 2. The sleeper's step 2 may read the socket
+// and discard a wakeup, which is why its step 3 checks that none has been sent.
 type link struct {
 	t          *Transport
 	fd         int    // the socket, which package stream owns
@@ -220,6 +222,9 @@ func (l *link) RequestWakeup(send, recv bool) {
 	atomic.StoreUint32(&l.self.wakeup, events)
 	fence() // before the caller polls the queues again
 }
+
+// WakeupRequested implements [stream.Link]. It is the sleeper's step 3.
+func (l *link) WakeupRequested() bool { return atomic.LoadUint32(&l.self.wakeup) != 0 }
 
 // wakeupByte is the content of every write to the socket.
 var wakeupByte = []byte{0}

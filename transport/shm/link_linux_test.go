@@ -230,7 +230,9 @@ func TestLinkWritesSocketOnlyToWake(t *testing.T) {
 
 	assert.Zero(t, countWakeups())
 	to.RequestWakeup(false, true)
+	assert.True(t, to.WakeupRequested())
 	assert.Equal(t, 1, countWakeups())
+	assert.False(t, to.WakeupRequested())
 }
 
 // TestLinkMemoryBound checks the padding of an endpoint and the bound that ADR 10 promises.

@@ -23,7 +23,10 @@ type Link interface {
 	// RequestWakeup asks the peer to make the socket readable when Send or Recv, respectively, can
 	// advance. It replaces the previous request.
 	RequestWakeup(send, recv bool)
-	// ReadSocket consumes the socket's input.
+	// WakeupRequested reports whether the latest request still stands. The peer ends it before it
+	// writes to the socket.
+	WakeupRequested() bool
+	// ReadSocket consumes the socket's input, including wakeups. Recv may do the same.
 	ReadSocket()
 	// CancelSend ensures that the peer does not deliver later contents of the current send buffer.
 	CancelSend()
@@ -167,7 +170,19 @@ func (t *Transport) requestWakeups() (idle bool) {
 	}
 
 	advanced := t.progress()
-	return !advanced && !t.done.Ready()
+	if advanced || t.done.Ready() {
+		return false
+	}
+
+	// A peer answers a request once, possibly for an event that lets nothing advance, and the poll may
+	// have read that answer from the socket. No other would follow. If a request still stands after the
+	// last read, however, its answer will stay in the socket.
+	for _, c := range t.conns {
+		if c.link != nil && c.busy() && !c.link.WakeupRequested() {
+			return false
+		}
+	}
+	return true
 }
 
 // cancelWakeups undoes requestWakeups and reads the sockets that poll(2) has reported.
