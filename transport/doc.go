@@ -79,6 +79,8 @@
 //  31. SteadyStateAllocs: in steady state, posting and polling do not allocate, except in TLS.
 //  32. Immediate: the methods of an ImmediateConn keep the order of messages, and have no effect if
 //     they return false.
-//  33. Memory: rules 1 to 5 hold for every kind of memory in Caps.Kinds. Register returns
+//  33. Flush: once the Flush of a Flusher has returned nil, every completed send is delivered even if
+//     the sender dies. Flush succeeds after a peer that has received everything has closed.
+//  34. Memory: rules 1 to 5 hold for every kind of memory in Caps.Kinds. Register returns
 //     ErrNotSupported for other kinds.
 package transport

@@ -283,3 +283,25 @@ type Pinger interface {
 	// ErrPeerClosed if it no longer listens. It is safe for concurrent use.
 	Ping(ctx context.Context, addr string, rank int) error
 }
+
+// A Flusher is a Transport whose sends may complete before the data has left this host. Any other
+// Transport promises that a completed send no longer depends on the sender's process or host. A type
+// that wraps a Flusher must therefore forward Flush.
+type Flusher interface {
+	// Flush waits until the peers' hosts have the data of all completed sends. It waits for a live peer
+	// however late that reads, and fails with ErrPeerLost or ErrPeerClosed if a connection ends without
+	// the data. If ctx is done first, it returns an *OpError that names an awaited peer and wraps
+	// ctx.Err(). It checks at least once.
+	//
+	// Flush discards incoming messages, so that ranks in Flush cannot block each other. No request may be
+	// outstanding, and none may be posted afterward. Flush may be called again.
+	Flush(ctx context.Context) error
+}
+
+// Flush calls the Flush method of t, if it is a [Flusher].
+func Flush(ctx context.Context, t Transport) error {
+	if f, ok := t.(Flusher); ok {
+		return f.Flush(ctx)
+	}
+	return nil
+}

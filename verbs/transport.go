@@ -17,6 +17,7 @@ import (
 )
 
 // Transport holds the RDMA devices and connections of one rank. It implements transport.Transport.
+// It needs no Flush, because a send completes when the peer's NIC has acknowledged it.
 type Transport struct {
 	// These do not change after open.
 	id         transport.Identity

@@ -7,6 +7,9 @@ import "time"
 // ackState never reports a stall on systems other than Linux.
 func ackState(fd int) (acknowledged uint64, unacked bool) { return 0, false }
 
+// acknowledge is a no-op on systems other than Linux.
+func acknowledge(fd int) {}
+
 // useReno is a no-op on systems other than Linux.
 func useReno(fd int) {}
 

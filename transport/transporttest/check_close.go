@@ -159,6 +159,65 @@ func checkCloseDelivers(f *fixture) {
 	b.wantPostError(b.tryRecv, transport.ErrPeerClosed)
 }
 
+// checkFlush tests rule 33 (Flush): flushed sends survive the sender's death, and a peer that has
+// received everything may close first.
+func checkFlush(f *fixture) {
+	sender, receiver := f.pair()
+	if _, ok := sender.tr.(transport.Flusher); !ok {
+		f.Skip("the transport is not a Flusher")
+	}
+
+	sender.exchange(receiver)
+	receiver.close()
+	if err := transport.Flush(f.ctx, sender.tr); err != nil {
+		f.Errorf("Flush after the peer has received everything and closed: %v", err)
+	}
+
+	if f.cfg.Kill != nil {
+		checkFlushThenKill(f)
+	}
+}
+
+// checkFlushThenKill kills a sender as soon as Flush returns. The receiver posts its receive only after
+// Flush has begun, unless the send cannot complete without it.
+func checkFlushThenKill(f *fixture) {
+	sender, receiver := f.pair()
+	size := min(1<<20, sender.tr.Caps().MaxMessage) // more than the receive buffer of a new socket
+	src := sender.filled(size, 1)
+	dst := receiver.region(size)
+
+	// A socket that is closed with unread input drops the data that it has yet to send.
+	unread := receiver.send(nil, 0, 0)
+	receiver.pollAlone(unread)
+
+	send := sender.send(src, 0, size)
+	sender.pollAlone(send)
+	var recv *operation
+	if !send.done {
+		recv = receiver.recv(dst, 0, size)
+		f.await(send)
+	}
+	sender.wantSuccess(send, size)
+
+	// The goroutine owns the sender from here on.
+	sender.closed = true
+	sender.killed = true
+	flushed := make(chan error, 1)
+	go func() {
+		flushErr := transport.Flush(f.ctx, sender.tr)
+		flushed <- errors.Join(flushErr, f.cfg.Kill(sender.tr))
+	}()
+
+	time.Sleep(pause)
+	if recv == nil {
+		recv = receiver.recv(dst, 0, size)
+	}
+	f.await(recv)
+	f.wantReturn(flushed, "Flush", nil)
+	receiver.wantSuccess(recv, size)
+	dst.wantBytes("a flushed message", 0, src.data)
+}
+
 // checkPeerDeath tests rule 23 (PeerDeath): if the peer dies, a sleeping Wait returns and every
 // request fails with ErrPeerLost.
 func checkPeerDeath(f *fixture) {

@@ -68,6 +68,9 @@ type held struct {
 // Unwrap returns the wrapped transport.
 func (f *faulty) Unwrap() transport.Transport { return f.Transport }
 
+// Flush implements [transport.Flusher].
+func (f *faulty) Flush(ctx context.Context) error { return transport.Flush(ctx, f.Transport) }
+
 func (f *faulty) Listen(ctx context.Context) (transport.Listener, error) {
 	l, err := f.Transport.Listen(ctx)
 	if err != nil {

@@ -103,6 +103,7 @@ var hostTests = []subtest{
 	{"NoLeak", checkNoLeak},
 	{"SteadyStateAllocs", checkSteadyStateAllocs},
 	{"Immediate", checkImmediate},
+	{"Flush", checkFlush},
 }
 
 // kinds lists every mem.Kind.
@@ -141,7 +142,7 @@ func runAll(t *testing.T, cfg Config, kind mem.Kind, tests []subtest) {
 	}
 }
 
-// runMemory tests rule 33 (Memory): memoryTests pass if the transport supports kind, and otherwise
+// runMemory tests rule 34 (Memory): memoryTests pass if the transport supports kind, and otherwise
 // Register rejects it.
 func runMemory(t *testing.T, cfg Config, kind mem.Kind) {
 	m, free, err := cfg.Alloc(kind, 4096)

@@ -60,7 +60,7 @@ var allowedImports = map[string][]string{
 	"transport":                 {"mem"},
 	"transport/transporttest":   {"internal/report/bytesize", "mem", "transport", "internal/test/leak", "internal/test/testenv"},
 	"transport/inproc":          {"mem", "transport", "internal/net/wire", "internal/test/leak", "internal/net/auth"},
-	"transport/internal/stream": {"mem", "transport", "internal/net/wire", "internal/net/auth", "internal/net/connlimit",
+	"transport/internal/stream": {"internal/sys/sleep", "mem", "transport", "internal/net/wire", "internal/net/auth", "internal/net/connlimit",
 		"internal/sys/runclock", "internal/sys/spinwait", "internal/sys/safecopy"},
 	"transport/tcp": {"transport", "transport/internal/stream", "internal/net/auth", "internal/net/connlimit", "internal/control/env",
 		"internal/sys/runclock"},

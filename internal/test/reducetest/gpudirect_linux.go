@@ -24,6 +24,10 @@ func (d gpuDirectDriver) Open(ctx context.Context, id transport.Identity) (trans
 
 type gpuDirectTransport struct{ transport.Transport }
 
+func (t *gpuDirectTransport) Flush(ctx context.Context) error {
+	return transport.Flush(ctx, t.Transport)
+}
+
 func (t *gpuDirectTransport) Caps() transport.Caps {
 	c := t.Transport.Caps()
 	c.Kinds = append(c.Kinds, mem.OnDevice)

@@ -45,7 +45,8 @@ type conn struct {
 	link      Link // nil if the socket carries the messages or is closed
 	idlePolls uint // since the link last advanced
 
-	stall stallState
+	stall       stallState
+	undelivered bool // the connection failed before the peer had acknowledged all data
 }
 
 // newConn duplicates nc's descriptor, so the caller must still close nc. The connection uses raw
@@ -178,6 +179,7 @@ func (c *conn) complete(q *queue, done transport.Completion) {
 
 // fail closes the socket and completes all outstanding requests with the connection's first error.
 func (c *conn) fail(op string, err error) {
+	c.undelivered = c.undelivered || c.mayBeUnacknowledged()
 	c.failRequests(op, err)
 	c.release(err)
 }
@@ -248,16 +250,10 @@ func (c *conn) closeLocked() {
 // drainInput shuts down the write side and discards unread input. Closing a socket with unread
 // input would reset the connection and drop data that has not been delivered yet.
 func (c *conn) drainInput() {
-	const maxReads = 1 << 12 // so that a fast sender cannot block Close
+	const maxReads = 1 << 12 // more than a socket buffer holds
 
 	unix.Shutdown(c.fd, unix.SHUT_WR)
-	var discarded [4096]byte
-	for range maxReads {
-		n, _ := unix.Read(c.fd, discarded[:])
-		if n <= 0 {
-			return
-		}
-	}
+	_, _ = c.discardInput(maxReads) // the socket is closed next in any case
 }
 
 // sendControlFrame makes a best-effort attempt to send a frame without payload. It does nothing

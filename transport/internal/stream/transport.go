@@ -28,6 +28,11 @@ type Config struct {
 	// AckState returns the total number of bytes that the peer has acknowledged and whether another
 	// acknowledgment is due. If it is nil, stall detection is disabled.
 	AckState func(fd int) (acked uint64, unacked bool)
+	// Unacknowledged reports whether the peer's host has yet to acknowledge bytes that were written. If
+	// it is nil, Flush does nothing.
+	Unacknowledged func(fd int) (bool, error)
+	// Acknowledge sends an acknowledgment that the kernel is delaying.
+	Acknowledge func(fd int)
 	// Probe checks in the background whether the host of a stalled peer responds to small packets,
 	// and sets the returned flag if it does.
 	Probe func(fd int, timeout time.Duration) (reachable *atomic.Bool)
@@ -58,6 +63,7 @@ type Transport struct {
 	conns    []*conn
 	done     transport.CompletionQueue
 	closed   bool
+	flushing bool                                    // Flush has been called
 	listener *listener                               // closed with the transport
 	vec      vector                                  // scratch space for the current system call
 	sendBuf  [wire.FrameSize + maxCoalescedSend]byte // scratch space for one small frame

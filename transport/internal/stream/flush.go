@@ -1,0 +1,150 @@
+//go:build unix
+
+package stream
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// No event reports that a socket's data has been acknowledged, so Flush polls. The interval doubles
+// from about one round trip in a data center.
+const (
+	minFlushInterval = 50 * time.Microsecond
+	maxFlushInterval = 8 * time.Millisecond
+)
+
+// readsPerDiscard limits the input that one round of Flush discards per connection to about 1 MiB.
+const readsPerDiscard = 256
+
+var _ transport.Flusher = (*Transport)(nil)
+
+// Flush implements [transport.Flusher]. Only sockets that carry messages can make it wait: a completed
+// send on a link is in memory that the peer has mapped.
+func (t *Transport) Flush(ctx context.Context) error {
+	if t.cfg.Unacknowledged == nil {
+		return nil
+	}
+	t.beginFlush()
+
+	interval := minFlushInterval
+	for {
+		t.failStalledPeers()
+		awaited, discarded, err := t.flushOnce()
+		if err != nil || awaited < 0 {
+			return err
+		}
+		if ctx.Err() != nil {
+			return t.OpError("flush", awaited, ctx.Err())
+		}
+
+		if !discarded {
+			sleep.For(ctx, interval)
+			interval = min(2*interval, maxFlushInterval)
+		}
+	}
+}
+
+// beginFlush enables stall detection for completed sends. It also sends the acknowledgments that the
+// kernel is delaying, because the peers are likely to be in Flush too.
+func (t *Transport) beginFlush() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	t.flushing = true
+	for _, c := range t.conns {
+		if !c.released() && t.cfg.Acknowledge != nil {
+			t.cfg.Acknowledge(c.fd)
+		}
+	}
+}
+
+// flushOnce returns a rank whose acknowledgment is outstanding, or -1, and whether it discarded input.
+//
+// It reads all connections, including those with nothing to deliver. Otherwise ranks that have each
+// sent to the next one would wait in a cycle.
+func (t *Transport) flushOnce() (awaited int, discarded bool, err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	if t.closed {
+		return -1, false, t.OpError("flush", -1, transport.ErrClosed)
+	}
+
+	awaited = -1
+	for _, c := range t.conns {
+		if !c.released() {
+			pending, n := c.flushOnce()
+			discarded = discarded || n > 0
+			if pending && awaited < 0 {
+				awaited = c.peer.Rank
+			}
+		}
+		if c.undelivered {
+			return -1, false, c.err
+		}
+	}
+	return awaited, discarded, nil
+}
+
+// flushOnce reports whether data is unacknowledged, and returns the number of bytes of input that it has
+// discarded. It fails the connection if no acknowledgment can arrive anymore. The end of a connection
+// whose data has been acknowledged is not an error.
+func (c *conn) flushOnce() (pending bool, discarded int) {
+	pending, err := c.t.cfg.Unacknowledged(c.fd)
+	discarded, inputErr := c.discardInput(readsPerDiscard)
+
+	if pending && inputErr == io.EOF {
+		// The peer's last segment acknowledges all that it has received, and may have arrived just now.
+		pending, err = c.t.cfg.Unacknowledged(c.fd)
+	}
+	if pending && err == nil {
+		err = inputErr
+	}
+	if err == nil {
+		return pending, discarded
+	}
+
+	cause := transport.ErrPeerClosed
+	if err != io.EOF {
+		cause = fmt.Errorf("%w: %w", transport.ErrPeerLost, err)
+	}
+	c.fail("flush", cause)
+	c.undelivered = true
+	return false, discarded
+}
+
+// mayBeUnacknowledged reports whether closing the socket now could lose a completed send.
+func (c *conn) mayBeUnacknowledged() bool {
+	if c.released() || c.t.cfg.Unacknowledged == nil {
+		return false
+	}
+	pending, err := c.t.cfg.Unacknowledged(c.fd)
+	return pending || err != nil
+}
+
+// discardInput reads the socket until it is empty, but at most maxReads times, so that a fast sender
+// cannot block the caller. It returns the number of bytes, and io.EOF if the peer has closed its end.
+func (c *conn) discardInput(maxReads int) (int, error) {
+	total := 0
+	for range maxReads {
+		n, err := readPlain(c.fd, c.t.sendBuf[:])
+		switch {
+		case err == unix.EAGAIN:
+			return total, nil
+		case err != nil:
+			return total, err
+		case n == 0:
+			return total, io.EOF
+		}
+		total += n
+	}
+	return total, nil
+}

@@ -1,0 +1,23 @@
+package tcp
+
+import (
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// unacknowledged reports whether the socket's send buffer holds data, which stays there until the peer
+// acknowledges it. The kernel also empties the buffer when the connection fails, so that is an error.
+func unacknowledged(fd int) (bool, error) {
+	n, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_NWRITE)
+	if err != nil {
+		return false, err
+	}
+
+	// Second, so that a failure between the two calls cannot pass for an acknowledgment.
+	errno, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ERROR)
+	if err == nil && errno != 0 {
+		err = syscall.Errno(errno)
+	}
+	return n > 0, err
+}
