@@ -13,6 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/counters"
 	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/report/plural"
+	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/verbs"
 )
 
@@ -393,14 +394,19 @@ func (k *Rank) mtuOn(subnet netip.Prefix) string {
 	return ""
 }
 
+// cpuShortage describes the rank's host if it is oversubscribed, and returns "" otherwise.
+func (k *Rank) cpuShortage() string {
+	host := transport.Host{Ranks: k.MachineRanks, CPUs: k.MachineCPUs}
+	if !host.Oversubscribed() {
+		return ""
+	}
+	return fmt.Sprintf("a host has %s for %s", plural.Count(host.CPUs, "whole CPU"), plural.Count(host.Ranks, "rank"))
+}
+
 // checkSharing finds ranks that compete for CPUs or a GPU.
 func (r *Report) checkSharing() {
-	byCPUSet := r.classify(func(k *Rank) string { return k.Host + " " + k.CPUSet })
-	for _, c := range byCPUSet {
-		if len(c.ranks) > c.first.CPUs {
-			r.add(note, fmt.Sprintf("%s share %s", plural.Count(len(c.ranks), "rank"), plural.Count(c.first.CPUs, "CPU")),
-				"run fewer ranks per host, or check the launcher's CPU binding", c.ranks...)
-		}
+	for _, c := range r.classify((*Rank).cpuShortage) {
+		r.add(note, c.value, "run fewer ranks per host, or check the launcher's CPU binding and the CPU quota", c.ranks...)
 	}
 
 	byGPU := r.classify(func(k *Rank) string { return k.Host + " " + k.GPU })

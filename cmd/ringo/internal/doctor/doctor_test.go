@@ -113,7 +113,7 @@ func TestNotes(t *testing.T) {
 	changeByFinding := map[string]func(*Rank){
 		"but RINGO_IB_TC is not":        func(k *Rank) { k.Environment = []string{"NCCL_IB_TC=106"} },
 		"no PCI switch (distance SYS)":  func(k *Rank) { k.NIC = "mlx5_7:1" },
-		"2 ranks share 1 CPU":           func(k *Rank) { k.Host = "node0" },
+		"1 whole CPU for 2 ranks":       func(k *Rank) { k.MachineRanks, k.MachineCPUs = 2, 1 },
 		"several ranks share a GPU":     func(k *Rank) { k.Host = "node0" },
 		"GPUDirect RDMA was not tested": func(k *Rank) { k.Transport = "shm" },
 		"spare:1 is unusable": func(k *Rank) {

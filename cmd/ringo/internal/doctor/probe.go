@@ -269,6 +269,8 @@ func (p *probe) describe(g *allreduce.Group) {
 		k.Transport = info.Transport
 		k.Reason = info.Reason
 		k.Network = info.Network
+		k.MachineRanks = info.Host.Ranks
+		k.MachineCPUs = info.Host.CPUs
 		k.GPUPath = info.GPU.Path
 		k.PeerAccess = info.GPU.PeerAccess
 		if info.NICs != nil {

@@ -59,6 +59,10 @@ type Rank struct {
 	GPUPath    string             `json:"gpu_path,omitempty"`
 	PeerAccess bool               `json:"gpu_peer_access,omitempty"`
 
+	// MachineRanks and MachineCPUs are the Ranks and CPUs of a transport.Host, or 0 if Join failed.
+	MachineRanks int `json:"machine_ranks,omitempty"`
+	MachineCPUs  int `json:"machine_cpus,omitempty"`
+
 	Tests    []Test                      `json:"tests,omitempty"`
 	Sent     map[string]counters.Traffic `json:"sent,omitempty"` // by RDMA port, during the tests
 	Counters []bench.NetworkCounter      `json:"error_counters,omitempty"`
