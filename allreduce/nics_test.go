@@ -11,6 +11,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -84,8 +85,58 @@ func TestNICAssignment(t *testing.T) {
 		return g.Barrier(ctx)
 	}))
 
-	// Each rank has opened four transports: in Join, for Send and Recv, in Split and in Shrink.
+	// Each rank has opened four transports: in Join, for Send and Recv, in Split and in Shrink. All but
+	// the second were also asked for the NIC of an unbound rank.
 	for rank, nic := range want {
-		assert.Equal(t, slices.Repeat([]string{nic.Name}, 4), assigners[rank].assigned)
+		assert.Equal(t, slices.Repeat([]string{nic.Name}, 7), assigners[rank].assigned)
 	}
+}
+
+// numaDriver models a host on which every rank has a NIC, unless the ranks are bound to one NUMA node
+// and so share a slow one.
+type numaDriver struct {
+	transport.Driver
+	nodes []int
+}
+
+func (d numaDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	tr, err := d.Driver.Open(ctx, id)
+	return numaTransport{Transport: tr, nodes: d.nodes}, err
+}
+
+type numaTransport struct {
+	transport.Transport
+	nodes []int
+}
+
+func (t numaTransport) Affinity() transport.Affinity { return transport.Affinity{NUMA: t.nodes} }
+
+func (t numaTransport) AssignNIC(local []transport.Affinity, self int) transport.NIC {
+	if len(local[self].NUMA) == 1 {
+		return transport.NIC{Name: "shared", Rate: 1}
+	}
+	return transport.NIC{Name: fmt.Sprint("own", self), Rate: 400}
+}
+
+func TestNUMABindingChangesNICsButNotPlans(t *testing.T) {
+	x := make([]float32, 1<<18)
+	explain := func(nodes ...int) (choice allreduce.Choice, nic string) {
+		c := using(numaDriver{Driver: tcpDriver(), nodes: nodes})
+		requireNoErrors(t, runOnHosts(t, []int{2, 2}, c, func(ctx context.Context, g *allreduce.Group) error {
+			if g.Rank() == 0 {
+				var err error
+				choice, err = g.Explain(allreduce.AllReduceRequest(x, x, reduce.Sum))
+				assert.NoError(t, err)
+				nic = g.Info().NICs[0].Name
+			}
+			return g.Barrier(ctx)
+		}))
+		return choice, nic
+	}
+
+	unbound, nic := explain(0, 1)
+	assert.Equal(t, "own0", nic)
+	bound, nic := explain(0)
+	assert.Equal(t, "shared", nic)
+	assert.Equal(t, unbound, bound)
 }

@@ -258,8 +258,8 @@ type NICAssigner interface {
 	// Affinity returns the location of this rank within its host.
 	Affinity() Affinity
 	// AssignNIC selects and returns the NIC of rank local[self], where local describes all ranks of the
-	// host in an order that they agree on. It must precede Register, Dial and Accept. Without it, the
-	// transport assumes that the rank is alone on its host.
+	// host in an order that they agree on. It must precede Register, Dial and Accept. The last call
+	// counts. Without any, the transport assumes that the rank is alone on its host.
 	AssignNIC(local []Affinity, self int) NIC
 }
 

@@ -85,6 +85,7 @@ type Mesh struct {
 	members           []member                 // by rank; nil until the ranks have exchanged their records
 	links             connectivity             // the selected transports
 	open              map[string]openTransport // by name
+	unboundNICs       []transport.NIC          // by rank; see nicChoice
 	connector         *connector               // for Transport
 	identity          transport.Identity       // with which the transports were opened
 	p2p               p2pTransport

@@ -30,6 +30,7 @@ func encodeAffinity(tr transport.Transport) string {
 // assignNICs selects this rank's NIC and sets m.NICs, if m.Transport supports that on all ranks.
 func (m *Mesh) assignNICs(ctx context.Context) error {
 	m.NICs = nil // they may belong to a transport that failed its test
+	m.unboundNICs = nil
 	cannotAssign := func(r member) bool { return r.endpoint(m.links.messages).Affinity == "" }
 	if slices.ContainsFunc(m.members, cannotAssign) {
 		return nil
@@ -42,11 +43,32 @@ func (m *Mesh) assignNICs(ctx context.Context) error {
 		}
 		m.cfg.layout = layout
 	}
-	own := m.assignNIC(m.Transport)
+	return m.exchangeNICs(ctx, m.cfg.layout.choose(m.Transport))
+}
 
-	var err error
-	m.NICs, err = m.exchangeNICs(ctx, own)
-	return err
+// A nicChoice is what a rank publishes about its NIC.
+type nicChoice struct {
+	Actual transport.NIC
+	// Unbound is the NIC that the rank would have if no rank were bound to NUMA nodes. The tuner gets this
+	// one, because binding must not change the algorithm.
+	Unbound transport.NIC
+}
+
+// choose makes tr use this rank's NIC. It returns the zero value if tr has no choice of NICs.
+func (l *hostLayout) choose(tr transport.Transport) nicChoice {
+	assigner, ok := tr.(transport.NICAssigner)
+	if !ok {
+		return nicChoice{}
+	}
+
+	unbound := slices.Clone(l.ranks)
+	for i := range unbound {
+		unbound[i].NUMA = nil
+	}
+	var choice nicChoice
+	choice.Unbound = assigner.AssignNIC(unbound, l.self)
+	choice.Actual = assigner.AssignNIC(l.ranks, l.self) // last, so that it takes effect
+	return choice
 }
 
 // decodeLayout returns the affinities that the ranks of this host published for the message transport.
@@ -64,41 +86,44 @@ func (m *Mesh) decodeLayout() (*hostLayout, error) {
 	return layout, nil
 }
 
-// assignNIC makes tr use this rank's NIC and returns it, or the zero value if tr has no choice of NICs.
-func (m *Mesh) assignNIC(tr transport.Transport) transport.NIC {
+// assignNIC makes tr use the same NIC as m.Transport, if it has a choice of NICs.
+func (m *Mesh) assignNIC(tr transport.Transport) {
 	if assigner, ok := tr.(transport.NICAssigner); ok && m.cfg.layout != nil {
-		return assigner.AssignNIC(m.cfg.layout.ranks, m.cfg.layout.self)
+		assigner.AssignNIC(m.cfg.layout.ranks, m.cfg.layout.self)
 	}
-	return transport.NIC{}
 }
 
-// exchangeNICs publishes this rank's NIC and returns those of all ranks.
-func (m *Mesh) exchangeNICs(ctx context.Context, own transport.NIC) ([]transport.NIC, error) {
+// exchangeNICs publishes this rank's choice and stores those of all ranks in m.
+func (m *Mesh) exchangeNICs(ctx context.Context, own nicChoice) error {
 	encoded, err := json.Marshal(own)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	texts, err := m.Generation.AllGather(ctx, string(encoded))
 	if err != nil {
-		return nil, err
+		return err
 	}
 
-	nics := make([]transport.NIC, len(texts))
+	choices := make([]nicChoice, len(texts))
 	for rank, text := range texts {
-		if err := json.Unmarshal([]byte(text), &nics[rank]); err != nil {
-			return nil, fmt.Errorf("malformed NIC description from rank %d: %w", rank, err)
+		if err := json.Unmarshal([]byte(text), &choices[rank]); err != nil {
+			return fmt.Errorf("malformed NIC description from rank %d: %w", rank, err)
 		}
 	}
-	return nics, nil
+	for _, choice := range choices {
+		m.NICs = append(m.NICs, choice.Actual)
+		m.unboundNICs = append(m.unboundNICs, choice.Unbound)
+	}
+	return nil
 }
 
-// tunerNICs returns m.NICs for the cost model. A NIC's ID is the first rank that uses it.
+// tunerNICs returns m.unboundNICs for the cost model. A NIC's ID is the first rank that uses it.
 func (m *Mesh) tunerNICs() []tuner.NIC {
 	type device struct{ machine, name string } // names are unique only within a host
 	ids := map[device]int{}
 
 	var nics []tuner.NIC
-	for rank, nic := range m.NICs {
+	for rank, nic := range m.unboundNICs {
 		key := device{machine: m.members[rank].machine(), name: nic.Name}
 		if _, seen := ids[key]; !seen {
 			ids[key] = rank

@@ -192,10 +192,10 @@ func FuzzMemberRecord(f *testing.F) {
 // Ranks 0 and 2 share a NIC. That of rank 3 has the same name on another machine, and an unknown rate.
 func TestTopologyHasNICs(t *testing.T) {
 	m := &Mesh{
-		Generation: &membership.Generation{},
-		Profile:    calibration.Default(),
-		members:    []member{{Machine: "a"}, {Machine: "a"}, {Machine: "a"}, {Machine: "b"}},
-		NICs:       []transport.NIC{{Name: "x", Rate: 400}, {Name: "y", Rate: 100}, {Name: "x", Rate: 400}, {Name: "x"}},
+		Generation:  &membership.Generation{},
+		Profile:     calibration.Default(),
+		members:     []member{{Machine: "a"}, {Machine: "a"}, {Machine: "a"}, {Machine: "b"}},
+		unboundNICs: []transport.NIC{{Name: "x", Rate: 400}, {Name: "y", Rate: 100}, {Name: "x", Rate: 400}, {Name: "x"}},
 	}
 	query, _ := m.Topology()
 
