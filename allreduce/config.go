@@ -166,7 +166,7 @@ type Tuning struct {
 	// SubChunk is the maximum size in bytes of one pipelined message. The default is 256 KiB.
 	SubChunk int
 	// Depth is the number of sub-chunks in flight per connection. The default is 4, or 2 if
-	// SubChunk exceeds its default or a host has more ranks than CPUs.
+	// SubChunk exceeds its default or a host has more ranks than online CPUs.
 	Depth int
 	// Conns is the number of connections per peer, from 1 (the default) to 16.
 	Conns int

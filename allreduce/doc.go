@@ -43,9 +43,9 @@
 //
 // The result of a reduction is bit-identical on all ranks. It is also the same from run to run, given
 // the same library version, world size, configuration and placement. Placement means the ranks' hosts,
-// racks and NICs, the available transports, and the number of CPUs available to rank 0, since these
-// determine the algorithm. Timing, the kind of memory and the CPU's instruction set never matter,
-// except for NaN payloads. float16 and bfloat16 are accumulated in float32 and rounded once.
+// racks and NICs, the available transports, and the number of online CPUs of each host, since these
+// determine the algorithm. Timing, CPU binding, the kind of memory and the CPU's instruction set never
+// matter, except for NaN payloads. float16 and bfloat16 are accumulated in float32 and rounded once.
 //
 // [RankOrder] gives the stronger guarantee that the result equals that of a serial loop over the
 // ranks. Non-commutative operators always use rank order.

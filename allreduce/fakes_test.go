@@ -205,4 +205,10 @@ type hostTransport struct {
 	host int
 }
 
+func (t hostTransport) SetHost(h transport.Host) {
+	if setter, ok := t.sharedTransport.(transport.HostSetter); ok {
+		setter.SetHost(h)
+	}
+}
+
 func (t hostTransport) Locality(string) string { return fmt.Sprint("host", t.host) }

@@ -67,6 +67,7 @@ func (g *Group) logJoin() {
 				"transport", info.Transport, "network", info.Network, "reason", info.Reason)
 		}
 		g.mesh.WarnOfFallbacks()
+		g.mesh.LogCPULimits()
 		if c.Hint != nil {
 			g.logHintOutcome()
 		}

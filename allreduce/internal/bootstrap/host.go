@@ -79,6 +79,15 @@ func (m *Mesh) setHost(tr transport.Transport) {
 	}
 }
 
+// LogCPULimits reports if the host is oversubscribed although the machine has a CPU for every rank.
+func (m *Mesh) LogCPULimits() {
+	online := m.members[m.rank()].CPUs.Online
+	if m.Host.Oversubscribed() && m.Host.Ranks <= online {
+		m.cfg.Logger.Info("CPU binding, a CPU quota or GOMAXPROCS leaves some ranks of this host without a CPU of their own",
+			"ranks", m.Host.Ranks, "usable_cpus", m.Host.CPUs, "online_cpus", online)
+	}
+}
+
 // onlineCPUs returns the number of CPUs of each host in m.links.machines.
 func (m *Mesh) onlineCPUs() []int {
 	var counts []int

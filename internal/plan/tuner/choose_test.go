@@ -57,6 +57,19 @@ func Example() {
 	// Output: pairwise <nil>
 }
 
+// The host with the most ranks per CPU counts, which need not have the most ranks or the fewest CPUs.
+func TestDepthFollowsBusiestHost(t *testing.T) {
+	p := tuner.Default()
+	q := &tuner.Query{Ranks: 13, Hosts: []int{8, 1, 4}}
+	assert.Equal(t, 4, p.Depth(q), "unknown CPUs")
+	q.CPUs = []int{64, 1, 4}
+	assert.Equal(t, 4, p.Depth(q))
+	q.CPUs = []int{64, 1, 3}
+	assert.Equal(t, 2, p.Depth(q))
+	p.Cores = 8
+	assert.Equal(t, 4, p.Depth(q), "the profile overrides the hosts")
+}
+
 func TestChoose(t *testing.T) {
 	const (
 		small = 64

@@ -80,6 +80,10 @@ func TestRulesDetectViolations(t *testing.T) {
 			{"mem/a.go", "package p; var _ = schedule.Broadcast != c", "schedule.Broadcast"},
 			{"mem/a.go", "package p; func f() { switch c { case schedule.Scan: } }", "schedule.Scan"},
 		},
+		"cpus": {
+			{"pipeline/a.go", "package p; var _ = ranks > runtime.NumCPU()", "use of runtime.NumCPU"},
+			{"verbs/transport.go", "package p; var _ = runtime.GOMAXPROCS(0)", "use of runtime.GOMAXPROCS"},
+		},
 		"modules": {
 			{"bench/go.mod", "module x\nreplace example.org/a => ../a", "replace directives"},
 			{"bench/go.mod", "module x\nrequire example.org/a v1.0.0", "example.org/a is missing"},

@@ -216,6 +216,7 @@ const anything = "*"
 
 // allowedTestImports lists the additional packages that a package's tests may import.
 var allowedTestImports = map[string][]string{
+	"allreduce":                    {"internal/sys/hostinfo"},
 	"ddp/gomlx":                    {"rendezvous"},
 	"internal/test/e2e/training":   {"allreduce", "ddp", "reduce", "internal/report/quantile"},
 	"observe/otel":                 {"allreduce", "reduce"},

@@ -20,6 +20,7 @@ type reporter func(format string, args ...any)
 var rules = map[string]rule{
 	"imports":     checkImports,
 	"collectives": checkCollectives,
+	"cpus":        checkCPUCounts,
 	"modules":     checkModules,
 	"errors":      checkErrorDocs,
 }
@@ -100,6 +101,40 @@ func collectiveName(x ast.Expr) (name string, ok bool) {
 		return "", false
 	}
 	return selector.Sel.Name, slices.Contains(collectives, selector.Sel.Name)
+}
+
+// cpuQueries lists the functions that reveal the CPUs of a process or machine, and the files of the library
+// that may use each.
+var cpuQueries = map[string][]string{
+	"runtime.NumCPU":         {"internal/sys/hostinfo/cpus.go"},
+	"runtime.GOMAXPROCS":     {"internal/sys/hostinfo/cpus.go", "ddp/job.go"}, // ddp only warns
+	"unix.SchedGetaffinity":  {"internal/sys/hostinfo/cpus_linux.go", "transport/internal/stream/affinity_linux.go"},
+	"hostinfo.ReadAllowance": {"allreduce/internal/bootstrap/host.go"},
+	"hostinfo.OnlineCPUs":    {"allreduce/internal/bootstrap/host.go", "rendezvous/process.go"}, // to scale the load average
+	"hostinfo.AllowedCPUs":   {"verbs/transport.go"},                                            // to find the nearest NIC
+}
+
+// toolDirs holds the programs and test support, which are not part of the library.
+var toolDirs = []string{"bench/", "cmd/", "sim/", "internal/test/"}
+
+// checkCPUCounts reports library code that could decide by itself whether the host is oversubscribed.
+func checkCPUCounts(r *repository, report reporter) {
+	for _, f := range r.files {
+		isTool := slices.ContainsFunc(toolDirs, func(dir string) bool { return strings.HasPrefix(f.path, dir) })
+		if f.test || isTool {
+			continue
+		}
+		for n := range ast.Preorder(f.syntax) {
+			selector, ok := n.(*ast.SelectorExpr)
+			if !ok {
+				continue
+			}
+			name := types.ExprString(selector)
+			if files, restricted := cpuQueries[name]; restricted && !slices.Contains(files, f.path) {
+				report("%v: use of %s; take a transport.Host from the bootstrap instead (ADR 43)", r.fset.Position(n.Pos()), name)
+			}
+		}
+	}
 }
 
 // requirement matches a require line of a go.mod file formatted by the go command.
