@@ -74,7 +74,8 @@
 // General:
 //
 //  29. OneOwner: one goroutine at a time uses a Transport, and ownership may move between
-//     goroutines. Wake, Close, Dial and Accept may be called from any goroutine.
+//     goroutines. Wake, Close, Dial, Accept, Register and the Close of a region without outstanding
+//     requests may be called from any goroutine, and do not wait for the owner's Wait to return.
 //  30. NoLeak: Close releases all goroutines, file descriptors and child processes.
 //  31. SteadyStateAllocs: in steady state, posting and polling do not allocate, except in TLS.
 //  32. Immediate: the methods of an ImmediateConn keep the order of messages, and have no effect if

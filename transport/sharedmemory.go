@@ -23,7 +23,8 @@ import (
 //	teardown    Transport.Close, Unmap
 //
 // As with Transport, one goroutine at a time may call the methods. The exceptions are Wake and
-// Transport.Close, both of which interrupt Await.
+// Transport.Close, both of which interrupt Await, and Alloc, Share and ReadCMA, which any goroutine
+// may call between Map and Unmap.
 type SharedMemory interface {
 	// Locality returns the part of a listener address that identifies its shared-memory domain.
 	// Ranks can share memory only if their localities are equal.

@@ -78,7 +78,8 @@ const SpinDuration = time.Millisecond
 // comment defines its contract, which transporttest.Run verifies.
 //
 // One goroutine at a time, the owner, may use a Transport and the objects created from it. Only
-// Wake, Close, Dial and Listener.Accept may be called concurrently with the owner.
+// Wake, Close, Dial, Listener.Accept, Register and the Close of an idle MemoryRegion may be called
+// concurrently with the owner and with each other.
 //
 // A Transport may also implement [HostSetter], [Sleeper], [NetworkDescriber], [NICAssigner], [Pinger]
 // and [SharedMemory].

@@ -13,7 +13,7 @@ type region struct {
 	m       mem.Memory
 	segment uint64       // Address.Segment; unique within the rank
 	users   atomic.Int64 // outstanding requests; the peer's goroutine may decrement it
-	closed  bool         // accessed only by the owner
+	closed  bool         // changes only while no request is posted on the region
 }
 
 var _ transport.RebindableRegion = (*region)(nil)

@@ -175,15 +175,38 @@ func (r *region) Close() error {
 		return err
 	}
 	a := r.alloc
+	r.t.local.removeRegion(a, r) // first, because ownSegment reads r.alloc
 	r.alloc = nil
-
-	regions := r.t.local.regions
-	key := uint64(a.segment.off)
-	regions[key] = slices.DeleteFunc(regions[key], func(other *region) bool { return other == r })
-	if len(regions[key]) == 0 {
-		delete(regions, key)
-	}
 	return a.removeRegion()
+}
+
+// addRegion records r, a new region of a.
+func (g *localGroup) addRegion(a *allocation, r *region) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	key := uint64(a.segment.off)
+	g.regions[key] = append(g.regions[key], r)
+}
+
+// removeRegion undoes addRegion.
+func (g *localGroup) removeRegion(a *allocation, r *region) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	key := uint64(a.segment.off)
+	g.regions[key] = slices.DeleteFunc(g.regions[key], func(other *region) bool { return other == r })
+	if len(g.regions[key]) == 0 {
+		delete(g.regions, key)
+	}
+}
+
+// ownSegment returns this rank's segment at offset off if it has an open region, and nil otherwise.
+func (g *localGroup) ownSegment(off uint64) *segment {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if regions := g.regions[off]; len(regions) > 0 {
+		return regions[0].alloc.segment
+	}
+	return nil
 }
 
 // Unwrap returns the registration that package stream uses for messages.
@@ -202,9 +225,6 @@ func (t *Transport) Alloc(n int) (transport.Allocation, error) {
 	}
 	if n < 0 || n > math.MaxInt/2 { // the limit keeps rounding from overflowing
 		return nil, t.OpError("alloc", -1, fmt.Errorf("%w: size %d is out of range", transport.ErrInvalid, n))
-	}
-	if err := g.unmapStale(); err != nil {
-		return nil, err
 	}
 
 	s, err := g.arena.alloc(n)
@@ -242,8 +262,7 @@ func (t *Transport) Share(a transport.Allocation) (transport.MemoryRegion, error
 	}
 
 	r := &region{MemoryRegion: inner, t: t, alloc: alloc}
-	key := uint64(alloc.segment.off)
-	g.regions[key] = append(g.regions[key], r)
+	g.addRegion(alloc, r)
 	return r, nil
 }
 
@@ -288,8 +307,8 @@ func (t *Transport) View(peer int, a transport.Address, n int) (mem.Memory, erro
 	g := &t.local
 	if peer == t.Identity().Rank {
 		// This rank's own regions are mapped already. Any other address of its own fails below.
-		if regions := g.regions[a.Segment]; len(regions) > 0 {
-			return t.subrange(peer, regions[0].alloc.segment.bytes, a, n)
+		if s := g.ownSegment(a.Segment); s != nil {
+			return t.subrange(peer, s.bytes, a, n)
 		}
 	}
 	p := g.peer(peer)

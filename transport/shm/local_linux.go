@@ -16,7 +16,7 @@ import (
 )
 
 // localGroup is a rank's shared-memory state. The transport's owner accesses it without locking;
-// the fields that Wake, Close and the listener use are atomic or guarded by mu.
+// the fields that other goroutines use are atomic, guarded by mu, or constant from Map to Unmap.
 //
 //	        beginSetup               attach            close            Unmap
 //	open  ------------>  in Map  ----------->  mapped  ----->  closed  ------>  unmapped
@@ -37,14 +37,14 @@ type localGroup struct {
 	waker      peerWaker
 
 	arena      *arena                // of this process; nil before Map and after Unmap
-	regions    map[uint64][]*region  // open regions from Share, by segment offset
 	ctxWatcher stream.ContextWatcher // interrupts Await when its context is done
 	stale      []*segment            // views of freed segments, still mapped
 
 	mu      sync.Mutex
-	file    *controlFile // nil before Map and after Unmap
-	header  *header      // of this rank
-	spareFD int          // held until Map, so that a rank out of descriptors can accept a status query
+	regions map[uint64][]*region // open regions from Share, by segment offset
+	file    *controlFile         // nil before Map and after Unmap
+	header  *header              // of this rank
+	spareFD int                  // held until Map, so that a rank out of descriptors can accept a status query
 
 	// These fields pass connections from the listener to Map. They are also guarded by mu.
 	conns     []setupConn

@@ -3,8 +3,10 @@ package transporttest
 import (
 	"context"
 	"errors"
+	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -129,10 +131,11 @@ func checkOneOwner(f *fixture) {
 	}
 	stopWaking()
 
-	// Close while the owner is in Wait.
+	// Register and close while the owner is in Wait.
 	recv := a.postUnmatchedRecv(1)
 	ownerWait := a.waitAsync(testTimeout, allDone(recv))
 	time.Sleep(pause)
+	registerConcurrently(f, a.tr)
 	a.closed = true // lets poll accept ErrClosed
 	if err := a.tr.Close(); err != nil {
 		f.Errorf("Close: %v", err)
@@ -142,6 +145,23 @@ func checkOneOwner(f *fixture) {
 	if err != nil && !errors.Is(err, transport.ErrClosed) {
 		f.Errorf("Wait during Close: %v", err)
 	}
+}
+
+// registerConcurrently registers and deregisters memory on two goroutines, and waits for them.
+func registerConcurrently(f *fixture, tr transport.Transport) {
+	var wg sync.WaitGroup
+	for range 2 {
+		wg.Go(func() {
+			region, err := tr.Register(mem.Bytes(make([]byte, 1000)))
+			if err == nil {
+				err = region.Close()
+			}
+			if err != nil {
+				f.Errorf("register and deregister during Wait: %v", err)
+			}
+		})
+	}
+	wg.Wait()
 }
 
 // keepWaking calls Wake on both transports from a new goroutine. stop ends it and waits for it.
