@@ -366,7 +366,7 @@ func (r *Runner) GPUInfo() GPUInfo {
 }
 
 // Unexport waits until no local rank has m mapped, the device memory of a registered job.Buffer. It
-// must not be called during a run.
+// may be called from any goroutine, also during a run that does not use m.
 func (r *Runner) Unexport(m mem.Memory) error {
 	if r.node == nil {
 		return nil

@@ -6,8 +6,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
@@ -31,12 +31,14 @@ type Device struct {
 type devices struct {
 	host       *staging.Queue
 	areas      map[reduce.Device]*area // nil if the device cannot export memory
-	exports    map[addressRange]export
 	imports    importCache
 	warned     []string
 	operations int // that ran on device memory
 
-	revoked, unresponsive bool // see withdraw
+	// Unexport accesses these fields from other goroutines.
+	exportsMu             sync.Mutex
+	exports               map[addressRange]export
+	revoked, unresponsive atomic.Bool // see withdraw
 }
 
 // In an operation on devices, the eager buffer holds the following, by byte offset.
@@ -312,7 +314,7 @@ func (n *Node) barrier(ctx context.Context) error {
 // does not respond.
 func (n *Node) closeDevices() error {
 	n.devices.imports.close()
-	err := n.withdraw(slices.Collect(maps.Keys(n.devices.exports))...)
+	err := n.withdrawAll()
 	for d, a := range n.devices.areas {
 		if a != nil && n.userOf(a.export.id) < 0 {
 			err = errors.Join(err, d.Free(a.memory))

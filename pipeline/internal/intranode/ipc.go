@@ -3,6 +3,7 @@ package intranode
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -58,6 +59,9 @@ type addressRange struct {
 
 // export returns the export of m, creating it on first use.
 func (n *Node) export(d reduce.Device, m mem.Memory) export {
+	n.devices.exportsMu.Lock()
+	defer n.devices.exportsMu.Unlock()
+
 	key := addressRange{m.Address(), m.Len()}
 	e, ok := n.devices.exports[key]
 	if ok {
@@ -85,26 +89,54 @@ func (n *Node) userOf(id exportID) int {
 	return -1
 }
 
-// Unexport waits until no peer has the registered device memory m mapped. It must not be called during
-// an operation. It fails if a peer does not respond within PeerTimeout.
-func (n *Node) Unexport(m mem.Memory) error { return n.withdraw(addressRange{m.Address(), m.Len()}) }
+// Unexport waits until no peer has the registered device memory m mapped. It may be called from any
+// goroutine, also during an operation that does not use m. It fails if a peer does not respond within
+// PeerTimeout.
+func (n *Node) Unexport(m mem.Memory) error {
+	key := addressRange{m.Address(), m.Len()}
+	n.devices.exportsMu.Lock()
+	e, ok := n.devices.exports[key]
+	delete(n.devices.exports, key)
+	n.devices.exportsMu.Unlock()
 
-func (n *Node) withdraw(keys ...addressRange) error {
+	if !ok || e.err != nil {
+		return nil
+	}
+	return n.withdraw(e.id)
+}
+
+// withdrawAll withdraws all exports. It keeps their entries, so that a concurrent Unexport waits too.
+func (n *Node) withdrawAll() error {
 	var ids []exportID
-	for _, key := range keys {
-		if e, ok := n.devices.exports[key]; ok && e.err == nil {
-			n.segments[n.localRank].exportBit(e.id).clear()
+	n.devices.exportsMu.Lock()
+	for _, e := range n.devices.exports {
+		if e.err == nil {
 			ids = append(ids, e.id)
 		}
-		delete(n.devices.exports, key)
 	}
+	n.devices.exportsMu.Unlock()
+	return n.withdraw(ids...)
+}
+
+// withdraw invalidates exports of this rank, and waits until its peers have unmapped them.
+func (n *Node) withdraw(ids ...exportID) error {
+	own := &n.segments[n.localRank]
+	for _, id := range ids {
+		own.exportBit(id).clear()
+	}
+
 	end := time.Now().Add(n.peerTimeout())
 	for _, id := range ids {
-		for i := n.userOf(id); i >= 0; i = n.userOf(id) {
-			if n.devices.unresponsive || time.Now().After(end) {
-				n.devices.unresponsive = n.devices.revoked // after an abort, wait only once
+		for {
+			// An operation may reuse the number for a new export, but only after all peers have unmapped it.
+			user := n.userOf(id)
+			if reused := user == n.localRank || own.exportBit(id).isSet(); user < 0 || reused {
+				break
+			}
+			if n.devices.unresponsive.Load() || time.Now().After(end) {
+				n.devices.unresponsive.Store(n.devices.revoked.Load()) // after an abort, wait only once
 				return fmt.Errorf("rank %d does not respond and still has this rank's GPU memory mapped; "+
-					"do not free registered buffers until its process exits", n.Ranks[i])
+					"do not free registered buffers until its process exits", n.Ranks[user])
 			}
 			time.Sleep(transport.SpinDuration / 10)
 		}
@@ -120,9 +152,12 @@ type importCache struct {
 	stop     chan struct{} // nil unless the goroutine is running
 	sweeper  sync.WaitGroup
 
-	// mu is held from acquire to release, while the device may use the mappings.
+	acquired bool // between acquire and release; not accessed by the goroutine
+
+	// mu guards the fields below. It is not held while an operation waits, because that may take as long
+	// as the slowest rank of the group.
 	mu       sync.Mutex
-	acquired bool // not accessed by the goroutine
+	inUse    []exportID // the device may use their mappings until release
 	mappings map[exportID]map[reduce.Device]*mapping
 	err      error // from closing mappings
 }
@@ -138,24 +173,34 @@ type mapping struct {
 // errWithdrawn indicates that a peer aborted the operation before its memory was mapped.
 var errWithdrawn = errors.New("the peer has withdrawn its GPU memory")
 
+// acquire starts an operation that may call get.
 func (c *importCache) acquire() {
-	c.mu.Lock()
 	c.acquired = true
 	if c.stop == nil {
-		c.stop, c.mappings = make(chan struct{}), map[exportID]map[reduce.Device]*mapping{}
+		c.stop = make(chan struct{})
+		c.mappings = map[exportID]map[reduce.Device]*mapping{}
 		c.sweeper.Go(c.sweepPeriodically)
 	}
 }
 
+// release allows the mappings that get has returned to be closed.
 func (c *importCache) release() {
-	if c.acquired {
-		c.acquired = false
-		c.mu.Unlock()
+	if !c.acquired {
+		return
 	}
+	c.acquired = false
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.inUse = c.inUse[:0]
 }
 
-// get returns the mapping of e on d, creating it on first use. c must be acquired.
+// get returns the mapping of e on d, creating it on first use. It is valid until release.
 func (c *importCache) get(d reduce.Device, e export) *mapping {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	c.inUse = append(c.inUse, e.id)
 	if m := c.mappings[e.id][d]; m != nil {
 		return m
 	}
@@ -207,7 +252,7 @@ func (c *importCache) closeExcept(keep func(exportID) bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for id, byDevice := range c.mappings {
-		if keep(id) {
+		if keep(id) || slices.Contains(c.inUse, id) {
 			continue
 		}
 		for _, m := range byDevice {

@@ -50,7 +50,7 @@ func (n *Node) HandleFailure(err *error) {
 func (n *Node) Revoke() {
 	atomic.StoreUint64(n.segments[n.localRank].word(revokedOffset), 1)
 	n.devices.imports.close()
-	n.devices.revoked = true
+	n.devices.revoked.Store(true)
 	n.release()
 	if n.peerAccess.exposed { // withdraw the header from peers that have not read it
 		atomic.StoreUint64(&n.segments[n.localRank].headers[n.counters.headers&1].seq, 0)
