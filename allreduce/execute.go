@@ -138,7 +138,7 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 
 // prepareBarrier sets g.barrier. As a persistent request, it does not displace g.last.
 func (g *Group) prepareBarrier() error {
-	barrier, err := g.prepare(barrierAllReduce())
+	barrier, err := g.Prepare(barrierAllReduce())
 	if err != nil {
 		return err
 	}
@@ -216,12 +216,13 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 		g.operatorGoroutine.Store(callerID())
 		defer g.operatorGoroutine.Store(0)
 	}
-	g.buffers.Begin(&b.binding)
-
-	// An access to unmapped memory would crash the process. As a panic, Run returns it as an error.
-	previous := debug.SetPanicOnFault(true)
-	err := g.mesh.Runner.Run(ctx, job)
-	debug.SetPanicOnFault(previous)
+	err := g.buffers.Begin(&b.binding)
+	if err == nil {
+		// An access to unmapped memory would crash the process. As a panic, Run returns it as an error.
+		previous := debug.SetPanicOnFault(true)
+		err = g.mesh.Runner.Run(ctx, job)
+		debug.SetPanicOnFault(previous)
+	}
 
 	// Fail before the operation ends: the error names the running operation, and the peers' access to
 	// the buffers must be revoked before another group may expose them.
@@ -289,18 +290,6 @@ func containsAddress(m mem.Memory, address uintptr) bool {
 
 var errInOperator = errs.Invalidf("a reduction operator called the group that is running it, which would deadlock; " +
 	"make the call after the collective returns")
-
-// lock acquires g.mu, unless that would deadlock because the caller is a user-defined operator.
-func (g *Group) lock() error {
-	if g.mu.TryLock() {
-		return nil
-	}
-	if g.inOperator() {
-		return errInOperator
-	}
-	g.mu.Lock()
-	return nil
-}
 
 // inOperator reports whether the caller is a user-defined operator invoked by a collective of g. Its
 // goroutine already holds g.mu.

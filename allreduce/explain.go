@@ -44,14 +44,8 @@ func newChoice(c tuner.Choice) Choice {
 }
 
 // Explain returns the algorithm that g uses for the collective r, its estimated time and the
-// alternatives. The result is the same on all ranks. Explain does not communicate, but it waits for
-// a running operation.
+// alternatives. The result is the same on all ranks. Explain does not communicate.
 func (g *Group) Explain(r Request) (Choice, error) {
-	if err := g.lock(); err != nil {
-		return Choice{}, err
-	}
-	defer g.mu.Unlock()
-
 	if err := g.validateRequest(&r); err != nil {
 		return Choice{}, err
 	}

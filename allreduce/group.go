@@ -63,30 +63,28 @@ type Group struct {
 	splits            atomic.Uint64           // number of calls of Split and Sub
 	growRequest       atomic.Pointer[Request] // see takeGrowRequest
 	queue             queue                   // the collectives that have to wait for their turn
+	planner           *planner.Planner
+	buffers           *buffers.Manager
 	stats             statsCollector
 	operatorGoroutine atomic.Uint64 // callerID of the goroutine that runs a user-defined operator, or 0
 
 	// mu is held while a collective runs. It guards the transports and the fields below.
-	mu         sync.Mutex
-	closed     bool
-	planner    *planner.Planner
-	buffers    *buffers.Manager     // nil if the group was aborted before it had a runner
-	last       boundCall            // of the latest non-persistent collective
-	barrier    *Persistent          // created on first use
-	persistent map[*Persistent]bool // the open ones
+	mu      sync.Mutex
+	closed  bool
+	last    boundCall   // of the latest non-persistent collective
+	barrier *Persistent // created on first use
 }
 
 // newGroup returns a group that owns mesh. If a peer failed late in the bootstrap, mesh is already
 // aborted and may lack a runner. The group then serves only to report that error and to Shrink.
 func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 	g := &Group{
-		cfg:        cfg,
-		rank:       mesh.Generation.Self,
-		size:       len(mesh.Generation.Members),
-		mesh:       mesh,
-		health:     mesh.Health,
-		recorder:   new(flight.Recorder),
-		persistent: map[*Persistent]bool{},
+		cfg:      cfg,
+		rank:     mesh.Generation.Self,
+		size:     len(mesh.Generation.Members),
+		mesh:     mesh,
+		health:   mesh.Health,
+		recorder: new(flight.Recorder),
 	}
 	g.queue.drain = g.drainQueue
 
@@ -102,26 +100,26 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 		Check:      g.health.CheckFingerprint,
 	})
 
-	// Sends and receives open transports of their own, so they get this configuration without any.
 	memory := buffers.Config{
 		Heap:      &heap,
 		GPUDirect: cfg.Tuning.GPUPath == GPUDirectRDMA,
 		Logger:    cfg.Logger,
 	}
+	if mesh.Runner != nil {
+		memory.Transport = mesh.Transport
+		memory.Local = mesh.Local
+		memory.Unexport = mesh.Runner.Unexport
+	}
+	g.buffers = buffers.NewManager(memory)
 	g.p2p = p2p.New(p2p.Config{
 		Rank:     g.rank,
 		Size:     g.size,
 		Network:  mesh,
 		Health:   g.health,
 		Recorder: g.recorder,
-		Buffers:  memory,
+		Heap:     &heap,
+		Buffers:  g.buffers,
 	})
-	if mesh.Runner != nil {
-		memory.Transport = mesh.Transport
-		memory.Local = mesh.Local
-		memory.Unexport = mesh.Runner.Unexport
-		g.buffers = buffers.NewManager(memory)
-	}
 
 	if rank := testhook.Installed(cfg.hookSlot); rank != nil {
 		g.hooks = rank.Opened(g.describe(), g, g.health.Failure)
@@ -281,11 +279,5 @@ func (g *Group) interruptForClose() {
 func (g *Group) releaseBuffers() error {
 	err := g.p2p.Close()
 	g.last.binding.Release()
-	for p := range g.persistent {
-		err = errors.Join(err, p.release())
-	}
-	if g.buffers != nil {
-		err = errors.Join(err, g.buffers.Close())
-	}
-	return err
+	return errors.Join(err, g.buffers.Close())
 }

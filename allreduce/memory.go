@@ -22,8 +22,7 @@ var heap buffers.Heap
 // even after g is closed; the garbage collector does not free it. g determines the kind of memory:
 // it is shareable only if g has other ranks on this host.
 //
-// Alloc does not communicate, but it waits for a running operation of g. It returns [ErrInvalid] if
-// T contains pointers.
+// Alloc does not communicate. It returns [ErrInvalid] if T contains pointers.
 func Alloc[T any](g *Group, n int) ([]T, error) {
 	size := reduce.TypeOf[T]().Size()
 	if size == 0 {
@@ -44,42 +43,17 @@ func Alloc[T any](g *Group, n int) ([]T, error) {
 const maxAlloc = math.MaxInt / 2
 
 // Free frees x, which must be a whole slice returned by [Alloc] and must not be used afterward. It
-// returns [ErrInvalid] if a started or persistent request of any group uses x. A blocking Send or
-// Recv, or a blocking call on a group other than g, is not detected and must have returned.
+// returns [ErrInvalid] if a collective of g, or a started or persistent request of any group, uses x.
+// A blocking Send or Recv, or a blocking call on a group other than g, may go undetected and must have
+// returned.
 //
-// g may be any group, open or closed; pass the one that used x last. Free waits for a running
-// collective of g and deregisters the memory from it. Other open groups that used x keep its pages
-// until their next collective or Close.
+// g may be any group, open or closed; pass the one that used x last. Free deregisters the memory from g.
+// Other open groups that used x keep its pages until their next collective or Close.
 func Free[T any](g *Group, x []T) error {
 	if cap(x) == 0 {
 		return nil
 	}
-	return g.free(mem.Of(x))
-}
-
-// free implements Free and Buffer.Close.
-func (g *Group) free(m mem.Memory) error {
-	// Check before taking the lock. If a started collective uses m, the caller should get an error
-	// instead of waiting for it.
-	if err := heap.CheckFree(m); err != nil {
-		return err
-	}
-	if err := g.lock(); err != nil {
-		return err
-	}
-	defer g.mu.Unlock()
-
-	if err := heap.Free(m); err != nil {
-		return err
-	}
-	if g.buffers == nil { // a peer failed during the bootstrap, so nothing is registered
-		return nil
-	}
-
-	// Collectives and point-to-point operations register memory separately.
-	collectiveErr := g.buffers.Sweep()
-	p2pErr := g.p2p.Sweep()
-	return errors.Join(collectiveErr, p2pErr)
+	return g.buffers.Free(mem.Of(x))
 }
 
 // A Buffer is untyped memory with the properties described for [Alloc].
@@ -94,12 +68,7 @@ func (g *Group) Alloc(n int) (*Buffer, error) {
 	if n < 0 || n > maxAlloc {
 		return nil, errs.Invalidf("alloc: size is %d bytes, want 0 to %d", n, maxAlloc)
 	}
-	if err := g.lock(); err != nil {
-		return nil, err
-	}
-	defer g.mu.Unlock()
-
-	if err := g.health.Err(); err != nil { // always the case if g.buffers is nil
+	if err := g.health.Err(); err != nil {
 		return nil, err
 	}
 	if n == 0 {
@@ -129,7 +98,7 @@ func (b *Buffer) Close() error {
 		return nil
 	}
 
-	err := b.g.free(b.memory)
+	err := b.g.buffers.Free(b.memory)
 	if errors.Is(err, ErrInvalid) { // not freed, for example because it is in use
 		b.closed.Store(false)
 	}
@@ -138,35 +107,28 @@ func (b *Buffer) Close() error {
 
 // A Registration keeps the caller's memory registered with the transport of one group.
 type Registration struct {
-	g       *Group
-	entry   *buffers.Registration // for collectives; nil for memory that needs no registration
-	release func() error          // for sends and receives; from p2p.Engine.Retain
-	closed  bool                  // guarded by g.mu
+	g      *Group
+	entry  *buffers.Registration // nil for memory that needs no registration
+	closed atomic.Bool
 }
 
 // Register registers m with the group's transport, so that operations on any part of m need no
 // setup and no allocation. Registration is optional, and unnecessary for memory from [Alloc]. m must
 // stay valid until the Registration or the group is closed. Registrations of the same range are
-// reference-counted. Register waits for a running operation.
+// reference-counted.
 //
 // With RDMA, registered memory is pinned and counts against RLIMIT_MEMLOCK. Registered GPU memory
 // is accessed in place by the local ranks' GPUs and, with GPUDirect RDMA, by the NIC. If it is freed
 // while registered, operations on its addresses return [ErrInvalid] until the Registration is closed.
 func (g *Group) Register(m mem.Memory) (*Registration, error) {
-	if err := g.lock(); err != nil {
-		return nil, err
-	}
-	defer g.mu.Unlock()
-
-	if err := g.health.Err(); err != nil { // always the case if g.buffers is nil
+	if err := g.health.Err(); err != nil {
 		return nil, err
 	}
 	entry, err := g.buffers.Register(m)
 	if err != nil {
 		return nil, err
 	}
-	release := g.p2p.Retain(m)
-	return &Registration{g: g, entry: entry, release: release}, nil
+	return &Registration{g: g, entry: entry}, nil
 }
 
 // RegisterSlice is [Group.Register] for a slice.
@@ -177,21 +139,16 @@ func RegisterSlice[T any](g *Group, x []T) (*Registration, error) {
 	return g.Register(mem.Of(x))
 }
 
-// Close deregisters the memory. It waits for a running operation and until the local ranks have
-// unmapped GPU memory, which they do in the background. It has no effect once the group is closed.
+// Close deregisters the memory. If an operation is using it, Close returns at once and that operation
+// deregisters it before it completes. Deregistering GPU memory waits until the local ranks have unmapped
+// it, which they do in the background. Close has no effect once the group is closed.
 func (r *Registration) Close() error {
-	if err := r.g.lock(); err != nil {
-		return err
+	wasClosed := r.closed.Swap(true)
+	if !wasClosed {
+		return r.g.buffers.Deregister(r.entry)
 	}
-	defer r.g.mu.Unlock()
-
-	if r.closed && !r.g.closed {
-		return errs.Invalidf("registration is already closed")
+	if r.g.buffers.Closed() {
+		return nil
 	}
-	r.closed = true
-
-	// If the group is closed, it has already released both registrations, and these calls do nothing.
-	collectiveErr := r.g.buffers.Deregister(r.entry)
-	p2pErr := r.release()
-	return errors.Join(collectiveErr, p2pErr)
+	return errs.Invalidf("registration is already closed")
 }

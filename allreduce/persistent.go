@@ -2,7 +2,6 @@ package allreduce
 
 import (
 	"context"
-	"errors"
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
@@ -10,42 +9,31 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
+	"github.com/ringo-ccl/ringo/mem"
 )
 
 // A Persistent is a request that is prepared once and run many times on the same buffers, like a
 // persistent collective in MPI 4. It is safe for concurrent use.
 type Persistent struct {
 	g       *Group
-	request Request // its persistent field points back to this Persistent
+	request Request        // its persistent field points back to this Persistent
+	lease   *buffers.Lease // keeps the buffers allocated and registered; nil for a barrier
 	closed  atomic.Bool
 	work    *Work // of the latest queued run; guarded by queue.mu
 
 	// For point-to-point requests.
 	messages  []p2p.Message
-	releases  []func() error       // from p2p.Engine.Retain
 	transfers atomic.Int32         // number of incomplete runs
 	started   atomic.Pointer[Work] // of the latest started run
 
-	// Guarded by g.mu.
-	bound         boundCall
-	hold          *buffers.Hold // keeps Free from freeing the buffers
-	registrations []*buffers.Registration
+	bound boundCall // of a collective; after Prepare, guarded by g.mu
 }
 
 // Prepare validates and plans r and registers its buffers, so that running it does none of that.
 // Prepare is local: the other ranks may run the same operation without preparing it. The buffers
 // must stay valid until the Persistent or the group is closed; their contents may change between
-// runs. Prepare waits for a running operation.
+// runs.
 func (g *Group) Prepare(r Request) (*Persistent, error) {
-	if err := g.lock(); err != nil {
-		return nil, err
-	}
-	defer g.mu.Unlock()
-	return g.prepare(r)
-}
-
-// prepare implements Prepare. The caller holds g.mu.
-func (g *Group) prepare(r Request) (*Persistent, error) {
 	if err := g.validateRequest(&r); err != nil {
 		return nil, err
 	}
@@ -63,9 +51,6 @@ func (g *Group) prepare(r Request) (*Persistent, error) {
 	if err != nil {
 		return nil, err
 	}
-
-	p.hold = r.hold(nil)
-	g.persistent[p] = true
 	return p, nil
 }
 
@@ -80,13 +65,11 @@ func (p *Persistent) prepareCollective(r *Request) error {
 	}
 	p.bound.compiled = compiled
 
-	src := p.g.buffers.RegisterIfNeeded(r.Src)
-	dst := p.g.buffers.RegisterIfNeeded(r.Dst)
-	p.registrations = []*buffers.Registration{src, dst}
-	return nil
+	p.lease, err = p.g.buffers.LeaseCollective(r.hold(nil), r.Src, r.Dst)
+	return err
 }
 
-// prepareMessages converts r to messages, and lets the engine keep their buffers registered.
+// prepareMessages converts r to messages, and lets their buffers stay registered.
 func (p *Persistent) prepareMessages(r *Request) error {
 	messages, err := p.g.messagesOf(r, nil)
 	if err != nil {
@@ -94,11 +77,12 @@ func (p *Persistent) prepareMessages(r *Request) error {
 	}
 	p.messages = messages
 
-	for _, m := range messages {
-		release := p.g.p2p.Retain(m.Data)
-		p.releases = append(p.releases, release)
+	bufs := make([]mem.Memory, len(messages))
+	for i := range messages {
+		bufs[i] = messages[i].Data
 	}
-	return nil
+	p.lease, err = p.g.buffers.LeaseMessages(r.hold(nil), bufs...)
+	return err
 }
 
 // Run runs the request and waits for it, like [Group.Do].
@@ -131,36 +115,15 @@ func (p *Persistent) checkOpen() error {
 	return nil
 }
 
-// Close releases the registrations of p. It returns [ErrInvalid] if p was started and has not
-// completed, and otherwise waits for a running collective. Closing p again has no effect.
+// Close releases the registrations of p, like [Registration.Close]. It returns [ErrInvalid] if p was
+// started and has not completed. Closing p again has no effect.
 func (p *Persistent) Close() error {
 	incomplete := p.transfers.Load() > 0 || p.g.queue.contains(p)
 	if incomplete {
 		return errs.Invalidf("close persistent %s: a started run has not completed; wait for it first", p.request.name())
 	}
 
-	if err := p.g.lock(); err != nil {
-		return err
-	}
-	defer p.g.mu.Unlock()
-	return p.release()
-}
-
-// release undoes prepare, unless it has already done so. The caller holds g.mu.
-func (p *Persistent) release() error {
-	if wasClosed := p.closed.Swap(true); wasClosed {
-		return nil
-	}
-	delete(p.g.persistent, p)
-	p.bound.binding.Release()
-	heap.Release(p.hold)
-
-	var err error
-	for _, release := range p.releases {
-		err = errors.Join(err, release())
-	}
-	for _, registration := range p.registrations {
-		err = errors.Join(err, p.g.buffers.Deregister(registration))
-	}
-	return err
+	// p.bound stays as it is, because a concurrent Run may be using it. Between runs it owns nothing.
+	p.closed.Store(true)
+	return p.g.buffers.Release(p.lease)
 }

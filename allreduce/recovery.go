@@ -82,7 +82,10 @@ func (g *Group) Shrink(ctx context.Context, exclude ...int) (*Group, error) {
 // g. Ranks that fail meanwhile are omitted as in [Group.Shrink]. After [ErrStoreLost], g may remain
 // usable. After other errors, call Shrink.
 func (g *Group) Grow(ctx context.Context) (*Group, error) {
-	request := g.takeGrowRequest()
+	request, err := g.takeGrowRequest()
+	if err != nil {
+		return nil, err
+	}
 	defer g.growRequest.Store(request)
 
 	// The ranks see a joining process at different times, but must all act in the same call. So rank 0
@@ -128,29 +131,20 @@ func (g *Group) decideGrow() byte {
 }
 
 // takeGrowRequest returns the one-byte Broadcast of Grow. The caller has it to itself until it stores
-// it in g.growRequest again.
-//
-// The request is prepared, so that Grow does not allocate in a training loop. Preparing needs g.mu,
-// however. While the group is busy, an ordinary request serves instead, and the next call tries again.
-func (g *Group) takeGrowRequest() *Request {
-	stored := g.growRequest.Swap(nil)
-	if stored != nil && stored.persistent != nil {
-		return stored
+// it in g.growRequest again. The request is prepared, so that Grow does not allocate in a training loop.
+func (g *Group) takeGrowRequest() (*Request, error) {
+	if stored := g.growRequest.Swap(nil); stored != nil {
+		return stored, nil
 	}
 
 	decision := make([]byte, 1)
 	r := BroadcastRequest(decision, decision, 0)
 	r.caller = "Grow"
-	if !g.mu.TryLock() {
-		return &r
-	}
-	defer g.mu.Unlock()
-
-	p, err := g.prepare(r)
+	p, err := g.Prepare(r)
 	if err != nil {
-		return &r // running it returns the error
+		return nil, err
 	}
-	return &p.request
+	return &p.request, nil
 }
 
 // change votes for the next generation of g and returns it as a new group. op names the API call in

@@ -308,9 +308,12 @@ func TestOperatorCallsGroup(t *testing.T) {
 
 func checkCallsFromOperator(t *testing.T, g *allreduce.Group, b *allreduce.Buffer, r *allreduce.Registration) {
 	for method, call := range groupCalls(context.Background(), g, b, r) {
-		err := call()
-		if method != "accessors" { // they do not wait for the running collective
-			assert.ErrorIs(t, err, allreduce.ErrInvalid, method)
+		switch method {
+		case "Buffer.Close", "Registration.Close": // they succeed only once, after the collective
+		case "Alloc", "Register", "Explain", "accessors": // they do not wait for the running collective
+			assert.NoError(t, call(), method)
+		default:
+			assert.ErrorIs(t, call(), allreduce.ErrInvalid, method)
 		}
 	}
 

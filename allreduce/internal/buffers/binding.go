@@ -16,19 +16,36 @@ const minExposed = 1 << 10
 // errRevoked fails an operation whose NIC may have accessed pages that are no longer mapped.
 var errRevoked = errors.New("buffer was remapped during the operation because a collective of another group failed on it")
 
-// An Operand is a buffer resolved to a memory region. It must not be copied while it is bound.
-type Operand struct {
+// An operand is a buffer resolved to a memory region. It must not be copied while it is bound.
+//
+// It does not keep its view or Registration open, so that a cached Binding delays no deregistration.
+// Manager.Begin checks that they still are.
+type operand struct {
+	memory       mem.Memory
 	view         *view                  // nil unless the buffer is part of the heap
+	registration *Registration          // whose region the job uses, or nil
 	temporary    transport.MemoryRegion // registered for this binding only, or nil
 	unregistered staging.Unregistered
 }
 
-// Release drops the references to the caller's memory.
-func (o *Operand) Release() {
+// release drops the references to the caller's memory.
+func (o *operand) release() {
 	if o.temporary != nil {
 		_ = o.temporary.Close() // fails only after the transport has reported an error
 	}
-	*o = Operand{}
+	*o = operand{}
+}
+
+// entry returns the entry that o refers to, or nil.
+func (o *operand) entry() *entry {
+	switch {
+	case o.view != nil:
+		return &o.view.entry
+	case o.registration != nil:
+		return &o.registration.entry
+	default:
+		return nil
+	}
 }
 
 // A Binding connects a job to the caller's buffers. The zero value is unbound. It must not be copied
@@ -42,10 +59,21 @@ func (o *Operand) Release() {
 // A bound Binding can run any number of times, as long as Manager.Valid reports true.
 type Binding struct {
 	job      *job.Job // nil if unbound
-	dst, src Operand
+	dst, src operand
 	epoch    uint64 // Manager.epoch when it was bound
+	frees    uint64 // Heap.frees when it was bound
+	// hasEntry is set if an operand refers to an entry, which must stay open during a run.
+	hasEntry bool
 	// exposable is set if local ranks may access the buffers directly; see Manager.Begin.
 	exposable bool
+}
+
+// uses reports whether b, which may be nil, refers to e.
+func (b *Binding) uses(e *entry) bool { return b != nil && (b.src.entry() == e || b.dst.entry() == e) }
+
+// overlaps reports whether a buffer of b, which may be nil, overlaps buf.
+func (b *Binding) overlaps(buf mem.Memory) bool {
+	return b != nil && (mem.Overlap(b.src.memory, buf) || mem.Overlap(b.dst.memory, buf))
 }
 
 // Temporary reports whether b holds registrations that must be released after one run.
@@ -57,8 +85,8 @@ func (b *Binding) stale() bool { return b.src.view.stale() || b.dst.view.stale()
 func (b *Binding) Release() {
 	if b.job != nil {
 		b.job.ClearBuffers()
-		b.src.Release()
-		b.dst.Release()
+		b.src.release()
+		b.dst.release()
 		b.job = nil
 	}
 }
@@ -66,50 +94,58 @@ func (b *Binding) Release() {
 // Bind sets the buffers of j, releasing whatever b was bound to.
 func (m *Manager) Bind(b *Binding, j *job.Job, dst, src mem.Memory) error {
 	b.Release()
-	if err := m.Sweep(); err != nil {
-		return err
-	}
 	b.job = j
-	b.epoch = m.epoch
 	b.exposable = m.cfg.Local != nil && j.MaxSourceLen >= minExposed
 	j.OnDevice = onDevice(dst) || onDevice(src)
 
-	// A job that runs in memory shared between processes passes no host buffer to the transport.
-	betweenLocalProcesses := m.oneTransport && !m.caps.InProcess
-	staged := j.OnDevice || (betweenLocalProcesses && m.cfg.Local.Runs(j))
-
-	var err error
-	j.Source, err = m.bindOperand(&b.src, src, staged)
-	if err != nil {
-		b.Release()
-		return err
-	}
-	if sameRange(dst, src) { // in place; b.src owns any temporary registration
-		j.Result = j.Source
-		b.dst.view = b.src.view
-		return nil
-	}
-	j.Result, err = m.bindOperand(&b.dst, dst, staged)
+	m.mu.Lock()
+	err := m.resolve(b, dst, src)
+	m.mu.Unlock()
 	if err != nil {
 		b.Release()
 	}
 	return err
 }
 
-// BindMessage resolves buf for a point-to-point operation. The caller releases o afterward.
-func (m *Manager) BindMessage(o *Operand, buf mem.Memory) (job.Buffer, error) {
-	return m.bindOperand(o, buf, onDevice(buf))
+// resolve sets the operands of b, which are unbound, and the buffers of its job. The caller holds m.mu.
+func (m *Manager) resolve(b *Binding, dst, src mem.Memory) error {
+	if err := m.sweepIfFreed(); err != nil {
+		return err
+	}
+	b.epoch = m.epoch.Load()
+	b.frees = m.frees
+
+	// A job that runs in memory shared between processes passes no host buffer to the transport.
+	j := b.job
+	betweenLocalProcesses := m.oneTransport && !m.caps.InProcess
+	staged := j.OnDevice || (betweenLocalProcesses && m.cfg.Local.Runs(j))
+
+	var err error
+	j.Source, err = m.bindOperand(&b.src, src, staged)
+	if err != nil {
+		return err
+	}
+	if sameRange(dst, src) { // in place; b.src owns any registration
+		j.Result = j.Source
+		b.dst.memory = dst
+		b.dst.view = b.src.view
+	} else {
+		j.Result, err = m.bindOperand(&b.dst, dst, staged)
+	}
+	b.hasEntry = b.src.entry() != nil || b.dst.entry() != nil
+	return err
 }
 
 // bindOperand resolves buf to the first of these that applies: the view of its slab, a Registration
 // that contains it, no registration at all, or one for this binding only. If staged is set, the
-// transport never accesses host memory in buf.
-func (m *Manager) bindOperand(o *Operand, buf mem.Memory, staged bool) (b job.Buffer, err error) {
+// transport never accesses host memory in buf. The caller holds m.mu.
+func (m *Manager) bindOperand(o *operand, buf mem.Memory, staged bool) (b job.Buffer, err error) {
 	if buf.Len() == 0 {
 		return b, nil
 	}
 
-	o.view, b.Off, err = m.viewOf(buf)
+	o.memory = buf
+	o.view, b.Off, err = m.openViewOf(buf)
 	if err != nil {
 		return b, err
 	}
@@ -118,12 +154,13 @@ func (m *Manager) bindOperand(o *Operand, buf mem.Memory, staged bool) (b job.Bu
 		return b, nil
 	}
 
-	registration, off := m.registrationOf(buf)
+	registration, off := m.enclosing(buf, true)
 	switch {
 	case registration != nil && (!staged || onDevice(buf)):
 		if err := registration.allocation.Check(); err != nil {
 			return b, err
 		}
+		o.registration = registration
 		b.Region = registration.region
 		b.Off = off
 		b.Registered = true
@@ -150,10 +187,7 @@ func (m *Manager) Valid(b *Binding) bool {
 	if b.job == nil || b.job.OnDevice {
 		return false
 	}
-	if b.epoch != m.epoch {
-		return false
-	}
-	if m.frees != m.cfg.Heap.frees.Load() { // a buffer was freed, and Sweep has not changed the epoch yet
+	if !m.current(b) {
 		return false
 	}
 	if b.exposable || m.caps.PinsMemory { // peers and NICs would still access replaced pages
@@ -162,20 +196,63 @@ func (m *Manager) Valid(b *Binding) bool {
 	return true
 }
 
-// Begin prepares b for one run by exposing its heap buffers to the local ranks. The caller calls End
-// after the run and after any cleanup that a failure requires.
+// current reports whether no registration has changed and no group has freed a buffer since b was bound.
+func (m *Manager) current(b *Binding) bool {
+	return b.epoch == m.epoch.Load() && b.frees == m.cfg.Heap.frees.Load()
+}
+
+// Begin prepares b for one run: it keeps the registrations of b open, and exposes its heap buffers to
+// the local ranks. It fails only if another goroutine has freed or deregistered memory since Valid or
+// Bind, and b cannot be bound again. Either way, the caller calls End after the run and after any
+// cleanup that a failure requires.
+func (m *Manager) Begin(b *Binding) error {
+	if b.hasEntry || b.exposable {
+		return m.begin(b)
+	}
+	return nil
+}
+
+// begin is the slow path of Begin, which must stay small enough to be inlined.
+func (m *Manager) begin(b *Binding) error {
+	if b.hasEntry {
+		m.running.Store(b)
+		if !m.current(b) {
+			if err := m.rebind(b); err != nil {
+				return err
+			}
+		}
+	}
+	if b.exposable {
+		m.exposeBuffers(b)
+	}
+	return nil
+}
+
+// rebind resolves the buffers of b again, because its entries may be closed. On success, b is running.
+func (m *Manager) rebind(b *Binding) error {
+	m.leave(b)
+	dst, src := b.dst.memory, b.src.memory
+	b.dst.release()
+	b.src.release()
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if err := m.resolve(b, dst, src); err != nil {
+		m.invalidate() // b is incomplete
+		return err
+	}
+	if b.hasEntry {
+		m.running.Store(b)
+	}
+	return nil
+}
+
+// exposeBuffers lets the local ranks access the buffers of b during one run.
 //
 // A slab is exposed to one group at a time, and other groups copy it like non-shared memory
 // meanwhile. This is necessary because a failed collective may revoke peer access to whole pages,
 // which would corrupt another group's collective on a neighboring buffer.
-func (m *Manager) Begin(b *Binding) {
-	if b.exposable {
-		m.begin(b)
-	}
-}
-
-// begin is the slow path of Begin, which must stay small enough to be inlined.
-func (m *Manager) begin(b *Binding) {
+func (m *Manager) exposeBuffers(b *Binding) {
 	j := b.job
 	m.expose(b.src.view, &j.Source)
 	m.expose(b.dst.view, &j.Result)
@@ -206,10 +283,33 @@ func (m *Manager) expose(v *view, b *job.Buffer) {
 
 // End undoes Begin.
 func (m *Manager) End(b *Binding) {
+	if b.hasEntry { // otherwise it has no view to expose either
+		m.end(b)
+	}
+}
+
+// end is the slow path of End, which must stay small enough to be inlined.
+func (m *Manager) end(b *Binding) {
 	if b.exposable {
 		m.unexpose(b.src.view)
 		m.unexpose(b.dst.view)
 	}
+	m.leave(b)
+}
+
+// leave clears m.running, and deregisters what was kept only for b.
+func (m *Manager) leave(b *Binding) {
+	m.running.Store(nil)
+	if b.epoch == m.epoch.Load() {
+		return
+	}
+
+	// Taking the lock also waits for a goroutine that has seen b running and is still reading it.
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.logDeferred(m.sweep())
+	m.logDeferred(m.collect(b.src.registration))
+	m.logDeferred(m.collect(b.dst.registration))
 }
 
 func (m *Manager) unexpose(v *view) {
@@ -218,25 +318,10 @@ func (m *Manager) unexpose(v *view) {
 	}
 }
 
-// CheckOperand returns an error if the pages of o were replaced while the NIC could access them.
-func (m *Manager) CheckOperand(o *Operand) error {
-	if m.caps.PinsMemory && o.view.stale() {
-		return errRevoked
-	}
-	return nil
-}
-
-// CheckBinding is CheckOperand for both buffers of b.
+// CheckBinding returns an error if the pages of b were replaced while the NIC could access them.
 func (m *Manager) CheckBinding(b *Binding) error {
 	if m.caps.PinsMemory && b.stale() {
 		return errRevoked
 	}
 	return nil
-}
-
-// CountCMAUse records that buf may be accessed with cross-memory attach; see hugePageCandidates.
-func (m *Manager) CountCMAUse(buf mem.Memory) {
-	if s, _ := m.cfg.Heap.find(buf); s == nil {
-		m.hugePages.record(buf)
-	}
 }

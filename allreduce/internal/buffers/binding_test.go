@@ -40,7 +40,7 @@ func (f *fixture) bind(buf mem.Memory) *Binding {
 
 // exposes reports whether a run of b lets the local ranks access its buffers.
 func (f *fixture) exposes(b *Binding) bool {
-	f.Begin(b)
+	require.NoError(f.t, f.Begin(b))
 	defer f.End(b)
 	return b.job.Source.Shared != nil || b.job.Result.Shared != nil
 }
@@ -55,7 +55,7 @@ func TestSlabIsExposedToOneManager(t *testing.T) {
 	neighbor := second.bind(first.alloc(minExposed))
 	assert.True(t, second.exposes(neighbor))
 
-	first.Begin(a)
+	require.NoError(t, first.Begin(a))
 	assert.NotNil(t, a.job.Result.Shared)
 	assert.False(t, second.exposes(neighbor))
 	assert.False(t, second.exposes(neighbor), "End must not release another Manager's exposure")
@@ -85,7 +85,7 @@ func TestConcurrentManagers(t *testing.T) {
 				return
 			}
 
-			f.Begin(&b)
+			assert.NoError(t, f.Begin(&b))
 			if j.Source.Shared != nil {
 				count := exposing.Add(1)
 				assert.EqualValues(t, 1, count, "Managers that expose the slab")
@@ -158,7 +158,7 @@ func TestBindingInvalidation(t *testing.T) {
 		valid  bool
 	}{
 		{"Alloc", func() { f.alloc(minSlab) }, true},
-		{"idle Sweep", func() { require.NoError(t, f.Sweep()) }, true},
+		{"idle sweep", func() { require.NoError(t, f.sweep()) }, true},
 		{"first Register", func() { r = f.register(other) }, false},
 		{"second Register", func() { f.register(other) }, true},
 		{"first Deregister", func() { require.NoError(t, f.Deregister(r)) }, true},
@@ -172,8 +172,8 @@ func TestBindingInvalidation(t *testing.T) {
 
 		c.action()
 		assert.Equal(t, c.valid, f.Valid(b), "after %s", c.name)
-		require.NoError(t, f.Sweep())
-		assert.Equal(t, c.valid, f.Valid(b), "after %s and Sweep", c.name)
+		require.NoError(t, f.sweep())
+		assert.Equal(t, c.valid, f.Valid(b), "after %s and a sweep", c.name)
 	}
 }
 

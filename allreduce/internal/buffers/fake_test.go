@@ -137,3 +137,10 @@ func (f *fixture) register(buf mem.Memory) *Registration {
 	require.NoError(f.t, err)
 	return r
 }
+
+// sweep does what the next Alloc or Bind would do first.
+func (f *fixture) sweep() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.sweepIfFreed()
+}

@@ -1,15 +1,18 @@
 // Package buffers manages the memory that operations run on.
 //
 // A [Heap] holds the allocations of a process, independently of any group. A [Manager] belongs to
-// one group: it registers memory with the group's transports, and binds the caller's buffers to a
-// job.
+// one group: it registers memory with all the group's transports, and binds the caller's buffers to a
+// job or a message.
 //
 //	process   Heap ----> slab ----> buffers returned by Manager.Alloc
 //	                      ^
 //	group     Manager -> view            a slab, registered with the group's transports
 //	                  -> Registration    other memory, registered at the caller's request
+//	                  -> Lease           the Registrations and Holds of a persistent request
+//	                  -> Domain          a transport for sends and receives
 //
-//	call      Binding -> Operand         a buffer, resolved to a view, a Registration or neither
+//	call      Binding -> operand         a buffer, resolved to a view, a Registration or neither
+//	          Message                    the same for a send or a receive
 package buffers
 
 import (
@@ -42,12 +45,12 @@ type Heap struct {
 // A slab is one allocation from which many buffers are carved, so that the thousands of tensors of a
 // model need few mappings and registrations.
 //
-//	Heap.add        Heap.Free of its         Sweep or Close of every
+//	Heap.add        Heap.Free of its         sweep or Close of every
 //	                   last buffer           Manager that has a view
 //	-------> live -----------------> retired -----------------------> unmapped
 //
 // A retired slab is no longer in the Heap, and is never reused. It stays mapped because other groups
-// may still have it registered, and each Manager can be used only by its own group.
+// may still have it registered.
 type slab struct {
 	alloc  transport.Allocation
 	memory mem.Memory
@@ -122,14 +125,6 @@ func (h *Heap) carve(s *slab, n int) (mem.Memory, bool) {
 	return m, true
 }
 
-// CheckFree returns the error that Free would return for m.
-func (h *Heap) CheckFree(m mem.Memory) error {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	_, _, err := h.findUnused(m)
-	return err
-}
-
 // findUnused is like find, but fails unless m is a whole buffer without holds. The caller holds h.mu.
 func (h *Heap) findUnused(m mem.Memory) (*slab, int, error) {
 	s, off := h.find(m)
@@ -139,11 +134,14 @@ func (h *Heap) findUnused(m mem.Memory) (*slab, int, error) {
 
 	for _, hold := range s.holds {
 		if mem.Overlap(hold.memory, m) {
-			return nil, 0, errs.Invalidf("free: buffer is in use by %s; wait for started operations "+
-				"and close persistent requests first", hold.user)
+			return nil, 0, errInUse(hold.user)
 		}
 	}
 	return s, off, nil
+}
+
+func errInUse(user string) error {
+	return errs.Invalidf("free: buffer is in use by %s; wait for started operations and close persistent requests first", user)
 }
 
 // Free frees a buffer returned by Manager.Alloc. A slab is unmapped when all its buffers are freed
@@ -184,10 +182,8 @@ func (h *Heap) checkAllocated(s *slab, off, n int, addRef bool) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	i := s.nextFree(off)
-	overlapsFree := i < len(s.free) && s.free[i].off < off+n
-	if overlapsFree {
-		return errs.Invalidf("buffer has been freed")
+	if err := s.checkAllocated(off, n); err != nil {
+		return err
 	}
 	if addRef {
 		s.refs.Add(1)
@@ -215,15 +211,27 @@ func (h *Heap) Hold(list *Hold, m mem.Memory, user string) *Hold {
 
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	hold := &Hold{
-		slab:   s,
-		index:  len(s.holds),
-		memory: m,
-		user:   user,
-		next:   list,
-	}
-	s.holds = append(s.holds, hold)
+	hold := &Hold{memory: m, user: user, next: list}
+	s.addHold(hold)
 	return hold
+}
+
+// holdAllocated is like Hold for a single buffer, but uses the caller's storage and fails if m has been
+// freed. It reports whether hold needs to be released.
+func (h *Heap) holdAllocated(hold *Hold, m mem.Memory, user string) (held bool, err error) {
+	s, off := h.find(m)
+	if s == nil {
+		return false, nil
+	}
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if err := s.checkAllocated(off, m.Len()); err != nil {
+		return false, err
+	}
+	*hold = Hold{memory: m, user: user}
+	s.addHold(hold)
+	return true, nil
 }
 
 // Release allows the buffers in list to be freed. It may be called more than once.
@@ -289,6 +297,22 @@ func (s *slab) nextFree(off int) int {
 		return lastByte - off
 	})
 	return i
+}
+
+// checkAllocated returns an error unless n bytes at off are allocated. The caller holds Heap.mu.
+func (s *slab) checkAllocated(off, n int) error {
+	i := s.nextFree(off)
+	if overlapsFree := i < len(s.free) && s.free[i].off < off+n; overlapsFree {
+		return errs.Invalidf("buffer has been freed")
+	}
+	return nil
+}
+
+// addHold adds hold to s. The caller holds Heap.mu.
+func (s *slab) addHold(hold *Hold) {
+	hold.slab = s
+	hold.index = len(s.holds)
+	s.holds = append(s.holds, hold)
 }
 
 // removeHold removes hold in constant time, by moving the last one into its place. The caller holds

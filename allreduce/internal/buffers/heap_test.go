@@ -130,7 +130,9 @@ func (m *heapModel) hold(buf mem.Memory) {
 
 // bind uses buf in f, which may not be the Manager that allocated it.
 func (m *heapModel) bind(f *fixture, buf mem.Memory) {
-	b, err := f.BindMessage(new(Operand), buf)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	b, err := f.bindOperand(new(operand), buf, false)
 	require.NoError(m.t, err)
 	require.Equal(m.t, buf.Address(), b.Region.Memory().Address()+uintptr(b.Off))
 }
@@ -145,7 +147,7 @@ func (m *heapModel) replace(i int) {
 // checkNoLeak verifies that all slabs are unmapped once all buffers have been freed.
 func (m *heapModel) checkNoLeak() {
 	for _, f := range m.open {
-		require.NoError(m.t, f.Sweep())
+		require.NoError(m.t, f.sweep())
 	}
 	for _, f := range m.all {
 		for _, allocation := range f.shm.allocations {
@@ -189,11 +191,10 @@ func TestFreeRejectsOtherMemory(t *testing.T) {
 		"empty part":  buf.Slice(64, 0),
 		"Go memory":   mem.Bytes(make([]byte, 256)),
 	} {
-		assert.ErrorContains(t, h.CheckFree(m), "not a whole buffer", name)
+		assert.ErrorContains(t, h.Free(m), "not a whole buffer", name)
 		assert.ErrorIs(t, h.Free(m), errs.ErrInvalid, name)
 	}
 
-	assert.NoError(t, h.CheckFree(buf))
 	assert.NoError(t, h.Free(buf))
 }
 

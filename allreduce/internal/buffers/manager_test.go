@@ -74,16 +74,16 @@ func TestSlabIsUnmappedAfterLastSweep(t *testing.T) {
 	assert.Nil(t, second.register(a), "heap memory needs no Registration")
 
 	require.NoError(t, h.Free(a))
-	require.NoError(t, second.Sweep())
+	require.NoError(t, second.sweep())
 	assert.Equal(t, 1, second.net.regions, "the slab still has a buffer")
-	_, err := second.BindMessage(new(Operand), a)
+	err := second.Attach(second.net).Bind(new(Message), a)
 	assert.ErrorContains(t, err, "buffer has been freed")
 
 	// The slab is now retired, but stays mapped until both Managers have swept.
 	require.NoError(t, h.Free(b))
 	for _, f := range []*fixture{first, second} {
 		assert.False(t, slab.closed.Load())
-		require.NoError(t, f.Sweep())
+		require.NoError(t, f.sweep())
 		assert.Zero(t, f.net.regions+f.shm.regions)
 	}
 	assert.True(t, slab.closed.Load())
@@ -106,10 +106,10 @@ func TestRegistrationReferenceCounts(t *testing.T) {
 	// These calls take three references to one registration.
 	r := f.register(buf)
 	assert.Same(t, r, f.register(buf))
-	assert.Same(t, r, f.RegisterIfNeeded(buf))
+	assert.Same(t, r, f.retainForCollective(buf))
 
 	// These take none: r already covers part, and empty memory needs no registration.
-	assert.Nil(t, f.RegisterIfNeeded(part))
+	assert.Nil(t, f.retainForCollective(part))
 	assert.Nil(t, f.register(mem.Memory{}))
 
 	for range 3 { // r stays in use until its last reference is dropped
@@ -125,7 +125,7 @@ func TestRegistrationReferenceCounts(t *testing.T) {
 	f.net.registerErr = errInjected
 	_, err := f.Register(buf)
 	assert.ErrorIs(t, err, errInjected)
-	assert.Nil(t, f.RegisterIfNeeded(buf))
+	assert.Nil(t, f.retainForCollective(buf))
 
 	// After Close, Deregister has no effect.
 	require.NoError(t, f.Close())

@@ -50,8 +50,9 @@ type Config struct {
 	Network    Network
 	Health     *health.Monitor
 	Recorder   *flight.Recorder
-	// Buffers is completed with each of the Engine's transports.
-	Buffers buffers.Config
+	Heap       *buffers.Heap
+	// Buffers registers memory with the Engine's transports. It is closed after the Engine.
+	Buffers *buffers.Manager
 }
 
 // A Message is a validated send or receive.
@@ -133,9 +134,8 @@ type Engine struct {
 	peers       []*peer // by rank; nil until used
 	completions []transport.Completion
 
-	active   []*peer // those that may have incomplete messages
-	retained []*retained
-	queues   map[mem.Device]*staging.Queue
+	active []*peer // those that may have incomplete messages
+	queues map[mem.Device]*staging.Queue
 
 	freeOps       freeList[op]
 	freeTransfers freeList[Transfer]
@@ -199,7 +199,7 @@ func (e *Engine) Start(ctx context.Context, messages []Message, running *atomic.
 		running.Add(1)
 	} else {
 		for i := range messages {
-			t.hold = e.cfg.Buffers.Heap.Hold(t.hold, messages[i].Data, "send/recv")
+			t.hold = e.cfg.Heap.Hold(t.hold, messages[i].Data, "send/recv")
 		}
 	}
 	if ctx.Done() != nil {
@@ -297,7 +297,7 @@ func (e *Engine) finish(t *Transfer, err error) {
 	if e.pending--; e.pending > 0 {
 		e.cfg.Health.Progress.BeginBatch()
 	}
-	e.cfg.Buffers.Heap.Release(t.hold)
+	e.cfg.Heap.Release(t.hold)
 	if t.watcher != nil {
 		t.watcher.transfers--
 		e.stopIfUnused(t.watcher)
@@ -536,12 +536,6 @@ func (e *Engine) Close() (err error) {
 			err = errors.Join(err, p.close())
 		}
 	}
-	for _, r := range e.retained {
-		err = errors.Join(err, r.unref())
-	}
-	for _, r := range e.routes {
-		err = errors.Join(err, r.close())
-	}
-	e.retained, e.routes = nil, nil
+	e.routes = nil
 	return err
 }

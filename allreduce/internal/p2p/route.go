@@ -3,26 +3,20 @@ package p2p
 import (
 	"cmp"
 	"context"
-	"errors"
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// maxRoutes allows for one transport within the host and one between hosts.
-const maxRoutes = 2
-
 // A route is a transport and the state that its peers share.
 type route struct {
-	index        int // in Engine.routes
 	name         string
 	tr           transport.Transport
 	caps         transport.Caps
-	heap         *buffers.Manager
+	domain       *buffers.Domain
 	fragmentSize int
-	regions      []rebinder // not in use
-	messages     int        // of incomplete transfers
+	messages     int // of incomplete transfers
 }
 
 // routeTo returns the route to rank, and opens it on first use.
@@ -38,19 +32,10 @@ func (e *Engine) routeTo(rank int) (*route, error) {
 		return nil, err
 	}
 	context.AfterFunc(e.ctx, tr.Wake)
-	memory := e.cfg.Buffers
-	memory.Transport = tr
-	r := &route{index: len(e.routes), name: name, tr: tr, caps: tr.Caps(), heap: buffers.NewManager(memory)}
+	r := &route{name: name, tr: tr, caps: tr.Caps(), domain: e.cfg.Buffers.Attach(tr)}
 	r.fragmentSize = fragmentSize(r.caps, e.cfg.Size)
 	e.routes = append(e.routes, r)
 	return r, nil
-}
-
-func (r *route) close() (err error) {
-	for _, region := range r.regions {
-		err = errors.Join(err, region.Close())
-	}
-	return errors.Join(err, r.heap.Close())
 }
 
 // busyRoutes returns the routes that have messages. second is nil unless both do.

@@ -177,7 +177,6 @@ func (t *spyTransport) wrapConn(conn transport.Conn, err error) (transport.Conn,
 }
 
 func (t *spyTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
-	defer t.acquire(register)()
 	if err := t.spy.call(register, m); err != nil {
 		return nil, err
 	}
@@ -289,7 +288,6 @@ type spyRegion struct {
 func (r *spyRegion) unwrap() transport.MemoryRegion { return r.MemoryRegion }
 
 func (r *spyRegion) Close() error {
-	defer r.tr.acquire(closeRegion)()
 	injected := r.tr.spy.call(closeRegion, r.Memory())
 	if err := r.MemoryRegion.Close(); err != nil {
 		return err

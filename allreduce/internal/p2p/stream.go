@@ -39,11 +39,7 @@ type op struct {
 	seq      uint64 // in its stream
 	start    observe.Time
 
-	region    transport.MemoryRegion // contains Data at off; nil if Data is copied
-	off       int
-	temporary bool // region serves only this op
-	retained  *retained
-	operand   buffers.Operand
+	bound buffers.Message // Data, once its first request is posted
 }
 
 func (o *op) describe() observe.Operation {
@@ -70,7 +66,7 @@ type cursor struct {
 
 // advance moves past a request with n bytes of o's data, and reports whether it was the last of o.
 func (c *cursor) advance(o *op, n int) (last bool) {
-	if c.requests++; c.inData && o.region == nil {
+	if c.requests++; c.inData && o.bound.Region == nil {
 		c.bounces++
 	}
 	c.off += n
@@ -198,7 +194,9 @@ func (e *Engine) retire(s *stream, err error) {
 		s.unposted = o.next
 	}
 	s.retired++
-	e.unbind(o)
+	if o.route != nil {
+		o.route.domain.Release(&o.bound)
+	}
 	e.detach(o, err)
 	*o = op{}
 	e.freeOps.put(o)
@@ -266,8 +264,8 @@ func (e *Engine) postStream(p *peer, id uint64) (err error) {
 		case !at.inData:
 			req.Region, req.Off = p.region, slotOffset(id, at)
 			req.Len, err = e.begin(o, p.slots[req.Off:])
-		case o.region != nil:
-			req.Region, req.Off = o.region, o.off+at.off
+		case o.bound.Region != nil:
+			req.Region, req.Off = o.bound.Region, o.bound.Off+at.off
 		case at.bounces-s.completed.bounces == bouncesPerStream:
 			return nil
 		default:
@@ -301,7 +299,7 @@ func (o *op) dataLen(c *cursor) int {
 // begin prepares the first request of o, whose buffer is slot, and returns its length.
 func (e *Engine) begin(o *op, slot []byte) (n int, err error) {
 	if n = o.inlineLen(); n < o.Data.Len() {
-		err = e.bind(o)
+		err = o.route.domain.Bind(&o.bound, o.Data)
 	} else if o.Send {
 		err = e.copyInline(o, slot[headerSize:][:n])
 	}
@@ -336,7 +334,7 @@ func (e *Engine) complete(c *transport.Completion) error {
 		}
 	}
 	if s.completed.advance(o, n) {
-		if err := p.route.heap.CheckOperand(&o.operand); err != nil {
+		if err := p.route.domain.Check(&o.bound); err != nil {
 			return err
 		}
 		e.retire(s, nil)
@@ -350,7 +348,7 @@ func (e *Engine) receive(p *peer, c *transport.Completion, n int) error {
 	o, at := s.head, &s.completed
 	slot := p.slots[slotOffset(recvID, at):]
 	switch err := e.checkReceived(p, &o.Message, c, slot, n); {
-	case err != nil || n == 0 || o.region != nil:
+	case err != nil || n == 0 || o.bound.Region != nil:
 		return err
 	case at.inData:
 		return e.copy(o, o.Data.Slice(at.off, n), s.bounces[at.bounces%bouncesPerStream].Region.Memory().Slice(0, n))

@@ -6,6 +6,7 @@ package planner
 import (
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
@@ -33,7 +34,8 @@ type Config struct {
 	Check func(peer int, own, theirs []byte) error
 }
 
-// A Planner compiles and caches the calls of one rank. Only Layout is safe for concurrent use.
+// A Planner compiles and caches the calls of one rank. It is safe for concurrent use, except that only one
+// goroutine at a time may call Lookup and use its results.
 //
 // It has three caches. Each is filled from the next, whose key has fewer of the arguments:
 //
@@ -42,9 +44,14 @@ type Config struct {
 //	templates  the algorithm and the reducer    the size class instead of the lengths (templateKey)
 //	programs   this rank's compiled steps       the collective, algorithm and root (programKey)
 type Planner struct {
-	cfg       Config
-	calls     map[uint64][]*CompiledCall // by Call.hash; oldest first
-	numCalls  int                        // in all buckets of calls
+	cfg Config
+
+	// Only Lookup accesses these fields, so that a cached call takes no lock.
+	calls    map[uint64][]*CompiledCall // by Call.hash; oldest first
+	numCalls int                        // in all buckets of calls
+
+	// mu guards the maps below, whose values are immutable, and the caches in cfg.Query.Network.
+	mu        sync.Mutex
 	templates map[templateKey]*CompiledCall
 	programs  map[programKey]programs
 }
@@ -202,6 +209,9 @@ func (p *Planner) template(c *Call, l *schedule.Layout) (*CompiledCall, error) {
 	if c.RecvCounts == nil { // the total of an AllToAllV differs between ranks
 		key.bytes = tuner.SizeClass(l.TotalLen())
 	}
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	if template := p.templates[key]; template != nil {
 		return template, nil
 	}
