@@ -204,7 +204,7 @@ func TestCloseWithQueuedRequest(t *testing.T) {
 			if g.Rank() == 0 {
 				_, err := sub.Start(ctx, allreduce.BarrierRequest())
 				assert.NoError(t, err)
-				assert.NoError(t, sub.Close())
+				assert.ErrorIs(t, sub.Close(), allreduce.ErrAborted)
 				return g.Barrier(ctx)
 			}
 
@@ -213,7 +213,8 @@ func TestCloseWithQueuedRequest(t *testing.T) {
 			ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 			defer cancel()
 			assert.ErrorIs(t, sub.Barrier(ctx), allreduce.ErrClosed)
-			return sub.Close()
+			assert.ErrorIs(t, sub.Close(), allreduce.ErrAborted)
+			return nil
 		}))
 	}
 }

@@ -57,7 +57,17 @@
 // the same cause. [Group.Shrink] and [Group.Grow] create a group to continue with, and
 // [Group.Agree] lets the survivors decide where to resume; see docs/FAULT_TOLERANCE.md.
 //
+// # Mismatched calls
+//
 // Ranks compare the collective, count, element type, operator and root of every call before they use
 // each other's data, and return [ErrMismatch] if these differ. A rank that receives nothing from the
 // peer that disagrees, such as the root of a Broadcast, may get the error from a later call instead.
+// [Group.Close] compares the number of collectives and a digest of all of them, so a mismatch in the last
+// calls is reported on at least one rank. Check its error.
+//
+// A message of the wrong type or length fails its receive. One that is never received makes the Close of
+// the sender or the receiver return [ErrMismatch], and a receive from a rank that has closed returns
+// [ErrPeerLeft]. Ranks that wait for each other in calls of different kinds, such as Barrier and Recv, or
+// in different groups, only log a warning until Config.OpTimeout expires. docs/FAULT_TOLERANCE.md has
+// the complete list.
 package allreduce

@@ -208,6 +208,7 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 	compiled := b.compiled
 	job := &compiled.Job
 	seq := g.health.Progress.Begin(&compiled.Fingerprint)
+	g.health.Digest.Add(compiled.Hash)
 	wire.SetSeq(job.Fingerprint[:], seq)
 	job.Seq = uint32(seq)
 

@@ -66,11 +66,11 @@ type Group struct {
 	planner           *planner.Planner
 	buffers           *buffers.Manager
 	stats             statsCollector
+	closeOnce         sync.Once
 	operatorGoroutine atomic.Uint64 // callerID of the goroutine that runs a user-defined operator, or 0
 
 	// mu is held while a collective runs. It guards the transports and the fields below.
 	mu      sync.Mutex
-	closed  bool
 	last    boundCall   // of the latest non-persistent collective
 	barrier *Persistent // created on first use
 }
@@ -232,52 +232,4 @@ func (g *Group) Abort(cause error) {
 	if !published {
 		g.mesh.Disconnect()
 	}
-}
-
-// Close leaves the group and releases its goroutines, file descriptors and staging memory. Memory from
-// [Alloc] stays valid. A second call returns [ErrClosed].
-//
-// Operations that this rank has completed still succeed on its peers; those that need it fail with
-// [ErrPeerLeft]. If an operation is queued or running here, Close aborts the group on all ranks. An
-// embedded store ends when its process closes its last group.
-func (g *Group) Close() error {
-	if g.inOperator() {
-		return errInOperator
-	}
-	g.interruptForClose() // makes a running collective release g.mu
-
-	g.mu.Lock()
-	if g.closed {
-		g.mu.Unlock()
-		return ErrClosed
-	}
-	g.closed = true
-	meshErr := g.mesh.Close(g.releaseBuffers)
-	g.mu.Unlock()
-
-	// The worker needs g.mu to fail the remaining work. The recorder closes last, so that observers
-	// receive no event after GroupClosed.
-	g.queue.close()
-	recorderErr := g.recorder.Close()
-	return errors.Join(meshErr, recorderErr)
-}
-
-// interruptForClose makes this rank's operations fail with ErrClosed. It aborts the group on the other
-// ranks only if they may be waiting for one of these operations.
-func (g *Group) interruptForClose() {
-	cause := g.health.Blame(g.rank, ErrClosed)
-	running := cause.Op != "" // Blame names the running collective or batch, if there is one
-	if running || g.queue.busy.Load() {
-		g.health.Publish(cause)
-	} else {
-		g.mesh.Interrupt(cause) // in case an operation is about to start
-	}
-}
-
-// releaseBuffers drops all bindings and registrations of the caller's memory. The caller holds g.mu,
-// and has closed the connections.
-func (g *Group) releaseBuffers() error {
-	err := g.p2p.Close()
-	g.last.binding.Release()
-	return errors.Join(err, g.buffers.Close())
 }

@@ -67,7 +67,7 @@ func runRanks(t testing.TB, configs []allreduce.Config, f rankFunc) []error {
 }
 
 // joinAndRun joins a group, calls f and closes the group, unless f has done so. It returns the first
-// error.
+// error. An aborted group is left to f, which may expect it.
 func joinAndRun(ctx context.Context, c allreduce.Config, f rankFunc) error {
 	g, err := allreduce.Join(ctx, c)
 	if err != nil {
@@ -76,7 +76,7 @@ func joinAndRun(ctx context.Context, c allreduce.Config, f rankFunc) error {
 
 	err = f(ctx, g)
 	closeErr := g.Close()
-	if err != nil || errors.Is(closeErr, allreduce.ErrClosed) {
+	if err != nil || errors.Is(closeErr, allreduce.ErrClosed) || errors.Is(closeErr, allreduce.ErrAborted) {
 		return err
 	}
 	return closeErr

@@ -203,7 +203,13 @@ func (j *Job) Close() error {
 		return nil
 	}
 	j.err = fmt.Errorf("ddp: %w", allreduce.ErrClosed)
-	return j.group.Close()
+
+	// A failure of another rank after the exchange does not affect this rank's results either.
+	err := j.group.CloseContext(ctx)
+	if recoverable(err) {
+		return nil
+	}
+	return err
 }
 
 // usable returns an error unless a collective call may begin.

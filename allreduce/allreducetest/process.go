@@ -146,7 +146,10 @@ func (p *process) closeGroups() error {
 
 	var errs []error
 	for _, group := range open {
-		if err := group.Close(); err != nil && !errors.Is(err, allreduce.ErrClosed) {
+		// Whether an abort or the loss of a peer fails the test is for the ranks' functions to decide.
+		err := group.Close()
+		disrupted := errors.Is(err, allreduce.ErrAborted) || errors.Is(err, allreduce.ErrPeerLost) || isDeparture(err)
+		if err != nil && !disrupted {
 			errs = append(errs, fmt.Errorf("close the group: %w", err))
 		}
 	}

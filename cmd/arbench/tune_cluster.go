@@ -1,8 +1,8 @@
 package main
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"text/tabwriter"
@@ -24,7 +24,7 @@ func tuneCluster(ctx context.Context, p *calibration.Profile, log io.Writer) (er
 	defer func() {
 		for _, g := range groups {
 			closeErr := g.Close()
-			err = errors.Join(err, closeErr)
+			err = cmp.Or(err, closeErr) // Close repeats the error of an aborted group
 		}
 	}()
 

@@ -1,9 +1,9 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -67,7 +67,7 @@ func runVersusRank(ctx context.Context, c versus.RankConfig) (err error) {
 	}
 	defer func() {
 		closeErr := g.Close()
-		err = errors.Join(err, closeErr)
+		err = cmp.Or(err, closeErr) // Close repeats the error of an aborted group
 	}()
 
 	info := g.Info()

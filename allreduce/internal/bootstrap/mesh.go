@@ -161,12 +161,37 @@ func (m *Mesh) Disconnect() {
 	}
 }
 
-// Close leaves the lineage, unless m has a successor, and frees all resources. No operation may be
-// running. release, if not nil, is called once the transports no longer access the caller's buffers.
-func (m *Mesh) Close(release func() error) error {
-	m.cancel() // makes a running Change, Agree or Split release m.mu
+// Leave delivers what this rank has sent and leaves the lineage; see [health.Monitor.Settle]. It does
+// nothing if m has a successor. No collective may be running, and the caller must call Close next.
+func (m *Mesh) Leave(ctx context.Context, messages health.Messages) error {
+	node := m.endCalls()
+	if node == nil {
+		return nil
+	}
+
+	flush := func(ctx context.Context) error { return transport.Flush(ctx, m.Transport) }
+	err := m.Health.Settle(ctx, flush, messages)
+	m.Health.Close()
+
+	ctx, cancel := health.WithGrace(ctx)
+	defer cancel()
+	node.LeaveContext(ctx, m.Health.Progress.Begun())
+	return err
+}
+
+// endCalls ends a running Change, Agree or Split and rejects later ones. It returns m.node.
+func (m *Mesh) endCalls() *membership.Node {
+	m.cancel() // makes the call release m.mu
 	m.mu.Lock()
-	node := m.node
+	defer m.mu.Unlock()
+	return m.node
+}
+
+// Close frees all resources, after leaving the lineage if m is still in it. No operation may be running.
+// release, if not nil, is called once the transports no longer access the caller's buffers.
+func (m *Mesh) Close(release func() error) error {
+	node := m.endCalls()
+	m.mu.Lock()
 	m.node = nil
 	m.mu.Unlock()
 

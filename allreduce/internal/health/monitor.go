@@ -66,7 +66,9 @@ type DataPlane interface {
 type Monitor struct {
 	// Progress is updated by the goroutine that runs an operation.
 	Progress Progress
-	cause    atomic.Pointer[error] // the first error; nil until the monitor stops
+	// Digest covers the collectives that Progress has begun.
+	Digest Digest
+	cause  atomic.Pointer[error] // the first error; nil until the monitor stops
 
 	cfg       Config
 	gen       *membership.Generation

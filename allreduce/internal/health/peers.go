@@ -42,7 +42,19 @@ func (p *peers) endWaits(rank int, cause func() error) {
 	}
 }
 
-// Await returns a context that is canceled with a *errs.RankError if rank departs.
+// anyAwaited returns the lowest rank that a call of Await is waiting for, or -1.
+func (p *peers) anyAwaited() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if len(p.awaited) == 0 {
+		return -1
+	}
+	return slices.Min(slices.Collect(maps.Values(p.awaited)))
+}
+
+// Await returns a context that is canceled with a *errs.RankError if rank leaves or calls Shrink. A rank
+// that is only closing may still deliver messages. Collectives learn of it through blameDeparted.
 func (m *Monitor) Await(ctx context.Context, rank int) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	p := &m.peers
@@ -77,7 +89,9 @@ func (m *Monitor) checkDepartures(state *membership.State) {
 	m.peers.mu.Lock()
 	defer m.peers.mu.Unlock()
 	for _, d := range state.Departures {
-		m.peers.endWaits(d.Rank, func() error { return m.departureError(d) })
+		if !d.Closing {
+			m.peers.endWaits(d.Rank, func() error { return m.departureError(d) })
+		}
 	}
 }
 
@@ -92,10 +106,10 @@ func (m *Monitor) blameDeparted(state *membership.State) *errs.RankError {
 	return nil
 }
 
-// hasLeft reports whether rank has closed the group. A rank that waits in Shrink has not.
+// hasLeft reports whether rank has closed the group. A rank that is closing or in Shrink has not.
 func hasLeft(state *membership.State, rank int) bool {
 	return slices.ContainsFunc(state.Departures, func(d membership.Departure) bool {
-		return d.Rank == rank && !d.Shrinking
+		return d.Rank == rank && d.Final()
 	})
 }
 
@@ -209,6 +223,11 @@ const pingsPerPoll = 4
 // pingPeers replaces the store's failure detection for an operation that has stalled. It pings the
 // ranks that the operation waits for and, since those may be blocked too, the others in turn.
 func (m *Monitor) pingPeers(state *membership.State, waited time.Duration) {
+	m.pingFor(state, m.WaitingFor(), waited)
+}
+
+// pingFor is pingPeers for a wait for the given peer, which may be -1.
+func (m *Monitor) pingFor(state *membership.State, peer int, waited time.Duration) {
 	p := &m.peers
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -221,7 +240,7 @@ func (m *Monitor) pingPeers(state *membership.State, waited time.Duration) {
 	}
 
 	ranks := slices.Collect(maps.Values(p.awaited))
-	ranks = append(ranks, m.WaitingFor())
+	ranks = append(ranks, peer)
 	if waited > m.cfg.PeerTimeout/10 { // a short wait does not justify the load
 		for range pingsPerPoll {
 			p.cursor = (p.cursor + 1) % len(m.gen.Members)

@@ -180,7 +180,7 @@ func TestCloseFailsPendingOperations(t *testing.T) {
 			}
 
 			start := time.Now()
-			require.NoError(t, a.Close())
+			require.ErrorIs(t, a.Close(), allreduce.ErrAborted)
 			await(t, w.Done())
 			assert.Zero(t, time.Since(start))
 			assert.ErrorIs(t, a.wait(w).result(), allreduce.ErrClosed)
@@ -202,7 +202,7 @@ func TestCloseWhileConnecting(t *testing.T) {
 		b.start(recv(make([]byte, small), a))
 		settle()
 
-		require.NoError(t, a.Close())
+		require.ErrorIs(t, a.Close(), allreduce.ErrAborted)
 		assert.True(t, connected.Load())
 	})
 }

@@ -103,7 +103,8 @@ func newRank(t *testing.T, s setup) *rank {
 }
 
 func (r *rank) close() {
-	if err := r.Close(); !errors.Is(err, allreduce.ErrClosed) {
+	err := r.Close()
+	if !errors.Is(err, allreduce.ErrClosed) && !errors.Is(err, allreduce.ErrAborted) {
 		assert.NoError(r.t, err)
 	}
 	assert.Zero(r.t, r.spy.openRegions.Load(), "open regions of rank %d", r.Rank())

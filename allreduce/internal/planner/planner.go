@@ -65,6 +65,8 @@ type CompiledCall struct {
 	Job job.Job
 	// Fingerprint has no sequence number. It is immutable, so other goroutines may read it.
 	Fingerprint wire.Fingerprint
+	// Hash is Fingerprint.Hash(). It is the same on all ranks whose calls match.
+	Hash uint64
 	// UserOp reports whether the job calls a user-defined operator.
 	UserOp bool
 }
@@ -179,6 +181,7 @@ func (p *Planner) Compile(c *Call) (*CompiledCall, error) {
 
 	compiled.Fingerprint = c.fingerprint(j)
 	compiled.Fingerprint.Put(j.Fingerprint[:])
+	compiled.Hash = compiled.Fingerprint.Hash()
 	return compiled, nil
 }
 

@@ -50,6 +50,7 @@ type tally struct {
 	*view
 	requests []*presence // by rank; nil unless the member is present
 	departed []int       // ranks that have announced their departure
+	closing  []int       // present ranks that are going to leave
 	missing  []int       // ranks that have no lease although they have not left
 }
 
@@ -70,6 +71,9 @@ func (v *view) tally() tally {
 			t.missing = append(t.missing, rank)
 		case stored.value.record == r.ID:
 			t.requests[rank] = &stored.value
+			if stored.value.closing {
+				t.closing = append(t.closing, rank)
+			}
 		default:
 			// The member is alive, but a vote or contribution for an earlier generation must not count.
 			t.requests[rank] = &noRequest
@@ -260,8 +264,9 @@ func (t *tally) detectFailure() *txn {
 	// A departure alone is no failure: the others may still be finishing the last collective. But an
 	// all-gather needs every member, and would wait forever.
 	gathering := func(p *presence) bool { return p.gatherRound > t.gathered.value.round }
-	if len(t.departed) > 0 && t.anyPresent(gathering) {
-		return t.publish(abortKey, absent, &Abort{Kind: LeftEarly, Rank: t.departed[0], Reporter: noReporter})
+	leavers := slices.Concat(t.departed, t.closing)
+	if len(leavers) > 0 && t.anyPresent(gathering) {
+		return t.publish(abortKey, absent, &Abort{Kind: LeftEarly, Rank: leavers[0], Reporter: noReporter})
 	}
 	return nil
 }
@@ -273,8 +278,8 @@ func (t *tally) completeAgree() *txn {
 	contributed := false
 	for rank, p := range t.requests {
 		switch {
-		case p == nil:
-			// It has left or lost its lease.
+		case p == nil || p.closing:
+			// It has lost its lease, has left or is going to.
 		case slices.Contains(last.failed, rank):
 			// It has registered again, but has missed a round and cannot catch up.
 		case p.agreeRound > last.round:
@@ -300,7 +305,7 @@ func (t *tally) completeAgree() *txn {
 	return t.publish(agreementKey, t.agreement.revision, &next)
 }
 
-// commit replaces the record once every member has voted, left, lost its lease or been excluded.
+// commit replaces the record once every member has voted, closed, lost its lease or been excluded.
 func (t *tally) commit() *txn {
 	if !t.anyPresent(hasVoted) {
 		// A failure alone changes no membership: the application has to ask for it.
@@ -312,7 +317,7 @@ func (t *tally) commit() *txn {
 	excluded := t.excluded()
 	allGrow := true
 	for rank, p := range t.requests {
-		if p == nil || excluded[rank] {
+		if p == nil || p.closing || excluded[rank] {
 			continue
 		}
 		if !p.voted {
@@ -393,8 +398,8 @@ func (t *tally) summarize(deferDepartures bool) *txn {
 	return t.publish(summaryKey, t.summary.revision, &next)
 }
 
-// departures returns the members that have left or are waiting in Shrink. No member may be missing,
-// which holds if the generation is not aborted and detectFailure has found nothing.
+// departures returns the members that have left, are closing or are waiting in Shrink. No member may be
+// missing, which holds if the generation is not aborted and detectFailure has found nothing.
 func (t *tally) departures() []Departure {
 	var departures []Departure
 	for rank, p := range t.requests {
@@ -402,6 +407,8 @@ func (t *tally) departures() []Departure {
 		case p == nil:
 			announced := t.left[t.record.value.Members[rank].ID].value
 			departures = append(departures, Departure{Rank: rank, Collectives: announced.Collectives})
+		case p.closing:
+			departures = append(departures, Departure{Rank: rank, Collectives: p.collectives, Closing: true})
 		case p.voted && !p.vote.Grow:
 			departures = append(departures, Departure{Rank: rank, Collectives: p.vote.Collectives, Shrinking: true})
 		}

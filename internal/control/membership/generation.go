@@ -134,6 +134,17 @@ func (g *Generation) Abort(a Abort) {
 	})
 }
 
+// AnnounceClosing publishes in the background that this member is going to leave after the given number
+// of collectives. Agree and Next no longer wait for it, but the end of its lease is still a failure.
+func (g *Generation) AnnounceClosing(collectives uint64) {
+	n := g.node
+	n.update(func() {
+		if n.m.current.ID == g.ID {
+			n.m.announceClosing(collectives)
+		}
+	})
+}
+
 // HasLeft asks the store whether rank has left. State reports the same with a delay.
 func (g *Generation) HasLeft(ctx context.Context, rank int) (bool, error) {
 	kv, err := g.node.store.Get(ctx, g.node.prefix+leftPrefix+g.Members[rank].ID)
@@ -145,10 +156,11 @@ type Topic int
 
 // The topics.
 const (
-	Query      Topic = iota // asks all members for a Reply
-	Warning                 // for all members to log
-	Fallback                // a transport does not connect all members
-	Inspection              // see Inspect
+	Query        Topic = iota // asks all members for a Reply
+	Warning                   // for all members to log
+	Fallback                  // a transport does not connect all members
+	Inspection                // see Inspect
+	FirstToClose              // describes the collectives of the first member that closed
 	numTopics
 )
 

@@ -38,8 +38,9 @@ var (
 //	 leaving ------------------------------------------> left
 //
 // The driver makes all transitions except the eviction, which a coordinator commits. A member takes
-// part in all-gathers and in Agree without changing its state. A participant that is not in the
-// record has no departure to announce, and is finished as soon as it is leaving.
+// part in all-gathers and in Agree without changing its state, and may announce that it is closing. A
+// participant that is not in the record has no departure to announce, and is finished as soon as it is
+// leaving.
 //
 // A participant that is joining, a member or voting may also be the coordinator; see shouldClaim.
 type machine struct {
@@ -219,6 +220,13 @@ func (m *machine) vote(v *Vote) {
 		m.request.vote = *v
 	}
 	m.tookOver = false
+}
+
+// announceClosing tells the others not to wait for this member, which will request nothing more.
+func (m *machine) announceClosing(collectives uint64) {
+	m.vote(nil) // also increments the version
+	m.request.closing = true
+	m.request.collectives = collectives
 }
 
 // advance moves to a newer generation that includes this member, and reports whether there is one.

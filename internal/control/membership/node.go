@@ -540,11 +540,14 @@ func localSuccessors(r *Record, self *Member) []*Member {
 // Leave announces that this member departs after the given number of collectives, and stops the node.
 // If the store does not respond within the peer timeout, the others see a failure instead. Only the
 // first call has an effect.
-func (n *Node) Leave(collectives uint64) {
-	n.leave.Do(func() { n.depart(collectives) })
+func (n *Node) Leave(collectives uint64) { n.LeaveContext(context.Background(), collectives) }
+
+// LeaveContext is like Leave, but also stops waiting for the store when ctx is done.
+func (n *Node) LeaveContext(ctx context.Context, collectives uint64) {
+	n.leave.Do(func() { n.depart(ctx, collectives) })
 }
 
-func (n *Node) depart(collectives uint64) {
+func (n *Node) depart(ctx context.Context, collectives uint64) {
 	timeout := n.ttl
 	n.update(func() {
 		n.m.leaving = &Departure{Collectives: collectives}
@@ -552,7 +555,7 @@ func (n *Node) depart(collectives uint64) {
 			timeout = min(timeout, diagnosisTimeout)
 		}
 	})
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	// Stopping revokes the lease. Unless the departure is stored by then, the others see a failure. A

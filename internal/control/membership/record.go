@@ -124,13 +124,18 @@ type Vote struct {
 type Departure struct {
 	Rank        int
 	Collectives uint64 // the number that it has started
-	Shrinking   bool   // it is waiting in Shrink, as opposed to having left
+	Shrinking   bool   // it is waiting in Shrink
+	Closing     bool   // it is still delivering what it has sent, and will then leave
 }
+
+// Final reports whether the rank has left. Unless the generation is aborted, it has then delivered
+// everything that it sent.
+func (d *Departure) Final() bool { return !d.Shrinking && !d.Closing }
 
 func (d *Departure) code(c *codec) {
 	c.int(&d.Rank)
 	c.uint(&d.Collectives)
-	c.bool(&d.Shrinking)
+	c.bool(&d.Shrinking, &d.Closing)
 }
 
 // presence is the value of a participant's key: everything that it currently requests.
@@ -151,6 +156,10 @@ type presence struct {
 	// For the latest round of Agree.
 	agreeRound int
 	flags      uint64
+
+	// For the first stage of a departure.
+	closing     bool
+	collectives uint64
 }
 
 // isJoinRequest reports whether p was written before its participant had entered any generation.
@@ -164,9 +173,9 @@ func (p *presence) code(c *codec) {
 		return
 	}
 
-	c.bool(&p.voted, &p.vote.Grow)
+	c.bool(&p.voted, &p.vote.Grow, &p.closing)
 	c.ints(&p.vote.Exclude)
-	c.uint(&p.vote.Collectives, &p.flags)
+	c.uint(&p.vote.Collectives, &p.flags, &p.collectives)
 	c.int(&p.gatherRound, &p.agreeRound)
 	c.string(&p.value)
 }

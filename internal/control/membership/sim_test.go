@@ -136,7 +136,8 @@ func TestSimulationCatchesBugs(t *testing.T) {
 //	   +------------ vote --------+-----------------------+-----------------------------+
 //
 // A process starts in waiting. An eviction or an injected departure moves it to leaving, and then to
-// exited. A crash moves it there directly.
+// exited. A crash moves it there directly. A running process may also become closing, and then stays so
+// until the others have gone on without it.
 type phase string
 
 const (
@@ -144,6 +145,7 @@ const (
 	connecting phase = "connecting"
 	running    phase = "running"
 	agreeing   phase = "agreeing"
+	closing    phase = "closing"
 	leaving    phase = "leaving"
 	exited     phase = "exited"
 )
@@ -350,8 +352,9 @@ const (
 	faultWatchesRestart
 	faultLinkFails
 	faultExclusion
+	faultClose
 
-	numFaults = 11
+	numFaults = 12
 )
 
 func (s *simulation) inject(p *process) {
@@ -365,6 +368,10 @@ func (s *simulation) inject(p *process) {
 		s.start(p.self.Slot)
 	case fault == faultLeave:
 		p.leave()
+	case fault == faultClose && p.phase == running:
+		p.phase = closing
+		p.suspect = true
+		p.announceClosing(0)
 	case fault == faultPause:
 		p.paused = true
 	case fault == faultPartition:
@@ -497,6 +504,11 @@ func (s *simulation) application(p *process) {
 		s.work(p)
 	case agreeing:
 		s.agree(p)
+	case closing:
+		othersRun := s.anyLive(func(q *process) bool { return q.current.ID == p.current.ID && q.phase != closing })
+		if p.evicted() || !othersRun {
+			p.leave()
+		}
 	case leaving:
 		s.exit(p)
 	case exited:

@@ -30,10 +30,11 @@ const (
 )
 
 var topicKeys = [numTopics]string{
-	Query:      "pub/gen/query",
-	Warning:    "pub/gen/warning",
-	Fallback:   "pub/gen/fallback",
-	Inspection: "pub/gen/inspection",
+	Query:        "pub/gen/query",
+	Warning:      "pub/gen/warning",
+	Fallback:     "pub/gen/fallback",
+	Inspection:   "pub/gen/inspection",
+	FirstToClose: "pub/gen/first-to-close",
 }
 
 // absent is the revision of a key that does not exist.

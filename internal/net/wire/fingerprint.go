@@ -78,6 +78,21 @@ func (f Fingerprint) Put(b []byte) {
 	le.PutUint32(b[60:], f.CountsHash)
 }
 
+// Hash returns a hash of all fields of f, which is the same on all hosts.
+func (f Fingerprint) Hash() uint64 {
+	var encoded [FingerprintSize]byte
+	f.Put(encoded[:])
+
+	// Each step is a bijection, so fingerprints that differ in one word have different hashes.
+	const factor = 0xff51afd7ed558ccd // from MurmurHash3's finalizer
+	var hash uint64
+	for i := 0; i < FingerprintSize; i += 8 {
+		hash = (hash ^ binary.LittleEndian.Uint64(encoded[i:])) * factor
+		hash ^= hash >> 33
+	}
+	return hash
+}
+
 // SetSeq changes the operation number of an encoded fingerprint.
 func SetSeq(b []byte, seq uint64) { binary.LittleEndian.PutUint64(b[8:], seq) }
 

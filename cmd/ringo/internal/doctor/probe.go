@@ -246,7 +246,13 @@ func (p *probe) testGroup(ctx context.Context, store *rendezvous.Handle) {
 	if len(p.snapshot().Failures) > 0 {
 		return // closing could block in the same driver call
 	}
-	closed := p.do(ctx, stepClose, func(context.Context) error { return g.Close() })
+	closed := p.do(ctx, stepClose, func(ctx context.Context) error {
+		err := g.CloseContext(ctx)
+		if errors.Is(err, allreduce.ErrAborted) && ctx.Err() == nil {
+			return nil // another rank has failed since the last test, and reports that itself
+		}
+		return err
+	})
 	if closed && p.device != nil {
 		p.do(ctx, stepGPU, func(context.Context) error { return p.device.Close() })
 	}

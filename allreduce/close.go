@@ -1,0 +1,70 @@
+package allreduce
+
+import (
+	"context"
+	"errors"
+)
+
+// Close is [Group.CloseContext] with a context that is never done.
+func (g *Group) Close() error { return g.CloseContext(context.Background()) }
+
+// CloseContext leaves the group and releases its goroutines, file descriptors and staging memory,
+// whatever it returns. Memory from [Alloc] stays valid. An embedded store ends when its process closes
+// its last group. A second call waits for the first and returns [ErrClosed].
+//
+// If it returns nil, everything that this rank has sent has reached the peers, even if this process and
+// its host disappear at once. It waits only for that, and is not a barrier: ranks may close in any
+// order. Operations that this rank has completed still succeed on its peers. Those that need it fail
+// with [ErrPeerLeft], also during the wait.
+//
+// The wait can last until a late peer receives the data, and is logged after Config.WarnAfter. If ctx is
+// done or Config.OpTimeout expires first, CloseContext aborts the group and reports what it could not
+// deliver. It also aborts the group if an operation is queued or running here.
+//
+// It returns [ErrMismatch] if this rank's collectives differ from those of the first rank that closed;
+// see "Mismatched calls" in the package comment. If the group is aborted, it does not wait, and returns
+// the cause wrapped in [ErrAborted]. If Shrink or Grow has replaced the group, it returns nil.
+func (g *Group) CloseContext(ctx context.Context) error {
+	if g.inOperator() {
+		return errInOperator
+	}
+
+	err := ErrClosed
+	g.closeOnce.Do(func() { err = g.close(ctx) })
+	return err
+}
+
+func (g *Group) close(ctx context.Context) error {
+	g.interruptForClose() // makes a running collective release g.mu
+
+	g.mu.Lock()
+	leaveErr := g.mesh.Leave(ctx, g.p2p)
+	meshErr := g.mesh.Close(g.releaseBuffers)
+	g.mu.Unlock()
+
+	// The worker needs g.mu to fail the remaining work. The recorder closes last, so that observers
+	// receive no event after GroupClosed.
+	g.queue.close()
+	recorderErr := g.recorder.Close()
+	return errors.Join(leaveErr, meshErr, recorderErr)
+}
+
+// interruptForClose makes this rank's operations fail with ErrClosed. It aborts the group on the other
+// ranks only if they may be waiting for one of these operations.
+func (g *Group) interruptForClose() {
+	cause := g.health.Blame(g.rank, ErrClosed)
+	_, running := g.health.Progress.Latest()
+	if running || g.queue.busy.Load() || g.p2p.Busy() {
+		g.health.Publish(cause)
+	} else {
+		g.mesh.Interrupt(cause) // in case an operation is about to start
+	}
+}
+
+// releaseBuffers drops all bindings and registrations of the caller's memory. The caller holds g.mu,
+// and has closed the connections.
+func (g *Group) releaseBuffers() error {
+	err := g.p2p.Close()
+	g.last.binding.Release()
+	return errors.Join(err, g.buffers.Close())
+}

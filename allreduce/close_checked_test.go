@@ -1,0 +1,250 @@
+package allreduce_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A lateReceiver is a group of two over TCP. Rank 0 has completed a Broadcast that rank 1 has not entered,
+// and cannot flush it until rank 1 does.
+type lateReceiver struct {
+	root, late *allreduce.Group
+	data       []byte
+	warnings   chan string // of rank 0 about Close
+}
+
+// Write receives the log of rank 0.
+func (r *lateReceiver) Write(line []byte) (int, error) {
+	if bytes.Contains(line, []byte("close has been waiting")) {
+		select {
+		case r.warnings <- string(line):
+		default:
+		}
+	}
+	return len(line), nil
+}
+
+func newLateReceiver(t *testing.T, c allreduce.Config) *lateReceiver {
+	leak.Check(t)
+	r := &lateReceiver{
+		data:     bytes.Repeat([]byte{7}, 1<<20), // fits the send buffer on loopback, but not the receive buffer
+		warnings: make(chan string, 1),
+	}
+
+	c.Drivers = []transport.Driver{tcpDriver()}
+	c.WarnAfter = 50 * time.Millisecond
+	configs := sameConfigs(2, c)
+	configs[0].Logger = slog.New(slog.NewTextHandler(r, nil))
+	attachStore(configs)
+	groups := joinGroups(t, configs)
+	r.root, r.late = groups[0], groups[1]
+
+	requireNoErrors(t, concurrently(2, func(rank int) error { return groups[rank].Barrier(t.Context()) }))
+	require.NoError(t, allreduce.Broadcast(t.Context(), r.root, r.data, 0))
+	return r
+}
+
+// joinGroups returns the groups of all ranks, for a test that drives them from one goroutine.
+func joinGroups(t *testing.T, configs []allreduce.Config) []*allreduce.Group {
+	groups := make([]*allreduce.Group, len(configs))
+	t.Cleanup(func() {
+		for rank, g := range groups {
+			if g != nil {
+				_ = g.Close() // the test has checked the calls that matter
+			}
+			if store := configs[rank].Store; store != nil {
+				store.Close()
+			}
+		}
+	})
+
+	requireNoErrors(t, concurrently(len(configs), func(rank int) (err error) {
+		c := configs[rank]
+		c.Rank = rank
+		c.WorldSize = len(configs)
+		if c.Logger == nil {
+			c.Logger = discard
+		}
+		groups[rank], err = allreduce.Join(t.Context(), c)
+		return err
+	}))
+	return groups
+}
+
+// startClose returns when the Close of rank 0 has warned that it is waiting for rank 1.
+func (r *lateReceiver) startClose(ctx context.Context, t *testing.T) <-chan error {
+	closed := make(chan error, 1)
+	go func() { closed <- r.root.CloseContext(ctx) }()
+
+	select {
+	case warning := <-r.warnings:
+		assert.Contains(t, warning, "has not reached rank 1")
+	case err := <-closed:
+		t.Fatalf("Close returned %v before its data was delivered", err)
+	}
+	return closed
+}
+
+func (r *lateReceiver) receive(ctx context.Context) error {
+	got := make([]byte, len(r.data))
+	if err := allreduce.Broadcast(ctx, r.late, got, 0); err != nil {
+		return err
+	}
+	if !bytes.Equal(got, r.data) {
+		return errors.New("wrong data")
+	}
+	return nil
+}
+
+func TestCloseWaitsForDelivery(t *testing.T) {
+	r := newLateReceiver(t, allreduce.Config{})
+	closed := r.startClose(t.Context(), t)
+
+	require.NoError(t, r.receive(t.Context()))
+	require.NoError(t, <-closed)
+	require.NoError(t, r.late.Close())
+}
+
+// TestCloseDoesNotBlockPeers checks the calls that a peer can make instead of receiving the data.
+func TestCloseDoesNotBlockPeers(t *testing.T) {
+	t.Run("Agree", func(t *testing.T) {
+		r := newLateReceiver(t, allreduce.Config{})
+		closed := r.startClose(t.Context(), t)
+
+		flags, err := r.late.Agree(t.Context(), 5)
+		require.NoError(t, err)
+		assert.EqualValues(t, 5, flags)
+		require.NoError(t, r.receive(t.Context()))
+		require.NoError(t, <-closed)
+	})
+
+	t.Run("Shrink", func(t *testing.T) {
+		r := newLateReceiver(t, allreduce.Config{})
+		closed := r.startClose(t.Context(), t)
+
+		next, err := r.late.Shrink(t.Context())
+		require.NoError(t, err)
+		assert.Equal(t, 1, next.Size())
+		assert.ErrorContains(t, <-closed, "has not reached rank 1")
+		assert.NoError(t, r.late.Close(), "replaced group")
+		assert.NoError(t, next.Close())
+	})
+
+	t.Run("Abort", func(t *testing.T) {
+		r := newLateReceiver(t, allreduce.Config{})
+		closed := r.startClose(t.Context(), t)
+
+		r.late.Abort(errors.New("disk full"))
+		assert.ErrorContains(t, <-closed, "disk full")
+		assert.ErrorIs(t, r.late.Close(), allreduce.ErrAborted)
+	})
+
+	t.Run("Close", func(t *testing.T) {
+		r := newLateReceiver(t, allreduce.Config{})
+		closed := r.startClose(t.Context(), t)
+
+		assert.ErrorIs(t, r.late.Close(), allreduce.ErrMismatch)
+		assert.ErrorIs(t, <-closed, allreduce.ErrMismatch)
+	})
+}
+
+func TestCloseIsBounded(t *testing.T) {
+	t.Run("context", func(t *testing.T) {
+		r := newLateReceiver(t, allreduce.Config{})
+		err := r.root.CloseContext(alreadyCanceled(t.Context()))
+
+		assert.ErrorIs(t, err, context.Canceled)
+		assert.ErrorContains(t, err, "collective #2 has not reached rank 1")
+		assert.ErrorContains(t, r.late.Barrier(t.Context()), "rank 0")
+	})
+
+	t.Run("OpTimeout", func(t *testing.T) {
+		r := newLateReceiver(t, allreduce.Config{OpTimeout: 500 * time.Millisecond})
+		err := r.root.Close()
+
+		assert.ErrorIs(t, err, allreduce.ErrTimeout)
+		assertBlames(t, err, 1)
+	})
+}
+
+// TestCloseInAnyOrder checks that Close is not a barrier, and finds no mismatch in a correct program.
+func TestCloseInAnyOrder(t *testing.T) {
+	const ranks = 3
+	for name, driver := range sorted(drivers()) {
+		t.Run(name, func(t *testing.T) {
+			leak.Check(t)
+			configs := sameConfigs(ranks, using(driver()))
+			attachStore(configs)
+			groups := joinGroups(t, configs)
+
+			requireNoErrors(t, concurrently(ranks, func(rank int) error {
+				var err error
+				for _, collective := range collectiveNames {
+					args := callArgs{count: 10, op: reduce.Sum}
+					err = errors.Join(err, callCollective[int32](t.Context(), groups[rank], collective, args))
+				}
+				return err
+			}))
+			for _, rank := range []int{1, 0, 2} {
+				assert.NoError(t, groups[rank].Close(), "rank %d", rank)
+			}
+		})
+	}
+}
+
+func TestCloseReportsMismatchedCalls(t *testing.T) {
+	// Every call has the caller as its root, so none receives anything.
+	broadcast := func(ctx context.Context, g *allreduce.Group) error {
+		return allreduce.Broadcast(ctx, g, []int32{1}, g.Rank())
+	}
+	tests := map[string]struct {
+		callers []int
+		want    string
+	}{
+		"two roots":     {callers: []int{0, 1}, want: "they differ in the root"},
+		"one call more": {callers: []int{0}, want: "they differ in the number of collectives"},
+	}
+	orders := map[string]func(groups []*allreduce.Group) []error{
+		"rank 0 first": func(groups []*allreduce.Group) []error { return []error{groups[0].Close(), groups[1].Close()} },
+		"rank 0 last":  func(groups []*allreduce.Group) []error { return []error{groups[1].Close(), groups[0].Close()} },
+		"at once": func(groups []*allreduce.Group) []error {
+			return concurrently(len(groups), func(rank int) error { return groups[rank].Close() })
+		},
+	}
+
+	for name, test := range sorted(tests) {
+		for order, closeAll := range sorted(orders) {
+			t.Run(name+"/"+order, func(t *testing.T) {
+				leak.Check(t)
+				configs := sameConfigs(2, using(tcpDriver()))
+				attachStore(configs)
+				groups := joinGroups(t, configs)
+
+				requireNoErrors(t, concurrently(2, func(rank int) error { return groups[rank].Barrier(t.Context()) }))
+				for _, rank := range test.callers {
+					require.NoError(t, broadcast(t.Context(), groups[rank]))
+				}
+
+				errs := closeAll(groups)
+				reported := slices.ContainsFunc(errs, func(err error) bool {
+					return errors.Is(err, allreduce.ErrMismatch) && strings.Contains(err.Error(), test.want)
+				})
+				assert.True(t, reported, "Close returned %v", errs)
+			})
+		}
+	}
+}

@@ -1,0 +1,118 @@
+package health
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+)
+
+// A rank that receives nothing in a collective cannot check its call, and after the last collective no
+// other does it. Closing therefore compares all calls once more. The first rank to close posts its
+// history in the store, and every other rank compares its own with that. If any two ranks differ, at
+// least one of them differs from the first, and the cost is one message per rank.
+
+// A Digest is a hash of a sequence of collectives. It is guarded by the lock under which they run.
+type Digest uint64
+
+// digestFactor is odd, so that no earlier call drops out of the digest.
+const digestFactor = 0x9e3779b97f4a7c15
+
+// Add appends the call whose wire.Fingerprint has the given hash.
+func (d *Digest) Add(hash uint64) { *d = *d*digestFactor + Digest(hash) }
+
+// A history summarizes the collectives of a rank that is closing.
+type history struct {
+	Rank   int
+	Count  uint64
+	Digest Digest
+	Last   wire.Fingerprint // zero if Count is 0
+}
+
+func (m *Monitor) history() history {
+	h := history{Rank: m.gen.Self, Count: m.Progress.Begun(), Digest: m.Digest}
+	if last := m.Progress.Call(h.Count); last != nil {
+		h.Last = *last
+		h.Last.Seq = h.Count
+	}
+	return h
+}
+
+// describe formats h as in "rank 1 closed the group after barrier #7".
+func (h *history) describe() string {
+	if h.Count == 0 {
+		return fmt.Sprintf("rank %d closed the group without calling a collective", h.Rank)
+	}
+	return fmt.Sprintf("rank %d closed the group after %s", h.Rank, DescribeCall(h.Last))
+}
+
+// compareHistories returns an errs.ErrMismatch if a and b differ.
+func compareHistories(a, b history) error {
+	switch {
+	case a.Count != b.Count:
+		return fmt.Errorf("%w: %s, but %s; they differ in the number of collectives", errs.ErrMismatch, a.describe(), b.describe())
+	case a.Last != b.Last:
+		return mismatchError(a.Rank, a.Last, b.Rank, b.Last)
+	case a.Digest != b.Digest:
+		return fmt.Errorf("%w: ranks %d and %d differ in a collective before their last, which was %s",
+			errs.ErrMismatch, a.Rank, b.Rank, DescribeCall(a.Last))
+	}
+	return nil
+}
+
+// compareWithFirstToClose returns an errs.ErrMismatch if this rank's history differs from that of the
+// first rank that closed. It returns nil if the store cannot tell which rank that was.
+func (m *Monitor) compareWithFirstToClose(ctx context.Context) error {
+	if len(m.gen.Members) == 1 {
+		return nil
+	}
+
+	own := m.history()
+	text, _ := json.Marshal(own) // cannot fail: numbers only
+	notice := m.awaitFirstHistory(ctx, string(text))
+	if notice.Revision == 0 {
+		m.cfg.Logger.Debug("closing without comparing the ranks' calls, because the store has not answered", "rank", m.gen.Self)
+		return nil
+	}
+
+	var first history
+	if err := json.Unmarshal([]byte(notice.Text), &first); err != nil {
+		return fmt.Errorf("decode the calls of the first rank that closed: %w", err)
+	}
+	return compareHistories(first, own)
+}
+
+// awaitFirstHistory posts own unless another rank was first, and returns the notice that won. It returns
+// the zero Notice if the store is unavailable or the monitor stops.
+func (m *Monitor) awaitFirstHistory(ctx context.Context, own string) membership.Notice {
+	ctx, cancelGrace := WithGrace(ctx)
+	defer cancelGrace()
+	ctx, cancelTimeout := context.WithTimeout(ctx, m.cfg.PeerTimeout)
+	defer cancelTimeout()
+	ctx, cancel := m.Bind(ctx)
+	defer cancel()
+
+	posted := false
+	for {
+		// An embedded store delivers its last updates before it ends, so the notice outlives it.
+		state := m.gen.State()
+		notice := state.Notices[membership.FirstToClose]
+		if notice.Revision != 0 || state.StoreErr != nil || ctx.Err() != nil {
+			return notice
+		}
+
+		if !posted {
+			posted = true
+			m.tasks.Go(func() { // a slow store must not keep this loop from noticing StoreErr
+				_ = m.gen.Post(ctx, membership.FirstToClose, membership.Notice{}, own) // the state shows the outcome
+			})
+		}
+		select {
+		case <-state.Changed:
+		case <-ctx.Done():
+		}
+	}
+}
