@@ -3,13 +3,29 @@ package allreduce
 import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
-	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
-// Choice describes the algorithm selected for a collective; see [Group.Explain].
+// Choice describes the algorithm and the protocol selected for a collective; see [Group.Explain].
 type Choice struct {
 	// Algorithm is the name of the algorithm, such as "ring", as Tuning.Algorithm accepts it.
 	Algorithm string
+	// Protocol names the way in which the ranks exchange the data:
+	//
+	//   - "eager": each input travels whole, in one message per peer.
+	//   - "eager-bruck": whole inputs are forwarded in the rounds of a Bruck allgather.
+	//   - "pipelined": the steps of the algorithm overlap, with one message per sub-chunk.
+	//   - "shm-eager": each input is copied whole to shared memory, where the peers read it.
+	//   - "shm-direct": ranks access each other's buffers. Those that are not from [Alloc] are copied
+	//     through shared memory or read with cross-memory attach.
+	//   - "shm-or-pipelined": a Scan or AllToAllV on one host reads the peers' buffers, and falls
+	//     back to "pipelined" if those of some rank do not allow it.
+	//   - "gpu-peer-access": ranks read each other's GPU memory. They fall back to the protocol for
+	//     host buffers unless all report this one and can map each other's memory; see [Info.GPU].
+	//
+	// It is the same on all ranks, except that only a rank whose buffers are on a GPU and whose
+	// [Tuning] allows peer access reports "gpu-peer-access".
+	Protocol string
 	// CostNS is the time that the [Profile] predicts for the collective, in nanoseconds.
 	CostNS int64
 	// Reason explains the selection to a person. Its wording may change.
@@ -29,22 +45,37 @@ type Candidate struct {
 	Excluded string
 }
 
-// newChoice returns a copy of c that shares no memory with the planner's cache.
-func newChoice(c tuner.Choice) Choice {
+// newChoice returns the Choice for r, whose compiled call is given. It shares no memory with the
+// planner's cache.
+func newChoice(r *Request, compiled *planner.CompiledCall) Choice {
+	c := &compiled.Choice
 	others := make([]Candidate, len(c.Others))
 	for i, candidate := range c.Others {
 		others[i] = Candidate(candidate)
 	}
+
+	job := &compiled.Job
+	protocol := job.Method.ProtocolFor(allOnDevice(r, &job.Layout))
 	return Choice{
 		Algorithm: c.Algorithm,
+		Protocol:  protocol.String(),
 		CostNS:    c.CostNS,
 		Reason:    c.Reason,
 		Others:    others,
 	}
 }
 
-// Explain returns the algorithm that g uses for the collective r, its estimated time and the
-// alternatives. The result is the same on all ranks. Explain does not communicate.
+// allOnDevice reports whether this rank uses GPU memory and no host memory for r, whose layout is l.
+func allOnDevice(r *Request, l *schedule.Layout) bool {
+	usesSrc := l.SourceLen(l.Rank) > 0
+	usesDst := l.ResultLen(l.Rank) > 0
+	usesHost := (usesSrc && r.Src.Device() == nil) || (usesDst && r.Dst.Device() == nil)
+	return (usesSrc || usesDst) && !usesHost
+}
+
+// Explain returns the algorithm and the protocol that g uses for the collective r, its estimated time
+// and the alternatives. The result is the same on all ranks, except as [Choice.Protocol] describes.
+// Explain does not communicate.
 func (g *Group) Explain(r Request) (Choice, error) {
 	if err := g.validateRequest(&r); err != nil {
 		return Choice{}, err
@@ -62,5 +93,5 @@ func (g *Group) Explain(r Request) (Choice, error) {
 	if err != nil {
 		return Choice{}, err
 	}
-	return newChoice(compiled.Choice), nil
+	return newChoice(&r, compiled), nil
 }

@@ -97,6 +97,7 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 		Algorithms: cfg.algorithms,
 		Hosts:      hosts,
 		RingOrder:  mesh.RingOrder,
+		Protocols:  mesh.Runner.Selector(),
 		Check:      g.health.CheckFingerprint,
 	})
 

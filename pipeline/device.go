@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
-	"slices"
 	"sync/atomic"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/mem"
@@ -34,9 +34,9 @@ type GPUInfo struct {
 //
 //	run
 //	  dispatch
-//	    Node.RunOnDevices   all ranks are local and read each other's device memory
-//	    runOnHostCopy       any other shared-memory or eager job
-//	    runFlow
+//	    Node.RunOnDevices   the protocol PeerAccess
+//	    runOnHostCopy       a protocol that needs host memory
+//	    runFlow             the protocol Pipelined
 //	      runOnDevice       GPUDirectRDMA or HostStaging; see deviceExecutor
 //	      runOnHostCopy     HostReduction with a wire datatype, which copies the whole buffer
 //	      runOnHost         HostReduction, which copies one sub-chunk at a time
@@ -95,10 +95,10 @@ func (d *devices) run(ctx context.Context, j *Job) error {
 	return nil
 }
 
-// dispatch runs an intra-node job on the devices if all ranks can. Otherwise shared-memory programs
-// and eager messages need a host copy.
+// dispatch runs j with the protocol for its buffers.
 func (d *devices) dispatch(ctx context.Context, j *Job) error {
-	if d.isIntranode(j) && deviceCanRun(j) {
+	m := &j.Method
+	if m.ProtocolFor(j.AllOnDevice()) == job.PeerAccess {
 		dev, queues, err := d.deviceOf(j)
 		if err != nil {
 			return err
@@ -109,36 +109,11 @@ func (d *devices) dispatch(ctx context.Context, j *Job) error {
 		}
 	}
 
-	if j.Program.UsesSharedMemory() || d.r.isEager(j) {
+	acceptsDeviceBuffers := m.Protocol == job.Pipelined || m.Protocol == job.SharedOrPipelined
+	if m.OnCopy || !acceptsDeviceBuffers {
 		return d.runOnHostCopy(ctx, j)
 	}
-	return d.r.dispatch(ctx, j) // connects, and continues in d.runFlow
-}
-
-// isIntranode reports whether Runner.dispatch would try to run j in shared memory alone.
-func (d *devices) isIntranode(j *Job) bool {
-	node := d.r.node
-	if node == nil {
-		return false
-	}
-	localEager := d.r.isEager(j) && node.RunsEager(j)
-	return j.Program.UsesSharedMemory() || localEager || node.MayBypass(j)
-}
-
-// deviceCanRun reports whether j's buffers are all on a device that supports its operator and wire
-// datatype.
-func deviceCanRun(j *Job) bool {
-	if !j.Source.OnDeviceOrNil() || !j.Result.OnDeviceOrNil() {
-		return false
-	}
-	if j.Wire != nil && j.Wire.To == reduce.Int128 {
-		return false
-	}
-	if j.Reducer == nil {
-		return true
-	}
-	builtIn := reduce.Ops()
-	return slices.Contains(builtIn, j.Reducer.Op().Base())
+	return d.r.runProtocol(ctx, j, m.Protocol) // connects, and continues in d.runFlow
 }
 
 // runFlow runs j's flow on its device, falling back to reduction on the host.
@@ -148,7 +123,7 @@ func (d *devices) runFlow(ctx context.Context, j *Job) error {
 		return err
 	}
 
-	if deviceCanRun(j) {
+	if j.AllOnDevice() && hasDeviceKernels(j) {
 		done, err := d.runOnDevice(ctx, j, dev)
 		if done || err != nil {
 			return err
@@ -203,7 +178,12 @@ func (d *devices) runOnHostCopy(ctx context.Context, j *Job) error {
 	if err != nil {
 		return d.finish(ctx, j, err)
 	}
-	if err := d.r.dispatch(ctx, staged); err != nil {
+	if j.Method.OnCopy {
+		err = d.r.runOnCopy(ctx, staged)
+	} else {
+		err = d.r.runProtocol(ctx, staged, j.Method.Protocol)
+	}
+	if err != nil {
 		return d.finish(ctx, j, err)
 	}
 

@@ -34,9 +34,10 @@
 //
 // # Protocols
 //
-// [Runner.Run] dispatches a job to one of three protocols:
+// [Selector.Select] (protocol.go) chooses the protocol of a job once, when it is compiled.
+// [Runner.Run] passes the job to the engine that implements this protocol:
 //
-//   - The eager protocol (eager.go) sends a small input in a single message.
+//   - The eager protocols (eager.go, bruck.go) send a small input in a single message.
 //   - Package pipeline/internal/intranode works directly on memory shared by local ranks.
 //   - The progress loop (loop.go) runs the five stages for everything else.
 //

@@ -13,13 +13,6 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// maxFlatEager is the largest input in bytes that the eager protocol sends directly to every peer.
-const maxFlatEager = 16 << 10
-
-// maxRootedEager replaces maxFlatEager for collectives with a root. It fits in one Ethernet frame,
-// because a Scatter sends the whole input to every peer.
-const maxRootedEager = 1 << 10
-
 // eager runs flat programs on small inputs. Each rank sends its fingerprint and input in one
 // message and computes its result locally. This takes half as many messages as the progress loop
 // and needs no windows (see ADR 9). Where it saves messages, inputs are distributed with a Bruck
@@ -47,24 +40,9 @@ type eagerRecv struct {
 	want  int // bytes
 }
 
-// accepts reports whether j uses the eager protocol.
-func (e *eager) accepts(j *job.Job) bool {
-	limit := maxFlatEager
-	if j.Layout.Collective.Rooted() {
-		limit = maxRootedEager
-	}
-	return j.Program.Flat && j.Layout.Ranks > 1 && j.Eager != nil &&
-		(j.MaxSourceLen <= limit && j.Layout.Ranks <= program.MaxMeshRanks || usesBruck(j))
-}
-
-// usesBruck reports whether j's inputs are distributed with a Bruck allgather.
-func usesBruck(j *job.Job) bool {
-	return program.UsesBruck(j.Layout.Collective, j.Layout.Ranks, j.MaxSourceLen, j.Layout.BlockEnds != nil)
-}
-
-// peers returns the ranks that this rank communicates with for j.
-func (e *eager) peers(j *job.Job) ([]int, error) {
-	if usesBruck(j) {
+// peers returns the ranks that this rank communicates with if it runs j with protocol p.
+func (e *eager) peers(j *job.Job, p job.Protocol) ([]int, error) {
+	if p == job.EagerBruck {
 		return e.bruck.plan(j)
 	}
 	peers := slices.Concat(j.Eager.From, j.Eager.To)
@@ -100,11 +78,11 @@ func (e *eager) close() error {
 	return errors.Join(errs...)
 }
 
-// run executes j. Its peers must be connected.
-func (e *eager) run(ctx context.Context, j *job.Job) error {
+// run executes j with protocol p. Its peers must be connected.
+func (e *eager) run(ctx context.Context, j *job.Job, p job.Protocol) error {
 	e.job = j
 	own := j.SourceBytes()
-	if usesBruck(j) {
+	if p == job.EagerBruck {
 		return e.bruck.run(ctx, e, own)
 	}
 	if err := e.reserve(j.Eager.From); err != nil {

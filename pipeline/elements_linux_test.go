@@ -161,7 +161,7 @@ func (g *elementGroup) run(t *testing.T, jobs []*pipeline.Job) {
 	var wg sync.WaitGroup
 	for rank, j := range jobs {
 		wg.Go(func() {
-			errs[rank] = g.runners[rank].Run(ctx, j)
+			errs[rank] = selectAndRun(ctx, g.runners[rank], j)
 			if errs[rank] != nil {
 				cancel()
 			}

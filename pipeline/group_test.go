@@ -148,7 +148,7 @@ func (g *testGroup) runRank(ctx context.Context, rank int, plan schedule.Plan, o
 		return err
 	}
 
-	if err := g.runners[rank].Run(ctx, newJob(p, reducer, count, source, result)); err != nil {
+	if err := selectAndRun(ctx, g.runners[rank], newJob(p, reducer, count, source, result)); err != nil {
 		return err
 	}
 	return errors.Join(source.Close(), result.Close()) // fails if a request is still outstanding
@@ -252,6 +252,12 @@ func newJob(p *program.Program, reducer *reduce.Reducer, count int, source, resu
 	}
 	j.Prepare(pipeline.MaxEagerSize)
 	return j
+}
+
+// selectAndRun runs j on r with the protocol that r selects.
+func selectAndRun(ctx context.Context, r *pipeline.Runner, j *pipeline.Job) error {
+	j.Method = r.Selector().Select(j)
+	return r.Run(ctx, j)
 }
 
 // planOf returns the plan of the named algorithm, with rank 0 as the root if it has one.

@@ -2,7 +2,6 @@ package pipeline
 
 import (
 	"context"
-	"errors"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/plan/program"
@@ -89,8 +88,6 @@ func (c *localChannel) publishRead(ws *windows) error {
 	}
 	return nil
 }
-
-var errNoLocalGroup = errors.New("pipeline: the program requires shared memory, but the Runner has no local group")
 
 // runMixed runs a prepared flow that has local routes.
 func (l *loop) runMixed(ctx context.Context) (err error) {

@@ -241,7 +241,7 @@ func TestAbortEndsRun(t *testing.T) {
 	// Rank 1 never calls Run, so rank 0 must block on it.
 	returned := make(chan error, 1)
 	go func() {
-		returned <- runner.Run(t.Context(), newJob(p, reducer, count, region, region))
+		returned <- selectAndRun(t.Context(), runner, newJob(p, reducer, count, region, region))
 	}()
 	for runner.WaitingFor() != 1 {
 		select {

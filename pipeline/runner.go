@@ -22,7 +22,7 @@ type Job = job.Job
 const MaxEagerSize = program.MaxBruckBytes
 
 // A Runner executes jobs sequentially over one transport. It is not safe for concurrent use, except
-// for [Runner.Abort], [Runner.WaitingFor], [Runner.SetWaitingFor] and [Runner.GPUInfo].
+// for [Runner.Abort], [Runner.Selector], [Runner.WaitingFor], [Runner.SetWaitingFor] and [Runner.GPUInfo].
 type Runner struct {
 	cfg         Config
 	tr          transport.Transport
@@ -32,7 +32,7 @@ type Runner struct {
 	connections connections
 	connected   *program.Program // latest program whose peers were connected
 
-	// The three protocols.
+	// The engines that implement the protocols.
 	loop  loop
 	eager *eager          // nil if the eager protocol is disabled
 	node  *intranode.Node // nil without local peers
@@ -115,8 +115,24 @@ func (r *Runner) initEager() {
 	}
 }
 
+// Selector returns the Selector for the jobs of r. It may be called during a run. A nil Runner returns
+// the zero value.
+func (r *Runner) Selector() Selector {
+	if r == nil {
+		return Selector{}
+	}
+
+	s := Selector{WorldSize: r.cfg.WorldSize, StagingBlock: r.cfg.StagingBlock}
+	if r.node != nil {
+		s.LocalSize = len(r.node.Ranks)
+		s.PeerAccess = !r.node.DisablePeerAccess
+	}
+	return s
+}
+
 // Run executes j and returns when the result is complete and no request is outstanding. If j has a
-// DoneEvent, the device may still be writing the result until that event completes.
+// DoneEvent, the device may still be writing the result until that event completes. j.Method must come
+// from [Runner.Selector].
 //
 // After an error, the caller must close the transport and call [Runner.Drain] before reusing the
 // buffers. A panic in a user-defined operator or from a memory fault is returned as an error.
@@ -130,66 +146,53 @@ func (r *Runner) Run(ctx context.Context, j *Job) (err error) {
 		return err
 	}
 
-	if j.Eager == nil { // otherwise j is small
-		if size := segmentSize(j); size > 0 {
-			return r.runSegments(ctx, j, size)
-		}
+	if j.Method.SegmentSize > 0 {
+		return r.runSegments(ctx, j)
 	}
 
 	// The previous job may have left device work pending, which still uses the scratch memory.
 	if err := r.devices.sync(ctx); err != nil {
 		return err
 	}
-	if j.OnDevice {
+	switch {
+	case j.OnDevice:
 		return r.devices.run(ctx, j)
+	case j.Method.OnCopy:
+		return r.runOnCopy(ctx, j)
+	default:
+		return r.runProtocol(ctx, j, j.Method.Protocol)
 	}
-	return r.dispatch(ctx, j)
 }
 
-// dispatch runs j with the protocol that suits its program and size. Eager and shared-memory jobs
-// must be in host memory.
-func (r *Runner) dispatch(ctx context.Context, j *Job) error {
-	// This case comes first, because its latency is the most sensitive to the other checks.
-	smallAndLocal := r.node != nil && intranode.IsSmall(j) && j.Program.UsesSharedMemory()
-	if smallAndLocal && !j.Widens() {
+var errNoProtocol = errors.New("pipeline: the job has no protocol: its Method is not set, " +
+	"or its program requires shared memory and the Runner has no local group")
+
+// runProtocol runs j with protocol p. Only Pipelined and SharedOrPipelined accept device buffers.
+func (r *Runner) runProtocol(ctx context.Context, j *Job, p job.Protocol) error {
+	switch p {
+	case job.EagerMesh, job.EagerBruck:
+		return r.runEager(ctx, j, p)
+	case job.Pipelined:
+		return r.runFlow(ctx, j)
+	case job.SharedEager:
 		return r.node.RunEager(ctx, j)
-	}
-
-	if r.isEager(j) {
-		if j.Wire != nil { // the eager protocol does not convert
-			return r.runOnCopy(ctx, j)
-		}
-		return r.runEager(ctx, j)
-	}
-
-	// Some collectives without a shared-memory program can avoid their messages, if the buffers of
-	// all ranks allow it.
-	if r.node != nil && r.node.MayBypass(j) {
+	case job.SharedDirect:
+		return r.node.RunDirect(ctx, j)
+	case job.SharedOrPipelined:
 		done, err := r.node.TryBypass(ctx, j)
 		if done || err != nil {
 			return err
 		}
 		return r.runFlow(ctx, j)
+	default:
+		return errNoProtocol
 	}
-
-	if j.Program.UsesSharedMemory() {
-		return r.runShared(ctx, j)
-	}
-	return r.runFlow(ctx, j)
 }
 
-// isEager reports whether j is a job for the eager protocol.
-func (r *Runner) isEager(j *Job) bool { return r.eager != nil && r.eager.accepts(j) }
-
-// runEager runs the eager protocol: in shared memory if possible, and otherwise over connections that
-// it opens on first use.
-func (r *Runner) runEager(ctx context.Context, j *Job) error {
-	if r.node != nil && r.node.RunsEager(j) {
-		return r.node.RunEager(ctx, j)
-	}
-
+// runEager runs j with p, which is EagerMesh or EagerBruck. It opens the connections on first use.
+func (r *Runner) runEager(ctx context.Context, j *Job, p job.Protocol) error {
 	if !j.Eager.Connected {
-		peers, err := r.eager.peers(j)
+		peers, err := r.eager.peers(j, p)
 		if err != nil {
 			return err
 		}
@@ -198,29 +201,12 @@ func (r *Runner) runEager(ctx context.Context, j *Job) error {
 		}
 		j.Eager.Connected = true
 	}
-	return r.eager.run(ctx, j)
-}
-
-// runShared runs a shared-memory program.
-func (r *Runner) runShared(ctx context.Context, j *Job) error {
-	if r.node == nil {
-		return errNoLocalGroup
-	}
-
-	smallAndConverted := j.Wire != nil && j.MaxSourceLen <= intranode.EagerBufferSize
-	if smallAndConverted || !r.node.CanStage(j) {
-		return r.runOnCopy(ctx, j)
-	}
-	return r.node.Run(ctx, j)
+	return r.eager.run(ctx, j, p)
 }
 
 // runFlow runs a message-passing program on the executor that suits j's buffers.
 func (r *Runner) runFlow(ctx context.Context, j *Job) error {
 	p := j.Program
-	if p.Mixed() && r.node == nil {
-		return errNoLocalGroup
-	}
-
 	if r.connected != p {
 		if err := r.Connect(ctx, p.Peers); err != nil {
 			return err

@@ -35,12 +35,13 @@ func segmentSize(j *Job) int {
 	return 0
 }
 
-// runSegments runs j, which has no blocks, in segments of at most size bytes.
-func (r *Runner) runSegments(ctx context.Context, j *Job, size int) error {
-	segments := j.Split(size)
+// runSegments runs j, which has no blocks, in segments of at most Method.SegmentSize bytes.
+func (r *Runner) runSegments(ctx context.Context, j *Job) error {
+	segments := j.Split(j.Method.SegmentSize)
 	for i, segment := range segments {
 		off := segment.First * j.Layout.Elem
 		segment.Inherit(j)
+		segment.Method = r.Selector().Select(segment.Job)
 		segment.Source = j.Source
 		segment.Source.Off += off
 		segment.Result = j.Result
@@ -85,12 +86,7 @@ func (r *Runner) runSegmentOnCopy(ctx context.Context, j *Job, segment job.Segme
 	staged.Inherit(j)
 	stageInput(staged, j, segment.First)
 
-	if j.Program.UsesSharedMemory() {
-		err = r.node.Run(ctx, staged) // dispatch might choose runOnCopy again
-	} else {
-		err = r.dispatch(ctx, staged)
-	}
-	if err != nil {
+	if err := r.runProtocol(ctx, staged, j.Method.Protocol); err != nil {
 		return err
 	}
 

@@ -235,7 +235,7 @@ func (g *localGroup) runRank(ctx context.Context, rank int, call localCall) erro
 		j.Seq = uint32(i)
 		j.Fingerprint[0] = byte(i)
 
-		if err := g.runners[rank].Run(ctx, j); err != nil {
+		if err := selectAndRun(ctx, g.runners[rank], j); err != nil {
 			return fmt.Errorf("run %d: %w", i, err)
 		}
 		for k, want := range call.expected(rank, i) {

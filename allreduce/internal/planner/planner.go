@@ -18,8 +18,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Config describes a group. All fields except Rank and Check are the same on all ranks, so all ranks
-// select the same algorithm.
+// Config describes a group. All fields except Rank, Protocols and Check are the same on all ranks, so
+// all ranks select the same algorithm.
 type Config struct {
 	Rank int
 	// Query holds the fields of a tuner query that describe the group rather than the call.
@@ -30,6 +30,8 @@ type Config struct {
 	Hosts [][]int
 	// RingOrder is the order of the ranks around the ring, or nil for rank order.
 	RingOrder []int
+	// Protocols chooses the protocol of each call.
+	Protocols pipeline.Selector
 	// Check compares a peer's fingerprint with this rank's.
 	Check func(peer int, own, theirs []byte) error
 }
@@ -178,6 +180,7 @@ func (p *Planner) Compile(c *Call) (*CompiledCall, error) {
 		}
 	}
 	j.Prepare(pipeline.MaxEagerSize)
+	j.Method = p.cfg.Protocols.Select(j)
 
 	compiled.Fingerprint = c.fingerprint(j)
 	compiled.Fingerprint.Put(j.Fingerprint[:])

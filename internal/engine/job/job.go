@@ -15,8 +15,9 @@ import (
 // calls match.
 const FingerprintSize = 64
 
-// A Job describes one rank's part in one collective call. The caller sets the fields up to Wire and
-// calls Prepare once. It can then run the job any number of times, with new values in the later fields.
+// A Job describes one rank's part in one collective call. The caller sets the fields up to Wire,
+// calls Prepare and sets Method. It can then run the job any number of times, with new values in the
+// later fields.
 type Job struct {
 	Program *program.Program
 	// Pull is a variant of Program that reads peers' results instead of writing them, for
@@ -28,6 +29,8 @@ type Job struct {
 	Reducer *reduce.Reducer
 	// Wire is non-nil if elements are converted or prescaled before they are sent.
 	Wire *Wire
+	// Method is the result of pipeline.Selector.Select for this job.
+	Method Method
 
 	// Seq is the sequence number of the call, which its messages carry.
 	Seq uint32
@@ -101,6 +104,11 @@ func (j *Job) OnWire() *Job {
 
 // Widens reports whether the wire datatype is wider than that of the buffers.
 func (j *Job) Widens() bool { return j.Wire != nil && j.Wire.From != j.Wire.To }
+
+// AllOnDevice reports whether j has a buffer in device memory and none in host memory.
+func (j *Job) AllOnDevice() bool {
+	return j.OnDevice && j.Source.OnDeviceOrNil() && j.Result.OnDeviceOrNil()
+}
 
 // PutFingerprint writes to b the fingerprint that rank from sends to rank to, one of which is this
 // rank. In an AllToAllV only these two know the length of their block, so it is checked per pair.

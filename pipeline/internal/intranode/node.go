@@ -32,25 +32,18 @@ type LocalGroup struct {
 // off only with two ranks.
 func (g *LocalGroup) MayUseCMA(reduces bool) bool { return g.CMA && (len(g.Ranks) == 2 || !reduces) }
 
-// Runs reports whether j normally runs in shared memory instead of sending its host buffers in
-// messages. g may be nil.
+// Runs reports whether j runs in shared memory instead of sending its host buffers in messages. g may
+// be nil.
 func (g *LocalGroup) Runs(j *job.Job) bool {
-	return j.Program.UsesSharedMemory() || g.RunsEager(j) || j.Layout.RecvBlockEnds != nil && g.spans(j) && g.CMA
+	switch j.Method.Protocol {
+	case job.SharedEager, job.SharedDirect:
+		return true
+	case job.SharedOrPipelined: // with CMA, the source of an AllToAllV is always readable
+		return j.Layout.RecvBlockEnds != nil && g.CMA
+	default:
+		return false
+	}
 }
-
-// RunsEager reports whether [Node.RunEager] replaces j's program. That is the case for a small
-// Scan, which has no shared-memory program. g may be nil.
-func (g *LocalGroup) RunsEager(j *job.Job) bool {
-	return j.Layout.Collective.Prefix() && j.Program.Flat && j.MaxSourceLen <= EagerBufferSize && g.spans(j)
-}
-
-// MayBypass reports whether j is an AllToAllV or a chain Scan for [Node.TryBypass].
-func (g *LocalGroup) MayBypass(j *job.Job) bool {
-	l := &j.Layout
-	return (l.RecvBlockEnds != nil || l.Collective.Prefix() && !j.Program.Flat && j.Wire == nil && l.Ranks > 1) && g.spans(j)
-}
-
-func (g *LocalGroup) spans(j *job.Job) bool { return g != nil && len(g.Ranks) == j.Layout.Ranks }
 
 // Config configures a Node. BlockSize and CopyStrategy must be the same on all local ranks.
 type Config struct {

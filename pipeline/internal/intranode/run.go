@@ -24,20 +24,7 @@ const (
 // second signal, is faster than copying them to the eager buffer.
 const minZeroCopySize = 2 << 10
 
-// Run executes a job in host memory whose program uses only shared memory. Prescaled inputs must be
-// larger than EagerBufferSize.
-func (n *Node) Run(ctx context.Context, j *job.Job) error {
-	if IsSmall(j) {
-		return n.RunEager(ctx, j)
-	}
-	hdr, err := n.nextHeader(ctx, j)
-	if err != nil {
-		return err
-	}
-	return n.runLarge(ctx, hdr)
-}
-
-// IsSmall reports whether Run executes j with RunEager.
+// IsSmall reports whether RunEager is faster for j than RunDirect, even with shared buffers.
 func IsSmall(j *job.Job) bool { return j.Eager != nil && j.MaxSourceLen < minZeroCopySize }
 
 // RunEager executes a job among the local ranks in one step, regardless of its program. The inputs
@@ -62,7 +49,7 @@ func (n *Node) RunEager(ctx context.Context, j *job.Job) error {
 	return n.computeEager(ctx, buffered)
 }
 
-// TryBypass executes a job for which MayBypass is true without sending the messages of its program.
+// TryBypass executes an AllToAllV or a chain Scan among the local ranks without sending messages.
 // If some rank's buffers do not allow that, it returns false and a nil error on all ranks, which must
 // then run the program.
 func (n *Node) TryBypass(ctx context.Context, j *job.Job) (done bool, err error) {
@@ -83,10 +70,14 @@ func (n *Node) TryBypass(ctx context.Context, j *job.Job) (done bool, err error)
 	return done, err
 }
 
-// runLarge runs an operation whose header carries buffer handles.
-func (n *Node) runLarge(ctx context.Context, hdr *header) (err error) {
+// RunDirect executes a job in host memory whose program uses only shared memory. Its header carries
+// buffer handles. Prescaled inputs must be larger than EagerBufferSize.
+func (n *Node) RunDirect(ctx context.Context, j *job.Job) (err error) {
+	hdr, err := n.nextHeader(ctx, j)
+	if err != nil {
+		return err
+	}
 	defer n.HandleFailure(&err)
-	j := n.op.Job
 	n.counters.eagerBuffers++
 	n.op.eager = j.MaxSourceLen <= EagerBufferSize
 	strategy, capacity := n.strategy(), n.BlockSize

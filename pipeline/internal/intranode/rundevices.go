@@ -10,7 +10,7 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// RunOnDevices executes a job on device memory, in place of Run, RunEager or TryBypass.
+// RunOnDevices executes a job on device memory, in place of RunDirect, RunEager or TryBypass.
 // See beginOnDevices for d and the result. No rank writes to a peer, which may have aborted.
 func (n *Node) RunOnDevices(ctx context.Context, j *job.Job, d Device) (done bool, err error) {
 	defer n.HandleFailure(&err)

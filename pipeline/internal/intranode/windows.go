@@ -11,10 +11,10 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// CanStage reports whether Run supports non-shared buffers for j. Reductions cannot split elements,
-// so a staging block must hold one element of every chunk. The result is the same on all ranks.
-func (n *Node) CanStage(j *job.Job) bool {
-	return j.MaxSourceLen <= EagerBufferSize || j.Reducer == nil || j.SourceChunks*j.Layout.Elem <= n.BlockSize
+// CanStage reports whether RunDirect can copy non-shared buffers of j through staging blocks of
+// blockSize bytes. Reductions cannot split elements, so a block must hold one element of every chunk.
+func CanStage(j *job.Job, blockSize int) bool {
+	return j.Reducer == nil || j.SourceChunks*j.Layout.Elem <= blockSize
 }
 
 // block returns the staging memory for cr in the segment or area of local rank i.

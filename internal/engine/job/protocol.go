@@ -1,0 +1,65 @@
+package job
+
+// A Protocol is a way in which ranks exchange the data of a job. pipeline.Selector chooses it.
+type Protocol uint8
+
+const (
+	// NoProtocol marks a job that cannot run.
+	NoProtocol Protocol = iota
+
+	// EagerMesh sends the whole input and the fingerprint in one message to each peer that needs it.
+	EagerMesh
+	// EagerBruck is like EagerMesh, but ranks forward the inputs in the rounds of a Bruck allgather.
+	EagerBruck
+	// Pipelined runs the program in the progress loop, one message per sub-chunk.
+	Pipelined
+
+	// SharedEager copies the whole input to the control segment, from which the peers read it.
+	SharedEager
+	// SharedDirect runs a shared-memory program on the buffers of all ranks. Their headers decide at
+	// run time how it reaches them: in place if they are shared, and otherwise through the control
+	// segments or with cross-memory attach.
+	SharedDirect
+	// SharedOrPipelined runs an AllToAllV or a chain Scan, which have no shared-memory programs, in
+	// shared memory. If the buffers of some rank do not allow that, all fall back to Pipelined.
+	SharedOrPipelined
+
+	// PeerAccess lets the ranks read each other's device memory. If some rank has host buffers or cannot
+	// map a peer's memory, all fall back to Method.Protocol.
+	PeerAccess
+)
+
+var protocolNames = [...]string{
+	NoProtocol:        "none",
+	EagerMesh:         "eager",
+	EagerBruck:        "eager-bruck",
+	Pipelined:         "pipelined",
+	SharedEager:       "shm-eager",
+	SharedDirect:      "shm-direct",
+	SharedOrPipelined: "shm-or-pipelined",
+	PeerAccess:        "gpu-peer-access",
+}
+
+// String returns the name under which allreduce.Choice reports p.
+func (p Protocol) String() string { return protocolNames[p] }
+
+// A Method says how a job runs. It does not depend on the buffers, so it is chosen once for all runs.
+type Method struct {
+	// Protocol is the same on all ranks, whatever memory their buffers are in. It is never PeerAccess.
+	Protocol Protocol
+	// TriesPeerAccess is set if PeerAccess takes precedence for device buffers; see ProtocolFor.
+	TriesPeerAccess bool
+	// OnCopy is set if Protocol runs on a copy of the input in the wire datatype.
+	OnCopy bool
+	// SegmentSize is the number of bytes to run at a time, or 0 for all of them.
+	SegmentSize int
+}
+
+// ProtocolFor returns the protocol with which a rank starts. allOnDevice is set if it has a buffer in
+// device memory and none in host memory.
+func (m *Method) ProtocolFor(allOnDevice bool) Protocol {
+	if allOnDevice && m.TriesPeerAccess {
+		return PeerAccess
+	}
+	return m.Protocol
+}
