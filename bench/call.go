@@ -147,18 +147,19 @@ func (c *call) tensorRequests() []allreduce.Request {
 	return requests
 }
 
-// algorithm returns the name of the algorithm that the group selects for the largest tensor, or "" if
-// the operation calls no collective.
-func (c *call) algorithm() string {
+// choice returns what the group selects for the largest tensor, or the zero value if the operation
+// calls no collective.
+func (c *call) choice() allreduce.Choice {
 	if c.collective == 0 {
-		return ""
+		return allreduce.Choice{}
 	}
 
 	largest := c.request
 	if c.tensors != nil {
 		largest = slices.MaxFunc(c.tensorRequests(), func(a, b allreduce.Request) int { return a.Src.Len() - b.Src.Len() })
 	}
-	return c.group.Algorithm(largest)
+	choice, _ := c.group.Explain(largest) // running the request reports the error
+	return choice
 }
 
 // makePersistent makes c run as a persistent request, if it is a plain call that moves data. The

@@ -129,7 +129,6 @@ type fakeGroup struct {
 // fakeStages is the value that Stats returns on every rank.
 var fakeStages = allreduce.Stats{Busy: 40e3, Overlapped: 10e3}
 
-func (g fakeGroup) Algorithm(allreduce.Request) string     { return "fake" }
 func (g fakeGroup) Rank() int                              { return g.rank }
 func (g fakeGroup) Size() int                              { return g.ranks }
 func (g fakeGroup) Stats() allreduce.Stats                 { return fakeStages }
@@ -171,3 +170,7 @@ type fakePersistent struct {
 
 func (p fakePersistent) Run(ctx context.Context) error { return p.group.Do(ctx, p.request) }
 func (p fakePersistent) Close() error                  { return nil }
+
+func (g fakeGroup) Explain(allreduce.Request) (allreduce.Choice, error) {
+	return allreduce.Choice{Algorithm: "fake"}, nil
+}

@@ -21,8 +21,7 @@ type Group interface {
 	// Prepare creates a persistent request.
 	Prepare(r allreduce.Request) (Persistent, error)
 	Barrier(ctx context.Context) error
-	// Algorithm returns the name of the algorithm selected for r.
-	Algorithm(r allreduce.Request) string
+	Explain(r allreduce.Request) (allreduce.Choice, error)
 	// Stats returns the pipeline statistics accumulated since the previous call.
 	Stats() allreduce.Stats
 	// Alloc allocates n bytes of registered memory.
@@ -53,14 +52,6 @@ func (a groupAdapter) Alloc(n int) (Buffer, error) { return a.Group.Alloc(n) }
 func (a groupAdapter) Register(x mem.Memory) (io.Closer, error) { return a.Group.Register(x) }
 
 func (a groupAdapter) Prepare(r allreduce.Request) (Persistent, error) { return a.Group.Prepare(r) }
-
-func (a groupAdapter) Algorithm(r allreduce.Request) string {
-	c, err := a.Group.Explain(r)
-	if err != nil {
-		return "-" // running the request reports the error
-	}
-	return c.Algorithm
-}
 
 // reduceOverRanks replaces values with their reduction across ranks.
 func reduceOverRanks[T int64 | float64](ctx context.Context, g Group, op reduce.Op, values []T) error {

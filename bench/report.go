@@ -84,6 +84,7 @@ type Result struct {
 	Ranks      int         `json:"ranks"`
 	Transport  string      `json:"transport"`
 	Algorithm  string      `json:"algorithm"`
+	Protocol   string      `json:"protocol,omitempty"` // see [allreduce.Choice]
 	Mode       Mode        `json:"mode"`
 	Quantiles              // of the in-place iterations
 	// Payload is the number of bytes per iteration from which the bandwidths are computed, or 0 if

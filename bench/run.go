@@ -5,6 +5,8 @@ import (
 	"errors"
 	"log/slog"
 	"time"
+
+	"github.com/ringo-ccl/ringo/allreduce"
 )
 
 // Reporter receives progress and results. Its methods run on the goroutine that calls [Run].
@@ -106,7 +108,8 @@ func (r *run) measureRow(ctx context.Context, p *point) (Result, error) {
 		Iterations:  len(inPlace.times),
 		Collective:  string(p.name),
 		Ranks:       p.ranks,
-		Algorithm:   inPlace.algorithm,
+		Algorithm:   inPlace.choice.Algorithm,
+		Protocol:    inPlace.choice.Protocol,
 		Mode:        r.config.Mode,
 		Quantiles:   quantilesOf(inPlace.times),
 		Percentiles: percentilesOf(inPlace.times, r.config.Percentiles),
@@ -129,8 +132,8 @@ func (r *run) measureRow(ctx context.Context, p *point) (Result, error) {
 type half struct {
 	Measurement
 	timing
-	algorithm string
-	checked   int64 // validated elements on all ranks
+	choice  allreduce.Choice
+	checked int64 // validated elements on all ranks
 }
 
 // measureHalf times one loop and then validates one extra call.
@@ -141,7 +144,7 @@ func (r *run) measureHalf(ctx context.Context, p *point, inPlace bool) (_ half, 
 	}
 	defer func() { err = errors.Join(err, c.close()) }()
 
-	h := half{algorithm: c.algorithm()}
+	h := half{choice: c.choice()}
 	timed, warmUp := r.config.iterations(p)
 	if h.timing, err = l.run(ctx, warmUp, timed); err != nil {
 		return half{}, err

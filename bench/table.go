@@ -138,6 +138,9 @@ func (t *Table) Footer(r *Report) {
 	if a := r.Algorithms(); a != "" {
 		t.printComment("Algorithms           : %s", a)
 	}
+	if p := r.summarize(func(row *Result) string { return row.Protocol }); p != "" {
+		t.printComment("Protocols            : %s", p)
+	}
 	t.printComment("Checked elements     : %d", r.Checked())
 	t.printRoundedToZero(r.Results)
 	t.printComment("Out of bounds values : %d %s", r.OutOfBounds.Count, ifElse(r.OutOfBounds.Okay, "OK", "FAILED"))
@@ -160,16 +163,22 @@ func (t *Table) printRoundedToZero(rows []Result) {
 
 // Algorithms summarizes the algorithms used for each collective and the sizes at which they change.
 func (r *Report) Algorithms() string {
+	return r.summarize(func(row *Result) string { return row.Algorithm })
+}
+
+// summarize lists the names that the rows of each collective have, and the sizes at which they change.
+func (r *Report) summarize(nameOf func(*Result) string) string {
 	var parts []string
-	var previous Result // the last row that has an algorithm
+	var previous Result // the last row that has a name
 	for _, row := range r.Results {
+		name := nameOf(&row)
 		switch {
-		case row.Algorithm == "":
+		case name == "":
 			continue
 		case row.Collective != previous.Collective:
-			parts = append(parts, row.Collective+" "+row.Algorithm)
-		case row.Algorithm != previous.Algorithm:
-			parts = append(parts, row.Algorithm+" from "+FormatSize(row.Size))
+			parts = append(parts, row.Collective+" "+name)
+		case name != nameOf(&previous):
+			parts = append(parts, name+" from "+FormatSize(row.Size))
 		}
 		previous = row
 	}

@@ -34,6 +34,7 @@ func TestSmallRun(t *testing.T) {
 		"# ranks: 2 ",
 		"# transport: ",
 		"# algorithm: auto",
+		"# Protocols            : allreduce ",
 		"# Checked elements     : 87380", // (1 + 4 + ... + 16384) elements, in 2 placements on 2 ranks
 		"# Out of bounds values : 0 OK",
 		"# Avg bus bandwidth",
