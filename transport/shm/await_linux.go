@@ -283,7 +283,7 @@ func (g *localGroup) sleepOnce(c *condition, timeout time.Duration) (ok bool) {
 			return false
 		}
 
-		futexWait(&h.futex, futex, left) // step 4
+		g.spinner.FutexWait(&h.futex, futex, left) // step 4
 	}
 }
 

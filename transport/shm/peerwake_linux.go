@@ -3,7 +3,8 @@ package shm
 import (
 	"sync"
 	"sync/atomic"
-	"time"
+
+	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 )
 
 // A peerWaker is the goroutine that calls the function passed to OnPeerWake. It is needed because a
@@ -65,7 +66,7 @@ func (t *Transport) WakePeer(rank int) {
 // run calls f whenever h.peerWakes changes, starting from the value seen.
 func (w *peerWaker) run(h *header, seen uint32) {
 	for w.running.Load() {
-		futexWait(&h.peerWakes, seen, time.Hour) // a timeout only causes a spurious call
+		spinwait.BackgroundFutexWait(&h.peerWakes, seen) // a signal only causes a spurious call
 
 		// Reload the word before calling f, so that a signal during the call ends the next wait.
 		seen = atomic.LoadUint32(&h.peerWakes)

@@ -7,7 +7,6 @@ import (
 	"runtime"
 	"sync/atomic"
 	"syscall"
-	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -85,24 +84,14 @@ func touch(b []byte) {
 	}
 }
 
-// futexWait sleeps until futexWake is called or d elapses, provided that *w equals expected. A
-// signal also ends the sleep, so callers must check for themselves why it ended.
-func futexWait(w *uint32, expected uint32, d time.Duration) {
-	limit := unix.NsecToTimespec(int64(d))
-	syscall.Syscall6(unix.SYS_FUTEX, uintptr(unsafe.Pointer(w)), futexWaitOp, uintptr(expected), uintptr(unsafe.Pointer(&limit)), 0, 0)
-}
-
 // futexWake wakes one thread that sleeps on w.
 func futexWake(w *uint32) {
 	syscall.RawSyscall(unix.SYS_FUTEX, uintptr(unsafe.Pointer(w)), futexWakeOp, 1)
 }
 
-// Operations of futex(2), without FUTEX_PRIVATE_FLAG because the words are shared between
+// futexWakeOp is FUTEX_WAKE, without FUTEX_PRIVATE_FLAG because the words are shared between
 // processes.
-const (
-	futexWaitOp = 0
-	futexWakeOp = 1
-)
+const futexWakeOp = 1
 
 // ReadCMA implements [transport.SharedMemory].
 func (t *Transport) ReadCMA(dst []byte, peer int, from uintptr) error {

@@ -1,5 +1,5 @@
 // Package spinwait implements the adaptive policy that decides whether a waiting rank polls, yields
-// the CPU or sleeps.
+// the CPU or sleeps, and lets the other goroutines of its process run while it does.
 package spinwait
 
 import (
@@ -30,6 +30,10 @@ import (
 //
 // Yields are not classified while several goroutines of this process spin. Their duration then says
 // nothing about other processes, and counts only against MaxSpin.
+//
+// sched_yield(2) does not let other goroutines have the rank's P. Once a wait has lasted for the
+// time that hold returns, each yield therefore begins with a yield to goroutines. Their time also
+// counts only against MaxSpin.
 type Spinner struct {
 	// MaxSpin is the maximum time that one wait spins.
 	MaxSpin time.Duration
@@ -47,8 +51,11 @@ type Spinner struct {
 	untimed bool // do not time the next yield
 
 	// Readings of now.
-	start time.Duration // start of this wait's first timed yield, or 0 before it
-	last  time.Duration // end of the latest timed yield
+	start   time.Duration // start of this wait's first timed yield, or 0 before it
+	last    time.Duration // end of the latest timed yield
+	holdEnd time.Duration // when this wait starts to yield to goroutines; set with start
+
+	goroutineYield time.Duration // duration of the latest yield to goroutines, in any wait
 
 	idleYields    int  // in the current wait
 	yieldsUseless bool // idle yields ended a wait, and no other process has run since
@@ -94,16 +101,24 @@ func (s *Spinner) Begin() (spin bool) {
 func (s *Spinner) End() { spinning.Add(-1) }
 
 // Yield yields the CPU and reports whether to keep spinning. If it returns false, the caller should
-// poll once more and then sleep.
+// poll once more and then sleep. Other goroutines may run, so the caller should hold no lock.
 func (s *Spinner) Yield() (again bool) {
 	if !s.untimed && s.start == 0 {
 		s.start = now()
 		s.last = s.start
+		s.holdEnd = s.start + s.hold()
 	}
 
 	inProcess := spinning.Load() > 1 // other ranks are goroutines of this process
-	if inProcess {
+	switch {
+	case inProcess:
 		runtime.Gosched()
+	case !s.untimed && s.last >= s.holdEnd:
+		yielded := s.yieldToGoroutines()
+		s.last = now() // their time must not look like another process running
+		if !yielded {
+			s.holdEnd = s.last + minHold // asking takes the scheduler's lock
+		}
 	}
 	yield()
 

@@ -93,6 +93,7 @@ func Open(cfg Config, id transport.Identity) *Transport {
 		OnContention:  t.MoveToHomeCPU,
 	}
 	t.waiter.ctxWatcher.Wake = t.Wake
+	t.waiter.releaseSpinwait = spinwait.Retain()
 	return t
 }
 

@@ -154,7 +154,7 @@ func (t *Transport) Sleep(ctx context.Context) error {
 		t.woken.Store(false)
 		return ctx.Err()
 	}
-	_, err := unix.Poll(w.fds, t.pollTimeout())
+	_, err := t.spinner.Poll(w.fds, t.pollTimeout())
 	if err != nil && err != unix.EINTR {
 		return t.OpError("wait", -1, err)
 	}

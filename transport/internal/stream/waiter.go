@@ -32,6 +32,8 @@ type waiter struct {
 	fds        []unix.PollFd // the wakeup descriptor, followed by sockets
 	ctxWatcher ContextWatcher
 	drainBuf   [16]byte
+
+	releaseSpinwait func() // from spinwait.Retain
 }
 
 // wakeupFD interrupts poll(2). It is an eventfd (read == write) or a pipe.
@@ -89,6 +91,7 @@ func (w *waiter) close() {
 
 	w.closed = true
 	w.ctxWatcher.Stop()
+	w.releaseSpinwait()
 	if w.wakeup == nil {
 		return
 	}

@@ -1,0 +1,78 @@
+package spinwait
+
+import (
+	"runtime"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// A blockingCall makes a system call that blocks for at most timeout, or indefinitely if that is
+// negative. handOff selects whether the P goes to another thread meanwhile.
+type blockingCall func(timeout time.Duration, handOff bool) (timedOut bool)
+
+// timerSlack is how much Linux extends a timeout by default. A shorter hold cannot be timed.
+const timerSlack = 50 * time.Microsecond
+
+// block makes call, possibly twice, such that other goroutines can run while it blocks. An ordinary
+// system call keeps its P until the runtime's monitor thread notices, which takes up to 20 ms.
+func (s *Spinner) block(timeout time.Duration, call blockingCall) {
+	start := now()
+	if hold := s.hold(); hold > timerSlack {
+		if 0 <= timeout && timeout <= hold {
+			call(timeout, false)
+			return
+		}
+		if timedOut := call(hold, false); !timedOut {
+			return
+		}
+	}
+
+	// Handing off the P would let the goroutines run too, but would not tell how long they keep it.
+	needP := s.yieldToGoroutines()
+	if timeout > 0 {
+		timeout = max(0, timeout-(now()-start))
+	}
+	call(timeout, needP)
+}
+
+// FutexWait sleeps until the shared futex w is woken or timeout elapses, provided that *w equals
+// expected. A signal also ends the sleep, so callers must check for themselves why it ended. Other
+// goroutines can use the caller's P meanwhile.
+func (s *Spinner) FutexWait(w *uint32, expected uint32, timeout time.Duration) {
+	s.block(timeout, func(timeout time.Duration, handOff bool) bool {
+		var limit unix.Timespec
+		return futexWait(w, expected, timespec(timeout, &limit), handOff) == unix.ETIMEDOUT
+	})
+}
+
+// BackgroundFutexWait is like [Spinner.FutexWait] without a timeout, for a goroutine that only
+// relays wakeups. It gives up the only P at once, because the rank itself needs it.
+func BackgroundFutexWait(w *uint32, expected uint32) {
+	_ = futexWait(w, expected, nil, runtime.GOMAXPROCS(0) == 1)
+}
+
+// Poll is like [unix.Poll], but lets other goroutines use the caller's P while it blocks. fds must
+// not be empty.
+func (s *Spinner) Poll(fds []unix.PollFd, timeoutMillis int) (ready int, err error) {
+	var errno syscall.Errno
+	s.block(time.Duration(timeoutMillis)*time.Millisecond, func(timeout time.Duration, handOff bool) bool {
+		var limit unix.Timespec
+		ready, errno = ppoll(fds, timespec(timeout, &limit), handOff)
+		return errno == 0 && ready == 0
+	})
+	if errno != 0 {
+		return 0, errno
+	}
+	return ready, nil
+}
+
+// timespec stores timeout in ts and returns ts. It returns nil, for no limit, if timeout is negative.
+func timespec(timeout time.Duration, ts *unix.Timespec) *unix.Timespec {
+	if timeout < 0 {
+		return nil
+	}
+	*ts = unix.NsecToTimespec(int64(timeout))
+	return ts
+}

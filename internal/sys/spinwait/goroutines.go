@@ -1,0 +1,58 @@
+package spinwait
+
+import (
+	"runtime"
+	"runtime/metrics"
+	"sync"
+	"time"
+)
+
+// A goroutine that gets the P keeps it until it blocks or yields, or for a time slice of 10 to
+// 20 ms. A rank therefore keeps the P for the first part of each wait, in proportion to what its
+// last yield to goroutines has cost. See ADR 44.
+const (
+	// minHold exceeds the wait in a small collective whose ranks arrive together.
+	minHold = 20 * time.Microsecond
+	// maxHold exceeds the gaps between the messages of a large collective, each of which would
+	// otherwise cost a time slice if some goroutine never yields.
+	maxHold = 250 * time.Microsecond
+	// holdDivisor leaves the other goroutines 8/9 of the time in which a rank alternates with them.
+	holdDivisor = 8
+)
+
+// hold returns how long a wait keeps the P before it lets other goroutines run.
+func (s *Spinner) hold() time.Duration {
+	return min(max(s.goroutineYield/holdDivisor, minHold), maxHold)
+}
+
+// yieldToGoroutines lets the other goroutines run and records how long they took. It does nothing,
+// and returns false, if they have no use for the caller's P.
+func (s *Spinner) yieldToGoroutines() (yielded bool) {
+	start := now()
+	switch {
+	case runtime.GOMAXPROCS(0) == 1:
+		yieldOnlyP()
+	case anyRunnable():
+		runtime.Gosched()
+	default: // Gosched would wake an idle P's thread, which might take a peer's CPU
+		s.goroutineYield = 0
+		return false
+	}
+	s.goroutineYield = now() - start
+	return true
+}
+
+// runnable holds the argument of metrics.Read, which would otherwise be allocated for each call.
+var runnable = struct {
+	sync.Mutex
+	samples []metrics.Sample
+}{samples: []metrics.Sample{{Name: "/sched/goroutines/runnable:goroutines"}}}
+
+// anyRunnable reports whether some goroutine is waiting for a P.
+func anyRunnable() bool {
+	runnable.Lock()
+	defer runnable.Unlock()
+
+	metrics.Read(runnable.samples)
+	return runnable.samples[0].Value.Uint64() > 0
+}

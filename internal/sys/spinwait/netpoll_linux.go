@@ -1,0 +1,114 @@
+package spinwait
+
+import (
+	"os"
+	"runtime"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// maxPark is how long a parked rank leaves the P to goroutines that stay runnable. Resuming the rank
+// for one poll takes a few microseconds from them.
+const maxPark = 50 * time.Microsecond
+
+// A parker is a yield that also reaches the goroutines that wait for a socket or a pipe.
+//
+// The scheduler polls the network only if its run queues are empty, and runtime.Gosched puts the
+// caller into one. A parker instead waits for an eventfd that it has just signaled. The scheduler
+// runs what is runnable, polls the network and finds the caller ready, along with any others.
+//
+// The eventfd is opened on first use, and closed with the last transport; see Retain.
+type parker struct {
+	mu       sync.Mutex // guards all fields, and is held while parked
+	users    int
+	file     *os.File // nil while closed
+	conn     syscall.RawConn
+	onReady  func(fd uintptr) bool // p.signalOnce, stored so that parking does not allocate
+	signaled bool                  // in the current park
+}
+
+var processParker parker
+
+// Retain lets all Spinners of the process share one file descriptor until release is called. Without
+// it, a spinning rank that has the only P does not notice goroutines that the network has made
+// ready. Further calls of release have no effect.
+func Retain() (release func()) {
+	anyRunnable() // the first call allocates, which a wait must not
+
+	p := &processParker
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.users++
+	return sync.OnceFunc(p.release)
+}
+
+func (p *parker) release() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	p.users--
+	if p.users == 0 && p.file != nil {
+		p.file.Close()
+		p.file = nil
+	}
+}
+
+// yieldOnlyP lets other goroutines run in a process with GOMAXPROCS=1.
+func yieldOnlyP() {
+	if parked := processParker.park(); !parked {
+		runtime.Gosched()
+	}
+}
+
+// park returns once no other goroutine is runnable, or at the first switch between goroutines after
+// maxPark. It returns false at once if p is in use or has no descriptor.
+func (p *parker) park() (parked bool) {
+	if !p.mu.TryLock() {
+		return false
+	}
+	defer p.mu.Unlock()
+	if !p.open() {
+		return false
+	}
+
+	// The deadline is a timer, which the scheduler checks even if it never polls the network. It is
+	// also the only possible error.
+	p.signaled = false
+	_ = p.file.SetReadDeadline(time.Now().Add(maxPark))
+	_ = p.conn.Read(p.onReady)
+	_ = p.file.SetReadDeadline(time.Time{})
+	return true
+}
+
+// signalOnce signals the eventfd and asks to wait for it, and ends the wait when it is called again.
+// Nothing reads the counter, since every write is a new event for the edge-triggered poller.
+func (p *parker) signalOnce(fd uintptr) (done bool) {
+	if p.signaled {
+		return true
+	}
+	p.signaled = true
+	incrementEventFD(fd)
+	return false
+}
+
+// open opens the eventfd if necessary, and reports whether p has one. The caller holds p.mu.
+func (p *parker) open() bool {
+	if p.file != nil {
+		return true
+	}
+	if p.users == 0 {
+		return false
+	}
+
+	fd, err := unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
+	if err != nil {
+		return false // the next yield tries again
+	}
+	p.file = os.NewFile(uintptr(fd), "eventfd")
+	p.conn, _ = p.file.SyscallConn() // fails only for a nil file
+	p.onReady = p.signalOnce
+	return true
+}

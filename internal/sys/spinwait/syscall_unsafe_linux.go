@@ -1,0 +1,66 @@
+package spinwait
+
+import (
+	"syscall"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// entersyscallblock is what syscall.Syscall does before a call, except that it hands the P to another
+// thread at once. Go has no exported equivalent, but keeps this pair for other modules; see
+// go.dev/issue/67401.
+//
+// Both must be called from the same function. Between them, the goroutine has no P and its stack must
+// not grow, so it may call only syscall.RawSyscall6, and must not be instrumented.
+//
+//go:linkname entersyscallblock runtime.entersyscallblock
+func entersyscallblock()
+
+//go:linkname exitsyscall runtime.exitsyscall
+func exitsyscall()
+
+// futexWaitOp is FUTEX_WAIT, without FUTEX_PRIVATE_FLAG because the words are shared between
+// processes.
+const futexWaitOp = 0
+
+// futexWait calls futex(2). A nil limit means none.
+//
+//go:norace
+func futexWait(w *uint32, expected uint32, limit *unix.Timespec, handOff bool) (errno syscall.Errno) {
+	if !handOff {
+		_, _, errno = syscall.Syscall6(unix.SYS_FUTEX,
+			uintptr(unsafe.Pointer(w)), futexWaitOp, uintptr(expected), uintptr(unsafe.Pointer(limit)), 0, 0)
+		return errno
+	}
+
+	entersyscallblock()
+	_, _, errno = syscall.RawSyscall6(unix.SYS_FUTEX,
+		uintptr(unsafe.Pointer(w)), futexWaitOp, uintptr(expected), uintptr(unsafe.Pointer(limit)), 0, 0)
+	exitsyscall()
+	return errno
+}
+
+// ppoll calls ppoll(2). A nil limit means none.
+//
+//go:norace
+func ppoll(fds []unix.PollFd, limit *unix.Timespec, handOff bool) (ready int, errno syscall.Errno) {
+	first := &fds[0]
+	if !handOff {
+		n, _, errno := syscall.Syscall6(unix.SYS_PPOLL,
+			uintptr(unsafe.Pointer(first)), uintptr(len(fds)), uintptr(unsafe.Pointer(limit)), 0, 0, 0)
+		return int(n), errno
+	}
+
+	entersyscallblock()
+	n, _, errno := syscall.RawSyscall6(unix.SYS_PPOLL,
+		uintptr(unsafe.Pointer(first)), uintptr(len(fds)), uintptr(unsafe.Pointer(limit)), 0, 0, 0)
+	exitsyscall()
+	return int(n), errno
+}
+
+// incrementEventFD signals a non-blocking eventfd, which fails only after 2⁶⁴ increments.
+func incrementEventFD(fd uintptr) {
+	one := uint64(1)
+	syscall.RawSyscall(unix.SYS_WRITE, fd, uintptr(unsafe.Pointer(&one)), unsafe.Sizeof(one))
+}
