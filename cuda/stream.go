@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -118,7 +119,7 @@ func (s *stream) Copy(dst, src mem.Memory) error {
 		s.post("cuMemcpyHtoDAsync", func() error { return copyHtoD(dst, src, s.handle) })
 	default:
 		s.post("copy", func() error {
-			copy(dst.Bytes(), src.Bytes())
+			preempt.Copy(dst.Bytes(), src.Bytes())
 			return nil
 		})
 	}

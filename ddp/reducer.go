@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -141,7 +142,7 @@ func (r *Reducer[T]) Accumulate(samples int, gradients [][]T) {
 
 	// Until Ready, input holds sums over samples rather than means.
 	if r.accumulated == 0 {
-		clear(r.input)
+		preempt.Clear(r.input)
 	}
 	r.accumulated += samples
 
@@ -200,7 +201,7 @@ func (r *Reducer[T]) Ready(i int, gradient []T) {
 		addScaled(input, gradient, T(r.samples))
 		convert(input, input, 1/r.divisor)
 	case gradient == nil:
-		clear(input)
+		preempt.Clear(input)
 	default:
 		convert(input, gradient, float64(r.samples)/r.divisor)
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -78,11 +79,17 @@ func (j *Job) replicate(ctx context.Context, state State) error {
 	}
 
 	// The copy keeps this rank's state intact if the root fails during the broadcast.
-	arrays := make([][]byte, len(tensors))
-	for i, t := range tensors {
-		arrays[i] = t.Data
+	size := 0
+	for _, t := range tensors {
+		size += len(t.Data)
 	}
-	packed := slices.Concat(arrays...)
+	packed := make([]byte, size)
+	unfilled := packed
+	for _, t := range tensors {
+		n := preempt.Copy(unfilled, t.Data)
+		unfilled = unfilled[n:]
+	}
+
 	if err := allreduce.Broadcast(ctx, j.group, packed, root); err != nil {
 		return err
 	}
@@ -90,8 +97,8 @@ func (j *Job) replicate(ctx context.Context, state State) error {
 		return nil // this rank took part only for the sake of the others
 	}
 
-	for _, array := range arrays {
-		n := copy(array, packed)
+	for _, t := range tensors {
+		n := preempt.Copy(t.Data, packed)
 		packed = packed[n:]
 	}
 	j.step = int(source.step)
@@ -169,7 +176,7 @@ func (j *Job) checksum(tensors []Tensor) uint32 {
 		if t.Local {
 			t.Data = nil // in this copy only; the checksum is then the same on all ranks
 		}
-		j.checksums = append(j.checksums, crc32.ChecksumIEEE(t.Data))
+		j.checksums = append(j.checksums, preempt.UpdateCRC32(0, t.Data))
 	}
 
 	// Another polynomial keeps equal changes in two tensors from canceling out.

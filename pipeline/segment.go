@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -116,7 +117,7 @@ func stageInput(staged, j *Job, first int) {
 // copyToWire copies src to dst. If wire is not nil, it prescales and converts the elements.
 func copyToWire(wire *job.Wire, dst, src []byte) {
 	if wire == nil {
-		copy(dst, src)
+		preempt.Copy(dst, src)
 		return
 	}
 	reduce.Convert(dst, wire.To, src, wire.From, wire.Prescale)
@@ -129,7 +130,7 @@ func unstageResult(j, staged *Job, first int) {
 	src := elements(staged, &staged.Result, 0, count)
 
 	if j.Wire == nil {
-		copy(dst, src)
+		preempt.Copy(dst, src)
 		return
 	}
 	reduce.Convert(dst, j.Wire.From, src, j.Wire.To, 1)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -21,7 +22,7 @@ func Convert(dst []byte, to Type, src []byte, from Type, factor float64) {
 	unscaled := factor == 1 || !to.Component().isFloat()
 	if to == from && unscaled {
 		checkLengths(dst, src, src)
-		copy(dst, src)
+		preempt.Copy(dst, src)
 		return
 	}
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"runtime"
 
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -101,7 +102,7 @@ type HostStream struct {
 
 // Copy copies src to dst, which must have the same length.
 func (s *HostStream) Copy(dst, src mem.Memory) error {
-	copy(dst.Bytes(), src.Bytes())
+	preempt.Copy(dst.Bytes(), src.Bytes())
 	return nil
 }
 

@@ -1,10 +1,13 @@
 package reduce
 
+import "github.com/ringo-ccl/ringo/internal/sys/preempt"
+
 // asmKernel computes dst = a ∘ b over n bytes, a multiple of blockSize.
 type asmKernel func(dst, a, b *byte, n int)
 
 // instructionSet holds the assembly kernels for one instruction set. An operation without an entry
-// falls back to a slower instruction set or to portable Go.
+// falls back to a slower instruction set or to portable Go. The runtime cannot preempt assembly, so
+// every caller passes it one piece at a time.
 type instructionSet struct {
 	name      string
 	supported bool // by this CPU
@@ -45,8 +48,9 @@ func (k asmKernel) withTail(tail Kernel) Kernel {
 	return func(dst, a, b []byte) {
 		checkLengths(dst, a, b)
 		n := len(dst) &^ (blockSize - 1) // in whole blocks
-		if n > 0 {
-			k(&dst[0], &a[0], &b[0], n)
+		for off := 0; off < n; off += preempt.MaxBytes {
+			k(&dst[off], &a[off], &b[off], min(preempt.MaxBytes, n-off))
+			preempt.Point()
 		}
 		if n < len(dst) {
 			tail(dst[n:], a[n:], b[n:])
@@ -76,8 +80,9 @@ func vectorQuotients(t Type, tail finisher) []finisher {
 func quotientWithTail[T float](asm func(x *byte, n int, by T), tail finisher) finisher {
 	return func(x []byte, ranks int) {
 		n := len(x) &^ (blockSize - 1) // in whole blocks
-		if n > 0 {
-			asm(&x[0], n, T(ranks))
+		for off := 0; off < n; off += preempt.MaxBytes {
+			asm(&x[off], min(preempt.MaxBytes, n-off), T(ranks))
+			preempt.Point()
 		}
 		tail(x[n:], ranks)
 	}
@@ -98,6 +103,10 @@ func vectorSums(t, acc Type) []sumFunc {
 // stride is the granularity of the assembly conversions, in elements.
 const stride = 32
 
+// convertPiece is the number of elements per call of an assembly conversion, whose widest type is
+// float32.
+const convertPiece = preempt.MaxBytes / 4
+
 // vectorConversions returns the assembly implementations of Convert. They call tail for a partial
 // last stride.
 func vectorConversions(to, from Type, tail converter) []converter {
@@ -111,8 +120,9 @@ func vectorConversions(to, from Type, tail converter) []converter {
 		found = append(found, func(dst, src []byte, factor float64) {
 			elements := len(dst) / to.Size()
 			n := elements &^ (stride - 1) // in whole strides
-			if n > 0 {
-				asm(&dst[0], &src[0], n, float32(factor))
+			for i := 0; i < n; i += convertPiece {
+				asm(&dst[i*to.Size()], &src[i*from.Size()], min(convertPiece, n-i), float32(factor))
+				preempt.Point()
 			}
 			tail(dst[n*to.Size():], src[n*from.Size():], factor)
 		})

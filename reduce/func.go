@@ -5,6 +5,7 @@ import (
 	"runtime/debug"
 	"sync"
 
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -77,7 +78,7 @@ func (u *userOp[T]) kernel(dst, a, b []byte) {
 		return
 	}
 	if &dst[0] != &b[0] {
-		copy(dst, b)
+		preempt.Copy(dst, b)
 	}
 	u.f(mem.SliceOf[T](a), mem.SliceOf[T](dst))
 }

@@ -1,6 +1,11 @@
 package reduce
 
-import "fmt"
+import (
+	"fmt"
+	"math/bits"
+
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
+)
 
 // Reducer applies one operator to any number of inputs of one type, from left to right: ((x0 ∘ x1)
 // ∘ x2) ∘ …. It accumulates in the type given by [Op.Accumulator] and rounds to the element type
@@ -99,7 +104,7 @@ func (r *Reducer) Reduce(dst []byte, ranks int, xs ...[]byte) {
 
 	switch {
 	case ranks == 0 && len(xs) == 1:
-		copy(dst, xs[0])
+		preempt.Copy(dst, xs[0])
 	case r.simd != nil:
 		r.simd.run(dst, ranks, xs)
 	case r.acc == r.t:
@@ -201,12 +206,16 @@ type sumFunc func(dst *byte, operands **byte, count, n, ranks int)
 // run implements Reducer.Reduce.
 func (s *simdSum) run(dst []byte, ranks int, xs [][]byte) {
 	n := len(dst) &^ (blockSize - 1) // in whole blocks
-	if n > 0 {
+
+	// The time of a call grows with the number of inputs, so they share one piece.
+	piece := max(preempt.MaxBytes>>bits.Len(uint(len(xs)-1)), blockSize)
+	for off := 0; off < n; off += piece {
 		s.operands = s.operands[:0]
 		for _, x := range xs {
-			s.operands = append(s.operands, &x[0])
+			s.operands = append(s.operands, &x[off])
 		}
-		s.sum(&dst[0], &s.operands[0], len(xs), n, ranks)
+		s.sum(&dst[off], &s.operands[0], len(xs), min(piece, n-off), ranks)
+		preempt.Point()
 	}
 
 	if n < len(dst) {

@@ -3,13 +3,13 @@ package gomlx
 import (
 	"cmp"
 	"context"
-	"hash/crc32"
 	"slices"
 
 	"github.com/gomlx/gomlx/pkg/core/tensors"
 	"github.com/gomlx/gomlx/pkg/ml/train"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -58,7 +58,7 @@ func (x batch) slice(first, end int) (batch, error) {
 		parts[i] = tensors.FromShape(shape)
 		var writeErr error
 		err := t.ConstBytes(func(src []byte) {
-			writeErr = parts[i].MutableBytes(func(dst []byte) { copy(dst, src[offset:]) })
+			writeErr = parts[i].MutableBytes(func(dst []byte) { preempt.Copy(dst, src[offset:]) })
 		})
 		if err = cmp.Or(err, writeErr); err != nil {
 			return batch{}, err
@@ -70,7 +70,7 @@ func (x batch) slice(first, end int) (batch, error) {
 // checksum returns sum updated with the contents of x.
 func (x batch) checksum(sum uint32) (_ uint32, err error) {
 	for _, t := range x.all() {
-		err = cmp.Or(err, t.ConstBytes(func(data []byte) { sum = crc32.Update(sum, crc32.IEEETable, data) }))
+		err = cmp.Or(err, t.ConstBytes(func(data []byte) { sum = preempt.UpdateCRC32(sum, data) }))
 	}
 	return sum, err
 }

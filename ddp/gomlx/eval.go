@@ -3,9 +3,7 @@ package gomlx
 import (
 	"context"
 	"errors"
-	"hash/crc32"
 	"io"
-	"slices"
 	"strings"
 
 	"github.com/gomlx/gomlx/pkg/core/shapes"
@@ -15,6 +13,7 @@ import (
 	"github.com/gomlx/gomlx/pkg/ml/train/metrics"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -86,11 +85,12 @@ func (b *Backend) broadcastLocalVariables(g *allreduce.Group) error {
 		if err != nil {
 			return err
 		}
-		data := slices.Clone(t.Data) // a failed broadcast must not change v
+		data := make([]byte, len(t.Data)) // a failed broadcast must not change v
+		preempt.Copy(data, t.Data)
 		if err := allreduce.Broadcast(b.ctx, g, data, 0); err != nil {
 			return err
 		}
-		copy(t.Data, data)
+		preempt.Copy(t.Data, data)
 	}
 	return nil
 }
@@ -111,7 +111,7 @@ func (b *Backend) sameWeights(g *allreduce.Group, c *ml.Context, ran bool) (bool
 			if err != nil {
 				return false, err
 			}
-			sum += crc32.ChecksumIEEE(t.Data)
+			sum += preempt.UpdateCRC32(0, t.Data)
 		}
 	}
 	return sameOnAllRanks(b.ctx, g, sum)

@@ -13,6 +13,7 @@ import (
 	"github.com/gomlx/gomlx/pkg/core/tensors"
 
 	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 )
 
 // A step is the backends.Executable of a training step.
@@ -152,7 +153,7 @@ func (r typedReducer[T]) ready(i int, gradient any) { r.Ready(i, gradient.([]T))
 
 func (r typedReducer[T]) copyMeans(dst []any) {
 	for i, gradient := range dst {
-		copy(gradient.([]T), r.Mean(i))
+		preempt.Copy(gradient.([]T), r.Mean(i))
 	}
 }
 

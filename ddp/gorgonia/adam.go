@@ -7,6 +7,7 @@ import (
 	gg "gorgonia.org/gorgonia"
 
 	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 )
 
 // Adam is the optimizer of Kingma and Ba (2015). Unlike Gorgonia's AdamSolver, it exposes its state, so
@@ -61,7 +62,7 @@ func (a *Adam[T]) Step(model []gg.ValueGrad) error {
 			scale := math.Sqrt(float64(square[k])/bias2) + a.Epsilon
 			w[k] -= T(a.LearningRate * float64(mean[k]) / bias1 / scale)
 		}
-		clear(gradients[i])
+		preempt.Clear(gradients[i])
 	}
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -188,7 +189,7 @@ func safeCopy(dst, src []byte) (faults *[2]error) {
 			faults = faultErrors(v, src)
 		}
 	}()
-	copy(dst, src)
+	preempt.Copy(dst, src)
 	return nil
 }
 

@@ -276,7 +276,7 @@ func (a *arena) mapSegment(off int64, n int) (*segment, error) {
 	if err != nil {
 		return nil, err
 	}
-	_ = unix.Madvise(b, unix.MADV_POPULATE_WRITE) // avoids page faults during collectives
+	_ = populate(b) // avoids page faults during collectives
 	return &segment{off: off, bytes: b}, nil
 }
 

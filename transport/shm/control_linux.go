@@ -97,7 +97,7 @@ func (c *controlFile) open(fd, ranks int) error {
 		return err
 	}
 	populated := min(eagerReserve, c.controlSize)
-	_ = unix.Madvise(c.control(c.me)[:populated], unix.MADV_POPULATE_WRITE)
+	_ = populate(c.control(c.me)[:populated])
 
 	if err := c.lock(unix.F_WRLCK); err != nil {
 		return fmt.Errorf("lock control file: %w", err)

@@ -137,7 +137,7 @@ func (t *Transport) openLink(nc net.Conn, fd int, dialer bool) (stream.Link, err
 	if err != nil {
 		return nil, err
 	}
-	_ = unix.Madvise(mapping, unix.MADV_POPULATE_WRITE) // avoids page faults during transfers
+	_ = populate(mapping) // avoids page faults during transfers
 
 	l := &link{
 		t:       t,

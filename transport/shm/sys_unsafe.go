@@ -5,12 +5,14 @@ package shm
 import (
 	"fmt"
 	"runtime"
+	"slices"
 	"sync/atomic"
 	"syscall"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -65,15 +67,27 @@ func mapPrivate(b []byte, fd int, off int64) error {
 
 // forceCopy makes the kernel copy every page of the copy-on-write mapping b.
 func forceCopy(b []byte) error {
-	err := unix.Madvise(b, unix.MADV_POPULATE_WRITE)
-	for err == unix.EINTR {
-		err = unix.Madvise(b, unix.MADV_POPULATE_WRITE)
-	}
+	err := populate(b)
 	if err == unix.EINVAL { // before Linux 5.14
 		touch(b)
 		return nil
 	}
 	return err
+}
+
+// populate write-faults every page of b. The kernel holds the lock of the address space meanwhile, and
+// the runtime needs that to grow the heap, so each call covers one piece.
+func populate(b []byte) error {
+	for piece := range slices.Chunk(b, preempt.MaxBytes) {
+		err := unix.Madvise(piece, unix.MADV_POPULATE_WRITE)
+		for err == unix.EINTR {
+			err = unix.Madvise(piece, unix.MADV_POPULATE_WRITE)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // touch write-faults every page of b without changing its contents. The write is atomic, because

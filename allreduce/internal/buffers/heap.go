@@ -21,6 +21,7 @@ import (
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -121,7 +122,7 @@ func (h *Heap) carve(s *slab, n int) (mem.Memory, bool) {
 
 	// Clearing a large buffer takes long, and needs no lock. The unused part is left untouched.
 	m := s.memory.Slice(off, n)
-	clear(m.Bytes()[:dirty])
+	preempt.Clear(m.Bytes()[:dirty])
 	return m, true
 }
 

@@ -7,6 +7,11 @@
 // must also pass a function's stack check, which sees a pending request.
 package preempt
 
+import (
+	"hash/crc32"
+	"slices"
+)
+
 // MaxBytes is the size of a piece. It takes 0.1 ms to copy, or about 1 ms if every page faults. It
 // is also the size from which the built-in copy bypasses the cache on amd64, so smaller pieces would
 // slow large copies down.
@@ -57,6 +62,14 @@ func Copy[T any](dst, src []T) int {
 		Point()
 	}
 	return n
+}
+
+// UpdateCRC32 is like [crc32.Update] with the IEEE table, but can be preempted after every MaxBytes.
+func UpdateCRC32(sum uint32, b []byte) uint32 {
+	for piece := range slices.Chunk(b, MaxBytes) {
+		sum = crc32.Update(sum, crc32.IEEETable, piece) // includes a stack check
+	}
+	return sum
 }
 
 // pieceLen returns the number of elements in a piece, which is at least 1.

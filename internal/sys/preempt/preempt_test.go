@@ -2,6 +2,7 @@ package preempt
 
 import (
 	"fmt"
+	"hash/crc32"
 	"slices"
 	"testing"
 
@@ -40,6 +41,11 @@ func TestClear(t *testing.T) {
 		Clear(b[:n])
 		assert.Equal(t, n, slices.Index(b, 1))
 	}
+}
+
+func TestUpdateCRC32(t *testing.T) {
+	b := slices.Repeat([]byte{1, 2, 3}, MaxBytes-1)
+	assert.Equal(t, crc32.ChecksumIEEE(b), UpdateCRC32(0, b))
 }
 
 func TestPreemptible(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -86,8 +87,8 @@ func (n *Node) exposeSource(inline, eager []byte) handle {
 		return handle{segment: eagerSegment}
 	case j.SourceLen <= n.BlockSize:
 		block, start, end := n.stagedSource(n.Rank), j.Layout.Offset(n.Rank), j.Layout.BlockEnds[n.Rank]
-		copy(block, n.op.source[:start]) // no peer reads this rank's own block
-		copy(block[end:], n.op.source[end:])
+		preempt.Copy(block, n.op.source[:start]) // no peer reads this rank's own block
+		preempt.Copy(block[end:], n.op.source[end:])
 		return handle{segment: stagedSegment}
 	case n.CMA:
 		return handle{offset: uint64(j.Source.Memory(0, j.SourceLen).Address())}
@@ -147,7 +148,7 @@ func (n *Node) readBlock(rank int) (err error) {
 	case h.segment == inlineSegment:
 		copy(dst, inline[h.offset:])
 	case h.segment == stagedSegment:
-		copy(dst, n.stagedSource(rank)[h.offset:])
+		preempt.Copy(dst, n.stagedSource(rank)[h.offset:])
 	case h.segment == 0:
 		return n.SharedMemory.ReadCMA(dst, rank, uintptr(h.offset))
 	default:

@@ -6,6 +6,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -206,7 +207,7 @@ func (n *Node) readPeer(dst []byte, from program.Location, cr chunkRange) error 
 	m := &n.members[n.index[from.N]]
 	buffer, offset := n.buffer(m, from, cr)
 	if buffer.Len() > 0 {
-		copy(dst, buffer.Bytes()[offset:])
+		preempt.Copy(dst, buffer.Bytes()[offset:])
 		return nil
 	}
 	h := m.source
@@ -233,6 +234,6 @@ func (n *Node) copyBlock(dst, src []byte) {
 	if len(src) > copyTile && n.fitsInCache() {
 		copyCached(dst, src)
 	} else {
-		copy(dst, src)
+		preempt.Copy(dst, src)
 	}
 }

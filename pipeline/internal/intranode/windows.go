@@ -8,6 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -56,7 +57,7 @@ func (n *Node) stageIn(w int) error {
 // copyCached copies in tiles small enough not to bypass the cache, since peers read the data next.
 func copyCached(dst, src []byte) {
 	for len(src) > 0 {
-		n := copy(dst, src[:min(copyTile, len(src))])
+		n := preempt.Copy(dst, src[:min(copyTile, len(src))])
 		dst, src = dst[n:], src[n:]
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -17,8 +18,8 @@ const (
 	// gatherFrames is the maximum number of frames per system call.
 	gatherFrames = 8
 	// maxBurst limits the bytes that one Poll moves per connection and direction, so that no queue
-	// starves.
-	maxBurst = 1 << 20
+	// starves. It also bounds the raw system calls, which the runtime cannot preempt.
+	maxBurst = preempt.MaxBytes
 	// maxCoalescedSend is the largest payload that is copied next to its header to avoid a vectored
 	// write.
 	maxCoalescedSend = 4 << 10

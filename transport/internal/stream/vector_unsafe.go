@@ -22,11 +22,15 @@ func (v *vector) reset() {
 	v.bytes = 0
 }
 
-// add appends b unless it is empty.
+// add appends b unless it is empty. It appends only the first maxBurst bytes of a longer b, after
+// which the caller must add no more.
 func (v *vector) add(b []byte) {
 	if len(b) == 0 {
 		return
 	}
+
+	// The socket buffer does not bound a system call, because the peer may keep pace with it.
+	b = b[:min(len(b), maxBurst)]
 	v.iov[v.n].Base = &b[0]
 	v.iov[v.n].SetLen(len(b))
 	v.n++
