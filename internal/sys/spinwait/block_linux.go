@@ -2,6 +2,7 @@ package spinwait
 
 import (
 	"runtime"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -9,14 +10,18 @@ import (
 )
 
 // A blockingCall makes a system call that blocks for at most timeout, or indefinitely if that is
-// negative. handOff selects whether the P goes to another thread meanwhile.
+// negative. It must return at once if timeout is 0. handOff selects whether the P goes to another
+// thread meanwhile.
 type blockingCall func(timeout time.Duration, handOff bool) (timedOut bool)
 
 // timerSlack is how much Linux extends a timeout by default. A shorter hold cannot be timed.
 const timerSlack = 50 * time.Microsecond
 
-// block makes call, possibly twice, such that other goroutines can run while it blocks. An ordinary
-// system call keeps its P until the runtime's monitor thread notices, which takes up to 20 ms.
+// block has the effect of one call, but lets other goroutines run meanwhile. An ordinary system call
+// keeps its P until the runtime's monitor thread notices, which takes up to 20 ms.
+//
+//	block and keep the P  --------->  yield and poll  ------------->  block and hand off the P
+//	(if yields are costly)  hold ends                  a yield is idle
 func (s *Spinner) block(timeout time.Duration, call blockingCall) {
 	start := now()
 	if hold := s.hold(); hold > timerSlack {
@@ -29,19 +34,33 @@ func (s *Spinner) block(timeout time.Duration, call blockingCall) {
 		}
 	}
 
-	// Handing off the P would let the goroutines run too, but would not tell how long they keep it.
-	needP := s.yieldToGoroutines()
-	if timeout > 0 {
-		timeout = max(0, timeout-(now()-start))
+	// Busy goroutines stay on this thread. After a handoff they would continue on another one, which
+	// the kernel may queue behind a peer while this CPU goes idle.
+	for {
+		needP := s.yieldToGoroutines()
+		left := timeout
+		if timeout > 0 {
+			left = max(0, timeout-(now()-start))
+		}
+
+		if left == 0 || !s.goroutinesBusy() {
+			call(left, needP && left != 0)
+			return
+		}
+		if timedOut := call(0, false); !timedOut {
+			return
+		}
 	}
-	call(timeout, needP)
 }
 
 // FutexWait sleeps until the shared futex w is woken or timeout elapses, provided that *w equals
-// expected. A signal also ends the sleep, so callers must check for themselves why it ended. Other
-// goroutines can use the caller's P meanwhile.
+// expected. Whoever wakes w must first change it. A signal also ends the sleep, so callers must check
+// for themselves why it ended. Other goroutines can use the caller's P meanwhile.
 func (s *Spinner) FutexWait(w *uint32, expected uint32, timeout time.Duration) {
 	s.block(timeout, func(timeout time.Duration, handOff bool) bool {
+		if timeout == 0 { // the system call would sleep for timerSlack
+			return atomic.LoadUint32(w) == expected
+		}
 		var limit unix.Timespec
 		return futexWait(w, expected, timespec(timeout, &limit), handOff) == unix.ETIMEDOUT
 	})

@@ -16,8 +16,10 @@ const (
 	// maxHold exceeds the gaps between the messages of a large collective, each of which would
 	// otherwise cost a time slice if some goroutine never yields.
 	maxHold = 250 * time.Microsecond
-	// holdDivisor leaves the other goroutines 8/9 of the time in which a rank alternates with them.
-	holdDivisor = 8
+	// holdDivisor leaves the other goroutines 16/17 of the time in which a rank alternates with them.
+	holdDivisor = 16
+	// minBusyYield is ten times the duration of a yield in which no goroutine runs.
+	minBusyYield = 40 * time.Microsecond
 )
 
 // hold returns how long a wait keeps the P before it lets other goroutines run.
@@ -25,13 +27,22 @@ func (s *Spinner) hold() time.Duration {
 	return min(max(s.goroutineYield/holdDivisor, minHold), maxHold)
 }
 
+// goroutinesBusy reports whether other goroutines used the latest yield to them.
+func (s *Spinner) goroutinesBusy() bool { return s.goroutineYield >= minBusyYield }
+
 // yieldToGoroutines lets the other goroutines run and records how long they took. It does nothing,
 // and returns false, if they have no use for the caller's P.
 func (s *Spinner) yieldToGoroutines() (yielded bool) {
 	start := now()
 	switch {
 	case runtime.GOMAXPROCS(0) == 1:
-		yieldOnlyP()
+		// Gosched is much cheaper, and the scheduler does not poll the network while goroutines are busy.
+		if s.goroutinesBusy() {
+			runtime.Gosched()
+		}
+		if now()-start < minBusyYield {
+			yieldAndPollNetwork()
+		}
 	case anyRunnable():
 		runtime.Gosched()
 	default: // Gosched would wake an idle P's thread, which might take a peer's CPU

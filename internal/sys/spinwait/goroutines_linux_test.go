@@ -1,9 +1,11 @@
 package spinwait
 
 import (
+	"fmt"
 	"os"
 	"runtime"
 	"runtime/metrics"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -76,7 +78,7 @@ func TestHold(t *testing.T) {
 	for yield, want := range map[time.Duration]time.Duration{
 		0:                     minHold,
 		50 * time.Microsecond: minHold,
-		time.Millisecond:      125 * time.Microsecond,
+		2 * time.Millisecond:  125 * time.Microsecond,
 		10 * time.Millisecond: maxHold,
 	} {
 		s := Spinner{goroutineYield: yield}
@@ -105,11 +107,38 @@ func TestBlock(t *testing.T) {
 		var calls []call
 		s := Spinner{goroutineYield: tt.lastYield}
 		s.block(tt.timeout, func(timeout time.Duration, handOff bool) bool {
+			if timeout == 0 { // a busy machine has made a yield look busy
+				return true
+			}
 			calls = append(calls, call{timeout, handOff})
 			return tt.timesOut
 		})
 		assert.Equal(t, tt.want, calls, name)
 	}
+}
+
+func TestBlockPollsWhileGoroutinesAreBusy(t *testing.T) {
+	testenv.OneP(t)
+	defer Retain()()
+	var stop atomic.Bool
+	var loader sync.WaitGroup
+	defer loader.Wait()
+	defer stop.Store(true)
+	loader.Go(func() {
+		for !stop.Load() {
+			runtime.Gosched()
+		}
+	})
+
+	var s Spinner
+	polls := 0
+	s.block(-1, func(timeout time.Duration, handOff bool) bool {
+		assert.Zero(t, timeout)
+		assert.False(t, handOff)
+		polls++
+		return polls < 10
+	})
+	assert.Equal(t, 10, polls)
 }
 
 // TestBlockHandsOffP blocks until a goroutine ends the sleep, which that one does only once it has
@@ -128,7 +157,7 @@ func TestBlockHandsOffP(t *testing.T) {
 	others := inSyscall()
 	go func() {
 		for inSyscall() <= others {
-			runtime.Gosched()
+			<-time.After(time.Millisecond) // a busy goroutine would keep the caller polling
 		}
 		runtime.GC()
 		incrementEventFD(uintptr(fd))
@@ -169,10 +198,59 @@ func TestRetain(t *testing.T) {
 	assert.Nil(t, p.file)
 }
 
-func BenchmarkYieldToGoroutines(b *testing.B) {
+// BenchmarkIdleYield measures what a yield costs with GOMAXPROCS=1 if no goroutine wants to run.
+func BenchmarkIdleYield(b *testing.B) {
+	testenv.OneP(b)
 	defer Retain()()
 	var s Spinner
 	for b.Loop() {
 		s.yieldToGoroutines()
 	}
+}
+
+// BenchmarkLoaderShare reports the share of the time that another goroutine gets with GOMAXPROCS=1
+// during waits of a fixed length. The time per operation shows how late the waits end.
+func BenchmarkLoaderShare(b *testing.B) {
+	for _, loader := range []struct {
+		name       string
+		afterBatch func()
+	}{{"yielding", runtime.Gosched}, {"never-yielding", func() {}}} {
+		for _, wait := range []time.Duration{100 * time.Microsecond, 500 * time.Microsecond, 5 * time.Millisecond} {
+			b.Run(fmt.Sprint(loader.name, "/", wait), func(b *testing.B) { benchmarkLoader(b, loader.afterBatch, wait) })
+		}
+	}
+}
+
+func benchmarkLoader(b *testing.B, afterBatch func(), wait time.Duration) {
+	testenv.OneP(b)
+	defer Retain()()
+
+	const batch = 50 * time.Microsecond
+	var stop atomic.Bool
+	worked := make(chan time.Duration)
+	go func() {
+		var total time.Duration
+		for ; !stop.Load(); total += batch {
+			end := now() + batch
+			for now() < end {
+			}
+			afterBatch()
+		}
+		worked <- total
+	}()
+
+	s := Spinner{MaxSpin: time.Millisecond}
+	word := new(uint32)
+	for b.Loop() {
+		arrival := now() + wait
+		for again := s.Begin(); again && now() < arrival; {
+			again = s.Yield()
+		}
+		s.End()
+		for left := arrival - now(); left > 0; left = arrival - now() {
+			s.FutexWait(word, 0, left)
+		}
+	}
+	stop.Store(true)
+	b.ReportMetric(100*float64(<-worked)/float64(b.Elapsed()), "loader-%")
 }

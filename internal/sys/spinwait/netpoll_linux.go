@@ -12,7 +12,7 @@ import (
 
 // maxPark is how long a parked rank leaves the P to goroutines that stay runnable. Resuming the rank
 // for one poll takes a few microseconds from them.
-const maxPark = 50 * time.Microsecond
+const maxPark = 100 * time.Microsecond
 
 // A parker is a yield that also reaches the goroutines that wait for a socket or a pipe.
 //
@@ -56,8 +56,9 @@ func (p *parker) release() {
 	}
 }
 
-// yieldOnlyP lets other goroutines run in a process with GOMAXPROCS=1.
-func yieldOnlyP() {
+// yieldAndPollNetwork is like runtime.Gosched, but also runs the goroutines that the network has made
+// ready.
+func yieldAndPollNetwork() {
 	if parked := processParker.park(); !parked {
 		runtime.Gosched()
 	}

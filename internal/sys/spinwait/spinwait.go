@@ -119,6 +119,9 @@ func (s *Spinner) Yield() (again bool) {
 		if !yielded {
 			s.holdEnd = s.last + minHold // asking takes the scheduler's lock
 		}
+		if s.goroutinesBusy() { // the process has a use for the CPU, so keep it
+			return s.last-s.start < s.MaxSpin
+		}
 	}
 	yield()
 
