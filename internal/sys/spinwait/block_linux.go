@@ -1,7 +1,6 @@
 package spinwait
 
 import (
-	"runtime"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -69,7 +68,7 @@ func (s *Spinner) FutexWait(w *uint32, expected uint32, timeout time.Duration) {
 // BackgroundFutexWait is like [Spinner.FutexWait] without a timeout, for a goroutine that only
 // relays wakeups. It gives up the only P at once, because the rank itself needs it.
 func BackgroundFutexWait(w *uint32, expected uint32) {
-	_ = futexWait(w, expected, nil, runtime.GOMAXPROCS(0) == 1)
+	_ = futexWait(w, expected, nil, onlyP())
 }
 
 // Poll is like [unix.Poll], but lets other goroutines use the caller's P while it blocks. fds must

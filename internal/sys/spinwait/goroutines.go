@@ -35,7 +35,7 @@ func (s *Spinner) goroutinesBusy() bool { return s.goroutineYield >= minBusyYiel
 func (s *Spinner) yieldToGoroutines() (yielded bool) {
 	start := now()
 	switch {
-	case runtime.GOMAXPROCS(0) == 1:
+	case onlyP():
 		// Gosched is much cheaper, and the scheduler does not poll the network while goroutines are busy.
 		if s.goroutinesBusy() {
 			runtime.Gosched()
@@ -52,6 +52,10 @@ func (s *Spinner) yieldToGoroutines() (yielded bool) {
 	s.goroutineYield = now() - start
 	return true
 }
+
+// onlyP reports whether no other goroutine can run while the caller does. That says nothing about the
+// host, and the runtime or the application may change it at any time.
+func onlyP() bool { return runtime.GOMAXPROCS(0) == 1 }
 
 // runnable holds the argument of metrics.Read, which would otherwise be allocated for each call.
 var runnable = struct {

@@ -107,11 +107,13 @@ func collectiveName(x ast.Expr) (name string, ok bool) {
 // that may use each.
 var cpuQueries = map[string][]string{
 	"runtime.NumCPU":         {"internal/sys/hostinfo/cpus.go"},
-	"runtime.GOMAXPROCS":     {"internal/sys/hostinfo/cpus.go", "ddp/job.go"}, // ddp only warns
 	"unix.SchedGetaffinity":  {"internal/sys/hostinfo/cpus_linux.go", "transport/internal/stream/affinity_linux.go"},
 	"hostinfo.ReadAllowance": {"allreduce/internal/bootstrap/host.go"},
 	"hostinfo.OnlineCPUs":    {"allreduce/internal/bootstrap/host.go", "rendezvous/process.go"}, // to scale the load average
 	"hostinfo.AllowedCPUs":   {"verbs/transport.go"},                                            // to find the nearest NIC
+
+	// ddp only warns, and spinwait decides how to yield to the goroutines of its own process.
+	"runtime.GOMAXPROCS": {"internal/sys/hostinfo/cpus.go", "ddp/job.go", "internal/sys/spinwait/goroutines.go"},
 }
 
 // toolDirs holds the programs and test support, which are not part of the library.
