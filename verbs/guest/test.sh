@@ -31,6 +31,8 @@ ringo devices
 RINGO_TEST_REQUIRE=rdma,dmabuf,guest LD_PRELOAD=/bin/dmabuf.so verbs.test -test.v -test.timeout 5m
 RINGO_TEST_REQUIRE=rdma allreduce.test -test.v -test.short -test.parallel 1 -test.timeout 5m \
   -test.run "^Test(CloseAfterCollective|AllToAllVCountMismatch|DefaultDriversBetweenHosts|P2PIsIndependent)/verbs"
+RINGO_TEST_REQUIRE=rdma allreduce.test -test.v -test.short -test.parallel 1 -test.timeout 5m \
+  -test.run "^Test(LocalCallsDoNotWait|LocalCallsDuringTraffic|FreeDuringBlockingCollective)/verbs"
 for np in 2 3 4; do measure -np $np -b 4 -e 1M -f 64; done
 echo "-- every collective, type and operator"
 for ranks in "1 float32 sum" "2 all sum" "2 float32 all" "3 bfloat16 avg" "4 int8 prod" \
