@@ -25,7 +25,7 @@ func (g *Group) Close() error { return g.CloseContext(context.Background()) }
 // see "Mismatched calls" in the package comment. If the group is aborted, it does not wait, and returns
 // the cause wrapped in [ErrAborted]. If Shrink or Grow has replaced the group, it returns nil.
 func (g *Group) CloseContext(ctx context.Context) error {
-	if g.inOperator() {
+	if g.inOperator(context.Background()) {
 		return errInOperator
 	}
 
@@ -39,6 +39,9 @@ func (g *Group) close(ctx context.Context) error {
 
 	g.mu.Lock()
 	leaveErr := g.mesh.Leave(ctx, g.p2p)
+	if leaveErr == nil {
+		g.p2p.Flush(ctx)
+	}
 	meshErr := g.mesh.Close(g.releaseBuffers)
 	g.mu.Unlock()
 

@@ -30,6 +30,9 @@ var (
 	ErrStoreLost = membership.ErrStoreLost
 	// ErrClosed means that this rank has closed the group, or another rank did so during an operation.
 	ErrClosed = errs.ErrClosed
+	// ErrWithdrawn means that a receive or probe ended before it matched a message, through its context,
+	// [Work.Cancel] or Close. The group remains usable.
+	ErrWithdrawn = errs.ErrWithdrawn
 	// ErrInvalid means that an argument or the Config is invalid. The group remains usable.
 	ErrInvalid = errs.ErrInvalid
 	// ErrConfigMismatch means that the ranks joined with incompatible versions or settings.

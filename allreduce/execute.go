@@ -7,10 +7,9 @@ import (
 	"runtime/debug"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
-	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
-	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -26,8 +25,11 @@ import (
 // A small collective takes well under a microsecond, so a call that repeats the previous one
 // skips most of dispatch, and allocates nothing.
 
-// Do runs r and waits for it. A collective runs after those started earlier. If ctx is done
-// first, Do aborts the group, because the other ranks cannot complete the operation.
+// Do runs r and waits for it. A collective runs after those started earlier.
+//
+// If ctx is done first, even while r is still queued, Do aborts the group, because the other ranks cannot
+// complete the operation. The error then also wraps that of ctx. The exception is a receive that has not
+// matched a message; see [Recv].
 func (g *Group) Do(ctx context.Context, r Request) error {
 	return g.do(ctx, &r)
 }
@@ -38,13 +40,14 @@ func (g *Group) doAs(ctx context.Context, caller string, r Request) error {
 	return g.do(ctx, &r)
 }
 
-// do runs r on the calling goroutine if the group is idle, and through the queue otherwise.
+// do implements all blocking calls that have a Request. It runs a collective on the calling goroutine if
+// the group is idle, and through the queue otherwise.
 func (g *Group) do(ctx context.Context, r *Request) error {
-	if r.isP2P() {
-		return g.doP2P(ctx, r)
-	}
-	if err := g.announce(testhook.Collective); err != nil {
+	if err := g.announce(r.isP2P()); err != nil {
 		return err
+	}
+	if r.isP2P() {
+		return g.doMessages(ctx, r)
 	}
 
 	// A free lock does not prove that the group is idle: started collectives may be queued without
@@ -56,18 +59,7 @@ func (g *Group) do(ctx context.Context, r *Request) error {
 		}
 		g.mu.Unlock()
 	}
-
-	if g.inOperator() {
-		return errInOperator
-	}
-	w := g.enqueue(ctx, r)
-	if completed := w.await(ctx); !completed {
-		cause := g.health.Publish(g.health.Attribute(ctx.Err()))
-		g.queue.cancel(w, cause)
-	}
-	// If w was already running, the abort makes it fail. Return only after it has released the
-	// caller's buffers.
-	return w.Wait(context.Background())
+	return g.doQueued(ctx, r)
 }
 
 // A boundCall is a compiled call and the buffers it last ran on.
@@ -103,6 +95,13 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 			return err
 		}
 	}
+	if r.Tag != 0 {
+		return r.checkNoTag()
+	}
+	if r.limit > 0 {
+		g.health.Limit(g.health.Progress.Begun()+1, r.limit)
+	}
+
 	request, bound := g.resolve(r)
 	if request.persistent == nil { // Prepare has compiled the others
 		if err := g.selectCall(bound, request); err != nil {
@@ -214,8 +213,8 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 
 	g.recorder.Begin(ctx, compiled, seq)
 	if compiled.UserOp { // see inOperator
-		g.operatorGoroutine.Store(callerID())
-		defer g.operatorGoroutine.Store(0)
+		g.operatorSeq.Store(seq)
+		defer g.operatorSeq.Store(0)
 	}
 	err := g.buffers.Begin(&b.binding)
 	if err == nil {
@@ -247,7 +246,7 @@ func (g *Group) fail(ctx context.Context, err error) error {
 	first := g.health.Fail(ctx, err)
 	g.mesh.Disconnect()
 	g.mesh.Runner.Drain()
-	return first
+	return ctxerr.Attach(ctx, first)
 }
 
 // attributeFault attributes a memory fault to the rank that owns the buffer, which may not be the
@@ -287,14 +286,4 @@ func (g *Group) faultOwner(r *Request, err error) int {
 func containsAddress(m mem.Memory, address uintptr) bool {
 	offset := address - m.Address() // wraps around to a huge value if address is below m
 	return offset < uintptr(m.Len())
-}
-
-var errInOperator = errs.Invalidf("a reduction operator called the group that is running it, which would deadlock; " +
-	"make the call after the collective returns")
-
-// inOperator reports whether the caller is a user-defined operator invoked by a collective of g. Its
-// goroutine already holds g.mu.
-func (g *Group) inOperator() bool {
-	id := g.operatorGoroutine.Load()
-	return id != 0 && id == callerID()
 }

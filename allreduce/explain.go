@@ -2,6 +2,7 @@ package allreduce
 
 import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
@@ -22,6 +23,8 @@ type Choice struct {
 	//     back to "pipelined" if those of some rank do not allow it.
 	//   - "gpu-peer-access": ranks read each other's GPU memory. They fall back to the protocol for
 	//     host buffers unless all report this one and can map each other's memory; see [Info.GPU].
+	//   - "rendezvous": a send waits for its receive before it transfers most of the data. Shorter sends
+	//     are "eager", and fall back to this while the peer has too many messages left to receive.
 	//
 	// It is the same on all ranks, except that only a rank whose buffers are on a GPU and whose
 	// [Tuning] allows peer access reports "gpu-peer-access".
@@ -75,15 +78,20 @@ func allOnDevice(r *Request, l *schedule.Layout) bool {
 
 // Explain returns the algorithm and the protocol that g uses for the collective r, its estimated time
 // and the alternatives. The result is the same on all ranks, except as [Choice.Protocol] describes.
+// For a send or receive, it sets only Protocol and Reason, for a message that fills the buffer.
 // Explain does not communicate.
 func (g *Group) Explain(r Request) (Choice, error) {
 	if err := g.validateRequest(&r); err != nil {
 		return Choice{}, err
 	}
-	if r.isP2P() {
-		return Choice{}, errs.Invalidf("explain: %s is not a collective", r.name())
-	}
-	if r.kind == barrierRequest {
+
+	switch r.kind {
+	case batchRequest:
+		return Choice{}, errs.Invalidf("explain: a batch has no single protocol; pass the requests in it")
+	case sendRequest, recvRequest, recvUpToRequest:
+		protocol, reason := p2p.Explain(r.message().Data.Len(), g.size)
+		return Choice{Protocol: string(protocol), Reason: reason}, nil
+	case barrierRequest:
 		r = barrierAllReduce()
 	}
 

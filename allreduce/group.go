@@ -60,14 +60,14 @@ type Group struct {
 	hooks      testhook.Group // nil except under package allreducetest
 
 	// These fields are safe for concurrent use.
-	splits            atomic.Uint64           // number of calls of Split and Sub
-	growRequest       atomic.Pointer[Request] // see takeGrowRequest
-	queue             queue                   // the collectives that have to wait for their turn
-	planner           *planner.Planner
-	buffers           *buffers.Manager
-	stats             statsCollector
-	closeOnce         sync.Once
-	operatorGoroutine atomic.Uint64 // callerID of the goroutine that runs a user-defined operator, or 0
+	splits      atomic.Uint64           // number of calls of Split and Sub
+	growRequest atomic.Pointer[Request] // see takeGrowRequest
+	queue       queue                   // the collectives that have to wait for their turn
+	planner     *planner.Planner
+	buffers     *buffers.Manager
+	stats       statsCollector
+	closeOnce   sync.Once
+	operatorSeq atomic.Uint64 // of the running collective if it has a user-defined operator, or else 0
 
 	// mu is held while a collective runs. It guards the transports and the fields below.
 	mu      sync.Mutex
@@ -87,6 +87,8 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 		recorder: new(flight.Recorder),
 	}
 	g.queue.drain = g.drainQueue
+	g.queue.Heap = &heap
+	g.queue.OnHandoff = g.queue.handOff
 
 	query, hosts := mesh.Topology()
 	query.RankOrder = cfg.ReductionOrder == RankOrder
@@ -113,14 +115,16 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 	}
 	g.buffers = buffers.NewManager(memory)
 	g.p2p = p2p.New(p2p.Config{
-		Rank:     g.rank,
-		Size:     g.size,
-		Network:  mesh,
-		Health:   g.health,
-		Recorder: g.recorder,
-		Heap:     &heap,
-		Buffers:  g.buffers,
+		Rank:           g.rank,
+		Size:           g.size,
+		Oversubscribed: mesh.Host.Oversubscribed(),
+		Network:        mesh,
+		Health:         g.health,
+		Recorder:       g.recorder,
+		Heap:           &heap,
+		Buffers:        g.buffers,
 	})
+	g.health.WatchMessages(g.p2p.Waits)
 
 	if rank := testhook.Installed(cfg.hookSlot); rank != nil {
 		g.hooks = rank.Opened(g.describe(), g, g.health.Failure)

@@ -21,11 +21,11 @@ func (c *Config) getenv(name string) string {
 }
 
 // announce tells the test hooks, if there are any, about a call. An error ends the call.
-func (g *Group) announce(call testhook.Call) error {
+func (g *Group) announce(isP2P bool) error {
 	if g.hooks == nil {
 		return nil
 	}
-	return g.hooks.Calling(call)
+	return g.hooks.Calling(isP2P)
 }
 
 // announceWait tells the test hooks, if there are any, that the user waits for a started collective.

@@ -2,100 +2,265 @@ package allreduce
 
 import (
 	"context"
+	"math"
+	"strconv"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
-	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// Send sends src to rank peer, which must call [Recv] with the same type and length (MPI_Send).
-// Messages between two ranks arrive in order; there are no tags. src may be reused when Send
-// returns, which can be before or after peer has called Recv.
-//
-// Sends and receives progress independently of each other and of collectives, including those started
-// earlier. Two ranks that both call Send before Recv can deadlock; start the receive first with
-// [Group.Start], or use [Batch]. A rank may send to itself. Send then buffers the message if the
-// receive has not been started.
-func Send[T any](ctx context.Context, g *Group, src []T, peer int) error {
-	return transferSlice(ctx, g, sendRequest, src, peer)
+const (
+	// AnySource makes a receive or probe accept messages from all ranks (MPI_ANY_SOURCE).
+	AnySource = p2p.Any
+	// AnyTag makes a receive or probe accept messages with any tag (MPI_ANY_TAG).
+	AnyTag = p2p.Any
+	// MaxTag is the largest tag. The smallest is 0.
+	MaxTag = p2p.MaxTag
+	// MaxBufferedSend is the length in bytes of the longest message whose send does not wait for the
+	// receiver; see [Send].
+	MaxBufferedSend = p2p.MaxBuffered
+)
+
+// A Status describes a message (MPI_Status).
+type Status struct {
+	Source int // the rank that sent it
+	Tag    int
+	Count  int // the number of elements
+	Type   reduce.Type
 }
 
-// SendRequest returns the request that [Send] runs.
+func newStatus(s p2p.Status) Status {
+	elemSize := max(s.Type.Size(), 1) // 0 if there is no message, or if a faulty peer has sent an unknown type
+	return Status{Source: s.Source, Tag: s.Tag, Count: s.Bytes / elemSize, Type: s.Type}
+}
+
+// Send sends src to rank peer with tag 0 (MPI_Send). The receive must have the same element type. src
+// may be reused when Send returns, which can be before peer has received the message; [Group.Close]
+// waits for it to arrive.
+//
+// A send of up to [MaxBufferedSend] bytes does not wait for peer, as long as the messages that peer has
+// yet to receive from this rank take at most 256 KiB, counting 256 bytes extra for each. Other sends may
+// wait for the matching receive, so two ranks that both call Send before Recv can deadlock. Start the
+// receive first with [Group.Start], or use [Batch]. A blocking send from a rank to itself is always
+// buffered.
+//
+// Sends and receives progress independently of each other and of collectives, including those started
+// earlier.
+func Send[T any](ctx context.Context, g *Group, src []T, peer int) error {
+	return SendTagged(ctx, g, src, peer, 0)
+}
+
+// SendTagged is like [Send] with a tag from 0 to [MaxTag], by which receives select their messages.
+//
+// Messages do not overtake each other (MPI 4.1, section 3.5). A receive gets the earliest message from
+// its source that it accepts, and a message goes to the earliest receive that accepts it.
+func SendTagged[T any](ctx context.Context, g *Group, src []T, peer, tag int) error {
+	messages := []p2p.Message{{Kind: p2p.Send, Peer: peer, Tag: tag, Data: mem.Of(src)}}
+	_, err := transferOf[T](ctx, g, messages)
+	return err
+}
+
+// SendRequest returns the request that [Send] runs. Set its Tag for that of [SendTagged].
 func SendRequest[T any](src []T, peer int) Request {
 	r := Request{kind: sendRequest, peer: peer}
 	setBuffers(&r, nil, src)
 	return r
 }
 
-// Recv receives the next message from rank peer into dst (MPI_Recv). It returns [ErrMismatch] if the
-// message has a different type or length.
+// Recv receives the next message with tag 0 from rank peer, which may be [AnySource], into dst. If the
+// message has a different type or length, Recv aborts the group with [ErrMismatch].
+//
+// If ctx is done before a message has matched, the receive is withdrawn: the error wraps [ErrWithdrawn]
+// and that of ctx, and the group remains usable. After a match, the receive gets another second to
+// complete, and only then aborts the group.
+//
+// It fails with [ErrPeerLeft] once peer has closed the group and left no matching message or, for
+// AnySource, all other ranks have. That aborts the group, unless the receive was started with
+// [Group.Start].
 func Recv[T any](ctx context.Context, g *Group, dst []T, peer int) error {
-	return transferSlice(ctx, g, recvRequest, dst, peer)
+	messages := []p2p.Message{{Kind: p2p.Recv, Peer: peer, Data: mem.Of(dst)}}
+	_, err := transferOf[T](ctx, g, messages)
+	return err
 }
 
-// transferSlice runs Send or Recv. It builds a Request only to report invalid arguments, because
-// that takes a large part of the time of a small message.
-func transferSlice[T any](ctx context.Context, g *Group, kind requestKind, x []T, peer int) error {
-	datatype := reduce.TypeOf[T]()
-	valid := datatype.Size() != 0 && peer >= 0 && peer < g.size
-	if !valid {
-		r := Request{kind: kind, peer: peer}
-		setBuffers(&r, x, x)
-		return g.doP2P(ctx, &r)
-	}
-	if err := g.announce(testhook.PointToPoint); err != nil {
-		return err
-	}
-
-	messages := []p2p.Message{{
-		Peer: peer,
-		Send: kind == sendRequest,
-		Type: datatype,
-		Data: mem.Of(x),
-	}}
-	if err := heap.CheckLive(messages[0].Data); err != nil {
-		return err
-	}
-	return g.p2p.Do(ctx, messages)
-}
-
-// RecvRequest returns the request that [Recv] runs.
+// RecvRequest returns the request that [Recv] runs. Set its Tag to receive other tags than 0.
 func RecvRequest[T any](dst []T, peer int) Request {
 	r := Request{kind: recvRequest, peer: peer}
 	setBuffers(&r, dst, nil)
 	return r
 }
 
+// RecvUpTo is like [Recv] for a message of at most len(dst) elements with the given tag, which may be
+// [AnyTag] (MPI_Recv). The message is in dst[:status.Count], and the rest of dst is untouched.
+func RecvUpTo[T any](ctx context.Context, g *Group, dst []T, source, tag int) (status Status, err error) {
+	messages := []p2p.Message{{Kind: p2p.RecvUpTo, Peer: source, Tag: tag, Data: mem.Of(dst)}}
+	return transferOf[T](ctx, g, messages)
+}
+
+// RecvUpToRequest returns the request that [RecvUpTo] runs. [Work.Status] describes its message.
+func RecvUpToRequest[T any](dst []T, source, tag int) Request {
+	r := Request{kind: recvUpToRequest, peer: source, Tag: tag}
+	setBuffers(&r, dst, nil)
+	return r
+}
+
+// RecvNew is like [RecvUpTo], but returns the message in a new slice of the right length (MPI_Mprobe and
+// MPI_Mrecv). maxCount is the most elements that the caller is willing to allocate; a longer message
+// aborts the group with [ErrMismatch].
+func RecvNew[T any](ctx context.Context, g *Group, maxCount, source, tag int) ([]T, Status, error) {
+	if maxCount < 0 {
+		return nil, Status{}, errs.Invalidf("recv: maxCount is %d, want 0 or more", maxCount)
+	}
+
+	var dst []T
+	elemSize := max(reduce.TypeOf[T]().Size(), 1) // transferOf rejects a type without a size
+	alloc := func(bytes int) mem.Memory {
+		dst = make([]T, bytes/elemSize)
+		return mem.Of(dst)
+	}
+	limit := min(maxCount, math.MaxInt/elemSize) * elemSize
+
+	messages := []p2p.Message{{Kind: p2p.RecvUpTo, Peer: source, Tag: tag, Alloc: alloc, Limit: limit}}
+	status, err := transferOf[T](ctx, g, messages)
+	if err != nil {
+		return nil, Status{}, err
+	}
+	return dst, status, nil
+}
+
+// Probe waits for a message that [RecvUpTo] with the same source and tag would get, and describes it
+// without receiving it (MPI_Probe). It treats ctx and departed ranks like [Recv]. Another
+// goroutine may take the message before the caller does, which [RecvNew] rules out.
+func (g *Group) Probe(ctx context.Context, source, tag int) (Status, error) {
+	return g.transfer(ctx, []p2p.Message{{Kind: p2p.Probe, Peer: source, Tag: tag}})
+}
+
+// TryProbe is like [Group.Probe], but reports false instead of waiting (MPI_Iprobe). Repeated calls
+// eventually find a message that has been sent.
+func (g *Group) TryProbe(source, tag int) (status Status, found bool, err error) {
+	if err := g.admitMessage(&p2p.Message{Kind: p2p.Probe, Peer: source, Tag: tag}); err != nil {
+		return Status{}, false, err
+	}
+	s, found, err := g.p2p.TryProbe(source, tag)
+	return newStatus(s), found, err
+}
+
+// transferOf runs the one element of messages, whose data is a slice of T. It builds no Request, because
+// that takes a large part of the time of a small message.
+func transferOf[T any](ctx context.Context, g *Group, messages []p2p.Message) (Status, error) {
+	m := &messages[0]
+	m.Type = reduce.TypeOf[T]()
+	if m.Type.Size() == 0 {
+		return Status{}, errs.Invalidf("%s: %w", m.Name(), reduce.CheckType[T]())
+	}
+	return g.transfer(ctx, messages)
+}
+
+// transfer validates and runs the one element of messages.
+func (g *Group) transfer(ctx context.Context, messages []p2p.Message) (Status, error) {
+	if err := g.admitMessage(&messages[0]); err != nil {
+		return Status{}, err
+	}
+
+	status, err := g.p2p.Do(ctx, messages)
+	if err != nil {
+		return Status{}, err
+	}
+	return newStatus(status), nil
+}
+
+// admitMessage begins a call that consists of m.
+func (g *Group) admitMessage(m *p2p.Message) error {
+	if err := g.announce(true); err != nil {
+		return err
+	}
+	return g.checkMessage(m)
+}
+
+// checkMessage validates the peer, the tag and the buffer of m.
+func (g *Group) checkMessage(m *p2p.Message) error {
+	acceptsAny := m.Kind != p2p.Send
+	validPeer := (m.Peer >= 0 && m.Peer < g.size) || (acceptsAny && m.Peer == AnySource)
+	validTag := (m.Tag >= 0 && m.Tag <= MaxTag) || (acceptsAny && m.Tag == AnyTag)
+
+	switch {
+	case !validPeer:
+		return errs.Invalidf("%s: peer is %s, want 0 to %d", m.Name(), formatSelector(m.Peer, "AnySource"), g.size-1)
+	case !validTag:
+		return errs.Invalidf("%s: tag is %s, want 0 to %d", m.Name(), formatSelector(m.Tag, "AnyTag"), MaxTag)
+	}
+	return heap.CheckLive(m.Data)
+}
+
+// formatSelector formats a peer or a tag, whose wildcard has the given name.
+func formatSelector(value int, wildcard string) string {
+	if value == p2p.Any {
+		return wildcard
+	}
+	return strconv.Itoa(value)
+}
+
 // Batch returns a request that runs sends and receives concurrently and completes when all have
 // completed, like ncclGroupStart and ncclGroupEnd. The peers need not batch their operations in the
 // same way. A batch may contain other batches, but no collectives, and a receive buffer must not
-// overlap any other buffer in it.
+// overlap any other buffer in it. Tags and events belong on the requests in it, not on the batch.
+//
+// A batch can be withdrawn (see [Recv]) only while all of its requests are unmatched receives.
 func Batch(requests ...Request) Request {
 	r := Request{kind: batchRequest, batch: make([]Request, 0, len(requests))}
 	for i := range requests {
+		if err := requests[i].checkBatch(); err != nil {
+			r.err = err
+		}
 		r.batch = append(r.batch, requests[i].flatten()...)
 	}
 	return r
 }
 
+// checkBatch returns an error if r is a batch with settings that would have no effect.
+func (r *Request) checkBatch() error {
+	if r.kind != batchRequest {
+		return nil
+	}
+	if r.Tag != 0 || r.WaitEvent != nil || r.DoneEvent != nil {
+		return errs.Invalidf("batch: Tag, WaitEvent or DoneEvent is set; set it on the requests in the batch")
+	}
+	return r.err
+}
+
 // inlineMessages is the size of the largest batch that is validated without allocating.
 const inlineMessages = 4
 
+// doMessages runs a send, a receive or a batch.
+func (g *Group) doMessages(ctx context.Context, r *Request) error {
+	if p := r.persistent; p != nil { // keeps p.Close from releasing the buffers meanwhile
+		p.runs.Add(1)
+		defer p.runs.Add(-1)
+	}
+
+	messages, err := g.messagesOf(r, make([]p2p.Message, 0, inlineMessages))
+	if err != nil {
+		return err
+	}
+	_, err = g.p2p.Do(ctx, messages)
+	return err
+}
+
 // messagesOf validates a send, a receive or a batch. It returns the messages, in buf if they fit.
 func (g *Group) messagesOf(r *Request, buf []p2p.Message) ([]p2p.Message, error) {
+	if err := g.health.Err(); err != nil {
+		return nil, err
+	}
 	if p := r.persistent; p != nil { // Prepare has validated its messages
-		if err := g.health.Err(); err != nil {
-			return nil, err
-		}
 		return p.messages, p.checkOpen()
 	}
 	if r.kind != batchRequest {
 		return g.appendMessage(buf, r)
 	}
 
-	if err := r.checkNoEvents(); err != nil {
+	if err := r.checkBatch(); err != nil {
 		return nil, err
 	}
 	for i := range r.batch {
@@ -110,87 +275,29 @@ func (g *Group) messagesOf(r *Request, buf []p2p.Message) ([]p2p.Message, error)
 
 // appendMessage validates r and appends it to the earlier messages of its batch.
 func (g *Group) appendMessage(batch []p2p.Message, r *Request) ([]p2p.Message, error) {
-	m := p2p.Message{
-		Peer: r.peer,
-		Send: r.kind == sendRequest,
-		Type: r.Type,
-		Data: r.message(),
-	}
+	m := r.message()
 	elemSize := r.Type.Size()
 	switch {
 	case r.err != nil:
 		return nil, r.err
 	case !r.isP2P():
 		return nil, errs.Invalidf("batch: request %d is %s, want a send or a receive", len(batch), r.name())
-	case r.peer < 0 || r.peer >= g.size:
-		return nil, errs.Invalidf("%s: peer is %d, want 0 to %d", r.name(), r.peer, g.size-1)
 	case elemSize == 0 || m.Data.Len()%elemSize != 0:
 		return nil, errs.Invalidf("%s: buffer has %d bytes, want a whole number of %v elements", r.name(), m.Data.Len(), r.Type)
+	}
+	if err := g.checkMessage(&m); err != nil {
+		return nil, err
+	}
+	if err := r.checkEvents(m.Data.Device()); err != nil {
+		return nil, err
 	}
 
 	// The messages of a batch run concurrently, so only those that read a buffer may share it.
 	for i := range batch {
-		bothSend := m.Send && batch[i].Send
+		bothSend := m.Kind == p2p.Send && batch[i].Kind == p2p.Send
 		if !bothSend && mem.Overlap(m.Data, batch[i].Data) {
 			return nil, errs.Invalidf("batch: the buffers of requests %d and %d overlap, and one is a receive buffer", i, len(batch))
 		}
 	}
-
-	if err := r.checkNoEvents(); err != nil {
-		return nil, err
-	}
-	if err := heap.CheckLive(m.Data); err != nil {
-		return nil, err
-	}
 	return append(batch, m), nil
-}
-
-// doP2P runs a send, a receive or a batch.
-func (g *Group) doP2P(ctx context.Context, r *Request) error {
-	if err := g.announce(testhook.PointToPoint); err != nil {
-		return err
-	}
-	if p := r.persistent; p != nil { // keeps p.Close from releasing the buffers meanwhile
-		p.transfers.Add(1)
-		defer p.transfers.Add(-1)
-	}
-
-	messages, err := g.messagesOf(r, make([]p2p.Message, 0, inlineMessages))
-	if err != nil {
-		return err
-	}
-	return g.p2p.Do(ctx, messages)
-}
-
-// startP2P starts a send, a receive or a batch.
-func (g *Group) startP2P(ctx context.Context, r *Request) (*Work, error) {
-	if err := g.announce(testhook.PointToPoint); err != nil {
-		return nil, err
-	}
-	if err := g.health.Err(); err != nil {
-		return nil, err
-	}
-	messages, err := g.messagesOf(r, make([]p2p.Message, 0, inlineMessages))
-	if err != nil {
-		return nil, err
-	}
-
-	p := r.persistent
-	if p == nil {
-		return &Work{transfer: g.p2p.Start(ctx, messages, nil, nil)}, nil
-	}
-
-	// To avoid allocating, offer the previous run's transfer to the engine. If it reuses that, the
-	// previous Work is the handle of this run too.
-	var previous *p2p.Transfer
-	w := p.started.Load()
-	if w != nil {
-		previous = w.transfer
-	}
-	transfer := g.p2p.Start(ctx, messages, &p.transfers, previous)
-	if transfer != previous {
-		w = &Work{transfer: transfer}
-		p.started.Store(w)
-	}
-	return w, nil
 }

@@ -428,7 +428,7 @@ func TestP2POnTwoTransports(t *testing.T) {
 			}
 
 			assert.ErrorContains(t, allreduce.Recv(ctx, g, []int{0}, previous), "rank 0", name)
-			assert.ErrorContains(t, unmatched.Wait(ctx), "rank 0", name)
+			assert.ErrorIs(t, unmatched.Wait(ctx), allreduce.ErrPeerLeft, name)
 			return nil
 		}))
 	}

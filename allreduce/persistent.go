@@ -8,7 +8,6 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
-	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -19,14 +18,11 @@ type Persistent struct {
 	request Request        // its persistent field points back to this Persistent
 	lease   *buffers.Lease // keeps the buffers allocated and registered; nil for a barrier
 	closed  atomic.Bool
-	work    *Work // of the latest queued run; guarded by queue.mu
+	runs    atomic.Int32         // the incomplete ones, except for a blocking collective on an idle group
+	spare   atomic.Pointer[Work] // of the latest started run; see newWork
 
-	// For point-to-point requests.
-	messages  []p2p.Message
-	transfers atomic.Int32         // number of incomplete runs
-	started   atomic.Pointer[Work] // of the latest started run
-
-	bound boundCall // of a collective; after Prepare, guarded by g.mu
+	messages []p2p.Message // of a point-to-point request
+	bound    boundCall     // of a collective; after Prepare, guarded by g.mu
 }
 
 // Prepare validates and plans r and registers its buffers, so that running it does none of that.
@@ -93,19 +89,7 @@ func (p *Persistent) Run(ctx context.Context) error {
 // Start queues the request and returns immediately, like [Group.Start]. To avoid allocating, p
 // reuses a Work whose Wait has returned the result, so do not use that Work after running p again.
 func (p *Persistent) Start(ctx context.Context) (*Work, error) {
-	if p.request.isP2P() {
-		return p.g.startP2P(ctx, &p.request)
-	}
-	if err := p.g.announce(testhook.Collective); err != nil {
-		return nil, err
-	}
-	if err := p.g.health.Err(); err != nil {
-		return nil, err
-	}
-	if err := p.checkOpen(); err != nil {
-		return nil, err
-	}
-	return p.g.enqueue(ctx, &p.request), nil
+	return p.g.start(ctx, &p.request)
 }
 
 func (p *Persistent) checkOpen() error {
@@ -118,8 +102,7 @@ func (p *Persistent) checkOpen() error {
 // Close releases the registrations of p, like [Registration.Close]. It returns [ErrInvalid] if p was
 // started and has not completed. Closing p again has no effect.
 func (p *Persistent) Close() error {
-	incomplete := p.transfers.Load() > 0 || p.g.queue.contains(p)
-	if incomplete {
+	if p.runs.Load() > 0 {
 		return errs.Invalidf("close persistent %s: a started run has not completed; wait for it first", p.request.name())
 	}
 

@@ -4,330 +4,294 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
-	"time"
 
-	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
-	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
-	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
+	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 )
 
-// Work is the handle of a started request. It is safe for concurrent use.
-type Work struct {
-	transfer *p2p.Transfer // of a point-to-point request, which uses no other field
-
-	g        *Group
-	ctx      context.Context
-	request  *Request // until completion
-	hold     *buffers.Hold
-	err      error // valid once complete is set
-	complete atomic.Bool
-	waited   atomic.Bool // Wait has returned err
-
-	// Guarded by queue.mu. The channels are created on demand.
-	next   *Work
-	done   chan struct{} // closed on completion
-	wakeup chan struct{} // holds a token after completion; unlike done, it can be reused
-}
-
-// Start validates r, queues it and returns immediately. The collectives of a group run one at a time,
-// in the order of the calls, on a background goroutine or in [Work.Wait]. ctx applies to the operation
-// itself, as in [Group.Do]. The caller must not access the buffers until the work has completed.
+// A queue holds the collectives of a group that have to wait for their turn, in order. Whoever holds
+// Group.mu may run the first of them: a caller that waits, or else the worker goroutine.
 //
-// The algorithm is selected when r runs, so [ErrNotSupported] is returned by [Work.Wait].
-func (g *Group) Start(ctx context.Context, r Request) (*Work, error) {
-	if r.isP2P() {
-		return g.startP2P(ctx, &r)
-	}
-	if err := g.announce(testhook.Collective); err != nil {
-		return nil, err
-	}
-	if err := g.validateRequest(&r); err != nil {
-		return nil, err
-	}
-	return g.enqueue(ctx, &r), nil
-}
-
-// Wait waits for the operation to complete and returns its error. If ctx is done first, Wait returns
-// the context's cause and the operation continues. Wait may be called more than once.
+//	enqueue           runNext            remove
+//	------> queued -----------> running -------> complete
+//	           |                                    ^
+//	           +------------- failQueued -----------+
 //
-// Wait may run the collective, and those queued before it, on the calling goroutine.
-func (w *Work) Wait(ctx context.Context) error {
-	if w.transfer != nil {
-		return w.transfer.Wait(ctx)
-	}
-	w.g.announceWait()
-	if !w.complete.Load() && w.g.inOperator() {
-		return errInOperator
-	}
-	if !w.await(ctx) {
-		return context.Cause(ctx)
-	}
-	err := w.err
-	w.waited.Store(true)
-	return err
+// Group.mu is locked before the Tracker.
+type queue struct {
+	drain func()         // Group.drainQueue, stored so that starting it does not allocate
+	busy  atomic.Bool    // head is not nil
+	tasks sync.WaitGroup // the worker, and the goroutines that abort the group for an expired context
+
+	// The Tracker's lock guards the following fields.
+	lifecycle.Tracker
+	head, tail   *Work
+	running      bool // head is running
+	advanced     bool // a collective has completed since the latest handoff
+	workerActive bool
+	closed       bool
 }
 
-// await reports whether w completed before ctx was done. Where possible it runs the queue on the calling
-// goroutine, because waking another one takes longer than a small collective.
-func (w *Work) await(ctx context.Context) bool {
-	g, q, ctxDone := w.g, &w.g.queue, ctx.Done()
-	for !w.complete.Load() && g.mu.TryLock() {
-		if !g.runNext(w, ctxDone) {
-			break
-		}
-	}
-	if w.complete.Load() {
-		return true
-	}
-	q.mu.Lock()
-	if w.wakeup == nil {
-		w.wakeup = make(chan struct{}, 1)
-	}
-	q.startWorker()
-	q.mu.Unlock()
-	for !w.complete.Load() {
-		select {
-		case <-w.wakeup: // possibly a token from the previous run of a persistent request
-		case <-ctxDone:
-			return w.complete.Load()
-		}
-	}
-	w.wake() // the next waiter
-	return true
+// A queuedCollective is the queue's part of a Work.
+type queuedCollective struct {
+	g       *Group
+	request *Request // until completion
+	next    *Work
 }
 
-func (w *Work) wake() {
-	select {
-	case w.wakeup <- struct{}{}:
-	default:
-	}
-}
+// largeRequest is the buffer size in bytes from which the worker starts at once, and not only after
+// lifecycle.HandoffDelay.
+const largeRequest = 128 << 10
 
-// Done returns a channel that is closed when the operation has completed.
-func (w *Work) Done() <-chan struct{} {
-	if w.transfer != nil {
-		return w.transfer.Done()
-	}
-	w.g.announceWait()
-	q := &w.g.queue
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if w.done == nil {
-		w.done = make(chan struct{})
-		if w.complete.Load() {
-			close(w.done)
-		}
-		q.startWorker()
-	}
-	return w.done
-}
-
-// finish completes w. The caller holds queue.mu.
-func (w *Work) finish(err error) {
-	heap.Release(w.hold)
-	if w.request.persistent == nil {
-		*w.request = Request{}
-		requestPool.Put(w.request)
-		w.request = nil
-	}
-	w.err = err
-	w.complete.Store(true)
-	if w.done != nil {
-		close(w.done)
-	}
-	w.wake()
-}
-
-// requestPool holds the copies of queued requests, which are three times the size of a Work.
+// requestPool holds the copies of queued requests, so that a Work does not have to.
 var requestPool = sync.Pool{New: func() any { return new(Request) }}
 
-// newWork returns the handle for a run of r. The caller holds queue.mu.
-func (g *Group) newWork(r *Request) *Work {
-	p := r.persistent
-	switch {
-	case p == nil:
-		w := &Work{g: g, request: requestPool.Get().(*Request), hold: r.hold(nil)}
-		*w.request = *r
-		return w
-	case p.work != nil && p.work.waited.Swap(false):
-		p.work.done = nil
-		p.work.complete.Store(false)
-	default:
-		p.work = &Work{g: g, request: &p.request}
-	}
-	return p.work
-}
-
-// The worker goroutine starts at once for a request with buffers of at least largeRequest bytes. For a
-// smaller one it starts after workerDelay, unless Wait is running the queue.
-const (
-	largeRequest = 128 << 10
-	workerDelay  = 200 * time.Microsecond
-)
-
-// enqueue appends a copy of r to the queue.
-func (g *Group) enqueue(ctx context.Context, r *Request) *Work {
+// enqueue begins w as a run of r, behind the other collectives of g.
+func (g *Group) enqueue(ctx context.Context, w *Work, r *Request) {
 	if g.hooks != nil {
 		g.hooks.Queued()
 	}
-	q := &g.queue
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	w := g.newWork(r)
-	w.ctx = ctx
-	if q.closed {
-		w.finish(g.health.Err())
-		return w
-	}
-	if q.head == nil {
-		q.head = w
-		q.busy.Store(true)
+
+	// r may be on the caller's stack.
+	var request *Request
+	if p := r.persistent; p != nil {
+		request = &p.request
 	} else {
-		q.tail.next = w
+		request = requestPool.Get().(*Request)
+		*request = *r
 	}
-	q.tail = w
-	if max(r.Dst.Len(), r.Src.Len()) >= largeRequest {
+	resources := r.resources()
+
+	q := &g.queue
+	q.Lock()
+	defer q.Unlock()
+
+	w.collective = queuedCollective{g: g, request: request}
+	q.Begin(ctx, &w.op, &w.collective, resources)
+	q.push(w)
+	switch {
+	case q.closed:
+		q.remove(w, g.health.Err())
+	case max(r.Dst.Len(), r.Src.Len()) >= largeRequest:
 		q.startWorker()
-	} else {
-		q.setTimer()
+	case !q.workerActive:
+		q.ScheduleHandoff()
 	}
-	return w
 }
 
-// runNext runs the oldest queued work and reports whether it did. The caller holds g.mu, which runNext
-// releases. It runs nothing once awaited has completed. If ctxDone is not nil, it runs only work whose
-// context has that channel, so that the caller can return when it is closed. The worker passes nil for both.
-func (g *Group) runNext(awaited *Work, ctxDone <-chan struct{}) bool {
+// Expire implements [lifecycle.Owner]. The other ranks will wait for the collective, so it cannot simply
+// be dropped.
+func (c *queuedCollective) Expire(err error) {
+	g := c.g
 	q := &g.queue
-	q.mu.Lock()
-	w := q.head
-	run := w != nil && (awaited == nil || !awaited.complete.Load())
-	if run && ctxDone != nil {
-		ctx := w.ctx
-		q.mu.Unlock() // a Context is the caller's code
-		run = ctx.Done() == ctxDone
-		q.mu.Lock()
-		run = run && w == q.head
+	isRunning := q.running && c == &q.head.collective // and then it watches the context itself
+	if isRunning || q.closed {
+		return
 	}
-	if run {
-		q.running = true
-		q.mu.Unlock()
-		err := g.dispatch(w.ctx, w.request)
-		q.mu.Lock()
-		q.running, q.advanced = false, true
-		q.remove(w, err)
-	} else if awaited == nil {
-		q.workerActive = false
-	}
-	g.mu.Unlock()
-	q.mu.Unlock()
-	return run
+
+	q.tasks.Go(func() { // publishing waits for the store
+		cause := g.health.Publish(g.health.Attribute(err))
+		q.failQueued(cause)
+	})
 }
 
-// drainQueue is the worker goroutine. It runs queued work until there is none.
+// doQueued runs r behind the collectives that are queued or running, and waits for it.
+func (g *Group) doQueued(ctx context.Context, r *Request) error {
+	if g.inOperator(ctx) {
+		return errInOperator
+	}
+
+	w := &Work{g: g}
+	g.enqueue(ctx, w, r)
+	if completed := g.awaitCollective(ctx, w); !completed {
+		g.queue.Lock()
+		w.op.Expire()
+		g.queue.Unlock()
+
+		// If w is running, return only after it has released the caller's buffers.
+		g.awaitCollective(context.Background(), w)
+	}
+
+	g.announceWait()
+	return w.op.Collect()
+}
+
+// awaitCollective reports whether w completed before ctx was done. Where possible it runs the queue on
+// the calling goroutine, because waking another one takes longer than a small collective.
+func (g *Group) awaitCollective(ctx context.Context, w *Work) bool {
+	ctxDone := ctx.Done()
+	for !w.op.Complete() && g.mu.TryLock() {
+		if ran := g.runNext(w, ctxDone); !ran {
+			break
+		}
+	}
+	if w.op.Complete() {
+		return true
+	}
+
+	q := &g.queue
+	q.Lock()
+	defer q.Unlock()
+
+	q.startWorker()
+	for !w.op.Complete() && ctx.Err() == nil {
+		w.op.Sleep(ctxDone)
+	}
+	return w.op.Complete()
+}
+
+// drainQueue is the worker goroutine. It runs queued collectives until there are none.
 func (g *Group) drainQueue() {
-	defer g.queue.worker.Done()
+	defer g.queue.tasks.Done()
 	for {
 		g.mu.Lock()
-		if !g.runNext(nil, nil) {
+		if ran := g.runNext(nil, nil); !ran {
 			return
 		}
 	}
 }
 
-// queue holds the work that has not completed, in order.
-type queue struct {
-	drain  func()      // Group.drainQueue, stored so that starting it does not allocate
-	busy   atomic.Bool // head is not nil
-	worker sync.WaitGroup
+// runNext runs the first queued collective and reports whether it did. The caller holds g.mu, which
+// runNext releases. awaited and ctxDone are as for next; the worker passes nil for both.
+func (g *Group) runNext(awaited *Work, ctxDone <-chan struct{}) (ran bool) {
+	q := &g.queue
+	q.Lock()
+	defer q.Unlock()
+	defer g.mu.Unlock() // first, so that a caller that sees the completion finds the group idle
 
-	mu           sync.Mutex
-	head, tail   *Work
-	running      bool // head is running
-	workerActive bool
-	timer        *time.Timer
-	timerSet     bool
-	advanced     bool // work has completed since the timer was set
-	closed       bool
+	w := q.next(awaited, ctxDone)
+	if w == nil {
+		if awaited == nil {
+			q.workerActive = false
+		}
+		return false
+	}
+
+	ctx := w.op.Context()
+	q.running = true
+	q.Unlock()
+	err := g.dispatch(ctx, w.collective.request)
+	q.Lock()
+	q.running = false
+
+	q.advanced = true
+	q.remove(w, err)
+	return true
 }
 
-// startWorker starts the worker if there is work and it is not active. The caller holds q.mu.
+// next returns the first queued collective, if there is one that a caller may run while it waits for
+// awaited. The caller must be able to return when ctxDone is closed. Unless that is nil, it therefore
+// runs only collectives whose context has the same channel. The caller holds the lock.
+func (q *queue) next(awaited *Work, ctxDone <-chan struct{}) *Work {
+	w := q.head
+	if w == nil || (awaited != nil && awaited.op.Complete()) {
+		return nil
+	}
+	if ctxDone == nil {
+		return w
+	}
+
+	ctx := w.op.Context()
+	q.Unlock() // a Context is the caller's code
+	sameContext := ctx.Done() == ctxDone
+	q.Lock()
+
+	if !sameContext || w != q.head {
+		return nil
+	}
+	return w
+}
+
+// done implements Work.Done. Its caller will not run the queue, so the worker has to.
+func (q *queue) done(w *Work) <-chan struct{} {
+	q.Lock()
+	defer q.Unlock()
+	q.startWorker()
+	return w.op.Done()
+}
+
+// startWorker starts the worker if there is work and it is not active. The caller holds the lock.
 func (q *queue) startWorker() {
 	if q.head != nil && !q.workerActive {
 		q.workerActive = true
-		q.worker.Add(1)
+		q.tasks.Add(1)
 		go q.drain()
 	}
 }
 
-// onTimer starts the worker, unless callers of Wait are running the queue.
-func (q *queue) onTimer() {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.timerSet = false
+// handOff starts the worker, unless callers of Wait are running the queue. The caller holds the lock.
+func (q *queue) handOff() {
+	advanced := q.advanced
+	q.advanced = false
+
+	nothingQueued := q.head == nil || (q.running && q.head == q.tail)
 	switch {
-	case q.head == nil || q.running && q.head.next == nil:
-	case q.advanced:
-		q.setTimer()
+	case nothingQueued:
+	case advanced:
+		q.ScheduleHandoff()
 	default:
 		q.startWorker()
 	}
 }
 
-// setTimer schedules onTimer, unless that is unnecessary. The caller holds q.mu.
-func (q *queue) setTimer() {
-	if q.timerSet || q.workerActive {
-		return
-	}
-	q.timerSet, q.advanced = true, false
-	if q.timer == nil {
-		q.timer = time.AfterFunc(workerDelay, q.onTimer)
+// push appends w. The caller holds the lock.
+func (q *queue) push(w *Work) {
+	if q.head == nil {
+		q.head = w
+		q.busy.Store(true)
 	} else {
-		q.timer.Reset(workerDelay)
+		q.tail.collective.next = w
 	}
+	q.tail = w
 }
 
-// remove unlinks w and completes it with err. The caller holds q.mu.
+// remove unlinks w and completes it with err. The caller holds the lock.
 func (q *queue) remove(w *Work, err error) {
 	var previous *Work
 	link := &q.head
 	for *link != w {
-		previous, link = *link, &(*link).next
+		previous = *link
+		link = &previous.collective.next
 	}
-	*link, w.next = w.next, nil
+	*link = w.collective.next
 	if q.tail == w {
 		q.tail = previous
 	}
 	if q.head == nil {
 		q.busy.Store(false)
 	}
-	w.finish(err)
+
+	if request := w.collective.request; request.persistent == nil {
+		*request = Request{}
+		requestPool.Put(request)
+	}
+	w.collective = queuedCollective{}
+	w.op.Finish(err)
 }
 
-// cancel completes w with err, unless it has begun to run.
-func (q *queue) cancel(w *Work, err error) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if !w.complete.Load() && (w != q.head || !q.running) {
+// failQueued completes the collectives that have not begun to run with err, the error of the aborted
+// group. They need not wait for the running one, which may be stuck in a user-defined operator.
+func (q *queue) failQueued(err error) {
+	q.Lock()
+	defer q.Unlock()
+
+	w := q.head
+	if q.running {
+		w = w.collective.next
+	}
+	for w != nil {
+		next := w.collective.next
 		q.remove(w, err)
+		w = next
 	}
 }
 
-// contains reports whether a run of p is queued or running.
-func (q *queue) contains(p *Persistent) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return p.work != nil && !p.work.complete.Load() // runs complete in order
-}
-
-// close rejects new work and waits for the worker, which fails the remaining work.
+// close rejects new collectives and waits for the worker, which fails the remaining ones.
 func (q *queue) close() {
-	q.mu.Lock()
+	q.Lock()
 	q.closed = true
-	if q.timer != nil {
-		q.timer.Stop()
-	}
+	q.Stop()
 	q.startWorker()
-	q.mu.Unlock()
-	q.worker.Wait()
+	q.Unlock()
+
+	q.tasks.Wait()
 }

@@ -362,7 +362,8 @@ func TestBrokenLink(t *testing.T) {
 
 			// Join succeeds, because ranks 1 and 3 are not ring neighbors.
 			c := newCluster(t, 4, allreduce.Config{PeerTimeout: 200 * time.Millisecond, Drivers: withFaultAndNoFallback(brokenLink)})
-			require.ErrorContains(t, allreduce.Send(t.Context(), c.groups[1], []int{0}, 3), "no route")
+			unbuffered := make([]byte, allreduce.MaxBufferedSend+1)
+			require.ErrorContains(t, allreduce.Send(t.Context(), c.groups[1], unbuffered, 3), "no route")
 
 			errs := c.on(c.shrink, 0, 1, 2, 3)
 			survivors := 4

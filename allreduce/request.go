@@ -3,9 +3,12 @@ package allreduce
 import (
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/mem"
@@ -49,21 +52,24 @@ type Request struct {
 	// Counts holds the number of elements in each rank's block, or is nil if all blocks have the
 	// same length. For AllToAllV it holds the send counts, and RecvCounts the receive counts.
 	Counts, RecvCounts []int
-	// WaitEvent, if not nil, delays a collective on GPU memory until the event completes. Record
+	// Tag is the tag of a send or receive; see [SendTagged]. It must be 0 for other requests.
+	Tag int
+	// WaitEvent, if not nil, delays an operation on GPU memory until the event completes. Record
 	// it after the kernels that write the buffers.
 	WaitEvent reduce.Event
-	// DoneEvent, if not nil, is recorded by a collective on GPU memory and completes when Dst is
-	// ready. The collective may then return while the GPU is still working, so do not use either
+	// DoneEvent, if not nil, is recorded by an operation on GPU memory and completes when Dst is
+	// ready. A collective may then return while the GPU is still working, so do not use either
 	// buffer until the event completes. A GPU failure in that interval is reported by the next
 	// collective on the device. Nothing is recorded for empty buffers.
 	DoneEvent reduce.Event
 
 	kind       requestKind
-	peer       int         // of a send or receive
-	batch      []Request   // sends and receives
-	persistent *Persistent // non-nil if the request was prepared
-	caller     string      // see planner.Call
-	err        error       // found by the constructor
+	peer       int           // of a send or receive
+	batch      []Request     // sends and receives
+	persistent *Persistent   // non-nil if the request was prepared
+	caller     string        // see planner.Call
+	limit      time.Duration // a timeout for a collective in addition to Config.OpTimeout, if positive
+	err        error         // found by the constructor
 }
 
 // A requestKind tells which fields of a Request apply. The zero value is a collective, so that users
@@ -76,6 +82,7 @@ const (
 	barrierRequest
 	sendRequest
 	recvRequest
+	recvUpToRequest
 	batchRequest
 )
 
@@ -89,7 +96,7 @@ func (r *Request) name() string {
 		return "barrier"
 	case sendRequest:
 		return "send"
-	case recvRequest:
+	case recvRequest, recvUpToRequest:
 		return "recv"
 	case batchRequest:
 		return "batch"
@@ -132,17 +139,38 @@ func (r *Request) flatten() []Request {
 	return []Request{*r}
 }
 
-// message returns the buffer of a send or a receive.
-func (r *Request) message() mem.Memory {
-	if r.kind == sendRequest {
-		return r.Src
+// message returns the engine's form of a send or a receive.
+func (r *Request) message() p2p.Message {
+	m := p2p.Message{
+		Kind:      p2p.Recv,
+		Peer:      r.peer,
+		Tag:       r.Tag,
+		Type:      r.Type,
+		Data:      r.Dst,
+		WaitEvent: r.WaitEvent,
+		DoneEvent: r.DoneEvent,
 	}
-	return r.Dst
+	switch r.kind {
+	case sendRequest:
+		m.Kind = p2p.Send
+		m.Data = r.Src
+	case recvUpToRequest:
+		m.Kind = p2p.RecvUpTo
+	}
+	return m
 }
 
 // usesDevice reports whether r has a GPU buffer or event.
 func (r *Request) usesDevice() bool {
 	return r.Dst.Device() != nil || r.Src.Device() != nil || r.WaitEvent != nil || r.DoneEvent != nil
+}
+
+// resources returns what a started run of r keeps in use. A persistent request has a hold of its own.
+func (r *Request) resources() lifecycle.Resources {
+	if p := r.persistent; p != nil {
+		return lifecycle.Resources{Runs: &p.runs}
+	}
+	return lifecycle.Resources{Hold: r.hold(nil)}
 }
 
 // hold prevents the buffers of r from being freed, and returns list extended by them.
@@ -177,35 +205,36 @@ func (r *Request) checkBuffers(l *schedule.Layout) (dst, src mem.Memory, err err
 		return dst, src, errs.Invalidf("%s: Dst is on %v and Src is on %v; use buffers of one device", r.name(), device, srcDevice)
 	}
 
-	for _, event := range [...]reduce.Event{r.WaitEvent, r.DoneEvent} {
-		if event == nil {
-			continue
-		}
-		if err := r.checkEvent(event, device); err != nil {
-			return dst, src, err
-		}
+	if err := r.checkEvents(device); err != nil {
+		return dst, src, err
 	}
 	return dst, src, planner.CheckOverlap(l, dst, src)
 }
 
-// checkEvent returns an error unless event can be used with buffers on device, which is nil for host
-// memory.
-func (r *Request) checkEvent(event reduce.Event, device mem.Device) error {
-	gpu, ok := device.(reduce.Device)
-	if !ok {
-		return errs.Invalidf("%s: WaitEvent and DoneEvent require a buffer in GPU memory", r.name())
-	}
-	// The state of the event does not matter yet, only whether this device can query it.
-	if _, err := gpu.QueryEvent(event); errors.Is(err, errors.ErrUnsupported) {
-		return errs.Invalidf("%s: %w", r.name(), err)
+// checkEvents returns an error unless the events of r can be used with buffers on device, which is nil
+// for host memory.
+func (r *Request) checkEvents(device mem.Device) error {
+	for _, event := range [...]reduce.Event{r.WaitEvent, r.DoneEvent} {
+		if event == nil {
+			continue
+		}
+
+		gpu, ok := device.(reduce.Device)
+		if !ok {
+			return errs.Invalidf("%s: WaitEvent and DoneEvent require a buffer in GPU memory", r.name())
+		}
+		// The state of the event does not matter yet, only whether this device can query it.
+		if _, err := gpu.QueryEvent(event); errors.Is(err, errors.ErrUnsupported) {
+			return errs.Invalidf("%s: %w", r.name(), err)
+		}
 	}
 	return nil
 }
 
-// checkNoEvents validates a point-to-point request.
-func (r *Request) checkNoEvents() error {
-	if r.WaitEvent != nil || r.DoneEvent != nil {
-		return errs.Invalidf("%s: WaitEvent and DoneEvent are supported only for collectives", r.name())
+// checkNoTag validates a collective.
+func (r *Request) checkNoTag() error {
+	if r.Tag != 0 {
+		return errs.Invalidf("%s: Tag is %d, but only sends and receives have one", r.name(), r.Tag)
 	}
 	return nil
 }
@@ -219,11 +248,14 @@ func (g *Group) validateRequest(r *Request) error {
 	if r.err != nil {
 		return r.err
 	}
-	if r.kind == barrierRequest {
-		return nil
+	if p := r.persistent; p != nil { // Prepare has validated it
+		return p.checkOpen()
 	}
 	if r.isP2P() {
 		_, err := g.messagesOf(r, nil)
+		return err
+	}
+	if err := r.checkNoTag(); err != nil || r.kind == barrierRequest {
 		return err
 	}
 

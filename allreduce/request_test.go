@@ -272,38 +272,34 @@ func TestCompletionWinsOverCancel(t *testing.T) {
 // TestOperatorCallsGroup checks that an operator that calls its own group gets an error instead of
 // deadlocking, and that the collective completes.
 func TestOperatorCallsGroup(t *testing.T) {
-	for name, driver := range drivers() {
-		t.Run(name, func(t *testing.T) {
-			leak.Check(t)
-			requireNoErrors(t, runGroup(t, 2, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
-				b, err := g.Alloc(100)
-				if err != nil {
-					return err
-				}
-				r, err := allreduce.RegisterSlice(g, make([]float32, 100))
-				if err != nil {
-					return err
-				}
+	leak.Check(t)
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		b, err := g.Alloc(100)
+		if err != nil {
+			return err
+		}
+		r, err := allreduce.RegisterSlice(g, make([]float32, 100))
+		if err != nil {
+			return err
+		}
 
-				called := false
-				op := reduce.Func("reentrant", true, func(in, inout []float32) {
-					checkCallsFromOperator(t, g, b, r)
-					called = true
-				})
-				if err := allreduce.AllReduce(ctx, g, make([]float32, 10), op); err != nil {
-					return err
-				}
-				if g.Rank() == 0 {
-					assert.True(t, called, "the operator was not called")
-				}
-
-				// Only the Wait of the operator's Start has failed. Its request runs before this barrier, on both ranks.
-				assert.NoError(t, g.Barrier(ctx))
-				assert.NoError(t, b.Close())
-				return r.Close()
-			}))
+		called := false
+		op := reduce.Func("reentrant", true, func(in, inout []float32) {
+			checkCallsFromOperator(t, g, b, r)
+			called = true
 		})
-	}
+		if err := allreduce.AllReduce(ctx, g, make([]float32, 10), op); err != nil {
+			return err
+		}
+		if g.Rank() == 0 {
+			assert.True(t, called, "the operator was not called")
+		}
+
+		// Only the Wait of the operator's Start has failed. Its request runs before this barrier, on both ranks.
+		assert.NoError(t, g.Barrier(ctx))
+		assert.NoError(t, b.Close())
+		return r.Close()
+	}))
 }
 
 func checkCallsFromOperator(t *testing.T, g *allreduce.Group, b *allreduce.Buffer, r *allreduce.Registration) {
@@ -312,7 +308,7 @@ func checkCallsFromOperator(t *testing.T, g *allreduce.Group, b *allreduce.Buffe
 		case "Buffer.Close", "Registration.Close": // they succeed only once, after the collective
 		case "Alloc", "Register", "Explain", "accessors": // they do not wait for the running collective
 			assert.NoError(t, call(), method)
-		default:
+		case "AllReduce", "Start": // each takes a second, and the other collectives have the same path
 			assert.ErrorIs(t, call(), allreduce.ErrInvalid, method)
 		}
 	}

@@ -59,12 +59,11 @@ type splitArguments struct{ Color, Key int64 }
 // split implements Split and Sub. The ranks exchange their arguments, the ranks of each color then
 // connect among themselves, and a barrier ends the call.
 func (g *Group) split(ctx context.Context, caller string, color, key int) (*Group, error) {
-	g.health.Limit(g.cfg.JoinTimeout)
-	defer g.health.Limit(0)
-
 	own := []splitArguments{{Color: int64(color), Key: int64(key)}}
 	all := make([]splitArguments, g.size)
-	if err := g.doAs(ctx, caller, AllGatherRequest(all, own)); err != nil {
+	exchange := AllGatherRequest(all, own)
+	exchange.limit = g.cfg.JoinTimeout
+	if err := g.doAs(ctx, caller, exchange); err != nil {
 		return nil, err
 	}
 
@@ -79,7 +78,9 @@ func (g *Group) split(ctx context.Context, caller string, color, key int) (*Grou
 
 	// No rank may return before all subgroups have formed, because it might take the store with it. A rank
 	// whose subgroup has failed enters the barrier too, since the others are waiting for it.
-	if err := g.Barrier(ctx); err != nil {
+	barrier := BarrierRequest()
+	barrier.limit = g.cfg.JoinTimeout
+	if err := g.do(ctx, &barrier); err != nil {
 		if child != nil {
 			_ = child.Close() // err is more informative
 		}

@@ -79,16 +79,23 @@ func (t Time) Sub(u Time) time.Duration { return time.Duration(t - u) }
 
 // The names of the point-to-point operations.
 const (
-	Send = "send"
-	Recv = "recv"
+	Send  = "send"
+	Recv  = "recv"
+	Probe = "probe"
 )
 
-// An Operation is one rank's part in a collective, or one send or receive.
+// AnyPeer is the Peer of a receive or probe from any source until it has matched a message.
+const AnyPeer = -1
+
+// An Operation is one rank's part in a collective, or one send, receive or probe.
 type Operation struct {
-	// Name is Send, Recv, "barrier" or the name of a collective, such as "allreduce".
+	// Name is Send, Recv, Probe, "barrier" or the name of a collective, such as "allreduce".
 	Name string `json:"name"`
+	// ID pairs the events for the start and the end of a send, receive or probe, whose Peer, Seq and Bytes
+	// can change in between. It is 0 for a collective.
+	ID uint64 `json:"-"`
 	// Seq counts from 1, either the collectives of the group or the messages to or from Peer. It is the
-	// same on all ranks that take part.
+	// same on all ranks that take part. Until a receive has matched, it is an estimate, or 0.
 	Seq       uint64 `json:"seq"`
 	Peer      int    `json:"peer,omitempty"`      // of a send or receive
 	Bytes     int    `json:"bytes,omitempty"`     // in the larger of this rank's buffers
@@ -100,8 +107,8 @@ type Operation struct {
 	End   Time   `json:"end,omitempty"` // 0 while the operation runs
 }
 
-// IsP2P reports whether o is a send or a receive.
-func (o *Operation) IsP2P() bool { return o.Name == Send || o.Name == Recv }
+// IsP2P reports whether o is a send, a receive or a probe.
+func (o *Operation) IsP2P() bool { return o.Name == Send || o.Name == Recv || o.Name == Probe }
 
 // Synchronizes reports whether no rank can end o before all ranks have started it.
 func (o *Operation) Synchronizes() bool {

@@ -177,7 +177,8 @@ func (r *Record) validate() error {
 
 	for i, o := range slices.Concat(r.Operations, r.Running) {
 		completed := i < len(r.Operations)
-		if !isRank(o.Peer) || (completed && o.End < o.Start) {
+		validPeer := isRank(o.Peer) || (o.IsP2P() && o.Peer == AnyPeer)
+		if !validPeer || (completed && o.End < o.Start) {
 			return fmt.Errorf("invalid operation %+v", o)
 		}
 	}

@@ -45,7 +45,7 @@ func (p *process) memberOf(id string) *member {
 }
 
 // Calling implements [testhook.Group].
-func (m *member) Calling(call testhook.Call) error {
+func (m *member) Calling(isP2P bool) error {
 	c := m.process.cluster
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -53,7 +53,7 @@ func (m *member) Calling(call testhook.Call) error {
 	if err := m.process.injectFaults(); err != nil {
 		return err
 	}
-	if call != testhook.PointToPoint {
+	if !isP2P {
 		m.collectives++
 		m.unwaited = false // collectives complete in order, so this one covers the earlier ones
 	}

@@ -199,7 +199,7 @@ func (p *process) record(e observe.Event) {
 	case observe.OperationEnded:
 		ended := e.Operation
 		p.running = slices.DeleteFunc(p.running, func(o runningOperation) bool {
-			return o.group == e.Group && o.Name == ended.Name && o.Peer == ended.Peer && o.Seq == ended.Seq
+			return o.group == e.Group && o.ID == ended.ID
 		})
 		if !ended.IsP2P() {
 			progress[rank] = max(progress[rank], int64(ended.Seq))

@@ -243,8 +243,11 @@ func describeOperation(o observe.Operation) string {
 	switch o.Name {
 	case observe.Send:
 		return fmt.Sprintf("send #%d to rank %d", o.Seq, o.Peer)
-	case observe.Recv:
-		return fmt.Sprintf("recv #%d from rank %d", o.Seq, o.Peer)
+	case observe.Recv, observe.Probe:
+		if o.Peer == observe.AnyPeer {
+			return o.Name + " from any rank"
+		}
+		return fmt.Sprintf("%s #%d from rank %d", o.Name, o.Seq, o.Peer)
 	}
 	return fmt.Sprintf("%s #%d", o.Name, o.Seq)
 }

@@ -1,6 +1,7 @@
 package bootstrap
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,15 +32,9 @@ type connector struct {
 	health        *health.Monitor
 	probeRegion   transport.MemoryRegion // nil unless a probe is running or has failed
 
+	reporting sync.Mutex // serializes updateWaitingFor
 	mu        sync.Mutex
 	conns     map[int][]transport.Conn // by rank and lane, until take hands them over
-	accepting *acceptCall              // nil unless a goroutine is in Accept
-}
-
-// An acceptCall is a running call of Listener.Accept.
-type acceptCall struct {
-	interrupt context.CancelFunc
-	done      chan struct{} // closed when the call has returned
 }
 
 // newConnector returns a connector for the message transport of m.
@@ -114,14 +109,18 @@ func (c *connector) dials(peer int) bool { return peer > c.rank }
 // updateWaitingFor reports the first of peers that is not connected yet, if any, as the rank that the
 // collective is waiting for.
 func (c *connector) updateWaitingFor(peers []int) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if i := slices.IndexFunc(peers, c.pending); i >= 0 {
-		c.setWaitingFor(peers[i])
+	c.reporting.Lock() // or the dialing and the accepting goroutine could leave the older answer
+	defer c.reporting.Unlock()
+
+	for _, peer := range peers {
+		if !c.connected(peer) {
+			c.setWaitingFor(peer)
+			return
+		}
 	}
 }
 
-// open returns when all lanes to peer are connected. It may be called concurrently for different peers.
+// open returns when all lanes to peer are connected.
 func (c *connector) open(ctx context.Context, peer int) error {
 	if peer < c.rank {
 		return c.accept(ctx, peer)
@@ -132,9 +131,7 @@ func (c *connector) open(ctx context.Context, peer int) error {
 		if err != nil {
 			return c.dialError(ctx, peer, err)
 		}
-		c.mu.Lock()
 		c.add(conn)
-		c.mu.Unlock()
 	}
 	return nil
 }
@@ -144,84 +141,45 @@ func (c *connector) dialError(ctx context.Context, peer int, err error) error {
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return c.health.Blame(peer, fmt.Errorf("%w: no response from rank %d: %w", context.Cause(ctx), peer, err))
 	}
+	return connectError(peer, &c.members[peer], err)
+}
 
+// connectError wraps err, the error of a dial to the given member and rank.
+func connectError(peer int, to *member, err error) error {
 	// The peer was listening before it published its address, so these mean that it has stopped.
 	gone := errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, io.EOF)
 	if gone {
 		err = fmt.Errorf("%w: %w", transport.ErrPeerLost, err)
 	}
-	return fmt.Errorf("connect to rank %d (%s): %w", peer, c.members[peer].Label(), err)
+	return fmt.Errorf("connect to rank %d (%s): %w", peer, to.Label(), err)
 }
 
 // errNoDial is wrapped by the errors of accept.
 var errNoDial = errors.New("waiting for a connection")
 
-// accept waits for peer's connections. Concurrent calls take turns to accept on behalf of all.
+// accept waits for peer's connections. Only one goroutine at a time may call it.
 func (c *connector) accept(ctx context.Context, peer int) error {
 	ctx, cancel := c.health.Await(ctx, peer)
 	defer cancel()
+
+	for !c.connected(peer) {
+		conn, err := c.listener.Accept(ctx)
+		if err != nil {
+			return fmt.Errorf("%w from rank %d: %w", errNoDial, peer, cmp.Or(context.Cause(ctx), err))
+		}
+		if from := conn.Peer(); from.Lane >= c.lanes || c.dials(from.Rank) {
+			return fmt.Errorf("unexpected connection from rank %d on lane %d", from.Rank, from.Lane)
+		}
+		c.add(conn)
+	}
+	return nil
+}
+
+// add stores a new connection.
+func (c *connector) add(conn transport.Conn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	var err error
-	for err == nil && c.pending(peer) {
-		err = context.Cause(ctx)
-		if c.accepting != nil {
-			// Wait even if the peer has departed. The running Accept may deliver the connection on which
-			// it sent its last messages.
-			c.awaitAccept(ctx)
-		} else if err == nil {
-			err = c.acceptOne(ctx)
-		}
-	}
-
-	// err does not matter if the connections have arrived all the same.
-	if c.pending(peer) {
-		return fmt.Errorf("%w from rank %d: %w", errNoDial, peer, err)
-	}
-	return nil
-}
-
-// awaitAccept waits for the Accept of another goroutine, and interrupts it when ctx is done. The caller
-// holds c.mu, which is released meanwhile.
-func (c *connector) awaitAccept(ctx context.Context) {
-	call := c.accepting
-	c.mu.Unlock()
-	defer c.mu.Lock()
-
-	stop := context.AfterFunc(ctx, call.interrupt)
-	defer stop()
-	<-call.done
-}
-
-// acceptOne accepts a connection from any rank, unless it is interrupted. The caller holds c.mu, which
-// is released meanwhile.
-func (c *connector) acceptOne(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-
-	c.accepting = &acceptCall{interrupt: cancel, done: make(chan struct{})}
-	c.mu.Unlock()
-	conn, err := c.listener.Accept(ctx)
-	c.mu.Lock()
-	close(c.accepting.done)
-	c.accepting = nil
-
-	if err != nil && ctx.Err() != nil {
-		return nil // interrupted, perhaps by another waiter; accept checks its own context
-	}
-	if err != nil {
-		return err
-	}
-	if from := conn.Peer(); from.Lane >= c.lanes || c.dials(from.Rank) {
-		return fmt.Errorf("unexpected connection from rank %d on lane %d", from.Rank, from.Lane)
-	}
-	c.add(conn)
-	return nil
-}
-
-// add stores a new connection. The caller holds c.mu.
-func (c *connector) add(conn transport.Conn) {
 	peer := conn.Peer()
 	if c.conns[peer.Rank] == nil {
 		c.conns[peer.Rank] = make([]transport.Conn, c.lanes)
@@ -229,13 +187,12 @@ func (c *connector) add(conn transport.Conn) {
 	c.conns[peer.Rank][peer.Lane] = conn
 }
 
-// pending reports whether any lane to peer is missing. The caller holds c.mu, unless no other goroutine
-// is opening connections.
-func (c *connector) pending(peer int) bool {
-	return c.conns[peer] == nil || slices.Contains(c.conns[peer], nil)
+// connected reports whether all lanes to peer exist.
+func (c *connector) connected(peer int) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.conns[peer] != nil && !slices.Contains(c.conns[peer], nil)
 }
-
-func (c *connector) connected(peer int) bool { return !c.pending(peer) }
 
 // take hands over the connections that open has established.
 func (c *connector) take(peers []int) map[int][]transport.Conn {

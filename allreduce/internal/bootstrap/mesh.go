@@ -88,7 +88,7 @@ type Mesh struct {
 	unboundNICs       []transport.NIC          // by rank; see nicChoice
 	connector         *connector               // for Transport
 	identity          transport.Identity       // with which the transports were opened
-	p2p               p2pTransport
+	p2p               p2pTransports
 	pool              *mem.Pool // scratch memory of Runner
 	previousTransport string    // for messages in the group that this one replaces, if any
 

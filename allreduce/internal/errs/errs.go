@@ -16,6 +16,7 @@ var (
 	ErrClosed         = errors.New("group closed")
 	ErrConfigMismatch = errors.New("ranks have different settings")
 	ErrPeerLeft       = errors.New("peer left")
+	ErrWithdrawn      = errors.New("receive withdrawn")
 	ErrTooFewRanks    = errors.New("too few ranks")
 )
 

@@ -169,14 +169,16 @@ func (r *Recorder) Started(ctx context.Context, o observe.Operation) {
 	}
 }
 
-// Ended records the end of o, a send or a receive.
+// Ended records the end of o, a send, a receive or a probe. It is untimed if o.Start is 0.
 func (r *Recorder) Ended(ctx context.Context, o observe.Operation, err error) {
 	r.add(ctx, &entry{Operation: o}, err)
 }
 
 // add records that the operation e has ended with err, and tells the observer.
 func (r *Recorder) add(ctx context.Context, e *entry, err error) {
-	e.End = observe.Now()
+	if e.Start != 0 {
+		e.End = observe.Now()
+	}
 
 	r.mu.Lock()
 	oldest := r.timed.Next() // zero until the ring is full

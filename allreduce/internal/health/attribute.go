@@ -87,7 +87,7 @@ func (m *Monitor) stage() string {
 	case peer == m.gen.Self && m.Progress.running() != 0: // a collective that waits for its own rank waits for the GPU
 		return fmt.Sprintf("rank %d was waiting for Request.WaitEvent", peer)
 	case peer >= 0:
-		return fmt.Sprintf("rank %d was waiting for rank %d", m.gen.Self, peer)
+		return m.waitingStage(peer)
 	}
 	return fmt.Sprintf("rank %d was transferring data", m.gen.Self)
 }

@@ -117,7 +117,7 @@ func (m *Monitor) pingWithoutStore(peer int, waited time.Duration) {
 	if peer >= 0 {
 		waited = 0
 	}
-	m.pingFor(&state, peer, waited)
+	m.pingPeers(&state, peer, waited)
 }
 
 // endDelivery ends d because the monitor has stopped. It returns nil if d completes all the same.
@@ -177,7 +177,7 @@ func (m *Monitor) awaitedBy(d *delivery) int {
 	if !d.flushed {
 		return d.peer
 	}
-	return m.peers.anyAwaited()
+	return m.Progress.lastBatchPeer() // Shutdown waits like any caller
 }
 
 // undelivered describes what d is waiting for.

@@ -77,7 +77,8 @@ type Monitor struct {
 	cancel    context.CancelCauseFunc
 	tasks     sync.WaitGroup // the goroutines that Close waits for
 	watchdog  watchdog
-	reporting sync.Mutex // serializes the status queries that run in the background
+	waits     atomic.Pointer[func() []Wait] // see WatchMessages
+	reporting sync.Mutex                    // serializes the status queries that run in the background
 	peers     peers
 	onAbort   atomic.Pointer[func()]
 }

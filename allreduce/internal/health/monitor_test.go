@@ -152,7 +152,7 @@ func TestFrozenPeerAfterStoreHostLeft(t *testing.T) {
 		j.nodes[0].Leave(0)
 		j.store.Close()
 
-		j.monitors[1].Progress.BeginBatch()
+		j.monitors[1].WatchMessages(func() []Wait { return []Wait{{Peer: -1}} })
 		expect(t, j.monitors[1], failure{after: peerTimeout, rank: 2, kind: transport.ErrPeerLost})
 	})
 }
@@ -162,7 +162,7 @@ func TestFrozenPeerAfterStoreHostLeft(t *testing.T) {
 func TestWatchdogPoll(t *testing.T) {
 	cfg := &Config{OpTimeout: 10 * time.Hour, WarnAfter: time.Hour}
 	polls := []struct {
-		operation     operationID
+		operation     uint64
 		elapsed       time.Duration
 		warn, expired bool
 	}{

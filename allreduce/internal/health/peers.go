@@ -42,17 +42,6 @@ func (p *peers) endWaits(rank int, cause func() error) {
 	}
 }
 
-// anyAwaited returns the lowest rank that a call of Await is waiting for, or -1.
-func (p *peers) anyAwaited() int {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-
-	if len(p.awaited) == 0 {
-		return -1
-	}
-	return slices.Min(slices.Collect(maps.Values(p.awaited)))
-}
-
 // Await returns a context that is canceled with a *errs.RankError if rank leaves or calls Shrink. A rank
 // that is only closing may still deliver messages. Collectives learn of it through blameDeparted.
 func (m *Monitor) Await(ctx context.Context, rank int) (context.Context, context.CancelFunc) {
@@ -220,14 +209,9 @@ func (m *Monitor) Ping(ctx context.Context, rank int) error {
 // pingsPerPoll limits the round-robin pings, and thereby the load in a large group.
 const pingsPerPoll = 4
 
-// pingPeers replaces the store's failure detection for an operation that has stalled. It pings the
-// ranks that the operation waits for and, since those may be blocked too, the others in turn.
-func (m *Monitor) pingPeers(state *membership.State, waited time.Duration) {
-	m.pingFor(state, m.WaitingFor(), waited)
-}
-
-// pingFor is pingPeers for a wait for the given peer, which may be -1.
-func (m *Monitor) pingFor(state *membership.State, peer int, waited time.Duration) {
+// pingPeers replaces the store's failure detection for an operation that has stalled. It pings peer,
+// which may be -1, the other ranks that are awaited and, since those may be blocked too, the others in turn.
+func (m *Monitor) pingPeers(state *membership.State, peer int, waited time.Duration) {
 	p := &m.peers
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -283,9 +267,7 @@ func (m *Monitor) checkPeer(rank int) {
 	defer p.mu.Unlock()
 	p.gone[rank] = errors.Is(err, transport.ErrPeerClosed)
 	if p.gone[rank] {
-		p.endWaits(rank, func() error {
-			return m.Blame(rank, fmt.Errorf("%w or %w: it no longer accepts connections", errs.ErrPeerLeft, transport.ErrPeerLost))
-		})
+		p.endWaits(rank, func() error { return m.Blame(rank, errGone) })
 	}
 
 	close(p.pinging[rank])

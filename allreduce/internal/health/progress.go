@@ -16,8 +16,8 @@ type Progress struct {
 	//	bits 1 to 8   its kind, a value of wire.Fingerprint.Collective
 	//	bit 0         set while it is running
 	word atomic.Uint64
-	// batches is twice the number of completed point-to-point batches, plus 1 while one is running.
-	// Batches are counted separately because not all ranks take part in them.
+	// A batch is a period in which callers wait for sends or receives. batches is twice the number of
+	// completed ones, plus 1 during one. They are counted separately because not all ranks take part.
 	batches atomic.Uint64
 	// batchPeer is one more than the rank that a batch last waited for, so that zero means none.
 	batchPeer atomic.Int64
@@ -139,4 +139,3 @@ type operationID uint64
 const batchBit operationID = 1 << 63
 
 func (id operationID) isBatch() bool { return id&batchBit != 0 }
-func (id operationID) seq() uint64   { return uint64(id &^ batchBit) }

@@ -16,12 +16,9 @@ import (
 // the monitor of every rank replies with its status, even if that rank is busy elsewhere. The replies
 // show which rank is late, or that the ranks are in different calls.
 
-// reportSlow acts on the watchdog's verdict about an operation.
-func (m *Monitor) reportSlow(operation operationID, v verdict) {
-	seq := operation.seq()
+// reportSlow acts on the watchdog's verdict about collective seq.
+func (m *Monitor) reportSlow(seq uint64, v verdict) {
 	switch {
-	case operation.isBatch():
-		m.reportSlowBatch(seq, v.waited, v.expired)
 	case v.expired > 0:
 		m.abortOnTimeout(seq, v.expired)
 	case v.warn:
@@ -29,28 +26,6 @@ func (m *Monitor) reportSlow(operation operationID, v verdict) {
 	case len(m.gen.Members) > 1: // the verdict is to compare the calls
 		statuses := m.queryStatus(callQuery, seq)
 		m.compareCalls(seq, statuses)
-	}
-}
-
-// reportSlowBatch logs the peer that batch seq is waiting for. If timeout is positive, the batch has
-// exceeded it, and reportSlowBatch aborts the group instead.
-func (m *Monitor) reportSlowBatch(seq uint64, waited, timeout time.Duration) {
-	peer := m.WaitingFor()
-	if m.Progress.runningBatch() != seq || m.stopped() {
-		return
-	}
-
-	const reason = "the peer has not called the matching Send or Recv, or is waiting for another rank"
-	expired := timeout > 0
-	switch {
-	case expired && peer >= 0:
-		m.Publish(m.Blame(peer, fmt.Errorf("%w after %v: %s", errs.ErrTimeout, timeout, reason)))
-	case expired:
-		m.Publish(m.Blame(m.gen.Self, fmt.Errorf("%w after %v", errs.ErrTimeout, timeout)))
-	case peer >= 0:
-		text := fmt.Sprintf("send/recv has been waiting for rank %d (%s) for %v: %s",
-			peer, m.gen.Members[peer].Label(), roundWait(waited), reason)
-		m.cfg.Logger.Warn(text, "rank", m.gen.Self)
 	}
 }
 

@@ -5,20 +5,22 @@ import (
 	"time"
 )
 
-// Limit applies a timeout to operations in addition to Config.OpTimeout. Limit(0) removes it.
-func (m *Monitor) Limit(timeout time.Duration) {
+// Limit applies a timeout to collective seq in addition to Config.OpTimeout.
+func (m *Monitor) Limit(seq uint64, timeout time.Duration) {
 	m.watchdog.mu.Lock()
 	defer m.watchdog.mu.Unlock()
+	m.watchdog.limited = seq
 	m.watchdog.limit = timeout
 }
 
-// watch polls the running operation until the first error.
+// watch polls the running operations until the first error.
 func (m *Monitor) watch() {
 	m.watchdog.compareAfter = m.firstComparison() // needs no lock, because only this goroutine uses it
 	interval := m.pollInterval()
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 
+	var messages messageClocks
 	for {
 		start := time.Now()
 		select {
@@ -27,12 +29,13 @@ func (m *Monitor) watch() {
 			return
 		}
 
-		// A longer gap means that the process was suspended, which is not the operation's fault.
-		operation := m.Progress.id()
+		// A longer gap means that the process was suspended, which is not the operations' fault.
 		elapsed := min(time.Since(start), 2*interval)
-		if v := m.watchdog.poll(&m.cfg, operation, elapsed); v.waited > 0 {
-			m.handleStall(operation, v)
+		seq := m.Progress.running()
+		if v := m.watchdog.poll(&m.cfg, seq, elapsed); v.waited > 0 {
+			m.handleStall(seq, v)
 		}
+		messages = m.pollMessages(messages, elapsed)
 	}
 }
 
@@ -59,84 +62,100 @@ func (m *Monitor) firstComparison() time.Duration {
 	return time.Second + time.Duration(len(m.gen.Members)+m.gen.Self)*delayPerRank
 }
 
-// handleStall looks for the reason why an operation is still running at a second or later poll.
-func (m *Monitor) handleStall(operation operationID, v verdict) {
+// handleStall looks for the reason why collective seq is still running at a second or later poll.
+func (m *Monitor) handleStall(seq uint64, v verdict) {
 	state := m.gen.State()
 	if e := m.blameDeparted(&state); e != nil {
 		m.Publish(e)
 	} else if state.StoreErr != nil {
-		m.pingPeers(&state, v.waited)
+		m.pingPeers(&state, m.WaitingFor(), v.waited)
 	}
 
 	switch {
 	case v.expired > 0:
-		m.reportSlow(operation, v)
+		m.reportSlow(seq, v)
 	case v.warn || v.compare:
 		// A query can take statusTimeout, and polling must continue meanwhile.
 		m.tasks.Go(func() {
 			m.reporting.Lock()
 			defer m.reporting.Unlock()
-			m.reportSlow(operation, v)
+			m.reportSlow(seq, v)
 		})
 	}
 }
 
-// A watchdog detects slow operations by polling, because arming a timer would take as long as a small
-// collective. While consecutive polls find the same operation, its waiting time grows past these
-// thresholds:
-//
-//	compareAfter           the ranks compare their calls; the threshold then doubles
-//	warnAt                 the ranks log the straggler; again when the time has doubled
-//	OpTimeout, or limit    the group is aborted
-type watchdog struct {
-	mu           sync.Mutex
-	limit        time.Duration // see Monitor.Limit
-	compareAfter time.Duration // not reset for the next operation
-
-	// These fields describe the operation that was running at the previous poll.
-	operation operationID
-	waited    time.Duration // not counting suspensions
-	warnAt    time.Duration // positive if warnings are enabled
-	queried   bool          // some rank has queried the statuses since the last comparison was due
+// A clock measures for how long one operation has been waiting. It advances by polling, because arming a
+// timer would take as long as a small operation. A warning is due after WarnAfter, and again whenever the
+// time has doubled.
+type clock struct {
+	waited time.Duration // not counting suspensions
+	warnAt time.Duration // positive if warnings are enabled
 }
+
+func newClock(cfg *Config) clock { return clock{warnAt: cfg.WarnAfter} }
 
 // A verdict is the result of one poll.
 type verdict struct {
-	waited  time.Duration // 0 unless the same operation was running at the previous poll
+	waited  time.Duration // 0 unless the operation was already waiting at the previous poll
 	expired time.Duration // the timeout that was exceeded, or 0
 	warn    bool          // log the straggler
 	compare bool          // compare the ranks' calls
 }
 
-// poll accounts elapsed to operation, if that was already running at the previous poll.
-func (w *watchdog) poll(cfg *Config, operation operationID, elapsed time.Duration) verdict {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+// advance adds elapsed to c. Those of timeouts that are positive apply.
+func (c *clock) advance(elapsed time.Duration, timeouts ...time.Duration) verdict {
+	c.waited += elapsed
 
-	if operation == 0 || operation != w.operation {
-		w.operation = operation
-		w.waited = 0
-		w.warnAt = cfg.WarnAfter
-		w.queried = false
-		return verdict{}
-	}
-	w.waited += elapsed
-
-	v := verdict{waited: w.waited}
-	for _, timeout := range []time.Duration{cfg.OpTimeout, w.limit} {
-		if timeout > 0 && w.waited >= timeout {
+	v := verdict{waited: c.waited}
+	for _, timeout := range timeouts {
+		if timeout > 0 && c.waited >= timeout {
 			v.expired = timeout
 		}
 	}
-	if w.warnAt > 0 && w.waited >= w.warnAt {
+	if c.warnAt > 0 && c.waited >= c.warnAt {
 		v.warn = true
-		w.warnAt = 2 * w.waited
+		c.warnAt = 2 * c.waited
 	}
+	return v
+}
+
+// A watchdog has the clock of the running collective. Besides warnings and timeouts, it makes the ranks
+// compare their calls once the collective has waited for compareAfter.
+type watchdog struct {
+	mu           sync.Mutex
+	limited      uint64        // the collective to which limit applies
+	limit        time.Duration // see Monitor.Limit
+	compareAfter time.Duration // not reset for the next collective
+
+	// These fields describe the collective that was running at the previous poll.
+	seq     uint64
+	clock   clock
+	queried bool // some rank has queried the statuses since the last comparison was due
+}
+
+// poll accounts elapsed to collective seq, if that was already running at the previous poll. seq is 0 if
+// none is running.
+func (w *watchdog) poll(cfg *Config, seq uint64, elapsed time.Duration) verdict {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	if seq == 0 || seq != w.seq {
+		w.seq = seq
+		w.clock = newClock(cfg)
+		w.queried = false
+		return verdict{}
+	}
+
+	var limit time.Duration
+	if seq == w.limited {
+		limit = w.limit
+	}
+	v := w.clock.advance(elapsed, cfg.OpTimeout, limit)
 
 	// Ranks with different arguments can run plans in which no fingerprint is ever sent, for example
 	// when each waits for the other as the root. The threshold doubles every time, so a job whose
 	// collectives are merely slow sends few queries.
-	if !operation.isBatch() && w.waited >= w.compareAfter {
+	if v.waited >= w.compareAfter {
 		v.compare = !w.queried
 		w.queried = false
 		w.compareAfter *= 2
@@ -150,7 +169,7 @@ func (w *watchdog) sawQuery(kind string) {
 	defer w.mu.Unlock()
 
 	w.queried = true
-	if kind == stragglerQuery && w.warnAt > 0 {
-		w.warnAt = max(w.warnAt, 2*w.waited)
+	if kind == stragglerQuery && w.clock.warnAt > 0 {
+		w.clock.warnAt = max(w.clock.warnAt, 2*w.clock.waited)
 	}
 }

@@ -1,45 +1,30 @@
-// Package p2p runs the point-to-point operations of a group.
-//
-// An [Engine] has transports of its own, so it shares no connection and no lock with collectives.
-// The messages to or from one peer form a stream, and streams never wait for each other.
-//
-// One goroutine at a time, the poller, polls the transports on behalf of all transfers. It is a caller
-// that waits for its own transfer or, if there is none, a background goroutine.
 package p2p
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"runtime"
-	"slices"
 	"sync"
-	"sync/atomic"
-	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
+	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
-	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
-
-// backgroundDelay is how long started transfers are left without a poller. Callers usually wait
-// sooner, and taking over from a background goroutine costs more than a small message.
-const backgroundDelay = 200 * time.Microsecond
 
 // A Network provides the transports and the connections of an Engine.
 type Network interface {
 	// P2PTransport returns the name of the transport to peer. There are at most two names.
 	P2PTransport(peer int) string
 	// OpenP2P opens the named transport. It is called at most once per name.
-	OpenP2P(ctx context.Context, name string) (transport.Transport, error)
-	// ConnectP2P waits for the connection to peer, which the lower rank dials. It is called at most
-	// once per peer, and concurrently for different peers.
-	ConnectP2P(ctx context.Context, peer int) (transport.Conn, error)
+	OpenP2P(ctx context.Context, name string) (transport.Transport, transport.Listener, error)
+	// DialP2P connects to peer on tr, the result of OpenP2P for it. It is safe for concurrent use.
+	DialP2P(ctx context.Context, tr transport.Transport, peer transport.Peer) (transport.Conn, error)
 	// Disconnect closes all transports of the group.
 	Disconnect()
 }
@@ -47,271 +32,354 @@ type Network interface {
 // Config describes the group of an Engine.
 type Config struct {
 	Rank, Size int
-	Network    Network
-	Health     *health.Monitor
-	Recorder   *flight.Recorder
-	Heap       *buffers.Heap
-	// Buffers registers memory with the Engine's transports. It is closed after the Engine.
-	Buffers *buffers.Manager
+	// Oversubscribed is set if the ranks of this host outnumber its CPUs.
+	Oversubscribed bool
+	Network        Network
+	Health         *health.Monitor
+	Recorder       *flight.Recorder
+	Buffers        *buffers.Manager
+	Heap           *buffers.Heap
 }
 
-// A Message is a validated send or receive.
-type Message struct {
-	Peer int
-	Send bool
-	Type reduce.Type
-	Data mem.Memory
-}
-
-// A Transfer is a set of messages that complete together. It is safe for concurrent use.
-type Transfer struct {
-	e         *Engine
-	ctx       context.Context
-	blocking  bool
-	remaining int // incomplete messages
-	err       error
-	done      chan struct{} // created on demand
-	hold      *buffers.Hold
-	watcher   *watcher      // of ctx; may be nil
-	waited    bool          // Wait has returned err
-	running   *atomic.Int32 // see Engine.Start
-}
-
-// A waiter is a caller that sleeps until its transfer completes or it can become the poller.
-type waiter struct {
-	transfer *Transfer
-	wake     chan struct{}
-}
-
-func (w *waiter) signal() {
-	select {
-	case w.wake <- struct{}{}:
-	default:
-	}
-}
-
-// freeList recycles objects. Unlike a sync.Pool, it keeps them across garbage collections.
-type freeList[T any] []*T
-
-func (l *freeList[T]) get() *T {
-	n := len(*l) - 1
-	if n < 0 {
-		return new(T)
-	}
-	x := (*l)[n]
-	*l = (*l)[:n]
-	return x
-}
-
-func (l *freeList[T]) put(x *T) { *l = append(*l, x) }
-
-// An Engine runs transfers. It is safe for concurrent use. Any error aborts the group and fails all
-// incomplete transfers, whose buffers are no longer accessed afterward.
+// An Engine runs transfers. It is safe for concurrent use.
+//
+// A transfer that consists of unmatched receives can end without affecting anything else. Any other
+// error aborts the group and fails all transfers, whose buffers are no longer accessed afterward.
 type Engine struct {
-	cfg        Config
-	connecting sync.WaitGroup
+	cfg                Config
+	eagerLimit, window int            // in bytes; see packet.go
+	tasks              sync.WaitGroup // the goroutines that connect and accept
 
-	// mu guards the fields below and all transfers. Its holder owns the transports, unless blocked is set.
-	mu         sync.Mutex
-	err        error // the first error
-	pending    int   // incomplete transfers
-	polling    bool  // there is a poller
-	background bool  // the poller is not a caller
-	blocked    bool  // the poller has released mu but owns the transports
-	woken      bool  // wakePoller was called since the poller entered block
-	claims     int   // goroutines in claim
-	waiters    []*waiter
-	timer      *time.Timer // starts the background poller
-	armed      bool
-	watcher    *watcher // the latest, kept because most transfers share a context
+	// The Tracker's lock guards the fields below, and all transfers, ops and peers. Its holder owns the
+	// transports, unless blocked is set.
+	lifecycle.Tracker
+	poller
+	err     error // the first error, with which the poller will abort the group
+	closing bool  // Shutdown has begun
+	stopped bool  // after a failure or Close; nothing is posted or polled any more
 
-	// Set by the first transfer.
-	ctx         context.Context // done when the group is aborted or closed
-	cancel      context.CancelFunc
-	routes      []*route
-	spinner     spinwait.Spinner
-	dual        dualWait
-	peers       []*peer // by rank; nil until used
-	completions []transport.Completion
+	// These fields are set by open.
+	ctx    context.Context // done when the group is aborted or closed
+	cancel context.CancelFunc
+	peers  []*peer // by rank; nil until used
 
-	active []*peer // those that may have incomplete messages
-	queues map[mem.Device]*staging.Queue
+	routes    []*route
+	connected []*peer          // the peers that have a connection, and this rank if it has been used
+	active    []*peer          // the peers that may be busy
+	doorbells []transport.Conn // have served their purpose, and wait to be closed
+	silent    int              // the number of peers that will send no more messages
+	listening bool             // all routes are open, for receives from any source
 
-	freeOps       freeList[op]
-	freeTransfers freeList[Transfer]
-	freeWaiters   freeList[waiter]
+	live      liveList // all ops
+	lastID    uint64
+	pending   int        // incomplete transfers
+	anySource fifo       // unmatched receives and probes from any source
+	deferred  []deferral // see retry
+	retrying  []deferral // scratch space of retryDeferred
+	activity  uint64     // the sum of peer.activity
+
+	queues       map[reduce.Device]*staging.Queue
+	eventPending bool // the latest step has found a WaitEvent incomplete
+
+	pool         bufferPool
+	freeOps      freeList[op]
+	freeBlocking freeList[blockingTransfer]
 }
 
 // New returns an Engine, which acquires no resources before its first transfer.
-func New(cfg Config) *Engine { return &Engine{cfg: cfg} }
+func New(cfg Config) *Engine {
+	e := &Engine{
+		cfg:        cfg,
+		eagerLimit: eagerLimit(cfg.Size),
+		window:     windowSize(cfg.Size),
+	}
+	e.Heap = cfg.Heap
+	e.OnHandoff = e.driveInBackground
+	return e
+}
 
+// open prepares e for its first use.
 func (e *Engine) open() {
-	e.ctx, e.cancel = e.cfg.Health.Bind(context.Background())
-	e.peers, e.completions = make([]*peer, e.cfg.Size), make([]transport.Completion, 2*depth)
-	e.queues = map[mem.Device]*staging.Queue{}
-	e.spinner.MaxSpin = transport.SpinDuration / 4
-}
-
-// Do transfers messages and waits for them. If ctx is done first, it aborts the group.
-func (e *Engine) Do(ctx context.Context, messages []Message) error {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if len(messages) == 1 && !e.cfg.Recorder.Observed() && e.tryImmediate(ctx, &messages[0]) {
-		return nil
-	}
-	t := e.freeTransfers.get()
-	t.ctx, t.blocking = ctx, true
-	e.submit(t, messages)
-	if !e.await(ctx, t) {
-		e.setError(ctx.Err())
-		e.await(context.WithoutCancel(ctx), t)
-	}
-	err := t.err
-	t.ctx, t.err = nil, nil
-	e.freeTransfers.put(t)
-	return err
-}
-
-// Start is like Do but does not wait. For a persistent request, whose owner holds the buffers, running
-// is incremented until the transfer completes, and previous is reused if Wait has returned its result.
-// Otherwise both are nil.
-func (e *Engine) Start(ctx context.Context, messages []Message, running *atomic.Int32, previous *Transfer) *Transfer {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	t := previous
-	if t == nil || !t.waited {
-		t = &Transfer{e: e}
-	}
-	t.ctx, t.waited, t.done, t.watcher, t.running = ctx, false, nil, nil, nil
-	e.submit(t, messages)
-	if t.remaining > 0 && e.err == nil && !e.blocked {
-		if slices.ContainsFunc(messages, func(m Message) bool { return m.Send }) {
-			e.step()
-		} else {
-			e.setError(e.post())
-		}
-	}
-	if t.remaining == 0 {
-		return t
-	}
-	t.running = running
-	if running != nil {
-		running.Add(1)
-	} else {
-		for i := range messages {
-			t.hold = e.cfg.Heap.Hold(t.hold, messages[i].Data, "send/recv")
-		}
-	}
-	if ctx.Done() != nil {
-		t.watcher = e.watch(ctx)
-	}
-	e.ensurePoller()
-	return t
-}
-
-// A watcher aborts the group if a context is done while started transfers use it.
-type watcher struct {
-	done      <-chan struct{}
-	stop      func() bool
-	transfers int
-}
-
-// watch adds a transfer to a watcher of ctx.
-func (e *Engine) watch(ctx context.Context) *watcher {
-	if old := e.watcher; old == nil || old.done != ctx.Done() {
-		w := &watcher{done: ctx.Done()}
-		w.stop = context.AfterFunc(ctx, func() {
-			e.mu.Lock()
-			defer e.mu.Unlock()
-			if w.transfers > 0 {
-				e.setError(ctx.Err())
-			}
-		})
-		e.watcher = w
-		e.stopIfUnused(old)
-	}
-	e.watcher.transfers++
-	return e.watcher
-}
-
-func (e *Engine) stopIfUnused(w *watcher) {
-	if w != nil && w != e.watcher && w.transfers == 0 {
-		w.stop()
-	}
-}
-
-// Wait returns the error of t. If ctx is done first, it returns the context's cause and t continues.
-func (t *Transfer) Wait(ctx context.Context) error {
-	t.e.mu.Lock()
-	defer t.e.mu.Unlock()
-	if !t.e.await(ctx, t) {
-		return context.Cause(ctx)
-	}
-	t.waited = true
-	return t.err
-}
-
-// Done returns a channel that is closed when t has completed.
-func (t *Transfer) Done() <-chan struct{} {
-	t.e.mu.Lock()
-	defer t.e.mu.Unlock()
-	if t.done == nil {
-		t.done = make(chan struct{})
-		if t.remaining == 0 {
-			close(t.done)
-		}
-	}
-	return t.done
-}
-
-// submit appends the messages of t to their streams.
-func (e *Engine) submit(t *Transfer, messages []Message) {
-	if t.err = e.cfg.Health.Err(); t.err != nil || len(messages) == 0 {
+	if e.peers != nil {
 		return
 	}
-	if e.peers == nil {
-		e.open()
+
+	e.ctx, e.cancel = e.cfg.Health.Bind(context.Background())
+	e.peers = make([]*peer, e.cfg.Size)
+	e.queues = map[reduce.Device]*staging.Queue{}
+	e.completions = make([]transport.Completion, 2*depth)
+	e.wakeup = make(chan struct{}, 1)
+	e.spinner = spinwait.Spinner{
+		MaxSpin:        transport.SpinDuration / 4,
+		Oversubscribed: e.cfg.Oversubscribed,
+		MaxIdleYields:  maxIdleYields,
 	}
-	e.setError(t.ctx.Err())
+}
+
+// A blockingTransfer is a transfer that no caller refers to after the call, so that it can be recycled.
+type blockingTransfer struct {
+	Transfer
+	op lifecycle.Operation
+}
+
+// Do transfers messages and waits for them. The status is that of the last receive or probe to match.
+func (e *Engine) Do(ctx context.Context, messages []Message) (Status, error) {
+	e.Lock()
+	defer e.Unlock()
+
+	if len(messages) == 1 {
+		if status, done := e.tryImmediate(ctx, &messages[0]); done {
+			return status, nil
+		}
+	}
+
+	b := e.freeBlocking.get()
+	defer e.freeBlocking.put(b)
+	t := &b.Transfer
+	e.begin(ctx, t, &b.op, lifecycle.Resources{})
+	t.blocking = true
+	e.submit(t, messages)
+
+	if completed := e.await(ctx, t); !completed {
+		// The transport may still be using the caller's buffers. Return only after it has released them.
+		t.op.Expire()
+		e.await(context.WithoutCancel(ctx), t)
+	}
+	return t.status, t.op.Collect()
+}
+
+// Start begins to transfer messages as t, and completes o when they are done. t and o must be new, or
+// have been collected.
+func (e *Engine) Start(ctx context.Context, t *Transfer, o *lifecycle.Operation, messages []Message, r lifecycle.Resources) {
+	e.Lock()
+	defer e.Unlock()
+
+	e.begin(ctx, t, o, r)
+	e.submit(t, messages)
+	if !o.Complete() && e.ownsTransports() {
+		e.setError(e.post()) // so that a peer's NIC can deliver while the caller computes
+	}
+	e.ensurePoller()
+}
+
+// TryProbe looks for a message from source with tag, either of which may be Any, without waiting.
+func (e *Engine) TryProbe(source, tag int) (status Status, found bool, err error) {
+	e.Lock()
+	defer e.Unlock()
+
+	b := e.freeBlocking.get()
+	defer e.freeBlocking.put(b)
+	t := &b.Transfer
+	e.begin(context.Background(), t, &b.op, lifecycle.Resources{})
+	e.submit(t, []Message{{Kind: poll, Peer: source, Tag: tag}})
+
+	// Each step reads at most one packet per peer, and the message may be behind others.
+	const maxSteps = 64
+	e.claim()
+	for range maxSteps {
+		if t.op.Complete() || !e.ownsTransports() || !e.step() {
+			break
+		}
+	}
+
+	if e.err == nil && t.withdraw(nil) {
+		e.ensurePoller()
+		return Status{}, false, nil
+	}
+	e.await(context.Background(), t) // waits only if the group has to be aborted
+	err = t.op.Collect()
+	return t.status, err == nil, err
+}
+
+// submit hands the messages of t, which has just begun, to their peers.
+func (e *Engine) submit(t *Transfer, messages []Message) {
+	if err := e.checkUsable(); err != nil || len(messages) == 0 {
+		t.finish(err)
+		return
+	}
+	e.open()
+
+	t.total = len(messages)
 	t.remaining = len(messages)
-	if e.pending++; e.pending == 1 {
-		e.cfg.Health.Progress.BeginBatch()
-	}
 	for i := range messages {
-		o := e.freeOps.get()
-		o.Message, o.transfer = messages[i], t
-		e.enqueue(o)
+		t.sends = t.sends || messages[i].Kind == Send
+	}
+
+	if err := t.op.Context().Err(); err != nil {
+		if !t.sends {
+			t.finish(withdrawnBy(t.op.Context()))
+			return
+		}
+		e.setError(err) // before any message can leave
+	}
+
+	for i := range messages {
+		e.addOp(t, &messages[i])
+	}
+	if t.sends {
+		e.flushSends(t)
 	}
 	e.wakePoller()
 }
 
-// finish accounts for one message of t, which failed unless err is nil.
-func (e *Engine) finish(t *Transfer, err error) {
-	if err != nil {
-		t.err = err
+// checkUsable returns the error for a new transfer, or nil.
+func (e *Engine) checkUsable() error {
+	if err := e.cfg.Health.Err(); err != nil {
+		return err
 	}
-	if t.remaining--; t.remaining > 0 {
+	if e.closing || e.stopped {
+		return errs.ErrClosed
+	}
+	return nil
+}
+
+// addOp starts m as a part of t.
+func (e *Engine) addOp(t *Transfer, m *Message) {
+	o := e.newOp()
+	o.Message = *m
+	t.attach(o)
+
+	if m.Peer == Any {
+		e.listenToAll()
+	} else {
+		o.peer = e.peer(m.Peer)
+		e.connect(o.peer)
+		e.activate(o.peer)
+	}
+	o.number = e.nextNumber(o)
+	if o.isRecorded() {
+		o.start = observe.Now()
+		e.cfg.Recorder.Started(t.op.Context(), o.describe())
+	}
+
+	e.setError(o.findDevice())
+	switch {
+	case e.err != nil: // o stays where fail finds it
+	case o.Kind == Send:
+		e.addSend(o)
+	default:
+		e.addReceive(o)
+	}
+}
+
+// nextNumber returns the number of a new send. For a receive it returns the number that its message will
+// have if messages match in order.
+func (e *Engine) nextNumber(o *op) uint64 {
+	p := o.peer
+	switch {
+	case p == nil:
+		return 0
+	case o.Kind == Send:
+		p.sent++
+		return p.sent
+	default:
+		taken := p.arrived - uint64(p.stored.len)
+		return taken + uint64(p.unmatched.len) + 1
+	}
+}
+
+// newOp returns a live op with one hold.
+func (e *Engine) newOp() *op {
+	e.lastID++
+	o := e.freeOps.get()
+	o.id = e.lastID
+	o.holds = 1
+	e.live.add(o)
+	return o
+}
+
+// release drops a hold on o, and ends o with the last.
+func (e *Engine) release(o *op) {
+	o.holds--
+	if o.holds == 0 {
+		e.end(o)
+	}
+}
+
+// end completes o, which has no holds, as soon as the GPU has copied its data.
+func (e *Engine) end(o *op) {
+	if !o.copied.done() {
+		e.retry(o, (*Engine).end)
 		return
 	}
-	e.cfg.Health.Progress.EndBatch()
-	if e.pending--; e.pending > 0 {
-		e.cfg.Health.Progress.BeginBatch()
+
+	if o.bound {
+		e.setError(o.peer.route.domain.Check(&o.binding))
 	}
-	e.cfg.Heap.Release(t.hold)
-	if t.watcher != nil {
-		t.watcher.transfers--
-		e.stopIfUnused(t.watcher)
+	if ok := e.succeed(o); !ok {
+		return
 	}
-	if t.running != nil {
-		t.running.Add(-1)
+	if o.source != nil {
+		e.release(o.source)
 	}
-	if t.done != nil {
-		close(t.done)
+	e.recycle(o)
+}
+
+// succeed reports to o's transfer, if it has one, that o is done with the caller's buffer. If the Engine
+// has an error, succeed returns false and leaves o for fail.
+func (e *Engine) succeed(o *op) bool {
+	if o.DoneEvent != nil && o.transfer != nil && e.err == nil {
+		e.setError(e.recordEvent(o))
 	}
-	for _, w := range e.waiters {
-		if w.transfer == t {
-			w.signal()
-		}
+	if e.err != nil {
+		return false
+	}
+
+	e.unbind(o)
+	e.detach(o, nil)
+	return true
+}
+
+// unbind ends the transport's access to the data of o.
+func (e *Engine) unbind(o *op) {
+	if o.bound {
+		o.peer.route.domain.Release(&o.binding)
+		o.bound = false
+	}
+}
+
+// detach reports the outcome of o to the flight recorder and its transfer, unless that has been done.
+func (e *Engine) detach(o *op, err error) {
+	t := o.transfer
+	if t == nil {
+		return
+	}
+
+	if o.isRecorded() {
+		e.cfg.Recorder.Ended(t.op.Context(), o.describe(), err)
+	}
+	t.detach(o, err)
+}
+
+// recycle frees o, which is detached and in no fifo.
+func (e *Engine) recycle(o *op) {
+	if o.Kind == Send {
+		o.peer.buffered -= o.charge
+	}
+	e.pool.put(o.buffer)
+	e.live.remove(o)
+
+	*o = op{}
+	e.freeOps.put(o)
+}
+
+// A deferral is an op that waits for something other than the transport.
+type deferral struct {
+	op     *op
+	resume func(*Engine, *op)
+}
+
+// retry makes the next step call resume for o.
+func (e *Engine) retry(o *op, resume func(*Engine, *op)) {
+	e.deferred = append(e.deferred, deferral{op: o, resume: resume})
+}
+
+// retryDeferred resumes the deferred ops. Those that still cannot go on call retry again.
+func (e *Engine) retryDeferred() {
+	e.eventPending = false
+	e.deferred, e.retrying = e.retrying[:0], e.deferred
+	for _, d := range e.retrying {
+		d.resume(e, d.op)
 	}
 }
 
@@ -323,219 +391,67 @@ func (e *Engine) setError(err error) {
 	}
 }
 
-func (e *Engine) wakePoller() {
-	if e.blocked {
-		e.woken = true
-		for _, r := range e.routes {
-			r.tr.Wake()
+// Pending returns the oldest incomplete message of each peer and direction, and whether a caller is
+// waiting for any message.
+func (e *Engine) Pending() (operations []observe.Operation, blocked bool) {
+	e.Lock()
+	defer e.Unlock()
+
+	type stream struct {
+		peer  int
+		sends bool
+	}
+	seen := map[stream]bool{}
+	for o := e.live.oldest; o != nil; o = o.newer {
+		s := stream{peer: o.Peer, sends: o.Kind == Send}
+		if o.transfer != nil && o.isRecorded() && !seen[s] {
+			seen[s] = true
+			operations = append(operations, o.describe())
 		}
 	}
+	return operations, e.callers > 0
 }
 
-// await waits until t has completed or ctx is done, and reports whether t has completed.
-func (e *Engine) await(ctx context.Context, t *Transfer) bool {
-	for t.remaining > 0 && ctx.Err() == nil {
-		if e.polling {
-			e.sleep(ctx, t)
-		} else {
-			e.drive(ctx, func() bool { return t.remaining > 0 && ctx.Err() == nil })
-		}
-	}
-	e.ensurePoller()
-	return t.remaining == 0
-}
+// Waits returns the oldest incomplete message of each transfer that a caller waits for.
+func (e *Engine) Waits() (waits []health.Wait) {
+	e.Lock()
+	defer e.Unlock()
 
-// sleep waits until t has completed, the poller has quit or ctx is done. It may return early.
-func (e *Engine) sleep(ctx context.Context, t *Transfer) {
-	w := e.freeWaiters.get()
-	w.transfer = t
-	if w.wake == nil {
-		w.wake = make(chan struct{}, 1)
-	}
-	e.waiters = append(e.waiters, w)
-	if e.background {
-		e.wakePoller()
-	}
-	e.mu.Unlock()
-	select {
-	case <-w.wake:
-	case <-ctx.Done():
-	}
-	e.mu.Lock()
-	i := slices.Index(e.waiters, w)
-	e.waiters, w.transfer = slices.Delete(e.waiters, i, i+1), nil
-	e.freeWaiters.put(w)
-}
-
-// ensurePoller arranges for a poller if transfers are incomplete.
-func (e *Engine) ensurePoller() {
-	switch {
-	case e.pending == 0 || e.polling:
-	case len(e.waiters) > 0:
-		e.waiters[0].signal()
-	case e.timer == nil:
-		e.armed, e.timer = true, time.AfterFunc(backgroundDelay, e.driveInBackground)
-	case !e.armed:
-		e.armed = true
-		e.timer.Reset(backgroundDelay)
-	}
-}
-
-func (e *Engine) driveInBackground() {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.armed = false
-	if !e.polling {
-		e.background = true
-		e.drive(context.Background(), func() bool { return e.pending > 0 && len(e.waiters) == 0 })
-		e.background = false
-		e.ensurePoller()
-	}
-}
-
-// drive makes progress on all transfers while more returns true.
-func (e *Engine) drive(ctx context.Context, more func() bool) {
-	e.polling = true
-	for more() {
-		e.setError(e.cfg.Health.Err())
-		if e.err != nil {
-			e.fail(ctx)
-			break
-		}
-		progressed := e.step()
-		switch {
-		case !more() || e.err != nil:
-		case progressed || e.claims > 0:
-			e.admitOthers()
-		default:
-			e.block(ctx)
-		}
-	}
-	e.polling = false
-}
-
-// admitOthers releases e.mu briefly, and yields if another goroutine depends on this one.
-func (e *Engine) admitOthers() {
-	yield := e.claims+len(e.waiters) > 0
-	e.mu.Unlock()
-	if yield {
-		runtime.Gosched()
-	}
-	e.mu.Lock()
-}
-
-// block waits for the transports.
-func (e *Engine) block(ctx context.Context) {
-	if i := slices.IndexFunc(e.active, (*peer).awaited); i >= 0 {
-		e.cfg.Health.Progress.SetBatchPeer(e.active[i].rank)
-	}
-	first, second := e.busyRoutes()
-	e.woken = false
-	if second != nil && e.spin() {
-		return
-	}
-	e.blocked = true
-	e.mu.Unlock()
-	var err error
-	if second == nil {
-		err = first.tr.Wait(ctx)
-	} else {
-		err = e.dual.wait(ctx, first.tr, second.tr)
-	}
-	e.mu.Lock()
-	e.blocked = false
-	if err != nil && ctx.Err() == nil {
-		e.setError(err)
-	}
-}
-
-// claim waits until the caller, which holds e.mu, owns the transports.
-func (e *Engine) claim() {
-	for e.claims++; e.blocked; e.admitOthers() {
-		e.wakePoller()
-	}
-	e.claims--
-}
-
-// step posts requests and handles completions without blocking. It reports whether any request or
-// transfer completed.
-func (e *Engine) step() (progressed bool) {
-	pending := e.pending
-	postErr := e.post()
-	for _, r := range e.routes {
-		if r.messages == 0 {
+	for o := e.live.oldest; o != nil; o = o.newer {
+		t := o.transfer
+		if t == nil || t.oldest != o || !t.awaited() || !o.isRecorded() {
 			continue
 		}
-		n, err := r.tr.Poll(e.completions)
-		for i := 0; i < n && err == nil; i++ {
-			err = e.complete(&e.completions[i])
-		}
-		e.setError(err) // first, because it may explain postErr
-		progressed = progressed || n > 0
-	}
-	e.setError(postErr)
-	return progressed || e.pending < pending
-}
 
-// fail aborts the group because of e.err and fails all transfers.
-func (e *Engine) fail(ctx context.Context) {
-	err := e.err
-	if errors.Is(err, transport.ErrFault) {
-		err = e.cfg.Health.Attribute(transport.ErrFault) // not to the peer of the connection
-	}
-	e.blocked = true
-	e.mu.Unlock()
-	err = e.cfg.Health.Fail(ctx, err)
-	e.cfg.Network.Disconnect()
-	e.mu.Lock()
-	e.blocked = false
-	e.drain(err)
-}
-
-// drain completes all messages with err. The transports must be closed.
-func (e *Engine) drain(err error) {
-	for _, r := range e.routes {
-		for {
-			if n, pollErr := r.tr.Poll(e.completions); n == 0 || pollErr != nil {
-				break
-			}
+		wait := health.Wait{ID: o.id, Name: o.Name(), Seq: o.number, Peer: -1, Activity: e.activity}
+		if o.peer != nil {
+			wait.Peer = o.peer.rank
+			wait.Activity = o.peer.activity
 		}
+		waits = append(waits, wait)
 	}
-	for _, p := range e.active {
-		for i := range p.streams {
-			for s := &p.streams[i]; s.head != nil; {
-				e.retire(s, err)
-			}
-		}
-	}
+	return waits
 }
 
 // Close fails the remaining transfers and frees all resources. The caller has already closed the
 // monitor and disconnected the network.
-func (e *Engine) Close() (err error) {
-	e.mu.Lock()
-	defer e.connecting.Wait()
-	defer e.mu.Unlock()
+func (e *Engine) Close() error {
+	e.Lock()
+	defer e.tasks.Wait() // last, because the tasks need the lock
+	defer e.Unlock()
+
+	e.Stop()
 	if e.peers == nil {
+		e.stopped = true
 		return nil
 	}
+
 	e.cancel()
 	e.claim()
-	e.drain(cmp.Or(e.cfg.Health.Err(), transport.ErrClosed))
-	if e.watcher != nil {
-		e.watcher.stop()
+	err := e.drain(e.cfg.Health.Err())
+	for _, p := range e.connected {
+		err = errors.Join(err, p.close())
 	}
-	if e.timer != nil {
-		e.timer.Stop()
-	}
-	for _, q := range e.queues {
-		err = errors.Join(err, q.Stop())
-	}
-	for _, p := range e.peers {
-		if p != nil {
-			err = errors.Join(err, p.close())
-		}
-	}
-	e.routes = nil
+	e.connected = nil
 	return err
 }

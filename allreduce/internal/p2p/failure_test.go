@@ -28,8 +28,8 @@ func TestFailureWhileConnecting(t *testing.T) {
 		t.Run(string(m), func(t *testing.T) {
 			withPair(t, setup{}, func(t *testing.T, a, b *rank) {
 				a.spy.failOnce(m)
-				receiving := b.do(recv(make([]byte, small), a))
-				assertInjected(t, a.do(allreduce.Batch(send(random(small), b), send(random(small), a))).result())
+				receiving := b.do(recv(make([]byte, medium), a))
+				assertInjected(t, a.do(allreduce.Batch(send(random(medium), b), send(random(small), a))).result())
 				assertInjected(t, receiving.result())
 				assert.Len(t, a.spy.buffers(open), 1)
 			})
@@ -139,7 +139,7 @@ func TestAbortFailsEverything(t *testing.T) {
 		calls := []*call{
 			a.do(recv(make([]byte, small), b)),
 			a.do(send(random(medium), b)),
-			a.wait(a.start(send(random(small), a))),
+			a.wait(a.start(send(random(medium), a))),
 		}
 		settle()
 
@@ -198,8 +198,8 @@ func TestCloseWhileConnecting(t *testing.T) {
 			connected.Store(true)
 			return nil
 		})
-		a.start(send(random(small), b))
-		b.start(recv(make([]byte, small), a))
+		a.start(send(random(medium), b))
+		b.start(recv(make([]byte, medium), a))
 		settle()
 
 		require.ErrorIs(t, a.Close(), allreduce.ErrAborted)
@@ -208,7 +208,7 @@ func TestCloseWhileConnecting(t *testing.T) {
 }
 
 // TestAcceptorWaitsForDialer delays the dialer after its connection has been accepted. If the acceptor
-// could finish and leave meanwhile, its departure would cancel the dial and lose the message.
+// could leave meanwhile, its departure would cancel the dial and lose the message.
 func TestAcceptorWaitsForDialer(t *testing.T) {
 	withPair(t, setup{}, func(t *testing.T, dialer, acceptor *rank) {
 		resume := make(chan struct{})
@@ -217,12 +217,12 @@ func TestAcceptorWaitsForDialer(t *testing.T) {
 			return nil
 		})
 		receiving := dialer.do(recv(make([]byte, small), acceptor))
-		sending := acceptor.do(send(random(small), dialer))
+		acceptor.do(send(random(small), dialer)).succeeds()
 
-		settle()
-		assert.Empty(t, acceptor.spy.buffers(postSend))
+		closing := async(t, acceptor.Close)
+		assertPending(t, closing.done)
 		close(resume)
-		sending.succeeds()
+		closing.succeeds()
 		receiving.succeeds()
 	})
 }
@@ -238,10 +238,10 @@ func TestContextEndsBlockingCall(t *testing.T) {
 
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			err := a.doWith(ctx, recv(make([]byte, medium), b)).result()
-			assert.ErrorContains(t, err, context.DeadlineExceeded.Error())
+			err := a.doWith(ctx, send(random(large), b)).result()
+			assert.ErrorIs(t, err, context.DeadlineExceeded)
 			assertBlames(t, err, a)
-			assertBlames(t, b.do(send(random(medium), a)).result(), a)
+			assertBlames(t, b.do(recv(make([]byte, large), a)).result(), a)
 		})
 	}
 }
@@ -267,8 +267,8 @@ func TestContextIsAlreadyDone(t *testing.T) {
 	}
 }
 
-// TestContextOfStartedOperation starts a receive under each of three contexts, completes the first
-// and cancels one context. That aborts the group only if its receive is incomplete.
+// TestContextOfStartedOperation starts a send under each of three contexts, completes the first
+// and cancels one context. That aborts the group only if its send is incomplete.
 func TestContextOfStartedOperation(t *testing.T) {
 	for canceled := range 3 {
 		withPair(t, setup{}, func(t *testing.T, a, b *rank) {
@@ -277,10 +277,10 @@ func TestContextOfStartedOperation(t *testing.T) {
 			for range 3 {
 				ctx, cancel := context.WithCancel(context.Background())
 				defer cancel()
-				started = append(started, b.startWith(ctx, recv(make([]byte, small), a)))
+				started = append(started, b.startWith(ctx, send(random(large), a)))
 				cancels = append(cancels, cancel)
 			}
-			a.do(send(random(small), b)).succeeds()
+			a.do(recv(make([]byte, large), b)).succeeds()
 			b.wait(started[0]).succeeds()
 
 			cancels[canceled]()
@@ -315,7 +315,7 @@ func TestContextIsUsedAgain(t *testing.T) {
 
 		second := b.startWith(ctx, recv(make([]byte, small), a))
 		cancel()
-		assertBlames(t, b.wait(second).result(), b)
+		assert.ErrorIs(t, b.wait(second).result(), context.Canceled)
 	})
 }
 

@@ -30,7 +30,8 @@ import (
 // Message sizes in bytes, chosen for the ways in which they travel.
 const (
 	small          = 8
-	maxInline      = 1 << 10 // the most that travels with the header
+	maxInline      = allreduce.MaxBufferedSend // the most that travels with the header
+	maxEager       = 512 << 10                 // in groups of up to 64 ranks
 	medium         = 5000
 	pinnedFragment = 256 << 10                // the most that one request carries if the transport pins memory
 	large          = 3*pinnedFragment + 12345 // more fragments than bounce buffers

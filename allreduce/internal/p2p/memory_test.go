@@ -161,9 +161,14 @@ func TestRevokedDuringReceive(t *testing.T) {
 		a, remote := ranks[0], ranks[2]
 		exchange(remote, a, small)
 
-		receiving := a.do(recv(a.alloc(medium), remote))
-		settle()
-		revoked.Store(true)
+		dst := a.alloc(medium)
+		a.spy.on(postRecv, func(buffer mem.Memory) error {
+			if mem.Overlap(buffer, mem.Bytes(dst)) {
+				revoked.Store(true)
+			}
+			return nil
+		})
+		receiving := a.do(recv(dst, remote))
 		remote.do(send(random(medium), a))
 		assert.Error(t, receiving.result())
 	})

@@ -28,7 +28,7 @@ func forEachTransport(t *testing.T, f func(t *testing.T, a, b *rank)) {
 
 func TestSizes(t *testing.T) {
 	forEachTransport(t, func(_ *testing.T, a, b *rank) {
-		for _, n := range []int{0, 1, maxInline, maxInline + 1, pinnedFragment, pinnedFragment + 1, large, small} {
+		for _, n := range []int{0, 1, maxInline, maxInline + 1, pinnedFragment, pinnedFragment + 1, maxEager, maxEager + 1, large, small} {
 			exchange(a, b, n)
 			exchange(b, a, n)
 		}
@@ -117,10 +117,12 @@ func TestFragmentSize(t *testing.T) {
 		{"limited by the transport", setup{options: options{maxMessage: 1 << 20}}, 1 << 20},
 	} {
 		withPair(t, test.setup, func(t *testing.T, a, b *rank) {
-			exchange(a, b, test.want+1)
-			posted := a.spy.buffers(postSend)
-			fragments := posted[len(posted)-2:]
-			assert.Equal(t, []int{test.want, 1}, []int{fragments[0].Len(), fragments[1].Len()}, test.name)
+			exchange(a, b, maxEager+test.want+1) // the announcement takes maxEager bytes along
+			longest := 0
+			for _, buffer := range a.spy.buffers(postSend) {
+				longest = max(longest, buffer.Len())
+			}
+			assert.Equal(t, test.want, longest, test.name)
 		})
 	}
 }
@@ -157,7 +159,7 @@ func TestMismatch(t *testing.T) {
 
 // TestProtocolErrors lets the transport deliver a request with the wrong number or length.
 func TestProtocolErrors(t *testing.T) {
-	const headerSize = 16
+	const headerSize = 32
 	renumber := func(c *transport.Completion) { c.Seq++ }
 	shorten := func(c *transport.Completion) { c.N-- }
 
@@ -212,13 +214,13 @@ func TestBlockingSendToSelfIsBuffered(t *testing.T) {
 
 func TestStartedSendToSelfWaits(t *testing.T) {
 	withPair(t, setup{}, func(t *testing.T, a, _ *rank) {
-		first, second := random(small), random(small)
+		first, second := random(medium), random(medium)
 		started := a.start(send(first, a))
 		a.do(send(second, a)).succeeds()
 		assertPending(t, started.Done())
 
-		got := make([]byte, 2*small)
-		a.do(allreduce.Batch(recv(got[:small], a), recv(got[small:], a))).succeeds()
+		got := make([]byte, 2*medium)
+		a.do(allreduce.Batch(recv(got[:medium], a), recv(got[medium:], a))).succeeds()
 		assertSame(t, slices.Concat(first, second), got)
 		a.wait(started).succeeds()
 	})

@@ -35,9 +35,9 @@ func TestStartPostsAtOnce(t *testing.T) {
 		exchange(a, b, small)
 		start := time.Now()
 
-		b.start(recv(make([]byte, small), a))
-		sending := a.start(send(random(small), b))
-		await(t, sending.Done())
+		receiving := b.start(recv(make([]byte, small), a))
+		a.start(send(random(small), b))
+		b.wait(receiving).succeeds()
 		assert.Zero(t, time.Since(start))
 	})
 }
@@ -68,6 +68,10 @@ func TestConcurrentCallers(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			ranks := join(t, setup{size: 4})
 			receiver := ranks[3]
+			for _, sender := range ranks[:3] {
+				exchange(sender, receiver, small)
+			}
+			settle()
 			start := time.Now()
 
 			var receiving []*call
@@ -204,7 +208,7 @@ func TestRunningOperations(t *testing.T) {
 	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
 		exchange(a, b, small)
 		a.start(send(random(medium), b))
-		a.start(send(random(small), b))
+		a.start(send(random(medium), b))
 		a.start(recv(make([]byte, small), b))
 
 		// Only the oldest of each direction appears.
@@ -212,6 +216,8 @@ func TestRunningOperations(t *testing.T) {
 			{Name: observe.Send, Seq: 2, Peer: 1, Bytes: medium},
 			{Name: observe.Recv, Seq: 1, Peer: 1, Bytes: small},
 		}, a.running())
+		a.Abort(errInjected) // or Close would report the unreceived messages
+		settle()
 	})
 }
 

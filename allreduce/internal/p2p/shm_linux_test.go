@@ -46,7 +46,7 @@ func TestBypass(t *testing.T) {
 		exchange(b, b, small)
 	}
 	assert.Len(t, a.spy.buffers(trySend), 3)
-	assert.Len(t, b.spy.buffers(tryRecv), 3)
+	assert.GreaterOrEqual(t, len(b.spy.buffers(tryRecv)), 3) // it may also get the header of a longer message
 
 	// The whole batch is sent, not just its first message.
 	transfer(a, b, allreduce.Batch(send(nil, b), send(nil, b)), allreduce.Batch(recv(nil, a), recv(nil, a)))

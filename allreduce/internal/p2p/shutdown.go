@@ -2,24 +2,309 @@ package p2p
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Busy reports whether a transfer is incomplete, so that closing the group has to abort it.
+// A connection ends with a packet that has flagEnd in each direction:
+//
+//	rank in Shutdown                              peer
+//	  |-- flagClosing, with the final credit ------>|  its later sends to the rank fail
+//	  |-- the remaining buffered messages --------->|  stores them
+//	  |-- flagEnd --------------------------------->|  its receives fail once those are taken
+//	  |<-------------------------------- flagEnd ---|
+//
+// The peer's flagEnd shows that it has all messages in its memory. It answers in the background, when
+// the doorbell rings. A peer that is in Shutdown too does not wait with its flagEnd, since it will not
+// receive the messages anyway. Each rank then learns from the final credit whether all of its own were
+// received.
+
+// Busy reports whether a send or a matched receive is incomplete, so that a peer may be waiting for it.
 func (e *Engine) Busy() bool {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return e.pending > 0
+	e.Lock()
+	defer e.Unlock()
+
+	for o := e.live.oldest; o != nil; o = o.newer {
+		if o.transfer != nil && o.Kind != farewell && !o.isUnmatched() {
+			return true
+		}
+	}
+	return false
 }
 
-// Shutdown implements [health.Messages]. It makes later transfers fail.
-func (e *Engine) Shutdown(context.Context) error {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.setError(errs.ErrClosed)
+// AnswerPeers makes a closing Engine accept connections, even if it has never been used. The peers that
+// wait for a message from this rank then learn that none will come.
+func (e *Engine) AnswerPeers() {
+	e.Lock()
+	defer e.Unlock()
+	if e.stopped || e.cfg.Health.Err() != nil {
+		return
+	}
+
+	e.beginClosing()
+	e.open()
+	e.openRoutes()
+	e.notify()
+}
+
+// beginClosing rejects new transfers and withdraws the unmatched receives.
+func (e *Engine) beginClosing() {
+	if e.closing {
+		return
+	}
+	e.closing = true
+
+	var idle []*Transfer
+	for o := e.live.oldest; o != nil; o = o.newer {
+		t := o.transfer
+		if t != nil && t.oldest == o && t.unmatched == t.remaining && e.err == nil {
+			idle = append(idle, t)
+		}
+	}
+	for _, t := range idle {
+		e.withdrawAll(t, fmt.Errorf("%w: %w", errs.ErrWithdrawn, errs.ErrClosed))
+	}
+}
+
+// Shutdown ends all connections in good order. It returns nil if every message that this rank has sent
+// has reached its peer, and no message is known to be left unreceived. It returns early if ctx is done or
+// the group is aborted, which is an error only if a message may not have arrived.
+func (e *Engine) Shutdown(ctx context.Context) error {
+	e.Lock()
+	defer e.Unlock()
+
+	e.beginClosing()
+	if e.peers == nil {
+		return nil
+	}
+
+	err := e.awaitFarewells(ctx)
+	switch {
+	case err == nil:
+		return e.checkReceived()
+	case slices.ContainsFunc(e.peers, (*peer).mayLackMessages):
+		return err
+	default:
+		return nil
+	}
+}
+
+// awaitFarewells waits until all connections have ended.
+func (e *Engine) awaitFarewells(ctx context.Context) error {
+	if err := e.cfg.Health.Err(); err != nil {
+		return err
+	}
+
+	b := new(blockingTransfer)
+	t := &b.Transfer
+	e.begin(ctx, t, &b.op, lifecycle.Resources{})
+	e.addFarewells(t)
+	doorbells := time.AfterFunc(doorbellDelay, func() { e.update(e.ringAll) })
+	defer doorbells.Stop()
+
+	if completed := e.await(ctx, t); !completed {
+		e.abandonFarewells(t, fmt.Errorf("rank %d has not confirmed its messages: %w", t.oldest.Peer, ctxerr.Of(ctx)))
+	}
+	return t.op.Collect()
+}
+
+// mayLackMessages reports whether p, which may be nil, has not confirmed all messages to it. It does that
+// by returning their credit or, unless it is closing, with its last packet.
+func (p *peer) mayLackMessages() bool {
+	if p == nil {
+		return false
+	}
+	confirmed := p.charged == p.credited || (p.silent && !p.closing)
+	return p.hasSends() || p.dropped || !confirmed
+}
+
+// hasSends reports whether a send to p has packets left to begin.
+func (p *peer) hasSends() bool {
+	return !p.queued.empty() || !p.announced.empty() || !p.cleared.empty()
+}
+
+// Flush follows a successful Shutdown. It waits until the peers' hosts have the last packets, for which a
+// peer that is closing too would otherwise wait in vain if this host disappeared. It stops the Engine.
+func (e *Engine) Flush(ctx context.Context) {
+	e.Lock()
+	defer e.Unlock()
+
+	e.claim()
+	if !e.ownsTransports() {
+		return
+	}
+	e.stopped = true
+
+	for _, r := range e.routes {
+		_ = transport.Flush(ctx, r.tr) // all messages have been confirmed
+	}
+}
+
+// addFarewells adds an op to t for each peer that has a connection, or needs one for buffered sends.
+func (e *Engine) addFarewells(t *Transfer) {
+	for _, p := range e.peers {
+		if p == nil || p.rank == e.cfg.Rank || (p.conn == nil && p.queued.empty()) {
+			continue
+		}
+
+		o := e.newOp()
+		o.Message = Message{Kind: farewell, Peer: p.rank}
+		o.peer = p
+		p.farewell = o
+		t.attach(o)
+		t.total++
+		e.activate(p)
+	}
+
+	t.remaining = t.total
+	if t.total == 0 {
+		t.finish(nil)
+	}
+	e.wakePoller()
+}
+
+// ringAll asks the peers that have not answered to read their connections.
+func (e *Engine) ringAll() {
+	for _, p := range e.peers {
+		if p != nil && p.farewell != nil && !p.closing {
+			e.tasks.Go(func() { _ = e.ring(e.ctx, p, closeLane) }) // the connection reports a failure of p
+		}
+	}
+}
+
+// abandonFarewells ends t, the transfer of awaitFarewells, with err.
+func (e *Engine) abandonFarewells(t *Transfer, err error) {
+	for t.oldest != nil {
+		o := t.oldest
+		o.peer.farewell = nil
+		e.detach(o, err)
+		e.recycle(o)
+	}
+}
+
+// isEndDue reports whether the last packet to p can be sent.
+func (e *Engine) isEndDue(p *peer) bool {
+	return (e.closing || p.silent) && !p.hasSends() && p.toClear.empty()
+}
+
+// checkFarewell completes the wait for p if its connection has ended.
+func (e *Engine) checkFarewell(p *peer) {
+	if p.farewell == nil {
+		return
+	}
+
+	endSent := p.sentFlags&flagEnd != 0 && p.out.outstanding() == 0
+	if p.silent && (endSent || p.broken) {
+		o := p.farewell
+		p.farewell = nil
+		e.release(o)
+	}
+}
+
+// stopSending notes that p receives no more messages. departure tells why, or is nil if p has said so.
+func (e *Engine) stopSending(p *peer, departure error) {
+	if p.closing {
+		return
+	}
+	p.closing = true
+	p.departure = departure
+
+	for _, list := range []*fifo{&p.queued, &p.announced, &p.cleared} {
+		for !list.empty() {
+			o := list.pop()
+			if o.transfer != nil {
+				e.setError(e.departureError(p, o))
+				return
+			}
+			p.dropped = true // the send has completed, so Shutdown reports the loss
+			e.recycle(o)
+		}
+	}
+
+	// A send whose fragments were posted on a broken connection is in no list.
+	for o := e.live.oldest; o != nil && p.broken; o = o.newer {
+		if o.peer == p && o.Kind == Send && o.transfer != nil {
+			e.setError(e.departureError(p, o))
+		}
+	}
+}
+
+// stopReceiving notes that p sends no more packets.
+func (e *Engine) stopReceiving(p *peer) {
+	if p.silent {
+		return
+	}
+	p.silent = true
+	e.silent++
+	e.checkOrphans = true
+
+	for _, list := range []*fifo{&p.toClear, &p.awaitingData} {
+		if !list.empty() {
+			e.setError(e.departureError(p, list.head))
+		}
+	}
+}
+
+// failOrphans ends the receives that no message can match any more.
+func (e *Engine) failOrphans() {
+	for _, p := range e.peers {
+		for p != nil && p.silent && !p.unmatched.empty() && e.err == nil {
+			o := p.unmatched.head
+			e.failOrphan(o, e.departureError(p, o))
+		}
+	}
+
+	alone := e.silent > 0 && e.silent == e.cfg.Size-1
+	for alone && !e.anySource.empty() && e.err == nil {
+		o := e.anySource.head
+		err := fmt.Errorf("%w: all other ranks have closed the group", errs.ErrPeerLeft)
+		e.failOrphan(o, &errs.RankError{Rank: -1, Op: o.Name(), Err: err})
+	}
+}
+
+// failOrphan ends o with err. The caller of a blocking receive needs the message, so that aborts the group
+// like any other operation that needs a departed rank. A started one may well outlive its source in a
+// healthy job, as does a receive for a stop message that is never sent.
+func (e *Engine) failOrphan(o *op, err error) {
+	t := o.transfer
+	if t.blocking || !t.withdraw(err) {
+		e.setError(err)
+	}
+}
+
+// departureError returns the error of o, which needs the departed peer p.
+func (e *Engine) departureError(p *peer, o *op) error {
+	err := e.cfg.Health.PeerLeft(p.rank)
+	if cause, ok := errors.AsType[*errs.RankError](p.departure); ok {
+		err.Err = cause.Err
+	}
+	err.Op = o.Name()
+	err.Seq = o.number
+	return err
+}
+
+// checkReceived returns an error for the first peer with a message that will never be received. All
+// connections have ended.
+func (e *Engine) checkReceived() error {
+	for _, p := range e.peers {
+		switch {
+		case p == nil:
+		case !p.stored.empty():
+			m := p.stored.head
+			return fmt.Errorf("%w: rank %d closed the group without receiving %d of the messages from rank %d; "+
+				"the first is #%d, with tag %d and %d bytes of %v",
+				errs.ErrMismatch, e.cfg.Rank, p.stored.len, p.rank, m.number, m.Tag, m.size, m.Type)
+		case p.closing && (p.dropped || p.charged != p.credited):
+			return fmt.Errorf("%w: rank %d closed the group without receiving all of the %d messages from rank %d",
+				errs.ErrMismatch, p.rank, p.sent, e.cfg.Rank)
+		}
+	}
 	return nil
 }
-
-// AnswerPeers implements [health.Messages]. The peers find out when the connections close.
-func (e *Engine) AnswerPeers() {}

@@ -20,7 +20,7 @@ type Rank interface {
 type Group interface {
 	// Calling precedes an operation, even if the group is aborted. It may block. If it returns an error,
 	// the call returns that error and does nothing else.
-	Calling(call Call) error
+	Calling(isP2P bool) error
 	// Queued reports that a collective is about to enter the queue.
 	Queued()
 	// Waiting reports a call of Wait or Done for a queued collective.
@@ -28,15 +28,6 @@ type Group interface {
 	// Agreed reports that Agree has succeeded.
 	Agreed()
 }
-
-// A Call is the kind of operation that a call runs or starts.
-type Call uint8
-
-// The calls.
-const (
-	Collective   Call = iota
-	PointToPoint      // a send, a receive or a batch
-)
 
 // A Slot holds a Rank. allreduce.Config embeds one, which makes it an argument for [Install] although
 // the field is not exported.

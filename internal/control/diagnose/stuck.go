@@ -101,7 +101,13 @@ func (r *Rank) missingCalls() (*observe.Operation, []int) {
 		return o, g.where(func(p *Rank) bool { return p.record != nil && p.record.Collectives < o.Seq })
 	}
 	for i, o := range running {
-		matches := func(p observe.Operation) bool { return p.IsP2P() && p.Name != o.Name && p.Peer == r.Rank }
+		if o.Peer == observe.AnyPeer { // no rank in particular owes it a message
+			continue
+		}
+		matches := func(p observe.Operation) bool {
+			opposite := (p.Name == observe.Send) != (o.Name == observe.Send)
+			return p.IsP2P() && opposite && (p.Peer == r.Rank || p.Peer == observe.AnyPeer)
+		}
 		if peer := g.Ranks[o.Peer].record; peer != nil && !slices.ContainsFunc(peer.Running, matches) {
 			return &running[i], []int{o.Peer}
 		}

@@ -35,6 +35,16 @@ func Wrap(ctx context.Context, err error) error {
 	return fmt.Errorf("%w: %w", done, err)
 }
 
+// Attach returns an error that prints as err, which must not be nil. It matches err, and Of(ctx) if ctx
+// is done.
+func Attach(ctx context.Context, err error) error {
+	done := Of(ctx)
+	if done == nil {
+		return err
+	}
+	return &causeError{cause: err, err: done}
+}
+
 // causeError prints as cause alone, but matches both cause and err.
 type causeError struct{ cause, err error }
 

@@ -110,7 +110,7 @@ func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 
 		// Let the peer dial again. If it merely gave up waiting, that is not the caller's problem.
 		l.unclaim(in.peer)
-		if !errors.Is(err, transport.ErrPeerLost) {
+		if !errors.Is(err, transport.ErrPeerLost) && !IsPeerGone(err) {
 			return nil, l.t.OpError("accept", in.peer.Rank, err)
 		}
 	}

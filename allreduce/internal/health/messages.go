@@ -1,0 +1,151 @@
+package health
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A Wait is a send, receive or probe that a caller waits for.
+type Wait struct {
+	ID   uint64 // unique within the group on this rank
+	Name string // such as "recv"
+	Seq  uint64 // the number of the message
+	Peer int    // -1 for any source
+	// Activity changes whenever data moves between this rank and Peer.
+	Activity uint64
+}
+
+// WatchMessages applies Config.OpTimeout and Config.WarnAfter to the results of waits, which is called
+// periodically.
+func (m *Monitor) WatchMessages(waits func() []Wait) { m.waits.Store(&waits) }
+
+// messageClocks holds the clock of each Wait, by ID.
+type messageClocks map[uint64]messageClock
+
+// A messageClock starts again when a collective begins or the peer is active. A receive for a rare
+// message, such as a request to stop, may wait for as long as a healthy job runs.
+type messageClock struct {
+	clock
+	collectives, activity uint64 // when it started
+}
+
+// pollMessages advances the clocks of the previous poll by elapsed, acts on them and returns them.
+func (m *Monitor) pollMessages(previous messageClocks, elapsed time.Duration) messageClocks {
+	waits := m.waits.Load()
+	if waits == nil {
+		return nil
+	}
+
+	clocks := messageClocks{}
+	collectives := m.Progress.Begun()
+	warned := map[int]bool{} // by peer, so that many receives from one rank give one warning
+	for _, wait := range (*waits)() {
+		c, known := previous[wait.ID]
+		if !known || c.collectives != collectives || c.activity != wait.Activity {
+			clocks[wait.ID] = messageClock{clock: newClock(&m.cfg), collectives: collectives, activity: wait.Activity}
+			continue
+		}
+
+		v := c.advance(elapsed, m.cfg.OpTimeout)
+		clocks[wait.ID] = c
+		if v.warn && !warned[wait.Peer] {
+			warned[wait.Peer] = true
+			m.warnOfWait(wait, v.waited)
+		}
+		m.handleStalledWait(wait, v)
+	}
+	return clocks
+}
+
+const stallReason = "the peer has not called the matching Send or Recv, or is waiting for another rank"
+
+func (m *Monitor) warnOfWait(wait Wait, waited time.Duration) {
+	peer := "any rank"
+	if wait.Peer >= 0 {
+		peer = fmt.Sprintf("rank %d (%s)", wait.Peer, m.gen.Members[wait.Peer].Label())
+	}
+	text := fmt.Sprintf("%s has been waiting for %s for %v: %s", wait.Name, peer, roundWait(waited), stallReason)
+	m.cfg.Logger.Warn(text, "rank", m.gen.Self)
+}
+
+// handleStalledWait aborts the group if wait has timed out or cannot complete any more.
+func (m *Monitor) handleStalledWait(wait Wait, v verdict) {
+	state := m.gen.State()
+	shrinking := slices.IndexFunc(state.Departures, func(d membership.Departure) bool { return d.Shrinking })
+
+	// A running collective has the better clues, since it can ask all ranks. It waits for at most as long.
+	expired := v.expired > 0 && m.Progress.running() == 0
+
+	switch {
+	case shrinking >= 0 && v.waited >= PublishTimeout: // enough for its last messages to arrive
+		m.Publish(m.departureError(state.Departures[shrinking]))
+	case expired:
+		e := m.rankError(wait.Peer, "", fmt.Errorf("%w after %v: %s", errs.ErrTimeout, v.expired, stallReason))
+		e.Op = wait.Name
+		e.Seq = wait.Seq
+		e.Stage = m.waitingStage(wait.Peer)
+		m.Publish(e)
+	case state.StoreErr != nil:
+		m.pingPeers(&state, wait.Peer, v.waited)
+	}
+}
+
+// waitingStage returns errs.RankError.Stage for a wait for peer, which may be -1.
+func (m *Monitor) waitingStage(peer int) string {
+	if peer < 0 {
+		return fmt.Sprintf("rank %d was waiting for any rank", m.gen.Self)
+	}
+	return fmt.Sprintf("rank %d was waiting for rank %d", m.gen.Self, peer)
+}
+
+// PeerLeft returns the error for an operation that needs rank, which has closed the group.
+func (m *Monitor) PeerLeft(rank int) *errs.RankError { return m.rankError(rank, "", errLeft) }
+
+// AwaitClosing waits until rank has begun to close the group, has left it, or ctx is done.
+func (m *Monitor) AwaitClosing(ctx context.Context, rank int) {
+	ctx, cancel := m.Await(ctx, rank) // which also works without the store
+	defer cancel()
+
+	for ctx.Err() == nil {
+		state := m.gen.State()
+		if slices.ContainsFunc(state.Departures, func(d membership.Departure) bool { return d.Rank == rank }) {
+			return
+		}
+		select {
+		case <-state.Changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// ConfirmDeparture is for a rank that has refused or closed a connection before using it. It returns an
+// error that wraps errs.ErrPeerLeft if that rank has left, or if there is no store that could tell.
+func (m *Monitor) ConfirmDeparture(ctx context.Context, rank int) error {
+	// A closing rank abandons its dials just before it stores its departure.
+	const attempts = 10
+	ctx, cancel := context.WithTimeout(ctx, PublishTimeout)
+	defer cancel()
+
+	for ctx.Err() == nil {
+		state := m.gen.State()
+		storeLeft := hasLeft(&state, m.gen.StoreHost()) && !m.gen.Store().Connected()
+		switch {
+		case hasLeft(&state, rank), m.askHasLeft(ctx, rank):
+			return m.PeerLeft(rank)
+		case state.StoreErr != nil, storeLeft:
+			return m.rankError(rank, "", errGone)
+		}
+		sleep.For(ctx, PublishTimeout/attempts)
+	}
+	return nil
+}
+
+// errGone describes a rank whose departure cannot be told from its failure.
+var errGone = fmt.Errorf("%w or %w: it no longer accepts connections", errs.ErrPeerLeft, transport.ErrPeerLost)

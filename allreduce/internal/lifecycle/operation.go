@@ -1,0 +1,151 @@
+// Package lifecycle holds what collectives, sends and receives have in common between their start and
+// their completion: the context, the buffers that must not be freed, the result, and the callers that
+// wait for it.
+//
+// Two schedulers run operations: the queue of collectives and the engine for messages. Each embeds a
+// [Tracker], whose mutex is also the scheduler's lock.
+package lifecycle
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
+	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+)
+
+// An Operation is the state of one run of a request. It must not be copied.
+//
+//	      Tracker.Begin              Finish               Collect
+//	new ----------------> running ----------> complete -----------> collected
+//	                       ^    |                                       |
+//	                       |    +-- the context ends: Owner.Expire      |
+//	                       +---------------- Tracker.Begin -------------+
+//
+// Unless a method says otherwise, its caller holds the lock of the Tracker.
+type Operation struct {
+	tracker   *Tracker
+	ctx       context.Context
+	owner     Owner
+	resources Resources
+
+	err       error // constant once complete is set
+	complete  atomic.Bool
+	collected atomic.Bool
+
+	// The channels are created on demand.
+	done   chan struct{} // closed on completion
+	wakeup chan struct{} // holds a token after Wake; unlike done, it can be reused
+
+	watcher    *watcher // of ctx, or nil
+	prev, next *Operation
+}
+
+// An Owner is the scheduler's part of an operation.
+type Owner interface {
+	// Expire reports that the context of the running operation has ended with err. The Owner must make
+	// sure that the operation finishes soon. It is called with the lock held, and must not block.
+	Expire(err error)
+}
+
+// Resources lists what an operation keeps in use until it finishes. Either field may be nil.
+type Resources struct {
+	// Hold keeps the buffers from being freed.
+	Hold *buffers.Hold
+	// Runs counts the incomplete runs of a persistent request.
+	Runs *atomic.Int32
+}
+
+// Context returns the context of a running operation.
+func (o *Operation) Context() context.Context { return o.ctx }
+
+// Finish completes o with err, which may be nil. Its buffers must no longer be accessed.
+func (o *Operation) Finish(err error) {
+	o.tracker.unwatch(o)
+	o.tracker.Heap.Release(o.resources.Hold)
+	if o.resources.Runs != nil {
+		o.resources.Runs.Add(-1)
+	}
+
+	// The error of an aborted group is shared by all ranks, and need not be this operation's own.
+	o.err = nil
+	if err != nil {
+		o.err = ctxerr.Attach(o.ctx, err)
+	}
+	o.ctx = nil
+	o.resources = Resources{}
+
+	o.complete.Store(true)
+	if o.done != nil {
+		close(o.done)
+	}
+	o.Wake()
+}
+
+// Expire passes the end of the context to the Owner, unless o has completed. It is for a blocking
+// call, which needs no [Tracker.Watch] because its caller waits with the same context.
+func (o *Operation) Expire() {
+	if !o.Complete() {
+		o.owner.Expire(o.ctx.Err())
+	}
+}
+
+// Complete reports whether o has finished. It needs no lock.
+func (o *Operation) Complete() bool { return o.complete.Load() }
+
+// Collect returns the error of a complete operation, and allows its reuse. It needs no lock.
+func (o *Operation) Collect() error {
+	err := o.err
+	o.collected.Store(true)
+	return err
+}
+
+// Reuse reports whether o has been collected since it began. It does so only once, and the caller may
+// then begin o again. It needs no lock.
+func (o *Operation) Reuse() bool { return o.collected.Swap(false) }
+
+// Done returns a channel that is closed when o has finished.
+func (o *Operation) Done() <-chan struct{} {
+	if o.done != nil {
+		return o.done
+	}
+
+	o.done = make(chan struct{})
+	if o.Complete() {
+		close(o.done)
+	}
+	return o.done
+}
+
+// Sleep waits until o has finished, Wake is called or stop is closed. It releases the lock meanwhile.
+// It may return early, because a token can be left from an earlier run.
+func (o *Operation) Sleep(stop <-chan struct{}) {
+	if o.Complete() {
+		return
+	}
+	if o.wakeup == nil {
+		o.wakeup = make(chan struct{}, 1)
+	}
+
+	o.tracker.Unlock()
+	select {
+	case <-o.wakeup:
+	case <-stop:
+	}
+	o.tracker.Lock()
+
+	if o.Complete() {
+		o.Wake() // Finish leaves a single token, so each sleeper wakes the next
+	}
+}
+
+// Wake makes one current or future call of Sleep return.
+func (o *Operation) Wake() {
+	if o.wakeup == nil {
+		return
+	}
+	select {
+	case o.wakeup <- struct{}{}:
+	default:
+	}
+}

@@ -1,0 +1,141 @@
+package p2p
+
+import "github.com/ringo-ccl/ringo/transport"
+
+const (
+	// depth is the maximum number of outstanding requests per channel.
+	depth = 16
+	// sendSlots is the maximum number of headers among those of an outgoing channel. An incoming one has
+	// at most one, because a header determines where the next bytes belong.
+	sendSlots = 8
+)
+
+// The IDs of transport requests.
+const (
+	sendID = iota
+	recvID
+)
+
+// A channel is one direction of a connection. Its requests complete in order, and carry their number
+// as their Seq.
+type channel struct {
+	id                uint64
+	requests          [depth]request // by number, modulo depth
+	posted, completed uint32
+	headers           int // outstanding requests that are headers
+	headersPosted     uint32
+	bytes             int // in the outstanding fragments
+
+	body    body
+	bounces [bouncesPerChannel]bounce
+	bounced uint32 // number of fragments that have been posted with a bounce buffer
+}
+
+// A request is an outstanding header, or bytes [off, off+n) of the data of op.
+type request struct {
+	op     *op // nil for a header
+	off, n int
+	bounce *bounce // stands in for the data, or is nil
+}
+
+// A body is the part of the latest packet that has not been posted: bytes [off, end) of the data of op.
+type body struct {
+	op       *op // nil if there is none
+	off, end int
+}
+
+func (c *channel) outstanding() int { return int(c.posted - c.completed) }
+
+// hasRoom reports whether the connection takes another request on c.
+func (c *channel) hasRoom(r *route) bool { return c.outstanding() < r.depth }
+
+// post posts transport request tr, which r describes.
+func (c *channel) post(conn transport.Conn, tr transport.Request, r request) error {
+	tr.ID = c.id
+	tr.Seq = c.posted
+
+	var err error
+	if c.id == sendID {
+		err = conn.PostSend(tr)
+	} else {
+		err = conn.PostRecv(tr)
+	}
+	if err != nil {
+		return err
+	}
+
+	c.requests[c.posted%depth] = r
+	c.posted++
+	c.bytes += r.n
+	if r.op == nil {
+		c.headers++
+		c.headersPosted++
+	}
+	return nil
+}
+
+// pop removes and returns the oldest outstanding request.
+func (c *channel) pop() request {
+	r := c.requests[c.completed%depth]
+	c.completed++
+	c.bytes -= r.n
+	if r.op == nil {
+		c.headers--
+	}
+	if r.bounce != nil {
+		r.bounce.state = bounceIdle
+	}
+	return r
+}
+
+// skip accounts for a packet that has bypassed the queues of the connection.
+func (c *channel) skip() {
+	c.posted++
+	c.completed++
+}
+
+// beginBody makes the next n > 0 bytes of o the fragments that follow the latest header on c.
+func (e *Engine) beginBody(c *channel, o *op, n int) error {
+	if !o.bound {
+		if err := o.peer.route.domain.Bind(&o.binding, o.Data); err != nil {
+			return err
+		}
+		o.bound = true
+	}
+
+	c.body = body{op: o, off: o.offset, end: o.offset + n}
+	o.offset += n
+	o.holds++
+	return nil
+}
+
+// postBody posts as many fragments of c's body as possible.
+func (e *Engine) postBody(p *peer, c *channel) error {
+	for c.body.op != nil && c.hasRoom(p.route) {
+		o := c.body.op
+		r := request{op: o, off: c.body.off, n: min(p.route.fragmentSize, c.body.end-c.body.off)}
+		tr := transport.Request{Region: o.binding.Region, Off: o.binding.Off + r.off, Len: r.n}
+
+		if tr.Region == nil {
+			var err error
+			r.bounce, err = e.takeBounce(c, &r)
+			if r.bounce == nil {
+				return err
+			}
+			tr.Region = r.bounce.Region
+			tr.Off = 0
+		}
+		if err := c.post(p.conn, tr, r); err != nil {
+			return err
+		}
+
+		// The last fragment inherits the hold of the body.
+		c.body.off += r.n
+		if c.body.off == c.body.end {
+			c.body = body{}
+		} else {
+			o.holds++
+		}
+	}
+	return nil
+}

@@ -1,0 +1,40 @@
+// Package p2p runs the sends, receives and probes of a group.
+//
+// An [Engine] has transports of its own, so it shares no connection and no lock with collectives. Each
+// pair of ranks has one connection, which opens when either of them first needs it (connect.go).
+//
+// # Protocols
+//
+// A connection carries packets (packet.go). Receives may take messages out of order, by tag, so a
+// message that nobody wants yet must not block the connection. The receiver stores it instead, and the
+// sender limits how much that can be:
+//
+//	eager                               rendezvous
+//
+//	sender          receiver            sender          receiver
+//	  |--- message --->| deliver          |--- announce -->| store
+//	  |                | or store         |                | ... until a receive matches
+//	                                      |<---- clear ----|
+//	                                      |----- data ---->| deliver
+//
+// The sender charges each eager message to a window, and the receiver returns that credit once a
+// receive has matched it. A message is eager if it is short enough and the window has room. Between
+// hosts, an announcement brings along as much data as an eager message could, which hides the round
+// trip.
+//
+// Messages of up to [MaxBuffered] bytes travel within their packet. One that cannot leave at once is
+// copied, so that its send completes all the same. If the window is full, they wait for credit, since a
+// round trip for each would be slow. They are announced only if the receiver reports that it is starved:
+// the window is full of messages that it does not want, and the one that it wants may be behind them.
+//
+// # Progress
+//
+// One goroutine at a time, the poller, drives the transports on behalf of all transfers. It is a caller
+// that waits for its own transfer or, if there is none, a background goroutine (progress.go). It reads
+// from a peer only while it expects something, because every connection that is read slows down a poll.
+//
+// # Reading order
+//
+// engine.go and transfer.go have the entry points, send.go and receive.go the two ends of the protocols,
+// match.go the matching of messages with receives, and shutdown.go the end of a connection.
+package p2p

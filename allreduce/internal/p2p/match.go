@@ -1,0 +1,223 @@
+package p2p
+
+import "github.com/ringo-ccl/ringo/internal/net/wire"
+
+// Matching follows MPI's rule that messages do not overtake each other (MPI 4.1, section 3.5): a
+// receive takes the oldest message that it accepts, and a message goes to the oldest receive that
+// accepts it. So no stored message ever suits an unmatched receive.
+
+// unmatchedListOf returns the list for o while it is unmatched.
+func (e *Engine) unmatchedListOf(o *op) *fifo {
+	if o.peer == nil {
+		return &e.anySource
+	}
+	return &o.peer.unmatched
+}
+
+// addReceive matches a new receive or probe with a stored message, or else lets it wait for one.
+func (e *Engine) addReceive(o *op) {
+	m := e.findStored(o)
+	switch {
+	case m == nil:
+		e.awaitMessage(o)
+	case o.isProbe():
+		e.completeProbe(o, m)
+	default:
+		m.peer.stored.remove(m)
+		e.setError(e.take(o, m))
+	}
+}
+
+// awaitMessage adds o to the unmatched receives.
+func (e *Engine) awaitMessage(o *op) {
+	e.unmatchedListOf(o).push(o)
+	e.checkOrphans = e.checkOrphans || e.silent > 0
+
+	if o.peer == nil && e.anySource.len == 1 {
+		for _, p := range e.connected {
+			e.activate(p)
+		}
+	}
+}
+
+// findStored returns the oldest stored message that o accepts, or nil.
+func (e *Engine) findStored(o *op) *op {
+	if o.peer != nil {
+		return firstAcceptedBy(o, &o.peer.stored)
+	}
+
+	// Taking the oldest of all peers keeps a fast sender from starving the others.
+	var oldest *op
+	for _, p := range e.connected {
+		m := firstAcceptedBy(o, &p.stored)
+		if m != nil && (oldest == nil || m.id < oldest.id) {
+			oldest = m
+		}
+	}
+	return oldest
+}
+
+func firstAcceptedBy(o *op, messages *fifo) *op {
+	m := messages.head
+	for m != nil && !o.accepts(m.Tag) {
+		m = m.next
+	}
+	return m
+}
+
+// findReceive returns the oldest unmatched receive that accepts a message from p with tag, or nil.
+func (e *Engine) findReceive(p *peer, tag int) *op {
+	specific := firstAccepting(tag, &p.unmatched)
+	wildcard := firstAccepting(tag, &e.anySource)
+	if specific == nil || (wildcard != nil && wildcard.id < specific.id) {
+		return wildcard
+	}
+	return specific
+}
+
+func firstAccepting(tag int, receives *fifo) *op {
+	r := receives.head
+	for r != nil && (r.isProbe() || !r.accepts(tag)) {
+		r = r.next
+	}
+	return r
+}
+
+// offer passes m, a new stored message or a send to this rank, to a receive. If there is none, it
+// keeps m and completes the probes that accept it.
+func (e *Engine) offer(m *op) error {
+	p := m.peer
+	if r := e.findReceive(p, m.Tag); r != nil {
+		e.unmatchedListOf(r).remove(r)
+		return e.take(r, m)
+	}
+
+	p.stored.push(m)
+	e.completeProbes(&p.unmatched, m)
+	e.completeProbes(&e.anySource, m)
+	return nil
+}
+
+// completeProbes completes the probes in list that accept m. No receive in list does.
+func (e *Engine) completeProbes(list *fifo, m *op) {
+	o := list.head
+	for o != nil {
+		next := o.next
+		if o.accepts(m.Tag) {
+			list.remove(o)
+			e.completeProbe(o, m)
+		}
+		o = next
+	}
+}
+
+func (e *Engine) completeProbe(o, m *op) {
+	e.assign(o, m.status(), m.number)
+	e.release(o)
+}
+
+// status describes m, a stored message or a send to this rank.
+func (m *op) status() Status {
+	return Status{Source: m.Peer, Tag: m.Tag, Type: m.Type, Bytes: m.size}
+}
+
+// take matches receive r with stored message m. Neither is in a list.
+func (e *Engine) take(r, m *op) error {
+	if err := e.match(r, m.status(), m.number); err != nil {
+		return err
+	}
+
+	p := m.peer
+	if m.Kind == stored {
+		p.matched += uint32(m.charge)
+		e.activate(p) // which may be owed credit now
+	}
+	m.ready = false // a send to this rank must keep its data from now on
+	r.source = m
+	e.deliver(r)
+	return nil
+}
+
+// deliver copies the data of r.source to r, as soon as that has arrived and r's event has completed.
+func (e *Engine) deliver(r *op) {
+	m := r.source
+	stillArriving := m.holds > 1
+	if stillArriving || !e.eventCompleted(r) {
+		e.retry(r, (*Engine).deliver)
+		return
+	}
+
+	if r.device == nil {
+		r.device = m.device // a send to this rank may be on a GPU although the receive is not
+	}
+	r.offset = m.Data.Len()
+	e.setError(e.copy(r, r.Data.Slice(0, r.offset), m.Data))
+	e.requestRest(r, m.announced)
+}
+
+// assign makes the message with the given status and number that of o, a receive or probe.
+func (e *Engine) assign(o *op, s Status, number uint64) {
+	o.matched = true
+	o.peer = e.peers[s.Source]
+	o.Peer = s.Source
+	o.Tag = s.Tag
+	o.number = number
+	o.size = s.Bytes
+
+	o.transfer.unmatched--
+	o.transfer.status = s
+}
+
+// match assigns a message to receive r, and gives r a buffer of its exact length.
+func (e *Engine) match(r *op, s Status, number uint64) error {
+	e.assign(r, s, number)
+	if !r.fits(s) {
+		return e.mismatchError(&r.Message, s, number)
+	}
+
+	if r.Alloc != nil {
+		r.Data = r.Alloc(s.Bytes)
+	} else {
+		r.Data = r.Data.Slice(0, s.Bytes)
+	}
+	return nil
+}
+
+// capacity returns the length in bytes of the longest message that receive m takes.
+func (m *Message) capacity() int {
+	if m.Alloc != nil {
+		return m.Limit
+	}
+	return m.Data.Len()
+}
+
+// fits reports whether the message s has a type and a length that receive m takes.
+func (m *Message) fits(s Status) bool {
+	switch {
+	case s.Type != m.Type:
+		return false
+	case m.Kind == Recv:
+		return s.Bytes == m.Data.Len()
+	default:
+		return s.Bytes <= m.capacity() && s.Bytes%m.Type.Size() == 0
+	}
+}
+
+// mismatchError describes how the message s differs from what receive m takes.
+func (e *Engine) mismatchError(m *Message, s Status, number uint64) error {
+	encode := func(s Status) []byte {
+		f := wire.Fingerprint{
+			Collective: wire.P2P,
+			Seq:        number,
+			Type:       uint64(s.Type),
+			Bytes:      uint64(s.Bytes),
+			Root:       uint32(s.Source),
+		}
+		b := make([]byte, wire.FingerprintSize)
+		f.Put(b)
+		return b
+	}
+
+	wanted := Status{Source: s.Source, Type: m.Type, Bytes: m.capacity()}
+	return e.cfg.Health.CheckFingerprint(s.Source, encode(wanted), encode(s))
+}

@@ -1,0 +1,266 @@
+package p2p
+
+import (
+	"math"
+	"math/bits"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/reduce"
+)
+
+// Any is the Peer or the Tag of a receive or probe that accepts all values.
+const Any = math.MinInt32
+
+// Kind tells what a Message asks for.
+type Kind uint8
+
+// The kinds of messages.
+const (
+	Send     Kind = iota
+	Recv          // of exactly the length of Data
+	RecvUpTo      // of at most the length of Data, or of at most Limit bytes if Alloc is set
+	Probe         // completes when a matching message has arrived, and leaves it for a receive
+
+	// These occur only within the package.
+	poll     // a Probe that is withdrawn at once, and is not recorded
+	stored   // a message from a peer that no receive has taken yet
+	farewell // the end of a connection, for which Shutdown waits
+)
+
+// A Message is a validated send, receive or probe.
+type Message struct {
+	Kind      Kind
+	Peer, Tag int
+	Type      reduce.Type
+	Data      mem.Memory
+
+	// Alloc, if not nil, supplies Data once the length of the message is known to be at most Limit bytes.
+	Alloc func(n int) mem.Memory
+	Limit int
+
+	// The events are as in allreduce.Request, and require Data to be on a GPU.
+	WaitEvent, DoneEvent reduce.Event
+}
+
+// A Status describes the message that a receive or probe has matched.
+type Status struct {
+	Source, Tag int
+	Type        reduce.Type
+	Bytes       int
+}
+
+// An op is a Message in progress. Matching sets Peer, Tag and Data of a receive to those of the message.
+//
+// An op is attached while it belongs to a Transfer. A stored message never is, and a buffered send is
+// detached when its data has been copied. Each kind passes through these lists of its peer:
+//
+//	send      queued --> announced --> cleared
+//	receive   unmatched --> toClear --> awaitingData
+//	stored    stored
+//
+// An eager message ends after the first list. A send to this rank itself moves from queued to stored.
+type op struct {
+	Message
+	transfer *Transfer
+	peer     *peer  // nil for an unmatched receive from any source
+	id       uint64 // increases in the order of creation
+	start    observe.Time
+
+	number    uint64 // of the message in its direction; an estimate until a receive has matched
+	size      int    // of the message in bytes
+	offset    int    // the bytes before it have been assigned to a packet
+	announced bool   // a stored message whose sender waits for a clear packet
+	charge    int    // of a stored message to the window, or of a buffered send to peer.buffered
+
+	// holds counts the reasons why the op cannot end: one until its last packet has begun, or until a
+	// stored message has been delivered; one while it is the body of a channel; and one for each
+	// outstanding fragment.
+	holds   int
+	ready   bool // a send whose data is final, and that no receive of this rank is reading
+	matched bool // a receive that can no longer be withdrawn
+	source  *op  // the stored message that a receive has matched
+
+	binding buffers.Message
+	bound   bool
+	buffer  []byte        // from Engine.pool, or nil
+	device  reduce.Device // of the caller's buffer, or nil
+	copied  ticket        // of the latest copy on device
+
+	next         *op // in a fifo
+	older, newer *op // in Engine.live
+}
+
+func (o *op) isProbe() bool { return o.Kind == Probe || o.Kind == poll }
+
+// isUnmatched reports whether o is a receive or probe that is still looking for a message.
+func (o *op) isUnmatched() bool {
+	receives := o.Kind == Recv || o.Kind == RecvUpTo || o.isProbe()
+	return receives && !o.matched
+}
+
+// isInline reports whether the data of o's message travels with a header.
+func (o *op) isInline() bool { return o.size <= MaxBuffered }
+
+// isRecorded reports whether o appears in the flight record.
+func (o *op) isRecorded() bool { return o.Kind <= Probe }
+
+// accepts reports whether a receive or probe takes messages with the given tag.
+func (m *Message) accepts(tag int) bool { return m.Tag == tag || m.Tag == Any }
+
+// Name returns the name of m in errors and events.
+func (m *Message) Name() string {
+	switch m.Kind {
+	case Send:
+		return observe.Send
+	case Probe, poll:
+		return observe.Probe
+	default:
+		return observe.Recv
+	}
+}
+
+// describe returns o as the flight recorder shows it.
+func (o *op) describe() observe.Operation {
+	operation := observe.Operation{
+		Name:  o.Name(),
+		ID:    o.id,
+		Seq:   o.number,
+		Peer:  o.Peer,
+		Bytes: o.Data.Len(),
+		Start: o.start,
+	}
+	if o.Peer == Any {
+		operation.Peer = observe.AnyPeer
+	}
+	return operation
+}
+
+// A fifo is a list of ops, linked through op.next.
+type fifo struct {
+	head, tail *op
+	len        int
+}
+
+func (f *fifo) empty() bool { return f.head == nil }
+
+func (f *fifo) push(o *op) {
+	if f.head == nil {
+		f.head = o
+	} else {
+		f.tail.next = o
+	}
+	f.tail = o
+	f.len++
+}
+
+// remove removes o, which must be in f. It takes time in proportion to the position of o.
+func (f *fifo) remove(o *op) {
+	var previous *op
+	link := &f.head
+	for *link != o {
+		previous = *link
+		link = &previous.next
+	}
+
+	*link = o.next
+	o.next = nil
+	if f.tail == o {
+		f.tail = previous
+	}
+	f.len--
+}
+
+// pop removes and returns the first op of f, which must not be empty.
+func (f *fifo) pop() *op {
+	o := f.head
+	f.remove(o)
+	return o
+}
+
+// A liveList holds ops in the order of their creation, and removes any of them in constant time.
+type liveList struct{ oldest, newest *op }
+
+func (l *liveList) add(o *op) {
+	o.older = l.newest
+	if l.newest == nil {
+		l.oldest = o
+	} else {
+		l.newest.newer = o
+	}
+	l.newest = o
+}
+
+func (l *liveList) remove(o *op) {
+	if o.older == nil {
+		l.oldest = o.newer
+	} else {
+		o.older.newer = o.newer
+	}
+	if o.newer == nil {
+		l.newest = o.older
+	} else {
+		o.newer.older = o.older
+	}
+}
+
+// A freeList recycles objects. Unlike a sync.Pool, it keeps them across garbage collections.
+type freeList[T any] []*T
+
+// maxFree limits what a freeList keeps after a burst.
+const maxFree = 4096
+
+func (l *freeList[T]) get() *T {
+	last := len(*l) - 1
+	if last < 0 {
+		return new(T)
+	}
+	x := (*l)[last]
+	*l = (*l)[:last]
+	return x
+}
+
+func (l *freeList[T]) put(x *T) {
+	if len(*l) < maxFree {
+		*l = append(*l, x)
+	}
+}
+
+// A bufferPool recycles the memory of stored and buffered messages.
+type bufferPool struct {
+	free [maxPooledClass + 1][][]byte // by the binary logarithm of the capacity
+	idle int                          // bytes in free
+}
+
+const (
+	maxPooledClass = 19 // 512 KiB, the longest eager message
+	maxIdleBytes   = 4 << 20
+)
+
+// get returns n bytes with undefined contents. The result is not nil.
+func (p *bufferPool) get(n int) []byte {
+	class := bits.Len(uint(max(n, 1) - 1))
+	if class > maxPooledClass {
+		return make([]byte, n)
+	}
+
+	last := len(p.free[class]) - 1
+	if last < 0 {
+		return make([]byte, n, 1<<class)
+	}
+	b := p.free[class][last]
+	p.free[class] = p.free[class][:last]
+	p.idle -= cap(b)
+	return b[:n]
+}
+
+// put takes back a result of get. b may be nil.
+func (p *bufferPool) put(b []byte) {
+	if b == nil || cap(b) > 1<<maxPooledClass || p.idle+cap(b) > maxIdleBytes {
+		return
+	}
+	class := bits.Len(uint(cap(b) - 1))
+	p.free[class] = append(p.free[class], b)
+	p.idle += cap(b)
+}

@@ -1,0 +1,182 @@
+package p2p
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"math/bits"
+
+	"github.com/ringo-ccl/ringo/reduce"
+)
+
+const (
+	// MaxBuffered is the length in bytes of the longest message whose send does not wait for the peer.
+	// Such a message travels in the same transport request as its header.
+	MaxBuffered = 4 << 10
+	// MaxTag is the largest tag.
+	MaxTag = math.MaxInt32
+
+	headerSize = 32
+	slotSize   = headerSize + MaxBuffered
+
+	// messageOverhead is the charge for an eager message in addition to its length. It stands for the
+	// memory that describes a stored message, and keeps empty messages from being free.
+	messageOverhead = 256
+	// maxBurst is the most data in one data packet. Other packets can pass between two of them.
+	maxBurst = 4 << 20
+)
+
+// eagerLimit returns the length in bytes of the longest eager message. It shrinks with the group, which
+// limits the memory for stored messages to 64 MiB, or to 256 KiB per peer in large groups.
+func eagerLimit(ranks int) int {
+	const (
+		budget      = 32 << 20
+		least, most = 128 << 10, 512 << 10
+	)
+	share := budget >> bits.Len(uint(ranks-1))
+	return min(max(share, least), most)
+}
+
+// windowSize returns the credit of a sender. The receiver reports matched messages unasked once they
+// exceed half of it, so an exchange of single messages needs no extra packets.
+func windowSize(ranks int) int { return 2 * (eagerLimit(ranks) + messageOverhead) }
+
+// A Protocol is the way in which a message travels.
+type Protocol string
+
+// The protocols; see the package comment.
+const (
+	Eager      Protocol = "eager"
+	Rendezvous Protocol = "rendezvous"
+)
+
+// protocolOf returns the protocol for a message of n bytes in a group of the given size, provided that
+// the window has room. Otherwise any message falls back to Rendezvous.
+func protocolOf(n, ranks int) Protocol {
+	if n <= eagerLimit(ranks) {
+		return Eager
+	}
+	return Rendezvous
+}
+
+// Explain returns the result of protocolOf, and the reason for it.
+func Explain(n, ranks int) (Protocol, string) {
+	reason := fmt.Sprintf("with %d ranks, messages of up to %d bytes are eager", ranks, eagerLimit(ranks))
+	return protocolOf(n, ranks), reason
+}
+
+type packetKind uint8
+
+const (
+	statusPacket   packetKind = iota // only credit and flags
+	messagePacket                    // a whole message
+	announcePacket                   // a message, with none or some of its first bytes
+	clearPacket                      // a receive has matched an announced message
+	dataPacket                       // the next bytes of the oldest cleared message that is incomplete
+)
+
+type packetFlags uint8
+
+const (
+	// flagStarved asks the peer to announce the messages for which it has no credit. It holds until the
+	// next packet.
+	flagStarved packetFlags = 1 << iota
+	// flagClosing means that the sender of the packet will receive no more messages.
+	flagClosing
+	// flagEnd marks the last packet in its direction.
+	flagEnd
+)
+
+// A header starts each packet. docs/WIRE.md has its encoding.
+type header struct {
+	kind  packetKind
+	flags packetFlags
+	// matched is the charge of all messages from the peer that receives have matched, modulo 2³².
+	matched uint32
+	// length is the number of bytes of data in the packet. Those of a message of up to MaxBuffered bytes
+	// are appended to the header. Others follow in transport requests of their own, called fragments.
+	length int
+
+	// These describe the message of a message or announce packet.
+	tag      int
+	datatype reduce.Type
+	size     int // in bytes
+
+	// number identifies the message of a clear packet. Each direction counts its messages from 1.
+	number uint64
+}
+
+// charge returns the credit that a message or announce packet uses up.
+func (h *header) charge() int {
+	if h.kind == messagePacket {
+		return h.length + messageOverhead
+	}
+	return h.length
+}
+
+// put encodes h into b[:headerSize].
+func (h *header) put(b []byte) {
+	_ = b[headerSize-1]
+	sizeOrNumber := uint64(h.size)
+	if h.kind == clearPacket {
+		sizeOrNumber = h.number
+	}
+
+	le := binary.LittleEndian
+	le.PutUint32(b[0:], uint32(h.kind)|uint32(h.flags)<<8)
+	le.PutUint32(b[4:], h.matched)
+	le.PutUint32(b[8:], uint32(h.length))
+	le.PutUint32(b[12:], uint32(h.tag))
+	le.PutUint64(b[16:], uint64(h.datatype))
+	le.PutUint64(b[24:], sizeOrNumber)
+}
+
+// parse decodes the header at the start of b, and checks everything that does not depend on earlier
+// packets.
+func (h *header) parse(b []byte) error {
+	if len(b) < headerSize {
+		return fmt.Errorf("packet has %d bytes, want at least %d", len(b), headerSize)
+	}
+
+	le := binary.LittleEndian
+	length := le.Uint32(b[8:])
+	tag := le.Uint32(b[12:])
+	sizeOrNumber := le.Uint64(b[24:])
+	if length > maxBurst || tag > MaxTag || sizeOrNumber > math.MaxInt {
+		return errors.New("packet has a length, tag or size that is out of range")
+	}
+
+	*h = header{
+		kind:     packetKind(b[0]),
+		flags:    packetFlags(b[1]),
+		matched:  le.Uint32(b[4:]),
+		length:   int(length),
+		tag:      int(tag),
+		datatype: reduce.Type(le.Uint64(b[16:])),
+	}
+	if h.kind == clearPacket {
+		h.number = sizeOrNumber
+	} else {
+		h.size = int(sizeOrNumber)
+	}
+
+	if !h.consistent() {
+		return fmt.Errorf("packet of kind %d has %d bytes of a message of %d", h.kind, h.length, h.size)
+	}
+	return nil
+}
+
+// consistent reports whether the kind of h exists and allows its length.
+func (h *header) consistent() bool {
+	switch h.kind {
+	case statusPacket, clearPacket:
+		return h.length == 0
+	case messagePacket:
+		return h.length == h.size
+	case announcePacket:
+		return h.length == 0 || (h.length < h.size && h.size > MaxBuffered)
+	default:
+		return h.kind == dataPacket
+	}
+}

@@ -1,0 +1,163 @@
+package p2p
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A peer holds the connection to one rank, and the messages to and from it. The peer of this rank itself
+// has no connection.
+type peer struct {
+	rank     int
+	route    *route // nil until the connection is needed
+	active   bool   // in Engine.active
+	activity uint64 // counts the packets from the peer and the fragments in both directions
+
+	// The connection; see connect.go.
+	connecting  chan struct{} // nil until the connection is needed, and closed once it exists
+	conn        transport.Conn
+	immediate   transport.ImmediateConn // conn, if it supports that
+	broken      bool                    // conn has failed, and nothing more is posted
+	slots       []byte                  // for headers: sendSlots outgoing ones, and one incoming
+	slotsRegion transport.MemoryRegion  // nil until the first request
+	out, in     channel
+
+	// Messages to the peer; see op for the lists.
+	queued, announced, cleared fifo
+	sent                       uint64 // number of sends so far
+	charged, credited          uint32 // to the window and back, modulo 2³²
+	buffered                   int    // charge of the buffered sends
+	starved                    bool   // the latest packet from the peer had flagStarved
+
+	// Messages from the peer.
+	unmatched, toClear, awaitingData, stored fifo
+	arrived                                  uint64 // number of messages so far
+	used, matched, reported                  uint32 // charges: arrived, matched, and known to the peer
+	unhandled                                []byte // a packet in the incoming slot; see tryRecv
+
+	// The end of the connection; see shutdown.go.
+	sentFlags packetFlags // of the latest packet to the peer
+	closing   bool        // the peer receives no more messages
+	silent    bool        // the peer sends no more packets
+	rang      bool        // the peer is closing, and its packets have to be read
+	dropped   bool        // a buffered send never left
+	departure error       // why the peer is closing or silent
+	farewell  *op         // waits for the end of the connection, or is nil
+}
+
+// peer returns the peer of the given rank.
+func (e *Engine) peer(rank int) *peer {
+	if p := e.peers[rank]; p != nil {
+		return p
+	}
+
+	p := &peer{rank: rank}
+	p.out.id = sendID
+	p.in.id = recvID
+	e.peers[rank] = p
+	if rank == e.cfg.Rank {
+		e.connected = append(e.connected, p)
+	}
+	return p
+}
+
+// activate makes the next step look at p.
+func (e *Engine) activate(p *peer) {
+	if !p.active {
+		p.active = true
+		e.active = append(e.active, p)
+	}
+}
+
+// isBusy reports whether p needs a poller.
+func (e *Engine) isBusy(p *peer) bool {
+	if p.broken {
+		return false
+	}
+	if !p.queued.empty() {
+		return true
+	}
+	if p.conn == nil {
+		return false
+	}
+
+	sending := p.out.outstanding() > 0 || p.out.body.op != nil || e.hasPacket(p)
+	receiving := p.in.body.op != nil || p.in.bytes > 0 || p.unhandled != nil
+	return sending || receiving || e.expectsPacket(p)
+}
+
+// countActivity notes that p has made progress.
+func (e *Engine) countActivity(p *peer) {
+	p.activity++
+	e.activity++
+}
+
+// advance posts as many requests for p as possible.
+func (e *Engine) advance(p *peer) error {
+	switch {
+	case p.rank == e.cfg.Rank:
+		return e.sendToSelf(p)
+	case p.conn == nil || p.broken:
+		return nil
+	}
+
+	if p.slotsRegion == nil {
+		p.slots = make([]byte, (sendSlots+1)*slotSize)
+		region, err := p.route.tr.Register(mem.Bytes(p.slots))
+		if err != nil {
+			return err
+		}
+		p.slotsRegion = region
+	}
+	if packet := p.unhandled; packet != nil {
+		p.unhandled = nil
+		if err := e.handlePacket(p, packet); err != nil {
+			return err
+		}
+	}
+
+	// The sends go first, because they can use up the credit, and postReceives then looks for more.
+	if err := e.postSends(p); err != nil {
+		return e.connectionFailed(p, err)
+	}
+	return e.connectionFailed(p, e.postReceives(p))
+}
+
+// complete handles the completion of a request.
+func (e *Engine) complete(c *transport.Completion) error {
+	p := e.peers[c.Peer.Rank]
+	switch {
+	case p.broken:
+		return nil
+	case c.Err != nil:
+		return e.connectionFailed(p, c.Err)
+	}
+
+	e.activate(p) // a header can arrive for a receive that has been withdrawn
+	if c.ID == sendID {
+		e.completeSend(p)
+		return nil
+	}
+	return e.completeReceive(p, c)
+}
+
+// protocolError returns the error for a packet from p that breaks the protocol.
+func protocolError(p *peer, format string, args ...any) error {
+	err := fmt.Errorf("%w: %w", transport.ErrProtocol, fmt.Errorf(format, args...))
+	return &transport.OpError{Transport: p.route.caps.Name, Op: "recv", Peer: p.rank, Err: err}
+}
+
+// close frees the memory of p. No request may be outstanding.
+func (p *peer) close() error {
+	var err error
+	if p.slotsRegion != nil {
+		err = p.slotsRegion.Close()
+	}
+	for i := range bouncesPerChannel {
+		err = errors.Join(err, p.out.bounces[i].Close(), p.in.bounces[i].Close())
+	}
+	return err
+}

@@ -1,0 +1,460 @@
+package p2p
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A poller is the state of the goroutine that drives the transports.
+//
+//	            a caller waits, or the handoff is due
+//	no poller ----------------------------------------> polling <-----> blocked
+//	          <----------------------------------------
+//	            its transfer is done; or, in the background,
+//	            nothing is left to do or a caller waits
+//
+// The poller holds the Engine's lock, except between steps and while it is blocked. Other callers sleep.
+// Whoever stops polling calls ensurePoller.
+type poller struct {
+	polling    bool // there is a poller
+	background bool // the poller is not a caller
+	blocked    bool // the poller has released the lock but owns the transports
+	woken      bool // wakePoller was called since the poller entered block
+	claims     int  // goroutines in claim
+	callers    int  // goroutines in await
+
+	sleepers     []*Transfer   // one element for each caller that sleeps
+	wakeup       chan struct{} // wakes a poller that has no transport to block in
+	checkOrphans bool          // a receive may be waiting for a peer that is silent
+
+	completions []transport.Completion
+	spinner     spinwait.Spinner
+	dual        dualWait
+}
+
+const (
+	// maxIdleYields is the value of the Spinner field for a wait on two transports.
+	maxIdleYields = 8
+	// devicePollInterval is the time between polls of a GPU once the poller has stopped spinning.
+	devicePollInterval = 50 * time.Microsecond
+)
+
+// await waits until t has completed or ctx is done, and reports whether t has completed.
+func (e *Engine) await(ctx context.Context, t *Transfer) bool {
+	defer e.ensurePoller()
+	if t.op.Complete() {
+		return true
+	}
+
+	e.enterWait(t)
+	defer e.leaveWait(t)
+
+	waiting := func() bool { return !t.op.Complete() && ctx.Err() == nil }
+	for waiting() {
+		if e.polling {
+			e.sleep(ctx, t)
+		} else {
+			e.drive(ctx, waiting)
+		}
+	}
+	return t.op.Complete()
+}
+
+// enterWait tells the monitor that a caller waits for t, so that errors and status reports name its peer.
+func (e *Engine) enterWait(t *Transfer) {
+	t.callers++
+	e.callers++
+	if e.callers == 1 {
+		e.cfg.Health.Progress.BeginBatch()
+	}
+	e.reportPeer(t)
+}
+
+func (e *Engine) leaveWait(t *Transfer) {
+	t.callers--
+	e.callers--
+	if e.callers == 0 {
+		e.cfg.Health.Progress.EndBatch()
+	}
+}
+
+// reportPeer tells the monitor which rank the incomplete transfer t is waiting for.
+func (e *Engine) reportPeer(t *Transfer) {
+	rank := -1
+	if p := t.oldest.peer; p != nil {
+		rank = p.rank
+	}
+	e.cfg.Health.Progress.SetBatchPeer(rank)
+}
+
+// sleep waits until t has completed, the poller has quit or ctx is done. It may return early.
+func (e *Engine) sleep(ctx context.Context, t *Transfer) {
+	e.sleepers = append(e.sleepers, t)
+	if e.background { // which then leaves the polling to this caller
+		e.wakePoller()
+	}
+
+	t.op.Sleep(ctx.Done())
+
+	i := slices.Index(e.sleepers, t)
+	e.sleepers = slices.Delete(e.sleepers, i, i+1)
+}
+
+// needsPoller reports whether there is work that no call can finish by itself.
+func (e *Engine) needsPoller() bool {
+	return !e.stopped && (e.pending > 0 || len(e.active) > 0 || len(e.doorbells) > 0 || e.err != nil)
+}
+
+// ensurePoller arranges for a poller if one is needed.
+func (e *Engine) ensurePoller() {
+	switch {
+	case e.polling || !e.needsPoller():
+	case len(e.sleepers) > 0:
+		e.sleepers[0].op.Wake()
+	default:
+		e.ScheduleHandoff()
+	}
+}
+
+// notify makes sure that a poller sees what a goroutine without a transfer has changed.
+func (e *Engine) notify() {
+	e.wakePoller()
+	e.ensurePoller()
+}
+
+// wakePoller makes a blocked poller look at the Engine again.
+func (e *Engine) wakePoller() {
+	if !e.blocked {
+		return
+	}
+
+	e.woken = true
+	for _, r := range e.routes {
+		r.tr.Wake()
+	}
+	select {
+	case e.wakeup <- struct{}{}:
+	default:
+	}
+}
+
+// driveInBackground polls until there is nothing to do or a caller can take over.
+func (e *Engine) driveInBackground() {
+	if e.polling {
+		return
+	}
+
+	e.background = true
+	e.drive(context.Background(), func() bool { return e.needsPoller() && len(e.sleepers) == 0 })
+	e.background = false
+	e.ensurePoller()
+}
+
+// drive makes progress on all transfers while more returns true.
+func (e *Engine) drive(ctx context.Context, more func() bool) {
+	e.polling = true
+	for more() {
+		if err := e.cfg.Health.Err(); err != nil && e.err == nil {
+			if e.closing { // a peer that aborts because this rank is closing confirms the messages first
+				e.step()
+			}
+			e.setError(err)
+		}
+		if e.err != nil {
+			e.fail(ctx)
+			break
+		}
+
+		progressed := e.step()
+		switch {
+		case !more() || e.err != nil:
+		case progressed || e.claims > 0:
+			e.admitOthers()
+		default:
+			e.block(ctx)
+		}
+	}
+	e.polling = false
+}
+
+// admitOthers releases the lock briefly, and yields if another goroutine depends on this one.
+func (e *Engine) admitOthers() {
+	yield := e.claims+len(e.sleepers) > 0
+	e.Unlock()
+	if yield {
+		runtime.Gosched()
+	}
+	e.Lock()
+}
+
+// claim waits until no poller is blocked in a transport. The caller holds the lock, which is released
+// meanwhile.
+func (e *Engine) claim() {
+	e.claims++
+	for e.blocked {
+		e.wakePoller()
+		e.admitOthers()
+	}
+	e.claims--
+}
+
+// ownsTransports reports whether the holder of the lock may post and poll.
+func (e *Engine) ownsTransports() bool { return !e.blocked && !e.stopped && e.err == nil }
+
+// step posts requests and handles completions without blocking. It reports whether any request or
+// transfer completed.
+func (e *Engine) step() (progressed bool) {
+	pending := e.pending
+	checkOrphans := e.checkOrphans
+	e.checkOrphans = false
+
+	e.closeDoorbells()
+	e.pollDevices()
+	e.retryDeferred()
+
+	// A post fails when its connection does. The completions tell why, so their error goes first.
+	postErr := e.post()
+	for _, r := range e.routes {
+		if r.busy && e.pollRoute(r) {
+			progressed = true
+		}
+	}
+	e.setError(postErr)
+
+	// A peer that has become silent in this step gets its answer in the next, before that can abort the group.
+	if checkOrphans {
+		e.failOrphans()
+	}
+	e.dropIdlePeers()
+	return progressed || e.pending < pending
+}
+
+// post posts as many requests as possible, and marks the routes that have to be polled.
+func (e *Engine) post() error {
+	for _, r := range e.routes {
+		r.busy = false
+	}
+
+	// Advancing one peer can activate another, so the list may grow.
+	for i := 0; i < len(e.active) && e.err == nil; i++ {
+		p := e.active[i]
+		if p.conn != nil {
+			p.route.busy = true
+		}
+		if err := e.advance(p); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// pollRoute handles the completions of r, and reports whether there were any.
+func (e *Engine) pollRoute(r *route) bool {
+	n, err := r.tr.Poll(e.completions)
+	e.setError(err)
+	for i := 0; i < n && e.err == nil; i++ {
+		e.setError(e.complete(&e.completions[i]))
+	}
+	return n > 0
+}
+
+// dropIdlePeers removes the peers that need no poller from e.active.
+func (e *Engine) dropIdlePeers() {
+	active := e.active[:0]
+	for _, p := range e.active {
+		e.checkFarewell(p)
+		p.active = e.isBusy(p)
+		if p.active {
+			active = append(active, p)
+		}
+	}
+	e.active = active
+}
+
+// block waits for the transports, for a GPU or for wakePoller.
+func (e *Engine) block(ctx context.Context) {
+	e.reportBlockedPeer()
+	e.woken = false
+
+	// Spinning on several sources is much cheaper than sleeping on them.
+	first, second := e.busyRoutes()
+	if (second != nil || e.awaitsDevice()) && e.spin() {
+		return
+	}
+
+	pollsDevice := e.awaitsDevice()
+	e.blocked = true
+	e.Unlock()
+	var err error
+	switch {
+	case pollsDevice:
+		time.Sleep(devicePollInterval)
+	case first == nil:
+		e.awaitWakeup(ctx)
+	case second == nil:
+		err = first.tr.Wait(ctx)
+	default:
+		err = e.dual.wait(ctx, first.tr, second.tr)
+	}
+	e.Lock()
+	e.blocked = false
+
+	if ctx.Err() == nil {
+		e.setError(err)
+	}
+}
+
+// reportBlockedPeer calls reportPeer for the oldest transfer with a caller, if there are several peers
+// to choose from.
+func (e *Engine) reportBlockedPeer() {
+	if e.callers == 0 {
+		return
+	}
+	for o := e.live.oldest; o != nil; o = o.newer {
+		if t := o.transfer; t != nil && t.callers > 0 {
+			e.reportPeer(t)
+			return
+		}
+	}
+}
+
+// awaitWakeup blocks a poller that has no connection to wait for.
+func (e *Engine) awaitWakeup(ctx context.Context) {
+	select {
+	case <-e.wakeup:
+	case <-ctx.Done():
+	case <-e.ctx.Done():
+	}
+}
+
+// busyRoutes returns the routes that the latest step has polled. Either may be nil, but second first.
+func (e *Engine) busyRoutes() (first, second *route) {
+	for _, r := range e.routes {
+		if r.busy {
+			second = first
+			first = r
+		}
+	}
+	return first, second
+}
+
+// spin makes steps for a bounded time. It reports whether the poller has to look at the Engine again
+// instead of blocking.
+func (e *Engine) spin() bool {
+	awaitedDevice := e.awaitsDevice()
+	again := e.spinner.Begin()
+	defer e.spinner.End()
+
+	for again {
+		e.blocked = true
+		e.Unlock()
+		again = e.spinner.Yield()
+		e.Lock()
+		e.blocked = false
+
+		if e.err != nil { // set by another goroutine while the lock was released
+			return true
+		}
+		progressed := e.step()
+		deviceChanged := e.awaitsDevice() != awaitedDevice // which can make another route busy
+		if progressed || deviceChanged || e.err != nil || e.woken {
+			return true
+		}
+	}
+	return false
+}
+
+// A dualWait waits for two transports at once, for the second on another goroutine.
+type dualWait struct {
+	first, second transport.Transport
+	ended         atomic.Bool
+	result        chan error // of the second
+	helper        func()     // stored so that starting it does not allocate
+}
+
+// wait returns when either transport's Wait does. Neither is in use afterward.
+func (w *dualWait) wait(ctx context.Context, first, second transport.Transport) error {
+	if w.helper == nil {
+		w.result = make(chan error, 1)
+		w.helper = func() { w.result <- w.waitOne(context.Background(), w.second, w.first) }
+	}
+	w.first = first
+	w.second = second
+	w.ended.Store(false)
+
+	go w.helper()
+	firstErr := w.waitOne(ctx, first, second)
+	secondErr := <-w.result
+	if firstErr != nil {
+		return firstErr
+	}
+	return secondErr
+}
+
+func (w *dualWait) waitOne(ctx context.Context, tr, other transport.Transport) error {
+	err := tr.Wait(ctx)
+	if alreadyEnded := w.ended.Swap(true); !alreadyEnded { // a second Wake would end the next wait, and so on forever
+		other.Wake()
+	}
+	return err
+}
+
+// fail aborts the group because of e.err and fails all transfers.
+func (e *Engine) fail(ctx context.Context) {
+	// Close stops the monitor before it announces the departure, and must be the one to disconnect. That
+	// can wait if no caller needs its buffers back.
+	if e.pending == 0 && e.closing && e.cfg.Health.Err() != nil {
+		e.stopped = true
+		return
+	}
+
+	err := e.err
+	if errors.Is(err, transport.ErrFault) {
+		err = e.cfg.Health.Attribute(transport.ErrFault) // not to the peer of the connection
+	}
+
+	e.blocked = true
+	e.Unlock()
+	err = e.cfg.Health.Fail(ctx, err)
+	e.cfg.Network.Disconnect()
+	e.Lock()
+	e.blocked = false
+
+	_ = e.drain(err) // a GPU that cannot be stopped has caused err, or is of less interest
+}
+
+// drain stops the Engine and ends all ops with cause. The transports must be closed.
+func (e *Engine) drain(cause error) error {
+	e.stopped = true
+
+	// The buffers are free once the transports and the GPUs have given them up.
+	for _, r := range e.routes {
+		for {
+			n, err := r.tr.Poll(e.completions)
+			if n == 0 || err != nil {
+				break
+			}
+		}
+	}
+	var err error
+	for _, q := range e.queues {
+		err = errors.Join(err, q.Stop())
+	}
+
+	// The lists of the peers are not used again, so the ops can stay in them.
+	for o := e.live.oldest; o != nil; o = o.newer {
+		e.unbind(o)
+		e.detach(o, cause)
+		o.Data = mem.Memory{}
+	}
+	e.live = liveList{}
+	return err
+}

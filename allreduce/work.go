@@ -1,0 +1,120 @@
+package allreduce
+
+import (
+	"context"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
+)
+
+// Work is the handle of a started request. It is safe for concurrent use.
+type Work struct {
+	g  *Group
+	op lifecycle.Operation
+
+	// One of these is used, depending on the request.
+	isP2P      bool
+	transfer   p2p.Transfer
+	collective queuedCollective
+}
+
+// Start validates r, queues it and returns immediately. The collectives of a group run one at a time,
+// in the order of the calls, on a background goroutine or in [Work.Wait]. The caller must not access
+// the buffers until the work has completed.
+//
+// ctx applies to the operation itself, as in [Group.Do], from now until it completes.
+//
+// The algorithm is selected when r runs, so [ErrNotSupported] is returned by [Work.Wait].
+func (g *Group) Start(ctx context.Context, r Request) (*Work, error) {
+	return g.start(ctx, &r)
+}
+
+// start implements Group.Start and Persistent.Start.
+func (g *Group) start(ctx context.Context, r *Request) (*Work, error) {
+	if err := g.announce(r.isP2P()); err != nil {
+		return nil, err
+	}
+
+	var messages []p2p.Message
+	var err error
+	if r.isP2P() {
+		messages, err = g.messagesOf(r, make([]p2p.Message, 0, inlineMessages))
+	} else {
+		err = g.validateRequest(r)
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	w := g.newWork(r)
+	if r.isP2P() {
+		g.p2p.Start(ctx, &w.transfer, &w.op, messages, r.resources())
+		g.p2p.Watch(ctx, &w.op)
+	} else {
+		g.enqueue(ctx, w, r)
+		g.queue.Watch(ctx, &w.op)
+	}
+
+	if p := r.persistent; p != nil {
+		p.spare.Store(w)
+	}
+	return w, nil
+}
+
+// newWork returns the handle for a run of r. A persistent request reuses that of its previous run, if
+// Wait has returned the result.
+func (g *Group) newWork(r *Request) *Work {
+	if p := r.persistent; p != nil {
+		if w := p.spare.Swap(nil); w != nil && w.op.Reuse() {
+			return w
+		}
+	}
+	return &Work{g: g, isP2P: r.isP2P()}
+}
+
+// Wait waits for the operation to complete and returns its error. If ctx is done first, Wait returns
+// the context's cause and the operation continues. Wait may be called more than once.
+//
+// Wait may run the operation, and others of the group, on the calling goroutine.
+func (w *Work) Wait(ctx context.Context) error {
+	var completed bool
+	if w.isP2P {
+		completed = w.op.Complete() || w.transfer.Await(ctx)
+	} else {
+		w.g.announceWait()
+		if !w.op.Complete() && w.g.inOperator(ctx) {
+			return errInOperator
+		}
+		completed = w.g.awaitCollective(ctx, w)
+	}
+
+	if !completed {
+		return context.Cause(ctx)
+	}
+	return w.op.Collect()
+}
+
+// Done returns a channel that is closed when the operation has completed. Calling it counts as waiting
+// for the purposes of Config.OpTimeout and Config.WarnAfter.
+func (w *Work) Done() <-chan struct{} {
+	if w.isP2P {
+		return w.transfer.Done()
+	}
+	w.g.announceWait()
+	return w.g.queue.done(w)
+}
+
+// Status describes the message of a receive that has completed without an error. For a batch, it
+// describes the message that matched last. It is zero for other operations.
+func (w *Work) Status() Status {
+	if !w.isP2P {
+		return Status{}
+	}
+	return newStatus(w.transfer.Status())
+}
+
+// Cancel withdraws a receive that has not matched a message yet, or a batch of nothing but such
+// receives, and reports whether it did (MPI_Cancel). The work then completes with [ErrWithdrawn], its
+// buffer is untouched, and the group remains usable. Otherwise Cancel has no effect, and the caller must
+// still wait for the operation.
+func (w *Work) Cancel() bool { return w.isP2P && w.transfer.Cancel() }
