@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -37,14 +38,9 @@ func TestDeploy(t *testing.T) {
 	job := build(t, c.dir, "examples/scheduled")
 	c.awaitNodes()
 
-	// The three ranks of job 1 start twice, so each launcher prints six lists of devices.
-	devicesByLauncher := map[string]map[string]int{
-		"local": {":0,1,2": 6},
-		"slurm": {"n1:0,1": 4, "n2:0": 2},
-	}
 	order := regexp.MustCompile(`(?s)stopped job=1 step=(\d+).*started job=2.*completed job=2.*started job=1.*completed job=1`)
 
-	for launcher, devices := range devicesByLauncher {
+	for _, launcher := range []string{"local", "slurm"} {
 		log := c.deploy(ringsim, "--launcher", launcher, "--dir", c.path(launcher), "--until", "2m", "--retries", "0",
 			"--policy", "srtf", "--trace", c.write("jobs.csv", preemptionTrace), "--command", fmt.Sprintf(preemptionJob, job))
 		match := order.FindStringSubmatch(log)
@@ -56,9 +52,40 @@ func TestDeploy(t *testing.T) {
 		for _, state := range []string{"stopped", "running"} {
 			assert.Equal(t, 3, strings.Count(output, state+" at step "+step+"\n"), output)
 		}
-		for list, ranks := range devices {
+		for list, ranks := range expectedDevices(t, launcher, log) {
 			assert.Equal(t, ranks, strings.Count(output, "devices "+list+"."), output)
 		}
 		assert.Contains(t, output, "loss 9 at step 1 of 9999000")
 	}
+}
+
+// expectedDevices returns how many ranks of job 1 print each list of devices, given the GPUs that the
+// scheduler has logged. Those of the second start depend on whether job 3 has completed by then.
+func expectedDevices(t *testing.T, launcher, log string) map[string]int {
+	starts := regexp.MustCompile(`started job=1 gpus="?\[([\d ]+)\]`).FindAllStringSubmatch(log, -1)
+	require.Len(t, starts, 2, log)
+
+	ranksByList := map[string]int{}
+	for _, start := range starts {
+		gpus := strings.Fields(start[1])
+		require.Len(t, gpus, 3, log)
+
+		// The local launcher has no node name. Slurm numbers the two GPUs of each node from 0.
+		devicesByNode := map[string][]string{}
+		for _, gpu := range gpus {
+			index, err := strconv.Atoi(gpu)
+			require.NoError(t, err)
+			node := ""
+			if launcher == "slurm" {
+				node = fmt.Sprint("n", index/2+1)
+				index %= 2
+			}
+			devicesByNode[node] = append(devicesByNode[node], strconv.Itoa(index))
+		}
+
+		for node, devices := range devicesByNode {
+			ranksByList[node+":"+strings.Join(devices, ",")] += len(devices)
+		}
+	}
+	return ranksByList
 }
