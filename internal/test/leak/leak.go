@@ -24,17 +24,28 @@ func Check(t testing.TB) {
 
 func check(t testing.TB, grace time.Duration) {
 	t.Helper()
-	initPoller()
-	before := takeSnapshot()
+	leaks := watch(grace)
 	t.Cleanup(func() {
 		t.Helper()
 		if t.Failed() {
 			return
 		}
-		if leaked := awaitRelease(before, grace); len(leaked) > 0 {
+		if leaked := leaks(); len(leaked) > 0 {
 			t.Errorf("leaked resources:\n%s", strings.Join(leaked, "\n"))
 		}
 	})
+}
+
+// Watch is like Check for a process that has no testing.TB. The function that it returns describes the
+// resources that were created after Watch and still exist.
+func Watch() (leaks func() []string) {
+	return watch(gracePeriod)
+}
+
+func watch(grace time.Duration) (leaks func() []string) {
+	initPoller()
+	before := takeSnapshot()
+	return func() []string { return awaitRelease(before, grace) }
 }
 
 // awaitRelease waits up to grace until all resources that are not in before are gone, and describes
