@@ -46,6 +46,11 @@ func (r *Rank) Events(kind Kind) []Event {
 	return FindEvents(r.Output(), kind)
 }
 
+// Resume ends one call of Worker.Pause. The worker reads no further commands until it makes that call.
+func (r *Rank) Resume() {
+	r.send(command{Resume: true})
+}
+
 // send sends a command, and does not wait for the worker to read it.
 func (r *Rank) send(c command) {
 	_ = json.NewEncoder(r.stdin).Encode(c) // fails only if the process has exited

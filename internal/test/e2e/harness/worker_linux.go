@@ -35,7 +35,7 @@ func Main[P any](parent func() int, workload func(context.Context, *Worker, P) e
 		return parent()
 	}
 
-	w := &Worker{}
+	w := &Worker{resumed: make(chan struct{})}
 	var plan P
 	if err := json.Unmarshal([]byte(encoded), &plan); err != nil {
 		return w.finish(fmt.Errorf("%s: %w", planVariable, err))
@@ -49,12 +49,14 @@ func Main[P any](parent func() int, workload func(context.Context, *Worker, P) e
 // A Worker is a rank process's connection to the test that started it.
 type Worker struct {
 	command atomic.Pointer[command] // the latest one
+	resumed chan struct{}           // receives a value for each Rank.Resume
 }
 
 // A command tells a worker to stop or misbehave. It replaces the previous command. The methods of Rank
 // that send commands describe them.
 type command struct {
 	ExhaustMemory bool
+	Resume        bool
 
 	// Only Train obeys these.
 	Stop       bool
@@ -74,8 +76,16 @@ func (w *Worker) readCommands() {
 		if c.ExhaustMemory {
 			allocateForever()
 		}
+		if c.Resume {
+			w.resumed <- struct{}{}
+		}
 		w.command.Store(&c)
 	}
+}
+
+// Pause waits until the test calls Rank.Resume, which it may have done already.
+func (w *Worker) Pause() {
+	<-w.resumed
 }
 
 // allocateForever uses more and more memory until the process crashes.
