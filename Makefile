@@ -188,6 +188,12 @@ WITH_ETCD    := PATH="$$PATH:$(TOOLS)/etcd/bin"
 WITH_PYTORCH    := PATH="$$PATH:$(TOOLS)/pytorch/bin"
 INSTALL_PYTORCH := $(WITH_PYTORCH); command -v torchrun || micromamba create -q -y -p $(TOOLS)/pytorch -c conda-forge pytorch-cpu
 
+## e2e.combination: pairs of features, or COMBINATIONS=5000 random ones; ONLY= fixes values (root; 1 min)
+define e2e.combination
+@$(HOST_TOOLS)
+$(GO) test -vet=off -timeout 0 -count 1 -v ./$(E2E)/combination -run TestCombinations -combinations $(or $(COMBINATIONS),0) -only '$(ONLY)'
+endef
+
 ## e2e.field: multi-host and Slurm jobs (root; 4 min)
 define e2e.field
 @$(HOST_TOOLS)

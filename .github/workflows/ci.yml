@@ -61,6 +61,7 @@ jobs:
       fail-fast: false
       matrix:
         target:
+          - e2e SUITE=combination
           - e2e SUITE=field
           - check SUITE=windows
     steps:

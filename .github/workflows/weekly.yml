@@ -58,3 +58,18 @@ jobs:
           go-version: 1.26.x
           cache: false
       - run: sudo env "PATH=$PATH" make ${{ matrix.target }}
+
+  # The pairwise set runs for every commit. Random combinations also reach defects that need more values.
+  combinations:
+    name: make e2e SUITE=combination COMBINATIONS=5000
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: 1.26.x
+          cache: false
+      - run: sudo env "PATH=$PATH" make e2e SUITE=combination COMBINATIONS=5000

@@ -206,7 +206,8 @@ var allowedImports = map[string][]string{
 	"internal/test/e2e/torchrun": {},
 	"internal/test/e2e/training": {},
 
-	"internal/test/e2e/kubernetes": {},
+	"internal/test/e2e/combination": {},
+	"internal/test/e2e/kubernetes":  {},
 
 	"internal/test/e2e/harness": {"allreduce", "reduce", "internal/sys/sleep", "internal/test/etcdtest", "internal/test/testhosts"},
 	"internal/test/e2e/faults": {"internal/report/quantile", "internal/sys/sleep", "internal/test/e2e/harness",
@@ -251,6 +252,8 @@ var allowedTestImports = map[string][]string{
 	"transport/transporttest":    {"transport/inproc"},
 	"internal/test/e2e/status":   {"allreduce", "reduce", "internal/control/diagnose"},
 	"verbs":                      {"transport/tcp"},
+
+	"internal/test/e2e/combination": {"allreduce", "mem", "reduce", "transport", "transport/shm", "transport/tcp", "internal/sys/sleep"},
 }
 
 // testSupport lists the packages that any test may import.

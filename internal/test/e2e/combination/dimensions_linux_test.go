@@ -1,0 +1,256 @@
+package combination
+
+import (
+	"context"
+	"errors"
+	"os/exec"
+	"runtime"
+	"strconv"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/testhosts"
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/shm"
+	"github.com/ringo-ccl/ringo/transport/tcp"
+)
+
+// dimensions is the table from which all jobs are generated. The first value of a dimension is the plainest.
+var dimensions = table{
+	{name: "layout", affectsBits: true, values: []value{
+		{name: "one-host", set: hosts(0, 0, 0)},
+		{name: "two-ranks", set: hosts(0, 0)},
+		{name: "one-per-host", set: hosts(0, 1, 2), needs: emulatedHosts},
+		{name: "two-per-host", set: hosts(0, 0, 1, 1), needs: emulatedHosts},
+		{name: "uneven", set: hosts(0, 1, 0, 0), needs: emulatedHosts},
+	}},
+	{name: "transport", affectsBits: true, values: []value{
+		{name: "shm+tcp", set: drivers(shm.New(shm.Config{}), tcp.New(tcp.Config{}))},
+		{name: "tcp", set: drivers(tcp.New(tcp.Config{}))},
+		{name: "pinning", set: drivers(pinningDriver{tcp.New(tcp.Config{})})},
+		{name: "shm+pinning", set: drivers(shm.New(shm.Config{}), pinningDriver{tcp.New(tcp.Config{})}),
+			excludes: "layout=one-host,layout=two-ranks"},
+	}},
+	{name: "security", values: []value{
+		{name: "none", set: func(s *scenario) { s.env = append(s.env, "RINGO_TOKEN=") }},
+		{name: "tls"}, // the harness passes a token
+	}},
+	{name: "binding", values: []value{
+		{name: "none"},
+		{name: "cpu-per-rank", set: func(s *scenario) { s.cpu = func(rank int) int { return rank } }, needs: affinity},
+		{name: "one-cpu", set: func(s *scenario) { s.cpu = func(int) int { return 0 } }, needs: affinity},
+	}},
+	{name: "memory", values: []value{
+		{name: "slice", set: memory(ordinaryMemory)},
+		{name: "alloc", set: memory(allocatedMemory)},
+		{name: "registered", set: memory(registeredMemory)},
+		{name: "gpu", set: memory(gpuMemory)},
+		{name: "mixed", set: memory(allocatedMemory, ordinaryMemory, gpuMemory, registeredMemory)},
+	}},
+	{name: "group", affectsBits: true, values: []value{
+		{name: "world"},
+		{name: "subgroup", set: func(s *scenario) { s.derive = (*rank).split }},
+		{name: "shrunk", set: func(s *scenario) { s.derive = (*rank).shrink }},
+	}},
+	{name: "mode", values: []value{
+		{name: "blocking"},
+		{name: "started", set: func(s *scenario) { s.mode = mode{started: true} }},
+		{name: "persistent", set: func(s *scenario) { s.mode = mode{persistent: true} }},
+		{name: "persistent-started", set: func(s *scenario) { s.mode = mode{persistent: true, started: true} }},
+	}},
+	{name: "operation", affectsBits: true, values: []value{
+		{name: "allreduce", set: operation(allReduce, sums|sameOnAllRanks)},
+		{name: "allreduce-in-place", set: operation(allReduceInPlace, sums|sameOnAllRanks)},
+		{name: "reduce", set: operation(reduceToRoot, sums)},
+		{name: "reducescatter", set: operation(reduceScatter, sums)},
+		{name: "reducescatterv", set: operation(reduceScatter, sums|uneven)},
+		{name: "scan", set: operation(scan, sums)},
+		{name: "allgather", set: operation(allGather, 0)},
+		{name: "allgatherv", set: operation(allGather, uneven)},
+		{name: "gather", set: operation(gather, 0)},
+		{name: "gatherv", set: operation(gather, uneven)},
+		{name: "scatter", set: operation(scatter, 0)},
+		{name: "scatterv", set: operation(scatter, uneven)},
+		{name: "alltoall", set: operation(allToAll, 0)},
+		{name: "alltoallv", set: operation(allToAll, uneven)},
+		{name: "broadcast", set: operation(broadcast, 0)},
+		{name: "broadcastbytes", set: operation(broadcastBytes, 0), requires: "mode=blocking,memory=slice"},
+		{name: "barrier", set: operation(barrier, synchronizes), requires: "size=empty,memory=slice"},
+		{name: "send", set: operation(sendFromRoot, 0)},
+		{name: "batch", set: operation(batch, uneven)},
+		{name: "tags", set: operation(tagsOutOfOrder, 0)},
+		{name: "any-source", set: operation(fromAnySource(recvUpTo), uneven)},
+		{name: "probe", set: operation(fromAnySource(probeAndRecv), uneven)},
+		{name: "tryprobe", set: operation(fromAnySource(pollAndRecv), uneven)},
+		{name: "recvnew", set: operation(fromAnySource(recvNew), uneven), requires: "mode=blocking,memory=slice"},
+	}},
+	{name: "size", affectsBits: true, values: []value{
+		{name: "one", set: elements(1)},
+		{name: "empty", set: elements(0)},
+		{name: "4KB", set: elements(1001)},
+		{name: "buffered", set: elements(maxBuffered)},
+		{name: "unbuffered", set: elements(maxBuffered + 1)},
+		{name: "1MB", set: elements(270_001)}, // more than a window of sub-chunks
+	}},
+	{name: "root", affectsBits: true, values: []value{
+		{name: "first", set: func(s *scenario) { s.root = first }},
+		{name: "last", set: func(s *scenario) { s.root = last }},
+	}},
+	{name: "late", values: []value{
+		{name: "none"},
+		{name: "first", set: func(s *scenario) { s.late = first }},
+		{name: "last", set: func(s *scenario) { s.late = last }},
+		{name: "unreachable", set: func(s *scenario) {
+			s.late = second // in most layouts, it shares its host with neither the store nor the last rank
+			s.lateIsUnreachable = true
+		}, excludes: "layout=one-host,layout=two-ranks,pending=past-timeout", needs: emulatedHosts},
+	}},
+	{name: "meanwhile", values: []value{
+		{name: "nothing"},
+		{name: "local-calls", set: func(s *scenario) { s.meanwhile = (*rank).makeLocalCalls }},
+	}},
+	{name: "pending", values: []value{
+		{name: "none"},
+		{name: "answered", set: func(s *scenario) { s.resolvePending = (*rank).answerPending }},
+		{name: "canceled", set: func(s *scenario) { s.resolvePending = (*rank).cancelPending }},
+		{name: "context-done", set: func(s *scenario) { s.resolvePending = (*rank).endPendingContext }},
+		{name: "past-timeout", set: func(s *scenario) {
+			s.resolvePending = (*rank).outlastTimeout
+			s.shortTimeout = true
+		}},
+		{name: "unanswered", set: func(s *scenario) { s.resolvePending = (*rank).keepPending }},
+	}},
+	{name: "ending", values: []value{
+		{name: "close", set: ending((*rank).closeAtOnce)},
+		{name: "deadline", set: ending((*rank).missDeadline)},
+		{name: "queued-deadline", set: ending((*rank).missDeadlineInQueue)},
+		{name: "abort", set: ending((*rank).abort)},
+		{name: "kill", set: ending((*rank).kill)},
+		// A receive from any source rightly keeps waiting while some ranks remain.
+		{name: "early-close", set: ending((*rank).closeEarly),
+			excludes: "operation=any-source,operation=probe,operation=tryprobe,operation=recvnew"},
+	}},
+	{name: "victim", values: []value{
+		{name: "last", set: func(s *scenario) { s.victim = last }},
+		{name: "first", set: func(s *scenario) { s.victim = first }, excludes: "ending=close"},
+	}},
+}
+
+// regressions lists defects that need more than two values to appear. Other dimensions have their first value.
+var regressions = []string{
+	// Close returns before a late rank has the data.
+	"layout=one-per-host,operation=broadcast,size=4KB,root=last,late=unreachable",
+	"layout=one-per-host,operation=scatter,size=4KB,root=last,late=unreachable,security=tls",
+	"layout=one-per-host,operation=send,size=4KB,root=last,late=unreachable",
+	// The first small Send waits for the receiver.
+	"operation=send,root=first,late=last",
+	// Prepare waits for a collective that waits for a peer.
+	"mode=started,late=last,meanwhile=local-calls",
+}
+
+// A scenario holds the effects of a combination's values. The test and each rank derive it from the names.
+type scenario struct {
+	hosts   []int              // the host of each rank of the group
+	env     []string           // added to the environment of the ranks
+	cpu     func(rank int) int // returns an index into the available CPUs, which wraps around; nil if unbound
+	drivers []transport.Driver
+
+	// derive, if not nil, forms the group from a world that has an extra rank, to which it returns nil.
+	derive func(*rank, context.Context) (*allreduce.Group, error)
+
+	memory    []allocator // by rank; repeats
+	mode      mode
+	operation func(*rank) // adds the rank's calls
+	traits    traits
+	elements  int // of a message or a block
+
+	root, late, victim position
+	lateIsUnreachable  bool // in the last round, the late rank's host receives nothing until that rank starts
+
+	meanwhile      step // if not nil, runs on another goroutine during the operation
+	resolvePending step // if not nil, a receive is pending during the operation, and this step follows
+	shortTimeout   bool // OpTimeout and WarnAfter are short
+	ending         step // closes the group
+}
+
+// A step is a part of a rank's work.
+type step func(*rank, context.Context) error
+
+// A position identifies a rank in a group of any size.
+type position int
+
+const (
+	nobody position = iota
+	first
+	second
+	last
+)
+
+// in returns the rank at p, or -1.
+func (p position) in(g *allreduce.Group) int {
+	switch p {
+	case first:
+		return 0
+	case second:
+		return 1
+	case last:
+		return g.Size() - 1
+	default:
+		return -1
+	}
+}
+
+func hosts(indexes ...int) func(*scenario)          { return func(s *scenario) { s.hosts = indexes } }
+func drivers(d ...transport.Driver) func(*scenario) { return func(s *scenario) { s.drivers = d } }
+func memory(a ...allocator) func(*scenario)         { return func(s *scenario) { s.memory = a } }
+func elements(n int) func(*scenario)                { return func(s *scenario) { s.elements = n } }
+func ending(end step) func(*scenario)               { return func(s *scenario) { s.ending = end } }
+
+func operation(addCalls func(*rank), t traits) func(*scenario) {
+	return func(s *scenario) {
+		s.operation = addCalls
+		s.traits = t
+	}
+}
+
+// A capability is a feature of the machine, with its name in RINGO_TEST_REQUIRE.
+type capability struct {
+	name  string
+	probe func() error
+}
+
+var (
+	emulatedHosts = &capability{name: "hosts", probe: testhosts.CheckSupport}
+	affinity      = &capability{name: "affinity", probe: func() error {
+		if runtime.NumCPU() == 1 {
+			return errors.New("binding has no effect with one CPU")
+		}
+		_, err := exec.LookPath("taskset")
+		return err
+	}}
+)
+
+// pinningDriver makes TCP claim to pin memory and to have a NIC for each rank, which selects the
+// algorithms and the registration paths of RDMA.
+type pinningDriver struct{ transport.Driver }
+
+func (d pinningDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	t, err := d.Driver.Open(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	return pinningTransport{t.(*tcp.Transport)}, nil
+}
+
+type pinningTransport struct{ *tcp.Transport }
+
+func (t pinningTransport) Caps() transport.Caps {
+	caps := t.Transport.Caps()
+	caps.PinsMemory = true
+	return caps
+}
+
+func (pinningTransport) Affinity() transport.Affinity { return transport.Affinity{} }
+
+func (pinningTransport) AssignNIC(_ []transport.Affinity, self int) transport.NIC {
+	return transport.NIC{Name: "nic" + strconv.Itoa(self), Rate: 200}
+}

@@ -1,0 +1,24 @@
+// Package combination tests features together, because defects appear where two of them meet.
+//
+// A combination has one value of each dimension, such as the layout of the ranks, the kind of memory and
+// the operation. The test generates combinations that cover every valid pair of values, or random ones,
+// and runs each as a job of several processes that use only the public API. Every rank does this:
+//
+//	join, and form the group          dimensions layout, transport, security, binding and group
+//	start a receive                   pending
+//	run and verify the operation,     operation, size, root, memory, mode, late and meanwhile
+//	twice on the same buffers
+//	end the job, and check errors     ending and victim
+//	check for leaks
+//
+// A job fails if a result differs from the serial reference, an error is wrong or missing, a rank hangs,
+// logs a warning or leaks, or the algorithms or the bits of a sum differ from those of its baseline. The
+// baseline is the same job with the first value of each dimension that must not affect them.
+//
+// Ranks order their steps through the test process, not through the library. A late rank starts only when
+// the others have done all that must not need a peer, so a call that waits for one hangs. A host whose
+// ranks have closed their groups by then is unplugged, so data that Close has not delivered is lost.
+//
+// To add a value or a dimension, add it to the table in dimensions_linux_test.go. CONTRIBUTING.md lists the
+// commands.
+package combination

@@ -1,0 +1,327 @@
+package combination
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
+	"github.com/ringo-ccl/ringo/internal/test/testhosts"
+)
+
+// errSlow marks the failure of a job in which a rank timed out or warned.
+var errSlow = errors.New("timeout or warning")
+
+// noToken is part of the warnings about a job without security.
+const noToken = "has no token"
+
+// A testbed is a set of hosts that runs one job at a time.
+type testbed struct {
+	network  *testhosts.Network // nil if hosts cannot be emulated
+	storeDir string             // used without a network
+	cpus     []int              // those that this process may use
+}
+
+func newTestbed(t *testing.T) *testbed {
+	bed := &testbed{storeDir: t.TempDir()}
+	if emulatedHosts.probe() == nil {
+		bed.network = testhosts.New(t, maxHosts())
+	}
+
+	var allowed unix.CPUSet
+	require.NoError(t, unix.SchedGetaffinity(0, &allowed))
+	for cpu := 0; len(bed.cpus) < allowed.Count(); cpu++ {
+		if allowed.IsSet(cpu) {
+			bed.cpus = append(bed.cpus, cpu)
+		}
+	}
+	return bed
+}
+
+// maxHosts returns the number of hosts of the largest layout.
+func maxHosts() int {
+	highest := 0
+	for _, c := range dimensions.choices() {
+		s := dimensions.scenario(dimensions.with(0, c))
+		highest = max(highest, slices.Max(s.hosts))
+	}
+	return highest + 1
+}
+
+// run runs c with the given OpTimeout, and returns the result of each rank of its group.
+func (bed *testbed) run(ctx context.Context, c combination, timeout time.Duration) ([]result, error) {
+	j := &job{bed: bed}
+	ctx, cancel := context.WithTimeout(ctx, *hangLimit+timeoutsPerJob*timeout)
+	defer cancel()
+
+	err := j.start(dimensions.scenario(c), plan{Combination: dimensions.format(c), Timeout: timeout})
+	if err == nil {
+		err = j.supervise(ctx)
+	}
+	err = errors.Join(err, j.cleanUp(), j.checkWarnings())
+	if err != nil {
+		return nil, j.explain(err)
+	}
+	return j.results(), nil
+}
+
+// A job is the test's side of one run of a combination.
+type job struct {
+	bed   *testbed
+	ranks []*harness.Rank // the processes that were started, by their rank in the world
+
+	// These are used by the goroutine that serves the late rank, and then by cleanUp.
+	unplugged []*testhosts.Host
+	blocked   bool
+}
+
+func (j *job) start(s *scenario, p plan) error {
+	indexes := slices.Clone(s.hosts)
+	if s.derive != nil {
+		// The store notices at once if a process on its own host exits.
+		indexes = slices.Insert(indexes, extraRank, indexes[0])
+	}
+
+	launcher := harness.NewJob("combination", p, slices.Repeat([]*testhosts.Host{testhosts.Local}, len(indexes))...)
+	launcher.Variables = harness.RingoVariables
+	launcher.Env = append([]string{"RINGO_DUMP_DIR=none", "RINGO_LOG=warn"}, s.env...)
+	if j.bed.network != nil {
+		launcher.Hosts = harness.HostsByIndex(j.bed.network, indexes)
+	} else {
+		launcher.Store = fmt.Sprintf("file://%s/%d", j.bed.storeDir, rand.Uint64())
+	}
+
+	firstCPU := rand.IntN(len(j.bed.cpus)) // spreads concurrent jobs over the CPUs
+	for rank := range indexes {
+		var override harness.Override
+		if s.cpu != nil {
+			cpu := j.bed.cpus[(firstCPU+s.cpu(rank))%len(j.bed.cpus)]
+			override.Wrapper = []string{"taskset", "-c", strconv.Itoa(cpu)}
+		}
+		if err := launcher.StartWith(rank, override); err != nil {
+			return err
+		}
+		j.ranks = append(j.ranks, launcher.Ranks[rank])
+	}
+	return nil
+}
+
+// supervise serves the ranks until all have exited, one has failed, or ctx is done.
+func (j *job) supervise(ctx context.Context) error {
+	serving, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+
+	var running sync.WaitGroup
+	for _, r := range j.ranks {
+		running.Go(func() {
+			if err := j.serve(serving, r); err != nil {
+				fail(err)
+			}
+		})
+	}
+	running.Wait()
+
+	err := context.Cause(serving)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return errors.New("the job hangs")
+	}
+	return err
+}
+
+// serve answers the requests of r until it exits, and checks how it did.
+func (j *job) serve(ctx context.Context, r *harness.Rank) error {
+	var serveErr error
+	_, _ = r.WaitForFunc(ctx, func(e harness.Event) bool { // Wait tells why this has failed
+		if m := decode(e); m.Awaits != "" {
+			serveErr = j.awaitOthers(ctx, r, m)
+			r.Resume()
+		}
+		return serveErr != nil
+	})
+	if serveErr != nil {
+		return serveErr
+	}
+
+	status, err := r.Wait(ctx)
+	if err != nil {
+		return err
+	}
+	crashedAsPlanned := r.WasKilled() && hasReached(r, crashing)
+	if status != 0 && !crashedAsPlanned {
+		return fmt.Errorf("process %d exited with status %d", r.Number, status)
+	}
+	return nil
+}
+
+// awaitOthers waits until all ranks but waiter have reached a point or exited. For a late rank, it then
+// gives them time to close their groups, and unplugs the hosts on which all have.
+func (j *job) awaitOthers(ctx context.Context, waiter *harness.Rank, m message) error {
+	await := func(ctx context.Context, p point) {
+		for _, r := range j.ranks {
+			if r != waiter {
+				// The goroutine that serves r reports it if r has failed or ctx has expired.
+				_, _ = r.WaitForFunc(ctx, func(e harness.Event) bool { return decode(e).Reached == p })
+			}
+		}
+	}
+	await(ctx, m.Awaits)
+
+	switch {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case m.Block:
+		j.blocked = true
+		return j.bed.network.Drop(nil, []*testhosts.Host{waiter.Host}, "ip protocol tcp") // a lost ARP request would cost a second
+	case m.Delay > 0:
+		delay, cancel := context.WithTimeout(ctx, m.Delay)
+		defer cancel()
+		await(delay, closed)
+		return errors.Join(j.unplugFinishedHosts(), j.unblock())
+	default:
+		return nil
+	}
+}
+
+func (j *job) unblock() error {
+	if !j.blocked {
+		return nil
+	}
+	j.blocked = false
+	return j.bed.network.Heal()
+}
+
+func (j *job) unplugFinishedHosts() error {
+	for _, r := range j.ranks {
+		inUse := slices.ContainsFunc(j.ranks, func(other *harness.Rank) bool {
+			return other.Host == r.Host && !hasReached(other, closed) && !other.WasKilled()
+		})
+		if inUse || slices.Contains(j.unplugged, r.Host) {
+			continue
+		}
+
+		j.unplugged = append(j.unplugged, r.Host)
+		if err := j.bed.network.Unplug(r.Host); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// cleanUp ends the remaining processes and restores the testbed. It returns an error if the job has left
+// something on a host.
+func (j *job) cleanUp() error {
+	for _, r := range j.ranks {
+		if *only != "" {
+			r.Signal(syscall.SIGQUIT) // prints the stacks
+		} else {
+			r.Kill()
+		}
+	}
+	for _, r := range j.ranks {
+		_, _ = r.Wait(context.Background()) // fails only if the context is done
+	}
+	if j.bed.network == nil {
+		return nil
+	}
+
+	errs := []error{j.unblock()}
+	for _, h := range j.unplugged {
+		errs = append(errs, j.bed.network.Plug(h))
+	}
+	for _, h := range j.bed.network.Hosts {
+		leftovers, err := h.Leftovers()
+		errs = append(errs, err)
+		if len(leftovers) > 0 {
+			errs = append(errs, fmt.Errorf("left on %s: %s", h.Name, strings.Join(leftovers, ", ")))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// checkWarnings returns an error if a rank has warned of something that the combination does not cause.
+func (j *job) checkWarnings() error {
+	crashed := slices.ContainsFunc(j.ranks, func(r *harness.Rank) bool { return hasReached(r, crashing) })
+	for _, r := range j.ranks {
+		for line := range strings.Lines(r.Output()) {
+			expected := strings.Contains(line, noToken) || (crashed && strings.Contains(line, "lease expired"))
+			if strings.Contains(line, " WARN ") && !expected {
+				return fmt.Errorf("%w: process %d: %s", errSlow, r.Number, strings.TrimSpace(line))
+			}
+		}
+	}
+	return nil
+}
+
+// explain adds to err how far each process got, and its output other than events.
+func (j *job) explain(err error) error {
+	var text strings.Builder
+	for _, r := range j.ranks {
+		var latest point
+		for _, m := range messages(r) {
+			latest = cmp.Or(m.Reached, m.Awaits, latest)
+		}
+		fmt.Fprintf(&text, "\nprocess %d on %s, after %q:", r.Number, r.Host.Name, latest)
+
+		lines, _ := r.Lines()
+		for _, line := range lines {
+			e, isEvent := harness.ParseEvent(line)
+			if !isEvent && !strings.Contains(line, noToken) {
+				text.WriteString("\n    " + line)
+			} else if e.Kind == harness.GaveUp || e.Kind == harness.Evicted {
+				text.WriteString("\n    " + e.Text)
+			}
+		}
+	}
+
+	if strings.Contains(text.String(), allreduce.ErrTimeout.Error()) {
+		err = fmt.Errorf("%w: %w", errSlow, err)
+	}
+	return fmt.Errorf("%w%s", err, &text)
+}
+
+// results returns the results in the order of the group's ranks.
+func (j *job) results() []result {
+	var results []result
+	for _, r := range j.ranks {
+		for _, m := range messages(r) {
+			if m.Result != nil {
+				results = append(results, *m.Result)
+			}
+		}
+	}
+	slices.SortFunc(results, func(a, b result) int { return a.Rank - b.Rank })
+	return results
+}
+
+// decode returns the message in e, or the zero value.
+func decode(e harness.Event) message {
+	var m message
+	_ = json.Unmarshal(e.Value, &m) // fails only for other kinds of events
+	return m
+}
+
+func messages(r *harness.Rank) []message {
+	var all []message
+	for _, e := range r.Events(harness.Reported) {
+		all = append(all, decode(e))
+	}
+	return all
+}
+
+func hasReached(r *harness.Rank, p point) bool {
+	return slices.ContainsFunc(messages(r), func(m message) bool { return m.Reached == p })
+}
