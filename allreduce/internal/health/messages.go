@@ -135,9 +135,14 @@ func (m *Monitor) ConfirmDeparture(ctx context.Context, rank int) error {
 
 	for ctx.Err() == nil {
 		state := m.gen.State()
+		if hasLeft(&state, rank) {
+			return m.PeerLeft(rank)
+		}
+
 		storeLeft := hasLeft(&state, m.gen.StoreHost()) && !m.gen.Store().Connected()
+		left, _ := m.askHasLeft(ctx, rank) // an error leaves the question open
 		switch {
-		case hasLeft(&state, rank), m.askHasLeft(ctx, rank):
+		case left:
 			return m.PeerLeft(rank)
 		case state.StoreErr != nil, storeLeft:
 			return m.rankError(rank, "", errGone)

@@ -154,19 +154,24 @@ func (m *Monitor) investigate(ctx context.Context, state *membership.State, rank
 	ctx, cancel := context.WithTimeout(ctx, PublishTimeout)
 	defer cancel()
 
-	if m.askHasLeft(ctx, rank) {
+	left, err := m.askHasLeft(ctx, rank)
+	if left {
 		return m.Blame(rank, errLeft)
 	}
 
+	// The store's rank may have left or aborted the group just before it stopped the store. The state then
+	// shows that, followed by the loss of the store.
+	storeStopped := errors.Is(err, rendezvous.ErrLost)
+
 	// A lost store connection proves nothing by itself, but it does if the store's rank no longer listens.
 	hostErr := m.blameStoreHost(state, rendezvous.ErrUnreachable)
-	if hostErr != nil && !m.gen.Store().Connected() {
+	if hostErr != nil && !storeStopped && !m.gen.Store().Connected() {
 		if err := m.Ping(ctx, hostErr.Rank); errors.Is(err, transport.ErrPeerClosed) {
 			return hostErr
 		}
 	}
 
-	if wait {
+	if wait || storeStopped {
 		select {
 		case <-state.Changed:
 		case <-ctx.Done():
@@ -177,25 +182,26 @@ func (m *Monitor) investigate(ctx context.Context, state *membership.State, rank
 
 // askHasLeft reports whether the store confirms that rank has left. It gives up if the store disconnects,
 // since a dying process may close its data connections before those of its embedded store.
-func (m *Monitor) askHasLeft(ctx context.Context, rank int) bool {
+func (m *Monitor) askHasLeft(ctx context.Context, rank int) (left bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	answer := make(chan bool, 1)
+	answered := make(chan struct{})
 	go func() {
-		left, _ := m.gen.HasLeft(ctx, rank) // an error leaves the question open
-		answer <- left
+		defer close(answered)
+		left, err = m.gen.HasLeft(ctx, rank)
 	}()
 
 	const checkInterval = PublishTimeout / 50
 	for m.gen.Store().Connected() {
 		select {
-		case left := <-answer:
-			return left
+		case <-answered:
+			return left, err
 		case <-time.After(checkInterval):
 		}
 	}
 	cancel()
-	return <-answer
+	<-answered
+	return left, err
 }
 
 // Ping calls [DataPlane.Ping].
