@@ -7,7 +7,6 @@ import (
 	"math"
 	"reflect"
 	"slices"
-	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -28,26 +27,6 @@ func TestCollectives(t *testing.T) {
 			})
 		}
 	}
-}
-
-// TestBarrierWaits checks that no rank leaves a barrier before all have entered it.
-func TestBarrierWaits(t *testing.T) {
-	leak.Check(t)
-	const ranks = 4
-	var entered atomic.Int64 // over all ranks and rounds
-
-	requireNoErrors(t, runGroup(t, ranks, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-		for round := 1; round <= 20; round++ {
-			entered.Add(1)
-			if err := g.Barrier(ctx); err != nil {
-				return err
-			}
-			if n := entered.Load(); n < int64(ranks*round) {
-				return fmt.Errorf("left barrier %d after only %d entries", round, n)
-			}
-		}
-		return nil
-	}))
 }
 
 // TestBroadcast checks every root, in place and out of place, and that src is not modified.

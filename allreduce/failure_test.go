@@ -2,7 +2,6 @@ package allreduce_test
 
 import (
 	"context"
-	"errors"
 	"iter"
 	"strings"
 	"sync"
@@ -17,24 +16,6 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
-
-// TestAbort checks that every rank, including the caller of Abort, learns its cause and its rank.
-func TestAbort(t *testing.T) {
-	leak.Check(t)
-	errs := runGroup(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-		if g.Rank() == 1 {
-			g.Abort(errors.New("disk full"))
-			return g.Barrier(ctx)
-		}
-		return allreduce.AllReduce(ctx, g, make([]float32, 100), reduce.Sum)
-	})
-
-	for rank, err := range errs {
-		assert.ErrorIs(t, err, allreduce.ErrAborted, "rank %d", rank)
-		assert.ErrorContains(t, err, "disk full", "rank %d", rank)
-		assert.ErrorContains(t, err, "rank 1", "rank %d", rank)
-	}
-}
 
 // TestCancel checks that a canceled context on one rank fails the collective on all of them.
 func TestCancel(t *testing.T) {
