@@ -393,30 +393,89 @@ func ExampleSend() {
 	// rank 1: [1 2 3]
 }
 
-// Recv needs the exact length of the message. If the receiver does not know it, send it first.
-func ExampleRecv() {
-	const sender, receiver = 0, 1
+// The buffer may be longer than the message. The status tells what has arrived.
+func ExampleRecvUpTo() {
+	const sender, receiver, tag = 0, 1, 7
 	onRanks(2, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		if g.Rank() == sender {
-			message := []byte("hello")
-			if err := allreduce.Send(ctx, g, []int{len(message)}, receiver); err != nil {
-				return nil, err
-			}
-			err := allreduce.Send(ctx, g, message, receiver)
+			err := allreduce.SendTagged(ctx, g, []int{1, 2, 3}, receiver, tag)
 			return "sent", err
 		}
 
-		length := make([]int, 1)
-		if err := allreduce.Recv(ctx, g, length, sender); err != nil {
-			return nil, err
+		x := make([]int, 100)
+		status, err := allreduce.RecvUpTo(ctx, g, x, allreduce.AnySource, allreduce.AnyTag)
+		return fmt.Sprintf("%v from rank %d with tag %d", x[:status.Count], status.Source, status.Tag), err
+	})
+	// Output:
+	// rank 0: sent
+	// rank 1: [1 2 3] from rank 0 with tag 7
+}
+
+func ExampleRecvNew() {
+	const sender, receiver = 0, 1
+	onRanks(2, func(ctx context.Context, g *allreduce.Group) (any, error) {
+		if g.Rank() == sender {
+			err := allreduce.Send(ctx, g, []byte("hello"), receiver)
+			return "sent", err
 		}
-		message := make([]byte, length[0])
-		err := allreduce.Recv(ctx, g, message, sender)
+
+		const maxCount = 1 << 20
+		message, _, err := allreduce.RecvNew[byte](ctx, g, maxCount, sender, allreduce.AnyTag)
 		return string(message), err
 	})
 	// Output:
 	// rank 0: sent
 	// rank 1: hello
+}
+
+// A probe lets the receiver choose the element type by the tag.
+func ExampleGroup_Probe() {
+	const sender, receiver = 0, 1
+	const numbersTag, textTag = 1, 2
+	onRanks(2, func(ctx context.Context, g *allreduce.Group) (any, error) {
+		if g.Rank() == sender {
+			err := allreduce.SendTagged(ctx, g, []float64{0.5, 1.5}, receiver, numbersTag)
+			return "sent", err
+		}
+
+		status, err := g.Probe(ctx, sender, allreduce.AnyTag)
+		if err != nil {
+			return nil, err
+		}
+		if status.Tag == textTag {
+			text := make([]byte, status.Count)
+			_, err = allreduce.RecvUpTo(ctx, g, text, sender, textTag)
+			return string(text), err
+		}
+
+		numbers := make([]float64, status.Count)
+		_, err = allreduce.RecvUpTo(ctx, g, numbers, sender, numbersTag)
+		return numbers, err
+	})
+	// Output:
+	// rank 0: sent
+	// rank 1: [0.5 1.5]
+}
+
+// Each rank listens for a request to stop, which never comes.
+func ExampleWork_Cancel() {
+	const stopTag = 1
+	onRanks(2, func(ctx context.Context, g *allreduce.Group) (any, error) {
+		stop, err := g.Start(ctx, allreduce.RecvUpToRequest[byte](nil, allreduce.AnySource, stopTag))
+		if err != nil {
+			return nil, err
+		}
+
+		// The job runs here, and checks stop.Done() between its steps.
+
+		stop.Cancel()
+		withdrawn := errors.Is(stop.Wait(ctx), allreduce.ErrWithdrawn)
+		err = g.Barrier(ctx) // the group remains usable
+		return fmt.Sprint("withdrawn: ", withdrawn), err
+	})
+	// Output:
+	// rank 0: withdrawn: true
+	// rank 1: withdrawn: true
 }
 
 // Every rank sends to its successor in a ring. Separate calls to Send and Recv could deadlock.

@@ -169,6 +169,7 @@ var allowedImports = map[string][]string{
 	"ddp/gorgonia":              {"allreduce", "ddp", "mem", "internal/sys/preempt"},
 	"examples/pipelined":        {"allreduce"},
 	"examples/sharded":          {"allreduce", "reduce"},
+	"examples/workerpool":       {"allreduce"},
 	"ddp": {"allreduce", "internal/sys/ctxerr", "internal/control/progress", "mem", "reduce",
 		"internal/sys/preempt"},
 
