@@ -44,7 +44,7 @@ type Event struct {
 	Group     *Group
 	Operation Operation // for OperationStarted and OperationEnded
 	Span      Span      // for SpanEnded
-	Err       error     // for GroupAborted and a failed OperationEnded
+	Err       error     // for GroupAborted and a failed OperationEnded; nil if Operation.Withdrawn is set
 }
 
 // A Group identifies one rank of one generation of a group.
@@ -97,7 +97,7 @@ type Operation struct {
 	// Seq counts from 1, either the collectives of the group or the messages to or from Peer. It is the
 	// same on all ranks that take part. Until a receive has matched, it is an estimate, or 0.
 	Seq       uint64 `json:"seq"`
-	Peer      int    `json:"peer,omitempty"`      // of a send or receive
+	Peer      int    `json:"peer,omitempty"`      // of a send, receive or probe; may be AnyPeer
 	Bytes     int    `json:"bytes,omitempty"`     // in the larger of this rank's buffers
 	Algorithm string `json:"algorithm,omitempty"` // of a collective
 	// Call describes the arguments of a collective that must agree between the ranks. Only the flight
@@ -105,6 +105,9 @@ type Operation struct {
 	Call  string `json:"call,omitempty"`
 	Start Time   `json:"start,omitempty"`
 	End   Time   `json:"end,omitempty"` // 0 while the operation runs
+	// Withdrawn is set if a receive or probe has ended with allreduce.ErrWithdrawn. It has then neither
+	// failed nor moved any data.
+	Withdrawn bool `json:"withdrawn,omitempty"`
 }
 
 // IsP2P reports whether o is a send, a receive or a probe.

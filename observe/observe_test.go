@@ -57,6 +57,23 @@ func TestPerfettoUsesOneClock(t *testing.T) {
 	assert.Equal(t, 8, strings.Count(skewed.String(), `"ph":"X"`), "three timed operations and one span per rank")
 }
 
+func TestPerfettoShowsMessages(t *testing.T) {
+	records := pair(1e12)
+	start := records[1].Operations[0].Start
+	records[1].Operations = append(records[1].Operations,
+		observe.Operation{Name: observe.Send, Seq: 1}, // untimed
+		observe.Operation{Name: observe.Probe, Peer: observe.AnyPeer, Start: start, End: start + 1, Withdrawn: true})
+
+	var file, trace bytes.Buffer
+	require.NoError(t, observe.Write(&file, records...))
+	records, err := observe.Read(&file)
+	require.NoError(t, err)
+	require.NoError(t, observe.WritePerfetto(&trace, records))
+
+	assert.Contains(t, trace.String(), `"peer":"any","seq":0,"withdrawn":true`)
+	assert.Equal(t, 9, strings.Count(trace.String(), `"ph":"X"`), "the probe in addition to those of pair, but not the send")
+}
+
 func TestReadAndWrite(t *testing.T) {
 	var b bytes.Buffer
 	require.NoError(t, observe.Write(&b, pair(5)...))

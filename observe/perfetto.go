@@ -66,13 +66,7 @@ func (p *perfettoWriter) writeRecord(r *Record) {
 		p.track++
 		p.writeName("thread_name", "operations")
 		for _, o := range lane {
-			a := args{"seq": o.Seq, "bytes": o.Bytes}
-			if o.IsP2P() {
-				a["peer"] = o.Peer
-			} else {
-				a["algorithm"] = o.Algorithm
-			}
-			p.write(completeEvent, o.Name, o.Start, o.End, a)
+			p.write(completeEvent, o.Name, o.Start, o.End, operationArgs(&o))
 		}
 	}
 
@@ -87,6 +81,23 @@ func (p *perfettoWriter) writeRecord(r *Record) {
 			p.write(completeEvent, s.Stage.String(), s.Start, s.End, a)
 		}
 	}
+}
+
+func operationArgs(o *Operation) args {
+	a := args{"seq": o.Seq, "bytes": o.Bytes}
+	switch {
+	case !o.IsP2P():
+		a["algorithm"] = o.Algorithm
+	case o.Peer == AnyPeer:
+		a["peer"] = "any"
+	default:
+		a["peer"] = o.Peer
+	}
+
+	if o.Withdrawn {
+		a["withdrawn"] = true
+	}
+	return a
 }
 
 // operationLanes is like Spans.Lanes for the timed operations of r. Running ones end at r.Time.

@@ -2,8 +2,8 @@
 //
 //	g, err := allreduce.Join(ctx, allreduce.Config{Observer: ringootel.New(otel.GetTracerProvider())})
 //
-// Each collective, send and receive becomes a span such as "ringo.allreduce", a child of the span in
-// its context. The attributes ringo.group.id and ringo.seq identify a collective across ranks. A job can
+// Each collective, send, receive and probe becomes a span such as "ringo.allreduce", a child of the span
+// in its context. The attributes ringo.group.id and ringo.seq identify a collective across ranks. A job can
 // run millions of operations per second, so configure a sampler.
 package ringootel
 
@@ -42,10 +42,6 @@ func (ob observer) Observe(ctx context.Context, e observe.Event) {
 		return
 	}
 
-	detail := attribute.String("ringo.algorithm", o.Algorithm)
-	if o.IsP2P() {
-		detail = attribute.Int("ringo.peer", o.Peer)
-	}
 	span.SetAttributes(
 		attribute.String("ringo.group.name", g.Name),
 		attribute.String("ringo.group.id", g.ID),
@@ -54,9 +50,17 @@ func (ob observer) Observe(ctx context.Context, e observe.Event) {
 		attribute.String("ringo.transport", g.Transport),
 		attribute.Int64("ringo.seq", int64(o.Seq)),
 		attribute.Int("ringo.bytes", o.Bytes),
-		detail,
 	)
+	switch {
+	case !o.IsP2P():
+		span.SetAttributes(attribute.String("ringo.algorithm", o.Algorithm))
+	case o.Peer != observe.AnyPeer:
+		span.SetAttributes(attribute.Int("ringo.peer", o.Peer))
+	}
 
+	if o.Withdrawn {
+		span.SetAttributes(attribute.Bool("ringo.withdrawn", true))
+	}
 	if e.Err != nil {
 		span.SetStatus(codes.Error, e.Err.Error())
 	}

@@ -49,3 +49,26 @@ func TestSpans(t *testing.T) {
 		assert.True(t, s.EndTime().After(s.StartTime()))
 	}
 }
+
+func TestWithdrawnReceiveDoesNotFail(t *testing.T) {
+	ctx := t.Context()
+	recorder := tracetest.NewSpanRecorder()
+	provider := trace.NewTracerProvider(trace.WithSpanProcessor(recorder))
+	g, err := allreduce.Join(ctx, allreduce.Config{WorldSize: 1, Observer: ringootel.New(provider)})
+	require.NoError(t, err)
+	defer g.Close()
+
+	work, err := g.Start(ctx, allreduce.RecvRequest(make([]int, 1), allreduce.AnySource))
+	require.NoError(t, err)
+	require.True(t, work.Cancel())
+	require.ErrorIs(t, work.Wait(ctx), allreduce.ErrWithdrawn)
+
+	spans := recorder.Ended()
+	require.Len(t, spans, 1)
+	assert.Equal(t, codes.Unset, spans[0].Status().Code)
+
+	attributes := spans[0].Attributes()
+	assert.Contains(t, attributes, attribute.Bool("ringo.withdrawn", true))
+	assert.Contains(t, attributes, attribute.Int("ringo.bytes", 0))
+	assert.NotContains(t, attributes, attribute.Int("ringo.peer", -1))
+}

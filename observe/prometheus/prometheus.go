@@ -35,7 +35,7 @@ type Metrics struct {
 type group struct {
 	rank       string
 	collective observe.Time // start of the running one, or 0
-	transfers  int          // incomplete sends and receives
+	transfers  int          // incomplete sends, receives and probes
 	progress   observe.Time // when an operation last ended, or transfers last became positive
 }
 
@@ -100,12 +100,13 @@ func (m *Metrics) Observe(_ context.Context, e observe.Event) {
 		g.start(o)
 	case observe.OperationEnded:
 		g.end(o)
-		if e.Err != nil {
+		switch {
+		case e.Err != nil:
 			m.errors.WithLabelValues(name, g.rank, o.Name).Inc()
-			return
+		case !o.Withdrawn:
+			m.duration.WithLabelValues(name, g.rank, o.Name).Observe(o.Duration().Seconds())
+			m.bytes.WithLabelValues(name, g.rank, o.Name).Add(float64(o.Bytes))
 		}
-		m.duration.WithLabelValues(name, g.rank, o.Name).Observe(o.Duration().Seconds())
-		m.bytes.WithLabelValues(name, g.rank, o.Name).Add(float64(o.Bytes))
 	}
 }
 

@@ -73,6 +73,24 @@ func TestMetrics(t *testing.T) {
 	}
 }
 
+func TestWithdrawnReceiveIsNotCounted(t *testing.T) {
+	ctx := t.Context()
+	name := rand.Text()
+	g, err := allreduce.Join(ctx, allreduce.Config{Name: name, WorldSize: 1, Observer: ringoprom.Default()})
+	require.NoError(t, err)
+	defer g.Close()
+
+	work, err := g.Start(ctx, allreduce.RecvRequest(make([]int, 1), allreduce.AnySource))
+	require.NoError(t, err)
+	require.True(t, work.Cancel())
+	require.ErrorIs(t, work.Wait(ctx), allreduce.ErrWithdrawn)
+
+	w := httptest.NewRecorder()
+	promhttp.Handler().ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
+	assert.NotContains(t, w.Body.String(), fmt.Sprintf(`{group=%q,operation="recv"`, name))
+	assert.Contains(t, w.Body.String(), fmt.Sprintf(`ringo_blocked_seconds{group=%q,rank="0"} 0`+"\n", name))
+}
+
 // writeConfig returns a directory that configures Prometheus to scrape target with the shipped rules,
 // whose minutes it shortens to seconds.
 func writeConfig(t *testing.T, target string) string {

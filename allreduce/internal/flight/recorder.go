@@ -171,6 +171,11 @@ func (r *Recorder) Started(ctx context.Context, o observe.Operation) {
 
 // Ended records the end of o, a send, a receive or a probe. It is untimed if o.Start is 0.
 func (r *Recorder) Ended(ctx context.Context, o observe.Operation, err error) {
+	if errors.Is(err, errs.ErrWithdrawn) { // not a failure
+		o.Withdrawn = true
+		o.Bytes = 0
+		err = nil
+	}
 	r.add(ctx, &entry{Operation: o}, err)
 }
 

@@ -260,7 +260,17 @@ func (g *Group) name(ranks ...int) string {
 	return fmt.Sprint("rank ", ranks[0])
 }
 
-func label(o *observe.Operation) string { return fmt.Sprintf("%s #%d", o.Name, o.Seq) }
+// label names o. A receive or probe that has matched no message has at best an estimate of its number.
+func label(o *observe.Operation) string {
+	switch {
+	case o.Withdrawn:
+		return "withdrawn " + o.Name
+	case o.Peer == observe.AnyPeer:
+		return o.Name + " from any rank"
+	default:
+		return fmt.Sprintf("%s #%d", o.Name, o.Seq)
+	}
+}
 
 func formatDuration(d time.Duration) string {
 	switch {

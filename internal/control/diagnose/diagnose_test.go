@@ -122,6 +122,19 @@ func TestStuckSubgroups(t *testing.T) {
 	}
 }
 
+func TestMessagesInTable(t *testing.T) {
+	records := ring(3, 1, onTime, fast)
+	records[0].Running = []observe.Operation{{Name: observe.Probe, Peer: observe.AnyPeer, Start: records[0].Time}}
+	records[1].Operations = []observe.Operation{{Name: observe.Recv, Seq: 1, Withdrawn: true}}
+	records[2].Operations = []observe.Operation{{Name: observe.Send, Seq: 4}} // untimed
+
+	r := diagnose.FromRecords(records)
+	assert.True(t, r.Healthy(), r.String())
+	for _, want := range []string{"in probe from any rank", "idle after withdrawn recv", "idle after send #4"} {
+		assert.Contains(t, r.String(), want)
+	}
+}
+
 func FuzzFromRecords(f *testing.F) {
 	records := ring(2, 3, onTime, fast)
 	for rank, r := range records {
