@@ -104,8 +104,11 @@ type Config struct {
 	JoinTimeout time.Duration
 	// OpTimeout limits each operation. When it expires, the group is aborted with an error that
 	// names the straggler. Failed ranks are detected without it. The default is RINGO_OP_TIMEOUT
-	// or no limit. A negative value means no limit. For sends and receives, it limits the time
-	// during which some are pending and no operation completes.
+	// or no limit. A negative value means no limit.
+	//
+	// Each send, receive and probe has its own clock, which runs only while a caller waits: in a
+	// blocking call, in [Work.Wait], or after [Work.Done]. It starts again when a collective begins or
+	// data moves between this rank and that peer.
 	OpTimeout time.Duration
 	// PeerTimeout is how long a rank may be frozen or unreachable before it counts as failed. All
 	// failure-detection intervals derive from it, so raise it to use a debugger. The default is
@@ -113,6 +116,7 @@ type Config struct {
 	PeerTimeout time.Duration
 	// WarnAfter is how long an operation runs before the ranks log the straggler. The warning is
 	// repeated whenever the time doubles. The default is 30 seconds. A negative value disables it.
+	// Messages are timed as for OpTimeout.
 	WarnAfter time.Duration
 
 	// Join derives these fields.

@@ -23,8 +23,14 @@
 //	work, err := g.Start(ctx, request) // asynchronous; then work.Wait
 //	p, err := g.Prepare(request)       // persistent; then p.Run or p.Start, repeatedly
 //
-// The collectives of a group run one at a time, in call order. Sends and receives are ordered only per
-// peer and direction, so wait for a started collective before sending its result.
+// The collectives of a group run one at a time, in call order. Sends and receives are independent of
+// them, so wait for a started collective before sending its result.
+//
+// # Messages
+//
+// [Send] and [Recv] transfer a message whose length both ranks know. [RecvUpTo] and [RecvNew] receive one
+// of unknown length, from one rank or [AnySource], and select it by the tag of [SendTagged].
+// [Group.Probe] describes a message without receiving it. examples/workerpool is a complete program.
 //
 // # Element types
 //
@@ -56,6 +62,10 @@
 // operation, including a canceled context, aborts the group, and all ranks return a [*RankError] with
 // the same cause. [Group.Shrink] and [Group.Grow] create a group to continue with, and
 // [Group.Agree] lets the survivors decide where to resume; see docs/FAULT_TOLERANCE.md.
+//
+// If an operation ends because of its context, its error on that rank also wraps that of the context.
+// A receive or probe that has not matched a message by then does not abort the group, but returns
+// [ErrWithdrawn]; see [Recv].
 //
 // # Mismatched calls
 //

@@ -55,7 +55,7 @@ var Variables = []Variable{
 	{"RINGO_NODE", "node3", "Kubernetes node of this process; its labels take precedence over `RINGO_PLACE`"},
 	{"RINGO_HINT", "{…}", "placement hint given to the scheduler; the ranks log whether it was satisfied"},
 	{"RINGO_JOIN_TIMEOUT", "2m", "time limit for all ranks to join; `none` disables it"},
-	{"RINGO_OP_TIMEOUT", "5m", "time limit for one collective; `none` disables it"},
+	{"RINGO_OP_TIMEOUT", "5m", "time limit for one collective or wait for a message; `none` disables it"},
 	{"RINGO_PEER_TIMEOUT", "10s", "time after which a frozen or unreachable rank is considered failed"},
 	{"RINGO_MIN_SIZE", "1", "smallest group that Shrink and Grow may return"},
 	{"RINGO_DUMP_DIR", "/scratch/dumps", "directory for flight-recorder dumps after a failure; `none` disables them"},
