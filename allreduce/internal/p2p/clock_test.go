@@ -1,0 +1,128 @@
+package p2p_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+)
+
+// impatient has clocks that run out after a second.
+var impatient = setup{configure: func(c *allreduce.Config) {
+	c.OpTimeout = time.Second
+	c.WarnAfter = time.Second / 2
+}}
+
+const warning = "has been waiting"
+
+func TestReceiveOutlastsTimeoutWhileCollectivesComplete(t *testing.T) {
+	withPair(t, impatient, func(t *testing.T, a, b *rank) {
+		watched := b.startRecv(anySource, 1)
+		done := watched.Done()
+		blocked := b.do(recv(nil, a))
+		for range 20 {
+			<-time.After(time.Second / 4)
+			transfer(a, b, allreduce.BarrierRequest(), allreduce.BarrierRequest())
+		}
+
+		assertPending(t, done)
+		a.do(send(nil, b)).succeeds()
+		blocked.succeeds()
+		watched.gets(a.startSend(b, 1, small))
+		assert.Zero(t, b.log.count(warning))
+	})
+}
+
+func TestReceiveWithoutCallerHasNoClock(t *testing.T) {
+	withPair(t, impatient, func(t *testing.T, a, b *rank) {
+		r := b.startRecv(a.Rank(), 0)
+		<-time.After(5 * time.Second)
+		r.gets(a.startSend(b, 0, small))
+		assert.Zero(t, b.log.count(warning))
+	})
+}
+
+func TestStuckReceiveTimesOutBesideActivePeer(t *testing.T) {
+	s := impatient
+	s.size = 3
+	withRanks(t, s, func(t *testing.T, ranks []*rank) {
+		a, active, stuck := ranks[0], ranks[1], ranks[2]
+		start := time.Now()
+		receiving := a.do(recv(nil, stuck))
+		for range 9 {
+			<-time.After(time.Second / 10)
+			exchange(active, a, small)
+		}
+
+		err := receiving.result()
+		assert.ErrorIs(t, err, allreduce.ErrTimeout)
+		assertBlames(t, err, stuck)
+		assert.Less(t, time.Since(start), 3*time.Second/2)
+		assert.Positive(t, a.log.count(warning))
+		settle()
+	})
+}
+
+func TestJoinTimeoutAppliesOnlyToSplit(t *testing.T) {
+	s := setup{configure: func(c *allreduce.Config) { c.JoinTimeout = time.Second }}
+	withPair(t, s, func(t *testing.T, a, b *rank) {
+		blocked := a.do(recv(nil, b))
+		split(a, b)
+
+		barrier := a.do(allreduce.BarrierRequest())
+		<-time.After(5 * time.Second)
+		b.do(allreduce.BarrierRequest()).succeeds()
+		barrier.succeeds()
+		b.do(send(nil, a)).succeeds()
+		blocked.succeeds()
+
+		_, err := a.Split(t.Context(), 0, 0)
+		assert.ErrorIs(t, err, allreduce.ErrTimeout)
+		assertBlames(t, err, b)
+		settle()
+	})
+}
+
+func TestQueuedCollectiveFailsAtItsDeadline(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, _ *rank) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+
+		start := time.Now()
+		running := a.start(allreduce.BarrierRequest())
+		queued := a.startWith(ctx, allreduce.BarrierRequest())
+		await(t, queued.Done())
+		assert.Less(t, time.Since(start), 2*time.Second)
+		assert.ErrorIs(t, a.wait(queued).result(), context.DeadlineExceeded)
+		assert.Error(t, a.wait(running).result())
+		settle()
+	})
+}
+
+func TestBlockedReceiveEndsWhenPeerShrinks(t *testing.T) {
+	for _, source := range []int{0, anySource} {
+		withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+			shrink := func(r *rank) *call {
+				return async(t, func() error {
+					g, err := r.Shrink(t.Context())
+					if err != nil {
+						return err
+					}
+					assert.Equal(t, 2, g.Size())
+					return g.Close()
+				})
+			}
+			blocked := b.do(allreduce.RecvRequest[byte](nil, source))
+			settle()
+
+			shrinking := shrink(a)
+			require.Error(t, blocked.result())
+			shrink(b).succeeds()
+			shrinking.succeeds()
+		})
+	}
+}

@@ -1,0 +1,248 @@
+package p2p_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+)
+
+// Virtual time also checks for leaks: a test fails if a goroutine is left, and so does join for a region.
+
+// inBothDirections runs f with a as the rank that dials, and then as the one that accepts.
+func inBothDirections(t *testing.T, f func(t *testing.T, a, b *rank)) {
+	t.Helper()
+	withPair(t, setup{}, f)
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) { f(t, b, a) })
+}
+
+func (r *rank) startClose() *call { return async(r.t, r.Close) }
+
+func TestCloseWaitsForLateReceiver(t *testing.T) {
+	inBothDirections(t, func(t *testing.T, a, b *rank) {
+		m := a.startSend(b, 0, small)
+		closing := a.startClose()
+		<-time.After(10 * time.Second)
+		assertPending(t, closing.done)
+
+		b.startRecv(a.Rank(), 0).gets(m)
+		closing.succeeds()
+		assert.NoError(t, b.Close())
+	})
+}
+
+func TestCloseDeliversHeldMessages(t *testing.T) {
+	inBothDirections(t, func(t *testing.T, a, b *rank) {
+		f := fillWindow(a, b)
+		last := a.startSend(b, 1, small)
+		closing := a.startClose()
+		assertPending(t, closing.done)
+
+		b.startRecv(a.Rank(), 1).gets(last)
+		f.receiveAll()
+		closing.succeeds()
+		assert.NoError(t, b.Close())
+	})
+}
+
+func TestIdlePeerAnswersClose(t *testing.T) {
+	inBothDirections(t, func(t *testing.T, a, b *rank) {
+		exchange(a, b, small)
+		m := a.startSend(b, 0, small)
+		a.startClose().succeeds()
+
+		b.startRecv(anySource, 0).gets(m)
+		assert.ErrorIs(t, b.do(send(nil, a)).result(), allreduce.ErrPeerLeft)
+	})
+}
+
+func TestCloseReportsMessageToPeerThatNeverListened(t *testing.T) {
+	for _, peerFirst := range []bool{false, true} {
+		inBothDirections(t, func(t *testing.T, a, b *rank) {
+			a.do(send(nil, b)).succeeds()
+			if peerFirst {
+				b.startClose().succeeds()
+				settle()
+			}
+			closing := a.startClose()
+			if !peerFirst {
+				assertPending(t, closing.done)
+				b.startClose().succeeds()
+			}
+			assert.ErrorIs(t, closing.result(), allreduce.ErrMismatch)
+		})
+	}
+}
+
+func TestCloseReportsUnreceivedMessages(t *testing.T) {
+	for name, leaveMessages := range map[string]func(a, b *rank){
+		"unread": func(a, b *rank) { a.startSend(b, 0, small) },
+		"stored": func(a, b *rank) { b.probe(a.Rank(), 0, a.startSend(b, 0, medium).status).succeeds() },
+		"held":   func(a, b *rank) { fillWindow(a, b) },
+		"announced": func(a, b *rank) {
+			fillWindow(a, b)
+			b.probe(a.Rank(), 1, a.startSend(b, 1, small).status).succeeds()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for _, atOnce := range []bool{false, true} {
+				inBothDirections(t, func(t *testing.T, a, b *rank) {
+					exchange(a, b, small)
+					leaveMessages(a, b)
+					settle()
+
+					receiver := b.startClose()
+					if !atOnce {
+						await(t, receiver.done)
+					}
+					assert.ErrorIs(t, a.startClose().result(), allreduce.ErrMismatch)
+					assert.ErrorIs(t, receiver.result(), allreduce.ErrMismatch)
+				})
+			}
+		})
+	}
+}
+
+func TestReceiverReportsMessageOfDepartedSender(t *testing.T) {
+	inBothDirections(t, func(t *testing.T, a, b *rank) {
+		exchange(a, b, small)
+		a.startSend(b, 5, small)
+		a.startClose().succeeds()
+
+		err := b.Close()
+		assert.ErrorIs(t, err, allreduce.ErrMismatch)
+		assert.ErrorContains(t, err, "tag 5")
+	})
+}
+
+func TestCloseReportsMessageToSelf(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		a.do(send(random(large), a)).succeeds()
+		assert.ErrorIs(t, a.Close(), allreduce.ErrMismatch)
+		assert.NoError(t, b.Close())
+	})
+}
+
+func TestCloseFailsWaitingSend(t *testing.T) {
+	inBothDirections(t, func(t *testing.T, a, b *rank) {
+		m := a.startSend(b, 0, large)
+		b.probe(a.Rank(), 0, m.status).succeeds()
+
+		closing := b.startClose()
+		err := a.wait(m.Work).result()
+		assert.ErrorIs(t, err, allreduce.ErrPeerLeft)
+		assertBlames(t, err, b)
+		await(t, closing.done)
+	})
+}
+
+func TestAllCloseAtOnce(t *testing.T) {
+	withRanks(t, setup{size: 3}, func(_ *testing.T, ranks []*rank) {
+		for _, from := range ranks {
+			for _, to := range ranks {
+				exchange(from, to, medium)
+			}
+		}
+		for _, closing := range []*call{ranks[0].startClose(), ranks[1].startClose(), ranks[2].startClose()} {
+			closing.succeeds()
+		}
+	})
+}
+
+// split returns the ranks of a subgroup with the same members.
+func split(ranks ...*rank) []*rank {
+	var children []*rank
+	var calls []*call
+	for _, r := range ranks {
+		child := &rank{t: r.t, spy: r.spy}
+		children = append(children, child)
+		calls = append(calls, async(r.t, func() (err error) {
+			child.Group, err = r.Split(r.t.Context(), 0, 0)
+			return err
+		}))
+	}
+	for i, c := range calls {
+		c.succeeds()
+		c.t.Cleanup(func() { _ = children[i].Close() })
+	}
+	return children
+}
+
+func TestGroupsCloseInOppositeOrders(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		sub := split(a, b)
+		exchange(a, b, small)
+		exchange(sub[1], sub[0], large)
+
+		first := []*call{a.startClose(), sub[1].startClose()}
+		first[0].succeeds()
+		first[1].succeeds()
+		assert.NoError(t, sub[0].Close())
+		assert.NoError(t, b.Close())
+	})
+}
+
+func TestCloseWithdrawsPendingReceives(t *testing.T) {
+	for _, connected := range []bool{false, true} {
+		inBothDirections(t, func(t *testing.T, a, b *rank) {
+			if connected {
+				exchange(a, b, small)
+			}
+			started := a.startRecv(anySource, anyTag)
+			blocked := a.do(recv(nil, b))
+			orphan := b.startRecv(a.Rank(), 0)
+			settle()
+
+			a.startClose().succeeds()
+			for _, err := range []error{a.wait(started.Work).result(), blocked.result()} {
+				assert.ErrorIs(t, err, allreduce.ErrWithdrawn)
+				assert.ErrorIs(t, err, allreduce.ErrClosed)
+			}
+			assert.ErrorIs(t, b.wait(orphan.Work).result(), allreduce.ErrPeerLeft)
+			assert.NoError(t, b.Close())
+		})
+	}
+}
+
+// TestReceiveFromClosingRank has a rank that waits for the closing one before it takes its message.
+func TestReceiveFromClosingRank(t *testing.T) {
+	for _, waiter := range []int{0, 2} {
+		withRanks(t, setup{size: 3}, func(t *testing.T, ranks []*rank) {
+			closer, late := ranks[1], ranks[2-waiter]
+			m := closer.startSend(late, 0, small)
+			closing := closer.startClose()
+			settle()
+
+			orphan := ranks[waiter].startRecv(closer.Rank(), 0)
+			assert.ErrorIs(t, ranks[waiter].wait(orphan.Work).result(), allreduce.ErrPeerLeft)
+			assertPending(t, closing.done)
+			late.startRecv(closer.Rank(), 0).gets(m)
+			closing.succeeds()
+		})
+	}
+}
+
+// closeWithin calls CloseContext with a timeout, and checks that it takes no longer.
+func (r *rank) closeWithin(timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(r.t.Context(), timeout)
+	defer cancel()
+
+	start := time.Now()
+	err := r.CloseContext(ctx)
+	assert.LessOrEqual(r.t, time.Since(start), timeout)
+	return err
+}
+
+func TestCloseContextBoundsTheWait(t *testing.T) {
+	inBothDirections(t, func(t *testing.T, a, b *rank) {
+		a.do(send(nil, b)).succeeds()
+		err := a.closeWithin(time.Second)
+		assert.ErrorIs(t, err, context.DeadlineExceeded)
+		assert.ErrorIs(t, err, allreduce.ErrAborted)
+		assert.ErrorIs(t, b.do(recv(nil, a)).result(), allreduce.ErrAborted)
+	})
+}
