@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/mem"
 )
 
 // Virtual time also checks for leaks: a test fails if a goroutine is left, and so does join for a region.
@@ -244,5 +245,21 @@ func TestCloseContextBoundsTheWait(t *testing.T) {
 		assert.ErrorIs(t, err, context.DeadlineExceeded)
 		assert.ErrorIs(t, err, allreduce.ErrAborted)
 		assert.ErrorIs(t, b.do(recv(nil, a)).result(), allreduce.ErrAborted)
+	})
+}
+
+// TestCreditDoesNotConfirmData closes while the peer does not answer. It has returned all credit, but did
+// so when the message matched, and the data may still have been on its way.
+func TestCreditDoesNotConfirmData(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		exchange(a, b, large)
+		thaw := make(chan struct{})
+		defer close(thaw)
+		b.spy.on(connect, func(mem.Memory) error {
+			<-thaw
+			return nil
+		})
+
+		assert.ErrorIs(t, a.closeWithin(time.Second), context.DeadlineExceeded)
 	})
 }

@@ -30,6 +30,7 @@ type peer struct {
 	sent                       uint64 // number of sends so far
 	charged, credited          uint32 // to the window and back, modulo 2³²
 	buffered                   int    // charge of the buffered sends
+	sentApart                  bool   // some data has traveled apart from the header that began its message
 	starved                    bool   // the latest packet from the peer had flagStarved
 
 	// Messages from the peer.

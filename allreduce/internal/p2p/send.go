@@ -206,6 +206,7 @@ func (e *Engine) postMessage(p *peer, h *header) error {
 
 	p.queued.pop()
 	p.charged += uint32(h.charge())
+	p.sentApart = p.sentApart || h.kind == announcePacket || !o.isInline()
 	if h.kind == announcePacket {
 		p.announced.push(o)
 	} else {

@@ -116,12 +116,15 @@ func (e *Engine) awaitFarewells(ctx context.Context) error {
 }
 
 // mayLackMessages reports whether p, which may be nil, has not confirmed all messages to it. It does that
-// by returning their credit or, unless it is closing, with its last packet.
+// with its last packet, unless it is closing, or by returning their credit.
 func (p *peer) mayLackMessages() bool {
 	if p == nil {
 		return false
 	}
-	confirmed := p.charged == p.credited || (p.silent && !p.closing)
+
+	// Credit is returned when a header matches, so it says nothing about data that follows the header.
+	byCredit := p.charged == p.credited && !p.sentApart
+	confirmed := byCredit || (p.silent && !p.closing)
 	return p.hasSends() || p.dropped || !confirmed
 }
 
