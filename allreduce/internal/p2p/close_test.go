@@ -10,6 +10,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 // Virtual time also checks for leaks: a test fails if a goroutine is left, and so does join for a region.
@@ -261,5 +262,24 @@ func TestCreditDoesNotConfirmData(t *testing.T) {
 		})
 
 		assert.ErrorIs(t, a.closeWithin(time.Second), context.DeadlineExceeded)
+	})
+}
+
+// TestSendBreaksAfterLastPacket loses a fragment to a peer that has already sent its last packet.
+func TestSendBreaksAfterLastPacket(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		exchange(a, b, small)
+		settle()
+		closing := b.startClose()
+		<-time.After(time.Millisecond) // less than it takes to ring the doorbell
+
+		a.spy.onCompletion(func(c *transport.Completion) {
+			if c.N == medium {
+				c.Err = transport.ErrPeerClosed
+			}
+		})
+		a.startRecv(b.Rank(), 0) // reads the last packet
+		require.ErrorIs(t, a.do(send(random(medium), b)).result(), allreduce.ErrPeerLeft)
+		await(t, closing.done)
 	})
 }

@@ -268,7 +268,7 @@ func (e *Engine) connectionFailed(p *peer, err error) error {
 
 	switch {
 	case p.silent: // p has finished, and need not wait for the last packet to it
-		p.broken = true
+		e.abandon(p)
 		return nil
 	case p.activity == 0: // p may have left without ever noticing the connection
 		p.broken = true
@@ -299,8 +299,8 @@ func (e *Engine) explainAbsence(p *peer, err error) {
 			e.setError(err)
 			return
 		}
-		p.broken = true
 		e.stopSending(p, departure)
+		e.abandon(p)
 		e.stopReceiving(p)
 		e.activate(p)
 	})

@@ -230,9 +230,13 @@ func (e *Engine) stopSending(p *peer, departure error) {
 			e.recycle(o)
 		}
 	}
+}
 
-	// A send whose fragments were posted on a broken connection is in no list.
-	for o := e.live.oldest; o != nil && p.broken; o = o.newer {
+// abandon gives up the connection to p, which has left, and fails the sends to it. Those whose fragments
+// have been posted are in no list of p, and no completion will end them.
+func (e *Engine) abandon(p *peer) {
+	p.broken = true
+	for o := e.live.oldest; o != nil; o = o.newer {
 		if o.peer == p && o.Kind == Send && o.transfer != nil {
 			e.setError(e.departureError(p, o))
 		}
