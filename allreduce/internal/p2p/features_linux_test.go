@@ -170,3 +170,17 @@ func TestFeaturesOfEveryRequest(t *testing.T) {
 		}
 	}
 }
+
+func TestEmptySendToSelfAfterEvent(t *testing.T) {
+	g := newGPU(t)
+	a := join(t, setup{})[0]
+	written := make(chan struct{})
+	r := sendMemory(g.alloc(small).Slice(0, 0), a)
+	r.WaitEvent = written
+
+	sending := a.do(r)
+	eventually(t, func() bool { return len(a.running()) > 0 })
+	close(written)
+	sending.succeeds()
+	a.do(recv(nil, a)).succeeds()
+}

@@ -37,7 +37,7 @@ func (e *Engine) prepareSend(o *op) {
 	}
 
 	o.ready = true
-	if o.buffer != nil {
+	if o.device != nil && o.Data.Device() == nil { // staged or empty, and flushSends may have passed it by
 		e.tryBuffer(o)
 	}
 }
