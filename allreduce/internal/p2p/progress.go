@@ -210,7 +210,7 @@ func (e *Engine) claim() {
 func (e *Engine) ownsTransports() bool { return !e.blocked && !e.stopped && e.err == nil }
 
 // step posts requests and handles completions without blocking. It reports whether any request or
-// transfer completed.
+// transfer completed, or the next step has something to do.
 func (e *Engine) step() (progressed bool) {
 	pending := e.pending
 	checkOrphans := e.checkOrphans
@@ -234,7 +234,7 @@ func (e *Engine) step() (progressed bool) {
 		e.failOrphans()
 	}
 	e.dropIdlePeers()
-	return progressed || e.pending < pending
+	return progressed || e.pending < pending || e.checkOrphans
 }
 
 // post posts as many requests as possible, and marks the routes that have to be polled.

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/shm"
@@ -189,4 +190,21 @@ func TestInaccessibleBuffer(t *testing.T) {
 			assertBlames(t, err, a)
 		})
 	}
+}
+
+// TestBypassReadsLastPacket cannot answer that packet, so no completion follows to wake the receive.
+func TestBypassReadsLastPacket(t *testing.T) {
+	a, b := joinOverSharedMemory(t, nil)
+	rang, thaw := make(chan struct{}), make(chan struct{})
+	defer close(thaw)
+	b.spy.on(postSend, func(mem.Memory) error { return transport.ErrPeerClosed })
+	b.spy.on(connect, func(mem.Memory) error {
+		close(rang)
+		<-thaw
+		return nil
+	})
+
+	a.startClose()
+	await(t, rang)
+	assert.ErrorIs(t, b.do(recv(nil, a)).result(), allreduce.ErrPeerLeft)
 }
