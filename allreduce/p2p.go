@@ -78,14 +78,20 @@ func SendRequest[T any](src []T, peer int) Request {
 //
 // It fails with [ErrPeerLeft] once peer has closed the group and left no matching message or, for
 // AnySource, all other ranks have. That aborts the group, unless the receive was started with
-// [Group.Start].
+// [Group.Start]. A blocking receive from AnySource also fails if some rank has closed the group and all
+// others are idle in blocking sends or receives for a few seconds.
 func Recv[T any](ctx context.Context, g *Group, dst []T, peer int) error {
-	messages := []p2p.Message{{Kind: p2p.Recv, Peer: peer, Data: mem.Of(dst)}}
+	return RecvTagged(ctx, g, dst, peer, 0)
+}
+
+// RecvTagged is like [Recv] for a message with the given tag, which may be [AnyTag].
+func RecvTagged[T any](ctx context.Context, g *Group, dst []T, peer, tag int) error {
+	messages := []p2p.Message{{Kind: p2p.Recv, Peer: peer, Tag: tag, Data: mem.Of(dst)}}
 	_, err := transferOf[T](ctx, g, messages)
 	return err
 }
 
-// RecvRequest returns the request that [Recv] runs. Set its Tag to receive other tags than 0.
+// RecvRequest returns the request that [Recv] runs. Set its Tag for that of [RecvTagged].
 func RecvRequest[T any](dst []T, peer int) Request {
 	r := Request{kind: recvRequest, peer: peer}
 	setBuffers(&r, dst, nil)
@@ -93,7 +99,8 @@ func RecvRequest[T any](dst []T, peer int) Request {
 }
 
 // RecvUpTo is like [Recv] for a message of at most len(dst) elements with the given tag, which may be
-// [AnyTag] (MPI_Recv). The message is in dst[:status.Count], and the rest of dst is untouched.
+// [AnyTag] (MPI_Recv). The message is in dst[:status.Count], and the rest of dst is untouched. An empty
+// message may have any type.
 func RecvUpTo[T any](ctx context.Context, g *Group, dst []T, source, tag int) (status Status, err error) {
 	messages := []p2p.Message{{Kind: p2p.RecvUpTo, Peer: source, Tag: tag, Data: mem.Of(dst)}}
 	return transferOf[T](ctx, g, messages)

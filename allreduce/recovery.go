@@ -9,6 +9,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // A Member describes one rank of a group.
@@ -76,7 +77,8 @@ func (g *Group) Shrink(ctx context.Context, exclude ...int) (*Group, error) {
 
 // Grow admits the processes that are waiting in [Join] with a launch rank that no member has, even beyond
 // the initial size. It is collective, and is typically called between training steps. If no process is
-// waiting, it returns g at the cost of a small Broadcast.
+// waiting, it returns g at the cost of a small Broadcast. It also returns g, and logs a warning, while
+// messages have been sent but not received, because they would be lost.
 //
 // Otherwise it returns a new group, ordered by launch rank, that replaces g; the caller must still close
 // g. Ranks that fail meanwhile are omitted as in [Group.Shrink]. After [ErrStoreLost], g may remain
@@ -101,7 +103,7 @@ func (g *Group) Grow(ctx context.Context) (*Group, error) {
 
 	switch decision[0] {
 	case growAdmit:
-		return g.change(ctx, "grow", membership.Vote{Grow: true})
+		return g.admit(ctx)
 	case growStoreLost:
 		// This rank may not have noticed the loss yet, and then has no details.
 		cause := cmp.Or(g.mesh.Generation.State().Lost, ErrStoreLost)
@@ -109,6 +111,24 @@ func (g *Group) Grow(ctx context.Context) (*Group, error) {
 	default:
 		return g, nil
 	}
+}
+
+// admit implements Grow once a process is waiting.
+func (g *Group) admit(ctx context.Context) (*Group, error) {
+	// A send can complete before its message is received, and the new group would not have that message.
+	inTransit := []int64{g.p2p.Balance()}
+	if err := g.doAs(ctx, "Grow", AllReduceRequest(inTransit, inTransit, reduce.Sum)); err != nil {
+		return nil, err
+	}
+	if inTransit[0] == 0 {
+		return g.change(ctx, "grow", membership.Vote{Grow: true})
+	}
+
+	if g.rank == 0 {
+		g.cfg.Logger.Warn("Grow does not admit the waiting process yet; receive all messages before calling it",
+			"unreceived", inTransit[0])
+	}
+	return g, nil
 }
 
 // The decisions that rank 0 broadcasts in Grow.

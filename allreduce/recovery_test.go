@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -228,6 +229,35 @@ func TestGrowBeyondInitialSize(t *testing.T) {
 	c.requireOn(c.grow, 0, 1, 5)
 	c.requireOn(c.barrier, 0, 1, 5)
 	assert.Equal(t, 2, c.groups[5].Rank())
+}
+
+// TestGrowWaitsForMessages checks that a buffered message is not lost with the group that it was sent in.
+func TestGrowWaitsForMessages(t *testing.T) {
+	warned := make(chan struct{})
+	log := writerFunc(sync.OnceFunc(func() { close(warned) }))
+	c := newCluster(t, 2, allreduce.Config{Logger: slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelWarn}))})
+	receiver := c.groups[1]
+	require.NoError(t, allreduce.Send(t.Context(), c.groups[0], []int{7}, 1))
+
+	var receiving sync.WaitGroup
+	receiving.Go(func() {
+		select {
+		case <-warned:
+		case <-time.After(10 * time.Second):
+		}
+		assert.NoError(t, allreduce.Recv(t.Context(), receiver, []int{0}, 0))
+	})
+	c.requireOn(c.grow, 0, 1, 2)
+	receiving.Wait()
+	c.requireOn(c.barrier, 0, 1, 2)
+}
+
+// A writerFunc is called for each write.
+type writerFunc func()
+
+func (f writerFunc) Write(b []byte) (int, error) {
+	f()
+	return len(b), nil
 }
 
 // TestGrowRejectsDifferentSettings checks that only the newcomer fails, and the members continue.

@@ -87,7 +87,7 @@ func coordinate(ctx context.Context, g *allreduce.Group, limit int64) ([]int64, 
 	var primes []int64
 	for busy > 0 {
 		// A worker that crashes aborts the group, which ends this receive. One that closes the group does
-		// not: a receive from AnySource fails only once all other ranks have closed.
+		// not, as long as any other is still working.
 		result, status, err := allreduce.RecvNew[int64](ctx, g, taskLen, allreduce.AnySource, resultTag)
 		if err != nil {
 			return nil, err

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -62,7 +63,7 @@ func checkWaitSleeps(f *fixture) {
 
 	ctx, cancel := context.WithTimeout(f.ctx, idle)
 	defer cancel()
-	before, haveCPUTime := cpuTime()
+	before, haveCPUTime := hostinfo.CPUTime()
 	wakeups := 0
 	for {
 		if err := a.tr.Wait(ctx); err != nil {
@@ -70,7 +71,7 @@ func checkWaitSleeps(f *fixture) {
 		}
 		wakeups++
 	}
-	after, _ := cpuTime()
+	after, _ := hostinfo.CPUTime()
 
 	if wakeups > maxWakeups {
 		f.Errorf("idle Wait returned %d times in %v", wakeups, idle)

@@ -18,6 +18,8 @@ type Wait struct {
 	Name string // such as "recv"
 	Seq  uint64 // the number of the message
 	Peer int    // -1 for any source
+	// Blocking is set if the caller is in a blocking call, as opposed to waiting for a started one.
+	Blocking bool
 	// Activity changes whenever data moves between this rank and Peer.
 	Activity uint64
 }
@@ -45,6 +47,7 @@ func (m *Monitor) pollMessages(previous messageClocks, elapsed time.Duration) me
 
 	clocks := messageClocks{}
 	collectives := m.Progress.Begun()
+	var stall stall
 	warned := map[int]bool{} // by peer, so that many receives from one rank give one warning
 	for _, wait := range (*waits)() {
 		c, known := previous[wait.ID]
@@ -60,7 +63,10 @@ func (m *Monitor) pollMessages(previous messageClocks, elapsed time.Duration) me
 			m.warnOfWait(wait, v.waited)
 		}
 		m.handleStalledWait(wait, v)
+		stall.add(wait, v.waited)
 	}
+
+	m.checkDeadlock(stall, elapsed)
 	return clocks
 }
 

@@ -77,6 +77,7 @@ type Monitor struct {
 	cancel    context.CancelCauseFunc
 	tasks     sync.WaitGroup // the goroutines that Close waits for
 	watchdog  watchdog
+	idleness  idleDetector
 	waits     atomic.Pointer[func() []Wait] // see WatchMessages
 	reporting sync.Mutex                    // serializes the status queries that run in the background
 	peers     peers

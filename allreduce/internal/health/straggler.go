@@ -190,6 +190,7 @@ type status struct {
 	Begun   uint64            // number of collectives started
 	Op      string            // name of the running collective or point-to-point operation
 	Waiting int               // the rank that it is waiting for, or -1
+	Idle    bool              // see idleDetector
 	Call    *wire.Fingerprint // of collective CallSeq, or nil
 	CallSeq uint64            // the collective that the query asked about
 }
@@ -221,6 +222,7 @@ func (m *Monitor) reply(query membership.Notice) {
 		Running: m.Progress.running(),
 		Begun:   m.Progress.Begun(),
 		Waiting: m.WaitingFor(),
+		Idle:    m.idleness.idle.Load(),
 		Call:    m.Progress.Call(seq),
 		CallSeq: seq,
 	}

@@ -273,8 +273,7 @@ func (e *Engine) nextNumber(o *op) uint64 {
 		p.sent++
 		return p.sent
 	default:
-		taken := p.arrived - uint64(p.stored.len)
-		return taken + uint64(p.unmatched.len) + 1
+		return p.taken() + uint64(p.unmatched.len) + 1
 	}
 }
 
@@ -412,6 +411,21 @@ func (e *Engine) Pending() (operations []observe.Operation, blocked bool) {
 	return operations, e.callers > 0
 }
 
+// Balance returns the number of messages that this rank has sent, minus those that its receives have
+// matched. The sum over all ranks is the number of messages in transit.
+func (e *Engine) Balance() int64 {
+	e.Lock()
+	defer e.Unlock()
+
+	var balance int64
+	for _, p := range e.peers {
+		if p != nil {
+			balance += int64(p.sent) - int64(p.taken())
+		}
+	}
+	return balance
+}
+
 // Waits returns the oldest incomplete message of each transfer that a caller waits for.
 func (e *Engine) Waits() (waits []health.Wait) {
 	e.Lock()
@@ -423,7 +437,7 @@ func (e *Engine) Waits() (waits []health.Wait) {
 			continue
 		}
 
-		wait := health.Wait{ID: o.id, Name: o.Name(), Seq: o.number, Peer: -1, Activity: e.activity}
+		wait := health.Wait{ID: o.id, Name: o.Name(), Seq: o.number, Peer: -1, Blocking: t.blocking, Activity: e.activity}
 		if o.peer != nil {
 			wait.Peer = o.peer.rank
 			wait.Activity = o.peer.activity

@@ -116,9 +116,9 @@ func (e *Engine) completeProbe(o, m *op) {
 	e.release(o)
 }
 
-// status describes m, a stored message or a send to this rank.
-func (m *op) status() Status {
-	return Status{Source: m.Peer, Tag: m.Tag, Type: m.Type, Bytes: m.size}
+// status describes o, a stored message or a send to this rank.
+func (o *op) status() Status {
+	return Status{Source: o.Peer, Tag: o.Tag, Type: o.Type, Bytes: o.size}
 }
 
 // take matches receive r with stored message m. Neither is in a list.
@@ -194,6 +194,8 @@ func (m *Message) capacity() int {
 // fits reports whether the message s has a type and a length that receive m takes.
 func (m *Message) fits(s Status) bool {
 	switch {
+	case m.Kind == RecvUpTo && s.Bytes == 0: // as in MPI, an empty message has no elements whose type could differ
+		return true
 	case s.Type != m.Type:
 		return false
 	case m.Kind == Recv:

@@ -65,6 +65,9 @@ func (e *Engine) peer(rank int) *peer {
 	return p
 }
 
+// taken returns the number of messages from p that receives have matched.
+func (p *peer) taken() uint64 { return p.arrived - uint64(p.stored.len) }
+
 // activate makes the next step look at p.
 func (e *Engine) activate(p *peer) {
 	if !p.active {

@@ -1,14 +1,14 @@
 //go:build unix
 
-package transporttest
+package hostinfo
 
 import (
 	"syscall"
 	"time"
 )
 
-// cpuTime returns the user and system CPU time of this process.
-func cpuTime() (time.Duration, bool) {
+// CPUTime returns the user and system CPU time of this process, and whether it is known.
+func CPUTime() (time.Duration, bool) {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
 		return 0, false

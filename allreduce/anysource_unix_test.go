@@ -1,0 +1,65 @@
+//go:build unix
+
+package allreduce_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+)
+
+// poolConfig makes a rank count as idle after 0.5 s. The tests that use it are not parallel, because all
+// ranks share the CPU time of the process.
+var poolConfig = allreduce.Config{PeerTimeout: 2 * time.Second}
+
+// TestWorkerLeavesWithoutResult has a coordinator that waits for any worker, one worker that returns
+// early, and another that waits for the coordinator.
+func TestWorkerLeavesWithoutResult(t *testing.T) {
+	testenv.Long(t)
+	errs := runGroup(t, 3, poolConfig, func(ctx context.Context, g *allreduce.Group) error {
+		switch g.Rank() {
+		case 0:
+			return allreduce.Recv(ctx, g, []int{0}, allreduce.AnySource)
+		case 1:
+			return nil
+		default:
+			return allreduce.Recv(ctx, g, []int{0}, 0)
+		}
+	})
+
+	assert.NoError(t, errs[1])
+	requireBlame(t, 1, allreduce.ErrPeerLeft, errs[0])
+	requireBlame(t, 1, allreduce.ErrPeerLeft, errs[2])
+}
+
+// TestWorkerComputesAfterAnotherLeft is like TestWorkerLeavesWithoutResult, but the last worker computes
+// while another of its goroutines waits.
+func TestWorkerComputesAfterAnotherLeft(t *testing.T) {
+	testenv.Long(t)
+	requireNoErrors(t, runGroup(t, 3, poolConfig, func(ctx context.Context, g *allreduce.Group) error {
+		switch g.Rank() {
+		case 0:
+			assert.NoError(t, allreduce.Recv(ctx, g, []int{0}, allreduce.AnySource))
+			return allreduce.Send(ctx, g, []int{0}, 2)
+		case 1:
+			return nil
+		}
+
+		stopped := make(chan error, 1)
+		go func() { stopped <- allreduce.Recv(ctx, g, []int{0}, 0) }()
+
+		// That covers several periods, and the two seconds that a query waits for the rank that has left.
+		var done atomic.Bool
+		time.AfterFunc(4*time.Second, func() { done.Store(true) })
+		occupyCPUsUntil(&done)
+
+		assert.NoError(t, allreduce.Send(ctx, g, []int{0}, 0))
+		return <-stopped
+	}))
+}
