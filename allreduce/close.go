@@ -38,8 +38,10 @@ func (g *Group) close(ctx context.Context) error {
 	g.interruptForClose() // makes a running collective release g.mu
 
 	g.mu.Lock()
+	// Leave also succeeds for a replaced group, whose peers no longer read what a flush would wait for.
+	wasUsable := g.health.Err() == nil
 	leaveErr := g.mesh.Leave(ctx, g.p2p)
-	if leaveErr == nil {
+	if wasUsable && leaveErr == nil {
 		g.p2p.Flush(ctx)
 	}
 	meshErr := g.mesh.Close(g.releaseBuffers)

@@ -248,3 +248,29 @@ func TestCloseReportsMismatchedCalls(t *testing.T) {
 		}
 	}
 }
+
+// TestCloseOfReplacedGroupDoesNotWait leaves messages in a socket that the peer no longer reads.
+func TestCloseOfReplacedGroupDoesNotWait(t *testing.T) {
+	leak.Check(t)
+	configs := sameConfigs(2, allreduce.Config{Drivers: []transport.Driver{tcpDriver()}})
+	attachStore(configs)
+	groups := joinGroups(t, configs)
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+
+	require.NoError(t, allreduce.Send(ctx, groups[0], []byte{1}, 1))
+	require.NoError(t, allreduce.Recv(ctx, groups[1], []byte{0}, 0))
+	eager := make([]byte, 500<<10) // fits the send buffer on loopback, but not the receive buffer
+	require.NoError(t, allreduce.Send(ctx, groups[0], eager, 1))
+
+	requireNoErrors(t, concurrently(2, func(rank int) error {
+		next, err := groups[rank].Shrink(ctx)
+		if err != nil {
+			return err
+		}
+		return errors.Join(next.Barrier(ctx), next.Close())
+	}))
+
+	require.NoError(t, groups[0].CloseContext(ctx))
+	assert.NoError(t, ctx.Err(), "Close waited for the peer")
+}
