@@ -166,16 +166,26 @@ func (g *Group) runNext(awaited *Work, ctxDone <-chan struct{}) (ran bool) {
 		return false
 	}
 
-	ctx := w.op.Context()
-	q.running = true
-	q.Unlock()
-	err := g.dispatch(ctx, w.collective.request)
-	q.Lock()
-	q.running = false
-
+	err := g.dispatchHead()
 	q.advanced = true
 	q.remove(w, err)
 	return true
+}
+
+// dispatchHead runs the first queued collective. The caller holds g.mu, and the queue's lock, which is
+// released meanwhile.
+func (g *Group) dispatchHead() error {
+	q := &g.queue
+	ctx := q.head.op.Context()
+	request := q.head.collective.request
+
+	q.running = true
+	q.Unlock()
+	defer func() { // also in a panic, which the caller's deferred Unlock would turn into a fatal error
+		q.Lock()
+		q.running = false
+	}()
+	return g.dispatch(ctx, request)
 }
 
 // next returns the first queued collective, if there is one that a caller may run while it waits for

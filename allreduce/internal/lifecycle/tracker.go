@@ -28,7 +28,7 @@ type Tracker struct {
 	scheduled bool // the timer is set
 }
 
-// Begin starts a run of o, which is new or for which Reuse has returned true. o owns r from now on.
+// Begin starts a run of o, which is new or has been collected. o owns r from now on.
 func (t *Tracker) Begin(ctx context.Context, o *Operation, owner Owner, r Resources) {
 	o.tracker = t
 	o.ctx = ctx
