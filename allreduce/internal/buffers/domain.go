@@ -17,13 +17,7 @@ type Domain struct {
 	usesCMA bool
 
 	hugePages hugePageCandidates
-	spare     []rebinder // temporary regions that are not in use
-}
-
-// A rebinder is a region that can be reused for other memory; see transport.MemoryRegion.
-type rebinder interface {
-	transport.MemoryRegion
-	Rebind(m mem.Memory)
+	spare     []transport.RebindableRegion // temporary regions that are not in use
 }
 
 // A Message is the buffer of a send or a receive, resolved to a memory region. The zero value is
@@ -193,7 +187,7 @@ func (d *Domain) Release(b *Message) {
 }
 
 func (d *Domain) releaseTemporary(region transport.MemoryRegion) {
-	reusable, ok := region.(rebinder)
+	reusable, ok := region.(transport.RebindableRegion)
 	if !ok {
 		_ = region.Close() // fails only after the transport has reported an error
 		return
