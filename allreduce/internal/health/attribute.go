@@ -94,7 +94,7 @@ func (m *Monitor) stage() string {
 
 // WaitingFor returns the rank that the running operation is waiting for, or -1.
 func (m *Monitor) WaitingFor() int {
-	if peer := m.Progress.lastBatchPeer(); peer >= 0 && m.Progress.id().isBatch() {
+	if peer := m.Progress.lastMessagePeer(); peer >= 0 && m.Progress.messageWait() != 0 {
 		return peer
 	}
 	if plane := m.plane.Load(); plane != nil {

@@ -177,7 +177,7 @@ func (m *Monitor) awaitedBy(d *delivery) int {
 	if !d.flushed {
 		return d.peer
 	}
-	return m.Progress.lastBatchPeer() // Shutdown waits like any caller
+	return m.Progress.lastMessagePeer() // Shutdown waits like any caller
 }
 
 // undelivered describes what d is waiting for.

@@ -7,7 +7,7 @@ import (
 )
 
 // Progress tracks the running operation of a group. Only the goroutine that runs it writes it; any
-// goroutine may read it. A collective takes precedence over concurrent point-to-point batches.
+// goroutine may read it. A collective takes precedence over concurrent waits for messages.
 type Progress struct {
 	// word packs the state of the latest collective, so that starting or ending one takes a single
 	// atomic store:
@@ -16,11 +16,12 @@ type Progress struct {
 	//	bits 1 to 8   its kind, a value of wire.Fingerprint.Collective
 	//	bit 0         set while it is running
 	word atomic.Uint64
-	// A batch is a period in which callers wait for sends or receives. batches is twice the number of
-	// completed ones, plus 1 during one. They are counted separately because not all ranks take part.
-	batches atomic.Uint64
-	// batchPeer is one more than the rank that a batch last waited for, so that zero means none.
-	batchPeer atomic.Int64
+	// A message wait is a period in which callers wait for sends or receives. messageWaits is twice the
+	// number of completed ones, plus 1 during one. They are counted separately because not all ranks
+	// take part.
+	messageWaits atomic.Uint64
+	// messagePeer is one more than the rank of the latest message wait, so that zero means none.
+	messagePeer atomic.Int64
 	// calls holds the fingerprints of the latest collectives, by sequence number modulo callHistory.
 	calls [callHistory]atomic.Pointer[wire.Fingerprint]
 }
@@ -90,52 +91,46 @@ func (p *Progress) Call(seq uint64) *wire.Fingerprint {
 	return call
 }
 
-// BeginBatch marks the start of a batch of point-to-point operations.
-func (p *Progress) BeginBatch() { p.batches.Add(1) }
+// BeginMessageWait marks the start of a period in which callers wait for messages.
+func (p *Progress) BeginMessageWait() { p.messageWaits.Add(1) }
 
-// EndBatch marks the end of the batch.
-func (p *Progress) EndBatch() { p.batches.Add(1) }
+// EndMessageWait marks the end of that period.
+func (p *Progress) EndMessageWait() { p.messageWaits.Add(1) }
 
-// runningBatch returns the sequence number of the running point-to-point batch, or 0.
-func (p *Progress) runningBatch() uint64 {
-	if n := p.batches.Load(); n%2 == 1 {
+// messageWait returns the sequence number of the current message wait. It returns 0 if there is none, or
+// if a collective is running.
+func (p *Progress) messageWait() uint64 {
+	if n := p.messageWaits.Load(); n%2 == 1 && p.running() == 0 {
 		return n/2 + 1
 	}
 	return 0
 }
 
-// SetBatchPeer records a rank that the running batch is waiting for.
-func (p *Progress) SetBatchPeer(rank int) {
+// SetMessagePeer records the rank that the current message wait is for, or -1 for any rank.
+func (p *Progress) SetMessagePeer(rank int) {
 	value := int64(rank) + 1
-	if p.batchPeer.Load() != value { // a load is cheaper than a store
-		p.batchPeer.Store(value)
+	if p.messagePeer.Load() != value { // a load is cheaper than a store
+		p.messagePeer.Store(value)
 	}
 }
 
-// lastBatchPeer returns the latest argument of SetBatchPeer, or -1.
-func (p *Progress) lastBatchPeer() int { return int(p.batchPeer.Load() - 1) }
+// lastMessagePeer returns the latest argument of SetMessagePeer, or -1.
+func (p *Progress) lastMessagePeer() int { return int(p.messagePeer.Load() - 1) }
 
-// Operation returns the name and sequence number of the running collective or batch, or zero
+// Operation returns the name and sequence number of the running collective or message wait, or zero
 // values.
 func (p *Progress) Operation() (name string, seq uint64) {
-	if batch := p.runningBatch(); batch != 0 && p.running() == 0 {
-		return CollectiveName(wire.P2P), batch
+	if wait := p.messageWait(); wait != 0 {
+		return CollectiveName(wire.P2P), wait
 	}
 	return p.name(), p.running()
 }
 
 // id identifies the operation that Operation describes.
 func (p *Progress) id() operationID {
-	if batch := p.runningBatch(); batch != 0 && p.running() == 0 {
-		return operationID(batch) | batchBit
-	}
-	return operationID(p.running())
+	return operationID{collective: p.running(), messageWait: p.messageWait()}
 }
 
-// An operationID is the sequence number of a collective, or that of a batch with batchBit set. It is 0
-// for no operation.
-type operationID uint64
-
-const batchBit operationID = 1 << 63
-
-func (id operationID) isBatch() bool { return id&batchBit != 0 }
+// An operationID holds the sequence number of a collective or of a message wait. It is zero for no
+// operation.
+type operationID struct{ collective, messageWait uint64 }

@@ -73,7 +73,7 @@ func (e *Engine) enterWait(t *Transfer) {
 	t.callers++
 	e.callers++
 	if e.callers == 1 {
-		e.cfg.Health.Progress.BeginBatch()
+		e.cfg.Health.Progress.BeginMessageWait()
 	}
 	e.reportPeer(t)
 }
@@ -82,7 +82,7 @@ func (e *Engine) leaveWait(t *Transfer) {
 	t.callers--
 	e.callers--
 	if e.callers == 0 {
-		e.cfg.Health.Progress.EndBatch()
+		e.cfg.Health.Progress.EndMessageWait()
 	}
 }
 
@@ -92,7 +92,7 @@ func (e *Engine) reportPeer(t *Transfer) {
 	if p := t.oldest.peer; p != nil {
 		rank = p.rank
 	}
-	e.cfg.Health.Progress.SetBatchPeer(rank)
+	e.cfg.Health.Progress.SetMessagePeer(rank)
 }
 
 // sleep waits until t has completed, the poller has quit or ctx is done. It may return early.
