@@ -72,12 +72,12 @@ func (m *Monitor) awaitDelivery(ctx context.Context, d *delivery) error {
 
 	announce := true
 	interval := announceDelay
-	warnAt := m.cfg.WarnAfter
-	var waited time.Duration
+	clock := newClock(&m.cfg)
 	for {
 		start := time.Now()
 		complete, err := d.advance(bound, interval)
-		waited += min(time.Since(start), 2*interval) // any more was a suspension of this process
+		elapsed := min(time.Since(start), 2*interval) // any more was a suspension of this process
+		v := clock.advance(elapsed, m.cfg.OpTimeout)
 
 		switch {
 		case complete:
@@ -88,8 +88,8 @@ func (m *Monitor) awaitDelivery(ctx context.Context, d *delivery) error {
 			return m.endDelivery(ctx, d)
 		case ctx.Err() != nil:
 			return m.abandon(d, m.gen.Self, fmt.Errorf("%w by the caller's context: %w", errs.ErrAborted, ctxerr.Of(ctx)))
-		case m.cfg.OpTimeout > 0 && waited >= m.cfg.OpTimeout:
-			return m.abandon(d, m.awaitedBy(d), fmt.Errorf("%w after %v", errs.ErrTimeout, m.cfg.OpTimeout))
+		case v.expired > 0:
+			return m.abandon(d, m.awaitedBy(d), fmt.Errorf("%w after %v", errs.ErrTimeout, v.expired))
 		}
 
 		if announce {
@@ -98,11 +98,10 @@ func (m *Monitor) awaitDelivery(ctx context.Context, d *delivery) error {
 			announce = false
 			interval = m.pollInterval()
 		}
-		if warnAt > 0 && waited >= warnAt {
-			m.cfg.Logger.Warn(fmt.Sprintf("close has been waiting for %v: %s", roundWait(waited), m.undelivered(d)), "rank", m.gen.Self)
-			warnAt = 2 * waited
+		if v.warn {
+			m.cfg.Logger.Warn(fmt.Sprintf("close has been waiting for %v: %s", roundWait(v.waited), m.undelivered(d)), "rank", m.gen.Self)
 		}
-		m.pingWithoutStore(m.awaitedBy(d), waited)
+		m.pingWithoutStore(m.awaitedBy(d), v.waited)
 	}
 }
 
