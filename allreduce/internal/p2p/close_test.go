@@ -254,15 +254,38 @@ func TestCloseContextBoundsTheWait(t *testing.T) {
 func TestCreditDoesNotConfirmData(t *testing.T) {
 	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
 		exchange(a, b, large)
-		thaw := make(chan struct{})
-		defer close(thaw)
-		b.spy.on(connect, func(mem.Memory) error {
-			<-thaw
-			return nil
-		})
-
+		b.ignoreDoorbells()
 		assert.ErrorIs(t, a.closeWithin(time.Second), context.DeadlineExceeded)
 	})
+}
+
+// TestInterruptedCloseWithNothingToDeliver waits in vain only for a peer to which it has sent nothing.
+func TestInterruptedCloseWithNothingToDeliver(t *testing.T) {
+	withRanks(t, setup{size: 3}, func(t *testing.T, ranks []*rank) {
+		a, departed, frozen := ranks[0], ranks[1], ranks[2]
+		exchange(a, departed, large)
+		a.startRecv(frozen.Rank(), 0)
+		connecting := frozen.startRecv(a.Rank(), 0)
+		settle()
+		require.True(t, connecting.Cancel())
+		settle()
+
+		departed.startClose().succeeds()
+		frozen.ignoreDoorbells()
+		assert.NoError(t, a.closeWithin(time.Second))
+	})
+}
+
+// ignoreDoorbells keeps r from accepting connections until the test ends. The result is closed by the first
+// attempt.
+func (r *rank) ignoreDoorbells() (rang <-chan struct{}) {
+	attempted := make(chan struct{})
+	r.spy.on(connect, func(mem.Memory) error {
+		close(attempted)
+		<-r.t.Context().Done()
+		return transport.ErrClosed
+	})
+	return attempted
 }
 
 // TestSendBreaksAfterLastPacket loses a fragment to a peer that has already sent its last packet.

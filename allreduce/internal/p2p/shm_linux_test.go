@@ -195,14 +195,8 @@ func TestInaccessibleBuffer(t *testing.T) {
 // TestBypassReadsLastPacket cannot answer that packet, so no completion follows to wake the receive.
 func TestBypassReadsLastPacket(t *testing.T) {
 	a, b := joinOverSharedMemory(t, nil)
-	rang, thaw := make(chan struct{}), make(chan struct{})
-	defer close(thaw)
+	rang := b.ignoreDoorbells()
 	b.spy.on(postSend, func(mem.Memory) error { return transport.ErrPeerClosed })
-	b.spy.on(connect, func(mem.Memory) error {
-		close(rang)
-		<-thaw
-		return nil
-	})
 
 	a.startClose()
 	await(t, rang)

@@ -122,8 +122,9 @@ func (p *peer) mayLackMessages() bool {
 		return false
 	}
 
-	// Credit is returned when a header matches, so it says nothing about data that follows the header.
-	byCredit := p.charged == p.credited && !p.sentApart
+	// Credit is returned when a header matches, so it says nothing about data that follows the header,
+	// unless p is closing and has therefore completed its receives.
+	byCredit := p.charged == p.credited && (!p.sentApart || p.closing)
 	confirmed := byCredit || (p.silent && !p.closing)
 	return p.hasSends() || p.dropped || !confirmed
 }
