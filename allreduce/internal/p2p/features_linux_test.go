@@ -66,7 +66,7 @@ func (c *combination) begin(ctx context.Context, r allreduce.Request) *call {
 
 func hostMemory(n int) mem.Memory { return mem.Bytes(random(n)) }
 
-// checkFlightRecord lets the send go first, so that small messages can take the bypass.
+// checkFlightRecord starts the request of b first, so that a small message can take the bypass.
 func (c *combination) checkFlightRecord() {
 	const runs = 3
 	for range runs {
@@ -111,15 +111,15 @@ func (c *combination) checkEvents(n int) {
 	ofA.DoneEvent = done
 
 	running, peer := c.begin(c.t.Context(), ofA), c.b.do(ofB)
-	want := random(n)
 	if c.operation == observe.Recv && n <= maxInline {
 		peer.succeeds()
 	}
+	want := random(n)
 	copy(c.gpu.Host(x), want)
-	if c.operation == observe.Recv {
+	close(written)
+	if c.operation == observe.Recv { // which overwrites x with the zeros in y
 		clear(want)
 	}
-	close(written)
 
 	running.succeeds()
 	peer.succeeds()

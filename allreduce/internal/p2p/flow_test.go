@@ -192,3 +192,21 @@ func TestFaultyPeer(t *testing.T) {
 		})
 	}
 }
+
+func TestPeerEndsBeforeAnnouncedData(t *testing.T) {
+	const flags, end = 1, 4 // an offset and a bit
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		a.spy.on(postSend, func(request mem.Memory) error {
+			if request.Len() < medium {
+				request.Bytes()[flags] |= end
+			}
+			return nil
+		})
+
+		a.startSend(b, 0, large)
+		err := b.do(recv(make([]byte, large), a)).result()
+		assert.ErrorIs(t, err, allreduce.ErrPeerLeft)
+		assertBlames(t, err, a)
+		settle()
+	})
+}

@@ -361,6 +361,23 @@ func TestCancelBatch(t *testing.T) {
 	})
 }
 
+func TestDoneContextLeavesMessage(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		m := a.startSend(b, 0, small)
+		b.probe(a.Rank(), 0, m.status).succeeds()
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+
+		r := recv(make([]byte, small), a)
+		_, probeErr := b.Probe(ctx, a.Rank(), 0)
+		for _, err := range []error{probeErr, b.Do(ctx, r), b.wait(b.startWith(ctx, r)).result()} {
+			assert.ErrorIs(t, err, allreduce.ErrWithdrawn)
+			assert.ErrorIs(t, err, context.Canceled)
+		}
+		b.startRecv(a.Rank(), 0).gets(m)
+	})
+}
+
 // TestDeadlineRacesWithArrival lets a deadline and a send coincide in virtual time.
 func TestDeadlineRacesWithArrival(t *testing.T) {
 	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
