@@ -169,13 +169,16 @@ func (m *Mesh) Leave(ctx context.Context, messages health.Messages) error {
 		return nil
 	}
 
+	// The departure is stored even if ctx has ended, but not for much longer.
+	departing, cancel := health.WithGrace(ctx)
+	defer cancel()
+	departing, stop := m.Health.WatchStoreHost(departing)
+	defer stop()
+
 	flush := func(ctx context.Context) error { return transport.Flush(ctx, m.Transport) }
 	err := m.Health.Settle(ctx, flush, messages)
 	m.Health.Close()
-
-	ctx, cancel := health.WithGrace(ctx)
-	defer cancel()
-	node.LeaveContext(ctx, m.Health.Progress.Begun())
+	node.LeaveContext(departing, m.Health.Progress.Begun())
 	return err
 }
 

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -261,6 +263,44 @@ func (d *delivery) stop() (delivered bool) {
 	<-d.shutdownDone
 	d.stopped = true
 	return d.flushed && d.shutdownErr == nil
+}
+
+// WatchStoreHost returns a context that is also canceled if the peer that runs the embedded store turns
+// out to have crashed, which aborts the group. A closing rank would otherwise wait for the store until the
+// peer timeout. It works after Close too. The caller must call stop.
+func (m *Monitor) WatchStoreHost(ctx context.Context) (watched context.Context, stop func()) {
+	const checkInterval = 50 * time.Millisecond
+	ctx, cancel := context.WithCancel(ctx)
+
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		defer cancel()
+		for sleep.For(ctx, checkInterval) {
+			if e := m.checkStoreHost(ctx); e != nil {
+				m.Publish(e)
+				return
+			}
+		}
+	})
+	return ctx, func() {
+		cancel()
+		watching.Wait()
+	}
+}
+
+// checkStoreHost returns an error if the store is embedded in a peer that is gone without having left.
+func (m *Monitor) checkStoreHost(ctx context.Context) *errs.RankError {
+	host := m.gen.StoreHost()
+	if host < 0 || m.gen.Store().Connected() {
+		return nil
+	}
+
+	state := m.gen.State()
+	e := m.investigate(ctx, &state, host, false)
+	if e == nil || !errors.Is(e, transport.ErrPeerLost) {
+		return nil
+	}
+	return e
 }
 
 // WithGrace returns a context that is done PublishTimeout after ctx, so that a rank that has run out of

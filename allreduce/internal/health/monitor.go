@@ -281,7 +281,9 @@ func (m *Monitor) publish(e *errs.RankError, kind membership.AbortKind) error {
 	}
 
 	// Wait for follow to adopt the error that won, which may be another rank's.
-	storeFailedWithRank := e.Rank >= 0 && e.Rank == m.gen.StoreHost() && !m.gen.Store().Connected()
+	// A store whose rank has left in good order has sent its last updates, and they may hold an abort.
+	storeHostLost := e.Rank >= 0 && e.Rank == m.gen.StoreHost() && !errors.Is(e, errs.ErrPeerLeft)
+	storeFailedWithRank := storeHostLost && !m.gen.Store().Connected()
 	if !storeFailedWithRank {
 		m.AwaitAbort(PublishTimeout)
 	}

@@ -69,10 +69,7 @@ func (r *rank) closeWorld(ctx context.Context) error {
 }
 
 // abandonWorld is closeWorld after a failure of the subgroup, which may or may not have affected its parent.
-// If the victim has taken the store with it, Close would wait for that.
 func (r *rank) abandonWorld(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
-	defer cancel()
 	_ = r.closeWorld(ctx)
 }
 
