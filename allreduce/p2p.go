@@ -214,7 +214,8 @@ func formatSelector(value int, wildcard string) string {
 // same way. A batch may contain other batches, but no collectives, and a receive buffer must not
 // overlap any other buffer in it. Tags and events belong on the requests in it, not on the batch.
 //
-// A batch can be withdrawn (see [Recv]) only while all of its requests are unmatched receives.
+// A batch can end without aborting the group (see [Recv]) only while all of its requests are unmatched
+// receives.
 func Batch(requests ...Request) Request {
 	r := Request{kind: batchRequest, batch: make([]Request, 0, len(requests))}
 	for i := range requests {

@@ -60,7 +60,7 @@ type Request struct {
 	// DoneEvent, if not nil, is recorded by an operation on GPU memory and completes when Dst is
 	// ready. A collective may then return while the GPU is still working, so do not use either
 	// buffer until the event completes. A GPU failure in that interval is reported by the next
-	// collective on the device. Nothing is recorded for empty buffers.
+	// collective on the device. A collective records nothing for empty buffers.
 	DoneEvent reduce.Event
 
 	kind       requestKind

@@ -309,6 +309,9 @@ func (e *Engine) checkReceived() error {
 			return fmt.Errorf("%w: rank %d closed the group without receiving %d of the messages from rank %d; "+
 				"the first is #%d, with tag %d and %d bytes of %v",
 				errs.ErrMismatch, e.cfg.Rank, p.stored.len, p.rank, m.number, m.Tag, m.size, m.Type)
+		case p.departure != nil && p.sent > 0: // it has left without a packet, so its final credit is unknown
+			return fmt.Errorf("%w: rank %d closed the group without confirming any of the %d messages from rank %d",
+				errs.ErrMismatch, p.rank, p.sent, e.cfg.Rank)
 		case p.closing && (p.dropped || p.charged != p.credited):
 			return fmt.Errorf("%w: rank %d closed the group without receiving all of the %d messages from rank %d",
 				errs.ErrMismatch, p.rank, p.sent, e.cfg.Rank)
