@@ -13,17 +13,20 @@ func (g *Group) Close() error { return g.CloseContext(context.Background()) }
 // its last group. A second call waits for the first and returns [ErrClosed].
 //
 // If it returns nil, everything that this rank has sent has reached the peers, even if this process and
-// its host disappear at once. It waits only for that, and is not a barrier: ranks may close in any
-// order. Operations that this rank has completed still succeed on its peers. Those that need it fail
-// with [ErrPeerLeft], also during the wait.
+// its host disappear at once. It waits for that, and for the peers with which it has exchanged messages
+// to answer, which they do in the background. It is not a barrier: ranks may close in any order.
+// Operations that this rank has completed still succeed on its peers. Those that need it fail with
+// [ErrPeerLeft], also during the wait.
 //
 // The wait can last until a late peer receives the data, and is logged after Config.WarnAfter. If ctx is
 // done or Config.OpTimeout expires first, CloseContext aborts the group and reports what it could not
-// deliver. It also aborts the group if an operation is queued or running here.
+// deliver; a store that does not respond can add a few seconds. It withdraws unmatched receives, and
+// aborts the group if any other operation is queued or running here.
 //
-// It returns [ErrMismatch] if this rank's collectives differ from those of the first rank that closed;
-// see "Mismatched calls" in the package comment. If the group is aborted, it does not wait, and returns
-// the cause wrapped in [ErrAborted]. If Shrink or Grow has replaced the group, it returns nil.
+// It returns [ErrMismatch] if this rank's collectives differ from those of the first rank that closed, or
+// if it knows of a message that was never received; see "Mismatched calls" in the package comment. If the
+// group is aborted, it does not wait, and returns the cause wrapped in [ErrAborted]. If Shrink or Grow has
+// replaced the group, it returns nil.
 func (g *Group) CloseContext(ctx context.Context) error {
 	if g.inOperator(context.Background()) {
 		return errInOperator

@@ -518,6 +518,7 @@ func (c *Config) membership() membership.Config {
 func (c *Config) bootstrap() bootstrap.Config {
 	return bootstrap.Config{
 		Config: health.Config{
+			Related:     new(health.Related),
 			PeerTimeout: c.PeerTimeout,
 			OpTimeout:   c.OpTimeout,
 			WarnAfter:   c.WarnAfter,

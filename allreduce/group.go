@@ -124,7 +124,7 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 		Heap:           &heap,
 		Buffers:        g.buffers,
 	})
-	g.health.WatchMessages(g.p2p.Waits)
+	g.health.WatchMessages(g.p2p)
 
 	if rank := testhook.Installed(cfg.hookSlot); rank != nil {
 		g.hooks = rank.Opened(g.describe(), g, g.health.Failure)

@@ -55,7 +55,8 @@ func Send[T any](ctx context.Context, g *Group, src []T, peer int) error {
 // SendTagged is like [Send] with a tag from 0 to [MaxTag], by which receives select their messages.
 //
 // Messages do not overtake each other (MPI 4.1, section 3.5). A receive gets the earliest message from
-// its source that it accepts, and a message goes to the earliest receive that accepts it.
+// its source that it accepts, and a message goes to the earliest receive that accepts it. A receive can
+// pass over at least 32,768 unreceived messages from its source; later ones wait at the sender.
 func SendTagged[T any](ctx context.Context, g *Group, src []T, peer, tag int) error {
 	messages := []p2p.Message{{Kind: p2p.Send, Peer: peer, Tag: tag, Data: mem.Of(src)}}
 	_, err := transferOf[T](ctx, g, messages)
@@ -103,7 +104,8 @@ func RecvRequest[T any](dst []T, peer int) Request {
 // message may have any type.
 func RecvUpTo[T any](ctx context.Context, g *Group, dst []T, source, tag int) (status Status, err error) {
 	messages := []p2p.Message{{Kind: p2p.RecvUpTo, Peer: source, Tag: tag, Data: mem.Of(dst)}}
-	return transferOf[T](ctx, g, messages)
+	s, err := transferOf[T](ctx, g, messages)
+	return newStatus(s), err
 }
 
 // RecvUpToRequest returns the request that [RecvUpTo] runs. [Work.Status] describes its message.
@@ -134,18 +136,19 @@ func RecvNew[T any](ctx context.Context, g *Group, maxCount, source, tag int) ([
 	if err != nil {
 		return nil, Status{}, err
 	}
-	return dst, status, nil
+	return dst, newStatus(status), nil
 }
 
 // Probe waits for a message that [RecvUpTo] with the same source and tag would get, and describes it
 // without receiving it (MPI_Probe). It treats ctx and departed ranks like [Recv]. Another
 // goroutine may take the message before the caller does, which [RecvNew] rules out.
 func (g *Group) Probe(ctx context.Context, source, tag int) (Status, error) {
-	return g.transfer(ctx, []p2p.Message{{Kind: p2p.Probe, Peer: source, Tag: tag}})
+	s, err := g.transfer(ctx, []p2p.Message{{Kind: p2p.Probe, Peer: source, Tag: tag}})
+	return newStatus(s), err
 }
 
 // TryProbe is like [Group.Probe], but reports false instead of waiting (MPI_Iprobe). Repeated calls
-// eventually find a message that has been sent.
+// eventually find a message that has been sent. Its [ErrPeerLeft] does not abort the group.
 func (g *Group) TryProbe(source, tag int) (status Status, found bool, err error) {
 	if err := g.admitMessage(&p2p.Message{Kind: p2p.Probe, Peer: source, Tag: tag}); err != nil {
 		return Status{}, false, err
@@ -156,26 +159,21 @@ func (g *Group) TryProbe(source, tag int) (status Status, found bool, err error)
 
 // transferOf runs the one element of messages, whose data is a slice of T. It builds no Request, because
 // that takes a large part of the time of a small message.
-func transferOf[T any](ctx context.Context, g *Group, messages []p2p.Message) (Status, error) {
+func transferOf[T any](ctx context.Context, g *Group, messages []p2p.Message) (p2p.Status, error) {
 	m := &messages[0]
 	m.Type = reduce.TypeOf[T]()
 	if m.Type.Size() == 0 {
-		return Status{}, errs.Invalidf("%s: %w", m.Name(), reduce.CheckType[T]())
+		return p2p.Status{}, errs.Invalidf("%s: %w", m.Name(), reduce.CheckType[T]())
 	}
 	return g.transfer(ctx, messages)
 }
 
 // transfer validates and runs the one element of messages.
-func (g *Group) transfer(ctx context.Context, messages []p2p.Message) (Status, error) {
+func (g *Group) transfer(ctx context.Context, messages []p2p.Message) (p2p.Status, error) {
 	if err := g.admitMessage(&messages[0]); err != nil {
-		return Status{}, err
+		return p2p.Status{}, err
 	}
-
-	status, err := g.p2p.Do(ctx, messages)
-	if err != nil {
-		return Status{}, err
-	}
-	return newStatus(status), nil
+	return g.p2p.Do(ctx, messages)
 }
 
 // admitMessage begins a call that consists of m.

@@ -169,9 +169,9 @@ func (r *Recorder) Started(ctx context.Context, o observe.Operation) {
 	}
 }
 
-// Ended records the end of o, a send, a receive or a probe. It is untimed if o.Start is 0.
+// Ended records the end of o, a send, a receive or a probe.
 func (r *Recorder) Ended(ctx context.Context, o observe.Operation, err error) {
-	if errors.Is(err, errs.ErrWithdrawn) { // not a failure
+	if err != nil && errors.Is(err, errs.ErrWithdrawn) { // not a failure
 		o.Withdrawn = true
 		o.Bytes = 0
 		err = nil
@@ -179,18 +179,34 @@ func (r *Recorder) Ended(ctx context.Context, o observe.Operation, err error) {
 	r.add(ctx, &entry{Operation: o}, err)
 }
 
-// add records that the operation e has ended with err, and tells the observer.
-func (r *Recorder) add(ctx context.Context, e *entry, err error) {
-	if e.Start != 0 {
-		e.End = observe.Now()
-	}
-
+// EndedUntimed is like Ended for a message that succeeded too quickly to be timed. There must be no
+// observer.
+func (r *Recorder) EndedUntimed(name string, seq uint64, peer, bytes int) {
 	r.mu.Lock()
+	o := &r.nextEntry().Operation
+	*o = observe.Operation{} // and then field by field, because a literal would be built elsewhere and copied
+	o.Name = name
+	o.Seq = seq
+	o.Peer = peer
+	o.Bytes = bytes
+	r.mu.Unlock()
+}
+
+// nextEntry returns the entry for the next operation, whose contents are stale. The caller holds r.mu.
+func (r *Recorder) nextEntry() *entry {
 	oldest := r.timed.Next() // zero until the ring is full
 	if !oldest.IsP2P() {
 		r.dropped = oldest.Seq
 	}
-	*oldest = *e
+	return oldest
+}
+
+// add records that the operation e has ended with err, and tells the observer.
+func (r *Recorder) add(ctx context.Context, e *entry, err error) {
+	e.End = observe.Now()
+
+	r.mu.Lock()
+	*r.nextEntry() = *e
 	r.mu.Unlock()
 
 	if r.Observed() { // without the lock, because the observer may call Record

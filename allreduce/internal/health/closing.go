@@ -188,7 +188,7 @@ func (m *Monitor) undelivered(d *delivery) string {
 		receiver = fmt.Sprintf("rank %d (%s)", peer, m.gen.Members[peer].Label())
 	}
 
-	if !d.flushed {
+	if !d.flushed && m.Progress.Begun() > 0 {
 		return fmt.Sprintf("data that rank %d sent up to collective #%d has not reached %s", m.gen.Self, m.Progress.Begun(), receiver)
 	}
 	text := fmt.Sprintf("messages that rank %d sent have not reached %s", m.gen.Self, receiver)
@@ -262,7 +262,7 @@ func (d *delivery) stop() (delivered bool) {
 	d.cancel()
 	<-d.shutdownDone
 	d.stopped = true
-	return d.flushed && d.shutdownErr == nil
+	return d.flushed && (d.shutdownErr == nil || errors.Is(d.shutdownErr, errs.ErrMismatch))
 }
 
 // WatchStoreHost returns a context that is also canceled if the peer that runs the embedded store turns

@@ -24,6 +24,7 @@ const idleCPUShare = 20
 // A stall summarizes the blocking calls of this rank whose clocks have advanced in one poll.
 type stall struct {
 	waited    time.Duration // by the latest of them
+	activity  uint64        // see MessageEngine.Waits
 	anySource bool          // one of them receives from any source
 }
 
@@ -42,13 +43,16 @@ func (s *stall) add(wait Wait, waited time.Duration) {
 type idleDetector struct {
 	idle atomic.Bool // the other fields belong to the goroutine watch
 
+	activity uint64        // at the previous poll
 	period   time.Duration // the part of the current one that has passed
 	startCPU time.Duration // of the process, at its start
 }
 
 // poll reports whether a period of the given length has ended, throughout which the rank was idle.
 func (d *idleDetector) poll(s stall, elapsed, length time.Duration) bool {
-	if s.waited < d.period || s.waited == 0 {
+	moved := s.activity != d.activity
+	d.activity = s.activity
+	if moved || s.waited == 0 || s.waited < d.period {
 		d.idle.Store(false)
 		d.period = 0
 		return false

@@ -24,14 +24,39 @@ type Wait struct {
 	Activity uint64
 }
 
-// WatchMessages applies Config.OpTimeout and Config.WarnAfter to the results of waits, which is called
-// periodically.
-func (m *Monitor) WatchMessages(waits func() []Wait) { m.waits.Store(&waits) }
+// A MessageEngine is what the monitor needs of the point-to-point engine while the group is in use.
+type MessageEngine interface {
+	// Waits returns the current waits, and a number that changes whenever data moves to or from any peer.
+	Waits() (waits []Wait, activity uint64)
+	// Listen makes the engine accept connections, even if it has never been used.
+	Listen()
+}
+
+// WatchMessages applies Config.OpTimeout and Config.WarnAfter to the waits of engine.
+func (m *Monitor) WatchMessages(engine MessageEngine) {
+	m.messages.Store(&engine)
+
+	state := m.gen.State()
+	m.listenIfNeeded(&state)
+}
+
+// listenIfNeeded makes the engine answer a closing peer. That peer may be waiting to deliver a buffered
+// message, while this rank waits for it in another group. Without the store, closing cannot be announced.
+func (m *Monitor) listenIfNeeded(state *membership.State) {
+	engine := m.messages.Load()
+	closing := slices.ContainsFunc(state.Departures, func(d membership.Departure) bool { return d.Closing })
+	if engine == nil || (!closing && state.StoreErr == nil) {
+		return
+	}
+	if alreadyListening := m.listening.Swap(true); !alreadyListening {
+		(*engine).Listen()
+	}
+}
 
 // messageClocks holds the clock of each Wait, by ID.
 type messageClocks map[uint64]messageClock
 
-// A messageClock starts again when a collective begins or the peer is active. A receive for a rare
+// A messageClock starts again when a related group begins a collective or the peer is active. A receive for a rare
 // message, such as a request to stop, may wait for as long as a healthy job runs.
 type messageClock struct {
 	clock
@@ -40,16 +65,17 @@ type messageClock struct {
 
 // pollMessages advances the clocks of the previous poll by elapsed, acts on them and returns them.
 func (m *Monitor) pollMessages(previous messageClocks, elapsed time.Duration) messageClocks {
-	waits := m.waits.Load()
-	if waits == nil {
+	engine := m.messages.Load()
+	if engine == nil {
 		return nil
 	}
+	waits, activity := (*engine).Waits()
 
 	clocks := messageClocks{}
-	collectives := m.Progress.Begun()
-	var stall stall
+	collectives := m.cfg.Related.collectives()
+	stall := stall{activity: activity}
 	warned := map[int]bool{} // by peer, so that many receives from one rank give one warning
-	for _, wait := range (*waits)() {
+	for _, wait := range waits {
 		c, known := previous[wait.ID]
 		if !known || c.collectives != collectives || c.activity != wait.Activity {
 			clocks[wait.ID] = messageClock{clock: newClock(&m.cfg), collectives: collectives, activity: wait.Activity}

@@ -28,6 +28,8 @@ const PublishTimeout = 500 * time.Millisecond
 type Config struct {
 	PeerTimeout, OpTimeout, WarnAfter time.Duration
 	Logger                            *slog.Logger
+	// Related is shared by the groups that derive from one call of Join. It may be nil.
+	Related *Related
 }
 
 // A DataPlane runs the group's operations. Its methods must be safe for concurrent use.
@@ -78,7 +80,8 @@ type Monitor struct {
 	tasks     sync.WaitGroup // the goroutines that Close waits for
 	watchdog  watchdog
 	idleness  idleDetector
-	waits     atomic.Pointer[func() []Wait] // see WatchMessages
+	messages  atomic.Pointer[MessageEngine] // see WatchMessages
+	listening atomic.Bool                   // see listenIfNeeded
 	reporting sync.Mutex                    // serializes the status queries that run in the background
 	peers     peers
 	onAbort   atomic.Pointer[func()]
@@ -86,7 +89,12 @@ type Monitor struct {
 
 // New starts monitoring gen. The caller must call Close.
 func New(gen *membership.Generation, cfg Config) *Monitor {
+	if cfg.Related == nil {
+		cfg.Related = new(Related)
+	}
 	m := &Monitor{cfg: cfg, gen: gen}
+	cfg.Related.add(m)
+
 	m.ctx, m.cancel = context.WithCancelCause(context.Background())
 	m.tasks.Go(m.follow)
 	return m
@@ -101,6 +109,7 @@ func (m *Monitor) Attach(plane DataPlane) {
 // Close stops the monitor. Unless there was an earlier error, Err then reports errs.ErrClosed.
 func (m *Monitor) Close() {
 	m.setError(errs.ErrClosed)
+	m.cfg.Related.remove(m)
 	m.tasks.Wait()
 }
 
@@ -173,6 +182,7 @@ func (m *Monitor) follow() {
 			return
 		}
 		m.checkDepartures(&state)
+		m.listenIfNeeded(&state)
 
 		if query := state.Notices[membership.Query]; query != lastQuery {
 			lastQuery = query

@@ -152,7 +152,7 @@ func TestFrozenPeerAfterStoreHostLeft(t *testing.T) {
 		j.nodes[0].Leave(0)
 		j.store.Close()
 
-		j.monitors[1].WatchMessages(func() []Wait { return []Wait{{Peer: -1}} })
+		j.monitors[1].WatchMessages(stuckReceive{})
 		expect(t, j.monitors[1], failure{after: peerTimeout, rank: 2, kind: transport.ErrPeerLost})
 	})
 }
@@ -186,3 +186,9 @@ func TestWatchdogPoll(t *testing.T) {
 		assert.Equal(t, poll.expired, v.expired > 0, "timeout at %+v", poll)
 	}
 }
+
+// A stuckReceive is an engine with a receive from any source that never completes.
+type stuckReceive struct{}
+
+func (stuckReceive) Waits() ([]Wait, uint64) { return []Wait{{Peer: -1}}, 0 }
+func (stuckReceive) Listen()                 {}

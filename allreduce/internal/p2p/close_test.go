@@ -24,8 +24,12 @@ func inBothDirections(t *testing.T, f func(t *testing.T, a, b *rank)) {
 
 func (r *rank) startClose() *call { return async(r.t, r.Close) }
 
+// neverListen keeps r from answering a closing peer before its own first message, as if it were stopped.
+func (r *rank) neverListen() { r.spy.failOnce(open) }
+
 func TestCloseWaitsForLateReceiver(t *testing.T) {
 	inBothDirections(t, func(t *testing.T, a, b *rank) {
+		b.neverListen()
 		m := a.startSend(b, 0, small)
 		closing := a.startClose()
 		<-time.After(10 * time.Second)
@@ -65,6 +69,7 @@ func TestIdlePeerAnswersClose(t *testing.T) {
 func TestCloseReportsMessageToPeerThatNeverListened(t *testing.T) {
 	for _, peerFirst := range []bool{false, true} {
 		inBothDirections(t, func(t *testing.T, a, b *rank) {
+			b.neverListen()
 			a.do(send(nil, b)).succeeds()
 			if peerFirst {
 				b.startClose().succeeds()
@@ -215,6 +220,7 @@ func TestReceiveFromClosingRank(t *testing.T) {
 	for _, waiter := range []int{0, 2} {
 		withRanks(t, setup{size: 3}, func(t *testing.T, ranks []*rank) {
 			closer, late := ranks[1], ranks[2-waiter]
+			late.neverListen()
 			m := closer.startSend(late, 0, small)
 			closing := closer.startClose()
 			settle()
@@ -241,6 +247,7 @@ func (r *rank) closeWithin(timeout time.Duration) error {
 
 func TestCloseContextBoundsTheWait(t *testing.T) {
 	inBothDirections(t, func(t *testing.T, a, b *rank) {
+		b.neverListen()
 		a.do(send(nil, b)).succeeds()
 		err := a.closeWithin(time.Second)
 		assert.ErrorIs(t, err, context.DeadlineExceeded)
@@ -304,5 +311,47 @@ func TestSendBreaksAfterLastPacket(t *testing.T) {
 		a.startRecv(b.Rank(), 0) // reads the last packet
 		require.ErrorIs(t, a.do(send(random(medium), b)).result(), allreduce.ErrPeerLeft)
 		await(t, closing.done)
+	})
+}
+
+// TestCloseDeliversToRankInAnotherGroup has a receiver that has never used messages in the subgroup, and
+// that waits for the sender in the parent.
+func TestCloseDeliversToRankInAnotherGroup(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		var subs [2]*allreduce.Group
+		split := func(r *rank) *call {
+			return async(t, func() (err error) {
+				subs[r.Rank()], err = r.Split(t.Context(), 0, 0)
+				return err
+			})
+		}
+		splitting := split(a)
+		split(b).succeeds()
+		splitting.succeeds()
+
+		waiting := b.do(allreduce.BarrierRequest())
+		require.NoError(t, allreduce.Send(t.Context(), subs[0], []int{7}, 1))
+		async(t, subs[0].Close).succeeds()
+		a.do(allreduce.BarrierRequest()).succeeds()
+		waiting.succeeds()
+
+		got := []int{0}
+		require.NoError(t, allreduce.Recv(t.Context(), subs[1], got, 0))
+		assert.Equal(t, []int{7}, got)
+		assert.NoError(t, subs[1].Close())
+	})
+}
+
+// TestCloseWithoutTimeReportsStoredMessage closes the only rank that knows of an unreceived message.
+func TestCloseWithoutTimeReportsStoredMessage(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		a.do(send(random(small), b)).succeeds()
+		_, err := b.Probe(t.Context(), 0, 0)
+		require.NoError(t, err)
+
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		assert.ErrorIs(t, b.CloseContext(ctx), allreduce.ErrMismatch)
+		_ = a.Close() // may or may not learn of it
 	})
 }

@@ -81,13 +81,26 @@ func (e *Engine) routeTo(rank int) (*route, error) {
 }
 
 // openRoutes opens the routes to all peers, so that each of them can connect.
-func (e *Engine) openRoutes() {
+func (e *Engine) openRoutes() error {
 	for rank := range e.cfg.Size {
-		if rank != e.cfg.Rank && e.err == nil {
-			_, err := e.routeTo(rank)
-			e.setError(err)
+		if rank == e.cfg.Rank {
+			continue
+		}
+		if _, err := e.routeTo(rank); err != nil {
+			return err
 		}
 	}
+	return nil
+}
+
+// Listen implements [health.MessageEngine].
+func (e *Engine) Listen() {
+	e.update(func() {
+		e.open()
+		// Most groups get here without a single message, so this must not abort them. A message that needs
+		// the route tries again.
+		_ = e.openRoutes()
+	})
 }
 
 // listenToAll prepares for receives from any source. It leaves connecting to the senders, so that a rank
@@ -95,7 +108,7 @@ func (e *Engine) openRoutes() {
 func (e *Engine) listenToAll() {
 	if !e.listening {
 		e.listening = true
-		e.openRoutes()
+		e.setError(e.openRoutes())
 		e.tasks.Go(e.followDepartures)
 	}
 }

@@ -54,9 +54,10 @@ type Engine struct {
 	// transports, unless blocked is set.
 	lifecycle.Tracker
 	poller
-	err     error // the first error, with which the poller will abort the group
-	closing bool  // Shutdown has begun
-	stopped bool  // after a failure or Close; nothing is posted or polled any more
+	err       error     // the first error, with which the poller will abort the group
+	closing   bool      // Shutdown has begun
+	farewells *Transfer // for which Shutdown waits or has waited, or nil
+	stopped   bool      // after a failure or Close; nothing is posted or polled any more
 
 	// These fields are set by open.
 	ctx    context.Context // done when the group is aborted or closed
@@ -128,11 +129,24 @@ func (e *Engine) Do(ctx context.Context, messages []Message) (Status, error) {
 	defer e.Unlock()
 
 	if len(messages) == 1 {
-		if status, done := e.tryImmediate(ctx, &messages[0]); done {
-			return status, nil
+		m := &messages[0]
+		switch p := e.immediatePeer(ctx, m); {
+		case p == nil:
+		case m.Kind == Send:
+			if e.trySend(p, m) {
+				return Status{}, nil
+			}
+		default:
+			if status, done := e.tryRecv(p, m); done {
+				return status, nil
+			}
 		}
 	}
+	return e.doQueued(ctx, messages)
+}
 
+// doQueued implements Do for messages that cannot skip the queues.
+func (e *Engine) doQueued(ctx context.Context, messages []Message) (Status, error) {
 	b := e.freeBlocking.get()
 	defer e.freeBlocking.put(b)
 	t := &b.Transfer
@@ -145,7 +159,10 @@ func (e *Engine) Do(ctx context.Context, messages []Message) (Status, error) {
 		t.op.Expire()
 		e.await(context.WithoutCancel(ctx), t)
 	}
-	return t.status, t.op.Collect()
+	if err := t.op.Collect(); err != nil {
+		return Status{}, err
+	}
+	return t.status, nil
 }
 
 // Start begins to transfer messages as t, and completes o when they are done. t and o must be new, or
@@ -218,6 +235,9 @@ func (e *Engine) submit(t *Transfer, messages []Message) {
 	}
 	if t.sends {
 		e.flushSends(t)
+	}
+	if t.op.Complete() && !e.polling { // or the next message could not skip the queues
+		e.dropIdlePeers()
 	}
 	e.wakePoller()
 }
@@ -426,8 +446,9 @@ func (e *Engine) Balance() int64 {
 	return balance
 }
 
-// Waits returns the oldest incomplete message of each transfer that a caller waits for.
-func (e *Engine) Waits() (waits []health.Wait) {
+// Waits implements [health.MessageEngine] with the oldest incomplete message of each transfer that a
+// caller waits for.
+func (e *Engine) Waits() (waits []health.Wait, activity uint64) {
 	e.Lock()
 	defer e.Unlock()
 
@@ -444,7 +465,7 @@ func (e *Engine) Waits() (waits []health.Wait) {
 		}
 		waits = append(waits, wait)
 	}
-	return waits
+	return waits, e.activity
 }
 
 // Close fails the remaining transfers and frees all resources. The caller has already closed the

@@ -7,51 +7,51 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// tryImmediate transfers a small message without an op, which saves most of its time, and reports
-// whether it did. That requires a [transport.ImmediateConn] on which nothing else is happening. Otherwise
-// the caller must submit m, which also reports any error that occurred here.
+// A small message can skip the ops and the queues, which saves most of its time. That requires a
+// [transport.ImmediateConn] and an idle Engine. The packets are the same on both paths. Like a small
+// collective, such a message is recorded without times, and takes the ordinary path if there is an observer.
 //
-// The packets are the same on both paths. Like a small collective, the message is recorded without
-// times, and is left to the ordinary path if there is an observer.
-func (e *Engine) tryImmediate(ctx context.Context, m *Message) (status Status, done bool) {
-	idle := e.peers != nil && len(e.active) == 0 && e.pending == 0 && !e.polling
-	if !idle || m.Peer == Any || m.Data.Device() != nil || e.cfg.Recorder.Observed() {
-		return status, false
+// If trySend or tryRecv returns false, the caller must submit the message. That also reports any error.
+
+// immediatePeer returns the peer of m if m may skip the queues, and otherwise nil.
+func (e *Engine) immediatePeer(ctx context.Context, m *Message) *peer {
+	idle := len(e.active) == 0 && e.pending == 0 && !e.polling
+	if !idle || e.peers == nil || m.Peer == Any || m.Data.Device() != nil || e.cfg.Recorder.Observed() {
+		return nil
 	}
+
 	p := e.peers[m.Peer]
 	if p == nil || p.immediate == nil || p.slots == nil || p.closing {
-		return status, false
+		return nil
 	}
 	if e.err != nil || e.checkUsable() != nil || ctx.Err() != nil {
-		return status, false
+		return nil
 	}
-
-	operation := observe.Operation{Name: m.Name(), Peer: m.Peer}
-	if m.Kind == Send {
-		done = e.trySend(p, m)
-		operation.Seq = p.sent
-		operation.Bytes = m.Data.Len()
-	} else {
-		status, done = e.tryRecv(p, m)
-		operation.Seq = p.arrived
-		operation.Bytes = status.Bytes
-	}
-
-	if done {
-		e.cfg.Recorder.Ended(ctx, operation, nil)
-	}
-	return status, done
+	return p
 }
 
+// trySend sends m to p, and reports whether it did.
 func (e *Engine) trySend(p *peer, m *Message) bool {
 	size := m.Data.Len()
-	h := header{kind: messagePacket, length: size, tag: m.Tag, datatype: m.Type, size: size}
-	if size > MaxBuffered || h.charge() > e.credit(p) {
+	if size > MaxBuffered || size+messageOverhead > e.credit(p) {
 		return false
 	}
 
-	packet, _, err := e.encode(p, &h, m.Data.Bytes())
-	if err != nil || !p.immediate.TrySend(packet, p.out.posted) {
+	// An idle Engine has no flags to send.
+	var h header
+	h.kind = messagePacket
+	h.matched = p.matched
+	h.length = size
+	h.tag = m.Tag
+	h.datatype = m.Type
+	h.size = size
+
+	packet := p.slots[:headerSize+size] // no slot is in use
+	h.put(packet)
+	if err := safecopy.Copy(packet[headerSize:], m.Data.Bytes()); err != nil {
+		return false
+	}
+	if sent := p.immediate.TrySend(packet, p.out.posted); !sent {
 		return false
 	}
 
@@ -59,20 +59,22 @@ func (e *Engine) trySend(p *peer, m *Message) bool {
 	p.noteSent(&h)
 	p.sent++
 	p.charged += uint32(h.charge())
+	e.cfg.Recorder.EndedUntimed(observe.Send, p.sent, p.rank, size)
 	return true
 }
 
-// tryRecv reads the next packet from p. If that is not all of m's message, it leaves the packet to the
-// next step, by which time m has been submitted.
+// tryRecv reads the next packet from p, and reports whether that has completed m. Otherwise it leaves the
+// packet to the next step, by which time m has been submitted.
 func (e *Engine) tryRecv(p *peer, m *Message) (Status, bool) {
-	plainReceive := m.Kind != Probe && m.Alloc == nil
-	if !plainReceive || !p.stored.empty() || p.in.outstanding() > 0 {
+	// For a longer message it is better to have submitted m by the time the header arrives.
+	maySucceed := (m.Kind == Recv && m.Data.Len() <= MaxBuffered) || (m.Kind == RecvUpTo && m.Alloc == nil)
+	if !maySucceed || !p.stored.empty() || p.in.outstanding() > 0 {
 		return Status{}, false
 	}
 
 	slot := p.slots[incomingSlot:]
-	n, seq, ok := p.immediate.TryRecv(slot)
-	if !ok {
+	n, seq, received := p.immediate.TryRecv(slot)
+	if !received {
 		return Status{}, false
 	}
 	if seq != p.in.completed {
@@ -81,30 +83,15 @@ func (e *Engine) tryRecv(p *peer, m *Message) (Status, bool) {
 	}
 	p.in.skip()
 
-	status, done := e.deliverImmediately(p, m, slot[:n])
-	if !done {
-		p.unhandled = slot[:n]
-	}
-	if !done || e.needsStatus(p) {
-		e.activate(p)
-		e.ensurePoller()
-	}
-	return status, done
-}
-
-// deliverImmediately completes receive m with a packet from p, or has no effect on p and returns false.
-func (e *Engine) deliverImmediately(p *peer, m *Message, packet []byte) (Status, bool) {
+	packet := slot[:n]
 	var h header
-	if err := e.readHeader(p, &h, packet); err != nil {
-		return Status{}, false
-	}
-
+	err := e.readHeader(p, &h, packet)
 	status := Status{Source: p.rank, Tag: h.tag, Type: h.datatype, Bytes: h.size}
-	wholeMessage := h.kind == messagePacket && h.size <= MaxBuffered && h.flags == 0
-	if !wholeMessage || !m.accepts(h.tag) || !m.fits(status) {
-		return Status{}, false
-	}
-	if err := safecopy.Copy(m.Data.Bytes(), packet[headerSize:]); err != nil {
+	wholeMessage := err == nil && h.kind == messagePacket && h.size <= MaxBuffered && h.flags == 0
+	matches := wholeMessage && m.accepts(h.tag) && m.fits(status)
+	if !matches || safecopy.Copy(m.Data.Bytes(), packet[headerSize:]) != nil {
+		p.unhandled = packet
+		e.activate(p)
 		return Status{}, false
 	}
 
@@ -112,5 +99,11 @@ func (e *Engine) deliverImmediately(p *peer, m *Message, packet []byte) (Status,
 	p.used += uint32(h.charge())
 	p.matched += uint32(h.charge())
 	e.noteReceived(p, &h)
+	e.cfg.Recorder.EndedUntimed(observe.Recv, p.arrived, p.rank, h.size)
+
+	if e.isCreditDue(p) {
+		e.activate(p)
+		e.ensurePoller()
+	}
 	return status, true
 }

@@ -23,6 +23,9 @@ const (
 	// messageOverhead is the charge for an eager message in addition to its length. It stands for the
 	// memory that describes a stored message, and keeps empty messages from being free.
 	messageOverhead = 256
+	// maxAnnounced limits the announced messages to one peer that no receive has matched. Like the window
+	// for eager messages, it bounds the memory of that peer.
+	maxAnnounced = 1 << 15
 	// maxBurst is the most data in one data packet. Other packets can pass between two of them.
 	maxBurst = 4 << 20
 )
@@ -132,8 +135,8 @@ func (h *header) put(b []byte) {
 	le.PutUint64(b[24:], sizeOrNumber)
 }
 
-// parse decodes the header at the start of b, and checks everything that does not depend on earlier
-// packets.
+// parse decodes the header at the start of b into a zero h, and checks everything that does not depend on
+// earlier packets.
 func (h *header) parse(b []byte) error {
 	if len(b) < headerSize {
 		return fmt.Errorf("packet has %d bytes, want at least %d", len(b), headerSize)
@@ -147,14 +150,12 @@ func (h *header) parse(b []byte) error {
 		return errors.New("packet has a length, tag or size that is out of range")
 	}
 
-	*h = header{
-		kind:     packetKind(b[0]),
-		flags:    packetFlags(b[1]),
-		matched:  le.Uint32(b[4:]),
-		length:   int(length),
-		tag:      int(tag),
-		datatype: reduce.Type(le.Uint64(b[16:])),
-	}
+	h.kind = packetKind(b[0])
+	h.flags = packetFlags(b[1])
+	h.matched = le.Uint32(b[4:])
+	h.length = int(length)
+	h.tag = int(tag)
+	h.datatype = reduce.Type(le.Uint64(b[16:]))
 	if h.kind == clearPacket {
 		h.number = sizeOrNumber
 	} else {

@@ -24,13 +24,13 @@ import (
 // The poller holds the Engine's lock, except between steps and while it is blocked. Other callers sleep.
 // Whoever stops polling calls ensurePoller.
 type poller struct {
-	polling    bool // there is a poller
-	background bool // the poller is not a caller
-	blocked    bool // the poller has released the lock but owns the transports
-	woken      bool // wakePoller was called since the poller entered block
-	claims     int  // goroutines in claim
-	callers    int  // goroutines in await
+	polling bool // there is a poller
+	blocked bool // the poller has released the lock but owns the transports
+	woken   bool // wakePoller was called since the poller entered block
+	claims  int  // goroutines in claim
+	callers int  // goroutines in await
 
+	own          *Transfer     // for which the poller waits; nil in the background
 	sleepers     []*Transfer   // one element for each caller that sleeps
 	wakeup       chan struct{} // wakes a poller that has no transport to block in
 	checkOrphans bool          // a receive may be waiting for a peer that is silent
@@ -62,7 +62,7 @@ func (e *Engine) await(ctx context.Context, t *Transfer) bool {
 		if e.polling {
 			e.sleep(ctx, t)
 		} else {
-			e.drive(ctx, waiting)
+			e.drive(ctx, t, waiting)
 		}
 	}
 	return t.op.Complete()
@@ -98,7 +98,7 @@ func (e *Engine) reportPeer(t *Transfer) {
 // sleep waits until t has completed, the poller has quit or ctx is done. It may return early.
 func (e *Engine) sleep(ctx context.Context, t *Transfer) {
 	e.sleepers = append(e.sleepers, t)
-	if e.background { // which then leaves the polling to this caller
+	if e.own == nil { // the poller is in the background, and leaves the polling to this caller
 		e.wakePoller()
 	}
 
@@ -152,15 +152,14 @@ func (e *Engine) driveInBackground() {
 		return
 	}
 
-	e.background = true
-	e.drive(context.Background(), func() bool { return e.needsPoller() && len(e.sleepers) == 0 })
-	e.background = false
+	e.drive(context.Background(), nil, func() bool { return e.needsPoller() && len(e.sleepers) == 0 })
 	e.ensurePoller()
 }
 
-// drive makes progress on all transfers while more returns true.
-func (e *Engine) drive(ctx context.Context, more func() bool) {
+// drive makes progress on all transfers while more returns true, which it must not once own is complete.
+func (e *Engine) drive(ctx context.Context, own *Transfer, more func() bool) {
 	e.polling = true
+	e.own = own
 	for more() {
 		if err := e.cfg.Health.Err(); err != nil && e.err == nil {
 			if e.closing { // a peer that aborts because this rank is closing confirms the messages first
@@ -183,6 +182,7 @@ func (e *Engine) drive(ctx context.Context, more func() bool) {
 		}
 	}
 	e.polling = false
+	e.own = nil
 }
 
 // admitOthers releases the lock briefly, and yields if another goroutine depends on this one.
@@ -281,7 +281,9 @@ func (e *Engine) dropIdlePeers() {
 
 // block waits for the transports, for a GPU or for wakePoller.
 func (e *Engine) block(ctx context.Context) {
-	e.reportBlockedPeer()
+	if e.own != nil { // a batch may have moved on to another peer
+		e.reportPeer(e.own)
+	}
 	e.woken = false
 
 	// Spinning on several sources is much cheaper than sleeping on them.
@@ -309,20 +311,6 @@ func (e *Engine) block(ctx context.Context) {
 
 	if ctx.Err() == nil {
 		e.setError(err)
-	}
-}
-
-// reportBlockedPeer calls reportPeer for the oldest transfer with a caller, if there are several peers
-// to choose from.
-func (e *Engine) reportBlockedPeer() {
-	if e.callers == 0 {
-		return
-	}
-	for o := e.live.oldest; o != nil; o = o.newer {
-		if t := o.transfer; t != nil && t.callers > 0 {
-			e.reportPeer(t)
-			return
-		}
 	}
 }
 
@@ -409,13 +397,6 @@ func (w *dualWait) waitOne(ctx context.Context, tr, other transport.Transport) e
 
 // fail aborts the group because of e.err and fails all transfers.
 func (e *Engine) fail(ctx context.Context) {
-	// Close stops the monitor before it announces the departure, and must be the one to disconnect. That
-	// can wait if no caller needs its buffers back.
-	if e.pending == 0 && e.closing && e.cfg.Health.Err() != nil {
-		e.stopped = true
-		return
-	}
-
 	err := e.err
 	if errors.Is(err, transport.ErrFault) {
 		err = e.cfg.Health.Attribute(transport.ErrFault) // not to the peer of the connection
@@ -424,10 +405,20 @@ func (e *Engine) fail(ctx context.Context) {
 	e.blocked = true
 	e.Unlock()
 	err = e.cfg.Health.Fail(ctx, err)
-	e.cfg.Network.Disconnect()
 	e.Lock()
 	e.blocked = false
 
+	// A closing rank may still be flushing its collectives, and must announce its departure before it
+	// disconnects. Leave that to it, unless a caller needs its buffers back.
+	if e.closing && !e.busy() {
+		e.stopped = true
+		e.abandonFarewells(err)
+		if e.pending == 0 {
+			return
+		}
+	}
+
+	e.cfg.Network.Disconnect()
 	_ = e.drain(err) // a GPU that cannot be stopped has caused err, or is of less interest
 }
 

@@ -6,10 +6,6 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// maxStored limits the stored messages of one peer. The window keeps eager messages far below it. Each
-// further one is an incomplete send of the peer, so only a runaway program reaches the limit.
-const maxStored = 1 << 18
-
 // incomingSlot is the offset in peer.slots of the slot for headers from the peer.
 const incomingSlot = sendSlots * slotSize
 
@@ -171,8 +167,8 @@ func (e *Engine) handleMessage(p *peer, h *header, inline []byte) error {
 
 // store keeps a new message in memory of the Engine.
 func (e *Engine) store(p *peer, h *header, inline []byte) error {
-	if p.stored.len >= maxStored {
-		return protocolError(p, "%d messages are waiting for a receive; the sender must wait for its sends", maxStored)
+	if p.stored.len >= maxAnnounced+e.window/messageOverhead {
+		return protocolError(p, "received more than %d messages that wait for a receive", p.stored.len)
 	}
 
 	m := e.newOp()

@@ -103,6 +103,8 @@ func (e *Engine) planMessage(o *op) (header, bool) {
 	case protocolOf(o.size, e.cfg.Size) == Eager && o.size+messageOverhead <= credit:
 		h.kind = messagePacket
 		h.length = o.size
+	case p.announced.len == maxAnnounced:
+		return h, false
 	case o.isInline():
 		return h, p.starved
 	case !p.route.local: // within a host, a round trip costs less than splitting the copy
@@ -129,6 +131,9 @@ func (e *Engine) isStarved(p *peer) bool {
 	return creditAfterReport < MaxBuffered+messageOverhead && e.wantsMessage(p)
 }
 
+// isCreditDue reports whether receives have matched half a window of messages that p does not know of.
+func (e *Engine) isCreditDue(p *peer) bool { return int(p.matched-p.reported) > e.window/2 }
+
 // needsStatus reports whether p must get a packet even if there is nothing else to send.
 func (e *Engine) needsStatus(p *peer) bool {
 	if p.sentFlags&flagEnd != 0 {
@@ -136,9 +141,8 @@ func (e *Engine) needsStatus(p *peer) bool {
 	}
 
 	// p cannot send an inline message with less credit than this, so it needs whatever there is.
-	unreported := int(p.matched - p.reported)
 	stalled := e.window-int(p.used-p.reported) < MaxBuffered+messageOverhead
-	owesCredit := unreported > e.window/2 || (stalled && unreported > 0 && e.wantsMessage(p))
+	owesCredit := e.isCreditDue(p) || (stalled && p.matched != p.reported && (e.wantsMessage(p) || p.closing))
 
 	newFlags := e.flags(p) &^ p.sentFlags
 	return owesCredit || newFlags != 0 || e.isEndDue(p)
@@ -247,11 +251,18 @@ func (e *Engine) postWithData(o *op, h *header) error {
 	return e.postHeader(p, h, nil)
 }
 
-// postHeader posts h with the given inline data.
+// postHeader completes h with the credit and the flags, and posts it with the given inline data.
 func (e *Engine) postHeader(p *peer, h *header, inline []byte) error {
-	packet, off, err := e.encode(p, h, inline)
-	if err != nil {
-		return err
+	h.matched = p.matched
+	h.flags |= e.flags(p)
+
+	off := int(p.out.headersPosted%sendSlots) * slotSize
+	packet := p.slots[off:][:headerSize+len(inline)]
+	h.put(packet)
+	if len(inline) > 0 {
+		if err := safecopy.Copy(packet[headerSize:], inline); err != nil {
+			return err
+		}
 	}
 
 	tr := transport.Request{Region: p.slotsRegion, Off: off, Len: len(packet)}
@@ -260,21 +271,6 @@ func (e *Engine) postHeader(p *peer, h *header, inline []byte) error {
 	}
 	p.noteSent(h)
 	return nil
-}
-
-// encode completes h with the credit and the flags, and writes it and inline to the next outgoing slot
-// of p. It returns the packet and its offset in p.slots.
-func (e *Engine) encode(p *peer, h *header, inline []byte) (packet []byte, off int, err error) {
-	off = int(p.out.headersPosted%sendSlots) * slotSize
-	packet = p.slots[off:][:headerSize+len(inline)]
-
-	h.matched = p.matched
-	h.flags |= e.flags(p)
-	h.put(packet)
-	if len(inline) > 0 {
-		err = safecopy.Copy(packet[headerSize:], inline)
-	}
-	return packet, off, err
 }
 
 // noteSent records what p learns from h.

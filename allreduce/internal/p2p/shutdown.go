@@ -9,7 +9,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
-	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -30,7 +29,10 @@ import (
 func (e *Engine) Busy() bool {
 	e.Lock()
 	defer e.Unlock()
+	return e.busy()
+}
 
+func (e *Engine) busy() bool {
 	for o := e.live.oldest; o != nil; o = o.newer {
 		if o.transfer != nil && o.Kind != farewell && !o.isUnmatched() {
 			return true
@@ -39,19 +41,13 @@ func (e *Engine) Busy() bool {
 	return false
 }
 
-// AnswerPeers makes a closing Engine accept connections, even if it has never been used. The peers that
-// wait for a message from this rank then learn that none will come.
+// AnswerPeers tells the peers that wait for a message from this closing rank that none will come.
 func (e *Engine) AnswerPeers() {
 	e.Lock()
-	defer e.Unlock()
-	if e.stopped || e.cfg.Health.Err() != nil {
-		return
-	}
-
 	e.beginClosing()
-	e.open()
-	e.openRoutes()
-	e.notify()
+	e.Unlock()
+
+	e.Listen()
 }
 
 // beginClosing rejects new transfers and withdraws the unmatched receives.
@@ -69,7 +65,9 @@ func (e *Engine) beginClosing() {
 		}
 	}
 	for _, t := range idle {
-		e.withdrawAll(t, fmt.Errorf("%w: %w", errs.ErrWithdrawn, errs.ErrClosed))
+		if withdrawn := t.withdraw(fmt.Errorf("%w: %w", errs.ErrWithdrawn, errs.ErrClosed)); !withdrawn {
+			e.withdrawAll(t, errs.ErrClosed) // a batch of which some messages have been transferred
+		}
 	}
 }
 
@@ -87,12 +85,12 @@ func (e *Engine) Shutdown(ctx context.Context) error {
 
 	err := e.awaitFarewells(ctx)
 	switch {
-	case err == nil:
-		return e.checkReceived()
-	case slices.ContainsFunc(e.peers, (*peer).mayLackMessages):
+	case err != nil && slices.ContainsFunc(e.peers, (*peer).mayLackMessages):
 		return err
-	default:
+	case err != nil && e.cfg.Health.Err() != nil: // an abort explains why messages were not received
 		return nil
+	default:
+		return e.checkReceived()
 	}
 }
 
@@ -106,11 +104,12 @@ func (e *Engine) awaitFarewells(ctx context.Context) error {
 	t := &b.Transfer
 	e.begin(ctx, t, &b.op, lifecycle.Resources{})
 	e.addFarewells(t)
+	e.farewells = t
 	doorbells := time.AfterFunc(doorbellDelay, func() { e.update(e.ringAll) })
 	defer doorbells.Stop()
 
 	if completed := e.await(ctx, t); !completed {
-		e.abandonFarewells(t, fmt.Errorf("rank %d has not confirmed its messages: %w", t.oldest.Peer, ctxerr.Of(ctx)))
+		e.abandonFarewells(fmt.Errorf("rank %d has not confirmed them", t.oldest.Peer))
 	}
 	return t.op.Collect()
 }
@@ -141,9 +140,6 @@ func (e *Engine) Flush(ctx context.Context) {
 	defer e.Unlock()
 
 	e.claim()
-	if !e.ownsTransports() {
-		return
-	}
 	e.stopped = true
 
 	for _, r := range e.routes {
@@ -183,9 +179,10 @@ func (e *Engine) ringAll() {
 	}
 }
 
-// abandonFarewells ends t, the transfer of awaitFarewells, with err.
-func (e *Engine) abandonFarewells(t *Transfer, err error) {
-	for t.oldest != nil {
+// abandonFarewells ends the wait of Shutdown, if there is one, with err.
+func (e *Engine) abandonFarewells(err error) {
+	t := e.farewells
+	for t != nil && t.oldest != nil {
 		o := t.oldest
 		o.peer.farewell = nil
 		e.detach(o, err)
