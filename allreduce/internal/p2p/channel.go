@@ -46,6 +46,9 @@ type body struct {
 
 func (c *channel) outstanding() int { return int(c.posted - c.completed) }
 
+// nextSlot returns the offset in peer.slots for the next header of an outgoing channel.
+func (c *channel) nextSlot() int { return int(c.headersPosted%sendSlots) * slotSize }
+
 // hasRoom reports whether the connection takes another request on c.
 func (c *channel) hasRoom(r *route) bool { return c.outstanding() < r.depth }
 

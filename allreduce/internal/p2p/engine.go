@@ -82,6 +82,8 @@ type Engine struct {
 	queues       map[reduce.Device]*staging.Queue
 	eventPending bool // the latest step has found a WaitEvent incomplete
 
+	unrecorded unrecordedReceive
+
 	pool         bufferPool
 	freeOps      freeList[op]
 	freeBlocking freeList[blockingTransfer]
@@ -415,6 +417,8 @@ func (e *Engine) setError(err error) {
 func (e *Engine) Pending() (operations []observe.Operation, blocked bool) {
 	e.Lock()
 	defer e.Unlock()
+
+	e.recordReceive() // the flight recorder reads its history next
 
 	type stream struct {
 		peer  int

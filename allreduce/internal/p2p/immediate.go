@@ -5,10 +5,11 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
 	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A small message can skip the ops and the queues, which saves most of its time. That requires a
-// [transport.ImmediateConn] and an idle Engine. The packets are the same on both paths. Like a small
+// A small message can skip the ops and the queues, which saves most of its time. That requires an idle
+// Engine and, for a receive, a [transport.ImmediateConn]. The packets are the same on both paths. Like a small
 // collective, such a message is recorded without times, and takes the ordinary path if there is an observer.
 //
 // If trySend or tryRecv returns false, the caller must submit the message. That also reports any error.
@@ -21,7 +22,7 @@ func (e *Engine) immediatePeer(ctx context.Context, m *Message) *peer {
 	}
 
 	p := e.peers[m.Peer]
-	if p == nil || p.immediate == nil || p.slots == nil || p.closing {
+	if p == nil || p.slotsRegion == nil || p.closing || p.broken {
 		return nil
 	}
 	if e.err != nil || e.checkUsable() != nil || ctx.Err() != nil {
@@ -46,20 +47,40 @@ func (e *Engine) trySend(p *peer, m *Message) bool {
 	h.datatype = m.Type
 	h.size = size
 
-	packet := p.slots[:headerSize+size] // no slot is in use
+	packet := p.slots[p.out.nextSlot():][:headerSize+size]
 	h.put(packet)
 	if err := safecopy.Copy(packet[headerSize:], m.Data.Bytes()); err != nil {
 		return false
 	}
-	if sent := p.immediate.TrySend(packet, p.out.posted); !sent {
+	if sent := e.transmit(p, packet); !sent {
 		return false
 	}
 
-	p.out.skip()
 	p.noteSent(&h)
 	p.sent++
 	p.charged += uint32(h.charge())
+	if p.active { // the packet is only posted
+		e.step()
+		e.ensurePoller()
+	}
+
+	e.recordReceive()
 	e.cfg.Recorder.EndedUntimed(observe.Send, p.sent, p.rank, size)
+	return true
+}
+
+// transmit sends or posts packet, which is in the next slot, and reports whether it did.
+func (e *Engine) transmit(p *peer, packet []byte) bool {
+	if p.immediate != nil && p.immediate.TrySend(packet, p.out.posted) {
+		p.out.skip()
+		return true
+	}
+
+	tr := transport.Request{Region: p.slotsRegion, Off: p.out.nextSlot(), Len: len(packet)}
+	if err := p.out.post(p.conn, tr, request{}); err != nil {
+		return false
+	}
+	e.activate(p)
 	return true
 }
 
@@ -68,10 +89,11 @@ func (e *Engine) trySend(p *peer, m *Message) bool {
 func (e *Engine) tryRecv(p *peer, m *Message) (Status, bool) {
 	// For a longer message it is better to have submitted m by the time the header arrives.
 	maySucceed := (m.Kind == Recv && m.Data.Len() <= MaxBuffered) || (m.Kind == RecvUpTo && m.Alloc == nil)
-	if !maySucceed || !p.stored.empty() || p.in.outstanding() > 0 {
+	if !maySucceed || p.immediate == nil || !p.stored.empty() || p.in.outstanding() > 0 {
 		return Status{}, false
 	}
 
+	e.recordReceive()
 	slot := p.slots[incomingSlot:]
 	n, seq, received := p.immediate.TryRecv(slot)
 	if !received {
@@ -99,11 +121,26 @@ func (e *Engine) tryRecv(p *peer, m *Message) (Status, bool) {
 	p.used += uint32(h.charge())
 	p.matched += uint32(h.charge())
 	e.noteReceived(p, &h)
-	e.cfg.Recorder.EndedUntimed(observe.Recv, p.arrived, p.rank, h.size)
+	e.unrecorded = unrecordedReceive{number: p.arrived, peer: p.rank, bytes: h.size}
 
 	if e.isCreditDue(p) {
 		e.activate(p)
 		e.ensurePoller()
 	}
 	return status, true
+}
+
+// An unrecordedReceive has completed, but is not in the flight record yet. Its caller may be about to
+// answer, so recording it waits until the answer has left, or until anything else happens.
+type unrecordedReceive struct {
+	number      uint64 // 0 if there is none
+	peer, bytes int
+}
+
+// recordReceive records e.unrecorded.
+func (e *Engine) recordReceive() {
+	if r := &e.unrecorded; r.number != 0 {
+		e.cfg.Recorder.EndedUntimed(observe.Recv, r.number, r.peer, r.bytes)
+		r.number = 0
+	}
 }

@@ -256,7 +256,7 @@ func (e *Engine) postHeader(p *peer, h *header, inline []byte) error {
 	h.matched = p.matched
 	h.flags |= e.flags(p)
 
-	off := int(p.out.headersPosted%sendSlots) * slotSize
+	off := p.out.nextSlot()
 	packet := p.slots[off:][:headerSize+len(inline)]
 	h.put(packet)
 	if len(inline) > 0 {

@@ -39,6 +39,8 @@ type Transfer struct {
 
 // begin makes t an empty transfer that completes o.
 func (e *Engine) begin(ctx context.Context, t *Transfer, o *lifecycle.Operation, r lifecycle.Resources) {
+	e.recordReceive()
+
 	*t = Transfer{e: e, op: o}
 	e.Begin(ctx, o, t, r)
 	e.pending++
