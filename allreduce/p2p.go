@@ -49,7 +49,8 @@ func newStatus(s p2p.Status) Status {
 // Sends and receives progress independently of each other and of collectives, including those started
 // earlier.
 func Send[T any](ctx context.Context, g *Group, src []T, peer int) error {
-	return SendTagged(ctx, g, src, peer, 0)
+	_, err := transferSlice(ctx, g, p2p.Send, src, peer, 0)
+	return err
 }
 
 // SendTagged is like [Send] with a tag from 0 to [MaxTag], by which receives select their messages.
@@ -58,8 +59,7 @@ func Send[T any](ctx context.Context, g *Group, src []T, peer int) error {
 // its source that it accepts, and a message goes to the earliest receive that accepts it. A receive can
 // pass over at least 32,768 unreceived messages from its source; later ones wait at the sender.
 func SendTagged[T any](ctx context.Context, g *Group, src []T, peer, tag int) error {
-	messages := []p2p.Message{{Kind: p2p.Send, Peer: peer, Tag: tag, Data: mem.Of(src)}}
-	_, err := transferOf[T](ctx, g, messages)
+	_, err := transferSlice(ctx, g, p2p.Send, src, peer, tag)
 	return err
 }
 
@@ -82,13 +82,13 @@ func SendRequest[T any](src []T, peer int) Request {
 // [Group.Start]. A blocking receive from AnySource also fails if some rank has closed the group and all
 // others are idle in blocking sends or receives for a few seconds.
 func Recv[T any](ctx context.Context, g *Group, dst []T, peer int) error {
-	return RecvTagged(ctx, g, dst, peer, 0)
+	_, err := transferSlice(ctx, g, p2p.Recv, dst, peer, 0)
+	return err
 }
 
 // RecvTagged is like [Recv] for a message with the given tag, which may be [AnyTag].
 func RecvTagged[T any](ctx context.Context, g *Group, dst []T, peer, tag int) error {
-	messages := []p2p.Message{{Kind: p2p.Recv, Peer: peer, Tag: tag, Data: mem.Of(dst)}}
-	_, err := transferOf[T](ctx, g, messages)
+	_, err := transferSlice(ctx, g, p2p.Recv, dst, peer, tag)
 	return err
 }
 
@@ -103,8 +103,7 @@ func RecvRequest[T any](dst []T, peer int) Request {
 // [AnyTag] (MPI_Recv). The message is in dst[:status.Count], and the rest of dst is untouched. An empty
 // message may have any type.
 func RecvUpTo[T any](ctx context.Context, g *Group, dst []T, source, tag int) (status Status, err error) {
-	messages := []p2p.Message{{Kind: p2p.RecvUpTo, Peer: source, Tag: tag, Data: mem.Of(dst)}}
-	s, err := transferOf[T](ctx, g, messages)
+	s, err := transferSlice(ctx, g, p2p.RecvUpTo, dst, source, tag)
 	return newStatus(s), err
 }
 
@@ -122,17 +121,20 @@ func RecvNew[T any](ctx context.Context, g *Group, maxCount, source, tag int) ([
 	if maxCount < 0 {
 		return nil, Status{}, errs.Invalidf("recv: maxCount is %d, want 0 or more", maxCount)
 	}
+	if err := reduce.CheckType[T](); err != nil {
+		return nil, Status{}, errs.Invalidf("recv: %w", err)
+	}
 
 	var dst []T
-	elemSize := max(reduce.TypeOf[T]().Size(), 1) // transferOf rejects a type without a size
+	datatype := reduce.TypeOf[T]()
+	elemSize := datatype.Size()
 	alloc := func(bytes int) mem.Memory {
 		dst = make([]T, bytes/elemSize)
 		return mem.Of(dst)
 	}
 	limit := min(maxCount, math.MaxInt/elemSize) * elemSize
 
-	messages := []p2p.Message{{Kind: p2p.RecvUpTo, Peer: source, Tag: tag, Alloc: alloc, Limit: limit}}
-	status, err := transferOf[T](ctx, g, messages)
+	status, err := g.transfer(ctx, p2p.Message{Kind: p2p.RecvUpTo, Peer: source, Tag: tag, Type: datatype, Alloc: alloc, Limit: limit})
 	if err != nil {
 		return nil, Status{}, err
 	}
@@ -143,7 +145,7 @@ func RecvNew[T any](ctx context.Context, g *Group, maxCount, source, tag int) ([
 // without receiving it (MPI_Probe). It treats ctx and departed ranks like [Recv]. Another
 // goroutine may take the message before the caller does, which [RecvNew] rules out.
 func (g *Group) Probe(ctx context.Context, source, tag int) (Status, error) {
-	s, err := g.transfer(ctx, []p2p.Message{{Kind: p2p.Probe, Peer: source, Tag: tag}})
+	s, err := g.transfer(ctx, p2p.Message{Kind: p2p.Probe, Peer: source, Tag: tag})
 	return newStatus(s), err
 }
 
@@ -157,23 +159,35 @@ func (g *Group) TryProbe(source, tag int) (status Status, found bool, err error)
 	return newStatus(s), found, err
 }
 
-// transferOf runs the one element of messages, whose data is a slice of T. It builds no Request, because
-// that takes a large part of the time of a small message.
-func transferOf[T any](ctx context.Context, g *Group, messages []p2p.Message) (p2p.Status, error) {
+// transferSlice runs a send or a receive of x. It is transfer written out, and builds no Request, because
+// every call and every copy is a measurable part of a small message.
+func transferSlice[T any](ctx context.Context, g *Group, kind p2p.Kind, x []T, peer, tag int) (p2p.Status, error) {
+	var messages [1]p2p.Message
 	m := &messages[0]
+	m.Kind = kind
+	m.Peer = peer
+	m.Tag = tag
 	m.Type = reduce.TypeOf[T]()
 	if m.Type.Size() == 0 {
 		return p2p.Status{}, errs.Invalidf("%s: %w", m.Name(), reduce.CheckType[T]())
 	}
-	return g.transfer(ctx, messages)
-}
+	m.Data = mem.Of(x)
 
-// transfer validates and runs the one element of messages.
-func (g *Group) transfer(ctx context.Context, messages []p2p.Message) (p2p.Status, error) {
-	if err := g.admitMessage(&messages[0]); err != nil {
+	if err := g.announce(true); err != nil {
 		return p2p.Status{}, err
 	}
-	return g.p2p.Do(ctx, messages)
+	if err := g.checkMessage(m); err != nil {
+		return p2p.Status{}, err
+	}
+	return g.p2p.Do(ctx, messages[:])
+}
+
+// transfer validates and runs m.
+func (g *Group) transfer(ctx context.Context, m p2p.Message) (p2p.Status, error) {
+	if err := g.admitMessage(&m); err != nil {
+		return p2p.Status{}, err
+	}
+	return g.p2p.Do(ctx, []p2p.Message{m})
 }
 
 // admitMessage begins a call that consists of m.

@@ -9,19 +9,32 @@ import (
 )
 
 // Copy is like [preempt.Copy], but returns [transport.ErrFault] instead of crashing.
-func Copy(dst, src []byte) error { return Do(func() { preempt.Copy(dst, src) }) }
+func Copy(dst, src []byte) (err error) {
+	defer restore(debug.SetPanicOnFault(true), &err)
+
+	err = transport.ErrFault          // the result unless the copy returns
+	if len(src) <= preempt.MaxBytes { // saves a call, which matters for a small message
+		copy(dst, src)
+	} else {
+		preempt.Copy(dst, src)
+	}
+	return nil
+}
 
 // Do calls f and returns [transport.ErrFault] if it panics, as it does on a memory fault.
 func Do(f func()) (err error) {
-	old := debug.SetPanicOnFault(true)
-	defer func() {
-		debug.SetPanicOnFault(old)
-		if err != nil { // f did not return
-			_ = recover()
-		}
-	}()
+	defer restore(debug.SetPanicOnFault(true), &err)
 
 	err = transport.ErrFault // the result unless f returns
 	f()
 	return nil
+}
+
+// restore resets the handling of faults to old, and recovers from a panic if *err is set. It must be
+// deferred.
+func restore(old bool, err *error) {
+	debug.SetPanicOnFault(old)
+	if *err != nil {
+		_ = recover()
+	}
 }
