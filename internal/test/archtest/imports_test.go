@@ -233,7 +233,7 @@ var allowedTestImports = map[string][]string{
 	"allreduce/internal/bootstrap": {"transport/inproc", "transport/tcp"},
 	"allreduce/internal/planner":   {"placement"},
 	"allreduce/internal/flight":    {"rendezvous"},
-	"allreduce/internal/p2p":       {"allreduce", "rendezvous", "transport/inproc", "transport/shm"},
+	"allreduce/internal/p2p":       {"allreduce", "rendezvous", "transport/inproc", "transport/shm", "transport/tcp"},
 	"cuda": {"allreduce", "rendezvous", "internal/plan/schedule", "transport/shm", "transport/inproc",
 		"transport/tcp"},
 	"bench":                      {"transport", "transport/inproc"},
