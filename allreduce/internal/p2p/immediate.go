@@ -9,8 +9,9 @@ import (
 )
 
 // A small message can skip the ops and the queues, which saves most of its time. That requires an idle
-// Engine and, for a receive, a [transport.ImmediateConn]. The packets are the same on both paths. Like a small
-// collective, such a message is recorded without times, and takes the ordinary path if there is an observer.
+// Engine and, for a receive, a [transport.ImmediateConn]. The packets are the same on both paths. Like a
+// small collective, such a message is recorded without times, and takes the ordinary path if there is an
+// observer.
 //
 // If trySend or tryRecv returns false, the caller must submit the message. That also reports any error.
 

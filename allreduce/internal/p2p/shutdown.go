@@ -295,8 +295,8 @@ func (e *Engine) departureError(p *peer, o *op) error {
 	return err
 }
 
-// checkReceived returns an error for the first peer with a message that will never be received. All
-// connections have ended.
+// checkReceived returns an error for the first peer with a message that will never be received. It can
+// miss one only if a connection has not ended.
 func (e *Engine) checkReceived() error {
 	for _, p := range e.peers {
 		switch {
