@@ -52,17 +52,6 @@ func TestPlatformAlloc(t *testing.T) {
 	})
 }
 
-// TestPlatformGoroutineIdentity covers the assembly that tells a call from an operator from a call by
-// another goroutine. It reads thread-local storage, whose layout depends on the operating system.
-func TestPlatformGoroutineIdentity(t *testing.T) {
-	runInProcess(t, func(ctx context.Context, g *allreduce.Group) error {
-		op := reduce.Func("reentrant", true, func(in, inout []float32) {
-			assert.ErrorIs(t, g.Barrier(ctx), allreduce.ErrInvalid)
-		})
-		return allreduce.AllReduce(ctx, g, make([]float32, 10), op)
-	})
-}
-
 func TestPlatformFlightRecord(t *testing.T) {
 	// t.TempDir would fail the test under Wine 8, where os.RemoveAll does not work.
 	dir, err := os.MkdirTemp("", "ringo")

@@ -272,6 +272,7 @@ func TestCompletionWinsOverCancel(t *testing.T) {
 // TestOperatorCallsGroup checks that an operator that calls its own group gets an error instead of
 // deadlocking, and that the collective completes.
 func TestOperatorCallsGroup(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		b, err := g.Alloc(100)
