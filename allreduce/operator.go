@@ -20,9 +20,9 @@ const operatorPatience = time.Second
 // inOperator reports whether the caller is a user-defined operator invoked by a collective of g, and so
 // must not wait for that collective.
 //
-// Goroutines have no identity that the collective could record cheaply. The caller's stack shows whether
-// it is within some collective, but not of which group. So it waits: if the collective of g is another
-// one, it ends.
+// A collective cannot cheaply record which goroutine runs it, and the caller's stack shows only that it is
+// inside a collective of some group. inOperator therefore waits for up to operatorPatience. If the
+// collective of g ends meanwhile, it was not the caller's.
 func (g *Group) inOperator(ctx context.Context) bool {
 	seq := g.operatorSeq.Load()
 	if seq == 0 || !withinCollective() {

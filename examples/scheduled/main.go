@@ -1,5 +1,5 @@
-// Scheduled is a training job that a scheduler can preempt and resume. It fits one weight, and waits for
-// a timer in place of the computation of a real model.
+// Command scheduled is a training job that a scheduler can preempt and resume. It fits one weight, and
+// waits for a timer in place of the computation of a real model.
 //
 //	ringsim deploy --cluster 1x4 --trace examples/scheduled/jobs.csv --policy srtf \
 //		--command 'bin/scheduled -dir "$RINGSIM_DIR" -duration $RINGSIM_DURATION'

@@ -56,8 +56,8 @@ func (m *Monitor) listenIfNeeded(state *membership.State) {
 // messageClocks holds the clock of each Wait, by ID.
 type messageClocks map[uint64]messageClock
 
-// A messageClock starts again when a related group begins a collective or the peer is active. A receive for a rare
-// message, such as a request to stop, may wait for as long as a healthy job runs.
+// A messageClock starts again when a related group begins a collective or the peer is active. A receive
+// for a rare message, such as a request to stop, may wait for as long as a healthy job runs.
 type messageClock struct {
 	clock
 	collectives, activity uint64 // when it started
@@ -112,7 +112,7 @@ func (m *Monitor) handleStalledWait(wait Wait, v verdict) {
 	state := m.gen.State()
 	shrinking := slices.IndexFunc(state.Departures, func(d membership.Departure) bool { return d.Shrinking })
 
-	// A running collective has the better clues, since it can ask all ranks. It waits for at most as long.
+	// Leave the timeout to a running collective, whose error can name the straggler among all ranks.
 	expired := v.expired > 0 && m.Progress.running() == 0
 
 	switch {
@@ -160,7 +160,7 @@ func (m *Monitor) AwaitClosing(ctx context.Context, rank int) {
 // ConfirmDeparture is for a rank that has refused or closed a connection before using it. It returns an
 // error that wraps errs.ErrPeerLeft if that rank has left, or if there is no store that could tell.
 func (m *Monitor) ConfirmDeparture(ctx context.Context, rank int) error {
-	// A closing rank abandons its dials just before it stores its departure.
+	// Ask repeatedly, because a closing rank abandons its dials just before it stores its departure.
 	const attempts = 10
 	ctx, cancel := context.WithTimeout(ctx, PublishTimeout)
 	defer cancel()

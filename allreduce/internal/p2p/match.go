@@ -4,7 +4,7 @@ import "github.com/ringo-ccl/ringo/internal/net/wire"
 
 // Matching follows MPI's rule that messages do not overtake each other (MPI 4.1, section 3.5): a
 // receive takes the oldest message that it accepts, and a message goes to the oldest receive that
-// accepts it. So no stored message ever suits an unmatched receive.
+// accepts it. Therefore no unmatched receive accepts any stored message.
 
 // unmatchedListOf returns the list for o while it is unmatched.
 func (e *Engine) unmatchedListOf(o *op) *fifo {

@@ -23,6 +23,8 @@ const (
 	// messageOverhead is the charge for an eager message in addition to its length. It stands for the
 	// memory that describes a stored message, and keeps empty messages from being free.
 	messageOverhead = 256
+	// maxInlineCharge is the credit below which a sender may have to hold back an inline message.
+	maxInlineCharge = MaxBuffered + messageOverhead
 	// maxAnnounced limits the announced messages to one peer that no receive has matched. Like the window
 	// for eager messages, it bounds the memory of that peer.
 	maxAnnounced = 1 << 15

@@ -19,7 +19,7 @@ func (e *Engine) expectsPacket(p *peer) bool {
 	}
 
 	forReceives := e.wantsMessage(p) || !p.awaitingData.empty()
-	forSends := !p.announced.empty() || (!p.queued.empty() && e.credit(p) < MaxBuffered+messageOverhead)
+	forSends := !p.announced.empty() || (!p.queued.empty() && e.credit(p) < maxInlineCharge)
 	forEnd := e.closing || p.closing || p.rang
 	return forReceives || forSends || forEnd
 }

@@ -128,7 +128,7 @@ func (e *Engine) flags(p *peer) packetFlags {
 // isStarved reports whether a receive may be waiting for a message that p holds back for lack of credit.
 func (e *Engine) isStarved(p *peer) bool {
 	creditAfterReport := e.window - int(p.used-p.matched)
-	return creditAfterReport < MaxBuffered+messageOverhead && e.wantsMessage(p)
+	return creditAfterReport < maxInlineCharge && e.wantsMessage(p)
 }
 
 // isCreditDue reports whether receives have matched half a window of messages that p does not know of.
@@ -141,7 +141,7 @@ func (e *Engine) needsStatus(p *peer) bool {
 	}
 
 	// p cannot send an inline message with less credit than this, so it needs whatever there is.
-	stalled := e.window-int(p.used-p.reported) < MaxBuffered+messageOverhead
+	stalled := e.window-int(p.used-p.reported) < maxInlineCharge
 	owesCredit := e.isCreditDue(p) || (stalled && p.matched != p.reported && (e.wantsMessage(p) || p.closing))
 
 	newFlags := e.flags(p) &^ p.sentFlags

@@ -30,7 +30,7 @@ func Wrap(ctx context.Context, err error) error {
 	case done == nil:
 		return err
 	case errors.Is(err, context.Cause(ctx)): // a prefix would only repeat the cause
-		return &causeError{cause: err, err: done}
+		return Attach(ctx, err)
 	}
 	return fmt.Errorf("%w: %w", done, err)
 }
