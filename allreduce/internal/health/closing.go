@@ -164,7 +164,7 @@ func (m *Monitor) deliveryResult(ctx context.Context, d *delivery) error {
 	// Unreceived messages need no abort, which would also fail the receives that the peers have yet to make.
 	unreceived := errors.Is(d.shutdownErr, errs.ErrMismatch)
 	if d.shutdownErr != nil && !unreceived {
-		return m.Fail(ctx, d.shutdownErr)
+		return &abortedError{m.Fail(ctx, d.shutdownErr)}
 	}
 
 	if unreceived || m.stoppedByOwnDeparture() {
