@@ -123,6 +123,7 @@ func TestBuffersAreReleasedOnFailure(t *testing.T) {
 				recvs = append(recvs, recv(make([]byte, medium), peer))
 			}
 		}
+		settle() // a small send returns before its request has completed
 		regions, requests := a.spy.openRegions.Load(), a.spy.outstanding.Load()
 
 		a.spy.failOnce(wait)

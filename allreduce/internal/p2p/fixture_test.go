@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -90,7 +91,23 @@ func join(t *testing.T, s setup) []*rank {
 		r.spy.forget()
 		t.Cleanup(r.close)
 	}
+	t.Cleanup(func() { spreadAbort(ranks) }) // runs first
 	return ranks
+}
+
+// spreadAbort waits until all ranks know of an abort that one of them has seen. A rank that closes sooner
+// may report a consequence of the abort instead.
+func spreadAbort(ranks []*rank) {
+	aborted := func(r *rank) bool { return r.FlightRecord().Abort != nil }
+	usable := func(r *rank) bool {
+		_, err := r.Explain(allreduce.BarrierRequest())
+		return err == nil
+	}
+
+	deadline := time.Now().Add(patience)
+	for slices.ContainsFunc(ranks, aborted) && slices.ContainsFunc(ranks, usable) && time.Now().Before(deadline) {
+		<-time.After(time.Millisecond)
+	}
 }
 
 func newRank(t *testing.T, s setup) *rank {
@@ -230,6 +247,17 @@ func exchange(from, to *rank, n int) {
 	transfer(from, to, send(src, to), recv(got, from))
 	assertSame(from.t, want, got)
 	assertSame(from.t, want, src)
+}
+
+// connectQuietly sends a first message to a higher rank, in real time, and leaves no work in the background.
+// A receive from a specific source might ring a doorbell, which could arrive at any later time.
+func connectQuietly(from, to *rank) {
+	from.t.Helper()
+	transfer(from, to, send(random(small), to), allreduce.RecvRequest(make([]byte, small), allreduce.AnySource))
+	eventually(from.t, func() bool {
+		from.FlightRecord() // waits for the engine's lock, whose holder may have yet to count its request
+		return from.spy.outstanding.Load() == 0
+	})
 }
 
 func random(n int) []byte {

@@ -40,7 +40,7 @@ func joinOnTwoHosts(t *testing.T, localFirst bool) (a *rank, peers []*rank) {
 		slices.Reverse(peers)
 	}
 	for _, peer := range peers {
-		exchange(a, peer, small)
+		connectQuietly(a, peer)
 	}
 	return a, peers
 }

@@ -25,7 +25,7 @@ import (
 // before its receive is called.
 func joinOverSharedMemory(t *testing.T, observer observe.Observer) (a, b *rank) {
 	ranks := join(t, setup{driver: shm.New(shm.Config{}), configure: func(c *allreduce.Config) { c.Observer = observer }})
-	exchange(ranks[0], ranks[1], small)
+	connectQuietly(ranks[0], ranks[1])
 	return ranks[0], ranks[1]
 }
 
