@@ -11,20 +11,21 @@ import (
 	"runtime"
 	"sync/atomic"
 	"syscall"
-	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 )
 
 // Errors returned by this package wrap these values or those of package allreduce.
 var (
-	// ErrStopped means that all ranks have stopped before the same step, with equal state. Rank 0
-	// should save a checkpoint. See [Job.Stop].
+	// ErrStopped means that all ranks have stopped before the same step, with equal state. They
+	// should call [Job.Save]. See [Job.Stop].
 	ErrStopped = errors.New("job stopped on request")
 	// ErrLeft means that this rank has left the job to the others. See [Job.Leave].
 	ErrLeft = errors.New("rank left the job on request")
 	// ErrDiverged means that a tensor of the [State] is no longer the same on all ranks.
 	ErrDiverged = errors.New("replicas diverged")
+	// ErrFinished means that this rank joined a job whose ranks closed it before passing on their state.
+	ErrFinished = errors.New("the job has finished before this rank could join it")
 )
 
 // Config configures [Join]. The zero value is suitable for most programs. All ranks must use the same
@@ -39,7 +40,7 @@ type Config struct {
 	// BFloat16 sends and sums gradients as bfloat16, which has 8 bits of precision.
 	BFloat16 bool
 	// CheckEvery is the number of steps between comparisons of the ranks' [State]. The default is 100.
-	// A negative value disables them.
+	// A negative value disables them, and the one in [Job.Close].
 	CheckEvery int
 	// NoSignals leaves signals to the program. By default, SIGTERM has the effect of [Job.Leave], and
 	// SIGUSR1 that of [Job.Stop], until the job is closed. Windows has no SIGUSR1.
@@ -48,19 +49,27 @@ type Config struct {
 
 // A Job is one rank's view of a training run whose ranks may change.
 //
-// All ranks must call Next, Do, Mean, Evaluate and the steps of their reducers in the same order.
-// These calls recover from the failure of other ranks. If one of them cannot, or its context is done,
-// this rank leaves the job, and later calls return the same error.
+// All ranks must make the calls that take a context, and the steps of their reducers, in the same
+// order. These calls recover from the failure of other ranks. If one of them cannot, or its context is
+// done, this rank leaves the job, and later calls return the same error.
 //
-// Only Stop and Leave may be called concurrently with other methods.
+// If the ranks differ in a call, a reducer, a sampler or their state, seniority decides who fails. The
+// most senior rank has the lowest [Job.JoinedAt], and the lowest rank among equals. If all ranks that
+// differ from it joined later, only they fail, and the others log a warning. Otherwise all ranks fail.
+//
+// Only Stop, Leave and RequestSave may be called concurrently with other methods.
 type Job struct {
 	cfg Config
 	err error // why this rank is no longer a member
+
+	// isolated means that the job has stopped with a valid state, but can no longer communicate.
+	isolated bool
 
 	group      *allreduce.Group
 	rank, size int
 	own        [1]status
 	statuses   []status              // by rank, from the latest exchange
+	notes      []Note                // by rank; see Exchange
 	exchange   *allreduce.Persistent // gathers own into statuses
 	commits    int64                 // number of completed transactions
 	retries    int                   // of the current transaction; see maxRetries
@@ -71,13 +80,19 @@ type Job struct {
 	barrier func(*allreduce.Group, context.Context) error
 
 	step          int
-	startedAt     int // step at the latest Next
-	shard, shards int // rank and size at the start of the step
+	startedAt     int          // step at the latest Next
+	shard, shards int          // rank and size when the step's samples were divided
+	batchSize     int          // of all ranks in this step, or 0 if the program has not asked for a shard
+	samplers      []samplerKey // used since the latest call began
 	origin        origin
-	checksums     []uint32 // by tensor
+	joinedAt      int64
+	history       history
+	state         State    // of the latest Next
+	checksums     []uint32 // by tensor that is not Local
 
-	stop, leave request
-	reported    string // see reportState
+	stop, leave, save request
+	refusesJoins      bool
+	reported          string // see reportState
 }
 
 // Join adds this process to the job that its launcher describes; see [allreduce.Join]. Without a
@@ -129,24 +144,27 @@ func (j *Job) join(ctx context.Context) error {
 	if err != nil {
 		err = j.recover(ctx, err)
 	}
-	j.shard, j.shards = j.rank, j.size
+	j.divideSamples()
 	return err
 }
 
 // Rank returns the index of this rank, from 0 to Size()-1. It changes when ranks fail, leave or join,
-// so there is always a rank 0 to write logs and checkpoints.
+// so there is always a rank 0 to write logs.
 func (j *Job) Rank() int { return j.rank }
 
 // Size returns the current number of ranks.
 func (j *Job) Size() int { return j.size }
 
-// Step returns the number of completed steps. Each successful [Reducer.Wait] adds one.
+// Step returns the number of completed steps. Each successful step of a [Reducer] adds one.
 func (j *Job) Step() int { return j.step }
+
+// EndStep adds one to [Job.Step], for adapters that run their steps with [Job.Exchange].
+func (j *Job) EndStep() { j.step++ }
 
 // SetStep sets the number of completed steps after loading a checkpoint. Call it before the first
 // [Job.Next], which copies the step and the state of the most advanced rank to the others.
 func (j *Job) SetStep(step int) error {
-	if step < 0 || j.origin == replicated {
+	if step < 0 || j.Started() {
 		return invalidf("SetStep(%d): want a step of 0 or more, before the first call of Next", step)
 	}
 	j.step = step
@@ -156,9 +174,45 @@ func (j *Job) SetStep(step int) error {
 // Joining reports whether this rank has joined a running job and has yet to receive its state.
 func (j *Job) Joining() bool { return j.origin == late }
 
+// Started reports whether this rank has the job's state, which it gets in its first [Job.Next].
+func (j *Job) Started() bool { return j.origin == replicated }
+
+// Admissions returns how often the job has passed its state to joining ranks. After [Job.Next], it is
+// the same on all ranks. Ranks that join together count once.
+func (j *Job) Admissions() int { return int(j.history.admissions) }
+
+// JoinedAt returns the value of [Job.Admissions] just after this rank received the state. It is 0 for
+// the ranks that started the job, and while [Job.Joining] is true.
+func (j *Job) JoinedAt() int { return int(j.joinedAt) }
+
+// SetAdmitting sets whether [Job.Next] admits joining ranks, which otherwise keep waiting in [Join].
+// The default is true. Next admits them only if it is true on all ranks.
+func (j *Job) SetAdmitting(admitting bool) { j.refusesJoins = !admitting }
+
+// Finished reports whether, during the current or latest collective call, another rank was seen to
+// call [Job.Close], as opposed to failing or leaving on request. A rank that never had the state does
+// not count. All ranks that complete the call get the same result.
+func (j *Job) Finished() bool {
+	transaction := j.commits
+	if j.attempting {
+		transaction++
+	}
+	return j.history.closeSeenIn >= max(transaction, 1)
+}
+
 // Shard returns this rank's part [first, end) of a batch of n samples in the current step. The sizes
-// of the parts differ by at most one, and may be zero. The result changes only in [Job.Next].
-func (j *Job) Shard(n int) (first, end int) { return partition(n, j.shard, j.shards) }
+// of the parts differ by at most one, and may be zero. The result changes only in [Job.Next], and
+// before the callbacks of [Reducer.Run] and [Job.Exchange].
+func (j *Job) Shard(n int) (first, end int) {
+	j.batchSize = n
+	return partition(n, j.shard, j.shards)
+}
+
+// divideSamples makes Shard divide batches among the current ranks.
+func (j *Job) divideSamples() {
+	j.shard, j.shards = j.rank, j.size
+	j.batchSize = 0
+}
 
 // partition divides n items into nearly equal parts and returns the bounds of one.
 func partition(n, index, parts int) (first, end int) {
@@ -176,42 +230,6 @@ func (j *Job) Stop() { j.stop.made.Store(true) }
 // samples. If they cannot continue, or all ranks leave, the last ones get [ErrStopped].
 func (j *Job) Leave() { j.leave.made.Store(true) }
 
-// closeTimeout exceeds the default time to detect a failure, but not that for straggler warnings.
-const closeTimeout = 25 * time.Second
-
-// Close leaves the job. It first waits up to 25 seconds for the other ranks to reach their next call,
-// because after a failure they may need this rank to learn that the last step took effect.
-// Closing a job again has no effect.
-func (j *Job) Close() error {
-	defer signal.Stop(j.stop.signals)
-	defer signal.Stop(j.leave.signals)
-
-	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
-	defer cancel()
-
-	// Take part in one more exchange, in a smaller group if need be. A failed recovery ends the loop
-	// by setting j.err.
-	for j.usable() == nil {
-		err := j.gather(ctx, status{call: callClose})
-		if err == nil {
-			break
-		}
-		_ = j.recover(ctx, err) // this rank's results are complete in any case
-	}
-
-	if j.err != nil { // fail or an earlier Close has closed the group
-		return nil
-	}
-	j.err = fmt.Errorf("ddp: %w", allreduce.ErrClosed)
-
-	// A failure of another rank after the exchange does not affect this rank's results either.
-	err := j.group.CloseContext(ctx)
-	if recoverable(err) {
-		return nil
-	}
-	return err
-}
-
 // usable returns an error unless a collective call may begin.
 func (j *Job) usable() error {
 	switch {
@@ -220,7 +238,7 @@ func (j *Job) usable() error {
 	case j.reducing:
 		return invalidf("a step is in progress; call Reducer.Wait first")
 	case j.attempting:
-		return invalidf("a callback of Do, Evaluate or Next is running or has panicked; make collective calls outside it")
+		return invalidf("a callback of the job or a reducer is running or has panicked; make collective calls outside it")
 	}
 	return nil
 }

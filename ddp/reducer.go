@@ -22,11 +22,14 @@ type Float interface{ float32 | float64 }
 // consecutive gradients into buckets, and reduces each bucket in the background as soon as it and all
 // earlier ones are ready.
 //
-// A step consists of any number of calls of Accumulate, then Begin, Ready for each gradient, and Wait,
-// which reports the errors of them all. Steps do not allocate. A Reducer holds two copies of the
-// gradients, and two more in bfloat16 with Config.BFloat16. It is not safe for concurrent use.
+// A step consists of any number of calls of Accumulate, then Begin and Ready for each gradient. Make
+// these calls in [Reducer.Run], which repeats them after a failure so that no samples are lost. If they
+// cannot be repeated, make them directly and then call [Reducer.Wait]. Both report the errors of them all.
 //
-//	          Begin             first Ready              Wait
+// Steps do not allocate. A Reducer holds two copies of the gradients, and two more in bfloat16 with
+// Config.BFloat16. It is not safe for concurrent use.
+//
+//	          Begin             first Ready          Wait or Run
 //	idle ---------------> counting -----------> reducing ----------> committing ---> idle
 //	(Accumulate)          the ranks exchange    complete buckets     repeats the step in a new
 //	                      their sample counts   start in order       group if a rank fails
@@ -42,14 +45,17 @@ type Reducer[T Float] struct {
 	input, mean         []T
 	wireInput, wireMean []reduce.BFloat16 // nil without Config.BFloat16
 
-	ctx         context.Context // not nil between Begin and Wait
-	accumulated int             // samples passed to Accumulate
-	samples     int             // samples passed to Begin
-	total       int             // samples of all ranks
-	divisor     float64         // ready parts of input hold the sum over this rank's samples divided by it
-	counting    *allreduce.Work // the exchange that determines total
-	started     int             // number of buckets
-	err         error           // of the current attempt
+	ctx            context.Context // not nil between Begin and Wait
+	running        bool            // in Run
+	samplers       samplerSummary  // used before Begin
+	missingSamples int             // of the ranks that have failed since the batch was divided
+	accumulated    int             // samples passed to Accumulate
+	samples        int             // samples passed to Begin
+	total          int             // samples of all ranks
+	divisor        float64         // ready parts of input hold the sum over this rank's samples divided by it
+	counting       *allreduce.Work // the exchange that determines total
+	started        int             // number of buckets
+	err            error           // of the current attempt
 }
 
 // A slot locates one gradient.
@@ -164,6 +170,7 @@ func (r *Reducer[T]) Begin(ctx context.Context, samples int) {
 	r.ctx = ctx
 	r.samples = samples
 	r.divisor = 1 // until awaitTotal knows the total
+	r.samplers = r.job.takeSamplers()
 	r.job.reducing = true
 
 	// The previous step has left missing at 0, so this counts the gradients of each bucket.
@@ -211,38 +218,109 @@ func (r *Reducer[T]) Ready(i int, gradient []T) {
 	r.startBuckets()
 }
 
-// Wait completes the step and returns the number of samples that the means cover. Both are the same
-// on all ranks on which it succeeds. The samples of a rank that failed during the step may be missing.
-// Without any samples, the means are zero.
-func (r *Reducer[T]) Wait() (samples int, err error) {
+// Run runs a step and returns the number of samples that the means cover. Both are the same on all
+// ranks on which it succeeds. Without any samples, the means are zero.
+//
+// compute selects this rank's samples with [Sampler.Shard] or [Job.Shard], and passes their gradients
+// to Accumulate, Begin and Ready. If it does not call Begin, the last micro-batch is empty. If a rank
+// fails, Run may call compute again with the larger shards of the survivors, so that the step covers the
+// whole batch. compute must therefore leave the state as it is. It must not call Wait or the job's
+// collective methods. An error of compute makes this rank leave the job.
+func (r *Reducer[T]) Run(ctx context.Context, compute func() error) (samples int, err error) {
 	j := r.job
-	if r.ctx == nil {
-		r.misuse("Wait: call Begin first") // sets j.err, which is returned below
+	if r.running || r.accumulated > 0 {
+		r.misuse("Run: a step is in progress; make all of its calls in one callback")
+	}
+	if !r.checkBatch("Run", 0) {
+		return 0, j.err
 	}
 
-	// The gradients that the caller has omitted count as zero.
-	for i := range r.slots {
-		if !r.slots[i].ready {
-			r.Ready(i, nil)
+	r.running = true
+	err = j.transact(ctx, func() error {
+		r.resetStep()
+		j.divideSamples()
+		if err := compute(); err != nil {
+			return j.fail(err) // even if it looks recoverable, because buckets may be running
 		}
+
+		if r.ctx == nil {
+			r.Begin(ctx, 0)
+		}
+		r.omitRemaining()
+		if j.err != nil {
+			return j.err
+		}
+		return r.finishAttempt()
+	})
+	r.running = false
+	return r.endStep(err)
+}
+
+// Wait completes a step outside [Reducer.Run], and has the same results. The samples of a rank that
+// failed during the step may be missing. Rank 0 then logs a warning, with their number if the program
+// has used [Sampler.Shard] or [Job.Shard].
+func (r *Reducer[T]) Wait() (samples int, err error) {
+	j := r.job
+	switch {
+	case r.running:
+		r.misuse("Wait: do not call it in Run") // sets j.err, which is returned below
+	case r.ctx == nil:
+		r.misuse("Wait: call Begin first")
 	}
+	r.omitRemaining()
 
 	err = j.err
 	if err == nil {
 		err = j.transact(r.ctx, r.finishAttempt)
 	}
+	if err == nil {
+		r.warnOfMissingSamples()
+	}
+	return r.endStep(err)
+}
 
-	r.ctx = nil
-	r.accumulated = 0
-	j.reducing = false
+// omitRemaining counts the gradients that are not ready as zero.
+func (r *Reducer[T]) omitRemaining() {
+	for i := range r.slots {
+		if !r.slots[i].ready {
+			r.Ready(i, nil)
+		}
+	}
+}
+
+// warnOfMissingSamples logs a committed step that fewer ranks completed than shared its batch.
+func (r *Reducer[T]) warnOfMissingSamples() {
+	j := r.job
+	missingRanks := j.shards - r.group.Size()
+	if missingRanks == 0 || j.rank != 0 {
+		return
+	}
+
+	logger := j.Logger().With("step", j.step, "missing_ranks", missingRanks)
+	if j.batchSize > 0 {
+		logger = logger.With("missing_samples", r.missingSamples)
+	}
+	logger.Warn("the step lacks the samples of ranks that failed or left")
+}
+
+// endStep returns the results of a step whose transaction has returned err.
+func (r *Reducer[T]) endStep(err error) (int, error) {
+	r.resetStep()
 	if err != nil {
 		return 0, err
 	}
-	j.step++
+	r.job.EndStep()
 	return r.total, nil
 }
 
-// Mean returns the mean of gradient i after a successful Wait. The caller may modify it. It is valid
+// resetStep returns to the idle state.
+func (r *Reducer[T]) resetStep() {
+	r.ctx = nil
+	r.accumulated = 0
+	r.job.reducing = false
+}
+
+// Mean returns the mean of gradient i after a successful step. The caller may modify it. It is valid
 // until the next Begin or Close.
 func (r *Reducer[T]) Mean(i int) []T {
 	s := r.slots[i]
@@ -283,7 +361,13 @@ func (r *Reducer[T]) startAttempt() {
 		return
 	}
 
-	r.job.setStatus(status{call: callReduce, samples: int64(r.accumulated + r.samples), checksum: r.layout})
+	r.job.setStatus(status{
+		call:     callReduce,
+		samples:  int64(r.accumulated + r.samples),
+		shard:    int64(r.job.shard),
+		samplers: r.samplers,
+		layout:   r.layout,
+	})
 	r.counting, r.err = r.job.exchange.Start(r.ctx)
 }
 
@@ -323,14 +407,14 @@ func (r *Reducer[T]) awaitTotal() {
 		return
 	}
 
+	j := r.job
 	r.total = 0
-	for rank, s := range r.job.statuses {
-		if s.checksum != r.layout {
-			r.err = fmt.Errorf("%w: ranks %d and %d have gradients of different sizes or in a different order",
-				allreduce.ErrMismatch, r.job.rank, rank)
-			return
-		}
+	r.missingSamples = j.batchSize
+	for i := range j.statuses {
+		s := &j.statuses[i]
 		r.total += int(s.samples)
+		first, end := partition(j.batchSize, int(s.shard), j.shards)
+		r.missingSamples -= end - first
 	}
 	r.divisor = float64(max(r.total, 1))
 }
@@ -388,12 +472,12 @@ func (r *Reducer[T]) checkBatch(method string, samples int) bool {
 	switch {
 	case r.slots == nil:
 		r.misuse("%s: the reducer is closed", method)
-	case r.job.origin != replicated:
+	case !r.job.Started():
 		r.misuse("%s: call Job.Next first", method)
 	case r.job.reducing:
 		r.misuse("%s: a step is in progress; call Wait first", method)
-	case r.job.attempting:
-		r.misuse("%s: call it outside the callbacks of Do, Evaluate and Next", method)
+	case r.job.attempting && !r.running:
+		r.misuse("%s: call it outside the callbacks of the job and of other reducers", method)
 	case samples < 0:
 		r.misuse("%s: %d samples, want 0 or more", method, samples)
 	}
@@ -414,7 +498,7 @@ func (r *Reducer[T]) checkGradient(method string, i int, gradient []T) bool {
 	return r.job.err == nil // set by misuse, or by an earlier failure
 }
 
-// misuse fails the job with an error that Wait will return.
+// misuse fails the job with an error that Run or Wait will return.
 func (r *Reducer[T]) misuse(format string, args ...any) {
 	_ = r.job.fail(fmt.Errorf("%w: Reducer.%s", allreduce.ErrInvalid, fmt.Sprintf(format, args...)))
 }

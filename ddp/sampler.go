@@ -1,6 +1,10 @@
 package ddp
 
-import "math/bits"
+import (
+	"fmt"
+	"math/bits"
+	"slices"
+)
 
 // A Sampler selects the samples of each step. The selection depends only on the seed and the step, so
 // it needs no checkpoint and is the same for any number of ranks. Each epoch visits every sample once,
@@ -26,21 +30,34 @@ func NewSampler(samples, batchSize int, seed uint64) (*Sampler, error) {
 func (s *Sampler) StepsPerEpoch() int { return (s.samples-1)/s.batchSize + 1 }
 
 // Batch returns the samples of all ranks in the given step, counting from 0.
-func (s *Sampler) Batch(step int) []int { return s.part(step, 0, 1) }
+func (s *Sampler) Batch(step int) []int { return s.part(step, 0, s.sizeOf(step)) }
 
-// Shard returns this rank's part of the batch of the job's current step. It may be empty.
-func (s *Sampler) Shard(job *Job) []int { return s.part(job.step, job.shard, job.shards) }
+// Shard returns this rank's part of the batch of the job's current step; see [Job.Shard]. It may be
+// empty. The job's next collective call, normally the reducer's step, compares the samplers of the
+// ranks that have called Shard. If their sizes or seeds differ, it returns allreduce.ErrMismatch.
+func (s *Sampler) Shard(job *Job) []int {
+	key := samplerKey{samples: int64(s.samples), batchSize: int64(s.batchSize), seed: s.seed}
+	if !slices.Contains(job.samplers, key) {
+		job.samplers = append(job.samplers, key)
+	}
 
-// part returns part index of the given number of parts of a step's batch.
-func (s *Sampler) part(step, index, parts int) []int {
-	steps := uint64(s.StepsPerEpoch())
-	epoch := uint64(step) / steps
+	first, end := job.Shard(s.sizeOf(job.step))
+	return s.part(job.step, first, end)
+}
+
+// offsetOf returns where a step's batch begins in the permutation of its epoch.
+func (s *Sampler) offsetOf(step int) int {
+	return int(uint64(step)%uint64(s.StepsPerEpoch())) * s.batchSize
+}
+
+// sizeOf returns the number of samples in a step's batch.
+func (s *Sampler) sizeOf(step int) int { return min(s.batchSize, s.samples-s.offsetOf(step)) }
+
+// part returns the elements [first, end) of a step's batch.
+func (s *Sampler) part(step, first, end int) []int {
+	epoch := uint64(step) / uint64(s.StepsPerEpoch())
 	key := mix(mix(s.seed) + epoch)
-
-	// The batch is a run of positions in the epoch's permutation.
-	offset := int(uint64(step)%steps) * s.batchSize
-	batchSize := min(s.batchSize, s.samples-offset)
-	first, end := partition(batchSize, index, parts)
+	offset := s.offsetOf(step)
 
 	s.indices = s.indices[:0]
 	for i := first; i < end; i++ {
@@ -48,6 +65,44 @@ func (s *Sampler) part(step, index, parts int) []int {
 		s.indices = append(s.indices, int(sample))
 	}
 	return s.indices
+}
+
+// A samplerKey holds all that determines a sampler's batches.
+type samplerKey struct {
+	samples, batchSize int64
+	seed               uint64
+}
+
+// A samplerSummary describes, in a fixed size, the samplers that a rank has used.
+type samplerSummary struct {
+	count int64
+	last  samplerKey
+	hash  uint64 // of all keys, in any order
+}
+
+// takeSamplers summarizes the samplers that were used since its previous call. A transaction calls it
+// before its callback, which a failure may interrupt at a different point on each rank.
+func (j *Job) takeSamplers() (s samplerSummary) {
+	for _, key := range j.samplers {
+		s.count++
+		s.last = key
+		s.hash += mix(mix(mix(key.seed)+uint64(key.samples)) + uint64(key.batchSize))
+	}
+	j.samplers = j.samplers[:0]
+	return s
+}
+
+// matches reports whether the samplers are equal. A rank without any, such as a joining one, matches all.
+func (s samplerSummary) matches(other samplerSummary) bool {
+	return s.count == 0 || other.count == 0 || s.hash == other.hash
+}
+
+func (s samplerSummary) String() string {
+	last := fmt.Sprintf("a sampler of %d samples in batches of %d with seed %d", s.last.samples, s.last.batchSize, s.last.seed)
+	if s.count > 1 {
+		return fmt.Sprintf("%s and %d more", last, s.count-1)
+	}
+	return last
 }
 
 // permute returns element i of the permutation of [0, n) that key selects. It applies a Feistel network

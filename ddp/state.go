@@ -1,16 +1,9 @@
 package ddp
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"fmt"
-	"hash/crc32"
-	"slices"
-	"strings"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -20,10 +13,10 @@ type Tensor struct {
 	// Name, Type and Shape are compared between ranks and appear in errors.
 	Name, Type string
 	Shape      []int
-	// Data is the array's own memory, which [Job.Next] may overwrite.
+	// Data is the array's own memory, which [Job.Next] and [Job.Sync] may overwrite.
 	Data []byte
-	// Local exempts the tensor from the divergence check, as batch normalization averages require. It
-	// is still copied at the start and to joining ranks. All ranks must mark the same tensors.
+	// Local exempts the tensor from the divergence check. It is still copied at the start and to
+	// joining ranks. All ranks must mark the same tensors.
 	Local bool
 }
 
@@ -36,20 +29,27 @@ func NewTensor[T reduce.Number](name string, data []T, shape ...int) Tensor {
 }
 
 // String describes t without its contents.
-func (t Tensor) String() string {
-	local := ""
-	if t.Local {
-		local = ", local"
-	}
-	return fmt.Sprintf("%q %s%v (%d bytes%s)", t.Name, t.Type, t.Shape, len(t.Data), local)
-}
+func (t Tensor) String() string { return infoOf(t).String() }
 
 // State is what a rank needs to continue training: the weights, the optimizer's state and, unless it
 // follows from the step, the position in the data.
 type State interface {
-	// Tensors returns the arrays in the same order on all ranks. [Job.Next] calls it only to copy or
+	// Tensors returns the arrays in the same order on all ranks. The job calls it only to copy or
 	// check them, and does not retain the result.
 	Tensors() ([]Tensor, error)
+}
+
+// A Restorer is a [State] whose set of tensors may differ between ranks until it is copied, as when a
+// runtime creates its variables lazily. Afterward, the tensors that are not Local must be the same, and
+// in the same order. To copy the state, the job calls Tensors only on the source.
+type Restorer interface {
+	State
+	// Restore replaces the state with the tensors of the source, in the source's order. It may retain
+	// them. Their Data is aligned for any element type, and is part of a single allocation.
+	//
+	// The job calls Restore only on ranks that receive the state, and may call it again if the source
+	// fails. An error counts as a difference from the source, so on a joining rank it fails only that rank.
+	Restore([]Tensor) error
 }
 
 // Tensors is a [State] whose arrays never move. Convert it to State once, or pass its address, to avoid
@@ -59,159 +59,16 @@ type Tensors []Tensor
 // Tensors returns t.
 func (t Tensors) Tensors() ([]Tensor, error) { return t, nil }
 
-// replicate copies the best state to the ranks that do not have the job's state yet.
-func (j *Job) replicate(ctx context.Context, state State) error {
-	// Among equals, MaxFunc and Index both select the lowest rank.
-	source := slices.MaxFunc(j.statuses, func(a, b status) int {
-		return cmp.Or(cmp.Compare(a.origin, b.origin), cmp.Compare(a.step, b.step))
+// Sync copies state from the most senior rank to all others, as the first [Job.Next] does. Use it for
+// variables or models that appear later. It does not change the step. All ranks must call it.
+func (j *Job) Sync(ctx context.Context, state State) error {
+	if state == nil {
+		return invalidf("Sync: state is nil")
+	}
+
+	// A failure can leave the copy on some ranks only. The next attempt then overwrites all but one.
+	return j.do(ctx, status{call: callSync}, func(*allreduce.Group) error {
+		_, err := j.transfer(ctx, state, true)
+		return err
 	})
-	if source.origin == late {
-		return errors.New("all ranks that had the training state are gone; restart the job from a checkpoint")
-	}
-	root := slices.Index(j.statuses, source)
-
-	tensors, err := state.Tensors()
-	if err != nil {
-		return err
-	}
-	if err := j.compareModels(ctx, tensors, root); err != nil {
-		return err
-	}
-
-	// The copy keeps this rank's state intact if the root fails during the broadcast.
-	size := 0
-	for _, t := range tensors {
-		size += len(t.Data)
-	}
-	packed := make([]byte, size)
-	unfilled := packed
-	for _, t := range tensors {
-		n := preempt.Copy(unfilled, t.Data)
-		unfilled = unfilled[n:]
-	}
-
-	if err := allreduce.Broadcast(ctx, j.group, packed, root); err != nil {
-		return err
-	}
-	if j.origin == replicated {
-		return nil // this rank took part only for the sake of the others
-	}
-
-	for _, t := range tensors {
-		n := preempt.Copy(t.Data, packed)
-		packed = packed[n:]
-	}
-	j.step = int(source.step)
-	j.origin = replicated
-	return nil
-}
-
-// compareModels returns an error if the settings or the list of tensors of any rank differ from root's.
-func (j *Job) compareModels(ctx context.Context, tensors []Tensor, root int) error {
-	own := j.describeModel(tensors)
-	text, err := allreduce.BroadcastBytes(ctx, j.group, []byte(strings.Join(own, "\n")), root)
-	if err != nil {
-		return err
-	}
-
-	var difference []byte
-	for i, want := range strings.Split(string(text), "\n") {
-		if i < len(own) && own[i] != want {
-			difference = fmt.Appendf(nil, "rank %d has %s, but rank %d has %s", j.rank, own[i], root, want)
-			break
-		}
-	}
-
-	// A joining rank with another model fails alone. The others see it leave and continue without it.
-	failsAlone := difference != nil && j.origin == late
-	if !failsAlone {
-		difference, err = j.firstDifference(ctx, difference)
-		if err != nil {
-			return err
-		}
-	}
-
-	if difference == nil {
-		return nil
-	}
-	return fmt.Errorf("%w: %s; use the same model and settings on all ranks", allreduce.ErrMismatch, difference)
-}
-
-// describeModel returns one line for each setting and tensor that must be the same on all ranks.
-func (j *Job) describeModel(tensors []Tensor) []string {
-	lines := []string{
-		fmt.Sprint("BucketBytes ", j.cfg.BucketBytes),
-		fmt.Sprint("BFloat16 ", j.cfg.BFloat16),
-		fmt.Sprint("CheckEvery ", j.cfg.CheckEvery),
-	}
-	for _, t := range tensors {
-		lines = append(lines, fmt.Sprint("tensor ", t))
-	}
-
-	// The last line makes lists of different lengths differ within the shorter one.
-	return append(lines, "no more tensors")
-}
-
-// firstDifference returns, on all ranks, the difference of the lowest rank that has one, or nil.
-func (j *Job) firstDifference(ctx context.Context, own []byte) ([]byte, error) {
-	nobody := int64(j.size)
-	reporter := []int64{nobody}
-	if own != nil {
-		reporter[0] = int64(j.rank)
-	}
-	if err := allreduce.AllReduce(ctx, j.group, reporter, reduce.Min); err != nil {
-		return nil, err
-	}
-
-	if reporter[0] == nobody {
-		return nil, nil
-	}
-	return allreduce.BroadcastBytes(ctx, j.group, own, int(reporter[0]))
-}
-
-// checksum stores a checksum of each tensor in j.checksums and returns one of them all.
-func (j *Job) checksum(tensors []Tensor) uint32 {
-	j.checksums = j.checksums[:0]
-	for _, t := range tensors {
-		if t.Local {
-			t.Data = nil // in this copy only; the checksum is then the same on all ranks
-		}
-		j.checksums = append(j.checksums, preempt.UpdateCRC32(0, t.Data))
-	}
-
-	// Another polynomial keeps equal changes in two tensors from canceling out.
-	return crc32.Checksum(mem.Of(j.checksums).Bytes(), crc32.MakeTable(crc32.Castagnoli))
-}
-
-// describeDivergence returns an error that names the first rank and tensor that differ from the
-// most common state.
-func (j *Job) describeDivergence(ctx context.Context, tensors []Tensor) error {
-	votes := map[uint32]int{}
-	for _, s := range j.statuses {
-		votes[s.checksum]++
-	}
-	common := slices.MaxFunc(j.statuses, func(a, b status) int { return votes[a.checksum] - votes[b.checksum] })
-	reference := slices.Index(j.statuses, common)
-	outlier := slices.IndexFunc(j.statuses, func(s status) bool { return s.checksum != common.checksum })
-
-	// The ranks' checksums can be gathered only if their lists of tensors agree.
-	if err := j.compareModels(ctx, tensors, reference); err != nil {
-		return err
-	}
-
-	n := len(tensors)
-	all := make([]uint32, j.size*n)
-	if err := allreduce.AllGather(ctx, j.group, all, j.checksums); err != nil {
-		return err
-	}
-
-	// The overall checksums differ, so if all earlier tensors agree, the last one does not.
-	got, want := all[outlier*n:], all[reference*n:]
-	i := 0
-	for i < n-1 && got[i] == want[i] {
-		i++
-	}
-	return fmt.Errorf("%w: tensor %q on rank %d (%s) differs from rank %d, whose state %d of %d ranks share; "+
-		"look for an update that depends on local data, random numbers or the CPU model", ErrDiverged,
-		tensors[i].Name, outlier, j.group.Members()[outlier].Host, reference, votes[common.checksum], j.size)
 }

@@ -13,8 +13,8 @@ import (
 //
 // The first call copies the state and the step from the most advanced rank, or from rank 0 among
 // equals. If the names, shapes or types of the tensors differ, it returns [allreduce.ErrMismatch] with
-// the first difference. Later calls admit joining ranks in the same way, except that a difference fails
-// only the joining rank.
+// the first difference, unless state is a [Restorer]. Later calls admit joining ranks in the same way,
+// except that a difference fails only the joining rank. The job retains state for [Job.Close].
 //
 // Next returns [ErrStopped] or [ErrLeft] on request. Every Config.CheckEvery steps it compares
 // checksums of the state, and returns [ErrDiverged] with the rank and the tensor if they differ.
@@ -26,9 +26,13 @@ func (j *Job) Next(ctx context.Context, state State) error {
 		return invalidf("Next: state is nil")
 	}
 
+	j.state = state
+	own := status{call: callNext, samplers: j.takeSamplers()}
+	var sums stateChecksum // the state does not change between attempts
+
 	stopped := false
 	err := j.transact(ctx, func() (err error) {
-		stopped, err = j.startStep(ctx, state)
+		stopped, err = j.startStep(ctx, own, &sums)
 		if !stopped {
 			return err
 		}
@@ -53,10 +57,10 @@ func (j *Job) Next(ctx context.Context, state State) error {
 }
 
 // startStep exchanges statuses until the ranks have stopped changing and all have the state.
-func (j *Job) startStep(ctx context.Context, state State) (stopped bool, err error) {
+func (j *Job) startStep(ctx context.Context, own status, sums *stateChecksum) (stopped bool, err error) {
 	for {
-		j.shard, j.shards = j.rank, j.size
-		if err := j.beginAndCheck(ctx, state); err != nil {
+		j.divideSamples()
+		if err := j.beginStep(ctx, own, sums); err != nil {
 			return false, err
 		}
 
@@ -64,17 +68,20 @@ func (j *Job) startStep(ctx context.Context, state State) (stopped bool, err err
 		someStop := j.anyRank(func(s status) bool { return s.stop })
 		someLeave := j.anyRank(func(s status) bool { return s.leave })
 		someStay := j.anyRank(func(s status) bool { return !s.leave })
+		someRefuse := j.anyRank(func(s status) bool { return s.refusesJoins })
 
 		// All ranks see the same statuses, so they take matching branches.
 		switch {
 		case someLackState:
-			err = j.replicate(ctx, state)
+			err = j.replicate(ctx)
 		case someStop || !someStay:
 			return true, nil
 		case j.own[0].leave:
 			return false, ErrLeft
 		case someLeave:
 			err = j.continueAfterLeave(ctx)
+		case someRefuse:
+			return false, nil
 		default:
 			previous := j.group
 			err = j.admit(ctx)
@@ -88,33 +95,52 @@ func (j *Job) startStep(ctx context.Context, state State) (stopped bool, err err
 	}
 }
 
-// beginAndCheck exchanges statuses, which include a checksum of the state if one is due.
-func (j *Job) beginAndCheck(ctx context.Context, state State) (err error) {
-	own := status{
-		call:    callNext,
-		stop:    j.stop.pending(),
-		leave:   j.leave.pending(),
-		checked: j.checkIsDue(),
-	}
-
-	var tensors []Tensor
-	if own.checked {
-		if tensors, err = state.Tensors(); err != nil {
+// beginStep exchanges statuses with the pending requests, and checks the state if that is due.
+func (j *Job) beginStep(ctx context.Context, own status, sums *stateChecksum) (err error) {
+	if !sums.valid && j.checkIsDue() {
+		if *sums, err = j.checksum(j.state); err != nil {
 			return err
 		}
-		own.checksum = j.checksum(tensors)
 	}
 
+	own.checked, own.checksum = sums.valid, sums.total
+	own.stop = j.stop.pending()
+	own.leave = j.leave.pending()
+	own.save = j.save.pending()
+	own.refusesJoins = j.refusesJoins
 	if err := j.begin(ctx, own); err != nil {
 		return err
 	}
 
-	// A joining rank has no checksum yet.
-	allChecked := !j.anyRank(func(s status) bool { return !s.checked })
-	if allChecked && j.anyRank(func(s status) bool { return s.checksum != own.checksum }) {
-		return j.describeDivergence(ctx, tensors)
+	if j.anyRank(func(s status) bool { return s.save }) {
+		j.history.saveRequestedIn = j.commits + 1
 	}
-	return nil
+	return j.compareStates(ctx, sums.tensors)
+}
+
+// replicate copies the state of the most senior rank to the ranks that do not have the job's state yet.
+func (j *Job) replicate(ctx context.Context) error {
+	source := j.statuses[j.senior()]
+	if source.origin == late {
+		return errors.New("all ranks that had the training state are gone; restart the job from a checkpoint")
+	}
+
+	// The other ranks take part only for the sake of those that lack the state.
+	lacksState := !j.Started()
+	copied, err := j.transfer(ctx, j.state, lacksState)
+	if !copied || !lacksState {
+		return err
+	}
+
+	// Even after an error, the step must match the state: this rank may be the next source.
+	if j.Joining() {
+		j.history.admissions++ // the others learn it in the next exchange
+		j.joinedAt = j.history.admissions
+	}
+	j.step = int(source.step)
+	j.startedAt = j.step
+	j.origin = replicated
+	return err
 }
 
 // checkIsDue reports whether the step is a multiple of CheckEvery, or has passed one since the latest
@@ -145,6 +171,7 @@ func (j *Job) continueAfterLeave(ctx context.Context) error {
 	err := j.recover(ctx, errDeparture)
 	if errors.Is(err, allreduce.ErrStoreLost) || errors.Is(err, allreduce.ErrTooFewRanks) {
 		j.err = fmt.Errorf("%w: %w", ErrStopped, err)
+		j.isolated = true
 	}
 	return j.err
 }

@@ -6,9 +6,11 @@ package ddp
 // commits: a rank that is behind commits too, and otherwise all repeat the transaction.
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -17,12 +19,45 @@ import (
 
 // A status is what each rank sends to all others at the start of a transaction or a new group.
 type status struct {
-	commits, step, samples int64
-	sum                    float64 // of Mean
-	checksum               uint32  // of the state if checked is set, or of a reducer's layout
-	call                   call
-	origin                 origin
-	checked, stop, leave   bool
+	history
+	commits, step, joinedAt int64
+	samples                 int64
+	shard                   int64   // the part of the batch that this rank has computed
+	sum                     float64 // of Mean
+	note                    Note    // of Exchange
+	samplers                samplerSummary
+	layout                  uint32 // of a reducer
+	checksum                uint32 // of the state, if checked is set
+	call                    call
+	origin                  origin
+	checked                 bool
+	stop, leave, save       bool // requests
+	refusesJoins            bool
+}
+
+// seniority is lower for ranks that have had the job's state for longer.
+func (s *status) seniority() int64 {
+	if s.origin == late {
+		return math.MaxInt64
+	}
+	return s.joinedAt
+}
+
+// A history holds facts that all ranks must know. Its fields only grow, and every exchange takes
+// their maxima. They need no barrier: a rank that has missed a fact learns it in the same exchange
+// that tells it to commit. Transactions are numbered from 1, so 0 means never.
+type history struct {
+	admissions      int64
+	closeSeenIn     int64 // the latest transaction in which a rank was seen to close
+	saveRequestedIn int64 // the latest Next that saw a request to save
+	savedIn         int64 // the latest Save
+}
+
+func (h *history) merge(other history) {
+	h.admissions = max(h.admissions, other.admissions)
+	h.closeSeenIn = max(h.closeSeenIn, other.closeSeenIn)
+	h.saveRequestedIn = max(h.saveRequestedIn, other.saveRequestedIn)
+	h.savedIn = max(h.savedIn, other.savedIn)
 }
 
 // A call identifies the method that a rank is in, so that ranks that are out of step get a clear error.
@@ -31,13 +66,27 @@ type call uint8
 const (
 	callNext call = iota
 	callReduce
+	callExchange
 	callMean
 	callDo
+	callSync
+	callCheck
+	callSave
 	callClose
 )
 
 func (c call) String() string {
-	return [...]string{"starting a step", "reducing gradients", "computing a mean", "evaluating or in Job.Do", "closing"}[c]
+	return [...]string{
+		callNext:     "starting a step",
+		callReduce:   "reducing gradients",
+		callExchange: "running a step",
+		callMean:     "computing a mean",
+		callDo:       "evaluating or in Job.Do",
+		callSync:     "copying new state",
+		callCheck:    "comparing the state",
+		callSave:     "saving",
+		callClose:    "closing",
+	}[c]
 }
 
 // origin describes a rank's state. A higher value makes a better source for the other ranks.
@@ -49,7 +98,7 @@ const (
 	replicated               // the job's
 )
 
-// errDeparture means that other ranks have announced that they are leaving.
+// errDeparture means that other ranks are about to leave the group.
 var errDeparture = errors.New("a rank left")
 
 // transact calls attempt, once per group, until it succeeds on this rank or is known to have on another.
@@ -74,7 +123,9 @@ func (j *Job) transact(ctx context.Context, attempt func() error) error {
 
 // setStatus makes s, completed with the job's own fields, the input of the next exchange.
 func (j *Job) setStatus(s status) {
+	s.history = j.history
 	s.commits = j.commits
+	s.joinedAt = j.joinedAt
 	s.step = int64(j.step)
 	s.origin = j.origin
 	j.own[0] = s
@@ -83,7 +134,14 @@ func (j *Job) setStatus(s status) {
 // gather exchanges s with all ranks.
 func (j *Job) gather(ctx context.Context, s status) error {
 	j.setStatus(s)
-	return j.exchange.Run(ctx)
+	if err := j.exchange.Run(ctx); err != nil {
+		return err
+	}
+
+	for i := range j.statuses {
+		j.history.merge(j.statuses[i].history)
+	}
+	return nil
 }
 
 // begin starts an attempt of a transaction.
@@ -94,28 +152,115 @@ func (j *Job) begin(ctx context.Context, s status) error {
 	return j.compareCalls()
 }
 
-// compareCalls verifies that all ranks are in the same call. A joining rank cannot fail the others.
+// compareCalls verifies that all ranks are in the same call, with the same reducer and samplers.
 func (j *Job) compareCalls() error {
+	if err := j.findDepartures(); err != nil {
+		return err
+	}
+
+	senior := j.senior()
+	want := &j.statuses[senior]
+	rank, found := j.findOutlier(func(rank int) bool { return !j.statuses[rank].matches(want) })
+	if !found {
+		return nil
+	}
+
+	// Unless all ranks fail, each one that is dropped describes its own difference.
+	dropped := j.isJunior(rank)
+	if dropped && !j.own[0].matches(want) {
+		return j.describeCall(j.rank, senior)
+	}
+	if dropped {
+		return dropping(j.describeCall(rank, senior))
+	}
+	return j.describeCall(rank, senior)
+}
+
+// findDepartures returns an error if a rank is closing, or cannot take part for lack of the state.
+func (j *Job) findDepartures() error {
+	finishing := func(s status) bool { return s.origin != late && s.call == callClose }
+	training := func(s status) bool { return s.origin != late && s.call != callClose }
+	if j.anyRank(finishing) {
+		j.history.closeSeenIn = j.commits + 1
+		if !j.anyRank(training) {
+			return ErrFinished // this rank is not closing, so it is a joining one
+		}
+	}
+
 	outOfPlace := func(s status) bool { return s.origin == late && s.call != callNext }
 	if outOfPlace(j.own[0]) {
 		return fmt.Errorf("%w: this rank joined a running job and must start a step before %v",
 			allreduce.ErrMismatch, j.own[0].call)
 	}
 
-	// A rank that is closing, or has just failed the check above, is about to leave the group.
-	someClose := j.anyRank(func(s status) bool { return s.call == callClose })
-	if someClose || j.anyRank(outOfPlace) {
+	if j.anyRank(finishing) || j.anyRank(outOfPlace) {
 		return errDeparture
 	}
+	return nil
+}
 
-	first := j.statuses[0].call
-	for rank, s := range j.statuses {
-		if s.call != first {
-			return fmt.Errorf("%w: rank 0 is %v, but rank %d is %v; a rank that has run out of data must "+
-				"continue with empty batches or close the job", allreduce.ErrMismatch, first, rank, s.call)
+// matches reports whether two ranks are making the same call.
+func (s *status) matches(other *status) bool {
+	return s.call == other.call && s.layout == other.layout && s.samplers.matches(other.samplers)
+}
+
+// describeCall returns an error that says why the statuses of two ranks do not match.
+func (j *Job) describeCall(rank, senior int) error {
+	got, want := &j.statuses[rank], &j.statuses[senior]
+	switch {
+	case got.call != want.call:
+		return fmt.Errorf("%w: rank %d is %v, but rank %d is %v; a rank that has run out of data must "+
+			"continue with empty batches or close the job", allreduce.ErrMismatch, senior, want.call, rank, got.call)
+	case got.layout != want.layout:
+		return fmt.Errorf("%w: ranks %d and %d have gradients of different sizes or in a different order",
+			allreduce.ErrMismatch, senior, rank)
+	default:
+		return fmt.Errorf("%w: rank %d has %v, but rank %d has %v; use the same seed and sizes on all ranks",
+			allreduce.ErrMismatch, rank, got.samplers, senior, want.samplers)
+	}
+}
+
+// senior returns the most senior rank of the latest exchange. Before the first Next, all are equally
+// senior, and the most advanced one comes first. Among equals, it returns the lowest rank.
+func (j *Job) senior() int {
+	best := 0
+	for rank := range j.statuses {
+		s, b := &j.statuses[rank], &j.statuses[best]
+		order := cmp.Or(cmp.Compare(b.seniority(), s.seniority()), cmp.Compare(s.origin, b.origin), cmp.Compare(s.step, b.step))
+		if order > 0 {
+			best = rank
 		}
 	}
-	return nil
+	return best
+}
+
+// isJunior reports whether rank joined later than the most senior one. Such a rank cannot fail the
+// others: if it differs from them, it fails alone.
+func (j *Job) isJunior(rank int) bool {
+	return j.statuses[rank].seniority() > j.statuses[j.senior()].seniority()
+}
+
+// findOutlier returns the lowest rank that differs. It returns a junior rank only if all that differ
+// are junior, so the result decides whether the others continue.
+func (j *Job) findOutlier(differs func(rank int) bool) (outlier int, found bool) {
+	for rank := range j.statuses {
+		if !differs(rank) {
+			continue
+		}
+		if !j.isJunior(rank) {
+			return rank, true
+		}
+		if !found {
+			outlier, found = rank, true
+		}
+	}
+	return outlier, found
+}
+
+// dropping returns the error with which the other ranks continue without a junior one. It has only
+// the text of cause, which is not recoverable.
+func dropping(cause error) error {
+	return fmt.Errorf("%w because it differs from the older ranks: %s", errDeparture, cause.Error())
 }
 
 // anyRank reports whether a status of the latest exchange satisfies f.
@@ -130,11 +275,12 @@ func (j *Job) switchTo(ctx context.Context, g *allreduce.Group) (err error) {
 	j.group = g
 	j.rank, j.size = g.Rank(), g.Size()
 	j.statuses = make([]status, j.size)
+	j.notes = make([]Note, j.size)
 	if j.exchange, err = g.Prepare(allreduce.AllGatherRequest(j.statuses, j.own[:])); err != nil {
 		return err
 	}
 
-	// All ranks of a new group make this exchange, whichever call they are in, so only commits matters.
+	// All ranks of a new group make this exchange, whichever call they are in, so it names none.
 	if err := j.gather(ctx, status{}); err != nil {
 		return err
 	}

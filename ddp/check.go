@@ -1,0 +1,126 @@
+package ddp
+
+import (
+	"context"
+	"fmt"
+	"hash/crc32"
+	"slices"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
+	"github.com/ringo-ccl/ringo/mem"
+)
+
+// divergenceAdvice ends the errors that wrap ErrDiverged.
+const divergenceAdvice = "look for an update that depends on local data, random numbers or the CPU model"
+
+// Check compares checksums of state now, whatever Config.CheckEvery is, and returns [ErrDiverged] with
+// the rank and the tensor if they differ. All ranks must call it.
+//
+// Ranks that joined later fail alone, as described at [Job], unless another state is more common than
+// that of the most senior rank.
+func (j *Job) Check(ctx context.Context, state State) error {
+	if state == nil {
+		return invalidf("Check: state is nil")
+	}
+	return j.doChecked(ctx, callCheck, state, func(*allreduce.Group) error { return nil })
+}
+
+// doChecked runs f as a transaction that first compares the ranks' state, unless that is nil.
+func (j *Job) doChecked(ctx context.Context, c call, state State, f func(*allreduce.Group) error) error {
+	if err := j.usable(); err != nil {
+		return err
+	}
+
+	sums, err := j.checksum(state)
+	if err != nil {
+		return j.fail(err)
+	}
+
+	own := status{call: c, checked: sums.valid, checksum: sums.total}
+	return j.do(ctx, own, func(g *allreduce.Group) error {
+		if err := j.compareStates(ctx, sums.tensors); err != nil {
+			return err
+		}
+		return f(g)
+	})
+}
+
+// A stateChecksum is the result of Job.checksum.
+type stateChecksum struct {
+	valid   bool
+	total   uint32
+	tensors []Tensor
+}
+
+// checksum stores a checksum of each tensor in j.checksums and returns one of them all. The result is
+// not valid if there is nothing to compare: no state, or no other rank.
+func (j *Job) checksum(state State) (stateChecksum, error) {
+	if state == nil || j.size == 1 {
+		return stateChecksum{}, nil
+	}
+
+	tensors, err := state.Tensors()
+	if err != nil {
+		return stateChecksum{}, err
+	}
+
+	j.checksums = j.checksums[:0]
+	for _, t := range tensors {
+		if !t.Local {
+			j.checksums = append(j.checksums, preempt.UpdateCRC32(0, t.Data))
+		}
+	}
+
+	// Another polynomial keeps equal changes in two tensors from canceling out.
+	total := crc32.Checksum(mem.Of(j.checksums).Bytes(), crc32.MakeTable(crc32.Castagnoli))
+	return stateChecksum{valid: true, total: total, tensors: tensors}, nil
+}
+
+// compareStates compares the checksums of the latest exchange, if all ranks have sent one. A joining
+// rank has none yet. tensors are those of this rank's checksum.
+func (j *Job) compareStates(ctx context.Context, tensors []Tensor) error {
+	allChecked := !j.anyRank(func(s status) bool { return !s.checked })
+	if allChecked && j.anyRank(func(s status) bool { return s.checksum != j.own[0].checksum }) {
+		return j.describeDivergence(ctx, tensors)
+	}
+	return nil
+}
+
+// describeDivergence returns an error that names a rank and a tensor that differ from the most common
+// state. All ranks must call it.
+func (j *Job) describeDivergence(ctx context.Context, tensors []Tensor) error {
+	votes := map[uint32]int{}
+	for _, s := range j.statuses {
+		votes[s.checksum]++
+	}
+
+	// The most senior rank wins a tie. If it is outvoted, it differs, and so all ranks fail.
+	reference := j.senior()
+	for rank, s := range j.statuses {
+		if votes[s.checksum] > votes[j.statuses[reference].checksum] {
+			reference = rank
+		}
+	}
+	sharing := votes[j.statuses[reference].checksum]
+
+	compared := slices.DeleteFunc(slices.Clone(tensors), func(t Tensor) bool { return t.Local })
+	own := j.newManifest(compared)
+	for i, sum := range j.checksums {
+		own.Tensors[i].Checksum = sum
+	}
+	common, err := j.broadcastManifest(ctx, own, reference)
+	if err != nil {
+		return err
+	}
+
+	// Without a difference in the manifests, both have the same number of tensors.
+	difference := j.compareManifests(own, common, reference)
+	for i := 0; difference == nil && i < len(own.Tensors); i++ {
+		if t := own.Tensors[i]; t.Checksum != common.Tensors[i].Checksum {
+			difference = fmt.Errorf("%w: tensor %q on rank %d (%s) differs from rank %d, whose state %d of %d ranks share; %s",
+				ErrDiverged, t.Name, j.rank, j.group.Members()[j.rank].Host, reference, sharing, j.size, divergenceAdvice)
+		}
+	}
+	return j.shareDifferences(ctx, difference)
+}

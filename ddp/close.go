@@ -1,0 +1,93 @@
+package ddp
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os/signal"
+	"time"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+)
+
+// closeTimeout exceeds the default time to detect a failure, but not that for straggler warnings.
+const closeTimeout = 25 * time.Second
+
+// Close leaves the job. It first waits up to 25 seconds for the other ranks to reach their next call,
+// because after a failure they may need this rank to learn that the last step took effect.
+// Closing a job again has no effect.
+//
+// Ranks that close together at the same step compare the state of their latest [Job.Next], and return
+// [ErrDiverged] if it differs. They skip this if Config.CheckEvery is negative or State.Tensors fails.
+func (j *Job) Close() error {
+	defer signal.Stop(j.stop.signals)
+	defer signal.Stop(j.leave.signals)
+
+	var sums stateChecksum
+	if j.usable() == nil && j.Started() && j.cfg.CheckEvery > 0 {
+		sums, _ = j.checksum(j.state) // the program may have freed its tensors
+	}
+	j.state = nil
+
+	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
+	defer cancel()
+
+	// Take part in one more exchange, in a smaller group if need be. A failed recovery ends the loop
+	// by setting j.err.
+	var divergence error
+	for j.usable() == nil {
+		err := j.gather(ctx, status{call: callClose, checked: sums.valid, checksum: sums.total})
+		if err == nil {
+			divergence = j.compareFinalStates(ctx, sums.tensors)
+			break
+		}
+		_ = j.recover(ctx, err) // this rank's results are complete in any case
+	}
+
+	j.isolated = false // Save must not write after Close
+	if j.err != nil {  // fail or an earlier Close has closed the group
+		return nil
+	}
+	j.err = fmt.Errorf("ddp: %w", allreduce.ErrClosed)
+
+	// A failure of another rank after the exchange does not affect this rank's results either.
+	err := j.group.CloseContext(ctx)
+	if divergence != nil {
+		return fmt.Errorf("ddp: step %d: %w", j.step, divergence)
+	}
+	if recoverable(err) {
+		return nil
+	}
+	return err
+}
+
+// compareFinalStates compares this rank's checksum with those of the ranks that close at the same step.
+func (j *Job) compareFinalStates(ctx context.Context, tensors []Tensor) error {
+	own := j.own[0]
+	closesToo := func(s status) bool { return s.call == callClose && s.checked && s.step == own.step }
+	differs := func(s status) bool { return closesToo(s) && s.checksum != own.checksum }
+	if !own.checked || !j.anyRank(differs) {
+		return nil
+	}
+
+	// Finding the tensor takes collectives, for which all ranks must be here.
+	if allClose := !j.anyRank(func(s status) bool { return !closesToo(s) }); allClose {
+		err := j.describeDivergence(ctx, tensors)
+		switch {
+		case errors.Is(err, errDeparture):
+			if j.rank == j.senior() {
+				j.Logger().Warn("a rank that joined later ended with another state", "step", j.step, "cause", err)
+			}
+			return nil
+		case errors.Is(err, ErrDiverged) || errors.Is(err, allreduce.ErrMismatch):
+			return err
+		}
+	}
+
+	for rank, s := range j.statuses {
+		if differs(s) && s.seniority() <= own.seniority() {
+			return fmt.Errorf("%w: the final states of ranks %d and %d differ; %s", ErrDiverged, j.rank, rank, divergenceAdvice)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,103 @@
+package ddp
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+)
+
+// Save checks state as [Job.Check] does, and then calls write on the most senior rank. If that rank
+// fails, a survivor calls write, so write should replace its file atomically. All ranks must call Save.
+// If it returns nil on any rank, write has returned nil on some rank. An error of write is returned on
+// all ranks, on the others only as text, and leaves the job usable.
+//
+// The others wait for write without a limit by default, and log a straggler warning after
+// Config.Group.WarnAfter. An OpTimeout must exceed the time of a write. So must JoinTimeout, if the job
+// is to survive the failure of another rank meanwhile.
+//
+// Save works after [ErrStopped]. If the job stopped because it could not continue without the ranks
+// that left, it can no longer communicate. Then rank 0 writes without a check, and the others get an
+// error that wraps ErrStopped.
+//
+// Before the first [Job.Next], the most advanced rank writes without a check. A rank that is still
+// [Job.Joining] gets [allreduce.ErrInvalid], and stays in the job.
+func (j *Job) Save(ctx context.Context, state State, write func() error) error {
+	switch {
+	case state == nil || write == nil:
+		return invalidf("Save: state or write is nil")
+	case j.isolated:
+		return j.saveAlone(write)
+	case j.err == nil && j.Joining():
+		return invalidf("Save: this rank has joined a running job and has no state yet; call Next first")
+	case !j.Started():
+		state = nil // the ranks' states may still differ
+	}
+
+	// The writer stays the most senior rank for as long as it survives, so it writes only once.
+	wrote := false
+	var result error
+	err := j.doChecked(ctx, callSave, state, func(g *allreduce.Group) error {
+		writer := j.senior()
+		if j.rank == writer && !wrote {
+			result = j.write(write)
+			wrote = true
+		}
+
+		var text []byte
+		if wrote && result != nil {
+			text = []byte(result.Error()) // never empty
+		}
+		text, err := allreduce.BroadcastBytes(ctx, g, text, writer)
+		if !wrote {
+			result = errorOf(text)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+
+	j.clearSaveRequest()
+	return result
+}
+
+// saveAlone implements Save for a job that can no longer communicate.
+func (j *Job) saveAlone(write func() error) error {
+	j.clearSaveRequest()
+	if j.rank != 0 {
+		return fmt.Errorf("ddp: Save: rank 0 writes, but cannot report its result: %w", j.err)
+	}
+	return j.write(write)
+}
+
+// write calls f and adds the step and the rank to its error.
+func (j *Job) write(f func() error) error {
+	if err := f(); err != nil {
+		return fmt.Errorf("ddp: step %d: save on rank %d: %w", j.step, j.rank, err)
+	}
+	return nil
+}
+
+// errorOf returns an error with the given text, or nil if it is empty.
+func errorOf(text []byte) error {
+	if len(text) == 0 {
+		return nil
+	}
+	return errors.New(string(text))
+}
+
+// RequestSave makes [Job.SaveRequested] true on all ranks after the same call of [Job.Next]. One rank's
+// call is enough. Use it for timers, which fire at a different step on each rank.
+func (j *Job) RequestSave() { j.save.made.Store(true) }
+
+// SaveRequested reports whether any rank has called [Job.RequestSave]. The result is the same on all
+// ranks. It becomes true only in [Job.Next], and false only in [Job.Save], even if writing fails.
+func (j *Job) SaveRequested() bool { return j.history.saveRequestedIn > j.history.savedIn }
+
+// clearSaveRequest also clears requests that were made during Save, since the state has not changed.
+func (j *Job) clearSaveRequest() {
+	j.save.made.Store(false)
+	j.history.savedIn = max(j.commits, j.history.saveRequestedIn)
+}
