@@ -163,6 +163,9 @@ var allowedImports = map[string][]string{
 	"cmd/ringo/internal/jobspec": {"cmd/internal/inventory", "internal/control/hostlist"},
 	"cmd/internal/inventory":     {"placement", "internal/control/hostlist"},
 
+	// The XLA plug-in for tests.
+	"ddp/gomlx/internal/testplugin": {},
+
 	// Training.
 	"ddp/gomlx":                 {"allreduce", "ddp", "mem", "reduce", "internal/sys/preempt"},
 	"ddp/gomlx/internal/gen":    {},
