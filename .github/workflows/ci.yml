@@ -50,6 +50,12 @@ jobs:
           cache-dependency-path: "**/go.sum"
       - uses: mamba-org/setup-micromamba@v2
         if: matrix.target == 'test-cuda' || matrix.target == 'e2e SUITE=hint'
+      - name: Install GoMLX's CPU plug-in
+        if: matrix.target == 'test-adapters'
+        working-directory: ddp/gomlx
+        env:
+          GH_TOKEN: ${{ github.token }} # avoids the rate limit of anonymous requests
+        run: go run internal/testplugin/download.go
       - run: make ${{ matrix.target }}
 
   # Network namespaces and the installation of Wine require root.

@@ -36,7 +36,48 @@ jobs:
           cache-dependency-path: "**/go.sum"
       - uses: mamba-org/setup-micromamba@v2
         if: contains(matrix.target, 'torch')
+      - name: Install GoMLX's CPU plug-in
+        if: matrix.target == 'e2e SUITE=elastic' || matrix.target == 'e2e SUITE=pytorch'
+        working-directory: ddp/gomlx
+        env:
+          GH_TOKEN: ${{ github.token }} # avoids the rate limit of anonymous requests
+        run: go run internal/testplugin/download.go
       - run: make ${{ matrix.target }}
+
+  # GoMLX changes its API between minor versions, and may need a newer Go than Ringo does.
+  gomlx:
+    name: ddp/gomlx with the latest GoMLX
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    defaults:
+      run:
+        working-directory: ddp/gomlx
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+          check-latest: true
+          cache: false
+      # go get ignores go.work, so it needs a replace directive for the library.
+      - name: Upgrade GoMLX
+        run: |
+          go mod edit -replace github.com/ringo-ccl/ringo=../..
+          GOWORK=off go get github.com/gomlx/gomlx@latest
+          GOWORK=off go mod tidy
+          go work use
+      - name: Install GoMLX's CPU plug-in
+        working-directory: ddp/gomlx
+        env:
+          GH_TOKEN: ${{ github.token }} # avoids the rate limit of anonymous requests
+        run: go run internal/testplugin/download.go
+      - name: Test
+        run: |
+          PJRT_PLUGIN_LIBRARY_PATH=$(internal/testplugin/install.sh ../../.cache/tools/xla)
+          export PJRT_PLUGIN_LIBRARY_PATH
+          GOMLX_NO_AUTO_INSTALL=1 go test -timeout 20m ./...
 
   # Network namespaces require root.
   root:
