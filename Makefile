@@ -185,6 +185,10 @@ HOST_TOOLS := internal/test/testhosts/tools.sh
 INSTALL_ETCD := internal/test/testenv/install.sh $(TOOLS)/etcd etcd etcd-server
 WITH_ETCD    := PATH="$$PATH:$(TOOLS)/etcd/bin"
 
+# Selects XLA for GoMLX, with GoMLX's own CPU plug-in if that is installed, and otherwise the test plug-in.
+WITH_XLA = xla=$$(ddp/gomlx/internal/testplugin/install.sh $(TOOLS)/xla) && \
+  export PJRT_PLUGIN_LIBRARY_PATH="$$xla" GOMLX_NO_AUTO_INSTALL=1 GOMLX_BACKEND=xla:cpu
+
 WITH_PYTORCH    := PATH="$$PATH:$(TOOLS)/pytorch/bin"
 INSTALL_PYTORCH := $(WITH_PYTORCH); command -v torchrun || micromamba create -q -y -p $(TOOLS)/pytorch -c conda-forge pytorch-cpu
 
@@ -219,7 +223,7 @@ endef
 e2e.soak = $(GO) test -timeout 0 -count 1 -v ./$(E2E)/soak -duration $(or $(SOAK),10m)
 
 ## e2e.elastic: a GoMLX job that loses 100 ranks and gains 25; fails if training pauses for 1 s
-e2e.elastic = cd ddp/gomlx && $(GOTEST) -count 1 -v -run Kills . -kills 100 -resume-limit 1s
+e2e.elastic = $(WITH_XLA) && cd ddp/gomlx && $(GOTEST) -count 1 -v -run Kills . -kills 100 -resume-limit 1s
 
 ## e2e.etcd: the etcd store on a three-member cluster (downloads etcd from Debian or conda-forge)
 define e2e.etcd
@@ -237,7 +241,7 @@ endef
 ## e2e.pytorch: training results compared with PyTorch DDP (needs the same as torchrun)
 define e2e.pytorch
 @$(INSTALL_PYTORCH)
-cd ddp/gomlx && $(WITH_PYTORCH) RINGO_TEST_REQUIRE=pytorch $(GOTEST) -count 1 -v -run PyTorch .
+$(WITH_XLA) && cd ddp/gomlx && $(WITH_PYTORCH) RINGO_TEST_REQUIRE=pytorch $(GOTEST) -count 1 -v -run PyTorch .
 endef
 
 ## e2e.hint: ringo hint on a prebuilt Kubernetes 1.34 control plane (installs it with micromamba)
@@ -273,10 +277,14 @@ test-rdma: ## test RDMA on software devices in a VM (Debian or Ubuntu)
 test-cuda: ## test GPU support with a fake driver (Debian or Ubuntu, and micromamba)
 	cuda/test.sh
 
+# The GoMLX tests run on XLA with buffers in host memory, on XLA with buffers that must be copied as on a
+# GPU, and on the Go backend.
 .PHONY: test-adapters
-test-adapters: $(call pinned,$(GOLANGCI_LINT)) ## test and lint the GoMLX and Gorgonia adapters
-	cd ddp/gomlx && $(GO) generate . && git diff --exit-code recorder_gen.go
-	$(call in-modules,$(ADAPTERS),$(GO) test -timeout $(TIMEOUT) ./... && $(GOLANGCI_LINT) run)
+test-adapters: $(call pinned,$(GOLANGCI_LINT)) ## test and lint the GoMLX and Gorgonia adapters (installs XLA with micromamba)
+	cd ddp/gomlx && $(GO) generate ./... && git diff --exit-code internal/record/ops_gen.go
+	$(WITH_XLA) && cd ddp/gomlx && $(GO) test -timeout $(TIMEOUT) -count 1 .
+	$(WITH_XLA) && cd ddp/gomlx && GOMLX_BACKEND=xla:cpu,noshared_buffers PJRT_OPAQUE=1 $(GOTEST) -count 1 -short .
+	$(call in-modules,$(ADAPTERS),GOMLX_BACKEND=go:ops_sequential $(GO) test -timeout $(TIMEOUT) ./... && $(GOLANGCI_LINT) run)
 
 .PHONY: test-exporters
 test-exporters: export PATH := $(PATH):$(TOOLS)/prometheus/bin

@@ -219,6 +219,9 @@ func partition(n, index, parts int) (first, end int) {
 	return n * index / parts, n * (index + 1) / parts
 }
 
+// Config returns the job's configuration, with the defaults of this package filled in.
+func (j *Job) Config() Config { return j.cfg }
+
 // Logger returns the logger of Config.Group, or else the default logger.
 func (j *Job) Logger() *slog.Logger { return cmp.Or(j.cfg.Group.Logger, slog.Default()) }
 

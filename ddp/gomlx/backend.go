@@ -1,81 +1,71 @@
-// Package gomlx makes a GoMLX program data-parallel. Apart from the import, four lines change:
-//
-//	backend, err := gomlx.Wrap(backends.New())
-//	defer backend.Close()
-//	trainer := train.NewTrainer(backend, ctx, model, loss, gomlx.Optimizer(optimizer), nil, nil)
-//	_, err = loop.RunSteps(backend.Shard(loop, dataset), steps)
-//
-// The batch size and the learning rate keep their meaning: the ranks divide each batch among them.
-// Communication overlaps the backward pass, and ranks may fail, leave and join as package ddp describes.
-//
-// Only GoMLX's Go backend is tested, not XLA or GPUs. A training step cannot contain While, If, Sort,
-// Call, AllReduce or FusedQuantizedDense. See docs/TRAINING.md for a guide.
 package gomlx
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"strings"
+	"sync"
+	"weak"
 
-	"github.com/gomlx/gomlx/backends"
-	"github.com/gomlx/gomlx/pkg/core/tensors"
-	"github.com/gomlx/gomlx/pkg/ml/train"
+	"github.com/gomlx/compute"
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/train"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/record"
 )
 
-// A Backend is a GoMLX backend whose training steps average their gradients over the ranks of a job.
-// Other computations run locally. It trains the variables of one GoMLX context, from one goroutine.
+// A Backend is a GoMLX backend that divides the steps of trainers among the ranks of a job. All other
+// computations run locally, as on the backend that it wraps.
+//
+// All ranks must train, evaluate with [Backend.ShardEval] and save in the same order, each from one
+// goroutine at a time. Local computations may run concurrently.
 type Backend struct {
-	backends.Backend
+	compute.Backend
 
-	ctx       context.Context // GoMLX's interfaces cannot pass one
-	job       *ddp.Job
-	state     *state             // nil before the first step
-	recording *recorder          // of the graph that a trainer is building
-	reducers  map[string]reducer // by layout; graphs for different batch sizes share one
+	ctx   context.Context // GoMLX's interfaces cannot pass one
+	job   *ddp.Job
+	state state
+	local bool // see KeepLocal
 
-	discovering bool // see discover
-	started     bool // Job.Next has been called for the coming update
-	claimed     claims
-	lost        int
+	// Each trainer owns its replica, so that a program can drop both.
+	replicas    map[weak.Pointer[train.Trainer]]weak.Pointer[replica]
+	checkpoints checkpoints
+
+	mu    sync.Mutex
+	steps map[string]weak.Pointer[step] // by the name of the graph, which owns the step
 }
 
-// claims counts the data that was handed out since the last update.
-type claims struct {
-	microBatches int
-	shard, batch int // samples of this rank and of all ranks
-}
-
-// Wrap is [Join] with the default configuration and no deadline. It takes the results of backends.New,
+// Wrap is [Join] with the default configuration and no deadline. It takes the results of compute.New,
 // and returns err if that is not nil.
-func Wrap(backend backends.Backend, err error) (*Backend, error) {
+func Wrap(backend compute.Backend, err error) (*Backend, error) {
 	if err != nil {
 		return nil, err
 	}
 	return Join(context.Background(), backend, ddp.Config{})
 }
 
-// Join joins the job as [ddp.Join] does and wraps backend, whose buffers must be in host memory. ctx
-// also applies to all later communication.
-func Join(ctx context.Context, backend backends.Backend, c ddp.Config) (*Backend, error) {
-	if !backend.HasSharedBuffers() {
-		return nil, unsupportedf("backend %q keeps its buffers on a device; set GOMLX_BACKEND=go", backend.Name())
-	}
+// Join joins the job as [ddp.Join] does and wraps backend, which the program must not use directly
+// afterward. ctx also applies to all later communication. The caller must close the result.
+func Join(ctx context.Context, backend compute.Backend, c ddp.Config) (*Backend, error) {
 	job, err := ddp.Join(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	return &Backend{Backend: backend, ctx: ctx, job: job, reducers: map[string]reducer{}}, nil
+
+	b := &Backend{
+		Backend:  backend,
+		ctx:      ctx,
+		job:      job,
+		replicas: map[weak.Pointer[train.Trainer]]weak.Pointer[replica]{},
+		steps:    map[string]weak.Pointer[step]{},
+	}
+	return b, nil
 }
 
 // Job returns the job, which has the current rank and size. The backend calls its Next method.
 func (b *Backend) Job() *ddp.Job { return b.job }
-
-// LostSamples returns the number of samples that were missing from this process's steps because the
-// ranks that had them failed.
-func (b *Backend) LostSamples() int { return b.lost }
 
 // OnRankZero returns a hook that calls f only on the current rank 0, for example to print progress.
 func (b *Backend) OnRankZero(f train.OnStepFn) train.OnStepFn {
@@ -87,19 +77,68 @@ func (b *Backend) OnRankZero(f train.OnStepFn) train.OnStepFn {
 	}
 }
 
-// Close leaves the job; see [ddp.Job.Close]. The backend can still run local computations.
-func (b *Backend) Close() error {
-	err := b.job.Close()
-	for _, r := range b.reducers {
-		err = errors.Join(err, r.Close())
+// Close leaves the job, and returns [ddp.ErrDiverged] if the ranks end with different variables; see
+// [ddp.Job.Close]. The backend can still run local computations.
+func (b *Backend) Close() error { return b.job.Close() }
+
+// Finalize closes b, logs any error, and finalizes the wrapped backend.
+func (b *Backend) Finalize() {
+	if err := b.Close(); err != nil {
+		b.job.Logger().Error("closing the job failed", "error", err)
 	}
-	return err
+	b.Backend.Finalize()
+}
+
+// leave ends this rank's membership, so that the others do not wait for it, and returns cause. Unlike
+// Close, it does not tell them that training has finished.
+func (b *Backend) leave(cause error) error {
+	_ = b.job.Do(b.ctx, func(*allreduce.Group) error { return cause }) // cause is more informative
+	return cause
+}
+
+// trainerPrefix begins the name of every graph of a train.Trainer.
+const trainerPrefix = "Trainer"
+
+// Builder implements compute.Backend. It records the graphs of trainers.
+func (b *Backend) Builder(name string) compute.Builder {
+	inner := b.Backend.Builder(name)
+	if !strings.HasPrefix(name, trainerPrefix) {
+		return localBuilder{Builder: inner, backend: b}
+	}
+
+	s := &step{Builder: record.NewBuilder(inner), backend: b}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.steps[name] = weak.Make(s)
+	return s
+}
+
+// stepNamed returns the latest step with the given name, or nil.
+func (b *Backend) stepNamed(name string) *step {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.steps[name].Value()
+}
+
+// forget removes s from b.steps, unless a later step has taken its name.
+func (b *Backend) forget(s *step) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.steps[s.Name()].Value() == s {
+		delete(b.steps, s.Name())
+	}
 }
 
 func unsupportedf(format string, args ...any) error {
-	return fmt.Errorf("ddp/gomlx: %w: %s", allreduce.ErrNotSupported, fmt.Sprintf(format, args...))
+	return errorf(allreduce.ErrNotSupported, format, args...)
 }
 
-func invalidf(format string, args ...any) error {
-	return fmt.Errorf("ddp/gomlx: %w: %s", allreduce.ErrInvalid, fmt.Sprintf(format, args...))
+func invalidf(format string, args ...any) error { return errorf(allreduce.ErrInvalid, format, args...) }
+
+func mismatchf(format string, args ...any) error {
+	return errorf(allreduce.ErrMismatch, format, args...)
+}
+
+func errorf(kind error, format string, args ...any) error {
+	return fmt.Errorf("ddp/gomlx: %w: %s", kind, fmt.Sprintf(format, args...))
 }

@@ -1,27 +1,21 @@
 package gomlx_test
 
 import (
-	"bytes"
 	"context"
-	"io"
-	"log/slog"
+	"errors"
+	"math/rand"
 	"slices"
-	"strings"
 	"testing"
 
-	"github.com/gomlx/gomlx/backends"
-	"github.com/gomlx/gomlx/pkg/core/dtypes"
-	"github.com/gomlx/gomlx/pkg/core/graph"
-	"github.com/gomlx/gomlx/pkg/core/tensors"
-	ml "github.com/gomlx/gomlx/pkg/ml/context"
-	"github.com/gomlx/gomlx/pkg/ml/datasets"
-	"github.com/gomlx/gomlx/pkg/ml/layers"
-	"github.com/gomlx/gomlx/pkg/ml/layers/batchnorm"
-	"github.com/gomlx/gomlx/pkg/ml/model/transformer"
-	"github.com/gomlx/gomlx/pkg/ml/train"
-	"github.com/gomlx/gomlx/pkg/ml/train/losses"
-	"github.com/gomlx/gomlx/pkg/ml/train/optimizers"
-	"github.com/gomlx/gomlx/pkg/ml/train/optimizers/cosineschedule"
+	"github.com/gomlx/compute"
+	"github.com/gomlx/gomlx/core/graph"
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/dataset"
+	"github.com/gomlx/gomlx/ml/layers"
+	"github.com/gomlx/gomlx/ml/layers/norm"
+	"github.com/gomlx/gomlx/ml/model"
+	"github.com/gomlx/gomlx/ml/train"
+	"github.com/gomlx/gomlx/ml/train/optimizer"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -30,338 +24,125 @@ import (
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
 )
 
-func TestSameBitsAsAccumulation(t *testing.T) {
-	const shard, steps = 6, 20
-	for _, ranks := range []int{2, 4} {
-		want := reference(options{accumulate: ranks}, shard, ranks*steps).weights()
-		for _, bucketBytes := range []int{1, 300, 1200, 0} {
-			newCluster(t).Run(ranks, onBackend(t, bucketBytes, func(b *gomlx.Backend) {
-				got := must(distributed(b, options{}, ranks*shard, steps)).weights()
-				assert.True(t, slices.Equal(want, got), "%d ranks, buckets of %d bytes", ranks, bucketBytes)
-			}))
-		}
-	}
-}
-
-func TestUnequalShards(t *testing.T) {
+func TestAnyNumberOfRanks(t *testing.T) {
 	for _, batch := range []int{3, 13} { // 3 leaves one of four ranks without samples
-		want := reference(options{}, batch, 30).losses
+		want := reference(options{}, batch, 30)
 		for ranks := 1; ranks <= 4; ranks++ {
 			onRanks(t, ranks, func(b *gomlx.Backend) {
-				assert.InDeltaSlice(t, want, must(distributed(b, options{}, batch, 30)).losses, 1e-5)
+				assertSame(t, want, must(runSteps(b, options{}, batch, 30)), tolerance)
 			})
 		}
 	}
 }
 
-func TestAccumulation(t *testing.T) {
-	o := options{accumulate: 3}
-	want := reference(o, 5, 30).weights()
-	onRanks(t, 2, func(b *gomlx.Backend) {
-		assert.InDeltaSlice(t, want, must(distributed(b, o, 5, 30)).weights(), 1e-5)
-		assert.Equal(t, 10, b.Job().Step())
-	})
-}
-
-func TestModels(t *testing.T) {
-	for name, f := range map[string]func(*ml.Context, *graph.Node) *graph.Node{
-		"float64": func(c *ml.Context, x *graph.Node) *graph.Node {
-			return graph.ConvertDType(layers.Dense(c, x, true, features), dtypes.Float64)
-		},
-		"unused and equal gradients": func(c *ml.Context, x *graph.Node) *graph.Node {
-			variable := func(name string) *graph.Node { return c.VariableWithValue(name, float32(1)).ValueGraph(x.Graph()) }
-			variable("unused")
-			return graph.Mul(x, graph.Add(variable("a"), variable("b")))
-		},
-		"transformer": func(c *ml.Context, x *graph.Node) *graph.Node {
-			tokens := graph.ConvertDType(graph.Abs(x), dtypes.Int32)
-			return graph.ReduceMean(transformer.New(8, 8, 1, 2, 4).WithMaxPosEmbed(features).ForTraining()(c.In("text"), tokens), 1)
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			want := reference(options{model: preprocess(f), optimizer: sgd()}, 5, 5).losses
-			onRanks(t, 2, func(b *gomlx.Backend) {
-				assert.InDeltaSlice(t, want, must(distributed(b, options{model: preprocess(f), optimizer: sgd()}, 5, 5)).losses, 1e-5)
-			})
-		})
+// The last micro-batch of each epoch is short, and some updates span two epochs.
+func TestAccumulationOfUnequalBatches(t *testing.T) {
+	run := func(backend compute.Backend) *program {
+		p := newProgram(backend, options{accumulate: 3})
+		must(p.RunEpochs(p.shard(samples{batch: 5, end: 17}), 6))
+		return p
 	}
-}
 
-func sgd() optimizers.Interface {
-	return optimizers.StochasticGradientDescent().WithDecay(false).WithLearningRate(0.1).Done()
-}
-
-func TestDropoutAndBatchNormAreLocal(t *testing.T) {
-	o := options{sameSeed: true, model: preprocess(func(c *ml.Context, x *graph.Node) *graph.Node {
-		return layers.DropoutStatic(c, batchnorm.New(c, x, -1).UseBackendInference(false).Done(), 0.5)
-	})}
-	var random [2]any
-	onRanks(t, 2, func(b *gomlx.Backend) {
-		c := must(distributed(b, o, 8, 3)).Trainer.Context()
-		random[b.Job().Rank()] = c.GetVariableByScopeAndName(ml.RootScope, ml.RNGStateVariableName).MustValue().Value()
+	want := run(plainBackend())
+	onRanks(t, 3, func(b *gomlx.Backend) {
+		assertSame(t, want, run(b), tolerance)
+		assert.Equal(t, 8, b.Job().Step())
 	})
-	assert.NotEqual(t, random[0], random[1])
 }
 
 func TestTrainStep(t *testing.T) {
-	want := reference(options{}, 5, 10).weights()
-	onRanks(t, 2, func(b *gomlx.Backend) {
-		p, d := newProgram(b, options{}), &dataset{batch: 5}
-		for p.Trainer.GlobalStep() < 10 {
-			_, x, y, _ := d.Yield()
-			must(b.TrainStep(p.Trainer, nil, x, y))
-		}
-		x, y, _ := load(make([]int, 2+b.Job().Rank())) // a shape that has been compiled
-		_, err := p.Trainer.TrainStep(nil, x, y)
-		assert.ErrorContains(t, err, "Backend.TrainStep")
-		assert.InDeltaSlice(t, want, p.weights(), 1e-5, "an error must keep the variables")
-	})
-}
-
-func TestStopOnTwoRanksAndResumeOnThree(t *testing.T) {
-	run := func(b *gomlx.Backend, p *program) error {
-		_, err := p.RunToGlobalStep(b.Sample(p.Loop, must(ddp.NewSampler(50, 8, 1)), load), 30)
-		return err
-	}
-	var want *program
-	onRanks(t, 1, func(b *gomlx.Backend) {
-		want = newProgram(b, options{})
-		require.NoError(t, run(b, want))
-	})
-	dir := t.TempDir()
-	onRanks(t, 2, func(b *gomlx.Backend) {
-		p := newProgram(b, options{checkpoint: dir})
-		p.afterStep(func() {
-			if b.Job().Step() == 10 && b.Job().Rank() == 1 {
-				b.Job().Stop()
-			}
-		})
-		require.ErrorIs(t, run(b, p), ddp.ErrStopped)
-		require.NoError(t, b.OnRankZero(p.checkpoint.OnStepFn)(p.Loop, nil))
-	})
-	for _, dirs := range [][]string{{dir, dir, dir}, {"", dir, ""}} {
-		onRanks(t, 3, func(b *gomlx.Backend) {
-			p := newProgram(b, options{checkpoint: dirs[b.Job().Rank()]})
-			require.NoError(t, run(b, p))
-			require.Len(t, p.losses, 20)
-			assert.InDeltaSlice(t, want.losses[10:], p.losses, 1e-5)
-		})
-	}
-}
-
-// The learning rate is zero, so the loss identifies the batch.
-func TestJoiningRankFindsDataPosition(t *testing.T) {
-	frozen := func() options {
-		return options{optimizer: optimizers.StochasticGradientDescent().WithLearningRate(1e-30).Done()}
-	}
-	const batch, batchesPerEpoch = 4, 23
-	want, cluster := reference(frozen(), batch, batchesPerEpoch).losses, newCluster(t)
-	member := func(afterOneEpoch func(*ddp.Job)) rankFunc {
-		return onBackend(t, 0, func(b *gomlx.Backend) {
-			p := newProgram(b, frozen())
-			p.afterStep(func() {
-				assert.Equal(t, b.Job().Step()-1, p.LoopStep)
-				assert.Equal(t, p.LoopStep/batchesPerEpoch, p.Epoch)
-				assert.InDelta(t, want[p.LoopStep%batchesPerEpoch], p.losses[len(p.losses)-1], 1e-5)
-				if len(p.losses) == batchesPerEpoch+2 {
-					afterOneEpoch(b.Job())
-				}
-			})
-			_, err := p.RunEpochs(b.Shard(p.Loop, &dataset{batch: batch, end: batch * batchesPerEpoch}), 1e6)
-			assert.ErrorIs(t, err, ddp.ErrStopped)
-		})
-	}
-	cluster.Run(1, member(func(*ddp.Job) { cluster.Start(1, 2, member((*ddp.Job).Stop)) }))
-}
-
-func TestRankRunsOutOfData(t *testing.T) {
-	want := reference(options{}, 4, 10).losses
-	onRanks(t, 2, func(b *gomlx.Backend) {
-		p, steps := newProgram(b, options{}), 3+7*b.Job().Rank()
-		must(p.RunEpochs(b.Shard(p.Loop, &dataset{batch: 4, end: 4 * steps}), 1))
-		require.Len(t, p.losses, steps)
-		assert.InDeltaSlice(t, want[:steps], p.losses, 1e-5)
-	})
-}
-
-func TestShuffledDatasetWarns(t *testing.T) {
-	for _, shuffle := range []bool{false, true} {
-		var output bytes.Buffer
-		logger := slog.New(slog.NewTextHandler(&output, nil))
-		newCluster(t).Run(2, func(ctx context.Context, group allreduce.Config) error {
-			group.Logger = logger
-			return onBackend(t, 0, func(b *gomlx.Backend) {
-				d := must(datasets.InMemory(b, &dataset{batch: 10, end: 50}, true)).BatchSize(16, false)
-				if shuffle {
-					d.Shuffle()
-				}
-				p := newProgram(b, options{})
-				must(p.RunEpochs(b.Shard(p.Loop, d), 2))
-			})(ctx, group)
-		})
-		assert.Equal(t, shuffle, strings.Contains(output.String(), "different batches"))
-	}
-}
-
-func TestEval(t *testing.T) {
-	onRanks(t, 3, func(b *gomlx.Backend) {
-		p := must(distributed(b, options{}, 6, 3))
-		for _, samples := range []int{7, 33} { // 7 leaves a rank without a batch
-			d := &dataset{batch: 5, end: samples}
-			got := must(b.Eval(p.Trainer, d))
-			for i, want := range must(p.Trainer.Eval(d)) {
-				assert.InDelta(t, want.Value(), got[i], 1e-6)
-			}
-		}
-		_, err := b.Eval(p.Trainer, &dataset{batch: 5, end: 9 + b.Job().Rank()})
-		assert.ErrorContains(t, err, "differs between the ranks")
-	})
-}
-
-func TestMismatchedModels(t *testing.T) {
-	onRanks(t, 2, func(b *gomlx.Backend) {
-		_, err := distributed(b, options{model: preprocess(func(c *ml.Context, x *graph.Node) *graph.Node {
-			return layers.Dense(c, x, false, 5+b.Job().Rank())
-		})}, 4, 1)
-		assert.ErrorIs(t, err, allreduce.ErrMismatch)
-		assert.ErrorContains(t, err, `rank 1 has tensor "/dense/weights" Float32[12 6]`)
-	})
-}
-
-func TestUnsupportedOperation(t *testing.T) {
-	onRanks(t, 2, func(b *gomlx.Backend) {
-		sorted := preprocess(func(_ *ml.Context, x *graph.Node) *graph.Node { return graph.StopGradient(graph.Sort(x, 1, true)) })
-		p, err := distributed(b, options{model: sorted}, 4, 1)
-		assert.ErrorIs(t, err, allreduce.ErrNotSupported)
-		assert.ErrorContains(t, err, "contains Sort")
-		must(p.Trainer.Eval(&dataset{batch: 2, end: 2}))
-	})
-}
-
-func TestIncompleteConversion(t *testing.T) {
-	onRanks(t, 1, func(b *gomlx.Backend) {
-		run := func(backend backends.Backend, optimizer optimizers.Interface) error {
-			loop := train.NewLoop(train.NewTrainer(backend, ml.New(), mlp, losses.SparseCategoricalCrossEntropyLogits, optimizer, nil, nil))
-			_, err := loop.RunSteps(b.Shard(loop, &dataset{batch: 2}), 1)
-			return err
-		}
-		assert.ErrorContains(t, run(b, sgd()), "optimizer is not wrapped")
-		assert.ErrorContains(t, run(plainBackend(), gomlx.Optimizer(sgd())), "another backend")
-		assert.ErrorContains(t, run(b, gomlx.Optimizer(struct{ optimizers.Interface }{sgd()})), "OptimizeWithGradients")
-		_, err := newProgram(b, options{}).RunSteps(&dataset{batch: 2}, 1)
-		assert.ErrorContains(t, err, "use Backend.Shard")
-	})
-}
-
-func TestLostSamples(t *testing.T) {
-	onRanks(t, 3, func(b *gomlx.Backend) {
-		p, fails := newProgram(b, options{}), b.Job().Rank() == 0
-		d := b.Sample(p.Loop, must(ddp.NewSampler(60, 6, 1)), func(indices []int) (_, _ []*tensors.Tensor, _ error) {
-			if fails && p.LoopStep == 2 {
-				return nil, nil, io.ErrUnexpectedEOF
-			}
-			return load(indices)
-		})
-		if _, err := p.RunSteps(d, 5); !fails {
-			assert.NoError(t, err)
-			assert.Equal(t, 2, b.LostSamples())
-		}
-	})
-}
-
-// RunEpochs derives its last step, and thus the learning rate, from the number of batches in an epoch.
-func TestJoiningRankKeepsLearningRateSchedule(t *testing.T) {
-	const batchesPerEpoch, epochs = 23, 100_000
-	o, cluster := options{model: preprocess(func(c *ml.Context, x *graph.Node) *graph.Node {
-		cosineschedule.New(c, x.Graph(), dtypes.Float32).LearningRate(0.01).NumCycles(epochs).Done()
-		return x
-	})}, newCluster(t)
-	member := func(steps int, then func(*ddp.Job)) rankFunc {
-		return onBackend(t, 0, func(b *gomlx.Backend) {
-			p := newProgram(b, o)
-			p.afterStep(func() {
-				if len(p.losses) == steps {
-					then(b.Job())
-				}
-			})
-			_, err := p.RunEpochs(b.Shard(p.Loop, &dataset{batch: 2, end: 2 * batchesPerEpoch}), epochs)
-			assert.ErrorIs(t, err, ddp.ErrStopped)
-			assert.Equal(t, batchesPerEpoch*epochs, p.EndStep)
-		})
-	}
-	cluster.Run(1, member(2, func(*ddp.Job) { cluster.Start(1, 2, member(batchesPerEpoch+2, (*ddp.Job).Stop)) }))
-}
-
-func TestEvalUsesOneModel(t *testing.T) {
-	o := options{model: preprocess(func(c *ml.Context, x *graph.Node) *graph.Node {
-		return batchnorm.New(c, x, -1).UseBackendInference(false).Done()
-	})}
-	onRanks(t, 2, func(b *gomlx.Backend) {
-		d := &dataset{batch: 5, end: 20}
-		_, err := b.Eval(newProgram(b, o).Trainer, d)
-		assert.ErrorContains(t, err, "different weights")
-		_, err = b.Eval(newProgram(b, options{sameSeed: true}).Trainer, d)
-		assert.NoError(t, err)
-
-		p := must(distributed(b, o, 6, 3))
-		want := must(p.Trainer.Eval(d))[0].Value()
-		if got := must(b.Eval(p.Trainer, d))[0]; b.Job().Rank() == 0 {
-			assert.InDelta(t, want, got, 1e-6)
-		}
-	})
-}
-
-func TestBatchWithoutStep(t *testing.T) {
+	want := reference(options{}, 5, 10)
 	onRanks(t, 2, func(b *gomlx.Backend) {
 		p := newProgram(b, options{})
-		_, err := p.Trainer.Eval(b.Shard(p.Loop, &dataset{batch: 4, end: 12}))
-		assert.ErrorContains(t, err, "did not reach the optimizer")
-	})
-	onRanks(t, 2, func(b *gomlx.Backend) {
-		c := must(distributed(b, options{}, 4, 1)).Trainer.Context()
-		loop := train.NewLoop(train.NewTrainer(b, c, mlp, losses.SparseCategoricalCrossEntropyLogits, sgd(), nil, nil))
-		_, err := loop.RunSteps(b.Shard(loop, &dataset{batch: 4}), 3)
-		assert.ErrorContains(t, err, "did not reach the optimizer")
-	})
-}
-
-func TestRetryAfterLoadError(t *testing.T) {
-	var weights [2][]float32
-	for failures := range weights {
-		onRanks(t, 2, func(b *gomlx.Backend) {
-			p, remaining := newProgram(b, options{}), failures*b.Job().Rank()
-			d := b.Sample(p.Loop, must(ddp.NewSampler(60, 6, 1)), func(indices []int) (_, _ []*tensors.Tensor, _ error) {
-				assert.Len(t, indices, 3, "a model need not support other batch sizes")
-				if p.LoopStep == 2 && remaining > 0 {
-					remaining--
-					return nil, nil, io.ErrUnexpectedEOF
-				}
-				return load(indices)
-			})
-			if _, err := p.RunToGlobalStep(d, 4); err != nil {
-				must(p.RunToGlobalStep(d, 4))
-			}
-			if b.Job().Rank() == 0 {
-				weights[failures] = p.weights()
-			}
-		})
-	}
-	assert.True(t, slices.Equal(weights[0], weights[1]))
-}
-
-// One process would stay within GoMLX's limit on shapes, but each number of ranks has its own.
-func TestShapesOfSeveralJobSizes(t *testing.T) {
-	const lengths = graph.DefaultExecMaxCacheSize/2 + 1
-	model := func(c *ml.Context, _ any, inputs []*graph.Node) []*graph.Node {
-		return []*graph.Node{layers.Dense(c, graph.ReduceAndKeep(inputs[0], graph.ReduceSum, 1), false, classes)}
-	}
-	onRanks(t, 2, func(b *gomlx.Backend) {
-		p := newProgram(b, options{model: model, optimizer: sgd()})
-		for step := range lengths * (1 + b.Job().Rank()) {
-			x, y, _ := load([]int{0, 1})
-			x[0] = tensors.FromScalarAndDimensions(float32(1), 2, 1+step%lengths)
-			require.NotPanics(t, func() { must(b.TrainStep(p.Trainer, nil, x, y)) })
+		for step := range 10 {
+			require.NoError(t, p.trainStep(span(5*step, 5)))
 		}
+
+		_, err := p.Trainer.TrainStep(must(load(span(0, 5))))
+		assert.ErrorContains(t, err, "Backend.TrainStep")
+		assertSame(t, want, p, tolerance) // an error must keep the variables
+	})
+}
+
+// Scalars and tensors without a batch axis go to all ranks, and a row may have several elements.
+func TestOtherInputs(t *testing.T) {
+	o := options{
+		load: func(indices []int) (train.Batch, error) {
+			data := must(load(indices))
+			neighbors := must(load(span(indices[0], 2*len(indices)))).Inputs[0]
+			table := must(load(span(indices[0], 3))).Inputs[0]
+			data.Inputs = append(data.Inputs, neighbors, table, tensors.FromScalar(float64(indices[0])/100))
+			return data, nil
+		},
+		model: func(scope *model.Scope, _ any, in []*graph.Node) []*graph.Node {
+			x := graph.Add(in[0], graph.ReduceSum(graph.Reshape(in[1], -1, 2, features), 1))
+			x = graph.Add(x, graph.Mul(graph.ReduceAndKeep(in[2], graph.ReduceMax, 0), in[3]))
+			return network(nil)(scope, nil, []*graph.Node{x})
+		},
+	}
+
+	want := reference(o, 5, 3)
+	onRanks(t, 2, func(b *gomlx.Backend) { assertSame(t, want, must(runSteps(b, o, 5, 3)), tolerance) })
+}
+
+// Cross-validation, and then fine-tuning of the last model with another optimizer and a new layer.
+func TestSeveralModels(t *testing.T) {
+	run := func(backend compute.Backend) (all []*program) {
+		for fold := range 2 {
+			p := newProgram(backend, options{})
+			must(p.RunSteps(p.shard(samples{batch: 4, first: 100 * fold}), 3))
+			all = append(all, p)
+		}
+
+		deeper := network(func(scope *model.Scope, x *graph.Node) *graph.Node { return dense(scope, "new", x, features) })
+		p := newProgramIn(backend, all[1].Trainer.Store(), options{model: deeper, optimizer: sgd})
+		must(p.RunSteps(p.shard(samples{batch: 4}), 3))
+		return append(all, p)
+	}
+
+	want := run(plainBackend())
+	onRanks(t, 2, func(b *gomlx.Backend) {
+		for i, got := range run(b) {
+			assertSame(t, want[i], got, tolerance)
+		}
+	})
+}
+
+// Evaluations on rank 0 draw random numbers, which the next step must continue from.
+func TestEvalOnOneRank(t *testing.T) {
+	run := func(backend compute.Backend) *program {
+		p := newProgram(backend, modelCases["dropout and noise"].options)
+		if p.ringo == nil || p.ringo.Job().Rank() == 0 {
+			p.afterStep(func() { must(p.Trainer.Eval(samples{batch: 3, end: 5})) })
+		}
+		must(p.RunSteps(p.shard(samples{batch: 4}), 4))
+		return p
+	}
+
+	want := run(plainBackend())
+	onRanks(t, 2, func(b *gomlx.Backend) { assertSame(t, want, run(b), tolerance) })
+}
+
+func TestShardEval(t *testing.T) {
+	o := modelCases["plain batch normalization"].options
+	data := samples{batch: 5, end: 16} // the last batch has one row
+
+	alone := newProgram(plainBackend(), o)
+	wantBefore := floats(must(alone.Trainer.Eval(data))...)
+	must(alone.RunSteps(samples{batch: 6}, 3))
+	must(norm.UpdateBatchNormAverages(alone.Trainer, data))
+	wantAfter := floats(must(alone.Trainer.Eval(data))...)
+
+	onRanks(t, 3, func(b *gomlx.Backend) {
+		p := newProgram(b, o)
+		sharded := b.ShardEval(p.Trainer, data)
+		assert.InDeltaSlice(t, wantBefore, floats(must(p.Trainer.Eval(sharded))...), tolerance)
+
+		must(p.RunSteps(p.shard(samples{batch: 6}), 3))
+		must(norm.UpdateBatchNormAverages(p.Trainer, sharded))
+		assert.InDeltaSlice(t, wantAfter, floats(must(p.Trainer.Eval(sharded))...), tolerance)
+		assertSame(t, alone, p, tolerance)
+		assert.Equal(t, 3, b.Job().Step())
 	})
 }
 
@@ -371,27 +152,209 @@ func TestEvalOfEndlessDatasetHonorsContext(t *testing.T) {
 		defer cancel()
 		b := must(gomlx.Join(ctx, plainBackend(), ddp.Config{Group: group}))
 		defer b.Close()
-		p := newProgram(b, options{model: preprocess(func(_ *ml.Context, x *graph.Node) *graph.Node { cancel(); return x })})
-		_, err := b.Eval(p.Trainer, &dataset{batch: 2})
+
+		p := newProgram(b, middle(func(_ *model.Scope, x *graph.Node) *graph.Node {
+			cancel()
+			return x
+		}))
+		_, err := p.Trainer.Eval(b.ShardEval(p.Trainer, samples{batch: 2}))
 		assert.ErrorIs(t, err, context.Canceled)
 		return nil
 	})
 }
 
-func TestSecondTrainer(t *testing.T) {
-	fineTune := func(backend backends.Backend, p *program, o optimizers.Interface) *train.Loop {
-		c := p.Trainer.Context().Reuse()
-		return train.NewLoop(train.NewTrainer(backend, c, mlp, losses.SparseCategoricalCrossEntropyLogits, o, nil, nil))
+// newVisitCounter returns a program whose variable counts how often it has trained on each of n indices.
+func newVisitCounter(b *gomlx.Backend, n int) (p *program, visits func() []float64) {
+	store := model.NewStore()
+	counts := store.VariableWithValue("/counts", make([]float64, n))
+	lookUp := func(_ *model.Scope, indices *graph.Node) *graph.Node {
+		return graph.Gather(counts.NodeValue(indices), graph.InsertAxes(indices, -1))
 	}
-	plain := plainBackend()
-	alone := newProgram(plain, options{})
-	must(alone.RunSteps(&dataset{batch: 4}, 2))
-	must(fineTune(plain, alone, sgd()).RunSteps(&dataset{batch: 4}, 3))
-	want := alone.weights()
+	negatedSum := func(_, predictions []*graph.Node) *graph.Node { return graph.Neg(graph.ReduceAllSum(predictions[0])) }
+	addOne := optimizer.StochasticGradientDescent().WithDecay(false).WithLearningRate(1).Done()
+
+	p = &program{ringo: b, Loop: train.NewLoop(train.NewTrainer(b, store, lookUp, negatedSum, addOne, nil, nil))}
+	return p, func() []float64 { return floats(counts.MustValue()) }
+}
+
+func loadIndices(indices []int) (train.Batch, error) { return train.Batch{Inputs: list(indices)}, nil }
+
+func shuffledIndices(b *gomlx.Backend, n, batch int) *dataset.InMemoryDataset {
+	d := must(dataset.InMemoryFromData(b, "indices", []any{span(0, n)}, nil))
+	return d.BatchSize(batch, false).Shuffle().WithRand(rand.New(rand.NewSource(rand.Int63())))
+}
+
+func TestEverySampleOncePerEpoch(t *testing.T) {
+	const n, batch, epochs = 45, 8, 3
+	for name, shard := range map[string]func(*program) train.Dataset{
+		"shuffled": func(p *program) train.Dataset { return p.shard(shuffledIndices(p.ringo, n, batch)) },
+		"sampler": func(p *program) train.Dataset {
+			return p.ringo.Sample(p.Loop, must(ddp.NewSampler(n, batch, 1)), loadIndices)
+		},
+		"own files": func(p *program) train.Dataset {
+			// One rank has no data, and one runs out before the other.
+			files := []samples{{first: n, end: n}, {first: 0, end: 10}, {first: 10, end: n}}
+			own := files[p.ringo.Job().Rank()]
+			own.batch = batch
+			own.load = loadIndices
+			return p.ringo.Concat(p.Loop, own)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onRanks(t, 3, func(b *gomlx.Backend) {
+				p, visits := newVisitCounter(b, n)
+				must(p.RunEpochs(shard(p), epochs))
+				assert.Equal(t, slices.Repeat([]float64{epochs}, n), visits())
+			})
+		})
+	}
+}
+
+func TestSeededShuffleKeepsItsOrder(t *testing.T) {
+	run := func(backend compute.Backend) *program {
+		d := must(dataset.InMemory(backend, samples{batch: 10, end: 20}, true))
+		p := newProgram(backend, options{})
+		must(p.RunEpochs(p.shard(d.BatchSize(8, false).Shuffle().WithRand(rand.New(rand.NewSource(5)))), 3))
+		return p
+	}
+
+	want := run(plainBackend())
+	onRanks(t, 2, func(b *gomlx.Backend) { assertSame(t, want, run(b), tolerance) })
+}
+
+func TestConcatIsOneBatch(t *testing.T) {
+	o := modelCases["masked and weighted loss"].options
+	want := reference(o, 7, 5)
+
 	onRanks(t, 2, func(b *gomlx.Backend) {
-		p := must(distributed(b, options{}, 4, 2))
-		loop := fineTune(b, p, gomlx.Optimizer(sgd()))
-		must(loop.RunSteps(b.Shard(loop, &dataset{batch: 4}), 3))
-		assert.InDeltaSlice(t, want, p.weights(), 1e-5)
+		// Rank 0 has the first two rows of each batch.
+		own := samples{batch: 7, load: func(indices []int) (train.Batch, error) {
+			return o.load([][]int{indices[:2], indices[2:]}[b.Job().Rank()])
+		}}
+		p := newProgram(b, o)
+		must(p.RunSteps(b.Concat(p.Loop, own), 5))
+		assertSame(t, want, p, tolerance)
+	})
+}
+
+func TestRanksThatDisagree(t *testing.T) {
+	run := func(p *program, d train.Dataset) error {
+		_, err := p.RunEpochs(d, 1)
+		return err
+	}
+
+	for message, rank := range map[string]func(*gomlx.Backend, int) error{
+		`different batches from dataset "test".*Concat`: func(b *gomlx.Backend, rank int) error {
+			p := newProgram(b, options{})
+			return run(p, p.shard(samples{batch: 4, end: 12, load: func(indices []int) (train.Batch, error) {
+				indices[3] += rank * (indices[0] / 8) // only in the last batch
+				return load(indices)
+			}}))
+		},
+		`different samplers`: func(b *gomlx.Backend, rank int) error {
+			p := newProgram(b, options{})
+			return run(p, b.Sample(p.Loop, must(ddp.NewSampler(50, 4, uint64(rank))), load))
+		},
+		`different batches to TrainStep`: func(b *gomlx.Backend, rank int) error {
+			return newProgram(b, options{}).trainStep(span(rank, 4))
+		},
+		`cannot be concatenated`: func(b *gomlx.Backend, rank int) error {
+			p := newProgram(b, options{})
+			return run(p, b.Concat(p.Loop, samples{batch: 1, load: func([]int) (train.Batch, error) {
+				return train.Batch{Inputs: list([][]float64{make([]float64, 3+rank)})}, nil
+			}}))
+		},
+		`starting a step`: func(b *gomlx.Backend, rank int) error {
+			p := newProgram(b, options{})
+			return run(p, p.shard(samples{batch: 4, end: 8 + 4*rank}))
+		},
+		`different graphs.*(variable /|$)`: func(b *gomlx.Backend, rank int) error {
+			_, err := runSteps(b, middle(func(scope *model.Scope, x *graph.Node) *graph.Node {
+				return layers.Dense(scope, x, false, 5+rank)
+			}), 4, 1)
+			return err
+		},
+		`different graphs; use the same model, settings and constants`: func(b *gomlx.Backend, rank int) error {
+			_, err := runSteps(b, middle(func(_ *model.Scope, x *graph.Node) *graph.Node { return graph.AddScalar(x, 1+rank) }), 4, 1)
+			return err
+		},
+		`keep all variables of a step in the trainer's store`: func(b *gomlx.Backend, rank int) error {
+			teacher := model.NewStore().VariableWithValue("/teacher", float64(rank))
+			_, err := runSteps(b, middle(func(_ *model.Scope, x *graph.Node) *graph.Node { return graph.Add(x, teacher.NodeValue(x)) }), 4, 1)
+			return err
+		},
+	} {
+		t.Run(message, func(t *testing.T) {
+			onRanks(t, 2, func(b *gomlx.Backend) {
+				err := rank(b, b.Job().Rank())
+				require.ErrorIs(t, err, allreduce.ErrMismatch)
+				assert.Regexp(t, message, err.Error())
+			})
+		})
+	}
+}
+
+func TestRankThatClosesEarly(t *testing.T) {
+	want := reference(options{}, 4, 10)
+	onRanks(t, 2, func(b *gomlx.Backend) {
+		p := newProgram(b, options{})
+		steps := 3 + 7*b.Job().Rank()
+		for step := range steps {
+			require.NoError(t, p.trainStep(span(4*step, 4)))
+		}
+		if steps == 10 {
+			assertSame(t, want, p, tolerance)
+		}
+	})
+}
+
+func TestIncompleteConversion(t *testing.T) {
+	data := samples{batch: 2, end: 4}
+	onRanks(t, 1, func(b *gomlx.Backend) {
+		p := newProgram(b, options{})
+		_, err := p.RunSteps(data, 1)
+		assert.ErrorContains(t, err, "did not come from the backend")
+
+		p = newProgram(plainBackend(), options{})
+		_, err = p.RunSteps(b.Shard(p.Loop, data), 1)
+		assert.ErrorContains(t, err, "another backend")
+
+		p = newProgram(b, options{})
+		_, err = p.RunSteps(dataset.Take(p.shard(data), 1), 1)
+		assert.ErrorContains(t, err, "apply them last")
+		_, err = p.Trainer.Eval(p.shard(data))
+		assert.ErrorContains(t, err, "only by its loop")
+
+		assert.ErrorContains(t, b.Register("value", 1), "non-nil pointer")
+		assert.ErrorContains(t, b.Register("value", &[]struct{ Best, count int }{}), "field count would not be copied")
+		must(p.RunSteps(p.shard(data), 1))
+		assert.ErrorContains(t, b.Register("value", new(int)), "before the first step")
+	})
+}
+
+func TestRetryAfterLoadError(t *testing.T) {
+	errLoad := errors.New("load failed")
+	run := func(b *gomlx.Backend, failOnce bool) *program {
+		p := newProgram(b, options{})
+		d := b.Sample(p.Loop, must(ddp.NewSampler(50, 4, 1)), func(indices []int) (train.Batch, error) {
+			if failOnce && p.LoopStep == 2 {
+				failOnce = false
+				return train.Batch{}, errLoad
+			}
+			return load(indices)
+		})
+
+		_, err := p.RunToGlobalStep(d, 5)
+		if errors.Is(err, errLoad) {
+			_, err = p.RunToGlobalStep(d, 5)
+		}
+		require.NoError(t, err)
+		return p
+	}
+
+	var want *program
+	onRanks(t, 1, func(b *gomlx.Backend) { want = run(b, false) })
+	onRanks(t, 2, func(b *gomlx.Backend) {
+		assertVariables(t, want.variables(), run(b, b.Job().Rank() == 1).variables(), tolerance)
 	})
 }

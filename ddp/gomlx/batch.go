@@ -1,101 +1,354 @@
 package gomlx
 
 import (
+	"bytes"
 	"cmp"
-	"context"
+	"encoding/gob"
+	"fmt"
+	"hash/crc32"
+	"reflect"
 	"slices"
 
-	"github.com/gomlx/gomlx/pkg/core/tensors"
-	"github.com/gomlx/gomlx/pkg/ml/train"
+	"github.com/gomlx/compute"
+	"github.com/gomlx/compute/dtypes"
+	"github.com/gomlx/compute/shapes"
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/train"
 
-	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/partition"
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
-	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// A batch is the result of train.Dataset.Yield.
+// A batch is the data of one step on all ranks, of which this rank may hold only some rows.
 type batch struct {
-	spec           any
-	inputs, labels []*tensors.Tensor
+	replica  *replica
+	training bool
+	spec     any
+	header   header
+
+	// tensors holds the inputs and then the labels, for the rows [first, end). Without rows, those that
+	// have a batch axis are nil.
+	tensors    []*tensors.Tensor
+	first, end int
+
+	// load returns other rows. It is set only for Sample.
+	load func(first, end int) (train.Batch, error)
+	// concatenated means that the batch consists of the rows that the ranks hold; see Backend.Concat.
+	concatenated bool
+
+	// checksum identifies what must be the same on all ranks, and advice is the error if it is not.
+	checksum func() (uint32, error)
+	advice   string
+
+	// expected is this rank's part unless a rank fails, or zero if it is not known.
+	expected partition.Part
 }
 
-func read(d train.Dataset) (x batch, err error) {
-	x.spec, x.inputs, x.labels, err = d.Yield()
-	return x, err
+// A header describes a batch to a rank that has none of its rows.
+type header struct {
+	Rows    int
+	Inputs  int // the other columns are labels
+	Columns []column
 }
 
-func (x batch) all() []*tensors.Tensor { return slices.Concat(x.inputs, x.labels) }
+// A column describes one tensor of a batch.
+type column struct {
+	DType      dtypes.DType
+	Dimensions []int  // of one row if Divided, whose first axis may be longer than 1
+	Divided    bool   // otherwise, as for a scalar, each rank needs the whole tensor
+	Data       []byte // if not Divided; set only in encoded headers
+}
 
-// size returns the number of samples, which is the first dimension of all tensors except scalars.
-func (x batch) size() (n int, err error) {
-	for i, t := range x.all() {
-		if t == nil || !t.Ok() || t.Size() == 0 {
-			return 0, invalidf("tensor %d of the batch is nil, finalized or empty", i)
+// shape returns the shape of the tensor in a batch with the given number of rows.
+func (c column) shape(rows int) shapes.Shape {
+	shape := shapes.Make(c.DType, c.Dimensions...)
+	if c.Divided {
+		shape.Dimensions[0] *= rows
+	}
+	return shape
+}
+
+// shapes returns the shapes of the tensors in a batch with the given number of rows.
+func (h header) shapes(rows int) (list []shapes.Shape) {
+	for _, c := range h.Columns {
+		list = append(list, c.shape(rows))
+	}
+	return list
+}
+
+// perRow returns the argument of the same name for package partition.
+func (h header) perRow() []int {
+	list := make([]int, len(h.Columns))
+	for i, c := range h.Columns {
+		if c.Divided {
+			list[i] = c.Dimensions[0]
 		}
-		if t.IsScalar() {
+	}
+	return list
+}
+
+// rowsOf returns the number of samples in data: the first dimension of its labels, or else of its inputs.
+func rowsOf(data train.Batch) (int, error) {
+	rows := 0
+	for _, t := range slices.Concat(data.Labels, data.Inputs) {
+		if t == nil || !t.Ok() {
+			return 0, invalidf("a tensor of the batch is nil or finalized; a trainer takes ownership of its batches, so do not reuse them")
+		}
+		if !t.IsScalar() {
+			rows = cmp.Or(rows, t.Shape().Dimensions[0])
+		}
+	}
+
+	if rows == 0 {
+		return 0, invalidf("no tensor has a batch axis with samples; batch the dataset before sharding it")
+	}
+	return rows, nil
+}
+
+// hold replaces the rows that this rank has with data, which are the rows [first, end). Each tensor
+// whose first dimension is a multiple of their number is divided among the ranks.
+func (x *batch) hold(data train.Batch, first, end int) {
+	x.release()
+	x.spec = data.Spec
+	x.tensors = slices.Concat(data.Inputs, data.Labels)
+	x.first, x.end = first, end
+
+	x.header.Inputs = len(data.Inputs)
+	x.header.Columns = nil
+	for _, t := range x.tensors {
+		c := column{DType: t.DType(), Dimensions: slices.Clone(t.Shape().Dimensions)}
+		if !t.IsScalar() && t.Size() > 0 && c.Dimensions[0]%(end-first) == 0 {
+			c.Divided = true
+			c.Dimensions[0] /= end - first
+		}
+		x.header.Columns = append(x.header.Columns, c)
+	}
+}
+
+// release frees the rows that this rank has.
+func (x *batch) release() {
+	for _, t := range x.tensors {
+		if t != nil {
+			_ = t.FinalizeAll() // at worst, the garbage collector frees it
+		}
+	}
+	x.tensors = nil
+	x.first, x.end = 0, 0
+}
+
+// encodeHeader returns the header with the data of the tensors that are not divided.
+func (x *batch) encodeHeader() ([]byte, error) {
+	h := x.header
+	h.Columns = slices.Clone(h.Columns)
+	for i, c := range h.Columns {
+		if c.Divided {
 			continue
 		}
-		if n = cmp.Or(n, t.Shape().Dim(0)); n != t.Shape().Dim(0) {
-			return 0, invalidf("tensor %d of the batch has shape %v, want the batch size %d as its first dimension; "+
-				"use Backend.Sample for other layouts", i, t.Shape(), n)
+		if err := withBytes(x.tensors[i], func(data []byte) { h.Columns[i].Data = data }); err != nil {
+			return nil, err
 		}
 	}
-	if n == 0 {
-		return 0, invalidf("no tensor has a batch dimension; batch the dataset before sharding it")
-	}
-	return n, nil
+	return encode(h)
 }
 
-// slice returns a copy of the samples [first, end).
-func (x batch) slice(first, end int) (batch, error) {
-	parts := x.all()
-	for i, t := range parts {
-		shape, offset := t.Shape().Clone(), 0
-		if !shape.IsScalar() {
-			offset = int(shape.Memory()) / shape.Dim(0) * first
-			shape.Dimensions[0] = end - first
+// adoptHeader makes x a batch without rows, as described by the result of another rank's encodeHeader.
+func (x *batch) adoptHeader(encoded []byte) error {
+	x.release()
+	x.header = header{}
+	if err := decode(encoded, &x.header); err != nil {
+		return err
+	}
+
+	x.tensors = make([]*tensors.Tensor, len(x.header.Columns))
+	for i, c := range x.header.Columns {
+		if c.Divided {
+			continue
 		}
-		parts[i] = tensors.FromShape(shape)
-		var writeErr error
-		err := t.ConstBytes(func(src []byte) {
-			writeErr = parts[i].MutableBytes(func(dst []byte) { preempt.Copy(dst, src[offset:]) })
-		})
-		if err = cmp.Or(err, writeErr); err != nil {
-			return batch{}, err
+
+		var err error
+		if x.tensors[i], err = tensorOf(c.shape(0), c.Data); err != nil {
+			return err
 		}
 	}
-	return batch{x.spec, slices.Clip(parts[:len(x.inputs)]), parts[len(x.inputs):]}, nil
+	return nil
 }
 
-// checksum returns sum updated with the contents of x.
-func (x batch) checksum(sum uint32) (_ uint32, err error) {
-	for _, t := range x.all() {
-		err = cmp.Or(err, t.ConstBytes(func(data []byte) { sum = preempt.UpdateCRC32(sum, data) }))
-	}
-	return sum, err
-}
-
-// release frees x unless it came from a dataset that keeps its tensors. source may be nil.
-func (x batch) release(source train.Dataset) (err error) {
-	if transfersOwnership(source) {
-		for _, t := range x.all() {
-			err = cmp.Or(err, t.FinalizeAll())
+// checksumOf returns a checksum of the header, except for the number of rows, and optionally of the rows.
+func (x *batch) checksumOf(withRows bool) (uint32, error) {
+	sum := crc32.ChecksumIEEE(fmt.Append(nil, x.header.Inputs, x.header.shapes(1)))
+	for i, c := range x.header.Columns {
+		if c.Divided && !withRows {
+			continue
+		}
+		if err := withBytes(x.tensors[i], func(data []byte) { sum = preempt.UpdateCRC32(sum, data) }); err != nil {
+			return 0, err
 		}
 	}
-	return err
+	return sum, nil
 }
 
-func transfersOwnership(d train.Dataset) bool {
-	custom, ok := d.(train.DatasetCustomOwnership)
-	return !ok || custom.IsOwnershipTransferred()
-}
-
-// sameOnAllRanks reports whether all checksums of all ranks are equal, and there is at least one.
-func sameOnAllRanks(ctx context.Context, g *allreduce.Group, checksums ...uint32) (bool, error) {
-	bits := make([]uint32, 2)
-	for _, sum := range checksums {
-		bits[0], bits[1] = max(bits[0], sum), max(bits[1], ^sum)
+// placeholders returns the batch that GoMLX gets.
+func (x *batch) placeholders() (train.Batch, error) {
+	var list []*tensors.Tensor
+	for _, shape := range x.header.shapes(x.header.Rows) {
+		t, err := tensors.FromBuffer(placeholder{batch: x, shape: shape})
+		if err != nil {
+			return train.Batch{}, err
+		}
+		list = append(list, t)
 	}
-	err := allreduce.AllReduce(ctx, g, bits, reduce.Max)
-	return bits[0] == ^bits[1], err
+
+	n := x.header.Inputs
+	return train.Batch{Spec: x.spec, Inputs: list[:n:n], Labels: list[n:]}, nil
+}
+
+// share returns the part of one of several ranks that each can read any of the given number of rows.
+func share(rows, index, ranks int) partition.Part {
+	count := min(ranks, rows)
+	if index >= count {
+		return partition.Part{Rows: rows, Count: count}
+	}
+	return partition.Part{Rows: rows, First: rows * index / count, End: rows * (index + 1) / count, Index: index, Count: count}
+}
+
+// available returns the number of rows that this rank can contribute.
+func (x *batch) available() int {
+	if x.load != nil {
+		return x.header.Rows
+	}
+	return x.end - x.first
+}
+
+// partOf returns the part of a rank, given the result of available on each rank.
+func (x *batch) partOf(rank int, available []int) partition.Part {
+	var own partition.Part
+	for other, rows := range available {
+		if rows == 0 {
+			continue
+		}
+		if other == rank {
+			own = partition.Part{Rows: own.Rows, First: own.Rows, End: own.Rows + rows, Index: own.Count, Count: own.Count}
+		}
+		own.Rows += rows
+		own.Count++
+	}
+
+	switch {
+	case x.concatenated:
+		return own
+	case available[rank] == 0:
+		return share(x.header.Rows, own.Count, own.Count)
+	}
+	return share(x.header.Rows, own.Index, own.Count)
+}
+
+// buffers returns a buffer of the wrapped backend for each tensor of a part, and those among them that
+// the caller must finalize, even after an error. An empty part has nil for the divided tensors.
+func (x *batch) buffers(part partition.Part, device compute.DeviceNum) (list, temporary []compute.Buffer, err error) {
+	first, end := part.First, part.End
+	if x.concatenated {
+		first, end = x.first, x.end
+	}
+	if first < end && (first < x.first || end > x.end) {
+		if err := x.reload(first, end); err != nil {
+			return nil, nil, err
+		}
+	}
+
+	b := x.replica.backend
+	list = make([]compute.Buffer, len(x.tensors))
+	for i, t := range x.tensors {
+		c := x.header.Columns[i]
+		switch {
+		case c.Divided && first == end:
+		case c.Divided && end-first < x.end-x.first:
+			if list[i], err = x.copyRows(i, first, end, device); err == nil {
+				temporary = append(temporary, list[i])
+			}
+		default:
+			list[i], err = t.Buffer(b, device)
+			list[i] = unwrap(list[i])
+		}
+		if err != nil {
+			return nil, temporary, fmt.Errorf("tensor %d of the batch: %w", i, err)
+		}
+	}
+	return list, temporary, nil
+}
+
+// copyRows returns a new buffer with the rows [first, end) of tensor i.
+func (x *batch) copyRows(i, first, end int, device compute.DeviceNum) (rows compute.Buffer, err error) {
+	c := x.header.Columns[i]
+	rowSize := c.shape(1).Size()
+
+	accessErr := x.tensors[i].ConstFlatData(func(flat any) {
+		selected := reflect.ValueOf(flat).Slice((first-x.first)*rowSize, (end-x.first)*rowSize)
+		rows, err = x.replica.backend.Backend.BufferFromFlatData(device, selected.Interface(), c.shape(end-first))
+	})
+	return rows, cmp.Or(accessErr, err)
+}
+
+// fetch loads the rows [first, end).
+func (x *batch) fetch(first, end int) error {
+	data, err := x.load(first, end)
+	if err != nil {
+		return err
+	}
+
+	rows, err := rowsOf(data)
+	if err != nil {
+		return err
+	}
+	if rows%(end-first) != 0 {
+		return invalidf("the function of Sample returned %d rows for %d indices; put the samples along the first axis", rows, end-first)
+	}
+
+	x.hold(data, first, end)
+	return nil
+}
+
+// reload is fetch for a batch whose graph has already been built.
+func (x *batch) reload(first, end int) error {
+	before := x.header.shapes(1)
+	if err := x.fetch(first, end); err != nil {
+		return err
+	}
+
+	if after := x.header.shapes(1); !slices.EqualFunc(before, after, shapes.Shape.Equal) {
+		return invalidf("the function of Sample returned samples of the shapes %v and %v in one batch; pad them to a fixed size",
+			before, after)
+	}
+	return nil
+}
+
+// withBytes calls f with the contents of t. They remain valid until t changes or is finalized.
+func withBytes(t *tensors.Tensor, f func([]byte)) error {
+	if t.Size() == 0 {
+		f(nil)
+		return nil
+	}
+	return t.ConstBytes(f)
+}
+
+// tensorOf returns a tensor with a copy of data.
+func tensorOf(shape shapes.Shape, data []byte) (*tensors.Tensor, error) {
+	if want := shape.ByteSize(); int64(len(data)) != want {
+		return nil, mismatchf("received %d bytes for a tensor of shape %v, want %d", len(data), shape, want)
+	}
+
+	t := tensors.FromShape(shape)
+	if len(data) == 0 {
+		return t, nil
+	}
+	return t, t.MutableBytes(func(dst []byte) { preempt.Copy(dst, data) })
+}
+
+func encode(value any) ([]byte, error) {
+	var encoded bytes.Buffer
+	err := gob.NewEncoder(&encoded).Encode(value)
+	return encoded.Bytes(), err
+}
+
+func decode(encoded []byte, pointer any) error {
+	return gob.NewDecoder(bytes.NewReader(encoded)).Decode(pointer)
 }

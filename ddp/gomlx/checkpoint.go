@@ -5,33 +5,40 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"weak"
 
-	"github.com/gomlx/gomlx/pkg/core/tensors"
-	"github.com/gomlx/gomlx/pkg/ml/context/checkpoints"
-	"github.com/gomlx/gomlx/pkg/ml/train"
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/model/checkpoint"
+	"github.com/gomlx/gomlx/ml/train"
 
 	"github.com/ringo-ccl/ringo/ddp"
 )
 
-// A Checkpoint saves GoMLX checkpoints in a directory that the ranks share.
+// A Checkpoint saves GoMLX checkpoints in a directory that the ranks share. Like a checkpoint.Handler,
+// a nil *Checkpoint is valid and does nothing.
 //
-// A checkpoints.Handler alone is not safe for this. It numbers its files with a counter of its own, so
-// a process that has become rank 0 would delete its new checkpoints as the oldest. And if a process is
-// killed while it saves, the directory no longer loads.
+// A checkpoint.Handler alone is not safe for this. It numbers its files with a counter of its own, so
+// a process that takes over from another would delete its new checkpoints as the oldest. And if a
+// process is killed while it saves, the directory no longer loads.
 type Checkpoint struct {
-	job     *ddp.Job
-	config  *checkpoints.Config // shared with handler
-	handler *checkpoints.Handler
+	backend *Backend
+	config  *checkpoint.Config // shared with handler
+	handler *checkpoint.Handler
 	keep    int
+
+	replica *replica // the latest that has trained the handler's store
+	due     bool     // SaveOnStepFn has been called since the latest save
 }
 
 // Checkpoint replaces config.Keep(keep).Done(): it loads the latest checkpoint in config's directory,
 // if there is one. keep is the number of checkpoints to retain, or -1 for all. It takes ownership of
-// config and does not communicate.
-func (b *Backend) Checkpoint(config *checkpoints.Config, keep int) (*Checkpoint, error) {
+// config and does not communicate. All ranks must call it.
+func (b *Backend) Checkpoint(config *checkpoint.Config, keep int) (*Checkpoint, error) {
 	if keep < 1 && keep != -1 {
 		return nil, invalidf("Checkpoint: keep is %d, want at least 1, or -1 for all", keep)
 	}
+
 	handler, err := config.Keep(-1).Done()
 	if err != nil {
 		return nil, fmt.Errorf("ddp/gomlx: load checkpoint: %w", err)
@@ -39,59 +46,164 @@ func (b *Backend) Checkpoint(config *checkpoints.Config, keep int) (*Checkpoint,
 	if handler.Dir() == "" {
 		return nil, invalidf("Checkpoint: the configuration has no directory; call its Dir method")
 	}
-	return &Checkpoint{b.job, config, handler, keep}, nil
+
+	c := &Checkpoint{backend: b, config: config, handler: handler, keep: keep}
+	b.checkpoints.list = append(b.checkpoints.list, weak.Make(c))
+	return c, nil
 }
 
-// OnStepFn is Save as a hook for a train.Loop.
-func (c *Checkpoint) OnStepFn(*train.Loop, []*tensors.Tensor) error { return c.Save() }
-
-// Save writes a checkpoint, which becomes visible only when it is complete. It has no effect if c is
-// nil or this rank is not rank 0, and does not communicate. Do not call it after [ddp.ErrLeft].
-func (c *Checkpoint) Save() error {
-	if c == nil || c.job.Rank() != 0 {
+// Handler returns GoMLX's handler, for example for plots. Do not call its Save or SaveOnStepFn.
+func (c *Checkpoint) Handler() *checkpoint.Handler {
+	if c == nil {
 		return nil
 	}
-	if err := c.save(c.handler.Dir()); err != nil {
-		return fmt.Errorf("ddp/gomlx: save checkpoint in %s: %w", c.handler.Dir(), err)
+	return c.handler
+}
+
+// Dir returns the directory of the checkpoints.
+func (c *Checkpoint) Dir() string { return c.Handler().Dir() }
+
+// Save writes a checkpoint, which becomes visible only when it is complete. All ranks must call it
+// together, between steps or after [ddp.ErrStopped]. They first compare their variables, and return
+// [ddp.ErrDiverged] if those differ. Then one rank writes, and another one if that one fails, so a nil
+// error means that the checkpoint exists. See [ddp.Job.Save].
+//
+// On a joining rank, Save has no effect before the first step, since the others made that call earlier.
+func (c *Checkpoint) Save() error {
+	if c == nil {
+		return nil
+	}
+	if b := c.backend; b.isJoining() {
+		return b.state.nextErr
+	}
+	return c.backend.save(c.replica, c)
+}
+
+// SaveOnStepFn is a hook for a train.Loop that has the ranks save before the next step, or at the end of
+// the run. Only the calls on rank 0 count, so unlike Save it suits train.PeriodicCallback, which fires at
+// different steps on different ranks. With accumulated gradients, the save waits for the next update.
+func (c *Checkpoint) SaveOnStepFn(*train.Loop, []*tensors.Tensor) error {
+	if c == nil {
+		return nil
+	}
+
+	c.due = true
+	if b := c.backend; b.job.Rank() == 0 {
+		b.checkpoints.requested = true
+		b.job.RequestSave()
 	}
 	return nil
 }
 
-func (c *Checkpoint) save(dir string) error {
-	names, err := c.handler.ListCheckpoints()
+// save compares the variables of r, or else those of the latest step, and writes the checkpoints.
+func (b *Backend) save(r *replica, list ...*Checkpoint) error {
+	if r == nil || !r.isCurrent() {
+		r = b.state.replica
+	}
+	var variables ddp.State = ddp.Tensors{}
+	if r != nil {
+		variables = r
+	}
+
+	// Job.Save also withdraws a request, so this call must serve it.
+	for _, c := range b.checkpoints.live() {
+		if c.due && !slices.Contains(list, c) {
+			list = append(list, c)
+		}
+		c.due = false
+	}
+	b.checkpoints.requested = false
+
+	return b.job.Save(b.ctx, variables, func() error {
+		for _, c := range list {
+			if err := c.write(); err != nil {
+				return fmt.Errorf("save checkpoint in %s: %w", c.Dir(), err)
+			}
+		}
+		return nil
+	})
+}
+
+// checkpoints holds the results of Backend.Checkpoint that the program still uses.
+type checkpoints struct {
+	list      []weak.Pointer[Checkpoint]
+	requested bool // this rank has called Job.RequestSave since the latest save
+}
+
+func (cs *checkpoints) live() (live []*Checkpoint) {
+	for _, pointer := range cs.list {
+		if c := pointer.Value(); c != nil {
+			live = append(live, c)
+		}
+	}
+	return live
+}
+
+// attach tells the checkpoint of r's store, if it has one, about r.
+func (cs *checkpoints) attach(r *replica) {
+	for _, c := range cs.live() {
+		if r.trainer.Store().Loader() == c.handler {
+			c.replica = r
+		}
+	}
+}
+
+// saveDue serves a request of SaveOnStepFn during a run of r. The hook may not have fired on the rank
+// that writes, so the checkpoint of r's store is saved in any case.
+func (cs *checkpoints) saveDue(r *replica) error {
+	own := slices.DeleteFunc(cs.live(), func(c *Checkpoint) bool { return c.replica != r })
+	return r.backend.save(r, own...)
+}
+
+// write adds a checkpoint to the directory, and deletes the oldest ones.
+func (c *Checkpoint) write() error {
+	dir := c.Dir()
+	existing, err := c.handler.ListCheckpoints()
 	if err != nil {
 		return err
 	}
+
 	staging, err := os.MkdirTemp(dir, "incomplete-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(staging)
+
 	staged, err := c.saveIn(staging)
 	if err != nil {
 		return err
 	}
-	name := renumber(staged, names)
+
 	// GoMLX lists checkpoints by their JSON files, so those are added last and removed first.
-	for _, suffix := range []string{checkpoints.BinDataSuffix, checkpoints.JsonNameSuffix} {
+	name := renumber(staged, existing)
+	for _, suffix := range []string{checkpoint.BinDataSuffix, checkpoint.JsonNameSuffix} {
 		if err := syncAndRename(filepath.Join(staging, staged+suffix), filepath.Join(dir, name+suffix)); err != nil {
 			return err
 		}
 	}
-	for ; err == nil && c.keep > 0 && len(names) >= c.keep; names = names[1:] {
-		oldest := filepath.Join(dir, names[0])
-		err = errors.Join(os.RemoveAll(oldest+checkpoints.JsonNameSuffix), os.RemoveAll(oldest+checkpoints.BinDataSuffix))
+
+	for c.keep > 0 && len(existing) >= c.keep {
+		oldest := filepath.Join(dir, existing[0])
+		if err := os.RemoveAll(oldest + checkpoint.JsonNameSuffix); err != nil {
+			return err
+		}
+		if err := os.RemoveAll(oldest + checkpoint.BinDataSuffix); err != nil {
+			return err
+		}
+		existing = existing[1:]
 	}
-	return err
+	return nil
 }
 
 // saveIn writes a checkpoint to an empty directory and returns its name.
 func (c *Checkpoint) saveIn(dir string) (string, error) {
 	defer c.config.Dir(c.handler.Dir())
 	c.config.Dir(dir)
+
 	if err := c.handler.Save(); err != nil {
 		return "", err
 	}
+
 	names, err := c.handler.ListCheckpoints()
 	if err != nil {
 		return "", err
@@ -109,11 +221,13 @@ func renumber(name string, existing []string) string {
 		_, _ = fmt.Sscanf(name, format, &number, &rest) // other names count as number 0
 		return number, rest
 	}
+
 	next := 0
 	for _, other := range existing {
 		number, _ := parse(other)
 		next = max(next, number+1)
 	}
+
 	_, rest := parse(name)
 	return fmt.Sprintf(format, next, rest)
 }

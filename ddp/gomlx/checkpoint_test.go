@@ -1,62 +1,147 @@
 package gomlx_test
 
 import (
+	"context"
 	"os"
 	"testing"
 
-	"github.com/gomlx/gomlx/pkg/core/graph"
-	ml "github.com/gomlx/gomlx/pkg/ml/context"
-	"github.com/gomlx/gomlx/pkg/ml/context/checkpoints"
-	"github.com/gomlx/gomlx/pkg/ml/layers"
-	"github.com/gomlx/gomlx/pkg/ml/layers/batchnorm"
-	"github.com/gomlx/gomlx/pkg/ml/train/optimizers"
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/model"
+	"github.com/gomlx/gomlx/ml/model/checkpoint"
+	"github.com/gomlx/gomlx/ml/train"
+	"github.com/gomlx/gomlx/ml/train/optimizer"
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
 )
 
 // savedStep returns the step at which GoMLX alone would resume.
 func savedStep(dir string) int {
-	c := ml.New()
-	must(checkpoints.Load(c).Dir(dir).Done())
-	return int(optimizers.GetGlobalStep(c))
+	store := model.NewStore()
+	must(checkpoint.Load(store).Dir(dir).Done())
+	return int(optimizer.GetGlobalStep(store))
 }
 
-func TestCheckpointAfterRankZeroLeaves(t *testing.T) {
+func TestStopOnTwoRanksAndResumeOnThree(t *testing.T) {
+	o := modelCases["plain batch normalization"].options
+	run := func(b *gomlx.Backend, dir string, afterStep func()) (*program, error) {
+		o := o
+		o.checkpoint = dir
+		p := newProgram(b, o)
+		p.afterStep(afterStep)
+		_, err := p.RunToGlobalStep(b.Sample(p.Loop, must(ddp.NewSampler(50, 8, 1)), load), 30)
+		return p, err
+	}
+
+	var want *program
+	onRanks(t, 1, func(b *gomlx.Backend) { want = must(run(b, "", func() {})) })
+
 	dir := t.TempDir()
 	onRanks(t, 2, func(b *gomlx.Backend) {
-		p, last := newProgram(b, options{checkpoint: dir}), 4+2*b.Job().Rank()
-		p.OnStep("save", 0, p.checkpoint.OnStepFn)
-		for p.LoopStep < last {
-			must(p.RunSteps(b.Shard(p.Loop, &dataset{batch: 4}), 1))
-		}
+		p, err := run(b, dir, func() {
+			if b.Job().Step() == 10 && b.Job().Rank() == 1 {
+				b.Job().Stop()
+			}
+		})
+		require.ErrorIs(t, err, ddp.ErrStopped)
+		require.NoError(t, p.checkpoint.Save())
+		assert.Equal(t, 10, savedStep(dir), "on every rank")
 	})
-	assert.Equal(t, 6, savedStep(dir))
+
+	// One rank with the checkpoint is enough.
+	for _, dirs := range [][]string{{dir, dir, dir}, {t.TempDir(), dir, t.TempDir()}} {
+		onRanks(t, 3, func(b *gomlx.Backend) {
+			p := must(run(b, dirs[b.Job().Rank()], func() {}))
+			require.Len(t, p.metrics, 20)
+			assertVariables(t, want.variables(), p.variables(), 1e-7)
+		})
+	}
+}
+
+func TestSurvivorSaves(t *testing.T) {
+	dir := t.TempDir()
+	newCluster(t).Run(3, func(ctx context.Context, group allreduce.Config) error {
+		ctx, crash := context.WithCancel(ctx)
+		defer crash()
+		b := must(gomlx.Join(ctx, plainBackend(), ddp.Config{Group: group}))
+		defer b.Close()
+
+		p := must(runSteps(b, options{checkpoint: dir}, 4, 3))
+		if group.Rank == 0 {
+			crash()
+			assert.Error(t, p.checkpoint.Save())
+			return nil
+		}
+
+		require.NoError(t, p.checkpoint.Save())
+		assert.Equal(t, 3, savedStep(dir))
+		return nil
+	})
+}
+
+// The hook fires at different steps on different ranks, like that of train.PeriodicCallback.
+func TestSaveOnStepFn(t *testing.T) {
+	dir := t.TempDir()
+	onRanks(t, 2, func(b *gomlx.Backend) {
+		p := newProgram(b, options{checkpoint: dir})
+		p.afterStep(func() {
+			if p.LoopStep == 3 || p.LoopStep == 5 {
+				assert.Equal(t, p.LoopStep-1, savedStep(dir))
+			}
+		})
+		train.EveryNSteps(p.Loop, 2+b.Job().Rank(), "save", 2, p.checkpoint.SaveOnStepFn)
+		must(p.RunSteps(p.shard(samples{batch: 4}), 8))
+
+		assert.Equal(t, 8, savedStep(dir))
+		assert.Equal(t, dir, p.checkpoint.Dir())
+		assert.Len(t, must(p.checkpoint.Handler().ListCheckpoints()), 2)
+	})
 	assert.Len(t, must(os.ReadDir(dir)), 4, "two checkpoints of two files")
 }
 
-func TestInterruptedSaveKeepsPreviousCheckpoint(t *testing.T) {
+func TestFailedSaveKeepsPreviousCheckpoint(t *testing.T) {
 	dir := t.TempDir()
-	onRanks(t, 1, func(b *gomlx.Backend) {
-		p := must(distributed(b, options{checkpoint: dir}, 4, 3))
-		assert.NoError(t, p.checkpoint.Save())
-		p.Trainer.Context().SetParam("not JSON", func() {})
-		assert.Error(t, p.checkpoint.Save())
+	onRanks(t, 2, func(b *gomlx.Backend) {
+		p := must(runSteps(b, options{checkpoint: dir}, 4, 3))
+		require.NoError(t, p.checkpoint.Save())
+
+		must(p.RunSteps(p.shard(samples{batch: 4}), 1))
+		p.Trainer.Store().SetParam("not JSON", func() {})
+		assert.ErrorContains(t, p.checkpoint.Save(), "unsupported type", "on every rank")
 	})
 	assert.Equal(t, 3, savedStep(dir))
 }
 
-func TestResumeWithDropoutAndBatchNorm(t *testing.T) {
-	dir, model := t.TempDir(), preprocess(func(c *ml.Context, x *graph.Node) *graph.Node {
-		return layers.DropoutStatic(c, batchnorm.New(c, x, -1).UseBackendInference(false).Done(), 0.5)
-	})
-	for run, dirs := range [][]string{{dir}, {dir, ""}} {
-		onRanks(t, len(dirs), func(b *gomlx.Backend) {
-			p := newProgram(b, options{model: model, checkpoint: dirs[b.Job().Rank()]})
-			must(p.RunToGlobalStep(b.Shard(p.Loop, &dataset{batch: 4}), 2+2*run))
-			assert.Len(t, p.losses, 2)
-			assert.NoError(t, p.checkpoint.Save())
+func TestDamageAtTheEndIsReported(t *testing.T) {
+	dir := t.TempDir()
+	for name, end := range map[string]func(*program) error{
+		"Save":  func(p *program) error { return p.checkpoint.Save() },
+		"Close": func(p *program) error { return p.ringo.Close() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			newCluster(t).Run(3, onBackend(ddp.Config{}, func(b *gomlx.Backend) {
+				p := must(runSteps(b, options{checkpoint: dir}, 4, 3))
+				if b.Job().Rank() == 0 {
+					biases := p.Trainer.Store().GetVariable("/last/dense/biases").MustValue()
+					tensors.MustMutableFlatData(biases, func(x []float64) { x[0]++ })
+				}
+
+				err := end(p)
+				assert.ErrorIs(t, err, ddp.ErrDiverged)
+				assert.ErrorContains(t, err, `"/last/dense/biases" on rank 0`)
+			}))
 		})
 	}
-	assert.Equal(t, 4, savedStep(dir))
+	assert.Empty(t, must(os.ReadDir(dir)))
+}
+
+func TestNilCheckpoint(t *testing.T) {
+	var c *gomlx.Checkpoint
+	assert.NoError(t, c.Save())
+	assert.NoError(t, c.SaveOnStepFn(nil, nil))
+	assert.Nil(t, c.Handler())
+	assert.Empty(t, c.Dir())
 }

@@ -52,11 +52,14 @@ type report struct {
 func runWorker() {
 	b := must(gomlx.Join(context.Background(), plainBackend(), ddp.Config{BucketBytes: 500}))
 	defer b.Close()
-	p, job := newProgram(b, options{}), b.Job()
+
+	job := b.Job()
+	p := newProgram(b, options{model: inFloat32(network(nil))})
 	p.afterStep(func() {
 		weights := crc32.ChecksumIEEE(mem.Of(p.weights()).Bytes())
 		must(0, json.NewEncoder(os.Stdout).Encode(report{job.Step(), job.Rank(), job.Size(), weights, time.Now()}))
 	})
+
 	_, err := p.RunSteps(b.Sample(p.Loop, must(ddp.NewSampler(10_000, 32, 1)), load), 1e7)
 	if !errors.Is(err, ddp.ErrStopped) && !errors.Is(err, ddp.ErrLeft) {
 		panic(err)

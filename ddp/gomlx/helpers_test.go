@@ -1,25 +1,34 @@
 package gomlx_test
 
 import (
+	"cmp"
 	"context"
-	"io"
+	"iter"
+	"maps"
+	"math"
 	"math/rand/v2"
+	"os"
+	"reflect"
 	"slices"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
-	"github.com/gomlx/gomlx/backends"
-	"github.com/gomlx/gomlx/backends/simplego"
-	"github.com/gomlx/gomlx/pkg/core/graph"
-	"github.com/gomlx/gomlx/pkg/core/shapes"
-	"github.com/gomlx/gomlx/pkg/core/tensors"
-	ml "github.com/gomlx/gomlx/pkg/ml/context"
-	"github.com/gomlx/gomlx/pkg/ml/context/checkpoints"
-	"github.com/gomlx/gomlx/pkg/ml/layers"
-	"github.com/gomlx/gomlx/pkg/ml/train"
-	"github.com/gomlx/gomlx/pkg/ml/train/losses"
-	"github.com/gomlx/gomlx/pkg/ml/train/metrics"
-	"github.com/gomlx/gomlx/pkg/ml/train/optimizers"
+	"github.com/gomlx/compute"
+	"github.com/gomlx/compute/dtypes"
+	_ "github.com/gomlx/compute/gobackend"
+	"github.com/gomlx/compute/shapes"
+	_ "github.com/gomlx/go-xla/compute/xla"
+	"github.com/gomlx/gomlx/core/graph"
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/layers"
+	"github.com/gomlx/gomlx/ml/model"
+	"github.com/gomlx/gomlx/ml/model/checkpoint"
+	"github.com/gomlx/gomlx/ml/train"
+	"github.com/gomlx/gomlx/ml/train/loss"
+	"github.com/gomlx/gomlx/ml/train/metric"
+	"github.com/gomlx/gomlx/ml/train/optimizer"
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -28,54 +37,13 @@ import (
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
 )
 
-const features, hidden, classes = 12, 16, 4
+// The tests run on the backend that GOMLX_BACKEND selects. make test-adapters tries XLA with buffers in
+// host memory, XLA with buffers that must be copied, and the Go backend, which is the default here.
+var backendConfig = cmp.Or(os.Getenv(compute.ConfigEnvVar), "go:ops_sequential")
 
-func mlp(c *ml.Context, _ any, inputs []*graph.Node) []*graph.Node {
-	x := inputs[0]
-	for i := range 2 {
-		x = graph.Tanh(layers.Dense(c.Inf("hidden%d", i), x, true, hidden))
-	}
-	return []*graph.Node{layers.Dense(c.In("output"), x, true, classes)}
-}
+var onXLA = strings.HasPrefix(backendConfig, "xla")
 
-// preprocess returns a model that applies f before mlp.
-func preprocess(f func(c *ml.Context, x *graph.Node) *graph.Node) train.ModelFn {
-	return func(c *ml.Context, _ any, inputs []*graph.Node) []*graph.Node {
-		return mlp(c, nil, []*graph.Node{f(c, inputs[0])})
-	}
-}
-
-// load returns samples that depend only on their indices. The label is the largest of the first features.
-func load(indices []int) (inputs, labels []*tensors.Tensor, err error) {
-	var x [][]float32
-	var y [][]int32
-	for _, i := range indices {
-		random, row := rand.New(rand.NewPCG(1, uint64(i))), make([]float32, features)
-		for k := range row {
-			row[k] = float32(random.NormFloat64())
-		}
-		x, y = append(x, row), append(y, []int32{int32(slices.Index(row, slices.Max(row[:classes])))})
-	}
-	return []*tensors.Tensor{tensors.FromValue(x)}, []*tensors.Tensor{tensors.FromValue(y)}, nil
-}
-
-// dataset yields the samples [next, end) in order. Without an end it is infinite.
-type dataset struct{ batch, next, end int }
-
-func (d *dataset) Name() string { return "test" }
-func (d *dataset) Reset()       { d.next = 0 }
-
-func (d *dataset) Yield() (spec any, inputs, labels []*tensors.Tensor, err error) {
-	var indices []int
-	for ; len(indices) < d.batch && (d.end == 0 || d.next < d.end); d.next++ {
-		indices = append(indices, d.next)
-	}
-	if indices == nil {
-		return nil, nil, nil, io.EOF
-	}
-	inputs, labels, err = load(indices)
-	return nil, inputs, labels, err
-}
+func plainBackend() compute.Backend { return must(compute.NewWithConfig(backendConfig)) }
 
 func must[T any](x T, err error) T {
 	if err != nil {
@@ -84,104 +52,302 @@ func must[T any](x T, err error) T {
 	return x
 }
 
-func plainBackend() backends.Backend { return must(simplego.New("ops_sequential")) }
+const features, hidden, classes = 12, 16, 4
+
+// Most tests compute in float64, so that an error of one part in a million stands out from rounding.
+const tolerance = 1e-9
+
+// A layer maps [batch, features] to any shape with the same first dimension.
+type layer func(scope *model.Scope, x *graph.Node) *graph.Node
+
+func dense(scope *model.Scope, name string, x *graph.Node, outputs int) *graph.Node {
+	return layers.Dense(scope.In("%s", name), x, true, outputs)
+}
+
+// network returns a model of two dense layers with middle between them, if that is not nil.
+func network(middle layer) train.ModelFn {
+	return func(scope *model.Scope, _ any, inputs []*graph.Node) []*graph.Node {
+		x := graph.Tanh(dense(scope, "first", inputs[0], features))
+		if middle != nil {
+			x = middle(scope.In("middle"), x)
+			x = graph.Reshape(x, inputs[0].Shape().Dim(0), -1)
+		}
+		return []*graph.Node{dense(scope, "last", x, classes)}
+	}
+}
+
+// load returns samples that depend only on their indices. The label is the largest of the first features.
+func load(indices []int) (train.Batch, error) {
+	var x [][]float64
+	var y [][]int32
+	for _, i := range indices {
+		random := rand.New(rand.NewPCG(1, uint64(i)))
+		row := make([]float64, features)
+		for k := range row {
+			row[k] = random.NormFloat64()
+		}
+
+		x = append(x, row)
+		y = append(y, []int32{int32(slices.Index(row, slices.Max(row[:classes])))})
+	}
+	return train.Batch{Inputs: list(x), Labels: list(y)}, nil
+}
+
+func list(values ...any) (all []*tensors.Tensor) {
+	for _, v := range values {
+		all = append(all, tensors.MustFromAnyValue(v))
+	}
+	return all
+}
+
+// span returns n numbers, starting with first.
+func span(first, n int) (indices []int) {
+	for i := range n {
+		indices = append(indices, first+i)
+	}
+	return indices
+}
+
+// samples yields the samples [first, end) in order. Without an end it is infinite.
+type samples struct {
+	batch, first, end int
+	load              gomlx.LoadFunc // the default is load
+}
+
+func (d samples) Name() string { return "test" }
+
+func (d samples) Iter() iter.Seq2[train.Batch, error] {
+	if d.load == nil {
+		d.load = load
+	}
+	return func(yield func(train.Batch, error) bool) {
+		end := cmp.Or(d.end, math.MaxInt)
+		for next := d.first; next < end; next += d.batch {
+			if !yield(d.load(span(next, min(d.batch, end-next)))) {
+				return
+			}
+		}
+	}
+}
 
 // newCluster returns a cluster that reduces in rank order, so that results match a serial loop.
-func newCluster(t testing.TB) *allreducetest.Cluster {
+func newCluster(t testing.TB, options ...allreducetest.Option) *allreducetest.Cluster {
 	inRankOrder := allreducetest.Configure(func(c *allreduce.Config) { c.ReductionOrder = allreduce.RankOrder })
-	return allreducetest.NewCluster(t, inRankOrder, allreducetest.InProcess(), allreducetest.Timeout(time.Minute))
+	defaults := []allreducetest.Option{inRankOrder, allreducetest.InProcess(), allreducetest.Timeout(time.Minute)}
+	return allreducetest.NewCluster(t, append(defaults, options...)...)
 }
 
 // A rankFunc is the program of one rank.
 type rankFunc = func(context.Context, allreduce.Config) error
 
-// onBackend returns a rank that joins a job and calls f. The job compares the weights in every step.
-func onBackend(t *testing.T, bucketBytes int, f func(*gomlx.Backend)) rankFunc {
+// strict compares the variables in every step, and makes several buckets even of a small model.
+var strict = ddp.Config{BucketBytes: 500, CheckEvery: 1}
+
+// onBackend returns a rank that joins a job and calls f.
+func onBackend(c ddp.Config, f func(*gomlx.Backend)) rankFunc {
 	return func(ctx context.Context, group allreduce.Config) error {
-		b, err := gomlx.Join(ctx, plainBackend(), ddp.Config{Group: group, BucketBytes: bucketBytes, CheckEvery: 1})
+		c := c
+		c.Group = group
+		b, err := gomlx.Join(ctx, plainBackend(), c)
 		if err != nil {
 			return err
 		}
-		defer func() { assert.NoError(t, b.Close()) }()
 
 		f(b)
-		return nil
+		return b.Close()
 	}
 }
 
 func onRanks(t *testing.T, ranks int, f func(*gomlx.Backend)) {
-	newCluster(t).Run(ranks, onBackend(t, 500, f))
+	t.Helper()
+	newCluster(t).Run(ranks, onBackend(strict, f))
 }
 
-// options describes a program. The defaults are mlp and Adam.
+// options describes a program. The defaults are network(nil), cross entropy and Adam.
 type options struct {
 	model      train.ModelFn
-	optimizer  optimizers.Interface
+	loss       train.LossFn
+	optimizer  func() optimizer.Interface
+	load       gomlx.LoadFunc
 	accumulate int
 	checkpoint string
-	sameSeed   bool // by default, only rank 0 starts with the weights of a program without Ringo
+	keepLocal  bool
 }
 
+func adam() optimizer.Interface { return optimizer.Adam().LearningRate(0.01).Done() }
+
+func sgd() optimizer.Interface {
+	return optimizer.StochasticGradientDescent().WithDecay(false).WithLearningRate(0.1).Done()
+}
+
+// A program trains with Ringo if its backend is wrapped, and otherwise with GoMLX alone.
 type program struct {
 	*train.Loop
+	ringo      *gomlx.Backend
 	checkpoint *gomlx.Checkpoint
-	losses     []float64
+	metrics    map[int][]float64 // by loop step
 }
 
-// newProgram uses Ringo only if the backend is wrapped.
-func newProgram(backend backends.Backend, o options) *program {
-	p, c, seed := &program{}, ml.New(), 1
+// newStore returns an empty store. Only the first rank 0 has the seed of a program without Ringo.
+func newStore(backend compute.Backend) *model.Store {
+	seed := 1
+	if b, ok := backend.(*gomlx.Backend); ok && (b.Job().Rank() > 0 || b.Job().Joining()) {
+		seed = 2 + b.Job().Rank()
+	}
+
+	store := model.NewStore()
+	store.SetParam(model.ParamInitialSeed, int64(seed))
+	return store
+}
+
+func newProgram(backend compute.Backend, o options) *program {
+	return newProgramIn(backend, newStore(backend), o)
+}
+
+func newProgramIn(backend compute.Backend, store *model.Store, o options) *program {
 	if o.model == nil {
-		o.model = mlp
+		o.model = network(nil)
+	}
+	if o.loss == nil {
+		o.loss = loss.SparseCategoricalCrossEntropyLogits
 	}
 	if o.optimizer == nil {
-		o.optimizer = optimizers.Adam().LearningRate(0.01).Done()
+		o.optimizer = adam
 	}
-	if b, ok := backend.(*gomlx.Backend); ok {
-		if o.optimizer = gomlx.Optimizer(o.optimizer); !o.sameSeed {
-			seed += b.Job().Rank()
-		}
-	}
-	c.SetParam(ml.ParamInitialSeed, int64(seed))
+
+	p := &program{metrics: map[int][]float64{}}
+	p.ringo, _ = backend.(*gomlx.Backend)
 	if o.checkpoint != "" {
-		p.checkpoint = must(backend.(*gomlx.Backend).Checkpoint(checkpoints.Build(c).Dir(o.checkpoint), 2))
+		p.checkpoint = must(p.ringo.Checkpoint(checkpoint.Build(store).Dir(o.checkpoint), 2))
 	}
-	trainer := train.NewTrainer(backend, c, o.model, losses.SparseCategoricalCrossEntropyLogits, o.optimizer, nil,
-		[]metrics.Interface{metrics.NewSparseCategoricalAccuracy("accuracy", "acc")})
+	update := o.optimizer()
+	if o.keepLocal && p.ringo != nil {
+		update = p.ringo.KeepLocal(update)
+	}
+
+	accuracy := func() []metric.Interface {
+		return []metric.Interface{metric.NewSparseCategoricalAccuracy("accuracy", "acc")}
+	}
+	trainer := train.NewTrainer(backend, store, o.model, o.loss, update, accuracy(), accuracy())
 	if o.accumulate > 0 {
 		must(0, trainer.AccumulateGradients(o.accumulate))
 	}
+
 	p.Loop = train.NewLoop(trainer)
-	p.OnStep("loss", 0, func(_ *train.Loop, results []*tensors.Tensor) error {
-		p.losses = append(p.losses, shapes.ConvertTo[float64](results[0].Value()))
+	p.OnStep("metrics", 0, func(loop *train.Loop, results []*tensors.Tensor) error {
+		p.metrics[loop.LoopStep] = floats(results...)
 		return nil
 	})
 	return p
 }
 
-func (p *program) afterStep(f func()) {
-	p.OnStep("test", 1, func(*train.Loop, []*tensors.Tensor) error { f(); return nil })
+func (p *program) shard(source train.Dataset) train.Dataset {
+	if p.ringo == nil {
+		return source
+	}
+	return p.ringo.Shard(p.Loop, source)
 }
 
-func (p *program) weights() (all []float32) {
-	for v := range p.Trainer.Context().IterVariables() {
-		if v.Trainable {
-			all = append(all, tensors.MustCopyFlatData[float32](v.MustValue())...)
+func (p *program) trainStep(indices []int) error { return p.trainOn(must(load(indices))) }
+
+func (p *program) trainOn(data train.Batch) error {
+	var err error
+	if p.ringo == nil {
+		_, err = p.Trainer.TrainStep(data)
+	} else {
+		_, err = p.ringo.TrainStep(p.Trainer, data)
+	}
+	return err
+}
+
+func (p *program) afterStep(f func()) {
+	p.OnStep("test", 1, func(*train.Loop, []*tensors.Tensor) error {
+		f()
+		return nil
+	})
+}
+
+func floats(all ...*tensors.Tensor) (values []float64) {
+	for _, t := range all {
+		t.MustConstFlatData(func(flat any) {
+			for _, x := range reflect.ValueOf(flat).Seq2() {
+				values = append(values, shapes.ConvertTo[float64](x.Interface()))
+			}
+		})
+	}
+	return values
+}
+
+// variables returns the floating-point variables of the model and the optimizer, by path.
+func (p *program) variables() map[string][]float64 {
+	all := map[string][]float64{}
+	for v := range p.Trainer.Store().IterVariables() {
+		if v.DType().IsFloat() && !strings.HasPrefix(v.Path(), "/metrics/") {
+			all[v.Path()] = floats(v.MustValue())
 		}
 	}
 	return all
 }
 
-// reference trains without Ringo.
-func reference(o options, batch, steps int) *program {
-	p := newProgram(plainBackend(), o)
-	must(p.RunSteps(&dataset{batch: batch}, steps))
-	return p
+// assertVariables checks that got has the variables of want.
+func assertVariables(t *testing.T, want, got map[string][]float64, tolerance float64) {
+	t.Helper()
+	assert.Equal(t, slices.Sorted(maps.Keys(want)), slices.Sorted(maps.Keys(got)))
+	for path, values := range want {
+		if !assert.InDeltaSlice(t, values, got[path], tolerance, "variable %s", path) {
+			return
+		}
+	}
 }
 
-// distributed is reference with Ringo.
-func distributed(b *gomlx.Backend, o options, batch, steps int) (*program, error) {
-	p := newProgram(b, o)
-	_, err := p.RunSteps(b.Shard(p.Loop, &dataset{batch: batch}), steps)
+// assertSame checks that got has the variables of want, and its metrics for the steps that got ran.
+func assertSame(t *testing.T, want, got *program, tolerance float64) {
+	t.Helper()
+	assertVariables(t, want.variables(), got.variables(), tolerance)
+	for step, values := range got.metrics {
+		if !assert.InDeltaSlice(t, want.metrics[step], values, tolerance, "metrics of step %d", step) {
+			return
+		}
+	}
+}
+
+// runSteps trains a new program on consecutive batches.
+func runSteps(backend compute.Backend, o options, batch, steps int) (*program, error) {
+	p := newProgram(backend, o)
+	_, err := p.RunSteps(p.shard(samples{batch: batch, load: o.load}), steps)
 	return p, err
+}
+
+// reference is runSteps without Ringo.
+func reference(o options, batch, steps int) *program {
+	return must(runSteps(plainBackend(), o, batch, steps))
+}
+
+// results collects a value from each rank.
+type results[T any] struct {
+	mu  sync.Mutex
+	all []T
+}
+
+func (r *results[T]) add(value T) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.all = append(r.all, value)
+}
+
+// inFloat32 returns a model that converts its input first.
+func inFloat32(inner train.ModelFn) train.ModelFn {
+	return func(scope *model.Scope, spec any, inputs []*graph.Node) []*graph.Node {
+		return inner(scope, spec, []*graph.Node{graph.ConvertDType(inputs[0], dtypes.Float32)})
+	}
+}
+
+// weights returns the trainable variables of a float32 model, in the order of their creation.
+func (p *program) weights() (all []float32) {
+	for v := range p.Trainer.Store().IterVariables() {
+		if v.Trainable {
+			all = append(all, tensors.MustCopyFlatData[float32](v.MustValue())...)
+		}
+	}
+	return all
 }

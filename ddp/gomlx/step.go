@@ -1,179 +1,212 @@
 package gomlx
 
 import (
-	"cmp"
-	"context"
 	"errors"
 	"fmt"
+	"math/bits"
 	"slices"
+	"strings"
+	"sync"
 
-	"github.com/gomlx/gomlx/backends"
-	"github.com/gomlx/gomlx/pkg/core/dtypes"
-	"github.com/gomlx/gomlx/pkg/core/shapes"
-	"github.com/gomlx/gomlx/pkg/core/tensors"
+	"github.com/gomlx/compute"
+	"github.com/gomlx/compute/shapes"
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/model"
+	"github.com/gomlx/gomlx/ml/train/optimizer"
 
-	"github.com/ringo-ccl/ringo/ddp"
-	"github.com/ringo-ccl/ringo/internal/sys/preempt"
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/partition"
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/record"
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/staged"
 )
 
-// A step is the backends.Executable of a training step.
+// GoMLX names the parameter of a variable by its path.
+const (
+	globalStepPath = model.RootScopePath + optimizer.GlobalStepVariableName
+	randomPath     = model.RootScopePath + model.RNGStateVariableName
+)
+
+// A step is one graph of a trainer: first its compute.Builder, and then its compute.Executable. It
+// compiles nothing until it runs, because the work of a rank depends on the number of ranks at that time.
 type step struct {
-	backend  *Backend
-	recorder *recorder
-	reducer  reducer
-	stages   []*stage // the last one is the update
-	err      error    // from compile
+	*record.Builder
+	backend *Backend
+
+	compileOnce sync.Once // local evaluations may run concurrently
+	undivided   compute.Executable
+	compileErr  error
+
+	plans map[partition.Part]*staged.Plan
 }
 
-func (s *step) Inputs() ([]string, []shapes.Shape) {
-	return s.recorder.names, shapesOf(s.recorder.parameters)
-}
+// Compile implements compute.Builder.
+func (s *step) Compile() (compute.Executable, error) { return s, nil }
 
-func (s *step) Outputs() []shapes.Shape { return shapesOf(s.recorder.results) }
-
-func shapesOf(values []*value) []shapes.Shape {
-	list := make([]shapes.Shape, len(values))
-	for i, v := range values {
-		if v != nil { // nil for the result of an unsupported operation
-			list[i] = v.shape
-		}
+// Inputs implements compute.Executable.
+func (s *step) Inputs() (names []string, inputShapes []shapes.Shape) {
+	for _, v := range s.Graph().Parameters {
+		names = append(names, v.Name)
+		inputShapes = append(inputShapes, v.Shape)
 	}
-	return list
+	return names, inputShapes
 }
 
+// Outputs implements compute.Executable.
+func (s *step) Outputs() (outputShapes []shapes.Shape) {
+	for _, v := range s.Graph().Results {
+		outputShapes = append(outputShapes, v.Shape)
+	}
+	return outputShapes
+}
+
+// Finalize implements compute.Executable.
 func (s *step) Finalize() {
-	for _, st := range s.stages {
-		if st.executable != nil {
-			st.executable.Finalize()
-		}
+	if s.undivided != nil {
+		s.undivided.Finalize()
 	}
+	for _, p := range s.plans {
+		p.Finalize()
+	}
+	s.backend.forget(s)
 }
 
-func (s *step) Execute(inputs []backends.Buffer, donate []bool, device backends.DeviceNum) ([]backends.Buffer, error) {
-	parameters := s.recorder.parameters
-	for i, v := range parameters {
-		v.buffer, v.borrowed = inputs[i], true
-	}
-	if err := s.computeMeans(device); err != nil {
-		return nil, errors.Join(err, s.restoreVariables(inputs, donate))
-	}
-	for i, donated := range donate {
-		parameters[i].borrowed = !donated
-	}
-	return s.stages[len(s.stages)-1].execute(device)
-}
+var errNotSharded = invalidf("the batch did not come from the backend; " +
+	"use Backend.Shard, Sample or Concat for a train.Loop, and otherwise Backend.TrainStep")
 
-// computeMeans runs the stages before the update. Each overlaps the communication of the previous ones.
-func (s *step) computeMeans(device backends.DeviceNum) error {
-	b := s.backend
-	shard, batchSize := b.claimed.shard, b.claimed.batch
-	b.started, b.claimed = false, claims{}
-	if s.err != nil || batchSize == 0 {
-		return cmp.Or(s.err, errNotSharded)
+// Execute implements compute.Executable.
+func (s *step) Execute(inputs []compute.Buffer, donate []bool, device compute.DeviceNum) ([]compute.Buffer, error) {
+	if first, ok := inputs[0].(placeholder); ok {
+		return newExecution(s, first.batch, inputs, donate, device).run()
 	}
-	s.reducer.Begin(b.ctx, shard)
-	gradients := make([]any, 0, len(s.recorder.means))
-	for _, st := range s.stages[:len(s.stages)-1] {
-		buffers, err := st.execute(device)
-		if err != nil {
-			return errors.Join(err, b.Close()) // the other ranks must not wait for this one
-		}
-		for _, buffer := range buffers {
-			data, err := b.BufferData(buffer)
-			if err != nil {
-				return errors.Join(err, b.Close())
-			}
-			s.recorder.means[len(gradients)].buffer = buffer
-			s.reducer.ready(len(gradients), data)
-			gradients = append(gradients, data)
-		}
+	if s.updatesWeights(donate) {
+		return nil, errors.Join(errNotSharded, s.rejectUpdate(inputs, donate))
 	}
-	samples, err := s.reducer.Wait()
-	if err != nil {
-		return err
-	}
-	s.reducer.copyMeans(gradients)
-	b.lost += max(batchSize-samples, 0)
-	return nil
-}
 
-// restoreVariables returns donated buffers to their variables, which GoMLX has already cleared, so that
-// the program can still save a checkpoint.
-func (s *step) restoreVariables(inputs []backends.Buffer, donate []bool) error {
-	for v := range s.backend.state.context.IterVariables() {
-		if i := slices.Index(s.recorder.names, v.ParameterName()); i >= 0 && i < len(donate) && donate[i] {
-			t, err := tensors.FromBuffer(s.backend, inputs[i])
-			if err == nil {
-				err = v.SetValue(t)
-			}
-			if err != nil {
-				return fmt.Errorf("restore variable %s: %w", v.ScopeAndName(), err)
-			}
-		}
-	}
-	return nil
-}
-
-// execute runs st and returns its results. It donates the buffers that no later stage needs.
-func (st *stage) execute(device backends.DeviceNum) ([]backends.Buffer, error) {
-	inputs, donate := make([]backends.Buffer, len(st.inputs)), make([]bool, len(st.inputs))
-	for i, v := range st.inputs {
-		if inputs[i] = v.buffer; v.lastUse == st {
-			v.buffer, donate[i] = nil, !v.borrowed
-		}
-	}
-	outputs, err := st.executable.Execute(inputs, donate, device)
+	executable, err := s.compileUndivided()
 	if err != nil {
 		return nil, err
 	}
-	for i, v := range st.exports {
-		v.buffer = outputs[len(st.results)+i]
-	}
-	return outputs[:len(st.results)], nil
+	return localExecutable{Executable: executable, backend: s.backend}.Execute(inputs, donate, device)
 }
 
-// reducer is a ddp.Reducer of either element type. It takes slices as GoMLX returns them.
-type reducer interface {
-	Bucket(i int) int
-	Begin(ctx context.Context, samples int)
-	ready(i int, gradient any)
-	Wait() (samples int, err error)
-	copyMeans(dst []any)
-	Close() error
+// rejectUpdate restores the variables of a step that will not run, if they belong to the latest trainer.
+func (s *step) rejectUpdate(inputs []compute.Buffer, donate []bool) error {
+	r := s.backend.state.replica
+	if r == nil {
+		return nil
+	}
+	return s.returnVariables(r.trainer.Store(), inputs, donate)
 }
 
-type typedReducer[T ddp.Float] struct{ *ddp.Reducer[T] }
-
-func newReducer[T ddp.Float](b *Backend, sizes []int) (reducer, error) {
-	r, err := ddp.NewReducer[T](b.ctx, b.job, sizes)
-	return typedReducer[T]{r}, err
+// eachVariable calls f for each parameter that is a variable, with nil if store lacks it.
+func (s *step) eachVariable(store *model.Store, f func(parameter int, v *model.Variable) error) error {
+	variables := variablesByPath(store)
+	for i, parameter := range s.Graph().Parameters {
+		if !strings.HasPrefix(parameter.Name, model.RootScopePath) {
+			continue
+		}
+		if err := f(i, variables[parameter.Name]); err != nil {
+			return fmt.Errorf("ddp/gomlx: variable %s: %w", parameter.Name, err)
+		}
+	}
+	return nil
 }
 
-func (r typedReducer[T]) ready(i int, gradient any) { r.Ready(i, gradient.([]T)) }
+// returnVariables gives the donated inputs back to their variables, which GoMLX has cleared.
+func (s *step) returnVariables(store *model.Store, inputs []compute.Buffer, donate []bool) error {
+	return s.eachVariable(store, func(i int, v *model.Variable) error {
+		if v == nil || !donate[i] || v.HasValue() {
+			return nil
+		}
 
-func (r typedReducer[T]) copyMeans(dst []any) {
-	for i, gradient := range dst {
-		preempt.Copy(gradient.([]T), r.Mean(i))
-	}
+		value, err := tensors.FromBuffer(inputs[i])
+		if err != nil {
+			return err
+		}
+		return v.SetValue(value)
+	})
 }
 
-// reducerFor returns a reducer for values that are all float32 or all float64.
-func (b *Backend) reducerFor(values []*value) (reducer, error) {
-	layout := fmt.Sprint(shapesOf(values))
-	if r := b.reducers[layout]; r != nil {
-		return r, nil
+// parameter returns the index of the parameter with the given name, or -1.
+func (s *step) parameter(name string) int {
+	return slices.IndexFunc(s.Graph().Parameters, func(v *record.Value) bool { return v.Name == name })
+}
+
+// updatesWeights reports whether the step runs the optimizer. GoMLX donates the variables that change.
+func (s *step) updatesWeights(donate []bool) bool {
+	i := s.parameter(globalStepPath)
+	return i >= 0 && i < len(donate) && donate[i]
+}
+
+// compileUndivided compiles the graph as GoMLX built it.
+func (s *step) compileUndivided() (compute.Executable, error) {
+	s.compileOnce.Do(func() { s.undivided, s.compileErr = s.Builder.Compile() })
+	return s.undivided, s.compileErr
+}
+
+// fingerprint identifies the computation. Ranks with equal fingerprints make matching collectives.
+func (s *step) fingerprint() (sum uint64) {
+	for _, v := range s.Graph().Results {
+		// The order of the results follows that in which variables were created. It affects the
+		// collectives only with KeepLocal.
+		if s.backend.local {
+			sum = bits.RotateLeft64(sum, 1)
+		}
+		sum += v.Hash
 	}
-	sizes := make([]int, len(values))
-	for i, v := range values {
-		sizes[i] = v.shape.Size()
+	return sum
+}
+
+// A divider is partition.Split or partition.Average.
+type divider func(*record.Function, []int, partition.Part, compute.Builder) (*partition.Program, error)
+
+// plan returns the executables that run the step on one part of a batch.
+func (s *step) plan(divide divider, perRow []int, part partition.Part) (*staged.Plan, error) {
+	if p := s.plans[part]; p != nil {
+		return p, nil
 	}
-	create := newReducer[float32]
-	if values[0].shape.DType == dtypes.Float64 {
-		create = newReducer[float64]
+	if slices.ContainsFunc(s.Graph().Parameters, func(v *record.Value) bool { return v.Shape.IsDynamic() }) {
+		return nil, unsupportedf("the step has dynamic axes; remove the trainer's WithInputsDynamicAxes and WithLabelsDynamicAxes")
 	}
-	r, err := create(b, sizes)
-	if err == nil {
-		b.reducers[layout] = r
+
+	// A rank without rows needs only the structure of the program, which any other part has too.
+	idle := part.First == part.End
+	stand := part
+	if idle {
+		stand = partition.Part{Rows: part.Rows, First: 0, End: 1, Index: 0, Count: part.Count}
 	}
-	return r, err
+
+	inner := s.backend.Backend
+	program, err := divide(s.Graph(), perRow, stand, inner.Builder(s.Name()))
+	if err != nil {
+		return nil, explain(err)
+	}
+
+	config := s.backend.job.Config()
+	p, err := staged.Compile(inner, program, staged.Config{Idle: idle, BucketBytes: config.BucketBytes, BFloat16: config.BFloat16})
+	if err != nil {
+		return nil, fmt.Errorf("ddp/gomlx: %w", err)
+	}
+
+	if s.plans == nil {
+		s.plans = map[partition.Part]*staged.Plan{}
+	}
+	s.plans[part] = p
+	return p, nil
+}
+
+// explain adds the fix to an error of package partition.
+func explain(err error) error {
+	if mix, ok := errors.AsType[*partition.MixError](err); ok {
+		return unsupportedf("%v, and a rank has only some of them; apply gomlx.Gather to the values that it relates or "+
+			"gomlx.GatherLoss to the loss, or let each rank use its own samples with Backend.KeepLocal", mix)
+	}
+	if errors.Is(err, partition.ErrAllGather) {
+		return unsupportedf("the step uses both Gather and Backend.KeepLocal; remove one of them")
+	}
+	return fmt.Errorf("ddp/gomlx: divide the step: %w", err)
+}
+
+// hasMark reports whether the graph contains a mark with the given name.
+func (s *step) hasMark(name string) bool {
+	return slices.ContainsFunc(s.Graph().Ops, func(o *record.Op) bool { return o.Name == name })
 }

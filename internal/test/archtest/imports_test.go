@@ -167,13 +167,18 @@ var allowedImports = map[string][]string{
 	"ddp/gomlx/internal/testplugin": {},
 
 	// Training.
-	"ddp/gomlx":                 {"allreduce", "ddp", "mem", "reduce", "internal/sys/preempt"},
-	"ddp/gomlx/internal/gen":    {},
-	"ddp/gomlx/examples/charlm": {"ddp", "ddp/gomlx"},
-	"ddp/gorgonia":              {"allreduce", "ddp", "mem", "internal/sys/preempt"},
-	"examples/pipelined":        {"allreduce"},
-	"examples/sharded":          {"allreduce", "reduce"},
-	"examples/workerpool":       {"allreduce"},
+	"ddp/gomlx": {"allreduce", "ddp", "mem", "internal/sys/preempt",
+		"ddp/gomlx/internal/record", "ddp/gomlx/internal/partition", "ddp/gomlx/internal/staged"},
+	"ddp/gomlx/internal/staged": {"allreduce", "mem", "reduce", "internal/sys/preempt",
+		"ddp/gomlx/internal/record", "ddp/gomlx/internal/partition"},
+	"ddp/gomlx/internal/partition":  {"ddp/gomlx/internal/record"},
+	"ddp/gomlx/internal/record":     {},
+	"ddp/gomlx/internal/record/gen": {},
+	"ddp/gomlx/examples/charlm":     {"ddp", "ddp/gomlx"},
+	"ddp/gorgonia":                  {"allreduce", "ddp", "mem", "internal/sys/preempt"},
+	"examples/pipelined":            {"allreduce"},
+	"examples/sharded":              {"allreduce", "reduce"},
+	"examples/workerpool":           {"allreduce"},
 	"ddp": {"allreduce", "internal/sys/ctxerr", "internal/control/progress", "mem", "reduce",
 		"internal/sys/preempt"},
 
@@ -226,7 +231,7 @@ const anything = "*"
 // allowedTestImports lists the additional packages that a package's tests may import.
 var allowedTestImports = map[string][]string{
 	"allreduce":                    {"internal/sys/hostinfo"},
-	"ddp/gomlx":                    {"rendezvous"},
+	"ddp/gomlx":                    {"observe", "rendezvous"},
 	"internal/test/e2e/training":   {"allreduce", "ddp", "reduce", "internal/report/quantile"},
 	"observe/otel":                 {"allreduce", "reduce"},
 	"observe/prometheus":           {"allreduce", "reduce", "rendezvous"},

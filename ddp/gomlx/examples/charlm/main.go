@@ -12,13 +12,13 @@ import (
 	"os"
 	"syscall"
 
-	"github.com/gomlx/gomlx/backends/simplego"
-	"github.com/gomlx/gomlx/pkg/core/tensors"
-	ml "github.com/gomlx/gomlx/pkg/ml/context"
-	"github.com/gomlx/gomlx/pkg/ml/context/checkpoints"
-	"github.com/gomlx/gomlx/pkg/ml/train"
-	"github.com/gomlx/gomlx/pkg/ml/train/losses"
-	"github.com/gomlx/gomlx/pkg/ml/train/optimizers"
+	"github.com/gomlx/compute/gobackend"
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/model"
+	"github.com/gomlx/gomlx/ml/model/checkpoint"
+	"github.com/gomlx/gomlx/ml/train"
+	"github.com/gomlx/gomlx/ml/train/loss"
+	"github.com/gomlx/gomlx/ml/train/optimizer"
 
 	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
@@ -50,26 +50,28 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	variables := ml.New().Checked(false)
-	variables.SetParam(ml.ParamInitialSeed, int64(1))
-	useFastMatMulGradient()
+	store := model.NewStore()
+	store.SetParam(model.ParamInitialSeed, int64(1))
 
-	// Without ops_sequential, GoMLX's Go backend deadlocks on a single CPU.
-	backend, err := gomlx.Wrap(simplego.New("ops_sequential,packgemm"))
+	// The Go backend needs no download. With ops_sequential, each rank computes on one CPU.
+	backend, err := gomlx.Wrap(gobackend.New("ops_sequential"))
 	if err != nil {
 		return err
 	}
 	defer backend.Close()
-	var checkpoint *gomlx.Checkpoint
+
+	var saved *gomlx.Checkpoint
 	if *checkpointDir != "" {
-		if checkpoint, err = backend.Checkpoint(checkpoints.Build(variables).Dir(*checkpointDir), 1); err != nil {
+		if saved, err = backend.Checkpoint(checkpoint.Build(store).Dir(*checkpointDir), 1); err != nil {
 			return err
 		}
 	}
-	job := backend.Job()
-	optimizer := gomlx.Optimizer(optimizers.Adam().LearningRate(0.006).Done())
-	trainer := train.NewTrainer(backend, variables, model, losses.SparseCategoricalCrossEntropyLogits, optimizer, nil, nil)
+
+	adam := optimizer.Adam().LearningRate(0.006).Done()
+	trainer := train.NewTrainer(backend, store, network, loss.SparseCategoricalCrossEntropyLogits, adam, nil, nil)
 	loop := train.NewLoop(trainer)
+
+	job := backend.Job()
 	report := &progress{job: job}
 	loop.OnStep("progress", 0, report.onStep)
 	if *kill && !job.Joining() && job.Rank() == job.Size()-1 {
@@ -80,7 +82,7 @@ func run() error {
 	if err != nil && !errors.Is(err, ddp.ErrStopped) {
 		return err
 	}
-	if err := checkpoint.Save(); err != nil {
+	if err := saved.Save(); err != nil {
 		return err
 	}
 	if err != nil {
@@ -99,13 +101,16 @@ func killSelf(loop *train.Loop, _ []*tensors.Tensor) error {
 
 // summarize evaluates the model on all ranks and prints the results on rank 0.
 func summarize(backend *gomlx.Backend, trainer *train.Trainer, report *progress, training, heldOut text) error {
-	results, err := backend.Eval(trainer, &sequential{text: heldOut})
+	results, err := trainer.Eval(backend.ShardEval(trainer, sequential{heldOut}))
 	if err != nil || backend.Job().Rank() != 0 {
 		return err
 	}
-	fmt.Printf("held-out loss: %.3f nats per byte (trigram model: %.3f)\n", results[0], trigramLoss(training, heldOut))
-	fmt.Printf("throughput: %.0f samples/s, %d samples lost\n", report.throughput(), backend.LostSamples())
-	generated, err := generate(backend, trainer.Context(), "The Rays of Light ", 300)
+
+	heldOutLoss := tensors.ToScalar[float32](results[0])
+	fmt.Printf("held-out loss: %.3f nats per byte (trigram model: %.3f)\n", heldOutLoss, trigramLoss(training, heldOut))
+	fmt.Printf("throughput: %.0f samples/s\n", report.throughput())
+
+	generated, err := generate(backend, trainer.Store(), "The Rays of Light ", 300)
 	if err != nil {
 		return err
 	}

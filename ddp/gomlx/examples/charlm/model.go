@@ -2,15 +2,13 @@ package main
 
 import (
 	"math/rand/v2"
-	"strings"
 
-	"github.com/gomlx/gomlx/backends"
-	"github.com/gomlx/gomlx/pkg/core/dtypes"
-	"github.com/gomlx/gomlx/pkg/core/graph"
-	"github.com/gomlx/gomlx/pkg/core/shapes"
-	ml "github.com/gomlx/gomlx/pkg/ml/context"
-	"github.com/gomlx/gomlx/pkg/ml/layers"
-	"github.com/gomlx/gomlx/pkg/ml/layers/activations"
+	"github.com/gomlx/compute"
+	"github.com/gomlx/compute/dtypes"
+	"github.com/gomlx/gomlx/core/graph"
+	"github.com/gomlx/gomlx/ml/layers"
+	"github.com/gomlx/gomlx/ml/layers/activation"
+	"github.com/gomlx/gomlx/ml/model"
 )
 
 const (
@@ -18,51 +16,47 @@ const (
 	window   = 8   // characters from which the model predicts the next one
 )
 
-// model maps characters [batch, window] to logits [batch, alphabet], as in Bengio et al., "A Neural
+// network maps characters [batch, window] to logits [batch, alphabet], as in Bengio et al., "A Neural
 // Probabilistic Language Model" (2003).
-func model(c *ml.Context, _ any, inputs []*graph.Node) []*graph.Node {
-	x := layers.Embedding(c.In("embedding"), inputs[0], dtypes.Float32, alphabet, 16)
+func network(scope *model.Scope, characters *graph.Node) *graph.Node {
+	x := layers.Embedding(scope.In("embedding"), characters, dtypes.Float32, alphabet, 16)
 	x = graph.Reshape(x, x.Shape().Dim(0), -1)
 	for i := range 2 {
-		x = activations.Relu(layers.Dense(c.Inf("hidden%d", i), x, true, 128))
+		x = activation.Relu(layers.Dense(scope.In("hidden%d", i), x, true, 128))
 	}
-	return []*graph.Node{layers.Dense(c.In("output"), x, true, alphabet)}
+	return layers.Dense(scope.In("output"), x, true, alphabet)
 }
 
 // generate extends a prompt of at least window characters to the given length.
-func generate(backend backends.Backend, c *ml.Context, prompt string, length int) (text, error) {
+func generate(backend compute.Backend, store *model.Store, prompt string, length int) (text, error) {
 	const temperature = 0.6
-	predict, err := ml.NewExec(backend, c, func(c *ml.Context, x *graph.Node) *graph.Node {
-		return graph.Softmax(graph.DivScalar(model(c, nil, []*graph.Node{x})[0], temperature))
+	predict, err := model.NewExec(backend, store, func(scope *model.Scope, x *graph.Node) *graph.Node {
+		return graph.Softmax(graph.DivScalar(network(scope, x), temperature))
 	})
 	if err != nil {
 		return nil, err
 	}
-	result, random := text(prompt), rand.New(rand.NewPCG(1, 2))
+
+	result := text(prompt)
+	random := rand.New(rand.NewPCG(1, 2))
 	for len(result) < length {
-		output, err := predict.Exec1(result.gather([]int{len(result) - window}, 0, window))
+		output, err := predict.Call1(result.gather([]int{len(result) - window}, 0, window))
 		if err != nil {
 			return nil, err
 		}
-		probabilities, next := output.Value().([][]float32)[0], byte(0)
-		for rest := random.Float32(); next < alphabet-1 && rest >= probabilities[next]; next++ {
-			rest -= probabilities[next]
-		}
-		result = append(result, next)
+		result = append(result, draw(output.Value().([][]float32)[0], random))
 	}
 	return result, nil
 }
 
-// useFastMatMulGradient computes the gradient of a plain matrix product with two matrix products.
-// GoMLX v0.27.2 sums an m×n×k array instead, which its Go backend does not optimize away.
-func useFastMatMulGradient() {
-	general := graph.VJPRegistration[graph.NodeTypeDotGeneral]
-	graph.VJPRegistration[graph.NodeTypeDotGeneral] = func(n *graph.Node, v []*graph.Node, s shapes.Shape) []*graph.Node {
-		x, w, description := n.Inputs()[0], n.Inputs()[1], n.String() // the axes have no accessor
-		if x.Rank() != 2 || w.Rank() != 2 || n.Rank() != 2 || n.DType() != x.DType() ||
-			!strings.Contains(description, "lhsContractingAxes=[1]") || !strings.Contains(description, "rhsContractingAxes=[0]") {
-			return general(n, v, s)
+// draw returns a character with the given probabilities.
+func draw(probabilities []float32, random *rand.Rand) byte {
+	rest := random.Float32()
+	for c, p := range probabilities {
+		if rest < p {
+			return byte(c)
 		}
-		return []*graph.Node{graph.Einsum("mn,kn->mk", v[0], w), graph.Einsum("mk,mn->kn", x, v[0])}
+		rest -= p
 	}
+	return alphabet - 1
 }

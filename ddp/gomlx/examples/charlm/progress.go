@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/erkkah/margaid"
-	"github.com/gomlx/gomlx/pkg/core/tensors"
-	"github.com/gomlx/gomlx/pkg/ml/train"
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/train"
 
 	"github.com/ringo-ccl/ringo/ddp"
 )

@@ -2,14 +2,15 @@ package main
 
 import (
 	"fmt"
-	"io"
+	"iter"
 	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 
-	"github.com/gomlx/gomlx/pkg/core/tensors"
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/train"
 )
 
 // text holds ASCII characters. Sample i is the window that starts at i, and its label is the next character.
@@ -44,8 +45,11 @@ func readText(file string) (training, heldOut text, err error) {
 
 func (t text) samples() int { return len(t) - window }
 
-func (t text) load(indices []int) (inputs, labels []*tensors.Tensor, err error) {
-	return []*tensors.Tensor{t.gather(indices, 0, window)}, []*tensors.Tensor{t.gather(indices, window, 1)}, nil
+func (t text) load(indices []int) (train.Batch, error) {
+	return train.Batch{
+		Inputs: []*tensors.Tensor{t.gather(indices, 0, window)},
+		Labels: []*tensors.Tensor{t.gather(indices, window, 1)},
+	}, nil
 }
 
 // gather returns one row of n characters from the given offset of each sample.
@@ -60,25 +64,22 @@ func (t text) gather(indices []int, offset, n int) *tensors.Tensor {
 }
 
 // sequential is a train.Dataset that yields each sample once.
-type sequential struct {
-	text
-	next int
-}
+type sequential struct{ text }
 
-func (d *sequential) Name() string { return "held-out text" }
+func (d sequential) Name() string { return "held-out text" }
 
-func (d *sequential) Reset() { d.next = 0 }
-
-func (d *sequential) Yield() (spec any, inputs, labels []*tensors.Tensor, err error) {
-	var indices []int
-	for ; d.next < d.samples() && len(indices) < *batchSize; d.next++ {
-		indices = append(indices, d.next)
+func (d sequential) Iter() iter.Seq2[train.Batch, error] {
+	return func(yield func(train.Batch, error) bool) {
+		for first := 0; first < d.samples(); first += *batchSize {
+			indices := make([]int, min(*batchSize, d.samples()-first))
+			for i := range indices {
+				indices[i] = first + i
+			}
+			if !yield(d.load(indices)) {
+				return
+			}
+		}
 	}
-	if indices == nil {
-		return nil, nil, nil, io.EOF
-	}
-	inputs, labels, err = d.load(indices)
-	return nil, inputs, labels, err
 }
 
 // trigramLoss returns the held-out loss in nats per byte of a trigram model with additive smoothing.

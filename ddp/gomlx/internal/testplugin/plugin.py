@@ -7,7 +7,9 @@ bytes, dimensions as packed int64). The array is complete by then, and its addre
 import functools
 import gc
 import os
+import re
 import struct
+import threading
 
 # NumPy would start a pool of threads that nothing here uses.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
@@ -63,15 +65,26 @@ def from_host(element_type, packed_dims, address, copy):
     return array, array_address, shape
 
 
+compile_lock = threading.Lock()
+
+
+@functools.lru_cache(maxsize=256)
+def compile_program(code, serialized_options):
+    options = xla_client.CompileOptions.ParseFromString(serialized_options)
+    wanted_devices = options.num_replicas * options.num_partitions
+    if wanted_devices != 1:
+        raise NotImplementedError(f"the program needs {wanted_devices} devices, but the test plug-in has 1")
+    options.compile_portable_executable = False
+
+    return client.compile_and_load(code, xla_client.DeviceList(tuple(devices)), options)
+
+
 class Executable:
     def __init__(self, code, serialized_options):
-        options = xla_client.CompileOptions.ParseFromString(serialized_options)
-        wanted_devices = options.num_replicas * options.num_partitions
-        if wanted_devices != 1:
-            raise NotImplementedError(f"the program needs {wanted_devices} devices, but the test plug-in has 1")
-        options.compile_portable_executable = False
-
-        self.loaded = client.compile_and_load(code, xla_client.DeviceList(tuple(devices)), options)
+        # The ranks of a test often compile the same program at the same time, under different names.
+        unnamed = re.sub(rb"^module @\S+", b"module", code)
+        with compile_lock:
+            self.loaded = compile_program(unnamed, serialized_options)
         self.num_outputs = len(self.loaded.get_output_layouts())
 
         # Both are set by the first execution.

@@ -1,0 +1,105 @@
+package gomlx
+
+// GoMLX ties a tensor to the backend that its buffer names, and refuses to use it with another one. All
+// buffers that GoMLX sees must therefore name the wrapper.
+
+import (
+	"github.com/gomlx/compute"
+	"github.com/gomlx/compute/shapes"
+)
+
+// A buffer is a buffer of the wrapped backend.
+type buffer struct {
+	compute.Buffer
+	backend *Backend
+}
+
+func (x buffer) Backend() compute.Backend { return x.backend }
+
+func (x buffer) CopyToDevice(device compute.DeviceNum) (compute.Buffer, error) {
+	return x.backend.wrap(x.Buffer.CopyToDevice(device))
+}
+
+// wrap takes the results of a function of the wrapped backend.
+func (b *Backend) wrap(inner compute.Buffer, err error) (compute.Buffer, error) {
+	if err != nil {
+		return nil, err
+	}
+	return buffer{Buffer: inner, backend: b}, nil
+}
+
+// wrapAll is wrap for the outputs of an executable.
+func (b *Backend) wrapAll(buffers []compute.Buffer, err error) ([]compute.Buffer, error) {
+	for i, inner := range buffers {
+		buffers[i] = buffer{Buffer: inner, backend: b}
+	}
+	return buffers, err
+}
+
+func unwrap(x compute.Buffer) compute.Buffer {
+	if wrapped, ok := x.(buffer); ok {
+		return wrapped.Buffer
+	}
+	return x
+}
+
+// BufferFromFlatData implements compute.Backend.
+func (b *Backend) BufferFromFlatData(device compute.DeviceNum, flat any, shape shapes.Shape) (compute.Buffer, error) {
+	return b.wrap(b.Backend.BufferFromFlatData(device, flat, shape))
+}
+
+// NewSharedBuffer implements compute.Backend.
+func (b *Backend) NewSharedBuffer(device compute.DeviceNum, shape shapes.Shape) (compute.Buffer, any, error) {
+	inner, flat, err := b.Backend.NewSharedBuffer(device, shape)
+	wrapped, err := b.wrap(inner, err)
+	return wrapped, flat, err
+}
+
+// A localBuilder builds a computation that does not involve other ranks.
+type localBuilder struct {
+	compute.Builder
+	backend *Backend
+}
+
+func (b localBuilder) Compile() (compute.Executable, error) {
+	inner, err := b.Builder.Compile()
+	if err != nil {
+		return nil, err
+	}
+	return localExecutable{Executable: inner, backend: b.backend}, nil
+}
+
+type localExecutable struct {
+	compute.Executable
+	backend *Backend
+}
+
+func (e localExecutable) Execute(inputs []compute.Buffer, donate []bool, device compute.DeviceNum) ([]compute.Buffer, error) {
+	inner := make([]compute.Buffer, len(inputs))
+	for i, input := range inputs {
+		if _, ok := input.(placeholder); ok {
+			return nil, errPlaceholder
+		}
+		inner[i] = unwrap(input)
+	}
+	return e.backend.wrapAll(e.Executable.Execute(inner, donate, device))
+}
+
+var errPlaceholder = invalidf("the batches of a sharded dataset hold no data, and only a trainer can use them; " +
+	"apply other transformations to the dataset before sharding it")
+
+// A placeholder stands for one tensor of a batch of which this rank may have only a part. Its shape is
+// that of the whole batch, so GoMLX builds the same graph as in a single process.
+type placeholder struct {
+	batch *batch
+	shape shapes.Shape
+}
+
+func (p placeholder) Backend() compute.Backend              { return p.batch.replica.backend }
+func (p placeholder) Shape() (shapes.Shape, error)          { return p.shape, nil }
+func (p placeholder) DeviceNum() (compute.DeviceNum, error) { return 0, nil }
+func (p placeholder) Finalize() error                       { return nil }
+func (p placeholder) ToFlatData(any) error                  { return errPlaceholder }
+func (p placeholder) Data() (any, error)                    { return nil, errPlaceholder }
+
+func (p placeholder) CopyToDevice(compute.DeviceNum) (compute.Buffer, error) { return p, nil }

@@ -1,0 +1,342 @@
+package gomlx
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/gomlx/compute"
+	"github.com/gomlx/compute/dtypes"
+	"github.com/gomlx/gomlx/ml/model"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/partition"
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/staged"
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
+)
+
+// An execution is one call of step.Execute on a batch that the ranks share.
+//
+// Everything that communicates is one transaction of the job, and leaves the variables alone. If a rank
+// fails, the survivors divide the batch again and repeat it. The variables change only after the commit.
+type execution struct {
+	*Backend
+	step   *step // as GoMLX built it, for the whole batch
+	batch  *batch
+	store  *model.Store
+	device compute.DeviceNum
+
+	// By parameter of step. The placeholders come first, and the variables follow.
+	inputs []compute.Buffer
+	donate []bool
+
+	attempt attempt
+}
+
+// An attempt holds the resources of one try at the transaction.
+type attempt struct {
+	run       *staged.Run
+	donate    []bool // by parameter of the step that runs
+	temporary []compute.Buffer
+}
+
+func (a *attempt) close() {
+	if a.run != nil {
+		a.run.Close()
+	}
+	for _, buffer := range a.temporary {
+		_ = buffer.Finalize() // at worst, the garbage collector frees it
+	}
+	*a = attempt{}
+}
+
+func newExecution(s *step, x *batch, inputs []compute.Buffer, donate []bool, device compute.DeviceNum) *execution {
+	e := &execution{
+		Backend: s.backend,
+		step:    s,
+		batch:   x,
+		store:   x.replica.trainer.Store(),
+		device:  device,
+		inputs:  slices.Clone(inputs),
+		donate:  make([]bool, len(inputs)),
+	}
+	copy(e.donate, donate)
+	return e
+}
+
+func (e *execution) run() ([]compute.Buffer, error) {
+	defer e.batch.release()
+	defer e.attempt.close()
+
+	if err := e.communicate(); err != nil {
+		// The program may still save a checkpoint, or continue with another batch.
+		return nil, errors.Join(err, e.step.returnVariables(e.store, e.inputs, e.donate))
+	}
+
+	r := e.batch.replica
+	r.justSynchronized = false
+	accumulating := r.trainer.NumAccumulatingSteps() > 1 && !e.step.updatesWeights(e.donate)
+	if e.batch.training && !accumulating {
+		e.endStep()
+	}
+	return e.wrapAll(e.attempt.run.Finish(e.attempt.donate))
+}
+
+// communicate completes all but the final stage on all ranks.
+func (e *execution) communicate() error {
+	// Compile first. A graph that cannot be divided then fails on all ranks, which stay in the job.
+	if expected := e.batch.expected; expected.Rows > 0 {
+		if _, _, err := e.planFor(expected); err != nil {
+			return err
+		}
+	}
+
+	for {
+		own, err := e.ownNote()
+		if err != nil {
+			return e.leave(err)
+		}
+
+		newVariables := false
+		err = e.job.Exchange(e.ctx, own.encode(), func(g *allreduce.Group, encoded []ddp.Note) error {
+			all := decodeNotes(encoded)
+			if err := e.compare(g, all); err != nil {
+				return err
+			}
+			if newVariables = all.anyFlag(); newVariables {
+				return nil
+			}
+			return e.try(g, all)
+		})
+		if err != nil || !newVariables {
+			return err
+		}
+
+		// GoMLX has just created and initialized variables, on each rank with its own random numbers.
+		if err := e.synchronizeVariables(); err != nil {
+			return err
+		}
+	}
+}
+
+func (e *execution) ownNote() (own note, err error) {
+	r := e.batch.replica
+	own = note{joinedAt: e.job.JoinedAt(), available: e.batch.available(), flag: r.hasNewVariables()}
+	if e.job.Size() == 1 {
+		return own, nil
+	}
+
+	if own.available > 0 {
+		checksum, err := e.batch.checksum()
+		if err != nil {
+			return own, err
+		}
+		own.data = uint64(checksum)
+	}
+
+	own.graph = e.step.fingerprint()
+	if r.justSynchronized {
+		checksum, err := e.foreignChecksum()
+		if err != nil {
+			return own, err
+		}
+		own.graph += uint64(checksum)
+	}
+
+	if i := e.step.parameter(randomPath); i >= 0 {
+		err = e.inputs[i].ToFlatData(own.random[:])
+	}
+	return own, err
+}
+
+// foreignChecksum returns a checksum of the variables that the graph reads from other stores, such as
+// those of a teacher model. They cannot be synchronized, only compared.
+func (e *execution) foreignChecksum() (sum uint32, err error) {
+	err = e.step.eachVariable(e.store, func(i int, v *model.Variable) error {
+		shape := e.step.Graph().Parameters[i].Shape
+		if v != nil || shape.Size() == 0 {
+			return nil
+		}
+
+		flat := dtypes.MakeAnySlice(shape.DType, shape.Size())
+		err := e.inputs[i].ToFlatData(flat)
+		sum += preempt.UpdateCRC32(0, dtypes.UnsafeByteSliceFromAny(flat))
+		return err
+	})
+	return sum, err
+}
+
+// compare returns an error if this rank must fail because the ranks have different batches or graphs.
+func (e *execution) compare(g *allreduce.Group, all notes) error {
+	senior := all.senior(false)
+	differs := func(n note) bool { return n.graph != all[senior].graph }
+
+	// All ranks take part in this broadcast, before any of them fails.
+	var wanted []byte
+	if slices.ContainsFunc(all, differs) {
+		var err error
+		if wanted, err = allreduce.BroadcastBytes(e.ctx, g, []byte(strings.Join(e.variableList(), "\n")), senior); err != nil {
+			return err
+		}
+	}
+
+	// Batches of different sizes also make different graphs, so the data comes first.
+	if err := all.compareData(g.Rank(), e.batch); err != nil {
+		return err
+	}
+
+	outlier := all.outlier(g.Rank(), senior, differs)
+	if outlier < 0 {
+		return nil
+	}
+	return mismatchf("rank %d and rank %d have built different graphs%s; use the same model, settings and constants on all ranks, "+
+		"and keep all variables of a step in the trainer's store", outlier, senior, difference(e.variableList(), string(wanted)))
+}
+
+// variableList describes the variables of the graph, in sorted order.
+func (e *execution) variableList() (list []string) {
+	for _, v := range e.step.Graph().Parameters[len(e.batch.header.Columns):] {
+		list = append(list, v.String())
+	}
+	slices.Sort(list)
+	return list
+}
+
+// difference describes a variable that only one of this rank and the senior one has, if there is any.
+func difference(own []string, senior string) string {
+	others := strings.Split(senior, "\n")
+	for _, line := range own {
+		if !slices.Contains(others, line) {
+			return fmt.Sprintf(", and only the former has the variable %s", line)
+		}
+	}
+	for _, line := range others {
+		if !slices.Contains(own, line) {
+			return fmt.Sprintf(", and only the latter has the variable %s", line)
+		}
+	}
+	return ""
+}
+
+// try runs this rank's part of the batch in the group g.
+func (e *execution) try(g *allreduce.Group, all notes) error {
+	e.attempt.close()
+
+	part := e.batch.partOf(g.Rank(), all.available())
+	if part.Count == 0 {
+		return errorf(allreduce.ErrPeerLost, "all ranks that had samples for this step have failed; restart from a checkpoint")
+	}
+	s, plan, err := e.planFor(part)
+	if err != nil {
+		return err
+	}
+
+	parameters, temporary, err := e.batch.buffers(part, e.device)
+	e.attempt.temporary = temporary
+	if err != nil {
+		return err
+	}
+	e.attempt.donate = make([]bool, len(parameters))
+
+	// Evaluations on one rank advance only its generator, so all ranks use the senior's.
+	random := all[all.senior(false)].random
+	for _, v := range s.Graph().Parameters[len(parameters):] {
+		i := v.Index
+		if s != e.step {
+			i = e.step.parameter(v.Name)
+		}
+		if i < 0 {
+			return unsupportedf("the step uses variable %s only for some batch sizes", v.Name)
+		}
+
+		buffer, donate := unwrap(e.inputs[i]), e.donate[i]
+		if v.Name == randomPath && random != all[g.Rank()].random {
+			if buffer, err = e.Backend.Backend.BufferFromFlatData(e.device, random[:], v.Shape); err != nil {
+				return err
+			}
+			donate = false
+			e.attempt.temporary = append(e.attempt.temporary, buffer)
+		}
+		parameters = append(parameters, buffer)
+		e.attempt.donate = append(e.attempt.donate, donate)
+	}
+
+	e.attempt.run = plan.Start(parameters, e.device)
+	return e.attempt.run.Sum(e.ctx, g)
+}
+
+// planFor returns the plan for a part of the batch, and the step whose parameters it takes.
+func (e *execution) planFor(part partition.Part) (s *step, plan *staged.Plan, err error) {
+	alone := e.job.Size() == 1
+	local := e.local && e.batch.training && !alone
+
+	divide, rows := divider(partition.Split), part.Rows
+	if local {
+		divide, rows = partition.Average, max(part.End-part.First, 1)
+	}
+	if s, err = e.stepFor(rows); err != nil {
+		return nil, nil, err
+	}
+
+	switch {
+	case alone:
+		executable, err := s.compileUndivided()
+		return s, staged.Undivided(executable, len(s.Graph().Parameters)), err
+	case local && s.plans == nil && e.step.updatesWeights(e.donate) && !s.hasMark(partition.Mean):
+		return nil, nil, invalidf("the program has called KeepLocal, but not for this trainer; pass every optimizer through it")
+	}
+
+	plan, err = s.plan(divide, e.batch.header.perRow(), part)
+	return s, plan, err
+}
+
+// stepFor returns the same step for another number of rows. A batch shrinks if a rank that reads its own
+// data fails, and KeepLocal needs the graph for one rank's rows.
+func (e *execution) stepFor(rows int) (*step, error) {
+	if rows == e.batch.header.Rows {
+		return e.step, nil
+	}
+
+	name, _, _ := strings.Cut(e.step.Name(), "#")
+	exec := e.batch.replica.execs[name]
+	if exec == nil {
+		return nil, invalidf("the trainer has run a training step before its first batch from the backend; create a new trainer")
+	}
+
+	g, err := exec.Compile(e.batch.header.shapes(rows)...)
+	if err != nil {
+		return nil, err
+	}
+	return e.stepNamed(g.Name()), nil
+}
+
+// synchronizeVariables copies the senior rank's variables, and makes them the inputs.
+func (e *execution) synchronizeVariables() error {
+	if err := e.step.returnVariables(e.store, e.inputs, e.donate); err != nil {
+		return e.leave(err)
+	}
+	if err := e.batch.replica.synchronize(); err != nil {
+		return err
+	}
+
+	return e.step.eachVariable(e.store, func(i int, v *model.Variable) error {
+		if v == nil {
+			return nil
+		}
+		value, err := v.Value()
+		if err != nil {
+			return err
+		}
+
+		if !e.donate[i] {
+			e.inputs[i], err = value.Buffer(e.Backend, e.device)
+			return err
+		}
+		if e.inputs[i], err = value.DonateBuffer(e.Backend, e.device); err != nil {
+			return err
+		}
+		return v.Reset()
+	})
+}

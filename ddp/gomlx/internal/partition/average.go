@@ -1,0 +1,86 @@
+package partition
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/gomlx/compute"
+
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/record"
+)
+
+// ErrAllGather means that the graph passed to [Average] has a mark named AllGather.
+var ErrAllGather = errors.New("the graph gathers a value")
+
+// Average returns a program that runs g, which was built for the rows of part alone, as it is. The
+// marks named Mean become means over the ranks, weighted by their rows, and so do the results that
+// would otherwise differ between the ranks. The other arguments are those of [Split].
+func Average(g *record.Function, perRow []int, part Part, scratch compute.Builder) (*Program, error) {
+	e := newEmitter(scratch, part)
+	copies := map[*record.Value]compute.Value{}
+	differs := map[*record.Value]bool{} // between the ranks
+	for i, v := range g.Parameters {
+		copies[v] = e.Check(e.F.Parameter(v.Name, v.Shape, nil))
+		differs[v] = at(perRow, i, 0) > 0
+	}
+
+	for _, o := range g.Live() {
+		var inputs []compute.Value
+		for _, v := range o.Inputs {
+			inputs = append(inputs, copies[v])
+		}
+
+		switch o.Name {
+		case AllGather:
+			return nil, ErrAllGather
+
+		case Mean:
+			copies[o.Outputs[0]] = e.mean(inputs[0], o.Inputs[0])
+
+		case "RNGBitGenerator":
+			// The ranks share the generator's state, but each needs its own dropout masks.
+			state, bits := o.Outputs[0], o.Outputs[1]
+			copies[state] = e.Apply(o, inputs)[0]
+			copies[bits] = e.Apply(o, []compute.Value{e.ownStream(inputs[0])})[1]
+			differs[state] = differs[o.Inputs[0]]
+			differs[bits] = true
+
+		default:
+			anyDiffers := slices.ContainsFunc(o.Inputs, func(v *record.Value) bool { return differs[v] })
+			for i, output := range e.Apply(o, inputs) {
+				copies[o.Outputs[i]] = output
+				differs[o.Outputs[i]] = anyDiffers
+			}
+		}
+	}
+
+	var results []compute.Value
+	for _, v := range g.Results {
+		if differs[v] {
+			results = append(results, e.mean(copies[v], v))
+		} else {
+			results = append(results, copies[v])
+		}
+	}
+	return e.finish(results)
+}
+
+// mean returns the weighted mean of x, which is a copy of v. Integers come from the first rank instead.
+func (e *emitter) mean(x compute.Value, v *record.Value) compute.Value {
+	dtype := v.Shape.DType
+	if !dtype.IsFloat() && !dtype.IsComplex() {
+		return e.sum(e.once(x, v.Shape), v, true)
+	}
+
+	weight := float64(e.part.End-e.part.First) / float64(e.part.Rows)
+	return e.sum(e.Binary(compute.Function.Mul, x, e.Scalar(dtype, weight)), v, false)
+}
+
+// ownStream returns a state of the random number generator that differs from those of the other ranks.
+func (e *emitter) ownStream(state compute.Value) compute.Value {
+	// The first word is the key of XLA's generator. The factor, 2⁶⁴ divided by the golden ratio, spreads
+	// small numbers over all its bits.
+	key := uint64(e.part.Index) * 0x9e3779b97f4a7c15
+	offset := e.Check(e.F.Constant([]uint64{key, 0, 0}, 3))
+	return e.Binary(compute.Function.Add, state, offset)
+}

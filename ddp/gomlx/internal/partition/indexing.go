@@ -1,0 +1,160 @@
+package partition
+
+// The attributes of Gather and Scatter are those of the StableHLO specification
+// (https://openxla.org/stablehlo/spec#gather). GoMLX has no batching dimensions for them, so a program
+// that picks an element from each row adds a column of row numbers to the indices.
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/record"
+)
+
+// An indexing holds what Gather and Scatter have in common: windows of an operand, which start at the
+// indices, correspond to the windows in another value, Gather's output or Scatter's updates.
+type indexing struct {
+	operand, indices, windows *record.Value
+
+	vectorAxis  int   // of the indices; their rank if each is a single number
+	windowAxes  []int // of windows; its other axes are those of the indices
+	droppedAxes []int // of the operand, which the windows lack
+	indexedAxes []int // of the operand, by column of the indices
+}
+
+// eachWindowAxis calls f for each axis of the operand that the windows contain in full.
+func (x indexing) eachWindowAxis(f func(operandAxis, windowsAxis int)) {
+	for i, axis := range otherAxes(x.operand, x.droppedAxes...) {
+		isFull := dim(x.windows, x.windowAxes[i]) == dim(x.operand, axis)
+		if isFull && !slices.Contains(x.indexedAxes, axis) {
+			f(axis, x.windowAxes[i])
+		}
+	}
+}
+
+// eachIndexAxis calls f for each axis along which the indices are listed.
+func (x indexing) eachIndexAxis(f func(indicesAxis, windowsAxis int)) {
+	windowsAxes := otherAxes(x.windows, x.windowAxes...)
+	for i, axis := range otherAxes(x.indices, x.vectorAxis) {
+		f(axis, windowsAxes[i])
+	}
+}
+
+// rowColumn returns the column in which the indices count from 0 along indicesAxis, so that each selects
+// its own row of the operand, or none.
+func (x indexing) rowColumn(indicesAxis int) int {
+	keptAxes := otherAxes(x.operand, x.droppedAxes...)
+	for column, axis := range x.indexedAxes {
+		kept := slices.Index(keptAxes, axis)
+		oneRow := kept == none || dim(x.windows, x.windowAxes[kept]) == 1
+		sameRows := dim(x.operand, axis) == dim(x.indices, indicesAxis)
+		if oneRow && sameRows && counts(columnOf(x.indices, x.vectorAxis, column), indicesAxis) {
+			return column
+		}
+	}
+	return none
+}
+
+// columnOf returns a value that contains the given column of indices and no other, or else indices.
+func columnOf(indices *record.Value, vectorAxis, column int) *record.Value {
+	o := indices.Op
+	switch {
+	case o == nil:
+		return indices
+	case o.Name == "Identity" || o.Name == "ConvertDType" && isWideInteger(indices):
+		return columnOf(o.Inputs[0], vectorAxis, column)
+	case o.Name != "Concatenate" || o.Args[0].(int) != vectorAxis:
+		return indices
+	}
+
+	for _, part := range o.Inputs {
+		if column < dim(part, vectorAxis) {
+			return columnOf(part, vectorAxis, column)
+		}
+		column -= dim(part, vectorAxis)
+	}
+	return indices
+}
+
+// counts reports whether each element of v is known to be its own index along an axis.
+func counts(v *record.Value, axis int) bool {
+	o := v.Op
+	if o == nil || !isWideInteger(v) {
+		return false
+	}
+
+	switch o.Name {
+	case "Iota":
+		return o.Args[1].(int) == axis
+	case "Identity", "ConvertDType", "Reshape", "BroadcastInDim", "Transpose":
+		s := splitOf(o, dim(v, axis), 1, layout{axis: axis, outer: 1, inner: 1})
+		if s == nil {
+			return false
+		}
+		input := s.layouts[0]
+		return input.outer == 1 && input.inner == 1 && counts(o.Inputs[0], input.axis)
+	}
+	return false
+}
+
+// isWideInteger reports whether the type of v can hold any row number.
+func isWideInteger(v *record.Value) bool { return v.Shape.DType.IsInt() && v.Shape.DType.Size() >= 4 }
+
+// gatherFactors describes a Gather, whose positions are the operand, the indices and the output.
+func gatherFactors(o *record.Op) (factors []factor) {
+	x := indexing{
+		operand:     o.Inputs[0],
+		indices:     o.Inputs[1],
+		windows:     o.Outputs[0],
+		vectorAxis:  o.Args[2].(int),
+		windowAxes:  o.Args[3].([]int),
+		droppedAxes: o.Args[4].([]int),
+		indexedAxes: o.Args[5].([]int),
+	}
+
+	x.eachWindowAxis(func(operandAxis, outputAxis int) {
+		factors = append(factors, passes(operandAxis, none, outputAxis))
+	})
+	x.eachIndexAxis(func(indicesAxis, outputAxis int) {
+		if column := x.rowColumn(indicesAxis); column != none {
+			factors = append(factors, factor{axes: []int{x.indexedAxes[column], indicesAxis, outputAxis}, rowColumn: column})
+		}
+		factors = append(factors, passes(none, indicesAxis, outputAxis))
+	})
+	return factors
+}
+
+// scatterFactors describes a Scatter, whose positions are the operand, the indices, the updates and the
+// output.
+func scatterFactors(o *record.Op) (factors []factor) {
+	x := indexing{
+		operand:     o.Inputs[0],
+		indices:     o.Inputs[1],
+		windows:     o.Inputs[2],
+		vectorAxis:  o.Args[3].(int),
+		windowAxes:  o.Args[4].([]int),
+		droppedAxes: o.Args[5].([]int),
+		indexedAxes: o.Args[6].([]int),
+	}
+	reduction := strings.Replace(o.Name, "Scatter", "Reduce", 1)
+
+	x.eachWindowAxis(func(operandAxis, updatesAxis int) {
+		factors = append(factors, passes(operandAxis, none, updatesAxis, operandAxis))
+	})
+	x.eachIndexAxis(func(indicesAxis, updatesAxis int) {
+		if column := x.rowColumn(indicesAxis); column != none {
+			axis := x.indexedAxes[column]
+			factors = append(factors, factor{axes: []int{axis, indicesAxis, updatesAxis, axis}, rowColumn: column})
+		}
+		factors = append(factors, reduces(reduction, none, indicesAxis, updatesAxis, none))
+	})
+	return factors
+}
+
+// vectorAxisOf returns the axis of the indices of a Gather or Scatter that holds their columns.
+func vectorAxisOf(o *record.Op) int {
+	if o.Name == "Gather" {
+		return o.Args[2].(int)
+	}
+	return o.Args[3].(int)
+}

@@ -1,0 +1,303 @@
+package partition
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/gomlx/compute"
+	"github.com/gomlx/compute/dtypes"
+	"github.com/gomlx/compute/shapes"
+
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/record"
+)
+
+// Split returns the program that computes the results of g from one part of the batch.
+//
+// Parameter i of g has perRow[i] elements per row along its first axis, and is the same on all ranks if
+// that is 0 or missing. scratch checks the new operations and is not compiled. If g cannot be divided,
+// the error is a [MixError], for every part.
+func Split(g *record.Function, perRow []int, part Part, scratch compute.Builder) (*Program, error) {
+	a, err := analyze(g, part.Rows, perRow)
+	if err != nil {
+		return nil, err
+	}
+
+	l := &lowering{
+		emitter:  newEmitter(scratch, part),
+		analysis: a,
+		values:   map[form]compute.Value{},
+		terms:    map[*record.Value]compute.Value{},
+	}
+	for _, v := range g.Parameters {
+		own := a.layouts[v]
+		l.values[form{v, own}] = l.Check(l.F.Parameter(v.Name, l.localShape(v, own), nil))
+	}
+
+	var results []compute.Value
+	for _, v := range g.Results {
+		results = append(results, l.value(v, whole))
+	}
+
+	// The ranks may have added the operations to g in different orders. Depth puts the gradients in
+	// the order of the backward pass.
+	slices.SortStableFunc(l.program.Sums, func(x, y Term) int {
+		return cmp.Or(cmp.Compare(x.origin.Depth, y.origin.Depth), cmp.Compare(x.origin.Hash, y.origin.Hash))
+	})
+	return l.finish(results)
+}
+
+// An emitter builds a Program.
+type emitter struct {
+	record.Expr
+	program *Program
+	part    Part
+}
+
+func newEmitter(scratch compute.Builder, part Part) *emitter {
+	f := record.NewBuilder(scratch).Graph()
+	return &emitter{Expr: record.Expr{F: f}, program: &Program{Function: f}, part: part}
+}
+
+// sum adds x, which has the type of origin, over the ranks.
+func (e *emitter) sum(x compute.Value, origin *record.Value, exact bool) compute.Value {
+	dtype := origin.Shape.DType
+	total := e.Mark(Sum, e.Convert(x, summableType(dtype)))
+	if e.Err != nil {
+		return nil
+	}
+
+	e.program.Sums = append(e.program.Sums, Term{Op: total.(*record.Value).Op, Exact: exact, origin: origin})
+	return e.Convert(total, dtype)
+}
+
+// summableType returns a type that holds all values of dtype. Few types make for few collectives.
+func summableType(dtype dtypes.DType) dtypes.DType {
+	switch {
+	case dtype == dtypes.Float64 || dtype.IsComplex():
+		return dtype
+	case dtype.IsFloat():
+		return dtypes.Float32
+	}
+	return dtypes.Int64
+}
+
+// once returns x on the first rank and zeros on the others, so that a sum counts it once. The result
+// depends on x on all ranks, which keeps the dependencies between sums the same.
+func (e *emitter) once(x compute.Value, shape shapes.Shape) compute.Value {
+	if e.Err != nil {
+		return nil
+	}
+	isFirst := e.Check(e.F.Constant([]bool{e.part.Index == 0}))
+	zeros := e.Broadcast(e.Scalar(shape.DType, 0), shape)
+	if e.Err != nil {
+		return nil
+	}
+	return e.Check(e.F.Where(isFirst, x, zeros))
+}
+
+func (e *emitter) finish(results []compute.Value) (*Program, error) {
+	if e.Err != nil {
+		return nil, e.Err
+	}
+	for _, v := range results {
+		e.program.Results = append(e.program.Results, v.(*record.Value))
+	}
+	return e.program, nil
+}
+
+// A lowering builds each value in the forms that its users ask for, starting from the results.
+type lowering struct {
+	*emitter
+	*analysis
+	values map[form]compute.Value
+	terms  map[*record.Value]compute.Value // this rank's term of each partial value
+}
+
+// A form is a value of the original graph, whole or cut to this rank's rows.
+type form struct {
+	value  *record.Value
+	layout layout
+}
+
+// value returns v in the given layout.
+func (l *lowering) value(v *record.Value, want layout) compute.Value {
+	key := form{v, want}
+	if _, found := l.values[key]; found {
+		return l.values[key]
+	}
+
+	own := l.layouts[v]
+	switch s := l.splitFor(v, want); {
+	case s != nil:
+		for i, output := range l.applySplit(v.Op, s) {
+			l.values[form{v.Op.Outputs[i], s.layouts[len(v.Op.Inputs)+i]}] = output
+		}
+	case want != whole:
+		l.values[key] = l.cut(l.value(v, whole), v, want)
+	case own != whole:
+		l.values[key] = l.gather(l.value(v, own), v, own)
+	case l.partial[v] != "":
+		l.values[key] = l.combine(v)
+	default:
+		var inputs []compute.Value
+		for _, input := range v.Op.Inputs {
+			inputs = append(inputs, l.value(input, whole))
+		}
+		for i, output := range l.Apply(v.Op, inputs) {
+			l.values[form{v.Op.Outputs[i], whole}] = output
+		}
+	}
+	return l.values[key]
+}
+
+// splitFor returns the split of v's operation that produces it in a layout other than whole, if any.
+//
+// That includes operations on whole values. The backward pass starts with a constant that is broadcast
+// to the whole batch, and no rank should compute it for the rows of the others.
+func (l *lowering) splitFor(v *record.Value, want layout) *split {
+	own := l.layouts[v]
+	switch {
+	case want == whole || v.Op == nil || l.partial[v] != "":
+		return nil
+	case own == want:
+		return l.splits[v.Op]
+	case own == whole:
+		return splitOf(v.Op, l.rows, len(v.Op.Inputs)+v.Index, want)
+	}
+	return nil
+}
+
+// applySplit runs o on this rank's rows.
+func (l *lowering) applySplit(o *record.Op, s *split) []compute.Value {
+	inputs := make([]compute.Value, len(o.Inputs))
+	for i, v := range o.Inputs {
+		inputs[i] = l.value(v, s.layouts[i])
+	}
+
+	if o.Name == "ScatterSum" && s.reduction != "" {
+		inputs[0] = l.once(inputs[0], o.Inputs[0].Shape)
+	}
+	if s.rowColumn != none {
+		inputs[1] = l.renumberRows(o, s, inputs[1])
+	}
+	return l.Apply(l.resize(o, s), inputs)
+}
+
+// renumberRows makes the row numbers in the indices of a Gather or Scatter count from this rank's first.
+func (l *lowering) renumberRows(o *record.Op, s *split, indices compute.Value) compute.Value {
+	shape := l.localShape(o.Inputs[1], s.layouts[1])
+	offset := l.Scalar(shape.DType, float64(l.part.First*s.layouts[1].inner))
+
+	if axis := vectorAxisOf(o); axis < shape.Rank() {
+		laterColumns := shape.Dimensions[axis] - 1 - s.rowColumn
+		vector := l.Pad(l.Reshape(offset, 1), 0, s.rowColumn, laterColumns)
+		offset = l.Broadcast(vector, shape, axis)
+	}
+	return l.Binary(compute.Function.Sub, indices, offset)
+}
+
+// resize returns o with the attributes that depend on the number of rows adjusted to this rank's.
+func (l *lowering) resize(o *record.Op, s *split) *record.Op {
+	input := s.layouts[0]
+	output := l.localShape(o.Outputs[0], s.layouts[len(o.Inputs)])
+
+	switch o.Name {
+	case "Iota":
+		return o.WithArg(0, output)
+	case "BroadcastInDim":
+		return o.WithArg(1, output)
+	case "Reshape":
+		return o.WithArg(1, output.Dimensions)
+	case "DynamicSlice":
+		return o.WithArg(2, output.Dimensions)
+	case "Slice":
+		return l.resizeElement(l.resizeElement(o, 1, input.axis), 2, input.axis)
+	case "Gather":
+		if input != whole && s.rowColumn == none {
+			return l.resizeElement(o, 6, input.axis)
+		}
+	case "Pad":
+		padding := slices.Clone(o.Args[2].([]compute.PadAxis))
+		if input.axis < len(padding) {
+			padding[input.axis].Start = l.local(padding[input.axis].Start)
+			padding[input.axis].End = l.local(padding[input.axis].End)
+		}
+		return o.WithArg(2, padding)
+	}
+	return o
+}
+
+// resizeElement applies local to one element of an argument that has one per axis.
+func (l *lowering) resizeElement(o *record.Op, arg, axis int) *record.Op {
+	list := slices.Clone(o.Args[arg].([]int))
+	list[axis] = l.local(list[axis])
+	return o.WithArg(arg, list)
+}
+
+// local converts a multiple of the batch's rows to the same multiple of this rank's.
+func (l *lowering) local(n int) int { return n / l.rows * (l.part.End - l.part.First) }
+
+func (l *lowering) localShape(v *record.Value, in layout) shapes.Shape {
+	shape := v.Shape.Clone()
+	if in != whole {
+		shape.Dimensions[in.axis] = l.local(shape.Dimensions[in.axis])
+	}
+	return shape
+}
+
+// byRow reshapes x, which holds the given number of rows of v, so that axis 1 has one element per row.
+func (l *lowering) byRow(x compute.Value, v *record.Value, in layout, rows int) compute.Value {
+	dims := v.Shape.Dimensions
+	return l.Reshape(x, product(dims[:in.axis])*in.outer, rows, in.inner*product(dims[in.axis+1:]))
+}
+
+// cut returns this rank's rows of x, which is all of v.
+func (l *lowering) cut(x compute.Value, v *record.Value, to layout) compute.Value {
+	rows := l.Slice(l.byRow(x, v, to, l.rows), 1, l.part.First, l.part.End)
+	return l.Reshape(rows, l.localShape(v, to).Dimensions...)
+}
+
+// gather returns all of v from x, this rank's rows. Each rank fills the rows of the others with zeros.
+func (l *lowering) gather(x compute.Value, v *record.Value, from layout) compute.Value {
+	rows := l.byRow(x, v, from, l.part.End-l.part.First)
+	padded := l.Pad(rows, 1, l.part.First, l.rows-l.part.End)
+	return l.Reshape(l.sum(padded, v, true), v.Shape.Dimensions...)
+}
+
+// combine returns the partial value v as a whole one.
+func (l *lowering) combine(v *record.Value) compute.Value {
+	reduction := l.partial[v]
+	if reduction == "ReduceSum" {
+		return l.sum(l.term(v), v, false)
+	}
+
+	// Other reductions are rare and small. Gather the terms, and reduce them on each rank.
+	stacked := l.Reshape(l.term(v), append([]int{1}, v.Shape.Dimensions...)...)
+	padded := l.Pad(stacked, 0, l.part.Index, l.part.Count-1-l.part.Index)
+	return l.Reduce(reductions[reduction], l.sum(padded, v, true), 0)
+}
+
+// term returns this rank's contribution to v, as if v were a sum over the ranks.
+func (l *lowering) term(v *record.Value) compute.Value {
+	if x, found := l.terms[v]; found {
+		return x
+	}
+
+	var x compute.Value
+	if s := l.splits[v.Op]; s != nil {
+		x = l.applySplit(v.Op, s)[0]
+	} else { // see postponeSums
+		var inputs []compute.Value
+		for _, input := range v.Op.Inputs {
+			if l.partial[input] == "ReduceSum" {
+				inputs = append(inputs, l.term(input))
+			} else {
+				inputs = append(inputs, l.once(l.value(input, whole), input.Shape))
+			}
+		}
+		x = l.Apply(v.Op, inputs)[0]
+	}
+
+	l.terms[v] = x
+	return x
+}

@@ -1,0 +1,206 @@
+// Package partition turns the graph of one process into that of a rank which has some rows of the batch.
+//
+// It follows the batch axis from the inputs through the graph, as GSPMD does (Xu et al., 2021,
+// arXiv:2105.04663). Each value is then one of three kinds:
+//
+//	whole     the same on all ranks, like a weight
+//	split     each rank has the elements for its rows, like an activation
+//	partial   each rank has one term, like a gradient before the AllReduce
+//
+// The only communication in the new graph is [Sum], which makes a partial value whole. Because the
+// constants remain those of the whole batch, such as the divisor of a mean, the results are those of the
+// original graph, up to the order of additions. Nothing here knows about losses, gradients or optimizers.
+package partition
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/record"
+)
+
+// The names of marks; see [record.Function.MarkNextIdentity].
+const (
+	// AllGather makes a split value whole, in the graph passed to [Split].
+	AllGather = "AllGather"
+	// Mean averages a value over the ranks, in the graph passed to [Average].
+	Mean = "Mean"
+	// Sum adds a value over the ranks, in a [Program].
+	Sum = "Sum"
+)
+
+// A Part is one rank's share of a batch.
+type Part struct {
+	Rows         int // of the whole batch
+	First, End   int // this rank's rows, at least one
+	Index, Count int // the position among the ranks that have rows, and their number
+}
+
+// A Program is the graph of one rank. Its parameters and results correspond to those of the original
+// graph, and all results are whole. A rank without rows takes part by contributing zeros to each sum.
+type Program struct {
+	*record.Function
+	// Sums holds the marks named Sum. Their order and shapes, and which ones depend on each other, are
+	// the same for all parts of a batch. The order is roughly that in which their operands are computed.
+	Sums []Term
+}
+
+// A Term describes one sum of a [Program].
+type Term struct {
+	Op *record.Op
+	// Exact means that the sum only assembles a value from parts, so it must not be rounded.
+	Exact bool
+
+	origin *record.Value // in the original graph
+}
+
+// A MixError reports an operation that combines rows in a way that cannot be divided among ranks.
+type MixError struct{ Op *record.Op }
+
+func (e *MixError) Error() string {
+	var operands []string
+	for _, v := range e.Op.Inputs {
+		operands = append(operands, v.Shape.String())
+	}
+	return fmt.Sprintf("%s of %v in %s combines different samples of the batch", e.Op.Name, operands, e.Op.Source())
+}
+
+// An analysis holds the kind of each value of a graph. Values that it does not list are whole.
+type analysis struct {
+	rows    int
+	layouts map[*record.Value]layout // of the split values
+	splits  map[*record.Op]*split    // of the operations that have split inputs
+	partial map[*record.Value]string // the reduction that completes each partial value
+}
+
+// analyze classifies the values of g. Parameter i has perRow[i] elements per row along its first axis,
+// and is whole if that is 0 or missing.
+func analyze(g *record.Function, rows int, perRow []int) (*analysis, error) {
+	a := &analysis{
+		rows:    rows,
+		layouts: map[*record.Value]layout{},
+		splits:  map[*record.Op]*split{},
+		partial: map[*record.Value]string{},
+	}
+	for i, n := range perRow {
+		if n > 0 {
+			a.layouts[g.Parameters[i]] = layout{axis: 0, outer: 1, inner: n}
+		}
+	}
+
+	// A batch axis of length 1 cannot be told from the axes that GoMLX inserts and broadcasts. There is
+	// nothing to divide anyway, so all ranks get the inputs and compute everything.
+	if rows == 1 {
+		return a, nil
+	}
+
+	live := g.Live()
+	for _, o := range live {
+		if err := a.follow(o); err != nil {
+			return nil, err
+		}
+	}
+	a.postponeSums(live, g.Results)
+	return a, nil
+}
+
+// follow classifies the outputs of o from its inputs.
+func (a *analysis) follow(o *record.Op) error {
+	position := slices.IndexFunc(o.Inputs, func(v *record.Value) bool { return a.layouts[v] != whole })
+	if position < 0 || o.Name == AllGather {
+		return nil
+	}
+
+	s := splitOf(o, a.rows, position, a.layouts[o.Inputs[position]])
+	if s == nil || !a.fits(o, s) {
+		// The program cannot gather inside the backward pass. That mixes rows where the forward pass
+		// does, which the program has allowed, so the inputs are gathered without asking.
+		if o.InGradient() {
+			return nil
+		}
+		return &MixError{o}
+	}
+
+	a.splits[o] = s
+	for i, v := range o.Outputs {
+		if s.reduction != "" {
+			a.partial[v] = s.reduction
+		} else {
+			a.layouts[v] = s.layouts[len(o.Inputs)+i]
+		}
+	}
+	return nil
+}
+
+// fits reports whether the inputs of o suit s. A whole input can be cut to any layout, but a split one
+// must already have it. Two different layouts mean that each row meets all other rows, as in a matrix
+// of distances.
+func (a *analysis) fits(o *record.Op, s *split) bool {
+	for i, v := range o.Inputs {
+		if l := a.layouts[v]; l != whole && l != s.layouts[i] {
+			return false
+		}
+	}
+	return true
+}
+
+// linear holds operations f with f(x+y) = f(x) + f(y), which may therefore precede a sum over the ranks.
+var linear = []string{"Add", "Identity", "Reshape", "Transpose", "Reverse", "ReduceSum", "ConvertDType"}
+
+// postponeSums extends partial values through linear operations where that saves communication. For
+// example, the gradient of a weight that is used in 100 time steps needs one sum, not 100.
+func (a *analysis) postponeSums(live []*record.Op, results []*record.Value) {
+	uses := map[*record.Value]int{}
+	for _, v := range results {
+		uses[v]++
+	}
+	for _, o := range live {
+		for _, v := range o.Inputs {
+			uses[v]++
+		}
+	}
+
+	// Find, for each operation, the inputs that could stay partial. A value with other uses must be
+	// summed in any case.
+	candidates := map[*record.Op][]*record.Value{}
+	for _, o := range live {
+		if a.splits[o] != nil || !isLinear(o) {
+			continue
+		}
+		for _, v := range o.Inputs {
+			canBePartial := a.partial[v] == "ReduceSum" || candidates[v.Op] != nil
+			if canBePartial && uses[v] == 1 && v.Shape.Size() >= o.Outputs[0].Shape.Size() {
+				candidates[o] = append(candidates[o], v)
+			}
+		}
+	}
+
+	// Keep the operations that shrink the data, and those that lead to them.
+	for _, o := range slices.Backward(live) {
+		inputs := candidates[o]
+		if inputs == nil {
+			continue
+		}
+
+		output := o.Outputs[0]
+		shrinks := len(inputs) > 1 || output.Shape.Size() < inputs[0].Shape.Size()
+		if !shrinks && a.partial[output] == "" {
+			continue
+		}
+
+		a.partial[output] = "ReduceSum"
+		for _, v := range inputs {
+			a.partial[v] = "ReduceSum"
+		}
+	}
+}
+
+func isLinear(o *record.Op) bool {
+	if !slices.Contains(linear, o.Name) {
+		return false
+	}
+
+	// A conversion that rounds would do so for each term.
+	from, to := o.Inputs[0].Shape.DType, o.Outputs[0].Shape.DType
+	return from == to || from.IsFloat() && to.IsFloat() && to.Size() > from.Size()
+}

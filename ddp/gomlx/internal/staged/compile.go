@@ -1,0 +1,407 @@
+// Package staged runs a rank's program on a backend that cannot communicate from inside a graph.
+//
+// It cuts the program at its sums into stages, each of which is one executable. A stage packs some terms
+// into a message, and the AllReduce of that message overlaps the following stages:
+//
+//	stage 0    forward pass ──> batch statistics        (the next stage waits for this sum)
+//	stage 1    forward and backward pass ──> bucket 0
+//	stage 2    backward pass ──> bucket 1               (while bucket 0 is being summed)
+//	final      all sums ──> new variables and metrics
+//
+// Only the final stage consumes the variables, so the others can be repeated after a failure.
+package staged
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/gomlx/compute"
+	"github.com/gomlx/compute/dtypes"
+	"github.com/gomlx/compute/shapes"
+
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/partition"
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/record"
+)
+
+// Config configures [Compile]. Except for Idle, it must be the same on all ranks.
+type Config struct {
+	// Idle is for a rank without samples. It sends zeros, and runs only the final stage.
+	Idle bool
+	// BucketBytes and BFloat16 are those of ddp.Config. They apply to the sums that only the final stage
+	// needs, which are mostly gradients.
+	BucketBytes int
+	BFloat16    bool
+}
+
+// A Plan is a compiled program. Buffers pass between its stages in numbered slots, of which the first
+// hold the program's parameters.
+type Plan struct {
+	backend    compute.Backend
+	parameters int
+	slots      int
+	stages     []*stage
+	final      *stage
+}
+
+type stage struct {
+	executable compute.Executable // nil on an idle rank
+	inputs     []int              // slots
+	isLastUse  []bool             // by input
+	sends      []*message         // the first outputs
+	exports    []export           // the other outputs
+}
+
+// An export is a value that later stages use.
+type export struct {
+	value *record.Value
+	slot  int
+}
+
+// A message is the buffer of one AllReduce.
+type message struct {
+	terms []*record.Op // back to back
+	dtype dtypes.DType
+	size  int // elements
+	slot  int
+	host  any // a slice for the data, if the backend's buffer cannot be used in place
+}
+
+// Compile compiles a program.
+func Compile(backend compute.Backend, program *partition.Program, c Config) (*Plan, error) {
+	n := len(program.Parameters)
+	p := &planner{
+		Plan:      &Plan{backend: backend, parameters: n, slots: n, final: &stage{}},
+		config:    c,
+		locations: map[*record.Op]location{},
+		owners:    map[*record.Op]*stage{},
+		exported:  map[*record.Value]int{},
+	}
+
+	p.schedule(program)
+	if err := p.compileStages(program); err != nil {
+		p.Finalize()
+		return nil, err
+	}
+	p.findLastUses()
+	return p.Plan, nil
+}
+
+// Undivided returns the plan of an executable that needs no communication. It does not take ownership.
+func Undivided(executable compute.Executable, parameters int) *Plan {
+	final := &stage{executable: executable}
+	for slot := range parameters {
+		final.inputs = append(final.inputs, slot)
+		final.isLastUse = append(final.isLastUse, true)
+	}
+	return &Plan{parameters: parameters, slots: parameters, final: final}
+}
+
+// Finalize frees the executables.
+func (p *Plan) Finalize() {
+	for _, st := range slices.Concat(p.stages, []*stage{p.final}) {
+		if st.executable != nil {
+			st.executable.Finalize()
+		}
+	}
+}
+
+type planner struct {
+	*Plan
+	config    Config
+	locations map[*record.Op]location // of the sums
+	owners    map[*record.Op]*stage   // the stage that computes each operation
+	exported  map[*record.Value]int   // the slots of exports
+}
+
+type location struct {
+	message *message
+	offset  int // elements
+}
+
+// schedule divides the sums among the stages. The outcome must be the same on all ranks, so it depends
+// only on the order, the shapes and the dependencies of the sums.
+func (p *planner) schedule(program *partition.Program) {
+	rounds := roundsOf(program)
+	awaited := awaitedSums(program)
+
+	// Within a round, start with the sums for which the computation has to wait.
+	priority := func(t partition.Term) int {
+		if awaited[t.Op] {
+			return 2 * rounds[t.Op]
+		}
+		return 2*rounds[t.Op] + 1
+	}
+	terms := slices.Clone(program.Sums)
+	slices.SortStableFunc(terms, func(x, y partition.Term) int { return cmp.Compare(priority(x), priority(y)) })
+
+	// The awaited sums of a round share a stage. The others fill buckets, across rounds.
+	var bucket []partition.Term
+	bucketBytes := 0
+	for len(terms) > 0 {
+		t := terms[0]
+		if awaited[t.Op] {
+			n := 1
+			for n < len(terms) && priority(terms[n]) == priority(t) {
+				n++
+			}
+			p.addStage(terms[:n], false)
+			terms = terms[n:]
+			continue
+		}
+
+		bucket = append(bucket, t)
+		bucketBytes += int(t.Op.Outputs[0].Shape.ByteSize())
+		terms = terms[1:]
+		if bucketBytes >= p.config.BucketBytes {
+			p.addStage(bucket, p.config.BFloat16)
+			bucket = nil
+			bucketBytes = 0
+		}
+	}
+	if bucket != nil {
+		p.addStage(bucket, p.config.BFloat16)
+	}
+}
+
+// roundsOf returns, for each operation, the largest number of sums on a path that ends with it.
+func roundsOf(program *partition.Program) map[*record.Op]int {
+	rounds := map[*record.Op]int{}
+	for _, o := range program.Ops {
+		for _, v := range o.Inputs {
+			rounds[o] = max(rounds[o], rounds[v.Op])
+		}
+		if o.Name == partition.Sum {
+			rounds[o]++
+		}
+	}
+	return rounds
+}
+
+// awaitedSums returns a set that contains the sums on which other sums depend, and no other sums.
+func awaitedSums(program *partition.Program) map[*record.Op]bool {
+	feedsSum := map[*record.Op]bool{}
+	for _, o := range slices.Backward(program.Ops) {
+		if feedsSum[o] || o.Name == partition.Sum {
+			for _, v := range o.Inputs {
+				feedsSum[v.Op] = true
+			}
+		}
+	}
+	return feedsSum
+}
+
+// addStage adds a stage that sends the terms, in one message per element type.
+func (p *planner) addStage(terms []partition.Term, compress bool) {
+	st := &stage{}
+	p.stages = append(p.stages, st)
+
+	for _, t := range terms {
+		shape := t.Op.Outputs[0].Shape
+		dtype := shape.DType
+		if compress && dtype.IsFloat() && !t.Exact && !shape.IsScalar() { // a loss keeps its precision
+			dtype = dtypes.BFloat16
+		}
+
+		i := slices.IndexFunc(st.sends, func(m *message) bool { return m.dtype == dtype })
+		if i < 0 {
+			i = len(st.sends)
+			st.sends = append(st.sends, &message{dtype: dtype, slot: p.newSlot()})
+		}
+
+		m := st.sends[i]
+		p.locations[t.Op] = location{message: m, offset: m.size}
+		m.terms = append(m.terms, t.Op)
+		m.size += shape.Size()
+		p.require(st, t.Op.Inputs[0])
+	}
+}
+
+func (p *planner) newSlot() int {
+	p.slots++
+	return p.slots - 1
+}
+
+// isFree reports whether a compiler can usually merge o into its users. Each stage repeats such
+// operations, because passing their results on would materialize them.
+func isFree(o *record.Op) bool {
+	switch o.Name {
+	case "Constant", "Iota", "BroadcastInDim", "Reshape", "Transpose", "Identity":
+		return true
+	}
+	return false
+}
+
+// require assigns to st the operations that v depends on and that no earlier stage computes.
+func (p *planner) require(st *stage, v *record.Value) {
+	o := v.Op
+	if o == nil || o.Name == partition.Sum {
+		return
+	}
+
+	owner := p.owners[o]
+	switch {
+	case owner == st:
+	case owner == nil || isFree(o):
+		p.owners[o] = st
+		for _, input := range o.Inputs {
+			p.require(st, input)
+		}
+	default:
+		if _, found := p.exported[v]; !found {
+			p.exported[v] = p.newSlot()
+			owner.exports = append(owner.exports, export{value: v, slot: p.exported[v]})
+		}
+	}
+}
+
+func (p *planner) compileStages(program *partition.Program) error {
+	for i, st := range p.stages {
+		if p.config.Idle {
+			break
+		}
+
+		b := p.newStageBuilder(st, fmt.Sprintf("%s stage %d", program.Builder().Name(), i))
+		var outputs []compute.Value
+		for _, m := range st.sends {
+			outputs = append(outputs, b.pack(m))
+		}
+		for _, e := range st.exports {
+			outputs = append(outputs, b.value(e.value))
+		}
+		if err := b.compile(outputs); err != nil {
+			return err
+		}
+	}
+
+	b := p.newStageBuilder(p.final, program.Builder().Name()+" final stage")
+	var outputs []compute.Value
+	for _, v := range program.Results {
+		outputs = append(outputs, b.value(v))
+	}
+	return b.compile(outputs)
+}
+
+func (p *planner) findLastUses() {
+	usedLater := map[int]bool{}
+	for _, st := range slices.Backward(slices.Concat(p.stages, []*stage{p.final})) {
+		for _, slot := range st.inputs {
+			st.isLastUse = append(st.isLastUse, !usedLater[slot])
+			usedLater[slot] = true
+		}
+	}
+}
+
+// A stageBuilder copies the operations of one stage into a graph of the backend.
+type stageBuilder struct {
+	record.Expr
+	*planner
+	builder  compute.Builder
+	stage    *stage
+	copies   map[*record.Value]compute.Value
+	messages map[*message]compute.Value
+}
+
+func (p *planner) newStageBuilder(st *stage, name string) *stageBuilder {
+	builder := p.backend.Builder(name)
+	return &stageBuilder{
+		Expr:     record.Expr{F: builder.Main()},
+		planner:  p,
+		builder:  builder,
+		stage:    st,
+		copies:   map[*record.Value]compute.Value{},
+		messages: map[*message]compute.Value{},
+	}
+}
+
+// value returns the copy of v, and adds whatever it needs.
+func (b *stageBuilder) value(v *record.Value) compute.Value {
+	if x, found := b.copies[v]; found {
+		return x
+	}
+
+	switch o := v.Op; {
+	case o == nil:
+		b.copies[v] = b.input(v.Index, v.Shape)
+	case o.Name == partition.Sum:
+		b.copies[v] = b.unpack(o)
+	case b.computes(o):
+		var inputs []compute.Value
+		for _, input := range o.Inputs {
+			inputs = append(inputs, b.value(input))
+		}
+		for i, output := range b.Apply(o, inputs) {
+			b.copies[o.Outputs[i]] = output
+		}
+	default:
+		b.copies[v] = b.input(b.exported[v], v.Shape)
+	}
+	return b.copies[v]
+}
+
+// computes reports whether the stage runs o, rather than receiving its result.
+//
+// The final stage starts over from the variables and the sums. The earlier stages differ between ranks
+// with different numbers of rows, so a compiler may round even their whole values differently, and the
+// replicas would drift apart.
+func (b *stageBuilder) computes(o *record.Op) bool {
+	return b.stage == b.final || b.owners[o] == b.stage || isFree(o)
+}
+
+func (b *stageBuilder) input(slot int, shape shapes.Shape) compute.Value {
+	b.stage.inputs = append(b.stage.inputs, slot)
+	return b.Check(b.F.Parameter(fmt.Sprint("slot", slot), shape, nil))
+}
+
+// pack returns the contents of m.
+func (b *stageBuilder) pack(m *message) compute.Value {
+	var parts []compute.Value
+	for _, o := range m.terms {
+		term := o.Inputs[0]
+		parts = append(parts, b.Convert(b.Reshape(b.value(term), term.Shape.Size()), m.dtype))
+	}
+
+	if len(parts) == 1 || b.Err != nil {
+		return parts[0]
+	}
+	return b.Check(b.F.Concatenate(0, parts...))
+}
+
+// unpack returns the result of a sum.
+func (b *stageBuilder) unpack(sum *record.Op) compute.Value {
+	at := b.locations[sum]
+	m := at.message
+	if _, found := b.messages[m]; !found {
+		b.messages[m] = b.input(m.slot, shapes.Make(m.dtype, m.size))
+	}
+
+	shape := sum.Outputs[0].Shape
+	flat := b.Slice(b.messages[m], 0, at.offset, at.offset+shape.Size())
+	return b.Reshape(b.Convert(flat, shape.DType), shape.Dimensions...)
+}
+
+func (b *stageBuilder) compile(outputs []compute.Value) (err error) {
+	// Backends merge equal operations, but require distinct outputs.
+	seen := map[compute.Value]bool{}
+	for i := 0; i < len(outputs) && b.Err == nil; i++ {
+		for seen[outputs[i]] {
+			copied := b.Check(b.F.Identity(outputs[i]))
+			if copied == outputs[i] { // XLA, which accepts duplicates
+				break
+			}
+			outputs[i] = copied
+		}
+		seen[outputs[i]] = true
+	}
+
+	if err = b.Err; err == nil {
+		err = b.F.Return(outputs, nil)
+	}
+	if err == nil {
+		b.stage.executable, err = b.builder.Compile()
+	}
+	if err != nil {
+		return fmt.Errorf("compile %s: %w", b.builder.Name(), err)
+	}
+	return nil
+}

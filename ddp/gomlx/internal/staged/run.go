@@ -1,0 +1,201 @@
+package staged
+
+import (
+	"cmp"
+	"context"
+	"runtime"
+
+	"github.com/gomlx/compute"
+	"github.com/gomlx/compute/dtypes"
+	"github.com/gomlx/compute/shapes"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/reduce"
+)
+
+// A Run is one execution of a plan: Sum, then Finish if all ranks have succeeded, and in any case Close.
+// A plan has at most one run at a time.
+type Run struct {
+	plan    *Plan
+	device  compute.DeviceNum
+	slots   []compute.Buffer // nil before a buffer is produced and after it is donated
+	pending map[int]transfer // by slot
+}
+
+// A transfer is an AllReduce in progress.
+type transfer struct {
+	message *message
+	work    *allreduce.Work
+}
+
+// Start returns a run with the given buffers for the program's parameters. On an idle rank, those with
+// rows may be nil.
+func (p *Plan) Start(parameters []compute.Buffer, device compute.DeviceNum) *Run {
+	r := &Run{plan: p, device: device, slots: make([]compute.Buffer, p.slots), pending: map[int]transfer{}}
+	copy(r.slots, parameters)
+	return r
+}
+
+// Sum runs all stages but the final one, and waits for their collectives. It leaves the parameters intact.
+func (r *Run) Sum(ctx context.Context, g *allreduce.Group) error {
+	var err error
+	for _, st := range r.plan.stages {
+		if err = r.runStage(ctx, g, st); err != nil {
+			break
+		}
+	}
+
+	// After a local error, the other ranks complete the collectives that this one has started. Wait for
+	// them in any case, because they are using the buffers.
+	for slot := range r.slots {
+		err = cmp.Or(err, r.await(ctx, slot))
+	}
+	return err
+}
+
+func (r *Run) runStage(ctx context.Context, g *allreduce.Group, st *stage) error {
+	if st.executable != nil {
+		for _, slot := range st.inputs {
+			if err := r.await(ctx, slot); err != nil {
+				return err
+			}
+		}
+
+		outputs, err := r.execute(st, nil)
+		if err != nil {
+			return err
+		}
+		for i, m := range st.sends {
+			r.slots[m.slot] = outputs[i]
+		}
+		for i, e := range st.exports {
+			r.slots[e.slot] = outputs[len(st.sends)+i]
+		}
+	}
+
+	for _, m := range st.sends {
+		if err := r.send(ctx, g, m); err != nil {
+			return err
+		}
+	}
+	runtime.Gosched() // if all CPUs are busy, the transfers would not begin until a preemption
+	return nil
+}
+
+// execute runs st. It donates the buffers that no later stage needs, but of the parameters only those
+// for which donate is true.
+func (r *Run) execute(st *stage, donate []bool) ([]compute.Buffer, error) {
+	inputs := make([]compute.Buffer, len(st.inputs))
+	donated := make([]bool, len(st.inputs))
+	for i, slot := range st.inputs {
+		inputs[i] = r.slots[slot]
+
+		mayDonate := slot >= r.plan.parameters || donate != nil && donate[slot]
+		if st.isLastUse[i] && mayDonate {
+			donated[i] = true
+			r.slots[slot] = nil
+		}
+	}
+	return st.executable.Execute(inputs, donated, r.device)
+}
+
+var elementTypes = map[dtypes.DType]reduce.Type{
+	dtypes.BFloat16:   reduce.TypeOf[reduce.BFloat16](),
+	dtypes.Float32:    reduce.TypeOf[float32](),
+	dtypes.Float64:    reduce.TypeOf[float64](),
+	dtypes.Int64:      reduce.TypeOf[int64](),
+	dtypes.Complex64:  reduce.TypeOf[complex64](),
+	dtypes.Complex128: reduce.TypeOf[complex128](),
+}
+
+// send starts the AllReduce of m.
+func (r *Run) send(ctx context.Context, g *allreduce.Group, m *message) error {
+	data, err := r.hostData(m)
+	if err != nil {
+		return err
+	}
+
+	request := allreduce.AllReduceRequest[float32](nil, nil, reduce.Sum)
+	request.Type = elementTypes[m.dtype]
+	request.Src = mem.Bytes(data)
+	request.Dst = request.Src
+	if m.dtype == dtypes.BFloat16 {
+		request.Op = reduce.Sum.Narrow()
+	}
+
+	work, err := g.Start(ctx, request)
+	if err != nil {
+		return err
+	}
+	r.pending[m.slot] = transfer{message: m, work: work}
+	return nil
+}
+
+// hostData returns this rank's contribution to m. That is the memory of the buffer in m's slot if
+// possible. Otherwise it is m.host, and the slot is empty until await fills it.
+func (r *Run) hostData(m *message) ([]byte, error) {
+	buffer := r.slots[m.slot]
+	if buffer != nil && r.plan.backend.HasSharedBuffers() {
+		flat, err := buffer.Data()
+		if err != nil {
+			return nil, err
+		}
+		return dtypes.UnsafeByteSliceFromAny(flat), nil
+	}
+
+	if m.host == nil {
+		m.host = dtypes.MakeAnySlice(m.dtype, m.size)
+	}
+	data := dtypes.UnsafeByteSliceFromAny(m.host)
+	if buffer == nil { // this rank is idle
+		preempt.Clear(data)
+		return data, nil
+	}
+
+	r.slots[m.slot] = nil
+	return data, cmp.Or(buffer.ToFlatData(m.host), buffer.Finalize())
+}
+
+// await completes the transfer into a slot, if there is one.
+func (r *Run) await(ctx context.Context, slot int) error {
+	t, found := r.pending[slot]
+	if !found {
+		return nil
+	}
+	delete(r.pending, slot)
+
+	// The operation itself honors ctx, and ends only once it has released the buffer.
+	err := t.work.Wait(context.WithoutCancel(ctx))
+	if err != nil || r.slots[slot] != nil {
+		return err
+	}
+
+	m := t.message
+	r.slots[slot], err = r.plan.backend.BufferFromFlatData(r.device, m.host, shapes.Make(m.dtype, m.size))
+	return err
+}
+
+// Finish runs the final stage and returns the program's results. It consumes the parameters for which
+// donate is true.
+func (r *Run) Finish(donate []bool) ([]compute.Buffer, error) {
+	outputs, err := r.execute(r.plan.final, donate)
+
+	for slot, donated := range donate {
+		if unused := r.slots[slot]; donated && unused != nil {
+			_ = unused.Finalize() // the results do not depend on it
+		}
+	}
+	return outputs, err
+}
+
+// Close frees the intermediate buffers that remain.
+func (r *Run) Close() {
+	for _, buffer := range r.slots[r.plan.parameters:] {
+		if buffer != nil {
+			_ = buffer.Finalize() // at worst, the garbage collector frees it
+		}
+	}
+	clear(r.slots)
+}

@@ -1,0 +1,483 @@
+package gomlx_test
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"math/rand"
+	"slices"
+	"sync"
+	"testing"
+
+	"github.com/gomlx/compute"
+	"github.com/gomlx/gomlx/core/graph"
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/dataset"
+	"github.com/gomlx/gomlx/ml/model"
+	"github.com/gomlx/gomlx/ml/train"
+	"github.com/gomlx/gomlx/ml/train/optimizer"
+	"github.com/gomlx/gomlx/ml/train/optimizer/cosineschedule"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/ddp/gomlx"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+)
+
+// An endless function trains until the job or tick, which it calls after each update, returns an error.
+type endless func(backend compute.Backend, tick func() error) ([]*program, error)
+
+// ticking makes the loop of p call tick.
+func ticking(p *program, tick func() error) *program {
+	p.OnStep("tick", 2, func(loop *train.Loop, _ []*tensors.Tensor) error {
+		if (loop.LoopStep+1)%max(loop.Trainer.NumAccumulatingSteps(), 1) != 0 {
+			return nil
+		}
+		return tick()
+	})
+	return p
+}
+
+// register is Backend.Register for a program that may run without Ringo.
+func register(backend compute.Backend, name string, pointer any) error {
+	if b, ok := backend.(*gomlx.Backend); ok {
+		return b.Register(name, pointer)
+	}
+	return nil
+}
+
+// A fault is what happens to a job of three ranks.
+type fault struct {
+	victim, crashAt int // the victim crashes at that operation, unless it is 0
+	replace         bool
+}
+
+// A scenario runs a program under a fault, and compares the final variables of all ranks with those
+// of GoMLX alone after the same number of updates. That number varies, because it depends on when the
+// replacement arrives.
+type scenario struct {
+	fault
+	program endless
+	cluster *allreducetest.Cluster
+
+	joinOnce sync.Once
+	results  results[outcome]
+}
+
+type outcome struct {
+	updates  int
+	programs []*program
+}
+
+const (
+	joinAt    = 9 // the step at which the replacement starts
+	overlap   = 6 // the steps that the original ranks stay for once it has joined
+	aftermath = 7 // the steps that it then makes alone
+)
+
+func runScenario(t *testing.T, f fault, program endless) {
+	s := &scenario{fault: f, program: program}
+	if f.crashAt > 0 {
+		s.cluster = newCluster(t, allreducetest.FailRank(f.victim, f.crashAt))
+	} else {
+		s.cluster = newCluster(t)
+	}
+	s.cluster.Run(3, s.rank)
+	require.NotEmpty(t, s.results.all)
+
+	references := map[int]outcome{}
+	for _, got := range s.results.all {
+		if _, found := references[got.updates]; !found {
+			references[got.updates] = s.alone(got.updates)
+		}
+		for i, want := range references[got.updates].programs {
+			assertSame(t, want, got.programs[i], 1e-7)
+		}
+	}
+}
+
+func (s *scenario) rank(ctx context.Context, group allreduce.Config) error {
+	c := strict
+	c.Group = group
+	b, err := gomlx.Join(ctx, plainBackend(), c)
+	if err != nil {
+		return err
+	}
+	defer b.Close()
+
+	job := b.Job()
+	joinedAt := 0
+	programs, err := s.program(b, func() error {
+		if joinedAt == 0 && job.Admissions() > 0 {
+			joinedAt = job.Step()
+		}
+
+		// In the end, the replacement must have all of the state by itself.
+		switch step := job.Step(); {
+		case joinedAt > 0 && job.JoinedAt() == 0 && step >= joinedAt+overlap:
+			job.Leave()
+		case joinedAt > 0 && step >= joinedAt+overlap+aftermath:
+			job.Stop()
+		case step >= joinAt && s.replace:
+			s.joinOnce.Do(func() { s.cluster.Start(3, 4, s.rank) })
+		case step >= joinAt+overlap:
+			job.Stop()
+		}
+		return nil
+	})
+
+	switch {
+	case errors.Is(err, ddp.ErrLeft):
+		return nil
+	case !errors.Is(err, ddp.ErrStopped):
+		return err
+	}
+	s.results.add(outcome{updates: job.Step(), programs: programs})
+	return nil
+}
+
+// alone runs the program without Ringo.
+func (s *scenario) alone(updates int) outcome {
+	programs, err := s.program(plainBackend(), func() error {
+		if updates--; updates == 0 {
+			return ddp.ErrStopped
+		}
+		return nil
+	})
+	if !errors.Is(err, ddp.ErrStopped) {
+		panic(err)
+	}
+	return outcome{programs: programs}
+}
+
+const forever = 1_000_000
+
+// A feed trains a new program without end, on the same data with and without Ringo. Its batches have
+// five rows, and an epoch ends with one of two.
+type feed func(backend compute.Backend, o options, tick func() error) (*program, error)
+
+var feeds = map[string]feed{
+	"Shard": func(backend compute.Backend, o options, tick func() error) (*program, error) {
+		p := ticking(newProgram(backend, o), tick)
+		_, err := p.RunSteps(p.shard(samples{batch: 5, load: o.load}), forever)
+		return p, err
+	},
+
+	"shuffled epochs": func(backend compute.Backend, o options, tick func() error) (*program, error) {
+		d := must(dataset.InMemory(backend, samples{batch: 17, end: 17, load: o.load}, true))
+		d.BatchSize(5, false).Shuffle().WithRand(rand.New(rand.NewSource(1)))
+
+		p := ticking(newProgram(backend, o), tick)
+		_, err := p.RunEpochs(p.shard(d), forever)
+		return p, err
+	},
+
+	"one run per epoch": func(backend compute.Backend, o options, tick func() error) (*program, error) {
+		var epoch int
+		err := register(backend, "epoch", &epoch)
+		p := ticking(newProgram(backend, o), tick)
+		for ; err == nil; epoch++ {
+			_, err = p.RunEpochs(p.shard(samples{batch: 5, first: 17 * epoch, end: 17 * (epoch + 1), load: o.load}), 1)
+		}
+		return p, err
+	},
+
+	"Sample": func(backend compute.Backend, o options, tick func() error) (*program, error) {
+		sampler := must(ddp.NewSampler(17, 5, 1))
+		p := ticking(newProgram(backend, o), tick)
+
+		var d train.Dataset = samples{batch: 1, load: func(step []int) (train.Batch, error) { return o.load(sampler.Batch(step[0])) }}
+		if p.ringo != nil {
+			d = p.ringo.Sample(p.Loop, sampler, o.load)
+		}
+		_, err := p.RunSteps(d, forever)
+		return p, err
+	},
+
+	"TrainStep": func(backend compute.Backend, o options, tick func() error) (*program, error) {
+		p := newProgram(backend, o)
+		for {
+			// A joining rank's first call advances the global step, so read it for each micro-batch.
+			for micro := range max(o.accumulate, 1) {
+				step := int(p.Trainer.GlobalStep())
+				if err := p.trainOn(must(o.load(span(10*step+micro, 5-step%2*3)))); err != nil {
+					return p, err
+				}
+			}
+			if err := tick(); err != nil {
+				return p, err
+			}
+		}
+	},
+}
+
+var combinations = flag.Int("combinations", 20, "number of cases of TestCombinations")
+
+// TestCombinations draws a model, a way to feed it, accumulation and a fault. Any 20 consecutive cases
+// include each pair of a feed and a kind of fault.
+func TestCombinations(t *testing.T) {
+	random := testenv.Rand(t)
+	models := []string{"dense", "dropout and noise", "masked and weighted loss", "plain batch normalization",
+		"moving average", "maximum over the batch", "contrastive", "embedding"}
+	feedNames := slices.Sorted(maps.Keys(feeds))
+
+	for i := range *combinations {
+		modelName := models[random.IntN(len(models))]
+		feedName := feedNames[i%len(feedNames)]
+
+		o := modelCases[modelName].options
+		o.optimizer = momentum
+		o.accumulate = 2 * random.IntN(2)
+		if o.load == nil {
+			o.load = load
+		}
+
+		// The crash comes after the first step, until which only rank 0 has the reference's weights.
+		kind := i / len(feedNames)
+		f := fault{victim: random.IntN(3), replace: kind&1 != 0}
+		if kind&2 != 0 {
+			f.crashAt = 35 + random.IntN(25)
+		}
+
+		t.Run(fmt.Sprintf("%s/%s/accumulate=%d/%+v", modelName, feedName, o.accumulate, f), func(t *testing.T) {
+			runScenario(t, f, func(backend compute.Backend, tick func() error) ([]*program, error) {
+				p, err := feeds[feedName](backend, o, tick)
+				return []*program{p}, err
+			})
+		})
+	}
+}
+
+// momentum is an optimizer with state that does not amplify rounding errors, however long a test runs.
+func momentum() optimizer.Interface { return optimizer.Adam().LearningRate(0.001).Epsilon(0.1).Done() }
+
+// A step with batch normalization has several collectives. The survivors repeat it wherever it fails.
+func TestCrashAtEachOperationOfAStep(t *testing.T) {
+	o := modelCases["plain batch normalization"].options
+	o.optimizer = momentum
+	o.load = load
+
+	for operation := 40; operation < 52; operation++ {
+		t.Run(fmt.Sprint(operation), func(t *testing.T) {
+			runScenario(t, fault{victim: operation % 3, crashAt: operation},
+				func(backend compute.Backend, tick func() error) ([]*program, error) {
+					p, err := feeds["Sample"](backend, o, tick)
+					return []*program{p}, err
+				})
+		})
+	}
+}
+
+func TestReplacementReceivesAllState(t *testing.T) {
+	for name, program := range map[string]endless{
+		"second optimizer": func(backend compute.Backend, tick func() error) ([]*program, error) {
+			first := newProgram(backend, options{optimizer: momentum})
+			second := newProgramIn(backend, first.Trainer.Store(), options{optimizer: func() optimizer.Interface {
+				return optimizer.Adam().Scope("second").LearningRate(0.001).Epsilon(0.1).Done()
+			}})
+			return []*program{first}, alternate(first, second, tick)
+		},
+
+		"second store": func(backend compute.Backend, tick func() error) ([]*program, error) {
+			first := newProgram(backend, options{optimizer: momentum})
+			second := newProgram(backend, options{optimizer: momentum})
+			return []*program{first, second}, alternate(first, second, tick)
+		},
+
+		"a model per fold": func(backend compute.Backend, tick func() error) (last []*program, err error) {
+			var fold int
+			for err = register(backend, "fold", &fold); err == nil; fold++ {
+				store := model.NewStore()
+				store.SetParam(model.ParamInitialSeed, int64(1+fold))
+				p := ticking(newProgramIn(backend, store, options{optimizer: momentum}), tick)
+				if _, err = p.RunSteps(p.shard(samples{batch: 5, first: 100 * fold}), 4); len(p.metrics) > 0 {
+					last = []*program{p}
+				}
+			}
+			return last, err
+		},
+
+		"unfreezing and a changed hyperparameter": func(backend compute.Backend, tick func() error) ([]*program, error) {
+			o := middle(func(scope *model.Scope, x *graph.Node) *graph.Node {
+				return graph.MulScalar(x, model.GetParamOr(scope, "gain", 1.0))
+			})
+			o.optimizer = momentum
+			p := newProgram(backend, o)
+			biases := p.Trainer.Store().VariableWithValue("/first/dense/biases", make([]float64, features)).SetTrainable(false)
+			p.afterStep(func() {
+				if p.LoopStep == 3 {
+					biases.SetTrainable(true)
+					p.Trainer.Store().SetParam("/gain", 2.0)
+					p.Trainer.ResetComputationGraphs()
+				}
+			})
+			_, err := ticking(p, tick).RunSteps(p.shard(samples{batch: 5}), forever)
+			return []*program{p}, err
+		},
+
+		// The schedule depends on the last step, which RunEpochs estimates after each epoch.
+		"learning rate schedule": func(backend compute.Backend, tick func() error) ([]*program, error) {
+			o := middle(func(scope *model.Scope, x *graph.Node) *graph.Node {
+				cosineschedule.New(scope.Store().RootScope(), x.Graph(), x.DType()).LearningRate(0.001).NumCycles(1000).Done()
+				return x
+			})
+			o.optimizer = momentum
+			p := ticking(newProgram(backend, o), tick)
+			_, err := p.RunEpochs(p.shard(samples{batch: 5, end: 35}), 10_000)
+			return []*program{p}, err
+		},
+	} {
+		t.Run(name, func(t *testing.T) { runScenario(t, fault{replace: true}, program) })
+	}
+}
+
+// alternate takes two steps with first for each one with second.
+func alternate(first, second *program, tick func() error) error {
+	// A joining rank knows only the global step of a store that it has trained.
+	step := func(p *program) error {
+		if err := p.trainStep(span(int(first.Trainer.GlobalStep()), 5)); err != nil {
+			return err
+		}
+		return tick()
+	}
+
+	for {
+		if err := step(first); err != nil {
+			return err
+		}
+		if first.Trainer.GlobalStep()%2 == 0 {
+			continue
+		}
+
+		if err := step(second); err != nil {
+			return err
+		}
+	}
+}
+
+// The ranks shuffle differently, and one of them crashes.
+func TestShuffledEpochsThroughFailure(t *testing.T) {
+	const n, batch, epochs = 45, 8, 4
+	newCluster(t, allreducetest.FailRank(0, 55)).Run(3, func(ctx context.Context, group allreduce.Config) error {
+		b := must(gomlx.Join(ctx, plainBackend(), ddp.Config{Group: group}))
+		defer b.Close()
+
+		p, visits := newVisitCounter(b, n)
+		if _, err := p.RunEpochs(p.shard(shuffledIndices(b, n, batch)), epochs); err != nil {
+			return err
+		}
+		assert.Equal(t, slices.Repeat([]float64{epochs}, n), visits())
+		return nil
+	})
+}
+
+// The survivors train on each of their own samples once, wherever the crash comes.
+func TestConcatThroughFailure(t *testing.T) {
+	const perRank = 30
+	for operation := 30; operation < 38; operation++ {
+		newCluster(t, allreducetest.FailRank(1, operation)).Run(3, func(ctx context.Context, group allreduce.Config) error {
+			b := must(gomlx.Join(ctx, plainBackend(), ddp.Config{Group: group}))
+			defer b.Close()
+
+			p, visits := newVisitCounter(b, 3*perRank)
+			own := samples{batch: 3, first: group.Rank * perRank, end: (group.Rank + 1) * perRank, load: loadIndices}
+			if _, err := p.RunEpochs(b.Concat(p.Loop, own), 1); err != nil {
+				return err
+			}
+
+			want := slices.Repeat([]float64{1}, 3*perRank)
+			firstLost := slices.Index(visits(), 0)
+			require.Greater(t, firstLost, perRank)
+			clear(want[firstLost : 2*perRank])
+			assert.Equal(t, want, visits())
+			return nil
+		})
+	}
+}
+
+func TestJoiningRankThatDoesNotFit(t *testing.T) {
+	usual := func(b *gomlx.Backend, o options, tick func() error) (*program, error) {
+		o.optimizer = momentum
+		o.load = load
+		return feeds["Shard"](b, o, tick)
+	}
+	noTick := func() error { return nil }
+
+	for message, joiner := range map[string]func(*gomlx.Backend) error{
+		"different graphs": func(b *gomlx.Backend) error {
+			_, err := usual(b, middle(func(_ *model.Scope, x *graph.Node) *graph.Node { return graph.Sin(x) }), noTick)
+			return err
+		},
+		"different batches": func(b *gomlx.Backend) error {
+			p := newProgram(b, options{optimizer: momentum})
+			_, err := p.RunSteps(p.shard(samples{batch: 5, first: 1}), forever)
+			return err
+		},
+		"ends before batch": func(b *gomlx.Backend) error {
+			p := newProgram(b, options{optimizer: momentum})
+			_, err := p.RunSteps(p.shard(samples{batch: 5, end: 5}), forever)
+			return err
+		},
+		"on this rank, but": func(b *gomlx.Backend) error {
+			p := newProgram(b, options{})
+			p.Trainer.Store().VariableWithValue("/last/dense/biases", []float64{1})
+			_, err := p.RunSteps(p.shard(samples{batch: 5}), forever)
+			return err
+		},
+		"but the job has not": func(b *gomlx.Backend) error { return b.Register("epoch", new(int)) },
+		"Backend.Register":    func(b *gomlx.Backend) error { return newProgram(b, options{}).trainStep(span(0, 5)) },
+	} {
+		t.Run(message, func(t *testing.T) {
+			cluster := newCluster(t)
+			cluster.Run(2, onBackend(strict, func(b *gomlx.Backend) {
+				job := b.Job()
+				p, err := usual(b, options{}, func() error {
+					if job.Step() == 2 && job.Rank() == 0 {
+						cluster.Start(2, 3, onBackend(strict, func(b *gomlx.Backend) {
+							err := joiner(b)
+							assert.ErrorIs(t, err, allreduce.ErrMismatch)
+							assert.ErrorContains(t, err, message)
+						}))
+					}
+					if job.Admissions() > 0 {
+						job.Stop()
+					}
+					return nil
+				})
+
+				require.ErrorIs(t, err, ddp.ErrStopped)
+				assert.Equal(t, 2, job.Size())
+				assertSame(t, reference(options{optimizer: momentum}, 5, job.Step()), p, 1e-7)
+			}))
+		})
+	}
+}
+
+// Without Register, a joining rank would start with the first epoch and train on after the others.
+func TestJoiningRankNeedsTheEpoch(t *testing.T) {
+	cluster := newCluster(t)
+	epochs := func(b *gomlx.Backend, afterEpoch func()) (err error) {
+		p := newProgram(b, options{})
+		for err == nil {
+			_, err = p.RunEpochs(p.shard(samples{batch: 4, end: 8}), 1)
+			afterEpoch()
+		}
+		return err
+	}
+
+	joiner := onBackend(strict, func(b *gomlx.Backend) { assert.ErrorContains(t, epochs(b, func() {}), "Backend.Register") })
+	start := sync.OnceFunc(func() { cluster.Start(1, 2, joiner) })
+	cluster.Run(1, onBackend(strict, func(b *gomlx.Backend) {
+		err := epochs(b, func() {
+			if start(); b.Job().Admissions() > 0 {
+				b.Job().Stop()
+			}
+		})
+		assert.ErrorIs(t, err, ddp.ErrStopped)
+	}))
+}

@@ -1,0 +1,272 @@
+package gomlx
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"weak"
+
+	"github.com/gomlx/compute/dtypes"
+	"github.com/gomlx/compute/shapes"
+	"github.com/gomlx/gomlx/ml/model"
+	"github.com/gomlx/gomlx/ml/model/checkpoint"
+	"github.com/gomlx/gomlx/ml/train"
+	"github.com/gomlx/gomlx/ml/train/metric"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/ddp"
+)
+
+// A replica is the state of one trainer on this rank: the variables of its store, and its training
+// metrics. It is a ddp.Restorer.
+type replica struct {
+	backend *Backend
+	trainer *train.Trainer
+	execs   map[string]*model.Exec // by name
+
+	// shared names the variables that all ranks have, in the order of the rank that they came from.
+	shared []string
+	// seen holds all variables that existed then. Any other one has yet to be synchronized.
+	seen map[*model.Variable]bool
+
+	// These are the same on all ranks, so they can decide whether a collective takes place.
+	admissions       int  // of the job at the latest synchronization, or -1
+	checkedAt        int  // the job's step at the latest synchronization or check
+	justSynchronized bool // no step has run since
+}
+
+// execCount makes the names of executors unique.
+var execCount atomic.Int64
+
+// replicaOf returns the replica of a trainer.
+func (b *Backend) replicaOf(trainer *train.Trainer) (*replica, error) {
+	if trainer.Backend() != b {
+		return nil, invalidf("the trainer has another backend; pass the result of Wrap to train.NewTrainer")
+	}
+	if r := b.replicas[weak.Make(trainer)].Value(); r != nil {
+		return r, nil
+	}
+
+	r := &replica{
+		backend:    b,
+		trainer:    trainer,
+		execs:      map[string]*model.Exec{},
+		seen:       map[*model.Variable]bool{},
+		admissions: -1,
+	}
+	trainer.OnExecCreation(func(exec *model.Exec, _ train.GraphType) {
+		// A graph is named after its executor, which lets execution.stepFor find the executor.
+		exec.WithName(fmt.Sprint(trainerPrefix, " ", execCount.Add(1)))
+		r.execs[exec.Name()] = exec
+
+		exec.SetMaxCache(-1) // a change in the number of ranks may add shapes
+	})
+
+	maps.DeleteFunc(b.replicas, func(t weak.Pointer[train.Trainer], _ weak.Pointer[replica]) bool { return t.Value() == nil })
+	b.replicas[weak.Make(trainer)] = weak.Make(r)
+	return r, nil
+}
+
+func variablesByPath(store *model.Store) map[string]*model.Variable {
+	variables := map[string]*model.Variable{}
+	for v := range store.IterVariables() {
+		variables[v.Path()] = v
+	}
+	return variables
+}
+
+const metricsPath = model.RootScopePath + metric.Scope + model.ScopeSeparator
+
+// metricNames returns a replacer from the scopes of the training metrics, which have random names, to
+// names that are the same on all ranks, and its inverse.
+func (r *replica) metricNames() (toShared, toPath *strings.Replacer) {
+	var forward, backward []string
+	for i, m := range r.trainer.TrainMetrics() {
+		path := metricsPath + m.ScopeName() + model.ScopeSeparator
+		name := fmt.Sprintf("training metric %d: ", i)
+		forward = append(forward, path, name)
+		backward = append(backward, name, path)
+	}
+	return strings.NewReplacer(forward...), strings.NewReplacer(backward...)
+}
+
+// hasNewVariables reports whether variables have appeared since the latest synchronization.
+func (r *replica) hasNewVariables() bool {
+	for v := range r.trainer.Store().IterVariables() {
+		if r.seen[v] {
+			continue
+		}
+
+		// An evaluation on one rank creates its metrics there alone.
+		toShared, _ := r.metricNames()
+		if !strings.HasPrefix(toShared.Replace(v.Path()), metricsPath) {
+			return true
+		}
+		r.seen[v] = true
+	}
+	return false
+}
+
+// offerVariables makes all variables of this rank the shared ones, until Restore replaces them.
+func (r *replica) offerVariables() {
+	store := r.trainer.Store()
+
+	// GoMLX loads each variable of a checkpoint on first use. By then, the only rank that has the
+	// checkpoint might have failed.
+	if handler, ok := store.Loader().(*checkpoint.Handler); ok {
+		for _, key := range slices.Sorted(maps.Keys(handler.LoadedVariables())) {
+			if path := strings.TrimPrefix(key, "var:"); !strings.HasPrefix(path, metricsPath) {
+				store.GetVariable(path)
+			}
+		}
+	}
+
+	toShared, _ := r.metricNames()
+	r.shared = nil
+	clear(r.seen)
+	for v := range store.IterVariables() {
+		r.seen[v] = v.HasValue()
+		name := toShared.Replace(v.Path())
+		if v.HasValue() && !strings.HasPrefix(name, metricsPath) {
+			r.shared = append(r.shared, name)
+		}
+	}
+}
+
+// markSynchronized records that all ranks have just received the shared variables.
+func (r *replica) markSynchronized() {
+	r.admissions = r.backend.job.Admissions()
+	r.checkedAt = r.backend.job.Step()
+	r.justSynchronized = true
+	r.backend.state.models.add(r.trainer.Store())
+}
+
+// isCurrent reports whether all ranks of the job have the shared variables.
+func (r *replica) isCurrent() bool { return r.admissions == r.backend.job.Admissions() }
+
+// synchronize copies the variables of the most senior rank to the others.
+func (r *replica) synchronize() error {
+	r.offerVariables()
+	if err := r.backend.job.Sync(r.backend.ctx, r); err != nil {
+		return err
+	}
+	r.markSynchronized()
+	return nil
+}
+
+// frozenPrefix begins the type of a variable that is not trainable.
+const frozenPrefix = "non-trainable "
+
+// Tensors implements ddp.State.
+func (r *replica) Tensors() ([]ddp.Tensor, error) {
+	if r.backend.IsFinalized() {
+		return nil, invalidf("the backend has been finalized")
+	}
+	store := r.trainer.Store()
+	if r.backend.state.models.isMissing(store) && r.admissions < 0 {
+		return nil, errorf(allreduce.ErrPeerLost, "all ranks that had one of the job's models failed before this rank "+
+			"received it; restart from a checkpoint")
+	}
+
+	variables := variablesByPath(store)
+	_, toPath := r.metricNames()
+
+	var list []ddp.Tensor
+	for _, name := range r.shared {
+		path := toPath.Replace(name)
+		v := variables[path]
+		if v == nil || !v.HasValue() { // each train.NewTrainer deletes the learning rate
+			continue
+		}
+
+		t := ddp.Tensor{Name: name, Type: v.DType().String(), Shape: v.Shape().Dimensions}
+		if !v.Trainable {
+			t.Type = frozenPrefix + t.Type
+		}
+
+		// Evaluations advance the generator locally. With KeepLocal, metrics count local samples.
+		t.Local = path == randomPath || path != name
+
+		value, err := v.Value()
+		if err == nil {
+			err = withBytes(value, func(data []byte) { t.Data = data })
+		}
+		if err != nil {
+			return nil, fmt.Errorf("read variable %s: %w", path, err)
+		}
+		list = append(list, t)
+	}
+	return list, nil
+}
+
+// Restore implements ddp.Restorer. It creates the variables that this rank's program has not reached yet.
+func (r *replica) Restore(list []ddp.Tensor) error {
+	store := r.trainer.Store()
+	_, toPath := r.metricNames()
+
+	r.shared = nil
+	for _, t := range list {
+		path := toPath.Replace(t.Name)
+		if err := restoreVariable(store, path, t); err != nil {
+			return err
+		}
+		r.seen[store.GetVariable(path)] = true
+		r.shared = append(r.shared, t.Name)
+	}
+	return nil
+}
+
+func restoreVariable(store *model.Store, path string, t ddp.Tensor) error {
+	typeName, frozen := strings.CutPrefix(t.Type, frozenPrefix)
+	dtype, err := dtypes.DTypeString(typeName)
+	if err != nil {
+		return mismatchf("variable %s has the unknown type %q; use the same version of GoMLX on all ranks", path, typeName)
+	}
+	value, err := tensorOf(shapes.Make(dtype, t.Shape...), t.Data)
+	if err != nil {
+		return err
+	}
+
+	v := store.GetVariable(path)
+	switch {
+	case v == nil:
+		v, err = store.CreateVariable(path, value)
+	case v.Shape().Equal(value.Shape()):
+		err = v.SetValue(value)
+	default:
+		return mismatchf("variable %s is %v on this rank, but %v in the job; use the same model on all ranks",
+			path, v.Shape(), value.Shape())
+	}
+	if err != nil {
+		return fmt.Errorf("set variable %s: %w", path, err)
+	}
+
+	v.SetTrainable(!frozen)
+	return nil
+}
+
+// models detects the loss of a model in a program that alternates between stores, such as a GAN.
+//
+// A joining rank receives each store when its program first trains it. If all older ranks fail before
+// that, it must not mistake the store for a new one, as in the next fold of a cross-validation.
+type models struct {
+	recent      []weak.Pointer[model.Store] // most recently trained first
+	alternating int                         // the most stores that the job has cycled through
+}
+
+// add records that this rank has the job's version of a store and is using it.
+func (m *models) add(store *model.Store) {
+	pointer := weak.Make(store)
+	if i := slices.Index(m.recent, pointer); i >= 0 {
+		m.alternating = max(m.alternating, i+1)
+		m.recent = slices.Delete(m.recent, i, i+1)
+	}
+	m.recent = slices.Insert(m.recent, 0, pointer)
+}
+
+// isMissing reports whether store must be one that the job has trained, but this rank has not received.
+func (m *models) isMissing(store *model.Store) bool {
+	return len(m.recent) < m.alternating && !slices.Contains(m.recent, weak.Make(store))
+}
