@@ -351,6 +351,13 @@ $(GO) test -run '^$$' -bench . -benchtime 1x ./$(E2E)/training
 cd ddp/gomlx && $(GO) test -run '^$$' -bench . -benchtime 5x ./examples/charlm
 endef
 
+## study.xla: the GoMLX adapter's overhead, and its scaling next to PyTorch DDP, for docs/TRAINING.md (10 min)
+define study.xla
+@$(INSTALL_PYTORCH)
+$(WITH_XLA) && cd ddp/gomlx && $(GO) test -run '^$$' -bench Overhead -benchtime 21x .
+$(WITH_XLA) && cd ddp/gomlx && $(WITH_PYTORCH) $(GO) test -timeout 30m -run '^$$' -bench Scaling -benchtime 7x .
+endef
+
 ## study.placement: the effect of placement hints, for docs/PLACEMENT.md (root; 12 min)
 define study.placement
 @$(HOST_TOOLS)

@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gomlx/compute"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -35,11 +36,17 @@ var (
 const workerJob = "gomlx-test-worker"
 
 func TestMain(m *testing.M) {
-	if os.Getenv("RINGO_JOB") == workerJob {
+	// The example and the workers, like other programs, take their backend from the environment.
+	must(0, os.Setenv(compute.ConfigEnvVar, backendConfig))
+
+	switch os.Getenv("RINGO_JOB") {
+	case workerJob:
 		runWorker()
-		return
+	case scalingJob:
+		runScalingWorker(os.Args[1])
+	default:
+		m.Run()
 	}
-	m.Run()
 }
 
 // A report is what a worker prints after each step.

@@ -1,0 +1,152 @@
+package gomlx_test
+
+// docs/TRAINING.md quotes the regions that are marked below.
+
+import (
+	"errors"
+	"fmt"
+	"log"
+	"testing"
+
+	"github.com/gomlx/compute"
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/model"
+	"github.com/gomlx/gomlx/ml/model/checkpoint"
+	"github.com/gomlx/gomlx/ml/train"
+	"github.com/gomlx/gomlx/ml/train/loss"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/ddp/gomlx"
+)
+
+// Without a launcher, the job has one rank. Under "ringo run -np 4", the result is the same.
+func Example() {
+	if err := trainModel(network(nil), loss.SparseCategoricalCrossEntropyLogits, samples{batch: 32}, 50); err != nil {
+		log.Fatal(err)
+	}
+	// Output: trained for 50 steps
+}
+
+func trainModel(modelFn train.ModelFn, lossFn train.LossFn, dataset train.Dataset, steps int) error {
+	// guide:gomlx-conversion
+	backend, err := gomlx.Wrap(compute.New()) // instead of compute.New() or compute.MustNew()
+	if err != nil {
+		return err
+	}
+	defer backend.Close() // added
+
+	trainer := train.NewTrainer(backend, model.NewStore(), modelFn, lossFn, adam(), nil, nil)
+	loop := train.NewLoop(trainer)
+	_, err = loop.RunSteps(backend.Shard(loop, dataset), steps) // instead of dataset
+	// guide:end
+
+	if err == nil && backend.Job().Rank() == 0 {
+		fmt.Println("trained for", trainer.GlobalStep(), "steps")
+	}
+	return err
+}
+
+func TestGuideSampler(t *testing.T) {
+	const examples, batchSize, seed, epochs = 50, 8, 1, 2
+	run := func(backend *gomlx.Backend, loop *train.Loop, load gomlx.LoadFunc) error {
+		// guide:gomlx-sampler
+		sampler, err := ddp.NewSampler(examples, batchSize, seed)
+		if err != nil {
+			return err
+		}
+		dataset := backend.Sample(loop, sampler, load) // load returns the train.Batch for a list of indices
+		_, err = loop.RunToGlobalStep(dataset, epochs*sampler.StepsPerEpoch())
+		// guide:end
+		return err
+	}
+
+	onRanks(t, 3, func(b *gomlx.Backend) {
+		p, visits := newVisitCounter(b, examples)
+		require.NoError(t, run(b, p.Loop, loadIndices))
+		for _, n := range visits() {
+			assert.EqualValues(t, epochs, n)
+		}
+	})
+}
+
+func TestGuideGather(t *testing.T) {
+	tripletLoss := triplet
+	// guide:gomlx-gather
+	lossFn := gomlx.GatherLoss(tripletLoss) // gathers the labels and the predictions
+	// guide:end
+
+	want := reference(options{loss: tripletLoss, optimizer: sgd}, 7, 2)
+	onRanks(t, 2, func(b *gomlx.Backend) {
+		assertSame(t, want, must(runSteps(b, options{loss: lossFn, optimizer: sgd}, 7, 2)), tolerance)
+	})
+}
+
+func TestGuideEpochs(t *testing.T) {
+	const epochs = 3
+	run := func(backend *gomlx.Backend, loop *train.Loop, training, validation train.Dataset) ([]float64, error) {
+		// guide:gomlx-epochs
+		var progress struct {
+			Epoch  int
+			Losses []float64
+		}
+		if err := backend.Register("progress", &progress); err != nil {
+			return nil, err
+		}
+
+		for ; progress.Epoch < epochs; progress.Epoch++ {
+			if _, err := loop.RunEpochs(backend.Shard(loop, training), 1); err != nil {
+				return nil, err
+			}
+
+			results, err := loop.Trainer.Eval(backend.ShardEval(loop.Trainer, validation))
+			if err != nil {
+				return nil, err
+			}
+			progress.Losses = append(progress.Losses, tensors.ToScalar[float64](results[0]))
+		}
+		// guide:end
+		return progress.Losses, nil
+	}
+
+	training := samples{batch: 7, end: 21}
+	validation := samples{batch: 7, first: 100, end: 114}
+	alone := newProgram(plainBackend(), options{})
+	must(alone.RunEpochs(training, epochs))
+	want := floats(must(alone.Trainer.Eval(validation))[0])[0]
+
+	onRanks(t, 2, func(b *gomlx.Backend) {
+		losses := must(run(b, newProgram(b, options{}).Loop, training, validation))
+		assert.InDelta(t, want, losses[epochs-1], tolerance)
+	})
+}
+
+func TestGuideCheckpoint(t *testing.T) {
+	const steps = 5
+	dir := t.TempDir()
+	run := func(backend *gomlx.Backend, store *model.Store, modelFn train.ModelFn, lossFn train.LossFn, dataset train.Dataset) error {
+		// guide:gomlx-checkpoint
+		saved, err := backend.Checkpoint(checkpoint.Build(store).Dir(dir), 3) // instead of .Keep(3).Done()
+		if err != nil {
+			return err
+		}
+		loop := train.NewLoop(train.NewTrainer(backend, store, modelFn, lossFn, adam(), nil, nil))
+		train.EveryNSteps(loop, 1000, "checkpoint", 100, saved.SaveOnStepFn)
+
+		_, err = loop.RunToGlobalStep(backend.Shard(loop, dataset), steps)
+		switch {
+		case errors.Is(err, ddp.ErrLeft): // ddp is github.com/ringo-ccl/ringo/ddp
+			return nil // exit with status 0, so that the launcher does not restart this rank
+		case err != nil && !errors.Is(err, ddp.ErrStopped):
+			return err
+		}
+		return saved.Save()
+		// guide:end
+	}
+
+	onRanks(t, 2, func(b *gomlx.Backend) {
+		require.NoError(t, run(b, newStore(b), network(nil), loss.SparseCategoricalCrossEntropyLogits, samples{batch: 7}))
+	})
+	assert.Equal(t, steps, savedStep(dir))
+}
