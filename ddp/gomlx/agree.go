@@ -6,14 +6,15 @@ import (
 	"github.com/ringo-ccl/ringo/ddp"
 )
 
-// A note is what each rank tells the others at the start of a step, in the exchange that ddp makes anyway.
+// A note is what each rank tells the others in the exchange with which ddp begins a transaction. The
+// comments describe that of a step. Other transactions use some of the fields in similar ways.
 type note struct {
 	joinedAt  int       // see ddp.Job.JoinedAt
 	available int       // see batch.available
 	data      uint64    // identifies the batch, if available > 0
 	graph     uint64    // identifies the computation
-	flag      bool      // in a step, that the rank has new variables; after a run, that it wants to save
-	random    [3]uint64 // the state of the random number generator
+	flag      bool      // the rank has new variables
+	extra     [3]uint64 // the state of the random number generator
 }
 
 func (n note) encode() ddp.Note {
@@ -21,7 +22,7 @@ func (n note) encode() ddp.Note {
 	if n.flag {
 		flag = 1
 	}
-	return ddp.Note{uint64(n.joinedAt), uint64(n.available), n.data, n.graph, flag, n.random[0], n.random[1], n.random[2]}
+	return ddp.Note{uint64(n.joinedAt), uint64(n.available), n.data, n.graph, flag, n.extra[0], n.extra[1], n.extra[2]}
 }
 
 // notes holds the note of each rank.
@@ -36,7 +37,7 @@ func decodeNotes(encoded []ddp.Note) notes {
 			data:      n[2],
 			graph:     n[3],
 			flag:      n[4] != 0,
-			random:    [3]uint64(n[5:]),
+			extra:     [3]uint64(n[5:]),
 		}
 	}
 	return list
@@ -65,6 +66,15 @@ func (list notes) senior(withRows bool) int {
 		}
 	}
 	return best
+}
+
+// differ reports whether the data of some rank, or of some equally senior one, differs from that of the
+// most senior rank.
+func (list notes) differ(amongSeniors bool) bool {
+	want := list[list.senior(false)]
+	return slices.ContainsFunc(list, func(n note) bool {
+		return n.data != want.data && (!amongSeniors || n.joinedAt == want.joinedAt)
+	})
 }
 
 // outlier returns a rank that differs from the reference and because of which rank own must fail, or -1.

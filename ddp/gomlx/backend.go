@@ -27,7 +27,9 @@ type Backend struct {
 	ctx   context.Context // GoMLX's interfaces cannot pass one
 	job   *ddp.Job
 	state state
-	local bool // see KeepLocal
+
+	local      bool // see KeepLocal
+	concatSize int  // the job's size at the latest batch of Concat
 
 	// Each trainer owns its replica, so that a program can drop both.
 	replicas    map[weak.Pointer[train.Trainer]]weak.Pointer[replica]
@@ -55,11 +57,13 @@ func Join(ctx context.Context, backend compute.Backend, c ddp.Config) (*Backend,
 	}
 
 	b := &Backend{
-		Backend:  backend,
-		ctx:      ctx,
-		job:      job,
-		replicas: map[weak.Pointer[train.Trainer]]weak.Pointer[replica]{},
-		steps:    map[string]weak.Pointer[step]{},
+		Backend:     backend,
+		ctx:         ctx,
+		job:         job,
+		state:       state{registry: newRegistry()},
+		replicas:    map[weak.Pointer[train.Trainer]]weak.Pointer[replica]{},
+		checkpoints: checkpoints{},
+		steps:       map[string]weak.Pointer[step]{},
 	}
 	return b, nil
 }
@@ -77,15 +81,20 @@ func (b *Backend) OnRankZero(f train.OnStepFn) train.OnStepFn {
 	}
 }
 
-// Close leaves the job, and returns [ddp.ErrDiverged] if the ranks end with different variables; see
-// [ddp.Job.Close]. The backend can still run local computations.
-func (b *Backend) Close() error { return b.job.Close() }
-
-// Finalize closes b, logs any error, and finalizes the wrapped backend.
-func (b *Backend) Finalize() {
-	if err := b.Close(); err != nil {
-		b.job.Logger().Error("closing the job failed", "error", err)
+// Close leaves the job; see [ddp.Job.Close]. If the ranks end with different variables, it returns
+// [ddp.ErrDiverged], and also logs it for the sake of programs that defer the call. The backend can still
+// run local computations.
+func (b *Backend) Close() error {
+	err := b.job.Close()
+	if err != nil {
+		b.job.Logger().Error("the job has ended with an error", "error", err)
 	}
+	return err
+}
+
+// Finalize closes b and finalizes the wrapped backend.
+func (b *Backend) Finalize() {
+	_ = b.Close() // it logs its error
 	b.Backend.Finalize()
 }
 

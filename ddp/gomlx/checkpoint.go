@@ -3,15 +3,19 @@ package gomlx
 import (
 	"errors"
 	"fmt"
+	"hash/crc32"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"weak"
 
 	"github.com/gomlx/gomlx/core/tensors"
 	"github.com/gomlx/gomlx/ml/model/checkpoint"
 	"github.com/gomlx/gomlx/ml/train"
 
+	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
 )
 
@@ -48,7 +52,7 @@ func (b *Backend) Checkpoint(config *checkpoint.Config, keep int) (*Checkpoint, 
 	}
 
 	c := &Checkpoint{backend: b, config: config, handler: handler, keep: keep}
-	b.checkpoints.list = append(b.checkpoints.list, weak.Make(c))
+	b.checkpoints[c.Dir()] = weak.Make(c)
 	return c, nil
 }
 
@@ -76,45 +80,37 @@ func (c *Checkpoint) Save() error {
 	if b := c.backend; b.isJoining() {
 		return b.state.nextErr
 	}
-	return c.backend.save(c.replica, c)
+
+	c.due = false
+	return c.backend.save([]*Checkpoint{c})
 }
 
 // SaveOnStepFn is a hook for a train.Loop that has the ranks save before the next step, or at the end of
-// the run. Only the calls on rank 0 count, so unlike Save it suits train.PeriodicCallback, which fires at
+// the run. One rank's call is enough, so unlike Save it suits train.PeriodicCallback, which may fire at
 // different steps on different ranks. With accumulated gradients, the save waits for the next update.
 func (c *Checkpoint) SaveOnStepFn(*train.Loop, []*tensors.Tensor) error {
-	if c == nil {
-		return nil
-	}
-
-	c.due = true
-	if b := c.backend; b.job.Rank() == 0 {
-		b.checkpoints.requested = true
-		b.job.RequestSave()
+	if c != nil {
+		c.due = true
+		c.backend.job.RequestSave()
 	}
 	return nil
 }
 
-// save compares the variables of r, or else those of the latest step, and writes the checkpoints.
-func (b *Backend) save(r *replica, list ...*Checkpoint) error {
-	if r == nil || !r.isCurrent() {
-		r = b.state.replica
+// save compares the variables and writes the checkpoints.
+func (b *Backend) save(list []*Checkpoint) error {
+	// A rank that has joined since a store was last trained has no replica of it to compare.
+	r := b.state.replica
+	for _, c := range list {
+		if c.replica != nil && c.replica.isCurrent() {
+			r = c.replica
+		}
 	}
 	var variables ddp.State = ddp.Tensors{}
 	if r != nil {
 		variables = r
 	}
 
-	// Job.Save also withdraws a request, so this call must serve it.
-	for _, c := range b.checkpoints.live() {
-		if c.due && !slices.Contains(list, c) {
-			list = append(list, c)
-		}
-		c.due = false
-	}
-	b.checkpoints.requested = false
-
-	return b.job.Save(b.ctx, variables, func() error {
+	err := b.job.Save(b.ctx, variables, func() error {
 		for _, c := range list {
 			if err := c.write(); err != nil {
 				return fmt.Errorf("save checkpoint in %s: %w", c.Dir(), err)
@@ -122,37 +118,80 @@ func (b *Backend) save(r *replica, list ...*Checkpoint) error {
 		}
 		return nil
 	})
+
+	// Job.Save withdraws all requests, including those for other checkpoints.
+	if b.checkpoints.dueDirs() != nil {
+		b.job.RequestSave()
+	}
+	return err
 }
 
-// checkpoints holds the results of Backend.Checkpoint that the program still uses.
-type checkpoints struct {
-	list      []weak.Pointer[Checkpoint]
-	requested bool // this rank has called Job.RequestSave since the latest save
+// saveDue saves the checkpoints whose SaveOnStepFn any rank has called.
+func (b *Backend) saveDue() error {
+	const separator = "\x00"
+	own := []byte(strings.Join(b.checkpoints.dueDirs(), separator))
+
+	var dirs []string
+	ownNote := note{data: uint64(crc32.ChecksumIEEE(own)), flag: len(own) > 0}
+	err := b.job.Exchange(b.ctx, ownNote.encode(), func(g *allreduce.Group, encoded []ddp.Note) error {
+		dirs = nil
+		all := decodeNotes(encoded)
+		for rank, n := range all {
+			if isNew := !slices.Contains(all[:rank], n); !n.flag || !isNew {
+				continue
+			}
+
+			received, err := allreduce.BroadcastBytes(b.ctx, g, own, rank)
+			if err != nil {
+				return err
+			}
+			dirs = append(dirs, strings.Split(string(received), separator)...)
+		}
+		return nil
+	})
+	if err != nil || dirs == nil && !b.job.SaveRequested() {
+		return err
+	}
+
+	var due []*Checkpoint
+	for _, c := range b.checkpoints.live() {
+		c.due = false
+		if slices.Contains(dirs, c.Dir()) {
+			due = append(due, c)
+		}
+	}
+	return b.save(due)
 }
 
-func (cs *checkpoints) live() (live []*Checkpoint) {
-	for _, pointer := range cs.list {
-		if c := pointer.Value(); c != nil {
+// checkpoints holds the latest result of Backend.Checkpoint for each directory, while the program uses it.
+type checkpoints map[string]weak.Pointer[Checkpoint]
+
+// live returns the checkpoints in the order of their directories.
+func (cs checkpoints) live() (live []*Checkpoint) {
+	for _, dir := range slices.Sorted(maps.Keys(cs)) {
+		if c := cs[dir].Value(); c != nil {
 			live = append(live, c)
 		}
 	}
 	return live
 }
 
+func (cs checkpoints) dueDirs() (dirs []string) {
+	for _, c := range cs.live() {
+		if c.due {
+			dirs = append(dirs, c.Dir())
+		}
+	}
+	return dirs
+}
+
 // attach tells the checkpoint of r's store, if it has one, about r.
-func (cs *checkpoints) attach(r *replica) {
+func (cs checkpoints) attach(r *replica) {
 	for _, c := range cs.live() {
 		if r.trainer.Store().Loader() == c.handler {
 			c.replica = r
 		}
 	}
-}
-
-// saveDue serves a request of SaveOnStepFn during a run of r. The hook may not have fired on the rank
-// that writes, so the checkpoint of r's store is saved in any case.
-func (cs *checkpoints) saveDue(r *replica) error {
-	own := slices.DeleteFunc(cs.live(), func(c *Checkpoint) bool { return c.replica != r })
-	return r.backend.save(r, own...)
 }
 
 // write adds a checkpoint to the directory, and deletes the oldest ones.

@@ -82,24 +82,31 @@ func TestSurvivorSaves(t *testing.T) {
 	})
 }
 
-// The hook fires at different steps on different ranks, like that of train.PeriodicCallback.
+// The hooks fire on different ranks, like that of train.PeriodicCallback, and for different checkpoints.
 func TestSaveOnStepFn(t *testing.T) {
-	dir := t.TempDir()
+	latestDir, bestDir := t.TempDir(), t.TempDir()
 	onRanks(t, 2, func(b *gomlx.Backend) {
-		p := newProgram(b, options{checkpoint: dir})
+		p := newProgram(b, options{checkpoint: latestDir})
+		best := must(b.Checkpoint(checkpoint.Build(p.Trainer.Store()).Dir(bestDir), 1))
 		p.afterStep(func() {
 			if p.LoopStep == 3 || p.LoopStep == 5 {
-				assert.Equal(t, p.LoopStep-1, savedStep(dir))
+				assert.Equal(t, p.LoopStep-1, savedStep(latestDir))
+			}
+			if p.LoopStep == 2 && b.Job().Rank() == 0 {
+				assert.NoError(t, best.SaveOnStepFn(nil, nil))
 			}
 		})
-		train.EveryNSteps(p.Loop, 2+b.Job().Rank(), "save", 2, p.checkpoint.SaveOnStepFn)
+		if b.Job().Rank() == 1 {
+			train.EveryNSteps(p.Loop, 2, "save", 2, p.checkpoint.SaveOnStepFn)
+		}
 		must(p.RunSteps(p.shard(samples{batch: 4}), 8))
 
-		assert.Equal(t, 8, savedStep(dir))
-		assert.Equal(t, dir, p.checkpoint.Dir())
+		assert.Equal(t, 8, savedStep(latestDir))
+		assert.Equal(t, 3, savedStep(bestDir))
+		assert.Equal(t, latestDir, p.checkpoint.Dir())
 		assert.Len(t, must(p.checkpoint.Handler().ListCheckpoints()), 2)
 	})
-	assert.Len(t, must(os.ReadDir(dir)), 4, "two checkpoints of two files")
+	assert.Len(t, must(os.ReadDir(latestDir)), 4, "two checkpoints of two files")
 }
 
 func TestFailedSaveKeepsPreviousCheckpoint(t *testing.T) {

@@ -12,64 +12,6 @@ import (
 	"github.com/ringo-ccl/ringo/ddp"
 )
 
-// Shard returns a dataset whose batches are those of source, divided among the ranks along their first
-// axis. Pass it directly to one of loop's Run methods, which then return the errors of [ddp.Job.Next].
-// Its batches hold no data, so apply other transformations and prefetching to source instead.
-//
-// source must yield the same batches on all ranks, or the step fails with [allreduce.ErrMismatch]. If
-// source is a shuffled *dataset.InMemoryDataset whose order differs, Shard gives it a common seed.
-//
-// Every rank reads all of source, and a joining rank reads up to the job's position in the current pass
-// while the others wait. [Backend.Sample] avoids both.
-func (b *Backend) Shard(loop *train.Loop, source train.Dataset) train.Dataset {
-	return b.newDataset(loop, source.Name(), func(d *shardedDataset) pass { return newSharedPass(d, source) })
-}
-
-// ShardEval is [Backend.Shard] for the passes of a trainer that do not train: Trainer.Eval and
-// norm.UpdateBatchNormAverages. All ranks must make these calls together, and all get the result of one
-// process, even if some fail. Without ShardEval, each rank that makes them does all the work by itself.
-func (b *Backend) ShardEval(trainer *train.Trainer, source train.Dataset) train.Dataset {
-	return &shardedDataset{
-		backend: b,
-		name:    source.Name(),
-		trainer: trainer,
-		local:   source,
-		open:    func(d *shardedDataset) pass { return newSharedPass(d, source) },
-	}
-}
-
-// A LoadFunc returns new tensors that hold the given samples along their first axis. Their other
-// dimensions, any scalars and the Spec must not depend on the indices. indices is never empty, and is
-// valid only during the call.
-type LoadFunc func(indices []int) (train.Batch, error)
-
-// Sample returns a dataset that loads only this rank's part of the sampler's batch for loop.LoopStep.
-// It continues at the right position after a checkpoint, on any number of ranks. If a rank fails, the
-// others load its samples. The sampler must be the same on all ranks, or the step fails with
-// [allreduce.ErrMismatch].
-//
-// Pass the result directly to one of loop's Run methods, as with [Backend.Shard]. For RunEpochs, a pass
-// ends with the sampler's epoch. Otherwise the dataset is endless.
-func (b *Backend) Sample(loop *train.Loop, sampler *ddp.Sampler, load LoadFunc) train.Dataset {
-	return b.newDataset(loop, "sampler", func(d *shardedDataset) pass {
-		return &sampledPass{dataset: d, sampler: sampler, load: load}
-	})
-}
-
-// Concat returns a dataset for ranks that each read data of their own. The batch of a step is the
-// concatenation of the next batch of each rank's own, in the order of the ranks, so the batch size
-// grows with their number. The batches may differ in length, but not in their other dimensions or their
-// scalars. A pass ends when all ranks have reached the end of theirs.
-//
-// No other rank can read the data of a rank that fails. The step is repeated without it, the rest of its
-// pass is missing from training, and a warning is logged. A joining rank skips as many batches as the
-// others have taken in the current pass. To fail instead, set the job's MinSize to its size.
-//
-// Pass the result directly to one of loop's Run methods, as with [Backend.Shard].
-func (b *Backend) Concat(loop *train.Loop, own train.Dataset) train.Dataset {
-	return b.newDataset(loop, own.Name(), func(d *shardedDataset) pass { return newConcatPass(d, own) })
-}
-
 // TrainStep replaces trainer.TrainStep in a program without a train.Loop. All ranks pass the same whole
 // batch, and divide it as with [Backend.Shard]. Like trainer.TrainStep, it takes ownership of the batch.
 // It also returns the errors of [ddp.Job.Next].
@@ -90,8 +32,12 @@ func (b *Backend) TrainStep(trainer *train.Trainer, data train.Batch) ([]*tensor
 
 	x.replica = r
 	x.training = true
-	x.advice = "have passed different batches to TrainStep; pass the whole batch on all ranks, and select it by " +
-		"trainer.GlobalStep or by a counter that was passed to Backend.Register"
+	x.advice = "have passed different batches to TrainStep, or have different registered values; pass the whole batch " +
+		"on all ranks, and select it by trainer.GlobalStep or by a counter that was passed to Backend.Register"
+	x.checksum = func() (uint32, error) {
+		sum, err := x.checksumOf(true)
+		return sum ^ b.state.values, err
+	}
 	if err := b.startTrainStep(x); err != nil {
 		return nil, err
 	}
@@ -106,9 +52,7 @@ func (b *Backend) TrainStep(trainer *train.Trainer, data train.Batch) ([]*tensor
 func (b *Backend) startTrainStep(x *batch) error {
 	s := &b.state
 	joining := b.isJoining()
-	if err := b.enter(x.replica, false); err != nil {
-		return err
-	}
+	b.enter(x.replica, false)
 
 	admissions := b.job.Admissions()
 	s.batch = x
@@ -117,10 +61,8 @@ func (b *Backend) startTrainStep(x *batch) error {
 	if err != nil {
 		return err
 	}
-
-	if b.job.Finished() && b.job.JoinedAt() > 0 && len(s.registered) == 0 {
-		return b.leave(mismatchf("other ranks have finished, but this one joined later and continues; " +
-			"end the loop by trainer.GlobalStep or by a counter that was passed to Backend.Register"))
+	if err := b.checkNotFinished(); err != nil {
+		return err
 	}
 
 	// Ranks that have just joined get no rows, so the parts of the others are not known yet.
@@ -141,16 +83,16 @@ func (b *Backend) startTrainStep(x *batch) error {
 type cursor struct {
 	Step, StartStep, EndStep, Epoch int
 
-	Repeats int   // the passes over the same source that directly preceded this one
-	Seed    int64 // that the source was given for this pass, or 0
-	Batch   int   // the batches of this pass that precede the current one
+	Batch int    // the batches of this pass that precede the current one
+	Order uint32 // see sharedPass
 }
 
 // A pass is one iteration over the data of a shardedDataset.
 type pass interface {
-	// more reports whether there may be another batch. It does not communicate.
+	// more reports whether there is another batch, before the step starts.
 	more() (bool, error)
-	// take returns the batch at the dataset's cursor, which may have moved since more, or nil at the end.
+	// take returns the batch at the dataset's cursor, which has moved since more on a joining rank. It
+	// returns nil if the pass has ended after all.
 	take() (*batch, error)
 	close()
 }
@@ -191,7 +133,8 @@ func (b *Backend) newDataset(loop *train.Loop, name string, open func(*shardedDa
 type loopHooks struct{ current *shardedDataset }
 
 func (h *loopHooks) start(loop *train.Loop, data train.Dataset) error {
-	if h.current != nil { // the previous run has failed
+	previousFailed := h.current != nil
+	if previousFailed {
 		h.current.running = false
 	}
 
@@ -200,7 +143,8 @@ func (h *loopHooks) start(loop *train.Loop, data train.Dataset) error {
 		return invalidf("dataset %q is not the result of Backend.Shard, Sample or Concat for this loop; "+
 			"apply them last, after other transformations and prefetching", data.Name())
 	}
-	r, err := d.backend.replicaOf(d.trainer)
+	b := d.backend
+	r, err := b.replicaOf(d.trainer)
 	if err != nil {
 		return err
 	}
@@ -209,28 +153,68 @@ func (h *loopHooks) start(loop *train.Loop, data train.Dataset) error {
 	d.running = true
 	d.byEpochs = loop.EndStep < 0
 	d.skipped = 0
-	return d.backend.enter(r, true)
+	b.enter(r, true)
+
+	// The first step receives the counters with the state. After an error of this rank alone, the
+	// others are still in their run.
+	if !b.job.Started() || b.isJoining() || previousFailed {
+		return nil
+	}
+	return d.alignLoops()
 }
 
-// end completes a save that the program's hooks have requested in the last step.
+// alignLoops compares the registered values, and copies the loop's counters from the most senior rank.
+// On a rank that has joined during a run of another loop, they are still those of the program's start.
+func (d *shardedDataset) alignLoops() error {
+	b, loop := d.backend, d.loop
+	own := note{
+		joinedAt: b.job.JoinedAt(),
+		data:     uint64(b.state.values),
+		extra:    [3]uint64{uint64(loop.StartStep), uint64(loop.EndStep)},
+	}
+
+	var counters [3]uint64
+	err := b.job.Exchange(b.ctx, own.encode(), func(g *allreduce.Group, encoded []ddp.Note) error {
+		all := decodeNotes(encoded)
+		senior := all.senior(false)
+		want := all[senior]
+
+		// Among the ranks that started the job, only some may have loaded a checkpoint.
+		counters = want.extra
+		for _, n := range all {
+			if n.joinedAt == want.joinedAt && n.extra[0] > counters[0] {
+				counters = n.extra
+			}
+		}
+
+		if outlier := all.outlier(g.Rank(), senior, func(n note) bool { return n.data != want.data }); outlier >= 0 {
+			return mismatchf("rank %d and rank %d start a run with different registered values; change them in the same "+
+				"way on all ranks, and register every counter that decides which run comes next", outlier, senior)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+
+	loop.StartStep = int(counters[0])
+	loop.LoopStep = loop.StartStep
+	if err := d.setEndStep(int(counters[1])); err != nil {
+		return err
+	}
+	return b.checkNotFinished()
+}
+
+// end completes the saves that the program's hooks have requested in the last step.
 func (h *loopHooks) end(*train.Loop, []*tensors.Tensor) error {
 	b := h.current.backend
 	h.current.running = false
 	h.current = nil
+
 	if !b.job.Started() || b.isJoining() { // the run had no batches
 		return nil
 	}
-
-	requested := false
-	own := note{flag: b.checkpoints.requested}
-	err := b.job.Exchange(b.ctx, own.encode(), func(_ *allreduce.Group, all []ddp.Note) error {
-		requested = decodeNotes(all).anyFlag()
-		return nil
-	})
-	if err != nil || !requested {
-		return err
-	}
-	return b.checkpoints.saveDue(b.state.replica)
+	return b.saveDue()
 }
 
 func (d *shardedDataset) Name() string { return d.name }
@@ -262,10 +246,14 @@ func (d *shardedDataset) iterate(yield func(train.Batch, error) bool) error {
 	d.busy = true
 	defer func() { d.busy = false }()
 
-	if !training && b.isJoining() {
+	if !training && b.job.Joining() {
 		// The other ranks made this evaluation before their first step, when the model was as it is here.
 		d.local.Iter()(yield)
 		return nil
+	}
+	if !training && b.isJoining() {
+		return b.leave(mismatchf("this rank cannot join at step %d: its program evaluates before it trains, while the "+
+			"other ranks are in a run; evaluate after each run, or only if the registered counters are 0", b.job.Step()))
 	}
 
 	r, err := b.replicaOf(d.trainer)
@@ -355,8 +343,12 @@ func (d *shardedDataset) correctEndStep() error {
 
 	loop := d.loop
 	remainingEpochs := (loop.EndStep - loop.LoopStep) / seen
-	loop.EndStep += remainingEpochs * skipped
+	return d.setEndStep(loop.EndStep + remainingEpochs*skipped)
+}
 
+// setEndStep sets the loop's field, and the variable through which graphs read it.
+func (d *shardedDataset) setEndStep(end int) error {
+	d.loop.EndStep = end
 	v := d.trainer.Store().GetVariable(model.JoinPath(train.TrainerAbsoluteScope, train.TrainLastStepVarName))
-	return v.SetValue(tensors.FromScalar(int64(loop.EndStep)))
+	return v.SetValue(tensors.FromScalar(int64(end)))
 }

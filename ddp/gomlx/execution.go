@@ -146,7 +146,7 @@ func (e *execution) ownNote() (own note, err error) {
 	}
 
 	if i := e.step.parameter(randomPath); i >= 0 {
-		err = e.inputs[i].ToFlatData(own.random[:])
+		err = e.inputs[i].ToFlatData(own.extra[:])
 	}
 	return own, err
 }
@@ -241,7 +241,7 @@ func (e *execution) try(g *allreduce.Group, all notes) error {
 	e.attempt.donate = make([]bool, len(parameters))
 
 	// Evaluations on one rank advance only its generator, so all ranks use the senior's.
-	random := all[all.senior(false)].random
+	random := all[all.senior(false)].extra
 	for _, v := range s.Graph().Parameters[len(parameters):] {
 		i := v.Index
 		if s != e.step {
@@ -252,7 +252,7 @@ func (e *execution) try(g *allreduce.Group, all notes) error {
 		}
 
 		buffer, donate := unwrap(e.inputs[i]), e.donate[i]
-		if v.Name == randomPath && random != all[g.Rank()].random {
+		if v.Name == randomPath && random != all[g.Rank()].extra {
 			if buffer, err = e.Backend.Backend.BufferFromFlatData(e.device, random[:], v.Shape); err != nil {
 				return err
 			}

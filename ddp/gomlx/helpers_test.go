@@ -185,7 +185,8 @@ type program struct {
 	*train.Loop
 	ringo      *gomlx.Backend
 	checkpoint *gomlx.Checkpoint
-	metrics    map[int][]float64 // by loop step
+	metrics    map[int][]float64    // by loop step
+	final      map[string][]float64 // the variables, if the loop has been dropped
 }
 
 // newStore returns an empty store. Only the first rank 0 has the seed of a program without Ringo.
@@ -280,6 +281,10 @@ func floats(all ...*tensors.Tensor) (values []float64) {
 
 // variables returns the floating-point variables of the model and the optimizer, by path.
 func (p *program) variables() map[string][]float64 {
+	if p.Loop == nil {
+		return p.final
+	}
+
 	all := map[string][]float64{}
 	for v := range p.Trainer.Store().IterVariables() {
 		if v.DType().IsFloat() && !strings.HasPrefix(v.Path(), "/metrics/") {

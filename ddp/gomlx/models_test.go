@@ -94,7 +94,7 @@ var modelCases = map[string]modelCase{
 	"convolution and pooling": {needsXLA: true, options: middle(func(scope *model.Scope, x *Node) *Node {
 		images := layers.Convolution(scope.In("a"), Reshape(x, rows(x), 2, 2, 3)).Channels(4).KernelSize(2).PadSame().Done()
 		images = Interpolate(images, NoInterpolation, 4, 4, NoInterpolation).Done()
-		images = layers.Convolution(scope.In("b"), images).Channels(4).KernelSize(2).ChannelGroupCount(2).PadSame().Done()
+		images = layers.Convolution(scope.In("b"), images).Channels(4).KernelSize(2).Dilations(2).PadSame().Done()
 		return Add(MaxPool(images).Window(2).Done(), MeanPool(images).Window(2).Done())
 	})},
 	"attention": {options: middle(func(scope *model.Scope, x *Node) *Node {

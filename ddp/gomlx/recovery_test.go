@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand"
+	"runtime"
 	"slices"
 	"sync"
 	"testing"
@@ -295,11 +296,38 @@ func TestReplacementReceivesAllState(t *testing.T) {
 				store := model.NewStore()
 				store.SetParam(model.ParamInitialSeed, int64(1+fold))
 				p := ticking(newProgramIn(backend, store, options{optimizer: momentum}), tick)
-				if _, err = p.RunSteps(p.shard(samples{batch: 5, first: 100 * fold}), 4); len(p.metrics) > 0 {
-					last = []*program{p}
+
+				// The program must not keep the model, which a joining rank would lack.
+				_, err = p.RunSteps(p.shard(samples{batch: 5, first: 100 * fold}), 4)
+				if len(p.metrics) > 0 {
+					last = []*program{{final: p.variables()}}
 				}
 			}
 			return last, err
+		},
+
+		"registered teacher": func(backend compute.Backend, tick func() error) ([]*program, error) {
+			return twoStages(backend, true, tick)
+		},
+
+		"two loops and a map": func(backend compute.Backend, tick func() error) ([]*program, error) {
+			counters := map[string]int{"round": 0, "a": 1, "b": 2, "c": 3}
+			err := register(backend, "counters", &counters)
+			first := ticking(newProgram(backend, options{optimizer: momentum}), tick)
+			second := ticking(newProgram(backend, options{optimizer: momentum}), tick)
+
+			// Both shuffle anew in each pass.
+			var data [2]*dataset.InMemoryDataset
+			for i := range data {
+				data[i] = must(dataset.InMemory(backend, samples{batch: 10, end: 10}, true))
+				data[i].BatchSize(5, false).Shuffle().WithRand(rand.New(rand.NewSource(int64(i))))
+			}
+			for ; err == nil; counters["round"]++ {
+				if _, err = first.RunEpochs(first.shard(data[0]), 1); err == nil {
+					_, err = second.RunEpochs(second.shard(data[1]), 1)
+				}
+			}
+			return []*program{first, second}, err
 		},
 
 		"unfreezing and a changed hyperparameter": func(backend compute.Backend, tick func() error) ([]*program, error) {
@@ -334,6 +362,27 @@ func TestReplacementReceivesAllState(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) { runScenario(t, fault{replace: true}, program) })
 	}
+}
+
+// twoStages trains a teacher for two steps, and then a student without end.
+func twoStages(backend compute.Backend, registerTeacher bool, tick func() error) ([]*program, error) {
+	teacher := ticking(newProgram(backend, options{optimizer: momentum}), tick)
+	student := ticking(newProgram(backend, options{optimizer: momentum}), tick)
+
+	var stage int
+	err := register(backend, "stage", &stage)
+	if err == nil && registerTeacher {
+		err = register(backend, "teacher", teacher.Trainer.Store())
+	}
+
+	if err == nil && stage == 0 {
+		_, err = teacher.RunSteps(teacher.shard(samples{batch: 5}), 2)
+		stage++
+	}
+	if err == nil {
+		_, err = student.RunSteps(student.shard(samples{batch: 5}), forever)
+	}
+	return []*program{teacher, student}, err
 }
 
 // alternate takes two steps with first for each one with second.
@@ -458,26 +507,156 @@ func TestJoiningRankThatDoesNotFit(t *testing.T) {
 	}
 }
 
-// Without Register, a joining rank would start with the first epoch and train on after the others.
-func TestJoiningRankNeedsTheEpoch(t *testing.T) {
-	cluster := newCluster(t)
-	epochs := func(b *gomlx.Backend, afterEpoch func()) (err error) {
-		p := newProgram(b, options{})
-		for err == nil {
-			_, err = p.RunEpochs(p.shard(samples{batch: 4, end: 8}), 1)
-			afterEpoch()
-		}
+// In each of these programs, a joining rank would go wrong.
+func TestProgramsThatCannotBeJoined(t *testing.T) {
+	data := samples{batch: 4, end: 8}
+	epoch := func(p *program) error {
+		_, err := p.RunEpochs(p.shard(data), 1)
 		return err
 	}
 
-	joiner := onBackend(strict, func(b *gomlx.Backend) { assert.ErrorContains(t, epochs(b, func() {}), "Backend.Register") })
-	start := sync.OnceFunc(func() { cluster.Start(1, 2, joiner) })
-	cluster.Run(1, onBackend(strict, func(b *gomlx.Backend) {
-		err := epochs(b, func() {
-			if start(); b.Job().Admissions() > 0 {
-				b.Job().Stop()
+	for message, run := range map[string]func(b *gomlx.Backend, p *program) error{
+		"pass the program's counters": func(_ *gomlx.Backend, p *program) (err error) {
+			for err == nil {
+				err = epoch(p)
 			}
+			return err
+		},
+		"change it after each run": func(b *gomlx.Backend, p *program) error {
+			var n int
+			err := b.Register("epoch", &n)
+			for err == nil {
+				n++
+				err = epoch(p)
+			}
+			return err
+		},
+		"evaluate after each run": func(b *gomlx.Backend, p *program) error {
+			var n int
+			err := b.Register("epoch", &n)
+			for ; err == nil; n++ {
+				if _, err = p.Trainer.Eval(b.ShardEval(p.Trainer, data)); err == nil {
+					err = epoch(p)
+				}
+			}
+			return err
+		},
+		"different registered values": func(b *gomlx.Backend, p *program) error {
+			var registered int
+			err := b.Register("epoch", &registered)
+			for hidden := 1; err == nil; hidden++ {
+				err = epoch(p)
+				registered = hidden
+			}
+			return err
+		},
+		"pass that model's store": func(b *gomlx.Backend, p *program) error {
+			earlier := newProgram(b, options{})
+			defer runtime.KeepAlive(earlier)
+
+			var n int
+			err := b.Register("epoch", &n)
+			if err == nil && n == 0 {
+				err = epoch(earlier)
+			}
+			for ; err == nil; n++ {
+				err = epoch(p)
+			}
+			return err
+		},
+	} {
+		t.Run(message, func(t *testing.T) {
+			cluster := newCluster(t)
+			joiner := onBackend(strict, func(b *gomlx.Backend) { assert.ErrorContains(t, run(b, newProgram(b, options{})), message) })
+
+			cluster.Run(1, onBackend(strict, func(b *gomlx.Backend) {
+				job := b.Job()
+				p := newProgram(b, options{})
+				p.afterStep(func() {
+					if job.Step() == 7 {
+						cluster.Start(1, 2, joiner)
+					}
+					if job.Admissions() > 0 && job.Size() == 1 {
+						job.Stop()
+					}
+				})
+				assert.ErrorIs(t, run(b, p), ddp.ErrStopped)
+			}))
 		})
-		assert.ErrorIs(t, err, ddp.ErrStopped)
+	}
+}
+
+// With the same batch in each step, nothing shows that the joining rank's counter has started over.
+func TestJoiningRankDoesNotContinueAlone(t *testing.T) {
+	cluster := newCluster(t)
+	joiner := onBackend(strict, func(b *gomlx.Backend) {
+		p := newProgram(b, options{})
+		require.NoError(t, p.trainStep(span(0, 4)))
+		assert.ErrorContains(t, p.trainStep(span(0, 4)), "other ranks have finished")
+	})
+
+	cluster.Run(1, onBackend(strict, func(b *gomlx.Backend) {
+		p := newProgram(b, options{})
+		for b.Job().Admissions() == 0 {
+			require.NoError(t, p.trainStep(span(0, 4)))
+			if b.Job().Step() == 1 {
+				cluster.Start(1, 2, joiner)
+			}
+		}
 	}))
+}
+
+// A rank joins in the middle of an epoch of unseeded shuffling or of Concat. Each later epoch has the
+// samples of all ranks once, and none counts twice before.
+func TestJoiningRankKeepsEpochs(t *testing.T) {
+	const n, batch = 45, 4
+	for name, shard := range map[string]func(p *program, launchRank int) train.Dataset{
+		"Shard": func(p *program, _ int) train.Dataset { return p.shard(shuffledIndices(p.ringo, n, batch)) },
+		"Concat": func(p *program, launchRank int) train.Dataset {
+			first := launchRank * n / 3
+			return p.ringo.Concat(p.Loop, samples{batch: 2, first: first, end: first + n/3, load: loadIndices})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			cluster := newCluster(t)
+			var rank rankFunc
+			rank = func(ctx context.Context, group allreduce.Config) error {
+				return onBackend(strict, func(b *gomlx.Backend) {
+					p, visits := newVisitCounter(b, n)
+					p.afterStep(func() {
+						if b.Job().Step() == 14 && group.Rank == 0 {
+							cluster.Start(2, 3, rank)
+						}
+					})
+
+					var progress struct {
+						Epoch, EpochsWithAll int
+						Before               []float64
+					}
+					require.NoError(t, b.Register("progress", &progress))
+					for d := shard(p, group.Rank); progress.EpochsWithAll < 2; progress.Epoch++ {
+						complete := b.Job().Size() == 3 && !b.Job().Joining() && p.LoopStep > 0
+						must(p.RunEpochs(d, 1))
+						assertOneEpoch(t, progress.Before, visits(), complete || name == "Shard")
+
+						progress.Before = visits()
+						if b.Job().Size() == 3 {
+							progress.EpochsWithAll++
+						}
+					}
+				})(ctx, group)
+			}
+			cluster.Run(2, rank)
+		})
+	}
+}
+
+// assertOneEpoch checks that no sample was visited twice and, if the epoch was complete, each one once.
+func assertOneEpoch(t *testing.T, before, after []float64, complete bool) {
+	for i, visits := range after {
+		if before != nil {
+			visits -= before[i]
+		}
+		assert.True(t, visits == 1 || visits == 0 && !complete, "%v visits of sample %d", visits, i)
+	}
 }

@@ -109,19 +109,25 @@ func (r *replica) hasNewVariables() bool {
 	return false
 }
 
+// loadCheckpoint creates all variables of the store's checkpoint. GoMLX would load each one on first use.
+// By then, the only rank that has the checkpoint might have failed.
+func loadCheckpoint(store *model.Store) {
+	handler, ok := store.Loader().(*checkpoint.Handler)
+	if !ok {
+		return
+	}
+
+	for _, key := range slices.Sorted(maps.Keys(handler.LoadedVariables())) {
+		if path := strings.TrimPrefix(key, "var:"); !strings.HasPrefix(path, metricsPath) {
+			store.GetVariable(path)
+		}
+	}
+}
+
 // offerVariables makes all variables of this rank the shared ones, until Restore replaces them.
 func (r *replica) offerVariables() {
 	store := r.trainer.Store()
-
-	// GoMLX loads each variable of a checkpoint on first use. By then, the only rank that has the
-	// checkpoint might have failed.
-	if handler, ok := store.Loader().(*checkpoint.Handler); ok {
-		for _, key := range slices.Sorted(maps.Keys(handler.LoadedVariables())) {
-			if path := strings.TrimPrefix(key, "var:"); !strings.HasPrefix(path, metricsPath) {
-				store.GetVariable(path)
-			}
-		}
-	}
+	loadCheckpoint(store)
 
 	toShared, _ := r.metricNames()
 	r.shared = nil
@@ -181,24 +187,34 @@ func (r *replica) Tensors() ([]ddp.Tensor, error) {
 			continue
 		}
 
-		t := ddp.Tensor{Name: name, Type: v.DType().String(), Shape: v.Shape().Dimensions}
-		if !v.Trainable {
-			t.Type = frozenPrefix + t.Type
+		t, err := tensorOfVariable(name, v)
+		if err != nil {
+			return nil, err
 		}
 
 		// Evaluations advance the generator locally. With KeepLocal, metrics count local samples.
-		t.Local = path == randomPath || path != name
-
-		value, err := v.Value()
-		if err == nil {
-			err = withBytes(value, func(data []byte) { t.Data = data })
-		}
-		if err != nil {
-			return nil, fmt.Errorf("read variable %s: %w", path, err)
-		}
+		isMetric := path != name
+		t.Local = path == randomPath || isMetric
 		list = append(list, t)
 	}
 	return list, nil
+}
+
+// tensorOfVariable returns a view of v, or of a copy in host memory, that is valid until v changes.
+func tensorOfVariable(name string, v *model.Variable) (ddp.Tensor, error) {
+	t := ddp.Tensor{Name: name, Type: v.DType().String(), Shape: v.Shape().Dimensions}
+	if !v.Trainable {
+		t.Type = frozenPrefix + t.Type
+	}
+
+	value, err := v.Value()
+	if err == nil {
+		err = withBytes(value, func(data []byte) { t.Data = data })
+	}
+	if err != nil {
+		return t, fmt.Errorf("read variable %s: %w", v.Path(), err)
+	}
+	return t, nil
 }
 
 // Restore implements ddp.Restorer. It creates the variables that this rank's program has not reached yet.
@@ -245,28 +261,4 @@ func restoreVariable(store *model.Store, path string, t ddp.Tensor) error {
 
 	v.SetTrainable(!frozen)
 	return nil
-}
-
-// models detects the loss of a model in a program that alternates between stores, such as a GAN.
-//
-// A joining rank receives each store when its program first trains it. If all older ranks fail before
-// that, it must not mistake the store for a new one, as in the next fold of a cross-validation.
-type models struct {
-	recent      []weak.Pointer[model.Store] // most recently trained first
-	alternating int                         // the most stores that the job has cycled through
-}
-
-// add records that this rank has the job's version of a store and is using it.
-func (m *models) add(store *model.Store) {
-	pointer := weak.Make(store)
-	if i := slices.Index(m.recent, pointer); i >= 0 {
-		m.alternating = max(m.alternating, i+1)
-		m.recent = slices.Delete(m.recent, i, i+1)
-	}
-	m.recent = slices.Insert(m.recent, 0, pointer)
-}
-
-// isMissing reports whether store must be one that the job has trained, but this rank has not received.
-func (m *models) isMissing(store *model.Store) bool {
-	return len(m.recent) < m.alternating && !slices.Contains(m.recent, weak.Make(store))
 }

@@ -2,27 +2,25 @@ package gomlx
 
 // A joining rank runs the program from its start, while the others wait in some later step. It receives
 // the job's state in its first call, and continues from there. That is right only if this call is the
-// one that the others are in, so they admit ranks only where the program would resume; see enter.
+// one that the others are in, so they admit ranks only where the program would resume; see enter. From
+// then on, the ranks keep comparing their batches, graphs and registered values.
 
 import (
-	"bytes"
-	"encoding"
-	"encoding/gob"
+	"errors"
 	"fmt"
-	"maps"
-	"reflect"
+	"weak"
 
 	"github.com/ringo-ccl/ringo/ddp"
 )
 
-// state is the ddp.Restorer that the backend passes to Job.Next.
+// state is the ddp.Restorer that the backend passes to Job.Next. Its tensors are the encoded position,
+// the variables of the current replica, and those of the registered stores.
 type state struct {
-	position   position
-	replica    *replica       // of the latest call
-	batch      *batch         // of a call of TrainStep, while it starts the step
-	registered map[string]any // pointers, by name
-	models     models
-	passes     passes
+	position position
+	replica  *replica // of the latest call
+	batch    *batch   // of a call of TrainStep, while it starts the step
+	registry registry
+	models   models
 
 	// received holds the job's state from Restore until the program's first trainer takes it.
 	received []ddp.Tensor
@@ -30,38 +28,52 @@ type state struct {
 	started bool  // Job.Next has succeeded for the coming update
 	nextErr error // of the latest Job.Next
 
-	firstReplica *replica          // while the program has called only TrainStep
-	entered      bool              // the program has started a run or called TrainStep
-	lastValues   map[string][]byte // the registered values at that time
-	admitting    bool              // ranks may join during that call
+	// These describe the latest call: a run of a loop, or a TrainStep.
+	entered      bool                  // there has been one
+	values       uint32                // the checksum of the registered values at its start
+	admitting    bool                  // ranks may join during it
+	firstReplica weak.Pointer[replica] // of the first call, while all calls have been of TrainStep
 }
 
 // A position is the part of the state that is not a variable. It is encoded with encoding/gob.
 type position struct {
 	Cursor    cursor
+	Orders    orders
 	Resumable bool // a program that starts with the registered values reaches the current call first
 
 	// These are filled in only for sending.
-	Values      map[string][]byte // registered
+	Variables   int               // the number of tensors of the replica
+	Registered  map[string][]byte // see registry.encode
 	Params      map[string]any    // the store's hyperparameters
 	Header      []byte            // of the batch, in TrainStep
 	Alternating int               // see models
-	Seed        int64             // see passes
+	Stranded    bool              // see models
 }
 
+const positionName = "position"
+
 // Tensors implements ddp.State.
-func (s *state) Tensors() (list []ddp.Tensor, err error) {
+func (s *state) Tensors() ([]ddp.Tensor, error) {
 	if s.received != nil {
 		return s.received, nil
 	}
 
-	p := s.position
-	p.Params = hyperparameters(s.replica)
-	p.Alternating = s.models.alternating
-	p.Seed = s.passes.seed
-	if p.Values, err = s.encodeRegistered(); err != nil {
+	variables, err := s.replica.Tensors()
+	if err != nil {
 		return nil, err
 	}
+	registered, otherVariables, err := s.registry.encode()
+	if err != nil {
+		return nil, err
+	}
+
+	p := s.position
+	p.Variables = len(variables)
+	p.Registered = registered
+	p.Params = hyperparameters(s.replica)
+	p.Alternating = s.models.alternating
+	p.Stranded = s.models.anyStranded(&s.registry)
+	p.Header = nil
 	if s.batch != nil {
 		if p.Header, err = s.batch.encodeHeader(); err != nil {
 			return nil, err
@@ -72,20 +84,18 @@ func (s *state) Tensors() (list []ddp.Tensor, err error) {
 	if err != nil {
 		return nil, err
 	}
-	variables, err := s.replica.Tensors()
-	return append([]ddp.Tensor{{Name: "position", Data: encoded, Local: true}}, variables...), err
+	list := []ddp.Tensor{{Name: positionName, Data: encoded, Local: true}}
+	return append(append(list, variables...), otherVariables...), nil
 }
 
 // Restore implements ddp.Restorer.
 func (s *state) Restore(list []ddp.Tensor) error {
-	if len(list) == 0 || list[0].Name != "position" {
-		return mismatchf("the job does not use the GoMLX adapter; run the same program on all ranks")
+	var p position
+	valid := len(list) > 0 && list[0].Name == positionName && decode(list[0].Data, &p) == nil
+	if !valid || p.Variables < 0 || p.Variables >= len(list) {
+		return errors.New("it does not come from this version of the GoMLX adapter")
 	}
 
-	var p position
-	if err := decode(list[0].Data, &p); err != nil {
-		return fmt.Errorf("decode the job's position: %w", err)
-	}
 	s.position = p
 	s.received = list
 	return nil
@@ -103,191 +113,110 @@ func hyperparameters(r *replica) map[string]any {
 	return params
 }
 
+// receiveRegistered sets one registered value or store from the received state.
+func (s *state) receiveRegistered(name string) error {
+	return s.registry.decode(name, s.position.Registered, s.received[1+s.position.Variables:])
+}
+
 // apply hands the received state to the program.
 func (s *state) apply(joined bool) error {
-	for name := range s.position.Values {
-		if s.registered[name] == nil {
+	for name := range s.position.Registered {
+		if !s.registry.has(name) {
 			return mismatchf("the job has registered %q, but this rank has not; call Register before the first step", name)
 		}
 	}
 
-	// A joining rank has set the registered values in Register, and the program may have used them.
-	if joined {
+	if joined { // Register has already set the registered values
 		s.replica.trainer.Store().SetParams(s.position.Params)
 	} else {
-		for name := range s.registered {
-			if err := s.setRegistered(name); err != nil {
+		for _, name := range s.registry.names() {
+			if err := s.receiveRegistered(name); err != nil {
 				return err
 			}
 		}
+		s.values = s.registry.checksum()
 	}
 
 	s.models.alternating = s.position.Alternating
-	s.passes.seed = s.position.Seed
-
-	variables := s.received[1:]
+	variables := s.received[1:][:s.position.Variables]
 	s.received = nil
 	return s.replica.Restore(variables)
-}
-
-// Register adds a value of the program to the state of the job, such as a counter of epochs or the best
-// loss so far. On a rank that joins a running job, it sets *pointer to the job's value at once, so that
-// the program continues where the others are:
-//
-//	var epoch int
-//	err := backend.Register("epoch", &epoch)
-//	for ; epoch < epochs; epoch++ {
-//		_, err = loop.RunEpochs(backend.Shard(loop, dataset), 1)
-//	}
-//
-// Ranks can then join during the first run of a loop, or the first call of TrainStep, after each change
-// of a registered value. Without registered values, they can join only during the program's first run,
-// or at a TrainStep of its first trainer.
-//
-// All ranks must register the same names before their first step, and change the values in the same way.
-// The values are copied with encoding/gob, so the fields of a struct must be exported. They are not part
-// of checkpoints. On a joining rank, Register may return the errors of [ddp.Job.Next].
-func (b *Backend) Register(name string, pointer any) error {
-	s := &b.state
-	if s.entered || s.registered[name] != nil {
-		return invalidf("Register: call it once for %q, before the first step", name)
-	}
-	if err := checkEncodable(pointer); err != nil {
-		return invalidf("Register %q: %v", name, err)
-	}
-
-	if s.registered == nil {
-		s.registered = map[string]any{}
-	}
-	s.registered[name] = pointer
-
-	if b.job.Joining() {
-		if err := b.next(); err != nil {
-			return err
-		}
-	}
-	if b.job.JoinedAt() == 0 {
-		return nil
-	}
-	if err := s.setRegistered(name); err != nil {
-		return b.leave(err)
-	}
-	return nil
-}
-
-// checkEncodable verifies that encoding/gob can copy the value that pointer points to.
-func checkEncodable(pointer any) error {
-	v := reflect.ValueOf(pointer)
-	if v.Kind() != reflect.Pointer || v.IsNil() {
-		return fmt.Errorf("the value is a %T, want a non-nil pointer", pointer)
-	}
-	if field := unexportedField(v.Type(), map[reflect.Type]bool{}); field != "" {
-		return fmt.Errorf("field %s would not be copied; export it", field)
-	}
-
-	_, err := encode(pointer)
-	return err
-}
-
-// unexportedField returns the name of a field in t that encoding/gob would silently omit, or "".
-func unexportedField(t reflect.Type, visited map[reflect.Type]bool) string {
-	pointer := reflect.PointerTo(t)
-	encodesItself := pointer.Implements(reflect.TypeFor[gob.GobEncoder]()) ||
-		pointer.Implements(reflect.TypeFor[encoding.BinaryMarshaler]())
-	if encodesItself || visited[t] {
-		return ""
-	}
-	visited[t] = true
-
-	switch t.Kind() {
-	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
-		return unexportedField(t.Elem(), visited)
-	case reflect.Struct:
-		for field := range t.Fields() {
-			if !field.IsExported() {
-				return field.Name
-			}
-			if name := unexportedField(field.Type, visited); name != "" {
-				return field.Name + "." + name
-			}
-		}
-	}
-	return ""
-}
-
-func (s *state) encodeRegistered() (map[string][]byte, error) {
-	values := map[string][]byte{}
-	for name, pointer := range s.registered {
-		var err error
-		if values[name], err = encode(pointer); err != nil {
-			return nil, invalidf("registered value %q: %v", name, err)
-		}
-	}
-	return values, nil
-}
-
-// setRegistered sets a registered value to the one that was received.
-func (s *state) setRegistered(name string) error {
-	encoded, found := s.position.Values[name]
-	if !found {
-		return mismatchf("this rank has registered %q, but the job has not; run the same program on all ranks", name)
-	}
-
-	// The decoder leaves alone the fields that are zero in the job.
-	pointer := s.registered[name]
-	reflect.ValueOf(pointer).Elem().SetZero()
-	if err := decode(encoded, pointer); err != nil {
-		return mismatchf("registered value %q has another type in the job: %v", name, err)
-	}
-	return nil
 }
 
 // isJoining reports whether this rank has joined a running job and has yet to take a step in it.
 func (b *Backend) isJoining() bool { return b.job.Joining() || b.state.received != nil }
 
 // enter begins a run of a loop or a call of TrainStep, and decides whether ranks can join during it.
-func (b *Backend) enter(r *replica, isRun bool) error {
+func (b *Backend) enter(r *replica, isRun bool) {
 	s := &b.state
-	values, err := s.encodeRegistered()
-	if err != nil {
-		return err
-	}
-
 	if !s.entered {
-		s.firstReplica = r
+		s.firstReplica = weak.Make(r)
 	}
 	if isRun {
-		s.firstReplica = nil
+		s.firstReplica = weak.Pointer[replica]{}
 	}
 
-	// A program without registered values can still loop on the global step of its first trainer.
-	resumable := !s.entered || !maps.EqualFunc(values, s.lastValues, bytes.Equal)
-	if len(values) == 0 && r == s.firstReplica {
-		resumable = true
-	}
+	values := s.registry.checksum()
+	resumable := !s.entered || values != s.values
 	s.entered = true
-	s.lastValues = values
+	s.values = values
+
+	// A program without registered values can still loop on the global step of its first trainer. Once it
+	// has run a loop, no later call is resumable, and ranks are admitted only to report that.
+	unregistered := len(s.registry.values) == 0
+	first := s.firstReplica.Value()
+	resumable = resumable || unregistered && r == first
+	s.admitting = resumable || unregistered && first == nil
 
 	if s.received == nil {
 		s.position.Resumable = resumable
 	}
+}
 
-	// If no later call will be resumable either, let ranks in, so that they can report the reason.
-	hopeless := len(values) == 0 && s.firstReplica == nil
-	s.admitting = resumable || hopeless
-	return nil
+// checkResumable returns an error, and leaves the job, unless this joining rank can continue the job's call.
+func (b *Backend) checkResumable(inTrainStep bool) error {
+	p := b.state.position
+	name, changed := b.state.registry.changedSinceReceived()
+
+	var problem string
+	switch {
+	case !p.Resumable || inTrainStep != (p.Header != nil):
+		problem = "its program is at the start, but the job is in a later call; " +
+			"pass the program's counters, such as the epoch, to Backend.Register"
+	case changed:
+		problem = fmt.Sprintf("its program has changed the registered value %q before its first step, as the other ranks "+
+			"did already; change it after each run instead of before", name)
+	case p.Stranded:
+		problem = "the other ranks keep a model that they have trained earlier, which it would lack; " +
+			"pass that model's store to Backend.Register, or finalize it"
+	default:
+		return nil
+	}
+	return b.leave(mismatchf("this rank cannot join at step %d: %s", b.job.Step(), problem))
+}
+
+// checkNotFinished returns an error, and leaves the job, if this rank has joined late and has begun a
+// call that other ranks have not, because their program has ended.
+func (b *Backend) checkNotFinished() error {
+	if !b.job.Finished() || b.job.JoinedAt() == 0 {
+		return nil
+	}
+	return b.leave(mismatchf("other ranks have finished, but this one joined later and continues; " +
+		"end its loops by trainer.GlobalStep or by counters that were passed to Backend.Register"))
 }
 
 // prepare gives all ranks the variables of r and, for training, starts a step unless gradients are being
 // accumulated. On a joining rank, it moves b.state.position to that of the job.
 func (b *Backend) prepare(r *replica, training bool) error {
 	s := &b.state
-	previous := s.replica
+	switched := r != s.replica
 	s.replica = r
-	b.checkpoints.attach(r)
+	if switched {
+		b.checkpoints.attach(r)
+	}
 
 	if b.job.Started() && s.received == nil {
-		if err := b.refresh(r, r != previous); err != nil {
+		if err := b.refresh(r, switched); err != nil {
 			return err
 		}
 	}
@@ -298,26 +227,25 @@ func (b *Backend) prepare(r *replica, training bool) error {
 		nextErr = b.next()
 	}
 
-	// Even after a stop, this rank may have to save the variables.
+	// After a stop, the ranks still have the job's state, and may have to save it.
+	if nextErr != nil && !errors.Is(nextErr, ddp.ErrStopped) {
+		return nextErr
+	}
 	if s.received != nil {
 		if err := s.apply(b.job.JoinedAt() > 0); err != nil {
 			return b.leave(err)
 		}
 	}
-	if nextErr != nil {
-		return nextErr
-	}
-
 	if !r.isCurrent() { // Next has copied it
 		r.markSynchronized()
 	}
-	if r != previous {
-		s.models.add(r.trainer.Store())
-	}
+
 	if training && b.job.SaveRequested() {
-		return b.checkpoints.saveDue(r)
+		if err := b.saveDue(); err != nil {
+			return err
+		}
 	}
-	return nil
+	return nextErr
 }
 
 // refresh synchronizes or checks a replica that Job.Next has not covered, because it was not in use.
@@ -325,13 +253,17 @@ func (b *Backend) refresh(r *replica, switched bool) error {
 	if !r.isCurrent() {
 		return r.synchronize()
 	}
+	if !switched {
+		return nil
+	}
+	b.state.models.add(r.trainer.Store())
 
 	every := b.job.Config().CheckEvery
-	if switched && every > 0 && b.job.Step()-r.checkedAt >= every {
-		r.checkedAt = b.job.Step()
-		return b.job.Check(b.ctx, r)
+	if every < 0 || b.job.Step()-r.checkedAt < every {
+		return nil
 	}
-	return nil
+	r.checkedAt = b.job.Step()
+	return b.job.Check(b.ctx, r)
 }
 
 // next calls Job.Next.
@@ -354,15 +286,4 @@ func (b *Backend) next() error {
 func (b *Backend) endStep() {
 	b.job.EndStep()
 	b.state.started = false
-}
-
-// checkResumable returns an error, and leaves the job, if this rank has joined at a call that its own
-// program has not reached.
-func (b *Backend) checkResumable(inTrainStep bool) error {
-	p := b.state.position
-	if p.Resumable && inTrainStep == (p.Header != nil) {
-		return nil
-	}
-	return b.leave(mismatchf("this rank's program is at its start, but the job is in a later run of a loop (step %d); "+
-		"pass the program's counters, such as the epoch, to Backend.Register", b.job.Step()))
 }

@@ -1,0 +1,214 @@
+package gomlx
+
+import (
+	"fmt"
+	"math/rand"
+	"slices"
+
+	"github.com/gomlx/gomlx/ml/dataset"
+	"github.com/gomlx/gomlx/ml/train"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/ddp"
+)
+
+// Shard returns a dataset whose batches are those of source, divided among the ranks along their first
+// axis. Pass it directly to one of loop's Run methods, which then return the errors of [ddp.Job.Next].
+// Its batches hold no data, so apply other transformations and prefetching to source instead.
+//
+// source must yield the same batches on all ranks, or the step fails with [allreduce.ErrMismatch]. Its
+// order may change from pass to pass: a rank that has missed some passes starts new ones until it finds
+// that of the others. If source is a shuffled *dataset.InMemoryDataset whose orders still differ, Shard
+// gives it a common seed and logs that.
+//
+// Every rank reads all of source, and a joining rank reads up to the job's position in the current pass
+// while the others wait. [Backend.Sample] avoids both.
+func (b *Backend) Shard(loop *train.Loop, source train.Dataset) train.Dataset {
+	return b.newDataset(loop, source.Name(), func(d *shardedDataset) pass { return newSharedPass(d, source) })
+}
+
+// ShardEval is [Backend.Shard] for the passes of a trainer that do not train: Trainer.Eval and
+// norm.UpdateBatchNormAverages. All ranks must make these calls together, and all get the result of one
+// process, even if some fail. Without ShardEval, each rank that makes them does all the work by itself.
+//
+// A joining rank makes the calls that precede the program's first step by itself, on its initial model.
+// After [Backend.Register], its program is past that model, so such a call is an error.
+func (b *Backend) ShardEval(trainer *train.Trainer, source train.Dataset) train.Dataset {
+	return &shardedDataset{
+		backend: b,
+		name:    source.Name(),
+		trainer: trainer,
+		local:   source,
+		open:    func(d *shardedDataset) pass { return newSharedPass(d, source) },
+	}
+}
+
+// orders holds what a rank needs to find the order in which the job reads a dataset. It is part of the
+// job's position.
+type orders struct {
+	Passes int     // over all datasets
+	Seeds  []int64 // that datasets have been given, latest first
+}
+
+const (
+	// maxSeeds limits orders.Seeds, for programs that create a dataset for each epoch.
+	maxSeeds = 8
+	// unseenPasses allows for the passes that a program makes without the backend, as to evaluate on rank 0.
+	unseenPasses = 16
+)
+
+// A sharedPass is a pass of Shard or ShardEval. It is identified by the checksum of its first batch.
+type sharedPass struct {
+	reader
+	*Backend
+	cursor   *cursor
+	inMemory *dataset.InMemoryDataset // the source, if it is one
+}
+
+func newSharedPass(d *shardedDataset, source train.Dataset) pass {
+	p := &sharedPass{reader: reader{ctx: d.backend.ctx, source: source}, Backend: d.backend, cursor: &d.cursor}
+	p.inMemory, _ = source.(*dataset.InMemoryDataset)
+	return p
+}
+
+func (p *sharedPass) more() (bool, error) {
+	err := p.advance()
+	return p.ahead != nil, err
+}
+
+func (p *sharedPass) take() (*batch, error) {
+	var err error
+	switch {
+	case p.cursor.Batch == 0:
+		err = p.begin()
+	case p.read <= p.cursor.Batch:
+		err = p.catchUp()
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	if p.ahead == nil {
+		return nil, p.leave(mismatchf("dataset %q ends before batch %d, at which the job is; give all ranks the same data",
+			p.source.Name(), p.cursor.Batch))
+	}
+
+	x := p.takeAhead()
+	x.expected = share(x.header.Rows, p.job.Rank(), p.job.Size())
+	x.advice = fmt.Sprintf("have read different batches from dataset %q, so some samples would be skipped; seed its "+
+		"shuffling and augmentation alike on all ranks (InMemoryDataset.WithRand), load by index with Backend.Sample, "+
+		"or use Backend.Concat if each rank has data of its own", p.source.Name())
+	return x, nil
+}
+
+// begin brings all ranks to the order of the most senior one, if it can. Otherwise the step will report
+// the difference.
+func (p *sharedPass) begin() error {
+	p.state.position.Orders.Passes++
+
+	all, err := p.exchangeOrders()
+	if err == nil && all.differ(false) {
+		if err := p.findOrder(uint32(all[all.senior(false)].data)); err != nil {
+			return err
+		}
+		all, err = p.exchangeOrders()
+	}
+
+	// A rank that joined later must not change the order for the others.
+	if err == nil && all.differ(true) && p.inMemory != nil {
+		err = p.reseed(int64(all[all.senior(false)].data))
+	}
+	if err != nil {
+		return err
+	}
+
+	p.cursor.Order, err = p.order()
+	return err
+}
+
+// order returns the checksum of the batch that has been read, or 0 at the end.
+func (p *sharedPass) order() (uint32, error) {
+	if p.ahead == nil {
+		return 0, nil
+	}
+	return p.ahead.checksum()
+}
+
+// exchangeOrders returns notes whose data is the order of each rank.
+func (p *sharedPass) exchangeOrders() (all notes, err error) {
+	order, err := p.order()
+	if err != nil {
+		return nil, err
+	}
+
+	own := note{joinedAt: p.job.JoinedAt(), data: uint64(order)}
+	err = p.job.Exchange(p.Backend.ctx, own.encode(), func(_ *allreduce.Group, encoded []ddp.Note) error {
+		all = decodeNotes(encoded)
+		return nil
+	})
+	return all, err
+}
+
+// reseed gives the source the same seed on all ranks.
+func (p *sharedPass) reseed(seed int64) error {
+	if p.job.Rank() == 0 {
+		p.job.Logger().Info("the ranks shuffle differently, so the dataset gets a common seed", "dataset", p.source.Name())
+	}
+
+	history := &p.state.position.Orders
+	history.Seeds = slices.Insert(history.Seeds, 0, seed)
+	history.Seeds = history.Seeds[:min(len(history.Seeds), maxSeeds)]
+	return p.restartWith(seed)
+}
+
+func (p *sharedPass) restartWith(seed int64) error {
+	p.close()
+	p.inMemory.WithRand(rand.New(rand.NewSource(seed)))
+	return p.advance()
+}
+
+// findOrder starts passes until one has the wanted order, or gives up. A dataset that shuffles draws
+// from a generator that advances with each pass, and which the job may have seeded.
+func (p *sharedPass) findOrder(want uint32) error {
+	history := p.state.position.Orders
+	passes := unseenPasses
+	if p.job.JoinedAt() > 0 {
+		passes += 2 * history.Passes // an unseen pass may follow each one
+	}
+
+	found, err := p.search(want, passes)
+	if p.inMemory == nil || p.job.JoinedAt() == 0 {
+		return err
+	}
+	for _, seed := range history.Seeds {
+		if found || err != nil {
+			break
+		}
+		if err = p.restartWith(seed); err == nil {
+			found, err = p.search(want, passes)
+		}
+	}
+	return err
+}
+
+// search tries the current pass and the given number of further ones.
+func (p *sharedPass) search(want uint32, passes int) (found bool, err error) {
+	for ; ; passes-- {
+		order, err := p.order()
+		if err != nil || order == want || passes == 0 {
+			return order == want, err
+		}
+		if err := p.restart(); err != nil {
+			return false, err
+		}
+	}
+}
+
+// catchUp moves a joining rank to the job's batch.
+func (p *sharedPass) catchUp() error {
+	err := p.findOrder(p.cursor.Order)
+	for err == nil && p.ahead != nil && p.read <= p.cursor.Batch {
+		err = p.advance()
+	}
+	return err
+}
