@@ -5,12 +5,18 @@
 //	solver, err := gorgonia.NewSolver[float32](ctx, job, gg.NewVanillaSolver(), weights)
 //	defer solver.Close()
 //	for job.Step() < steps {
-//		// Bind this rank's samples and run the machine.
+//		shard := sampler.Shard(job)
+//		// Bind the shard, padded to the graph's size and masked, and run the machine.
+//		solver.Samples = len(shard)
 //		err = solver.Step(gg.NodesToValueGrads(weights))
 //	}
 //
-// Here gg is gorgonia.org/gorgonia. Gorgonia has no hook in the backward pass, so communication starts
-// after it. Only values in host memory are supported. See docs/TRAINING.md for a guide.
+// Here gg is gorgonia.org/gorgonia. The example is the complete program. Gorgonia has no hook in the
+// backward pass, so communication starts after it. Only values in host memory are supported.
+//
+// The solver cannot repeat the program's computation. If a rank fails during a step, its samples may
+// therefore be missing from that step, and rank 0 logs a warning with their number.
+// See docs/TRAINING.md for a guide.
 package gorgonia
 
 import (
@@ -39,7 +45,7 @@ type Solver[T ddp.Float] struct {
 
 // NewSolver synchronizes the weights, whose values must have the element type T, and starts the first
 // step; see [ddp.Job.Next]. ctx also applies to Step. The caller closes the solver and the job.
-// Only a job's first solver synchronizes its weights, so pass all weights to one solver.
+// The solver starts all steps of the job, so a job can have only one, which must get all weights.
 //
 // Gorgonia's solvers keep their state private, so a rank can join a running job only if inner is a
 // VanillaSolver or implements [ddp.State], as [Adam] does. With any solver, the job survives failures.
@@ -54,6 +60,17 @@ func NewSolver[T ddp.Float](ctx context.Context, job *ddp.Job, inner gg.Solver, 
 		ctx:     ctx,
 		job:     job,
 		state:   state[T]{weights: slices.Clone(weights), solver: inner},
+	}
+
+	// Next does not read the weights if the job has one rank.
+	if _, err := s.state.Tensors(); err != nil {
+		return nil, err
+	}
+
+	// Only the first Next copies the weights, and a joining rank receives those of one solver.
+	if job.Started() {
+		return nil, fmt.Errorf("ddp/gorgonia: %w: cannot add the solver %T to a job that already has a solver or has "+
+			"called Next; pass the weights of all models to one call of NewSolver", allreduce.ErrNotSupported, inner)
 	}
 	if err := job.Next(ctx, &s.state); err != nil {
 		return nil, err

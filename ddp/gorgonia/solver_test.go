@@ -196,6 +196,69 @@ func TestElementTypes(t *testing.T) {
 	}))
 }
 
+func TestSecondSolverIsRejected(t *testing.T) {
+	newCluster(t).Run(2, inJob(func(job *ddp.Job) {
+		a, b := newNetwork(t, 0, 2, job.Rank()), newNetwork(t, 0, 2, 10+job.Rank())
+		solver, err := gorgonia.NewSolver[float64](t.Context(), job, gg.NewVanillaSolver(), a.weights)
+		require.NoError(t, err)
+		defer solver.Close()
+
+		_, err = gorgonia.NewSolver[float64](t.Context(), job, gg.NewMomentum(), b.weights)
+		assert.ErrorIs(t, err, allreduce.ErrNotSupported)
+		assert.ErrorContains(t, err, "the solver *gorgonia.Momentum to a job that already has a solver")
+		assert.NoError(t, a.train(solver, 2))
+	}))
+}
+
+// A serialMachine holds the lock that ranks in one process need.
+type serialMachine struct{ gg.VM }
+
+func (m serialMachine) RunAll() error {
+	machines.Lock()
+	defer machines.Unlock()
+	return m.VM.RunAll()
+}
+
+func (m serialMachine) Reset() {
+	machines.Lock()
+	defer machines.Unlock()
+	m.VM.Reset()
+}
+
+// The reference is gradient descent on whole batches, without Gorgonia. On 5 ranks, the last batch of an
+// epoch leaves one of them without samples.
+func TestExampleVisitsEverySampleOnce(t *testing.T) {
+	const epochs = 2
+	sampler, err := ddp.NewSampler(exampleSamples, exampleBatchSize, exampleSeed)
+	require.NoError(t, err)
+
+	want := make([]float64, 2)
+	for step := range epochs * sampler.StepsPerEpoch() {
+		batch := sampler.Batch(step)
+		slope, intercept := want[0], want[1]
+		for _, i := range batch {
+			x, y := sample(i)
+			change := exampleLearningRate * 2 * (slope*x + intercept - y) / float64(len(batch))
+			want[0] -= change * x
+			want[1] -= change
+		}
+	}
+
+	for _, ranks := range []int{1, 3, 5} {
+		newCluster(t).Run(ranks, inJob(func(job *ddp.Job) {
+			machines.Lock()
+			m, err := newLine()
+			machines.Unlock()
+			require.NoError(t, err)
+			defer m.machine.Close()
+
+			m.machine = serialMachine{m.machine}
+			require.NoError(t, train(t.Context(), job, m, epochs))
+			assert.InDeltaSlice(t, want, m.weights[0].Value().Data(), 1e-12, "%d ranks", ranks)
+		}))
+	}
+}
+
 func TestMismatchedSolvers(t *testing.T) {
 	newCluster(t).Run(2, inJob(func(job *ddp.Job) {
 		var inner gg.Solver = gg.NewMomentum()

@@ -1,0 +1,144 @@
+package gorgonia_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	gg "gorgonia.org/gorgonia"
+	"gorgonia.org/tensor"
+
+	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/ddp/gorgonia"
+)
+
+// This program fits a line. Each epoch visits every sample once, on any number of ranks.
+func Example() {
+	if err := run(context.Background()); err != nil {
+		fmt.Println(err)
+	}
+	// Output: y = 3.00x + 1.00
+}
+
+func run(ctx context.Context) error {
+	m, err := newLine()
+	if err != nil {
+		return err
+	}
+	defer m.machine.Close()
+
+	job, err := ddp.Join(ctx, ddp.Config{})
+	if err != nil {
+		return err
+	}
+
+	const epochs = 10
+	err = train(ctx, job, m, epochs)
+	if err := errors.Join(err, job.Close()); err != nil {
+		return err
+	}
+
+	if job.Rank() == 0 {
+		w := m.weights[0].Value().Data().([]float64)
+		fmt.Printf("y = %.2fx + %.2f\n", w[0], w[1])
+	}
+	return nil
+}
+
+const (
+	exampleSamples      = 100
+	exampleBatchSize    = 8 // of all ranks together
+	exampleSeed         = 1
+	exampleLearningRate = 0.3
+)
+
+// train runs one rank.
+func train(ctx context.Context, job *ddp.Job, m *line, epochs int) error {
+	// guide:gorgonia-loop
+	sampler, err := ddp.NewSampler(exampleSamples, exampleBatchSize, exampleSeed)
+	if err != nil {
+		return err
+	}
+	sgd := gg.NewVanillaSolver(gg.WithLearnRate(exampleLearningRate))
+	solver, err := gorgonia.NewSolver[float64](ctx, job, sgd, m.weights)
+	if err != nil {
+		return err
+	}
+	defer solver.Close()
+
+	for job.Step() < epochs*sampler.StepsPerEpoch() {
+		shard := sampler.Shard(job)
+		if err := m.bind(shard); err != nil {
+			return err
+		}
+		if err := m.machine.RunAll(); err != nil {
+			return err
+		}
+
+		solver.Samples = len(shard)
+		if err := solver.Step(gg.NodesToValueGrads(m.weights)); err != nil {
+			return err
+		}
+		m.machine.Reset()
+	}
+	// guide:end
+	return nil
+}
+
+// A line is a linear model. A graph has a fixed number of rows, so it has room for a whole batch, which
+// a single rank may have to compute.
+type line struct {
+	x, y, mask *gg.Node
+	weights    gg.Nodes
+	machine    gg.VM
+}
+
+func newLine() (*line, error) {
+	g := gg.NewGraph()
+	w := gg.NewVector(g, gg.Float64, gg.WithName("w"), gg.WithShape(2), gg.WithInit(gg.Zeroes()))
+	m := &line{
+		x:       gg.NewMatrix(g, gg.Float64, gg.WithName("x"), gg.WithShape(exampleBatchSize, 2)),
+		y:       gg.NewVector(g, gg.Float64, gg.WithName("y"), gg.WithShape(exampleBatchSize)),
+		mask:    gg.NewVector(g, gg.Float64, gg.WithName("mask"), gg.WithShape(exampleBatchSize)),
+		weights: gg.Nodes{w},
+	}
+
+	residuals := gg.Must(gg.Sub(gg.Must(gg.Mul(m.x, w)), m.y))
+	losses := gg.Must(gg.Square(residuals))
+	// guide:gorgonia-cost
+	cost := gg.Must(gg.Sum(gg.Must(gg.HadamardProd(losses, m.mask)))) // instead of gg.Mean(losses)
+	// guide:end
+	if _, err := gg.Grad(cost, w); err != nil {
+		return nil, err
+	}
+
+	m.machine = gg.NewTapeMachine(g, gg.BindDualValues(w))
+	return m, nil
+}
+
+// guide:gorgonia-bind
+
+// bind pads the shard with zeros. The mask makes the cost the mean over the other rows.
+func (m *line) bind(shard []int) error {
+	x := make([]float64, 2*exampleBatchSize)
+	y := make([]float64, exampleBatchSize)
+	mask := make([]float64, exampleBatchSize)
+	for row, i := range shard {
+		x[2*row], y[row] = sample(i)
+		x[2*row+1] = 1 // for the intercept
+		mask[row] = 1 / float64(len(shard))
+	}
+
+	let := func(n *gg.Node, data []float64) error {
+		return gg.Let(n, tensor.New(tensor.WithShape(n.Shape()...), tensor.WithBacking(data)))
+	}
+	return errors.Join(let(m.x, x), let(m.y, y), let(m.mask, mask))
+}
+
+// guide:end
+
+// sample returns a point of the line y = 3x + 1.
+func sample(i int) (x, y float64) {
+	x = 2*float64(i)/exampleSamples - 1
+	return x, 3*x + 1
+}
