@@ -12,16 +12,21 @@
 //	defer reducer.Close()
 //	for job.Step() < steps {
 //		err = job.Next(ctx, state)
-//		batch := sampler.Shard(job)
-//		reducer.Begin(ctx, len(batch))
-//		reducer.Ready(0, gradient(weights, batch))
-//		_, err = reducer.Wait()
+//		_, err = reducer.Run(ctx, func() error {
+//			batch := sampler.Shard(job)
+//			reducer.Begin(ctx, len(batch))
+//			reducer.Ready(0, gradient(weights, batch))
+//			return nil
+//		})
 //		update(weights, reducer.Mean(0))
 //	}
+//	err = job.Save(ctx, state, writeCheckpoint)
 //
-// The loop needs no code for failures. A step takes effect on all surviving ranks or on none, and a
-// process that joins later receives the state and the step in [Job.Next]. On SIGTERM a rank leaves at
-// the next step. SIGUSR1, sent to any rank, stops all of them at the same step.
+// The example is the complete program. The loop needs no code for failures. A step takes effect on all
+// surviving ranks or on none, and they recompute the samples of a rank that fails, so the result is that
+// of one process, up to rounding. A process that joins later receives the state and the step in
+// [Job.Next]. On SIGTERM a rank leaves at the next step. SIGUSR1, sent to any rank, stops all of them at
+// the same step.
 //
 // Bucketing follows Li et al., "PyTorch Distributed" (VLDB 2020). See docs/TRAINING.md for a guide.
 package ddp

@@ -3,6 +3,9 @@ package ddp
 import (
 	"context"
 	"errors"
+	"log/slog"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -20,9 +23,9 @@ type cluster struct {
 	cfg Config
 }
 
-func newCluster(t testing.TB, cfg Config) *cluster {
-	ranks := allreducetest.NewCluster(t, allreducetest.InProcess(), allreducetest.Timeout(time.Minute))
-	return &cluster{ranks, t, cfg}
+func newCluster(t testing.TB, cfg Config, options ...allreducetest.Option) *cluster {
+	options = append(options, allreducetest.InProcess(), allreducetest.Timeout(time.Minute))
+	return &cluster{allreducetest.NewCluster(t, options...), t, cfg}
 }
 
 // start runs f as one rank.
@@ -53,11 +56,72 @@ func (c *cluster) run(size int, f func(context.Context, *Job)) {
 	c.Wait()
 }
 
+// runWithJoiner starts size ranks, which train until one more has joined. All then call f at the same step.
+func (c *cluster) runWithJoiner(size int, f func(context.Context, *model)) {
+	rank := func(ctx context.Context, j *Job) {
+		m := newModel(c.t, j)
+		for j.Admissions() == 0 {
+			require.NoError(c.t, m.step(ctx, 1))
+		}
+		f(ctx, m)
+	}
+
+	c.run(size, func(ctx context.Context, j *Job) {
+		if j.Rank() == 0 {
+			c.start(size, size+1, rank)
+		}
+		rank(ctx, j)
+	})
+}
+
+// A logBuffer collects the logs of all ranks.
+type logBuffer struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+// option returns the option that sends a cluster's logs to l.
+func (l *logBuffer) option() allreducetest.Option {
+	return allreducetest.Configure(func(c *allreduce.Config) { c.Logger = slog.New(slog.NewTextHandler(l, nil)) })
+}
+
+func (l *logBuffer) Write(b []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.Write(b)
+}
+
+func (l *logBuffer) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.String()
+}
+
+// splitCommit makes rank 2 of 3 fail in the next barrier, which rank 0 passes and rank 1 does not.
+func splitCommit(j *Job, committed chan struct{}) {
+	rank := j.Rank()
+	j.barrier = func(g *allreduce.Group, ctx context.Context) error {
+		j.barrier = (*allreduce.Group).Barrier
+		err := g.Barrier(ctx)
+		if rank == 0 {
+			close(committed)
+			return err
+		}
+
+		<-committed
+		if rank == 2 {
+			return crash(j)
+		}
+		return &allreduce.RankError{Rank: 2, Err: allreduce.ErrPeerLost}
+	}
+}
+
+var errCrashed = errors.New("injected failure")
+
 // crash removes a rank without notice.
 func crash(j *Job) error {
-	err := errors.New("injected failure")
-	j.group.Abort(err)
-	return j.fail(err)
+	j.group.Abort(errCrashed)
+	return j.fail(errCrashed)
 }
 
 // A model adds the mean of the ranks' values to its weights in each step.

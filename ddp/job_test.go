@@ -84,21 +84,7 @@ func TestSurvivorsOneStepApart(t *testing.T) {
 			m := newModel(t, j)
 			rank := j.Rank()
 
-			j.barrier = func(g *allreduce.Group, ctx context.Context) error {
-				j.barrier = (*allreduce.Group).Barrier // only the first commit fails
-				err := g.Barrier(ctx)
-				if rank == 0 {
-					close(committed)
-					return err
-				}
-
-				<-committed
-				if rank == 2 {
-					return crash(j)
-				}
-				return &allreduce.RankError{Rank: 2, Err: allreduce.ErrPeerLost}
-			}
-
+			splitCommit(j, committed)
 			err := m.step(ctx, float32(3*rank)) // the mean of all three ranks is 3
 			if rank == 2 {
 				return
@@ -114,7 +100,8 @@ func TestSurvivorsOneStepApart(t *testing.T) {
 }
 
 func TestFailuresBeforeCommit(t *testing.T) {
-	newCluster(t, Config{BucketBytes: 1}).run(4, func(ctx context.Context, j *Job) {
+	var log logBuffer
+	newCluster(t, Config{BucketBytes: 1}, log.option()).run(4, func(ctx context.Context, j *Job) {
 		m := newModel(t, j)
 		rank := j.Rank()
 		j.barrier = func(g *allreduce.Group, ctx context.Context) error {
@@ -134,6 +121,7 @@ func TestFailuresBeforeCommit(t *testing.T) {
 		assert.InDeltaSlice(t, []float32{2.5, 2.5}, m.weights, 1e-6)
 		assert.Equal(t, batchSize/2, m.samples)
 	})
+	assert.Contains(t, log.String(), "step=0 missing_ranks=2 missing_samples=6")
 }
 
 // Two random ranks of four are canceled at random times. The other two must end with equal weights.

@@ -2,6 +2,7 @@ package ddp
 
 import (
 	"context"
+	"io"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -143,6 +144,37 @@ func TestMismatchedReducers(t *testing.T) {
 	})
 }
 
+// Rank 0 fails with a bucket in flight. The others repeat their micro-batches with larger shards.
+func TestRunRecomputesAfterError(t *testing.T) {
+	newCluster(t, Config{BucketBytes: 1}).run(3, func(ctx context.Context, j *Job) {
+		r := newReducer[float64](t, j, 1, 1)
+		require.NoError(t, j.Next(ctx, Tensors{}))
+		fails := j.Rank() == 0
+
+		samples, err := r.Run(ctx, func() error {
+			first, end := j.Shard(batchSize)
+			for i := first; i < end; i++ {
+				r.Accumulate(1, [][]float64{{float64(i)}, {1}})
+			}
+			if fails {
+				r.Begin(ctx, 0)
+				r.Ready(0, nil)
+				return io.ErrUnexpectedEOF
+			}
+			return nil
+		})
+		if fails {
+			assert.ErrorIs(t, err, io.ErrUnexpectedEOF)
+			return
+		}
+
+		require.NoError(t, err)
+		assert.Equal(t, batchSize, samples)
+		assert.Equal(t, 1, j.Step())
+		assert.InDeltaSlice(t, []float64{5.5, 1}, slices.Concat(r.Mean(0), r.Mean(1)), 1e-12)
+	})
+}
+
 func TestReducerMisuse(t *testing.T) {
 	ctx := t.Context()
 	type reducer = *Reducer[float32]
@@ -158,6 +190,16 @@ func TestReducerMisuse(t *testing.T) {
 		{"is closed", false, func(r reducer) {
 			r.Close()
 			r.Begin(ctx, 1)
+		}},
+		{"do not call it in Run", false, func(r reducer) {
+			_, _ = r.Run(ctx, func() error {
+				_, err := r.Wait()
+				return err
+			})
+		}},
+		{"in one callback", false, func(r reducer) {
+			r.Accumulate(1, [][]float32{nil})
+			_, _ = r.Run(ctx, nil)
 		}},
 		{"call Wait first", true, func(r reducer) { r.Begin(ctx, 1) }},
 		{"index is 1", true, func(r reducer) { r.Ready(1, nil) }},
@@ -198,6 +240,12 @@ func TestStepDoesNotAllocate(t *testing.T) {
 			r.Begin(ctx, len(sampler.Shard(j)))
 			r.Ready(0, gradient)
 			_, _ = r.Wait()
+			_, _ = r.Run(ctx, func() error {
+				r.Begin(ctx, len(sampler.Shard(j)))
+				r.Ready(0, gradient)
+				return nil
+			})
+			_ = j.Exchange(ctx, Note{1}, func(*allreduce.Group, []Note) error { return nil })
 			_, err = j.Mean(ctx, 1, 1)
 		}
 

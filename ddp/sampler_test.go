@@ -1,12 +1,14 @@
 package ddp
 
 import (
+	"context"
 	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
@@ -35,6 +37,35 @@ func TestEpochVisitsEverySampleOnce(t *testing.T) {
 
 	_, err := NewSampler(0, 1, 0)
 	assert.Error(t, err)
+}
+
+func TestMismatchedSamplers(t *testing.T) {
+	same := Sampler{samples: 10, batchSize: 4, seed: 1}
+	for want, other := range map[string][]Sampler{
+		"10 samples in batches of 4 with seed 2, but":       {{samples: 10, batchSize: 4, seed: 2}},
+		"11 samples in batches of 4 with seed 1, but":       {{samples: 11, batchSize: 4, seed: 1}},
+		"10 samples in batches of 5 with seed 1, but":       {{samples: 10, batchSize: 5, seed: 1}},
+		"10 samples in batches of 4 with seed 1 and 1 more": {{samples: 9, batchSize: 4}, same},
+	} {
+		newCluster(t, Config{}).run(2, func(ctx context.Context, j *Job) {
+			r := newReducer[float32](t, j, 1)
+			require.NoError(t, j.Next(ctx, Tensors{}))
+
+			samplers := []Sampler{same}
+			if j.Rank() == 1 {
+				samplers = other
+			}
+			for _, s := range samplers {
+				s.Shard(j)
+			}
+
+			r.Begin(ctx, 1)
+			_, err := r.Wait()
+			assert.ErrorIs(t, err, allreduce.ErrMismatch)
+			assert.ErrorContains(t, err, "rank 1 has a sampler of "+want)
+			assert.ErrorContains(t, err, "use the same seed")
+		})
+	}
 }
 
 // The 24,000 epochs must use each of the 4! orders of four samples about equally often.

@@ -47,22 +47,23 @@ func run(ctx context.Context, checkpoint string, steps int, stepTime time.Durati
 		return err
 	}
 
-	// Preemption is not a failure: all ranks have stopped at the same step, with the same weights.
-	if err := train(ctx, job, weights, steps, stepTime); err != nil && !errors.Is(err, ddp.ErrStopped) {
-		return err
-	}
+	state := ddp.Tensors{ddp.NewTensor("weights", weights)}
+	err = train(ctx, job, state, weights, steps, stepTime)
 
-	if job.Rank() != 0 {
-		return nil
+	// Preemption is not a failure: all ranks have stopped at the same step, with the same weights.
+	if err == nil || errors.Is(err, ddp.ErrStopped) {
+		err = job.Save(ctx, state, func() error { return save(checkpoint, job, weights) })
 	}
-	return save(checkpoint, job, weights)
+	if errors.Is(err, ddp.ErrLeft) || errors.Is(err, ddp.ErrStopped) {
+		return nil // another rank saves
+	}
+	return err
 }
 
 // train minimizes the squared distance between the weight and a target.
-func train(ctx context.Context, job *ddp.Job, weights []float64, steps int, stepTime time.Duration) error {
+func train(ctx context.Context, job *ddp.Job, state ddp.State, weights []float64, steps int, stepTime time.Duration) error {
 	const target, learningRate = 3, 0.02
 
-	state := ddp.Tensors{ddp.NewTensor("weights", weights)}
 	reducer, err := ddp.NewReducer[float64](ctx, job, []int{len(weights)})
 	if err != nil {
 		return err
@@ -71,15 +72,18 @@ func train(ctx context.Context, job *ddp.Job, weights []float64, steps int, step
 
 	computed := time.Tick(stepTime)
 	for job.Step() < steps {
-		if err := job.Next(ctx, &state); err != nil {
+		if err := job.Next(ctx, state); err != nil {
 			return err
 		}
-		<-computed
 
 		residual := weights[0] - target
-		reducer.Begin(ctx, 1)
-		reducer.Ready(0, []float64{2 * residual})
-		if _, err := reducer.Wait(); err != nil {
+		_, err := reducer.Run(ctx, func() error {
+			<-computed
+			reducer.Begin(ctx, 1)
+			reducer.Ready(0, []float64{2 * residual})
+			return nil
+		})
+		if err != nil {
 			return err
 		}
 

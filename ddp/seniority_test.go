@@ -1,0 +1,186 @@
+package ddp
+
+import (
+	"context"
+	"io"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/reduce"
+)
+
+// Each function differs on the rank that has joined, for which odd is 1 instead of 0.
+func TestJuniorRankFailsAlone(t *testing.T) {
+	for want, f := range map[string]func(ctx context.Context, m *model, odd int) error{
+		"rank 2 is computing a mean": func(ctx context.Context, m *model, odd int) error {
+			if odd == 0 {
+				return m.step(ctx, 1)
+			}
+			_, err := m.job.Mean(ctx, 1, 1)
+			return err
+		},
+		"gradients of different sizes": func(ctx context.Context, m *model, odd int) error {
+			_, err := newReducer[float32](t, m.job, 1+odd).Run(ctx, func() error { return nil })
+			return err
+		},
+		"rank 2 has a sampler": func(ctx context.Context, m *model, odd int) error {
+			(&Sampler{samples: 9, batchSize: 3, seed: uint64(odd)}).Shard(m.job)
+			return m.job.Exchange(ctx, Note{}, func(*allreduce.Group, []Note) error { return nil })
+		},
+		"rank 2 has tensor": func(ctx context.Context, m *model, odd int) error {
+			return m.job.Sync(ctx, Tensors{NewTensor("x", make([]int, 1+odd))})
+		},
+		"on rank 2": func(ctx context.Context, m *model, odd int) error {
+			m.weights[1] += float32(odd)
+			return m.job.Check(ctx, m.state)
+		},
+	} {
+		var log logBuffer
+		newCluster(t, Config{}, log.option()).runWithJoiner(2, func(ctx context.Context, m *model) {
+			odd := m.job.JoinedAt()
+			err := f(ctx, m, odd)
+			if odd == 1 {
+				assert.ErrorContains(t, err, want)
+				return
+			}
+
+			require.NoError(t, err, want)
+			assert.Equal(t, 2, m.job.Size())
+			assert.False(t, m.job.Finished())
+			assert.NoError(t, m.step(ctx, 1))
+		})
+		assert.Contains(t, log.String(), want)
+	}
+}
+
+// Two ranks join one after the other. The first gets the lowest rank, so that ranks and seniority differ.
+func TestSeniority(t *testing.T) {
+	c := newCluster(t, Config{})
+	var member func(joinedAt int) func(context.Context, *Job)
+	member = func(joinedAt int) func(context.Context, *Job) {
+		return func(ctx context.Context, j *Job) {
+			m := newModel(t, j)
+			require.NoError(t, m.step(ctx, 1))
+			if joinedAt == 1 {
+				c.start(2, 3, member(2))
+			}
+			for j.Admissions() < 2 {
+				require.NoError(t, m.step(ctx, 1))
+			}
+			assert.Equal(t, joinedAt, j.JoinedAt())
+			assert.Equal(t, []int{1, 0, 2}[joinedAt], j.Rank())
+
+			x := []int{joinedAt}
+			require.NoError(t, j.Sync(ctx, Tensors{NewTensor("x", x)}))
+			assert.Equal(t, []int{0}, x)
+			assert.NoError(t, j.Save(ctx, m.state, func() error {
+				assert.Zero(t, joinedAt)
+				return nil
+			}))
+
+			// The junior ranks outvote the senior one.
+			m.weights[0] += float32(min(joinedAt, 1))
+			err := j.Check(ctx, m.state)
+			assert.ErrorIs(t, err, ErrDiverged)
+			assert.ErrorContains(t, err, `tensor "a" on rank 1`)
+		}
+	}
+
+	c.run(2, func(ctx context.Context, j *Job) {
+		if j.Rank() == 0 {
+			_ = crash(j)
+			return
+		}
+		require.NoError(t, j.Do(ctx, func(*allreduce.Group) error { return nil })) // removes rank 0
+		c.start(0, 2, member(1))
+		member(0)(ctx, j)
+	})
+}
+
+func TestSetAdmitting(t *testing.T) {
+	newCluster(t, Config{}).run(2, func(ctx context.Context, j *Job) {
+		operations := func() uint64 {
+			before := j.group.FlightRecord().Collectives
+			require.NoError(t, j.Next(ctx, Tensors{}))
+			return j.group.FlightRecord().Collectives - before
+		}
+		require.NoError(t, j.Next(ctx, Tensors{}))
+		assert.EqualValues(t, 2, operations(), "the exchange and Grow")
+
+		j.SetAdmitting(j.Rank() == 0)
+		assert.EqualValues(t, 1, operations(), "only the exchange")
+	})
+}
+
+func TestFinished(t *testing.T) {
+	for name, end := range map[string]func(context.Context, *model){
+		"close": func(context.Context, *model) {},
+		"crash": func(_ context.Context, m *model) { _ = crash(m.job) },
+		"leave": func(ctx context.Context, m *model) {
+			m.job.Leave()
+			assert.ErrorIs(t, m.step(ctx, 1), ErrLeft)
+		},
+	} {
+		newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
+			m := newModel(t, j)
+			require.NoError(t, m.train(ctx, 1))
+			if j.Rank() == 0 {
+				end(ctx, m)
+				return
+			}
+
+			require.NoError(t, j.Next(ctx, m.state))
+			assert.Equal(t, name == "close", j.Finished(), name)
+			require.NoError(t, j.Next(ctx, m.state))
+			assert.False(t, j.Finished(), name)
+		})
+	}
+}
+
+func TestJoiningFinishedJob(t *testing.T) {
+	c := newCluster(t, Config{})
+	c.run(1, func(ctx context.Context, j *Job) {
+		require.NoError(t, j.Next(ctx, Tensors{}))
+		c.start(1, 2, func(ctx context.Context, j *Job) {
+			assert.ErrorIs(t, j.Save(ctx, Tensors{}, func() error { return nil }), allreduce.ErrInvalid)
+			assert.ErrorIs(t, j.Next(ctx, Tensors{}), ErrFinished)
+		})
+
+		for j.Size() == 1 {
+			require.NoError(t, j.admit(ctx))
+		}
+	})
+}
+
+// Rank 1 returns an error while the others go on into a collective.
+func TestExchangeRepeatsWithoutFailedRank(t *testing.T) {
+	newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
+		require.NoError(t, j.Next(ctx, Tensors{}))
+		rank := uint64(j.Rank())
+
+		var seen []Note
+		covered := []int{0}
+		err := j.Exchange(ctx, Note{7: rank}, func(g *allreduce.Group, notes []Note) error {
+			if rank == 1 {
+				return io.ErrUnexpectedEOF
+			}
+			seen = append(seen[:0], notes...)
+			first, end := j.Shard(batchSize)
+			covered[0] = end - first
+			return allreduce.AllReduce(ctx, g, covered, reduce.Sum)
+		})
+		if rank == 1 {
+			assert.ErrorIs(t, err, io.ErrUnexpectedEOF)
+			return
+		}
+
+		require.NoError(t, err)
+		assert.Equal(t, []Note{{7: 0}, {7: 2}}, seen)
+		assert.Equal(t, batchSize, covered[0])
+		j.EndStep()
+		assert.Equal(t, 1, j.Step())
+	})
+}

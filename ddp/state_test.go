@@ -1,0 +1,125 @@
+package ddp
+
+import (
+	"context"
+	"io"
+	"math"
+	"testing"
+	"unsafe"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+)
+
+// A lazyState is a Restorer that counts its calls.
+type lazyState struct {
+	tensors         []Tensor
+	reads, restores int
+	err             error // of both methods
+}
+
+func (s *lazyState) Tensors() ([]Tensor, error) {
+	s.reads++
+	return s.tensors, s.err
+}
+
+func (s *lazyState) Restore(tensors []Tensor) error {
+	s.restores++
+	s.tensors = tensors
+	return s.err
+}
+
+func someTensors() []Tensor {
+	return []Tensor{
+		{Name: "odd\n\xff", Type: "uint8", Shape: []int{3}, Data: []byte{1, 2, 3}, Local: true},
+		NewTensor("empty", []float32{}),
+		NewTensor("w", []float64{4, 5}, 1, 2),
+	}
+}
+
+// Ranks 0 and 1 start. Rank 2 cannot restore the state, and rank 3 can.
+func TestRestorer(t *testing.T) {
+	c := newCluster(t, Config{CheckEvery: -1})
+	check := func(j *Job, s *lazyState, reads, restores int) {
+		assert.Equal(t, 1, j.Admissions())
+		assert.Equal(t, []int{reads, restores}, []int{s.reads, s.restores})
+		if assert.Len(t, s.tensors, 3) {
+			assert.Equal(t, someTensors()[0], s.tensors[0])
+			assert.Equal(t, someTensors()[2], s.tensors[2])
+			assert.Zero(t, uintptr(unsafe.Pointer(&s.tensors[2].Data[0]))%8)
+		}
+	}
+
+	valid := func(ctx context.Context, j *Job) {
+		s := &lazyState{}
+		require.NoError(t, j.Next(ctx, s))
+		check(j, s, 0, 1)
+	}
+	broken := func(ctx context.Context, j *Job) {
+		assert.ErrorIs(t, j.Next(ctx, &lazyState{err: io.ErrShortBuffer}), io.ErrShortBuffer)
+		c.start(3, 4, valid)
+	}
+
+	c.run(2, func(ctx context.Context, j *Job) {
+		s := &lazyState{}
+		if j.Rank() == 0 {
+			s.tensors = someTensors()
+			c.start(2, 3, broken)
+		}
+		for j.Admissions() == 0 {
+			require.NoError(t, j.Next(ctx, s))
+		}
+
+		if j.Rank() == 0 {
+			check(j, s, 3, 0)
+		} else {
+			check(j, s, 0, 1)
+		}
+	})
+}
+
+func TestRestorerMismatchFailsEqualRanks(t *testing.T) {
+	for want, other := range map[string]State{
+		"rank 1 cannot restore the state of rank 0: short buffer":          &lazyState{err: io.ErrShortBuffer},
+		"no more tensors, but rank 0 has a state that implements Restorer": Tensors{},
+	} {
+		newCluster(t, Config{}).run(2, func(ctx context.Context, j *Job) {
+			err := j.Next(ctx, []State{&lazyState{}, other}[j.Rank()])
+			assert.ErrorIs(t, err, allreduce.ErrMismatch)
+			assert.ErrorContains(t, err, want)
+		})
+	}
+}
+
+func TestUnpackRejectsInvalidManifests(t *testing.T) {
+	for _, info := range []tensorInfo{{Bytes: -1}, {Bytes: 17}, {Bytes: math.MaxInt}, {Bytes: 0}, {Bytes: 16, Shape: []int{-1}}} {
+		_, err := unpack([]tensorInfo{info}, make([]byte, 16))
+		assert.Error(t, err, "%v", info)
+	}
+}
+
+// The source fails after all ranks have its state, but before any has committed.
+func TestSyncSurvivesItsSource(t *testing.T) {
+	newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
+		require.NoError(t, newModel(t, j).train(ctx, 2))
+		rank := j.Rank()
+		j.barrier = func(g *allreduce.Group, ctx context.Context) error {
+			j.barrier = (*allreduce.Group).Barrier
+			_ = g.Barrier(ctx)
+			if rank == 0 {
+				return crash(j)
+			}
+			return &allreduce.RankError{Rank: 0, Err: allreduce.ErrPeerLost}
+		}
+
+		x := []int{10 + rank}
+		err := j.Sync(ctx, Tensors{NewTensor("x", x)})
+		if rank > 0 {
+			require.NoError(t, err)
+			assert.Equal(t, []int{10}, x)
+			assert.Equal(t, 2, j.Step())
+		}
+	})
+}
