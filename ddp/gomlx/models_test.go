@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/gomlx/compute"
 	"github.com/gomlx/compute/dtypes"
 	"github.com/gomlx/compute/shapes"
 	. "github.com/gomlx/gomlx/core/graph" //nolint:staticcheck // as GoMLX programs do
@@ -17,6 +18,7 @@ import (
 	"github.com/gomlx/gomlx/ml/layers/lstm"
 	"github.com/gomlx/gomlx/ml/layers/norm"
 	"github.com/gomlx/gomlx/ml/model"
+	"github.com/gomlx/gomlx/ml/nn"
 	"github.com/gomlx/gomlx/ml/train"
 	"github.com/gomlx/gomlx/ml/train/loss"
 	"github.com/gomlx/gomlx/ml/zoo/transformer"
@@ -123,6 +125,15 @@ var modelCases = map[string]modelCase{
 	"one element of each row": {options: middle(func(_ *model.Scope, x *Node) *Node {
 		column := tokens(Slice(x, AxisRange(), AxisElem(0)))
 		return Gather(x, Concatenate([]*Node{Iota(x.Graph(), column.Shape(), 0), column}, -1))
+	})},
+	"several elements of each row": {options: middle(func(_ *model.Scope, x *Node) *Node {
+		columns := tokens(x)
+		return Gather(x, Concatenate([]*Node{Reshape(Iota(x.Graph(), columns.Shape(), 0), -1, 1), Reshape(columns, -1, 1)}, 1))
+	})},
+	"quantized embedding": {options: middle(func(_ *model.Scope, x *Node) *Node {
+		table := Iota(x.Graph(), shapes.Make(dtypes.Uint8, 8, 34), 0)
+		format := &Quantization{Scheme: compute.QuantGGML, GGMLType: compute.GGMLQ8_0}
+		return StopGradient(ConvertDType(nn.QuantizedGather(table, InsertAxes(tokens(x), -1), format), x.DType()))
 	})},
 	"row numbers": {options: middle(func(_ *model.Scope, x *Node) *Node {
 		return Add(x, Sin(Iota(x.Graph(), x.Shape(), 0)))

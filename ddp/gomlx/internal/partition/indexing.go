@@ -41,18 +41,22 @@ func (x indexing) eachIndexAxis(f func(indicesAxis, windowsAxis int)) {
 }
 
 // rowColumn returns the column in which the indices count from 0 along indicesAxis, so that each selects
-// its own row of the operand, or none.
-func (x indexing) rowColumn(indicesAxis int) int {
+// its own row of the operand, or none. Each row number occurs repeats times in succession.
+func (x indexing) rowColumn(indicesAxis int) (column, repeats int) {
 	keptAxes := otherAxes(x.operand, x.droppedAxes...)
 	for column, axis := range x.indexedAxes {
 		kept := slices.Index(keptAxes, axis)
 		oneRow := kept == none || dim(x.windows, x.windowAxes[kept]) == 1
-		sameRows := dim(x.operand, axis) == dim(x.indices, indicesAxis)
-		if oneRow && sameRows && counts(columnOf(x.indices, x.vectorAxis, column), indicesAxis) {
-			return column
+		rows, listed := dim(x.operand, axis), dim(x.indices, indicesAxis)
+		if !oneRow || rows == 0 || listed == 0 || listed%rows != 0 {
+			continue
+		}
+
+		if counts(columnOf(x.indices, x.vectorAxis, column), indicesAxis, listed/rows) {
+			return column, listed / rows
 		}
 	}
-	return none
+	return none, 0
 }
 
 // columnOf returns a value that contains the given column of indices and no other, or else indices.
@@ -76,8 +80,8 @@ func columnOf(indices *record.Value, vectorAxis, column int) *record.Value {
 	return indices
 }
 
-// counts reports whether each element of v is known to be its own index along an axis.
-func counts(v *record.Value, axis int) bool {
+// counts reports whether each element of v is known to be its own index along an axis, divided by repeats.
+func counts(v *record.Value, axis, repeats int) bool {
 	o := v.Op
 	if o == nil || !isWideInteger(v) {
 		return false
@@ -85,14 +89,14 @@ func counts(v *record.Value, axis int) bool {
 
 	switch o.Name {
 	case "Iota":
-		return o.Args[1].(int) == axis
+		return o.Args[1].(int) == axis && repeats == 1
 	case "Identity", "ConvertDType", "Reshape", "BroadcastInDim", "Transpose":
-		s := splitOf(o, dim(v, axis), 1, layout{axis: axis, outer: 1, inner: 1})
+		s := splitOf(o, dim(v, axis)/repeats, 1, layout{axis: axis, outer: 1, inner: repeats})
 		if s == nil {
 			return false
 		}
 		input := s.layouts[0]
-		return input.outer == 1 && input.inner == 1 && counts(o.Inputs[0], input.axis)
+		return input.outer == 1 && counts(o.Inputs[0], input.axis, input.inner)
 	}
 	return false
 }
@@ -116,8 +120,9 @@ func gatherFactors(o *record.Op) (factors []factor) {
 		factors = append(factors, passes(operandAxis, none, outputAxis))
 	})
 	x.eachIndexAxis(func(indicesAxis, outputAxis int) {
-		if column := x.rowColumn(indicesAxis); column != none {
-			factors = append(factors, factor{axes: []int{x.indexedAxes[column], indicesAxis, outputAxis}, rowColumn: column})
+		if column, n := x.rowColumn(indicesAxis); column != none {
+			axes := []int{x.indexedAxes[column], indicesAxis, outputAxis}
+			factors = append(factors, factor{axes: axes, repeats: []int{1, n, n}, rowColumn: column})
 		}
 		factors = append(factors, passes(none, indicesAxis, outputAxis))
 	})
@@ -142,9 +147,10 @@ func scatterFactors(o *record.Op) (factors []factor) {
 		factors = append(factors, passes(operandAxis, none, updatesAxis, operandAxis))
 	})
 	x.eachIndexAxis(func(indicesAxis, updatesAxis int) {
-		if column := x.rowColumn(indicesAxis); column != none {
+		if column, n := x.rowColumn(indicesAxis); column != none {
 			axis := x.indexedAxes[column]
-			factors = append(factors, factor{axes: []int{axis, indicesAxis, updatesAxis, axis}, rowColumn: column})
+			axes := []int{axis, indicesAxis, updatesAxis, axis}
+			factors = append(factors, factor{axes: axes, repeats: []int{1, n, n, 1}, rowColumn: column})
 		}
 		factors = append(factors, reduces(reduction, none, indicesAxis, updatesAxis, none))
 	})

@@ -28,8 +28,8 @@ func Split(g *record.Function, perRow []int, part Part, scratch compute.Builder)
 		values:   map[form]compute.Value{},
 		terms:    map[*record.Value]compute.Value{},
 	}
-	for _, v := range g.Parameters {
-		own := a.layouts[v]
+	for i, v := range g.Parameters {
+		own := parameterLayout(perRow, i)
 		l.values[form{v, own}] = l.Check(l.F.Parameter(v.Name, l.localShape(v, own), nil))
 	}
 
@@ -88,11 +88,15 @@ func (e *emitter) once(x compute.Value, shape shapes.Shape) compute.Value {
 		return nil
 	}
 	isFirst := e.Check(e.F.Constant([]bool{e.part.Index == 0}))
-	zeros := e.Broadcast(e.Scalar(shape.DType, 0), shape)
+	zeros := e.zeros(shape)
 	if e.Err != nil {
 		return nil
 	}
 	return e.Check(e.F.Where(isFirst, x, zeros))
+}
+
+func (e *emitter) zeros(shape shapes.Shape) compute.Value {
+	return e.Broadcast(e.Scalar(shape.DType, 0), shape)
 }
 
 func (e *emitter) finish(results []compute.Value) (*Program, error) {
@@ -125,6 +129,9 @@ func (l *lowering) value(v *record.Value, want layout) compute.Value {
 	if _, found := l.values[key]; found {
 		return l.values[key]
 	}
+	if isEmpty(v) {
+		return l.zeros(l.localShape(v, want))
+	}
 
 	own := l.layouts[v]
 	switch s := l.splitFor(v, want); {
@@ -138,6 +145,8 @@ func (l *lowering) value(v *record.Value, want layout) compute.Value {
 		l.values[key] = l.gather(l.value(v, own), v, own)
 	case l.partial[v] != "":
 		l.values[key] = l.combine(v)
+	case readsOnlyShape(v.Op):
+		l.values[key] = l.Apply(v.Op, []compute.Value{l.zeros(v.Op.Inputs[0].Shape)})[0]
 	default:
 		var inputs []compute.Value
 		for _, input := range v.Op.Inputs {
@@ -186,7 +195,7 @@ func (l *lowering) applySplit(o *record.Op, s *split) []compute.Value {
 // renumberRows makes the row numbers in the indices of a Gather or Scatter count from this rank's first.
 func (l *lowering) renumberRows(o *record.Op, s *split, indices compute.Value) compute.Value {
 	shape := l.localShape(o.Inputs[1], s.layouts[1])
-	offset := l.Scalar(shape.DType, float64(l.part.First*s.layouts[1].inner))
+	offset := l.Scalar(shape.DType, float64(l.part.First*s.layouts[0].inner))
 
 	if axis := vectorAxisOf(o); axis < shape.Rank() {
 		laterColumns := shape.Dimensions[axis] - 1 - s.rowColumn

@@ -82,9 +82,9 @@ func analyze(g *record.Function, rows int, perRow []int) (*analysis, error) {
 		splits:  map[*record.Op]*split{},
 		partial: map[*record.Value]string{},
 	}
-	for i, n := range perRow {
-		if n > 0 {
-			a.layouts[g.Parameters[i]] = layout{axis: 0, outer: 1, inner: n}
+	for i, v := range g.Parameters {
+		if !isEmpty(v) {
+			a.layouts[v] = parameterLayout(perRow, i)
 		}
 	}
 
@@ -104,10 +104,21 @@ func analyze(g *record.Function, rows int, perRow []int) (*analysis, error) {
 	return a, nil
 }
 
+func parameterLayout(perRow []int, i int) layout {
+	if n := at(perRow, i, 0); n > 0 {
+		return layout{axis: 0, outer: 1, inner: n}
+	}
+	return whole
+}
+
+// isEmpty reports whether v has no elements. Such a value is whole, whatever it is computed from.
+func isEmpty(v *record.Value) bool { return v.Shape.Size() == 0 }
+
 // follow classifies the outputs of o from its inputs.
 func (a *analysis) follow(o *record.Op) error {
 	position := slices.IndexFunc(o.Inputs, func(v *record.Value) bool { return a.layouts[v] != whole })
-	if position < 0 || o.Name == AllGather {
+	allEmpty := !slices.ContainsFunc(o.Outputs, func(v *record.Value) bool { return !isEmpty(v) })
+	if position < 0 || allEmpty || o.Name == AllGather || readsOnlyShape(o) {
 		return nil
 	}
 
@@ -130,6 +141,10 @@ func (a *analysis) follow(o *record.Op) error {
 		}
 	}
 	return nil
+}
+
+func readsOnlyShape(o *record.Op) bool {
+	return o.Name == "DynamicDimensionSize" || o.Name == "DynamicShape"
 }
 
 // fits reports whether the inputs of o suit s. A whole input can be cut to any layout, but a split one

@@ -33,6 +33,7 @@ type split struct {
 // Einsum formula. The term is from Shardy (https://openxla.org/shardy/propagation).
 type factor struct {
 	axes      []int // by position, or none where the value does not have the index
+	repeats   []int // by position, the consecutive elements that share a value of the index; 1 if missing
 	reduction string
 	rowColumn int // the column of the indices that holds the factor's own index, or none
 }
@@ -70,13 +71,14 @@ func splitOf(o *record.Op, rows, position int, l layout) *split {
 	for _, f := range factorsOf(o) {
 		// An index maps to a rank's rows by a constant offset only if those are contiguous.
 		usable := f.rowColumn == none || l.outer == 1
-		if f.axes[position] != l.axis || !usable {
+		repeats := at(f.repeats, position, 1)
+		if f.axes[position] != l.axis || !usable || l.inner%repeats != 0 {
 			continue
 		}
 
 		for i, axis := range f.axes {
 			if axis != none {
-				s.layouts[i] = layout{axis: axis, outer: l.outer, inner: l.inner}
+				s.layouts[i] = layout{axis: axis, outer: l.outer, inner: l.inner / repeats * at(f.repeats, i, 1)}
 			}
 		}
 		s.reduction = f.reduction
@@ -106,7 +108,7 @@ func reshapeLayout(l layout, from, to []int) layout {
 // movesWholeBatches reports whether a Concatenate, Slice or Pad cuts an axis only at multiples of block.
 func movesWholeBatches(o *record.Op, axis, block int) bool {
 	for _, v := range slices.Concat(o.Inputs, o.Outputs) {
-		if !v.Shape.IsScalar() && (dim(v, axis) == 0 || dim(v, axis)%block != 0) {
+		if !v.Shape.IsScalar() && dim(v, axis)%block != 0 {
 			return false
 		}
 	}
@@ -123,7 +125,7 @@ func movesWholeBatches(o *record.Op, axis, block int) bool {
 }
 
 var elementwise = strings.Fields(`
-	Abs Add Atan2 BitCount Bitcast BitwiseAnd BitwiseNot BitwiseOr BitwiseXor Ceil Clamp Clz Complex Conj
+	Abs Add Atan2 BitCount BitwiseAnd BitwiseNot BitwiseOr BitwiseXor Ceil Clamp Clz Complex Conj
 	ConvertDType Cos Div Equal EqualTotalOrder Erf Exp Expm1 Floor FusedGelu GreaterOrEqual
 	GreaterOrEqualTotalOrder GreaterThan GreaterThanTotalOrder Identity Imag IsFinite IsNaN LessOrEqual
 	LessOrEqualTotalOrder LessThan LessThanTotalOrder Log Log1p LogicalAnd LogicalNot LogicalOr LogicalXor
@@ -180,8 +182,12 @@ func factorsOf(o *record.Op) []factor {
 		return aligned(o, 1, []int{o.Args[1].(int)})
 	case "BatchNormForInference":
 		return aligned(o, 1, []int{o.Args[6].(int)})
-	case "Sort":
-		return aligned(o, len(o.Outputs), []int{o.Args[1].(int)})
+	case "Bitcast": // to a smaller type, it adds an axis
+		return aligned(o, 1, span(o.Inputs[0].Shape.Rank(), rank))
+	case "Sort": // the first inputs are those that the comparator captures
+		return alignedWith(o, span(len(o.Inputs)-len(o.Outputs), len(o.Inputs)), []int{o.Args[1].(int)})
+	case "QuantizedEmbeddingLookup":
+		return alignedWith(o, []int{1}, []int{rank - 1})
 	case "FFT":
 		return aligned(o, 1, span(rank-max(len(o.Args[2].([]int)), 1), rank))
 	case "FusedDense", "FusedQuantizedDense", "FusedAttentionQKVProjection":
@@ -191,16 +197,19 @@ func factorsOf(o *record.Op) []factor {
 	case "DynamicUpdateSlice":
 		return aligned(o, 2, axesThatDiffer(o.Inputs[0], o.Inputs[1]))
 	case "ReduceWindow":
-		return aligned(o, 1, windowAxes(o, o.Args[2].([]int), o.Args[6].([][2]int)))
+		return aligned(o, 1, windowAxes(o, o.Args[2].([]int), o.Args[3].([]int), o.Args[6].([][2]int)))
 	case "SelectAndScatterMax", "SelectAndScatterMin":
-		return aligned(o, 2, windowAxes(o, o.Args[2].([]int), o.Args[4].([][2]int)))
+		return aligned(o, 2, windowAxes(o, o.Args[2].([]int), o.Args[3].([]int), o.Args[4].([][2]int)))
 	}
 	return nil
 }
 
 // aligned returns the factors of an operation in which each axis of the outputs, except the mixed ones,
 // is the same axis of the first n inputs. Inputs in which it is missing or shorter are broadcast.
-func aligned(o *record.Op, n int, mixed []int) (factors []factor) {
+func aligned(o *record.Op, n int, mixed []int) []factor { return alignedWith(o, span(0, n), mixed) }
+
+// alignedWith is aligned for the inputs at the given positions.
+func alignedWith(o *record.Op, inputs, mixed []int) (factors []factor) {
 	output := o.Outputs[0]
 	for axis := range output.Shape.Rank() {
 		if slices.Contains(mixed, axis) || slices.Contains(mixed, axis-output.Shape.Rank()) {
@@ -209,7 +218,7 @@ func aligned(o *record.Op, n int, mixed []int) (factors []factor) {
 
 		f := factor{rowColumn: none}
 		for i, v := range slices.Concat(o.Inputs, o.Outputs) {
-			isSetting := i >= n && i < len(o.Inputs)
+			isSetting := i < len(o.Inputs) && !slices.Contains(inputs, i)
 			if !isSetting && axis < v.Shape.Rank() && dim(v, axis) == dim(output, axis) {
 				f.axes = append(f.axes, axis)
 			} else {
@@ -227,13 +236,10 @@ func axesThatDiffer(x, y *record.Value) []int {
 }
 
 // windowAxes returns the axes along which a windowed operation does more than copy.
-func windowAxes(o *record.Op, window []int, padding [][2]int) []int {
-	// Strides and dilations change the dimension, in the output or in the second input.
-	axes := axesThatDiffer(o.Inputs[0], o.Outputs[0])
-	axes = append(axes, axesThatDiffer(o.Inputs[0], o.Inputs[len(o.Inputs)-1])...)
-
+func windowAxes(o *record.Op, window, strides []int, padding [][2]int) []int {
+	axes := axesThatDiffer(o.Inputs[0], o.Outputs[0]) // those with a dilated input
 	for axis := range o.Inputs[0].Shape.Rank() {
-		if at(window, axis, 1) != 1 || at(padding, axis, [2]int{}) != [2]int{} {
+		if at(window, axis, 1) != 1 || at(strides, axis, 1) != 1 || at(padding, axis, [2]int{}) != [2]int{} {
 			axes = append(axes, axis)
 		}
 	}
