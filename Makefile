@@ -282,7 +282,7 @@ test-cuda: ## test GPU support with a fake driver (Debian or Ubuntu, and microma
 .PHONY: test-adapters
 test-adapters: $(call pinned,$(GOLANGCI_LINT)) ## test and lint the GoMLX and Gorgonia adapters (installs XLA with micromamba)
 	cd ddp/gomlx && $(GO) generate ./... && git diff --exit-code internal/record/ops_gen.go
-	$(WITH_XLA) && cd ddp/gomlx && $(GO) test -timeout $(TIMEOUT) -count 1 .
+	$(WITH_XLA) && cd ddp/gomlx && $(GO) test -timeout $(TIMEOUT) -count 1 . ./internal/staged
 	$(WITH_XLA) && cd ddp/gomlx && GOMLX_BACKEND=xla:cpu,noshared_buffers PJRT_OPAQUE=1 $(GOTEST) -count 1 -short .
 	$(call in-modules,$(ADAPTERS),GOMLX_BACKEND=go:ops_sequential $(GO) test -timeout $(TIMEOUT) ./... && $(GOLANGCI_LINT) run)
 
