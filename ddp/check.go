@@ -16,9 +16,6 @@ const divergenceAdvice = "look for an update that depends on local data, random 
 
 // Check compares checksums of state now, whatever Config.CheckEvery is, and returns [ErrDiverged] with
 // the rank and the tensor if they differ. All ranks must call it.
-//
-// Ranks that joined later fail alone, as described at [Job], unless another state is more common than
-// that of the most senior rank.
 func (j *Job) Check(ctx context.Context, state State) error {
 	if state == nil {
 		return invalidf("Check: state is nil")
@@ -95,7 +92,7 @@ func (j *Job) describeDivergence(ctx context.Context, tensors []Tensor) error {
 		votes[s.checksum]++
 	}
 
-	// The most senior rank wins a tie. If it is outvoted, it differs, and so all ranks fail.
+	// The most senior rank wins a tie.
 	reference := j.senior()
 	for rank, s := range j.statuses {
 		if votes[s.checksum] > votes[j.statuses[reference].checksum] {

@@ -76,7 +76,7 @@ func (j *Job) compareFinalStates(ctx context.Context, tensors []Tensor) error {
 		switch {
 		case errors.Is(err, errDeparture):
 			if j.rank == j.senior() {
-				j.Logger().Warn("a rank that joined later ended with another state", "step", j.step, "cause", err)
+				j.Logger().Warn("a rank that joined later ended with other tensors", "step", j.step, "cause", err)
 			}
 			return nil
 		case errors.Is(err, ErrDiverged) || errors.Is(err, allreduce.ErrMismatch):
@@ -85,7 +85,7 @@ func (j *Job) compareFinalStates(ctx context.Context, tensors []Tensor) error {
 	}
 
 	for rank, s := range j.statuses {
-		if differs(s) && s.seniority() <= own.seniority() {
+		if differs(s) {
 			return fmt.Errorf("%w: the final states of ranks %d and %d differ; %s", ErrDiverged, j.rank, rank, divergenceAdvice)
 		}
 	}

@@ -53,9 +53,10 @@ type Config struct {
 // order. These calls recover from the failure of other ranks. If one of them cannot, or its context is
 // done, this rank leaves the job, and later calls return the same error.
 //
-// If the ranks differ in a call, a reducer, a sampler or their state, seniority decides who fails. The
+// If the ranks differ in a call, a reducer, a sampler or their model, seniority decides who fails. The
 // most senior rank has the lowest [Job.JoinedAt], and the lowest rank among equals. If all ranks that
 // differ from it joined later, only they fail, and the others log a warning. Otherwise all ranks fail.
+// So they do on [ErrDiverged], because each rank has contributed to the state of the others.
 //
 // Only Stop, Leave and RequestSave may be called concurrently with other methods.
 type Job struct {

@@ -190,10 +190,10 @@ func TestCloseComparesStates(t *testing.T) {
 	}
 }
 
-func TestCloseFailsOnlyJuniorRank(t *testing.T) {
+func TestDivergedJuniorRankFailsAll(t *testing.T) {
 	newCluster(t, Config{}).runWithJoiner(1, func(_ context.Context, m *model) {
 		m.weights[0] += float32(m.job.JoinedAt())
-		assert.ErrorIs(t, m.job.Close(), []error{nil, ErrDiverged}[m.job.JoinedAt()])
+		assert.ErrorIs(t, m.job.Close(), ErrDiverged)
 	})
 }
 

@@ -33,10 +33,6 @@ func TestJuniorRankFailsAlone(t *testing.T) {
 		"rank 2 has tensor": func(ctx context.Context, m *model, odd int) error {
 			return m.job.Sync(ctx, Tensors{NewTensor("x", make([]int, 1+odd))})
 		},
-		"on rank 2": func(ctx context.Context, m *model, odd int) error {
-			m.weights[1] += float32(odd)
-			return m.job.Check(ctx, m.state)
-		},
 	} {
 		var log logBuffer
 		newCluster(t, Config{}, log.option()).runWithJoiner(2, func(ctx context.Context, m *model) {

@@ -4,8 +4,8 @@ import (
 	"context"
 	"io"
 	"math"
+	"reflect"
 	"testing"
-	"unsafe"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -48,7 +48,7 @@ func TestRestorer(t *testing.T) {
 		if assert.Len(t, s.tensors, 3) {
 			assert.Equal(t, someTensors()[0], s.tensors[0])
 			assert.Equal(t, someTensors()[2], s.tensors[2])
-			assert.Zero(t, uintptr(unsafe.Pointer(&s.tensors[2].Data[0]))%8)
+			assert.Zero(t, reflect.ValueOf(s.tensors[2].Data).Pointer()%8)
 		}
 	}
 

@@ -170,7 +170,8 @@ func (m manifest) lines() []string {
 
 // shareDifferences tells all ranks whether any of them has found that it differs from the others. own is
 // nil, or wraps ErrMismatch or ErrDiverged. A rank that differs gets own. The others get the error of one
-// such rank, which is recoverable if all of these are junior.
+// such rank, which is recoverable if all of these are junior and none has diverged. A rank that has diverged
+// has computed gradients from wrong weights, so the state of the others is wrong as well.
 func (j *Job) shareDifferences(ctx context.Context, own error) error {
 	err := j.exchangeDifferences(ctx, own)
 	if own != nil {
@@ -204,8 +205,7 @@ func (j *Job) exchangeDifferences(ctx context.Context, own error) error {
 	remote := &remoteError{text: string(text), kind: allreduce.ErrMismatch}
 	if findings[outlier].diverged {
 		remote.kind = ErrDiverged
-	}
-	if j.isJunior(outlier) {
+	} else if j.isJunior(outlier) {
 		return dropping(remote)
 	}
 	return remote

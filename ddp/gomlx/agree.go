@@ -1,15 +1,40 @@
 package gomlx
 
 import (
+	"context"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/partition"
 )
+
+// A purpose identifies a kind of transaction, so that ranks whose programs differ get a clear error.
+type purpose uint8
+
+const (
+	forTraining purpose = iota
+	forEvaluation
+	forRun
+	forPass
+	forConcat
+	forSaving
+)
+
+var purposeNames = map[purpose]string{
+	forTraining:   "running a training step",
+	forEvaluation: "running a step of ShardEval",
+	forRun:        "starting a run of a loop",
+	forPass:       "starting a pass over a dataset",
+	forConcat:     "reading a batch of Concat",
+	forSaving:     "ending a run or saving",
+}
 
 // A note is what each rank tells the others in the exchange with which ddp begins a transaction. The
 // comments describe that of a step. Other transactions use some of the fields in similar ways.
 type note struct {
-	joinedAt  int       // see ddp.Job.JoinedAt
+	purpose   purpose
+	joinedAt  int       // see ddp.Job.JoinedAt; set by Backend.transact
 	available int       // see batch.available
 	data      uint64    // identifies the batch, if available > 0
 	graph     uint64    // identifies the computation
@@ -18,98 +43,125 @@ type note struct {
 }
 
 func (n note) encode() ddp.Note {
-	var flag uint64
+	purposeAndFlag := uint64(n.purpose) << 1
 	if n.flag {
-		flag = 1
+		purposeAndFlag |= 1
 	}
-	return ddp.Note{uint64(n.joinedAt), uint64(n.available), n.data, n.graph, flag, n.extra[0], n.extra[1], n.extra[2]}
+	return ddp.Note{purposeAndFlag, uint64(n.joinedAt), uint64(n.available), n.data, n.graph, n.extra[0], n.extra[1], n.extra[2]}
 }
 
-// notes holds the note of each rank.
-type notes []note
+func decodeNote(n ddp.Note) note {
+	return note{
+		purpose:   purpose(n[0] >> 1),
+		flag:      n[0]&1 != 0,
+		joinedAt:  int(n[1]),
+		available: int(n[2]),
+		data:      n[3],
+		graph:     n[4],
+		extra:     [3]uint64(n[5:]),
+	}
+}
 
-func decodeNotes(encoded []ddp.Note) notes {
-	list := make(notes, len(encoded))
-	for rank, n := range encoded {
-		list[rank] = note{
-			joinedAt:  int(n[0]),
-			available: int(n[1]),
-			data:      n[2],
-			graph:     n[3],
-			flag:      n[4] != 0,
-			extra:     [3]uint64(n[5:]),
+// A round is one attempt at a transaction.
+type round struct {
+	ctx   context.Context
+	group *allreduce.Group
+	notes []note // by rank
+}
+
+// transact runs f as [ddp.Job.Exchange] does, once all ranks are known to have the same purpose.
+func (b *Backend) transact(own note, f func(round) error) error {
+	own.joinedAt = b.job.JoinedAt()
+	return b.job.Exchange(b.ctx, own.encode(), func(g *allreduce.Group, encoded []ddp.Note) error {
+		r := round{ctx: b.ctx, group: g}
+		for _, n := range encoded {
+			r.notes = append(r.notes, decodeNote(n))
 		}
+
+		senior := r.senior()
+		want := r.notes[senior].purpose
+		err := r.require(senior, func(n note) bool { return n.purpose == want }, func(rank int) error {
+			return mismatchf("rank %d is %s, but rank %d is %s; give all ranks the same data, decide by loop.LoopStep in "+
+				"hooks, and pass every counter that decides what comes next to Backend.Register",
+				rank, purposeNames[r.notes[rank].purpose], senior, purposeNames[want])
+		})
+		if err != nil {
+			return err
+		}
+		return f(r)
+	})
+}
+
+// require returns nil if the notes of all ranks agree with that of the reference rank.
+//
+// A rank that disagrees fails with the result of describe. If all such ranks joined later than the
+// reference, the others repeat the transaction without them. Otherwise none is known to be right, and
+// all fail.
+func (r round) require(reference int, agrees func(note) bool, describe func(rank int) error) error {
+	if own := r.group.Rank(); !agrees(r.notes[own]) {
+		return describe(own)
 	}
-	return list
-}
 
-func (list notes) anyFlag() bool {
-	return slices.ContainsFunc(list, func(n note) bool { return n.flag })
-}
-
-func (list notes) available() []int {
-	rows := make([]int, len(list))
-	for rank, n := range list {
-		rows[rank] = n.available
+	someLeave := false
+	for rank, n := range r.notes {
+		if agrees(n) {
+			continue
+		}
+		if n.joinedAt <= r.notes[reference].joinedAt {
+			return describe(rank)
+		}
+		someLeave = true
 	}
-	return rows
+
+	if someLeave {
+		return r.group.Barrier(r.ctx) // fails as soon as one has left, which starts the recovery
+	}
+	return nil
 }
 
-// senior returns the rank that has been in the job the longest, among those with rows if withRows is
-// set. It returns -1 if there is none.
-func (list notes) senior(withRows bool) int {
+// requireSameBatch is require for the checksums of x, among the ranks that have rows.
+func (r round) requireSameBatch(x *batch) error {
+	reference := r.seniorWithRows()
+	if reference < 0 {
+		return nil
+	}
+
+	agrees := func(n note) bool { return n.available == 0 || n.data == r.notes[reference].data }
+	return r.require(reference, agrees, func(rank int) error {
+		return mismatchf("rank %d and rank %d %s", rank, reference, x.advice)
+	})
+}
+
+// senior returns the rank that has been in the job the longest, or the lowest of several.
+func (r round) senior() int { return r.seniorAmong(func(note) bool { return true }) }
+
+// seniorWithRows is senior for the ranks that have rows. It returns -1 if there are none.
+func (r round) seniorWithRows() int {
+	return r.seniorAmong(func(n note) bool { return n.available > 0 })
+}
+
+func (r round) seniorAmong(eligible func(note) bool) int {
 	best := -1
-	for rank, n := range list {
-		eligible := !withRows || n.available > 0
-		if eligible && (best < 0 || n.joinedAt < list[best].joinedAt) {
+	for rank, n := range r.notes {
+		if eligible(n) && (best < 0 || n.joinedAt < r.notes[best].joinedAt) {
 			best = rank
 		}
 	}
 	return best
 }
 
-// differ reports whether the data of some rank, or of some equally senior one, differs from that of the
-// most senior rank.
-func (list notes) differ(amongSeniors bool) bool {
-	want := list[list.senior(false)]
-	return slices.ContainsFunc(list, func(n note) bool {
-		return n.data != want.data && (!amongSeniors || n.joinedAt == want.joinedAt)
-	})
+func (r round) anyNote(f func(note) bool) bool { return slices.ContainsFunc(r.notes, f) }
+
+// partOf returns this rank's part of x.
+func (r round) partOf(x *batch) partition.Part {
+	available := make([]int, len(r.notes))
+	for rank, n := range r.notes {
+		available[rank] = n.available
+	}
+	return x.partOf(r.group.Rank(), available)
 }
 
-// outlier returns a rank that differs from the reference and because of which rank own must fail, or -1.
-//
-// A rank that joined later than the reference fails alone. Its note is then cleared, so that the others
-// plan without it; their next collective will find it gone. If ranks of the same seniority differ, none
-// of them is known to be right, and all fail.
-func (list notes) outlier(own, reference int, differs func(note) bool) int {
-	outlier := -1
-	for rank, n := range list {
-		switch {
-		case !differs(n):
-		case rank == own:
-			return own
-		case n.joinedAt > list[reference].joinedAt:
-			list[rank].available = 0
-			list[rank].flag = false
-		case outlier < 0:
-			outlier = rank
-		}
-	}
-	return outlier
-}
-
-// compareData returns an error if this rank must fail because the ranks have different batches.
-func (list notes) compareData(own int, x *batch) error {
-	reference := list.senior(true)
-	if reference < 0 {
-		return nil
-	}
-
-	want := list[reference].data
-	outlier := list.outlier(own, reference, func(n note) bool { return n.available > 0 && n.data != want })
-	if outlier < 0 {
-		return nil
-	}
-	return mismatchf("rank %d and rank %d %s", outlier, reference, x.advice)
+// broadcast returns the data of root.
+func (r round) broadcast(data []byte, root int) ([]byte, error) {
+	return allreduce.BroadcastBytes(r.ctx, r.group, data, root)
 }

@@ -264,7 +264,7 @@ func TestRanksThatDisagree(t *testing.T) {
 				return train.Batch{Inputs: list([][]float64{make([]float64, 3+rank)})}, nil
 			}}))
 		},
-		`starting a step`: func(b *gomlx.Backend, rank int) error {
+		`ending a run|starting a step`: func(b *gomlx.Backend, rank int) error {
 			p := newProgram(b, options{})
 			return run(p, p.shard(samples{batch: 4, end: 8 + 4*rank}))
 		},

@@ -15,7 +15,6 @@ import (
 	"github.com/gomlx/gomlx/ml/model/checkpoint"
 	"github.com/gomlx/gomlx/ml/train"
 
-	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
 )
 
@@ -132,16 +131,16 @@ func (b *Backend) saveDue() error {
 	own := []byte(strings.Join(b.checkpoints.dueDirs(), separator))
 
 	var dirs []string
-	ownNote := note{data: uint64(crc32.ChecksumIEEE(own)), flag: len(own) > 0}
-	err := b.job.Exchange(b.ctx, ownNote.encode(), func(g *allreduce.Group, encoded []ddp.Note) error {
+	ownNote := note{purpose: forSaving, data: uint64(crc32.ChecksumIEEE(own)), flag: len(own) > 0}
+	err := b.transact(ownNote, func(r round) error {
 		dirs = nil
-		all := decodeNotes(encoded)
-		for rank, n := range all {
-			if isNew := !slices.Contains(all[:rank], n); !n.flag || !isNew {
+		for rank, n := range r.notes {
+			isRepeated := slices.ContainsFunc(r.notes[:rank], func(earlier note) bool { return earlier.data == n.data })
+			if !n.flag || isRepeated {
 				continue
 			}
 
-			received, err := allreduce.BroadcastBytes(b.ctx, g, own, rank)
+			received, err := r.broadcast(own, rank)
 			if err != nil {
 				return err
 			}

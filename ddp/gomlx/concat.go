@@ -1,13 +1,6 @@
 package gomlx
 
-import (
-	"slices"
-
-	"github.com/gomlx/gomlx/ml/train"
-
-	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/ddp"
-)
+import "github.com/gomlx/gomlx/ml/train"
 
 // Concat returns a dataset for ranks that each read data of their own. The batch of a step is the
 // concatenation of the next batch of each rank's own, in the order of the ranks, so the batch size
@@ -21,6 +14,7 @@ import (
 //
 // Pass the result directly to one of loop's Run methods, as with [Backend.Shard].
 func (b *Backend) Concat(loop *train.Loop, own train.Dataset) train.Dataset {
+	b.state.models.unverifiedData = true
 	return b.newDataset(loop, own.Name(), func(d *shardedDataset) pass {
 		return &concatPass{reader: reader{ctx: b.ctx, source: own}, dataset: d}
 	})
@@ -94,7 +88,7 @@ func (p *concatPass) readOwn() error {
 // measure completes the header of p.current with the rows of all ranks. GoMLX needs it to build the graph.
 func (p *concatPass) measure() error {
 	b, x := p.dataset.backend, p.current
-	own := note{joinedAt: b.job.JoinedAt(), available: x.available()}
+	own := note{purpose: forConcat, available: x.available()}
 	if own.available > 0 {
 		checksum, err := x.checksum()
 		if err != nil {
@@ -104,16 +98,13 @@ func (p *concatPass) measure() error {
 	}
 
 	var header []byte
-	err := b.job.Exchange(b.ctx, own.encode(), func(g *allreduce.Group, encoded []ddp.Note) (err error) {
-		all := decodeNotes(encoded)
-		if header, err = p.shareHeader(g, all); err != nil {
+	err := b.transact(own, func(r round) (err error) {
+		if err := r.requireSameBatch(x); err != nil {
 			return err
 		}
-		if err := all.compareData(g.Rank(), x); err != nil {
-			return err
-		}
-		x.expected = x.partOf(g.Rank(), all.available())
-		return nil
+		x.expected = r.partOf(x)
+		header, err = p.shareHeader(r)
+		return err
 	})
 	if err != nil {
 		return err
@@ -131,18 +122,18 @@ func (p *concatPass) measure() error {
 }
 
 // shareHeader returns the header of the most senior rank with rows, if some rank has none.
-func (p *concatPass) shareHeader(g *allreduce.Group, all notes) (header []byte, err error) {
-	root := all.senior(true)
-	if root < 0 || !slices.Contains(all.available(), 0) {
+func (p *concatPass) shareHeader(r round) (header []byte, err error) {
+	root := r.seniorWithRows()
+	if root < 0 || !r.anyNote(func(n note) bool { return n.available == 0 }) {
 		return nil, nil
 	}
 
-	if g.Rank() == root {
+	if r.group.Rank() == root {
 		if header, err = p.current.encodeHeader(); err != nil {
 			return nil, err
 		}
 	}
-	return allreduce.BroadcastBytes(p.ctx, g, header, root)
+	return r.broadcast(header, root)
 }
 
 func (p *concatPass) warnIfSmaller() {

@@ -7,9 +7,6 @@ import (
 	"github.com/gomlx/gomlx/core/tensors"
 	"github.com/gomlx/gomlx/ml/model"
 	"github.com/gomlx/gomlx/ml/train"
-
-	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/ddp"
 )
 
 // TrainStep replaces trainer.TrainStep in a program without a train.Loop. All ranks pass the same whole
@@ -168,30 +165,28 @@ func (h *loopHooks) start(loop *train.Loop, data train.Dataset) error {
 func (d *shardedDataset) alignLoops() error {
 	b, loop := d.backend, d.loop
 	own := note{
-		joinedAt: b.job.JoinedAt(),
-		data:     uint64(b.state.values),
-		extra:    [3]uint64{uint64(loop.StartStep), uint64(loop.EndStep)},
+		purpose: forRun,
+		data:    uint64(b.state.values),
+		extra:   [3]uint64{uint64(loop.StartStep), uint64(loop.EndStep)},
 	}
 
 	var counters [3]uint64
-	err := b.job.Exchange(b.ctx, own.encode(), func(g *allreduce.Group, encoded []ddp.Note) error {
-		all := decodeNotes(encoded)
-		senior := all.senior(false)
-		want := all[senior]
+	err := b.transact(own, func(r round) error {
+		senior := r.senior()
+		want := r.notes[senior]
 
 		// Among the ranks that started the job, only some may have loaded a checkpoint.
 		counters = want.extra
-		for _, n := range all {
+		for _, n := range r.notes {
 			if n.joinedAt == want.joinedAt && n.extra[0] > counters[0] {
 				counters = n.extra
 			}
 		}
 
-		if outlier := all.outlier(g.Rank(), senior, func(n note) bool { return n.data != want.data }); outlier >= 0 {
+		return r.require(senior, func(n note) bool { return n.data == want.data }, func(rank int) error {
 			return mismatchf("rank %d and rank %d start a run with different registered values; change them in the same "+
-				"way on all ranks, and register every counter that decides which run comes next", outlier, senior)
-		}
-		return nil
+				"way on all ranks, and register every counter that decides which run comes next", rank, senior)
+		})
 	})
 	if err != nil {
 		return err

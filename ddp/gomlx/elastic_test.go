@@ -168,6 +168,7 @@ func (s *supervisor) end(victim *worker, signal syscall.Signal, delay time.Durat
 // TestKills kills and replaces ranks at random moments. In every fourth round, an additional rank joins
 // at the same time, and a random rank leaves afterward.
 func TestKills(t *testing.T) {
+	testenv.Long(t)
 	random := testenv.Rand(t)
 	s := &supervisor{t: t, events: make(chan func()), weights: map[int]uint32{},
 		store: must(rendezvous.Serve(t.Context(), "127.0.0.1:0", rendezvous.ServerConfig{AnyJob: true}))}

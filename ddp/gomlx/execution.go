@@ -8,10 +8,10 @@ import (
 
 	"github.com/gomlx/compute"
 	"github.com/gomlx/compute/dtypes"
+	"github.com/gomlx/compute/shapes"
 	"github.com/gomlx/gomlx/ml/model"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/partition"
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/staged"
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
@@ -37,9 +37,10 @@ type execution struct {
 
 // An attempt holds the resources of one try at the transaction.
 type attempt struct {
-	run       *staged.Run
-	donate    []bool // by parameter of the step that runs
-	temporary []compute.Buffer
+	run        *staged.Run
+	parameters []compute.Buffer // of the step that runs, which may not be the one that GoMLX has called
+	donate     []bool
+	temporary  []compute.Buffer // the parameters that the attempt owns
 }
 
 func (a *attempt) close() {
@@ -100,15 +101,20 @@ func (e *execution) communicate() error {
 		}
 
 		newVariables := false
-		err = e.job.Exchange(e.ctx, own.encode(), func(g *allreduce.Group, encoded []ddp.Note) error {
-			all := decodeNotes(encoded)
-			if err := e.compare(g, all); err != nil {
+		err = e.transact(own, func(r round) error {
+			// Batches of different sizes also make different graphs, so the data comes first.
+			if err := r.requireSameBatch(e.batch); err != nil {
 				return err
 			}
-			if newVariables = all.anyFlag(); newVariables {
+			if err := e.requireSameGraph(r); err != nil {
+				return err
+			}
+
+			newVariables = r.anyNote(func(n note) bool { return n.flag })
+			if newVariables {
 				return nil
 			}
-			return e.try(g, all)
+			return e.try(r)
 		})
 		if err != nil || !newVariables {
 			return err
@@ -123,7 +129,10 @@ func (e *execution) communicate() error {
 
 func (e *execution) ownNote() (own note, err error) {
 	r := e.batch.replica
-	own = note{joinedAt: e.job.JoinedAt(), available: e.batch.available(), flag: r.hasNewVariables()}
+	own = note{purpose: forEvaluation, available: e.batch.available(), flag: r.hasNewVariables()}
+	if e.batch.training {
+		own.purpose = forTraining
+	}
 	if e.job.Size() == 1 {
 		return own, nil
 	}
@@ -168,31 +177,24 @@ func (e *execution) foreignChecksum() (sum uint32, err error) {
 	return sum, err
 }
 
-// compare returns an error if this rank must fail because the ranks have different batches or graphs.
-func (e *execution) compare(g *allreduce.Group, all notes) error {
-	senior := all.senior(false)
-	differs := func(n note) bool { return n.graph != all[senior].graph }
-
-	// All ranks take part in this broadcast, before any of them fails.
-	var wanted []byte
-	if slices.ContainsFunc(all, differs) {
-		var err error
-		if wanted, err = allreduce.BroadcastBytes(e.ctx, g, []byte(strings.Join(e.variableList(), "\n")), senior); err != nil {
-			return err
-		}
+// requireSameGraph is round.require for the fingerprints of the graphs.
+func (e *execution) requireSameGraph(r round) error {
+	senior := r.senior()
+	differs := func(n note) bool { return n.graph != r.notes[senior].graph }
+	if !r.anyNote(differs) {
+		return nil
 	}
 
-	// Batches of different sizes also make different graphs, so the data comes first.
-	if err := all.compareData(g.Rank(), e.batch); err != nil {
+	own := e.variableList()
+	wanted, err := r.broadcast([]byte(strings.Join(own, "\n")), senior)
+	if err != nil {
 		return err
 	}
 
-	outlier := all.outlier(g.Rank(), senior, differs)
-	if outlier < 0 {
-		return nil
-	}
-	return mismatchf("rank %d and rank %d have built different graphs%s; use the same model, settings and constants on all ranks, "+
-		"and keep all variables of a step in the trainer's store", outlier, senior, difference(e.variableList(), string(wanted)))
+	return r.require(senior, func(n note) bool { return !differs(n) }, func(rank int) error {
+		return mismatchf("rank %d and rank %d have built different graphs%s; use the same model, settings and constants on "+
+			"all ranks, and keep all variables of a step in the trainer's store", rank, senior, difference(own, string(wanted)))
+	})
 }
 
 // variableList describes the variables of the graph, in sorted order.
@@ -220,11 +222,11 @@ func difference(own []string, senior string) string {
 	return ""
 }
 
-// try runs this rank's part of the batch in the group g.
-func (e *execution) try(g *allreduce.Group, all notes) error {
+// try runs this rank's part of the batch.
+func (e *execution) try(r round) error {
 	e.attempt.close()
 
-	part := e.batch.partOf(g.Rank(), all.available())
+	part := r.partOf(e.batch)
 	if part.Count == 0 {
 		return errorf(allreduce.ErrPeerLost, "all ranks that had samples for this step have failed; restart from a checkpoint")
 	}
@@ -233,16 +235,30 @@ func (e *execution) try(g *allreduce.Group, all notes) error {
 		return err
 	}
 
-	parameters, temporary, err := e.batch.buffers(part, e.device)
-	e.attempt.temporary = temporary
-	if err != nil {
+	a := &e.attempt
+	if a.parameters, a.temporary, err = e.batch.buffers(part, e.device); err != nil {
 		return err
 	}
-	e.attempt.donate = make([]bool, len(parameters))
+	a.donate = make([]bool, len(a.parameters))
+	if err := e.addVariables(s); err != nil {
+		return err
+	}
 
 	// Evaluations on one rank advance only its generator, so all ranks use the senior's.
-	random := all[all.senior(false)].extra
-	for _, v := range s.Graph().Parameters[len(parameters):] {
+	if random := r.notes[r.senior()].extra; random != r.notes[r.group.Rank()].extra {
+		if err := e.replaceRandomState(s, random); err != nil {
+			return err
+		}
+	}
+
+	a.run = plan.Start(a.parameters, e.device)
+	return a.run.Sum(r.ctx, r.group)
+}
+
+// addVariables appends the variables of s to the parameters of the attempt.
+func (e *execution) addVariables(s *step) error {
+	a := &e.attempt
+	for _, v := range s.Graph().Parameters[len(a.parameters):] {
 		i := v.Index
 		if s != e.step {
 			i = e.step.parameter(v.Name)
@@ -251,20 +267,28 @@ func (e *execution) try(g *allreduce.Group, all notes) error {
 			return unsupportedf("the step uses variable %s only for some batch sizes", v.Name)
 		}
 
-		buffer, donate := unwrap(e.inputs[i]), e.donate[i]
-		if v.Name == randomPath && random != all[g.Rank()].extra {
-			if buffer, err = e.Backend.Backend.BufferFromFlatData(e.device, random[:], v.Shape); err != nil {
-				return err
-			}
-			donate = false
-			e.attempt.temporary = append(e.attempt.temporary, buffer)
-		}
-		parameters = append(parameters, buffer)
-		e.attempt.donate = append(e.attempt.donate, donate)
+		a.parameters = append(a.parameters, unwrap(e.inputs[i]))
+		a.donate = append(a.donate, e.donate[i])
+	}
+	return nil
+}
+
+// replaceRandomState sets the parameter of s that holds the state of the random number generator.
+func (e *execution) replaceRandomState(s *step, state [3]uint64) error {
+	i := s.parameter(randomPath)
+	if i < 0 {
+		return nil
+	}
+	buffer, err := e.Backend.Backend.BufferFromFlatData(e.device, state[:], compute.RNGStateShape)
+	if err != nil {
+		return err
 	}
 
-	e.attempt.run = plan.Start(parameters, e.device)
-	return e.attempt.run.Sum(e.ctx, g)
+	a := &e.attempt
+	a.parameters[i] = buffer
+	a.donate[i] = false
+	a.temporary = append(a.temporary, buffer)
+	return nil
 }
 
 // planFor returns the plan for a part of the batch, and the step whose parameters it takes.
@@ -280,16 +304,29 @@ func (e *execution) planFor(part partition.Part) (s *step, plan *staged.Plan, er
 		return nil, nil, err
 	}
 
-	switch {
-	case alone:
+	if alone {
 		executable, err := s.compileUndivided()
 		return s, staged.Undivided(executable, len(s.Graph().Parameters)), err
-	case local && s.plans == nil && e.step.updatesWeights(e.donate) && !s.hasMark(partition.Mean):
-		return nil, nil, invalidf("the program has called KeepLocal, but not for this trainer; pass every optimizer through it")
+	}
+	if local && s.plans == nil {
+		if err := e.checkLocal(s); err != nil {
+			return nil, nil, err
+		}
 	}
 
 	plan, err = s.plan(divide, e.batch.header.perRow(), part)
 	return s, plan, err
+}
+
+// checkLocal verifies that averaging the results of s, the step for one rank's rows, makes sense.
+func (e *execution) checkLocal(s *step) error {
+	if e.step.updatesWeights(e.donate) && !s.hasMark(partition.Mean) {
+		return invalidf("the program has called KeepLocal, but not for this trainer; pass every optimizer through it")
+	}
+	if !slices.EqualFunc(s.Outputs(), e.step.Outputs(), shapes.Shape.Equal) {
+		return unsupportedf("with KeepLocal, a step cannot return or log a value for each sample; reduce it over the batch")
+	}
+	return nil
 }
 
 // stepFor returns the same step for another number of rows. A batch shrinks if a rank that reads its own

@@ -17,6 +17,10 @@ type models struct {
 	recent      []weak.Pointer[model.Store] // most recently used first
 	alternating int                         // the most stores that the job has cycled through
 	collected   bool                        // the garbage collector has run since a store was added
+
+	// unverifiedData means that the ranks do not compare all their rows. A joining rank could then compute
+	// its rows with a store that it has not received yet, and nobody would notice.
+	unverifiedData bool
 }
 
 // add records that this rank has the job's version of a store and is using it.
@@ -39,16 +43,21 @@ func (m *models) isMissing(store *model.Store) bool {
 
 // anyStranded reports whether the program still has a trained store that a joining rank would not receive.
 func (m *models) anyStranded(registered *registry) bool {
-	inUse := min(max(m.alternating, 1), len(m.recent))
+	inUse := max(m.alternating, 1)
+	if m.unverifiedData {
+		inUse = 1
+	}
+	others := m.recent[min(inUse, len(m.recent)):]
+
 	isStranded := func(pointer weak.Pointer[model.Store]) bool {
 		store := pointer.Value()
 		return store != nil && store.NumVariables() > 0 && !registered.hasStore(store)
 	}
 
 	// Only a collection shows whether the program has dropped a store. One per store is enough.
-	if !m.collected && slices.ContainsFunc(m.recent[inUse:], isStranded) {
+	if !m.collected && slices.ContainsFunc(others, isStranded) {
 		runtime.GC()
 		m.collected = true
 	}
-	return slices.ContainsFunc(m.recent[inUse:], isStranded)
+	return slices.ContainsFunc(others, isStranded)
 }

@@ -28,6 +28,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -219,6 +220,7 @@ func collectivesPerStep(t *testing.T, o options) (all, allReduces int) {
 }
 
 func TestNoExtraCollectives(t *testing.T) {
+	testenv.Long(t)
 	// One AllReduce is for the gradients. Another is Grow's, which asks whether any process is joining.
 	base, baseAllReduces := collectivesPerStep(t, options{})
 	assert.LessOrEqual(t, base, 5)
@@ -234,6 +236,7 @@ func TestNoExtraCollectives(t *testing.T) {
 }
 
 func TestModels(t *testing.T) {
+	testenv.Long(t)
 	const steps = 4
 	for name, c := range modelCases {
 		t.Run(name, func(t *testing.T) {
@@ -319,6 +322,21 @@ func TestKeepLocalKeepsReplicasEqual(t *testing.T) {
 	})}
 	for _, batch := range []int{2, 7} {
 		onRanks(t, 3, func(b *gomlx.Backend) { must(runSteps(b, o, batch, 3)) })
+	}
+}
+
+func TestKeepLocalRejectsWhatItCannotAverage(t *testing.T) {
+	for message, l := range map[string]layer{
+		"both Gather and": func(_ *model.Scope, x *Node) *Node { return gomlx.Gather(x) },
+		"for each sample": func(_ *model.Scope, x *Node) *Node {
+			x.SetLogged("activations")
+			return x
+		},
+	} {
+		onRanks(t, 2, func(b *gomlx.Backend) {
+			_, err := runSteps(b, options{model: network(l), keepLocal: true}, 4, 1)
+			assert.ErrorContains(t, err, message)
+		})
 	}
 }
 

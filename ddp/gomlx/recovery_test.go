@@ -222,6 +222,7 @@ var combinations = flag.Int("combinations", 20, "number of cases of TestCombinat
 // TestCombinations draws a model, a way to feed it, accumulation and a fault. Any 20 consecutive cases
 // include each pair of a feed and a kind of fault.
 func TestCombinations(t *testing.T) {
+	testenv.Long(t)
 	random := testenv.Rand(t)
 	models := []string{"dense", "dropout and noise", "masked and weighted loss", "plain batch normalization",
 		"moving average", "maximum over the batch", "contrastive", "embedding"}
@@ -265,7 +266,7 @@ func TestCrashAtEachOperationOfAStep(t *testing.T) {
 
 	for operation := 40; operation < 52; operation++ {
 		t.Run(fmt.Sprint(operation), func(t *testing.T) {
-			runScenario(t, fault{victim: operation % 3, crashAt: operation},
+			runScenario(t, fault{victim: operation % 3, crashAt: operation, replace: operation == 40},
 				func(backend compute.Backend, tick func() error) ([]*program, error) {
 					p, err := feeds["Sample"](backend, o, tick)
 					return []*program{p}, err
@@ -275,6 +276,7 @@ func TestCrashAtEachOperationOfAStep(t *testing.T) {
 }
 
 func TestReplacementReceivesAllState(t *testing.T) {
+	testenv.Long(t)
 	for name, program := range map[string]endless{
 		"second optimizer": func(backend compute.Backend, tick func() error) ([]*program, error) {
 			first := newProgram(backend, options{optimizer: momentum})

@@ -18,11 +18,12 @@ type LoadFunc func(indices []int) (train.Batch, error)
 // Sample returns a dataset that loads only this rank's part of the sampler's batch for loop.LoopStep.
 // It continues at the right position after a checkpoint, on any number of ranks. If a rank fails, the
 // others load its samples. The sampler must be the same on all ranks, or the step fails with
-// [allreduce.ErrMismatch].
+// allreduce.ErrMismatch.
 //
 // Pass the result directly to one of loop's Run methods, as with [Backend.Shard]. For RunEpochs, a pass
 // ends with the sampler's epoch. Otherwise the dataset is endless.
 func (b *Backend) Sample(loop *train.Loop, sampler *ddp.Sampler, load LoadFunc) train.Dataset {
+	b.state.models.unverifiedData = true
 	return b.newDataset(loop, "sampler", func(d *shardedDataset) pass {
 		return &sampledPass{dataset: d, sampler: sampler, load: load}
 	})

@@ -7,16 +7,13 @@ import (
 
 	"github.com/gomlx/gomlx/ml/dataset"
 	"github.com/gomlx/gomlx/ml/train"
-
-	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/ddp"
 )
 
 // Shard returns a dataset whose batches are those of source, divided among the ranks along their first
 // axis. Pass it directly to one of loop's Run methods, which then return the errors of [ddp.Job.Next].
 // Its batches hold no data, so apply other transformations and prefetching to source instead.
 //
-// source must yield the same batches on all ranks, or the step fails with [allreduce.ErrMismatch]. Its
+// source must yield the same batches on all ranks, or the step fails with allreduce.ErrMismatch. Its
 // order may change from pass to pass: a rank that has missed some passes starts new ones until it finds
 // that of the others. If source is a shuffled *dataset.InMemoryDataset whose orders still differ, Shard
 // gives it a common seed and logs that.
@@ -106,17 +103,17 @@ func (p *sharedPass) take() (*batch, error) {
 func (p *sharedPass) begin() error {
 	p.state.position.Orders.Passes++
 
-	all, err := p.exchangeOrders()
-	if err == nil && all.differ(false) {
-		if err := p.findOrder(uint32(all[all.senior(false)].data)); err != nil {
+	all, err := p.compareOrders()
+	if err == nil && all.someDiffer {
+		if err := p.findOrder(all.senior); err != nil {
 			return err
 		}
-		all, err = p.exchangeOrders()
+		all, err = p.compareOrders()
 	}
 
 	// A rank that joined later must not change the order for the others.
-	if err == nil && all.differ(true) && p.inMemory != nil {
-		err = p.reseed(int64(all[all.senior(false)].data))
+	if err == nil && all.seniorsDiffer && p.inMemory != nil {
+		err = p.reseed(int64(all.senior))
 	}
 	if err != nil {
 		return err
@@ -134,16 +131,26 @@ func (p *sharedPass) order() (uint32, error) {
 	return p.ahead.checksum()
 }
 
-// exchangeOrders returns notes whose data is the order of each rank.
-func (p *sharedPass) exchangeOrders() (all notes, err error) {
+// A comparison describes the orders of all ranks.
+type comparison struct {
+	senior        uint32 // the order of the most senior rank
+	someDiffer    bool   // from that
+	seniorsDiffer bool   // some of those are equally senior
+}
+
+func (p *sharedPass) compareOrders() (all comparison, err error) {
 	order, err := p.order()
 	if err != nil {
-		return nil, err
+		return all, err
 	}
 
-	own := note{joinedAt: p.job.JoinedAt(), data: uint64(order)}
-	err = p.job.Exchange(p.Backend.ctx, own.encode(), func(_ *allreduce.Group, encoded []ddp.Note) error {
-		all = decodeNotes(encoded)
+	err = p.transact(note{purpose: forPass, data: uint64(order)}, func(r round) error {
+		want := r.notes[r.senior()]
+		all = comparison{
+			senior:        uint32(want.data),
+			someDiffer:    r.anyNote(func(n note) bool { return n.data != want.data }),
+			seniorsDiffer: r.anyNote(func(n note) bool { return n.data != want.data && n.joinedAt == want.joinedAt }),
+		}
 		return nil
 	})
 	return all, err
