@@ -223,7 +223,7 @@ endef
 e2e.soak = $(GO) test -timeout 0 -count 1 -v ./$(E2E)/soak -duration $(or $(SOAK),10m)
 
 ## e2e.elastic: a GoMLX job that loses 100 ranks and gains 25; fails if training pauses for 1 s
-e2e.elastic = $(WITH_XLA) && cd ddp/gomlx && $(GOTEST) -count 1 -v -run Kills . -kills 100 -resume-limit 1s
+e2e.elastic = cd ddp/gomlx && $(GOTEST) -count 1 -v -run Kills . -kills 100 -resume-limit 1s
 
 ## e2e.etcd: the etcd store on a three-member cluster (downloads etcd from Debian or conda-forge)
 define e2e.etcd
@@ -278,12 +278,14 @@ test-cuda: ## test GPU support with a fake driver (Debian or Ubuntu, and microma
 	cuda/test.sh
 
 # The GoMLX tests run on XLA with buffers in host memory, on XLA with buffers that must be copied as on a
-# GPU, and on the Go backend.
+# GPU, and on the Go backend. Compiling for XLA takes most of the time, so the first two run together.
 .PHONY: test-adapters
 test-adapters: $(call pinned,$(GOLANGCI_LINT)) ## test and lint the GoMLX and Gorgonia adapters (installs XLA with micromamba)
 	cd ddp/gomlx && $(GO) generate ./... && git diff --exit-code internal/record/ops_gen.go
-	$(WITH_XLA) && cd ddp/gomlx && $(GO) test -timeout $(TIMEOUT) -count 1 . ./internal/staged
-	$(WITH_XLA) && cd ddp/gomlx && GOMLX_BACKEND=xla:cpu,noshared_buffers PJRT_OPAQUE=1 $(GOTEST) -count 1 -short .
+	$(WITH_XLA) && cd ddp/gomlx && $(GO) build ./... && { \
+	  GOMLX_BACKEND=xla:cpu,noshared_buffers PJRT_OPAQUE=1 $(GOTEST) -count 1 -short . & opaque=$$!; \
+	  $(GOTEST) -count 1 . ./internal/staged; shared=$$?; \
+	  wait $$opaque && exit $$shared; }
 	$(call in-modules,$(ADAPTERS),GOMLX_BACKEND=go:ops_sequential $(GO) test -timeout $(TIMEOUT) ./... && $(GOLANGCI_LINT) run)
 
 .PHONY: test-exporters

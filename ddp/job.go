@@ -247,6 +247,11 @@ func (j *Job) usable() error {
 	return nil
 }
 
+// Abort makes this rank leave the job at once after a local error, as if it had failed, so that the others
+// neither wait for it nor conclude that training has finished. Later calls return an error that wraps
+// cause. It has no effect on a rank that has already left.
+func (j *Job) Abort(cause error) { _ = j.fail(cause) }
+
 // fail leaves the job at once, so that the other ranks do not wait for this one, and returns the error
 // of this and all later calls.
 func (j *Job) fail(cause error) error {

@@ -401,6 +401,7 @@ func (r *Reducer[T]) awaitTotal() {
 	r.err = r.counting.Wait(r.ctx)
 	r.counting = nil
 	if r.err == nil {
+		r.job.mergeHistories()
 		r.err = r.job.compareCalls()
 	}
 	if r.err != nil {

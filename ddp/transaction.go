@@ -138,10 +138,15 @@ func (j *Job) gather(ctx context.Context, s status) error {
 		return err
 	}
 
+	j.mergeHistories()
+	return nil
+}
+
+// mergeHistories completes an exchange.
+func (j *Job) mergeHistories() {
 	for i := range j.statuses {
 		j.history.merge(j.statuses[i].history)
 	}
-	return nil
 }
 
 // begin starts an attempt of a transaction.

@@ -192,6 +192,9 @@ func (j *Job) exchangeDifferences(ctx context.Context, own error) error {
 	if !found {
 		return nil
 	}
+	if diverged := slices.IndexFunc(findings, func(f finding) bool { return f.diverged }); diverged >= 0 {
+		outlier = diverged
+	}
 
 	var text []byte
 	if j.rank == outlier {

@@ -72,13 +72,20 @@ type round struct {
 // transact runs f as [ddp.Job.Exchange] does, once all ranks are known to have the same purpose.
 func (b *Backend) transact(own note, f func(round) error) error {
 	own.joinedAt = b.job.JoinedAt()
-	return b.job.Exchange(b.ctx, own.encode(), func(g *allreduce.Group, encoded []ddp.Note) error {
+
+	oldest := 0
+	err := b.job.Exchange(b.ctx, own.encode(), func(g *allreduce.Group, encoded []ddp.Note) error {
 		r := round{ctx: b.ctx, group: g}
 		for _, n := range encoded {
 			r.notes = append(r.notes, decodeNote(n))
 		}
 
 		senior := r.senior()
+		oldest = r.notes[senior].joinedAt
+		if err := b.checkNotFinished(oldest); err != nil {
+			return err
+		}
+
 		want := r.notes[senior].purpose
 		err := r.require(senior, func(n note) bool { return n.purpose == want }, func(rank int) error {
 			return mismatchf("rank %d is %s, but rank %d is %s; give all ranks the same data, decide by loop.LoopStep in "+
@@ -90,6 +97,11 @@ func (b *Backend) transact(own note, f func(round) error) error {
 		}
 		return f(r)
 	})
+
+	b.state.callBegins = false
+	b.state.sawClose = false
+	b.state.oldest = oldest
+	return err
 }
 
 // require returns nil if the notes of all ranks agree with that of the reference rank.

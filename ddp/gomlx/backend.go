@@ -98,10 +98,10 @@ func (b *Backend) Finalize() {
 	b.Backend.Finalize()
 }
 
-// leave ends this rank's membership, so that the others do not wait for it, and returns cause. Unlike
-// Close, it does not tell them that training has finished.
+// leave ends this rank's membership, so that the others do not wait for it, and returns cause.
 func (b *Backend) leave(cause error) error {
-	_ = b.job.Do(b.ctx, func(*allreduce.Group) error { return cause }) // cause is more informative
+	b.job.Abort(cause)
+	b.state.err = cause
 	return cause
 }
 

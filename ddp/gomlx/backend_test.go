@@ -85,6 +85,21 @@ func TestOtherInputs(t *testing.T) {
 	onRanks(t, 2, func(b *gomlx.Backend) { assertSame(t, want, must(runSteps(b, o, 5, 3)), tolerance) })
 }
 
+// The program shares a tensor with a frozen variable, and has another variable without a value.
+func TestVariablesThatNoStepChanges(t *testing.T) {
+	onRanks(t, 2, func(b *gomlx.Backend) {
+		table := tensors.FromValue([]float64{1, 2})
+		p := newProgram(b, options{})
+		store := p.Trainer.Store()
+		store.VariableWithValue("/table", table).SetTrainable(false)
+		must(p.RunSteps(p.shard(samples{batch: 4}), 1))
+
+		require.NoError(t, store.VariableWithValue("/unused", 1.0).Reset())
+		must(p.RunSteps(p.shard(samples{batch: 4}), 1))
+		assert.Equal(t, []float64{1, 2}, floats(table))
+	})
+}
+
 // Cross-validation, and then fine-tuning of the last model with another optimizer and a new layer.
 func TestSeveralModels(t *testing.T) {
 	run := func(backend compute.Backend) (all []*program) {

@@ -206,7 +206,7 @@ func (x *batch) placeholders() (train.Batch, error) {
 func share(rows, index, ranks int) partition.Part {
 	count := min(ranks, rows)
 	if index >= count {
-		return partition.Part{Rows: rows, Count: count}
+		return idlePart(rows, ranks)
 	}
 	return partition.Part{Rows: rows, First: rows * index / count, End: rows * (index + 1) / count, Index: index, Count: count}
 }
@@ -221,25 +221,34 @@ func (x *batch) available() int {
 
 // partOf returns the part of a rank, given the result of available on each rank.
 func (x *batch) partOf(rank int, available []int) partition.Part {
-	var own partition.Part
+	var count, total int // of the ranks that have rows, and of their rows
+	var index, first int // the same for those before this rank
 	for other, rows := range available {
-		if rows == 0 {
-			continue
-		}
 		if other == rank {
-			own = partition.Part{Rows: own.Rows, First: own.Rows, End: own.Rows + rows, Index: own.Count, Count: own.Count}
+			index = count
+			first = total
 		}
-		own.Rows += rows
-		own.Count++
+		if rows > 0 {
+			count++
+			total += rows
+		}
 	}
 
+	own := available[rank]
 	switch {
+	case x.concatenated && own == 0:
+		return idlePart(total, count)
 	case x.concatenated:
-		return own
-	case available[rank] == 0:
-		return share(x.header.Rows, own.Count, own.Count)
+		return partition.Part{Rows: total, First: first, End: first + own, Index: index, Count: count}
+	case own == 0:
+		return idlePart(x.header.Rows, count)
 	}
-	return share(x.header.Rows, own.Index, own.Count)
+	return share(x.header.Rows, index, count)
+}
+
+// idlePart returns the part of a rank without rows, if the given number of other ranks can provide some.
+func idlePart(rows, ranks int) partition.Part {
+	return partition.Part{Rows: rows, Count: min(ranks, rows)}
 }
 
 // buffers returns a buffer of the wrapped backend for each tensor of a part, and those among them that

@@ -77,7 +77,7 @@ func (c *Checkpoint) Save() error {
 		return nil
 	}
 	if b := c.backend; b.isJoining() {
-		return b.state.nextErr
+		return b.state.err
 	}
 
 	c.due = false
@@ -98,17 +98,18 @@ func (c *Checkpoint) SaveOnStepFn(*train.Loop, []*tensors.Tensor) error {
 // save compares the variables and writes the checkpoints.
 func (b *Backend) save(list []*Checkpoint) error {
 	// A rank that has joined since a store was last trained has no replica of it to compare.
-	r := b.state.replica
 	for _, c := range list {
-		if c.replica != nil && c.replica.isCurrent() {
-			r = c.replica
+		if r := c.replica; r != nil && r != b.state.replica && r.isCurrent() {
+			if err := b.job.Check(b.ctx, r); err != nil {
+				return err
+			}
 		}
 	}
-	var variables ddp.State = ddp.Tensors{}
-	if r != nil {
-		variables = r
-	}
 
+	var variables ddp.State = ddp.Tensors{}
+	if b.state.replica != nil {
+		variables = b.state.replica
+	}
 	err := b.job.Save(b.ctx, variables, func() error {
 		for _, c := range list {
 			if err := c.write(); err != nil {

@@ -58,9 +58,6 @@ func (b *Backend) startTrainStep(x *batch) error {
 	if err != nil {
 		return err
 	}
-	if err := b.checkNotFinished(); err != nil {
-		return err
-	}
 
 	// Ranks that have just joined get no rows, so the parts of the others are not known yet.
 	if admitted := b.job.Admissions() != admissions; !admitted && !joining {
@@ -130,8 +127,7 @@ func (b *Backend) newDataset(loop *train.Loop, name string, open func(*shardedDa
 type loopHooks struct{ current *shardedDataset }
 
 func (h *loopHooks) start(loop *train.Loop, data train.Dataset) error {
-	previousFailed := h.current != nil
-	if previousFailed {
+	if h.current != nil { // the previous run has failed
 		h.current.running = false
 	}
 
@@ -154,7 +150,9 @@ func (h *loopHooks) start(loop *train.Loop, data train.Dataset) error {
 
 	// The first step receives the counters with the state. After an error of this rank alone, the
 	// others are still in their run.
-	if !b.job.Started() || b.isJoining() || previousFailed {
+	interrupted := b.state.interrupted
+	b.state.interrupted = false
+	if !b.job.Started() || b.isJoining() || interrupted {
 		return nil
 	}
 	return d.alignLoops()
@@ -194,10 +192,7 @@ func (d *shardedDataset) alignLoops() error {
 
 	loop.StartStep = int(counters[0])
 	loop.LoopStep = loop.StartStep
-	if err := d.setEndStep(int(counters[1])); err != nil {
-		return err
-	}
-	return b.checkNotFinished()
+	return d.setEndStep(int(counters[1]))
 }
 
 // end completes the saves that the program's hooks have requested in the last step.
@@ -267,6 +262,7 @@ func (d *shardedDataset) iterate(yield func(train.Batch, error) bool) error {
 		x, err := d.next(p, r)
 		if x == nil {
 			d.batches = d.cursor.Batch
+			b.state.interrupted = training && err != nil
 			return err
 		}
 

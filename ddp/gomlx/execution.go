@@ -82,7 +82,12 @@ func (e *execution) run() ([]compute.Buffer, error) {
 	if e.batch.training && !accumulating {
 		e.endStep()
 	}
-	return e.wrapAll(e.attempt.run.Finish(e.attempt.donate))
+
+	outputs, err := e.attempt.run.Finish(e.attempt.donate)
+	if err != nil { // the variables are gone
+		return nil, e.leave(err)
+	}
+	return e.wrapAll(outputs, nil)
 }
 
 // communicate completes all but the final stage on all ranks.
@@ -122,14 +127,14 @@ func (e *execution) communicate() error {
 
 		// GoMLX has just created and initialized variables, on each rank with its own random numbers.
 		if err := e.synchronizeVariables(); err != nil {
-			return err
+			return e.leave(err)
 		}
 	}
 }
 
 func (e *execution) ownNote() (own note, err error) {
 	r := e.batch.replica
-	own = note{purpose: forEvaluation, available: e.batch.available(), flag: r.hasNewVariables()}
+	own = note{purpose: forEvaluation, available: e.batch.available(), flag: r.hasNewVariables(e.step)}
 	if e.batch.training {
 		own.purpose = forTraining
 	}
@@ -305,28 +310,15 @@ func (e *execution) planFor(part partition.Part) (s *step, plan *staged.Plan, er
 	}
 
 	if alone {
-		executable, err := s.compileUndivided()
-		return s, staged.Undivided(executable, len(s.Graph().Parameters)), err
+		plan, err = s.planAlone(e.batch.header.perRow(), rows, e.local && e.batch.training)
+		return s, plan, err
 	}
-	if local && s.plans == nil {
-		if err := e.checkLocal(s); err != nil {
-			return nil, nil, err
-		}
+	if local && s.plans == nil && e.step.updatesWeights(e.donate) && !s.hasMark(partition.Mean) {
+		return nil, nil, invalidf("the program has called KeepLocal, but not for this trainer; pass every optimizer through it")
 	}
 
 	plan, err = s.plan(divide, e.batch.header.perRow(), part)
 	return s, plan, err
-}
-
-// checkLocal verifies that averaging the results of s, the step for one rank's rows, makes sense.
-func (e *execution) checkLocal(s *step) error {
-	if e.step.updatesWeights(e.donate) && !s.hasMark(partition.Mean) {
-		return invalidf("the program has called KeepLocal, but not for this trainer; pass every optimizer through it")
-	}
-	if !slices.EqualFunc(s.Outputs(), e.step.Outputs(), shapes.Shape.Equal) {
-		return unsupportedf("with KeepLocal, a step cannot return or log a value for each sample; reduce it over the batch")
-	}
-	return nil
 }
 
 // stepFor returns the same step for another number of rows. A batch shrinks if a rank that reads its own
@@ -346,13 +338,20 @@ func (e *execution) stepFor(rows int) (*step, error) {
 	if err != nil {
 		return nil, err
 	}
-	return e.stepNamed(g.Name()), nil
+
+	// g keeps the step alive. GoMLX expects the results to have the shapes of its own step.
+	s := e.stepNamed(g.Name())
+	if !slices.EqualFunc(s.Outputs(), e.step.Outputs(), shapes.Shape.Equal) {
+		return nil, unsupportedf("with KeepLocal, or with Concat when a rank fails, a step cannot return or log a value " +
+			"for each sample; reduce it over the batch")
+	}
+	return s, nil
 }
 
 // synchronizeVariables copies the senior rank's variables, and makes them the inputs.
 func (e *execution) synchronizeVariables() error {
 	if err := e.step.returnVariables(e.store, e.inputs, e.donate); err != nil {
-		return e.leave(err)
+		return err
 	}
 	if err := e.batch.replica.synchronize(); err != nil {
 		return err

@@ -140,8 +140,8 @@ func newCluster(t testing.TB, options ...allreducetest.Option) *allreducetest.Cl
 // A rankFunc is the program of one rank.
 type rankFunc = func(context.Context, allreduce.Config) error
 
-// strict compares the variables in every step, and makes several buckets even of a small model.
-var strict = ddp.Config{BucketBytes: 500, CheckEvery: 1}
+// strict compares the variables in every step, and makes two buckets even of the smallest network.
+var strict = ddp.Config{BucketBytes: 1000, CheckEvery: 1}
 
 // onBackend returns a rank that joins a job and calls f.
 func onBackend(c ddp.Config, f func(*gomlx.Backend)) rankFunc {

@@ -96,7 +96,7 @@ var modelCases = map[string]modelCase{
 	})},
 	"convolution and pooling": {needsXLA: true, options: middle(func(scope *model.Scope, x *Node) *Node {
 		images := layers.Convolution(scope.In("a"), Reshape(x, rows(x), 2, 2, 3)).Channels(4).KernelSize(2).PadSame().Done()
-		images = Interpolate(images, NoInterpolation, 4, 4, NoInterpolation).Done()
+		images = Interpolate(images, NoInterpolation, 4, 4, NoInterpolation).Nearest().Done()
 		images = layers.Convolution(scope.In("b"), images).Channels(4).KernelSize(2).Dilations(2).PadSame().Done()
 		return Add(MaxPool(images).Window(2).Done(), MeanPool(images).Window(2).Done())
 	})},
@@ -286,6 +286,10 @@ func TestOperationsThatMixRows(t *testing.T) {
 		}),
 	} {
 		t.Run(operation, func(t *testing.T) {
+			onRanks(t, 1, func(b *gomlx.Backend) {
+				_, err := runSteps(b, o, 6, 1)
+				assert.ErrorIs(t, err, allreduce.ErrNotSupported)
+			})
 			onRanks(t, 2, func(b *gomlx.Backend) {
 				p, err := runSteps(b, o, 6, 1)
 				require.ErrorIs(t, err, allreduce.ErrNotSupported)
@@ -338,6 +342,19 @@ func TestKeepLocalRejectsWhatItCannotAverage(t *testing.T) {
 			assert.ErrorContains(t, err, message)
 		})
 	}
+}
+
+// The model classifies all samples correctly, and the parts are unequal.
+func TestKeepLocalAveragesMetrics(t *testing.T) {
+	o := options{keepLocal: true}
+	o.model = func(scope *model.Scope, _ any, inputs []*Node) []*Node {
+		gain := scope.VariableWithValue("gain", 1.0).NodeValue(inputs[0])
+		return []*Node{Mul(Slice(inputs[0], AxisRange(), AxisRange(0, classes)), gain)}
+	}
+	onRanks(t, 2, func(b *gomlx.Backend) {
+		const accuracy = 2
+		assert.InDelta(t, 1, must(runSteps(b, o, 3, 10)).metrics[9][accuracy], tolerance)
+	})
 }
 
 // All samples are equal, so the loss is that of one rank alone only if all ranks drew the same mask.

@@ -594,7 +594,7 @@ func TestJoiningRankDoesNotContinueAlone(t *testing.T) {
 	joiner := onBackend(strict, func(b *gomlx.Backend) {
 		p := newProgram(b, options{})
 		require.NoError(t, p.trainStep(span(0, 4)))
-		assert.ErrorContains(t, p.trainStep(span(0, 4)), "other ranks have finished")
+		assert.ErrorContains(t, p.trainStep(span(0, 4)), "older ranks have finished")
 	})
 
 	cluster.Run(1, onBackend(strict, func(b *gomlx.Backend) {
@@ -606,6 +606,28 @@ func TestJoiningRankDoesNotContinueAlone(t *testing.T) {
 			}
 		}
 	}))
+}
+
+// An original rank closes the job after a local error. That is no reason for a replacement to stop.
+func TestReplacementOutlivesRankThatClosesEarly(t *testing.T) {
+	cluster := newCluster(t)
+	var rank rankFunc
+	rank = func(ctx context.Context, group allreduce.Config) error {
+		return onBackend(strict, func(b *gomlx.Backend) {
+			p := newProgram(b, options{})
+			for stepsTogether := 0; stepsTogether < 4; stepsTogether += b.Job().Admissions() {
+				if group.Rank == 0 && stepsTogether == 1 {
+					return
+				}
+				require.NoError(t, p.trainStep(span(0, 4)))
+				if group.Rank == 0 && b.Job().Step() == 1 {
+					cluster.Start(2, 3, rank)
+				}
+			}
+			assert.Equal(t, 2, b.Job().Size())
+		})(ctx, group)
+	}
+	cluster.Run(2, rank)
 }
 
 // A rank joins in the middle of an epoch of unseeded shuffling or of Concat. Each later epoch has the

@@ -92,10 +92,11 @@ func (r *replica) metricNames() (toShared, toPath *strings.Replacer) {
 	return strings.NewReplacer(forward...), strings.NewReplacer(backward...)
 }
 
-// hasNewVariables reports whether variables have appeared since the latest synchronization.
-func (r *replica) hasNewVariables() bool {
+// hasNewVariables reports whether variables have appeared since the latest synchronization. s is the
+// step that is running, whose donated variables have no value at the moment.
+func (r *replica) hasNewVariables(s *step) bool {
 	for v := range r.trainer.Store().IterVariables() {
-		if r.seen[v] {
+		if r.seen[v] || !v.HasValue() && s.parameter(v.Path()) < 0 {
 			continue
 		}
 
@@ -192,7 +193,7 @@ func (r *replica) Tensors() ([]ddp.Tensor, error) {
 			return nil, err
 		}
 
-		// Evaluations advance the generator locally. With KeepLocal, metrics count local samples.
+		// Evaluations advance the generator locally. A rank that restarts a run resets its metrics.
 		isMetric := path != name
 		t.Local = path == randomPath || isMetric
 		list = append(list, t)
@@ -249,11 +250,14 @@ func restoreVariable(store *model.Store, path string, t ddp.Tensor) error {
 	switch {
 	case v == nil:
 		v, err = store.CreateVariable(path, value)
-	case v.Shape().Equal(value.Shape()):
-		err = v.SetValue(value)
-	default:
+	case !v.Shape().Equal(value.Shape()):
 		return mismatchf("variable %s is %v on this rank, but %v in the job; use the same model on all ranks",
 			path, v.Shape(), value.Shape())
+	case frozen:
+		// No step consumes the old tensor, so the program may still be using it, for example as a table.
+		err = v.SetValuePreservingOld(value)
+	default:
+		err = v.SetValue(value)
 	}
 	if err != nil {
 		return fmt.Errorf("set variable %s: %w", path, err)

@@ -25,8 +25,14 @@ type state struct {
 	// received holds the job's state from Restore until the program's first trainer takes it.
 	received []ddp.Tensor
 
-	started bool  // Job.Next has succeeded for the coming update
-	nextErr error // of the latest Job.Next
+	stepBegun   bool  // Job.Next has succeeded for the coming update
+	interrupted bool  // this rank's dataset has ended the latest run with an error, perhaps only here
+	err         error // of the latest Job.Next, or why this rank has left
+
+	// These detect that the ranks which started the program have reached its end; see checkNotFinished.
+	callBegins bool // no transaction has committed since enter
+	sawClose   bool // nor since Job.Next saw a rank close
+	oldest     int  // the lowest ddp.Job.JoinedAt in the latest transaction
 
 	// These describe the latest call: a run of a loop, or a TrainStep.
 	entered      bool                  // there has been one
@@ -159,6 +165,7 @@ func (b *Backend) enter(r *replica, isRun bool) {
 	values := s.registry.checksum()
 	resumable := !s.entered || values != s.values
 	s.entered = true
+	s.callBegins = true
 	s.values = values
 
 	// A program without registered values can still loop on the global step of its first trainer. Once it
@@ -195,14 +202,17 @@ func (b *Backend) checkResumable(inTrainStep bool) error {
 	return b.leave(mismatchf("this rank cannot join at step %d: %s", b.job.Step(), problem))
 }
 
-// checkNotFinished returns an error, and leaves the job, if this rank has joined late and has begun a
-// call that other ranks have not, because their program has ended.
-func (b *Backend) checkNotFinished() error {
-	if !b.job.Finished() || b.job.JoinedAt() == 0 {
+// checkNotFinished returns an error if the oldest ranks have all closed the job just as the others begin
+// another call. Those joined later, so a counter that was not registered may have started over for them.
+// oldest is the lowest ddp.Job.JoinedAt among the ranks that continue.
+func (b *Backend) checkNotFinished(oldest int) error {
+	s := &b.state
+	someClosed := s.sawClose || b.job.Finished()
+	if !s.callBegins || !someClosed || oldest <= s.oldest {
 		return nil
 	}
-	return b.leave(mismatchf("other ranks have finished, but this one joined later and continues; " +
-		"end its loops by trainer.GlobalStep or by counters that were passed to Backend.Register"))
+	return mismatchf("the older ranks have finished, but this one continues; " +
+		"end its loops by trainer.GlobalStep or by counters that were passed to Backend.Register")
 }
 
 // prepare gives all ranks the variables of r and, for training, starts a step unless gradients are being
@@ -222,7 +232,7 @@ func (b *Backend) prepare(r *replica, training bool) error {
 	}
 
 	var nextErr error
-	if !b.job.Started() || training && !s.started {
+	if !b.job.Started() || training && !s.stepBegun {
 		b.job.SetAdmitting(training && s.admitting)
 		nextErr = b.next()
 	}
@@ -277,13 +287,14 @@ func (b *Backend) next() error {
 		}
 	}
 
-	s.nextErr = b.job.Next(b.ctx, s)
-	s.started = s.nextErr == nil
-	return s.nextErr
+	s.err = b.job.Next(b.ctx, s)
+	s.stepBegun = s.err == nil
+	s.sawClose = b.job.Finished()
+	return s.err
 }
 
 // endStep follows each update of the weights.
 func (b *Backend) endStep() {
 	b.job.EndStep()
-	b.state.started = false
+	b.state.stepBegun = false
 }

@@ -35,6 +35,7 @@ type step struct {
 	undivided   compute.Executable
 	compileErr  error
 
+	alone *staged.Plan // of undivided
 	plans map[partition.Part]*staged.Plan
 }
 
@@ -63,10 +64,15 @@ func (s *step) Finalize() {
 	if s.undivided != nil {
 		s.undivided.Finalize()
 	}
+	s.finalizePlans()
+	s.backend.forget(s)
+}
+
+func (s *step) finalizePlans() {
 	for _, p := range s.plans {
 		p.Finalize()
 	}
-	s.backend.forget(s)
+	clear(s.plans)
 }
 
 var errNotSharded = invalidf("the batch did not come from the backend; " +
@@ -156,6 +162,40 @@ func (s *step) fingerprint() (sum uint64) {
 	return sum
 }
 
+// planAlone returns the plan for a job of one rank. It reports the same errors as plan, so that they
+// appear during development, and not when a second rank joins.
+func (s *step) planAlone(perRow []int, rows int, keepLocal bool) (*staged.Plan, error) {
+	if s.alone != nil {
+		return s.alone, nil
+	}
+
+	if err := s.checkStatic(); err != nil {
+		return nil, err
+	}
+	if !keepLocal {
+		if err := partition.Check(s.Graph(), perRow, rows); err != nil {
+			return nil, explain(err)
+		}
+	}
+
+	executable, err := s.compileUndivided()
+	if err != nil {
+		return nil, err
+	}
+	s.alone = staged.Undivided(executable, len(s.Graph().Parameters))
+	return s.alone, nil
+}
+
+func (s *step) checkStatic() error {
+	if slices.ContainsFunc(s.Graph().Parameters, func(v *record.Value) bool { return v.Shape.IsDynamic() }) {
+		return unsupportedf("the step has dynamic axes; remove the trainer's WithInputsDynamicAxes and WithLabelsDynamicAxes")
+	}
+	return nil
+}
+
+// maxPlans limits the plans of a step, of which Concat needs one for each combination of batch lengths.
+const maxPlans = 64
+
 // A divider is partition.Split or partition.Average.
 type divider func(*record.Function, []int, partition.Part, compute.Builder) (*partition.Program, error)
 
@@ -164,8 +204,11 @@ func (s *step) plan(divide divider, perRow []int, part partition.Part) (*staged.
 	if p := s.plans[part]; p != nil {
 		return p, nil
 	}
-	if slices.ContainsFunc(s.Graph().Parameters, func(v *record.Value) bool { return v.Shape.IsDynamic() }) {
-		return nil, unsupportedf("the step has dynamic axes; remove the trainer's WithInputsDynamicAxes and WithLabelsDynamicAxes")
+	if err := s.checkStatic(); err != nil {
+		return nil, err
+	}
+	if len(s.plans) == maxPlans {
+		s.finalizePlans()
 	}
 
 	// A rank without rows needs only the structure of the program, which any other part has too.

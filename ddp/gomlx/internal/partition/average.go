@@ -21,7 +21,9 @@ func Average(g *record.Function, perRow []int, part Part, scratch compute.Builde
 	differs := map[*record.Value]bool{} // between the ranks
 	for i, v := range g.Parameters {
 		copies[v] = e.Check(e.F.Parameter(v.Name, v.Shape, nil))
-		differs[v] = at(perRow, i, 0) > 0
+
+		// A metric adds up the number of rows, which is a constant of g.
+		differs[v] = at(perRow, i, 0) > 0 || v.IsMetric()
 	}
 
 	for _, o := range g.Live() {

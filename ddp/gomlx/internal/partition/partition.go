@@ -32,7 +32,7 @@ const (
 // A Part is one rank's share of a batch.
 type Part struct {
 	Rows         int // of the whole batch
-	First, End   int // this rank's rows, at least one
+	First, End   int // this rank's rows; Split and Average need at least one
 	Index, Count int // the position among the ranks that have rows, and their number
 }
 
@@ -63,6 +63,12 @@ func (e *MixError) Error() string {
 		operands = append(operands, v.Shape.String())
 	}
 	return fmt.Sprintf("%s of %v in %s combines different samples of the batch", e.Op.Name, operands, e.Op.Source())
+}
+
+// Check returns the [MixError] that [Split] would return for a batch with the given number of rows, or nil.
+func Check(g *record.Function, perRow []int, rows int) error {
+	_, err := analyze(g, rows, perRow)
+	return err
 }
 
 // An analysis holds the kind of each value of a graph. Values that it does not list are whole.

@@ -287,6 +287,9 @@ var uuidPattern = regexp.MustCompile(`_uuid_[0-9a-f-]{36}`)
 
 func withoutUUID(name string) string { return uuidPattern.ReplaceAllString(name, "") }
 
+// IsMetric reports whether v is the parameter for a variable of a metric.
+func (v *Value) IsMetric() bool { return uuidPattern.MatchString(v.Name) }
+
 // String describes a parameter in the same way in all processes.
 func (v *Value) String() string { return fmt.Sprintf("%s %v", withoutUUID(v.Name), v.Shape) }
 
