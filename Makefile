@@ -283,7 +283,7 @@ test-cuda: ## test GPU support with a fake driver (Debian or Ubuntu, and microma
 test-adapters: $(call pinned,$(GOLANGCI_LINT)) ## test and lint the GoMLX and Gorgonia adapters (installs XLA with micromamba)
 	cd ddp/gomlx && $(GO) generate ./... && git diff --exit-code internal/record/ops_gen.go
 	$(WITH_XLA) && cd ddp/gomlx && $(GO) build ./... && { \
-	  GOMLX_BACKEND=xla:cpu,noshared_buffers PJRT_OPAQUE=1 $(GOTEST) -count 1 -short . & opaque=$$!; \
+	  GOMLX_BACKEND=xla:cpu,noshared_buffers PJRT_OPAQUE=1 XLA_FLAGS=--xla_backend_optimization_level=0 $(GOTEST) -count 1 -short . & opaque=$$!; \
 	  $(GOTEST) -count 1 . ./internal/staged; shared=$$?; \
 	  wait $$opaque && exit $$shared; }
 	$(call in-modules,$(ADAPTERS),GOMLX_BACKEND=go:ops_sequential $(GO) test -timeout $(TIMEOUT) ./... && $(GOLANGCI_LINT) run)

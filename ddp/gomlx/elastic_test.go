@@ -29,16 +29,9 @@ import (
 )
 
 var (
-	kills       = flag.Int("kills", defaultKills(), "number of ranks that TestKills kills and replaces; it also adds a quarter as many")
+	kills       = flag.Int("kills", byBackend(8, 4), "number of ranks that TestKills kills and replaces; it also adds a quarter as many")
 	resumeLimit = flag.Duration("resume-limit", 0, "fail TestKills if training takes longer to resume after a kill")
 )
-
-func defaultKills() int {
-	if onXLA { // each replacement compiles for seconds
-		return 4
-	}
-	return 8
-}
 
 const workerJob = "gomlx-test-worker"
 

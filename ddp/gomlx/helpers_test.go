@@ -43,6 +43,14 @@ var backendConfig = cmp.Or(os.Getenv(compute.ConfigEnvVar), "go:ops_sequential")
 
 var onXLA = strings.HasPrefix(backendConfig, "xla")
 
+// byBackend selects the size of a campaign. XLA takes seconds to compile for each rank and model.
+func byBackend(forGo, forXLA int) int {
+	if onXLA {
+		return forXLA
+	}
+	return forGo
+}
+
 func plainBackend() compute.Backend { return must(compute.NewWithConfig(backendConfig)) }
 
 func must[T any](x T, err error) T {

@@ -10,7 +10,7 @@ import (
 	"github.com/gomlx/compute"
 	"github.com/gomlx/compute/dtypes"
 	"github.com/gomlx/compute/shapes"
-	. "github.com/gomlx/gomlx/core/graph" //nolint:staticcheck // as GoMLX programs do
+	. "github.com/gomlx/gomlx/core/graph"
 	"github.com/gomlx/gomlx/ml/layers"
 	"github.com/gomlx/gomlx/ml/layers/activation"
 	"github.com/gomlx/gomlx/ml/layers/attention"
@@ -226,7 +226,7 @@ func TestNoExtraCollectives(t *testing.T) {
 	assert.LessOrEqual(t, base, 5)
 
 	for name, c := range modelCases {
-		if c.needsXLA && !onXLA {
+		if c.needsXLA != onXLA { // the backend does not affect the number
 			continue
 		}
 		all, allReduces := collectivesPerStep(t, c.options)

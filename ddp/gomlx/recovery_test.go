@@ -217,10 +217,10 @@ var feeds = map[string]feed{
 	},
 }
 
-var combinations = flag.Int("combinations", 20, "number of cases of TestCombinations")
+var combinations = flag.Int("combinations", byBackend(20, 5), "number of cases of TestCombinations")
 
-// TestCombinations draws a model, a way to feed it, accumulation and a fault. Any 20 consecutive cases
-// include each pair of a feed and a kind of fault.
+// TestCombinations draws a model, a way to feed it, accumulation and a fault. The first 5 cases
+// try each feed with a crash and a replacement, and the first 20 each pair of a feed and a kind of fault.
 func TestCombinations(t *testing.T) {
 	testenv.Long(t)
 	random := testenv.Rand(t)
@@ -241,8 +241,8 @@ func TestCombinations(t *testing.T) {
 
 		// The crash comes after the first step, until which only rank 0 has the reference's weights.
 		kind := i / len(feedNames)
-		f := fault{victim: random.IntN(3), replace: kind&1 != 0}
-		if kind&2 != 0 {
+		f := fault{victim: random.IntN(3), replace: kind&1 == 0}
+		if kind&2 == 0 {
 			f.crashAt = 35 + random.IntN(25)
 		}
 

@@ -8,7 +8,7 @@ import (
 	"github.com/gomlx/compute"
 	"github.com/gomlx/compute/dtypes"
 	"github.com/gomlx/compute/shapes"
-	. "github.com/gomlx/gomlx/core/graph" //nolint:staticcheck // as GoMLX programs do
+	. "github.com/gomlx/gomlx/core/graph"
 
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/partition"
 )
