@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/gomlx/compute"
+	"github.com/gomlx/compute/dtypes"
+	"github.com/gomlx/compute/shapes"
 	"github.com/gomlx/gomlx/core/graph"
 	"github.com/gomlx/gomlx/core/tensors"
 	"github.com/gomlx/gomlx/ml/dataset"
@@ -83,6 +85,24 @@ func TestOtherInputs(t *testing.T) {
 
 	want := reference(o, 5, 3)
 	onRanks(t, 2, func(b *gomlx.Backend) { assertSame(t, want, must(runSteps(b, o, 5, 3)), tolerance) })
+}
+
+// Each rank does all the work for a model that draws its own batch.
+func TestBatchOfScalars(t *testing.T) {
+	run := func(backend compute.Backend) *program {
+		draw := func(scope *model.Scope, zero *graph.Node) *graph.Node {
+			return dense(scope, "layer", scope.RandomNormal(zero.Graph(), shapes.Make(dtypes.Float64, 4, 3)), 1)
+		}
+		square := func(_, predictions []*graph.Node) *graph.Node { return graph.Square(predictions[0]) }
+
+		p := &program{Loop: train.NewLoop(train.NewTrainer(backend, newStore(backend), draw, square, sgd(), nil, nil))}
+		p.ringo, _ = backend.(*gomlx.Backend)
+		must(p.RunSteps(p.shard(dataset.Zero()), 3))
+		return p
+	}
+
+	want := run(plainBackend())
+	onRanks(t, 2, func(b *gomlx.Backend) { assertSame(t, want, run(b), tolerance) })
 }
 
 // The program shares a tensor with a frozen variable, and has another variable without a value.

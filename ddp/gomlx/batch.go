@@ -88,21 +88,21 @@ func (h header) perRow() []int {
 }
 
 // rowsOf returns the number of samples in data: the first dimension of its labels, or else of its inputs.
+// Scalars alone count as one sample, as for a model that draws its batch inside the graph.
 func rowsOf(data train.Batch) (int, error) {
-	rows := 0
-	for _, t := range slices.Concat(data.Labels, data.Inputs) {
-		if t == nil || !t.Ok() {
-			return 0, invalidf("a tensor of the batch is nil or finalized; a trainer takes ownership of its batches, so do not reuse them")
-		}
-		if !t.IsScalar() {
-			rows = cmp.Or(rows, t.Shape().Dimensions[0])
-		}
+	all := slices.Concat(data.Labels, data.Inputs)
+	if slices.ContainsFunc(all, func(t *tensors.Tensor) bool { return t == nil || !t.Ok() }) {
+		return 0, invalidf("a tensor of the batch is nil or finalized; a trainer takes ownership of its batches, so do not reuse them")
 	}
 
-	if rows == 0 {
-		return 0, invalidf("no tensor has a batch axis with samples; batch the dataset before sharding it")
+	i := slices.IndexFunc(all, func(t *tensors.Tensor) bool { return !t.IsScalar() })
+	if i < 0 {
+		return 1, nil
 	}
-	return rows, nil
+	if rows := all[i].Shape().Dimensions[0]; rows > 0 {
+		return rows, nil
+	}
+	return 0, invalidf("the batch has no samples; end the dataset instead of yielding an empty batch")
 }
 
 // hold replaces the rows that this rank has with data, which are the rows [first, end). Each tensor

@@ -172,6 +172,13 @@ var modelCases = map[string]modelCase{
 		return Div(x, AddScalar(ReduceAndKeep(x, ReduceMax, 0), 2))
 	})},
 	"triplet loss": {extra: 2, options: options{optimizer: sgd, loss: gomlx.GatherLoss(triplet)}},
+	"hard triplet loss": {extra: 2, tolerance: 1e-5, options: options{
+		optimizer: sgd,
+		model:     inFloat32(network(nil)),
+		loss: gomlx.GatherLoss(func(labels, predictions []*Node) *Node {
+			return loss.TripletLoss(labels, predictions, loss.TripletMiningStrategyHard, 1, loss.PairwiseDistanceMetricL2)
+		}),
+	}},
 	"contrastive": {extra: 2, options: middle(func(_ *model.Scope, x *Node) *Node {
 		return contrastive(x, gomlx.Gather(Sin(x)))
 	})},

@@ -117,12 +117,6 @@ type lowering struct {
 	terms  map[*record.Value]compute.Value // this rank's term of each partial value
 }
 
-// A form is a value of the original graph, whole or cut to this rank's rows.
-type form struct {
-	value  *record.Value
-	layout layout
-}
-
 // value returns v in the given layout.
 func (l *lowering) value(v *record.Value, want layout) compute.Value {
 	key := form{v, want}
@@ -160,20 +154,11 @@ func (l *lowering) value(v *record.Value, want layout) compute.Value {
 }
 
 // splitFor returns the split of v's operation that produces it in a layout other than whole, if any.
-//
-// That includes operations on whole values. The backward pass starts with a constant that is broadcast
-// to the whole batch, and no rank should compute it for the rows of the others.
 func (l *lowering) splitFor(v *record.Value, want layout) *split {
-	own := l.layouts[v]
-	switch {
-	case want == whole || v.Op == nil || l.partial[v] != "":
-		return nil
-	case own == want:
+	if want != whole && want == l.layouts[v] {
 		return l.splits[v.Op]
-	case own == whole:
-		return splitOf(v.Op, l.rows, len(v.Op.Inputs)+v.Index, want)
 	}
-	return nil
+	return l.narrowed[form{v, want}]
 }
 
 // applySplit runs o on this rank's rows.

@@ -73,20 +73,22 @@ func Check(g *record.Function, perRow []int, rows int) error {
 
 // An analysis holds the kind of each value of a graph. Values that it does not list are whole.
 type analysis struct {
-	rows    int
-	layouts map[*record.Value]layout // of the split values
-	splits  map[*record.Op]*split    // of the operations that have split inputs
-	partial map[*record.Value]string // the reduction that completes each partial value
+	rows     int
+	layouts  map[*record.Value]layout // of the split values
+	splits   map[*record.Op]*split    // of the operations that have split inputs
+	partial  map[*record.Value]string // the reduction that completes each partial value
+	narrowed map[form]*split          // see narrow
 }
 
 // analyze classifies the values of g. Parameter i has perRow[i] elements per row along its first axis,
 // and is whole if that is 0 or missing.
 func analyze(g *record.Function, rows int, perRow []int) (*analysis, error) {
 	a := &analysis{
-		rows:    rows,
-		layouts: map[*record.Value]layout{},
-		splits:  map[*record.Op]*split{},
-		partial: map[*record.Value]string{},
+		rows:     rows,
+		layouts:  map[*record.Value]layout{},
+		splits:   map[*record.Op]*split{},
+		partial:  map[*record.Value]string{},
+		narrowed: map[form]*split{},
 	}
 	for i, v := range g.Parameters {
 		if !isEmpty(v) {
@@ -107,6 +109,7 @@ func analyze(g *record.Function, rows int, perRow []int) (*analysis, error) {
 		}
 	}
 	a.postponeSums(live, g.Results)
+	a.narrow(live, g.Results)
 	return a, nil
 }
 

@@ -170,6 +170,18 @@ func (p *program) divide(part partition.Part) (*partition.Program, error) {
 	return partition.Split(p.recorder.builder.Graph(), p.perRow, part, p.recorder.Backend.Builder("scratch"))
 }
 
+// assertNoRepeats checks that divided computes no value twice, which could round it in two ways.
+// The operations below are those that dividing never adds.
+func assertNoRepeats(t *testing.T, original, divided *record.Function) {
+	t.Helper()
+	count := func(f *record.Function, name string) int {
+		return len(slices.DeleteFunc(f.Live(), func(o *record.Op) bool { return o.Name != name }))
+	}
+	for _, name := range []string{"DotGeneral", "Mul", "Div", "Exp", "Tanh", "Sin", "Cos", "Sqrt"} {
+		assert.LessOrEqual(t, count(divided, name), count(original, name), name)
+	}
+}
+
 // assertDivided checks that all ranks get the wanted results, with the same bits.
 func (p *program) assertDivided(t *testing.T, parts []partition.Part, want [][]float64) {
 	t.Helper()
@@ -178,6 +190,8 @@ func (p *program) assertDivided(t *testing.T, parts []partition.Part, want [][]f
 	for _, part := range parts {
 		divided, err := p.divide(part)
 		require.NoError(t, err)
+		assertNoRepeats(t, p.recorder.builder.Graph(), divided.Function)
+
 		plan, err := staged.Compile(p.recorder.Backend, divided, staged.Config{Idle: part.First == part.End, BucketBytes: bucketBytes})
 		require.NoError(t, err)
 		defer plan.Finalize()
