@@ -346,14 +346,13 @@ define study.linerate
 cd $(E2E)/linerate && $(GOTEST) -run TestLineRate -calls 15 -mib $(or $(MIB),8)
 endef
 
-## study.ddp: bucketing, overlap and scaling, for docs/TRAINING.md (root)
+## study.ddp: bucketing and overlap, for docs/TRAINING.md (root)
 define study.ddp
 @$(HOST_TOOLS)
 $(GO) test -run '^$$' -bench . -benchtime 1x ./$(E2E)/training
-cd ddp/gomlx && $(GO) test -run '^$$' -bench . -benchtime 5x ./examples/charlm
 endef
 
-## study.xla: the GoMLX adapter's overhead, and its scaling next to PyTorch DDP, for docs/TRAINING.md (10 min)
+## study.xla: the GoMLX adapter's overhead, and its scaling next to PyTorch DDP, for docs/TRAINING.md (15 min)
 define study.xla
 @$(INSTALL_PYTORCH)
 $(WITH_XLA) && cd ddp/gomlx && $(GO) test -run '^$$' -bench Overhead -benchtime 21x .

@@ -215,7 +215,8 @@ func (j *Job) describeCall(rank, senior int) error {
 	switch {
 	case got.call != want.call:
 		return fmt.Errorf("%w: rank %d is %v, but rank %d is %v; all ranks must make the same calls, "+
-			"so one that has run out of data must continue with empty batches or close the job", allreduce.ErrMismatch, senior, want.call, rank, got.call)
+			"so one that has run out of data must continue with empty batches or close the job",
+			allreduce.ErrMismatch, senior, want.call, rank, got.call)
 	case got.layout != want.layout:
 		return fmt.Errorf("%w: ranks %d and %d have gradients of different sizes or in a different order",
 			allreduce.ErrMismatch, senior, rank)

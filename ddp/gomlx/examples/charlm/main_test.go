@@ -5,7 +5,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -58,19 +57,4 @@ func TestBeatsTrigramModel(t *testing.T) {
 	assert.InDelta(t, 1.78, numberAfter(t, output, "trigram model:"), 0.005)
 	assert.Less(t, numberAfter(t, output, "held-out loss:"), 1.78)
 	assert.FileExists(t, filepath.Join(dir, "loss.svg"))
-}
-
-// BenchmarkScaling compares two processes with one, each bound to its own CPU, at the same total batch size.
-func BenchmarkScaling(b *testing.B) {
-	onCPU := func(cpu string) []string { return []string{"taskset", "-c", cpu, os.Args[0], "-steps", "40"} }
-	var speedups []float64
-	for b.Loop() {
-		one := numberAfter(b, launch(b, b.TempDir(), onCPU("0")), "throughput:")
-		two := numberAfter(b, launch(b, b.TempDir(), onCPU("0"), onCPU("1")), "throughput:")
-		b.Logf("%.0f and %.0f samples/s: %.2f times", one, two, two/one)
-		speedups = append(speedups, two/one)
-	}
-	slices.Sort(speedups)
-	b.ReportMetric(0, "ns/op")
-	b.ReportMetric(speedups[len(speedups)/2], "median-speedup")
 }
