@@ -303,7 +303,7 @@ func (r *Reducer[T]) warnOfMissingSamples() {
 	logger.Warn("the step lacks the samples of ranks that failed or left")
 }
 
-// endStep returns the results of a step whose transaction has returned err.
+// endStep completes a step and returns its number of samples. err is the result of its transaction.
 func (r *Reducer[T]) endStep(err error) (int, error) {
 	r.resetStep()
 	if err != nil {

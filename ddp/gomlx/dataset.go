@@ -99,11 +99,11 @@ type shardedDataset struct {
 	open    func(*shardedDataset) pass
 
 	loop  *train.Loop   // nil for ShardEval
+	hooks *loopHooks    // of loop
 	local train.Dataset // the source of ShardEval
 
 	cursor   cursor
-	running  bool // loop has started a run on this dataset
-	byEpochs bool // that run is RunEpochs
+	byEpochs bool // the loop's latest run on this dataset is RunEpochs
 	busy     bool // a pass is in progress
 
 	// In the previous pass, the number of batches, and those that preceded this rank's first step.
@@ -114,22 +114,21 @@ type shardedDataset struct {
 const loopKey = "ringo"
 
 func (b *Backend) newDataset(loop *train.Loop, name string, open func(*shardedDataset) pass) train.Dataset {
-	if loop.SharedData[loopKey] == nil {
-		hooks := &loopHooks{}
+	hooks, found := loop.SharedData[loopKey].(*loopHooks)
+	if !found {
+		hooks = &loopHooks{}
 		loop.SharedData[loopKey] = hooks
 		loop.OnStart(loopKey, math.MinInt, hooks.start)
 		loop.OnEnd(loopKey, math.MaxInt, hooks.end)
 	}
-	return &shardedDataset{backend: b, name: name, trainer: loop.Trainer, loop: loop, open: open}
+	return &shardedDataset{backend: b, name: name, trainer: loop.Trainer, loop: loop, hooks: hooks, open: open}
 }
 
-// loopHooks tells a dataset when a loop starts and ends a run on it.
+// loopHooks tracks the dataset of the run that is in progress.
 type loopHooks struct{ current *shardedDataset }
 
 func (h *loopHooks) start(loop *train.Loop, data train.Dataset) error {
-	if h.current != nil { // the previous run has failed
-		h.current.running = false
-	}
+	h.current = nil // a run that fails does not call end
 
 	d, ok := data.(*shardedDataset)
 	if !ok || d.loop != loop {
@@ -143,7 +142,6 @@ func (h *loopHooks) start(loop *train.Loop, data train.Dataset) error {
 	}
 
 	h.current = d
-	d.running = true
 	d.byEpochs = loop.EndStep < 0
 	d.skipped = 0
 	b.enter(r, true)
@@ -198,7 +196,6 @@ func (d *shardedDataset) alignLoops() error {
 // end completes the saves that the program's hooks have requested in the last step.
 func (h *loopHooks) end(*train.Loop, []*tensors.Tensor) error {
 	b := h.current.backend
-	h.current.running = false
 	h.current = nil
 
 	if !b.job.Started() || b.isJoining() { // the run had no batches
@@ -229,7 +226,7 @@ func (d *shardedDataset) Iter() iter.Seq2[train.Batch, error] {
 func (d *shardedDataset) iterate(yield func(train.Batch, error) bool) error {
 	b := d.backend
 	training := d.loop != nil
-	if d.busy || training && !d.running {
+	if d.busy || training && d.hooks.current != d {
 		return invalidf("the result of Shard, Sample or Concat can be read only by its loop; " +
 			"evaluate on the original dataset or on the result of ShardEval")
 	}

@@ -173,10 +173,12 @@ func TestKills(t *testing.T) {
 	s := &supervisor{t: t, events: make(chan func()), weights: map[int]uint32{},
 		store: must(rendezvous.Serve(t.Context(), "127.0.0.1:0", rendezvous.ServerConfig{AnyJob: true}))}
 	t.Cleanup(func() { s.readers.Wait(); s.store.Close() })
+
 	for rank := range initialSize {
 		s.start(rank)
 	}
 	s.settle()
+
 	var pauses []time.Duration
 	var rankZero, added int
 	for round := range *kills {
@@ -188,12 +190,18 @@ func TestKills(t *testing.T) {
 			s.start(initialSize + added)
 			added++
 		}
-		pauses = append(pauses, s.end(victim, syscall.SIGKILL, time.Duration(random.Int64N(int64(80*time.Millisecond)))))
+
+		delay := time.Duration(random.Int64N(int64(80 * time.Millisecond)))
+		pauses = append(pauses, s.end(victim, syscall.SIGKILL, delay))
 		s.start(victim.launchRank)
-		if s.settle(); len(s.workers) > initialSize {
+		s.settle()
+
+		if len(s.workers) > initialSize {
 			s.end(s.workers[random.IntN(len(s.workers))], syscall.SIGTERM, 0)
 		}
 	}
+
+	// One rank's signal stops all of them at the same step.
 	final := slices.Clone(s.workers)
 	for _, w := range final {
 		w.signal = syscall.SIGUSR1
@@ -203,6 +211,7 @@ func TestKills(t *testing.T) {
 	for _, w := range final {
 		assert.Equal(t, final[0].last.Step, w.last.Step)
 	}
+
 	slices.Sort(pauses)
 	t.Logf("%d kills (%d of rank 0) and %d added ranks in %d steps; resumed after %v (median), %v (maximum)",
 		len(pauses), rankZero, added, final[0].last.Step, pauses[len(pauses)/2], slices.Max(pauses))

@@ -364,7 +364,7 @@ func TestKeepLocalAveragesMetrics(t *testing.T) {
 	})
 }
 
-// All samples are equal, so the loss is that of one rank alone only if all ranks drew the same mask.
+// All samples are equal, so identical masks on both ranks would give the loss of a single rank.
 func TestKeepLocalDrawsDifferentMasks(t *testing.T) {
 	o := middle(func(scope *model.Scope, x *Node) *Node { return layers.DropoutStatic(scope, x, 0.5) })
 	o.keepLocal = true

@@ -387,7 +387,7 @@ func twoStages(backend compute.Backend, registerTeacher bool, tick func() error)
 	return []*program{teacher, student}, err
 }
 
-// alternate takes two steps with first for each one with second.
+// alternate trains first in every iteration, and second whenever first's global step is odd.
 func alternate(first, second *program, tick func() error) error {
 	// A joining rank knows only the global step of a store that it has trained.
 	step := func(p *program) error {

@@ -26,7 +26,7 @@ type state struct {
 	received []ddp.Tensor
 
 	stepBegun   bool  // Job.Next has succeeded for the coming update
-	interrupted bool  // this rank's dataset has ended the latest run with an error, perhaps only here
+	interrupted bool  // the latest run ended with a dataset error, which other ranks may not have had
 	err         error // of the latest Job.Next, or why this rank has left
 
 	// These detect that the ranks which started the program have reached its end; see checkNotFinished.

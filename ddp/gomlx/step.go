@@ -211,20 +211,14 @@ func (s *step) plan(divide divider, perRow []int, part partition.Part) (*staged.
 		s.finalizePlans()
 	}
 
-	// A rank without rows needs only the structure of the program, which any other part has too.
-	idle := part.First == part.End
-	stand := part
-	if idle {
-		stand = partition.Part{Rows: part.Rows, First: 0, End: 1, Index: 0, Count: part.Count}
-	}
-
 	inner := s.backend.Backend
-	program, err := divide(s.Graph(), perRow, stand, inner.Builder(s.Name()))
+	program, err := divide(s.Graph(), perRow, part, inner.Builder(s.Name()))
 	if err != nil {
 		return nil, explain(err)
 	}
 
 	config := s.backend.job.Config()
+	idle := part.First == part.End
 	p, err := staged.Compile(inner, program, staged.Config{Idle: idle, BucketBytes: config.BucketBytes, BFloat16: config.BFloat16})
 	if err != nil {
 		return nil, fmt.Errorf("ddp/gomlx: %w", err)

@@ -54,6 +54,11 @@ type emitter struct {
 }
 
 func newEmitter(scratch compute.Builder, part Part) *emitter {
+	// A rank without rows needs only the structure of the program, which is the same for all parts.
+	if part.First == part.End {
+		part = Part{Rows: part.Rows, First: 0, End: 1, Index: 0, Count: part.Count}
+	}
+
 	f := record.NewBuilder(scratch).Graph()
 	return &emitter{Expr: record.Expr{F: f}, program: &Program{Function: f}, part: part}
 }

@@ -32,7 +32,7 @@ const (
 // A Part is one rank's share of a batch.
 type Part struct {
 	Rows         int // of the whole batch
-	First, End   int // this rank's rows; Split and Average need at least one
+	First, End   int // this rank's rows, which may be none
 	Index, Count int // the position among the ranks that have rows, and their number
 }
 

@@ -162,11 +162,8 @@ func (p *program) randomParts() []partition.Part {
 	return parts
 }
 
-// divide returns the program of a part. Like a rank, it uses another part in place of an empty one.
+// divide returns the program of a part.
 func (p *program) divide(part partition.Part) (*partition.Program, error) {
-	if part.First == part.End {
-		part = partition.Part{Rows: p.rows, End: 1, Count: part.Count}
-	}
 	return partition.Split(p.recorder.builder.Graph(), p.perRow, part, p.recorder.Backend.Builder("scratch"))
 }
 
