@@ -1,6 +1,13 @@
 # A job with a standalone store, in which any rank can fail and be replaced. Create the token first:
 #
 #   kubectl create secret generic ringo --from-literal=token="$(openssl rand -hex 32)"
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: ringo-store} # lets running jobs outlive the store's pod
+spec:
+  accessModes: [ReadWriteOnce]
+  resources: {requests: {storage: 1Gi}}
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: ringo-store}
@@ -11,10 +18,13 @@ spec:
   template:
     metadata: {labels: {app: ringo-store}}
     spec:
+      volumes:
+        - {name: state, persistentVolumeClaim: {claimName: ringo-store}}
       containers:
         - name: store
           image: registry.example/ringo # built from deploy/Dockerfile
-          args: [store, --listen, ":29000"]
+          args: [store, --listen, ":29000", --state-dir, /state]
+          volumeMounts: [{name: state, mountPath: /state}]
           env:
             - name: RINGO_TOKEN
               valueFrom: {secretKeyRef: {name: ringo, key: token}}
