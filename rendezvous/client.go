@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 )
@@ -217,18 +216,19 @@ func redialTarget(ctx context.Context, dialer *storeDialer, home endpoint, tries
 	return target
 }
 
-// redialFailed records a failed attempt, and stops the client if it shows that the store is gone.
+// redialFailed records a failed attempt, and stops the client if it proves that the store is gone. Only
+// an answer that follows authentication does. Anyone can fail a handshake, such as a proxy or a server
+// that is briefly misconfigured, and an attempt can time out after the right server has accepted it.
 func (c *client) redialFailed(a attempt) {
+	_, refused := errors.AsType[*InUseError](a.err)
+	replaced := refused && a.server.Server != c.server.Server
+
 	reason := a.err
 	switch {
-	case errors.Is(a.err, ErrLost):
+	case errors.Is(a.err, errShutdown):
 		c.stop(errShutdown)
-	case errors.Is(a.err, context.DeadlineExceeded):
-		// The server may even have accepted the attempt, too late. That says nothing against it.
-	case a.serverResponded():
+	case replaced:
 		c.stop(fmt.Errorf("%w: another store answers at its address, served by %s", ErrLost, a.server.label()))
-	case isConflict(a.err) && !errors.Is(a.err, auth.ErrProtocol): // a proxy may send an error page
-		c.stop(fmt.Errorf("%w: another store answers at its address: %w", ErrLost, a.err))
 	case errors.Is(a.err, net.ErrClosed): // the attempt's timeout closed the connection
 		reason = errSilent
 	}

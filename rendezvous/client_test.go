@@ -217,7 +217,6 @@ func TestNewIncarnation(t *testing.T) {
 		{},
 		{AnyJob: true},
 		{Job: "other"},
-		{Token: []byte("other-token-for-tests")},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNetwork(t)
@@ -234,6 +233,29 @@ func TestNewIncarnation(t *testing.T) {
 			assert.Zero(t, n.server.Stats())
 		})
 	}
+}
+
+// A server that fails authentication proves nothing about the store, which may return.
+func TestStrangerAtTheAddress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		c := n.dial()
+		lease := hold(t, c, time.Hour)
+
+		home := n.listener.Load()
+		n.serve(ServerConfig{Token: []byte("other-token-for-tests")})
+		n.drop(func(conn int32, _ bool) bool { return conn == 1 })
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		_, err := c.Get(ctx, "held")
+		assert.ErrorIs(t, err, ErrUnreachable)
+		assert.ErrorContains(t, err, "different job token")
+
+		n.listener.Store(home)
+		assert.True(t, held(t, c))
+		assert.False(t, isDone(lease.Expired))
+	})
 }
 
 // A transfer that takes longer than the TTL must end neither the connection nor the lease.
