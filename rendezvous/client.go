@@ -37,7 +37,6 @@ type client struct {
 	server    hello
 	ctx       context.Context // its cause is ErrClosed or ErrLost
 	stop      context.CancelCauseFunc
-	watches   atomic.Int32 // running
 	wg        sync.WaitGroup
 
 	// signsOfLife counts answers to renewals, and reads of long responses that delay them. Other
@@ -370,12 +369,6 @@ func (c *client) Watch(ctx context.Context, prefix string) iter.Seq2[Update, err
 //
 // The server decides whether a stream begins with a snapshot or with the missed changes (table.watch).
 func (c *client) watch(ctx context.Context, prefix string, yield func(Update, error) bool) error {
-	// The server would drop a client that exceeds the limit.
-	running := c.watches.Add(1)
-	defer c.watches.Add(-1)
-	if running > maxWatches {
-		return fmt.Errorf("%w: more than %d concurrent watches", ErrTooLarge, maxWatches)
-	}
 	if err := CheckPrefix(prefix); err != nil {
 		return err
 	}

@@ -143,18 +143,13 @@ func TestTooManyClientsAreRefused(t *testing.T) {
 }
 
 func TestBadFramesDropTheClient(t *testing.T) {
-	var watches []frame
-	for i := range uint32(maxWatches + 1) {
-		watches = append(watches, frame{id: 1000 + i, op: opWatch}) // an ID that Get does not use
-	}
-
 	for name, frames := range map[string][]frame{
 		"oversized":    {{op: opPut, value: make([]byte, MaxValue+1)}},
 		"unknown op":   {{op: opEnd}},
 		"empty key":    {{op: opPut}, {op: opCommit}},
 		"response op":  {{op: opOK}},
 		"endless txn":  slices.Repeat([]frame{{op: opCond}}, MaxTxnOps+1),
-		"many watches": watches,
+		"reused ID":    {{id: 1000, op: opWatch}, {id: 1000, op: opWatch}}, // one that Get does not use
 	} {
 		s, lines := serveTest(t, ServerConfig{})
 		c := dialTest(t, s.Addr(), "")
@@ -167,10 +162,22 @@ func TestBadFramesDropTheClient(t *testing.T) {
 	}
 }
 
+// One watch too many must fail alone.
+func TestWatchLimit(t *testing.T) {
+	s, _ := serveTest(t, ServerConfig{})
+	c := dialTest(t, s.Addr(), "")
+	for range maxWatches {
+		c.link.open(frame{op: opWatch, key: "other"})
+	}
+
+	assert.ErrorIs(t, awaitKeys(t.Context(), c, "key", 0), ErrTooLarge)
+	put(t, c, "key")
+}
+
 func TestEndedWatchesAreReleased(t *testing.T) {
 	s, _ := serveTest(t, ServerConfig{})
 	c := dialTest(t, s.Addr(), "")
-	for range maxWatches + 1 { // exceeds the limit if either side keeps counting ended watches
+	for range maxWatches + 1 { // exceeds the limit if the server keeps counting ended watches
 		require.NoError(t, awaitKeys(t.Context(), c, "key", 0))
 	}
 

@@ -213,9 +213,12 @@ func (s *session) handleCommit(f frame) error {
 }
 
 func (s *session) handleWatch(ctx context.Context, f frame) error {
-	if s.watches[f.id] != nil || len(s.watches) >= maxWatches {
-		return fmt.Errorf("%w: watch %d with %d active, want a unique ID and at most %d",
-			errFrame, f.id, len(s.watches), maxWatches)
+	if s.watches[f.id] != nil {
+		return fmt.Errorf("%w: watch %d is already active", errFrame, f.id)
+	}
+	if len(s.watches) >= maxWatches {
+		s.reply(frame{id: f.id}, fmt.Errorf("%w: more than %d concurrent watches", ErrTooLarge, maxWatches))
+		return nil
 	}
 
 	ctx, cancel := context.WithCancel(ctx)
