@@ -102,7 +102,7 @@ type ClientConfig struct {
 	Token []byte
 	// TLS names this process's certificates; see ServerConfig.
 	TLS transport.TLSFiles
-	// Job is the job ID. It must match the server's, unless that has AnyJob set.
+	// Job is the job ID. It must match the server's, or be non-empty if that has AnyJob set.
 	Job string
 	// Name identifies this process in errors and logs, for example "rank 3".
 	Name string
@@ -235,6 +235,8 @@ func (d *storeDialer) handshake(conn net.Conn, target endpoint) (hello, error) {
 		return server, server.inUseError(d.name, d.Job)
 	case opClosed:
 		return server, errShutdown
+	case opNeedsJob:
+		return server, errNeedsJob
 	}
 	return server, fmt.Errorf("server rejected this client: %s", sanitize(string(answer.value)))
 }
@@ -303,6 +305,9 @@ func (r *dialRounds) collectResults(ctx context.Context) (*client, error) {
 
 // recordFailure returns an error if further attempts are pointless.
 func (r *dialRounds) recordFailure(ctx context.Context, a attempt) error {
+	if errors.Is(a.err, errNeedsJob) {
+		return a.err
+	}
 	if errors.Is(a.err, errShutdown) {
 		r.backoff = minBackoff // a new server may start immediately
 	}

@@ -8,6 +8,11 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 )
 
+// errNeedsJob is the answer of a shared store to a job without an ID. The store could not tell the ranks
+// of two such jobs apart, so they would form one group.
+var errNeedsJob = fmt.Errorf("%w: jobs share this store, but this one has no ID; "+
+	"set RINGO_JOB on all ranks to a name that is unique to the run (with torchrun, pass --rdzv-id)", ErrDenied)
+
 // InUseError indicates that the store's port or directory is in use by another job, or by another
 // server with the same job ID.
 type InUseError struct {

@@ -10,7 +10,7 @@ import (
 
 // protocol identifies the store protocol in the handshake. Increment the version whenever the frame
 // format changes.
-const protocol = "ringo store v3"
+const protocol = "ringo store v4"
 
 // op is the frame type. docs/WIRE.md specifies the fields and responses of each.
 type op byte
@@ -45,6 +45,7 @@ const (
 	opInUse
 	opClosed
 	opDrop
+	opNeedsJob
 
 	opEnd // the first invalid value
 )

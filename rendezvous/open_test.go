@@ -239,14 +239,14 @@ func TestStandaloneSeparatesJobs(t *testing.T) {
 		return h
 	}
 	a := open("a")
-	unnamed := open("")
+	b := open("b")
 	lease := hold(t, a, time.Minute)
 
 	// Another job can neither revoke the lease nor delete or see the key.
-	require.NoError(t, unnamed.Revoke(t.Context(), lease.ID))
-	_, err := unnamed.Txn(t.Context(), nil, DeletePrefix(""))
+	require.NoError(t, b.Revoke(t.Context(), lease.ID))
+	_, err := b.Txn(t.Context(), nil, DeletePrefix(""))
 	require.NoError(t, err)
-	assert.False(t, held(t, unnamed))
+	assert.False(t, held(t, b))
 
 	peerOfA := open("a")
 	assert.True(t, held(t, peerOfA))
@@ -254,6 +254,19 @@ func TestStandaloneSeparatesJobs(t *testing.T) {
 
 	a.Close()
 	eventually(t, func() bool { return s.Stats() == Stats{Clients: 2} })
+}
+
+func TestSharedStoresNeedAJobID(t *testing.T) {
+	s, _ := serveTest(t, ServerConfig{AnyJob: true})
+	RegisterScheme("shared", func(context.Context, *url.URL, Launch) (Store, error) { return NewMemory(), nil })
+
+	ctx, cancel := context.WithTimeout(t.Context(), waitLimit)
+	defer cancel()
+	for _, address := range []string{"ringo://" + s.Addr(), "shared://host:1"} {
+		_, err := Open(ctx, Launch{WorldSize: 2, Store: address}, nil)
+		assert.ErrorIs(t, err, ErrDenied, address)
+		assert.ErrorContains(t, err, "set RINGO_JOB", address)
+	}
 }
 
 func TestRegisterScheme(t *testing.T) {

@@ -12,8 +12,8 @@ type openFunc = func(context.Context, *url.URL, Launch) (Store, error)
 var schemes sync.Map // scheme → openFunc
 
 // RegisterScheme makes [Open] call open for store addresses with the given URL scheme, other than
-// tcp, ringo and file. The store must keep the keys of different job IDs apart. It may have a method
-// Connected() bool; see [Handle.Connected].
+// tcp, ringo and file. The store must keep the keys of different job IDs apart, and Open refuses a job
+// without one. The store may have a method Connected() bool; see [Handle.Connected].
 func RegisterScheme(scheme string, open func(context.Context, *url.URL, Launch) (Store, error)) {
 	schemes.Store(scheme, open)
 }
@@ -27,6 +27,9 @@ func openScheme(ctx context.Context, u *url.URL, l Launch) (*Handle, error) {
 			fix = `add import _ "github.com/ringo-ccl/ringo/rendezvous/etcd" to the program`
 		}
 		return nil, fmt.Errorf("rendezvous: no store is registered for %s://; %s", u.Scheme, fix)
+	}
+	if l.Job == "" {
+		return nil, fmt.Errorf("rendezvous: %s:// store: %w", u.Scheme, errNeedsJob)
 	}
 
 	s, err := open.(openFunc)(ctx, u, l)

@@ -29,7 +29,7 @@ type ServerConfig struct {
 	// Job is the job ID. Clients with a different ID get an InUseError.
 	Job string
 	// AnyJob admits the clients of all jobs and gives each job ID its own keys and leases. The jobs
-	// share the token and the size limits.
+	// share the token and the size limits. A client without a job ID gets ErrDenied.
 	AnyJob bool
 	// Name identifies this process in errors and logs, for example "rank 0".
 	Name string
@@ -349,6 +349,8 @@ func (s *Server) checkClient(sess *session) *refusal {
 	case wrongJob:
 		err := fmt.Errorf("%s belongs to %s, want %s", client.label(), describeJob(client.Job), describeJob(s.config.Job))
 		return &refusal{answer: frame{op: opInUse, value: s.hello.encode(sess.conn)}, warning: err}
+	case s.config.AnyJob && client.Job == "":
+		return &refusal{answer: frame{op: opNeedsJob}, warning: fmt.Errorf("%s has no job ID", client.label())}
 	case s.clients >= s.config.MaxClients:
 		err := fmt.Errorf("client limit of %d reached", s.clients)
 		return &refusal{answer: frame{op: opDrop, value: []byte(err.Error())}, warning: err}

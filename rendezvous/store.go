@@ -141,7 +141,8 @@ var (
 	// ErrLost is permanent: the store shut down, its process exited, another store answers at its
 	// address, or it dropped this client for violating the protocol.
 	ErrLost = errors.New("rendezvous store lost")
-	// ErrDenied indicates that the store does not accept this client's credentials, or forbids the request.
+	// ErrDenied indicates that the store does not accept this client's credentials, requires a job
+	// ID, or forbids the request.
 	ErrDenied = errors.New("rendezvous store denied access")
 	// ErrUnreachable indicates that a call's context was done while the client was disconnected.
 	ErrUnreachable = errors.New("rendezvous store unreachable")

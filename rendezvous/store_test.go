@@ -44,12 +44,12 @@ func tcpStore(addr string, anyJob bool) rendezvoustest.Open {
 	return func(t *testing.T) func() rendezvous.Store {
 		token := []byte("a-token-for-these-tests")
 		log := slog.New(slog.NewTextHandler(t.Output(), nil))
-		server, err := rendezvous.Serve(t.Context(), addr, rendezvous.ServerConfig{Token: token, AnyJob: anyJob, Log: log})
+		server, err := rendezvous.Serve(t.Context(), addr, rendezvous.ServerConfig{Token: token, Job: "job", AnyJob: anyJob, Log: log})
 		require.NoError(t, err)
 		t.Cleanup(func() { server.Close() })
 
 		return func() rendezvous.Store {
-			s, err := rendezvous.Dial(t.Context(), server.Addr(), rendezvous.ClientConfig{Token: token})
+			s, err := rendezvous.Dial(t.Context(), server.Addr(), rendezvous.ClientConfig{Token: token, Job: "job"})
 			require.NoError(t, err)
 			return s
 		}

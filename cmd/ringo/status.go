@@ -141,6 +141,8 @@ func connectToJob(ctx context.Context, l rendezvous.Launch) (rendezvous.Store, e
 		return store, nil
 	case errors.As(err, &other):
 		return nil, fmt.Errorf("the store serves another job; to query that one, set RINGO_JOB=%q", other.Job)
+	case errors.Is(err, rendezvous.ErrDenied) && l.Job == "":
+		return nil, errors.New("jobs share this store; set RINGO_JOB to the ID of the one to query")
 	case errors.Is(err, context.DeadlineExceeded):
 		return nil, fmt.Errorf("%w\nIf the job is running with these settings, the process that serves its store "+
 			"(usually rank 0) is frozen, is unreachable or has not called Join", err)

@@ -161,7 +161,7 @@ func enableAuth(ctx context.Context, t *testing.T, admin *clientv3.Client) {
 
 func TestPassword(t *testing.T) {
 	ctx, c := startCluster(t, etcdtest.Config{Flags: []string{"--bcrypt-cost", "4"}}) // the fastest hash
-	admin := open(ctx, t, c.URL(), "")
+	admin := open(ctx, t, c.URL(), "admin")
 	enableAuth(ctx, t, admin.client)
 	urlFor := func(user string) string { return strings.Replace(c.URL(), "//", "//"+user+"@", 1) }
 
@@ -178,7 +178,7 @@ func TestPassword(t *testing.T) {
 	assert.ErrorContains(t, err, "connect as a user")
 
 	// Setting the password invalidates the token, as its expiry does.
-	root := open(ctx, t, urlFor("root:hunter2"), "")
+	root := open(ctx, t, urlFor("root:hunter2"), "admin")
 	_, err = root.client.UserChangePassword(ctx, "ringo", password)
 	require.NoError(t, err)
 	session.check(ctx)

@@ -95,7 +95,7 @@ func TestConformance(t *testing.T) {
 
 	t.Run("JobsAreSeparate", func(t *testing.T) {
 		// Each job leaves a key, which a later one would see if the IDs were plain prefixes.
-		for _, job := range []string{"a/b", "ab", "a", ""} {
+		for _, job := range []string{"a/b", "ab", "a"} {
 			s := open(ctx, t, c.URL(), job)
 			kvs, _, err := s.List(ctx, "")
 			require.NoError(t, err)
