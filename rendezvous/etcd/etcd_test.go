@@ -29,7 +29,7 @@ const password = "hunter2"
 // openError returns the error of opening address and checks that it does not reveal the password.
 func openError(ctx context.Context, t *testing.T, address string) error {
 	t.Helper()
-	environment := map[string]string{"RINGO_STORE": address}
+	environment := map[string]string{"RINGO_STORE": address, "RINGO_JOB": "job"}
 	getenv := func(name string) string { return environment[name] }
 	l, err := rendezvous.StoreFromEnv(getenv, 0, 1)
 	if err == nil {
@@ -137,6 +137,7 @@ func TestTLS(t *testing.T) {
 	assert.ErrorContains(t, err, "unknown authority", "without the CA")
 	err = openError(ctx, t, c.URL()+trustCA)
 	assert.ErrorContains(t, err, "check the options", "without a client certificate")
+	assert.ErrorIs(t, err, rendezvous.ErrDenied)
 }
 
 // enableAuth creates the users root and ringo, of whom the latter may use only the keys under /ringo/.
@@ -172,10 +173,13 @@ func TestPassword(t *testing.T) {
 
 	err := openError(ctx, t, urlFor("ringo:hunter2x"))
 	assert.ErrorContains(t, err, "invalid user ID or password")
+	assert.ErrorIs(t, err, rendezvous.ErrDenied)
 	err = openError(ctx, t, urlFor("ringo:hunter2")+"-other")
 	assert.ErrorContains(t, err, "access to /ringo-other/")
+	assert.ErrorIs(t, err, rendezvous.ErrDenied)
 	err = openError(ctx, t, c.URL())
 	assert.ErrorContains(t, err, "connect as a user")
+	assert.ErrorIs(t, err, rendezvous.ErrDenied)
 
 	// Setting the password invalidates the token, as its expiry does.
 	root := open(ctx, t, urlFor("root:hunter2"), "admin")

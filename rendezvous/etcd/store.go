@@ -79,7 +79,7 @@ func (s *store) bind(ctx context.Context) (context.Context, context.CancelFunc) 
 	}
 }
 
-// retry calls attempt until it succeeds, it fails permanently, or ctx is done.
+// retry calls attempt until it succeeds, the cluster refuses it, or ctx is done.
 func (s *store) retry(ctx context.Context, attempt func(context.Context) error) error {
 	ctx, cancel := s.bind(ctx)
 	defer cancel()
@@ -98,7 +98,7 @@ func (s *store) retry(ctx context.Context, attempt func(context.Context) error) 
 			return s.translate(err)
 		}
 		if !s.dialed && isTLSError(err) {
-			return fmt.Errorf("%s: %w; check the options cacert, cert and key", s.name, err)
+			return fmt.Errorf("%s: %w: %w; check the options cacert, cert and key", s.name, rendezvous.ErrDenied, err)
 		}
 		if ctx.Err() != nil {
 			break // an attempt that was cut short says nothing about the cluster
@@ -160,7 +160,8 @@ func isTLSError(err error) bool {
 	return strings.Contains(err.Error(), "tls: ")
 }
 
-// translate converts a permanent error to those of package rendezvous and adds advice.
+// translate converts an answer of the cluster to the errors of package rendezvous and adds advice. None
+// of them stops the store, because an operator can clear an alarm or restore a permission.
 func (s *store) translate(err error) error {
 	switch {
 	case err == nil:
@@ -168,11 +169,13 @@ func (s *store) translate(err error) error {
 	case errors.Is(err, rpctypes.ErrLeaseNotFound):
 		return rendezvous.ErrLeaseExpired
 	case errors.Is(err, rpctypes.ErrNoSpace):
-		err = fmt.Errorf("%w: %w; compact and defragment etcd, and set --auto-compaction-retention", rendezvous.ErrTooLarge, err)
+		err = fmt.Errorf("%w; compact and defragment etcd, disarm the alarm, and set --auto-compaction-retention", err)
 	case errors.Is(err, rpctypes.ErrRequestTooLarge), errors.Is(err, rpctypes.ErrTooManyOps):
 		err = fmt.Errorf("%w: %w; raise etcd's --max-request-bytes or --max-txn-ops", rendezvous.ErrTooLarge, err)
 	case errors.Is(err, rpctypes.ErrPermissionDenied), errors.Is(err, rpctypes.ErrUserEmpty):
-		err = fmt.Errorf("%w; connect as a user with read and write access to %s", err, s.prefix)
+		err = fmt.Errorf("%w: %w; connect as a user with read and write access to %s", rendezvous.ErrDenied, err, s.prefix)
+	case errors.Is(err, rpctypes.ErrAuthFailed), errors.Is(err, rpctypes.ErrUserNotFound):
+		err = fmt.Errorf("%w: %w; check the user and the password in RINGO_STORE", rendezvous.ErrDenied, err)
 	}
 	return fmt.Errorf("%s: %w", s.name, err)
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/ringo-ccl/ringo/internal/test/etcdtest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
@@ -138,6 +139,31 @@ func testLeaderFails(t *testing.T, signal syscall.Signal) {
 	for _, s := range sessions {
 		s.check(ctx)
 	}
+}
+
+// A full cluster fails writes, but the client, its lease and its watch outlast the alarm.
+func TestNoSpaceIsTemporary(t *testing.T) {
+	ctx, c := startCluster(t, etcdtest.Config{})
+	s := open(ctx, t, c.URL(), "job")
+	session := startSession(ctx, t, s, time.Minute)
+
+	members, err := s.client.MemberList(ctx)
+	require.NoError(t, err)
+	setAlarm := func(action etcdserverpb.AlarmRequest_AlarmAction) {
+		request := &etcdserverpb.AlarmRequest{Action: action, MemberID: members.Members[0].ID, Alarm: etcdserverpb.AlarmType_NOSPACE}
+		_, err := etcdserverpb.NewMaintenanceClient(s.client.ActiveConnection()).Alarm(ctx, request)
+		require.NoError(t, err)
+	}
+
+	setAlarm(etcdserverpb.AlarmRequest_ACTIVATE)
+	_, err = s.Txn(ctx, nil, rendezvous.Put("key", nil, 0))
+	assert.ErrorContains(t, err, "disarm the alarm")
+	for _, permanent := range []error{rendezvous.ErrLost, rendezvous.ErrDenied, rendezvous.ErrTooLarge} {
+		assert.NotErrorIs(t, err, permanent)
+	}
+
+	setAlarm(etcdserverpb.AlarmRequest_DEACTIVATE)
+	session.check(ctx)
 }
 
 func TestOutage(t *testing.T) {
