@@ -17,7 +17,6 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
-	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
@@ -59,8 +58,11 @@ type Config struct {
 	Store rendezvous.Store
 	// Token is a random secret of at least 16 bytes. Ranks derive a key from it, with which they
 	// authenticate each other and encrypt the store connection and TCP traffic between hosts (TLS 1.3).
-	// The default comes from RINGO_TOKEN or RINGO_TOKEN_FILE. Without a token or certificates, any
-	// process that can reach the job's ports can join. See SECURITY.md.
+	// The default comes from RINGO_TOKEN or RINGO_TOKEN_FILE.
+	//
+	// Without a token or certificates, ranks authenticate with the user key, which Join creates in
+	// ~/.ringo.key on first use, and payloads are not encrypted. Ranks that meet through a
+	// [rendezvous.Memory] store need no file. See SECURITY.md.
 	Token []byte
 	// TLS names PEM files to use instead of the derived key: Cert and Key for this process, valid for
 	// clients and servers, and the CA that must have issued the peers' certificates. Host names are not
@@ -68,8 +70,12 @@ type Config struct {
 	// and RINGO_TLS_CA.
 	TLS transport.TLSFiles
 	// Plaintext leaves TCP payloads unencrypted and unprotected after authentication, for trusted
-	// networks. It must be the same on all ranks. RINGO_PLAINTEXT=true also sets it.
+	// networks. It must be the same on all ranks. RINGO_PLAINTEXT=true also sets it. It is the default
+	// with the user key, unless RINGO_PLAINTEXT is false.
 	Plaintext bool
+	// Insecure lets a job without a token or certificates run without the user key too. Any process that
+	// can reach the job's ports can then join it. RINGO_INSECURE=true also sets it.
+	Insecure bool
 	// Drivers lists the allowed transports in order of preference. Messages use the first one that
 	// connects all ranks, and ranks on the same host share memory if a driver supports it. The
 	// default is [DefaultDrivers].
@@ -252,7 +258,10 @@ func (c Config) complete() (Config, error) {
 
 	var err error
 	c.Drivers, err = selectDrivers(c.Drivers, c.getenv("RINGO_TRANSPORT"))
-	return c, err
+	if err != nil {
+		return c, err
+	}
+	return c, c.setDefaultToken() // last, because it may create a file
 }
 
 // fill consults the sources of settings in order of precedence. Each sets only the fields that are
@@ -299,14 +308,7 @@ func (c *Config) readLauncher() error {
 	}
 	c.Rank = c.launch.Rank
 	c.WorldSize = c.launch.WorldSize
-
-	// The store connection takes its credentials from c.launch, and must use the same as the transports.
-	if c.Token != nil {
-		c.launch.Token = c.Token
-	}
-	c.Token = c.launch.Token
-	c.launch.TLS = cmp.Or(c.TLS, c.launch.TLS)
-	return auth.Check(c.Token, c.launch.TLS)
+	return c.readCredentials()
 }
 
 // detectLaunch returns the settings of the launcher that started this process, or those of a single

@@ -224,7 +224,6 @@ func TestFallbackWarning(t *testing.T) {
 			var logged strings.Builder
 			configs := sameConfigs(len(c.fast), allreduce.Config{
 				Logger: slog.New(slog.NewTextHandler(&logged, &slog.HandlerOptions{Level: slog.LevelWarn})),
-				Token:  []byte("secret-token-for-tests"), // avoids the warning about a missing token
 			})
 			for rank, fast := range c.fast {
 				configs[rank].Drivers = []transport.Driver{fast, tcpDriver()}

@@ -41,7 +41,6 @@ func logWarnings(configs []allreduce.Config) *strings.Builder {
 	logger := slog.New(slog.NewTextHandler(logged, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	for rank := range configs {
 		configs[rank].Logger = logger
-		configs[rank].Token = []byte("secret-token-for-tests") // avoids the warning about a missing token
 	}
 	return logged
 }

@@ -56,28 +56,21 @@ func (c *Config) joinContext(ctx context.Context) (context.Context, context.Canc
 	return context.WithTimeoutCause(ctx, c.JoinTimeout, fmt.Errorf("%w after %v", ErrTimeout, c.JoinTimeout))
 }
 
-// logJoin logs the outcome of Join. Rank 0 speaks for the job, but every rank warns of its own lack of
-// a token.
+// logJoin logs the outcome of Join. Rank 0 speaks for the job.
 func (g *Group) logJoin() {
 	c := g.cfg
-	hosts := g.mesh.NumHosts()
-
-	if c.Rank == 0 {
-		if hosts > 1 {
-			info := g.Info()
-			c.Logger.Info("joined", "ranks", g.size, "hosts", hosts,
-				"transport", info.Transport, "network", info.Network, "reason", info.Reason)
-		}
-		g.mesh.LogCPULimits()
-		if c.Hint != nil {
-			g.logHintOutcome()
-		}
+	if c.Rank != 0 {
+		return
 	}
 
-	authenticated := len(g.mesh.Token()) > 0 || c.launch.HasCredentials()
-	if hosts > 1 && !authenticated {
-		c.Logger.Warn("job has no token, so any process that can reach its ports can join; "+
-			"set RINGO_TOKEN to the same secret on all ranks", "rank", c.Rank, "hosts", hosts, cause.NoToken.Attr())
+	if hosts := g.mesh.NumHosts(); hosts > 1 {
+		info := g.Info()
+		c.Logger.Info("joined", "ranks", g.size, "hosts", hosts,
+			"transport", info.Transport, "network", info.Network, "reason", info.Reason)
+	}
+	g.mesh.LogCPULimits()
+	if c.Hint != nil {
+		g.logHintOutcome()
 	}
 }
 

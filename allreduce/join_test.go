@@ -185,6 +185,7 @@ func TestStoreOutlivesJoin(t *testing.T) {
 
 	unreachable := using(noRouteDriver{Driver: tcpDriver(), rank: 0})
 	for _, store := range []string{"file://" + t.TempDir() + "/store", "tcp://" + l.Addr().String()} {
+		testenv.SetHome(t)
 		t.Setenv("RINGO_STORE", store)
 		for rank, err := range joinAndClose(0, unreachable) {
 			assert.ErrorContains(t, err, "no route to host", "%s, rank %d", store, rank)

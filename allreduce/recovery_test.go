@@ -16,6 +16,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -410,6 +411,7 @@ func TestBrokenLink(t *testing.T) {
 // TestChildProcessJoinsAlone checks that a private group ignores the environment of a job, as a process
 // that a rank has started would inherit it.
 func TestChildProcessJoinsAlone(t *testing.T) {
+	testenv.SetHome(t)
 	t.Setenv("RINGO_STORE", "ringo://127.0.0.1:1")
 	t.Setenv("RINGO_MIN_SIZE", "4")
 	g, err := allreduce.Join(t.Context(), allreduce.Config{WorldSize: 1})

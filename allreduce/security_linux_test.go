@@ -4,6 +4,8 @@ import (
 	"context"
 	"io"
 	"net"
+	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
@@ -15,7 +17,9 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/shm"
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
@@ -84,16 +88,7 @@ func TestModifiedPayload(t *testing.T) {
 
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
-			configs := sameConfigs(2, c)
-			configs[0].Drivers = []transport.Driver{tcpDriver()}
-			configs[1].Drivers = []transport.Driver{tamperingDriver(t)}
-			results := [2][]int32{make([]int32, 1<<18), make([]int32, 1<<18)}
-
-			errs := runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
-				return allreduce.AllReduce(ctx, g, results[g.Rank()], reduce.Sum)
-			})
-
-			corrupt := slices.Max(results[1]) != 0
+			corrupt, errs := sumThroughProxy(t, sameConfigs(2, c))
 			assert.Equal(t, c.Plaintext, corrupt, "whether the result is corrupt")
 			if !c.Plaintext {
 				assert.ErrorContains(t, errs[1], "data was modified in transit")
@@ -119,4 +114,97 @@ func TestSecuritySettings(t *testing.T) {
 	issueCertificate := testenv.NewAuthority(t)
 	_, err = allreduce.Join(t.Context(), allreduce.Config{TLS: issueCertificate(-time.Hour)})
 	assert.ErrorContains(t, err, "certificate has expired")
+}
+
+// sumThroughProxy sums zeros on two ranks while one bit flips on the way to rank 1; see [tamperingDriver].
+func sumThroughProxy(t *testing.T, configs []allreduce.Config) (corrupt bool, errs []error) {
+	configs[0].Drivers = []transport.Driver{tcpDriver()}
+	configs[1].Drivers = []transport.Driver{tamperingDriver(t)}
+	results := [2][]int32{make([]int32, 1<<18), make([]int32, 1<<18)}
+
+	errs = runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
+		return allreduce.AllReduce(ctx, g, results[g.Rank()], reduce.Sum)
+	})
+	return slices.Max(results[1]) != 0, errs
+}
+
+// openStores returns two configurations with clients of a TCP store that has no credentials.
+func openStores(t *testing.T) []allreduce.Config {
+	server, err := rendezvous.Serve(t.Context(), "127.0.0.1:0", rendezvous.ServerConfig{Insecure: true})
+	require.NoError(t, err)
+	t.Cleanup(func() { server.Close() })
+
+	configs := make([]allreduce.Config, 2)
+	for rank := range configs {
+		configs[rank].Store, err = rendezvous.Dial(t.Context(), server.Addr(), rendezvous.ClientConfig{Insecure: true})
+		require.NoError(t, err)
+	}
+	return configs
+}
+
+// TestUserKey checks that the transports use the user key with a store of the caller's, and that they
+// encrypt only on request.
+func TestUserKey(t *testing.T) {
+	home := testenv.SetHome(t)
+	corrupt, errs := sumThroughProxy(t, openStores(t))
+	requireNoErrors(t, errs)
+	assert.True(t, corrupt, "payloads are not encrypted")
+	assert.FileExists(t, filepath.Join(home, ".ringo.key"))
+
+	t.Setenv("RINGO_PLAINTEXT", "false")
+	corrupt, errs = sumThroughProxy(t, openStores(t))
+	assert.False(t, corrupt)
+	assert.ErrorContains(t, errs[1], "data was modified in transit")
+}
+
+// TestRankWithoutCredentials checks that every transport refuses such a rank even if the store admits it,
+// and that both sides fail with the fix.
+func TestRankWithoutCredentials(t *testing.T) {
+	testenv.SetHome(t)
+	stores := map[string]func(*testing.T) []allreduce.Config{
+		"TCP store": openStores,
+		"in memory": func(*testing.T) []allreduce.Config { return make([]allreduce.Config, 2) },
+	}
+	for name, newConfigs := range stores {
+		for _, driver := range []transport.Driver{tcpDriver(), shm.New(shm.Config{})} {
+			configs := newConfigs(t)
+			configs[0].Drivers = []transport.Driver{driver}
+			configs[1].Drivers = []transport.Driver{driver}
+			configs[1].Insecure = true
+			configs[1].Plaintext = true // so that the settings agree
+
+			for rank, err := range joinAll(t, configs...) {
+				assert.ErrorContains(t, err, "set RINGO_TOKEN", "%s, %s, rank %d", name, driver.Name(), rank)
+			}
+		}
+	}
+}
+
+// TestInProcessGroupsCreateNoFile also covers a store that only some ranks have wrapped.
+func TestInProcessGroupsCreateNoFile(t *testing.T) {
+	home := testenv.SetHome(t)
+	store := rendezvous.NewMemory()
+	wrapped := struct{ rendezvous.Store }{store.Client()}
+	drivers := []transport.Driver{tcpDriver()}
+
+	requireNoErrors(t, joinAll(t,
+		allreduce.Config{Store: store.Client(), Drivers: drivers},
+		allreduce.Config{Store: wrapped, Drivers: drivers}))
+	alone, err := allreduce.Join(t.Context(), allreduce.Config{})
+	require.NoError(t, err)
+	require.NoError(t, alone.Close())
+
+	entries, err := os.ReadDir(home)
+	require.NoError(t, err)
+	assert.Empty(t, entries)
+}
+
+// TestTokenWithNewline gives one secret to the ranks with and without a line ending.
+func TestTokenWithNewline(t *testing.T) {
+	t.Setenv("RINGO_TOKEN", string(testToken)+"\n")
+	drivers := []transport.Driver{tcpDriver()}
+	requireNoErrors(t, joinAll(t,
+		allreduce.Config{Drivers: drivers},
+		allreduce.Config{Drivers: drivers, Token: testToken},
+		allreduce.Config{Drivers: drivers, Token: slices.Concat(testToken, []byte("\r\n"))}))
 }

@@ -394,6 +394,8 @@ func (c *client) watch(ctx context.Context, prefix string, yield func(Update, er
 	})
 }
 
+func (c *client) InProcess() bool { return false }
+
 // Grant implements [Store].
 func (c *client) Grant(ctx context.Context, ttl time.Duration) (Lease, error) {
 	if err := checkTTL(ttl); err != nil {

@@ -343,7 +343,7 @@ func TestStallDuringReconnection(t *testing.T) {
 				}
 				return conn, err
 			}
-			store, err := Dial(t.Context(), "192.0.2.1:1", ClientConfig{dial: connect})
+			store, err := Dial(t.Context(), "192.0.2.1:1", ClientConfig{Insecure: true, dial: connect})
 			require.NoError(t, err)
 			defer store.Close()
 

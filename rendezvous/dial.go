@@ -25,7 +25,9 @@ import (
 //
 // The client reconnects by itself, and only ever to the same server; see [ErrLost].
 func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) {
-	if err := auth.Check(config.Token, config.TLS); err != nil {
+	var err error
+	config.Token, err = auth.TokenOrUserKey(config.Token, config.TLS, config.Insecure)
+	if err != nil {
 		return nil, fmt.Errorf("rendezvous: %w", err)
 	}
 	host, port, err := splitAddress(addr)
@@ -96,12 +98,14 @@ func nextBackoff(backoff time.Duration) time.Duration {
 	return min(2*backoff, maxBackoff)
 }
 
-// ClientConfig configures [Dial]. The zero value connects to an unnamed job without a token.
+// ClientConfig configures [Dial]. The zero value connects to an unnamed job with the user key.
 type ClientConfig struct {
 	// Token is the job's shared secret; see ServerConfig.
 	Token []byte
 	// TLS names this process's certificates; see ServerConfig.
 	TLS transport.TLSFiles
+	// Insecure disables the user key; see ServerConfig.
+	Insecure bool
 	// Job is the job ID. It must match the server's, or be non-empty if that has AnyJob set.
 	Job string
 	// Name identifies this process in errors and logs, for example "rank 3".

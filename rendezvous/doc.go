@@ -19,7 +19,7 @@
 //
 // # Security
 //
-// With a token or certificates, the TCP store uses mutually authenticated TLS 1.3. The server validates
+// Unless it is set to be insecure, the TCP store uses mutually authenticated TLS 1.3. The server validates
 // lengths before allocating and drops clients that violate the protocol.
 package rendezvous
 

@@ -30,11 +30,25 @@ type Launch struct {
 	Token []byte
 	// TLS names this process's certificates, or is zero.
 	TLS transport.TLSFiles
+	// Insecure lets a job without a token or certificates admit any process that can connect, instead of
+	// using the user key; see [Launch.NeedsUserKey].
+	Insecure bool
 }
 
 // HasCredentials reports whether l has a token or certificates.
 func (l Launch) HasCredentials() bool {
 	return len(l.Token) > 0 || l.TLS != transport.TLSFiles{}
+}
+
+// NeedsUserKey reports whether [Open] authenticates with the user key, a secret in ~/.ringo.key that it
+// creates on first use. That is the default for all stores but a directory, which holds a token of its
+// own. SECURITY.md has the details.
+func (l Launch) NeedsUserKey() bool {
+	if l.HasCredentials() || l.Insecure {
+		return false
+	}
+	address, err := launcher.ParseAddress(l.Store)
+	return err == nil && address.Dir == ""
 }
 
 // SingleHost reports whether all ranks are known to run on this host.
@@ -96,8 +110,10 @@ func (l Launch) OwnsStore() bool {
 //     by all hosts and unique to the run. ringo://HOST:PORT selects a standalone store, and other
 //     schemes a store added with [RegisterScheme].
 //   - RINGO_SERVE (true or false): whether this process serves a TCP store. By default rank 0 does.
-//   - RINGO_TOKEN or RINGO_TOKEN_FILE: the shared secret, or a file that contains it.
+//   - RINGO_TOKEN or RINGO_TOKEN_FILE: the shared secret, or a file that contains it. White space
+//     around it is ignored.
 //   - RINGO_TLS_CERT, RINGO_TLS_KEY and RINGO_TLS_CA: the files of [transport.TLSFiles].
+//   - RINGO_INSECURE (true or false): see [Launch.Insecure].
 //
 // # Job ID
 //

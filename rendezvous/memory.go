@@ -174,6 +174,9 @@ func (c *MemoryClient) watch(ctx context.Context, prefix string, yield func(Upda
 	}
 }
 
+// InProcess returns true.
+func (c *MemoryClient) InProcess() bool { return true }
+
 // Grant implements [Store].
 func (c *MemoryClient) Grant(ctx context.Context, ttl time.Duration) (Lease, error) {
 	if err := checkTTL(ttl); err != nil {

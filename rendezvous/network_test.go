@@ -40,6 +40,7 @@ func (n *network) serve(config ServerConfig) {
 	l := &pipeListener{conns: make(chan net.Conn), closed: make(chan struct{})}
 	n.listener.Store(l)
 
+	config.Insecure = true // filters read the frames
 	s := ServeListener(l, config)
 	n.t.Cleanup(func() { s.Close() })
 	n.server = s
@@ -47,7 +48,7 @@ func (n *network) serve(config ServerConfig) {
 
 // dial connects a client, which the test's cleanup closes.
 func (n *network) dial() *client {
-	s, err := Dial(n.t.Context(), "192.0.2.1:1", ClientConfig{dial: n.connect}) // the address is unused
+	s, err := Dial(n.t.Context(), "192.0.2.1:1", ClientConfig{Insecure: true, dial: n.connect}) // the address is unused
 	require.NoError(n.t, err)
 	n.t.Cleanup(func() { s.Close() })
 	return s.(*client)

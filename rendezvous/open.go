@@ -25,9 +25,11 @@ import (
 // Handle is a store client returned by [Open]. On the serving rank it also owns the server.
 type Handle struct {
 	Store
-	// Token is the job's shared secret, or nil. It equals Launch.Token, except that directory
-	// rendezvous generates a token if none is configured.
+	// Token is the job's shared secret: Launch.Token, or else the user key or the token that directory
+	// rendezvous generates. It is nil if the job needs none.
 	Token []byte
+	// UserKey reports whether Token is the user key; see [Launch.NeedsUserKey].
+	UserKey bool
 	// IsServer reports whether closing the Handle shuts down the store.
 	IsServer bool
 	// Embedded reports whether the store runs inside a rank and therefore ends with it.
@@ -46,12 +48,8 @@ type Handle struct {
 // another store. If the address refers to another host, the serving rank fails within 2 s unless
 // l.Forwarded is set.
 //
-// log may be nil. It receives the server's messages (see [ServerConfig]) and a warning if a
-// multi-host job has no token.
+// log may be nil. It receives the server's messages (see [ServerConfig]).
 func Open(ctx context.Context, l Launch, log *slog.Logger) (*Handle, error) {
-	if err := auth.Check(l.Token, l.TLS); err != nil {
-		return nil, fmt.Errorf("rendezvous: %w", err)
-	}
 	return newOpener(l, log).open(ctx)
 }
 
@@ -105,11 +103,29 @@ func newOpener(l Launch, log *slog.Logger) *opener {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	client := ClientConfig{Token: l.Token, TLS: l.TLS, Job: l.Job, Name: fmt.Sprint("rank ", l.Rank)}
+	client := ClientConfig{Token: l.Token, TLS: l.TLS, Insecure: l.Insecure, Job: l.Job, Name: fmt.Sprint("rank ", l.Rank)}
 	return &opener{Launch: l, log: log, client: client}
 }
 
+// open settles the token and connects.
 func (o *opener) open(ctx context.Context) (*Handle, error) {
+	userKey := o.NeedsUserKey()
+	token, err := auth.TokenOrUserKey(o.Token, o.TLS, !userKey)
+	if err != nil {
+		return nil, fmt.Errorf("rendezvous: %w", err)
+	}
+	o.Token = token
+	o.client.Token = token
+
+	h, err := o.connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	h.UserKey = userKey
+	return h, nil
+}
+
+func (o *opener) connect(ctx context.Context) (*Handle, error) {
 	if o.Store == "" {
 		if o.WorldSize > 1 {
 			return nil, fmt.Errorf("rendezvous: %d ranks require a store address; set RINGO_STORE", o.WorldSize)
@@ -132,9 +148,6 @@ func (o *opener) open(ctx context.Context) (*Handle, error) {
 		return o.dialDirectory(ctx, d)
 	}
 
-	if !o.HasCredentials() && !o.SingleHost() {
-		o.log.Warn("rendezvous store has no token, so any process that can connect may join; set RINGO_TOKEN", "store", o.Store)
-	}
 	if o.OwnsStore() {
 		return o.serveAt(ctx, address.HostPort)
 	}
@@ -145,6 +158,7 @@ func (o *opener) serverConfig(token []byte) ServerConfig {
 	return ServerConfig{
 		Token:    token,
 		TLS:      o.TLS,
+		Insecure: o.Insecure,
 		Job:      o.Job,
 		Name:     o.client.Name,
 		Log:      o.log,

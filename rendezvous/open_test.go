@@ -50,11 +50,11 @@ func launch(store, job string, rank int) Launch {
 func TestOpen(t *testing.T) {
 	for scheme, store := range embeddedStores(t) {
 		t.Run(scheme, func(t *testing.T) {
-			generatesToken := scheme == "file"
+			usesUserKey := scheme != "file"
 			for range 3 { // consecutive jobs reuse the address
 				var ranks sync.WaitGroup
 				for rank := range testWorldSize {
-					ranks.Go(func() { runRank(t, launch(store, "a", rank), generatesToken) })
+					ranks.Go(func() { runRank(t, launch(store, "a", rank), usesUserKey) })
 				}
 				ranks.Wait()
 			}
@@ -63,13 +63,14 @@ func TestOpen(t *testing.T) {
 }
 
 // runRank opens the store, checks the handle, and closes it. Rank 0 first waits for all ranks.
-func runRank(t *testing.T, l Launch, wantToken bool) {
+func runRank(t *testing.T, l Launch, wantUserKey bool) {
 	h, err := Open(t.Context(), l, nil)
 	if !assert.NoError(t, err) {
 		return
 	}
 	assert.Equal(t, l.Rank == 0, h.IsServer, "rank %d", l.Rank)
-	assert.Equal(t, wantToken, len(h.Token) > 0, "a token")
+	assert.NotEmpty(t, h.Token)
+	assert.Equal(t, wantUserKey, h.UserKey, "the user key")
 	assert.True(t, h.Embedded)
 	assert.True(t, h.Connected())
 

@@ -11,6 +11,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 const shortTTL = 500 * time.Millisecond
@@ -42,7 +44,7 @@ func TestMain(m *testing.M) {
 	case roleHealthyClient:
 		runHealthyClient()
 	}
-	os.Exit(m.Run())
+	os.Exit(testenv.RunWithTempHome(m))
 }
 
 func runServer() {

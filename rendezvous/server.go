@@ -22,10 +22,13 @@ import (
 // ServerConfig configures a [Server]. The zero value is valid.
 type ServerConfig struct {
 	// Token is the shared secret that authenticates both sides, of at least 16 bytes. If it is empty and
-	// TLS is zero, any process that can connect may join, and connections are not encrypted.
+	// TLS is zero, the user key takes its place; see [Launch.NeedsUserKey].
 	Token []byte
 	// TLS names certificates that both sides need, in addition to the token if there is one.
 	TLS transport.TLSFiles
+	// Insecure disables the user key. Without Token and TLS, any process that can connect may then join,
+	// and connections are not encrypted.
+	Insecure bool
 	// Job is the job ID. Clients with a different ID get an InUseError.
 	Job string
 	// AnyJob admits the clients of all jobs and gives each job ID its own keys and leases. The jobs
@@ -77,7 +80,9 @@ type Server struct {
 // Serve listens on addr ("host:port"; an empty host means all interfaces, port 0 any free port) and
 // serves an empty store there until Close. ctx bounds only the call.
 func Serve(ctx context.Context, addr string, config ServerConfig) (*Server, error) {
-	if err := auth.Check(config.Token, config.TLS); err != nil {
+	var err error
+	config.Token, err = auth.TokenOrUserKey(config.Token, config.TLS, config.Insecure)
+	if err != nil {
 		return nil, fmt.Errorf("rendezvous: %w", err)
 	}
 
@@ -93,9 +98,17 @@ func Serve(ctx context.Context, addr string, config ServerConfig) (*Server, erro
 	return ServeListener(l, config), nil
 }
 
-// ServeListener serves an empty store on l. The server takes ownership of l.
+// ServeListener serves an empty store on l. The server takes ownership of l. If the credentials are
+// unusable, it logs an error and admits no client.
 func ServeListener(l net.Listener, config ServerConfig) *Server {
 	config = config.withDefaults()
+
+	var err error
+	config.Token, err = auth.TokenOrUserKey(config.Token, config.TLS, config.Insecure)
+	if err != nil {
+		config.Log.Error("rendezvous store cannot admit clients", "reason", err)
+		config.Token = []byte(auth.NewToken())
+	}
 
 	identity := newHello(config.Job, config.Name)
 	identity.Server = nonce()

@@ -49,7 +49,7 @@ func TestHandshakeTimeout(t *testing.T) {
 }
 
 func TestAbandonedHandshakesAndProbesAreNotLogged(t *testing.T) {
-	s, lines := serveTest(t, ServerConfig{})
+	s, lines := serveTest(t, ServerConfig{Insecure: true})
 
 	// Hang up before and after authentication, and wait until the server has done the same.
 	for _, authenticate := range []bool{false, true} {

@@ -35,6 +35,9 @@ type Store interface {
 	Grant(ctx context.Context, ttl time.Duration) (Lease, error)
 	// Revoke ends a lease of any client and deletes its keys. It ignores unknown leases.
 	Revoke(ctx context.Context, id LeaseID) error
+	// InProcess reports whether the store can only have clients in this process, like [Memory]. Ranks
+	// that meet through such a store need no key file to authenticate each other.
+	InProcess() bool
 	// Close revokes this client's leases if the store is reachable, and disconnects. Blocked and
 	// subsequent calls return ErrClosed. Close is idempotent.
 	Close() error

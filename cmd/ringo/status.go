@@ -29,7 +29,7 @@ const statusHelp = `Show what the ranks of a job are doing, and why it is slow o
 
 On a host of the job, no argument is needed: the command takes the store and the
 token from the environment of one of your ranks. Elsewhere, set the job's
-RINGO_STORE, RINGO_JOB and RINGO_TOKEN or RINGO_TOKEN_FILE.
+RINGO_STORE and RINGO_JOB, and RINGO_TOKEN or RINGO_TOKEN_FILE if it has one.
 
 With PATH, it reads a file or directory of flight-recorder dumps or traces.
 
@@ -209,7 +209,10 @@ func findJob(pid int) (rendezvous.Launch, error) {
 		if err == nil && l.Store == "" {
 			err = fmt.Errorf("process %d is not a rank; pass the PID of a rank, not of its launcher", pid)
 		}
-		return rendezvous.Launch(l), err
+		if err != nil {
+			return rendezvous.Launch{}, err
+		}
+		return localJob{Launch: rendezvous.Launch(l), pid: pid}.withUserKey()
 	}
 
 	store := os.Getenv("RINGO_STORE")
@@ -220,7 +223,7 @@ func findJob(pid int) (rendezvous.Launch, error) {
 	case useEnvironment:
 		return rendezvous.StoreFromEnv(os.Getenv, 0, 1) // as rank 0 of 1; connectToJob removes the rank
 	case len(jobs) == 1:
-		return jobs[0].Launch, nil
+		return jobs[0].withUserKey()
 	case len(jobs) == 0:
 		notFound := errors.New("found no job of yours on this host; " +
 			"check RINGO_STORE, RINGO_JOB and RINGO_TOKEN, or pass a directory of dumps")
@@ -238,6 +241,15 @@ func findJob(pid int) (rendezvous.Launch, error) {
 type localJob struct {
 	rendezvous.Launch
 	pid int
+}
+
+// withUserKey returns the settings of j with the rank's user key as the token, if the job uses that.
+func (j localJob) withUserKey() (rendezvous.Launch, error) {
+	var err error
+	if j.NeedsUserKey() {
+		j.Token, err = launchenv.UserKeyOf(j.pid)
+	}
+	return j.Launch, err
 }
 
 // localJobs returns the user's jobs with the given store and ID, either of which may be empty. skipped

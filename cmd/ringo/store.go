@@ -19,9 +19,9 @@ import (
 const storeHelp = `Serve a standalone rendezvous store until interrupted.
 
 With the store outside the ranks, any rank can fail and be replaced, including
-rank 0. The command prints the RINGO_STORE setting for the ranks. Give the store
-and the ranks the same RINGO_TOKEN or RINGO_TOKEN_FILE. Jobs with different job
-IDs can share a store.
+rank 0. The command prints the RINGO_STORE setting for the ranks. They need the
+same ~/.ringo.key as the store or, if it is set, the same RINGO_TOKEN or
+RINGO_TOKEN_FILE. Jobs with different job IDs can share a store.
 
 The store keeps its state in memory. If it exits, running jobs can no longer
 shrink or grow; use etcd to survive that too.`
@@ -59,11 +59,12 @@ func serveStore(listen string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	server, err := rendezvous.Serve(ctx, listen, rendezvous.ServerConfig{
-		Token:  l.Token,
-		TLS:    l.TLS,
-		AnyJob: true,
-		Name:   "ringo store",
-		Log:    slog.Default(),
+		Token:    l.Token,
+		TLS:      l.TLS,
+		Insecure: l.Insecure,
+		AnyJob:   true,
+		Name:     "ringo store",
+		Log:      slog.Default(),
 	})
 	if err != nil {
 		return err
@@ -71,9 +72,6 @@ func serveStore(listen string) error {
 
 	host, port, _ := net.SplitHostPort(server.Addr()) // cannot fail for a TCP address
 	ip := net.ParseIP(host)
-	if !l.HasCredentials() && !ip.IsLoopback() {
-		slog.Warn("the store has no token, so any process that can connect may join its jobs; set RINGO_TOKEN")
-	}
 	if ip.IsUnspecified() { // other hosts cannot dial a wildcard address
 		if name, err := os.Hostname(); err == nil {
 			host = name

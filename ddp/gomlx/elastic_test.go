@@ -33,7 +33,10 @@ var (
 	resumeLimit = flag.Duration("resume-limit", 0, "fail TestKills if training takes longer to resume after a kill")
 )
 
-const workerJob = "gomlx-test-worker"
+const (
+	workerJob   = "gomlx-test-worker"
+	workerToken = "secret-token-for-tests"
+)
 
 func TestMain(m *testing.M) {
 	// The example and the workers, like other programs, take their backend from the environment.
@@ -98,7 +101,7 @@ const initialSize = 3
 
 func (s *supervisor) start(launchRank int) {
 	w := &worker{cmd: exec.CommandContext(s.t.Context(), os.Args[0]), launchRank: launchRank, times: map[int]time.Time{}}
-	w.cmd.Env = append(os.Environ(), "RINGO_JOB="+workerJob, "RINGO_STORE=ringo://"+s.store.Addr(),
+	w.cmd.Env = append(os.Environ(), "RINGO_JOB="+workerJob, "RINGO_STORE=ringo://"+s.store.Addr(), "RINGO_TOKEN="+workerToken,
 		fmt.Sprint("RINGO_RANK=", launchRank), fmt.Sprint("RINGO_WORLD_SIZE=", max(initialSize, launchRank+1)))
 	w.cmd.Stderr = &w.stderr
 	reports := json.NewDecoder(must(w.cmd.StdoutPipe()))
@@ -171,7 +174,7 @@ func TestKills(t *testing.T) {
 	testenv.Long(t)
 	random := testenv.Rand(t)
 	s := &supervisor{t: t, events: make(chan func()), weights: map[int]uint32{},
-		store: must(rendezvous.Serve(t.Context(), "127.0.0.1:0", rendezvous.ServerConfig{AnyJob: true}))}
+		store: must(rendezvous.Serve(t.Context(), "127.0.0.1:0", rendezvous.ServerConfig{AnyJob: true, Token: []byte(workerToken)}))}
 	t.Cleanup(func() { s.readers.Wait(); s.store.Close() })
 
 	for rank := range initialSize {

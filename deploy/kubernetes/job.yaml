@@ -1,5 +1,7 @@
-# An indexed Job in which rank 0 serves the rendezvous store. It runs as is. To request nearby nodes:
+# An indexed Job in which rank 0 serves the rendezvous store. Pods share no home directory, so they need a
+# token. Create it, and then apply this file as is or with a request for nearby nodes:
 #
+#   kubectl create secret generic arbench --from-literal=token="$(openssl rand -hex 32)"
 #   ringo hint --job deploy/job.json --manifest deploy/kubernetes/job.yaml --submit
 apiVersion: v1
 kind: Service
@@ -33,4 +35,4 @@ spec:
             - name: RINGO_JOB
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['batch.kubernetes.io/controller-uid']"}}
             - name: RINGO_TOKEN
-              valueFrom: {secretKeyRef: {name: arbench, key: token, optional: true}}
+              valueFrom: {secretKeyRef: {name: arbench, key: token}}

@@ -21,10 +21,13 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/ringo-ccl/ringo/internal/test/etcdtest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 const password = "hunter2"
+
+func TestMain(m *testing.M) { os.Exit(testenv.RunWithTempHome(m)) }
 
 // openError returns the error of opening address and checks that it does not reveal the password.
 func openError(ctx context.Context, t *testing.T, address string) error {

@@ -223,6 +223,8 @@ func (s *store) read(ctx context.Context, key string, opts ...clientv3.OpOption)
 	return kvs, resp.Header.Revision, err
 }
 
+func (s *store) InProcess() bool { return false }
+
 // Get implements [rendezvous.Store].
 func (s *store) Get(ctx context.Context, key string) (rendezvous.KeyValue, error) {
 	if err := rendezvous.CheckKey(key); err != nil {

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"sync"
 	"testing"
 	"time"
 )
@@ -26,10 +27,23 @@ func (p Program) Command(t *testing.T, args ...string) *exec.Cmd {
 
 	cmd := exec.CommandContext(ctx, string(p), args...)
 	cmd.Dir = t.TempDir()
-	for _, name := range []string{"PATH", "HOME", "TMPDIR"} {
+	for _, name := range []string{"PATH", "TMPDIR"} {
 		cmd.Env = append(cmd.Env, name+"="+os.Getenv(name))
 	}
+	cmd.Env = append(cmd.Env, "HOME="+home(t))
 	return cmd
+}
+
+// homes maps each running test to its home directory.
+var homes sync.Map
+
+// home returns a temporary home directory. The commands of one test share it, and thus the user key.
+func home(t *testing.T) string {
+	dir, loaded := homes.LoadOrStore(t, t.TempDir())
+	if !loaded {
+		t.Cleanup(func() { homes.Delete(t) })
+	}
+	return dir.(string)
 }
 
 // Run runs p to completion.

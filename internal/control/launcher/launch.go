@@ -29,6 +29,7 @@ type Launch struct {
 	Forwarded            bool
 	Token                []byte
 	TLS                  transport.TLSFiles
+	Insecure             bool
 }
 
 // FromEnv detects the launcher and reports whether there is one. See rendezvous.FromEnv.
@@ -118,11 +119,16 @@ func (e environment) readStoreOptions(l *Launch) error {
 	if err != nil {
 		return err
 	}
+	insecure, err := e.boolean("RINGO_INSECURE", false)
+	if err != nil {
+		return err
+	}
 
 	l.Serve = serve
 	l.Forwarded = serve && e.get("RINGO_SERVE") != "" // as opposed to serving by default, as rank 0
 	l.Token = token
 	l.TLS = TLSFiles(e.get)
+	l.Insecure = insecure
 	return nil
 }
 
@@ -215,16 +221,20 @@ func (e environment) serve(l Launch) (bool, error) {
 	if err != nil || a.HostPort == "" || a.Standalone {
 		return false, nil // no address, or not a tcp:// one
 	}
+	return e.boolean("RINGO_SERVE", l.Rank == 0)
+}
 
-	text := e.get("RINGO_SERVE")
+// boolean parses the named variable, or returns fallback if it is not set.
+func (e environment) boolean(name string, fallback bool) (bool, error) {
+	text := e.get(name)
 	if text == "" {
-		return l.Rank == 0, nil
+		return fallback, nil
 	}
-	serve, err := strconv.ParseBool(text)
+	value, err := strconv.ParseBool(text)
 	if err != nil {
-		return false, fmt.Errorf("RINGO_SERVE=%s: want true or false", text)
+		return false, fmt.Errorf("%s=%s: want true or false", name, text)
 	}
-	return serve, nil
+	return value, nil
 }
 
 // TLSFiles returns the certificates that the environment names.
@@ -236,7 +246,8 @@ func TLSFiles(getenv func(string) string) transport.TLSFiles {
 	}
 }
 
-// token returns the job token, or nil if none is configured.
+// token returns the job token, or nil if none is configured. It ignores surrounding white space in both
+// forms, because a secret that ends in a newline may reach one process as a file and another as a variable.
 func (e environment) token() ([]byte, error) {
 	token := e.get("RINGO_TOKEN")
 	file := e.get("RINGO_TOKEN_FILE")
@@ -244,22 +255,22 @@ func (e environment) token() ([]byte, error) {
 	case token != "" && file != "":
 		return nil, errors.New("RINGO_TOKEN and RINGO_TOKEN_FILE are both set: unset one")
 	case token != "":
-		return []byte(token), nil
+		return trimToken([]byte(token), "RINGO_TOKEN")
 	case file != "":
-		return readToken(file)
+		text, err := os.ReadFile(file)
+		if err != nil {
+			return nil, fmt.Errorf("RINGO_TOKEN_FILE: %w", err)
+		}
+		return trimToken(text, "RINGO_TOKEN_FILE="+file)
 	}
 	return nil, nil
 }
 
-// readToken reads a token from a file and trims surrounding white space.
-func readToken(file string) ([]byte, error) {
-	text, err := os.ReadFile(file)
-	if err != nil {
-		return nil, fmt.Errorf("RINGO_TOKEN_FILE: %w", err)
-	}
+// trimToken removes the white space around the token from source.
+func trimToken(text []byte, source string) ([]byte, error) {
 	token := bytes.TrimSpace(text)
 	if len(token) == 0 {
-		return nil, fmt.Errorf("RINGO_TOKEN_FILE=%s: the file is empty", file)
+		return nil, fmt.Errorf("%s: the token is empty; generate one with: openssl rand -hex 32", source)
 	}
 	return token, nil
 }

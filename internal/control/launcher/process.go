@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 )
 
@@ -38,9 +39,28 @@ func OfProcess(pid int) (Launch, bool, error) {
 		get:     func(name string) string { return variables[name] },
 		machine: localMachine(p.Parent),
 	}
-	e.machine.tempDir = cmp.Or(variables["TMPDIR"], "/tmp") // what os.TempDir returns in that process
+	e.machine.tempDir = tempDir(variables)
 	return fromEnv(e)
 }
+
+// UserKeyOf returns the user key that another process uses, or nil if it has not created one. That process
+// may have another home directory than this one.
+func UserKeyOf(pid int) ([]byte, error) {
+	variables, err := readEnviron(pid)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrNoEnvironment, err)
+	}
+	info, err := os.Stat(fmt.Sprint("/proc/", pid))
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrNoEnvironment, err)
+	}
+
+	user := auth.User{ID: auth.OwnerOf(info), Home: variables["HOME"], Temp: tempDir(variables)}
+	return user.ExistingKey()
+}
+
+// tempDir returns what os.TempDir returns in a process with the given variables.
+func tempDir(variables map[string]string) string { return cmp.Or(variables["TMPDIR"], "/tmp") }
 
 // readEnviron returns the variables with which a process was started.
 func readEnviron(pid int) (map[string]string, error) {

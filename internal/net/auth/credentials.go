@@ -114,7 +114,7 @@ func (c *Config) useFiles(config *tls.Config) error {
 // useToken makes config present and require the key that is derived from c.Token. The certificate
 // only carries that key, so clocks do not matter.
 func (c *Config) useToken(config *tls.Config) error {
-	seed, err := hkdf.Key(sha256.New, c.Token, nil, "ringo tls identity v1", ed25519.SeedSize)
+	seed, err := hkdf.Key(sha256.New, c.secret(), nil, "ringo tls identity v1", ed25519.SeedSize)
 	if err != nil {
 		return err
 	}

@@ -8,7 +8,9 @@ import (
 // Authentication errors returned by Client and Server. Test for them with errors.Is.
 var (
 	// ErrToken indicates that the two sides have different tokens or kinds of credentials.
-	ErrToken = errors.New("authentication failed: peer has a different job token")
+	ErrToken = errors.New("authentication failed: peer has a different job token or user key " +
+		"(set RINGO_TOKEN to the same secret for all ranks and the store, " +
+		"or run them as one user with the same ~/.ringo.key on all hosts)")
 	// ErrCertificate indicates that either side did not accept the other's certificate.
 	ErrCertificate = errors.New("authentication failed: invalid certificate")
 	// ErrProtocol indicates that the peer is not Ringo, for example a port scanner.

@@ -95,7 +95,7 @@ func (c *Config) secure(nc net.Conn, remote hello, r role) (net.Conn, error) {
 	case remote.protocol != local.protocol:
 		return nil, &VersionError{Local: local.protocol, Remote: remote.protocol}
 	case remote.mode != local.mode:
-		return nil, fmt.Errorf("%w: this process has %v, but its peer has %v", ErrToken, local.mode, remote.mode)
+		return nil, fmt.Errorf("this process has %v, but its peer has %v: %w", local.mode, remote.mode, ErrToken)
 	case local.mode == openMode:
 		return nc, nil
 	}
@@ -178,7 +178,7 @@ const bindingSize = 32
 func (c *Config) confirmation(conn *Conn, sender role) ([]byte, error) {
 	state := conn.ConnectionState()
 	label := fmt.Sprint("EXPERIMENTAL ", c.Protocol, " ", sender) // RFC 5705's prefix for private use
-	binding, err := state.ExportKeyingMaterial(label, c.Token, bindingSize)
+	binding, err := state.ExportKeyingMaterial(label, c.secret(), bindingSize)
 	if err != nil {
 		return nil, err
 	}

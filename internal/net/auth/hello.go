@@ -30,7 +30,7 @@ const (
 func (m mode) String() string {
 	switch m {
 	case openMode:
-		return "no token"
+		return "no token (RINGO_INSECURE)"
 	case tokenMode:
 		return "a token"
 	case certificateMode:

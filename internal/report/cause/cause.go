@@ -18,7 +18,6 @@ type Code string
 const (
 	InvalidSetting  Code = "invalid-setting"  // a variable is unknown or malformed
 	UnknownLocation Code = "unknown-location" // the rank's place in the cluster cannot be read
-	NoToken         Code = "no-token"         // any process can join the job
 
 	TransportFallback Code = "transport-fallback" // a preferred transport is present but does not work
 	SharedMemory      Code = "shared-memory"      // local ranks cannot share memory

@@ -52,7 +52,7 @@ var allowedImports = map[string][]string{
 	"reduce":                    {"mem", "internal/sys/preempt"},
 	"reduce/_asm":               {},
 	"internal/test/reducetest":  {"transport", "mem", "reduce", "internal/test/testenv"},
-	"internal/control/launcher": {"internal/sys/hostinfo", "internal/control/hostlist", "transport"},
+	"internal/control/launcher": {"internal/sys/hostinfo", "internal/control/hostlist", "transport", "internal/net/auth"},
 	"rendezvous": {"internal/sys/sleep", "transport", "internal/net/auth", "internal/net/connlimit", "internal/sys/ctxerr",
 		"internal/control/env",
 		"internal/sys/hostinfo", "internal/control/launcher", "internal/control/ranklist"},

@@ -54,7 +54,6 @@ var isProblem = map[cause.Code]bool{
 	limitTooLow:           true,
 	cause.InvalidSetting:  true,
 	cause.UnknownLocation: true,
-	cause.NoToken:         true,
 
 	mtuMismatch:             true,
 	capacityMismatch:        true,

@@ -257,7 +257,6 @@ func (p *probe) testGroup(ctx context.Context, store *rendezvous.Handle) {
 	g, ok := step(ctx, p, stepJoin, func(ctx context.Context) (*allreduce.Group, error) {
 		return allreduce.Join(ctx, allreduce.Config{
 			Store:       store,
-			Token:       store.Token,
 			Device:      p.device,
 			JoinTimeout: p.Timeout,
 			Logger:      slog.New(recorder{probe: p}),

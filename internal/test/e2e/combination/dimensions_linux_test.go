@@ -55,7 +55,8 @@ var dimensions = table{
 		fault("reads-zeros", emulator.GPUDirectFault(emulator.GPUDirectReadsZeros), cause.GPUDirectCorrupt),
 	}},
 	{name: "security", values: []value{
-		{name: "none", set: func(s *scenario) { s.env = append(s.env, "RINGO_TOKEN=") }},
+		{name: "user-key", set: func(s *scenario) { s.env = append(s.env, "RINGO_TOKEN=") }},
+		{name: "none", set: func(s *scenario) { s.env = append(s.env, "RINGO_TOKEN=", "RINGO_INSECURE=true") }},
 		{name: "tls"}, // the harness passes a token
 	}},
 	{name: "binding", values: []value{

@@ -28,9 +28,6 @@ import (
 // errSlow marks the failure of a job in which a rank timed out or warned.
 var errSlow = errors.New("timeout or warning")
 
-// noToken is part of the warnings about a job without security.
-const noToken = "has no token"
-
 // A testbed is a set of hosts that runs one job at a time.
 type testbed struct {
 	network  *testhosts.Network // nil if hosts cannot be emulated
@@ -305,7 +302,7 @@ func (j *job) checkWarnings(allowed []cause.Code) error {
 	crashed := slices.ContainsFunc(j.ranks, func(r *harness.Rank) bool { return hasReached(r, crashing) })
 	for _, r := range j.ranks {
 		for line := range strings.Lines(r.Output()) {
-			expected := strings.Contains(line, noToken) || (crashed && strings.Contains(line, "lease expired"))
+			expected := crashed && strings.Contains(line, "lease expired")
 			for _, code := range allowed {
 				expected = expected || slices.Contains(strings.Fields(line), code.Attr().String())
 			}
@@ -330,7 +327,7 @@ func (j *job) explain(err error) error {
 		lines, _ := r.Lines()
 		for _, line := range lines {
 			e, isEvent := harness.ParseEvent(line)
-			if !isEvent && !strings.Contains(line, noToken) {
+			if !isEvent {
 				text.WriteString("\n    " + line)
 			} else if e.Kind == harness.GaveUp || e.Kind == harness.Evicted {
 				text.WriteString("\n    " + e.Text)

@@ -119,6 +119,9 @@ func TestSeparateUsers(t *testing.T) {
 	for name, wrapper := range wrappers {
 		j := harness.NewTestJob(t, name, harness.Plan{JoinTimeout: 10 * time.Second}, h, h)
 		j.Wrapper = wrapper
+		if name == "users" {
+			j.Env = []string{"RINGO_INSECURE=true"}
+		}
 		start(t, j)
 
 		expectDone(t, 15*time.Second, j)

@@ -26,7 +26,8 @@ func Credentials(jobName string) []string {
 type Variables int
 
 const (
-	// TorchrunVariables are RANK, WORLD_SIZE, MASTER_ADDR and MASTER_PORT. There is no token.
+	// TorchrunVariables are RANK, WORLD_SIZE, MASTER_ADDR and MASTER_PORT. There is no token, so the ranks
+	// use the user key in the home directory that Main provides.
 	TorchrunVariables Variables = iota
 	// RingoVariables are RINGO_RANK, RINGO_WORLD_SIZE, RINGO_STORE and the job's Credentials.
 	RingoVariables
@@ -57,7 +58,7 @@ type Job struct {
 	Store string
 	// Env adds to or overrides the ranks' environment.
 	Env []string
-	// InheritEnv passes on the environment of this process. By default, only PATH and HOME are, so
+	// InheritEnv passes on the environment of this process. By default, only PATH is, so
 	// that the settings of the user or of this process's launcher do not change the scenario.
 	InheritEnv bool
 
@@ -178,10 +179,11 @@ func (j *Job) command(rank, worldSize int, o Override) (*exec.Cmd, error) {
 }
 
 func (j *Job) inheritedEnv() []string {
+	env := []string{"PATH=" + os.Getenv("PATH")}
 	if j.InheritEnv {
-		return os.Environ()
+		env = os.Environ()
 	}
-	return []string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.Getenv("HOME")}
+	return append(env, "HOME="+cmp.Or(home, os.Getenv("HOME"))) // a job that runs a Program needs no Main
 }
 
 // launcherEnv returns the variables that a launcher would set for a rank.

@@ -32,7 +32,7 @@ func WorkerEnv(plan any) (string, error) {
 func Main[P any](parent func() int, workload func(context.Context, *Worker, P) error) int {
 	encoded := os.Getenv(planVariable)
 	if encoded == "" {
-		return parent()
+		return runParent(parent)
 	}
 
 	w := &Worker{resumed: make(chan struct{})}
@@ -44,6 +44,22 @@ func Main[P any](parent func() int, workload func(context.Context, *Worker, P) e
 	w.command.Store(&command{})
 	go w.readCommands()
 	return w.finish(workload(context.Background(), w, plan))
+}
+
+// home is the home directory of all ranks, which keeps their user key and dumps out of the real one. This
+// process keeps its own, where the go command finds its caches.
+var home string
+
+// runParent calls parent with home set to a temporary directory.
+func runParent(parent func() int) int {
+	var err error
+	home, err = os.MkdirTemp("", "ringo-home-")
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	defer os.RemoveAll(home)
+	return parent()
 }
 
 // A Worker is a rank process's connection to the test that started it.

@@ -152,7 +152,7 @@ func (c *cluster) awaitNodes() { c.await(time.Minute, "idle", "sinfo", "--nohead
 
 func (c *cluster) command(name string, args ...string) *exec.Cmd {
 	cmd := exec.Command(name, args...)
-	cmd.Env = append(cmd.Environ(), "SLURM_CONF="+filepath.Join(c.dir, "slurm.conf"))
+	cmd.Env = append(cmd.Environ(), "SLURM_CONF="+filepath.Join(c.dir, "slurm.conf"), "HOME="+c.dir)
 	return cmd
 }
 

@@ -80,7 +80,8 @@ func TestKilledWorker(t *testing.T) {
 	t.Run("rank 0", func(t *testing.T) { runAgents(t, 0, "") })
 	t.Run("rank 1", func(t *testing.T) { runAgents(t, 1, "") })
 	t.Run("standalone store", func(t *testing.T) { // retains the keys of the first attempt
-		server, err := rendezvous.Serve(t.Context(), "127.0.0.1:0", rendezvous.ServerConfig{AnyJob: true})
+		t.Setenv("RINGO_TOKEN", harness.Token) // the agents inherit it
+		server, err := rendezvous.Serve(t.Context(), "127.0.0.1:0", rendezvous.ServerConfig{AnyJob: true, Token: []byte(harness.Token)})
 		require.NoError(t, err)
 		defer server.Close()
 		runAgents(t, 1, "ringo://"+server.Addr())
