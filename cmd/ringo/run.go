@@ -38,14 +38,22 @@ keep running and the failed rank is restarted: it calls allreduce.Join, and the
 others admit it with Group.Grow. With --max-np, each SIGTTIN sent to ringo
 adds a rank to the running group in the same way.
 
-Rank 0 inherits standard input unless it is a terminal. The exit status is that
-of the root cause, or 128+N if it was killed by signal N. The root cause is the
-first rank that fails and is not restarted. If that rank exited by itself, a
-later SIGKILL from outside, such as an out-of-memory kill, takes its place.`
+With --spares, more processes wait in Join, and Group.Shrink gives them the
+places of failed ranks. Without that flag, RINGO_SPARES=N makes spares of the
+last N of the -np processes, as it does under other launchers. Once no member
+is left, ringo stops the spares and replacements, and ignores their status.
+
+Rank 0 inherits standard input unless it is a terminal. The exit status is 0 if
+no failure has ended the job and all members of its last group exit with 0.
+Otherwise it is that of the root cause, or 128+N if it was killed by signal N.
+The root cause is the first failure from which the job did not recover. If that
+rank exited by itself, a later SIGKILL from outside, such as an out-of-memory
+kill, takes its place.`
 
 // runOptions holds the flags of "ringo run".
 type runOptions struct {
 	ranks, restarts int
+	spares          int // in addition to ranks
 	maxRanks        int // 0 if ranks cannot be added
 	grace           time.Duration
 	keepGoing       bool
@@ -62,10 +70,15 @@ func runCommand(args []string) *cobra.Command {
 		SuggestFor:            []string{"exec", "launch"},
 		Short:                 "launch a program as multiple local ranks",
 		Long:                  runHelp,
-		Example:               "ringo run -np 4 ./train -lr 0.1\nringo run -np 4 --restarts 3 -- ./train",
-		Args: func(_ *cobra.Command, program []string) error {
+		Example:               "ringo run -np 4 ./train -lr 0.1\nringo run -np 4 --spares 1 --restarts 3 -- ./train",
+		Args: func(c *cobra.Command, program []string) error {
 			if len(program) == 0 {
 				return cli.Usagef("missing program, as in: ringo run -np 4 ./train")
+			}
+			if !c.Flags().Changed("spares") {
+				if err := o.readSparesVariable(); err != nil {
+					return err
+				}
 			}
 			return o.validate()
 		},
@@ -83,11 +96,13 @@ func runCommand(args []string) *cobra.Command {
 
 	f := &cli.Flags{Command: c, Group: "Flags"}
 	f.Add("", "np", "N", "4", "number of ranks to launch", cli.Into(&o.ranks, cli.Int), cli.NoCompletion)
+	f.Add("", "spares", "N", "", "launch N more processes that take the places of failed ranks; the job keeps going",
+		cli.Into(&o.spares, cli.Int), cli.NoCompletion)
 	f.Add("", "max-np", "N", "", "add a rank on each SIGTTIN, up to N ranks", cli.Into(&o.maxRanks, cli.Int), cli.NoCompletion)
 	f.Add("", "restarts", "N", "", "restart failed ranks, at most N times in total",
 		cli.Into(&o.restarts, cli.Int), cli.NoCompletion)
 	f.Add("", "keep-going", "", "",
-		"keep the other ranks running after a failure (see Group.Shrink); exit with 0 if any rank succeeds",
+		"keep the other ranks running after a failure (see Group.Shrink)",
 		cli.Into(&o.keepGoing, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "grace", "TIME", "10s", "time allowed for ranks to exit after a failure or signal",
 		cli.Into(&o.grace, cli.Duration), cli.NoCompletion)
@@ -96,10 +111,39 @@ func runCommand(args []string) *cobra.Command {
 	return c
 }
 
+// readSparesVariable applies RINGO_SPARES, which counts the spares among the launched processes.
+func (o *runOptions) readSparesVariable() error {
+	text := os.Getenv("RINGO_SPARES")
+	if text == "" {
+		return nil
+	}
+	spares, err := strconv.Atoi(text)
+	if err != nil || spares < 0 || spares >= o.ranks {
+		return cli.Usagef("RINGO_SPARES=%s: want 0 or more, and fewer than the %d processes (-np)", text, o.ranks)
+	}
+
+	o.spares = spares
+	o.ranks -= spares
+	return nil
+}
+
+// processes returns the number of processes at the start.
+func (o *runOptions) processes() int { return o.ranks + o.spares }
+
+// highestRank returns the highest launch rank that the job can have.
+func (o *runOptions) highestRank() int { return max(o.processes(), o.maxRanks) - 1 }
+
+// toleratesFailures reports whether the job goes on after a failure without a restart.
+func (o *runOptions) toleratesFailures() bool { return o.keepGoing || o.spares > 0 }
+
 func (o *runOptions) validate() error {
 	switch {
 	case o.ranks < 1 || o.ranks > ranks.Max:
 		return cli.Usagef("-np %d: want 1 to %d ranks", o.ranks, ranks.Max)
+	case o.spares < 0 || o.spares > ranks.Max-o.ranks:
+		return cli.Usagef("--spares %d: want 0 to %d with -np %d", o.spares, ranks.Max-o.ranks, o.ranks)
+	case o.maxRanks != 0 && o.spares > 0:
+		return cli.Usagef("--max-np cannot be combined with spares, which hold the group at its initial size")
 	case o.maxRanks != 0 && (o.maxRanks < o.ranks || o.maxRanks > ranks.Max):
 		return cli.Usagef("--max-np %d: want %d (-np) to %d ranks", o.maxRanks, o.ranks, ranks.Max)
 	case o.restarts < 0:
@@ -142,11 +186,14 @@ func (o *runOptions) run(program []string) int {
 		return cli.Finish("ringo", err)
 	}
 
-	reporter := runReporter{runOptions: o, writers: make([]*ranks.LineWriter, max(o.ranks, o.maxRanks))}
+	reporter := runReporter{runOptions: o}
 	rankCommand := func(rank int) (*exec.Cmd, error) {
-		size := max(o.ranks, rank+1) // an added rank is the last of a larger group
+		size := max(o.processes(), rank+1) // an added rank is the last of a larger group
 		cmd := exec.Command(program[0], program[1:]...)
 		cmd.Env = slices.Concat(os.Environ(), store.Environment(rank, size), torchrunVariables(rank, size, masterPort))
+		if o.spares > 0 || os.Getenv("RINGO_SPARES") != "" {
+			cmd.Env = append(cmd.Env, "RINGO_SPARES="+strconv.Itoa(o.spares))
+		}
 		if rank == 0 && !term.IsTerminal(int(os.Stdin.Fd())) {
 			cmd.Stdin = os.Stdin
 		}
@@ -155,10 +202,11 @@ func (o *runOptions) run(program []string) int {
 	}
 
 	return reporter.supervise(&ranks.Supervisor{
-		Ranks:        o.ranks,
+		Ranks:        o.processes(),
+		Spares:       o.spares,
 		MaxRanks:     o.maxRanks,
 		Restarts:     o.restarts,
-		KeepGoing:    o.keepGoing,
+		KeepGoing:    o.toleratesFailures(),
 		FailureGrace: o.grace,
 		SignalGrace:  o.grace,
 		Watchdog:     watchdog,
@@ -196,11 +244,17 @@ func torchrunVariables(rank, size int, masterPort string) []string {
 // runReporter labels the output of ranks launched by "ringo run" and reports their failures.
 type runReporter struct {
 	*runOptions
-	printer    ranks.Printer
-	writers    []*ranks.LineWriter // output of each rank's latest process
-	restarted  int
-	rootCause  *ranks.Outcome // a failure without a restart (see isBetterRootCause), or nil
-	lastOutput []string       // last lines of the root cause's process
+	printer   ranks.Printer
+	restarted int
+	failures  []failure // in the order of their occurrence
+	anyMember bool      // some process has reported that it joined a group
+	rootCause *failure  // set by finish if the job has failed by itself
+}
+
+// A failure is the exit of a process that has failed although ringo had not told it to stop.
+type failure struct {
+	ranks.Outcome
+	tolerated bool // the other ranks were left running
 }
 
 // supervise runs the job, writes all its output and returns the exit status.
@@ -215,7 +269,7 @@ func (r *runReporter) supervise(supervisor *ranks.Supervisor) int {
 	if err != nil {
 		r.logf("%v", err)
 	} else {
-		status = r.finish(outcomes)
+		status = r.finish(outcomes, supervisor.Completed())
 	}
 
 	complete := r.flush(supervisor, signals)
@@ -246,16 +300,14 @@ func (r *runReporter) flush(supervisor *ranks.Supervisor, signals <-chan os.Sign
 }
 
 // singleRank reports whether the job can never have more than one rank.
-func (r *runReporter) singleRank() bool { return len(r.writers) == 1 }
+func (r *runReporter) singleRank() bool { return r.highestRank() == 0 }
 
 // output returns the writers for a new process of rank.
 func (r *runReporter) output(rank int) (stdout, stderr io.Writer) {
-	outWriter, errWriter := r.printer.Rank(
+	return r.printer.Rank(
 		ranks.Destination{To: os.Stdout, Label: r.labelFor(rank, os.Stdout)},
 		ranks.Destination{To: os.Stderr, Label: r.labelFor(rank, os.Stderr)},
 	)
-	r.writers[rank] = outWriter
-	return outWriter, errWriter
 }
 
 // labelFor returns the line prefix for rank, colored if to is a terminal.
@@ -264,8 +316,7 @@ func (r *runReporter) labelFor(rank int, to *os.File) string {
 		return ""
 	}
 
-	highestRank := len(r.writers) - 1
-	width := len(strconv.Itoa(highestRank))
+	width := len(strconv.Itoa(r.highestRank()))
 	label := fmt.Sprintf("[rank %*d]", width, rank)
 
 	useColor := term.IsTerminal(int(to.Fd())) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"
@@ -284,23 +335,23 @@ func (r *runReporter) onAdd(rank int, err error) {
 	r.logf("added rank %d", rank)
 }
 
-// onExit reports and records a failure, unless the supervisor had told the rank to stop. It always
-// returns true, since false would make the supervisor kill the other ranks.
+// onExit reports and records a failure, unless the supervisor had told the process to stop or the job
+// did not use it. It always returns true, since false would make the supervisor kill the other ranks.
 func (r *runReporter) onExit(o ranks.Outcome, restarting bool) bool {
-	if !o.Failed() || o.Stopped {
+	if o.Part.IsMember() {
+		r.anyMember = true
+	}
+	if !o.Failed() || o.Stopped || o.Unused {
 		return true
 	}
 
 	// Once an earlier failure has ended the job, the rest are left to the summary in finish.
-	jobAlreadyFailed := r.rootCause != nil && !r.keepGoing
+	jobAlreadyFailed := slices.ContainsFunc(r.failures, func(f failure) bool { return !f.tolerated })
 	if !jobAlreadyFailed {
 		r.reportFailure(o, restarting)
 	}
 
-	if !restarting && r.isBetterRootCause(o) {
-		r.rootCause = &o
-		r.lastOutput = r.writers[o.Rank].Last()
-	}
+	r.failures = append(r.failures, failure{Outcome: o, tolerated: restarting || r.toleratesFailures()})
 	return true
 }
 
@@ -312,7 +363,7 @@ func (r *runReporter) reportFailure(o ranks.Outcome, restarting bool) {
 		r.restarted++
 		consequence = fmt.Sprintf("; restarting (%d of %d)", r.restarted, r.restarts)
 	case r.singleRank(): // no other rank is affected
-	case r.keepGoing:
+	case r.toleratesFailures():
 		consequence = "; the other ranks keep running"
 	default:
 		consequence = fmt.Sprintf("; waiting %v for the other ranks to exit", r.grace)
@@ -324,14 +375,29 @@ func (r *runReporter) reportFailure(o ranks.Outcome, restarting bool) {
 	}
 }
 
-// isBetterRootCause reports whether the failure o should become the root cause. That is the first
-// failure, except that SIGKILL takes precedence over an earlier exit status, since it cannot result
-// from another rank's failure.
-func (r *runReporter) isBetterRootCause(o ranks.Outcome) bool {
-	if r.rootCause == nil {
-		return true
+// findRootCause returns the failure that explains the given final outcomes, or nil if there is none.
+func (r *runReporter) findRootCause(outcomes []ranks.Outcome) *failure {
+	var cause *failure
+	for _, f := range r.failures {
+		replaced := outcomes[f.Rank].PID != f.PID
+		if !replaced && (cause == nil || f.supersedes(cause)) {
+			cause = &f
+		}
 	}
-	return o.Signal == syscall.SIGKILL && r.rootCause.Signal == 0
+	return cause
+}
+
+// supersedes reports whether f is a better root cause than the earlier failure.
+func (f *failure) supersedes(earlier *failure) bool {
+	// The job has recovered from a failure if it has formed another group since.
+	generation := f.Part.Group.Generation
+	earlierGeneration := earlier.Part.Group.Generation
+	if earlier.tolerated && generation != earlierGeneration {
+		return generation > earlierGeneration
+	}
+
+	// Unlike an exit status, SIGKILL cannot result from another rank's failure.
+	return f.Signal == syscall.SIGKILL && earlier.Signal == 0
 }
 
 func describeExit(o ranks.Outcome) string {
@@ -339,8 +405,13 @@ func describeExit(o ranks.Outcome) string {
 }
 
 // finish returns the exit status. If the job has a root cause and did not survive it, finish prints
-// a summary of the failures that ends with that cause.
-func (r *runReporter) finish(outcomes []ranks.Outcome) int {
+// a summary of the failures that ends with that cause. completed is [ranks.Supervisor.Completed].
+func (r *runReporter) finish(outcomes []ranks.Outcome, completed bool) int {
+	if completed {
+		return cli.OK
+	}
+
+	r.rootCause = r.findRootCause(outcomes)
 	if r.rootCause == nil { // success, or stopped by a signal
 		for _, o := range outcomes {
 			if o.Failed() {
@@ -349,18 +420,20 @@ func (r *runReporter) finish(outcomes []ranks.Outcome) int {
 		}
 		return cli.OK
 	}
-	anySucceeded := slices.ContainsFunc(outcomes, func(o ranks.Outcome) bool { return !o.Failed() })
-	if r.keepGoing && anySucceeded {
+
+	// A program that does not call Join has no last group, so any rank may complete its work.
+	anySucceeded := slices.ContainsFunc(outcomes[:r.ranks], func(o ranks.Outcome) bool { return !o.Failed() })
+	if r.keepGoing && !r.anyMember && anySucceeded {
 		return cli.OK
 	}
 
 	r.reportOtherFailures(outcomes)
 	switch {
 	case r.singleRank(): // already reported by onExit
-	case len(r.lastOutput) == 0:
-		r.logf("root cause: %s", describeExit(*r.rootCause))
+	case len(r.rootCause.LastOutput) == 0:
+		r.logf("root cause: %s", describeExit(r.rootCause.Outcome))
 	default:
-		r.logf("root cause: %s; last output:\n  %s", describeExit(*r.rootCause), strings.Join(r.lastOutput, "\n  "))
+		r.logf("root cause: %s; last output:\n  %s", describeExit(r.rootCause.Outcome), strings.Join(r.rootCause.LastOutput, "\n  "))
 	}
 	return r.rootCause.ExitCode()
 }

@@ -79,12 +79,14 @@ func TestRunUsageErrors(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, nil, 0o644))
 
 	statuses := map[string]int{
-		"":                cli.Usage,
-		"-np 0 x":         cli.Usage,
-		"--max-np 3 x":    cli.Usage, // below the default of -np
-		"--restarts -1 x": cli.Usage,
-		"nosuchprogram":   exitNotFound,
-		file:              exitNotExecutable,
+		"":                        cli.Usage,
+		"-np 0 x":                 cli.Usage,
+		"--max-np 3 x":            cli.Usage, // below the default of -np
+		"--restarts -1 x":         cli.Usage,
+		"--spares -1 x":           cli.Usage,
+		"--spares 1 --max-np 9 x": cli.Usage,
+		"nosuchprogram":           exitNotFound,
+		file:                      exitNotExecutable,
 	}
 	for line, want := range statuses {
 		r := ringo(t, append([]string{"run"}, strings.Fields(line)...)...)

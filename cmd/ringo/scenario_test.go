@@ -37,6 +37,8 @@ func runScenario(scenario string) int {
 		return exitCode(grow())
 	case "train":
 		return exitCode(train())
+	case "late-replacement":
+		return lateReplacement()
 	case "recover":
 		return failRank1Once()
 	}
@@ -68,6 +70,32 @@ func failRank1Once() int {
 		return 3
 	}
 	return exitCode(os.WriteFile("again", nil, 0o644))
+}
+
+// lateReplacement makes rank 1 crash. The others finish without it, and its replacement never joins.
+func lateReplacement() int {
+	isVictim := os.Getenv("RINGO_RANK") == "1"
+	if isVictim && !isFirstProcess("crashed") {
+		await(syscall.SIGTERM)
+		return 1
+	}
+
+	ctx := context.Background()
+	g, err := allreduce.Join(ctx, allreduce.Config{DumpDir: "none"})
+	if err != nil {
+		return exitCode(err)
+	}
+	defer g.Close()
+	if isVictim {
+		os.Exit(9) //nolint:gocritic // a crash does not close the group
+	}
+
+	survivors, err := g.Shrink(ctx)
+	if err != nil {
+		return exitCode(err)
+	}
+	fmt.Println("finished with", survivors.Size(), "ranks")
+	return exitCode(survivors.Close())
 }
 
 // isFirstProcess creates the directory marker and reports whether no earlier process had done so.

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/control/notify"
 )
 
 // Outcome describes how a rank's process exited.
@@ -19,6 +21,15 @@ type Outcome struct {
 	Signal    syscall.Signal // the fatal signal, or 0
 	Stopped   bool           // the Supervisor sent a termination signal
 	Elapsed   time.Duration  // run time
+
+	// LastOutput holds the last lines that the process wrote to a LineWriter.
+	LastOutput []string
+
+	// Part is the last state that the process reported. It is zero if the job cannot lose or gain ranks.
+	Part notify.State
+	// Unused is set for a spare, replacement or added rank that the job ended without. Its status says
+	// nothing about the job.
+	Unused bool
 
 	// RestartErr is set if the rank was due for a restart, but its new process could not be started.
 	RestartErr error
@@ -49,7 +60,12 @@ type process struct {
 	cmd     *exec.Cmd
 	began   time.Time
 	output  []*os.File     // read ends of the output pipes
+	lines   *LineWriter    // one of the writers of output, or nil
 	copying sync.WaitGroup // the goroutines that read output
+
+	// Only the Supervisor's goroutine uses these.
+	notifyFile string // "" if there is none
+	extra      bool   // a spare, a replacement or an added rank
 
 	exited     context.Context // canceled once the process has been reaped
 	markExited context.CancelFunc
@@ -86,6 +102,7 @@ func startProcess(cmd *exec.Cmd, rank int) (*process, error) {
 			return nil, err
 		}
 		*stream = childEnd
+		p.lines = lines
 		childFiles = append(childFiles, childEnd)
 		p.output = append(p.output, parentEnd)
 		p.copying.Go(func() { p.copyOutput(lines, parentEnd) })
@@ -158,6 +175,9 @@ func (p *process) wait(onReaped func(pid int)) Outcome {
 		onReaped(o.PID)
 	}
 	p.drainOutput()
+	if p.lines != nil {
+		o.LastOutput = p.lines.Last()
+	}
 	return o
 }
 

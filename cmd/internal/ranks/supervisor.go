@@ -13,11 +13,13 @@ import (
 	"strconv"
 	"syscall"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/control/notify"
 )
 
 // Supervisor starts, restarts and terminates the processes of a job.
 //
-// The job as a whole is in one of four states. The goroutine that calls Run and Flush makes all
+// The job as a whole is in one of five states. The goroutine that calls Run and Flush makes all
 // transitions, so there is no lock. Run returns, in any state, when the last process has exited.
 //
 //	  running ----------------------------------+
@@ -31,11 +33,15 @@ import (
 //	     v  send SIGKILL
 //	  killed
 //
+// A running job goes to finishing when only extra processes remain, which no member can admit any
+// more. They have finishGrace to exit, and then the job goes to terminating. If one of them has turned
+// out to be a member by then, the job is running again.
+//
 // The first signal leads to terminating from every state, with a new grace period. The job goes
 // straight to killed if OnExit returns false or one of the initial ranks cannot be started.
 type Supervisor struct {
-	// Ranks is the initial number of ranks.
-	Ranks int
+	// Ranks is the initial number of ranks. The last Spares of them are spares, which requires KeepGoing.
+	Ranks, Spares int
 	// MaxRanks is the number up to which AddSignal adds ranks.
 	MaxRanks int
 	// OnAdd is called with the result of each AddSignal. It is required if Run receives that signal.
@@ -43,8 +49,7 @@ type Supervisor struct {
 	// Command returns the command for each start or restart of a rank. Stdout and Stderr may be
 	// LineWriters. The Supervisor closes ExtraFiles after starting the process.
 	Command func(rank int) (*exec.Cmd, error)
-	// Restarts is the total number of restarts allowed. Ranks are not restarted after any rank has
-	// exited successfully, since the job is then finishing.
+	// Restarts is the total number of restarts allowed.
 	Restarts int
 	// KeepGoing keeps the other ranks running after a failure without a restart.
 	KeepGoing bool
@@ -59,13 +64,15 @@ type Supervisor struct {
 	Watchdog *Watchdog
 
 	state    jobState
-	deadline time.Time // end of the grace period; zero unless the state is failing or terminating
+	deadline time.Time // end of the grace period; zero unless the state is finishing, failing or terminating
 
 	processes []*process   // by rank; nil unless the rank is running
 	alive     int          // number of running processes
 	exits     chan Outcome // receives the outcome of each process from the goroutine that waits for it
 	outcomes  []Outcome    // by rank
-	succeeded bool         // some rank has exited with status 0
+	roster    roster
+	failed    bool // the job has entered the state failing
+	finished  bool // the job has entered the state finishing, and has not resumed
 
 	canceled      <-chan struct{} // Done of Run's context; nil once the cancellation has been handled
 	firstSignal   syscall.Signal  // the first termination signal that this process received, or 0
@@ -77,6 +84,7 @@ type jobState int
 
 const (
 	running     jobState = iota // failed ranks may be restarted, and ranks may be added
+	finishing                   // no member is left, and the other processes have time to notice that
 	failing                     // the other ranks have time to notice a failure and exit
 	terminating                 // the ranks were sent a termination signal
 	killed                      // the ranks were sent SIGKILL
@@ -104,9 +112,14 @@ func Notify(signals ...os.Signal) chan os.Signal {
 // killGrace is the delay between SIGTERM and SIGKILL after FailureGrace expires.
 const killGrace = 2 * time.Second
 
-// Run starts the ranks, waits for them, and returns the final outcome of each. It forwards signals
-// to the ranks and treats cancellation of ctx as SIGTERM. A second termination signal kills the
-// ranks. Run returns an error only if one of the initial ranks cannot be started.
+// finishGrace is the time in which a waiting spare learns that the job has finished, or a process that
+// the last members have just admitted reports that.
+const finishGrace = time.Second
+
+// Run starts the ranks and waits for them. For each rank, it returns the outcome of the last process that
+// was not unused, or a successful one if all were. It forwards signals to the ranks and treats cancellation
+// of ctx as SIGTERM. A second termination signal kills the ranks. Run returns an error only if the
+// initial ranks cannot be started.
 func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outcome, error) {
 	// Pdeathsig fires when the thread that started a rank exits, so keep this thread alive. It stays
 	// locked after Run returns.
@@ -117,6 +130,14 @@ func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outco
 	c.outcomes = make([]Outcome, c.Ranks)
 	c.canceled = ctx.Done()
 
+	membersCanChange := c.Restarts > 0 || c.KeepGoing || c.MaxRanks > c.Ranks
+	if membersCanChange {
+		if err := c.roster.open(); err != nil {
+			return nil, err
+		}
+		defer c.roster.close()
+	}
+
 	if err := c.startAll(signals); err != nil {
 		c.killAndWait()
 		return nil, err
@@ -124,6 +145,10 @@ func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outco
 	c.supervise(signals)
 	return c.outcomes, nil
 }
+
+// Completed reports, after Run, whether the job has succeeded despite any failures among the outcomes:
+// none of them has ended the job, and all members of its last group have exited with status 0.
+func (c *Supervisor) Completed() bool { return c.roster.completed && !c.failed }
 
 // startAll starts the initial ranks. That can take seconds, so it handles signals meanwhile, and skips
 // the remaining ranks after a termination signal.
@@ -142,7 +167,7 @@ func (c *Supervisor) startAll(signals <-chan os.Signal) error {
 			c.outcomes[rank] = Outcome{Rank: rank, Stopped: true}
 			continue
 		}
-		if err := c.start(rank); err != nil {
+		if err := c.start(rank, c.isSpare(rank)); err != nil {
 			return fmt.Errorf("start rank %d: %w", rank, err)
 		}
 	}
@@ -172,16 +197,23 @@ func (c *Supervisor) supervise(signals <-chan os.Signal) {
 	}
 }
 
-// start starts a process for rank, and a goroutine that sends its outcome to c.exits.
-func (c *Supervisor) start(rank int) error {
+// isSpare reports whether rank was launched as a spare.
+func (c *Supervisor) isSpare(rank int) bool { return rank >= c.Ranks-c.Spares && rank < c.Ranks }
+
+// start starts a process for rank, and a goroutine that sends its outcome to c.exits. extra is false for
+// the processes that form the first group.
+func (c *Supervisor) start(rank int, extra bool) error {
 	cmd, err := c.Command(rank)
 	if err != nil {
 		return err
 	}
+	notifyFile := c.roster.assignFile(cmd)
 	p, err := startProcess(cmd, rank)
 	if err != nil {
 		return err
 	}
+	p.notifyFile = notifyFile
+	p.extra = extra
 
 	c.processes[rank] = p
 	c.alive++
@@ -201,12 +233,12 @@ func (c *Supervisor) add(rank int) error {
 	if rank >= c.MaxRanks {
 		return fmt.Errorf("the limit is %d ranks", c.MaxRanks)
 	}
-	if c.isEnding() || c.alive == 0 {
+	if c.state != running || c.alive == 0 {
 		return errors.New("the job is ending")
 	}
 
 	c.processes = append(c.processes, nil)
-	if err := c.start(rank); err != nil {
+	if err := c.start(rank, true); err != nil {
 		c.processes = c.processes[:rank]
 		return err
 	}
@@ -214,9 +246,22 @@ func (c *Supervisor) add(rank int) error {
 	return nil
 }
 
-// isEnding reports whether it is too late to restart or add a rank.
-func (c *Supervisor) isEnding() bool {
-	return c.succeeded || c.state != running
+// isOver reports whether the running processes have no job to work on: none is a member or is expected
+// in the first group, and they cannot form a new one.
+func (c *Supervisor) isOver() bool {
+	onlySpares := c.Spares > 0
+	for rank, p := range c.processes {
+		if p == nil {
+			continue
+		}
+		if !p.extra || notify.Read(p.notifyFile).IsMember() {
+			return false
+		}
+		if !c.isSpare(rank) {
+			onlySpares = false
+		}
+	}
+	return c.roster.incomplete || onlySpares
 }
 
 // Flush waits after Run until p has written all output, and returns the first write error. It gives up
@@ -240,20 +285,29 @@ func (c *Supervisor) Flush(p *Printer, signals <-chan os.Signal) error {
 	}
 }
 
-// handleExit records o. If the rank has failed, it restarts it or starts the grace period, as configured.
+// handleExit records o. It restarts the rank or starts a grace period, as o and the settings require.
 func (c *Supervisor) handleExit(o Outcome) {
-	c.alive--
+	p := c.processes[o.Rank]
 	c.processes[o.Rank] = nil
-	c.outcomes[o.Rank] = o
-	if !o.Failed() {
-		c.succeeded = true
+	c.alive--
+
+	o.Part = notify.Read(p.notifyFile)
+	o.Unused = o.Part.Finished || (c.finished && !o.Part.IsMember())
+	if !o.Unused {
+		c.outcomes[o.Rank] = o
 	}
 
+	// A replacement is of no use if nobody is left to admit it or to start again with it.
+	tooLate := c.roster.incomplete && c.isOver()
+	needsReplacement := o.Failed() && !o.Unused && c.state == running && !tooLate
 	restarted := false
-	if o.Failed() && !c.isEnding() && c.Restarts > 0 {
+	if needsReplacement && c.Restarts > 0 {
 		c.Restarts--
-		o.RestartErr = c.start(o.Rank)
+		o.RestartErr = c.start(o.Rank, true)
 		restarted = o.RestartErr == nil // otherwise o stands as a failure without a restart
+	}
+	if !restarted {
+		c.roster.recordFinal(o)
 	}
 
 	if c.OnExit != nil {
@@ -263,10 +317,16 @@ func (c *Supervisor) handleExit(o Outcome) {
 		}
 	}
 
-	failsJob := o.Failed() && !restarted && !c.KeepGoing
-	if failsJob && c.state == running {
+	switch {
+	case c.state != running:
+	case needsReplacement && !restarted && !c.KeepGoing:
 		c.state = failing
 		c.deadline = time.Now().Add(c.FailureGrace)
+		c.failed = true
+	case c.isOver():
+		c.state = finishing
+		c.deadline = time.Now().Add(finishGrace)
+		c.finished = true
 	}
 }
 
@@ -310,11 +370,16 @@ func (c *Supervisor) handleCancellation() {
 
 // handleDeadline escalates to SIGTERM, then SIGKILL, when a grace period ends.
 func (c *Supervisor) handleDeadline() {
-	if c.state == failing {
+	switch {
+	case c.state == finishing && !c.isOver():
+		c.state = running
+		c.deadline = time.Time{}
+		c.finished = false
+	case c.state == finishing, c.state == failing:
 		c.terminate(syscall.SIGTERM, killGrace)
-		return
+	default:
+		c.kill()
 	}
-	c.kill()
 }
 
 // terminate sends s to the ranks and starts the grace period.

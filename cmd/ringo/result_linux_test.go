@@ -1,0 +1,164 @@
+package main
+
+import (
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/cmdtest"
+)
+
+// scriptedRank defines the commands with which a shell script imitates a rank. The script's cases are
+// labeled with the launch rank, followed by a plus sign in a replacement.
+const scriptedRank = `
+member() { echo "member $1 $1 $2" >>"$RINGO_NOTIFY_FILE"; : >"in-$1-$RINGO_RANK"; } # GENERATION SIZE
+finished() { echo finished >>"$RINGO_NOTIFY_FILE"; }
+await() { for file; do until [ -e "$file" ]; do sleep 0.01; done; done; }
+await_exit() { await "pid-$1"; while kill -0 "$(cat "pid-$1")" 2>/dev/null; do sleep 0.01; done; }
+
+process=$RINGO_RANK
+if [ -e "pid-$process" ]; then process=$process+; fi
+echo $$ >"new-$process"
+mv "new-$process" "pid-$process"
+`
+
+// TestRunResult checks the exit status of jobs with two ranks that are replaced in various ways.
+func TestRunResult(t *testing.T) {
+	tests := []struct {
+		name, flags, cases string
+		status             int
+		rootCause          string
+	}{
+		{
+			name:  "spare takes over",
+			flags: "--spares 1",
+			cases: `0) member 1 2; kill -9 $$;; 1) member 1 2; await_exit 0; member 2 2;; 2) await_exit 0; member 2 2;;`,
+		},
+		{
+			name:  "spare is still starting",
+			flags: "--spares 1",
+			cases: `0|1) member 1 2;; 2) sleep 600;;`,
+		},
+		{
+			name:  "spare is killed",
+			flags: "--spares 1",
+			cases: `0|1) member 1 2; await_exit 2;; 2) kill -9 $$;;`,
+		},
+		{
+			name:  "replacement is still starting",
+			flags: "--restarts 3",
+			cases: `0) member 1 2; await pid-1+; member 2 1;; 1) member 1 2; exit 9;; 1+) sleep 600;;`,
+		},
+		{
+			name:  "replacement fails with ErrFinished while a member works on",
+			flags: "--restarts 1 --grace 0s",
+			cases: `0) member 1 2; member 2 1; await_exit 1+;; 1) member 1 2; exit 9;; 1+) finished; exit 1;;`,
+		},
+		{
+			name:  "restart after a rank has left",
+			flags: "-np 3 --restarts 1",
+			cases: `0) member 1 3;; 1) member 2 2; await_exit 0; exit 9;; 2) member 2 2; await pid-1+; member 3 2;; 1+) member 3 2;;`,
+		},
+		{
+			name:  "former member outlasts the job",
+			flags: "--spares 1",
+			cases: `0) member 1 2; await_exit 1; await_exit 2; exit 1;; 1|2) member 2 2;;`,
+		},
+		{
+			name:  "program without the library keeps going",
+			flags: "--keep-going",
+			cases: `0) exit 5;;`,
+		},
+		{
+			name:      "members fail and the spare succeeds",
+			flags:     "--spares 1",
+			cases:     `0|1) member 1 2; exit 5;; 2) finished;;`,
+			status:    5,
+			rootCause: "exited with status 5",
+		},
+		{
+			name:      "members fail before they join",
+			flags:     "--spares 1",
+			cases:     `0|1) exit 5;; 2) sleep 600;;`,
+			status:    5,
+			rootCause: "exited with status 5",
+		},
+		{
+			name:      "member fails after Close and its replacement succeeds",
+			flags:     "--restarts 3",
+			cases:     `0) member 1 2; echo disk full; exit 5;; 1) member 1 2; await_exit 0+;; 0+) finished;;`,
+			status:    5,
+			rootCause: `rank 0 .* status 5; last output:\n  disk full`,
+		},
+		{
+			name:      "the rest fail after a rank has left",
+			flags:     "--keep-going",
+			cases:     `0) member 1 2;; 1) member 2 1; exit 5;;`,
+			status:    5,
+			rootCause: "rank 1",
+		},
+		{
+			name:      "spare fails after a recovery",
+			flags:     "--spares 1",
+			cases:     `0) member 1 2; kill -9 $$;; 1) member 2 2; await in-2-2;; 2) member 2 2; await_exit 0; exit 5;;`,
+			status:    5,
+			rootCause: "rank 2",
+		},
+		{
+			name:      "no restart is left",
+			flags:     "--restarts 1",
+			cases:     `0) member 1 2; await_exit 1+; member 3 1;; 1) member 1 2; exit 9;; 1+) member 2 2; exit 5;;`,
+			status:    5,
+			rootCause: "rank 1",
+		},
+	}
+
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			script := scriptedRank + "case $process in " + test.cases + " esac"
+			cmd := binary.Command(t, slices.Concat([]string{"run", "-np", "2"}, strings.Fields(test.flags), []string{"sh", "-c", script})...)
+			temporary := t.TempDir()
+			cmd.Env = append(cmd.Env, "TMPDIR="+temporary)
+
+			r := cmdtest.Run(t, cmd)
+			assert.Equal(t, test.status, r.Status, r.Stderr)
+			if test.rootCause == "" {
+				assert.NotContains(t, r.Stderr, "root cause")
+			} else {
+				assert.Regexp(t, "root cause: .*"+test.rootCause, r.Stderr)
+			}
+
+			left, err := os.ReadDir(temporary)
+			require.NoError(t, err)
+			assert.Empty(t, left)
+		})
+	}
+}
+
+// TestRunSparesSetting checks that the flag adds processes, whereas the variable counts among them.
+func TestRunSparesSetting(t *testing.T) {
+	run := func(variable, flags string) cmdtest.Result {
+		const script = `echo $RINGO_WORLD_SIZE $RINGO_SPARES; : >$RINGO_RANK; until [ $(ls | wc -l) = $RINGO_WORLD_SIZE ]; do sleep 0.01; done`
+		cmd := binary.Command(t, slices.Concat([]string{"run", "--label=false"}, strings.Fields(flags), []string{"sh", "-c", script})...)
+		cmd.Env = append(cmd.Env, "RINGO_SPARES="+variable)
+		return cmdtest.Run(t, cmd)
+	}
+
+	assert.Equal(t, strings.Repeat("3 1\n", 3), run("", "-np 2 --spares 1").Stdout)
+	assert.Equal(t, strings.Repeat("3 1\n", 3), run("1", "-np 3").Stdout)
+	assert.Equal(t, strings.Repeat("2 0\n", 2), run("1", "-np 2 --spares 0").Stdout)
+	assert.Equal(t, cli.Usage, run("2", "-np 2").Status)
+}
+
+// TestRunStopsLateReplacement runs a real job that finishes while a replacement is still starting.
+func TestRunStopsLateReplacement(t *testing.T) {
+	r := cmdtest.Run(t, execute(t, "late-replacement", "-np", "3", "--restarts", "3"))
+	assert.Zero(t, r.Status, r.Stderr)
+	assert.Equal(t, 2, strings.Count(r.Stdout, "finished with 2 ranks"), r.Stdout)
+}

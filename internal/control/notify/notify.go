@@ -1,0 +1,78 @@
+// Package notify defines the file in which a process tells its launcher what part it has in the job.
+//
+// Exit statuses alone do not show whether a job that replaces ranks has succeeded. An unused spare
+// exits with 0 even if all members have failed, and a member that the others have replaced exits with
+// an error even if they finish. The job has succeeded if all members of one generation exit with 0.
+//
+// The process appends a line for each change, so the last line is its state:
+//
+//	member ID GENERATION SIZE   Join, Shrink or Grow has returned this group
+//	finished                    Join has returned ErrFinished
+//
+// docs/DEPLOY.md documents the format for launch scripts, and deploy/slurm/train.sh depends on it.
+package notify
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+)
+
+// Variable is the environment variable that names the file. Each process needs its own.
+const Variable = "RINGO_NOTIFY_FILE"
+
+// State is the part that a process has in its job. The zero State means that it has not joined.
+type State struct {
+	Group    Group // the latest group of which it has been a member
+	Finished bool  // the job finished before the process could become a member
+}
+
+// IsMember reports whether the process is or was a member of a group.
+func (s State) IsMember() bool { return s.Group.Size > 0 }
+
+// Group identifies one generation of a job's group. It is the same on all members.
+type Group struct {
+	ID               uint64
+	Generation, Size int
+}
+
+const (
+	memberFormat = "member %x %d %d\n"
+	finishedLine = "finished\n"
+)
+
+// Append adds s to the file at path, which it creates if necessary.
+func Append(path string, s State) error {
+	line := finishedLine
+	if !s.Finished {
+		line = fmt.Sprintf(memberFormat, s.Group.ID, s.Group.Generation, s.Group.Size)
+	}
+
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteString(line)
+	return errors.Join(err, f.Close())
+}
+
+// Read returns the last state in the file at path, or the zero State if there is none.
+func Read(path string) State {
+	text, _ := os.ReadFile(path) // the file is missing until the process joins
+
+	var last State
+	for line := range strings.Lines(string(text)) {
+		if line == finishedLine {
+			last = State{Finished: true}
+			continue
+		}
+
+		var g Group
+		_, err := fmt.Sscanf(line, memberFormat, &g.ID, &g.Generation, &g.Size)
+		if err == nil && strings.HasSuffix(line, "\n") { // the process may be writing the line
+			last = State{Group: g}
+		}
+	}
+	return last
+}
