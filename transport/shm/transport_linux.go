@@ -37,6 +37,7 @@ var (
 	_ transport.Transport    = (*Transport)(nil)
 	_ transport.SharedMemory = (*Transport)(nil)
 	_ transport.HostSetter   = (*Transport)(nil)
+	_ transport.Notifier     = (*Transport)(nil)
 	_ transport.Sleeper      = (*Transport)(nil)
 )
 
@@ -115,6 +116,11 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 func (t *Transport) Ping(ctx context.Context, addr string, rank int) error {
 	nc, dialErr := t.dial(ctx, addr)
 	return t.SendPing(ctx, rank, nc, dialErr)
+}
+
+// SendNotice implements [transport.Notifier].
+func (t *Transport) SendNotice(ctx context.Context, addr string, rank int, notice []byte) error {
+	return t.WriteNotice(ctx, rank, notice, func() (net.Conn, error) { return t.dial(ctx, addr) })
 }
 
 // dial returns an authenticated connection to the process that listens at addr.

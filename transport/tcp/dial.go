@@ -44,18 +44,29 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 
 // Ping implements [transport.Pinger].
 func (t *Transport) Ping(ctx context.Context, addr string, rank int) error {
+	nc, err := t.dialAny(ctx, addr)
+	return t.SendPing(ctx, rank, nc, err)
+}
+
+// SendNotice implements [transport.Notifier].
+func (t *Transport) SendNotice(ctx context.Context, addr string, rank int, notice []byte) error {
+	return t.WriteNotice(ctx, rank, notice, func() (net.Conn, error) { return t.dialAny(ctx, addr) })
+}
+
+// dialAny returns an authenticated connection for a ping or a notice. Any network will do for those, so the
+// preferred one gets no extra time.
+func (t *Transport) dialAny(ctx context.Context, addr string) (net.Conn, error) {
 	e, err := parseEndpoint(addr)
 	candidates := t.candidates(e) // none if err is set
 	if err != nil || len(candidates) == 0 {
-		return t.OpError("ping", rank, fmt.Errorf("%w: this host cannot dial %s", transport.ErrNotSupported, addr))
+		return nil, fmt.Errorf("%w: this host cannot dial %s", transport.ErrNotSupported, addr)
 	}
 
-	// Any network will do for a ping, so the preferred one gets no extra time.
 	winner, _, err := t.dialParallel(ctx, candidates, e.socketID, fallbackDelay)
 	if isHostUnreachable(err) {
 		err = fmt.Errorf("%w: %w", transport.ErrUnreachable, err)
 	}
-	return t.SendPing(ctx, rank, winner.nc, err)
+	return winner.nc, err
 }
 
 // candidates returns the addresses of e that this host should dial, best first.

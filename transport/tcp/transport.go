@@ -37,6 +37,7 @@ var (
 	_ transport.HostSetter       = (*Transport)(nil)
 	_ transport.Sleeper          = (*Transport)(nil)
 	_ transport.NetworkDescriber = (*Transport)(nil)
+	_ transport.Notifier         = (*Transport)(nil)
 	_ transport.Pinger           = (*Transport)(nil)
 )
 

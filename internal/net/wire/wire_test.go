@@ -151,3 +151,17 @@ func FuzzParseFingerprint(f *testing.F) {
 		}
 	})
 }
+
+func FuzzReadNotice(f *testing.F) {
+	f.Add(AppendNotice(nil, []byte("notice")))
+	f.Add(AppendNotice(nil, make([]byte, MaxNotice+1)))
+	f.Fuzz(func(t *testing.T, in []byte) {
+		notice, err := ReadNotice(bytes.NewReader(in))
+		if err != nil {
+			return
+		}
+		if len(notice) > MaxNotice || !bytes.HasPrefix(in, AppendNotice(nil, notice)) {
+			t.Fatalf("parsed %.64x as a notice of %d bytes", in, len(notice))
+		}
+	})
+}

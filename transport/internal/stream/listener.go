@@ -185,10 +185,8 @@ func (l *listener) admit(nc net.Conn, hello wire.Hello) (wire.HelloStatus, error
 		return wire.WrongWorldSize, nil
 	}
 	peer := transport.Peer{Rank: int(hello.From), Lane: int(hello.Lane)}
-	if l.t.cfg.CheckPeer != nil {
-		if err := l.t.cfg.CheckPeer(nc, peer); err != nil {
-			return 0, err
-		}
+	if err := l.t.checkPeer(nc, peer); err != nil {
+		return 0, err
 	}
 
 	if peer.Lane >= FirstDivertedLane {

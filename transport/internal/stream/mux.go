@@ -317,8 +317,8 @@ func (m *mux) handshake(pending *connlimit.PendingConn) (net.Conn, wire.Hello, e
 	return secured, hello, err
 }
 
-// dispatch hands an authenticated connection to its listener, answers a ping, or sends the dialer a
-// rejection. After an error, the caller must close nc.
+// dispatch hands an authenticated connection to its listener, answers a ping, receives a notice, or sends
+// the dialer a rejection. After an error, the caller must close nc.
 func (m *mux) dispatch(nc net.Conn, hello wire.Hello) error {
 	l, err := m.awaitListener(nc, route{job: hello.Job, rank: int(hello.To)})
 	if err != nil {
@@ -326,6 +326,9 @@ func (m *mux) dispatch(nc net.Conn, hello wire.Hello) error {
 	}
 	if hello.Lane == pingLane {
 		return answerPing(nc, l != nil)
+	}
+	if hello.Lane == noticeLane && l != nil {
+		return m.receiveNotice(nc, l, transport.Peer{Rank: int(hello.From), Lane: noticeLane})
 	}
 
 	status := wire.ListenerClosed

@@ -36,7 +36,7 @@ type Config struct {
 	// Probe checks in the background whether the host of a stalled peer responds to small packets,
 	// and sets the returned flag if it does.
 	Probe func(fd int, timeout time.Duration) (reachable *atomic.Bool)
-	// CheckPeer can reject an authenticated incoming connection by returning an error.
+	// CheckPeer can reject an authenticated connection that is incoming or carries a notice.
 	CheckPeer func(nc net.Conn, peer transport.Peer) error
 	// Divert receives authenticated connections on lanes from FirstDivertedLane up, which bypass
 	// Accept. It returns true to take ownership of nc and false to reject it.
@@ -63,6 +63,7 @@ type Transport struct {
 	conns    []*conn
 	done     transport.CompletionQueue
 	closed   bool
+	killed   bool                                    // Kill has been called
 	flushing bool                                    // Flush has been called
 	listener *listener                               // closed with the transport
 	vec      vector                                  // scratch space for the current system call
@@ -75,6 +76,8 @@ type Transport struct {
 	waiter         waiter
 	lastStallCheck time.Time
 	woken          atomic.Bool // set by Wake, and cleared by the Wait that it ends
+
+	onNotice atomic.Pointer[func(notice []byte)]
 }
 
 // Open returns a Transport without connections. File descriptors are opened on demand.
@@ -190,6 +193,7 @@ func (t *Transport) Close() error {
 // be called concurrently with other methods.
 func (t *Transport) Kill() {
 	t.mu.Lock()
+	t.killed = true
 	l := t.listener
 	t.mu.Unlock()
 	if l != nil {
@@ -202,6 +206,21 @@ func (t *Transport) Kill() {
 		c.release(nil)
 		c.err = t.OpError("use", c.peer.Rank, transport.ErrClosed)
 	}
+}
+
+// ended reports whether Close or Kill has been called.
+func (t *Transport) ended() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.closed || t.killed
+}
+
+// checkPeer calls Config.CheckPeer, if it is set.
+func (t *Transport) checkPeer(nc net.Conn, peer transport.Peer) error {
+	if t.cfg.CheckPeer == nil {
+		return nil
+	}
+	return t.cfg.CheckPeer(nc, peer)
 }
 
 // addConn adds c to the transport. If the transport is closed, it closes c and returns an error.
