@@ -34,6 +34,7 @@ package bootstrap
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
@@ -156,10 +157,23 @@ func (m *Mesh) Interrupt(err error) {
 // WaitingFor implements [health.DataPlane].
 func (m *Mesh) WaitingFor() int { return m.Runner.WaitingFor() }
 
+// SharesMemory implements [health.DataPlane].
+func (m *Mesh) SharesMemory(rank int) bool {
+	return m.Local != nil && slices.Contains(m.Local.Ranks, rank)
+}
+
 // Ping implements [health.DataPlane].
 func (m *Mesh) Ping(ctx context.Context, rank int) error {
 	if p, ok := m.Transport.(transport.Pinger); ok {
 		return p.Ping(ctx, m.connector.addr(rank), rank)
+	}
+	return transport.ErrNotSupported
+}
+
+// SendNotice implements [health.DataPlane].
+func (m *Mesh) SendNotice(ctx context.Context, rank int, notice []byte) error {
+	if n, ok := m.Transport.(transport.Notifier); ok {
+		return n.SendNotice(ctx, m.connector.addr(rank), rank, notice)
 	}
 	return transport.ErrNotSupported
 }

@@ -90,6 +90,10 @@ func (r *rank) Interrupt(error)                       {}
 func (r *rank) WaitingFor() int                       { return r.waitingFor }
 func (r *rank) Ping(ctx context.Context, _ int) error { return r.ping(ctx) }
 
+func (*rank) SharesMemory(int) bool { return false }
+
+func (*rank) SendNotice(context.Context, int, []byte) error { return errors.ErrUnsupported }
+
 // abort fails the group because of the given rank.
 func (r *rank) abort(blamed int) {
 	_ = r.cfg.Health.Publish(r.cfg.Health.Blame(blamed, errors.New("out of coffee")))

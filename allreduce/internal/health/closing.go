@@ -290,6 +290,24 @@ func (m *Monitor) WatchStoreHost(ctx context.Context) (watched context.Context, 
 	}
 }
 
+// checkStoreHostSoon aborts the group in the background if checkStoreHost finds a failure. A stalled operation
+// may have no connection to the store's rank, and the store counts as unreachable only after the peer timeout.
+func (m *Monitor) checkStoreHostSoon() {
+	if m.gen.StoreHost() < 0 || m.gen.Store().Connected() {
+		return
+	}
+	if alreadyChecking := m.checking.Swap(true); alreadyChecking {
+		return
+	}
+
+	m.tasks.Go(func() {
+		defer m.checking.Store(false)
+		if e := m.checkStoreHost(m.ctx); e != nil {
+			m.Publish(e)
+		}
+	})
+}
+
 // checkStoreHost returns an error if the store is embedded in a peer that is gone without having left.
 func (m *Monitor) checkStoreHost(ctx context.Context) *errs.RankError {
 	host := m.gen.StoreHost()

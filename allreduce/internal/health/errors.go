@@ -16,6 +16,7 @@ var errorKinds = []struct {
 	name string
 	err  error
 }{
+	{"gone", errGone},
 	{"lost", transport.ErrPeerLost},
 	{"mismatch", errs.ErrMismatch},
 	{"timeout", errs.ErrTimeout},
@@ -28,7 +29,7 @@ var errorKinds = []struct {
 	{"aborted", errs.ErrAborted},
 }
 
-// A remoteError is an error decoded from the store. It keeps the text and one of errorKinds.
+// A remoteError is an error decoded from the store or a notice. It keeps the text and one of errorKinds.
 type remoteError struct {
 	text        string
 	kind        error
@@ -40,6 +41,19 @@ func (e *remoteError) Unwrap() error { return e.kind }
 
 func (e *remoteError) Is(target error) bool {
 	return e.unsupported && target == transport.ErrNotSupported
+}
+
+// truncated returns an error of the same kind as err, with at most limit bytes of its text.
+func truncated(err error, limit int) error {
+	text := err.Error()
+	if len(text) <= limit {
+		return err
+	}
+	return &remoteError{
+		text:        text[:limit] + "...",
+		kind:        kindByName(kindName(err)),
+		unsupported: errors.Is(err, transport.ErrNotSupported),
+	}
 }
 
 // encodedError is the JSON form of an errs.RankError.

@@ -88,6 +88,7 @@ func (m *Monitor) pollMessages(previous messageClocks, elapsed time.Duration) me
 			warned[wait.Peer] = true
 			m.warnOfWait(wait, v.waited)
 		}
+		m.checkStoreHostSoon()
 		m.handleStalledWait(wait, v)
 		stall.add(wait, v.waited)
 	}

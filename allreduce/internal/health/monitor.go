@@ -1,7 +1,8 @@
 // Package health detects the failures of one group and settles on the error that all its ranks return.
 //
 // A [Monitor] follows the group's generation in the store for aborts and departures, watches running
-// operations for stragglers and mismatched calls, and pings the peers while the store is unavailable.
+// operations for stragglers and mismatched calls, and pings the peers while the store is unavailable. It
+// relays the first failure to the peers, so that they do not depend on the store to learn of it.
 package health
 
 import (
@@ -38,8 +39,13 @@ type DataPlane interface {
 	Interrupt(err error)
 	// WaitingFor returns the rank that the running operation is waiting for, or -1.
 	WaitingFor() int
+	// SharesMemory reports whether collectives exchange data with rank without a connection.
+	SharesMemory(rank int) bool
 	// Ping is like transport.Pinger.Ping, and may return transport.ErrNotSupported.
 	Ping(ctx context.Context, rank int) error
+	// SendNotice passes notice to the [Monitor.HandleNotice] of rank, like transport.Notifier.SendNotice. It
+	// may return transport.ErrNotSupported.
+	SendNotice(ctx context.Context, rank int, notice []byte) error
 }
 
 // A Monitor holds the health of one rank's group. It is safe for concurrent use.
@@ -62,9 +68,11 @@ type DataPlane interface {
 // All ranks should stop with the same error. A rank therefore does not use its own error at once, but
 // sends it through the store, where the first one wins:
 //
-//	Fail --> Attribute, explain --> Publish --> store --> follow, on every rank --> setError
-//	                                   |                                               ^
-//	                                   +---------- the store does not answer ----------+
+//	Fail --> Attribute, explain --> Publish --> store --> follow, on every rank --> relayAndStop
+//	                                   |                                             ^   ^   |
+//	                                   +--------- the store does not answer ---------+   |   |
+//	                                                                                     |   |
+//	                                            HandleNotice, on other ranks ------------+ <-+
 type Monitor struct {
 	// Progress is updated by the goroutine that runs an operation.
 	Progress Progress
@@ -84,6 +92,8 @@ type Monitor struct {
 	listening atomic.Bool                   // see listenIfNeeded
 	reporting sync.Mutex                    // serializes the status queries that run in the background
 	peers     peers
+	relay     relay
+	checking  atomic.Bool // see checkStoreHostSoon
 	onAbort   atomic.Pointer[func()]
 }
 
@@ -96,6 +106,7 @@ func New(gen *membership.Generation, cfg Config) *Monitor {
 	cfg.Related.add(m)
 
 	m.ctx, m.cancel = context.WithCancelCause(context.Background())
+	m.relay.ctx, m.relay.cancel = context.WithCancel(context.Background())
 	m.tasks.Go(m.follow)
 	return m
 }
@@ -110,6 +121,7 @@ func (m *Monitor) Attach(plane DataPlane) {
 func (m *Monitor) Close() {
 	m.setError(errs.ErrClosed)
 	m.cfg.Related.remove(m)
+	m.relay.close()
 	m.tasks.Wait()
 }
 
@@ -209,9 +221,21 @@ func (m *Monitor) Refresh() {
 
 // adopt stops the monitor if state implies an error.
 func (m *Monitor) adopt(state *membership.State) {
-	if e := m.impliedError(state); e != nil {
+	e := m.impliedError(state)
+	switch {
+	case e == nil:
+	case state.Evicted, state.Replaced: // this concerns only this rank
 		m.setError(e)
+	case state.Abort != nil:
+		m.relayAndStop(notice{Abort: *state.Abort, Recorded: true}, e)
+	default:
+		m.relayAndStop(notice{Abort: m.newAbort(e, membership.Reported)}, e)
 	}
+}
+
+// newAbort returns the form in which the other ranks receive e.
+func (m *Monitor) newAbort(e *errs.RankError, kind membership.AbortKind) membership.Abort {
+	return membership.Abort{Kind: kind, Rank: e.Rank, Reporter: m.gen.Self, Detail: string(encodeCause(e))}
 }
 
 // impliedError returns the error that state implies for this rank, or nil if the group is healthy.
@@ -280,14 +304,12 @@ func (m *Monitor) publish(e *errs.RankError, kind membership.AbortKind) error {
 		return m.setError(e)
 	}
 
-	m.gen.Abort(membership.Abort{
-		Kind:     kind,
-		Rank:     e.Rank,
-		Reporter: m.gen.Self,
-		Detail:   string(encodeCause(e)),
-	})
+	m.gen.Abort(m.newAbort(e, kind))
 	if state.StoreErr != nil { // no answer is to be expected
-		return m.setError(e)
+		if m.mayHaveAborted(&state, e) { // then its reason is on the way
+			m.AwaitAbort(PublishTimeout)
+		}
+		return m.relayAndStop(notice{Abort: m.newAbort(e, kind)}, e)
 	}
 
 	// Wait for follow to adopt the error that won, which may be another rank's.
@@ -298,11 +320,11 @@ func (m *Monitor) publish(e *errs.RankError, kind membership.AbortKind) error {
 		m.AwaitAbort(PublishTimeout)
 	}
 
-	// If the store has answered, the monitor has stopped, and e is ignored.
+	// If the store or a peer has answered, e is ignored.
 	if kind == membership.LinkFailure {
 		e = m.rankError(e.Rank, e.Stage, fmt.Errorf("%w; the store is also unreachable, so this host's network may be down", e.Err))
 	}
-	return m.setError(e)
+	return m.relayAndStop(notice{Abort: m.newAbort(e, kind)}, e)
 }
 
 // Fail aborts the group because the running operation or the bootstrap failed with err, and returns

@@ -31,8 +31,14 @@ type job struct {
 	monitors []*Monitor
 }
 
-func (*job) Interrupt(error) {}
-func (*job) WaitingFor() int { return -1 }
+func (*job) Interrupt(error)       {}
+func (*job) WaitingFor() int       { return -1 }
+func (*job) SharesMemory(int) bool { return false }
+
+func (j *job) SendNotice(_ context.Context, rank int, notice []byte) error {
+	j.monitors[rank].HandleNotice(notice)
+	return nil
+}
 
 func (*job) Ping(ctx context.Context, rank int) error {
 	if rank == 2 {
@@ -43,6 +49,11 @@ func (*job) Ping(ctx context.Context, rank int) error {
 
 // withJob runs f on a job whose ranks have joined and are idle.
 func withJob(t *testing.T, f func(t *testing.T, j *job)) {
+	withStore(t, func(s rendezvous.Store) rendezvous.Store { return s }, f)
+}
+
+// withStore is like withJob, but passes each rank's client of the store through wrap.
+func withStore(t *testing.T, wrap func(rendezvous.Store) rendezvous.Store, f func(t *testing.T, j *job)) {
 	const size = 3
 	synctest.Test(t, func(t *testing.T) {
 		log := slog.New(slog.DiscardHandler)
@@ -52,7 +63,7 @@ func withJob(t *testing.T, f func(t *testing.T, j *job)) {
 		// Open all nodes first, because Next waits for all ranks.
 		for rank := range size {
 			node, err := membership.Open(t.Context(), membership.Config{
-				Store:       &rendezvous.Handle{Store: j.store.Client(), Embedded: true, IsServer: rank == 0},
+				Store:       &rendezvous.Handle{Store: wrap(j.store.Client()), Embedded: true, IsServer: rank == 0},
 				Launch:      rendezvous.Launch{Rank: rank, WorldSize: size},
 				PeerTimeout: peerTimeout,
 				Log:         log,

@@ -33,6 +33,7 @@ func (m *Monitor) watch() {
 		elapsed := min(time.Since(start), 2*interval)
 		seq := m.Progress.running()
 		if v := m.watchdog.poll(&m.cfg, seq, elapsed); v.waited > 0 {
+			m.checkStoreHostSoon()
 			m.handleStall(seq, v)
 		}
 		messages = m.pollMessages(messages, elapsed)

@@ -24,6 +24,9 @@ type Plan struct {
 	// Rounds is the number of times that the rank joins GroupsPerRound groups, trains with each and
 	// closes them. Both default to 1.
 	Rounds, GroupsPerRound int
+	// WithoutRankZero makes the other ranks train in a subgroup, while rank 0 finishes at once and takes
+	// the embedded store with it.
+	WithoutRankZero bool
 	// These timeouts are copied to allreduce.Config.
 	JoinTimeout, OpTimeout, PeerTimeout time.Duration
 
@@ -32,6 +35,8 @@ type Plan struct {
 	// Crash makes the rank kill itself before the third step.
 	Crash bool
 
+	// ExitOnError makes the rank exit as soon as a step has failed, without closing its group.
+	ExitOnError bool
 	// Watch is how long the rank checks its buffer for writes by other ranks after a step has failed.
 	Watch time.Duration
 	// Rejoin makes the ranks join a new group without the failed rank after a step has failed.

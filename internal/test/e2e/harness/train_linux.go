@@ -61,6 +61,12 @@ func (t *trainer) runRound(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		if t.plan.WithoutRankZero {
+			g, err = dropRankZero(ctx, g)
+			if g == nil || err != nil {
+				return err
+			}
+		}
 		groups = append(groups, g)
 	}
 
@@ -70,6 +76,24 @@ func (t *trainer) runRound(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// dropRankZero closes g and returns a group of its other ranks, or nil on rank 0.
+func dropRankZero(ctx context.Context, g *allreduce.Group) (*allreduce.Group, error) {
+	color := 0
+	if g.Rank() == 0 {
+		color = allreduce.NoColor
+	}
+	others, err := g.Split(ctx, color, g.Rank())
+	if err != nil {
+		return nil, err
+	}
+
+	// The other ranks need the store until they have left Split.
+	if err := g.Barrier(ctx); err != nil {
+		return nil, err
+	}
+	return others, g.Close()
 }
 
 // join calls Join with the plan's timeouts.
@@ -84,6 +108,10 @@ func (t *trainer) join(ctx context.Context, c allreduce.Config) (*allreduce.Grou
 func (t *trainer) train(ctx context.Context, g *allreduce.Group) error {
 	for {
 		next, err := t.useGroup(ctx, g)
+		if err != nil && t.plan.ExitOnError {
+			return err
+		}
+
 		closeErr := g.Close()
 		if err != nil {
 			return err

@@ -1,0 +1,141 @@
+package health
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// Without the store, rank 1 sees rank 2 disappear just before it hears why.
+func TestCauseArrivesAfterTheDisconnect(t *testing.T) {
+	for _, symptom := range []error{transport.ErrPeerLost, transport.ErrPeerClosed} {
+		withJob(t, func(t *testing.T, j *job) {
+			j.nodes[0].Leave(0)
+			j.store.Close()
+			synctest.Wait()
+			time.AfterFunc(PublishTimeout/2, func() { j.monitors[2].Fail(t.Context(), errors.New("disk full")) })
+
+			err := j.monitors[1].Fail(t.Context(), &transport.OpError{Peer: 2, Err: symptom})
+			assert.ErrorContains(t, err, "disk full")
+		})
+	}
+}
+
+// A notice must reach every rank even if all ranks of another host are gone.
+func TestRelayReachesAllRanks(t *testing.T) {
+	const ranksPerHost = 8
+	for hosts := 2; hosts <= 8; hosts++ {
+		size := hosts * ranksPerHost
+		placements := map[string]func(rank int) int{
+			"blocks":      func(rank int) int { return rank / ranksPerHost },
+			"round robin": func(rank int) int { return rank % hosts },
+		}
+		for name, hostOf := range placements {
+			for source := range size {
+				if hostOf(source) == 0 {
+					continue
+				}
+
+				reached := []int{source}
+				for i := 0; i < len(reached); i++ {
+					for _, rank := range relayTargets(reached[i], size, false) {
+						if hostOf(rank) != 0 && !slices.Contains(reached, rank) {
+							reached = append(reached, rank)
+						}
+					}
+				}
+				require.Len(t, reached, size-ranksPerHost, "%d hosts, %s, from rank %d", hosts, name, source)
+			}
+		}
+	}
+	assert.ElementsMatch(t, []int{0, 1, 3, 4, 5, 6}, relayTargets(2, 7, true))
+}
+
+func TestNoticeOfLongError(t *testing.T) {
+	e := &errs.RankError{Rank: 1, Err: errors.Join(errs.ErrTimeout, errors.New(strings.Repeat("\x00", transport.MaxNotice)))}
+	encoded := notice{Abort: membership.Abort{Rank: 1, Detail: string(encodeCause(e))}}.encode()
+	assert.LessOrEqual(t, len(encoded), transport.MaxNotice)
+
+	n, err := decodeNotice(encoded, 2)
+	require.NoError(t, err)
+	decoded := decodeCause([]byte(n.Abort.Detail))
+	assert.Equal(t, 1, decoded.Rank)
+	assert.ErrorIs(t, decoded, errs.ErrTimeout)
+}
+
+func FuzzDecodeNotice(f *testing.F) {
+	const size = 4
+	detail := string(encodeCause(&errs.RankError{Rank: 2, Err: errGone}))
+	f.Add(notice{Abort: membership.Abort{Rank: 2, Reporter: 1, Detail: detail}}.encode())
+	f.Add(notice{Abort: membership.Abort{Rank: size}, Recorded: true}.encode())
+	f.Fuzz(func(t *testing.T, in []byte) {
+		n, err := decodeNotice(in, size)
+		if err != nil {
+			return
+		}
+		assert.Less(t, n.Abort.Rank, size)
+		assert.Less(t, n.Abort.Reporter, size)
+		assert.NotPanics(t, func() { _ = decodeCause([]byte(n.Abort.Detail)).Error() })
+
+		_, err = decodeNotice(n.encode(), size)
+		assert.NoError(t, err)
+	})
+}
+
+// goneLocalRank is a DataPlane that waits in shared memory for a rank that no longer listens.
+type goneLocalRank struct {
+	*job
+	rank int
+}
+
+func (p goneLocalRank) WaitingFor() int            { return p.rank }
+func (p goneLocalRank) SharesMemory(rank int) bool { return rank == p.rank }
+
+func (p goneLocalRank) Ping(_ context.Context, rank int) error {
+	if rank == p.rank {
+		return transport.ErrPeerClosed
+	}
+	return nil
+}
+
+// Without the store, no connection shows that rank 2 is dead.
+func TestDeadLocalRankAfterStoreHostLeft(t *testing.T) {
+	withJob(t, func(t *testing.T, j *job) {
+		j.nodes[0].Leave(1)
+		j.store.Close()
+
+		m := j.monitors[1]
+		m.plane.Store(new(DataPlane(goneLocalRank{job: j, rank: 2})))
+		m.Progress.Begin(&wire.Fingerprint{})
+		expect(t, m, failure{after: peerTimeout, rank: 2, kind: transport.ErrPeerLost})
+	})
+}
+
+// reconnecting is a store client that has lost its connection, and does not know yet whether for good.
+type reconnecting struct{ rendezvous.Store }
+
+func (reconnecting) Connected() bool { return false }
+
+// No connection shows that the store's rank is dead, and the store's client keeps trying to reach it.
+func TestStoreHostCrashesWithoutConnection(t *testing.T) {
+	wrap := func(s rendezvous.Store) rendezvous.Store { return reconnecting{s} }
+	withStore(t, wrap, func(t *testing.T, j *job) {
+		m := j.monitors[1]
+		m.plane.Store(new(DataPlane(goneLocalRank{job: j, rank: 0})))
+		m.Progress.Begin(&wire.Fingerprint{})
+		expect(t, m, failure{rank: 0, kind: transport.ErrPeerLost})
+	})
+}

@@ -1,0 +1,70 @@
+package field
+
+import (
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/internal/test/testhosts"
+)
+
+// TestFirstFailureIsNamed kills a rank of a job whose survivors exit as soon as they get an error, and whose
+// store is gone before or soon after. Most survivors lose a healthy peer before they could notice the victim.
+func TestFirstFailureIsNamed(t *testing.T) {
+	h := newHosts(t, 3)
+	random := testenv.Rand(t)
+	const ranks = 9
+
+	layouts := map[string]func(rank int) int{
+		"blocks":      func(rank int) int { return rank / 3 },
+		"round robin": func(rank int) int { return rank % 3 },
+		"one host":    func(int) int { return 0 },
+	}
+	cases := []struct {
+		name            string
+		withoutRankZero bool
+		victim          func() int
+	}{
+		{name: "the store has ended", withoutRankZero: true, victim: func() int { return 1 + random.IntN(ranks-1) }},
+		{name: "the store's rank exits on the error", victim: func() int { return 1 + random.IntN(ranks-1) }},
+		{name: "the store's rank is killed", victim: func() int { return 0 }},
+	}
+
+	port := harness.Port
+	for _, c := range cases {
+		for _, layout := range slices.Sorted(maps.Keys(layouts)) {
+			t.Run(c.name+"/"+layout, func(t *testing.T) {
+				plan := endless
+				plan.Elements = []int{10, 200_000}
+				plan.ExitOnError = true
+				plan.WithoutRankZero = c.withoutRankZero
+
+				var hosts []*testhosts.Host
+				for rank := range ranks {
+					hosts = append(hosts, h[layouts[layout](rank)])
+				}
+				j := harness.NewTestJob(t, "job", plan, hosts...)
+				j.Env = []string{"RINGO_DUMP_DIR=none"} // writing a dump would delay the exits
+				j.Port = port
+				port++
+				start(t, j)
+
+				firstMember := 0
+				if c.withoutRankZero {
+					harness.RequireSuccess(t, j.Ranks[0])
+					firstMember = 1
+				}
+				members := j.Ranks[firstMember:]
+				expect(t, 30*time.Second, harness.Stepped, members...)
+
+				victim := c.victim()
+				j.Ranks[victim].Kill()
+				survivors := j.Except(victim)[firstMember:]
+				expectFailure(t, 30*time.Second, []int{victim - firstMember}, survivors...)
+			})
+		}
+	}
+}
