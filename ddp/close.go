@@ -1,6 +1,7 @@
 package ddp
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,12 +34,15 @@ func (j *Job) Close() error {
 	defer cancel()
 
 	// Take part in one more exchange, in a smaller group if need be. A failed recovery ends the loop
-	// by setting j.err.
+	// by setting j.err. A joining rank has nothing that the others could need.
 	var divergence error
-	for j.usable() == nil {
+	for j.usable() == nil && !j.Joining() {
 		err := j.gather(ctx, status{call: callClose, checked: sums.valid, checksum: sums.total})
 		if err == nil {
-			divergence = j.compareFinalStates(ctx, sums.tensors)
+			divergence = cmp.Or(divergence, j.compareFinalStates(ctx, sums.tensors))
+			err = j.dismissJoiners(ctx)
+		}
+		if err == nil {
 			break
 		}
 		_ = j.recover(ctx, err) // this rank's results are complete in any case
@@ -50,8 +54,13 @@ func (j *Job) Close() error {
 	}
 	j.err = fmt.Errorf("ddp: %w", allreduce.ErrClosed)
 
+	if j.whole == nil { // a spare that has not joined
+		return nil
+	}
+
 	// A failure of another rank after the exchange does not affect this rank's results either.
-	err := j.group.CloseContext(ctx)
+	j.closeSubgroup()
+	err := j.whole.CloseContext(ctx)
 	if divergence != nil {
 		return fmt.Errorf("ddp: step %d: %w", j.step, divergence)
 	}
@@ -59,6 +68,16 @@ func (j *Job) Close() error {
 		return nil
 	}
 	return err
+}
+
+// dismissJoiners tells the ranks that are waiting for the state that the job has finished, if the latest
+// exchange shows that it has.
+func (j *Job) dismissJoiners(ctx context.Context) error {
+	someContinue := j.anyRank(func(s status) bool { return s.call != callClose })
+	if someContinue || !j.inSubgroup() {
+		return nil
+	}
+	return j.convene(ctx, finished)
 }
 
 // compareFinalStates compares this rank's checksum with those of the ranks that close at the same step.

@@ -2,8 +2,6 @@ package ddp
 
 import (
 	"context"
-	"errors"
-	"fmt"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 )
@@ -44,16 +42,6 @@ func (r Round) IsJunior(rank, reference int) bool { return r.job.isJunior(rank, 
 //
 // A rank that differs fails with the result of describe. If all such ranks are junior to reference,
 // Exchange repeats the callback without them. Otherwise none is known to be right, and all fail.
-func (r Round) Require(ctx context.Context, reference int, differs func(rank int) bool, describe func(rank int) error) error {
-	err := r.job.requireAgreement(reference, differs, describe)
-	if !errors.Is(err, errDeparture) {
-		return err
-	}
-
-	// The junior ranks may still be in an earlier collective of the callback, which a recovery would
-	// abort before they learn that they differ. The barrier fails as soon as one has left.
-	if left := r.Group().Barrier(ctx); left != nil {
-		return fmt.Errorf("%s: %w", err.Error(), left)
-	}
-	return err
+func (r Round) Require(reference int, differs func(rank int) bool, describe func(rank int) error) error {
+	return r.job.requireAgreement(reference, differs, describe)
 }

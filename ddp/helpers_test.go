@@ -3,6 +3,7 @@ package ddp
 import (
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"strings"
 	"sync"
@@ -34,6 +35,7 @@ func (c *cluster) start(rank, size int, f func(context.Context, *Job)) {
 		group.ReductionOrder = allreduce.RankOrder // so that results match a serial loop
 		group.MinSize = c.cfg.Group.MinSize
 		group.OpTimeout = c.cfg.Group.OpTimeout
+		group.JoinTimeout = c.cfg.Group.JoinTimeout
 		cfg := c.cfg
 		cfg.Group = group
 
@@ -81,8 +83,10 @@ type logBuffer struct {
 }
 
 // option returns the option that sends a cluster's logs to l.
-func (l *logBuffer) option() allreducetest.Option {
-	return allreducetest.Configure(func(c *allreduce.Config) { c.Logger = slog.New(slog.NewTextHandler(l, nil)) })
+func (l *logBuffer) option() allreducetest.Option { return logTo(l) }
+
+func logTo(w io.Writer) allreducetest.Option {
+	return allreducetest.Configure(func(c *allreduce.Config) { c.Logger = slog.New(slog.NewTextHandler(w, nil)) })
 }
 
 func (l *logBuffer) Write(b []byte) (int, error) {
@@ -171,10 +175,14 @@ func (m *model) step(ctx context.Context, value float32) error {
 	}
 
 	m.samples += samples
+	m.update()
+	return nil
+}
+
+func (m *model) update() {
 	for i := range m.weights {
 		m.weights[i] += m.reducer.Mean(i)[0]
 	}
-	return nil
 }
 
 // train adds 1 to the weights until the job reaches the given step.

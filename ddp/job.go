@@ -11,6 +11,7 @@ import (
 	"runtime"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 )
@@ -31,8 +32,8 @@ var (
 // Config configures [Join]. The zero value is suitable for most programs. All ranks must use the same
 // BucketBytes, BFloat16 and CheckEvery.
 type Config struct {
-	// Group configures communication. Its MinSize is the number of ranks below which the job fails
-	// instead of continuing. If it has an OpTimeout, a rank that exceeds it is evicted.
+	// Group configures communication. With fewer ranks than its MinSize, the job starts no further step;
+	// see [Job.Next]. If it has an OpTimeout, a rank that exceeds it is evicted.
 	Group allreduce.Config
 	// BucketBytes is the size from which a [Reducer] closes a bucket of gradients. Smaller buckets
 	// start earlier, and larger ones need fewer messages. The default is 1 MiB.
@@ -43,7 +44,8 @@ type Config struct {
 	// A negative value disables them, and the one in [Job.Close].
 	CheckEvery int
 	// NoSignals leaves signals to the program. By default, SIGTERM has the effect of [Job.Leave], and
-	// SIGUSR1 that of [Job.Stop], until the job is closed. Windows has no SIGUSR1.
+	// SIGUSR1 that of [Job.Stop], until the job is closed. SIGTERM is left alone while a rank is
+	// [Job.Joining]. Windows has no SIGUSR1.
 	NoSignals bool
 }
 
@@ -66,7 +68,20 @@ type Job struct {
 	// isolated means that the job has stopped with a valid state, but can no longer communicate.
 	isolated bool
 
-	group      *allreduce.Group
+	// These are from cfg.Group, or else from the environment.
+	minSize     int
+	joinTimeout time.Duration // not positive if there is no limit
+
+	whole    *allreduce.Group // includes the joining ranks; nil on a spare until its first Next
+	joiners  *joiners         // of whole
+	joins    int              // calls of allreduce.Join
+	entering bool             // this rank has joined a running job, and its first Next has not returned
+	inNext   bool
+
+	// unallocated holds the reducers that wait for the first Next to allocate their memory.
+	unallocated []*reducer
+
+	group      *allreduce.Group // of the transactions: whole, or its subgroup of the ranks with the state
 	rank, size int
 	own        [1]status
 	statuses   []status              // by rank, from the latest exchange
@@ -98,8 +113,11 @@ type Job struct {
 // Join adds this process to the job that its launcher describes; see [allreduce.Join]. Without a
 // launcher, the job has one rank.
 //
-// If the job is already running, Join returns when its ranks next call [Job.Next]. They then wait for
-// this rank's first Next, so do slow preparations, such as loading data, before Join.
+// If the job is already running, Join returns when its ranks next call [Job.Next]. They wait up to a second
+// for this rank's first Next. If it needs longer, for example to load data, they continue, and that call
+// joins again.
+//
+// Join or the first Next returns [ErrFinished] if the job ends without this rank.
 func Join(ctx context.Context, c Config) (*Job, error) {
 	if c.BucketBytes < 0 {
 		return nil, invalidf("BucketBytes is %d, want 0 or more", c.BucketBytes)
@@ -107,7 +125,18 @@ func Join(ctx context.Context, c Config) (*Job, error) {
 
 	c.BucketBytes = cmp.Or(c.BucketBytes, 1<<20)
 	c.CheckEvery = cmp.Or(c.CheckEvery, 100)
-	j := &Job{cfg: c, barrier: (*allreduce.Group).Barrier, origin: initial}
+	resolved, err := c.Group.Resolve()
+	if err != nil {
+		return nil, fmt.Errorf("ddp: %w", err)
+	}
+
+	j := &Job{
+		cfg:         c,
+		minSize:     resolved.MinSize,
+		joinTimeout: resolved.JoinTimeout,
+		barrier:     (*allreduce.Group).Barrier,
+		origin:      initial,
+	}
 
 	if !c.NoSignals && stopSignal != nil {
 		j.stop.notify(stopSignal)
@@ -117,27 +146,30 @@ func Join(ctx context.Context, c Config) (*Job, error) {
 		return nil, err
 	}
 
-	if !c.NoSignals { // until now, SIGTERM could simply end the process
-		j.leave.notify(syscall.SIGTERM)
+	if !j.Joining() {
+		j.leaveOnSIGTERM()
 	}
 	return j, nil
 }
 
+// leaveOnSIGTERM is called once this rank has a state. Until then, the signal can simply end the process.
+func (j *Job) leaveOnSIGTERM() {
+	if !j.cfg.NoSignals {
+		j.leave.notify(syscall.SIGTERM)
+	}
+}
+
 // join adopts the first group.
 func (j *Job) join(ctx context.Context) error {
-	g, err := allreduce.Join(ctx, j.cfg.Group)
+	g, err := j.joinGroup(ctx)
 	if err != nil {
-		return fmt.Errorf("ddp: %w", err)
+		j.err = fmt.Errorf("ddp: %w", err)
+		return j.err
 	}
 
 	spansHosts := g.LocalSize() < g.Size()
 	if g.Rank() == 0 && spansHosts && runtime.GOMAXPROCS(0) == 1 {
 		j.Logger().Warn("with GOMAXPROCS=1, communication between hosts barely overlaps computation; set it to 2 or more")
-	}
-
-	// Only a group that has already changed can have a state for this rank to receive.
-	if g.Generation() > 1 {
-		j.origin = late
 	}
 
 	err = j.switchTo(ctx, g)
@@ -146,6 +178,29 @@ func (j *Job) join(ctx context.Context) error {
 	}
 	j.divideSamples()
 	return err
+}
+
+// joinGroup calls allreduce.Join, and notes whether the job was already running.
+func (j *Job) joinGroup(ctx context.Context) (*allreduce.Group, error) {
+	// The job enforces MinSize itself. If Shrink did, the ranks could not agree to stop, nor save, while
+	// they wait for replacements.
+	c := j.cfg.Group
+	c.MinSize = 1
+
+	j.joins++
+	g, err := allreduce.Join(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+
+	if g.Generation() > 1 {
+		j.origin = late
+		j.entering = true
+	} else if j.Joining() {
+		_ = g.Close() // the error below is more informative
+		return nil, errors.New("the job has restarted while this rank was joining it; restart this rank too")
+	}
+	return g, nil
 }
 
 // Rank returns the index of this rank, from 0 to Size()-1. It changes when ranks fail, leave or join,
@@ -230,7 +285,8 @@ func (j *Job) Logger() *slog.Logger { return cmp.Or(j.cfg.Group.Logger, slog.Def
 func (j *Job) Stop() { j.stop.made.Store(true) }
 
 // Leave makes this rank's next call of [Job.Next] return [ErrLeft]. The others continue without losing
-// samples. If they cannot continue, or all ranks leave, the last ones get [ErrStopped].
+// samples. If they cannot continue, are already fewer than MinSize, or all leave, the last ones get
+// [ErrStopped].
 func (j *Job) Leave() { j.leave.made.Store(true) }
 
 // usable returns an error unless a collective call may begin.
@@ -256,7 +312,7 @@ func (j *Job) Abort(cause error) { _ = j.fail(cause) }
 func (j *Job) fail(cause error) error {
 	if j.err == nil {
 		j.err = fmt.Errorf("ddp: step %d: %w", j.step, cause)
-		_ = j.group.Close() // cause is more informative
+		j.closeGroups()
 	}
 	return j.err
 }

@@ -209,7 +209,6 @@ func TestStopAndLeave(t *testing.T) {
 	closeJob := func(j *Job) { j.Close() }
 
 	tests := map[string]struct {
-		minSize int
 		actions [3]func(*Job) // by rank, after step 2
 		want    [3]error
 		first   int // the rank that ends as rank 0
@@ -228,12 +227,6 @@ func TestStopAndLeave(t *testing.T) {
 			want:    [3]error{allreduce.ErrClosed},
 			first:   1,
 		},
-		"too few": {
-			minSize: 3,
-			actions: [3]func(*Job){leave, none, none},
-			want:    [3]error{ErrLeft, ErrStopped, ErrStopped},
-			first:   1,
-		},
 		"all leave": {
 			actions: [3]func(*Job){leave, leave, leave},
 			want:    [3]error{ErrStopped, ErrStopped, ErrStopped},
@@ -241,7 +234,7 @@ func TestStopAndLeave(t *testing.T) {
 	}
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
-			newCluster(t, Config{Group: allreduce.Config{MinSize: test.minSize}}).run(3, func(ctx context.Context, j *Job) {
+			newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
 				m := newModel(t, j)
 				rank := j.Rank()
 				require.NoError(t, m.train(ctx, 2))

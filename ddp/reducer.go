@@ -132,20 +132,30 @@ func (r *reducer) init(ctx context.Context, caller string, sizes []int) error {
 	}
 
 	r.layout = crc32.ChecksumIEEE(mem.Of(sizes).Bytes())
-	elements := r.assignBuckets(sizes)
+	r.assignBuckets(sizes)
 
-	err := r.allocate(ctx, r.element, elements, &r.input, &r.mean)
-	if err == nil && r.job.cfg.BFloat16 {
-		err = r.allocate(ctx, reduce.TypeOf[reduce.BFloat16](), elements, &r.wireInput, &r.wireMean)
+	// A joining rank may have no group until its first Next.
+	if r.job.Joining() {
+		r.job.unallocated = append(r.job.unallocated, r)
+		return nil
 	}
-	if err != nil {
+	if err := r.allocateArrays(ctx); err != nil {
 		return errors.Join(err, r.Close())
 	}
 	return nil
 }
 
-// assignBuckets lays out gradients of the given sizes, and returns their total number of elements.
-func (r *reducer) assignBuckets(sizes []int) int {
+func (r *reducer) allocateArrays(ctx context.Context) error {
+	elements := r.slots[len(r.slots)-1].end
+	err := r.allocate(ctx, r.element, elements, &r.input, &r.mean)
+	if err == nil && r.job.cfg.BFloat16 {
+		err = r.allocate(ctx, reduce.TypeOf[reduce.BFloat16](), elements, &r.wireInput, &r.wireMean)
+	}
+	return err
+}
+
+// assignBuckets lays out gradients of the given sizes.
+func (r *reducer) assignBuckets(sizes []int) {
 	elementSize := r.element.Size()
 
 	first, end := 0, 0 // of the open bucket
@@ -159,7 +169,6 @@ func (r *reducer) assignBuckets(sizes []int) int {
 			first = end
 		}
 	}
-	return end
 }
 
 // allocate gives each array n elements. Host memory needs a working group.
@@ -390,6 +399,7 @@ func (r *reducer) Close() error {
 	}
 	errs = append(errs, r.space.close())
 
+	r.job.unallocated = slices.DeleteFunc(r.job.unallocated, func(other *reducer) bool { return other == r })
 	*r = reducer{job: r.job, space: r.space}
 	return errors.Join(errs...)
 }

@@ -44,16 +44,14 @@ func TestSaveWritesOnce(t *testing.T) {
 	}
 
 	tests := map[string]struct {
-		minSize int
-		before  func(context.Context, *model)
-		want    [3]error
-		writes  [3]int32
+		before func(context.Context, *model)
+		want   [3]error
+		writes [3]int32
 	}{
 		"healthy":       {before: trained, writes: [3]int32{1, 0, 0}},
 		"writer fails":  {before: crashesInCommit(0), want: [3]error{errCrashed}, writes: [3]int32{1, 1, 0}},
 		"another fails": {before: crashesInCommit(1), want: [3]error{1: errCrashed}, writes: [3]int32{1, 0, 0}},
 		"left":          {before: firstLeaves, want: [3]error{ErrLeft}, writes: [3]int32{0, 1, 0}},
-		"too few":       {minSize: 3, before: firstLeaves, want: [3]error{ErrLeft, nil, ErrStopped}, writes: [3]int32{0, 1, 0}},
 		"stopped": {
 			before: func(ctx context.Context, m *model) {
 				m.job.Stop()
@@ -79,7 +77,7 @@ func TestSaveWritesOnce(t *testing.T) {
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
 			var writes writeCounter
-			newCluster(t, Config{Group: allreduce.Config{MinSize: test.minSize}}).run(3, func(ctx context.Context, j *Job) {
+			newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
 				m := newModel(t, j)
 				rank := j.Rank()
 				test.before(ctx, m)

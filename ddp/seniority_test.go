@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -49,6 +50,7 @@ func TestJuniorRankFailsAlone(t *testing.T) {
 			assert.NoError(t, m.step(ctx, 1))
 		})
 		assert.Contains(t, log.String(), want)
+		assert.Equal(t, 1, strings.Count(log.String(), "continuing with the remaining ranks"), "the first recovery must drop it")
 	}
 }
 
@@ -58,7 +60,7 @@ func TestRequire(t *testing.T) {
 		requireSame := func(value int) error {
 			return j.Exchange(ctx, Note{uint64(value)}, func(r Round) error {
 				differs := func(rank int) bool { return r.Note(rank) != r.Note(r.Senior()) }
-				return r.Require(ctx, r.Senior(), differs, func(rank int) error {
+				return r.Require(r.Senior(), differs, func(rank int) error {
 					return fmt.Errorf("%w: rank %d differs", allreduce.ErrMismatch, rank)
 				})
 			})
@@ -168,21 +170,6 @@ func TestLastClose(t *testing.T) {
 			assert.Equal(t, seen, j.LastClose(), name)
 		})
 	}
-}
-
-func TestJoiningFinishedJob(t *testing.T) {
-	c := newCluster(t, Config{})
-	c.run(1, func(ctx context.Context, j *Job) {
-		require.NoError(t, j.Next(ctx, Tensors{}))
-		c.start(1, 2, func(ctx context.Context, j *Job) {
-			assert.ErrorIs(t, j.Save(ctx, Tensors{}, func() error { return nil }), allreduce.ErrInvalid)
-			assert.ErrorIs(t, j.Next(ctx, Tensors{}), ErrFinished)
-		})
-
-		for j.Size() == 1 {
-			require.NoError(t, j.admit(ctx))
-		}
-	})
 }
 
 // Rank 1 returns an error while the others go on into a collective.

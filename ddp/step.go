@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/control/progress"
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 )
 
 // Next starts a step. Call it before selecting the step's samples, and after the previous update.
@@ -15,6 +17,11 @@ import (
 // equals. If the names, shapes or types of the tensors differ, it returns [allreduce.ErrMismatch] with
 // the first difference, unless state is a [Restorer]. Later calls admit joining ranks in the same way,
 // except that a difference fails only the joining rank. The job retains state for [Job.Close].
+//
+// The others wait up to Config.Group.JoinTimeout for a joining rank to receive the state, and then continue
+// without it. With fewer ranks than Config.Group.MinSize, Next waits as long for replacements. It then
+// returns [allreduce.ErrTooFewRanks], and also ErrStopped if a rank has left on request in this call. A call
+// of Stop or Leave on any rank ends that wait with ErrStopped on all.
 //
 // Next returns [ErrStopped] or [ErrLeft] on request. Every Config.CheckEvery steps it compares
 // checksums of the state, and returns [ErrDiverged] with the rank and the tensor if they differ.
@@ -27,25 +34,16 @@ func (j *Job) Next(ctx context.Context, state State) error {
 	}
 
 	j.state = state
-	own := status{call: callNext, samplers: j.takeSamplers()}
-	var sums stateChecksum // the state does not change between attempts
-
-	stopped := false
-	err := j.transact(ctx, func() (err error) {
-		stopped, err = j.startStep(ctx, own, &sums)
-		if !stopped {
-			return err
-		}
-
-		// Adopt the request, so that a repeated attempt also stops if the rank that made it has failed.
-		j.Stop()
-
-		// Only a stop needs the barrier: a rank that missed the exchange assumes that training continues.
-		return j.barrier(j.group, ctx)
-	})
+	j.inNext = true
+	stop, err := j.agreeOnStep(ctx)
+	j.inNext = false
 	j.startedAt = j.step
-	if err == nil && stopped {
-		err = fmt.Errorf("ddp: step %d: %w", j.step, ErrStopped)
+
+	if err == nil && j.entering {
+		err = j.completeEntry(ctx)
+	}
+	if err == nil && stop != nil {
+		err = fmt.Errorf("ddp: step %d: %w", j.step, stop)
 	}
 
 	if err == nil {
@@ -56,12 +54,59 @@ func (j *Job) Next(ctx context.Context, state State) error {
 	return err
 }
 
-// startStep exchanges statuses until the ranks have stopped changing and all have the state.
-func (j *Job) startStep(ctx context.Context, own status, sums *stateChecksum) (stopped bool, err error) {
+// A stepStart holds what the attempts of one call of Next share.
+type stepStart struct {
+	own  status
+	sums stateChecksum // the state does not change between attempts
+
+	// deadline ends the wait for replacements. It is zero until the job is first seen to be too small.
+	deadline time.Time
+}
+
+// agreeOnStep runs the transaction of Next. stop wraps ErrStopped if the job stops instead of taking a step.
+func (j *Job) agreeOnStep(ctx context.Context) (stop, err error) {
+	if j.whole == nil {
+		if err := j.join(ctx); err != nil {
+			return nil, err
+		}
+	}
+
+	start := stepStart{own: status{call: callNext, samplers: j.takeSamplers()}}
+	err = j.transact(ctx, func() (err error) {
+		stop, err = j.startStep(ctx, &start)
+		if stop == nil {
+			return err
+		}
+
+		// Adopt the request, so that a repeated attempt also stops if the rank that made it has failed.
+		j.Stop()
+
+		// Only a stop needs the barrier: a rank that missed the exchange assumes that training continues.
+		return j.barrier(j.group, ctx)
+	})
+	return stop, err
+}
+
+// completeEntry does what a joining rank has put off until it has the state.
+func (j *Job) completeEntry(ctx context.Context) error {
+	j.entering = false
+	j.leaveOnSIGTERM()
+
+	for _, r := range j.unallocated {
+		if err := r.allocateArrays(ctx); err != nil {
+			return err
+		}
+	}
+	j.unallocated = nil
+	return nil
+}
+
+// startStep exchanges statuses until the ranks have stopped changing, are enough, and all have the state.
+func (j *Job) startStep(ctx context.Context, start *stepStart) (stop, err error) {
 	for {
 		j.divideSamples()
-		if err := j.beginStep(ctx, own, sums); err != nil {
-			return false, err
+		if err := j.beginStep(ctx, start); err != nil {
+			return nil, err
 		}
 
 		someLackState := j.anyRank(func(s status) bool { return s.origin != replicated })
@@ -69,61 +114,110 @@ func (j *Job) startStep(ctx context.Context, own status, sums *stateChecksum) (s
 		someLeave := j.anyRank(func(s status) bool { return s.leave })
 		someStay := j.anyRank(func(s status) bool { return !s.leave })
 		someRefuse := j.anyRank(func(s status) bool { return s.refusesJoins })
+		someWaitedOut := j.anyRank(func(s status) bool { return s.waitedOut })
+		tooFew := j.whole.Size() < j.minSize
+
+		if !someLackState && !j.inSubgroup() {
+			j.joiners.ranks = nil
+		}
 
 		// All ranks see the same statuses, so they take matching branches.
 		switch {
 		case someLackState:
 			err = j.replicate(ctx)
-		case someStop || !someStay:
-			return true, nil
+		case someStop || !someStay || someLeave && tooFew:
+			return ErrStopped, nil
 		case j.own[0].leave:
-			return false, ErrLeft
+			return nil, ErrLeft
 		case someLeave:
 			err = j.continueAfterLeave(ctx)
+		case tooFew && someWaitedOut:
+			return j.giveUpWaiting()
+		case tooFew:
+			err = j.awaitReplacements(ctx, start, !someRefuse)
 		case someRefuse:
-			return false, nil
+			return nil, nil
 		default:
-			previous := j.group
-			err = j.admit(ctx)
-			if j.group == previous {
-				return false, err // nobody joined, so the step can start unless Grow failed
+			changed := false
+			if changed, err = j.admit(ctx, true); !changed {
+				return nil, err // nobody joined, so the step can start unless Grow failed
 			}
 		}
 		if err != nil {
-			return false, err
+			return nil, err
 		}
 	}
 }
 
 // beginStep exchanges statuses with the pending requests, and checks the state if that is due.
-func (j *Job) beginStep(ctx context.Context, own status, sums *stateChecksum) (err error) {
-	if !sums.valid && j.checkIsDue() {
-		if *sums, err = j.checksum(j.state); err != nil {
+func (j *Job) beginStep(ctx context.Context, start *stepStart) (err error) {
+	if !start.sums.valid && j.checkIsDue() {
+		if start.sums, err = j.checksum(j.state); err != nil {
 			return err
 		}
 	}
 
-	own.checked, own.checksum = sums.valid, sums.total
+	own := start.own
+	own.checked, own.checksum = start.sums.valid, start.sums.total
 	own.stop = j.stop.pending()
 	own.leave = j.leave.pending()
 	own.save = j.save.pending()
 	own.refusesJoins = j.refusesJoins
-	if err := j.begin(ctx, own); err != nil {
+	own.waitedOut = !start.deadline.IsZero() && j.joinTimeout > 0 && time.Now().After(start.deadline)
+
+	timer := j.watchJoiners()
+	err = j.gather(ctx, own)
+	stopTimer(timer)
+	if err != nil {
 		return err
 	}
 
+	j.joiners.unready = nil
+	if err := j.compareCalls(); err != nil {
+		return err
+	}
 	if j.anyRank(func(s status) bool { return s.save }) {
 		j.history.saveRequestedIn = j.commits + 1
 	}
-	return j.compareStates(ctx, sums.tensors)
+	return j.compareStates(ctx, start.sums.tensors)
+}
+
+// replacementPoll is the pause between two looks for replacements, and for requests to stop waiting.
+const replacementPoll = 20 * time.Millisecond
+
+// awaitReplacements admits the processes that are waiting to join, or pauses if there are none.
+func (j *Job) awaitReplacements(ctx context.Context, start *stepStart, admits bool) error {
+	if start.deadline.IsZero() {
+		start.deadline = time.Now().Add(j.joinTimeout)
+		if j.speaksForJob() {
+			j.Logger().Warn("waiting for replacements", "step", j.step, "ranks", j.whole.Size(), "min_size", j.minSize)
+		}
+	}
+
+	changed, err := j.admit(ctx, admits)
+	if changed || err != nil {
+		return err
+	}
+
+	sleep.For(ctx, replacementPoll)
+	return ctx.Err()
+}
+
+// giveUpWaiting returns the results of startStep when no replacements have arrived. After a departure on
+// request, as in a preemption, that is a stop. After a failure, it is an error.
+func (j *Job) giveUpWaiting() (stop, err error) {
+	err = fmt.Errorf("%w: %d remain after waiting %v for replacements, but MinSize (RINGO_MIN_SIZE) is %d",
+		allreduce.ErrTooFewRanks, j.whole.Size(), j.joinTimeout, j.minSize)
+	if j.history.leaveSeenIn > j.commits {
+		return fmt.Errorf("%w: %w", ErrStopped, err), nil
+	}
+	return nil, err
 }
 
 // replicate copies the state of the most senior rank to the ranks that do not have the job's state yet.
 func (j *Job) replicate(ctx context.Context) error {
+	defer stopTimer(j.watchJoiners())
 	source := j.statuses[j.senior()]
-	if source.origin == late {
-		return errors.New("all ranks that had the training state are gone; restart the job from a checkpoint")
-	}
 
 	// The other ranks take part only for the sake of those that lack the state.
 	lacksState := !j.Started()
@@ -153,9 +247,11 @@ func (j *Job) checkIsDue() bool {
 	return j.step%n == 0 || j.step/n > j.startedAt/n
 }
 
-// continueAfterLeave forms a group of the ranks that stay. If that is impossible, they still have equal
+// continueAfterLeave forms a group of the ranks that stay. If the store is gone, they still have equal
 // state, so it renumbers them and reports a stop, which lets the first one save a checkpoint.
 func (j *Job) continueAfterLeave(ctx context.Context) error {
+	j.history.leaveSeenIn = j.commits + 1
+
 	// A successful recovery overwrites this numbering with that of the new group.
 	j.rank, j.size = 0, 0
 	for rank, s := range j.statuses {
@@ -169,27 +265,9 @@ func (j *Job) continueAfterLeave(ctx context.Context) error {
 
 	// If recover fails, it also stores its error in j.err. Otherwise j.err stays nil.
 	err := j.recover(ctx, errDeparture)
-	if errors.Is(err, allreduce.ErrStoreLost) || errors.Is(err, allreduce.ErrTooFewRanks) {
+	if errors.Is(err, allreduce.ErrStoreLost) {
 		j.err = fmt.Errorf("%w: %w", ErrStopped, err)
 		j.isolated = true
 	}
 	return j.err
-}
-
-// admit switches to a group that includes the processes waiting in Join, if there are any.
-func (j *Job) admit(ctx context.Context) error {
-	g, err := j.group.Grow(ctx)
-	nobodyWaits := g == j.group
-	storeLost := errors.Is(err, allreduce.ErrStoreLost) // training does not need the store
-	if nobodyWaits || storeLost {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-
-	if j.rank == 0 { // rank 0 of g may be a joining one
-		j.Logger().Info("admitted joining ranks", "step", j.step, "ranks", g.Size())
-	}
-	return j.switchTo(ctx, g)
 }

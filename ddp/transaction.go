@@ -12,10 +12,9 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 )
 
-// A status is what each rank sends to all others at the start of a transaction or a new group.
+// A status is what each rank sends to all others at the start of a transaction.
 type status struct {
 	history
 	commits, step, joinedAt int64
@@ -31,6 +30,7 @@ type status struct {
 	checked                 bool
 	stop, leave, save       bool // requests
 	refusesJoins            bool
+	waitedOut               bool // see stepStart.deadline
 }
 
 // A history holds facts that all ranks must know. Its fields only grow, and every exchange takes
@@ -39,6 +39,7 @@ type status struct {
 type history struct {
 	admissions      int64
 	closeSeenIn     int64 // the latest transaction in which a rank was seen to close
+	leaveSeenIn     int64 // the latest Next in which a rank left
 	saveRequestedIn int64 // the latest Next that saw a request to save
 	savedIn         int64 // the latest Save
 }
@@ -46,6 +47,7 @@ type history struct {
 func (h *history) merge(other history) {
 	h.admissions = max(h.admissions, other.admissions)
 	h.closeSeenIn = max(h.closeSeenIn, other.closeSeenIn)
+	h.leaveSeenIn = max(h.leaveSeenIn, other.leaveSeenIn)
 	h.saveRequestedIn = max(h.saveRequestedIn, other.saveRequestedIn)
 	h.savedIn = max(h.savedIn, other.savedIn)
 }
@@ -104,11 +106,26 @@ func (j *Job) transact(ctx context.Context, attempt func() error) error {
 
 		if err == nil {
 			j.commits++
-		} else if err := j.recover(ctx, err); err != nil {
+			break
+		}
+
+		if errors.Is(err, errDeparture) {
+			j.awaitDeparture(ctx)
+		}
+		if err := j.recover(ctx, err); err != nil {
 			return err
+		}
+		if j.Joining() { // the commits of the others are not those of this call
+			before = j.commits
 		}
 	}
 	return nil
+}
+
+// awaitDeparture waits until a rank has left. The ranks that must leave may still be in the exchange that
+// tells them so, which a recovery would abort. They would then stay, and the attempt would fail again.
+func (j *Job) awaitDeparture(ctx context.Context) {
+	_ = j.group.Barrier(ctx) // it can only fail
 }
 
 // setStatus makes s, completed with the job's own fields, the input of the next exchange.
@@ -158,27 +175,14 @@ func (j *Job) compareCalls() error {
 	return j.requireAgreement(senior, differs, func(rank int) error { return j.describeCall(rank, senior) })
 }
 
-// findDepartures returns an error if a rank is closing, or cannot take part for lack of the state.
+// findDepartures returns an error if a rank is closing.
 func (j *Job) findDepartures() error {
-	finishing := func(s status) bool { return s.origin != late && s.call == callClose }
-	training := func(s status) bool { return s.origin != late && s.call != callClose }
-	if j.anyRank(finishing) {
-		j.history.closeSeenIn = j.commits + 1
-		if !j.anyRank(training) {
-			return ErrFinished // this rank is not closing, so it is a joining one
-		}
+	if !j.anyRank(func(s status) bool { return s.call == callClose }) {
+		return nil
 	}
 
-	outOfPlace := func(s status) bool { return s.origin == late && s.call != callNext }
-	if outOfPlace(j.own[0]) {
-		return fmt.Errorf("%w: this rank joined a running job and must start a step before %v",
-			allreduce.ErrMismatch, j.own[0].call)
-	}
-
-	if j.anyRank(finishing) || j.anyRank(outOfPlace) {
-		return errDeparture
-	}
-	return nil
+	j.history.closeSeenIn = j.commits + 1
+	return errDeparture
 }
 
 // matches reports whether two ranks are making the same call.
@@ -205,69 +209,3 @@ func (j *Job) describeCall(rank, senior int) error {
 
 // anyRank reports whether a status of the latest exchange satisfies f.
 func (j *Job) anyRank(f func(status) bool) bool { return slices.ContainsFunc(j.statuses, f) }
-
-// switchTo replaces the group and catches up with the commits of its ranks.
-func (j *Job) switchTo(ctx context.Context, g *allreduce.Group) (err error) {
-	if j.group != nil {
-		_ = j.group.Close() // g does not depend on it
-	}
-
-	j.group = g
-	j.rank, j.size = g.Rank(), g.Size()
-	j.statuses = make([]status, j.size)
-	if j.exchange, err = g.Prepare(allreduce.AllGatherRequest(j.statuses, j.own[:])); err != nil {
-		return err
-	}
-
-	// All ranks of a new group make this exchange, whichever call they are in, so it names none.
-	if err := j.gather(ctx, status{}); err != nil {
-		return err
-	}
-	for _, s := range j.statuses {
-		j.commits = max(j.commits, s.commits)
-	}
-	return nil
-}
-
-// maxRetries limits the recoveries of one transaction in which no rank turns out to have failed.
-const maxRetries = 3
-
-// recover continues with the surviving ranks if cause permits it, and otherwise fails the job.
-func (j *Job) recover(ctx context.Context, cause error) error {
-	for cause != nil {
-		canContinue := j.err == nil && ctx.Err() == nil && recoverable(cause)
-		if !canContinue || j.retries >= maxRetries {
-			return j.fail(ctxerr.Wrap(ctx, cause)) // cause may come from another rank
-		}
-
-		g, err := j.group.Shrink(ctx, stragglers(cause)...)
-		if err != nil {
-			return j.fail(fmt.Errorf("%w; cannot continue: %w", cause, err))
-		}
-
-		if len(g.Lost()) == 0 {
-			j.retries++
-		}
-		if g.Rank() == 0 {
-			j.Logger().Warn("continuing with the remaining ranks", "step", j.step, "ranks", g.Size(), "cause", cause)
-		}
-
-		cause = j.switchTo(ctx, g) // another rank may fail meanwhile
-	}
-	return nil
-}
-
-// recoverable reports whether err may not recur in a group without the ranks that failed or left.
-func recoverable(err error) bool {
-	_, aborted := errors.AsType[*allreduce.RankError](err)
-	return (aborted || errors.Is(err, errDeparture)) && !errors.Is(err, allreduce.ErrMismatch)
-}
-
-// stragglers returns the rank that exceeded the operation timeout, for which Shrink must not wait.
-func stragglers(err error) []int {
-	e, ok := errors.AsType[*allreduce.RankError](err)
-	if ok && errors.Is(err, allreduce.ErrTimeout) && e.Rank >= 0 {
-		return []int{e.Rank}
-	}
-	return nil
-}

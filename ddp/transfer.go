@@ -121,6 +121,7 @@ func (j *Job) newManifest(tensors []Tensor) manifest {
 		fmt.Sprint("BucketBytes ", j.cfg.BucketBytes),
 		fmt.Sprint("BFloat16 ", j.cfg.BFloat16),
 		fmt.Sprint("CheckEvery ", j.cfg.CheckEvery),
+		fmt.Sprint("MinSize ", j.minSize),
 	}}
 	for _, t := range tensors {
 		m.Tensors = append(m.Tensors, infoOf(t))

@@ -55,7 +55,7 @@ func transact[N any](b *Backend, p purpose, own N, f func(round[N]) error) error
 		if err := b.state.checkNotFinished(oldest); err != nil {
 			return err
 		}
-		if err := requireSamePurpose(b.ctx, r); err != nil {
+		if err := requireSamePurpose(r); err != nil {
 			return err
 		}
 		return f(round[N]{Round: r, ctx: b.ctx, notes: decodeNotes[N](r)})
@@ -65,12 +65,12 @@ func transact[N any](b *Backend, p purpose, own N, f func(round[N]) error) error
 	return err
 }
 
-func requireSamePurpose(ctx context.Context, r ddp.Round) error {
+func requireSamePurpose(r ddp.Round) error {
 	purposeOf := func(rank int) purpose { return purpose(r.Note(rank)[0]) }
 
 	senior := r.Senior()
 	differs := func(rank int) bool { return purposeOf(rank) != purposeOf(senior) }
-	return r.Require(ctx, senior, differs, func(rank int) error {
+	return r.Require(senior, differs, func(rank int) error {
 		return mismatchf("rank %d is %s, but rank %d is %s; give all ranks the same data, decide by loop.LoopStep in "+
 			"hooks, and pass every counter that decides what comes next to Backend.Register",
 			rank, purposeNames[purposeOf(rank)], senior, purposeNames[purposeOf(senior)])
@@ -120,7 +120,7 @@ func requireSameBatch[N batchNoter](r round[N], x *batch) error {
 		n := r.notes[rank].batch()
 		return n.available > 0 && n.checksum != want
 	}
-	return r.Require(r.ctx, reference, differs, func(rank int) error {
+	return r.Require(reference, differs, func(rank int) error {
 		return mismatchf("rank %d and rank %d %s", rank, reference, x.advice)
 	})
 }

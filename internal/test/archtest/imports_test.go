@@ -185,7 +185,7 @@ var allowedImports = map[string][]string{
 	"examples/sharded":              {"allreduce", "reduce"},
 	"examples/workerpool":           {"allreduce"},
 	"ddp": {"allreduce", "internal/sys/ctxerr", "internal/control/progress", "mem", "reduce",
-		"internal/sys/preempt"},
+		"internal/sys/preempt", "internal/sys/sleep"},
 
 	// Cluster simulator.
 	"sim":                    {"placement"},

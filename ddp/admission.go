@@ -1,0 +1,317 @@
+package ddp
+
+// Ranks without the state enter the group through Grow in Next, or through Shrink in the middle of any call.
+// They can receive the state only in Next. Until then, the ranks that have it work in a subgroup (ADR 58).
+//
+//	             ranks with the state                        joining ranks
+//	new group    convene -------------- greetings ---------- convene
+//	             finish the call in the subgroup                | waits, in Join or in the first Next
+//	Next         convene -------------- greetings ----------    | ErrFinished if they come from Close
+//	             replicate ------------ the state ---------> replicate
+//
+// The ranks with the state evict a joining rank that keeps them waiting. It has nothing to lose, so it joins
+// again when it is ready.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+)
+
+const (
+	// readyTimeout is how long the job waits for a joining rank to get from Join to Next. It is enough for a
+	// program that has loaded its data earlier, and spares that program two changes of the group.
+	readyTimeout = time.Second
+
+	// maxJoins limits how often one process can delay the job by joining it.
+	maxJoins = 3
+)
+
+var (
+	// errAdmission marks the failure of an exchange with joining ranks.
+	errAdmission = errors.New("exchange with the joining ranks")
+	errStateLost = errors.New("all ranks that had the training state are gone; restart the job from a checkpoint")
+)
+
+// A stage is what a rank tells the others about itself when they convene.
+type stage uint8
+
+const (
+	busy      stage = iota // it has the state, but cannot pass it on in its current call
+	admitting              // it has the state and is in Next
+	finished               // it has the state, and all ranks that do are in Close
+
+	preparing // it is joining, and its program has yet to call Next
+	ready     // it is joining and is in Next
+)
+
+func (s stage) isJoining() bool { return s == preparing || s == ready }
+
+// A greeting is what each rank of the whole group sends to all others in convene.
+type greeting struct {
+	history
+	commits int64
+	stage   stage
+}
+
+// joiners describes the ranks of the whole group that lack the state. Only the other ranks keep this record.
+type joiners struct {
+	ranks   []int       // in increasing order; empty once all have received the state
+	unready []int       // those for whose first call of Next the job is waiting
+	overdue atomic.Bool // they have exceeded the join timeout
+}
+
+// currentStage returns this rank's stage, unless that is finished.
+func (j *Job) currentStage() stage {
+	switch {
+	case j.Joining() && j.inNext:
+		return ready
+	case j.Joining():
+		return preparing
+	case j.Started() && j.inNext && !j.refusesJoins:
+		// Before the start, a rank that has received a state could outlive its source, and then differ from
+		// the ranks that choose another one.
+		return admitting
+	default:
+		return busy
+	}
+}
+
+// switchTo makes g the whole group, and convenes its ranks.
+func (j *Job) switchTo(ctx context.Context, g *allreduce.Group) error {
+	j.adopt(g)
+	return j.convene(ctx, j.currentStage())
+}
+
+// adopt makes g the whole group.
+func (j *Job) adopt(g *allreduce.Group) {
+	var joining []int
+	if j.whole != nil && !j.Joining() {
+		joining = j.joiningRanksOf(g)
+	}
+	j.joiners = &joiners{ranks: joining}
+
+	j.closeGroups() // g does not depend on them
+	j.whole = g
+	j.group = g
+	j.rank, j.size = g.Rank(), g.Size()
+}
+
+// joiningRanksOf returns the ranks of g, the successor of the whole group, that may lack the state.
+func (j *Job) joiningRanksOf(g *allreduce.Group) (ranks []int) {
+	hasState := map[string]bool{}
+	for _, m := range j.whole.Members() {
+		hasState[m.ID] = !slices.Contains(j.joiners.ranks, m.Rank)
+	}
+
+	for _, m := range g.Members() {
+		if !hasState[m.ID] {
+			ranks = append(ranks, m.Rank)
+		}
+	}
+	return ranks
+}
+
+// speaksForJob reports whether this rank is the lowest one of the whole group that has the state.
+func (j *Job) speaksForJob() bool { return !j.Joining() && j.whole.Rank() == j.wholeRank(0) }
+
+// wholeRank returns the rank in the whole group of the i-th rank that has the state.
+func (j *Job) wholeRank(i int) int {
+	rank := i
+	for _, joining := range j.joiners.ranks {
+		if joining <= rank {
+			rank++
+		}
+	}
+	return rank
+}
+
+// inSubgroup reports whether this rank works in a subgroup, while joining ranks wait in convene.
+func (j *Job) inSubgroup() bool { return j.group != j.whole }
+
+func (j *Job) closeSubgroup() {
+	if j.inSubgroup() {
+		_ = j.group.Close() // a failure of its ranks also shows in the whole group
+		j.group = j.whole
+	}
+}
+
+// closeGroups leaves without a check, on behalf of a caller that has a better error or a newer group.
+func (j *Job) closeGroups() {
+	j.closeSubgroup()
+	if j.whole != nil {
+		_ = j.whole.Close()
+	}
+}
+
+// convene catches up with the commits of all ranks, and selects the group for the next transactions. All
+// ranks of the whole group call it, whichever call they are in. A joining rank returns only once the others
+// admit it or finish.
+func (j *Job) convene(ctx context.Context, own stage) error {
+	j.closeSubgroup()
+	defer stopTimer(j.watchJoiners())
+
+	for {
+		withState, greetings, err := j.greet(ctx, own)
+		if err != nil {
+			return j.markAdmission(err)
+		}
+		if len(withState) == 0 {
+			return errStateLost
+		}
+
+		// A rank that is behind must first commit, so it is not in the same call as the others.
+		allAre := func(s stage) bool {
+			differs := func(rank int) bool { return greetings[rank].stage != s || greetings[rank].commits != j.commits }
+			return !slices.ContainsFunc(withState, differs)
+		}
+		switch {
+		case allAre(finished) && j.Joining():
+			return ErrFinished
+		case allAre(finished):
+			return nil
+		case allAre(admitting) || len(withState) == len(greetings):
+			if !j.Joining() {
+				j.joiners.unready = ranksWhere(greetings, func(s stage) bool { return s == preparing })
+			}
+			return j.use(j.whole)
+		}
+
+		subgroup, err := j.whole.Sub(ctx, withState)
+		if err != nil {
+			return j.markAdmission(err)
+		}
+		if subgroup != nil {
+			return j.use(subgroup)
+		}
+
+		// The job is making progress, however often this rank has to recover while it waits.
+		j.retries = 0
+	}
+}
+
+// greet exchanges greetings in the whole group, and also returns the ranks that have the state.
+func (j *Job) greet(ctx context.Context, own stage) (withState []int, all []greeting, err error) {
+	all = make([]greeting, j.whole.Size())
+	sent := []greeting{{history: j.history, commits: j.commits, stage: own}}
+	if err := allreduce.AllGather(ctx, j.whole, all, sent); err != nil {
+		return nil, nil, err
+	}
+
+	for _, other := range all {
+		j.history.merge(other.history)
+		j.commits = max(j.commits, other.commits)
+	}
+	if !j.Joining() {
+		j.joiners.ranks = ranksWhere(all, stage.isJoining)
+	}
+	return ranksWhere(all, func(s stage) bool { return !s.isJoining() }), all, nil
+}
+
+func ranksWhere(greetings []greeting, f func(stage) bool) (ranks []int) {
+	for rank, g := range greetings {
+		if f(g.stage) {
+			ranks = append(ranks, rank)
+		}
+	}
+	return ranks
+}
+
+// markAdmission adds errAdmission to an error of convene, if joining ranks are involved.
+func (j *Job) markAdmission(err error) error {
+	if !j.Joining() && len(j.joiners.ranks) == 0 {
+		return err
+	}
+	return fmt.Errorf("%w: %w", errAdmission, err)
+}
+
+// use makes g, which is the whole group or its subgroup, the group of the transactions.
+func (j *Job) use(g *allreduce.Group) (err error) {
+	j.group = g
+	j.rank, j.size = g.Rank(), g.Size()
+	j.statuses = make([]status, j.size)
+	j.exchange, err = g.Prepare(allreduce.AllGatherRequest(j.statuses, j.own[:]))
+	return err
+}
+
+// watchJoiners returns a timer that aborts the group if joining ranks hold it up, or nil if they cannot.
+// Call it only just after an exchange, so that no other rank can be the one that is late.
+func (j *Job) watchJoiners() *time.Timer {
+	g, watched, limit := j.whole, j.joiners, j.joinTimeout
+
+	switch {
+	case j.inSubgroup() || len(watched.ranks) == 0:
+		return nil
+	case len(watched.unready) > 0:
+		return time.AfterFunc(readyTimeout, func() {
+			g.Abort(fmt.Errorf("a joining rank is not ready after %v; it will join again when it starts a step", readyTimeout))
+		})
+	case limit > 0:
+		return time.AfterFunc(limit, func() {
+			watched.overdue.Store(true)
+			g.Abort(fmt.Errorf("a joining rank has not received the state after %v; raise RINGO_JOIN_TIMEOUT if it needs longer", limit))
+		})
+	}
+	return nil
+}
+
+func stopTimer(t *time.Timer) {
+	if t != nil {
+		t.Stop()
+	}
+}
+
+// admit lets joining ranks into the group of the transactions if admits is set, and otherwise only into the
+// whole group. It reports whether anything has changed.
+func (j *Job) admit(ctx context.Context, admits bool) (changed bool, err error) {
+	if j.inSubgroup() {
+		if !admits { // the waiting ranks cannot take part in Grow
+			return false, nil
+		}
+		return true, j.convene(ctx, admitting)
+	}
+
+	g, err := j.whole.Grow(ctx)
+	nobodyWaits := g == j.whole
+	storeLost := errors.Is(err, allreduce.ErrStoreLost) // training does not need the store
+	if nobodyWaits || storeLost {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+
+	if j.rank == 0 { // rank 0 of g may be a joining one
+		j.Logger().Info("admitted joining ranks", "step", j.step, "ranks", g.Size())
+	}
+	return true, j.switchTo(ctx, g)
+}
+
+// mayRejoin reports whether this rank can join again, after Shrink has failed with err.
+func (j *Job) mayRejoin(err error) bool {
+	switch {
+	case !j.entering || j.joins == maxJoins:
+		return false
+	case j.Joining():
+		return !errors.Is(err, allreduce.ErrStoreLost) && !errors.Is(err, ErrFinished)
+	default: // it may hold the only copy of the state, unless the others have gone on
+		return errors.Is(err, allreduce.ErrEvicted)
+	}
+}
+
+// rejoin returns the group with which a joining rank starts over.
+func (j *Job) rejoin(ctx context.Context) (*allreduce.Group, error) {
+	j.closeGroups()
+
+	// If this rank has received the state, the others have not learned of it.
+	j.origin = late
+	j.joinedAt = 0
+	j.history = history{}
+	j.commits = 0
+	return j.joinGroup(ctx)
+}

@@ -1,0 +1,86 @@
+package ddp
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+)
+
+// maxRetries limits the recoveries of one transaction in which no rank turns out to have failed.
+const maxRetries = 3
+
+// recover continues with the surviving ranks if cause permits it, and otherwise fails the job.
+func (j *Job) recover(ctx context.Context, cause error) error {
+	for cause != nil {
+		canContinue := j.err == nil && ctx.Err() == nil && recoverable(cause)
+		if !canContinue || j.retries >= maxRetries {
+			return j.fail(ctxerr.Wrap(ctx, cause)) // cause may come from another rank
+		}
+
+		g, err := j.shrink(ctx, cause)
+		if err == nil && len(g.Lost()) == 0 {
+			j.retries++
+		}
+		if err != nil && ctx.Err() == nil && j.mayRejoin(err) {
+			g, err = j.rejoin(ctx)
+		}
+		if err != nil {
+			return j.fail(fmt.Errorf("%w; cannot continue: %w", cause, err))
+		}
+
+		j.adopt(g)
+		if j.speaksForJob() {
+			joining := len(j.joiners.ranks)
+			j.Logger().Warn("continuing with the remaining ranks", "step", j.step, "ranks", g.Size()-joining,
+				"joining", joining, "cause", cause)
+		}
+		cause = j.convene(ctx, j.currentStage()) // another rank may fail meanwhile
+	}
+	return nil
+}
+
+// recoverable reports whether err may not recur in a group without the ranks that failed or left.
+func recoverable(err error) bool {
+	_, aborted := errors.AsType[*allreduce.RankError](err)
+	transient := aborted || errors.Is(err, errDeparture) || errors.Is(err, errAdmission)
+	return transient && !errors.Is(err, allreduce.ErrMismatch)
+}
+
+// shrink returns the successor of the whole group.
+func (j *Job) shrink(ctx context.Context, cause error) (*allreduce.Group, error) {
+	g, err := j.whole.Shrink(ctx, j.stragglers(cause)...)
+
+	// A joining rank may have been stuck already when another rank failed.
+	if errors.Is(err, allreduce.ErrTimeout) && len(j.joiners.ranks) > 0 {
+		return j.whole.Shrink(ctx, j.joiners.ranks...)
+	}
+	return g, err
+}
+
+// stragglers returns the ranks of the whole group for which Shrink must not wait.
+func (j *Job) stragglers(cause error) []int {
+	ranks := slices.Clone(j.joiners.unready)
+	if j.joiners.overdue.Load() {
+		ranks = slices.Clone(j.joiners.ranks)
+	}
+
+	e, ok := errors.AsType[*allreduce.RankError](cause)
+	timedOut := ok && errors.Is(cause, allreduce.ErrTimeout) && e.Rank >= 0
+
+	// The wait of a joining rank spans any number of the others' calls. If it exceeds the operation timeout,
+	// that does not show that one of them is stuck.
+	switch {
+	case !timedOut || j.Joining():
+		return ranks
+	case errors.Is(cause, errAdmission) && !slices.Contains(j.joiners.ranks, e.Rank):
+		return ranks
+	case j.inSubgroup():
+		return append(ranks, j.wholeRank(e.Rank))
+	default:
+		return append(ranks, e.Rank)
+	}
+}
