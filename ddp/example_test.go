@@ -12,6 +12,9 @@ import (
 func Example() {
 	ctx := context.Background()
 	job, err := ddp.Join(ctx, ddp.Config{})
+	if errors.Is(err, ddp.ErrFinished) {
+		return // this replacement is not needed
+	}
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -22,7 +25,7 @@ func Example() {
 		_, err := fmt.Printf("y = %.2fx + %.2f\n", weights[0], weights[1]) // in place of a checkpoint
 		return err
 	})
-	if errors.Is(err, ddp.ErrLeft) || errors.Is(err, ddp.ErrStopped) {
+	if errors.Is(err, ddp.ErrLeft) || errors.Is(err, ddp.ErrStopped) || errors.Is(err, ddp.ErrFinished) {
 		err = nil // another rank saves
 	}
 	if err := errors.Join(err, job.Close()); err != nil {

@@ -59,6 +59,9 @@ func Wrap(backend compute.Backend, err error) (*Backend, error) {
 // Join joins the job as [ddp.Join] does and wraps backend, which the program must not use directly
 // afterward. ctx also applies to all later communication. The caller must close the result.
 //
+// The program may load its data afterward without holding up a running job. On a spare or replacement that the
+// job does not need, Join, Register or the first step returns [ddp.ErrFinished].
+//
 // With XLA's CUDA plug-in, each rank of a host gets its own GPU by the rule of [cuda.OpenLocal]. That GPU
 // becomes device 0 of the result, and the default of c.Group.Device. Gradients are summed in its memory. If
 // the backend does not expose that memory, they are copied through the host, and Join logs the reason.

@@ -8,9 +8,9 @@ import "github.com/gomlx/gomlx/ml/train"
 // scalars. A pass ends when all ranks have reached the end of theirs.
 //
 // No other rank can read the data of a rank that fails. The step is repeated without it, its remaining
-// data is missing from training, and a warning is logged. To fail instead, set the job's MinSize to its
-// size. A rank that joins during RunEpochs contributes from the next epoch on, so that no sample counts
-// twice. In other runs, it starts at once with its first batch.
+// data is missing from training, and a warning is logged. To wait for a replacement after that step,
+// set the job's MinSize to its size. A rank that joins during RunEpochs contributes from the next epoch on,
+// so that no sample counts twice. In other runs, it starts at once with its first batch.
 //
 // Pass the result directly to one of loop's Run methods, as with [Backend.Shard].
 func (b *Backend) Concat(loop *train.Loop, own train.Dataset) train.Dataset {

@@ -23,9 +23,17 @@ import (
 
 // Without a launcher, the job has one rank. Under "ringo run -np 4", the result is the same.
 func Example() {
-	if err := trainModel(network(nil), loss.SparseCategoricalCrossEntropyLogits, samples{batch: 32}, 50); err != nil {
+	err := trainModel(network(nil), loss.SparseCategoricalCrossEntropyLogits, samples{batch: 32}, 50)
+
+	// guide:gomlx-exit
+	switch {
+	case errors.Is(err, ddp.ErrFinished), errors.Is(err, ddp.ErrLeft): // ddp is github.com/ringo-ccl/ringo/ddp
+		// The job has ended before it needed this process, or continues without it on request.
+	case err != nil:
 		log.Fatal(err)
 	}
+	// guide:end
+
 	// Output: trained for 50 steps
 }
 
@@ -135,10 +143,7 @@ func TestGuideCheckpoint(t *testing.T) {
 		train.EveryNSteps(loop, 1000, "checkpoint", 100, backend.SaveOnStepFn(saved)) // instead of saved.SaveOnStepFn
 
 		_, err = loop.RunToGlobalStep(backend.Shard(loop, dataset), steps)
-		switch {
-		case errors.Is(err, ddp.ErrLeft): // ddp is github.com/ringo-ccl/ringo/ddp
-			return nil // exit with status 0, so that the launcher does not restart this rank
-		case err != nil && !errors.Is(err, ddp.ErrStopped):
+		if err != nil && !errors.Is(err, ddp.ErrStopped) {
 			return err
 		}
 		return backend.Save(saved) // instead of saved.Save()

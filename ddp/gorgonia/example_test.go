@@ -14,7 +14,8 @@ import (
 
 // This program fits a line. Each epoch visits every sample once, on any number of ranks.
 func Example() {
-	if err := run(context.Background()); err != nil {
+	err := run(context.Background())
+	if err != nil && !errors.Is(err, ddp.ErrFinished) { // a spare or replacement may not be needed
 		fmt.Println(err)
 	}
 	// Output: y = 3.00x + 1.00

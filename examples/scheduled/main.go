@@ -30,7 +30,8 @@ func main() {
 
 	checkpoint := filepath.Join(*dir, "checkpoint")
 	steps := int(*duration / *step)
-	if err := run(context.Background(), checkpoint, steps, *step); err != nil {
+	err := run(context.Background(), checkpoint, steps, *step)
+	if err != nil && !errors.Is(err, ddp.ErrFinished) { // a spare or replacement may not be needed
 		log.Fatal(err)
 	}
 }

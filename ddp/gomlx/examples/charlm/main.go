@@ -42,7 +42,12 @@ var (
 func main() {
 	flag.Parse()
 	log.SetFlags(0)
-	if err := run(); err != nil && !errors.Is(err, ddp.ErrLeft) {
+
+	err := run()
+	if errors.Is(err, ddp.ErrLeft) || errors.Is(err, ddp.ErrFinished) {
+		return // the job does not need this process
+	}
+	if err != nil {
 		log.Fatal(err)
 	}
 }
