@@ -256,6 +256,8 @@ func (c Config) complete() (Config, error) {
 		return c, errs.Invalidf("%w", err)
 	}
 
+	c.launch.Network = cmp.Or(selectedNetwork(c.Drivers), c.launch.Network)
+
 	var err error
 	c.Drivers, err = selectDrivers(c.Drivers, c.getenv("RINGO_TRANSPORT"))
 	if err != nil {

@@ -76,3 +76,14 @@ func driverNames(drivers []transport.Driver) ([]string, error) {
 	}
 	return names, nil
 }
+
+// selectedNetwork returns the network that a TCP driver is configured to listen on, or "". The embedded
+// store follows that choice.
+func selectedNetwork(drivers []transport.Driver) string {
+	for _, d := range drivers {
+		if d, ok := d.(*tcp.Driver); ok {
+			return d.Network()
+		}
+	}
+	return ""
+}

@@ -34,6 +34,7 @@ type hello struct {
 	Server   string `json:"server,omitempty"`   // random server ID; a client sends the one it requires
 	Since    int64  `json:"since,omitempty"`    // server start time in Unix seconds
 	Embedded bool   `json:"embedded,omitempty"` // the server runs inside a rank
+	Loopback bool   `json:"loopback,omitempty"` // it listens on loopback only
 
 	// Set by the receiver, in locate:
 	local  bool // PID refers to a process on this host

@@ -33,6 +33,9 @@ type Launch struct {
 	// Insecure lets a job without a token or certificates admit any process that can connect, instead of
 	// using the user key; see [Launch.NeedsUserKey].
 	Insecure bool
+	// Network restricts the addresses on which this rank serves the store to those of an interface or a
+	// subnet, loopback, and the one that Store names. It has the syntax of RINGO_NETWORK; "" means all.
+	Network string
 }
 
 // HasCredentials reports whether l has a token or certificates.
@@ -96,6 +99,9 @@ func (l Launch) OwnsStore() bool {
 // "name" or "name:port" (default port 29000). The Job's name is JOB_NAME or else the pod's host
 // name without its index.
 //
+// If all ranks run on one host, 127.0.0.1 replaces the host in the launcher's address, and the job listens
+// only on loopback. Set RINGO_STORE if ranks on other hosts may join it later.
+//
 // Launchers can be nested. If the outer one starts only the agents of the inner one, as when a pod
 // or a Slurm step with one task per node runs torchrun or mpirun, the inner one is used. Otherwise
 // they must agree on the rank and the world size.
@@ -114,6 +120,7 @@ func (l Launch) OwnsStore() bool {
 //     around it is ignored.
 //   - RINGO_TLS_CERT, RINGO_TLS_KEY and RINGO_TLS_CA: the files of [transport.TLSFiles].
 //   - RINGO_INSECURE (true or false): see [Launch.Insecure].
+//   - RINGO_NETWORK: see [Launch.Network].
 //
 // # Job ID
 //
@@ -133,7 +140,7 @@ func FromEnv(getenv func(string) string) (Launch, bool, error) {
 }
 
 // StoreFromEnv is like [FromEnv] for a program that determines its own rank and world size. It
-// reads only RINGO_JOB, RINGO_STORE, RINGO_SERVE and the credentials. The result's
+// reads only RINGO_JOB, RINGO_STORE, RINGO_SERVE, RINGO_NETWORK and the credentials. The result's
 // Store is "" if RINGO_STORE is not set.
 func StoreFromEnv(getenv func(string) string, rank, worldSize int) (Launch, error) {
 	l, err := launcher.StoreFromEnv(getenv, rank, worldSize)

@@ -1,7 +1,6 @@
 package rendezvous
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,13 +9,14 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/net/connlimit"
+	"github.com/ringo-ccl/ringo/internal/net/netif"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
@@ -34,6 +34,9 @@ type Handle struct {
 	IsServer bool
 	// Embedded reports whether the store runs inside a rank and therefore ends with it.
 	Embedded bool
+	// Loopback reports whether all ranks run on this host and no other host can reach the store, so that
+	// none can join later. Transports then need not listen on any network.
+	Loopback bool
 
 	localAddr netip.Addr // see LocalAddr
 	server    *Server    // nil unless this process runs a TCP server
@@ -122,6 +125,8 @@ func (o *opener) open(ctx context.Context) (*Handle, error) {
 		return nil, err
 	}
 	h.UserKey = userKey
+	c, isTCP := h.Store.(*client)
+	h.Loopback = o.Store == "" || (isTCP && c.server.Loopback && o.SingleHost())
 	return h, nil
 }
 
@@ -176,20 +181,18 @@ func (o *opener) dialAt(ctx context.Context, hostPort string) (*Handle, error) {
 	return &Handle{Store: store, Token: o.Token, Embedded: server.Embedded}, nil
 }
 
-// serveAt serves a store on the port of hostPort. Except for a single-host job on loopback, it
-// listens on all interfaces, because other ranks may reach this host by a different address.
+// serveAt serves a store on the port of hostPort.
 func (o *opener) serveAt(ctx context.Context, hostPort string) (*Handle, error) {
 	host, port, err := net.SplitHostPort(hostPort)
 	if err != nil {
 		return nil, fmt.Errorf("rendezvous: %w", err)
 	}
-	listenAddr := net.JoinHostPort("", port)
-	loopback := host == "localhost" || net.ParseIP(host).IsLoopback()
-	if loopback && o.SingleHost() {
-		listenAddr = hostPort
+	hosts, err := o.listenHosts(ctx, host)
+	if err != nil {
+		return nil, err
 	}
 
-	server, err := o.claimPort(ctx, listenAddr)
+	server, err := o.claimPort(ctx, hosts, port)
 	if err != nil {
 		return nil, err
 	}
@@ -197,7 +200,11 @@ func (o *opener) serveAt(ctx context.Context, hostPort string) (*Handle, error) 
 	if err != nil {
 		return nil, server.fail(err)
 	}
-	store, err := Dial(ctx, server.Addr(), o.client) // a wildcard address dials this host
+	ownAddr := server.Addr() // a wildcard address dials this host
+	if len(hosts) > 1 {
+		ownAddr = net.JoinHostPort(netif.Loopback, port)
+	}
+	store, err := Dial(ctx, ownAddr, o.client)
 	if err != nil {
 		return nil, server.fail(err)
 	}
@@ -212,19 +219,26 @@ func (o *opener) serveAt(ctx context.Context, hostPort string) (*Handle, error) 
 	}, nil
 }
 
-// claimPort starts a server at listenAddr, retrying while the port is in use.
-func (o *opener) claimPort(ctx context.Context, listenAddr string) (*Server, error) {
+// claimPort starts a server on port of hosts, retrying while the port is in use.
+func (o *opener) claimPort(ctx context.Context, hosts []string, port string) (*Server, error) {
+	number, _ := strconv.Atoi(port) // ParseAddress has checked it
+	listenAddr := net.JoinHostPort(hosts[0], port)
+
 	var conflict error
 	deadline := time.Now().Add(o.client.conflictWait())
 	for backoff := minBackoff; ; backoff = nextBackoff(backoff) {
-		server, err := Serve(ctx, listenAddr, o.serverConfig(o.Token))
+		l, err := connlimit.ListenAll(ctx, hosts, number)
+		if err == nil {
+			return ServeListener(l, o.serverConfig(o.Token)), nil
+		}
+		err = listenError(listenAddr, err)
 		if !errors.Is(err, connlimit.ErrAddrInUse) {
-			return server, err
+			return nil, err
 		}
 
 		// Identifying the occupant can take seconds, so do not repeat it during the quick retries.
 		if conflict == nil || backoff == maxBackoff {
-			conflict = o.portConflict(ctx, listenAddr, err)
+			conflict = o.portConflict(ctx, port, err)
 		}
 		if err := waitToRetry(ctx, backoff, deadline, conflict); err != nil {
 			return nil, err
@@ -233,8 +247,7 @@ func (o *opener) claimPort(ctx context.Context, listenAddr string) (*Server, err
 }
 
 // portConflict returns an InUseError if the port's owner is a store server, and listenErr otherwise.
-func (o *opener) portConflict(ctx context.Context, listenAddr string, listenErr error) error {
-	_, port, _ := net.SplitHostPort(listenAddr)
+func (o *opener) portConflict(ctx context.Context, port string, listenErr error) error {
 	var endpoints []endpoint
 	for _, addr := range localAddrs(port) {
 		endpoints = append(endpoints, endpoint{addr: addr, token: o.Token})
@@ -323,24 +336,20 @@ func (o *opener) serveInDirectory(ctx context.Context, d directory) (*Handle, er
 		token = []byte(generated)
 	}
 
-	l, err := listen(ctx, o.Launch)
+	l, addrs, err := listenOnFreePort(ctx, o.Launch)
 	if err != nil {
 		return nil, fmt.Errorf("rendezvous: serve the store: %w", err)
 	}
 	server := ServeListener(l, o.serverConfig(token))
 
-	af := addressFile{hello: server.hello, Addrs: []string{server.Addr()}, Secret: generated}
-	if !o.SingleHost() {
-		_, port, _ := net.SplitHostPort(server.Addr())
-		af.Addrs = localAddrs(port)
-	}
+	af := addressFile{hello: server.hello, Addrs: addrs, Secret: generated}
 	if err := o.claimDirectory(ctx, d, af); err != nil {
 		closeErr := server.Close()
 		return nil, errors.Join(d.wrapError(err), closeErr)
 	}
 
 	o.client.Token = token
-	store, err := Dial(ctx, server.Addr(), o.client)
+	store, err := Dial(ctx, addrs[len(addrs)-1], o.client)
 	if err != nil {
 		err = server.fail(err)
 		removeErr := d.remove(server.hello.Server)
@@ -451,19 +460,6 @@ func probeServer(ctx context.Context, config ClientConfig, endpoints []endpoint)
 	return hello{}, cause
 }
 
-// localAddrs returns this host's addresses joined with port. The loopback address is last.
-func localAddrs(port string) []string {
-	var addrs []string
-	for _, network := range hostinfo.Networks() {
-		ip := network.Addr()
-		needsZone := !ip.Is4() && ip.IsLinkLocalUnicast() // zones are host-specific
-		if !ip.IsLoopback() && !needsZone {
-			addrs = append(addrs, net.JoinHostPort(ip.String(), port))
-		}
-	}
-	return append(addrs, net.JoinHostPort("127.0.0.1", port))
-}
-
 // findOwnAddr returns the first of ips, other than loopback, that is this host's address in one of
 // its networks.
 func findOwnAddr(ips []string, networks []netip.Prefix) (netip.Addr, bool) {
@@ -487,25 +483,4 @@ func isLoopbackOrUnspecified(text string) bool {
 		return false
 	}
 	return ip.IsLoopback() || ip.IsUnspecified()
-}
-
-// listen opens a store listener on a free port, on loopback for a single-host job. It searches
-// RINGO_PORTS from the top because transports search from the bottom.
-func listen(ctx context.Context, l Launch) (net.Listener, error) {
-	if l.SingleHost() {
-		return connlimit.Listen(ctx, "127.0.0.1", 0, 0)
-	}
-
-	first, last, err := env.Ports()
-	if err != nil {
-		return nil, err
-	}
-	restricted := last != 0 // otherwise the range is 0 to 0, which selects any free port
-	have := last - first + 1
-	needed := 1 + cmp.Or(l.LocalSize, 1) // the store and each local rank
-	if restricted && have < needed {
-		return nil, fmt.Errorf("RINGO_PORTS has %d ports, but this host may need %d; "+
-			"widen the range or set RINGO_LOCAL_WORLD_SIZE", have, needed)
-	}
-	return connlimit.Listen(ctx, "", last, first)
 }

@@ -88,12 +88,8 @@ func Serve(ctx context.Context, addr string, config ServerConfig) (*Server, erro
 
 	var lc net.ListenConfig
 	l, err := lc.Listen(ctx, "tcp", addr)
-	if errors.Is(err, connlimit.ErrAddrInUse) {
-		return nil, fmt.Errorf("rendezvous: %s is in use, possibly by another job; "+
-			"set RINGO_STORE=tcp://HOST:PORT with a free port on all ranks: %w", addr, err)
-	}
 	if err != nil {
-		return nil, fmt.Errorf("rendezvous: serve the store on %s: %w", addr, err)
+		return nil, listenError(addr, err)
 	}
 	return ServeListener(l, config), nil
 }
@@ -114,6 +110,7 @@ func ServeListener(l net.Listener, config ServerConfig) *Server {
 	identity.Server = nonce()
 	identity.Since = time.Now().Unix()
 	identity.Embedded = config.embedded
+	identity.Loopback = connlimit.AddrOf(l.Addr()).IsLoopback()
 
 	s := &Server{
 		config:     config,

@@ -37,6 +37,9 @@ type Identity struct {
 	// RendezvousIP is this host's address on the network used for rendezvous, if any. Inter-node
 	// transports try that network first.
 	RendezvousIP netip.Addr
+	// Loopback reports that all ranks are on this host, and that none can join from another. Transports then
+	// listen only on loopback, unless their configuration names an address.
+	Loopback bool
 	// Device is the GPU that holds most of the rank's buffers, or nil if there is none or it is unknown.
 	Device mem.Device
 	// Logger receives diagnostics such as rejected connections. If nil, they are discarded.

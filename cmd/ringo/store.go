@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/net/netif"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -49,10 +50,28 @@ func parseHostPort(address string) (string, error) {
 	return address, err
 }
 
+// onNetwork fills in an empty host in listen with this host's first address on network, if that is set.
+func onNetwork(listen, network string) (string, error) {
+	host, port, _ := net.SplitHostPort(listen) // parseHostPort has checked it
+	if host != "" || network == "" {
+		return listen, nil
+	}
+	hosts, err := netif.HostsOn(network)
+	if err != nil {
+		return "", cli.Usagef("%v", err)
+	}
+	return net.JoinHostPort(hosts[0], port), nil
+}
+
 func serveStore(listen string) error {
 	l, err := rendezvous.StoreFromEnv(os.Getenv, 0, 1) // only for the credentials, so any rank will do
 	if err != nil {
 		return cli.Usagef("%v", err)
+	}
+
+	listen, err = onNetwork(listen, l.Network)
+	if err != nil {
+		return err
 	}
 
 	signal.Ignore(syscall.SIGPIPE) // losing the log's reader must not end the store

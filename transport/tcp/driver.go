@@ -7,6 +7,7 @@ import (
 	"os"
 
 	"github.com/ringo-ccl/ringo/internal/control/env"
+	"github.com/ringo-ccl/ringo/internal/net/netif"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -15,8 +16,9 @@ const Name = "tcp"
 
 // Config selects the addresses that a process listens on and advertises. The zero value is valid.
 type Config struct {
-	// Listen is the IP address to listen on, without a port. The default is all local IPv4 and IPv6
-	// addresses.
+	// Listen is the IP address to listen on, without a port. The default is loopback and the addresses
+	// on Network, or without a Network all local IPv4 and IPv6 addresses. A job that is confined to one host
+	// (transport.Identity.Loopback) listens only on loopback, unless Advertise is set.
 	Listen string
 	// Advertise is the "host" or "host:port" that other ranks dial, for use behind NAT or a
 	// Kubernetes service. Names are resolved by the dialer. It defaults to RINGO_ADVERTISE, then to
@@ -24,10 +26,10 @@ type Config struct {
 	Advertise string
 	// Ports restricts the listening port. It defaults to RINGO_PORTS, then to an ephemeral port.
 	Ports PortRange
-	// Network selects the network to advertise on a multihomed host: an interface name ("eth0"), a
-	// subnet ("10.99.0.0/24") or any address in that subnet. It defaults to RINGO_NETWORK unless
-	// Listen is set. If it is empty, all networks are advertised and the one used for rendezvous is
-	// preferred.
+	// Network selects the network to listen on and advertise on a multihomed host: an interface name
+	// ("eth0"), a subnet ("10.99.0.0/24") or any address in that subnet. It defaults to RINGO_NETWORK
+	// unless Listen is set. If it is empty, all networks are advertised and the one used for rendezvous
+	// is preferred.
 	Network string
 }
 
@@ -95,12 +97,25 @@ func New(cfg Config) *Driver { return &Driver{cfg: cfg} }
 // Name returns "tcp".
 func (d *Driver) Name() string { return Name }
 
+// Network returns the network to which the driver's Config restricts listening, in the syntax of
+// Config.Network, or "". It does not consult the environment.
+func (d *Driver) Network() string {
+	listen, err := netip.ParseAddr(d.cfg.Listen)
+	if d.cfg.Network != "" || err != nil || listen.IsUnspecified() {
+		return d.cfg.Network
+	}
+	return listen.WithZone("").String()
+}
+
 // Open returns a transport for the rank id. It opens no sockets. If the configuration is invalid,
 // the error wraps transport.ErrInvalid. On Windows, it wraps transport.ErrNotSupported.
 func (d *Driver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
 	cfg, err := d.cfg.withEnvDefaults()
 	if err != nil {
 		return nil, &transport.OpError{Transport: Name, Op: "open", Peer: -1, Err: err}
+	}
+	if id.Loopback && cfg.Listen == "" && cfg.Advertise == "" {
+		cfg.Listen = netif.Loopback
 	}
 	return open(cfg, id)
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/net/netif"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -40,11 +41,11 @@ func TestEnvDefaults(t *testing.T) {
 
 // TestNetworkByName checks that a network can be selected by interface, subnet or address.
 func TestNetworkByName(t *testing.T) {
-	all, err := interfaceAddrs()
+	all, err := netif.All()
 	require.NoError(t, err)
 	for _, a := range all {
 		subnet := a.Masked()
-		for _, name := range []string{a.device, subnet.String(), subnet.Addr().String()} {
+		for _, name := range []string{a.Device, subnet.String(), subnet.Addr().String()} {
 			addrs, err := localAddrsOn(name)
 			require.NoError(t, err, name)
 			assert.Contains(t, addrs, a.Addr(), name)

@@ -1,6 +1,7 @@
 package tcp
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -10,61 +11,9 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/internal/net/netif"
 	"github.com/ringo-ccl/ringo/transport"
 )
-
-// interfaceAddr is an address of a local network interface.
-type interfaceAddr struct {
-	netip.Prefix        // address and prefix length
-	device       string // interface name
-}
-
-func (a interfaceAddr) String() string { return a.device + " " + a.Prefix.String() }
-
-// isOn reports whether a is on network, which is an interface name, a subnet or an address in a subnet.
-func (a interfaceAddr) isOn(network string) bool {
-	if a.device == network {
-		return true
-	}
-	if subnet, err := netip.ParsePrefix(network); err == nil {
-		return subnet.Contains(a.Addr())
-	}
-	member, err := netip.ParseAddr(network)
-	return err == nil && a.Contains(member)
-}
-
-// interfaceAddrs returns the usable local addresses in interface order.
-func interfaceAddrs() ([]interfaceAddr, error) {
-	devices, err := net.Interfaces()
-	if err != nil {
-		return nil, err
-	}
-
-	var all []interfaceAddr
-	for _, device := range devices {
-		addrs, _ := device.Addrs() // skip an interface that cannot be queried
-		for _, prefix := range usablePrefixes(addrs) {
-			all = append(all, interfaceAddr{Prefix: prefix, device: device.Name})
-		}
-	}
-	return all, nil
-}
-
-// usablePrefixes returns the unicast addresses in addrs.
-func usablePrefixes(addrs []net.Addr) []netip.Prefix {
-	var usable []netip.Prefix
-	for _, a := range addrs {
-		prefix, err := netip.ParsePrefix(a.String())
-		if err != nil {
-			continue
-		}
-		ip := prefix.Addr()
-		if ip.IsGlobalUnicast() || ip.IsLinkLocalUnicast() || ip.IsLoopback() {
-			usable = append(usable, prefix)
-		}
-	}
-	return usable
-}
 
 // allLocalAddrs returns the usable local addresses on all networks.
 func allLocalAddrs() ([]netip.Addr, error) {
@@ -74,7 +23,7 @@ func allLocalAddrs() ([]netip.Addr, error) {
 	}
 
 	var addrs []netip.Addr
-	for _, prefix := range usablePrefixes(own) {
+	for _, prefix := range netif.Usable(own) {
 		addrs = append(addrs, prefix.Addr())
 	}
 	return addrs, nil
@@ -82,22 +31,16 @@ func allLocalAddrs() ([]netip.Addr, error) {
 
 // localAddrsOn returns the local addresses on network, which has the syntax of Config.Network.
 func localAddrsOn(network string) ([]netip.Addr, error) {
-	all, err := interfaceAddrs()
-	if err != nil {
-		return nil, fmt.Errorf("list network interfaces: %w", err)
+	on, err := netif.On(network)
+	if _, ok := errors.AsType[*netif.NoMatchError](err); ok {
+		return nil, fmt.Errorf("%w: %w", transport.ErrInvalid, err)
 	}
 
 	var addrs []netip.Addr
-	for _, a := range all {
-		if a.isOn(network) {
-			addrs = append(addrs, a.Addr())
-		}
+	for _, a := range on {
+		addrs = append(addrs, a.Addr())
 	}
-	if len(addrs) == 0 {
-		return nil, fmt.Errorf("%w: network %q (RINGO_NETWORK) matches no local interface; available: %v",
-			transport.ErrInvalid, network, all)
-	}
-	return addrs, nil
+	return addrs, err
 }
 
 // withZones replaces each IPv6 link-local address in addrs with one copy per local interface that
@@ -107,7 +50,7 @@ func withZones(addrs []string, preferred string) []string {
 	var all []string
 	for _, addr := range addrs {
 		parsed, err := netip.ParseAddrPort(addr)
-		if err != nil || !needsZone(parsed.Addr()) {
+		if err != nil || !netif.NeedsZone(parsed.Addr()) {
 			all = append(all, addr)
 			continue
 		}
@@ -128,22 +71,19 @@ func withZones(addrs []string, preferred string) []string {
 
 // linkLocalDevices returns the interface of each local IPv6 link-local address, with preferred first.
 func linkLocalDevices(preferred string) []string {
-	own, _ := interfaceAddrs() // an error is like having none
+	own, _ := netif.All() // an error is like having none
 	var first, rest []string
 	for _, a := range own {
 		switch {
-		case !needsZone(a.Addr()):
-		case a.device == preferred:
-			first = append(first, a.device)
+		case !netif.NeedsZone(a.Addr()):
+		case a.Device == preferred:
+			first = append(first, a.Device)
 		default:
-			rest = append(rest, a.device)
+			rest = append(rest, a.Device)
 		}
 	}
 	return append(first, rest...)
 }
-
-// needsZone reports whether a can be dialed only together with the name of an interface.
-func needsZone(a netip.Addr) bool { return a.Is6() && a.IsLinkLocalUnicast() }
 
 // linkSpeed returns a suffix such as ", 10 Gbit/s" for an interface, or "" if its speed is unknown.
 func linkSpeed(device string) string {

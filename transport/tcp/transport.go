@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/internal/net/connlimit"
+	"github.com/ringo-ccl/ringo/internal/net/netif"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
@@ -116,7 +117,15 @@ func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
 
 // openSocket opens a listening socket on the first free port that the configuration allows.
 func (t *Transport) openSocket(ctx context.Context) (net.Listener, error) {
-	return connlimit.Listen(ctx, t.cfg.Listen, t.cfg.Ports.Min, t.cfg.Ports.Max)
+	hosts := []string{t.cfg.Listen}
+	if t.cfg.Listen == "" && t.cfg.Network != "" {
+		selected, err := netif.HostsOn(t.cfg.Network)
+		if err != nil {
+			return nil, err
+		}
+		hosts = append(selected, netif.Loopback) // see orderAddrs
+	}
+	return connlimit.Listen(ctx, hosts, t.cfg.Ports.Min, t.cfg.Ports.Max)
 }
 
 // publishedAddr returns the address at which other ranks dial the socket that is bound to local.
@@ -131,10 +140,10 @@ func (t *Transport) publishedAddr(local net.Addr, socketID uint64) (string, erro
 // concurrent use.
 func (t *Transport) Network() string {
 	addr := *t.local.Load()
-	all, _ := interfaceAddrs() // best effort: the result is informational
+	all, _ := netif.All() // best effort: the result is informational
 	for _, a := range all {
 		if a.Addr() == addr {
-			return a.String() + linkSpeed(a.device)
+			return a.String() + linkSpeed(a.Device)
 		}
 	}
 	return ""

@@ -52,6 +52,7 @@ func (m *Mesh) openTransports(ctx context.Context, self *member) error {
 		Logger:       m.cfg.Logger,
 		PeerTimeout:  m.cfg.PeerTimeout,
 		RendezvousIP: rendezvous.LocalAddr(m.Generation.Store()),
+		Loopback:     m.Generation.Store().Loopback,
 	}
 
 	var failures []error

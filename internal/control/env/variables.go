@@ -38,7 +38,7 @@ var Variables = []Variable{
 	{"RINGO_INSECURE", "true", "without a token or certificates, admit any process instead of requiring the user key"},
 	{"RINGO_TRANSPORT", "shm,verbs", "allowed transports in order of preference: inproc, shm, verbs (RDMA), tcp; by default all"},
 	{"RINGO_REDUCTION_ORDER", "rank", "order of reductions: algorithm (the default), or rank to match a serial loop"},
-	{"RINGO_NETWORK", "eth0", "network for inter-host traffic: an interface, a subnet such as 10.99.0.0/24, or an address"},
+	{"RINGO_NETWORK", "eth0", "only network to listen on and send over: an interface, a subnet such as 10.99.0.0/24, or an address"},
 	{"RINGO_PORTS", "29100-29199", "listening port range; allow two ports per local rank"},
 	{"RINGO_ADVERTISE", "203.0.113.7", "address that peers use to reach this host, for example behind NAT"},
 	{"RINGO_IB_HCA", "mlx5_0,mlx5_1:2", "RDMA devices or ports to use, or to exclude after a leading `^`; by default the compute fabric"},

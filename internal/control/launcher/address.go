@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+
+	"github.com/ringo-ccl/ringo/internal/net/netif"
 )
 
 // Address is a parsed store URL. Exactly one of HostPort, Dir and URL is set.
@@ -83,6 +85,16 @@ const (
 // tcpAddress returns the URL of a TCP store.
 func tcpAddress(host string, port int) string {
 	u := url.URL{Scheme: "tcp", Host: net.JoinHostPort(host, strconv.Itoa(port))}
+	return u.String()
+}
+
+// onLoopback replaces the host of a valid tcp:// address with the loopback address. It returns other
+// addresses unchanged.
+func onLoopback(address string) string {
+	u, _ := url.Parse(address)
+	if u.Scheme == "tcp" {
+		u.Host = net.JoinHostPort(netif.Loopback, u.Port())
+	}
 	return u.String()
 }
 

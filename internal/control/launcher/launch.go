@@ -30,6 +30,7 @@ type Launch struct {
 	Token                []byte
 	TLS                  transport.TLSFiles
 	Insecure             bool
+	Network              string
 }
 
 // FromEnv detects the launcher and reports whether there is one. See rendezvous.FromEnv.
@@ -109,7 +110,7 @@ func StoreFromEnv(getenv func(string) string, rank, worldSize int) (Launch, erro
 	return l, nil
 }
 
-// readStoreOptions sets l.Serve, l.Forwarded and the credentials. l.Store must already be set.
+// readStoreOptions sets l.Serve, l.Forwarded, l.Network and the credentials. l.Store must already be set.
 func (e environment) readStoreOptions(l *Launch) error {
 	serve, err := e.serve(*l)
 	if err != nil {
@@ -129,6 +130,7 @@ func (e environment) readStoreOptions(l *Launch) error {
 	l.Token = token
 	l.TLS = TLSFiles(e.get)
 	l.Insecure = insecure
+	l.Network = e.get("RINGO_NETWORK")
 	return nil
 }
 
@@ -152,6 +154,9 @@ func (e environment) store(d *detection, agreeing []detection) (string, error) {
 	address, err := e.firstLauncherStore(agreeing)
 	if err != nil {
 		return "", fmt.Errorf("%w; %s", err, e.storeAdvice(d))
+	}
+	if _, localSize := localPosition(d, agreeing); localSize == d.worldSize.value {
+		return onLoopback(address), nil
 	}
 	return address, nil
 }

@@ -10,3 +10,5 @@ const (
 	ErrRefused   = syscall.ECONNREFUSED
 	ErrReset     = syscall.ECONNRESET
 )
+
+const errAddrNotAvailable = syscall.EADDRNOTAVAIL

@@ -8,3 +8,5 @@ const (
 	ErrRefused   = windows.WSAECONNREFUSED
 	ErrReset     = windows.WSAECONNRESET
 )
+
+const errAddrNotAvailable = windows.WSAEADDRNOTAVAIL

@@ -5,27 +5,137 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
+	"strings"
+	"sync"
 )
 
-// Listen listens on the first free TCP port in the inclusive range from..to, which may be
-// descending. An empty host means all interfaces, and port 0 means an ephemeral port.
-func Listen(ctx context.Context, host string, from, to int) (net.Listener, error) {
-	var lc net.ListenConfig
+// Listen is like [ListenAll] for the first free port in the inclusive range from..to, which may be
+// descending.
+func Listen(ctx context.Context, hosts []string, from, to int) (net.Listener, error) {
 	step := 1
 	if to < from {
 		step = -1
 	}
 	for port := from; ; port += step {
-		l, err := lc.Listen(ctx, "tcp", net.JoinHostPort(host, fmt.Sprint(port)))
+		l, err := ListenAll(ctx, hosts, port)
 		if err == nil {
 			return l, nil
 		}
 		if !errors.Is(err, ErrAddrInUse) {
-			return nil, fmt.Errorf("listen address %q: %w", host, err)
+			return nil, fmt.Errorf("listen address %q: %w", strings.Join(hosts, ","), err)
 		}
 		if port == to {
 			return nil, fmt.Errorf("all ports in %d-%d are in use (%w); widen the port range or unset it",
 				min(from, to), max(from, to), err)
 		}
 	}
+}
+
+// ListenAll listens on the same TCP port of each of hosts, which must not be empty. An empty host means
+// all interfaces, and port 0 means an ephemeral port. The listener's Addr is that of the first host.
+func ListenAll(ctx context.Context, hosts []string, port int) (net.Listener, error) {
+	// The system chooses an ephemeral port for the first host, and it may be taken on another.
+	const maxAttempts = 32
+	sockets, err := openSockets(ctx, hosts, port)
+	for attempt := 1; port == 0 && errors.Is(err, ErrAddrInUse) && attempt < maxAttempts; attempt++ {
+		sockets, err = openSockets(ctx, hosts, port)
+	}
+
+	switch {
+	case err != nil:
+		return nil, err
+	case len(sockets) == 1:
+		return sockets[0], nil
+	}
+	return newMultiListener(sockets), nil
+}
+
+// openSockets returns at least one socket, or an error.
+func openSockets(ctx context.Context, hosts []string, port int) ([]net.Listener, error) {
+	var lc net.ListenConfig
+	var sockets []net.Listener
+	for i, host := range hosts {
+		if slices.Contains(hosts[:i], host) {
+			continue
+		}
+		socket, err := lc.Listen(ctx, "tcp", net.JoinHostPort(host, fmt.Sprint(port)))
+
+		// An interface lists IPv6 addresses that cannot be bound during duplicate address detection, or
+		// after it has failed. Peers cannot reach them either.
+		tentative := errors.Is(err, errAddrNotAvailable) && strings.Contains(host, ":")
+		if tentative && i > 0 {
+			continue
+		}
+		if err != nil {
+			closeAll(sockets)
+			return nil, err
+		}
+		sockets = append(sockets, socket)
+		port = socket.Addr().(*net.TCPAddr).Port
+	}
+	return sockets, nil
+}
+
+func closeAll(sockets []net.Listener) error {
+	var errs []error
+	for _, socket := range sockets {
+		errs = append(errs, socket.Close())
+	}
+	return errors.Join(errs...)
+}
+
+// A multiListener accepts the connections of several sockets. Each has a goroutine that waits until Accept
+// has taken its last result, so a caller that pauses after an error also slows down the retries.
+type multiListener struct {
+	sockets   []net.Listener
+	results   chan acceptResult
+	closed    chan struct{}
+	closeOnce sync.Once
+	accepting sync.WaitGroup
+}
+
+type acceptResult struct {
+	conn net.Conn
+	err  error
+}
+
+func newMultiListener(sockets []net.Listener) *multiListener {
+	l := &multiListener{sockets: sockets, results: make(chan acceptResult), closed: make(chan struct{})}
+	for _, socket := range sockets {
+		l.accepting.Go(func() { l.acceptFrom(socket) })
+	}
+	return l
+}
+
+func (l *multiListener) acceptFrom(socket net.Listener) {
+	for {
+		conn, err := socket.Accept()
+		select {
+		case l.results <- acceptResult{conn: conn, err: err}:
+		case <-l.closed:
+			if err == nil {
+				conn.Close()
+			}
+			return
+		}
+	}
+}
+
+func (l *multiListener) Accept() (net.Conn, error) {
+	select {
+	case r := <-l.results:
+		return r.conn, r.err
+	case <-l.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+func (l *multiListener) Addr() net.Addr { return l.sockets[0].Addr() }
+
+func (l *multiListener) Close() error {
+	l.closeOnce.Do(func() { close(l.closed) })
+	err := closeAll(l.sockets)
+	l.accepting.Wait()
+	return err
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 )
 
 const differentKey = "different job token or user key (set RINGO_TOKEN"
@@ -95,4 +97,67 @@ func TestToolsFindUserKey(t *testing.T) {
 
 	j.Stop()
 	expectDone(t, 20*time.Second, j)
+}
+
+// listeningAddrs returns the IP addresses of the TCP sockets that listen on h.
+func listeningAddrs(t *testing.T, h *testhosts.Host) []string {
+	ss, err := h.Launch("ss", exec.Command("ss", "--no-header", "--listening", "--tcp", "--numeric"))
+	require.NoError(t, err)
+	_, err = ss.Wait(t.Context())
+	require.NoError(t, err)
+
+	var addrs []string
+	lines, _ := ss.Lines()
+	for _, line := range lines {
+		const localColumn = 3
+		local := strings.Fields(line)[localColumn]
+		ip := local[:strings.LastIndexByte(local, ':')]
+		if !strings.HasSuffix(ip, "%eth0") { // its IPv6 link-local address
+			addrs = append(addrs, ip)
+		}
+	}
+	slices.Sort(addrs)
+	return slices.Compact(addrs)
+}
+
+// TestListeningAddresses checks where the store and the transports of rank 0's host listen.
+func TestListeningAddresses(t *testing.T) {
+	const other, selected, loopback = "10.98.0.1", "10.99.0.1", "127.0.0.1"
+	h := newHosts(t, 2, testhosts.LAN{Name: "other0", Subnet: "10.98.0"}, testhosts.Ethernet)
+	tests := map[string]struct {
+		store, setting string
+		want           []string
+	}{
+		"default":          {want: []string{"*"}},
+		"interface":        {setting: "RINGO_NETWORK=eth0", want: []string{selected, loopback}},
+		"subnet":           {setting: "RINGO_NETWORK=10.99.0.0/24", want: []string{selected, loopback}},
+		"directory":        {setting: "RINGO_NETWORK=eth0", store: fileStore(t), want: []string{selected, loopback}},
+		"store on another": {setting: "RINGO_NETWORK=eth0", store: "tcp://" + other + ":29000", want: []string{other, selected, loopback}},
+	}
+	check := func(j *harness.Job, want []string) {
+		expect(t, 20*time.Second, harness.Stepped, j.Ranks...)
+		got := listeningAddrs(t, h[0])
+		if slices.Equal(got, []string{"0.0.0.0"}) { // a host without IPv6
+			got = []string{"*"}
+		}
+		assert.Equal(t, want, got, j.Name)
+		j.Stop()
+		expectDone(t, 20*time.Second, j)
+		expectExit(t, j.Ranks...)
+	}
+
+	for name, test := range tests {
+		j := harness.NewTestJob(t, name, endless, h[0], h[0], h[1])
+		j.Store = test.store
+		j.Env = strings.Fields(test.setting)
+		start(t, j)
+		check(j, test.want)
+	}
+
+	j := harness.NewTestJob(t, "single host", endless, h[0], h[0])
+	j.Env = []string{"LOCAL_WORLD_SIZE=2", "RINGO_TRANSPORT=tcp"}
+	for rank := range j.Ranks {
+		require.NoError(t, j.StartWith(rank, harness.Override{Env: []string{fmt.Sprint("LOCAL_RANK=", rank)}}))
+	}
+	check(j, []string{loopback})
 }
