@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -207,4 +208,26 @@ func TestTokenWithNewline(t *testing.T) {
 		allreduce.Config{Drivers: drivers},
 		allreduce.Config{Drivers: drivers, Token: testToken},
 		allreduce.Config{Drivers: drivers, Token: slices.Concat(testToken, []byte("\r\n"))}))
+}
+
+// TestStoreFollowsDriverNetwork checks that the embedded store does not listen on a network other than the
+// TCP driver's. 127.0.0.2 stands for one, because only a wildcard socket receives its connections.
+func TestStoreFollowsDriverNetwork(t *testing.T) {
+	free, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	_, port, _ := net.SplitHostPort(free.Addr().String())
+	require.NoError(t, free.Close())
+	t.Setenv("RINGO_STORE", "tcp://127.0.0.1:"+port)
+
+	drivers := []transport.Driver{tcp.New(tcp.Config{Network: "127.0.0.1/32"})}
+	requireNoErrors(t, concurrently(2, func(rank int) error {
+		c := allreduce.Config{Rank: rank, WorldSize: 2, Token: testToken, Drivers: drivers, DumpDir: "none", Logger: discard}
+		return joinAndRun(t.Context(), c, func(ctx context.Context, g *allreduce.Group) error {
+			conn, err := net.Dial("tcp", "127.0.0.2:"+port)
+			if !assert.ErrorIs(t, err, syscall.ECONNREFUSED) && err == nil {
+				conn.Close()
+			}
+			return g.Barrier(ctx)
+		})
+	}))
 }

@@ -226,6 +226,31 @@ func TestTokenFile(t *testing.T) {
 	assert.ErrorContains(t, err, file)
 }
 
+func TestTokenVariableIsTrimmed(t *testing.T) {
+	token := "secret\n"
+	getenv := func(name string) string { return map[string]string{"RINGO_TOKEN": token}[name] }
+	l, err := StoreFromEnv(getenv, 0, 1)
+	require.NoError(t, err)
+	assert.Equal(t, "secret", string(l.Token))
+
+	token = " \n"
+	_, err = StoreFromEnv(getenv, 0, 1)
+	assert.ErrorContains(t, err, "RINGO_TOKEN: the token is empty")
+}
+
+func TestSingleHostUsesLoopback(t *testing.T) {
+	const oneNode = "SLURM_STEP_TASKS_PER_NODE=8 SLURM_STEP_NODELIST=n09 SLURM_NODEID=0 SLURM_LOCALID=5 "
+	for _, test := range []struct{ env, want string }{
+		{torchrun + "LOCAL_WORLD_SIZE=8", "tcp://127.0.0.1:29500"},
+		{step + oneNode, "tcp://127.0.0.1:28043"},
+		{torchrun + "LOCAL_WORLD_SIZE=8 RINGO_STORE=tcp://node-0:7", "tcp://node-0:7"},
+	} {
+		l, _, err := fromEnv(environ(test.env))
+		require.NoError(t, err, test.env)
+		assert.Equal(t, test.want, l.Store, test.env)
+	}
+}
+
 // TestJob checks how the job ID is derived.
 func TestJob(t *testing.T) {
 	const elastic = torchrun + "TORCHELASTIC_RUN_ID=a TORCHELASTIC_RESTART_COUNT="
