@@ -39,9 +39,13 @@ type client struct {
 	stop      context.CancelCauseFunc
 	wg        sync.WaitGroup
 
-	// signsOfLife counts answers to renewals, and reads of long responses that delay them. Other
-	// frames do not count, because a watch also delivers on a connection that can no longer send.
+	// signsOfLife counts answers to renewals, reads of long responses that delay them, and the pulses of
+	// a busy server. Other frames do not count, because a watch also delivers on a connection that can
+	// no longer send.
 	signsOfLife atomic.Uint64
+
+	busy   *busyDetector
+	socket atomic.Pointer[pulseConn] // of the latest link
 
 	mu          sync.Mutex                     // acquired before a link's
 	link        *link                          // nil while disconnected
@@ -65,7 +69,8 @@ func newClient(dialer storeDialer, a attempt) *client {
 
 	home := a.endpoint
 	home.server = a.server.Server // no other server has this client's keys and leases
-	first := c.attach(a.conn)
+	first := c.attach(a)
+	c.busy = newBusyDetector(idleTTL, func(time.Duration) { c.socket.Load().pulse(0) })
 	c.wg.Go(func() { c.run(first, &dialer, home) })
 	c.wg.Go(func() { newKeepAlive(c, 0, idleTTL).run(c.ctx) })
 	return c
@@ -73,18 +78,21 @@ func newClient(dialer storeDialer, a attempt) *client {
 
 // run serves l and its successors until the client is closed or the store is lost.
 func (c *client) run(l *link, dialer *storeDialer, home endpoint) {
+	defer c.busy.stop()
 	for l != nil {
 		c.serve(l)
 		l = c.reconnect(dialer, home)
 	}
 }
 
-// attach makes conn the current connection and resumes the leases on it.
-func (c *client) attach(conn net.Conn) *link {
+// attach makes the connection of a the current one and resumes the leases on it.
+func (c *client) attach(a attempt) *link {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	c.link = newLink(conn, &c.signsOfLife)
+	a.socket.onPulse = func() { c.signsOfLife.Add(1) }
+	c.socket.Store(a.socket)
+	c.link = newLink(a.conn, a.server, &c.signsOfLife)
 	for id := range c.leases {
 		c.link.send(frame{op: opRenew, lease: id})
 	}
@@ -177,7 +185,7 @@ func (c *client) reconnect(dialer *storeDialer, home endpoint) *link {
 		a := dialer.try(ctx, target)
 		cancel()
 		if a.err == nil {
-			return c.attach(a.conn)
+			return c.attach(a)
 		}
 		c.redialFailed(a)
 	}
@@ -419,6 +427,7 @@ func (c *client) startLease(id LeaseID, ttl time.Duration) Lease {
 
 	c.leases[id] = end
 	c.shortestTTL = min(c.shortestTTL, ttl)
+	c.busy.shortenDeadline(ttl)
 	if c.link != nil {
 		c.link.send(frame{op: opRenew, lease: id}) // the connection may have changed since the grant
 	}

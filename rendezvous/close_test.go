@@ -56,7 +56,7 @@ func countPutsUntilLost(t *testing.T, s Store, onSnapshot func()) int {
 func TestResponseBeforeCloseIsDelivered(t *testing.T) {
 	for range 100 { // the order is up to the scheduler
 		clientEnd, serverEnd := net.Pipe()
-		c := newClient(storeDialer{}, attempt{conn: clientEnd})
+		c := newClient(storeDialer{}, attempt{conn: clientEnd, socket: newPulseConn(clientEnd)})
 		go func() {
 			request, _ := readFrame(serverEnd)
 			serverEnd.Write(frame{id: request.id, op: opPut, value: []byte("value")}.bytes())
@@ -80,7 +80,7 @@ func TestClientCloseTimeout(t *testing.T) {
 		defer serverEnd.Close()
 		time.AfterFunc(closeTimeout*9/10, func() { io.Copy(io.Discard, serverEnd) })
 
-		c := newClient(storeDialer{}, attempt{conn: clientEnd})
+		c := newClient(storeDialer{}, attempt{conn: clientEnd, socket: newPulseConn(clientEnd)})
 		putErr := make(chan error, 1)
 		go func() {
 			_, err := c.Txn(context.Background(), nil, Put("key", nil, 0))

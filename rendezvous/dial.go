@@ -134,8 +134,9 @@ func containsAddr(endpoints []endpoint, addr string) bool {
 // attempt is the result of one connection attempt.
 type attempt struct {
 	endpoint endpoint
-	conn     net.Conn // nil if err is set
-	server   hello    // may be set even if err is
+	conn     net.Conn   // nil if err is set
+	socket   *pulseConn // underneath conn
+	server   hello      // may be set even if err is
 	err      error
 }
 
@@ -191,7 +192,8 @@ func (d *storeDialer) try(ctx context.Context, target endpoint) attempt {
 	conn.SetDeadline(time.Now().Add(handshakeTimeout))
 	unregister := context.AfterFunc(ctx, func() { conn.Close() })
 	var server hello
-	secured, err := auth.Client(conn, auth.Config{Protocol: protocol, Token: target.token, TLS: d.TLS})
+	socket := newPulseConn(conn)
+	secured, err := auth.Client(socket, auth.Config{Protocol: protocol, Token: target.token, TLS: d.TLS})
 	if err == nil {
 		server, err = d.handshake(secured, target)
 	}
@@ -204,7 +206,7 @@ func (d *storeDialer) try(ctx context.Context, target endpoint) attempt {
 		return attempt{endpoint: target, server: server, err: fmt.Errorf("%s: %w", target.addr, err)}
 	}
 	conn.SetDeadline(time.Time{})
-	return attempt{endpoint: target, conn: secured, server: server}
+	return attempt{endpoint: target, conn: secured, socket: socket, server: server}
 }
 
 func (d *storeDialer) connect(ctx context.Context, addr string) (net.Conn, error) {

@@ -14,8 +14,9 @@
 //
 // A TCP client reconnects and resumes its leases and watches. A lease that is not revoked ends when
 // it goes unrenewed for its TTL, or at once if its process is gone from the server's host. Neither
-// side counts time during which it was itself suspended. On Linux, a directly connected process on
-// the same host does not time out while it is runnable.
+// side counts time during which it was itself suspended. A process whose goroutines wait long for
+// their turn keeps its leases and its clients, on any host. On Linux, a directly connected process on the
+// same host does not time out while it waits for a CPU either.
 //
 // # Security
 //

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 )
 
@@ -22,6 +23,14 @@ const (
 
 var errSilent = errors.New("the server does not respond")
 
+// tickOf returns the interval at which a client checks a lease.
+func tickOf(ttl time.Duration) time.Duration {
+	return min(ttl/ticksPerTTL, maxRenewInterval/ticksPerRenewal)
+}
+
+// answerTimeout returns how long a client with a lease of ttl waits for a sign of life from the server.
+func answerTimeout(ttl time.Duration) time.Duration { return ticksPerRenewal * tickOf(ttl) }
+
 // keepAlive is the client's side of a lease. It renews the lease, and replaces a connection on which
 // a renewal goes unanswered. One goroutine owns it and makes all transitions, on ticks:
 //
@@ -33,7 +42,8 @@ var errSilent = errors.New("the server does not respond")
 //	any --no sign of life for the TTL, on any link--> the client gives up the lease
 //
 // A waiting client sends no further renewals, so one that can send but not receive loses its lease
-// on the server too.
+// on the server too. In a busy process, ticks stretch to the scheduler's pace (awaitReader), and
+// pulses stand in for the renewals.
 //
 // Each client also has a keepAlive for lease 0, which monitors the connection while there are no
 // leases and never gives up.
@@ -54,13 +64,14 @@ func newKeepAlive(c *client, id LeaseID, ttl time.Duration) *keepAlive {
 
 // run returns when ctx is done or the client gives up the lease.
 func (k *keepAlive) run(ctx context.Context) {
-	tick := min(k.ttl/ticksPerTTL, maxRenewInterval/ticksPerRenewal)
+	tick := tickOf(k.ttl)
 	for {
 		start := time.Now()
 		if !sleep.For(ctx, tick) {
 			return
 		}
 		late := time.Since(start) > 2*tick
+		k.awaitReader()
 
 		k.client.mu.Lock()
 		l := k.client.link
@@ -80,6 +91,18 @@ func (k *keepAlive) run(ctx context.Context) {
 			}
 			return
 		}
+	}
+}
+
+// awaitReader gives the link's goroutines a turn if a renewal is unanswered, so that the client does not
+// blame the server for a delay in this process.
+func (k *keepAlive) awaitReader() {
+	for range 2 { // for the writer, and then for the reader
+		answered := k.waitingOn == nil || k.client.signsOfLife.Load() != k.signsOfLife
+		if answered {
+			return
+		}
+		runclock.Yield()
 	}
 }
 
@@ -111,7 +134,7 @@ func (k *keepAlive) renewOrFail(l *link, late bool) {
 	if !due {
 		return
 	}
-	if late || k.client.server.starved() {
+	if late || l.server.starved() {
 		// The silence proves nothing: the answer may be unread, or the server has yet to run.
 		k.silent = 0
 		k.ticks = 0

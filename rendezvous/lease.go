@@ -5,6 +5,8 @@ import (
 	"math"
 	"math/rand/v2"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 )
 
 const (
@@ -51,7 +53,7 @@ type lease struct {
 	ttl       time.Duration
 	keys      map[string]bool // deleted when the lease is revoked
 	holder    holder
-	timer     *time.Timer // calls table.endPeriod
+	timer     *time.Timer // calls table.onTimer
 	due       time.Time   // when the current period should end
 	elapsed   int         // periods since the last renewal
 }
@@ -85,7 +87,7 @@ func (t *table) grant(namespace string, id LeaseID, ttl time.Duration, h holder)
 		keys:      make(map[string]bool),
 		holder:    h,
 	}
-	l.timer = time.AfterFunc(l.ttl, func() { t.withLease(namespace, id, t.endPeriod) })
+	l.timer = time.AfterFunc(l.ttl, func() { t.onTimer(namespace, id) })
 	l.startPeriod(0) // replaces the timer's initial duration
 	t.leases[id] = l
 	return nil
@@ -121,11 +123,19 @@ func (t *table) eachLease(do func(LeaseID, *lease)) {
 	}
 }
 
-// endPeriod handles the lease's timer. The caller holds mu.
-func (t *table) endPeriod(id LeaseID, l *lease) {
-	delay := time.Since(l.due)
+// onTimer handles a lease's timer. In a busy process, timers overtake the goroutines that read renewals,
+// so it lets those run first.
+func (t *table) onTimer(namespace string, id LeaseID) {
+	fired := time.Now()
+	runclock.Yield()
+	t.withLease(namespace, id, func(id LeaseID, l *lease) { t.endPeriod(id, l, fired) })
+}
+
+// endPeriod counts the period whose timer fired at the given time. The caller holds mu.
+func (t *table) endPeriod(id LeaseID, l *lease, fired time.Time) {
+	delay := fired.Sub(l.due)
 	if delay < 0 {
-		return // a renewal restarted the timer while this call was waiting for the lock
+		return // a renewal restarted the timer in the meantime
 	}
 	if tolerance := l.period()/4 + minTTL; delay > tolerance {
 		l.startPeriod(l.elapsed) // a late period does not count

@@ -24,6 +24,7 @@ var errRetry = errors.New("request interrupted")
 // callers wait for done rather than ctx, and miss no response.
 type link struct {
 	conn        net.Conn
+	server      hello           // a restarted server is another process
 	ctx         context.Context // its cause is the first failure
 	cancel      context.CancelCauseFunc
 	done        chan struct{}
@@ -49,10 +50,11 @@ type stream struct {
 	size    int // bytes received since the queue was last empty
 }
 
-func newLink(conn net.Conn, signsOfLife *atomic.Uint64) *link {
+func newLink(conn net.Conn, server hello, signsOfLife *atomic.Uint64) *link {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	return &link{
 		conn:        conn,
+		server:      server,
 		ctx:         ctx,
 		cancel:      cancel,
 		done:        make(chan struct{}),

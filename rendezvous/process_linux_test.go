@@ -29,6 +29,8 @@ const (
 	roleIdleClient    = "client"         // has a long lease
 	roleBusyClient    = "busy client"    // has a short lease, and spins instead of renewing it
 	roleHealthyClient = "healthy client" // renews a short lease, and writes "expired" if it ends
+	roleCrowdedClient = "crowded client" // has thousands of runnable goroutines
+	roleCrowdedServer = "crowded server" // has them once it holds a key
 )
 
 // TestMain also implements the child processes that tests stop or kill. A child prints one word and
@@ -43,6 +45,10 @@ func TestMain(m *testing.M) {
 		runBusyClient()
 	case roleHealthyClient:
 		runHealthyClient()
+	case roleCrowdedClient:
+		runCrowdedClient()
+	case roleCrowdedServer:
+		runCrowdedServer()
 	}
 	os.Exit(testenv.RunWithTempHome(m))
 }

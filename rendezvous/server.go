@@ -70,6 +70,9 @@ type Server struct {
 	acceptErr  atomic.Pointer[error] // result of the latest Accept
 	wg         sync.WaitGroup        // all goroutines of the server and its sessions
 
+	busy    *busyDetector
+	sockets sync.Map // the set of the sessions' *pulseConn, which can be iterated without a lock
+
 	// mu is acquired before the table's lock. shutdown holds it to close the table, so a connection
 	// is either in sessions by then or is refused.
 	mu       sync.Mutex
@@ -121,8 +124,18 @@ func ServeListener(l net.Listener, config ServerConfig) *Server {
 		rejections: connlimit.RejectionLog{Interval: config.logInterval},
 		sessions:   make(map[net.Conn]*session),
 	}
+	s.busy = newBusyDetector(answerTimeout(idleTTL), s.pulseClients)
 	s.wg.Go(s.acceptLoop)
 	return s
+}
+
+// pulseClients tells all clients that the server is alive but busy. A call may be preempted partway, so
+// the next few skip the clients that it has reached.
+func (s *Server) pulseClients(interval time.Duration) {
+	const skippedCalls = 3
+	for socket := range s.sockets.Range {
+		socket.(*pulseConn).pulse(skippedCalls * interval)
+	}
 }
 
 // Addr returns the listening address as "host:port".
@@ -185,6 +198,7 @@ func (s *Server) shutdown() error {
 		return nil
 	}
 
+	s.busy.stop()
 	s.table.close()
 	for conn, sess := range s.sessions {
 		if sess == nil {
@@ -263,7 +277,8 @@ func (s *Server) serve(pc *connlimit.PendingConn) {
 	defer conn.Close()
 
 	conn.SetDeadline(time.Now().Add(s.config.handshakeTimeout))
-	secured, client, err := s.handshake(pc)
+	socket := newPulseConn(conn)
+	secured, client, err := s.handshake(socket, pc)
 	stillPending := s.limiter.Done(pc, err == nil)
 	if err != nil {
 		// A connection that is no longer pending was evicted, which startConn has logged.
@@ -283,6 +298,10 @@ func (s *Server) serve(pc *connlimit.PendingConn) {
 		}
 		return
 	}
+
+	socket.onPulse = sess.handlePulse
+	s.sockets.Store(socket, nil)
+	defer s.sockets.Delete(socket)
 	sess.run()
 }
 
@@ -293,9 +312,9 @@ func isHangup(err error) bool {
 }
 
 // handshake authenticates a client and returns the connection to use and its hello.
-func (s *Server) handshake(pc *connlimit.PendingConn) (net.Conn, hello, error) {
+func (s *Server) handshake(socket *pulseConn, pc *connlimit.PendingConn) (net.Conn, hello, error) {
 	config := auth.Config{Protocol: protocol, Token: s.config.Token, TLS: s.config.TLS}
-	conn, err := auth.Server(pc.Conn, pc, config)
+	conn, err := auth.Server(socket, pc, config) // the preamble has no bytes that need escaping
 	if err != nil {
 		return nil, hello{}, err
 	}

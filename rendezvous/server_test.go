@@ -144,12 +144,12 @@ func TestTooManyClientsAreRefused(t *testing.T) {
 
 func TestBadFramesDropTheClient(t *testing.T) {
 	for name, frames := range map[string][]frame{
-		"oversized":    {{op: opPut, value: make([]byte, MaxValue+1)}},
-		"unknown op":   {{op: opEnd}},
-		"empty key":    {{op: opPut}, {op: opCommit}},
-		"response op":  {{op: opOK}},
-		"endless txn":  slices.Repeat([]frame{{op: opCond}}, MaxTxnOps+1),
-		"reused ID":    {{id: 1000, op: opWatch}, {id: 1000, op: opWatch}}, // one that Get does not use
+		"oversized":   {{op: opPut, value: make([]byte, MaxValue+1)}},
+		"unknown op":  {{op: opEnd}},
+		"empty key":   {{op: opPut}, {op: opCommit}},
+		"response op": {{op: opOK}},
+		"endless txn": slices.Repeat([]frame{{op: opCond}}, MaxTxnOps+1),
+		"reused ID":   {{id: 1000, op: opWatch}, {id: 1000, op: opWatch}}, // one that Get does not use
 	} {
 		s, lines := serveTest(t, ServerConfig{})
 		c := dialTest(t, s.Addr(), "")

@@ -62,8 +62,9 @@ type session struct {
 	done      chan struct{}   // closed when no more requests will be executed
 
 	// Used only by the goroutine that executes requests.
-	txn     pendingTxn
-	watches map[uint32]context.CancelFunc // by request ID
+	txn      pendingTxn
+	dropping bool
+	watches  map[uint32]context.CancelFunc // by request ID
 
 	// mu is held to execute a request. Once shutdown has acquired it, the last response has been
 	// queued and no more watchers start.
@@ -115,6 +116,7 @@ func (s *session) run() {
 // drop tells a client that it has violated the protocol, and waits for it to disconnect.
 func (s *session) drop(reason error) {
 	s.server.rejections.Record(s.server.config.Log, "rendezvous store dropped a client", s.conn.RemoteAddr(), reason)
+	s.dropping = true
 	s.conn.SetDeadline(time.Now().Add(closeTimeout))
 	s.send(frame{op: opDrop, value: []byte(reason.Error())})
 	io.Copy(io.Discard, s.conn) // closing with unread input could destroy the frame
@@ -284,6 +286,16 @@ func (s *session) handleRenew(f frame) {
 func (s *session) renew(_ LeaseID, l *lease) {
 	l.holder = s
 	l.startPeriod(0)
+	s.server.busy.shortenDeadline(answerTimeout(l.ttl))
+}
+
+// handlePulse is called by the reader for a client that is too busy to send renewals.
+func (s *session) handlePulse() {
+	if s.dropping {
+		return
+	}
+	s.renewAll()
+	s.conn.SetDeadline(time.Now().Add(idleTimeout))
 }
 
 // renewAll acts as if the client had renewed all its leases. It is called while a large value

@@ -4,6 +4,7 @@ package runclock
 
 import (
 	"context"
+	"runtime"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
@@ -13,8 +14,16 @@ import (
 // consumes one of them.
 const steps = 8
 
-// WithTimeout returns a context that is canceled with cause once the process has run for d. The
-// context has no deadline of its own.
+// Yield lets the goroutines run that are runnable now, and then those that they wake. Call it before
+// blaming a peer for silence: in a process with thousands of runnable goroutines, the peer's message
+// can wait for its reader for many seconds. In an idle process, Yield returns at once.
+func Yield() {
+	runtime.Gosched()
+	runtime.Gosched()
+}
+
+// WithTimeout returns a context that is canceled with cause once the process has run for d. It
+// takes longer if goroutines have to wait for their turn; see [Yield]. The context has no deadline.
 func WithTimeout(parent context.Context, d time.Duration, cause error) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(parent)
 	go func() {
@@ -22,6 +31,7 @@ func WithTimeout(parent context.Context, d time.Duration, cause error) (context.
 			if !sleep.For(ctx, d/steps) {
 				return
 			}
+			Yield()
 		}
 		cancel(cause)
 	}()

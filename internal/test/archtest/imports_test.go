@@ -57,7 +57,7 @@ var allowedImports = map[string][]string{
 	"internal/control/launcher": {"internal/sys/hostinfo", "internal/control/hostlist", "transport", "internal/net/auth",
 		"internal/net/netif"},
 	"rendezvous": {"internal/sys/sleep", "transport", "internal/net/auth", "internal/net/connlimit", "internal/sys/ctxerr",
-		"internal/control/env", "internal/net/netif",
+		"internal/control/env", "internal/net/netif", "internal/sys/runclock",
 		"internal/sys/hostinfo", "internal/control/launcher", "internal/control/ranklist"},
 	"rendezvous/etcd":           {"internal/sys/sleep", "rendezvous", "internal/sys/runclock"},
 	"rendezvous/rendezvoustest": {"rendezvous", "internal/test/leak"},

@@ -109,8 +109,8 @@ var cpuQueries = map[string][]string{
 	"runtime.NumCPU":         {"internal/sys/hostinfo/cpus.go"},
 	"unix.SchedGetaffinity":  {"internal/sys/hostinfo/cpus_linux.go", "transport/internal/stream/affinity_linux.go"},
 	"hostinfo.ReadAllowance": {"allreduce/internal/bootstrap/host.go"},
-	"hostinfo.OnlineCPUs":    {"allreduce/internal/bootstrap/host.go", "rendezvous/process.go"}, // to scale the load average
-	"hostinfo.AllowedCPUs":   {"verbs/transport.go"},                                            // to find the nearest NIC
+	"hostinfo.OnlineCPUs":    {"allreduce/internal/bootstrap/host.go"},
+	"hostinfo.AllowedCPUs":   {"verbs/transport.go"}, // to find the nearest NIC
 
 	// ddp only warns, and spinwait decides how to yield to the goroutines of its own process.
 	"runtime.GOMAXPROCS": {"internal/sys/hostinfo/cpus.go", "ddp/job.go", "internal/sys/spinwait/goroutines.go"},
