@@ -22,8 +22,8 @@ import (
 //	--> connected ---------------------------> reconnecting
 //	       |      <---------------------------      |
 //	       |       a dial succeeds (attach)         |
-//	       | opClosed or opDrop                     | the server has exited, is shutting
-//	       |                                        | down, or was replaced by another
+//	       | opClosed or opDrop                     | a server without a State has exited or is
+//	       |                                        | shutting down, or another has replaced it
 //	       +----------------> lost <----------------+
 //
 //	connected or reconnecting --Close--> closed
@@ -124,8 +124,13 @@ func (c *client) serve(l *link) {
 	defer unregister()
 
 	err := c.readLoop(l)
-	if errors.Is(err, ErrLost) {
-		c.stop(err) // before detach wakes the callers
+
+	// Stop before detach wakes the callers.
+	switch {
+	case errors.Is(err, errShutdown):
+		c.lose(err)
+	case errors.Is(err, ErrLost): // the server has dropped only this client
+		c.stop(err)
 	}
 	c.detach(l, err)
 }
@@ -172,8 +177,8 @@ func (c *client) reconnect(dialer *storeDialer, home endpoint) *link {
 
 		sleep.For(c.ctx, min(backoff, ttl/ticksPerTTL))
 		backoff = nextBackoff(backoff)
-		if c.server.exited() {
-			c.stop(fmt.Errorf("%w: the store server process exited: %s", ErrLost, c.server.label()))
+		if c.server.gone() {
+			c.lose(fmt.Errorf("%w: the store server process exited: %s", ErrLost, c.server.label()))
 		}
 		if c.ctx.Err() != nil {
 			return nil
@@ -233,9 +238,9 @@ func (c *client) redialFailed(a attempt) {
 	reason := a.err
 	switch {
 	case errors.Is(a.err, errShutdown):
-		c.stop(errShutdown)
+		c.lose(errShutdown)
 	case replaced:
-		c.stop(fmt.Errorf("%w: another store answers at its address, served by %s", ErrLost, a.server.label()))
+		c.lose(fmt.Errorf("%w: another store answers at its address, served by %s", ErrLost, a.server.label()))
 	case errors.Is(a.err, net.ErrClosed): // the attempt's timeout closed the connection
 		reason = errSilent
 	}
@@ -243,6 +248,14 @@ func (c *client) redialFailed(a attempt) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.lastErr = reason
+}
+
+// lose stops the client because the store's state is gone. err wraps ErrLost.
+func (c *client) lose(err error) {
+	if c.server.Shared {
+		err = fmt.Errorf("%w; for jobs to survive a restart, always run ringo store with the same --state-dir", err)
+	}
+	c.stop(err)
 }
 
 // Connected reports whether the client has a connection to the server.

@@ -46,6 +46,7 @@ const (
 	opClosed
 	opDrop
 	opNeedsJob
+	opNotSaved
 
 	opEnd // the first invalid value
 )

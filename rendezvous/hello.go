@@ -35,6 +35,8 @@ type hello struct {
 	Since    int64  `json:"since,omitempty"`    // server start time in Unix seconds
 	Embedded bool   `json:"embedded,omitempty"` // the server runs inside a rank
 	Loopback bool   `json:"loopback,omitempty"` // it listens on loopback only
+	Shared   bool   `json:"shared,omitempty"`   // it admits any job
+	Durable  bool   `json:"durable,omitempty"`  // it can restart with its state and its ID
 
 	// Set by the receiver, in locate:
 	local  bool // PID refers to a process on this host

@@ -30,8 +30,8 @@ func newLeaseID() LeaseID {
 	return LeaseID(1 + rand.Int64N(math.MaxInt64))
 }
 
-// holder is the client that renews a lease: a session or a MemoryClient. The table calls its methods
-// with the lock held, so they must not block or call the table.
+// holder is the client that renews a lease: a session, a MemoryClient or an absentHolder. The table calls
+// its methods with the lock held, so they must not block or call the table.
 type holder interface {
 	// overdue reports whether a lease that was not renewed for its TTL should end.
 	overdue(ttl time.Duration) bool
@@ -79,8 +79,17 @@ func (t *table) grant(namespace string, id LeaseID, ttl time.Duration, h holder)
 		return nil
 	case len(t.leases) >= maxLeases:
 		return fmt.Errorf("%w: all %d leases are in use", ErrTooLarge, maxLeases)
+	case t.journal.failure() != nil:
+		return t.journal.failure()
 	}
 
+	l := t.addLease(namespace, id, ttl, h)
+	t.journal.record(leaseRecordName(id), l.record())
+	return nil
+}
+
+// addLease creates a lease and starts its timer. The caller holds mu.
+func (t *table) addLease(namespace string, id LeaseID, ttl time.Duration, h holder) *lease {
 	l := &lease{
 		namespace: namespace,
 		ttl:       max(ttl, minTTL),
@@ -90,7 +99,7 @@ func (t *table) grant(namespace string, id LeaseID, ttl time.Duration, h holder)
 	l.timer = time.AfterFunc(l.ttl, func() { t.onTimer(namespace, id) })
 	l.startPeriod(0) // replaces the timer's initial duration
 	t.leases[id] = l
-	return nil
+	return l
 }
 
 // findLease returns a live lease, or nil. The caller holds mu.
@@ -153,10 +162,11 @@ func (t *table) endPeriod(id LeaseID, l *lease, fired time.Time) {
 // revoke ends a lease and deletes its keys atomically. The caller holds mu.
 func (t *table) revoke(id LeaseID, l *lease) {
 	l.timer.Stop()
-	t.revision++
+	t.advance()
 	for key := range l.keys {
 		t.remove(key, false)
 	}
 	delete(t.leases, id)
+	t.journal.record(leaseRecordName(id), nil)
 	l.holder.leaseEnded(id)
 }

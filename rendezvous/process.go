@@ -28,6 +28,9 @@ func (h hello) exited() bool {
 	return h.local && hostinfo.Exited(h.PID)
 }
 
+// gone reports whether the peer was a server on this host that has taken its state with it.
+func (h hello) gone() bool { return !h.Durable && h.exited() }
+
 // starved reports whether the peer is a directly connected process on this host with a runnable
 // thread. If such a peer is silent, it is waiting for a CPU.
 func (h hello) starved() bool {

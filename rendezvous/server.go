@@ -41,6 +41,11 @@ type ServerConfig struct {
 	Log *slog.Logger
 	// MaxClients limits the number of connected clients. The default is 16384.
 	MaxClients int
+	// State makes the store survive a restart or a crash of its server; see [LoadState]. Clients see only
+	// changes that have been saved. They wait for a new server with that state at the same address, which
+	// gives each lease its full TTL. While saving fails, requests return a temporary error and leases are
+	// still renewed. If State is nil, the store starts empty and ends with the server.
+	State *State
 
 	embedded bool // the server runs inside a rank
 
@@ -81,7 +86,7 @@ type Server struct {
 }
 
 // Serve listens on addr ("host:port"; an empty host means all interfaces, port 0 any free port) and
-// serves an empty store there until Close. ctx bounds only the call.
+// serves a store there until Close. ctx bounds only the call.
 func Serve(ctx context.Context, addr string, config ServerConfig) (*Server, error) {
 	var err error
 	config.Token, err = auth.TokenOrUserKey(config.Token, config.TLS, config.Insecure)
@@ -97,7 +102,7 @@ func Serve(ctx context.Context, addr string, config ServerConfig) (*Server, erro
 	return ServeListener(l, config), nil
 }
 
-// ServeListener serves an empty store on l. The server takes ownership of l. If the credentials are
+// ServeListener serves a store on l. The server takes ownership of l. If the credentials are
 // unusable, it logs an error and admits no client.
 func ServeListener(l net.Listener, config ServerConfig) *Server {
 	config = config.withDefaults()
@@ -114,6 +119,7 @@ func ServeListener(l net.Listener, config ServerConfig) *Server {
 	identity.Since = time.Now().Unix()
 	identity.Embedded = config.embedded
 	identity.Loopback = connlimit.AddrOf(l.Addr()).IsLoopback()
+	identity.Shared = config.AnyJob
 
 	s := &Server{
 		config:     config,
@@ -124,6 +130,13 @@ func ServeListener(l net.Listener, config ServerConfig) *Server {
 		rejections: connlimit.RejectionLog{Interval: config.logInterval},
 		sessions:   make(map[net.Conn]*session),
 	}
+	if state := config.State; state != nil {
+		s.hello.Server = state.server
+		s.hello.Durable = true
+		s.table.restore(state)
+		s.wg.Go(func() { s.table.saveLoop(state.storage, config.Log) })
+	}
+
 	s.busy = newBusyDetector(answerTimeout(idleTTL), s.pulseClients)
 	s.wg.Go(s.acceptLoop)
 	return s
@@ -155,15 +168,15 @@ func (s *Server) Stats() Stats {
 // child has exited.
 func (s *Server) ProcessExited(pid int) {
 	s.table.eachLease(func(id LeaseID, l *lease) {
-		client := &l.holder.(*session).client
-		if client.local && client.PID == pid {
+		sess, renewed := l.holder.(*session) // a restored lease has none yet
+		if renewed && sess.client.local && sess.client.PID == pid {
 			s.table.revoke(id, l)
 		}
 	})
 }
 
 // Close shuts down the store. Clients receive the changes that they watch and then [ErrLost]. Close
-// waits up to about one second for them to disconnect.
+// waits up to about one second for them to disconnect. A server with a State only disconnects them.
 func (s *Server) Close() error {
 	err := s.shutdown()
 	s.wg.Wait()
@@ -201,8 +214,8 @@ func (s *Server) shutdown() error {
 	s.busy.stop()
 	s.table.close()
 	for conn, sess := range s.sessions {
-		if sess == nil {
-			conn.Close() // still in the handshake
+		if inHandshake := sess == nil; inHandshake || s.hello.Durable {
+			conn.Close()
 		} else {
 			s.wg.Go(sess.shutdown)
 		}
@@ -371,6 +384,8 @@ func (s *Server) checkClient(sess *session) *refusal {
 	wrongJob := client.Job != s.config.Job && !s.config.AnyJob
 
 	switch {
+	case s.isClosing() && s.hello.Durable:
+		return &refusal{answer: frame{op: opDrop, value: []byte("it is stopping")}} // the client tries again
 	case s.isClosing():
 		return &refusal{answer: frame{op: opClosed}}
 	case client.Probe, wantsOtherServer:

@@ -20,6 +20,8 @@ const (
 	maxUnsent = 64
 	// maxWatches limits the concurrent watches of a client.
 	maxWatches = 1024
+	// maxUnsaved is the number of responses that wait for a save at which the server stops reading requests.
+	maxUnsaved = 1024
 	// closeTimeout limits how long a graceful close waits for the peer.
 	closeTimeout = time.Second
 	// idleTimeout is the time after which the server closes a silent connection, but not its leases.
@@ -59,6 +61,7 @@ type session struct {
 	namespace string          // prepended to all keys
 	replaces  []chan struct{} // done channels of the client's earlier sessions
 	out       chan response   // to writeLoop
+	unsaved   chan struct{}   // has an element for each response that waits for a save
 	done      chan struct{}   // closed when no more requests will be executed
 
 	// Used only by the goroutine that executes requests.
@@ -78,6 +81,7 @@ func newSession(server *Server, conn net.Conn, client hello) *session {
 		client:  client,
 		conn:    conn,
 		out:     make(chan response, maxUnsent),
+		unsaved: make(chan struct{}, maxUnsaved),
 		done:    make(chan struct{}),
 		watches: make(map[uint32]context.CancelFunc),
 	}
@@ -172,7 +176,7 @@ func (s *session) handle(ctx context.Context, f frame) error {
 		s.send(frame{id: f.id, op: opOK})
 	case opGet, opList:
 		snapshot := table.read(s.namespace+f.key, f.op == opList)
-		s.sendResponse(snapshot.response(f.id))
+		s.sendWhenSaved(snapshot.response(f.id))
 	case opCond, opPut, opDelete, opDeletePrefix:
 		return s.txn.add(f)
 	case opCommit:
@@ -187,7 +191,7 @@ func (s *session) handle(ctx context.Context, f frame) error {
 		s.handleRenew(f)
 	case opRevoke:
 		table.withLease(s.namespace, f.lease, table.revoke)
-		s.send(frame{id: f.id, op: opOK})
+		s.reply(frame{id: f.id, op: opOK}, nil)
 	case opClose:
 		s.eachLease(table.revoke)
 		return ErrClosed
@@ -238,6 +242,9 @@ func (s *session) handleWatch(ctx context.Context, f frame) error {
 // closed.
 func (s *session) serveWatch(ctx context.Context, id uint32, prefix string, after int64) {
 	s.server.table.watch(ctx, prefix, after, func(b batch, watchers int) bool {
+		if saved := s.server.table.awaitSaved(ctx); !saved {
+			return false
+		}
 		select {
 		case s.out <- b.response(id):
 		case <-ctx.Done():
@@ -357,13 +364,53 @@ func (s *session) leaseEnded(id LeaseID) {
 func (s *session) reply(ok frame, err error) {
 	switch {
 	case err == nil:
-		s.send(ok)
+		s.sendWhenSaved(response{frame: ok})
 	case errors.Is(err, ErrLeaseExpired):
-		s.send(frame{id: ok.id, op: opExpired})
+		s.sendWhenSaved(response{frame: frame{id: ok.id, op: opExpired}})
+	case errors.Is(err, errNotSaved):
+		s.send(errorFrame(ok.id, opNotSaved, errNotSaved, err))
 	case errors.Is(err, ErrTooLarge):
-		detail := strings.TrimPrefix(err.Error(), ErrTooLarge.Error()+": ") // the client adds it again
-		s.send(frame{id: ok.id, op: opTooLarge, value: []byte(detail)})
+		s.send(errorFrame(ok.id, opTooLarge, ErrTooLarge, err))
 	}
+}
+
+// errorFrame encodes err without the text of its kind, which the client adds again.
+func errorFrame(id uint32, op op, kind, err error) frame {
+	detail := strings.TrimPrefix(err.Error(), kind.Error()+": ")
+	return frame{id: id, op: op, value: []byte(detail)}
+}
+
+// sendWhenSaved queues r once the state that it reflects would survive a crash, or an error if saving
+// fails. It does not wait for that, so that a slow disk does not delay renewals.
+func (s *session) sendWhenSaved(r response) {
+	if s.server.hello.Durable && s.server.isClosing() {
+		return // the request may have missed the table; the client repeats it on the next server
+	}
+	pending := s.server.table.pendingSave()
+	if pending == nil {
+		s.sendResponse(r)
+		return
+	}
+
+	select {
+	case s.unsaved <- struct{}{}:
+	case <-s.server.table.closed:
+		return
+	}
+	s.server.wg.Go(func() {
+		defer func() { <-s.unsaved }()
+
+		select {
+		case <-pending.done:
+		case <-s.done:
+			return
+		}
+		if pending.err != nil {
+			s.reply(r.frame, pending.err)
+			return
+		}
+		s.sendResponse(r)
+	})
 }
 
 // send queues a response without entries.
@@ -471,6 +518,8 @@ func (r response) err() error {
 	switch r.op {
 	case opExpired:
 		return ErrLeaseExpired
+	case opNotSaved:
+		return fmt.Errorf("%w: %s", errNotSaved, sanitize(string(r.value)))
 	case opTooLarge:
 		return fmt.Errorf("%w: %s", ErrTooLarge, sanitize(string(r.value)))
 	}

@@ -14,7 +14,8 @@ import (
 // value slices.
 //
 // Calls reconnect and retry until their context is done. Their error then wraps the context's error,
-// and a write may or may not take effect.
+// and a write may or may not take effect. The same holds for other failures of the store, such as a full
+// disk. Only [ErrLost] and [ErrClosed] are permanent.
 type Store interface {
 	// Get returns the current value of key. Its Revision is 0 if the key does not exist.
 	Get(ctx context.Context, key string) (KeyValue, error)
@@ -141,8 +142,8 @@ const (
 var (
 	// ErrClosed indicates that this client was closed.
 	ErrClosed = errors.New("rendezvous store closed")
-	// ErrLost is permanent: the store shut down, its process exited, another store answers at its
-	// address, or it dropped this client for violating the protocol.
+	// ErrLost is permanent: a store without saved state shut down or its process exited, another store
+	// with the same credentials answers at its address, or it dropped this client for violating the protocol.
 	ErrLost = errors.New("rendezvous store lost")
 	// ErrDenied indicates that the store does not accept this client's credentials, requires a job
 	// ID, or forbids the request.

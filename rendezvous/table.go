@@ -11,6 +11,9 @@ import (
 // maxKeys limits the number of keys in a table. MaxStored limits their size.
 const maxKeys = 1 << 18
 
+// firstRevision is that of an empty table. 0 stands for an absent key and for a new watch.
+const firstRevision = 1
+
 var errShutdown = fmt.Errorf("%w: its server shut down", ErrLost)
 
 // table holds the data of a Memory store or a Server. Callers validate the arguments.
@@ -21,10 +24,11 @@ var errShutdown = fmt.Errorf("%w: its server shut down", ErrLost)
 // A namespace is a key prefix that separates the jobs of a Server with AnyJob. Otherwise it is empty.
 // The stored keys include it.
 type table struct {
-	closed chan struct{}
+	closed  chan struct{}
+	journal *journal // nil unless the table has a Storage
 
 	mu       sync.Mutex
-	revision int64    // starts at 1, because 0 stands for an absent key and for a new watch
+	revision int64
 	entries  []*entry // sorted by key
 	size     int      // bytes of all keys and values
 	leases   map[LeaseID]*lease
@@ -60,7 +64,7 @@ type Stats struct {
 func newTable() *table {
 	return &table{
 		closed:   make(chan struct{}),
-		revision: 1,
+		revision: firstRevision,
 		leases:   make(map[LeaseID]*lease),
 		feeds:    make(map[string]*feed),
 	}
@@ -125,6 +129,9 @@ func (t *table) txn(namespace string, conds []Cond, ops []Op) (bool, error) {
 	if isDone(t.closed) {
 		return false, errShutdown
 	}
+	if err := t.journal.failure(); err != nil {
+		return false, err
+	}
 	for _, c := range conds {
 		if t.revisionOf(namespace+c.Key) != c.Revision {
 			return false, nil
@@ -141,7 +148,7 @@ func (t *table) txn(namespace string, conds []Cond, ops []Op) (bool, error) {
 			ErrTooLarge, t.size, MaxStored, len(t.entries), maxKeys)
 	}
 
-	t.revision++
+	t.advance()
 	for _, o := range ops {
 		key := namespace + o.Key
 		if o.Kind == OpPut {
@@ -151,6 +158,12 @@ func (t *table) txn(namespace string, conds []Cond, ops []Op) (bool, error) {
 		}
 	}
 	return true, nil
+}
+
+// advance starts a new revision. The caller holds mu.
+func (t *table) advance() {
+	t.revision++
+	t.journal.record(revisionRecord, appendNumber(nil, t.revision))
 }
 
 // revisionOf returns the revision of the last write to key, or 0 if the key does not exist. The

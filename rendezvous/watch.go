@@ -29,6 +29,9 @@ type wakeup struct {
 
 // publish records a change and wakes its watchers. The caller holds mu.
 func (t *table) publish(e *entry) {
+	if t.journal != nil {
+		t.journal.record(keyRecordPrefix+e.Key, e.record())
+	}
 	t.history = append(t.history, e)
 	t.historySize += e.footprint()
 	t.compact()

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -13,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/ringo/internal/statedir"
 	"github.com/ringo-ccl/ringo/internal/net/netif"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
@@ -22,26 +24,31 @@ const storeHelp = `Serve a standalone rendezvous store until interrupted.
 With the store outside the ranks, any rank can fail and be replaced, including
 rank 0. The command prints the RINGO_STORE setting for the ranks. They need the
 same ~/.ringo.key as the store or, if it is set, the same RINGO_TOKEN or
-RINGO_TOKEN_FILE. Jobs with different job IDs can share a store.
+RINGO_TOKEN_FILE. Jobs with different job IDs can share a store, and a job
+without an ID is refused.
 
-The store keeps its state in memory. If it exits, running jobs can no longer
-shrink or grow; use etcd to survive that too.`
+With --state-dir, running jobs survive a restart or a crash of the store, if it
+returns at the same address. Without it, the state is only in memory, and jobs
+can no longer shrink or grow once the store has exited.`
 
 func storeCommand() *cobra.Command {
 	listen := ":29000"
+	var stateDir string
 	c := &cobra.Command{
 		Use:               "store [flags]",
 		Short:             "serve a standalone rendezvous store",
 		Long:              storeHelp,
-		Example:           "RINGO_TOKEN_FILE=/run/secrets/ringo ringo store --listen :29000",
+		Example:           "RINGO_TOKEN_FILE=/run/secrets/ringo ringo store --state-dir /var/lib/ringo",
 		Args:              cli.NoArguments,
 		ValidArgsFunction: cli.NoCompletion,
-		RunE:              func(*cobra.Command, []string) error { return serveStore(listen) },
+		RunE:              func(*cobra.Command, []string) error { return serveStore(listen, stateDir) },
 	}
 
 	f := &cli.Flags{Command: c, Group: "Flags"}
 	f.Add("", "listen", "ADDRESS", listen, "[HOST]:PORT to listen on; port 0 picks a free port",
 		cli.Into(&listen, parseHostPort), cli.NoCompletion)
+	f.Add("", "state-dir", "DIR", "", "keep the state in this directory, to survive a restart",
+		cli.Into(&stateDir, parseStateDir), cli.Dirs)
 	return c
 }
 
@@ -63,7 +70,14 @@ func onNetwork(listen, network string) (string, error) {
 	return net.JoinHostPort(hosts[0], port), nil
 }
 
-func serveStore(listen string) error {
+func parseStateDir(dir string) (string, error) {
+	if dir == "" { // as from a variable that is not set
+		return "", errors.New("want a directory")
+	}
+	return dir, nil
+}
+
+func serveStore(listen, stateDir string) error {
 	l, err := rendezvous.StoreFromEnv(os.Getenv, 0, 1) // only for the credentials, so any rank will do
 	if err != nil {
 		return cli.Usagef("%v", err)
@@ -74,6 +88,20 @@ func serveStore(listen string) error {
 		return err
 	}
 
+	var state *rendezvous.State
+	if stateDir != "" {
+		storage, err := statedir.Open(stateDir)
+		if err != nil {
+			return err
+		}
+		defer storage.Close()
+
+		state, err = rendezvous.LoadState(storage)
+		if err != nil {
+			return err
+		}
+	}
+
 	signal.Ignore(syscall.SIGPIPE) // losing the log's reader must not end the store
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -82,6 +110,7 @@ func serveStore(listen string) error {
 		TLS:      l.TLS,
 		Insecure: l.Insecure,
 		AnyJob:   true,
+		State:    state,
 		Name:     "ringo store",
 		Log:      slog.Default(),
 	})

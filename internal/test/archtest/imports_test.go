@@ -141,6 +141,7 @@ var allowedImports = map[string][]string{
 		"cmd/internal/counters", "cmd/ringo/internal/gpustate", "cmd/ringo/internal/pcie", "cuda", "internal/control/env", "mem",
 		"reduce", "rendezvous", "transport", "verbs",
 		"internal/sys/hostinfo", "internal/report/cause"},
+	"cmd/ringo/internal/statedir":   {},
 	"cmd/ringo/internal/pcie":       {},
 	"cmd/ringo/internal/gpustate":   {"cuda"},
 	"cmd/arbench/internal/workload": {"allreduce", "bench", "reduce"},
