@@ -20,6 +20,10 @@
 // etcd retains deleted keys until compaction, so run it with --auto-compaction-retention. It rounds
 // leases up to whole seconds and to a minimum, 2 s by default, and restarts them when it elects a
 // leader.
+//
+// Renewals pass through gRPC's goroutines, which wait their turn behind those of the program. A process
+// that keeps hundreds of goroutines runnable per CPU can therefore lose its lease. Limit their number,
+// raise RINGO_PEER_TIMEOUT, or use a standalone store, which has no such limit.
 package etcd
 
 import (

@@ -106,7 +106,8 @@ func (s *store) renew(ctx context.Context, id rendezvous.LeaseID, ttl time.Durat
 }
 
 func (s *store) renewOnce(ctx context.Context, id rendezvous.LeaseID, timeout time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	// Canceling an attempt that is only waiting for gRPC's goroutines would discard the renewal.
+	ctx, cancel := runclock.WithTimeout(ctx, timeout, nil)
 	defer cancel()
 
 	return s.authenticated(ctx, func(ctx context.Context) error {
