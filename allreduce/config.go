@@ -553,7 +553,7 @@ func (c *Config) bootstrap() bootstrap.Config {
 // the error if they are not.
 func (c *Config) sharedSettings() string {
 	return strings.Join([]string{
-		"library version=" + Version,
+		"library version=" + linkedVersion(),
 		"algorithm=" + c.Tuning.Algorithm,
 		"reduction order=" + c.ReductionOrder.String(),
 		"sub-chunk size=" + strconv.Itoa(c.Tuning.SubChunk),

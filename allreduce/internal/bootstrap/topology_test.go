@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/placement"
@@ -143,7 +144,7 @@ func TestMeasuredNodes(t *testing.T) {
 // sampleMember returns a record in which every encoded field is set.
 func sampleMember() member {
 	return member{
-		WireVersion: 2,
+		WireVersion: wire.Version,
 		HasGPU:      true,
 		Settings:    "a=b\nc=d",
 		Reported:    "verbs\nshm",

@@ -242,6 +242,7 @@ const anything = "*"
 var allowedTestImports = map[string][]string{
 	"allreduce":                    {"internal/sys/hostinfo"},
 	"ddp/gomlx":                    {"observe", "rendezvous"},
+	"internal/test/archtest":       {"internal/net/wire"},
 	"internal/engine/staging":      {"observe"},
 	"internal/test/e2e/training":   {"allreduce", "ddp", "reduce", "internal/report/quantile"},
 	"observe/otel":                 {"allreduce", "reduce"},
