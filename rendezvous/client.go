@@ -415,6 +415,7 @@ func (c *client) watch(ctx context.Context, prefix string, yield func(Update, er
 	})
 }
 
+// InProcess implements [Store].
 func (c *client) InProcess() bool { return false }
 
 // Grant implements [Store].
