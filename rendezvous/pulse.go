@@ -110,8 +110,8 @@ func (c *pulseConn) pulse(unlessWithin time.Duration) {
 }
 
 const (
-	// A client's pulses must reach the server within the TTL, and a server's within the quarter of it
-	// for which a client waits for an answer. Either side has this many checks for that.
+	// A client's pulses must begin within half the TTL, and a server's within the quarter of it for
+	// which a client waits for an answer. Either side has this many checks for that.
 	checksPerDeadline = 16
 	// minCheckInterval is the scheduler's time slice.
 	minCheckInterval = 10 * time.Millisecond
