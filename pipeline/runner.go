@@ -23,7 +23,8 @@ type Job = job.Job
 const MaxEagerSize = program.MaxBruckBytes
 
 // A Runner executes jobs sequentially over one transport. It is not safe for concurrent use, except
-// for [Runner.Abort], [Runner.Selector], [Runner.WaitingFor], [Runner.SetWaitingFor] and [Runner.GPUInfo].
+// for [Runner.Abort], [Runner.PeerGone], [Runner.Selector], [Runner.WaitingFor], [Runner.SetWaitingFor] and
+// [Runner.GPUInfo].
 type Runner struct {
 	cfg         Config
 	tr          transport.Transport
@@ -303,6 +304,14 @@ func (r *Runner) Abort(err error) {
 	if r.node != nil { // shared memory may belong to a different transport
 		r.node.SharedMemory.Wake()
 	}
+}
+
+// PeerGone reports that rank has exited or closed its transport. A run that waits for the network and for local
+// ranks at once cannot notice that by itself. If it still needs rank in shared memory, it then returns a
+// [*transport.OpError] that wraps err.
+func (r *Runner) PeerGone(rank int, err error) {
+	r.control.SetGone(rank, err)
+	r.tr.Wake()
 }
 
 // Drain discards the remaining completions of a closed transport, releases on-demand registrations

@@ -67,7 +67,35 @@ func (l *loop) waitMixed(ctx context.Context) error {
 	if events > 0 || err != nil {
 		return err
 	}
+	if err := l.checkLocalPeers(); err != nil {
+		return err
+	}
 	return l.block(ctx, l.waiter.sleep)
+}
+
+// checkLocalPeers returns an error if the flow needs a local rank that is gone; see [Runner.PeerGone]. It reads
+// that rank's counters only after it has learned this, when they are final.
+func (l *loop) checkLocalPeers() error {
+	for _, c := range l.recvs {
+		if err := l.control.Gone(c.peer); err != nil && c.local != nil && l.awaitsLocalMessage(c) {
+			return &transport.OpError{Transport: "shared memory", Op: "recv", Peer: c.peer, Err: err}
+		}
+	}
+	for _, c := range l.sends {
+		if err := l.control.Gone(c.peer); err != nil && c.local != nil && c.local.PeerCount() < c.local.next() {
+			return &transport.OpError{Transport: "shared memory", Op: "send", Peer: c.peer, Err: err}
+		}
+	}
+	return nil
+}
+
+// awaitsLocalMessage reports whether the flow needs a message that the local peer of c has not published.
+func (l *loop) awaitsLocalMessage(c *channel) bool {
+	if c.local.hasUnread() {
+		return false
+	}
+	_, _, expected := l.nextSubChunk(c)
+	return expected
 }
 
 // spin calls progress until it finds an event, for a bounded time.
@@ -133,10 +161,7 @@ func (l *loop) blockedOn() int {
 // has yet to read a message from it, or -1.
 func (l *loop) blockedOnLocal() int {
 	for _, c := range l.recvs {
-		if c.local == nil || c.local.hasUnread() {
-			continue
-		}
-		if _, _, expected := l.nextSubChunk(c); expected {
+		if c.local != nil && l.awaitsLocalMessage(c) {
 			return c.peer
 		}
 	}

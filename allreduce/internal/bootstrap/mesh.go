@@ -34,7 +34,6 @@ package bootstrap
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
@@ -157,10 +156,8 @@ func (m *Mesh) Interrupt(err error) {
 // WaitingFor implements [health.DataPlane].
 func (m *Mesh) WaitingFor() int { return m.Runner.WaitingFor() }
 
-// SharesMemory implements [health.DataPlane].
-func (m *Mesh) SharesMemory(rank int) bool {
-	return m.Local != nil && slices.Contains(m.Local.Ranks, rank)
-}
+// PeerGone implements [health.DataPlane].
+func (m *Mesh) PeerGone(rank int, err error) { m.Runner.PeerGone(rank, err) }
 
 // Ping implements [health.DataPlane].
 func (m *Mesh) Ping(ctx context.Context, rank int) error {

@@ -21,7 +21,7 @@ type p2pTransports struct {
 
 // P2PTransport returns the name of the transport for point-to-point operations with peer.
 func (m *Mesh) P2PTransport(peer int) string {
-	if m.SharesMemory(peer) {
+	if m.Local != nil && slices.Contains(m.Local.Ranks, peer) {
 		return m.links.memory
 	}
 	return m.links.messages

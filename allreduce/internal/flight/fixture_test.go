@@ -90,7 +90,7 @@ func (r *rank) Interrupt(error)                       {}
 func (r *rank) WaitingFor() int                       { return r.waitingFor }
 func (r *rank) Ping(ctx context.Context, _ int) error { return r.ping(ctx) }
 
-func (*rank) SharesMemory(int) bool { return false }
+func (*rank) PeerGone(int, error) {}
 
 func (*rank) SendNotice(context.Context, int, []byte) error { return errors.ErrUnsupported }
 

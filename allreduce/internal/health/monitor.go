@@ -39,8 +39,9 @@ type DataPlane interface {
 	Interrupt(err error)
 	// WaitingFor returns the rank that the running operation is waiting for, or -1.
 	WaitingFor() int
-	// SharesMemory reports whether collectives exchange data with rank without a connection.
-	SharesMemory(rank int) bool
+	// PeerGone reports that rank has exited or closed the group. A collective that needs it in shared memory
+	// then returns a *transport.OpError that wraps err.
+	PeerGone(rank int, err error)
 	// Ping is like transport.Pinger.Ping, and may return transport.ErrNotSupported.
 	Ping(ctx context.Context, rank int) error
 	// SendNotice passes notice to the [Monitor.HandleNotice] of rank, like transport.Notifier.SendNotice. It

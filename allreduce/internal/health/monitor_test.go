@@ -31,9 +31,9 @@ type job struct {
 	monitors []*Monitor
 }
 
-func (*job) Interrupt(error)       {}
-func (*job) WaitingFor() int       { return -1 }
-func (*job) SharesMemory(int) bool { return false }
+func (*job) Interrupt(error)     {}
+func (*job) WaitingFor() int     { return -1 }
+func (*job) PeerGone(int, error) {}
 
 func (j *job) SendNotice(_ context.Context, rank int, notice []byte) error {
 	j.monitors[rank].HandleNotice(notice)

@@ -12,7 +12,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
-	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -269,43 +268,21 @@ func (m *Monitor) checkPeer(rank int) {
 		m.Publish(m.Blame(rank, cause))
 	}
 
-	p := &m.peers
 	gone := errors.Is(err, transport.ErrPeerClosed)
+	if gone {
+		(*m.plane.Load()).PeerGone(rank, errGone) // only an attached monitor pings
+	}
+
+	p := &m.peers
 	p.mu.Lock()
+	defer p.mu.Unlock()
 	p.gone[rank] = gone
 	if gone {
 		p.endWaits(rank, func() error { return m.Blame(rank, errGone) })
 	}
-	p.mu.Unlock()
 
-	if gone && m.staysBlockedOnLocal(rank, operation) {
-		m.Publish(m.Blame(rank, errGone))
-	}
-
-	p.mu.Lock()
-	defer p.mu.Unlock()
 	close(p.pinging[rank])
 	delete(p.pinging, rank)
-}
-
-// staysBlockedOnLocal reports whether operation is a collective that waits for rank in shared memory for the
-// whole peer timeout. A collective that also uses the network sleeps there, and does not notice that a local
-// rank is gone. A shorter wait could mean that the rank did its part, and this one has yet to wake up.
-func (m *Monitor) staysBlockedOnLocal(rank int, operation operationID) bool {
-	if operation.collective == 0 || !(*m.plane.Load()).SharesMemory(rank) {
-		return false
-	}
-
-	interval := m.pollInterval()
-	for waited := time.Duration(0); m.Progress.id() == operation && m.WaitingFor() == rank; waited += interval {
-		if waited >= m.cfg.PeerTimeout {
-			return true
-		}
-		if !sleep.For(m.ctx, interval) {
-			break
-		}
-	}
-	return false
 }
 
 // pingPatiently pings rank until the result is conclusive or the peer timeout has passed. It spreads

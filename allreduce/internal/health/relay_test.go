@@ -95,33 +95,17 @@ func FuzzDecodeNotice(f *testing.F) {
 	})
 }
 
-// goneLocalRank is a DataPlane that waits in shared memory for a rank that no longer listens.
-type goneLocalRank struct {
+// withoutRank is a DataPlane in which one rank no longer listens.
+type withoutRank struct {
 	*job
 	rank int
 }
 
-func (p goneLocalRank) WaitingFor() int            { return p.rank }
-func (p goneLocalRank) SharesMemory(rank int) bool { return rank == p.rank }
-
-func (p goneLocalRank) Ping(_ context.Context, rank int) error {
+func (p withoutRank) Ping(_ context.Context, rank int) error {
 	if rank == p.rank {
 		return transport.ErrPeerClosed
 	}
 	return nil
-}
-
-// Without the store, no connection shows that rank 2 is dead.
-func TestDeadLocalRankAfterStoreHostLeft(t *testing.T) {
-	withJob(t, func(t *testing.T, j *job) {
-		j.nodes[0].Leave(1)
-		j.store.Close()
-
-		m := j.monitors[1]
-		m.plane.Store(new(DataPlane(goneLocalRank{job: j, rank: 2})))
-		m.Progress.Begin(&wire.Fingerprint{})
-		expect(t, m, failure{after: peerTimeout, rank: 2, kind: transport.ErrPeerLost})
-	})
 }
 
 // reconnecting is a store client that has lost its connection, and does not know yet whether for good.
@@ -134,7 +118,7 @@ func TestStoreHostCrashesWithoutConnection(t *testing.T) {
 	wrap := func(s rendezvous.Store) rendezvous.Store { return reconnecting{s} }
 	withStore(t, wrap, func(t *testing.T, j *job) {
 		m := j.monitors[1]
-		m.plane.Store(new(DataPlane(goneLocalRank{job: j, rank: 0})))
+		m.plane.Store(new(DataPlane(withoutRank{job: j, rank: 0})))
 		m.Progress.Begin(&wire.Fingerprint{})
 		expect(t, m, failure{rank: 0, kind: transport.ErrPeerLost})
 	})

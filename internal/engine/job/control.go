@@ -2,6 +2,7 @@ package job
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
@@ -13,6 +14,8 @@ type Control struct {
 	Tracer     *trace.Tracer // may be nil
 	cause      atomic.Pointer[error]
 	waitingFor atomic.Int64 // rank + 1, so that the zero value means not blocked
+	gone       sync.Map     // errors by rank; see SetGone
+	anyGone    atomic.Bool  // spares a run the lookups
 }
 
 // Abort makes the current run and all later runs return err. Only the first call has an effect and
@@ -53,3 +56,19 @@ func (c *Control) SetWaitingFor(rank int) {
 
 // WaitingFor returns the rank that the current run is blocked on, or -1.
 func (c *Control) WaitingFor() int { return int(c.waitingFor.Load()) - 1 }
+
+// SetGone records that rank will do nothing more, and the error for a run that still needs it.
+func (c *Control) SetGone(rank int, err error) {
+	c.gone.Store(rank, err)
+	c.anyGone.Store(true)
+}
+
+// Gone returns the error that was passed to SetGone for rank, or nil.
+func (c *Control) Gone(rank int) error {
+	if !c.anyGone.Load() {
+		return nil
+	}
+	value, _ := c.gone.Load(rank)
+	err, _ := value.(error)
+	return err
+}

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
@@ -29,6 +31,8 @@ func TestFirstFailureIsNamed(t *testing.T) {
 		victim          func() int
 	}{
 		{name: "the store has ended", withoutRankZero: true, victim: func() int { return 1 + random.IntN(ranks-1) }},
+		// In blocks, the hosts then have 2, 3 and 3 ranks, and this one sends large messages only within its host.
+		{name: "no connection shows the failure", withoutRankZero: true, victim: func() int { return 5 }},
 		{name: "the store's rank exits on the error", victim: func() int { return 1 + random.IntN(ranks-1) }},
 		{name: "the store's rank is killed", victim: func() int { return 0 }},
 	}
@@ -37,7 +41,7 @@ func TestFirstFailureIsNamed(t *testing.T) {
 	for _, c := range cases {
 		for _, layout := range slices.Sorted(maps.Keys(layouts)) {
 			t.Run(c.name+"/"+layout, func(t *testing.T) {
-				plan := endless
+				plan := harness.Plan{Steps: harness.Endless} // without a pause, so that the victim dies in a collective
 				plan.Elements = []int{10, 200_000}
 				plan.ExitOnError = true
 				plan.WithoutRankZero = c.withoutRankZero
@@ -58,7 +62,16 @@ func TestFirstFailureIsNamed(t *testing.T) {
 					firstMember = 1
 				}
 				members := j.Ranks[firstMember:]
-				expect(t, 30*time.Second, harness.Stepped, members...)
+				for _, r := range members { // by the second report, all connections are open
+					steps := 0
+					_, err := r.WaitForFunc(withTimeout(t, 30*time.Second), func(e harness.Event) bool {
+						if e.Kind == harness.Stepped {
+							steps++
+						}
+						return steps == 2
+					})
+					require.NoError(t, err)
+				}
 
 				victim := c.victim()
 				j.Ranks[victim].Kill()
