@@ -50,9 +50,15 @@ type Config struct {
 	// A WorldSize of 1 without a Store yields a private group, even in a process that has inherited the
 	// environment of a job.
 	Rank, WorldSize int
-	// MinSize is the smallest group that Shrink and Grow may return; see [ErrTooFewRanks]. It must be the
-	// same on all ranks and does not apply to subgroups. The default is RINGO_MIN_SIZE or 1.
+	// MinSize is the smallest group that Shrink and Grow may return. Below it, they wait for replacements;
+	// see [ErrTooFewRanks]. It must be the same on all ranks and does not apply to subgroups. The default
+	// is RINGO_MIN_SIZE or 1.
 	MinSize int
+	// Spares is the number of ranks, counted from the last, that stand by instead of joining, so that the
+	// group has WorldSize-Spares ranks. A spare waits in Join, without JoinTimeout while the job runs, until
+	// [Group.Shrink] gives it the rank of a member that is gone. A restarted rank whose place has been
+	// taken becomes a spare too. It must be the same on all ranks. The default is RINGO_SPARES or 0.
+	Spares int
 	// Store is this rank's client of the rendezvous store. The caller closes it after the last
 	// group that uses it. If it is nil, Join opens the store that the environment specifies.
 	Store rendezvous.Store
@@ -130,9 +136,11 @@ type Config struct {
 	WarnAfter time.Duration
 
 	// Join derives these fields.
-	launch     rendezvous.Launch // the launcher's settings, overridden by the fields above
-	location   string            // of this process in the cluster, or ""
-	algorithms tuner.Selection   // parsed Tuning.Algorithm
+	launch       rendezvous.Launch // the launcher's settings, overridden by the fields above
+	location     string            // of this process in the cluster, or ""
+	algorithms   tuner.Selection   // parsed Tuning.Algorithm
+	private      bool              // the group is independent of the job in the environment
+	beaconDriver transport.Driver  // see selectBeaconDriver
 
 	hookSlot // filled by package allreducetest
 }
@@ -258,11 +266,12 @@ func (c Config) complete() (Config, error) {
 
 	c.launch.Network = cmp.Or(selectedNetwork(c.Drivers), c.launch.Network)
 
-	var err error
-	c.Drivers, err = selectDrivers(c.Drivers, c.getenv("RINGO_TRANSPORT"))
+	allowed, err := selectDrivers(c.Drivers, c.getenv("RINGO_TRANSPORT"))
 	if err != nil {
 		return c, err
 	}
+	c.beaconDriver = c.selectBeaconDriver(allowed)
+	c.Drivers = allowed
 	return c, c.setDefaultToken() // last, because it may create a file
 }
 
@@ -299,9 +308,9 @@ func (c *Config) readLauncher() error {
 	case c.WorldSize == 0:
 		c.launch, err = c.detectLaunch()
 	case c.WorldSize == 1 && c.Store == nil:
-		// A private group ignores the job that its process may belong to, including RINGO_MIN_SIZE.
+		// A private group ignores the job that its process may belong to.
 		c.launch = rendezvous.Launch{WorldSize: 1}
-		c.MinSize = cmp.Or(c.MinSize, 1)
+		c.private = true
 	default:
 		c.launch, err = rendezvous.StoreFromEnv(c.getenv, c.Rank, c.WorldSize)
 	}
@@ -348,7 +357,7 @@ func (c *Config) readVariables() error {
 	if err := c.readTimeouts(); err != nil {
 		return err
 	}
-	if err := c.readMinSize(); err != nil {
+	if err := c.readSizes(); err != nil {
 		return err
 	}
 	if err := readBool("RINGO_PLAINTEXT", &c.Plaintext); err != nil {
@@ -384,17 +393,14 @@ func (c *Config) readTimeouts() error {
 	return readDuration("RINGO_PEER_TIMEOUT", &c.PeerTimeout)
 }
 
-func (c *Config) readMinSize() error {
-	text := os.Getenv("RINGO_MIN_SIZE")
-	if text == "" || c.MinSize != 0 {
+func (c *Config) readSizes() error {
+	if c.private {
 		return nil
 	}
-	size, err := strconv.Atoi(text)
-	if err != nil || size < 1 {
-		return fmt.Errorf("RINGO_MIN_SIZE=%s: want a positive integer", text)
+	if err := readInt("RINGO_MIN_SIZE", &c.MinSize, 1); err != nil {
+		return err
 	}
-	c.MinSize = size
-	return nil
+	return readInt("RINGO_SPARES", &c.Spares, 0)
 }
 
 func (c *Config) readReductionOrder() error {
@@ -452,6 +458,20 @@ func readDuration(name string, field *time.Duration) error {
 	return err
 }
 
+// readInt sets *field from the named environment variable, unless it is already set.
+func readInt(name string, field *int, least int) error {
+	text := os.Getenv(name)
+	if text == "" || *field != 0 {
+		return nil
+	}
+	value, err := strconv.Atoi(text)
+	if err != nil || value < least {
+		return fmt.Errorf("%s=%s: want an integer of at least %d", name, text, least)
+	}
+	*field = value
+	return nil
+}
+
 // readBool sets *field from the named environment variable, unless it is already true.
 func readBool(name string, field *bool) error {
 	text := os.Getenv(name)
@@ -482,8 +502,9 @@ func (c *Config) setDefaults() {
 }
 
 func (c *Config) validate() error {
+	size := c.WorldSize - c.Spares
 	reorderingAlgorithm := c.algorithms.Reordering()
-	needsRankOrder := c.ReductionOrder == RankOrder && c.WorldSize > 2 // two inputs can be grouped in only one way
+	needsRankOrder := c.ReductionOrder == RankOrder && size > 2 // two inputs can be grouped in only one way
 	hasStore := c.Store != nil || c.launch.Store != ""
 
 	switch {
@@ -495,15 +516,18 @@ func (c *Config) validate() error {
 		return fmt.Errorf("algorithm %q cannot reduce in rank order; set ReductionOrder to AlgorithmOrder", reorderingAlgorithm)
 	case c.WorldSize > 1 && !hasStore:
 		return fmt.Errorf("world size is %d but no rendezvous store is configured; set Config.Store or RINGO_STORE", c.WorldSize)
-	case c.MinSize < 1 || c.MinSize > c.WorldSize:
-		return fmt.Errorf("MinSize (RINGO_MIN_SIZE) is %d, want 1 to the world size of %d", c.MinSize, c.WorldSize)
+	case c.Spares < 0 || size < 1:
+		return fmt.Errorf("the number of spares (RINGO_SPARES) is %d, want 0 to %d; the world size of %d includes them",
+			c.Spares, c.WorldSize-1, c.WorldSize)
+	case c.MinSize < 1 || c.MinSize > size:
+		return fmt.Errorf("MinSize (RINGO_MIN_SIZE) is %d, want 1 to the world size of %d, not counting spares", c.MinSize, size)
 	case c.PeerTimeout < 0:
 		return errors.New("the peer timeout cannot be disabled with a negative PeerTimeout or RINGO_PEER_TIMEOUT=none; " +
 			"use a duration such as 10s")
 	}
 
 	if c.Tuning.RingOrder != nil {
-		if err := schedule.CheckOrder(c.Tuning.RingOrder, c.WorldSize); err != nil {
+		if err := schedule.CheckOrder(c.Tuning.RingOrder, size); err != nil {
 			return fmt.Errorf("ring order: %w", err)
 		}
 	}
@@ -518,6 +542,7 @@ func (c *Config) membership() membership.Config {
 		Store:       c.Store,
 		Launch:      c.launch,
 		Name:        c.Name,
+		Spares:      c.Spares,
 		PeerTimeout: c.PeerTimeout,
 		Log:         c.Logger,
 	}
@@ -533,19 +558,20 @@ func (c *Config) bootstrap() bootstrap.Config {
 			WarnAfter:   c.WarnAfter,
 			Logger:      c.Logger,
 		},
-		Drivers:   c.Drivers,
-		Device:    c.Device,
-		Token:     c.Token,
-		TLS:       c.launch.TLS,
-		Plaintext: c.Plaintext,
-		Location:  c.location,
-		Settings:  c.sharedSettings(),
-		Pipeline:  c.pipeline(),
-		Profile:   c.Tuning.Profile,
-		RingOrder: c.Tuning.RingOrder,
-		Conns:     c.Tuning.Conns,
-		MinSize:   c.MinSize,
-		PoolLimit: PoolLimit,
+		Drivers:      c.Drivers,
+		BeaconDriver: c.beaconDriver,
+		Device:       c.Device,
+		Token:        c.Token,
+		TLS:          c.launch.TLS,
+		Plaintext:    c.Plaintext,
+		Location:     c.location,
+		Settings:     c.sharedSettings(),
+		Pipeline:     c.pipeline(),
+		Profile:      c.Tuning.Profile,
+		RingOrder:    c.Tuning.RingOrder,
+		Conns:        c.Tuning.Conns,
+		MinSize:      c.MinSize,
+		PoolLimit:    PoolLimit,
 	}
 }
 

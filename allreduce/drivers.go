@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 	"github.com/ringo-ccl/ringo/transport/shm"
@@ -56,6 +57,31 @@ func selectDrivers(drivers []transport.Driver, list string) ([]transport.Driver,
 		}
 	}
 	return selected, nil
+}
+
+// selectBeaconDriver returns the driver with which ranks probe each other when a lease has ended, or nil.
+// That is TCP, which RDMA needs too. c.Drivers must not have been restricted to allowed yet.
+//
+// A store within this process, or one that the program has connected on this host, says all there is to
+// know about a rank. Tests rely on that to simulate the end of a process.
+func (c *Config) selectBeaconDriver(allowed []transport.Driver) transport.Driver {
+	hasName := func(name string) func(transport.Driver) bool {
+		return func(d transport.Driver) bool { return d.Name() == name }
+	}
+	usesNetwork := slices.ContainsFunc(allowed, hasName(tcp.Name)) || slices.ContainsFunc(allowed, hasName(verbs.Name))
+	opensStore := c.Store == nil && c.launch.Store != ""
+	if !usesNetwork || !(opensStore || rendezvous.LocalAddr(c.Store).IsValid()) {
+		return nil
+	}
+
+	drivers := c.Drivers
+	if drivers == nil {
+		drivers = DefaultDrivers()
+	}
+	if i := slices.IndexFunc(drivers, hasName(tcp.Name)); i >= 0 {
+		return drivers[i]
+	}
+	return nil
 }
 
 // driverNames validates the value of Config.Drivers and returns the name of each driver.

@@ -24,8 +24,12 @@ var (
 	// ErrEvicted means that the other ranks have continued without this one. It must stop acting for
 	// the job, and can return only through Join.
 	ErrEvicted = membership.ErrEvicted
-	// ErrTooFewRanks means that fewer than Config.MinSize ranks remain.
-	ErrTooFewRanks = errs.ErrTooFewRanks
+	// ErrTooFewRanks means that fewer than Config.MinSize ranks remain, and that no replacement has
+	// arrived within Config.JoinTimeout.
+	ErrTooFewRanks = membership.ErrTooFewRanks
+	// ErrFinished means that Join was called by a spare or a replacement whose job has finished. It is
+	// no failure, so the program should exit with status 0.
+	ErrFinished = membership.ErrFinished
 	// ErrStoreLost means that Shrink, Grow, Agree, Split or Sub failed because the rendezvous store is
 	// gone, as happens to the embedded store when rank 0 exits.
 	ErrStoreLost = membership.ErrStoreLost

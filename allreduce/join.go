@@ -22,24 +22,27 @@ import (
 //
 // A rank that fails before the rendezvous is complete can simply be restarted. If it
 // is restarted later, its Join blocks until the surviving ranks admit it with [Group.Grow]. The
-// same applies to an additional rank, whose world size only has to exceed its rank.
+// same applies to an additional rank, whose world size only has to exceed its rank. Such a rank first
+// opens its drivers and checks its settings and its connections, so that it cannot stall the members.
+//
+// On a spare (see Config.Spares), Join blocks until a member fails and the spare takes its place. A spare
+// or a replacement that is no longer needed gets [ErrFinished].
 func Join(ctx context.Context, c Config) (*Group, error) {
 	c, err := c.complete()
 	if err != nil {
 		return nil, err
 	}
 
-	limited, cancel := c.joinContext(ctx)
-	defer cancel()
-
 	// The location only improves the ring order and the choice of algorithms, so Join continues without it.
+	limited, cancel := c.joinContext(ctx)
 	c.location, err = locality.Detect(limited, c.getenv, c.Hint)
+	cancel()
 	if err != nil {
 		c.Logger.Warn("cannot fully determine this rank's location in the cluster", "rank", c.Rank, "cause", err,
 			cause.UnknownLocation.Attr())
 	}
 
-	mesh, err := bootstrap.Join(limited, c.membership(), c.bootstrap())
+	mesh, err := bootstrap.Join(ctx, c.membership(), c.joinContext, c.bootstrap())
 	if err != nil {
 		return nil, fmt.Errorf("join as rank %d of %d: %w", c.Rank, c.WorldSize, ctxerr.Wrap(ctx, err))
 	}

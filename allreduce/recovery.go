@@ -21,11 +21,25 @@ type Member struct {
 	Rank, LaunchRank int
 	// Host is the host name.
 	Host string
+	// Late reports that the member has joined a job that was already running, as a spare, a replacement
+	// or an additional rank. It then had none of the job's state.
+	Late bool
 }
 
 // Generation returns the number of the group's membership record. It is 1 for a newly formed group or
-// subgroup, and increases by at least 1 whenever Shrink or Grow returns a new group.
+// subgroup, and increases by at least 1 whenever Shrink or Grow returns a new group. If the store still
+// has an earlier run of the job from which all ranks have vanished, the numbers continue after that run's.
 func (g *Group) Generation() int { return g.mesh.Generation.Generation }
+
+// Fence returns a fencing number, which is the same on all ranks of g. It exceeds that of every group that
+// g has replaced, and those of all earlier runs with the same job ID, even if they are still working behind
+// a partition. Include it in the names of checkpoints, or have the storage reject a smaller number.
+//
+// A run starts from the time in microseconds since 1970. If the store does not remember the previous
+// run, as an embedded one never does, the clocks of the hosts must therefore differ by less than the time
+// between the starts of the two runs. Fencing numbers are described in "The Chubby lock service" (Burrows,
+// OSDI 2006) as sequencers.
+func (g *Group) Fence() uint64 { return g.mesh.Generation.Fence }
 
 // MemberID returns this rank's [Member.ID].
 func (g *Group) MemberID() string { return g.member(g.rank).ID }
@@ -46,6 +60,7 @@ func (g *Group) member(rank int) Member {
 		Rank:       rank,
 		LaunchRank: m.LaunchRank,
 		Host:       m.Host,
+		Late:       m.Late,
 	}
 }
 
@@ -59,13 +74,17 @@ func (g *Group) Lost() []Member { return slices.Clone(g.lost) }
 // must still close.
 //
 // Shrink also evicts, without waiting for them, the ranks that any caller lists in exclude. Use this for
-// a rank that is alive but stuck, as named by an [ErrTimeout]. If two live ranks cannot connect to each
-// other for Config.PeerTimeout, Shrink evicts one of them.
+// a rank that is alive but stuck, as named by an [ErrTimeout]. After a link failure, it tests the links in
+// parallel for most of Config.PeerTimeout, and keeps a large set of ranks that all reach each other. An
+// eviction also aborts the subgroups of g that contain the rank.
 //
-// Shrink returns [ErrEvicted] on a rank that is not in the new group, [ErrTooFewRanks] below
-// Config.MinSize, and [ErrStoreLost] without the store. If a live rank does not call it within
-// Config.JoinTimeout, it returns a [*RankError] that names the rank, and may be called again. If ctx is
-// done, the error wraps its error and cause.
+// The new group can have new members, which lack the application's state; see [Member.Late]. Spares take
+// the ranks of the members that are gone. If fewer than Config.MinSize ranks would remain, Shrink waits
+// for spares or replacements until Config.JoinTimeout expires, and then returns [ErrTooFewRanks].
+//
+// Shrink returns [ErrEvicted] on a rank that is not in the new group, and [ErrStoreLost] without the
+// store. If a live rank does not call it within Config.JoinTimeout, it returns a [*RankError] that names
+// the rank, and may be called again. If ctx is done, the error wraps its error and cause.
 func (g *Group) Shrink(ctx context.Context, exclude ...int) (*Group, error) {
 	for _, rank := range exclude {
 		if rank < 0 || rank >= g.size {

@@ -179,7 +179,7 @@ func TestShrinkExcludesStuckRank(t *testing.T) {
 
 // TestAgreeDespiteFailure checks that Agree works in an aborted group, and that Shrink respects MinSize.
 func TestAgreeDespiteFailure(t *testing.T) {
-	c := newCluster(t, 4, allreduce.Config{MinSize: 3})
+	c := newCluster(t, 4, allreduce.Config{MinSize: 3, JoinTimeout: 5 * time.Second}) // which the last Shrink waits for
 
 	// Each rank clears its own bit, so the result shows which ranks took part.
 	agreeOn := func(want uint64) func(int) error {
@@ -261,15 +261,16 @@ func (f writerFunc) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// TestGrowRejectsDifferentSettings checks that only the newcomer fails, and the members continue.
+// TestGrowRejectsDifferentSettings checks that the newcomer fails before the members notice it.
 func TestGrowRejectsDifferentSettings(t *testing.T) {
 	c := newCluster(t, 2, allreduce.Config{})
 	c.cfg.Tuning.Conns = 2
 
-	errs := c.on(c.grow, 0, 1, 2)
-	requireNoErrors(t, errs[:2])
-	require.ErrorIs(t, errs[2], allreduce.ErrConfigMismatch)
+	err := c.join(2)
+	require.ErrorIs(t, err, allreduce.ErrConfigMismatch)
+	require.ErrorContains(t, err, "connections per peer")
 	c.requireOn(c.barrier, 0, 1)
+	assert.Equal(t, 1, c.groups[0].Generation())
 }
 
 // TestStoreSizeIsConstant replaces one rank after another. The store must not grow with the number of

@@ -44,11 +44,16 @@ func (r *elasticRank) train(ctx context.Context) (lastSize int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	defer func() { err = errors.Join(err, r.g.Close()) }()
+	defer func() {
+		if r.step != r.crashStep {
+			err = errors.Join(err, r.g.Close())
+		}
+	}()
 
 	for !r.finished() {
 		if r.step == r.crashStep {
 			store.Crash()
+			_ = r.g.Close() // may report its own loss, if a peer relays it
 			return 0, nil
 		}
 

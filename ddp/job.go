@@ -193,7 +193,7 @@ func (j *Job) joinGroup(ctx context.Context) (*allreduce.Group, error) {
 		return nil, err
 	}
 
-	if g.Generation() > 1 {
+	if g.Members()[g.Rank()].Late {
 		j.origin = late
 		j.entering = true
 	} else if j.Joining() {

@@ -5,7 +5,8 @@
 //	ringo run -np 4 --restarts 1 -- ./recovery -pause 10ms
 //
 // The launcher restarts the rank, which rejoins the group. To continue with fewer ranks instead,
-// replace "--restarts 1" with "--keep-going".
+// replace "--restarts 1" with "--keep-going". With "--spares 1", a process that is already waiting takes
+// the place of the failed rank.
 package main
 
 import (
@@ -45,6 +46,9 @@ func main() {
 // one when a restarted rank rejoins.
 func (m *model) train(ctx context.Context) error {
 	g, err := allreduce.Join(ctx, allreduce.Config{})
+	if errors.Is(err, allreduce.ErrFinished) {
+		return nil // a spare or a replacement that is no longer needed
+	}
 	if err != nil {
 		return err
 	}
@@ -107,8 +111,8 @@ func (m *model) trainWithGroup(ctx context.Context, g *allreduce.Group) (next *a
 	return nil, nil
 }
 
-// synchronize copies the most advanced model to all ranks. A restarted rank has no state, and after
-// a failure only some ranks may have completed the last step.
+// synchronize copies the most advanced model to all ranks. A restarted rank or a spare has no state, and
+// after a failure only some ranks may have completed the last step.
 func (m *model) synchronize(ctx context.Context, g *allreduce.Group) error {
 	// Encode the step and the rank in one value, so that the maximum identifies the root.
 	latest := []int64{m.step*int64(g.Size()) + int64(g.Rank())}

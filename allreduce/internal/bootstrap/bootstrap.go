@@ -25,7 +25,6 @@ func newMesh(gen *membership.Generation, cfg Config) *Mesh {
 		Health:     health.New(gen, cfg.Config),
 		cfg:        cfg,
 		open:       map[string]openTransport{},
-		latest:     gen,
 	}
 	m.closing, m.cancel = context.WithCancel(context.Background())
 	return m
@@ -56,6 +55,11 @@ func (m *Mesh) runSteps(ctx context.Context, parent *Mesh) error {
 	if err := m.exchangeMembers(ctx, parent); err != nil {
 		return err
 	}
+	if len(m.Generation.SuspectLink) > 0 {
+		if err := m.locate(ctx); err != nil {
+			return err
+		}
+	}
 	if err := m.shareMemory(ctx); err != nil {
 		return err
 	}
@@ -64,13 +68,10 @@ func (m *Mesh) runSteps(ctx context.Context, parent *Mesh) error {
 		return err
 	}
 
-	// After Shrink or Grow, either all members must return this generation or none, because those that
-	// fail go on to vote for another. An all-gather succeeds on all of them or on none.
-	if m.Generation.Generation > 1 {
-		_, err := m.Generation.AllGather(ctx, "")
-		return err
+	if m.Generation.First {
+		return nil
 	}
-	return nil
+	return m.Generation.Confirm(ctx)
 }
 
 // fail aborts the generation and returns the most informative error.
@@ -81,8 +82,9 @@ func (m *Mesh) fail(ctx context.Context, err error) error {
 	first := m.Health.Fail(ctx, err)
 
 	// An error that has passed through the store keeps its text, but wraps only one sentinel error. Prefer
-	// err, with all its causes, if it says the same. All ranks find the same mismatch of settings.
-	if errors.Is(err, errs.ErrConfigMismatch) || m.isOwnEarlyFailure(first, err) {
+	// err, with all its causes, if it says the same. All ranks find the same mismatch of settings,
+	// and the same unreachable ranks.
+	if errors.Is(err, errs.ErrConfigMismatch) || errors.Is(err, membership.ErrUnreachable) || m.isOwnEarlyFailure(first, err) {
 		return err
 	}
 	return first
@@ -176,11 +178,16 @@ func (m *Mesh) settings() string {
 	// Only the first generation compares the sizes that the ranks requested. A rank that joins later
 	// may request any size that exceeds its rank.
 	size := m.size()
-	if m.Generation.Generation == 1 {
+	if m.Generation.First {
 		size = m.Generation.Members[m.rank()].WorldSize
 	}
-	return fmt.Sprintf("%s\nworld size=%d\nminimum size=%d\nring order=%v\nplaintext (RINGO_PLAINTEXT)=%v",
-		m.cfg.Settings, size, m.cfg.MinSize, m.cfg.RingOrder, m.cfg.Plaintext)
+	return fmt.Sprintf("%s\nworld size=%d\nring order=%v", m.cfg.terms(), size, m.cfg.RingOrder)
+}
+
+// terms returns the settings that a rank can compare with those of a running group before it is admitted.
+func (c *Config) terms() string {
+	return fmt.Sprintf("protocol version=%d\n%s\nminimum size=%d\nplaintext (RINGO_PLAINTEXT)=%v",
+		wire.Version, c.Settings, c.MinSize, c.Plaintext)
 }
 
 // pipelineConfig completes Config.Pipeline with what is known about this generation.

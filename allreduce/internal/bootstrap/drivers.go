@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
+	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/rendezvous"
@@ -38,29 +40,83 @@ func (o openTransport) close() error {
 	return nil
 }
 
+// driver returns the driver with the given name, which must exist.
+func (c *Config) driver(name string) transport.Driver {
+	i := slices.IndexFunc(c.Drivers, func(d transport.Driver) bool { return d.Name() == name })
+	return c.Drivers[i]
+}
+
+// token returns the configured token, or else the one obtained during rendezvous, which may be nil.
+func (c *Config) token(store *rendezvous.Handle) []byte {
+	if len(c.Token) > 0 {
+		return c.Token
+	}
+	return store.Token
+}
+
+// identity returns the identity with which a rank that uses store opens a transport.
+func (c *Config) identity(store *rendezvous.Handle, job uint64, rank, size int) transport.Identity {
+	return transport.Identity{
+		Job:          job,
+		Token:        c.token(store),
+		TLS:          c.TLS,
+		Plaintext:    c.Plaintext,
+		Rank:         rank,
+		WorldSize:    size,
+		Device:       c.Device,
+		Logger:       c.Logger,
+		PeerTimeout:  c.PeerTimeout,
+		RendezvousIP: rendezvous.LocalAddr(store),
+		Loopback:     store.Loopback,
+	}
+}
+
+// Prepare implements [membership.DataPlane]. It opens and closes all drivers. One that hangs may also
+// ignore ctx, so that happens in the background.
+func (b *builder) Prepare(ctx context.Context, store *rendezvous.Handle) error {
+	id := b.cfg.identity(store, rand.Uint64(), b.launch.Rank, b.launch.WorldSize) // a job without other ranks
+	result := make(chan error, 1)
+	go func() {
+		opened := map[string]openTransport{}
+		err := b.cfg.openDrivers(ctx, id, opened, new(member))
+		for _, o := range opened {
+			err = errors.Join(err, o.close())
+		}
+		result <- err
+	}()
+
+	select {
+	case err := <-result:
+		return err
+	case <-ctx.Done():
+		return ctxerr.Of(ctx)
+	}
+}
+
 // openTransports opens every driver that is available on this host and records the outcome in
 // self.
 func (m *Mesh) openTransports(ctx context.Context, self *member) error {
-	m.identity = transport.Identity{
-		Job:          m.Generation.ID,
-		Token:        m.Token(),
-		TLS:          m.cfg.TLS,
-		Plaintext:    m.cfg.Plaintext,
-		Rank:         m.rank(),
-		WorldSize:    m.size(),
-		Device:       m.cfg.Device,
-		Logger:       m.cfg.Logger,
-		PeerTimeout:  m.cfg.PeerTimeout,
-		RendezvousIP: rendezvous.LocalAddr(m.Generation.Store()),
-		Loopback:     m.Generation.Store().Loopback,
+	m.identity = m.cfg.identity(m.Generation.Store(), m.Generation.ID, m.rank(), m.size())
+	if err := m.cfg.openDrivers(ctx, m.identity, m.open, self); err != nil {
+		return err
 	}
 
+	// A rank that has lost its only network transport, for example for lack of file descriptors, fails
+	// alone. After the exchange, all ranks would fail for lack of a common transport.
+	if f, lost := self.failure(m.previousTransport); lost && !self.hasNetworkTransport() {
+		return fmt.Errorf("transport %s is no longer available on this host: %s", f.Transport, f.Cause)
+	}
+	return nil
+}
+
+// openDrivers adds the available transports to opened, even if it fails, and describes them in self.
+func (c *Config) openDrivers(ctx context.Context, id transport.Identity, opened map[string]openTransport, self *member) error {
 	var failures []error
-	for _, driver := range m.cfg.Drivers {
-		o, err := openDriver(ctx, driver, m.identity)
+	for _, driver := range c.Drivers {
+		o, err := openDriver(ctx, driver, id)
 		switch {
 		case err == nil:
-			m.open[driver.Name()] = o
+			opened[driver.Name()] = o
 			self.addTransport(driver.Name(), o)
 		case ctx.Err() != nil: // err may only say that this host lacks the hardware
 			return fmt.Errorf("open transport %s: %w", driver.Name(), ctxerr.Of(ctx))
@@ -73,12 +129,6 @@ func (m *Mesh) openTransports(ctx context.Context, self *member) error {
 	}
 	if len(self.Transports) == 0 {
 		return fmt.Errorf("no transport is available on this host: %w", errors.Join(failures...))
-	}
-
-	// A rank that has lost its only network transport, for example for lack of file descriptors, fails
-	// alone. After the exchange, all ranks would fail for lack of a common transport.
-	if f, lost := self.failure(m.previousTransport); lost && !self.hasNetworkTransport() {
-		return fmt.Errorf("transport %s is no longer available on this host: %s", f.Transport, f.Cause)
 	}
 	return nil
 }

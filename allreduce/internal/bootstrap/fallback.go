@@ -32,7 +32,7 @@ func (m *Mesh) connect(ctx context.Context, verify bool) error {
 		return err
 	}
 	m.connector.setWaitingFor = m.Runner.SetWaitingFor
-	return m.connectPeers(ctx, peers)
+	return m.Runner.Connect(ctx, peers)
 }
 
 // selectMessageTransport sets m.Transport and m.connector, and returns the initial peers. Their
@@ -48,7 +48,7 @@ func (m *Mesh) selectMessageTransport(ctx context.Context, verify bool) (peers [
 
 		// Without an alternative, the ranks have nothing to agree on: a failure aborts the group. All
 		// ranks take the same branch, because peers is empty on all of them or on none.
-		hasAlternative := m.hasFallback() || m.mayChangeNICs()
+		hasAlternative := m.hasFallback() || m.NICs != nil
 		peers := m.initialPeers(hasAlternative)
 		if len(peers) == 0 || !hasAlternative {
 			return peers, nil
@@ -103,12 +103,6 @@ func (m *Mesh) hasFallback() bool {
 	return err == nil
 }
 
-// mayChangeNICs reports whether to look for NICs that work even if there is no fallback. Once a link is
-// suspect, connectPeers must find the rank to evict instead.
-func (m *Mesh) mayChangeNICs() bool {
-	return m.NICs != nil && len(m.Generation.SuspectLink) == 0
-}
-
 // giveUp returns the error for a failed test of the last transport. The ranks that saw the failure abort
 // the group, because only their errors tell which link is broken. The others wait for that.
 func (m *Mesh) giveUp(failure *trialFailure) error {
@@ -140,7 +134,7 @@ func (m *Mesh) initialPeers(hasAlternative bool) []int {
 		}
 	}
 
-	// Test the link that failed in the previous generation, or it would fail again after every Shrink.
+	// Test the link that failed in the previous generation. locate may have tested another transport.
 	if link := m.Generation.SuspectLink; slices.Contains(link, self) {
 		peers = append(peers, link...)
 	}
@@ -156,20 +150,6 @@ func nextDistance(distance, size int) int {
 		return distance + 1
 	}
 	return 2 * distance
-}
-
-// connectPeers tests a suspect link last. If one of its ends cannot reach any rank, another link then
-// fails first, which shows which end to evict.
-func (m *Mesh) connectPeers(ctx context.Context, peers []int) error {
-	link := m.Generation.SuspectLink
-	onLink := func(rank int) bool { return slices.Contains(link, rank) }
-	if onLink(m.rank()) {
-		others := slices.DeleteFunc(slices.Clone(peers), onLink)
-		if err := m.Runner.Connect(ctx, others); err != nil {
-			return err
-		}
-	}
-	return m.Runner.Connect(ctx, peers)
 }
 
 // fallBack replaces the message transport, which all ranks have agreed to give up because of failure.

@@ -1,7 +1,7 @@
 // Package bootstrap turns a store and a list of drivers into a connected group of ranks.
 //
-// It obtains a generation from package membership, exchanges addresses, selects the transports, maps
-// shared memory and opens connections. If a member fails meanwhile, it moves on to the next generation.
+// For each generation that package membership forms, it exchanges addresses, selects the transports, maps
+// shared memory and opens connections.
 //
 // Join, Mesh.Change and Mesh.Split obtain the generation (lineage.go). All its ranks then run these
 // steps in Mesh.establish. They have no connections yet, so they exchange what they know by all-gathers
@@ -14,6 +14,8 @@
 //	  compare the settings               <-----
 //	  select transports and ring order
 //	  describe the host (host.go)
+//	locate (locate.go), after a link failure
+//	  test many links in parallel        <---->  the broken ones, in several rounds
 //	shareMemory (memory.go)
 //	  map the local control segments     ----->  did it work? can the rank use CMA?
 //	  or else fall back to messages      <-----
@@ -48,12 +50,14 @@ import (
 // Config holds validated settings; see allreduce.Config.
 type Config struct {
 	health.Config
-	Drivers   []transport.Driver
-	Device    mem.Device
-	Token     []byte
-	TLS       transport.TLSFiles
-	Plaintext bool
-	Location  string // of this process in the cluster, or ""
+	Drivers []transport.Driver
+	// BeaconDriver, if not nil, lets the members probe a rank whose lease has ended; see membership.Beacon.
+	BeaconDriver transport.Driver
+	Device       mem.Device
+	Token        []byte
+	TLS          transport.TLSFiles
+	Plaintext    bool
+	Location     string // of this process in the cluster, or ""
 	// Settings holds "name=value" lines that must be the same on all ranks.
 	Settings string
 	// Pipeline is completed with the rank, the size, the host, the staging block and the default depth.
@@ -105,9 +109,8 @@ type Mesh struct {
 
 	closing context.Context // canceled by Close
 	cancel  context.CancelFunc
-	mu      sync.Mutex             // held during Change, Agree and Split; guards the following
-	node    *membership.Node       // nil once it has passed to a successor
-	latest  *membership.Generation // newer than Generation after a failed Change
+	mu      sync.Mutex       // held during Change, Agree and Split; guards node
+	node    *membership.Node // nil once it has passed to a successor
 }
 
 func (m *Mesh) rank() int { return m.Generation.Self }
@@ -136,14 +139,6 @@ func (m *Mesh) Topology() (q tuner.Query, hosts [][]int) {
 		Shared:           m.links.memory != "",
 	}
 	return q, m.links.machines
-}
-
-// Token returns the configured token, or else the one obtained during rendezvous, which may be nil.
-func (m *Mesh) Token() []byte {
-	if len(m.cfg.Token) > 0 {
-		return m.cfg.Token
-	}
-	return m.Generation.Store().Token
 }
 
 // Interrupt implements [health.DataPlane].

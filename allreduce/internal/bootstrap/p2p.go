@@ -37,8 +37,7 @@ func (m *Mesh) OpenP2P(ctx context.Context, name string) (transport.Transport, t
 
 	id := m.identity
 	id.Job = ^id.Job // differs from that of the collectives, and is the same on all ranks
-	i := slices.IndexFunc(m.cfg.Drivers, func(d transport.Driver) bool { return d.Name() == name })
-	o, err := openDriver(ctx, m.cfg.Drivers[i], id)
+	o, err := openDriver(ctx, m.cfg.driver(name), id)
 	if err != nil {
 		return nil, nil, fmt.Errorf("open a transport for Send and Recv: %w", err)
 	}

@@ -148,11 +148,8 @@ func (c *connector) awaitProbe(ctx context.Context, p *probe) error {
 // close releases what a failed probe has left behind. The connections must be closed.
 func (c *connector) close() error {
 	// A region cannot be closed before the completions of its requests have been polled.
-	completions := make([]transport.Completion, 16)
-	for c.probeRegion != nil {
-		if n, err := c.tr.Poll(completions); n == 0 || err != nil {
-			break
-		}
+	if c.probeRegion != nil {
+		drain(c.tr)
 	}
 	return c.closeProbeRegion()
 }

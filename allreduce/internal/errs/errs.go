@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/ringo-ccl/ringo/internal/control/membership"
 )
 
 // Package allreduce exports and documents these errors.
@@ -14,10 +16,9 @@ var (
 	ErrMismatch       = errors.New("mismatched calls between ranks")
 	ErrTimeout        = errors.New("timed out")
 	ErrClosed         = errors.New("group closed")
-	ErrConfigMismatch = errors.New("ranks have different settings")
+	ErrConfigMismatch = membership.ErrConfigMismatch
 	ErrPeerLeft       = errors.New("peer left")
 	ErrWithdrawn      = errors.New("receive withdrawn")
-	ErrTooFewRanks    = errors.New("too few ranks")
 )
 
 // Invalidf is like fmt.Errorf, but the result wraps ErrInvalid.

@@ -127,6 +127,8 @@ func (m *Monitor) handleStalledWait(wait Wait, v verdict) {
 		m.Publish(e)
 	case state.StoreErr != nil:
 		m.pingPeers(&state, wait.Peer, v.waited)
+	default:
+		m.pingSuspects(&state)
 	}
 }
 

@@ -264,6 +264,12 @@ func (m *Monitor) abortError(abort *membership.Abort) *errs.RankError {
 			transport.ErrPeerLost, m.cfg.PeerTimeout))
 	case membership.LeftEarly:
 		return m.Blame(abort.Rank, errLeft)
+	case membership.Stalled:
+		return m.Blame(abort.Rank, fmt.Errorf("%w: it has just joined, and keeps the others from connecting", errs.ErrAborted))
+	case membership.Unreachable:
+		return m.Blame(abort.Rank, fmt.Errorf("%w: %w", transport.ErrPeerLost, membership.ErrUnreachable))
+	case membership.Banned:
+		return m.Blame(abort.Rank, fmt.Errorf("%w: it was evicted from a group that this one was split from", transport.ErrPeerLost))
 	}
 
 	// A rank has published its error. If it was not in an operation, name the one that fails here.

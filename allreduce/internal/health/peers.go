@@ -26,7 +26,9 @@ type peers struct {
 	mu      sync.Mutex
 	awaited map[*context.CancelCauseFunc]int // the rank of each active call of Await
 
-	// The maps are nil until the store first becomes unavailable during an operation.
+	replacesStore bool // pingPeers has been called
+
+	// The maps are nil until the first ping.
 	pinging map[int]chan struct{} // by rank; closed when the ping ends
 	gone    map[int]bool          // the ranks that no longer listened at their latest ping
 	cursor  int                   // the rank that the round-robin pings reached last
@@ -222,9 +224,8 @@ func (m *Monitor) pingPeers(state *membership.State, peer int, waited time.Durat
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	if p.pinging == nil {
-		p.pinging = map[int]chan struct{}{}
-		p.gone = map[int]bool{}
+	if !p.replacesStore {
+		p.replacesStore = true
 		p.cursor = m.gen.Self // so that the ranks do not all start with the same peer
 		m.logStoreUnavailable(state.StoreErr)
 	}
@@ -238,6 +239,25 @@ func (m *Monitor) pingPeers(state *membership.State, peer int, waited time.Durat
 				ranks = append(ranks, p.cursor)
 			}
 		}
+	}
+
+	m.startPings(state, ranks)
+}
+
+// pingSuspects is pingPeers for the ranks that have no lease. The coordinator sees that their processes are
+// running, but they cannot announce that they have aborted or closed the group.
+func (m *Monitor) pingSuspects(state *membership.State) {
+	m.peers.mu.Lock()
+	defer m.peers.mu.Unlock()
+	m.startPings(state, state.Suspects)
+}
+
+// startPings checks those of ranks that are not being checked already. The caller holds m.peers.mu.
+func (m *Monitor) startPings(state *membership.State, ranks []int) {
+	p := &m.peers
+	if p.pinging == nil {
+		p.pinging = map[int]chan struct{}{}
+		p.gone = map[int]bool{}
 	}
 
 	for _, rank := range ranks {

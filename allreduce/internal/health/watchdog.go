@@ -70,6 +70,8 @@ func (m *Monitor) handleStall(seq uint64, v verdict) {
 		m.Publish(e)
 	} else if state.StoreErr != nil {
 		m.pingPeers(&state, m.WaitingFor(), v.waited)
+	} else {
+		m.pingSuspects(&state)
 	}
 
 	switch {

@@ -121,7 +121,7 @@ func TestQueryWhileJoining(t *testing.T) {
 func TestQueryWithDifferentSizes(t *testing.T) {
 	withLiveJob(t, func(t *testing.T, j *liveJob) {
 		j.join(3, 0, 1)
-		j.join(4, 5)   // beyond its own world size
+		j.join(6, 5)   // beyond the size of the others
 		for range 20 { // the joining ranks come in random order
 			_, states := j.query()
 			assert.Len(t, states, 6)

@@ -122,6 +122,10 @@ func (c *codec) ints(list *[]int) {
 	codeList(c, list, func(n *int, c *codec) { c.int(n) })
 }
 
+func (c *codec) strings(list *[]string) {
+	codeList(c, list, func(s *string, c *codec) { c.string(s) })
+}
+
 func (c *codec) bool(fields ...*bool) {
 	for _, f := range fields {
 		switch {

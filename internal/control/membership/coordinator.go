@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"hash/fnv"
 	"slices"
+	"time"
 
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
@@ -17,17 +18,19 @@ func (m *machine) coordinate(timers timers) *txn {
 	}
 
 	t := m.all.tally()
-	if timers.patient && len(t.missing) > 0 {
-		// The missing members may be healthy and about to register again.
-		return nil
-	}
 	if t.abandoned() {
-		return t.fence(t.form(m.lease))
+		if timers.patient && len(t.missing) > 0 {
+			// The missing members may be healthy and about to register again.
+			return nil
+		}
+		return t.fence(t.serveCandidates(m.lease, timers.now))
 	}
 	if !t.hasMember(m.self.ID) {
 		// A member will take over; see shouldClaim.
 		return nil
 	}
+
+	timers.detector.review(&t, &m.self, timers.patient)
 	return t.fence(t.serveMembers(timers.deferSummary))
 }
 
@@ -43,15 +46,16 @@ func (m *machine) coordinate(timers timers) *txn {
 //	    +-------------------+--------------------------------------------------+
 //	      every member has left or lost its lease
 //
-// A lineage without a record counts as abandoned. Any participant may delete an abandoned record; see
+// A lineage without a record counts as abandoned. Any participant may end an abandoned run; see
 // cleanUp. All-gathers complete and summaries are published only while a generation is running, whereas
 // Agree also works in an aborted one.
 type tally struct {
 	*view
-	requests []*presence // by rank; nil unless the member is present
+	requests []*presence // by rank; nil if the member has left or failed
 	departed []int       // ranks that have announced their departure
 	closing  []int       // present ranks that are going to leave
 	missing  []int       // ranks that have no lease although they have not left
+	failures []Abort     // the ranks that nobody waits for anymore, and why
 }
 
 // noRequest stands for the presence of a member that has written nothing for this generation yet.
@@ -68,7 +72,9 @@ func (v *view) tally() tally {
 			// Leaving is not failing, whether or not the lease has ended since.
 			t.departed = append(t.departed, rank)
 		case stored == nil:
+			// This is only a suspicion. The others wait for the member until the detector says otherwise.
 			t.missing = append(t.missing, rank)
+			t.requests[rank] = &noRequest
 		case stored.value.record == r.ID:
 			t.requests[rank] = &stored.value
 			if stored.value.closing {
@@ -79,26 +85,112 @@ func (v *view) tally() tally {
 			t.requests[rank] = &noRequest
 		}
 	}
+
+	var banned []int
+	for _, p := range t.requests {
+		if p != nil {
+			banned = append(banned, p.banned...)
+		}
+	}
+	for _, rank := range banned {
+		t.fail(rank, Banned)
+	}
 	return t
 }
 
-// cleanUp returns a transaction that deletes an abandoned lineage, or nil.
-func (v *view) cleanUp() *txn {
-	t := v.tally()
-	if !v.record.exists() || !t.abandoned() {
-		return nil
+// fail stops waiting for rank, unless it has already left or failed.
+func (t *tally) fail(rank int, reason AbortKind) {
+	if t.record.value.has(rank) && t.requests[rank] != nil {
+		t.requests[rank] = nil
+		t.failures = append(t.failures, Abort{Kind: reason, Rank: rank, Reporter: noReporter})
 	}
-	return t.whenStillMissing(v.endGeneration(rendezvous.Delete(recordKey)))
 }
 
-// candidates returns the earliest join request for each slot, in slot order, and the later ones.
-func (v *view) candidates() (first []Member, later duplicates) {
+// failed returns the ranks that have failed.
+func (t *tally) failed() []int {
+	var ranks []int
+	for _, f := range t.failures {
+		ranks = append(ranks, f.Rank)
+	}
+	return ranks
+}
+
+// cleanUp returns a transaction that ends an abandoned run, or nil. It deletes the lineage, unless a
+// spare or a replacement may need to learn that the run has finished.
+//
+// parent tells what is known beyond the leases: its members are alive, and those that it has evicted are not.
+func (v *view) cleanUp(parent *Record) *txn {
+	t := v.tally()
+	for rank, m := range v.record.value.Members {
+		switch {
+		case v.left[m.ID] != nil:
+		case parent.Rank(m.ID) >= 0:
+			return nil
+		case v.present[m.ID] != nil && slices.Contains(parent.Evicted, m.ID):
+			t.missing = append(t.missing, rank)
+		}
+	}
+	if !v.record.exists() || v.record.value.Finished || !t.abandoned() {
+		return nil
+	}
+
+	tx := t.finish()
+	if tx == nil {
+		tx = v.endGeneration(rendezvous.Delete(recordKey))
+	}
+	return t.whenUnchanged(tx)
+}
+
+// finish returns a transaction that marks an abandoned run as finished, or nil if it has failed or nobody
+// is going to ask.
+func (t *tally) finish() *txn {
+	old := &t.record.value
+	last := Record{Fence: old.Fence, Lost: t.lostAfter(nil), Finished: true}
+	for _, rank := range t.departed {
+		m := &old.Members[rank]
+		if !t.left[m.ID].value.Orderly {
+			return nil
+		}
+		last.Closed = append(last.Closed, m.LaunchRank)
+	}
+	if len(last.Closed) == 0 {
+		return nil
+	}
+
+	hasSpares := old.Members[0].Standby
+	if !hasSpares && len(last.Lost) == 0 && len(t.candidates()) == 0 {
+		return nil
+	}
+	return t.replaceRecord(last)
+}
+
+// lostAfter returns Record.Lost for a successor with the given members.
+func (t *tally) lostAfter(members []Member) []int {
+	old := &t.record.value
+	lost := slices.Clone(old.Lost)
+	for rank, m := range old.Members {
+		departure := t.left[m.ID]
+		orderly := slices.Contains(t.closing, rank) || (departure != nil && departure.value.Orderly)
+		if !orderly && !holdsSlot(members, m.Slot, m.ID) {
+			lost = append(lost, m.LaunchRank)
+		}
+	}
+
+	lost = slices.DeleteFunc(lost, func(launchRank int) bool { return hasLaunchRank(members, launchRank) })
+	slices.Sort(lost)
+	return slices.Compact(lost)
+}
+
+// candidates returns the join requests, ordered by slot and then by arrival.
+func (v *view) candidates() []*presence {
 	var requests []*entry[presence]
-	for id, p := range v.present {
-		// The join request of an admitted member remains until it has something else to request.
-		if p.value.isJoinRequest() && !holdsSlot(v.record.value.Members, p.value.self.Slot, id) {
+	for _, p := range v.present {
+		if p.value.isJoinRequest() {
 			requests = append(requests, p)
 		}
+	}
+	if len(requests) == 0 {
+		return nil
 	}
 
 	slices.SortFunc(requests, func(a, b *entry[presence]) int {
@@ -107,31 +199,74 @@ func (v *view) candidates() (first []Member, later duplicates) {
 		return cmp.Or(bySlot, byArrival)
 	})
 
-	first = make([]Member, 0, len(requests))
+	// The join request of an admitted member remains until it has something else to request.
+	admitted := map[string]bool{}
+	for _, m := range v.record.value.Members {
+		admitted[m.ID] = true
+	}
+	var candidates []*presence
 	for _, p := range requests {
-		candidate := p.value.self
+		if !admitted[p.value.self.ID] {
+			candidates = append(candidates, &p.value)
+		}
+	}
+	return candidates
+}
+
+// founders returns the earliest candidate for each slot of a new run, in slot order, and the later ones.
+func (v *view) founders() (first []Member, later duplicates) {
+	for _, p := range v.candidates() {
 		last := len(first) - 1
-		if last >= 0 && first[last].Slot == candidate.Slot {
-			later = append(later, duplicate{first: first[last], second: candidate})
-		} else {
-			first = append(first, candidate)
+		switch {
+		case p.self.isSpare():
+		case last >= 0 && first[last].Slot == p.self.Slot:
+			later = append(later, duplicate{first: first[last], second: p.self})
+		default:
+			first = append(first, p.self)
 		}
 	}
 	return first, later
 }
 
-// admit returns members together with the candidates whose slots are free. It does not modify members.
-func (v *view) admit(members []Member) []Member {
-	candidates, _ := v.candidates()
-	for _, c := range candidates {
-		if i, taken := findSlot(members, c.Slot); !taken {
-			members = slices.Insert(slices.Clip(members), i, c) // Clip makes Insert copy
+// admit returns members together with the candidates that are ready and find a free slot. Unless all is
+// set, it considers only those on standby. It does not modify members.
+func (v *view) admit(members []Member, all bool) []Member {
+	take := func(c Member, slot int) bool {
+		i, taken := findSlot(members, slot)
+		if taken || hasLaunchRank(members, c.LaunchRank) {
+			return false
+		}
+		c.Slot = slot
+		c.Late = true
+		c.New = true
+		members = slices.Insert(slices.Clip(members), i, c) // Clip makes Insert copy
+		return true
+	}
+
+	// A restarted process gets its own slot before a spare does.
+	var spares []Member
+	for _, p := range v.candidates() {
+		c := p.self
+		eligible := p.ready && (all || c.Standby)
+		if !eligible || (!c.isSpare() && take(c, c.Slot)) {
+			continue
+		}
+		if c.Standby {
+			spares = append(spares, c)
+		}
+	}
+
+	for _, c := range spares {
+		for slot := range v.record.value.Size {
+			if take(c, slot) {
+				break
+			}
 		}
 	}
 	return members
 }
 
-// abandoned reports whether no member is present.
+// abandoned reports whether no member holds a lease.
 func (t *tally) abandoned() bool { return len(t.departed)+len(t.missing) == len(t.requests) }
 
 // anyPresent reports whether the request of some present member satisfies f.
@@ -144,34 +279,50 @@ func (t *tally) anyPresent(f func(*presence) bool) bool {
 	return false
 }
 
-// fence makes tx fail if the coordinator has lost its lease or its role, or if a missing member is
-// back. tx may be nil.
+// fence makes tx fail if the coordinator has lost its lease or its role, or if a member that it has
+// given up is back. tx may be nil.
 func (t *tally) fence(tx *txn) *txn {
 	if tx == nil {
 		return nil
 	}
 	tx.when(coordinatorKey, t.coordinator.revision)
-	return t.whenStillMissing(tx)
+	return t.whenUnchanged(tx)
 }
 
-// whenStillMissing makes tx fail if a missing member has registered again. This avoids needless
-// evictions but is not required for safety, so the conditions that do not fit are omitted.
-func (t *tally) whenStillMissing(tx *txn) *txn {
-	for _, rank := range t.missing {
+// whenUnchanged makes tx fail if a member that is missing or has failed has written its key since. This
+// avoids needless evictions but is not required for safety, so the conditions that do not fit are omitted.
+func (t *tally) whenUnchanged(tx *txn) *txn {
+	ranks := slices.Concat(t.missing, t.failed())
+	slices.Sort(ranks)
+	for _, rank := range slices.Compact(ranks) {
 		if len(tx.conds) == rendezvous.MaxTxnOps {
 			break
 		}
-		tx.when(presencePrefix+t.record.value.Members[rank].ID, absent)
+
+		id := t.record.value.Members[rank].ID
+		if stored := t.present[id]; stored != nil {
+			tx.when(presencePrefix+id, stored.revision)
+		} else if !t.unreadable[id] {
+			tx.when(presencePrefix+id, absent)
+		}
 	}
 	return tx
 }
 
-// form commits generation 1, replacing any abandoned record, once all ranks have asked to join. Until
-// then, it publishes the requests that compete for a slot, so that the later ones can give up.
-func (t *tally) form(lease rendezvous.LeaseID) *txn {
-	candidates, later := t.candidates()
-	if members, ready := firstGeneration(candidates); ready {
-		return t.replaceRecord(Record{Generation: 1, Members: members})
+// serveCandidates starts a run, replacing any abandoned record, once all ranks have asked to join. Until
+// then, it publishes what makes candidates give up: the end of the previous run, and the requests that
+// compete for a slot.
+func (t *tally) serveCandidates(lease rendezvous.LeaseID, now time.Time) *txn {
+	if tx := t.finish(); tx != nil {
+		return tx
+	}
+
+	// Once spares have taken all slots, the restarted ranks that wait are a complete job too.
+	founders, later := t.founders()
+	members, complete := firstGeneration(founders)
+	isFresh := func(m Member) bool { return !t.present[m.ID].value.ready }
+	if complete && (!t.record.value.Finished || slices.ContainsFunc(members, isFresh)) {
+		return t.startRun(members, now)
 	}
 
 	if slices.Equal(later, t.duplicates.value) {
@@ -179,6 +330,41 @@ func (t *tally) form(lease rendezvous.LeaseID) *txn {
 	}
 	put := rendezvous.Put(duplicatesKey, encode(&later), lease)
 	return write(put).when(duplicatesKey, t.duplicates.revision)
+}
+
+// startRun returns the transaction that commits a first generation.
+func (t *tally) startRun(members []Member, now time.Time) *txn {
+	request := t.present[members[0].ID]
+	tx := t.replaceRecord(Record{
+		Generation: t.firstGenerationAfter(),
+		Fence:      t.record.value.firstFenceAfter(now),
+		First:      true,
+		Size:       len(members),
+		Terms:      request.value.terms,
+		Members:    members,
+	})
+
+	// The record is absent before a run and may be absent after it. This keeps a delayed copy of the
+	// transaction from starting the same run again.
+	return tx.when(presencePrefix+members[0].ID, request.revision)
+}
+
+// firstGenerationAfter returns the number with which a run starts after the abandoned one in t. If no member
+// has left that run, it may only be cut off from the store and still be working, so the numbers continue.
+func (t *tally) firstGenerationAfter() int {
+	if len(t.departed) > 0 {
+		return 1
+	}
+	return t.record.value.Generation + 1
+}
+
+// firstFenceAfter returns the fencing number with which a run starts at the given time, if r is the last
+// record that the store has. Later generations add 1 each.
+//
+// The store may know nothing of the previous run: an embedded one ends with it. The number therefore
+// starts from the time in microseconds, which no run can catch up with by changing its membership.
+func (r *Record) firstFenceAfter(now time.Time) uint64 {
+	return max(r.Fence+1, uint64(max(0, now.UnixMicro())))
 }
 
 // firstGeneration returns the candidates within the world size that rank 0 has requested, and whether
@@ -252,23 +438,31 @@ func (t *tally) completeGather() *txn {
 	return t.publish(gatheredKey, t.gathered.revision, &result).when(abortKey, absent)
 }
 
-// detectFailure aborts the generation if a member has lost its lease or left during an all-gather.
+// detectFailure aborts the generation if a member has failed, or has left during an all-gather.
 func (t *tally) detectFailure() *txn {
 	if t.abort.exists() {
 		return nil
 	}
-	if len(t.missing) > 0 {
-		return t.publish(abortKey, absent, &Abort{Kind: LeaseEnded, Rank: t.missing[0], Reporter: noReporter})
+	if len(t.failures) > 0 {
+		return t.publish(abortKey, absent, &t.failures[0])
 	}
 
 	// A departure alone is no failure: the others may still be finishing the last collective. But an
 	// all-gather needs every member, and would wait forever.
-	gathering := func(p *presence) bool { return p.gatherRound > t.gathered.value.round }
 	leavers := slices.Concat(t.departed, t.closing)
-	if len(leavers) > 0 && t.anyPresent(gathering) {
+	if len(leavers) > 0 && t.anyPresent(t.isGathering) {
 		return t.publish(abortKey, absent, &Abort{Kind: LeftEarly, Rank: leavers[0], Reporter: noReporter})
 	}
 	return nil
+}
+
+// isGathering reports whether p contributes to an all-gather that has no result yet.
+func (t *tally) isGathering(p *presence) bool { return p.gatherRound > t.gathered.value.round }
+
+// needsAll reports whether the group has stopped or is waiting for something that takes every member's key.
+func (t *tally) needsAll() bool {
+	waiting := func(p *presence) bool { return p.voted || t.isGathering(p) || p.agreeRound > t.agreement.value.round }
+	return t.abort.exists() || t.anyPresent(waiting)
 }
 
 // completeAgree publishes the result of Agree once every present member has contributed or voted.
@@ -279,7 +473,7 @@ func (t *tally) completeAgree() *txn {
 	for rank, p := range t.requests {
 		switch {
 		case p == nil || p.closing:
-			// It has lost its lease, has left or is going to.
+			// It has failed, has left or is going to.
 		case slices.Contains(last.failed, rank):
 			// It has registered again, but has missed a round and cannot catch up.
 		case p.agreeRound > last.round:
@@ -297,7 +491,7 @@ func (t *tally) completeAgree() *txn {
 		return nil // nobody has called Agree
 	}
 
-	failed := slices.Concat(last.failed, t.missing)
+	failed := slices.Concat(last.failed, t.failed())
 	slices.Sort(failed)
 	next.failed = slices.Compact(failed)
 
@@ -305,39 +499,99 @@ func (t *tally) completeAgree() *txn {
 	return t.publish(agreementKey, t.agreement.revision, &next)
 }
 
-// commit replaces the record once every member has voted, closed, lost its lease or been excluded.
+// commit replaces the record once every member has voted, closed, failed or been excluded.
 func (t *tally) commit() *txn {
-	if !t.anyPresent(hasVoted) {
-		// A failure alone changes no membership: the application has to ask for it.
+	survivors, allGrow, ready := t.survivors()
+	if !ready {
 		return nil
 	}
 
 	old := &t.record.value
-	next := Record{Generation: old.Generation + 1}
+	members := t.replenish(survivors, allGrow)
+	if len(members) < old.MinSize && len(survivors) == len(old.Members) {
+		// Wait for replacements. Evictions do not wait, because they are what gets a rank restarted.
+		return nil
+	}
+
+	next := Record{
+		Generation: old.Generation + 1,
+		Fence:      old.Fence + 1,
+		Size:       old.Size,
+		Terms:      old.Terms,
+		Members:    members,
+		Lost:       t.lostAfter(members),
+	}
+	next.StoreEnding = old.StoreEnding || (old.StoreHost() >= 0 && next.StoreHost() < 0)
+	next.SuspectLink = t.suspectLink(&next)
+	for _, rank := range old.Without(&next) {
+		if !slices.Contains(t.departed, rank) && !slices.Contains(t.closing, rank) {
+			next.Evicted = append(next.Evicted, old.Members[rank].ID)
+		}
+	}
+
+	tx := t.replaceRecord(next)
+	t.deleteJoinRequests(tx, old.Without(&next))
+
+	// A round of Agree that this view does not show may have declared more ranks failed. They are told
+	// that they are evicted, so the record must omit them.
+	return tx.when(agreementKey, t.agreement.revision)
+}
+
+// survivors returns the members of the next generation, whether they have all called Grow, and whether
+// the vote is complete.
+func (t *tally) survivors() (members []Member, allGrow, ready bool) {
+	if !t.anyPresent(hasVoted) {
+		// A failure alone changes no membership: the application has to ask for it.
+		return nil, false, false
+	}
+
 	excluded := t.excluded()
-	allGrow := true
+	allGrow = true
 	for rank, p := range t.requests {
 		if p == nil || p.closing || excluded[rank] {
 			continue
 		}
 		if !p.voted {
 			// A healthy member is never left out, however slow it is.
-			return nil
+			return nil, false, false
 		}
-		next.Members = append(next.Members, old.Members[rank])
+
+		m := t.record.value.Members[rank]
+		m.New = m.New && !t.gathered.value.confirmed()
+		members = append(members, m)
 		allGrow = allGrow && p.vote.Grow
 	}
+	return members, allGrow, true
+}
 
-	// A member that called Shrink expects no new ranks. Nor can new ranks continue a group alone,
-	// because they have none of its state.
-	if allGrow && len(next.Members) > 0 {
-		next.Members = t.admit(next.Members)
+// replenish returns the survivors together with the candidates that join them.
+func (t *tally) replenish(survivors []Member, grow bool) []Member {
+	if len(survivors) == 0 {
+		// New ranks cannot continue a group alone, because they have none of its state.
+		return nil
 	}
-	next.SuspectLink = t.suspectLink(&next)
 
-	// A round of Agree that this view does not show may have declared more ranks failed. They are told
-	// that they are evicted, so the record must omit them.
-	return t.replaceRecord(next).when(agreementKey, t.agreement.revision)
+	// A member that called Shrink expects no new ranks, unless its job has spares or a minimum size.
+	minSize := t.record.value.MinSize
+	if members := t.admit(survivors, grow); len(members) >= minSize {
+		return members
+	}
+	if members := t.admit(survivors, true); len(members) >= minSize {
+		return members
+	}
+	return survivors
+}
+
+// deleteJoinRequests makes tx delete the keys of those of ranks that have written nothing since they
+// were admitted. A rank that has frozen meanwhile would otherwise be admitted again until its lease ends.
+func (t *tally) deleteJoinRequests(tx *txn, ranks []int) {
+	for _, rank := range ranks {
+		id := t.record.value.Members[rank].ID
+		stored := t.present[id]
+		if stored != nil && stored.value.isJoinRequest() && len(tx.ops) < rendezvous.MaxTxnOps {
+			tx.ops = append(tx.ops, rendezvous.Delete(presencePrefix+id))
+		}
+	}
 }
 
 // excluded reports for each rank whether the next generation omits it even if it is present. The vote
@@ -378,28 +632,32 @@ func (t *tally) suspectLink(next *Record) []int {
 	return []int{reporter, peer}
 }
 
-// summarize publishes departures and the existence of joining ranks.
+// summarize publishes departures, suspects and the existence of joining ranks.
 func (t *tally) summarize(deferDepartures bool) *txn {
 	if t.abort.exists() {
 		return nil
 	}
 
+	// A rank without a lease cannot vote, so Grow would cost the group that rank. Without the store, it
+	// would cost the whole group.
 	members := t.record.value.Members
+	canGrow := len(t.missing) == 0 && !t.record.value.StoreEnding
 	next := summary{
 		departures: t.departures(),
-		joining:    len(t.admit(members)) > len(members),
+		suspects:   t.missing,
+		joining:    canGrow && len(t.admit(members, true)) > len(members),
 	}
 
 	last := &t.summary.value
-	departuresDue := !deferDepartures && !slices.Equal(next.departures, last.departures)
-	if next.joining == last.joining && !departuresDue {
+	same := slices.Equal(next.departures, last.departures) && slices.Equal(next.suspects, last.suspects)
+	if next.joining == last.joining && (same || deferDepartures) {
 		return nil
 	}
 	return t.publish(summaryKey, t.summary.revision, &next)
 }
 
-// departures returns the members that have left, are closing or are waiting in Shrink. No member may be
-// missing, which holds if the generation is not aborted and detectFailure has found nothing.
+// departures returns the members that have left, are closing or are waiting in Shrink. No member may have
+// failed, which holds if the generation is not aborted and detectFailure has found nothing.
 func (t *tally) departures() []Departure {
 	var departures []Departure
 	for rank, p := range t.requests {

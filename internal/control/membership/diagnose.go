@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/ringo-ccl/ringo/rendezvous"
@@ -22,14 +24,22 @@ func (n *Node) diagnose(ctx context.Context, err error, arrived func(*presence) 
 		err = fmt.Errorf("%w: the store server in this process cannot accept connections: %w", err, acceptErr)
 	}
 
+	n.mu.Lock()
+	retryErr := n.retryErr
+	n.mu.Unlock()
+	if retryErr != nil { // the other ranks may be unable to write, so their keys prove nothing
+		return fmt.Errorf("%w: the rendezvous store rejects requests: %w", err, retryErr)
+	}
+
 	// Only the coordinator watches the other participants' keys, so read them now.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), diagnosisTimeout)
+	ctx, cancel := n.sys.withTimeout(context.WithoutCancel(ctx), diagnosisTimeout)
 	defer cancel()
-	var v view
-	kvs, _, listErr := n.store.List(ctx, n.prefix)
-	decodeErr := v.apply(n.prefix, rendezvous.Update{Put: kvs})
-	if readErr := errors.Join(listErr, decodeErr); readErr != nil {
+	v, readErr := n.read(ctx, n.lineage)
+	if readErr != nil {
 		return fmt.Errorf("%w (cannot list the missing ranks: %w)", err, readErr)
+	}
+	if len(v.unreadable) > 0 {
+		err = fmt.Errorf("%w (%s)", err, describeUnreadable(len(v.unreadable)))
 	}
 
 	t := v.tally()
@@ -44,11 +54,31 @@ func (n *Node) diagnose(ctx context.Context, err error, arrived func(*presence) 
 	return &rendezvous.MissingError{WorldSize: size, Missing: missing, Err: err}
 }
 
+func describeUnreadable(requests int) string {
+	return fmt.Sprintf("ignoring %d unreadable join requests; check that all ranks run the same version", requests)
+}
+
+// settingsError describes the first of the "name=value" lines in which a joining rank differs from a group.
+func settingsError(group, own string) error {
+	ownLines := strings.Split(own, "\n")
+	for i, line := range strings.Split(group, "\n") {
+		name, want, _ := strings.Cut(line, "=")
+		got := "no value"
+		if i < len(ownLines) {
+			_, got, _ = strings.Cut(ownLines[i], "=")
+		}
+		if got != want {
+			return fmt.Errorf("%w: %s: the running group has %s, this rank has %s", ErrConfigMismatch, name, want, got)
+		}
+	}
+	return fmt.Errorf("%w: this rank has more settings than the running group; use the same version", ErrConfigMismatch)
+}
+
 // whyNotAdmitted explains why a running group does not include self.
 func (t *tally) whyNotAdmitted(self *Member) error {
 	members := t.record.value.Members
 	rank, taken := findSlot(members, self.Slot)
-	if taken && t.requests[rank] != nil {
+	if taken && t.requests[rank] != nil && !slices.Contains(t.missing, rank) {
 		return duplicate{first: members[rank], second: *self}.err()
 	}
 	return errors.New("the group is already running, and its ranks have neither called Grow nor closed it")
@@ -62,7 +92,8 @@ func (t *tally) awaited(worldSize int, arrived func(*presence) bool) (size int, 
 
 	excluded := t.excluded()
 	for rank, p := range t.requests {
-		if p != nil && !excluded[rank] && !arrived(p) {
+		// A missing rank will be evicted in any case, so it must not distract from one that is stuck.
+		if p != nil && !excluded[rank] && !arrived(p) && !slices.Contains(t.missing, rank) {
 			ranks = append(ranks, rank)
 		}
 	}
@@ -72,7 +103,7 @@ func (t *tally) awaited(worldSize int, arrived func(*presence) bool) (size int, 
 // emptySlots returns the slots below worldSize that have no join request.
 func (v *view) emptySlots(worldSize int) []int {
 	var empty []int
-	candidates, _ := v.candidates()
+	candidates, _ := v.founders()
 	for slot := range worldSize {
 		if _, found := findSlot(candidates, slot); !found {
 			empty = append(empty, slot)
@@ -106,7 +137,7 @@ type progressReporter struct {
 // for longer than the lease of a crashed process can last.
 func (r *progressReporter) report() error {
 	n := r.n
-	waited := time.Since(r.start)
+	waited := n.sys.now().Sub(r.start)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
@@ -127,16 +158,21 @@ func (r *progressReporter) report() error {
 // log says what the node is waiting for, if it knows. The caller holds the node's lock.
 func (r *progressReporter) log(waited time.Duration) {
 	m := &r.n.m
-	log := r.n.log
+	log := r.n.family.log
 
-	groupIsRunning := m.public.hasMember(m.public.coordinator.value)
-	if !m.joined() && groupIsRunning {
+	if !m.joined() && m.public.running() {
+		if m.self.Standby {
+			return // waiting is its purpose
+		}
 		log.Info("the group is already running; waiting until its ranks call Grow or close it", "rank", m.self.Slot, "for", waited)
 		return
 	}
 
 	if !m.all.loaded {
 		return // only the coordinator knows who is missing
+	}
+	if unreadable := len(m.all.unreadable); unreadable > 0 {
+		log.Warn(describeUnreadable(unreadable))
 	}
 	t := m.all.tally()
 	size, missing := t.awaited(m.self.WorldSize, hasVoted)

@@ -1,8 +1,8 @@
 package membership
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"strconv"
 	"time"
@@ -16,6 +16,8 @@ type Generation struct {
 	Self     int // this member's rank
 	node     *Node
 	revision int64 // of the record
+
+	unreachable []int // the ranks that Locate has decided to drop
 }
 
 // Next waits for the next generation that includes this member. vote refers to the previous result, and
@@ -33,6 +35,8 @@ func (n *Node) Next(ctx context.Context, vote *Vote) (*Generation, error) {
 		}
 		return nil, err
 	}
+
+	n.latest = g
 	return g, nil
 }
 
@@ -48,16 +52,20 @@ func (n *Node) awaitGeneration(ctx context.Context) (*Generation, error) {
 				node:     n,
 				revision: n.m.public.record.revision,
 			}
+			return true, nil
 		}
-		return ok, err
+		if !n.m.joined() && err == nil {
+			err = n.refusal
+		}
+		return false, err
 	}
 
-	progress := progressReporter{n: n, start: time.Now()}
+	progress := progressReporter{n: n, start: n.sys.now()}
 	interval := 2*time.Second + time.Duration(n.m.self.WorldSize)*10*time.Millisecond // exceeds a normal start-up
 	for {
-		untilReport, cancel := context.WithTimeout(ctx, interval)
+		untilReport, cancel := n.sys.withTimeout(ctx, interval)
 		err := n.wait(untilReport, advance)
-		reportDue := untilReport.Err() != nil && ctx.Err() == nil
+		reportDue := errors.Is(err, context.DeadlineExceeded) && untilReport.Err() != nil && ctx.Err() == nil
 		cancel()
 		if err == nil {
 			return g, nil
@@ -94,6 +102,13 @@ func (g *Generation) AllGather(ctx context.Context, value string) ([]string, err
 	return values, n.diagnose(ctx, err, arrived)
 }
 
+// Confirm returns nil on all members or on none. After Shrink or Grow, either all members must return a
+// generation or none, because those that fail go on to vote for another.
+func (g *Generation) Confirm(ctx context.Context) error {
+	_, err := g.AllGather(ctx, confirmation)
+	return err
+}
+
 // Agree returns the bitwise AND of the flags of all members that have not failed, left or voted.
 func (g *Generation) Agree(ctx context.Context, flags uint64) (uint64, error) {
 	n := g.node
@@ -127,11 +142,12 @@ func (g *Generation) Agree(ctx context.Context, flags uint64) (uint64, error) {
 // Abort publishes a in the background, unless the generation has already been aborted.
 func (g *Generation) Abort(a Abort) {
 	n := g.node
-	n.update(func() {
-		if n.m.current.ID == g.ID && n.m.failure == nil {
-			n.m.failure = &a
-		}
-	})
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.m.current.ID == g.ID && n.m.failure == nil {
+		n.m.failure = &a
+		n.wakeAll()
+	}
 }
 
 // AnnounceClosing publishes in the background that this member is going to leave after the given number
@@ -147,7 +163,7 @@ func (g *Generation) AnnounceClosing(collectives uint64) {
 
 // HasLeft asks the store whether rank has left. State reports the same with a delay.
 func (g *Generation) HasLeft(ctx context.Context, rank int) (bool, error) {
-	kv, err := g.node.store.Get(ctx, g.node.prefix+leftPrefix+g.Members[rank].ID)
+	kv, err := g.node.store.Get(ctx, g.node.lineage.key(leftPrefix+g.Members[rank].ID))
 	return kv.Revision != absent, err
 }
 
@@ -173,8 +189,9 @@ type Notice struct {
 // State is what a member knows about its generation.
 type State struct {
 	Abort             *Abort
-	Replaced, Evicted bool // the record has changed, and no longer includes this member
-	Joining           bool // a vote to grow would admit a rank
+	Replaced, Evicted bool  // the record has changed, and no longer includes this member
+	Joining           bool  // a vote to grow would admit a rank
+	Suspects          []int // ranks that have no lease, but have not been found to have failed
 	Departures        []Departure
 	Notices           [numTopics]Notice
 	// StoreErr is set while the store cannot detect failures. Lost is also set if that rules out
@@ -191,15 +208,16 @@ func (g *Generation) State() State {
 	defer n.mu.Unlock()
 
 	s := State{
-		StoreErr: cmp.Or(n.err, n.unreachable),
+		StoreErr: n.storeErr(),
 		Lost:     n.lost(),
+		Evicted:  n.m.isBanned(),
 		Changed:  n.changed,
 	}
 	v := &n.m.public
 	if v.record.value.ID != g.ID {
 		// The other keys describe another generation.
 		s.Replaced = true
-		s.Evicted = n.m.evicted()
+		s.Evicted = s.Evicted || n.m.evicted()
 		return s
 	}
 
@@ -208,6 +226,7 @@ func (g *Generation) State() State {
 		s.Abort = &abort
 	}
 	s.Joining = v.summary.value.joining
+	s.Suspects = v.summary.value.suspects
 	s.Notices = v.notices
 	s.Departures = v.summary.value.departures
 	if v.hostLeft.exists() {
@@ -237,7 +256,7 @@ func (g *Generation) Reply(ctx context.Context, query Notice, status string) err
 // execute runs tx unless g has been replaced. A condition that does not hold is not an error.
 func (g *Generation) execute(ctx context.Context, tx *txn) error {
 	tx.when(recordKey, g.revision)
-	_, err := g.node.execute(ctx, g.node.prefix, tx)
+	_, err := g.node.execute(ctx, g.node.lineage, tx)
 	return err
 }
 
@@ -250,7 +269,7 @@ func (g *Generation) Ask(ctx context.Context, text string) map[int]string {
 		return replies
 	}
 
-	for u := range g.node.store.Watch(ctx, g.node.prefix+replyPrefix) {
+	for u := range g.node.store.Watch(ctx, g.node.lineage.key(replyPrefix)) {
 		for _, kv := range u.Put {
 			var r reply
 			if err := decode(kv.Value, &r); err != nil {

@@ -3,8 +3,6 @@ package membership
 import (
 	"context"
 	"fmt"
-	"maps"
-	"regexp"
 	"slices"
 	"strconv"
 	"sync"
@@ -20,7 +18,7 @@ import (
 // inspectorTTL bounds how long the keys of an inspector that has crashed remain.
 const inspectorTTL = 10 * time.Second
 
-func requestPrefix(lineage string) string { return "inspectors/" + lineage }
+func requestPrefix(l lineage) string { return "inspectors/" + string(l) + "/" }
 
 func inspectionPrefix(lease rendezvous.LeaseID) string { return fmt.Sprintf("inspect/%d/", lease) }
 
@@ -51,7 +49,7 @@ func (g *Generation) ServeInspections(ctx context.Context, reply func(context.Co
 // answerInspections answers the requests that are not in old, and returns all current ones. It ignores
 // errors, because the inspector reports a missing reply.
 func (g *Generation) answerInspections(ctx context.Context, old map[string]bool, reply func(context.Context) []byte) map[string]bool {
-	requests, _, _ := g.node.store.List(ctx, requestPrefix(g.node.prefix))
+	requests, _, _ := g.node.store.List(ctx, requestPrefix(g.node.lineage))
 	sharedReply := sync.OnceValue(func() []byte { return reply(ctx) })
 
 	current := map[string]bool{}
@@ -73,11 +71,11 @@ func (g *Generation) answerInspections(ctx context.Context, old map[string]bool,
 }
 
 // IsSubgroup reports whether g descends from [Node.Child].
-func (g *Generation) IsSubgroup() bool { return g.node.isChild() }
+func (g *Generation) IsSubgroup() bool { return g.node.lineage.isChild() }
 
 // A Lineage is the state of a group as seen from outside.
 type Lineage struct {
-	Name string // truncated to 32 characters
+	Name string // truncated to 32 bytes
 	// Record is zero until all ranks have joined. Joining holds the participants that are not in it.
 	Record
 	Joining []Member
@@ -87,11 +85,8 @@ type Lineage struct {
 	// Replaced reports that replies may be missing because the next generation has started.
 	Replaced bool
 
-	prefix string
+	lineage lineage
 }
-
-// lineagePrefix matches the prefixes that addRoot and Node.Child assign, and captures the name.
-var lineagePrefix = regexp.MustCompile(`^(?s:group/(.*?)-[0-9a-f]{8}-\d+/|subgroup/(.*?)-[0-9a-f]{8}-\d+/[^/]+/)`)
 
 // Inspect returns the live lineages of a job, with the replies that arrive within timeout. It omits a
 // lineage that ends meanwhile. For one that starts a new generation, Replaced is set.
@@ -123,8 +118,8 @@ func Inspect(ctx context.Context, store rendezvous.Store, timeout time.Duration)
 func requestReplies(ctx context.Context, store rendezvous.Store, lineages []*Lineage, lease rendezvous.LeaseID) error {
 	id := fmt.Sprint(lease)
 	for _, l := range lineages {
-		request := rendezvous.Put(requestPrefix(l.prefix)+id, []byte(id), lease)
-		notice := rendezvous.Put(l.prefix+topicKeys[Inspection], []byte(id), lease)
+		request := rendezvous.Put(requestPrefix(l.lineage)+id, []byte(id), lease)
+		notice := rendezvous.Put(l.lineage.key(topicKeys[Inspection]), []byte(id), lease)
 		if _, err := store.Txn(ctx, nil, request, notice); err != nil {
 			return err
 		}
@@ -154,7 +149,7 @@ func refresh(ctx context.Context, store rendezvous.Store, lineages []*Lineage) (
 
 	var live []*Lineage
 	for _, l := range lineages {
-		i := slices.IndexFunc(latest, func(now *Lineage) bool { return now.prefix == l.prefix })
+		i := slices.IndexFunc(latest, func(now *Lineage) bool { return now.lineage == l.lineage })
 		if i < 0 {
 			continue // the lineage has ended
 		}
@@ -192,41 +187,37 @@ func collectReplies(ctx context.Context, store rendezvous.Store, prefix string, 
 	return nil
 }
 
-// listLineages returns the lineages in which some participant holds a lease, ordered by prefix.
+// listLineages returns the lineages in which some participant holds a lease.
 func listLineages(ctx context.Context, store rendezvous.Store) ([]*Lineage, error) {
-	kvs, _, err := store.List(ctx, "")
+	kvs, _, err := store.List(ctx, allKeys)
 	if err != nil {
 		return nil, err
 	}
 
-	keys := map[string][]rendezvous.KeyValue{}
-	for _, kv := range kvs {
-		if prefix := lineagePrefix.FindString(kv.Key); prefix != "" {
-			keys[prefix] = append(keys[prefix], kv)
-		}
-	}
-
+	keys := newMirror(kvs)
 	var lineages []*Lineage
-	for _, prefix := range slices.Sorted(maps.Keys(keys)) {
-		var v view
-		if err := v.apply(prefix, rendezvous.Update{Put: keys[prefix]}); err != nil {
+	for _, l := range keys.lineages() {
+		v, err := keys.view(l)
+		if err != nil {
 			return nil, err
 		}
 		if len(v.present) > 0 {
-			lineages = append(lineages, newLineage(prefix, &v))
+			lineages = append(lineages, newLineage(l, v))
 		}
 	}
+
+	// Groups come before subgroups.
+	slices.SortStableFunc(lineages, func(a, b *Lineage) int { return oneIf(a.lineage.isChild()) - oneIf(b.lineage.isChild()) })
 	return lineages, nil
 }
 
 // newLineage describes the lineage in v. It removes the members from v.present.
-func newLineage(prefix string, v *view) *Lineage {
-	match := lineagePrefix.FindStringSubmatch(prefix)
+func newLineage(name lineage, v *view) *Lineage {
 	l := &Lineage{
-		Name:    match[1] + match[2], // only one of the alternatives has matched
+		Name:    name.name(),
 		Record:  v.record.value,
 		Replies: make([][]byte, len(v.record.value.Members)),
-		prefix:  prefix,
+		lineage: name,
 	}
 
 	for _, m := range l.Members {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
@@ -44,32 +45,41 @@ var (
 //
 // A participant that is joining, a member or voting may also be the coordinator; see shouldClaim.
 type machine struct {
-	self Member
+	self  Member
+	terms Terms
 
 	public view // of publicPrefix
-	own    view // of this participant's presence key
 	all    view // of the whole lineage; maintained only while coordinating
+
+	// stored is this participant's presence key. It has no watch: the driver reads it while storedIsStale.
+	stored        entry[presence]
+	storedIsStale bool
 
 	lease rendezvous.LeaseID // 0 while there is none
 
 	current  Record     // the latest generation that advance returned; zero while joining
+	settled  bool       // the application is using current
+	banned   []string   // the IDs of members that were evicted from a group that this one derives from
 	request  presence   // what this participant's key should hold
 	agreed   int        // completed rounds of Agree
 	failure  *Abort     // to publish for current
-	tookOver bool       // has claimed the coordinator's role since the last call of vote
+	tookOver bool       // has taken the coordinator's role from another since its last vote or generation
 	leaving  *Departure // to publish; its Rank is not set
 	left     bool       // there is no departure to publish anymore
 }
 
-// timers holds the time-dependent inputs of a step. They affect only progress.
+// timers holds the time-dependent inputs of a step. They affect which members count as failed, but not
+// whether all members agree on the result.
 type timers struct {
+	now          time.Time
 	deferClaim   bool // give lower ranks the chance to become the coordinator
 	deferSummary bool // batch departures
 	patient      bool // a missing lease may be due to an outage that this participant shared
+	detector     *detector
 }
 
-func newMachine(self Member) machine {
-	return machine{self: self, request: presence{version: 1, self: self}}
+func newMachine(self Member, terms Terms) machine {
+	return machine{self: self, terms: terms, request: presence{version: 1, self: self, terms: terms}}
 }
 
 // rank returns this participant's rank in the latest known record, which may be newer than m.current,
@@ -88,6 +98,9 @@ func (m *machine) upToDate() bool { return m.public.record.value.ID == m.current
 // evicted reports whether the lineage has continued, or ended, without this former member.
 func (m *machine) evicted() bool { return !m.upToDate() && m.joined() && !m.inRecord() }
 
+// isBanned reports whether this member was evicted from a group that this one derives from.
+func (m *machine) isBanned() bool { return slices.Contains(m.banned, m.self.ID) }
+
 // aborted reports whether the generation has been aborted, or this member is about to abort it.
 func (m *machine) aborted() bool { return m.public.abort.exists() || m.failure != nil }
 
@@ -101,8 +114,8 @@ func (m *machine) coordinating() bool { return m.public.coordinator.value == m.s
 
 // step returns the next transaction, or nil if there is none until an input changes.
 func (m *machine) step(t timers) *txn {
-	if !m.public.loaded || !m.own.loaded {
-		// Before the first snapshot, an unknown key would look like an absent one.
+	if !m.public.loaded || m.storedIsStale {
+		// An unknown key would look like an absent one.
 		return nil
 	}
 	if m.finished() {
@@ -123,6 +136,7 @@ func (m *machine) step(t timers) *txn {
 		// The presence and the coordinator's role must disappear if this process fails.
 		return nil
 	}
+	m.acknowledgeAbort()
 	if tx := m.storeRequest(); tx != nil {
 		// This precedes coordinating, or a coordinator could count itself as missing.
 		return tx
@@ -132,17 +146,35 @@ func (m *machine) step(t timers) *txn {
 		return m.coordinate(t)
 	}
 	if m.shouldClaim(t) {
-		// Of the participants that saw the same vacancy or holder, only one succeeds.
+		// Of the participants that saw the same vacancy or holder, only one succeeds. The lease outlives
+		// the participant, so a delayed claim must not take effect once its presence is gone.
 		claim := rendezvous.Put(coordinatorKey, []byte(m.self.ID), m.lease)
-		return write(claim).when(coordinatorKey, m.public.coordinator.revision)
+		return write(claim).
+			when(coordinatorKey, m.public.coordinator.revision).
+			when(m.presenceKey(), m.stored.revision)
 	}
 	return nil
+}
+
+func (m *machine) presenceKey() string { return presencePrefix + m.self.ID }
+
+// acknowledgeAbort shows the coordinator that this member is alive, which spares it a probe.
+func (m *machine) acknowledgeAbort() {
+	aborted := m.joined() && m.upToDate() && m.public.abort.exists()
+	if aborted && m.self.Beacon != "" && !m.request.sawAbort {
+		m.request.sawAbort = true
+		m.request.version++
+	}
 }
 
 // announceDeparture returns the transaction that tells the others that this member has left. Its keys
 // outlive the lease, whose end would otherwise look like a failure.
 func (m *machine) announceDeparture() *txn {
-	departure := encode(&Departure{Rank: m.rank(), Collectives: m.leaving.Collectives})
+	departure := encode(&Departure{
+		Rank:        m.rank(),
+		Collectives: m.leaving.Collectives,
+		Orderly:     m.leaving.Orderly,
+	})
 	tx := write(rendezvous.Put(leftPrefix+m.self.ID, departure, 0))
 	if m.self.HostsStore {
 		// The store may end with this process, before the coordinator has published a summary.
@@ -156,17 +188,13 @@ func (m *machine) announceDeparture() *txn {
 // storeRequest returns the transaction that writes m.request to this participant's key, or nil if the
 // key is up to date. It also restores a key that disappeared with an expired lease.
 func (m *machine) storeRequest() *txn {
-	revision := int64(absent)
-	if stored := m.own.present[m.self.ID]; stored != nil {
-		if stored.value.version == m.request.version {
-			return nil
-		}
-		revision = stored.revision
+	if m.stored.exists() && m.stored.value.version == m.request.version {
+		return nil
 	}
 
 	// Without the condition, a delayed copy of this request could overwrite a later one.
-	key := presencePrefix + m.self.ID
-	return write(rendezvous.Put(key, encode(&m.request), m.lease)).when(key, revision)
+	put := rendezvous.Put(m.presenceKey(), encode(&m.request), m.lease)
+	return write(put).when(m.presenceKey(), m.stored.revision)
 }
 
 // shouldClaim reports whether the coordinator's role is vacant, or held by a participant that the
@@ -186,21 +214,35 @@ func (m *machine) shouldClaim(t timers) bool {
 		// The ranks in the vote refer to m.current, and holder to a newer record.
 		return false
 	}
-	if m.tookOver {
-		// Two ranks that exclude each other would take the role back and forth forever.
-		return false
-	}
-	// An excluded coordinator may be frozen. Taking over avoids waiting for its lease to expire.
-	return slices.Contains(m.request.vote.Exclude, holder)
+
+	// The holder may be frozen or gone. Taking over avoids waiting for its lease to expire. Two ranks that
+	// exclude each other do so only once, or they would take the role back and forth forever.
+	excluded := slices.Contains(m.request.vote.Exclude, holder) || slices.Contains(m.request.banned, holder)
+	return (excluded && !m.tookOver) || m.mayHaveLostHolder(holder)
 }
 
-// applied records that the store has acknowledged tx.
-func (m *machine) applied(tx *txn) {
+// mayHaveLostHolder reports whether this member has aborted the generation because of the coordinator, or
+// of another rank on the coordinator's host.
+func (m *machine) mayHaveLostHolder(holder int) bool {
+	abort := &m.public.abort.value
+	isOwnAbort := m.public.abort.exists() && abort.Reporter == m.rank()
+	if !isOwnAbort || !m.current.has(abort.Rank) || m.self.Beacon == "" {
+		return false
+	}
+
+	host := m.current.Members[abort.Rank].Host
+	return abort.Rank == holder || (host != m.self.Host && host == m.current.Members[holder].Host)
+}
+
+// submitted records the store's answer to tx.
+func (m *machine) submitted(tx *txn, ok bool) {
 	switch {
-	case strings.HasPrefix(tx.key(), leftPrefix):
+	case tx.key() == m.presenceKey():
+		m.storedIsStale = true // if the condition failed, the key is not what it was taken for
+	case ok && strings.HasPrefix(tx.key(), leftPrefix):
 		m.left = true
-	case tx.key() == coordinatorKey:
-		m.tookOver = true
+	case ok && tx.key() == coordinatorKey:
+		m.tookOver = tx.conds[0].Revision != absent
 	}
 }
 
@@ -210,6 +252,40 @@ func (m *machine) setLease(id rendezvous.LeaseID) {
 	// The key may still exist under the old lease. A new version makes step write it again.
 	m.request.version++
 }
+
+// setReady tells a running group whether it may admit this participant.
+func (m *machine) setReady(ready bool) {
+	if m.request.isJoinRequest() && m.request.ready != ready {
+		m.request.ready = ready
+		m.request.version++
+	}
+}
+
+// ban has the members with the given IDs evicted, if they are in the current or a later generation.
+func (m *machine) ban(ids []string) {
+	for _, id := range ids {
+		// A subgroup never grows, so other IDs do not matter once it has formed.
+		matters := !m.joined() || m.current.Rank(id) >= 0
+		if matters && !slices.Contains(m.banned, id) {
+			m.banned = append(m.banned, id)
+		}
+	}
+	m.requestBans()
+}
+
+// requestBans brings the request up to date with m.banned.
+func (m *machine) requestBans() {
+	for _, id := range m.banned {
+		rank := m.current.Rank(id)
+		if rank >= 0 && !slices.Contains(m.request.banned, rank) {
+			m.request.banned = append(m.request.banned, rank)
+			m.request.version++
+		}
+	}
+}
+
+// isWorking reports whether the application is using the latest generation, which has not failed.
+func (m *machine) isWorking() bool { return m.settled && m.upToDate() && !m.aborted() }
 
 // vote requests a successor of the current generation. A nil vote withdraws the request.
 func (m *machine) vote(v *Vote) {
@@ -231,7 +307,7 @@ func (m *machine) announceClosing(collectives uint64) {
 
 // advance moves to a newer generation that includes this member, and reports whether there is one.
 func (m *machine) advance() (bool, error) {
-	if m.evicted() {
+	if m.evicted() || m.isBanned() {
 		return false, ErrEvicted
 	}
 	if m.upToDate() || !m.inRecord() {
@@ -239,10 +315,13 @@ func (m *machine) advance() (bool, error) {
 	}
 
 	m.current = m.public.record.value
+	m.settled = false
+	m.tookOver = false
 	m.agreed = 0
 	m.failure = nil
 	// The stored request refers to another generation and is void, so it need not be rewritten yet.
 	m.request = presence{version: m.request.version, record: m.current.ID}
+	m.requestBans()
 	return true, nil
 }
 
@@ -289,7 +368,7 @@ func (m *machine) agree(flags uint64) {
 func (m *machine) agreeResult() (flags uint64, done bool, err error) {
 	result := &m.public.agreement.value
 	switch {
-	case m.evicted():
+	case m.evicted() || m.isBanned():
 		return 0, false, ErrEvicted
 	case slices.Contains(result.failed, m.rank()):
 		// The others went on without this member's flags. Even with a new lease, it will not be in

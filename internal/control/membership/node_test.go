@@ -81,7 +81,7 @@ func TestMissingRanksAreLoggedAfterTwoSeconds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
 		n := open(t, rendezvous.NewMemory(), 0, 2)
-		n.log = slog.New(slog.NewTextHandler(&log, nil))
+		n.family.log = slog.New(slog.NewTextHandler(&log, nil))
 		logOfWait := func(d time.Duration) string {
 			ctx, cancel := context.WithTimeout(t.Context(), d)
 			defer cancel()
@@ -160,7 +160,9 @@ func TestCrashedRunDoesNotBlockTheNext(t *testing.T) {
 
 		nodes := []*Node{open(t, j.store, 0, 2), open(t, j.store, 1, 2)}
 		g := next(t, nil, nodes...)[0]
-		assert.Equal(t, 1, g.Generation)
+		assert.True(t, g.First)
+		assert.Equal(t, 2, g.Generation) // the old run might only be cut off from the store
+		assert.Greater(t, g.Fence, j.gens[0].Fence)
 		assert.NotEqual(t, j.gens[0].ID, g.ID)
 	})
 }
@@ -203,7 +205,7 @@ func TestExitedProcessIsEvictedEarly(t *testing.T) {
 		lease, err := store.Grant(t.Context(), ttl) // never expires
 		require.NoError(t, err)
 		request := rendezvous.Put(presencePrefix+peer.ID, encode(&presence{self: peer}), lease.ID)
-		_, err = n.execute(t.Context(), n.prefix, write(request))
+		_, err = n.execute(t.Context(), n.lineage, write(request))
 		require.NoError(t, err)
 
 		g := next(t, nil, n)[0]

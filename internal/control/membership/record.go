@@ -9,32 +9,72 @@ import (
 // A Member is one participant of a lineage.
 type Member struct {
 	ID string // random, and constant across generations
-	// Slot is the rank that the member requested. It is unique in a record and orders its members.
+	// Slot is the rank that the member requested or, for a spare, that of the member it has replaced. It
+	// is unique in a record and orders its members.
 	Slot         int
-	WorldSize    int // the size that the member requested
-	LaunchRank   int // Slot in the root lineage
+	WorldSize    int // the size that the member requested, without spares
+	LaunchRank   int // the rank that it requested in the root lineage
 	Host         string
 	PID          int
 	PIDNamespace string // see hostinfo.PIDNamespace
+	Beacon       string // the address of its Beacon, or ""
 	HostsStore   bool   // the process runs the embedded store
+	Standby      bool   // its job has spares, so it may take any vacant slot
+	Late         bool   // it has joined a running group
+	New          bool   // it is late, and no generation that includes it has connected yet
 }
+
+// isSpare reports whether a participant that asks to join has no slot of its own.
+func (m *Member) isSpare() bool { return m.Slot >= m.WorldSize }
 
 // Label returns the host name and PID, for messages.
 func (m *Member) Label() string { return fmt.Sprintf("%s, pid %d", m.Host, m.PID) }
 
 func (m *Member) code(c *codec) {
-	c.string(&m.ID, &m.Host, &m.PIDNamespace)
+	c.string(&m.ID, &m.Host, &m.PIDNamespace, &m.Beacon)
 	c.int(&m.Slot, &m.WorldSize, &m.LaunchRank, &m.PID)
-	c.bool(&m.HostsStore)
+	c.bool(&m.HostsStore, &m.Standby, &m.Late, &m.New)
+}
+
+// Terms are the settings that a run takes from its rank 0.
+type Terms struct {
+	// Settings holds "name=value" lines. A rank is admitted to a running group only if its own are equal.
+	Settings string
+	// MinSize is the smallest generation that connects. A smaller one waits for replacements.
+	MinSize int
+}
+
+func (t *Terms) code(c *codec) {
+	c.string(&t.Settings)
+	c.int(&t.MinSize)
 }
 
 // A Record is the committed membership of one generation. It is immutable.
+//
+// A run is a sequence of generations that starts with all ranks of a job. A lineage has several if the
+// job is started again with the same ID.
 type Record struct {
-	ID         uint64   // unique among all generations of all lineages
-	Generation int      // from 1
-	Members    []Member // by rank
+	ID         uint64 // unique among all generations of all lineages
+	Generation int    // from 1; see firstGenerationAfter
+	Fence      uint64 // exceeds that of all earlier generations; see firstFenceAfter
+	First      bool   // the first generation of its run
+	Size       int    // of that generation
+	Terms
+	Members []Member // by rank
+
 	// SuspectLink holds the two ranks whose connection failed in the previous generation, or is empty.
 	SuspectLink []int
+	// Evicted holds the IDs of the members of the previous generation that were omitted without having left.
+	Evicted []string
+	// Lost holds the launch ranks of this run that have failed and have not returned.
+	Lost []int
+	// StoreEnding reports that the member with the embedded store is no longer in the group.
+	StoreEnding bool
+
+	// Finished marks a record without members, which tells late replacements that the run is over.
+	// Closed then holds the launch ranks that ended it.
+	Finished bool
+	Closed   []int
 }
 
 // Rank returns the rank of the member with the given ID, or -1.
@@ -65,11 +105,37 @@ func (r *Record) StoreHost() int {
 
 func (r *Record) has(rank int) bool { return rank >= 0 && rank < len(r.Members) }
 
+// hasLaunchRank reports whether one of members was started with the given rank.
+func hasLaunchRank(members []Member, launchRank int) bool {
+	return slices.ContainsFunc(members, func(m Member) bool { return m.LaunchRank == launchRank })
+}
+
+// hasNewMembers reports whether r includes ranks that have never been connected to the group.
+func (r *Record) hasNewMembers() bool {
+	return slices.ContainsFunc(r.Members, func(m Member) bool { return m.New })
+}
+
+// Translate converts ranks of r to ranks of other, omitting the members that are not in both.
+func (r *Record) Translate(ranks []int, other *Record) []int {
+	var result []int
+	for _, rank := range ranks {
+		if translated := other.Rank(r.Members[rank].ID); translated >= 0 {
+			result = append(result, translated)
+		}
+	}
+	return result
+}
+
 func (r *Record) code(c *codec) {
-	c.uint(&r.ID)
-	c.int(&r.Generation)
+	c.uint(&r.ID, &r.Fence)
+	c.int(&r.Generation, &r.Size)
+	c.bool(&r.First, &r.StoreEnding, &r.Finished)
+	r.Terms.code(c)
 	codeList(c, &r.Members, (*Member).code)
 	c.ints(&r.SuspectLink)
+	c.strings(&r.Evicted)
+	c.ints(&r.Lost)
+	c.ints(&r.Closed)
 }
 
 // findSlot returns the index of slot in members, which are ordered by slot, or the index at which it
@@ -94,8 +160,11 @@ type AbortKind int
 const (
 	Reported    AbortKind = iota // Reporter encountered the error in Detail
 	LinkFailure                  // likewise, on its connection to Rank
-	LeaseEnded                   // Rank's process exited or stopped renewing its lease
+	LeaseEnded                   // Rank has no lease and cannot be reached
 	LeftEarly                    // Rank left while the generation was connecting
+	Stalled                      // Rank is new, and kept the others from connecting
+	Unreachable                  // Locate found that Rank is not connected to the others
+	Banned                       // Rank was evicted from a group that this one derives from
 )
 
 // noReporter is the Reporter of an abort that the coordinator derived from the members' keys.
@@ -126,6 +195,7 @@ type Departure struct {
 	Collectives uint64 // the number that it has started
 	Shrinking   bool   // it is waiting in Shrink
 	Closing     bool   // it is still delivering what it has sent, and will then leave
+	Orderly     bool   // it has left a root group that was working, which may finish the run
 }
 
 // Final reports whether the rank has left. Unless the generation is aborted, it has then delivered
@@ -135,7 +205,7 @@ func (d *Departure) Final() bool { return !d.Shrinking && !d.Closing }
 func (d *Departure) code(c *codec) {
 	c.int(&d.Rank)
 	c.uint(&d.Collectives)
-	c.bool(&d.Shrinking, &d.Closing)
+	c.bool(&d.Shrinking, &d.Closing, &d.Orderly)
 }
 
 // presence is the value of a participant's key: everything that it currently requests.
@@ -143,7 +213,15 @@ type presence struct {
 	version int // incremented by every change
 
 	record uint64 // the ID of the generation that the fields below refer to; 0 for a join request
-	self   Member // encoded only in a join request
+
+	// For a join request.
+	self  Member
+	terms Terms
+	ready bool // a running group may admit the participant; see joiner.standBy
+
+	// For the detection of failures.
+	sawAbort bool  // proves that the member was alive after the abort
+	banned   []int // ranks that were evicted from a group that this one derives from
 
 	// For the next generation.
 	voted bool
@@ -170,10 +248,13 @@ func (p *presence) code(c *codec) {
 	c.uint(&p.record)
 	if p.isJoinRequest() {
 		p.self.code(c)
+		p.terms.code(c)
+		c.bool(&p.ready)
 		return
 	}
 
-	c.bool(&p.voted, &p.vote.Grow, &p.closing)
+	c.bool(&p.voted, &p.vote.Grow, &p.closing, &p.sawAbort)
+	c.ints(&p.banned)
 	c.ints(&p.vote.Exclude)
 	c.uint(&p.vote.Collectives, &p.flags, &p.collectives)
 	c.int(&p.gatherRound, &p.agreeRound)
@@ -182,12 +263,14 @@ func (p *presence) code(c *codec) {
 
 // summary is what the members need to know about each other's keys.
 type summary struct {
-	joining    bool // Grow would admit a rank
+	joining    bool  // Grow would admit a rank
+	suspects   []int // ranks that have no lease but have not failed
 	departures []Departure
 }
 
 func (s *summary) code(c *codec) {
 	c.bool(&s.joining)
+	c.ints(&s.suspects)
 	codeList(c, &s.departures, (*Departure).code)
 }
 
@@ -199,14 +282,21 @@ type gathered struct {
 
 func (g *gathered) code(c *codec) {
 	c.int(&g.round)
-	codeList(c, &g.values, func(s *string, c *codec) { c.string(s) })
+	c.strings(&g.values)
 }
+
+// confirmation is the value of the all-gather that ends the connection of a generation; see
+// Generation.Confirm.
+const confirmation = "\x00connected"
+
+// confirmed reports whether all members have connected.
+func (g *gathered) confirmed() bool { return len(g.values) > 0 && g.values[0] == confirmation }
 
 // agreement is the result of the latest round of Agree.
 type agreement struct {
 	round   int
 	flags   uint64
-	failed  []int // ranks without a lease in this or an earlier round; the next record evicts them
+	failed  []int // ranks that had failed in this or an earlier round; the next record evicts them
 	skipped []int // ranks that voted instead of taking part
 }
 

@@ -2,92 +2,66 @@ package membership
 
 import (
 	"context"
-	"fmt"
-	"hash/fnv"
-	"reflect"
+	"errors"
+	"log/slog"
+	"slices"
 	"sync"
+	"time"
 
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/rendezvous"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A session is a store client that the nodes of a process share, so that an embedded store lives
-// until the last of them closes.
+// A session is the connection to one store that the nodes of a process share. Its load on the store
+// does not depend on their number, and an embedded store lives until the last of them closes.
+//
+// These tasks run until the session closes or loses the store:
+//
+//	follow(publicKeys)  store -> the public view of every node
+//	follow(allKeys)     store -> the complete view of every coordinator, while there is one
+//	keepLease           store -> the lease; one for each peer timeout in use (lease.go)
+//	checkLiveness       notices outages of this process, and exits of its local peers (lease.go)
 type session struct {
+	process *process
+	sys     system
 	key     sessionKey
+	log     *slog.Logger
+	refs    int // guarded by process.mu
+
 	opening chan struct{} // a lock that guards store and owned until they are set
 	store   *rendezvous.Handle
 	owned   bool // the session opened the store, and closes it
 
-	// Guarded by sessions.
-	refs  int
-	roots map[rootKey]*Node
+	ctx   context.Context // canceled when the session closes or loses the store
+	stop  context.CancelFunc
+	tasks taskGroup
+
+	// mu guards the fields below and the state of all nodes. It is never held during a call of the store.
+	mu            sync.Mutex
+	nodes         []*Node // that have not left
+	leases        []*lease
+	public, all   mirror
+	stopFollowing func() // ends the watch of all keys; nil unless a node is coordinating
+	err           error  // the permanent failure of the store
+	accepted      bool   // the store has executed a transaction
+	retrying      int    // the number of calls that have failed and are being repeated
+	retryErr      error  // the latest failure of those; nil if there are none
 }
 
-// A sessionKey identifies a store: either the caller's, or the settings with which to open one.
-type sessionKey struct {
-	store               rendezvous.Store
-	address, job, token string
-	tls                 transport.TLSFiles
-	serve               bool
-}
-
-// A rootKey identifies a slot in a lineage that Open joins.
-type rootKey struct {
-	prefix string
-	slot   int
-}
-
-// sessions holds the shared sessions of this process. Its lock is taken before that of a Node.
-var sessions = struct {
-	sync.Mutex
-	open map[sessionKey]*session
-}{open: map[sessionKey]*session{}}
-
-// sessionKeyOf returns the key of the session for c, or the zero key if that cannot be shared.
-func sessionKeyOf(c *Config) sessionKey {
-	l := &c.Launch
-	switch {
-	case c.Store == nil && l.Store != "":
-		return sessionKey{
-			address: l.Store,
-			job:     l.Job,
-			token:   string(l.Token),
-			tls:     l.TLS,
-			serve:   l.OwnsStore(),
-		}
-	case c.Store != nil && reflect.ValueOf(c.Store).Comparable(): // otherwise the map would panic
-		return sessionKey{store: c.Store}
+func newSession(p *process, key sessionKey, log *slog.Logger) *session {
+	s := &session{
+		process: p,
+		sys:     p.sys,
+		key:     key,
+		log:     log,
+		opening: make(chan struct{}, 1),
+		tasks:   taskGroup{sys: p.sys},
 	}
-	return sessionKey{}
+	s.ctx, s.stop = context.WithCancel(context.Background())
+	return s
 }
 
-// acquire returns a reference to the session for c, opening the store if necessary.
-func acquire(ctx context.Context, c *Config) (*session, error) {
-	key := sessionKeyOf(c)
-	shared := key != sessionKey{}
-
-	sessions.Lock()
-	s := sessions.open[key]
-	if s == nil {
-		s = &session{key: key, opening: make(chan struct{}, 1), roots: map[rootKey]*Node{}}
-		if shared {
-			sessions.open[key] = s
-		}
-	}
-	s.refs++
-	sessions.Unlock()
-
-	// Opening can block, so it must not hold up the other sessions.
-	if err := s.open(ctx, c); err != nil {
-		_ = s.release() // err is more informative
-		return nil, err
-	}
-	return s, nil
-}
-
-// open sets s.store, unless an earlier call has done so.
+// open sets s.store and starts following it, unless an earlier call has done so.
 func (s *session) open(ctx context.Context, c *Config) error {
 	select {
 	case s.opening <- struct{}{}:
@@ -99,78 +73,307 @@ func (s *session) open(ctx context.Context, c *Config) error {
 		return nil
 	}
 
-	var err error
 	switch store := c.Store.(type) {
 	case nil:
-		s.store, err = rendezvous.Open(ctx, c.Launch, c.Log)
-		s.owned = err == nil
+		opened, err := rendezvous.Open(ctx, c.Launch, c.Log)
+		if err != nil {
+			return err
+		}
+		s.store = opened
+		s.owned = true
 	case *rendezvous.Handle:
 		s.store = store
 	default:
 		s.store = &rendezvous.Handle{Store: store}
 	}
-	return err
+
+	// Other tasks leave the loss of the store to this one, which first delivers the final updates.
+	s.tasks.start(func() { s.fail(s.follow(s.ctx, publicKeys, s.applyPublic)) })
+	return nil
 }
 
-func (s *session) retain() {
-	sessions.Lock()
-	defer sessions.Unlock()
-	s.refs++
-}
-
-// release drops a reference. The last one closes the store if the session owns it.
-func (s *session) release() error {
-	sessions.Lock()
-	s.refs--
-	last := s.refs == 0
-	if last && sessions.open[s.key] == s { // a retired session may have been replaced
-		delete(sessions.open, s.key)
-	}
-	sessions.Unlock()
-
-	if last && s.owned {
+// close ends the tasks, and with them the leases. It closes the store if the session owns it.
+func (s *session) close() error {
+	s.stop()
+	s.tasks.wait()
+	if s.owned {
 		return s.store.Close()
 	}
 	return nil
 }
 
-// retire makes the next acquire open the store again.
-func (s *session) retire() {
-	sessions.Lock()
-	defer sessions.Unlock()
-	if sessions.open[s.key] == s {
-		delete(sessions.open, s.key)
+// fail records the permanent failure of the store, unless the session is closing.
+func (s *session) fail(err error) {
+	if err == nil || s.ctx.Err() != nil {
+		return
+	}
+
+	s.process.retire(s)
+	s.updateAll(func() {
+		if s.err == nil {
+			s.err = err
+		}
+	})
+	s.stop()
+}
+
+// updateAll runs f under the lock and wakes all nodes.
+func (s *session) updateAll(f func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f()
+	for _, n := range s.nodes {
+		n.wakeAll()
 	}
 }
 
-// addRoot assigns n the first lineage of the given name in which this process does not already hold
-// its slot. n may replace an aborted node, which addRoot returns so that the caller can call Leave.
-func (s *session) addRoot(n *Node, name string) (displaced *Node) {
-	h := fnv.New32a() // the name may be long or contain slashes
-	h.Write([]byte(name))
+// The pauses between two attempts of a call that the store has rejected.
+const (
+	minRetryDelay = 20 * time.Millisecond
+	maxRetryDelay = 500 * time.Millisecond
+)
 
-	sessions.Lock()
-	defer sessions.Unlock()
-	for i := 0; ; i++ {
-		id := fmt.Sprintf("%.32s-%08x-%d/", name, h.Sum32(), i)
-		n.prefix = "group/" + id
-		n.childPrefix = "subgroup/" + id
+// retry repeats call until it succeeds, ctx is done or the store is gone. Clients handle lost connections
+// by themselves. Other errors, such as an exhausted quota, last until an operator has acted.
+//
+// call may use recovered to report a success before it returns.
+func (s *session) retry(ctx context.Context, call func(recovered func()) error) error {
+	failing := false
+	recovered := func() {
+		if failing {
+			failing = false
+			s.endRetry(ctx.Err() == nil)
+		}
+	}
+	defer recovered()
 
-		key := rootKey{prefix: n.prefix, slot: n.m.self.Slot}
-		displaced = s.roots[key]
-		if displaced == nil || displaced.failed() {
-			s.roots[key] = n
-			return displaced
+	for delay := minRetryDelay; ; delay = min(2*delay, maxRetryDelay) {
+		err := call(recovered)
+		if err == nil || ctx.Err() != nil || !s.isTemporary(err) {
+			return err
+		}
+
+		s.noteRetry(err, !failing)
+		failing = true
+		sleep(ctx, s.sys, delay)
+	}
+}
+
+// isTemporary reports whether a call that has failed with err should be repeated.
+func (s *session) isTemporary(err error) bool {
+	if errors.Is(err, rendezvous.ErrDenied) {
+		s.mu.Lock()
+		accepted := s.accepted
+		s.mu.Unlock()
+
+		if !accepted { // the credentials are wrong, as opposed to being renewed
+			s.fail(err)
+		}
+		return accepted
+	}
+	return !errors.Is(err, rendezvous.ErrLost) && !errors.Is(err, rendezvous.ErrClosed) &&
+		!errors.Is(err, rendezvous.ErrLeaseExpired)
+}
+
+// noteRetry records the failure of a call. first is set if the call had not failed before.
+func (s *session) noteRetry(err error, first bool) {
+	var warn bool
+	s.updateAll(func() {
+		warn = s.retrying == 0
+		s.retryErr = err
+		if first {
+			s.retrying++
+		}
+	})
+	if warn {
+		s.log.Warn("the rendezvous store has failed a request; retrying, and membership changes wait meanwhile", "cause", err)
+	}
+}
+
+// endRetry records that a call is no longer being repeated.
+func (s *session) endRetry(succeeded bool) {
+	var last bool
+	s.updateAll(func() {
+		s.retrying--
+		last = s.retrying == 0
+		if last {
+			s.retryErr = nil
+		}
+	})
+	if last && succeeded {
+		s.log.Info("the rendezvous store accepts requests again")
+	}
+}
+
+// get reads a key of l.
+func (s *session) get(ctx context.Context, l lineage, key string) (kv rendezvous.KeyValue, err error) {
+	err = s.retry(ctx, func(func()) (err error) {
+		kv, err = s.store.Get(ctx, l.key(key))
+		return err
+	})
+	return kv, err
+}
+
+// execute runs tx in l, and reports whether its conditions held.
+func (s *session) execute(ctx context.Context, l lineage, tx *txn) (ok bool, err error) {
+	tx = l.locate(tx)
+	if err := rendezvous.CheckTxn(tx.conds, tx.ops); err != nil {
+		return false, err // repeating it would not help
+	}
+
+	err = s.retry(ctx, func(func()) (err error) {
+		ok, err = s.store.Txn(ctx, tx.conds, tx.ops...)
+		return err
+	})
+	return ok, err
+}
+
+// list reads the lineages whose names start with prefix. It reads the records first, so a transaction that
+// is conditional on one was derived from keys of its generation.
+func (s *session) list(ctx context.Context, prefix string) (mirror, error) {
+	public, _, err := s.store.List(ctx, publicKeys+prefix)
+	if err != nil {
+		return nil, err
+	}
+	private, _, err := s.store.List(ctx, privateKeys+prefix)
+	return newMirror(append(public, private...)), err
+}
+
+// read returns the current state of l.
+func (s *session) read(ctx context.Context, l lineage) (*view, error) {
+	keys, err := s.list(ctx, string(l)+"/")
+	if err != nil {
+		return nil, err
+	}
+	return keys.view(l)
+}
+
+// follow passes the updates of the keys with the given prefix to apply, under the lock, until ctx is done
+// or the store is gone.
+func (s *session) follow(ctx context.Context, prefix string, apply func(rendezvous.Update)) error {
+	return s.retry(ctx, func(recovered func()) error {
+		for u, err := range s.store.Watch(ctx, prefix) {
+			if err != nil {
+				return err
+			}
+			recovered()
+
+			// updateFollowing cancels a watch and clears its mirror under the lock. Checking ctx under the
+			// same lock keeps a late update out of it.
+			s.mu.Lock()
+			if ctx.Err() == nil {
+				apply(u)
+			}
+			s.mu.Unlock()
+		}
+		return nil
+	})
+}
+
+func (s *session) applyPublic(u rendezvous.Update) {
+	s.distribute(&s.public, u, (*Node).applyPublic)
+}
+
+func (s *session) applyAll(u rendezvous.Update) {
+	s.distribute(&s.all, u, (*Node).applyAll)
+}
+
+// distribute advances keys by u, and passes to each node the part that concerns its lineage.
+func (s *session) distribute(keys *mirror, u rendezvous.Update, apply func(*Node, rendezvous.Update)) {
+	if u.Snapshot {
+		*keys = newMirror(u.Put)
+		for _, n := range s.nodes {
+			apply(n, keys.snapshot(n.lineage))
+		}
+		return
+	}
+
+	changes := keys.apply(u)
+	for _, n := range s.nodes {
+		if change, ok := changes[n.lineage]; ok {
+			apply(n, change)
 		}
 	}
 }
 
-// removeRoot frees n's slot, unless another node has displaced n.
-func (s *session) removeRoot(n *Node) {
-	sessions.Lock()
-	defer sessions.Unlock()
-	key := rootKey{prefix: n.prefix, slot: n.m.self.Slot}
-	if s.roots[key] == n {
-		delete(s.roots, key)
+// updateFollowing watches all keys while some node is coordinating. The caller holds s.mu.
+func (s *session) updateFollowing() {
+	needed := slices.ContainsFunc(s.nodes, func(n *Node) bool { return n.followsAll })
+	following := s.stopFollowing != nil
+	switch {
+	case needed && !following:
+		ctx, cancel := context.WithCancel(s.ctx)
+		s.stopFollowing = cancel
+		s.tasks.start(func() { _ = s.follow(ctx, allKeys, s.applyAll) }) // the other watch reports errors
+	case following && !needed:
+		s.stopFollowing()
+		s.stopFollowing = nil
+		s.all = nil
+	}
+}
+
+// remove stops passing updates to n.
+func (s *session) remove(n *Node) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.nodes = slices.DeleteFunc(s.nodes, func(other *Node) bool { return other == n })
+	s.updateFollowing()
+}
+
+// freeLineage returns the first lineage of the given name in which this process does not already hold
+// slot. It may be held by a node that has failed, which the caller must make leave. The caller holds s.mu.
+func (s *session) freeLineage(name string, slot int) (l lineage, displaced *Node) {
+	for index := 0; ; index++ {
+		l = rootLineage(name, index)
+		i := slices.IndexFunc(s.nodes, func(n *Node) bool {
+			return n.lineage == l && n.m.self.Slot == slot && !n.displaced
+		})
+		if i < 0 {
+			return l, nil
+		}
+		if holder := s.nodes[i]; holder.failed() {
+			holder.displaced = true
+			return l, holder
+		}
+	}
+}
+
+// A taskGroup is a sync.WaitGroup for a system.
+type taskGroup struct {
+	sys system
+
+	mu      sync.Mutex
+	running int
+	idle    chan struct{} // closed when running drops to 0
+}
+
+func (g *taskGroup) start(task func()) {
+	g.mu.Lock()
+	if g.running == 0 {
+		g.idle = make(chan struct{})
+	}
+	g.running++
+	g.mu.Unlock()
+
+	g.sys.start(func() {
+		task()
+
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		g.running--
+		if g.running == 0 {
+			close(g.idle)
+		}
+	})
+}
+
+// wait returns when no task is running.
+func (g *taskGroup) wait() {
+	g.mu.Lock()
+	idle := g.idle
+	g.mu.Unlock()
+
+	if idle != nil {
+		g.sys.wait(context.Background(), idle, time.Time{})
 	}
 }

@@ -8,9 +8,9 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// The keys of a lineage, relative to its prefix. Those under a "gen/" belong to the current generation:
-// they are deleted when the record is replaced, and participants write them only on condition that it is
-// unchanged. An inspector's notice has no such condition; see requestReplies.
+// The keys of a lineage; see lineage.key for their place in the store. Those under a "gen/" belong to the
+// current generation: they are deleted when the record is replaced, and participants write them only on
+// condition that it is unchanged. An inspector's notice has no such condition; see requestReplies.
 const (
 	publicPrefix    = "pub/" // watched by every participant
 	recordKey       = "pub/record"
@@ -63,21 +63,6 @@ func load[T any, P messagePointer[T]](e *entry[T], kv rendezvous.KeyValue) error
 	return decode(kv.Value, P(&e.value))
 }
 
-// loadInMap replaces the entry for id with the decoded kv, or removes it if kv does not exist.
-func loadInMap[T any, P messagePointer[T]](entries *map[string]*entry[T], id string, kv rendezvous.KeyValue) error {
-	if kv.Revision == absent {
-		delete(*entries, id)
-		return nil
-	}
-
-	if *entries == nil {
-		*entries = map[string]*entry[T]{}
-	}
-	e := new(entry[T])
-	(*entries)[id] = e
-	return load[T, P](e, kv)
-}
-
 // A view is the state of the watched keys of a lineage at some past revision.
 type view struct {
 	record      entry[Record]
@@ -91,28 +76,34 @@ type view struct {
 	notices     [numTopics]Notice
 	present     map[string]*entry[presence]  // by member ID
 	left        map[string]*entry[Departure] // by member ID
+	unreadable  map[string]bool              // the IDs of the presence keys that could not be decoded
 	loaded      bool                         // the first snapshot has arrived
 }
 
-// apply advances v by an update whose keys start with the lineage's prefix.
-func (v *view) apply(prefix string, u rendezvous.Update) error {
+// apply advances v by an update of the lineage's keys.
+func (v *view) apply(u rendezvous.Update) error {
 	if u.Snapshot {
-		*v = view{loaded: true}
+		*v = view{
+			present:    map[string]*entry[presence]{},
+			left:       map[string]*entry[Departure]{},
+			unreadable: map[string]bool{},
+			loaded:     true,
+		}
 	}
 
 	for _, key := range u.Deleted {
-		_ = v.set(strings.TrimPrefix(key, prefix), rendezvous.KeyValue{}) // nothing to decode
+		_ = v.set(key, rendezvous.KeyValue{}) // nothing to decode
 	}
 	for _, kv := range u.Put {
-		if err := v.set(strings.TrimPrefix(kv.Key, prefix), kv); err != nil {
+		if err := v.set(kv.Key, kv); err != nil {
 			return fmt.Errorf("membership: store key %q: %w", kv.Key, err)
 		}
 	}
 	return nil
 }
 
-// set stores kv under a key that is relative to the lineage's prefix. A zero kv deletes the key. Keys
-// that a view does not track, such as replies, are ignored.
+// set stores kv under key. A zero kv deletes the key. Keys that a view does not track, such as replies,
+// are ignored. So are malformed values that a participant outside the group may have written.
 func (v *view) set(key string, kv rendezvous.KeyValue) error {
 	switch key {
 	case recordKey:
@@ -126,7 +117,10 @@ func (v *view) set(key string, kv rendezvous.KeyValue) error {
 	case agreementKey:
 		return load(&v.agreement, kv)
 	case duplicatesKey:
-		return load(&v.duplicates, kv)
+		if err := load(&v.duplicates, kv); err != nil {
+			v.duplicates.value = nil
+		}
+		return nil
 	case hostLeftKey:
 		return load(&v.hostLeft, kv)
 	case coordinatorKey:
@@ -139,13 +133,49 @@ func (v *view) set(key string, kv rendezvous.KeyValue) error {
 		return nil
 	}
 	if id, ok := strings.CutPrefix(key, presencePrefix); ok {
-		return loadInMap(&v.present, id, kv)
+		v.setPresence(id, kv)
+		return nil
 	}
 	if id, ok := strings.CutPrefix(key, leftPrefix); ok {
-		return loadInMap(&v.left, id, kv)
+		return v.setDeparture(id, kv)
 	}
 	return nil
 }
+
+func (v *view) setPresence(id string, kv rendezvous.KeyValue) {
+	delete(v.present, id)
+	delete(v.unreadable, id)
+	if kv.Revision == absent {
+		return
+	}
+
+	e := new(entry[presence])
+	err := load(e, kv)
+	if err != nil || (e.value.isJoinRequest() && !isValidRequest(id, &e.value.self)) {
+		v.unreadable[id] = true
+		return
+	}
+	v.present[id] = e
+}
+
+// isValidRequest reports whether the participant with the given ID could have asked to join as m.
+func isValidRequest(id string, m *Member) bool {
+	hasSlot := m.Slot >= 0 && (m.Standby || !m.isSpare())
+	return m.ID == id && m.WorldSize > 0 && hasSlot
+}
+
+func (v *view) setDeparture(id string, kv rendezvous.KeyValue) error {
+	if kv.Revision == absent {
+		delete(v.left, id)
+		return nil
+	}
+	e := new(entry[Departure])
+	v.left[id] = e
+	return load(e, kv)
+}
+
+// running reports whether a member of the record holds the coordinator's role, and thus a lease.
+func (v *view) running() bool { return v.hasMember(v.coordinator.value) }
 
 // hasMember reports whether the record includes the participant with the given ID.
 func (v *view) hasMember(id string) bool { return v.record.value.Rank(id) >= 0 }
@@ -165,7 +195,7 @@ func (v *view) endGeneration(op rendezvous.Op) *txn {
 		when(recordKey, v.record.revision)
 }
 
-// A txn is a transaction on keys relative to the lineage's prefix.
+// A txn is a transaction on the keys of a lineage.
 type txn struct {
 	conds []rendezvous.Cond
 	ops   []rendezvous.Op

@@ -80,7 +80,7 @@ var allowedImports = map[string][]string{
 	"cuda/internal/ptx":  {},
 
 	// Execution engine and main API.
-	"internal/control/membership": {"transport", "rendezvous", "internal/sys/ctxerr", "internal/sys/hostinfo"},
+	"internal/control/membership": {"transport", "rendezvous", "internal/control/ranklist", "internal/sys/ctxerr", "internal/sys/hostinfo"},
 	"internal/engine/trace":       {"observe"},
 	"internal/engine/job": {"internal/net/wire", "mem", "internal/plan/schedule", "internal/plan/program", "reduce", "transport",
 		"internal/engine/trace"},
@@ -94,7 +94,7 @@ var allowedImports = map[string][]string{
 	"allreduce/allreducetest": {"allreduce", "observe", "rendezvous", "transport", "transport/inproc", "transport/tcp",
 		"internal/control/ranklist", "allreduce/internal/testhook", "reduce"},
 	"allreduce/internal/testhook": {"observe"},
-	"allreduce/internal/errs":     {},
+	"allreduce/internal/errs":     {"internal/control/membership"},
 	"allreduce/internal/flight": {"allreduce/internal/errs", "allreduce/internal/health", "allreduce/internal/planner", "observe",
 		"transport", "internal/engine/trace", "internal/sys/hostinfo", "internal/control/membership", "internal/net/wire"},
 	"allreduce/internal/health": {"internal/control/ranklist", "allreduce/internal/errs", "internal/control/membership",

@@ -1,0 +1,378 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/ringo-ccl/ringo/rendezvous"
+)
+
+// ErrFinished indicates that a spare or a replacement is no longer needed.
+var ErrFinished = errors.New("the job has finished without this spare or replacement")
+
+// An InterruptedError is returned by DataPlane.Connect for a first generation that has lost a rank
+// before any could have returned it. The others then wait for that rank to be restarted.
+type InterruptedError struct{ Cause error }
+
+func (e *InterruptedError) Error() string { return e.Cause.Error() }
+func (e *InterruptedError) Unwrap() error { return e.Cause }
+
+// A Limit returns ctx with the join timeout.
+type Limit func(ctx context.Context) (context.Context, context.CancelFunc)
+
+// Join returns a node in a connected generation: the first of a run, which never has fewer ranks than
+// requested, or that of a running group which has admitted it. For a rank on standby, limit starts again
+// for as long as the group is running.
+func Join(ctx context.Context, c Config, limit Limit, plane DataPlane) (*Node, error) {
+	return thisProcess.join(ctx, &c, limit, plane)
+}
+
+// maxEvictions limits how often a joining rank may hold up a running group in vain.
+const maxEvictions = 2
+
+// A joiner is the state of one call of Join.
+type joiner struct {
+	cfg   *Config
+	plane DataPlane
+
+	caller  context.Context
+	limit   Limit
+	limited context.Context // derived from caller
+	cancel  context.CancelFunc
+
+	evictions int // from running groups
+}
+
+func (p *process) join(ctx context.Context, c *Config, limit Limit, plane DataPlane) (*Node, error) {
+	j := &joiner{cfg: c, plane: plane, caller: ctx, limit: limit}
+	j.limited, j.cancel = limit(ctx)
+	defer func() { j.cancel() }()
+
+	var earlier error
+	for {
+		retry := false
+		n, err := p.open(j.limited, c)
+		if err == nil {
+			retry, err = j.enter(n)
+			if err == nil {
+				p.markJoined(j.seat(n))
+				return n, nil
+			}
+			_ = n.Close() // err is more informative
+		}
+		if errors.Is(err, ErrFinished) {
+			return nil, err
+		}
+
+		if errors.Is(err, rendezvous.ErrLost) { // it belonged to an earlier group, or its rank is being restarted
+			retry = c.Store == nil
+		}
+		if !retry || j.limited.Err() != nil {
+			return nil, errors.Join(err, earlier)
+		}
+		if earlier == nil {
+			c.Log.Info("rendezvous was interrupted; starting over", "rank", c.Launch.Rank, "cause", err)
+		}
+		earlier = err
+		sleep(j.limited, p.sys, 10*time.Millisecond)
+	}
+}
+
+func (j *joiner) seat(n *Node) seat {
+	return seat{job: j.cfg.Launch.Job, lineage: n.lineage, slot: n.m.self.Slot}
+}
+
+func (j *joiner) restartLimit() {
+	j.cancel()
+	j.limited, j.cancel = j.limit(j.caller)
+}
+
+// enter is one attempt of Join.
+func (j *joiner) enter(n *Node) (retry bool, err error) {
+	gen, err := j.awaitAdmission(n)
+	if err != nil {
+		return false, err
+	}
+
+	if gen.First {
+		if err := j.plane.Connect(j.limited, gen); err != nil {
+			_, interrupted := errors.AsType[*InterruptedError](err)
+			return interrupted || errors.Is(err, ErrEvicted), err
+		}
+		n.Use(gen)
+		return false, nil
+	}
+
+	err = n.connect(j.limited, j.plane)
+	if !errors.Is(err, ErrEvicted) {
+		return false, err
+	}
+
+	// The eviction may be due to another rank that joined at the same time, unless a link is broken.
+	j.evictions++
+	unreachable := slices.Contains(n.latest.unreachable, n.latest.Self)
+	return !unreachable && j.evictions < maxEvictions, err
+}
+
+// awaitAdmission returns the first generation that includes n.
+func (j *joiner) awaitAdmission(n *Node) (*Generation, error) {
+	a := &applicant{Node: n, plane: j.plane, rejoining: n.process.hasJoined(j.seat(n))}
+	ctx, stop := context.WithCancel(j.caller)
+	background := taskGroup{sys: n.sys}
+	background.start(func() {
+		if err := a.standBy(ctx); ctx.Err() == nil {
+			n.update(func() { n.refusal = err })
+		}
+	})
+	defer background.wait()
+	defer stop()
+
+	for {
+		start := n.sys.now()
+		gen, err := n.Next(j.limited, nil)
+		standsBy := n.m.self.Standby && a.sawGroupSince(start)
+		if err == nil {
+			if standsBy { // connecting gets the full time, however much of it the wait has used
+				j.restartLimit()
+			}
+			return gen, nil
+		}
+
+		timedOut := j.limited.Err() != nil && j.caller.Err() == nil
+		if !timedOut || !standsBy {
+			return nil, a.explain(err)
+		}
+		j.restartLimit()
+	}
+}
+
+// An applicant is a node that is waiting for its first generation. If a group is already running, it
+// prepares for it, and finds out when that group has finished.
+type applicant struct {
+	*Node
+	plane     DataPlane
+	rejoining bool // this process has been a member with the same rank, so it is no replacement
+
+	// Only standBy uses these fields.
+	prepared      bool
+	finishedSince time.Time // when it first saw that the run had finished
+	failingSince  time.Time // since when it has been unable to reach the members of the same record
+
+	// The node's lock guards these fields.
+	sawGroupAt time.Time // the last time that a group was running; zero if there was none
+	probeErr   error     // why the applicant is not ready
+}
+
+// standBy runs until ctx is done or the applicant must give up. It looks at every new record, and again
+// at intervals.
+func (a *applicant) standBy(ctx context.Context) error {
+	var checked uint64 // the ID of the record for which the applicant is ready
+	for ctx.Err() == nil {
+		a.mu.Lock()
+		record := a.m.public.record.value
+		running := a.m.public.running() && !a.m.inRecord()
+		if running && a.storeErr() == nil {
+			a.sawGroupAt = a.sys.now()
+		}
+		a.mu.Unlock()
+
+		if !record.Finished {
+			a.finishedSince = time.Time{}
+		}
+		var err error
+		switch {
+		case record.Finished:
+			err = a.checkFinished(ctx, &record)
+		case running && record.ID != checked && !hasLaunchRank(record.Members, a.m.self.LaunchRank):
+			var ready bool
+			if ready, err = a.getReady(ctx, &record); ready {
+				checked = record.ID
+			}
+		}
+		if err != nil {
+			return err
+		}
+
+		// An error of the store ends the wait of Next, and with it ctx.
+		interval, cancel := a.sys.withTimeout(ctx, a.ttl/finishChecksPerTimeout)
+		err = a.wait(interval, func() (bool, error) {
+			v := &a.m.public
+			return v.record.value.ID != record.ID || (!running && v.running() && !a.m.inRecord()), nil
+		})
+		if err != nil {
+			a.sys.wait(interval, nil, time.Time{})
+		}
+		cancel()
+	}
+	return nil
+}
+
+// sawGroupSince reports whether a group has been running at some time since start.
+func (a *applicant) sawGroupSince(start time.Time) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	isRunning := a.m.public.running() && !a.m.inRecord() && a.storeErr() == nil
+	return isRunning || !a.sawGroupAt.Before(start)
+}
+
+// getReady does everything that could make the applicant hold up the members of r after they have admitted
+// it, and then tells them whether they may. An error means that it will never be ready.
+func (a *applicant) getReady(ctx context.Context, r *Record) (ready bool, err error) {
+	if !a.prepared {
+		if err := a.plane.Prepare(ctx, a.store); err != nil {
+			return false, fmt.Errorf("prepare to join a running group: %w", err)
+		}
+		a.prepared = true
+	}
+
+	reached, probed, probeErr := a.probeHosts(ctx, r)
+	if ctx.Err() != nil {
+		return false, nil
+	}
+	if probeErr == nil && r.Settings != a.m.terms.Settings { // the members are alive, and not a crashed run
+		return false, settingsError(r.Settings, a.m.terms.Settings)
+	}
+
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	// When a spare is needed, some members may not answer. So once it is ready, most hosts are enough.
+	wasReady := a.m.request.ready
+	isReady := probeErr == nil || (wasReady && 2*reached >= probed)
+	a.m.setReady(isReady)
+	a.probeErr = probeErr
+	a.wakeAll()
+
+	if isReady && !wasReady && a.m.self.Standby {
+		a.family.log.Info("waiting as a spare", "rank", a.m.self.LaunchRank)
+	}
+	if probeErr == nil || a.m.public.abort.exists() { // the next record may omit the silent members
+		a.failingSince = time.Time{}
+		return probeErr == nil, nil
+	}
+	return false, a.noteUnreachable(probeErr)
+}
+
+// noteUnreachable handles the failure to reach a group that seems healthy. It waits for as long as the
+// members would need to detect a failure of their own. The caller holds the node's lock.
+func (a *applicant) noteUnreachable(probeErr error) error {
+	now := a.sys.now()
+	if a.failingSince.IsZero() {
+		a.failingSince = now
+		a.family.log.Warn("cannot reach the running group; retrying", "rank", a.m.self.LaunchRank, "cause", probeErr)
+	}
+	if !a.m.self.Standby && now.Sub(a.failingSince) > 2*a.ttl {
+		return fmt.Errorf("cannot reach the running group: %w", probeErr)
+	}
+	return nil
+}
+
+// probeHosts probes one member on each of some other hosts of r, in parallel. It returns how many of how
+// many have answered, and the first error.
+func (a *applicant) probeHosts(ctx context.Context, r *Record) (reached, probed int, err error) {
+	var targets []*Member
+	for _, ranks := range r.ranksByHost() {
+		m := &r.Members[ranks[0]]
+		if a.m.self.Beacon != "" && m.Beacon != "" && m.Host != a.m.self.Host && len(targets) < maxFullMesh {
+			targets = append(targets, m)
+		}
+	}
+
+	errs := make([]error, len(targets))
+	probes := taskGroup{sys: a.sys}
+	for i, m := range targets {
+		probes.start(func() { errs[i] = a.probe(ctx, m) })
+	}
+	probes.wait()
+
+	for i, probeErr := range errs {
+		if probeErr == nil {
+			reached++
+		} else if err == nil {
+			err = fmt.Errorf("launch rank %d (%s): %w", targets[i].LaunchRank, targets[i].Label(), probeErr)
+		}
+	}
+	return reached, len(targets), err
+}
+
+// probe calls Beacon.Probe with a timeout.
+func (n *Node) probe(ctx context.Context, m *Member) error {
+	ctx, cancel := n.sys.withTimeout(ctx, probeTimeout(n.ttl))
+	defer cancel()
+	return n.family.beacon.Probe(ctx, m)
+}
+
+// finishChecksPerTimeout sets how long a late arrival waits for the other ranks of a possible new run.
+const finishChecksPerTimeout = 5
+
+// checkFinished returns ErrFinished if the applicant belongs to the finished run that r describes, and not
+// to a new run with the same job ID.
+func (a *applicant) checkFinished(ctx context.Context, r *Record) error {
+	a.mu.Lock()
+	sawGroup := !a.sawGroupAt.IsZero()
+	a.mu.Unlock()
+	if !a.isSurplus(r, sawGroup) {
+		return nil
+	}
+	if sawGroup && a.m.self.isSpare() {
+		return ErrFinished
+	}
+
+	now := a.sys.now()
+	if a.finishedSince.IsZero() {
+		a.finishedSince = now
+	}
+	if now.Sub(a.finishedSince) < a.ttl/finishChecksPerTimeout {
+		return nil
+	}
+
+	v, err := a.read(ctx, a.lineage)
+	if err != nil || v.record.value.ID != r.ID {
+		return nil //nolint:nilerr // the next check tries again
+	}
+	startsNewRun := func(p *presence) bool {
+		mayBeSurplus := p.self.ID == a.m.self.ID || p.ready || p.self.isSpare() || slices.Contains(r.Lost, p.self.LaunchRank)
+		return !mayBeSurplus
+	}
+	if slices.ContainsFunc(v.candidates(), startsNewRun) {
+		return nil
+	}
+	return fmt.Errorf("%w; a new run needs a new job ID (RINGO_JOB)", ErrFinished)
+}
+
+// isSurplus reports whether the applicant may have been started for the finished run that r describes.
+func (a *applicant) isSurplus(r *Record, sawGroup bool) bool {
+	self := &a.m.self
+	if self.isSpare() || slices.Contains(r.Lost, self.LaunchRank) {
+		return true
+	}
+	return sawGroup && !a.rejoining && !slices.Contains(r.Closed, self.LaunchRank)
+}
+
+// explain adds what the applicant knows to the error of Next.
+func (a *applicant) explain(err error) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	// An embedded store ends with its rank, which may be before the run is marked as finished.
+	if v := &a.m.public; errors.Is(err, rendezvous.ErrLost) {
+		last := v.record.value
+		if v.hostLeft.value.Orderly {
+			last.Finished = true
+			for _, m := range last.Members {
+				last.Closed = append(last.Closed, m.LaunchRank)
+			}
+		}
+		if last.Finished && a.isSurplus(&last, !a.sawGroupAt.IsZero()) {
+			return ErrFinished
+		}
+	}
+
+	if a.probeErr != nil && !errors.Is(err, a.probeErr) && !errors.Is(err, ErrFinished) {
+		return fmt.Errorf("%w; this rank cannot reach %s", err, a.probeErr.Error())
+	}
+	return err
+}

@@ -1,0 +1,332 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
+)
+
+// ErrUnreachable indicates that Locate has found broken links, and has aborted the generation.
+var ErrUnreachable = errors.New("not connected to all other ranks")
+
+// A link is a pair of ranks, the lower one first.
+type link [2]int
+
+func linkOf(a, b int) link { return link{min(a, b), max(a, b)} }
+
+// maxFullMesh is the largest number of hosts or ranks of which all pairs are tested.
+const maxFullMesh = 16
+
+// forPairs calls f for pairs of the numbers below n: all of them or, if there are too many, those at
+// cyclic distances that are powers of two. It may repeat a pair.
+func forPairs(n int, f func(a, b int)) {
+	for distance := 1; 2*distance <= n; {
+		for a := range n {
+			f(a, (a+distance)%n)
+		}
+
+		if n <= maxFullMesh {
+			distance++
+		} else {
+			distance *= 2
+		}
+	}
+}
+
+// ranksByHost returns the ranks of each host, ordered by the lowest rank.
+func (r *Record) ranksByHost() [][]int {
+	var hosts [][]int
+	index := map[string]int{}
+	for rank, m := range r.Members {
+		i, known := index[m.Host]
+		if !known {
+			i = len(hosts)
+			index[m.Host] = i
+			hosts = append(hosts, nil)
+		}
+		hosts[i] = append(hosts[i], rank)
+	}
+	return hosts
+}
+
+// linksToTest returns the links that Locate tests, in order.
+//
+// In a large group, each rank tests one rank on each of a logarithmic number of hosts, and the ranks on
+// its own. That is enough to tell the fault of a rank from that of its host. 128 hosts with 8 ranks each
+// test about 10,000 of their 523,776 links. The suspect link and its two hosts are always included, so
+// if a broken link is missed, its failure leads to a test that finds it.
+func (r *Record) linksToTest() []link {
+	var links []link
+	add := func(a, b int) { links = append(links, linkOf(a, b)) }
+	hosts := r.ranksByHost()
+	addHosts := func(a, b int) {
+		for i := range max(len(hosts[a]), len(hosts[b])) {
+			add(hosts[a][i%len(hosts[a])], hosts[b][i%len(hosts[b])])
+		}
+	}
+
+	if len(r.Members) <= maxFullMesh {
+		forPairs(len(r.Members), add)
+	} else {
+		forPairs(len(hosts), addHosts)
+		for _, ranks := range hosts {
+			forPairs(len(ranks), func(a, b int) { add(ranks[a], ranks[b]) })
+		}
+	}
+
+	if ends := r.SuspectLink; len(ends) == 2 && r.has(ends[0]) && r.has(ends[1]) {
+		add(ends[0], ends[1])
+		hostOf := func(rank int) int {
+			return slices.IndexFunc(hosts, func(ranks []int) bool { return slices.Contains(ranks, rank) })
+		}
+		addHosts(hostOf(ends[0]), hostOf(ends[1]))
+	}
+
+	links = slices.DeleteFunc(links, func(l link) bool { return l[0] == l[1] })
+	slices.SortFunc(links, compareLinks)
+	return slices.Compact(links)
+}
+
+func compareLinks(a, b link) int { return slices.Compare(a[:], b[:]) }
+
+// PeersToTest returns the ranks whose links to this one Locate needs to have tested.
+func (g *Generation) PeersToTest() []int {
+	var peers []int
+	for _, l := range g.linksToTest() {
+		switch g.Self {
+		case l[0]:
+			peers = append(peers, l[1])
+		case l[1]:
+			peers = append(peers, l[0])
+		}
+	}
+	return peers
+}
+
+// A LinkTest exchanges a message with each of PeersToTest in parallel. It returns when all have succeeded
+// or ctx is done, with the peers that have not. The next call continues where this one has stopped.
+type LinkTest func(ctx context.Context) (pending []int, err error)
+
+// Locate waits in short rounds, each of which ends with an all-gather. A rank that is suspended for a
+// while therefore delays the test instead of failing it, and a slow test goes on while it makes progress.
+const (
+	roundsPerTimeout = 10
+	minRounds        = 6 // a transport may spend half of the peer timeout on a peer's first address
+	maxIdleRounds    = 3
+)
+
+// Locate finds out which links are broken. All members must call it after a link has failed, that is,
+// if the generation has a SuspectLink.
+//
+// It returns nil if all tested links work. Otherwise it aborts the generation and returns ErrUnreachable.
+// All members then vote for the same successor, a large set of ranks without a broken link.
+func (g *Generation) Locate(ctx context.Context, test LinkTest) error {
+	var broken []link
+	for round, idle := 1, 0; round <= minRounds || idle < maxIdleRounds; round++ {
+		pending, err := g.testRound(ctx, test)
+		if err != nil || len(pending) == 0 {
+			return err
+		}
+
+		idle++
+		if len(pending) != len(broken) {
+			idle = 0
+		}
+		broken = pending
+	}
+
+	g.unreachable = g.ranksToDrop(g.linksToTest(), broken)
+	g.Abort(Abort{Kind: Unreachable, Rank: g.unreachable[0], Reporter: noReporter})
+	return fmt.Errorf("%s: %w", ranklist.Phrase(g.unreachable), ErrUnreachable)
+}
+
+// pendingPeers is a member's contribution to a round of Locate.
+type pendingPeers []int
+
+func (p *pendingPeers) code(c *codec) { c.ints((*[]int)(p)) }
+
+// testRound returns the links that have not passed the test at both ends after one more round, in order.
+func (g *Generation) testRound(ctx context.Context, test LinkTest) ([]link, error) {
+	round, cancel := g.node.sys.withTimeout(ctx, g.node.ttl/roundsPerTimeout)
+	own, err := test(round)
+	cancel()
+	if err != nil {
+		return nil, err
+	}
+
+	values, err := g.AllGather(ctx, string(encode((*pendingPeers)(&own))))
+	if err != nil {
+		return nil, err
+	}
+
+	var links []link
+	for rank, value := range values {
+		var peers pendingPeers
+		if err := decode([]byte(value), &peers); err != nil {
+			return nil, fmt.Errorf("link test of rank %d: %w", rank, err)
+		}
+		for _, peer := range peers {
+			if g.has(peer) && peer != rank {
+				links = append(links, linkOf(rank, peer))
+			}
+		}
+	}
+	slices.SortFunc(links, compareLinks)
+	return slices.Compact(links), nil
+}
+
+// ranksToDrop returns the ranks without which no broken link remains, in order. Both lists of links are
+// in order. The largest such set is a maximum clique, so this is a heuristic. It drops only ends of
+// broken links and ranks that are cut off from the majority, and never an old member for a new one.
+func (r *Record) ranksToDrop(tested, broken []link) []int {
+	brokenPeers := make([][]int, len(r.Members))
+	for _, l := range broken {
+		brokenPeers[l[0]] = append(brokenPeers[l[0]], l[1])
+		brokenPeers[l[1]] = append(brokenPeers[l[1]], l[0])
+	}
+
+	// Not all links have been tested, so ranks on both sides of a partition can remain without a link
+	// between them that is known to be broken. Choose the side first.
+	eligible := r.largestComponent(tested, broken)
+	kept := slices.Clone(eligible)
+	for rank, m := range r.Members {
+		kept[rank] = kept[rank] && !m.New
+	}
+	for {
+		worst := r.worstRank(brokenPeers, kept)
+		if worst < 0 {
+			break
+		}
+		kept[worst] = false
+	}
+
+	// Add the old members whose broken links all lead to ranks that were dropped later, and then the new ones.
+	for _, isNew := range []bool{false, true} {
+		for rank, m := range r.Members {
+			if eligible[rank] && m.New == isNew && countKept(brokenPeers[rank], kept) == 0 {
+				kept[rank] = true
+			}
+		}
+	}
+
+	var dropped []int
+	for rank := range kept {
+		if !kept[rank] {
+			dropped = append(dropped, rank)
+		}
+	}
+	return dropped
+}
+
+func countKept(ranks []int, kept []bool) int {
+	n := 0
+	for _, rank := range ranks {
+		if kept[rank] {
+			n++
+		}
+	}
+	return n
+}
+
+// largestComponent reports for each rank whether working links lead to it from the most old members. A
+// tie goes to the side of the embedded store, and then to the lowest rank.
+func (r *Record) largestComponent(tested, broken []link) []bool {
+	peers := make([][]int, len(r.Members))
+	for _, l := range tested {
+		if _, isBroken := slices.BinarySearchFunc(broken, l, compareLinks); !isBroken {
+			peers[l[0]] = append(peers[l[0]], l[1])
+			peers[l[1]] = append(peers[l[1]], l[0])
+		}
+	}
+
+	var best []int
+	bestWeight := -1
+	visited := make([]bool, len(r.Members))
+	for start := range r.Members {
+		if visited[start] {
+			continue
+		}
+		component := reachableFrom(start, peers, visited)
+		if weight := r.weight(component); weight > bestWeight {
+			best = component
+			bestWeight = weight
+		}
+	}
+
+	included := make([]bool, len(r.Members))
+	for _, rank := range best {
+		included[rank] = true
+	}
+	return included
+}
+
+// reachableFrom returns start and the ranks that can be reached from it, and marks them as visited.
+func reachableFrom(start int, peers [][]int, visited []bool) []int {
+	ranks := []int{start}
+	visited[start] = true
+	for i := 0; i < len(ranks); i++ {
+		for _, peer := range peers[ranks[i]] {
+			if !visited[peer] {
+				visited[peer] = true
+				ranks = append(ranks, peer)
+			}
+		}
+	}
+	return ranks
+}
+
+// weight counts 2 for each old member among ranks, and 1 more if any of them runs the store.
+func (r *Record) weight(ranks []int) int {
+	weight := 0
+	for _, rank := range ranks {
+		if !r.Members[rank].New {
+			weight += 2
+		}
+	}
+	if slices.Contains(ranks, r.StoreHost()) {
+		weight++
+	}
+	return weight
+}
+
+// worstRank returns the kept rank with the most broken links to kept ranks, or -1 if there are none.
+//
+// If two hosts cannot reach each other, all their ranks are equally bad. The ties must then go against
+// the same host every time, or both would lose ranks.
+func (r *Record) worstRank(brokenPeers [][]int, kept []bool) int {
+	storeHost := r.StoreHost()
+	worst := -1
+	var worstScore []int
+	for host, ranks := range r.ranksByHost() {
+		hostBroken := 0
+		for _, rank := range ranks {
+			if kept[rank] {
+				hostBroken += countKept(brokenPeers[rank], kept)
+			}
+		}
+		hasStore := slices.Contains(ranks, storeHost)
+
+		for _, rank := range ranks {
+			broken := countKept(brokenPeers[rank], kept)
+			if !kept[rank] || broken == 0 {
+				continue
+			}
+			score := []int{broken, hostBroken, oneIf(!hasStore), oneIf(rank != storeHost), host, rank}
+			if slices.Compare(score, worstScore) > 0 {
+				worst = rank
+				worstScore = score
+			}
+		}
+	}
+	return worst
+}
+
+func oneIf(condition bool) int {
+	if condition {
+		return 1
+	}
+	return 0
+}

@@ -1,0 +1,161 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/ringo-ccl/ringo/rendezvous"
+)
+
+var (
+	// ErrTooFewRanks indicates that the group has stayed below its minimum size.
+	ErrTooFewRanks = errors.New("too few ranks")
+	// ErrConfigMismatch indicates that two ranks cannot be in one group because their settings differ.
+	ErrConfigMismatch = errors.New("ranks have different settings")
+)
+
+// A DataPlane connects the members of a generation.
+type DataPlane interface {
+	// Prepare checks that this rank could connect, as far as that is possible without the other ranks.
+	Prepare(ctx context.Context, store *rendezvous.Handle) error
+	// Connect connects gen, and keeps the result for the caller of Join or Change. If it fails, it has
+	// aborted gen and released everything.
+	//
+	// If gen has a SuspectLink, it must call gen.Locate. Unless gen is the First, its last step is gen.Confirm.
+	Connect(ctx context.Context, gen *Generation) error
+}
+
+// Latest returns the last generation that includes this member, which is newer than the one in use after
+// a failed Change.
+func (n *Node) Latest() *Generation { return n.latest }
+
+// Use declares that the application has received gen, which must be the latest generation.
+func (n *Node) Use(gen *Generation) {
+	n.inUse = gen
+	n.update(func() { n.m.settled = true })
+}
+
+// Change votes for a successor of the generation in use, to which the ranks in vote refer, and follows the
+// lineage until one connects. After an error, it may be called again.
+func (n *Node) Change(ctx context.Context, vote Vote, plane DataPlane) error {
+	vote.Exclude = n.inUse.Translate(vote.Exclude, &n.latest.Record)
+	err := n.succeed(ctx, vote)
+	if err == nil {
+		err = n.connect(ctx, plane)
+	}
+
+	if errors.Is(err, ErrEvicted) && n.m.self.HostsStore {
+		n.serveSurvivors(ctx)
+	}
+	return err
+}
+
+// succeed votes for the successor of the latest generation, and waits for it.
+func (n *Node) succeed(ctx context.Context, vote Vote) error {
+	gen := n.latest
+	_, err := n.Next(ctx, &vote)
+	if err == nil || errors.Is(err, ErrEvicted) || len(gen.Members) >= gen.MinSize {
+		return err
+	}
+
+	// The error must not match a timeout, which would invite the caller to blame a rank and try again.
+	err = fmt.Errorf("%w: %d remain, but MinSize (RINGO_MIN_SIZE) is %d, and no replacement has arrived: %s",
+		ErrTooFewRanks, len(gen.Members), gen.MinSize, rootCause(ctx, err))
+	return err
+}
+
+// rootCause returns the text of the context's cause if ctx is done, and otherwise that of err.
+func rootCause(ctx context.Context, err error) string {
+	if ctx.Err() != nil {
+		return context.Cause(ctx).Error()
+	}
+	return err.Error()
+}
+
+// connect connects the latest generation, and votes again whenever that fails because of another member.
+func (n *Node) connect(ctx context.Context, plane DataPlane) error {
+	failures := 0
+	for {
+		gen := n.latest
+		if len(gen.Members) < gen.MinSize {
+			if err := n.awaitReplacements(ctx); err != nil {
+				return err
+			}
+			continue
+		}
+
+		err := plane.Connect(ctx, gen)
+		if err == nil {
+			n.Use(gen)
+			return nil
+		}
+		abort := gen.State().Abort
+		if ctx.Err() != nil || gen.isOwnFault(err, abort) {
+			return &AttemptError{Group: fmt.Sprint("generation ", gen.Generation), Cause: err}
+		}
+
+		if gen.Self == gen.speaker(abort) {
+			n.family.log.Warn("the new group failed to connect; forming another", "cause", err)
+		}
+		if len(gen.unreachable) == 0 {
+			// The cause may persist, so do not flood the store.
+			sleep(ctx, n.sys, min(time.Duration(failures)*n.ttl/50, time.Second))
+			failures++
+		}
+		if voteErr := n.succeed(ctx, Vote{Exclude: gen.unreachable}); voteErr != nil {
+			return fmt.Errorf("%w (after: %s)", voteErr, err.Error())
+		}
+	}
+}
+
+// awaitReplacements waits for the successor of a generation that is too small to connect.
+func (n *Node) awaitReplacements(ctx context.Context) error {
+	if gen := n.latest; gen.Self == 0 {
+		n.family.log.Warn("too few ranks remain; waiting for replacements", "ranks", len(gen.Members), "minimum", gen.MinSize)
+	}
+	return n.succeed(ctx, Vote{})
+}
+
+// isOwnFault reports whether another attempt with this rank would fail in the same way. If the settings
+// differ, the new ranks yield.
+func (g *Generation) isOwnFault(err error, a *Abort) bool {
+	if errors.Is(err, ErrConfigMismatch) {
+		return g.Members[g.Self].New || !g.hasNewMembers()
+	}
+	return a != nil && a.Rank == g.Self && a.Reporter == g.Self
+}
+
+// speaker returns the rank that logs the failure of g: the lowest one that is not blamed for it.
+func (g *Generation) speaker(a *Abort) int {
+	rank := 0
+	for (a != nil && a.Rank == rank) || slices.Contains(g.unreachable, rank) {
+		rank++
+	}
+	return rank
+}
+
+// serveSurvivors keeps the embedded store of an evicted member running until the others have connected.
+// They can work without the store, but cannot connect without it.
+func (n *Node) serveSurvivors(ctx context.Context) {
+	ctx, cancel := n.sys.withTimeout(ctx, 3*n.ttl)
+	defer cancel()
+
+	_ = n.wait(ctx, func() (bool, error) { // the caller's error is the eviction in any case
+		v := &n.m.public
+		hasSurvivors := n.m.evicted() && len(v.record.value.Members) > 0
+		return !hasSurvivors || v.gathered.value.confirmed(), nil
+	})
+}
+
+// An AttemptError is the failure of a generation that the caller never sees. It matches the sentinel
+// errors of its cause but hides its other types, whose ranks the caller would misinterpret.
+type AttemptError struct {
+	Group string
+	Cause error
+}
+
+func (e *AttemptError) Error() string        { return fmt.Sprintf("connect %s: %v", e.Group, e.Cause) }
+func (e *AttemptError) Is(target error) bool { return errors.Is(e.Cause, target) }

@@ -1,0 +1,395 @@
+package membership
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/ringo-ccl/ringo/rendezvous"
+)
+
+// An expectation says what a fault may cost if it is the only one.
+type expectation struct {
+	lasts time.Duration // until it has ended, for a fault that must not even abort the group
+	// Otherwise the survivors continue within this time, and lost is one of the lists in costs.
+	within time.Duration
+	costs  [][]*simProcess
+}
+
+// A fault strikes at or around a victim, which is a member. It registers its repair with s.onHeal. It
+// returns nil if it does not apply to the job.
+type fault struct {
+	name   string
+	inject func(s *simulation, victim *simProcess) *expectation
+}
+
+// The limits are those of the documentation, plus the application's step. Each applies to the whole
+// recovery: detection, Agree, Shrink and the connection of the new group.
+const (
+	slack       = simStep + simTimeout/5
+	withinExit  = slack                           // no lease has to expire
+	withinLease = simTimeout*5/4 + slack          // the lease, and a probe
+	withinLinks = simTimeout + simTimeout + slack // the transport, and Locate
+)
+
+var faults = []fault{
+	{"kill", (*simulation).injectKill},
+	{"kill a host", (*simulation).injectHostKill},
+	{"freeze", (*simulation).injectFreeze},
+	{"host failure", (*simulation).injectHostFailure},
+	{"leave", (*simulation).injectLeave},
+	{"stuck rank", (*simulation).injectStuckRank},
+	{"data network of a host", (*simulation).injectHostCut},
+	{"data network between two hosts", (*simulation).injectHostPairCut},
+	{"broken link", (*simulation).injectBrokenLink},
+	{"isolated rank", (*simulation).injectIsolatedRank},
+	{"connection reset", (*simulation).injectReset},
+	{"short pause", (*simulation).injectShortPause},
+	{"suspended job", (*simulation).injectSuspension},
+	{"rank cut off from the store", (*simulation).injectStoreCut},
+	{"kill while a rank is cut off from the store", (*simulation).injectKillDuringStoreCut},
+	{"revoked lease", (*simulation).injectRevocation},
+	{"store restart", (*simulation).injectStoreRestart},
+	{"kill while the store is full", (*simulation).injectFullStore},
+	{"malformed join request", (*simulation).injectMalformedRequest},
+	{"incompatible joiner", (*simulation).injectIncompatibleJoiner},
+	{"unreachable joiner", (*simulation).injectUnreachableJoiner},
+	{"hung joiner", (*simulation).injectHungJoiner},
+}
+
+func costs(within time.Duration, alternatives ...[]*simProcess) *expectation {
+	return &expectation{within: within, costs: alternatives}
+}
+
+// exitLimit returns the time in which the survivors continue after processes have exited.
+func (s *simulation) exitLimit() time.Duration {
+	if s.beacons {
+		return withinExit
+	}
+	return withinLease
+}
+
+// holdsStore reports whether the loss of any of processes would end the store.
+func (s *simulation) holdsStore(processes ...*simProcess) bool {
+	return s.embedded && slices.ContainsFunc(processes, func(p *simProcess) bool { return p.rank == 0 })
+}
+
+func (s *simulation) injectKill(victim *simProcess) *expectation {
+	if s.holdsStore(victim) {
+		return nil
+	}
+	s.kill(victim)
+	return costs(s.exitLimit(), []*simProcess{victim})
+}
+
+func (s *simulation) injectHostKill(victim *simProcess) *expectation {
+	victims := s.liveOn(victim.host)
+	if s.holdsStore(victims...) {
+		return nil
+	}
+	for _, p := range victims {
+		s.kill(p)
+	}
+	return costs(s.exitLimit(), victims)
+}
+
+// pause stops p for d.
+func (s *simulation) pause(p *simProcess, d time.Duration) {
+	if !p.paused {
+		p.paused = true
+		s.after(d, func() { p.paused = false })
+	}
+}
+
+func (s *simulation) injectFreeze(victim *simProcess) *expectation {
+	if s.holdsStore(victim) {
+		return nil
+	}
+	victim.suspect = true
+	victim.paused = true
+	s.onHeal(func() { victim.paused = false })
+	return costs(withinLease, []*simProcess{victim})
+}
+
+func (s *simulation) injectHostFailure(victim *simProcess) *expectation {
+	victims := s.liveOn(victim.host)
+	if s.holdsStore(victims...) || s.broken != nil {
+		return nil
+	}
+
+	s.breakLinks(func(a, b *simProcess) bool { return a.host == victim.host && b.host != victim.host })
+	s.rejecting = false
+	victim.host.down = true
+	s.onHeal(func() { victim.host.down = false })
+	for _, p := range victims {
+		p.suspect = true
+	}
+	return costs(withinLease, victims)
+}
+
+func (s *simulation) injectLeave(victim *simProcess) *expectation {
+	if s.holdsStore(victim) {
+		return nil
+	}
+	victim.leaving = true
+	victim.suspect = true
+	return costs(simStep+slack, []*simProcess{victim})
+}
+
+func (s *simulation) injectStuckRank(victim *simProcess) *expectation {
+	// A rank that gets stuck during a recovery is for the application to name.
+	if s.holdsStore(victim) || s.overlapping {
+		return nil
+	}
+	victim.stuck = true
+	victim.suspect = true
+	s.stuckAt = s.elapsed
+	s.onHeal(func() { victim.stuck = false })
+	return costs(simTimeout+slack, []*simProcess{victim})
+}
+
+// breakLinks breaks the links for which f holds in either direction.
+func (s *simulation) breakLinks(f func(a, b *simProcess) bool) {
+	s.broken = func(a, b *simProcess) bool { return a != b && (f(a, b) || f(b, a)) }
+	s.wasBroken = append(s.wasBroken, s.broken)
+	s.brokenAt = s.elapsed
+	s.rejecting = s.chance(3)
+	s.onHeal(func() { s.broken = nil })
+}
+
+// smallerSide returns the costs of a cut between two sets of processes, if it costs one of them.
+func (s *simulation) smallerSide(a, b []*simProcess) *expectation {
+	a, b = s.membersAmong(a), s.membersAmong(b)
+	switch {
+	case len(a) == 0 || len(b) == 0:
+		return &expectation{lasts: 2 * simTimeout}
+	case len(a) < len(b) || (len(a) == len(b) && s.holdsStore(b...)):
+		return costs(withinLinks, a)
+	case len(b) < len(a) || s.holdsStore(a...):
+		return costs(withinLinks, b)
+	default:
+		return costs(withinLinks, a, b)
+	}
+}
+
+func (s *simulation) injectHostCut(victim *simProcess) *expectation {
+	if s.broken != nil {
+		return nil
+	}
+	s.breakLinks(func(a, b *simProcess) bool { return a.host == victim.host && b.host != victim.host })
+	others := slices.DeleteFunc(s.live(), func(p *simProcess) bool { return p.host == victim.host })
+	return s.smallerSide(s.liveOn(victim.host), others)
+}
+
+func (s *simulation) injectHostPairCut(victim *simProcess) *expectation {
+	other := s.randomMember().host
+	if s.broken != nil || other == victim.host {
+		return nil
+	}
+	s.breakLinks(func(a, b *simProcess) bool { return a.host == victim.host && b.host == other })
+	return s.smallerSide(s.liveOn(victim.host), s.liveOn(other))
+}
+
+func (s *simulation) injectBrokenLink(victim *simProcess) *expectation {
+	other := s.randomMember()
+	if s.broken != nil || other == victim {
+		return nil
+	}
+	s.breakLinks(func(a, b *simProcess) bool { return a == victim && b == other })
+	return s.smallerSide([]*simProcess{victim}, []*simProcess{other})
+}
+
+func (s *simulation) injectIsolatedRank(victim *simProcess) *expectation {
+	if s.broken != nil {
+		return nil
+	}
+	s.breakLinks(func(a, _ *simProcess) bool { return a == victim })
+	others := slices.DeleteFunc(s.live(), func(p *simProcess) bool { return p == victim })
+	return s.smallerSide([]*simProcess{victim}, others)
+}
+
+// injectReset breaks a connection. A new one works at once, or after a short time.
+func (s *simulation) injectReset(victim *simProcess) *expectation {
+	other := s.randomMember()
+	if other == victim || s.broken != nil {
+		return nil
+	}
+	s.reset = reset{from: victim, to: other, record: s.latest().ID}
+	s.breakLinks(func(a, b *simProcess) bool { return a == victim && b == other })
+	s.rejecting = false
+	s.after(s.upTo(simTimeout/2), func() { s.broken = nil })
+	return costs(simTimeout, nil)
+}
+
+func (s *simulation) injectShortPause(victim *simProcess) *expectation {
+	if s.overlapping { // several pauses add up
+		victim.suspect = true
+	}
+	s.pause(victim, s.upTo(simTimeout*2/3))
+	return &expectation{lasts: simTimeout}
+}
+
+func (s *simulation) injectSuspension(*simProcess) *expectation {
+	if s.embedded { // the model does not suspend the store
+		return nil
+	}
+	d := s.upTo(3 * simTimeout)
+	for _, p := range s.live() {
+		p.suspect = p.suspect || s.overlapping
+		s.pause(p, d+s.upTo(simTimeout/10))
+	}
+	return &expectation{lasts: d + 2*simTimeout}
+}
+
+func (s *simulation) cutFromStore(p *simProcess) {
+	p.client.cut = true
+	s.onHeal(func() { p.client.cut = false })
+}
+
+func (s *simulation) injectStoreCut(victim *simProcess) *expectation {
+	if s.embedded {
+		return nil
+	}
+	s.cutFromStore(victim)
+	if !s.beacons {
+		victim.suspect = true
+		return costs(withinLease, []*simProcess{victim})
+	}
+	victim.suspect = victim.suspect || s.overlapping
+	return &expectation{lasts: 4 * simTimeout}
+}
+
+// injectKillDuringStoreCut forces a membership change on a group with a suspect, which may return in time.
+func (s *simulation) injectKillDuringStoreCut(victim *simProcess) *expectation {
+	cut := s.randomMember()
+	if s.embedded || !s.beacons || cut == victim || s.overlapping {
+		return nil
+	}
+	s.cutFromStore(cut)
+	s.runFor(simTimeout * 5 / 4)
+	s.kill(victim)
+
+	if s.chance(2) {
+		s.after(simTimeout/4, func() { cut.client.cut = false })
+		return costs(withinLease+simTimeout/2, []*simProcess{victim})
+	}
+	cut.suspect = true
+	return costs(withinLease+simTimeout/2, []*simProcess{victim, cut})
+}
+
+func (s *simulation) injectRevocation(victim *simProcess) *expectation {
+	if !s.beacons {
+		return nil
+	}
+	victim.suspect = victim.suspect || s.overlapping
+	s.store.revokeAll(victim.client)
+	return &expectation{lasts: 2 * simTimeout}
+}
+
+func (s *simulation) injectStoreRestart(*simProcess) *expectation {
+	if s.embedded || s.store.down {
+		return nil
+	}
+	d := s.upTo(3 * simTimeout)
+	s.store.down = true
+	s.after(d, func() { s.store.down = false })
+	if d > simTimeout && !s.overlapping {
+		s.expectWarnings(simTimeout, s.live()...)
+	}
+	return &expectation{lasts: d + 2*simTimeout}
+}
+
+func (s *simulation) injectFullStore(victim *simProcess) *expectation {
+	if s.embedded || s.store.full {
+		return nil
+	}
+	d := s.upTo(3 * simTimeout)
+	s.store.full = true
+	s.after(d, func() { s.store.full = false })
+	s.kill(victim)
+	return costs(d+maxRetryDelay+withinLease, []*simProcess{victim})
+}
+
+// expectWarnings requires each of processes to log a warning within d.
+func (s *simulation) expectWarnings(d time.Duration, processes ...*simProcess) {
+	for _, p := range processes {
+		before := p.warnings
+		s.after(d, func() { s.check(p.warnings > before, "%v has not warned", p) })
+	}
+}
+
+func (s *simulation) injectMalformedRequest(*simProcess) *expectation {
+	self := Member{ID: "stranger", Slot: s.size + s.spares, LaunchRank: s.size + s.spares, WorldSize: s.size + s.spares + 1}
+	request := presence{self: self, ready: true}
+	value := encode(&request)
+	switch s.rand.IntN(3) {
+	case 0:
+		value = append(value, 0)
+	case 1:
+		request.self.ID = "another"
+		value = encode(&request)
+	case 2:
+		request.self.Slot = -1
+		value = encode(&request)
+	}
+
+	key := rootLineage("", 0).key(presencePrefix + self.ID)
+	_, _ = s.store.txn(nil, []rendezvous.Op{rendezvous.Put(key, value, 0)})
+	s.onHeal(func() { _, _ = s.store.txn(nil, []rendezvous.Op{rendezvous.Delete(key)}) })
+	return &expectation{lasts: simTimeout}
+}
+
+// startStranger starts an additional rank that must never get into a connected generation. It returns nil if
+// that rank would be a spare.
+func (s *simulation) startStranger() *simProcess {
+	if s.spares > 0 {
+		return nil
+	}
+	p := s.start(s.size+len(s.processes), &simHost{name: "stranger"})
+	p.unwanted = true
+	p.suspect = true
+	s.onHeal(func() { s.kill(p) })
+	return p
+}
+
+func (s *simulation) injectIncompatibleJoiner(*simProcess) *expectation {
+	p := s.startStranger()
+	if p == nil {
+		return nil
+	}
+	p.settings = "version=2"
+	if !s.overlapping {
+		s.after(simTimeout/2, func() { s.check(errors.Is(p.result, ErrConfigMismatch), "%v got %v, want a mismatch", p, p.result) })
+	}
+	return &expectation{lasts: simTimeout}
+}
+
+func (s *simulation) injectUnreachableJoiner(victim *simProcess) *expectation {
+	if s.broken != nil || s.overlapping || !s.beacons {
+		return nil
+	}
+	p := s.startStranger()
+	if p == nil {
+		return nil
+	}
+	s.breakLinks(func(a, b *simProcess) bool { return a == p && b.host == victim.host })
+	s.after(4*simTimeout, func() { s.check(p.result != nil, "%v is still waiting", p) })
+	return &expectation{lasts: 5 * simTimeout}
+}
+
+func (s *simulation) injectHungJoiner(*simProcess) *expectation {
+	p := s.startStranger()
+	if p == nil {
+		return nil
+	}
+
+	p.hang = hangInPrepare + hang(s.rand.IntN(3))
+	switch p.hang {
+	case hangInPrepare:
+		return &expectation{lasts: 2 * simTimeout}
+	case hangBeforeExchange:
+		return costs(simTimeout/2+simStep+slack, nil)
+	default:
+		return costs(2*simTimeout+simStep+slack, nil)
+	}
+}

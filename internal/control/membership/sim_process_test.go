@@ -1,0 +1,426 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+const (
+	simTimeout     = time.Second // the peer timeout
+	simJoinTimeout = 12 * simTimeout
+	simStep        = simTimeout / 4 // the interval between the application's collectives
+)
+
+type simHost struct {
+	name string
+	down bool // reaches nothing, not even the store
+}
+
+// A hang is the place at which a joining process gets stuck.
+type hang int
+
+const (
+	noHang hang = iota
+	hangInPrepare
+	hangBeforeExchange
+	hangAfterExchange
+)
+
+// A simProcess runs the recovery loop of an application on the real Join, Change, Agree and Leave. It models
+// the data plane and the beacon.
+type simProcess struct {
+	*simSystem
+	sim    *simulation
+	client *simClient
+	host   *simHost
+	rank   int // at launch
+
+	// Faults.
+	settings string
+	hang     hang
+	stuck    bool // runs, but makes no calls
+	leaving  bool
+	suspect  bool // has had a fault for which it may be evicted
+	unwanted bool // is not restarted
+
+	prepared  bool
+	joined    bool
+	listening bool        // has a beacon
+	using     *Generation // nil while it is joining or changing
+	subgroup  *Generation // likewise
+	warnings  int
+	result    error
+}
+
+// run is the main function.
+func (p *simProcess) run() {
+	s := p.sim
+	isServer := s.embedded && p.rank == 0
+	cfg := &Config{
+		Store:       &rendezvous.Handle{Store: p.client, Embedded: s.embedded, IsServer: isServer},
+		Launch:      rendezvous.Launch{Rank: p.rank, WorldSize: max(s.size+s.spares, p.rank+1)},
+		Spares:      s.spares,
+		Terms:       Terms{Settings: p.settings, MinSize: s.minSize},
+		PeerTimeout: simTimeout,
+		Log:         slog.New(warningCounter{slog.DiscardHandler, &p.warnings}),
+	}
+	if s.beacons {
+		cfg.OpenBeacon = func(context.Context, *rendezvous.Handle, string) Beacon {
+			p.listening = true
+			return p
+		}
+	}
+	limit := func(ctx context.Context) (context.Context, context.CancelFunc) {
+		return p.withTimeout(ctx, simJoinTimeout)
+	}
+
+	n, err := newProcess(p).join(context.Background(), cfg, limit, p)
+	if err == nil {
+		err = p.runJob(n)
+	}
+	p.result = err
+	s.after(0, func() { s.exit(p) })
+}
+
+// runJob works in the group of n and, alongside, in a subgroup.
+func (p *simProcess) runJob(n *Node) error {
+	subgroup := taskGroup{sys: p}
+	ctx, cancel := context.WithCancel(context.Background())
+	if gen := n.latest; p.sim.subgroups && gen.First {
+		color := gen.Self % 2
+		child := n.Child(fmt.Sprintf("%x.%d", gen.ID, color), gen.Self/2, (len(gen.Members)+1-color)/2)
+		subgroup.start(func() { p.runSubgroup(ctx, child) })
+	}
+
+	err := p.work(context.Background(), n, &p.using)
+	_ = n.Close()
+	if errors.Is(err, ErrEvicted) {
+		// A program may go on with its other groups, which must not keep it either.
+		sleep(ctx, p, 4*simTimeout*time.Duration(p.rand.IntN(2)))
+	}
+	cancel()
+	subgroup.wait()
+	return err
+}
+
+func (p *simProcess) runSubgroup(ctx context.Context, n *Node) {
+	defer n.Close()
+	limited, cancel := p.withTimeout(ctx, simJoinTimeout)
+	defer cancel()
+
+	gen, err := n.Next(limited, nil)
+	if err == nil && p.Connect(limited, gen) == nil {
+		n.Use(gen)
+		_ = p.work(ctx, n, &p.subgroup) // the checks are in the store
+	}
+}
+
+// work runs collectives and recovers from failures until the job ends. It keeps *using up to date.
+func (p *simProcess) work(ctx context.Context, n *Node, using **Generation) error {
+	for {
+		gen := n.latest
+		p.sim.received(p, gen)
+		*using = gen
+		vote := p.train(ctx, gen)
+		*using = nil
+		if vote == nil {
+			return nil
+		}
+
+		if !vote.Grow && len(vote.Exclude) == 0 && p.chance(3) { // some call Agree while others call Shrink
+			if err := p.agree(ctx, gen); errors.Is(err, ErrEvicted) {
+				return err
+			}
+		}
+		if err := p.change(ctx, n, *vote); err != nil {
+			return err
+		}
+	}
+}
+
+// train returns when gen needs a successor, or nil when the process leaves it.
+func (p *simProcess) train(ctx context.Context, gen *Generation) *Vote {
+	s := p.sim
+	for ctx.Err() == nil {
+		for p.stuck {
+			sleep(context.Background(), p, simStep)
+		}
+
+		// As in Grow, rank 0 decides for all.
+		state := gen.State()
+		group := s.groups[gen.ID]
+		if gen.Self == 0 && !gen.IsSubgroup() && group.decision == undecided && state.Abort == nil {
+			if s.finishing {
+				group.decision = finish
+			} else if state.Joining && state.StoreErr == nil {
+				group.decision = grow
+			}
+		}
+
+		switch {
+		case group.decision == finish && !gen.IsSubgroup():
+			return nil
+		case p.leaving:
+			if p.chance(2) {
+				gen.AnnounceClosing(0)
+				sleep(ctx, p, p.upTo(2*simStep))
+			}
+			return nil
+		case state.Abort != nil && state.Abort.Detail == stuckDetail:
+			return &Vote{Exclude: []int{state.Abort.Rank}}
+		case state.Abort != nil || state.Replaced || state.Evicted:
+			return &Vote{}
+		case group.decision == grow:
+			return &Vote{Grow: true}
+		case !s.finishing:
+			if a := p.findFailure(gen, &state); a != nil {
+				gen.Abort(*a)
+			}
+		}
+		p.wait(ctx, state.Changed, p.now().Add(simStep))
+	}
+	return nil
+}
+
+// stuckDetail marks the abort after an operation timeout.
+const stuckDetail = "timeout"
+
+// findFailure returns the error with which a collective of gen fails now, or nil. A frozen peer causes none.
+func (p *simProcess) findFailure(gen *Generation, state *State) *Abort {
+	s := p.sim
+	if len(state.Departures) > 0 {
+		return &Abort{Rank: state.Departures[0].Rank, Reporter: gen.Self}
+	}
+
+	for rank, peer := range s.groups[gen.ID].members {
+		switch {
+		case peer == p:
+		case s.isReset(p, peer, gen) || (s.isBroken(p, peer) && s.elapsed-s.brokenAt >= simTimeout):
+			return &Abort{Kind: LinkFailure, Rank: rank, Reporter: gen.Self}
+		case peer.stuck && s.elapsed-s.stuckAt >= simTimeout && !gen.IsSubgroup():
+			return &Abort{Rank: rank, Reporter: gen.Self, Detail: stuckDetail}
+		}
+	}
+	return nil
+}
+
+func (p *simProcess) agree(ctx context.Context, gen *Generation) error {
+	ctx, cancel := p.withTimeout(ctx, simJoinTimeout)
+	defer cancel()
+
+	s := p.sim
+	group := s.groups[gen.ID]
+	bit := uint64(1) << gen.Self
+	group.agreeInputs |= bit
+	flags, err := gen.Agree(ctx, ^bit)
+	if err != nil {
+		s.check(!errors.Is(err, ErrEvicted) || s.mayLose(p, group), "Agree evicted the healthy process %v", p)
+		s.check(!errors.Is(err, context.DeadlineExceeded) || s.overlapping || s.store.lost, "Agree is stuck on %v", p)
+		return err
+	}
+
+	cleared := ^flags
+	s.check(group.agreed == 0 || group.agreed == cleared, "Agree returned both %x and %x", group.agreed, cleared)
+	s.check(cleared&bit != 0, "Agree ignored the input of %v", p)
+	s.check(cleared&^group.agreeInputs == 0, "Agree cleared a bit that every input has")
+	group.agreed = cleared
+	return nil
+}
+
+// change calls Change until it succeeds or fails for good.
+func (p *simProcess) change(ctx context.Context, n *Node, vote Vote) error {
+	s := p.sim
+	impatient := s.overlapping && p.chance(8)
+	for {
+		timeout := simJoinTimeout
+		if impatient {
+			timeout = p.upTo(simTimeout >> p.rand.IntN(8))
+		}
+		limited, cancel := p.withTimeout(ctx, timeout)
+		err := n.Change(limited, vote, p)
+		timedOut := limited.Err() != nil
+		cancel()
+		if err == nil || ctx.Err() != nil || errors.Is(err, ErrEvicted) || s.store.lost {
+			return err
+		}
+
+		n.inUse.Abort(Abort{Rank: -1, Reporter: n.inUse.Self})
+		if !timedOut { // only the embedded store can be given up
+			s.check(s.embedded && errors.Is(err, ErrStoreLost), "Change failed on %v: %v", p, err)
+			return err
+		}
+		s.check(impatient || s.overlapping || n.lineage.isChild(), "Change is stuck on %v: %v", p, err)
+		impatient = false
+		vote.Grow = false
+	}
+}
+
+// Prepare implements DataPlane.
+func (p *simProcess) Prepare(ctx context.Context, _ *rendezvous.Handle) error {
+	if p.hang == hangInPrepare {
+		p.wait(ctx, nil, time.Time{})
+	}
+	sleep(ctx, p, p.upTo(simTimeout/20))
+	p.prepared = ctx.Err() == nil
+	return ctxerr.Of(ctx)
+}
+
+// Connect implements DataPlane.
+func (p *simProcess) Connect(ctx context.Context, gen *Generation) error {
+	s := p.sim
+	s.check(len(gen.Members) >= gen.MinSize, "generation %d connects below the minimum size", gen.Generation)
+	exchanged, err := p.connect(ctx, gen)
+	if err == nil {
+		return nil
+	}
+
+	gen.Abort(Abort{Rank: gen.Self, Reporter: gen.Self}) // has no effect after another abort
+	switch {
+	case !gen.First || gen.IsSubgroup():
+		return err
+	case exchanged: // the first collective reports the failure
+		return nil
+	default:
+		return &InterruptedError{Cause: err}
+	}
+}
+
+func (p *simProcess) connect(ctx context.Context, gen *Generation) (exchanged bool, err error) {
+	s := p.sim
+	group := s.groups[gen.ID]
+	p.hangAt(hangBeforeExchange, gen)
+	ids, err := gen.AllGather(ctx, gen.Members[gen.Self].ID)
+	if err != nil {
+		return false, err
+	}
+	isID := func(id string, m Member) bool { return id == m.ID }
+	s.check(slices.EqualFunc(ids, gen.Members, isID), "wrong all-gather result")
+	p.hangAt(hangAfterExchange, gen)
+
+	if len(gen.SuspectLink) > 0 {
+		if err := gen.Locate(ctx, p.linkTest(gen)); err != nil {
+			return true, err
+		}
+	}
+	group.listening[gen.Self] = true
+	if err := p.connectNeighbors(ctx, gen); err != nil || gen.First {
+		return true, err
+	}
+
+	err = gen.Confirm(ctx)
+	if state := gen.State(); err == nil || (ctx.Err() == nil && !state.Replaced && state.Lost == nil) {
+		s.check(!group.decided || group.connected == (err == nil), "generation %d connected on some members only", gen.Generation)
+		group.decided = true
+		group.connected = err == nil
+	}
+	return true, err
+}
+
+// hangAt blocks forever if that is the fault of this process, which must be new.
+func (p *simProcess) hangAt(place hang, gen *Generation) {
+	if p.hang == place && gen.Members[gen.Self].New {
+		p.wait(context.Background(), nil, time.Time{})
+	}
+}
+
+func (p *simProcess) linkTest(gen *Generation) LinkTest {
+	s := p.sim
+	group := s.groups[gen.ID]
+	pending := gen.PeersToTest()
+	group.testing[gen.Self] = true
+	return func(ctx context.Context) ([]int, error) {
+		for pause := time.Millisecond; ctx.Err() == nil && len(pending) > 0; pause *= 4 {
+			sleep(ctx, p, pause)
+			pending = slices.DeleteFunc(pending, func(rank int) bool {
+				peer := group.members[rank]
+				return group.testing[rank] && !peer.paused && !peer.dead && !s.isBroken(p, peer)
+			})
+		}
+		return pending, nil
+	}
+}
+
+// connectNeighbors waits for the two neighbors in the ring.
+func (p *simProcess) connectNeighbors(ctx context.Context, gen *Generation) error {
+	s := p.sim
+	group := s.groups[gen.ID]
+	start := s.elapsed
+	size := len(gen.Members)
+	for _, rank := range []int{(gen.Self + 1) % size, (gen.Self + size - 1) % size} {
+		peer := group.members[rank]
+		for pause := time.Millisecond; ; pause = min(4*pause, simStep) {
+			state := gen.State()
+			broken := s.isBroken(p, peer)
+			if group.listening[rank] && !broken {
+				break
+			}
+
+			switch {
+			case ctx.Err() != nil:
+				return ctxerr.Of(ctx)
+			case state.Abort != nil || state.Replaced || state.Lost != nil:
+				return ErrAborted
+			case len(state.Departures) > 0:
+				gen.Abort(Abort{Rank: state.Departures[0].Rank, Reporter: gen.Self})
+			case (peer.dead && !broken) || (broken && s.elapsed-max(start, s.brokenAt) >= simTimeout):
+				gen.Abort(Abort{Kind: LinkFailure, Rank: rank, Reporter: gen.Self})
+			}
+			p.wait(ctx, state.Changed, p.now().Add(pause))
+		}
+	}
+	return nil
+}
+
+// Addr implements Beacon.
+func (p *simProcess) Addr() string { return "beacon" }
+
+// Close implements Beacon.
+func (p *simProcess) Close() error {
+	p.listening = false
+	return nil
+}
+
+// Probe implements Beacon.
+func (p *simProcess) Probe(ctx context.Context, m *Member) error {
+	s := p.sim
+	peer := s.processes[m.PID]
+	sleep(ctx, p, p.upTo(2*time.Millisecond))
+	for ctx.Err() == nil {
+		switch broken := s.isBroken(p, peer); {
+		case broken && s.rejecting:
+			return transport.ErrPeerClosed
+		case broken:
+		case peer.dead || !peer.listening:
+			return transport.ErrPeerClosed
+		case !peer.paused:
+			return nil
+		}
+		sleep(ctx, p, simTimeout/16)
+	}
+	return ctxerr.Of(ctx)
+}
+
+func (p *simProcess) String() string {
+	return fmt.Sprintf("process %d (launch rank %d on %s)", p.identity.PID, p.rank, p.host.name)
+}
+
+// A warningCounter counts the warnings of a process and discards all messages.
+type warningCounter struct {
+	slog.Handler
+	count *int
+}
+
+func (h warningCounter) Enabled(_ context.Context, level slog.Level) bool {
+	if level >= slog.LevelWarn {
+		*h.count++
+	}
+	return false
+}
