@@ -52,7 +52,7 @@ func probeTimeout(peerTimeout time.Duration) time.Duration { return min(peerTime
 //	no lease                           refused       failed
 //	no lease                           silent        failed, unless it has answered within the timeout
 //	no lease                           answered      suspect; failed after the timeout if all are needed
-//	no reaction to an abort            refused       failed, without waiting for its lease
+//	no reaction to an abort or record  refused       failed, without waiting for its lease
 //
 // Without beacons, a missing lease is a failure. The detector also limits how long new members may keep
 // the others from connecting.
@@ -113,13 +113,12 @@ func (d *detector) review(t *tally, self *Member, patient bool) {
 		d.abortedAt = now
 	}
 
-	// A live member reacts to an abort within milliseconds.
-	reactionsDue := t.abort.exists() && d.alarm.passed(d.abortedAt.Add(d.timeout/40))
+	reactionsDue := t.abort.exists() && d.alarm.passed(d.abortedAt.Add(d.reactionTime()))
 	needed := t.needsAll()
 	for rank, p := range t.requests {
 		m := &t.record.value.Members[rank]
 		_, missing := slices.BinarySearch(t.missing, rank)
-		doubtful := p != nil && m.ID != self.ID && (missing || (reactionsDue && !p.sawAbort))
+		doubtful := p != nil && m.ID != self.ID && (missing || (reactionsDue && !p.sawAbort) || d.isLate(rank, d.reactionTime()))
 
 		switch {
 		case !doubtful:
@@ -134,6 +133,15 @@ func (d *detector) review(t *tally, self *Member, patient bool) {
 	}
 
 	d.reviewNewMembers(t, patient)
+}
+
+// reactionTime returns how long a live member usually takes at most to react to news in the store.
+func (d *detector) reactionTime() time.Duration { return d.timeout / 40 }
+
+// isLate reports whether rank is a new member for which all others have been waiting for the given time.
+func (d *detector) isLate(rank int, limit time.Duration) bool {
+	since, waiting := d.lateSince[rank]
+	return waiting && d.alarm.passed(since.Add(limit))
 }
 
 // investigate updates and returns the suspicion about rank, and requests a probe if one is due.
@@ -226,11 +234,10 @@ func (d *detector) reviewNewMembers(t *tally, patient bool) {
 			delete(d.lateSince, rank)
 		} else if d.lateSince[rank].IsZero() {
 			d.lateSince[rank] = d.alarm.now
+			d.alarm.passed(d.alarm.now.Add(d.reactionTime())) // a spare may have exited while it was waiting
 		}
 
-		lateSince, isLate := d.lateSince[rank]
-		tooLate := isLate && d.alarm.passed(lateSince.Add(d.timeout/2))
-		if (overdue || tooLate) && !slices.Contains(d.stalled, rank) {
+		if (overdue || d.isLate(rank, d.timeout/2)) && !slices.Contains(d.stalled, rank) {
 			d.stalled = append(d.stalled, rank)
 		}
 	}

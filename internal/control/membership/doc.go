@@ -9,7 +9,16 @@
 // so a membership change takes O(n) messages. Safety does not depend on there being one coordinator,
 // because every write is conditional on the state it was derived from.
 //
-// The protocol (machine.go and coordinator.go) is a state machine without I/O or clocks, which the
-// tests run in a deterministic simulation. [Node] drives it with a real store. To read the code, start
-// with the keys in view.go and the diagrams above the types machine and tally.
+// The code has three layers:
+//
+//	policy     join.go, recovery.go   when to vote, to try again and to give up
+//	           locate.go              which ranks to drop after a link failure
+//	           detector.go            which members have failed
+//	protocol   machine.go             one participant, as a state machine without I/O
+//	           coordinator.go         the rules by which the record changes
+//	runtime    node.go, driver.go     one machine, connected to the store and the clock
+//	           session.go, lease.go   what the nodes of a process share
+//
+// To read it, start with the keys in view.go and the diagrams above the types machine and tally. The tests
+// run all three layers in a deterministic simulation; see system.go.
 package membership

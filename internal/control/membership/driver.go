@@ -196,8 +196,15 @@ func (d *driver) submit(tx *txn) (again bool, err error) {
 // removeKeys deletes the keys that are bound to the lease, which other nodes may keep alive. After an
 // error, the store or the session is gone.
 func (d *driver) removeKeys() {
-	_, err := d.execute(d.ctx, d.lineage, write(rendezvous.Delete(d.m.presenceKey())))
-	if err != nil || !d.claimed {
+	d.mu.Lock()
+	departed := d.m.left // which has deleted the presence key
+	d.mu.Unlock()
+	if !departed {
+		if _, err := d.execute(d.ctx, d.lineage, write(rendezvous.Delete(d.m.presenceKey()))); err != nil {
+			return
+		}
+	}
+	if !d.claimed {
 		return
 	}
 

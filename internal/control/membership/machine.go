@@ -175,7 +175,7 @@ func (m *machine) announceDeparture() *txn {
 		Collectives: m.leaving.Collectives,
 		Orderly:     m.leaving.Orderly,
 	})
-	tx := write(rendezvous.Put(leftPrefix+m.self.ID, departure, 0))
+	tx := write(rendezvous.Put(leftPrefix+m.self.ID, departure, 0), rendezvous.Delete(m.presenceKey()))
 	if m.self.HostsStore {
 		// The store may end with this process, before the coordinator has published a summary.
 		tx.ops = append(tx.ops, rendezvous.Put(hostLeftKey, departure, 0))

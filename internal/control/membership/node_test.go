@@ -5,6 +5,7 @@ import (
 	"iter"
 	"log/slog"
 	"os/exec"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -214,10 +215,11 @@ func TestExitedProcessIsEvictedEarly(t *testing.T) {
 	})
 }
 
-// countingStore counts transactions and the keys that watches deliver.
+// countingStore counts transactions and the keys that watches deliver, and apart from them leases and watches.
 type countingStore struct {
 	rendezvous.Store
-	count atomic.Int64
+	count           atomic.Int64
+	leases, watches atomic.Int64
 }
 
 func (s *countingStore) Txn(ctx context.Context, conds []rendezvous.Cond, ops ...rendezvous.Op) (bool, error) {
@@ -226,12 +228,48 @@ func (s *countingStore) Txn(ctx context.Context, conds []rendezvous.Cond, ops ..
 }
 
 func (s *countingStore) Watch(ctx context.Context, prefix string) iter.Seq2[rendezvous.Update, error] {
+	s.watches.Add(1)
 	return func(yield func(rendezvous.Update, error) bool) {
 		for u, err := range s.Store.Watch(ctx, prefix) {
 			s.count.Add(int64(len(u.Put) + len(u.Deleted)))
 			if !yield(u, err) {
 				return
 			}
+		}
+	}
+}
+
+func (s *countingStore) Grant(ctx context.Context, ttl time.Duration) (rendezvous.Lease, error) {
+	s.leases.Add(1)
+	return s.Store.Grant(ctx, ttl)
+}
+
+func TestSubgroupsShareLeaseAndWatches(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := &countingStore{Store: rendezvous.NewMemory()}
+		defer store.Close()
+		root := open(t, store, 0, 1)
+		next(t, nil, root)
+
+		for i := range 100 {
+			child := root.Child(strconv.Itoa(i), 0, 1)
+			defer child.Close()
+			next(t, nil, child)
+		}
+		assert.EqualValues(t, 1, store.leases.Load())
+		assert.EqualValues(t, 2, store.watches.Load())
+	})
+}
+
+func TestNameSurvivesTheKey(t *testing.T) {
+	for _, name := range []string{"", "world", "a/b,c-1", "größe"} {
+		for _, l := range []lineage{rootLineage(name, 3), rootLineage(name, 3).child("1.2")} {
+			for _, key := range []string{recordKey, presencePrefix + "id"} {
+				gotLineage, gotKey, _ := splitKey(l.key(key))
+				assert.Equal(t, l, gotLineage)
+				assert.Equal(t, key, gotKey)
+			}
+			assert.Equal(t, name, l.name())
 		}
 	}
 }

@@ -254,6 +254,8 @@ func (s *simulation) checkRecovery(name string, want *expectation, before *simGr
 	for _, spare := range spares {
 		if isUsable(spare) {
 			usable++
+		} else if spare.dead {
+			limit += s.exitLimit()
 		} else {
 			limit += withinLinks
 		}

@@ -1,0 +1,73 @@
+package membership
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+)
+
+// recordOf returns a record with the given numbers of hosts and of consecutive ranks on each.
+func recordOf(hosts, perHost int) *Record {
+	r := new(Record)
+	for rank := range hosts * perHost {
+		r.Members = append(r.Members, Member{Slot: rank, Host: fmt.Sprint("host", rank/perHost)})
+	}
+	return r
+}
+
+// drop returns the result of Locate if the links for which isBroken holds in either direction are broken.
+func drop(r *Record, isBroken func(a, b int) bool) []int {
+	tested := r.linksToTest()
+	broken := slices.DeleteFunc(slices.Clone(tested), func(l link) bool { return !isBroken(l[0], l[1]) && !isBroken(l[1], l[0]) })
+	return r.ranksToDrop(tested, broken)
+}
+
+func ranksFrom(first, end int) []int {
+	var ranks []int
+	for rank := first; rank < end; rank++ {
+		ranks = append(ranks, rank)
+	}
+	return ranks
+}
+
+func TestLargeJobTestsFewLinks(t *testing.T) {
+	assert.Len(t, recordOf(128, 8).linksToTest(), 10_240)
+	assert.Len(t, recordOf(1024, 1).linksToTest(), 9728)
+	assert.Len(t, recordOf(1, 1024).linksToTest(), 9728)
+}
+
+func TestRanksToDropInLargeJob(t *testing.T) {
+	const perHost = 8
+	host := func(rank int) int { return rank / perHost }
+	tests := []struct {
+		name     string
+		suspect  []int
+		isBroken func(a, b int) bool
+		want     []int
+	}{
+		{"rank", []int{3, 500}, func(a, _ int) bool { return a == 500 }, []int{500}},
+		{"NIC of a rank", []int{3, 500}, func(a, b int) bool { return a == 3 && host(b) != 0 }, []int{3}},
+		{"host", []int{3, 500}, func(a, b int) bool { return host(a) == 0 && host(b) != 0 }, ranksFrom(0, 8)},
+		{"rack", []int{3, 500}, func(a, b int) bool { return a < 256 && b >= 256 }, ranksFrom(0, 256)},
+		{"halves", []int{3, 600}, func(a, b int) bool { return a < 512 && b >= 512 }, ranksFrom(512, 1024)},
+		{"two hosts that are not neighbors", []int{3, 42}, func(a, b int) bool { return host(a) == 0 && host(b) == 5 }, ranksFrom(40, 48)},
+		{"link that is not usually tested", []int{42, 3}, func(a, b int) bool { return a == 3 && b == 42 }, []int{42}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			r := recordOf(128, perHost)
+			r.SuspectLink = test.suspect
+			assert.Equal(t, test.want, drop(r, test.isBroken))
+		})
+	}
+}
+
+func TestNewRanksYield(t *testing.T) {
+	r := recordOf(5, 1)
+	for rank := range 3 {
+		r.Members[rank].New = true
+	}
+	assert.Equal(t, []int{0, 1, 2}, drop(r, func(a, b int) bool { return a < 3 && b == 4 }))
+}
