@@ -2,9 +2,12 @@ package ddp
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"math"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -13,6 +16,8 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 // onLog returns an option that calls f once, when the first rank logs the given text.
@@ -145,6 +150,87 @@ func TestJoiningRankWaitsForNext(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A cutDriver cannot connect the launch ranks 1 and 3 in groups of 4 ranks.
+type cutDriver struct {
+	transport.Driver
+	launchRank int
+}
+
+// A cutAddress begins with the launch rank of its listener.
+const cutAddress = "%d %s"
+
+func (d cutDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	tr, err := d.Driver.Open(ctx, id)
+	return cutTransport{Transport: tr, launchRank: d.launchRank, size: id.WorldSize}, err
+}
+
+type cutTransport struct {
+	transport.Transport
+	launchRank, size int
+}
+
+func (t cutTransport) Listen(ctx context.Context) (transport.Listener, error) {
+	l, err := t.Transport.Listen(ctx)
+	return cutListener{Listener: l, launchRank: t.launchRank}, err
+}
+
+func (t cutTransport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
+	var other int
+	if _, err := fmt.Sscanf(addr, cutAddress, &other, &addr); err != nil {
+		return nil, err
+	}
+	if t.size == 4 && min(t.launchRank, other) == 1 && max(t.launchRank, other) == 3 {
+		return nil, &transport.OpError{Op: "dial", Peer: peer.Rank, Err: errors.New("no route")}
+	}
+	return t.Transport.Dial(ctx, addr, peer)
+}
+
+type cutListener struct {
+	transport.Listener
+	launchRank int
+}
+
+func (l cutListener) Addr() string { return fmt.Sprintf(cutAddress, l.launchRank, l.Listener.Addr()) }
+
+// While a joining rank waits, one of five ranks fails, and the subgroup of the others has a broken link.
+func TestBrokenLinkInSubgroup(t *testing.T) {
+	testenv.Long(t)
+	c := newCluster(t, Config{}, allreducetest.Configure(func(c *allreduce.Config) {
+		c.Drivers = []transport.Driver{cutDriver{Driver: c.Drivers[0], launchRank: c.Rank}}
+		c.PeerTimeout = time.Second
+		c.ReductionOrder = allreduce.RankOrder // as on the ranks of c.run
+	}))
+	joiner := func(ctx context.Context, group allreduce.Config) error {
+		_, err := Join(ctx, Config{Group: group, NoSignals: true})
+		assert.ErrorIs(t, err, ErrFinished)
+		return nil
+	}
+
+	var survivors atomic.Int32
+	c.run(5, func(ctx context.Context, j *Job) {
+		require.NoError(t, j.Next(ctx, Tensors{}))
+		if j.Rank() == 0 {
+			c.Start(5, 6, joiner)
+		}
+		for !j.inSubgroup() {
+			_, err := j.admit(ctx, false)
+			require.NoError(t, err)
+		}
+
+		if j.Rank() == 4 {
+			_ = crash(j)
+			return
+		}
+		err := j.Do(ctx, func(g *allreduce.Group) error {
+			return allreduce.AllToAll(ctx, g, make([]byte, g.Size()), make([]byte, g.Size()))
+		})
+		if err == nil {
+			survivors.Add(1)
+		}
+	})
+	assert.EqualValues(t, 3, survivors.Load())
 }
 
 // Rank 0 of 3 goes after step 2, which takes the job below MinSize. Each case acts during the wait.

@@ -21,6 +21,9 @@ func (j *Job) do(ctx context.Context, own status, f func(*allreduce.Group) error
 	if err := j.usable(); err != nil {
 		return err
 	}
+	if err := j.standBy(ctx); err != nil {
+		return err
+	}
 	if j.Joining() {
 		return j.fail(fmt.Errorf("%w: this rank joined a running job and must start a step before %v", allreduce.ErrMismatch, own.call))
 	}

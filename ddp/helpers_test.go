@@ -36,9 +36,6 @@ func (c *cluster) start(rank, size int, f func(context.Context, *Job)) {
 		group.MinSize = c.cfg.Group.MinSize
 		group.OpTimeout = c.cfg.Group.OpTimeout
 		group.JoinTimeout = c.cfg.Group.JoinTimeout
-		if group.MinSize > 0 && group.JoinTimeout == 0 {
-			group.JoinTimeout = 4 * time.Second // the wait for replacements
-		}
 		cfg := c.cfg
 		cfg.Group = group
 

@@ -25,8 +25,9 @@ var (
 	ErrLeft = errors.New("rank left the job on request")
 	// ErrDiverged means that a tensor of the [State] is no longer the same on all ranks.
 	ErrDiverged = errors.New("replicas diverged")
-	// ErrFinished means that this rank joined a job whose ranks closed it before passing on their state.
-	ErrFinished = errors.New("the job has finished before this rank could join it")
+	// ErrFinished means that the job has ended without needing this spare or replacement, which should exit
+	// with status 0. It is [allreduce.ErrFinished].
+	ErrFinished = allreduce.ErrFinished
 )
 
 // Config configures [Join]. The zero value is suitable for most programs. All ranks must use the same
@@ -117,6 +118,9 @@ type Job struct {
 // for this rank's first Next. If it needs longer, for example to load data, they continue, and that call
 // joins again.
 //
+// On one of the Config.Group.Spares, Join returns at once, so that the program can prepare. Its first Next
+// waits until the job needs it. Until then, Rank and Size are those of the launcher.
+//
 // Join or the first Next returns [ErrFinished] if the job ends without this rank.
 func Join(ctx context.Context, c Config) (*Job, error) {
 	if c.BucketBytes < 0 {
@@ -141,6 +145,14 @@ func Join(ctx context.Context, c Config) (*Job, error) {
 	if !c.NoSignals && stopSignal != nil {
 		j.stop.notify(stopSignal)
 	}
+
+	if isSpare := resolved.Rank >= resolved.WorldSize-resolved.Spares; isSpare {
+		j.origin = late
+		j.rank, j.size = resolved.Rank, resolved.WorldSize
+		j.divideSamples()
+		return j, nil
+	}
+
 	if err := j.join(ctx); err != nil {
 		signal.Stop(j.stop.signals)
 		return nil, err
@@ -157,6 +169,15 @@ func (j *Job) leaveOnSIGTERM() {
 	if !j.cfg.NoSignals {
 		j.leave.notify(syscall.SIGTERM)
 	}
+}
+
+// standBy makes a spare join. Its first collective call does so, even if that is not Next: a program that has
+// loaded the final checkpoint takes no step, and must learn that the job has finished.
+func (j *Job) standBy(ctx context.Context) error {
+	if j.whole != nil || j.err != nil {
+		return j.err
+	}
+	return j.join(ctx)
 }
 
 // join adopts the first group.
@@ -209,6 +230,16 @@ func (j *Job) Rank() int { return j.rank }
 
 // Size returns the current number of ranks.
 func (j *Job) Size() int { return j.size }
+
+// Fence returns the fencing number of the current ranks; see [allreduce.Group.Fence]. It is 0 on a spare
+// that has yet to join. A rank that was evicted during [Job.Save], or an older copy of a requeued job, may
+// still be writing. Put this number in the names of checkpoints, and resume from the highest.
+func (j *Job) Fence() uint64 {
+	if j.whole == nil {
+		return 0
+	}
+	return j.whole.Fence()
+}
 
 // Step returns the number of completed steps. Each successful step of a [Reducer] adds one.
 func (j *Job) Step() int { return j.step }

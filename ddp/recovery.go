@@ -52,13 +52,37 @@ func recoverable(err error) bool {
 
 // shrink returns the successor of the whole group.
 func (j *Job) shrink(ctx context.Context, cause error) (*allreduce.Group, error) {
-	g, err := j.whole.Shrink(ctx, j.stragglers(cause)...)
+	stragglers := j.stragglers(cause)
+	if err := j.dissolveSubgroup(ctx, cause); err != nil {
+		return nil, err
+	}
+	g, err := j.whole.Shrink(ctx, stragglers...)
 
 	// A joining rank may have been stuck already when another rank failed.
 	if errors.Is(err, allreduce.ErrTimeout) && len(j.joiners.ranks) > 0 {
 		return j.whole.Shrink(ctx, j.joiners.ranks...)
 	}
 	return g, err
+}
+
+// dissolveSubgroup closes the subgroup, if there is one. It returns an error if this rank must leave the job.
+//
+// Shrink tests the links only in a group that has seen one fail. So if the whole group has already been
+// shrunk to no effect, the subgroup decides which end of a broken link must go.
+func (j *Job) dissolveSubgroup(ctx context.Context, cause error) error {
+	defer j.closeSubgroup()
+	if !j.inSubgroup() || j.retries == 0 || errors.Is(cause, allreduce.ErrTimeout) {
+		return nil
+	}
+
+	connected, err := j.group.Shrink(ctx)
+	if errors.Is(err, allreduce.ErrEvicted) {
+		return err
+	}
+	if err == nil { // any other error will recur in the whole group
+		_ = connected.Close()
+	}
+	return nil
 }
 
 // stragglers returns the ranks of the whole group for which Shrink must not wait.

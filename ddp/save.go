@@ -22,7 +22,8 @@ import (
 // error that wraps ErrStopped.
 //
 // Before the first [Job.Next], the most advanced rank writes without a check. A rank that is still
-// [Job.Joining] gets [allreduce.ErrInvalid], and stays in the job.
+// [Job.Joining] gets [allreduce.ErrInvalid], and stays in the job. A spare first waits as it would in Next, and
+// may get [ErrFinished] instead.
 func (j *Job) Save(ctx context.Context, state State, write func() error) error {
 	switch {
 	case state == nil || write == nil:
@@ -30,6 +31,9 @@ func (j *Job) Save(ctx context.Context, state State, write func() error) error {
 	case j.isolated:
 		return j.saveAlone(write)
 	case j.err == nil && j.Joining():
+		if err := j.standBy(ctx); err != nil {
+			return err
+		}
 		return invalidf("Save: this rank has joined a running job and has no state yet; call Next first")
 	case !j.Started():
 		state = nil // the ranks' states may still differ

@@ -65,10 +65,8 @@ type stepStart struct {
 
 // agreeOnStep runs the transaction of Next. stop wraps ErrStopped if the job stops instead of taking a step.
 func (j *Job) agreeOnStep(ctx context.Context) (stop, err error) {
-	if j.whole == nil {
-		if err := j.join(ctx); err != nil {
-			return nil, err
-		}
+	if err := j.standBy(ctx); err != nil {
+		return nil, err
 	}
 
 	start := stepStart{own: status{call: callNext, samplers: j.takeSamplers()}}

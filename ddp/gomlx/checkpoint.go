@@ -19,6 +19,9 @@ import (
 // All ranks must call Save together, between steps or after [ddp.ErrStopped]. The oldest rank writes, and
 // another one if that one fails, so a nil error means that the checkpoint exists. See [ddp.Job.Save].
 //
+// The name of the checkpoint ends with [ddp.Job.Fence]. If the directory has one with a higher number, this
+// process has been superseded, so Save writes nothing and returns an error.
+//
 // The ranks first compare the store that they are training, and return [ddp.ErrDiverged] if it differs.
 // They also compare h's store if they have trained it since the latest rank joined.
 //
@@ -134,7 +137,7 @@ func (b *Backend) write(h handler) error {
 	}
 
 	b.warnOfDirectSaves()
-	err := h.write()
+	err := h.write(b.job.Fence())
 	b.saveCounts.record(b.state.models.handlers())
 
 	if err != nil {

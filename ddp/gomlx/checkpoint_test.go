@@ -85,6 +85,20 @@ func TestSurvivorSaves(t *testing.T) {
 	})
 }
 
+// A requeued job has saved while its older copy is still running.
+func TestOlderRunCannotSave(t *testing.T) {
+	skipOnXLA(t)
+	dir := t.TempDir()
+	older := must(gomlx.Wrap(plainBackend(), nil))
+	defer older.Close()
+	stale := must(runSteps(older, options{checkpoint: dir}, 4, 1))
+
+	onRanks(t, 2, func(b *gomlx.Backend) { require.NoError(t, must(runSteps(b, options{checkpoint: dir}, 4, 3)).save()) })
+
+	assert.ErrorIs(t, stale.save(), allreduce.ErrEvicted)
+	assert.Equal(t, 3, savedStep(dir))
+}
+
 // The hooks fire on different ranks, like that of train.PeriodicCallback, and for different checkpoints.
 func TestSaveOnStepFn(t *testing.T) {
 	latestDir, bestDir := t.TempDir(), t.TempDir()

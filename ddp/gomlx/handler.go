@@ -7,12 +7,15 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"strconv"
 	"strings"
 	"weak"
 
 	"github.com/gomlx/gomlx/core/tensors"
 	"github.com/gomlx/gomlx/ml/model"
 	"github.com/gomlx/gomlx/ml/model/checkpoint"
+
+	"github.com/ringo-ccl/ringo/allreduce"
 )
 
 // A handler is a checkpoint.Handler that any rank can save with.
@@ -92,19 +95,14 @@ func (c saveCounts) hasChanged(h handler) bool {
 	return found && count != h.count
 }
 
-// write adds a checkpoint to the directory, and deletes the oldest ones.
-func (h handler) write() error {
+// write adds a checkpoint with the given fencing number to the directory, and deletes the oldest ones.
+func (h handler) write(fence uint64) error {
 	// Finalize detaches all handlers. GoMLX would panic.
 	if h.store.Loader() == nil {
 		return invalidf("the store has been finalized; call Backend.Save before that")
 	}
 
 	dir := h.Dir()
-	existing, err := h.ListCheckpoints()
-	if err != nil {
-		return err
-	}
-
 	staging, err := os.MkdirTemp(dir, "incomplete-")
 	if err != nil {
 		return err
@@ -116,8 +114,18 @@ func (h handler) write() error {
 		return err
 	}
 
+	// If a newer group saves after this check, it does not matter: the name below sorts before that group's,
+	// and only checkpoints from this list are deleted.
+	existing, err := h.ListCheckpoints()
+	if err != nil {
+		return err
+	}
+	if err := checkFence(existing, fence); err != nil {
+		return err
+	}
+
 	// GoMLX lists checkpoints by their JSON files, so those are added last and removed first.
-	name := renumber(staged, existing)
+	name := fmt.Sprint(renumber(staged, existing), fenceLabel, fence)
 	for _, suffix := range []string{checkpoint.BinDataSuffix, checkpoint.JsonNameSuffix} {
 		if err := syncAndRename(filepath.Join(staging, staged+suffix), filepath.Join(dir, name+suffix)); err != nil {
 			return err
@@ -133,6 +141,22 @@ func (h handler) write() error {
 			return err
 		}
 		existing = existing[1:]
+	}
+	return nil
+}
+
+// fenceLabel precedes the fencing number at the end of a checkpoint's name.
+const fenceLabel = "-fence-"
+
+// checkFence returns an error if one of the checkpoints comes from a later group than that with the given number.
+func checkFence(checkpoints []string, own uint64) error {
+	for _, name := range checkpoints {
+		_, text, _ := strings.Cut(name, fenceLabel)
+		if fence, err := strconv.ParseUint(text, 10, 64); err == nil && fence > own {
+			return errorf(allreduce.ErrEvicted, "a later group or run has written %s, and this one has the fencing number %d; "+
+				"stop the older copy of the job or, if a clock was ahead, remove %q from the names of those files",
+				name, own, fenceLabel+text)
+		}
 	}
 	return nil
 }

@@ -56,6 +56,7 @@ func register(backend compute.Backend, name string, pointer any) error {
 type fault struct {
 	victim, crashAt int // the victim crashes at that operation, unless it is 0
 	replace         bool
+	spare           bool // takes the victim's place
 }
 
 // A scenario runs a program under a fault, and compares the final variables of all ranks with those
@@ -94,7 +95,12 @@ func play(t *testing.T, f fault, program endless) *scenario {
 	} else {
 		s.cluster = newCluster(t)
 	}
-	s.cluster.Run(3, s.rank)
+
+	if f.spare {
+		s.cluster.Run(4, s.rank)
+	} else {
+		s.cluster.Run(3, s.rank)
+	}
 	require.NotEmpty(t, s.results.all)
 	return s
 }
@@ -116,6 +122,9 @@ func runScenario(t *testing.T, f fault, program endless) {
 func (s *scenario) rank(ctx context.Context, group allreduce.Config) error {
 	c := strict
 	c.Group = group
+	if s.spare {
+		c.Group.Spares = 1
+	}
 	b, err := gomlx.Join(ctx, plainBackend(), c)
 	if err != nil {
 		return err
@@ -137,7 +146,7 @@ func (s *scenario) rank(ctx context.Context, group allreduce.Config) error {
 			job.Stop()
 		case step >= joinAt && s.replace:
 			s.joinOnce.Do(func() { s.cluster.Start(3, 4, s.rank) })
-		case step >= joinAt+overlap:
+		case step >= joinAt+overlap && !s.spare:
 			job.Stop()
 		}
 		return nil
@@ -306,6 +315,20 @@ func TestCrashAtEachOperationOfAStep(t *testing.T) {
 			runScenario(t, fault{victim: operation % 3, crashAt: operation, replace: operation == 40},
 				func(backend compute.Backend, tick func() error) ([]*program, error) {
 					p, err := feeds["Sample"](backend, o, tick)
+					return []*program{p}, err
+				})
+		})
+	}
+}
+
+func TestSpare(t *testing.T) {
+	skipOnXLA(t)
+	o := options{optimizer: momentum, load: load}
+	for i, name := range []string{"Shard", "shuffled epochs", "one run per epoch", "Sample", "TrainStep"} {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, fault{victim: i % 3, crashAt: 40 + i, spare: true},
+				func(backend compute.Backend, tick func() error) ([]*program, error) {
+					p, err := feeds[name](backend, o, tick)
 					return []*program{p}, err
 				})
 		})

@@ -241,6 +241,7 @@ const anything = "*"
 // allowedTestImports lists the additional packages that a package's tests may import.
 var allowedTestImports = map[string][]string{
 	"allreduce":                    {"internal/sys/hostinfo"},
+	"ddp":                          {"rendezvous", "transport"},
 	"ddp/gomlx":                    {"observe", "rendezvous"},
 	"internal/test/archtest":       {"internal/net/wire"},
 	"internal/engine/staging":      {"observe"},
