@@ -5,12 +5,14 @@ import (
 	"crypto/hkdf"
 	"crypto/rand"
 	"crypto/sha256"
+	"crypto/subtle"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"os"
 	"slices"
+	"sync/atomic"
 )
 
 // TLSFiles names the PEM files of an operator's certificates. It is an unnamed type so that the
@@ -111,28 +113,56 @@ func (c *Config) useFiles(config *tls.Config) error {
 	return nil
 }
 
-// useToken makes config present and require the key that is derived from c.Token. The certificate
-// only carries that key, so clocks do not matter.
+// useToken makes config present and require the key that is derived from c.Token.
 func (c *Config) useToken(config *tls.Config) error {
-	seed, err := hkdf.Key(sha256.New, c.secret(), nil, "ringo tls identity v1", ed25519.SeedSize)
-	if err != nil {
-		return err
-	}
-	key := ed25519.NewKeyFromSeed(seed)
-	public := key.Public().(ed25519.PublicKey)
-
-	template := new(x509.Certificate) // empty and self-signed
-	der, err := x509.CreateCertificate(rand.Reader, template, template, public, key)
+	id, err := identityOf(c.secret())
 	if err != nil {
 		return err
 	}
 
-	config.Certificates = []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}
+	config.Certificates = []tls.Certificate{id.certificate}
 	config.VerifyConnection = func(s tls.ConnectionState) error {
-		if !public.Equal(s.PeerCertificates[0].PublicKey) {
+		if !id.public.Equal(s.PeerCertificates[0].PublicKey) {
 			return ErrToken
 		}
 		return nil
 	}
 	return nil
+}
+
+// A tokenIdentity is the key that is derived from a token. Its certificate only carries that key, so
+// clocks do not matter. It is immutable.
+type tokenIdentity struct {
+	seed        []byte
+	public      ed25519.PublicKey
+	certificate tls.Certificate
+}
+
+// latestIdentity saves signing a certificate for every connection. Most processes use a single token.
+var latestIdentity atomic.Pointer[tokenIdentity]
+
+func identityOf(token []byte) (*tokenIdentity, error) {
+	seed, err := hkdf.Key(sha256.New, token, nil, "ringo tls identity v1", ed25519.SeedSize)
+	if err != nil {
+		return nil, err
+	}
+	if id := latestIdentity.Load(); id != nil && subtle.ConstantTimeCompare(id.seed, seed) == 1 {
+		return id, nil
+	}
+
+	key := ed25519.NewKeyFromSeed(seed)
+	public := key.Public().(ed25519.PublicKey)
+	template := new(x509.Certificate) // empty and self-signed
+	der, err := x509.CreateCertificate(rand.Reader, template, template, public, key)
+	if err != nil {
+		return nil, err
+	}
+
+	id := &tokenIdentity{
+		seed:        seed,
+		public:      public,
+		certificate: tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key},
+	}
+	latestIdentity.Store(id)
+	return id, nil
 }
