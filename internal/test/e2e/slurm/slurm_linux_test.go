@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -203,17 +204,54 @@ func TestHostsForOpenMPI(t *testing.T) {
 	assert.ElementsMatch(t, []string{"rank 0 of 3", "rank 1 of 3", "rank 2 of 3"}, lines)
 }
 
-// TestExampleScript runs deploy/slurm/train.sh and kills rank 0 once during training.
+// TestExampleScript runs deploy/slurm/train.sh with three ranks and a spare. In each case, the first
+// process of one task runs a shell command, in which "$@" is the training program.
 func TestExampleScript(t *testing.T) {
 	c := start(t)
 	train := build(t, c.dir, "examples/recovery")
 
-	// The first process of rank 0 creates the FIFO, and is killed when it writes its first line to it.
-	const rank = `if [ $SLURM_PROCID = 0 ] && mkfifo first; then "$@" >first & read line <first; kill -9 $!; exit 1; fi; exec "$@"`
-	batch := c.command("sbatch", "--wait", "--nodes=3", "--chdir="+c.dir, "--output=train.out", "../../../../deploy/slurm/train.sh",
-		"sh", "-c", rank, "sh", train, "-steps", "300", "-pause", "10ms")
-	batch.Env = append(batch.Env, "PATH="+c.dir+":"+os.Getenv("PATH"), "STORE_LISTEN=127.0.0.1:0")
+	// killWhenTraining kills a process when the program writes its first line.
+	killWhenTraining := func(pid string) string {
+		return `mkfifo output; { read line; kill -9 ` + pid + `; cat; } <output >/dev/null & exec "$@" >output`
+	}
+	tests := []struct {
+		name         string
+		task         int
+		first, later string
+		status       int
+	}{
+		{name: "program-killed", task: 0, first: killWhenTraining("$$"), later: `exec "$@"`},
+		{name: "task-killed", task: 0, first: killWhenTraining("$PPID"), later: "exit 1"},
+		{name: "spare-killed", task: 3, first: "kill -9 $PPID", later: "exit 1"},
+		// The replacement's success must not hide that a member could not save its result.
+		{name: "member-fails", task: 1, first: `"$@"; exit 5`, later: `echo finished >>"$RINGO_NOTIFY_FILE"`, status: 5},
+	}
 
-	out := c.runBatch(batch, c.path("train.out"), time.Minute)
-	assert.Equal(t, 3, strings.Count(out, "3 ranks"), "all ranks must finish in a full group: %s", out)
+	for _, test := range tests {
+		dir := c.path(test.name)
+		require.NoError(t, os.Mkdir(dir, 0o755))
+		task := fmt.Sprintf(`[ $SLURM_PROCID = %d ] || exec "$@"; if mkdir started; then %s; else %s; fi`, test.task, test.first, test.later)
+		batch := c.command("sbatch", "--ntasks=4", "--chdir="+dir, "--output=train.out", "../../../../deploy/slurm/train.sh",
+			"sh", "-c", task, "sh", train, "-steps", "300", "-pause", "10ms")
+		batch.Env = append(batch.Env, "PATH="+c.dir+":"+os.Getenv("PATH"), "STORE_LISTEN=127.0.0.1:0")
+
+		p, err := c.host.Launch("sbatch", batch)
+		require.NoError(t, err)
+		status, err := p.Wait(t.Context())
+		require.NoError(t, err)
+		require.Zero(t, status, p.Output())
+	}
+
+	// "sbatch --wait" would poll at intervals of up to 32 s.
+	c.await(2*time.Minute, "", "squeue", "--noheader")
+	for i, test := range tests {
+		out := c.read(test.name + "/train.out")
+		job := c.run("scontrol", "show", "job", strconv.Itoa(i+1))
+		assert.Contains(t, job, fmt.Sprintf(" ExitCode=%d:0", test.status), "%s: %s", test.name, out)
+		assert.Equal(t, 3, strings.Count(out, "by 3 ranks"), "%s: all ranks must finish in a full group: %s", test.name, out)
+
+		reports, err := filepath.Glob(c.path(test.name + "/.ringo-*"))
+		require.NoError(t, err)
+		assert.Empty(t, reports, test.name)
+	}
 }
