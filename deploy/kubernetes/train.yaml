@@ -42,10 +42,18 @@ kind: Job
 metadata: {name: train}
 spec:
   completionMode: Indexed
-  completions: 4
-  parallelism: 4
-  backoffLimitPerIndex: 3 # replacements per rank
+  # Four ranks and a spare. Every index must end with status 0, so a failed pod is replaced even if the
+  # spare has taken its place. The new pod becomes a spare, or exits at once if the job has finished.
+  # Do not add a successPolicy: it would count the spares, and could end a rank that is saving the result.
+  completions: 5
+  parallelism: 5
+  backoffLimitPerIndex: 3 # replacements per index
+  maxFailedIndexes: 1 # give up once more indexes have used up their replacements than there are spares
   podReplacementPolicy: Failed # start a replacement only after its predecessor has exited
+  podFailurePolicy:
+    rules:
+      - action: Ignore # preemption and node maintenance do not use up replacements
+        onPodConditions: [{type: DisruptionTarget}]
   template:
     spec:
       restartPolicy: Never
@@ -53,7 +61,8 @@ spec:
         - name: rank
           image: registry.example/train
           env:
-            - {name: RINGO_WORLD_SIZE, value: "4"}
+            - {name: RINGO_WORLD_SIZE, value: "5"} # includes the spares
+            - {name: RINGO_SPARES, value: "1"}
             - {name: RINGO_STORE, value: "ringo://ringo-store:29000"}
             - name: RINGO_JOB
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['batch.kubernetes.io/controller-uid']"}}

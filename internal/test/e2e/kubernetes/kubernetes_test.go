@@ -99,6 +99,7 @@ func TestHints(t *testing.T) {
 		run  func(cluster)
 	}{
 		{"Examples", testExamples},
+		{"Spares", testSpares},
 		{"Verify", testVerify},
 		{"Affinity", testAffinity},
 		{"Quota", testQuota},
@@ -191,6 +192,50 @@ func tolerant(manifest string) string {
 func testExamples(c cluster) {
 	c.kubectl("", "create --dry-run=server --validate=strict -f ../../../../deploy/kubernetes")
 	c.succeeds(c.read("deploy/job.json"), tolerant(c.read("deploy/kubernetes/job.yaml")), "--verify", "unsupported: Gang scheduling")
+}
+
+// testSpares acts as the kubelet for the pods of train.yaml, and checks how the Job controller responds.
+func testSpares(c cluster) {
+	const (
+		inNamespace = "-n spares "
+		// exited is formatted with the phase, the conditions and the exit status. The time is long enough
+		// ago for the controller to replace the pod without a delay.
+		exited = `{"status":{"phase":%q,"conditions":[%s],"containerStatuses":[{"name":"rank",` +
+			`"state":{"terminated":{"exitCode":%d,"finishedAt":"2020-01-01T00:00:00Z"}}}]}}`
+	)
+	exit := func(index, status int, conditions string) {
+		list := fmt.Sprint(inNamespace, "get pods -o name --field-selector=status.phase=Pending ",
+			"-l batch.kubernetes.io/job-completion-index=", index)
+		var pod string
+		require.Eventually(c, func() bool {
+			pod, _, _ = c.run("", "kubectl", strings.Fields(list)...)
+			return pod != ""
+		}, 2*time.Minute, 100*time.Millisecond, "index %d has no pod", index)
+
+		phase := "Succeeded"
+		if status != 0 {
+			phase = "Failed"
+		}
+		c.kubectl("", inNamespace+"patch "+pod+" --subresource=status -p "+fmt.Sprintf(exited, phase, conditions, status))
+	}
+
+	c.kubectl("", "create namespace spares")
+	c.kubectl(c.read("deploy/kubernetes/train.yaml"), inNamespace+"create -f -")
+
+	// Index 0 is preempted, and its replacement is killed. The spare and the other ranks finish.
+	exit(0, 137, `{"type":"DisruptionTarget","status":"True"}`)
+	exit(0, 137, "")
+	for index := 1; index <= 4; index++ {
+		exit(index, 0, "")
+	}
+
+	// Four successes are not enough, since one of them could be that of an unused spare.
+	c.kubectl("", inNamespace+"wait job/train --for=jsonpath={.status.succeeded}=4 --timeout=2m")
+	assert.Empty(c, c.kubectl("", inNamespace+"get job/train -o jsonpath={.status.conditions}"))
+
+	exit(0, 0, "") // with ErrFinished
+	c.kubectl("", inNamespace+"wait job/train --for=condition=Complete --timeout=2m")
+	assert.Equal(c, "1", c.kubectl("", inNamespace+"get job/train -o jsonpath={.status.failed}"), "the preemption must not count")
 }
 
 func testVerify(c cluster) {
