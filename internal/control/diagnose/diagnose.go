@@ -35,8 +35,19 @@ type Group struct {
 	Transport  string    `json:"transport,omitempty"`
 	Ranks      []Rank    `json:"ranks"`
 	Findings   []Finding `json:"findings"` // most likely cause first
+	// Waiting holds the processes that wait in Join without a rank, by launch rank. Dumps do not list them.
+	Waiting []Process `json:"waiting,omitempty"`
 
 	records []*observe.Record // of the ranks that have one
+}
+
+// A Process is waiting to be admitted to a group.
+type Process struct {
+	LaunchRank int    `json:"launch_rank"`
+	Host       string `json:"host"`
+	PID        int    `json:"pid"`
+	// Spare reports that it waits for a member to fail. Otherwise it waits for a call of Grow.
+	Spare bool `json:"spare"`
 }
 
 // A Rank is the state of one rank.
@@ -138,6 +149,10 @@ func liveGroup(l *membership.Lineage) (*Group, error) {
 	}
 	g := newGroup(len(l.Members), NoResponse)
 	g.Name, g.Generation = l.Name, l.Generation
+	for _, m := range l.Joining {
+		g.addWaiting(m)
+	}
+
 	for rank, m := range l.Members {
 		r := &g.Ranks[rank]
 		switch r.identify(m.Host, m.PID, m.LaunchRank); {
@@ -158,18 +173,29 @@ func liveGroup(l *membership.Lineage) (*Group, error) {
 	return g, nil
 }
 
+// joiningGroup describes a group whose first Join is incomplete. Spares have no rank in it.
 func joiningGroup(l *membership.Lineage) *Group {
 	size := 0
 	for _, m := range l.Joining {
-		size = max(size, m.WorldSize, m.Slot+1)
+		size = max(size, m.WorldSize)
 	}
 	g := newGroup(size, NotJoined)
 	g.Name = l.Name
+
 	for _, m := range l.Joining {
+		if m.Slot >= m.WorldSize {
+			g.addWaiting(m)
+			continue
+		}
 		g.Ranks[m.Slot].State = Joining
 		g.Ranks[m.Slot].identify(m.Host, m.PID, m.LaunchRank)
 	}
 	return g
+}
+
+func (g *Group) addWaiting(m membership.Member) {
+	g.Waiting = append(g.Waiting, Process{LaunchRank: m.LaunchRank, Host: m.Host, PID: m.PID, Spare: m.Standby})
+	slices.SortFunc(g.Waiting, func(a, b Process) int { return a.LaunchRank - b.LaunchRank })
 }
 
 func newGroup(size int, state State) *Group {

@@ -74,11 +74,8 @@ func (g *Group) writeTable(b *strings.Builder) {
 	w := tabwriter.NewWriter(b, 0, 8, 2, ' ', 0)
 	fmt.Fprint(w, "\nRANKS\tHOSTS\tSTATE\tFOR\tWAITING FOR\n")
 	for _, row := range g.rows() {
-		const maxHosts = 3
-		hosts, state, duration := unique(row.hosts), string(row.state), "-"
-		if len(hosts) > maxHosts {
-			hosts = []string{fmt.Sprintf("%s and %d more", hosts[0], len(hosts)-1)}
-		}
+		state := string(row.state)
+		duration := "-"
 		if row.state == Running {
 			state = "in " + row.operation
 		} else if row.operation != "" {
@@ -87,15 +84,43 @@ func (g *Group) writeTable(b *strings.Builder) {
 		if row.seconds > 0 {
 			duration = formatDuration(time.Duration(row.seconds * float64(time.Second)))
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", ranklist.Format(row.ranks, maxListed), cmp.Or(strings.Join(hosts, ", "), "-"),
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", ranklist.Format(row.ranks, maxListed), cmp.Or(formatHosts(row.hosts), "-"),
 			state, duration, cmp.Or(ranklist.Format(unique(row.peers), maxListed), "-"))
 	}
 	w.Flush()
+
+	g.writeWaiting(b, "Waiting as spares", true)
+	g.writeWaiting(b, "Waiting for Grow", false)
 	if starved := g.where(func(r *Rank) bool { return r.record != nil && g.contention(r.Rank) == maxContention }); len(starved) > 0 {
 		fmt.Fprintf(b, "Note: the CPUs of %s are overloaded, which can hide stragglers and slow links.\n",
 			g.name(starved...))
 	}
 	b.WriteString("\n")
+}
+
+// writeWaiting writes a line that lists either the spares or the other waiting processes, if there are any.
+func (g *Group) writeWaiting(b *strings.Builder, title string, spares bool) {
+	var launchRanks []int
+	var hosts []string
+	for _, p := range g.Waiting {
+		if p.Spare == spares {
+			launchRanks = append(launchRanks, p.LaunchRank)
+			hosts = append(hosts, p.Host)
+		}
+	}
+	if len(launchRanks) > 0 {
+		fmt.Fprintf(b, "%s: launch %s on %s\n", title, ranklist.Phrase(unique(launchRanks)), formatHosts(hosts))
+	}
+}
+
+// formatHosts lists the distinct hosts, or abbreviates them if there are many.
+func formatHosts(hosts []string) string {
+	const maxHosts = 3
+	hosts = unique(hosts)
+	if len(hosts) > maxHosts {
+		return fmt.Sprintf("%s and %d more", hosts[0], len(hosts)-1)
+	}
+	return strings.Join(hosts, ", ")
 }
 
 // launchRanks returns the known launch ranks in ascending order.
