@@ -2,10 +2,12 @@ package allreduce
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/locality"
+	"github.com/ringo-ccl/ringo/internal/control/notify"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 )
@@ -43,6 +45,9 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	}
 
 	mesh, err := bootstrap.Join(ctx, c.membership(), c.joinContext, c.bootstrap())
+	if errors.Is(err, ErrFinished) {
+		c.notifyLauncher(notify.State{Finished: true})
+	}
 	if err != nil {
 		return nil, fmt.Errorf("join as rank %d of %d: %w", c.Rank, c.WorldSize, ctxerr.Wrap(ctx, err))
 	}

@@ -37,7 +37,7 @@ func TestRunResult(t *testing.T) {
 		{
 			name:  "spare takes over",
 			flags: "--spares 1",
-			cases: `0) member 1 2; kill -9 $$;; 1) member 1 2; await_exit 0; member 2 2;; 2) await_exit 0; member 2 2;;`,
+			cases: `0) member 1 2; kill -9 $$;; 1) member 1 2; member 2 2; await in-2-2;; 2) await_exit 0; member 2 2;;`,
 		},
 		{
 			name:  "spare is still starting",
@@ -62,7 +62,7 @@ func TestRunResult(t *testing.T) {
 		{
 			name:  "restart after a rank has left",
 			flags: "-np 3 --restarts 1",
-			cases: `0) member 1 3;; 1) member 2 2; await_exit 0; exit 9;; 2) member 2 2; await pid-1+; member 3 2;; 1+) member 3 2;;`,
+			cases: `0) member 1 3;; 1) member 2 2; await_exit 0; exit 9;; 2) member 2 2; await in-3-1; member 3 2;; 1+) member 3 2;;`,
 		},
 		{
 			name:  "former member outlasts the job",
@@ -161,4 +161,21 @@ func TestRunStopsLateReplacement(t *testing.T) {
 	r := cmdtest.Run(t, execute(t, "late-replacement", "-np", "3", "--restarts", "3"))
 	assert.Zero(t, r.Status, r.Stderr)
 	assert.Equal(t, 2, strings.Count(r.Stdout, "finished with 2 ranks"), r.Stdout)
+}
+
+// TestRunSpares runs real jobs in which rank 0 is killed, and a spare or a replacement takes its place.
+func TestRunSpares(t *testing.T) {
+	for _, flags := range []string{"--spares 1", "--spares 2 --restarts 1"} {
+		r := cmdtest.Run(t, execute(t, "spare", strings.Fields("-np 3 "+flags)...))
+		assert.Zero(t, r.Status, "%s: %s%s", flags, r.Stdout, r.Stderr)
+		assert.Equal(t, 3, strings.Count(r.Stdout, "finished with 3 ranks"), "%s: %s", flags, r.Stdout)
+	}
+}
+
+// TestRunIgnoresUnusedSpare checks that a spare that fails with ErrFinished is neither restarted nor blamed.
+func TestRunIgnoresUnusedSpare(t *testing.T) {
+	r := cmdtest.Run(t, execute(t, "outlast-spare", "-np", "2", "--spares", "1", "--restarts", "1"))
+	assert.Zero(t, r.Status, r.Stderr)
+	assert.Equal(t, 1, strings.Count(r.Stdout, "notified: finished\n"), r.Stdout)
+	assert.NotContains(t, r.Stderr, "ringo: rank 2")
 }

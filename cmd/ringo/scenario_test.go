@@ -39,6 +39,10 @@ func runScenario(scenario string) int {
 		return exitCode(train())
 	case "late-replacement":
 		return lateReplacement()
+	case "spare":
+		return exitCode(useSpare())
+	case "outlast-spare":
+		return outlastSpare()
 	case "recover":
 		return failRank1Once()
 	}
@@ -96,6 +100,48 @@ func lateReplacement() int {
 	}
 	fmt.Println("finished with", survivors.Size(), "ranks")
 	return exitCode(survivors.Close())
+}
+
+// useSpare kills the first process of rank 0. The others shrink the group, which MinSize holds at three.
+func useSpare() error {
+	ctx := context.Background()
+	g, err := allreduce.Join(ctx, allreduce.Config{MinSize: 3, DumpDir: "none"})
+	if err != nil {
+		return err
+	}
+	if os.Getenv("RINGO_RANK") == "0" && isFirstProcess("died") {
+		_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
+	}
+
+	if g.Barrier(ctx) != nil {
+		defer g.Close()
+		g, err = g.Shrink(ctx)
+		if err != nil {
+			return err
+		}
+		if err := g.Barrier(ctx); err != nil {
+			return err
+		}
+	}
+	fmt.Println("finished with", g.Size(), "ranks")
+	return g.Close()
+}
+
+// outlastSpare makes the members close the group, and exit only after the spare has failed with ErrFinished.
+func outlastSpare() int {
+	g, err := allreduce.Join(context.Background(), allreduce.Config{})
+	if errors.Is(err, allreduce.ErrFinished) {
+		text, _ := os.ReadFile(os.Getenv("RINGO_NOTIFY_FILE")) // the test expects its contents
+		fmt.Printf("notified: %s", text)
+		_ = os.WriteFile("dismissed", nil, 0o644) // otherwise the test times out
+	}
+	if err != nil {
+		return exitCode(err)
+	}
+
+	err = g.Close()
+	awaitFiles("dismissed", 1)
+	return exitCode(err)
 }
 
 // isFirstProcess creates the directory marker and reports whether no earlier process had done so.

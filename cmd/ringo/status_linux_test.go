@@ -61,6 +61,20 @@ func TestStatusFindsJob(t *testing.T) {
 	}
 }
 
+func TestStatusListsSpares(t *testing.T) {
+	job := ready(t, "idle", "--spares", "1")
+	require.EventuallyWithT(t, func(c *assert.CollectT) { // the spare may still be starting
+		r := ringo(t, "status", "--timeout=1m", "--pid", strconv.Itoa(job.Ranks[0]))
+		assert.Zero(c, r.Status, r.Stdout)
+		assert.Contains(c, r.Stdout, "size 2")
+		assert.Contains(c, r.Stdout, "Waiting as spares: launch rank 2 on ")
+	}, time.Minute, 10*time.Millisecond)
+
+	// The signal kills the spare, which does not fail the job.
+	require.NoError(t, job.Cmd.Process.Signal(syscall.SIGTERM))
+	assert.Zero(t, job.Wait(t, time.Minute))
+}
+
 func TestStatusExplainsRejection(t *testing.T) {
 	testenv.Long(t)
 	job := ready(t, "graceful")

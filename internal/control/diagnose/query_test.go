@@ -24,6 +24,7 @@ type liveJob struct {
 	store   *rendezvous.Memory
 	clients map[int]*rendezvous.MemoryClient
 	nodes   map[int]*membership.Node
+	spares  int // among the ranks that join
 
 	mu          sync.Mutex
 	generations map[int]*membership.Generation
@@ -50,6 +51,7 @@ func (j *liveJob) join(size int, ranks ...int) {
 		node, err := membership.Open(j.t.Context(), membership.Config{
 			Store:       client,
 			Launch:      rendezvous.Launch{Rank: rank, WorldSize: size},
+			Spares:      j.spares,
 			Name:        "world",
 			PeerTimeout: time.Minute,
 			Log:         slog.New(slog.DiscardHandler),
@@ -126,6 +128,36 @@ func TestQueryWithDifferentSizes(t *testing.T) {
 			_, states := j.query()
 			assert.Len(t, states, 6)
 		}
+	})
+}
+
+// TestQueryWithSpare checks that a spare is not a rank, neither before nor after the group has formed.
+func TestQueryWithSpare(t *testing.T) {
+	withLiveJob(t, func(t *testing.T, j *liveJob) {
+		j.spares = 2
+		j.join(4, 0, 3)
+		r, states := j.query()
+		assert.Equal(t, []diagnose.State{diagnose.Joining, diagnose.NotJoined}, states)
+		assert.Equal(t, []string{"world: missing-call [1]"}, findings(r))
+		assert.Contains(t, r.String(), "Waiting as spares: launch rank 3 on ")
+
+		j.join(4, 1, 2)
+		j.replyWith(world(2))
+		r, _ = j.query()
+		assert.Empty(t, findings(r))
+		assert.Contains(t, r.String(), "Waiting as spares: launch ranks 2, 3 on ")
+	})
+}
+
+func TestQueryReplacement(t *testing.T) {
+	withLiveJob(t, func(t *testing.T, j *liveJob) {
+		j.join(2, 0, 1)
+		j.replyWith(world(2))
+		j.join(3, 2)
+
+		r, _ := j.query()
+		assert.Empty(t, findings(r))
+		assert.Contains(t, r.String(), "Waiting for Grow: launch rank 2 on ")
 	})
 }
 
