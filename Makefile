@@ -238,7 +238,7 @@ $(NO_ETCD) $(GO) build -buildvcs=$(VCS) -o out/faults/bin/ ./cmd/internal/faults
 out/faults/bin/faults -oracle detection -n $(or $(FAULTS),300) -seed $(or $(SEED),0)
 endef
 
-## e2e.faults: recovery from FAULTS=500 overlapping faults, with SEED= (root; 4 min)
+## e2e.faults: recovery from FAULTS=500 overlapping faults, and its duration, with SEED= (root; 15 min)
 define e2e.faults
 @$(HOST_TOOLS)
 @$(INSTALL_ETCD)

@@ -24,7 +24,8 @@ type oracle struct {
 
 var oracles = map[string]oracle{
 	"detection": {run: runDetection, faults: 300, parallelism: 6},
-	"recovery":  {run: runRecovery, faults: 500, parallelism: 10},
+	"recovery":  {run: runRecovery, faults: 500, parallelism: 8},
+	"latency":   {run: measureLatency},
 }
 
 // A campaign holds the settings of one run of the command.
@@ -45,10 +46,10 @@ func Main() int {
 
 func campaignMain() int {
 	var c campaign
-	flag.StringVar(&c.oracle, "oracle", "", "what to check: detection, or recovery (needs ringo next to this program, and etcd)")
+	flag.StringVar(&c.oracle, "oracle", "", "detection, recovery or latency; the last two need ringo next to this program, and etcd")
 	flag.IntVar(&c.faults, "n", 0, "number of faults to inject (default 300 for detection, 500 for recovery)")
 	flag.Uint64Var(&c.seed, "seed", 0, "seed of the first job, incremented for each further one (default random)")
-	flag.IntVar(&c.parallelism, "j", 0, "number of jobs to run in parallel (default 6 for detection, 10 for recovery)")
+	flag.IntVar(&c.parallelism, "j", 0, "number of jobs to run in parallel (default 6 for detection, 8 for recovery)")
 	flag.BoolVar(&c.latency, "latency", true, "with the recovery oracle, also measure the recovery time")
 	flag.StringVar(&c.outDir, "o", "", "directory for results and the logs of failed jobs (default out/faults/ORACLE)")
 	flag.Parse()
@@ -65,7 +66,7 @@ func campaignMain() int {
 func (c *campaign) run(ctx context.Context) error {
 	o, ok := oracles[c.oracle]
 	if !ok {
-		return fmt.Errorf("-oracle is %q, want detection or recovery", c.oracle)
+		return fmt.Errorf("-oracle is %q, want detection, recovery or latency", c.oracle)
 	}
 	c.faults = cmp.Or(c.faults, o.faults)
 	c.seed = cmp.Or(c.seed, rand.Uint64N(1e9))
@@ -79,7 +80,9 @@ func (c *campaign) run(ctx context.Context) error {
 		return err
 	}
 
-	fmt.Printf("%d faults from seed %d, %d jobs at a time\n", c.faults, c.seed, c.parallelism)
+	if o.faults > 0 {
+		fmt.Printf("%d faults from seed %d, %d jobs at a time\n", c.faults, c.seed, c.parallelism)
+	}
 	return o.run(ctx, c)
 }
 

@@ -4,12 +4,14 @@
 //     an error in time, and that error must name the right rank. After a harmless fault, the job must
 //     go on.
 //   - Recovery ("make e2e SUITE=faults") injects rounds of overlapping faults into jobs that shrink and
-//     grow. Their history must show no split brain, hang, wrong result or loss of a healthy rank. It
-//     then measures the recovery time.
+//     grow, with and without spares. Their history must show no split brain, hang or wrong result, and
+//     a fault may cost only the ranks that have it. It then measures the recovery time, which
+//     "-oracle latency" does alone.
 //
 // A seed determines the faults, but not how the processes are scheduled.
 //
 // To add a fault, add an entry to detectionFaults or recoveryFaults. It chooses the targets, states what
 // the oracle must expect, and calls an injector of package harness. To run all faults with another store
-// or setting, add an entry to detectionModes or recoveryModes.
+// or setting, add an entry to detectionModes or recoveryModes. For another size or placement, add one to
+// recoveryShapes.
 package faults

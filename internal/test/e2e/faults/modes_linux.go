@@ -32,7 +32,11 @@ var (
 )
 
 func startStandaloneStore(_ context.Context, h *testhosts.Host) (harness.Store, error) {
-	return harness.StartStandaloneStore(h, ringoPath(), jobName)
+	store, err := harness.StartStandaloneStore(h, ringoPath(), jobName)
+	if err != nil {
+		return nil, err // not store, whose nil pointer would make a non-nil interface
+	}
+	return store, nil
 }
 
 func startEtcdStore(ctx context.Context, h *testhosts.Host) (harness.Store, error) {

@@ -2,7 +2,9 @@ package faults
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
@@ -27,6 +29,8 @@ var recoveryFaults = []recoveryFault{
 	{"killed and restarted at once", onVictim((*round).restart)},
 	{"killed in Grow", onVictim((*round).crashInGrow)},
 	{"left", onVictim((*round).leave)},
+	{"spare killed", onSpare((*round).kill)},
+	{"spare frozen", onSpare((*round).freezeSpare)},
 
 	{"frozen", onVictim((*round).freeze)},
 	{"frozen for about the peer timeout", onVictim((*round).freezeNearTimeout)},
@@ -36,15 +40,22 @@ var recoveryFaults = []recoveryFault{
 
 	{"joiner killed", always((*round).killJoiner)},
 	{"joiner gives up", always((*round).addImpatientJoiner)},
+	{"joiner hangs in its first Open", always(addHangingJoiner(1))},
+	{"joiner hangs in its second Open", always(addHangingJoiner(2))},
+	{"replacement hangs", onVictim((*round).restartHanging)},
 
 	{"store connections reset", always((*round).resetStoreConnections)},
 	{"store unreachable", disturbance((*round).isolateStore)},
+	{"store restarted", restartStore(syscall.SIGTERM)},
+	{"store killed and restarted", restartStore(syscall.SIGKILL)},
 	{"etcd leader killed", (*round).killEtcdLeader},
 
 	{"host isolated", disturbance(cutOff(1, outbound|inbound))},
 	{"partition into halves", disturbance(cutOff(2, outbound|inbound))},
 	{"host cannot send", disturbance(cutOff(1, outbound))},
 	{"host cannot receive", disturbance(cutOff(1, inbound))},
+	{"host loses its data network", cutDataNetwork(outbound | inbound)},
+	{"host cannot send data", cutDataNetwork(outbound)},
 	{"one-way partition", disturbance((*round).blockOnePath)},
 	{"transient packet loss", disturbance(dropBriefly(testhosts.RandomPackets(5)))},
 	{"transient firewall", disturbance(dropBriefly(testhosts.SYNPackets))},
@@ -57,6 +68,8 @@ var openingFaults = []recoveryFault{
 	{"second kill in Agree", always(crashInRecovery(harness.InAgree))},
 	{"no descriptors in Shrink", always((*round).exhaustDescriptors)},
 	{"stuck", onVictim((*round).stall)},
+	{"host cut off from the store", always((*round).cutOffFromStore)},
+	{"kill while a host is cut off from the store", (*round).killWhileCutOffFromStore},
 }
 
 // always applies a fault to any round.
@@ -75,6 +88,19 @@ func onVictim(inject func(*round, *process)) injector {
 			return false
 		}
 		inject(r, victims[0])
+		return true
+	}
+}
+
+// onSpare applies a fault to a random healthy process that was not a member when the round began, if the job
+// has spares. An earlier fault may have made it one since.
+func onSpare(inject func(*round, *process)) injector {
+	return func(r *round) bool {
+		spares := r.ranksWhere(func(p *process) bool { return p.fate == healthy && !slices.Contains(r.members, p) })
+		if r.shape.spares == 0 || len(spares) == 0 {
+			return false
+		}
+		inject(r, pick(r.random, spares))
 		return true
 	}
 }
@@ -117,8 +143,7 @@ func (r *round) killHost(victim *process) {
 // restart starts a replacement while the killed process may still hold its lease.
 func (r *round) restart(p *process) {
 	r.kill(p)
-	r.replace(p.Number)
-	r.restarted = append(r.restarted, r.ranks[p.Number])
+	r.replace(p.Number, harness.Override{})
 }
 
 func (r *round) leave(p *process) {
@@ -162,6 +187,13 @@ func (r *round) exhaustDescriptors() {
 
 func (r *round) freeze(p *process) {
 	r.mark(p, fenced)
+	p.Freeze()
+	r.afterRecovery(p.Thaw)
+}
+
+// freezeSpare freezes a spare, which the group may try to admit.
+func (r *round) freezeSpare(p *process) {
+	r.mark(p, suspect)
 	p.Freeze()
 	r.afterRecovery(p.Thaw)
 }
@@ -220,9 +252,43 @@ func (r *round) killJoiner() {
 
 // addImpatientJoiner starts a rank whose Join times out at about the time of the group's next Grow.
 func (r *round) addImpatientJoiner() {
-	plan := recoveryPlan
+	plan := r.plan
 	plan.JoinTimeout = r.between(10*time.Millisecond, 130*time.Millisecond)
 	r.addJoiner(doomed, harness.Override{Plan: plan})
+}
+
+// hanging returns the override for a process that hangs in the given call of a driver's Open. It makes the
+// first before it is admitted, and the second afterward.
+func (r *round) hanging(open int) harness.Override {
+	plan := r.plan
+	plan.HangInOpen = open
+	return harness.Override{Plan: plan}
+}
+
+func addHangingJoiner(open int) func(*round) {
+	return func(r *round) {
+		p := r.addJoiner(doomed, r.hanging(open))
+		if p == nil {
+			return
+		}
+		r.afterRecovery(p.Kill)
+
+		// Another fault may keep it from getting that far.
+		r.await(p.Name+" to hang", func() bool { return p.hanging || p.exited })
+		r.sleep(2 * r.plan.Pause) // for a call of Grow
+	}
+}
+
+// restartHanging kills a rank and starts a replacement that hangs. In a job with spares, one of those must
+// get the place.
+func (r *round) restartHanging(p *process) {
+	r.kill(p)
+	r.replace(p.Number, r.hanging(1+r.random.IntN(2)))
+
+	replacement := r.ranks[p.Number]
+	r.mark(replacement, doomed)
+	r.afterRecovery(replacement.Kill)
+	r.sleep(peerTimeout / 4) // for it to ask to join
 }
 
 // Faults of the store. No rank may be lost because of them.
@@ -235,6 +301,63 @@ func (r *round) isolateStore() {
 	r.check(harness.Partition(r.net, only(r.storeHost), nil))
 	r.sleep(r.longerThanLease())
 	r.check(r.net.Heal())
+}
+
+// restartStore ends the standalone store with signal, and starts it again, possibly after all leases would
+// have expired.
+func restartStore(signal syscall.Signal) injector {
+	return func(r *round) bool {
+		store, ok := r.store.(*harness.StandaloneStore)
+		if !ok || r.disturbed {
+			return false
+		}
+		r.disturbed = true
+
+		ctx, cancel := context.WithTimeout(r.ctx, phaseTimeout)
+		defer cancel()
+		if err := store.Stop(ctx, signal); err != nil {
+			r.fail(fmt.Errorf("%w: stop the store: %w", errHang, err))
+			return true
+		}
+		r.sleep(r.upToAnyScale(2*peerTimeout, 4))
+		r.check(store.Start())
+		return true
+	}
+}
+
+// cutOffFromStore lets the leases of one host expire. Its ranks still reach their peers, so they must stay.
+func (r *round) cutOffFromStore() {
+	r.closed = true
+	r.check(harness.Partition(r.net, only(r.targets[0]), only(r.storeHost)))
+	until := time.Now().Add(r.between(2*peerTimeout, 3*peerTimeout))
+	r.await("the group to outlast its leases", func() bool {
+		// An evicted rank cannot learn of that and exit, so look at the errors.
+		for _, p := range r.members {
+			if p.last.Kind == harness.Failed {
+				r.fail(fmt.Errorf("%w: %s: %s", errLostRank, p.Name, p.last.Text))
+			}
+		}
+		return r.commonGroup(r.members, until) != nil
+	})
+
+	r.check(r.net.Heal())
+	r.sleep(peerTimeout) // for new leases, without which the next round's faults would cost these ranks
+}
+
+// killWhileCutOffFromStore makes the membership change while one host cannot take part in that.
+func (r *round) killWhileCutOffFromStore() bool {
+	host := r.targets[0]
+	victims := slices.DeleteFunc(r.victims(), func(p *process) bool { return p.Host == host })
+	if len(victims) == 0 {
+		return false
+	}
+
+	r.closed = true
+	r.impair(only(host), fenced)
+	r.check(harness.Partition(r.net, only(host), only(r.storeHost)))
+	r.sleep(r.upTo(2 * peerTimeout))
+	r.kill(victims[0])
+	return true
 }
 
 func (r *round) killEtcdLeader() bool {
@@ -270,22 +393,51 @@ func cutOff(n int, blocked directions) func(*round) {
 		rest := append([]*testhosts.Host{r.spared, r.storeHost}, r.targets[n:]...)
 
 		r.impair(victims, fenced)
-		if blocked&outbound != 0 {
-			r.check(harness.Block(r.net, victims, rest))
+		r.block(victims, rest, blocked)
+	}
+}
+
+func (r *round) block(victims, rest []*testhosts.Host, blocked directions) {
+	if blocked&outbound != 0 {
+		r.check(harness.Block(r.net, victims, rest))
+	}
+	if blocked&inbound != 0 {
+		r.check(harness.Block(r.net, rest, victims))
+	}
+}
+
+// cutDataNetwork separates a host from the other hosts, but not from the store. Only the number of ranks on
+// each side then shows which one has the fault, so the healthy ranks must be the majority, and no other fault
+// may follow.
+func cutDataNetwork(blocked directions) injector {
+	return func(r *round) bool {
+		host := r.targets[0]
+		inside := r.ranksWhere(func(p *process) bool { return p.Host == host })
+		outside := r.healthyMembers(func(h *testhosts.Host) bool { return h != host })
+		if r.disturbed || len(outside) <= len(inside) {
+			return false
 		}
-		if blocked&inbound != 0 {
-			r.check(harness.Block(r.net, rest, victims))
-		}
+
+		r.closed = true
+		r.impair(only(host), fenced)
+		r.block(only(host), append(only(r.spared), r.targets[1:]...), blocked)
+		return true
 	}
 }
 
 // blockOnePath drops the packets from one host to another. Both still reach the store, so the ranks of
-// either may be evicted, or none if the job does not use the path.
+// one of them may be evicted, or none if the job does not use the path.
 func (r *round) blockOnePath() {
 	from, to := r.targets[0], r.targets[1]
+	ends := [2][]*process{
+		r.healthyMembers(func(h *testhosts.Host) bool { return h == from }),
+		r.healthyMembers(func(h *testhosts.Host) bool { return h == to }),
+	}
 	r.impair([]*testhosts.Host{from, to}, suspect)
+	r.pathEnds = ends
+
 	r.check(harness.Block(r.net, only(from), only(to)))
-	r.sleep(5 * stepPause) // for every message size to be used
+	r.sleep(5 * r.plan.Pause) // for every message size to be used
 }
 
 // dropBriefly drops the packets that match, for too short a time to cost a rank.

@@ -1,6 +1,7 @@
 package faults
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -20,11 +21,12 @@ var (
 // A history checks that the events of a job, in any order, describe a single sequence of groups.
 type history struct {
 	members map[int][]string // member IDs, by generation
+	fences  map[int]uint64   // the fencing number, by generation
 	agreed  map[int]uint64   // the result of Agree, by generation
 }
 
 func newHistory() history {
-	return history{members: map[int][]string{}, agreed: map[int]uint64{}}
+	return history{members: map[int][]string{}, fences: map[int]uint64{}, agreed: map[int]uint64{}}
 }
 
 // add records e. It returns an error if e reports a wrong result or contradicts an earlier event.
@@ -35,7 +37,7 @@ func (h history) add(e harness.Event) error {
 	case harness.Agreed:
 		return h.addAgreement(e.Generation, e.Flags)
 	case harness.Joined, harness.Shrunk, harness.Grown:
-		return h.addGroup(e.Generation, e.Members)
+		return errors.Join(h.addGroup(e.Generation, e.Members), h.addFence(e.Generation, e.Fence))
 	default:
 		return nil
 	}
@@ -55,6 +57,18 @@ func (h history) addGroup(generation int, members []string) error {
 	}
 	h.members[generation] = members
 	return h.checkFencing()
+}
+
+// addFence checks that a generation has one fencing number, which exceeds those of the earlier ones.
+func (h history) addFence(generation int, fence uint64) error {
+	for otherGeneration, other := range h.fences {
+		if cmp.Compare(fence, other) != cmp.Compare(generation, otherGeneration) {
+			return fmt.Errorf("%w: Fence is %d in generation %d, and %d in generation %d",
+				errSplitBrain, fence, generation, other, otherGeneration)
+		}
+	}
+	h.fences[generation] = fence
+	return nil
 }
 
 // checkFencing checks that no member returns after a generation that omitted it. Not every generation is

@@ -11,7 +11,7 @@ import (
 
 func TestHistory(t *testing.T) {
 	group := func(kind harness.Kind, generation int, members ...string) harness.Event {
-		return harness.Event{Kind: kind, Generation: generation, Members: members}
+		return harness.Event{Kind: kind, Generation: generation, Members: members, Fence: uint64(100 + generation)}
 	}
 	tests := map[string]struct {
 		events []harness.Event
@@ -26,6 +26,14 @@ func TestHistory(t *testing.T) {
 		},
 		"no fencing": {
 			events: []harness.Event{group(harness.Joined, 1, "a", "b"), group(harness.Grown, 3, "b"), group(harness.Shrunk, 2, "a")},
+			want:   errSplitBrain,
+		},
+		"repeated fencing number": {
+			events: []harness.Event{group(harness.Joined, 1, "a"), {Kind: harness.Shrunk, Generation: 2, Fence: 101}},
+			want:   errSplitBrain,
+		},
+		"two fencing numbers": {
+			events: []harness.Event{group(harness.Joined, 1), {Kind: harness.Joined, Generation: 1, Fence: 102}},
 			want:   errSplitBrain,
 		},
 		"disagreement": {

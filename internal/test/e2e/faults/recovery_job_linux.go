@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
-	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 )
 
 const (
@@ -34,18 +33,21 @@ var recoveryPlan = harness.Plan{
 	Grow:        true,
 }
 
+// sparesVariable returns the environment entry that makes spares of the last n processes.
+func sparesVariable(n int) string { return fmt.Sprint("RINGO_SPARES=", n) }
+
 // noDumps keeps the many aborted groups of a campaign from writing their flight records.
 const noDumps = "RINGO_DUMP_DIR=none"
 
 // A fate is what may happen to a process as a result of the current faults. Faults only move it to the
-// right. Once the group is complete again, all of its processes are healthy.
+// right. Once the group is complete again, all of its members are healthy.
 //
 //	healthy -> suspect -> fenced -> doomed
 type fate int
 
 const (
 	healthy fate = iota // must stay in the group
-	suspect             // may be evicted
+	suspect             // may be evicted or, if it is not a member yet, fail to join
 	fenced              // must be evicted, and must exit with ErrEvicted when the fault ends
 	doomed              // must exit
 )
@@ -56,19 +58,30 @@ type process struct {
 	fate          fate // only the job's main goroutine uses it
 
 	// Guarded by recoveryJob.mu.
-	memberID  string
-	last      harness.Event
-	firstStep harness.Event // of the latest generation that completed one
-	exited    bool
+	memberID   string // "" while the process is in Join
+	last       harness.Event
+	firstSteps map[int]time.Time // by generation
+	hanging    bool
+	exited     bool
 }
+
+func newProcess(r *harness.Rank) *process {
+	return &process{Rank: r, firstSteps: map[int]time.Time{}}
+}
+
+// waiting reports whether p is a spare or a replacement that has not been admitted.
+func (p *process) waiting() bool { return p.memberID == "" && !p.exited }
 
 func (p *process) record(e harness.Event) {
 	p.last = e
+	if e.Kind == harness.Hanging {
+		p.hanging = true
+	}
 	if e.Kind == harness.Joined {
 		p.memberID = e.ID
 	}
-	if e.Kind == harness.Stepped && e.Generation != p.firstStep.Generation {
-		p.firstStep = e
+	if _, known := p.firstSteps[e.Generation]; e.Kind == harness.Stepped && !known {
+		p.firstSteps[e.Generation] = e.Time
 	}
 }
 
@@ -80,7 +93,7 @@ func (p *process) mayHaveExited() bool {
 	case doomed:
 		return true
 	default: // suspect or fenced
-		return p.last.Kind == harness.Evicted
+		return p.last.Kind == harness.Evicted || (p.memberID == "" && p.last.Kind == harness.GaveUp)
 	}
 }
 
@@ -92,6 +105,10 @@ type recoveryJob struct {
 	*testbed
 	fail context.CancelCauseFunc
 
+	shape shape
+	plan  harness.Plan
+	size  int // of the full group
+
 	job   *harness.Job
 	ranks []*process // the latest process of each launch rank; only the main goroutine uses the slice
 
@@ -99,17 +116,19 @@ type recoveryJob struct {
 	history history
 }
 
-func newRecoveryJob(ctx context.Context, seed uint64, m mode) *recoveryJob {
+func newRecoveryJob(ctx context.Context, seed uint64, m mode, s shape) *recoveryJob {
 	ctx, cancel := context.WithCancelCause(ctx)
-	return &recoveryJob{testbed: newTestbed(ctx, seed, m), fail: cancel, history: newHistory()}
+	j := &recoveryJob{testbed: newTestbed(ctx, seed, m), fail: cancel, shape: s, plan: recoveryPlan, history: newHistory()}
+	j.plan.Pause = s.pause
+	j.size = s.minRanks + j.random.IntN(s.maxRanks-s.minRanks+1)
+	return j
 }
 
-// run calls body on a testbed with the given number of hosts, and returns the job's first error. It keeps
-// the log only if there is one.
-func (j *recoveryJob) run(logPath string, hosts int, body func()) error {
+// run calls body on an open testbed, and returns the job's first error. It keeps the log only if there is one.
+func (j *recoveryJob) run(logPath string, body func()) error {
 	defer j.fail(nil) // releases ctx
 	defer j.close()
-	if err := j.open(logPath, hosts); err != nil {
+	if err := j.open(logPath, j.shape.hosts); err != nil {
 		return err
 	}
 
@@ -146,14 +165,10 @@ func (j *recoveryJob) check(err error) {
 	}
 }
 
-// start starts the ranks, in round-robin order, and waits until they are running.
-func (j *recoveryJob) start(size int) {
-	var hosts []*testhosts.Host
-	for rank := range size {
-		hosts = append(hosts, j.hosts[rank%len(j.hosts)])
-	}
-	j.job = j.newJob(jobName, recoveryPlan, hosts)
-	j.job.Env = append(j.job.Env, noDumps)
+// start starts the ranks and the spares, and waits until the ranks are running.
+func (j *recoveryJob) start() {
+	j.job = j.newJob(jobName, j.plan, j.shape.place(j.size+j.shape.spares, j.hosts))
+	j.job.Env = append(j.job.Env, noDumps, sparesVariable(j.shape.spares))
 
 	if err := j.job.StartAll(); err != nil {
 		j.fail(err)
@@ -166,8 +181,8 @@ func (j *recoveryJob) start(size int) {
 }
 
 // replace starts a new process for a launch rank.
-func (j *recoveryJob) replace(rank int) {
-	if err := j.job.Start(rank); err != nil {
+func (j *recoveryJob) replace(rank int, o harness.Override) {
+	if err := j.job.StartWith(rank, o); err != nil {
 		j.fail(err)
 		return
 	}
@@ -176,7 +191,7 @@ func (j *recoveryJob) replace(rank int) {
 
 // track returns a process whose state follows the events of r.
 func (j *recoveryJob) track(r *harness.Rank) *process {
-	p := &process{Rank: r}
+	p := newProcess(r)
 	j.followers.Go(func() {
 		j.checkOutput(r, p.record)
 
@@ -264,55 +279,87 @@ func (j *recoveryJob) ranksWhere(keep func(*process) bool) []*process {
 	return kept
 }
 
-// awaitSurvivors waits until the healthy ranks run without the fenced and doomed ones.
+// members returns the processes in j.ranks that have been admitted, including those that have since exited.
+func (j *recoveryJob) members() []*process {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.ranksWhere(func(p *process) bool { return p.memberID != "" })
+}
+
+// awaitSurvivors waits until the healthy ranks run without the fenced and doomed ones. A healthy process
+// may be left waiting only if the group has its full size.
 func (j *recoveryJob) awaitSurvivors() {
 	since := time.Now()
-	survivors := j.ranksWhere(func(p *process) bool { return p.fate == healthy })
 	casualties := j.ranksWhere(func(p *process) bool { return p.fate >= fenced })
 
 	j.await("the survivors to continue", func() bool {
+		survivors := j.ranksWhere(func(p *process) bool { return p.fate == healthy && !p.waiting() })
 		members := j.commonGroup(survivors, since)
 		for _, p := range casualties {
 			if slices.Contains(members, p.memberID) {
 				return false
 			}
 		}
-		return members != nil
+
+		unused := j.ranksWhere(func(p *process) bool { return p.fate == healthy && p.waiting() })
+		return members != nil && (len(unused) == 0 || len(members) >= j.size)
 	})
 }
 
-// restore replaces the ranks that exit until the group is complete and has run for a few steps.
+// restore replaces the processes that exit until the group is complete and has run for a few steps, and all
+// other processes are spares.
 func (j *recoveryJob) restore() {
-	since := time.Now().Add(2 * stepPause)
+	since := time.Now().Add(2 * j.plan.Pause)
+	var running []*process
 	j.await("the full group", func() bool {
 		for rank, p := range j.ranks {
 			if p.exited {
-				j.replace(rank)
+				j.replace(rank, harness.Override{})
 			}
 		}
-		return len(j.commonGroup(j.ranks, since)) == len(j.ranks)
+
+		running = j.ranksWhere(func(p *process) bool {
+			isSpare := p.waiting() && p.last.Kind == harness.Joining && p.fate < fenced
+			return !isSpare
+		})
+		return len(running) == j.size && len(j.commonGroup(running, since)) == j.size
 	})
 
-	// The ranks that exited have been replaced, and the suspects that remain were not evicted.
-	for _, p := range j.ranks {
+	// The suspects among the members were not evicted. A spare may have yet to notice what it has missed.
+	for _, p := range running {
 		p.fate = healthy
 	}
 }
 
-// stop makes all ranks leave and checks that nothing remains on their hosts.
+// stop ends the job, and checks that nothing remains on the hosts.
 func (j *recoveryJob) stop() {
 	if j.failed() {
 		return
 	}
 
+	// Spares would take the places of ranks that leave one by one.
+	expected := j.ranksWhere(func(p *process) bool { return p.fate == healthy })
 	for _, p := range j.ranks {
 		p.fate = doomed
-		p.Leave()
+		if j.shape.spares == 0 {
+			p.Leave()
+		}
 	}
-	j.await("all ranks to leave", func() bool {
-		left := j.ranksWhere(func(p *process) bool { return p.exited && p.last.Kind == harness.Done })
-		return len(left) == len(j.ranks)
+	if j.shape.spares > 0 {
+		j.job.Stop()
+	}
+
+	j.await("all processes to exit", func() bool {
+		return !slices.ContainsFunc(j.ranks, func(p *process) bool { return !p.exited })
 	})
+	if j.failed() {
+		return
+	}
+	for _, p := range expected {
+		if p.last.Kind != harness.Done { // p.last is final, so it needs no lock
+			j.fail(fmt.Errorf("%w: at the end, %s %s: %s", errLostRank, p.Name, p.last.Kind, p.last.Text))
+		}
+	}
 
 	leftovers, err := j.leftovers()
 	j.check(err)

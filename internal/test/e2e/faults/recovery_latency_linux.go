@@ -1,127 +1,218 @@
 package faults
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/report/quantile"
 	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
+	"github.com/ringo-ccl/ringo/internal/test/testhosts"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
-const latencyRanks = 8
+const (
+	latencyRanks = 8
+	// defaultPeerTimeout is that of a job that sets none.
+	defaultPeerTimeout = transport.DefaultPeerTimeout
+	// spareWarmUp is the time that a new spare gets to prepare. No event reports that it has.
+	spareWarmUp = time.Second
+)
 
 // A latencySetup is a deployment whose recovery time is measured.
 type latencySetup struct {
-	name    string
-	mode    mode
-	limit   time.Duration
-	measure func(*recoveryJob) []time.Duration
+	name            string
+	mode            mode
+	shape           shape
+	defaultTimeouts bool
+	limit           time.Duration
+	measure         func(*recoveryJob) []time.Duration
 }
 
-var latencySetups = []latencySetup{
-	// "ringo run" serves the store itself, so the testbed starts none.
-	{name: "ringo-run", mode: mode{}, limit: time.Second, measure: killUnderLauncher},
-	{name: "standalone", mode: standaloneMode, limit: peerTimeout + 2*time.Second, measure: killWithoutWitness},
-	{name: "etcd", mode: etcdMode, limit: peerTimeout + 2*time.Second, measure: killWithoutWitness},
+// latencyShape returns a shape with latencyRanks ranks.
+func latencyShape(hosts, spares int) shape {
+	return shape{hosts: hosts, minRanks: latencyRanks, maxRanks: latencyRanks, spares: spares, pause: stepPause}
 }
 
-// measureLatency prints the time from a kill until all survivors have completed a collective in a new
-// group. It returns an error if that exceeds the limit.
+// latencySetups holds batches of setups that run at the same time. "ringo run" serves the store itself, so
+// its setups have no mode.
+var latencySetups = [][]latencySetup{
+	{
+		{name: "kill, ringo run", shape: latencyShape(1, 0), limit: time.Second, measure: killUnderLauncher},
+		{name: "kill, standalone", mode: standaloneMode, shape: latencyShape(latencyRanks, 0),
+			limit: peerTimeout + 2*time.Second, measure: killEachRank},
+		{name: "kill, etcd", mode: etcdMode, shape: latencyShape(latencyRanks, 0),
+			limit: peerTimeout + 2*time.Second, measure: killEachRank},
+	},
+	{
+		{name: "kill with a spare, ringo run", shape: latencyShape(1, 1), defaultTimeouts: true,
+			limit: time.Second, measure: killUnderLauncher},
+	},
+	{
+		{name: "kill with a spare, standalone", mode: standaloneMode, shape: latencyShape(latencyRanks+1, 1), defaultTimeouts: true,
+			limit: time.Second, measure: killEachRank},
+	},
+	{
+		{name: "host loses its data network", mode: standaloneMode, shape: denseShape, defaultTimeouts: true,
+			limit: defaultPeerTimeout + 10*time.Second, measure: cutOffEachHost(false)},
+		{name: "host loses all networks", mode: standaloneMode, shape: denseShape, defaultTimeouts: true,
+			limit: defaultPeerTimeout + 10*time.Second, measure: cutOffEachHost(true)},
+	},
+}
+
+// measureLatency prints the time from a fault until all ranks of the next group have completed a collective.
+// It returns an error if that exceeds the limit.
 func measureLatency(ctx context.Context, c *campaign) error {
-	fmt.Printf("\n| Recovery of %d ranks, peer timeout %v | Kills | Median (s) | Maximum (s) | Limit (s) |\n", latencyRanks, peerTimeout)
-	fmt.Println("| --- | ---: | ---: | ---: | ---: |")
+	fmt.Println("\n| Recovery | Ranks | Hosts | Peer timeout (s) | Faults | Median (s) | Maximum (s) | Limit (s) |")
+	fmt.Println("| --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: |")
 
-	errs := make([]error, len(latencySetups))
-	var jobs sync.WaitGroup
-	for i, setup := range latencySetups {
-		jobs.Go(func() { errs[i] = setup.run(ctx, c) })
+	var errs []error
+	for _, batch := range latencySetups {
+		results := make([]error, len(batch))
+		var jobs sync.WaitGroup
+		for i, setup := range batch {
+			jobs.Go(func() { results[i] = setup.run(ctx, c) })
+		}
+		jobs.Wait()
+		errs = append(errs, results...)
 	}
-	jobs.Wait()
 	return errors.Join(errs...)
 }
 
 // run measures the setup and prints its row of the table.
 func (s latencySetup) run(ctx context.Context, c *campaign) error {
-	j := newRecoveryJob(ctx, c.seed, s.mode)
-	return j.run(c.logPath("latency-"+s.name), latencyRanks, func() {
+	j := newRecoveryJob(ctx, c.seed, s.mode, s.shape)
+	if s.defaultTimeouts {
+		j.plan.PeerTimeout = 0
+		j.plan.OpTimeout = 0
+	}
+
+	logName := strings.NewReplacer(", ", "-", " ", "-").Replace("latency " + s.name)
+	return j.run(c.logPath(logName), func() {
 		times := s.measure(j)
 		if j.failed() {
 			return
 		}
 
+		timeout := cmp.Or(j.plan.PeerTimeout, defaultPeerTimeout)
 		median := quantile.Of(times, 0.5)
 		worst := slices.Max(times)
-		fmt.Printf("| %s | %d | %.2f | %.2f | %.0f |\n", s.name, len(times), median.Seconds(), worst.Seconds(), s.limit.Seconds())
+		fmt.Printf("| %s | %d | %d | %.0f | %d | %.2f | %.2f | %.0f |\n",
+			s.name, j.size, s.shape.hosts, timeout.Seconds(), len(times), median.Seconds(), worst.Seconds(), s.limit.Seconds())
 		if worst >= s.limit {
 			j.fail(fmt.Errorf("recovery took %v, want less than %v", worst, s.limit))
 		}
 	})
 }
 
-// timeRecovery calls kill, which must kill victim, at a random time. It returns how long the rest of group
-// then takes to complete a step without victim.
-func timeRecovery(j *recoveryJob, group []*process, victim *process, kill func()) time.Duration {
-	survivors := slices.DeleteFunc(slices.Clone(group), func(p *process) bool { return p == victim })
+// timeRecovery calls inject, which must remove victims from the group, at a random time. It returns how long
+// the other processes of the job, which all returns with j.mu held, then take to complete a step without
+// the victims. If the job has spares, that group must have the full size.
+func timeRecovery(j *recoveryJob, all func() []*process, victims []*process, inject func()) time.Duration {
+	wantSize := min(j.size, j.size-len(victims)+j.shape.spares)
+	if j.shape.spares > 0 {
+		j.sleep(spareWarmUp)
+	}
 	j.sleep(j.upTo(peerTimeout / 8))
-	victim.fate = doomed
 	start := time.Now()
-	kill()
+	inject()
 
 	// Use the times of the events, so that the polling interval does not count.
 	var elapsed time.Duration
 	j.await("the survivors to continue", func() bool {
-		for _, p := range survivors {
-			members := j.history.members[p.firstStep.Generation]
-			if slices.Contains(members, victim.memberID) {
-				return false // p has not completed a step in the new group yet
+		finished := map[int][]time.Time{} // the first steps of each generation
+		for _, p := range all() {
+			for generation, at := range p.firstSteps {
+				finished[generation] = append(finished[generation], at)
 			}
-			elapsed = max(elapsed, p.firstStep.Time.Sub(start))
 		}
-		return true
+
+		for _, generation := range slices.Sorted(maps.Keys(finished)) {
+			members := j.history.members[generation]
+			times := finished[generation]
+			hasVictim := slices.ContainsFunc(victims, func(p *process) bool { return slices.Contains(members, p.memberID) })
+			elapsed = slices.MaxFunc(times, time.Time.Compare).Sub(start)
+			if elapsed > 0 && !hasVictim && len(members) >= wantSize && len(times) == len(members) {
+				return true
+			}
+		}
+		return false
 	})
 	return elapsed
 }
 
-// killWithoutWitness kills each rank in turn. Each has its own host, so only its lease proves its death.
-func killWithoutWitness(j *recoveryJob) []time.Duration {
-	j.start(latencyRanks)
+// killEachRank kills each of the first ranks in turn. Each has its own host, so no witness reports its exit.
+func killEachRank(j *recoveryJob) []time.Duration {
+	j.start()
+	all := func() []*process { return j.ranks }
 
 	var times []time.Duration
-	for _, victim := range j.ranks {
-		times = append(times, timeRecovery(j, j.ranks, victim, victim.Kill))
+	for _, victim := range j.members() {
+		victim.fate = doomed
+		times = append(times, timeRecovery(j, all, []*process{victim}, victim.Kill))
 		j.restore()
 	}
 	return times
 }
 
-// killUnderLauncher repeatedly kills the oldest worker of "ringo run", which restarts it.
+// cutOffEachHost separates each host in turn from the others, and also from the store if fromStore is set.
+func cutOffEachHost(fromStore bool) func(*recoveryJob) []time.Duration {
+	return func(j *recoveryJob) []time.Duration {
+		j.start()
+		all := func() []*process { return j.ranks }
+
+		var times []time.Duration
+		for _, host := range j.hosts {
+			rest := slices.DeleteFunc(slices.Clone(j.hosts), func(h *testhosts.Host) bool { return h == host })
+			if fromStore {
+				rest = append(rest, j.storeHost)
+			}
+			victims := j.ranksWhere(func(p *process) bool { return p.Host == host })
+			for _, p := range victims {
+				p.fate = fenced
+			}
+
+			cut := func() { j.check(harness.Partition(j.net, only(host), rest)) }
+			times = append(times, timeRecovery(j, all, victims, cut))
+			j.check(j.net.Heal())
+			j.restore()
+		}
+		return times
+	}
+}
+
+// killUnderLauncher repeatedly kills the oldest member among the workers of "ringo run", which restarts it.
 func killUnderLauncher(j *recoveryJob) []time.Duration {
-	const kills = 3 * latencyRanks
+	const kills = 2 * latencyRanks
 	host := j.hosts[0]
 
-	job := j.newJob(jobName, recoveryPlan, only(host))
+	job := j.newJob(jobName, j.plan, only(host))
 	job.Variables = harness.NoVariables
 	job.Env = append(harness.Credentials(jobName), noDumps)
-	job.Wrapper = []string{ringoPath(), "run", "--label=false", "-np", fmt.Sprint(latencyRanks), "--restarts", fmt.Sprint(kills)}
+	job.Wrapper = []string{ringoPath(), "run", "--label=false",
+		"-np", fmt.Sprint(j.size), "--spares", fmt.Sprint(j.shape.spares), "--restarts", fmt.Sprint(kills)}
 	if err := job.StartAll(); err != nil {
 		j.fail(err)
 		return nil
 	}
 	workers := &launchedWorkers{byPID: map[int]*process{}}
 	j.followers.Go(func() { j.checkOutput(job.Ranks[0], workers.record) })
+	all := func() []*process { return workers.all }
 
 	var times []time.Duration
 	for killed := range kills {
 		var group []*process
 		var victimPID int
 		j.await("the full group", func() bool {
-			// The oldest workers are those that were killed. The last replacement may not have started yet.
-			group = workers.all[killed:]
-			if len(group) != latencyRanks {
+			group = slices.DeleteFunc(slices.Clone(workers.all), func(p *process) bool { return p.fate == doomed || p.waiting() })
+			replaced := len(workers.all) == j.size+j.shape.spares+killed
+			if !replaced || len(group) != j.size {
 				return false
 			}
 			victimPID = group[0].last.PID
@@ -132,8 +223,9 @@ func killUnderLauncher(j *recoveryJob) []time.Duration {
 		}
 
 		// The PID is valid only on the host, so kill it from there.
+		group[0].fate = doomed
 		kill := func() { j.check(host.Run(fmt.Sprint("kill -9 ", victimPID), "sh")) }
-		times = append(times, timeRecovery(j, group, group[0], kill))
+		times = append(times, timeRecovery(j, all, group[:1], kill))
 	}
 	return times
 }
@@ -146,7 +238,7 @@ type launchedWorkers struct {
 
 func (w *launchedWorkers) record(e harness.Event) {
 	if e.Kind == harness.Joining { // the first event of a worker
-		p := &process{}
+		p := newProcess(nil)
 		w.all = append(w.all, p)
 		w.byPID[e.PID] = p
 	}

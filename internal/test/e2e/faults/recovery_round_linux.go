@@ -15,9 +15,12 @@ type round struct {
 	spared  *testhosts.Host   // its ranks stay healthy, so that the job can survive
 	targets []*testhosts.Host // the other hosts, in random order
 
-	restarted []*process // replacements that may not be members yet
-	joiners   []*process // beyond the job's size
-	undos     []func()   // see afterRecovery
+	members []*process // at the start of the round
+	joiners []*process // beyond the job's size
+	undos   []func()   // see afterRecovery
+
+	// pathEnds holds the healthy members on each of two hosts between which the path is broken.
+	pathEnds [2][]*process
 
 	// disturbed limits a round to one network fault or harmless delay, since several could add up to a
 	// peer timeout.
@@ -27,8 +30,9 @@ type round struct {
 
 // runRound injects up to limit faults, waits for recovery and returns their names.
 func runRound(j *recoveryJob, limit int) []string {
-	hosts := shuffled(j.random, j.hosts)
-	r := &round{recoveryJob: j, spared: hosts[0], targets: hosts[1:]}
+	r := &round{recoveryJob: j, members: j.members()}
+	r.spared = pick(j.random, r.members).Host
+	r.targets = slices.DeleteFunc(shuffled(j.random, j.hosts), func(h *testhosts.Host) bool { return h == r.spared })
 	injected := r.injectFaults(limit)
 
 	// A joiner that is still in Join leaves as soon as it has been admitted.
@@ -44,6 +48,7 @@ func runRound(j *recoveryJob, limit int) []string {
 
 	r.awaitJoinersExit()
 	r.restore()
+	r.checkBrokenPath()
 	return injected
 }
 
@@ -88,6 +93,21 @@ func (r *round) awaitJoinersExit() {
 	}
 }
 
+// checkBrokenPath checks that a broken path has cost at most one of its ends. It ignores the ranks that a
+// later fault has hit.
+func (r *round) checkBrokenPath() {
+	var lost []string
+	for _, end := range r.pathEnds {
+		i := slices.IndexFunc(end, func(p *process) bool { return !slices.Contains(r.ranks, p) })
+		if i >= 0 {
+			lost = append(lost, end[i].Name)
+		}
+	}
+	if len(lost) == len(r.pathEnds) {
+		r.fail(fmt.Errorf("%w: one broken path has cost both %s and %s", errLostRank, lost[0], lost[1]))
+	}
+}
+
 // afterRecovery schedules the end of a fault for when the survivors have recovered from it.
 func (r *round) afterRecovery(undo func()) {
 	r.undos = append(r.undos, undo)
@@ -97,35 +117,42 @@ func (r *round) afterRecovery(undo func()) {
 func (r *round) mark(p *process, f fate) {
 	p.fate = max(p.fate, f)
 	r.log.Print("target: ", p.Name)
+	for i, end := range r.pathEnds {
+		r.pathEnds[i] = slices.DeleteFunc(end, func(other *process) bool { return other == p })
+	}
 }
 
-// impair marks the ranks on hosts as victims of a network fault, which lasts until the survivors have
-// recovered.
+// impair marks the processes on hosts as victims of a network fault, which lasts until the survivors have
+// recovered. Those that were not members need not be evicted.
 func (r *round) impair(hosts []*testhosts.Host, f fate) {
 	for _, p := range r.ranks {
-		if slices.Contains(hosts, p.Host) {
+		switch {
+		case !slices.Contains(hosts, p.Host):
+		case slices.Contains(r.members, p):
 			r.mark(p, f)
+		default:
+			r.mark(p, suspect)
 		}
 	}
 	r.afterRecovery(func() { r.check(r.net.Heal()) })
 }
 
-// victims returns the ranks that a fault may still remove, in random order. At the start of a round there
-// are at least three, because every host has a rank.
+// healthyMembers returns the members that no fault has hit, on the hosts that satisfy keep.
+func (r *round) healthyMembers(keep func(*testhosts.Host) bool) []*process {
+	return slices.DeleteFunc(slices.Clone(r.members), func(p *process) bool { return p.fate != healthy || !keep(p.Host) })
+}
+
+// victims returns the members that a fault may still remove, in random order. At the start of a round there
+// are at least two.
 func (r *round) victims() []*process {
-	eligible := r.ranksWhere(func(p *process) bool {
-		return p.fate == healthy && p.Host != r.spared && !slices.Contains(r.restarted, p)
-	})
-	return shuffled(r.random, eligible)
+	return shuffled(r.random, r.healthyMembers(func(h *testhosts.Host) bool { return h != r.spared }))
 }
 
 // addJoiner starts an additional rank on the spared host, and waits until it is about to call Join. It
 // returns nil if the rank cannot be started, which fails the job.
 func (r *round) addJoiner(f fate, override harness.Override) *process {
-	// An unused launch rank that the round-robin order would put on the spared host. Each joiner takes
-	// it from a later cycle over the hosts, all of which are beyond the job's own ranks.
-	cycle := len(r.ranks) + len(r.joiners)
-	rank := cycle*len(r.hosts) + slices.Index(r.hosts, r.spared)
+	rank := len(r.ranks) + len(r.joiners)
+	override.Env = append(override.Env, sparesVariable(0)) // or it would be a spare, as the last rank of its world
 	started, err := r.job.StartExtra(rank, r.spared, override)
 	if err != nil {
 		r.fail(err)

@@ -28,6 +28,7 @@ const (
 	Stepped     Kind = "stepped"     // a step succeeded; see stepReportInterval
 	Failed      Kind = "failed"      // a call returned an error
 	WrongResult Kind = "wrong"       // a call succeeded, but its result failed verification
+	Hanging     Kind = "hanging"     // Plan.HangInOpen has taken effect
 	Watching    Kind = "watching"    // Plan.Watch has started
 	Overwritten Kind = "overwritten" // another rank wrote to the watched buffer
 	Reported    Kind = "reported"    // the workload called Worker.Report
@@ -35,7 +36,7 @@ const (
 
 // Final events. A worker emits one of them unless it crashes or is killed.
 const (
-	Done    Kind = "done"    // the workload completed, or was told to stop or leave
+	Done    Kind = "done"    // the workload completed, was told to stop or leave, or returned ErrFinished
 	Evicted Kind = "evicted" // the workload returned ErrEvicted
 	GaveUp  Kind = "gave up" // the workload returned another error
 )
@@ -51,10 +52,11 @@ type Event struct {
 	// Generation is that of the group, in Joined, Shrunk, Grown, Agreed and Stepped.
 	Generation int `json:"generation,omitempty"`
 
-	// ID is the worker's member ID, Members holds the IDs of all ranks, and Elapsed is the duration
-	// of the call. They are set in Joined, Shrunk and Grown.
+	// ID is the worker's member ID, Members holds the IDs of all ranks, Fence is the group's fencing
+	// number, and Elapsed is the duration of the call. They are set in Joined, Shrunk and Grown.
 	ID      string        `json:"id,omitempty"`
 	Members []string      `json:"members,omitempty"`
+	Fence   uint64        `json:"fence,omitempty"`
 	Elapsed time.Duration `json:"elapsed,omitempty"`
 
 	// FailedRank, in Failed, is the rank that the error identifies, or NoRank.

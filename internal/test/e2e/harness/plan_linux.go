@@ -30,6 +30,9 @@ type Plan struct {
 	// These timeouts are copied to allreduce.Config.
 	JoinTimeout, OpTimeout, PeerTimeout time.Duration
 
+	// HangInOpen, if positive, makes that call of the TCP driver's Open block forever, counting from 1. It
+	// ignores its context, as a call into a broken device driver would.
+	HangInOpen int
 	// Delay is an additional sleep before the third step.
 	Delay time.Duration
 	// Crash makes the rank kill itself before the third step.

@@ -3,6 +3,7 @@ package harness
 import (
 	"context"
 	"errors"
+	"os"
 	"os/exec"
 	"syscall"
 
@@ -21,34 +22,70 @@ type Store interface {
 	Close() error
 }
 
-// standaloneStore is a process that runs "ringo store".
-type standaloneStore struct {
-	server *testhosts.Process
-	url    string
+// StandaloneStore is a process that runs "ringo store" with a state directory.
+type StandaloneStore struct {
+	host           *testhosts.Host
+	ringo, jobName string
+	stateDir       string
+	server         *testhosts.Process
 }
 
 // StartStandaloneStore starts the program ringo on h as the store of the job with the given name, which
 // must use RingoVariables. It does not wait, because ranks retry until the store is up.
-func StartStandaloneStore(h *testhosts.Host, ringo, jobName string) (Store, error) {
-	cmd := exec.Command(ringo, "store")
-	cmd.Env = Credentials(jobName)
-	server, err := h.Launch("store", cmd)
+func StartStandaloneStore(h *testhosts.Host, ringo, jobName string) (*StandaloneStore, error) {
+	stateDir, err := os.MkdirTemp("", "ringo-store-")
 	if err != nil {
 		return nil, err
 	}
 
-	const defaultPort = "29000"
-	return &standaloneStore{server: server, url: "ringo://" + h.Addresses[0] + ":" + defaultPort}, nil
+	s := &StandaloneStore{host: h, ringo: ringo, jobName: jobName, stateDir: stateDir}
+	if err := s.Start(); err != nil {
+		return nil, errors.Join(err, os.RemoveAll(stateDir))
+	}
+	return s, nil
 }
 
-func (s *standaloneStore) URL() string   { return s.url }
-func (s *standaloneStore) Freeze() error { return s.signal(syscall.SIGSTOP) }
-func (s *standaloneStore) Thaw() error   { return s.signal(syscall.SIGCONT) }
-func (s *standaloneStore) Close() error  { return s.signal(syscall.SIGKILL) }
-
-func (s *standaloneStore) signal(signal syscall.Signal) error {
-	s.server.Signal(signal)
+// Start starts a store that has been stopped, with its previous state. It does not wait.
+func (s *StandaloneStore) Start() error {
+	cmd := exec.Command(s.ringo, "store", "--state-dir", s.stateDir)
+	cmd.Env = Credentials(s.jobName)
+	server, err := s.host.Launch("store", cmd)
+	if err != nil {
+		return err
+	}
+	s.server = server
 	return nil
+}
+
+// Stop sends signal to the store, and waits until it has exited.
+func (s *StandaloneStore) Stop(ctx context.Context, signal syscall.Signal) error {
+	s.server.Signal(signal)
+	_, err := s.server.Wait(ctx)
+	return err
+}
+
+// URL implements Store.
+func (s *StandaloneStore) URL() string {
+	const defaultPort = "29000"
+	return "ringo://" + s.host.Addresses[0] + ":" + defaultPort
+}
+
+// Freeze implements Store.
+func (s *StandaloneStore) Freeze() error {
+	s.server.Signal(syscall.SIGSTOP)
+	return nil
+}
+
+// Thaw implements Store.
+func (s *StandaloneStore) Thaw() error {
+	s.server.Signal(syscall.SIGCONT)
+	return nil
+}
+
+// Close implements Store.
+func (s *StandaloneStore) Close() error {
+	err := s.Stop(context.Background(), syscall.SIGKILL)
+	return errors.Join(err, os.RemoveAll(s.stateDir))
 }
 
 // EtcdStore is an etcd cluster with three members on one host. Workers can use it only if their binary

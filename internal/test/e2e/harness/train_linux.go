@@ -4,10 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 const (
@@ -101,7 +104,27 @@ func (t *trainer) join(ctx context.Context, c allreduce.Config) (*allreduce.Grou
 	c.JoinTimeout = t.plan.JoinTimeout
 	c.OpTimeout = t.plan.OpTimeout
 	c.PeerTimeout = t.plan.PeerTimeout
+	if t.plan.HangInOpen > 0 {
+		c.Drivers = allreduce.DefaultDrivers()
+		i := slices.IndexFunc(c.Drivers, func(d transport.Driver) bool { return d.Name() == "tcp" })
+		c.Drivers[i] = &hangingDriver{Driver: c.Drivers[i], trainer: t}
+	}
 	return t.Join(ctx, c)
+}
+
+// A hangingDriver implements Plan.HangInOpen.
+type hangingDriver struct {
+	transport.Driver
+	trainer *trainer
+	opens   atomic.Int64
+}
+
+func (d *hangingDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	if d.opens.Add(1) == int64(d.trainer.plan.HangInOpen) {
+		d.trainer.emit(Event{Kind: Hanging})
+		time.Sleep(math.MaxInt64)
+	}
+	return d.Driver.Open(ctx, id)
 }
 
 // train runs steps on g and on the groups that replace it, and closes them.

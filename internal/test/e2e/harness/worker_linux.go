@@ -142,7 +142,7 @@ func (w *Worker) Report(value any) error {
 
 // finish emits the final event for the workload's result and returns the exit status.
 func (w *Worker) finish(err error) int {
-	if err == nil {
+	if err == nil || errors.Is(err, allreduce.ErrFinished) {
 		w.emit(Event{Kind: Done})
 		return 0
 	}
@@ -169,6 +169,7 @@ func (w *Worker) emitGroup(kind Kind, g *allreduce.Group, start time.Time) {
 		Generation: g.Generation(),
 		ID:         g.MemberID(),
 		Members:    memberIDs(g),
+		Fence:      g.Fence(),
 		Elapsed:    time.Since(start),
 	})
 }
