@@ -76,6 +76,10 @@ var dimensions = table{
 		{name: "world"},
 		{name: "subgroup", set: func(s *scenario) { s.derive = (*rank).split }},
 		{name: "shrunk", set: func(s *scenario) { s.derive = (*rank).shrink }},
+		{name: "refilled", set: func(s *scenario) {
+			s.derive = (*rank).shrink
+			s.hasSpare = true
+		}},
 	}},
 	{name: "mode", values: []value{
 		{name: "blocking"},
@@ -186,6 +190,8 @@ type scenario struct {
 
 	// derive, if not nil, forms the group from a world that has an extra rank, to which it returns nil.
 	derive func(*rank, context.Context) (*allreduce.Group, error)
+	// hasSpare makes the last process a spare, which takes the place of the extra rank.
+	hasSpare bool
 
 	memory    []allocator // by rank; repeats
 	mode      mode

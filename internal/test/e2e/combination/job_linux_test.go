@@ -19,7 +19,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/emulator"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
@@ -75,7 +74,7 @@ func (bed *testbed) run(ctx context.Context, c combination, timeout time.Duratio
 	if err == nil {
 		err = j.checkReleased()
 	}
-	err = errors.Join(err, j.cleanUp(), j.checkWarnings(s.warnings))
+	err = errors.Join(err, j.cleanUp(), j.checkWarnings(s))
 	if err != nil {
 		return nil, j.explain(err)
 	}
@@ -97,8 +96,13 @@ type job struct {
 
 func (j *job) start(s *scenario, p plan) error {
 	indexes := slices.Clone(s.hosts)
-	if s.derive != nil {
-		// The store notices at once if a process on its own host exits.
+
+	// The extra rank runs next to the store, which notices at once if a process on its own host exits.
+	switch {
+	case s.hasSpare:
+		indexes = append(indexes, indexes[extraRank])
+		indexes[extraRank] = indexes[0]
+	case s.derive != nil:
 		indexes = slices.Insert(indexes, extraRank, indexes[0])
 	}
 
@@ -298,12 +302,15 @@ func (j *job) cleanUp() error {
 }
 
 // checkWarnings returns an error if a rank has warned of something that the combination does not cause.
-func (j *job) checkWarnings(allowed []cause.Code) error {
+func (j *job) checkWarnings(s *scenario) error {
 	crashed := slices.ContainsFunc(j.ranks, func(r *harness.Rank) bool { return hasReached(r, crashing) })
 	for _, r := range j.ranks {
 		for line := range strings.Lines(r.Output()) {
 			expected := crashed && strings.Contains(line, "lease expired")
-			for _, code := range allowed {
+			if s.hasSpare && strings.Contains(line, "waiting for replacements") { // the spare was still starting
+				expected = true
+			}
+			for _, code := range s.warnings {
 				expected = expected || slices.Contains(strings.Fields(line), code.Attr().String())
 			}
 			if strings.Contains(line, " WARN ") && !expected {

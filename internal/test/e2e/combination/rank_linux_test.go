@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"os"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -168,6 +169,13 @@ func (r *rank) is(p position) bool { return r.g.Rank() == p.in(r.g) }
 func (r *rank) join(ctx context.Context) error {
 	config := allreduce.Config{Drivers: r.drivers, OpTimeout: r.timeout, WarnAfter: r.timeout}
 	r.gpu.configure(&config)
+	if r.hasSpare {
+		config.Spares = 1
+		config.MinSize = len(r.hosts) // Shrink waits for the spare if that is slow to start
+		if os.Getenv("RINGO_RANK") == strconv.Itoa(len(r.hosts)) {
+			return r.joinAsSpare(ctx, config)
+		}
+	}
 
 	var err error
 	r.world, err = r.worker.Join(ctx, config)
@@ -183,6 +191,18 @@ func (r *rank) join(ctx context.Context) error {
 	return err
 }
 
+// joinAsSpare sets r.g to the group in which this process has replaced the extra rank.
+func (r *rank) joinAsSpare(ctx context.Context, config allreduce.Config) error {
+	r.reach(joined) // the extra rank waits for this, and Join for its crash
+
+	var err error
+	r.g, err = r.worker.Join(ctx, config)
+	if err == nil && r.g.Rank() != extraRank {
+		return fmt.Errorf("the spare has rank %d, want %d", r.g.Rank(), extraRank)
+	}
+	return err
+}
+
 // split returns a subgroup in the reverse order of the world.
 func (r *rank) split(ctx context.Context) (*allreduce.Group, error) {
 	color := 0
@@ -192,7 +212,7 @@ func (r *rank) split(ctx context.Context) (*allreduce.Group, error) {
 	return r.world.Split(ctx, color, -r.world.Rank())
 }
 
-// shrink kills the extra rank, and returns the group of the survivors.
+// shrink kills the extra rank, and returns the group of the survivors and the spare, if there is one.
 func (r *rank) shrink(ctx context.Context) (*allreduce.Group, error) {
 	if r.world.Rank() == extraRank {
 		r.awaitOthers(joined, 0)
