@@ -48,6 +48,9 @@ func launch(ctx context.Context, c Command) (*process, error) {
 	if len(c.hosts) > 0 {
 		host, listenAddress = c.hosts[0], ":0"
 	}
+	if os.Getenv("RINGO_NETWORK") != "" { // accept connections only at the address that the ranks dial
+		listenAddress = net.JoinHostPort(host, "0")
+	}
 	listener, err := net.Listen("tcp", listenAddress)
 	if err != nil {
 		return nil, err
