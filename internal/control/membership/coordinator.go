@@ -23,7 +23,7 @@ func (m *machine) coordinate(timers timers) *txn {
 			// The missing members may be healthy and about to register again.
 			return nil
 		}
-		return t.fence(t.serveCandidates(m.lease, timers.now))
+		return t.guard(t.serveCandidates(m.lease, timers.now))
 	}
 	if !t.hasMember(m.self.ID) {
 		// A member will take over; see shouldClaim.
@@ -31,7 +31,7 @@ func (m *machine) coordinate(timers timers) *txn {
 	}
 
 	timers.detector.review(&t, &m.self, timers.patient)
-	return t.fence(t.serveMembers(timers.deferSummary))
+	return t.guard(t.serveMembers(timers.deferSummary))
 }
 
 // A tally sorts the members of a record by the state of their keys. Its methods are the coordinator's
@@ -153,7 +153,9 @@ func (t *tally) finish() *txn {
 		}
 		last.Closed = append(last.Closed, m.LaunchRank)
 	}
-	if len(last.Closed) == 0 {
+	if len(last.Closed) <= len(t.missing) {
+		// A rank may crash between its last collective and its Close. But if most have vanished, the job was
+		// killed after a few had left it.
 		return nil
 	}
 
@@ -279,9 +281,9 @@ func (t *tally) anyPresent(f func(*presence) bool) bool {
 	return false
 }
 
-// fence makes tx fail if the coordinator has lost its lease or its role, or if a member that it has
+// guard makes tx fail if the coordinator has lost its lease or its role, or if a member that it has
 // given up is back. tx may be nil.
-func (t *tally) fence(tx *txn) *txn {
+func (t *tally) guard(tx *txn) *txn {
 	if tx == nil {
 		return nil
 	}
@@ -506,6 +508,11 @@ func (t *tally) commit() *txn {
 		return nil
 	}
 
+	if !slices.ContainsFunc(survivors, func(m Member) bool { return !m.New }) {
+		// New ranks cannot continue a group alone, because they have none of its state.
+		survivors = nil
+	}
+
 	old := &t.record.value
 	members := t.replenish(survivors, allGrow)
 	if len(members) < old.MinSize && len(survivors) == len(old.Members) {
@@ -567,7 +574,6 @@ func (t *tally) survivors() (members []Member, allGrow, ready bool) {
 // replenish returns the survivors together with the candidates that join them.
 func (t *tally) replenish(survivors []Member, grow bool) []Member {
 	if len(survivors) == 0 {
-		// New ranks cannot continue a group alone, because they have none of its state.
 		return nil
 	}
 

@@ -118,7 +118,8 @@ func (d *detector) review(t *tally, self *Member, patient bool) {
 	for rank, p := range t.requests {
 		m := &t.record.value.Members[rank]
 		_, missing := slices.BinarySearch(t.missing, rank)
-		doubtful := p != nil && m.ID != self.ID && (missing || (reactionsDue && !p.sawAbort) || d.isLate(rank, d.reactionTime()))
+		mayHaveExited := reactionsDue && p != nil && !p.sawAbort && !m.HostsStore // or the store would be gone
+		doubtful := p != nil && m.ID != self.ID && (missing || mayHaveExited || d.isLate(rank, d.reactionTime()))
 
 		switch {
 		case !doubtful:
@@ -157,16 +158,31 @@ func (d *detector) investigate(t *tally, rank int, self *Member, missing bool) *
 		s.probeAt = now
 	}
 
-	if !s.probing && d.alarm.passed(s.probeAt) {
-		p := probe{suspicion: s, target: t.record.value.Members[rank]}
-		if !missing {
-			p.control = t.liveMemberOutside(self.Host)
-		}
-		d.probes = append(d.probes, p)
-		s.probing = true
-		s.probeAt = now.Add(d.timeout / 4)
+	if s.probing || !d.alarm.passed(s.probeAt) {
+		return s
 	}
+
+	p := probe{suspicion: s, target: t.record.value.Members[rank]}
+	refusalSuffices := missing || d.isLate(rank, 0) || p.target.Host == self.Host
+	if !refusalSuffices {
+		p.control = t.liveMemberOutside(self.Host)
+		if p.control == nil && !t.hasHalfOfMembers(self.Host) {
+			// If this host is the one that is cut off, it must not win. A reaction causes another review.
+			return s
+		}
+	}
+	d.probes = append(d.probes, p)
+	s.probing = true
+	s.probeAt = now.Add(d.timeout / 4)
 	return s
+}
+
+func (t *tally) hasHalfOfMembers(host string) bool {
+	local := 0
+	for _, m := range t.record.value.Members {
+		local += oneIf(m.Host == host)
+	}
+	return 2*local >= len(t.requests)
 }
 
 // liveMemberOutside returns a member on another host that has reacted to the abort, or nil.
@@ -212,12 +228,15 @@ func (d *detector) reviewNewMembers(t *tally, patient bool) {
 			veterans = append(veterans, p)
 		}
 	}
+	record := &t.record.value
+	connects := len(record.Members) >= record.MinSize // otherwise all are waiting for replacements
 	if len(newRanks) == 0 || len(veterans) == 0 || t.gathered.value.confirmed() {
+		clear(d.lateSince)
 		return
 	}
 
 	hasArrived := t.isGathering
-	if t.abort.exists() {
+	if t.abort.exists() || !connects {
 		hasArrived = hasVoted
 	}
 	veteransWait := !slices.ContainsFunc(veterans, func(p *presence) bool { return !hasArrived(p) })
@@ -227,7 +246,7 @@ func (d *detector) reviewNewMembers(t *tally, patient bool) {
 	if patient {
 		d.since = d.alarm.now
 	}
-	overdue := !t.abort.exists() && !veteransWait && d.alarm.passed(d.since.Add(2*d.timeout))
+	overdue := connects && !t.abort.exists() && !veteransWait && d.alarm.passed(d.since.Add(2*d.timeout))
 
 	for _, rank := range newRanks {
 		if patient || !veteransWait || hasArrived(t.requests[rank]) {

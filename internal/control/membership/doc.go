@@ -6,8 +6,9 @@
 //
 // Each participant writes one lease-bound key with its presence and its requests, and watches a small
 // set of public keys. One participant, the coordinator, watches all keys and publishes the outcomes,
-// so a membership change takes O(n) messages. Safety does not depend on there being one coordinator,
-// because every write is conditional on the state it was derived from.
+// so a membership change takes O(n) messages. (The watches cover all lineages of a job, which multiplies
+// that by the number of processes that coordinate one.) Safety does not depend on there being one
+// coordinator, because every write is conditional on the state it was derived from.
 //
 // The code has three layers:
 //

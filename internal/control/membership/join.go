@@ -273,12 +273,18 @@ func (a *applicant) noteUnreachable(probeErr error) error {
 // probeHosts probes one member on each of some other hosts of r, in parallel. It returns how many of how
 // many have answered, and the first error.
 func (a *applicant) probeHosts(ctx context.Context, r *Record) (reached, probed int, err error) {
-	var targets []*Member
+	var targets, local []*Member
 	for _, ranks := range r.ranksByHost() {
-		m := &r.Members[ranks[0]]
-		if a.m.self.Beacon != "" && m.Beacon != "" && m.Host != a.m.self.Host && len(targets) < maxFullMesh {
+		switch m := &r.Members[ranks[0]]; {
+		case a.m.self.Beacon == "" || m.Beacon == "":
+		case m.Host == a.m.self.Host:
+			local = append(local, m)
+		case len(targets) < maxFullMesh:
 			targets = append(targets, m)
 		}
+	}
+	if len(targets) == 0 { // this shows nothing about the network, but tells a live group from a crashed one
+		targets = local
 	}
 
 	errs := make([]error, len(targets))

@@ -79,17 +79,17 @@ func splitKey(stored string) (l lineage, key string, ok bool) {
 	return lineage(name), key, ok
 }
 
-// locate returns tx with the keys that it has in the store.
-func (l lineage) locate(tx *txn) *txn {
-	located := new(txn)
+// inStore returns tx with the keys that it has in the store.
+func (l lineage) inStore(tx *txn) *txn {
+	stored := new(txn)
 	for _, c := range tx.conds {
-		located.when(l.key(c.Key), c.Revision)
+		stored.when(l.key(c.Key), c.Revision)
 	}
 	for _, op := range tx.ops {
 		op.Key = l.key(op.Key)
-		located.ops = append(located.ops, op)
+		stored.ops = append(stored.ops, op)
 	}
-	return located
+	return stored
 }
 
 // A mirror holds the result of a watch by lineage, so that a node can start following its lineage at any

@@ -180,7 +180,7 @@ func (s *session) revokeExited(l *lease) {
 	nodes := slices.Clone(s.nodes)
 	s.mu.Unlock()
 
-	livePID := 0 // the groups of a process mostly have the same successor
+	livePID := -1 // the groups of a process mostly have the same successor
 	for _, n := range nodes {
 		if n.lease != l {
 			continue

@@ -17,6 +17,20 @@ type link [2]int
 
 func linkOf(a, b int) link { return link{min(a, b), max(a, b)} }
 
+func compareLinks(a, b link) int { return slices.Compare(a[:], b[:]) }
+
+// sortLinks puts links in order and removes the duplicates.
+func sortLinks(links []link) []link {
+	slices.SortFunc(links, compareLinks)
+	return slices.Compact(links)
+}
+
+// containsLink reports whether links, which are in order, include l.
+func containsLink(links []link, l link) bool {
+	_, found := slices.BinarySearchFunc(links, l, compareLinks)
+	return found
+}
+
 // maxFullMesh is the largest number of hosts or ranks of which all pairs are tested.
 const maxFullMesh = 16
 
@@ -86,11 +100,8 @@ func (r *Record) linksToTest() []link {
 	}
 
 	links = slices.DeleteFunc(links, func(l link) bool { return l[0] == l[1] })
-	slices.SortFunc(links, compareLinks)
-	return slices.Compact(links)
+	return sortLinks(links)
 }
-
-func compareLinks(a, b link) int { return slices.Compare(a[:], b[:]) }
 
 // PeersToTest returns the ranks whose links to this one Locate needs to have tested.
 func (g *Generation) PeersToTest() []int {
@@ -174,23 +185,22 @@ func (g *Generation) testRound(ctx context.Context, test LinkTest) ([]link, erro
 			}
 		}
 	}
-	slices.SortFunc(links, compareLinks)
-	return slices.Compact(links), nil
+	return sortLinks(links), nil
 }
 
 // ranksToDrop returns the ranks without which no broken link remains, in order. Both lists of links are
 // in order. The largest such set is a maximum clique, so this is a heuristic. It drops only ends of
 // broken links and ranks that are cut off from the majority, and never an old member for a new one.
 func (r *Record) ranksToDrop(tested, broken []link) []int {
-	brokenPeers := make([][]int, len(r.Members))
-	for _, l := range broken {
-		brokenPeers[l[0]] = append(brokenPeers[l[0]], l[1])
-		brokenPeers[l[1]] = append(brokenPeers[l[1]], l[0])
-	}
-
 	// Not all links have been tested, so ranks on both sides of a partition can remain without a link
 	// between them that is known to be broken. Choose the side first.
 	eligible := r.largestComponent(tested, broken)
+
+	brokenPeers := make([][]int, len(r.Members))
+	for _, l := range r.inferBroken(tested, broken, eligible) {
+		brokenPeers[l[0]] = append(brokenPeers[l[0]], l[1])
+		brokenPeers[l[1]] = append(brokenPeers[l[1]], l[0])
+	}
 	kept := slices.Clone(eligible)
 	for rank, m := range r.Members {
 		kept[rank] = kept[rank] && !m.New
@@ -221,6 +231,47 @@ func (r *Record) ranksToDrop(tested, broken []link) []int {
 	return dropped
 }
 
+// inferBroken returns the broken links, and all links between two hosts if several were tested and none
+// works. Links of ranks that are not eligible say nothing about their hosts.
+func (r *Record) inferBroken(tested, broken []link, eligible []bool) []link {
+	hosts := r.ranksByHost()
+	hostOf := make([]int, len(r.Members))
+	for host, ranks := range hosts {
+		for _, rank := range ranks {
+			hostOf[rank] = host
+		}
+	}
+
+	type outcome struct{ working, broken int }
+	outcomes := map[link]outcome{} // by pair of hosts
+	for _, l := range tested {
+		pair := linkOf(hostOf[l[0]], hostOf[l[1]])
+		if pair[0] == pair[1] || !eligible[l[0]] || !eligible[l[1]] {
+			continue
+		}
+		o := outcomes[pair]
+		if containsLink(broken, l) {
+			o.broken++
+		} else {
+			o.working++
+		}
+		outcomes[pair] = o
+	}
+
+	links := slices.Clone(broken)
+	for pair, o := range outcomes {
+		if o.working > 0 || o.broken < 2 {
+			continue
+		}
+		for _, a := range hosts[pair[0]] {
+			for _, b := range hosts[pair[1]] {
+				links = append(links, linkOf(a, b))
+			}
+		}
+	}
+	return sortLinks(links)
+}
+
 func countKept(ranks []int, kept []bool) int {
 	n := 0
 	for _, rank := range ranks {
@@ -236,7 +287,7 @@ func countKept(ranks []int, kept []bool) int {
 func (r *Record) largestComponent(tested, broken []link) []bool {
 	peers := make([][]int, len(r.Members))
 	for _, l := range tested {
-		if _, isBroken := slices.BinarySearchFunc(broken, l, compareLinks); !isBroken {
+		if !containsLink(broken, l) {
 			peers[l[0]] = append(peers[l[0]], l[1])
 			peers[l[1]] = append(peers[l[1]], l[0])
 		}

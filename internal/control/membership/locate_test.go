@@ -64,6 +64,14 @@ func TestRanksToDropInLargeJob(t *testing.T) {
 	}
 }
 
+// Each rank of the smaller host tests several of the larger one, which must not make them look worse one by one.
+func TestCutBetweenUnevenHosts(t *testing.T) {
+	r := recordOf(3, 8)
+	r.Members[8].Host = "host2"
+	isBroken := func(a, b int) bool { return r.Members[a].Host == "host1" && r.Members[b].Host == "host2" }
+	assert.Equal(t, ranksFrom(9, 16), drop(r, isBroken))
+}
+
 func TestNewRanksYield(t *testing.T) {
 	r := recordOf(5, 1)
 	for rank := range 3 {

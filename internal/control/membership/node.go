@@ -321,10 +321,24 @@ func (n *Node) depart(ctx context.Context, collectives uint64) {
 
 	// The last member ends the run. Once the node is removed, its views are constant.
 	n.remove(n)
-	if n.m.joined() && n.mayBeLast(ctx) {
-		n.sweep(ctx, string(n.lineage)+"/", &Record{Evicted: n.m.banned})
-		n.sweepChildren(ctx, &Record{Evicted: n.m.public.record.value.Evicted})
+	if !n.m.joined() || !n.mayBeLast(ctx) {
+		return
 	}
+	record := &n.m.public.record.value
+	var alive []Member
+	if n.doubtsMissing() {
+		alive = record.Members
+	}
+	n.sweep(ctx, string(n.lineage)+"/", &Record{Members: alive, Evicted: n.m.banned})
+	n.sweepChildren(ctx, &Record{Members: alive, Evicted: record.Evicted})
+}
+
+// doubtsMissing reports whether members without a lease may only be cut off from the store.
+func (n *Node) doubtsMissing() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	hasSuspects := len(n.m.public.summary.value.suspects) > 0
+	return !n.m.aborted() && (hasSuspects || n.sys.now().Before(n.lease.patientUntil))
 }
 
 // awaitStop waits until run has removed the node's keys.
@@ -389,7 +403,7 @@ func (n *Node) sweep(ctx context.Context, prefix string, parent *Record) {
 			continue
 		}
 		if tx := v.cleanUp(parent); tx != nil {
-			tx = l.locate(tx)
+			tx = l.inStore(tx)
 			_, _ = n.store.Txn(ctx, tx.conds, tx.ops...)
 		}
 	}

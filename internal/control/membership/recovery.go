@@ -61,18 +61,12 @@ func (n *Node) succeed(ctx context.Context, vote Vote) error {
 		return err
 	}
 
-	// The error must not match a timeout, which would invite the caller to blame a rank and try again.
-	err = fmt.Errorf("%w: %d remain, but MinSize (RINGO_MIN_SIZE) is %d, and no replacement has arrived: %s",
-		ErrTooFewRanks, len(gen.Members), gen.MinSize, rootCause(ctx, err))
-	return err
-}
-
-// rootCause returns the text of the context's cause if ctx is done, and otherwise that of err.
-func rootCause(ctx context.Context, err error) string {
-	if ctx.Err() != nil {
-		return context.Cause(ctx).Error()
+	tooFew := fmt.Errorf("%w: %d remain, but MinSize (RINGO_MIN_SIZE) is %d, and no replacement has arrived",
+		ErrTooFewRanks, len(gen.Members), gen.MinSize)
+	if ctx.Err() != nil { // matching a timeout would invite the caller to blame a rank and try again
+		return fmt.Errorf("%w: %s", tooFew, context.Cause(ctx).Error())
 	}
-	return err.Error()
+	return fmt.Errorf("%w: %w", tooFew, err)
 }
 
 // connect connects the latest generation, and votes again whenever that fails because of another member.
@@ -92,7 +86,7 @@ func (n *Node) connect(ctx context.Context, plane DataPlane) error {
 			n.Use(gen)
 			return nil
 		}
-		abort := gen.State().Abort
+		abort := gen.awaitAbort(ctx)
 		if ctx.Err() != nil || gen.isOwnFault(err, abort) {
 			return &AttemptError{Group: fmt.Sprint("generation ", gen.Generation), Cause: err}
 		}
@@ -117,6 +111,16 @@ func (n *Node) awaitReplacements(ctx context.Context) error {
 		n.family.log.Warn("too few ranks remain; waiting for replacements", "ranks", len(gen.Members), "minimum", gen.MinSize)
 	}
 	return n.succeed(ctx, Vote{})
+}
+
+// awaitAbort returns the abort that has won, after this member has published one. It returns nil if g has been
+// replaced, or if the store does not answer before ctx is done.
+func (g *Generation) awaitAbort(ctx context.Context) *Abort {
+	n := g.node
+	_ = n.wait(ctx, func() (bool, error) { // the vote that follows reports an error again
+		return !n.m.upToDate() || n.m.public.abort.exists() || len(g.Members) == 1, nil
+	})
+	return g.State().Abort
 }
 
 // isOwnFault reports whether another attempt with this rank would fail in the same way. If the settings

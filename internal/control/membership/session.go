@@ -216,7 +216,7 @@ func (s *session) get(ctx context.Context, l lineage, key string) (kv rendezvous
 
 // execute runs tx in l, and reports whether its conditions held.
 func (s *session) execute(ctx context.Context, l lineage, tx *txn) (ok bool, err error) {
-	tx = l.locate(tx)
+	tx = l.inStore(tx)
 	if err := rendezvous.CheckTxn(tx.conds, tx.ops); err != nil {
 		return false, err // repeating it would not help
 	}

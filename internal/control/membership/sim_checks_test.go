@@ -23,9 +23,13 @@ type simGroup struct {
 	testing, listening []bool
 	decision           decision
 
-	decided, connected  bool   // the outcome of Confirm is known, and what it is
-	agreeInputs, agreed uint64 // the bits that the inputs and the result of Agree have cleared
+	decided, connected  bool                   // the outcome of Confirm is known, and what it is
+	agreeInputs, agreed [maxAgreeRounds]uint64 // the bits that the inputs and the result of Agree have cleared
+	failed              []int                  // the ranks that Agree has gone on without
 }
+
+// isNested reports whether g is a subgroup of a subgroup.
+func (g *simGroup) isNested() bool { return strings.Count(string(g.lineage), ".") == 2 }
 
 // A decision is what rank 0 has broadcast.
 type decision int
@@ -42,6 +46,8 @@ type history struct {
 	current   map[lineage]*simGroup // the record in the store, or an empty one
 	fence     uint64                // the highest of the root lineage
 	evicted   map[string]bool       // member IDs, from the root lineage
+	working   []*simGroup           // the generations of the root lineage that a process has received
+	tooFew    int                   // the calls of Change that have returned ErrTooFewRanks
 	finished  bool                  // a run has been marked as finished
 	violation string                // the first one
 	trace     []string
@@ -89,6 +95,12 @@ func (s *simulation) observe(op rendezvous.Op) {
 			_ = decode(op.Value, g.abort)
 			s.logf("%s: abort %+v", l, *g.abort)
 		}
+	case key == gatheredKey:
+		s.check(g != nil && g.abort == nil, "an all-gather has completed after an abort")
+	case key == agreementKey && g != nil:
+		var a agreement
+		_ = decode(op.Value, &a)
+		g.failed = append(g.failed, a.failed...)
 	case key == coordinatorKey:
 		s.logf("%s: coordinator %q", l, op.Value)
 	}
@@ -117,10 +129,15 @@ func (s *simulation) observeRecord(l lineage, r *Record) {
 	for rank, m := range old.Members {
 		p := old.members[rank]
 		if r.Rank(m.ID) >= 0 {
+			s.check(!slices.Contains(old.failed, rank), "%v has stayed although Agree went on without it", p)
 			continue
 		}
-		isFinishing := s.finishing && len(r.Members) == 0
+		isFinishing := (s.finishing || s.givingUp) && len(r.Members) == 0
 		s.check(isFinishing || s.mayLose(p, old), "generation %d of %s has evicted the healthy %v", r.Generation, l, p)
+		wasEvicted := len(r.Members) > 0 && !r.First && !p.leaving && !p.left && p.joined
+		s.check(!wasEvicted || l != simRoot || slices.Contains(r.Evicted, m.ID), "the record does not say that %v was evicted", p)
+		hasLeft := p.leaving && !s.overlapping && l == simRoot
+		s.check(!hasLeft || !slices.Contains(r.Evicted, m.ID), "%v counts as evicted although it has left", p)
 		if l == simRoot && slices.Contains(r.Evicted, m.ID) {
 			s.evicted[m.ID] = true
 		}
@@ -132,6 +149,14 @@ func (s *simulation) observeRecord(l lineage, r *Record) {
 	}
 }
 
+func countFunc(processes []*simProcess, f func(*simProcess) bool) int {
+	n := 0
+	for _, p := range processes {
+		n += oneIf(f(p))
+	}
+	return n
+}
+
 // checkSuccession checks the numbers of a record.
 func (s *simulation) checkSuccession(old, next *simGroup) {
 	if next.Finished {
@@ -139,7 +164,7 @@ func (s *simulation) checkSuccession(old, next *simGroup) {
 		isActive := func(p *simProcess) bool { return p.using != nil && !p.suspect }
 		s.check(next.lineage == simRoot && !slices.ContainsFunc(old.members, isActive), "a working run was marked as finished")
 		hasLeft := func(p *simProcess) bool { return p.leaving || s.finishing }
-		s.check(slices.ContainsFunc(old.members, hasLeft), "a run that has failed was marked as finished")
+		s.check(2*countFunc(old.members, hasLeft) > len(old.members), "a run that has failed was marked as finished")
 	}
 	if next.ID == 0 || next.Finished {
 		return
@@ -172,9 +197,11 @@ func (s *simulation) checkMembers(old, next *simGroup) {
 			s.check(m.Late && m.New, "%v has joined a running group, but is not marked", p)
 			s.check(p.prepared && p.settings == "version=1", "%v was admitted before it had prepared", p)
 			s.check(!s.evicted[m.ID] || !p.joined, "%v has returned without joining again", p)
-			s.check(len(next.Without(&old.Record)) < len(next.Members), "new ranks continue a group alone")
 		}
 	}
+
+	hasState := func(m Member) bool { return !m.New }
+	s.check(len(next.Members) == 0 || slices.ContainsFunc(next.Members, hasState), "new ranks continue a group alone")
 }
 
 // mayLose reports whether the rule permits the eviction of p from g: a fault costs only the ranks that have it.
@@ -189,7 +216,7 @@ func (s *simulation) mayLose(p *simProcess, g *simGroup) bool {
 	if s.overlapping && (!p.joined || g.lineage.isChild()) {
 		return true
 	}
-	if g.lineage.isChild() && (s.finishing || s.evicted[g.Members[rank].ID]) {
+	if g.lineage.isChild() && (s.finishing || s.givingUp || s.evicted[g.Members[rank].ID] || (s.nested && !g.isNested())) {
 		return true
 	}
 
@@ -208,6 +235,9 @@ func (s *simulation) received(p *simProcess, gen *Generation) {
 	s.check(slices.Equal(gen.Members, g.Members) && g.members[gen.Self] == p, "members disagree on a generation")
 	s.check(gen.First || g.connected, "generation %d was returned although it did not connect", gen.Generation)
 	p.joined = true
+	if g.lineage == simRoot && !slices.Contains(s.working, g) {
+		s.working = append(s.working, g)
+	}
 }
 
 // exited checks the result of a process.
@@ -217,7 +247,7 @@ func (s *simulation) exited(p *simProcess) {
 		s.check(s.finished || (s.embedded && s.finishing), "%v takes a running job for finished", p)
 	case p.result == nil || p.suspect || s.overlapping || s.store.lost:
 	case errors.Is(p.result, ErrEvicted): // observeRecord has checked the reason
-	case !p.joined && len(s.wasBroken) > 0:
+	case !p.joined && (len(s.wasBroken) > 0 || s.givingUp || errors.Is(p.result, rendezvous.ErrDenied)):
 	default:
 		s.check(false, "the healthy %v has failed: %v", p, p.result)
 	}
@@ -246,26 +276,20 @@ func (s *simulation) checkRecovery(name string, want *expectation, before *simGr
 	recovered := func() bool { return s.latest() != before && (s.isWorking() || isWaiting()) && isExpected() }
 
 	// A spare that has the fault too can be admitted before that shows, and takes a second recovery.
-	isUsable := func(spare *simProcess) bool {
-		return !spare.suspect && !slices.ContainsFunc(before.members, func(p *simProcess) bool { return s.isBroken(spare, p) })
-	}
 	limit := want.within
-	usable := 0
 	for _, spare := range spares {
-		if isUsable(spare) {
-			usable++
-		} else if spare.dead {
-			limit += s.exitLimit()
-		} else {
+		if spare.dead {
+			limit += withinLease
+		} else if spare.suspect || slices.ContainsFunc(before.members, func(p *simProcess) bool { return s.isBroken(spare, p) }) {
 			limit += withinLinks
 		}
 	}
 
+	received := len(s.working)
 	s.runUntil(limit, recovered)
 	s.check(recovered(), "%v after %s, the group has lost %v and is working: %v; want %v", limit, name, lost(), s.isWorking(), want.costs)
-	if usable == len(spares) && !s.latest().StoreEnding {
-		size := min(members, members-len(lost())+usable)
-		s.check(len(s.latest().members) == size || size < s.minSize, "after %s, the group has %d ranks, want %d", name, len(s.latest().members), size)
+	if s.violation == "" && s.isWorking() && !want.confusesSpares {
+		s.checkReplaced(before, s.working[received], spares)
 	}
 
 	if s.subgroups && !s.store.lost {
@@ -274,15 +298,46 @@ func (s *simulation) checkRecovery(name string, want *expectation, before *simGr
 	}
 }
 
+// checkReplaced checks that the first generation that has worked after a fault includes the healthy spares.
+func (s *simulation) checkReplaced(before, first *simGroup, spares []*simProcess) {
+	size := len(before.members) - len(before.Without(&first.Record))
+	for _, spare := range spares {
+		// A spare that cannot reach most other hosts takes itself for the one that is cut off.
+		reached, probed := 0, 0
+		for _, ranks := range before.ranksByHost() {
+			if p := before.members[ranks[0]]; p.host != spare.host {
+				reached += oneIf(!s.isBroken(spare, p))
+				probed++
+			}
+		}
+		if spare.suspect || 2*reached < probed || slices.ContainsFunc(first.members, func(p *simProcess) bool { return s.isBroken(spare, p) }) {
+			return
+		}
+		size++
+	}
+
+	size = min(size, len(before.members))
+	s.check(len(first.members) == size || first.StoreEnding, "the group continues with %d ranks, want %d", len(first.members), size)
+}
+
 // checkSubgroups checks that no subgroup still works with a rank that was evicted from the root group.
 func (s *simulation) checkSubgroups() {
 	for _, p := range s.live() {
-		if p.subgroup == nil || p.paused || p.stuck || !p.client.Connected() {
+		if p.paused || p.stuck || !p.client.Connected() {
 			continue
 		}
-		for _, m := range p.subgroup.Members {
-			s.check(!s.evicted[m.ID], "the subgroup of %v has kept the evicted member %s", p, m.ID)
+
+		working := 0
+		for _, gen := range p.subgroups {
+			if gen == nil {
+				continue
+			}
+			working++
+			for _, m := range gen.Members {
+				s.check(!s.evicted[m.ID], "the subgroup of %v has kept the evicted member %s", p, m.ID)
+			}
 		}
+		s.check(working == p.splits || s.overlapping || s.broken != nil, "a subgroup of %v does not recover", p)
 	}
 }
 

@@ -14,6 +14,8 @@ type expectation struct {
 	// Otherwise the survivors continue within this time, and lost is one of the lists in costs.
 	within time.Duration
 	costs  [][]*simProcess
+	// confusesSpares is set if so many members are silent that a spare may blame its own network.
+	confusesSpares bool
 }
 
 // A fault strikes at or around a victim, which is a member. It registers its repair with s.onHeal. It
@@ -43,17 +45,23 @@ var faults = []fault{
 	{"data network between two hosts", (*simulation).injectHostPairCut},
 	{"broken link", (*simulation).injectBrokenLink},
 	{"isolated rank", (*simulation).injectIsolatedRank},
+	{"broken link and a pause during its test", (*simulation).injectPauseInLocate},
+	{"firewall of a host and a slow rank", (*simulation).injectFirewall},
+	{"error of an operation", (*simulation).injectError},
 	{"connection reset", (*simulation).injectReset},
 	{"short pause", (*simulation).injectShortPause},
 	{"suspended job", (*simulation).injectSuspension},
 	{"rank cut off from the store", (*simulation).injectStoreCut},
 	{"kill while a rank is cut off from the store", (*simulation).injectKillDuringStoreCut},
+	{"freeze of a rank that is cut off from the store", (*simulation).injectFreezeDuringStoreCut},
+	{"kill while the store fails calls", (*simulation).injectFlakyStore},
 	{"revoked lease", (*simulation).injectRevocation},
 	{"store restart", (*simulation).injectStoreRestart},
 	{"kill while the store is full", (*simulation).injectFullStore},
 	{"malformed join request", (*simulation).injectMalformedRequest},
 	{"incompatible joiner", (*simulation).injectIncompatibleJoiner},
 	{"unreachable joiner", (*simulation).injectUnreachableJoiner},
+	{"joiners without RDMA", (*simulation).injectJoinersWithoutData},
 	{"hung joiner", (*simulation).injectHungJoiner},
 }
 
@@ -79,6 +87,9 @@ func (s *simulation) injectKill(victim *simProcess) *expectation {
 		return nil
 	}
 	s.kill(victim)
+	if hasWitness := len(s.membersAmong(s.liveOn(victim.host))) > 0; hasWitness {
+		return costs(withinExit, []*simProcess{victim})
+	}
 	return costs(s.exitLimit(), []*simProcess{victim})
 }
 
@@ -89,6 +100,13 @@ func (s *simulation) injectHostKill(victim *simProcess) *expectation {
 	}
 	for _, p := range victims {
 		s.kill(p)
+	}
+
+	// A minority on one host cannot tell the refusals from those of its own firewall.
+	survivors := s.membersAmong(s.live())
+	onOneHost := countFunc(survivors, func(p *simProcess) bool { return p.host == survivors[0].host }) == len(survivors)
+	if onOneHost && 2*len(survivors) < len(s.latest().members) {
+		return costs(withinLease, victims)
 	}
 	return costs(s.exitLimit(), victims)
 }
@@ -154,6 +172,7 @@ func (s *simulation) breakLinks(f func(a, b *simProcess) bool) {
 	s.wasBroken = append(s.wasBroken, s.broken)
 	s.brokenAt = s.elapsed
 	s.rejecting = s.chance(3)
+	s.dataOnly = false
 	s.onHeal(func() { s.broken = nil })
 }
 
@@ -206,6 +225,50 @@ func (s *simulation) injectIsolatedRank(victim *simProcess) *expectation {
 	s.breakLinks(func(a, _ *simProcess) bool { return a == victim })
 	others := slices.DeleteFunc(s.live(), func(p *simProcess) bool { return p == victim })
 	return s.smallerSide([]*simProcess{victim}, others)
+}
+
+func (s *simulation) injectPauseInLocate(victim *simProcess) *expectation {
+	if s.overlapping {
+		return nil
+	}
+	want := s.injectIsolatedRank(victim)
+	if want == nil {
+		return nil
+	}
+
+	d := s.upTo(simTimeout * 2 / 3)
+	s.locating = func() { s.pause(s.randomMember(), d) }
+	want.within += d
+	want.confusesSpares = true
+	return want
+}
+
+// injectFirewall makes a host reject all connections while a rank elsewhere is slow to react.
+func (s *simulation) injectFirewall(victim *simProcess) *expectation {
+	slow := s.randomMember()
+	if s.overlapping || slow.host == victim.host {
+		return nil
+	}
+	want := s.injectHostCut(victim)
+	if want == nil {
+		return nil
+	}
+
+	s.rejecting = true
+	s.reset = reset{from: victim, to: slow, record: s.latest().ID}
+	s.pause(slow, simTimeout/2)
+	want.confusesSpares = true
+	return want
+}
+
+// injectError aborts whatever generation the victim is in, without blaming anyone.
+func (s *simulation) injectError(victim *simProcess) *expectation {
+	if victim.latest == nil {
+		return nil
+	}
+	victim.latest.Abort(Abort{Rank: -1, Reporter: victim.latest.Self})
+	victim.poke()
+	return costs(slack, nil)
 }
 
 // injectReset breaks a connection. A new one works at once, or after a short time.
@@ -277,6 +340,38 @@ func (s *simulation) injectKillDuringStoreCut(victim *simProcess) *expectation {
 	return costs(withinLease+simTimeout/2, []*simProcess{victim, cut})
 }
 
+// injectFreezeDuringStoreCut checks that the probes take the place of a lease.
+func (s *simulation) injectFreezeDuringStoreCut(victim *simProcess) *expectation {
+	if s.embedded || !s.beacons || s.overlapping {
+		return nil
+	}
+	before := s.latest()
+	s.cutFromStore(victim)
+	s.runFor(2 * simTimeout)
+
+	// Neither a short pause nor a waiting rank may cost the group its suspect.
+	s.pause(victim, simTimeout/2)
+	stranger := s.startStranger()
+	s.runFor(simTimeout)
+	s.check(s.latest() == before && before.abort == nil, "a suspect that answers has disturbed the group")
+	if stranger != nil {
+		s.kill(stranger)
+		s.store.revokeAll(stranger.client)
+	}
+	return s.injectFreeze(victim)
+}
+
+func (s *simulation) injectFlakyStore(victim *simProcess) *expectation {
+	if s.embedded || s.store.flaky {
+		return nil
+	}
+	d := s.upTo(simTimeout)
+	s.store.flaky = true
+	s.after(d, func() { s.store.flaky = false })
+	s.kill(victim)
+	return costs(d+maxRetryDelay+withinLease+simTimeout, []*simProcess{victim})
+}
+
 func (s *simulation) injectRevocation(victim *simProcess) *expectation {
 	if !s.beacons {
 		return nil
@@ -345,7 +440,7 @@ func (s *simulation) startStranger() *simProcess {
 	if s.spares > 0 {
 		return nil
 	}
-	p := s.start(s.size+len(s.processes), &simHost{name: "stranger"})
+	p := s.start(s.size+len(s.processes), s.strangers)
 	p.unwanted = true
 	p.suspect = true
 	s.onHeal(func() { s.kill(p) })
@@ -377,19 +472,38 @@ func (s *simulation) injectUnreachableJoiner(victim *simProcess) *expectation {
 	return &expectation{lasts: 5 * simTimeout}
 }
 
+// injectJoinersWithoutData starts more ranks than there are members. They pass their probes, and reach only
+// each other afterward.
+func (s *simulation) injectJoinersWithoutData(*simProcess) *expectation {
+	if s.broken != nil || s.spares > 0 || s.size > 4 {
+		return nil
+	}
+	for range s.size + 1 {
+		s.startStranger()
+	}
+	s.breakLinks(func(a, b *simProcess) bool { return a.host == s.strangers && b.host != s.strangers })
+	s.dataOnly = true
+	return costs(simTimeout+time.Duration(s.size+1)*withinLinks, nil)
+}
+
 func (s *simulation) injectHungJoiner(*simProcess) *expectation {
 	p := s.startStranger()
 	if p == nil {
 		return nil
 	}
 
-	p.hang = hangInPrepare + hang(s.rand.IntN(3))
+	p.hang = hangInPrepare + hang(s.rand.IntN(5))
 	switch p.hang {
 	case hangInPrepare:
 		return &expectation{lasts: 2 * simTimeout}
 	case hangBeforeExchange:
 		return costs(simTimeout/2+simStep+slack, nil)
-	default:
+	case hangAfterExchange:
 		return costs(2*simTimeout+simStep+slack, nil)
+	default:
+		if !s.overlapping {
+			s.after(simStep+slack, func() { s.check(p.result != nil, "%v has not given up", p) })
+		}
+		return costs(simStep+slack, nil)
 	}
 }

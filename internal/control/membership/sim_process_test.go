@@ -32,6 +32,8 @@ const (
 	hangInPrepare
 	hangBeforeExchange
 	hangAfterExchange
+	failInConnect     // not a hang, but a local error
+	mismatchInConnect // a difference that only the exchange shows
 )
 
 // A simProcess runs the recovery loop of an application on the real Join, Change, Agree and Leave. It models
@@ -52,10 +54,13 @@ type simProcess struct {
 	unwanted bool // is not restarted
 
 	prepared  bool
+	left      bool // has called Close
 	joined    bool
-	listening bool        // has a beacon
-	using     *Generation // nil while it is joining or changing
-	subgroup  *Generation // likewise
+	listening bool           // has a beacon
+	latest    *Generation    // of the root lineage
+	using     *Generation    // nil while it is joining or changing
+	subgroups [2]*Generation // likewise: a subgroup, and one of that
+	splits    int            // the number of those that it has not left
 	warnings  int
 	result    error
 }
@@ -97,10 +102,17 @@ func (p *simProcess) runJob(n *Node) error {
 	if gen := n.latest; p.sim.subgroups && gen.First {
 		color := gen.Self % 2
 		child := n.Child(fmt.Sprintf("%x.%d", gen.ID, color), gen.Self/2, (len(gen.Members)+1-color)/2)
-		subgroup.start(func() { p.runSubgroup(ctx, child) })
+		subgroup.start(func() { p.runSubgroup(ctx, child, &p.subgroups[0]) })
+
+		// The group in between may be gone by the time that an eviction has to get past it.
+		if p.sim.nested {
+			grandchild := child.Child(fmt.Sprintf("%x.%d.0", gen.ID, color), gen.Self/2, child.m.self.WorldSize)
+			subgroup.start(func() { p.runSubgroup(ctx, grandchild, &p.subgroups[1]) })
+		}
 	}
 
 	err := p.work(context.Background(), n, &p.using)
+	p.left = true
 	_ = n.Close()
 	if errors.Is(err, ErrEvicted) {
 		// A program may go on with its other groups, which must not keep it either.
@@ -111,15 +123,20 @@ func (p *simProcess) runJob(n *Node) error {
 	return err
 }
 
-func (p *simProcess) runSubgroup(ctx context.Context, n *Node) {
+func (p *simProcess) runSubgroup(ctx context.Context, n *Node, using **Generation) {
 	defer n.Close()
 	limited, cancel := p.withTimeout(ctx, simJoinTimeout)
 	defer cancel()
 
 	gen, err := n.Next(limited, nil)
-	if err == nil && p.Connect(limited, gen) == nil {
-		n.Use(gen)
-		_ = p.work(ctx, n, &p.subgroup) // the checks are in the store
+	if err != nil || p.Connect(limited, gen) != nil {
+		return
+	}
+	n.Use(gen)
+	if isInBetween := p.sim.nested && using == &p.subgroups[0]; !isInBetween {
+		p.splits++
+		_ = p.work(ctx, n, using) // the checks are in the store
+		p.splits--
 	}
 }
 
@@ -136,8 +153,14 @@ func (p *simProcess) work(ctx context.Context, n *Node, using **Generation) erro
 		}
 
 		if !vote.Grow && len(vote.Exclude) == 0 && p.chance(3) { // some call Agree while others call Shrink
-			if err := p.agree(ctx, gen); errors.Is(err, ErrEvicted) {
-				return err
+			for round := range 1 + p.rand.IntN(maxAgreeRounds) {
+				err := p.agree(ctx, gen, round)
+				if errors.Is(err, ErrEvicted) && p.chance(2) { // others try Shrink all the same
+					return err
+				}
+				if err != nil {
+					break
+				}
 			}
 		}
 		if err := p.change(ctx, n, *vote); err != nil {
@@ -167,6 +190,8 @@ func (p *simProcess) train(ctx context.Context, gen *Generation) *Vote {
 
 		switch {
 		case group.decision == finish && !gen.IsSubgroup():
+			return nil
+		case s.givingUp && state.Abort != nil:
 			return nil
 		case p.leaving:
 			if p.chance(2) {
@@ -212,14 +237,16 @@ func (p *simProcess) findFailure(gen *Generation, state *State) *Abort {
 	return nil
 }
 
-func (p *simProcess) agree(ctx context.Context, gen *Generation) error {
+const maxAgreeRounds = 2
+
+func (p *simProcess) agree(ctx context.Context, gen *Generation, round int) error {
 	ctx, cancel := p.withTimeout(ctx, simJoinTimeout)
 	defer cancel()
 
 	s := p.sim
 	group := s.groups[gen.ID]
-	bit := uint64(1) << gen.Self
-	group.agreeInputs |= bit
+	bit := uint64(1) << (maxAgreeRounds*gen.Self + round)
+	group.agreeInputs[round] |= bit
 	flags, err := gen.Agree(ctx, ^bit)
 	if err != nil {
 		s.check(!errors.Is(err, ErrEvicted) || s.mayLose(p, group), "Agree evicted the healthy process %v", p)
@@ -228,10 +255,10 @@ func (p *simProcess) agree(ctx context.Context, gen *Generation) error {
 	}
 
 	cleared := ^flags
-	s.check(group.agreed == 0 || group.agreed == cleared, "Agree returned both %x and %x", group.agreed, cleared)
+	s.check(group.agreed[round] == 0 || group.agreed[round] == cleared, "Agree returned both %x and %x", group.agreed[round], cleared)
 	s.check(cleared&bit != 0, "Agree ignored the input of %v", p)
-	s.check(cleared&^group.agreeInputs == 0, "Agree cleared a bit that every input has")
-	group.agreed = cleared
+	s.check(cleared&^group.agreeInputs[round] == 0, "Agree cleared a bit that every input has")
+	group.agreed[round] = cleared
 	return nil
 }
 
@@ -252,12 +279,16 @@ func (p *simProcess) change(ctx context.Context, n *Node, vote Vote) error {
 			return err
 		}
 
+		if errors.Is(err, ErrTooFewRanks) {
+			s.check(timedOut && len(n.latest.Members) < s.minSize, "%v has too few ranks too early: %v", p, err)
+			s.tooFew++
+		}
 		n.inUse.Abort(Abort{Rank: -1, Reporter: n.inUse.Self})
 		if !timedOut { // only the embedded store can be given up
 			s.check(s.embedded && errors.Is(err, ErrStoreLost), "Change failed on %v: %v", p, err)
 			return err
 		}
-		s.check(impatient || s.overlapping || n.lineage.isChild(), "Change is stuck on %v: %v", p, err)
+		s.check(impatient || s.overlapping || errors.Is(err, ErrTooFewRanks), "Change is stuck on %v: %v", p, err)
 		impatient = false
 		vote.Grow = false
 	}
@@ -277,6 +308,9 @@ func (p *simProcess) Prepare(ctx context.Context, _ *rendezvous.Handle) error {
 func (p *simProcess) Connect(ctx context.Context, gen *Generation) error {
 	s := p.sim
 	s.check(len(gen.Members) >= gen.MinSize, "generation %d connects below the minimum size", gen.Generation)
+	if !gen.IsSubgroup() {
+		p.latest = gen
+	}
 	exchanged, err := p.connect(ctx, gen)
 	if err == nil {
 		return nil
@@ -297,6 +331,9 @@ func (p *simProcess) connect(ctx context.Context, gen *Generation) (exchanged bo
 	s := p.sim
 	group := s.groups[gen.ID]
 	p.hangAt(hangBeforeExchange, gen)
+	if p.hang == failInConnect {
+		return false, errors.New("too many open files")
+	}
 	ids, err := gen.AllGather(ctx, gen.Members[gen.Self].ID)
 	if err != nil {
 		return false, err
@@ -304,8 +341,13 @@ func (p *simProcess) connect(ctx context.Context, gen *Generation) (exchanged bo
 	isID := func(id string, m Member) bool { return id == m.ID }
 	s.check(slices.EqualFunc(ids, gen.Members, isID), "wrong all-gather result")
 	p.hangAt(hangAfterExchange, gen)
+	if slices.ContainsFunc(group.members, func(q *simProcess) bool { return q.hang == mismatchInConnect }) {
+		gen.Abort(Abort{Rank: -1, Reporter: gen.Self})
+		return true, ErrConfigMismatch
+	}
 
 	if len(gen.SuspectLink) > 0 {
+		s.onLocate()
 		if err := gen.Locate(ctx, p.linkTest(gen)); err != nil {
 			return true, err
 		}
@@ -394,7 +436,7 @@ func (p *simProcess) Probe(ctx context.Context, m *Member) error {
 	peer := s.processes[m.PID]
 	sleep(ctx, p, p.upTo(2*time.Millisecond))
 	for ctx.Err() == nil {
-		switch broken := s.isBroken(p, peer); {
+		switch broken := s.isBroken(p, peer) && !s.dataOnly; {
 		case broken && s.rejecting:
 			return transport.ErrPeerClosed
 		case broken:

@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -22,9 +23,10 @@ type simStore struct {
 	leases   []*simLease // by ID-1
 	watches  []*simWatch
 
-	down bool // does not answer, and does not count the time
-	full bool // rejects new data
-	lost bool // has ended with its rank
+	down  bool // does not answer, and does not count the time
+	full  bool // rejects new data
+	flaky bool // fails some calls of every kind
+	lost  bool // has ended with its rank
 }
 
 type simLease struct {
@@ -201,6 +203,18 @@ func (c *simClient) travel(ctx context.Context) error {
 	return ctxerr.Of(ctx)
 }
 
+// randomError returns the error of a call or a watch, which is usually nil.
+func (s *simStore) randomError() error {
+	switch {
+	case !s.flaky || !s.chance(4):
+		return nil
+	case s.chance(2) && !s.overlapping: // which a process that has just started would take for final
+		return rendezvous.ErrDenied
+	default:
+		return errors.New("internal error")
+	}
+}
+
 // call runs request at the store.
 func (c *simClient) call(ctx context.Context, request func()) error {
 	if err := c.travel(ctx); err != nil {
@@ -208,6 +222,9 @@ func (c *simClient) call(ctx context.Context, request func()) error {
 	}
 	if c.store.lost {
 		return rendezvous.ErrLost
+	}
+	if err := c.store.randomError(); err != nil {
+		return err
 	}
 	request()
 	return c.travel(ctx)
@@ -258,7 +275,7 @@ func (c *simClient) Watch(ctx context.Context, prefix string) iter.Seq2[rendezvo
 		for snapshot := true; ; snapshot = s.chance(30) {
 			final := s.lost
 			u := w.collect(snapshot)
-			if err := c.travel(ctx); err != nil {
+			if err := cmp.Or(c.travel(ctx), s.randomError()); err != nil {
 				yield(rendezvous.Update{}, err)
 				return
 			}

@@ -20,9 +20,6 @@ type scheduler struct {
 	machines []*simSystem
 }
 
-// epoch is the time at which every simulation starts.
-var epoch = time.Unix(1e9, 0)
-
 // never is later than any simulation lasts.
 const never = time.Duration(1 << 62)
 
@@ -94,7 +91,8 @@ func (s *scheduler) step(until time.Duration) bool {
 type simSystem struct {
 	*scheduler
 	identity  Member
-	members   int // the number of IDs that it has handed out
+	epoch     time.Time // what its clock showed at the start of the simulation
+	members   int       // the number of IDs that it has handed out
 	hasExited func(pid int) bool
 
 	tasks   []*task
@@ -125,7 +123,7 @@ type timer struct {
 // killed is the panic that unwinds the tasks of a process that has ended.
 type killed struct{}
 
-func (m *simSystem) now() time.Time      { return epoch.Add(m.elapsed) }
+func (m *simSystem) now() time.Time      { return m.epoch.Add(m.elapsed) }
 func (m *simSystem) exited(pid int) bool { return m.hasExited(pid) }
 
 func (m *simSystem) newMember() Member {
@@ -164,7 +162,7 @@ func (m *simSystem) wait(ctx context.Context, signal <-chan struct{}, deadline t
 	t.signal = signal
 	t.deadline = never
 	if !deadline.IsZero() {
-		t.deadline = deadline.Sub(epoch)
+		t.deadline = deadline.Sub(m.epoch)
 	}
 	if resumed := t.yield(struct{}{}); !resumed {
 		panic(killed{})

@@ -109,21 +109,26 @@ type simulation struct {
 	bug       bug           // may be nil
 	processes []*simProcess // by PID
 	hosts     []*simHost    // by launch rank
+	strangers *simHost
 
 	// The job.
 	size, spares, minSize int
 	embedded              bool // the store ends with launch rank 0
 	beacons               bool
-	subgroups             bool
-	restarting            bool // the launcher restarts the processes that have exited
+	subgroups, nested     bool
+	clock                 time.Time // of new processes, at the start of the simulation
+	restarting            bool      // the launcher restarts the processes that have exited
 	finishing             bool
+	givingUp              bool // the processes exit after an error
 
 	// The faults of this round.
 	overlapping bool
 	broken      func(a, b *simProcess) bool   // nil if all links work
 	wasBroken   []func(a, b *simProcess) bool // all values of broken
 	brokenAt    time.Duration
-	rejecting   bool // a broken link refuses connections instead of dropping them
+	rejecting   bool   // a broken link refuses connections instead of dropping them
+	dataOnly    bool   // a broken link still carries probes, as if only RDMA had failed
+	locating    func() // runs when the next Locate starts; may be nil
 	reset       reset
 	stuckAt     time.Duration
 	repairs     []func()
@@ -163,6 +168,8 @@ func simulate(seed int, b bug) *simulation {
 			s.runSingleFault()
 		case s.chance(12) && !s.embedded:
 			s.runRequeue()
+		case s.chance(12) && !s.embedded:
+			s.runFailedJob()
 		default:
 			s.runOverlappingFaults()
 		}
@@ -176,6 +183,7 @@ func simulate(seed int, b bug) *simulation {
 func newSimulation(seed int) *simulation {
 	s := &simulation{scheduler: &scheduler{rand: rand.New(rand.NewPCG(uint64(seed), 0))}}
 	s.history = newHistory()
+	s.strangers = &simHost{name: "strangers"}
 	s.store = &simStore{simulation: s, keys: map[string]rendezvous.KeyValue{}}
 	s.after(leaseTick, s.store.expireLeases)
 
@@ -193,6 +201,8 @@ func newSimulation(seed int) *simulation {
 	s.embedded = s.chance(8)
 	s.beacons = !s.chance(8)
 	s.subgroups = s.chance(4)
+	s.nested = s.subgroups && s.chance(2)
+	s.clock = time.Unix(1e9, 0)
 
 	all := make([]*simHost, hosts+1)
 	for i := range all {
@@ -228,6 +238,7 @@ func (s *simulation) start(rank int, host *simHost) *simProcess {
 	p.client = &simClient{store: s.store, process: p}
 	p.simSystem = &simSystem{
 		scheduler: s.scheduler,
+		epoch:     s.clock,
 		identity:  Member{Host: host.name, PID: len(s.processes), PIDNamespace: "shared"},
 		hasExited: func(pid int) bool { return s.processes[pid].dead },
 	}
@@ -267,7 +278,6 @@ func (s *simulation) kill(p *simProcess) {
 func (s *simulation) terminate(p *simProcess) {
 	p.terminate()
 	p.using = nil
-	p.subgroup = nil
 	if s.holdsStore(p) {
 		s.store.shutDown()
 	}
@@ -319,6 +329,13 @@ func (s *simulation) isReset(a, b *simProcess, gen *Generation) bool {
 
 func (s *simulation) onHeal(repair func()) { s.repairs = append(s.repairs, repair) }
 
+func (s *simulation) onLocate() {
+	if s.locating != nil {
+		s.after(0, s.locating)
+		s.locating = nil
+	}
+}
+
 func (s *simulation) countTransaction() {
 	for i := range s.triggers {
 		t := &s.triggers[i]
@@ -360,6 +377,7 @@ func (s *simulation) isWorking() bool {
 func (s *simulation) recover() {
 	s.logf("repair")
 	s.triggers = nil
+	s.locating = nil
 	for _, repair := range s.repairs {
 		repair()
 	}
@@ -446,6 +464,13 @@ func (s *simulation) runSingleFault() {
 	} else {
 		s.checkRecovery(name, want, before, spares)
 	}
+
+	if isWaiting := len(s.latest().members) < s.minSize; isWaiting && !s.overlapping && !s.store.lost && s.chance(8) {
+		waiting := s.latest()
+		tooFew := s.tooFew
+		s.runFor(simJoinTimeout)
+		s.check(s.tooFew > tooFew || s.latest() != waiting, "Change waits for replacements forever")
+	}
 	s.recover()
 }
 
@@ -480,10 +505,45 @@ func (s *simulation) runRequeue() {
 		}
 	}
 
+	// The store remembers the old run, so the new hosts need not know the time.
+	s.clock = s.clock.Add(-time.Hour)
 	s.restartMissing()
+	s.clock = s.clock.Add(time.Hour)
 	started := s.runUntil(4*simTimeout, func() bool { return s.latest() != old && s.isWorking() })
 	s.check(started, "the new run does not start")
 	s.check(s.latest().Generation > old.Generation, "two runs work with the same generation")
+	s.recover()
+}
+
+// runFailedJob ends the job before it has finished, and starts it again with the lost ranks first.
+func (s *simulation) runFailedJob() {
+	s.logf("fault: the job fails")
+	s.injected++
+	s.restarting = false
+	s.givingUp = true
+	members := s.latest().members
+	victims := members[:1]
+	if preempted := s.chance(2); preempted { // one rank leaves in time, and the others are killed
+		s.injectLeave(members[0])
+		s.runUntil(2*simStep, func() bool { return members[0].dead })
+		victims = members[1:]
+	}
+	for _, p := range victims {
+		s.kill(p)
+	}
+
+	ended := func() bool { return !slices.ContainsFunc(members, func(p *simProcess) bool { return !p.dead }) }
+	s.check(s.runUntil(withinLease, ended), "a member remains after the job has failed")
+	if s.spares > 0 && s.chance(4) {
+		s.check(s.runUntil(3*simJoinTimeout, func() bool { return len(s.live()) == 0 }), "a spare waits forever")
+	}
+	for _, p := range victims {
+		s.start(p.rank, p.host)
+	}
+	s.runFor(2 * simTimeout)
+
+	s.givingUp = false
+	s.overlapping = true
 	s.recover()
 }
 

@@ -8,9 +8,10 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// The keys of a lineage; see lineage.key for their place in the store. Those under a "gen/" belong to the
-// current generation: they are deleted when the record is replaced, and participants write them only on
-// condition that it is unchanged. An inspector's notice has no such condition; see requestReplies.
+// The keys of a lineage; see lineage.key for their place in the store. Those under genPrefix and
+// publicGenPrefix belong to the current generation: they are deleted when the record is replaced, and
+// participants write them only on condition that it is unchanged. An inspector's notice has no such
+// condition; see requestReplies.
 const (
 	publicPrefix    = "pub/" // watched by every participant
 	recordKey       = "pub/record"
