@@ -216,7 +216,7 @@ func TestBrokenLinkInSubgroup(t *testing.T) {
 		}
 		for !j.inSubgroup() {
 			_, err := j.admit(ctx, false)
-			require.NoError(t, err)
+			require.NoError(t, j.recover(ctx, err)) // rank 4 may be ahead, and have crashed
 		}
 
 		if j.Rank() == 4 {
