@@ -352,10 +352,14 @@ func (a *applicant) checkFinished(ctx context.Context, r *Record) error {
 // isSurplus reports whether the applicant may have been started for the finished run that r describes.
 func (a *applicant) isSurplus(r *Record, sawGroup bool) bool {
 	self := &a.m.self
-	if self.isSpare() || slices.Contains(r.Lost, self.LaunchRank) {
+	switch {
+	case slices.Contains(r.Closed, self.LaunchRank): // its predecessor was there until the end
+		return false
+	case self.isSpare() || slices.Contains(r.Lost, self.LaunchRank):
 		return true
+	default:
+		return sawGroup && !a.rejoining
 	}
-	return sawGroup && !a.rejoining && !slices.Contains(r.Closed, self.LaunchRank)
 }
 
 // explain adds what the applicant knows to the error of Next.

@@ -98,7 +98,7 @@ func (s *session) revoke(id rendezvous.LeaseID, ttl time.Duration) {
 	ctx, cancel := s.sys.withTimeout(context.Background(), 2*ttl)
 	s.sys.start(func() {
 		defer cancel()
-		_ = s.store.Revoke(ctx, id) // on failure, the lease has expired
+		_ = s.retry(ctx, func(func()) error { return s.store.Revoke(ctx, id) }) // on failure, the lease has expired
 	})
 	sleep(ctx, s.sys, diagnosisTimeout) // or until Revoke has returned
 }

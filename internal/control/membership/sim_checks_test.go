@@ -166,6 +166,9 @@ func (s *simulation) checkSuccession(old, next *simGroup) {
 		hasLeft := func(p *simProcess) bool { return p.leaving || s.finishing }
 		s.check(2*countFunc(old.members, hasLeft) > len(old.members), "a run that has failed was marked as finished")
 	}
+	if next.ID == 0 && next.lineage == simRoot && s.skewed { // the next run has only its clock
+		s.fence = 0
+	}
 	if next.ID == 0 || next.Finished {
 		return
 	}

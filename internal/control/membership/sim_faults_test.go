@@ -59,6 +59,7 @@ var faults = []fault{
 	{"store restart", (*simulation).injectStoreRestart},
 	{"kill while the store is full", (*simulation).injectFullStore},
 	{"malformed join request", (*simulation).injectMalformedRequest},
+	{"duplicate rank", (*simulation).injectDuplicate},
 	{"incompatible joiner", (*simulation).injectIncompatibleJoiner},
 	{"unreachable joiner", (*simulation).injectUnreachableJoiner},
 	{"joiners without RDMA", (*simulation).injectJoinersWithoutData},
@@ -445,6 +446,16 @@ func (s *simulation) startStranger() *simProcess {
 	p.suspect = true
 	s.onHeal(func() { s.kill(p) })
 	return p
+}
+
+func (s *simulation) injectDuplicate(victim *simProcess) *expectation {
+	if s.overlapping || s.holdsStore(victim) {
+		return nil
+	}
+	p := s.start(victim.rank, s.strangers)
+	p.unwanted = true
+	s.onHeal(func() { s.kill(p) })
+	return &expectation{lasts: 2 * simTimeout}
 }
 
 func (s *simulation) injectIncompatibleJoiner(*simProcess) *expectation {

@@ -54,9 +54,10 @@ type simProcess struct {
 	unwanted bool // is not restarted
 
 	prepared  bool
+	rejoined  bool
 	left      bool // has called Close
 	joined    bool
-	listening bool           // has a beacon
+	beacon    string         // "" while it has none
 	latest    *Generation    // of the root lineage
 	using     *Generation    // nil while it is joining or changing
 	subgroups [2]*Generation // likewise: a subgroup, and one of that
@@ -79,7 +80,7 @@ func (p *simProcess) run() {
 	}
 	if s.beacons {
 		cfg.OpenBeacon = func(context.Context, *rendezvous.Handle, string) Beacon {
-			p.listening = true
+			p.beacon = fmt.Sprint("beacon ", p.members)
 			return p
 		}
 	}
@@ -87,12 +88,43 @@ func (p *simProcess) run() {
 		return p.withTimeout(ctx, simJoinTimeout)
 	}
 
-	n, err := newProcess(p).join(context.Background(), cfg, limit, p)
-	if err == nil {
-		err = p.runJob(n)
+	process := newProcess(p)
+	for again := true; again; again = p.joinsAgain() {
+		n, err := process.join(context.Background(), cfg, limit, p)
+		if err == nil {
+			err = p.runJob(n)
+		}
+		p.result = err
 	}
-	p.result = err
 	s.after(0, func() { s.exit(p) })
+}
+
+// joinsAgain reports whether a process that has been a member calls Join once more, instead of exiting.
+func (p *simProcess) joinsAgain() bool {
+	s := p.sim
+	if !p.joined || p.unwanted || s.embedded || s.givingUp {
+		return false
+	}
+	if s.finishing && !s.twoPhases {
+		return false
+	}
+
+	if !s.finishing {
+		if p.chance(2) {
+			return false
+		}
+		for !s.restarting { // the round measures what happens without it
+			sleep(background, p, simStep)
+		}
+	}
+	s.logf("%v joins again after %v", p, p.result)
+	s.exited(p)
+	p.rejoined = true
+	p.joined = false
+	p.left = false
+	p.leaving = false
+	p.prepared = false
+	return !p.unwanted && !s.givingUp
 }
 
 // runJob works in the group of n and, alongside, in a subgroup.
@@ -181,7 +213,7 @@ func (p *simProcess) train(ctx context.Context, gen *Generation) *Vote {
 		state := gen.State()
 		group := s.groups[gen.ID]
 		if gen.Self == 0 && !gen.IsSubgroup() && group.decision == undecided && state.Abort == nil {
-			if s.finishing {
+			if s.finishing && (!s.twoPhases || group == s.lastOfPhase) {
 				group.decision = finish
 			} else if state.Joining && state.StoreErr == nil {
 				group.decision = grow
@@ -279,7 +311,7 @@ func (p *simProcess) change(ctx context.Context, n *Node, vote Vote) error {
 			return err
 		}
 
-		if errors.Is(err, ErrTooFewRanks) {
+		if errors.Is(err, ErrTooFewRanks) && !errors.Is(err, ErrStoreLost) {
 			s.check(timedOut && len(n.latest.Members) < s.minSize, "%v has too few ranks too early: %v", p, err)
 			s.tooFew++
 		}
@@ -422,11 +454,11 @@ func (p *simProcess) connectNeighbors(ctx context.Context, gen *Generation) erro
 }
 
 // Addr implements Beacon.
-func (p *simProcess) Addr() string { return "beacon" }
+func (p *simProcess) Addr() string { return p.beacon }
 
 // Close implements Beacon.
 func (p *simProcess) Close() error {
-	p.listening = false
+	p.beacon = ""
 	return nil
 }
 
@@ -440,7 +472,7 @@ func (p *simProcess) Probe(ctx context.Context, m *Member) error {
 		case broken && s.rejecting:
 			return transport.ErrPeerClosed
 		case broken:
-		case peer.dead || !peer.listening:
+		case peer.dead || peer.beacon != m.Beacon:
 			return transport.ErrPeerClosed
 		case !peer.paused:
 			return nil

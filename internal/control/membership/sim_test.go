@@ -117,8 +117,11 @@ type simulation struct {
 	beacons               bool
 	subgroups, nested     bool
 	clock                 time.Time // of new processes, at the start of the simulation
+	skewed                bool      // some processes have a slow clock
 	restarting            bool      // the launcher restarts the processes that have exited
 	finishing             bool
+	twoPhases             bool // the processes join again after lastOfPhase
+	lastOfPhase           *simGroup
 	givingUp              bool // the processes exit after an error
 
 	// The faults of this round.
@@ -170,6 +173,8 @@ func simulate(seed int, b bug) *simulation {
 			s.runRequeue()
 		case s.chance(12) && !s.embedded:
 			s.runFailedJob()
+		case s.chance(12) && !s.embedded && s.spares == 0:
+			s.runSecondPhase()
 		default:
 			s.runOverlappingFaults()
 		}
@@ -506,6 +511,7 @@ func (s *simulation) runRequeue() {
 	}
 
 	// The store remembers the old run, so the new hosts need not know the time.
+	s.skewed = true
 	s.clock = s.clock.Add(-time.Hour)
 	s.restartMissing()
 	s.clock = s.clock.Add(time.Hour)
@@ -547,6 +553,24 @@ func (s *simulation) runFailedJob() {
 	s.recover()
 }
 
+// runSecondPhase has all processes close their group and join another of the same name.
+func (s *simulation) runSecondPhase() {
+	s.logf("second phase")
+	processes := len(s.processes)
+	s.lastOfPhase = s.latest()
+	s.finishing = true
+	s.twoPhases = true
+	started := s.runUntil(2*slack, func() bool { return s.latest() != s.lastOfPhase && s.isWorking() })
+	s.check(started && len(s.processes) == processes, "the second phase does not start")
+	s.check(s.latest().First && s.latest().Generation == 1, "the second phase continues the first")
+
+	s.runFor(simTimeout / 4) // for the old subgroups to end
+	s.finishing = false
+	s.twoPhases = false
+	s.finished = false
+	s.recover()
+}
+
 // finishJob ends the job, possibly just after a failure, and checks what becomes of those who come too late.
 func (s *simulation) finishJob() {
 	s.logf("finish")
@@ -559,6 +583,11 @@ func (s *simulation) finishJob() {
 		s.check(s.runUntil(withinLease, func() bool { return s.latest() != before && s.isWorking() }), "no recovery at the end")
 	}
 
+	for _, p := range s.live() {
+		if p.rejoined && !p.joined { // for all it knows, the others are going to join again too
+			s.kill(p)
+		}
+	}
 	waiting := slices.DeleteFunc(s.live(), func(p *simProcess) bool { return p.joined })
 	s.finishing = true
 	s.check(s.runUntil(simStep+slack+simTimeout/2, func() bool { return len(s.live()) == 0 }), "processes remain after the end: %v", s.live())
