@@ -471,6 +471,7 @@ func (t *tally) needsAll() bool {
 func (t *tally) completeAgree() *txn {
 	last := &t.agreement.value
 	next := agreement{round: last.round + 1, flags: ^uint64(0)}
+	excluded := t.excluded()
 	contributed := false
 	for rank, p := range t.requests {
 		switch {
@@ -484,6 +485,9 @@ func (t *tally) completeAgree() *txn {
 		case p.voted:
 			// It waits for the others to vote, so waiting for its flags would be a deadlock.
 			next.skipped = append(next.skipped, rank)
+		case excluded[rank]:
+			// Another member has called Shrink to get rid of it, probably because it is stuck.
+			next.failed = append(next.failed, rank)
 		default:
 			// It is healthy, so the result must include its flags.
 			return nil
@@ -493,7 +497,7 @@ func (t *tally) completeAgree() *txn {
 		return nil // nobody has called Agree
 	}
 
-	failed := slices.Concat(last.failed, t.failed())
+	failed := slices.Concat(last.failed, next.failed, t.failed())
 	slices.Sort(failed)
 	next.failed = slices.Compact(failed)
 

@@ -177,12 +177,16 @@ func (d *detector) investigate(t *tally, rank int, self *Member, missing bool) *
 	return s
 }
 
+// hasHalfOfMembers reports whether at least half of the members that are not new run on host.
 func (t *tally) hasHalfOfMembers(host string) bool {
-	local := 0
+	local, total := 0, 0
 	for _, m := range t.record.value.Members {
-		local += oneIf(m.Host == host)
+		if !m.New || t.gathered.value.confirmed() {
+			local += oneIf(m.Host == host)
+			total++
+		}
 	}
-	return 2*local >= len(t.requests)
+	return 2*local >= total
 }
 
 // liveMemberOutside returns a member on another host that has reacted to the abort, or nil.

@@ -172,12 +172,32 @@ func (d *driver) submit(tx *txn) (again bool, err error) {
 			return false, err
 		}
 	}
-	d.claimed = d.claimed || tx.key() == coordinatorKey
 
-	ok, err := d.execute(d.ctx, d.lineage, tx)
+	// A verdict on other members may not hold after an error, which may have kept them from writing too. So
+	// each further attempt derives the transaction anew.
+	attempts := 0
+	err = d.retry(d.ctx, func(func()) (err error) {
+		attempts++
+		if attempts > 1 {
+			d.mu.Lock()
+			tx = d.step(&alarm{now: d.sys.now()})
+			d.mu.Unlock()
+		}
+		if tx != nil {
+			again, err = d.attempt(tx)
+		}
+		return err
+	})
 	if errors.Is(err, rendezvous.ErrLeaseExpired) {
 		return false, nil // keepLease replaces it
 	}
+	return again || attempts > 1, err
+}
+
+// attempt sends tx to the store once, and passes the answer to the machine.
+func (d *driver) attempt(tx *txn) (again bool, err error) {
+	d.claimed = d.claimed || tx.key() == coordinatorKey
+	ok, err := d.send(d.ctx, d.lineage, tx)
 	if err != nil {
 		return false, err
 	}

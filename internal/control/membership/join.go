@@ -170,6 +170,7 @@ type applicant struct {
 // at intervals.
 func (a *applicant) standBy(ctx context.Context) error {
 	var checked uint64 // the ID of the record for which the applicant is ready
+	var checkedAt time.Time
 	for ctx.Err() == nil {
 		a.mu.Lock()
 		record := a.m.public.record.value
@@ -179,6 +180,9 @@ func (a *applicant) standBy(ctx context.Context) error {
 		}
 		a.mu.Unlock()
 
+		if a.sys.now().Sub(checkedAt) > a.ttl { // a spare may lose its network while it waits
+			checked = 0
+		}
 		if !record.Finished {
 			a.finishedSince = time.Time{}
 		}
@@ -190,6 +194,7 @@ func (a *applicant) standBy(ctx context.Context) error {
 			var ready bool
 			if ready, err = a.getReady(ctx, &record); ready {
 				checked = record.ID
+				checkedAt = a.sys.now()
 			}
 		}
 		if err != nil {
@@ -249,7 +254,7 @@ func (a *applicant) getReady(ctx context.Context, r *Record) (ready bool, err er
 	if isReady && !wasReady && a.m.self.Standby {
 		a.family.log.Info("waiting as a spare", "rank", a.m.self.LaunchRank)
 	}
-	if probeErr == nil || a.m.public.abort.exists() { // the next record may omit the silent members
+	if isReady || a.m.public.abort.exists() { // the next record may omit the silent members
 		a.failingSince = time.Time{}
 		return probeErr == nil, nil
 	}
@@ -271,7 +276,7 @@ func (a *applicant) noteUnreachable(probeErr error) error {
 }
 
 // probeHosts probes one member on each of some other hosts of r, in parallel. It returns how many of how
-// many have answered, and the first error.
+// many hosts have answered, if only with a refusal, and the first error.
 func (a *applicant) probeHosts(ctx context.Context, r *Record) (reached, probed int, err error) {
 	var targets, local []*Member
 	for _, ranks := range r.ranksByHost() {
@@ -295,9 +300,10 @@ func (a *applicant) probeHosts(ctx context.Context, r *Record) (reached, probed 
 	probes.wait()
 
 	for i, probeErr := range errs {
-		if probeErr == nil {
+		if classifyProbe(probeErr) != silent {
 			reached++
-		} else if err == nil {
+		}
+		if probeErr != nil && err == nil {
 			err = fmt.Errorf("launch rank %d (%s): %w", targets[i].LaunchRank, targets[i].Label(), probeErr)
 		}
 	}

@@ -190,7 +190,7 @@ func (s *session) revokeExited(l *lease) {
 				livePID = m.PID
 				break
 			}
-			if err := s.revokeLeaseOf(n.lineage, m); err != nil {
+			if err := s.revokeLeaseOf(n.lineage, m, l.ttl/4); err != nil {
 				return // the next check tries again
 			}
 		}
@@ -198,12 +198,15 @@ func (s *session) revokeExited(l *lease) {
 }
 
 // revokeLeaseOf ends the lease of a member of l, if it still has one.
-func (s *session) revokeLeaseOf(l lineage, m *Member) error {
-	kv, err := s.store.Get(s.ctx, l.key(presencePrefix+m.ID))
+func (s *session) revokeLeaseOf(l lineage, m *Member, timeout time.Duration) error {
+	ctx, cancel := s.sys.withTimeout(s.ctx, timeout) // the caller must go on to notice an outage
+	defer cancel()
+
+	kv, err := s.store.Get(ctx, l.key(presencePrefix+m.ID))
 	if err != nil || kv.Lease == 0 {
 		return err
 	}
-	return s.store.Revoke(s.ctx, kv.Lease)
+	return s.store.Revoke(ctx, kv.Lease)
 }
 
 // nextSuccessor returns the first local successor that is not known to have exited, or nil. exited may

@@ -92,11 +92,17 @@ func (r *Record) linksToTest() []link {
 	}
 
 	if ends := r.SuspectLink; len(ends) == 2 && r.has(ends[0]) && r.has(ends[1]) {
-		add(ends[0], ends[1])
 		hostOf := func(rank int) int {
 			return slices.IndexFunc(hosts, func(ranks []int) bool { return slices.Contains(ranks, rank) })
 		}
 		addHosts(hostOf(ends[0]), hostOf(ends[1]))
+
+		// These links tell which end is at fault if one of them cannot reach the other's host.
+		for i, end := range ends {
+			for _, neighbor := range hosts[hostOf(ends[1-i])] {
+				add(end, neighbor)
+			}
+		}
 	}
 
 	links = slices.DeleteFunc(links, func(l link) bool { return l[0] == l[1] })

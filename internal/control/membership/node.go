@@ -134,6 +134,7 @@ func (n *Node) Child(name string, rank, size int) *Node {
 	n.mu.Lock()
 	child := n.addNode(n.family, n.lineage.child(name), newMachine(self, Terms{}))
 	child.ancestors = append(slices.Clip(n.ancestors), n.lineage)
+	child.m.ban(n.m.banned)
 	n.mu.Unlock()
 
 	n.tasks.start(child.run)
@@ -403,8 +404,7 @@ func (n *Node) sweep(ctx context.Context, prefix string, parent *Record) {
 			continue
 		}
 		if tx := v.cleanUp(parent); tx != nil {
-			tx = l.inStore(tx)
-			_, _ = n.store.Txn(ctx, tx.conds, tx.ops...)
+			_, _ = n.send(ctx, l, tx)
 		}
 	}
 }

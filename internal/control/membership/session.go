@@ -3,6 +3,7 @@ package membership
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
 	"sync"
@@ -171,8 +172,9 @@ func (s *session) isTemporary(err error) bool {
 		}
 		return accepted
 	}
-	return !errors.Is(err, rendezvous.ErrLost) && !errors.Is(err, rendezvous.ErrClosed) &&
-		!errors.Is(err, rendezvous.ErrLeaseExpired)
+
+	permanent := []error{rendezvous.ErrLost, rendezvous.ErrClosed, rendezvous.ErrLeaseExpired, errInvalidTxn}
+	return !slices.ContainsFunc(permanent, func(target error) bool { return errors.Is(err, target) })
 }
 
 // noteRetry records the failure of a call. first is set if the call had not failed before.
@@ -183,6 +185,9 @@ func (s *session) noteRetry(err error, first bool) {
 		s.retryErr = err
 		if first {
 			s.retrying++
+		}
+		for _, l := range s.leases { // the peers may be unable to get a lease
+			l.patientUntil = s.sys.now().Add(l.ttl)
 		}
 	})
 	if warn {
@@ -214,15 +219,22 @@ func (s *session) get(ctx context.Context, l lineage, key string) (kv rendezvous
 	return kv, err
 }
 
-// execute runs tx in l, and reports whether its conditions held.
-func (s *session) execute(ctx context.Context, l lineage, tx *txn) (ok bool, err error) {
+// errInvalidTxn marks a transaction that no store accepts.
+var errInvalidTxn = errors.New("membership: invalid transaction")
+
+// send runs tx in l, and reports whether its conditions held.
+func (s *session) send(ctx context.Context, l lineage, tx *txn) (bool, error) {
 	tx = l.inStore(tx)
 	if err := rendezvous.CheckTxn(tx.conds, tx.ops); err != nil {
-		return false, err // repeating it would not help
+		return false, fmt.Errorf("%w: %w", errInvalidTxn, err)
 	}
+	return s.store.Txn(ctx, tx.conds, tx.ops...)
+}
 
+// execute is like send, but repeats tx after a temporary error.
+func (s *session) execute(ctx context.Context, l lineage, tx *txn) (ok bool, err error) {
 	err = s.retry(ctx, func(func()) (err error) {
-		ok, err = s.store.Txn(ctx, tx.conds, tx.ops...)
+		ok, err = s.send(ctx, l, tx)
 		return err
 	})
 	return ok, err

@@ -18,6 +18,7 @@ type simGroup struct {
 	lineage lineage
 	members []*simProcess // by rank
 	abort   *Abort
+	closed  int // the members that have left it without seeing an abort
 
 	// The state of the data plane, by rank.
 	testing, listening []bool
@@ -132,7 +133,7 @@ func (s *simulation) observeRecord(l lineage, r *Record) {
 			s.check(!slices.Contains(old.failed, rank), "%v has stayed although Agree went on without it", p)
 			continue
 		}
-		isFinishing := (s.finishing || s.givingUp) && len(r.Members) == 0
+		isFinishing := (s.finishing || s.givingUp) && (len(r.Members) == 0 || r.First)
 		s.check(isFinishing || s.mayLose(p, old), "generation %d of %s has evicted the healthy %v", r.Generation, l, p)
 		wasEvicted := len(r.Members) > 0 && !r.First && !p.leaving && !p.left && p.joined
 		s.check(!wasEvicted || l != simRoot || slices.Contains(r.Evicted, m.ID), "the record does not say that %v was evicted", p)
@@ -163,8 +164,7 @@ func (s *simulation) checkSuccession(old, next *simGroup) {
 		s.finished = true
 		isActive := func(p *simProcess) bool { return p.using != nil && !p.suspect }
 		s.check(next.lineage == simRoot && !slices.ContainsFunc(old.members, isActive), "a working run was marked as finished")
-		hasLeft := func(p *simProcess) bool { return p.leaving || s.finishing }
-		s.check(2*countFunc(old.members, hasLeft) > len(old.members), "a run that has failed was marked as finished")
+		s.check(2*old.closed > len(old.members), "a run that has failed was marked as finished")
 	}
 	if next.ID == 0 && next.lineage == simRoot && s.skewed { // the next run has only its clock
 		s.fence = 0
@@ -309,7 +309,7 @@ func (s *simulation) checkReplaced(before, first *simGroup, spares []*simProcess
 		reached, probed := 0, 0
 		for _, ranks := range before.ranksByHost() {
 			if p := before.members[ranks[0]]; p.host != spare.host {
-				reached += oneIf(!s.isBroken(spare, p))
+				reached += oneIf(!s.isBroken(spare, p) && !p.paused)
 				probed++
 			}
 		}

@@ -40,10 +40,13 @@ var faults = []fault{
 	{"freeze", (*simulation).injectFreeze},
 	{"host failure", (*simulation).injectHostFailure},
 	{"leave", (*simulation).injectLeave},
+	{"exclusion while the subgroups are changing", (*simulation).injectExclusion},
 	{"stuck rank", (*simulation).injectStuckRank},
 	{"data network of a host", (*simulation).injectHostCut},
 	{"data network between two hosts", (*simulation).injectHostPairCut},
 	{"broken link", (*simulation).injectBrokenLink},
+	{"data network between a rank and a host", (*simulation).injectRankHostCut},
+	{"two broken links", (*simulation).injectTwoBrokenLinks},
 	{"isolated rank", (*simulation).injectIsolatedRank},
 	{"broken link and a pause during its test", (*simulation).injectPauseInLocate},
 	{"firewall of a host and a slow rank", (*simulation).injectFirewall},
@@ -167,6 +170,25 @@ func (s *simulation) injectStuckRank(victim *simProcess) *expectation {
 	return costs(simTimeout+slack, []*simProcess{victim})
 }
 
+// injectExclusion has one member exclude a rank that is working normally.
+func (s *simulation) injectExclusion(victim *simProcess) *expectation {
+	accuser := s.randomMember()
+	if s.holdsStore(victim) || accuser == victim || accuser.using == nil || s.overlapping {
+		return nil
+	}
+
+	// The processes notice the unrest with their next step.
+	s.unrestUntil = s.elapsed + simStep + simStep/4
+	victim.suspect = true
+	gen := accuser.using
+	rank := slices.Index(s.latest().members, victim)
+	s.after(simStep, func() {
+		gen.Abort(Abort{Rank: rank, Reporter: gen.Self, Detail: stuckDetail})
+		accuser.poke()
+	})
+	return costs(simStep+slack, []*simProcess{victim})
+}
+
 // breakLinks breaks the links for which f holds in either direction.
 func (s *simulation) breakLinks(f func(a, b *simProcess) bool) {
 	s.broken = func(a, b *simProcess) bool { return a != b && (f(a, b) || f(b, a)) }
@@ -217,6 +239,28 @@ func (s *simulation) injectBrokenLink(victim *simProcess) *expectation {
 	}
 	s.breakLinks(func(a, b *simProcess) bool { return a == victim && b == other })
 	return s.smallerSide([]*simProcess{victim}, []*simProcess{other})
+}
+
+func (s *simulation) injectRankHostCut(victim *simProcess) *expectation {
+	other := s.randomMember().host
+	if s.broken != nil || other == victim.host {
+		return nil
+	}
+	s.breakLinks(func(a, b *simProcess) bool { return a == victim && b.host == other })
+	return s.smallerSide([]*simProcess{victim}, s.liveOn(other))
+}
+
+func (s *simulation) injectTwoBrokenLinks(*simProcess) *expectation {
+	members := slices.Clone(s.latest().members)
+	if s.broken != nil || len(members) < 4 || s.embedded {
+		return nil
+	}
+	s.rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
+	a, b, c, d := members[0], members[1], members[2], members[3]
+	s.breakLinks(func(x, y *simProcess) bool { return (x == a && y == b) || (x == c && y == d) })
+
+	// A large group may find them one after the other.
+	return costs(2*withinLinks, []*simProcess{a, c}, []*simProcess{a, d}, []*simProcess{b, c}, []*simProcess{b, d})
 }
 
 func (s *simulation) injectIsolatedRank(victim *simProcess) *expectation {
@@ -403,7 +447,7 @@ func (s *simulation) injectFullStore(victim *simProcess) *expectation {
 	s.store.full = true
 	s.after(d, func() { s.store.full = false })
 	s.kill(victim)
-	return costs(d+maxRetryDelay+withinLease, []*simProcess{victim})
+	return costs(d+maxRetryDelay+withinLease+simTimeout, []*simProcess{victim})
 }
 
 // expectWarnings requires each of processes to log a warning within d.

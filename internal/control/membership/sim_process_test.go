@@ -181,10 +181,11 @@ func (p *simProcess) work(ctx context.Context, n *Node, using **Generation) erro
 		vote := p.train(ctx, gen)
 		*using = nil
 		if vote == nil {
+			p.sim.groups[gen.ID].closed += oneIf(gen.State().Abort == nil)
 			return nil
 		}
 
-		if !vote.Grow && len(vote.Exclude) == 0 && p.chance(3) { // some call Agree while others call Shrink
+		if gen.State().Abort != nil && len(vote.Exclude) == 0 && p.chance(3) { // some call Agree while others call Shrink
 			for round := range 1 + p.rand.IntN(maxAgreeRounds) {
 				err := p.agree(ctx, gen, round)
 				if errors.Is(err, ErrEvicted) && p.chance(2) { // others try Shrink all the same
@@ -231,9 +232,11 @@ func (p *simProcess) train(ctx context.Context, gen *Generation) *Vote {
 				sleep(ctx, p, p.upTo(2*simStep))
 			}
 			return nil
-		case state.Abort != nil && state.Abort.Detail == stuckDetail:
+		case gen.IsSubgroup() && s.elapsed < s.unrestUntil:
+			return &Vote{}
+		case state.Abort != nil && state.Abort.Detail == stuckDetail && (state.Abort.Reporter == gen.Self || p.chance(2)):
 			return &Vote{Exclude: []int{state.Abort.Rank}}
-		case state.Abort != nil || state.Replaced || state.Evicted:
+		case state.Abort != nil || state.Replaced || state.Evicted || (state.Lost != nil && s.store.down):
 			return &Vote{}
 		case group.decision == grow:
 			return &Vote{Grow: true}

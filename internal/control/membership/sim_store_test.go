@@ -315,6 +315,7 @@ func (c *simClient) Grant(ctx context.Context, _ time.Duration) (lease rendezvou
 	l := &simLease{holder: c, expired: make(chan struct{})}
 	callErr := c.call(ctx, func() {
 		if s.full {
+			c.process.suspect = true // which is as if it were cut off
 			err = errFull
 			return
 		}

@@ -133,6 +133,7 @@ type simulation struct {
 	dataOnly    bool   // a broken link still carries probes, as if only RDMA had failed
 	locating    func() // runs when the next Locate starts; may be nil
 	reset       reset
+	unrestUntil time.Duration // the subgroups keep changing until then
 	stuckAt     time.Duration
 	repairs     []func()
 	triggers    []trigger
@@ -179,7 +180,11 @@ func simulate(seed int, b bug) *simulation {
 			s.runOverlappingFaults()
 		}
 	}
-	if s.violation == "" && !s.store.lost {
+	switch {
+	case s.violation != "" || s.store.lost:
+	case s.embedded && s.chance(3):
+		s.freezeStoreHost()
+	default:
 		s.finishJob()
 	}
 	return s
@@ -474,7 +479,7 @@ func (s *simulation) runSingleFault() {
 		waiting := s.latest()
 		tooFew := s.tooFew
 		s.runFor(simJoinTimeout)
-		s.check(s.tooFew > tooFew || s.latest() != waiting, "Change waits for replacements forever")
+		s.check(s.tooFew > tooFew || s.latest() != waiting || s.store.lost, "Change waits for replacements forever")
 	}
 	s.recover()
 }
@@ -569,6 +574,20 @@ func (s *simulation) runSecondPhase() {
 	s.twoPhases = false
 	s.finished = false
 	s.recover()
+}
+
+// freezeStoreHost checks that the members give up an embedded store that has become silent.
+func (s *simulation) freezeStoreHost() {
+	s.logf("fault: the embedded store freezes")
+	s.restarting = false
+	s.overlapping = true
+	s.store.down = true
+	others := s.membersAmong(s.live())[1:]
+	s.latest().members[0].paused = true
+
+	gaveUp := func(p *simProcess) bool { return errors.Is(p.result, ErrStoreLost) }
+	allGaveUp := s.runUntil(4*simTimeout, func() bool { return countFunc(others, gaveUp) == len(others) })
+	s.check(allGaveUp, "a member keeps waiting for the embedded store")
 }
 
 // finishJob ends the job, possibly just after a failure, and checks what becomes of those who come too late.
