@@ -57,7 +57,8 @@ type simProcess struct {
 	rejoined  bool
 	left      bool // has called Close
 	joined    bool
-	beacon    string         // "" while it has none
+	beacons   []string       // the addresses of those that are open
+	unclosed  *Node          // of an earlier Join
 	latest    *Generation    // of the root lineage
 	using     *Generation    // nil while it is joining or changing
 	subgroups [2]*Generation // likewise: a subgroup, and one of that
@@ -80,8 +81,9 @@ func (p *simProcess) run() {
 	}
 	if s.beacons {
 		cfg.OpenBeacon = func(context.Context, *rendezvous.Handle, string) Beacon {
-			p.beacon = fmt.Sprint("beacon ", p.members)
-			return p
+			b := simBeacon{simProcess: p, addr: fmt.Sprint("beacon ", p.members)}
+			p.beacons = append(p.beacons, b.addr)
+			return b
 		}
 	}
 	limit := func(ctx context.Context) (context.Context, context.CancelFunc) {
@@ -91,12 +93,21 @@ func (p *simProcess) run() {
 	process := newProcess(p)
 	for again := true; again; again = p.joinsAgain() {
 		n, err := process.join(context.Background(), cfg, limit, p)
+		p.closeEarlier()
 		if err == nil {
 			err = p.runJob(n)
 		}
 		p.result = err
 	}
+	p.closeEarlier()
 	s.after(0, func() { s.exit(p) })
+}
+
+func (p *simProcess) closeEarlier() {
+	if p.unclosed != nil {
+		_ = p.unclosed.Close()
+		p.unclosed = nil
+	}
 }
 
 // joinsAgain reports whether a process that has been a member calls Join once more, instead of exiting.
@@ -145,7 +156,11 @@ func (p *simProcess) runJob(n *Node) error {
 
 	err := p.work(context.Background(), n, &p.using)
 	p.left = true
-	_ = n.Close()
+	if n.m.evicted() && p.chance(2) { // it may join again first
+		p.unclosed = n
+	} else {
+		_ = n.Close()
+	}
 	if errors.Is(err, ErrEvicted) {
 		// A program may go on with its other groups, which must not keep it either.
 		sleep(ctx, p, 4*simTimeout*time.Duration(p.rand.IntN(2)))
@@ -167,8 +182,11 @@ func (p *simProcess) runSubgroup(ctx context.Context, n *Node, using **Generatio
 	n.Use(gen)
 	if isInBetween := p.sim.nested && using == &p.subgroups[0]; !isInBetween {
 		p.splits++
-		_ = p.work(ctx, n, using) // the checks are in the store
+		err := p.work(ctx, n, using) // the checks are in the store
 		p.splits--
+		if errors.Is(err, ErrEvicted) { // the others must not depend on a prompt Close
+			p.wait(ctx, nil, time.Time{})
+		}
 	}
 }
 
@@ -186,14 +204,8 @@ func (p *simProcess) work(ctx context.Context, n *Node, using **Generation) erro
 		}
 
 		if gen.State().Abort != nil && len(vote.Exclude) == 0 && p.chance(3) { // some call Agree while others call Shrink
-			for round := range 1 + p.rand.IntN(maxAgreeRounds) {
-				err := p.agree(ctx, gen, round)
-				if errors.Is(err, ErrEvicted) && p.chance(2) { // others try Shrink all the same
-					return err
-				}
-				if err != nil {
-					break
-				}
+			if err := p.agreeRepeatedly(ctx, gen); errors.Is(err, ErrEvicted) && p.chance(2) { // others try Shrink all the same
+				return err
 			}
 		}
 		if err := p.change(ctx, n, *vote); err != nil {
@@ -274,6 +286,16 @@ func (p *simProcess) findFailure(gen *Generation, state *State) *Abort {
 
 const maxAgreeRounds = 2
 
+// agreeRepeatedly calls Agree for some of the rounds that remain.
+func (p *simProcess) agreeRepeatedly(ctx context.Context, gen *Generation) error {
+	for round := gen.node.m.agreed; round < maxAgreeRounds; round++ {
+		if err := p.agree(ctx, gen, round); err != nil || p.chance(2) {
+			return err
+		}
+	}
+	return nil
+}
+
 func (p *simProcess) agree(ctx context.Context, gen *Generation, round int) error {
 	ctx, cancel := p.withTimeout(ctx, simJoinTimeout)
 	defer cancel()
@@ -282,7 +304,18 @@ func (p *simProcess) agree(ctx context.Context, gen *Generation, round int) erro
 	group := s.groups[gen.ID]
 	bit := uint64(1) << (maxAgreeRounds*gen.Self + round)
 	group.agreeInputs[round] |= bit
-	flags, err := gen.Agree(ctx, ^bit)
+
+	// A call that has timed out is resumed with its original flags, whatever the next one passes.
+	first, cancelFirst := context.WithCancel(ctx)
+	if s.overlapping && p.chance(4) {
+		cancelFirst()
+	}
+	flags, err := gen.Agree(first, ^bit)
+	cancelFirst()
+	if errors.Is(err, context.Canceled) && ctx.Err() == nil {
+		sleep(ctx, p, p.upTo(simTimeout/10))
+		flags, err = gen.Agree(ctx, 0)
+	}
 	if err != nil {
 		s.check(!errors.Is(err, ErrEvicted) || s.mayLose(p, group), "Agree evicted the healthy process %v", p)
 		s.check(!errors.Is(err, context.DeadlineExceeded) || s.overlapping || s.store.lost, "Agree is stuck on %v", p)
@@ -324,6 +357,13 @@ func (p *simProcess) change(ctx context.Context, n *Node, vote Vote) error {
 			return err
 		}
 		s.check(impatient || s.overlapping || errors.Is(err, ErrTooFewRanks), "Change is stuck on %v: %v", p, err)
+		if impatient && p.chance(4) { // the program gives up
+			p.suspect = true
+			return err
+		}
+		if impatient && n.latest == n.inUse && p.chance(2) {
+			_ = p.agreeRepeatedly(ctx, n.inUse) // Change reports an eviction again
+		}
 		impatient = false
 		vote.Grow = false
 	}
@@ -456,17 +496,21 @@ func (p *simProcess) connectNeighbors(ctx context.Context, gen *Generation) erro
 	return nil
 }
 
-// Addr implements Beacon.
-func (p *simProcess) Addr() string { return p.beacon }
+// A simBeacon implements Beacon.
+type simBeacon struct {
+	*simProcess
+	addr string
+}
 
-// Close implements Beacon.
-func (p *simProcess) Close() error {
-	p.beacon = ""
+func (b simBeacon) Addr() string { return b.addr }
+
+func (b simBeacon) Close() error {
+	b.beacons = slices.DeleteFunc(b.beacons, func(addr string) bool { return addr == b.addr })
 	return nil
 }
 
-// Probe implements Beacon.
-func (p *simProcess) Probe(ctx context.Context, m *Member) error {
+func (b simBeacon) Probe(ctx context.Context, m *Member) error {
+	p := b.simProcess
 	s := p.sim
 	peer := s.processes[m.PID]
 	sleep(ctx, p, p.upTo(2*time.Millisecond))
@@ -475,7 +519,7 @@ func (p *simProcess) Probe(ctx context.Context, m *Member) error {
 		case broken && s.rejecting:
 			return transport.ErrPeerClosed
 		case broken:
-		case peer.dead || peer.beacon != m.Beacon:
+		case peer.dead || !slices.Contains(peer.beacons, m.Beacon):
 			return transport.ErrPeerClosed
 		case !peer.paused:
 			return nil

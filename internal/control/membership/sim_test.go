@@ -438,6 +438,10 @@ func (s *simulation) isComplete() bool {
 
 // startJob forms the first generation, during which a process may crash.
 func (s *simulation) startJob() {
+	if s.chance(20) {
+		s.startWithDuplicate()
+	}
+
 	s.restarting = true
 	s.restartMissing()
 	if s.chance(4) {
@@ -448,6 +452,20 @@ func (s *simulation) startJob() {
 		s.runFor(simTimeout)
 	}
 	s.recover()
+}
+
+// startWithDuplicate starts rank 1 twice, long before the others. Only the later one must give up.
+func (s *simulation) startWithDuplicate() {
+	s.injected++
+	first := s.start(1, s.hosts[1])
+	s.runFor(simTimeout / 4)
+	second := s.start(1, s.strangers)
+	second.suspect = true
+	second.unwanted = true
+
+	s.runUntil(3*simTimeout, func() bool { return second.dead })
+	_, isDuplicate := errors.AsType[*rendezvous.DuplicateRankError](second.result)
+	s.check(isDuplicate && !first.dead, "two processes with one rank got %v and %v", first.result, second.result)
 }
 
 // injectRandom injects a fault that applies, and returns its expectation.
@@ -582,7 +600,7 @@ func (s *simulation) freezeStoreHost() {
 	s.restarting = false
 	s.overlapping = true
 	s.store.down = true
-	others := s.membersAmong(s.live())[1:]
+	others := s.latest().members[1:]
 	s.latest().members[0].paused = true
 
 	gaveUp := func(p *simProcess) bool { return errors.Is(p.result, ErrStoreLost) }
