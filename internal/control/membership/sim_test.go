@@ -392,6 +392,9 @@ func (s *simulation) recover() {
 		repair()
 	}
 	s.repairs = nil
+	for _, p := range s.live() {
+		p.leaving = p.leaving && p.joined // or it would leave in a later round
+	}
 	s.restarting = true
 	s.restartMissing()
 
