@@ -228,7 +228,8 @@ var allowedImports = map[string][]string{
 	"internal/test/e2e/combination": {},
 	"internal/test/e2e/kubernetes":  {},
 
-	"internal/test/e2e/harness": {"allreduce", "reduce", "transport", "internal/sys/sleep", "internal/test/etcdtest", "internal/test/testhosts"},
+	"internal/test/e2e/harness": {"allreduce", "reduce", "transport", "internal/sys/sleep", "internal/test/etcdtest",
+		"internal/test/testhosts"},
 	"internal/test/emulator":    {"internal/test/e2e/harness", "internal/test/testenv", "internal/test/testhosts"},
 	"internal/test/e2e/faults": {"internal/report/quantile", "internal/sys/sleep", "internal/test/e2e/harness",
 		"internal/test/etcdtest", "internal/test/testhosts", "transport"},
