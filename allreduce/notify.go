@@ -11,7 +11,10 @@ func (g *Group) notifyMembership() {
 	if generation.IsSubgroup() {
 		return
 	}
-	g.cfg.notifyLauncher(notify.State{Group: notify.Group{ID: generation.ID, Generation: g.Generation(), Size: g.size}})
+	g.cfg.notifyLauncher(notify.State{
+		Group: notify.Group{ID: generation.ID, Generation: g.Generation(), Size: g.size},
+		Lost:  generation.Lost,
+	})
 }
 
 // notifyLauncher appends s to the file that RINGO_NOTIFY_FILE names, if any.

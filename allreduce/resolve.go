@@ -4,5 +4,5 @@ package allreduce
 // the environment and the defaults. It does not communicate, and returns Join's error if c is invalid.
 //
 // The result is for libraries that need to read these values. Pass c itself to Join, because setting Rank and
-// WorldSize overrides the launcher.
+// WorldSize overrides the launcher. Like Join, Resolve may create the user key. The result's Token is secret.
 func (c Config) Resolve() (Config, error) { return c.complete() }

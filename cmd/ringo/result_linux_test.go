@@ -172,6 +172,12 @@ func TestRunSpares(t *testing.T) {
 	}
 }
 
+// TestRunStopsEvictedRank checks that a job does not wait for a process that its members have given up.
+func TestRunStopsEvictedRank(t *testing.T) {
+	r := cmdtest.Run(t, execute(t, "stuck", "-np", "3", "--keep-going"))
+	assert.Zero(t, r.Status, "%s%s", r.Stdout, r.Stderr)
+}
+
 // TestRunIgnoresUnusedSpare checks that a spare that fails with ErrFinished is neither restarted nor blamed.
 func TestRunIgnoresUnusedSpare(t *testing.T) {
 	r := cmdtest.Run(t, execute(t, "outlast-spare", "-np", "2", "--spares", "1", "--restarts", "1"))

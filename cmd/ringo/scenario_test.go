@@ -41,6 +41,8 @@ func runScenario(scenario string) int {
 		return lateReplacement()
 	case "spare":
 		return exitCode(useSpare())
+	case "stuck":
+		return exitCode(excludeStuckRank())
 	case "outlast-spare":
 		return outlastSpare()
 	case "recover":
@@ -125,6 +127,27 @@ func useSpare() error {
 	}
 	fmt.Println("finished with", g.Size(), "ranks")
 	return g.Close()
+}
+
+// excludeStuckRank makes rank 0 hang until it is terminated. The others finish without it.
+func excludeStuckRank() error {
+	ctx := context.Background()
+	g, err := allreduce.Join(ctx, allreduce.Config{DumpDir: "none"})
+	if err != nil {
+		return err
+	}
+	defer g.Close()
+	if g.Rank() == 0 {
+		await(syscall.SIGTERM)
+		return errors.New("terminated")
+	}
+
+	awaitFiles("ready-*", 1)
+	next, err := g.Shrink(ctx, 0)
+	if err != nil {
+		return err
+	}
+	return next.Close()
 }
 
 // outlastSpare makes the members close the group, and exit only after the spare has failed with ErrFinished.

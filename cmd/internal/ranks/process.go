@@ -27,7 +27,7 @@ type Outcome struct {
 
 	// Part is the last state that the process reported. It is zero if the job cannot lose or gain ranks.
 	Part notify.State
-	// Unused is set for a spare, replacement or added rank that the job ended without. Its status says
+	// Unused is set for a spare, replacement, added or evicted rank that the job ended without. Its status says
 	// nothing about the job.
 	Unused bool
 

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 
 	"github.com/ringo-ccl/ringo/internal/control/notify"
@@ -18,6 +19,7 @@ type roster struct {
 
 	successes map[notify.Group]int // number of members that have exited with 0, by their last group
 	completed bool                 // all members of some group have
+	lost      []int                // the ranks that had failed before that group; a frozen one never exits
 	// incomplete is set once a process that has called Join has exited without a replacement. The first
 	// Join waits for all ranks, so the processes that remain cannot start the job again.
 	incomplete bool
@@ -49,6 +51,12 @@ func (r *roster) assignFile(cmd *exec.Cmd) string {
 	return path
 }
 
+// needs reports whether a process of rank that has the given part counts for the job. It does not if a
+// group has completed without it, after it had failed.
+func (r *roster) needs(rank int, part notify.State) bool {
+	return part.IsMember() && !slices.Contains(r.lost, rank)
+}
+
 // recordFinal records the outcome of a process that is not restarted.
 func (r *roster) recordFinal(o Outcome) {
 	if o.Part.IsMember() || o.Part.Finished {
@@ -60,6 +68,7 @@ func (r *roster) recordFinal(o Outcome) {
 		r.successes[group]++
 		if r.successes[group] == group.Size {
 			r.completed = true
+			r.lost = o.Part.Lost
 		}
 	}
 }

@@ -254,7 +254,9 @@ func (c *Supervisor) isOver() bool {
 		if p == nil {
 			continue
 		}
-		if !p.extra || notify.Read(p.notifyFile).IsMember() {
+		part := notify.Read(p.notifyFile)
+		isExpected := !p.extra && !part.IsMember()
+		if isExpected || c.roster.needs(rank, part) {
 			return false
 		}
 		if !c.isSpare(rank) {
@@ -292,7 +294,7 @@ func (c *Supervisor) handleExit(o Outcome) {
 	c.alive--
 
 	o.Part = notify.Read(p.notifyFile)
-	o.Unused = o.Part.Finished || (c.finished && !o.Part.IsMember())
+	o.Unused = o.Part.Finished || (c.finished && !c.roster.needs(o.Rank, o.Part))
 	if !o.Unused {
 		c.outcomes[o.Rank] = o
 	}

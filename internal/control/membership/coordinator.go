@@ -55,6 +55,7 @@ type tally struct {
 	departed []int       // ranks that have announced their departure
 	closing  []int       // present ranks that are going to leave
 	missing  []int       // ranks that have no lease although they have not left
+	restart  *Abort      // a reason to abort the generation although no rank has failed, or nil
 	failures []Abort     // the ranks that nobody waits for anymore, and why
 }
 
@@ -448,6 +449,9 @@ func (t *tally) detectFailure() *txn {
 	if len(t.failures) > 0 {
 		return t.publish(abortKey, absent, &t.failures[0])
 	}
+	if t.restart != nil {
+		return t.publish(abortKey, absent, t.restart)
+	}
 
 	// A departure alone is no failure: the others may still be finishing the last collective. But an
 	// all-gather needs every member, and would wait forever.
@@ -630,7 +634,8 @@ func (t *tally) excluded() []bool {
 func (t *tally) suspectLink(next *Record) []int {
 	old := &t.record.value
 	abort := &t.abort.value
-	if abort.Kind != LinkFailure || !old.has(abort.Rank) || !old.has(abort.Reporter) {
+	concernsLink := abort.Kind == LinkFailure || abort.Kind == Stalled
+	if !concernsLink || !old.has(abort.Rank) || !old.has(abort.Reporter) {
 		return nil
 	}
 

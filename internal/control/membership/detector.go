@@ -222,6 +222,7 @@ func (d *detector) hasFailed(s *suspicion, needed, patient bool) bool {
 // they were admitted, but may still hang in a driver.
 func (d *detector) reviewNewMembers(t *tally, patient bool) {
 	var veterans []*presence
+	lastVeteran := -1
 	var newRanks []int
 	for rank, p := range t.requests {
 		switch {
@@ -230,6 +231,7 @@ func (d *detector) reviewNewMembers(t *tally, patient bool) {
 			newRanks = append(newRanks, rank)
 		default:
 			veterans = append(veterans, p)
+			lastVeteran = rank
 		}
 	}
 	record := &t.record.value
@@ -251,6 +253,11 @@ func (d *detector) reviewNewMembers(t *tally, patient bool) {
 		d.since = d.alarm.now
 	}
 	overdue := connects && !t.abort.exists() && !veteransWait && d.alarm.passed(d.since.Add(2*d.timeout))
+	if overdue && len(record.SuspectLink) == 0 {
+		// Starting over shows who hangs: that rank either does not vote, or fails the test of the links.
+		t.restart = &Abort{Kind: Stalled, Rank: newRanks[0], Reporter: lastVeteran}
+		overdue = false
+	}
 
 	for _, rank := range newRanks {
 		if patient || !veteransWait || hasArrived(t.requests[rank]) {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -269,7 +270,10 @@ func (a *applicant) noteUnreachable(probeErr error) error {
 		a.failingSince = now
 		a.family.log.Warn("cannot reach the running group; retrying", "rank", a.m.self.LaunchRank, "cause", probeErr)
 	}
-	if !a.m.self.Standby && now.Sub(a.failingSince) > 2*a.ttl {
+
+	// A spare outlasts an outage, but not the wrong credentials.
+	failing := now.Sub(a.failingSince)
+	if (!a.m.self.Standby && failing > 2*a.ttl) || (auth.IsRejection(probeErr) && failing > a.ttl/4) {
 		return fmt.Errorf("cannot reach the running group: %w", probeErr)
 	}
 	return nil

@@ -288,8 +288,8 @@ func countKept(ranks []int, kept []bool) int {
 	return n
 }
 
-// largestComponent reports for each rank whether working links lead to it from the most old members. A
-// tie goes to the side of the embedded store, and then to the lowest rank.
+// largestComponent reports for each rank whether working links lead to it from the most old members. See
+// weight for ties; the last one goes to the lowest rank.
 func (r *Record) largestComponent(tested, broken []link) []bool {
 	peers := make([][]int, len(r.Members))
 	for _, l := range tested {
@@ -300,14 +300,14 @@ func (r *Record) largestComponent(tested, broken []link) []bool {
 	}
 
 	var best []int
-	bestWeight := -1
+	var bestWeight []int
 	visited := make([]bool, len(r.Members))
 	for start := range r.Members {
 		if visited[start] {
 			continue
 		}
 		component := reachableFrom(start, peers, visited)
-		if weight := r.weight(component); weight > bestWeight {
+		if weight := r.weight(component); slices.Compare(weight, bestWeight) > 0 {
 			best = component
 			bestWeight = weight
 		}
@@ -335,18 +335,16 @@ func reachableFrom(start int, peers [][]int, visited []bool) []int {
 	return ranks
 }
 
-// weight counts 2 for each old member among ranks, and 1 more if any of them runs the store.
-func (r *Record) weight(ranks []int) int {
-	weight := 0
+// weight orders the sides of a partition. Hosts that reach each other are less likely to be at fault than
+// one that is alone.
+func (r *Record) weight(ranks []int) []int {
+	old := 0
+	hosts := map[string]bool{}
 	for _, rank := range ranks {
-		if !r.Members[rank].New {
-			weight += 2
-		}
+		old += oneIf(!r.Members[rank].New)
+		hosts[r.Members[rank].Host] = true
 	}
-	if slices.Contains(ranks, r.StoreHost()) {
-		weight++
-	}
-	return weight
+	return []int{old, len(hosts), len(ranks), oneIf(slices.Contains(ranks, r.StoreHost()))}
 }
 
 // worstRank returns the kept rank with the most broken links to kept ranks, or -1 if there are none.

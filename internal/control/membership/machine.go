@@ -218,20 +218,15 @@ func (m *machine) shouldClaim(t timers) bool {
 	// The holder may be frozen or gone. Taking over avoids waiting for its lease to expire. Two ranks that
 	// exclude each other do so only once, or they would take the role back and forth forever.
 	excluded := slices.Contains(m.request.vote.Exclude, holder) || slices.Contains(m.request.banned, holder)
-	return (excluded && !m.tookOver) || m.mayHaveLostHolder(holder)
+	return (excluded && !m.tookOver) || m.hasReportedPeer()
 }
 
-// mayHaveLostHolder reports whether this member has aborted the generation because of the coordinator, or
-// of another rank on the coordinator's host.
-func (m *machine) mayHaveLostHolder(holder int) bool {
+// hasReportedPeer reports whether this member has aborted the generation because of another. The coordinator
+// may have failed together with that one, whereas this member is known to be alive.
+func (m *machine) hasReportedPeer() bool {
 	abort := &m.public.abort.value
 	isOwnAbort := m.public.abort.exists() && abort.Reporter == m.rank()
-	if !isOwnAbort || !m.current.has(abort.Rank) || m.self.Beacon == "" {
-		return false
-	}
-
-	host := m.current.Members[abort.Rank].Host
-	return abort.Rank == holder || (host != m.self.Host && host == m.current.Members[holder].Host)
+	return isOwnAbort && abort.Rank >= 0 && abort.Rank != abort.Reporter && m.self.Beacon != ""
 }
 
 // submitted records the store's answer to tx.

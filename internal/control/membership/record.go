@@ -162,7 +162,7 @@ const (
 	LinkFailure                  // likewise, on its connection to Rank
 	LeaseEnded                   // Rank has no lease and cannot be reached
 	LeftEarly                    // Rank left while the generation was connecting
-	Stalled                      // Rank is new, and kept the others from connecting
+	Stalled                      // Rank is new, and kept the others from connecting; with a Reporter, that is a guess
 	Unreachable                  // Locate found that Rank is not connected to the others
 	Banned                       // Rank was evicted from a group that this one derives from
 )

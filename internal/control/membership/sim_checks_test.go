@@ -276,7 +276,9 @@ func (s *simulation) checkRecovery(name string, want *expectation, before *simGr
 	isExpected := func() bool {
 		return slices.ContainsFunc(want.costs, func(cost []*simProcess) bool { return slices.Equal(lost(), lostIf(cost)) })
 	}
-	recovered := func() bool { return s.latest() != before && (s.isWorking() || isWaiting()) && isExpected() }
+	recovered := func() bool {
+		return s.latest() != before && len(s.latest().members) <= s.size && (s.isWorking() || isWaiting()) && isExpected()
+	}
 
 	// A spare that has the fault too can be admitted before that shows, and takes a second recovery.
 	limit := want.within
@@ -292,7 +294,7 @@ func (s *simulation) checkRecovery(name string, want *expectation, before *simGr
 	s.runUntil(limit, recovered)
 	s.check(recovered(), "%v after %s, the group has lost %v and is working: %v; want %v", limit, name, lost(), s.isWorking(), want.costs)
 	if s.violation == "" && s.isWorking() && !want.confusesSpares {
-		s.checkReplaced(before, s.working[received], spares)
+		s.checkReplaced(before, s.working[min(received, len(s.working)-1)], spares)
 	}
 
 	if s.subgroups && !s.store.lost {

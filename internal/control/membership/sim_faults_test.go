@@ -66,6 +66,7 @@ var faults = []fault{
 	{"incompatible joiner", (*simulation).injectIncompatibleJoiner},
 	{"unreachable joiner", (*simulation).injectUnreachableJoiner},
 	{"joiners without RDMA", (*simulation).injectJoinersWithoutData},
+	{"hung joiner beside a healthy one", (*simulation).injectHungAndHealthyJoiner},
 	{"hung joiner", (*simulation).injectHungJoiner},
 }
 
@@ -202,12 +203,21 @@ func (s *simulation) breakLinks(f func(a, b *simProcess) bool) {
 // smallerSide returns the costs of a cut between two sets of processes, if it costs one of them.
 func (s *simulation) smallerSide(a, b []*simProcess) *expectation {
 	a, b = s.membersAmong(a), s.membersAmong(b)
-	switch {
-	case len(a) == 0 || len(b) == 0:
+	if len(a) == 0 || len(b) == 0 {
 		return &expectation{lasts: 2 * simTimeout}
-	case len(a) < len(b) || (len(a) == len(b) && s.holdsStore(b...)):
+	}
+
+	merits := func(side []*simProcess) []int {
+		hosts := map[*simHost]bool{}
+		for _, p := range side {
+			hosts[p.host] = true
+		}
+		return []int{len(side), len(hosts), oneIf(s.holdsStore(side...))}
+	}
+	switch slices.Compare(merits(a), merits(b)) {
+	case -1:
 		return costs(withinLinks, a)
-	case len(b) < len(a) || s.holdsStore(a...):
+	case 1:
 		return costs(withinLinks, b)
 	default:
 		return costs(withinLinks, a, b)
@@ -252,7 +262,7 @@ func (s *simulation) injectRankHostCut(victim *simProcess) *expectation {
 
 func (s *simulation) injectTwoBrokenLinks(*simProcess) *expectation {
 	members := slices.Clone(s.latest().members)
-	if s.broken != nil || len(members) < 4 || s.embedded {
+	if s.broken != nil || len(members) < 4 || s.embedded || s.minSize == s.size {
 		return nil
 	}
 	s.rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
@@ -342,9 +352,13 @@ func (s *simulation) injectSuspension(*simProcess) *expectation {
 		return nil
 	}
 	d := s.upTo(3 * simTimeout)
+	stagger := simTimeout / 10
+	if d > simTimeout { // the first to resume then gives the others another timeout
+		stagger = simTimeout * 3 / 4
+	}
 	for _, p := range s.live() {
 		p.suspect = p.suspect || s.overlapping
-		s.pause(p, d+s.upTo(simTimeout/10))
+		s.pause(p, d+s.upTo(stagger))
 	}
 	return &expectation{lasts: d + 2*simTimeout}
 }
@@ -541,6 +555,21 @@ func (s *simulation) injectJoinersWithoutData(*simProcess) *expectation {
 	return costs(simTimeout+time.Duration(s.size+1)*withinLinks, nil)
 }
 
+// injectHungAndHealthyJoiner checks that the members find out which of two new ranks keeps them waiting.
+func (s *simulation) injectHungAndHealthyJoiner(*simProcess) *expectation {
+	if s.spares > 0 || s.overlapping {
+		return nil
+	}
+	healthy := s.startStranger()
+	healthy.suspect = false
+	s.startStranger().hang = hangAfterExchange
+	s.runFor(3*simTimeout + 2*slack)
+	s.check(s.isWorking() && healthy.using != nil, "%v has not joined", healthy)
+
+	s.kill(healthy)
+	return costs(withinLease, nil)
+}
+
 func (s *simulation) injectHungJoiner(*simProcess) *expectation {
 	p := s.startStranger()
 	if p == nil {
@@ -554,7 +583,7 @@ func (s *simulation) injectHungJoiner(*simProcess) *expectation {
 	case hangBeforeExchange:
 		return costs(simTimeout/2+simStep+slack, nil)
 	case hangAfterExchange:
-		return costs(2*simTimeout+simStep+slack, nil)
+		return costs(2*simTimeout+simTimeout/2+simStep+slack, nil)
 	default:
 		if !s.overlapping {
 			s.after(simStep+slack, func() { s.check(p.result != nil, "%v has not given up", p) })

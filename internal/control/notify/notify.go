@@ -6,6 +6,7 @@
 //
 // The process appends a line for each change, so the last line is its state:
 //
+//	lost RANK                   precedes member, for each launch rank that has failed and not returned
 //	member ID GENERATION SIZE   Join, Shrink or Grow has returned this group
 //	finished                    Join has returned ErrFinished
 //
@@ -25,6 +26,7 @@ const Variable = "RINGO_NOTIFY_FILE"
 // State is the part that a process has in its job. The zero State means that it has not joined.
 type State struct {
 	Group    Group // the latest group of which it has been a member
+	Lost     []int // the launch ranks that had failed by then, and had not returned
 	Finished bool  // the job finished before the process could become a member
 }
 
@@ -39,21 +41,27 @@ type Group struct {
 
 const (
 	memberFormat = "member %x %d %d\n"
+	lostFormat   = "lost %d\n"
 	finishedLine = "finished\n"
 )
 
 // Append adds s to the file at path, which it creates if necessary.
 func Append(path string, s State) error {
-	line := finishedLine
-	if !s.Finished {
-		line = fmt.Sprintf(memberFormat, s.Group.ID, s.Group.Generation, s.Group.Size)
+	var lines []byte
+	for _, rank := range s.Lost {
+		lines = fmt.Appendf(lines, lostFormat, rank)
+	}
+	if s.Finished {
+		lines = append(lines, finishedLine...)
+	} else {
+		lines = fmt.Appendf(lines, memberFormat, s.Group.ID, s.Group.Generation, s.Group.Size)
 	}
 
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteString(line)
+	_, err = f.Write(lines)
 	return errors.Join(err, f.Close())
 }
 
@@ -62,16 +70,24 @@ func Read(path string) State {
 	text, _ := os.ReadFile(path) // the file is missing until the process joins
 
 	var last State
+	var lost []int
 	for line := range strings.Lines(string(text)) {
 		if line == finishedLine {
 			last = State{Finished: true}
 			continue
 		}
 
+		var rank int
+		if _, err := fmt.Sscanf(line, lostFormat, &rank); err == nil {
+			lost = append(lost, rank)
+			continue
+		}
+
 		var g Group
 		_, err := fmt.Sscanf(line, memberFormat, &g.ID, &g.Generation, &g.Size)
 		if err == nil && strings.HasSuffix(line, "\n") { // the process may be writing the line
-			last = State{Group: g}
+			last = State{Group: g, Lost: lost}
+			lost = nil
 		}
 	}
 	return last

@@ -80,8 +80,9 @@ var allowedImports = map[string][]string{
 	"cuda/internal/ptx":  {},
 
 	// Execution engine and main API.
-	"internal/control/membership": {"transport", "rendezvous", "internal/control/ranklist", "internal/sys/ctxerr", "internal/sys/hostinfo"},
-	"internal/engine/trace":       {"observe"},
+	"internal/control/membership": {"transport", "rendezvous", "internal/control/ranklist", "internal/net/auth",
+		"internal/sys/ctxerr", "internal/sys/hostinfo"},
+	"internal/engine/trace": {"observe"},
 	"internal/engine/job": {"internal/net/wire", "mem", "internal/plan/schedule", "internal/plan/program", "reduce", "transport",
 		"internal/engine/trace"},
 	"internal/engine/ipc":     {"mem", "reduce", "transport", "internal/report/cause"},
@@ -230,7 +231,7 @@ var allowedImports = map[string][]string{
 
 	"internal/test/e2e/harness": {"allreduce", "reduce", "transport", "internal/sys/sleep", "internal/test/etcdtest",
 		"internal/test/testhosts"},
-	"internal/test/emulator":    {"internal/test/e2e/harness", "internal/test/testenv", "internal/test/testhosts"},
+	"internal/test/emulator": {"internal/test/e2e/harness", "internal/test/testenv", "internal/test/testhosts"},
 	"internal/test/e2e/faults": {"internal/report/quantile", "internal/sys/sleep", "internal/test/e2e/harness",
 		"internal/test/etcdtest", "internal/test/testhosts", "transport"},
 	"cmd/internal/faults": {"internal/test/e2e/faults", "rendezvous/etcd"},
