@@ -83,7 +83,8 @@ type suspicion struct {
 // A probe asks the driver to call Beacon.Probe and to report the result to the suspicion.
 type probe struct {
 	*suspicion
-	target Member
+	target  Member
+	timeout time.Duration
 	// control, if not nil, is a live member that must answer for a refusal to count. A firewall that
 	// rejects this host's connections would otherwise make all members look as if they had exited.
 	control *Member
@@ -113,7 +114,9 @@ func (d *detector) review(t *tally, self *Member, patient bool) {
 		d.abortedAt = now
 	}
 
-	reactionsDue := t.abort.exists() && d.alarm.passed(d.abortedAt.Add(d.reactionTime()))
+	// A new member may be the one whose connections are refused, and must not cost the group an old one.
+	selfIsNew := t.record.value.Members[t.record.value.Rank(self.ID)].New && !t.gathered.value.confirmed()
+	reactionsDue := t.abort.exists() && !selfIsNew && d.alarm.passed(d.abortedAt.Add(d.reactionTime()))
 	needed := t.needsAll()
 	for rank, p := range t.requests {
 		m := &t.record.value.Members[rank]
@@ -162,7 +165,14 @@ func (d *detector) investigate(t *tally, rank int, self *Member, missing bool) *
 		return s
 	}
 
-	p := probe{suspicion: s, target: t.record.value.Members[rank]}
+	p := probe{suspicion: s, target: t.record.value.Members[rank], timeout: probeTimeout(d.timeout)}
+
+	// A member that has answered has until the peer timeout to do so again. A busy one needs that time
+	// for one handshake, and would never finish if each probe started another.
+	if !s.answeredAt.IsZero() {
+		p.timeout = max(p.timeout, s.answeredAt.Add(d.timeout).Sub(now))
+	}
+
 	refusalSuffices := missing || d.isLate(rank, 0) || p.target.Host == self.Host
 	if !refusalSuffices {
 		p.control = t.liveMemberOutside(self.Host)

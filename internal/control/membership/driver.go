@@ -131,8 +131,8 @@ func (d *driver) summaryDelay() time.Duration {
 
 // runProbe executes a probe of the detector.
 func (d *driver) runProbe(p probe) {
-	result := classifyProbe(d.probe(d.ctx, &p.target))
-	if result == refused && p.control != nil && d.probe(d.ctx, p.control) != nil {
+	result := classifyProbe(d.probe(d.ctx, &p.target, p.timeout))
+	if result == refused && p.control != nil && d.probe(d.ctx, p.control, p.timeout) != nil {
 		result = silent
 	}
 
@@ -165,14 +165,6 @@ func (d *driver) readPresence() error {
 // submit executes a transaction of the machine. again reports that the machine may have another one even
 // if no input changes.
 func (d *driver) submit(tx *txn) (again bool, err error) {
-	if tx.key() == abortKey {
-		// A host that can send but not receive would accuse its healthy peers. A read stops it here.
-		kv, err := d.get(d.ctx, d.lineage, abortKey)
-		if err != nil || kv.Revision != absent { // another abort was first
-			return false, err
-		}
-	}
-
 	// A verdict on other members may not hold after an error, which may have kept them from writing too. So
 	// each further attempt derives the transaction anew.
 	attempts := 0
@@ -196,6 +188,14 @@ func (d *driver) submit(tx *txn) (again bool, err error) {
 
 // attempt sends tx to the store once, and passes the answer to the machine.
 func (d *driver) attempt(tx *txn) (again bool, err error) {
+	if tx.key() == abortKey {
+		// A host that can send but not receive would accuse its healthy peers. A read stops it here.
+		kv, err := d.store.Get(d.ctx, d.lineage.key(abortKey))
+		if err != nil || kv.Revision != absent { // another abort was first
+			return false, err
+		}
+	}
+
 	d.claimed = d.claimed || tx.key() == coordinatorKey
 	ok, err := d.send(d.ctx, d.lineage, tx)
 	if err != nil {

@@ -299,7 +299,7 @@ func (a *applicant) probeHosts(ctx context.Context, r *Record) (reached, probed 
 	errs := make([]error, len(targets))
 	probes := taskGroup{sys: a.sys}
 	for i, m := range targets {
-		probes.start(func() { errs[i] = a.probe(ctx, m) })
+		probes.start(func() { errs[i] = a.probe(ctx, m, probeTimeout(a.ttl)) })
 	}
 	probes.wait()
 
@@ -315,8 +315,8 @@ func (a *applicant) probeHosts(ctx context.Context, r *Record) (reached, probed 
 }
 
 // probe calls Beacon.Probe with a timeout.
-func (n *Node) probe(ctx context.Context, m *Member) error {
-	ctx, cancel := n.sys.withTimeout(ctx, probeTimeout(n.ttl))
+func (n *Node) probe(ctx context.Context, m *Member, timeout time.Duration) error {
+	ctx, cancel := n.sys.withRunTimeout(ctx, timeout)
 	defer cancel()
 	return n.family.beacon.Probe(ctx, m)
 }

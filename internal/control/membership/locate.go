@@ -167,7 +167,7 @@ func (p *pendingPeers) code(c *codec) { c.ints((*[]int)(p)) }
 
 // testRound returns the links that have not passed the test at both ends after one more round, in order.
 func (g *Generation) testRound(ctx context.Context, test LinkTest) ([]link, error) {
-	round, cancel := g.node.sys.withTimeout(ctx, g.node.ttl/roundsPerTimeout)
+	round, cancel := g.node.sys.withRunTimeout(ctx, g.node.ttl/roundsPerTimeout)
 	own, err := test(round)
 	cancel()
 	if err != nil {

@@ -211,7 +211,7 @@ func (s *simulation) checkMembers(old, next *simGroup) {
 func (s *simulation) mayLose(p *simProcess, g *simGroup) bool {
 	rank := slices.Index(g.members, p)
 	isNew := g.Members[rank].New && !g.connected
-	if p.suspect || (isNew && (s.overlapping || len(s.wasBroken) > 0)) {
+	if p.suspect || (isNew && (s.overlapping || len(s.wasBroken) > 0 || len(g.Members) < s.minSize)) {
 		return true
 	}
 

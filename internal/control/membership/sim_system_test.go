@@ -175,6 +175,10 @@ func (m *simSystem) withTimeout(ctx context.Context, d time.Duration) (context.C
 	return ctx, func() { cancel(nil) }
 }
 
+func (m *simSystem) withRunTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	return m.withTimeout(ctx, d)
+}
+
 // poke makes the scheduler look at the tasks, because something outside the process has changed.
 func (m *simSystem) poke() { m.wakeAt = min(m.wakeAt, m.elapsed) }
 

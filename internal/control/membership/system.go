@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
+	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 )
 
 // A system provides time, concurrency and the identity of a process. The code of this package blocks only
@@ -21,6 +22,8 @@ type system interface {
 	// nil, and deadline zero.
 	wait(ctx context.Context, signal <-chan struct{}, deadline time.Time)
 	withTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc)
+	// withRunTimeout is for waits that end in blame. It does not count the time in which this process cannot run.
+	withRunTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc)
 
 	// newMember returns a Member with a new ID and the fields that describe this process.
 	newMember() Member
@@ -78,6 +81,10 @@ func (operatingSystem) wait(ctx context.Context, signal <-chan struct{}, deadlin
 
 func (operatingSystem) withTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, d)
+}
+
+func (operatingSystem) withRunTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	return runclock.WithTimeout(ctx, d, context.DeadlineExceeded)
 }
 
 func (operatingSystem) newMember() Member {

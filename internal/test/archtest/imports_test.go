@@ -81,7 +81,7 @@ var allowedImports = map[string][]string{
 
 	// Execution engine and main API.
 	"internal/control/membership": {"transport", "rendezvous", "internal/control/ranklist", "internal/net/auth",
-		"internal/sys/ctxerr", "internal/sys/hostinfo"},
+		"internal/sys/ctxerr", "internal/sys/hostinfo", "internal/sys/runclock"},
 	"internal/engine/trace": {"observe"},
 	"internal/engine/job": {"internal/net/wire", "mem", "internal/plan/schedule", "internal/plan/program", "reduce", "transport",
 		"internal/engine/trace"},
