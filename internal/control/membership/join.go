@@ -280,7 +280,7 @@ func (a *applicant) noteUnreachable(probeErr error) error {
 }
 
 // probeHosts probes one member on each of some other hosts of r, in parallel. It returns how many of how
-// many hosts have answered, if only with a refusal, and the first error.
+// many hosts it has reached, and the first error.
 func (a *applicant) probeHosts(ctx context.Context, r *Record) (reached, probed int, err error) {
 	var targets, local []*Member
 	for _, ranks := range r.ranksByHost() {
@@ -303,13 +303,19 @@ func (a *applicant) probeHosts(ctx context.Context, r *Record) (reached, probed 
 	}
 	probes.wait()
 
+	refusals := 0
 	for i, probeErr := range errs {
-		if classifyProbe(probeErr) != silent {
-			reached++
-		}
+		reached += oneIf(probeErr == nil)
+		refusals += oneIf(classifyProbe(probeErr) == refused)
 		if probeErr != nil && err == nil {
 			err = fmt.Errorf("launch rank %d (%s): %w", targets[i].LaunchRank, targets[i].Label(), probeErr)
 		}
+	}
+
+	// A refusal shows that the member has exited and its host is reachable, unless this host's firewall
+	// refuses everything.
+	if reached > 0 || len(targets) == 1 {
+		reached += refusals
 	}
 	return reached, len(targets), err
 }

@@ -144,14 +144,23 @@ func (g *Generation) speaker(a *Abort) int {
 // serveSurvivors keeps the embedded store of an evicted member running until the others have connected.
 // They can work without the store, but cannot connect without it.
 func (n *Node) serveSurvivors(ctx context.Context) {
-	ctx, cancel := n.sys.withTimeout(ctx, 3*n.ttl)
-	defer cancel()
-
-	_ = n.wait(ctx, func() (bool, error) { // the caller's error is the eviction in any case
-		v := &n.m.public
-		hasSurvivors := n.m.evicted() && len(v.record.value.Members) > 0
-		return !hasSurvivors || v.gathered.value.confirmed(), nil
-	})
+	var record uint64
+	for done := false; !done; {
+		// If the survivors have failed too, nobody reports it. So each generation gets a limited time.
+		limited, cancel := n.sys.withTimeout(ctx, 3*n.ttl)
+		err := n.wait(limited, func() (bool, error) {
+			v := &n.m.public
+			hasSurvivors := n.m.evicted() && len(v.record.value.Members) > 0
+			done = !hasSurvivors || v.gathered.value.confirmed()
+			changed := v.record.value.ID != record
+			record = v.record.value.ID
+			return done || changed, nil
+		})
+		cancel()
+		if err != nil {
+			return // the caller's error is the eviction in any case
+		}
+	}
 }
 
 // An AttemptError is the failure of a generation that the caller never sees. It matches the sentinel

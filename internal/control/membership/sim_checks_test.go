@@ -249,6 +249,7 @@ func (s *simulation) exited(p *simProcess) {
 	case errors.Is(p.result, ErrFinished):
 		s.check(s.finished || (s.embedded && s.finishing), "%v takes a running job for finished", p)
 	case p.result == nil || p.suspect || s.overlapping || s.store.lost:
+	case errors.Is(p.result, ErrTooFewRanks) && !p.joined: // it has waited with the members
 	case errors.Is(p.result, ErrEvicted): // observeRecord has checked the reason
 	case !p.joined && (len(s.wasBroken) > 0 || s.givingUp || errors.Is(p.result, rendezvous.ErrDenied)):
 	default:
