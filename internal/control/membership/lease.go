@@ -113,7 +113,7 @@ func (l *lease) noteOutage(now time.Time) {
 
 // checkLiveness notices outages, and revokes the leases of peers whose processes have exited on this host.
 func (s *session) checkLiveness(l *lease) {
-	disconnectedChecks := 0
+	wasConnected := true
 	for {
 		sleep(s.ctx, s.sys, s.livenessInterval(l))
 		if s.ctx.Err() != nil {
@@ -129,30 +129,25 @@ func (s *session) checkLiveness(l *lease) {
 		}
 		s.mu.Unlock()
 
-		disconnectedChecks = s.logConnection(connected, disconnectedChecks)
+		if connected != wasConnected {
+			s.logConnection(connected)
+			wasConnected = connected
+		}
 		if connected {
 			s.revokeExited(l)
 		}
 	}
 }
 
-// logConnection reports the loss and the return of a shared store. It takes and returns the number of
-// consecutive checks that have found it disconnected.
-func (s *session) logConnection(connected bool, checks int) int {
-	const warnAt = 2 // a client replaces a connection that was merely reset before the next check
+// logConnection reports the loss or the return of a shared store.
+func (s *session) logConnection(connected bool) {
 	switch {
 	case s.store.Embedded: // it ends with its rank, which package health reports if it matters
-		return 0
-	case connected && checks >= warnAt:
+	case connected:
 		s.log.Info("the rendezvous store is reachable again")
-	case !connected && checks+1 == warnAt:
+	default:
 		s.log.Warn("the rendezvous store is unreachable; retrying, and membership changes wait meanwhile")
 	}
-
-	if connected {
-		return 0
-	}
-	return checks + 1
 }
 
 // livenessInterval grows with the number of processes that may share this host, to limit its wakeups.

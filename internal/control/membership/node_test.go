@@ -117,6 +117,27 @@ func TestSharedOutageBlamesNobody(t *testing.T) {
 	})
 }
 
+// A remoteStore is a Memory store that passes for one in another process.
+type remoteStore struct{ rendezvous.Store }
+
+func (remoteStore) InProcess() bool { return false }
+
+func TestLossOfSharedStoreIsLogged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		store := rendezvous.NewMemory()
+		n := open(t, remoteStore{store.Client()}, 0, 1)
+		g := next(t, nil, n)[0]
+		synctest.Wait()
+		n.log = slog.New(slog.NewTextHandler(&log, nil))
+
+		store.Close()
+		synctest.Wait()
+		assert.Contains(t, log.String(), "the rendezvous store is gone")
+		assert.ErrorIs(t, g.State().Lost, ErrStoreLost)
+	})
+}
+
 func TestPartitionedMemberIsFenced(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
 		j.clients[0].Pause()

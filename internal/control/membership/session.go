@@ -109,6 +109,11 @@ func (s *session) fail(err error) {
 		return
 	}
 
+	// A store in this process ends when the program closes it, and an embedded one with its rank.
+	if errors.Is(err, rendezvous.ErrLost) && !s.store.Embedded && !s.store.InProcess() {
+		s.log.Warn("the rendezvous store is gone; the groups continue, but cannot recover from a failure", "cause", err)
+	}
+
 	s.process.retire(s)
 	s.updateAll(func() {
 		if s.err == nil {
