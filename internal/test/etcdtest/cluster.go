@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
@@ -70,7 +71,7 @@ func Start(ctx context.Context, cfg Config) (*Cluster, error) {
 func (c *Cluster) startMembers(ctx context.Context) error {
 	host := cmp.Or(c.cfg.Host, "127.0.0.1")
 	for i := range Size {
-		port, err := freePort(i)
+		port, err := freePort()
 		if err != nil {
 			return err
 		}
@@ -82,18 +83,24 @@ func (c *Cluster) startMembers(ctx context.Context) error {
 	return c.WaitHealthy(ctx)
 }
 
-// freePort picks a port for a member below the ephemeral range, so that no outgoing connection can
-// take it while the member is down. Members choose from disjoint sets, because an earlier one may not
-// be listening yet.
-func freePort(member int) (string, error) {
-	const (
-		firstPort      = 10000
-		portsPerMember = 3000
-		attempts       = 100
-	)
+// Ports lie below the ephemeral range, so that no outgoing connection can take one while its member is down.
+const (
+	firstPort = 10000
+	numPorts  = 9000
+)
+
+var (
+	portOffset = rand.IntN(numPorts) // keeps concurrent processes apart
+	portsTried atomic.Int32
+)
+
+// freePort picks a port for a member. It takes them in turn, because an earlier member of this or another
+// cluster may not be listening yet.
+func freePort() (string, error) {
+	const attempts = 100
 	var lastErr error
 	for range attempts {
-		port := fmt.Sprint(firstPort + Size*rand.IntN(portsPerMember) + member)
+		port := fmt.Sprint(firstPort + (portOffset+int(portsTried.Add(1)))%numPorts)
 		l, err := net.Listen("tcp", ":"+port)
 		if err == nil {
 			return port, l.Close()
