@@ -62,12 +62,12 @@ type linkTest struct {
 	mesh *Mesh
 	name string
 
-	ctx      context.Context // ends the goroutines
-	stop     context.CancelFunc
-	tasks    sync.WaitGroup
-	pending  []int                  // the peers that have not passed
-	attempts map[transport.Peer]int // the number of requests that have succeeded, or -1 after a failure
-	regions  []transport.MemoryRegion
+	ctx       context.Context // ends the goroutines
+	stop      context.CancelFunc
+	tasks     sync.WaitGroup
+	pending   []int                  // the peers that have not passed
+	succeeded map[transport.Peer]int // number of requests, by connection; -1 after a failure
+	regions   []transport.MemoryRegion
 
 	mu       sync.Mutex
 	arrived  []transport.Conn // not posted to yet
@@ -80,7 +80,7 @@ func (m *Mesh) startLinkTest(ctx context.Context, o openTransport, name string) 
 		mesh:          m,
 		name:          name,
 		pending:       m.Generation.PeersToTest(),
-		attempts:      map[transport.Peer]int{},
+		succeeded:     map[transport.Peer]int{},
 	}
 	t.ctx, t.stop = context.WithCancel(ctx)
 
@@ -182,16 +182,16 @@ func (t *linkTest) postArrived() error {
 func (t *linkTest) complete(peer transport.Peer, err error) {
 	const failed = -1
 	switch {
-	case t.attempts[peer] == failed:
+	case t.succeeded[peer] == failed:
 	case err != nil:
-		t.attempts[peer] = failed
+		t.succeeded[peer] = failed
 		t.noteError(err)
 		if peer.Rank > t.mesh.rank() {
 			t.tasks.Go(func() { t.dial(transport.Peer{Rank: peer.Rank, Lane: peer.Lane + 1}, true) })
 		}
 	default:
-		t.attempts[peer]++
-		if t.attempts[peer] == 2 { // the send and the receive
+		t.succeeded[peer]++
+		if t.succeeded[peer] == 2 { // the send and the receive
 			t.pending = slices.DeleteFunc(t.pending, func(rank int) bool { return rank == peer.Rank })
 		}
 	}

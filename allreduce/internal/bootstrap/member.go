@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
@@ -112,20 +111,8 @@ func compareSettings(reference, other *member) *difference {
 	if reference.WireVersion != other.WireVersion {
 		return &difference{setting: "protocol version", want: strconv.Itoa(reference.WireVersion), got: strconv.Itoa(other.WireVersion)}
 	}
-	if reference.Settings == other.Settings {
-		return nil
-	}
-
-	// All ranks list their settings in the same order.
-	otherLines := strings.Split(other.Settings, "\n")
-	for i, line := range strings.Split(reference.Settings, "\n") {
-		name, want, _ := strings.Cut(line, "=")
-		if i >= len(otherLines) {
-			return &difference{setting: name, want: want, got: "no value"}
-		}
-		if _, got, _ := strings.Cut(otherLines[i], "="); got != want {
-			return &difference{setting: name, want: want, got: got}
-		}
+	if setting, want, got, differ := membership.CompareSettings(reference.Settings, other.Settings); differ {
+		return &difference{setting: setting, want: want, got: got}
 	}
 	return nil
 }

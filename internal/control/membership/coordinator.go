@@ -572,7 +572,7 @@ func (t *tally) survivors() (members []Member, allGrow, ready bool) {
 		}
 
 		m := t.record.value.Members[rank]
-		m.New = m.New && !t.gathered.value.confirmed()
+		m.New = t.isNew(rank)
 		members = append(members, m)
 		allGrow = allGrow && p.vote.Grow
 	}

@@ -115,7 +115,7 @@ func (d *detector) review(t *tally, self *Member, patient bool) {
 	}
 
 	// A new member may be the one whose connections are refused, and must not cost the group an old one.
-	selfIsNew := t.record.value.Members[t.record.value.Rank(self.ID)].New && !t.gathered.value.confirmed()
+	selfIsNew := t.isNew(t.record.value.Rank(self.ID))
 	reactionsDue := t.abort.exists() && !selfIsNew && d.alarm.passed(d.abortedAt.Add(d.reactionTime()))
 	needed := t.needsAll()
 	for rank, p := range t.requests {
@@ -190,8 +190,8 @@ func (d *detector) investigate(t *tally, rank int, self *Member, missing bool) *
 // hasHalfOfMembers reports whether at least half of the members that are not new run on host.
 func (t *tally) hasHalfOfMembers(host string) bool {
 	local, total := 0, 0
-	for _, m := range t.record.value.Members {
-		if !m.New || t.gathered.value.confirmed() {
+	for rank, m := range t.record.value.Members {
+		if !t.isNew(rank) {
 			local += oneIf(m.Host == host)
 			total++
 		}
@@ -237,7 +237,7 @@ func (d *detector) reviewNewMembers(t *tally, patient bool) {
 	for rank, p := range t.requests {
 		switch {
 		case p == nil || p.closing:
-		case t.record.value.Members[rank].New:
+		case t.isNew(rank):
 			newRanks = append(newRanks, rank)
 		default:
 			veterans = append(veterans, p)
@@ -246,7 +246,7 @@ func (d *detector) reviewNewMembers(t *tally, patient bool) {
 	}
 	record := &t.record.value
 	connects := len(record.Members) >= record.MinSize // otherwise all are waiting for replacements
-	if len(newRanks) == 0 || len(veterans) == 0 || t.gathered.value.confirmed() {
+	if len(newRanks) == 0 || len(veterans) == 0 {
 		clear(d.lateSince)
 		return
 	}

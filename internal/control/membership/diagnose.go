@@ -58,18 +58,30 @@ func describeUnreadable(requests int) string {
 	return fmt.Sprintf("ignoring %d unreadable join requests; check that all ranks run the same version", requests)
 }
 
-// settingsError describes the first of the "name=value" lines in which a joining rank differs from a group.
+// CompareSettings returns the first of the "name=value" lines in reference that has another value in other.
+// All ranks list their settings in the same order.
+func CompareSettings(reference, other string) (name, want, got string, differ bool) {
+	if reference == other {
+		return "", "", "", false
+	}
+
+	otherLines := strings.Split(other, "\n")
+	for i, line := range strings.Split(reference, "\n") {
+		name, want, _ = strings.Cut(line, "=")
+		if i >= len(otherLines) {
+			return name, want, "no value", true
+		}
+		if _, got, _ = strings.Cut(otherLines[i], "="); got != want {
+			return name, want, got, true
+		}
+	}
+	return "", "", "", false
+}
+
+// settingsError describes how the settings of a joining rank differ from those of a group.
 func settingsError(group, own string) error {
-	ownLines := strings.Split(own, "\n")
-	for i, line := range strings.Split(group, "\n") {
-		name, want, _ := strings.Cut(line, "=")
-		got := "no value"
-		if i < len(ownLines) {
-			_, got, _ = strings.Cut(ownLines[i], "=")
-		}
-		if got != want {
-			return fmt.Errorf("%w: %s: the running group has %s, this rank has %s", ErrConfigMismatch, name, want, got)
-		}
+	if name, want, got, differ := CompareSettings(group, own); differ {
+		return fmt.Errorf("%w: %s: the running group has %s, this rank has %s", ErrConfigMismatch, name, want, got)
 	}
 	return fmt.Errorf("%w: this rank has more settings than the running group; use the same version", ErrConfigMismatch)
 }

@@ -226,7 +226,7 @@ func (m *machine) shouldClaim(t timers) bool {
 func (m *machine) hasReportedPeer() bool {
 	abort := &m.public.abort.value
 	isOwnAbort := m.public.abort.exists() && abort.Reporter == m.rank()
-	isNew := m.current.Members[m.rank()].New && !m.public.gathered.value.confirmed() // see detector.review
+	isNew := m.public.isNew(m.rank()) // see detector.review
 	return isOwnAbort && !isNew && abort.Rank >= 0 && abort.Rank != abort.Reporter && m.self.Beacon != ""
 }
 

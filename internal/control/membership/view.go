@@ -175,6 +175,12 @@ func (v *view) setDeparture(id string, kv rendezvous.KeyValue) error {
 	return load(e, kv)
 }
 
+// isNew reports whether the member with the given rank has never been connected to the group. Member.New
+// alone does not tell, because it stays set until the next record.
+func (v *view) isNew(rank int) bool {
+	return v.record.value.Members[rank].New && !v.gathered.value.confirmed()
+}
+
 // running reports whether a member of the record holds the coordinator's role, and thus a lease.
 func (v *view) running() bool { return v.hasMember(v.coordinator.value) }
 
