@@ -1,0 +1,12 @@
+//go:build !purego && !race
+
+package lane
+
+// StoreRelease stores v in *p after all earlier loads and stores. Unlike atomic.StoreUint64, it does not wait
+// until the CPU owns the cache lines of those stores.
+//
+//go:noescape
+func StoreRelease(p *uint64, v uint64)
+
+// Fence orders the earlier calls of StoreRelease before later loads.
+func Fence()

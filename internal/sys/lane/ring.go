@@ -1,0 +1,102 @@
+package lane
+
+import "github.com/ringo-ccl/ringo/internal/sys/prefetch"
+
+// sectors is the number of parts in which a Ring is reclaimed.
+const sectors = 16
+
+// A Ring holds the fragments that do not fit in a slot. It belongs to a writer, who may pass the same
+// fragment on several of its lanes. It is not safe for concurrent use.
+//
+// Fragments take whole cache lines and do not wrap around. The ring does not track them one by one. It
+// records for each sector which message of each lane was the last to start there:
+//
+//	|  in use   |  in use   |    free   |  in use, or not known to be free  |
+//	                      ^             ^
+//	                     head          free
+//
+// A fragment may take up to a quarter of the ring. If the unconsumed fragments and the new one together take
+// at most half of it, Reserve succeeds.
+type Ring struct {
+	bytes      []byte
+	lanes      []*Writer
+	sectorSize int
+	head       int      // offset of the next fragment
+	free       int      // end of the sectors that have been reclaimed in this pass
+	latest     []uint64 // by sector and then by lane: the number of the last message that starts there
+	blocker    int      // index in latest of the message for which Reserve last failed
+}
+
+// NewRing returns a ring in b, whose length is a multiple of 4096, for the given lanes.
+func NewRing(b []byte, lanes []*Writer) *Ring {
+	return &Ring{
+		bytes:      b,
+		lanes:      lanes,
+		sectorSize: len(b) / sectors,
+		free:       len(b),
+		latest:     make([]uint64, sectors*len(lanes)),
+	}
+}
+
+// Size returns the size of the ring in bytes.
+func (r *Ring) Size() int { return len(r.bytes) }
+
+// Reserve returns the offset of a new fragment of n bytes. If there is no room, it returns false; see Blocker.
+func (r *Ring) Reserve(n int) (offset int, ok bool) {
+	n = (n + CacheLine - 1) &^ (CacheLine - 1)
+	if r.head+n > r.free && !r.reclaim(n) {
+		return 0, false
+	}
+
+	offset = r.head
+	r.head += n
+	return offset, true
+}
+
+// reclaim tries to free n bytes at the head.
+func (r *Ring) reclaim(n int) bool {
+	if r.head+n > len(r.bytes) {
+		r.head = 0
+		r.free = 0
+	}
+
+	// Every pass reclaims the sectors in order. A fragment that spans several is therefore protected by the
+	// record of the first.
+	for r.head+n > r.free {
+		first := r.free / r.sectorSize * len(r.lanes)
+		for i, w := range r.lanes {
+			if !w.Consumed(r.latest[first+i]) {
+				r.blocker = first + i
+				return false
+			}
+		}
+		r.free += r.sectorSize
+	}
+	return true
+}
+
+// Blocker explains the latest failure of Reserve: it needs the reader of the lane with the given index to
+// consume so many messages.
+func (r *Ring) Blocker() (lane int, count uint64) {
+	return r.blocker % len(r.lanes), r.latest[r.blocker]
+}
+
+// Hold keeps the fragment at offset until the reader of the lane with the given index has consumed the
+// message that is published next on that lane.
+func (r *Ring) Hold(offset, lane int) {
+	r.latest[offset/r.sectorSize*len(r.lanes)+lane] = r.lanes[lane].published + 1
+}
+
+// maxPrefetched is the size in bytes up to which Fill claims the cache lines for the next fragment.
+const maxPrefetched = 2 << 10
+
+// Fill copies src to the fragment at offset, which the latest Reserve has returned. lane is the index of a
+// lane on which it will be published.
+func (r *Ring) Fill(offset int, src []byte, lane int) {
+	copy(r.bytes[offset:], src)
+
+	// A store must first take its line back from the reader, which would delay the next short message.
+	if len(src) <= maxPrefetched {
+		prefetch.Write(r.bytes[r.head:min(r.head+len(src), r.free)])
+	}
+}
