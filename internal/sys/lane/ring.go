@@ -25,6 +25,8 @@ type Ring struct {
 	free       int      // end of the sectors that have been reclaimed in this pass
 	latest     []uint64 // by sector and then by lane: the number of the last message that starts there
 	blocker    int      // index in latest of the message for which Reserve last failed
+
+	oversubscribed bool
 }
 
 // NewRing returns a ring in b, whose length is a multiple of 4096, for the given lanes.
@@ -40,6 +42,9 @@ func NewRing(b []byte, lanes []*Writer) *Ring {
 
 // Size returns the size of the ring in bytes.
 func (r *Ring) Size() int { return len(r.bytes) }
+
+// SetOversubscribed tells the ring whether the host has more busy processes than CPUs. The default is false.
+func (r *Ring) SetOversubscribed(oversubscribed bool) { r.oversubscribed = oversubscribed }
 
 // Reserve returns the offset of a new fragment of n bytes. If there is no room, it returns false; see Blocker.
 func (r *Ring) Reserve(n int) (offset int, ok bool) {
