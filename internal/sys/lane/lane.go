@@ -59,6 +59,9 @@ type Writer struct {
 
 // NewWriter returns the sending end of a lane. slots has Size bytes and is aligned to SlotSize, and consumed
 // is the reader's counter. Both must be zero when the first end starts to use them.
+//
+// [Ring.Fill] times loads of the counter. The writer should therefore not poll any other word in the same
+// SlotSize bytes, or a far reader would seem near.
 func NewWriter(slots []byte, consumed *uint64) Writer {
 	return Writer{slots: slotsOf(slots), consumed: consumed}
 }

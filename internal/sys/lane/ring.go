@@ -26,10 +26,12 @@ type Ring struct {
 	latest     []uint64 // by sector and then by lane: the number of the last message that starts there
 	blocker    int      // index in latest of the message for which Reserve last failed
 
+	clock          *clock     // nil if all stores are cached
+	distances      []distance // by lane
 	oversubscribed bool
 }
 
-// NewRing returns a ring in b, whose length is a multiple of 4096, for the given lanes.
+// NewRing returns a ring in b for the given lanes. b is aligned to CacheLine, and its length is a multiple of 4096.
 func NewRing(b []byte, lanes []*Writer) *Ring {
 	return &Ring{
 		bytes:      b,
@@ -37,6 +39,8 @@ func NewRing(b []byte, lanes []*Writer) *Ring {
 		sectorSize: len(b) / sectors,
 		free:       len(b),
 		latest:     make([]uint64, sectors*len(lanes)),
+		clock:      cpuClock,
+		distances:  make([]distance, len(lanes)),
 	}
 }
 
@@ -44,11 +48,12 @@ func NewRing(b []byte, lanes []*Writer) *Ring {
 func (r *Ring) Size() int { return len(r.bytes) }
 
 // SetOversubscribed tells the ring whether the host has more busy processes than CPUs. The default is false.
+// Fill then uses only cached stores, because a reader may run next on any CPU, including this one.
 func (r *Ring) SetOversubscribed(oversubscribed bool) { r.oversubscribed = oversubscribed }
 
 // Reserve returns the offset of a new fragment of n bytes. If there is no room, it returns false; see Blocker.
 func (r *Ring) Reserve(n int) (offset int, ok bool) {
-	n = (n + CacheLine - 1) &^ (CacheLine - 1)
+	n = wholeLines(n)
 	if r.head+n > r.free && !r.reclaim(n) {
 		return 0, false
 	}
@@ -57,6 +62,9 @@ func (r *Ring) Reserve(n int) (offset int, ok bool) {
 	r.head += n
 	return offset, true
 }
+
+// wholeLines rounds n up to a multiple of CacheLine.
+func wholeLines(n int) int { return (n + CacheLine - 1) &^ (CacheLine - 1) }
 
 // reclaim tries to free n bytes at the head.
 func (r *Ring) reclaim(n int) bool {
@@ -92,16 +100,40 @@ func (r *Ring) Hold(offset, lane int) {
 	r.latest[offset/r.sectorSize*len(r.lanes)+lane] = r.lanes[lane].published + 1
 }
 
-// maxPrefetched is the size in bytes up to which Fill claims the cache lines for the next fragment.
-const maxPrefetched = 2 << 10
+const (
+	// maxPrefetched is the size in bytes up to which Fill claims the cache lines for the next fragment.
+	maxPrefetched = 2 << 10
+	// minNonTemporal is the size in bytes from which non-temporal stores make up for the fence after them.
+	minNonTemporal = maxPrefetched + 1
+)
 
 // Fill copies src to the fragment at offset, which the latest Reserve has returned. lane is the index of a
-// lane on which it will be published.
+// lane on which it will be published. The distance of that lane's reader decides between cached and
+// non-temporal stores; see distance.go.
 func (r *Ring) Fill(offset int, src []byte, lane int) {
-	copy(r.bytes[offset:], src)
+	dst := r.bytes[offset:][:len(src)]
+	if len(src) >= minNonTemporal && r.bypassesCache(lane, len(src)) {
+		whole := len(src) &^ (CacheLine - 1)
+		copy(dst[whole:], src[whole:])
+		copyLines(dst, src[:whole])
+		return
+	}
+
+	copy(dst, src)
 
 	// A store must first take its line back from the reader, which would delay the next short message.
 	if len(src) <= maxPrefetched {
 		prefetch.Write(r.bytes[r.head:min(r.head+len(src), r.free)])
 	}
+}
+
+// bypassesCache reports whether the next n bytes for the given lane should be written with non-temporal stores.
+func (r *Ring) bypassesCache(lane, n int) bool {
+	if r.clock == nil || r.oversubscribed {
+		return false
+	}
+
+	d := &r.distances[lane]
+	d.update(r.clock, r.lanes[lane], n)
+	return d.isFar()
 }

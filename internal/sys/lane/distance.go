@@ -1,0 +1,100 @@
+package lane
+
+import (
+	"math"
+	"slices"
+	"sync"
+)
+
+// A cached store must first take its line back from the reader. That is fast if the two CPUs share a cache
+// ("near"). Otherwise ("far") it takes about as long as an access to memory, and non-temporal stores, which
+// do not wait for the line, are faster. They in turn make the reader load from memory, which loses if it is
+// near. The topology in sysfs cannot decide this, because threads migrate and virtual CPUs move. So the
+// writer times a load of the reader's counter now and then, and compares that with the latency of memory.
+
+const (
+	// sampleInterval is the number of bytes that a lane carries between two samples. A sample takes as long
+	// as copying a few KiB.
+	sampleInterval = 128 << 10
+	// retryInterval replaces sampleInterval after an attempt that has found the counter unchanged.
+	retryInterval = 8 << 10
+	// maxVotes is the limit of distance.votes. Two samples in a row reverse a decision, but an interrupt
+	// during one does not.
+	maxVotes = 3
+)
+
+// A clock times loads. Its unit is arbitrary.
+type clock struct {
+	// load returns *p and the time that it took to load it.
+	load func(p *uint64) (value uint64, ticks int)
+	// threshold returns the time from which a load counts as far.
+	threshold func() int
+}
+
+// A distance estimates whether the reader of a lane is far. The zero value assumes that it is near.
+type distance struct {
+	votes       int // from 0 to maxVotes; a far sample adds one, and a near one takes one away
+	untilSample int // bytes
+}
+
+// isFar returns the current estimate.
+func (d *distance) isFar() bool { return d.votes > maxVotes/2 }
+
+// update accounts for n bytes on w, and takes a sample if one is due.
+func (d *distance) update(c *clock, w *Writer, n int) {
+	d.untilSample -= n
+	if d.untilSample > 0 {
+		return
+	}
+
+	// Unless the reader has written the counter since this CPU read it, the load hits this CPU's own cache.
+	consumed, ticks := c.load(w.consumed)
+	if consumed == w.acknowledged {
+		d.untilSample = retryInterval
+		return
+	}
+	w.acknowledged = consumed
+	d.untilSample = sampleInterval
+
+	if ticks >= c.threshold() {
+		d.votes = min(d.votes+1, maxVotes)
+	} else {
+		d.votes = max(d.votes-1, 0)
+	}
+}
+
+// newClock returns a clock that calibrates itself when it is first needed, which takes a few microseconds. evict
+// removes a word from all caches.
+func newClock(load func(*uint64) (uint64, int), evict func(*uint64)) *clock {
+	return &clock{
+		load:      load,
+		threshold: sync.OnceValue(func() int { return calibrate(load, evict) }),
+	}
+}
+
+// calibrate returns the time from which a load counts as far: three quarters of the way from a cache hit to
+// a load from memory. On AMD Zen 5, a load from a near CPU takes a quarter of that way, and one from a far CPU
+// all of it. The threshold is closer to the latter because a shared cache is slower on CPUs with a large mesh.
+func calibrate(load func(*uint64) (uint64, int), evict func(*uint64)) int {
+	const samples = 16
+	var hits, misses [samples]int
+	word := &new([CacheLine / 8]uint64)[0] // with a cache line to itself
+	for i := range samples {
+		evict(word)
+		_, misses[i] = load(word)
+		_, hits[i] = load(word)
+	}
+
+	hit := lowerQuartile(hits[:])
+	miss := lowerQuartile(misses[:])
+	if resolved := miss > 2*hit; !resolved { // the clock is coarse or emulated
+		return math.MaxInt
+	}
+	return hit + (miss-hit)*3/4
+}
+
+// lowerQuartile sorts x and returns its lower quartile. Interrupts and busy memory only ever add time.
+func lowerQuartile(x []int) int {
+	slices.Sort(x)
+	return x[len(x)/4]
+}

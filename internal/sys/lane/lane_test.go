@@ -1,0 +1,266 @@
+package lane
+
+import (
+	"bytes"
+	"math"
+	"runtime"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+)
+
+const ringSize = 64 << 10
+
+// A fixture is a ring and both ends of its lanes.
+type fixture struct {
+	ring    *Ring
+	writers []*Writer
+	readers []*Reader
+}
+
+func newFixture(lanes int) *fixture {
+	f := new(fixture)
+	for range lanes {
+		slots := make([]byte, Size) // the allocator aligns these sizes to pages
+		consumed := new(uint64)
+		w := NewWriter(slots, consumed)
+		r := NewReader(slots, consumed)
+		f.writers = append(f.writers, &w)
+		f.readers = append(f.readers, &r)
+	}
+	f.ring = NewRing(make([]byte, ringSize), f.writers)
+	return f
+}
+
+// publish passes the fragment of n bytes at offset on a lane that has room.
+func (f *fixture) publish(lane, offset, n int) {
+	f.writers[lane].Next().Header = [2]uint64{uint64(offset), uint64(n)}
+	f.ring.Hold(offset, lane)
+	f.writers[lane].Publish()
+}
+
+// fragment returns the memory that s describes.
+func (f *fixture) fragment(s *Slot) []byte { return f.ring.bytes[s.Header[0]:][:s.Header[1]] }
+
+// pattern returns the contents of the message with the given number.
+func pattern(number, n int) []byte {
+	b := make([]byte, n)
+	for i := range b {
+		b[i] = byte(number + i + i>>8)
+	}
+	return b
+}
+
+func TestSlots(t *testing.T) {
+	f := newFixture(1)
+	w, r := f.writers[0], f.readers[0]
+
+	for pass := range uint64(3) {
+		first := pass * SlotCount
+		require.NotNil(t, w.Next())
+		require.Nil(t, r.Peek(), "a slot that is unpublished, or from the previous pass")
+		require.Nil(t, r.Poll(3, true))
+
+		for i := range uint64(SlotCount) {
+			w.Next().Header[0] = first + i
+			w.Publish()
+		}
+		require.Nil(t, w.Next(), "a slot of a full lane")
+		require.Equal(t, first+SlotCount, w.Published())
+		require.Equal(t, first+1, w.RoomAt())
+
+		for i := range uint64(SlotCount) {
+			offset, value := r.Awaited()
+			require.Equal(t, int(i)*SlotSize, offset)
+			require.Equal(t, first+i+1, value)
+			require.Equal(t, first+i, r.Peek().Header[0])
+			require.Same(t, r.Peek(), r.Poll(1, false))
+
+			require.False(t, w.Consumed(value))
+			r.Consume()
+			require.True(t, w.Consumed(value))
+			require.NotNil(t, w.Next())
+		}
+	}
+}
+
+// Readers that lag by random amounts find their fragments intact, and Reserve keeps its guarantee.
+func TestRingReclamation(t *testing.T) {
+	const lanes = 3
+	f := newFixture(lanes)
+	rnd := testenv.Rand(t)
+
+	type message struct {
+		data    []byte
+		readers int
+	}
+	var queues [lanes][]*message
+	var history []*message // from the oldest unconsumed one on
+	consume := func(lane int) {
+		m := queues[lane][0]
+		queues[lane] = queues[lane][1:]
+		require.True(t, bytes.Equal(m.data, f.fragment(f.readers[lane].Peek())), "a fragment was overwritten")
+		f.readers[lane].Consume()
+		m.readers--
+	}
+	inUse := func() (n int) {
+		for len(history) > 0 && history[0].readers == 0 {
+			history = history[1:]
+		}
+		for _, m := range history {
+			n += wholeLines(len(m.data))
+		}
+		return n
+	}
+
+	refusals := 0
+	for number := range 5000 {
+		n := 1 + rnd.IntN(ringSize/4>>rnd.IntN(4))
+		offset, ok := f.ring.Reserve(n)
+		for ; !ok; offset, ok = f.ring.Reserve(n) {
+			refusals++
+			require.Greater(t, inUse()+wholeLines(n), ringSize/2, "bytes in use when Reserve fails")
+			lane, count := f.ring.Blocker()
+			require.False(t, f.writers[lane].Consumed(count))
+			consume(lane)
+		}
+		require.Zero(t, offset%CacheLine)
+
+		m := &message{data: pattern(number, n)}
+		history = append(history, m)
+		f.ring.Fill(offset, m.data, 0)
+		subset := 1 + rnd.IntN(1<<lanes-1)
+		for lane := range lanes {
+			if subset&(1<<lane) != 0 {
+				f.publish(lane, offset, n)
+				queues[lane] = append(queues[lane], m)
+				m.readers++
+			}
+		}
+
+		if lane := rnd.IntN(lanes); len(queues[lane]) > 0 {
+			consume(lane)
+		}
+	}
+	assert.NotZero(t, refusals)
+}
+
+// Concurrent readers see whole fragments with either kind of store.
+func TestConcurrentReaders(t *testing.T) {
+	const lanes, messages = 2, 1000
+	length := func(number int) int { return 1 + number*977%(ringSize/4) }
+
+	for name, ticks := range map[string]int{"near": nearTicks, "far": farTicks} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(lanes)
+			f.ring.clock = newFakeMachine(ticks).clock()
+
+			var readers sync.WaitGroup
+			defer readers.Wait()
+			for _, r := range f.readers {
+				readers.Go(func() {
+					for number := range messages {
+						for r.Poll(100, true) == nil {
+							runtime.Gosched()
+						}
+						assert.True(t, bytes.Equal(pattern(number, length(number)), f.fragment(r.Peek())), "message %d", number)
+						r.Consume()
+					}
+				})
+			}
+
+			for number := range messages {
+				n := length(number)
+				offset, ok := f.ring.Reserve(n)
+				for ; !ok; offset, ok = f.ring.Reserve(n) {
+					runtime.Gosched()
+				}
+				f.ring.Fill(offset, pattern(number, n), 0)
+				for lane, w := range f.writers {
+					for w.Next() == nil {
+						runtime.Gosched()
+					}
+					f.publish(lane, offset, n)
+				}
+			}
+		})
+	}
+}
+
+// Fill writes exactly the bytes of its source, whatever their length and alignment.
+func TestFillNonTemporal(t *testing.T) {
+	f := newFixture(1)
+	f.ring.clock = newFakeMachine(farTicks).clock()
+	f.ring.distances[0].votes = maxVotes
+
+	for extra := range 2 * CacheLine {
+		src := pattern(extra, minNonTemporal+extra+extra%16)[extra%16:]
+		clear(f.ring.bytes)
+		f.ring.Fill(CacheLine, src, 0)
+
+		want := make([]byte, ringSize)
+		copy(want[CacheLine:], src)
+		require.True(t, bytes.Equal(want, f.ring.bytes), "%d bytes", len(src))
+	}
+}
+
+func TestCalibrate(t *testing.T) {
+	m := newFakeMachine(0)
+	assert.Equal(t, 350, calibrate(m.load, m.evict))
+
+	m.interrupts = 4
+	assert.Equal(t, 350, calibrate(m.load, m.evict), "with interrupts")
+
+	m.overhead = 5000
+	assert.Equal(t, math.MaxInt, calibrate(m.load, m.evict), "with an emulated clock")
+}
+
+func TestKindOfStore(t *testing.T) {
+	f := newFixture(2)
+	m := newFakeMachine(farTicks)
+	f.ring.clock = m.clock()
+	// sample passes a message, and returns the decision for the bytes that make the next sample due.
+	sample := func(lane int) bool {
+		f.writers[lane].Publish()
+		f.readers[lane].Consume()
+		return f.ring.bypassesCache(lane, sampleInterval)
+	}
+
+	assert.False(t, f.ring.bypassesCache(0, sampleInterval), "before the reader has written its counter")
+	assert.Zero(t, m.evictions, "calibration before the first sample")
+
+	assert.False(t, sample(0), "after one far sample")
+	assert.True(t, sample(0), "after two")
+	assert.True(t, sample(0))
+	assert.False(t, f.ring.bypassesCache(1, sampleInterval), "another lane")
+
+	m.loads = 0
+	assert.True(t, f.ring.bypassesCache(0, sampleInterval-1))
+	f.ring.SetOversubscribed(true)
+	assert.False(t, sample(0), "oversubscribed")
+	assert.Zero(t, m.loads, "timed loads")
+	f.ring.SetOversubscribed(false)
+	assert.True(t, sample(0))
+
+	m.ticks = nearTicks
+	for range maxVotes {
+		assert.True(t, f.ring.bypassesCache(0, sampleInterval), "while the counter is unchanged")
+	}
+	assert.True(t, sample(0), "after one near sample")
+	assert.False(t, sample(0), "after two")
+}
+
+func TestCPUClock(t *testing.T) {
+	if cpuClock == nil {
+		t.Skip("this build uses only cached stores")
+	}
+
+	word := uint64(math.MaxUint64 - 1)
+	value, _ := cpuClock.load(&word)
+	assert.Equal(t, word, value)
+	t.Log("threshold in ticks:", cpuClock.threshold())
+}
