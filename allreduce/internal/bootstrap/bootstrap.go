@@ -117,7 +117,8 @@ func (m *Mesh) exchangeMembers(ctx context.Context, parent *Mesh) error {
 		return err
 	}
 
-	records, err := m.Generation.AllGather(ctx, string(self.encode()))
+	common, own := self.encode()
+	records, err := m.Generation.AllGather(ctx, common, own)
 	if err != nil {
 		return err
 	}
@@ -142,9 +143,7 @@ func (m *Mesh) adoptMembers(members []member) error {
 	if err != nil {
 		return err
 	}
-	if err := m.describeHost(members); err != nil {
-		return err
-	}
+	m.describeHost(members)
 	for _, o := range m.open {
 		m.setHost(o.tr)
 	}

@@ -1,9 +1,7 @@
 package bootstrap
 
 import (
-	"encoding/json"
-	"fmt"
-	"maps"
+	"cmp"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
@@ -19,57 +17,64 @@ import (
 type cpuReport struct {
 	Kernel    string // see hostinfo.MachineID; unlike member.Machine, it spans containers
 	Online    int    // the number of CPUs of the machine
-	Allowance string // a hostinfo.Allowance in JSON, which only the ranks of the same machine parse
+	Allowance hostinfo.Allowance
 }
 
 func readCPUReport() cpuReport {
-	allowance, _ := json.Marshal(hostinfo.ReadAllowance()) // cannot fail: strings and integers only
-	return cpuReport{Kernel: hostinfo.MachineID(), Online: hostinfo.OnlineCPUs(), Allowance: string(allowance)}
+	return cpuReport{Kernel: hostinfo.MachineID(), Online: hostinfo.OnlineCPUs(), Allowance: hostinfo.ReadAllowance()}
 }
 
 // An occupant is a rank of the job that runs on this machine, in this group or not.
 type occupant struct {
-	allowance hostinfo.Allowance
-	pid       int // 0 if the process is in another PID namespace
+	launchRank int
+	pid        int // 0 if the process is in another PID namespace
+	allowance  hostinfo.Allowance
 }
 
 // describeHost sets m.Host from the records of all ranks and from the occupants that m has inherited.
-func (m *Mesh) describeHost(members []member) error {
-	// A rank outside the group keeps using its CPU until its process exits.
-	occupants := map[int]occupant{}
-	for launchRank, o := range m.cfg.occupants {
-		if o.pid == 0 || !hostinfo.Exited(o.pid) {
-			occupants[launchRank] = o
-		}
-	}
-
+func (m *Mesh) describeHost(members []member) {
 	self := &members[m.rank()]
+	occupants := m.cfg.outsiders(members)
+	occupants = slices.Grow(occupants, len(members))
 	for rank := range members {
 		r := &members[rank]
 		if r.CPUs.Kernel != self.CPUs.Kernel {
-			delete(occupants, r.LaunchRank) // it may replace a rank that ran here
 			continue
 		}
 
-		var o occupant
-		if err := json.Unmarshal([]byte(r.CPUs.Allowance), &o.allowance); err != nil {
-			return fmt.Errorf("malformed CPU allowance from rank %d: %w", rank, err)
-		}
+		o := occupant{launchRank: r.LaunchRank, allowance: r.CPUs.Allowance}
 		if r.PIDNamespace == self.PIDNamespace {
 			o.pid = r.PID
 		}
-		occupants[r.LaunchRank] = o
+		occupants = append(occupants, o)
 	}
-	m.cfg.occupants = occupants
 
 	// Launch ranks give the same order in all subgroups, which therefore agree on the home CPUs.
-	launchRanks := slices.Sorted(maps.Keys(occupants))
-	var allowances []hostinfo.Allowance
-	for _, launchRank := range launchRanks {
-		allowances = append(allowances, occupants[launchRank].allowance)
+	slices.SortFunc(occupants, func(a, b occupant) int { return cmp.Compare(a.launchRank, b.launchRank) })
+	m.cfg.occupants = occupants
+
+	allowances := make([]hostinfo.Allowance, len(occupants))
+	for i, o := range occupants {
+		allowances[i] = o.allowance
 	}
-	m.Host = shareCPUs(allowances, slices.Index(launchRanks, self.LaunchRank))
-	return nil
+	isSelf := func(o occupant) bool { return o.launchRank == self.LaunchRank }
+	m.Host = shareCPUs(allowances, slices.IndexFunc(occupants, isSelf))
+}
+
+// outsiders returns the inherited occupants that are not among members. They keep using their CPUs until
+// their processes exit, or until a member replaces them, on whichever machine.
+func (c *Config) outsiders(members []member) []occupant {
+	if len(c.occupants) == 0 {
+		return nil
+	}
+
+	isMember := make(map[int]bool, len(members)) // by launch rank
+	for rank := range members {
+		isMember[members[rank].LaunchRank] = true
+	}
+	return slices.DeleteFunc(slices.Clone(c.occupants), func(o occupant) bool {
+		return isMember[o.launchRank] || (o.pid != 0 && hostinfo.Exited(o.pid))
+	})
 }
 
 // setHost passes m.Host to tr.
@@ -142,10 +147,15 @@ const (
 )
 
 func newCPUMatching(ranks []hostinfo.Allowance) *cpuMatching {
-	c := &cpuMatching{}
-	for _, allowance := range ranks {
+	c := &cpuMatching{masks: make([][]int, len(ranks))}
+	for rank, allowance := range ranks {
+		if rank > 0 && slices.Equal(allowance.Mask, ranks[rank-1].Mask) { // as for all ranks that are not bound
+			c.masks[rank] = c.masks[rank-1]
+			continue
+		}
+
 		mask := allowance.Mask.List()
-		c.masks = append(c.masks, mask)
+		c.masks[rank] = mask
 		for _, cpu := range mask {
 			for len(c.owners) <= cpu {
 				c.owners = append(c.owners, notAllowed)

@@ -1,7 +1,6 @@
 package bootstrap
 
 import (
-	"encoding/json"
 	"fmt"
 	"math/bits"
 	"os"
@@ -98,18 +97,17 @@ func TestShareCPUsIsMaximal(t *testing.T) {
 
 // memberOn returns the record of a running rank on the named machine.
 func memberOn(kernel string, launchRank int, a hostinfo.Allowance) member {
-	allowance, _ := json.Marshal(a)
 	return member{
 		Member:  &membership.Member{LaunchRank: launchRank, PID: os.Getpid()},
 		Machine: fmt.Sprint("container", launchRank),
-		CPUs:    cpuReport{Kernel: kernel, Allowance: string(allowance)},
+		CPUs:    cpuReport{Kernel: kernel, Allowance: a},
 	}
 }
 
 // described returns the mesh of members[0] in a group that inherits cfg.
-func described(t *testing.T, cfg Config, members ...member) *Mesh {
+func described(cfg Config, members ...member) *Mesh {
 	m := &Mesh{Generation: &membership.Generation{}, cfg: cfg}
-	require.NoError(t, m.describeHost(members))
+	m.describeHost(members)
 	return m
 }
 
@@ -118,7 +116,7 @@ func TestHostCountsOnlyItsOwnRanks(t *testing.T) {
 	for rank := range 256 {
 		members = append(members, memberOn(fmt.Sprint("machine", rank%32), rank, on(0, 63)))
 	}
-	assert.Equal(t, transport.Host{Ranks: 8, CPUs: 8}, described(t, Config{}, members...).Host)
+	assert.Equal(t, transport.Host{Ranks: 8, CPUs: 8}, described(Config{}, members...).Host)
 }
 
 func TestHostIncludesRanksOutsideTheGroup(t *testing.T) {
@@ -127,13 +125,13 @@ func TestHostIncludesRanksOutsideTheGroup(t *testing.T) {
 	crowded := transport.Host{Ranks: 2, CPUs: 1}
 	alone := transport.Host{Ranks: 1, CPUs: 1}
 
-	parent := described(t, Config{}, self, rival)
+	parent := described(Config{}, self, rival)
 	assert.Equal(t, crowded, parent.Host)
-	assert.Equal(t, alone, described(t, parent.cfg, self, memberOn("b", 1, on(0, 0))).Host, "replaced on another machine")
-	assert.Equal(t, crowded, described(t, parent.cfg, self, rival).Host, "replaced on this machine")
-	child := described(t, parent.cfg, self)
+	assert.Equal(t, alone, described(parent.cfg, self, memberOn("b", 1, on(0, 0))).Host, "replaced on another machine")
+	assert.Equal(t, crowded, described(parent.cfg, self, rival).Host, "replaced on this machine")
+	child := described(parent.cfg, self)
 	assert.Equal(t, crowded, child.Host, "subgroup")
-	assert.Equal(t, crowded, described(t, child.cfg, self).Host, "subgroup of a subgroup")
+	assert.Equal(t, crowded, described(child.cfg, self).Host, "subgroup of a subgroup")
 }
 
 func TestHostOmitsExitedRanks(t *testing.T) {
@@ -146,10 +144,10 @@ func TestHostOmitsExitedRanks(t *testing.T) {
 	rival := memberOn("a", 1, on(0, 0))
 	rival.PID = process.Process.Pid
 
-	parent := described(t, Config{}, self, rival)
-	assert.False(t, described(t, parent.cfg, self).Host.Oversubscribed())
+	parent := described(Config{}, self, rival)
+	assert.False(t, described(parent.cfg, self).Host.Oversubscribed())
 
 	rival.PIDNamespace = "other"
-	parent = described(t, Config{}, self, rival)
-	assert.True(t, described(t, parent.cfg, self).Host.Oversubscribed(), "the PID means nothing in this namespace")
+	parent = described(Config{}, self, rival)
+	assert.True(t, described(parent.cfg, self).Host.Oversubscribed(), "the PID means nothing in this namespace")
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 )
 
 // A member is the record that a rank publishes to all other ranks during bootstrap.
@@ -70,15 +72,33 @@ func (m *member) machine() string {
 	return m.Host
 }
 
-// decodeMembers decodes the records of all ranks. If profile is not nil, it is used as rank 0's.
-func decodeMembers(records []string, profile *calibration.Profile) ([]member, error) {
-	members := make([]member, len(records))
-	for rank, record := range records {
-		if err := members[rank].decode(record); err != nil {
+// decodeMembers decodes the records of all ranks, which have two parts each; see member.encode. If profile
+// is not nil, it is used as rank 0's.
+func decodeMembers(parts []string, profile *calibration.Profile) ([]member, error) {
+	members := make([]member, len(parts)/2)
+	decoded := map[string]*member{} // by common part
+	for rank := range members {
+		m := &members[rank]
+		common, own := parts[2*rank], parts[2*rank+1]
+
+		var err error
+		if similar := decoded[common]; similar != nil {
+			*m = *similar
+		} else {
+			err = m.decodeCommon(common)
+			decoded[common] = m
+		}
+		if err == nil {
+			err = m.decodeOwn(own)
+		}
+		if err != nil {
 			return nil, fmt.Errorf("malformed member record from rank %d: %w", rank, err)
 		}
 	}
 
+	if members[0].WireVersion != wire.Version {
+		return members, nil // checkSettings reports it
+	}
 	if profile != nil {
 		members[0].Profile = profile
 		return members, nil
@@ -117,47 +137,80 @@ func compareSettings(reference, other *member) *difference {
 	return nil
 }
 
-// encode serializes m as varints and length-prefixed strings. Every rank decodes the records of all
-// ranks, so the format must be cheap to parse.
-func (m *member) encode() []byte {
+// encode serializes m as varints and length-prefixed strings. Every rank receives the records of all ranks,
+// so their cost on a host is quadratic. A record therefore has two parts. The common one is usually the same
+// for all ranks of a host, and is then transferred and decoded only once. The other must be short.
+func (m *member) encode() (common, own string) {
+	return string(m.encodeCommon()), string(m.encodeOwn())
+}
+
+func (m *member) encodeCommon() []byte {
 	profile, _ := json.Marshal(m.Profile) // cannot fail: strings and numbers only
-	b := appendStrings(nil, m.Settings, m.Machine, m.Location, string(profile), m.CPUs.Kernel, m.CPUs.Allowance)
-	b = binary.AppendUvarint(b, uint64(m.CPUs.Online))
-	b = binary.AppendUvarint(b, uint64(m.WireVersion))
-	b = binary.AppendUvarint(b, uint64(len(m.Transports)))
-	b = binary.AppendUvarint(b, uint64(len(m.Unavailable)))
+	b := appendNumbers(nil, m.WireVersion, m.CPUs.Online, len(m.Transports), len(m.Unavailable))
+	b = appendStrings(b, m.Settings, m.Machine, m.Location, m.CPUs.Kernel, m.Reported, strconv.FormatBool(m.HasGPU), string(profile))
 
 	for _, e := range m.Transports {
-		b = appendStrings(b, e.Name, e.Addr, e.Locality, e.Affinity)
+		b = appendStrings(b, e.Name, e.Affinity)
 	}
 	for _, f := range m.Unavailable {
 		b = appendStrings(b, f.Transport, f.Cause, strconv.FormatBool(f.Absent))
 	}
-	return appendStrings(b, strconv.FormatBool(m.HasGPU), m.Reported)
+	return b
+}
+
+func (m *member) encodeOwn() []byte {
+	var b []byte
+	for _, e := range m.Transports {
+		b = appendStrings(b, e.Addr, e.Locality) // an in-process locality differs between the ranks of a host
+	}
+
+	allowance := &m.CPUs.Allowance
+	b = appendStrings(b, string(allowance.Mask))
+	b = appendNumbers(b, len(allowance.Quotas))
+	for _, q := range allowance.Quotas {
+		b = appendStrings(b, q.ID)
+		b = appendNumbers(b, min(q.MilliCPUs, maxNumber))
+	}
+	return b
+}
+
+// maxNumber is the largest number in a record.
+const maxNumber = math.MaxInt32
+
+func appendNumbers(b []byte, values ...int) []byte {
+	for _, n := range values {
+		b = binary.AppendUvarint(b, uint64(n))
+	}
+	return b
 }
 
 func appendStrings(b []byte, values ...string) []byte {
 	for _, s := range values {
-		b = binary.AppendUvarint(b, uint64(len(s)))
+		b = appendNumbers(b, len(s))
 		b = append(b, s...)
 	}
 	return b
 }
 
-// decode is the inverse of encode.
-func (m *member) decode(record string) error {
-	r := recordReader{rest: record}
-	*m = member{}
+// decodeCommon is the inverse of encodeCommon. Of a record in another version of the protocol, it decodes
+// only that version, which checkSettings then reports.
+func (m *member) decodeCommon(part string) error {
+	r := recordReader{rest: part}
+	*m = member{WireVersion: r.number()}
+	if m.WireVersion != wire.Version {
+		return r.err()
+	}
+
+	m.CPUs.Online = r.number()
+	numTransports := r.number()
+	numUnavailable := r.number()
 	m.Settings = r.string()
 	m.Machine = r.string()
 	m.Location = r.string()
-	profile := r.string()
 	m.CPUs.Kernel = r.string()
-	m.CPUs.Allowance = r.string()
-	m.CPUs.Online = r.number()
-	m.WireVersion = r.number()
-	numTransports := r.number()
-	numUnavailable := r.number()
+	m.Reported = r.string()
+	m.HasGPU = r.string() == "true"
+	profile := r.string()
 
 	// The counts of a malformed record can be huge, so stop at its end.
 	for i := 0; i < numTransports && !r.failed; i++ {
@@ -166,18 +219,26 @@ func (m *member) decode(record string) error {
 	for i := 0; i < numUnavailable && !r.failed; i++ {
 		m.Unavailable = append(m.Unavailable, r.openFailure())
 	}
-	if m.WireVersion == wire.Version { // otherwise these fields may be missing, and checkSettings says why
-		m.HasGPU = r.string() == "true"
-		m.Reported = r.string()
-	}
 	if r.failed {
-		return errors.New("record is truncated")
-	}
-
-	if profile == "null" { // as on all ranks but one, which makes it worth skipping the parser
-		return nil
+		return r.err()
 	}
 	return json.Unmarshal([]byte(profile), &m.Profile)
+}
+
+// decodeOwn is the inverse of encodeOwn. m may be a copy of another rank's record with the same common part.
+func (m *member) decodeOwn(part string) error {
+	if m.WireVersion != wire.Version {
+		return nil
+	}
+
+	r := recordReader{rest: part}
+	m.Transports = slices.Clone(m.Transports)
+	for i := range m.Transports {
+		m.Transports[i].Addr = r.string()
+		m.Transports[i].Locality = r.string()
+	}
+	m.CPUs.Allowance = r.allowance()
+	return r.err()
 }
 
 // A recordReader reads the output of member.encode. After a failure, its methods return zero values.
@@ -191,8 +252,14 @@ func (r *recordReader) fail() {
 	r.rest = ""
 }
 
+func (r *recordReader) err() error {
+	if r.failed {
+		return errors.New("record is truncated")
+	}
+	return nil
+}
+
 func (r *recordReader) number() int {
-	const maxNumber = 1 << 31
 	head := r.rest[:min(len(r.rest), binary.MaxVarintLen64)]
 	n, size := binary.Uvarint([]byte(head))
 	if size <= 0 || n > maxNumber {
@@ -217,10 +284,21 @@ func (r *recordReader) string() string {
 func (r *recordReader) endpoint() endpoint {
 	var e endpoint
 	e.Name = r.string()
-	e.Addr = r.string()
-	e.Locality = r.string()
 	e.Affinity = r.string()
 	return e
+}
+
+func (r *recordReader) allowance() hostinfo.Allowance {
+	var a hostinfo.Allowance
+	a.Mask = append(a.Mask, r.string()...)
+	numQuotas := r.number()
+	for i := 0; i < numQuotas && !r.failed; i++ {
+		var q hostinfo.Quota
+		q.ID = r.string()
+		q.MilliCPUs = r.number()
+		a.Quotas = append(a.Quotas, q)
+	}
+	return a
 }
 
 func (r *recordReader) openFailure() openFailure {

@@ -68,9 +68,9 @@ type Config struct {
 	MinSize, PoolLimit int
 
 	// Subgroups and later generations inherit these, and never modify them in place.
-	layout    *hostLayout      // nil until NICs are first assigned
-	occupants map[int]occupant // by launch rank
-	reported  []string         // see warnOnce
+	layout    *hostLayout // nil until NICs are first assigned
+	occupants []occupant  // in the order of their launch ranks
+	reported  []string    // see warnOnce
 }
 
 // A Mesh is one rank's connections to the other members of a generation. Its exported fields are

@@ -11,6 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -150,7 +151,7 @@ func sampleMember() member {
 		Reported:    "verbs\nshm",
 		Machine:     "m",
 		Location:    "r/n",
-		CPUs:        cpuReport{Kernel: "k", Online: 8, Allowance: "{}"},
+		CPUs:        cpuReport{Kernel: "k", Online: 8, Allowance: hostinfo.Allowance{Mask: []byte{3}, Quotas: []hostinfo.Quota{{ID: "q", MilliCPUs: 1}}}},
 		Transports: []endpoint{
 			{Name: "shm", Addr: "x", Locality: "y"},
 			{Name: "tcp", Addr: "10.0.0.1:5", Affinity: "{}"},
@@ -168,26 +169,39 @@ func TestMemberRecord(t *testing.T) {
 		require.False(t, fields.Field(i).IsZero(), "sampleMember does not set field %d", i)
 	}
 
-	// The second record also checks that decode overwrites the fields of the first.
-	var got member
-	for _, want := range []member{full, {Machine: "m"}} {
-		require.NoError(t, got.decode(string(want.encode())))
-		assert.Equal(t, want, got)
+	// The first two records have the same common part. Only the version of the last one is decoded.
+	similar := sampleMember()
+	similar.Transports[1].Addr = "10.0.0.1:6"
+	similar.CPUs.Allowance = hostinfo.Allowance{}
+	want := []member{full, similar, {WireVersion: wire.Version, Machine: "m"}, {WireVersion: wire.Version + 1}}
+
+	var parts []string
+	for _, m := range want {
+		common, own := m.encode()
+		parts = append(parts, common, own)
 	}
+	require.Equal(t, parts[0], parts[2])
+
+	got, err := decodeMembers(parts, nil)
+	require.NoError(t, err)
+	assert.Equal(t, want, got)
 }
 
 // FuzzMemberRecord checks that whatever decodes without an error survives another round trip.
 func FuzzMemberRecord(f *testing.F) {
 	sample := sampleMember()
-	f.Add(sample.encode())
-	f.Add([]byte{1})
+	common, own := sample.encode()
+	f.Add(common, own)
+	f.Add("\x01", "")
 
-	f.Fuzz(func(t *testing.T, b []byte) {
-		var first, second member
-		if err := first.decode(string(b)); err != nil {
+	f.Fuzz(func(t *testing.T, common, own string) {
+		first, err := decodeMembers([]string{common, own}, sample.Profile)
+		if err != nil {
 			return
 		}
-		require.NoError(t, second.decode(string(first.encode())))
+		common, own = first[0].encode()
+		second, err := decodeMembers([]string{common, own}, sample.Profile)
+		require.NoError(t, err)
 		assert.Equal(t, first, second)
 	})
 }

@@ -6,19 +6,24 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
+	"strings"
 )
 
 // A value in the store is a format byte followed by varints and length-prefixed strings. JSON would
 // dominate the start-up of a large job, in which every rank decodes an entry for every other rank.
+//
+// Those entries repeat host names and settings. A string that has occurred before is therefore written as
+// its negated length and its offset. Unlike compression, that also saves the memory of the decoded value.
 const (
-	formatPlain = iota + 1
-	formatDeflate
+	formatPlain   = iota + 3 // 1 and 2 had no references to earlier strings
+	formatDeflate            // followed by the inflated length
 )
 
 const (
-	deflateAbove = 32 << 10 // bytes; smaller values are stored plain
-	maxInflated  = 64 << 20 // bytes; limits what a malformed value can inflate to
-	maxList      = 1 << 20  // elements; limits what a malformed length can allocate
+	deflateAbove  = 32 << 10 // bytes; smaller values are stored plain
+	maxInflated   = 64 << 20 // bytes; limits what a malformed value can inflate to
+	maxList       = 1 << 20  // elements; limits what a malformed length can allocate
+	minReferenced = 4        // bytes; a reference to a shorter string would save nothing
 )
 
 var errMalformed = errors.New("malformed value; check that all ranks run the same version and that no other program writes these keys")
@@ -26,27 +31,28 @@ var errMalformed = errors.New("malformed value; check that all ranks run the sam
 // A message lists its fields to a codec, which either encodes or decodes them.
 type message interface{ code(c *codec) }
 
-// A codec appends the fields that it is given to buf or, if decoding, fills them from buf. Malformed
+// A codec appends the fields that it is given to output or, if decoding, fills them from input. Malformed
 // input sets failed, which is checked once at the end.
 type codec struct {
-	buf      []byte // the output so far, or the remaining input
-	input    string // the whole input; decoded strings are substrings
+	output  []byte
+	offsets map[string]int // of the strings in output
+
 	decoding bool
+	input    string // decoded strings are substrings of it
+	rest     string // the part of input that is not decoded yet
 	failed   bool
 }
 
 func encode(m message) []byte {
-	c := codec{buf: make([]byte, 0, 64)}
-	c.buf = append(c.buf, formatPlain)
+	c := codec{output: make([]byte, 0, 64), offsets: map[string]int{}}
 	m.code(&c)
-	if len(c.buf) <= deflateAbove {
-		return c.buf
+	if len(c.output) <= deflateAbove {
+		return append([]byte{formatPlain}, c.output...)
 	}
 
-	body := c.buf[1:]
-	out := bytes.NewBuffer([]byte{formatDeflate})
+	out := bytes.NewBuffer(binary.AppendUvarint([]byte{formatDeflate}, uint64(len(c.output))))
 	w, _ := flate.NewWriter(out, flate.BestSpeed) // fails only for an invalid level
-	_, _ = w.Write(body)                          // writing to memory cannot fail
+	_, _ = w.Write(c.output)                      // writing to memory cannot fail
 	_ = w.Close()
 	return out.Bytes()
 }
@@ -57,46 +63,92 @@ func decode(b []byte, m message) error {
 		return err
 	}
 
-	c := codec{buf: body, input: string(body), decoding: true}
+	c := codec{decoding: true, input: body, rest: body}
 	m.code(&c)
-	if c.failed || len(c.buf) > 0 {
+	if c.failed || c.rest != "" {
 		return errMalformed
 	}
 	return nil
 }
 
 // plainBody removes the format byte from a value, and inflates the rest if necessary.
-func plainBody(b []byte) ([]byte, error) {
+func plainBody(b []byte) (string, error) {
 	if len(b) == 0 {
-		return nil, errMalformed
+		return "", errMalformed
 	}
 
 	format, body := b[0], b[1:]
 	switch format {
 	case formatPlain:
-		return body, nil
+		return string(body), nil
 	case formatDeflate:
-		inflater := flate.NewReader(bytes.NewReader(body))
-		inflated, err := io.ReadAll(io.LimitReader(inflater, maxInflated))
-		if err != nil {
-			return nil, errMalformed
-		}
-		return inflated, nil
+		return inflate(body)
 	default:
-		return nil, errMalformed
+		return "", errMalformed
 	}
 }
 
-func (c *codec) writeVarint(n int64) { c.buf = binary.AppendVarint(c.buf, n) }
+// inflate decompresses the body of a value in formatDeflate.
+func inflate(body []byte) (string, error) {
+	length, size := binary.Uvarint(body)
+	if size <= 0 || length > maxInflated {
+		return "", errMalformed
+	}
+
+	var inflated strings.Builder
+	inflated.Grow(int(length))
+	inflater := flate.NewReader(bytes.NewReader(body[size:]))
+	if _, err := io.CopyN(&inflated, inflater, int64(length)); err != nil {
+		return "", errMalformed
+	}
+	return inflated.String(), nil
+}
+
+func (c *codec) writeVarint(n int64) { c.output = binary.AppendVarint(c.output, n) }
 
 func (c *codec) readVarint() int64 {
-	n, size := binary.Varint(c.buf)
+	head := c.rest[:min(len(c.rest), binary.MaxVarintLen64)]
+	n, size := binary.Varint([]byte(head))
 	if size <= 0 {
 		c.failed = true
 		return 0
 	}
-	c.buf = c.buf[size:]
+	c.rest = c.rest[size:]
 	return n
+}
+
+func (c *codec) writeString(s string) {
+	if offset, seen := c.offsets[s]; seen {
+		c.writeVarint(-int64(len(s)))
+		c.writeVarint(int64(offset))
+		return
+	}
+
+	c.writeVarint(int64(len(s)))
+	if len(s) >= minReferenced {
+		c.offsets[s] = len(c.output)
+	}
+	c.output = append(c.output, s...)
+}
+
+func (c *codec) readString() string {
+	length := c.readVarint()
+	if length < 0 {
+		return c.substring(c.readVarint(), -length)
+	}
+
+	s := c.substring(int64(len(c.input)-len(c.rest)), length)
+	c.rest = c.rest[len(s):]
+	return s
+}
+
+// substring returns a part of the input, or fails if that is out of range.
+func (c *codec) substring(offset, length int64) string {
+	if offset < 0 || length < 0 || length > int64(len(c.input))-offset {
+		c.failed = true
+		return ""
+	}
+	return c.input[offset : offset+length]
 }
 
 // length writes and returns n or, if decoding, ignores n and returns the length that it reads. Each of
@@ -108,7 +160,7 @@ func (c *codec) length(n int) int {
 	}
 
 	n = int(c.readVarint())
-	if n < 0 || n > len(c.buf) {
+	if n < 0 || n > len(c.rest) {
 		c.failed = true
 		return 0
 	}
@@ -141,13 +193,10 @@ func (c *codec) bool(fields ...*bool) {
 
 func (c *codec) string(fields ...*string) {
 	for _, f := range fields {
-		n := c.length(len(*f))
 		if c.decoding {
-			start := len(c.input) - len(c.buf)
-			*f = c.input[start : start+n]
-			c.buf = c.buf[n:]
+			*f = c.readString()
 		} else {
-			c.buf = append(c.buf, *f...)
+			c.writeString(*f)
 		}
 	}
 }

@@ -1,7 +1,10 @@
 package membership
 
 import (
+	"encoding/binary"
+	"math"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -34,6 +37,28 @@ func TestLargeRecord(t *testing.T) {
 
 	truncated := b[:len(b)/2]
 	require.ErrorIs(t, decode(truncated, &got), errMalformed)
+}
+
+func TestRepeatedStringsAreStoredOnce(t *testing.T) {
+	first, second := strings.Repeat("a", 1000), strings.Repeat("b", 1000)
+	want := gathered{values: slices.Repeat([]string{first, "", second, "c"}, 100)}
+
+	b := encode(&want)
+	require.Equal(t, byte(formatPlain), b[0])
+	require.Less(t, len(b), 2*(len(first)+len(second)))
+
+	var got gathered
+	require.NoError(t, decode(b, &got))
+	require.Equal(t, want, got)
+}
+
+func TestReferenceOutOfRange(t *testing.T) {
+	for _, reference := range [][2]int64{{-4, -1}, {-4, 100}, {-100, 0}, {math.MinInt64, 0}, {-4, math.MaxInt64}} {
+		b := []byte{formatPlain, 0, 0} // a reply up to its status
+		b = binary.AppendVarint(b, reference[0])
+		b = binary.AppendVarint(b, reference[1])
+		require.ErrorIs(t, decode(b, new(reply)), errMalformed, "negated length and offset: %v", reference)
+	}
 }
 
 // emptyMessages returns a new message of each type.

@@ -433,7 +433,7 @@ func (t *tally) completeGather() *txn {
 
 	result := gathered{round: round}
 	for _, p := range t.requests {
-		result.values = append(result.values, p.value)
+		result.values = append(result.values, p.values...)
 	}
 
 	// A member that sees an abort but no result gives up. No result may follow that abort, or the

@@ -82,13 +82,14 @@ func (n *Node) awaitGeneration(ctx context.Context) (*Generation, error) {
 
 func hasVoted(p *presence) bool { return p.voted }
 
-// AllGather exchanges one value per member through the store. It returns ErrAborted on all members
-// or on none.
-func (g *Generation) AllGather(ctx context.Context, value string) ([]string, error) {
+// AllGather exchanges the same number of values per member through the store, and returns them in rank
+// order. A value that several members contribute is sent and held only once. AllGather returns ErrAborted on
+// all members or on none.
+func (g *Generation) AllGather(ctx context.Context, own ...string) ([]string, error) {
 	n := g.node
 	var round int
 	n.update(func() {
-		n.m.gather(value)
+		n.m.gather(own)
 		round = n.m.request.gatherRound
 	})
 

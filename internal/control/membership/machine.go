@@ -321,14 +321,14 @@ func (m *machine) advance() (bool, error) {
 	return true, nil
 }
 
-// gather contributes value to the next all-gather.
-func (m *machine) gather(value string) {
+// gather contributes values to the next all-gather.
+func (m *machine) gather(values []string) {
 	m.request.version++
 	m.request.gatherRound++
-	m.request.value = value
+	m.request.values = values
 }
 
-// gatherResult returns the values by rank, or nil if the all-gather is pending. It succeeds on all
+// gatherResult returns the values in rank order, or nil if the all-gather is pending. It succeeds on all
 // members that remain in the lineage, or on none.
 func (m *machine) gatherResult() ([]string, error) {
 	if !m.upToDate() {
@@ -339,7 +339,10 @@ func (m *machine) gatherResult() ([]string, error) {
 	// The result takes precedence over an abort. If both exist, the result was written first (see
 	// completeGather), and other members may already have returned it.
 	result := &m.public.gathered.value
-	if result.round == m.request.gatherRound && len(result.values) == len(m.current.Members) {
+	if result.round == m.request.gatherRound {
+		if len(result.values) != len(m.current.Members)*len(m.request.values) {
+			return nil, errMalformed
+		}
 		return result.values, nil
 	}
 	if m.public.abort.exists() {

@@ -229,7 +229,7 @@ type presence struct {
 
 	// For the latest all-gather. Rounds count from 1 in each generation.
 	gatherRound int
-	value       string
+	values      []string
 
 	// For the latest round of Agree.
 	agreeRound int
@@ -258,7 +258,7 @@ func (p *presence) code(c *codec) {
 	c.ints(&p.vote.Exclude)
 	c.uint(&p.vote.Collectives, &p.flags, &p.collectives)
 	c.int(&p.gatherRound, &p.agreeRound)
-	c.string(&p.value)
+	c.strings(&p.values)
 }
 
 // summary is what the members need to know about each other's keys.
@@ -277,7 +277,7 @@ func (s *summary) code(c *codec) {
 // gathered is the result of the latest all-gather.
 type gathered struct {
 	round  int
-	values []string // by rank
+	values []string // those of rank 0, then those of rank 1, and so on
 }
 
 func (g *gathered) code(c *codec) {

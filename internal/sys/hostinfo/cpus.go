@@ -12,17 +12,17 @@ import (
 // An Allowance describes the CPU time that a thread may use.
 type Allowance struct {
 	// Mask holds the CPUs on which it may run.
-	Mask CPUSet `json:"mask"`
+	Mask CPUSet
 	// Quotas holds the limits that it may share with other threads.
-	Quotas []Quota `json:"quotas"`
+	Quotas []Quota
 }
 
 // A Quota limits the combined CPU time of a set of threads, such as a cgroup.
 type Quota struct {
 	// ID identifies the set among those of one machine.
-	ID string `json:"id"`
+	ID string
 	// MilliCPUs is the limit in thousandths of a CPU.
-	MilliCPUs int `json:"milli_cpus"`
+	MilliCPUs int
 }
 
 // WholeCPU is one CPU in the unit of [Quota.MilliCPUs].
