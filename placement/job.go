@@ -74,7 +74,7 @@ func (j *Job) Validate() error {
 
 	// The negated range checks also reject NaN.
 	switch {
-	case j.Name != "" && !validName.MatchString(j.Name):
+	case j.Name != "" && !validName(j.Name):
 		return fmt.Errorf("placement: invalid job name %q; use only letters, digits, dots, dashes and underscores", j.Name)
 	case j.Ranks < 1 || j.Ranks > maxRanks:
 		return fmt.Errorf("placement: job has %d ranks, want 1 to %d", j.Ranks, maxRanks)

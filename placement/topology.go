@@ -80,7 +80,14 @@ type Topology struct {
 }
 
 // validName restricts names to characters that need no quoting in generated scripts and host files.
-var validName = regexp.MustCompile(`^[\w.-]{1,253}$`)
+func validName(name string) bool {
+	const maxLength = 253 // as in DNS
+	return len(name) <= maxLength && namePattern.MatchString(name)
+}
+
+// namePattern leaves the length to validName. A counted repetition would take a millisecond to compile at
+// the start of every rank.
+var namePattern = regexp.MustCompile(`^[\w.-]+$`)
 
 // NewTopology validates its arguments and returns a Topology that retains both slices. The first
 // level must be named "node", and the last is the whole cluster. Each node's Location must name one
@@ -103,7 +110,7 @@ func (t *Topology) checkNodes() error {
 		return errors.New("placement: the topology has no nodes")
 	}
 
-	invalidName := func(name string) bool { return !validName.MatchString(name) }
+	invalidName := func(name string) bool { return !validName(name) }
 	known := map[string]bool{}
 	for _, n := range t.nodes {
 		location := splitLocation(n.Location)
@@ -143,7 +150,7 @@ func (t *Topology) checkLevels() error {
 func (t *Topology) checkLevel(i int) error {
 	l := t.levels[i]
 	duplicate := slices.ContainsFunc(t.levels[:i], func(o Level) bool { return o.Name == l.Name })
-	if !validName.MatchString(l.Name) || duplicate {
+	if !validName(l.Name) || duplicate {
 		return fmt.Errorf("placement: level %d has invalid or duplicate name %q; "+
 			"use only letters, digits, dots, dashes and underscores", i, l.Name)
 	}
