@@ -14,9 +14,3 @@ func timedLoad(p *uint64) (value uint64, ticks int)
 //
 //go:noescape
 func evict(p *uint64)
-
-// copyLines copies src, whose length is a positive multiple of CacheLine, to dst with non-temporal stores.
-// They are ordered before later stores. dst must be aligned to CacheLine.
-//
-//go:noescape
-func copyLines(dst, src []byte)

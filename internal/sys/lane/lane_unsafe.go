@@ -12,3 +12,6 @@ func (s *Slot) bytes() []byte { return (*[SlotSize]byte)(unsafe.Pointer(s))[:] }
 
 // lastWord returns a word in the second cache line of s.
 func (s *Slot) lastWord() *uint64 { return (*uint64)(unsafe.Pointer(&s.Data[MaxInline-8])) }
+
+// addressOf returns the address of the first byte of b.
+func addressOf(b []byte) uintptr { return uintptr(unsafe.Pointer(unsafe.SliceData(b))) }

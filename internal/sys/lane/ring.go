@@ -119,7 +119,7 @@ func (r *Ring) Fill(offset int, src []byte, lane int) {
 		return
 	}
 
-	copy(dst, src)
+	Copy(dst, src)
 
 	// A store must first take its line back from the reader, which would delay the next short message.
 	if len(src) <= maxPrefetched {

@@ -32,7 +32,7 @@ var allowedImports = map[string][]string{
 	"internal/control/notify":   {},
 	"internal/control/progress": {},
 	"internal/sys/preempt":      {},
-	"internal/sys/lane":         {"internal/sys/prefetch"},
+	"internal/sys/lane":         {"internal/sys/preempt", "internal/sys/prefetch"},
 	"internal/sys/safecopy":     {"transport", "internal/sys/preempt"},
 	"internal/net/wire":         {},
 

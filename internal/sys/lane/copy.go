@@ -1,0 +1,41 @@
+package lane
+
+import "github.com/ringo-ccl/ringo/internal/sys/preempt"
+
+const (
+	// minString is the size in bytes from which the string instruction makes up for its startup time.
+	minString = 2 << 10
+	// aliasPeriod is the distance in bytes at which CPUs take two addresses for the same at first.
+	aliasPeriod = 4 << 10
+)
+
+// Copy is like [preempt.Copy], but faster if another CPU has used either buffer.
+//
+// It uses the string instruction REP MOVSB, which the runtime prefers only on Intel CPUs. That overwrites
+// whole cache lines without fetching them first. On AMD Zen 5 it fills a ring twice as fast as the runtime's
+// vector loop.
+func Copy(dst, src []byte) int {
+	n := min(len(dst), len(src))
+	if n < minString {
+		return copy(dst, src)
+	}
+	if !hasFastStrings || !suitsString(addressOf(dst), addressOf(src), uintptr(n)) {
+		return preempt.Copy(dst, src)
+	}
+
+	for start := 0; start < n; start += preempt.MaxBytes {
+		preempt.Point()
+		copyString(dst[start:], src[start:min(start+preempt.MaxBytes, n)])
+	}
+	return n
+}
+
+// suitsString reports whether the string instruction is correct and fast for n bytes at these addresses.
+func suitsString(dst, src, n uintptr) bool {
+	overlaps := dst-src < n || src-dst < n
+
+	// AMD CPUs leave the fast mode if the loads seem to depend on the stores just before them.
+	lead := (dst - src) % aliasPeriod
+	seemsToOverlap := lead > 0 && lead < CacheLine
+	return !overlaps && !seemsToOverlap
+}
