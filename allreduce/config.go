@@ -15,6 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
+	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
@@ -572,6 +573,7 @@ func (c *Config) bootstrap() bootstrap.Config {
 		Conns:        c.Tuning.Conns,
 		MinSize:      c.MinSize,
 		PoolLimit:    PoolLimit,
+		Caches:       testhook.Caches(c.hookSlot),
 	}
 }
 

@@ -94,6 +94,10 @@ func reductionSchedules(t *testing.T, ranks, perHost int) []*schedule.Schedule {
 			if needsMesh && ranks > program.MaxMeshRanks {
 				continue
 			}
+			// The tuner allows the first only for small calls, and the second only on one host.
+			if name == "recursive-halving" || (name == "direct-grouped" && ranks > perHost) {
+				continue
+			}
 			sched, err := schedule.Lookup(c, name, shape)
 			require.NoError(t, err)
 			all = append(all, sched)

@@ -102,7 +102,7 @@ func (m *Mesh) isOwnEarlyFailure(first, err error) bool {
 
 // exchangeMembers exchanges addresses and selects the transports. The result is the same on all ranks.
 func (m *Mesh) exchangeMembers(ctx context.Context, parent *Mesh) error {
-	self := member{WireVersion: wire.Version, Settings: m.settings(), Location: m.cfg.Location, CPUs: readCPUReport()}
+	self := member{WireVersion: wire.Version, Settings: m.settings(), Location: m.cfg.Location, CPUs: readCPUReport(m.cfg.Caches)}
 	self.Reported = strings.Join(m.cfg.reported, "\n")
 	self.HasGPU = m.cfg.Device != nil
 

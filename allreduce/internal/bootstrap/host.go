@@ -11,17 +11,35 @@ import (
 // This file is the only place that decides how ranks share CPUs (ADR 43). It has two results:
 //
 //   - Mesh.Host depends on binding and quotas, and tells the transports and engines how to wait.
-//   - onlineCPUs depends on the hardware alone, and goes to the tuner, whose choices affect results.
+//   - onlineCPUs and the caches depend on the hardware alone, and go to the tuner, whose choices affect
+//     results.
 
 // A cpuReport is the part of a member record that describes the rank's CPUs.
 type cpuReport struct {
 	Kernel    string // see hostinfo.MachineID; unlike member.Machine, it spans containers
 	Online    int    // the number of CPUs of the machine
+	Caches    []hostinfo.Cache
 	Allowance hostinfo.Allowance
 }
 
-func readCPUReport() cpuReport {
-	return cpuReport{Kernel: hostinfo.MachineID(), Online: hostinfo.OnlineCPUs(), Allowance: hostinfo.ReadAllowance()}
+// readCPUReport describes this machine or, in a test, one with the given caches and a CPU per core.
+func readCPUReport(described []hostinfo.Cache) cpuReport {
+	r := cpuReport{
+		Kernel:    hostinfo.MachineID(),
+		Online:    hostinfo.OnlineCPUs(),
+		Caches:    hostinfo.Caches(),
+		Allowance: hostinfo.ReadAllowance(),
+	}
+	if described == nil {
+		return r
+	}
+
+	r.Caches = described
+	r.Online = 0
+	for _, cache := range described {
+		r.Online += cache.Cores
+	}
+	return r
 }
 
 // An occupant is a rank of the job that runs on this machine, in this group or not.

@@ -42,6 +42,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
@@ -66,6 +67,8 @@ type Config struct {
 	RingOrder          []int
 	Conns              int // per peer, or 0 for one per port
 	MinSize, PoolLimit int
+	// Caches, if not nil, describes the processors in place of the operating system. It is for tests.
+	Caches []hostinfo.Cache
 
 	// Subgroups and later generations inherit these, and never modify them in place.
 	layout    *hostLayout // nil until NICs are first assigned
@@ -132,6 +135,8 @@ func (m *Mesh) Topology() (q tuner.Query, hosts [][]int) {
 		Ranks:            m.size(),
 		Hosts:            m.links.ranksPerHost(),
 		CPUs:             m.onlineCPUs(),
+		Places:           m.links.places,
+		GPUs:             m.coarse,
 		HostsConsecutive: m.links.hostsConsecutive(),
 		NICs:             m.tunerNICs(),
 		Tiers:            m.measuredTiers(),

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/placement"
 )
@@ -15,12 +16,13 @@ import (
 // connectivity describes the transports selected for a group. It is derived from the member
 // records, so it is the same on all ranks.
 type connectivity struct {
-	messages string      // name of the message transport
-	memory   string      // name of the shared-memory transport, or ""
-	hosts    [][]int     // sorted sets of ranks that share memory, including single ranks
-	machines [][]int     // like hosts, but by machine if no memory is shared
-	reason   string      // see Info.Reason
-	excluded []exclusion // the transports that the selection skipped
+	messages string           // name of the message transport
+	memory   string           // name of the shared-memory transport, or ""
+	hosts    [][]int          // sorted sets of ranks that share memory, including single ranks
+	machines [][]int          // like hosts, but by machine if no memory is shared
+	places   []schedule.Place // by rank; nil if no memory is shared
+	reason   string           // see Info.Reason
+	excluded []exclusion      // the transports that the selection skipped
 }
 
 // An exclusion records a transport that opened on all ranks but failed to connect them.
@@ -56,7 +58,8 @@ func selectTransports(members []member, excluded ...exclusion) (connectivity, er
 			l.messages = name
 		}
 
-		sets = partition(sets, maxSharedRanks)
+		places := placeRanks(members, sets)
+		sets = partition(sets, places)
 		everyRankAlone := len(sets) == len(members) && len(members) > 1
 		fewestSoFar := sets != nil && (l.hosts == nil || len(sets) < len(l.hosts))
 		if everyRankAlone {
@@ -64,6 +67,7 @@ func selectTransports(members []member, excluded ...exclusion) (connectivity, er
 		} else if fewestSoFar {
 			l.memory = name
 			l.hosts = sets
+			l.places = places
 		}
 	}
 	if l.memory == "" && unshared != "" {
@@ -190,23 +194,6 @@ func whyUnavailable(members []member, name string) string {
 // nil if it does not support that.
 func sharedMemorySets(members []member, name string) [][]int {
 	return groupRanks(members, func(m *member) string { return m.endpoint(name).Locality })
-}
-
-// maxSharedRanks limits the ranks that share memory with each other, because the cost grows
-// quadratically. A larger host is divided into sets that communicate like separate hosts.
-const maxSharedRanks = 64
-
-// partition divides each group evenly into sets of at most limit ranks.
-func partition(groups [][]int, limit int) [][]int {
-	var sets [][]int
-	for _, ranks := range groups {
-		parts := (len(ranks) + limit - 1) / limit
-		for i := range parts {
-			lo, hi := len(ranks)*i/parts, len(ranks)*(i+1)/parts
-			sets = append(sets, ranks[lo:hi])
-		}
-	}
-	return sets
 }
 
 // groupRanks groups the ranks by key, omitting those with an empty key. The groups are sorted, and

@@ -151,7 +151,12 @@ func sampleMember() member {
 		Reported:    "verbs\nshm",
 		Machine:     "m",
 		Location:    "r/n",
-		CPUs:        cpuReport{Kernel: "k", Online: 8, Allowance: hostinfo.Allowance{Mask: []byte{3}, Quotas: []hostinfo.Quota{{ID: "q", MilliCPUs: 1}}}},
+		CPUs: cpuReport{
+			Kernel:    "k",
+			Online:    8,
+			Caches:    []hostinfo.Cache{{Cores: 3}, {Socket: 1, Cores: 5}},
+			Allowance: hostinfo.Allowance{Mask: []byte{3}, Quotas: []hostinfo.Quota{{ID: "q", MilliCPUs: 1}}},
+		},
 		Transports: []endpoint{
 			{Name: "shm", Addr: "x", Locality: "y"},
 			{Name: "tcp", Addr: "10.0.0.1:5", Affinity: "{}"},

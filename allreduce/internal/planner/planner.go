@@ -266,7 +266,9 @@ func (p *Planner) query(key *templateKey, op reduce.Op) tuner.Query {
 	q.Bytes = key.bytes
 	q.Uneven = key.uneven
 	q.Commutative = true // without an operator, no order is required
-	if !key.internal {
+	if key.internal {
+		q.RankOrder = false // internal reductions, such as that of a barrier, are exact in any order
+	} else {
 		q.Algorithm = p.cfg.Algorithms[key.collective]
 	}
 	if !key.collective.Reduces() {
@@ -274,11 +276,11 @@ func (p *Planner) query(key *templateKey, op reduce.Op) tuner.Query {
 	}
 
 	q.Commutative = op.Commutative()
+	q.Prescaled = key.prescaled
 	elemSize := key.typ.Size()
 	accumulatorSize := op.Accumulator(key.typ).Size()
 	if accumulatorSize != elemSize { // as for the half types; see setReducer
 		q.PartialBytes = q.Bytes / elemSize * accumulatorSize
-		q.Prescaled = key.prescaled
 	}
 	return q
 }

@@ -5,6 +5,7 @@ package testhook
 import (
 	"io"
 
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -29,9 +30,12 @@ type Group interface {
 	Agreed()
 }
 
-// A Slot holds a Rank. allreduce.Config embeds one, which makes it an argument for [Install] although
+// A Slot holds the hooks. allreduce.Config embeds one, which makes it an argument for [Install] although
 // the field is not exported.
-type Slot struct{ rank Rank }
+type Slot struct {
+	rank   Rank
+	caches []hostinfo.Cache
+}
 
 func (s *Slot) slot() *Slot { return s }
 
@@ -40,3 +44,12 @@ func Install(config interface{ slot() *Slot }, rank Rank) { config.slot().rank =
 
 // Installed returns the Rank in s, or nil.
 func Installed(s Slot) Rank { return s.rank }
+
+// DescribeCaches makes the rank that joins with config, an *allreduce.Config, report a machine with the given
+// caches and a CPU per core. That affects the choice of algorithms, but not how the rank waits.
+func DescribeCaches(config interface{ slot() *Slot }, caches []hostinfo.Cache) {
+	config.slot().caches = caches
+}
+
+// Caches returns the caches in s, or nil.
+func Caches(s Slot) []hostinfo.Cache { return s.caches }

@@ -10,18 +10,22 @@ import (
 type Shape struct {
 	Ranks int
 	Root  int     // used only by rooted collectives
-	Hosts [][]int // ranks of each host, ascending; only hierarchical algorithms have steps that depend on them
+	Hosts [][]int // ranks of each host, ascending; they affect the steps of hierarchical and grouped algorithms
 	// Rails holds a number for each rank, which is equal for ranks whose NICs are on the same rail. If
 	// it is nil, all ranks are on one rail. It is used only by hierarchical algorithms.
 	Rails []int
-	// Shared reports whether the ranks of each host share memory. It does not affect the steps, but the
-	// routes of their messages; see [Shape.Mixed].
+	// Shared reports whether the ranks of each host share memory. It determines the routes of their
+	// messages (see [Shape.Mixed]). Without it, grouped algorithms ignore the hosts.
 	Shared bool
+	// Places holds the socket and the cache of each rank. If it is nil, the ranks of a host share one
+	// cache. It is used only by the algorithms that follow a [GroupTree].
+	Places []Place
 	// Order, if non-nil, permutes the ranks: rank Order[i] takes position i in the algorithm. This
 	// changes the reduction order. Scan ignores it.
 	Order []int
 
-	sharding *Sharding // set by Lookup for hierarchical algorithms
+	sharding *Sharding  // set by Lookup for hierarchical algorithms
+	tree     *GroupTree // set by Lookup for grouped algorithms
 }
 
 // Mixed reports whether the messages between the ranks of a host bypass the transport and travel
@@ -46,6 +50,10 @@ type algorithm struct {
 	prepare func(s *Shape) error
 	// partial is true if ranks send partial results that other ranks reduce further.
 	partial bool
+	// grouped is true if the steps follow a GroupTree.
+	grouped bool
+	// forwards is true if an AllToAll passes blocks through other ranks.
+	forwards bool
 	// successorOnly is true if each rank sends to a single peer.
 	successorOnly bool
 	// scratch overrides the default of [Schedule.Scratch], for algorithms that need more.
@@ -78,6 +86,9 @@ var algorithms = map[Collective]map[string]algorithm{
 			partial: true,
 			scratch: hierarchicalScratch,
 		},
+		"host-tree":      groupedReduction(treeSteps, oneChunk),
+		"direct-tree":    groupedReduction(treeSteps, oneChunk),
+		"direct-grouped": groupedReduction(groupedSteps, groupedChunks),
 		"hierarchical-ordered": {
 			version: 3,
 			steps:   hierarchicalOrderedSteps,
@@ -100,6 +111,8 @@ var algorithms = map[Collective]map[string]algorithm{
 			partial: true,
 			scratch: hierarchicalScratch,
 		},
+		"recursive-halving": {version: 1, steps: recursiveHalvingSteps, partial: true, scratch: halvingScratch},
+		"direct-grouped":    groupedReduction(groupedReduceScatterSteps, nil),
 	},
 	AllGather: {
 		"ring":         {version: 1, steps: ringAllGatherSteps, successorOnly: true},
@@ -108,6 +121,8 @@ var algorithms = map[Collective]map[string]algorithm{
 		"pairwise":     {version: 1, steps: flatAllGatherSteps},
 		"direct":       {version: 1, steps: directAllGatherSteps},
 		"hierarchical": {version: 2, steps: hierarchicalAllGatherSteps, prepare: checkHosts},
+
+		"direct-grouped": {version: 1, steps: groupedAllGatherSteps, grouped: true},
 	},
 	Broadcast: {
 		"flat":              {version: 1, steps: flatBroadcastSteps, chunks: oneChunk},
@@ -116,6 +131,8 @@ var algorithms = map[Collective]map[string]algorithm{
 		"double-tree":       {version: 1, steps: doubleTreeBroadcastSteps, chunks: twoChunks},
 		"direct":            {version: 1, steps: directBroadcastSteps, chunks: oneChunk},
 		"hierarchical":      {version: 2, steps: hierarchicalBroadcastSteps, chunks: chunkPerShard, prepare: checkHosts},
+
+		"direct-tree": {version: 1, steps: treeBroadcastSteps, chunks: oneChunk, grouped: true},
 	},
 	Reduce: {
 		"ring":        {version: 1, steps: ringReduceSteps, partial: true},
@@ -133,6 +150,8 @@ var algorithms = map[Collective]map[string]algorithm{
 			partial: true,
 			scratch: hierarchicalScratch,
 		},
+		"direct-tree":    groupedReduction(treeReduceSteps, oneChunk),
+		"direct-grouped": groupedReduction(groupedReduceSteps, groupedChunks),
 	},
 	Gather: {
 		"flat":     {version: 1, steps: flatGatherSteps},
@@ -148,11 +167,18 @@ var algorithms = map[Collective]map[string]algorithm{
 		"flat":     {version: 1, steps: pairwiseAllToAllSteps, chunks: chunkPerPair},
 		"pairwise": {version: 1, steps: pairwiseAllToAllSteps, chunks: chunkPerPair},
 		"direct":   {version: 1, steps: directAllToAllSteps, chunks: chunkPerPair},
+
+		"bruck": {version: 1, steps: bruckAllToAllSteps, chunks: chunkPerPair, forwards: true, scratch: bruckScratch},
 	},
 	Scan: {
 		"flat":  {version: 1, steps: flatScanSteps, chunks: oneChunk},
 		"chain": {version: 1, steps: chainScanSteps, chunks: chainChunkCount, partial: true, successorOnly: true},
 	},
+}
+
+// groupedReduction returns a reduction that follows a GroupTree.
+func groupedReduction(steps func(rank int, s *Shape) []Step, chunks func(s *Shape) int) algorithm {
+	return algorithm{version: 1, steps: steps, chunks: chunks, partial: true, grouped: true, scratch: groupedScratch}
 }
 
 // SendsPartialResults is like [Schedule.SendsPartialResults] but does not need a Schedule.
@@ -181,6 +207,10 @@ func Lookup(c Collective, name string, s Shape) (*Schedule, error) {
 		if c.HasBlocks() {
 			sch.Division = divideSpareBlocks(&sch.Shape)
 		}
+	}
+
+	if a.grouped {
+		sch.tree = NewGroupTree(&sch.Shape)
 	}
 
 	sch.Chunks = max(sch.Ranks, len(sch.Division))
@@ -221,6 +251,13 @@ func (sch *Schedule) normalizeShape() error {
 	}
 	if !rooted {
 		sch.Root = 0
+	}
+
+	if !sch.grouped {
+		sch.Places = nil
+	}
+	if sch.Places != nil && len(sch.Places) != sch.Ranks {
+		return fmt.Errorf("schedule: got the places of %d ranks, want %d", len(sch.Places), sch.Ranks)
 	}
 
 	if sch.Collective.Prefix() {

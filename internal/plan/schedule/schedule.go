@@ -90,8 +90,11 @@ func (sch *Schedule) SendsPartialResults() bool {
 	return SendsPartialResults(sch.Collective, sch.Name, sch.Ranks)
 }
 
+// ForwardsBlocks reports whether the schedule is an AllToAll in which ranks hold blocks of other pairs.
+func (sch *Schedule) ForwardsBlocks() bool { return sch.forwards }
+
 // Scratch bounds the scratch space that any rank needs to complete a reduction whose partial results
-// cannot be kept in the result buffer.
+// cannot be kept in the result buffer, or to forward blocks.
 type Scratch struct {
 	Chunks int // partial results held at a time
 	Peers  int // ranks whose messages are combined in one reduction, if there are many
@@ -116,6 +119,9 @@ func (sch *Schedule) Hash() uint64 {
 	hashRanks(h, sch.Order)
 	for _, ranks := range sch.Hosts {
 		hashRanks(h, ranks)
+	}
+	for _, place := range sch.Places {
+		hashRanks(h, []int{place.Socket, place.Cache})
 	}
 	if sch.Hierarchical() {
 		for _, owners := range sch.sharding.Owners {

@@ -17,8 +17,13 @@ const (
 	RecursiveDoubling   = "recursive-doubling"
 	HalvingDoubling     = "halving-doubling"
 	Direct              = "direct"
+	DirectTree          = "direct-tree"
+	DirectGrouped       = "direct-grouped"
+	HostTree            = "host-tree"
 	Hierarchical        = "hierarchical"
 	HierarchicalOrdered = "hierarchical-ordered"
+	RecursiveHalving    = "recursive-halving"
+	Bruck               = "bruck"
 	Binomial            = "binomial"
 	ScatterAllGather    = "scatter-allgather"
 	DoubleTree          = "double-tree"
@@ -30,7 +35,9 @@ type algorithm struct {
 	collectives  []schedule.Collective
 	rankOrder    bool                    // reduces left to right in rank order
 	sharedMemory bool                    // requires shared memory within each host
-	multiHost    bool                    // is hierarchical and requires more than one host
+	multiHost    bool                    // requires more than one host
+	grouped      bool                    // follows the caches and sockets; see groups.go
+	smallOnly    bool                    // holds many blocks in scratch memory
 	mesh         bool                    // requires a connection between every pair of ranks
 	cost         func(e *estimate) int64 // nanoseconds
 }
@@ -46,6 +53,20 @@ var algorithms = []algorithm{
 		rankOrder:    true,
 		sharedMemory: true,
 		cost:         (*estimate).direct,
+	},
+	{
+		name:         DirectTree,
+		collectives:  []schedule.Collective{schedule.AllReduce, schedule.Reduce, schedule.Broadcast},
+		sharedMemory: true,
+		grouped:      true,
+		cost:         (*estimate).tree,
+	},
+	{
+		name:         DirectGrouped,
+		collectives:  []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce, schedule.AllGather},
+		sharedMemory: true,
+		grouped:      true,
+		cost:         (*estimate).grouped,
 	},
 	{
 		name:        Flat,
@@ -78,6 +99,26 @@ var algorithms = []algorithm{
 		sharedMemory: true,
 		multiHost:    true,
 		cost:         (*estimate).hierarchical,
+	},
+	{
+		name:         HostTree,
+		collectives:  []schedule.Collective{schedule.AllReduce},
+		sharedMemory: true,
+		multiHost:    true,
+		grouped:      true,
+		cost:         (*estimate).tree,
+	},
+	{
+		name:        Bruck,
+		collectives: []schedule.Collective{schedule.AllToAll},
+		smallOnly:   true,
+		cost:        (*estimate).bruckAllToAll,
+	},
+	{
+		name:        RecursiveHalving,
+		collectives: []schedule.Collective{schedule.ReduceScatter},
+		smallOnly:   true,
+		cost:        (*estimate).recursiveHalving,
 	},
 	{
 		name:        RecursiveDoubling,
@@ -146,25 +187,42 @@ func namesFor(collectives ...schedule.Collective) []string {
 
 func (a *algorithm) implements(c schedule.Collective) bool { return slices.Contains(a.collectives, c) }
 
+// withinHost reports whether a runs in the shared memory of a single host.
+func (a *algorithm) withinHost() bool { return a.sharedMemory && !a.multiHost }
+
+// hierarchical reports whether a divides the data into shards.
+func (a *algorithm) hierarchical() bool { return a.multiHost && !a.grouped }
+
+// maxSmallBytes limits the total size for the algorithms that hold many blocks in scratch memory.
+const maxSmallBytes = 1 << 20
+
 // exclusionReason returns why a cannot be used for q, as a phrase to follow its name, or "".
-func (a *algorithm) exclusionReason(q *Query) string {
+func (a *algorithm) exclusionReason(p *Profile, q *Query) string {
 	spansHosts := len(q.Hosts) > 1
+	needsEqualBlocks := a.smallOnly || (q.Collective.HasPairBlocks() && a.name != Pairwise)
 	switch {
 	case !a.implements(q.Collective):
 		return "is not implemented for " + q.Collective.String()
 	case a.sharedMemory && !q.Shared:
 		return "requires ranks that share memory"
-	case a.sharedMemory && !a.multiHost && spansHosts:
+	case a.withinHost() && spansHosts:
 		return "requires all ranks to be on one host"
 	case a.multiHost && !spansHosts:
 		return "requires more than one host"
-	case q.Uneven && q.Collective.HasPairBlocks() && a.name != Pairwise:
+	case q.Uneven && needsEqualBlocks:
 		return "does not support per-rank counts"
+	case a.smallOnly && q.Bytes > maxSmallBytes:
+		return fmt.Sprintf("is limited to %d bytes", maxSmallBytes)
 	case a.exceedsMeshLimit(q):
 		return fmt.Sprintf("requires a full mesh of connections, which is limited to %d ranks", program.MaxMeshRanks)
 	}
 
-	if a.multiHost {
+	if a.grouped {
+		if reason := a.groupedExclusion(p, q); reason != "" {
+			return reason
+		}
+	}
+	if a.hierarchical() {
 		if reason := a.hierarchicalExclusion(q); reason != "" {
 			return reason
 		}
@@ -173,7 +231,7 @@ func (a *algorithm) exclusionReason(q *Query) string {
 }
 
 // exceedsMeshLimit reports whether a would connect every pair of ranks in a group that is too large.
-// AllToAll is exempt, because it has no other algorithm between hosts.
+// AllToAll is exempt, because it has no other algorithm for large blocks.
 func (a *algorithm) exceedsMeshLimit(q *Query) bool {
 	if !a.mesh || q.Collective.HasPairBlocks() || q.Ranks <= program.MaxMeshRanks {
 		return false

@@ -77,7 +77,7 @@ func (p *Profile) candidates(q *Query) []Candidate {
 	for i := range algorithms {
 		a := &algorithms[i]
 		c := &candidates[i]
-		*c = Candidate{Algorithm: a.name, Excluded: a.exclusionReason(q)}
+		*c = Candidate{Algorithm: a.name, Excluded: a.exclusionReason(p, q)}
 		if c.Excluded != "" {
 			continue
 		}
@@ -97,25 +97,31 @@ func (p *Profile) candidates(q *Query) []Candidate {
 	return candidates
 }
 
-// selectAuto returns the index of the best eligible candidate, or -1 if all are excluded. Direct is
-// selected whenever it is eligible, regardless of the estimates.
+// selectAuto returns the index of the best eligible candidate, or -1 if all are excluded. If an algorithm
+// for the shared memory of a single host is eligible, the estimates decide only among those.
 func selectAuto(candidates []Candidate, q *Query) int {
-	best := -1
-	for i, c := range candidates {
-		switch {
-		case c.Excluded != "":
-			continue
-		case c.Algorithm == Direct:
-			return i
-		case best < 0 || c.CostNS < candidates[best].CostNS:
-			best = i
-		}
+	if best := cheapest(candidates, (*algorithm).withinHost); best >= 0 {
+		return best
 	}
+	best := cheapest(candidates, func(*algorithm) bool { return true })
 
 	// A ring can replace any winner but a hierarchical algorithm. With two ranks it has no advantage,
 	// because every algorithm then sends to a single neighbor.
-	if best >= 0 && q.Ranks > 2 && !algorithms[best].multiHost {
+	if best >= 0 && q.Ranks > 2 && !algorithms[best].hierarchical() {
 		return preferRing(candidates, best, q.Shared)
+	}
+	return best
+}
+
+// cheapest returns the index of the eligible candidate with the lowest estimate among the wanted algorithms,
+// or -1 if there is none.
+func cheapest(candidates []Candidate, wanted func(*algorithm) bool) int {
+	best := -1
+	for i, c := range candidates {
+		eligible := c.Excluded == "" && wanted(&algorithms[i])
+		if eligible && (best < 0 || c.CostNS < candidates[best].CostNS) {
+			best = i
+		}
 	}
 	return best
 }

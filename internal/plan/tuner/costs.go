@@ -19,6 +19,9 @@ const (
 // direct estimates two barriers, between which each rank reads n bytes and writes n bytes. That is
 // what AllReduce does: n/P from every source and to every result.
 func (e *estimate) direct() int64 {
+	if e.p.hasLargeHost(e.q) {
+		return e.directOnLargeHost()
+	}
 	return 2*e.localBarrier() + e.sharedCopyTime(2*e.n)
 }
 
@@ -46,7 +49,11 @@ func (e *estimate) meshExchange() int64 {
 func (e *estimate) bruckExchange() int64 {
 	latency := rounds(e.ranks) * e.roundLatency(1)
 	if e.q.Shared && e.multiHost && e.local > 1 {
-		latency = e.localBarrier() + rounds(e.hosts)*e.roundLatency(1)
+		local := e.localBarrier()
+		if e.p.hasLargeHost(e.q) {
+			local = e.localExchange(0)
+		}
+		latency = local + rounds(e.hosts)*e.roundLatency(1)
 	}
 
 	bytes := e.exchangedBytes()
@@ -83,6 +90,24 @@ func (e *estimate) recursiveDoubling() int64 {
 	k := rounds(e.ranks)
 	latency := k * (e.roundLatency(1) + e.fingerprintTime())
 	return latency + e.transferTime(k*e.n) + e.reduceTime(k*e.n) + e.remainderTime()
+}
+
+// recursiveHalving estimates the first phase of halvingDoubling, for any P.
+func (e *estimate) recursiveHalving() int64 {
+	latency := rounds(e.ranks)*(e.roundLatency(1)+e.fingerprintTime()) + e.blockOverhead(e.ranks-1)
+	return latency + e.transferTime(e.remoteBytes()) + e.reduceTime(e.remoteBytes())
+}
+
+// bruckAllToAll estimates log P rounds, each of which sends half of the blocks to a new partner.
+func (e *estimate) bruckAllToAll() int64 {
+	k := rounds(e.ranks)
+	latency := k*(e.roundLatency(1)+e.fingerprintTime()) + e.blockOverhead(k*e.ranks/2)
+	return latency + e.transferTime(k*e.n/2)
+}
+
+// blockOverhead returns the CPU time to send and receive blocks that share their system calls with others.
+func (e *estimate) blockOverhead(blocks int64) int64 {
+	return e.cpuTime(2 * blocks * e.p.Shared.MessageNS)
 }
 
 // halvingDoubling estimates two rounds with each of log P partners. Each phase moves

@@ -2,14 +2,16 @@
 //
 // A [Profile] holds the latency and bandwidth of each kind of link, and a [Query] describes the
 // collective and the group. [Profile.Choose] estimates the time of every eligible algorithm and
-// selects the fastest, with two exceptions: [Direct] always wins, and a ring wins a near tie.
+// selects the fastest, with two exceptions: ranks that all share memory use [Direct] or one of
+// its variants, and a ring wins a near tie.
 //
 // The estimates apply the Hockney model to the critical path, as in Thakur, Rabenseifner and Gropp,
 // "Optimization of Collective Communication Operations in MPICH" (2005). They also account for
 // oversubscribed CPUs and for ranks that share a NIC or an uplink.
 //
 // algorithm.go lists the algorithms and their requirements, costs.go has their formulas, and
-// traffic.go counts the bytes that they move through each NIC and uplink.
+// traffic.go counts the bytes that they move through each NIC and uplink. groups.go has the
+// requirements and the formulas for large hosts.
 //
 // All ranks must select the same algorithm. They therefore use rank 0's profile, estimates use
 // integer arithmetic, and a query excludes anything that can differ between ranks, such as the kind

@@ -13,6 +13,8 @@ type Network struct {
 	hosts  [][]int
 	hostOf []int // by rank: the index in hosts
 	rails  []int // by rank; nil if the NICs are unknown
+	places []schedule.Place
+	tree   *schedule.GroupTree // see groups
 	order  []int
 	shared bool
 	link   Link    // between two hosts
@@ -35,6 +37,7 @@ func (p *Profile) NewNetwork(q *Query, hosts [][]int, order []int) *Network {
 		ranks:  q.Ranks,
 		hosts:  hosts,
 		rails:  railsOf(q.NICs),
+		places: q.Places,
 		order:  order,
 		shared: q.Shared,
 		link:   p.Network,
@@ -115,7 +118,7 @@ func consecutiveHosts(sizes []int) [][]int {
 
 // Shape returns the parameters with which the named algorithm runs on n.
 func (n *Network) Shape(algorithm string, root int) schedule.Shape {
-	s := schedule.Shape{Ranks: n.ranks, Root: root, Hosts: n.hosts, Rails: n.rails, Shared: n.shared}
+	s := schedule.Shape{Ranks: n.ranks, Root: root, Hosts: n.hosts, Rails: n.rails, Places: n.places, Shared: n.shared}
 	if algorithm == Ring || algorithm == HalvingDoubling {
 		s.Order = n.order // these send their largest messages to neighbors
 	}

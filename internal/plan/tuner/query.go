@@ -16,7 +16,7 @@ type Query struct {
 	// PartialBytes is the total size in the accumulator type if that is wider than the element
 	// type, and otherwise 0. It applies to algorithms that send partial results.
 	PartialBytes int
-	// Prescaled reports whether PartialBytes also applies to the inputs, and so to all algorithms.
+	// Prescaled reports whether the inputs are scaled first. PartialBytes then applies to all algorithms.
 	Prescaled bool
 	// Root is the root of a rooted collective.
 	Root int
@@ -27,6 +27,11 @@ type Query struct {
 	// CPUs holds the number of CPUs of each host, whichever of them its ranks may use: the choice of an
 	// algorithm affects results, so it must not depend on binding. If it is nil, each rank has a CPU.
 	CPUs []int
+	// Places holds the socket and the cache of each rank. Like CPUs, it must not depend on binding. If it is
+	// nil, no grouped algorithm is selected automatically.
+	Places []schedule.Place
+	// GPUs reports whether some rank has a GPU.
+	GPUs bool
 	// HostsConsecutive reports whether the ranks of every host are consecutive.
 	HostsConsecutive bool
 	// NICs holds each rank's NIC. If it is nil, each host has one, at the profile's rate.

@@ -36,7 +36,7 @@ func TestParseSelectionErrors(t *testing.T) {
 	for text, want := range map[string]string{
 		"":                    `unknown algorithm ""`,
 		"ring,":               `unknown algorithm ""`,
-		"rign":                `unknown algorithm "rign"; want auto, binomial, chain`,
+		"rign":                `unknown algorithm "rign"; want auto, binomial, bruck, chain`,
 		"scan:ring":           `"scan:ring"; want auto, chain, flat`,
 		"allreduce:":          `unknown algorithm "allreduce:"`,
 		"allreduce:ring:ring": "unknown algorithm",

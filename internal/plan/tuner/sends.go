@@ -30,19 +30,20 @@ type send struct{ from, to, partial, final int }
 
 // get returns the messages of a plan. A nil cache keeps nothing.
 func (c *SendCache) get(k sendsKey) sendList {
+	shape := schedule.Shape{Ranks: k.ranks, Root: k.root}
 	if c == nil {
-		return listSends(k)
+		return listSends(k.collective, k.algorithm, shape)
 	}
 	list, ok := c.lists.Load(k)
 	if !ok {
-		list, _ = c.lists.LoadOrStore(k, listSends(k))
+		list, _ = c.lists.LoadOrStore(k, listSends(k.collective, k.algorithm, shape))
 	}
 	return list.(sendList)
 }
 
 // listSends generates a plan and returns its messages.
-func listSends(k sendsKey) sendList {
-	s, err := schedule.Lookup(k.collective, k.algorithm, schedule.Shape{Ranks: k.ranks, Root: k.root})
+func listSends(c schedule.Collective, algorithm string, shape schedule.Shape) sendList {
+	s, err := schedule.Lookup(c, algorithm, shape)
 	if err != nil {
 		return sendList{chunks: 1} // compiling the plan reports the error
 	}
@@ -54,7 +55,7 @@ func listSends(k sendsKey) sendList {
 		for _, step := range s.Steps(rank) {
 			switch step.Op {
 			case schedule.Finish, schedule.Recv: // in a reduction, Recv delivers only results
-				if k.collective.Reduces() {
+				if c.Reduces() {
 					finished = append(finished, step)
 				}
 			case schedule.Send:

@@ -38,6 +38,10 @@ func (c *counter) count() (chunks int) {
 	switch {
 	case c.bruck:
 		return c.bruckAllGather()
+	case c.algorithm == Bruck:
+		return c.bruckAllToAll()
+	case c.algorithm == HostTree:
+		return c.tree()
 	case c.collective.HasPairBlocks():
 		return c.allToAll()
 	case c.algorithm == Ring:
@@ -59,7 +63,11 @@ func (c *counter) count() (chunks int) {
 
 // plan counts the Send steps of a plan.
 func (c *counter) plan(collective schedule.Collective, name string) (chunks int) {
-	list := c.cache.get(sendsKey{collective: collective, algorithm: name, ranks: c.shape.Ranks, root: c.root})
+	return c.sendAll(c.cache.get(sendsKey{collective: collective, algorithm: name, ranks: c.shape.Ranks, root: c.root}))
+}
+
+// sendAll counts the messages of a list.
+func (c *counter) sendAll(list sendList) (chunks int) {
 	for _, s := range list.sends {
 		c.send(s.from, s.to, s.partial, s.final)
 	}
@@ -99,6 +107,23 @@ func (c *counter) allToAll() (chunks int) {
 		c.out[domain] += int64(c.shape.Ranks - nearby)
 	}
 	return c.shape.Ranks
+}
+
+// bruckAllToAll counts, for each round, the blocks whose distance has that round's bit.
+func (c *counter) bruckAllToAll() (chunks int) {
+	n := c.shape.Ranks
+	for hop := 1; hop < n; hop *= 2 {
+		blocks := n/(2*hop)*hop + max(n%(2*hop)-hop, 0)
+		for r := range n {
+			c.send(r, (r+hop)%n, 0, blocks)
+		}
+	}
+	return n
+}
+
+// tree counts the Send steps of a plan that depends on the hosts, and so cannot be in c.cache.
+func (c *counter) tree() (chunks int) {
+	return c.sendAll(listSends(c.collective, c.algorithm, c.shape))
 }
 
 // ring counts n-1 chunks to the next rank in each phase. The second phase of a Reduce sends one chunk

@@ -56,15 +56,17 @@ func OnlineCPUs() int { return onlineCPUs() }
 
 var onlineCPUs = sync.OnceValue(func() int {
 	list, _ := os.ReadFile("/sys/devices/system/cpu/online")
-	if n := countCPUList(string(list)); n > 0 {
+	if n := len(parseCPUList(string(list))); n > 0 {
 		return n
 	}
 	return runtime.NumCPU()
 })
 
-// countCPUList returns the number of CPUs in a list such as "0-3,8", or 0 if it is malformed.
-func countCPUList(list string) int {
-	count := 0
+// parseCPUList returns the CPUs in a list such as "0-3,8", or nil if it is malformed.
+func parseCPUList(list string) []int {
+	const maxCPU = 1 << 16 // far above the kernel's limit
+
+	var cpus []int
 	for span := range strings.SplitSeq(strings.TrimSpace(list), ",") {
 		firstText, lastText, isRange := strings.Cut(span, "-")
 		if !isRange {
@@ -72,12 +74,14 @@ func countCPUList(list string) int {
 		}
 		first, firstErr := strconv.Atoi(firstText)
 		last, lastErr := strconv.Atoi(lastText)
-		if firstErr != nil || lastErr != nil || last < first {
-			return 0
+		if firstErr != nil || lastErr != nil || last < first || last > maxCPU {
+			return nil
 		}
-		count += last - first + 1
+		for cpu := first; cpu <= last; cpu++ {
+			cpus = append(cpus, cpu)
+		}
 	}
-	return count
+	return cpus
 }
 
 // A CPUSet is a set of CPU numbers. Bit i of byte n stands for CPU 8n+i.

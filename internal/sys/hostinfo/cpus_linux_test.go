@@ -13,7 +13,7 @@ import (
 
 func TestCountCPUList(t *testing.T) {
 	for list, want := range map[string]int{"0\n": 1, "0-63\n": 64, "0-3,8,10-11": 7, "": 0, "3-1": 0, "0-x": 0} {
-		assert.Equal(t, want, countCPUList(list), "%q", list)
+		assert.Len(t, parseCPUList(list), want, "%q", list)
 	}
 }
 
