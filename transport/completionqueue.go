@@ -15,7 +15,13 @@ func (q *CompletionQueue) Reserve(n int) {
 }
 
 // Add appends c to the queue.
-func (q *CompletionQueue) Add(c Completion) { q.list = append(q.list, c) }
+func (q *CompletionQueue) Add(c Completion) {
+	if q.head > 0 && len(q.list) == cap(q.list) { // a queue that is never emptied must not grow
+		q.list = q.list[:copy(q.list, q.list[q.head:])]
+		q.head = 0
+	}
+	q.list = append(q.list, c)
+}
 
 // Ready reports whether the queue holds any completions.
 func (q *CompletionQueue) Ready() bool { return q.head < len(q.list) }

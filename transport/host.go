@@ -11,11 +11,17 @@ type Host struct {
 	// CPUs is the number of those ranks that can have a whole CPU each at the same time, given their
 	// affinity masks, their cgroups' quotas and the GOMAXPROCS of their processes.
 	CPUs int
+	// SpareCPUs is the number of further CPUs that this rank can have to itself, up to [MaxSpareCPUs], if
+	// the ranks divide evenly those that remain.
+	SpareCPUs int
 	// HomeCPU is the CPU that the other ranks leave to this one, if HasHomeCPU is set. That requires
 	// that the ranks need all of their CPUs, and that this rank is not already bound to one.
 	HomeCPU    int
 	HasHomeCPU bool
 }
+
+// MaxSpareCPUs is the largest value of Host.SpareCPUs.
+const MaxSpareCPUs = 15
 
 // Oversubscribed reports whether some rank has no CPU of its own. A waiting rank must then yield or
 // sleep early, because the rank that it waits for may need its CPU.
@@ -26,4 +32,11 @@ type HostSetter interface {
 	// SetHost describes the caller's host. The owner calls it at most once, before it uses shared memory
 	// or posts a request. Without it, the transport assumes the zero Host.
 	SetHost(h Host)
+}
+
+// A LaneAdviser is a Transport whose connections can work in parallel, on several CPUs.
+type LaneAdviser interface {
+	// Lanes returns the number of connections, at least 1, over which this rank should spread a large
+	// transfer to one peer. It may depend on SetHost, and differ between ranks.
+	Lanes() int
 }

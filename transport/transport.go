@@ -84,8 +84,8 @@ const SpinDuration = time.Millisecond
 // Wake, Close, Dial, Listener.Accept, Register and the Close of an idle MemoryRegion may be called
 // concurrently with the owner and with each other.
 //
-// A Transport may also implement [HostSetter], [Sleeper], [NetworkDescriber], [NICAssigner],
-// [GPUDirectChecker], [Pinger], [Notifier] and [SharedMemory].
+// A Transport may also implement [HostSetter], [LaneAdviser], [Sleeper], [NetworkDescriber],
+// [NICAssigner], [GPUDirectChecker], [Pinger], [Notifier] and [SharedMemory].
 type Transport interface {
 	// Caps returns the transport's capabilities, which never change.
 	Caps() Caps

@@ -85,12 +85,18 @@ func linkLocalDevices(preferred string) []string {
 	return append(first, rest...)
 }
 
+// linkMbits returns the speed of an interface in Mbit/s, or 0 if it is unknown.
+func linkMbits(device string) int {
+	text, _ := os.ReadFile(filepath.Join("/sys/class/net", device, "speed"))
+	mbits, _ := strconv.Atoi(strings.TrimSpace(string(text))) // 0 if the file is missing
+	return max(mbits, 0)
+}
+
 // linkSpeed returns a suffix such as ", 10 Gbit/s" for an interface, or "" if its speed is unknown.
 func linkSpeed(device string) string {
-	text, _ := os.ReadFile(filepath.Join("/sys/class/net", device, "speed"))
-	mbits, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	mbits := linkMbits(device)
 	switch {
-	case err != nil || mbits <= 0:
+	case mbits == 0:
 		return ""
 	case mbits < 1000:
 		return fmt.Sprintf(", %d Mbit/s", mbits)

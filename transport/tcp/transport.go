@@ -29,6 +29,7 @@ type Transport struct {
 	*stream.Transport
 	cfg   Config
 	local atomic.Pointer[netip.Addr] // local address reported by Network
+	lanes int                        // see Lanes; 0 without spare CPUs
 
 	loggedFallback atomic.Bool // see logFallback
 }
@@ -36,6 +37,7 @@ type Transport struct {
 var (
 	_ transport.Transport        = (*Transport)(nil)
 	_ transport.HostSetter       = (*Transport)(nil)
+	_ transport.LaneAdviser      = (*Transport)(nil)
 	_ transport.Sleeper          = (*Transport)(nil)
 	_ transport.NetworkDescriber = (*Transport)(nil)
 	_ transport.Notifier         = (*Transport)(nil)
@@ -139,14 +141,11 @@ func (t *Transport) publishedAddr(local net.Addr, socketID uint64) (string, erro
 // example "eth0 10.0.0.5/24, 100 Gbit/s". It returns "" before the first connection. It is safe for
 // concurrent use.
 func (t *Transport) Network() string {
-	addr := *t.local.Load()
-	all, _ := netif.All() // best effort: the result is informational
-	for _, a := range all {
-		if a.Addr() == addr {
-			return a.String() + linkSpeed(a.Device)
-		}
+	a, ok := findAddr(*t.local.Load())
+	if !ok {
+		return ""
 	}
-	return ""
+	return a.String() + linkSpeed(a.Device)
 }
 
 // recordLocalAddr saves the local address of nc for Network. Connections to other hosts take

@@ -16,7 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// conn is a connection over one non-blocking socket. It is guarded by t.mu.
+// conn is a connection over one non-blocking socket. It is guarded by t.mu; see beginIO for the exception.
 //
 //	open --+-- fail -----------> failed ---+-- closeLocked --> closed
 //	       +-- failRequests ---> faulted --+
@@ -40,6 +40,7 @@ type conn struct {
 	sends        queue
 	recvs        queue
 	sent         int // bytes of the oldest send already written, including its header
+	written      int // bytes of the latest write that advanceSends has yet to add to sent
 	rx           receiver
 
 	link      Link // nil if the socket carries the messages or is closed
@@ -155,7 +156,7 @@ func (c *conn) post(q *queue, op string, r transport.Request) error {
 	if needsHeader {
 		wire.Frame{Kind: wire.Data, Job: c.t.id.Job, Seq: r.Seq, Tag: r.Tag, Len: r.Len}.Put(p.header[:])
 	}
-	q.n++
+	q.push()
 	return nil
 }
 
@@ -179,6 +180,7 @@ func (c *conn) complete(q *queue, done transport.Completion) {
 
 // fail closes the socket and completes all outstanding requests with the connection's first error.
 func (c *conn) fail(op string, err error) {
+	c.awaitIO()
 	c.undelivered = c.undelivered || c.mayBeUnacknowledged()
 	c.failRequests(op, err)
 	c.release(err)
@@ -190,8 +192,10 @@ func (c *conn) failMemoryFault(op string) { c.failRequests(op, transport.ErrFaul
 
 // failRequests is like fail, but leaves the socket and the link open.
 func (c *conn) failRequests(op string, err error) {
+	// The completions return the buffers to the user.
+	c.awaitIO()
 	if c.link != nil {
-		c.link.CancelSend() // before the completion returns the buffer to the user
+		c.link.CancelSend()
 	}
 	if c.err == nil {
 		c.err = c.t.OpError(op, c.peer.Rank, err)
@@ -207,6 +211,7 @@ func (c *conn) failRequests(op string, err error) {
 
 // release closes the link, passing it cause, and the socket.
 func (c *conn) release(cause error) {
+	c.awaitIO()
 	if c.link != nil {
 		c.link.Close(cause)
 		c.link = nil
@@ -257,8 +262,9 @@ func (c *conn) drainInput() {
 }
 
 // sendControlFrame makes a best-effort attempt to send a frame without payload. It does nothing
-// while a data frame is partially written.
+// while a data frame is partially written. The caller must fail the connection next.
 func (c *conn) sendControlFrame(kind wire.FrameKind) {
+	c.awaitIO()
 	unsentRecords := c.tls != nil && c.tls.sealed > 0
 	if c.sent > 0 || unsentRecords {
 		return

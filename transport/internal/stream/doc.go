@@ -15,6 +15,8 @@
 // oldest posted receive (recv.go). Small messages are copied through an internal buffer instead,
 // which is cheaper. Encrypted connections add a layer between the frames and the socket (tls.go).
 //
+// If the rank has spare CPUs, workers share the large transfers with the owner (workers.go).
+//
 // All sockets are non-blocking: Wait spins for a bounded time and then blocks in poll(2) (wait.go).
 // After each sleep, it looks for peers that have stopped acknowledging data (stall.go).
 // Flush waits until they have acknowledged all of it (flush.go).

@@ -27,16 +27,27 @@ func (p *pending) bytes() []byte {
 
 // queue is a fixed-size FIFO of requests.
 type queue struct {
-	ring [queueDepth]pending
-	head int // index in ring of the oldest request
-	n    int // number of requests
+	ring  [queueDepth]pending
+	head  int // index in ring of the oldest request
+	n     int // number of requests
+	bytes int // their total length
+
+	vec vector // scratch space for the current system call
+	turn
 }
 
 // at returns the i-th oldest request. at(q.n) is the next free entry.
 func (q *queue) at(i int) *pending { return &q.ring[(q.head+i)%queueDepth] }
 
+// push appends the entry at(q.n), which the caller has filled.
+func (q *queue) push() {
+	q.bytes += q.at(q.n).Len
+	q.n++
+}
+
 // pop removes the oldest request.
 func (q *queue) pop() {
+	q.bytes -= q.at(0).Len
 	q.head = (q.head + 1) % queueDepth
 	q.n--
 }

@@ -48,27 +48,28 @@ type receiver struct {
 	buffered    []byte     // bytes read from the socket but not consumed yet
 }
 
-// progressRecvs reads until the socket is empty, no receive is posted or maxBurst is reached.
-func (c *conn) progressRecvs() {
+// progressRecvs reads until the socket is empty, no receive is posted or the burst is complete. It returns
+// the number of bytes consumed.
+func (c *conn) progressRecvs() (moved int) {
 	drained := false // readAhead has emptied the socket
-	moved := 0
-	for c.recvs.n > 0 && moved < maxBurst {
+	for c.recvs.n > 0 && moved < c.recvs.burst() {
 		if drained && len(c.rx.buffered) == 0 {
-			return
+			break
 		}
 		if c.shouldReadAhead() {
 			if ok := c.readAhead(); !ok {
-				return
+				break
 			}
 			drained = len(c.rx.buffered) < readAheadSize
 		}
 
 		n, more := c.readOnce()
-		if !more || c.released() {
-			return
-		}
 		moved += n
+		if !more || c.released() {
+			break
+		}
 	}
+	return moved
 }
 
 // shouldReadAhead reports whether the socket is at the start of a frame for a small receive.
@@ -105,8 +106,7 @@ func (c *conn) readHeader() (n int, more bool) {
 	rx := &c.rx
 	p := c.recvs.at(0)
 
-	v := &c.t.vec
-	v.reset()
+	v := &c.recvs.vec
 	v.add(rx.header[rx.headerRead:])
 	// Speculating saves a system call, so it is pointless if the bytes come from a buffer.
 	direct := len(rx.buffered) == 0 && c.tls == nil
@@ -167,10 +167,11 @@ func (c *conn) readPayload() (n int, more bool) {
 	rx := &c.rx
 	p := c.recvs.at(0)
 
-	v := &c.t.vec
-	v.reset()
-	v.add(p.bytes()[rx.payloadRead:rx.frame.Len])
+	c.recvs.vec.add(p.bytes()[rx.payloadRead:rx.frame.Len])
 	n, more = c.readVector()
+	if n == 0 {
+		return 0, more
+	}
 
 	rx.payloadRead += n
 	c.completeIfDone()
@@ -188,10 +189,12 @@ func (c *conn) completeIfDone() {
 	c.complete(&c.recvs, transport.Completion{Seq: rx.frame.Seq, Tag: rx.frame.Tag, N: rx.frame.Len})
 }
 
-// readVector reads into the transport's vector from rx.buffered or, if that is empty, from the socket.
-// more reports whether more data may be available.
+// readVector reads into c.recvs.vec from rx.buffered or, if that is empty, from the socket, and resets
+// the vector. more reports whether more data may be available.
 func (c *conn) readVector() (n int, more bool) {
-	v := &c.t.vec
+	v := &c.recvs.vec
+	defer v.reset()
+
 	if len(c.rx.buffered) > 0 {
 		n = v.copyFrom(c.rx.buffered)
 		c.rx.buffered = c.rx.buffered[n:]
@@ -202,15 +205,17 @@ func (c *conn) readVector() (n int, more bool) {
 	}
 
 	var err error
+	c.beginIO(&c.recvs)
 	if c.tls != nil {
 		n, err = c.tls.read(v.at(0)) // the only range, because readHeader does not speculate
 	} else {
 		n, err = v.read(c.fd)
 	}
-	if ok := c.checkRead(n, err, v.bytes); !ok {
+	more = n == v.bytes // a short read has emptied the socket
+	if ok := c.endIO(&c.recvs, !more) && c.checkRead(n, err, v.bytes); !ok {
 		return 0, false
 	}
-	return n, n == v.bytes // a short read has emptied the socket
+	return n, more
 }
 
 // readBytes is like read(2), and decrypts if necessary.

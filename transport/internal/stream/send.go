@@ -25,7 +25,8 @@ const (
 	maxCoalescedSend = 4 << 10
 )
 
-// progressSends writes queued frames until the socket buffer is full or maxBurst is reached.
+// progressSends writes queued frames until the socket buffer is full or the burst is complete. It returns
+// the number of bytes written.
 //
 // The queued sends form one stream of bytes, and a write may end anywhere in it. The only state is
 // c.sent, the position within the oldest frame:
@@ -34,63 +35,65 @@ const (
 //	|<-- c.sent -->|<------- the next write ------- ...
 //
 // A send completes when the kernel has its last byte, which does not mean that the peer has it.
-func (c *conn) progressSends() {
-	moved := 0
-	for c.sends.n > 0 && moved < maxBurst {
-		n, more, err := c.write()
+func (c *conn) progressSends() (moved int) {
+	for c.sends.n > 0 && moved < c.sends.burst() {
+		more, err := c.write()
 		switch {
 		case err == unix.EAGAIN:
-			return
+			return moved
 		case err == unix.EFAULT:
 			c.failMemoryFault("send")
-			return
+			return moved
 		case err != nil:
 			c.sendFailed(err)
-			return
+			return moved
 		}
 
-		c.advanceSends(n)
+		moved += c.written
+		c.advanceSends()
 		if !more {
-			return
+			break
 		}
-		moved += n
 	}
+	return moved
 }
 
-// write performs one write and returns the number of bytes written. more reports whether the socket
-// may accept more.
-func (c *conn) write() (n int, more bool, err error) {
-	v := &c.t.vec
-	if c.tls != nil {
-		// A short write means only that the batch was limited to maxSealed.
-		c.gather()
-		n, err = c.tls.write(v)
-		return n, true, err
-	}
-
+// write performs one write and stores the number of bytes written in c.written. more reports whether
+// the socket may accept more.
+func (c *conn) write() (more bool, err error) {
 	p := c.sends.at(0)
 	oneSmallFrame := c.sends.n == 1 && c.sent == 0 && p.Len <= maxCoalescedSend
-	if oneSmallFrame {
+	if oneSmallFrame && c.tls == nil {
 		frame := c.t.sendBuf[:wire.FrameSize+p.Len]
 		copy(frame, p.header[:])
 		copy(frame[wire.FrameSize:], p.bytes())
-		n, err = writePlain(c.fd, frame)
-		return n, n == len(frame), err
+		c.written, err = writePlain(c.fd, frame)
+		return c.written == len(frame), err
 	}
 
-	c.gather()
-	n, err = v.write(c.fd)
-	return n, n == v.bytes, err
-}
-
-// gather fills the transport's vector with the unsent headers and payloads of the oldest frames.
-func (c *conn) gather() {
-	v := &c.t.vec
+	v := &c.sends.vec
+	c.gather(v)
+	c.beginIO(&c.sends)
+	if c.tls != nil {
+		c.written, err = c.tls.write(v)
+		more = err == nil // a short write means only that the batch was limited to maxSealed
+	} else {
+		c.written, err = v.write(c.fd)
+		more = c.written == v.bytes
+	}
 	v.reset()
 
+	if ok := c.endIO(&c.sends, !more); !ok {
+		return false, nil
+	}
+	return more, err
+}
+
+// gather fills the empty v with the unsent headers and payloads of the oldest frames.
+func (c *conn) gather(v *vector) {
 	frames := min(c.sends.n, gatherFrames)
 	skip := c.sent
-	for i := 0; i < frames && v.bytes < maxBurst; i++ {
+	for i := 0; i < frames && v.bytes < c.sends.burst(); i++ {
 		p := c.sends.at(i)
 		if skip < wire.FrameSize {
 			v.add(p.header[skip:])
@@ -102,9 +105,11 @@ func (c *conn) gather() {
 	}
 }
 
-// advanceSends records that n more bytes were written and completes the sends that are finished.
-func (c *conn) advanceSends(n int) {
-	c.sent += n
+// advanceSends accounts for the latest write and completes the sends that it has finished.
+func (c *conn) advanceSends() {
+	c.sent += c.written
+	c.written = 0
+
 	for c.sends.n > 0 {
 		p := c.sends.at(0)
 		size := wire.FrameSize + p.Len
@@ -119,6 +124,10 @@ func (c *conn) advanceSends(n int) {
 // sendFailed fails the connection after a write error. It first delivers the messages that have
 // already arrived and checks whether the peer gave a reason for closing.
 func (c *conn) sendFailed(err error) {
+	if c.recvs.claimed { // another goroutine is delivering them, and the next write fails again
+		return
+	}
+
 	c.deliverArrived()
 	if c.released() { // the receive path has already failed the connection
 		return

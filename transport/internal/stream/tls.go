@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -40,13 +41,15 @@ const (
 // read has found that none is usable:
 //
 //	may have input -- read meets EAGAIN --> starved -- read ends without EAGAIN --> may have input
+//
+// One read and one write may run concurrently.
 type tlsSocket struct {
 	fd   int
 	conn *auth.Conn
 
 	plaintext *bufio.Writer // joins headers and payloads into records
-	out       bytes.Buffer  // records that the socket has not accepted yet
-	sealed    int           // bytes of plaintext in the batch that out belongs to
+	out       recordBuffer
+	sealed    int // bytes of plaintext in the batch that out belongs to
 
 	readBuf []byte
 	in      []byte // ciphertext in readBuf that conn has not read yet
@@ -63,6 +66,35 @@ func newTLSSocket(fd int, conn *auth.Conn) *tlsSocket {
 	}
 	conn.Redirect(readWriter{Reader: readerFunc(s.readCiphertext), Writer: &s.out})
 	return s
+}
+
+// A recordBuffer holds the records that the socket has not accepted yet. It has a lock because a read
+// also makes crypto/tls write, for example an alert.
+type recordBuffer struct {
+	mu      sync.Mutex
+	records bytes.Buffer
+}
+
+func (b *recordBuffer) Write(record []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.records.Write(record)
+}
+
+// flush makes one attempt to write the records to fd. It returns EAGAIN if some remain.
+func (b *recordBuffer) flush(fd int) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	accepted, err := writePlain(fd, b.records.Bytes())
+	if err != nil {
+		return err
+	}
+	b.records.Next(accepted)
+	if b.records.Len() > 0 {
+		return unix.EAGAIN
+	}
+	return nil
 }
 
 type readWriter struct {
@@ -85,17 +117,13 @@ func (s *tlsSocket) write(v *vector) (int, error) {
 			return 0, unix.EFAULT
 		}
 		if err != nil {
+			s.sealed = 0 // another attempt must fail too
 			return 0, err
 		}
 	}
 
-	accepted, err := writePlain(s.fd, s.out.Bytes())
-	if err != nil {
+	if err := s.out.flush(s.fd); err != nil {
 		return 0, err
-	}
-	s.out.Next(accepted)
-	if s.out.Len() > 0 {
-		return 0, unix.EAGAIN
 	}
 
 	written := s.sealed

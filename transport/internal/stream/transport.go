@@ -50,7 +50,8 @@ type Config struct {
 const FirstDivertedLane = 1 << 30
 
 // Transport holds the connections of one rank. It implements transport.Transport except for Listen
-// and Dial. One goroutine, the owner, drives it; others may only connect, Close and Wake.
+// and Dial. One goroutine, the owner, drives it, with the help of workers; others may only connect, Close
+// and Wake.
 //
 // If both are needed, waiter.sleep is locked before mu.
 type Transport struct {
@@ -63,10 +64,10 @@ type Transport struct {
 	conns    []*conn
 	done     transport.CompletionQueue
 	closed   bool
-	killed   bool                                    // Kill has been called
-	flushing bool                                    // Flush has been called
-	listener *listener                               // closed with the transport
-	vec      vector                                  // scratch space for the current system call
+	killed   bool      // Kill has been called
+	flushing bool      // Flush has been called
+	listener *listener // closed with the transport
+	workers  workers
 	sendBuf  [wire.FrameSize + maxCoalescedSend]byte // scratch space for one small frame
 
 	spinner        spinwait.Spinner
@@ -95,6 +96,7 @@ func Open(cfg Config, id transport.Identity) *Transport {
 		MaxIdleYields: 8,
 		OnContention:  t.MoveToHomeCPU,
 	}
+	t.workers.unpark.L = &t.mu
 	t.waiter.ctxWatcher.Wake = t.Wake
 	t.waiter.releaseSpinwait = spinwait.Retain()
 	return t
@@ -126,6 +128,7 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
+	t.workers.ownerAsleep = false
 	wantsIO := len(done) == 0 || !t.done.Ready()
 	if wantsIO && !t.closed {
 		t.progress()
@@ -133,8 +136,8 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	return t.done.Take(done), nil
 }
 
-// progress performs non-blocking I/O on all connections and reports whether a link advanced. The
-// caller must hold t.mu.
+// progress performs non-blocking I/O on all connections and reports whether a link or a shared queue
+// advanced. The caller must hold t.mu, which is released during turns on shared queues.
 func (t *Transport) progress() (advanced bool) {
 	for _, c := range t.conns {
 		if c.link != nil {
@@ -145,12 +148,16 @@ func (t *Transport) progress() (advanced bool) {
 			continue
 		}
 
-		if c.sends.n > 0 {
+		if c.sends.n > 0 && !c.shared(&c.sends) {
 			c.progressSends()
 		}
-		if c.recvs.n > 0 {
+		if c.recvs.n > 0 && !c.shared(&c.recvs) {
 			c.progressRecvs()
 		}
+	}
+
+	if t.workers.limit > 0 && t.serveShared() {
+		return true
 	}
 	return advanced
 }
@@ -180,6 +187,7 @@ func (t *Transport) Close() error {
 	// could be reused as soon as they are closed.
 	t.Wake()
 	t.waiter.close()
+	t.stopWorkers()
 
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -97,8 +97,8 @@ func (t *Transport) refundSpin(start time.Time) {
 	t.budget.refund(unused)
 }
 
-// pollOnce makes progress. It reports whether completions are ready or a link advanced, and whether
-// t is closed.
+// pollOnce makes progress. It reports whether completions are ready or progress reported an advance, and
+// whether t is closed.
 func (t *Transport) pollOnce() (ready, closed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -169,23 +169,39 @@ func (t *Transport) Sleep(ctx context.Context) error {
 }
 
 // buildPollSet fills t.waiter.fds with the wakeup descriptor and the sockets that have outstanding
-// requests. It returns false if TLS may have buffered input, which poll(2) would not report.
+// requests. It returns false if there is something that poll(2) would not report: buffered input, or a
+// completion by a worker.
 func (t *Transport) buildPollSet() (maySleep bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
+	if t.done.Ready() {
+		return false
+	}
+
 	w := &t.waiter
 	w.fds = append(w.fds[:0], unix.PollFd{Fd: int32(w.wakeup.read), Events: unix.POLLIN})
 	for _, c := range t.conns {
-		mayHaveInput := c.tls != nil && !c.tls.starved
-		if c.recvs.n > 0 && mayHaveInput {
+		if !c.busy() || c.released() {
+			continue
+		}
+		if c.recvs.awaitsSocket() && c.mayHaveInput() {
 			return false
 		}
-		if c.busy() && !c.released() {
-			w.fds = append(w.fds, unix.PollFd{Fd: int32(c.fd), Events: c.pollEvents()})
+		if events := c.pollEvents(); events != 0 {
+			w.fds = append(w.fds, unix.PollFd{Fd: int32(c.fd), Events: events})
 		}
 	}
+	t.workers.ownerAsleep = true
 	return true
+}
+
+// awaitsSocket reports whether q has requests that no worker is serving.
+func (q *queue) awaitsSocket() bool { return q.n > 0 && !q.claimed }
+
+// mayHaveInput reports whether a receive might advance although the socket is empty.
+func (c *conn) mayHaveInput() bool {
+	return len(c.rx.buffered) > 0 || (c.tls != nil && !c.tls.starved)
 }
 
 // pollEvents returns the events on the socket that let the requests of a busy connection advance.
@@ -195,10 +211,10 @@ func (c *conn) pollEvents() int16 {
 	}
 
 	var events int16
-	if c.recvs.n > 0 {
+	if c.recvs.awaitsSocket() {
 		events |= unix.POLLIN
 	}
-	if c.sends.n > 0 {
+	if c.sends.awaitsSocket() {
 		events |= unix.POLLOUT
 	}
 	return events

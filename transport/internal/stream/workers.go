@@ -1,0 +1,245 @@
+//go:build unix
+
+package stream
+
+import (
+	"runtime"
+	"sync"
+	"time"
+)
+
+// This file lets several goroutines move the data of one Transport (ADR 63).
+//
+// Each direction of a connection is a queue. One that holds much data is shared: the owner and the
+// workers serve it in turns, and whoever has the turn releases t.mu while it encrypts, decrypts or
+// makes a system call. All other state changes under t.mu, as it does without workers.
+//
+//	             a post brings it to minShared         takeTurn
+//	owner's only ----------------------------> shared ---------> claimed
+//	             <----------------------------        <---------
+//	                  completions shrink it      the socket blocks, or
+//	                                             turnBytes have moved
+//
+// Only the owner sleeps in poll(2). A worker that finds nothing to do parks, and is recruited again by
+// a goroutine that has more work than it can do.
+
+const (
+	// minShared is the number of queued bytes from which a queue is shared.
+	minShared = 64 << 10
+	// minBacklog is the number of bytes in unclaimed shared queues that is worth waking a worker.
+	minBacklog = 256 << 10
+	// turnBytes ends a turn. The owner cannot post requests during its own, so a turn must be shorter
+	// than the queues of the workers.
+	turnBytes = 256 << 10
+	// workerSpin is how long a worker looks for work before it parks. That covers the owner's turn, after
+	// which it posts more, and is about the latency of a wakeup.
+	workerSpin = 100 * time.Microsecond
+)
+
+// workers holds the goroutines that help the owner. It is guarded by t.mu, except for running.
+type workers struct {
+	limit     int // see SetWorkers
+	started   int
+	parked    int       // workers that wait for unpark
+	searching int       // workers that are neither parked nor in a turn
+	unpark    sync.Cond // on t.mu
+	running   sync.WaitGroup
+
+	next        int  // the queue that is due for a turn; see serveShared
+	ownerAsleep bool // the owner has built its poll set, and has not polled since
+}
+
+// A turn is the part of a queue that lets one goroutine at a time work on it without t.mu.
+type turn struct {
+	claimed bool       // others see it set only while that goroutine is between beginIO and endIO
+	blocked bool       // the latest I/O of a turn left the socket full or empty
+	io      sync.Mutex // held from beginIO to endIO; locked after t.mu
+}
+
+// SetWorkers lets up to n goroutines help the owner with large transfers on sockets. Each starts when
+// it is first needed, and ends with Close. No request may be outstanding.
+func (t *Transport) SetWorkers(n int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	t.workers.limit = n
+}
+
+// shared reports whether q, a queue of c, is served in turns.
+func (c *conn) shared(q *queue) bool {
+	return q.claimed || (q.bytes >= minShared && c.t.workers.limit > 0 && c.err == nil)
+}
+
+// burst returns the number of bytes after which the caller must stop serving q.
+func (q *queue) burst() int {
+	if q.claimed {
+		return turnBytes
+	}
+	return maxBurst
+}
+
+// serveShared takes turns on the shared queues until one of them moves data, and reports whether one
+// did. The caller must hold t.mu, which is released meanwhile.
+func (t *Transport) serveShared() (moved bool) {
+	first := t.workers.next
+
+	// Connections may come and go during a turn. A queue that is skipped as a result gets the next one.
+	for i := 0; i < 2*len(t.conns); i++ {
+		index := (first + i) % (2 * len(t.conns))
+		c := t.conns[index/2]
+		q := &c.sends
+		if index%2 == 1 {
+			q = &c.recvs
+		}
+		if q.claimed || !c.shared(q) {
+			continue
+		}
+
+		t.workers.next = index + 1
+		if c.takeTurn(q) {
+			return true
+		}
+	}
+	return false
+}
+
+// takeTurn serves q, an unclaimed queue of c, and reports whether it moved data.
+func (c *conn) takeTurn(q *queue) (moved bool) {
+	q.claimed = true
+	defer func() { q.claimed = false }()
+
+	if q == &c.sends {
+		return c.progressSends() > 0
+	}
+	return c.progressRecvs() > 0
+}
+
+// beginIO releases t.mu if the caller has claimed q. Until endIO, the caller may use only the socket,
+// q.vec, the memory that q.vec describes, and q's direction of c.tls.
+func (c *conn) beginIO(q *queue) {
+	if !q.claimed {
+		return
+	}
+	if !q.blocked { // the CPU, and not the link, may be the limit
+		c.t.recruit()
+	}
+	q.io.Lock()
+	c.t.mu.Unlock()
+}
+
+// endIO undoes beginIO. It returns false if the connection has failed in between, in which case the
+// requests have completed and the caller must ignore the outcome of the I/O.
+func (c *conn) endIO(q *queue, blocked bool) (ok bool) {
+	if !q.claimed {
+		return true
+	}
+	q.io.Unlock()
+	c.t.mu.Lock()
+
+	q.blocked = blocked
+	return c.err == nil
+}
+
+// awaitIO returns when no goroutine uses the socket or a buffer of c, and completes the sends that
+// such a goroutine has written. It does not wait for the peer, because the sockets do not block. The
+// caller must hold t.mu, and must not release it before c has failed.
+func (c *conn) awaitIO() {
+	c.recvs.io.Lock()
+	defer c.recvs.io.Unlock()
+	c.sends.io.Lock()
+	defer c.sends.io.Unlock()
+
+	// The peer may have closed the connection because it has received these very bytes.
+	c.advanceSends()
+}
+
+// recruit gets one more worker to look at the shared queues, if they have enough data for it.
+func (t *Transport) recruit() {
+	w := &t.workers
+	available := w.parked > 0 || w.started < w.limit
+	if !available || w.searching > 0 || t.closed || t.backlog() < minBacklog {
+		return
+	}
+
+	w.searching++
+	if w.parked > 0 {
+		w.parked--
+		w.unpark.Signal()
+		return
+	}
+	w.started++
+	w.running.Go(t.work)
+}
+
+// backlog returns the number of bytes in the shared queues that nobody is serving.
+func (t *Transport) backlog() int {
+	total := 0
+	for _, c := range t.conns {
+		for _, q := range [...]*queue{&c.sends, &c.recvs} {
+			if !q.claimed && c.shared(q) {
+				total += q.bytes
+			}
+		}
+	}
+	return total
+}
+
+// work is the body of a worker.
+func (t *Transport) work() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	for {
+		t.workUntilIdle()
+		if t.closed {
+			return
+		}
+
+		// The owner's poll set lacks the queues that this worker had claimed.
+		t.wakeOwner()
+		t.workers.parked++
+		t.workers.unpark.Wait()
+	}
+}
+
+// workUntilIdle serves the shared queues until none has moved data for workerSpin, or t is closed. The
+// caller must hold t.mu and count as searching, which it no longer does afterward.
+func (t *Transport) workUntilIdle() {
+	w := &t.workers
+	w.searching--
+
+	lastMoved := time.Now()
+	for !t.closed {
+		moved := t.serveShared()
+		if t.done.Ready() {
+			t.wakeOwner()
+		}
+		if moved {
+			lastMoved = time.Now()
+			continue
+		}
+		if time.Since(lastMoved) > workerSpin {
+			return
+		}
+
+		w.searching++
+		t.mu.Unlock()
+		runtime.Gosched()
+		t.mu.Lock()
+		w.searching--
+	}
+}
+
+// wakeOwner ends the owner's sleep, if it has begun one. The caller must hold t.mu.
+func (t *Transport) wakeOwner() {
+	if t.workers.ownerAsleep {
+		t.workers.ownerAsleep = false
+		t.Wake()
+	}
+}
+
+// stopWorkers returns when all workers have ended. t must be closed, and the caller must not hold t.mu.
+func (t *Transport) stopWorkers() {
+	t.workers.unpark.Broadcast()
+	t.workers.running.Wait()
+}
