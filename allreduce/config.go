@@ -192,8 +192,9 @@ type Tuning struct {
 	// Depth is the number of sub-chunks in flight per connection. The default is 4, or 2 if
 	// SubChunk is set to more than 256 KiB or a host has more ranks than online CPUs.
 	Depth int
-	// Conns is the number of connections per peer, from 1 to 16. The default is 1, except that RDMA has one
-	// per port of a rank, and uses only the first if a call sends less than 512 KiB to the peer.
+	// Conns is the number of connections per peer, from 1 to 16. By default, RDMA has one per port of a
+	// rank. TCP has up to 8, as many as it takes CPUs to fill the link, if both ranks have that many CPUs to
+	// themselves. With the default, a call that sends less than 512 KiB to the peer uses only the first.
 	Conns int
 	// RegisterThreshold is the size in bytes from which RDMA registers a piece of an unregistered
 	// buffer instead of copying it. The default is 512 KiB. With -1, it always copies.

@@ -15,8 +15,8 @@ const (
 	DefaultSubChunk = 256 << 10
 	// DefaultDepth is the default number of sub-chunks in flight per connection and direction.
 	DefaultDepth = 2
-	// DefaultMinStriped is a suitable [Config.MinStriped] for connections on different NICs. Less data
-	// makes too few sub-chunks to pay for a fingerprint on each connection.
+	// DefaultMinStriped is a suitable [Config.MinStriped] for connections on different NICs or CPUs. Less
+	// data makes too few sub-chunks to pay for a fingerprint on each connection.
 	DefaultMinStriped = 512 << 10
 	// MaxDepth is the largest valid [Config.Depth].
 	MaxDepth = 32

@@ -82,9 +82,27 @@ func (l *loop) shrinkToFit(capacity int) (slots int) {
 		l.maxWindows--
 	}
 
+	// Slots for the further lanes are optional, so they take only what remains.
+	slots = l.slotDemand()
+	slots = max(slots, min(slots+l.laneSlots(), capacity))
+
 	// No job needs more slots than it would use without reuse. For a small job, that limit applies.
 	withoutReuse := l.flow.Slots*l.partition.perWindow*l.partition.windows + l.conversionSlots()
-	return min(l.slotDemand(), withoutReuse)
+	return min(slots, withoutReuse)
+}
+
+// laneSlots returns the number of slots, beyond slotDemand, that let all lanes of a route receive at full
+// depth. Coarse slots are too large for that.
+func (l *loop) laneSlots() int {
+	if l.cfg.Coarse {
+		return 0
+	}
+
+	lanes := 1
+	for _, c := range l.recvs {
+		lanes = max(lanes, len(c.active))
+	}
+	return l.depth * l.flow.SlotRoutes * (lanes - 1)
 }
 
 // slotDemand returns the number of slots that the flow needs at its current depth and window count.

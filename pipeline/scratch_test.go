@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -53,7 +54,7 @@ func TestScratchSuffices(t *testing.T) {
 				flow:       p.Flow,
 				executor:   exec,
 				partition:  newPartition(&layout, subChunkSize(&layout, cfg.SubChunk)),
-				recvs:      make([]*channel, len(p.Flow.In)),
+				recvs:      slices.Repeat([]*channel{{}}, len(p.Flow.In)),
 				heldChunks: p.Flow.PeakSlots,
 			}
 

@@ -89,6 +89,9 @@ func (m *Mesh) prepareTransport(ctx context.Context) error {
 	if err := m.assignNICs(ctx); err != nil {
 		return err
 	}
+	if err := m.exchangeLanes(ctx); err != nil {
+		return err
+	}
 	m.connector = newConnector(m)
 	return nil
 }

@@ -130,15 +130,20 @@ func shareCPUs(ranks []hostinfo.Allowance, self int) transport.Host {
 	matching := newCPUMatching(ranks)
 	charged := map[string]int{} // thousandths of a CPU, by the ID of the quota
 	exhausted := func(q hostinfo.Quota) bool { return charged[q.ID]+hostinfo.WholeCPU > q.MilliCPUs }
-
-	for rank, allowance := range ranks {
-		if slices.ContainsFunc(allowance.Quotas, exhausted) || !matching.add(rank) {
-			continue
+	grant := func(rank int) bool {
+		if slices.ContainsFunc(ranks[rank].Quotas, exhausted) || !matching.add(rank) {
+			return false
 		}
-		for _, q := range allowance.Quotas {
+		for _, q := range ranks[rank].Quotas {
 			charged[q.ID] += hostinfo.WholeCPU
 		}
-		host.CPUs++
+		return true
+	}
+
+	for rank := range ranks {
+		if grant(rank) {
+			host.CPUs++
+		}
 	}
 
 	// With a spare CPU, the kernel's scheduler finds it. With too few, its balancing must not be undone.
@@ -146,6 +151,15 @@ func shareCPUs(ranks []hostinfo.Allowance, self int) transport.Host {
 	if exactFit && len(matching.masks[self]) > 1 {
 		host.HomeCPU = slices.Index(matching.owners, self)
 		host.HasHomeCPU = true
+	}
+
+	// Deal out the remaining CPUs, one per rank and round. A rank that gets none will not get one later.
+	for round := 0; round == host.SpareCPUs && round < transport.MaxSpareCPUs && !host.Oversubscribed(); round++ {
+		for rank := range ranks {
+			if granted := grant(rank); granted && rank == self {
+				host.SpareCPUs++
+			}
+		}
 	}
 	return host
 }
@@ -185,7 +199,7 @@ func newCPUMatching(ranks []hostinfo.Allowance) *cpuMatching {
 	return c
 }
 
-// add gives rank a CPU and reports whether that was possible. Other ranks may move, but none loses out.
+// add gives rank one more CPU and reports whether that was possible. Other ranks may move, but none loses out.
 func (c *cpuMatching) add(rank int) bool {
 	added := c.claim(rank)
 	if added { // otherwise the visited CPUs remain dead ends, which keeps a crowded machine cheap

@@ -116,7 +116,7 @@ func TestHostCountsOnlyItsOwnRanks(t *testing.T) {
 	for rank := range 256 {
 		members = append(members, memberOn(fmt.Sprint("machine", rank%32), rank, on(0, 63)))
 	}
-	assert.Equal(t, transport.Host{Ranks: 8, CPUs: 8}, described(Config{}, members...).Host)
+	assert.Equal(t, transport.Host{Ranks: 8, CPUs: 8, SpareCPUs: 7}, described(Config{}, members...).Host)
 }
 
 func TestHostIncludesRanksOutsideTheGroup(t *testing.T) {

@@ -65,7 +65,7 @@ type Config struct {
 	Pipeline           pipeline.Config
 	Profile            *calibration.Profile
 	RingOrder          []int
-	Conns              int // per peer, or 0 for one per port
+	Conns              int // per peer, or 0 for the default; see lanesTo
 	MinSize, PoolLimit int
 	// Caches, if not nil, describes the processors in place of the operating system. It is for tests.
 	Caches []hostinfo.Cache
@@ -102,6 +102,7 @@ type Mesh struct {
 	links             connectivity             // the selected transports
 	open              map[string]openTransport // by name
 	unboundNICs       []transport.NIC          // by rank; see nicChoice
+	advisedLanes      []int                    // by peer; nil if the transport has no say; see exchangeLanes
 	gpuDirectCauses   []string                 // of GPUDirectError, by rank; nil if no rank has been tested
 	connector         *connector               // for Transport
 	identity          transport.Identity       // with which the transports were opened

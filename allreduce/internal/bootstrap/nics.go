@@ -126,10 +126,13 @@ func (m *Mesh) exchangeNICs(ctx context.Context, own nicChoice) error {
 }
 
 // lanesTo returns the number of connections between this rank and peer, which computes the same number.
-// By default, there are enough to use the ports of both evenly.
+// By default, there are enough to use the ports of both evenly, or as many as their transports advise.
 func (m *Mesh) lanesTo(peer int) int {
 	if m.cfg.Conns != 0 {
 		return m.cfg.Conns
+	}
+	if m.advisedLanes != nil {
+		return m.advisedLanes[peer]
 	}
 	if m.NICs == nil {
 		return 1

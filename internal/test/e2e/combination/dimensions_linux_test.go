@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os/exec"
 	"runtime"
+	"slices"
 	"strconv"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -63,6 +64,7 @@ var dimensions = table{
 		{name: "none"},
 		{name: "cpu-per-rank", set: func(s *scenario) { s.cpu = func(rank int) int { return rank } }, needs: affinity},
 		{name: "one-cpu", set: func(s *scenario) { s.cpu = func(int) int { return 0 } }, needs: affinity},
+		{name: "spare-cpus", set: addSpareCPUs, excludes: "transport=pinning,transport=shm+pinning,transport=default"},
 	}},
 	{name: "memory", values: []value{
 		{name: "slice", set: memory(ordinaryMemory)},
@@ -175,6 +177,9 @@ var regressions = []string{
 	"operation=send,root=first,late=last",
 	// Prepare waits for a collective that waits for a peer.
 	"mode=started,late=last,meanwhile=local-calls",
+	// Workers need a large transfer over TCP.
+	"transport=tcp,binding=spare-cpus,size=1MB,ending=kill",
+	"layout=one-per-host,binding=spare-cpus,size=1MB,operation=batch,security=tls,ending=abort",
 }
 
 // A scenario holds the effects of a combination's values. The test and each rank derive it from the names.
@@ -286,6 +291,36 @@ var (
 		return err
 	}}
 )
+
+// addSpareCPUs makes TCP use several connections and workers, whatever CPUs the machine has.
+func addSpareCPUs(s *scenario) {
+	s.drivers = slices.Clone(s.drivers)
+	for i, d := range s.drivers {
+		if d.Name() == tcp.Name {
+			s.drivers[i] = spareCPUDriver{d}
+		}
+	}
+}
+
+type spareCPUDriver struct{ transport.Driver }
+
+func (d spareCPUDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	t, err := d.Driver.Open(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	return spareCPUTransport{t.(*tcp.Transport)}, nil
+}
+
+type spareCPUTransport struct{ *tcp.Transport }
+
+func (t spareCPUTransport) SetHost(h transport.Host) {
+	h.SpareCPUs = 2
+	t.Transport.SetHost(h)
+}
+
+// Lanes does not depend on the speed of the emulated link, and differs between ranks.
+func (t spareCPUTransport) Lanes() int { return 2 + t.Identity().Rank%3 }
 
 // pinningDriver makes TCP claim to pin memory and to have a NIC for each rank, which selects the
 // algorithms and the registration paths of RDMA.

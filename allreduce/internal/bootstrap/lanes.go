@@ -1,0 +1,66 @@
+package bootstrap
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// laneBudget is the number of connections up to which a rank follows the advice of its transport for all
+// peers. Each costs a handshake, a descriptor and buffers, and a call with many peers is parallel anyway.
+const laneBudget = 256
+
+// exchangeLanes sets m.advisedLanes. The advice depends on a rank's link and on the other ranks of its
+// machine, including those outside the group, so no other rank could derive it.
+func (m *Mesh) exchangeLanes(ctx context.Context) error {
+	m.advisedLanes = nil // they may belong to a transport that failed its test
+
+	// All ranks take the same branch.
+	decided := m.cfg.Conns != 0 || m.NICs != nil
+	usesNetwork := m.size() > 1 && m.links.messages != m.links.memory
+	if decided || !usesNetwork {
+		return nil
+	}
+
+	own := 1
+	if adviser, ok := m.Transport.(transport.LaneAdviser); ok {
+		own = min(max(adviser.Lanes(), 1), MaxConns)
+	}
+	texts, err := m.Generation.AllGather(ctx, strconv.Itoa(own))
+	if err != nil {
+		return err
+	}
+
+	advice := make([]int, len(texts))
+	for rank, text := range texts {
+		advice[rank], err = strconv.Atoi(text)
+		if err != nil || advice[rank] < 1 {
+			return fmt.Errorf("malformed number of connections from rank %d: %q", rank, text)
+		}
+	}
+	m.advisedLanes = agreeOnLanes(advice, m.RingOrder, m.rank())
+	return nil
+}
+
+// agreeOnLanes returns the number of connections between self and each rank, given the advice of all ranks.
+// It is the same at both ends. ring is the ring order, or nil for rank order.
+func agreeOnLanes(advice, ring []int, self int) []int {
+	size := len(advice)
+	previous, next := (self+size-1)%size, (self+1)%size
+	if ring != nil {
+		position := slices.Index(ring, self)
+		previous, next = ring[(position+size-1)%size], ring[(position+1)%size]
+	}
+
+	lanes := make([]int, size)
+	for peer := range lanes {
+		lanes[peer] = min(advice[self], advice[peer]) // the slower end limits the rate
+		if peer != previous && peer != next {
+			lanes[peer] = min(lanes[peer], max(1, laneBudget/size))
+		}
+	}
+	return lanes
+}

@@ -1,0 +1,116 @@
+package allreduce_test
+
+import (
+	"context"
+	"fmt"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/tcp"
+)
+
+// spareCPUDriver is encrypted TCP on a host that has the given number of spare CPUs for the rank.
+type spareCPUDriver struct {
+	transport.Driver
+	spare int
+}
+
+func withSpareCPUs(spare int) allreduce.Config {
+	// Connections from 127.0.0.1 to 127.0.0.2 count as leaving the host.
+	c := using(spareCPUDriver{Driver: tcp.New(tcp.Config{Listen: "127.0.0.2"}), spare: spare})
+	c.Token = []byte("a token that is long enough for the test")
+	return c
+}
+
+func (d spareCPUDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	id.Loopback = false
+	tr, err := d.Driver.Open(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	return spareCPUTransport{Transport: tr.(*tcp.Transport), spare: d.spare}, nil
+}
+
+type spareCPUTransport struct {
+	*tcp.Transport
+	spare int
+}
+
+func (t spareCPUTransport) SetHost(h transport.Host) {
+	h.SpareCPUs = t.spare
+	t.Transport.SetHost(h)
+}
+
+// hasWorkers reports whether a transport of this process has started a worker.
+func hasWorkers() bool {
+	stacks := make([]byte, 4<<20)
+	stacks = stacks[:runtime.Stack(stacks, true)]
+	return strings.Contains(string(stacks), "stream.(*Transport).work(")
+}
+
+// TestWorkers checks the connections and workers of ranks with different numbers of spare CPUs, and that the
+// bits of a sum depend on neither.
+func TestWorkers(t *testing.T) {
+	tests := []struct {
+		spare   []int // by rank
+		conns   int   // Tuning.Conns
+		want    []int // Info.Conns, by rank
+		workers bool
+	}{
+		{spare: []int{0, 0, 0}, want: []int{1, 1, 1}},
+		{spare: []int{0, 2, 3}, want: []int{1, 3, 3}, workers: true},
+		{spare: []int{1, 1, 1}, conns: 4, want: []int{4, 4, 4}, workers: true},
+	}
+
+	var mu sync.Mutex
+	var reference []float32
+	for _, test := range tests {
+		t.Run(fmt.Sprint(test.spare), func(t *testing.T) {
+			leak.Check(t)
+			var configs []allreduce.Config
+			for _, spare := range test.spare {
+				c := withSpareCPUs(spare)
+				c.Tuning.Conns = test.conns
+				configs = append(configs, c)
+			}
+
+			requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
+				assert.Equal(t, test.want[g.Rank()], g.Info().Conns)
+				data := make([]float32, 1_500_001)
+				for i := range data {
+					data[i] = 1 / float32(1+i%1000+g.Rank())
+				}
+
+				if err := allreduce.AllReduce(ctx, g, data[:8<<10], reduce.Sum); err != nil {
+					return err
+				}
+				assert.False(t, hasWorkers(), "after a small call")
+				if err := g.Barrier(ctx); err != nil {
+					return err
+				}
+
+				if err := allreduce.AllReduce(ctx, g, data, reduce.Sum); err != nil {
+					return err
+				}
+				assert.Equal(t, test.workers, hasWorkers(), "after a large call")
+
+				mu.Lock()
+				if reference == nil {
+					reference = data
+				}
+				assert.True(t, slices.Equal(reference, data), "the sums differ")
+				mu.Unlock()
+				return g.Barrier(ctx) // Close ends the workers
+			}))
+		})
+	}
+}
