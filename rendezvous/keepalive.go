@@ -71,6 +71,7 @@ func (k *keepAlive) run(ctx context.Context) {
 			return
 		}
 		late := time.Since(start) > 2*tick
+		k.client.busy.postpone()
 		k.awaitReader()
 
 		k.client.mu.Lock()
@@ -140,5 +141,18 @@ func (k *keepAlive) renewOrFail(l *link, late bool) {
 		k.ticks = 0
 		return
 	}
-	l.fail(errSilent)
+	if !k.hasJustAnswered(l) {
+		l.fail(errSilent)
+	}
+}
+
+// hasJustAnswered reports whether an answer has arrived on l during this tick. A local server that was starved
+// until a moment ago looks idle once it has answered.
+func (k *keepAlive) hasJustAnswered(l *link) bool {
+	if !l.server.local {
+		return false
+	}
+	sleep.For(l.ctx, time.Millisecond) // unlike a yield, this makes the runtime poll the network
+	k.awaitReader()
+	return k.client.signsOfLife.Load() != k.signsOfLife
 }

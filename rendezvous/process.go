@@ -1,9 +1,7 @@
 package rendezvous
 
 import (
-	"fmt"
 	"net"
-	"os"
 
 	"github.com/ringo-ccl/ringo/internal/net/connlimit"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
@@ -34,16 +32,5 @@ func (h hello) gone() bool { return !h.Durable && h.exited() }
 // starved reports whether the peer is a directly connected process on this host with a runnable
 // thread. If such a peer is silent, it is waiting for a CPU.
 func (h hello) starved() bool {
-	return h.local && h.direct && hasRunnableThread(h.PID)
-}
-
-func hasRunnableThread(pid int) bool {
-	threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid)) // none without /proc
-	for _, thread := range threads {
-		p, err := hostinfo.ReadProcess(fmt.Sprintf("%d/task/%s", pid, thread.Name()))
-		if err == nil && p.State == "R" {
-			return true
-		}
-	}
-	return false
+	return h.local && h.direct && hostinfo.HasRunnableThread(h.PID)
 }

@@ -115,6 +115,11 @@ const (
 	checksPerDeadline = 16
 	// minCheckInterval is the scheduler's time slice.
 	minCheckInterval = 10 * time.Millisecond
+	// longestTurn is the time after which the scheduler has preempted any goroutine.
+	longestTurn = 2 * minCheckInterval
+	// calmChecks is the number of checks that a calm process skips. They last as long as a tick of
+	// keepAlive, which therefore keeps the timers of a calm client from firing at all.
+	calmChecks = 4
 )
 
 // busyDetector calls a function periodically while this process is busy, which means that a goroutine
@@ -123,6 +128,9 @@ const (
 // The goroutine of a check can itself be delayed, if another timer fires in the same time slice and
 // takes its place. Each check therefore schedules many successors, of which the first to run
 // reschedules the rest. For the same reason, there are no locks.
+//
+// A process is calm if it has too few goroutines to be busy for long. It then checks less often, because
+// the wakeups of many waiting ranks would slow down the others on their host.
 type busyDetector struct {
 	whileBusy func(interval time.Duration)
 	created   time.Time
@@ -154,10 +162,30 @@ func (d *busyDetector) shortenDeadline(deadline time.Duration) {
 	}
 }
 
+// isCalm reports whether a round of the scheduler would be shorter than the skipped checks, even if all
+// goroutines were runnable on one P.
+func (d *busyDetector) isCalm() bool {
+	longestRound := time.Duration(runtime.NumGoroutine()) * longestTurn
+	return longestRound < calmChecks*time.Duration(d.interval.Load())
+}
+
+// schedule restarts all timers.
 func (d *busyDetector) schedule() {
+	first := 1
+	if d.isCalm() {
+		first += calmChecks
+	}
+
 	interval := time.Duration(d.interval.Load())
 	for i, timer := range d.timers {
-		timer.Reset(time.Duration(i+1) * interval)
+		timer.Reset(time.Duration(first+i) * interval)
+	}
+}
+
+// postpone saves a calm process the wakeup for its next check. It is for callers that are awake anyway.
+func (d *busyDetector) postpone() {
+	if !d.stopped.Load() && d.isCalm() {
+		d.schedule()
 	}
 }
 

@@ -49,6 +49,19 @@ func ReadProcess(dir string) (Process, error) {
 	}, err
 }
 
+// HasRunnableThread reports whether a thread of the process is running or waiting for a CPU. It returns
+// false without /proc.
+func HasRunnableThread(pid int) bool {
+	threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid))
+	for _, thread := range threads {
+		p, err := ReadProcess(fmt.Sprintf("%d/task/%s", pid, thread.Name()))
+		if err == nil && p.State == "R" {
+			return true
+		}
+	}
+	return false
+}
+
 // CPUWait returns the time that this process's threads have waited for a CPU, divided by the time that
 // they have run. It returns 0 if the kernel does not report that.
 func CPUWait() float64 {
