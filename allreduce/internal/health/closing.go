@@ -273,6 +273,9 @@ func (d *delivery) stop() (delivered bool) {
 func (m *Monitor) WatchStoreHost(ctx context.Context) (watched context.Context, stop func()) {
 	const checkInterval = 50 * time.Millisecond
 	ctx, cancel := context.WithCancel(ctx)
+	if m.storeHost < 0 {
+		return ctx, cancel
+	}
 
 	var watching sync.WaitGroup
 	watching.Go(func() {
@@ -293,7 +296,7 @@ func (m *Monitor) WatchStoreHost(ctx context.Context) (watched context.Context, 
 // checkStoreHostSoon aborts the group in the background if checkStoreHost finds a failure. A stalled operation
 // may have no connection to the store's rank, and the store counts as unreachable only after the peer timeout.
 func (m *Monitor) checkStoreHostSoon() {
-	if m.gen.StoreHost() < 0 || m.gen.Store().Connected() {
+	if m.storeHost < 0 || m.gen.Store().Connected() {
 		return
 	}
 	if alreadyChecking := m.checking.Swap(true); alreadyChecking {
@@ -310,7 +313,7 @@ func (m *Monitor) checkStoreHostSoon() {
 
 // checkStoreHost returns an error if the store is embedded in a peer that is gone without having left.
 func (m *Monitor) checkStoreHost(ctx context.Context) *errs.RankError {
-	host := m.gen.StoreHost()
+	host := m.storeHost
 	if host < 0 || m.gen.Store().Connected() {
 		return nil
 	}

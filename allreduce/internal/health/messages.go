@@ -174,7 +174,7 @@ func (m *Monitor) ConfirmDeparture(ctx context.Context, rank int) error {
 			return m.PeerLeft(rank)
 		}
 
-		storeLeft := hasLeft(&state, m.gen.StoreHost()) && !m.gen.Store().Connected()
+		storeLeft := hasLeft(&state, m.storeHost) && !m.gen.Store().Connected()
 		left, _ := m.askHasLeft(ctx, rank) // an error leaves the question open
 		switch {
 		case left:

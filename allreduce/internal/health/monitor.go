@@ -83,6 +83,7 @@ type Monitor struct {
 
 	cfg       Config
 	gen       *membership.Generation
+	storeHost int                       // gen.StoreHost(), which takes linear time
 	plane     atomic.Pointer[DataPlane] // nil while connecting
 	ctx       context.Context           // canceled when the monitor stops
 	cancel    context.CancelCauseFunc
@@ -103,7 +104,7 @@ func New(gen *membership.Generation, cfg Config) *Monitor {
 	if cfg.Related == nil {
 		cfg.Related = new(Related)
 	}
-	m := &Monitor{cfg: cfg, gen: gen}
+	m := &Monitor{cfg: cfg, gen: gen, storeHost: gen.StoreHost()}
 	cfg.Related.add(m)
 
 	m.ctx, m.cancel = context.WithCancelCause(context.Background())
@@ -321,7 +322,7 @@ func (m *Monitor) publish(e *errs.RankError, kind membership.AbortKind) error {
 
 	// Wait for follow to adopt the error that won, which may be another rank's.
 	// A store whose rank has left in good order has sent its last updates, and they may hold an abort.
-	storeHostLost := e.Rank >= 0 && e.Rank == m.gen.StoreHost() && !errors.Is(e, errs.ErrPeerLeft)
+	storeHostLost := e.Rank >= 0 && e.Rank == m.storeHost && !errors.Is(e, errs.ErrPeerLeft)
 	storeFailedWithRank := storeHostLost && !m.gen.Store().Connected()
 	if !storeFailedWithRank {
 		m.AwaitAbort(PublishTimeout)

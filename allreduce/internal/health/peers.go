@@ -107,7 +107,7 @@ func hasLeft(state *membership.State, rank int) bool {
 // blameStoreHost attributes the failure of an embedded store to the peer that runs it. It returns nil if
 // there is no such peer in the group.
 func (m *Monitor) blameStoreHost(state *membership.State, cause error) *errs.RankError {
-	host := m.gen.StoreHost()
+	host := m.storeHost
 	hostIsPeer := host >= 0 && !m.gen.Members[m.gen.Self].HostsStore
 	if !hostIsPeer || hasLeft(state, host) {
 		return nil

@@ -17,6 +17,8 @@ type InputExchange struct {
 type Round struct {
 	// From is the rank that sends the inputs In.
 	From int
+	// Senders lists the ranks of the host of From. The rank with local index i receives from Senders[i%len(Senders)].
+	Senders []int
 	// To lists the ranks that receive the inputs Out. There is one if both hosts have the same size.
 	To      []int
 	In, Out Spans
@@ -60,11 +62,11 @@ func (x *InputExchange) Rounds(host, index int) []Round {
 		var r Round
 		receivers := x.Hosts[steps[0].Peer]
 		r.Out, steps = x.cutMessage(steps)
-		senders := x.Hosts[steps[0].Peer]
+		r.Senders = x.Hosts[steps[0].Peer]
 		r.In, steps = x.cutMessage(steps)
 
 		// The ranks of a smaller host serve those of a larger one in turn.
-		r.From = senders[index%len(senders)]
+		r.From = r.Senders[index%len(r.Senders)]
 		for i := index; i < len(receivers); i += len(x.Hosts[host]) {
 			r.To = append(r.To, receivers[i])
 		}

@@ -78,9 +78,9 @@ func (c *counter) sendAll(list sendList) (chunks int) {
 func (c *counter) bruckAllGather() (chunks int) {
 	exchange := schedule.NewInputExchange(&c.shape)
 	for host, ranks := range exchange.Hosts {
-		for index, rank := range ranks {
-			for _, round := range exchange.Rounds(host, index) {
-				c.send(round.From, rank, 0, round.In.Len())
+		for _, round := range exchange.Rounds(host, 0) { // all ranks of a host receive the same inputs
+			for index, rank := range ranks {
+				c.send(round.Senders[index%len(round.Senders)], rank, 0, round.In.Len())
 			}
 		}
 	}
