@@ -364,6 +364,13 @@ out/scale -plot out/ranks.svg <out/ranks.csv
 out/scale -plot out/cost-model.svg -y seconds <out/cost-model.csv
 endef
 
+## study.startup: the start-up time of RANKS="256 1024" local ranks, and the ratio of the last to the first (1 min)
+define study.startup
+$(NO_ETCD) $(GO) build -buildvcs=$(VCS) -o out/ ./cmd/ringo ./bench/scale
+for n in $(or $(RANKS),256 1024); do out/ringo run -np $$n --label=false -- out/scale || exit 1; done >out/startup.csv
+@awk -F, '{ print } /^job startup/ { if (!first) first = $$3; last = $$3 } END { printf "ratio: %.1f\n", last / first }' out/startup.csv
+endef
+
 ## study.waiting: latency on oversubscribed CPUs; CASES= lists RANKS:GROUP:BUSY (see bench/waiting)
 study.waiting = $(GO) run ./bench/waiting $(or $(CASES),2:one:0 8:one:0 8:session:0 8:process:0 2:one:2 8:load:2)
 

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"runtime"
 	"syscall"
 	"time"
 
@@ -23,6 +24,8 @@ func runScenario(scenario string) int {
 	switch scenario {
 	case "sum":
 		return exitCode(sum())
+	case "join-allocation":
+		return exitCode(printJoinAllocation())
 	case "fail", "die":
 		return failRank1(scenario == "die")
 	case "graceful":
@@ -49,6 +52,20 @@ func runScenario(scenario string) int {
 		return failRank1Once()
 	}
 	return 0
+}
+
+// printJoinAllocation prints the number of bytes that Join allocates.
+func printJoinAllocation() error {
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	g, err := allreduce.Join(context.Background(), allreduce.Config{})
+	if err != nil {
+		return err
+	}
+	runtime.ReadMemStats(&after)
+
+	fmt.Println(after.TotalAlloc - before.TotalAlloc)
+	return g.Close()
 }
 
 // failRank1 makes rank 1 exit with status 7, or kill itself, once the other two ranks are ready for

@@ -1,9 +1,41 @@
 package ranks
 
-import "syscall"
+import (
+	"os"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
 
 // SysProcAttr returns the attributes of a rank process. The rank gets its own process group, so
 // Ctrl-C reaches it only through the parent, and is killed when the thread that started it exits.
 func SysProcAttr() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+}
+
+// setTimerSlack sets the timer slack of the calling thread; see PR_SET_TIMERSLACK(2const).
+func setTimerSlack(slack time.Duration) {
+	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(slack.Nanoseconds()), 0, 0, 0) // best effort
+}
+
+// awaitExit waits until a child has exited, and does not reap it. Unlike os.Process.Wait, it occupies no
+// thread. Ranks look at the threads of a store that is slow to answer, which must not take time for each
+// other rank. If the kernel or the limit on descriptors does not allow this, awaitExit returns at once.
+func awaitExit(pid int) {
+	fd, err := unix.PidfdOpen(pid, unix.PIDFD_NONBLOCK)
+	if err != nil {
+		return
+	}
+	pidfd := os.NewFile(uintptr(fd), "pidfd")
+	defer pidfd.Close()
+
+	raw, err := pidfd.SyscallConn()
+	if err != nil {
+		return
+	}
+	_ = raw.Read(func(uintptr) (done bool) {
+		exited, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
+		return exited > 0 || err != nil
+	})
 }

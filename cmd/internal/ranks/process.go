@@ -183,6 +183,7 @@ func (p *process) wait(onReaped func(pid int)) Outcome {
 
 // reap waits for the process to exit and kills the rest of its group.
 func (p *process) reap() Outcome {
+	awaitExit(p.cmd.Process.Pid)
 	_ = p.cmd.Wait() // the status is read from ProcessState
 	state := p.cmd.ProcessState
 

@@ -2,7 +2,6 @@
 package ranks
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -10,7 +9,6 @@ import (
 	"os/exec"
 	"os/signal"
 	"runtime"
-	"strconv"
 	"syscall"
 	"time"
 
@@ -124,6 +122,7 @@ func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outco
 	// Pdeathsig fires when the thread that started a rank exits, so keep this thread alive. It stays
 	// locked after Run returns.
 	runtime.LockOSThread()
+	c.relaxTimers()
 
 	c.processes = make([]*process, c.Ranks)
 	c.exits = make(chan Outcome, c.Ranks)
@@ -154,13 +153,10 @@ func (c *Supervisor) Completed() bool { return c.roster.completed && !c.failed }
 // the remaining ranks after a termination signal.
 func (c *Supervisor) startAll(signals <-chan os.Signal) error {
 	for rank := range c.Ranks {
-		throttleStart()
-		select {
-		case s := <-signals:
-			c.handleSignal(s.(syscall.Signal))
-		case <-c.canceled:
-			c.handleCancellation()
-		default:
+		c.pollSignals(signals)
+		for c.state == running && !c.mayStart(rank) {
+			time.Sleep(throttleInterval)
+			c.pollSignals(signals)
 		}
 
 		if c.state != running {
@@ -172,6 +168,17 @@ func (c *Supervisor) startAll(signals <-chan os.Signal) error {
 		}
 	}
 	return nil
+}
+
+// pollSignals handles a pending signal or the cancellation of Run's context.
+func (c *Supervisor) pollSignals(signals <-chan os.Signal) {
+	select {
+	case s := <-signals:
+		c.handleSignal(s.(syscall.Signal))
+	case <-c.canceled:
+		c.handleCancellation()
+	default:
+	}
 }
 
 // supervise handles exits, signals and the ends of grace periods until no process is left.
@@ -207,6 +214,7 @@ func (c *Supervisor) start(rank int, extra bool) error {
 	if err != nil {
 		return err
 	}
+	c.limitThreads(cmd)
 	notifyFile := c.roster.assignFile(cmd)
 	p, err := startProcess(cmd, rank)
 	if err != nil {
@@ -412,44 +420,4 @@ func (c *Supervisor) eachProcess(do func(*process)) {
 			do(p)
 		}
 	}
-}
-
-// niceRanksPerCPU is the oversubscription above which ranks could starve this process, which serves
-// their rendezvous store.
-const niceRanksPerCPU = 16
-
-// lowerPriority renices a rank if the CPUs are heavily oversubscribed.
-func (c *Supervisor) lowerPriority(pid int) {
-	const niceness = 10
-	if c.Ranks > niceRanksPerCPU*runtime.NumCPU() {
-		_ = syscall.Setpriority(syscall.PRIO_PROCESS, pid, niceness) // best effort
-	}
-}
-
-// throttleStart waits up to 50 ms for the run queue to drain. Hundreds of ranks starting at once
-// would starve each other long enough to trigger failure detection.
-func throttleStart() {
-	for range 50 {
-		if runnable() <= 2*runtime.NumCPU() {
-			return
-		}
-		time.Sleep(time.Millisecond)
-	}
-}
-
-// runnable returns the number of runnable threads on this host, or 0 if it is unknown.
-func runnable() int {
-	b, err := os.ReadFile("/proc/loadavg")
-	if err != nil {
-		return 0
-	}
-
-	// The file holds three load averages, then RUNNABLE/TOTAL, as in "0.20 0.18 0.12 1/80 11206".
-	fields := bytes.Fields(b)
-	if len(fields) < 4 {
-		return 0
-	}
-	text, _, _ := bytes.Cut(fields[3], []byte("/"))
-	count, _ := strconv.Atoi(string(text))
-	return count
 }

@@ -166,7 +166,7 @@ var allowedImports = map[string][]string{
 		"internal/control/ranklist"},
 	"cmd/internal/viewer":   {"cmd/internal/cli", "observe/view"},
 	"cmd/internal/counters": {"bench", "verbs"},
-	"cmd/internal/ranks":    {"internal/control/notify"},
+	"cmd/internal/ranks":    {"internal/control/notify", "internal/sys/hostinfo"},
 	"cmd/ringo/internal/kubectl": {"internal/sys/sleep", "placement", "cmd/internal/inventory", "cmd/ringo/internal/jobspec",
 		"cmd/ringo/internal/render"},
 	"cmd/ringo/internal/render":  {"placement", "cmd/internal/inventory", "cmd/ringo/internal/jobspec"},

@@ -1,0 +1,86 @@
+package ranks
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// startShell starts a script as a rank whose time to start never runs out.
+func startShell(t *testing.T, script string) *process {
+	cmd := exec.CommandContext(t.Context(), "sh", "-c", script)
+	require.NoError(t, cmd.Start())
+	t.Cleanup(func() { _ = cmd.Wait() }) // the end of the context has killed it
+	return &process{cmd: cmd, began: time.Now().Add(time.Hour)}
+}
+
+func TestThrottleWaitsOnlyForStartingRanks(t *testing.T) {
+	busy := startShell(t, "while :; do :; done")
+	waiting := startShell(t, "exec sleep 1000")
+	c := Supervisor{processes: []*process{busy, waiting}}
+	afterBusy, afterWaiting := crowdSize(), crowdSize()+1
+
+	assert.True(t, c.mayStart(crowdSize()-1), "a small job is never throttled")
+	require.Eventually(t, func() bool { return !c.mayStart(afterBusy) }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return c.mayStart(afterWaiting) }, time.Minute, time.Millisecond,
+		"other busy processes do not count")
+
+	busy.began = time.Now().Add(-maxStartupTime)
+	assert.True(t, c.mayStart(afterBusy), "a rank may compute for long before it joins")
+}
+
+// rankSettings runs a job and returns the GOMAXPROCS and the timer slack of its last rank.
+func rankSettings(t *testing.T, ranks int, env ...string) (maxProcs string, slack time.Duration) {
+	report := filepath.Join(t.TempDir(), "report")
+	c := Supervisor{Ranks: ranks, Command: func(rank int) (*exec.Cmd, error) {
+		script := "exit 0"
+		if rank == ranks-1 {
+			script = `read slack </proc/self/timerslack_ns; echo "$GOMAXPROCS,$slack" >"$0"`
+		}
+		cmd := exec.CommandContext(t.Context(), "/bin/sh", "-c", script, report)
+		cmd.Env = append([]string{"PATH=/bin"}, env...)
+		return cmd, nil
+	}}
+
+	done := make(chan error)
+	go func() { // Run keeps its thread
+		_, err := c.Run(t.Context(), nil)
+		done <- err
+	}()
+	require.NoError(t, <-done)
+
+	text, err := os.ReadFile(report)
+	require.NoError(t, err)
+	maxProcs, slackText, _ := strings.Cut(strings.TrimSpace(string(text)), ",")
+	nanoseconds, err := strconv.Atoi(slackText)
+	if err != nil {
+		t.Skip("needs /proc/self/timerslack_ns")
+	}
+	return maxProcs, time.Duration(nanoseconds)
+}
+
+func TestSettingsOfCrowdedJob(t *testing.T) {
+	if runtime.NumCPU() > 16 {
+		t.Skip("would need too many processes")
+	}
+	const crowdedSlack = crowdedRanksPerCPU * slackPerRank
+
+	maxProcs, slack := rankSettings(t, crowdSize())
+	assert.Empty(t, maxProcs)
+	assert.NotEqual(t, crowdedSlack, slack)
+
+	maxProcs, slack = rankSettings(t, crowdSize()+1)
+	assert.Equal(t, "1", maxProcs)
+	assert.GreaterOrEqual(t, slack, crowdedSlack)
+
+	maxProcs, _ = rankSettings(t, crowdSize()+1, "GOMAXPROCS=3")
+	assert.Equal(t, "3", maxProcs)
+}
