@@ -341,15 +341,31 @@ bench: ## run the microbenchmarks and compare the reduction kernels with C
 	$(GO) test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) -timeout 60m ./reduce/... ./transport/... ./allreduce
 
 .PHONY: peers
-peers: ## install Open MPI, MPICH and Gloo; MPI="PREFIX ..." uses other installations
+peers: ## install Open MPI and MPICH; MPI="PREFIX ..." uses other installations
 	$(MAKE) -C bench/peers
 
+# The parts of bench-vs, and their flags. Each writes out/vs-PART.md, .csv and .json. The
+# configurations that the large part omits took over twice as long as the others on two cores.
+PARTS ?= pair oversubscribed large chart
+vs.pair           := -t shm,tcp -C all,inflight:64 --budget 1.5ms --rounds 9 --restart 3 --duration 4m
+vs.oversubscribed := -np 4,8 -C allreduce,broadcast,allgather,reducescatter,alltoall,barrier --data rewritten \
+                     --memory unregistered --budget 4ms --rounds 6 --restart 6
+vs.large          := -np 8 -C allreduce:256M --data rewritten --memory unregistered --rounds 3 --restart 3 \
+                     --only segmented256k+huge,segmented64k+huge
+vs.chart          := -b 64 -e 16M -f 8 --data rewritten --budget 4ms --rounds 9 --restart 9 --plot out/vs-shm.svg
+
+define compare-part
+bin/arbench vs --quick --limit 30s $(vs.$(1)) $(if $(BASELINE),--baseline bin/peers/ringo.$(BASELINE)) \
+  --csv out/vs-$(1).csv -J out/vs-$(1).json $(VSFLAGS) >out/vs-$(1).md
+@sed '/^## Operations/,$$d' out/vs-$(1).md
+
+endef
+
 .PHONY: bench-vs
-bench-vs: build peers ## compare every operation with the peers (5 min; VSFLAGS=); writes out/vs.md
+bench-vs: build peers ## compare with the peers (6 min, 8 GiB; PARTS=, BASELINE=REVISION, VSFLAGS=); writes out/vs-*.md
 	@mkdir -p out
-	bin/arbench vs --quick -t shm,tcp -C all,startwait:1K,inflight:1K,varying:4K --budget 6ms --rounds 15 --duration 270s \
-		--csv out/vs.csv -J out/vs.json $(VSFLAGS) >out/vs.md
-	@sed '/^## Details/,$$d' out/vs.md
+	$(if $(BASELINE),bench/peers/baseline.sh $(BASELINE) bin/peers/ringo.$(BASELINE))
+	$(foreach part,$(PARTS),$(call compare-part,$(part)))
 
 .PHONY: study
 study: ## reproduce figures in the documentation; `make study` lists each NAME=

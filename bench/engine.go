@@ -56,14 +56,15 @@ func (e *engine) newLoop(c *call) *loop {
 	return l
 }
 
-// rewritePeriod is the number of elements that a rewrite copies over and over, as in
-// peers/protocol.h. A source as large as the buffer would evict the buffer from the cache.
-const rewritePeriod = 1009
+// rewriteBlock is the number of bytes that a rewrite copies over and over, as in peers/protocol.h. A
+// source as large as the buffer would evict the buffer from the cache. From 2 KiB, copy may use string
+// instructions, which leave the lines in another cache state than the stores of a computation.
+const rewriteBlock = 1024
 
 // rewriter returns a function that overwrites the whole input buffer of c. Without it, each call
 // benefits from the cache state that the previous call left, which a real application would disturb.
 func (e *engine) rewriter(c *call) func() error {
-	fresh := make([]byte, rewritePeriod*c.typ.Size())
+	fresh := make([]byte, rewriteBlock)
 	e.pattern(c.point).fill(fresh, c.rank, 0)
 
 	buffer := c.buffer.Bytes()

@@ -226,7 +226,7 @@ func TestMeter(t *testing.T) {
 			return err
 		}
 		for _, size := range []int{4, 4000, 40} {
-			s, err := m.Measure(t.Context(), "scan", size)
+			s, err := m.Measure(t.Context(), "scan", size, size > 4)
 			if err != nil {
 				return err
 			}

@@ -29,7 +29,6 @@ type MeterConfig struct {
 	Iterations, WarmUp int
 	Budget             time.Duration
 	Mode               Mode
-	Rewrite            bool
 	Memory             MemoryKind
 	Device             reduce.Device
 }
@@ -50,7 +49,6 @@ func NewMeter(g Group, c MeterConfig, log *slog.Logger) (*Meter, error) {
 		WarmUp:     c.WarmUp,
 		Budget:     c.Budget,
 		Mode:       c.Mode,
-		Rewrite:    c.Rewrite,
 		Memory:     c.Memory,
 		Device:     c.Device,
 	}
@@ -62,9 +60,11 @@ func NewMeter(g Group, c MeterConfig, log *slog.Logger) (*Meter, error) {
 	return &Meter{engine: e, typ: c.Type}, nil
 }
 
-// Measure validates and times o at a size in bytes. All ranks must call it with the same arguments.
-func (m *Meter) Measure(ctx context.Context, o Operation, size int) (Sample, error) {
+// Measure validates and times o at a size in bytes. rewrite has the meaning of [Config.Rewrite]. All
+// ranks must call it with the same arguments.
+func (m *Meter) Measure(ctx context.Context, o Operation, size int, rewrite bool) (Sample, error) {
 	e := m.engine
+	e.config.Rewrite = rewrite
 	if err := e.checkOperation(o); err != nil {
 		return Sample{}, err
 	}

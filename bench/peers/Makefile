@@ -1,7 +1,8 @@
-# Builds the benchmark programs for `arbench vs` into bin/peers at the repository root, installing
-# missing Debian/Ubuntu packages first.
+# Builds the benchmark programs for `arbench vs` into bin/peers at the repository root.
 #
-#   make                      install dependencies and build
+#   make                      install Open MPI 5 and MPICH 5 from conda-forge with micromamba, and build.
+#                             Without micromamba, this is the same as the next line.
+#   make MICROMAMBA=          install Debian's or Ubuntu's Open MPI, MPICH and Gloo, and build
 #   make build                build only, for the system's Open MPI, Gloo and (if found) MPICH
 #   make MPI="PREFIX ..."     install nothing and build for the MPI installations in these prefixes
 #   make clean
@@ -15,14 +16,31 @@ CFLAGS   ?= $(OPT) -std=gnu11 -Wall -Wextra
 # Gloo's old headers compare signed with unsigned, hence no -Wextra here.
 CXXFLAGS ?= $(OPT) -std=gnu++17
 
+MICROMAMBA ?= $(shell command -v micromamba)
+CONDA      := $(abspath ../../.cache/tools/peers)
+
 PACKAGES := make g++ openmpi-bin libopenmpi-dev mpich libmpich-dev libgloo-dev
 
 SYSTEM_MPI = openmpi $(if $(shell command -v mpicc.mpich),mpich)
 PROGRAMS = $(BIN)/machine $(BIN)/yield.so $(BIN)/reno.so $(if $(MPI),,$(BIN)/gloo)
 
 .PHONY: all deps build clean
-all: $(if $(MPI),,deps)
+ifdef MPI
+all: build
+else ifneq ($(MICROMAMBA),)
+all: $(CONDA)/openmpi/bin/mpicc $(CONDA)/mpich/bin/mpicc
+	@$(MAKE) --no-print-directory build MPI="$(CONDA)/openmpi $(CONDA)/mpich"
+else
+all: deps
+	@echo "bench/peers: using the distribution's MPI packages, which may be old; with micromamba, this installs version 5"
 	@$(MAKE) --no-print-directory build
+endif
+
+$(CONDA)/openmpi/bin/mpicc:
+	$(MICROMAMBA) create -q -y -p $(CONDA)/openmpi -c conda-forge openmpi=5 ucx ucc
+
+$(CONDA)/mpich/bin/mpicc:
+	$(MICROMAMBA) create -q -y -p $(CONDA)/mpich -c conda-forge mpich=5
 
 deps:
 	@missing=; \

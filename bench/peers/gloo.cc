@@ -139,6 +139,7 @@ void combine(peer *, double *v, int n, enum combine how) {
 }
 
 int run_rank(int rank, int size, const std::string &store_dir, bool own_store, const options &o) {
+  bind_rank(rank);
   try {
     gloo::transport::tcp::attr at(address.c_str());
     auto device = gloo::transport::tcp::CreateDevice(at);

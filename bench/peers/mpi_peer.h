@@ -53,8 +53,17 @@ static const char *mpi_version(void) {
   return text;
 }
 
+/* Returns the rank that the launcher has assigned to this process, or -1. */
+static int launcher_rank(void) {
+  static const char *const variables[] = {"OMPI_COMM_WORLD_RANK", "PMI_RANK", "PMIX_RANK", NULL};
+  for (int i = 0; variables[i]; i++)
+    if (getenv(variables[i])) return atoi(getenv(variables[i]));
+  return -1;
+}
+
 /* Initializes MPI. The default error handler aborts all ranks on any error. */
 static void mpi_start(struct peer *p, int *argc, char ***argv) {
+  bind_rank(launcher_rank());
   MPI_Init(argc, argv);
   die_with_parent();
   MPI_Comm_rank(MPI_COMM_WORLD, &p->rank);

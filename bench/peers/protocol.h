@@ -1,7 +1,8 @@
 /*
  * The benchmark harness shared by all programs in this directory, so that they differ only in the
  * call being measured. README.md specifies the operations, the method and the control protocol.
- * Ringo's side, package bench (operation.go, loop.go, meter.go), must be kept equivalent to this file.
+ * Ringo's side, which is package bench (operation.go, loop.go, meter.go) and
+ * cmd/arbench/internal/workload, must be kept equivalent to this file.
  *
  * Arguments: [options] SIZE ...     SIZE takes K, M, G (binary)
  *   --collective NAME  the operation to measure at each SIZE (default allreduce)
@@ -13,7 +14,7 @@
  *   --warmup N, --iters N, --budget SECONDS
  *
  * If ARBENCH_CONTROL is set, requests come from the socket that it names. For each SIZE, rank 0 prints:
- *   library,config,ranks,bytes,iters,min_us,median_us,p99_us,wrong,mean_us,cpu_us
+ *   library,config,ranks,bytes,iters,min_us,median_us,p99_us,wrong,mean_us,cpu_us,before_ns,after_ns
  */
 #ifndef PEERS_PROTOCOL_H
 #define PEERS_PROTOCOL_H
@@ -21,8 +22,10 @@
 #ifndef _GNU_SOURCE
 #define _GNU_SOURCE
 #endif
+#include <fcntl.h>
 #include <math.h>
 #include <netdb.h>
+#include <sched.h>
 #include <signal.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -36,6 +39,7 @@
 #include <unistd.h>
 
 enum { MAX_SIZES = 64, MIN_ITERS = 3, PERIOD = 1009, STREAM_LENGTH = 16, MAX_TENSORS = 161, SCALE = 2 };
+enum { REWRITE_BLOCK = 1024, PROBE_BATCHES = 5, PROBE_TRIPS = 20 };
 
 enum operation {
   ALLREDUCE, REDUCE, BROADCAST, ALLGATHER, ALLGATHERV, REDUCESCATTER, REDUCESCATTERV, ALLTOALL,
@@ -119,6 +123,25 @@ static inline void fail(const char *what, const char *detail) {
 
 /* Ensures that ranks exit if the launcher is killed, for example on a timeout. */
 static inline void die_with_parent(void) { prctl(PR_SET_PDEATHSIG, SIGKILL); }
+
+/* Binds this process to its entry of ARBENCH_CPUS, as in "0,8 1,9", if that is set. Call it before the
+   library starts, so that its threads and memory are placed as under a launcher's binding. */
+static inline void bind_rank(int rank) {
+  const char *list = getenv("ARBENCH_CPUS");
+  if (!list || !*list) return;
+  if (rank < 0) fail("cannot bind this process", "the launcher has not set its rank");
+
+  cpu_set_t set;
+  CPU_ZERO(&set);
+  for (int entry = 0; *list;) {
+    char *end;
+    long cpu = strtol(list, &end, 10);
+    if (entry == rank) CPU_SET(cpu, &set);
+    if (*end == ' ') entry++;
+    list = *end ? end + 1 : end;
+  }
+  if (sched_setaffinity(0, sizeof set, &set)) fail("cannot bind to ARBENCH_CPUS", getenv("ARBENCH_CPUS"));
+}
 
 /* ---- arguments ---- */
 
@@ -223,10 +246,22 @@ static inline void pattern(const struct peer *p, const struct job *j, char *to, 
 
 /* Writes this rank's input. */
 static inline void fill(const struct peer *p, const struct job *j) {
-  static char period[PERIOD * 4];
-  if (j->calls == 0) pattern(p, j, period, p->rank, p->rank, 0, 1);
+  char period[PERIOD * 4];
+  pattern(p, j, period, p->rank, p->rank, 0, 1);
   for (size_t i = 0; i < j->count; i += PERIOD)
     memcpy((char *)j->in + i * j->width, period, smaller(PERIOD, j->count - i) * j->width);
+}
+
+/* Overwrites the input with copies of one small block. The block is short and the call indirect, because
+   compilers and libraries switch to string instructions for longer copies, which leave the lines in
+   another cache state than the vector stores of a computation. */
+static inline void rewrite_input(const struct job *j) {
+  static void *(*volatile copy)(void *, const void *, size_t) = memcpy;
+  static char block[REWRITE_BLOCK];
+  if (!block[0]) memset(block, 0x3c, sizeof block); /* about 0.01 in either type */
+
+  size_t bytes = j->count * j->width;
+  for (size_t at = 0; at < bytes; at += sizeof block) copy((char *)j->in + at, block, smaller(sizeof block, bytes - at));
 }
 
 /* Returns the number of elements in block `to` of rank from's input. */
@@ -377,7 +412,7 @@ static inline struct timing iterate(struct peer *p, const struct options *o, str
   p->barrier(p);
   double used = cpu_us(), start = now_us(), begin = start;
   for (int i = 0; i < n; i++) {
-    if (rewrite) fill(p, j);
+    if (rewrite) rewrite_input(j);
     if (rewrite || !o->throughput) {
       p->barrier(p);
       begin = now_us();
@@ -476,12 +511,47 @@ static inline struct result measure(struct peer *p, const struct options *o, enu
   return r;
 }
 
+/* ---- cache distance ---- */
+
+/* Maps the counter in the file ARBENCH_LINE, or returns NULL if that is not set. */
+static inline uint64_t *open_line(void) {
+  const char *path = getenv("ARBENCH_LINE");
+  if (!path || !*path) return NULL;
+
+  int fd = open(path, O_RDWR);
+  void *line = mmap(NULL, sizeof(uint64_t), PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+  if (line == MAP_FAILED) fail("cannot map", path);
+  close(fd);
+  return (uint64_t *)line;
+}
+
+/* Returns the nanoseconds that a cache line takes from one of two ranks to the other and back, or 0 if
+   line is NULL. The ranks increment the counter in turn. The median over batches ignores an interrupt
+   and the wait for the other rank to arrive. */
+static inline double round_trip(const struct peer *p, uint64_t *line) {
+  if (!line) return 0;
+
+  double ns[PROBE_BATCHES];
+  for (int batch = 0; batch < PROBE_BATCHES; batch++) {
+    double start = now_us();
+    for (int trip = 0; trip < PROBE_TRIPS; trip++) {
+      uint64_t count;
+      do count = __atomic_load_n(line, __ATOMIC_SEQ_CST);
+      while (count % 2 != (uint64_t)p->rank);
+      __atomic_store_n(line, count + 1, __ATOMIC_SEQ_CST);
+    }
+    ns[batch] = (now_us() - start) * 1e3 / PROBE_TRIPS;
+  }
+  return median(ns, PROBE_BATCHES);
+}
+
 /* ---- requests ---- */
 
 typedef struct result measure_function(struct peer *, const struct options *, enum operation, size_t bytes);
 
-static inline void reply(int fd, struct result r) {
-  dprintf(fd, "%d,%.3f,%.3f,%.3f,%.0f,%.3f,%.3f\n", r.iters, r.min, r.median, r.p99, r.wrong, r.mean, r.cpu);
+/* before and after are results of round_trip. */
+static inline void reply(int fd, struct result r, double before, double after) {
+  dprintf(fd, "%d,%.3f,%.3f,%.3f,%.0f,%.3f,%.3f,%.0f,%.0f\n", r.iters, r.min, r.median, r.p99, r.wrong, r.mean, r.cpu, before, after);
 }
 
 /* Connects to control, which is "HOST PORT TOKEN", and identifies this rank. */
@@ -512,14 +582,23 @@ static inline void serve(struct peer *p, const struct options *o, measure_functi
     struct result r = f(p, o, o->operation, o->sizes[i]);
     if (p->rank != 0) continue;
     dprintf(1, "%s,%s,%d,%zu,", p->library, p->config, p->size, o->sizes[i]);
-    reply(1, r);
+    reply(1, r, 0, 0);
   }
   if (!o->control) return;
+
+  uint64_t *line = open_line(); /* the file is removed once all ranks have connected */
   int fd = connect_control(p, o->control);
   FILE *requests = fdopen(fd, "r");
-  char name[32];
-  for (size_t bytes; fscanf(requests, "%31s %zu", name, &bytes) == 2;)
-    reply(fd, f(p, o, (enum operation)one_of(operation_names, name), bytes));
+  char name[32], data[32];
+  for (size_t bytes; fscanf(requests, "%31s %zu %31s", name, &bytes, data) == 3;) {
+    static const char *const data_names[] = {"unchanged", "rewritten", NULL};
+    struct options requested = *o;
+    requested.rewrite = one_of(data_names, data);
+
+    double before = round_trip(p, line);
+    struct result r = f(p, &requested, (enum operation)one_of(operation_names, name), bytes);
+    reply(fd, r, before, round_trip(p, line));
+  }
   fclose(requests);
 }
 

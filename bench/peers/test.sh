@@ -30,7 +30,7 @@ export OMPI_MCA_pml=ob1 OMPI_MCA_btl=self,tcp OMPI_MCA_btl_tcp_if_include=lo OMP
 echo "== the reference experiment with ${layout[*]}"
 versus --preset reference "${layout[@]}" --csv "$work/csv"
 for config in ringo,{un,}registered nccl,{default,registered} openmpi,staged cuda-openmpi,default baidu,{original,in-place}; do
-  grep -q ",$config,allreduce,40004,10," "$work/csv"
+  grep -q ",$config,allreduce,40004,unchanged,10," "$work/csv"
 done
 grep -m1 "rank 2: GPU .* of $last_host" "$work/out"
 

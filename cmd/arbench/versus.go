@@ -1,11 +1,12 @@
 package main
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -33,10 +34,14 @@ type versusOptions struct {
 
 	// Each operation is measured at each size. complete stores the combinations in suite.Cases.
 	operations []workload.Case // a size of 0 stands for all sizes
-	sizes      []int
-	series     bench.Sizes // set by -b, -e and -f; replaces sizes
+	data       []workload.Data // empty for the default
+	sizes      []int           // empty to draw them from seed
+	seed       uint64
+	series     bench.Sizes     // set by -b, -e and -f; replaces sizes
+	selected   []workload.Case // those of suite.Cases that were given as NAME:SIZE
 
 	rounds   int
+	restart  int           // rounds per start of the processes
 	limit    time.Duration // for each measurement
 	duration time.Duration // for the whole comparison; 0 for no limit
 
@@ -50,7 +55,11 @@ type versusOptions struct {
 var (
 	versusPeers      = cli.Choice{Noun: "peer", Available: versus.Peers()}
 	versusOperations = cli.Choice{Noun: "operation", Available: workload.Operations()}
+	versusData       = cli.Choice{Noun: "kind of data", Available: []string{string(workload.Rewritten), string(workload.Unchanged)}}
 )
+
+// maxRandomSeed keeps a seed that the user did not choose short enough to type.
+const maxRandomSeed = 1_000_000
 
 // newVersusOptions returns the defaults.
 func newVersusOptions() *versusOptions {
@@ -68,9 +77,10 @@ func newVersusOptions() *versusOptions {
 		transports: []string{"shm"},
 		ranks:      []int{2},
 		operations: []workload.Case{{Operation: "allreduce"}},
-		sizes:      []int{64, 64 << 10, 4 << 20},
+		seed:       rand.Uint64N(maxRandomSeed),
 		series:     bench.Sizes{First: 4, Factor: 4},
 		rounds:     9,
+		restart:    1,
 		limit:      time.Minute,
 	}
 }
@@ -84,6 +94,11 @@ PEERS is a comma-separated list of:
 The default is all that are installed. "make peers" builds their benchmarks, and
 "make peers MPI=PREFIX" adds any MPI installation. bench/peers/README.md
 describes the operations and the method.
+
+Sizes are drawn from a seed unless you list them. The ranks of all libraries are
+bound to the same cores: the first ones that this command may use, so taskset
+selects others. With 2 ranks, results are reported by the measured distance
+between the caches of those cores.
 
 Every rank reports its host and GPU. A peer is compared only if it used the same
 ones as Ringo. Naming nccl or cuda-openmpi implies --device cuda.
@@ -122,6 +137,7 @@ func (o *versusOptions) selectPeers(_ *cobra.Command, args []string) error {
 func (o *versusOptions) declare(f *cli.Flags) {
 	shared := &o.suite.Options // apply to all libraries
 	transports := cli.Choice{Noun: "transport", Available: []string{"shm", "tcp", versus.Auto}}
+	configurations := cli.Choice{Noun: "configuration", Available: versus.Configurations()}
 	elements := cli.Choice{Noun: "type", Available: []string{"float32", "bfloat16"}, Aliases: types.Aliases}
 
 	f.Add("", "np", "N,N,...", "2", "rank counts to benchmark", cli.Into(&o.ranks, parseRankCounts), cli.NoCompletion)
@@ -130,10 +146,14 @@ func (o *versusOptions) declare(f *cli.Flags) {
 		cli.Into(&o.transports, transports.List), transports.CompleteList)
 	o.declareCluster(f)
 
-	f.Add("C", "collective", "LIST", "allreduce", "operations, as NAME or NAME:SIZE: all, "+versusOperations.Help(),
+	f.Add("C", "collective", "LIST", "allreduce",
+		"operations, as NAME, or as NAME:SIZE for a case that is reported on its own: all (except training), "+versusOperations.Help(),
 		cli.Into(&o.operations, parseCases), versusOperations.CompleteList)
 	f.Add("d", "datatype", "TYPE", "float32", "float32 or bfloat16", cli.Into(&shared.Type, elements.Find), elements.Complete)
-	f.Add("", "sizes", "LIST", "64,64K,4M", "comma-separated sizes", cli.Into(&o.sizes, parseSizes), cli.NoCompletion)
+	f.Add("", "sizes", "LIST", "", "comma-separated sizes (default four random ones per operation, from 32 to 8M)",
+		cli.Into(&o.sizes, parseSizes), cli.NoCompletion)
+	f.Add("", "seed", "N", "", "seed of the sizes and of the order of the cases (default random)",
+		cli.Into(&o.seed, cli.Seed), cli.NoCompletion)
 	f.Add("b", "minbytes", "SIZE", "", "minimum size, instead of --sizes",
 		cli.Into(&o.series.First, bench.ParseSize), cli.NoCompletion)
 	f.Add("e", "maxbytes", "SIZE", "", "maximum size, instead of --sizes",
@@ -146,22 +166,28 @@ func (o *versusOptions) declare(f *cli.Flags) {
 	f.Add("", "budget", "TIME", "20ms", "approximate time limit per size, applied equally to all libraries",
 		cli.Into(&shared.Budget, cli.Duration), cli.NoCompletion)
 	f.Add("", "rounds", "N", "9", "number of rounds; verdicts need at least 6", cli.Into(&o.rounds, cli.Int), cli.NoCompletion)
+	f.Add("", "restart", "N", "1", "start new processes every N rounds", cli.Into(&o.restart, cli.Int), cli.NoCompletion)
 	f.Add("", "duration", "TIME", "", "run fewer rounds if needed to finish in about TIME",
 		cli.Into(&o.duration, cli.Duration), cli.NoCompletion)
 	f.Add("", "quick", "", "", "skip the lower bound and peer configurations that rarely win",
 		cli.Into(&o.suite.Quick, strconv.ParseBool), cli.NoCompletion)
+	f.Add("", "only", "LIST", "", "run only these configurations of the peers, named as in the report; overrides --quick",
+		cli.Into(&o.suite.Only, configurations.List), configurations.CompleteList)
 
 	f.Add("", "mode", "MODE", "latency", "latency (barrier before each iteration) or throughput (no barrier)",
 		cli.Into(&shared.Mode, cli.OneOf[bench.Mode](modes)), modes.Complete)
 	f.Add("", "memory", "LIST", "",
 		"buffer allocation for Ringo: registered, unregistered, huge (default unregistered, and registered except for tcp)",
 		cli.Into(&o.suite.Memory, memoryKinds.List), memoryKinds.CompleteList)
-	f.Add("", "rewrite", "", "", "rewrite the input and read the result in each iteration",
-		cli.Into(&shared.Rewrite, strconv.ParseBool), cli.NoCompletion)
+	f.Add("", "data", "LIST", "",
+		"rewritten (input rewritten and result read in each iteration), unchanged (default both; unchanged on GPUs and for throughput)",
+		cli.Into(&o.data, parseData), versusData.CompleteList)
 	f.Add("", "limit", "TIME", "1m", "timeout for each measurement", cli.Into(&o.limit, cli.Duration), cli.NoCompletion)
 	f.Add("", "peers", "DIR", "",
 		"directory of the programs built by bench/peers (default peers next to the arbench executable)",
 		cli.Into(&o.suite.Bin, cli.String), cli.Dirs)
+	f.Add("", "baseline", "PROGRAM", "", "also compare with another version of Ringo, built by bench/peers/baseline.sh",
+		cli.Into(&o.suite.Baseline, cli.String), cli.Files)
 
 	f.Add("J", "output-file", "FILE", "", "write JSON to FILE", cli.Into(&o.json, cli.String), cli.Files)
 	f.Add("", "csv", "FILE", "", "write the raw samples to FILE as CSV", cli.Into(&o.csv, cli.String), cli.Files)
@@ -170,8 +196,8 @@ func (o *versusOptions) declare(f *cli.Flags) {
 
 func (o *versusOptions) run(c *cobra.Command) error {
 	// A comparison starts Ringo's ranks as "arbench vs" with this variable set.
-	if encoded := os.Getenv(versus.RankVariable); encoded != "" {
-		return runVersusRanks(encoded)
+	if encoded := os.Getenv(workload.RankVariable); encoded != "" {
+		return workload.RunRanks(encoded)
 	}
 
 	if err := o.applyPreset(c.Flags()); err != nil {
@@ -189,6 +215,8 @@ func (o *versusOptions) validate() error {
 	switch {
 	case o.rounds < 1:
 		return cli.Usagef("--rounds %d: want at least 1", o.rounds)
+	case o.restart < 1:
+		return cli.Usagef("--restart %d: want at least 1", o.restart)
 	case shared.Iterations < 1 || shared.WarmUp < 0 || shared.Budget <= 0:
 		return cli.Usagef("-n %d -w %d --budget %v: want -n of at least 1, non-negative -w and a positive budget",
 			shared.Iterations, shared.WarmUp, shared.Budget)
@@ -220,6 +248,9 @@ func (o *versusOptions) complete(isSet func(name string) bool) error {
 		}
 		o.sizes = o.series.List()
 	}
+	if err := o.inferDevice(isSet); err != nil {
+		return err
+	}
 	if err := o.expandCases(); err != nil {
 		return err
 	}
@@ -239,41 +270,17 @@ func (o *versusOptions) locatePrograms() error {
 	}
 	o.suite.Arbench = self
 
+	if o.suite.Baseline != "" {
+		if _, err := exec.LookPath(o.suite.Baseline); err != nil {
+			return cli.Usagef("--baseline: %w; build it with bench/peers/baseline.sh", err)
+		}
+	}
+
 	if o.suite.Bin == "" {
 		o.suite.Bin = filepath.Join(filepath.Dir(self), "peers")
 	}
 	o.suite.Bin, err = filepath.Abs(o.suite.Bin)
 	return err
-}
-
-// expandCases combines the operations with the sizes.
-func (o *versusOptions) expandCases() error {
-	var cases []workload.Case
-	for _, requested := range o.operations {
-		plottable := requested.Sized() && requested.Operation == o.operations[0].Operation
-		if o.plot != "" && !plottable {
-			return cli.Usagef("--plot: want a single operation that takes a size; see -C")
-		}
-		if !requested.Sized() {
-			cases = append(cases, requested)
-			continue
-		}
-
-		sizes := o.sizes
-		if requested.Bytes != 0 {
-			sizes = []int{requested.Bytes}
-		}
-		if err := checkElementSizes(sizes); err != nil {
-			return err
-		}
-		for _, size := range sizes {
-			cases = append(cases, workload.Case{Operation: requested.Operation, Bytes: size})
-		}
-	}
-
-	sortCases(cases)
-	o.suite.Cases = slices.Compact(cases)
-	return nil
 }
 
 // jobs returns each combination of a transport and a number of ranks.
@@ -353,9 +360,12 @@ func (o *versusOptions) config(missing []string) (versus.Config, error) {
 	config := versus.Config{
 		Options:  o.suite.Options,
 		Cases:    o.suite.Cases,
+		Selected: o.selected,
+		Seed:     o.seed,
 		Missing:  missing,
 		GPU:      o.suite.GPU,
 		Rounds:   o.rounds,
+		Restart:  o.restart,
 		Duration: o.duration,
 		Limit:    o.limit,
 		Log:      func(line string) { fmt.Fprintln(os.Stderr, line) },
@@ -376,41 +386,6 @@ func (o *versusOptions) config(missing []string) (versus.Config, error) {
 	return config, nil
 }
 
-// sortCases sorts cases by operation, in the order of workload.Operations, and then by size.
-func sortCases(cases []workload.Case) {
-	order := workload.Operations()
-	slices.SortFunc(cases, func(a, b workload.Case) int {
-		if a.Operation != b.Operation {
-			return cmp.Compare(slices.Index(order, a.Operation), slices.Index(order, b.Operation))
-		}
-		return cmp.Compare(a.Bytes, b.Bytes)
-	})
-}
-
-// parseCases parses a comma-separated list of NAME or NAME:SIZE.
-func parseCases(text string) ([]workload.Case, error) {
-	var cases []workload.Case
-	for word := range strings.SplitSeq(text, ",") {
-		selection, size, hasSize := strings.Cut(word, ":")
-		names, err := versusOperations.List(selection) // "all" yields several
-		if err != nil {
-			return nil, err
-		}
-
-		for _, name := range names {
-			c := workload.Case{Operation: name}
-			if hasSize && c.Sized() {
-				c.Bytes, err = bench.ParseSize(size)
-				if err != nil || c.Bytes == 0 {
-					return nil, fmt.Errorf("%s: want a positive size, as in %s:64K", word, name)
-				}
-			}
-			cases = append(cases, c)
-		}
-	}
-	return cases, nil
-}
-
 // parseRankCounts parses a comma-separated list of world sizes.
 func parseRankCounts(text string) ([]int, error) {
 	var counts []int
@@ -422,15 +397,4 @@ func parseRankCounts(text string) ([]int, error) {
 		counts = append(counts, n)
 	}
 	return counts, nil
-}
-
-// checkElementSizes rejects sizes that the libraries might round differently.
-func checkElementSizes(sizes []int) error {
-	const float32Size = 4
-	for _, n := range sizes {
-		if n < float32Size || n%float32Size != 0 {
-			return cli.Usagef("size %d is not a whole number of float32 elements; use positive multiples of 4", n)
-		}
-	}
-	return nil
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/versus"
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/gpuflag"
 	"github.com/ringo-ccl/ringo/cuda"
@@ -76,9 +77,6 @@ func (o *versusOptions) applyPreset(flags *pflag.FlagSet) error {
 // completeCluster derives the options of a comparison on GPUs or several hosts, and rejects those that
 // cannot be applied to all libraries there.
 func (o *versusOptions) completeCluster(isSet func(name string) bool) error {
-	if err := o.inferDevice(isSet); err != nil {
-		return err
-	}
 	if !o.suite.GPU && len(o.suite.Hosts) == 0 {
 		return nil
 	}
@@ -150,8 +148,9 @@ func (o *versusOptions) checkGPUs() error {
 		}
 	}
 	hugePages := slices.Contains(suite.Memory, string(bench.HugePages))
-	if suite.Options.Mode != bench.Latency || suite.Options.Rewrite || hugePages {
-		return cli.Usagef("--mode throughput, --rewrite and --memory huge are not available on GPUs")
+	rewrites := slices.Contains(o.data, workload.Rewritten)
+	if suite.Options.Mode != bench.Latency || rewrites || hugePages {
+		return cli.Usagef("--mode throughput, --data rewritten and --memory huge are not available on GPUs")
 	}
 
 	const rule = "all libraries must use the same memory, so Ringo needs one GPU per rank"

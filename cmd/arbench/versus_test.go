@@ -3,12 +3,15 @@ package main
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/versus"
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
@@ -36,6 +39,7 @@ func TestVersus(t *testing.T) {
 
 	r := arbench(t, "vs", "gloo,mpich", "--peers", dir, "-np", "2,3", "-t", "tcp", "-C", "allgather,allgather:1K",
 		"--sizes", "8", "--quick", "--rounds", "2", "-n", "3", "-w", "1",
+		"--baseline", string(binary), "--restart", "2", "--seed", "7",
 		"-J", name("r.json"), "--csv", name("r.csv"), "--plot", name("r.svg"))
 	require.Zero(t, r.Status, "%s%s", r.Stdout, r.Stderr)
 
@@ -43,16 +47,23 @@ func TestVersus(t *testing.T) {
 		"- mpich/fake: Ringo ",
 		"README.md): gloo", // listed as not installed
 		"| allgather | 8 / 1K |",
-		"| tcp, 2 ranks, unregistered | 2 of 2 |",
-		"| tcp, 3 ranks, unregistered | 1 of 1 |", // 8 bytes are too few for an element per rank
+		"- seed: 7;",
+		"| tcp, 2 ranks | unregistered | rewritten |",
+		"| tcp, 2 ranks | unregistered | unchanged |",
+		"| tcp, 3 ranks | unregistered | rewritten | - | allgather:1K |",
+		"| speedup over the baseline |",
 	}
 	for _, want := range wantOutput {
 		assert.Contains(t, r.Stdout, want)
 	}
+	assert.NotContains(t, r.Stdout, "| tcp, 3 ranks, slices |", "8 bytes are too few for an element per rank")
+	if len(workload.NewBinding(2)) > 0 {
+		assert.NotContains(t, r.Stdout, "cache distance: not measured")
+	}
 
 	wantInFile := map[string]string{
 		"r.json": `"peer": "mpich/fake ucx128k+huge"`,
-		"r.csv":  "2,tcp,3,ringo,unregistered,allgather,1024,3,",
+		"r.csv":  "2,tcp,3,ringo,unregistered,allgather,1024,rewritten,3,",
 		"r.svg":  "2 ranks",
 	}
 	for file, want := range wantInFile {
@@ -62,12 +73,32 @@ func TestVersus(t *testing.T) {
 	}
 }
 
+func TestVersusCases(t *testing.T) {
+	o := newVersusOptions()
+	o.operations = []workload.Case{{Operation: "training"}, {Operation: "scan"}, {Operation: "reduce", Bytes: 8}}
+	require.NoError(t, o.expandCases())
+
+	selected := []workload.Case{
+		{Operation: "reduce", Bytes: 8, Data: workload.Rewritten},
+		{Operation: "reduce", Bytes: 8, Data: workload.Unchanged},
+	}
+	want := slices.Clone(selected)
+	for _, size := range versus.DrawSizes(o.seed, "scan") {
+		want = append(want, workload.Case{Operation: "scan", Bytes: size, Data: workload.Rewritten})
+		want = append(want, workload.Case{Operation: "scan", Bytes: size, Data: workload.Unchanged})
+	}
+	want = append(want, workload.Case{Operation: "training", Data: workload.Rewritten})
+	assert.Equal(t, want, o.suite.Cases, "seed %d", o.seed)
+	assert.Equal(t, selected, o.selected)
+}
+
 func TestVersusRefusesUnfairComparisons(t *testing.T) {
 	cases := map[string]string{
 		"nccl -np 999":                   "Ringo needs one GPU per rank",
 		"nccl --device cpu":              "not comparable with --device cpu",
 		"nccl -t tcp":                    "omit -t",
 		"nccl --mode throughput":         "not available on GPUs",
+		"nccl --data rewritten":          "not available on GPUs",
 		"cuda-openmpi -C scan":           "only allreduce",
 		"--preset reference --hosts a,b": "needs 8 hosts, but --hosts lists 2",
 		"--hosts a,b -np 3":              "not a multiple",

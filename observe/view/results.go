@@ -25,6 +25,7 @@ type resultFile struct {
 	}
 	Tables []struct {
 		Transport, Memory string
+		Data, Distance    string // may be empty
 		Ranks             int
 		Cells             []struct {
 			Operation string
@@ -65,6 +66,11 @@ func parseResults(data []byte) (all []series, err error) {
 	}
 	for _, t := range file.Tables {
 		job := fmt.Sprintf(", %d ranks, %s, %s", t.Ranks, t.Transport, t.Memory)
+		for _, condition := range []string{t.Data, t.Distance} {
+			if condition != "" {
+				job += ", " + condition
+			}
+		}
 		for _, c := range t.Cells {
 			add(c.Operation, "Ringo"+job, c.Size, c.Time)
 			for _, r := range c.Ratios {

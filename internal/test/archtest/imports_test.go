@@ -143,10 +143,13 @@ var allowedImports = map[string][]string{
 		"cmd/internal/counters", "cmd/ringo/internal/gpustate", "cmd/ringo/internal/pcie", "cuda", "internal/control/env", "mem",
 		"reduce", "rendezvous", "transport", "verbs",
 		"internal/sys/hostinfo", "internal/report/cause"},
-	"cmd/ringo/internal/statedir":   {},
-	"cmd/ringo/internal/pcie":       {},
-	"cmd/ringo/internal/gpustate":   {"cuda"},
-	"cmd/arbench/internal/workload": {"allreduce", "bench", "reduce"},
+	"cmd/ringo/internal/statedir": {},
+	"cmd/ringo/internal/pcie":     {},
+	"cmd/ringo/internal/gpustate": {"cuda"},
+
+	"cmd/arbench/internal/workload": {"allreduce", "bench", "cmd/internal/cli", "cmd/internal/selflaunch", "cuda", "mem", "reduce",
+		"transport", "transport/tcp"},
+	"cmd/arbench/internal/workload/standalone": {"cmd/arbench/internal/workload", "cmd/internal/cli"},
 
 	"bench/waiting":              {"allreduce", "reduce", "rendezvous", "transport", "transport/tcp"},
 	"cmd/arbench/internal/links": {"allreduce", "bench", "placement", "reduce"},

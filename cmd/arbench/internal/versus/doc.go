@@ -1,7 +1,7 @@
 // Package versus compares Ringo with other libraries, called peers.
 //
-// Each round starts every library once and keeps its ranks blocked on a control socket. The
-// libraries then take turns at each case, so that the two times in a ratio are measured moments
-// apart even if the machine's performance drifts. bench/peers/README.md describes the method, and
+// A comparison starts every library and keeps its ranks blocked on a control socket. In each round,
+// the libraries take turns at each case, so that the two times in a ratio are measured moments apart
+// even if the machine's performance drifts. bench/peers/README.md describes the method, and
 // setting.go lists the peer configurations.
 package versus

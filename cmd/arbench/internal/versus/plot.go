@@ -14,19 +14,25 @@ import (
 	"gonum.org/v1/plot/vg"
 
 	"github.com/ringo-ccl/ringo/bench/chart"
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 )
 
 // Plot plots time against size for the best configuration of each library, in format "svg" or
 // "png". Colors identify libraries, with gray for the lower bound, and dash patterns identify jobs.
-// All cases must have the same operation.
+// All cases must have the same operation. It shows rewritten data if there is any, and the most
+// frequent distance.
 func (r *Results) Plot(w io.Writer, format string) error {
-	p := newLogPlot(r.config.Cases[0].Operation + ", " + r.description())
+	data := r.config.kindsOfData()[0]
+	cases := slices.DeleteFunc(slices.Clone(r.config.Cases), func(k workload.Case) bool { return k.Data != data })
+	all := findDistances(r.samples())
+	p := newLogPlot(fmt.Sprintf("%s, %s data, %s", cases[0].Operation, data, r.description()))
 	labels := r.labels()
 
 	empty := true
 	for jobIndex, job := range r.jobs {
+		v := fullestView(r.views(job[0], all), job[0])
 		for labelIndex, label := range labels {
-			points := r.curve(job, label)
+			points := v.curve(job, label, cases)
 			if len(points) == 0 {
 				continue
 			}
@@ -43,7 +49,7 @@ func (r *Results) Plot(w io.Writer, format string) error {
 			line.Width = vg.Points(1.5)
 
 			p.Add(line)
-			p.Legend.Add(fmt.Sprintf("%s, %v", label, job[0].job), line)
+			p.Legend.Add(v.legend(label, job[0].job), line)
 			empty = false
 		}
 	}
@@ -83,7 +89,7 @@ func writeImage(w io.Writer, p *plot.Plot, format string) error {
 
 // label names the curve that c contributes to. Each of Ringo's memory kinds has its own.
 func (c *contender) label() string {
-	if c.library == ringo {
+	if c.isRingo() {
 		return c.String()
 	}
 	return c.library
@@ -100,13 +106,33 @@ func (r *Results) labels() []string {
 	return labels
 }
 
+// fullestView returns the view in which c has the most samples.
+func fullestView(views []view, c *contender) view {
+	count := func(v view) int {
+		n := 0
+		for k := range c.samples {
+			n += len(v.times(c, k))
+		}
+		return n
+	}
+	return slices.MaxFunc(views, func(a, b view) int { return count(a) - count(b) })
+}
+
+// legend returns the entry for the curve with the given label.
+func (v view) legend(label string, j Job) string {
+	if v.distance.RoundTrip == 0 {
+		return fmt.Sprintf("%s, %v", label, j)
+	}
+	return fmt.Sprintf("%s, %v, cache round trip %.0f ns", label, j, v.distance.RoundTrip)
+}
+
 // curve returns the time of the best configuration with the given label at each size.
-func (r *Results) curve(job []*contender, label string) plotter.XYs {
+func (v view) curve(job []*contender, label string, cases []workload.Case) plotter.XYs {
 	var points plotter.XYs
-	for _, k := range r.config.Cases {
+	for _, k := range cases {
 		var times []float64
 		for _, c := range job {
-			median := r.median(c, k)
+			median := v.median(c, k)
 			if c.label() == label && median > 0 {
 				times = append(times, median)
 			}

@@ -63,9 +63,18 @@ func launch(ctx context.Context, c Command) (*process, error) {
 	port := listener.Addr().(*net.TCPAddr).Port
 	env := []string{fmt.Sprintf("%s=%s %d %s", workload.ControlVariable, host, port, token)}
 
+	if c.measuresDistance {
+		line, err := workload.CreateLine()
+		if err != nil {
+			return nil, err
+		}
+		defer os.Remove(line) // the ranks map it before they connect
+		env = append(env, workload.LineVariable+"="+line)
+	}
+
 	// ctx limits only the start. The command and its store live as long as running.
 	running, kill := context.WithCancel(context.Background())
-	if c.library == ringo && len(c.hosts) > 0 {
+	if c.isRingo() && len(c.hosts) > 0 {
 		storeEnv, err := serveStore(ctx, running, host, listenAddress)
 		if err != nil {
 			kill()
@@ -195,7 +204,7 @@ func (p *process) addRank(hello workload.Hello, conn net.Conn, reader *bufio.Rea
 // measure runs one case. After an error, only close may be called.
 func (p *process) measure(ctx context.Context, c workload.Case) (workload.Result, error) {
 	for _, conn := range p.conns {
-		if _, err := fmt.Fprintln(conn, c.Operation, c.Bytes); err != nil {
+		if _, err := fmt.Fprintln(conn, c.Operation, c.Bytes, c.Data); err != nil {
 			return workload.Result{}, p.fail(ctx)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"runtime"
 	"slices"
 	"sync"
@@ -20,7 +21,7 @@ const (
 
 // Auto is the transport of a job in which each library makes its own choice. Jobs on GPUs or on
 // several hosts use it.
-const Auto = "auto"
+const Auto = workload.AutoTransport
 
 // Job is a transport and a number of ranks.
 type Job struct {
@@ -32,31 +33,64 @@ func (j Job) String() string { return fmt.Sprintf("%s, %d ranks", j.Transport, j
 
 func (j Job) oversubscribed() bool { return j.Ranks > runtime.NumCPU() }
 
+// binding returns the CPUs of the ranks of all libraries. On GPUs and on several hosts they are not
+// bound, because NCCL and Ringo use several threads there.
+func (j Job) binding() workload.Binding {
+	if j.Transport == Auto {
+		return nil
+	}
+	return workload.NewBinding(j.Ranks)
+}
+
 // Command runs a Job with one configuration of one library.
 type Command struct {
 	job             Job
 	peer            string // one of Peers(), or empty for Ringo
 	library, config string
+	baseline        bool   // the library is another version of Ringo
+	settings        string // of a peer, for the report
 	cases           []workload.Case
 	args, env       []string
 	connections     int      // to the control socket
 	hosts           []string // empty for this host only
+
+	binding          workload.Binding
+	measuresDistance bool // the ranks share a [workload.Line]
 }
 
 func (c Command) String() string { return c.library + " " + c.config }
+
+// isRingo reports whether c runs this version of Ringo or the baseline.
+func (c Command) isRingo() bool { return c.library == ringo || c.baseline }
+
+func (c Command) isPeer() bool { return !c.isRingo() && c.library != machine }
 
 // Config configures [Run].
 type Config struct {
 	Options  workload.Options
 	Cases    []workload.Case
-	Commands [][]Command // by job
-	Missing  []string    // peers that are not installed
-	Required []string    // peers that must have a result for each of their cases
-	GPU      bool        // the buffers are in GPU memory
+	Selected []workload.Case // cases that are reported on their own instead of in the summaries
+	Seed     uint64          // of the sizes, if they were drawn, and of the order of the cases
+	Commands [][]Command     // by job
+	Missing  []string        // peers that are not installed
+	Required []string        // peers that must have a result for each of their cases
+	GPU      bool            // the buffers are in GPU memory
 	Rounds   int
-	Duration time.Duration     // if positive, no round starts that is expected to end later
+	Restart  int               // number of rounds after which the processes are replaced; 0 means 1
+	Duration time.Duration     // if positive, no processes are started that are expected to end later
 	Limit    time.Duration     // timeout for starting a command and for each case
 	Log      func(line string) // may be called concurrently
+}
+
+// kindsOfData returns the kinds of data that occur in the cases, rewritten data first.
+func (c Config) kindsOfData() []workload.Data {
+	var kinds []workload.Data
+	for _, data := range []workload.Data{workload.Rewritten, workload.Unchanged} {
+		if slices.ContainsFunc(c.Cases, func(k workload.Case) bool { return k.Data == data }) {
+			kinds = append(kinds, data)
+		}
+	}
+	return kinds
 }
 
 // maxAttempts is the number of failures after which a command or one of its cases is abandoned.
@@ -81,8 +115,6 @@ func newContender(c Command) *contender {
 		caseFailures: map[workload.Case]int{},
 	}
 }
-
-func (c *contender) isPeer() bool { return c.library != ringo && c.library != machine }
 
 // start launches c and checks its placement, which must be the same as in earlier rounds.
 func (c *contender) start(ctx context.Context) error {
@@ -113,9 +145,10 @@ func (c *contender) stop() {
 
 // Results holds the samples and failures of a comparison.
 type Results struct {
-	config Config
-	jobs   [][]*contender
-	rounds int // started
+	config  Config
+	jobs    [][]*contender
+	round   int // the current one, counting from 1; afterwards, the last one that started
+	elapsed time.Duration
 }
 
 // contenders returns the contenders of all jobs.
@@ -176,43 +209,58 @@ func Run(ctx context.Context, config Config) (*Results, error) {
 	}
 
 	start := time.Now()
-	for r.rounds < config.Rounds && ctx.Err() == nil {
-		r.rounds++
+	for r.round < config.Rounds && ctx.Err() == nil {
+		first, last := r.round+1, config.endOfBatch(r.round)
 		for _, job := range r.jobs {
-			r.round(ctx, job)
+			r.runRounds(ctx, job, first, last)
 		}
 
-		elapsed := time.Since(start)
-		config.Log(fmt.Sprintf("round %d of %d ended at %.1f s", r.rounds, config.Rounds, elapsed.Seconds()))
-		endOfNextRound := elapsed + elapsed/time.Duration(r.rounds)
-		if config.Duration > 0 && endOfNextRound > config.Duration {
+		r.elapsed = time.Since(start)
+		config.Log(fmt.Sprintf("round %d of %d ended at %.1f s", r.round, config.Rounds, r.elapsed.Seconds()))
+		perRound := r.elapsed / time.Duration(last)
+		endOfNextBatch := perRound * time.Duration(config.endOfBatch(last))
+		if config.Duration > 0 && endOfNextBatch > config.Duration {
 			break
 		}
 	}
 	return r, ctx.Err()
 }
 
-// round measures every case of a job once. It uses new processes, so that the rounds are
-// independent samples of effects such as memory placement.
-func (r *Results) round(ctx context.Context, job []*contender) {
+// endOfBatch returns the last round of the processes that start after the given round.
+func (c Config) endOfBatch(round int) int { return min(round+max(c.Restart, 1), c.Rounds) }
+
+// runRounds runs the rounds from first to last of a job. It uses new processes, so that the samples
+// cover effects such as memory placement.
+func (r *Results) runRounds(ctx context.Context, job []*contender, first, last int) {
 	// Start all commands at once to save time. If one fails to start, measure tries again.
+	r.round = first
 	var wg sync.WaitGroup
 	for _, c := range job {
 		wg.Go(func() { r.ensureRunning(ctx, c) })
 	}
 	wg.Wait()
 
-	for _, k := range r.config.Cases {
-		for turn := range job {
-			c := job[position(turn, r.rounds-1, len(job))]
-			r.measure(ctx, c, k)
-		}
+	for round := first; round <= last && ctx.Err() == nil; round++ {
+		r.round = round
+		r.runRound(ctx, job)
 	}
 
 	for _, c := range job {
 		wg.Go(c.stop)
 	}
 	wg.Wait()
+}
+
+// runRound measures every case of a job once. The order is random, so that a passing state of the
+// machine, such as a rare distance, affects a random part of the cases.
+func (r *Results) runRound(ctx context.Context, job []*contender) {
+	random := rand.New(rand.NewPCG(r.config.Seed, uint64(r.round)))
+	for _, i := range random.Perm(len(r.config.Cases)) {
+		for turn := range job {
+			c := job[position(turn, r.round-1, len(job))]
+			r.measure(ctx, c, r.config.Cases[i])
+		}
+	}
 }
 
 // position returns the index of the k-th of n commands to run in round. The order rotates every
@@ -267,14 +315,14 @@ func (r *Results) measure(ctx context.Context, c *contender, k workload.Case) {
 	if err != nil {
 		c.stop()
 		c.caseFailures[k]++
-		r.fail(ctx, c, k.String(), err)
+		r.fail(ctx, c, fmt.Sprintf("%v, %s", k, k.Data), err)
 		return
 	}
 
 	if c.samples[k] == nil {
 		c.samples[k] = map[int]workload.Result{}
 	}
-	c.samples[k][r.rounds] = result
+	c.samples[k][r.round] = result
 }
 
 // fail records a failure unless the comparison was interrupted.
@@ -282,7 +330,7 @@ func (r *Results) fail(ctx context.Context, c *contender, step string, err error
 	if ctx.Err() != nil {
 		return
 	}
-	line := fmt.Sprintf("round %d, %v, %v, %s: %v", r.rounds, c.job, c.Command, step, err)
+	line := fmt.Sprintf("round %d, %v, %v, %s: %v", r.round, c.job, c.Command, step, err)
 	c.failures = append(c.failures, line)
 	r.config.Log("failed: " + line)
 }

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"syscall"
@@ -29,9 +30,9 @@ const memoryVariable = "VERSUS_TEST_MEMORY"
 
 // Replies of the control protocol; see workload.ResultColumns.
 const (
-	goodReply  = "9,1,2,3,0,2,4" // a median of 2 µs
-	slowReply  = "9,5,6,7,0,6,6" // a median of 6 µs
-	wrongReply = "9,1,1,1,5,1,1" // 5 wrong elements
+	goodReply  = "9,1,2,3,0,2,4,0,0" // a median of 2 µs
+	slowReply  = "9,5,6,7,0,6,6,0,0" // a median of 6 µs
+	wrongReply = "9,1,1,1,5,1,1,0,0" // 5 wrong elements
 )
 
 func TestMain(m *testing.M) {
@@ -111,9 +112,9 @@ func TestRun(t *testing.T) {
 	report := markdown(t, r)
 	assert.Contains(t, report, "- good: Fake 1.0")
 	assert.Contains(t, report, "| allreduce:1M | 2 | 6 | good x | 3.00 |")
-	assert.Contains(t, report, "crashes x, allreduce:1M: exit status 2: panic: crashed")
-	assert.Contains(t, report, `malformed x, allreduce:1M: invalid reply "hello"`)
-	assert.Contains(t, report, "wrong x, allreduce:1M: 5 wrong elements")
+	assert.Contains(t, report, "crashes x, allreduce:1M, rewritten: exit status 2: panic: crashed")
+	assert.Contains(t, report, `malformed x, allreduce:1M, rewritten: invalid reply "hello"`)
+	assert.Contains(t, report, "wrong x, allreduce:1M, rewritten: 5 wrong elements")
 	assert.Contains(t, report, "shell x, start: exit status 3: no license")
 
 	const failingCommands = 4 // all but the first two
@@ -135,7 +136,7 @@ func TestRefusesDifferentMemory(t *testing.T) {
 	require.NoError(t, err)
 
 	assert.Regexp(t, "nccl x is not comparable with Ringo: rank 0 uses GPU 0000:07:00.0 .* instead of host memory", r.Err())
-	assert.Zero(t, r.tables()[0].Compared)
+	assert.Zero(t, r.tables()[0].Summary.Compared)
 }
 
 func TestPlacement(t *testing.T) {
@@ -218,7 +219,24 @@ func TestStopEarly(t *testing.T) {
 	config.Duration = time.Nanosecond
 	r, err = Run(t.Context(), config)
 	assert.NoError(t, err)
-	assert.Equal(t, 1, r.rounds)
+	assert.Equal(t, 1, r.round)
+}
+
+// TestRestart checks that processes serve Config.Restart rounds, and that no round is lost.
+func TestRestart(t *testing.T) {
+	starts := filepath.Join(t.TempDir(), "starts")
+	c := fake(ringo, goodReply)
+	c.args = []string{"sh", "-c", `echo >>"$1"; exec "$0"`, os.Args[0], starts}
+	config := configOf(c)
+	config.Rounds = 5
+	config.Restart = 3
+
+	r, err := Run(t.Context(), config)
+	require.NoError(t, err)
+	assert.Len(t, r.jobs[0][0].samples[scanCase], 5)
+	lines, err := os.ReadFile(starts)
+	require.NoError(t, err)
+	assert.Equal(t, "\n\n", string(lines))
 }
 
 // TestOrderRotates checks that each round runs every command and that each command gets to be

@@ -11,12 +11,13 @@ import (
 // setting is one configuration of a peer. To save time it is limited to the cases in which it is
 // competitive.
 type setting struct {
-	peer, name  string
-	transport   string   // empty: any
-	operations  []string // empty: any
-	from, to    int      // sizes in bytes; 0: any
-	float32Only bool
-	fullOnly    bool // skipped with --quick
+	peer, name         string
+	transport          string   // empty: any
+	operations         []string // empty: any
+	from, to           int      // sizes in bytes; 0: any
+	float32Only        bool
+	fullOnly           bool // skipped with --quick
+	oversubscribedOnly bool
 	// env and flags are space-separated. They add to those of the peer and the transport.
 	env, flags string
 }
@@ -46,23 +47,23 @@ var (
 )
 
 // localSettings apply to host memory with a given transport. They are each peer's default
-// configuration and the tuned ones known to win some case.
+// configuration and the tuned ones known to win some case. Those named "segmented" with no
+// limit on the operations also stand for Open MPI's defaults with huge pages.
 var localSettings = []setting{
 	{peer: "openmpi", name: "default"},
 	{peer: "openmpi", name: "ucx+huge", transport: "shm", env: openMPIUCX, flags: "--huge"},
 	{peer: "openmpi", name: "ucc+huge", transport: "shm", env: openMPIUCC, flags: "--huge"},
-	{peer: "openmpi", name: "segmented256k+huge", transport: "shm", operations: blockingAllReduce, from: small,
-		env: openMPISegments + "262144", flags: "--huge"},
+	{peer: "openmpi", name: "segmented256k+huge", transport: "shm", env: openMPISegments + "262144", flags: "--huge"},
 	{peer: "openmpi", name: "segmented64k+huge", transport: "shm", operations: blockingAllReduce, from: small, fullOnly: true,
 		env: openMPISegments + "65536", flags: "--huge"},
 	{peer: "openmpi", name: "sm", transport: "shm", to: small, fullOnly: true, env: "OMPI_MCA_coll_sm_priority=100"},
 	{peer: "openmpi", name: "eager1m+huge", transport: "tcp", env: openMPIEager, flags: "--huge"},
 	{peer: "openmpi", name: "ucx128k+huge", transport: "tcp", env: openMPIUCX + " " + ucxSegments, flags: "--huge"},
-	{peer: "openmpi", name: "segmented1m+huge", transport: "tcp", operations: blockingAllReduce, from: small,
-		env: openMPISegments + "1048576", flags: "--huge"},
+	{peer: "openmpi", name: "segmented1m+huge", transport: "tcp", env: openMPISegments + "1048576", flags: "--huge"},
 	{peer: "openmpi", name: "doubling", operations: blockingAllReduce, to: small, fullOnly: true, env: openMPIDoubling},
 
 	{peer: "mpich", name: "default+huge", transport: "shm", flags: "--huge"},
+	{peer: "mpich", name: "bound+huge", transport: "shm", oversubscribedOnly: true, env: "HYDRA_BINDING=core", flags: "--huge"},
 	{peer: "mpich", name: "release_gather", transport: "shm", operations: blockingAllReduce, to: small, fullOnly: true,
 		env: "MPIR_CVAR_ALLREDUCE_POSIX_INTRA_ALGORITHM=release_gather"},
 	{peer: "mpich", name: "ucx128k+huge", transport: "tcp", env: ucxSegments, flags: "--huge"},
@@ -109,6 +110,17 @@ var gpuSettings = []setting{
 	{peer: "baidu", name: "in-place", float32Only: true, flags: "--gpu --in-place"},
 }
 
+// Configurations returns the names of the peers' configurations. Several peers may share a name.
+func Configurations() []string {
+	var names []string
+	for _, x := range slices.Concat(localSettings, autoSettings, gpuSettings) {
+		if !slices.Contains(names, x.name) {
+			names = append(names, x.name)
+		}
+	}
+	return names
+}
+
 func (s *Suite) settings(j Job) []setting {
 	switch {
 	case s.GPU:
@@ -133,8 +145,8 @@ func (x *setting) covers(c workload.Case) bool {
 	return size >= x.from && withinUpperLimit
 }
 
-// environment returns the variables that make a peer use the job's transport, bind its ranks to
-// cores if there are enough, and yield the CPU otherwise.
+// environment returns the variables that make a peer use the job's transport, and yield the CPU if
+// there are too few.
 func (s *Suite) environment(peer string, j Job) []string {
 	if j.Transport == Auto {
 		return nil
@@ -189,9 +201,6 @@ func mpichEnvironment(j Job) []string {
 	var env []string
 	if j.Transport == "tcp" {
 		env = append(env, "MPIR_CVAR_NOLOCAL=1", "FI_PROVIDER=tcp", "FI_TCP_IFACE=lo")
-	}
-	if !j.oversubscribed() {
-		env = append(env, "HYDRA_BINDING=core")
 	}
 	return env
 }

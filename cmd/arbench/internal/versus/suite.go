@@ -24,36 +24,22 @@ func Peers() []string {
 	return []string{"openmpi", "mpich", "intelmpi", "othermpi", "gloo", "baidu", "nccl", "cuda-openmpi"}
 }
 
-// RankVariable is the environment variable that makes "arbench vs" run Ringo's ranks. It holds
-// a [RankConfig] as JSON.
-const RankVariable = "ARBENCH_VS_RANK"
-
-// RankConfig configures one of Ringo's ranks.
-type RankConfig struct {
-	Options   workload.Options
-	Transport string
-	Memory    bench.MemoryKind
-	GPU       bool
-
-	// LocalRanks is the number of ranks that "arbench vs" launches on this host, or 0 if another
-	// launcher starts them.
-	LocalRanks int
-}
-
 // maxMachineRanks is the limit of bench/peers/machine.c.
 const maxMachineRanks = 16
 
 // Suite builds the benchmark commands for Ringo and the selected peers.
 type Suite struct {
-	Arbench string   // path of the arbench executable
-	Bin     string   // absolute path of the programs built from bench/peers
-	Peers   []string // a subset of Peers()
-	Memory  []string // Ringo's memory kinds; the default is unregistered, and also registered except for tcp
-	GPU     bool     // buffers are in GPU memory
-	Hosts   []string // the first is this host; empty for this host only
-	Quick   bool     // skip configurations that rarely win
-	Options workload.Options
-	Cases   []workload.Case
+	Arbench  string   // path of the arbench executable
+	Baseline string   // path of a program built by bench/peers/baseline.sh, or empty
+	Bin      string   // absolute path of the programs built from bench/peers
+	Peers    []string // a subset of Peers()
+	Memory   []string // Ringo's memory kinds; the default is unregistered, and also registered except for tcp
+	GPU      bool     // buffers are in GPU memory
+	Hosts    []string // the first is this host; empty for this host only
+	Quick    bool     // skip configurations that rarely win
+	Only     []string // if not empty, the configurations of the peers to run, a subset of Configurations()
+	Options  workload.Options
+	Cases    []workload.Case
 
 	installed map[string][]installation // by peer
 }
@@ -143,8 +129,8 @@ func mpiFamily(version string) string {
 func (s *Suite) cases(x setting, j Job) []workload.Case {
 	wrongTransport := x.transport != "" && x.transport != j.Transport
 	wrongType := x.float32Only && s.Options.Type != "float32"
-	skipped := x.fullOnly && s.Quick
-	if wrongTransport || wrongType || skipped {
+	wrongLoad := x.oversubscribedOnly && !j.oversubscribed()
+	if wrongTransport || wrongType || wrongLoad || s.skips(x) {
 		return nil
 	}
 
@@ -153,6 +139,14 @@ func (s *Suite) cases(x setting, j Job) []workload.Case {
 		tooSmall := c.Partitioned() && c.Bytes < float32Size*j.Ranks
 		return tooSmall || !x.covers(c)
 	})
+}
+
+// skips reports whether the user has deselected x. Ringo's setting is the zero value, and always runs.
+func (s *Suite) skips(x setting) bool {
+	if len(s.Only) > 0 && x.name != "" {
+		return !slices.Contains(s.Only, x.name)
+	}
+	return x.fullOnly && s.Quick
 }
 
 // Supports reports whether peer has a benchmark for any case of j.
@@ -169,7 +163,13 @@ func (s *Suite) Supports(peer string, j Job) bool {
 func (s *Suite) Commands(j Job) []Command {
 	var list []Command
 	for _, memory := range s.memoryKinds(j) {
-		list = append(list, s.ringoCommand(memory, j))
+		list = append(list, s.ringoCommand(s.Arbench, memory, j))
+		if s.Baseline != "" {
+			c := s.ringoCommand(s.Baseline, memory, j)
+			c.library = "baseline " + filepath.Base(s.Baseline)
+			c.baseline = true
+			list = append(list, c)
+		}
 	}
 
 	for _, x := range s.settings(j) {
@@ -182,7 +182,22 @@ func (s *Suite) Commands(j Job) []Command {
 			list = append(list, s.peerCommand(x, in, j))
 		}
 	}
+
+	bindAll(list, j.binding())
 	return list
+}
+
+// bindAll gives the ranks of all libraries the same binding, which may be empty.
+func bindAll(commands []Command, binding workload.Binding) {
+	for i := range commands {
+		c := &commands[i]
+		if c.library == machine { // binds its own threads
+			continue
+		}
+		c.binding = binding
+		c.measuresDistance = len(binding) == 2 // more ranks have several distances
+		c.env = append(c.env, workload.BindingVariable+"="+binding.String())
+	}
 }
 
 // memoryKinds returns the configurations of Ringo for j.
@@ -196,8 +211,9 @@ func (s *Suite) memoryKinds(j Job) []string {
 	return []string{string(bench.Unregistered), string(bench.Registered)}
 }
 
-func (s *Suite) ringoCommand(memory string, j Job) Command {
-	rank := RankConfig{Options: s.Options, Transport: j.Transport, Memory: bench.MemoryKind(memory), GPU: s.GPU}
+func (s *Suite) ringoCommand(program, memory string, j Job) Command {
+	rank := workload.RankConfig{Options: s.Options, Transport: j.Transport, Memory: bench.MemoryKind(memory), GPU: s.GPU}
+	rank.Bound = len(j.binding()) > 0
 	if len(s.Hosts) == 0 {
 		rank.LocalRanks = j.Ranks
 	}
@@ -208,8 +224,8 @@ func (s *Suite) ringoCommand(memory string, j Job) Command {
 		library:     ringo,
 		config:      memory,
 		cases:       s.cases(setting{}, j),
-		args:        []string{s.Arbench, "vs"},
-		env:         []string{RankVariable + "=" + string(config)},
+		args:        []string{program, "vs"},
+		env:         []string{workload.RankVariable + "=" + string(config)},
 		connections: j.Ranks,
 	}
 	if len(s.Hosts) > 0 {
@@ -218,13 +234,12 @@ func (s *Suite) ringoCommand(memory string, j Job) Command {
 		// encrypt their payloads either.
 		c.env = append(c.env, "RINGO_STORE=", "RINGO_JOB=", "RINGO_TOKEN=", "RINGO_TOKEN_FILE=",
 			"RINGO_TLS_CERT=", "RINGO_TLS_KEY=", "RINGO_TLS_CA=", "RINGO_PLAINTEXT=true")
-		s.place(&c, s.installed["openmpi"][0].launcher, s.Arbench, "vs")
+		s.place(&c, s.installed["openmpi"][0].launcher, program, "vs")
 	}
 	return c
 }
 
-// place makes c run program under Open MPI's launcher, with an equal block of ranks on each host. The
-// ranks are not bound to cores, because NCCL and Ringo use several threads.
+// place makes c run program under Open MPI's launcher, with an equal block of ranks on each host.
 func (s *Suite) place(c *Command, launcher string, program ...string) {
 	perHost := c.job.Ranks / max(len(s.Hosts), 1)
 	c.hosts = s.Hosts
@@ -264,6 +279,7 @@ func (s *Suite) peerCommand(x setting, in installation, j Job) Command {
 		peer:        x.peer,
 		library:     in.name,
 		config:      x.name,
+		settings:    oneLine(x.env + " " + x.flags),
 		cases:       s.cases(x, j),
 		env:         append(s.environment(x.peer, j), strings.Fields(x.env)...),
 		connections: j.Ranks,
@@ -279,12 +295,8 @@ func (s *Suite) peerCommand(x setting, in installation, j Job) Command {
 	case x.peer == "gloo":
 		c.args = []string{in.program, "--np", ranks}
 	case x.peer == "openmpi", x.peer == "baidu":
-		// --oversubscribe allows more ranks than physical cores, but disables the default binding.
-		binding := "core:overload-allowed"
-		if j.oversubscribed() {
-			binding = "none"
-		}
-		c.args = []string{in.launcher, "--oversubscribe", "--bind-to", binding, "-n", ranks, in.program}
+		// --oversubscribe allows more ranks than physical cores. The ranks bind themselves.
+		c.args = []string{in.launcher, "--oversubscribe", "--bind-to", "none", "-n", ranks, in.program}
 	default:
 		c.args = []string{in.launcher, "-n", ranks, in.program}
 	}
@@ -297,8 +309,5 @@ func (s *Suite) peerCommand(x setting, in installation, j Job) Command {
 func protocolFlags(o workload.Options) []string {
 	flags := fmt.Sprintf("--type %s --mode %s --iters %d --warmup %d --budget %g",
 		o.Type, o.Mode, o.Iterations, o.WarmUp, o.Budget.Seconds())
-	if o.Rewrite {
-		flags += " --rewrite"
-	}
 	return strings.Fields(flags)
 }

@@ -29,11 +29,10 @@ func TestCommands(t *testing.T) {
 			WarmUp:     10,
 			Budget:     250 * time.Millisecond,
 			Mode:       bench.Latency,
-			Rewrite:    true,
 		},
 	}
-	const ringoOptions = `"bfloat16","Iterations":100,"WarmUp":10,"Budget":250000000,"Mode":"latency","Rewrite":true`
-	const peerOptions = "bfloat16 --mode latency --iters 100 --warmup 10 --budget 0.25 --rewrite"
+	const ringoOptions = `"bfloat16","Iterations":100,"WarmUp":10,"Budget":250000000,"Mode":"latency"`
+	const peerOptions = "bfloat16 --mode latency --iters 100 --warmup 10 --budget 0.25"
 	for _, operation := range workload.Operations() {
 		s.Cases = append(s.Cases, workload.Case{Operation: operation, Bytes: 8}, workload.Case{Operation: operation, Bytes: 1 << 28})
 	}
@@ -62,12 +61,53 @@ func TestCommands(t *testing.T) {
 	}
 }
 
+// TestAllRanksAreBoundAlike also checks that the baseline is neither this version nor a peer.
+func TestAllRanksAreBoundAlike(t *testing.T) {
+	s := Suite{Baseline: "bin/old", Peers: Peers(), Cases: []workload.Case{scanCase}}
+	s.installed = map[string][]installation{"openmpi": {{name: "openmpi"}}, "mpich": {{name: "mpich"}}}
+
+	for _, j := range []Job{{"shm", 2}, {"tcp", 2}, {"shm", runtime.NumCPU() + 1}} {
+		binding := workload.NewBinding(j.Ranks)
+		isPeer := map[string]bool{}
+		for _, c := range s.Commands(j) {
+			isPeer[c.library] = c.isPeer()
+			assert.Contains(t, c.env, workload.BindingVariable+"="+binding.String(), c)
+			assert.Equal(t, len(binding) == 2, c.measuresDistance, c)
+		}
+		assert.Equal(t, map[string]bool{ringo: false, "baseline old": false, "openmpi": true, "mpich": true}, isPeer)
+	}
+}
+
+func TestDrawSizes(t *testing.T) {
+	for seed := range uint64(100) {
+		sizes := DrawSizes(seed, "scan")
+		require.Len(t, sizes, len(sizeBounds)-1)
+		for i, size := range sizes {
+			inRange := sizeBounds[i] <= float64(size) && float64(size) < sizeBounds[i+1]
+			assert.True(t, inRange && size%4 == 0, "seed %d: %v", seed, sizes)
+		}
+
+		assert.NotEqual(t, sizes, DrawSizes(seed+1, "scan"))
+		assert.NotEqual(t, sizes, DrawSizes(seed, "reduce"))
+	}
+
+	// A published seed must keep its meaning.
+	assert.Equal(t, []int{72, 5808, 37640, 2036768}, DrawSizes(1, "allreduce"))
+}
+
 func TestSettingCovers(t *testing.T) {
 	training := workload.Case{Operation: "training"} // counts as large
 	s := Suite{Cases: []workload.Case{scanCase, reduceCase, training}}
 	assert.Equal(t, []workload.Case{scanCase}, s.cases(setting{to: small}, Job{}))
 	assert.Equal(t, []workload.Case{reduceCase, training}, s.cases(setting{from: small}, Job{}))
 	assert.Equal(t, []workload.Case{reduceCase}, s.cases(setting{operations: allReduceOnly}, Job{}))
+}
+
+func TestOnlyOverridesQuick(t *testing.T) {
+	s := Suite{Cases: []workload.Case{scanCase}, Quick: true, Only: []string{"rare"}}
+	assert.Equal(t, s.Cases, s.cases(setting{name: "rare", fullOnly: true}, Job{}))
+	assert.Empty(t, s.cases(setting{name: "default"}, Job{}))
+	assert.Equal(t, s.Cases, s.ringoCommand("arbench", "unregistered", Job{}).cases)
 }
 
 func TestYieldOnlyWhenOversubscribed(t *testing.T) {

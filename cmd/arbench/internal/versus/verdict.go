@@ -2,6 +2,7 @@ package versus
 
 import (
 	"cmp"
+	"maps"
 	"math"
 	"slices"
 
@@ -30,64 +31,76 @@ type ratio struct {
 	// too few rounds.
 	Low    float64 `json:"low,omitempty"`
 	High   float64 `json:"high,omitempty"`
+	Noise  float64 `json:"noise"` // median absolute deviation of the rounds, relative to Median
 	Rounds int     `json:"rounds"`
 }
 
 func (q ratio) hasInterval() bool { return q.High > 0 }
 
-// A cell compares Ringo with all peers in one case.
+// A cell compares Ringo with all peers in one case, at one distance.
 type cell struct {
 	workload.Case
 	Time       float64 `json:"ringo_us"`
 	LowerBound float64 `json:"lower_bound_us,omitempty"`
+	Speedup    float64 `json:"speedup,omitempty"` // the baseline's time divided by Ringo's
 	Verdict    string  `json:"verdict"`
 	Ratios     []ratio `json:"ratios"` // lowest first; the first is the ratio of the cell
 }
 
-// A table holds the cells of one job and memory kind. Its statistics cover the cells with a ratio.
-type table struct {
-	Job
-	Memory    string         `json:"memory"`
-	Placement placement      `json:"placement"`
-	Compared  int            `json:"compared"`
-	Min       float64        `json:"min_ratio"`
-	MinCase   workload.Case  `json:"min_case"`
-	GeoMean   float64        `json:"geomean_ratio"`
-	Verdicts  map[string]int `json:"verdicts"`
-	Cells     []cell         `json:"cells"`
+func (c cell) hasRatio() bool { return len(c.Ratios) > 0 }
+
+// A view is the part of the samples that were taken at one distance.
+type view struct {
+	mode     bench.Mode
+	distance distance
+	all      distances
 }
 
-// time returns the statistic by which samples are compared.
-func (r *Results) time(sample workload.Result) float64 {
-	if r.config.Options.Mode == bench.Throughput {
-		return sample.Mean
+// times returns the statistic by which the samples of k are compared, by round.
+func (v view) times(c *contender, k workload.Case) map[int]float64 {
+	times := map[int]float64{}
+	for round, sample := range c.samples[k] {
+		d, stable := v.all.of(sample)
+		// The lower bound has no ranks, and so no distance.
+		inView := c.library == machine || stable && d == v.distance
+		if !inView {
+			continue
+		}
+
+		times[round] = sample.Median
+		if v.mode == bench.Throughput {
+			times[round] = sample.Mean
+		}
 	}
-	return sample.Median
+	return times
 }
 
 // median returns the median time over all rounds, or 0 if there is no sample.
-func (r *Results) median(c *contender, k workload.Case) float64 {
-	var times []float64
-	for _, sample := range c.samples[k] {
-		times = append(times, r.time(sample))
-	}
-	return bench.Median(times)
+func (v view) median(c *contender, k workload.Case) float64 {
+	return bench.Median(slices.Collect(maps.Values(v.times(c, k))))
 }
 
 // ratio pairs the samples of peer and own by round. It reports false if there is no pair, or if
 // their placements differ.
-func (r *Results) ratio(peer, own *contender, k workload.Case) (ratio, bool) {
+func (v view) ratio(peer, own *contender, k workload.Case) (ratio, bool) {
 	var values []float64
-	for round, theirs := range peer.samples[k] {
-		if ours, ok := own.samples[k][round]; ok {
-			values = append(values, r.time(theirs)/r.time(ours))
+	ownTimes := v.times(own, k)
+	for round, theirs := range v.times(peer, k) {
+		if ours, ok := ownTimes[round]; ok {
+			values = append(values, theirs/ours)
 		}
 	}
 	if len(values) == 0 || peer.placement.match(own.placement) != nil {
 		return ratio{}, false
 	}
 
-	q := ratio{Peer: peer.String(), Time: r.median(peer, k), Median: bench.Median(values), Rounds: len(values)}
+	q := ratio{Peer: peer.String(), Time: v.median(peer, k), Median: bench.Median(values), Rounds: len(values)}
+	var deviations []float64
+	for _, value := range values {
+		deviations = append(deviations, math.Abs(value/q.Median-1))
+	}
+	q.Noise = bench.Median(deviations)
+
 	sample := benchmath.NewSample(values, &benchmath.DefaultThresholds)
 	summary := benchmath.AssumeNothing.Summary(sample, confidence)
 	enoughRounds := !math.IsInf(summary.Lo, 0) && !math.IsInf(summary.Hi, 0)
@@ -97,30 +110,48 @@ func (r *Results) ratio(peer, own *contender, k workload.Case) (ratio, bool) {
 	return q, true
 }
 
-// compare judges own against the peers in job.
-func (r *Results) compare(job []*contender, own *contender, k workload.Case) cell {
-	c := cell{Case: k, Time: r.median(own, k)}
-	supporting := map[string]bool{} // libraries that support k
-	measured := map[string]bool{}   // those of them that have a result in some configuration
+// compare judges own against the other contenders of job.
+func (v view) compare(job []*contender, own *contender, k workload.Case) cell {
+	c := cell{Case: k, Time: v.median(own, k)}
+	var peers []*contender // that support k
 	for _, other := range job {
-		if other.library == machine {
-			c.LowerBound = r.median(other, k)
-		}
-		if !other.isPeer() || !slices.Contains(other.cases, k) {
-			continue
-		}
-
-		supporting[other.library] = true
-		if q, ok := r.ratio(other, own, k); ok {
-			measured[other.library] = true
-			c.Ratios = append(c.Ratios, q)
+		switch {
+		case other.library == machine:
+			c.LowerBound = v.median(other, k)
+		case other.baseline && other.config == own.config:
+			q, _ := v.ratio(other, own, k)
+			c.Speedup = q.Median
+		case other.isPeer() && slices.Contains(other.cases, k):
+			peers = append(peers, other)
 		}
 	}
 
-	slices.SortStableFunc(c.Ratios, func(a, b ratio) int { return cmp.Compare(a.Median, b.Median) })
-	complete := len(measured) > 0 && len(measured) == len(supporting)
+	var complete bool
+	c.Ratios, complete = v.ratios(peers, own, k)
 	c.Verdict = verdict(c.Ratios, c.Time, complete)
 	return c
+}
+
+// ratios returns the ratios of peers, lowest first, and reports whether every library has one.
+//
+// It returns none if a configuration that works has no pair at this distance, because that one might
+// be the fastest.
+func (v view) ratios(peers []*contender, own *contender, k workload.Case) (ratios []ratio, complete bool) {
+	libraries := map[string]bool{}
+	measured := map[string]bool{}
+	for _, peer := range peers {
+		libraries[peer.library] = true
+		q, ok := v.ratio(peer, own, k)
+		if ok {
+			measured[peer.library] = true
+			ratios = append(ratios, q)
+		} else if v.distance.Name != "" && len(peer.samples[k]) > 0 {
+			return nil, false
+		}
+	}
+
+	slices.SortStableFunc(ratios, func(a, b ratio) int { return cmp.Compare(a.Median, b.Median) })
+	return ratios, len(measured) > 0 && len(measured) == len(libraries)
 }
 
 // verdict judges Ringo, whose median time is ownTime. It is behind if any interval lies below 1. It is
@@ -142,44 +173,4 @@ func verdict(ratios []ratio, ownTime float64, complete bool) string {
 		return ahead
 	}
 	return undecided
-}
-
-// table compares own with the peers in job in each of its cases.
-func (r *Results) table(job []*contender, own *contender) table {
-	t := table{Job: own.job, Memory: own.config, Placement: own.placement, Verdicts: map[string]int{}}
-	var logSum float64
-	for _, k := range own.cases {
-		c := r.compare(job, own, k)
-		t.Cells = append(t.Cells, c)
-		if len(c.Ratios) == 0 {
-			continue
-		}
-
-		lowest := c.Ratios[0].Median
-		if t.Compared == 0 || lowest < t.Min {
-			t.Min = lowest
-			t.MinCase = k
-		}
-		t.Compared++
-		t.Verdicts[c.Verdict]++
-		logSum += math.Log(lowest)
-	}
-
-	if t.Compared > 0 {
-		t.GeoMean = math.Exp(logSum / float64(t.Compared))
-	}
-	return t
-}
-
-// tables returns a table for each of Ringo's configurations in each job.
-func (r *Results) tables() []table {
-	var tables []table
-	for _, job := range r.jobs {
-		for _, own := range job {
-			if own.library == ringo {
-				tables = append(tables, r.table(job, own))
-			}
-		}
-	}
-	return tables
 }

@@ -12,8 +12,8 @@ import (
 )
 
 var (
-	reduceCase = workload.Case{Operation: "allreduce", Bytes: 1 << 20}
-	scanCase   = workload.Case{Operation: "scan", Bytes: 64}
+	reduceCase = workload.Case{Operation: "allreduce", Bytes: 1 << 20, Data: workload.Rewritten}
+	scanCase   = workload.Case{Operation: "scan", Bytes: 64, Data: workload.Rewritten}
 )
 
 // timed returns a contender with one sample of reduceCase per round. A time of 0 is a failed round.
@@ -35,7 +35,7 @@ func steady(library string, t float64) *contender {
 }
 
 // judge compares the first contender with the others.
-func judge(job ...*contender) cell { return new(Results).compare(job, job[0], reduceCase) }
+func judge(job ...*contender) cell { return view{}.compare(job, job[0], reduceCase) }
 
 // TestBimodalMachine uses samples constructed to match a run that was reported as "x1.44 ahead":
 // Ringo took 497.4 µs, MPICH 262.1 µs with ratios of 1.44 [0.42–2.06], and Open MPI 410.4 µs with
@@ -90,7 +90,7 @@ func TestPairing(t *testing.T) {
 
 func TestSummary(t *testing.T) {
 	// Ringo is 8 times as fast in reduceCase and half as fast in scanCase. The barrier has no samples.
-	cases := []workload.Case{reduceCase, scanCase, {Operation: "barrier"}}
+	cases := []workload.Case{reduceCase, scanCase, {Operation: "barrier", Data: workload.Rewritten}}
 	own := steady(ringo, 10)
 	own.cases = cases
 	own.samples[scanCase] = own.samples[reduceCase]
@@ -99,10 +99,44 @@ func TestSummary(t *testing.T) {
 	peer.samples[scanCase] = steady("a", 5).samples[reduceCase]
 
 	report := markdown(t, &Results{config: Config{Cases: cases}, jobs: [][]*contender{{own, peer}}})
-	assert.Contains(t, report, "| shm, 2 ranks, x | 2 of 3 | 0.50 (scan:64) | 2.00 | 1 | 0 | 1 |")
+	assert.Contains(t, report, "| shm, 2 ranks, x | - | **2.00** | 1 of 2 |")
+	assert.Contains(t, report,
+		"| shm, 2 ranks | x | rewritten | - | 2 of 3 | **2.00** | 1 (50%) | 0.50–8.00 | 1 / 1 | 9 | ±0% | 0.50 scan:64, 8.00 allreduce:1M |")
 	assert.Contains(t, report, "| allreduce | 1M | 8.00▲ |")
 	assert.Contains(t, report, "| barrier | - | - |")
 	assert.Contains(t, report, "| scan:64 | 10 | 5 | a x | 0.50 | 0.50–0.50 | behind |")
+}
+
+func TestNoise(t *testing.T) {
+	c := judge(steady(ringo, 1), timed("a", 1.8, 2, 2, 2.2, 20))
+	assert.InDelta(t, 0.1, c.Ratios[0].Noise, 1e-9)
+}
+
+// TestSelectedCases checks that a selected case is reported, but does not affect the mean.
+func TestSelectedCases(t *testing.T) {
+	cases := []workload.Case{reduceCase, scanCase}
+	own, peer := steady(ringo, 10), steady("a", 20)
+	own.cases = cases
+	own.samples[scanCase] = steady(ringo, 1).samples[reduceCase]
+	peer.cases = cases
+	peer.samples[scanCase] = peer.samples[reduceCase]
+
+	r := &Results{config: Config{Cases: cases, Selected: cases[1:]}, jobs: [][]*contender{{own, peer}}}
+	assert.InDelta(t, 2, r.tables()[0].Summary.GeoMean, 1e-9)
+	assert.Contains(t, markdown(t, r), "| rewritten | - | scan:64 | 1 | 20 | a x | 20.00 |")
+}
+
+func TestBaseline(t *testing.T) {
+	old := steady("baseline old", 5)
+	old.baseline = true
+	r := &Results{
+		config: Config{Cases: []workload.Case{reduceCase}},
+		jobs:   [][]*contender{{steady(ringo, 10), old, steady("a", 20)}},
+	}
+
+	report := markdown(t, r)
+	assert.Contains(t, report, "| 1 of 1 | **2.00** |", "the baseline must not count as a peer")
+	assert.Contains(t, report, "| rewritten | - | 0.50 | 0.50 allreduce:1M |")
 }
 
 func markdown(t *testing.T, r *Results) string {

@@ -26,10 +26,23 @@ func Operations() []string {
 		"startwait", "inflight", "varying", "userop", "prescaled", "training"}
 }
 
-// Case is one operation at one size.
+// Data is what a rank does with its buffers between calls.
+type Data string
+
+// The kinds of data.
+const (
+	// Rewritten data models an application: each rank rewrites its input before a call, which is not
+	// timed, and reads the result after it, which is.
+	Rewritten Data = "rewritten"
+	// Unchanged data stays in the cache of the rank that last read it, as in most benchmarks.
+	Unchanged Data = "unchanged"
+)
+
+// Case is one operation at one size, with one kind of data.
 type Case struct {
 	Operation string `json:"operation"`
 	Bytes     int    `json:"size"` // 0 if the operation takes no size
+	Data      Data   `json:"-"`
 }
 
 // Sized reports whether the operation takes a size.
@@ -38,6 +51,7 @@ func (c Case) Sized() bool { return bench.Operation(c.Operation).Sized() }
 // Partitioned reports whether the operation divides its array into one block per rank.
 func (c Case) Partitioned() bool { return bench.Operation(c.Operation).Collective().HasBlocks() }
 
+// String returns the operation and the size, as in "scan:64K".
 func (c Case) String() string {
 	if !c.Sized() {
 		return c.Operation
@@ -51,7 +65,6 @@ type Options struct {
 	Iterations, WarmUp int           // upper limits per case
 	Budget             time.Duration // for the timed iterations of a case
 	Mode               bench.Mode
-	Rewrite            bool // rewrite the input before each iteration and read the result after it
 }
 
 // Result is the measurement of a case. Times are microseconds per iteration.
@@ -60,31 +73,35 @@ type Result struct {
 	Min, Median, P99 float64
 	Wrong            int // incorrect elements on all ranks
 	Mean, CPU        float64
+	Before, After    float64 // round trips of the job's [Line] in nanoseconds, or 0 if it has none
 }
 
 // ResultColumns names the fields of [Result.String].
-const ResultColumns = "iters,min_us,median_us,p99_us,wrong,mean_us,cpu_us"
+const ResultColumns = "iters,min_us,median_us,p99_us,wrong,mean_us,cpu_us,before_ns,after_ns"
 
 // String formats r as a reply of the control protocol.
 func (r Result) String() string {
-	return fmt.Sprintf("%d,%.3f,%.3f,%.3f,%d,%.3f,%.3f", r.Iterations, r.Min, r.Median, r.P99, r.Wrong, r.Mean, r.CPU)
+	return fmt.Sprintf("%d,%.3f,%.3f,%.3f,%d,%.3f,%.3f,%.0f,%.0f",
+		r.Iterations, r.Min, r.Median, r.P99, r.Wrong, r.Mean, r.CPU, r.Before, r.After)
 }
 
 // ParseResult parses a reply of the control protocol.
 func ParseResult(line string) (Result, error) {
 	var r Result
-	_, err := fmt.Sscanf(line, "%d,%f,%f,%f,%d,%f,%f\n", &r.Iterations, &r.Min, &r.Median, &r.P99, &r.Wrong, &r.Mean, &r.CPU)
+	_, err := fmt.Sscanf(line, "%d,%f,%f,%f,%d,%f,%f,%f,%f\n",
+		&r.Iterations, &r.Min, &r.Median, &r.P99, &r.Wrong, &r.Mean, &r.CPU, &r.Before, &r.After)
 	positive := r.Median > 0 && r.Mean > 0 // false for NaN
 	if err != nil || !positive {
-		return Result{}, fmt.Errorf("invalid reply %.60q: want %s with positive times", line, ResultColumns)
+		return Result{}, fmt.Errorf("invalid reply %.60q: want %s with positive times; run make peers again", line, ResultColumns)
 	}
 	return r, nil
 }
 
 // Serve answers the requests on control as one rank of g, until control reaches EOF. The buffers
-// are on device unless it is nil.
+// are on device unless it is nil. line may be nil.
 func Serve(
-	ctx context.Context, g *allreduce.Group, o Options, memory bench.MemoryKind, device reduce.Device, control io.ReadWriter,
+	ctx context.Context, g *allreduce.Group, o Options, memory bench.MemoryKind, device reduce.Device,
+	line *Line, control io.ReadWriter,
 ) error {
 	typ, err := reduce.ParseType(o.Type)
 	if err != nil {
@@ -96,7 +113,6 @@ func Serve(
 		WarmUp:     o.WarmUp,
 		Budget:     o.Budget,
 		Mode:       o.Mode,
-		Rewrite:    o.Rewrite,
 		Memory:     memory,
 		Device:     device,
 	}
@@ -105,35 +121,53 @@ func Serve(
 		return err
 	}
 
-	err = answerRequests(ctx, meter, control)
+	err = answerRequests(ctx, meter, line, control)
 	return errors.Join(err, meter.Close())
 }
 
-func answerRequests(ctx context.Context, meter *bench.Meter, control io.ReadWriter) error {
+func answerRequests(ctx context.Context, meter *bench.Meter, line *Line, control io.ReadWriter) error {
 	requests := bufio.NewScanner(control)
 	for requests.Scan() {
 		var c Case
-		if _, err := fmt.Sscan(requests.Text(), &c.Operation, &c.Bytes); err != nil {
+		if _, err := fmt.Sscan(requests.Text(), &c.Operation, &c.Bytes, &c.Data); err != nil {
 			return fmt.Errorf("invalid request %q: %w", requests.Text(), err)
 		}
 
-		sample, err := meter.Measure(ctx, bench.Operation(c.Operation), c.Bytes)
+		reply, err := measure(ctx, meter, line, c)
 		if err != nil {
 			return fmt.Errorf("%v: %w", c, err)
-		}
-
-		reply := Result{
-			Iterations: sample.Iterations,
-			Min:        sample.Min,
-			Median:     sample.P50,
-			P99:        sample.P99,
-			Wrong:      int(sample.Wrong),
-			Mean:       sample.Mean,
-			CPU:        sample.CPU,
 		}
 		if _, err := fmt.Fprintln(control, reply); err != nil {
 			return err
 		}
 	}
 	return requests.Err()
+}
+
+// measure measures c between two round trips of line.
+func measure(ctx context.Context, meter *bench.Meter, line *Line, c Case) (Result, error) {
+	before, err := line.roundTrip(ctx)
+	if err != nil {
+		return Result{}, err
+	}
+	sample, err := meter.Measure(ctx, bench.Operation(c.Operation), c.Bytes, c.Data == Rewritten)
+	if err != nil {
+		return Result{}, err
+	}
+	after, err := line.roundTrip(ctx)
+	if err != nil {
+		return Result{}, err
+	}
+
+	return Result{
+		Iterations: sample.Iterations,
+		Min:        sample.Min,
+		Median:     sample.P50,
+		P99:        sample.P99,
+		Wrong:      int(sample.Wrong),
+		Mean:       sample.Mean,
+		CPU:        sample.CPU,
+		Before:     before,
+		After:      after,
+	}, nil
 }

@@ -27,7 +27,7 @@ func serve(ctx context.Context, g *allreduce.Group, o Options, memory bench.Memo
 		io.Writer
 	}{strings.NewReader(strings.Join(requests, "\n")), &replies}
 
-	err := Serve(ctx, g, o, memory, nil, control)
+	err := Serve(ctx, g, o, memory, nil, nil, control)
 	return slices.Collect(strings.Lines(replies.String())), err
 }
 
@@ -37,14 +37,14 @@ func TestServe(t *testing.T) {
 	var requests []string
 	for _, operation := range Operations() {
 		if (Case{Operation: operation}).Sized() {
-			requests = append(requests, operation+" 15004")
+			requests = append(requests, operation+" 15004 unchanged", operation+" 15004 rewritten")
 		}
 	}
-	requests = append(requests, "barrier 0")
+	requests = append(requests, "barrier 0 unchanged")
 
 	options := map[bench.MemoryKind]Options{
 		bench.Unregistered: {Type: "float32", Iterations: 1, Mode: bench.Latency},
-		bench.Registered:   {Type: "bfloat16", Iterations: 1, Mode: bench.Latency, Rewrite: true},
+		bench.Registered:   {Type: "bfloat16", Iterations: 1, Mode: bench.Latency},
 		bench.HugePages:    {Type: "float32", Iterations: 2, Mode: bench.Throughput},
 	}
 	for memory, o := range options {
@@ -72,14 +72,21 @@ func TestOperationsMatchPeers(t *testing.T) {
 	assert.Equal(t, regexp.MustCompile(`\w+`).FindAllString(list, -1), Operations())
 }
 
+func TestResultSurvivesFormatting(t *testing.T) {
+	want := Result{Iterations: 1, Min: 2, Median: 3, P99: 4, Wrong: 5, Mean: 6, CPU: 7, Before: 8, After: 9}
+	got, err := ParseResult(want.String())
+	require.NoError(t, err)
+	assert.Equal(t, want, got)
+}
+
 func TestParseResultErrors(t *testing.T) {
 	invalid := map[string]string{
 		"empty":           "",
-		"too few fields":  "9,1,2",
-		"too many fields": "9,1,2,3,0,2,4,5",
-		"not a number":    "9,1,x,3,0,2,4",
-		"zero median":     "9,1,0,3,0,2,4",
-		"NaN median":      "9,1,NaN,3,0,2,4",
+		"too few fields":  "9,1,2,3,0,2,4",
+		"too many fields": "9,1,2,3,0,2,4,90,90,5",
+		"not a number":    "9,1,x,3,0,2,4,0,0",
+		"zero median":     "9,1,0,3,0,2,4,0,0",
+		"NaN median":      "9,1,NaN,3,0,2,4,0,0",
 	}
 	for name, line := range invalid {
 		_, err := ParseResult(line)

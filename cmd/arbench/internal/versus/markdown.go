@@ -1,0 +1,338 @@
+package versus
+
+import (
+	"bufio"
+	"cmp"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
+)
+
+const legend = `A cell's ratio is the median over rounds of a peer's time divided by Ringo's, for the peer
+configuration with the lowest ratio. Below 1, Ringo is slower. Noise is the typical deviation of one
+round from that median. Ringo is ahead (▲) if the 95% confidence interval lies above 1 for every
+peer, and behind (▼) if it lies below 1 for any. Intervals need at least 6 rounds.`
+
+// WriteMarkdown writes the conditions, the summaries, a matrix of ratios and the details of every cell.
+func (r *Results) WriteMarkdown(out io.Writer) error {
+	w := bufio.NewWriter(out)
+	tables := r.tables()
+
+	fmt.Fprint(w, "## Conditions\n\n")
+	r.writeNotes(w, "- ")
+	r.writeSettings(w)
+
+	fmt.Fprintf(w, "\n## Summary\n\n%s\n", legend)
+	summarized := slices.DeleteFunc(slices.Clone(tables), func(t table) bool { return t.Summary.Cells == 0 })
+	if len(summarized) > 0 {
+		writeOverview(w, summarized)
+		writeSummary(w, summarized)
+		writeSpeedups(w, summarized)
+	}
+	r.writeSelected(w, tables)
+
+	fmt.Fprint(w, "\n## Operations\n")
+	for _, data := range r.config.kindsOfData() {
+		r.writeMatrix(w, tables, data)
+	}
+
+	fmt.Fprint(w, "\n## Details\n")
+	for _, t := range tables {
+		t.writeDetails(w)
+		if t.Transport == Auto {
+			t.writePeers(w)
+		}
+	}
+	return w.Flush()
+}
+
+// writeSettings writes what distinguishes each peer configuration from the library's defaults.
+func (r *Results) writeSettings(w io.Writer) {
+	var rows []string
+	for _, c := range r.contenders() {
+		if !c.isPeer() {
+			continue
+		}
+		row := formatRow(c.job.Transport, c.String(), formatCode(c.settings))
+		if !slices.Contains(rows, row) {
+			rows = append(rows, row)
+		}
+	}
+
+	writeHeader(w, "transport", "peer", "settings")
+	fmt.Fprint(w, strings.Join(rows, ""))
+}
+
+// conditionColumns names the entries that [table.conditions] returns.
+var conditionColumns = []string{"job", "memory", "data", "distance"}
+
+func (t table) conditions() []string {
+	return []string{t.Job.String(), t.Memory, string(t.Data), cmp.Or(t.distance.Name, "-")}
+}
+
+// title joins the conditions of t.
+func (t table) title() string {
+	return strings.TrimSuffix(strings.Join(t.conditions(), ", "), ", -")
+}
+
+// Descriptions for readers who do not know the flags.
+var (
+	memoryLabels   = map[string]string{string(bench.Unregistered): "slices", string(bench.Registered): "`Alloc` buffers"}
+	distanceLabels = map[string]string{near: "shared cache", far: "separate caches", single: "only one occurred"}
+)
+
+// writeOverview writes the main results, which are those with rewritten data, if there are any.
+func writeOverview(w io.Writer, tables []table) {
+	omitted := func(t table) bool { return t.Data != workload.Rewritten || t.Summary.Compared == 0 }
+	tables = slices.DeleteFunc(slices.Clone(tables), omitted)
+	if len(tables) == 0 {
+		return
+	}
+
+	writeHeader(w, "rewritten data", "cache distance", "speed relative to the best peer", fmt.Sprint("cells below ", lossRatio))
+	for _, t := range tables {
+		s := t.Summary
+		writeRow(w,
+			fmt.Sprintf("%v, %s", t.Job, cmp.Or(memoryLabels[t.Memory], t.Memory)),
+			cmp.Or(distanceLabels[t.distance.Name], "-"),
+			fmt.Sprintf("**%.2f**", s.GeoMean),
+			fmt.Sprintf("%d of %d", s.Losses, s.Compared))
+	}
+}
+
+// writeSummary writes one row of statistics per table.
+func writeSummary(w io.Writer, tables []table) {
+	statistics := []string{"geometric mean", fmt.Sprint("below ", lossRatio), "quartiles", "▲ / ▼", "rounds", "noise", "worst cells"}
+	writeHeader(w, slices.Concat(conditionColumns, []string{"cells"}, statistics)...)
+
+	for _, t := range tables {
+		s := t.Summary
+		row := append(t.conditions(), fmt.Sprintf("%d of %d", s.Compared, s.Cells))
+		if s.Compared == 0 {
+			writeRow(w, append(row, blanks(len(statistics))...)...)
+			continue
+		}
+
+		noise := "-"
+		if s.Rounds > 1 {
+			noise = fmt.Sprintf("±%.0f%%", 100*s.Noise)
+		}
+		row = append(row,
+			fmt.Sprintf("**%.2f**", s.GeoMean),
+			fmt.Sprintf("%d (%.0f%%)", s.Losses, 100*float64(s.Losses)/float64(s.Compared)),
+			fmt.Sprintf("%.2f–%.2f", s.LowerQuartile, s.UpperQuartile),
+			fmt.Sprintf("%d / %d", s.Verdicts[ahead], s.Verdicts[behind]),
+			fmt.Sprint(s.Rounds),
+			noise,
+			formatExtremes(s.Worst))
+		writeRow(w, row...)
+	}
+}
+
+func (t table) hasBaseline() bool {
+	return slices.ContainsFunc(t.Cells, func(c cell) bool { return c.Speedup > 0 })
+}
+
+// writeSpeedups compares Ringo with the baseline, if there is one.
+func writeSpeedups(w io.Writer, tables []table) {
+	if !slices.ContainsFunc(tables, table.hasBaseline) {
+		return
+	}
+
+	writeHeader(w, slices.Concat(conditionColumns, []string{"speedup over the baseline", "worst cells"})...)
+	for _, t := range tables {
+		s := t.Summary
+		writeRow(w, append(t.conditions(), formatFactor(s.Speedup), formatExtremes(s.WorstSpeedup))...)
+	}
+}
+
+// writeSelected writes the cells that the summaries omit.
+func (r *Results) writeSelected(w io.Writer, tables []table) {
+	if len(r.config.Selected) == 0 {
+		return
+	}
+
+	columns := cellColumns{speedup: slices.ContainsFunc(tables, table.hasBaseline)}
+	writeHeader(w, slices.Concat(conditionColumns, []string{"case"}, columns.header())...)
+	for _, t := range tables {
+		for _, c := range t.Cells {
+			if slices.Contains(r.config.Selected, c.Case) {
+				writeRow(w, slices.Concat(t.conditions(), []string{c.String()}, columns.row(c))...)
+			}
+		}
+	}
+}
+
+// writeMatrix writes one row per operation and one column per table with the given data. Each entry
+// lists the ratios at all sizes.
+func (r *Results) writeMatrix(w io.Writer, tables []table, data workload.Data) {
+	tables = slices.DeleteFunc(slices.Clone(tables), func(t table) bool { return t.Data != data })
+	header := []string{"operation", "sizes"}
+	for _, t := range tables {
+		header = append(header, t.title())
+	}
+	writeHeader(w, header...)
+
+	for _, operation := range workload.Operations() {
+		elsewhere := func(k workload.Case) bool { return k.Operation != operation || k.Data != data }
+		cases := slices.DeleteFunc(slices.Clone(r.config.Cases), elsewhere)
+		if len(cases) == 0 {
+			continue
+		}
+
+		row := []string{operation, joinCases(cases, formatSize)}
+		for _, t := range tables {
+			row = append(row, joinCases(cases, t.formatRatio))
+		}
+		writeRow(w, row...)
+	}
+}
+
+// joinCases formats each case and separates the results with slashes.
+func joinCases(cases []workload.Case, format func(workload.Case) string) string {
+	var entries []string
+	for _, k := range cases {
+		entries = append(entries, format(k))
+	}
+	return strings.Join(entries, " / ")
+}
+
+// verdictMarks holds the mark that follows a ratio. An undecided one has none.
+var verdictMarks = map[string]string{ahead: "▲", behind: "▼"}
+
+func (t table) formatRatio(k workload.Case) string {
+	for _, c := range t.Cells {
+		if c.Case == k && c.hasRatio() {
+			return formatFactor(c.Ratios[0].Median) + verdictMarks[c.Verdict]
+		}
+	}
+	return "-"
+}
+
+// writeDetails writes one row per cell.
+func (t table) writeDetails(w io.Writer) {
+	columns := cellColumns{
+		speedup:    t.hasBaseline(),
+		lowerBound: slices.ContainsFunc(t.Cells, func(c cell) bool { return c.LowerBound > 0 }),
+	}
+	writeHeader(w, append([]string{t.title()}, columns.header()...)...)
+	for _, c := range t.Cells {
+		writeRow(w, append([]string{c.String()}, columns.row(c)...)...)
+	}
+}
+
+// cellColumns selects the optional columns of a table with one row per cell.
+type cellColumns struct{ speedup, lowerBound bool }
+
+func (columns cellColumns) header() []string {
+	header := slices.Concat([]string{"Ringo µs"}, ratioColumns, []string{"verdict"})
+	if columns.speedup {
+		header = append(header, "speedup over the baseline")
+	}
+	if columns.lowerBound {
+		header = append(header, "lower bound µs")
+	}
+	return header
+}
+
+// row describes c and the peer configuration that has the lowest ratio.
+func (columns cellColumns) row(c cell) []string {
+	comparison := blanks(len(ratioColumns) + 1)
+	if c.hasRatio() {
+		comparison = append(c.Ratios[0].columns(), c.Verdict)
+	}
+
+	row := append([]string{formatTime(c.Time)}, comparison...)
+	if columns.speedup {
+		row = append(row, formatFactor(c.Speedup))
+	}
+	if columns.lowerBound {
+		row = append(row, formatTime(c.LowerBound))
+	}
+	return row
+}
+
+// writePeers writes the result of every peer configuration and the placement that they share.
+func (t table) writePeers(w io.Writer) {
+	writeHeader(w, append([]string{"all peers"}, ratioColumns...)...)
+	for _, c := range t.Cells {
+		for _, q := range c.Ratios {
+			writeRow(w, append([]string{c.String()}, q.columns()...)...)
+		}
+	}
+
+	fmt.Fprintln(w)
+	for rank, l := range t.Placement {
+		fmt.Fprintf(w, "- rank %d: %v\n", rank, l)
+	}
+}
+
+// ratioColumns names the entries that [ratio.columns] returns.
+var ratioColumns = []string{"peer µs", "peer", "ratio", "interval"}
+
+func (q ratio) columns() []string {
+	interval := "-"
+	if q.hasInterval() {
+		interval = fmt.Sprintf("%.2f–%.2f", q.Low, q.High)
+	}
+	return []string{formatTime(q.Time), q.Peer, formatFactor(q.Median), interval}
+}
+
+func formatSize(k workload.Case) string {
+	if !k.Sized() {
+		return "-"
+	}
+	return bench.FormatSize(k.Bytes)
+}
+
+func formatExtremes(list []extreme) string {
+	if len(list) == 0 {
+		return "-"
+	}
+
+	var entries []string
+	for _, x := range list {
+		entries = append(entries, fmt.Sprintf("%.2f %v", x.Value, x.Case))
+	}
+	return strings.Join(entries, ", ")
+}
+
+func formatFactor(x float64) string {
+	if x == 0 {
+		return "-"
+	}
+	return fmt.Sprintf("%.2f", x)
+}
+
+func formatTime(us float64) string {
+	switch {
+	case us == 0:
+		return "-"
+	case us < 100:
+		return fmt.Sprintf("%.3g", us)
+	}
+	return fmt.Sprintf("%.0f", us)
+}
+
+func formatCode(text string) string {
+	if text == "" {
+		return "-"
+	}
+	return "`" + text + "`"
+}
+
+func blanks(n int) []string { return slices.Repeat([]string{"-"}, n) }
+
+func writeHeader(w io.Writer, columns ...string) {
+	fmt.Fprintln(w)
+	writeRow(w, columns...)
+	fmt.Fprintln(w, strings.Repeat("|---", len(columns))+"|")
+}
+
+func writeRow(w io.Writer, columns ...string) { fmt.Fprint(w, formatRow(columns...)) }
+
+func formatRow(columns ...string) string { return "| " + strings.Join(columns, " | ") + " |\n" }

@@ -1,0 +1,140 @@
+package workload
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
+	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/tcp"
+)
+
+// RankVariable is the environment variable that makes "arbench vs" run Ringo's ranks. It holds
+// a [RankConfig] as JSON.
+const RankVariable = "ARBENCH_VS_RANK"
+
+// AutoTransport is the transport of a job in which each library makes its own choice.
+const AutoTransport = "auto"
+
+// RankConfig configures one of Ringo's ranks.
+type RankConfig struct {
+	Options   Options
+	Transport string // "shm", "tcp" or AutoTransport
+	Memory    bench.MemoryKind
+	GPU       bool
+	Bound     bool // each rank has its own CPUs; see [BindingVariable]
+
+	// LocalRanks is the number of ranks that "arbench vs" launches on this host, or 0 if another
+	// launcher starts them.
+	LocalRanks int
+}
+
+// RunRanks runs Ringo's side of a comparison: either one rank, or the parent of local ranks.
+// encoded is the value of [RankVariable], which those ranks inherit. Even success is returned as
+// a cli.Status, which only sets the exit status.
+func RunRanks(encoded string) error {
+	var c RankConfig
+	if err := json.Unmarshal([]byte(encoded), &c); err != nil {
+		return fmt.Errorf("%s: %w", RankVariable, err)
+	}
+	ctx := context.Background()
+
+	if c.LocalRanks > 0 && !selflaunch.IsChild() {
+		job := selflaunch.Job{Program: "arbench", Args: []string{"vs"}, Ranks: c.LocalRanks}
+		return cli.Status(job.Run(ctx))
+	}
+
+	launcher, err := selflaunch.Detect()
+	if err != nil {
+		return err
+	}
+	status := launcher.RunRank("arbench", func() error {
+		if err := bindRank(launcher.Rank); err != nil {
+			return err
+		}
+		return runRank(ctx, c)
+	})
+	return cli.Status(status)
+}
+
+// bindRank applies the job's binding, if it has one that is not yet in effect.
+func bindRank(rank int) error {
+	binding := os.Getenv(BindingVariable)
+	if binding == "" {
+		return nil
+	}
+
+	cpus, err := cpusOfRank(binding, rank)
+	if err != nil {
+		return err
+	}
+	return restartOn(cpus)
+}
+
+// runRank runs one of Ringo's ranks. Apart from forcing TCP, it uses the default settings.
+func runRank(ctx context.Context, c RankConfig) (err error) {
+	var config allreduce.Config
+	if c.Transport == "tcp" {
+		config.Drivers = []transport.Driver{tcp.New(tcp.Config{Listen: "127.0.0.1"})}
+	}
+
+	var device reduce.Device
+	bufferLocation := HostMemory
+	if c.GPU {
+		gpu, err := cuda.OpenLocal()
+		if err != nil {
+			return err
+		}
+		defer gpu.Close()
+		config.Device = gpu
+		device = gpu
+		bufferLocation = gpu.PCI()
+	}
+
+	g, err := allreduce.Join(ctx, config)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		closeErr := g.Close()
+		err = cmp.Or(err, closeErr) // Close repeats the error of an aborted group
+	}()
+
+	info := g.Info()
+	version := "Ringo " + allreduce.Version
+	if c.Transport == AutoTransport {
+		version += " over " + info.Transport
+	} else if info.Transport != c.Transport {
+		return fmt.Errorf("transport is %s, want %s: %s", info.Transport, c.Transport, info.Reason)
+	}
+
+	// The line's file is removed once all ranks have connected.
+	line, err := OpenLine(os.Getenv(LineVariable), g.Rank())
+	if err != nil {
+		return err
+	}
+	defer line.Close()
+
+	control, err := Dial(ctx, g.Rank(), bufferLocation, version)
+	if err != nil {
+		return err
+	}
+	defer control.Close()
+
+	var requests io.ReadWriter = control
+	if c.Bound {
+		if requests, err = keepAwake(control); err != nil {
+			return err
+		}
+	}
+	return Serve(ctx, g, c.Options, c.Memory, device, line, requests)
+}
