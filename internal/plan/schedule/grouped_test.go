@@ -71,7 +71,7 @@ func TestGroupedPlans(t *testing.T) {
 			p := sch.Plan()
 			require.NoError(t, verify.Check(p), "%v %s %+v", c, name, shape)
 
-			if shape.Ranks <= 26 { // the interleaver has a letter per rank
+			if shape.Ranks < 26 { // the interleaver needs a letter per rank, and one more
 				_, err = plantest.NewInterleaver(p).Run(rng)
 				require.NoError(t, err, "%v %s %+v", c, name, shape)
 			}
