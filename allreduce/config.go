@@ -591,8 +591,8 @@ func (c *Config) sharedSettings() string {
 	}, "\n")
 }
 
-// pipeline returns the part of c that is needed to run collectives. The staging block and Coarse depend
-// on the other ranks, which are not known yet, so package bootstrap replaces them.
+// pipeline returns the part of c that is needed to run collectives. Coarse depends on the other ranks,
+// which are not known yet, so package bootstrap sets it.
 func (c *Config) pipeline() pipeline.Config {
 	return pipeline.Config{
 		Rank:              c.Rank,
@@ -600,7 +600,6 @@ func (c *Config) pipeline() pipeline.Config {
 		SubChunk:          c.Tuning.SubChunk,
 		Coarse:            c.Device != nil,
 		Depth:             c.Tuning.Depth,
-		StagingBlock:      pipeline.DefaultStagingBlock(0),
 		RegisterThreshold: c.Tuning.RegisterThreshold,
 		GPUPath:           c.Tuning.GPUPath,
 		DisablePeerAccess: c.Tuning.DisablePeerAccess,

@@ -8,10 +8,8 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
-	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -62,23 +60,22 @@ func (g *Group) do(ctx context.Context, r *Request) error {
 	return g.doQueued(ctx, r)
 }
 
-// A boundCall is a compiled call and the buffers it last ran on.
+// A boundCall is a compiled call and the buffers it last ran on. It must not be copied.
 type boundCall struct {
-	compiled *planner.CompiledCall
+	compiled planner.CompiledCall
 	binding  buffers.Binding
 	dst, src uintptr // addresses of the buffers
 }
 
-// isSmall reports whether binding the buffers would be a measurable part of a call.
+// maxKeptBinding is the buffer size in bytes up to which binding is a measurable part of a call.
+const maxKeptBinding = 1 << 20
+
 func (b *boundCall) isSmall() bool {
 	job := &b.compiled.Job
-	return job.Eager != nil || max(job.SourceLen, job.ResultLen) <= pipeline.MaxEagerSize
+	return max(job.SourceLen, job.ResultLen) <= maxKeptBinding
 }
 
 // dispatch plans r, binds its buffers and runs it. The caller holds g.mu.
-//
-// Every function call is a measurable part of a small collective. That is why binding is written out
-// here, and why resolve and isSmall must stay small enough to be inlined.
 func (g *Group) dispatch(ctx context.Context, r *Request) error {
 	if err := g.health.Err(); err != nil {
 		return err
@@ -109,20 +106,10 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 		}
 	}
 
-	// If the binding is still valid, these buffers have been checked and the job has the right events.
-	// Those of a persistent request never change. Any other request with events is bound for one run
-	// only (see selectCall and worthKeeping), and Release clears them.
-	job := &bound.compiled.Job
 	if !g.buffers.Valid(&bound.binding) {
-		dst, src, err := request.checkBuffers(&job.Layout)
-		if err != nil {
+		if err := g.bind(bound, request); err != nil {
 			return err
 		}
-		if err := g.buffers.Bind(&bound.binding, job, dst, src); err != nil {
-			return err
-		}
-		job.WaitEvent = request.WaitEvent
-		job.DoneEvent = request.DoneEvent
 	}
 
 	err := g.runCollective(ctx, request, bound)
@@ -133,6 +120,25 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 		bound.binding.Release()
 	}
 	return err
+}
+
+// bind checks the buffers and events of r, and sets them in the job of b.
+//
+// They need no new check while the binding is valid. The events of a persistent request never change, and any other
+// request with events is bound for one run only (see selectCall and dispatch).
+func (g *Group) bind(b *boundCall, r *Request) error {
+	job := &b.compiled.Job
+	dst, src, err := r.checkBuffers(&job.Layout)
+	if err != nil {
+		return err
+	}
+	if err := g.buffers.Bind(&b.binding, job, dst, src); err != nil {
+		return err
+	}
+
+	job.WaitEvent = r.WaitEvent
+	job.DoneEvent = r.DoneEvent
+	return nil
 }
 
 // prepareBarrier sets g.barrier. As a persistent request, it does not displace g.last.
@@ -158,10 +164,10 @@ func (g *Group) resolve(r *Request) (*Request, *boundCall) {
 	}
 }
 
-// selectCall sets b.compiled for r. It keeps the binding only if r repeats the last call on the same
+// selectCall compiles r into b. It keeps the binding only if r repeats the last call on the same
 // host buffers.
 func (g *Group) selectCall(b *boundCall, r *Request) error {
-	sameCall := b.compiled != nil && r.matches(&b.compiled.Call)
+	sameCall := b.compiled.Choice != nil && r.matches(&b.compiled.Call)
 	dst, src := r.Dst.Address(), r.Src.Address()
 	repeated := sameCall && dst == b.dst && src == b.src
 	if !repeated || r.usesDevice() {
@@ -169,21 +175,16 @@ func (g *Group) selectCall(b *boundCall, r *Request) error {
 		b.dst, b.src = dst, src
 	}
 
-	if !sameCall {
-		var call planner.Call
-		r.setCall(&call)
-		compiled, err := g.planner.Lookup(&call)
-		b.compiled = compiled // nil after an error, so that no later call matches
-		if err != nil {
-			return err
-		}
+	if sameCall {
+		return nil
 	}
+	return g.compile(&b.compiled, r)
+}
 
-	// Calls that differ only in the prescale factor share a cache entry.
-	if w := b.compiled.Job.Wire; w != nil {
-		w.Prescale, _ = r.Op.Factor()
-	}
-	return nil
+// compile compiles the collective r into compiled.
+func (g *Group) compile(compiled *planner.CompiledCall, r *Request) error {
+	r.setCall(&compiled.Call)
+	return g.planner.Compile(compiled)
 }
 
 // barrierAllReduce returns the collective that implements a barrier: no rank can complete an
@@ -204,12 +205,11 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 
 	// The fingerprint that the peers receive includes the sequence number, so they also notice a rank
 	// that has skipped a call.
-	compiled := b.compiled
+	compiled := &b.compiled
 	job := &compiled.Job
 	seq := g.health.Progress.Begin(&compiled.Fingerprint)
 	g.health.Digest.Add(compiled.Hash)
-	wire.SetSeq(job.Fingerprint[:], seq)
-	job.Seq = uint32(seq)
+	job.SetSeq(seq)
 
 	g.recorder.Begin(ctx, compiled, seq)
 	if compiled.UserOp { // see inOperator

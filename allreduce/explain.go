@@ -13,14 +13,10 @@ type Choice struct {
 	Algorithm string
 	// Protocol names the way in which the ranks exchange the data:
 	//
-	//   - "eager": each input travels whole, in one message per peer.
-	//   - "eager-bruck": whole inputs are forwarded in the rounds of a Bruck allgather.
+	//   - "steps": each rank runs the steps of the algorithm in order. This applies to every call within a
+	//     host, whose data is copied through shared memory or read from the peers' buffers, and to small calls
+	//     between hosts.
 	//   - "pipelined": the steps of the algorithm overlap, with one message per sub-chunk.
-	//   - "shm-eager": each input is copied whole to shared memory, where the peers read it.
-	//   - "shm-direct": ranks access each other's buffers. Those that are not from [Alloc] are copied
-	//     through shared memory or read with cross-memory attach.
-	//   - "shm-or-pipelined": a Scan or AllToAllV on one host reads the peers' buffers, and falls
-	//     back to "pipelined" if those of some rank do not allow it.
 	//   - "gpu-peer-access": ranks read each other's GPU memory. They fall back to the protocol for
 	//     host buffers unless all report this one and can map each other's memory; see [Info.GPU].
 	//   - "rendezvous": a send waits for its receive before it transfers most of the data. Shorter sends
@@ -51,7 +47,7 @@ type Candidate struct {
 // newChoice returns the Choice for r, whose compiled call is given. It shares no memory with the
 // planner's cache.
 func newChoice(r *Request, compiled *planner.CompiledCall) Choice {
-	c := &compiled.Choice
+	c := compiled.Choice
 	others := make([]Candidate, len(c.Others))
 	for i, candidate := range c.Others {
 		others[i] = Candidate(candidate)
@@ -95,11 +91,9 @@ func (g *Group) Explain(r Request) (Choice, error) {
 		r = barrierAllReduce()
 	}
 
-	var call planner.Call
-	r.setCall(&call)
-	compiled, err := g.planner.Compile(&call)
-	if err != nil {
+	var compiled planner.CompiledCall
+	if err := g.compile(&compiled, &r); err != nil {
 		return Choice{}, err
 	}
-	return newChoice(&r, compiled), nil
+	return newChoice(&r, &compiled), nil
 }

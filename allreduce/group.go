@@ -73,6 +73,7 @@ type Group struct {
 	mu      sync.Mutex
 	last    boundCall   // of the latest non-persistent collective
 	barrier *Persistent // created on first use
+	batch   batch
 }
 
 // newGroup returns a group that owns mesh. If a peer failed late in the bootstrap, mesh is already

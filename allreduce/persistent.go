@@ -7,7 +7,6 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
-	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -50,16 +49,12 @@ func (g *Group) Prepare(r Request) (*Persistent, error) {
 	return p, nil
 }
 
-// prepareCollective compiles r and registers its buffers. It bypasses the planner's cache, because
-// the job stays bound to these buffers and so cannot be shared with other calls.
+// prepareCollective compiles r and registers its buffers.
 func (p *Persistent) prepareCollective(r *Request) error {
-	var call planner.Call
-	r.setCall(&call)
-	compiled, err := p.g.planner.Compile(&call)
+	err := p.g.compile(&p.bound.compiled, r)
 	if err != nil {
 		return err
 	}
-	p.bound.compiled = compiled
 
 	p.lease, err = p.g.buffers.LeaseCollective(r.hold(nil), r.Src, r.Dst)
 	return err

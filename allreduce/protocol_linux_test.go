@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -41,7 +40,7 @@ func TestExplainedProtocolRuns(t *testing.T) {
 	}
 
 	if groupsRun == len(groups) { // otherwise -run has excluded some
-		all := []string{"eager", "eager-bruck", "pipelined", "shm-eager", "shm-direct", "shm-or-pipelined", "gpu-peer-access"}
+		all := []string{"steps", "pipelined", "gpu-peer-access"}
 		assert.ElementsMatch(t, all, slices.Collect(maps.Keys(explained)))
 	}
 }
@@ -98,11 +97,8 @@ func protocolCases(ranks int) []protocolCase {
 type protocolRun struct {
 	explained string
 
-	inputLen      int  // bytes of this rank's input on the wire
-	longestEager  int  // bytes of the longest message that contains both a fingerprint and a payload
-	startedFlow   bool // it has sent a fingerprint without a payload
-	exposedBuffer bool // it has looked up the address under which local ranks find a buffer
-	peerAccess    bool
+	startedFlow bool // it has sent a fingerprint without a payload
+	peerAccess  bool
 }
 
 // runProtocolCases runs the cases on one group, and returns the runs by case and rank.
@@ -171,8 +167,7 @@ func (c *protocolCase) run(ctx context.Context, g *allreduce.Group, m mem.Memory
 	if err != nil {
 		return err
 	}
-	elements := r.Src.Len() / c.call.typ.Size()
-	*record = protocolRun{explained: choice.Protocol, inputLen: elements * reduce.Float32.Size()}
+	*record = protocolRun{explained: choice.Protocol}
 	if err := g.Do(ctx, r); err != nil {
 		return err
 	}
@@ -191,20 +186,7 @@ func (c *protocolCase) check(t *testing.T, runs []protocolRun) {
 		}
 	}
 
-	want := []string{explained}
-	switch {
-	case explained == "shm-direct" && c.buffers == inSlices: // may be copied, like an eager input
-		want = append(want, "shm-eager")
-	case explained == "shm-or-pipelined" && c.buffers == onGPUsButRank0:
-		want = []string{"pipelined"}
-	case explained == "shm-or-pipelined": // an AllToAllV copies small sources
-		want = []string{"shm-direct", "shm-eager"}
-		exposed := c.buffers == fromAlloc && c.call.count*c.call.typ.Size() >= 1<<10
-		if c.call.collective == schedule.Scan && !exposed {
-			want = append(want, "pipelined")
-		}
-	}
-	assert.Contains(t, want, observedProtocol(runs), "%v in %s", c.call, c.buffers)
+	assert.Equal(t, explained, observedProtocol(runs), "%v in %s", c.call, c.buffers)
 }
 
 // observedProtocol infers the protocol from the actions of all ranks.
@@ -213,16 +195,10 @@ func observedProtocol(runs []protocolRun) string {
 	switch {
 	case some(func(r protocolRun) bool { return r.startedFlow }):
 		return "pipelined"
-	case some(func(r protocolRun) bool { return r.longestEager > job.FingerprintSize+r.inputLen }): // it has forwarded inputs
-		return "eager-bruck"
-	case some(func(r protocolRun) bool { return r.longestEager > 0 }):
-		return "eager"
 	case some(func(r protocolRun) bool { return r.peerAccess }):
 		return "gpu-peer-access"
-	case some(func(r protocolRun) bool { return r.exposedBuffer }):
-		return "shm-direct"
 	default:
-		return "shm-eager"
+		return "steps"
 	}
 }
 
@@ -273,11 +249,6 @@ func (t sharedProtocolSpy) Listen(ctx context.Context) (transport.Listener, erro
 	return protocolSpyTransport{t.sharedTransport, t.record}.Listen(ctx)
 }
 
-func (t sharedProtocolSpy) Address(r transport.MemoryRegion, off int) (transport.Address, bool) {
-	t.record.exposedBuffer = true
-	return t.sharedTransport.Address(r, off)
-}
-
 type protocolSpyListener struct {
 	transport.Listener
 	record *protocolRun
@@ -294,12 +265,9 @@ type protocolSpyConn struct {
 }
 
 func (c protocolSpyConn) PostSend(r transport.Request) error {
-	const fingerprintTag, eagerTag = 1, 2 // see docs/WIRE.md
-	switch r.Tag {
-	case fingerprintTag:
+	const fingerprintTag = 1 // see docs/WIRE.md
+	if r.Tag == fingerprintTag {
 		c.record.startedFlow = true
-	case eagerTag:
-		c.record.longestEager = max(c.record.longestEager, r.Len)
 	}
 	return c.Conn.PostSend(r)
 }

@@ -16,6 +16,8 @@ import (
 //	           |                                    ^
 //	           +------------- failQueued -----------+
 //
+// Small collectives that follow the first one may make progress with it; see batch.
+//
 // Group.mu is locked before the Tracker.
 type queue struct {
 	drain func()         // Group.drainQueue, stored so that starting it does not allocate
@@ -26,6 +28,7 @@ type queue struct {
 	lifecycle.Tracker
 	head, tail   *Work
 	running      bool // head is running
+	batched      int  // number of collectives, from head on, whose buffers a batch may be using
 	advanced     bool // a collective has completed since the latest handoff
 	workerActive bool
 	closed       bool
@@ -39,8 +42,8 @@ type queuedCollective struct {
 }
 
 // largeRequest is the buffer size in bytes from which the worker starts at once, and not only after
-// lifecycle.HandoffDelay.
-const largeRequest = 128 << 10
+// lifecycle.HandoffDelay. Waking it is then a negligible part of the collective, even if Wait follows at once.
+const largeRequest = 16 << 20
 
 // requestPool holds the copies of queued requests, so that a Work does not have to.
 var requestPool = sync.Pool{New: func() any { return new(Request) }}
@@ -178,13 +181,24 @@ func (g *Group) dispatchHead() error {
 	q := &g.queue
 	ctx := q.head.op.Context()
 	request := q.head.collective.request
+	if q.batched == 0 && q.head != q.tail {
+		q.batched = g.batch.collect(q.head)
+	}
 
 	q.running = true
 	q.Unlock()
 	defer func() { // also in a panic, which the caller's deferred Unlock would turn into a fatal error
 		q.Lock()
 		q.running = false
+		q.batched = g.batch.remaining()
 	}()
+
+	if err := g.startBatch(ctx); err != nil {
+		return err
+	}
+	if g.batch.remaining() > 0 {
+		return g.runBatched(ctx, request)
+	}
 	return g.dispatch(ctx, request)
 }
 
@@ -284,14 +298,22 @@ func (q *queue) failQueued(err error) {
 	q.Lock()
 	defer q.Unlock()
 
-	w := q.head
+	inUse := q.batched
 	if q.running {
+		inUse = max(inUse, 1)
+	}
+	w := q.head
+	for range inUse {
 		w = w.collective.next
 	}
+
 	for w != nil {
 		next := w.collective.next
 		q.remove(w, err)
 		w = next
+	}
+	if q.batched > 0 {
+		q.startWorker() // which fails them
 	}
 }
 

@@ -264,7 +264,8 @@ func (g *Group) validateRequest(r *Request) error {
 
 	var call planner.Call
 	r.setCall(&call)
-	layout, err := g.planner.Layout(&call)
+	var layout schedule.Layout
+	err := g.planner.Layout(&layout, &call)
 	if err != nil {
 		return err
 	}

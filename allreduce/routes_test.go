@@ -67,7 +67,7 @@ func TestLocalPeersBypassTransport(t *testing.T) {
 	// With a count of 10, flat takes an eager protocol: direct messages on 5 ranks, and Bruck on 4.
 	t.Run("pipelined", func(t *testing.T) { checkBypass(t, []int{0, 0, 0, 1, 1}, 10_000) })
 	t.Run("eager", func(t *testing.T) { checkBypass(t, []int{0, 0, 0, 1, 1}, 10) })
-	t.Run("eager-bruck", func(t *testing.T) { checkBypass(t, []int{0, 1, 0, 0}, 10) })
+	t.Run("bruck", func(t *testing.T) { checkBypass(t, []int{0, 1, 0, 0}, 10) })
 }
 
 func checkBypass(t *testing.T, hostOf []int, count int) {
@@ -139,18 +139,17 @@ func randomRoutes(rnd *rand.Rand, c allreduce.Config, n int) ([]allreduce.Config
 	return configs, fmt.Sprintf("hosts %v, %s, sub-chunk %d, depth %d", hostOf, c.Tuning.Algorithm, c.Tuning.SubChunk, c.Tuning.Depth)
 }
 
-// TestEagerOnHosts runs small collectives back to back on hosts of different sizes, so that ranks publish
+// TestStepsOnHosts runs small collectives back to back on hosts of different sizes, so that ranks publish
 // their next inputs while their local peers still read the previous ones.
-func TestEagerOnHosts(t *testing.T) {
+func TestStepsOnHosts(t *testing.T) {
 	for _, c := range []struct {
-		hosts    []int
-		protocol string
-		largest  int // a count of float32 at or near the limit of the protocol
+		hosts   []int
+		largest int // a count of float32 at or near the limit
 	}{
-		{[]int{2, 1, 2}, "eager", 4096},
-		{[]int{3, 1}, "eager-bruck", 8184},
-		{[]int{1, 4, 3}, "eager-bruck", 4092},
-		{[]int{1, 29, 3}, "eager-bruck", 7680}, // one message carries most of the inputs
+		{[]int{2, 1, 2}, 4096},
+		{[]int{3, 1}, 4096}, // from here on with a Bruck allgather
+		{[]int{1, 4, 3}, 3840},
+		{[]int{1, 29, 3}, 4096}, // the first rank sends most of the inputs, in more buffers than it may have at once
 	} {
 		t.Run(fmt.Sprint(c.hosts), func(t *testing.T) {
 			hostOf := fillHosts(c.hosts)
@@ -158,8 +157,8 @@ func TestEagerOnHosts(t *testing.T) {
 			configs := hostConfigs(hostOf, withAlgorithm(allreduce.Config{}, "allreduce:flat"))
 
 			requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
-				// 28 elements are the most that fit in a header.
-				for step, count := range slices.Repeat([]int{1, c.largest, 0, 28, 29, 1000, 1000}, 3) {
+				// 26 elements are the most that fit in a slot.
+				for step, count := range slices.Repeat([]int{1, c.largest, 0, 26, 27, 1000, 1000}, 3) {
 					x := make([]float32, count)
 					want := make([]float32, count)
 					for i := range x {
@@ -172,7 +171,7 @@ func TestEagerOnHosts(t *testing.T) {
 					if err != nil {
 						return err
 					}
-					assert.Equal(t, c.protocol, choice.Protocol, "count %d", count)
+					assert.Equal(t, "steps", choice.Protocol, "count %d", count)
 
 					if err := g.Do(ctx, request); err != nil {
 						return err
@@ -185,19 +184,19 @@ func TestEagerOnHosts(t *testing.T) {
 	}
 }
 
-// TestEagerBuffersArePinnedEarly checks that the largest messages of a Bruck allgather, which hosts of
+// TestBuffersArePinnedEarly checks that the largest messages of a Bruck allgather, which hosts of
 // different sizes exchange, need no new registration. The application may have exhausted the limit by then.
-func TestEagerBuffersArePinnedEarly(t *testing.T) {
+func TestBuffersArePinnedEarly(t *testing.T) {
 	driver := withPinning(tcpDriver())
 	c := withAlgorithm(using(driver), "allreduce:flat")
 
 	requireNoErrors(t, runOnHosts(t, []int{3, 1}, c, func(ctx context.Context, g *allreduce.Group) error {
-		// After the second barrier, all ranks have completed their first eager collective.
+		// After the second barrier, all ranks have completed their first collective.
 		if err := errors.Join(g.Barrier(ctx), g.Barrier(ctx)); err != nil {
 			return err
 		}
 
 		driver.full.Store(true)
-		return allreduce.AllReduce(ctx, g, make([]float32, 8184), reduce.Sum)
+		return allreduce.AllReduce(ctx, g, make([]float32, 4096), reduce.Sum)
 	}))
 }

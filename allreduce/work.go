@@ -18,9 +18,9 @@ type Work struct {
 	collective queuedCollective
 }
 
-// Start validates r, queues it and returns immediately. The collectives of a group run one at a time,
-// in the order of the calls, on a background goroutine or in [Work.Wait]. The caller must not access
-// the buffers until the work has completed.
+// Start validates r, queues it and returns immediately. The collectives of a group take effect in the order
+// of the calls, on a background goroutine or in [Work.Wait]. Small ones that do not depend on each other's
+// buffers share their round trips. The caller must not access the buffers until the work has completed.
 //
 // ctx applies to the operation itself, as in [Group.Do], from now until it completes.
 //

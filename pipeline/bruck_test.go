@@ -14,12 +14,9 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// TestEagerBruck checks that large groups reduce small inputs in rank order over O(log n)
+// TestBruck checks that large groups reduce small inputs in rank order over O(log n)
 // connections per rank, as the message size grows and shrinks.
-//
-// The plans are "flat", because the eager protocol runs no others. In a group of more than
-// program.MaxMeshRanks (32), it replaces their direct sends with a Bruck allgather of the inputs.
-func TestEagerBruck(t *testing.T) {
+func TestBruck(t *testing.T) {
 	leak.Check(t)
 	// 33 is the smallest such group. With 64, a power of two, the allgather uses recursive doubling.
 	for _, ranks := range []int{33, 50, 64} {
@@ -29,7 +26,6 @@ func TestEagerBruck(t *testing.T) {
 		for _, count := range []int{1, 0, 1000, 4000, 3} {
 			checkFlatAllReduce(t, g, count)
 			checkFlatAllGather(t, g, count)
-			checkFlatReduceScatter(t, g, count/ranks)
 		}
 
 		// In each round, a rank sends to one peer and receives from another.
@@ -66,14 +62,4 @@ func checkFlatAllGather(t *testing.T, g *testGroup, count int) {
 	for rank := range dst {
 		assert.True(t, reducetest.SameBits(want, dst[rank]), "rank %d of %d: wrong AllGather result", rank, ranks)
 	}
-}
-
-func checkFlatReduceScatter(t *testing.T, g *testGroup, count int) {
-	ranks := len(g.runners)
-	src := sources(ranks, count*ranks)
-	dst := zeros(ranks, count)
-
-	g.run(planOf(schedule.ReduceScatter, "flat", ranks), reduce.Sum, count, dst, src)
-	got := slices.Concat(dst...)
-	assert.True(t, reducetest.SameBits(rankSum(src), got), "%d ranks: wrong ReduceScatter result, count %d", ranks, count)
 }

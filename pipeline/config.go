@@ -22,9 +22,6 @@ const (
 	MaxDepth = 32
 )
 
-// maxStagingBlock is the largest valid Config.StagingBlock.
-const maxStagingBlock = 16 << 20
-
 // Config configures a [Runner]. The zero value is valid. No setting affects results.
 type Config struct {
 	// SubChunk is the maximum sub-chunk size in bytes. It must be the same on all ranks. Zero means
@@ -42,14 +39,10 @@ type Config struct {
 	// Ports is the number of NICs that each rank has at least, and over which Coarse therefore spreads a
 	// chunk. It must be the same on all ranks. Zero means 1.
 	Ports int
-	// Rank and WorldSize identify this rank. A zero WorldSize disables the eager protocol.
+	// Rank and WorldSize identify this rank. A zero WorldSize leaves small calls to the progress loop.
 	Rank, WorldSize int
 	// Host determines how long this rank spins before it yields or sleeps.
 	Host transport.Host
-	// StagingBlock is the size in bytes of the shared-memory blocks through which local ranks copy
-	// non-shared buffers. It must be a multiple of 4096, at most 16 MiB. Zero means
-	// DefaultStagingBlock(2).
-	StagingBlock int
 	// RegisterThreshold is the size in bytes from which unregistered memory is registered on demand
 	// instead of being copied through bounce buffers. Zero means [DefaultRegisterThreshold]. A
 	// negative value prefers copying at every size.
@@ -60,10 +53,6 @@ type Config struct {
 	DisablePeerAccess bool
 	// Logger receives warnings. If it is nil, they are discarded.
 	Logger *slog.Logger
-
-	// copyStrategy lets tests choose how local ranks read each other's non-shared buffers. The default
-	// depends on the collective and its size.
-	copyStrategy intranode.CopyStrategy
 }
 
 // Validate returns c with defaults applied. It fails if a field is out of range or the scratch
@@ -76,8 +65,6 @@ func (c Config) Validate(poolLimit int) (Config, error) {
 		return c, fmt.Errorf("pipeline: invalid GPU path %d, want 0 to %d", c.GPUPath, HostReduction)
 	case c.Depth < 1 || c.Depth > MaxDepth:
 		return c, fmt.Errorf("pipeline: depth %d, want 1 to %d", c.Depth, MaxDepth)
-	case c.StagingBlock < pageSize || c.StagingBlock > maxStagingBlock || c.StagingBlock%pageSize != 0:
-		return c, fmt.Errorf("pipeline: staging block of %d bytes, want a multiple of 4096 up to 16 MiB", c.StagingBlock)
 	case c.SubChunk < cacheLine:
 		return c, fmt.Errorf("pipeline: sub-chunk of %d bytes, want at least 64", c.SubChunk)
 	}
@@ -108,9 +95,6 @@ func (c *Config) applyDefaults() {
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
-	}
-	if c.StagingBlock == 0 {
-		c.StagingBlock = DefaultStagingBlock(2)
 	}
 }
 
@@ -147,35 +131,13 @@ func (c *Config) scratchScale() int {
 	return 1
 }
 
-// SegmentSize returns the size in bytes of the control segment that each local rank needs.
-func (c Config) SegmentSize() int {
-	local := c.intranode()
-	return local.SegmentSize()
-}
-
 // intranode returns the configuration of the shared-memory engine.
 func (c *Config) intranode() intranode.Config {
-	local := intranode.Config{
-		BlockSize:         c.StagingBlock,
-		CopyStrategy:      c.copyStrategy,
+	return intranode.Config{
 		DisablePeerAccess: c.DisablePeerAccess || c.GPUPath == HostReduction,
 		Host:              c.Host,
 		Logger:            c.Logger,
 	}
-	if local.BlockSize == 0 { // SegmentSize does not require a validated Config
-		local.BlockSize = DefaultStagingBlock(2)
-	}
-	return local
-}
-
-// DefaultStagingBlock returns the default staging block size in bytes for the given number of local
-// ranks. Two ranks are fastest with blocks that fit in the L2 cache. More ranks need larger blocks
-// to amortize synchronization. Above 16 ranks the size drops again to limit total memory.
-func DefaultStagingBlock(ranks int) int {
-	if ranks > 2 && ranks <= 16 {
-		return 1 << 20
-	}
-	return 256 << 10
 }
 
 // GPUPath selects how data in GPU memory is sent and reduced. All paths give the same result.

@@ -52,6 +52,7 @@ type devices struct {
 	// See runWithinHost.
 	withinHost Config
 	programs   map[programKey]*program.Program
+	flow       Job
 
 	pending  *staging.Queue // has the latest job's unfinished work, if any
 	reported bool           // the latest job has returned an error, so drain need not look for one
@@ -109,8 +110,7 @@ func (d *devices) dispatch(ctx context.Context, j *Job) error {
 		}
 	}
 
-	acceptsDeviceBuffers := m.Protocol == job.Pipelined || m.Protocol == job.SharedOrPipelined
-	if m.OnCopy || !acceptsDeviceBuffers {
+	if m.Protocol != job.Pipelined { // steps need host memory
 		return d.runOnHostCopy(ctx, j)
 	}
 	return d.r.runProtocol(ctx, j, m.Protocol) // connects, and continues in d.runFlow

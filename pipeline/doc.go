@@ -34,11 +34,10 @@
 //
 // # Protocols
 //
-// [Selector.Select] (protocol.go) chooses the protocol of a job once, when it is compiled.
-// [Runner.Run] passes the job to the engine that implements this protocol:
+// [Selector.Select] (protocol.go) chooses the protocol of a job, and [Runner.Run] passes the job to the engine
+// that implements it:
 //
-//   - The eager protocols (eager.go, bruck.go) send a small input in a single message.
-//   - Package pipeline/internal/intranode works directly on memory shared by local ranks.
+//   - Package pipeline/internal/steps runs every call within a host, and small calls between hosts.
 //   - The progress loop (loop.go) runs the five stages for everything else.
 //
 // The goroutine that calls Run owns all state, so the data path needs no locks. Dependencies

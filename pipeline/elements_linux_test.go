@@ -17,12 +17,10 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
-	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -132,23 +130,14 @@ func (g *elementGroup) buffer(t *testing.T, rank, n int) (job.Buffer, []byte) {
 
 // newJob returns rank's prepared job, without buffers.
 func (g *elementGroup) newJob(t *testing.T, rank int, c schedule.Collective, algorithm string, e elementType, count int) *pipeline.Job {
-	compile := func(name string) *program.Program {
-		p, err := program.Compile(planOf(c, name, len(g.runners)).Schedule(), rank)
-		require.NoError(t, err)
-		return p
-	}
-
-	p := compile(algorithm)
+	p := compilePlan(t, planOf(c, algorithm, len(g.runners)), rank, g.runners[rank].Selector(), count*e.typ.Size())
 	j := &pipeline.Job{Program: p, Layout: p.Schedule.Layout(e.typ.Size(), count), OnDevice: g.memory[rank] == deviceMemory}
-	if pull := algorithm + "-pull"; slices.Contains(schedule.Names(c), pull) {
-		j.Pull = compile(pull)
-	}
 	if c.Reduces() {
 		reducer, err := e.op.Reducer(e.typ)
 		require.NoError(t, err)
 		j.Reducer = reducer
 	}
-	j.Prepare(pipeline.MaxEagerSize)
+	j.Prepare()
 	return j
 }
 
@@ -230,8 +219,8 @@ type elementCase struct {
 	chunkSize int
 }
 
-// TestElementSizesInMessages covers sub-chunks, slots, bounce buffers, on-demand registration, the
-// eager protocols and host reduction of device buffers.
+// TestElementSizesInMessages covers sub-chunks, slots, bounce buffers, on-demand registration,
+// steps and host reduction of device buffers.
 func TestElementSizesInMessages(t *testing.T) {
 	for name, test := range map[string]elementCase{
 		"default":          {"ru", pipeline.Config{}, 140 << 10},
@@ -240,7 +229,7 @@ func TestElementSizesInMessages(t *testing.T) {
 		"bruck":            {"rudd", pipeline.Config{GPUPath: pipeline.HostStaging}, 6 << 10},
 	} {
 		t.Run(name, func(t *testing.T) {
-			test.cfg.WorldSize = len(test.memory) // enables the eager protocols
+			test.cfg.WorldSize = len(test.memory) // lets small calls run as steps
 			g := newMessageGroup(t, test.memory, test.cfg)
 			for _, algorithm := range []string{"ring", "pairwise", "flat"} {
 				g.checkReductions(t, algorithm, test.chunkSize)
@@ -249,18 +238,15 @@ func TestElementSizesInMessages(t *testing.T) {
 	}
 }
 
-// TestElementSizesInSharedMemory covers tiles, staging blocks and CMA scratch memory. A block of
-// 4096 bytes is too small for the larger elements.
+// TestElementSizesInSharedMemory covers the windows of staged and of lent chunks.
 func TestElementSizesInSharedMemory(t *testing.T) {
 	for name, test := range map[string]elementCase{
-		"zero copy":          {"sss", pipeline.Config{}, 40 << 10},
-		"large blocks":       {"rsr", pipeline.Config{}.WithCopyStrategy(intranode.LargeBlocks), 100 << 10},
-		"small blocks":       {"rrr", pipeline.Config{}.WithCopyStrategy(intranode.SmallBlocks), 40 << 10},
-		"tiny blocks":        {"rsr", pipeline.Config{StagingBlock: 4096}, 20 << 10},
-		"many ranks":         {strings.Repeat("r", 17), pipeline.Config{}, 1 << 10},
-		"cma":                {"rr", pipeline.Config{}.WithCopyStrategy(intranode.CMA), 260 << 10},
-		"devices":            {"dd", pipeline.Config{}, 520 << 10},
-		"tiny blocks, mixed": {"drs", pipeline.Config{StagingBlock: 4096}, 20 << 10},
+		"lent":          {"sss", pipeline.Config{}, 140 << 10},
+		"staged pair":   {"rr", pipeline.Config{}, 260 << 10},
+		"mixed":         {"rsr", pipeline.Config{}, 300 << 10},
+		"many ranks":    {strings.Repeat("r", 17), pipeline.Config{}, 1 << 10},
+		"devices":       {"dd", pipeline.Config{}, 520 << 10},
+		"mixed devices": {"drs", pipeline.Config{}, 70 << 10},
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := newSharedMemoryGroup(t, test.memory, test.cfg)

@@ -6,9 +6,10 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/pipeline/internal/steps"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
@@ -32,20 +33,20 @@ func newTestExecutor(t *testing.T) (*executor, transport.Transport, *mem.Pool) {
 	return exec, tr, pool
 }
 
-// TestBouncesCannotExhaustPool fills the pool with the bounce buffers of many peers. The largest eager
-// buffers and all slots must still be available.
+// TestBouncesCannotExhaustPool fills the pool with the bounce buffers of many peers. The most buffers
+// that steps use, and all slots, must still be available.
 func TestBouncesCannotExhaustPool(t *testing.T) {
 	exec, tr, pool := newTestExecutor(t)
 	for range 256 { // these would take 64 MiB
 		exec.reserveBounces(DefaultSubChunk, &channel{})
 	}
 
-	// The eager buffers fit in the headroom.
-	var b bruck
-	assert.NoError(t, b.grow(staging.PoolAllocator(tr, pool), program.MaxBruckBytes, program.MaxBruckBytes))
+	// The buffers of steps fit in the headroom.
+	engine := steps.New(nil, tr, staging.PoolAllocator(tr, pool), new(job.Control))
+	assert.NoError(t, engine.Reserve(steps.MaxBuffers))
 
 	// Slots fit only after resetSlots has freed the bounce buffers.
 	assert.ErrorIs(t, exec.slots.Reset(DefaultSubChunk, 1), mem.ErrPoolExhausted)
 	assert.NoError(t, exec.resetSlots(DefaultSubChunk, exec.capacity/DefaultSubChunk))
-	assert.NoError(t, b.close())
+	assert.NoError(t, engine.Close())
 }

@@ -6,15 +6,13 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/pipeline/internal/steps"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
 // In every run, the first message on each connection is a fingerprint, which describes the call. The
 // data follows without waiting for an answer. If two ranks have made different calls, the receiver
 // therefore sees the difference before it sees any data, and can report it instead of a wrong message.
-
-// fingerprintTag marks a message that contains only a fingerprint.
-const fingerprintTag = 1
 
 // fingerprints holds the buffers of the messages that start a run. They are numbered consecutively.
 // Each peer has one send buffer followed by one receive buffer per lane.
@@ -111,7 +109,7 @@ func (l *loop) sendFingerprints(c *channel) error {
 	f := &l.connections.fingerprints
 	l.job.PutFingerprint(f.bytes(c.fingerprint), l.job.Rank(), c.peer)
 
-	req := transport.Request{Len: job.FingerprintSize, Seq: l.job.Seq, Tag: fingerprintTag, ID: fingerprintID(fingerprintSent, 0)}
+	req := transport.Request{Len: job.FingerprintSize, Seq: l.job.Seq, Tag: steps.FingerprintTag, ID: fingerprintID(fingerprintSent, 0)}
 	req.Region, req.Off = f.at(c.fingerprint)
 	for _, conn := range c.active {
 		if err := conn.PostSend(req); err != nil {
@@ -131,9 +129,9 @@ func (l *loop) completeFingerprint(done *transport.Completion) error {
 		return nil
 	}
 
-	// A peer that runs an empty collective with the eager protocol sends just a fingerprint too. That
+	// A peer that runs an empty collective as steps sends just a fingerprint too. That
 	// is an error in any case, but comparing the fingerprints explains it.
-	holdsFingerprint := done.N == job.FingerprintSize && (done.Tag == fingerprintTag || done.Tag == eagerTag)
+	holdsFingerprint := done.N == job.FingerprintSize && (done.Tag == steps.FingerprintTag || done.Tag == steps.RecordsTag)
 	if holdsFingerprint && l.job.Check != nil {
 		buffer := int(id.index())
 		peer := f.peers[buffer]
@@ -143,7 +141,7 @@ func (l *loop) completeFingerprint(done *transport.Completion) error {
 		}
 	}
 
-	if done.N != job.FingerprintSize || done.Tag != fingerprintTag {
+	if done.N != job.FingerprintSize || done.Tag != steps.FingerprintTag {
 		return unexpectedMessage(l.tr, done, fmt.Sprintf("the fingerprint of operation %d", l.job.Seq))
 	}
 	return nil

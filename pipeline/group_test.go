@@ -130,10 +130,7 @@ func (g *testGroup) tryRun(plan schedule.Plan, op reduce.Op, count int, dst, src
 }
 
 func (g *testGroup) runRank(ctx context.Context, rank int, plan schedule.Plan, op reduce.Op, count int, dst, src []float32) error {
-	p, err := program.Compile(plan.Schedule(), rank)
-	if err != nil {
-		return err
-	}
+	p := compilePlan(g.t, plan, rank, g.runners[rank].Selector(), count*reduce.Float32.Size())
 	reducer, err := op.Reducer(reduce.Float32)
 	if err != nil {
 		return err
@@ -152,6 +149,24 @@ func (g *testGroup) runRank(ctx context.Context, rank int, plan schedule.Plan, o
 		return err
 	}
 	return errors.Join(source.Close(), result.Close()) // fails if a request is still outstanding
+}
+
+// compilePlan returns the program of rank for inputs of so many bytes. Like the planner, it replaces the direct sends of
+// a flat plan with a Bruck allgather where that applies.
+func compilePlan(t *testing.T, plan schedule.Plan, rank int, group pipeline.Selector, bytes int) *program.Program {
+	sched := plan.Schedule()
+	if group.WorldSize > 1 {
+		if named, err := schedule.Lookup(plan.Collective, plan.Name, schedule.Shape{Ranks: plan.Ranks, Root: plan.Root}); err == nil {
+			sched = named // it knows whether its steps may run in order
+		}
+		if plan.Name == "flat" && program.UsesBruck(plan.Collective, plan.Ranks, bytes, false) {
+			return program.CompileBruck(sched, rank)
+		}
+	}
+
+	p, err := program.Compile(sched, rank)
+	assert.NoError(t, err)
+	return p
 }
 
 // region returns the memory region for a buffer of rank.
@@ -250,7 +265,7 @@ func newJob(p *program.Program, reducer *reduce.Reducer, count int, source, resu
 	if p.Schedule.Collective.Reduces() {
 		j.Reducer = reducer
 	}
-	j.Prepare(pipeline.MaxEagerSize)
+	j.Prepare()
 	return j
 }
 

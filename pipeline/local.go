@@ -92,9 +92,7 @@ func (c *localChannel) publishRead(ws *windows) error {
 }
 
 // runMixed runs a prepared flow that has local routes.
-func (l *loop) runMixed(ctx context.Context) (err error) {
-	defer l.node.HandleFailure(&err)
-
+func (l *loop) runMixed(ctx context.Context) error {
 	device := intranode.Device{Device: l.executor.device, Queue: l.executor.local}
 	if err := l.node.Begin(ctx, l.job, device); err != nil {
 		return err
@@ -109,7 +107,6 @@ func (l *loop) runOnDevices(ctx context.Context, j *Job, exec *executor, cfg *Co
 		return false, err
 	}
 
-	defer l.node.HandleFailure(&err)
 	agreed, err := l.node.BeginOnDevices(ctx, j, intranode.Device{Device: exec.device, Queue: exec.local})
 	if !agreed || err != nil {
 		return false, err

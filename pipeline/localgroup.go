@@ -6,7 +6,7 @@ import "github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 // collectives in shared memory. It is a struct with these fields:
 //
 //	// SharedMemory must have mapped the control segments of Ranks, each of
-//	// Config.SegmentSize bytes.
+//	// SegmentSize(len(Ranks)) bytes.
 //	SharedMemory transport.SharedMemory
 //
 //	// Ranks lists the local ranks in ascending order, including this one.
@@ -34,7 +34,9 @@ type LocalGroup = intranode.LocalGroup
 // the call has succeeded on every rank.
 type Probe = intranode.Probe
 
-// ErrRootMismatch indicates that local ranks passed different roots to a collective. If each rank
-// named itself, the mismatch is detected only in the next collective. [Runner.Run] wraps it, so test
-// for it with errors.Is.
-var ErrRootMismatch = intranode.ErrRootMismatch
+// SegmentSize returns the size in bytes of the control segment that each of so many local ranks needs.
+func SegmentSize(ranks int) int { return intranode.SegmentSize(ranks) }
+
+// ErrEarlierMismatch indicates that local ranks made different calls, too long ago for Job.Check to tell which.
+// [Runner.Run] wraps it, so test for it with errors.Is.
+var ErrEarlierMismatch = intranode.ErrEarlierMismatch

@@ -11,7 +11,7 @@ import (
 
 const (
 	// maxOutbox limits the size of an outbox in bytes.
-	maxOutbox = maxHostCopy
+	maxOutbox = 8 << 20
 	// minOutboxCells lets the sender fill one cell while the receiver reads another.
 	minOutboxCells = 2
 	// maxOutboxCells holds one window of a chunk. More would only evict data from the cache.
@@ -83,8 +83,6 @@ func (l *loop) openOutbox() (mem.Memory, error) {
 		return l.node.Outbox(l.program.Rank, size)
 	}
 
-	// A job that runs on a copy has its source in hostCopy too. That job is flat, and its copy is shared
-	// and converted, so all its messages are read in place.
 	if l.ownOutbox.Len() == 0 {
 		buffer, err := l.hostCopy.Reserve(size, l.executor.device)
 		if err != nil {

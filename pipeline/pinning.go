@@ -4,13 +4,12 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/ringo-ccl/ringo/internal/engine/job"
-	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/pipeline/internal/steps"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// CheckPinning returns an error if tr cannot register the eager buffers for the given number of peers and
+// CheckPinning returns an error if tr cannot register the buffers of small calls with so many peers and
 // one slot of the largest sub-chunk, usually because of the locked memory limit. It lets a caller reject a
 // transport before it creates a Runner.
 //
@@ -21,12 +20,11 @@ func CheckPinning(tr transport.Transport, cfg Config, peers int) error {
 		return nil
 	}
 
-	// One eager buffer receives from each peer, and one sends. Another covers the fingerprints.
-	eagerBuffers := (peers + 2) * mem.SlotSize(job.FingerprintSize+program.MaxEagerPayload)
-	bruckBuffers := 3 * mem.SlotSize(minBruckBuffer)
+	// One more buffer covers the fingerprints.
+	buffers := (reservedBuffers(peers) + 1) * steps.BufferSize
 	slot := mem.SlotSize(cfg.MaxSubChunk())
 
-	block, err := mem.Alloc(eagerBuffers + bruckBuffers + slot)
+	block, err := mem.Alloc(buffers + slot)
 	if err != nil {
 		return err
 	}

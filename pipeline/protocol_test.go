@@ -28,12 +28,11 @@ type selectCase struct {
 type variant int
 
 const (
-	plain         variant = iota
-	prescaled             // float32 on the wire
-	widened               // bfloat16, with float32 on the wire
-	widenedTo128          // int64, with Int128 on the wire
-	userOperator          // has no device kernel
-	largeElements         // of 16 KiB, with a user-defined operator
+	plain        variant = iota
+	prescaled            // float32 on the wire
+	widened              // bfloat16, with float32 on the wire
+	widenedTo128         // int64, with Int128 on the wire
+	userOperator         // has no device kernel
 	withCounts
 )
 
@@ -42,77 +41,75 @@ func TestSelect(t *testing.T) {
 	const KiB, MiB = 1 << 10, 1 << 20
 	network := func(ranks int) pipeline.Selector { return pipeline.Selector{WorldSize: ranks} }
 	host := func(ranks int) pipeline.Selector {
-		return pipeline.Selector{WorldSize: ranks, LocalSize: ranks, StagingBlock: 32 * KiB}
+		return pipeline.Selector{WorldSize: ranks, LocalSize: ranks}
 	}
 	gpus := host(2)
 	gpus.PeerAccess = true
 	twoHosts := gpus
 	twoHosts.WorldSize = 4
 
-	with := func(p job.Protocol) job.Method { return job.Method{Protocol: p} }
-	onCopy := func(p job.Protocol) job.Method { return job.Method{Protocol: p, OnCopy: true} }
-	afterPeerAccess := func(p job.Protocol) job.Method { return job.Method{Protocol: p, TriesPeerAccess: true} }
-	inSegments := func(p job.Protocol) job.Method { return job.Method{Protocol: p, SegmentSize: 64 * MiB} }
+	steps := job.Method{Protocol: job.Steps}
+	onCopy := job.Method{Protocol: job.Steps, OnCopy: true}
+	withinHost := job.Method{Protocol: job.Steps, WithinHost: true}
+	afterPeerAccess := job.Method{Protocol: job.Steps, WithinHost: true, TriesPeerAccess: true}
+	pipelined := job.Method{Protocol: job.Pipelined}
+	inSegments := func(m job.Method) job.Method {
+		m.SegmentSize = 64 * MiB
+		return m
+	}
 
 	cases := map[schedule.Collective][]selectCase{
 		schedule.AllReduce: {
-			{"empty", network(3), "flat", 0, plain, with(job.EagerMesh)},
-			{"largest eager", network(3), "flat", 16 * KiB, plain, with(job.EagerMesh)},
-			{"above eager", network(3), "flat", 16*KiB + 4, plain, with(job.Pipelined)},
-			{"one rank", network(1), "flat", 4, plain, with(job.Pipelined)},
-			{"small ring", network(3), "ring", 4, plain, with(job.Pipelined)},
-			{"largest Bruck", network(4), "flat", 32*KiB - 32, plain, with(job.EagerBruck)},
-			{"above Bruck", network(4), "flat", 32*KiB - 28, plain, with(job.Pipelined)},
-			{"between Bruck and eager", network(32), "flat", 8 * KiB, plain, with(job.EagerMesh)},
-			{"no full mesh", network(33), "flat", 24 * KiB, plain, with(job.EagerBruck)},
-			{"prescaled eager", network(3), "flat", 16 * KiB, prescaled, onCopy(job.EagerMesh)},
-			{"widened beyond eager", network(3), "flat", 16 * KiB, widened, onCopy(job.Pipelined)},
-			{"widened ring", network(3), "ring", 64 * MiB, widened, with(job.Pipelined)},
-			{"huge widened ring", network(3), "ring", 65 * MiB, widened, inSegments(job.Pipelined)},
-			{"huge ring", network(3), "ring", 65 * MiB, plain, with(job.Pipelined)},
-			{"flat on one host", gpus, "flat", 4, plain, with(job.EagerMesh)},
+			{"empty", network(3), "flat", 0, plain, steps},
+			{"largest small", network(3), "flat", 16 * KiB, plain, steps},
+			{"above small", network(3), "flat", 16*KiB + 4, plain, pipelined},
+			{"one rank", network(1), "flat", 4, plain, pipelined},
+			{"small ring", network(3), "ring", 4, plain, pipelined},
+			{"largest mesh", network(32), "flat", 4, plain, steps},
+			{"no full mesh", network(33), "flat", 4, plain, pipelined},
+			{"small without a mesh", network(33), "recursive-doubling", 16 * KiB, plain, steps},
+			{"small prescaled", network(3), "flat", 16 * KiB, prescaled, onCopy},
+			{"widened beyond small", network(3), "recursive-doubling", 16 * KiB, widened, pipelined},
+			{"widened ring", network(3), "ring", 64 * MiB, widened, pipelined},
+			{"huge widened ring", network(3), "ring", 65 * MiB, widened, inSegments(pipelined)},
+			{"huge ring", network(3), "ring", 65 * MiB, plain, pipelined},
+			{"flat on one host", gpus, "flat", 4, plain, steps},
 
-			{"no local group", network(2), "direct", 4, plain, with(job.NoProtocol)},
-			{"largest shared eager", host(2), "direct", 2*KiB - 4, plain, with(job.SharedEager)},
-			{"above shared eager", host(2), "direct", 2 * KiB, plain, with(job.SharedDirect)},
-			{"prescaled shared eager", host(2), "direct", 4, prescaled, with(job.SharedEager)},
-			{"widened shared eager", host(2), "direct", 4, widened, onCopy(job.SharedEager)},
-			{"widened beyond shared eager", host(2), "direct", KiB, widened, onCopy(job.SharedDirect)},
-			{"largest prescaled copy", host(2), "direct", 16 * KiB, prescaled, onCopy(job.SharedDirect)},
-			{"prescaled in place", host(2), "direct", 16*KiB + 4, prescaled, with(job.SharedDirect)},
-			{"elements fit a block", host(2), "direct", MiB, largeElements, with(job.SharedDirect)},
-			{"elements exceed a block", host(3), "direct", MiB, largeElements, onCopy(job.SharedDirect)},
-			{"one large element", host(3), "direct", 16 * KiB, largeElements, with(job.SharedDirect)},
-			{"huge direct", host(2), "direct", 65 * MiB, plain, inSegments(job.SharedDirect)},
+			{"no local group", network(2), "direct", 4, plain, job.Method{}},
+			{"direct on two hosts", twoHosts, "direct", 4, plain, job.Method{}},
+			{"small direct", host(2), "direct-flat", 4, plain, withinHost},
+			{"large direct", host(2), "direct", 64 * MiB, plain, withinHost},
+			{"huge direct", host(2), "direct", 65 * MiB, plain, inSegments(withinHost)},
+			{"prescaled direct", host(2), "direct", 4, prescaled, withinHost},
+			{"widened direct", host(3), "direct", MiB, widened, withinHost},
 
-			{"small on GPUs", gpus, "direct", 4, plain, afterPeerAccess(job.SharedEager)},
-			{"large on GPUs", gpus, "direct", MiB, widened, afterPeerAccess(job.SharedDirect)},
-			{"no kernel for the operator", gpus, "direct", MiB, userOperator, with(job.SharedDirect)},
-			{"no kernel for the datatype", gpus, "direct", MiB, widenedTo128, with(job.SharedDirect)},
+			{"small on GPUs", gpus, "direct-flat", 4, plain, afterPeerAccess},
+			{"large on GPUs", gpus, "direct", MiB, widened, afterPeerAccess},
+			{"no kernel for the operator", gpus, "direct", MiB, userOperator, withinHost},
+			{"no kernel for the datatype", gpus, "direct", MiB, widenedTo128, withinHost},
 		},
 		schedule.Broadcast: {
-			{"largest eager", network(4), "flat", KiB, plain, with(job.EagerMesh)},
-			{"above eager", network(4), "flat", KiB + 4, plain, with(job.Pipelined)},
+			{"largest small", network(40), "binomial", 16 * KiB, plain, steps},
+			{"above small", network(40), "binomial", 16*KiB + 4, plain, pipelined},
 		},
 		schedule.AllGather: {
-			{"equal blocks", network(4), "flat", 4, plain, with(job.EagerBruck)},
-			{"counts", network(4), "flat", 4, withCounts, with(job.EagerMesh)},
-			{"huge", host(2), "direct", 65 * MiB, plain, with(job.SharedDirect)},
+			{"counts", network(4), "flat", 16 * KiB, withCounts, steps},
+			{"huge", host(2), "direct", 65 * MiB, plain, withinHost},
 		},
 		schedule.Scan: {
-			{"largest shared eager", gpus, "flat", 16 * KiB, plain, afterPeerAccess(job.SharedEager)},
-			{"above shared eager", host(4), "flat", 16*KiB + 4, plain, with(job.EagerBruck)},
-			{"widened beyond shared eager", gpus, "flat", 16 * KiB, widened, onCopy(job.Pipelined)},
-			{"flat on two hosts", twoHosts, "flat", 4, plain, with(job.EagerBruck)},
-			{"chain", gpus, "chain", MiB, plain, afterPeerAccess(job.SharedOrPipelined)},
-			{"prescaled chain", gpus, "chain", MiB, prescaled, with(job.Pipelined)},
-			{"chain on two hosts", twoHosts, "chain", MiB, plain, with(job.Pipelined)},
-			{"chain of one rank", host(1), "chain", MiB, plain, with(job.Pipelined)},
+			{"flat", gpus, "flat", MiB, plain, afterPeerAccess},
+			{"flat on two hosts", twoHosts, "flat", 4, plain, steps},
+			{"chain", gpus, "chain", MiB, plain, afterPeerAccess},
+			{"prescaled chain of two", gpus, "chain", MiB, prescaled, afterPeerAccess},
+			{"prescaled chain", host(3), "chain", MiB, prescaled, pipelined},
+			{"chain on two hosts", twoHosts, "chain", MiB, plain, pipelined},
+			{"chain of one rank", host(1), "chain", MiB, plain, pipelined},
 		},
 		schedule.AllToAll: {
-			{"counts", gpus, "pairwise", 4, withCounts, afterPeerAccess(job.SharedOrPipelined)},
-			{"counts on two hosts", twoHosts, "pairwise", 4, withCounts, with(job.Pipelined)},
-			{"equal blocks", gpus, "pairwise", 4, plain, with(job.Pipelined)},
+			{"counts", gpus, "pairwise", 4, withCounts, afterPeerAccess},
+			{"counts on two hosts", twoHosts, "pairwise", 4, withCounts, pipelined},
+			{"equal blocks", twoHosts, "pairwise", 4 * KiB, plain, steps},
+			{"large equal blocks", gpus, "pairwise", MiB, plain, pipelined},
 		},
 	}
 	for collective, list := range cases {
@@ -145,7 +142,7 @@ func (c *selectCase) job(t *testing.T, collective schedule.Collective, rank int)
 	case widenedTo128:
 		typ = reduce.Int64
 		j.Wire = &job.Wire{From: typ, To: reduce.Int128}
-	case userOperator, largeElements:
+	case userOperator:
 		op = reduce.Func("last", false, func(_, _ []float32) {})
 	default:
 	}
@@ -158,9 +155,6 @@ func (c *selectCase) job(t *testing.T, collective schedule.Collective, rank int)
 	}
 
 	elem := typ.Size()
-	if c.variant == largeElements { // Select takes the size from the layout
-		elem = 16 << 10
-	}
 	j.Layout = sched.Layout(elem, c.bytes/elem)
 	j.Layout.Rank = rank
 	if c.variant == withCounts {
@@ -169,6 +163,6 @@ func (c *selectCase) job(t *testing.T, collective schedule.Collective, rank int)
 			j.Layout.RecvBlockEnds = j.Layout.BlockEnds
 		}
 	}
-	j.Prepare(pipeline.MaxEagerSize)
+	j.Prepare()
 	return j
 }

@@ -11,16 +11,13 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
+	"github.com/ringo-ccl/ringo/pipeline/internal/steps"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
 // A Job describes one rank's part in one collective call.
 type Job = job.Job
-
-// MaxEagerSize is the largest input in bytes that any eager protocol handles. Pass it to
-// Job.Prepare.
-const MaxEagerSize = program.MaxBruckBytes
 
 // A Runner executes jobs sequentially over one transport. It is not safe for concurrent use, except
 // for [Runner.Abort], [Runner.PeerGone], [Runner.Selector], [Runner.WaitingFor], [Runner.SetWaitingFor] and
@@ -36,8 +33,8 @@ type Runner struct {
 
 	// The engines that implement the protocols.
 	loop  loop
-	eager *eager          // nil if the eager protocol is disabled
-	node  *intranode.Node // nil without local peers
+	steps *steps.Engine
+	node  *intranode.Node // connects both to the local peers; nil if there are none
 
 	host       *executor // runs flows on host buffers
 	devices    devices
@@ -81,7 +78,7 @@ func New(tr transport.Transport, connect Connector, local *LocalGroup, pool *mem
 		if spansHosts := len(local.Ranks) < cfg.WorldSize; spansHosts {
 			nodeConfig.AreaSize = cfg.outboxCapacity(len(local.Ranks))
 		}
-		r.node, err = intranode.New(*local, nodeConfig, &r.control, pool)
+		r.node, err = intranode.New(*local, nodeConfig, &r.control)
 		if err != nil {
 			return nil, err
 		}
@@ -90,9 +87,7 @@ func New(tr transport.Transport, connect Connector, local *LocalGroup, pool *mem
 	r.hostCopy = staging.NewBuffer(tr, shared)
 
 	r.initLoop()
-	if cfg.WorldSize > 1 {
-		r.initEager()
-	}
+	r.steps = steps.New(r.node, tr, staging.PoolAllocator(tr, pool), &r.control)
 	return r, nil
 }
 
@@ -112,18 +107,6 @@ func (r *Runner) initLoop() {
 	}
 }
 
-func (r *Runner) initEager() {
-	r.eager = &eager{
-		tr:          r.tr,
-		node:        r.node,
-		connections: &r.connections,
-		control:     &r.control,
-		tracer:      r.tracer,
-		alloc:       staging.PoolAllocator(r.tr, r.pool),
-		in:          map[int]*eagerRecv{},
-	}
-}
-
 // Selector returns the Selector for the jobs of r. It may be called during a run. A nil Runner returns
 // the zero value.
 func (r *Runner) Selector() Selector {
@@ -131,7 +114,7 @@ func (r *Runner) Selector() Selector {
 		return Selector{}
 	}
 
-	s := Selector{WorldSize: r.cfg.WorldSize, StagingBlock: r.cfg.StagingBlock}
+	s := Selector{WorldSize: r.cfg.WorldSize}
 	if r.node != nil {
 		s.LocalSize = len(r.node.Ranks)
 		s.PeerAccess = !r.node.DisablePeerAccess
@@ -176,37 +159,38 @@ func (r *Runner) Run(ctx context.Context, j *Job) (err error) {
 var errNoProtocol = errors.New("pipeline: the job has no protocol: its Method is not set, " +
 	"or its program requires shared memory and the Runner has no local group")
 
-// runProtocol runs j with protocol p. Only Pipelined and SharedOrPipelined accept device buffers.
+// runProtocol runs j with protocol p. Only Pipelined accepts device buffers.
 func (r *Runner) runProtocol(ctx context.Context, j *Job, p job.Protocol) error {
 	switch p {
-	case job.EagerMesh, job.EagerBruck:
-		return r.runEager(ctx, j, p)
-	case job.Pipelined:
-		return r.runFlow(ctx, j)
-	case job.SharedEager:
-		return r.node.RunEager(ctx, j)
-	case job.SharedDirect:
-		return r.node.RunDirect(ctx, j)
-	case job.SharedOrPipelined:
-		done, err := r.node.TryBypass(ctx, j)
-		if done || err != nil {
-			return err
+	case job.Steps:
+		if !r.steps.IsConnected(j) {
+			if err := r.Connect(ctx, r.steps.RemotePeers(j)); err != nil {
+				return err
+			}
 		}
+		return r.steps.Run(ctx, j)
+	case job.Pipelined:
 		return r.runFlow(ctx, j)
 	default:
 		return errNoProtocol
 	}
 }
 
-// runEager runs j with p, which is EagerMesh or EagerBruck. It opens the connections on first use.
-func (r *Runner) runEager(ctx context.Context, j *Job, p job.Protocol) error {
-	if !j.Eager.Connected {
-		if err := r.Connect(ctx, r.eager.peers(j, p)); err != nil {
-			return err
-		}
-		j.Eager.Connected = true
+// MaxStarted is the largest number of jobs that [Runner.Start] accepts before they have run.
+const MaxStarted = steps.MaxCalls
+
+// Start lets j make progress while earlier jobs run, and reports whether it does. That requires a small job on
+// host buffers whose peers are connected. It never blocks.
+//
+// The caller must pass all started jobs to Run, in the same order, before any other one. None of them may write
+// memory that another one uses. An error is like one of Run.
+func (r *Runner) Start(j *Job) (started bool, err error) {
+	m := &j.Method
+	runsAsItIs := m.Protocol == job.Steps && !m.OnCopy && m.SegmentSize == 0 && !j.OnDevice
+	if !runsAsItIs || r.devices.pending != nil {
+		return false, nil
 	}
-	return r.eager.run(ctx, j, p)
+	return r.steps.Start(j)
 }
 
 // runFlow runs a message-passing program on the executor that suits j's buffers.
@@ -232,30 +216,23 @@ func (r *Runner) Connect(ctx context.Context, peers []int) error {
 	if err != nil {
 		return err
 	}
+	for _, peer := range newPeers {
+		r.steps.AddPeer(peer, r.connections.in[peer].lanes[0])
+	}
 	if len(newPeers) == 0 || !r.tr.Caps().PinsMemory {
 		return nil
 	}
 
 	// Pin the engine's own memory now. The application might exhaust the locked-memory limit later.
-	if err := r.reserveEager(); err != nil {
+	if err := r.steps.Reserve(reservedBuffers(len(r.connections.in))); err != nil {
 		return err
 	}
 	return r.reserveScratch(newPeers)
 }
 
-// reserveEager allocates the buffers of the eager protocol once all remote ranks are connected, which
-// sending directly to every peer requires.
-func (r *Runner) reserveEager() error {
-	remoteRanks := r.cfg.WorldSize - max(r.Selector().LocalSize, 1)
-	fullMesh := r.cfg.WorldSize <= program.MaxMeshRanks && len(r.connections.in) >= remoteRanks
-	if r.eager == nil || !fullMesh {
-		return nil
-	}
-
-	directErr := r.eager.reserve(r.connections.peers())
-	bruckErr := r.eager.bruck.grow(r.eager.alloc, 0, 0)
-	return errors.Join(directErr, bruckErr)
-}
+// reservedBuffers returns the number of buffers for small calls with so many connected peers: one per direction,
+// and a few for the long messages of a Bruck allgather. No small call uses more peers than a full mesh has.
+func reservedBuffers(peers int) int { return 2*min(peers, program.MaxMeshRanks) + 4 }
 
 // maxReservedPeers limits the reservations in a group that is too large for a full mesh. One
 // AllToAll would otherwise pin the whole pool.
@@ -345,9 +322,7 @@ func (r *Runner) Close() error {
 		r.deviceCopy.Close(),
 		r.hostCopy.Close(),
 		r.connections.fingerprints.close(),
-	}
-	if r.eager != nil {
-		errs = append(errs, r.eager.close())
+		r.steps.Close(),
 	}
 	if r.node != nil {
 		errs = append(errs, r.node.Close())

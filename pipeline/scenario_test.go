@@ -17,6 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/pipeline/internal/steps"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -188,7 +189,7 @@ func newFakeRank(t *testing.T, s *scenario, sched *schedule.Schedule, rank, coun
 	require.NoError(t, err)
 	buffer := job.Buffer{Region: &fakeRegion{mem.Of(fr.data)}}
 	fr.job = &Job{Program: p, Layout: sched.Layout(float32Size, count), Reducer: reducer, Seq: 1, Source: buffer, Result: buffer}
-	fr.job.Prepare(0)
+	fr.job.Prepare()
 
 	r, err := New(fr, fr.connect, nil, mem.NewPool(mem.PoolConfig{Pin: mem.PinNever}), cfg)
 	require.NoError(t, err)
@@ -286,7 +287,7 @@ func (c *fakeConn) Peer() transport.Peer { return transport.Peer{Rank: c.peer} }
 func (c *fakeConn) Close() error         { return nil }
 
 func (c *fakeConn) PostSend(req transport.Request) error {
-	if req.Tag != fingerprintTag {
+	if req.Tag != steps.FingerprintTag {
 		c.fr.logf("sends %s to rank %d", c.fr.describe(memoryOf(req)), c.peer)
 	}
 	w := c.fr.scenario.wire(c.fr.rank, c.peer)

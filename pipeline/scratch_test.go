@@ -112,7 +112,7 @@ func reductionSchedules(t *testing.T, ranks, perHost int) []*schedule.Schedule {
 func checkSlotsFit(t *testing.T, cfg *Config, sched *schedule.Schedule, rank int, memory mem.Memory) {
 	p, err := program.Compile(sched, rank)
 	require.NoError(t, err)
-	if p.UsesSharedMemory() {
+	if p.Flow == nil {
 		return
 	}
 
@@ -145,7 +145,7 @@ func slotBytes(t *testing.T, cfg *Config, j *Job, memory mem.Memory) (total int)
 		variants:    map[variantKey]*program.Program{},
 	}
 
-	j.Prepare(0)
+	j.Prepare()
 	require.NoError(t, l.prepare(j, exec, cfg))
 	return total
 }

@@ -18,7 +18,6 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
-	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
@@ -29,33 +28,31 @@ import (
 func TestShared(t *testing.T) {
 	leak.Check(t)
 	mixes := map[string]struct {
-		hide     func(rank int) bool
-		strategy intranode.CopyStrategy
+		hide func(rank int) bool
+		cma  bool
 	}{
-		"shared":     {hideNone, intranode.LargeBlocks},
-		"non-shared": {hideAll, intranode.LargeBlocks},
-		"mixed":      {func(rank int) bool { return rank%2 == 0 }, intranode.SmallBlocks},
-		"cma":        {hideAll, intranode.CMA},
-		"mixed-cma":  {func(rank int) bool { return rank == 1 }, intranode.CMA},
-		"auto":       {hideAll, intranode.Auto},
+		"shared":     {hideNone, false},
+		"non-shared": {hideAll, false},
+		"mixed":      {func(rank int) bool { return rank%2 == 0 }, false},
+		"cma":        {hideAll, true},
+		"mixed-cma":  {func(rank int) bool { return rank == 1 }, true},
 	}
 	for name, mix := range mixes {
 		for _, ranks := range []int{1, 2, 3, 5} {
 			t.Run(fmt.Sprintf("%s/P=%d", name, ranks), func(t *testing.T) {
-				testShared(t, ranks, mix.hide, mix.strategy)
+				testShared(t, ranks, mix.hide, mix.cma)
 			})
 		}
 	}
 }
 
-func testShared(t *testing.T, ranks int, hide func(rank int) bool, strategy intranode.CopyStrategy) {
-	cfg := pipeline.Config{StagingBlock: 4096}.WithCopyStrategy(strategy)
-	allowCMA := strategy == intranode.CMA || strategy == intranode.Auto
-	g := newLocalGroup(t, ranks, hide, allowCMA, cfg)
+func testShared(t *testing.T, ranks int, hide func(rank int) bool, allowCMA bool) {
+	g := newLocalGroup(t, ranks, hide, allowCMA, pipeline.Config{})
 
+	// The last count has several windows, and is lent for cross-memory attach to two readers.
 	for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast} {
-		for _, count := range []int{0, 1, 5, 13, 1000, 1025, 4099, 20011} {
-			if testing.Short() && count > 5000 && ranks != 2 {
+		for _, count := range []int{0, 1, 5, 26, 27, 1000, 1025, 4099, 40011, 270001} {
+			if count > 100000 && (ranks > 3 || c.HasBlocks() || testing.Short()) {
 				continue
 			}
 			g.run(localCall{collective: c, ranks: ranks, root: ranks - 1, count: count, inPlace: true})
@@ -63,7 +60,7 @@ func testShared(t *testing.T, ranks int, hide func(rank int) bool, strategy intr
 		}
 	}
 
-	if strategy == intranode.CMA && ranks > 2 && g.cma.copied == 0 {
+	if allowCMA && ranks == 2 && g.cma.copied == 0 {
 		t.Error("CMA was not used")
 	}
 }
@@ -153,7 +150,7 @@ func newLocalGroup(t *testing.T, ranks int, hide func(rank int) bool, allowCMA b
 	for rank, tr := range g.transports {
 		wg.Go(func() {
 			shm := hidingSharedMemory{SharedMemory: tr.(transport.SharedMemory), hide: hide(rank), cma: g.cma}
-			if err := shm.Map(ctx, addrs, cfg.SegmentSize()); err != nil {
+			if err := shm.Map(ctx, addrs, pipeline.SegmentSize(ranks)); err != nil {
 				errs[rank] = err
 				return
 			}
@@ -197,12 +194,11 @@ func (g *localGroup) run(call localCall) {
 	}
 }
 
-// iterations is the number of times that a call runs. Headers are double-buffered, so the third one
-// reuses the first one's.
-const iterations = 3
+// iterations is the number of times that a call runs. Each starts at another position of the lanes.
+const iterations = 2
 
 func (g *localGroup) runRank(ctx context.Context, rank int, call localCall) error {
-	push, pull, err := call.programs(rank)
+	p, err := call.program(rank)
 	if err != nil {
 		return err
 	}
@@ -227,9 +223,7 @@ func (g *localGroup) runRank(ctx context.Context, rank int, call localCall) erro
 
 	for i := range iterations {
 		copy(src, call.input(rank, i))
-		j := newJob(push, reducer, call.count, source, result)
-		j.Pull = pull
-		j.Prepare(pipeline.MaxEagerSize) // again, for Pull
+		j := newJob(p, reducer, call.count, source, result)
 		j.Source.Shared = source
 		j.Result.Shared = result
 		j.Seq = uint32(i)
@@ -256,21 +250,9 @@ type localCall struct {
 	inPlace    bool
 }
 
-// programs returns rank's shared-memory program and its variant that never writes to peers.
-func (c localCall) programs(rank int) (push, pull *program.Program, err error) {
-	root := 0
-	if c.collective.Rooted() {
-		root = c.root
-	}
-	pushPlan := rootedPlan(c.collective, "direct", c.ranks, root)
-	pullPlan := pushPlan
-	if c.collective == schedule.AllReduce {
-		pullPlan = planOf(c.collective, "direct-pull", c.ranks)
-	}
-
-	push, pushErr := program.Compile(pushPlan.Schedule(), rank)
-	pull, pullErr := program.Compile(pullPlan.Schedule(), rank)
-	return push, pull, errors.Join(pushErr, pullErr)
+// program returns rank's program.
+func (c localCall) program(rank int) (*program.Program, error) {
+	return program.Compile(rootedPlan(c.collective, "direct", c.ranks, c.root).Schedule(), rank)
 }
 
 // buffers allocates rank's source and result. In place, the shorter is rank's block of the longer.

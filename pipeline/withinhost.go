@@ -28,7 +28,10 @@ func (d *devices) runWithinHost(ctx context.Context, j *Job) (done bool, err err
 	if err != nil {
 		return false, err
 	}
-	flow := j.WithProgram(p)
+	layout := j.Layout
+	layout.Chunks = p.Schedule.Chunks
+	flow := &d.flow
+	flow.Derive(j, p, layout)
 	flow.Inherit(j)
 	flow.Source = j.Source
 	flow.Result = j.Result

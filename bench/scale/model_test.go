@@ -247,7 +247,7 @@ func (r *rank) prepare(t *testing.T, sched *schedule.Schedule, count int) {
 		Source:  buffer,
 		Result:  buffer,
 	}
-	r.work.Prepare(pipeline.MaxEagerSize)
+	r.work.Prepare()
 	r.work.Method = r.runner.Selector().Select(r.work)
 	assert.NoError(t, r.runner.Run(t.Context(), r.work))
 	r.work.Seq++

@@ -29,6 +29,10 @@ const (
 func (t *Transport) Notify() {
 	fence() // between the caller's store of the flag and the loads of waitingFor
 
+	if atomic.LoadUint64(t.local.sleepers) == 0 {
+		return // the usual case, whose cost does not depend on the number of peers
+	}
+
 	var arrived arrivals
 	for _, p := range t.local.peers {
 		h := p.header
@@ -37,7 +41,9 @@ func (t *Transport) Notify() {
 		case awake:
 			continue
 		case singleRank + uint64(t.Identity().Rank):
-			// p waits for this rank.
+			if !t.local.hasSetFlagFor(p) {
+				continue
+			}
 		case allPeers:
 			if !arrived.complete(&t.local, p) {
 				continue // a rank that arrives later wakes p
@@ -58,6 +64,20 @@ func (t *Transport) Notify() {
 // flagSize is the size and the alignment of a flag in bytes.
 const flagSize = 8
 
+// awaitedFlag returns the flag that p has published as the one it sleeps on. ok is false if it is invalid, and the
+// caller should then wake p, which is harmless.
+func (g *localGroup) awaitedFlag(p *localPeer) (off, value uint64, ok bool) {
+	off = atomic.LoadUint64(&p.header.flagOffset)
+	value = atomic.LoadUint64(&p.header.flagValue)
+	return off, value, off%flagSize == 0 && off <= uint64(len(g.controls[p.rank])-flagSize)
+}
+
+// hasSetFlagFor reports whether this rank has set the flag that p waits for.
+func (g *localGroup) hasSetFlagFor(p *localPeer) bool {
+	off, value, ok := g.awaitedFlag(p)
+	return !ok || atomic.LoadUint64(wordOf(g.controls[g.t.Identity().Rank][off:])) >= value
+}
+
 // arrivals caches, for one call to Notify, which ranks have not yet set a flag, since sleepers
 // usually wait for the same one. A rank that arrives after the count calls Notify itself.
 type arrivals struct {
@@ -68,10 +88,9 @@ type arrivals struct {
 
 // complete reports whether all ranks other than p have set the flag that p waits for.
 func (a *arrivals) complete(g *localGroup, p *localPeer) bool {
-	off := atomic.LoadUint64(&p.header.flagOffset)
-	value := atomic.LoadUint64(&p.header.flagValue)
-	if off%flagSize != 0 || off > uint64(len(g.controls[p.rank])-flagSize) {
-		return true // invalid offset; a spurious wakeup is harmless
+	off, value, ok := g.awaitedFlag(p)
+	if !ok {
+		return true
 	}
 
 	// The zero value of the cache is valid: no rank is missing from a flag with the value 0.
@@ -251,6 +270,8 @@ func (g *localGroup) sleepOnce(c *condition, timeout time.Duration) (ok bool) {
 	h := g.header
 	g.asleep.Store(true)
 	defer g.asleep.Store(false)
+	atomic.AddUint64(g.sleepers, 1) // part of step 2
+	defer atomic.AddUint64(g.sleepers, ^uint64(0))
 	defer atomic.StoreUint64(&h.waitingFor, awake)
 
 	start := time.Now()

@@ -12,8 +12,8 @@ import (
 // cache lines, which prevents false sharing:
 //
 //	offset  fields                  used by
-//	0       waitingFor              every Notify of every peer
-//	128     flagOffset, flagValue   Notify, while the rank sleeps waiting for all peers
+//	0       waitingFor, sleepers    Notify
+//	128     flagOffset, flagValue   Notify, while the rank sleeps
 //	256     futex ... peerWakes     wakeups
 //	384     arenaEpoch ... pid      View, failure detection and Map
 //
@@ -36,7 +36,9 @@ import (
 //	        +-------------------------------------------------------->  dead
 type header struct {
 	waitingFor uint64 // awake, allPeers or singleRank+r; the waking peer resets it to awake
-	_          [15]uint64
+	// sleepers is used only in the header of the first local rank. It counts the ranks that may be asleep.
+	sleepers uint64
+	_        [14]uint64
 
 	// The rank waits until the flag at flagOffset is at least flagValue; see sleepOnce.
 	flagOffset, flagValue uint64

@@ -32,6 +32,7 @@ type localGroup struct {
 	peers      []*localPeer // sorted by rank
 	neighbor   int          // index in peers of the rank whose liveness this rank always checks
 	controls   [][]byte     // control segments by rank; nil before Map
+	sleepers   *uint64      // see header
 	spinner    spinwait.Spinner
 	firstSleep time.Duration // initial futex timeout
 	waker      peerWaker
@@ -175,6 +176,7 @@ func (g *localGroup) attach(s *setup, controlSize int) error {
 	me := s.file.me
 	g.file = s.file
 	g.header = s.file.header(me)
+	g.sleepers = &s.file.header(0).sleepers
 	g.arena = s.arenas[me]
 	g.arena.subscribe(&g.header.arenaEpoch)
 

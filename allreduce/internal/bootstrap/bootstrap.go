@@ -200,7 +200,6 @@ func (m *Mesh) pipelineConfig() pipeline.Config {
 		c.MinStriped = pipeline.DefaultMinStriped
 		c.Ports = m.fewestPorts()
 	}
-	c.StagingBlock = pipeline.DefaultStagingBlock(len(m.links.localRanks(c.Rank)))
 	if m.Depth != 0 { // set by connect
 		c.Depth = m.Depth
 	}

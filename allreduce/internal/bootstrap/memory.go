@@ -65,7 +65,7 @@ func (m *Mesh) mapLocal(ctx context.Context, probe *pipeline.Probe) (outcome str
 	for _, rank := range ranks {
 		addrs[rank] = m.members[rank].endpoint(m.links.memory).Addr
 	}
-	err = shared.Map(ctx, addrs, m.pipelineConfig().SegmentSize())
+	err = shared.Map(ctx, addrs, pipeline.SegmentSize(len(addrs)))
 	if errors.Is(err, transport.ErrNotSupported) {
 		return err.Error(), nil
 	}

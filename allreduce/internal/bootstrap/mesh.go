@@ -61,7 +61,7 @@ type Config struct {
 	Location     string // of this process in the cluster, or ""
 	// Settings holds "name=value" lines that must be the same on all ranks.
 	Settings string
-	// Pipeline is completed with the rank, the size, the host, the staging block and the default depth.
+	// Pipeline is completed with the rank, the size, the host and the default depth.
 	Pipeline           pipeline.Config
 	Profile            *calibration.Profile
 	RingOrder          []int

@@ -95,7 +95,7 @@ func (b *Binding) Release() {
 func (m *Manager) Bind(b *Binding, j *job.Job, dst, src mem.Memory) error {
 	b.Release()
 	b.job = j
-	b.exposable = m.cfg.Local != nil && j.MaxSourceLen >= minExposed
+	b.exposable = m.cfg.Local != nil && j.Size() >= minExposed
 	j.OnDevice = onDevice(dst) || onDevice(src)
 
 	m.mu.Lock()
@@ -115,10 +115,10 @@ func (m *Manager) resolve(b *Binding, dst, src mem.Memory) error {
 	b.epoch = m.epoch.Load()
 	b.frees = m.frees
 
-	// A job that runs in memory shared between processes passes no host buffer to the transport.
+	// Steps pass no buffer to the transport. Within one process, a registration still lets peers address it.
 	j := b.job
-	betweenLocalProcesses := m.oneTransport && !m.caps.InProcess
-	staged := j.OnDevice || (betweenLocalProcesses && m.cfg.Local.Runs(j))
+	sharesRegistered := m.oneTransport && m.caps.InProcess && b.exposable
+	staged := j.OnDevice || (j.Method.Protocol == job.Steps && !sharesRegistered)
 
 	var err error
 	j.Source, err = m.bindOperand(&b.src, src, staged)
@@ -256,7 +256,7 @@ func (m *Manager) exposeBuffers(b *Binding) {
 	j := b.job
 	m.expose(b.src.view, &j.Source)
 	m.expose(b.dst.view, &j.Result)
-	if m.cfg.Local.MayUseCMA(j.Layout.Collective.Reduces()) {
+	if j.Method.WithinHost && m.cfg.Local.MayUseCMA(j.Layout.Collective.Reduces()) {
 		m.hugePages.record(b.src.unregistered.M)
 		m.hugePages.record(b.dst.unregistered.M)
 	}

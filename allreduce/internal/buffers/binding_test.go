@@ -25,7 +25,7 @@ func newJob(t *testing.T, n int) *job.Job {
 	require.NoError(t, err)
 
 	j := &job.Job{Program: p, Layout: s.Layout(1, n)}
-	j.Prepare(0)
+	j.Prepare()
 	return j
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
@@ -101,7 +102,7 @@ func (r *rank) abort(blamed int) {
 
 // barrier returns a collective with a source of the given size.
 func barrier(bytes int) *planner.CompiledCall {
-	c := &planner.CompiledCall{Fingerprint: wire.Fingerprint{Collective: wire.Barrier}}
+	c := &planner.CompiledCall{Choice: new(tuner.Choice), Fingerprint: wire.Fingerprint{Collective: wire.Barrier}}
 	c.Job.MaxSourceLen = bytes
 	return c
 }

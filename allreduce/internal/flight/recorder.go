@@ -115,7 +115,7 @@ func (r *Recorder) emit(ctx context.Context, e observe.Event) {
 // from the moment it blocks; see trace.Tracer.Blocked.
 func (r *Recorder) Begin(ctx context.Context, compiled *planner.CompiledCall, seq uint64) {
 	r.cfg.Tracer.Seq = seq
-	slow := compiled.Job.MaxSourceLen >= trace.MinTimed || compiled.Job.OnDevice
+	slow := compiled.Job.Size() >= trace.MinTimed || compiled.Job.OnDevice
 	if slow || r.Observed() || gotrace.IsEnabled() {
 		r.beginTimed(ctx, compiled)
 	}
@@ -305,12 +305,9 @@ func (r *Recorder) appendUntimed(operations []observe.Operation, lo, hi uint64) 
 
 // untimed describes a recent collective, and reports whether its call is still known.
 func (r *Recorder) untimed(seq uint64) (op observe.Operation, known bool) {
-	shared := r.cfg.Health.Progress.Call(seq)
-	if shared == nil {
+	call := r.cfg.Health.Progress.Call(seq)
+	if call == nil {
 		return observe.Operation{Name: "collective", Seq: seq}, false
 	}
-
-	call := *shared // all collectives with the same arguments refer to it
-	call.Seq = seq
-	return observe.Operation{Name: health.CollectiveName(call.Collective), Seq: seq, Call: health.DescribeCall(call)}, true
+	return observe.Operation{Name: health.CollectiveName(call.Collective), Seq: seq, Call: health.DescribeCall(*call)}, true
 }

@@ -29,7 +29,7 @@ func (m *Monitor) Attribute(err error) *errs.RankError {
 		return m.Blame(m.gen.Self, fmt.Errorf("%w: %w", errs.ErrAborted, err))
 
 	// If ranks disagree, there is no telling which of them is wrong.
-	case errors.Is(err, pipeline.ErrRootMismatch), errors.Is(err, transport.ErrTruncated):
+	case errors.Is(err, pipeline.ErrEarlierMismatch), errors.Is(err, transport.ErrTruncated):
 		return m.rankError(-1, "", fmt.Errorf("%w: %w", errs.ErrMismatch, err))
 	case errors.Is(err, errs.ErrMismatch), errors.Is(err, errs.ErrConfigMismatch):
 		return m.rankError(-1, "", err)

@@ -36,7 +36,6 @@ func (m *Monitor) history() history {
 	h := history{Rank: m.gen.Self, Count: m.Progress.Begun(), Digest: m.Digest}
 	if last := m.Progress.Call(h.Count); last != nil {
 		h.Last = *last
-		h.Last.Seq = h.Count
 	}
 	return h
 }

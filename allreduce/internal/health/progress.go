@@ -1,6 +1,7 @@
 package health
 
 import (
+	"sync"
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/net/wire"
@@ -22,8 +23,10 @@ type Progress struct {
 	messageWaits atomic.Uint64
 	// messagePeer is one more than the rank of the latest message wait, so that zero means none.
 	messagePeer atomic.Int64
+
 	// calls holds the fingerprints of the latest collectives, by sequence number modulo callHistory.
-	calls [callHistory]atomic.Pointer[wire.Fingerprint]
+	callsMu sync.Mutex
+	calls   [callHistory]wire.Fingerprint
 }
 
 // callHistory limits how many collectives a rank can be ahead of a stalled peer for their calls to
@@ -40,9 +43,13 @@ const (
 // Begin marks a collective as running and returns its sequence number, starting at 1.
 func (p *Progress) Begin(call *wire.Fingerprint) (seq uint64) {
 	seq = p.Begun() + 1
-	if slot := &p.calls[seq%callHistory]; slot.Load() != call { // a load is cheaper than a store
-		slot.Store(call)
-	}
+
+	p.callsMu.Lock()
+	slot := &p.calls[seq%callHistory]
+	*slot = *call
+	slot.Seq = seq
+	p.callsMu.Unlock()
+
 	p.word.Store(seq<<seqShift | uint64(call.Collective)<<kindShift | runningBit)
 	return seq
 }
@@ -75,20 +82,16 @@ func (p *Progress) name() string {
 	return ""
 }
 
-// Call returns the fingerprint of collective seq, or nil if it has not begun or is too old.
+// Call returns a copy of the fingerprint of collective seq, or nil if it has not begun or is too old.
 func (p *Progress) Call(seq uint64) *wire.Fingerprint {
-	if seq == 0 || seq > p.Begun() {
-		return nil
-	}
-	call := p.calls[seq%callHistory].Load()
+	p.callsMu.Lock()
+	defer p.callsMu.Unlock()
 
-	// Check only after the load that the slot has not been reused. Begin overwrites a slot before it
-	// increments the count, so the next collective may already have done that.
-	next := p.Begun() + 1
-	if next >= seq+callHistory {
+	call := p.calls[seq%callHistory]
+	if seq == 0 || call.Seq != seq {
 		return nil
 	}
-	return call
+	return &call
 }
 
 // BeginMessageWait marks the start of a period in which callers wait for messages.

@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
-	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -19,8 +19,7 @@ const MaxReduceElem = 16 << 10
 // BarrierCaller is the Caller of the one-byte AllReduce that implements a barrier.
 const BarrierCaller = "Barrier"
 
-// A Call holds the arguments that a CompiledCall depends on. It is the cache key, and excludes
-// buffer addresses.
+// A Call holds the arguments that a CompiledCall depends on. It excludes buffer addresses.
 type Call struct {
 	Collective         schedule.Collective
 	Type               reduce.Type
@@ -34,34 +33,9 @@ type Call struct {
 	Caller string
 }
 
-// Equal reports whether c and d can share a CompiledCall.
-func (c *Call) Equal(d *Call) bool {
-	return c.DstLen == d.DstLen &&
-		c.SrcLen == d.SrcLen &&
-		c.Collective == d.Collective &&
-		c.Type == d.Type &&
-		(c.Op == d.Op || equalExceptFactor(c.Op, d.Op)) &&
-		c.Root == d.Root &&
-		c.Caller == d.Caller &&
-		SameCounts(c.Counts, d.Counts) &&
-		SameCounts(c.RecvCounts, d.RecvCounts)
-}
-
-// equalExceptFactor reports whether a and b are prescaled forms of the same operator.
-func equalExceptFactor(a, b reduce.Op) bool {
-	_, scaledA := a.Factor()
-	_, scaledB := b.Factor()
-	return scaledA && scaledB && a.Unscaled() == b.Unscaled()
-}
-
 // SameCounts is like slices.Equal, but distinguishes nil from empty.
 func SameCounts(a, b []int) bool {
 	return (a == nil) == (b == nil) && slices.Equal(a, b)
-}
-
-// hash covers the fields of c that are cheap to hash. Equal tells the remaining calls apart.
-func (c *Call) hash() uint64 {
-	return hashInts(c.DstLen, c.SrcLen, c.Root, int(c.Collective), int(c.Type)) + hashInts(c.Counts...)
 }
 
 // The parameters of 64-bit FNV.
@@ -80,15 +54,14 @@ func hashInts(values ...int) uint64 {
 	return h
 }
 
-// fingerprint returns the description of c that the ranks compare. It must not include anything that
-// legitimately differs between them, such as the length of a buffer that only the root has.
-func (c *Call) fingerprint(j *job.Job) wire.Fingerprint {
+// fingerprint returns the description of c that the ranks compare, without the lengths. It must not include
+// anything that legitimately differs between them. p is the program for c.
+func (c *Call) fingerprint(p *program.Program) wire.Fingerprint {
 	f := wire.Fingerprint{
 		Collective: uint8(c.Collective),
 		Type:       uint64(c.Type),
-		Bytes:      uint64(j.Layout.Count * j.Layout.Elem),
-		Root:       uint32(j.Layout.Root),
-		Plan:       uint32(j.Program.Hash ^ (j.Program.Hash >> 32)),
+		Root:       uint32(p.Schedule.Root),
+		Plan:       uint32(p.Hash ^ (p.Hash >> 32)),
 		Op:         wire.OpName(c.Caller), // unless there is an operator
 	}
 
@@ -99,16 +72,22 @@ func (c *Call) fingerprint(j *job.Job) wire.Fingerprint {
 		f.Op = wire.OpName(c.Op.String())
 		f.Ordered = !c.Op.Commutative()
 	}
+	return f
+}
+
+// setLengths completes the fingerprint of c, whose layout is l. It omits the length of a buffer that only the root
+// has.
+func (c *Call) setLengths(f *wire.Fingerprint, l *schedule.Layout) {
+	f.Bytes = uint64(l.Count * l.Elem)
 
 	// CountsHash is nonzero exactly if there are counts.
 	switch {
 	case c.RecvCounts != nil: // compared pair by pair; see job.Job.PutFingerprint
 		f.CountsHash = 1
 	case c.Counts != nil:
-		f.Bytes = uint64(j.Layout.TotalLen())
+		f.Bytes = uint64(l.TotalLen())
 		f.CountsHash = uint32(hashInts(c.Counts...)) | 1
 	}
-	return f
 }
 
 // invalidf returns an errs.ErrInvalid that names the collective.
@@ -116,45 +95,49 @@ func (c *Call) invalidf(format string, args ...any) error {
 	return errs.Invalidf("%v: %w", c.Collective, fmt.Errorf(format, args...))
 }
 
-// Layout validates c and returns the layout of its buffers, with a single chunk.
-func (p *Planner) Layout(c *Call) (schedule.Layout, error) {
-	l := schedule.Layout{
-		Collective: c.Collective,
-		Ranks:      p.cfg.Query.Ranks,
-		Rank:       p.cfg.Rank,
-		Chunks:     1,
-		Elem:       c.Type.Size(),
-	}
+// Layout validates c and sets l to the layout of its buffers, with a single chunk.
+func (p *Planner) Layout(l *schedule.Layout, c *Call) error { return p.layout(l, c, new(blockEnds)) }
+
+// blockEnds is the memory for the slices of a layout.
+type blockEnds struct{ send, recv []int }
+
+func (p *Planner) layout(l *schedule.Layout, c *Call, ends *blockEnds) error {
+	*l = schedule.Layout{}
+	l.Collective = c.Collective
+	l.Ranks = p.cfg.Query.Ranks
+	l.Rank = p.cfg.Rank
+	l.Chunks = 1
+	l.Elem = c.Type.Size()
 	if c.Collective.Rooted() {
 		l.Root = c.Root
 	}
-	if err := c.checkArguments(&l); err != nil {
-		return l, err
+	if err := c.checkArguments(l); err != nil {
+		return err
 	}
 
 	// The counts, or else one of the buffers, determine the lengths that both buffers must have.
 	var err error
 	if c.Counts != nil {
-		err = c.setVariableCounts(&l)
+		err = c.setVariableCounts(l, ends)
 	} else {
-		err = c.setUniformCount(&l)
+		err = c.setUniformCount(l)
 	}
 	if err != nil {
-		return l, err
+		return err
 	}
-	if err := c.checkLengths(&l); err != nil {
-		return l, err
+	if err := c.checkLengths(l); err != nil {
+		return err
 	}
 
 	if c.Collective.Reduces() && !c.Op.Supports(c.Type) {
 		_, reason := c.Op.Reducer(c.Type)
-		return l, c.invalidf("%w", reason)
+		return c.invalidf("%w", reason)
 	}
 	if c.Type.Opaque() && !c.Collective.Reduces() { // moved as bytes, so elements can have any size
 		l.Count *= l.Elem
 		l.Elem = 1
 	}
-	return l, nil
+	return nil
 }
 
 // checkArguments makes the checks that do not depend on the number of elements.
@@ -224,12 +207,13 @@ func (c *Call) setUniformCount(l *schedule.Layout) error {
 }
 
 // setVariableCounts sets the block boundaries of a variable-count collective.
-func (c *Call) setVariableCounts(l *schedule.Layout) error {
+func (c *Call) setVariableCounts(l *schedule.Layout, ends *blockEnds) error {
 	if !c.Collective.HasBlocks() {
 		return c.invalidf("this collective takes no counts")
 	}
 	var err error
-	l.BlockEnds, err = c.blockEnds(l, c.Counts)
+	ends.send, err = c.appendBlockEnds(ends.send[:0], l, c.Counts)
+	l.BlockEnds = ends.send
 	if err != nil {
 		return err
 	}
@@ -238,7 +222,8 @@ func (c *Call) setVariableCounts(l *schedule.Layout) error {
 	}
 
 	// In an AllToAllV, only the block that this rank sends to itself can be checked locally.
-	l.RecvBlockEnds, err = c.blockEnds(l, c.RecvCounts)
+	ends.recv, err = c.appendBlockEnds(ends.recv[:0], l, c.RecvCounts)
+	l.RecvBlockEnds = ends.recv
 	if err != nil {
 		return err
 	}
@@ -248,20 +233,22 @@ func (c *Call) setVariableCounts(l *schedule.Layout) error {
 	return nil
 }
 
-// blockEnds validates counts and converts them to the byte offsets at which the blocks end.
-func (c *Call) blockEnds(l *schedule.Layout, counts []int) ([]int, error) {
+// appendBlockEnds validates counts and appends the byte offsets at which the blocks end.
+func (c *Call) appendBlockEnds(ends []int, l *schedule.Layout, counts []int) ([]int, error) {
 	if len(counts) != l.Ranks {
 		return nil, c.invalidf("got %d counts, want %d (one per rank)", len(counts), l.Ranks)
 	}
 
-	remaining := math.MaxInt / l.Elem // elements, until the total size overflows
+	total := 0 // elements
+	limit := math.MaxInt / l.Elem
 	for rank, count := range counts {
-		if count < 0 || count > remaining {
-			return nil, c.invalidf("count for rank %d is %d, want 0 to %d", rank, count, remaining)
+		if count < 0 || count > limit-total {
+			return nil, c.invalidf("count for rank %d is %d, want 0 to %d", rank, count, limit-total)
 		}
-		remaining -= count
+		total += count
+		ends = append(ends, total*l.Elem)
 	}
-	return schedule.BlockEnds(counts, l.Elem), nil
+	return ends, nil
 }
 
 // CheckOverlap returns an error if dst and src overlap other than in the collective's in-place form.

@@ -51,11 +51,11 @@ func TestValidation(t *testing.T) {
 		call := newCall(c.collective, f32, 2, 3)
 		c.edit(&call)
 
-		_, err := p.Lookup(&call)
+		_, err := compile(p, call)
 		assert.ErrorIs(t, err, errs.ErrInvalid, c.want)
 		assert.ErrorContains(t, err, c.want)
 	}
-	assert.Empty(t, p.calls, "invalid calls must not be cached")
+	assert.Empty(t, p.templates, "invalid calls must not be cached")
 }
 
 // TestCheckOverlap places both buffers in one array, on rank 1 of 2. A block has 4 bytes, so this rank's
@@ -81,10 +81,10 @@ func TestCheckOverlap(t *testing.T) {
 		{collective: schedule.AllToAll, dstOff: 0, srcOff: 0, want: "no in-place form"},
 	} {
 		call := newCall(c.collective, reduce.TypeOf[byte](), 2, 4)
-		layout, err := New(cfg).Layout(&call)
-		require.NoError(t, err)
+		var layout schedule.Layout
+		require.NoError(t, New(cfg).Layout(&layout, &call))
 
-		err = CheckOverlap(&layout, buf.Slice(c.dstOff, call.DstLen), buf.Slice(c.srcOff, call.SrcLen))
+		err := CheckOverlap(&layout, buf.Slice(c.dstOff, call.DstLen), buf.Slice(c.srcOff, call.SrcLen))
 		if c.want == "" {
 			assert.NoError(t, err, "%+v", c)
 		} else {

@@ -105,7 +105,7 @@ func TestLargeHost(t *testing.T) {
 				cfg := largeHost(ranks)
 				call := callOfSize(tt.collective, f32, ranks, tt.bytes)
 				call.Root = 9
-				compiled := mustLookup(t, New(cfg), call)
+				compiled := mustCompile(t, New(cfg), call)
 				layout := compiled.Job.Layout
 
 				ungrouped, err := schedule.Lookup(tt.collective, tt.ungrouped, schedule.Shape{Ranks: ranks, Root: call.Root})
@@ -139,7 +139,7 @@ func TestLargeCallsCrossSocketsOnce(t *testing.T) {
 		schedule.AllGather:     1,
 		schedule.ReduceScatter: 1,
 	} {
-		compiled := mustLookup(t, p, callOfSize(c, f32, ranks, bytes))
+		compiled := mustCompile(t, p, callOfSize(c, f32, ranks, bytes))
 		counted := takeCensus(compiled.Job.Program.Schedule, compiled.Job.Layout, cfg.Query.Places)
 		t.Logf("%-13v %-14s %s", c, compiled.Choice.Algorithm, counted.format(bytes))
 		assert.Equal(t, directions*bytes, counted.acrossSockets.bytes, "%v: %s", c, compiled.Choice.Reason)
@@ -170,7 +170,7 @@ func TestGroupingIsSelective(t *testing.T) {
 		cfg := largeHost(tt.ranks)
 		call := callOfSize(schedule.AllReduce, f32, tt.ranks, 64)
 		tt.change(&cfg, &call)
-		assert.Equal(t, tt.want, mustLookup(t, New(cfg), call).Choice.Algorithm, name)
+		assert.Equal(t, tt.want, mustCompile(t, New(cfg), call).Choice.Algorithm, name)
 	}
 }
 
@@ -180,7 +180,7 @@ func TestMessagesPerPair(t *testing.T) {
 		for _, coresPerCache := range []int{2, 4, 6, 8} {
 			cfg := largeHost(ranks)
 			cfg.Query.Places = plantest.Places(ranks, 4, coresPerCache)
-			compiled := mustLookup(t, New(cfg), callOfSize(schedule.AllGather, f32, ranks, 1<<20))
+			compiled := mustCompile(t, New(cfg), callOfSize(schedule.AllGather, f32, ranks, 1<<20))
 			most := plantest.MostMessagesPerPair(compiled.Job.Program.Schedule.Plan())
 			assert.LessOrEqual(t, most, 16, "%s on %d ranks, %d per cache", compiled.Choice.Algorithm, ranks, coresPerCache)
 		}

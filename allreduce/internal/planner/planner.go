@@ -1,12 +1,13 @@
 // Package planner turns the arguments of a collective into a job that the pipeline can execute. It
-// validates the arguments, asks the tuner for an algorithm, compiles this rank's steps and caches
-// the result. It performs no I/O.
+// validates the arguments, asks the tuner for an algorithm and compiles this rank's steps. It caches
+// what does not depend on the exact length, and performs no I/O.
 package planner
 
 import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
@@ -36,41 +37,42 @@ type Config struct {
 	Check func(peer int, own, theirs []byte) error
 }
 
-// A Planner compiles and caches the calls of one rank. It is safe for concurrent use, except that only one
-// goroutine at a time may call Lookup and use its results.
+// A Planner compiles the calls of one rank. It is safe for concurrent use.
 //
-// It has three caches. Each is filled from the next, whose key has fewer of the arguments:
+// It has two caches. The first is filled from the second, whose key has fewer of the arguments:
 //
 //	cache      holds                            depends on
-//	calls      a job that lacks only buffers    all arguments (Call)
 //	templates  the algorithm and the reducer    the size class instead of the lengths (templateKey)
 //	programs   this rank's compiled steps       the collective, algorithm and root (programKey)
 type Planner struct {
 	cfg Config
 
-	// Only Lookup accesses these fields, so that a cached call takes no lock.
-	calls    map[uint64][]*CompiledCall // by Call.hash; oldest first
-	numCalls int                        // in all buckets of calls
+	// recent holds some of the templates, by templateKey.hash, so that most calls need neither a lock nor a map.
+	recent [256]atomic.Pointer[template]
 
 	// mu guards the maps below, whose values are immutable, and the caches in cfg.Query.Network.
 	mu        sync.Mutex
-	templates map[templateKey]*CompiledCall
-	programs  map[programKey]programs
+	templates map[templateKey]*template
+	programs  map[programKey]*program.Program
 }
 
-// A CompiledCall is everything that calls with the same arguments have in common.
+// A CompiledCall is a call that is ready to run. The zero value is the argument for a first [Planner.Compile]. It
+// must not be copied.
 type CompiledCall struct {
-	Call   Call
-	Choice tuner.Choice
-	// Job is ready to run once it has buffers, a sequence number and, if it comes from the cache, the
-	// call's prescale factor.
+	Call Call
+	// Choice is shared with other calls, and must not be modified.
+	Choice *tuner.Choice
+	// Job lacks only buffers and a sequence number.
 	Job job.Job
-	// Fingerprint has no sequence number. It is immutable, so other goroutines may read it.
+	// Fingerprint has no sequence number.
 	Fingerprint wire.Fingerprint
-	// Hash is Fingerprint.Hash(). It is the same on all ranks whose calls match.
+	// Hash is a hash of Fingerprint. It is the same on all ranks whose calls match.
 	Hash uint64
 	// UserOp reports whether the job calls a user-defined operator.
 	UserOp bool
+
+	counts, recvCounts []int // the memory for those of Call
+	blockEnds          blockEnds
 }
 
 // New returns a Planner with empty caches.
@@ -79,9 +81,8 @@ func New(cfg Config) *Planner {
 	cfg.Query.Network = cfg.Profile.NewNetwork(&cfg.Query, cfg.Hosts, cfg.RingOrder)
 	return &Planner{
 		cfg:       cfg,
-		calls:     map[uint64][]*CompiledCall{},
-		templates: map[templateKey]*CompiledCall{},
-		programs:  map[programKey]programs{},
+		templates: map[templateKey]*template{},
+		programs:  map[programKey]*program.Program{},
 	}
 }
 
@@ -98,164 +99,162 @@ func sortHosts(hosts [][]int, ring []int) [][]int {
 	return slices.SortedFunc(slices.Values(hosts), byPosition)
 }
 
-// maxBucket limits the cached calls per hash value, such as those that differ only in the operator.
-const maxBucket = 8
-
-// capacity returns the number of calls to cache. The size of each grows with the world size.
-func (p *Planner) capacity() int {
-	const (
-		budget   = 32768 // calls × ranks
-		minCalls = 64
-		maxCalls = 512
-	)
-	return min(max(budget/p.cfg.Query.Ranks, minCalls), maxCalls)
-}
-
-// Lookup returns the cached form of c, compiling it if necessary. It does not retain c.
-func (p *Planner) Lookup(c *Call) (*CompiledCall, error) {
-	hash := c.hash()
-	for _, compiled := range p.calls[hash] {
-		if compiled.Call.Equal(c) {
-			return compiled, nil
-		}
+// Compile compiles compiled.Call, whose counts it copies. It reuses the memory of compiled, so a call allocates only
+// if it is the first of its size class. After an error, compiled.Choice is nil.
+func (p *Planner) Compile(compiled *CompiledCall) error {
+	c := &compiled.Call
+	j := &compiled.Job
+	compiled.Choice = nil
+	if err := p.layout(&j.Layout, c, &compiled.blockEnds); err != nil {
+		return err
 	}
-
-	compiled, err := p.Compile(c)
+	t, err := p.template(c, &j.Layout)
 	if err != nil {
-		return nil, err
-	}
-	p.insert(hash, compiled)
-	return compiled, nil
-}
-
-// insert adds compiled to the cache, and makes room for it if necessary.
-func (p *Planner) insert(hash uint64, compiled *CompiledCall) {
-	if p.numCalls >= p.capacity() {
-		p.evict()
-	}
-	bucket := p.calls[hash]
-	if len(bucket) == maxBucket {
-		bucket = slices.Delete(bucket, 0, 1)
-		p.numCalls--
-	}
-
-	p.calls[hash] = append(bucket, compiled)
-	p.numCalls++
-}
-
-// evict removes a random bucket. Unlike LRU eviction, this tolerates cyclic access.
-func (p *Planner) evict() {
-	for hash, bucket := range p.calls { // the iteration starts at a random entry
-		p.numCalls -= len(bucket)
-		delete(p.calls, hash)
-		return
-	}
-}
-
-// Compile returns a compiled form of c that belongs to the caller and is not cached.
-func (p *Planner) Compile(c *Call) (*CompiledCall, error) {
-	layout, err := p.Layout(c)
-	if err != nil {
-		return nil, err
-	}
-	template, err := p.template(c, &layout)
-	if err != nil {
-		return nil, err
+		return err
 	}
 
 	// The caller may change its counts after the call.
-	compiled := new(*template)
-	compiled.Call = *c
-	compiled.Call.Counts = slices.Clone(c.Counts)
-	compiled.Call.RecvCounts = slices.Clone(c.RecvCounts)
+	c.Counts = copyCounts(&compiled.counts, c.Counts)
+	c.RecvCounts = copyCounts(&compiled.recvCounts, c.RecvCounts)
 
-	j := &compiled.Job
-	j.Layout = layout
-	j.Layout.Chunks = j.Program.Schedule.Chunks
-	j.Layout.Division = j.Program.Schedule.Division
-	if j.Wire != nil { // Prepare modifies it, so it must not be shared with the template
-		j.Wire = new(*j.Wire)
-		j.Wire.Job = new(*j.Wire.Job)
-		if factor, prescaled := c.Op.Factor(); prescaled {
-			j.Wire.Prescale = factor
-		}
+	compiled.Choice = &t.choice
+	compiled.UserOp = t.userOp
+	j.Program = t.program
+	j.Reducer = t.reducer
+	j.Check = p.cfg.Check
+	j.Layout.Chunks = t.program.Schedule.Chunks
+	j.Layout.Division = t.program.Schedule.Division
+	j.SetWire(t.wire)
+	if j.Wire != nil {
+		j.Wire.Prescale, _ = c.Op.Factor()
 	}
-	j.Prepare(pipeline.MaxEagerSize)
+	j.Prepare()
 	j.Method = p.cfg.Protocols.Select(j)
 
-	compiled.Fingerprint = c.fingerprint(j)
-	compiled.Fingerprint.Put(j.Fingerprint[:])
-	compiled.Hash = compiled.Fingerprint.Hash()
-	return compiled, nil
+	f := &compiled.Fingerprint
+	*f = t.fingerprint
+	c.setLengths(f, &j.Layout)
+	j.Fingerprint = t.encoded
+	wire.SetLengths(j.Fingerprint[:], f.Bytes, f.CountsHash)
+	compiled.Hash = hashInts(int(t.hash), int(t.hash>>32), int(f.Bytes), int(f.CountsHash))
+	return nil
+}
+
+// copyCounts returns a copy of counts in *storage, or nil if counts is nil. Valid counts are never empty.
+func copyCounts(storage *[]int, counts []int) []int {
+	if counts == nil {
+		return nil
+	}
+	*storage = append((*storage)[:0], counts...)
+	return *storage
+}
+
+// A template holds what the calls with one templateKey have in common. Selecting an algorithm takes several times
+// as long as a small collective.
+type template struct {
+	key     templateKey
+	choice  tuner.Choice
+	program *program.Program
+	reducer *reduce.Reducer
+	wire    *job.Wire // without a factor
+	userOp  bool
+
+	// The fingerprint lacks the lengths.
+	fingerprint wire.Fingerprint
+	encoded     [wire.FingerprintSize]byte
+	hash        uint64
 }
 
 // templateKey identifies the calls that share an algorithm and a reducer.
 type templateKey struct {
-	typ        reduce.Type
-	op         reduce.Op // unscaled
-	root       int
 	bytes      int // a size class
+	typ        reduce.Type
+	root       int
 	collective schedule.Collective
 	prescaled  bool
-	uneven     bool // the call has counts
-	internal   bool // the call has a Caller
+	uneven     bool      // the call has counts
+	op         reduce.Op // unscaled
+	caller     string
 }
 
-// template returns the parts of a CompiledCall that do not depend on the exact length. They are
-// cached, because selecting an algorithm takes several times as long as a small collective.
-func (p *Planner) template(c *Call, l *schedule.Layout) (*CompiledCall, error) {
+// hash covers the fields of k that are cheap to hash.
+func (k *templateKey) hash() uint8 {
+	const golden = 0x9e3779b97f4a7c15 // 2⁶⁴/φ; the high bits of the product depend on all bits of the sum
+	sum := uint64(k.bytes)<<16 + uint64(k.root)<<40 + uint64(k.typ)<<4 + uint64(k.collective)
+	return uint8(sum * golden >> 56)
+}
+
+// maxTemplates limits the cached templates, which hold little but references.
+const maxTemplates = 1024
+
+// template returns the template for c, whose layout is l.
+func (p *Planner) template(c *Call, l *schedule.Layout) (*template, error) {
 	key := templateKey{
 		typ:        c.Type,
-		op:         c.Op.Unscaled(),
 		root:       l.Root,
 		collective: c.Collective,
 		uneven:     c.Counts != nil,
-		internal:   c.Caller != "",
+		op:         c.Op.Unscaled(),
+		caller:     c.Caller,
 	}
 	_, key.prescaled = c.Op.Factor()
 	if c.RecvCounts == nil { // the total of an AllToAllV differs between ranks
 		key.bytes = tuner.SizeClass(l.TotalLen())
 	}
 
+	recent := &p.recent[key.hash()]
+	if t := recent.Load(); t != nil && t.key == key {
+		return t, nil
+	}
+	t, err := p.lookupTemplate(c, key)
+	if err == nil {
+		recent.Store(t)
+	}
+	return t, err
+}
+
+// lookupTemplate returns the template for c, whose key is given. It creates it on first use.
+func (p *Planner) lookupTemplate(c *Call, key templateKey) (*template, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if template := p.templates[key]; template != nil {
-		return template, nil
+	if t := p.templates[key]; t != nil {
+		return t, nil
 	}
 
-	template, err := p.newTemplate(c, &key)
+	t, err := p.newTemplate(c, &key)
 	if err != nil {
 		return nil, err
 	}
-	if len(p.templates) >= p.capacity() {
+	if len(p.templates) >= maxTemplates {
 		clear(p.templates)
 	}
-	p.templates[key] = template
-	return template, nil
+	p.templates[key] = t
+	return t, nil
 }
 
 // newTemplate selects the algorithm and the reducer for c, whose key is given.
-func (p *Planner) newTemplate(c *Call, key *templateKey) (*CompiledCall, error) {
+func (p *Planner) newTemplate(c *Call, key *templateKey) (*template, error) {
 	choice, err := p.cfg.Profile.Choose(p.query(key, c.Op))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
 	}
-	progs, err := p.programsFor(programKey{collective: c.Collective, algorithm: choice.Algorithm, root: key.root})
+	t := &template{key: *key, choice: choice}
+	t.program, err = p.program(programKey{collective: c.Collective, plan: choice.Plan, bruck: choice.Bruck, root: key.root})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
 	}
 
-	template := &CompiledCall{
-		Choice: choice,
-		Job:    job.Job{Program: progs.push, Pull: progs.pull, Check: p.cfg.Check},
-	}
 	if c.Collective.Reduces() {
-		template.UserOp = !slices.Contains(reduce.Ops(), c.Op.Base())
-		if err := setReducer(&template.Job, c.Op, c.Type); err != nil {
+		t.userOp = !slices.Contains(reduce.Ops(), c.Op.Base())
+		if err := t.setReducer(c.Op, c.Type); err != nil {
 			return nil, c.invalidf("%w", err)
 		}
 	}
-	return template, nil
+
+	t.fingerprint = c.fingerprint(t.program)
+	t.fingerprint.Put(t.encoded[:])
+	t.hash = t.fingerprint.Hash()
+	return t, nil
 }
 
 // query returns the tuner query for key. It must not depend on anything that differs between ranks.
@@ -266,7 +265,7 @@ func (p *Planner) query(key *templateKey, op reduce.Op) tuner.Query {
 	q.Bytes = key.bytes
 	q.Uneven = key.uneven
 	q.Commutative = true // without an operator, no order is required
-	if key.internal {
+	if key.caller != "" {
 		q.RankOrder = false // internal reductions, such as that of a barrier, are exact in any order
 	} else {
 		q.Algorithm = p.cfg.Algorithms[key.collective]
@@ -285,18 +284,18 @@ func (p *Planner) query(key *templateKey, op reduce.Op) tuner.Query {
 	return q
 }
 
-// setReducer sets the reducer and the wire datatype of j. Partial results and prescaled inputs are
-// sent in the accumulator type, so that the result is rounded only once.
-func setReducer(j *job.Job, op reduce.Op, t reduce.Type) error {
+// setReducer sets the reducer and the wire datatype of t for elements of type typ. Partial results and prescaled
+// inputs are sent in the accumulator type, so that the result is rounded only once.
+func (t *template) setReducer(op reduce.Op, typ reduce.Type) error {
 	var err error
-	j.Reducer, err = op.Reducer(t)
+	t.reducer, err = op.Reducer(typ)
 	if err != nil {
 		return err
 	}
 
-	accumulator := op.Accumulator(t)
-	factor, prescaled := op.Factor() // 1 unless prescaled
-	needsWire := prescaled || (accumulator != t && j.Program.Schedule.SendsPartialResults())
+	accumulator := op.Accumulator(typ)
+	_, prescaled := op.Factor()
+	needsWire := prescaled || (accumulator != typ && t.program.Schedule.SendsPartialResults())
 	if !needsWire {
 		return nil
 	}
@@ -306,54 +305,35 @@ func setReducer(j *job.Job, op reduce.Op, t reduce.Type) error {
 	if err != nil {
 		return err
 	}
-	j.Wire = &job.Wire{
-		From:     t,
-		To:       accumulator,
-		Prescale: factor,
-		Job:      &job.Job{Program: j.Program, Pull: j.Pull, Reducer: wideReducer},
-	}
+	t.wire = &job.Wire{From: typ, To: accumulator, Job: &job.Job{Reducer: wideReducer}}
 	return nil
 }
 
 // programKey identifies a compiled program. Programs do not depend on the message size.
 type programKey struct {
 	collective schedule.Collective
-	algorithm  string
+	plan       string
+	bruck      bool
 	root       int
 }
 
-// programs holds this rank's compiled steps. pull, if not nil, is the variant for non-shared
-// buffers, in which ranks read their peers' results instead of writing to them.
-type programs struct{ push, pull *program.Program }
-
-// programsFor returns the programs for key, compiling them on first use.
-func (p *Planner) programsFor(key programKey) (programs, error) {
-	if cached, ok := p.programs[key]; ok {
+// program returns the program for key, compiling it on first use. The caller holds p.mu.
+func (p *Planner) program(key programKey) (*program.Program, error) {
+	if cached := p.programs[key]; cached != nil {
 		return cached, nil
 	}
 
-	shape := p.cfg.Query.Network.Shape(key.algorithm, key.root)
-	push, err := p.compileProgram(key.collective, key.algorithm, shape)
-	if err != nil {
-		return programs{}, err
-	}
-	progs := programs{push: push}
-
-	pullName := key.algorithm + "-pull"
-	if slices.Contains(schedule.Names(key.collective), pullName) {
-		progs.pull, err = p.compileProgram(key.collective, pullName, shape)
-		if err != nil {
-			return programs{}, err
-		}
-	}
-	p.programs[key] = progs
-	return progs, nil
-}
-
-func (p *Planner) compileProgram(c schedule.Collective, algorithm string, shape schedule.Shape) (*program.Program, error) {
-	s, err := schedule.Lookup(c, algorithm, shape)
+	sched, err := schedule.Lookup(key.collective, key.plan, p.cfg.Query.Network.Shape(key.plan, key.root))
 	if err != nil {
 		return nil, err
 	}
-	return program.Compile(s, p.cfg.Rank)
+	var compiled *program.Program
+	if key.bruck {
+		compiled = program.CompileBruck(sched, p.cfg.Rank)
+	} else if compiled, err = program.Compile(sched, p.cfg.Rank); err != nil {
+		return nil, err
+	}
+
+	p.programs[key] = compiled
+	return compiled, nil
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/internal/plan/verify"
@@ -85,16 +86,22 @@ func newCall(c schedule.Collective, typ reduce.Type, ranks, count int) Call {
 	}
 }
 
-func mustLookup(t *testing.T, p *Planner, c Call) *CompiledCall {
+// compile returns a new compiled call.
+func compile(p *Planner, c Call) (*CompiledCall, error) {
+	compiled := &CompiledCall{Call: c}
+	return compiled, p.Compile(compiled)
+}
+
+func mustCompile(t *testing.T, p *Planner, c Call) *CompiledCall {
 	t.Helper()
-	compiled, err := p.Lookup(&c)
+	compiled, err := compile(p, c)
 	require.NoError(t, err, "%+v", c)
 	return compiled
 }
 
-// TestCacheKey checks that calls that differ in one argument have different cache entries and
-// fingerprints.
-func TestCacheKey(t *testing.T) {
+// TestFingerprints checks that calls that differ in one argument have different fingerprints, and that a compiled
+// call keeps nothing of the one whose memory it reuses.
+func TestFingerprints(t *testing.T) {
 	const base, shorter = 0, 6 // indices in calls
 	calls := slices.Repeat([]Call{newCall(schedule.Reduce, f32, 2, 4)}, 7)
 	calls[1].Collective = schedule.AllReduce
@@ -112,98 +119,91 @@ func TestCacheKey(t *testing.T) {
 	p := New(cluster(2, 1))
 	var results []*CompiledCall
 	for i, c := range calls {
-		compiled := mustLookup(t, p, c)
+		compiled := mustCompile(t, p, c)
 		for k, other := range results {
 			assert.NotEqual(t, other.Fingerprint, compiled.Fingerprint, "calls %d and %d", k, i)
+			assert.NotEqual(t, other.Hash, compiled.Hash, "calls %d and %d", k, i)
 		}
 		results = append(results, compiled)
 	}
 
-	for i, c := range calls {
-		assert.Same(t, results[i], mustLookup(t, p, c), "call %d", i)
-		assert.Zero(t, testing.AllocsPerRun(10, func() { _, _ = p.Lookup(&c) }), "allocations per cache hit")
+	var reused CompiledCall
+	for i, c := range slices.Backward(calls) {
+		reused.Call = c
+		require.NoError(t, p.Compile(&reused))
+		assert.Equal(t, results[i].Job.Layout, reused.Job.Layout, "call %d", i)
+		assert.Equal(t, results[i].Job.Prepared, reused.Job.Prepared, "call %d", i)
+
+		decoded, err := wire.ParseFingerprint(reused.Job.Fingerprint[:])
+		require.NoError(t, err)
+		assert.Equal(t, results[i].Fingerprint, decoded, "call %d", i)
 	}
 	assert.Same(t, results[base].Job.Program, results[shorter].Job.Program, "programs do not depend on the size")
-
-	private, err := p.Compile(&calls[base])
-	require.NoError(t, err)
-	assert.NotSame(t, private, mustLookup(t, p, calls[base]))
 }
 
-// A caller that changes its counts in place must not change the cached call.
-func TestCacheCopiesCounts(t *testing.T) {
-	p := New(cluster(3, 1))
+// Only the first call of a size class allocates, whatever the order of the calls.
+func TestNewLengthDoesNotAllocate(t *testing.T) {
+	p := New(cluster(2, 2))
+	var calls []Call
+	for count := 961; count <= 1024; count++ { // one size class
+		prescaled := newCall(schedule.AllReduce, f16, 4, count)
+		prescaled.Op = reduce.Sum.Prescale(float64(count))
+		uneven := withCounts(newCall(schedule.AllToAll, f32, 4, count), 0, 4, count)
+		calls = append(calls, newCall(schedule.AllGather, f32, 4, count), prescaled, uneven)
+	}
+
+	var compiled CompiledCall
+	next := 0
+	compileThree := func() {
+		for range 3 {
+			compiled.Call = calls[next]
+			next++
+			if err := p.Compile(&compiled); err != nil {
+				t.Error(err)
+			}
+		}
+	}
+	assert.Zero(t, testing.AllocsPerRun(len(calls)/3-1, compileThree))
+}
+
+// A caller that changes its counts in place must not change the compiled call.
+func TestCompileCopiesCounts(t *testing.T) {
 	c := newCall(schedule.AllToAll, f32, 3, 2)
 	c.Counts = []int{2, 1, 3}
 	c.RecvCounts = []int{2, 1, 3}
-	first := mustLookup(t, p, c)
+	compiled := mustCompile(t, New(cluster(3, 1)), c)
 
-	for _, counts := range [][]int{c.Counts, c.RecvCounts} {
-		slices.Reverse(counts[1:]) // keeps the total and this rank's own block, so the call stays valid
-		assert.False(t, first.Call.Equal(&c))
-		assert.NotSame(t, first, mustLookup(t, p, c))
-
-		slices.Reverse(counts[1:])
-		assert.Same(t, first, mustLookup(t, p, c))
-	}
+	clear(c.Counts)
+	clear(c.RecvCounts)
+	assert.Equal(t, []int{2, 1, 3}, compiled.Call.Counts)
+	assert.Equal(t, []int{2, 1, 3}, compiled.Call.RecvCounts)
 }
 
-// cacheSize returns the number of cached calls, and checks that p has counted them correctly.
-func cacheSize(t *testing.T, p *Planner) int {
-	t.Helper()
-	size := 0
-	for _, bucket := range p.calls {
-		size += len(bucket)
-	}
-	require.Equal(t, size, p.numCalls)
-	return size
-}
-
-func TestCacheEviction(t *testing.T) {
+// A program that keeps creating operators must not fill the memory. Their templates also share one entry of recent.
+func TestTemplatesAreLimited(t *testing.T) {
 	p := New(cluster(2, 1))
-
-	// Calls that differ only in the operator have the same hash, and so fill one bucket.
 	c := newCall(schedule.AllReduce, f32, 2, 1)
-	for i := range 3 * maxBucket {
+	for i := range 2 * maxTemplates {
 		c.Op = reduce.Func(fmt.Sprint("op", i), true, func(_, _ []float32) {})
-		inserted := mustLookup(t, p, c)
-		require.Same(t, inserted, mustLookup(t, p, c))
-		require.Equal(t, min(i+1, maxBucket), cacheSize(t, p))
+		require.Equal(t, c.Op, mustCompile(t, p, c).Job.Reducer.Op())
+		require.LessOrEqual(t, len(p.templates), maxTemplates)
 	}
-
-	// A cycle slightly longer than the cache would never hit with LRU eviction.
-	previous := make([]*CompiledCall, p.capacity()*11/10) // by count
-	hits := 0
-	for range 2 {
-		for count := range previous {
-			compiled := mustLookup(t, p, newCall(schedule.AllReduce, f32, 2, count))
-			if compiled == previous[count] {
-				hits++
-			}
-			previous[count] = compiled
-			require.Equal(t, count, compiled.Job.Layout.Count)
-			require.LessOrEqual(t, cacheSize(t, p), p.capacity())
-		}
-	}
-	assert.Greater(t, hits, len(previous)/2)
-
-	assert.Equal(t, 64, New(cluster(4096, 1)).capacity(), "the minimum")
 }
 
 func TestRequiredAlgorithm(t *testing.T) {
 	cfg := cluster(4, 1)
 	cfg.Algorithms = tuner.Selection{schedule.AllReduce: tuner.Ring, schedule.Broadcast: tuner.Ring}
 	p := New(cfg)
-	compiled := mustLookup(t, p, newCall(schedule.AllReduce, f32, 4, 1))
+	compiled := mustCompile(t, p, newCall(schedule.AllReduce, f32, 4, 1))
 	assert.Equal(t, tuner.Ring, compiled.Job.Program.Schedule.Name)
 
 	c := newCall(schedule.Broadcast, f32, 4, 1)
-	_, err := p.Lookup(&c)
+	_, err := compile(p, c)
 	assert.ErrorIs(t, err, transport.ErrNotSupported)
 	assert.ErrorContains(t, err, `algorithm "ring" is not implemented for broadcast`)
 
 	c.Caller = "Split" // internal collectives select automatically
-	mustLookup(t, p, c)
+	mustCompile(t, p, c)
 }
 
 func TestSortHosts(t *testing.T) {
@@ -245,16 +245,14 @@ func withCounts(c Call, rank, ranks, count int) Call {
 func checkAgreement(t *testing.T, planners []*Planner, callOf func(rank int) Call) {
 	t.Helper()
 	name := fmt.Sprintf("%+v", callOf(0))
-	first := mustLookup(t, planners[0], callOf(0))
-	firstIsEager := first.Job.Eager != nil
+	first := mustCompile(t, planners[0], callOf(0))
 
 	combined := first.Job.Program.Schedule.Plan()
 	for rank, p := range planners {
-		compiled := mustLookup(t, p, callOf(rank))
-		isEager := compiled.Job.Eager != nil
+		compiled := mustCompile(t, p, callOf(rank))
 		require.Equal(t, first.Choice, compiled.Choice, name)
 		require.Equal(t, first.Fingerprint, compiled.Fingerprint, name)
-		require.Equal(t, firstIsEager, isEager, name)
+		require.Equal(t, first.Job.Method, compiled.Job.Method, name)
 		combined.Steps[rank] = compiled.Job.Program.Schedule.Steps(rank)
 	}
 
@@ -321,7 +319,7 @@ func checkUplinkTraffic(t *testing.T, p *Planner, racks []int) {
 	for _, typ := range []reduce.Type{f32, f16} {
 		for _, mib := range []int{1, 2, 3, 4, 6, 8, 16, 32, 64, 128, 256} {
 			count := (mib << 20) / typ.Size()
-			compiled := mustLookup(t, p, newCall(schedule.AllReduce, typ, ranks, count))
+			compiled := mustCompile(t, p, newCall(schedule.AllReduce, typ, ranks, count))
 			sent, _ := traffic(t, compiled, racks)
 
 			ringBytes := 2 * float64(count*f32.Size()) * float64(ranks-1) / float64(ranks)

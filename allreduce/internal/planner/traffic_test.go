@@ -135,7 +135,7 @@ func checkMinimalBytes(t *testing.T, p *Planner, hostOf, rackOf []int) {
 		for _, bytes := range []int{8 << 20, 16 << 20, 1 << 30} {
 			call := callOfSize(c.collective, c.typ, len(hostOf), bytes)
 			call.Root = 1
-			compiled := mustLookup(t, p, call)
+			compiled := mustCompile(t, p, call)
 
 			fromHost, _ := traffic(t, compiled, hostOf)
 			fromRack, _ := traffic(t, compiled, rackOf)
@@ -206,9 +206,9 @@ func checkBusiestNIC(t *testing.T, planners []*Planner) {
 	} {
 		call := callOfSize(c.collective, c.typ, len(nics), bytes)
 		call.Root = 9 // the second rank of the second host
-		compiled := mustLookup(t, planners[0], call)
+		compiled := mustCompile(t, planners[0], call)
 		for _, p := range planners[1:] {
-			assert.Equal(t, compiled.Choice.Algorithm, mustLookup(t, p, call).Choice.Algorithm, "%v of %v", c.collective, c.typ)
+			assert.Equal(t, compiled.Choice.Algorithm, mustCompile(t, p, call).Choice.Algorithm, "%v of %v", c.collective, c.typ)
 		}
 
 		sent, received := traffic(t, compiled, nics)
@@ -249,7 +249,7 @@ func TestBusiestNICAfterLoss(t *testing.T) {
 		healthy, shrunk := railCluster(hosts), railCluster(hosts, 11)
 		busiest := func(p *Planner, c schedule.Collective, typ reduce.Type) (int64, *CompiledCall) {
 			call := callOfSize(c, typ, p.cfg.Query.Ranks, 256<<20)
-			compiled := mustLookup(t, p, call)
+			compiled := mustCompile(t, p, call)
 			q := p.query(&templateKey{typ: typ, collective: c, bytes: 256 << 20}, call.Op)
 			return q.Network.Traffic(&q, compiled.Choice.Algorithm, 0), compiled // see TestTunerCountsMatchPlans
 		}
@@ -296,7 +296,8 @@ func TestTunerCountsMatchPlans(t *testing.T) {
 		for _, collective := range schedule.Collectives() {
 			for _, algorithm := range tuner.Algorithms() {
 				p.cfg.Algorithms = tuner.Selection{collective: algorithm}
-				clear(p.templates) // they hold the previous algorithm
+				clear(p.templates)
+				clear(p.recent[:]) // they hold the previous algorithm
 
 				// Max stays in float16. Sum widens the partial results, and a prescaled Sum also the inputs.
 				for _, op := range []reduce.Op{reduce.Max, reduce.Sum, reduce.Sum.Prescale(2)} {
@@ -338,7 +339,7 @@ func randomCluster(rnd *rand.Rand, consecutive bool) (cfg Config, rackOf []int) 
 // checkTunerCounts compares the tuner's count for the busiest NIC and rack with the compiled programs,
 // unless the algorithm that p is configured for cannot run call.
 func checkTunerCounts(t *testing.T, p *Planner, call *Call, algorithm string, rackOf []int) {
-	compiled, err := p.Compile(call)
+	compiled, err := compile(p, *call)
 	if err != nil {
 		require.ErrorIs(t, err, transport.ErrNotSupported)
 		return

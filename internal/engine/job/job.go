@@ -20,10 +20,7 @@ const FingerprintSize = 64
 // later fields.
 type Job struct {
 	Program *program.Program
-	// Pull is a variant of Program that reads peers' results instead of writing them, for
-	// non-shared buffers. It is nil if Program never writes to peers.
-	Pull   *program.Program
-	Layout schedule.Layout
+	Layout  schedule.Layout
 	Prepared
 	// Reducer combines the inputs. It is nil for collectives that only move data.
 	Reducer *reduce.Reducer
@@ -46,47 +43,78 @@ type Job struct {
 	Fingerprint [FingerprintSize]byte
 	// Check, if non-nil, compares the fingerprint received from peer with the expected one.
 	Check func(peer int, want, got []byte) error
+
+	spareWire *Wire // see SetWire
 }
 
-// Prepare computes j.Prepared from the programs and Layout. It sets Eager if no source is larger
-// than eagerLimit bytes.
-func (j *Job) Prepare(eagerLimit int) {
+// Prepare computes j.Prepared from the program and Layout. It reuses the memory from an earlier call, so that a
+// new length allocates nothing.
+func (j *Job) Prepare() {
 	if j.Wire != nil {
 		onWire := j.Wire.Job
 		onWire.Layout = j.Layout.WithElem(j.Wire.To.Size())
-		onWire.Prepare(eagerLimit)
+		onWire.Prepare()
 	}
 
 	layout := &j.Layout
 	rank := j.Rank()
-	j.Prepared = Prepared{
-		MaxSourceLen: layout.MaxSourceLen(),
-		SourceLen:    layout.SourceLen(rank),
-		ResultLen:    layout.ResultLen(rank),
-		Uniform:      !layout.Collective.Rooted() && layout.BlockEnds == nil,
-		MaxChunkLen:  layout.MaxChunkLen(),
-		SourceChunks: layout.SourceChunks(),
-		Chunks:       chunksOf(j.Program, layout),
-		PullChunks:   chunksOf(j.Pull, layout),
-		eagerLimit:   eagerLimit,
+	j.MaxSourceLen = layout.MaxSourceLen()
+	j.SourceLen = layout.SourceLen(rank)
+	j.ResultLen = layout.ResultLen(rank)
+	j.MaxChunkLen = layout.MaxChunkLen()
+	j.segments = segments{}
+
+	j.Chunks = j.Chunks[:0]
+	if j.Program.Sequence == nil {
+		return
 	}
-	if j.MaxSourceLen <= eagerLimit {
-		j.Eager = newEager(layout, rank, j.Program.Schedule.LocalRanks(rank))
+	for _, number := range j.Program.Chunks {
+		source, _ := layout.Source(rank, number)
+		result, _ := layout.Result(rank, number)
+		j.Chunks = append(j.Chunks, Chunk{Len: layout.Len(number), Source: source, Result: result})
 	}
 }
 
-// WithProgram returns a prepared job that runs the same collective as j with p, whose schedule must have
-// no Division. The job is cached, and the caller must complete it with Inherit and buffers.
-func (j *Job) WithProgram(p *program.Program) *Job {
-	if j.variant != nil && j.variant.Program == p {
-		return j.variant
+// Derive makes j a job for the same collective as parent that runs p on layout. It reuses the memory of j. The
+// caller must complete it with Inherit and buffers.
+func (j *Job) Derive(parent *Job, p *program.Program, layout schedule.Layout) {
+	j.Program = p
+	j.Layout = layout
+	j.Reducer = parent.Reducer
+	j.SetWire(parent.Wire)
+	j.Prepare()
+}
+
+// SetWire sets j.Wire to a copy of w, which may be nil, for j's program. Prepare modifies that copy.
+func (j *Job) SetWire(w *Wire) {
+	if w == nil {
+		j.Wire = nil
+		return
 	}
 
-	layout := j.Layout
-	layout.Chunks = p.Schedule.Chunks
-	j.variant = j.derive(p, nil, layout)
-	j.variant.Prepare(j.eagerLimit)
-	return j.variant
+	if j.spareWire == nil {
+		j.spareWire = &Wire{Job: new(Job)}
+	}
+	j.Wire = j.spareWire
+	j.Wire.From = w.From
+	j.Wire.To = w.To
+	j.Wire.Prescale = w.Prescale
+	j.Wire.Job.Program = j.Program
+	j.Wire.Job.Reducer = w.Job.Reducer
+}
+
+// ClearBuffers drops all references to the caller's memory and events.
+func (j *Job) ClearBuffers() {
+	j.Source = Buffer{}
+	j.Result = Buffer{}
+	j.WaitEvent = nil
+	j.DoneEvent = nil
+}
+
+// SetSeq sets the sequence number of the call, in Seq and in the fingerprint.
+func (j *Job) SetSeq(seq uint64) {
+	j.Seq = uint32(seq)
+	wire.SetSeq(j.Fingerprint[:], seq)
 }
 
 // Rank returns the rank that runs the job.
@@ -97,16 +125,13 @@ func (j *Job) NumInputs() int {
 	return j.Layout.Collective.NumInputs(j.Program.Rank, j.Layout.Ranks)
 }
 
-// Lengths returns the sizes in bytes of rank's source and result.
-func (j *Job) Lengths(rank int) (source, result int) {
-	if j.Uniform {
-		return j.SourceLen, j.ResultLen
+// Size returns the size in bytes of the largest source, or of this rank's larger buffer if it cannot know that.
+func (j *Job) Size() int {
+	if j.Layout.IsAllToAllV() {
+		return max(j.SourceLen, j.ResultLen)
 	}
-	return j.Layout.SourceLen(rank), j.Layout.ResultLen(rank)
+	return j.MaxSourceLen
 }
-
-// SourceBytes returns this rank's source, which must be in host memory.
-func (j *Job) SourceBytes() []byte { return j.Source.Bytes(0, j.SourceLen) }
 
 // OnWire returns the job in the datatype in which its elements are reduced.
 func (j *Job) OnWire() *Job {
@@ -142,50 +167,23 @@ type Wire struct {
 	Job      *Job        // the same collective on elements of type To, without buffers
 }
 
-// Prepared holds the values that Job.Prepare derives from the programs and layout. They do not
+// Prepared holds the values that Job.Prepare derives from the program and layout. They do not
 // depend on the buffers, so they can be reused across calls.
 type Prepared struct {
-	// Eager is non-nil if the inputs are small enough for an eager protocol.
-	Eager *Eager
 	// MaxSourceLen is the size in bytes of the largest source on any rank. SourceLen and ResultLen
 	// are the sizes of this rank's buffers.
 	MaxSourceLen, SourceLen, ResultLen int
-	// Uniform is true if all ranks have the same SourceLen and ResultLen.
-	Uniform bool
-	// MaxChunkLen and SourceChunks cache the Layout methods of the same names.
-	MaxChunkLen, SourceChunks int
-	// Chunks and PullChunks describe the chunks of Program and Pull.
-	Chunks, PullChunks []Chunk
+	// MaxChunkLen caches the Layout method of the same name.
+	MaxChunkLen int
+	// Chunks describes the chunks of the program, if it has a sequence.
+	Chunks []Chunk
 
-	eagerLimit int // the argument of Prepare, with which Split prepares the segments
-	segments   segments
-	variant    *Job // the latest result of WithProgram
+	segments segments
 }
 
-// A Chunk gives the size and position of one chunk of a program.
-type Chunk struct {
-	Number int // in the plan
-	Len    int // bytes
-	// Offset is the byte offset in every rank's source and result. It is not set for collectives
-	// with per-rank blocks; use Layout for those.
-	Offset int
-}
-
-// chunksOf describes the chunks of p, which may be nil.
-func chunksOf(p *program.Program, layout *schedule.Layout) []Chunk {
-	if p == nil {
-		return nil
-	}
-
-	chunks := make([]Chunk, len(p.Chunks))
-	for i, number := range p.Chunks {
-		chunks[i] = Chunk{Number: number, Len: layout.Len(number)}
-		if !layout.Collective.HasBlocks() {
-			chunks[i].Offset = layout.Offset(number)
-		}
-	}
-	return chunks
-}
+// A Chunk gives the size of one chunk of a program, and its offsets in those of this rank's buffers that contain
+// it. All are in bytes.
+type Chunk struct{ Len, Source, Result int }
 
 // A Buffer locates a rank's source or result.
 type Buffer struct {

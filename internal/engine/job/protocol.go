@@ -7,22 +7,10 @@ const (
 	// NoProtocol marks a job that cannot run.
 	NoProtocol Protocol = iota
 
-	// EagerMesh sends the whole input and the fingerprint in one message to each peer that needs it.
-	EagerMesh
-	// EagerBruck is like EagerMesh, but ranks forward the inputs in the rounds of a Bruck allgather.
-	EagerBruck
-	// Pipelined runs the program in the progress loop, one message per sub-chunk.
+	// Steps runs the program's sequence in order, through shared memory and small messages.
+	Steps
+	// Pipelined runs the program's flow in the progress loop, one message per sub-chunk.
 	Pipelined
-
-	// SharedEager copies the whole input to the control segment, from which the peers read it.
-	SharedEager
-	// SharedDirect runs a shared-memory program on the buffers of all ranks. Their headers decide at
-	// run time how it reaches them: in place if they are shared, and otherwise through the control
-	// segments or with cross-memory attach.
-	SharedDirect
-	// SharedOrPipelined runs an AllToAllV or a chain Scan, which have no shared-memory programs, in
-	// shared memory. If the buffers of some rank do not allow that, all fall back to Pipelined.
-	SharedOrPipelined
 
 	// PeerAccess runs a flow in which the ranks of a single host read each other's device memory. If some
 	// rank has host buffers or cannot map a peer's memory, all fall back to Method.Protocol.
@@ -30,14 +18,10 @@ const (
 )
 
 var protocolNames = [...]string{
-	NoProtocol:        "none",
-	EagerMesh:         "eager",
-	EagerBruck:        "eager-bruck",
-	Pipelined:         "pipelined",
-	SharedEager:       "shm-eager",
-	SharedDirect:      "shm-direct",
-	SharedOrPipelined: "shm-or-pipelined",
-	PeerAccess:        "gpu-peer-access",
+	NoProtocol: "none",
+	Steps:      "steps",
+	Pipelined:  "pipelined",
+	PeerAccess: "gpu-peer-access",
 }
 
 // String returns the name under which allreduce.Choice reports p.
@@ -47,6 +31,8 @@ func (p Protocol) String() string { return protocolNames[p] }
 type Method struct {
 	// Protocol is the same on all ranks, whatever memory their buffers are in. It is never PeerAccess.
 	Protocol Protocol
+	// WithinHost is set if the protocol is Steps at every size, because all ranks share memory.
+	WithinHost bool
 	// TriesPeerAccess is set if PeerAccess takes precedence for device buffers; see ProtocolFor.
 	TriesPeerAccess bool
 	// OnCopy is set if Protocol runs on a copy of the input in the wire datatype.

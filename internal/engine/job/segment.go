@@ -3,7 +3,6 @@ package job
 import (
 	"slices"
 
-	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
@@ -37,8 +36,8 @@ func (j *Job) Split(size int) []Segment {
 	for first := 0; first < total; first += step {
 		layout := segmentLayout(j.Layout, first, step)
 		if latest == nil || !sameShape(&layout, &latest.Layout) {
-			latest = j.derive(j.Program, j.Pull, layout)
-			latest.Prepare(j.eagerLimit)
+			latest = new(Job)
+			latest.Derive(j, j.Program, layout)
 		}
 		list = append(list, Segment{Job: latest, First: first})
 	}
@@ -89,16 +88,6 @@ func segmentLayout(layout schedule.Layout, first, count int) schedule.Layout {
 	}
 	layout.BlockEnds = schedule.BlockEnds(counts, layout.Elem)
 	return layout
-}
-
-// derive returns an unprepared job with j's operator and datatypes that runs the given programs on layout.
-func (j *Job) derive(p, pull *program.Program, layout schedule.Layout) *Job {
-	part := &Job{Program: p, Pull: pull, Layout: layout, Reducer: j.Reducer}
-	if j.Wire != nil {
-		onWire := j.Wire.Job.derive(p, pull, layout) // Prepare corrects the element size
-		part.Wire = &Wire{From: j.Wire.From, To: j.Wire.To, Job: onWire}
-	}
-	return part
 }
 
 // Inherit makes j part of the same call as parent.

@@ -96,6 +96,12 @@ func (f Fingerprint) Hash() uint64 {
 // SetSeq changes the operation number of an encoded fingerprint.
 func SetSeq(b []byte, seq uint64) { binary.LittleEndian.PutUint64(b[8:], seq) }
 
+// SetLengths changes the fields Bytes and CountsHash of an encoded fingerprint.
+func SetLengths(b []byte, bytes uint64, countsHash uint32) {
+	binary.LittleEndian.PutUint64(b[16:], bytes)
+	binary.LittleEndian.PutUint32(b[60:], countsHash)
+}
+
 // SetBlock makes an encoded fingerprint describe one block of an AllToAllV: n bytes sent by
 // rank from.
 func SetBlock(b []byte, from, n int) {

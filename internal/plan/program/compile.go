@@ -22,7 +22,7 @@ type compiler struct {
 	operands [][]Location  // by chunk: operands accumulated so far
 	wrote    []bool        // by chunk: modified by this rank
 	final    []bool        // by chunk: the value is not reduced any further
-	uses     []uses        // by chunk; nil in a shared-memory program
+	uses     []uses        // by chunk
 }
 
 // newCompiler sets p.Chunks and returns a compiler whose values are still in the source.
@@ -41,7 +41,9 @@ func newCompiler(p *Program, steps []schedule.Step, mode Mode) *compiler {
 	c.operands = make([][]Location, n)
 	c.wrote = make([]bool, n)
 	c.final = make([]bool, n)
+	c.uses = make([]uses, n)
 	for i, chunk := range p.Chunks {
+		c.uses[i].writer = noOp
 		c.index[chunk] = int32(i)
 		if c.inSource(p.Rank, chunk) {
 			c.value[i] = Location{In: Source}
@@ -54,9 +56,6 @@ func newCompiler(p *Program, steps []schedule.Step, mode Mode) *compiler {
 func (c *compiler) usedChunks() []int {
 	used := map[int]bool{}
 	for _, s := range c.steps {
-		if s.Op.IsSync() {
-			continue
-		}
 		for chunk := s.Lo; chunk < s.Hi; chunk++ {
 			used[chunk] = true
 		}
@@ -124,13 +123,8 @@ func (c *compiler) local(chunk int32) Location {
 	return c.value[chunk]
 }
 
-// addOperand records the operand of a Load or Fold step. An accumulator is only a list of operands
-// until it is stored.
-func (c *compiler) addOperand(chunk int32, peer int) {
-	from := Location{PeerSource, int32(peer)}
-	if peer == c.p.Rank {
-		from = c.local(chunk)
-	}
+// addOperand appends to the chunk's accumulator, which is only a list of operands until it is stored.
+func (c *compiler) addOperand(chunk int32, from Location) {
 	c.operands[chunk] = append(c.operands[chunk], from)
 }
 
@@ -179,9 +173,6 @@ func (c *compiler) finish(chunk int32) {
 // unreadProducer returns the operation that produced the chunk's value, or nil if the value has
 // been read since.
 func (c *compiler) unreadProducer(chunk int32) *Op {
-	if !c.inFlow() {
-		return c.lastOn(chunk)
-	}
 	if u := &c.uses[chunk]; u.writer != noOp && len(u.readers) == 0 {
 		return &c.ops[u.writer]
 	}
@@ -196,27 +187,9 @@ func (c *compiler) lastOp() *Op {
 	return &c.ops[len(c.ops)-1]
 }
 
-// lastOn returns the most recent operation if it works on chunk, and nil otherwise.
-func (c *compiler) lastOn(chunk int32) *Op {
-	last := c.lastOp()
-	if last == nil || last.Chunk != chunk {
-		return nil
-	}
-	if last.Kind == Signal || last.Kind == Await { // their Chunk is a signal number
-		return nil
-	}
-	return last
-}
-
-// inFlow reports whether the program is a flow. Shared-memory operations run in order, so they need
-// no dependencies.
-func (c *compiler) inFlow() bool { return c.uses != nil }
-
 // push appends o to the program.
 func (c *compiler) push(o Op) {
-	if c.inFlow() {
-		c.addDeps(&o, int32(len(c.ops)))
-	}
+	c.addDeps(&o, int32(len(c.ops)))
 	c.ops = append(c.ops, o)
 }
 

@@ -14,30 +14,21 @@ type uses struct {
 
 const noOp = -1
 
-// compileFlow compiles message steps and the reductions and copies between them. Messages to
-// and from the local ranks use local routes.
-func (c *compiler) compileFlow(local []int) error {
-	c.uses = make([]uses, len(c.p.Chunks))
-	for i := range c.uses {
-		c.uses[i].writer = noOp
-	}
-
+// compile turns the steps into operations: messages, and the reductions and copies between them.
+func (c *compiler) compile() error {
 	for _, s := range c.steps {
 		for chunk := s.Lo; chunk < s.Hi; chunk++ {
-			if err := c.flowStep(s, c.index[chunk]); err != nil {
+			if err := c.step(s, c.index[chunk]); err != nil {
 				return err
 			}
 		}
 	}
 	c.copyToResult()
-
-	c.p.Flow = newFlow(c.ops, local, c.p.Schedule.SendsInputsLocally())
-	c.p.Peers = c.p.Flow.connectedPeers()
 	return nil
 }
 
-// flowStep compiles a step of a flow for one chunk.
-func (c *compiler) flowStep(s schedule.Step, chunk int32) error {
+// step compiles a step for one chunk.
+func (c *compiler) step(s schedule.Step, chunk int32) error {
 	peer := int32(s.Peer)
 	switch s.Op {
 	case schedule.Send:
@@ -58,14 +49,13 @@ func (c *compiler) flowStep(s schedule.Step, chunk int32) error {
 		c.reduce(chunk, []Location{incoming, local})
 
 	case schedule.RecvLoad, schedule.RecvFold:
-		incoming := c.receiveOperand(chunk, peer)
-		c.operands[chunk] = append(c.operands[chunk], incoming)
+		c.addOperand(chunk, c.receiveOperand(chunk, peer))
 
 	case schedule.Load, schedule.Fold:
 		if s.Peer != c.p.Rank {
 			return errStep(s, "reads another rank's memory in a message-passing program")
 		}
-		c.addOperand(chunk, s.Peer)
+		c.addOperand(chunk, c.local(chunk))
 
 	case schedule.Store:
 		c.store(chunk)

@@ -2,7 +2,6 @@ package program
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
@@ -10,39 +9,34 @@ import (
 // A Program is one rank's part of a plan in executable form. It is immutable and safe for
 // concurrent use.
 //
-// It is either a message-passing flow, whose operations run as soon as their dependencies allow,
-// or a list of shared-memory operations that run in order.
+// It has one or both of two forms, which send the same data and compute the same results.
 type Program struct {
 	Schedule *schedule.Schedule
 	Rank     int
 	// Hash identifies the plan. It is the same on all ranks.
 	Hash uint64
-	// Chunks lists the numbers of the plan's chunks that this rank uses. Op.Chunk indexes it.
+	// Chunks lists the numbers of the plan's chunks that this rank uses. Op.Chunk and Step.Chunk index it.
 	Chunks []int
-	// Flow is nil if the program consists of SharedOps.
-	Flow      *Flow
-	SharedOps []Op
-	Spans     [][]Op // SharedOps split after each Signal
-	// Peers lists, in ascending order, the ranks that this rank needs connections to.
+	// Flow is the form whose operations run as soon as their dependencies allow. It is nil for a direct
+	// algorithm and for the result of [CompileBruck].
+	Flow *Flow
+	// Sequence is the form whose steps run in order. It is nil unless [schedule.Schedule.InOrder] holds.
+	Sequence *Sequence
+	// Peers lists, in ascending order, the ranks that the flow needs connections to.
 	Peers []int
-	// Signals is the number of Signal operations.
-	Signals int
-	// Flat is true for the "flat" algorithm, which is eligible for the eager protocol.
-	Flat  bool
 	mixed bool
 }
 
 // An Op is an operation on one chunk.
 type Op struct {
 	Kind  Kind
-	Chunk int32 // index in Program.Chunks, or the signal number for Signal and Await
+	Chunk int32 // index in Program.Chunks
 	Peer  int32 // for Send and Receive
 	// From lists the operands: one for Send and Copy, and one or more in reduction order for
-	// Reduce. For Await, the N fields are the ranks to wait for.
+	// Reduce.
 	From []Location
-	// To is the destination. The output is also copied to each location in CopyTo.
-	To     Location
-	CopyTo []Location
+	// To is the destination.
+	To Location
 	// Finish marks a Reduce that completes the chunk and applies the operator's final step.
 	Finish bool
 	// Final marks a Send or Receive of a value that is not reduced any further.
@@ -51,7 +45,7 @@ type Op struct {
 	// Route is the index in Flow.Out of a Send, or in Flow.In of a Receive.
 	Route int32
 
-	// The remaining fields are used only in flows and hold indexes into Flow.Ops.
+	// The remaining fields hold indexes into Flow.Ops.
 	Deps     []int32 // operations on the same chunk that must complete first
 	Next     []int32 // reductions and copies that depend on this operation
 	Frees    []int32 // operations whose slots are freed when this one completes
@@ -69,14 +63,12 @@ const (
 	Receive             // receive from Peer into To
 	Reduce              // To = From[0] ∘ From[1] ∘ …
 	Copy                // To = From[0]
-	Signal              // publish that all earlier operations are complete
-	Await               // wait for a signal from other ranks
 )
 
 // A Location identifies the memory that holds a value of an operation's chunk.
 type Location struct {
 	In Storage
-	N  int32 // the owning operation for Slot; the rank for PeerSource and PeerResult
+	N  int32 // the owning operation for Slot
 }
 
 // Storage is the kind of memory that a Location refers to.
@@ -84,12 +76,11 @@ type Storage uint8
 
 // The kinds of storage.
 const (
-	Nowhere    Storage = iota
-	Source             // this rank's source buffer
-	Result             // this rank's result buffer
-	Slot               // scratch memory for one sub-chunk
-	PeerSource         // another rank's source buffer, in shared memory
-	PeerResult         // another rank's result buffer
+	Nowhere  Storage = iota
+	Source           // this rank's source buffer
+	Result           // this rank's result buffer
+	Slot             // scratch memory for one sub-chunk
+	Incoming         // a message, which a [Step] reads where it has arrived
 )
 
 // A Flow is the dependency graph of a message-passing program.
@@ -118,9 +109,6 @@ type Route struct {
 	Ops    []int32
 }
 
-// UsesSharedMemory reports whether the program consists of shared-memory operations.
-func (p *Program) UsesSharedMemory() bool { return p.Flow == nil }
-
 // Mixed reports whether this rank's messages to the other ranks of its host, if any, take local routes.
 // Unlike [schedule.Shape.Mixed], it is false on a rank that has a host to itself.
 func (p *Program) Mixed() bool { return p.mixed }
@@ -131,8 +119,7 @@ func Compile(sched *schedule.Schedule, rank int) (*Program, error) {
 	return CompileFor(sched, rank, Plain)
 }
 
-// A Mode determines where a program keeps intermediate values. Shared-memory programs
-// support only Plain.
+// A Mode determines where a program keeps intermediate values. Only Plain yields a [Sequence].
 type Mode uint8
 
 const (
@@ -152,25 +139,28 @@ func CompileFor(sched *schedule.Schedule, rank int, mode Mode) (*Program, error)
 		return nil, fmt.Errorf("program: rank %d is out of range for a plan with %d ranks", rank, sched.Ranks)
 	}
 
-	local := sched.LocalRanks(rank)
-	p := &Program{
+	p := newProgram(sched, rank)
+	c := newCompiler(p, sched.Steps(rank), mode)
+	if err := c.compile(); err != nil {
+		return nil, fmt.Errorf("program: rank %d: %w", rank, err)
+	}
+
+	if sched.InOrder() && mode == Plain {
+		p.Sequence = newSequence(c.ops, sched)
+	}
+	if !sched.Direct() {
+		p.Flow = newFlow(c.ops, sched.LocalRanks(rank), sched.SendsInputsLocally())
+		p.Peers = p.Flow.connectedPeers()
+	}
+	return p, nil
+}
+
+// newProgram returns a program of rank that has neither form yet.
+func newProgram(sched *schedule.Schedule, rank int) *Program {
+	return &Program{
 		Schedule: sched,
 		Rank:     rank,
 		Hash:     sched.Hash(),
-		Flat:     sched.Name == "flat",
-		mixed:    len(local) > 1, // the list includes rank itself
+		mixed:    len(sched.LocalRanks(rank)) > 1, // the list includes rank itself
 	}
-
-	steps := sched.Steps(rank)
-	c := newCompiler(p, steps, mode)
-	var err error
-	if slices.ContainsFunc(steps, func(s schedule.Step) bool { return s.Op.IsSharedMemory() }) {
-		err = c.compileShared()
-	} else {
-		err = c.compileFlow(local)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("program: rank %d: %w", rank, err)
-	}
-	return p, nil
 }

@@ -1,6 +1,7 @@
 package program
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -27,7 +28,9 @@ func TestScheduleMatchesPlan(t *testing.T) {
 				want, err := Compile(plan.Schedule(), rank)
 				require.NoError(t, err)
 
-				require.Equal(t, want.SharedOps, got.SharedOps, "%v %s, rank %d of %d", c, name, rank, n)
+				if sched.Direct() {
+					require.Equal(t, want.Sequence, got.Sequence, "%v %s, rank %d of %d", c, name, rank, n)
+				}
 				require.Equal(t, want.Flow, got.Flow, "%v %s, rank %d of %d", c, name, rank, n)
 				require.Equal(t, want.Chunks, got.Chunks)
 			}
@@ -74,20 +77,16 @@ func TestRoundedOnce(t *testing.T) {
 			for rank := range n {
 				p, err := Compile(sched, rank)
 				require.NoError(t, err)
-				for _, o := range opsOf(p) {
-					if o.Kind == Reduce && len(o.From) > 1 {
-						assert.True(t, o.Finish, "%v %s: rank %d of %d: %+v", c, name, rank, n, o)
-					}
-				}
+				assert.False(t, hasUnfinishedReduction(p), "%v %s: rank %d of %d", c, name, rank, n)
 			}
 		}
 	}
 }
 
-// opsOf returns the operations of either kind of program.
-func opsOf(p *Program) []Op {
-	if p.UsesSharedMemory() {
-		return p.SharedOps
+// hasUnfinishedReduction reports whether p combines operands without finishing the result.
+func hasUnfinishedReduction(p *Program) bool {
+	if p.Flow == nil {
+		return slices.ContainsFunc(p.Sequence.Steps, func(s Step) bool { return len(s.From) > 1 && !s.Finish })
 	}
-	return p.Flow.Ops
+	return slices.ContainsFunc(p.Flow.Ops, func(o Op) bool { return len(o.From) > 1 && !o.Finish })
 }

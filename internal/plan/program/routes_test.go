@@ -34,7 +34,7 @@ func checkLocalRoutes(t *testing.T, sched *schedule.Schedule, mode Mode) {
 	var programs []*Program
 	for rank := range sched.Ranks {
 		p, err := CompileFor(sched, rank, mode)
-		if err != nil || p.UsesSharedMemory() { // the direct algorithms run only on one host
+		if err != nil || p.Flow == nil { // the direct algorithms run only on one host
 			require.Contains(t, sched.Name, "direct")
 			return
 		}

@@ -52,14 +52,14 @@ func TestPrograms(t *testing.T) {
 
 // runInAllModes runs sched three times in every way that it supports.
 func runInAllModes(t *testing.T, sched *schedule.Schedule, rng *rand.Rand) {
-	p, err := Compile(sched, 0)
-	require.NoError(t, err)
-	modes := []Mode{Plain, Staged, Widened}
-	if p.UsesSharedMemory() {
-		modes = []Mode{Plain}
+	if sched.InOrder() {
+		checkSequences(t, sched, Compile, rng)
+	}
+	if sched.Direct() {
+		return
 	}
 
-	for _, mode := range modes {
+	for _, mode := range []Mode{Plain, Staged, Widened} {
 		for _, inPlace := range []bool{false, true} {
 			if inPlace && sched.Collective.HasPairBlocks() {
 				continue
@@ -91,13 +91,9 @@ type queue struct {
 // A rankState is the program, the memory and the progress of one rank.
 type rankState struct {
 	*Program
-	source, result map[int]string   // by chunk of the plan
-	slots          map[int32]string // of a flow
-	// staged holds, by chunk, what a shared-memory program has written to slots. Peers read it in
-	// place of the result, as the root of a Reduce does.
-	staged    map[int]string
-	done      []bool // by operation
-	published int    // number of signals
+	source, result map[int]string // by chunk of the plan
+	slots          map[int32]string
+	done           []bool // by operation of the flow
 }
 
 // An opID identifies operation i of a rank.
@@ -108,30 +104,31 @@ type opID struct {
 
 func newInterpreter(t *testing.T, sched *schedule.Schedule, inPlace bool, mode Mode) *interpreter {
 	it := &interpreter{sched: sched, inFlight: map[queue][]string{}}
-	layout := sched.Layout(1, 1)
 	for r := range sched.Ranks {
 		p, err := CompileFor(sched, r, mode)
 		require.NoError(t, err)
 
-		s := &rankState{
-			Program: p,
-			source:  map[int]string{},
-			result:  map[int]string{},
-			slots:   map[int32]string{},
-			staged:  map[int]string{},
-			done:    make([]bool, len(opsOf(p))),
-		}
-		if inPlace {
-			s.result = s.source
-		}
-		for c := range sched.Chunks {
-			if _, ok := layout.Source(r, c); ok {
-				s.source[c] = plantest.Letter(r)
-			}
-		}
+		s := newRankState(p, inPlace)
+		s.done = make([]bool, len(p.Flow.Ops))
 		it.ranks = append(it.ranks, s)
 	}
 	return it
+}
+
+// newRankState returns the memory of p's rank before the collective.
+func newRankState(p *Program, inPlace bool) *rankState {
+	s := &rankState{Program: p, source: map[int]string{}, result: map[int]string{}, slots: map[int32]string{}}
+	if inPlace {
+		s.result = s.source
+	}
+
+	layout := p.Schedule.Layout(1, 1)
+	for c := range p.Schedule.Chunks {
+		if _, ok := layout.Source(p.Rank, c); ok {
+			s.source[c] = plantest.Letter(p.Rank)
+		}
+	}
+	return s
 }
 
 // run executes operations until all programs finish or deadlock.
@@ -145,7 +142,7 @@ func (it *interpreter) run(rng *rand.Rand) error {
 
 		id := runnable[rng.IntN(len(runnable))]
 		s := it.ranks[id.rank]
-		o := &opsOf(s.Program)[id.i]
+		o := &s.Flow.Ops[id.i]
 		s.done[id.i] = true
 		if err := it.execute(s, o); err != nil {
 			return fmt.Errorf("rank %d operation %d (%+v) %w", id.rank, id.i, *o, err)
@@ -158,32 +155,13 @@ func (it *interpreter) run(rng *rand.Rand) error {
 func (it *interpreter) runnable() []opID {
 	var runnable []opID
 	for r, s := range it.ranks {
-		ready := it.readyInFlow
-		if s.UsesSharedMemory() {
-			ready = it.readyInOrder
-		}
 		for i := range int32(len(s.done)) {
-			if !s.done[i] && ready(s, i) {
+			if !s.done[i] && it.readyInFlow(s, i) {
 				runnable = append(runnable, opID{r, i})
 			}
 		}
 	}
 	return runnable
-}
-
-// readyInOrder reports whether operation i of a shared-memory program can run.
-func (it *interpreter) readyInOrder(s *rankState, i int32) bool {
-	if i > 0 && !s.done[i-1] {
-		return false
-	}
-	if o := &s.SharedOps[i]; o.Kind == Await {
-		for _, peer := range o.From {
-			if it.ranks[peer.N].published <= int(o.Chunk) {
-				return false
-			}
-		}
-	}
-	return true
 }
 
 // readyInFlow reports whether operation i of a flow can run, given its dependencies and the order of
@@ -205,17 +183,6 @@ func (it *interpreter) readyInFlow(s *rankState, i int32) bool {
 
 // execute runs o on the rank of s.
 func (it *interpreter) execute(s *rankState, o *Op) error {
-	switch o.Kind {
-	case Signal:
-		if int(o.Chunk) != s.published {
-			return fmt.Errorf("publishes signal %d, want %d", o.Chunk, s.published)
-		}
-		s.published++
-		return nil
-	case Await:
-		return nil
-	}
-
 	chunk := s.Chunks[o.Chunk]
 	var operands []string
 	for _, loc := range o.From {
@@ -232,9 +199,6 @@ func (it *interpreter) execute(s *rankState, o *Op) error {
 	}
 
 	it.write(s, chunk, o.To, v)
-	for _, loc := range o.CopyTo {
-		it.write(s, chunk, loc, v)
-	}
 	for _, slot := range o.Frees {
 		delete(s.slots, slot)
 	}
@@ -271,27 +235,15 @@ func (it *interpreter) read(s *rankState, chunk int, loc Location) string {
 		return s.result[chunk]
 	case Slot:
 		return s.slots[loc.N]
-	case PeerSource:
-		return it.ranks[loc.N].source[chunk]
-	case PeerResult:
-		peer := it.ranks[loc.N]
-		if v := peer.staged[chunk]; v != "" {
-			return v
-		}
-		return peer.result[chunk]
 	}
 	return ""
 }
 
 func (it *interpreter) write(s *rankState, chunk int, loc Location, v string) {
-	switch {
-	case loc.In == Nowhere: // the destination of a Send
-	case loc.In == PeerResult:
-		it.ranks[loc.N].result[chunk] = v
-	case loc.In == Result:
+	switch loc.In {
+	case Nowhere: // the destination of a Send
+	case Result:
 		s.result[chunk] = v
-	case s.UsesSharedMemory():
-		s.staged[chunk] = v
 	default:
 		s.slots[loc.N] = v
 	}

@@ -56,18 +56,22 @@ type algorithm struct {
 	forwards bool
 	// successorOnly is true if each rank sends to a single peer.
 	successorOnly bool
+	// inOrder is true if the steps may run in order; see [Schedule.InOrder]. It is implied for the direct
+	// algorithms.
+	inOrder bool
 	// scratch overrides the default of [Schedule.Scratch], for algorithms that need more.
 	scratch func(sch *Schedule) Scratch
 }
 
-// algorithms lists all algorithms by collective and name.
+// algorithms lists all algorithms by collective and name. Those for one host, whose names start with
+// "direct", have the steps of flat or pairwise, but need no connections.
 var algorithms = map[Collective]map[string]algorithm{
 	AllReduce: {
 		"ring":               {version: 1, steps: ringSteps, partial: true, successorOnly: true},
 		"chain":              {version: 1, steps: chainSteps, chunks: chainChunkCount, partial: true},
-		"flat":               {version: 1, steps: flatSteps, chunks: oneChunk},
+		"flat":               {version: 1, steps: flatSteps, chunks: oneChunk, inOrder: true},
 		"pairwise":           {version: 1, steps: pairwiseSteps},
-		"recursive-doubling": {version: 1, steps: recursiveDoublingSteps, chunks: oneChunk, partial: true},
+		"recursive-doubling": {version: 1, steps: recursiveDoublingSteps, chunks: oneChunk, partial: true, inOrder: true},
 		"double-tree":        {version: 1, steps: doubleTreeSteps, chunks: twoChunks, partial: true},
 		"halving-doubling": {
 			version: 1,
@@ -76,8 +80,8 @@ var algorithms = map[Collective]map[string]algorithm{
 			partial: true,
 			scratch: halvingScratch,
 		},
-		"direct":      {version: 1, steps: directSteps},
-		"direct-pull": {version: 1, steps: directPullSteps},
+		"direct":      {version: 2, steps: pairwiseSteps},
+		"direct-flat": {version: 1, steps: flatSteps, chunks: oneChunk},
 		"hierarchical": {
 			version: 3,
 			steps:   hierarchicalSteps,
@@ -101,9 +105,9 @@ var algorithms = map[Collective]map[string]algorithm{
 	ReduceScatter: {
 		"ring":     {version: 1, steps: ringReduceScatterSteps, partial: true, successorOnly: true},
 		"chain":    {version: 1, steps: chainReduceScatterSteps, partial: true},
-		"flat":     {version: 1, steps: flatReduceScatterSteps},
+		"flat":     {version: 1, steps: flatReduceScatterSteps, inOrder: true},
 		"pairwise": {version: 1, steps: flatReduceScatterSteps},
-		"direct":   {version: 1, steps: directReduceScatterSteps},
+		"direct":   {version: 2, steps: flatReduceScatterSteps},
 		"hierarchical": {
 			version: 2,
 			steps:   hierarchicalReduceScatterSteps,
@@ -117,19 +121,19 @@ var algorithms = map[Collective]map[string]algorithm{
 	AllGather: {
 		"ring":         {version: 1, steps: ringAllGatherSteps, successorOnly: true},
 		"bruck":        {version: 1, steps: bruckSteps},
-		"flat":         {version: 1, steps: flatAllGatherSteps},
+		"flat":         {version: 1, steps: flatAllGatherSteps, inOrder: true},
 		"pairwise":     {version: 1, steps: flatAllGatherSteps},
-		"direct":       {version: 1, steps: directAllGatherSteps},
+		"direct":       {version: 2, steps: flatAllGatherSteps},
 		"hierarchical": {version: 2, steps: hierarchicalAllGatherSteps, prepare: checkHosts},
 
 		"direct-grouped": {version: 1, steps: groupedAllGatherSteps, grouped: true},
 	},
 	Broadcast: {
-		"flat":              {version: 1, steps: flatBroadcastSteps, chunks: oneChunk},
-		"binomial":          {version: 1, steps: binomialBroadcastSteps, chunks: oneChunk},
+		"flat":              {version: 1, steps: flatBroadcastSteps, chunks: oneChunk, inOrder: true},
+		"binomial":          {version: 1, steps: binomialBroadcastSteps, chunks: oneChunk, inOrder: true},
 		"scatter-allgather": {version: 1, steps: scatterAllGatherSteps},
 		"double-tree":       {version: 1, steps: doubleTreeBroadcastSteps, chunks: twoChunks},
-		"direct":            {version: 1, steps: directBroadcastSteps, chunks: oneChunk},
+		"direct":            {version: 2, steps: flatBroadcastSteps, chunks: oneChunk},
 		"hierarchical":      {version: 2, steps: hierarchicalBroadcastSteps, chunks: chunkPerShard, prepare: checkHosts},
 
 		"direct-tree": {version: 1, steps: treeBroadcastSteps, chunks: oneChunk, grouped: true},
@@ -137,11 +141,11 @@ var algorithms = map[Collective]map[string]algorithm{
 	Reduce: {
 		"ring":        {version: 1, steps: ringReduceSteps, partial: true},
 		"chain":       {version: 1, steps: chainReduceSteps, chunks: chainChunkCount, partial: true},
-		"flat":        {version: 1, steps: flatReduceSteps, chunks: oneChunk},
+		"flat":        {version: 1, steps: flatReduceSteps, chunks: oneChunk, inOrder: true},
 		"pairwise":    {version: 1, steps: pairwiseReduceSteps},
-		"binomial":    {version: 1, steps: binomialReduceSteps, chunks: oneChunk, partial: true},
-		"direct":      {version: 1, steps: directReduceSteps},
-		"direct-pull": {version: 1, steps: directReducePullSteps},
+		"binomial":    {version: 1, steps: binomialReduceSteps, chunks: oneChunk, partial: true, inOrder: true},
+		"direct":      {version: 2, steps: pairwiseReduceSteps},
+		"direct-flat": {version: 1, steps: flatReduceSteps, chunks: oneChunk},
 		"hierarchical": {
 			version: 1,
 			steps:   hierarchicalReduceSteps,
@@ -154,25 +158,25 @@ var algorithms = map[Collective]map[string]algorithm{
 		"direct-grouped": groupedReduction(groupedReduceSteps, groupedChunks),
 	},
 	Gather: {
-		"flat":     {version: 1, steps: flatGatherSteps},
-		"binomial": {version: 1, steps: binomialGatherSteps},
-		"direct":   {version: 1, steps: directGatherSteps},
+		"flat":     {version: 1, steps: flatGatherSteps, inOrder: true},
+		"binomial": {version: 1, steps: binomialGatherSteps, inOrder: true},
+		"direct":   {version: 2, steps: flatGatherSteps},
 	},
 	Scatter: {
-		"flat":     {version: 1, steps: flatScatterSteps},
-		"binomial": {version: 1, steps: binomialScatterSteps},
-		"direct":   {version: 1, steps: directScatterSteps},
+		"flat":     {version: 1, steps: flatScatterSteps, inOrder: true},
+		"binomial": {version: 1, steps: binomialScatterSteps, inOrder: true},
+		"direct":   {version: 2, steps: flatScatterSteps},
 	},
 	AllToAll: {
-		"flat":     {version: 1, steps: pairwiseAllToAllSteps, chunks: chunkPerPair},
-		"pairwise": {version: 1, steps: pairwiseAllToAllSteps, chunks: chunkPerPair},
-		"direct":   {version: 1, steps: directAllToAllSteps, chunks: chunkPerPair},
+		"flat":     {version: 1, steps: pairwiseAllToAllSteps, chunks: chunkPerPair, inOrder: true},
+		"pairwise": {version: 1, steps: pairwiseAllToAllSteps, chunks: chunkPerPair, inOrder: true},
+		"direct":   {version: 2, steps: pairwiseAllToAllSteps, chunks: chunkPerPair},
 
 		"bruck": {version: 1, steps: bruckAllToAllSteps, chunks: chunkPerPair, forwards: true, scratch: bruckScratch},
 	},
 	Scan: {
-		"flat":  {version: 1, steps: flatScanSteps, chunks: oneChunk},
-		"chain": {version: 1, steps: chainScanSteps, chunks: chainChunkCount, partial: true, successorOnly: true},
+		"flat":  {version: 1, steps: flatScanSteps, chunks: oneChunk, inOrder: true},
+		"chain": {version: 1, steps: chainScanSteps, chunks: chainChunkCount, partial: true, successorOnly: true, inOrder: true},
 	},
 }
 

@@ -15,20 +15,6 @@ func pairwiseAllToAllSteps(r int, s *Shape) []Step {
 	return steps
 }
 
-// directAllToAllSteps has each rank copy its blocks from its peers through shared memory.
-func directAllToAllSteps(r int, s *Shape) []Step {
-	n := s.Ranks
-	steps := []Step{signal(0)}
-	for d := 1; d < n; d++ {
-		from := (r + d) % n
-		in := pairChunk(from, r, n)
-		steps = append(steps,
-			await(from, 0),
-			Step{Copy, from, in, in + 1})
-	}
-	return appendBarrier(steps, r, n, 1)
-}
-
 // pairChunk returns the chunk that goes from one of n ranks to another. The chunks form an n×n
 // matrix in row-major order: a rank starts with its row and ends with its column.
 func pairChunk(from, to, n int) int { return from*n + to }

@@ -50,7 +50,7 @@ func TestOtherPlansAreCorrect(t *testing.T) {
 		}
 	}
 
-	for _, name := range []string{"direct", "direct-pull", "pairwise", "halving-doubling"} {
+	for _, name := range []string{"direct", "direct-flat", "pairwise", "halving-doubling"} {
 		assert.NoError(t, verify.Check(plantest.PlanOf(schedule.AllReduce, name, 64)))
 	}
 }

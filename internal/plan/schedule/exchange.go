@@ -1,7 +1,7 @@
 package schedule
 
-// An InputExchange gives every rank the whole inputs of all ranks. The eager protocol uses it to run the
-// flat algorithm with few messages.
+// An InputExchange gives every rank the whole inputs of all ranks. It lets small calls run the flat
+// algorithm with few messages.
 //
 // The ranks of a host read each other's inputs in shared memory. The hosts then run the "bruck" AllGather,
 // in which a block is the inputs of one host. Every rank receives all blocks itself, from the rank with

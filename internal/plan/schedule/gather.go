@@ -22,17 +22,6 @@ func binomialGatherSteps(r int, s *Shape) []Step {
 	return steps
 }
 
-// directGatherSteps has the root copy all blocks through shared memory.
-func directGatherSteps(r int, s *Shape) []Step {
-	var steps []Step
-	if r == s.Root {
-		steps = appendPull(steps, r, s.Ranks, 0)
-	} else {
-		steps = append(steps, signal(0))
-	}
-	return appendBarrier(steps, r, s.Ranks, 1)
-}
-
 // flatScatterSteps sends each block directly from the root to its owner.
 func flatScatterSteps(r int, s *Shape) []Step {
 	if r == s.Root {
@@ -53,17 +42,6 @@ func binomialScatterSteps(r int, s *Shape) []Step {
 		steps = child.appendBlocks(steps, Send, s.Ranks)
 	}
 	return steps
-}
-
-// directScatterSteps has each rank copy its block from the root through shared memory.
-func directScatterSteps(r int, s *Shape) []Step {
-	steps := []Step{signal(0)}
-	if r != s.Root {
-		steps = append(steps,
-			await(s.Root, 0),
-			Step{Copy, s.Root, r, r + 1})
-	}
-	return appendBarrier(steps, r, s.Ranks, 1)
 }
 
 // appendToRoot appends steps that gather each rank's chunk on the root.

@@ -58,28 +58,3 @@ func binomialReduceSteps(r int, s *Shape) []Step {
 	}
 	return append(steps, Step{Send, nd.parent.peer, 0, 1})
 }
-
-// directReduceSteps has each rank reduce one chunk from all sources through shared memory and write
-// it to the root's result.
-func directReduceSteps(r int, s *Shape) []Step {
-	n := s.Ranks
-	steps := appendBarrier(nil, r, n, 0)
-	steps = appendFullReduce(steps, n, r)
-	if r != s.Root {
-		steps = append(steps, Step{Put, s.Root, r, r + 1})
-	}
-	return appendBarrier(steps, r, n, 1)
-}
-
-// directReducePullSteps is the variant in which the root reads the reduced chunks.
-func directReducePullSteps(r int, s *Shape) []Step {
-	n := s.Ranks
-	steps := appendBarrier(nil, r, n, 0)
-	steps = appendFullReduce(steps, n, r)
-	if r == s.Root {
-		steps = appendPull(steps, r, n, 1)
-	} else {
-		steps = append(steps, signal(1))
-	}
-	return appendBarrier(steps, r, n, 2)
-}

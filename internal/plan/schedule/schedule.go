@@ -6,6 +6,7 @@ import (
 	"hash/fnv"
 	"io"
 	"slices"
+	"strings"
 )
 
 // A Schedule is an algorithm applied to a [Shape]. It generates each rank's steps on demand, so a
@@ -52,6 +53,17 @@ func (sch *Schedule) Plan() Plan {
 
 // Hierarchical reports whether the algorithm divides the data into shards; see [Sharding].
 func (sch *Schedule) Hierarchical() bool { return sch.sharding != nil }
+
+// Direct reports whether the algorithm is meant for the ranks of one host, and requires that all of them
+// share memory.
+func (sch *Schedule) Direct() bool { return strings.HasPrefix(sch.Name, "direct") }
+
+// Mesh reports whether a rank may exchange messages with every other rank.
+func (sch *Schedule) Mesh() bool { return sch.Name == "flat" || sch.Name == "pairwise" }
+
+// InOrder reports whether each rank may run its steps strictly in order, although only a few of its messages
+// to a peer are buffered. That rules out algorithms in which ranks exchange many chunks at once.
+func (sch *Schedule) InOrder() bool { return sch.inOrder || sch.Direct() }
 
 // Shards returns the number of shards of a hierarchical schedule.
 func (sch *Schedule) Shards() int { return sch.sharding.Shards() }

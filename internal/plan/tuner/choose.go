@@ -19,6 +19,10 @@ type Candidate struct {
 type Choice struct {
 	Algorithm string
 	CostNS    int64 // estimated time in nanoseconds
+	// Plan is the name in package schedule of the algorithm, or of its variant for the query.
+	Plan string
+	// Bruck reports whether the plan runs as a Bruck allgather of the inputs; see program.CompileBruck.
+	Bruck bool
 	// Reason is a human-readable explanation.
 	Reason string
 	// Others lists the remaining algorithms in a fixed order.
@@ -52,6 +56,8 @@ func (p *Profile) Choose(q Query) (Choice, error) {
 	c := Choice{
 		Algorithm: chosen.Algorithm,
 		CostNS:    chosen.CostNS,
+		Plan:      q.plan(chosen.Algorithm),
+		Bruck:     chosen.Algorithm == Flat && q.usesBruck(),
 		Others:    slices.Delete(candidates, best, best+1),
 	}
 	c.Reason = c.explain(&q)

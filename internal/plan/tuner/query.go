@@ -82,6 +82,25 @@ func (q *Query) wireBytes(algorithm string) int64 {
 	return int64(q.PartialBytes)
 }
 
+// maxOneHopBytes is the number of bytes up to which reading all inputs of a reduction is faster than a second
+// exchange within a host.
+const maxOneHopBytes = 16 << 10
+
+// plan returns the name of the plan with which the named algorithm runs q.
+func (q *Query) plan(algorithm string) string {
+	hasTwoPhases := q.Collective.Reduces() && !q.Collective.HasBlocks()
+	if algorithm != Direct || !hasTwoPhases {
+		return algorithm
+	}
+
+	// A Reduce of two ranks copies the least if the root does all of it.
+	isPairWithRoot := q.Ranks == 2 && q.Collective.Rooted()
+	if q.Bytes*(q.Ranks-1) <= maxOneHopBytes || isPairWithRoot {
+		return "direct-flat"
+	}
+	return algorithm
+}
+
 // usesBruck reports whether the flat algorithm runs q as a Bruck allgather.
 func (q *Query) usesBruck() bool {
 	inputSize := q.Bytes

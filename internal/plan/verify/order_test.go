@@ -42,9 +42,9 @@ func TestRankOrdered(t *testing.T) {
 func TestLeftToRight(t *testing.T) {
 	// These are labels in plantest.OtherPlans.
 	sequential := []string{
-		"flat", "pairwise", "direct", "direct-pull", "hierarchical-ordered", "hierarchical-two",
+		"flat", "pairwise", "direct", "direct-flat", "hierarchical-ordered", "hierarchical-two",
 		"flat-reducescatter", "pairwise-reducescatter", "direct-reducescatter",
-		"reduce flat", "reduce pairwise", "reduce chain", "reduce direct", "reduce direct-pull",
+		"reduce flat", "reduce pairwise", "reduce chain", "reduce direct", "reduce direct-flat",
 		"scan flat", "scan chain",
 	}
 	balancedTrees := []string{"recursive-doubling", "halving-doubling"}

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"strings"
 	"testing"
 
@@ -83,29 +82,4 @@ func stepMutants(p schedule.Plan) []schedule.Plan {
 		}
 	}
 	return m.mutants
-}
-
-// TestRaceErrors checks the error for each kind of unsynchronized access. It edits the direct
-// AllReduce of two ranks, in which each rank has these steps:
-//
-//	0 signal 0   1 await 0   2 load   3 fold   4 store   5 finish   6 put   7 signal 1   8 await 1
-func TestRaceErrors(t *testing.T) {
-	for want, edit := range map[string]func(p *schedule.Plan){
-		"first signal": func(p *schedule.Plan) {
-			// Rank 0 does not wait for rank 1 to start.
-			p.Steps[0] = slices.Delete(p.Steps[0], 1, 2)
-		},
-		"rank 1 finishes without waiting": func(p *schedule.Plan) {
-			// Rank 1 does not wait for rank 0's put.
-			p.Steps[1] = slices.Delete(p.Steps[1], 8, 9)
-		},
-		"data race on chunk": func(p *schedule.Plan) {
-			// Rank 0 overwrites the chunk that rank 1 is reducing.
-			p.Steps[0][6] = schedule.Step{Op: schedule.Put, Peer: 1, Lo: 1, Hi: 2}
-		},
-	} {
-		p := plantest.PlanOf(schedule.AllReduce, "direct", 2)
-		edit(&p)
-		assert.ErrorContains(t, verify.Check(p), want)
-	}
 }

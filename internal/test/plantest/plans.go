@@ -98,7 +98,7 @@ func otherPlans() map[string]Builder {
 		"halving-doubling":   builder(schedule.AllReduce, "halving-doubling"),
 		"double-tree":        builder(schedule.AllReduce, "double-tree"),
 		"direct":             builder(schedule.AllReduce, "direct"),
-		"direct-pull":        builder(schedule.AllReduce, "direct-pull"),
+		"direct-flat":        builder(schedule.AllReduce, "direct-flat"),
 
 		"hierarchical":             func(n int) schedule.Plan { return HostPlan("hierarchical", HostsOf(n, 2, 3, 1)) },
 		"hierarchical-interleaved": func(n int) schedule.Plan { return HostPlan("hierarchical", roundRobinHosts(n, 3)) },

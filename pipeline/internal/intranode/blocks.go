@@ -2,45 +2,42 @@ package intranode
 
 import "encoding/binary"
 
-// In an AllToAllV with local routes, a rank does not know how a local peer has laid out its source. Each
-// rank therefore publishes a table with its header. The table is in the eager buffer and consists of
-// 64-bit words:
+// A blockTable is the part of a header that describes the source of an AllToAllV, whose layout the peers do
+// not know. It consists of 64-bit words:
 //
 //	| length of the source | start, end of the block for local rank 0 | start, end for local rank 1 | ...
+type blockTable []byte
 
-// hasBlockTable reports whether the ranks publish block tables in the current operation.
-func (n *Node) hasBlockTable() bool {
-	return n.op.Layout.IsAllToAllV() && n.op.Program.Mixed()
-}
+func (t blockTable) word(k int) int { return int(binary.LittleEndian.Uint64(t[wordSize*k:])) }
 
-// blockTable returns the memory of the table of local rank i.
-func (n *Node) blockTable(i int) []byte { return n.eagerBuffer(i)[blockEndsOffset:] }
+func (t blockTable) sourceLen() int { return t.word(0) }
 
-// putBlockTable writes this rank's table, if the operation has any. It must precede publish.
-func (n *Node) putBlockTable() {
+// block returns the byte range that goes to local rank i.
+func (t blockTable) block(i int) (start, end int) { return t.word(1 + 2*i), t.word(2 + 2*i) }
+
+// hasBlockTable reports whether the headers of the current flow have block tables.
+func (n *Node) hasBlockTable() bool { return n.flow.job.Layout.IsAllToAllV() }
+
+// blockTableSize returns the size in bytes of a table in the current flow.
+func (n *Node) blockTableSize() int {
 	if !n.hasBlockTable() {
-		return
+		return 0
+	}
+	return wordSize * (1 + 2*len(n.Ranks))
+}
+
+// appendBlockTable appends this rank's table, if the flow has any.
+func (n *Node) appendBlockTable(b []byte) []byte {
+	if !n.hasBlockTable() {
+		return b
 	}
 
-	layout := &n.op.Layout
-	table := n.blockTable(n.localRank)[:0]
-	table = binary.LittleEndian.AppendUint64(table, uint64(n.op.SourceLen))
+	j := n.flow.job
+	b = appendWords(b, uint64(j.SourceLen))
 	for _, rank := range n.Ranks {
-		table = binary.LittleEndian.AppendUint64(table, uint64(layout.Offset(rank)))
-		table = binary.LittleEndian.AppendUint64(table, uint64(layout.BlockEnds[rank]))
+		b = appendWords(b, uint64(j.Layout.Offset(rank)), uint64(j.Layout.BlockEnds[rank]))
 	}
-}
-
-// tableWord returns the kth word of the table of rank.
-func (n *Node) tableWord(rank, k int) int {
-	table := n.blockTable(int(n.index[rank]))
-	return int(binary.LittleEndian.Uint64(table[8*k:]))
-}
-
-// blockRange returns the byte range of the source of local rank from that goes to local rank to.
-func (n *Node) blockRange(from, to int) (start, end int) {
-	k := 1 + 2*int(n.index[to])
-	return n.tableWord(from, k), n.tableWord(from, k+1)
+	return b
 }
 
 // checkBlockTables verifies that each local peer sends as many bytes as this rank expects. Between hosts,
@@ -50,33 +47,35 @@ func (n *Node) checkBlockTables() error {
 		return nil
 	}
 
-	for _, rank := range n.Ranks {
-		start, end := n.blockRange(rank, n.Rank)
-		if want := n.resultBlock(rank).Len(); end-start != want {
-			return n.blockMismatch(rank, end-start, want)
+	layout := &n.flow.job.Layout
+	for i := range n.members {
+		m := &n.members[i]
+		start, end := m.header.blocks.block(n.localRank)
+		if want := layout.Len(m.rank*layout.Ranks + n.Rank); end-start != want {
+			return n.lengthMismatch(n.flow.call, m.rank, end-start, want)
 		}
 	}
 	return nil
 }
 
-// lengths returns the sizes in bytes of the buffers of rank that peers may need. It is valid once that
-// rank's header has been read.
-func (n *Node) lengths(rank int) (source, result int) {
+// lengths returns the sizes in bytes of the buffers of m that peers may need.
+func (n *Node) lengths(m *member) (source, result int) {
 	if n.hasBlockTable() {
-		return n.tableWord(rank, 0), 0
+		return m.header.blocks.sourceLen(), 0
 	}
-	return n.op.Lengths(rank)
+	layout := &n.flow.job.Layout
+	return layout.SourceLen(m.rank), layout.ResultLen(m.rank)
 }
 
 // SourceOffset returns the offset of chunk in the source of a local rank, and whether the source
 // contains it. In an AllToAllV, the chunk must be addressed to a local rank.
 func (n *Node) SourceOffset(rank, chunk int) (off int, ok bool) {
-	layout := &n.op.Layout
+	layout := &n.flow.job.Layout
 	if !n.hasBlockTable() {
 		return layout.Source(rank, chunk)
 	}
 
 	destination := chunk % layout.Ranks
-	off, _ = n.blockRange(rank, destination)
+	off, _ = n.memberOf(rank).header.blocks.block(int(n.index[destination]))
 	return off, true
 }

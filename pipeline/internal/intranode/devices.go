@@ -3,7 +3,6 @@ package intranode
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"sync/atomic"
@@ -11,6 +10,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -39,8 +39,9 @@ func (n *Node) initDevices() {
 	warnings := &ipc.Warnings{Logger: n.Logger}
 	tableAt := func(offset int) *ipc.Table {
 		c := ipc.Config{Ranks: n.Ranks, Rank: n.Rank, Exited: n.exited, Timeout: n.peerTimeout(), Warnings: warnings}
-		for _, s := range n.segments {
-			c.Bits = append(c.Bits, mem.SliceOf[uint64](s.bytes[offset:][:ipc.BitsSize]))
+		for i := range n.members {
+			bits := n.members[i].segment[offset:][:ipc.BitsSize]
+			c.Bits = append(c.Bits, mem.SliceOf[uint64](bits))
 		}
 		return ipc.NewTable(c)
 	}
@@ -66,16 +67,15 @@ func (n *Node) Unexport(m mem.Memory) error {
 	return errors.Join(n.devices.table.Unexport(m), n.devices.messages.Unexport(m))
 }
 
-// In an operation on devices, the eager buffer holds the following, by byte offset.
-const (
-	descriptorSize   = 32 + reduce.MaxHandleSize
-	areaDescriptor   = 0
-	sourceDescriptor = descriptorSize
-	resultDescriptor = 2 * descriptorSize
-	exportedOffset   = 3 * descriptorSize // 1 if the last two descriptors are valid
-	voteOffset       = exportedOffset + 1
-	blockEndsOffset  = exportedOffset + 8 // of an AllToAllV
-)
+// A deviceHeader is the part of a header that only an operation on devices has.
+type deviceHeader struct {
+	areaDescriptor descriptor
+	// exported is set if peers can map the buffers. Only then are their descriptors valid.
+	exported       bool
+	source, result descriptor
+
+	area mem.Memory // mapped
+}
 
 // A descriptor locates a range of bytes in an export.
 type descriptor struct {
@@ -83,18 +83,24 @@ type descriptor struct {
 	off, length int
 }
 
-func (n *Node) putDescriptor(at int, d descriptor) {
-	b := n.eagerBuffer(n.localRank)[at:][:descriptorSize]
-	for i, v := range [...]int{d.export.ID.Number, d.off, d.length, copy(b[32:], d.export.Handle)} {
-		binary.LittleEndian.PutUint64(b[8*i:], uint64(v))
-	}
+// appendTo appends the encoding of d, whose length is constant.
+func (d *descriptor) appendTo(b []byte) []byte {
+	var handle [reduce.MaxHandleSize]byte
+	handleLen := copy(handle[:], d.export.Handle)
+	b = appendWords(b, uint64(d.export.ID.Number), uint64(d.off), uint64(d.length), uint64(handleLen))
+	return append(b, handle[:]...)
 }
 
-func (n *Node) descriptor(i, at int) descriptor {
-	b := n.eagerBuffer(i)[at:]
-	field := func(k int) int { return int(binary.LittleEndian.Uint64(b[8*k:])) }
-	export := ipc.Export{ID: ipc.ID{Owner: i, Number: field(0)}, Handle: b[32:][:field(3)]}
-	return descriptor{export, field(1), field(2)}
+// descriptor decodes a descriptor of local rank owner.
+func (d *decoder) descriptor(owner int) descriptor {
+	var desc descriptor
+	desc.export.ID = ipc.ID{Owner: owner, Number: int(d.word())}
+	desc.off = int(d.word())
+	desc.length = int(d.word())
+
+	handleLen := d.word()
+	desc.export.Handle = d.bytes(reduce.MaxHandleSize)[:handleLen]
+	return desc
 }
 
 // A vote states what a rank has mapped. The lowest one decides.
@@ -113,7 +119,6 @@ func (n *Node) BeginOnDevices(ctx context.Context, j *job.Job, d Device) (ok boo
 	if n.DisablePeerAccess {
 		return false, nil
 	}
-	n.setJob(j)
 	own, err := n.areaOn(ctx, d)
 	if own == nil || err != nil {
 		return false, err
@@ -121,93 +126,112 @@ func (n *Node) BeginOnDevices(ctx context.Context, j *job.Job, d Device) (ok boo
 	if all, err := n.announce(ctx); !all || err != nil {
 		return false, err
 	}
+
+	n.enterFlow(j)
 	if err := n.exchangeDescriptors(ctx, d, own); err != nil {
 		return false, err
 	}
-	if ok, err = n.mapPeers(ctx, d, own); err != nil {
+	ok, err = n.mapPeers(ctx, d, own)
+	if err != nil {
 		return false, err
 	}
 	if !ok {
-		n.End()
+		n.leaveFlow()
 		return false, nil
 	}
+
 	n.devices.operations++
-	n.op.onDevices = true
-	return true, n.checkBlockTables()
+	n.flow.onDevices = true
+	return true, nil
 }
 
 // AlwaysCopies reports whether j is so small that peers never read its device buffers in place. A rank
 // can then overwrite its source without waiting for them.
-func AlwaysCopies(j *job.Job) bool { return j.Eager != nil && j.MaxSourceLen <= EagerLimit }
+func AlwaysCopies(j *job.Job) bool { return j.MaxSourceLen <= program.MaxSmall }
 
 // announce reports whether all local ranks want to run the next operation on their devices.
 //
-// A rank with host buffers just publishes its next header. To be able to wait for either event, an
-// announcement sets that header's sequence number to one less than the value that publishes it.
+// A rank with host buffers just enters that operation. To be able to wait for either event, an announcement
+// sets the rank's progress to one less than the value for entering.
 func (n *Node) announce(ctx context.Context) (all bool, err error) {
-	own, next := &n.segments[n.localRank], n.counters.headers+1
-	atomic.StoreUint64(own.word(announcedOffset), next)
-	atomic.StoreUint64(&own.headers[next&1].seq, next-1)
+	next := n.calls.latest.number + 1
+	atomic.StoreUint64(n.own.word(announcedOffset), next)
+	atomic.StoreUint64(n.own.word(progressOffset), 2*next-1)
 	n.SharedMemory.Notify()
-	for i := range n.segments {
-		err := n.wait(ctx, i, n.Ranks, int(next&1)*headerSize, next-1)
-		if err != nil || atomic.LoadUint64(n.segments[i].word(announcedOffset)) != next {
+
+	for i := range n.members {
+		peer := &n.members[i]
+		if err := n.Wait(ctx, Condition{peer: peer, offset: progressOffset, value: 2*next - 1}); err != nil {
 			return false, err
+		}
+		if atomic.LoadUint64(peer.segment.word(announcedOffset)) != next {
+			return false, nil
 		}
 	}
 	return true, nil
 }
 
-// exchangeDescriptors publishes this rank's header and waits for the others.
+// exchangeDescriptors sends this rank's header and decodes those of all ranks.
 func (n *Node) exchangeDescriptors(ctx context.Context, d Device, own *area) error {
-	j := n.op.Job
-	hdr, err := n.nextHeader(ctx, j)
-	if err != nil {
-		return err
+	h := n.describeBuffers(d)
+	h.areaDescriptor = descriptor{export: own.export}
+
+	var exported uint64
+	if h.exported {
+		exported = 1
 	}
-	n.counters.eagerBuffers++
-	n.op.signals = 0
-	if j.Wire != nil {
-		hdr.setFactor(j.Wire.Prescale)
+	encoded := appendWords(n.startHeader(), exported)
+	encoded = h.areaDescriptor.appendTo(encoded)
+	encoded = h.source.appendTo(encoded)
+	encoded = h.result.appendTo(encoded)
+
+	return n.exchangeHeaders(ctx, encoded, func(m *member, rest *decoder) error {
+		owner := int(n.index[m.rank])
+		h := &m.header.devices
+		h.exported = rest.word() == 1
+		h.areaDescriptor = rest.descriptor(owner)
+		h.source = rest.descriptor(owner)
+		h.result = rest.descriptor(owner)
+		return nil
+	})
+}
+
+// describeBuffers returns a header with the descriptors of this rank's buffers, if peers should map them.
+func (n *Node) describeBuffers(d Device) (h deviceHeader) {
+	j := n.flow.job
+	if AlwaysCopies(j) {
+		return h
 	}
-	n.putBlockTable()
-	n.putDescriptor(areaDescriptor, descriptor{export: own.export})
-	resultLen, exported := 0, &n.eagerBuffer(n.localRank)[exportedOffset]
+	resultLen := 0
 	if n.needsResult(n.Rank) {
 		resultLen = j.ResultLen
 	}
-	if *exported = 0; !AlwaysCopies(j) && n.describe(d, sourceDescriptor, &j.Source, j.SourceLen) &&
-		n.describe(d, resultDescriptor, &j.Result, resultLen) {
-		*exported = 1
+
+	h.source, h.exported = n.describe(d, &j.Source, j.SourceLen)
+	if h.exported {
+		h.result, h.exported = n.describe(d, &j.Result, resultLen)
 	}
-	n.publish()
-	for i := range n.Ranks {
-		if _, err := n.waitHeader(ctx, i, n.Ranks); err != nil {
-			return err
-		}
-	}
-	n.counters.read = n.counters.headers
-	return nil
+	return h
 }
 
-// describe writes the descriptor of the first length bytes of b, and reports whether peers can map them.
-func (n *Node) describe(d Device, at int, b *job.Buffer, length int) bool {
-	desc := descriptor{off: b.Off, length: length}
-	if length > 0 {
-		if !b.Registered {
-			return false
-		}
-		desc.export = n.devices.table.Export(d.Device, b.Region.Memory())
-		if err := desc.export.Err; err != nil {
-			n.devices.table.Warnings.CannotShare(err)
-			return false
-		}
+// describe returns the descriptor of the first length bytes of b, and whether peers can map them.
+func (n *Node) describe(d Device, b *job.Buffer, length int) (desc descriptor, ok bool) {
+	if length == 0 {
+		return descriptor{}, true
 	}
-	n.putDescriptor(at, desc)
-	return true
+	if !b.Registered {
+		return descriptor{}, false
+	}
+
+	export := n.devices.table.Export(d.Device, b.Region.Memory())
+	if export.Err != nil {
+		n.devices.table.Warnings.CannotShare(export.Err)
+		return descriptor{}, false
+	}
+	return descriptor{export: export, off: b.Off, length: length}, true
 }
 
-// mapPeers sets n.members and reports whether all local ranks can read each other's areas.
+// mapPeers maps the members' memory, and reports whether all local ranks can read each other's areas.
 func (n *Node) mapPeers(ctx context.Context, d Device, own *area) (bool, error) {
 	lowest, err := n.mapAreas(ctx, d, own)
 	if err != nil {
@@ -216,28 +240,40 @@ func (n *Node) mapPeers(ctx context.Context, d Device, own *area) (bool, error) 
 	if lowest == mappedAreas {
 		lowest = n.mapBuffers(d)
 	}
-	n.eagerBuffer(n.localRank)[voteOffset] = lowest
-	if err := n.barrier(ctx); err != nil {
+
+	lowest, err = n.lowestVote(ctx, lowest)
+	if err != nil {
 		return false, err
 	}
-	for i := range n.members {
-		lowest = min(lowest, n.eagerBuffer(i)[voteOffset])
-	}
 	if lowest < mappedBuffers {
-		for i, m := range n.members {
-			n.members[i] = member{area: m.area}
+		for i := range n.members {
+			n.members[i].header.src = mem.Memory{}
+			n.members[i].header.dst = mem.Memory{}
 		}
 	}
 	return lowest > mappedNothing, nil
 }
 
+// lowestVote returns the lowest of this rank's vote and those of its peers.
+func (n *Node) lowestVote(ctx context.Context, own vote) (vote, error) {
+	if err := n.sendToAll(ctx, []byte{own}); err != nil {
+		return 0, err
+	}
+
+	lowest := own
+	err := n.receiveFromAll(ctx, 1, func(_ *member, message []byte) { lowest = min(lowest, message[0]) })
+	return lowest, err
+}
+
 func (n *Node) mapAreas(ctx context.Context, d Device, own *area) (vote, error) {
 	for i, rank := range n.Ranks {
+		h := &n.members[i].header.devices
 		if i == n.localRank {
-			n.members[i] = member{area: own.memory.Slice(0, n.AreaSize)}
+			h.area = own.memory.Slice(0, n.AreaSize)
 			continue
 		}
-		m := n.devices.table.Import(d.Device, n.descriptor(i, areaDescriptor).export)
+
+		m := n.devices.table.Import(d.Device, h.areaDescriptor.export)
 		if m.Err == nil && !m.Tested {
 			if err := n.testPattern(ctx, d, own, i, m); err != nil {
 				return mappedNothing, err
@@ -247,20 +283,22 @@ func (n *Node) mapAreas(ctx context.Context, d Device, own *area) (vote, error) 
 			n.devices.table.Warnings.CannotAccess(rank, m.Err)
 			return mappedNothing, nil
 		}
-		n.members[i] = member{area: m.Memory.Slice(0, n.AreaSize)}
+		h.area = m.Memory.Slice(0, n.AreaSize)
 	}
 	return mappedAreas, nil
 }
 
 func (n *Node) mapBuffers(d Device) vote {
+	j := n.flow.job
 	for i, rank := range n.Ranks {
-		m := &n.members[i]
-		if m.mapped = n.eagerBuffer(i)[exportedOffset] == 1; !m.mapped {
+		h := &n.members[i].header
+		if !h.devices.exported {
 			continue
 		}
+
 		var srcErr, dstErr error
-		m.src, srcErr = n.mapBuffer(d, n.descriptor(i, sourceDescriptor), &n.op.Source)
-		m.dst, dstErr = n.mapBuffer(d, n.descriptor(i, resultDescriptor), &n.op.Result)
+		h.src, srcErr = n.mapBuffer(d, h.devices.source, &j.Source)
+		h.dst, dstErr = n.mapBuffer(d, h.devices.result, &j.Result)
 		if err := cmp.Or(srcErr, dstErr); err != nil {
 			n.devices.table.Warnings.CannotShare(fmt.Errorf("map the buffer of rank %d: %w", rank, err))
 			return mappedAreas
@@ -282,7 +320,7 @@ func (n *Node) mapBuffer(d Device, desc descriptor, own *job.Buffer) (mem.Memory
 }
 
 // OnDevices reports whether the current operation runs on device memory. n may be nil.
-func (n *Node) OnDevices() bool { return n != nil && n.op.onDevices }
+func (n *Node) OnDevices() bool { return n != nil && n.flow.onDevices }
 
 // DeviceOperations returns the number of operations that have run on device memory. n may be nil.
 func (n *Node) DeviceOperations() int {
@@ -295,14 +333,6 @@ func (n *Node) DeviceOperations() int {
 func (n *Node) syncQueue(ctx context.Context, q *staging.Queue) error {
 	q.Fence(staging.NoID)
 	return q.Sync(ctx, n.control)
-}
-
-// barrier waits for all local ranks. It must precede the other signals of the operation.
-func (n *Node) barrier(ctx context.Context) error {
-	n.signal(1)
-	err := n.waitAllSignals(ctx, 1)
-	n.counters.signals++
-	return err
 }
 
 // closeDevices closes all mappings in both directions and frees the areas. It leaks them if a peer

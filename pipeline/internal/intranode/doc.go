@@ -1,25 +1,20 @@
-// Package intranode runs collectives through memory shared by the ranks of one host.
+// Package intranode connects the ranks of one host through their shared memory.
 //
-// Each rank starts an operation by publishing a header in its control segment (segment.go,
-// header.go). The header holds a sequence number, a digest of the fingerprint, and either a small
-// input or handles to the rank's buffers (handles.go). Small inputs need no further
-// synchronization (eager.go). For larger ones, all ranks derive the same access mode from the
-// handles (run.go):
+// Each rank writes its own control segment and reads those of its peers (segment.go). All messages travel on
+// the lanes in these segments (lanes.go), in one of three ways that the sender chooses by itself:
 //
-//   - If all buffers are in shared memory, ranks read and write them in place.
-//   - Otherwise non-shared buffers are copied through staging blocks, one window at a time
-//     (windows.go), or read with cross-memory attach (CMA). See [CopyStrategy].
+//   - A short message lies in the slot that announces it.
+//   - A longer one is staged in the sender's ring.
+//   - A buffer that the receiver can read in place is lent to it (loans.go).
 //
-// Every mode executes program operations with the same code (compute.go). After the headers, ranks
-// synchronize with signal counters. They all run the same sequence of operations, so their counters
-// agree.
+// No method that sends or receives blocks. One that cannot proceed records a [Condition] to wait for (wait.go).
 //
-// AllToAllV and Scan have no shared-memory programs. [Node.TryBypass] runs them with protocols of
-// their own (alltoallv.go, scan.go).
+// The ranks number their operations together, and every message carries a digest of all of them so far. That
+// reveals calls that do not match (calls.go).
 //
-// The progress loop passes messages to local ranks over a [Link], if the group spans hosts or the
-// buffers are on GPUs. For GPUs, this package only lets the ranks agree (devices.go) and maps their
-// registered buffers (see package ipc) and staging areas (area.go).
+// Package steps runs whole collectives on the lanes. The progress loop uses them only to exchange the headers
+// that locate the ranks' buffers (flow.go, devices.go), and passes its messages over a [Link], because they may
+// be in GPU memory.
 //
 // After a failure, [Node.Revoke] ends the peers' access to the caller's buffers.
 package intranode

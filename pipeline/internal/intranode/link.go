@@ -1,8 +1,6 @@
 package intranode
 
 import (
-	"context"
-	"fmt"
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
@@ -22,63 +20,6 @@ type Link struct {
 	n           *Node
 	peer        int
 	own, theirs *uint64
-}
-
-// Begin starts an operation whose program is a flow with local routes. It waits for the local ranks
-// and maps the buffers that can be read in place. d is the device on which this rank runs the flow,
-// if any. The caller must defer HandleFailure, and call EndFlow after the flow.
-func (n *Node) Begin(ctx context.Context, j *job.Job, d Device) error {
-	if d.Device != nil {
-		onDevices, err := n.BeginOnDevices(ctx, j, d)
-		if onDevices || err != nil {
-			return err
-		}
-	}
-
-	if err := n.beginOnHost(ctx, j); err != nil {
-		return err
-	}
-	if err := n.checkBlockTables(); err != nil {
-		return err
-	}
-	n.signal(1) // see EndFlow
-	return nil
-}
-
-// beginOnHost exchanges the headers of a flow whose local messages pass through host memory.
-func (n *Node) beginOnHost(ctx context.Context, j *job.Job) error {
-	hdr, err := n.nextHeader(ctx, j)
-	if err != nil {
-		return err
-	}
-	n.counters.eagerBuffers++
-	n.putBlockTable()
-
-	var h handles
-	if !j.OnDevice {
-		h = n.handlesOf(j)
-	}
-	hdr.setHandles(h)
-	n.peerAccess.exposed = !j.OnDevice
-	n.publish()
-
-	_, err = n.readHandles(ctx)
-	return err
-}
-
-// EndFlow completes the operation that Begin or BeginOnDevices started. On devices, it returns only when
-// all local ranks have finished their flows.
-func (n *Node) EndFlow(ctx context.Context) error {
-	if n.OnDevices() { // a peer that withdraws a buffer must not have to wait for this flow
-		n.signal(1)
-	}
-	// A peer that exchanges no data with this rank may still be about to map its buffers.
-	if err := n.waitAllSignals(ctx, 1); err != nil {
-		return err
-	}
-	n.op.signals = 1
-	n.End()
-	return nil
 }
 
 // Link returns this rank's end of the local route rt, on which it sends if sending is set.
@@ -101,8 +42,8 @@ func (n *Node) Link(rt *program.Route, sending bool) Link {
 		Index:  lane*(ranks-1) + (distance+ranks)%ranks - 1,
 		n:      n,
 		peer:   rt.Peer,
-		own:    n.segments[self].word(ownOffset + 8*(2*peer+lane)),
-		theirs: n.segments[peer].word(theirOffset + 8*(2*self+lane)),
+		own:    n.own.word(counterOffset(ownOffset, peer, lane)),
+		theirs: n.members[peer].segment.word(counterOffset(theirOffset, self, lane)),
 	}
 }
 
@@ -120,34 +61,24 @@ func (k *Link) Publish(count uint64) {
 
 // CheckPeer returns an error if the peer has abandoned the operation. The peer's application may then
 // have reused its buffers, so the data that this rank has just read from them is not valid.
-func (k *Link) CheckPeer() error {
-	if atomic.LoadUint64(k.n.segments[k.n.index[k.peer]].word(revokedOffset)) == 0 {
-		return nil
-	}
-	return &transport.OpError{Transport: "shared memory", Op: "recv", Peer: k.peer,
-		Err: fmt.Errorf("%w: it has aborted the collective", transport.ErrPeerClosed)}
-}
-
-// Buffers returns rank's source and result. A buffer is empty unless all local ranks can read it in
-// place.
-func (n *Node) Buffers(rank int) (source, result mem.Memory) {
-	m := &n.members[n.index[rank]]
-	return m.src, m.dst
-}
+func (k *Link) CheckPeer() error { return k.n.memberOf(k.peer).checkNotRevoked() }
 
 // SetOutbox announces b, which must be shared, as the memory to which this rank copies the messages
 // that peers cannot read in place. Call it before publishing the first such message of an operation.
 func (n *Node) SetOutbox(b *job.Buffer) {
-	h, own := n.handleOf(b), &n.segments[n.localRank]
-	*own.word(outboxOffset), *own.word(outboxOffset + 8) = h.segment, h.offset
+	address := n.Address(b, 0)
+	*n.own.word(outboxOffset) = address.Segment
+	*n.own.word(outboxOffset + wordSize) = address.Offset
 }
 
 // Outbox returns the first bytes of the memory that rank has passed to SetOutbox or, in an
 // operation on devices, of its staging area.
 func (n *Node) Outbox(rank, bytes int) (mem.Memory, error) {
+	m := n.memberOf(rank)
 	if n.OnDevices() {
-		return n.members[n.index[rank]].area.Slice(0, bytes), nil
+		return m.header.devices.area.Slice(0, bytes), nil
 	}
-	s := &n.segments[n.index[rank]]
-	return n.view(rank, handle{*s.word(outboxOffset), *s.word(outboxOffset + 8)}, bytes)
+
+	address := transport.Address{Segment: *m.segment.word(outboxOffset), Offset: *m.segment.word(outboxOffset + wordSize)}
+	return n.view(rank, address, bytes)
 }

@@ -3,17 +3,18 @@ package intranode
 import (
 	"fmt"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
-	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
 // A LocalGroup describes the ranks that share memory with this one.
 type LocalGroup struct {
-	// SharedMemory must have mapped the control segments, each of Config.SegmentSize bytes.
+	// SharedMemory must have mapped the control segments, each of SegmentSize(len(Ranks)) bytes.
 	SharedMemory transport.SharedMemory
 	// Ranks lists the local ranks in ascending order, including this one.
 	Ranks []int
@@ -27,31 +28,14 @@ type LocalGroup struct {
 	PeerTimeout time.Duration
 }
 
-// MayUseCMA reports whether CMA is a candidate strategy for a collective. For reductions it pays
-// off only with two ranks.
-func (g *LocalGroup) MayUseCMA(reduces bool) bool { return g.CMA && (len(g.Ranks) == 2 || !reduces) }
+// MayUseCMA reports whether peers may read the source of a collective with cross-memory attach. A reduction
+// would need a copy anyway, and staging makes that one on the sender's CPU.
+func (g *LocalGroup) MayUseCMA(reduces bool) bool { return g.CMA && !reduces }
 
-// Runs reports whether j runs in shared memory instead of sending its host buffers in messages. g may
-// be nil.
-func (g *LocalGroup) Runs(j *job.Job) bool {
-	switch j.Method.Protocol {
-	case job.SharedEager, job.SharedDirect:
-		return true
-	case job.SharedOrPipelined: // with CMA, the source of an AllToAllV is always readable
-		return j.Layout.IsAllToAllV() && g.CMA
-	default:
-		return false
-	}
-}
-
-// Config configures a Node. BlockSize, AreaSize and CopyStrategy must be the same on all local ranks.
+// Config configures a Node.
 type Config struct {
-	// BlockSize is the size in bytes of a staging block.
-	BlockSize int
-	// AreaSize is the capacity in bytes of the outbox on a device.
+	// AreaSize is the capacity in bytes of the outbox on a device. It must be the same on all local ranks.
 	AreaSize int
-	// CopyStrategy selects how peers read non-shared buffers.
-	CopyStrategy CopyStrategy
 	// DisablePeerAccess keeps the local ranks from mapping each other's device memory.
 	DisablePeerAccess bool
 	// Host determines how long a wait spins.
@@ -60,108 +44,73 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// SegmentSize returns the size in bytes of a control segment.
-func (c *Config) SegmentSize() int { return blocksOffset + blockCount*c.BlockSize }
-
-// A Node runs one rank's shared-memory operations. It is not safe for concurrent use.
+// A Node is one rank's end of the shared memory of a host. It is not safe for concurrent use.
 type Node struct {
 	LocalGroup
 	Config
-	control    *job.Control
-	pool       *mem.Pool
-	localRank  int     // index of this rank in Ranks
-	index      []int16 // maps a rank to its local rank, or -1
-	spins      int     // polls before sleeping
-	segments   []segment
-	counters   counters
-	members    []member // by local rank
-	op         operation
-	peerAccess peerAccess
-	devices    devices
-	stream     reduce.HostStream // executes reductions and copies
-	cmaScratch []*mem.Slot       // one tile per operand
+	control *job.Control
 
-	scaled         [minZeroCopySize]byte // see prescaleSource
-	scaledOperands []reduce.Operand      // see reduceScaled
+	members   []member // by local rank
+	localRank int      // index of this rank in Ranks
+	index     []int16  // maps a rank to its local rank, or -1
+	own       segment
+	ring      *lane.Ring
+
+	calls   calls
+	waiter  waiter
+	loans   loans
+	flow    flow
+	devices devices
 }
 
-// counters tracks this rank's position in the protocol.
-type counters struct {
-	headers      uint64 // number of the latest operation
-	eagerBuffers uint64 // operations started that may use the eager buffer
-	signals      uint64 // signals published before this operation
-	windows      int    // windows staged before this operation
-	read         uint64 // latest operation for which all headers were read
-	digest       uint64 // running digest of all fingerprints
-}
-
-// A member describes a local rank's buffers in the current operation.
+// A member is a local rank, which may be this one.
 type member struct {
-	handles
-	src, dst mem.Memory // mapped buffers; empty if non-shared or absent
-	mapped   bool       // peers read the buffers in place
-	area     mem.Memory // in an operation on devices
+	rank    int
+	segment segment
+	lanes   [program.Lanes]Lane
+
+	lent     uint64 // loans that this rank has made to the member
+	returned uint64 // loans of the member that this rank has returned
+
+	header header // of the current flow
 }
 
 // New returns a Node for the group g.
-func New(g LocalGroup, c Config, control *job.Control, pool *mem.Pool) (*Node, error) {
-	ranks := len(g.Ranks)
+func New(g LocalGroup, c Config, control *job.Control) (*Node, error) {
 	n := &Node{
 		LocalGroup: g,
 		Config:     c,
 		control:    control,
-		pool:       pool,
-		localRank:  -1,
-		spins:      spinsOversubscribed,
-		segments:   make([]segment, ranks),
-		members:    make([]member, ranks),
-		counters:   counters{headers: 1, read: 1}, // an announcement must differ from an unused header
+		members:    make([]member, len(g.Ranks)),
+		localRank:  slices.Index(g.Ranks, g.Rank),
 	}
-	if !c.Host.Oversubscribed() {
-		n.spins = spins
-	}
-
-	for i, rank := range g.Ranks {
-		for len(n.index) <= rank {
-			n.index = append(n.index, -1)
-		}
-		n.index[rank] = int16(i)
-
-		b := g.SharedMemory.ControlSegment(rank)
-		if len(b) < blocksOffset {
-			return nil, fmt.Errorf("intranode: control segment of rank %d has %d bytes, want at least %d",
-				rank, len(b), blocksOffset)
-		}
-		n.segments[i] = newSegment(b)
-		if rank == g.Rank {
-			n.localRank = i
-		}
-	}
-
 	if n.localRank < 0 {
 		return nil, fmt.Errorf("intranode: rank %d is not among the local ranks %v", g.Rank, g.Ranks)
 	}
+
+	size := SegmentSize(len(g.Ranks))
+	n.index = slices.Repeat([]int16{-1}, slices.Max(g.Ranks)+1)
+	for i, rank := range g.Ranks {
+		s := g.SharedMemory.ControlSegment(rank)
+		if len(s) < size {
+			return nil, fmt.Errorf("intranode: control segment of rank %d has %d bytes, want %d", rank, len(s), size)
+		}
+		n.index[rank] = int16(i)
+		n.members[i] = member{rank: rank, segment: s[:size]}
+	}
+	n.own = n.members[n.localRank].segment
+
+	n.initLanes()
+	n.initWaiter()
 	n.initDevices()
 	return n, nil
 }
 
-// Close releases the scratch memory and the mappings of device memory.
-func (n *Node) Close() error {
-	for _, s := range n.cmaScratch {
-		s.Release()
-	}
-	n.cmaScratch = nil
-	return n.closeDevices()
-}
+// memberOf returns the member for a local rank.
+func (n *Node) memberOf(rank int) *member { return &n.members[n.index[rank]] }
 
-// OwnerOf returns the rank whose buffer was mapped at address in the latest job, or -1.
-func (n *Node) OwnerOf(address uintptr) int {
-	for i, rank := range n.Ranks {
-		for _, m := range []mem.Memory{n.members[i].src, n.members[i].dst} {
-			if m.Kind() != mem.OnDevice && address-m.Address() < uintptr(m.Len()) {
-				return rank
-			}
-		}
-	}
-	return -1
+// Close releases the mappings of device memory.
+func (n *Node) Close() error {
+	n.waiter.stop()
+	return n.closeDevices()
 }

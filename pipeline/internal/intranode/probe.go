@@ -20,23 +20,26 @@ type Probe struct{ word [8]byte }
 // g must call it, and each must keep p alive until all calls have returned.
 func (p *Probe) CheckCMA(ctx context.Context, g *LocalGroup) error {
 	binary.LittleEndian.PutUint64(p.word[:], probeValue)
-	own := newSegment(g.SharedMemory.ControlSegment(g.Rank))
-	*own.probe = uint64(mem.Bytes(p.word[:]).Address())
-	atomic.StoreUint64(own.probed, 1)
+	own := segment(g.SharedMemory.ControlSegment(g.Rank))
+	*own.word(probeOffset) = uint64(mem.Bytes(p.word[:]).Address())
+	atomic.StoreUint64(own.word(probedOffset), 1)
 	g.SharedMemory.Notify()
+
 	for reached := false; !reached; {
 		var err error
 		if reached, err = g.SharedMemory.Await(ctx, g.Ranks, probedOffset, 1); err != nil {
 			return err
 		}
 	}
+
 	for _, rank := range g.Ranks {
 		if rank == g.Rank {
 			continue
 		}
-		seg := newSegment(g.SharedMemory.ControlSegment(rank))
+
+		address := *segment(g.SharedMemory.ControlSegment(rank)).word(probeOffset)
 		var got [8]byte
-		if err := g.SharedMemory.ReadCMA(got[:], rank, uintptr(*seg.probe)); err != nil {
+		if err := g.SharedMemory.ReadCMA(got[:], rank, uintptr(address)); err != nil {
 			return err
 		}
 		if got != p.word {

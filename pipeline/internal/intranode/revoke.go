@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -14,59 +14,31 @@ import (
 // peer that is running needs only microseconds.
 const releaseTimeout = 300 * time.Millisecond
 
-// peerAccess tracks the access that peers have to this rank's buffers.
-type peerAccess struct {
-	exposed  bool   // peers may access the host buffers
-	failed   bool   // the last operation failed while peers had access
-	writable extent // the range that peers may still write after the failure
-}
-
-// An extent is a byte range of a region. The zero value is empty.
-type extent struct {
-	region transport.MemoryRegion
-	off, n int
-}
-
-// HandleFailure must be deferred. It converts a panic into *err and, if the operation failed,
-// records for Revoke which memory peers may still write.
-func (n *Node) HandleFailure(err *error) {
-	if v := recover(); v != nil {
-		*err = reduce.RecoveredError(v)
-	}
-	if *err == nil {
-		return
-	}
-	access, op := &n.peerAccess, &n.op
-	access.failed, access.writable = access.exposed || op.OnDevice, extent{}
-	if op.Result.Shared != nil && n.needsResult(n.Rank) && !op.Program.Mixed() { // otherwise peers never write the result
-		access.writable = extent{op.Result.Shared, op.Result.Off, op.ResultLen}
-	}
-}
-
-// Revoke ends the peers' access to this rank's buffers after a failure that they have been notified
-// of. Running peers release the buffers promptly, but a stopped peer may resume at any time. Revoke
-// therefore detaches the memory, so that the peer's writes are invisible, and resets the signals,
-// so that the peer cannot complete the operation with invalid data.
+// Revoke ends the peers' access to this rank's buffers after a failure that they have been notified of, and
+// this rank's access to theirs. Running peers release the buffers promptly, but a stopped peer may resume at any
+// time. Revoke then detaches the memory, so that the peer's writes are invisible. Whatever a peer reads from now
+// on fails its check that the lender is still there.
 func (n *Node) Revoke() {
-	atomic.StoreUint64(n.segments[n.localRank].word(revokedOffset), 1)
+	atomic.StoreUint64(n.own.word(revokedOffset), 1)
 	n.devices.table.Abort()
-	n.release()
-	if n.peerAccess.exposed { // withdraw the header from peers that have not read it
-		atomic.StoreUint64(&n.segments[n.localRank].headers[n.counters.headers&1].seq, 0)
+	atomic.StoreUint64(n.own.word(borrowingOffset), 0)
+	lane.Fence()
+
+	if n.loans.exposed {
+		if straggler := n.waitRelease(releaseTimeout); straggler >= 0 {
+			n.detach(straggler)
+		}
 	}
-	if n.peerAccess.failed {
-		atomic.StoreUint64(n.segments[n.localRank].signals, 0)
-	}
-	if straggler := n.waitRelease(releaseTimeout); straggler >= 0 {
-		n.detach(straggler)
-	}
+
 	// A second call, when the group is closed, need not wait again.
-	n.peerAccess.exposed, n.peerAccess.writable = false, extent{}
+	n.loans.exposed = false
+	n.loans.writable = extent{}
 }
 
 // detach disconnects the buffers from peers that still use them, such as local rank straggler.
 func (n *Node) detach(straggler int) {
-	err := n.SharedMemory.Revoke(n.peerAccess.writable.region, n.peerAccess.writable.off, n.peerAccess.writable.n)
+	writable := n.loans.writable
+	err := n.SharedMemory.Revoke(writable.region, writable.off, writable.n)
 	switch {
 	case errors.Is(err, transport.ErrNotSupported): // an in-process peer can be slow, but not stopped
 		straggler = n.waitRelease(n.peerTimeout())
@@ -83,8 +55,8 @@ func (n *Node) detach(straggler int) {
 // returns the local rank of a peer that still can.
 func (n *Node) waitRelease(timeout time.Duration) int {
 	end := time.Now().Add(timeout)
-	for i := range n.segments {
-		for i != n.localRank && n.mayAccess(i) && !n.exited(i) {
+	for i := range n.members {
+		for n.mayAccess(i) && !n.exited(i) {
 			if time.Now().After(end) {
 				return i
 			}
@@ -96,10 +68,7 @@ func (n *Node) waitRelease(timeout time.Duration) int {
 
 // mayAccess reports whether local rank i may still access this rank's host buffers.
 func (n *Node) mayAccess(i int) bool {
-	seg, hdr := &n.segments[i], n.segments[i].headers[n.counters.headers&1]
-	released := atomic.LoadUint64(seg.released)
-	return n.peerAccess.exposed && atomic.LoadUint64(&hdr.seq) == n.counters.headers &&
-		hdr.digest == n.counters.digest && released < n.counters.headers
+	return atomic.LoadUint64(n.members[i].segment.word(borrowingOffset)) != 0
 }
 
 // exited reports whether the process of local rank i is known to have exited. Connections are

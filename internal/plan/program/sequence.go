@@ -1,0 +1,412 @@
+package program
+
+import (
+	"slices"
+
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+)
+
+// A Sequence is a list of steps that a rank runs in order. It does not depend on the length of the buffers.
+//
+// A long call runs it once per window, which is the same range of bytes of every chunk. To keep a rank from
+// waiting for a message that its peer is only just writing, the steps of one pass work on different windows.
+// In a pairwise AllReduce, pass i does this:
+//
+//	lag 0  send window i of the inputs
+//	lag 1  reduce window i-1 of the own chunk, and send the result
+//	lag 2  receive window i-2 of the other results
+type Sequence struct {
+	Steps []Step
+	// Copies lists the chunks that move unchanged from the source to the result. No step depends on that.
+	Copies []int32
+	// Receives lists the messages of the steps' operands. NumMessages also counts the sends.
+	Receives    []*Message
+	NumMessages int
+	// Peers lists the other ends of all messages, in ascending order.
+	Peers []int
+	// Sends is the number of send steps.
+	Sends int
+	// Slots is the number of slots. The N of a slot's Location is less than that.
+	Slots int
+	// MaxLag is the largest Lag of any step.
+	MaxLag int
+	// Fanout is the largest number of send steps of any rank. It is set only if all ranks may be on one host.
+	Fanout int
+}
+
+// A Step sends, copies or reduces one window of one chunk.
+type Step struct {
+	Kind  Kind  // Send, Copy or Reduce; a receive is a Copy whose operand is a message
+	Chunk int32 // index in Program.Chunks
+	// Lag is the number of windows by which the step follows the first ones.
+	Lag int
+	// From lists the operands: one for Send and Copy, and one or more in reduction order for Reduce.
+	From []Operand
+	// To is the destination of a Copy or Reduce.
+	To Location
+	// Finish marks a Reduce that completes the chunk and applies the operator's final step.
+	Finish bool
+
+	// Messages lists the messages of a Send, which all have the same contents.
+	Messages []*Message
+	// Overwritten marks a Send from the source whose data a later step may overwrite, if the call is in
+	// place, before the receivers have read it.
+	Overwritten bool
+
+	// Uses is the set of the links that the step uses. Later also has those of all later steps.
+	Uses, Later Links
+}
+
+// An Operand is the rank's own memory, or a message if In is Incoming.
+type Operand struct {
+	Location
+	Message *Message
+}
+
+// A Message is a chunk that goes to a peer or comes from it.
+type Message struct {
+	// ID numbers the messages of a sequence from 0.
+	ID    int
+	Peer  int
+	Chunk int32 // index in Program.Chunks
+	// Lane is 1 for the finished result of a reduction, and otherwise 0. Messages arrive in the order of their
+	// lane. The two kinds have different lags, so they could not share one.
+	Lane int
+	// First marks the first message of the sequence to or from Peer.
+	First bool
+	// Reply is set for an input that the peer answers with the finished chunk, of which this rank makes no
+	// further use. It is the message that brings that chunk.
+	Reply *Message
+	// Request is set for a finished chunk if its receiver has sent an input for it. It is that input.
+	Request *Message
+}
+
+// Lanes is the number of values of Message.Lane.
+const Lanes = 2
+
+// Links is a set of peers to send to and to receive from. Some peers share a bit, so sets may intersect
+// although they have nothing in common.
+type Links uint64
+
+func linkTo(peer int) Links   { return 1 << (peer % 32) }
+func linkFrom(peer int) Links { return linkTo(peer) << 32 }
+
+// maxLocalRanks is the largest number of ranks that share memory with each other.
+const maxLocalRanks = 64
+
+// newSequence returns the sequence with the effect of ops, which belong to a rank of sched.
+func newSequence(ops []Op, sched *schedule.Schedule) *Sequence {
+	b := sequencer{reduces: sched.Collective.Reduces()}
+	b.addOps(ops)
+	b.pairReplies()
+	b.markOverwritten()
+	b.assignLags()
+
+	if sched.Ranks <= maxLocalRanks {
+		for rank := range sched.Ranks {
+			b.Fanout = max(b.Fanout, countSends(sched.Steps(rank)))
+		}
+	}
+	return b.finish()
+}
+
+// countSends returns an upper bound on the send steps for the given steps of a plan. Consecutive sends of the
+// same chunks share theirs.
+func countSends(steps []schedule.Step) (sends int) {
+	var previous schedule.Step
+	for _, s := range steps {
+		repeats := previous.Op == schedule.Send && previous.Lo == s.Lo && previous.Hi == s.Hi
+		if s.Op == schedule.Send && !repeats {
+			sends += s.Hi - s.Lo
+		}
+		previous = s
+	}
+	return sends
+}
+
+// A sequencer builds a Sequence.
+type sequencer struct {
+	Sequence
+	reduces bool
+	slots   map[int32]int32 // maps the N of a slot in the operations to that in the steps
+}
+
+// newMessage returns a message to or from peer. final is as in Op.
+func (b *sequencer) newMessage(peer int, final bool) *Message {
+	m := &Message{ID: b.NumMessages, Peer: peer}
+	b.NumMessages++
+	if b.reduces && final {
+		m.Lane = 1
+	}
+	return m
+}
+
+// receive returns an operand for a new message from peer.
+func (b *sequencer) receive(peer int, final bool) Operand {
+	m := b.newMessage(peer, final)
+	b.Receives = append(b.Receives, m)
+	return Operand{Location: Location{In: Incoming}, Message: m}
+}
+
+// location renumbers a slot, so that the slots of the steps are consecutive.
+func (b *sequencer) location(loc Location) Location {
+	if loc.In != Slot {
+		return loc
+	}
+
+	n, known := b.slots[loc.N]
+	if !known {
+		n = int32(b.Slots)
+		b.Slots++
+		b.slots[loc.N] = n
+	}
+	return Location{Slot, n}
+}
+
+// addOps converts ops to steps. The sends of unmodified data come first, because they depend on nothing.
+func (b *sequencer) addOps(ops []Op) {
+	b.slots = map[int32]int32{}
+	var leading, others []Step
+	sentLater := map[int32]bool{}   // by peer: a send to it is among the others
+	deferred := map[int32]Operand{} // by slot: the message that a reduction reads in its place
+
+	for i := range ops {
+		o := &ops[i]
+		switch {
+		case o.Kind == Send && o.From[0].In == Source && !sentLater[o.Peer]:
+			leading = b.appendSend(leading, o)
+		case o.Kind == Send:
+			sentLater[o.Peer] = true
+			others = b.appendSend(others, o)
+
+		case o.Kind == Receive && isReadOnArrival(ops, i):
+			deferred[o.To.N] = b.receive(int(o.Peer), o.Final)
+		case o.Kind == Receive:
+			from := []Operand{b.receive(int(o.Peer), o.Final)}
+			others = append(others, Step{Kind: Copy, Chunk: o.Chunk, From: from, To: b.location(o.To)})
+
+		case o.Kind == Copy && o.From[0].In == Source:
+			b.Copies = append(b.Copies, o.Chunk)
+		default:
+			others = append(others, b.computeStep(o, deferred))
+		}
+	}
+	b.Steps = append(leading, others...)
+}
+
+// appendSend appends a step for the send o, or adds its peer to the latest step if that sends the same data.
+func (b *sequencer) appendSend(steps []Step, o *Op) []Step {
+	m := b.newMessage(int(o.Peer), o.Final)
+	from := Operand{Location: b.location(o.From[0])}
+
+	// The sends of several chunks to one peer may lie in between. They must keep their order.
+	for i := len(steps) - 1; i >= 0 && steps[i].Kind == Send && !steps[i].sendsTo(m.Peer); i-- {
+		if s := &steps[i]; s.Chunk == o.Chunk && s.From[0] == from {
+			s.Messages = append(s.Messages, m)
+			return steps
+		}
+		if len(steps)-i > maxLocalRanks { // only local peers benefit, so do not search a large mesh
+			break
+		}
+	}
+	return append(steps, Step{Kind: Send, Chunk: o.Chunk, From: []Operand{from}, Messages: []*Message{m}})
+}
+
+func (s *Step) sendsTo(peer int) bool {
+	return slices.ContainsFunc(s.Messages, func(m *Message) bool { return m.Peer == peer })
+}
+
+// computeStep returns the step for the Reduce or Copy o, and removes the messages that it reads from deferred.
+func (b *sequencer) computeStep(o *Op, deferred map[int32]Operand) Step {
+	s := Step{Kind: o.Kind, Chunk: o.Chunk, Finish: o.Finish}
+	for _, from := range o.From {
+		operand, isMessage := deferred[from.N]
+		if from.In == Slot && isMessage {
+			delete(deferred, from.N) // the slot may hold the output from now on
+		} else {
+			operand = Operand{Location: b.location(from)}
+		}
+		s.From = append(s.From, operand)
+	}
+
+	s.To = b.location(o.To)
+	return s
+}
+
+// isReadOnArrival reports whether the receive ops[i] brings an operand that its reduction can read without a
+// copy. The next message of the same peer must not be needed before that.
+func isReadOnArrival(ops []Op, i int) bool {
+	receive := &ops[i]
+	if receive.Final {
+		return false
+	}
+
+	for _, o := range ops[i+1:] {
+		if slices.Contains(o.From, receive.To) {
+			return o.Kind == Reduce
+		}
+		if o.Kind == Receive && o.Peer == receive.Peer {
+			return false
+		}
+	}
+	return false
+}
+
+// pairReplies sets Message.Reply and Message.Request.
+func (b *sequencer) pairReplies() {
+	type transfer struct {
+		peer  int
+		chunk int32
+	}
+	sent := map[transfer]*Message{}     // unmodified inputs
+	received := map[transfer]*Message{} // operands
+	lastStep := map[int32]int{}         // by chunk
+	for i, s := range b.Steps {
+		lastStep[s.Chunk] = i
+	}
+
+	for i, s := range b.Steps {
+		for _, m := range s.Messages {
+			if m.Lane == 1 {
+				m.Request = received[transfer{m.Peer, s.Chunk}]
+			} else if s.From[0].In == Source && len(s.Messages) == 1 {
+				sent[transfer{m.Peer, s.Chunk}] = m
+			}
+		}
+
+		for _, from := range s.From {
+			m := from.Message
+			if m == nil {
+				continue
+			}
+
+			key := transfer{m.Peer, s.Chunk}
+			if m.Lane == 0 {
+				received[key] = m
+			} else if input := sent[key]; input != nil && s.To.In == Result && lastStep[s.Chunk] == i {
+				input.Reply = m
+			}
+		}
+	}
+}
+
+// markOverwritten sets Step.Overwritten. A finished chunk that arrives from a peer is no danger, because it
+// cannot be computed before the input has been read.
+func (b *sequencer) markOverwritten() {
+	computed := map[int32]bool{} // by chunk: the next step that writes it to the result is not a receive
+	for i := len(b.Steps) - 1; i >= 0; i-- {
+		s := &b.Steps[i]
+		if s.Kind == Send {
+			s.Overwritten = s.From[0].In == Source && computed[s.Chunk]
+		} else if s.To.In == Result {
+			computed[s.Chunk] = s.Kind != Copy || s.From[0].In != Incoming
+		}
+	}
+}
+
+// assignLags lets the leading sends run one window ahead, and the trailing receives one window behind if the
+// peers send them only after receiving themselves. All steps that use one lane in the same direction get the
+// same lag, or else the two ends would disagree about the order of its messages.
+func (b *sequencer) assignLags() {
+	bodyStart := 0
+	for bodyStart < len(b.Steps) && b.Steps[bodyStart].sendsSource() {
+		bodyStart++
+	}
+	bodyEnd := len(b.Steps)
+	for bodyEnd > bodyStart && b.Steps[bodyEnd-1].receivesFinished() {
+		bodyEnd--
+	}
+
+	if shareLane(b.Steps[:bodyStart], b.Steps[bodyStart:]) {
+		bodyStart = 0
+	}
+	if shareLane(b.Steps[:bodyEnd], b.Steps[bodyEnd:]) {
+		bodyEnd = len(b.Steps)
+	}
+
+	for i := range b.Steps {
+		startsPart := i > 0 && (i == bodyStart || i == bodyEnd)
+		if startsPart {
+			b.MaxLag++
+		}
+		b.Steps[i].Lag = b.MaxLag
+	}
+}
+
+func (s *Step) sendsSource() bool { return s.Kind == Send && s.From[0].In == Source }
+
+func (s *Step) receivesFinished() bool {
+	m := s.From[0].Message
+	return s.Kind == Copy && s.To.In == Result && m != nil && m.Lane == 1
+}
+
+// A laneEnd identifies one lane in one direction.
+type laneEnd struct {
+	peer, lane int
+	sends      bool
+}
+
+// laneEnds returns the lanes that steps use.
+func laneEnds(steps []Step) map[laneEnd]bool {
+	ends := map[laneEnd]bool{}
+	for _, s := range steps {
+		for _, m := range s.Messages {
+			ends[laneEnd{m.Peer, m.Lane, true}] = true
+		}
+		for _, from := range s.From {
+			if m := from.Message; m != nil {
+				ends[laneEnd{m.Peer, m.Lane, false}] = true
+			}
+		}
+	}
+	return ends
+}
+
+// shareLane reports whether steps of both lists use a lane in the same direction.
+func shareLane(a, b []Step) bool {
+	inA := laneEnds(a)
+	for end := range laneEnds(b) {
+		if inA[end] {
+			return true
+		}
+	}
+	return false
+}
+
+// finish derives what depends on the final order of the steps.
+func (b *sequencer) finish() *Sequence {
+	sentTo := map[int]bool{}
+	receivedFrom := map[int]bool{}
+	for i := range b.Steps {
+		s := &b.Steps[i]
+		if s.Kind == Send {
+			b.Sends++
+		}
+		for _, m := range s.Messages {
+			m.Chunk = s.Chunk
+			m.First = !sentTo[m.Peer]
+			sentTo[m.Peer] = true
+			s.Uses |= linkTo(m.Peer)
+			b.Peers = append(b.Peers, m.Peer)
+		}
+		for _, from := range s.From {
+			if m := from.Message; m != nil {
+				m.Chunk = s.Chunk
+				m.First = !receivedFrom[m.Peer]
+				receivedFrom[m.Peer] = true
+				s.Uses |= linkFrom(m.Peer)
+				b.Peers = append(b.Peers, m.Peer)
+			}
+		}
+	}
+
+	var later Links
+	for i := len(b.Steps) - 1; i >= 0; i-- {
+		later |= b.Steps[i].Uses
+		b.Steps[i].Later = later
+	}
+
+	slices.Sort(b.Peers)
+	b.Peers = slices.Compact(b.Peers)
+	return new(b.Sequence)
+}

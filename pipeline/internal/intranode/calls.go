@@ -1,0 +1,120 @@
+package intranode
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
+)
+
+// historyLength is the number of latest operations whose digests and fingerprints a rank publishes. Peers read
+// them only to find or explain a mismatch.
+const historyLength = 128
+
+// ErrEarlierMismatch indicates that local ranks made different calls too long ago to tell which.
+var ErrEarlierMismatch = errors.New("ranks differ in an earlier collective")
+
+// A Call identifies an operation among the local ranks.
+type Call struct {
+	number uint64 // counting from 1
+	digest uint64 // of the fingerprints of all operations up to this one
+}
+
+// calls holds the state of this rank's operations.
+type calls struct {
+	latest Call
+	check  func(peer int, want, got []byte) error // of the latest job
+}
+
+// Enter begins an operation for j. All local ranks must enter the same ones, whether or not they have anything
+// to send or receive. An operation may begin before the earlier ones have ended.
+func (n *Node) Enter(j *job.Job) Call {
+	n.forgetViews()
+	n.calls.check = j.Check
+
+	c := &n.calls.latest
+	c.number++
+	c.digest = c.digest*digestFactors[0] + digest(&j.Fingerprint)
+
+	*n.own.fingerprint(c.number) = j.Fingerprint
+	lane.StoreRelease(n.own.digest(c.number), c.digest)
+	lane.StoreRelease(n.own.word(progressOffset), 2*c.number)
+	n.waiter.unannounced = true
+	return *c
+}
+
+// digest hashes a fingerprint to one word. It sums the words multiplied by distinct odd constants,
+// so the CPU can run the multiplications in parallel.
+func digest(fingerprint *[job.FingerprintSize]byte) (h uint64) {
+	for i, odd := range &digestFactors {
+		h += binary.LittleEndian.Uint64(fingerprint[wordSize*i:]) * odd
+	}
+	return h
+}
+
+// digestFactors holds the fractional bits of the square roots of the first eight primes, made odd.
+var digestFactors = [job.FingerprintSize / wordSize]uint64{
+	0x6a09e667f3bcc909, 0xbb67ae8584caa73b, 0x3c6ef372fe94f82b, 0xa54ff53a5f1d36f1,
+	0x510e527fade682d1, 0x9b05688c2b3e6c1f, 0x1f83d9abfb41bd6b, 0x5be0cd19137e2179,
+}
+
+// entered returns the number of operations that m has entered.
+func (m *member) entered() uint64 { return atomic.LoadUint64(m.segment.word(progressOffset)) / 2 }
+
+// differs reports whether the calls of this rank and of peer are known to differ, up to the given operation.
+// Both must have entered it.
+func (n *Node) differs(peer *member, operation uint64) bool {
+	theirs := atomic.LoadUint64(peer.segment.digest(operation))
+
+	// Check only after the load that the peer has not reused the entry. It does that before it counts the call.
+	newest := max(peer.entered()+1, n.calls.latest.number)
+	isInHistory := operation > 0 && newest < operation+historyLength
+	return isInHistory && theirs != atomic.LoadUint64(n.own.digest(operation))
+}
+
+// latestInCommon returns the latest operation that both this rank and peer have entered.
+func (n *Node) latestInCommon(peer *member) uint64 { return min(peer.entered(), n.calls.latest.number) }
+
+// compareCalls returns an error if some local rank has made other calls than this one. Ranks that disagree may
+// wait for each other without sending anything that would show it.
+func (n *Node) compareCalls() error {
+	for i := range n.members {
+		if peer := &n.members[i]; n.differs(peer, n.latestInCommon(peer)) {
+			return n.explainMismatch(peer)
+		}
+	}
+	return nil
+}
+
+// explainMismatch returns an error that describes the first call in which peer differs from this rank.
+func (n *Node) explainMismatch(peer *member) error {
+	first := n.latestInCommon(peer)
+	if n.differs(peer, first) && n.calls.check != nil {
+		for n.differs(peer, first-1) {
+			first--
+		}
+		if err := n.calls.check(peer.rank, n.own.fingerprint(first)[:], peer.segment.fingerprint(first)[:]); err != nil {
+			return err
+		}
+	}
+	return fmt.Errorf("%w: ranks %d and %d", ErrEarlierMismatch, n.Rank, peer.rank)
+}
+
+// lengthMismatch returns the error for a block of an AllToAllV whose size differs between rank and this rank.
+// The fingerprints cannot show that.
+func (n *Node) lengthMismatch(c Call, rank, sent, expected int) error {
+	if n.calls.check != nil {
+		want := *n.own.fingerprint(c.number)
+		got := want
+		wire.SetBlock(want[:], rank, expected)
+		wire.SetBlock(got[:], rank, sent)
+		if err := n.calls.check(rank, want[:], got[:]); err != nil {
+			return err
+		}
+	}
+	return fmt.Errorf("intranode: rank %d sends %d bytes to rank %d, want %d", rank, sent, n.Rank, expected)
+}

@@ -1,0 +1,209 @@
+package intranode
+
+import (
+	"fmt"
+
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A Lane carries messages in both directions between this rank and one local peer. A long message travels in
+// fragments, on whose sizes both ends must agree. Each fragment takes a slot:
+//
+//	| number | digest of the calls | length of the message, and form | the data, or a reference to it |
+type Lane struct {
+	n     *Node
+	peer  *member
+	index int // among the lanes of the ring
+	out   lane.Writer
+	in    lane.Reader
+
+	// These are offsets in the peer's segment.
+	slotsOffset    int
+	consumedOffset int
+	ringOffset     int
+}
+
+// A form says where the data of a slot is. It takes the low bits of the word with the length.
+type form uint64
+
+const (
+	inline      form = iota // in the slot
+	staged                  // in the sender's ring
+	lentMapped              // in the sender's buffer, which the receiver maps
+	lentPrivate             // in the sender's buffer, which the receiver reads with cross-memory attach
+
+	formBits = 2
+)
+
+// A reference locates data that is not in its slot. It fits in the slot's first cache line.
+type reference struct {
+	// address has only an Offset, unless the form is lentMapped. That is the offset in the ring, or the virtual
+	// address.
+	address transport.Address
+	factor  float64           // by which the receiver multiplies the data
+	reply   transport.Address // see Loan
+}
+
+// An Envelope identifies a message. The receiver's must be equal to the sender's.
+type Envelope struct {
+	Call   Call
+	Length int // of the whole message, in bytes
+}
+
+// initLanes connects this rank to each of its peers.
+func (n *Node) initLanes() {
+	ranks := len(n.members)
+	slotsFor := func(i, k int) int { return slotsOffset + (k*ranks+i)*lane.Size }
+
+	var writers []*lane.Writer
+	for i := range n.members {
+		peer := &n.members[i]
+		for k := range program.Lanes {
+			l := &peer.lanes[k]
+			*l = Lane{
+				n:              n,
+				peer:           peer,
+				index:          len(writers),
+				slotsOffset:    slotsFor(n.localRank, k),
+				consumedOffset: counterOffset(consumedOffset, n.localRank, k),
+				ringOffset:     ringOffset(ranks),
+			}
+			l.out = lane.NewWriter(n.own[slotsFor(i, k):], peer.segment.word(l.consumedOffset))
+			l.in = lane.NewReader(peer.segment[l.slotsOffset:], n.own.word(counterOffset(consumedOffset, i, k)))
+			writers = append(writers, &l.out)
+		}
+	}
+	n.ring = lane.NewRing(n.own[ringOffset(ranks):], writers)
+	n.ring.SetOversubscribed(n.Host.Oversubscribed())
+}
+
+// Lane returns lane k to rank, or nil if that is not a local rank. n may be nil.
+func (n *Node) Lane(rank, k int) *Lane {
+	if n == nil || rank >= len(n.index) || n.index[rank] < 0 {
+		return nil
+	}
+	return &n.memberOf(rank).lanes[k]
+}
+
+// RingSize returns the size of each local rank's ring in bytes. See [lane.Ring] for how much of it a rank may
+// fill without waiting for its peers.
+func (n *Node) RingSize() int { return n.ring.Size() }
+
+// HasRoom reports whether l has a free slot, which each of the methods that send requires.
+func (l *Lane) HasRoom() bool {
+	if l.out.Next() != nil {
+		return true
+	}
+	l.blockOnConsumed(l.out.RoomAt())
+	return false
+}
+
+// blockOnConsumed records that this rank needs the peer to consume so many messages.
+func (l *Lane) blockOnConsumed(count uint64) {
+	l.n.waiter.blocked = Condition{peer: l.peer, offset: l.consumedOffset, value: count}
+}
+
+// SendInline sends a fragment of at most lane.MaxInline bytes.
+func (l *Lane) SendInline(e Envelope, data []byte) {
+	s := l.out.Next()
+	copy(s.Data[:], data)
+	l.publish(s, e, inline)
+}
+
+// Stage copies a fragment to the ring and returns its offset, or false if there is no room. The caller must
+// pass it to SendStaged, on l and any other lanes, before it stages the next one.
+func (l *Lane) Stage(data []byte) (offset int, ok bool) {
+	n := l.n
+	offset, ok = n.ring.Reserve(len(data))
+	if !ok {
+		index, count := n.ring.Blocker()
+		blocker := &n.members[index/program.Lanes].lanes[index%program.Lanes]
+		blocker.blockOnConsumed(count)
+		return 0, false
+	}
+
+	n.ring.Fill(offset, data, l.index)
+	return offset, true
+}
+
+// SendStaged sends the fragment at the given offset of the ring. The receiver also gets the factor.
+func (l *Lane) SendStaged(e Envelope, offset int, factor float64) {
+	l.n.ring.Hold(offset, l.index)
+
+	s := l.out.Next()
+	r := referenceIn(s)
+	r.address.Offset = uint64(offset)
+	r.factor = factor
+	l.publish(s, e, staged)
+}
+
+func (l *Lane) publish(s *lane.Slot, e Envelope, f form) {
+	s.Header[0] = e.Call.digest
+	s.Header[1] = uint64(e.Length)<<formBits | uint64(f)
+	l.out.Publish()
+	l.n.waiter.unannounced = true
+}
+
+// A Fragment is a part of a message that has arrived, or the whole message if it is lent.
+type Fragment struct {
+	// Data is valid until Lane.Consume or, if it is lent, until Lane.ReturnLoan. It is nil if the receiver must
+	// use Lane.ReadLent.
+	Data []byte
+	// Factor is the sender's, unless the fragment is inline.
+	Factor float64
+
+	// Lent is set if the fragment is the sender's own buffer. No further fragments follow then.
+	Lent bool
+	// Reply, if not nil, is the lender's memory for the answer; see Loan.
+	Reply   []byte
+	address uintptr // for cross-memory attach
+}
+
+// Receive sets f, which must not hold a loan, to the next fragment, and reports whether it has arrived. size is
+// its length in bytes unless it is lent. The caller must call Consume before it receives the next one.
+func (l *Lane) Receive(e Envelope, size int, f *Fragment) (ok bool, err error) {
+	s := l.in.Peek()
+	if s == nil {
+		offset, value := l.in.Awaited()
+		long := size > lane.ShortInline && size <= lane.MaxInline
+		l.n.waiter.blocked = Condition{peer: l.peer, offset: l.slotsOffset + offset, value: value, long: long}
+		return false, nil
+	}
+
+	if s.Header[0] != e.Call.digest {
+		return false, l.n.explainMismatch(l.peer)
+	}
+	if length := int(s.Header[1] >> formBits); length != e.Length {
+		return false, l.n.lengthMismatch(e.Call, l.peer.rank, length, e.Length)
+	}
+
+	form := form(s.Header[1] % (1 << formBits))
+	r := referenceIn(s)
+	switch {
+	case form == inline && size <= lane.MaxInline:
+		f.Data = s.Data[:size]
+	case form == staged && r.address.Offset <= uint64(l.n.ring.Size()-size):
+		f.Data = l.peer.segment[l.ringOffset+int(r.address.Offset):][:size]
+		f.Factor = r.factor
+	case form == lentMapped || form == lentPrivate:
+		return true, l.borrow(r, form, e.Length, f)
+	default:
+		return false, l.opError(fmt.Errorf("%w: fragment of %d bytes lies outside its slot or ring", transport.ErrProtocol, size))
+	}
+	return true, nil
+}
+
+// Consume returns the slot and the staging memory of the latest fragment to the sender.
+func (l *Lane) Consume() {
+	l.in.Consume()
+	l.n.waiter.unannounced = true
+}
+
+// opError attributes err to the peer.
+func (l *Lane) opError(err error) error { return l.peer.opError(err) }
+
+func (m *member) opError(err error) error {
+	return &transport.OpError{Transport: "shared memory", Op: "recv", Peer: m.rank, Err: err}
+}

@@ -1,0 +1,192 @@
+package intranode
+
+import (
+	"fmt"
+	"sync/atomic"
+
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A rank lends a buffer by sending its address, and must leave it alone until the borrower has counted it as
+// returned. If the lender fails first, it must know whether the borrower is still there:
+//
+//	borrower                          lender, in Node.Revoke
+//	store borrowing                   store revoked
+//	load revoked; if set, fail        load borrowing; if set, wait or detach the memory
+//
+// Each side stores before it loads, so at least one of them sees the other.
+type loans struct {
+	debtors  []*member // that may not have returned this rank's loans
+	exposed  bool      // peers may access this rank's host buffers
+	writable extent    // the part of them that peers may write
+
+	borrowed int    // loans that this rank has not returned
+	views    []view // the peers' memory that the latest operation has mapped
+}
+
+// An extent is a byte range of a region. The zero value is empty.
+type extent struct {
+	region transport.MemoryRegion
+	off, n int
+}
+
+type view struct {
+	rank   int
+	memory mem.Memory
+}
+
+// A Loan describes a whole message in the sender's buffer.
+type Loan struct {
+	// Address locates the message. If its Segment is 0, Offset is a virtual address for cross-memory attach.
+	Address transport.Address
+	// Factor is the number by which the borrower multiplies the data.
+	Factor float64
+	// Reply, if not zero, locates memory of the same length in the result. The borrower then writes its answer
+	// there instead of sending it.
+	Reply transport.Address
+}
+
+// Address returns the address at which the peers can map b from byte off on, or zero if they cannot.
+func (n *Node) Address(b *job.Buffer, off int) transport.Address {
+	if b.Shared == nil {
+		return transport.Address{}
+	}
+	address, _ := n.SharedMemory.Address(b.Shared, b.Off+off)
+	return address
+}
+
+// Lend sends a loan of the buffers of j. The operation must not end before [Node.LoansReturned].
+func (l *Lane) Lend(e Envelope, j *job.Job, loan Loan) {
+	loans := &l.n.loans
+	loans.exposed = true
+	loans.debtors = append(loans.debtors, l.peer)
+	if loan.Reply.Segment != 0 {
+		loans.writable = extent{j.Result.Shared, j.Result.Off, j.ResultLen}
+	}
+	l.peer.lent++
+
+	s := l.out.Next()
+	*referenceIn(s) = reference{address: loan.Address, factor: loan.Factor, reply: loan.Reply}
+	if loan.Address.Segment != 0 {
+		l.publish(s, e, lentMapped)
+	} else {
+		l.publish(s, e, lentPrivate)
+	}
+}
+
+// LoansReturned reports whether the peers have returned all that this rank has lent.
+func (n *Node) LoansReturned() bool {
+	loans := &n.loans
+	offset := returnedOffset + wordSize*n.localRank
+	for last := len(loans.debtors) - 1; last >= 0; last-- {
+		debtor := loans.debtors[last]
+		if atomic.LoadUint64(debtor.segment.word(offset)) < debtor.lent {
+			n.waiter.blocked = Condition{peer: debtor, offset: offset, value: debtor.lent}
+			return false
+		}
+		loans.debtors = loans.debtors[:last]
+	}
+
+	loans.exposed = false
+	loans.writable = extent{}
+	return true
+}
+
+// borrow sets f to the message of length bytes that r describes.
+func (l *Lane) borrow(r *reference, form form, length int, f *Fragment) (err error) {
+	l.n.beginBorrowing()
+	*f = Fragment{Lent: true, Factor: r.factor}
+	if err := l.CheckLender(); err != nil {
+		return err
+	}
+
+	if form == lentPrivate {
+		f.address = uintptr(r.address.Offset)
+		return nil
+	}
+	data, err := l.n.view(l.peer.rank, r.address, length)
+	f.Data = data.Bytes()
+	if err == nil && r.reply.Segment != 0 {
+		data, err = l.n.view(l.peer.rank, r.reply, length)
+		f.Reply = data.Bytes()
+	}
+	return err
+}
+
+// beginBorrowing must precede the check that a lender has not revoked its memory.
+func (n *Node) beginBorrowing() {
+	n.loans.borrowed++
+	if n.loans.borrowed == 1 {
+		lane.StoreRelease(n.own.word(borrowingOffset), 1)
+		lane.Fence()
+	}
+}
+
+func (n *Node) endBorrowing() {
+	n.loans.borrowed--
+	if n.loans.borrowed == 0 {
+		lane.StoreRelease(n.own.word(borrowingOffset), 0)
+	}
+}
+
+// ReadLent fills dst from byte off of the loan f, which has no Data.
+func (l *Lane) ReadLent(dst []byte, f *Fragment, off int) error {
+	return l.n.SharedMemory.ReadCMA(dst, l.peer.rank, f.address+uintptr(off))
+}
+
+// CheckLender returns an error if the peer has abandoned the operation. Its application may then have reused
+// the buffers, so the data that this rank has just read from them is not valid.
+func (l *Lane) CheckLender() error { return l.peer.checkNotRevoked() }
+
+func (m *member) checkNotRevoked() error {
+	if atomic.LoadUint64(m.segment.word(revokedOffset)) == 0 {
+		return nil
+	}
+	return m.opError(fmt.Errorf("%w: it has aborted the collective", transport.ErrPeerClosed))
+}
+
+// ReturnLoan tells the peer that this rank has finished reading f and writing the reply, and clears f.
+func (l *Lane) ReturnLoan(f *Fragment) {
+	*f = Fragment{}
+
+	n := l.n
+	l.peer.returned++
+	lane.StoreRelease(n.own.word(returnedOffset+wordSize*int(n.index[l.peer.rank])), l.peer.returned)
+	n.waiter.unannounced = true
+	n.endBorrowing()
+}
+
+// view maps so many bytes of rank's memory at address.
+func (n *Node) view(rank int, address transport.Address, bytes int) (mem.Memory, error) {
+	if bytes == 0 {
+		return mem.Memory{}, nil
+	}
+
+	m, err := n.SharedMemory.View(rank, address, bytes)
+	if err != nil {
+		return m, fmt.Errorf("intranode: map buffer of rank %d: %w", rank, err)
+	}
+	n.loans.views = append(n.loans.views, view{rank, m})
+	return m, nil
+}
+
+// forgetViews must precede an operation.
+func (n *Node) forgetViews() {
+	if len(n.loans.views) > 0 {
+		clear(n.loans.views) // within one process, they keep the peers' buffers reachable
+		n.loans.views = n.loans.views[:0]
+	}
+}
+
+// OwnerOf returns the rank whose buffer was mapped at address in the latest operation, or -1.
+func (n *Node) OwnerOf(address uintptr) int {
+	for _, v := range n.loans.views {
+		if address-v.memory.Address() < uintptr(v.memory.Len()) {
+			return v.rank
+		}
+	}
+	return -1
+}

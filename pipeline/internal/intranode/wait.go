@@ -1,0 +1,148 @@
+package intranode
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/internal/sys/prefetch"
+)
+
+// The number of polls before a wait is handed to the transport. With one CPU per rank, spinning
+// lasts about a microsecond, which covers most back-to-back operations. When oversubscribed, it
+// covers only the latency of a store from another CPU.
+const (
+	spins               = 2000
+	spinsOversubscribed = 30
+)
+
+// compareInterval is the longest time for which a rank sleeps before it calls Node.compareCalls. Doing that in
+// every wait would cost a cache miss per local rank.
+const compareInterval = 50 * time.Millisecond
+
+// A Condition holds once a word in the segment of a peer has reached a value.
+type Condition struct {
+	peer   *member
+	offset int
+	value  uint64
+	long   bool // the word starts a slot, both of whose cache lines will be needed
+}
+
+// waiter holds the state of a Node's waits.
+type waiter struct {
+	spins   int
+	blocked Condition // see Node.Blocked
+	// unannounced is set if this rank has stored something that a sleeping peer may be waiting for.
+	unannounced bool
+	ranks       [1]int // the argument of Await
+
+	timer    *time.Timer // ends a sleep after compareInterval
+	timerSet atomic.Bool
+	compared uint64 // the latest operation at the time of the latest comparison
+}
+
+func (n *Node) initWaiter() {
+	w := &n.waiter
+	w.spins = spins
+	if n.Host.Oversubscribed() {
+		w.spins = spinsOversubscribed
+	}
+}
+
+func (w *waiter) stop() {
+	if w.timer != nil {
+		w.timer.Stop()
+	}
+}
+
+// Blocked returns what the latest method that could not proceed needs.
+func (n *Node) Blocked() Condition { return n.waiter.blocked }
+
+// Notify wakes the peers that sleep waiting for what this rank has sent, consumed or returned. The caller must
+// call it before it ends an operation or turns to other work. Wait calls it too.
+//
+// Doing it after every store would stall the CPU until the store has reached the cache.
+func (n *Node) Notify() {
+	if n.waiter.unannounced {
+		n.waiter.unannounced = false
+		lane.Fence()
+		n.SharedMemory.Notify()
+	}
+}
+
+// Wait blocks until c holds.
+func (n *Node) Wait(ctx context.Context, c Condition) error {
+	word := c.peer.segment.word(c.offset)
+	secondLine := word
+	if c.long {
+		secondLine = c.peer.segment.word(c.offset + lane.CacheLine)
+	}
+
+	for range n.waiter.spins {
+		if c.long { // so that it arrives together with the first line instead of after it
+			prefetch.Read(secondLine)
+		}
+		if atomic.LoadUint64(word) >= c.value {
+			return nil
+		}
+	}
+
+	n.Notify()
+	return n.sleep(ctx, c)
+}
+
+func (n *Node) sleep(ctx context.Context, c Condition) error {
+	n.control.SetWaitingFor(c.peer.rank)
+	n.control.Tracer.BeginPeer(trace.Waiting, 0, c.peer.rank, 0)
+	defer n.control.Tracer.End(trace.Waiting, 0)
+
+	w := &n.waiter
+	w.ranks[0] = c.peer.rank
+	for {
+		if err := n.control.Err(ctx); err != nil {
+			return err
+		}
+		if w.compared != n.calls.latest.number {
+			n.setTimer()
+		}
+
+		reached, err := n.SharedMemory.Await(ctx, w.ranks[:], c.offset, c.value)
+		if reached || atomic.LoadUint64(c.peer.segment.word(c.offset)) >= c.value {
+			n.control.SetWaitingFor(-1)
+			return nil
+		}
+
+		// A mismatch also explains why a peer has left early. Each rank compares after it has entered, so the
+		// last one to arrive sees all calls.
+		w.compared = n.calls.latest.number
+		if mismatch := n.compareCalls(); mismatch != nil {
+			return mismatch
+		}
+		if err != nil {
+			return n.control.CauseOr(ctx, err)
+		}
+	}
+}
+
+// setTimer makes sure that Await returns within compareInterval.
+func (n *Node) setTimer() {
+	w := &n.waiter
+	if w.timerSet.Load() {
+		return
+	}
+
+	w.timerSet.Store(true)
+	if w.timer == nil {
+		w.timer = time.AfterFunc(compareInterval, n.interruptSleep)
+	} else {
+		w.timer.Reset(compareInterval)
+	}
+}
+
+// interruptSleep runs on a goroutine of the timer.
+func (n *Node) interruptSleep() {
+	n.waiter.timerSet.Store(false) // first, because a rank that still sees it set relies on the wakeup
+	n.SharedMemory.Wake()
+}

@@ -1,0 +1,229 @@
+package steps
+
+import (
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/internal/sys/preempt"
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/reduce"
+)
+
+const (
+	// localCopyPiece is the number of bytes that a waiting rank copies before it looks for its message again.
+	localCopyPiece = 16 << 10
+	// cachedCopyPiece is the number of bytes that the built-in copy still writes through the cache.
+	cachedCopyPiece = 512 << 10
+)
+
+// copy runs the Copy s on w, and reports whether it has done so.
+func (e *Engine) copy(c *call, s *program.Step, w window) (done bool, err error) {
+	from := &s.From[0]
+	if from.Message == nil {
+		lane.Copy(c.memory(s.To, w), c.memory(from.Location, w))
+		return true, nil
+	}
+
+	m := &c.messages[from.Message.ID]
+	if m.settled {
+		return true, nil
+	}
+	data, arrived, err := e.receive(c, from.Message, w)
+	if !arrived || err != nil {
+		return false, err
+	}
+	if m.Lent {
+		return true, e.copyLent(c, s, w)
+	}
+
+	e.tracer.Begin(trace.Fetching, 0, w.size)
+	lane.Copy(c.memory(s.To, w), data)
+	e.tracer.End(trace.Fetching, 0)
+	return true, e.consume(c, from.Message, w)
+}
+
+// copyLent is the end of copy for a message that is lent.
+func (e *Engine) copyLent(c *call, s *program.Step, w window) (err error) {
+	from := s.From[0].Message
+	m := &c.messages[from.ID]
+	if s.To.In == program.Result { // unlike a slot, it can take all windows at once
+		w.size = w.chunk.Len
+		m.settled = true
+	}
+
+	l := e.node.Lane(from.Peer, from.Lane)
+	e.tracer.Begin(trace.Fetching, 0, w.size)
+	if m.Data == nil {
+		err = l.ReadLent(c.memory(s.To, w), &m.Fragment, w.off)
+	} else {
+		c.copyLarge(c.memory(s.To, w), m.Data[w.off:][:w.size])
+	}
+	e.tracer.End(trace.Fetching, 0)
+
+	if err != nil {
+		return err
+	}
+	return l.CheckLender()
+}
+
+// reduce runs the Reduce s on w, and reports whether it has done so.
+func (e *Engine) reduce(c *call, s *program.Step, w window) (done bool, err error) {
+	for i := len(c.operands); i < len(s.From); i++ {
+		from := &s.From[i]
+		if from.Message == nil {
+			c.operands = append(c.operands, c.memory(from.Location, w))
+			continue
+		}
+
+		data, arrived, err := e.receive(c, from.Message, w)
+		if !arrived || err != nil {
+			return false, err
+		}
+		c.operands = append(c.operands, data)
+	}
+
+	ranks := 0
+	if s.Finish {
+		ranks = c.job.NumInputs()
+	}
+	e.tracer.Begin(trace.Reducing, 0, w.size)
+	if c.job.Wire == nil {
+		c.job.Reducer.Reduce(c.memory(s.To, w), ranks, c.operands...)
+	} else {
+		err = e.reduceScaled(c, s, c.memory(s.To, w), ranks)
+	}
+	e.tracer.End(trace.Reducing, 0)
+	if err != nil {
+		return false, err
+	}
+
+	for i := range s.From {
+		c.operands[i] = nil // do not retain the caller's buffers
+		if m := s.From[i].Message; m != nil {
+			if err := e.consume(c, m, w); err != nil {
+				return false, err
+			}
+		}
+	}
+	c.operands = c.operands[:0]
+	return true, nil
+}
+
+// reduceScaled reduces the operands of c into dst. They are all inputs, each with the factor of its rank.
+func (e *Engine) reduceScaled(c *call, s *program.Step, dst []byte, ranks int) error {
+	wire := c.job.Wire
+	e.scaled = e.scaled[:0]
+	for i, data := range c.operands {
+		factor := wire.Prescale
+		if m := s.From[i].Message; m != nil {
+			factor = c.messages[m.ID].Factor
+		}
+		e.scaled = append(e.scaled, reduce.Operand{Memory: mem.Bytes(data), Type: wire.From, Factor: factor})
+	}
+	defer clear(e.scaled) // do not retain the caller's buffers
+
+	result := reduce.Operand{Memory: mem.Bytes(dst), Type: wire.From}
+	return e.stream.ReduceScaled(wire.Job.Reducer, result, ranks, e.scaled...)
+}
+
+// receive returns window w of the message from, if it has arrived. data is nil for a loan that needs
+// cross-memory attach. The caller must call consume when it has read the data.
+func (e *Engine) receive(c *call, from *program.Message, w window) (data []byte, arrived bool, err error) {
+	l := e.node.Lane(from.Peer, from.Lane)
+	if l == nil {
+		c.blockedOn = from.Peer
+		return e.network.receive(c, from, w.size)
+	}
+
+	m := &c.messages[from.ID]
+	if !m.Lent {
+		arrived, err := l.Receive(c.envelope(w), w.size, &m.Fragment)
+		if err != nil {
+			return nil, false, err
+		}
+		if !arrived {
+			_, _ = e.blockedLocally(c)
+			return nil, false, nil
+		}
+		if !m.Lent {
+			return m.Data, true, nil
+		}
+
+		// The loan outlasts its slot.
+		l.Consume()
+		c.hasBorrowed = true
+	}
+
+	if m.Data == nil {
+		return nil, true, nil
+	}
+	return m.Data[w.off:][:w.size], true, nil
+}
+
+// consume releases window w of the message from. It fails if what has been read is not valid.
+func (e *Engine) consume(c *call, from *program.Message, w window) error {
+	l := e.node.Lane(from.Peer, from.Lane)
+	switch {
+	case l == nil:
+		return e.network.consume(from, w.size)
+	case c.messages[from.ID].Lent:
+		return l.CheckLender()
+	default:
+		l.Consume()
+		return nil
+	}
+}
+
+// returnLoans returns what c has borrowed.
+func (e *Engine) returnLoans(c *call) {
+	if !c.hasBorrowed {
+		return
+	}
+	for _, from := range c.sequence.Receives {
+		if m := &c.messages[from.ID]; m.Lent {
+			e.node.Lane(from.Peer, from.Lane).ReturnLoan(&m.Fragment)
+		}
+	}
+}
+
+func (c *call) hasLocalCopies() bool { return len(c.copies) > 0 }
+
+// copyLocally copies up to limit more bytes of a chunk that goes from the source to the result. No peer depends on
+// that, so it fills the time in which the call would wait, or else comes last.
+func (e *Engine) copyLocally(c *call, limit int) {
+	chunk := &c.job.Chunks[c.copies[0]]
+	dst := c.result[chunk.Result:][c.copied:chunk.Len]
+	src := c.source[chunk.Source:][c.copied:chunk.Len]
+
+	if isInPlace := len(src) == 0 || &dst[0] == &src[0]; !isInPlace {
+		n := min(len(src), limit)
+		if n > minWindow && e.node != nil {
+			e.node.Notify()
+		}
+		e.tracer.Begin(trace.Copying, 0, n)
+		c.copyLarge(dst[:n], src[:n])
+		e.tracer.End(trace.Copying, 0)
+
+		c.copied += n
+		if c.copied < chunk.Len {
+			return
+		}
+	}
+
+	c.copies = c.copies[1:]
+	c.copied = 0
+}
+
+// copyLarge copies through the cache if the results of all ranks fit in half of the last-level cache. Otherwise
+// it lets the copy bypass the cache, which is faster for data that does not fit.
+func (c *call) copyLarge(dst, src []byte) {
+	layout := &c.job.Layout
+	if len(src) > cachedCopyPiece && 2*layout.Ranks*layout.TotalLen() > mem.LastLevelCacheSize() {
+		preempt.Copy(dst, src)
+		return
+	}
+
+	for off := 0; off < len(src); off += cachedCopyPiece {
+		lane.Copy(dst[off:], src[off:min(off+cachedCopyPiece, len(src))])
+	}
+}

@@ -1,0 +1,15 @@
+// Package steps runs a collective as a [program.Sequence]: every call within a host, and small calls between
+// hosts. Each step is one of these, on one window of one chunk:
+//
+//	send     these bytes to those peers                       send.go
+//	copy     a peer's message, or own memory, to own memory   compute.go
+//	reduce   messages and own memory into own memory          compute.go
+//
+// A message to a local peer travels on a lane in shared memory (package intranode), and any other in a buffer of
+// the transport (network.go). Either way a step reads it where it has arrived, and a send does not wait for its
+// receiver. Unlike the progress loop, a call therefore tracks no dependencies: its state is the next step and
+// the window.
+//
+// Steps never block. That lets [Engine] advance several small calls at once, so that they share their round
+// trips. Their messages are the same as if they ran one by one, so the ranks need not agree on it.
+package steps

@@ -1,0 +1,146 @@
+package steps
+
+import (
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
+)
+
+// The lengths in bytes from which a chunk is lent instead of staged. A loan saves a copy, but the sender must wait
+// for its return.
+const (
+	// minMappedLoan applies to shared memory.
+	minMappedLoan = 2 << 10
+	// minPrivateLoan applies to other memory, whose pages the kernel pins for every reader.
+	minPrivateLoan = 128 << 10
+	// minReplicatedLoan replaces it if there are several readers, which can share one staged copy.
+	minReplicatedLoan = 1 << 20
+)
+
+// send sends w to all receivers of s or to none, and reports which.
+func (e *Engine) send(c *call, s *program.Step, w window) (done bool, err error) {
+	if c.messages[s.Messages[0].ID].settled {
+		return true, nil
+	}
+	data := c.memory(s.From[0].Location, w)
+
+	// Make sure of the room first.
+	var reader *intranode.Lane // any of the lanes that carry the data
+	for _, m := range s.Messages {
+		l := e.node.Lane(m.Peer, m.Lane)
+		switch {
+		case l == nil:
+			if ok, err := e.network.makeRoom(c, m, len(data)); !ok {
+				c.blockedOn = m.Peer
+				return false, err
+			}
+		case c.replyMemory(m) != nil:
+		case l.HasRoom():
+			reader = l
+		default:
+			return e.blockedLocally(c)
+		}
+	}
+
+	if w.off == 0 && w.chunk.Len >= minMappedLoan && e.tryLend(c, s, w) {
+		return true, nil
+	}
+
+	// An inline fragment has no room for a factor.
+	offset := 0
+	isInline := len(data) <= lane.MaxInline && c.job.Wire == nil
+	if reader != nil && !isInline {
+		var ok bool
+		e.tracer.Begin(trace.Copying, 0, len(data))
+		offset, ok = reader.Stage(data)
+		e.tracer.End(trace.Copying, 0)
+		if !ok {
+			return e.blockedLocally(c)
+		}
+	}
+
+	for _, m := range s.Messages {
+		l := e.node.Lane(m.Peer, m.Lane)
+		switch reply := c.replyMemory(m); {
+		case l == nil:
+			e.network.send(c, m, data)
+		case reply != nil:
+			lane.Copy(reply[w.off:], data)
+		case isInline:
+			l.SendInline(c.envelope(w), data)
+		default:
+			l.SendStaged(c.envelope(w), offset, c.factor())
+		}
+	}
+	return true, nil
+}
+
+// blockedLocally records that the latest method of the node could not proceed, and returns the result of a step.
+func (e *Engine) blockedLocally(c *call) (done bool, err error) {
+	c.blockedOn = -1
+	c.condition = e.node.Blocked()
+	return false, nil
+}
+
+// replyMemory returns the memory that the receiver of m has lent for it, or nil.
+func (c *call) replyMemory(m *program.Message) []byte {
+	if m.Request == nil {
+		return nil
+	}
+	return c.messages[m.Request.ID].Reply
+}
+
+// factor returns the factor of this rank's input. The rank that reduces a chunk scales the inputs as it reads
+// them, so they travel like those of a plain reduction.
+func (c *call) factor() float64 {
+	if c.job.Wire == nil {
+		return 1
+	}
+	return c.job.Wire.Prescale
+}
+
+// tryLend lends the whole chunk of w to the receivers of s, if that is possible and worthwhile.
+func (e *Engine) tryLend(c *call, s *program.Step, w window) (lent bool) {
+	if !c.mayLend(s, w) {
+		return false
+	}
+
+	j := c.job
+	loan := intranode.Loan{Address: e.node.Address(&j.Source, w.chunk.Source), Factor: c.factor()}
+	if isMapped := loan.Address.Segment != 0; !isMapped {
+		threshold := minPrivateLoan
+		if len(s.Messages) > 1 {
+			threshold = minReplicatedLoan
+		}
+		if w.chunk.Len < threshold || !e.node.MayUseCMA(j.Reducer != nil) {
+			return false
+		}
+		loan.Address.Offset = uint64(mem.Bytes(c.source).Address()) + uint64(w.chunk.Source)
+	}
+
+	// The peer can write the finished chunk while that is in its cache, and this rank need not wait for it.
+	if reply := s.Messages[0].Reply; reply != nil {
+		loan.Reply = e.node.Address(&j.Result, w.chunk.Result)
+		c.messages[reply.ID].settled = loan.Reply.Segment != 0
+	}
+
+	for _, m := range s.Messages {
+		e.node.Lane(m.Peer, m.Lane).Lend(c.envelope(w), j, loan)
+		c.messages[m.ID].settled = true
+	}
+	c.hasLent = true
+	return true
+}
+
+// mayLend reports whether the data of the send s stays as it is until its receivers have read it. In a batch, a
+// loan would also make the earlier calls' completion depend on the peers' progress in this one.
+func (c *call) mayLend(s *program.Step, w window) bool {
+	if !c.alone || !c.job.Method.WithinHost || s.From[0].In != program.Source {
+		return false
+	}
+
+	isInPlace := s.Overwritten && &c.source[w.chunk.Source] == &c.result[w.chunk.Result]
+	return !isInPlace
+}
