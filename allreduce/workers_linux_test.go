@@ -57,6 +57,36 @@ func hasWorkers() bool {
 	return strings.Contains(string(stacks), "stream.(*Transport).work(")
 }
 
+// TestWorkersOfMessages checks that even a single Send is spread over connections and workers.
+func TestWorkersOfMessages(t *testing.T) {
+	leak.Check(t)
+	sent := make([]int32, 2_500_001)
+	for i := range sent {
+		sent[i] = int32(i)
+	}
+
+	configs := []allreduce.Config{withSpareCPUs(2), withSpareCPUs(3)}
+	requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
+		for _, n := range []int{1, 8 << 10, len(sent)} {
+			received := make([]int32, n)
+			request := allreduce.RecvRequest(received, 0)
+			if g.Rank() == 0 {
+				request = allreduce.SendRequest(sent[:n], 1)
+			}
+			if err := g.Do(ctx, request); err != nil {
+				return err
+			}
+
+			assert.True(t, g.Rank() == 0 || slices.Equal(sent[:n], received), "wrong data")
+			assert.Equal(t, n == len(sent), hasWorkers(), "after %d elements", n)
+			if err := g.Barrier(ctx); err != nil {
+				return err
+			}
+		}
+		return nil
+	}))
+}
+
 // TestWorkers checks the connections and workers of ranks with different numbers of spare CPUs, and that the
 // bits of a sum depend on neither.
 func TestWorkers(t *testing.T) {

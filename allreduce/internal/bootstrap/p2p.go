@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/ringo-ccl/ringo/allreduce/internal/stripe"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -45,6 +46,12 @@ func (m *Mesh) OpenP2P(ctx context.Context, name string) (transport.Transport, t
 	m.assignNIC(o.tr)
 
 	m.p2p.open = append(m.p2p.open, o)
+
+	// Striping is for CPUs, of which RDMA needs only one. A rank that has one lane to all peers can do without.
+	if name != m.links.memory && m.NICs == nil && m.Conns() > 1 {
+		tr, listener := stripe.New(o.tr, o.listener, m.size(), m.lanesTo)
+		return tr, listener, nil
+	}
 	return o.tr, o.listener, nil
 }
 
