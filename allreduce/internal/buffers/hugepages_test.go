@@ -8,7 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// Only frequently used memory is moved to huge pages, one page per call, and the number of tracked
+// Only frequently used memory is moved to huge pages, a few pages per call, and the number of tracked
 // pages is bounded.
 func TestHugePageCandidates(t *testing.T) {
 	const (
@@ -32,6 +32,16 @@ func TestHugePageCandidates(t *testing.T) {
 	// Two pages are due, but one call collapses only the first.
 	candidates.record(m)
 	assert.Equal(t, hugePageCandidates{first: collapsed, first + 1: collapseAfter, first + 2: collapseAfter / 2}, candidates)
+
+	// A longer buffer collapses more pages at once.
+	long := mem.Bytes(make([]byte, 2*bytesPerCollapse))
+	due := hugePageCandidates{}
+	for i := range uintptr(long.Len() / page) {
+		due[long.Address()/page+i] = collapseAfter
+	}
+	due.record(long)
+	assert.Equal(t, collapsed, due[long.Address()/page+2])
+	assert.Equal(t, collapseAfter, due[long.Address()/page+3])
 
 	// A full map starts over.
 	for i := range uintptr(maxCandidates) {
