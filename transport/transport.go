@@ -156,16 +156,19 @@ type Conn interface {
 }
 
 // An ImmediateConn is a Conn that can transfer a small message without a request or a completion, like
-// fi_inject in libfabric. Implementing it is optional. Its methods take valid, unregistered host memory.
-// They either transfer a whole message, or have no effect and return false; the caller then posts a
-// request, which also reports any error.
+// fi_inject in libfabric. Implementing it is optional. Its methods take unregistered host memory, of which
+// only a payload may be inaccessible. If one returns false, it has not changed the connection; the caller then
+// posts a request, which also reports any error.
 type ImmediateConn interface {
 	Conn
-	// TrySend sends b with the given Seq and a Tag of 0.
-	TrySend(b []byte, seq uint32) (ok bool)
-	// TryRecv receives the next message into b and returns its length and Seq. It may poll for a few
-	// microseconds.
-	TryRecv(b []byte) (n int, seq uint32, ok bool)
+	// TrySend sends header followed by payload as one message, with the given Seq and a Tag of 0.
+	TrySend(header, payload []byte, seq uint32) (ok bool)
+	// Peek returns the length and the Seq of the next message and copies as many of its first bytes as fit
+	// to header, without receiving it. If wait is set, it may poll for a few microseconds.
+	Peek(header []byte, wait bool) (n int, seq uint32, ok bool)
+	// TryRecv receives the next message if it has exactly skip+len(payload) bytes. It discards the first
+	// skip of them, and stores the others in payload.
+	TryRecv(skip int, payload []byte) (ok bool)
 }
 
 // Request describes one send or receive.

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
@@ -64,13 +65,13 @@ type endpoint struct {
 	pid, pidNS uint64 // of this end's process; see visiblePID
 	_          [12]uint64
 
-	consumed uint64 // this end's position in the peer's queue; see position.pack
+	consumed uint64 // this end's counter on the peer's lane
 	_        [15]uint64
 
 	arenaEpoch uint64 // incremented when this end's process frees or revokes a segment
 	_          [31]uint64
 
-	slots [slotCount]slot // outgoing
+	slots [lane.Size]byte // of the outgoing lane
 }
 
 // Bits of endpoint.wakeup. They say what a sleeping end is waiting for.
@@ -114,7 +115,7 @@ type link struct {
 	self, peer *endpoint
 	hungUp     bool // the peer's socket is closed
 	tx         sender
-	rx         cursor
+	rx         receiver
 
 	arena     *arena              // of this process; nil until it has been sent to the peer
 	peerArena *arena              // nil until the peer has sent it
@@ -145,8 +146,12 @@ func (t *Transport) openLink(nc net.Conn, fd int, dialer bool) (stream.Link, err
 		mapping: mapping,
 		views:   map[uint64]*segment{},
 	}
-	l.tx.ring, l.self = sideOf(mapping, ringSize(ranks), side)
+	var outgoing []byte
+	outgoing, l.self = sideOf(mapping, ringSize(ranks), side)
 	l.rx.ring, l.peer = sideOf(mapping, ringSize(ranks), 1-side)
+	l.rx.Reader = lane.NewReader(l.peer.slots[:], &l.self.consumed)
+	l.tx.Writer = lane.NewWriter(l.self.slots[:], &l.peer.consumed)
+	l.tx.ring = lane.NewRing(outgoing, []*lane.Writer{&l.tx.Writer})
 
 	// Plain stores suffice: the peer reads these only after it has seen an offer from this end.
 	l.self.pid = uint64(os.Getpid())
@@ -220,7 +225,7 @@ func (l *link) RequestWakeup(send, recv bool) {
 	}
 
 	atomic.StoreUint32(&l.self.wakeup, events)
-	fence() // before the caller polls the queues again
+	lane.Fence() // before the caller polls the queues again
 }
 
 // WakeupRequested implements [stream.Link]. It is the sleeper's step 3.
@@ -232,7 +237,7 @@ var wakeupByte = []byte{0}
 // wakePeer wakes the peer if it sleeps waiting for event. Call it after the store that makes the
 // event visible.
 func (l *link) wakePeer(event uint32) {
-	fence()
+	lane.Fence()
 	if atomic.LoadUint32(&l.peer.wakeup)&event == 0 {
 		return // the usual case, which leaves the peer's cache line unmodified
 	}

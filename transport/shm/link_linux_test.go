@@ -2,7 +2,7 @@ package shm
 
 import (
 	"bytes"
-	"math"
+	"encoding/binary"
 	"net"
 	"os"
 	"testing"
@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
@@ -120,18 +121,8 @@ func testLinkDataPath(t *testing.T, path string) {
 		from.self.pidNS++ // rules out CMA, because the sender seems to be in another PID namespace
 	}
 	transfer(t, from, to, dst, src)
-	if path == "fragments" {
-		assert.NotZero(t, from.tx.bytes, "bytes sent through the ring")
-	} else {
-		assert.Zero(t, from.tx.bytes, "bytes sent through the ring")
-	}
-
-	// Move the empty queue forward, so that both counters overflow during the next messages.
-	nearOverflow := position{slots: math.MaxUint32 - 100, bytes: math.MaxUint32 &^ 4095}
-	from.tx.position = nearOverflow
-	from.tx.consumed = nearOverflow
-	to.rx.position = nearOverflow
-	to.self.consumed = nearOverflow.pack()
+	staged := bytes.Contains(to.rx.ring, src[size-lane.CacheLine:])
+	assert.Equal(t, path == "fragments", staged, "whether the message went through the ring")
 
 	rnd := testenv.Rand(t)
 	for range 500 {
@@ -154,7 +145,7 @@ func TestLinkCanceledSendIsNotDelivered(t *testing.T) {
 	from.CancelSend()
 
 	// A receiver that had already seen the open offer finishes its copy, but loses the swap.
-	progress := to.takeOffer(&to.peer.slots[0], dst)
+	progress := to.takeOffer(to.rx.Peek(), dst)
 	assert.NotEqual(t, stream.Done, progress, "a receiver that had seen the open offer")
 
 	// The receive then stays blocked until the connection ends.
@@ -237,27 +228,42 @@ func TestLinkWritesSocketOnlyToWake(t *testing.T) {
 
 // TestLinkMemoryBound checks the padding of an endpoint and the bound that ADR 10 promises.
 func TestLinkMemoryBound(t *testing.T) {
-	assert.Zero(t, endpointSize%(2*cacheLine))
+	assert.Zero(t, endpointSize%lane.SlotSize)
 	for ranks := 2; ranks <= 64; ranks++ {
 		perRank := (ranks - 1) * linkFileSize(ranks) / 2 // two ranks share each file
 		assert.LessOrEqual(t, perRank, 2<<20, "bytes per rank in a full mesh of %d", ranks)
 	}
 }
 
-// Whatever was sent before, a message of one fragment needs at most two slots: it may be cut at the end
-// of the ring.
-func TestLinkKeepsUsingRing(t *testing.T) {
-	from, to := linkPair(t)
-	small := make([]byte, 300) // above maxInline, and not a multiple of ringUnit
-	dst := make([]byte, minFragment)
+// A slot that a faulty peer has written gives an error, not a panic or an access outside the ring.
+func TestLinkRejectsInvalidSlots(t *testing.T) {
+	const size = 1000
+	for name, corrupt := range map[string]func(s *lane.Slot){
+		"unknown kind":            func(s *lane.Slot) { s.Header[1] |= 0x80 << 32 },
+		"too many inline bytes":   func(s *lane.Slot) { s.Header[1] |= 0xff << 40 },
+		"longer than its message": func(s *lane.Slot) { s.Header[1]-- },
+		"beyond the ring":         func(s *lane.Slot) { binary.NativeEndian.PutUint32(s.Data[maxPrefix:], maxRing-size+1) },
+	} {
+		from, to := linkPair(t)
+		buf := make([]byte, size)
+		require.True(t, from.TrySend(nil, buf, 0))
+		corrupt(to.rx.Peek())
 
-	for range 2 * len(from.tx.ring) / len(small) { // at least twice around the ring
-		before := from.tx.slots
-		transfer(t, from, to, dst, small)
-		require.LessOrEqual(t, from.tx.slots-before, uint32(2))
+		_, _, peeked := to.Peek(buf, 1)
+		assert.False(t, peeked, name)
+		assert.False(t, to.TryRecv(0, buf), name)
+		_, _, err := to.Recv(buf)
+		assert.ErrorIs(t, err, transport.ErrProtocol, name)
 	}
+}
 
-	before := from.tx.slots
-	transfer(t, from, to, dst, make([]byte, minFragment))
-	assert.LessOrEqual(t, from.tx.slots-before, uint32(2))
+// With a CPU for each rank, the longest messages use CMA at any distance, and medium ones never do.
+func TestLinkChoosesCMA(t *testing.T) {
+	from, _ := linkPair(t)
+	assert.False(t, from.prefersCMA(maxRing), "oversubscribed, and the message fits in the ring")
+	assert.True(t, from.prefersCMA(maxRing+1), "oversubscribed")
+
+	from.t.SetHost(transport.Host{Ranks: 2, CPUs: 2})
+	assert.False(t, from.prefersCMA(minNearCMA-1), "before the distance is known")
+	assert.True(t, from.prefersCMA(minNearCMA))
 }

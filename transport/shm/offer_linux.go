@@ -7,18 +7,21 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
+// The sizes are in bytes; see ADR 62 for the measurements.
 const (
-	// minOffer is the size in bytes from which saving a copy is worth waiting for the receiver.
-	minOffer = 16 << 10
-	// minCMA is the size from which any group reads non-shared memory with CMA. Two copies of such a
-	// message take over twice as long when the CPUs share no cache.
-	minCMA = 1 << 20
+	// minOffer is the size from which saving a copy is worth waiting for the receiver.
+	minOffer = 32<<10 + 1
+	// minFarCMA and minNearCMA are the sizes from which the receiver reads non-shared memory with CMA,
+	// depending on whether it shares a cache with the sender.
+	minFarCMA  = 128 << 10
+	minNearCMA = 2 << 20
 	// offerStep is the number of bytes of an offer that one poll copies.
 	offerStep = 1 << 20
 )
@@ -43,11 +46,38 @@ type offer struct {
 	arenaEpoch        uint64 // the sender's, from before it checked that the segment is shared
 }
 
-// prefersCMA reports whether the peer should read medium non-shared messages with cross-memory attach (CMA).
-// Pinning pages makes that single copy slower than two that overlap, but they overlap only if each
-// rank has a CPU and the ring holds enough fragments.
-func (l *link) prefersCMA() bool {
-	return l.t.Host().Oversubscribed() || len(l.tx.ring) < fragmentsPerMessage*minFragment
+// The states of an offer.
+const (
+	offerOpen      = iota // the receiver may read the send buffer
+	offerTaken            // the receiver has copied the message
+	offerDeclined         // the sender must send the message in fragments
+	offerWithdrawn        // the send has failed, and anything read from its buffer is invalid
+)
+
+// putOffer stores o in s as an open offer, and returns its state.
+func putOffer(s *lane.Slot, o offer) *uint32 {
+	stored, state := offerOf(s)
+	*stored = o
+	*state = offerOpen
+	return state
+}
+
+// isOpen reports whether the offer in s is open.
+func isOpen(s *lane.Slot) bool {
+	_, state := offerOf(s)
+	return atomic.LoadUint32(state) == offerOpen
+}
+
+// prefersCMA reports whether the peer should read n bytes of non-shared memory with cross-memory attach (CMA).
+// The system call and pinning the pages make that single copy slower than two that overlap in a shared cache.
+func (l *link) prefersCMA(n int) bool {
+	// The copies overlap only if each rank has a CPU and the ring is long enough. Otherwise staging pays
+	// only if the send need not wait.
+	ring := l.tx.ring
+	if l.t.Host().Oversubscribed() || ring.Size() < minPipelinedRing {
+		return n > ring.Size()
+	}
+	return n >= minNearCMA || (n >= minFarCMA && ring.IsFar(0, n))
 }
 
 // makeOffer returns an offer for b, or false if b should be sent in fragments.
@@ -69,10 +99,9 @@ func (l *link) makeOffer(b []byte) (offer, bool) {
 		}
 	}
 
-	// Any other buffer needs CMA. One that fits into the ring is sent without waiting for the receiver.
+	// Any other buffer needs CMA.
 	o.Address = transport.Address{Offset: uint64(m.Address())}
-	worthCMA := (l.prefersCMA() || len(b) >= minCMA) && len(b) > len(l.tx.ring)
-	return o, worthCMA && atomic.LoadUint32(&l.peer.noCMA) == 0
+	return o, atomic.LoadUint32(&l.peer.noCMA) == 0 && l.prefersCMA(len(b))
 }
 
 // sendArenaOnce passes a, the arena of this process, to the peer and sets l.arena. If that fails,
@@ -91,19 +120,20 @@ func (l *link) sendArenaOnce(a *arena) {
 // CancelSend implements [stream.Link]. If the swap fails, the receiver has already answered and no
 // longer reads the buffer. Fragments need no canceling, because they are copies.
 func (l *link) CancelSend() {
-	if s := l.tx.offer; s != nil {
-		atomic.CompareAndSwapUint32(&s.state, offerOpen, offerWithdrawn)
+	if state := l.tx.offer; state != nil {
+		atomic.CompareAndSwapUint32(state, offerOpen, offerWithdrawn)
 	}
 }
 
 // takeOffer copies the next part of the message offered in s to b, and answers the offer after the
 // last part. If a copy fails, it declines the offer. The sender then starts over with fragments, and
 // an invalid buffer faults again on the rank that owns it.
-func (l *link) takeOffer(s *slot, b []byte) stream.Progress {
+func (l *link) takeOffer(s *lane.Slot, b []byte) stream.Progress {
 	rx := &l.rx
 	end := min(rx.copied+offerStep, len(b))
 	part := b[rx.copied:end]
-	o := *offerOf(s)
+	stored, _ := offerOf(s)
+	o := *stored
 	o.Offset += uint64(rx.copied)
 
 	var err error
@@ -130,11 +160,12 @@ func (l *link) takeOffer(s *slot, b []byte) stream.Progress {
 
 // answerOffer ends the offer in s with offerTaken or offerDeclined. It returns false, and leaves the
 // slot in the queue, if the sender has withdrawn the offer.
-func (l *link) answerOffer(s *slot, answer uint32) bool {
+func (l *link) answerOffer(s *lane.Slot, answer uint32) bool {
 	l.rx.copied = 0
-	answered := atomic.CompareAndSwapUint32(&s.state, offerOpen, answer)
+	_, state := offerOf(s)
+	answered := atomic.CompareAndSwapUint32(state, offerOpen, answer)
 	if answered {
-		l.consume(0) // wakes the sender, so it must follow the store of the answer
+		l.consume() // wakes the sender, so it must follow the store of the answer
 	}
 	return answered
 }
@@ -164,7 +195,7 @@ func (l *link) readArena(dst []byte, o offer) error {
 	if o.Offset > uint64(len(s.bytes)) || len(dst) > len(s.bytes)-int(o.Offset) {
 		return transport.ErrProtocol
 	}
-	if err := safecopy.Copy(dst, s.bytes[o.Offset:]); err != nil {
+	if err := safecopy.Do(func() { lane.Copy(dst, s.bytes[o.Offset:]) }); err != nil {
 		return err
 	}
 

@@ -1,138 +1,51 @@
 package shm
 
 import (
+	"encoding/binary"
 	"fmt"
 	"sync/atomic"
 
-	"github.com/ringo-ccl/ringo/internal/sys/prefetch"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// Each direction of a link is a single-producer, single-consumer queue. It consists of slotCount
-// slots and a ring of bytes, both used cyclically. A message travels in one or more fragments. Each
-// fragment takes a slot, and one that is too large for its slot also takes the next bytes of the ring:
+// Each direction of a link is a lane with a ring of its own; see package lane. A message travels in one or
+// more fragments, each of which takes a slot, or as an offer; see offer_linux.go. The two header words of
+// a slot describe the message, and its kind determines the rest:
 //
-//	          receiver's position           sender's position
-//	                  v                             v
-//	slots   |  free   | 8 KiB   | 100 B   | 8 KiB   |  free   |
-//	                      |      (inline)     |
-//	                      v                   v
-//	ring    |  free   |    8 KiB     |    8 KiB     |  free   |
+//	Header[0]  | seq (32 bits)    | tag (32)               |
+//	Header[1]  | length (32 bits) | kind (8) | inline (8)  |
 //
-// A slot does not say where in the ring its fragment is. Both ends derive that from the sizes of
-// the earlier fragments; see position.after.
-//
-// Two atomic stores pass the memory back and forth:
-//
-//	          publish: the sender stores slot.number
-//	        ----------------------------------------->
-//	free                                                 published
-//	        <-----------------------------------------
-//	          consume: the receiver stores endpoint.consumed
-//
-// Instead of fragments, a slot can carry an offer of the whole message; see offer_linux.go.
+//	           0                 32       36     40                  104
+//	inlineSlot | inline bytes                                          |
+//	stagedSlot | inline bytes    | offset | size |    the other bytes of the fragment are in the ring
+//	offerSlot  | offer           |
+type slotKind uint8
 
 const (
-	// slotCount is the number of slots per direction.
-	slotCount = 32
-	// maxInline is the size in bytes of the largest fragment that is stored in its slot. With the 24
-	// bytes of the other fields, a slot takes four cache lines.
-	maxInline = 232
+	inlineSlot slotKind = iota
+	stagedSlot
+	offerSlot
+)
+
+const (
+	// maxPrefix is the number of inline bytes that a staged fragment can have. Its slot takes one cache line.
+	maxPrefix = lane.ShortInline - 8
+
 	// A message is split into about fragmentsPerMessage fragments of at least minFragment bytes, so
 	// that the receiver copies one while the sender copies the next. For the same reason, no fragment
 	// exceeds 1/minFragmentsPerRing of the ring.
 	fragmentsPerMessage = 8
-	minFragment         = 8 << 10
+	minFragment         = 16 << 10
 	minFragmentsPerRing = 4
-
-	cacheLine = 64 // bytes
-	// ringUnit is the granularity of the ring in bytes. Whole cache lines keep the two ends from working
-	// on the same one. It must also exceed maxInline: otherwise the rest of the ring could become so short
-	// that every later fragment is inline, and the position would never wrap around.
-	ringUnit = 4 * cacheLine
+	// minPipelinedRing is the size in bytes of the shortest ring that keeps both ends busy.
+	minPipelinedRing = minFragmentsPerRing * minFragment
+	// fragmentsPerCall is the most fragments that one call of Send or Recv copies, so that a long message
+	// does not starve the other requests.
+	fragmentsPerCall = 2 * minFragmentsPerRing
 )
-
-// A slot describes one fragment of a message, or an offer of the whole message. The receiver polls
-// the slot itself, so the smallest messages take a single transfer between caches:
-//
-//	0        4       8     12    16      20     24                              256
-//	| number | state | seq | tag | total | size | data: a fragment or an offer  |
-//
-// The sender writes all fields. The receiver writes only state, to answer an offer.
-type slot struct {
-	number   uint32 // position in the queue, counting from 1; stored last
-	state    uint32 // isFragment, or the state of an offer
-	seq, tag uint32
-	total    uint32 // bytes in the message
-	size     uint32 // bytes in the fragment; above maxInline, they are the next bytes of the ring
-	data     [maxInline]byte
-}
-
-// Values of slot.state. The transitions between the states of an offer are drawn at [offer].
-const (
-	isFragment     = iota
-	offerOpen      // the receiver may read the send buffer
-	offerTaken     // the receiver has copied the message
-	offerDeclined  // the sender must send the message in fragments
-	offerWithdrawn // the send has failed, and anything read from its buffer is invalid
-)
-
-// isPublished reports whether the sender has published s under the given number. Until then, s has
-// the number from the previous pass through the slots, so the receiver never needs to clear it.
-func (s *slot) isPublished(number uint32) bool {
-	// Load the second cache line of s, so that it arrives together with the first instead of after
-	// it. The compiler does not remove an atomic load.
-	atomic.LoadUint64(wordOf(s.data[cacheLine:]))
-
-	return atomic.LoadUint32(&s.number) == number
-}
-
-// A position counts the slots and ring bytes that have passed through a queue, modulo 2³². The
-// overflow is harmless, because slotCount and the size of a ring are powers of two.
-type position struct{ slots, bytes uint32 }
-
-// pack returns p as one word, so that one atomic store publishes both counts.
-func (p position) pack() uint64 { return uint64(p.slots)<<32 | uint64(p.bytes) }
-
-// unpack is the inverse of position.pack.
-func unpack(v uint64) position { return position{slots: uint32(v >> 32), bytes: uint32(v)} }
-
-// after returns the position that follows a slot with a fragment of the given size. Fragments in
-// the ring take whole units.
-func (p position) after(size int) position {
-	p.slots++
-	if size > maxInline {
-		p.bytes += uint32(size+ringUnit-1) &^ (ringUnit - 1)
-	}
-	return p
-}
-
-// A cursor is one end's private state of a queue.
-type cursor struct {
-	position // of the next slot to publish or consume
-	ring     []byte
-	copied   int // bytes of the current message
-}
-
-// contiguous returns the ring from the current position to its end.
-func (c *cursor) contiguous() []byte {
-	off := c.bytes & uint32(len(c.ring)-1)
-	return c.ring[off:]
-}
-
-// canStart reports whether a fragment of the given size can start at the current position.
-// Fragments do not wrap around the end of the ring.
-func (c *cursor) canStart(size int) bool { return size <= maxInline || size <= len(c.contiguous()) }
-
-// fragment returns the memory of the fragment in s, the current slot.
-func (c *cursor) fragment(s *slot, size int) []byte {
-	if size <= maxInline {
-		return s.data[:size]
-	}
-	return c.contiguous()[:size]
-}
 
 // sender is the private state of a queue's sending end. A message takes one of these paths:
 //
@@ -143,59 +56,53 @@ func (c *cursor) fragment(s *slot, size int) []byte {
 //	  |      otherwise               v        the last is published    |
 //	  +------------------------>  fragments  --------------------------+
 type sender struct {
-	cursor
-	consumed position // the receiver's position when it was last read
-	offer    *slot    // the offer of the current message, until it is answered
-	declined bool     // the receiver has declined the current message's offer
+	lane.Writer
+	ring     *lane.Ring
+	copied   int     // bytes of the current message
+	offer    *uint32 // the state of the current message's offer, until it is answered
+	declined bool    // the receiver has declined the current message's offer
 }
 
-// hasRoom reports whether the queue is known to have room for a fragment of the given size.
-func (s *sender) hasRoom(size int) bool {
-	end := s.after(size)
-	return end.slots-s.consumed.slots <= slotCount &&
-		end.bytes-s.consumed.bytes <= uint32(len(s.ring))
+// maxFragment returns the most bytes that a fragment may have in the ring.
+func (tx *sender) maxFragment() int { return tx.ring.Size() / minFragmentsPerRing }
+
+// publish passes s, the result of Next, to the receiver. The caller has written its data, and must call
+// wakePeer before it returns.
+func (tx *sender) publish(s *lane.Slot, e stream.Envelope, kind slotKind, inline int) {
+	s.Header[0] = uint64(e.Seq) | uint64(e.Tag)<<32
+	s.Header[1] = uint64(e.Len) | uint64(kind)<<32 | uint64(inline)<<40
+	tx.Publish()
 }
 
-// nextSlot returns the slot for a fragment of the given size, or nil if the queue is full. Only
-// publish uses the slot up, so the caller may abandon it.
-func (l *link) nextSlot(size int) *slot {
-	if !l.tx.hasRoom(size) {
-		// The receiver keeps writing its position, so reading it usually misses the cache. An old
-		// copy is safe until it runs out, because it can only understate the room.
-		l.tx.consumed = unpack(atomic.LoadUint64(&l.peer.consumed))
-		if !l.tx.hasRoom(size) {
-			return nil
-		}
+// putFragment publishes prefix and b as one fragment of the message e, and reports whether there was room.
+// prefix has at most maxPrefix bytes, and b at most maxFragment. It has no effect if reading b faults.
+func (l *link) putFragment(e stream.Envelope, prefix, b []byte) bool {
+	tx := &l.tx
+	s := tx.Next()
+	if s == nil {
+		return false
 	}
-	return &l.self.slots[l.tx.slots%slotCount]
-}
 
-// publish passes s, the slot from nextSlot, to the receiver. The caller has already written the
-// fragment or the offer.
-func (l *link) publish(s *slot, state uint32, e stream.Envelope, size int) {
-	l.tx.position = l.tx.after(size)
-	s.state = state
-	s.seq = e.Seq
-	s.tag = e.Tag
-	s.total = uint32(e.Len)
-	s.size = uint32(size)
+	if size := len(prefix) + len(b); size <= lane.MaxInline {
+		copy(s.Data[len(prefix):], b) // first, because the receiver polls the other cache line
+		copy(s.Data[:], prefix)
+		tx.publish(s, e, inlineSlot, size)
+		return true
+	}
 
-	// The receiver may be polling number, and reads everything else as soon as it changes.
-	atomic.StoreUint32(&s.number, l.tx.slots)
-	l.wakePeer(wakeForRecv)
+	offset, ok := tx.ring.Reserve(len(b))
+	if !ok {
+		return false
+	}
+	tx.ring.SetOversubscribed(l.t.Host().Oversubscribed()) // which is not known yet when the link opens
+	tx.ring.Fill(offset, b, 0)
+	tx.ring.Hold(offset, 0)
 
-	// Claim cache lines for a later send. Skip the next slot, because the receiver is about to
-	// poll it and would take them back.
-	afterNext := &l.self.slots[(l.tx.slots+1)%slotCount]
-	prefetch.Write(afterNext.data[:2*cacheLine])
-}
-
-// consume returns the current slot and its fragment to the sender, which may overwrite them at
-// once. The caller must have finished reading both.
-func (l *link) consume(size int) {
-	l.rx.position = l.rx.after(size)
-	atomic.StoreUint64(&l.self.consumed, l.rx.pack())
-	l.wakePeer(wakeForSend)
+	copy(s.Data[:], prefix)
+	binary.NativeEndian.PutUint32(s.Data[maxPrefix:], uint32(offset))
+	binary.NativeEndian.PutUint32(s.Data[maxPrefix+4:], uint32(len(b)))
+	tx.publish(s, e, stagedSlot, len(prefix))
+	return true
 }
 
 // Send implements [stream.Link]. Each call moves the message along the paths drawn at [sender].
@@ -207,7 +114,7 @@ func (l *link) Send(b []byte, seq, tag uint32) (stream.Progress, error) {
 	// between the two loads, and a send that was delivered would fail.
 	peerErr := l.peerErr()
 	if tx.offer != nil {
-		switch atomic.LoadUint32(&tx.offer.state) {
+		switch atomic.LoadUint32(tx.offer) {
 		case offerTaken:
 			tx.offer = nil
 			return stream.Done, nil
@@ -218,104 +125,156 @@ func (l *link) Send(b []byte, seq, tag uint32) (stream.Progress, error) {
 			return stream.Blocked, peerErr
 		}
 	}
-	if peerErr != nil {
+	s := tx.Next()
+	if s == nil || peerErr != nil {
 		return stream.Blocked, peerErr
 	}
 
 	mayOffer := len(b) >= minOffer && tx.copied == 0 && !tx.declined
 	if mayOffer {
-		s := l.nextSlot(0)
-		if s == nil {
-			return stream.Blocked, nil
-		}
 		if o, ok := l.makeOffer(b); ok {
-			*offerOf(s) = o
-			tx.offer = s
-			l.publish(s, offerOpen, e, 0)
+			tx.offer = putOffer(s, o)
+			tx.publish(s, e, offerSlot, 0)
+			l.wakePeer(wakeForRecv)
 			return stream.Advanced, nil
 		}
 	}
-	return l.sendFragments(b, e)
-}
-
-// sendFragments copies the next fragments of b into the queue. It stops after one queue's worth even
-// if the receiver keeps up, so that a long message does not starve the other requests.
-func (l *link) sendFragments(b []byte, e stream.Envelope) (stream.Progress, error) {
-	tx := &l.tx
-	evenShare := (len(b) / fragmentsPerMessage) &^ (cacheLine - 1)
-	preferred := max(evenShare, minFragment)
-	limit := min(preferred, len(tx.ring)/minFragmentsPerRing)
 
 	progress := stream.Blocked
-	for range slotCount {
-		remaining := len(b) - tx.copied
-		largest := max(len(tx.contiguous()), maxInline) // that can start here; see canStart
-		size := min(remaining, limit, largest)
-		s := l.nextSlot(size)
-		if s == nil {
+	err := safecopy.Do(func() { progress = l.sendFragments(b, e) })
+	if progress != stream.Blocked {
+		l.wakePeer(wakeForRecv)
+	}
+	return progress, err
+}
+
+// sendFragments copies the next fragments of b into the queue.
+func (l *link) sendFragments(b []byte, e stream.Envelope) stream.Progress {
+	tx := &l.tx
+	evenShare := (len(b)/fragmentsPerMessage + lane.CacheLine - 1) &^ (lane.CacheLine - 1)
+	limit := min(max(evenShare, minFragment), tx.maxFragment())
+
+	progress := stream.Blocked
+	for range fragmentsPerCall {
+		size := min(len(b)-tx.copied, limit)
+		if !l.putFragment(e, nil, b[tx.copied:][:size]) {
 			break
 		}
-
-		if err := safecopy.Copy(tx.fragment(s, size), b[tx.copied:]); err != nil {
-			return progress, err
-		}
-		l.publish(s, isFragment, e, size)
 
 		tx.copied += size
 		if tx.copied == len(b) {
 			tx.copied = 0
 			tx.declined = false
-			return stream.Done, nil
+			return stream.Done
 		}
 		progress = stream.Advanced
 	}
-	return progress, nil
+	return progress
 }
 
-// Recv implements [stream.Link]. Like sendFragments, it stops after one queue's worth.
-func (l *link) Recv(b []byte) (stream.Envelope, stream.Progress, error) {
+// TrySend implements [stream.Link]. It sends a single fragment or nothing.
+func (l *link) TrySend(header, payload []byte, seq uint32) (sent bool) {
+	suitsOneFragment := len(header) <= maxPrefix && len(payload) <= l.tx.maxFragment() && len(payload) < minOffer
+	if !suitsOneFragment || l.peerErr() != nil {
+		return false
+	}
+
+	e := stream.Envelope{Seq: seq, Len: len(header) + len(payload)}
+	_ = safecopy.Do(func() { sent = l.putFragment(e, header, payload) }) // a posted send reports the fault
+	if sent {
+		l.wakePeer(wakeForRecv)
+	}
+	return sent
+}
+
+// receiver is the private state of a queue's receiving end.
+type receiver struct {
+	lane.Reader
+	ring   []byte
+	copied int // bytes of the current message
+}
+
+// A fragment is a decoded slot. Its bytes are those of inline, followed by those of staged.
+type fragment struct {
+	stream.Envelope
+	kind           slotKind
+	inline, staged []byte
+}
+
+func (f *fragment) size() int { return len(f.inline) + len(f.staged) }
+
+// copyTo copies the bytes of f to b, except for the first skip.
+func (f *fragment) copyTo(b []byte, skip int) {
+	if skip < len(f.inline) {
+		b = b[copy(b, f.inline[skip:]):]
+		skip = len(f.inline)
+	}
+	if len(f.staged) > 0 {
+		lane.Copy(b, f.staged[skip-len(f.inline):])
+	}
+}
+
+// decode stores the contents of s in a zero f, and reports whether they can continue the current message.
+// A faulty peer can change the slot at any time, so decode reads each field once and checks the copy.
+func (rx *receiver) decode(f *fragment, s *lane.Slot) bool {
+	first, second := s.Header[0], s.Header[1]
+	f.Seq = uint32(first)
+	f.Tag = uint32(first >> 32)
+	f.Len = int(uint32(second))
+	f.kind = slotKind(second >> 32)
+
+	inline := int(uint8(second >> 40))
+	if inline > lane.MaxInline || f.kind > offerSlot {
+		return false
+	}
+	f.inline = s.Data[:inline]
+
+	if f.kind == stagedSlot {
+		offset := uint64(binary.NativeEndian.Uint32(s.Data[maxPrefix:]))
+		end := offset + uint64(binary.NativeEndian.Uint32(s.Data[maxPrefix+4:]))
+		if end > uint64(len(rx.ring)) {
+			return false
+		}
+		f.staged = rx.ring[offset:end]
+	}
+	return f.size() <= f.Len-rx.copied
+}
+
+// Recv implements [stream.Link].
+func (l *link) Recv(b []byte) (e stream.Envelope, progress stream.Progress, err error) {
 	rx := &l.rx
-	var e stream.Envelope
-	progress := stream.Blocked
 
 	// Check the peer before the queue. In the other order, the peer could send and close between
 	// the two loads, and its last message would be lost.
 	peerErr := l.peerErr()
-	for range slotCount {
-		s := &l.peer.slots[rx.slots%slotCount]
-		if !s.isPublished(rx.slots + 1) {
+	for range fragmentsPerCall {
+		s := rx.Peek()
+		if s == nil {
 			return e, progress, peerErr
 		}
 
-		// A faulty peer can change the slot at any time, so read each field once and check the copy.
-		e = stream.Envelope{Seq: s.seq, Tag: s.tag, Len: int(s.total)}
-		size := int(s.size)
-		state := atomic.LoadUint32(&s.state)
-		if e.Len > len(b) {
+		var f fragment
+		valid := rx.decode(&f, s)
+		e = f.Envelope
+		switch {
+		case e.Len > len(b):
 			return e, progress, fmt.Errorf("%w: got %d bytes (operation %d, tag %#x), receive buffer holds %d",
 				transport.ErrTruncated, e.Len, e.Seq, e.Tag, len(b))
-		}
-		remaining := e.Len - rx.copied
-		if size > remaining || !rx.canStart(size) {
-			return e, progress, fmt.Errorf("%w: fragment of %d bytes at offset %d of a message of %d",
-				transport.ErrProtocol, size, rx.copied, e.Len)
-		}
-
-		if state == offerOpen && peerErr == nil {
+		case !valid:
+			return e, progress, fmt.Errorf("%w: invalid fragment at offset %d of a message of %d bytes",
+				transport.ErrProtocol, rx.copied, e.Len)
+		case f.kind == offerSlot && isOpen(s) && peerErr == nil:
 			return e, l.takeOffer(s, b[:e.Len]), nil
-		}
-		if state != isFragment {
+		case f.kind == offerSlot:
 			// The offer is withdrawn or its sender is gone. The slot is never consumed, and the
 			// receive fails as soon as peerErr has the reason.
 			return e, progress, peerErr
 		}
 
-		if err := safecopy.Copy(b[rx.copied:], rx.fragment(s, size)); err != nil {
+		if err := l.takeFragment(&f, b[rx.copied:], 0); err != nil {
 			return e, progress, err
 		}
-		l.consume(size)
-
-		rx.copied += size
+		rx.copied += f.size()
 		if rx.copied == e.Len {
 			rx.copied = 0
 			return e, stream.Done, nil
@@ -325,39 +284,42 @@ func (l *link) Recv(b []byte) (stream.Envelope, stream.Progress, error) {
 	return e, progress, nil
 }
 
-// TrySend implements [stream.Link]. It sends b as a single fragment or not at all. The caller
-// guarantees that b is valid memory, so neither TrySend nor TryRecv needs safecopy.
-func (l *link) TrySend(b []byte, seq uint32) bool {
-	s := l.nextSlot(len(b))
-	if s == nil || !l.tx.canStart(len(b)) || l.peerErr() != nil {
-		return false
+// takeFragment copies f, the next fragment, to b like copyTo, and consumes it.
+func (l *link) takeFragment(f *fragment, b []byte, skip int) error {
+	if err := safecopy.Do(func() { f.copyTo(b, skip) }); err != nil {
+		return err
 	}
-
-	copy(l.tx.fragment(s, len(b)), b)
-	l.publish(s, isFragment, stream.Envelope{Seq: seq, Len: len(b)}, len(b))
-	return true
+	l.consume()
+	return nil
 }
 
-// TryRecv implements [stream.Link]. It receives only a message that consists of a single fragment,
-// and leaves everything else to Recv, including errors.
-func (l *link) TryRecv(b []byte, polls int) (n int, seq uint32, ok bool) {
-	rx := &l.rx
-	s := &l.peer.slots[rx.slots%slotCount]
-	for !s.isPublished(rx.slots + 1) {
-		polls--
-		if polls <= 0 {
-			return 0, 0, false
-		}
-	}
+// consume returns the current slot and its fragment to the sender, which may overwrite them at once.
+func (l *link) consume() {
+	l.rx.Consume()
+	l.wakePeer(wakeForSend)
+}
 
-	n = int(s.size)
-	seq = s.seq
-	wholeMessage := atomic.LoadUint32(&s.state) == isFragment && n == int(s.total)
-	if !wholeMessage || n > len(b) || !rx.canStart(n) {
+// decodeWhole is like decode, but accepts only a message that consists of a single fragment. s may be nil.
+func (rx *receiver) decodeWhole(f *fragment, s *lane.Slot) bool {
+	return s != nil && rx.decode(f, s) && f.kind != offerSlot && f.size() == f.Len
+}
+
+// Peek implements [stream.Link]. Like TryRecv, it leaves all but single fragments to Recv, including errors.
+func (l *link) Peek(header []byte, polls int) (n int, seq uint32, ok bool) {
+	var f fragment
+	if !l.rx.decodeWhole(&f, l.rx.Poll(polls, true)) {
 		return 0, 0, false
 	}
 
-	copy(b, rx.fragment(s, n))
-	l.consume(n)
-	return n, seq, true
+	f.copyTo(header, 0)
+	return f.Len, f.Seq, true
+}
+
+// TryRecv implements [stream.Link].
+func (l *link) TryRecv(skip int, payload []byte) bool {
+	var f fragment
+	if !l.rx.decodeWhole(&f, l.rx.Peek()) || f.Len != skip+len(payload) {
+		return false
+	}
+	return l.takeFragment(&f, payload, skip) == nil
 }

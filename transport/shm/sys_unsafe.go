@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -34,8 +35,14 @@ func endpointOf(b []byte) *endpoint {
 	return (*endpoint)(unsafe.Pointer(&b[0]))
 }
 
-// offerOf returns the offer stored in s.
-func offerOf(s *slot) *offer { return (*offer)(unsafe.Pointer(&s.data)) }
+// offerOf returns the offer stored in s, and its state.
+func offerOf(s *lane.Slot) (o *offer, state *uint32) {
+	data := (*struct {
+		offer offer
+		state uint32
+	})(unsafe.Pointer(&s.Data))
+	return &data.offer, &data.state
+}
 
 // socketInput holds the buffers for reading a link's socket without allocating.
 type socketInput struct {
@@ -127,9 +134,11 @@ func readCMA(dst []byte, pid int, from uintptr) error {
 	}
 
 	for len(dst) > 0 {
+		preempt.Point()
+		piece := min(len(dst), preempt.MaxBytes)
 		local := unix.Iovec{Base: &dst[0]}
-		local.SetLen(len(dst))
-		remote := unix.RemoteIovec{Base: from, Len: len(dst)}
+		local.SetLen(piece)
+		remote := unix.RemoteIovec{Base: from, Len: piece}
 		n, errno := processVMReadv(pid, &local, &remote)
 		switch {
 		case errno == unix.EINTR:
@@ -148,9 +157,10 @@ func readCMA(dst []byte, pid int, from uintptr) error {
 	return nil
 }
 
-// processVMReadv calls process_vm_readv(2) with one buffer on each side.
+// processVMReadv calls process_vm_readv(2) with one buffer on each side. Like a copy, it keeps the
+// goroutine's P, which the runtime would otherwise pass to another thread after 20 µs.
 func processVMReadv(pid int, local *unix.Iovec, remote *unix.RemoteIovec) (n uintptr, errno syscall.Errno) {
-	n, _, errno = syscall.Syscall6(unix.SYS_PROCESS_VM_READV, uintptr(pid),
+	n, _, errno = syscall.RawSyscall6(unix.SYS_PROCESS_VM_READV, uintptr(pid),
 		uintptr(unsafe.Pointer(local)), 1, uintptr(unsafe.Pointer(remote)), 1, 0)
 	return n, errno
 }

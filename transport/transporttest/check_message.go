@@ -319,32 +319,37 @@ func checkImmediate(f *fixture) {
 		off := int(seq)
 		length := 1 + off*off%(size-messages)
 		message := src.data[off : off+length]
+		split := min(off%40, length-1) // between the header and the payload
 
 		// Every third message is posted, as is any that TrySend declines.
 		sent := false
 		if seq%3 != 0 {
-			sent = sender.TrySend(message, seq)
+			sent = sender.TrySend(message[:split], message[split:], seq)
 		}
 		if !sent {
 			f.await(a.sendTagged(src, off, length, seq, 0))
 		}
 
-		_, _, received := receiver.TryRecv(buf[:length-1])
-		equal(f, "result of TryRecv with a short buffer", received, false)
+		equal(f, "result of TryRecv with a short buffer", receiver.TryRecv(0, buf[:length-1]), false)
+		equal(f, "result of TryRecv with a long buffer", receiver.TryRecv(1, buf[:length]), false)
 
-		// Every fifth message goes to a posted receive, as does any that TryRecv declines.
-		if seq%5 != 0 {
-			n, gotSeq, received := receiver.TryRecv(buf)
-			if received {
-				equal(f, "Seq", gotSeq, seq)
-				equal(f, "message from TryRecv", string(buf[:n]), string(message))
+		// The receiver divides the message at another place than the sender.
+		skip := min(off%50, length)
+		if n, gotSeq, ok := receiver.Peek(buf[:skip], seq%2 == 0); ok {
+			equal(f, "length from Peek", n, length)
+			equal(f, "Seq from Peek", gotSeq, seq)
+
+			// Every fifth message goes to a posted receive, as does any that Peek or TryRecv declines.
+			if seq%5 != 0 && receiver.TryRecv(skip, buf[skip:length]) {
+				equal(f, "message from Peek and TryRecv", string(buf[:length]), string(message))
 				continue
 			}
 		}
 
 		recv := b.recv(dst, 0, size)
-		_, _, received = receiver.TryRecv(buf)
-		equal(f, "result of TryRecv behind a posted receive", received, false)
+		_, _, peeked := receiver.Peek(buf, false)
+		equal(f, "result of Peek behind a posted receive", peeked, false)
+		equal(f, "result of TryRecv behind a posted receive", receiver.TryRecv(0, buf[:length]), false)
 		f.await(recv)
 		equal(f, "Seq", recv.got.Seq, seq)
 		dst.wantBytes("message contents", 0, message)

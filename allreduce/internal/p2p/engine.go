@@ -134,17 +134,8 @@ func (e *Engine) Do(ctx context.Context, messages []Message) (Status, error) {
 	defer e.Unlock()
 
 	if len(messages) == 1 {
-		m := &messages[0]
-		switch p := e.immediatePeer(ctx, m); {
-		case p == nil:
-		case m.Kind == Send:
-			if e.trySend(p, m) {
-				return Status{}, nil
-			}
-		default:
-			if status, done := e.tryRecv(p, m); done {
-				return status, nil
-			}
+		if status, done, err := e.doImmediate(ctx, &messages[0]); done {
+			return status, err
 		}
 	}
 	return e.doQueued(ctx, messages)
@@ -152,22 +143,33 @@ func (e *Engine) Do(ctx context.Context, messages []Message) (Status, error) {
 
 // doQueued implements Do for messages that cannot skip the queues.
 func (e *Engine) doQueued(ctx context.Context, messages []Message) (Status, error) {
-	b := e.freeBlocking.get()
+	b := e.beginBlocking(ctx)
 	defer e.freeBlocking.put(b)
-	t := &b.Transfer
-	e.begin(ctx, t, &b.op, lifecycle.Resources{})
-	t.blocking = true
-	e.submit(t, messages)
 
+	t := &b.Transfer
+	e.submit(t, messages)
+	if err := e.finishBlocking(ctx, t); err != nil {
+		return Status{}, err
+	}
+	return t.status, nil
+}
+
+// beginBlocking returns an empty transfer, which the caller must put back on e.freeBlocking.
+func (e *Engine) beginBlocking(ctx context.Context) *blockingTransfer {
+	b := e.freeBlocking.get()
+	e.begin(ctx, &b.Transfer, &b.op, lifecycle.Resources{})
+	b.blocking = true
+	return b
+}
+
+// finishBlocking waits for t, which is from beginBlocking, and returns its error.
+func (e *Engine) finishBlocking(ctx context.Context, t *Transfer) error {
 	if completed := e.await(ctx, t); !completed {
 		// The transport may still be using the caller's buffers. Return only after it has released them.
 		t.op.Expire()
 		e.await(context.WithoutCancel(ctx), t)
 	}
-	if err := t.op.Collect(); err != nil {
-		return Status{}, err
-	}
-	return t.status, nil
+	return t.op.Collect()
 }
 
 // Start begins to transfer messages as t, and completes o when they are done. t and o must be new, or

@@ -3,17 +3,69 @@ package p2p
 import (
 	"context"
 
-	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
 	"github.com/ringo-ccl/ringo/observe"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A small message can skip the ops and the queues, which saves most of its time. That requires an idle
-// Engine and, for a receive, a [transport.ImmediateConn]. The packets are the same on both paths. Like a
-// small collective, such a message is recorded without times, and takes the ordinary path if there is an
-// observer.
+// A blocking eager message can skip the transfer, the lists and the poller, which together take longer than
+// copying 16 KiB. That requires an idle Engine and, except for an inline send, a [transport.ImmediateConn].
+// The packets are the same on both paths. Like a small collective, such a message is recorded without times,
+// and takes the ordinary path if there is an observer.
 //
-// If trySend or tryRecv returns false, the caller must submit the message. That also reports any error.
+// The header goes first, with any inline data. If that fails, the message takes the ordinary path, which also
+// reports any error. The data of a longer message, its body, follows in the first way that succeeds:
+//
+//	tryShortBody  without a request, like the header
+//	tryBody       as a request, for which the caller polls briefly
+//	awaitBody     as a transfer that adopts that request
+
+// bodyPolls is the number of polls for a body before its caller becomes the poller. They take a few
+// microseconds, during which the Engine stays locked.
+const bodyPolls = 256
+
+// doImmediate implements Do for a single message. If done is false, the caller must submit m.
+func (e *Engine) doImmediate(ctx context.Context, m *Message) (status Status, done bool, err error) {
+	p := e.immediatePeer(ctx, m)
+	if p == nil {
+		return Status{}, false, nil
+	}
+
+	var size int
+	var number uint64
+	if m.Kind == Send {
+		done = e.trySend(p, m)
+		size = m.Data.Len()
+		number = p.sent
+	} else {
+		status, done = e.tryRecv(p, m)
+		size = status.Bytes
+		number = p.arrived
+	}
+	if !done {
+		return Status{}, false, nil
+	}
+
+	if size > MaxBuffered && !e.tryShortBody(p, m, size) {
+		o := e.newBodyOp(p, m, size, number)
+		if completed := e.tryBody(o); !completed {
+			if err := e.awaitBody(ctx, o); err != nil {
+				return Status{}, true, err
+			}
+			return status, true, nil
+		}
+	}
+
+	e.recordReceive()
+	if m.Kind == Send {
+		e.cfg.Recorder.EndedUntimed(observe.Send, number, p.rank, size)
+	} else {
+		e.unrecorded = unrecordedReceive{number: number, peer: p.rank, bytes: size}
+		e.returnCredit(p)
+	}
+	if p.active { // a request has been posted
+		e.settle()
+	}
+	return status, true, nil
+}
 
 // immediatePeer returns the peer of m if m may skip the queues, and otherwise nil.
 func (e *Engine) immediatePeer(ctx context.Context, m *Message) *peer {
@@ -32,103 +84,236 @@ func (e *Engine) immediatePeer(ctx context.Context, m *Message) *peer {
 	return p
 }
 
-// trySend sends m to p, and reports whether it did.
+// settle makes the Engine idle again if it can, so that the next message may skip the queues too.
+func (e *Engine) settle() {
+	e.dropIdlePeers()
+	if len(e.active) > 0 {
+		e.step()
+		e.ensurePoller()
+	}
+}
+
+// trySend sends the header of m to p, with the data if that is inline, and reports whether it did.
 func (e *Engine) trySend(p *peer, m *Message) bool {
 	size := m.Data.Len()
-	if size > MaxBuffered || size+messageOverhead > e.credit(p) {
+
+	// While a body is on its way, no packet from p may arrive: the end of the connection fails only the ops
+	// that have a transfer.
+	if size > e.eagerLimit || (size > MaxBuffered && p.in.outstanding() > 0) {
 		return false
+	}
+	if size+messageOverhead > e.credit(p) {
+		var next header
+		e.peek(p, &next, false) // for the status packets before it
+		if size+messageOverhead > e.credit(p) {
+			return false
+		}
 	}
 
 	// An idle Engine has no flags to send.
 	var h header
 	h.kind = messagePacket
-	h.matched = p.matched
 	h.length = size
 	h.tag = m.Tag
 	h.datatype = m.Type
 	h.size = size
 
-	packet := p.slots[p.out.nextSlot():][:headerSize+size]
-	h.put(packet)
-	if err := safecopy.Copy(packet[headerSize:], m.Data.Bytes()); err != nil {
-		return false
-	}
-	if sent := e.transmit(p, packet); !sent {
+	if size > MaxBuffered {
+		if !p.inject(&h, nil) {
+			return false
+		}
+		p.sentApart = true
+	} else if !p.inject(&h, m.Data.Bytes()) && !e.postInline(p, &h, m.Data.Bytes()) {
 		return false
 	}
 
-	p.noteSent(&h)
 	p.sent++
 	p.charged += uint32(h.charge())
-	if p.active { // the packet is only posted
-		e.step()
-		e.ensurePoller()
-	}
-
-	e.recordReceive()
-	e.cfg.Recorder.EndedUntimed(observe.Send, p.sent, p.rank, size)
 	return true
 }
 
-// transmit sends or posts packet, which is in the next slot, and reports whether it did.
-func (e *Engine) transmit(p *peer, packet []byte) bool {
-	if p.immediate != nil && p.immediate.TrySend(packet, p.out.posted) {
-		p.out.skip()
-		return true
+// inject completes h with the credit and sends it with the given inline data, without a request. It reports
+// whether it did.
+func (p *peer) inject(h *header, inline []byte) bool {
+	h.matched = p.matched
+	encoded := p.slots[p.out.nextSlot():][:headerSize]
+	h.put(encoded)
+	if p.immediate == nil || !p.immediate.TrySend(encoded, inline, p.out.posted) {
+		return false
 	}
 
-	tr := transport.Request{Region: p.slotsRegion, Off: p.out.nextSlot(), Len: len(packet)}
-	if err := p.out.post(p.conn, tr, request{}); err != nil {
+	p.out.skip()
+	p.noteSent(h)
+	return true
+}
+
+// postInline is like inject, but posts a request.
+func (e *Engine) postInline(p *peer, h *header, inline []byte) bool {
+	if err := e.postHeader(p, h, inline); err != nil {
 		return false
 	}
 	e.activate(p)
 	return true
 }
 
-// tryRecv reads the next packet from p, and reports whether that has completed m. Otherwise it leaves the
-// packet to the next step, by which time m has been submitted.
+// returnCredit sends p a status packet if one is due.
+func (e *Engine) returnCredit(p *peer) {
+	if e.isCreditDue(p) && !p.inject(&header{kind: statusPacket}, nil) {
+		e.activate(p)
+	}
+}
+
+// peek receives the status packets that are next from p, and decodes the header of the following packet into
+// h without receiving it. It reports whether that is a valid message packet. No packet with flags is touched.
+func (e *Engine) peek(p *peer, h *header, wait bool) bool {
+	if p.immediate == nil || p.in.outstanding() > 0 {
+		return false
+	}
+
+	slot := p.slots[incomingSlot:]
+	for {
+		n, seq, ok := p.immediate.Peek(slot[:headerSize], wait)
+		if !ok || seq != p.in.completed || n > slotSize {
+			return false
+		}
+
+		*h = header{}
+		if err := e.readHeader(p, h, slot[:n]); err != nil || h.flags != 0 {
+			return false
+		}
+		if h.kind != statusPacket {
+			return h.kind == messagePacket
+		}
+		if !e.extract(p, h, nil) {
+			return false
+		}
+	}
+}
+
+// extract receives the packet with the header h from peek, and reports whether it did.
+func (e *Engine) extract(p *peer, h *header, inline []byte) bool {
+	if !p.immediate.TryRecv(headerSize, inline) {
+		return false
+	}
+
+	p.in.skip()
+	e.noteReceived(p, h)
+	return true
+}
+
+// tryRecv receives the next header from p, with any inline data, if its message matches m. It reports
+// whether it did.
 func (e *Engine) tryRecv(p *peer, m *Message) (Status, bool) {
-	// For a longer message it is better to have submitted m by the time the header arrives.
-	maySucceed := (m.Kind == Recv && m.Data.Len() <= MaxBuffered) || (m.Kind == RecvUpTo && m.Alloc == nil)
-	if !maySucceed || p.immediate == nil || !p.stored.empty() || p.in.outstanding() > 0 {
+	// For an announcement it is better to have submitted m by the time it arrives.
+	maySucceed := (m.Kind == Recv && m.Data.Len() <= e.eagerLimit) || (m.Kind == RecvUpTo && m.Alloc == nil)
+	if !maySucceed || !p.stored.empty() {
 		return Status{}, false
 	}
 
 	e.recordReceive()
-	slot := p.slots[incomingSlot:]
-	n, seq, received := p.immediate.TryRecv(slot)
-	if !received {
-		return Status{}, false
-	}
-	if seq != p.in.completed {
-		e.setError(protocolError(p, "received request %d, want %d", seq, p.in.completed))
-		return Status{}, false
-	}
-	p.in.skip()
-
-	packet := slot[:n]
 	var h header
-	err := e.readHeader(p, &h, packet)
+	if !e.peek(p, &h, true) {
+		return Status{}, false
+	}
 	status := Status{Source: p.rank, Tag: h.tag, Type: h.datatype, Bytes: h.size}
-	wholeMessage := err == nil && h.kind == messagePacket && h.size <= MaxBuffered && h.flags == 0
-	matches := wholeMessage && m.accepts(h.tag) && m.fits(status)
-	if !matches || safecopy.Copy(m.Data.Bytes(), packet[headerSize:]) != nil {
-		p.unhandled = packet
-		e.activate(p)
+	if !m.accepts(h.tag) || !m.fits(status) {
+		return Status{}, false
+	}
+
+	var inline []byte
+	if h.size <= MaxBuffered {
+		inline = m.Data.Bytes()[:h.size]
+	}
+	if !e.extract(p, &h, inline) {
 		return Status{}, false
 	}
 
 	p.arrived++
 	p.used += uint32(h.charge())
 	p.matched += uint32(h.charge())
-	e.noteReceived(p, &h)
-	e.unrecorded = unrecordedReceive{number: p.arrived, peer: p.rank, bytes: h.size}
-
-	if e.isCreditDue(p) {
-		e.activate(p)
-		e.ensurePoller()
-	}
 	return status, true
+}
+
+// tryShortBody sends or receives the size bytes that follow the header of m, if the connection can do that
+// without a request. It reports whether it did.
+func (e *Engine) tryShortBody(p *peer, m *Message, size int) bool {
+	if size > p.route.fragmentSize {
+		return false
+	}
+
+	data := m.Data.Bytes()[:size]
+	if m.Kind == Send {
+		if !p.immediate.TrySend(nil, data, p.out.posted) {
+			return false
+		}
+		p.out.skip()
+	} else {
+		_, seq, arrived := p.immediate.Peek(nil, true)
+		if !arrived || seq != p.in.completed || !p.immediate.TryRecv(0, data) {
+			return false
+		}
+		p.in.skip()
+	}
+
+	e.countActivity(p)
+	return true
+}
+
+// newBodyOp returns an op without a transfer for m, whose header has been sent or received.
+func (e *Engine) newBodyOp(p *peer, m *Message, size int, number uint64) *op {
+	o := e.newOp()
+	o.Message = *m
+	o.Data = m.Data.Slice(0, size)
+	o.peer = p
+	o.number = number
+	o.size = size
+	o.matched = true
+	return o
+}
+
+// tryBody transfers the data of o, the result of newBodyOp. If that succeeds quickly, it ends o and returns true.
+func (e *Engine) tryBody(o *op) bool {
+	p := o.peer
+	c := &p.in
+	if o.Kind == Send {
+		c = &p.out
+	}
+
+	err := e.beginBody(c, o, o.size)
+	if err == nil {
+		err = e.connectionFailed(p, e.postBody(p, c))
+	}
+	e.setError(err)
+	e.activate(p)
+
+	polls := bodyPolls
+	if e.cfg.Oversubscribed { // the peer may be waiting for this CPU
+		polls = 1
+	}
+	for ; polls > 0 && e.err == nil; polls-- {
+		e.pollRoute(p.route)
+		if o.holds == 1 && e.err == nil {
+			e.release(o)
+			return e.err == nil
+		}
+	}
+	return false
+}
+
+// awaitBody makes o, for which tryBody has failed, a blocking transfer and waits for it.
+func (e *Engine) awaitBody(ctx context.Context, o *op) error {
+	b := e.beginBlocking(ctx)
+	defer e.freeBlocking.put(b)
+
+	t := &b.Transfer
+	t.total = 1
+	t.remaining = 1
+	t.sends = o.Kind == Send
+	t.attach(o)
+	o.start = observe.Now()
+	e.release(o) // from now on, only its fragments hold it
+
+	return e.finishBlocking(ctx, t)
 }
 
 // An unrecordedReceive has completed, but is not in the flight record yet. Its caller may be about to

@@ -37,7 +37,6 @@ type peer struct {
 	unmatched, toClear, awaitingData, stored fifo
 	arrived                                  uint64 // number of messages so far
 	used, matched, reported                  uint32 // charges: arrived, matched, and known to the peer
-	unhandled                                []byte // a packet in the incoming slot; see tryRecv
 
 	// The end of the connection; see shutdown.go.
 	sentFlags packetFlags // of the latest packet to the peer
@@ -93,7 +92,7 @@ func (e *Engine) isBusy(p *peer) bool {
 	}
 
 	sending := p.out.outstanding() > 0 || p.out.body.op != nil || e.hasPacket(p)
-	receiving := p.in.body.op != nil || p.in.bytes > 0 || p.unhandled != nil
+	receiving := p.in.body.op != nil || p.in.bytes > 0
 	return sending || receiving || e.expectsPacket(p)
 }
 
@@ -119,12 +118,6 @@ func (e *Engine) advance(p *peer) error {
 			return err
 		}
 		p.slotsRegion = region
-	}
-	if packet := p.unhandled; packet != nil {
-		p.unhandled = nil
-		if err := e.handlePacket(p, packet); err != nil {
-			return err
-		}
 	}
 
 	// The sends go first, because they can use up the credit, and postReceives then looks for more.

@@ -3,6 +3,7 @@ package p2p_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -18,7 +19,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport/shm"
 )
 
-// In shared memory, a small blocking operation may bypass the queues; see transport.ImmediateConn.
+// In shared memory, a blocking eager message may bypass the queues; see transport.ImmediateConn.
 // These tests check that it then behaves like any other. They run in real time.
 
 // joinOverSharedMemory returns two ranks that are connected. A small send between them completes
@@ -43,16 +44,86 @@ func TestBypass(t *testing.T) {
 	a, b := joinOverSharedMemory(t, nil)
 	for _, n := range []int{0, small, maxInline} {
 		sendThenRecv(a, b, n)
-		exchange(a, b, maxInline+1)
+		transfer(a, b, allreduce.Batch(send(random(medium), b), send(nil, b)), allreduce.Batch(recv(make([]byte, medium), a), recv(nil, a)))
 		exchange(b, b, small)
 	}
-	assert.Len(t, a.spy.buffers(trySend), 3)
-	assert.GreaterOrEqual(t, len(b.spy.buffers(tryRecv)), 3) // it may also get the header of a longer message
+	assert.Equal(t, 3, len(a.spy.buffers(trySend)))
+	assert.GreaterOrEqual(t, len(b.spy.buffers(tryRecv)), 3)
 
 	// The whole batch is sent, not just its first message.
 	transfer(a, b, allreduce.Batch(send(nil, b), send(nil, b)), allreduce.Batch(recv(nil, a), recv(nil, a)))
 	operations := b.FlightRecord().Operations
-	assert.EqualValues(t, 1+2*3+2, operations[len(operations)-1].Seq)
+	assert.EqualValues(t, 1+3*3+2, operations[len(operations)-1].Seq)
+}
+
+// Sizes of bodies that need no request, that a few polls complete, and that exceed the connection's buffers.
+const (
+	shortBody  = medium
+	polledBody = 100 << 10
+	longBody   = maxEager
+)
+
+// TestBypassWithBody receives each kind of body into a longer buffer, and checks the flight record.
+func TestBypassWithBody(t *testing.T) {
+	a, b := joinOverSharedMemory(t, nil)
+	for i, n := range []int{shortBody, polledBody, longBody} {
+		src, dst := random(n), make([]byte, n+1)
+		a.spy.forget()
+		sending := a.do(send(src, b))
+		eventually(t, func() bool { return len(a.spy.buffers(trySend)) > 0 })
+
+		status, err := allreduce.RecvUpTo(t.Context(), b.Group, dst, a.Rank(), 0)
+		require.NoError(t, err)
+		sending.succeeds()
+		assert.Equal(t, n, status.Count)
+		assertSame(t, append(src, 0), dst)
+		assert.Equal(t, n != shortBody, a.spy.callsOn(postSend, mem.Bytes(src)) > 0, "whether %d bytes were posted", n)
+
+		for _, r := range []*rank{a, b} {
+			operations := r.FlightRecord().Operations
+			last := operations[len(operations)-1]
+			assert.EqualValues(t, 2+i, last.Seq)
+			assert.Equal(t, n, last.Bytes)
+		}
+	}
+}
+
+// TestBypassReturnsCredit sends several windows in one direction, for which no request is needed.
+func TestBypassReturnsCredit(t *testing.T) {
+	const n = 16 << 10
+	a, b := joinOverSharedMemory(t, nil)
+	a.spy.forget()
+	b.spy.forget()
+
+	for range 6 * maxEager / n {
+		sendThenRecv(a, b, n)
+	}
+	sendThenRecv(b, a, small) // behind a status packet
+	for _, r := range []*rank{a, b} {
+		assert.Zero(t, len(r.spy.buffers(postSend))+len(r.spy.buffers(postRecv)), "requests of rank %d", r.Rank())
+	}
+}
+
+// TestBypassWithUnreadBody ends a send whose header has left, and whose body waits for the receiver.
+func TestBypassWithUnreadBody(t *testing.T) {
+	for name, end := range map[string]func(b *rank, cancel func()){
+		"canceled":     func(_ *rank, cancel func()) { cancel() },
+		"peer aborted": func(b *rank, _ func()) { b.Abort(nil) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			a, b := joinOverSharedMemory(t, nil)
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+
+			sending := a.doWith(ctx, send(random(longBody), b))
+			eventually(t, func() bool { return len(a.running()) > 0 })
+			require.Equal(t, 1, len(a.spy.buffers(trySend)))
+
+			end(b, cancel)
+			assert.ErrorIs(t, sending.result(), allreduce.ErrAborted)
+			assert.Error(t, b.do(recv(make([]byte, longBody), a)).result())
+		})
+	}
 }
 
 // TestBypassKeepsOrder calls Send while started sends are still waiting for their turn. There are more
@@ -162,8 +233,8 @@ func TestObserverSeesEveryMessage(t *testing.T) {
 }
 
 // inaccessible returns memory that can be neither read nor written.
-func inaccessible(t *testing.T) []byte {
-	page, err := unix.Mmap(-1, 0, small, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON)
+func inaccessible(t *testing.T, n int) []byte {
+	page, err := unix.Mmap(-1, 0, n, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, unix.Munmap(page)) })
 	return page
@@ -174,21 +245,23 @@ func TestInaccessibleBuffer(t *testing.T) {
 		"send":         func(a, b *rank, x []byte) *call { return a.do(send(x, b)) },
 		"send to self": func(a, _ *rank, x []byte) *call { return a.do(send(x, a)) },
 		"receive": func(a, b *rank, x []byte) *call {
-			b.do(send(random(small), a)).succeeds()
+			b.do(send(random(len(x)), a)).succeeds()
 			return a.do(recv(x, b))
 		},
 		"started receive": func(a, b *rank, x []byte) *call {
-			b.do(send(random(small), a)).succeeds()
+			b.do(send(random(len(x)), a)).succeeds()
 			return a.wait(a.start(recv(x, b)))
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			x := inaccessible(t)
-			a, b := joinOverSharedMemory(t, nil)
-			err := run(a, b, x).result()
-			assert.ErrorContains(t, err, transport.ErrFault.Error())
-			assertBlames(t, err, a)
-		})
+		for _, n := range []int{small, shortBody, polledBody} {
+			t.Run(fmt.Sprint(name, "/", n), func(t *testing.T) {
+				x := inaccessible(t, n)
+				a, b := joinOverSharedMemory(t, nil)
+				err := run(a, b, x).result()
+				assert.ErrorContains(t, err, transport.ErrFault.Error())
+				assertBlames(t, err, a)
+			})
+		}
 	}
 }
 

@@ -262,22 +262,27 @@ type spyImmediateConn struct {
 	immediate transport.ImmediateConn
 }
 
-func (c spyImmediateConn) TrySend(b []byte, seq uint32) bool {
+func (c spyImmediateConn) TrySend(header, payload []byte, seq uint32) bool {
 	defer c.tr.acquire(trySend)()
-	ok := c.immediate.TrySend(b, seq)
+	ok := c.immediate.TrySend(header, payload, seq)
 	if ok {
-		_ = c.tr.spy.call(trySend, mem.Bytes(b)) // too late to fail
+		_ = c.tr.spy.call(trySend, mem.Bytes(payload)) // too late to fail
 	}
 	return ok
 }
 
-func (c spyImmediateConn) TryRecv(b []byte) (n int, seq uint32, ok bool) {
+func (c spyImmediateConn) Peek(header []byte, wait bool) (n int, seq uint32, ok bool) {
+	defer c.tr.acquire("Peek")()
+	return c.immediate.Peek(header, wait)
+}
+
+func (c spyImmediateConn) TryRecv(skip int, payload []byte) bool {
 	defer c.tr.acquire(tryRecv)()
-	n, seq, ok = c.immediate.TryRecv(b)
+	ok := c.immediate.TryRecv(skip, payload)
 	if ok {
-		_ = c.tr.spy.call(tryRecv, mem.Bytes(b[:n])) // too late to fail
+		_ = c.tr.spy.call(tryRecv, mem.Bytes(payload)) // too late to fail
 	}
-	return n, seq, ok
+	return ok
 }
 
 type spyRegion struct {

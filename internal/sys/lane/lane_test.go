@@ -227,19 +227,19 @@ func TestKindOfStore(t *testing.T) {
 	sample := func(lane int) bool {
 		f.writers[lane].Publish()
 		f.readers[lane].Consume()
-		return f.ring.bypassesCache(lane, sampleInterval)
+		return f.ring.IsFar(lane, sampleInterval)
 	}
 
-	assert.False(t, f.ring.bypassesCache(0, sampleInterval), "before the reader has written its counter")
+	assert.False(t, f.ring.IsFar(0, sampleInterval), "before the reader has written its counter")
 	assert.Zero(t, m.evictions, "calibration before the first sample")
 
 	assert.False(t, sample(0), "after one far sample")
 	assert.True(t, sample(0), "after two")
 	assert.True(t, sample(0))
-	assert.False(t, f.ring.bypassesCache(1, sampleInterval), "another lane")
+	assert.False(t, f.ring.IsFar(1, sampleInterval), "another lane")
 
 	m.loads = 0
-	assert.True(t, f.ring.bypassesCache(0, sampleInterval-1))
+	assert.True(t, f.ring.IsFar(0, sampleInterval-1))
 	f.ring.SetOversubscribed(true)
 	assert.False(t, sample(0), "oversubscribed")
 	assert.Zero(t, m.loads, "timed loads")
@@ -248,7 +248,7 @@ func TestKindOfStore(t *testing.T) {
 
 	m.ticks = nearTicks
 	for range maxVotes {
-		assert.True(t, f.ring.bypassesCache(0, sampleInterval), "while the counter is unchanged")
+		assert.True(t, f.ring.IsFar(0, sampleInterval), "while the counter is unchanged")
 	}
 	assert.True(t, sample(0), "after one near sample")
 	assert.False(t, sample(0), "after two")

@@ -112,7 +112,7 @@ const (
 // non-temporal stores; see distance.go.
 func (r *Ring) Fill(offset int, src []byte, lane int) {
 	dst := r.bytes[offset:][:len(src)]
-	if len(src) >= minNonTemporal && r.bypassesCache(lane, len(src)) {
+	if len(src) >= minNonTemporal && r.IsFar(lane, len(src)) {
 		whole := len(src) &^ (CacheLine - 1)
 		copy(dst[whole:], src[whole:])
 		copyLines(dst, src[:whole])
@@ -127,8 +127,9 @@ func (r *Ring) Fill(offset int, src []byte, lane int) {
 	}
 }
 
-// bypassesCache reports whether the next n bytes for the given lane should be written with non-temporal stores.
-func (r *Ring) bypassesCache(lane, n int) bool {
+// IsFar reports whether the reader of the lane with the given index shares no cache with this CPU. It returns
+// false if that is unknown. n is the number of bytes that the answer is for, which paces the measurements.
+func (r *Ring) IsFar(lane, n int) bool {
 	if r.clock == nil || r.oversubscribed {
 		return false
 	}

@@ -16,10 +16,11 @@ type Link interface {
 	// Recv advances the transfer of the next message into b. It is called with the same buffer
 	// until it returns Done.
 	Recv(b []byte) (Envelope, Progress, error)
-	// TrySend and TryRecv implement [transport.ImmediateConn]. They are called only between the
-	// messages of their direction. TryRecv checks for a message up to polls times.
-	TrySend(b []byte, seq uint32) bool
-	TryRecv(b []byte, polls int) (n int, seq uint32, ok bool)
+	// TrySend, Peek and TryRecv implement [transport.ImmediateConn]. They are called only between the
+	// messages of their direction. Peek checks for a message up to polls times.
+	TrySend(header, payload []byte, seq uint32) bool
+	Peek(header []byte, polls int) (n int, seq uint32, ok bool)
+	TryRecv(skip int, payload []byte) bool
 	// RequestWakeup asks the peer to make the socket readable when Send or Recv, respectively, can
 	// advance. It replaces the previous request.
 	RequestWakeup(send, recv bool)
@@ -121,7 +122,7 @@ func (c *conn) recvOnLink() (advanced bool, err error) {
 	return advanced, nil
 }
 
-// immediatePolls is the number of times that TryRecv checks for a message. That takes a few
+// immediatePolls is the number of times that Peek checks for a message. That takes a few
 // microseconds, which covers a round trip between two CPUs.
 const immediatePolls = 4000
 
@@ -132,18 +133,14 @@ func (c *conn) canBypass(q *queue) bool {
 }
 
 // TrySend implements [transport.ImmediateConn]. It succeeds only on a link.
-func (c *conn) TrySend(b []byte, seq uint32) bool {
+func (c *conn) TrySend(header, payload []byte, seq uint32) bool {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
-
-	if !c.canBypass(&c.sends) {
-		return false
-	}
-	return c.link.TrySend(b, seq)
+	return c.canBypass(&c.sends) && c.link.TrySend(header, payload, seq)
 }
 
-// TryRecv implements [transport.ImmediateConn]. It succeeds only on a link.
-func (c *conn) TryRecv(b []byte) (n int, seq uint32, ok bool) {
+// Peek implements [transport.ImmediateConn]. It succeeds only on a link.
+func (c *conn) Peek(header []byte, wait bool) (n int, seq uint32, ok bool) {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
 
@@ -151,10 +148,17 @@ func (c *conn) TryRecv(b []byte) (n int, seq uint32, ok bool) {
 		return 0, 0, false
 	}
 	polls := immediatePolls
-	if c.t.spinner.Oversubscribed { // the sender may be waiting for this CPU
+	if !wait || c.t.spinner.Oversubscribed { // the sender may be waiting for this CPU
 		polls = 1
 	}
-	return c.link.TryRecv(b, polls)
+	return c.link.Peek(header, polls)
+}
+
+// TryRecv implements [transport.ImmediateConn]. It succeeds only on a link.
+func (c *conn) TryRecv(skip int, payload []byte) bool {
+	c.t.mu.Lock()
+	defer c.t.mu.Unlock()
+	return c.canBypass(&c.recvs) && c.link.TryRecv(skip, payload)
 }
 
 // requestWakeups prepares the links for a sleep and reports whether they are still idle. It polls
