@@ -27,6 +27,13 @@ const MaxSpareCPUs = 15
 // sleep early, because the rank that it waits for may need its CPU.
 func (h Host) Oversubscribed() bool { return h.Ranks > h.CPUs }
 
+// Crowding returns the factor by which a waiting rank should stretch the intervals of its periodic checks, so
+// that they do not starve the ranks that are working. It is 1 below 32 ranks per CPU, and then grows with them.
+func (h Host) Crowding() int {
+	const ranksPerCPU = 16
+	return max(1, h.Ranks/(ranksPerCPU*max(1, h.CPUs)))
+}
+
 // A HostSetter is a Transport that adapts its waiting to the host.
 type HostSetter interface {
 	// SetHost describes the caller's host. The owner calls it at most once, before it uses shared memory

@@ -17,12 +17,10 @@ const (
 	// pollsPerYield is the number of polls between yields if every rank has its own CPU.
 	pollsPerYield = 16
 	// A sleeping rank checks for dead peers after minSleep. The interval then grows by sleepBackoff
-	// until it is maxSleepFactor times the first: 2, 8, 32 and 128 ms. Beyond sleepersPerCPU ranks per
-	// CPU, the intervals grow in proportion so that the checks do not starve the ranks that are working.
+	// until it is maxSleepFactor times the first: 2, 8, 32 and 128 ms. Host.Crowding stretches them.
 	minSleep       = 2 * time.Millisecond
 	sleepBackoff   = 4
 	maxSleepFactor = 64
-	sleepersPerCPU = 16
 )
 
 // Notify implements [transport.SharedMemory]. It is the writer's side of the protocol at sleepOnce.

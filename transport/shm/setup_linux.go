@@ -114,10 +114,7 @@ func (g *localGroup) configureWaiting(host transport.Host) {
 		MaxIdleYields:  4,
 		OnContention:   g.t.MoveToHomeCPU,
 	}
-
-	// crowding is 0 or 1, and has no effect, below twice sleepersPerCPU ranks per CPU.
-	crowding := host.Ranks / (sleepersPerCPU * max(1, host.CPUs))
-	g.firstSleep = minSleep * time.Duration(max(1, crowding))
+	g.firstSleep = minSleep * time.Duration(host.Crowding())
 }
 
 // run performs this rank's side of the protocol.

@@ -13,6 +13,7 @@ import (
 )
 
 // statusDelay is how long the leader waits before it queries the followers that have not connected.
+// Host.Crowding stretches it, because each query costs a handshake.
 const statusDelay = 200 * time.Millisecond
 
 // leader is the leader's side of the protocol at [setup]. It has two rounds, and in each of them a
@@ -63,7 +64,7 @@ func (s *setup) lead(ctx context.Context) error {
 
 // runRounds handles connections and replies until both rounds are complete.
 func (l *leader) runRounds(ctx context.Context) error {
-	statusTimer := time.NewTimer(statusDelay)
+	statusTimer := time.NewTimer(statusDelay * time.Duration(l.t.Host().Crowding()))
 	defer statusTimer.Stop()
 
 	const rounds = 2

@@ -43,7 +43,7 @@ func (m *Mesh) establish(ctx context.Context, parent *Mesh) error {
 	m.warnOfFallbacks()
 	m.warnOfFailedNICs()
 	m.warnOfGPUDirect()
-	m.Health.Attach(m)
+	m.Health.Attach(m, m.Host)
 	if n, ok := m.Transport.(transport.Notifier); ok {
 		n.OnNotice(m.Health.HandleNotice)
 	}

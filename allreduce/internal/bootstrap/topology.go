@@ -58,13 +58,17 @@ func selectTransports(members []member, excluded ...exclusion) (connectivity, er
 			l.messages = name
 		}
 
+		if everyRankAlone := len(sets) == len(members) && len(members) > 1; everyRankAlone {
+			unshared = name
+			continue
+		}
+		if sets == nil {
+			continue
+		}
+
 		places := placeRanks(members, sets)
 		sets = partition(sets, places)
-		everyRankAlone := len(sets) == len(members) && len(members) > 1
-		fewestSoFar := sets != nil && (l.hosts == nil || len(sets) < len(l.hosts))
-		if everyRankAlone {
-			unshared = name
-		} else if fewestSoFar {
+		if fewestSoFar := l.hosts == nil || len(sets) < len(l.hosts); fewestSoFar {
 			l.memory = name
 			l.hosts = sets
 			l.places = places

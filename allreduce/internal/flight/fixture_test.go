@@ -75,7 +75,7 @@ func firstGeneration(t *testing.T, node *membership.Node) *membership.Generation
 
 func (r *rank) start() *rank {
 	r.cfg.Health = health.New(r.cfg.Generation, health.Config{PeerTimeout: time.Minute, Logger: slog.New(slog.DiscardHandler)})
-	r.cfg.Health.Attach(r)
+	r.cfg.Health.Attach(r, transport.Host{})
 	r.Start(r.cfg)
 
 	r.close = sync.OnceValue(func() error {

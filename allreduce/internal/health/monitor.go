@@ -85,6 +85,7 @@ type Monitor struct {
 	gen       *membership.Generation
 	storeHost int                       // gen.StoreHost(), which takes linear time
 	plane     atomic.Pointer[DataPlane] // nil while connecting
+	host      transport.Host            // set by Attach
 	ctx       context.Context           // canceled when the monitor stops
 	cancel    context.CancelCauseFunc
 	tasks     sync.WaitGroup // the goroutines that Close waits for
@@ -113,8 +114,9 @@ func New(gen *membership.Generation, cfg Config) *Monitor {
 	return m
 }
 
-// Attach ends the bootstrap phase and starts watching the operations of plane.
-func (m *Monitor) Attach(plane DataPlane) {
+// Attach ends the bootstrap phase and starts watching the operations of plane, which runs on host.
+func (m *Monitor) Attach(plane DataPlane, host transport.Host) {
+	m.host = host
 	m.plane.Store(&plane)
 	m.tasks.Go(m.watch)
 }

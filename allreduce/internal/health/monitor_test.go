@@ -78,7 +78,7 @@ func withStore(t *testing.T, wrap func(rendezvous.Store) rendezvous.Store, f fun
 			require.NoError(t, err)
 			m := New(gen, Config{PeerTimeout: peerTimeout, OpTimeout: opTimeout, Logger: log})
 			defer m.Close()
-			m.Attach(j)
+			m.Attach(j, transport.Host{})
 			j.monitors = append(j.monitors, m)
 		}
 		f(t, j)

@@ -47,7 +47,7 @@ func (m *Monitor) pollInterval() time.Duration {
 		shortest        = time.Millisecond
 		longest         = 250 * time.Millisecond
 	)
-	interval := longest
+	interval := longest * time.Duration(m.host.Crowding())
 	for _, timeout := range []time.Duration{m.cfg.WarnAfter, m.cfg.OpTimeout, m.cfg.PeerTimeout} {
 		if timeout > 0 {
 			interval = min(interval, timeout/pollsPerTimeout)
