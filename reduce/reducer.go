@@ -3,6 +3,7 @@ package reduce
 import (
 	"fmt"
 	"math/bits"
+	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 )
@@ -227,11 +228,11 @@ func (s *simdSum) run(dst []byte, ranks int, xs [][]byte) {
 // tail sums the partial block at byte offset off. It copies the inputs to full blocks so that the
 // assembly stays in bounds.
 func (s *simdSum) tail(dst []byte, off, ranks int, xs [][]byte) {
-	for len(s.tails) < len(xs) {
-		s.tails = append(s.tails, [blockSize]byte{})
+	if len(s.tails) < len(xs) {
+		s.tails = make([][blockSize]byte, len(xs))
 	}
 
-	s.operands = s.operands[:0]
+	s.operands = slices.Grow(s.operands[:0], len(xs))
 	for i, x := range xs {
 		copy(s.tails[i][:], x[off:])
 		s.operands = append(s.operands, &s.tails[i][0])

@@ -70,8 +70,6 @@ const (
 	headerSize = 28
 	// firstRead is the largest initial allocation for a frame body, in bytes.
 	firstRead = 4 << 10
-	// growthFactor limits a later allocation, relative to the bytes that have arrived.
-	growthFactor = 8
 	// partSize is the maximum number of bytes read between progress callbacks.
 	partSize = 64 << 10
 	// bufferSize is the size of the buffers for responses on both sides, in bytes.
@@ -171,7 +169,8 @@ func (h header) readBody(r io.Reader, progress func()) (frame, error) {
 			progress()
 		}
 		if have == cap(body) {
-			grown := make([]byte, 0, min(max(firstRead, growthFactor*have), size))
+			doubled := max(firstRead, 2*have)
+			grown := make([]byte, 0, min(doubled, size))
 			body = append(grown, body...)
 		}
 

@@ -21,6 +21,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 // A rank is a Recorder with a real monitor and store. The test takes the place of the group that runs

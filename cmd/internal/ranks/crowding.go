@@ -23,7 +23,7 @@ const (
 	throttleInterval = 5 * time.Millisecond
 	// slackPerRank, times the ranks per CPU, is the timer slack of a rank. That is much less than the
 	// rank waits for a CPU anyway.
-	slackPerRank = 20 * time.Microsecond
+	slackPerRank = 100 * time.Microsecond
 )
 
 // crowdSize returns the number of ranks above which a job is crowded.
