@@ -348,7 +348,7 @@ peers: ## install Open MPI and MPICH; MPI="PREFIX ..." uses other installations
 # configurations that the large part omits took over twice as long as the others on two cores.
 PARTS ?= pair oversubscribed large chart
 vs.pair           := -t shm,tcp -C all,inflight:64 --budget 1.5ms --rounds 9 --restart 3 --duration 4m
-vs.oversubscribed := -np 4,8 -C allreduce,broadcast,allgather,reducescatter,alltoall,barrier --data rewritten \
+vs.oversubscribed := -np 4,8 -C allreduce,allgather,reducescatter,alltoall,barrier --data rewritten \
                      --memory unregistered --budget 4ms --rounds 6 --restart 6
 vs.large          := -np 8 -C allreduce:256M --data rewritten --memory unregistered --rounds 3 --restart 3 \
                      --only segmented256k+huge,segmented64k+huge
@@ -362,7 +362,7 @@ bin/arbench vs --quick --limit 30s $(vs.$(1)) $(if $(BASELINE),--baseline bin/pe
 endef
 
 .PHONY: bench-vs
-bench-vs: build peers ## compare with the peers (6 min, 8 GiB; PARTS=, BASELINE=REVISION, VSFLAGS=); writes out/vs-*.md
+bench-vs: build peers ## compare with the peers (5 min, 8 GiB; PARTS=, BASELINE=REVISION, VSFLAGS=); writes out/vs-*.md
 	@mkdir -p out
 	$(if $(BASELINE),bench/peers/baseline.sh $(BASELINE) bin/peers/ringo.$(BASELINE))
 	$(foreach part,$(PARTS),$(call compare-part,$(part)))
