@@ -91,12 +91,26 @@ func (e *explainOptions) complete(isSet func(name string) bool) error {
 		return cli.Usagef("--nics and --nic-rate must be at least 1")
 	}
 	q.CPUs = slices.Repeat([]int{hostinfo.OnlineCPUs()}, len(q.Hosts)) // as if all hosts were like this one
+	q.Places = placesOn(q.Hosts, hostinfo.Caches())
 	q.NICs = tuner.Rails(q.Hosts, max(e.nics, 1), float64(e.nicRate))
 
 	q.Shared = e.transport != "tcp"
 	q.RankOrder = e.reductionOrder == allreduce.RankOrder
 	q.Network = e.profile.NewNetwork(q, nil, nil)
 	return nil
+}
+
+// placesOn returns the places of consecutive ranks on hosts of the given sizes, which all have the same caches.
+func placesOn(hosts []int, caches []hostinfo.Cache) []schedule.Place {
+	var all []schedule.Place
+	for _, ranks := range hosts {
+		places := make([]schedule.Place, ranks)
+		for i, cache := range hostinfo.AssignCaches(caches, ranks) {
+			places[i] = schedule.Place{Socket: caches[cache].Socket, Cache: cache}
+		}
+		all = append(all, places...)
+	}
+	return all
 }
 
 // parseHosts parses a list of ranks per host, such as "4,4,2".
@@ -158,7 +172,7 @@ func threeDigits(ns int64) time.Duration {
 // subChunk returns the size of the largest message that algorithm sends for a buffer of the given size,
 // or "-" if it has no such size.
 func (e *explainOptions) subChunk(algorithm string, size int) string {
-	if algorithm == tuner.Direct {
+	if strings.HasPrefix(algorithm, tuner.Direct) {
 		return "-" // it works in shared memory and sends no messages
 	}
 

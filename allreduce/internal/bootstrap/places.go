@@ -15,28 +15,13 @@ import (
 func placeRanks(members []member, sets [][]int) []schedule.Place {
 	places := make([]schedule.Place, len(members))
 	for _, ranks := range sets {
-		cores := placesOfCores(members[ranks[0]].CPUs.Caches, len(ranks))
-		if len(cores) == 0 {
-			continue // the layout is unknown, so the ranks count as sharing a cache
-		}
-
-		// With more ranks than cores, consecutive ones take the hardware threads of a core.
-		for i, rank := range ranks {
-			places[rank] = cores[i*len(cores)/len(ranks)]
+		// If the caches are unknown, the ranks count as sharing one.
+		caches := members[ranks[0]].CPUs.Caches
+		for i, cache := range hostinfo.AssignCaches(caches, len(ranks)) {
+			places[ranks[i]] = schedule.Place{Socket: caches[cache].Socket, Cache: cache}
 		}
 	}
 	return places
-}
-
-// placesOfCores returns the places of the first cores of a machine, up to limit.
-func placesOfCores(caches []hostinfo.Cache, limit int) []schedule.Place {
-	var cores []schedule.Place
-	for i, cache := range caches {
-		for range min(cache.Cores, limit-len(cores)) {
-			cores = append(cores, schedule.Place{Socket: cache.Socket, Cache: i})
-		}
-	}
-	return cores
 }
 
 // maxSharedRanks limits the ranks that share memory with each other, because the cost grows

@@ -24,6 +24,27 @@ func Caches() []Cache { return caches() }
 
 var caches = sync.OnceValue(func() []Cache { return readCaches(os.DirFS("/sys/devices/system/cpu")) })
 
+// AssignCaches returns, for each of the ranks of a host, the index in caches of the one that it has if a launcher
+// binds the ranks to consecutive cores. With more ranks than cores, consecutive ones take the hardware threads of
+// a core. It returns nil if there are no cores.
+func AssignCaches(caches []Cache, ranks int) []int {
+	var byCore []int // of the cores in use
+	for i, cache := range caches {
+		for range min(cache.Cores, ranks-len(byCore)) {
+			byCore = append(byCore, i)
+		}
+	}
+	if byCore == nil {
+		return nil
+	}
+
+	byRank := make([]int, ranks)
+	for rank := range byRank {
+		byRank[rank] = byCore[rank*len(byCore)/ranks]
+	}
+	return byRank
+}
+
 // readCaches is Caches for the given contents of /sys/devices/system/cpu. Every rank of a job calls it, so it
 // reads the files of only one CPU per cache.
 func readCaches(dir fs.FS) []Cache {
