@@ -15,16 +15,10 @@
 // run out of order. A step waits only for earlier steps that it conflicts with and for earlier
 // messages with the same peer and direction. All such executions give bit-identical results.
 //
-// # Accumulators and shared memory
+// # Accumulators
 //
 // A step may reduce into a chunk's accumulator instead of the chunk itself, which lets a rank's own
 // input take any position in the reduction order.
-//
-// Ranks that share memory may access each other's chunks. The shared-memory steps Copy, Put, Signal
-// and Await run in program order. A sequence of messages starts after the preceding shared-memory
-// step and completes before the next one. Load, Fold, Store and Finish belong to the same phase as
-// the step before them. A Signal happens after all earlier steps of its rank and before all steps
-// that follow a matching Await. Package verify checks that signals order all conflicting accesses.
 //
 // The package does no I/O and depends only on the standard library.
 package schedule

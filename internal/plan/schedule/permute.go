@@ -12,8 +12,8 @@ func reordered(c Collective, steps []Step, order []int) []Step {
 		if !s.Op.peerless() {
 			s.Peer = order[s.Peer]
 		}
-		// Only blocks belong to a rank. Other chunks keep their numbers, and so do signals.
-		if c.HasBlocks() && !s.Op.IsSync() {
+		// Only blocks belong to a rank. Other chunks keep their numbers.
+		if c.HasBlocks() {
 			out = appendRenumbered(out, s, c, order)
 		} else {
 			out = append(out, s)

@@ -18,8 +18,6 @@ const (
 //   - the kth send from one rank to another matches the kth receive and covers the same chunks, and
 //     no message is unmatched;
 //   - p cannot deadlock, even if sends are synchronous;
-//   - conflicting accesses to shared memory are ordered by signals, and no rank accesses a peer's
-//     memory before the peer's first signal or after the peer has finished;
 //   - no accumulator is read while empty or loaded while in use;
 //   - every result chunk contains each required input exactly once;
 //   - every reduced chunk is finished exactly once, after its last input;
@@ -108,9 +106,7 @@ func checkSize(p *schedule.Plan) error {
 	accesses := 0
 	for _, steps := range p.Steps {
 		for _, s := range steps {
-			if !s.Op.IsSync() {
-				accesses += s.Hi - s.Lo
-			}
+			accesses += s.Hi - s.Lo
 		}
 	}
 

@@ -128,6 +128,7 @@ func TestMalformedPlans(t *testing.T) {
 		"unknown operation 99":                      func(p *schedule.Plan) { p.Steps[0][0].Op = 99 },
 		"rank 1 step 0 (send 0:1 to 3): peer 3":     func(p *schedule.Plan) { p.Steps[1][0].Peer = 3 },
 		"the peer is the rank itself":               func(p *schedule.Plan) { p.Steps[1][0].Peer = 1 },
+		"load reads the rank's own chunks":          func(p *schedule.Plan) { p.Steps[1][0].Op = schedule.Load },
 		"chunk range 0:0 is empty":                  func(p *schedule.Plan) { p.Steps[1][0].Hi = 0 },
 		"range 0:4 exceeds the plan's 3 chunks":     func(p *schedule.Plan) { p.Steps[1][0].Hi = 4 },
 		"(finish 1:2 from 0): finish takes no peer": func(p *schedule.Plan) { p.Steps[1][4].Peer = 0 },

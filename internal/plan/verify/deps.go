@@ -10,17 +10,15 @@ import (
 // ascending order. A step depends on the last writer of each chunk it accesses, on the subsequent
 // readers of each chunk it writes, and on the last step that used each accumulator it changes.
 //
-// Send, Put and a local Load or Fold read a chunk. Recv, Store and Copy write it. RecvReduce and
-// Finish do both. Without shared memory, these dependencies make every execution equivalent to
-// program order; package schedule describes the rules for shared memory. All chunk ranges must be
-// valid.
+// Send, Load and Fold read a chunk. Recv and Store write it. RecvReduce and Finish do both. These
+// dependencies make every execution equivalent to program order. All chunk ranges must be valid.
 func Deps(p schedule.Plan, rank int) [][]int32 {
 	steps := p.Steps[rank]
 	var flat []int32
 	ends := make([]int, len(steps))
 	h := newHistory(p.Chunks)
 	for i, s := range steps {
-		flat = h.appendDeps(flat, int32(i), s, rank)
+		flat = h.appendDeps(flat, int32(i), s)
 		ends[i] = len(flat)
 	}
 
@@ -70,14 +68,10 @@ func (h *history) reset() {
 	h.reads = h.reads[:0]
 }
 
-// appendDeps appends the dependencies of s, step i of rank, to deps and records its accesses.
-func (h *history) appendDeps(deps []int32, i int32, s schedule.Step, rank int) []int32 {
-	if s.Op.IsSync() {
-		return deps
-	}
-
+// appendDeps appends the dependencies of s, which is step i, to deps and records its accesses.
+func (h *history) appendDeps(deps []int32, i int32, s schedule.Step) []int32 {
 	start := len(deps)
-	reads, writes := touches(s, rank)
+	reads, writes := touches(s.Op)
 	for c := s.Lo; c < s.Hi; c++ {
 		if accumulates(s.Op) {
 			deps = appendStep(deps, h.acc[c])

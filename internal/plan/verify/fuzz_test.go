@@ -51,8 +51,8 @@ func FuzzCheck(f *testing.F) {
 	})
 }
 
-// referenceSupports reports whether the reference interpreter can run p. It has no accumulators or
-// shared memory, and knows the results of only three collectives.
+// referenceSupports reports whether the reference interpreter can run p. It has no accumulators,
+// and knows the results of only three collectives.
 func referenceSupports(p schedule.Plan) bool {
 	for _, s := range slices.Concat(p.Steps...) {
 		if !isBasic(s.Op) {

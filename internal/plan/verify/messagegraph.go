@@ -18,21 +18,16 @@ const none = -1
 // of its own. An event has the number of its lower step; variables named e hold such numbers.
 type messageGraph struct {
 	plan     *schedule.Plan
-	first    []int32   // by rank: the number of its step 0
-	rank     []int32   // by step: its rank
-	match    []int32   // by step: the other end of its message, or none
-	prevSend []int32   // by step: the previous send to the same peer, or none
-	signals  [][]int32 // by rank and signal number: the Signal step
+	first    []int32 // by rank: the number of its step 0
+	rank     []int32 // by step: its rank
+	match    []int32 // by step: the other end of its message, or none
+	prevSend []int32 // by step: the previous send to the same peer, or none
 }
 
 // newMessageGraph matches the kth send from one rank to another with the kth receive. It fails if
 // their chunks differ or either is missing. p must be well-formed.
 func newMessageGraph(p *schedule.Plan) (*messageGraph, error) {
 	mg := numberSteps(p)
-	if err := mg.findSignals(); err != nil {
-		return nil, err
-	}
-
 	links := mg.links()
 	for g, s := range mg.steps() {
 		if !receives(s.Op) {
@@ -65,29 +60,6 @@ func numberSteps(p *schedule.Plan) *messageGraph {
 	mg.match = slices.Repeat([]int32{none}, int(total))
 	mg.prevSend = slices.Repeat([]int32{none}, int(total))
 	return mg
-}
-
-// findSignals indexes the signals. It fails unless they are numbered consecutively from 0 and every
-// Await has a matching Signal.
-func (mg *messageGraph) findSignals() error {
-	mg.signals = make([][]int32, mg.plan.Ranks)
-	for g, s := range mg.steps() {
-		if s.Op != schedule.Signal {
-			continue
-		}
-		r := mg.rank[g]
-		if want := len(mg.signals[r]); s.Lo != want {
-			return mg.errorf(g, "signal is out of sequence, want signal %d", want)
-		}
-		mg.signals[r] = append(mg.signals[r], g)
-	}
-
-	for g, s := range mg.steps() {
-		if s.Op == schedule.Await && s.Lo >= len(mg.signals[s.Peer]) {
-			return mg.errorf(g, "rank %d has only %d signals", s.Peer, len(mg.signals[s.Peer]))
-		}
-	}
-	return nil
 }
 
 // A route identifies a sender and a receiver.

@@ -12,7 +12,7 @@ type Round struct {
 	Updates   []Update // in order; a later one for the same chunk replaces an earlier one
 }
 
-// A Transfer moves the chunks [Lo, Hi) between ranks, as a message or through shared memory.
+// A Transfer is a message with the chunks [Lo, Hi).
 type Transfer struct {
 	From, To, Lo, Hi int
 	Reduces          bool // the receiver uses the data as an operand
@@ -113,13 +113,9 @@ func (mg *messageGraph) transfer(e int32) Transfer {
 	s := mg.step(g)
 
 	switch s.Op {
-	case schedule.Signal, schedule.Await:
-		return Transfer{From: rank, To: rank}
 	case schedule.Finish, schedule.Store:
 		return Transfer{From: rank, To: rank, Lo: s.Lo, Hi: s.Hi}
-	case schedule.Put:
-		return Transfer{From: rank, To: s.Peer, Lo: s.Lo, Hi: s.Hi}
-	case schedule.Recv, schedule.Copy:
+	case schedule.Recv:
 		return Transfer{From: s.Peer, To: rank, Lo: s.Lo, Hi: s.Hi}
 	default:
 		return Transfer{From: s.Peer, To: rank, Lo: s.Lo, Hi: s.Hi, Reduces: true}

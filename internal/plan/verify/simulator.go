@@ -10,10 +10,9 @@ import (
 // A simulator executes a plan on reduction trees instead of numbers.
 type simulator struct {
 	*messageGraph
-	forest       *forest
-	held         []tree        // buffer contents, by rank and chunk
-	acc          []tree        // accumulators, by rank and chunk; nil if unused
-	raceDetector *raceDetector // nil in plans without shared memory
+	forest *forest
+	held   []tree // buffer contents, by rank and chunk
+	acc    []tree // accumulators, by rank and chunk; nil if unused
 }
 
 // newSimulator returns the initial state, in which each rank holds its input in its source chunks.
@@ -34,9 +33,6 @@ func newSimulator(mg *messageGraph) *simulator {
 
 	if usesAccumulators(p) {
 		sim.acc = slices.Repeat([]tree{emptyTree}, p.Ranks*p.Chunks)
-	}
-	if usesSharedMemory(p) {
-		sim.raceDetector = newRaceDetector(mg)
 	}
 	return sim
 }
@@ -69,24 +65,10 @@ func (sim *simulator) runEvent(e int32) error {
 	}
 }
 
-// detectRace passes step g to the race detector, if the plan needs one.
-func (sim *simulator) detectRace(g int32) error {
-	if sim.raceDetector == nil {
-		return nil
-	}
-	return sim.raceDetector.record(g)
-}
-
 // runLocal executes step g, which is not a send or receive.
 func (sim *simulator) runLocal(g int32) error {
-	if err := sim.detectRace(g); err != nil {
-		return err
-	}
 	rank := int(sim.rank[g])
 	s := sim.step(g)
-	if s.Op.IsSync() {
-		return nil
-	}
 
 	for c := s.Lo; c < s.Hi; c++ {
 		var err error
@@ -94,28 +76,14 @@ func (sim *simulator) runLocal(g int32) error {
 		case schedule.Finish:
 			err = sim.finish(g, rank, c)
 		case schedule.Load, schedule.Fold:
-			err = sim.accumulate(g, g, c, *sim.at(s.Peer, c))
+			err = sim.accumulate(g, g, c, *sim.at(rank, c))
 		case schedule.Store:
 			err = sim.store(g, rank, c)
-		case schedule.Copy:
-			err = sim.copy(g, s.Peer, rank, c)
-		case schedule.Put:
-			err = sim.copy(g, rank, s.Peer, c)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	return nil
-}
-
-// copy copies a chunk from one rank's memory to another's.
-func (sim *simulator) copy(g int32, from, to, c int) error {
-	t := *sim.at(from, c)
-	if t == emptyTree {
-		return sim.errorf(g, "rank %d does not hold chunk %d yet", from, c)
-	}
-	*sim.at(to, c) = t
 	return nil
 }
 
@@ -171,13 +139,6 @@ func (sim *simulator) accumulate(g, reader int32, c int, in tree) error {
 
 // deliver performs a send and its receive.
 func (sim *simulator) deliver(send, recv int32) error {
-	if err := sim.detectRace(send); err != nil {
-		return err
-	}
-	if err := sim.detectRace(recv); err != nil {
-		return err
-	}
-
 	s := sim.step(recv)
 	for c := s.Lo; c < s.Hi; c++ {
 		if err := sim.deliverChunk(send, recv, s.Op, c); err != nil {
@@ -216,12 +177,6 @@ func (sim *simulator) deliverChunk(send, recv int32, op schedule.Op, c int) erro
 
 // checkResult verifies the final state.
 func (sim *simulator) checkResult() error {
-	if sim.raceDetector != nil {
-		if err := sim.raceDetector.end(); err != nil {
-			return err
-		}
-	}
-
 	for r := range sim.plan.Ranks {
 		for c := range sim.plan.Chunks {
 			if !sim.plan.InResult(r, c) {

@@ -22,43 +22,15 @@ func accumulates(o schedule.Op) bool {
 	return false
 }
 
-// isCompute reports whether o may appear in both shared-memory and message phases.
-func isCompute(o schedule.Op) bool {
+// touches reports how o accesses the chunks. A read-modify-write counts as a write.
+func touches(o schedule.Op) (reads, writes bool) {
 	switch o {
-	case schedule.Load, schedule.Fold, schedule.Store, schedule.Finish:
-		return true
-	}
-	return false
-}
-
-// loadsFromPeer reports whether s, a step of rank, takes an operand from another rank's memory.
-func loadsFromPeer(s schedule.Step, rank int) bool {
-	return (s.Op == schedule.Load || s.Op == schedule.Fold) && s.Peer != rank
-}
-
-// touches reports how s accesses the chunks of its own rank. A read-modify-write counts as a write.
-func touches(s schedule.Step, rank int) (reads, writes bool) {
-	switch s.Op {
-	case schedule.Send, schedule.Put:
+	case schedule.Send, schedule.Load, schedule.Fold:
 		return true, false
-	case schedule.Load, schedule.Fold:
-		return s.Peer == rank, false
-	case schedule.Recv, schedule.RecvReduce, schedule.Finish, schedule.Store, schedule.Copy:
+	case schedule.Recv, schedule.RecvReduce, schedule.Finish, schedule.Store:
 		return false, true
 	}
 	return false, false
-}
-
-// usesSharedMemory reports whether some rank works on shared memory.
-func usesSharedMemory(p *schedule.Plan) bool {
-	for rank, steps := range p.Steps {
-		for _, s := range steps {
-			if s.Op.IsSharedMemory() || loadsFromPeer(s, rank) {
-				return true
-			}
-		}
-	}
-	return false
 }
 
 // usesAccumulators reports whether some rank uses an accumulator.

@@ -4,12 +4,10 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-
-	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
-// A waitGraph lists the steps that each step waits for: its data dependencies, the previous send on
-// the same link, and for an Await the matching Signal. Receives are ordered through their sends.
+// A waitGraph lists the steps that each step waits for: its data dependencies and the previous send on
+// the same link. Receives are ordered through their sends.
 type waitGraph struct {
 	*messageGraph
 	ends []int   // by step: the end of its list in flat
@@ -25,33 +23,25 @@ func newWaitGraph(mg *messageGraph) *waitGraph {
 	}
 
 	h := newHistory(mg.plan.Chunks)
-	hasPhases := usesSharedMemory(mg.plan)
 	for rank := range mg.plan.Ranks {
 		h.reset()
-		wg.addRank(rank, h, hasPhases)
+		wg.addRank(rank, h)
 	}
 	return wg
 }
 
 // addRank appends the lists of rank's steps. h must be empty.
-func (wg *waitGraph) addRank(rank int, h *history, hasPhases bool) {
+func (wg *waitGraph) addRank(rank int, h *history) {
 	first := wg.first[rank]
-	phase := phases{lastShared: none}
 	for i, s := range wg.plan.Steps[rank] {
 		// Dependencies within the rank come as indexes into its steps.
 		start := len(wg.flat)
-		wg.flat = h.appendDeps(wg.flat, int32(i), s, rank)
-		if hasPhases {
-			wg.flat = phase.appendDeps(wg.flat, int32(i), s)
-		}
+		wg.flat = h.appendDeps(wg.flat, int32(i), s)
 		for k := start; k < len(wg.flat); k++ {
 			wg.flat[k] += first
 		}
 
 		wg.flat = appendStep(wg.flat, wg.prevSend[first+int32(i)])
-		if s.Op == schedule.Await {
-			wg.flat = append(wg.flat, wg.signals[s.Peer][s.Lo])
-		}
 		wg.ends = append(wg.ends, len(wg.flat))
 	}
 }
@@ -153,34 +143,4 @@ func (wg *waitGraph) deadlock(path []frame, e int32) error {
 		fmt.Fprintf(&b, "%d more, the last of which waits for ", omitted)
 	}
 	return fmt.Errorf("schedule: deadlock: %sthe first", b.String())
-}
-
-// phases tracks one rank's alternation between shared-memory steps and messages, as described in
-// package schedule. The steps of a message phase may overlap, and all others run one at a time:
-//
-//	                         ┌─ send ─┐
-//	shared ──► shared ──────►├─ recv ─┼──────► shared
-//	                         └─ send ─┘
-type phases struct {
-	lastShared int32   // the latest step of a shared-memory phase, or none
-	messages   []int32 // steps since then
-	inMessages bool    // currently in a message phase
-}
-
-// appendDeps appends the dependencies that phase ordering imposes on step i.
-func (p *phases) appendDeps(deps []int32, i int32, s schedule.Step) []int32 {
-	if !isCompute(s.Op) { // a computation continues the current phase
-		p.inMessages = !s.Op.IsSharedMemory()
-	}
-
-	deps = appendStep(deps, p.lastShared)
-	if p.inMessages {
-		p.messages = append(p.messages, i)
-		return deps
-	}
-
-	deps = append(deps, p.messages...)
-	p.messages = p.messages[:0]
-	p.lastShared = i
-	return deps
 }

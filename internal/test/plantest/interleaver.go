@@ -24,7 +24,6 @@ type Interleaver struct {
 	held     [][]string         // by rank and chunk
 	acc      [][]string         // accumulators, by rank and chunk
 	inFlight map[link][]message // oldest first
-	signals  []int              // by rank: number published
 }
 
 type link struct{ from, to int }
@@ -41,7 +40,6 @@ func NewInterleaver(p schedule.Plan) *Interleaver {
 		plan:     p,
 		next:     make([]int, p.Ranks),
 		inFlight: map[link][]message{},
-		signals:  make([]int, p.Ranks),
 	}
 	for r := range p.Ranks {
 		il.held = append(il.held, make([]string, p.Chunks))
@@ -97,8 +95,6 @@ func (il *Interleaver) runnable(r int) bool {
 	switch s.Op {
 	case schedule.Recv, schedule.RecvReduce, schedule.RecvLoad, schedule.RecvFold:
 		return len(il.inFlight[link{s.Peer, r}]) > 0
-	case schedule.Await:
-		return il.signals[s.Peer] > s.Lo // Lo is the number of the awaited signal, from 0
 	}
 	return true
 }
@@ -106,20 +102,14 @@ func (il *Interleaver) runnable(r int) bool {
 // step executes s on rank r.
 func (il *Interleaver) step(r int, s schedule.Step) error {
 	switch s.Op {
-	case schedule.Signal:
-		il.signals[r]++
-	case schedule.Await:
-		// The rank was not runnable until the signal arrived.
 	case schedule.Send:
 		il.send(r, s)
 	case schedule.Recv, schedule.RecvReduce, schedule.RecvLoad, schedule.RecvFold:
 		return il.receive(r, s)
-	case schedule.Load, schedule.Fold, schedule.Copy:
+	case schedule.Load, schedule.Fold:
 		for c := s.Lo; c < s.Hi; c++ {
-			il.consume(r, s.Op, c, il.held[s.Peer][c])
+			il.consume(r, s.Op, c, il.held[r][c])
 		}
-	case schedule.Put:
-		copy(il.held[s.Peer][s.Lo:s.Hi], il.held[r][s.Lo:s.Hi])
 	case schedule.Store:
 		copy(il.held[r][s.Lo:s.Hi], il.acc[r][s.Lo:s.Hi])
 		clear(il.acc[r][s.Lo:s.Hi])
@@ -159,7 +149,7 @@ func (il *Interleaver) receive(r int, s schedule.Step) error {
 // consume applies op to chunk c of rank r, with a value that the rank has received or read.
 func (il *Interleaver) consume(r int, op schedule.Op, c int, in string) {
 	switch op {
-	case schedule.Recv, schedule.Copy:
+	case schedule.Recv:
 		il.held[r][c] = in
 	case schedule.RecvReduce:
 		il.held[r][c] = "(" + in + il.held[r][c] + ")"

@@ -180,19 +180,14 @@ func parseStep(line []byte) (schedule.Step, error) {
 	switch s.Op {
 	case 0: // an unknown name
 		f.bad = true
-	case schedule.Send, schedule.Put:
+	case schedule.Send:
 		afterRange = " to "
-	case schedule.Finish, schedule.Store, schedule.Signal:
+	case schedule.Finish, schedule.Store:
 		afterRange = endOfLine
 	}
 
-	if s.Op.IsSync() {
-		s.Lo = f.number(afterRange)
-		s.Hi = s.Lo + 1
-	} else {
-		s.Lo = f.number(":")
-		s.Hi = f.number(afterRange)
-	}
+	s.Lo = f.number(":")
+	s.Hi = f.number(afterRange)
 	if afterRange != endOfLine {
 		s.Peer = f.number(endOfLine)
 	}
@@ -205,7 +200,7 @@ func parseStep(line []byte) (schedule.Step, error) {
 
 // opNamed returns the operation with the given name, or 0.
 func opNamed(name string) schedule.Op {
-	for o := schedule.Send; o <= schedule.Await; o++ {
+	for o := schedule.Send; o <= schedule.Store; o++ {
 		if o.String() == name {
 			return o
 		}

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -16,9 +15,9 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
-// TestBadInterleavingsAreRaces checks that Check rejects every mutant for which some interleaving
+// TestBadInterleavingsAreRejected checks that Check rejects every mutant for which some interleaving
 // fails, deadlocks or gives a different result.
-func TestBadInterleavingsAreRaces(t *testing.T) {
+func TestBadInterleavingsAreRejected(t *testing.T) {
 	for name, build := range plantest.OtherPlans {
 		for _, n := range []int{2, 3} {
 			t.Run(fmt.Sprintf("%s/%d", name, n), func(t *testing.T) {
@@ -41,12 +40,10 @@ func TestBadInterleavingsAreRaces(t *testing.T) {
 // give the same correct result.
 func requireInterleavingsAgree(t *testing.T, p schedule.Plan, rng *rand.Rand) {
 	t.Helper()
-	hasMessages := strings.Contains(p.String(), "send")
-
 	var results []string
 	for range 30 {
 		result, err := plantest.NewInterleaver(p).Run(rng)
-		if errors.Is(err, plantest.ErrStuck) && hasMessages {
+		if errors.Is(err, plantest.ErrStuck) {
 			continue // the interleaver runs messages in program order, which is stricter
 		}
 		require.NoError(t, err, "Check accepted\n%v", p)
@@ -68,7 +65,7 @@ func stepMutants(p schedule.Plan) []schedule.Plan {
 				m.swap(id, i-1)
 			}
 
-			for op := schedule.Send; op <= schedule.Await; op++ {
+			for op := schedule.Send; op <= schedule.Store; op++ {
 				if op != s.Op {
 					m.replace(id, schedule.Step{Op: op, Peer: s.Peer, Lo: s.Lo, Hi: s.Hi})
 				}
