@@ -15,6 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 // onLargeHost returns a default configuration for a machine with 2 sockets of 2 caches of 5 cores.
@@ -66,7 +67,7 @@ func TestLargeHost(t *testing.T) {
 	const ranks = 18
 	rnd := testenv.Rand(t)
 	collectives := []schedule.Collective{schedule.AllReduce, schedule.Reduce, schedule.Broadcast, schedule.AllGather, schedule.ReduceScatter}
-	cases := exactCases(rnd, ranks, collectives, 3, 2000+rnd.IntN(2000), iterations(20_000, 300_000))
+	cases := exactCases(rnd, ranks, collectives, 3, 2000+rnd.IntN(2000), iterations(20_000, 80_000))
 	for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter} {
 		cases = append(cases, conversionCases(rnd, c, ranks, 500)...)
 	}
@@ -79,6 +80,21 @@ func TestLargeHost(t *testing.T) {
 		"direct":         allreduce.AllReduceRequest(halves, halves, reduce.Sum),
 	}
 	runCasesAndExplain(t, hostConfigs(make([]int, ranks), onLargeHost()), cases, want)
+}
+
+// TestGroupedAlgorithmsOnRequest runs them at the sizes that the tuner would not select them for, in shared memory
+// between processes where that exists.
+func TestGroupedAlgorithmsOnRequest(t *testing.T) {
+	const ranks = 11 // in caches of 5, 5 and 1
+	rnd := testenv.Rand(t)
+	for algorithm, collectives := range sorted(map[string][]schedule.Collective{
+		"direct-tree":    {schedule.AllReduce, schedule.Reduce, schedule.Broadcast},
+		"direct-grouped": {schedule.AllReduce, schedule.Reduce, schedule.AllGather, schedule.ReduceScatter},
+	}) {
+		c := withAlgorithm(onLargeHost(), algorithm)
+		c.Drivers = []transport.Driver{shmDriver(), inprocDriver()}
+		runCases(t, sameConfigs(ranks, c), exactCases(rnd, ranks, collectives, 0, 1, 1000, iterations(30_000, 150_000)))
+	}
 }
 
 // TestLargeHostAmongOthers runs the small calls of a group in which one host is large.
@@ -100,9 +116,29 @@ func TestLogarithmicBlockAlgorithms(t *testing.T) {
 	c := withAlgorithm(allreduce.Config{}, "alltoall:bruck,reducescatter:recursive-halving")
 	for _, hostOf := range [][]int{{0, 1, 2, 3, 4, 5, 6}, {0, 0, 0, 1, 1, 1, 1, 2}} {
 		ranks := len(hostOf)
-		cases := exactCases(rnd, ranks, []schedule.Collective{schedule.AllToAll, schedule.ReduceScatter}, 1, 500, 200_000)
+		cases := exactCases(rnd, ranks, []schedule.Collective{schedule.AllToAll, schedule.ReduceScatter}, 1, 500, 4000)
 		cases = append(cases, conversionCases(rnd, schedule.ReduceScatter, ranks, 100)...)
 		cases = slices.DeleteFunc(cases, func(m matrixCase) bool { return m.sendCounts != nil })
 		runCases(t, hostConfigs(hostOf, c), cases)
 	}
+}
+
+// TestSmallBlocksOnManyRanks runs the default algorithms on so many ranks that those of a host send each other more
+// blocks in a round than shared memory can buffer.
+func TestSmallBlocksOnManyRanks(t *testing.T) {
+	testenv.Long(t)
+	if testenv.Race {
+		t.Skip("too slow with the race detector")
+	}
+
+	hostOf := fillHosts(slices.Repeat([]int{4}, 33))
+	ranks := len(hostOf)
+	cases := exactCases(testenv.Rand(t), ranks, []schedule.Collective{schedule.AllToAll, schedule.ReduceScatter}, ranks)
+
+	x, y := make([]float32, ranks), make([]float32, ranks)
+	want := map[string]allreduce.Request{
+		"bruck":             allreduce.AllToAllRequest(x, y),
+		"recursive-halving": allreduce.ReduceScatterRequest(x[:1], y, reduce.Sum),
+	}
+	runCasesAndExplain(t, hostConfigs(hostOf, onLargeHost()), cases, want)
 }

@@ -132,11 +132,10 @@ func slotsPerWindow(scratch schedule.Scratch) int {
 
 // scratchOf returns the scratch space of sched if it cannot work in the result buffer, because the
 // partial results have a wire datatype or because the result holds only one block of them. In a
-// hierarchical Reduce, the ranks that hold several partial results at a time have no result at all. Nor
-// does the result of an AllToAll have room for forwarded blocks.
+// hierarchical Reduce, the ranks that hold several partial results at a time have no result at all.
 func scratchOf(sched *schedule.Schedule, converts bool) schedule.Scratch {
 	reducesToRoot := sched.Hierarchical() && sched.Collective.Rooted() && sched.Collective.Reduces()
-	if converts || sched.Collective.ReducesBlocks() || reducesToRoot || sched.ForwardsBlocks() {
+	if converts || sched.Collective.ReducesBlocks() || reducesToRoot {
 		return sched.Scratch()
 	}
 	return schedule.Scratch{}

@@ -31,7 +31,10 @@ func (s Selector) Select(j *Job) job.Method {
 	switch {
 	case m.WithinHost:
 		m.Protocol = job.Steps
-		m.TriesPeerAccess = s.PeerAccess && hasDeviceKernels(j)
+
+		// Peer access reduces in rank order, and the kind of memory must not affect results.
+		reorders := p.Schedule.Grouped() && j.Reducer != nil
+		m.TriesPeerAccess = s.PeerAccess && hasDeviceKernels(j) && !reorders
 	case needsLocalGroup && (s.LocalSize == 0 || p.Schedule.Direct()):
 		m.Protocol = job.NoProtocol
 	case p.Flow == nil || s.isSmall(j.OnWire()):

@@ -345,7 +345,16 @@ func checkTunerCounts(t *testing.T, p *Planner, call *Call, algorithm string, ra
 		return
 	}
 
-	// Ask about the exact size instead of its size class.
+	q := exactQuery(p, call, compiled)
+	for level, domainOf := range [][]int{nicsOf(&q), rackOf} {
+		sent, received := traffic(t, compiled, domainOf)
+		assert.InEpsilon(t, max(sent, received), q.Network.Traffic(&q, algorithm, level), 0.001,
+			"%v %s %v, root %d, domains %v", call.Collective, algorithm, call.Op, call.Root, domainOf)
+	}
+}
+
+// exactQuery returns the query for the exact size of a call, instead of its size class.
+func exactQuery(p *Planner, call *Call, compiled *CompiledCall) tuner.Query {
 	layout := &compiled.Job.Layout
 	key := templateKey{
 		typ:        call.Type,
@@ -354,11 +363,5 @@ func checkTunerCounts(t *testing.T, p *Planner, call *Call, algorithm string, ra
 		bytes:      layout.TotalLen(),
 	}
 	_, key.prescaled = call.Op.Factor()
-	q := p.query(&key, call.Op)
-
-	for level, domainOf := range [][]int{nicsOf(&q), rackOf} {
-		sent, received := traffic(t, compiled, domainOf)
-		assert.InEpsilon(t, max(sent, received), q.Network.Traffic(&q, algorithm, level), 0.001,
-			"%v %s %v, root %d, domains %v", call.Collective, algorithm, call.Op, call.Root, domainOf)
-	}
+	return p.query(&key, call.Op)
 }

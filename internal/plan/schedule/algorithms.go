@@ -52,8 +52,6 @@ type algorithm struct {
 	partial bool
 	// grouped is true if the steps follow a GroupTree.
 	grouped bool
-	// forwards is true if an AllToAll passes blocks through other ranks.
-	forwards bool
 	// successorOnly is true if each rank sends to a single peer.
 	successorOnly bool
 	// inOrder is true if the steps may run in order; see [Schedule.InOrder]. It is implied for the direct
@@ -115,7 +113,7 @@ var algorithms = map[Collective]map[string]algorithm{
 			partial: true,
 			scratch: hierarchicalScratch,
 		},
-		"recursive-halving": {version: 1, steps: recursiveHalvingSteps, partial: true, scratch: halvingScratch},
+		"recursive-halving": {version: 1, steps: recursiveHalvingSteps, partial: true, inOrder: true, scratch: halvingScratch},
 		"direct-grouped":    groupedReduction(groupedReduceScatterSteps, nil),
 	},
 	AllGather: {
@@ -172,7 +170,7 @@ var algorithms = map[Collective]map[string]algorithm{
 		"pairwise": {version: 1, steps: pairwiseAllToAllSteps, chunks: chunkPerPair, inOrder: true},
 		"direct":   {version: 2, steps: pairwiseAllToAllSteps, chunks: chunkPerPair},
 
-		"bruck": {version: 1, steps: bruckAllToAllSteps, chunks: chunkPerPair, forwards: true, scratch: bruckScratch},
+		"bruck": {version: 1, steps: bruckAllToAllSteps, chunks: chunkPerPair, inOrder: true},
 	},
 	Scan: {
 		"flat":  {version: 1, steps: flatScanSteps, chunks: oneChunk, inOrder: true},
@@ -182,7 +180,7 @@ var algorithms = map[Collective]map[string]algorithm{
 
 // groupedReduction returns a reduction that follows a GroupTree.
 func groupedReduction(steps func(rank int, s *Shape) []Step, chunks func(s *Shape) int) algorithm {
-	return algorithm{version: 1, steps: steps, chunks: chunks, partial: true, grouped: true, scratch: groupedScratch}
+	return algorithm{version: 1, steps: steps, chunks: chunks, partial: true, grouped: true, inOrder: true, scratch: groupedScratch}
 }
 
 // SendsPartialResults is like [Schedule.SendsPartialResults] but does not need a Schedule.

@@ -1,9 +1,6 @@
 package schedule
 
-import (
-	"math/bits"
-	"slices"
-)
+import "slices"
 
 // bruckSteps implements AllGather in ceil(log2(n)) rounds. In round k, rank r sends the blocks it
 // has to rank r-2^k and receives as many from rank r+2^k; the last round moves only the missing
@@ -83,12 +80,6 @@ func bruckBlocks(r, hop, n int) []int {
 		chunks = append(chunks, pairChunk(origin, (origin+d)%n, n))
 	}
 	return chunks
-}
-
-// bruckScratch allows for all blocks that a rank receives, because the rounds may overlap.
-func bruckScratch(sch *Schedule) Scratch {
-	rounds := bits.Len(uint(sch.Ranks - 1))
-	return Scratch{Chunks: rounds * (sch.Ranks / 2)}
 }
 
 // recursiveHalvingSteps implements ReduceScatter in ceil(log2(n)) rounds by running bruckSteps backward. A

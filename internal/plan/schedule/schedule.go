@@ -58,6 +58,9 @@ func (sch *Schedule) Hierarchical() bool { return sch.sharding != nil }
 // share memory.
 func (sch *Schedule) Direct() bool { return strings.HasPrefix(sch.Name, "direct") }
 
+// Grouped reports whether the algorithm follows a [GroupTree].
+func (sch *Schedule) Grouped() bool { return sch.grouped }
+
 // Mesh reports whether a rank may exchange messages with every other rank.
 func (sch *Schedule) Mesh() bool { return sch.Name == "flat" || sch.Name == "pairwise" }
 
@@ -102,11 +105,8 @@ func (sch *Schedule) SendsPartialResults() bool {
 	return SendsPartialResults(sch.Collective, sch.Name, sch.Ranks)
 }
 
-// ForwardsBlocks reports whether the schedule is an AllToAll in which ranks hold blocks of other pairs.
-func (sch *Schedule) ForwardsBlocks() bool { return sch.forwards }
-
 // Scratch bounds the scratch space that any rank needs to complete a reduction whose partial results
-// cannot be kept in the result buffer, or to forward blocks.
+// cannot be kept in the result buffer.
 type Scratch struct {
 	Chunks int // partial results held at a time
 	Peers  int // ranks whose messages are combined in one reduction, if there are many

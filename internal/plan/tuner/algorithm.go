@@ -37,7 +37,7 @@ type algorithm struct {
 	sharedMemory bool                    // requires shared memory within each host
 	multiHost    bool                    // requires more than one host
 	grouped      bool                    // follows the caches and sockets; see groups.go
-	smallOnly    bool                    // holds many blocks in scratch memory
+	logarithmic  bool                    // sends many blocks to each of log P peers, which suits only small calls
 	mesh         bool                    // requires a connection between every pair of ranks
 	cost         func(e *estimate) int64 // nanoseconds
 }
@@ -111,13 +111,13 @@ var algorithms = []algorithm{
 	{
 		name:        Bruck,
 		collectives: []schedule.Collective{schedule.AllToAll},
-		smallOnly:   true,
+		logarithmic: true,
 		cost:        (*estimate).bruckAllToAll,
 	},
 	{
 		name:        RecursiveHalving,
 		collectives: []schedule.Collective{schedule.ReduceScatter},
-		smallOnly:   true,
+		logarithmic: true,
 		cost:        (*estimate).recursiveHalving,
 	},
 	{
@@ -193,13 +193,10 @@ func (a *algorithm) withinHost() bool { return a.sharedMemory && !a.multiHost }
 // hierarchical reports whether a divides the data into shards.
 func (a *algorithm) hierarchical() bool { return a.multiHost && !a.grouped }
 
-// maxSmallBytes limits the total size for the algorithms that hold many blocks in scratch memory.
-const maxSmallBytes = 1 << 20
-
 // exclusionReason returns why a cannot be used for q, as a phrase to follow its name, or "".
 func (a *algorithm) exclusionReason(p *Profile, q *Query) string {
 	spansHosts := len(q.Hosts) > 1
-	needsEqualBlocks := a.smallOnly || (q.Collective.HasPairBlocks() && a.name != Pairwise)
+	needsEqualBlocks := a.logarithmic || (q.Collective.HasPairBlocks() && a.name != Pairwise)
 	switch {
 	case !a.implements(q.Collective):
 		return "is not implemented for " + q.Collective.String()
@@ -211,12 +208,15 @@ func (a *algorithm) exclusionReason(p *Profile, q *Query) string {
 		return "requires more than one host"
 	case q.Uneven && needsEqualBlocks:
 		return "does not support per-rank counts"
-	case a.smallOnly && q.Bytes > maxSmallBytes:
-		return fmt.Sprintf("is limited to %d bytes", maxSmallBytes)
 	case a.exceedsMeshLimit(q):
 		return fmt.Sprintf("requires a full mesh of connections, which is limited to %d ranks", program.MaxMeshRanks)
 	}
 
+	if a.logarithmic {
+		if reason := a.logarithmicExclusion(q); reason != "" {
+			return reason
+		}
+	}
 	if a.grouped {
 		if reason := a.groupedExclusion(p, q); reason != "" {
 			return reason
@@ -238,6 +238,26 @@ func (a *algorithm) exceedsMeshLimit(q *Query) bool {
 	}
 	avoidsMesh := a.name == Flat && q.usesBruck()
 	return !avoidsMesh
+}
+
+// maxInterleavedRanks limits the logarithmic algorithms if ranks that share memory are not consecutive.
+//
+// In a round, each rank sends up to half of the blocks before it receives any, but shared memory buffers only
+// 64 messages per pair. The ranks of a round would deadlock if they formed a cycle of full buffers. Among
+// consecutive ranks, a cycle spans at least half of all ranks, so it stays within a host only if it has room.
+const maxInterleavedRanks = 64
+
+// logarithmicExclusion is the part of exclusionReason that concerns the logarithmic algorithms. They must run
+// as a program.Sequence, in which the blocks for a remote peer share a message.
+func (a *algorithm) logarithmicExclusion(q *Query) string {
+	interleaved := q.Shared && !q.HostsConsecutive
+	switch {
+	case q.wireBytes(a.name) > program.MaxSmall:
+		return fmt.Sprintf("is limited to %d bytes", program.MaxSmall)
+	case interleaved && q.Ranks > maxInterleavedRanks:
+		return fmt.Sprintf("requires consecutive ranks on each host in a group of more than %d", maxInterleavedRanks)
+	}
+	return ""
 }
 
 // maxHierarchicalLocal limits the ranks per host of the hierarchical algorithms, which keeps their

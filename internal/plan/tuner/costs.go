@@ -1,5 +1,7 @@
 package tuner
 
+import "github.com/ringo-ccl/ringo/internal/plan/program"
+
 // This file has the cost of each algorithm. Most are the sum of three terms:
 //
 //	latency      rounds on the critical path × the fixed cost of a round
@@ -94,14 +96,22 @@ func (e *estimate) recursiveDoubling() int64 {
 
 // recursiveHalving estimates the first phase of halvingDoubling, for any P.
 func (e *estimate) recursiveHalving() int64 {
-	latency := rounds(e.ranks)*(e.roundLatency(1)+e.fingerprintTime()) + e.blockOverhead(e.ranks-1)
+	// If the sizes are powers of two, the last rounds pair the ranks of a host.
+	var localRounds int64
+	equalHosts := e.hosts*e.local == e.ranks
+	if e.multiHost && e.q.Shared && e.q.HostsConsecutive && equalHosts && isPowerOfTwo(e.ranks) {
+		localRounds = rounds(e.local)
+	}
+
+	remoteRounds := rounds(e.ranks) - localRounds
+	latency := remoteRounds*e.roundLatency(1) + localRounds*e.localBarrier() + e.blockOverhead(e.ranks-1)
 	return latency + e.transferTime(e.remoteBytes()) + e.reduceTime(e.remoteBytes())
 }
 
 // bruckAllToAll estimates log P rounds, each of which sends half of the blocks to a new partner.
 func (e *estimate) bruckAllToAll() int64 {
 	k := rounds(e.ranks)
-	latency := k*(e.roundLatency(1)+e.fingerprintTime()) + e.blockOverhead(k*e.ranks/2)
+	latency := k*e.roundLatency(1) + e.blockOverhead(k*e.ranks/2)
 	return latency + e.transferTime(k*e.n/2)
 }
 
@@ -146,8 +156,7 @@ func (e *estimate) queuingDelay() int64 {
 // remainderTime returns the extra time if the world size is not a power of two. Each excess rank
 // sends its whole input to a neighbor and receives the result from it.
 func (e *estimate) remainderTime() int64 {
-	isPowerOfTwo := e.ranks&(e.ranks-1) == 0
-	if isPowerOfTwo {
+	if isPowerOfTwo(e.ranks) {
 		return 0
 	}
 
@@ -222,6 +231,11 @@ func (e *estimate) hierarchical() int64 {
 		if e.q.Collective.Reduces() {
 			perPhase += e.roundLatency(1)
 		}
+	}
+
+	// The rivals of a small ReduceScatter send their fingerprints together with the data.
+	if e.q.Collective.ReducesBlocks() && e.n <= program.MaxSmall {
+		perPhase += e.fingerprintTime()
 	}
 
 	// The owner of a shard exchanges each chunk with each local peer. The fixed cost counts for all

@@ -152,3 +152,5 @@ func psToNS(bytes, ps int64) int64 {
 
 // rounds returns ceil(log2(ranks)).
 func rounds(ranks int64) int64 { return int64(bits.Len64(uint64(ranks - 1))) }
+
+func isPowerOfTwo(n int64) bool { return n&(n-1) == 0 }

@@ -3,6 +3,7 @@ package tuner
 import (
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
@@ -162,9 +163,15 @@ func (n *Network) load(q *Query, algorithm string) load {
 		root:         q.Root,
 		bruck:        algorithm == Flat && q.usesBruck(),
 		partialWidth: 1,
+		finalWidth:   1,
 	}
 	if q.widens(algorithm) {
 		key.partialWidth = int64(q.PartialBytes / q.Bytes)
+
+		// A small call of these runs on a converted copy, so its results travel in the wider type too.
+		if (algorithm == RecursiveDoubling || algorithm == HostTree) && q.PartialBytes <= program.MaxSmall {
+			key.finalWidth = key.partialWidth
+		}
 	}
 	if cached, ok := n.loads[key]; ok {
 		return cached
@@ -197,8 +204,8 @@ type loadKey struct {
 	algorithm  string
 	root       int
 	bruck      bool
-	// Size on the wire of unfinished elements, relative to their size in the buffers.
-	partialWidth int64
+	// Size on the wire of unfinished and finished elements, relative to their size in the buffers.
+	partialWidth, finalWidth int64
 }
 
 // A load is the traffic of the busiest link at each level, in units of 1/chunks of the data.

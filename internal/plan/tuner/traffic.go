@@ -27,7 +27,7 @@ func (c *counter) send(from, to, partial, final int) {
 		return
 	}
 
-	units := int64(partial)*c.partialWidth + int64(final)
+	units := int64(partial)*c.partialWidth + int64(final)*c.finalWidth
 	c.out[fromDomain] += units
 	c.in[toDomain] += units
 }
@@ -80,7 +80,7 @@ func (c *counter) bruckAllGather() (chunks int) {
 	for host, ranks := range exchange.Hosts {
 		for _, round := range exchange.Rounds(host, 0) { // all ranks of a host receive the same inputs
 			for index, rank := range ranks {
-				c.send(round.Senders[index%len(round.Senders)], rank, 0, round.In.Len())
+				c.send(round.Senders[index%len(round.Senders)], rank, round.In.Len(), 0)
 			}
 		}
 	}
