@@ -43,6 +43,14 @@ func exactCases(rnd *rand.Rand, ranks int, collectives []schedule.Collective, co
 	return cases
 }
 
+// largeCount returns count, or less if time is short. Every rank computes its expected result from all inputs.
+func largeCount(count int) int {
+	if testing.Short() || testenv.Race {
+		return count / 8
+	}
+	return count
+}
+
 // runCasesAndExplain is like runCases, but first checks the algorithms of some requests.
 func runCasesAndExplain(t *testing.T, configs []allreduce.Config, cases []matrixCase, want map[string]allreduce.Request) {
 	requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
@@ -67,7 +75,7 @@ func TestLargeHost(t *testing.T) {
 	const ranks = 18
 	rnd := testenv.Rand(t)
 	collectives := []schedule.Collective{schedule.AllReduce, schedule.Reduce, schedule.Broadcast, schedule.AllGather, schedule.ReduceScatter}
-	cases := exactCases(rnd, ranks, collectives, 3, 2000+rnd.IntN(2000), iterations(20_000, 80_000))
+	cases := exactCases(rnd, ranks, collectives, 3, 2000+rnd.IntN(2000), largeCount(80_000))
 	for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter} {
 		cases = append(cases, conversionCases(rnd, c, ranks, 500)...)
 	}
@@ -93,7 +101,7 @@ func TestGroupedAlgorithmsOnRequest(t *testing.T) {
 	}) {
 		c := withAlgorithm(onLargeHost(), algorithm)
 		c.Drivers = []transport.Driver{shmDriver(), inprocDriver()}
-		runCases(t, sameConfigs(ranks, c), exactCases(rnd, ranks, collectives, 0, 1, 1000, iterations(30_000, 150_000)))
+		runCases(t, sameConfigs(ranks, c), exactCases(rnd, ranks, collectives, 0, 1, 1000, largeCount(150_000)))
 	}
 }
 
