@@ -57,10 +57,11 @@ func (c *conn) progressRecvs() (moved int) {
 			break
 		}
 		if c.shouldReadAhead() {
-			if ok := c.readAhead(); !ok {
+			limit := c.readAheadLimit()
+			if ok := c.readAhead(limit); !ok {
 				break
 			}
-			drained = len(c.rx.buffered) < readAheadSize
+			drained = len(c.rx.buffered) < limit
 		}
 
 		n, more := c.readOnce()
@@ -78,15 +79,24 @@ func (c *conn) shouldReadAhead() bool {
 	return atFrameStart && c.recvs.at(0).Len <= maxBufferedRecv
 }
 
-// readAhead fills the empty rx.buffered from the socket and reports whether it read anything.
-func (c *conn) readAhead() bool {
+// readAheadLimit returns the number of bytes to read ahead. If a large receive follows the small one, as data
+// follows a fingerprint, it stops where that payload should begin, which would otherwise be copied twice.
+func (c *conn) readAheadLimit() int {
+	if c.recvs.n > 1 && c.recvs.at(1).Len > maxBufferedRecv {
+		return wire.FrameSize + c.recvs.at(0).Len + wire.FrameSize
+	}
+	return readAheadSize
+}
+
+// readAhead reads up to limit bytes into the empty rx.buffered and reports whether there were any.
+func (c *conn) readAhead(limit int) bool {
 	rx := &c.rx
 	if rx.readBuf == nil {
 		rx.readBuf = make([]byte, readAheadSize)
 	}
 
-	n, err := c.readBytes(rx.readBuf)
-	if ok := c.checkRead(n, err, len(rx.readBuf)); !ok {
+	n, err := c.readBytes(rx.readBuf[:limit])
+	if ok := c.checkRead(n, err, limit); !ok {
 		return false
 	}
 	rx.buffered = rx.readBuf[:n]
