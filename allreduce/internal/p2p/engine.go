@@ -134,8 +134,19 @@ func (e *Engine) Do(ctx context.Context, messages []Message) (Status, error) {
 	defer e.Unlock()
 
 	if len(messages) == 1 {
-		if status, done, err := e.doImmediate(ctx, &messages[0]); done {
-			return status, err
+		m := &messages[0]
+		if p := e.immediatePeer(ctx, m); p != nil {
+			if m.Kind == Send && e.trySend(p, m) {
+				return Status{}, e.finishSend(ctx, p, m)
+			}
+
+			var h header
+			if m.Kind != Send && e.tryRecv(p, m, &h) {
+				if err := e.finishRecv(ctx, p, m, h.size); err != nil {
+					return Status{}, err
+				}
+				return Status{Source: p.rank, Tag: h.tag, Type: h.datatype, Bytes: h.size}, nil
+			}
 		}
 	}
 	return e.doQueued(ctx, messages)

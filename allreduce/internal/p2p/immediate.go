@@ -22,49 +22,39 @@ import (
 // microseconds, during which the Engine stays locked.
 const bodyPolls = 256
 
-// doImmediate implements Do for a single message. If done is false, the caller must submit m.
-func (e *Engine) doImmediate(ctx context.Context, m *Message) (status Status, done bool, err error) {
-	p := e.immediatePeer(ctx, m)
-	if p == nil {
-		return Status{}, false, nil
-	}
-
-	var size int
-	var number uint64
-	if m.Kind == Send {
-		done = e.trySend(p, m)
-		size = m.Data.Len()
-		number = p.sent
-	} else {
-		status, done = e.tryRecv(p, m)
-		size = status.Bytes
-		number = p.arrived
-	}
-	if !done {
-		return Status{}, false, nil
-	}
-
+// finishSend completes m after trySend has succeeded.
+func (e *Engine) finishSend(ctx context.Context, p *peer, m *Message) error {
+	size := m.Data.Len()
 	if size > MaxBuffered && !e.tryShortBody(p, m, size) {
-		o := e.newBodyOp(p, m, size, number)
-		if completed := e.tryBody(o); !completed {
-			if err := e.awaitBody(ctx, o); err != nil {
-				return Status{}, true, err
-			}
-			return status, true, nil
+		if o := e.newBodyOp(p, m, size, p.sent); !e.tryBody(o) {
+			return e.awaitBody(ctx, o)
 		}
 	}
 
-	e.recordReceive()
-	if m.Kind == Send {
-		e.cfg.Recorder.EndedUntimed(observe.Send, number, p.rank, size)
-	} else {
-		e.unrecorded = unrecordedReceive{number: number, peer: p.rank, bytes: size}
-		e.returnCredit(p)
-	}
 	if p.active { // a request has been posted
 		e.settle()
 	}
-	return status, true, nil
+	e.recordReceive()
+	e.cfg.Recorder.EndedUntimed(observe.Send, p.sent, p.rank, size)
+	return nil
+}
+
+// finishRecv completes m after tryRecv has matched it with a message of size bytes.
+func (e *Engine) finishRecv(ctx context.Context, p *peer, m *Message, size int) error {
+	if size > MaxBuffered && !e.tryShortBody(p, m, size) {
+		if o := e.newBodyOp(p, m, size, p.arrived); !e.tryBody(o) {
+			return e.awaitBody(ctx, o)
+		}
+	}
+
+	e.unrecorded = unrecordedReceive{number: p.arrived, peer: p.rank, bytes: size}
+	if e.isCreditDue(p) && !p.inject(&header{kind: statusPacket}, nil) {
+		e.activate(p)
+	}
+	if p.active {
+		e.settle()
+	}
+	return nil
 }
 
 // immediatePeer returns the peer of m if m may skip the queues, and otherwise nil.
@@ -156,13 +146,6 @@ func (e *Engine) postInline(p *peer, h *header, inline []byte) bool {
 	return true
 }
 
-// returnCredit sends p a status packet if one is due.
-func (e *Engine) returnCredit(p *peer) {
-	if e.isCreditDue(p) && !p.inject(&header{kind: statusPacket}, nil) {
-		e.activate(p)
-	}
-}
-
 // peek receives the status packets that are next from p, and decodes the header of the following packet into
 // h without receiving it. It reports whether that is a valid message packet. No packet with flags is touched.
 func (e *Engine) peek(p *peer, h *header, wait bool) bool {
@@ -201,37 +184,32 @@ func (e *Engine) extract(p *peer, h *header, inline []byte) bool {
 	return true
 }
 
-// tryRecv receives the next header from p, with any inline data, if its message matches m. It reports
+// tryRecv receives the next header from p into h, and any inline data, if its message matches m. It reports
 // whether it did.
-func (e *Engine) tryRecv(p *peer, m *Message) (Status, bool) {
+func (e *Engine) tryRecv(p *peer, m *Message, h *header) bool {
 	// For an announcement it is better to have submitted m by the time it arrives.
 	maySucceed := (m.Kind == Recv && m.Data.Len() <= e.eagerLimit) || (m.Kind == RecvUpTo && m.Alloc == nil)
 	if !maySucceed || !p.stored.empty() {
-		return Status{}, false
+		return false
 	}
 
 	e.recordReceive()
-	var h header
-	if !e.peek(p, &h, true) {
-		return Status{}, false
-	}
-	status := Status{Source: p.rank, Tag: h.tag, Type: h.datatype, Bytes: h.size}
-	if !m.accepts(h.tag) || !m.fits(status) {
-		return Status{}, false
+	if !e.peek(p, h, true) || !m.accepts(h.tag) || !m.fits(Status{Type: h.datatype, Bytes: h.size}) {
+		return false
 	}
 
 	var inline []byte
 	if h.size <= MaxBuffered {
 		inline = m.Data.Bytes()[:h.size]
 	}
-	if !e.extract(p, &h, inline) {
-		return Status{}, false
+	if !e.extract(p, h, inline) {
+		return false
 	}
 
 	p.arrived++
 	p.used += uint32(h.charge())
 	p.matched += uint32(h.charge())
-	return status, true
+	return true
 }
 
 // tryShortBody sends or receives the size bytes that follow the header of m, if the connection can do that
