@@ -9,6 +9,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"runtime"
+	"strings"
 	"syscall"
 	"time"
 
@@ -54,18 +55,41 @@ func runScenario(scenario string) int {
 	return 0
 }
 
-// printJoinAllocation prints the number of bytes that Join allocates.
+// printJoinAllocation prints the number of bytes that Join allocates for the records of the members.
 func printJoinAllocation() error {
-	var before, after runtime.MemStats
-	runtime.ReadMemStats(&before)
+	runtime.MemProfileRate = 1
 	g, err := allreduce.Join(context.Background(), allreduce.Config{})
 	if err != nil {
 		return err
 	}
-	runtime.ReadMemStats(&after)
 
-	fmt.Println(after.TotalAlloc - before.TotalAlloc)
+	runtime.GC() // completes the profile
+	count, _ := runtime.MemProfile(nil, true)
+	records := make([]runtime.MemProfileRecord, 2*count)
+	count, _ = runtime.MemProfile(records, true)
+
+	var bytes int64
+	for _, r := range records[:count] {
+		if handlesRecords(r.Stack()) {
+			bytes += r.AllocBytes
+		}
+	}
+	fmt.Println(bytes)
 	return g.Close()
+}
+
+// handlesRecords reports whether the innermost function of the library in stack belongs to package membership or
+// bootstrap. That omits the state for each local peer, of which there are at most 64.
+func handlesRecords(stack []uintptr) bool {
+	frames := runtime.CallersFrames(stack)
+	for more := true; more; {
+		var frame runtime.Frame
+		frame, more = frames.Next()
+		if strings.HasPrefix(frame.Function, "github.com/ringo-ccl/ringo/") {
+			return strings.Contains(frame.Function, "/membership.") || strings.Contains(frame.Function, "/bootstrap.")
+		}
+	}
+	return false
 }
 
 // failRank1 makes rank 1 exit with status 7, or kill itself, once the other two ranks are ready for

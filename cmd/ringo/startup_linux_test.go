@@ -13,8 +13,8 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cmdtest"
 )
 
-// joinAllocation returns the median number of bytes that a rank allocates in Join. Unlike the mean, it omits
-// the ranks that coordinate the others.
+// joinAllocation returns the median number of bytes that a rank allocates for records in Join. Unlike
+// the mean, it omits the ranks that coordinate the others.
 func joinAllocation(t *testing.T, ranks int) int {
 	cmd := execute(t, "join-allocation", "-np", strconv.Itoa(ranks), "--label=false")
 	cmd.Env = append(cmd.Env, "GOMAXPROCS=1") // at both sizes, however many CPUs there are
@@ -38,8 +38,8 @@ func joinAllocation(t *testing.T, ranks int) int {
 // because they can be counted on a busy machine.
 func TestJoinCostPerPeer(t *testing.T) {
 	const (
-		small, large = 8, 56
-		limit        = 5000 // bytes per peer, including those for sharing memory with it
+		small, large = 4, 36
+		limit        = 2500 // bytes per peer
 	)
 	perPeer := (joinAllocation(t, large) - joinAllocation(t, small)) / (large - small)
 	t.Logf("Join allocates %d bytes per peer", perPeer)
