@@ -50,6 +50,11 @@ func CompileBruck(sched *schedule.Schedule, rank int) *Program {
 	b := bruckSequencer{rank: rank, origins: slices.Concat(exchange.Hosts...)}
 	b.reduces = sched.Collective.Reduces()
 
+	// A rank receives each input once and forwards about as many. Growing these slices would take several
+	// times their size, on every rank of a host.
+	b.Steps = make([]Step, 0, 2*sched.Ranks)
+	b.Receives = make([]*Message, 0, sched.Ranks)
+
 	peers := slices.DeleteFunc(slices.Clone(local), func(r int) bool { return r == rank })
 	b.sendInput(rank, peers)
 	for _, peer := range peers {
@@ -126,7 +131,7 @@ func (b *bruckSequencer) receiveInput(origin, peer int) {
 
 // reduceInputs appends a step that reduces the inputs of the first ranks into the result.
 func (b *bruckSequencer) reduceInputs(ranks int) {
-	s := Step{Kind: Reduce, To: Location{In: Result}, Finish: true}
+	s := Step{Kind: Reduce, From: make([]Operand, 0, ranks), To: Location{In: Result}, Finish: true}
 	for origin := range ranks {
 		_, from := b.input(origin)
 		s.From = append(s.From, Operand{Location: from})

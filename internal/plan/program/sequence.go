@@ -1,6 +1,7 @@
 package program
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
@@ -387,7 +388,6 @@ func (b *sequencer) finish() *Sequence {
 			m.First = !sentTo[m.Peer]
 			sentTo[m.Peer] = true
 			s.Uses |= linkTo(m.Peer)
-			b.Peers = append(b.Peers, m.Peer)
 		}
 		for _, from := range s.From {
 			if m := from.Message; m != nil {
@@ -395,7 +395,6 @@ func (b *sequencer) finish() *Sequence {
 				m.First = !receivedFrom[m.Peer]
 				receivedFrom[m.Peer] = true
 				s.Uses |= linkFrom(m.Peer)
-				b.Peers = append(b.Peers, m.Peer)
 			}
 		}
 	}
@@ -406,6 +405,7 @@ func (b *sequencer) finish() *Sequence {
 		b.Steps[i].Later = later
 	}
 
+	b.Peers = slices.AppendSeq(slices.Collect(maps.Keys(sentTo)), maps.Keys(receivedFrom))
 	slices.Sort(b.Peers)
 	b.Peers = slices.Compact(b.Peers)
 	return new(b.Sequence)
