@@ -163,12 +163,16 @@ type ImmediateConn interface {
 	Conn
 	// TrySend sends header followed by payload as one message, with the given Seq and a Tag of 0.
 	TrySend(header, payload []byte, seq uint32) (ok bool)
-	// Peek returns the length and the Seq of the next message and copies as many of its first bytes as fit
-	// to header, without receiving it. If wait is set, it may poll for a few microseconds.
-	Peek(header []byte, wait bool) (n int, seq uint32, ok bool)
-	// TryRecv receives the next message if it has exactly skip+len(payload) bytes. It discards the first
-	// skip of them, and stores the others in payload.
-	TryRecv(skip int, payload []byte) (ok bool)
+	// TryRecv copies the first len(header) bytes of the next message to header, and receives the others
+	// where p says. If wait is set, it may poll for a few microseconds.
+	TryRecv(header []byte, p Placer, wait bool) (ok bool)
+}
+
+// A Placer decides from its header whether and where an [ImmediateConn] receives a message.
+type Placer interface {
+	// Place returns the buffer for the n bytes after the header of the message with the given Seq. The
+	// message is received only if ok is set and payload has exactly n bytes. Place must not use the transport.
+	Place(n int, seq uint32) (payload []byte, ok bool)
 }
 
 // Request describes one send or receive.

@@ -235,6 +235,11 @@ func TestLinkMemoryBound(t *testing.T) {
 	}
 }
 
+// placeIn is a [transport.Placer] that accepts every message.
+type placeIn []byte
+
+func (b placeIn) Place(n int, _ uint32) ([]byte, bool) { return b[:n], true }
+
 // A slot that a faulty peer has written gives an error, not a panic or an access outside the ring.
 func TestLinkRejectsInvalidSlots(t *testing.T) {
 	const size = 1000
@@ -249,9 +254,7 @@ func TestLinkRejectsInvalidSlots(t *testing.T) {
 		require.True(t, from.TrySend(nil, buf, 0))
 		corrupt(to.rx.Peek())
 
-		_, _, peeked := to.Peek(buf, 1)
-		assert.False(t, peeked, name)
-		assert.False(t, to.TryRecv(0, buf), name)
+		assert.False(t, to.TryRecv(nil, placeIn(buf), 1), name)
 		_, _, err := to.Recv(buf)
 		assert.ErrorIs(t, err, transport.ErrProtocol, name)
 	}

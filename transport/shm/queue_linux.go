@@ -299,27 +299,23 @@ func (l *link) consume() {
 	l.wakePeer(wakeForSend)
 }
 
-// decodeWhole is like decode, but accepts only a message that consists of a single fragment. s may be nil.
-func (rx *receiver) decodeWhole(f *fragment, s *lane.Slot) bool {
-	return s != nil && rx.decode(f, s) && f.kind != offerSlot && f.size() == f.Len
-}
-
-// Peek implements [stream.Link]. Like TryRecv, it leaves all but single fragments to Recv, including errors.
-func (l *link) Peek(header []byte, polls int) (n int, seq uint32, ok bool) {
-	var f fragment
-	if !l.rx.decodeWhole(&f, l.rx.Poll(polls, true)) {
-		return 0, 0, false
-	}
-
-	f.copyTo(header, 0)
-	return f.Len, f.Seq, true
-}
-
-// TryRecv implements [stream.Link].
-func (l *link) TryRecv(skip int, payload []byte) bool {
-	var f fragment
-	if !l.rx.decodeWhole(&f, l.rx.Peek()) || f.Len != skip+len(payload) {
+// TryRecv implements [stream.Link]. It receives only a message that consists of a single fragment, and leaves
+// everything else to Recv, including errors.
+func (l *link) TryRecv(header []byte, p transport.Placer, polls int) bool {
+	s := l.rx.Poll(polls, true)
+	if s == nil {
 		return false
 	}
-	return l.takeFragment(&f, payload, skip) == nil
+	var f fragment
+	wholeMessage := l.rx.decode(&f, s) && f.kind != offerSlot && f.size() == f.Len
+	if !wholeMessage || f.Len < len(header) {
+		return false
+	}
+
+	if copied := copy(header, f.inline); copied < len(header) {
+		copy(header[copied:], f.staged)
+	}
+	n := f.Len - len(header)
+	payload, ok := p.Place(n, f.Seq)
+	return ok && len(payload) == n && l.takeFragment(&f, payload, len(header)) == nil
 }

@@ -296,6 +296,11 @@ func checkDuplex(f *fixture) {
 	dst.wantBytes("a message that waited for its receive", 0, src.data)
 }
 
+// A placerFunc is a function that implements [transport.Placer].
+type placerFunc func(n int, seq uint32) ([]byte, bool)
+
+func (f placerFunc) Place(n int, seq uint32) ([]byte, bool) { return f(n, seq) }
+
 // checkImmediate tests rule 32 (Immediate): the optional transport.ImmediateConn methods keep the
 // order of messages when they are mixed with requests, and a failed attempt has no effect.
 func checkImmediate(f *fixture) {
@@ -330,26 +335,27 @@ func checkImmediate(f *fixture) {
 			f.await(a.sendTagged(src, off, length, seq, 0))
 		}
 
-		equal(f, "result of TryRecv with a short buffer", receiver.TryRecv(0, buf[:length-1]), false)
-		equal(f, "result of TryRecv with a long buffer", receiver.TryRecv(1, buf[:length]), false)
-
 		// The receiver divides the message at another place than the sender.
-		skip := min(off%50, length)
-		if n, gotSeq, ok := receiver.Peek(buf[:skip], seq%2 == 0); ok {
-			equal(f, "length from Peek", n, length)
-			equal(f, "Seq from Peek", gotSeq, seq)
+		skip := min(off%50, length-1)
+		tryRecv := func(end int, accept bool) bool {
+			return receiver.TryRecv(buf[:skip], placerFunc(func(n int, gotSeq uint32) ([]byte, bool) {
+				equal(f, "length of the payload", n, length-skip)
+				equal(f, "Seq", gotSeq, seq)
+				return buf[skip:end], accept
+			}), seq%2 == 0)
+		}
+		equal(f, "result of TryRecv with a short buffer", tryRecv(length-1, true), false)
+		equal(f, "result of TryRecv with a long buffer", tryRecv(length+1, true), false)
+		equal(f, "result of TryRecv that is declined", tryRecv(length, false), false)
 
-			// Every fifth message goes to a posted receive, as does any that Peek or TryRecv declines.
-			if seq%5 != 0 && receiver.TryRecv(skip, buf[skip:length]) {
-				equal(f, "message from Peek and TryRecv", string(buf[:length]), string(message))
-				continue
-			}
+		// Every fifth message goes to a posted receive, as does any that TryRecv declines.
+		if seq%5 != 0 && tryRecv(length, true) {
+			equal(f, "message from TryRecv", string(buf[:length]), string(message))
+			continue
 		}
 
 		recv := b.recv(dst, 0, size)
-		_, _, peeked := receiver.Peek(buf, false)
-		equal(f, "result of Peek behind a posted receive", peeked, false)
-		equal(f, "result of TryRecv behind a posted receive", receiver.TryRecv(0, buf[:length]), false)
+		equal(f, "result of TryRecv behind a posted receive", tryRecv(length, true), false)
 		f.await(recv)
 		equal(f, "Seq", recv.got.Seq, seq)
 		dst.wantBytes("message contents", 0, message)

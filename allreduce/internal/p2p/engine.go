@@ -85,7 +85,9 @@ type Engine struct {
 	queues       map[reduce.Device]*staging.Queue
 	eventPending bool // the latest step has found a WaitEvent incomplete
 
-	unrecorded unrecordedReceive
+	packetPlacer packetPlacer
+	bodyPlacer   bodyPlacer
+	unrecorded   unrecordedReceive
 
 	pool         bufferPool
 	freeOps      freeList[op]
@@ -99,6 +101,7 @@ func New(cfg Config) *Engine {
 		eagerLimit: eagerLimit(cfg.Size),
 		window:     windowSize(cfg.Size),
 	}
+	e.packetPlacer.e = e
 	e.Heap = cfg.Heap
 	e.OnHandoff = e.driveInBackground
 	return e
@@ -139,13 +142,8 @@ func (e *Engine) Do(ctx context.Context, messages []Message) (Status, error) {
 			if m.Kind == Send && e.trySend(p, m) {
 				return Status{}, e.finishSend(ctx, p, m)
 			}
-
-			var h header
-			if m.Kind != Send && e.tryRecv(p, m, &h) {
-				if err := e.finishRecv(ctx, p, m, h.size); err != nil {
-					return Status{}, err
-				}
-				return Status{Source: p.rank, Tag: h.tag, Type: h.datatype, Bytes: h.size}, nil
+			if m.Kind != Send && e.tryRecv(p, m) {
+				return e.finishRecv(ctx, p, m)
 			}
 		}
 	}

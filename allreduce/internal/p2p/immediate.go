@@ -3,6 +3,7 @@ package p2p
 import (
 	"context"
 
+	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -39,11 +40,17 @@ func (e *Engine) finishSend(ctx context.Context, p *peer, m *Message) error {
 	return nil
 }
 
-// finishRecv completes m after tryRecv has matched it with a message of size bytes.
-func (e *Engine) finishRecv(ctx context.Context, p *peer, m *Message, size int) error {
+// finishRecv completes m after tryRecv has succeeded.
+func (e *Engine) finishRecv(ctx context.Context, p *peer, m *Message) (Status, error) {
+	h := &e.packetPlacer.header
+	tag, datatype, size := h.tag, h.datatype, h.size // another goroutine may overwrite h during awaitBody
+
 	if size > MaxBuffered && !e.tryShortBody(p, m, size) {
 		if o := e.newBodyOp(p, m, size, p.arrived); !e.tryBody(o) {
-			return e.awaitBody(ctx, o)
+			if err := e.awaitBody(ctx, o); err != nil {
+				return Status{}, err
+			}
+			return Status{Source: p.rank, Tag: tag, Type: datatype, Bytes: size}, nil
 		}
 	}
 
@@ -54,7 +61,7 @@ func (e *Engine) finishRecv(ctx context.Context, p *peer, m *Message, size int) 
 	if p.active {
 		e.settle()
 	}
-	return nil
+	return Status{Source: p.rank, Tag: tag, Type: datatype, Bytes: size}, nil
 }
 
 // immediatePeer returns the peer of m if m may skip the queues, and otherwise nil.
@@ -93,8 +100,7 @@ func (e *Engine) trySend(p *peer, m *Message) bool {
 		return false
 	}
 	if size+messageOverhead > e.credit(p) {
-		var next header
-		e.peek(p, &next, false) // for the status packets before it
+		e.readPackets(p, false)
 		if size+messageOverhead > e.credit(p) {
 			return false
 		}
@@ -146,47 +152,61 @@ func (e *Engine) postInline(p *peer, h *header, inline []byte) bool {
 	return true
 }
 
-// peek receives the status packets that are next from p, and decodes the header of the following packet into
-// h without receiving it. It reports whether that is a valid message packet. No packet with flags is touched.
-func (e *Engine) peek(p *peer, h *header, wait bool) bool {
+// A packetPlacer accepts status packets, and a message packet that matches its receive. It declines any packet
+// that is invalid or has flags. It is part of the Engine, because passing a local one would allocate.
+type packetPlacer struct {
+	e         *Engine
+	peer      *peer
+	receive   Message // only Kind, Tag, Type and Data are set
+	receiving bool    // otherwise it accepts no message
+	header    header  // of the latest packet
+}
+
+// Place implements [transport.Placer].
+func (pl *packetPlacer) Place(n int, seq uint32) (inline []byte, ok bool) {
+	p := pl.peer
+	if seq != p.in.completed || n > MaxBuffered {
+		return nil, false
+	}
+
+	h := &pl.header
+	*h = header{}
+	if err := pl.e.readHeader(p, h, p.slots[incomingSlot:][:headerSize+n]); err != nil || h.flags != 0 {
+		return nil, false
+	}
+	if h.kind != messagePacket || !pl.receiving {
+		return nil, h.kind == statusPacket
+	}
+
+	m := &pl.receive
+	if !m.accepts(h.tag) || !m.fits(Status{Type: h.datatype, Bytes: h.size}) {
+		return nil, false
+	}
+	return m.Data.Bytes()[:n], true
+}
+
+// readPackets receives packets from p while e.packetPlacer accepts them. It stops after a message packet, and
+// reports whether there was one.
+func (e *Engine) readPackets(p *peer, wait bool) bool {
 	if p.immediate == nil || p.in.outstanding() > 0 {
 		return false
 	}
 
-	slot := p.slots[incomingSlot:]
-	for {
-		n, seq, ok := p.immediate.Peek(slot[:headerSize], wait)
-		if !ok || seq != p.in.completed || n > slotSize {
-			return false
-		}
-
-		*h = header{}
-		if err := e.readHeader(p, h, slot[:n]); err != nil || h.flags != 0 {
-			return false
-		}
-		if h.kind != statusPacket {
-			return h.kind == messagePacket
-		}
-		if !e.extract(p, h, nil) {
-			return false
+	pl := &e.packetPlacer
+	pl.peer = p
+	for p.immediate.TryRecv(p.slots[incomingSlot:][:headerSize], pl, wait) {
+		p.in.skip()
+		e.noteReceived(p, &pl.header)
+		if pl.header.kind == messagePacket {
+			return true
 		}
 	}
+	return false
 }
 
-// extract receives the packet with the header h from peek, and reports whether it did.
-func (e *Engine) extract(p *peer, h *header, inline []byte) bool {
-	if !p.immediate.TryRecv(headerSize, inline) {
-		return false
-	}
-
-	p.in.skip()
-	e.noteReceived(p, h)
-	return true
-}
-
-// tryRecv receives the next header from p into h, and any inline data, if its message matches m. It reports
+// tryRecv receives the next header from p, and any inline data, if its message matches m. It reports
 // whether it did.
-func (e *Engine) tryRecv(p *peer, m *Message, h *header) bool {
+func (e *Engine) tryRecv(p *peer, m *Message) bool {
 	// For an announcement it is better to have submitted m by the time it arrives.
 	maySucceed := (m.Kind == Recv && m.Data.Len() <= e.eagerLimit) || (m.Kind == RecvUpTo && m.Alloc == nil)
 	if !maySucceed || !p.stored.empty() {
@@ -194,23 +214,34 @@ func (e *Engine) tryRecv(p *peer, m *Message, h *header) bool {
 	}
 
 	e.recordReceive()
-	if !e.peek(p, h, true) || !m.accepts(h.tag) || !m.fits(Status{Type: h.datatype, Bytes: h.size}) {
+	pl := &e.packetPlacer
+	pl.receive.Kind = m.Kind
+	pl.receive.Tag = m.Tag
+	pl.receive.Type = m.Type
+	pl.receive.Data = m.Data
+	pl.receiving = true
+	matched := e.readPackets(p, true)
+	pl.receiving = false
+	pl.receive.Data = mem.Memory{} // so that the caller's memory can be collected
+	if !matched {
 		return false
 	}
 
-	var inline []byte
-	if h.size <= MaxBuffered {
-		inline = m.Data.Bytes()[:h.size]
-	}
-	if !e.extract(p, h, inline) {
-		return false
-	}
-
+	h := &pl.header
 	p.arrived++
 	p.used += uint32(h.charge())
 	p.matched += uint32(h.charge())
 	return true
 }
+
+// A bodyPlacer accepts the fragment with the given Seq.
+type bodyPlacer struct {
+	data []byte
+	seq  uint32
+}
+
+// Place implements [transport.Placer].
+func (pl *bodyPlacer) Place(_ int, seq uint32) ([]byte, bool) { return pl.data, seq == pl.seq }
 
 // tryShortBody sends or receives the size bytes that follow the header of m, if the connection can do that
 // without a request. It reports whether it did.
@@ -226,8 +257,10 @@ func (e *Engine) tryShortBody(p *peer, m *Message, size int) bool {
 		}
 		p.out.skip()
 	} else {
-		_, seq, arrived := p.immediate.Peek(nil, true)
-		if !arrived || seq != p.in.completed || !p.immediate.TryRecv(0, data) {
+		e.bodyPlacer = bodyPlacer{data: data, seq: p.in.completed}
+		received := p.immediate.TryRecv(nil, &e.bodyPlacer, true)
+		e.bodyPlacer.data = nil
+		if !received {
 			return false
 		}
 		p.in.skip()

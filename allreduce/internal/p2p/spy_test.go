@@ -271,16 +271,11 @@ func (c spyImmediateConn) TrySend(header, payload []byte, seq uint32) bool {
 	return ok
 }
 
-func (c spyImmediateConn) Peek(header []byte, wait bool) (n int, seq uint32, ok bool) {
-	defer c.tr.acquire("Peek")()
-	return c.immediate.Peek(header, wait)
-}
-
-func (c spyImmediateConn) TryRecv(skip int, payload []byte) bool {
+func (c spyImmediateConn) TryRecv(header []byte, p transport.Placer, wait bool) bool {
 	defer c.tr.acquire(tryRecv)()
-	ok := c.immediate.TryRecv(skip, payload)
+	ok := c.immediate.TryRecv(header, p, wait)
 	if ok {
-		_ = c.tr.spy.call(tryRecv, mem.Bytes(payload)) // too late to fail
+		_ = c.tr.spy.call(tryRecv, mem.Bytes(header)) // too late to fail
 	}
 	return ok
 }

@@ -16,11 +16,10 @@ type Link interface {
 	// Recv advances the transfer of the next message into b. It is called with the same buffer
 	// until it returns Done.
 	Recv(b []byte) (Envelope, Progress, error)
-	// TrySend, Peek and TryRecv implement [transport.ImmediateConn]. They are called only between the
-	// messages of their direction. Peek checks for a message up to polls times.
+	// TrySend and TryRecv implement [transport.ImmediateConn]. They are called only between the
+	// messages of their direction. TryRecv checks for a message up to polls times.
 	TrySend(header, payload []byte, seq uint32) bool
-	Peek(header []byte, polls int) (n int, seq uint32, ok bool)
-	TryRecv(skip int, payload []byte) bool
+	TryRecv(header []byte, p transport.Placer, polls int) bool
 	// RequestWakeup asks the peer to make the socket readable when Send or Recv, respectively, can
 	// advance. It replaces the previous request.
 	RequestWakeup(send, recv bool)
@@ -122,7 +121,7 @@ func (c *conn) recvOnLink() (advanced bool, err error) {
 	return advanced, nil
 }
 
-// immediatePolls is the number of times that Peek checks for a message. That takes a few
+// immediatePolls is the number of times that TryRecv checks for a message. That takes a few
 // microseconds, which covers a round trip between two CPUs.
 const immediatePolls = 4000
 
@@ -139,26 +138,19 @@ func (c *conn) TrySend(header, payload []byte, seq uint32) bool {
 	return c.canBypass(&c.sends) && c.link.TrySend(header, payload, seq)
 }
 
-// Peek implements [transport.ImmediateConn]. It succeeds only on a link.
-func (c *conn) Peek(header []byte, wait bool) (n int, seq uint32, ok bool) {
+// TryRecv implements [transport.ImmediateConn]. It succeeds only on a link.
+func (c *conn) TryRecv(header []byte, p transport.Placer, wait bool) bool {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
 
 	if !c.canBypass(&c.recvs) {
-		return 0, 0, false
+		return false
 	}
 	polls := immediatePolls
 	if !wait || c.t.spinner.Oversubscribed { // the sender may be waiting for this CPU
 		polls = 1
 	}
-	return c.link.Peek(header, polls)
-}
-
-// TryRecv implements [transport.ImmediateConn]. It succeeds only on a link.
-func (c *conn) TryRecv(skip int, payload []byte) bool {
-	c.t.mu.Lock()
-	defer c.t.mu.Unlock()
-	return c.canBypass(&c.recvs) && c.link.TryRecv(skip, payload)
+	return c.link.TryRecv(header, p, polls)
 }
 
 // requestWakeups prepares the links for a sleep and reports whether they are still idle. It polls
