@@ -14,10 +14,11 @@ import (
 //	queue     | complete | complete | running | started | started | queued | ...
 //	calls      0          1          next                          len
 type batch struct {
-	candidates []candidate  // from collect, until Group.startBatch
-	calls      []*boundCall // those that have been started; the rest of the array holds spare ones
-	next       int          // index in calls of the first that has not run
-	span       addressRange // contains the buffers of all calls
+	candidates  []candidate  // from collect; those that have run or have not been started are zero
+	calls       []*boundCall // for the candidates that have been started; the rest of the array holds spare ones
+	next        int          // index in calls of the first that has not run
+	hasBindings bool         // see forget
+	span        addressRange // contains the buffers of all calls
 }
 
 // A candidate is a queued collective that may join the batch.
@@ -32,6 +33,7 @@ type addressRange struct{ start, end uintptr }
 // collect notes first and the collectives behind it as candidates, and returns their number. The caller holds the
 // lock of the queue, and must not complete them before Group.startBatch has returned.
 func (b *batch) collect(first *Work) int {
+	b.candidates = b.candidates[:0]
 	for w := first; w != nil && len(b.candidates) < pipeline.MaxStarted; w = w.collective.next {
 		if !w.collective.request.mayJoinBatch() {
 			break
@@ -52,38 +54,41 @@ func (r *Request) mayJoinBatch() bool {
 	return isPlain && isSmall && isOpen && !r.usesDevice()
 }
 
+// forget drops the references to the caller's memory. A batch keeps its bindings, because the next one probably
+// has the same buffers, but only as long as the group runs nothing else.
+func (b *batch) forget() {
+	for _, call := range b.calls[:cap(b.calls)] {
+		if call != nil {
+			call.binding.Release()
+		}
+	}
+	b.hasBindings = false
+}
+
 // remaining returns the number of started calls that have not run.
 func (b *batch) remaining() int { return len(b.calls) - b.next }
 
-// startBatch starts as many of the candidates as possible. An error has aborted the group.
-func (g *Group) startBatch(ctx context.Context) error {
+// startBatch starts as many of the candidates as possible, and drops the others. If the runner fails, it aborts the
+// group, and so the calls fail in their turn.
+func (g *Group) startBatch(ctx context.Context) {
 	b := &g.batch
-	if len(b.candidates) == 0 {
-		return nil
-	}
-	defer func() {
-		clear(b.candidates)
-		b.candidates = b.candidates[:0]
-	}()
-
-	// A span belongs to the running collective.
-	if len(b.candidates) == 1 || g.health.Err() != nil || g.mesh.Runner.Tracer().Detailed() {
-		return nil
-	}
-
 	b.calls = b.calls[:0]
 	b.next = 0
-	seq := g.health.Progress.Begun()
-	for i := range b.candidates {
-		seq++
-		started, err := g.startCandidate(i, seq)
-		if err != nil {
-			err = g.fail(ctx, err)
-			b.abandon()
-			return err
+
+	// A span belongs to the running collective, so spans rule out a batch.
+	if len(b.candidates) > 1 && g.health.Err() == nil && !g.mesh.Runner.Tracer().Detailed() {
+		if err := g.startCandidates(); err != nil {
+			_ = g.fail(ctx, err)
 		}
-		if !started {
-			break
+	}
+	clear(b.candidates[len(b.calls):])
+}
+
+func (g *Group) startCandidates() error {
+	first := g.health.Progress.Begun() + 1
+	for i := range g.batch.candidates {
+		if started, err := g.startCandidate(i, first+uint64(i)); !started || err != nil {
+			return err
 		}
 	}
 	return nil
@@ -112,6 +117,7 @@ func (g *Group) startCandidate(i int, seq uint64) (started bool, err error) {
 	started, err = g.mesh.Runner.Start(job)
 	if started {
 		b.calls = append(b.calls, call)
+		b.hasBindings = true
 	} else {
 		call.binding.Release()
 	}
@@ -164,24 +170,25 @@ func (a *addressRange) add(m mem.Memory) {
 	}
 }
 
-// runBatched is like dispatch for r, the request of the batch's next call.
-func (g *Group) runBatched(ctx context.Context, r *Request) error {
+// runBatch runs the next call of the batch, and the following ones as long as they need not wait. It returns how
+// many it has run. All but the last have succeeded.
+func (g *Group) runBatch() (ran int, err error) {
 	b := &g.batch
-	call := b.calls[b.next]
-	b.next++
+	for {
+		call := b.calls[b.next]
+		c := b.candidates[b.next]
+		b.candidates[b.next] = candidate{}
+		b.next++
+		ran++
 
-	err := g.health.Err()
-	if err == nil {
-		err = g.runCollective(ctx, r, call)
+		if err = g.health.Err(); err == nil {
+			err = g.runCollective(c.ctx, c.request, call)
+		}
+		if call.binding.Temporary() {
+			call.binding.Release()
+		}
+		if err != nil || !g.mesh.Runner.NextIsReady() {
+			return ran, err
+		}
 	}
-	call.binding.Release() // it would keep the caller's memory reachable
-	return err
-}
-
-// abandon drops the calls after the runner has failed, and so will never touch their buffers again.
-func (b *batch) abandon() {
-	for _, call := range b.calls {
-		call.binding.Release()
-	}
-	b.next = len(b.calls)
 }

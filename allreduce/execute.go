@@ -101,6 +101,9 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 
 	request, bound := g.resolve(r)
 	if request.persistent == nil { // Prepare has compiled the others
+		if g.batch.hasBindings {
+			g.batch.forget()
+		}
 		if err := g.selectCall(bound, request); err != nil {
 			return err
 		}
@@ -207,7 +210,7 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 	// that has skipped a call.
 	compiled := &b.compiled
 	job := &compiled.Job
-	seq := g.health.Progress.Begin(&compiled.Fingerprint)
+	seq := g.health.Progress.Begin(compiled.Kind, compiled.Fingerprint.Bytes, compiled.Fingerprint.CountsHash)
 	g.health.Digest.Add(compiled.Hash)
 	job.SetSeq(seq)
 

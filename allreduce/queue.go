@@ -27,9 +27,10 @@ type queue struct {
 	// The Tracker's lock guards the following fields.
 	lifecycle.Tracker
 	head, tail   *Work
-	running      bool // head is running
-	batched      int  // number of collectives, from head on, whose buffers a batch may be using
-	advanced     bool // a collective has completed since the latest handoff
+	spare        []*Request // for the copies of queued requests, so that a Work does not have to hold one
+	running      bool       // head is running
+	batched      int        // number of collectives, from head on, whose buffers a batch may be using
+	advanced     bool       // a collective has completed since the latest handoff
 	workerActive bool
 	closed       bool
 }
@@ -45,8 +46,8 @@ type queuedCollective struct {
 // lifecycle.HandoffDelay. Waking it is then a negligible part of the collective, even if Wait follows at once.
 const largeRequest = 16 << 20
 
-// requestPool holds the copies of queued requests, so that a Work does not have to.
-var requestPool = sync.Pool{New: func() any { return new(Request) }}
+// maxSpareRequests limits queue.spare.
+const maxSpareRequests = 256
 
 // enqueue begins w as a run of r, behind the other collectives of g.
 func (g *Group) enqueue(ctx context.Context, w *Work, r *Request) {
@@ -54,21 +55,13 @@ func (g *Group) enqueue(ctx context.Context, w *Work, r *Request) {
 		g.hooks.Queued()
 	}
 
-	// r may be on the caller's stack.
-	var request *Request
-	if p := r.persistent; p != nil {
-		request = &p.request
-	} else {
-		request = requestPool.Get().(*Request)
-		*request = *r
-	}
 	resources := r.resources()
 
 	q := &g.queue
 	q.Lock()
 	defer q.Unlock()
 
-	w.collective = queuedCollective{g: g, request: request}
+	w.collective = queuedCollective{g: g, request: q.retain(r)}
 	q.Begin(ctx, &w.op, &w.collective, resources)
 	q.push(w)
 	switch {
@@ -79,6 +72,23 @@ func (g *Group) enqueue(ctx context.Context, w *Work, r *Request) {
 	case !q.workerActive:
 		q.ScheduleHandoff()
 	}
+}
+
+// retain returns a copy of r, which may be on the caller's stack. The caller holds the lock.
+func (q *queue) retain(r *Request) *Request {
+	if p := r.persistent; p != nil {
+		return &p.request
+	}
+
+	var request *Request
+	if last := len(q.spare) - 1; last >= 0 {
+		request = q.spare[last]
+		q.spare = q.spare[:last]
+	} else {
+		request = new(Request)
+	}
+	*request = *r
+	return request
 }
 
 // Expire implements [lifecycle.Owner]. The other ranks will wait for the collective, so it cannot simply
@@ -169,19 +179,23 @@ func (g *Group) runNext(awaited *Work, ctxDone <-chan struct{}) (ran bool) {
 		return false
 	}
 
-	err := g.dispatchHead()
+	completed, err := g.dispatchHead()
 	q.advanced = true
-	q.remove(w, err)
+	for range completed - 1 {
+		q.remove(q.head, nil)
+	}
+	q.remove(q.head, err)
 	return true
 }
 
-// dispatchHead runs the first queued collective. The caller holds g.mu, and the queue's lock, which is
-// released meanwhile.
-func (g *Group) dispatchHead() error {
+// dispatchHead runs the first queued collective, and possibly more of its batch. It returns their number and the
+// error of the last. The caller holds g.mu, and the queue's lock, which is released meanwhile.
+func (g *Group) dispatchHead() (completed int, err error) {
 	q := &g.queue
 	ctx := q.head.op.Context()
 	request := q.head.collective.request
-	if q.batched == 0 && q.head != q.tail {
+	startsBatch := q.batched == 0 && q.head != q.tail
+	if startsBatch {
 		q.batched = g.batch.collect(q.head)
 	}
 
@@ -193,13 +207,13 @@ func (g *Group) dispatchHead() error {
 		q.batched = g.batch.remaining()
 	}()
 
-	if err := g.startBatch(ctx); err != nil {
-		return err
+	if startsBatch {
+		g.startBatch(ctx)
 	}
 	if g.batch.remaining() > 0 {
-		return g.runBatched(ctx, request)
+		return g.runBatch()
 	}
-	return g.dispatch(ctx, request)
+	return 1, g.dispatch(ctx, request)
 }
 
 // next returns the first queued collective, if there is one that a caller may run while it waits for
@@ -284,9 +298,9 @@ func (q *queue) remove(w *Work, err error) {
 		q.busy.Store(false)
 	}
 
-	if request := w.collective.request; request.persistent == nil {
+	if request := w.collective.request; request.persistent == nil && len(q.spare) < maxSpareRequests {
 		*request = Request{}
-		requestPool.Put(request)
+		q.spare = append(q.spare, request)
 	}
 	w.collective = queuedCollective{}
 	w.op.Finish(err)

@@ -13,9 +13,14 @@ type Work struct {
 	op lifecycle.Operation
 
 	// One of these is used, depending on the request.
-	isP2P      bool
-	transfer   p2p.Transfer
+	transfer   *p2p.Transfer // nil for a collective
 	collective queuedCollective
+}
+
+// A messageWork is a Work and its transfer in one allocation.
+type messageWork struct {
+	work     Work
+	transfer p2p.Transfer
 }
 
 // Start validates r, queues it and returns immediately. The collectives of a group take effect in the order
@@ -48,7 +53,7 @@ func (g *Group) start(ctx context.Context, r *Request) (*Work, error) {
 
 	w := g.newWork(r)
 	if r.isP2P() {
-		g.p2p.Start(ctx, &w.transfer, &w.op, messages, r.resources())
+		g.p2p.Start(ctx, w.transfer, &w.op, messages, r.resources())
 		g.p2p.Watch(ctx, &w.op)
 	} else {
 		g.enqueue(ctx, w, r)
@@ -69,7 +74,14 @@ func (g *Group) newWork(r *Request) *Work {
 			return w
 		}
 	}
-	return &Work{g: g, isP2P: r.isP2P()}
+	if !r.isP2P() {
+		return &Work{g: g}
+	}
+
+	m := new(messageWork)
+	m.work.g = g
+	m.work.transfer = &m.transfer
+	return &m.work
 }
 
 // Wait waits for the operation to complete and returns its error. If ctx is done first, Wait returns
@@ -78,7 +90,7 @@ func (g *Group) newWork(r *Request) *Work {
 // Wait may run the operation, and others of the group, on the calling goroutine.
 func (w *Work) Wait(ctx context.Context) error {
 	var completed bool
-	if w.isP2P {
+	if w.transfer != nil {
 		completed = w.op.Complete() || w.transfer.Await(ctx)
 	} else {
 		w.g.announceWait()
@@ -97,7 +109,7 @@ func (w *Work) Wait(ctx context.Context) error {
 // Done returns a channel that is closed when the operation has completed. Calling it counts as waiting
 // for the purposes of Config.OpTimeout and Config.WarnAfter.
 func (w *Work) Done() <-chan struct{} {
-	if w.isP2P {
+	if w.transfer != nil {
 		return w.transfer.Done()
 	}
 	w.g.announceWait()
@@ -107,7 +119,7 @@ func (w *Work) Done() <-chan struct{} {
 // Status describes the message of a receive that has completed without an error. For a batch, it
 // describes the message that matched last. It is zero for other operations.
 func (w *Work) Status() Status {
-	if !w.isP2P {
+	if w.transfer == nil {
 		return Status{}
 	}
 	return newStatus(w.transfer.Status())
@@ -117,4 +129,4 @@ func (w *Work) Status() Status {
 // receives, and reports whether it did (MPI_Cancel). The work then completes with [ErrWithdrawn], its
 // buffer is untouched, and the group remains usable. Otherwise Cancel has no effect, and the caller must
 // still wait for the operation.
-func (w *Work) Cancel() bool { return w.isP2P && w.transfer.Cancel() }
+func (w *Work) Cancel() bool { return w.transfer != nil && w.transfer.Cancel() }

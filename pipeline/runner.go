@@ -193,6 +193,9 @@ func (r *Runner) Start(j *Job) (started bool, err error) {
 	return r.steps.Start(j)
 }
 
+// NextIsReady reports whether there is a started job, and Run would complete the first one without waiting.
+func (r *Runner) NextIsReady() bool { return r.steps.NextIsReady() }
+
 // runFlow runs a message-passing program on the executor that suits j's buffers.
 func (r *Runner) runFlow(ctx context.Context, j *Job) error {
 	p := j.Program

@@ -224,6 +224,7 @@ func (g *localGroup) runRank(ctx context.Context, rank int, call localCall) erro
 	for i := range iterations {
 		copy(src, call.input(rank, i))
 		j := newJob(p, reducer, call.count, source, result)
+		j.Source.InHugePages = true
 		j.Source.Shared = source
 		j.Result.Shared = result
 		j.Seq = uint32(i)

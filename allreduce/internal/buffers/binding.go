@@ -257,7 +257,7 @@ func (m *Manager) exposeBuffers(b *Binding) {
 	m.expose(b.src.view, &j.Source)
 	m.expose(b.dst.view, &j.Result)
 	if j.Method.WithinHost && m.cfg.Local.MayUseCMA(j.Layout.Collective.Reduces()) {
-		m.hugePages.record(b.src.unregistered.M)
+		j.Source.InHugePages = m.hugePages.record(b.src.unregistered.M)
 		m.hugePages.record(b.dst.unregistered.M)
 	}
 }

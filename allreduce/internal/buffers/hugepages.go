@@ -18,34 +18,44 @@ const (
 	bytesPerCollapse = 4 * mem.HugePageSize
 	// maxCandidates limits the number of tracked pages.
 	maxCandidates = 4096
-	// collapsed is the count of a page that needs no more work.
+	// collapsed and refused are the counts of pages that need no more work, because the kernel has made them huge
+	// or cannot.
 	collapsed = -1
+	refused   = -2
 )
 
-// record counts a use of m. It collapses some of the pages that are due.
-func (c hugePageCandidates) record(m mem.Memory) {
+// record counts a use of m, and collapses some of the pages that are due. It reports whether most of m is known to
+// be in huge pages.
+func (c hugePageCandidates) record(m mem.Memory) (isHuge bool) {
 	if m.Len() < minCandidate || m.Kind() != mem.Host {
-		return
+		return false
 	}
 	if len(c) >= maxCandidates {
 		clear(c)
 	}
 
 	allowed := 1 + m.Len()/bytesPerCollapse
-	for off := 0; off < m.Len() && allowed > 0; {
+	hugeBytes := 0
+	for off := 0; off < m.Len(); {
 		address := m.Address() + uintptr(off)
 		page := address / mem.HugePageSize
 		restOfPage := mem.HugePageSize - int(address%mem.HugePageSize)
 		used := min(m.Len()-off, restOfPage)
 
-		switch {
-		case c[page] >= collapseAfter:
-			m.Collapse(off)
-			c[page] = collapsed
-			allowed--
-		case c[page] != collapsed:
+		switch count := c[page]; {
+		case count == collapsed:
+			hugeBytes += used
+		case count == refused:
+		case count < collapseAfter:
 			c[page] += used
+		case allowed > 0:
+			allowed--
+			c[page] = refused
+			if m.Collapse(off) {
+				c[page] = collapsed
+			}
 		}
 		off += used
 	}
+	return hugeBytes > m.Len()/2
 }

@@ -115,7 +115,7 @@ var (
 )
 
 func (r *rank) begin(c *planner.CompiledCall) {
-	seq := r.cfg.Health.Progress.Begin(&c.Fingerprint)
+	seq := r.cfg.Health.Progress.Begin(&c.Fingerprint, 0, 0)
 	r.Begin(r.t.Context(), c, seq)
 }
 

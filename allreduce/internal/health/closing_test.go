@@ -42,7 +42,7 @@ func settleInBackground(t *testing.T, m *Monitor, flush func(context.Context) er
 
 // complete records a collective that has succeeded.
 func complete(m *Monitor, call wire.Fingerprint) {
-	m.Progress.Begin(&call)
+	m.Progress.Begin(&call, call.Bytes, call.CountsHash)
 	m.Digest.Add(call.Hash())
 	m.Progress.End()
 }
@@ -53,7 +53,7 @@ func TestClosingRankFailsCollectives(t *testing.T) {
 		acknowledged := make(chan struct{})
 		closed := settleInBackground(t, j.monitors[1], flushUntil(acknowledged))
 
-		j.monitors[0].Progress.Begin(&wire.Fingerprint{})
+		j.monitors[0].Progress.Begin(&wire.Fingerprint{}, 0, 0)
 		expect(t, j.monitors[0], failure{rank: 1, kind: errs.ErrPeerLeft})
 
 		synctest.Wait()

@@ -1,22 +1,21 @@
 package health
 
 import (
-	"sync"
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 )
 
 // Progress tracks the running operation of a group. Only the goroutine that runs it writes it; any
 // goroutine may read it. A collective takes precedence over concurrent waits for messages.
 type Progress struct {
-	// word packs the state of the latest collective, so that starting or ending one takes a single
-	// atomic store:
+	// word packs the state of the latest collective, so that starting or ending one takes a single store:
 	//
 	//	bits 9 to 63  its sequence number, which is the number of collectives started
 	//	bits 1 to 8   its kind, a value of wire.Fingerprint.Collective
 	//	bit 0         set while it is running
-	word atomic.Uint64
+	word uint64
 	// A message wait is a period in which callers wait for sends or receives. messageWaits is twice the
 	// number of completed ones, plus 1 during one. They are counted separately because not all ranks
 	// take part.
@@ -24,9 +23,15 @@ type Progress struct {
 	// messagePeer is one more than the rank of the latest message wait, so that zero means none.
 	messagePeer atomic.Int64
 
-	// calls holds the fingerprints of the latest collectives, by sequence number modulo callHistory.
-	callsMu sync.Mutex
-	calls   [callHistory]wire.Fingerprint
+	// calls describes the latest collectives, by sequence number modulo callHistory.
+	calls [callHistory]pastCall
+}
+
+// A pastCall is a fingerprint whose fields can be read while they are being replaced.
+type pastCall struct {
+	kind       atomic.Pointer[wire.Fingerprint]
+	bytes      uint64
+	countsHash uint64
 }
 
 // callHistory limits how many collectives a rank can be ahead of a stalled peer for their calls to
@@ -40,29 +45,38 @@ const (
 	seqShift   = 9
 )
 
-// Begin marks a collective as running and returns its sequence number, starting at 1.
-func (p *Progress) Begin(call *wire.Fingerprint) (seq uint64) {
+// Begin marks a collective as running and returns its sequence number, starting at 1. Its fingerprint is kind,
+// which must never change, with the given lengths.
+//
+// Readers only take samples, so the stores need not be fences. Each would cost as much as a tenth of a small call.
+func (p *Progress) Begin(kind *wire.Fingerprint, bytes uint64, countsHash uint32) (seq uint64) {
 	seq = p.Begun() + 1
+	call := &p.calls[seq%callHistory]
+	if call.kind.Load() != kind {
+		call.kind.Store(kind)
+	}
+	storeIfChanged(&call.bytes, bytes)
+	storeIfChanged(&call.countsHash, uint64(countsHash))
 
-	p.callsMu.Lock()
-	slot := &p.calls[seq%callHistory]
-	*slot = *call
-	slot.Seq = seq
-	p.callsMu.Unlock()
-
-	p.word.Store(seq<<seqShift | uint64(call.Collective)<<kindShift | runningBit)
+	lane.StoreRelease(&p.word, seq<<seqShift|uint64(kind.Collective)<<kindShift|runningBit)
 	return seq
 }
 
+func storeIfChanged(word *uint64, value uint64) {
+	if atomic.LoadUint64(word) != value {
+		lane.StoreRelease(word, value)
+	}
+}
+
 // End marks the end of the running collective.
-func (p *Progress) End() { p.word.Store(p.word.Load() &^ runningBit) }
+func (p *Progress) End() { lane.StoreRelease(&p.word, atomic.LoadUint64(&p.word)&^runningBit) }
 
 // Begun returns the number of collectives started.
-func (p *Progress) Begun() uint64 { return p.word.Load() >> seqShift }
+func (p *Progress) Begun() uint64 { return atomic.LoadUint64(&p.word) >> seqShift }
 
 // Latest returns the number of collectives started, and whether the last of them is running.
 func (p *Progress) Latest() (seq uint64, running bool) {
-	word := p.word.Load()
+	word := atomic.LoadUint64(&p.word)
 	return word >> seqShift, word&runningBit != 0
 }
 
@@ -76,7 +90,7 @@ func (p *Progress) running() uint64 {
 
 // name returns the name of the running collective, or "".
 func (p *Progress) name() string {
-	if word := p.word.Load(); word&runningBit != 0 {
+	if word := atomic.LoadUint64(&p.word); word&runningBit != 0 {
 		return CollectiveName(uint8(word >> kindShift))
 	}
 	return ""
@@ -84,14 +98,23 @@ func (p *Progress) name() string {
 
 // Call returns a copy of the fingerprint of collective seq, or nil if it has not begun or is too old.
 func (p *Progress) Call(seq uint64) *wire.Fingerprint {
-	p.callsMu.Lock()
-	defer p.callsMu.Unlock()
-
-	call := p.calls[seq%callHistory]
-	if seq == 0 || call.Seq != seq {
+	if seq == 0 || seq > p.Begun() {
 		return nil
 	}
-	return &call
+
+	call := &p.calls[seq%callHistory]
+	f := *call.kind.Load()
+	f.Seq = seq
+	f.Bytes = atomic.LoadUint64(&call.bytes)
+	f.CountsHash = uint32(atomic.LoadUint64(&call.countsHash))
+
+	// Check only after the loads that the entry has not been reused. Begin overwrites one before it
+	// increments the count, so the next collective may already have done that.
+	next := p.Begun() + 1
+	if next >= seq+callHistory {
+		return nil
+	}
+	return &f
 }
 
 // BeginMessageWait marks the start of a period in which callers wait for messages.

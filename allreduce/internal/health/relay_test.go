@@ -119,7 +119,7 @@ func TestStoreHostCrashesWithoutConnection(t *testing.T) {
 	withStore(t, wrap, func(t *testing.T, j *job) {
 		m := j.monitors[1]
 		m.plane.Store(new(DataPlane(withoutRank{job: j, rank: 0})))
-		m.Progress.Begin(&wire.Fingerprint{})
+		m.Progress.Begin(&wire.Fingerprint{}, 0, 0)
 		expect(t, m, failure{rank: 0, kind: transport.ErrPeerLost})
 	})
 }

@@ -66,6 +66,8 @@ type CompiledCall struct {
 	Job job.Job
 	// Fingerprint has no sequence number.
 	Fingerprint wire.Fingerprint
+	// Kind is Fingerprint without the lengths. It is immutable, so other goroutines may read it.
+	Kind *wire.Fingerprint
 	// Hash is a hash of Fingerprint. It is the same on all ranks whose calls match.
 	Hash uint64
 	// UserOp reports whether the job calls a user-defined operator.
@@ -131,6 +133,7 @@ func (p *Planner) Compile(compiled *CompiledCall) error {
 	j.Prepare()
 	j.Method = p.cfg.Protocols.Select(j)
 
+	compiled.Kind = &t.fingerprint
 	f := &compiled.Fingerprint
 	*f = t.fingerprint
 	c.setLengths(f, &j.Layout)

@@ -193,6 +193,8 @@ type Buffer struct {
 	// Shared is the same memory as Region, registered for access by local ranks. It is nil for
 	// non-shared memory.
 	Shared transport.MemoryRegion
+	// InHugePages is set if non-shared memory is known to be in huge pages.
+	InHugePages bool
 	// Registered is set if the caller has registered Region. Local ranks may then keep device memory
 	// mapped until pipeline.Runner.Unexport.
 	Registered bool

@@ -1,6 +1,9 @@
 package schedule
 
-import "fmt"
+import (
+	"fmt"
+	"math"
+)
 
 // Collective identifies a collective operation.
 type Collective uint8
@@ -38,7 +41,8 @@ type traits struct {
 	prefix         bool // rank r reduces only the inputs of ranks 0 to r
 }
 
-var collectives = [endOfCollectives]traits{
+// collectives has an element for every value, so that a lookup needs no check. Those of invalid ones are zero.
+var collectives = [math.MaxUint8 + 1]traits{
 	AllReduce:     {name: "allreduce", source: allChunks, result: allChunks, reduces: true},
 	ReduceScatter: {name: "reducescatter", source: allChunks, result: ownChunk, reduces: true},
 	AllGather:     {name: "allgather", source: ownChunk, result: allChunks},
@@ -98,12 +102,7 @@ func ParseCollective(name string) (Collective, error) {
 // Valid reports whether c is one of the constants.
 func (c Collective) Valid() bool { return c > 0 && c < endOfCollectives }
 
-func (c Collective) traits() *traits {
-	if !c.Valid() {
-		return &traits{}
-	}
-	return &collectives[c]
-}
+func (c Collective) traits() *traits { return &collectives[c] }
 
 // String returns the lowercase name of c, as accepted by [ParseCollective].
 func (c Collective) String() string {

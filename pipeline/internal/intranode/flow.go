@@ -251,7 +251,7 @@ func (n *Node) receiveFromAll(ctx context.Context, length int, read func(peer *m
 func (n *Node) awaitMessage(ctx context.Context, l *Lane, length int) ([]byte, error) {
 	for {
 		var f Fragment
-		arrived, err := l.Receive(Envelope{Call: n.flow.call, Length: length}, length, &f)
+		arrived, err := l.Receive(Envelope{Call: n.flow.call, Length: length}, length, true, &f)
 		if arrived || err != nil {
 			return f.Data, err
 		}

@@ -162,13 +162,18 @@ type Fragment struct {
 }
 
 // Receive sets f, which must not hold a loan, to the next fragment, and reports whether it has arrived. size is
-// its length in bytes unless it is lent. The caller must call Consume before it receives the next one.
-func (l *Lane) Receive(e Envelope, size int, f *Fragment) (ok bool, err error) {
-	s := l.in.Peek()
+// its length in bytes unless it is lent. If spin is set, it polls for about a microsecond. The caller must call
+// Consume before it receives the next fragment.
+func (l *Lane) Receive(e Envelope, size int, spin bool, f *Fragment) (ok bool, err error) {
+	polls := 1
+	if spin {
+		polls = l.n.waiter.spins
+	}
+	long := size > lane.ShortInline && size <= lane.MaxInline
+	s := l.in.Poll(polls, long)
 	if s == nil {
 		offset, value := l.in.Awaited()
-		long := size > lane.ShortInline && size <= lane.MaxInline
-		l.n.waiter.blocked = Condition{peer: l.peer, offset: l.slotsOffset + offset, value: value, long: long}
+		l.n.waiter.blocked = Condition{peer: l.peer, offset: l.slotsOffset + offset, value: value, polled: spin}
 		return false, nil
 	}
 

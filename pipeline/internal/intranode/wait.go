@@ -7,7 +7,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
-	"github.com/ringo-ccl/ringo/internal/sys/prefetch"
 )
 
 // The number of polls before a wait is handed to the transport. With one CPU per rank, spinning
@@ -27,7 +26,7 @@ type Condition struct {
 	peer   *member
 	offset int
 	value  uint64
-	long   bool // the word starts a slot, both of whose cache lines will be needed
+	polled bool // the rank has already spun on it
 }
 
 // waiter holds the state of a Node's waits.
@@ -75,15 +74,7 @@ func (n *Node) Notify() {
 // Wait blocks until c holds.
 func (n *Node) Wait(ctx context.Context, c Condition) error {
 	word := c.peer.segment.word(c.offset)
-	secondLine := word
-	if c.long {
-		secondLine = c.peer.segment.word(c.offset + lane.CacheLine)
-	}
-
-	for range n.waiter.spins {
-		if c.long { // so that it arrives together with the first line instead of after it
-			prefetch.Read(secondLine)
-		}
+	for i := 0; i < n.waiter.spins && !c.polled; i++ {
 		if atomic.LoadUint64(word) >= c.value {
 			return nil
 		}

@@ -137,7 +137,9 @@ func (e *Engine) receive(c *call, from *program.Message, w window) (data []byte,
 
 	m := &c.messages[from.ID]
 	if !m.Lent {
-		arrived, err := l.Receive(c.envelope(w), w.size, &m.Fragment)
+		// Polling here saves the way back from Engine.idle, if that has nothing better to do.
+		spin := c.alone && c.job.Method.WithinHost && !c.hasLocalCopies()
+		arrived, err := l.Receive(c.envelope(w), w.size, spin, &m.Fragment)
 		if err != nil {
 			return nil, false, err
 		}

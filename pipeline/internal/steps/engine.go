@@ -102,6 +102,11 @@ func (e *Engine) Run(ctx context.Context, j *job.Job) error {
 	return nil
 }
 
+// NextIsReady reports whether Run would complete the oldest call without waiting.
+func (e *Engine) NextIsReady() bool {
+	return !e.Idle() && e.calls[e.oldest].stepsDone && e.calls[e.oldest].unsent == 0
+}
+
 // begin adds a call for j to the batch. alone is set if no other one will join it.
 func (e *Engine) begin(j *job.Job, alone bool) error {
 	if e.batchSize == len(e.calls) {

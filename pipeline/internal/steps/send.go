@@ -13,7 +13,8 @@ import (
 const (
 	// minMappedLoan applies to shared memory.
 	minMappedLoan = 2 << 10
-	// minPrivateLoan applies to other memory, whose pages the kernel pins for every reader.
+	// minPrivateLoan applies to other memory, whose pages the kernel pins for every reader. Unless they are huge,
+	// that takes longer than a second copy.
 	minPrivateLoan = 128 << 10
 	// minReplicatedLoan replaces it if there are several readers, which can share one staged copy.
 	minReplicatedLoan = 1 << 20
@@ -114,7 +115,7 @@ func (e *Engine) tryLend(c *call, s *program.Step, w window) (lent bool) {
 		if len(s.Messages) > 1 {
 			threshold = minReplicatedLoan
 		}
-		if w.chunk.Len < threshold || !e.node.MayUseCMA(j.Reducer != nil) {
+		if w.chunk.Len < threshold || !j.Source.InHugePages || !e.node.MayUseCMA(j.Reducer != nil) {
 			return false
 		}
 		loan.Address.Offset = uint64(mem.Bytes(c.source).Address()) + uint64(w.chunk.Source)
