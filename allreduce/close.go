@@ -74,5 +74,6 @@ func (g *Group) interruptForClose() {
 func (g *Group) releaseBuffers() error {
 	err := g.p2p.Close()
 	g.last.binding.Release()
+	g.batch.forget()
 	return errors.Join(err, g.buffers.Close())
 }
