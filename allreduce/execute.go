@@ -211,7 +211,7 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 	compiled := &b.compiled
 	job := &compiled.Job
 	seq := g.health.Progress.Begin(compiled.Kind, compiled.Fingerprint.Bytes, compiled.Fingerprint.CountsHash)
-	g.health.Digest.Add(compiled.Hash)
+	g.health.Digest.Add(job.Hash)
 	job.SetSeq(seq)
 
 	g.recorder.Begin(ctx, compiled, seq)

@@ -71,6 +71,9 @@ func (s Selector) isSmall(j *Job) bool {
 	}
 }
 
+// builtIn lists the operators that devices support.
+var builtIn = reduce.Ops()
+
 // hasDeviceKernels reports whether devices support j's operator and wire datatype.
 func hasDeviceKernels(j *Job) bool {
 	if j.Wire != nil && j.Wire.To == reduce.Int128 {
@@ -79,6 +82,5 @@ func hasDeviceKernels(j *Job) bool {
 	if j.Reducer == nil {
 		return true
 	}
-	builtIn := reduce.Ops()
 	return slices.Contains(builtIn, j.Reducer.Op().Base())
 }

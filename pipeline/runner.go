@@ -143,12 +143,17 @@ func (r *Runner) Run(ctx context.Context, j *Job) (err error) {
 	}
 
 	// The previous job may have left device work pending, which still uses the scratch memory.
-	if err := r.devices.sync(ctx); err != nil {
-		return err
+	if r.devices.pending != nil {
+		if err := r.devices.sync(ctx); err != nil {
+			return err
+		}
 	}
+
 	switch {
 	case j.OnDevice:
 		return r.devices.run(ctx, j)
+	case j.Method.WithinHost: // it needs no connections
+		return r.steps.Run(ctx, j)
 	case j.Method.OnCopy:
 		return r.runOnCopy(ctx, j)
 	default:

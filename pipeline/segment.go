@@ -38,10 +38,8 @@ func (r *Runner) runSegments(ctx context.Context, j *Job) error {
 		off := segment.First * j.Layout.Elem
 		segment.Inherit(j)
 		segment.Method = r.Selector().Select(segment.Job)
-		segment.Source = j.Source
-		segment.Source.Off += off
-		segment.Result = j.Result
-		segment.Result.Off += off
+		segment.Source = j.Source.From(off)
+		segment.Result = j.Result.From(off)
 		segment.OnDevice = j.OnDevice
 		segment.WaitEvent = j.WaitEvent
 		if i == len(segments)-1 { // the event stands for the whole result

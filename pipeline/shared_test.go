@@ -228,7 +228,7 @@ func (g *localGroup) runRank(ctx context.Context, rank int, call localCall) erro
 		j.Source.Shared = source
 		j.Result.Shared = result
 		j.Seq = uint32(i)
-		j.Fingerprint[0] = byte(i)
+		j.Hash = uint64(i)
 
 		if err := selectAndRun(ctx, g.runners[rank], j); err != nil {
 			return fmt.Errorf("run %d: %w", i, err)

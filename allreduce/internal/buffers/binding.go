@@ -98,6 +98,14 @@ func (m *Manager) Bind(b *Binding, j *job.Job, dst, src mem.Memory) error {
 	b.exposable = m.cfg.Local != nil && j.Size() >= minExposed
 	j.OnDevice = onDevice(dst) || onDevice(src)
 
+	// Small calls on slices are the most sensitive to the cost of binding, and need no lookup under the lock.
+	if m.isStaged(b) && !j.OnDevice && m.current(b) && !m.cfg.Heap.contains(src) && !m.cfg.Heap.contains(dst) {
+		b.src.bindUnregistered(&j.Source, src)
+		b.dst.bindUnregistered(&j.Result, dst)
+		b.hasEntry = false
+		return nil
+	}
+
 	m.mu.Lock()
 	err := m.resolve(b, dst, src)
 	m.mu.Unlock()
@@ -105,6 +113,25 @@ func (m *Manager) Bind(b *Binding, j *job.Job, dst, src mem.Memory) error {
 		b.Release()
 	}
 	return err
+}
+
+// isStaged reports whether the transport never accesses the host memory of b.
+func (m *Manager) isStaged(b *Binding) bool {
+	// Steps pass no buffer to the transport. Within one process, a registration still lets peers address it.
+	sharesRegistered := m.oneTransport && m.caps.InProcess && b.exposable
+	return b.job.OnDevice || (b.job.Method.Protocol == job.Steps && !sharesRegistered)
+}
+
+// bindUnregistered sets o, which is unbound, and b, which is zero, to the host memory buf.
+func (o *operand) bindUnregistered(b *job.Buffer, buf mem.Memory) {
+	if buf.Len() == 0 {
+		return
+	}
+
+	o.memory = buf
+	o.unregistered.M = buf
+	b.Region = &o.unregistered
+	b.Host = buf.Bytes()
 }
 
 // resolve sets the operands of b, which are unbound, and the buffers of its job. The caller holds m.mu.
@@ -115,10 +142,8 @@ func (m *Manager) resolve(b *Binding, dst, src mem.Memory) error {
 	b.epoch = m.epoch.Load()
 	b.frees = m.frees
 
-	// Steps pass no buffer to the transport. Within one process, a registration still lets peers address it.
 	j := b.job
-	sharesRegistered := m.oneTransport && m.caps.InProcess && b.exposable
-	staged := j.OnDevice || (j.Method.Protocol == job.Steps && !sharesRegistered)
+	staged := m.isStaged(b)
 
 	var err error
 	j.Source, err = m.bindOperand(&b.src, src, staged)
@@ -145,6 +170,7 @@ func (m *Manager) bindOperand(o *operand, buf mem.Memory, staged bool) (b job.Bu
 	}
 
 	o.memory = buf
+	b.Host = buf.Bytes()
 	o.view, b.Off, err = m.openViewOf(buf)
 	if err != nil {
 		return b, err
@@ -258,7 +284,9 @@ func (m *Manager) exposeBuffers(b *Binding) {
 	m.expose(b.dst.view, &j.Result)
 	if j.Method.WithinHost && m.cfg.Local.MayUseCMA(j.Layout.Collective.Reduces()) {
 		j.Source.InHugePages = m.hugePages.record(b.src.unregistered.M)
-		m.hugePages.record(b.dst.unregistered.M)
+		if !sameRange(b.dst.memory, b.src.memory) {
+			m.hugePages.record(b.dst.unregistered.M)
+		}
 	}
 }
 

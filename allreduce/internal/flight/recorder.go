@@ -111,11 +111,20 @@ func (r *Recorder) emit(ctx context.Context, e observe.Event) {
 	}
 }
 
+// minTimedWithinHost replaces trace.MinTimed in shared memory, where a call of that size takes under a microsecond.
+const minTimedWithinHost = 128 << 10
+
 // Begin marks the start of collective seq. Unless it is large, on a GPU or observed, it is timed only
 // from the moment it blocks; see trace.Tracer.Blocked.
 func (r *Recorder) Begin(ctx context.Context, compiled *planner.CompiledCall, seq uint64) {
 	r.cfg.Tracer.Seq = seq
-	slow := compiled.Job.Size() >= trace.MinTimed || compiled.Job.OnDevice
+
+	job := &compiled.Job
+	threshold := trace.MinTimed
+	if job.Method.WithinHost {
+		threshold = minTimedWithinHost
+	}
+	slow := job.Size() >= threshold || job.OnDevice
 	if slow || r.Observed() || gotrace.IsEnabled() {
 		r.beginTimed(ctx, compiled)
 	}

@@ -68,8 +68,6 @@ type CompiledCall struct {
 	Fingerprint wire.Fingerprint
 	// Kind is Fingerprint without the lengths. It is immutable, so other goroutines may read it.
 	Kind *wire.Fingerprint
-	// Hash is a hash of Fingerprint. It is the same on all ranks whose calls match.
-	Hash uint64
 	// UserOp reports whether the job calls a user-defined operator.
 	UserOp bool
 
@@ -139,7 +137,7 @@ func (p *Planner) Compile(compiled *CompiledCall) error {
 	c.setLengths(f, &j.Layout)
 	j.Fingerprint = t.encoded
 	wire.SetLengths(j.Fingerprint[:], f.Bytes, f.CountsHash)
-	compiled.Hash = hashInts(int(t.hash), int(t.hash>>32), int(f.Bytes), int(f.CountsHash))
+	j.Hash = hashInts(int(t.hash), int(t.hash>>32), int(f.Bytes), int(f.CountsHash))
 	return nil
 }
 

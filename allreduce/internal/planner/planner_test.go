@@ -122,7 +122,7 @@ func TestFingerprints(t *testing.T) {
 		compiled := mustCompile(t, p, c)
 		for k, other := range results {
 			assert.NotEqual(t, other.Fingerprint, compiled.Fingerprint, "calls %d and %d", k, i)
-			assert.NotEqual(t, other.Hash, compiled.Hash, "calls %d and %d", k, i)
+			assert.NotEqual(t, other.Job.Hash, compiled.Job.Hash, "calls %d and %d", k, i)
 		}
 		results = append(results, compiled)
 	}

@@ -41,6 +41,8 @@ type Job struct {
 	DoneEvent reduce.Event
 	// Fingerprint is sent to every peer before the data.
 	Fingerprint [FingerprintSize]byte
+	// Hash is a hash of Fingerprint without the sequence number. Local ranks compare it instead.
+	Hash uint64
 	// Check, if non-nil, compares the fingerprint received from peer with the expected one.
 	Check func(peer int, want, got []byte) error
 
@@ -190,6 +192,8 @@ type Buffer struct {
 	// Region contains the buffer at byte offset Off. It is nil if there is no buffer.
 	Region transport.MemoryRegion
 	Off    int
+	// Host, if not nil, is the buffer as a slice. It saves small calls a method of Region.
+	Host []byte
 	// Shared is the same memory as Region, registered for access by local ranks. It is nil for
 	// non-shared memory.
 	Shared transport.MemoryRegion
@@ -209,7 +213,22 @@ func (b *Buffer) Memory(off, n int) mem.Memory {
 }
 
 // Bytes is like Memory but returns a slice. The buffer must be in host memory.
-func (b *Buffer) Bytes(off, n int) []byte { return b.Memory(off, n).Bytes() }
+func (b *Buffer) Bytes(off, n int) []byte {
+	if b.Host != nil {
+		return b.Host[off : off+n]
+	}
+	return b.Memory(off, n).Bytes()
+}
+
+// From returns the part of b that starts at byte off. b may be absent.
+func (b *Buffer) From(off int) Buffer {
+	part := *b
+	part.Off += off
+	if part.Host != nil {
+		part.Host = part.Host[off:]
+	}
+	return part
+}
 
 // OnDeviceOrNil reports whether the buffer is in device memory or absent.
 func (b *Buffer) OnDeviceOrNil() bool {

@@ -94,6 +94,7 @@ func segmentLayout(layout schedule.Layout, first, count int) schedule.Layout {
 func (j *Job) Inherit(parent *Job) {
 	j.Seq = parent.Seq
 	j.Fingerprint = parent.Fingerprint
+	j.Hash = parent.Hash
 	j.Check = parent.Check
 	if j.Wire != nil {
 		j.Wire.Prescale = parent.Wire.Prescale

@@ -65,6 +65,10 @@ func (d Division) blockOf(chunk int) int {
 // share returns the offset and the length of the ith of n nearly equal parts of count elements. The
 // first parts have one more element than the others.
 func share(count, n, i int) (off, length int) {
+	if n == 1 { // saves small calls a division
+		return 0, count
+	}
+
 	length, extra := count/n, count%n
 	off = i*length + min(i, extra)
 	if i < extra {

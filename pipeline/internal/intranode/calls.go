@@ -1,7 +1,6 @@
 package intranode
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"sync/atomic"
@@ -30,6 +29,9 @@ type calls struct {
 	check  func(peer int, want, got []byte) error // of the latest job
 }
 
+// digestFactor is odd, so that no earlier call drops out of the digest.
+const digestFactor = 0x9e3779b97f4a7c15
+
 // Enter begins an operation for j. All local ranks must enter the same ones, whether or not they have anything
 // to send or receive. An operation may begin before the earlier ones have ended.
 func (n *Node) Enter(j *job.Job) Call {
@@ -38,28 +40,13 @@ func (n *Node) Enter(j *job.Job) Call {
 
 	c := &n.calls.latest
 	c.number++
-	c.digest = c.digest*digestFactors[0] + digest(&j.Fingerprint)
+	c.digest = c.digest*digestFactor + j.Hash
 
 	*n.own.fingerprint(c.number) = j.Fingerprint
 	lane.StoreRelease(n.own.digest(c.number), c.digest)
 	lane.StoreRelease(n.own.word(progressOffset), 2*c.number)
 	n.waiter.unannounced = true
 	return *c
-}
-
-// digest hashes a fingerprint to one word. It sums the words multiplied by distinct odd constants,
-// so the CPU can run the multiplications in parallel.
-func digest(fingerprint *[job.FingerprintSize]byte) (h uint64) {
-	for i, odd := range &digestFactors {
-		h += binary.LittleEndian.Uint64(fingerprint[wordSize*i:]) * odd
-	}
-	return h
-}
-
-// digestFactors holds the fractional bits of the square roots of the first eight primes, made odd.
-var digestFactors = [job.FingerprintSize / wordSize]uint64{
-	0x6a09e667f3bcc909, 0xbb67ae8584caa73b, 0x3c6ef372fe94f82b, 0xa54ff53a5f1d36f1,
-	0x510e527fade682d1, 0x9b05688c2b3e6c1f, 0x1f83d9abfb41bd6b, 0x5be0cd19137e2179,
 }
 
 // entered returns the number of operations that m has entered.

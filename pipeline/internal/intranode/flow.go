@@ -6,7 +6,7 @@ import (
 	"math"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -19,8 +19,9 @@ import (
 type flow struct {
 	job       *job.Job
 	call      Call
-	onDevices bool   // see Node.OnDevices
-	encoded   []byte // scratch memory for this rank's header
+	onDevices bool               // see Node.OnDevices
+	toPeers   []*program.Message // one for each
+	encoded   []byte             // scratch memory for this rank's header
 }
 
 // A header describes a local rank's buffers in the current flow.
@@ -188,43 +189,13 @@ func (n *Node) Factor(rank int) float64 { return n.memberOf(rank).header.factor 
 
 // sendToAll sends a message of a few kilobytes at most to all peers.
 func (n *Node) sendToAll(ctx context.Context, message []byte) error {
-	for !n.trySendToAll(message) {
-		if err := n.Wait(ctx, n.Blocked()); err != nil {
-			return err
-		}
+	if len(n.flow.toPeers) == 0 {
+		return nil
 	}
+
+	err := n.Send(ctx, n.flow.toPeers, Envelope{Call: n.flow.call, Length: len(message)}, message)
 	n.Notify()
-	return nil
-}
-
-// trySendToAll sends message to all peers or to none, and reports which.
-func (n *Node) trySendToAll(message []byte) bool {
-	for i := range n.members {
-		if !n.members[i].lanes[0].HasRoom() {
-			return false
-		}
-	}
-
-	offset := 0
-	isInline := len(message) <= lane.MaxInline
-	if !isInline {
-		var ok bool
-		if offset, ok = n.members[n.localRank].lanes[0].Stage(message); !ok {
-			return false
-		}
-	}
-
-	e := Envelope{Call: n.flow.call, Length: len(message)}
-	for i := range n.members {
-		switch l := &n.members[i].lanes[0]; {
-		case i == n.localRank:
-		case isInline:
-			l.SendInline(e, message)
-		default:
-			l.SendStaged(e, offset, 0)
-		}
-	}
-	return true
+	return err
 }
 
 // receiveFromAll receives a message of so many bytes from every peer, and passes it to read.
@@ -235,7 +206,7 @@ func (n *Node) receiveFromAll(ctx context.Context, length int, read func(peer *m
 		}
 
 		peer := &n.members[i]
-		message, err := n.awaitMessage(ctx, &peer.lanes[0], length)
+		message, err := peer.lanes[0].Await(ctx, Envelope{Call: n.flow.call, Length: length})
 		if err != nil {
 			return err
 		}
@@ -245,20 +216,6 @@ func (n *Node) receiveFromAll(ctx context.Context, length int, read func(peer *m
 
 	n.Notify()
 	return nil
-}
-
-// awaitMessage returns the next message of l, which has so many bytes, without consuming it.
-func (n *Node) awaitMessage(ctx context.Context, l *Lane, length int) ([]byte, error) {
-	for {
-		var f Fragment
-		arrived, err := l.Receive(Envelope{Call: n.flow.call, Length: length}, length, true, &f)
-		if arrived || err != nil {
-			return f.Data, err
-		}
-		if err := n.Wait(ctx, n.Blocked()); err != nil {
-			return nil, err
-		}
-	}
 }
 
 func appendWords(b []byte, words ...uint64) []byte {

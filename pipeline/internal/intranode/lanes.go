@@ -1,6 +1,7 @@
 package intranode
 
 import (
+	"context"
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/internal/plan/program"
@@ -52,6 +53,11 @@ type Envelope struct {
 	Length int // of the whole message, in bytes
 }
 
+// header returns the header of a slot for e.
+func (e Envelope) header(f form) [2]uint64 {
+	return [2]uint64{e.Call.digest, uint64(e.Length)<<formBits | uint64(f)}
+}
+
 // initLanes connects this rank to each of its peers.
 func (n *Node) initLanes() {
 	ranks := len(n.members)
@@ -86,6 +92,9 @@ func (n *Node) Lane(rank, k int) *Lane {
 	}
 	return &n.memberOf(rank).lanes[k]
 }
+
+// LaneOf returns the lane of a message to or from a local rank.
+func (n *Node) LaneOf(m *program.Message) *Lane { return &n.memberOf(m.Peer).lanes[m.Lane] }
 
 // RingSize returns the size of each local rank's ring in bytes. See [lane.Ring] for how much of it a rank may
 // fill without waiting for its peers.
@@ -140,11 +149,66 @@ func (l *Lane) SendStaged(e Envelope, offset int, factor float64) {
 }
 
 func (l *Lane) publish(s *lane.Slot, e Envelope, f form) {
-	s.Header[0] = e.Call.digest
-	s.Header[1] = uint64(e.Length)<<formBits | uint64(f)
+	s.Header = e.header(f)
 	l.out.Publish()
 	l.n.waiter.unannounced = true
 }
+
+// Send sends data as the single fragment of the given messages, and waits for room if necessary.
+func (n *Node) Send(ctx context.Context, messages []*program.Message, e Envelope, data []byte) error {
+	for _, m := range messages {
+		for l := n.LaneOf(m); !l.HasRoom(); {
+			if err := n.Wait(ctx, n.Blocked()); err != nil {
+				return err
+			}
+		}
+	}
+
+	if len(data) <= lane.MaxInline {
+		for _, m := range messages {
+			n.LaneOf(m).SendInline(e, data)
+		}
+		return nil
+	}
+
+	offset, ok := n.LaneOf(messages[0]).Stage(data)
+	for !ok {
+		if err := n.Wait(ctx, n.Blocked()); err != nil {
+			return err
+		}
+		offset, ok = n.LaneOf(messages[0]).Stage(data)
+	}
+	for _, m := range messages {
+		n.LaneOf(m).SendStaged(e, offset, 0)
+	}
+	return nil
+}
+
+// Await waits for a message that has a single fragment and is not lent, and returns its data. The caller must
+// call Consume when it has read that.
+func (l *Lane) Await(ctx context.Context, e Envelope) ([]byte, error) {
+	s := l.in.Poll(l.n.waiter.spins, isLong(e.Length))
+	if s != nil && s.Header == e.header(inline) && e.Length <= lane.MaxInline {
+		return s.Data[:e.Length], nil
+	}
+
+	for {
+		var f Fragment
+		arrived, err := l.Receive(e, e.Length, false, &f)
+		if arrived || err != nil {
+			return f.Data, err
+		}
+
+		blocked := l.n.Blocked()
+		blocked.polled = true
+		if err := l.n.Wait(ctx, blocked); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// isLong reports whether a fragment of the given size needs both cache lines of its slot.
+func isLong(size int) bool { return size > lane.ShortInline && size <= lane.MaxInline }
 
 // A Fragment is a part of a message that has arrived, or the whole message if it is lent.
 type Fragment struct {
@@ -169,8 +233,7 @@ func (l *Lane) Receive(e Envelope, size int, spin bool, f *Fragment) (ok bool, e
 	if spin {
 		polls = l.n.waiter.spins
 	}
-	long := size > lane.ShortInline && size <= lane.MaxInline
-	s := l.in.Poll(polls, long)
+	s := l.in.Poll(polls, isLong(size))
 	if s == nil {
 		offset, value := l.in.Awaited()
 		l.n.waiter.blocked = Condition{peer: l.peer, offset: l.slotsOffset + offset, value: value, polled: spin}

@@ -12,6 +12,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
+// MaxRanks is the largest size of a LocalGroup.
+const MaxRanks = 64
+
 // A LocalGroup describes the ranks that share memory with this one.
 type LocalGroup struct {
 	// SharedMemory must have mapped the control segments, each of SegmentSize(len(Ranks)) bytes.
@@ -97,6 +100,9 @@ func New(g LocalGroup, c Config, control *job.Control) (*Node, error) {
 		}
 		n.index[rank] = int16(i)
 		n.members[i] = member{rank: rank, segment: s[:size]}
+		if rank != g.Rank {
+			n.flow.toPeers = append(n.flow.toPeers, &program.Message{Peer: rank})
+		}
 	}
 	n.own = n.members[n.localRank].segment
 

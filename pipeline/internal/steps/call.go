@@ -137,7 +137,7 @@ func (c *call) envelope(w window) intranode.Envelope {
 // costs a message, and a context switch if the ranks share a CPU. That is likely only for more than two.
 const (
 	windowsPerChunk = 8
-	minWindow       = 4 << 10
+	minWindow       = maxShort
 	minCrowdWindow  = 64 << 10
 	// pairWindow applies if a rank does not know the longest chunk.
 	pairWindow = 16 << 10
@@ -151,13 +151,12 @@ const (
 
 // windowSize returns the size in bytes of the windows of j. It is the same on all ranks.
 func (e *Engine) windowSize(j *job.Job) (int, error) {
-	isAllToAllV := j.Layout.IsAllToAllV()
-	if !j.Method.WithinHost || (j.MaxChunkLen <= minWindow && !isAllToAllV) {
+	if !j.Method.WithinHost || j.MaxChunkLen <= maxShort {
 		return j.MaxChunkLen, nil
 	}
 
 	share := (j.MaxChunkLen / windowsPerChunk) &^ (minWindow - 1)
-	if isAllToAllV {
+	if j.Layout.IsAllToAllV() {
 		share = pairWindow
 	}
 	size := min(max(share, minWindow), maxPairWindow)

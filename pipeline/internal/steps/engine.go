@@ -37,8 +37,9 @@ type Engine struct {
 	batchBytes int     // see maxBatchBytes
 	scratch    []byte  // holds the slots of the batch; its length is the part in use
 
-	stream reduce.HostStream // for prescaled reductions
-	scaled []reduce.Operand
+	operands [intranode.MaxRanks][]byte // see computeShort
+	stream   reduce.HostStream          // for prescaled reductions
+	scaled   []reduce.Operand
 }
 
 // New returns an Engine that reaches the local ranks through node, which may be nil, and others through tr.
@@ -76,6 +77,9 @@ func (e *Engine) Start(j *job.Job) (started bool, err error) {
 // Run completes j, whose peers must be connected. After an error, the Engine can only be closed.
 func (e *Engine) Run(ctx context.Context, j *job.Job) error {
 	if e.Idle() {
+		if e.isShort(j) {
+			return e.runShort(ctx, j)
+		}
 		if err := e.begin(j, true); err != nil {
 			return err
 		}

@@ -12,7 +12,7 @@ import (
 // for its return.
 const (
 	// minMappedLoan applies to shared memory.
-	minMappedLoan = 2 << 10
+	minMappedLoan = maxShort + 1
 	// minPrivateLoan applies to other memory, whose pages the kernel pins for every reader. Unless they are huge,
 	// that takes longer than a second copy.
 	minPrivateLoan = 128 << 10
