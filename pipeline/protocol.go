@@ -23,11 +23,10 @@ type Selector struct {
 // and wire datatype of j, which must be prepared. It ignores the buffers.
 func (s Selector) Select(j *Job) job.Method {
 	var m job.Method
-	m.WithinHost = s.staysWithinHost(j)
+	p := j.Program
+	m.WithinHost = s.runsDirect(j)
 	m.SegmentSize = segmentSize(j, m.WithinHost)
 
-	p := j.Program
-	needsLocalGroup := p.Schedule.Direct() || p.Mixed()
 	switch {
 	case m.WithinHost:
 		m.Protocol = job.Steps
@@ -35,7 +34,7 @@ func (s Selector) Select(j *Job) job.Method {
 		// Peer access reduces in rank order, and the kind of memory must not affect results.
 		reorders := p.Schedule.Grouped() && j.Reducer != nil
 		m.TriesPeerAccess = s.PeerAccess && hasDeviceKernels(j) && !reorders
-	case needsLocalGroup && (s.LocalSize == 0 || p.Schedule.Direct()):
+	case p.Schedule.Direct() || (p.Mixed() && s.LocalSize == 0):
 		m.Protocol = job.NoProtocol
 	case p.Flow == nil || s.isSmall(j.OnWire()):
 		m.Protocol = job.Steps
@@ -46,17 +45,11 @@ func (s Selector) Select(j *Job) job.Method {
 	return m
 }
 
-// staysWithinHost reports whether j runs as steps in shared memory, whatever its size.
-func (s Selector) staysWithinHost(j *Job) bool {
+// runsDirect reports whether j has a direct algorithm, and s can run it.
+func (s Selector) runsDirect(j *Job) bool {
 	// Steps can scale and widen the inputs of a reduction, but have no wider memory for partial results.
 	sched := j.Program.Schedule
-	if s.LocalSize != j.Layout.Ranks || j.Program.Sequence == nil || (j.Wire != nil && sched.SendsPartialResults()) {
-		return false
-	}
-
-	// These two have no direct algorithm.
-	isScan := j.Layout.Collective.Prefix() && j.Program.Flow != nil
-	return sched.Direct() || (j.Layout.Ranks > 1 && (isScan || j.Layout.IsAllToAllV()))
+	return sched.Direct() && s.LocalSize == j.Layout.Ranks && (j.Wire == nil || !sched.SendsPartialResults())
 }
 
 // isSmall reports whether j should run as steps although its messages may have to be copied to a transport.

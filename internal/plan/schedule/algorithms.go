@@ -62,7 +62,7 @@ type algorithm struct {
 }
 
 // algorithms lists all algorithms by collective and name. Those for one host, whose names start with
-// "direct", have the steps of flat or pairwise, but need no connections.
+// "direct", need no connections. "direct" and "direct-flat" have the steps of other algorithms.
 var algorithms = map[Collective]map[string]algorithm{
 	AllReduce: {
 		"ring":               {version: 1, steps: ringSteps, partial: true, successorOnly: true},
@@ -175,6 +175,9 @@ var algorithms = map[Collective]map[string]algorithm{
 	Scan: {
 		"flat":  {version: 1, steps: flatScanSteps, chunks: oneChunk, inOrder: true},
 		"chain": {version: 1, steps: chainScanSteps, chunks: chainChunkCount, partial: true, successorOnly: true, inOrder: true},
+
+		"direct":      {version: 1, steps: chainScanSteps, chunks: chainChunkCount, partial: true, successorOnly: true},
+		"direct-flat": {version: 1, steps: flatScanSteps, chunks: oneChunk},
 	},
 }
 

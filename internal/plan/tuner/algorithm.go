@@ -45,11 +45,8 @@ type algorithm struct {
 // algorithms lists all algorithms. If estimates are equal, the earlier entry wins.
 var algorithms = []algorithm{
 	{
-		name: Direct,
-		collectives: []schedule.Collective{
-			schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce,
-			schedule.AllGather, schedule.Broadcast, schedule.Gather, schedule.Scatter, schedule.AllToAll,
-		},
+		name:         Direct,
+		collectives:  schedule.Collectives(),
 		rankOrder:    true,
 		sharedMemory: true,
 		cost:         (*estimate).direct,
@@ -196,7 +193,7 @@ func (a *algorithm) hierarchical() bool { return a.multiHost && !a.grouped }
 // exclusionReason returns why a cannot be used for q, as a phrase to follow its name, or "".
 func (a *algorithm) exclusionReason(p *Profile, q *Query) string {
 	spansHosts := len(q.Hosts) > 1
-	needsEqualBlocks := a.logarithmic || (q.Collective.HasPairBlocks() && a.name != Pairwise)
+	needsEqualBlocks := a.logarithmic || (q.Collective.HasPairBlocks() && a.name != Pairwise && a.name != Direct)
 	switch {
 	case !a.implements(q.Collective):
 		return "is not implemented for " + q.Collective.String()
@@ -208,6 +205,8 @@ func (a *algorithm) exclusionReason(p *Profile, q *Query) string {
 		return "requires more than one host"
 	case q.Uneven && needsEqualBlocks:
 		return "does not support per-rank counts"
+	case a.name == Direct && q.converts() && schedule.SendsPartialResults(q.Collective, q.plan(a.name), q.Ranks):
+		return "cannot pass on partial results that are scaled or wider than the elements"
 	case a.exceedsMeshLimit(q):
 		return fmt.Sprintf("requires a full mesh of connections, which is limited to %d ranks", program.MaxMeshRanks)
 	}

@@ -59,6 +59,9 @@ type Query struct {
 // explicit reports whether q requires a specific algorithm.
 func (q *Query) explicit() bool { return q.Algorithm != "" && q.Algorithm != Auto }
 
+// converts reports whether partial results differ from the inputs in their scale or their type.
+func (q *Query) converts() bool { return q.Prescaled || q.PartialBytes > 0 }
+
 // widens reports whether the named algorithm sends elements in a wider type.
 func (q *Query) widens(algorithm string) bool {
 	if q.PartialBytes <= 0 {
@@ -82,20 +85,23 @@ func (q *Query) wireBytes(algorithm string) int64 {
 	return int64(q.PartialBytes)
 }
 
-// maxOneHopBytes is the number of bytes up to which reading all inputs of a reduction is faster than a second
+// maxOneHopBytes is the number of bytes of the peers' inputs up to which reading all of them is faster than a second
 // exchange within a host.
-const maxOneHopBytes = 16 << 10
+const maxOneHopBytes = 48 << 10
 
 // plan returns the name of the plan with which the named algorithm runs q.
 func (q *Query) plan(algorithm string) string {
-	hasTwoPhases := q.Collective.Reduces() && !q.Collective.HasBlocks()
-	if algorithm != Direct || !hasTwoPhases {
+	hasSeveralHops := q.Collective.Reduces() && !q.Collective.HasBlocks()
+	if algorithm != Direct || !hasSeveralHops {
 		return algorithm
 	}
 
-	// A Reduce of two ranks copies the least if the root does all of it.
-	isPairWithRoot := q.Ranks == 2 && q.Collective.Rooted()
-	if q.Bytes*(q.Ranks-1) <= maxOneHopBytes || isPairWithRoot {
+	// If only one of two ranks needs the other's input, it copies the least by reducing all of it.
+	isOneWay := q.Ranks == 2 && !q.Collective.ReplicatesReduction()
+
+	// If the ranks take turns on the CPUs, a second exchange costs each of them a context switch.
+	savesSwitch := q.CPUs != nil && q.Ranks > q.CPUs[0] && q.Bytes <= program.MaxSmall
+	if q.Bytes*(q.Ranks-1) <= maxOneHopBytes || isOneWay || savesSwitch {
 		return "direct-flat"
 	}
 	return algorithm

@@ -100,6 +100,9 @@ func (n *Node) LaneOf(m *program.Message) *Lane { return &n.memberOf(m.Peer).lan
 // fill without waiting for its peers.
 func (n *Node) RingSize() int { return n.ring.Size() }
 
+// IsFar reports whether the peer is known to share no cache with this rank. n is the number of bytes to send.
+func (l *Lane) IsFar(n int) bool { return l.n.ring.IsFar(l.index, n) }
+
 // HasRoom reports whether l has a free slot, which each of the methods that send requires.
 func (l *Lane) HasRoom() bool {
 	if l.out.Next() != nil {

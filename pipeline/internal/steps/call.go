@@ -136,11 +136,9 @@ func (c *call) envelope(w window) intranode.Envelope {
 // The receiver of a chunk reads one window while the sender stages the next, so a chunk should have several. Each
 // costs a message, and a context switch if the ranks share a CPU. That is likely only for more than two.
 const (
-	windowsPerChunk = 8
+	windowsPerChunk = 4
 	minWindow       = maxShort
 	minCrowdWindow  = 64 << 10
-	// pairWindow applies if a rank does not know the longest chunk.
-	pairWindow = 16 << 10
 	// passesPerRing is the number of passes whose fragments fit in a ring. A rank is at most two ahead of the
 	// slowest, and lane.Ring guarantees only half of its size.
 	passesPerRing = 4
@@ -157,7 +155,7 @@ func (e *Engine) windowSize(j *job.Job) (int, error) {
 
 	share := (j.MaxChunkLen / windowsPerChunk) &^ (minWindow - 1)
 	if j.Layout.IsAllToAllV() {
-		share = pairWindow
+		share = maxPairWindow // a rank does not know the longest chunk
 	}
 	size := min(max(share, minWindow), maxPairWindow)
 	if j.Layout.Ranks > 2 {

@@ -16,6 +16,8 @@ const (
 	// minPrivateLoan applies to other memory, whose pages the kernel pins for every reader. Unless they are huge,
 	// that takes longer than a second copy.
 	minPrivateLoan = 128 << 10
+	// minNearLoan replaces it if the reader shares a cache with the sender, which makes the second copy cheap.
+	minNearLoan = 256 << 10
 	// minReplicatedLoan replaces it if there are several readers, which can share one staged copy.
 	minReplicatedLoan = 1 << 20
 )
@@ -111,11 +113,7 @@ func (e *Engine) tryLend(c *call, s *program.Step, w window) (lent bool) {
 	j := c.job
 	loan := intranode.Loan{Address: e.node.Address(&j.Source, w.chunk.Source), Factor: c.factor()}
 	if isMapped := loan.Address.Segment != 0; !isMapped {
-		threshold := minPrivateLoan
-		if len(s.Messages) > 1 {
-			threshold = minReplicatedLoan
-		}
-		if w.chunk.Len < threshold || !j.Source.InHugePages || !e.node.MayUseCMA(j.Reducer != nil) {
+		if !e.prefersCMA(c, s, w.chunk.Len) {
 			return false
 		}
 		loan.Address.Offset = uint64(mem.Bytes(c.source).Address()) + uint64(w.chunk.Source)
@@ -133,6 +131,25 @@ func (e *Engine) tryLend(c *call, s *program.Step, w window) (lent bool) {
 	}
 	c.hasLent = true
 	return true
+}
+
+// prefersCMA reports whether the receivers of s should read its chunk, which has length bytes and is not in shared
+// memory, with cross-memory attach.
+func (e *Engine) prefersCMA(c *call, s *program.Step, length int) bool {
+	j := c.job
+	if length < minPrivateLoan || !j.Source.InHugePages || !e.node.MayUseCMA(j.Reducer != nil) {
+		return false
+	}
+	if len(s.Messages) > 1 {
+		return length >= minReplicatedLoan
+	}
+	if e.node.Host.Oversubscribed() || e.node.LaneOf(s.Messages[0]).IsFar(length) {
+		return true
+	}
+
+	// Two copies on two CPUs are faster than one in the kernel, unless the sender has copying of its own to do.
+	senderIsBusy := j.Layout.Collective.HasBlocks() && j.ResultLen > 0
+	return senderIsBusy && length >= minNearLoan
 }
 
 // mayLend reports whether the data of the send s stays as it is until its receivers have read it. In a batch, a

@@ -13,7 +13,8 @@ import (
 // then share that CPU until the load balancer runs, which takes milliseconds, or thousands of
 // collectives. Migrating takes a few microseconds, less than the preceding sleep.
 func (t *Transport) MoveToHomeCPU() {
-	if !t.host.HasHomeCPU {
+	// A yield that was merely slow looks like contention, so the thread is usually at home already.
+	if !t.host.HasHomeCPU || currentCPU() == t.host.HomeCPU {
 		return
 	}
 	runtime.LockOSThread() // all three system calls must apply to the same thread

@@ -67,3 +67,13 @@ func errnoErr(errno syscall.Errno) error {
 	}
 	return errno
 }
+
+// currentCPU returns the CPU that the calling thread is running on, or -1.
+func currentCPU() int {
+	var cpu uint32
+	_, _, errno := unix.RawSyscall(unix.SYS_GETCPU, uintptr(unsafe.Pointer(&cpu)), 0, 0)
+	if errno != 0 {
+		return -1
+	}
+	return int(cpu)
+}
