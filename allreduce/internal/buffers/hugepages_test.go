@@ -30,8 +30,16 @@ func TestHugePageCandidates(t *testing.T) {
 	assert.Equal(t, hugePageCandidates{first: collapseAfter, first + 1: collapseAfter, first + 2: collapseAfter / 2}, candidates)
 
 	// Two pages are due, but one call collapses only the first.
-	candidates.record(m)
-	assert.Equal(t, hugePageCandidates{first: collapsed, first + 1: collapseAfter, first + 2: collapseAfter / 2}, candidates)
+	assert.False(t, candidates.record(m))
+	done := candidates[first]
+	assert.Contains(t, []int{collapsed, refused}, done, "depending on the kernel")
+	assert.Equal(t, hugePageCandidates{first: done, first + 1: collapseAfter, first + 2: collapseAfter/2 + page}, candidates)
+
+	// A buffer counts as huge once most of it is.
+	for _, states := range [][2]int{{collapsed, refused}, {refused, refused}, {collapsed, collapsed}} {
+		known := hugePageCandidates{first: states[0], first + 1: states[1]}
+		assert.Equal(t, states[1] == collapsed, known.record(m), "%v", states)
+	}
 
 	// A longer buffer collapses more pages at once.
 	long := mem.Bytes(make([]byte, 2*bytesPerCollapse))
@@ -40,7 +48,7 @@ func TestHugePageCandidates(t *testing.T) {
 		due[long.Address()/page+i] = collapseAfter
 	}
 	due.record(long)
-	assert.Equal(t, collapsed, due[long.Address()/page+2])
+	assert.Negative(t, due[long.Address()/page+2])
 	assert.Equal(t, collapseAfter, due[long.Address()/page+3])
 
 	// A full map starts over.

@@ -114,7 +114,7 @@ func TestRegistrationReferenceCounts(t *testing.T) {
 
 	for range 3 { // r stays in use until its last reference is dropped
 		assert.Equal(t, 1, f.net.regions)
-		assert.Equal(t, job.Buffer{Region: r.region, Off: 64, Registered: true}, f.bind(part).job.Source)
+		assert.Equal(t, job.Buffer{Region: r.region, Off: 64, Host: part.Bytes(), Registered: true}, f.bind(part).job.Source)
 		require.NoError(t, f.Deregister(r))
 	}
 	assert.Zero(t, f.net.regions)

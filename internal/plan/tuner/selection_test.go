@@ -37,7 +37,7 @@ func TestParseSelectionErrors(t *testing.T) {
 		"":                    `unknown algorithm ""`,
 		"ring,":               `unknown algorithm ""`,
 		"rign":                `unknown algorithm "rign"; want auto, binomial, bruck, chain`,
-		"scan:ring":           `"scan:ring"; want auto, chain, flat`,
+		"scan:ring":           `"scan:ring"; want auto, chain, direct, flat`,
 		"allreduce:":          `unknown algorithm "allreduce:"`,
 		"allreduce:ring:ring": "unknown algorithm",
 		"sum:ring":            `collective "sum"`,

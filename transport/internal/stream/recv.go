@@ -91,7 +91,7 @@ func (c *conn) readAheadLimit() int {
 // readAhead reads up to limit bytes into the empty rx.buffered and reports whether there were any.
 func (c *conn) readAhead(limit int) bool {
 	rx := &c.rx
-	if rx.readBuf == nil {
+	if cap(rx.readBuf) < readAheadSize {
 		rx.readBuf = make([]byte, readAheadSize)
 	}
 
@@ -143,7 +143,8 @@ func (c *conn) readHeader() (n int, more bool) {
 		// following frames. Copy them before the completion returns the buffer to the user. Only a
 		// speculative read gets here, so rx.buffered is empty.
 		excess := p.bytes()[rx.frame.Len:rx.payloadRead]
-		rx.buffered = append([]byte(nil), excess...)
+		rx.readBuf = append(rx.readBuf[:0], excess...)
+		rx.buffered = rx.readBuf
 		rx.payloadRead = rx.frame.Len
 	}
 	c.completeIfDone()

@@ -64,7 +64,8 @@ var dimensions = table{
 		{name: "none"},
 		{name: "cpu-per-rank", set: func(s *scenario) { s.cpu = func(rank int) int { return rank } }, needs: affinity},
 		{name: "one-cpu", set: func(s *scenario) { s.cpu = func(int) int { return 0 } }, needs: affinity},
-		{name: "spare-cpus", set: addSpareCPUs, excludes: "transport=pinning,transport=shm+pinning,transport=default"},
+		{name: "spare-cpus", set: addSpareCPUs, excludes: "transport=pinning,transport=shm+pinning,transport=default",
+			requires: "cluster=none,fabric=healthy,gpudirect=works"},
 	}},
 	{name: "memory", values: []value{
 		{name: "slice", set: memory(ordinaryMemory)},
