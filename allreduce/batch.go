@@ -2,6 +2,7 @@ package allreduce
 
 import (
 	"context"
+	"slices"
 
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
@@ -34,6 +35,9 @@ type addressRange struct{ start, end uintptr }
 // lock of the queue, and must not complete them before Group.startBatch has returned.
 func (b *batch) collect(first *Work) int {
 	b.candidates = b.candidates[:0]
+	b.calls = b.calls[:0]
+	b.next = 0
+
 	for w := first; w != nil && len(b.candidates) < pipeline.MaxStarted; w = w.collective.next {
 		if !w.collective.request.mayJoinBatch() {
 			break
@@ -55,7 +59,7 @@ func (r *Request) mayJoinBatch() bool {
 }
 
 // forget drops the references to the caller's memory. A batch keeps its bindings, because the next one probably
-// has the same buffers, but only as long as the group runs nothing else.
+// has the same buffers, but only until the group compiles a call outside a batch.
 func (b *batch) forget() {
 	for _, call := range b.calls[:cap(b.calls)] {
 		if call != nil {
@@ -65,6 +69,11 @@ func (b *batch) forget() {
 	b.hasBindings = false
 }
 
+// contains reports whether address is in a buffer of a call that has been started and has not run.
+func (b *batch) contains(address uintptr) bool {
+	return slices.ContainsFunc(b.candidates[b.next:len(b.calls)], func(c candidate) bool { return c.request.contains(address) })
+}
+
 // remaining returns the number of started calls that have not run.
 func (b *batch) remaining() int { return len(b.calls) - b.next }
 
@@ -72,8 +81,6 @@ func (b *batch) remaining() int { return len(b.calls) - b.next }
 // group, and so the calls fail in their turn.
 func (g *Group) startBatch(ctx context.Context) {
 	b := &g.batch
-	b.calls = b.calls[:0]
-	b.next = 0
 
 	// A span belongs to the running collective, so spans rule out a batch.
 	if len(b.candidates) > 1 && g.health.Err() == nil && !g.mesh.Runner.Tracer().Detailed() {
@@ -183,6 +190,8 @@ func (g *Group) runBatch() (ran int, err error) {
 
 		if err = g.health.Err(); err == nil {
 			err = g.runCollective(c.ctx, c.request, call)
+		} else {
+			_ = g.fail(c.ctx, err) // the call has begun, and may have borrowed from a peer
 		}
 		if call.binding.Temporary() {
 			call.binding.Release()

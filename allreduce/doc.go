@@ -23,7 +23,7 @@
 //	work, err := g.Start(ctx, request) // asynchronous; then work.Wait
 //	p, err := g.Prepare(request)       // persistent; then p.Run or p.Start, repeatedly
 //
-// The collectives of a group run one at a time, in call order. Sends and receives are independent of
+// The collectives of a group take effect in call order. Sends and receives are independent of
 // them, so wait for a started collective before sending its result.
 //
 // # Messages

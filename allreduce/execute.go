@@ -280,10 +280,15 @@ func (g *Group) faultOwner(r *Request, err error) int {
 		return -1
 	}
 	address := fault.Addr()
-	if containsAddress(r.Src, address) || containsAddress(r.Dst, address) {
+	if r.contains(address) || g.batch.contains(address) {
 		return g.rank
 	}
 	return g.mesh.Runner.OwnerOf(address)
+}
+
+// contains reports whether address is in a buffer of r.
+func (r *Request) contains(address uintptr) bool {
+	return containsAddress(r.Src, address) || containsAddress(r.Dst, address)
 }
 
 func containsAddress(m mem.Memory, address uintptr) bool {

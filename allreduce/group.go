@@ -19,7 +19,7 @@ import (
 
 // A Group is a set of ranks that communicate with each other, like a communicator in MPI or NCCL.
 //
-// A Group is safe for concurrent use. Its collectives run one at a time in the order of the calls,
+// A Group is safe for concurrent use. Its collectives take effect in the order of the calls,
 // which must be the same on all ranks. Sends, receives and the operations of other groups are
 // independent of them.
 //

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -64,9 +65,9 @@ func (f sendObserver) Observe(_ context.Context, e observe.Event) {
 
 // TestLocalPeersBypassTransport checks that no algorithm connects two ranks of one host.
 func TestLocalPeersBypassTransport(t *testing.T) {
-	// With a count of 10, flat takes an eager protocol: direct messages on 5 ranks, and Bruck on 4.
+	// With a count of 10, flat runs as steps: direct messages on 5 ranks, and Bruck on 4.
 	t.Run("pipelined", func(t *testing.T) { checkBypass(t, []int{0, 0, 0, 1, 1}, 10_000) })
-	t.Run("eager", func(t *testing.T) { checkBypass(t, []int{0, 0, 0, 1, 1}, 10) })
+	t.Run("mesh", func(t *testing.T) { checkBypass(t, []int{0, 0, 0, 1, 1}, 10) })
 	t.Run("bruck", func(t *testing.T) { checkBypass(t, []int{0, 1, 0, 0}, 10) })
 }
 
@@ -198,5 +199,66 @@ func TestBuffersArePinnedEarly(t *testing.T) {
 
 		driver.full.Store(true)
 		return allreduce.AllReduce(ctx, g, make([]float32, 4096), reduce.Sum)
+	}))
+}
+
+// TestRootAheadOfLocalReceiver lets the root of a Broadcast fill its lane or its ring while a local rank receives nothing.
+// Its sends also have remote receivers.
+func TestRootAheadOfLocalReceiver(t *testing.T) {
+	const calls = 100
+	for _, count := range []int{1, 4096} {
+		t.Run(fmt.Sprint(count), func(t *testing.T) {
+			var root atomic.Pointer[allreduce.Group]
+			c := withAlgorithm(allreduce.Config{}, "broadcast:flat")
+
+			requireNoErrors(t, runOnHosts(t, []int{2, 2}, c, func(ctx context.Context, g *allreduce.Group) error {
+				const rootRank, lateRank = 2, 3
+				if g.Rank() == rootRank {
+					root.Store(g)
+				}
+				if g.Rank() == lateRank {
+					awaitWaitingFor(ctx, &root, lateRank)
+				}
+
+				x := make([]int32, count)
+				for i := range int32(calls) {
+					if g.Rank() == rootRank {
+						x[count-1] = i
+					}
+					if err := allreduce.Broadcast(ctx, g, x, rootRank); err != nil {
+						return err
+					}
+					assert.Equal(t, i, x[count-1])
+				}
+				return nil
+			}))
+		})
+	}
+}
+
+// awaitWaitingFor returns when there is a group and it waits for peer, or when ctx is done.
+func awaitWaitingFor(ctx context.Context, group *atomic.Pointer[allreduce.Group], peer int) {
+	for ; ctx.Err() == nil; runtime.Gosched() {
+		if g := group.Load(); g != nil {
+			if wait := g.FlightRecord().Wait; wait != nil && wait.Peer == peer {
+				return
+			}
+		}
+	}
+}
+
+// TestEmptyPrescaledBlocks passes once through the ring with empty fragments between full ones.
+func TestEmptyPrescaledBlocks(t *testing.T) {
+	requireNoErrors(t, runGroup(t, 2, using(shmDriver()), func(ctx context.Context, g *allreduce.Group) error {
+		for i := range 300 {
+			counts := []int{1024 * (i % 2), 1024 * (1 - i%2)}
+			src := slices.Repeat([]float32{1}, 1024)
+			dst := make([]float32, counts[g.Rank()])
+			if err := allreduce.ReduceScatterV(ctx, g, dst, src, counts, reduce.Sum.Prescale(3)); err != nil {
+				return err
+			}
+			assert.Equal(t, -1, indexOfOther(dst, 6))
+		}
+		return nil
 	}))
 }

@@ -18,10 +18,10 @@ import (
 
 // A Record is the recent history of one rank's group, from a [Trace] or the flight recorder.
 //
-// To stay cheap, the flight recorder times a collective of less than 4 KiB only from the moment it has
-// to wait; if it never waits, its Start and End are 0. It keeps only the spans of messages of at least
-// 4 KiB. Start and End are also 0 for a small send or receive that completes at once in shared memory.
-// A group with an [Observer] times all operations.
+// To stay cheap, the flight recorder times a collective of less than 4 KiB, or 128 KiB on one host, only
+// from the moment it has to wait; if it never waits, its Start and End are 0. It keeps only the spans of
+// messages of at least 4 KiB. Start and End are also 0 for a small send or receive that completes at once
+// in shared memory. A group with an [Observer] times all operations.
 type Record struct {
 	Group Group `json:"group"`
 	Time  Time  `json:"time"` // when the record was taken

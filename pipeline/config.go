@@ -153,7 +153,7 @@ const (
 	//   - streams or scratch memory cannot be allocated;
 	//   - the operator is user-defined, or partial sums are sent as reduce.Int128;
 	//   - only one of the source and the result is on the GPU;
-	//   - the input is small enough to be sent with the eager protocol; or
+	//   - the input is small enough to run as steps; or
 	//   - a shared-memory plan cannot run on the GPUs, for example without peer access.
 	//
 	// [Runner.GPUInfo] reports the path taken.

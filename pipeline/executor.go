@@ -62,7 +62,7 @@ func newHostExecutor(tr transport.Transport, pool *mem.Pool, tracer *trace.Trace
 	return e
 }
 
-// withHeadroom makes alloc leave a twelfth of the pool for eager buffers and fingerprints. Unlike slots
+// withHeadroom makes alloc leave a twelfth of the pool for the buffers of steps and fingerprints. Unlike slots
 // and bounce buffers, those have no fallback.
 func withHeadroom(alloc staging.Allocator, pool *mem.Pool) staging.Allocator {
 	return func(bytes int) (staging.Block, error) {

@@ -7,7 +7,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 )
 
-// slotCapacity returns the bytes of a pool that scratch slots may use. The rest is for eager and
+// slotCapacity returns the bytes of a pool that scratch slots may use. The rest is for steps and for
 // bounce buffers.
 func slotCapacity(poolLimit int) int { return poolLimit / 3 * 2 }
 

@@ -92,8 +92,8 @@ type Links uint64
 func linkTo(peer int) Links   { return 1 << (peer % 32) }
 func linkFrom(peer int) Links { return linkTo(peer) << 32 }
 
-// maxLocalRanks is the largest number of ranks that share memory with each other.
-const maxLocalRanks = 64
+// MaxLocalRanks is the largest number of ranks that share memory with each other.
+const MaxLocalRanks = 64
 
 // newSequence returns the sequence with the effect of ops, which belong to a rank of sched.
 func newSequence(ops []Op, sched *schedule.Schedule) *Sequence {
@@ -103,7 +103,7 @@ func newSequence(ops []Op, sched *schedule.Schedule) *Sequence {
 	b.markOverwritten()
 	b.assignLags()
 
-	if sched.Ranks <= maxLocalRanks {
+	if sched.Ranks <= MaxLocalRanks {
 		for rank := range sched.Ranks {
 			b.Fanout = max(b.Fanout, countSends(sched.Steps(rank)))
 		}
@@ -164,20 +164,26 @@ func (b *sequencer) location(loc Location) Location {
 	return Location{Slot, n}
 }
 
-// addOps converts ops to steps. The sends of unmodified data come first, because they depend on nothing.
+// addOps converts ops to steps. Sends of unmodified data move to the front, because they depend on nothing. That is
+// not done if other data for the same peer would then need a second message.
 func (b *sequencer) addOps(ops []Op) {
 	b.slots = map[int32]int32{}
 	var leading, others []Step
-	sentLater := map[int32]bool{}   // by peer: a send to it is among the others
 	deferred := map[int32]Operand{} // by slot: the message that a reduction reads in its place
+
+	getsOtherData := map[int32]bool{} // by peer
+	for _, o := range ops {
+		if o.Kind == Send && o.From[0].In != Source {
+			getsOtherData[o.Peer] = true
+		}
+	}
 
 	for i := range ops {
 		o := &ops[i]
 		switch {
-		case o.Kind == Send && o.From[0].In == Source && !sentLater[o.Peer]:
+		case o.Kind == Send && o.From[0].In == Source && (len(others) == 0 || !getsOtherData[o.Peer]):
 			leading = b.appendSend(leading, o)
 		case o.Kind == Send:
-			sentLater[o.Peer] = true
 			others = b.appendSend(others, o)
 
 		case o.Kind == Receive && isReadOnArrival(ops, i):
@@ -206,7 +212,7 @@ func (b *sequencer) appendSend(steps []Step, o *Op) []Step {
 			s.Messages = append(s.Messages, m)
 			return steps
 		}
-		if len(steps)-i > maxLocalRanks { // only local peers benefit, so do not search a large mesh
+		if len(steps)-i > MaxLocalRanks { // only local peers benefit, so do not search a large mesh
 			break
 		}
 	}

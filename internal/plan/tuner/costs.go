@@ -78,7 +78,7 @@ func (e *estimate) pairwise() int64 {
 		if e.multiHost {
 			return e.meshExchange()
 		}
-		return e.flat() // the tie goes to flat, which has the eager protocol
+		return e.flat() // the tie goes to flat, which can run as steps
 	}
 
 	latency := 2 * e.roundLatency(e.ranks-1)

@@ -1,7 +1,7 @@
 // Package lane passes messages through memory that two processes share, without locks or system calls.
 //
 // A lane has one [Writer] and one [Reader]. It consists of [SlotCount] slots in the writer's memory, which
-// are used cyclically, and of a counter in the reader's memory. Neither end writes the other's memory:
+// are used cyclically, and of a counter in the reader's memory. Each of them has a single writer:
 //
 //	            Writer.Publish stores the slot's number
 //	      ---------------------------------------------->
@@ -87,9 +87,6 @@ func (w *Writer) Publish() {
 	// and would take them back.
 	prefetch.Write(w.slots[(w.published+1)%SlotCount].bytes())
 }
-
-// Published returns the number of messages that have been published.
-func (w *Writer) Published() uint64 { return w.published }
 
 // Consumed reports whether the reader has consumed the first n messages.
 func (w *Writer) Consumed(n uint64) bool {

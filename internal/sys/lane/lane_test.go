@@ -70,7 +70,7 @@ func TestSlots(t *testing.T) {
 			w.Publish()
 		}
 		require.Nil(t, w.Next(), "a slot of a full lane")
-		require.Equal(t, first+SlotCount, w.Published())
+		require.Equal(t, first+SlotCount, w.published)
 		require.Equal(t, first+1, w.RoomAt())
 
 		for i := range uint64(SlotCount) {

@@ -53,7 +53,7 @@ func (r *Ring) SetOversubscribed(oversubscribed bool) { r.oversubscribed = overs
 
 // Reserve returns the offset of a new fragment of n bytes. If there is no room, it returns false; see Blocker.
 func (r *Ring) Reserve(n int) (offset int, ok bool) {
-	n = wholeLines(n)
+	n = wholeLines(max(n, 1)) // even an empty fragment needs an offset in a reclaimed sector
 	if r.head+n > r.free && !r.reclaim(n) {
 		return 0, false
 	}

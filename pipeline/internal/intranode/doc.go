@@ -7,7 +7,8 @@
 //   - A longer one is staged in the sender's ring.
 //   - A buffer that the receiver can read in place is lent to it (loans.go).
 //
-// No method that sends or receives blocks. One that cannot proceed records a [Condition] to wait for (wait.go).
+// Only [Node.Send] and [Lane.Await] block. Any other method that cannot proceed records a [Condition] to wait
+// for (wait.go).
 //
 // The ranks number their operations together, and every message carries a digest of all of them so far. That
 // reveals calls that do not match (calls.go).

@@ -12,9 +12,6 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// MaxRanks is the largest size of a LocalGroup.
-const MaxRanks = 64
-
 // A LocalGroup describes the ranks that share memory with this one.
 type LocalGroup struct {
 	// SharedMemory must have mapped the control segments, each of SegmentSize(len(Ranks)) bytes.

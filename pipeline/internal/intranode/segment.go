@@ -8,7 +8,7 @@ import (
 )
 
 // The layout of a control segment, by byte offset. Words that change at different rates lie in different pairs
-// of cache lines. An array by local rank has room for MaxRanks.
+// of cache lines. An array by local rank has room for program.MaxLocalRanks.
 const (
 	progressOffset  = 0   // twice the number of the latest operation; see Node.announce for odd values
 	announcedOffset = 128 // the latest operation that the rank has announced for device memory

@@ -142,7 +142,7 @@ const (
 	// passesPerRing is the number of passes whose fragments fit in a ring. A rank is at most two ahead of the
 	// slowest, and lane.Ring guarantees only half of its size.
 	passesPerRing = 4
-	// maxWindow lets a window's operands and result stay in the L2 cache.
+	// These limits let a window's operands and result stay in the L2 cache.
 	maxPairWindow = 32 << 10
 	maxWindow     = 128 << 10
 )

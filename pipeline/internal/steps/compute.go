@@ -151,7 +151,7 @@ func (e *Engine) receive(c *call, from *program.Message, w window) (data []byte,
 			return m.Data, true, nil
 		}
 
-		// The loan outlasts its slot.
+		// The loan outlasts the message that announces it.
 		l.Consume()
 		c.hasBorrowed = true
 	}

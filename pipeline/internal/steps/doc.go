@@ -11,5 +11,8 @@
 // the window.
 //
 // Steps never block. That lets [Engine] advance several small calls at once, so that they share their round
-// trips. Their messages are the same as if they ran one by one, so the ranks need not agree on it.
+// trips. Their messages are the same as if they ran one by one, so the ranks need not agree on it. A short call
+// that runs by itself takes a simpler loop that does block (short.go).
+//
+// In this package, a lane is an [intranode.Lane], and a slot is scratch memory of a [program.Sequence].
 package steps

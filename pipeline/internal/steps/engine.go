@@ -2,6 +2,7 @@ package steps
 
 import (
 	"context"
+	"errors"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
@@ -37,8 +38,8 @@ type Engine struct {
 	batchBytes int     // see maxBatchBytes
 	scratch    []byte  // holds the slots of the batch; its length is the part in use
 
-	operands [intranode.MaxRanks][]byte // see computeShort
-	stream   reduce.HostStream          // for prescaled reductions
+	operands [program.MaxLocalRanks][]byte // see computeShort
+	stream   reduce.HostStream             // for prescaled reductions
 	scaled   []reduce.Operand
 }
 
@@ -86,7 +87,11 @@ func (e *Engine) Run(ctx context.Context, j *job.Job) error {
 	}
 
 	c := e.calls[e.oldest]
+	if c.job != j {
+		return errors.New("pipeline: a job runs before one that was started earlier")
+	}
 	c.isOldest = true
+
 	for !c.stepsDone {
 		if err := e.progress(ctx); err != nil {
 			return err

@@ -51,7 +51,8 @@ type network struct {
 	free    []*buffer
 
 	outstanding int // requests that have been posted and have not completed
-	sending     int // buffers with records whose sends have not completed
+	sending     int // buffers that have been taken for sends and are not free again
+	unsent      int // those that hold records
 	completions [16]transport.Completion
 }
 
@@ -76,7 +77,7 @@ type buffer struct {
 	id    uint64 // index in network.buffers
 
 	link   *link
-	owner  *call // of the first record to send; nil in a receive
+	owner  *call // of the first record to send, or nil
 	length int   // of the records to send
 	spans  int   // open ones, for those records
 	tag    uint32
@@ -177,24 +178,27 @@ func (n *network) makeRoom(c *call, m *program.Message, size int) (ok bool, err 
 		return true, nil
 	}
 
-	// A send may not complete before its receiver has begun the call. Later calls must therefore not take the
-	// buffers that the oldest one needs. They cannot if each link has one, because it needs none of theirs.
-	if (!c.isOldest && l.sending > 0) || n.sending >= maxSending {
+	// A send may not complete before its receiver has begun the call, so the oldest call must never wait for the
+	// buffers of later ones. Those get one per link, which the oldest has finished using, and a third of all.
+	mayTake := n.sending < maxSending
+	if !c.isOldest {
+		mayTake = l.sending == 0 && n.sending < maxSending/3
+	}
+	if !mayTake {
 		return false, nil
 	}
+
 	b, err := n.take(l)
-	if err != nil && n.sending > 0 { // the memory is exhausted, but a buffer is about to become free
+	if err != nil && (n.unsent > 0 || !c.isOldest) { // the memory is exhausted, but a buffer is going to be free
 		return false, nil
 	}
 	if err != nil {
 		return false, err
 	}
 
+	b.length = 0
 	l.sending++
 	n.sending++
-	b.owner = c
-	b.length = 0
-	c.unsent++
 	if len(l.out) == 0 {
 		n.filling = append(n.filling, l)
 	}
@@ -209,6 +213,11 @@ func (n *network) send(c *call, m *program.Message, data []byte) {
 	}
 	l := n.links[m.Peer]
 	b := l.out[len(l.out)-1]
+	if b.length == 0 { // not in makeRoom, because the step may then still have to wait for a local peer
+		b.owner = c
+		c.unsent++
+		n.unsent++
+	}
 	if m.First {
 		b.length += copy(b.bytes[b.length:], c.job.Fingerprint[:])
 	}
@@ -395,6 +404,7 @@ func (n *network) complete(done *transport.Completion) error {
 	b.owner = nil
 	b.link.sending--
 	n.sending--
+	n.unsent--
 	n.free = append(n.free, b)
 	return nil
 }

@@ -51,7 +51,7 @@ type Config struct {
 	BFloat16    bool
 }
 
-// minGPUMessage is the size in bytes from which no AllReduce uses an eager protocol, which works on a copy in
+// minGPUMessage is the size in bytes from which no AllReduce runs as steps, which work on a copy in
 // host memory; see docs/CUDA.md.
 const minGPUMessage = 32 << 10
 
@@ -221,7 +221,7 @@ func (p *planner) addBucket(terms []partition.Term) {
 		return
 	}
 
-	// Scalars by themselves, such as losses and counts, are faster with an eager protocol.
+	// Scalars by themselves, such as losses and counts, are faster as steps.
 	isArray := func(o *record.Op) bool { return !o.Outputs[0].Shape.IsScalar() }
 	for _, m := range st.sends {
 		if m.dtype.IsFloat() && slices.ContainsFunc(m.terms, isArray) {

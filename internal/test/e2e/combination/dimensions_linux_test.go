@@ -87,6 +87,7 @@ var dimensions = table{
 	{name: "mode", values: []value{
 		{name: "blocking"},
 		{name: "started", set: func(s *scenario) { s.mode = mode{started: true} }},
+		{name: "in-batch", set: func(s *scenario) { s.mode = mode{started: true, inBatch: true} }},
 		{name: "persistent", set: func(s *scenario) { s.mode = mode{persistent: true} }},
 		{name: "persistent-started", set: func(s *scenario) { s.mode = mode{persistent: true, started: true} }},
 	}},

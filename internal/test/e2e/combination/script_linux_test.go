@@ -1,6 +1,7 @@
 package combination
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // A script is one rank's part in an operation. It is built once and runs in every round.
@@ -32,6 +34,7 @@ type call struct {
 // A mode is a way to run requests. The zero value calls the blocking functions.
 type mode struct {
 	started    bool // start all calls of a stage, and then wait for them
+	inBatch    bool // start small collectives before the script, and wait for them after it
 	persistent bool // prepare each call on first use
 }
 
@@ -80,13 +83,12 @@ func (r *rank) runScript(ctx context.Context, beforeWaiting func()) error {
 		return err
 	}
 
-	if err := r.runStage(ctx, r.script.buffered, func() {}); err != nil {
-		return err
+	run := r.runStages
+	if r.mode.inBatch {
+		run = r.runStagesInBatch
 	}
-	for _, stage := range r.script.stages {
-		if err := r.runStage(ctx, stage, beforeWaiting); err != nil {
-			return err
-		}
+	if err := run(ctx, beforeWaiting); err != nil {
+		return err
 	}
 
 	if err := eachBuffer(r.gpu.download, r.script.outputs, r.script.inputs); err != nil {
@@ -110,6 +112,45 @@ func (r *rank) runScript(ctx context.Context, beforeWaiting func()) error {
 		}
 	}
 	return nil
+}
+
+func (r *rank) runStages(ctx context.Context, beforeWaiting func()) error {
+	if err := r.runStage(ctx, r.script.buffered, func() {}); err != nil {
+		return err
+	}
+	for _, stage := range r.script.stages {
+		if err := r.runStage(ctx, stage, beforeWaiting); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// runStagesInBatch is runStages behind a few started AllReduces, with which a small collective shares its round trips.
+func (r *rank) runStagesInBatch(ctx context.Context, beforeWaiting func()) error {
+	sums := []int32{1, 2, 3}
+	var started []*allreduce.Work
+	var err error
+	for i := 0; i < len(sums) && err == nil; i++ {
+		var w *allreduce.Work
+		if w, err = r.g.Start(ctx, allreduce.AllReduceRequest(sums[i:i+1], sums[i:i+1], reduce.Sum)); err == nil {
+			started = append(started, w)
+		}
+	}
+
+	if err == nil {
+		err = r.runStages(ctx, beforeWaiting)
+	}
+	for _, w := range started {
+		beforeWaiting()
+		err = cmp.Or(err, w.Wait(context.WithoutCancel(ctx)))
+	}
+
+	size := int32(r.g.Size())
+	if want := []int32{size, 2 * size, 3 * size}; err == nil && !slices.Equal(sums, want) {
+		return fmt.Errorf("the started AllReduces gave %v, want %v", sums, want)
+	}
+	return err
 }
 
 func eachBuffer(f func(*buffer) error, lists ...[]*buffer) error {
