@@ -3,8 +3,6 @@ package pipeline
 import (
 	"context"
 	"fmt"
-	"maps"
-	"slices"
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
@@ -89,9 +87,6 @@ func (c *connections) add(peer int, lanes []transport.Conn) error {
 	c.in[peer] = &channel{peer: peer, lanes: lanes, fingerprint: sendBuffer + 1}
 	return nil
 }
-
-// peers returns the connected ranks, in no particular order.
-func (c *connections) peers() []int { return slices.Collect(maps.Keys(c.in)) }
 
 // cancel interrupts a running Connector with err as the cause.
 func (c *connections) cancel(err error) {

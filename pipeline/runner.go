@@ -210,6 +210,9 @@ func (r *Runner) runFlow(ctx context.Context, j *Job) error {
 		}
 		r.connected = p
 	}
+	if err := r.steps.CheckUnread(j, p.Peers); err != nil {
+		return err
+	}
 
 	if j.OnDevice {
 		return r.devices.runFlow(ctx, j)

@@ -44,17 +44,19 @@ func SegmentSize(ranks int) int { return ringOffset(ranks) + ringSize(ranks) }
 
 func ringOffset(ranks int) int { return slotsOffset + program.Lanes*ranks*lane.Size }
 
-// ringSize returns the size of a ring in bytes. That of two ranks fits in the L2 cache. More ranks have more
-// fragments in flight, and need longer ones if they take turns on a CPU.
+// ringSize returns the size of a ring in bytes. It grows with the fragments that a rank has in flight, but all rings
+// should fit in the last-level cache. With twice the size, a long AllReduce on 8 ranks took 1.6 times as long.
 func ringSize(ranks int) int {
 	const (
-		perRank = 256 << 10
-		limit   = 4 << 20
+		perRank = 128 << 10
+		// On a large host, the grouped algorithms send several chunks to each peer.
+		largeHost = 16
+		limit     = 4 << 20
 	)
-	if ranks <= 2 {
-		return perRank
+	if ranks >= largeHost {
+		return limit
 	}
-	return min(ranks*perRank, limit)
+	return max(ranks, 2) * perRank
 }
 
 // A segment is a rank's control segment. It is page-aligned.

@@ -115,6 +115,17 @@ func (e *Engine) RemotePeers(j *job.Job) []int {
 	return slices.DeleteFunc(slices.Clone(j.Program.Sequence.Peers), isLocal)
 }
 
+// CheckUnread returns an error if one of peers has sent a record that no call has read. The progress loop is about
+// to run j, and would not see that the peer has made a small call instead.
+func (e *Engine) CheckUnread(j *job.Job, peers []int) error {
+	for _, rank := range peers {
+		if l := e.network.links[rank]; len(l.unread) >= job.FingerprintSize {
+			return checkFingerprint(j, l)
+		}
+	}
+	return nil
+}
+
 // Reserve allocates buffers until there are so many. Later calls then need to register no memory.
 func (e *Engine) Reserve(buffers int) error {
 	n := &e.network
