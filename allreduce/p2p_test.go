@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -314,7 +315,22 @@ func checkIndependentPatterns(ctx context.Context, t *testing.T, g *allreduce.Gr
 // TestP2PAllocations checks that round trips allocate nothing, with blocking calls and with a persistent
 // batch. Rank 0 measures, which covers both ranks because they share the process.
 func TestP2PAllocations(t *testing.T) {
-	const runs = 50
+	const (
+		runs   = 50
+		series = 10
+		calls  = series * (1 + runs) // AllocsPerRun has one warm-up
+	)
+
+	// The count includes the handshakes that a new group finishes in the background. They end, whereas an
+	// allocation in roundTrip shows in every series.
+	leastAllocs := func(roundTrip func()) float64 {
+		least := math.Inf(1)
+		for range series {
+			least = min(least, testing.AllocsPerRun(runs, roundTrip))
+		}
+		return least
+	}
+
 	for name, driver := range sorted(drivers()) {
 		requireNoErrors(t, runGroup(t, 2, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
 			small := make([]byte, 64)
@@ -326,18 +342,18 @@ func TestP2PAllocations(t *testing.T) {
 			}
 
 			if g.Rank() == 1 {
-				for range 1 + runs { // AllocsPerRun has one warm-up
+				for range calls {
 					check(allreduce.Recv(ctx, g, small, 0))
 					check(allreduce.Send(ctx, g, large, 0))
 				}
-				for range 1 + runs {
+				for range calls {
 					check(allreduce.Recv(ctx, g, large, 0))
 					check(allreduce.Send(ctx, g, small, 0))
 				}
 				return allreduce.Recv(ctx, g, small, 0) // delays Close, which allocates, until rank 0 is done
 			}
 
-			allocs := testing.AllocsPerRun(runs, func() {
+			allocs := leastAllocs(func() {
 				check(allreduce.Send(ctx, g, small, 1))
 				check(allreduce.Recv(ctx, g, large, 1))
 			})
@@ -347,7 +363,7 @@ func TestP2PAllocations(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			allocs = testing.AllocsPerRun(runs, func() { check(startPersistentAndWait(ctx, p)) })
+			allocs = leastAllocs(func() { check(startPersistentAndWait(ctx, p)) })
 			assert.Zero(t, allocs, "%s: persistent", name)
 
 			return allreduce.Send(ctx, g, small, 1)
