@@ -68,8 +68,9 @@ func TestCostModel(t *testing.T) {
 	for _, c := range cases {
 		name := fmt.Sprintf("%s, %s", c.algorithm, formatSize(c.bytes))
 		for ranks := 4; ranks <= c.maxRanks; ranks *= 4 {
-			elapsed := allReduce(t, c.algorithm, ranks, c.bytes)
-			want := predict(t, c.algorithm, ranks, c.bytes)
+			choice := predict(t, c.algorithm, ranks, c.bytes)
+			want := time.Duration(choice.CostNS)
+			elapsed := allReduce(t, choice, ranks, c.bytes)
 
 			fmt.Fprintf(out, "%q,%d,%g\n", name, ranks, elapsed.Seconds())
 			fmt.Fprintf(out, "%q,%d,%g\n", name+predictedSuffix, ranks, want.Seconds())
@@ -85,9 +86,9 @@ func formatSize(bytes int) string {
 	return fmt.Sprint(bytes>>10, " KiB")
 }
 
-// predict returns the tuner's time estimate for one rank per host. As in virtual time, only the
-// network has a cost.
-func predict(t *testing.T, algorithm string, ranks, bytes int) time.Duration {
+// predict returns the tuner's plan and time estimate for one rank per host. As in virtual time, only
+// the network has a cost.
+func predict(t *testing.T, algorithm string, ranks, bytes int) tuner.Choice {
 	profile := tuner.Default()
 	profile.Cores = 1
 	profile.Loopback = tuner.Link{}
@@ -104,14 +105,14 @@ func predict(t *testing.T, algorithm string, ranks, bytes int) time.Duration {
 		Algorithm:        algorithm,
 	})
 	require.NoError(t, err)
-	return time.Duration(choice.CostNS)
+	return choice
 }
 
 const float32Size = 4
 
 // allReduce runs an AllReduce in virtual time and returns its duration.
-func allReduce(t *testing.T, algorithm string, worldSize, bytes int) time.Duration {
-	sched, err := schedule.Lookup(schedule.AllReduce, algorithm, schedule.Shape{Ranks: worldSize})
+func allReduce(t *testing.T, choice tuner.Choice, worldSize, bytes int) time.Duration {
+	sched, err := schedule.Lookup(schedule.AllReduce, choice.Plan, schedule.Shape{Ranks: worldSize})
 	require.NoError(t, err)
 	subChunk := max(64, bytes/sched.Chunks) // one message per chunk
 
@@ -128,7 +129,7 @@ func allReduce(t *testing.T, algorithm string, worldSize, bytes int) time.Durati
 			}
 		}()
 
-		runAll(ranks, func(r *rank) { r.prepare(t, sched, bytes/float32Size) })
+		runAll(ranks, func(r *rank) { r.prepare(t, sched, choice.Bruck, bytes/float32Size) })
 		if t.Failed() {
 			return
 		}
@@ -223,8 +224,8 @@ func (r *rank) acceptFrom(ctx context.Context, peer int) (transport.Conn, error)
 }
 
 // prepare builds the job and runs it once, so that the timed run excludes connection setup.
-func (r *rank) prepare(t *testing.T, sched *schedule.Schedule, count int) {
-	compiled, err := program.Compile(sched, r.number)
+func (r *rank) prepare(t *testing.T, sched *schedule.Schedule, bruck bool, count int) {
+	compiled, err := r.compile(sched, bruck)
 	if !assert.NoError(t, err) {
 		return
 	}
@@ -251,6 +252,13 @@ func (r *rank) prepare(t *testing.T, sched *schedule.Schedule, count int) {
 	r.work.Method = r.runner.Selector().Select(r.work)
 	assert.NoError(t, r.runner.Run(t.Context(), r.work))
 	r.work.Seq++
+}
+
+func (r *rank) compile(sched *schedule.Schedule, bruck bool) (*program.Program, error) {
+	if bruck {
+		return program.CompileBruck(sched, r.number), nil
+	}
+	return program.Compile(sched, r.number)
 }
 
 func (r *rank) close(t *testing.T) {
