@@ -282,7 +282,8 @@ func (e *Engine) newBodyOp(p *peer, m *Message, size int, number uint64) *op {
 	return o
 }
 
-// tryBody transfers the data of o, the result of newBodyOp. If that succeeds quickly, it ends o and returns true.
+// tryBody attempts to transfer the data of o, which must come from newBodyOp, without a long wait. It reports whether
+// o has completed.
 func (e *Engine) tryBody(o *op) bool {
 	p := o.peer
 	c := &p.in

@@ -117,8 +117,8 @@ func (r *Reader) Peek() *Slot {
 	return s
 }
 
-// Poll is like Peek, but tries up to the given number of times. If long is set, it also loads the second
-// cache line of the slot, so that this arrives together with the first instead of after it.
+// Poll is like Peek, but tries up to the given number of times. If long is set, it prefetches the second
+// cache line of the slot, so that both lines are transferred in parallel.
 func (r *Reader) Poll(polls int, long bool) *Slot {
 	s := &r.slots[r.count%SlotCount]
 	for range polls {

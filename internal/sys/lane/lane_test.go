@@ -112,7 +112,7 @@ func TestRingReclamation(t *testing.T) {
 			history = history[1:]
 		}
 		for _, m := range history {
-			n += wholeLines(len(m.data))
+			n += WholeLines(len(m.data))
 		}
 		return n
 	}
@@ -123,7 +123,7 @@ func TestRingReclamation(t *testing.T) {
 		offset, ok := f.ring.Reserve(n)
 		for ; !ok; offset, ok = f.ring.Reserve(n) {
 			refusals++
-			require.Greater(t, inUse()+wholeLines(n), ringSize/2, "bytes in use when Reserve fails")
+			require.Greater(t, inUse()+WholeLines(n), ringSize/2, "bytes in use when Reserve fails")
 			lane, count := f.ring.Blocker()
 			require.False(t, f.writers[lane].Consumed(count))
 			consume(lane)

@@ -53,7 +53,7 @@ func (r *Ring) SetOversubscribed(oversubscribed bool) { r.oversubscribed = overs
 
 // Reserve returns the offset of a new fragment of n bytes. If there is no room, it returns false; see Blocker.
 func (r *Ring) Reserve(n int) (offset int, ok bool) {
-	n = wholeLines(max(n, 1)) // even an empty fragment needs an offset in a reclaimed sector
+	n = WholeLines(max(n, 1)) // even an empty fragment needs an offset in a reclaimed sector
 	if r.head+n > r.free && !r.reclaim(n) {
 		return 0, false
 	}
@@ -63,8 +63,8 @@ func (r *Ring) Reserve(n int) (offset int, ok bool) {
 	return offset, true
 }
 
-// wholeLines rounds n up to a multiple of CacheLine.
-func wholeLines(n int) int { return (n + CacheLine - 1) &^ (CacheLine - 1) }
+// WholeLines rounds n up to a multiple of CacheLine.
+func WholeLines(n int) int { return (n + CacheLine - 1) &^ (CacheLine - 1) }
 
 // reclaim tries to free n bytes at the head.
 func (r *Ring) reclaim(n int) bool {

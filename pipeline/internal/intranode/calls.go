@@ -66,8 +66,8 @@ func (n *Node) differs(peer *member, operation uint64) bool {
 // latestInCommon returns the latest operation that both this rank and peer have entered.
 func (n *Node) latestInCommon(peer *member) uint64 { return min(peer.entered(), n.calls.latest.number) }
 
-// compareCalls returns an error if some local rank has made other calls than this one. Ranks that disagree may
-// wait for each other without sending anything that would show it.
+// compareCalls returns an error if the calls of a local peer differ from this rank's. Ranks that disagree may
+// wait for each other without exchanging a message that reveals the mismatch.
 func (n *Node) compareCalls() error {
 	for i := range n.members {
 		if peer := &n.members[i]; n.differs(peer, n.latestInCommon(peer)) {

@@ -221,7 +221,7 @@ type Fragment struct {
 	// Factor is the sender's, unless the fragment is inline.
 	Factor float64
 
-	// Lent is set if the fragment is the sender's own buffer. No further fragments follow then.
+	// Lent is set if the fragment is the sender's own buffer. It then covers the whole message.
 	Lent bool
 	// Reply, if not nil, is the lender's memory for the answer; see Loan.
 	Reply   []byte

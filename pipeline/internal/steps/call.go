@@ -5,6 +5,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 )
 
@@ -114,7 +115,7 @@ func (c *call) windowOf(s *program.Step) (w window, exists bool) {
 }
 
 // slotSize returns the size in bytes of a slot, which holds one window.
-func (c *call) slotSize() int { return alignToLine(min(c.windowSize, c.job.MaxChunkLen)) }
+func (c *call) slotSize() int { return lane.WholeLines(min(c.windowSize, c.job.MaxChunkLen)) }
 
 // memory returns the bytes of w at loc, which is not Incoming.
 func (c *call) memory(loc program.Location, w window) []byte {
@@ -163,7 +164,7 @@ func (e *Engine) windowSize(j *job.Job) (int, error) {
 	}
 
 	capacity := e.node.RingSize() / passesPerRing / max(j.Program.Sequence.Fanout, 1)
-	size = min(size, capacity) &^ (alignToLine(1) - 1)
+	size = min(size, capacity) &^ (lane.CacheLine - 1)
 	if j.Reducer == nil {
 		return size, nil
 	}

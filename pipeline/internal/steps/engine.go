@@ -65,7 +65,7 @@ func (e *Engine) Idle() bool { return e.batchSize == 0 }
 // between. None of them may write memory that another one uses.
 func (e *Engine) Start(j *job.Job) (started bool, err error) {
 	sequence := j.Program.Sequence
-	bytes := (sequence.Sends + sequence.Slots) * alignToLine(j.MaxChunkLen)
+	bytes := (sequence.Sends + sequence.Slots) * lane.WholeLines(j.MaxChunkLen)
 	fits := e.batchSize < MaxCalls && j.MaxChunkLen <= program.MaxSmall && e.batchBytes+bytes <= maxBatchBytes
 	if !fits || !e.IsConnected(j) {
 		return false, nil
@@ -289,5 +289,3 @@ func (e *Engine) retire(c *call) {
 	e.batchBytes = 0
 	e.scratch = e.scratch[:0]
 }
-
-func alignToLine(n int) int { return (n + lane.CacheLine - 1) &^ (lane.CacheLine - 1) }
