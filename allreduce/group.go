@@ -116,14 +116,14 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 	}
 	g.buffers = buffers.NewManager(memory)
 	messages := p2p.Config{
-		Rank:           g.rank,
-		Size:           g.size,
-		Oversubscribed: mesh.Host.Oversubscribed(),
-		Network:        mesh,
-		Health:         g.health,
-		Recorder:       g.recorder,
-		Heap:           &heap,
-		Buffers:        g.buffers,
+		Rank:     g.rank,
+		Size:     g.size,
+		Host:     mesh.Host,
+		Network:  mesh,
+		Health:   g.health,
+		Recorder: g.recorder,
+		Heap:     &heap,
+		Buffers:  g.buffers,
 	}
 	if mesh.Runner != nil {
 		messages.Mappings = mesh.Runner.MessageMappings()

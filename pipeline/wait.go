@@ -29,7 +29,11 @@ const (
 
 func newMixedWaiter(tr transport.Transport, host transport.Host) mixedWaiter {
 	w := mixedWaiter{
-		spinner:  spinwait.Spinner{Oversubscribed: host.Oversubscribed(), MaxIdleYields: maxIdleYields},
+		spinner: spinwait.Spinner{
+			Oversubscribed: host.Oversubscribed(),
+			YieldSuffices:  host.YieldSuffices,
+			MaxIdleYields:  maxIdleYields,
+		},
 		bulkSpin: socketBulkSpin,
 		sleep:    tr.Wait,
 		wake:     tr.Wake,

@@ -18,6 +18,9 @@ type Host struct {
 	// that the ranks need all of their CPUs, and that this rank is not already bound to one.
 	HomeCPU    int
 	HasHomeCPU bool
+	// YieldSuffices is set if a rank that yields its CPU gives way to every rank that needs it. That requires
+	// that all are in the same cgroup and session, and that no quota leaves a rank without a CPU.
+	YieldSuffices bool
 }
 
 // MaxSpareCPUs is the largest value of Host.SpareCPUs.

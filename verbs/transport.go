@@ -135,7 +135,10 @@ func (t *Transport) Caps() transport.Caps {
 }
 
 // SetHost implements [transport.HostSetter]. The control transport only sleeps, and so does not need h.
-func (t *Transport) SetHost(h transport.Host) { t.spinner.Oversubscribed = h.Oversubscribed() }
+func (t *Transport) SetHost(h transport.Host) {
+	t.spinner.Oversubscribed = h.Oversubscribed()
+	t.spinner.YieldSuffices = h.YieldSuffices
+}
 
 // Affinity implements [transport.NICAssigner].
 func (t *Transport) Affinity() transport.Affinity {

@@ -111,6 +111,7 @@ func (g *localGroup) configureWaiting(host transport.Host) {
 	g.spinner = spinwait.Spinner{
 		MaxSpin:        transport.SpinDuration,
 		Oversubscribed: host.Oversubscribed(),
+		YieldSuffices:  host.YieldSuffices,
 		MaxIdleYields:  4,
 		OnContention:   g.t.MoveToHomeCPU,
 	}

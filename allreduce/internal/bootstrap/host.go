@@ -140,7 +140,12 @@ func shareCPUs(ranks []hostinfo.Allowance, self int) transport.Host {
 		return true
 	}
 
+	host.YieldSuffices = ranks[self].Group != ""
 	for rank := range ranks {
+		// A rank that spins uses up the quota, even if it yields.
+		if ranks[rank].Group != ranks[self].Group || slices.ContainsFunc(ranks[rank].Quotas, exhausted) {
+			host.YieldSuffices = false
+		}
 		if grant(rank) {
 			host.CPUs++
 		}

@@ -168,7 +168,7 @@ func (m *member) encodeOwn() []byte {
 	}
 
 	allowance := &m.CPUs.Allowance
-	b = appendStrings(b, string(allowance.Mask))
+	b = appendStrings(b, string(allowance.Mask), allowance.Group)
 	b = appendNumbers(b, len(allowance.Quotas))
 	for _, q := range allowance.Quotas {
 		b = appendStrings(b, q.ID)
@@ -298,6 +298,7 @@ func (r *recordReader) endpoint() endpoint {
 func (r *recordReader) allowance() hostinfo.Allowance {
 	var a hostinfo.Allowance
 	a.Mask = append(a.Mask, r.string()...)
+	a.Group = r.string()
 	numQuotas := r.number()
 	for i := 0; i < numQuotas && !r.failed; i++ {
 		var q hostinfo.Quota

@@ -33,13 +33,13 @@ type Network interface {
 // Config describes the group of an Engine.
 type Config struct {
 	Rank, Size int
-	// Oversubscribed is set if the ranks of this host outnumber its CPUs.
-	Oversubscribed bool
-	Network        Network
-	Health         *health.Monitor
-	Recorder       *flight.Recorder
-	Buffers        *buffers.Manager
-	Heap           *buffers.Heap
+	// Host says how the ranks of this host share its CPUs.
+	Host     transport.Host
+	Network  Network
+	Health   *health.Monitor
+	Recorder *flight.Recorder
+	Buffers  *buffers.Manager
+	Heap     *buffers.Heap
 	// Mappings gives access to the GPUs of the local ranks, or is nil. The Engine closes it.
 	Mappings *ipc.Table
 }
@@ -120,7 +120,8 @@ func (e *Engine) open() {
 	e.wakeup = make(chan struct{}, 1)
 	e.spinner = spinwait.Spinner{
 		MaxSpin:        transport.SpinDuration / 4,
-		Oversubscribed: e.cfg.Oversubscribed,
+		Oversubscribed: e.cfg.Host.Oversubscribed(),
+		YieldSuffices:  e.cfg.Host.YieldSuffices,
 		MaxIdleYields:  maxIdleYields,
 	}
 }

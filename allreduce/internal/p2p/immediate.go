@@ -299,7 +299,7 @@ func (e *Engine) tryBody(o *op) bool {
 	e.activate(p)
 
 	polls := bodyPolls
-	if e.cfg.Oversubscribed { // the peer may be waiting for this CPU
+	if e.cfg.Host.Oversubscribed() { // the peer may be waiting for this CPU
 		polls = 1
 	}
 	for ; polls > 0 && e.err == nil; polls-- {

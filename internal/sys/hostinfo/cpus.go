@@ -15,6 +15,9 @@ type Allowance struct {
 	Mask CPUSet
 	// Quotas holds the limits that it may share with other threads.
 	Quotas []Quota
+	// Group is equal for threads of one machine that are in the same group of the kernel's scheduler, and so can
+	// yield the CPU to each other. It is "" if unknown.
+	Group string
 }
 
 // A Quota limits the combined CPU time of a set of threads, such as a cgroup.
@@ -32,7 +35,7 @@ const WholeCPU = 1000
 func ReadAllowance() Allowance {
 	// Goroutines cannot use more CPUs than GOMAXPROCS, which matters if several ranks share the process.
 	process := Quota{ID: processID(), MilliCPUs: WholeCPU * runtime.GOMAXPROCS(0)}
-	return Allowance{Mask: AllowedCPUs(), Quotas: append(cgroupQuotas(), process)}
+	return Allowance{Mask: AllowedCPUs(), Quotas: append(cgroupQuotas(), process), Group: schedulingGroup()}
 }
 
 // processID is unique across containers, unlike a PID.

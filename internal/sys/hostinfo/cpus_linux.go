@@ -2,6 +2,7 @@ package hostinfo
 
 import (
 	"fmt"
+	"hash/fnv"
 	"os"
 	"path/filepath"
 	"slices"
@@ -25,6 +26,23 @@ func AllowedCPUs() CPUSet {
 		}
 	}
 	return set
+}
+
+// schedulingGroup returns the value of Allowance.Group. The scheduler groups threads by cgroup and, within the root
+// cgroup, by autogroup; see sched(7).
+func schedulingGroup() string {
+	cgroups, cgroupErr := os.ReadFile("/proc/self/cgroup")
+	namespace, namespaceErr := os.Readlink("/proc/self/ns/cgroup") // the path is relative to its root
+	if cgroupErr != nil || namespaceErr != nil {
+		return ""
+	}
+	cgroup, _ := cpuCgroup(string(cgroups))
+	autogroup, _ := os.ReadFile("/proc/self/autogroup") // absent if the kernel has no autogroups
+
+	// Every rank receives the result from every other, so keep it short.
+	hash := fnv.New64a()
+	_, _ = fmt.Fprintln(hash, namespace, cgroup, string(autogroup))
+	return string(hash.Sum(nil))
 }
 
 // cgroupQuotas returns the quotas of this process's cgroup and of its ancestors, as far as they are

@@ -6,3 +6,5 @@ package hostinfo
 func AllowedCPUs() CPUSet { return allCPUs() }
 
 func cgroupQuotas() []Quota { return nil }
+
+func schedulingGroup() string { return "" }

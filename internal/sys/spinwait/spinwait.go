@@ -17,8 +17,8 @@ import (
 // Spinner detects both cases by timing its yields. A yield is idle if no other process ran during
 // it, effective if one ran briefly, and lost if it took more than a time slice.
 //
-// If the rank is oversubscribed, MaxIdleYields idle yields make it sleep, which lets any process
-// run. Later waits then sleep after the first:
+// If the rank is oversubscribed and yielding may not suffice, MaxIdleYields idle yields make it sleep,
+// which lets any process run. Later waits then sleep after the first:
 //
 //	                   MaxIdleYields idle yields in one wait
 //	yields are useful  ------------------------------------->  yieldsUseless
@@ -40,6 +40,9 @@ type Spinner struct {
 	// Oversubscribed is true if there are more ranks than CPUs. If it is false, an idle yield means
 	// that the rank has a CPU to itself and may keep spinning.
 	Oversubscribed bool
+	// YieldSuffices is true if an idle yield proves that no peer needs this CPU. The rank then keeps spinning.
+	// Sleeping would halt the CPU, and a virtual one can take a millisecond to resume.
+	YieldSuffices bool
 	// MaxIdleYields is the number of idle yields after which an oversubscribed rank sleeps. Use a
 	// larger value if sleeping is expensive.
 	MaxIdleYields int
@@ -149,6 +152,7 @@ func (s *Spinner) recordYield(took time.Duration, inProcess bool) (again bool) {
 		}
 	case took > switchThreshold(): // effective
 		s.yieldsUseless = false
+	case s.YieldSuffices: // idle, and the peer is running elsewhere
 	default: // idle
 		s.idleYields++
 		if s.yieldsUseless || s.idleYields >= s.MaxIdleYields {

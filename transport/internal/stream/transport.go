@@ -106,6 +106,7 @@ func Open(cfg Config, id transport.Identity) *Transport {
 func (t *Transport) SetHost(h transport.Host) {
 	t.host = h
 	t.spinner.Oversubscribed = h.Oversubscribed()
+	t.spinner.YieldSuffices = h.YieldSuffices
 	t.MoveToHomeCPU()
 }
 
