@@ -90,8 +90,14 @@ func TestSlots(t *testing.T) {
 
 // Readers that lag by random amounts find their fragments intact, and Reserve keeps its guarantee.
 func TestRingReclamation(t *testing.T) {
+	t.Run("dedicated", func(t *testing.T) { testRingReclamation(t, false) })
+	t.Run("oversubscribed", func(t *testing.T) { testRingReclamation(t, true) })
+}
+
+func testRingReclamation(t *testing.T, oversubscribed bool) {
 	const lanes = 3
 	f := newFixture(lanes)
+	f.ring.SetOversubscribed(oversubscribed)
 	rnd := testenv.Rand(t)
 
 	type message struct {
@@ -263,4 +269,48 @@ func TestCPUClock(t *testing.T) {
 	value, _ := cpuClock.load(&word)
 	assert.Equal(t, word, value)
 	t.Log("threshold in ticks:", cpuClock.threshold())
+}
+
+// An oversubscribed ring whose reader keeps up touches little of its memory.
+func TestRingStaysInCache(t *testing.T) {
+	const size, fragment = 1 << 20, 1 << 10
+	f := newFixture(1)
+	f.ring = NewRing(make([]byte, size), f.writers)
+	f.ring.SetOversubscribed(true)
+
+	offsets := map[int]bool{}
+	for i := range 2 * size / fragment {
+		offset, ok := f.ring.Reserve(fragment)
+		require.True(t, ok)
+		offsets[offset] = true
+		f.publish(0, offset, fragment)
+		if i > 0 { // the reader is one fragment behind
+			f.readers[0].Consume()
+		}
+	}
+	assert.LessOrEqual(t, len(offsets)*fragment, 2*(skipInterval+fragment))
+}
+
+// The record of a fragment that crosses the middle of the ring is in the first half.
+func TestSkipSparesCrossingFragment(t *testing.T) {
+	const quarter = ringSize / 4
+	f := newFixture(2)
+	send := func(lane, n int) (offset int) {
+		offset, ok := f.ring.Reserve(n)
+		require.True(t, ok)
+		f.publish(lane, offset, n)
+		if lane == 0 { // the other reader is late
+			f.readers[0].Consume()
+		}
+		return offset
+	}
+
+	send(0, quarter)
+	send(0, quarter-CacheLine)
+	crossing := send(1, quarter)
+	send(0, quarter)
+	require.Zero(t, send(0, 2*CacheLine), "offset in the second pass")
+
+	f.ring.SetOversubscribed(true)
+	assert.Less(t, send(0, CacheLine), crossing)
 }

@@ -29,6 +29,7 @@ type Ring struct {
 	clock          *clock     // nil if all stores are cached
 	distances      []distance // by lane
 	oversubscribed bool
+	untilSkip      int // bytes; see skipInterval
 }
 
 // NewRing returns a ring in b for the given lanes. b is aligned to CacheLine, and its length is a multiple of 4096.
@@ -48,12 +49,20 @@ func NewRing(b []byte, lanes []*Writer) *Ring {
 func (r *Ring) Size() int { return len(r.bytes) }
 
 // SetOversubscribed tells the ring whether the host has more busy processes than CPUs. The default is false.
-// Fill then uses only cached stores, because a reader may run next on any CPU, including this one.
+// Fill then uses only cached stores, because a reader may run next on any CPU, including this one. Reserve
+// reuses the start of each half as soon as it can.
 func (r *Ring) SetOversubscribed(oversubscribed bool) { r.oversubscribed = oversubscribed }
 
 // Reserve returns the offset of a new fragment of n bytes. If there is no room, it returns false; see Blocker.
 func (r *Ring) Reserve(n int) (offset int, ok bool) {
 	n = WholeLines(max(n, 1)) // even an empty fragment needs an offset in a reclaimed sector
+	if r.oversubscribed {
+		r.untilSkip -= n
+		if r.untilSkip < 0 {
+			r.untilSkip = skipInterval
+			r.skipToOtherHalf()
+		}
+	}
 	if r.head+n > r.free && !r.reclaim(n) {
 		return 0, false
 	}
@@ -61,6 +70,30 @@ func (r *Ring) Reserve(n int) (offset int, ok bool) {
 	offset = r.head
 	r.head += n
 	return offset, true
+}
+
+// skipInterval is the number of bytes between two attempts to skip to the other half of the ring. Ranks that share a
+// CPU also share its cache, which could not hold all their rings.
+const skipInterval = 16 << 10
+
+// skipToOtherHalf moves the head to the start of the half that it is not in, if all of that half is free. It then has
+// as much room ahead as Reserve guarantees.
+func (r *Ring) skipToOtherHalf() {
+	half := len(r.bytes) / 2
+	start := 0
+	if r.head <= half {
+		start = half
+	}
+
+	// A fragment that starts up to a quarter of the ring earlier may reach into that half.
+	first := max(start-half/2, 0) / r.sectorSize
+	for sector := first; sector < (start+half)/r.sectorSize; sector++ {
+		if !r.isFree(sector) {
+			return
+		}
+	}
+	r.head = start
+	r.free = start + half
 }
 
 // WholeLines rounds n up to a multiple of CacheLine.
@@ -76,14 +109,22 @@ func (r *Ring) reclaim(n int) bool {
 	// Every pass reclaims the sectors in order. A fragment that spans several is therefore protected by the
 	// record of the first.
 	for r.head+n > r.free {
-		first := r.free / r.sectorSize * len(r.lanes)
-		for i, w := range r.lanes {
-			if !w.Consumed(r.latest[first+i]) {
-				r.blocker = first + i
-				return false
-			}
+		if !r.isFree(r.free / r.sectorSize) {
+			return false
 		}
 		r.free += r.sectorSize
+	}
+	return true
+}
+
+// isFree reports whether all fragments that start in the sector have been consumed. If not, it sets r.blocker.
+func (r *Ring) isFree(sector int) bool {
+	first := sector * len(r.lanes)
+	for i, w := range r.lanes {
+		if !w.Consumed(r.latest[first+i]) {
+			r.blocker = first + i
+			return false
+		}
 	}
 	return true
 }
