@@ -49,14 +49,12 @@ type SharedMemory interface {
 	Notify()
 
 	// Await returns true once the flag at byte offset off, a multiple of 8, is at least value in
-	// the control segment of each of the given local ranks. It spins for a bounded time and then
-	// sleeps.
+	// the control segment of the given local rank. It spins for a bounded time and then sleeps.
 	//
-	// Await returns false and a nil error after Wake. It may also do so when only some of the flags
-	// are set, or spuriously, so call it in a loop. The error is ctx.Err() or an *OpError that
-	// wraps ErrPeerLost (any local rank died), ErrPeerClosed (one of ranks closed its transport
-	// without setting the flag) or ErrClosed.
-	Await(ctx context.Context, ranks []int, off int, value uint64) (bool, error)
+	// Await returns false and a nil error after Wake. It may also do so spuriously, so call it in a
+	// loop. The error is ctx.Err() or an *OpError that wraps ErrPeerLost (any local rank died),
+	// ErrPeerClosed (rank closed its transport without setting the flag) or ErrClosed.
+	Await(ctx context.Context, rank, off int, value uint64) (bool, error)
 
 	// Wake is Transport.Wake. It also makes the current or next Await return.
 	Wake()

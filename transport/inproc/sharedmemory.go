@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -107,35 +106,12 @@ func (g *localGroup) signal() {
 	}
 }
 
-// arrived reports whether the flag at off in rank's control segment has reached value.
-func (g *localGroup) arrived(rank, off int, value uint64) bool {
-	flag := &mem.SliceOf[uint64](g.controls[rank][off:])[0]
-	return atomic.LoadUint64(flag) >= value
-}
-
-// skipArrived returns ranks from the first one that has not arrived.
-func (g *localGroup) skipArrived(ranks []int, off int, value uint64) []int {
-	for len(ranks) > 0 && g.arrived(ranks[0], off, value) {
-		ranks = ranks[1:]
-	}
-	return ranks
-}
-
-// peerError returns an error if any peer has died, or if one of ranks closed before it arrived.
-func (g *localGroup) peerError(ranks []int, off int, value uint64) error {
+// peerError returns an error if any peer has died, or if the awaited rank has closed.
+func (g *localGroup) peerError(awaited int) error {
 	for _, peer := range g.peers {
 		cause := peer.localGroup.closeErr.Load()
-		if cause == nil {
-			continue
-		}
-
-		rank := peer.id.Rank
-		if *cause == transport.ErrPeerLost {
-			return opError("await", rank, *cause)
-		}
-		// The flag is loaded after closeErr, because a peer may set it and close at once.
-		if slices.Contains(ranks, rank) && !g.arrived(rank, off, value) {
-			return opError("await", rank, *cause)
+		if cause != nil && (*cause == transport.ErrPeerLost || peer.id.Rank == awaited) {
+			return opError("await", peer.id.Rank, *cause)
 		}
 	}
 	return nil
@@ -225,17 +201,11 @@ func (t *Transport) WakePeer(rank int) {
 }
 
 // Await implements [transport.SharedMemory].
-func (t *Transport) Await(ctx context.Context, ranks []int, off int, value uint64) (bool, error) {
+func (t *Transport) Await(ctx context.Context, rank, off int, value uint64) (bool, error) {
 	g := &t.localGroup
-	missing := g.skipArrived(ranks, off, value)
-	if len(missing) == 0 {
-		return true, nil
-	}
-	initiallyMissing := len(missing)
-
+	flag := &mem.SliceOf[uint64](g.controls[rank][off:])[0]
 	for range spinPolls {
-		missing = g.skipArrived(missing, off, value)
-		if len(missing) == 0 {
+		if atomic.LoadUint64(flag) >= value {
 			return true, nil
 		}
 		runtime.Gosched()
@@ -246,29 +216,22 @@ func (t *Transport) Await(ctx context.Context, ranks []int, off int, value uint6
 	g.asleep.Store(true)
 	defer g.asleep.Store(false)
 	for {
-		missing = g.skipArrived(missing, off, value)
-		if len(missing) == 0 {
+		// Load the flag last, because a peer may set it and close at once.
+		peerErr := g.peerError(rank)
+		if atomic.LoadUint64(flag) >= value {
 			return true, nil
 		}
 
 		woken := t.woken.Swap(false)
-		progressed := len(missing) < initiallyMissing // return, so that the caller knows the straggler
 		switch {
-		case woken || progressed:
+		case woken:
 			return false, nil
 		case ctx.Err() != nil:
 			return false, ctx.Err()
 		case t.isClosed():
-			return false, opError("await", missing[0], transport.ErrClosed)
-		}
-
-		if err := g.peerError(missing, off, value); err != nil {
-			// The error does not matter if the last flags were set in the meantime. Their writers'
-			// Notify then ends the sleep below, and the next iteration returns true.
-			missing = g.skipArrived(missing, off, value)
-			if len(missing) > 0 {
-				return false, err
-			}
+			return false, opError("await", rank, transport.ErrClosed)
+		case peerErr != nil:
+			return false, peerErr
 		}
 
 		select {

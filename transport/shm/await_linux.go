@@ -3,7 +3,6 @@ package shm
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -31,29 +30,16 @@ func (t *Transport) Notify() {
 		return // the usual case, whose cost does not depend on the number of peers
 	}
 
-	var arrived arrivals
+	thisRank := waitingForRank(t.Identity().Rank)
 	for _, p := range t.local.peers {
 		h := p.header
-		waitingFor := atomic.LoadUint64(&h.waitingFor)
-		switch waitingFor {
-		case awake:
-			continue
-		case singleRank + uint64(t.Identity().Rank):
-			if !t.local.hasSetFlagFor(p) {
-				continue
-			}
-		case allPeers:
-			if !arrived.complete(&t.local, p) {
-				continue // a rank that arrives later wakes p
-			}
-		default: // p waits for another rank
+		if atomic.LoadUint64(&h.waitingFor) != thisRank || !t.local.hasSetFlagFor(p) {
 			continue
 		}
 
-		// Several ranks may find the same sleeper, and only one makes the system call. The swap also
-		// fails if p has woken meanwhile; it then sees the flag before it sleeps again.
-		claimed := atomic.CompareAndSwapUint64(&h.waitingFor, waitingFor, awake)
-		if claimed {
+		// The swap saves the system call if p has woken meanwhile, and in later calls until it has. p
+		// sees the flag before it sleeps again.
+		if atomic.CompareAndSwapUint64(&h.waitingFor, thisRank, awake) {
 			h.wake()
 		}
 	}
@@ -62,124 +48,35 @@ func (t *Transport) Notify() {
 // flagSize is the size and the alignment of a flag in bytes.
 const flagSize = 8
 
-// awaitedFlag returns the flag that p has published as the one it sleeps on. ok is false if it is invalid, and the
-// caller should then wake p, which is harmless.
-func (g *localGroup) awaitedFlag(p *localPeer) (off, value uint64, ok bool) {
-	off = atomic.LoadUint64(&p.header.flagOffset)
-	value = atomic.LoadUint64(&p.header.flagValue)
-	return off, value, off%flagSize == 0 && off <= uint64(len(g.controls[p.rank])-flagSize)
-}
-
-// hasSetFlagFor reports whether this rank has set the flag that p waits for.
+// hasSetFlagFor reports whether this rank has set the flag that p sleeps on. It also returns true if p
+// has published an invalid offset, because waking p is harmless.
 func (g *localGroup) hasSetFlagFor(p *localPeer) bool {
-	off, value, ok := g.awaitedFlag(p)
-	return !ok || atomic.LoadUint64(wordOf(g.controls[g.t.Identity().Rank][off:])) >= value
-}
+	off := atomic.LoadUint64(&p.header.flagOffset)
+	value := atomic.LoadUint64(&p.header.flagValue)
 
-// arrivals caches, for one call to Notify, which ranks have not yet set a flag, since sleepers
-// usually wait for the same one. A rank that arrives after the count calls Notify itself.
-type arrivals struct {
-	off, value uint64 // the flag
-	missing    int    // number of ranks that have not set the flag, capped at 2
-	rank       int    // the first such rank
-}
-
-// complete reports whether all ranks other than p have set the flag that p waits for.
-func (a *arrivals) complete(g *localGroup, p *localPeer) bool {
-	off, value, ok := g.awaitedFlag(p)
-	if !ok {
-		return true
-	}
-
-	// The zero value of the cache is valid: no rank is missing from a flag with the value 0.
-	if a.value != value || a.off != off {
-		a.count(g, off, value)
-	}
-	onlySleeperMissing := a.missing == 1 && a.rank == p.rank
-	return a.missing == 0 || onlySleeperMissing
-}
-
-// count fills the cache for the given flag. It stops at two missing ranks, because then every
-// sleeper still waits for at least one of them.
-func (a *arrivals) count(g *localGroup, off, value uint64) {
-	*a = arrivals{off: off, value: value}
-	for rank, control := range g.controls {
-		isLocal := control != nil
-		if !isLocal || atomic.LoadUint64(wordOf(control[off:])) >= value {
-			continue
-		}
-		a.missing++
-		if a.missing == 2 {
-			return
-		}
-		a.rank = rank
-	}
+	own := g.controls[g.t.Identity().Rank]
+	isValid := off%flagSize == 0 && off <= uint64(len(own)-flagSize)
+	return !isValid || atomic.LoadUint64(wordOf(own[off:])) >= value
 }
 
 // Await implements [transport.SharedMemory]. Its states are drawn at [header].
-func (t *Transport) Await(ctx context.Context, ranks []int, off int, value uint64) (bool, error) {
+func (t *Transport) Await(ctx context.Context, rank, off int, value uint64) (bool, error) {
 	g := &t.local
-	c := condition{g: g, all: ranks, pending: ranks, off: off, value: value}
-	if c.satisfied() {
+	c := condition{rank: rank, off: off, flag: wordOf(g.controls[rank][off:]), value: value}
+	if c.satisfied() || g.spin(&c) {
 		return true, nil
 	}
-
-	pendingAtStart := len(c.pending)
-	if g.spin(&c) {
-		return true, nil
-	}
-	return g.sleep(ctx, &c, pendingAtStart)
+	return g.sleep(ctx, &c)
 }
 
-// condition is satisfied once the flag at off is at least value on all of the given ranks.
+// A condition is satisfied once the flag at off in the control segment of rank is at least value.
 type condition struct {
-	g       *localGroup
-	all     []int
-	pending []int   // suffix of all, starting at the first rank not yet seen to arrive
-	next    *uint64 // flag of pending[0], or nil if it has not been looked up
-	off     int
-	value   uint64
+	rank, off int
+	flag      *uint64
+	value     uint64
 }
 
-// satisfied drops the ranks that have arrived from the front of c.pending, and reports whether none
-// is left. Flags only grow, so a dropped rank needs no second look, and a poll that finds nothing
-// new is a single load of a flag.
-func (c *condition) satisfied() bool {
-	for {
-		if c.next != nil {
-			if atomic.LoadUint64(c.next) < c.value {
-				return false
-			}
-			c.pending = c.pending[1:]
-			c.next = nil
-		}
-		if len(c.pending) == 0 {
-			return true
-		}
-		c.next = c.flag(c.pending[0])
-	}
-}
-
-// flag returns the awaited flag of rank.
-func (c *condition) flag(rank int) *uint64 { return wordOf(c.g.controls[rank][c.off:]) }
-
-// needs reports whether the waiter still needs rank to set its flag. Being in c.pending is not
-// enough, because the ranks after the first may have arrived.
-func (c *condition) needs(rank int) bool {
-	return slices.Contains(c.pending, rank) && atomic.LoadUint64(c.flag(rank)) < c.value
-}
-
-// waitingFor returns the value to publish in header.waitingFor.
-func (c *condition) waitingFor() uint64 {
-	others := len(c.all)
-	if slices.Contains(c.all, c.g.t.Identity().Rank) {
-		others--
-	}
-	if others == len(c.g.peers) {
-		return allPeers
-	}
-	return singleRank + uint64(c.pending[0])
-}
+func (c *condition) satisfied() bool { return atomic.LoadUint64(c.flag) >= c.value }
 
 // spin polls c for a bounded time and reports whether it was satisfied.
 func (g *localGroup) spin(c *condition) bool {
@@ -208,10 +105,8 @@ func (g *localGroup) spin(c *condition) bool {
 	return false
 }
 
-// sleep blocks until c is satisfied, ctx is done, Wake or Close is called, or a peer fails. It also
-// returns after a timeout if the first pending rank has changed since Await began, so that the
-// caller can report the current straggler.
-func (g *localGroup) sleep(ctx context.Context, c *condition, pendingAtStart int) (bool, error) {
+// sleep blocks until c is satisfied, ctx is done, Wake or Close is called, or a peer fails.
+func (g *localGroup) sleep(ctx context.Context, c *condition) (bool, error) {
 	timeout := g.firstSleep
 	for {
 		if g.sleepOnce(c, timeout) {
@@ -224,18 +119,17 @@ func (g *localGroup) sleep(ctx context.Context, c *condition, pendingAtStart int
 			return false, ctx.Err()
 		}
 		if g.closed.Load() {
-			return false, g.t.OpError("await", c.pending[0], transport.ErrClosed)
+			return false, g.t.OpError("await", c.rank, transport.ErrClosed)
 		}
-		woken := g.woken.Swap(false)
-		if woken || len(c.pending) < pendingAtStart {
+		if woken := g.woken.Swap(false); woken {
 			return false, nil
 		}
 
-		// Check the flags again after finding a failure: the peer may have set its flag and exited
+		// Check the flag again after finding a failure: the peer may have set it and exited
 		// since sleepOnce looked. The next sleepOnce then returns true at once.
 		failed, cause := g.failedPeer(c)
 		if cause != nil && !c.satisfied() {
-			return false, g.t.OpError("await", failed, fmt.Errorf("%w (while waiting for rank %d)", cause, c.pending[0]))
+			return false, g.t.OpError("await", failed, fmt.Errorf("%w (while waiting for rank %d)", cause, c.rank))
 		}
 
 		g.t.MoveToHomeCPU()
@@ -251,7 +145,7 @@ func (g *localGroup) sleep(ctx context.Context, c *condition, pendingAtStart int
 //	waiter                                  writer
 //	1. load futex
 //	2. store waitingFor                     a. store the flag
-//	3. load the flags again                 b. load waitingFor
+//	3. load the flag again                  b. load waitingFor
 //	4. sleep if futex is unchanged          c. increment futex and wake the waiter
 //
 // Either step 3 sees the flag, or step b sees the waiter. If step c falls between steps 3 and 4, the
@@ -260,10 +154,6 @@ func (g *localGroup) sleep(ctx context.Context, c *condition, pendingAtStart int
 //	the waiter stores   and then loads    in the opposite order
 //	g.asleep            g.woken           localGroup.wake, on any goroutine of this process
 //	waitingFor          peerClosed        localGroup.close, on a peer
-//
-// A rank that waits for a subset of its peers publishes the first pending one, and moves on to the
-// next if that one arrives in the meantime. A rank that waits for all peers is woken by the last
-// writer, which sees all flags set because it checks them after storing its own.
 func (g *localGroup) sleepOnce(c *condition, timeout time.Duration) (ok bool) {
 	h := g.header
 	g.asleep.Store(true)
@@ -282,17 +172,13 @@ func (g *localGroup) sleepOnce(c *condition, timeout time.Duration) (ok bool) {
 		// Step 2. A writer reads the description of the flag once it has seen waitingFor.
 		atomic.StoreUint64(&h.flagOffset, uint64(c.off))
 		atomic.StoreUint64(&h.flagValue, c.value)
-		published := c.waitingFor()
-		atomic.StoreUint64(&h.waitingFor, published)
+		atomic.StoreUint64(&h.waitingFor, waitingForRank(c.rank))
 		fence()
 
 		// Step 3.
 		left := timeout - time.Since(start)
 		if c.satisfied() {
 			return true
-		}
-		if c.waitingFor() != published {
-			continue // the published rank has just arrived, and the next one would not wake this rank
 		}
 		if left <= 0 || g.woken.Load() || g.closed.Load() {
 			return false
@@ -308,12 +194,12 @@ func (g *localGroup) sleepOnce(c *condition, timeout time.Duration) (ok bool) {
 
 // failedPeer returns a peer that has died, or that has closed without setting the flag.
 //
-// Testing a liveness lock takes a system call, so a rank tests only two: that of the first pending
+// Testing a liveness lock takes a system call, so a rank tests only two: that of the awaited
 // rank and that of its own neighbor. It records a death in the peer's header for the other ranks.
 func (g *localGroup) failedPeer(c *condition) (rank int, cause error) {
 	for i, p := range g.peers {
 		gone := atomic.LoadUint64(&p.header.dead) != 0
-		if !gone && (p.rank == c.pending[0] || i == g.neighbor) {
+		if !gone && (p.rank == c.rank || i == g.neighbor) {
 			gone = !g.file.alive(p.index)
 		}
 
@@ -321,7 +207,7 @@ func (g *localGroup) failedPeer(c *condition) (rank int, cause error) {
 		// so in the other order it could be taken for dead.
 		closed := atomic.LoadUint64(&p.header.closing) != 0
 		switch {
-		case closed && c.needs(p.rank): // a rank may close as soon as it has set the flag
+		case closed && p.rank == c.rank && !c.satisfied(): // a rank may close as soon as it has set the flag
 			return p.rank, transport.ErrPeerClosed
 		case !closed && gone:
 			atomic.StoreUint64(&p.header.dead, 1)

@@ -22,7 +22,7 @@ func disableSpinning(trs []*Transport) {
 	}
 }
 
-// TestNoLostWakeups alternates between waiting for all ranks and for a subset. A lost wakeup hangs.
+// TestNoLostWakeups runs barriers in which the ranks wait for each other in changing order. A lost wakeup hangs.
 func TestNoLostWakeups(t *testing.T) {
 	leak.Check(t)
 	trs := mapRanks(t, Config{}, 3, 4096)
@@ -32,15 +32,13 @@ func TestNoLostWakeups(t *testing.T) {
 		for round := uint64(1); round <= 3000; round++ {
 			arrive(trs[rank], round)
 
-			awaited := []int{0, 1, 2}
-			if round%3 == 0 {
-				other := (rank + int(round/3)) % 3 // each rank in turn, including this one
-				awaited = []int{other, rank}
-			}
-			ok, err := trs[rank].Await(t.Context(), awaited, 0, round)
-			if err != nil || !ok {
-				t.Errorf("rank %d, round %d: %t, %v", rank, round, ok, err)
-				return
+			for i := range trs {
+				peer := (rank + int(round) + i) % len(trs)
+				ok, err := trs[rank].Await(t.Context(), peer, 0, round)
+				if err != nil || !ok {
+					t.Errorf("rank %d, round %d: %t, %v", rank, round, ok, err)
+					return
+				}
 			}
 		}
 	}
@@ -56,14 +54,8 @@ func TestNoLostWakeups(t *testing.T) {
 
 // TestStoreRacesWithSleep stores flags while the waiter is going to sleep. A lost wakeup hangs.
 func TestStoreRacesWithSleep(t *testing.T) {
-	t.Run("all", func(t *testing.T) { testStoreRacesWithSleep(t, 2, []int{1}) })
-	t.Run("some", func(t *testing.T) { testStoreRacesWithSleep(t, 4, []int{1, 2}) })
-}
-
-// testStoreRacesWithSleep makes rank 0 wait for the writers, which start with rank 1, in many rounds.
-func testStoreRacesWithSleep(t *testing.T, ranks int, writers []int) {
 	leak.Check(t)
-	trs := mapRanks(t, Config{}, ranks, 4096)
+	trs := mapRanks(t, Config{}, 2, 4096)
 	disableSpinning(trs)
 	const finished = math.MaxUint64 // as a flag, it ends any wait
 
@@ -72,7 +64,7 @@ func testStoreRacesWithSleep(t *testing.T, ranks int, writers []int) {
 	wait := func() {
 		for round := uint64(1); atomic.LoadUint64(flagOf(trs[0], 1)) != finished; round++ {
 			atomic.StoreUint64(waiterFlag, round)
-			ok, err := trs[0].Await(t.Context(), writers, 0, round)
+			ok, err := trs[0].Await(t.Context(), 1, 0, round)
 			if err != nil || !ok {
 				t.Errorf("round %d: %t, %v", round, ok, err)
 				return
@@ -80,7 +72,7 @@ func testStoreRacesWithSleep(t *testing.T, ranks int, writers []int) {
 		}
 	}
 
-	// The writers arrive after a delay that changes with the round, so that their stores fall on
+	// The writer arrives after a delay that changes with the round, so that its stores fall on
 	// every step of the waiter's way to sleep.
 	write := func() {
 		start := time.Now()
@@ -93,12 +85,10 @@ func testStoreRacesWithSleep(t *testing.T, ranks int, writers []int) {
 			if round == 20_000 || time.Since(start) > 2*time.Second { // fewer rounds on a loaded machine
 				value = finished
 			}
-			for _, rank := range writers {
-				for range round % 500 {
-					pause()
-				}
-				arrive(trs[rank], value)
+			for range round % 500 {
+				pause()
 			}
+			arrive(trs[1], value)
 			if value == finished {
 				return
 			}
@@ -113,18 +103,17 @@ func testStoreRacesWithSleep(t *testing.T, ranks int, writers []int) {
 	})
 }
 
-// TestLastArrivalWakes checks that a rank waiting for all peers is woken once, by the last of them.
-func TestLastArrivalWakes(t *testing.T) {
+// TestOnlyAwaitedFlagWakes checks that neither another rank nor a smaller value wakes a sleeper.
+func TestOnlyAwaitedFlagWakes(t *testing.T) {
 	leak.Check(t)
-	trs := mapRanks(t, Config{}, 4, 4096)
+	trs := mapRanks(t, Config{}, 3, 4096)
 	disableSpinning(trs)
 	h := trs[0].local.header
 
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		atomic.StoreUint64(flagOf(trs[0], 0), 1)
-		ok, err := trs[0].Await(t.Context(), []int{0, 1, 2, 3}, 0, 1)
+		ok, err := trs[0].Await(t.Context(), 1, 0, 2)
 		assert.True(t, ok)
 		assert.NoError(t, err)
 	}()
@@ -133,10 +122,11 @@ func TestLastArrivalWakes(t *testing.T) {
 	}
 
 	// The futex word counts the wakeups.
-	for _, rank := range []int{2, 1, 3} {
-		assert.Zero(t, atomic.LoadUint32(&h.futex), "woken before rank %d arrived", rank)
-		arrive(trs[rank], 1)
-	}
+	arrive(trs[2], 2)
+	arrive(trs[1], 1)
+	assert.Zero(t, atomic.LoadUint32(&h.futex))
+
+	arrive(trs[1], 2)
 	mustFinish(t, "waiting for a wakeup", func() { <-done })
 	assert.EqualValues(t, 1, atomic.LoadUint32(&h.futex))
 }

@@ -73,7 +73,7 @@ func TestAwaitClosedPeer(t *testing.T) {
 	trs := mapRanks(t, Config{}, 3, 4096)
 	trs[1].Close()
 	mustFinish(t, "waiting for a closed peer", func() {
-		_, err := trs[0].Await(t.Context(), []int{1}, 0, 1)
+		_, err := trs[0].Await(t.Context(), 1, 0, 1)
 		assert.ErrorIs(t, err, transport.ErrPeerClosed)
 	})
 }
@@ -99,7 +99,7 @@ func TestWakeBeforeMap(t *testing.T) {
 func TestNotifyWhileClosing(t *testing.T) {
 	leak.Check(t)
 	trs := mapRanks(t, Config{}, 2, 4096)
-	atomic.StoreUint64(&trs[1].local.header.waitingFor, singleRank) // pretend that rank 1 sleeps waiting for rank 0
+	atomic.StoreUint64(&trs[1].local.header.waitingFor, waitingForRank(0)) // pretend that rank 1 sleeps waiting for rank 0
 
 	began := make(chan struct{})
 	var owner sync.WaitGroup

@@ -19,10 +19,10 @@ import (
 //
 // A rank goes through these states in Await:
 //
-//	          a flag is missing               the spinner gives up
+//	          the flag is not set             the spinner gives up
 //	running  ------------------->  spinning  ---------------------->  asleep
 //	   ^                              |      (stores waitingFor)      |    ^
-//	   |      all flags are set       |                               |    | futex timeout and
+//	   |      the flag is set         |                               |    | futex timeout and
 //	   +------------------------------+                               +----+ no peer has failed
 //	   |                                                              |
 //	   +--------------------------------------------------------------+
@@ -35,7 +35,7 @@ import (
 //	        | exit or Kill: releases the lock; a peer then stores dead
 //	        +-------------------------------------------------------->  dead
 type header struct {
-	waitingFor uint64 // awake, allPeers or singleRank+r; the waking peer resets it to awake
+	waitingFor uint64 // awake or waitingForRank(r); the waking peer resets it to awake
 	// sleepers is used only in the header of the first local rank. It counts the ranks that may be asleep.
 	sleepers uint64
 	_        [14]uint64
@@ -62,12 +62,11 @@ type header struct {
 // headerSize is the space per header, a multiple of the 128 bytes that CPUs prefetch together.
 const headerSize = 512
 
-// Values of header.waitingFor.
-const (
-	awake      = 0 // not sleeping
-	allPeers   = 1 // sleeping until all peers have arrived, that is, set the flag
-	singleRank = 2 // singleRank+r means sleeping until rank r has arrived
-)
+// awake is the value of header.waitingFor while the rank is not sleeping.
+const awake = 0
+
+// waitingForRank returns the value of header.waitingFor while the rank sleeps on a flag of rank r.
+func waitingForRank(r int) uint64 { return uint64(r) + 1 }
 
 // wake wakes the rank if it sleeps on its futex. The increment comes first: it stops a rank that
 // has decided to sleep but has not yet entered the kernel, which futexWake would miss.

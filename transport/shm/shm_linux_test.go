@@ -153,7 +153,7 @@ func exchangeRounds(t *testing.T, ctx context.Context, trs []*Transport, rank in
 		arrive(tr, round)
 
 		for peer := range trs {
-			ok, err := tr.Await(ctx, []int{peer}, 0, round)
+			ok, err := tr.Await(ctx, peer, 0, round)
 			if err != nil || !ok {
 				t.Errorf("rank %d awaits %d: %t, %v", rank, peer, ok, err)
 				return false
@@ -180,7 +180,7 @@ func TestAwaitInterrupted(t *testing.T) {
 	var wakeCalled atomic.Bool
 	await := func(ctx context.Context, peer int) error {
 		for {
-			ok, err := trs[0].Await(ctx, []int{peer}, 0, 1)
+			ok, err := trs[0].Await(ctx, peer, 0, 1)
 			if ok {
 				return errors.New("the wait succeeded although the flag is not set")
 			}
@@ -223,7 +223,7 @@ func TestAwaitInterrupted(t *testing.T) {
 	}
 
 	trs[0].Close()
-	_, err := trs[0].Await(t.Context(), []int{1}, 0, 1)
+	_, err := trs[0].Await(t.Context(), 1, 0, 1)
 	assert.ErrorIs(t, err, transport.ErrClosed, "closed")
 }
 
@@ -232,7 +232,7 @@ func TestCloseInterruptsAwait(t *testing.T) {
 	trs := mapRanks(t, Config{}, 2, 4096)
 	result := make(chan error, 1)
 	go func() {
-		_, err := trs[0].Await(t.Context(), []int{1}, 0, 1)
+		_, err := trs[0].Await(t.Context(), 1, 0, 1)
 		result <- err
 	}()
 

@@ -25,16 +25,16 @@ func (p *Probe) CheckCMA(ctx context.Context, g *LocalGroup) error {
 	atomic.StoreUint64(own.word(probedOffset), 1)
 	g.SharedMemory.Notify()
 
-	for reached := false; !reached; {
-		var err error
-		if reached, err = g.SharedMemory.Await(ctx, g.Ranks, probedOffset, 1); err != nil {
-			return err
-		}
-	}
-
 	for _, rank := range g.Ranks {
 		if rank == g.Rank {
 			continue
+		}
+
+		for reached := false; !reached; {
+			var err error
+			if reached, err = g.SharedMemory.Await(ctx, rank, probedOffset, 1); err != nil {
+				return err
+			}
 		}
 
 		address := *segment(g.SharedMemory.ControlSegment(rank)).word(probeOffset)

@@ -35,7 +35,6 @@ type waiter struct {
 	blocked Condition // see Node.Blocked
 	// unannounced is set if this rank has stored something that a sleeping peer may be waiting for.
 	unannounced bool
-	ranks       [1]int // the argument of Await
 
 	timer    *time.Timer // ends a sleep after compareInterval
 	timerSet atomic.Bool
@@ -90,7 +89,6 @@ func (n *Node) sleep(ctx context.Context, c Condition) error {
 	defer n.control.Tracer.End(trace.Waiting, 0)
 
 	w := &n.waiter
-	w.ranks[0] = c.peer.rank
 	for {
 		if err := n.control.Err(ctx); err != nil {
 			return err
@@ -99,7 +97,7 @@ func (n *Node) sleep(ctx context.Context, c Condition) error {
 			n.setTimer()
 		}
 
-		reached, err := n.SharedMemory.Await(ctx, w.ranks[:], c.offset, c.value)
+		reached, err := n.SharedMemory.Await(ctx, c.peer.rank, c.offset, c.value)
 		if reached || atomic.LoadUint64(c.peer.segment.word(c.offset)) >= c.value {
 			n.control.SetWaitingFor(-1)
 			return nil
