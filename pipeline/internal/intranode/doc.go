@@ -7,8 +7,8 @@
 //   - A longer one is staged in the sender's ring.
 //   - A buffer that the receiver can read in place is lent to it (loans.go).
 //
-// Only [Node.Send] and [Lane.Await] block. Any other method that cannot proceed records a [Condition] to wait
-// for (wait.go).
+// [Node.Send], [Lane.Await] and [Node.AwaitLoans] block. The other methods for messages report that they cannot
+// proceed, and each has a [Condition] to wait for (wait.go).
 //
 // The ranks number their operations together, and every message carries a digest of all of them so far. That
 // reveals calls that do not match (calls.go).

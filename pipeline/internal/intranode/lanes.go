@@ -104,17 +104,14 @@ func (n *Node) RingSize() int { return n.ring.Size() }
 func (l *Lane) IsFar(n int) bool { return l.n.ring.IsFar(l.index, n) }
 
 // HasRoom reports whether l has a free slot, which each of the methods that send requires.
-func (l *Lane) HasRoom() bool {
-	if l.out.Next() != nil {
-		return true
-	}
-	l.blockOnConsumed(l.out.RoomAt())
-	return false
-}
+func (l *Lane) HasRoom() bool { return l.out.Next() != nil }
 
-// blockOnConsumed records that this rank needs the peer to consume so many messages.
-func (l *Lane) blockOnConsumed(count uint64) {
-	l.n.waiter.blocked = Condition{peer: l.peer, offset: l.consumedOffset, value: count}
+// RoomCondition returns what to wait for after HasRoom has returned false.
+func (l *Lane) RoomCondition() Condition { return l.consumedCondition(l.out.RoomAt()) }
+
+// consumedCondition holds once the peer has consumed so many messages.
+func (l *Lane) consumedCondition(count uint64) Condition {
+	return Condition{peer: l.peer, offset: l.consumedOffset, value: count}
 }
 
 // SendInline sends a fragment of at most lane.MaxInline bytes.
@@ -127,17 +124,18 @@ func (l *Lane) SendInline(e Envelope, data []byte) {
 // Stage copies a fragment to the ring and returns its offset, or false if there is no room. The caller must
 // pass it to SendStaged, on l and any other lanes, before it stages the next one.
 func (l *Lane) Stage(data []byte) (offset int, ok bool) {
-	n := l.n
-	offset, ok = n.ring.Reserve(len(data))
-	if !ok {
-		index, count := n.ring.Blocker()
-		blocker := &n.members[index/program.Lanes].lanes[index%program.Lanes]
-		blocker.blockOnConsumed(count)
-		return 0, false
+	ring := l.n.ring
+	offset, ok = ring.Reserve(len(data))
+	if ok {
+		ring.Fill(offset, data, l.index)
 	}
+	return offset, ok
+}
 
-	n.ring.Fill(offset, data, l.index)
-	return offset, true
+// RingCondition returns what to wait for after the latest call of [Lane.Stage] has returned false.
+func (n *Node) RingCondition() Condition {
+	index, count := n.ring.Blocker()
+	return n.members[index/program.Lanes].lanes[index%program.Lanes].consumedCondition(count)
 }
 
 // SendStaged sends the fragment at the given offset of the ring. The receiver also gets the factor.
@@ -161,7 +159,7 @@ func (l *Lane) publish(s *lane.Slot, e Envelope, f form) {
 func (n *Node) Send(ctx context.Context, messages []*program.Message, e Envelope, data []byte) error {
 	for _, m := range messages {
 		for l := n.LaneOf(m); !l.HasRoom(); {
-			if err := n.Wait(ctx, n.Blocked()); err != nil {
+			if err := n.Wait(ctx, l.RoomCondition()); err != nil {
 				return err
 			}
 		}
@@ -176,7 +174,7 @@ func (n *Node) Send(ctx context.Context, messages []*program.Message, e Envelope
 
 	offset, ok := n.LaneOf(messages[0]).Stage(data)
 	for !ok {
-		if err := n.Wait(ctx, n.Blocked()); err != nil {
+		if err := n.Wait(ctx, n.RingCondition()); err != nil {
 			return err
 		}
 		offset, ok = n.LaneOf(messages[0]).Stage(data)
@@ -202,9 +200,7 @@ func (l *Lane) Await(ctx context.Context, e Envelope) ([]byte, error) {
 			return f.Data, err
 		}
 
-		blocked := l.n.Blocked()
-		blocked.polled = true
-		if err := l.n.Wait(ctx, blocked); err != nil {
+		if err := l.n.Wait(ctx, l.MessageCondition(true)); err != nil {
 			return nil, err
 		}
 	}
@@ -238,8 +234,6 @@ func (l *Lane) Receive(e Envelope, size int, spin bool, f *Fragment) (ok bool, e
 	}
 	s := l.in.Poll(polls, isLong(size))
 	if s == nil {
-		offset, value := l.in.Awaited()
-		l.n.waiter.blocked = Condition{peer: l.peer, offset: l.slotsOffset + offset, value: value, polled: spin}
 		return false, nil
 	}
 
@@ -264,6 +258,13 @@ func (l *Lane) Receive(e Envelope, size int, spin bool, f *Fragment) (ok bool, e
 		return false, l.opError(fmt.Errorf("%w: fragment of %d bytes lies outside its slot or ring", transport.ErrProtocol, size))
 	}
 	return true, nil
+}
+
+// MessageCondition returns what to wait for after Receive has returned false. polled is set if the caller has
+// already spun on it.
+func (l *Lane) MessageCondition(polled bool) Condition {
+	offset, value := l.in.Awaited()
+	return Condition{peer: l.peer, offset: l.slotsOffset + offset, value: value, polled: polled}
 }
 
 // Consume returns the slot and the staging memory of the latest fragment to the sender.

@@ -1,6 +1,7 @@
 package intranode
 
 import (
+	"context"
 	"fmt"
 	"sync/atomic"
 
@@ -58,7 +59,7 @@ func (n *Node) Address(b *job.Buffer, off int) transport.Address {
 	return address
 }
 
-// Lend sends a loan of the buffers of j. The operation must not end before [Node.LoansReturned].
+// Lend sends a loan of the buffers of j. The operation must not end before [Node.AwaitLoans].
 func (l *Lane) Lend(e Envelope, j *job.Job, loan Loan) {
 	loans := &l.n.loans
 	loans.exposed = true
@@ -77,22 +78,20 @@ func (l *Lane) Lend(e Envelope, j *job.Job, loan Loan) {
 	}
 }
 
-// LoansReturned reports whether the peers have returned all that this rank has lent.
-func (n *Node) LoansReturned() bool {
+// AwaitLoans blocks until the peers have returned all that this rank has lent.
+func (n *Node) AwaitLoans(ctx context.Context) error {
 	loans := &n.loans
 	offset := returnedOffset + wordSize*n.localRank
-	for last := len(loans.debtors) - 1; last >= 0; last-- {
-		debtor := loans.debtors[last]
-		if atomic.LoadUint64(debtor.segment.word(offset)) < debtor.lent {
-			n.waiter.blocked = Condition{peer: debtor, offset: offset, value: debtor.lent}
-			return false
+	for _, debtor := range loans.debtors {
+		if err := n.Wait(ctx, Condition{peer: debtor, offset: offset, value: debtor.lent}); err != nil {
+			return err
 		}
-		loans.debtors = loans.debtors[:last]
 	}
 
+	loans.debtors = loans.debtors[:0]
 	loans.exposed = false
 	loans.writable = extent{}
-	return true
+	return nil
 }
 
 // borrow sets f to the message of length bytes that r describes.

@@ -31,8 +31,7 @@ type Condition struct {
 
 // waiter holds the state of a Node's waits.
 type waiter struct {
-	spins   int
-	blocked Condition // see Node.Blocked
+	spins int
 	// unannounced is set if this rank has stored something that a sleeping peer may be waiting for.
 	unannounced bool
 
@@ -54,9 +53,6 @@ func (w *waiter) stop() {
 		w.timer.Stop()
 	}
 }
-
-// Blocked returns what the latest method that could not proceed needs.
-func (n *Node) Blocked() Condition { return n.waiter.blocked }
 
 // Notify wakes the peers that sleep waiting for what this rank has sent, consumed or returned. The caller must
 // call it before it ends an operation or turns to other work. Wait calls it too.

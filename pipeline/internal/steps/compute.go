@@ -144,7 +144,7 @@ func (e *Engine) receive(c *call, from *program.Message, w window) (data []byte,
 			return nil, false, err
 		}
 		if !arrived {
-			_, _ = e.blockedLocally(c)
+			c.blockOn(l.MessageCondition(spin))
 			return nil, false, nil
 		}
 		if !m.Lent {

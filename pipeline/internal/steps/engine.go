@@ -264,8 +264,8 @@ func (e *Engine) finish(ctx context.Context, c *call) error {
 	for c.hasLocalCopies() {
 		e.copyLocally(c, c.job.MaxChunkLen)
 	}
-	for c.hasLent && !e.node.LoansReturned() {
-		if err := e.node.Wait(ctx, e.node.Blocked()); err != nil {
+	if c.hasLent {
+		if err := e.node.AwaitLoans(ctx); err != nil {
 			return err
 		}
 	}

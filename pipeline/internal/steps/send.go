@@ -43,7 +43,8 @@ func (e *Engine) send(c *call, s *program.Step, w window) (done bool, err error)
 		case l.HasRoom():
 			reader = l
 		default:
-			return e.blockedLocally(c)
+			c.blockOn(l.RoomCondition())
+			return false, nil
 		}
 	}
 
@@ -60,7 +61,8 @@ func (e *Engine) send(c *call, s *program.Step, w window) (done bool, err error)
 		offset, ok = reader.Stage(data)
 		e.tracer.End(trace.Copying, 0)
 		if !ok {
-			return e.blockedLocally(c)
+			c.blockOn(e.node.RingCondition())
+			return false, nil
 		}
 	}
 
@@ -80,11 +82,10 @@ func (e *Engine) send(c *call, s *program.Step, w window) (done bool, err error)
 	return true, nil
 }
 
-// blockedLocally records that the latest method of the node could not proceed, and returns the result of a step.
-func (e *Engine) blockedLocally(c *call) (done bool, err error) {
+// blockOn records that the next step of c cannot proceed until condition holds.
+func (c *call) blockOn(condition intranode.Condition) {
 	c.blockedOn = -1
-	c.condition = e.node.Blocked()
-	return false, nil
+	c.condition = condition
 }
 
 // replyMemory returns the memory that the receiver of m has lent for it, or nil.
