@@ -595,7 +595,6 @@ func (c *Config) sharedSettings() string {
 // which are not known yet, so package bootstrap sets it.
 func (c *Config) pipeline() pipeline.Config {
 	return pipeline.Config{
-		Rank:              c.Rank,
 		WorldSize:         c.WorldSize,
 		SubChunk:          c.Tuning.SubChunk,
 		Coarse:            c.Device != nil,

@@ -45,7 +45,7 @@ func logWarnings(configs []allreduce.Config) *strings.Builder {
 	return logged
 }
 
-// checkSmallAndLargeCollectives runs collectives in the eager and in the pipelined protocol.
+// checkSmallAndLargeCollectives runs collectives as steps and in the pipelined protocol.
 func checkSmallAndLargeCollectives(ctx context.Context, g *allreduce.Group) error {
 	if err := checkBasicCollectives(ctx, g); err != nil {
 		return err

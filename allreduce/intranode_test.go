@@ -53,8 +53,7 @@ func checkScanOnSharedBuffers(ctx context.Context, g *allreduce.Group) error {
 	return allreduce.Free(g, x)
 }
 
-// TestAllToAllVSourceSizes mixes sources that peers read from the eager buffer, from a staging block
-// and in place.
+// TestAllToAllVSourceSizes mixes sources that peers read from a slot, from the ring and in place.
 func TestAllToAllVSourceSizes(t *testing.T) {
 	for name, driver := range sorted(drivers()) {
 		for _, ranks := range []int{2, 5} {

@@ -16,7 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// localLen is the number of elements in the buffers of these tests, too many for an eager protocol.
+// localLen is the number of elements in the buffers of these tests, too many for a small call.
 const localLen = 20_000
 
 // localCalls returns the calls that do not communicate, by name. Each releases what it acquires.

@@ -18,7 +18,7 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// TestObserver checks that the eager, pipelined, shared-memory and point-to-point paths all have events.
+// TestObserver checks that small, pipelined, shared-memory and point-to-point calls all have events.
 func TestObserver(t *testing.T) {
 	sizes := []int{1, 1, 1 << 18} // the second round repeats the call of the first
 	for name, driver := range sorted(drivers()) {

@@ -113,7 +113,7 @@ func manyWindowCases(rnd *rand.Rand, algorithm string, ranks int) []matrixCase {
 	return cases
 }
 
-// TestConversionInSharedMemory runs reductions that span several staging blocks or segments.
+// TestConversionInSharedMemory runs reductions that span several windows or segments.
 func TestConversionInSharedMemory(t *testing.T) {
 	rnd := testenv.Rand(t)
 	var cases []matrixCase
@@ -132,8 +132,8 @@ func TestConversionInSharedMemory(t *testing.T) {
 	runCases(t, shmHostConfigs([]int{0, 0, 1}, c), averages)
 }
 
-// TestLargeElementsInSegments reduces elements of which a staging block cannot hold one per rank.
-func TestLargeElementsInSegments(t *testing.T) {
+// TestLargeElementsOnLargeHost reduces elements of 16 KiB on a large host.
+func TestLargeElementsOnLargeHost(t *testing.T) {
 	testenv.Long(t)
 	const ranks = 17
 	type large [2 << 10]int64 // only the first word is used

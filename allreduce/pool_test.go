@@ -31,7 +31,7 @@ func TestManyRanksWithPinning(t *testing.T) {
 			c.PeerTimeout = time.Minute
 			if local == 1 {
 				// In rank order, this call is a chain, whose last rank connects to all others before it has
-				// eager buffers.
+				// buffers for small calls.
 				c = inRankOrder(c)
 				calls = slices.Insert(calls, 0, gen.checkedCall("ReduceScatter", 2048))
 			}

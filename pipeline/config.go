@@ -39,8 +39,8 @@ type Config struct {
 	// Ports is the number of NICs that each rank has at least, and over which Coarse therefore spreads a
 	// chunk. It must be the same on all ranks. Zero means 1.
 	Ports int
-	// Rank and WorldSize identify this rank. A zero WorldSize leaves small calls to the progress loop.
-	Rank, WorldSize int
+	// WorldSize is the number of ranks. Zero leaves small calls to the progress loop.
+	WorldSize int
 	// Host determines how long this rank spins before it yields or sleeps.
 	Host transport.Host
 	// RegisterThreshold is the size in bytes from which unregistered memory is registered on demand
@@ -131,7 +131,7 @@ func (c *Config) scratchScale() int {
 	return 1
 }
 
-// intranode returns the configuration of the shared-memory engine.
+// intranode returns the configuration of the intranode.Node.
 func (c *Config) intranode() intranode.Config {
 	return intranode.Config{
 		DisablePeerAccess: c.DisablePeerAccess || c.GPUPath == HostReduction,
@@ -154,7 +154,7 @@ const (
 	//   - the operator is user-defined, or partial sums are sent as reduce.Int128;
 	//   - only one of the source and the result is on the GPU;
 	//   - the input is small enough to run as steps; or
-	//   - a shared-memory plan cannot run on the GPUs, for example without peer access.
+	//   - the ranks of a single host cannot use peer access.
 	//
 	// [Runner.GPUInfo] reports the path taken.
 	GPUDirectRDMA GPUPath = iota

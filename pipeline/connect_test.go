@@ -21,25 +21,25 @@ func TestConnectsOnDemand(t *testing.T) {
 	const ranks, lanes = 8, 2
 
 	// The last two fields give the number of peers that rank 0 has after the step. The ring and the chain
-	// connect it to ranks 1 and 7, and the other plans to all ranks. With the eager protocol, however, a
+	// connect it to ranks 1 and 7, and the other plans to all ranks. With steps, however, a
 	// small flat AllReduce is a Bruck allgather, which needs only ranks 1, 2 and 4.
 	steps := []struct {
 		algorithm  string
 		count      int
 		peers      int
-		eagerPeers int
+		stepsPeers int
 	}{
-		{algorithm: "ring", count: 1000, peers: 2, eagerPeers: 2},
-		{algorithm: "flat", count: 1, peers: 7, eagerPeers: 4},
-		{algorithm: "chain", count: 50_000, peers: 7, eagerPeers: 4},
-		{algorithm: "pairwise", count: 100_000, peers: 7, eagerPeers: 7},
-		{algorithm: "flat", count: 5000, peers: 7, eagerPeers: 7},
-		{algorithm: "ring", count: 100_000, peers: 7, eagerPeers: 7},
+		{algorithm: "ring", count: 1000, peers: 2, stepsPeers: 2},
+		{algorithm: "flat", count: 1, peers: 7, stepsPeers: 4},
+		{algorithm: "chain", count: 50_000, peers: 7, stepsPeers: 4},
+		{algorithm: "pairwise", count: 100_000, peers: 7, stepsPeers: 7},
+		{algorithm: "flat", count: 5000, peers: 7, stepsPeers: 7},
+		{algorithm: "ring", count: 100_000, peers: 7, stepsPeers: 7},
 	}
 
-	for _, eager := range []bool{false, true} {
+	for _, useSteps := range []bool{false, true} {
 		var cfg pipeline.Config
-		if eager {
+		if useSteps {
 			cfg.WorldSize = ranks
 		}
 		g := newUnconnectedGroup(t, ranks, cfg, lanes, nil)
@@ -54,8 +54,8 @@ func TestConnectsOnDemand(t *testing.T) {
 			}
 
 			wantPeers := step.peers
-			if eager {
-				wantPeers = step.eagerPeers
+			if useSteps {
+				wantPeers = step.stepsPeers
 			}
 			assert.Len(t, g.connectors[0].peers, wantPeers, "%s", step.algorithm)
 		}

@@ -72,18 +72,17 @@ func newUnconnectedGroup(t *testing.T, ranks int, cfg pipeline.Config, lanes int
 		if wrap != nil {
 			tr = wrap(tr)
 		}
-		cfg.Rank = rank
 		g.addRank(tr, cfg, lanes)
 	}
 	t.Cleanup(g.close)
 	return g
 }
 
-// addRank adds rank cfg.Rank, which must be the next one.
+// addRank adds the next rank.
 func (g *testGroup) addRank(tr transport.Transport, cfg pipeline.Config, lanes int) {
 	listener, err := tr.Listen(g.t.Context())
 	require.NoError(g.t, err)
-	c := &connector{group: g, rank: cfg.Rank, lanes: lanes, listener: listener, accepted: map[transport.Peer]transport.Conn{}}
+	c := &connector{group: g, rank: len(g.runners), lanes: lanes, listener: listener, accepted: map[transport.Peer]transport.Conn{}}
 	pool := mem.NewPool(mem.PoolConfig{})
 	runner, err := pipeline.New(tr, c.connect, nil, pool, cfg)
 	require.NoError(g.t, err)

@@ -121,7 +121,7 @@ func allReduce(t *testing.T, choice tuner.Choice, worldSize, bytes int) time.Dur
 		network := inproc.NewNetwork(inproc.Config{Latency: latency, Bandwidth: bandwidth})
 		ranks := make([]*rank, worldSize)
 		for i := range ranks {
-			ranks[i] = newRank(t, network, pipeline.Config{Rank: i, WorldSize: worldSize, Depth: 4, SubChunk: subChunk})
+			ranks[i] = newRank(t, network, i, pipeline.Config{WorldSize: worldSize, Depth: 4, SubChunk: subChunk})
 		}
 		defer func() {
 			for _, r := range ranks {
@@ -161,14 +161,14 @@ type rank struct {
 	data      []float32
 }
 
-func newRank(t *testing.T, network *inproc.Network, c pipeline.Config) *rank {
-	tr, err := network.Open(t.Context(), transport.Identity{Job: 1, Rank: c.Rank, WorldSize: c.WorldSize})
+func newRank(t *testing.T, network *inproc.Network, number int, c pipeline.Config) *rank {
+	tr, err := network.Open(t.Context(), transport.Identity{Job: 1, Rank: number, WorldSize: c.WorldSize})
 	require.NoError(t, err)
 	listener, err := tr.Listen(t.Context())
 	require.NoError(t, err)
 
 	r := &rank{
-		number:    c.Rank,
+		number:    number,
 		transport: tr,
 		listener:  listener,
 		pool:      mem.NewPool(mem.PoolConfig{}),

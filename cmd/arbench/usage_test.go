@@ -204,7 +204,7 @@ func TestExplainChoice(t *testing.T) {
 	}
 }
 
-// TestExplainChoiceUsesSizeClasses uses a size that fits the eager protocol only before rounding.
+// TestExplainChoiceUsesSizeClasses uses a size that counts as small only before rounding.
 func TestExplainChoiceUsesSizeClasses(t *testing.T) {
 	r := arbench(t, "plan", "--explain", "--np", "64", "-t", "tcp", "-a", "flat", "-b", "16000", "-e", "16000")
 	assert.Contains(t, r.Stderr, "full mesh")

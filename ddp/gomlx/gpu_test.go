@@ -31,7 +31,7 @@ func (s *sumSizes) Observe(_ context.Context, e observe.Event) {
 	}
 }
 
-// On a CPU, the bucket of this model is small enough for an eager protocol, and its largest gradient has a
+// On a CPU, the bucket of this model is small enough to run as steps, and its largest gradient has a
 // message of its own. With 2 samples, one of the 3 ranks is idle.
 func TestBucketsOnGPU(t *testing.T) {
 	if !strings.HasPrefix(backendConfig, "xla:cuda") {

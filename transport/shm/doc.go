@@ -55,12 +55,12 @@
 // operations are sequentially consistent, so no further barriers are needed.
 //
 // A rank that has spun for long enough sleeps on a futex in its header. It publishes what it waits
-// for and then checks the flags once more. A writer stores its flag and then checks the headers for
+// for and then checks the flag once more. A writer stores its flag and then checks the headers for
 // sleepers. Since each side stores before it loads, either the waiter sees the flag or the writer
 // sees the waiter.
 //
 // The race detector cannot observe accesses across processes. The same engine code runs under it
-// with package inproc, and the tests of pipeline/internal/intranode model-check the protocol.
+// with package inproc.
 //
 // # Failure detection
 //

@@ -192,7 +192,6 @@ func (c *Config) terms() string {
 // pipelineConfig completes Config.Pipeline with what is known about this generation.
 func (m *Mesh) pipelineConfig() pipeline.Config {
 	c := m.cfg.Pipeline
-	c.Rank = m.rank()
 	c.WorldSize = m.size()
 	c.Host = m.Host
 	c.Coarse = m.coarse

@@ -142,9 +142,6 @@ func (c Collective) HasPairBlocks() bool { return c.traits().source == outbound 
 // Prefix reports whether a rank's result depends only on the ranks up to it.
 func (c Collective) Prefix() bool { return c.traits().prefix }
 
-// CollectsBlocks reports whether the root, and no other rank, receives a block from every rank.
-func (c Collective) CollectsBlocks() bool { return c.traits().result == atRoot && c.HasBlocks() }
-
 // Replicates reports whether the result of every rank contains every chunk.
 func (c Collective) Replicates() bool { return c.traits().result == allChunks }
 

@@ -185,19 +185,6 @@ func (l *Layout) Origin(c int) int {
 	return l.Root
 }
 
-// SourceRange returns the range [lo, hi) of chunks in rank's source. l must have no Division.
-func (l *Layout) SourceRange(rank int) (lo, hi int) {
-	switch {
-	case !l.HasSource(rank):
-		return 0, 0
-	case l.Collective.traits().source == ownChunk:
-		return rank, rank + 1
-	case l.Collective.HasPairBlocks():
-		return rank * l.Ranks, (rank + 1) * l.Ranks
-	}
-	return 0, l.Chunks
-}
-
 // ResultChunks returns the chunks in rank's result.
 func (l *Layout) ResultChunks(rank int) []int {
 	if !l.HasResult(rank) {
@@ -223,18 +210,6 @@ func (l *Layout) ResultChunks(rank int) []int {
 		}
 	}
 	return chunks
-}
-
-// SourceChunks returns the number n of chunks in a source. Chunk c has index c%n in its source.
-// Neither holds for the parts of a divided block.
-func (l *Layout) SourceChunks() int {
-	switch {
-	case l.Collective.traits().source == ownChunk:
-		return 1
-	case l.Collective.HasPairBlocks():
-		return l.Ranks
-	}
-	return l.Chunks
 }
 
 // SourceLen returns the size of rank's source, or 0 if it has none.

@@ -35,7 +35,7 @@ func TestLocalPeersUseNoNIC(t *testing.T) {
 	}
 }
 
-// TestSmallCollectivesUseNoNICLocally is like TestLocalPeersUseNoNIC for the sizes of the eager protocols,
+// TestSmallCollectivesUseNoNICLocally is like TestLocalPeersUseNoNIC for the sizes that run as steps,
 // which do pass through host memory. They send directly on 6 ranks, and forward the inputs on 8.
 func TestSmallCollectivesUseNoNICLocally(t *testing.T) {
 	var steps []step
