@@ -86,6 +86,9 @@ const SpinDuration = time.Millisecond
 //
 // A Transport may also implement [HostSetter], [LaneAdviser], [Sleeper], [NetworkDescriber],
 // [NICAssigner], [GPUDirectChecker], [Pinger], [Notifier] and [SharedMemory].
+//
+// Transports and memory regions are compared with ==, so their types must be comparable, such as
+// pointers.
 type Transport interface {
 	// Caps returns the transport's capabilities, which never change.
 	Caps() Caps
