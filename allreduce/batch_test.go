@@ -16,51 +16,12 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A sendCounter is a driver that counts what one rank posts.
-type sendCounter struct {
-	transport.Driver
-	messages, bytes atomic.Int64
-}
+// A sendCounter counts what one rank posts.
+type sendCounter struct{ messages, bytes atomic.Int64 }
 
-func (d *sendCounter) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
-	tr, err := d.Driver.Open(ctx, id)
-	return countingTransport{tr, d}, err
-}
-
-type countingTransport struct {
-	transport.Transport
-	counter *sendCounter
-}
-
-func (t countingTransport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
-	c, err := t.Transport.Dial(ctx, addr, peer)
-	return countingConn{c, t.counter}, err
-}
-
-func (t countingTransport) Listen(ctx context.Context) (transport.Listener, error) {
-	l, err := t.Transport.Listen(ctx)
-	return countingListener{l, t.counter}, err
-}
-
-type countingListener struct {
-	transport.Listener
-	counter *sendCounter
-}
-
-func (l countingListener) Accept(ctx context.Context) (transport.Conn, error) {
-	c, err := l.Listener.Accept(ctx)
-	return countingConn{c, l.counter}, err
-}
-
-type countingConn struct {
-	transport.Conn
-	counter *sendCounter
-}
-
-func (c countingConn) PostSend(r transport.Request) error {
-	c.counter.messages.Add(1)
-	c.counter.bytes.Add(int64(r.Len))
-	return c.Conn.PostSend(r)
+func (c *sendCounter) count(r transport.Request) {
+	c.messages.Add(1)
+	c.bytes.Add(int64(r.Len))
 }
 
 // runCounted runs f on ranks that are connected by TCP, and passes each its counter.
@@ -68,9 +29,9 @@ func runCounted(t *testing.T, ranks int, f func(ctx context.Context, g *allreduc
 	var counters []*sendCounter
 	var configs []allreduce.Config
 	for range ranks {
-		counter := &sendCounter{Driver: tcpDriver()}
+		counter := new(sendCounter)
 		counters = append(counters, counter)
-		configs = append(configs, using(counter))
+		configs = append(configs, using(sendSpy{tcpDriver(), counter.count}))
 	}
 
 	requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {

@@ -186,6 +186,67 @@ type sharedTransport interface {
 	transport.SharedMemory
 }
 
+// A sendSpy is a driver that reports every send before it posts it. It keeps the shared memory of the
+// wrapped driver.
+type sendSpy struct {
+	transport.Driver
+	onSend func(transport.Request)
+}
+
+func (d sendSpy) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	tr, err := d.Driver.Open(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+
+	spy := spyTransport{tr, d.onSend}
+	if shared, ok := tr.(transport.SharedMemory); ok {
+		return &sharedSpyTransport{spy, shared}, nil
+	}
+	return spy, nil
+}
+
+type spyTransport struct {
+	transport.Transport
+	onSend func(transport.Request)
+}
+
+func (t spyTransport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
+	c, err := t.Transport.Dial(ctx, addr, peer)
+	return spyConn{c, t.onSend}, err
+}
+
+func (t spyTransport) Listen(ctx context.Context) (transport.Listener, error) {
+	l, err := t.Transport.Listen(ctx)
+	return spyListener{l, t.onSend}, err
+}
+
+// A sharedSpyTransport gets Wake from SharedMemory, where it is embedded less deeply.
+type sharedSpyTransport struct {
+	spyTransport
+	transport.SharedMemory
+}
+
+type spyListener struct {
+	transport.Listener
+	onSend func(transport.Request)
+}
+
+func (l spyListener) Accept(ctx context.Context) (transport.Conn, error) {
+	c, err := l.Listener.Accept(ctx)
+	return spyConn{c, l.onSend}, err
+}
+
+type spyConn struct {
+	transport.Conn
+	onSend func(transport.Request)
+}
+
+func (c spyConn) PostSend(r transport.Request) error {
+	c.onSend(r)
+	return c.Conn.PostSend(r)
+}
+
 // hostDriver restricts a shared-memory driver to the ranks of one emulated host.
 type hostDriver struct {
 	transport.Driver

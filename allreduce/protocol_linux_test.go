@@ -114,7 +114,7 @@ func runProtocolCases(t *testing.T, configs []allreduce.Config, cases []protocol
 	for rank := range configs {
 		var spies []transport.Driver
 		for _, d := range configs[rank].Drivers {
-			spies = append(spies, protocolSpy{d, &current[rank]})
+			spies = append(spies, sendSpy{d, current[rank].recordSend})
 		}
 		configs[rank].Drivers = spies
 	}
@@ -155,7 +155,7 @@ func runProtocolCases(t *testing.T, configs []allreduce.Config, cases []protocol
 	return runs
 }
 
-// run explains and runs c on buffers in m. The rank's protocolSpy records in record.
+// run explains and runs c on buffers in m. The rank's sendSpy records in record.
 func (c *protocolCase) run(ctx context.Context, g *allreduce.Group, m mem.Memory, record *protocolRun) error {
 	rank := g.Rank()
 	layout := c.call.layout(rank, g.Size())
@@ -202,72 +202,10 @@ func observedProtocol(runs []protocolRun) string {
 	}
 }
 
-// A protocolSpy is a driver that records the actions of one rank. They all happen on the goroutine that
-// runs its collectives.
-type protocolSpy struct {
-	transport.Driver
-	record *protocolRun
-}
-
-func (d protocolSpy) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
-	tr, err := d.Driver.Open(ctx, id)
-	if err != nil {
-		return nil, err
-	}
-	if shared, ok := tr.(sharedTransport); ok {
-		return sharedProtocolSpy{shared, d.record}, nil
-	}
-	return protocolSpyTransport{tr, d.record}, nil
-}
-
-type protocolSpyTransport struct {
-	transport.Transport
-	record *protocolRun
-}
-
-func (t protocolSpyTransport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
-	c, err := t.Transport.Dial(ctx, addr, peer)
-	return protocolSpyConn{c, t.record}, err
-}
-
-func (t protocolSpyTransport) Listen(ctx context.Context) (transport.Listener, error) {
-	l, err := t.Transport.Listen(ctx)
-	return protocolSpyListener{l, t.record}, err
-}
-
-// A sharedProtocolSpy is a protocolSpyTransport with shared memory.
-type sharedProtocolSpy struct {
-	sharedTransport
-	record *protocolRun
-}
-
-func (t sharedProtocolSpy) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
-	return protocolSpyTransport{t.sharedTransport, t.record}.Dial(ctx, addr, peer)
-}
-
-func (t sharedProtocolSpy) Listen(ctx context.Context) (transport.Listener, error) {
-	return protocolSpyTransport{t.sharedTransport, t.record}.Listen(ctx)
-}
-
-type protocolSpyListener struct {
-	transport.Listener
-	record *protocolRun
-}
-
-func (l protocolSpyListener) Accept(ctx context.Context) (transport.Conn, error) {
-	c, err := l.Listener.Accept(ctx)
-	return protocolSpyConn{c, l.record}, err
-}
-
-type protocolSpyConn struct {
-	transport.Conn
-	record *protocolRun
-}
-
-func (c protocolSpyConn) PostSend(r transport.Request) error {
+// recordSend notes a message of the rank. They are all sent by the goroutine that runs its collectives.
+func (run *protocolRun) recordSend(r transport.Request) {
 	const fingerprintTag = 1 // see docs/WIRE.md
 	if r.Tag == fingerprintTag {
-		c.record.startedFlow = true
+		run.startedFlow = true
 	}
-	return c.Conn.PostSend(r)
 }
