@@ -110,28 +110,23 @@ func BenchmarkSplit(b *testing.B) {
 	}
 }
 
-// BenchmarkOverhead measures a one-element AllReduce. With one rank, it includes everything except
+// BenchmarkOverhead measures an AllReduce of a few elements. With one rank, it includes everything except
 // communication.
 func BenchmarkOverhead(b *testing.B) {
-	for _, mode := range []string{"blocking", "prepared"} {
+	for _, mode := range []string{"repeated", "varying", "started", "prepared"} {
 		for ranks := 1; ranks <= 2; ranks++ {
 			b.Run(fmt.Sprintf("%s/P=%d", mode, ranks), func(b *testing.B) {
 				b.ReportAllocs()
 				requireNoErrors(b, runGroup(b, ranks, using(inprocDriver()), func(ctx context.Context, g *allreduce.Group) error {
-					return measureOverhead(ctx, b, g, mode == "prepared")
+					return measureOverhead(ctx, b, g, mode)
 				}))
 			})
 		}
 	}
 }
 
-func measureOverhead(ctx context.Context, b *testing.B, g *allreduce.Group, prepared bool) error {
-	x, err := allreduce.Alloc[float32](g, 1)
-	if err != nil {
-		return err
-	}
-	defer allreduce.Free(g, x)
-
+func measureOverhead(ctx context.Context, b *testing.B, g *allreduce.Group, mode string) error {
+	x := make([]float32, 8)
 	p, err := g.Prepare(allreduce.AllReduceRequest(x, x, reduce.Sum))
 	if err != nil {
 		return err
@@ -141,15 +136,20 @@ func measureOverhead(ctx context.Context, b *testing.B, g *allreduce.Group, prep
 	if g.Rank() == 0 {
 		b.ResetTimer()
 	}
-	for range b.N {
-		if prepared {
-			err = p.Run(ctx)
-		} else {
+	for i := 0; i < b.N && err == nil; i++ {
+		switch mode {
+		case "repeated":
 			err = allreduce.AllReduce(ctx, g, x, reduce.Sum)
-		}
-		if err != nil {
-			return err
+		case "varying":
+			err = allreduce.AllReduce(ctx, g, x[i%len(x):], reduce.Sum)
+		case "started":
+			var w *allreduce.Work
+			if w, err = g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum)); err == nil {
+				err = w.Wait(ctx)
+			}
+		case "prepared":
+			err = p.Run(ctx)
 		}
 	}
-	return nil
+	return err
 }

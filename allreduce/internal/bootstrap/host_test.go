@@ -68,6 +68,31 @@ func TestShareCPUs(t *testing.T) {
 	}
 }
 
+func TestYieldSuffices(t *testing.T) {
+	in := func(group string, quotas ...hostinfo.Quota) hostinfo.Allowance {
+		a := on(0, 1, quotas...)
+		a.Group = group
+		return a
+	}
+	type ranks = []hostinfo.Allowance
+	tests := []struct {
+		name  string
+		ranks ranks
+		want  bool
+	}{
+		{"one group", slices.Repeat(ranks{in("a")}, 8), true},
+		{"one rank in another group", ranks{in("a"), in("a"), in("b")}, false},
+		{"unknown groups", slices.Repeat(ranks{in("")}, 8), false},
+		{"quota above the CPUs", slices.Repeat(ranks{in("a", quota("q", 4))}, 8), true},
+		{"quota below the CPUs", slices.Repeat(ranks{in("a", quota("q", 1.5))}, 8), false},
+	}
+	for _, test := range tests {
+		for self := range test.ranks {
+			assert.Equal(t, test.want, shareCPUs(test.ranks, self).YieldSuffices, "%s, rank %d", test.name, self)
+		}
+	}
+}
+
 // TestShareCPUsIsMaximal checks all masks of four ranks on four CPUs. By Hall's theorem, as many ranks
 // lack a CPU as some set of ranks has more members than CPUs.
 func TestShareCPUsIsMaximal(t *testing.T) {

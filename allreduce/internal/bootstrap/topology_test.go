@@ -155,7 +155,7 @@ func sampleMember() member {
 			Kernel:    "k",
 			Online:    8,
 			Caches:    []hostinfo.Cache{{Cores: 3}, {Socket: 1, Cores: 5}},
-			Allowance: hostinfo.Allowance{Mask: []byte{3}, Quotas: []hostinfo.Quota{{ID: "q", MilliCPUs: 1}}},
+			Allowance: hostinfo.Allowance{Mask: []byte{3}, Quotas: []hostinfo.Quota{{ID: "q", MilliCPUs: 1}}, Group: "g"},
 		},
 		Transports: []endpoint{
 			{Name: "shm", Addr: "x", Locality: "y"},

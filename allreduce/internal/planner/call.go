@@ -185,12 +185,7 @@ func (c *Call) lengthError(l *schedule.Layout, buffer string, haveBytes, wantByt
 // setUniformCount derives l.Count from the buffer with the fewest blocks among those that this rank uses,
 // or from src if both have equally many. checkLengths then checks the other buffer against it.
 func (c *Call) setUniformCount(l *schedule.Layout) error {
-	l.Count = 1 // any positive count shows which buffer has fewer blocks
-	useDst := !l.HasSource(l.Rank)
-	if !useDst && l.HasResult(l.Rank) {
-		useDst = l.ResultLen(l.Rank) < l.SourceLen(l.Rank)
-	}
-	if useDst {
+	if !l.HasSource(l.Rank) || l.Collective.ScattersBlocks() {
 		l.Count = c.DstLen / l.Elem
 	} else {
 		l.Count = c.SrcLen / l.Elem

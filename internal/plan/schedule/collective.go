@@ -142,6 +142,9 @@ func (c Collective) HasPairBlocks() bool { return c.traits().source == outbound 
 // Prefix reports whether a rank's result depends only on the ranks up to it.
 func (c Collective) Prefix() bool { return c.traits().prefix }
 
+// ScattersBlocks reports whether the result of each rank is only its own block, as in Scatter and ReduceScatter.
+func (c Collective) ScattersBlocks() bool { return c.traits().result == ownChunk }
+
 // Replicates reports whether the result of every rank contains every chunk.
 func (c Collective) Replicates() bool { return c.traits().result == allChunks }
 

@@ -1,10 +1,14 @@
 package hostinfo
 
 import (
+	"errors"
+	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -79,4 +83,31 @@ func TestReadQuotas(t *testing.T) {
 	assert.NotEqual(t, a[0].ID, a[1].ID)
 	assert.Equal(t, a[1:], read("0::/pod/b", v2), "a common ancestor")
 	assert.Equal(t, a[:1], read("0::/", v2Private), "one cgroup under two paths")
+}
+
+func TestSchedulingGroup(t *testing.T) {
+	const childVar = "HOSTINFO_TEST_CHILD"
+	if os.Getenv(childVar) != "" {
+		fmt.Printf("%x\n", ReadAllowance().Group)
+		return
+	}
+
+	groupOfChild := func(newSession bool) string {
+		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestSchedulingGroup$")
+		cmd.Env = append(os.Environ(), childVar+"=1")
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: newSession, Setpgid: !newSession}
+		output, err := cmd.Output()
+		if errors.Is(err, syscall.ENOEXEC) {
+			t.Skip("the test runs in an emulator")
+		}
+		require.NoError(t, err)
+		group, _, _ := strings.Cut(string(output), "\n")
+		return group
+	}
+
+	own := fmt.Sprintf("%x", ReadAllowance().Group)
+	assert.Equal(t, own, groupOfChild(false), "in another process group")
+	if _, err := os.Stat("/proc/self/autogroup"); err == nil && own != "" {
+		assert.NotEqual(t, own, groupOfChild(true), "in another session")
+	}
 }

@@ -48,7 +48,9 @@ func TestIdleYields(t *testing.T) {
 	assert.False(t, s.recordYield(timeSlice, false), "MaxSpin has elapsed")
 
 	dedicated := Spinner{MaxSpin: time.Hour, MaxIdleYields: 3}
+	inOneGroup := Spinner{MaxSpin: time.Hour, MaxIdleYields: 3, Oversubscribed: true, YieldSuffices: true}
 	for range 10 {
+		assert.True(t, inOneGroup.recordYield(0, false), "a rank that cannot starve a peer keeps spinning")
 		assert.True(t, dedicated.recordYield(0, false), "a rank with its own CPU keeps spinning")
 	}
 }
