@@ -260,13 +260,25 @@ func TestLinkRejectsInvalidSlots(t *testing.T) {
 	}
 }
 
-// With a CPU for each rank, the longest messages use CMA at any distance, and medium ones never do.
+// If each rank has a CPU and they share a cache, only long messages in both directions use CMA.
 func TestLinkChoosesCMA(t *testing.T) {
-	from, _ := linkPair(t)
+	from, to := linkPair(t)
 	assert.False(t, from.prefersCMA(maxRing), "oversubscribed, and the message fits in the ring")
 	assert.True(t, from.prefersCMA(maxRing+1), "oversubscribed")
 
 	from.t.SetHost(transport.Host{Ranks: 2, CPUs: 2})
-	assert.False(t, from.prefersCMA(minNearCMA-1), "before the distance is known")
-	assert.True(t, from.prefersCMA(minNearCMA))
+	assert.False(t, from.prefersCMA(minNearCMA), "before the distance is known")
+
+	receive := func() stream.Progress {
+		_, progress, err := from.Recv(make([]byte, minNearCMA))
+		require.NoError(t, err)
+		return progress
+	}
+	require.Equal(t, stream.Blocked, receive())
+	assert.False(t, from.prefersCMA(minNearCMA-1), "a shorter message during a long receive")
+	assert.True(t, from.prefersCMA(minNearCMA), "during a long receive")
+
+	require.True(t, to.TrySend(nil, []byte{1}, 0))
+	require.Equal(t, stream.Done, receive())
+	assert.False(t, from.prefersCMA(minNearCMA), "after the receive")
 }

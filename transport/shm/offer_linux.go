@@ -77,7 +77,12 @@ func (l *link) prefersCMA(n int) bool {
 	if l.t.Host().Oversubscribed() || ring.Size() < minPipelinedRing {
 		return n > ring.Size()
 	}
-	return n >= minNearCMA || (n >= minFarCMA && ring.IsFar(0, n))
+	if n >= minFarCMA && ring.IsFar(0, n) {
+		return true
+	}
+
+	// Nor do they overlap while this rank copies a long message of its own from the peer.
+	return n >= minNearCMA && l.rx.posted >= minNearCMA
 }
 
 // makeOffer returns an offer for b, or false if b should be sent in fragments.

@@ -192,6 +192,7 @@ type receiver struct {
 	lane.Reader
 	ring   []byte
 	copied int // bytes of the current message
+	posted int // the size in bytes of the buffer that waits for that message, or 0
 }
 
 // A fragment is a decoded slot. Its bytes are those of inline, followed by those of staged.
@@ -241,7 +242,18 @@ func (rx *receiver) decode(f *fragment, s *lane.Slot) bool {
 }
 
 // Recv implements [stream.Link].
-func (l *link) Recv(b []byte) (e stream.Envelope, progress stream.Progress, err error) {
+func (l *link) Recv(b []byte) (stream.Envelope, stream.Progress, error) {
+	e, progress, err := l.receiveFragments(b)
+
+	l.rx.posted = len(b)
+	if progress == stream.Done {
+		l.rx.posted = 0
+	}
+	return e, progress, err
+}
+
+// receiveFragments copies the next fragments of the current message to b.
+func (l *link) receiveFragments(b []byte) (e stream.Envelope, progress stream.Progress, err error) {
 	rx := &l.rx
 
 	// Check the peer before the queue. In the other order, the peer could send and close between
