@@ -117,6 +117,11 @@ var dimensions = table{
 		{name: "tryprobe", set: operation(fromAnySource(pollAndRecv), uneven)},
 		{name: "recvnew", set: operation(fromAnySource(recvNew), uneven), requires: "mode=blocking,memory=slice"},
 	}},
+	{name: "algorithm", affectsBits: true, values: []value{
+		{name: "default"},
+		groupedAlgorithm("direct-tree"),
+		groupedAlgorithm("direct-grouped"),
+	}},
 	{name: "size", affectsBits: true, values: []value{
 		{name: "one", set: elements(1)},
 		{name: "empty", set: elements(0)},
@@ -204,7 +209,8 @@ type scenario struct {
 	mode      mode
 	operation func(*rank) // adds the rank's calls
 	traits    traits
-	elements  int // of a message or a block
+	algorithm string // for Tuning.Algorithm
+	elements  int    // of a message or a block
 
 	root, late, victim position
 	lateIsUnreachable  bool // in the last round, the late rank's host receives nothing until that rank starts
@@ -252,6 +258,16 @@ func operation(addCalls func(*rank), t traits) func(*scenario) {
 	return func(s *scenario) {
 		s.operation = addCalls
 		s.traits = t
+	}
+}
+
+// groupedAlgorithm returns a value that requests an AllReduce which only a large host would select by itself.
+func groupedAlgorithm(name string) value {
+	return value{
+		name:     name,
+		set:      func(s *scenario) { s.algorithm = "allreduce:" + name },
+		requires: "layout=one-host,transport=shm+tcp,cluster=none,fabric=healthy,gpudirect=works,operation=allreduce-in-place",
+		excludes: "memory=gpu,memory=registered-gpu,memory=mixed,late=unreachable",
 	}
 }
 

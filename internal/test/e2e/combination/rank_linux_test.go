@@ -168,6 +168,7 @@ func (r *rank) is(p position) bool { return r.g.Rank() == p.in(r.g) }
 // join sets r.world, and r.g unless this is the extra rank.
 func (r *rank) join(ctx context.Context) error {
 	config := allreduce.Config{Drivers: r.drivers, OpTimeout: r.timeout, WarnAfter: r.timeout}
+	config.Tuning.Algorithm = r.algorithm
 	r.gpu.configure(&config)
 	if r.hasSpare {
 		config.Spares = 1
