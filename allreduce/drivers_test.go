@@ -251,3 +251,10 @@ func TestFallbackWarning(t *testing.T) {
 		})
 	}
 }
+
+func TestUncomparableTransport(t *testing.T) {
+	config := using(uncomparableDriver{sendSpy{Driver: inprocDriver()}})
+	for _, err := range joinAll(t, config, config) {
+		assert.ErrorContains(t, err, "is not comparable")
+	}
+}

@@ -273,3 +273,14 @@ func (t hostTransport) SetHost(h transport.Host) {
 }
 
 func (t hostTransport) Locality(string) string { return fmt.Sprint("host", t.host) }
+
+// uncomparableDriver returns a transport that would make == panic.
+type uncomparableDriver struct{ sendSpy }
+
+func (d uncomparableDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	tr, err := d.sendSpy.Open(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	return *tr.(*sharedSpyTransport), nil
+}

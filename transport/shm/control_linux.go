@@ -12,7 +12,7 @@ import (
 )
 
 // eagerReserve is the number of bytes of a control segment that Map populates, enough for small
-// messages. Populating the whole segment would dominate the cost of Map.
+// messages between two ranks. Populating the whole segment would dominate the cost of Map.
 const eagerReserve = 64 << 10
 
 // controlFile is one rank's handle to the file that the local ranks share. The i-th of them, in

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"reflect"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
@@ -23,6 +24,13 @@ func openDriver(ctx context.Context, d transport.Driver, id transport.Identity) 
 	if err != nil {
 		return openTransport{}, err
 	}
+
+	// It would make a comparison with the transport for the network panic.
+	if _, isShared := tr.(transport.SharedMemory); isShared && !reflect.ValueOf(tr).Comparable() {
+		tr.Close()
+		return openTransport{}, fmt.Errorf("type %T is not comparable; return a pointer from Open", tr)
+	}
+
 	listener, err := tr.Listen(ctx)
 	if err != nil {
 		tr.Close()
