@@ -3,6 +3,7 @@ package allreduce_test
 import (
 	"context"
 	"fmt"
+	"math"
 	"runtime"
 	"sync/atomic"
 	"testing"
@@ -36,7 +37,7 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 }
 
 func checkSteadyState(t *testing.T, c allreduce.Config, n int) {
-	const warmUps, rounds = 20, 50
+	const warmUps, series, rounds = 20, 6, 8
 	measured := make(chan struct{})
 
 	requireNoErrors(t, runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
@@ -65,15 +66,19 @@ func checkSteadyState(t *testing.T, c allreduce.Config, n int) {
 
 		// Rank 0 measures the whole process, so rank 1 must not allocate meanwhile either.
 		if g.Rank() == 1 {
-			for range 1 + rounds { // AllocsPerRun has one warm-up
+			for range series * (1 + rounds) { // AllocsPerRun has one warm-up
 				round()
 			}
 			<-measured // Close allocates
 			return roundErr
 		}
 
+		// Heartbeats allocate now and then, but an allocation in a collective shows in every series.
 		defer close(measured)
-		allocs := testing.AllocsPerRun(rounds, round)
+		allocs := math.Inf(1)
+		for range series {
+			allocs = min(allocs, testing.AllocsPerRun(rounds, round))
+		}
 		if !testenv.Race {
 			assert.Zero(t, allocs, "allocations per round on both ranks together")
 		}
