@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -72,6 +73,32 @@ func TestWaitHonorsItsOwnContext(t *testing.T) {
 		<-w.Done()
 		waiters.Wait()
 		return nil
+	}))
+}
+
+func TestStartAllocatesOnlyTheHandle(t *testing.T) {
+	if testenv.Race {
+		t.Skip("the race detector makes sync.Pool drop values")
+	}
+	requireNoErrors(t, runGroup(t, 1, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		allocated, err := allreduce.Alloc[float32](g, 1)
+		if err != nil {
+			return err
+		}
+
+		for name, x := range map[string][]float32{"slice": make([]float32, 1), "Alloc": allocated} {
+			allocs := testing.AllocsPerRun(200, func() {
+				w, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
+				if err == nil {
+					err = w.Wait(ctx)
+				}
+				if err != nil {
+					t.Error(err)
+				}
+			})
+			assert.Equal(t, 1, int(allocs), name)
+		}
+		return allreduce.Free(g, allocated)
 	}))
 }
 

@@ -11,7 +11,7 @@ import (
 
 // minExposed is the message size in bytes below which the ranks of a host always copy through their
 // control segments, so that exposing a buffer to them has no benefit.
-const minExposed = 1 << 10
+const minExposed = 8<<10 + 1
 
 // errRevoked fails an operation whose NIC may have accessed pages that are no longer mapped.
 var errRevoked = errors.New("buffer was remapped during the operation because a collective of another group failed on it")

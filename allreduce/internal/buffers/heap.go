@@ -216,11 +216,30 @@ func (h *Heap) Hold(list *Hold, m mem.Memory, user string) *Hold {
 		return list
 	}
 
+	hold := spareHolds.Get().(*Hold)
+	hold.memory = m
+	hold.user = user
+	hold.next = list
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	hold := &Hold{memory: m, user: user, next: list}
 	s.addHold(hold)
 	return hold
+}
+
+// spareHolds holds zero Holds, so that starting an operation on allocated buffers costs no more allocations than on
+// others.
+var spareHolds = sync.Pool{New: func() any { return new(Hold) }}
+
+// Recycle is like Release for a result of Hold that the caller will not use again.
+func (h *Heap) Recycle(list *Hold) {
+	h.Release(list)
+	for list != nil {
+		hold := list
+		list = hold.next
+		*hold = Hold{}
+		spareHolds.Put(hold)
+	}
 }
 
 // holdAllocated is like Hold for a single buffer, but uses the caller's storage and fails if m has been

@@ -62,7 +62,7 @@ func (o *Operation) Context() context.Context { return o.ctx }
 // Finish completes o with err, which may be nil. Its buffers must no longer be accessed.
 func (o *Operation) Finish(err error) {
 	o.tracker.unwatch(o)
-	o.tracker.Heap.Release(o.resources.Hold)
+	o.tracker.Heap.Recycle(o.resources.Hold)
 	if o.resources.Runs != nil {
 		o.resources.Runs.Add(-1)
 	}
