@@ -85,13 +85,14 @@ func (t hostRecorderTransport) SetHost(h transport.Host) {
 // TestHostOfBoundRanks checks that a group, its subgroups and all their transports see the same host.
 func TestHostOfBoundRanks(t *testing.T) {
 	cpus := needTwoCPUs(t)
+	knowsGroup := hostinfo.ReadAllowance().Group != ""
 	tests := []struct {
 		name  string
 		cpuOf []int
 		want  transport.Host
 	}{
-		{"separate CPUs", cpus, transport.Host{Ranks: 2, CPUs: 2}},
-		{"same CPU", []int{cpus[1], cpus[1]}, transport.Host{Ranks: 2, CPUs: 1}},
+		{"separate CPUs", cpus, transport.Host{Ranks: 2, CPUs: 2, YieldSuffices: knowsGroup}},
+		{"same CPU", []int{cpus[1], cpus[1]}, transport.Host{Ranks: 2, CPUs: 1, YieldSuffices: knowsGroup}},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

@@ -20,9 +20,9 @@
 // messages are copied through the queue without system calls. The receiver copies a large message
 // straight from the send buffer, through a mapping if the buffer lies in any allocation of the
 // sending process. Other large messages are pipelined through the queue, or read with cross-memory
-// attach (CMA). CMA is used from 128 KiB if the two CPUs share no cache, from 2 MiB if they do, and in
-// large or oversubscribed groups for every message that exceeds the queue. A Unix socket wakes a sleeping
-// peer and signals its death.
+// attach (CMA). CMA is used from 128 KiB if the two CPUs share no cache, and otherwise from 2 MiB while
+// such a message travels in the other direction too. Large or oversubscribed groups use it for every message
+// that exceeds the queue. A Unix socket wakes a sleeping peer and signals its death.
 //
 // # Memory
 //

@@ -81,7 +81,7 @@ func (l *link) prefersCMA(n int) bool {
 		return true
 	}
 
-	// Nor do they overlap while this rank copies a long message of its own from the peer.
+	// The two copies cannot overlap while this rank also receives a long message from the peer.
 	return n >= minNearCMA && l.rx.posted >= minNearCMA
 }
 

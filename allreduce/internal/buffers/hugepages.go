@@ -59,12 +59,3 @@ func (c hugePageCandidates) record(m mem.Memory) (isHuge bool) {
 	}
 	return hugeBytes > m.Len()/2
 }
-
-// RecordLocalSend counts a send of buf to a rank of this host, which may read it with cross-memory attach. It may
-// be called during a collective, but not concurrently with itself.
-func (m *Manager) RecordLocalSend(buf mem.Memory) {
-	mayUseCMA := m.cfg.Local != nil && m.cfg.Local.MayUseCMA(false)
-	if mayUseCMA && buf.Len() >= minCandidate && !m.cfg.Heap.contains(buf) {
-		m.sentPages.record(buf)
-	}
-}

@@ -58,17 +58,3 @@ func TestHugePageCandidates(t *testing.T) {
 	candidates.record(m)
 	assert.Len(t, candidates, 3)
 }
-
-func TestRecordLocalSend(t *testing.T) {
-	f := newFixture(t, new(Heap), shmOnly)
-	slice := mem.Bytes(make([]byte, minCandidate))
-	f.RecordLocalSend(slice)
-	assert.Empty(t, f.sentPages, "without cross-memory attach")
-
-	f.cfg.Local.CMA = true
-	f.RecordLocalSend(f.alloc(minCandidate))
-	assert.Empty(t, f.sentPages, "for memory that the peer maps")
-
-	f.RecordLocalSend(slice)
-	assert.NotEmpty(t, f.sentPages)
-}

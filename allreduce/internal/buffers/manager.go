@@ -52,7 +52,6 @@ type Manager struct {
 	epoch     atomic.Uint64           // incremented under mu whenever cached bindings become invalid
 	running   atomic.Pointer[Binding] // between Begin and End, if it uses an entry
 	hugePages hugePageCandidates      // accessed only by Begin
-	sentPages hugePageCandidates      // see RecordLocalSend
 
 	// allocMu serializes Alloc, which maps and clears memory without holding mu. It precedes mu.
 	allocMu sync.Mutex
@@ -100,7 +99,6 @@ func NewManager(cfg Config) *Manager {
 		cfg:          cfg,
 		oneTransport: cfg.Local != nil && any(cfg.Local.SharedMemory) == any(cfg.Transport),
 		hugePages:    hugePageCandidates{},
-		sentPages:    hugePageCandidates{},
 		leases:       map[*Lease]struct{}{},
 	}
 	if cfg.Transport != nil {

@@ -15,9 +15,6 @@ func (e *Engine) addSend(o *op) {
 	}
 
 	o.size = o.Data.Len()
-	if p.route != nil && p.route.local {
-		e.cfg.Buffers.RecordLocalSend(o.Data)
-	}
 	p.queued.push(o)
 	e.prepareSend(o)
 }

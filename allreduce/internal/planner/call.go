@@ -182,8 +182,8 @@ func (c *Call) lengthError(l *schedule.Layout, buffer string, haveBytes, wantByt
 	return c.invalidf("%s has %d elements, want %d (%s)", buffer, haveBytes/l.Elem, wantBytes/l.Elem, reason)
 }
 
-// setUniformCount derives l.Count from the buffer with the fewest blocks among those that this rank uses,
-// or from src if both have equally many. checkLengths then checks the other buffer against it.
+// setUniformCount derives l.Count from src, or from dst if this rank has no source or receives only its own
+// block. checkLengths then checks the other buffer against it.
 func (c *Call) setUniformCount(l *schedule.Layout) error {
 	if !l.HasSource(l.Rank) || l.Collective.ScattersBlocks() {
 		l.Count = c.DstLen / l.Elem

@@ -90,14 +90,14 @@ func TestSlots(t *testing.T) {
 
 // Readers that lag by random amounts find their fragments intact, and Reserve keeps its guarantee.
 func TestRingReclamation(t *testing.T) {
-	t.Run("dedicated", func(t *testing.T) { testRingReclamation(t, false) })
-	t.Run("oversubscribed", func(t *testing.T) { testRingReclamation(t, true) })
+	t.Run("cyclic", func(t *testing.T) { testRingReclamation(t, false) })
+	t.Run("compact", func(t *testing.T) { testRingReclamation(t, true) })
 }
 
-func testRingReclamation(t *testing.T, oversubscribed bool) {
+func testRingReclamation(t *testing.T, compact bool) {
 	const lanes = 3
 	f := newFixture(lanes)
-	f.ring.SetOversubscribed(oversubscribed)
+	f.ring.SetCompact(compact)
 	rnd := testenv.Rand(t)
 
 	type message struct {
@@ -271,12 +271,12 @@ func TestCPUClock(t *testing.T) {
 	t.Log("threshold in ticks:", cpuClock.threshold())
 }
 
-// An oversubscribed ring whose reader keeps up touches little of its memory.
+// A compact ring whose reader keeps up touches little of its memory.
 func TestRingStaysInCache(t *testing.T) {
 	const size, fragment = 1 << 20, 1 << 10
 	f := newFixture(1)
 	f.ring = NewRing(make([]byte, size), f.writers)
-	f.ring.SetOversubscribed(true)
+	f.ring.SetCompact(true)
 
 	offsets := map[int]bool{}
 	for i := range 2 * size / fragment {
@@ -311,6 +311,6 @@ func TestSkipSparesCrossingFragment(t *testing.T) {
 	send(0, quarter)
 	require.Zero(t, send(0, 2*CacheLine), "offset in the second pass")
 
-	f.ring.SetOversubscribed(true)
+	f.ring.SetCompact(true)
 	assert.Less(t, send(0, CacheLine), crossing)
 }

@@ -15,8 +15,8 @@ const sectors = 16
 //	                      ^             ^
 //	                     head          free
 //
-// A fragment may take up to a quarter of the ring. If the unconsumed fragments and the new one together take
-// at most half of it, Reserve succeeds.
+// A fragment may take up to a quarter of the ring. Reserve succeeds if the new fragment and all others from
+// the oldest unconsumed one on take at most half of it.
 type Ring struct {
 	bytes      []byte
 	lanes      []*Writer
@@ -29,7 +29,9 @@ type Ring struct {
 	clock          *clock     // nil if all stores are cached
 	distances      []distance // by lane
 	oversubscribed bool
-	untilSkip      int // bytes; see skipInterval
+
+	compact   bool
+	untilSkip int // bytes; see skipInterval
 }
 
 // NewRing returns a ring in b for the given lanes. b is aligned to CacheLine, and its length is a multiple of 4096.
@@ -49,14 +51,17 @@ func NewRing(b []byte, lanes []*Writer) *Ring {
 func (r *Ring) Size() int { return len(r.bytes) }
 
 // SetOversubscribed tells the ring whether the host has more busy processes than CPUs. The default is false.
-// Fill then uses only cached stores, because a reader may run next on any CPU, including this one. Reserve
-// reuses the start of each half as soon as it can.
+// Fill then uses only cached stores, because a reader may run next on any CPU, including this one.
 func (r *Ring) SetOversubscribed(oversubscribed bool) { r.oversubscribed = oversubscribed }
+
+// SetCompact selects whether Reserve returns to the start of each half of the ring as soon as it can. The ring then
+// takes less room in the cache, but a burst of fragments may get little more than half of it. The default is false.
+func (r *Ring) SetCompact(compact bool) { r.compact = compact }
 
 // Reserve returns the offset of a new fragment of n bytes. If there is no room, it returns false; see Blocker.
 func (r *Ring) Reserve(n int) (offset int, ok bool) {
 	n = WholeLines(max(n, 1)) // even an empty fragment needs an offset in a reclaimed sector
-	if r.oversubscribed {
+	if r.compact {
 		r.untilSkip -= n
 		if r.untilSkip < 0 {
 			r.untilSkip = skipInterval
@@ -72,8 +77,7 @@ func (r *Ring) Reserve(n int) (offset int, ok bool) {
 	return offset, true
 }
 
-// skipInterval is the number of bytes between two attempts to skip to the other half of the ring. Ranks that share a
-// CPU also share its cache, which could not hold all their rings.
+// skipInterval is the number of bytes between two attempts to skip to the other half of a compact ring.
 const skipInterval = 16 << 10
 
 // skipToOtherHalf moves the head to the start of the half that it is not in, if all of that half is free. It then has

@@ -83,6 +83,7 @@ func (n *Node) initLanes() {
 	}
 	n.ring = lane.NewRing(n.own[ringOffset(ranks):], writers)
 	n.ring.SetOversubscribed(n.Host.Oversubscribed())
+	n.ring.SetCompact(n.Host.Oversubscribed()) // ranks that share a CPU also share its cache
 }
 
 // Lane returns lane k to rank, or nil if that is not a local rank. n may be nil.
