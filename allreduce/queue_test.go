@@ -80,7 +80,7 @@ func TestStartAllocatesOnlyTheHandle(t *testing.T) {
 	if testenv.Race {
 		t.Skip("the race detector makes sync.Pool drop values")
 	}
-	requireNoErrors(t, runGroup(t, 1, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 1, using(inprocDriver()), func(ctx context.Context, g *allreduce.Group) error {
 		allocated, err := allreduce.Alloc[float32](g, 1)
 		if err != nil {
 			return err
