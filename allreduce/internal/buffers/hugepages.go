@@ -6,7 +6,22 @@ import "github.com/ringo-ccl/ringo/mem"
 // page by page, so huge pages make it up to three times as fast. For each huge page's range of addresses,
 // the map counts the bytes that operations have used. Buffers of varying length and slices of one
 // array therefore count together.
-type hugePageCandidates map[uintptr]int
+type hugePageCandidates map[uintptr]pageState
+
+// A pageState describes one huge page's range of addresses.
+type pageState struct {
+	used    int  // bytes since the latest attempt to collapse it
+	tried   bool // there has been such an attempt
+	wasHuge bool // and it has succeeded
+}
+
+// isDue reports whether the page should be collapsed now.
+func (p pageState) isDue() bool {
+	if p.tried {
+		return p.used >= retryAfter
+	}
+	return p.used >= collapseAfter
+}
 
 const (
 	// minCandidate is the length in bytes of the shortest buffer that is counted. Shorter ones are staged.
@@ -14,14 +29,13 @@ const (
 	// collapseAfter is the count at which a huge page would have saved about a millisecond, the least that
 	// creating it takes.
 	collapseAfter = 8 * mem.HugePageSize
+	// retryAfter is the count at which a page is collapsed again, because the Go runtime may have released it and
+	// reused its addresses. If it is still huge, that takes only a system call.
+	retryAfter = 8 * collapseAfter
 	// bytesPerCollapse limits the delay: one use collapses one page, and another for each of these in its length.
 	bytesPerCollapse = 4 * mem.HugePageSize
 	// maxCandidates limits the number of tracked pages.
 	maxCandidates = 4096
-	// collapsed and refused are the counts of pages that need no more work, because the kernel has made them huge
-	// or cannot.
-	collapsed = -1
-	refused   = -2
 )
 
 // record counts a use of m, and collapses some of the pages that are due. It reports whether most of m is known to
@@ -42,19 +56,17 @@ func (c hugePageCandidates) record(m mem.Memory) (isHuge bool) {
 		restOfPage := mem.HugePageSize - int(address%mem.HugePageSize)
 		used := min(m.Len()-off, restOfPage)
 
-		switch count := c[page]; {
-		case count == collapsed:
+		state := c[page]
+		if state.wasHuge {
 			hugeBytes += used
-		case count == refused:
-		case count < collapseAfter:
-			c[page] += used
-		case allowed > 0:
-			allowed--
-			c[page] = refused
-			if m.Collapse(off) {
-				c[page] = collapsed
-			}
 		}
+		if !state.isDue() {
+			state.used += used
+		} else if allowed > 0 {
+			allowed--
+			state = pageState{tried: true, wasHuge: m.Collapse(off)}
+		}
+		c[page] = state
 		off += used
 	}
 	return hugeBytes > m.Len()/2

@@ -27,33 +27,41 @@ func TestHugePageCandidates(t *testing.T) {
 		candidates.record(m.Slice(page/2, 2*page))
 		candidates.record(m.Slice(0, minCandidate-1))
 	}
-	assert.Equal(t, hugePageCandidates{first: collapseAfter, first + 1: collapseAfter, first + 2: collapseAfter / 2}, candidates)
+	isDue := pageState{used: collapseAfter}
+	assert.Equal(t, hugePageCandidates{first: isDue, first + 1: isDue, first + 2: {used: collapseAfter / 2}}, candidates)
 
-	// Two pages are due, but one call collapses only the first.
+	// Two pages are due, but one call collapses only the first. Whether that succeeds depends on the kernel.
 	assert.False(t, candidates.record(m))
-	done := candidates[first]
-	assert.Contains(t, []int{collapsed, refused}, done, "depending on the kernel")
-	assert.Equal(t, hugePageCandidates{first: done, first + 1: collapseAfter, first + 2: collapseAfter/2 + page}, candidates)
+	done := pageState{tried: true, wasHuge: candidates[first].wasHuge}
+	assert.Equal(t, hugePageCandidates{first: done, first + 1: isDue, first + 2: {used: collapseAfter/2 + page}}, candidates)
+
+	// The page is collapsed again much later.
+	for range retryAfter / page {
+		candidates.record(m.Slice(0, page))
+	}
+	assert.Equal(t, retryAfter, candidates[first].used)
+	candidates.record(m.Slice(0, page))
+	assert.Zero(t, candidates[first].used)
 
 	// A buffer counts as huge once most of it is.
-	for _, states := range [][2]int{{collapsed, refused}, {refused, refused}, {collapsed, collapsed}} {
-		known := hugePageCandidates{first: states[0], first + 1: states[1]}
-		assert.Equal(t, states[1] == collapsed, known.record(m), "%v", states)
+	for _, huge := range [][2]bool{{true, false}, {false, false}, {true, true}} {
+		known := hugePageCandidates{first: {tried: true, wasHuge: huge[0]}, first + 1: {tried: true, wasHuge: huge[1]}}
+		assert.Equal(t, huge[1], known.record(m), "%v", huge)
 	}
 
 	// A longer buffer collapses more pages at once.
 	long := mem.Bytes(make([]byte, 2*bytesPerCollapse))
 	due := hugePageCandidates{}
 	for i := range uintptr(long.Len() / page) {
-		due[long.Address()/page+i] = collapseAfter
+		due[long.Address()/page+i] = isDue
 	}
 	due.record(long)
-	assert.Negative(t, due[long.Address()/page+2])
-	assert.Equal(t, collapseAfter, due[long.Address()/page+3])
+	assert.True(t, due[long.Address()/page+2].tried)
+	assert.Equal(t, isDue, due[long.Address()/page+3])
 
 	// A full map starts over.
 	for i := range uintptr(maxCandidates) {
-		candidates[i] = 1
+		candidates[i] = isDue
 	}
 	candidates.record(m)
 	assert.Len(t, candidates, 3)
