@@ -217,7 +217,7 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 	g.recorder.Begin(ctx, compiled, seq)
 	if compiled.UserOp { // see inOperator
 		g.operatorSeq.Store(seq)
-		defer g.operatorSeq.Store(0)
+		defer g.leaveOperator(ctx, b)
 	}
 	err := g.buffers.Begin(&b.binding)
 	if err == nil {
@@ -236,10 +236,26 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 		err = g.fail(ctx, g.attributeFault(r, err))
 	}
 
-	g.buffers.End(&b.binding)
-	g.recorder.End(compiled, err)
-	g.health.Progress.End()
+	g.endCollective(b, err)
 	return err
+}
+
+// endCollective records that the running collective b has ended with err.
+func (g *Group) endCollective(b *boundCall, err error) {
+	g.buffers.End(&b.binding)
+	g.recorder.End(&b.compiled, err)
+	g.health.Progress.End()
+}
+
+var errOperatorExited = fmt.Errorf("%w: a user-defined operator called runtime.Goexit, as t.Fatal does", ErrAborted)
+
+// leaveOperator is deferred by a collective b that has a user-defined operator. If that has ended the goroutine, b is
+// still running, and the peers would wait for it forever.
+func (g *Group) leaveOperator(ctx context.Context, b *boundCall) {
+	g.operatorSeq.Store(0)
+	if _, running := g.health.Progress.Latest(); running {
+		g.endCollective(b, g.fail(ctx, errOperatorExited))
+	}
 }
 
 // fail aborts the group on all ranks because the running operation failed with err, and returns the

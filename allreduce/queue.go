@@ -1,6 +1,7 @@
 package allreduce
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"sync/atomic"
@@ -179,13 +180,32 @@ func (g *Group) runNext(awaited *Work, ctxDone <-chan struct{}) (ran bool) {
 		return false
 	}
 
+	returned := false
+	defer func() {
+		if !returned {
+			g.abandonHead(awaited == nil)
+		}
+	}()
 	completed, err := g.dispatchHead()
+	returned = true
+
 	q.advanced = true
 	for range completed - 1 {
 		q.remove(q.head, nil)
 	}
 	q.remove(q.head, err)
 	return true
+}
+
+// abandonHead fails the first queued collective, whose operator is ending the goroutine that runs it, and leaves the
+// others to a new worker. The caller holds the queue's lock.
+func (g *Group) abandonHead(onWorker bool) {
+	q := &g.queue
+	q.remove(q.head, cmp.Or(g.health.Err(), errOperatorExited))
+	if onWorker {
+		q.workerActive = false
+	}
+	q.startWorker()
 }
 
 // dispatchHead runs the first queued collective, and possibly more of its batch. It returns their number and the

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -120,4 +121,51 @@ func TestPersistentStartDoesNotAllocate(t *testing.T) {
 		}
 		return nil
 	}))
+}
+
+// An operator that ends its goroutine aborts the group, whichever goroutine that is.
+func TestOperatorCallsGoexit(t *testing.T) {
+	const cause = "runtime.Goexit"
+	exiting := reduce.Func("exit", true, func(_, _ []float32) { runtime.Goexit() })
+	harmless := reduce.Func("exit", true, func(_, _ []float32) {})
+
+	for _, runner := range []string{"blocking call", "Wait", "worker"} {
+		t.Run(runner, func(t *testing.T) {
+			leak.Check(t)
+			runGroup(t, 2, using(inprocDriver()), func(ctx context.Context, g *allreduce.Group) error {
+				x := make([]float32, 1<<16) // each rank needs the other's result
+				if g.Rank() == 1 {
+					assert.ErrorContains(t, allreduce.AllReduce(ctx, g, x, harmless), cause)
+					return nil
+				}
+
+				var caller sync.WaitGroup
+				if runner == "blocking call" {
+					caller.Go(func() { _ = allreduce.AllReduce(ctx, g, x, exiting) })
+					caller.Wait()
+					assert.ErrorContains(t, g.Barrier(ctx), cause)
+					return nil
+				}
+
+				var started []*allreduce.Work
+				for _, r := range []allreduce.Request{allreduce.AllReduceRequest(x, x, exiting), allreduce.BarrierRequest()} {
+					w, err := g.Start(ctx, r)
+					if err != nil { // the worker has already run the first
+						assert.ErrorContains(t, err, cause)
+						break
+					}
+					started = append(started, w)
+				}
+				if runner == "Wait" {
+					caller.Go(func() { _ = started[0].Wait(ctx) })
+					caller.Wait()
+				}
+				for _, w := range started {
+					<-w.Done()
+					assert.ErrorContains(t, w.Wait(ctx), cause)
+				}
+				return nil
+			})
+		})
+	}
 }
