@@ -22,7 +22,7 @@ import (
 
 // yieldPastHold makes a wait of the given number of yields, as if its hold had already ended.
 func yieldPastHold(s *Spinner, yields int) {
-	s.skip = 0 // another process may have taken a time slice
+	s.paused = false // another process may have taken a time slice
 	s.Begin()
 	defer s.End()
 

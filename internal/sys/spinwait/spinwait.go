@@ -25,8 +25,10 @@ import (
 //	                   <-------------------------------------
 //	                             an effective yield
 //
-// Independently of that, a lost yield ends the wait, and the next backoff waits do not spin at all.
-// backoff doubles with each loss, and decreases by one with each wait that spins, down to skipMin.
+// Independently of that, a lost yield ends the wait and starts a pause, in which waits do not spin at
+// all. The pause doubles as long as the losses follow each other closely. It is a time and not a number of
+// waits, because peers that compute or copy also take whole slices. It then outlasts such a phase by
+// no more than the length of the phase, however many small calls follow.
 //
 // Yields are not classified while several goroutines of this process spin. Their duration then says
 // nothing about other processes, and counts only against MaxSpin.
@@ -57,21 +59,28 @@ type Spinner struct {
 	start   time.Duration // start of this wait's first timed yield, or 0 before it
 	last    time.Duration // end of the latest timed yield
 	holdEnd time.Duration // when this wait starts to yield to goroutines; set with start
+	resume  time.Duration // end of the latest pause
 
 	goroutineYield time.Duration // duration of the latest yield to goroutines, in any wait
 
 	idleYields    int  // in the current wait
 	yieldsUseless bool // idle yields ended a wait, and no other process has run since
-	skip          int  // remaining waits that sleep without spinning
-	backoff       int  // value of skip after the next lost time slice
+
+	pause     time.Duration // length of the latest pause
+	paused    bool          // the latest pause may not have ended yet
+	timedLeft int           // remaining waits whose first yield is timed because of a recent loss
 }
 
 const (
 	// timeSlice exceeds the time that a rank needs for a small message, so a longer yield indicates
 	// that an unrelated process ran.
 	timeSlice = time.Millisecond
-	// skipMin and skipMax bound Spinner.backoff.
-	skipMin, skipMax = 16, 4096
+	// minPause and maxPause bound Spinner.pause. A busy process takes about 3 ms after each pause.
+	minPause, maxPause = time.Millisecond, 128 * time.Millisecond
+	// A loss is isolated if it is less than 1/isolatedLoss of the time since the latest pause.
+	isolatedLoss = 16
+	// timedAfterLoss is the number of waits after a loss that time all their yields.
+	timedAfterLoss = 256
 	// While yields are effective, the first yield is timed in only one of sampleInterval waits.
 	// Most waits need a single yield, and reading the clock adds 3% to a small oversubscribed
 	// collective.
@@ -85,17 +94,17 @@ var spinning atomic.Int32
 // call End in either case.
 func (s *Spinner) Begin() (spin bool) {
 	spinning.Add(1)
-	if s.skip > 0 {
-		s.skip--
+	if s.paused && now() < s.resume {
 		return false
 	}
+	s.paused = false
 
 	s.waits++
-	recentLoss := s.backoff > skipMin
+	recentLoss := s.timedLeft > 0
 	yieldsEffective := !s.yieldsUseless && !recentLoss
 	s.untimed = yieldsEffective && s.waits%sampleInterval != 0
 	s.idleYields = 0
-	s.backoff = max(s.backoff-1, skipMin)
+	s.timedLeft = max(s.timedLeft-1, 0)
 	s.start = 0
 	return true
 }
@@ -142,8 +151,7 @@ func (s *Spinner) recordYield(took time.Duration, inProcess bool) (again bool) {
 	switch {
 	case inProcess: // other goroutines used the time, and sleeping in the kernel would delay them
 	case took > timeSlice: // lost
-		s.skip = s.backoff
-		s.backoff = min(2*s.backoff, skipMax)
+		s.startPause(took)
 		return false
 	case !s.Oversubscribed:
 		if s.OnContention != nil && took > switchThreshold() {
@@ -161,6 +169,18 @@ func (s *Spinner) recordYield(took time.Duration, inProcess bool) (again bool) {
 		}
 	}
 	return s.last-s.start < s.MaxSpin
+}
+
+// startPause stops the spinning after a yield that has lost the given time and ended at s.last.
+func (s *Spinner) startPause(lost time.Duration) {
+	if s.last-s.resume > isolatedLoss*lost {
+		s.pause = 0
+	}
+	s.pause = min(max(2*s.pause, minPause), maxPause)
+
+	s.paused = true
+	s.resume = s.last + s.pause
+	s.timedLeft = timedAfterLoss
 }
 
 // ExcludeWork excludes the time since the last yield from the measured duration of the next one.

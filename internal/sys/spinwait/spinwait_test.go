@@ -7,23 +7,6 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// simulateWaits runs n waits with up to three yields of the given duration, and returns how many of
-// the waits spun.
-func simulateWaits(s *Spinner, n int, yieldTime time.Duration) (spun int) {
-	for range n {
-		if s.Begin() {
-			spun++
-			for range 3 {
-				if again := s.recordYield(yieldTime, false); !again {
-					break
-				}
-			}
-		}
-		s.End()
-	}
-	return spun
-}
-
 // countIdleYields runs a wait in which all yields are idle, and returns their number.
 func countIdleYields(s *Spinner) int {
 	s.Begin()
@@ -55,23 +38,42 @@ func TestIdleYields(t *testing.T) {
 	}
 }
 
-// TestBackoff checks that the number of skipped waits doubles with each lost time slice and decays
-// afterward.
-func TestBackoff(t *testing.T) {
+// TestPauseLength checks that the pause doubles while time slices are lost in close succession.
+func TestPauseLength(t *testing.T) {
+	const lost = 2 * timeSlice
 	s := Spinner{MaxSpin: time.Hour, MaxIdleYields: 3, Oversubscribed: true}
-	assert.Equal(t, 10, simulateWaits(&s, 10, 0), "no time slice lost")
-
-	for skip := skipMin; skip < skipMax; skip *= 2 {
-		assert.Equal(t, 1, simulateWaits(&s, skip+1, 2*timeSlice), "only the wait that loses the time slice spins")
-		s.backoff++ // cancel the decay in the next Begin
+	loseAfter := func(spun time.Duration) (pause time.Duration) {
+		s.last = s.resume + spun + lost
+		assert.False(t, s.recordYield(lost, false), "a loss ends the wait")
+		return s.resume - s.last
 	}
-	simulateWaits(&s, skipMax+1, 2*timeSlice)
-	assert.LessOrEqual(t, s.skip, skipMax)
 
-	// After enough waits without a loss, the next loss skips only skipMin waits again.
-	simulateWaits(&s, 3*skipMax, 0)
-	assert.Equal(t, 1, simulateWaits(&s, skipMin+1, 2*timeSlice))
-	assert.Equal(t, 1, simulateWaits(&s, 1, 0))
+	for want := minPause; want <= maxPause; want *= 2 {
+		assert.Equal(t, want, loseAfter(lost))
+	}
+	assert.Equal(t, maxPause, loseAfter(0))
+	assert.Equal(t, minPause, loseAfter(isolatedLoss*lost), "after an isolated loss")
+}
+
+// TestPauseEnds checks that time ends a pause, and that waits do not.
+func TestPauseEnds(t *testing.T) {
+	s := Spinner{MaxSpin: time.Hour, MaxIdleYields: 3, Oversubscribed: true}
+	spins := func() bool {
+		defer s.End()
+		return s.Begin()
+	}
+
+	s.last = now() + time.Hour
+	s.recordYield(2*timeSlice, false)
+	for range 10_000 {
+		if !assert.False(t, spins(), "during the pause") {
+			break
+		}
+	}
+
+	s.resume = now()
+	assert.True(t, spins(), "after the pause")
+	assert.False(t, s.untimed, "a further loss must be noticed at once")
 }
 
 func TestOnContention(t *testing.T) {
