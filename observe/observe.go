@@ -108,6 +108,16 @@ type Operation struct {
 	// Withdrawn is set if a receive or probe has ended with allreduce.ErrWithdrawn. It has then neither
 	// failed nor moved any data.
 	Withdrawn bool `json:"withdrawn,omitempty"`
+	// Stall is the longest wait of a completed operation for another rank. It is zero if there was none.
+	Stall Stall `json:"stall,omitzero"`
+}
+
+// A Stall is a period of at least 100 µs in which an operation moved no data because it needed Peer, a
+// rank of the same group. That rank may itself have been waiting for another.
+type Stall struct {
+	Peer  int  `json:"peer"`
+	Start Time `json:"start"`
+	End   Time `json:"end"`
 }
 
 // IsP2P reports whether o is a send, a receive or a probe.
