@@ -3,6 +3,8 @@ package allreduce
 import (
 	"context"
 	"errors"
+
+	"github.com/ringo-ccl/ringo/observe"
 )
 
 // Close is [Group.CloseContext] with a context that is never done.
@@ -43,10 +45,13 @@ func (g *Group) close(ctx context.Context) error {
 	g.mu.Lock()
 	// Leave also succeeds for a replaced group, whose peers no longer read what a flush would wait for.
 	wasUsable := g.health.Err() == nil
-	leaveErr := g.mesh.Leave(ctx, g.p2p)
-	if wasUsable && leaveErr == nil {
-		g.p2p.Flush(ctx)
-	}
+	leaveErr := g.recorder.Control(ctx, observe.Close, func() error {
+		err := g.mesh.Leave(ctx, g.p2p)
+		if wasUsable && err == nil {
+			g.p2p.Flush(ctx)
+		}
+		return err
+	})
 	meshErr := g.mesh.Close(g.releaseBuffers)
 	g.mu.Unlock()
 

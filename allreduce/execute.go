@@ -32,7 +32,8 @@ func (g *Group) Do(ctx context.Context, r Request) error {
 	return g.do(ctx, &r)
 }
 
-// doAs runs a collective that is a step of the API call named caller.
+// doAs runs a collective that is a step of the API call named caller. It must not have an operator, whose
+// place in the fingerprint the name takes; see health.CallName.
 func (g *Group) doAs(ctx context.Context, caller string, r Request) error {
 	r.caller = caller
 	return g.do(ctx, &r)

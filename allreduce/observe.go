@@ -41,6 +41,7 @@ func (g *Group) startRecorder() {
 		Tracer:     tracer,
 		Observer:   observer,
 		Pending:    g.p2p.Pending,
+		Attention:  g.queue.attention,
 		DumpDir:    g.cfg.dumpDir(),
 		TraceDir:   os.Getenv("RINGO_TRACE_DIR"),
 		Logger:     g.cfg.Logger,

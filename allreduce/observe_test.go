@@ -7,6 +7,7 @@ import (
 	"runtime/trace"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -190,4 +191,131 @@ func TestSubgroupsDumpSeparately(t *testing.T) {
 	}))
 
 	awaitDumps(t, c.DumpDir, 4)
+}
+
+// awaitBlocking returns the operation that a caller of g waits for, once there is one.
+func awaitBlocking(t *testing.T, g *allreduce.Group) (o observe.Operation) {
+	assert.Eventually(t, func() bool {
+		blocking := g.FlightRecord().Blocking()
+		if len(blocking) > 0 {
+			o = blocking[0]
+		}
+		return len(blocking) > 0
+	}, time.Minute, time.Millisecond)
+	return o
+}
+
+// A nameRecorder collects the distinct names of the operations that end on rank 0.
+type nameRecorder struct {
+	mu    sync.Mutex
+	names []string
+}
+
+func (*nameRecorder) WantsSpans() bool { return false }
+
+func (r *nameRecorder) Observe(_ context.Context, e observe.Event) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if ended := e.Kind == observe.OperationEnded || e.Kind == observe.ControlEnded; ended && e.Group.LaunchRank == 0 {
+		r.names = slices.Compact(append(r.names, e.Operation.Name))
+	}
+}
+
+// TestCallsHaveTheirOwnNames makes rank 1 late for a call, until rank 0 is on record as waiting in it.
+func TestCallsHaveTheirOwnNames(t *testing.T) {
+	closeResult := func(g *allreduce.Group, err error) error {
+		if err != nil {
+			return err
+		}
+		return g.Close()
+	}
+	calls := map[string]func(context.Context, *allreduce.Group) error{
+		"barrier": runBarrier,
+		"split":   func(ctx context.Context, g *allreduce.Group) error { return closeResult(g.Split(ctx, 0, 0)) },
+		"sub":     func(ctx context.Context, g *allreduce.Group) error { return closeResult(g.Sub(ctx, []int{1, 0})) },
+		"shrink":  func(ctx context.Context, g *allreduce.Group) error { return closeResult(g.Shrink(ctx)) },
+		"agree": func(ctx context.Context, g *allreduce.Group) error {
+			_, err := g.Agree(ctx, 1)
+			return err
+		},
+		"broadcastbytes": func(ctx context.Context, g *allreduce.Group) error {
+			_, err := allreduce.BroadcastBytes(ctx, g, []byte("data"), 1)
+			return err
+		},
+	}
+
+	for name, call := range calls {
+		t.Run(name, func(t *testing.T) {
+			var events nameRecorder
+			first := make(chan *allreduce.Group, 1)
+			requireNoErrors(t, runGroup(t, 2, allreduce.Config{Observer: &events}, func(ctx context.Context, g *allreduce.Group) error {
+				if g.Rank() == 0 {
+					first <- g
+				} else {
+					assert.Equal(t, name, awaitBlocking(t, <-first).Name)
+				}
+				return call(ctx, g)
+			}))
+			assert.Equal(t, []string{name, "close"}, events.names)
+		})
+	}
+}
+
+func TestTimeoutsNameTheCall(t *testing.T) {
+	timedOut := make(chan struct{})
+	c := allreduce.Config{OpTimeout: 50 * time.Millisecond}
+	runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
+		if g.Rank() == 0 {
+			<-timedOut
+			return nil
+		}
+		defer close(timedOut)
+
+		_, err := g.Grow(ctx)
+		assert.ErrorContains(t, err, "grow #1: timed out")
+
+		limited, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
+		defer cancel()
+		_, err = g.Agree(limited, 1)
+		assert.ErrorContains(t, err, "Agree was not called by rank 0")
+		return nil
+	})
+}
+
+// TestStartedCollectiveBlocksOnlyItsWaiter has rank 1 watch the record of rank 0, whose barrier it holds up.
+func TestStartedCollectiveBlocksOnlyItsWaiter(t *testing.T) {
+	type started struct {
+		g    *allreduce.Group
+		work *allreduce.Work
+	}
+	first := make(chan started)
+	checked := make(chan struct{})
+
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		if g.Rank() == 0 {
+			work, err := g.Start(ctx, allreduce.BarrierRequest())
+			assert.NoError(t, err)
+			first <- started{g, work}
+			<-checked
+			return work.Wait(ctx)
+		}
+
+		peer := <-first
+		assert.Eventually(t, func() bool { return len(peer.g.FlightRecord().Running) > 0 }, time.Minute, time.Millisecond)
+		assert.Empty(t, peer.g.FlightRecord().Blocking())
+
+		limited, cancel := context.WithCancel(ctx)
+		var waiter sync.WaitGroup
+		waiter.Go(func() { assert.ErrorIs(t, peer.work.Wait(limited), context.Canceled) })
+		assert.NotZero(t, awaitBlocking(t, peer.g).Awaited)
+
+		cancel()
+		waiter.Wait()
+		assert.Empty(t, peer.g.FlightRecord().Blocking(), "Wait has returned")
+
+		peer.work.Done()
+		assert.NotEmpty(t, peer.g.FlightRecord().Blocking(), "Done counts as waiting")
+		close(checked)
+		return g.Barrier(ctx)
+	}))
 }

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/observe"
 )
 
 // A queue holds the collectives of a group that have to wait for their turn, in order. Whoever holds
@@ -30,6 +31,7 @@ type queue struct {
 	head, tail   *Work
 	spare        []*Request // for the copies of queued requests, so that a Work does not have to hold one
 	running      bool       // head is running
+	onCaller     bool       // while running: on the goroutine of a caller that waits, not on the worker
 	batched      int        // number of collectives, from head on, whose buffers a batch may be using
 	advanced     bool       // a collective has completed since the latest handoff
 	workerActive bool
@@ -41,6 +43,10 @@ type queuedCollective struct {
 	g       *Group
 	request *Request // until completion
 	next    *Work
+
+	// These fields tell the flight recorder whether the collective blocks a caller.
+	sleepers int          // callers that sleep until it completes; a call of Work.Done counts for good
+	since    observe.Time // when there began to be any
 }
 
 // largeRequest is the buffer size in bytes from which the worker starts at once, and not only after
@@ -147,9 +153,11 @@ func (g *Group) awaitCollective(ctx context.Context, w *Work) bool {
 	defer q.Unlock()
 
 	q.startWorker()
+	w.addSleeper()
 	for !w.op.Complete() && ctx.Err() == nil {
 		w.op.Sleep(ctxDone)
 	}
+	w.removeSleeper()
 	return w.op.Complete()
 }
 
@@ -180,6 +188,7 @@ func (g *Group) runNext(awaited *Work, ctxDone <-chan struct{}) (ran bool) {
 		return false
 	}
 
+	q.onCaller = awaited != nil
 	returned := false
 	defer func() {
 		if !returned {
@@ -264,7 +273,44 @@ func (q *queue) done(w *Work) <-chan struct{} {
 	q.Lock()
 	defer q.Unlock()
 	q.startWorker()
+	w.addSleeper()
 	return w.op.Done()
+}
+
+// addSleeper notes that a caller waits for the collective w. The caller holds the queue's lock.
+func (w *Work) addSleeper() {
+	if w.op.Complete() {
+		return
+	}
+	c := &w.collective
+	if c.sleepers == 0 {
+		c.since = observe.Now()
+	}
+	c.sleepers++
+}
+
+// removeSleeper undoes addSleeper. The caller holds the queue's lock.
+func (w *Work) removeSleeper() {
+	if c := &w.collective; c.sleepers > 0 { // completion resets c
+		c.sleepers--
+	}
+}
+
+// attention implements flight.Config.Attention. A caller that waits for any queued collective also waits
+// for the running one.
+func (q *queue) attention() (background bool, awaited observe.Time) {
+	q.Lock()
+	defer q.Unlock()
+
+	if !q.running || q.onCaller {
+		return false, 0
+	}
+	for w := q.head; w != nil; w = w.collective.next {
+		if c := &w.collective; c.sleepers > 0 && (awaited == 0 || c.since < awaited) {
+			awaited = c.since
+		}
+	}
+	return awaited == 0, awaited
 }
 
 // startWorker starts the worker if there is work and it is not active. The caller holds the lock.

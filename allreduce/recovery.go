@@ -6,10 +6,11 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
-	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/observe"
 )
 
 // A Member describes one rank of a group.
@@ -91,7 +92,7 @@ func (g *Group) Shrink(ctx context.Context, exclude ...int) (*Group, error) {
 			return nil, errs.Invalidf("shrink: excluded rank is %d, want 0 to %d", rank, g.size-1)
 		}
 	}
-	return g.change(ctx, "shrink", membership.Vote{Exclude: exclude})
+	return g.change(ctx, observe.Shrink, membership.Vote{Exclude: exclude})
 }
 
 // Grow admits the processes that are waiting in [Join] with a launch rank that no member has, even beyond
@@ -135,17 +136,22 @@ func (g *Group) Grow(ctx context.Context) (*Group, error) {
 // admit implements Grow once a process is waiting.
 func (g *Group) admit(ctx context.Context) (*Group, error) {
 	// A send can complete before its message is received, and the new group would not have that message.
-	inTransit := []int64{g.p2p.Balance()}
-	if err := g.doAs(ctx, "Grow", AllReduceRequest(inTransit, inTransit, reduce.Sum)); err != nil {
+	balances := make([]int64, g.size)
+	if err := g.doAs(ctx, observe.Grow, AllGatherRequest(balances, []int64{g.p2p.Balance()})); err != nil {
 		return nil, err
 	}
-	if inTransit[0] == 0 {
-		return g.change(ctx, "grow", membership.Vote{Grow: true})
+
+	var inTransit int64
+	for _, balance := range balances {
+		inTransit += balance
+	}
+	if inTransit == 0 {
+		return g.change(ctx, observe.Grow, membership.Vote{Grow: true})
 	}
 
 	if g.rank == 0 {
 		g.cfg.Logger.Warn("Grow does not admit the waiting process yet; receive all messages before calling it",
-			"unreceived", inTransit[0])
+			"unreceived", inTransit)
 	}
 	return g, nil
 }
@@ -178,7 +184,7 @@ func (g *Group) takeGrowRequest() (*Request, error) {
 
 	decision := make([]byte, 1)
 	r := BroadcastRequest(decision, decision, 0)
-	r.caller = "Grow"
+	r.caller = observe.Grow
 	p, err := g.Prepare(r)
 	if err != nil {
 		return nil, err
@@ -186,8 +192,7 @@ func (g *Group) takeGrowRequest() (*Request, error) {
 	return &p.request, nil
 }
 
-// change votes for the next generation of g and returns it as a new group. op names the API call in
-// errors.
+// change votes for the next generation of g and returns it as a new group. op names the API call.
 func (g *Group) change(ctx context.Context, op string, vote membership.Vote) (*Group, error) {
 	if g.inOperator(ctx) {
 		return nil, errInOperator
@@ -195,7 +200,11 @@ func (g *Group) change(ctx context.Context, op string, vote membership.Vote) (*G
 	limited, cancel := g.cfg.joinContext(ctx)
 	defer cancel()
 
-	mesh, err := g.mesh.Change(limited, vote)
+	var mesh *bootstrap.Mesh
+	err := g.recorder.Control(ctx, op, func() (err error) {
+		mesh, err = g.mesh.Change(limited, vote)
+		return err
+	})
 	if err != nil {
 		return nil, fmt.Errorf("%s group of %d ranks: %w", op, g.size, ctxerr.Wrap(ctx, err))
 	}
@@ -223,7 +232,11 @@ func (g *Group) Agree(ctx context.Context, flags uint64) (uint64, error) {
 	limited, cancel := g.cfg.joinContext(ctx)
 	defer cancel()
 
-	agreed, err := g.mesh.Agree(limited, flags)
+	var agreed uint64
+	err := g.recorder.Control(ctx, observe.Agree, func() (err error) {
+		agreed, err = g.mesh.Agree(limited, flags)
+		return err
+	})
 	if err != nil {
 		return 0, fmt.Errorf("agree: %w", ctxerr.Wrap(ctx, err))
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+	"github.com/ringo-ccl/ringo/observe"
 )
 
 // NoColor is the color with which a rank opts out of [Group.Split] (MPI_UNDEFINED).
@@ -25,7 +26,7 @@ func (g *Group) Split(ctx context.Context, color, key int) (*Group, error) {
 	if color < NoColor {
 		return nil, fmt.Errorf("%w: split: color is %d, want a non-negative value or NoColor", ErrInvalid, color)
 	}
-	child, err := g.split(ctx, "Split", color, key)
+	child, err := g.split(ctx, observe.Split, "", color, key)
 	if err != nil {
 		return nil, fmt.Errorf("split rank %d of %d with color %d: %w", g.rank, g.size, color, err)
 	}
@@ -44,26 +45,26 @@ func (g *Group) Sub(ctx context.Context, ranks []int) (*Group, error) {
 		seen[rank] = true
 	}
 
-	// The caller's name is part of the fingerprint, so that differing lists count as mismatched calls.
-	caller := fmt.Sprint("Sub", ranks)
+	list := fmt.Sprint(ranks)
 	position := slices.Index(ranks, g.rank)
 	if position < 0 {
-		return g.split(ctx, caller, NoColor, 0)
+		return g.split(ctx, observe.Sub, list, NoColor, 0)
 	}
-	return g.split(ctx, caller, 0, position)
+	return g.split(ctx, observe.Sub, list, 0, position)
 }
 
 // splitArguments holds one rank's arguments of Split.
 type splitArguments struct{ Color, Key int64 }
 
 // split implements Split and Sub. The ranks exchange their arguments, the ranks of each color then
-// connect among themselves, and a barrier ends the call.
-func (g *Group) split(ctx context.Context, caller string, color, key int) (*Group, error) {
+// connect among themselves, and a barrier ends the call. common describes the arguments that must be the
+// same on all ranks. It is part of the fingerprint, so a difference counts as mismatched calls.
+func (g *Group) split(ctx context.Context, caller, common string, color, key int) (*Group, error) {
 	own := []splitArguments{{Color: int64(color), Key: int64(key)}}
 	all := make([]splitArguments, g.size)
 	exchange := AllGatherRequest(all, own)
 	exchange.limit = g.cfg.JoinTimeout
-	if err := g.doAs(ctx, caller, exchange); err != nil {
+	if err := g.doAs(ctx, caller+common, exchange); err != nil {
 		return nil, err
 	}
 
@@ -73,14 +74,17 @@ func (g *Group) split(ctx context.Context, caller string, color, key int) (*Grou
 	var childErr error
 	if color != NoColor {
 		name := fmt.Sprintf("%d.%d", number, color)
-		child, childErr = g.subgroup(ctx, name, ranksWithColor(all, color))
+		childErr = g.recorder.Control(ctx, caller, func() (err error) {
+			child, err = g.subgroup(ctx, name, ranksWithColor(all, color))
+			return err
+		})
 	}
 
 	// No rank may return before all subgroups have formed, because it might take the store with it. A rank
 	// whose subgroup has failed enters the barrier too, since the others are waiting for it.
-	barrier := BarrierRequest()
+	barrier := AllGatherRequest(all, own) // unlike BarrierRequest, it can bear the name of the call
 	barrier.limit = g.cfg.JoinTimeout
-	if err := g.do(ctx, &barrier); err != nil {
+	if err := g.doAs(ctx, caller, barrier); err != nil {
 		if child != nil {
 			_ = child.Close() // err is more informative
 		}

@@ -109,9 +109,9 @@ func (r *Record) shift(offset Time) {
 	}
 
 	add(&r.Time)
-	for _, list := range [][]Operation{r.Operations, r.Running} {
+	for _, list := range [][]Operation{r.Operations, r.Running, r.Control} {
 		for i := range list {
-			add(&list[i].Start, &list[i].End)
+			add(&list[i].Start, &list[i].End, &list[i].Awaited)
 		}
 	}
 	for i := range r.Spans {

@@ -27,7 +27,8 @@ type Kind uint8
 
 // The kinds of events. A group's first event is GroupOpened and its last is GroupClosed. Its collectives
 // do not overlap each other, but sends and receives overlap anything. The spans of a collective arrive
-// between its start and its end. Calls that are rejected as invalid have no events.
+// between its start and its end. Calls with invalid arguments have no events. ControlStarted and
+// ControlEnded describe control operations, which also overlap anything; see [Operation.Control].
 const (
 	GroupOpened Kind = iota
 	OperationStarted
@@ -35,6 +36,8 @@ const (
 	OperationEnded
 	GroupAborted
 	GroupClosed
+	ControlStarted
+	ControlEnded
 )
 
 // An Event is one element of the stream.
@@ -42,9 +45,9 @@ type Event struct {
 	Kind Kind
 	// Group is the same immutable value in all events of one rank's group.
 	Group     *Group
-	Operation Operation // for OperationStarted and OperationEnded
+	Operation Operation // for OperationStarted, OperationEnded, ControlStarted and ControlEnded
 	Span      Span      // for SpanEnded
-	Err       error     // for GroupAborted and a failed OperationEnded; nil if Operation.Withdrawn is set
+	Err       error     // for GroupAborted and the end of a failed operation; nil if Operation.Withdrawn is set
 }
 
 // A Group identifies one rank of one generation of a group.
@@ -84,12 +87,24 @@ const (
 	Probe = "probe"
 )
 
+// The names of the operations that are steps of other calls. Split, Sub and Grow consist of collectives and
+// a control operation, which all bear the name of the call.
+const (
+	BroadcastBytes = "broadcastbytes"
+	Split          = "split"
+	Sub            = "sub"
+	Grow           = "grow"
+	Shrink         = "shrink"
+	Agree          = "agree"
+	Close          = "close"
+)
+
 // AnyPeer is the Peer of a receive or probe from any source until it has matched a message.
 const AnyPeer = -1
 
-// An Operation is one rank's part in a collective, or one send, receive or probe.
+// An Operation is one rank's part in a collective or a control operation, or one send, receive or probe.
 type Operation struct {
-	// Name is Send, Recv, Probe, "barrier" or the name of a collective, such as "allreduce".
+	// Name is that of the program's call in lower case, such as "allreduce", "barrier", Send or Split.
 	Name string `json:"name"`
 	// ID pairs the events for the start and the end of a send, receive or probe, whose Peer, Seq and Bytes
 	// can change in between. It is 0 for a collective.
@@ -108,6 +123,14 @@ type Operation struct {
 	// Withdrawn is set if a receive or probe has ended with allreduce.ErrWithdrawn. It has then neither
 	// failed nor moved any data.
 	Withdrawn bool `json:"withdrawn,omitempty"`
+	// Control is set for Agree, Shrink and Close, and for the step of Split, Sub or Grow that forms the new
+	// group. These go through the store and are not ordered with the collectives. Their Seq is 0, except that
+	// it counts the agreements for Agree.
+	Control bool `json:"control,omitempty"`
+	// Background is set for a started operation in Record.Running that no caller is waiting for. If a caller
+	// began to wait for a collective after its Start, Awaited is that time.
+	Background bool `json:"background,omitempty"`
+	Awaited    Time `json:"awaited,omitempty"`
 	// Stall is the longest wait of a completed operation for another rank. It is zero if there was none.
 	Stall Stall `json:"stall,omitzero"`
 }
@@ -125,7 +148,7 @@ func (o *Operation) IsP2P() bool { return o.Name == Send || o.Name == Recv || o.
 
 // Synchronizes reports whether no rank can end o before all ranks have started it.
 func (o *Operation) Synchronizes() bool {
-	return slices.Contains([]string{"allreduce", "barrier", "allgather", "reducescatter", "alltoall"}, o.Name)
+	return !o.Control && slices.Contains([]string{"allreduce", "barrier", "allgather", "reducescatter", "alltoall", Split, Sub}, o.Name)
 }
 
 // Duration returns the duration of a completed operation.

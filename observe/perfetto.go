@@ -29,7 +29,7 @@ func WritePerfetto(w io.Writer, records []*Record) error {
 func earliest(records []*Record) Time {
 	t := Time(math.MaxInt64)
 	for _, r := range records {
-		for _, o := range slices.Concat(r.Operations, r.Running) {
+		for _, o := range slices.Concat(r.Operations, r.Running, r.Control) {
 			if o.Start != 0 {
 				t = min(t, o.Start)
 			}
@@ -86,6 +86,7 @@ func (p *perfettoWriter) writeRecord(r *Record) {
 func operationArgs(o *Operation) args {
 	a := args{"seq": o.Seq, "bytes": o.Bytes}
 	switch {
+	case o.Control:
 	case !o.IsP2P():
 		a["algorithm"] = o.Algorithm
 	case o.Peer == AnyPeer:
@@ -102,7 +103,7 @@ func operationArgs(o *Operation) args {
 
 // operationLanes is like Spans.Lanes for the timed operations of r. Running ones end at r.Time.
 func operationLanes(r *Record) (lanes [][]Operation) {
-	all := slices.Concat(r.Operations, r.Running)
+	all := slices.Concat(r.Operations, r.Running, r.Control)
 	slices.SortFunc(all, func(a, b Operation) int { return cmp.Compare(a.Start, b.Start) })
 
 	for _, o := range all {

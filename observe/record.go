@@ -30,6 +30,8 @@ type Record struct {
 	Spans      Spans       `json:"spans,omitempty"`
 	// Running holds the incomplete operations, starting with the collective if there is one.
 	Running []Operation `json:"running,omitempty"`
+	// Control holds the latest control operations. The End of a running one is 0.
+	Control []Operation `json:"control,omitempty"`
 	// Collectives is the number of collectives started.
 	Collectives uint64 `json:"collectives"`
 	// Dropped is the Seq of the latest collective whose times were discarded for lack of space.
@@ -42,20 +44,42 @@ type Record struct {
 	CPUWait float64 `json:"cpu_wait,omitempty"`
 }
 
-// Blocked returns for how long the rank has had an incomplete operation without completing any.
+// Blocking returns the operations that callers are waiting for: a control operation, or else a collective,
+// or else any number of sends, receives and probes.
+func (r *Record) Blocking() []Operation {
+	for _, o := range slices.Backward(r.Control) {
+		if o.End == 0 {
+			return []Operation{o}
+		}
+	}
+
+	var messages []Operation
+	for _, o := range r.Running {
+		switch {
+		case o.Background:
+		case o.IsP2P():
+			messages = append(messages, o)
+		default:
+			return []Operation{o}
+		}
+	}
+	return messages
+}
+
+// Blocked returns for how long callers have been waiting for the operations of [Record.Blocking] without
+// any progress.
 func (r *Record) Blocked() time.Duration {
 	since := r.Time
-	// A running collective is the first element, so it alone determines the result.
-	for _, o := range r.Running {
-		if o.Start != 0 {
-			since = min(since, o.Start)
+	for _, o := range r.Blocking() {
+		if start := max(o.Start, o.Awaited); start != 0 {
+			since = min(since, start)
 		}
-		if !o.IsP2P() { // messages that complete meanwhile do not unblock a collective
+		if !o.IsP2P() { // messages that complete meanwhile do not unblock it
 			return r.Time.Sub(since)
 		}
 	}
 
-	// Only sends and receives are pending, and any completion counts as progress.
+	// Callers wait only for sends and receives, and any completion counts as progress.
 	for _, o := range r.Operations {
 		since = max(since, o.End)
 	}
@@ -181,6 +205,12 @@ func (r *Record) validate() error {
 		validPeer := isRank(o.Peer) || (o.IsP2P() && o.Peer == AnyPeer)
 		if !validPeer || (completed && o.End < o.Start) {
 			return fmt.Errorf("invalid operation %+v", o)
+		}
+	}
+
+	for _, o := range r.Control {
+		if !o.Control || o.IsP2P() || (o.End != 0 && o.End < o.Start) {
+			return fmt.Errorf("invalid control operation %+v", o)
 		}
 	}
 

@@ -59,6 +59,12 @@ func (t *Trace) Observe(_ context.Context, e Event) {
 			r.Collectives = e.Operation.Seq
 		}
 
+	case ControlEnded:
+		if len(r.Control) == limit {
+			r.Control = slices.Delete(r.Control, 0, limit/2)
+		}
+		r.Control = append(r.Control, e.Operation)
+
 	case GroupAborted:
 		r.Abort = &Abort{Rank: -1, Error: e.Err.Error()}
 
@@ -91,6 +97,7 @@ func (t *Trace) Records() []*Record {
 		c := *r
 		c.Time = Now()
 		c.Operations = slices.Clone(r.Operations)
+		c.Control = slices.Clone(r.Control)
 		c.Spans = slices.Clone(r.Spans)
 		records[i] = &c
 	}

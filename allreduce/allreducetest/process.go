@@ -178,7 +178,9 @@ func (p *process) Observe(_ context.Context, e observe.Event) {
 	defer c.mu.Unlock()
 
 	p.record(e)
-	p.recordDisruption(e.Group.ID, e.Err)
+	if e.Kind != observe.ControlEnded { // such as a deferred Close, which only repeats an earlier error
+		p.recordDisruption(e.Group.ID, e.Err)
+	}
 	c.events++
 	c.changed.Broadcast()
 }

@@ -2,7 +2,7 @@
 //
 //	g, err := allreduce.Join(ctx, allreduce.Config{Observer: ringootel.New(otel.GetTracerProvider())})
 //
-// Each collective, send, receive and probe becomes a span such as "ringo.allreduce", a child of the span
+// Each operation becomes a span such as "ringo.allreduce" or "ringo.agree", which is a child of the span
 // in its context. The attributes ringo.group.id and ringo.seq identify a collective across ranks. A job can
 // run millions of operations per second, so configure a sampler.
 package ringootel
@@ -28,7 +28,7 @@ type observer struct{ tracer trace.Tracer }
 func (observer) WantsSpans() bool { return false }
 
 func (ob observer) Observe(ctx context.Context, e observe.Event) {
-	if e.Kind != observe.OperationEnded {
+	if e.Kind != observe.OperationEnded && e.Kind != observe.ControlEnded {
 		return
 	}
 	o, g := &e.Operation, e.Group
@@ -52,6 +52,7 @@ func (ob observer) Observe(ctx context.Context, e observe.Event) {
 		attribute.Int("ringo.bytes", o.Bytes),
 	)
 	switch {
+	case o.Control:
 	case !o.IsP2P():
 		span.SetAttributes(attribute.String("ringo.algorithm", o.Algorithm))
 	case o.Peer != observe.AnyPeer:

@@ -166,7 +166,7 @@ func (m *Mesh) Agree(ctx context.Context, flags uint64) (uint64, error) {
 	if errors.Is(err, membership.ErrSkipped) {
 		err = fmt.Errorf("%w: %w", errs.ErrMismatch, err)
 	}
-	return flags, m.nameMissing(err, m.Generation)
+	return flags, m.nameMissing(err, "Agree", m.Generation)
 }
 
 // Change votes for a successor of m and connects it. Unless the store is lost, an error aborts m, and
@@ -182,7 +182,11 @@ func (m *Mesh) Change(ctx context.Context, vote membership.Vote) (*Mesh, error) 
 	vote.Collectives = m.Health.Progress.Begun()
 	b := &builder{base: m}
 	if err := m.node.Change(ctx, vote, b); err != nil {
-		err = m.nameMissing(err, m.node.Latest())
+		call := "Shrink"
+		if vote.Grow {
+			call = "Grow"
+		}
+		err = m.nameMissing(err, call, m.node.Latest())
 		if !errors.Is(err, membership.ErrStoreLost) {
 			m.Health.Publish(m.Health.Attribute(err)) // the others must not wait for this rank in an operation
 		}
@@ -194,8 +198,9 @@ func (m *Mesh) Change(ctx context.Context, vote membership.Vote) (*Mesh, error) 
 	return b.mesh, nil
 }
 
-// nameMissing turns a timeout of a wait in gen into an error about a rank of m.
-func (m *Mesh) nameMissing(err error, gen *membership.Generation) error {
+// nameMissing turns a timeout of a wait in gen into an error about a rank of m. The error names the call,
+// because ranks that are in other calls may receive it too.
+func (m *Mesh) nameMissing(err error, call string, gen *membership.Generation) error {
 	missing, ok := errors.AsType[*rendezvous.MissingError](err)
 	if !ok || missing.WorldSize != len(gen.Members) {
 		return err
@@ -205,6 +210,7 @@ func (m *Mesh) nameMissing(err error, gen *membership.Generation) error {
 		return err
 	}
 
-	cause := fmt.Errorf("%w: not called by %s; to continue without a stuck rank, pass it to Shrink", missing.Err, ranklist.Phrase(ranks))
+	cause := fmt.Errorf("%w: %s was not called by %s; to continue without a stuck rank, pass it to Shrink",
+		missing.Err, call, ranklist.Phrase(ranks))
 	return m.Health.Blame(ranks[0], cause)
 }

@@ -56,7 +56,6 @@ func TestInspectionPings(t *testing.T) {
 			r := newRank(t)
 			r.waitingFor = test.waitingFor
 			r.ping = test.ping
-			r.blocked = true
 			r.pending = []observe.Operation{{Name: observe.Recv, Start: observe.Now() - observe.Time(test.blocked)}}
 
 			assert.Equal(t, &observe.Wait{Peer: test.waitingFor, Ping: test.want}, r.start().inspect().Wait, test.name)
@@ -81,10 +80,10 @@ func TestCloseWaitsForInspection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRank(t)
 		finished := false
-		r.cfg.Pending = func() ([]observe.Operation, bool) {
+		r.cfg.Pending = func() []observe.Operation {
 			<-time.After(time.Second)
 			finished = true
-			return nil, false
+			return nil
 		}
 		r.start()
 
@@ -195,9 +194,9 @@ func TestSlowDumpDelaysAbortByASecond(t *testing.T) {
 		r := newRank(t)
 		r.cfg.DumpDir = t.TempDir()
 		resume := make(chan struct{})
-		r.cfg.Pending = func() ([]observe.Operation, bool) {
+		r.cfg.Pending = func() []observe.Operation {
 			<-resume
-			return nil, false
+			return nil
 		}
 		r.start()
 

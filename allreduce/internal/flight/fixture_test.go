@@ -38,7 +38,7 @@ type rank struct {
 	// The state of the group.
 	waitingFor int
 	pending    []observe.Operation
-	blocked    bool // a caller waits for one of pending
+	background bool // no caller waits for the running collective
 	ping       func(context.Context) error
 }
 
@@ -60,7 +60,8 @@ func newRank(t *testing.T) *rank {
 		Group:      observe.Group{ID: "id", Job: "job1", Name: "world", Size: 2},
 		Generation: firstGeneration(t, r.node),
 		Tracer:     new(trace.Tracer),
-		Pending:    func() ([]observe.Operation, bool) { return r.pending, r.blocked },
+		Pending:    func() []observe.Operation { return r.pending },
+		Attention:  func() (bool, observe.Time) { return r.background, 0 },
 		Logger:     slog.New(slog.NewTextHandler(&r.log, nil)),
 	}
 	return r

@@ -26,8 +26,10 @@ type Config struct {
 	Health     *health.Monitor
 	Tracer     *trace.Tracer
 	Observer   observe.Observer // may be nil
-	// Pending returns the incomplete sends and receives, and whether a caller is waiting for one.
-	Pending func() (operations []observe.Operation, blocked bool)
+	// Pending returns the incomplete sends and receives.
+	Pending func() []observe.Operation
+	// Attention returns the fields of observe.Operation with the same names for the running collective.
+	Attention func() (background bool, awaited observe.Time)
 	// DumpDir receives the record when the group is aborted, and TraceDir a full trace when it is
 	// closed. Either may be empty.
 	DumpDir, TraceDir string
@@ -58,6 +60,8 @@ type Recorder struct {
 	// goroutine that runs it uses them.
 	ctx    context.Context
 	region *gotrace.Region
+
+	control controlLog
 
 	mu      sync.Mutex
 	timed   trace.Ring[entry] // completed collectives, sends and receives
@@ -95,6 +99,7 @@ func (r *Recorder) Start(cfg Config) {
 
 // Close ends the event stream. The monitor must be closed, and no operation may be running.
 func (r *Recorder) Close() error {
+	r.control.close()
 	r.stop()
 	r.serving.Wait()
 	r.emit(context.Background(), observe.Event{Kind: observe.GroupClosed})
@@ -144,7 +149,7 @@ func (r *Recorder) beginTimed(ctx context.Context, compiled *planner.CompiledCal
 // collective describes the running collective.
 func (r *Recorder) collective(compiled *planner.CompiledCall) observe.Operation {
 	return observe.Operation{
-		Name:      health.CollectiveName(compiled.Fingerprint.Collective),
+		Name:      health.CallName(&compiled.Fingerprint),
 		Seq:       r.cfg.Tracer.Seq,
 		Start:     r.cfg.Tracer.Start(),
 		Bytes:     max(compiled.Job.SourceLen, compiled.Job.ResultLen),
@@ -234,13 +239,15 @@ func (r *Recorder) Record(limit int) *observe.Record {
 	if running {
 		op, _ := r.untimed(latest)
 		op.Start = r.cfg.Tracer.Start()
+		op.Background, op.Awaited = r.cfg.Attention()
 		record.Running = append(record.Running, op)
 		completed--
 	}
 
-	pending, blocked := r.cfg.Pending()
+	pending := r.cfg.Pending()
 	record.Running = append(record.Running, pending[:min(len(pending), limit)]...)
-	if peer := r.cfg.Health.WaitingFor(); peer >= 0 && (running || blocked) {
+	record.Control = r.control.latest()
+	if peer := r.awaitedPeer(record); peer >= 0 {
 		record.Wait = &observe.Wait{Peer: peer}
 	}
 
@@ -254,6 +261,25 @@ func (r *Recorder) Record(limit int) *observe.Record {
 	r.addHistory(record, completed, limit)
 	record.Time = observe.Now() // last, so that no time in the record is later
 	return record
+}
+
+// awaitedPeer returns the rank that the blocking operations in record are waiting for, or -1.
+func (r *Recorder) awaitedPeer(record *observe.Record) int {
+	blocking := record.Blocking()
+	if len(blocking) == 0 {
+		return -1
+	}
+
+	o := &blocking[0]
+	switch {
+	case o.Name == observe.Close:
+		return r.cfg.Health.ClosingFor()
+	case o.Control: // waits for the store
+		return -1
+	case o.IsP2P() && !record.Running[0].IsP2P(): // the monitor describes the collective in the background
+		return o.Peer
+	}
+	return r.cfg.Health.WaitingFor()
 }
 
 // addHistory adds the latest messages and operations, at most limit of each. It omits the collectives
@@ -318,5 +344,5 @@ func (r *Recorder) untimed(seq uint64) (op observe.Operation, known bool) {
 	if call == nil {
 		return observe.Operation{Name: "collective", Seq: seq}, false
 	}
-	return observe.Operation{Name: health.CollectiveName(call.Collective), Seq: seq, Call: health.DescribeCall(*call)}, true
+	return observe.Operation{Name: health.CallName(call), Seq: seq, Call: health.DescribeCall(*call)}, true
 }

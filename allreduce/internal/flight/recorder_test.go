@@ -2,6 +2,7 @@ package flight_test
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	gotrace "runtime/trace"
@@ -133,25 +134,60 @@ func TestRunningOperations(t *testing.T) {
 }
 
 func TestWait(t *testing.T) {
+	receive := []observe.Operation{{Name: observe.Recv, Peer: 1}}
+	started := []observe.Operation{{Name: observe.Recv, Peer: 1, Background: true}}
 	for _, test := range []struct {
-		name                string
-		waitingFor          int
-		collective, blocked bool
-		want                *observe.Wait
+		name                   string
+		waitingFor             int
+		collective, background bool
+		pending                []observe.Operation
+		want                   *observe.Wait
 	}{
 		{name: "in a collective", waitingFor: 0, collective: true, want: &observe.Wait{Peer: 0}},
-		{name: "in a receive", waitingFor: 1, blocked: true, want: &observe.Wait{Peer: 1}},
+		{name: "in a receive", waitingFor: 1, pending: receive, want: &observe.Wait{Peer: 1}},
 		{name: "in local work", waitingFor: -1, collective: true},
-		{name: "nobody waits for a started receive", waitingFor: 1},
+		{name: "nobody waits for a started receive", waitingFor: 1, pending: started},
+		{name: "nobody waits for a started collective", waitingFor: 1, collective: true, background: true},
+		{name: "in a receive during that", waitingFor: 0, collective: true, background: true, pending: receive, want: &observe.Wait{Peer: 1}},
 	} {
 		r := newRank(t).start()
 		r.waitingFor = test.waitingFor
-		r.blocked = test.blocked
+		r.pending = test.pending
+		r.background = test.background
 		if test.collective {
 			r.begin(small)
 		}
 		assert.Equal(t, test.want, r.Record(1).Wait, test.name)
 	}
+}
+
+func TestControlOperations(t *testing.T) {
+	var events int
+	r := newRank(t)
+	r.cfg.Observer = observer{f: func(observe.Event) { events++ }}
+	r.start()
+	agree := func(result error) (running []string) {
+		assert.Equal(t, result, r.Control(t.Context(), observe.Agree, func() error {
+			running = describe(r.Record(1).Blocking())
+			return result
+		}))
+		return running
+	}
+
+	assert.Equal(t, []string{"agree #1 timed"}, agree(context.DeadlineExceeded))
+	assert.Equal(t, []string{"agree #1 timed"}, agree(nil), "it resumes the agreement")
+	assert.Equal(t, []string{"agree #2 timed"}, agree(nil))
+	assert.Empty(t, r.Record(1).Blocking())
+
+	for range 20 {
+		agree(nil)
+	}
+	assert.Len(t, r.Record(1).Control, 8)
+
+	require.NoError(t, r.close())
+	events = 0
+	agree(nil)
+	assert.Zero(t, events, "GroupClosed must be the last event")
 }
 
 func TestAbortInRecord(t *testing.T) {
@@ -181,10 +217,10 @@ func TestUntimedHistory(t *testing.T) {
 // to describe are forgotten.
 func TestCollectivesOvertakeRecord(t *testing.T) {
 	r := newRank(t)
-	r.cfg.Pending = func() ([]observe.Operation, bool) {
+	r.cfg.Pending = func() []observe.Operation {
 		r.run(small, 100)
 		r.run(large, 1)
-		return nil, false
+		return nil
 	}
 	r.start()
 	r.run(large, 1)

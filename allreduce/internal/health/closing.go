@@ -72,6 +72,8 @@ func (m *Monitor) awaitDelivery(ctx context.Context, d *delivery) error {
 	bound, cancel := m.Bind(ctx)
 	defer cancel()
 
+	defer m.receiver.Store(0)
+
 	announce := true
 	interval := announceDelay
 	clock := newClock(&m.cfg)
@@ -94,6 +96,7 @@ func (m *Monitor) awaitDelivery(ctx context.Context, d *delivery) error {
 			return m.abandon(d, m.awaitedBy(d), fmt.Errorf("%w after %v", errs.ErrTimeout, v.expired))
 		}
 
+		m.receiver.Store(int64(m.awaitedBy(d)) + 1)
 		if announce {
 			d.messages.AnswerPeers()
 			m.gen.AnnounceClosing(m.Progress.Begun())
@@ -106,6 +109,9 @@ func (m *Monitor) awaitDelivery(ctx context.Context, d *delivery) error {
 		m.pingWithoutStore(m.awaitedBy(d), v.waited)
 	}
 }
+
+// ClosingFor returns the rank that Settle is waiting for, or -1.
+func (m *Monitor) ClosingFor() int { return int(m.receiver.Load()) - 1 }
 
 // pingWithoutStore detects a frozen peer while the store cannot. peer is -1 if it is unknown.
 func (m *Monitor) pingWithoutStore(peer int, waited time.Duration) {

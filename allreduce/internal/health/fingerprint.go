@@ -2,10 +2,12 @@ package health
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -37,14 +39,11 @@ func mismatchError(rank int, own wire.Fingerprint, peer int, theirs wire.Fingerp
 func DescribeCall(f wire.Fingerprint) string {
 	collective := schedule.Collective(f.Collective)
 
-	// A collective that only moves data has no operator. The field then names the API call that it is a
-	// step of, such as Split, if any.
-	movesData := collective.Valid() && !collective.Reduces()
-	if movesData && f.OpString() != "" {
+	if isStep(&f) {
 		return fmt.Sprintf("%s #%d (%v with root %d)", f.OpString(), f.Seq, collective, f.Root)
 	}
 
-	text := fmt.Sprintf("%s #%d", CollectiveName(f.Collective), f.Seq)
+	text := fmt.Sprintf("%s #%d", CallName(&f), f.Seq)
 	if f.Collective == wire.Barrier {
 		return text
 	}
@@ -71,15 +70,33 @@ func DescribeCall(f wire.Fingerprint) string {
 	return text
 }
 
-// CollectiveName returns the name of a value of wire.Fingerprint.Collective.
-func CollectiveName(c uint8) string {
-	switch c {
-	case wire.Barrier:
+// isStep reports whether f is a step of another API call, such as Split. Such a collective only moves
+// data, so the field for the operator holds the name of the call, followed by any arguments.
+func isStep(f *wire.Fingerprint) bool {
+	collective := schedule.Collective(f.Collective)
+	return f.Op[0] != 0 && collective.Valid() && !collective.Reduces()
+}
+
+// composedCalls lists the API calls that have collectives as steps.
+var composedCalls = []string{observe.BroadcastBytes, observe.Split, observe.Sub, observe.Grow}
+
+// messagesName names a wait for any number of sends and receives.
+const messagesName = "send/recv"
+
+// CallName returns the name of the API call that has led to f. It does not allocate.
+func CallName(f *wire.Fingerprint) string {
+	switch {
+	case f.Collective == wire.Barrier:
 		return "barrier"
-	case wire.P2P:
-		return "send/recv"
+	case f.Collective == wire.P2P:
+		return messagesName
+	case isStep(f):
+		isCaller := func(name string) bool { return string(f.Op[:len(name)]) == name }
+		if i := slices.IndexFunc(composedCalls, isCaller); i >= 0 {
+			return composedCalls[i]
+		}
 	}
-	return schedule.Collective(c).String()
+	return schedule.Collective(f.Collective).String()
 }
 
 // firstDifference names the most significant field in which a and b differ.

@@ -98,6 +98,7 @@ type Monitor struct {
 	relay     relay
 	checking  atomic.Bool // see checkStoreHostSoon
 	onAbort   atomic.Pointer[func()]
+	receiver  atomic.Int64 // one more than the result of ClosingFor
 }
 
 // New starts monitoring gen. The caller must call Close.

@@ -12,8 +12,7 @@ import (
 type Progress struct {
 	// word packs the state of the latest collective, so that starting or ending one takes a single store:
 	//
-	//	bits 9 to 63  its sequence number, which is the number of collectives started
-	//	bits 1 to 8   its kind, a value of wire.Fingerprint.Collective
+	//	bits 1 to 63  its sequence number, which is the number of collectives started
 	//	bit 0         set while it is running
 	word uint64
 	// A message wait is a period in which callers wait for sends or receives. messageWaits is twice the
@@ -41,8 +40,7 @@ const callHistory = 64
 // The layout of Progress.word.
 const (
 	runningBit = 1
-	kindShift  = 1
-	seqShift   = 9
+	seqShift   = 1
 )
 
 // Begin marks a collective as running and returns its sequence number, starting at 1. Its fingerprint is kind,
@@ -58,7 +56,7 @@ func (p *Progress) Begin(kind *wire.Fingerprint, bytes uint64, countsHash uint32
 	storeIfChanged(&call.bytes, bytes)
 	storeIfChanged(&call.countsHash, uint64(countsHash))
 
-	lane.StoreRelease(&p.word, seq<<seqShift|uint64(kind.Collective)<<kindShift|runningBit)
+	lane.StoreRelease(&p.word, seq<<seqShift|runningBit)
 	return seq
 }
 
@@ -90,8 +88,8 @@ func (p *Progress) running() uint64 {
 
 // name returns the name of the running collective, or "".
 func (p *Progress) name() string {
-	if word := atomic.LoadUint64(&p.word); word&runningBit != 0 {
-		return CollectiveName(uint8(word >> kindShift))
+	if call := p.Call(p.running()); call != nil {
+		return CallName(call)
 	}
 	return ""
 }
@@ -147,7 +145,7 @@ func (p *Progress) lastMessagePeer() int { return int(p.messagePeer.Load() - 1) 
 // values.
 func (p *Progress) Operation() (name string, seq uint64) {
 	if wait := p.messageWait(); wait != 0 {
-		return CollectiveName(wire.P2P), wait
+		return messagesName, wait
 	}
 	return p.name(), p.running()
 }

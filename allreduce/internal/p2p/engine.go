@@ -430,9 +430,9 @@ func (e *Engine) setError(err error) {
 	}
 }
 
-// Pending returns the oldest incomplete message of each peer and direction, and whether a caller is
-// waiting for any message.
-func (e *Engine) Pending() (operations []observe.Operation, blocked bool) {
+// Pending returns one incomplete message of each peer and direction: the oldest that a caller is waiting
+// for, or else the oldest.
+func (e *Engine) Pending() (operations []observe.Operation) {
 	e.Lock()
 	defer e.Unlock()
 
@@ -442,15 +442,25 @@ func (e *Engine) Pending() (operations []observe.Operation, blocked bool) {
 		peer  int
 		sends bool
 	}
-	seen := map[stream]bool{}
+	index := map[stream]int{} // in operations
 	for o := e.live.oldest; o != nil; o = o.newer {
+		if o.transfer == nil || !o.isRecorded() {
+			continue
+		}
+		operation := o.describe()
+		operation.Background = o.transfer.callers == 0
+
 		s := stream{peer: o.Peer, sends: o.Kind == Send}
-		if o.transfer != nil && o.isRecorded() && !seen[s] {
-			seen[s] = true
-			operations = append(operations, o.describe())
+		i, seen := index[s]
+		switch {
+		case !seen:
+			index[s] = len(operations)
+			operations = append(operations, operation)
+		case operations[i].Background && !operation.Background:
+			operations[i] = operation
 		}
 	}
-	return operations, e.callers > 0
+	return operations
 }
 
 // Balance returns the number of messages that this rank has sent, minus those that its receives have

@@ -27,7 +27,7 @@ type Call struct {
 	Root               int
 	DstLen, SrcLen     int   // bytes
 	Counts, RecvCounts []int // elements
-	// Caller names the API call that this collective is a step of, such as "Split". It is empty for
+	// Caller names the API call that this collective is a step of, such as "split". It is empty for
 	// the user's own collectives. It is part of the fingerprint, and exempts the collective from
 	// the configured algorithm.
 	Caller string

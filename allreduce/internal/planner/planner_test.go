@@ -202,7 +202,7 @@ func TestRequiredAlgorithm(t *testing.T) {
 	assert.ErrorIs(t, err, transport.ErrNotSupported)
 	assert.ErrorContains(t, err, `algorithm "ring" is not implemented for broadcast`)
 
-	c.Caller = "Split" // internal collectives select automatically
+	c.Caller = "split" // internal collectives select automatically
 	mustCompile(t, p, c)
 }
 

@@ -104,7 +104,7 @@ var allowedImports = map[string][]string{
 		"internal/plan/tuner", "transport", "internal/engine/trace", "internal/sys/hostinfo", "internal/control/membership", "internal/net/wire"},
 	"allreduce/internal/health": {"internal/control/ranklist", "allreduce/internal/errs", "internal/control/membership",
 		"rendezvous", "transport", "reduce", "internal/sys/ctxerr", "internal/sys/sleep", "internal/sys/hostinfo",
-		"pipeline", "internal/plan/schedule", "internal/net/wire", "internal/sys/lane"},
+		"pipeline", "internal/plan/schedule", "internal/net/wire", "internal/sys/lane", "observe"},
 	"allreduce/internal/bootstrap": {"internal/control/ranklist", "internal/sys/sleep", "allreduce/internal/errs",
 		"allreduce/internal/health", "internal/control/membership", "rendezvous",
 		"internal/sys/ctxerr", "allreduce/internal/stripe",
