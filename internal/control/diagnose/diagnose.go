@@ -211,8 +211,8 @@ func (g *Group) add(r *observe.Record) {
 	g.Name, g.Generation, g.Transport, g.records = id.Name, id.Generation, id.Transport, append(g.records, r)
 	rank := Rank{Rank: id.Rank, State: Idle, record: r, group: g}
 	rank.identify(id.Host, id.PID, id.LaunchRank)
-	if len(r.Running) > 0 {
-		rank.State, rank.Operation, rank.Seconds = Running, label(&r.Running[0]), r.Blocked().Seconds()
+	if running := slices.Concat(r.Blocking(), r.Running); len(running) > 0 {
+		rank.State, rank.Operation, rank.Seconds = Running, label(&running[0]), r.Blocked().Seconds()
 	} else if n := len(r.Operations); n > 0 {
 		last := &r.Operations[n-1]
 		if rank.Operation = label(last); last.End != 0 {
@@ -231,18 +231,7 @@ func newReport(groups []*Group) *Report {
 		r.Records = append(r.Records, g.records...)
 	}
 	observe.Align(r.Records)
-	for _, g := range groups {
-		g.findMismatch()
-		g.findAbort()
-		g.findSilentRanks()
-		g.findPartition()
-	}
-	blocked := blockedProcesses(groups)
-	for _, g := range groups {
-		if len(g.Findings) == 0 || g.Findings[0].Cause == Aborted { // by a timeout, perhaps
-			g.findStall(blocked)
-		}
-	}
+	findFaults(groups)
 	for _, g := range groups {
 		g.findSharedCPUs()
 		g.findSlowLinks()
@@ -291,6 +280,10 @@ func label(o *observe.Operation) string {
 	switch {
 	case o.Withdrawn:
 		return "withdrawn " + o.Name
+	case o.Background:
+		return "background " + o.Name
+	case o.Control && o.Seq == 0:
+		return o.Name
 	case o.Peer == observe.AnyPeer:
 		return o.Name + " from any rank"
 	default:

@@ -112,7 +112,7 @@ func TestStuckSubgroups(t *testing.T) {
 	}{
 		{slices.Concat(waiting(4, 5), waiting(5, 7)), "rank 1 (node, launch rank 7) did not call barrier #1"},
 		{slices.Concat(waiting(4, 5), waiting(5, 7), waiting(7, 5)),
-			"deadlock across groups: launch rank 5 waits in barrier #1 for launch rank 7, launch rank 7 waits"},
+			"deadlock across groups: rank 5 waits in barrier #1 for rank 7, rank 7 waits"},
 		{waiting(4, 5)[:1], "there is no record of rank 1"},
 	} {
 		tables, findings, _ := strings.Cut(diagnose.FromRecords(c.records).String(), "Diagnosis:\n")

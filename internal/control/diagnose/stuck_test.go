@@ -91,6 +91,126 @@ func TestPartition(t *testing.T) {
 	})
 }
 
+// inBackground makes the first running operation one that no caller waits for.
+func inBackground(r *observe.Record) {
+	r.Running[0].Background = true
+	r.Wait = nil
+}
+
+// inControl makes a rank wait in a control operation, since 5 s ago.
+func inControl(name string, seq uint64) func(*observe.Record) {
+	return func(r *observe.Record) {
+		r.Control = append(r.Control, observe.Operation{Name: name, Seq: seq, Control: true, Start: now - 5*second})
+	}
+}
+
+func TestStuckControlOperations(t *testing.T) {
+	agree := inControl(observe.Agree, 2)
+	shrink := inControl(observe.Shrink, 0)
+	returned := func(r *observe.Record) { r.Control[0].End = now }
+	waitsFor1 := func(r *observe.Record) { r.Wait = &observe.Wait{Peer: 1} }
+
+	runDiagnosisTests(t, []diagnosisTest{
+		{
+			name:     "agree",
+			records:  world(3).with(agree, 0, 1).with(inControl(observe.Agree, 1), 2).with(returned, 2),
+			want:     []string{"world: missing-call [2]"},
+			wantText: "did not call agree #2,",
+		},
+		{
+			name:    "agree needs no rank that has timed out in it or has called Shrink",
+			records: world(4).with(agree, 0, 1).with(returned, 1).with(shrink, 2).with(func(r *observe.Record) { r.Control[0].Start = now }, 2),
+			want:    []string{"world: missing-call [3]"},
+		},
+		{
+			name:     "shrink after an abort",
+			records:  world(4).with(shrink, 0, 1).aborted(3).without(3),
+			want:     []string{"world: aborted [3]", "world: missing-call [2]"},
+			wantText: "did not call shrink,",
+		},
+		{
+			name:     "close",
+			records:  world(3).with(inControl(observe.Close, 0), 0).with(waitsFor1, 0),
+			want:     []string{"world: missing-call [1]"},
+			wantText: "did not receive",
+		},
+		{name: "agree and a collective", records: world(2).with(agree, 0).inBarrier(1, 0), want: []string{"world: deadlock [0 1]"}},
+		{name: "all have called it", records: world(2).with(agree), want: []string{"world: stalled [0 1]"}, wantText: "store,"},
+	})
+}
+
+func TestStartedCollectives(t *testing.T) {
+	crossed := func(change func(*observe.Record)) []*observe.Record {
+		a := newGroup("a", 0, 1).inBarrier(0, 1).with(change, 0)
+		b := newGroup("b", 0, 1).inBarrier(1, 0).with(change, 1)
+		return slices.Concat(a, b)
+	}
+	awaitedFor := func(d observe.Time) func(*observe.Record) {
+		return func(r *observe.Record) { r.Running[0].Awaited = now - d }
+	}
+
+	runDiagnosisTests(t, []diagnosisTest{
+		{name: "nobody waits", records: crossed(inBackground)},
+		{name: "the callers have just begun to wait", records: crossed(awaitedFor(second))},
+		{name: "they have waited for long", records: crossed(awaitedFor(3 * second)), want: []string{"a: deadlock [0 1]"}},
+		{
+			name:    "the caller waits for a message meanwhile",
+			records: world(3).inBarrier(0, 1).with(inBackground, 0).in(observe.Recv, 0, 2),
+			want:    []string{"world: missing-call [2]"},
+		},
+	})
+}
+
+// TestOneFindingPerHang has launch rank 3 hang, and expects no finding about those that wait for it in turn.
+func TestOneFindingPerHang(t *testing.T) {
+	coordinator := func(g group) group {
+		return g.running(0, observe.Operation{Name: observe.Recv, Peer: observe.AnyPeer, Start: now - 5*second}, noPeer)
+	}
+
+	runDiagnosisTests(t, []diagnosisTest{
+		{
+			name: "grid",
+			records: slices.Concat(
+				newGroup("data0", 0, 2).inBarrier(0, 1),
+				newGroup("data1", 1, 3).inBarrier(0, 1),
+				newGroup("tensor0", 0, 1),
+				newGroup("tensor1", 2, 3).inBarrier(0, 1)),
+			want: []string{"tensor1: missing-call [1]"},
+		},
+		{
+			name: "grid after a timeout",
+			records: slices.Concat(
+				newGroup("data0", 0, 2).aborted(1),
+				newGroup("data1", 1, 3).aborted(1),
+				newGroup("tensor1", 2, 3).aborted(1)),
+			want: []string{"data1: aborted [1]"},
+		},
+		{
+			name:    "timeouts that blame each other",
+			records: slices.Concat(newGroup("a", 2, 3).aborted(0), newGroup("b", 2, 3).aborted(1)),
+			want:    []string{"a: aborted [0]", "b: aborted [1]"},
+		},
+		{
+			name: "pipeline",
+			records: world(6).in(observe.Recv, 0, 1).in(observe.Recv, 1, 2).in(observe.Send, 2, 3).
+				in(observe.Recv, 4, 3).in(observe.Recv, 5, 4),
+			want: []string{"world: missing-call [3]"},
+		},
+		{
+			name:     "worker pool",
+			records:  coordinator(world(4)).in(observe.Recv, 1, 0).inBarrier(2, 0),
+			want:     []string{"world: missing-call [3]"},
+			wantText: "recv from any rank",
+		},
+		{name: "all workers are busy", records: coordinator(world(4))},
+		{
+			name:    "it listens on another goroutine",
+			records: coordinator(newGroup("world", 3, 1, 2)).inBarrier(1, 0).inBarrier(2, 0),
+			want:    []string{"world: missing-call [0]"},
+		},
+	})
+}
+
 func TestMissingCall(t *testing.T) {
 	startedAgo := func(d observe.Time) func(*observe.Record) {
 		return func(r *observe.Record) { r.Running[0].Start = now - d }
@@ -111,7 +231,7 @@ func TestMissingCall(t *testing.T) {
 			want:     []string{"world: missing-call [1]"},
 			wantText: "rank 1 (node1) did not call the counterpart of recv #1",
 		},
-		{name: "nobody waits for a started receive", records: world(2).in(observe.Recv, 0, 1).with(func(r *observe.Record) { r.Wait = nil })},
+		{name: "nobody waits for a started receive", records: world(2).in(observe.Recv, 0, 1).with(inBackground, 0)},
 		{
 			name:     "the second of two messages",
 			records:  world(3).in(observe.Recv, 0, 1).in(observe.Send, 0, 2).in(observe.Send, 1, 0),
@@ -178,7 +298,7 @@ func TestDeadlock(t *testing.T) {
 			name:     "across groups",
 			records:  slices.Concat(newGroup("a", 3, 4).inBarrier(0, 1), newGroup("b", 3, 4).inBarrier(1, 0)),
 			want:     []string{"a: deadlock [0 1]"},
-			wantText: "deadlock across groups: launch rank 3 waits in barrier #1 for launch rank 4, launch rank 4 waits",
+			wantText: "deadlock across groups: rank 3 waits in barrier #1 for rank 4, rank 4 waits",
 		},
 		{
 			name: "a group that depends on it",
