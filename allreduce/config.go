@@ -14,6 +14,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/internal/control/env"
@@ -42,8 +43,8 @@ const PoolLimit = 48 << 20
 // launcher's environment; without a launcher, the group has a single rank. A field that is set takes
 // precedence over its environment variable. Groups created from a group inherit its configuration.
 type Config struct {
-	// Name distinguishes groups that are joined concurrently through one store. The default is
-	// "world".
+	// Name distinguishes groups that are joined concurrently through one store, and identifies the
+	// group in errors, logs, metrics and traces. The default is "world".
 	Name string
 	// Rank is the index of this process, from 0 to WorldSize-1. If both are 0, they come from the
 	// environment; see [rendezvous.FromEnv].
@@ -139,6 +140,7 @@ type Config struct {
 	// Join derives these fields.
 	launch       rendezvous.Launch // the launcher's settings, overridden by the fields above
 	location     string            // of this process in the cluster, or ""
+	family       *flight.Family    // set by Join
 	algorithms   tuner.Selection   // parsed Tuning.Algorithm
 	private      bool              // the group is independent of the job in the environment
 	beaconDriver transport.Driver  // see selectBeaconDriver
@@ -554,6 +556,7 @@ func (c *Config) membership() membership.Config {
 func (c *Config) bootstrap() bootstrap.Config {
 	return bootstrap.Config{
 		Config: health.Config{
+			Name:        c.Name,
 			Related:     new(health.Related),
 			PeerTimeout: c.PeerTimeout,
 			OpTimeout:   c.OpTimeout,

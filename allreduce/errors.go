@@ -49,10 +49,15 @@ var (
 // A RankError describes the failure that aborted a group. All ranks return the first failure that any of
 // them published. Its fields are:
 //
-//	Rank  int    // the rank responsible, or -1 if there is no single one
-//	Host  string // host name and process ID of that rank
-//	Op    string // the operation, such as "allreduce", or "" if none was running
-//	Seq   uint64 // sequence number of the operation, starting at 1
-//	Stage string // what the reporting rank was doing
-//	Err   error  // the underlying error
+//	Rank       int    // the rank in the group that is responsible, or -1 if there is no single one
+//	LaunchRank int    // the launch rank of that process, or -1; see [Member]
+//	Host       string // its host name and process ID
+//	Group      string // the name of the group, if it is a subgroup or Rank differs from LaunchRank
+//	Op         string // the operation, such as "allreduce", or "" if none was running
+//	Seq        uint64 // sequence number of the operation, starting at 1
+//	Stage      string // what the reporting rank was doing
+//	Err        error  // the underlying error
+//
+// Pass Rank to the methods of the group, such as Shrink. The text of the error gives launch ranks, which
+// identify a process in all groups, as in `rank 3 (node1, pid 12, rank 1 of "tensor")`.
 type RankError = errs.RankError

@@ -107,7 +107,7 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 	memory := buffers.Config{
 		Heap:      &heap,
 		GPUDirect: cfg.Tuning.GPUPath == GPUDirectRDMA,
-		Logger:    cfg.Logger,
+		Logger:    g.health.Logger(),
 	}
 	if mesh.Runner != nil {
 		memory.Transport = mesh.Transport
@@ -138,6 +138,10 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 	g.startRecorder()
 	return g
 }
+
+// Name returns the name of the group in errors, logs, metrics and traces. It is the same on all ranks:
+// Config.Name for a result of Join, or as described at [Group.Split]. Shrink and Grow keep it.
+func (g *Group) Name() string { return g.mesh.Name() }
 
 // Rank returns the index of this rank in the group, from 0 to Size()-1.
 func (g *Group) Rank() int { return g.rank }

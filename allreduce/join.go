@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
+	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/locality"
 	"github.com/ringo-ccl/ringo/internal/control/notify"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
@@ -51,6 +52,8 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	if err != nil {
 		return nil, fmt.Errorf("join as rank %d of %d: %w", c.Rank, c.WorldSize, ctxerr.Wrap(ctx, err))
 	}
+
+	c.family = &flight.Family{Name: c.Name}
 	g := newGroup(&c, mesh)
 	g.logJoin()
 	return g, nil

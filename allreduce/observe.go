@@ -22,7 +22,7 @@ func (g *Group) FlightRecord() *observe.Record {
 
 // startRecorder connects the flight recorder to the other components of g, and to the observers.
 func (g *Group) startRecorder() {
-	observer := flight.Guard(g.cfg.Observer, g.cfg.Logger)
+	observer := flight.Guard(g.cfg.Observer, g.health.Logger())
 	if g.cfg.Tuning.CollectStats {
 		observer = observe.Multi(observer, &g.stats)
 	}
@@ -36,6 +36,7 @@ func (g *Group) startRecorder() {
 
 	g.recorder.Start(flight.Config{
 		Group:      g.describe(),
+		Family:     g.cfg.family,
 		Generation: g.mesh.Generation,
 		Health:     g.health,
 		Tracer:     tracer,
@@ -53,23 +54,36 @@ func (g *Group) describe() observe.Group {
 	gen := g.mesh.Generation
 	self := &gen.Members[g.rank]
 	transportName, _ := g.mesh.Transports()
-	name := g.cfg.Name
-	if gen.IsSubgroup() {
-		name += "/sub"
-	}
 
 	return observe.Group{
-		ID:         fmt.Sprintf("%016x", gen.ID),
-		Job:        g.cfg.launch.Job,
-		Name:       name,
-		Generation: gen.Generation,
-		Rank:       g.rank,
-		Size:       g.size,
-		Host:       self.Host,
-		PID:        self.PID,
-		LaunchRank: self.LaunchRank,
-		Transport:  transportName,
+		ID:          fmt.Sprintf("%016x", gen.ID),
+		Job:         g.cfg.launch.Job,
+		Name:        g.Name(),
+		Subgroup:    gen.IsSubgroup(),
+		Generation:  gen.Generation,
+		Rank:        g.rank,
+		Size:        g.size,
+		Host:        self.Host,
+		PID:         self.PID,
+		LaunchRank:  self.LaunchRank,
+		Transport:   transportName,
+		LaunchRanks: g.launchRanks(),
 	}
+}
+
+// launchRanks returns the value of observe.Group.LaunchRanks.
+func (g *Group) launchRanks() []int {
+	launchRanks := make([]int, g.size)
+	renumbered := false
+	for rank := range launchRanks {
+		launchRanks[rank] = g.health.LaunchRank(rank)
+		renumbered = renumbered || launchRanks[rank] != rank
+	}
+
+	if !renumbered {
+		return nil
+	}
+	return launchRanks
 }
 
 // dumpDir returns the effective value of c.DumpDir, or "" for none.

@@ -4,14 +4,34 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"hash/fnv"
+	"math/bits"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
 // NoColor is the color with which a rank opts out of [Group.Split] (MPI_UNDEFINED).
 const NoColor = -1
+
+// A SubgroupOption configures the result of [Group.Split] or [Group.Sub].
+type SubgroupOption func(*subgroupOptions)
+
+type subgroupOptions struct {
+	name string // "" for the default
+}
+
+// WithName sets the name of a subgroup, such as "tensor"; see [Group.Name]. If its members pass different
+// names, they get [ErrMismatch] and the parent remains usable. An empty name selects the default.
+//
+// Subgroups without a common member can share a name. The open groups of one process should not, because
+// the name selects the series of their metrics. For the same reason, it should not contain a counter such as
+// the training step.
+func WithName(name string) SubgroupOption {
+	return func(o *subgroupOptions) { o.name = name }
+}
 
 // Split partitions g into one subgroup per color and returns this rank's subgroup (MPI_Comm_split).
 // color must be non-negative or [NoColor], for which Split returns nil. Ranks in a subgroup are
@@ -21,14 +41,18 @@ const NoColor = -1
 // connections on demand, so operations of different groups never block each other. The failure of a
 // rank aborts only the groups that contain it, and each can Shrink on its own.
 //
+// Unless [WithName] sets one, a subgroup has a name such as "world/2.0": the name of g, the lowest number
+// that no open subgroup has on any rank of g, and the index of color among all colors in ascending order. So
+// open subgroups have distinct names, and a loop that closes its subgroups uses the same few names.
+//
 // If a rank does not call Split within Config.JoinTimeout, g is aborted with an error that names it.
-func (g *Group) Split(ctx context.Context, color, key int) (*Group, error) {
+func (g *Group) Split(ctx context.Context, color, key int, options ...SubgroupOption) (*Group, error) {
 	if color < NoColor {
 		return nil, fmt.Errorf("%w: split: color is %d, want a non-negative value or NoColor", ErrInvalid, color)
 	}
-	child, err := g.split(ctx, observe.Split, "", color, key)
+	child, err := g.split(ctx, observe.Split, "", color, key, options)
 	if err != nil {
-		return nil, fmt.Errorf("split rank %d of %d with color %d: %w", g.rank, g.size, color, err)
+		return nil, fmt.Errorf("split %q on rank %d with color %d: %w", g.Name(), g.health.LaunchRank(g.rank), color, err)
 	}
 	return child, nil
 }
@@ -36,7 +60,7 @@ func (g *Group) Split(ctx context.Context, color, key int) (*Group, error) {
 // Sub returns a subgroup of the listed ranks in the listed order, or nil if this rank is not listed
 // (MPI_Comm_create). All ranks of g must call it with the same list. See [Group.Split] for the
 // properties of subgroups.
-func (g *Group) Sub(ctx context.Context, ranks []int) (*Group, error) {
+func (g *Group) Sub(ctx context.Context, ranks []int, options ...SubgroupOption) (*Group, error) {
 	seen := map[int]bool{}
 	for _, rank := range ranks {
 		if rank < 0 || rank >= g.size || seen[rank] {
@@ -48,19 +72,65 @@ func (g *Group) Sub(ctx context.Context, ranks []int) (*Group, error) {
 	list := fmt.Sprint(ranks)
 	position := slices.Index(ranks, g.rank)
 	if position < 0 {
-		return g.split(ctx, observe.Sub, list, NoColor, 0)
+		return g.split(ctx, observe.Sub, list, NoColor, 0, options)
 	}
-	return g.split(ctx, observe.Sub, list, 0, position)
+	return g.split(ctx, observe.Sub, list, 0, position, options)
 }
 
 // splitArguments holds one rank's arguments of Split.
-type splitArguments struct{ Color, Key int64 }
+type splitArguments struct {
+	Color, Key int64
+	NameHash   uint64
+	Numbers    numberSet // of the rank's open subgroups
+}
+
+// A numberSet summarizes a set of positive numbers in constant space. It is exact up to 64.
+type numberSet struct {
+	Low     uint64 // bit i is set if i+1 is in the set
+	Highest int64
+}
+
+func newNumberSet(numbers []int) numberSet {
+	var s numberSet
+	for _, n := range numbers {
+		s = s.union(numberSet{Low: 1 << (n - 1), Highest: int64(n)}) // Low is 0 if n exceeds 64
+	}
+	return s
+}
+
+func (s numberSet) union(other numberSet) numberSet {
+	return numberSet{Low: s.Low | other.Low, Highest: max(s.Highest, other.Highest)}
+}
+
+// unused returns a number that is not in s, which is the lowest one unless s has all from 1 to 64.
+func (s numberSet) unused() int {
+	if free := ^s.Low; free != 0 {
+		return bits.TrailingZeros64(free) + 1
+	}
+	return int(s.Highest) + 1
+}
+
+func hashName(name string) uint64 {
+	h := fnv.New64a()
+	h.Write([]byte(name))
+	return h.Sum64()
+}
 
 // split implements Split and Sub. The ranks exchange their arguments, the ranks of each color then
 // connect among themselves, and a barrier ends the call. common describes the arguments that must be the
 // same on all ranks. It is part of the fingerprint, so a difference counts as mismatched calls.
-func (g *Group) split(ctx context.Context, caller, common string, color, key int) (*Group, error) {
-	own := []splitArguments{{Color: int64(color), Key: int64(key)}}
+func (g *Group) split(ctx context.Context, caller, common string, color, key int, options []SubgroupOption) (*Group, error) {
+	var o subgroupOptions
+	for _, option := range options {
+		option(&o)
+	}
+
+	own := []splitArguments{{
+		Color:    int64(color),
+		Key:      int64(key),
+		NameHash: hashName(o.name),
+		Numbers:  newNumberSet(g.mesh.SubgroupNumbers()),
+	}}
 	all := make([]splitArguments, g.size)
 	exchange := AllGatherRequest(all, own)
 	exchange.limit = g.cfg.JoinTimeout
@@ -68,14 +138,13 @@ func (g *Group) split(ctx context.Context, caller, common string, color, key int
 		return nil, err
 	}
 
-	// Ranks without a color count the call too, so that all ranks derive the same names in later calls.
-	number := g.splits.Add(1)
+	// Ranks without a color count the call too, so that all ranks derive the same keys in later calls.
+	call := g.splits.Add(1)
 	var child *Group
 	var childErr error
 	if color != NoColor {
-		name := fmt.Sprintf("%d.%d", number, color)
 		childErr = g.recorder.Control(ctx, caller, func() (err error) {
-			child, err = g.subgroup(ctx, name, ranksWithColor(all, color))
+			child, err = g.subgroup(ctx, call, all, o.name)
 			return err
 		})
 	}
@@ -105,12 +174,42 @@ func ranksWithColor(all []splitArguments, color int) []int {
 	return ranks
 }
 
-// subgroup connects the given ranks of g, all of which call it with the same name.
-func (g *Group) subgroup(ctx context.Context, name string, ranks []int) (*Group, error) {
+// defaultName returns the name and the number of the subgroup with the given color; see [Group.Split].
+func defaultName(parent string, all []splitArguments, color int) (name string, number int) {
+	var inUse numberSet
+	lowerColors := map[int64]bool{}
+	for _, arguments := range all {
+		inUse = inUse.union(arguments.Numbers)
+		if arguments.Color != NoColor && arguments.Color < int64(color) {
+			lowerColors[arguments.Color] = true
+		}
+	}
+
+	number = inUse.unused()
+	return fmt.Sprintf("%s/%d.%d", parent, number, len(lowerColors)), number
+}
+
+// subgroup connects the ranks of g that have this rank's color. call counts the calls of split on g, and
+// name is the argument of WithName.
+func (g *Group) subgroup(ctx context.Context, call uint64, all []splitArguments, name string) (*Group, error) {
+	own := all[g.rank]
+	color := int(own.Color)
+	s := bootstrap.Subgroup{Key: fmt.Sprintf("%d.%d", call, color), Ranks: ranksWithColor(all, color)}
+	s.Name, s.Number = defaultName(g.Name(), all, color)
+	s.Name = cmp.Or(name, s.Name)
+
+	// If any two members differ, each differs from one of them. So none goes on to wait for the others.
+	for _, rank := range s.Ranks {
+		if all[rank].NameHash != own.NameHash {
+			return nil, fmt.Errorf("%w: this rank names the subgroup %q, but rank %d does not; pass the same WithName on all members",
+				ErrMismatch, s.Name, g.health.LaunchRank(rank))
+		}
+	}
+
 	limited, cancel := g.cfg.joinContext(ctx)
 	defer cancel()
 
-	mesh, err := g.mesh.Split(limited, name, ranks)
+	mesh, err := g.mesh.Split(limited, s)
 	if err != nil {
 		return nil, ctxerr.Wrap(ctx, err)
 	}

@@ -9,6 +9,8 @@ import (
 	"context"
 	"slices"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 )
 
 // An Observer receives events. It must be safe for concurrent use.
@@ -55,8 +57,9 @@ type Group struct {
 	// ID is the same on all ranks, and differs between groups and between generations.
 	ID  string `json:"id"`
 	Job string `json:"job,omitempty"`
-	// Name is allreduce.Config.Name, followed by "/sub" for a result of Split or Sub.
+	// Name is the result of allreduce.Group.Name, such as "world", "world/1.0" or "tensor".
 	Name       string `json:"name"`
+	Subgroup   bool   `json:"subgroup,omitempty"` // the group derives from Split or Sub
 	Generation int    `json:"generation"`
 	Rank       int    `json:"rank"`
 	Size       int    `json:"size"`
@@ -66,6 +69,22 @@ type Group struct {
 	// LaunchRank is the rank with which the process called Join. Unlike Rank, it is the same in
 	// subgroups and after Shrink.
 	LaunchRank int `json:"launch_rank"`
+	// LaunchRanks holds the launch rank of each rank. It is nil if all ranks equal their launch ranks.
+	LaunchRanks []int `json:"launch_ranks,omitempty"`
+}
+
+// LaunchRankOf returns the launch rank of a rank of the group, such as the Peer of an operation. It returns
+// a negative number, such as [AnyPeer], unchanged.
+func (g *Group) LaunchRankOf(rank int) int {
+	if rank < 0 || rank >= len(g.LaunchRanks) {
+		return rank
+	}
+	return g.LaunchRanks[rank]
+}
+
+// Process identifies the process as errors do, as in `rank 3 (node1)` or `rank 3 (node1, rank 1 of "tensor")`.
+func (g *Group) Process() string {
+	return ranklist.NewProcess(g.LaunchRank, g.Host, g.Name, g.Rank, g.Subgroup).String()
 }
 
 // Time is an instant in nanoseconds since the Unix epoch. It starts from the host's clock when the

@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"cmp"
 	"encoding/json"
-	"fmt"
 	"io"
 	"math"
 	"slices"
@@ -12,7 +11,7 @@ import (
 
 // WritePerfetto calls [Align] on records and writes them in the Trace Event Format, which
 // ui.perfetto.dev and chrome://tracing open. Each record becomes a process, with tracks for its
-// operations and for each stage.
+// operations and for each stage. Peers are given by their launch ranks. [Read] cannot read the result.
 func WritePerfetto(w io.Writer, records []*Record) error {
 	Align(records)
 
@@ -60,13 +59,13 @@ type args = map[string]any
 func (p *perfettoWriter) writeRecord(r *Record) {
 	g := &r.Group
 	p.process++
-	p.writeName("process_name", fmt.Sprintf("%s rank %d (%s)", g.Name, g.Rank, g.Host))
+	p.writeName("process_name", g.Process())
 
 	for _, lane := range operationLanes(r) {
 		p.track++
 		p.writeName("thread_name", "operations")
 		for _, o := range lane {
-			p.write(completeEvent, o.Name, o.Start, o.End, operationArgs(&o))
+			p.write(completeEvent, o.Name, o.Start, o.End, operationArgs(g, &o))
 		}
 	}
 
@@ -76,14 +75,14 @@ func (p *perfettoWriter) writeRecord(r *Record) {
 		for _, s := range lane {
 			a := args{"seq": s.Seq, "bytes": s.Bytes}
 			if s.Peer >= 0 {
-				a["peer"] = s.Peer
+				a["peer"] = g.LaunchRankOf(s.Peer)
 			}
 			p.write(completeEvent, s.Stage.String(), s.Start, s.End, a)
 		}
 	}
 }
 
-func operationArgs(o *Operation) args {
+func operationArgs(g *Group, o *Operation) args {
 	a := args{"seq": o.Seq, "bytes": o.Bytes}
 	switch {
 	case o.Control:
@@ -92,7 +91,7 @@ func operationArgs(o *Operation) args {
 	case o.Peer == AnyPeer:
 		a["peer"] = "any"
 	default:
-		a["peer"] = o.Peer
+		a["peer"] = g.LaunchRankOf(o.Peer)
 	}
 
 	if o.Withdrawn {

@@ -42,7 +42,8 @@ type Identity struct {
 	Loopback bool
 	// Device is the GPU that holds most of the rank's buffers, or nil if there is none or it is unknown.
 	Device mem.Device
-	// Logger receives diagnostics such as rejected connections. If nil, they are discarded.
+	// Logger receives diagnostics such as rejected connections. If nil, they are discarded. Its attributes
+	// already identify the process.
 	Logger *slog.Logger
 	// PeerTimeout is how long a peer may be unreachable before its outstanding
 	// requests fail with ErrPeerLost. Zero means DefaultPeerTimeout. A peer that is

@@ -109,7 +109,7 @@ func (d *Driver) Open(ctx context.Context, id transport.Identity) (transport.Tra
 func warnOfUnusablePorts(id transport.Identity, ports []Port) {
 	for _, p := range ports {
 		if p.Requested && p.Unusable != "" {
-			id.Logger.Warn("verbs: skipping a requested port", "rank", id.Rank, "port", p.String(), "cause", p.Unusable, cause.PortDown.Attr())
+			id.Logger.Warn("verbs: skipping a requested port", "port", p.String(), "cause", p.Unusable, cause.PortDown.Attr())
 		}
 	}
 }
@@ -147,7 +147,7 @@ func awaitPort(ctx context.Context, id transport.Identity, p Port, deadline time
 	for p.readState(sysfsRoot) != stateActive && time.Now().Before(deadline) {
 		if !warned {
 			warned = true
-			id.Logger.Warn("verbs: waiting for a port to come back up", "rank", id.Rank, "port", p.String(), cause.PortDown.Attr())
+			id.Logger.Warn("verbs: waiting for a port to come back up", "port", p.String(), cause.PortDown.Attr())
 		}
 
 		select {

@@ -30,9 +30,9 @@ func (t *Transport) handleEvent(p Port, name string, kind uint32, portNumber int
 	case kind == eventPortError && portNumber == p.Number:
 		// This is not an error yet, because the QPs retransmit until their retry limit.
 		t.id.Logger.Warn("verbs: port is down; transfers fail unless it recovers before their retries run out",
-			"rank", t.id.Rank, "port", p.String(), cause.PortDown.Attr())
+			"port", p.String(), cause.PortDown.Attr())
 	case kind == eventPortActive && portNumber == p.Number:
-		t.id.Logger.Info("verbs: port is up", "rank", t.id.Rank, "port", p.String())
+		t.id.Logger.Info("verbs: port is up", "port", p.String())
 	}
 }
 

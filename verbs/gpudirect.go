@@ -32,7 +32,7 @@ func (t *Transport) admitDevice(d mem.Device) error {
 	refusal, refused := errors.AsType[*transport.GPUDirectError](err)
 	if refused && t.gpus.markReported(d) {
 		t.id.Logger.Warn("GPUDirect RDMA is unavailable, falling back to host memory",
-			"rank", t.id.Rank, "device", d, "cause", refusal, "fix", refusal.Fix, refusal.Cause.Attr())
+			"device", d, "cause", refusal, "fix", refusal.Fix, refusal.Cause.Attr())
 	}
 	return err
 }

@@ -86,7 +86,7 @@ var unaffordableRailsWarning sync.Once
 func (t *Transport) warnOfUnaffordableRails(numRails int, using []Port) {
 	unaffordableRailsWarning.Do(func() {
 		t.id.Logger.Warn("verbs: the locked memory limit is too low to use all rails; raise ulimit -l",
-			"rank", t.id.Rank, "limit", memlockLimit(), "need", int64(numRails)*memlockPerRail, "using", formatPorts(using),
+			"limit", memlockLimit(), "need", int64(numRails)*memlockPerRail, "using", formatPorts(using),
 			cause.Registration.Attr())
 	})
 }

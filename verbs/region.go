@@ -113,7 +113,7 @@ func (r *region) registerOn(rail *rail) error {
 	if !rail.loggedDistance && r.checkDistance(rail) != nil {
 		rail.loggedDistance = true
 		t.id.Logger.Warn("verbs: GPU memory reaches a peer on another rail through a distant NIC, which may be slow; "+
-			"set RINGO_CROSS_NIC=1 if there are routes between the rails", "rank", t.id.Rank, "port", rail.port.String(),
+			"set RINGO_CROSS_NIC=1 if there are routes between the rails", "port", rail.port.String(),
 			cause.CrossRail.Attr())
 	}
 

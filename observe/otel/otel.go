@@ -5,6 +5,8 @@
 // Each operation becomes a span such as "ringo.allreduce" or "ringo.agree", which is a child of the span
 // in its context. The attributes ringo.group.id and ringo.seq identify a collective across ranks. A job can
 // run millions of operations per second, so configure a sampler.
+//
+// The attributes ringo.rank and ringo.peer are launch ranks, and ringo.group.rank is the rank in the group.
 package ringootel
 
 import (
@@ -46,7 +48,9 @@ func (ob observer) Observe(ctx context.Context, e observe.Event) {
 		attribute.String("ringo.group.name", g.Name),
 		attribute.String("ringo.group.id", g.ID),
 		attribute.Int("ringo.group.size", g.Size),
-		attribute.Int("ringo.rank", g.Rank),
+		attribute.Int("ringo.group.rank", g.Rank),
+		attribute.Int("ringo.rank", g.LaunchRank),
+		attribute.String("ringo.host", g.Host),
 		attribute.String("ringo.transport", g.Transport),
 		attribute.Int64("ringo.seq", int64(o.Seq)),
 		attribute.Int("ringo.bytes", o.Bytes),
@@ -56,7 +60,7 @@ func (ob observer) Observe(ctx context.Context, e observe.Event) {
 	case !o.IsP2P():
 		span.SetAttributes(attribute.String("ringo.algorithm", o.Algorithm))
 	case o.Peer != observe.AnyPeer:
-		span.SetAttributes(attribute.Int("ringo.peer", o.Peer))
+		span.SetAttributes(attribute.Int("ringo.peer", g.LaunchRankOf(o.Peer)))
 	}
 
 	if o.Withdrawn {

@@ -9,13 +9,12 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has been blocked for {{ $value | humanizeDuration }}; run ringo status"
 
-      # The others wait for a straggler, so it spends the least time in collectives. Subgroups are
-      # excluded because they share their labels.
+      # The others wait for a straggler, so it spends the least time in collectives.
       - record: rank:ringo_collective_seconds:rate
         expr: >
           sum by (job, group, rank, instance) (
             rate(ringo_operation_duration_seconds_sum{
-              operation=~"allreduce|allgather|reducescatter|alltoall|barrier", group!~".*/sub"}[2m])) > 0
+              operation=~"allreduce|allgather|reducescatter|alltoall|barrier"}[2m])) > 0
       - alert: RingoStraggler
         expr: >
           quantile by (job, group) (0.5, rank:ringo_collective_seconds:rate)
@@ -33,7 +32,7 @@ groups:
 
       - alert: RingoRanksLost
         expr: >
-          max by (job, group) (ringo_group_size{group!~".*/sub"})
+          max by (job, group) (ringo_group_size{subgroup="false"})
             < max by (job, group) (max_over_time(ringo_group_size[1h]))
         for: 5m
         labels: {severity: warning}

@@ -3,7 +3,8 @@
 //	g, err := allreduce.Join(ctx, allreduce.Config{Observer: ringoprom.Default()})
 //
 // The program serves them like its other metrics, with promhttp.Handler. All metrics have the labels
-// group and rank; docs/OBSERVABILITY.md lists them. alerts.yml in this directory has alerting rules.
+// group, rank and host, where rank is the launch rank; docs/OBSERVABILITY.md lists them. alerts.yml in this
+// directory has alerting rules.
 package ringoprom
 
 import (
@@ -33,7 +34,7 @@ type Metrics struct {
 
 // A group is the state from which the gauges of an open group are computed.
 type group struct {
-	rank       string
+	rank       string       // the launch rank
 	collective observe.Time // start of the running one, or 0
 	transfers  int          // incomplete sends, receives and probes
 	progress   observe.Time // when an operation last ended, or transfers last became positive
@@ -50,14 +51,15 @@ var defaultMetrics = sync.OnceValue(func() *Metrics {
 
 // New returns Metrics that the caller must register.
 func New() *Metrics {
-	perGroup := []string{"group", "rank"}
-	perOperation := []string{"group", "rank", "operation"}
+	perGroup := []string{"group", "rank", "host"}
+	perMember := []string{"group", "rank", "host", "group_rank", "subgroup"}
+	perOperation := []string{"group", "rank", "host", "operation"}
 
 	counter := func(name, help string, labels []string) *prometheus.CounterVec {
 		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
 	}
-	gauge := func(name, help string) *prometheus.GaugeVec {
-		return prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: name, Help: help}, perGroup)
+	gauge := func(name, help string, labels []string) *prometheus.GaugeVec {
+		return prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: name, Help: help}, labels)
 	}
 
 	return &Metrics{
@@ -66,12 +68,13 @@ func New() *Metrics {
 			Help:    "Duration of successful operations, including the wait for peers.",
 			Buckets: prometheus.ExponentialBuckets(1e-6, 4, 14), // 1 µs to 67 s
 		}, perOperation),
-		bytes:   counter("ringo_operation_bytes_total", "Size of the larger buffer of successful operations.", perOperation),
-		errors:  counter("ringo_operation_errors_total", "Number of failed operations.", perOperation),
-		aborts:  counter("ringo_group_aborts_total", "Number of aborted groups.", perGroup),
-		size:    gauge("ringo_group_size", "Number of ranks in an open group."),
-		blocked: gauge("ringo_blocked_seconds", "Age of the running collective, or time without progress of pending sends and receives."),
-		groups:  map[*observe.Group]*group{},
+		bytes:  counter("ringo_operation_bytes_total", "Size of the larger buffer of successful operations.", perOperation),
+		errors: counter("ringo_operation_errors_total", "Number of failed operations.", perOperation),
+		aborts: counter("ringo_group_aborts_total", "Number of aborted groups.", perGroup),
+		size:   gauge("ringo_group_size", "Number of ranks in an open group.", perMember),
+		blocked: gauge("ringo_blocked_seconds",
+			"Age of the running collective, or time without progress of pending sends and receives.", perGroup),
+		groups: map[*observe.Group]*group{},
 	}
 }
 
@@ -85,15 +88,16 @@ func (m *Metrics) Observe(_ context.Context, e observe.Event) {
 
 	g := m.groups[e.Group] // nil only for GroupOpened, which is a group's first event
 	name := e.Group.Name
+	host := e.Group.Host
 	o := &e.Operation
 
 	switch e.Kind {
 	case observe.GroupOpened:
-		g = &group{rank: strconv.Itoa(e.Group.Rank)}
+		g = &group{rank: strconv.Itoa(e.Group.LaunchRank)}
 		m.groups[e.Group] = g
-		m.aborts.WithLabelValues(name, g.rank) // starts at 0, so that increase() sees the first abort
+		m.aborts.WithLabelValues(name, g.rank, host) // starts at 0, so that increase() sees the first abort
 	case observe.GroupAborted:
-		m.aborts.WithLabelValues(name, g.rank).Inc()
+		m.aborts.WithLabelValues(name, g.rank, host).Inc()
 	case observe.GroupClosed:
 		delete(m.groups, e.Group)
 	case observe.OperationStarted:
@@ -102,10 +106,10 @@ func (m *Metrics) Observe(_ context.Context, e observe.Event) {
 		g.end(o)
 		switch {
 		case e.Err != nil:
-			m.errors.WithLabelValues(name, g.rank, o.Name).Inc()
+			m.errors.WithLabelValues(name, g.rank, host, o.Name).Inc()
 		case !o.Withdrawn:
-			m.duration.WithLabelValues(name, g.rank, o.Name).Observe(o.Duration().Seconds())
-			m.bytes.WithLabelValues(name, g.rank, o.Name).Add(float64(o.Bytes))
+			m.duration.WithLabelValues(name, g.rank, host, o.Name).Observe(o.Duration().Seconds())
+			m.bytes.WithLabelValues(name, g.rank, host, o.Name).Add(float64(o.Bytes))
 		}
 	}
 }
@@ -163,7 +167,7 @@ func (m *Metrics) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// setGauges takes the maximum over the groups that have the same labels, as subgroups can.
+// setGauges takes the maximum over the groups that have the same labels, as a group and its successor do.
 func (m *Metrics) setGauges() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -171,13 +175,15 @@ func (m *Metrics) setGauges() {
 	m.size.Reset()
 	m.blocked.Reset()
 
-	size := map[[2]string]float64{}
-	blocked := map[[2]string]float64{}
+	size := map[[5]string]float64{}
+	blocked := map[[3]string]float64{}
 	for id, g := range m.groups {
-		labels := [2]string{id.Name, g.rank}
-		size[labels] = max(size[labels], float64(id.Size))
+		member := [5]string{id.Name, g.rank, id.Host, strconv.Itoa(id.Rank), strconv.FormatBool(id.Subgroup)}
+		size[member] = max(size[member], float64(id.Size))
+		m.size.WithLabelValues(member[:]...).Set(size[member])
+
+		labels := [3]string{id.Name, g.rank, id.Host}
 		blocked[labels] = max(blocked[labels], g.blockedSeconds())
-		m.size.WithLabelValues(labels[:]...).Set(size[labels])
 		m.blocked.WithLabelValues(labels[:]...).Set(blocked[labels])
 	}
 }

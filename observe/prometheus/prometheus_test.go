@@ -64,13 +64,42 @@ func TestMetrics(t *testing.T) {
 	w := httptest.NewRecorder()
 	promhttp.Handler().ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
 	for _, want := range []string{
-		`ringo_operation_bytes_total{group=%q,operation="allreduce",rank="2"} 40`,
-		`ringo_operation_duration_seconds_count{group=%q,operation="allreduce",rank="2"} 1`,
-		`ringo_group_size{group=%q,rank="2"} 3`,
-		`ringo_blocked_seconds{group=%q,rank="2"} 0`,
+		`ringo_operation_bytes_total{group=%q,host=%q,operation="allreduce",rank="2"} 40`,
+		`ringo_operation_duration_seconds_count{group=%q,host=%q,operation="allreduce",rank="2"} 1`,
+		`ringo_group_size{group=%q,group_rank="2",host=%q,rank="2",subgroup="false"} 3`,
+		`ringo_blocked_seconds{group=%q,host=%q,rank="2"} 0`,
 	} {
-		assert.Contains(t, w.Body.String(), fmt.Sprintf(want+"\n", name))
+		assert.Contains(t, w.Body.String(), fmt.Sprintf(want+"\n", name, hostname(t)))
 	}
+}
+
+func hostname(t *testing.T) string {
+	name, err := os.Hostname()
+	require.NoError(t, err)
+	return name
+}
+
+// Subgroups that are created in a loop have the launch rank as a label, and share their series.
+func TestSubgroupLabels(t *testing.T) {
+	done := make(chan error)
+	name := rand.Text()
+	startGroup(t, name, func(ctx context.Context, g *allreduce.Group) {
+		var errs []error
+		for step := range 3 {
+			sub, err := g.Split(ctx, step, -g.Rank())
+			if err == nil {
+				err = errors.Join(sub.Barrier(ctx), sub.Close())
+			}
+			errs = append(errs, err)
+		}
+		done <- errors.Join(errs...)
+	})
+	require.NoError(t, errors.Join(<-done, <-done, <-done))
+
+	w := httptest.NewRecorder()
+	promhttp.Handler().ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
+	const want = `ringo_operation_duration_seconds_count{group="%s/1.0",host=%q,operation="barrier",rank="2"} 3`
+	assert.Contains(t, w.Body.String(), fmt.Sprintf(want+"\n", name, hostname(t)))
 }
 
 func TestWithdrawnReceiveIsNotCounted(t *testing.T) {
@@ -87,8 +116,8 @@ func TestWithdrawnReceiveIsNotCounted(t *testing.T) {
 
 	w := httptest.NewRecorder()
 	promhttp.Handler().ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
-	assert.NotContains(t, w.Body.String(), fmt.Sprintf(`{group=%q,operation="recv"`, name))
-	assert.Contains(t, w.Body.String(), fmt.Sprintf(`ringo_blocked_seconds{group=%q,rank="0"} 0`+"\n", name))
+	assert.NotContains(t, w.Body.String(), fmt.Sprintf(`{group=%q,host=%q,operation="recv"`, name, hostname(t)))
+	assert.Contains(t, w.Body.String(), fmt.Sprintf(`ringo_blocked_seconds{group=%q,host=%q,rank="0"} 0`+"\n", name, hostname(t)))
 }
 
 // writeConfig returns a directory that configures Prometheus to scrape target with the shipped rules,

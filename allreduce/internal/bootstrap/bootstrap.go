@@ -169,7 +169,7 @@ func (m *Mesh) sizeScratch() {
 	c := m.pipelineConfig()
 	m.SubChunk = c.MaxSubChunk()
 	m.PoolLimit = c.PoolLimit(m.cfg.PoolLimit)
-	m.pool = mem.NewPool(mem.PoolConfig{Limit: m.PoolLimit, Logger: m.cfg.Logger})
+	m.pool = mem.NewPool(mem.PoolConfig{Limit: m.PoolLimit, Logger: m.Health.Logger()})
 }
 
 // settings returns the "name=value" lines that must agree between ranks.
@@ -194,6 +194,7 @@ func (m *Mesh) pipelineConfig() pipeline.Config {
 	c := m.cfg.Pipeline
 	c.WorldSize = m.size()
 	c.Host = m.Host
+	c.Logger = m.Health.Logger()
 	c.Coarse = m.coarse
 	if m.cfg.Conns == 0 { // lanes that the user has not asked for must not slow down small calls
 		c.MinStriped = pipeline.DefaultMinStriped

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
-	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -156,19 +155,19 @@ func (c *connector) open(ctx context.Context, peer int) error {
 // dialError describes a failure to dial peer.
 func (c *connector) dialError(ctx context.Context, peer int, err error) error {
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return c.health.Blame(peer, fmt.Errorf("%w: no response from rank %d: %w", context.Cause(ctx), peer, err))
+		return c.health.Blame(peer, fmt.Errorf("%w: no response from rank %d: %w", context.Cause(ctx), c.health.LaunchRank(peer), err))
 	}
-	return connectError(peer, &c.members[peer], err)
+	return connectError(c.health, peer, err)
 }
 
-// connectError wraps err, the error of a dial to the given member and rank.
-func connectError(peer int, to *member, err error) error {
+// connectError wraps err, the error of a dial to peer.
+func connectError(h *health.Monitor, peer int, err error) error {
 	// The peer was listening before it published its address, so these mean that it has stopped.
 	gone := errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, io.EOF)
 	if gone {
 		err = fmt.Errorf("%w: %w", transport.ErrPeerLost, err)
 	}
-	return fmt.Errorf("connect to rank %d (%s): %w", peer, to.Label(), err)
+	return fmt.Errorf("connect to %v: %w", h.Describe(peer), err)
 }
 
 // errNoDial is wrapped by the errors of accept.
@@ -182,7 +181,7 @@ func (c *connector) accept(ctx context.Context, peer int) error {
 	for !c.connected(peer) {
 		conn, err := c.listener.Accept(ctx)
 		if err != nil {
-			return fmt.Errorf("%w from rank %d: %w", errNoDial, peer, cmp.Or(context.Cause(ctx), err))
+			return fmt.Errorf("%w from rank %d: %w", errNoDial, c.health.LaunchRank(peer), cmp.Or(context.Cause(ctx), err))
 		}
 		from := conn.Peer()
 		if lane := from.Lane - c.firstLane; lane < 0 || lane >= c.lanes(from.Rank) || c.dials(from.Rank) {
@@ -241,5 +240,5 @@ func attributeTimeout(ctx context.Context, h *health.Monitor, delay time.Duratio
 		return err
 	}
 	h.AwaitAbort(delay)
-	return h.Blame(ranks[0], fmt.Errorf("%w: no response from %s", context.Cause(ctx), ranklist.Phrase(ranks)))
+	return h.Blame(ranks[0], fmt.Errorf("%w: no response from %s", context.Cause(ctx), h.Phrase(ranks)))
 }

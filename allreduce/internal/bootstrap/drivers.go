@@ -72,7 +72,7 @@ func (c *Config) identity(store *rendezvous.Handle, job uint64, rank, size int) 
 		Rank:         rank,
 		WorldSize:    size,
 		Device:       c.Device,
-		Logger:       c.Logger,
+		Logger:       c.Logger.With("rank", rank),
 		PeerTimeout:  c.PeerTimeout,
 		RendezvousIP: rendezvous.LocalAddr(store),
 		Loopback:     store.Loopback,
@@ -105,6 +105,7 @@ func (b *builder) Prepare(ctx context.Context, store *rendezvous.Handle) error {
 // self.
 func (m *Mesh) openTransports(ctx context.Context, self *member) error {
 	m.identity = m.cfg.identity(m.Generation.Store(), m.Generation.ID, m.rank(), m.size())
+	m.identity.Logger = m.Health.Logger()
 	if err := m.cfg.openDrivers(ctx, m.identity, m.open, self); err != nil {
 		return err
 	}

@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"slices"
 
-	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -61,7 +60,7 @@ func (m *Mesh) warnOfGPUDirect() {
 			level = slog.LevelWarn
 		}
 		e := m.GPUDirectError
-		m.cfg.Logger.Log(context.Background(), level, "GPUDirect RDMA is unavailable, falling back to host memory",
-			"rank", m.rank(), "device", m.cfg.Device, "affects", ranklist.Phrase(ranks), "cause", e, "fix", e.Fix, e.Cause.Attr())
+		m.Health.Logger().Log(context.Background(), level, "GPUDirect RDMA is unavailable, falling back to host memory",
+			"device", m.cfg.Device, "affects", m.Health.Phrase(ranks), "cause", e, "fix", e.Fix, e.Cause.Attr())
 	}
 }

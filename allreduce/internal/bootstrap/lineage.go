@@ -8,7 +8,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
-	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -123,9 +122,17 @@ func (m *Mesh) begin(ctx context.Context) (_ context.Context, end func(), err er
 	return ctx, end, nil
 }
 
-// Split forms a new lineage of the given ranks, which include this one. name must be unique among the
-// subgroups of m.
-func (m *Mesh) Split(ctx context.Context, name string, ranks []int) (*Mesh, error) {
+// A Subgroup describes the result of [Mesh.Split]. It is the same on all members.
+type Subgroup struct {
+	Key   string // unique among all subgroups that the parent ever has
+	Ranks []int  // in the parent, including this one
+	// Name and Number are the fields of health.Config.
+	Name   string
+	Number int
+}
+
+// Split forms a new lineage for s.
+func (m *Mesh) Split(ctx context.Context, s Subgroup) (*Mesh, error) {
 	ctx, end, err := m.begin(ctx)
 	if err != nil {
 		return nil, err
@@ -137,14 +144,17 @@ func (m *Mesh) Split(ctx context.Context, name string, ranks []int) (*Mesh, erro
 		return nil, err
 	}
 
-	name = fmt.Sprintf("%x.%s", m.Generation.ID, name)
-	node := m.node.Child(name, slices.Index(ranks, m.rank()), len(ranks))
+	key := fmt.Sprintf("%x.%s", m.Generation.ID, s.Key)
+	node := m.node.Child(key, slices.Index(s.Ranks, m.rank()), len(s.Ranks))
 	gen, err := node.Next(ctx, nil)
 	if err != nil {
 		return nil, errors.Join(err, node.Close())
 	}
 
-	child := newMesh(gen, m.inherit(gen))
+	cfg := m.inherit(gen)
+	cfg.Name = s.Name
+	cfg.Number = s.Number
+	child := newMesh(gen, cfg)
 	child.node = node
 	child.links.excluded = m.links.excluded
 	if err := child.establish(ctx, m); err != nil {
@@ -211,6 +221,6 @@ func (m *Mesh) nameMissing(err error, call string, gen *membership.Generation) e
 	}
 
 	cause := fmt.Errorf("%w: %s was not called by %s; to continue without a stuck rank, pass it to Shrink",
-		missing.Err, call, ranklist.Phrase(ranks))
+		missing.Err, call, m.Health.Phrase(ranks))
 	return m.Health.Blame(ranks[0], cause)
 }

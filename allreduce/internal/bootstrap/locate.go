@@ -35,7 +35,7 @@ func (m *Mesh) locate(ctx context.Context) error {
 	err = m.Generation.Locate(ctx, test.await)
 	closeErr := test.close()
 	if errors.Is(err, membership.ErrUnreachable) && test.firstErr != nil {
-		return fmt.Errorf("%w: rank %d: %s", err, m.rank(), test.firstErr.Error())
+		return fmt.Errorf("%w: rank %d: %s", err, m.Health.LaunchRank(m.rank()), test.firstErr.Error())
 	}
 	return errors.Join(err, closeErr)
 }
@@ -103,7 +103,7 @@ func (t *linkTest) dial(peer transport.Peer, again bool) {
 			t.add(conn)
 			return
 		}
-		t.noteError(fmt.Errorf("connect to rank %d (%s): %w", peer.Rank, to.Label(), err))
+		t.noteError(fmt.Errorf("connect to %v: %w", t.mesh.Health.Describe(peer.Rank), err))
 		again = true
 	}
 }

@@ -43,7 +43,7 @@ func (m *Mesh) shareMemory(ctx context.Context) error {
 	}
 
 	if rank := slices.IndexFunc(outcomes, failedToMap); rank >= 0 {
-		return m.stopSharingMemory(fmt.Sprintf("rank %d: %s", rank, outcomes[rank]))
+		return m.stopSharingMemory(fmt.Sprintf("rank %d: %s", m.Health.LaunchRank(rank), outcomes[rank]))
 	}
 	if m.Local != nil {
 		m.decideCMA(outcomes)
@@ -90,7 +90,7 @@ func (m *Mesh) mapLocal(ctx context.Context, probe *pipeline.Probe) (outcome str
 // mapError describes a failure to share memory with ranks. After a timeout, it blames the rank that did
 // not respond.
 func (m *Mesh) mapError(ctx context.Context, ranks []int, cause error) error {
-	err := fmt.Errorf("share memory with ranks %v: %w", ranks, cause)
+	err := fmt.Errorf("share memory with %s: %w", m.Health.Phrase(ranks), cause)
 	if op, ok := errors.AsType[*transport.OpError](err); ok && op.Peer >= 0 {
 		return attributeTimeout(ctx, m.Health, 0, []int{op.Peer}, err)
 	}
@@ -116,7 +116,7 @@ func (m *Mesh) decideCMA(outcomes []string) {
 
 	inProcess := m.Local.SharedMemory.(transport.Transport).Caps().InProcess
 	if !inProcess { // ranks in one process do not need CMA
-		m.cfg.Logger.Info("cross-memory attach is unavailable, falling back to staging through shared memory",
-			"rank", first, "cause", strings.TrimPrefix(outcomes[first], mappedWithoutCMA))
+		m.Health.Logger().Info("cross-memory attach is unavailable, falling back to staging through shared memory",
+			"cause", strings.TrimPrefix(outcomes[first], mappedWithoutCMA))
 	}
 }

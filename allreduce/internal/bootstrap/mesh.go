@@ -120,6 +120,12 @@ type Mesh struct {
 func (m *Mesh) rank() int { return m.Generation.Self }
 func (m *Mesh) size() int { return len(m.Generation.Members) }
 
+// Name returns the name of the group, which its successors keep.
+func (m *Mesh) Name() string { return m.cfg.Name }
+
+// SubgroupNumbers returns the numbers of this process's open subgroups; see [health.Related.Numbers].
+func (m *Mesh) SubgroupNumbers() []int { return m.cfg.Related.Numbers() }
+
 // Transports returns the names of the transports in use and why they were selected.
 func (m *Mesh) Transports() (name, reason string) {
 	return m.links.name(), m.links.reason

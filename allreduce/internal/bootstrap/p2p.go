@@ -61,7 +61,7 @@ func (m *Mesh) DialP2P(ctx context.Context, tr transport.Transport, peer transpo
 	addr := member.endpoint(m.P2PTransport(peer.Rank)).Addr
 	conn, err := tr.Dial(ctx, addr, peer)
 	if err != nil {
-		return nil, connectError(peer.Rank, member, err)
+		return nil, connectError(m.Health, peer.Rank, err)
 	}
 	return conn, nil
 }

@@ -91,8 +91,8 @@ func (m *Mesh) warnOfFallbacks() {
 		}
 		rank, failure := mostTellingFailure(m.members, name)
 		if rank >= 0 && !absentEverywhere(m.members, name) {
-			m.warnOnce(name, fmt.Sprintf("transport %s is unavailable, falling back to %s", name, inUse),
-				"rank", rank, "host", m.members[rank].Host, "cause", failure.Cause, cause.TransportFallback.Attr())
+			args := append(m.Health.Process(rank).LogArgs(), "cause", failure.Cause, cause.TransportFallback.Attr())
+			m.warnOnce(name, fmt.Sprintf("transport %s is unavailable, falling back to %s", name, inUse), args...)
 		}
 	}
 }

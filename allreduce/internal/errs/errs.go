@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 )
 
 // Package allreduce exports and documents these errors.
@@ -29,26 +30,31 @@ func Invalidf(format string, args ...any) error {
 // A RankError describes the failure that aborted a group. All ranks return the first failure that
 // any of them published.
 type RankError struct {
-	Rank  int    // the rank responsible, or -1 if there is no single one
-	Host  string // host name and process ID of that rank
-	Op    string // the operation, such as "allreduce", or "" if none was running
-	Seq   uint64 // sequence number of the operation, starting at 1
-	Stage string // what the reporting rank was doing
-	Err   error  // the underlying error
+	Rank       int    // the rank in the group that is responsible, or -1 if there is no single one
+	LaunchRank int    // the launch rank of that process, or -1
+	Host       string // its host name and process ID
+	Group      string // the name of the group, if it is a subgroup or Rank differs from LaunchRank
+	Op         string // the operation, such as "allreduce", or "" if none was running
+	Seq        uint64 // sequence number of the operation, starting at 1
+	Stage      string // what the reporting rank was doing
+	Err        error  // the underlying error
 }
 
-// Error returns the rank, the operation, the stage and the cause, omitting those that are unknown:
+// Error returns the process, the operation, the stage and the cause, omitting those that are unknown:
 //
 //	rank 2 (HOST): allreduce #7: rank 0 was waiting for rank 2: peer lost
+//	rank 3 (HOST, rank 1 of "tensor"): allreduce #7: rank 2 was waiting for rank 3: peer lost
 func (e *RankError) Error() string {
 	var b strings.Builder
-	if e.Rank >= 0 {
-		fmt.Fprintf(&b, "rank %d", e.Rank)
-		if e.Host != "" {
-			fmt.Fprintf(&b, " (%s)", e.Host)
-		}
-		b.WriteString(": ")
+	switch {
+	case e.Rank >= 0 && e.Group == "":
+		fmt.Fprintf(&b, "%v: ", ranklist.Process{LaunchRank: e.Rank, Host: e.Host})
+	case e.Rank >= 0:
+		fmt.Fprintf(&b, "%v: ", ranklist.Process{LaunchRank: e.LaunchRank, Host: e.Host, Group: e.Group, Rank: e.Rank})
+	case e.Group != "":
+		fmt.Fprintf(&b, "group %q: ", e.Group)
 	}
+
 	if e.Op != "" {
 		fmt.Fprintf(&b, "%s #%d: ", e.Op, e.Seq)
 	}

@@ -6,11 +6,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/fnv"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 	"unicode"
 
@@ -32,6 +32,8 @@ const (
 	dumpTimeout = time.Second
 	// maxJobs is the number of jobs whose dumps are kept in the default directory.
 	maxJobs = 20
+	// maxSubgroupDumps is the number of aborted subgroups whose dumps a process keeps.
+	maxSubgroupDumps = 64
 )
 
 // inspect returns the reply to "ringo status".
@@ -81,25 +83,28 @@ func (r *Recorder) aborted(cause error) {
 	}
 }
 
-// dumpName is the same in all generations, so that an elastic job uses bounded space. Subgroups all have
-// one name, so their members tell them apart.
-func (r *Recorder) dumpName() string {
-	name := r.group.Name
-	if gen := r.cfg.Generation; gen.IsSubgroup() {
-		members := fnv.New32a()
-		for _, m := range gen.Members {
-			fmt.Fprintln(members, m.LaunchRank)
-		}
-		name += fmt.Sprintf("-%08x", members.Sum32())
+// A Family is shared by the recorders of all groups that derive from one call of Join.
+type Family struct {
+	Name          string // of the group that Join returned
+	subgroupDumps atomic.Uint64
+}
+
+// nextDumpName keeps the number of files bounded in a job that goes on forming groups: all generations of
+// the root group share one, and the subgroups rotate through maxSubgroupDumps.
+func (r *Recorder) nextDumpName() string {
+	if !r.group.Subgroup {
+		return fmt.Sprintf("%s-rank%d", r.group.Name, r.group.LaunchRank)
 	}
-	return fmt.Sprintf("%s-rank%d", name, r.group.LaunchRank)
+	family := r.cfg.Family
+	earlier := family.subgroupDumps.Add(1) - 1
+	return fmt.Sprintf("%s-sub%d-rank%d", family.Name, earlier%maxSubgroupDumps, r.group.LaunchRank)
 }
 
 // dump writes the record of an aborted group to DumpDir.
 func (r *Recorder) dump() {
 	dir := r.cfg.DumpDir
 	record := r.Record(trace.RingSize)
-	err := writeFile(dir, r.dumpName(), record)
+	err := writeFile(dir, r.nextDumpName(), record)
 
 	if r.group.Rank == reporterOf(record) {
 		if err != nil {

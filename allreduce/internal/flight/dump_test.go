@@ -147,14 +147,21 @@ func TestLongNameIsCutAtTheFront(t *testing.T) {
 	})
 }
 
-func TestSubgroupHasItsOwnDump(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := newRank(t)
-		r.cfg.DumpDir = t.TempDir()
-		r.cfg.Generation = firstGeneration(t, r.node.Child("child", 0, 1))
-		r.start().abort(1)
-		assert.Regexp(t, `^world-[0-9a-f]{8}-rank0\.`, names(t, r.cfg.DumpDir)[0])
-	})
+func TestSubgroupDumpsAreBounded(t *testing.T) {
+	family := &flight.Family{Name: "world"}
+	dir := t.TempDir()
+	for i := range 70 {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRank(t)
+			r.cfg.DumpDir = dir
+			r.cfg.Family = family
+			r.cfg.Group.Name = fmt.Sprint("step", i)
+			r.cfg.Group.Subgroup = true
+			r.start().abort(1)
+		})
+		require.Len(t, names(t, dir), min(i+1, 64))
+	}
+	assert.Contains(t, names(t, dir), "world-sub0-rank0.ringo.json")
 }
 
 // TestOneRankLogsTheDump checks that the hint appears once, and if possible not on the rank that failed.

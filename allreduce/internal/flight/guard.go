@@ -34,7 +34,7 @@ func (g *guard) Observe(ctx context.Context, e observe.Event) {
 		}
 		if alreadyLogged := g.logged.Swap(true); !alreadyLogged {
 			g.log.Error("Config.Observer panicked; the group continues and will not log further panics",
-				"rank", e.Group.Rank, "panic", v, "stack", string(debug.Stack()))
+				"panic", v, "stack", string(debug.Stack()))
 		}
 	}()
 	g.Observer.Observe(ctx, e)

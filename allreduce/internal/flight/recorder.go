@@ -22,6 +22,7 @@ import (
 // Config describes the group of a Recorder.
 type Config struct {
 	Group      observe.Group
+	Family     *Family // required for a subgroup
 	Generation *membership.Generation
 	Health     *health.Monitor
 	Tracer     *trace.Tracer

@@ -65,13 +65,27 @@ func (m *Monitor) Blame(rank int, err error) *errs.RankError {
 func (m *Monitor) rankError(rank int, stage string, err error) *errs.RankError {
 	connecting := m.plane.Load() == nil
 	if connecting && rank != m.gen.Self {
-		stage = fmt.Sprintf("rank %d was connecting", m.gen.Self)
+		stage = fmt.Sprintf("rank %d was connecting", m.self())
 	}
 
-	e := &errs.RankError{Rank: rank, Stage: stage, Err: err}
+	e := &errs.RankError{Rank: rank, Stage: stage, Err: m.withLaunchRanks(err)}
 	e.Op, e.Seq = m.Progress.Operation()
-	if rank >= 0 && rank < len(m.gen.Members) {
-		e.Host = m.gen.Members[rank].Label()
+	return m.Identify(e)
+}
+
+// Identify sets the fields of e that follow from e.Rank, and returns e.
+func (m *Monitor) Identify(e *errs.RankError) *errs.RankError {
+	if m.isMember(e.Rank) {
+		p := m.Describe(e.Rank)
+		e.LaunchRank = p.LaunchRank
+		e.Host = p.Host
+		e.Group = p.Group
+		return e
+	}
+
+	e.LaunchRank = -1
+	if m.gen.IsSubgroup() {
+		e.Group = m.cfg.Name
 	}
 	return e
 }
@@ -85,11 +99,11 @@ func (m *Monitor) stage() string {
 	peer := m.WaitingFor()
 	switch {
 	case peer == m.gen.Self && m.Progress.running() != 0: // a collective that waits for its own rank waits for the GPU
-		return fmt.Sprintf("rank %d was waiting for Request.WaitEvent", peer)
+		return fmt.Sprintf("rank %d was waiting for Request.WaitEvent", m.self())
 	case peer >= 0:
 		return m.waitingStage(peer)
 	}
-	return fmt.Sprintf("rank %d was transferring data", m.gen.Self)
+	return fmt.Sprintf("rank %d was transferring data", m.self())
 }
 
 // WaitingFor returns the rank that the running operation is waiting for, or -1.

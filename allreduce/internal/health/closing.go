@@ -104,7 +104,7 @@ func (m *Monitor) awaitDelivery(ctx context.Context, d *delivery) error {
 			interval = m.pollInterval()
 		}
 		if v.warn {
-			m.cfg.Logger.Warn(fmt.Sprintf("close has been waiting for %v: %s", roundWait(v.waited), m.undelivered(d)), "rank", m.gen.Self)
+			m.log.Warn(fmt.Sprintf("close has been waiting for %v: %s", roundWait(v.waited), m.undelivered(d)))
 		}
 		m.pingWithoutStore(m.awaitedBy(d), v.waited)
 	}
@@ -193,13 +193,13 @@ func (m *Monitor) awaitedBy(d *delivery) int {
 func (m *Monitor) undelivered(d *delivery) string {
 	receiver := "its peers"
 	if peer := m.awaitedBy(d); peer >= 0 {
-		receiver = fmt.Sprintf("rank %d (%s)", peer, m.gen.Members[peer].Label())
+		receiver = m.Describe(peer).String()
 	}
 
 	if !d.flushed && m.Progress.Begun() > 0 {
-		return fmt.Sprintf("data that rank %d sent up to collective #%d has not reached %s", m.gen.Self, m.Progress.Begun(), receiver)
+		return fmt.Sprintf("data that rank %d sent up to collective #%d has not reached %s", m.self(), m.Progress.Begun(), receiver)
 	}
-	text := fmt.Sprintf("messages that rank %d sent have not reached %s", m.gen.Self, receiver)
+	text := fmt.Sprintf("messages that rank %d sent have not reached %s", m.self(), receiver)
 	if d.stopped && d.shutdownErr != nil {
 		text += fmt.Sprintf(" (%v)", d.shutdownErr)
 	}

@@ -8,7 +8,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
-	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 )
 
@@ -112,6 +111,6 @@ func (m *Monitor) deadlockError(statuses map[int]status, departures []membership
 		culprit = departed[0]
 	}
 	err := fmt.Errorf("%w: %s closed the group, and all other ranks are idle and waiting for messages",
-		errs.ErrPeerLeft, ranklist.Phrase(departed))
+		errs.ErrPeerLeft, m.Phrase(departed))
 	return m.rankError(culprit, m.waitingStage(-1), err)
 }

@@ -26,14 +26,14 @@ func (d *Digest) Add(hash uint64) { *d = *d*digestFactor + Digest(hash) }
 
 // A history summarizes the collectives of a rank that is closing.
 type history struct {
-	Rank   int
+	Rank   int // the launch rank
 	Count  uint64
 	Digest Digest
 	Last   wire.Fingerprint // zero if Count is 0
 }
 
 func (m *Monitor) history() history {
-	h := history{Rank: m.gen.Self, Count: m.Progress.Begun(), Digest: m.Digest}
+	h := history{Rank: m.self(), Count: m.Progress.Begun(), Digest: m.Digest}
 	if last := m.Progress.Call(h.Count); last != nil {
 		h.Last = *last
 	}
@@ -73,7 +73,7 @@ func (m *Monitor) compareWithFirstToClose(ctx context.Context) error {
 	text, _ := json.Marshal(own) // cannot fail: numbers only
 	notice := m.awaitFirstHistory(ctx, string(text))
 	if notice.Revision == 0 {
-		m.cfg.Logger.Debug("closing without comparing the ranks' calls, because the store has not answered", "rank", m.gen.Self)
+		m.log.Debug("closing without comparing the ranks' calls, because the store has not answered")
 		return nil
 	}
 

@@ -59,7 +59,7 @@ func truncated(err error, limit int) error {
 // encodedError is the JSON form of an errs.RankError.
 type encodedError struct {
 	Rank              int
-	Host, Op          string
+	Op                string
 	Seq               uint64
 	Stage, Kind, Text string
 	Unsupported       bool `json:",omitempty"`
@@ -69,7 +69,6 @@ type encodedError struct {
 func encodeCause(e *errs.RankError) []byte {
 	b, _ := json.Marshal(encodedError{ // cannot fail: strings and numbers only
 		Rank:        e.Rank,
-		Host:        e.Host,
 		Op:          e.Op,
 		Seq:         e.Seq,
 		Stage:       e.Stage,
@@ -80,7 +79,8 @@ func encodeCause(e *errs.RankError) []byte {
 	return b
 }
 
-// decodeCause is the inverse of encodeCause. Malformed input yields an error that wraps errs.ErrAborted.
+// decodeCause is the inverse of encodeCause, except for the fields that Monitor.Identify sets. Malformed input
+// yields an error that wraps errs.ErrAborted.
 func decodeCause(b []byte) *errs.RankError {
 	var e encodedError
 	if err := json.Unmarshal(b, &e); err != nil {
@@ -90,7 +90,6 @@ func decodeCause(b []byte) *errs.RankError {
 
 	return &errs.RankError{
 		Rank:  e.Rank,
-		Host:  e.Host,
 		Op:    e.Op,
 		Seq:   e.Seq,
 		Stage: e.Stage,

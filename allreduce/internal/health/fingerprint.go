@@ -26,10 +26,10 @@ func (m *Monitor) CheckFingerprint(peer int, own, received []byte) error {
 	if mine == theirs {
 		return nil
 	}
-	return mismatchError(m.gen.Self, mine, peer, theirs)
+	return mismatchError(m.self(), mine, m.LaunchRank(peer), theirs)
 }
 
-// mismatchError returns an errs.ErrMismatch that describes the calls of both ranks.
+// mismatchError returns an errs.ErrMismatch that describes the calls of two launch ranks.
 func mismatchError(rank int, own wire.Fingerprint, peer int, theirs wire.Fingerprint) error {
 	return fmt.Errorf("%w: rank %d called %s, rank %d called %s; they differ in %s",
 		errs.ErrMismatch, rank, DescribeCall(own), peer, DescribeCall(theirs), firstDifference(own, theirs))

@@ -102,10 +102,10 @@ const stallReason = "the peer has not called the matching Send or Recv, or is wa
 func (m *Monitor) warnOfWait(wait Wait, waited time.Duration) {
 	peer := "any rank"
 	if wait.Peer >= 0 {
-		peer = fmt.Sprintf("rank %d (%s)", wait.Peer, m.gen.Members[wait.Peer].Label())
+		peer = m.Describe(wait.Peer).String()
 	}
 	text := fmt.Sprintf("%s has been waiting for %s for %v: %s", wait.Name, peer, roundWait(waited), stallReason)
-	m.cfg.Logger.Warn(text, "rank", m.gen.Self)
+	m.log.Warn(text)
 }
 
 // handleStalledWait aborts the group if wait has timed out or cannot complete any more.
@@ -135,9 +135,9 @@ func (m *Monitor) handleStalledWait(wait Wait, v verdict) {
 // waitingStage returns errs.RankError.Stage for a wait for peer, which may be -1.
 func (m *Monitor) waitingStage(peer int) string {
 	if peer < 0 {
-		return fmt.Sprintf("rank %d was waiting for any rank", m.gen.Self)
+		return fmt.Sprintf("rank %d was waiting for any rank", m.self())
 	}
-	return fmt.Sprintf("rank %d was waiting for rank %d", m.gen.Self, peer)
+	return fmt.Sprintf("rank %d was waiting for rank %d", m.self(), m.LaunchRank(peer))
 }
 
 // PeerLeft returns the error for an operation that needs rank, which has closed the group.

@@ -29,6 +29,10 @@ const PublishTimeout = 500 * time.Millisecond
 type Config struct {
 	PeerTimeout, OpTimeout, WarnAfter time.Duration
 	Logger                            *slog.Logger
+	// Name is the name of the group. Number is the one that Split has reserved for a subgroup, and otherwise 0;
+	// see [Related.Numbers].
+	Name   string
+	Number int
 	// Related is shared by the groups that derive from one call of Join. It may be nil.
 	Related *Related
 }
@@ -82,6 +86,7 @@ type Monitor struct {
 	cause  atomic.Pointer[error] // the first error; nil until the monitor stops
 
 	cfg       Config
+	log       *slog.Logger // see Logger
 	gen       *membership.Generation
 	storeHost int                       // gen.StoreHost(), which takes linear time
 	plane     atomic.Pointer[DataPlane] // nil while connecting
@@ -107,6 +112,7 @@ func New(gen *membership.Generation, cfg Config) *Monitor {
 		cfg.Related = new(Related)
 	}
 	m := &Monitor{cfg: cfg, gen: gen, storeHost: gen.StoreHost()}
+	m.log = cfg.Logger.With(m.Process(gen.Self).LogArgs()...)
 	cfg.Related.add(m)
 
 	m.ctx, m.cancel = context.WithCancelCause(context.Background())
@@ -207,7 +213,7 @@ func (m *Monitor) follow() {
 		}
 		if warning := state.Notices[membership.Warning]; warning != lastWarning {
 			lastWarning = warning
-			m.cfg.Logger.Warn(warning.Text, "rank", m.gen.Self)
+			m.log.Warn(warning.Text)
 		}
 
 		select {
@@ -277,7 +283,7 @@ func (m *Monitor) abortError(abort *membership.Abort) *errs.RankError {
 	}
 
 	// A rank has published its error. If it was not in an operation, name the one that fails here.
-	e := decodeCause([]byte(abort.Detail))
+	e := m.Identify(decodeCause([]byte(abort.Detail)))
 	name, seq := m.Progress.Operation()
 	if e.Op == "" && name != "" {
 		e.Op = name

@@ -274,7 +274,7 @@ func (m *Monitor) logStoreUnavailable(cause error) {
 	if m.gen.Store().Embedded { // normal once its rank has finished
 		level = slog.LevelInfo
 	}
-	m.cfg.Logger.Log(m.ctx, level, "the store is unavailable; pinging peers to detect failures", "rank", m.gen.Self, "cause", cause)
+	m.log.Log(m.ctx, level, "the store is unavailable; pinging peers to detect failures", "cause", cause)
 }
 
 // checkPeer aborts the group if rank does not respond within the peer timeout while the same operation

@@ -41,3 +41,35 @@ func (r *Related) collectives() uint64 {
 	}
 	return n
 }
+
+// Numbers returns the Config.Number of each open subgroup.
+func (r *Related) Numbers() []int {
+	var numbers []int
+	for _, m := range r.open() {
+		if m.cfg.Number > 0 {
+			numbers = append(numbers, m.cfg.Number)
+		}
+	}
+	return numbers
+}
+
+func (r *Related) open() []*Monitor {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.monitors)
+}
+
+// blockedGroup returns a group of this process in which an operation is waiting for another rank, with the
+// name of the operation and that rank. It prefers m, and returns nil if there is no such group.
+func (m *Monitor) blockedGroup() (group *Monitor, op string, peer int) {
+	for _, group := range slices.Insert(m.cfg.Related.open(), 0, m) {
+		op, _ := group.Progress.Operation()
+		if op == "" {
+			continue
+		}
+		if peer := group.WaitingFor(); peer >= 0 && peer != group.gen.Self {
+			return group, op, peer
+		}
+	}
+	return nil, "", -1
+}

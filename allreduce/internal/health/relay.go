@@ -198,7 +198,7 @@ func (m *Monitor) HandleNotice(encoded []byte) {
 	}
 	n, err := decodeNotice(encoded, len(m.gen.Members))
 	if err != nil {
-		m.cfg.Logger.Warn("ignoring a malformed failure notice from a peer", "rank", m.gen.Self, "cause", err)
+		m.log.Warn("ignoring a malformed failure notice from a peer", "cause", err)
 		return
 	}
 

@@ -8,7 +8,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
-	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 )
 
@@ -56,7 +55,7 @@ func (m *Monitor) warnStraggler(seq uint64, waited time.Duration) {
 
 	straggler := "the other ranks"
 	if rank >= 0 {
-		straggler = fmt.Sprintf("rank %d (%s)", rank, m.gen.Members[rank].Label())
+		straggler = m.Describe(rank).String()
 	}
 	text := fmt.Sprintf("%s #%d has been waiting for %s for %v: %s", name, seq, straggler, roundWait(waited), reason)
 
@@ -67,7 +66,7 @@ func (m *Monitor) warnStraggler(seq uint64, waited time.Duration) {
 			return // follow logs it on every rank, including this one
 		}
 	}
-	m.cfg.Logger.Warn(text, "rank", m.gen.Self)
+	m.log.Warn(text)
 }
 
 // findStraggler queries all ranks and returns the one that is delaying collective seq, or -1 if
@@ -82,13 +81,13 @@ func (m *Monitor) findStraggler(seq uint64) (rank int, reason string) {
 	if len(statuses) == 0 {
 		return -1, "no rank responded to a status query through the store"
 	}
-	return pickStraggler(seq, len(m.gen.Members), statuses)
+	return m.pickStraggler(seq, statuses)
 }
 
-// pickStraggler returns the results of findStraggler, given the statuses of a group of size ranks.
-func pickStraggler(seq uint64, size int, statuses map[int]status) (rank int, reason string) {
+// pickStraggler returns the results of findStraggler, given the statuses of the ranks.
+func (m *Monitor) pickStraggler(seq uint64, statuses map[int]status) (rank int, reason string) {
 	var unresponsive, notEntered, behind, waitingForGPU []int
-	for rank := range size {
+	for rank := range m.gen.Members {
 		s, responded := statuses[rank]
 		switch {
 		case !responded:
@@ -105,26 +104,26 @@ func pickStraggler(seq uint64, size int, statuses map[int]status) (rank int, rea
 	// The classes are in order of suspicion, because a rank in one may be holding up those in the next.
 	switch {
 	case len(unresponsive) > 0:
-		return unresponsive[0], fmt.Sprintf("no response from %s (stopped, overloaded or unreachable)", ranklist.Phrase(unresponsive))
+		return unresponsive[0], fmt.Sprintf("no response from %s (stopped, overloaded or unreachable)", m.Phrase(unresponsive))
 
 	case len(notEntered) > 0:
 		s := statuses[notEntered[0]]
-		reason = fmt.Sprintf("not entered by %s; its last collective was #%d", ranklist.Phrase(notEntered), s.Begun)
-		if s.Op != "" && s.Waiting >= 0 {
-			reason += fmt.Sprintf(", and its %s is waiting for rank %d", s.Op, s.Waiting)
+		reason = fmt.Sprintf("not entered by %s; its last collective was #%d", m.Phrase(notEntered), s.Begun)
+		if s.Blocked != "" {
+			reason += ", and its " + s.Blocked
 		}
 		return notEntered[0], reason
 
 	case len(behind) > 0:
 		s := statuses[behind[0]]
-		reason = fmt.Sprintf("still in %s #%d on %s", s.Op, s.Running, ranklist.Phrase(behind))
+		reason = fmt.Sprintf("still in %s #%d on %s", s.Op, s.Running, m.Phrase(behind))
 		if s.Waiting >= 0 {
-			reason += fmt.Sprintf(", waiting for rank %d", s.Waiting)
+			reason += fmt.Sprintf(", waiting for rank %d", m.LaunchRank(s.Waiting))
 		}
 		return behind[0], reason
 
 	case len(waitingForGPU) > 0:
-		return waitingForGPU[0], fmt.Sprintf("Request.WaitEvent has not completed on %s", ranklist.Phrase(waitingForGPU))
+		return waitingForGPU[0], fmt.Sprintf("Request.WaitEvent has not completed on %s", m.Phrase(waitingForGPU))
 	}
 	return -1, "all ranks have entered it and are responsive; the network or a host is slow"
 }
@@ -133,7 +132,7 @@ func pickStraggler(seq uint64, size int, statuses map[int]status) (rank int, rea
 // still in an earlier collective, it compares that one too, because the other ranks may have
 // completed it without noticing a mismatch.
 func (m *Monitor) compareCalls(seq uint64, statuses map[int]status) {
-	if err := findMismatch(seq, len(m.gen.Members), statuses); err != nil {
+	if err := m.findMismatch(seq, statuses); err != nil {
 		m.Publish(m.Attribute(err))
 		return
 	}
@@ -152,9 +151,9 @@ func (m *Monitor) compareCalls(seq uint64, statuses map[int]status) {
 
 // findMismatch returns an error for the first two ranks whose fingerprints of collective seq differ,
 // or nil.
-func findMismatch(seq uint64, size int, statuses map[int]status) error {
+func (m *Monitor) findMismatch(seq uint64, statuses map[int]status) error {
 	reference := -1 // the first rank with a fingerprint
-	for rank := range size {
+	for rank := range m.gen.Members {
 		s := statuses[rank]
 		if s.Call == nil || s.CallSeq != seq { // the reply may be to a concurrent query
 			continue
@@ -169,7 +168,7 @@ func findMismatch(seq uint64, size int, statuses map[int]status) error {
 			// Progress stores fingerprints without their sequence numbers.
 			expected.Seq = seq
 			actual.Seq = seq
-			return mismatchError(reference, expected, rank, actual)
+			return mismatchError(m.LaunchRank(reference), expected, m.LaunchRank(rank), actual)
 		}
 	}
 	return nil
@@ -190,6 +189,7 @@ type status struct {
 	Begun   uint64            // number of collectives started
 	Op      string            // name of the running collective or point-to-point operation
 	Waiting int               // the rank that it is waiting for, or -1
+	Blocked string            // describes a wait in any group of the process, or is ""
 	Idle    bool              // see idleDetector
 	Call    *wire.Fingerprint // of collective CallSeq, or nil
 	CallSeq uint64            // the collective that the query asked about
@@ -227,6 +227,9 @@ func (m *Monitor) reply(query membership.Notice) {
 		CallSeq: seq,
 	}
 	s.Op, _ = m.Progress.Operation()
+	if blocked, op, peer := m.blockedGroup(); blocked != nil {
+		s.Blocked = fmt.Sprintf("%s%s is waiting for rank %d", op, blocked.inGroup(), blocked.LaunchRank(peer))
+	}
 
 	text, _ := json.Marshal(s)                  // cannot fail: strings and numbers only
 	_ = m.gen.Reply(m.ctx, query, string(text)) // the querying rank reports a missing reply

@@ -109,7 +109,7 @@ func (e *Engine) awaitFarewells(ctx context.Context) error {
 	defer doorbells.Stop()
 
 	if completed := e.await(ctx, t); !completed {
-		e.abandonFarewells(fmt.Errorf("rank %d has not confirmed them", t.oldest.Peer))
+		e.abandonFarewells(fmt.Errorf("rank %d has not confirmed them", e.cfg.Health.LaunchRank(t.oldest.Peer)))
 	}
 	return t.op.Collect()
 }
@@ -270,7 +270,7 @@ func (e *Engine) failOrphans() {
 	for alone && !e.anySource.empty() && e.err == nil {
 		o := e.anySource.head
 		err := fmt.Errorf("%w: all other ranks have closed the group", errs.ErrPeerLeft)
-		e.failOrphan(o, &errs.RankError{Rank: -1, Op: o.Name(), Err: err})
+		e.failOrphan(o, e.cfg.Health.Identify(&errs.RankError{Rank: -1, Op: o.Name(), Err: err}))
 	}
 }
 
@@ -298,20 +298,25 @@ func (e *Engine) departureError(p *peer, o *op) error {
 // checkReceived returns an error for the first peer with a message that will never be received. It can
 // miss one only if a connection has not ended.
 func (e *Engine) checkReceived() error {
+	self := e.cfg.Health.LaunchRank(e.cfg.Rank)
 	for _, p := range e.peers {
+		if p == nil {
+			continue
+		}
+
+		peer := e.cfg.Health.LaunchRank(p.rank)
 		switch {
-		case p == nil:
 		case !p.stored.empty():
 			m := p.stored.head
 			return fmt.Errorf("%w: rank %d closed the group without receiving %d of the messages from rank %d; "+
 				"the first is #%d, with tag %d and %d bytes of %v",
-				errs.ErrMismatch, e.cfg.Rank, p.stored.len, p.rank, m.number, m.Tag, m.size, m.Type)
+				errs.ErrMismatch, self, p.stored.len, peer, m.number, m.Tag, m.size, m.Type)
 		case p.departure != nil && p.sent > 0: // it has left without a packet, so its final credit is unknown
 			return fmt.Errorf("%w: rank %d closed the group without confirming any of the %d messages from rank %d",
-				errs.ErrMismatch, p.rank, p.sent, e.cfg.Rank)
+				errs.ErrMismatch, peer, p.sent, self)
 		case p.closing && (p.dropped || p.charged != p.credited):
 			return fmt.Errorf("%w: rank %d closed the group without receiving all of the %d messages from rank %d",
-				errs.ErrMismatch, p.rank, p.sent, e.cfg.Rank)
+				errs.ErrMismatch, peer, p.sent, self)
 		}
 	}
 	return nil

@@ -196,6 +196,7 @@ func (r *progressReporter) log(waited time.Duration) {
 	case t.abandoned():
 		log.Info("waiting for ranks: "+rendezvous.FormatMissing(size, missing), "for", waited)
 	case m.joined():
-		log.Warn("waiting for ranks to call Shrink or Grow, or for their leases to expire", "ranks", missing, "for", waited)
+		log.Warn("waiting for ranks to call Shrink or Grow, or for their leases to expire",
+			"ranks", t.record.value.launchRanks(missing), "for", waited)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
@@ -308,7 +309,7 @@ func (a *applicant) probeHosts(ctx context.Context, r *Record) (reached, probed 
 		reached += oneIf(probeErr == nil)
 		refusals += oneIf(classifyProbe(probeErr) == refused)
 		if probeErr != nil && err == nil {
-			err = fmt.Errorf("launch rank %d (%s): %w", targets[i].LaunchRank, targets[i].Label(), probeErr)
+			err = fmt.Errorf("%v: %w", ranklist.Process{LaunchRank: targets[i].LaunchRank, Host: targets[i].Label()}, probeErr)
 		}
 	}
 

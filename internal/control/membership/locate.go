@@ -157,7 +157,7 @@ func (g *Generation) Locate(ctx context.Context, test LinkTest) error {
 
 	g.unreachable = g.ranksToDrop(g.linksToTest(), broken)
 	g.Abort(Abort{Kind: Unreachable, Rank: g.unreachable[0], Reporter: noReporter})
-	return fmt.Errorf("%s: %w", ranklist.Phrase(g.unreachable), ErrUnreachable)
+	return fmt.Errorf("%s: %w", ranklist.Phrase(g.launchRanks(g.unreachable)), ErrUnreachable)
 }
 
 // pendingPeers is a member's contribution to a round of Locate.

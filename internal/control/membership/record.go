@@ -87,6 +87,16 @@ func (r *Record) Rank(id string) int {
 	return -1
 }
 
+// launchRanks returns the sorted launch ranks of the given ranks, which is how messages identify processes.
+func (r *Record) launchRanks(ranks []int) []int {
+	result := make([]int, len(ranks))
+	for i, rank := range ranks {
+		result[i] = r.Members[rank].LaunchRank
+	}
+	slices.Sort(result)
+	return result
+}
+
 // Without returns the ranks of the members of r that are not in other, a record of the same lineage.
 func (r *Record) Without(other *Record) []int {
 	var ranks []int

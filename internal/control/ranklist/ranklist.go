@@ -1,4 +1,4 @@
-// Package ranklist formats sets of ranks for messages.
+// Package ranklist formats ranks, and sets of them, for messages.
 package ranklist
 
 import (

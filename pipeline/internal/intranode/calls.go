@@ -88,7 +88,7 @@ func (n *Node) explainMismatch(peer *member) error {
 			return err
 		}
 	}
-	return fmt.Errorf("%w: ranks %d and %d", ErrEarlierMismatch, n.Rank, peer.rank)
+	return fmt.Errorf("%w: ranks %d and %d of the group", ErrEarlierMismatch, n.Rank, peer.rank)
 }
 
 // lengthMismatch returns the error for a block of an AllToAllV whose size differs between rank and this rank.

@@ -47,7 +47,7 @@ func (n *Node) detach(straggler int) {
 	}
 	if straggler >= 0 {
 		n.Logger.Warn("a peer has not released this rank's buffers; do not use or free them until its process exits",
-			"rank", n.Ranks[straggler], "err", err)
+			"peer_group_rank", n.Ranks[straggler], "err", err)
 	}
 }
 

@@ -43,7 +43,7 @@ type fakeNetwork struct {
 func (n *fakeNetwork) WantsSpans() bool { return false }
 
 func (n *fakeNetwork) Observe(_ context.Context, e observe.Event) {
-	if e.Group.Name != "world/sub" {
+	if !e.Group.Subgroup {
 		return
 	}
 

@@ -66,8 +66,14 @@ func (r *Report) addEvent(k *Rank, e Event) {
 
 // describe returns the text and the fix of a finding for e.
 func (e Event) describe() (text, fix string) {
+	// The host of most events is that of the rank, and would keep equal findings from being merged.
+	var host string
+	if e.code() == cause.TransportFallback {
+		host = e.Attributes["host"]
+	}
+
 	text = e.Message
-	for _, detail := range []string{e.Attributes["host"], e.Attributes["port"], e.detail()} {
+	for _, detail := range []string{host, e.Attributes["port"], e.detail()} {
 		if detail != "" {
 			text += ": " + detail
 		}
