@@ -14,6 +14,8 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
+	"github.com/ringo-ccl/ringo/internal/engine/account"
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -57,6 +59,8 @@ type Group struct {
 	lost       []Member        // see Lost
 	p2p        *p2p.Engine     // runs sends and receives, without mu
 	recorder   *flight.Recorder
+	tracer     *trace.Tracer
+	account    *account.Group
 	hooks      testhook.Group // nil except under package allreducetest
 
 	// These fields are safe for concurrent use.
@@ -87,6 +91,7 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 		health:   mesh.Health,
 		recorder: new(flight.Recorder),
 	}
+	g.account = g.newAccount()
 	g.queue.drain = g.drainQueue
 	g.queue.Heap = &heap
 	g.queue.OnHandoff = g.queue.handOff
@@ -122,6 +127,7 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 		Network:  mesh,
 		Health:   g.health,
 		Recorder: g.recorder,
+		Account:  g.account,
 		Heap:     &heap,
 		Buffers:  g.buffers,
 	}

@@ -9,8 +9,10 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/locality"
 	"github.com/ringo-ccl/ringo/internal/control/notify"
+	"github.com/ringo-ccl/ringo/internal/engine/account"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+	"github.com/ringo-ccl/ringo/observe"
 )
 
 // Join returns a group of all ranks of the job. Every rank must call it. It blocks until all ranks
@@ -54,6 +56,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	}
 
 	c.family = &flight.Family{Name: c.Name}
+	c.ledger = account.New(observe.Now())
 	g := newGroup(&c, mesh)
 	g.logJoin()
 	return g, nil

@@ -6,6 +6,7 @@ import (
 	"os"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
+	"github.com/ringo-ccl/ringo/internal/engine/account"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/observe"
 )
@@ -27,11 +28,10 @@ func (g *Group) startRecorder() {
 		observer = observe.Multi(observer, &g.stats)
 	}
 
-	var tracer *trace.Tracer
 	if g.mesh.Runner != nil {
-		tracer = g.mesh.Runner.Tracer()
+		g.tracer = g.mesh.Runner.Tracer()
 	} else { // the group is already aborted, and will run nothing
-		tracer = new(trace.Tracer)
+		g.tracer = new(trace.Tracer)
 	}
 
 	g.recorder.Start(flight.Config{
@@ -39,7 +39,8 @@ func (g *Group) startRecorder() {
 		Family:     g.cfg.family,
 		Generation: g.mesh.Generation,
 		Health:     g.health,
-		Tracer:     tracer,
+		Tracer:     g.tracer,
+		Account:    g.account,
 		Observer:   observer,
 		Pending:    g.p2p.Pending,
 		Attention:  g.queue.attention,
@@ -47,6 +48,15 @@ func (g *Group) startRecorder() {
 		TraceDir:   os.Getenv("RINGO_TRACE_DIR"),
 		Logger:     g.cfg.Logger,
 	})
+}
+
+// newAccount returns the connection of g to the ledger of its process.
+func (g *Group) newAccount() *account.Group {
+	a := &account.Group{Ledger: g.cfg.ledger, Rank: g.rank, LaunchRanks: make([]int, g.size)}
+	for rank := range g.size {
+		a.LaunchRanks[rank] = g.mesh.Generation.Members[rank].LaunchRank
+	}
+	return a
 }
 
 // describe returns the identity of g in events and flight records.

@@ -148,6 +148,10 @@ func (g *Group) awaitCollective(ctx context.Context, w *Work) bool {
 		return true
 	}
 
+	call := g.tracer.Account()
+	call.Enter(observe.Now())
+	defer func() { call.Leave(observe.Now()) }()
+
 	q := &g.queue
 	q.Lock()
 	defer q.Unlock()
@@ -189,8 +193,10 @@ func (g *Group) runNext(awaited *Work, ctxDone <-chan struct{}) (ran bool) {
 	}
 
 	q.onCaller = awaited != nil
+	g.tracer.InBackground = !q.onCaller
 	returned := false
 	defer func() {
+		g.tracer.InBackground = false
 		if !returned {
 			g.abandonHead(awaited == nil)
 		}

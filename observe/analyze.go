@@ -111,7 +111,8 @@ func (r *Record) shift(offset Time) {
 	add(&r.Time)
 	for _, list := range [][]Operation{r.Operations, r.Running, r.Control} {
 		for i := range list {
-			add(&list[i].Start, &list[i].End, &list[i].Awaited)
+			o := &list[i]
+			add(&o.Start, &o.End, &o.Awaited, &o.Stall.Start, &o.Stall.End)
 		}
 	}
 	for i := range r.Spans {

@@ -50,6 +50,8 @@ type Event struct {
 	Operation Operation // for OperationStarted, OperationEnded, ControlStarted and ControlEnded
 	Span      Span      // for SpanEnded
 	Err       error     // for GroupAborted and the end of a failed operation; nil if Operation.Withdrawn is set
+	// Accountant is set for GroupOpened. It is the same for all groups that derive from one call of Join.
+	Accountant Accountant
 }
 
 // A Group identifies one rank of one generation of a group.
@@ -154,8 +156,9 @@ type Operation struct {
 	Stall Stall `json:"stall,omitzero"`
 }
 
-// A Stall is a period of at least 100 µs in which an operation moved no data because it needed Peer, a
-// rank of the same group. That rank may itself have been waiting for another.
+// A Stall is a period in which an operation moved no data because it needed Peer, a rank of the same group.
+// That rank may itself have been waiting for another. A stall lasts at least 100 µs. In a collective between
+// hosts, it also exceeds the time that the buffer, or 1 MiB of it, needs at 1 Gbit/s.
 type Stall struct {
 	Peer  int  `json:"peer"`
 	Start Time `json:"start"`

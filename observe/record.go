@@ -42,6 +42,8 @@ type Record struct {
 	PinnedCPU *int `json:"pinned_cpu,omitempty"`
 	// CPUWait is the time that the process has waited for a CPU, divided by its CPU time.
 	CPUWait float64 `json:"cpu_wait,omitempty"`
+	// Account covers all groups of the process, and the time before the operations above. It may be nil.
+	Account *Account `json:"account,omitempty"`
 }
 
 // Blocking returns the operations that callers are waiting for: a control operation, or else a collective,
@@ -203,7 +205,8 @@ func (r *Record) validate() error {
 	for i, o := range slices.Concat(r.Operations, r.Running) {
 		completed := i < len(r.Operations)
 		validPeer := isRank(o.Peer) || (o.IsP2P() && o.Peer == AnyPeer)
-		if !validPeer || (completed && o.End < o.Start) {
+		validStall := isRank(o.Stall.Peer) && o.Stall.End >= o.Stall.Start
+		if !validPeer || !validStall || (completed && o.End < o.Start) {
 			return fmt.Errorf("invalid operation %+v", o)
 		}
 	}
@@ -220,6 +223,10 @@ func (r *Record) validate() error {
 		if int(s.Stage) >= StageCount || !validPeer || !validExtent {
 			return fmt.Errorf("invalid span %+v", s)
 		}
+	}
+
+	if a := r.Account; a != nil {
+		return cmp.Or(a.Total.validate(), a.Recent.validate())
 	}
 	return nil
 }

@@ -136,6 +136,7 @@ func (r *Recorder) writeTrace() error {
 	}
 	name := fmt.Sprintf("%s-%s-rank%d", r.group.Name, r.group.ID, r.group.Rank)
 	record := r.trace.Records()[0] // r.trace has observed only this group
+	record.Account = r.account()
 	if err := writeFile(r.cfg.TraceDir, name, record); err != nil {
 		return fmt.Errorf("write the trace to RINGO_TRACE_DIR: %w", err)
 	}

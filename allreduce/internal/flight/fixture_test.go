@@ -16,6 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/engine/account"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
@@ -62,6 +63,7 @@ func newRank(t *testing.T) *rank {
 		Tracer:     new(trace.Tracer),
 		Pending:    func() []observe.Operation { return r.pending },
 		Attention:  func() (bool, observe.Time) { return r.background, 0 },
+		Account:    &account.Group{Ledger: account.New(observe.Now()), LaunchRanks: []int{0, 1}},
 		Logger:     slog.New(slog.NewTextHandler(&r.log, nil)),
 	}
 	return r

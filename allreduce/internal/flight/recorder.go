@@ -13,6 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/engine/account"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
@@ -26,6 +27,7 @@ type Config struct {
 	Generation *membership.Generation
 	Health     *health.Monitor
 	Tracer     *trace.Tracer
+	Account    *account.Group
 	Observer   observe.Observer // may be nil
 	// Pending returns the incomplete sends and receives.
 	Pending func() []observe.Operation
@@ -44,7 +46,7 @@ type Config struct {
 // timed, which is the case while Tracer.Start is not 0:
 //
 //	         Begin, if it is large, on a GPU or observed;
-//	         or Tracer.Blocked, when it has to wait
+//	         or Tracer.SetWaitingFor, when it has to wait
 //	untimed --------------------------------------------> timed
 //	        <--------------------------------------------
 //	         End, which adds it to the ring
@@ -84,13 +86,13 @@ func (r *Recorder) Start(cfg Config) {
 	r.group = new(cfg.Group)
 	r.ctx = context.Background()
 
-	cfg.Tracer.SetStart(0) // the bootstrap may have blocked, which starts the timing
+	cfg.Tracer.Attach(cfg.Account)
 	if r.Observed() && cfg.Observer.WantsSpans() {
 		cfg.Tracer.Subscriber = func(span observe.Span) {
 			r.emit(r.ctx, observe.Event{Kind: observe.SpanEnded, Span: span})
 		}
 	}
-	r.emit(r.ctx, observe.Event{Kind: observe.GroupOpened})
+	r.emit(r.ctx, observe.Event{Kind: observe.GroupOpened, Accountant: cfg.Account.Ledger})
 
 	ctx, stop := context.WithCancel(context.Background())
 	r.stop = stop
@@ -121,7 +123,7 @@ func (r *Recorder) emit(ctx context.Context, e observe.Event) {
 const minTimedWithinHost = 128 << 10
 
 // Begin marks the start of collective seq. Unless it is large, on a GPU or observed, it is timed only
-// from the moment it blocks; see trace.Tracer.Blocked.
+// from the moment it blocks; see trace.Tracer.SetWaitingFor.
 func (r *Recorder) Begin(ctx context.Context, compiled *planner.CompiledCall, seq uint64) {
 	r.cfg.Tracer.Seq = seq
 
@@ -131,14 +133,21 @@ func (r *Recorder) Begin(ctx context.Context, compiled *planner.CompiledCall, se
 		threshold = minTimedWithinHost
 	}
 	slow := job.Size() >= threshold || job.OnDevice
-	if slow || r.Observed() || gotrace.IsEnabled() {
+	if slow || r.Observed() || gotrace.IsEnabled() || r.cfg.Tracer.Account().NeedsAllCalls() {
 		r.beginTimed(ctx, compiled)
+	} else if seq%trace.SampleInterval == 0 {
+		r.cfg.Tracer.BeginSample()
 	}
 }
 
 func (r *Recorder) beginTimed(ctx context.Context, compiled *planner.CompiledCall) {
 	r.ctx = ctx
-	r.cfg.Tracer.SetStart(observe.Now())
+
+	networkBytes := compiled.Job.Size()
+	if compiled.Job.Method.WithinHost {
+		networkBytes = 0
+	}
+	r.cfg.Tracer.BeginTiming(networkBytes)
 
 	op := r.collective(compiled)
 	if gotrace.IsEnabled() {
@@ -170,11 +179,13 @@ func (r *Recorder) endTimed(compiled *planner.CompiledCall, err error) {
 	if r.region != nil {
 		r.region.End()
 	}
-	r.add(r.ctx, &entry{Operation: r.collective(compiled), call: compiled.Fingerprint}, err)
+	e := entry{Operation: r.collective(compiled), call: compiled.Fingerprint}
+	e.End = observe.Now()
+	e.Stall = r.cfg.Tracer.EndTiming(e.End)
+	r.add(r.ctx, &e, err)
 
 	r.ctx = context.Background() // do not keep the caller's context reachable
 	r.region = nil
-	r.cfg.Tracer.SetStart(0)
 }
 
 // Started reports the start of o.
@@ -191,6 +202,7 @@ func (r *Recorder) Ended(ctx context.Context, o observe.Operation, err error) {
 		o.Bytes = 0
 		err = nil
 	}
+	o.End = observe.Now()
 	r.add(ctx, &entry{Operation: o}, err)
 }
 
@@ -218,8 +230,6 @@ func (r *Recorder) nextEntry() *entry {
 
 // add records that the operation e has ended with err, and tells the observer.
 func (r *Recorder) add(ctx context.Context, e *entry, err error) {
-	e.End = observe.Now()
-
 	r.mu.Lock()
 	*r.nextEntry() = *e
 	r.mu.Unlock()
@@ -259,6 +269,7 @@ func (r *Recorder) Record(limit int) *observe.Record {
 		record.PinnedCPU = &cpu
 	}
 
+	record.Account = r.account()
 	r.addHistory(record, completed, limit)
 	record.Time = observe.Now() // last, so that no time in the record is later
 	return record
@@ -281,6 +292,16 @@ func (r *Recorder) awaitedPeer(record *observe.Record) int {
 		return o.Peer
 	}
 	return r.cfg.Health.WaitingFor()
+}
+
+// maxWaits limits the processes in a record's account, so that the records of a job grow linearly with its size.
+const maxWaits = 32
+
+func (r *Recorder) account() *observe.Account {
+	a := r.cfg.Account.Ledger.Account()
+	a.Total.Truncate(maxWaits)
+	a.Recent.Truncate(maxWaits)
+	return a
 }
 
 // addHistory adds the latest messages and operations, at most limit of each. It omits the collectives

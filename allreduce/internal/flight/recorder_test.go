@@ -20,14 +20,14 @@ func TestWhichCollectivesAreTimed(t *testing.T) {
 	onGPU.Job.OnDevice = true
 
 	r := newRank(t)
-	r.cfg.Tracer.Blocked() // as during the bootstrap
+	r.cfg.Tracer.SetWaitingFor(1) // as during the bootstrap
 	r.start()
 	r.run(small, 1)
 	r.run(large, 1)
 	r.run(small, 1)
 	r.run(onGPU, 1)
 	r.begin(small)
-	r.cfg.Tracer.Blocked()
+	r.cfg.Tracer.SetWaitingFor(1)
 	r.end(small, nil)
 	r.run(small, 1)
 

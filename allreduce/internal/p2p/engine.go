@@ -10,6 +10,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/internal/engine/account"
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
@@ -38,6 +39,7 @@ type Config struct {
 	Network  Network
 	Health   *health.Monitor
 	Recorder *flight.Recorder
+	Account  *account.Group
 	Buffers  *buffers.Manager
 	Heap     *buffers.Heap
 	// Mappings gives access to the GPUs of the local ranks, or is nil. The Engine closes it.
@@ -384,6 +386,9 @@ func (e *Engine) detach(o *op, err error) {
 		return
 	}
 
+	if t.remaining == 1 && !e.isLong(o) { // t has waited for o's peer the longest
+		t.endStall(o)
+	}
 	if o.isRecorded() {
 		e.cfg.Recorder.Ended(t.op.Context(), o.describe(), err)
 	}

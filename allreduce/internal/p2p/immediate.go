@@ -279,6 +279,7 @@ func (e *Engine) newBodyOp(p *peer, m *Message, size int, number uint64) *op {
 	o.number = number
 	o.size = size
 	o.matched = true
+	o.underway = m.Kind != Send
 	return o
 }
 

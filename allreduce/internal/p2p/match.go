@@ -166,6 +166,7 @@ func (e *Engine) assign(o *op, s Status, number uint64) {
 
 	o.transfer.unmatched--
 	o.transfer.status = s
+	e.beginData(o)
 }
 
 // match assigns a message to receive r, and gives r a buffer of its exact length.

@@ -67,6 +67,7 @@ type op struct {
 	peer     *peer  // nil for an unmatched receive from any source
 	id       uint64 // increases in the order of creation
 	start    observe.Time
+	stall    observe.Stall
 
 	number    uint64 // of the message in its direction; an estimate until a receive has matched
 	size      int    // of the message in bytes
@@ -77,10 +78,11 @@ type op struct {
 	// holds counts the reasons why the op cannot end: one until its last packet has begun, or until a
 	// stored message has been delivered; one while it is the body of a channel; and one for each
 	// outstanding fragment.
-	holds   int
-	ready   bool // a send whose data is final, and that no receive of this rank is reading
-	matched bool // a receive that can no longer be withdrawn
-	source  *op  // the stored message that a receive has matched
+	holds    int
+	ready    bool // a send whose data is final, and that no receive of this rank is reading
+	matched  bool // a receive that can no longer be withdrawn
+	underway bool // a long message whose peer has made the matching call
+	source   *op  // the stored message that a receive has matched
 
 	binding   buffers.Message
 	bound     bool
@@ -127,6 +129,7 @@ func (m *Message) Name() string {
 // describe returns o as the flight recorder shows it.
 func (o *op) describe() observe.Operation {
 	operation := observe.Operation{
+		Stall: o.stall,
 		Name:  o.Name(),
 		ID:    o.id,
 		Seq:   o.number,

@@ -71,6 +71,10 @@ func (e *Engine) await(ctx context.Context, t *Transfer) bool {
 // enterWait tells the monitor that a caller waits for t, so that errors and status reports name its peer.
 func (e *Engine) enterWait(t *Transfer) {
 	t.callers++
+	if t.callers == 1 {
+		t.enterAccount()
+	}
+
 	e.callers++
 	if e.callers == 1 {
 		e.cfg.Health.Progress.BeginMessageWait()
@@ -80,6 +84,10 @@ func (e *Engine) enterWait(t *Transfer) {
 
 func (e *Engine) leaveWait(t *Transfer) {
 	t.callers--
+	if t.callers == 0 {
+		t.leaveAccount()
+	}
+
 	e.callers--
 	if e.callers == 0 {
 		e.cfg.Health.Progress.EndMessageWait()

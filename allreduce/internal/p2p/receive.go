@@ -231,6 +231,7 @@ func (e *Engine) handleClear(p *peer, h *header) error {
 			o.byReference = h.flags&flagPeerAccess != 0 && e.suitsPeerAccess(o)
 			p.announced.remove(o)
 			p.cleared.push(o)
+			e.beginData(o)
 			return nil
 		}
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/internal/engine/account"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 )
 
@@ -31,6 +32,8 @@ type Transfer struct {
 	blocking bool // the caller cannot go on to other operations
 	callers  int  // in await
 	watched  bool // Done has been called
+
+	call account.Call // initialized while there are callers
 
 	status Status
 	err    error

@@ -46,11 +46,13 @@ func (c *Control) CauseOr(ctx context.Context, err error) error {
 	return err
 }
 
-// SetWaitingFor records the rank that the run is blocked on. Pass -1 to clear it.
+// SetWaitingFor records the rank that the run is blocked on. Pass -1 to clear it. A repeated call means that
+// the run has been woken, and blocks again.
 func (c *Control) SetWaitingFor(rank int) {
-	if rank >= 0 {
-		c.Tracer.Blocked() // a collective that blocks is timed, however small it is
+	if rank < 0 && c.WaitingFor() < 0 {
+		return
 	}
+	c.Tracer.SetWaitingFor(rank)
 	c.waitingFor.Store(int64(rank) + 1)
 }
 

@@ -5,7 +5,6 @@ package trace
 import (
 	"slices"
 	"sync"
-	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/observe"
 )
@@ -36,7 +35,7 @@ const (
 // noPeer is the Peer of a span that involves no other rank.
 const noPeer = -1
 
-// A Tracer times the collectives of one Runner. A nil Tracer records no spans. Only Blocked, Start and
+// A Tracer times the collectives of one Runner. A nil Tracer records no spans. Only Start, Account and
 // Messages are safe for concurrent use.
 //
 // With a Subscriber, it records every span. Without one, it times only the messages of at least
@@ -48,7 +47,7 @@ type Tracer struct {
 	// Seq is the number of the running collective.
 	Seq uint64
 
-	start    atomic.Int64                   // an observe.Time; see Start
+	timing
 	open     [observe.StageCount][]openSpan // by stage, oldest first
 	counters map[messageClass]*messageCounter
 
@@ -79,19 +78,6 @@ type messageCounter struct {
 
 // Detailed reports whether all spans are recorded.
 func (t *Tracer) Detailed() bool { return t != nil && t.Subscriber != nil }
-
-// Start returns the time since which the running collective has been timed, or 0.
-func (t *Tracer) Start() observe.Time { return observe.Time(t.start.Load()) }
-
-// SetStart sets the result of Start.
-func (t *Tracer) SetStart(start observe.Time) { t.start.Store(int64(start)) }
-
-// Blocked starts timing the running collective, unless it is timed already.
-func (t *Tracer) Blocked() {
-	if t != nil && t.Start() == 0 {
-		t.SetStart(observe.Now())
-	}
-}
 
 // Begin opens a span for a sub-chunk of n bytes.
 func (t *Tracer) Begin(s Stage, id uint64, n int) {

@@ -1,0 +1,81 @@
+package p2p
+
+import (
+	"github.com/ringo-ccl/ringo/internal/engine/account"
+	"github.com/ringo-ccl/ringo/observe"
+)
+
+// A transfer with a caller stalls until its peers have made the matching calls. For a long message, that is when
+// the receive matches or the send is cleared, and the rest of the time is transferring. A short message
+// completes at that moment. Of several, only the last ends the stall, so that the time goes to the latest peer.
+
+// isLong reports whether o needs both sides to take part after it has matched.
+func (e *Engine) isLong(o *op) bool { return o.size > e.eagerLimit && !o.isProbe() }
+
+// enterAccount records that t, which is incomplete, has got its first caller.
+func (t *Transfer) enterAccount() {
+	kind := account.Receive
+	if t.sends {
+		kind = account.Send
+	}
+	t.call.Init(t.e.cfg.Account, kind)
+
+	now := observe.Now()
+	t.call.Enter(now)
+	t.beginStall(now)
+}
+
+// leaveAccount records that the last caller of t continues.
+func (t *Transfer) leaveAccount() {
+	now := observe.Now()
+	t.call.EndStall(now)
+	t.call.Leave(now)
+}
+
+// beginStall begins a stall for the oldest op whose peer has not made the matching call, if there is one.
+func (t *Transfer) beginStall(now observe.Time) {
+	// A transfer with thousands of long messages must not be searched once for each.
+	const maxSearched = 64
+
+	o := t.oldest
+	for searched := 0; o != nil && searched < maxSearched; searched++ {
+		if !o.underway {
+			t.call.BeginStall(o.peerRank(), now)
+			return
+		}
+		o = t.after(o)
+	}
+}
+
+// beginData records that the peer of o has made the matching call.
+func (e *Engine) beginData(o *op) {
+	if !e.isLong(o) {
+		return
+	}
+
+	o.underway = true
+	if t := o.transfer; t != nil && t.callers > 0 {
+		t.endStall(o)
+		t.beginStall(observe.Now())
+	}
+}
+
+// endStall attributes the current stall of t, if there is one, to o.
+func (t *Transfer) endStall(o *op) {
+	if !t.call.Stalled() {
+		return
+	}
+
+	t.call.SetPeer(o.peerRank())
+	if stall := t.call.EndStall(observe.Now()); stall.Peer != observe.AnyPeer {
+		o.stall = stall
+	}
+}
+
+// peerRank returns the rank of o's peer, or observe.AnyPeer.
+func (o *op) peerRank() int {
+	if o.peer == nil {
+		return observe.AnyPeer
+	}
+	return o.peer.rank
+}

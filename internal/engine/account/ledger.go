@@ -1,0 +1,182 @@
+// Package account keeps the totals of [observe.Account].
+//
+// A Ledger learns when callers block and when operations stall, which both happen only on slow paths. Whatever
+// time it is not told about is computing:
+//
+//	caller      ----------Enter============================Leave----------
+//	operation        BeginStall~~~~~~~EndStall    BeginStall~EndStall
+//	charged to  computing  | waiting  |      transferring      | computing
+//
+// The second stall is too short to count. The first counts only from the time at which the caller blocks.
+package account
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/ringo-ccl/ringo/observe"
+)
+
+const (
+	// A period of Account.Recent ends after this time and this number of calls. The calls make it cover
+	// several steps of a job whose steps are long.
+	periodLength = time.Minute
+	periodCalls  = 32
+)
+
+// A Ledger keeps the account of a process. It is safe for concurrent use.
+type Ledger struct {
+	// receives is the number of receives in blocked; see Call.NeedsAllCalls.
+	receives atomic.Int32
+
+	mu sync.Mutex
+	// blocked holds the calls that have callers. Only the newest accrues time, so that concurrent calls do
+	// not count twice.
+	blocked []*Call
+	accrued observe.Time // up to when that has happened
+	// uncharged is the computing time since the latest call of Account, from which estimates may be taken.
+	uncharged time.Duration
+
+	total, previous, current period
+}
+
+// A period holds the totals since start. Its computing time is the remainder.
+type period struct {
+	start        observe.Time
+	calls        uint64
+	transferring time.Duration
+	waits        map[int]observe.Waits // by launch rank
+}
+
+// New returns a Ledger whose account starts at now.
+func New(now observe.Time) *Ledger {
+	return &Ledger{
+		accrued:  now,
+		total:    newPeriod(now),
+		previous: newPeriod(now),
+		current:  newPeriod(now),
+	}
+}
+
+func newPeriod(start observe.Time) period {
+	return period{start: start, waits: map[int]observe.Waits{}}
+}
+
+// Account implements [observe.Accountant].
+func (l *Ledger) Account() *observe.Account { return l.AccountAt(observe.Now()) }
+
+// AccountAt is like Account, with now as the current time.
+func (l *Ledger) AccountAt(now observe.Time) *observe.Account {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	l.accrue(now)
+	for _, c := range l.blocked {
+		c.settle()
+	}
+	l.uncharged = 0
+
+	a := &observe.Account{Start: l.total.start, Total: l.sum(&l.total)}
+	if l.previous.start != l.total.start {
+		a.Recent = l.sum(&l.previous, &l.current)
+	}
+	return a
+}
+
+// sum returns the totals of consecutive periods, of which the last is still open.
+func (l *Ledger) sum(periods ...*period) observe.Totals {
+	var t observe.Totals
+	waits := map[int]observe.Waits{}
+	for _, p := range periods {
+		t.Transferring += p.transferring
+		for _, w := range p.waits {
+			addWaits(waits, w)
+		}
+	}
+	t.Waits = slices.SortedFunc(maps.Values(waits), func(a, b observe.Waits) int {
+		return cmp.Or(cmp.Compare(b.Time, a.Time), a.LaunchRank-b.LaunchRank)
+	})
+
+	// A call is charged to the period in which it ends, so the sum can exceed the length of a period.
+	t.Computing = max(l.accrued.Sub(periods[0].start)-t.Elapsed(), 0)
+	return t
+}
+
+func addWaits(byLaunchRank map[int]observe.Waits, w observe.Waits) {
+	w.Add(byLaunchRank[w.LaunchRank])
+	byLaunchRank[w.LaunchRank] = w
+}
+
+// accrue gives the time up to now to the newest blocked call. Goroutines read the clock before they lock
+// l.mu, so now may lie in the past.
+func (l *Ledger) accrue(now observe.Time) {
+	if now <= l.accrued {
+		return
+	}
+	if n := len(l.blocked); n > 0 {
+		l.blocked[n-1].unsettled += now.Sub(l.accrued)
+	} else {
+		l.uncharged += now.Sub(l.accrued)
+	}
+	l.accrued = now
+}
+
+// block adds c to the blocked calls.
+func (l *Ledger) block(c *Call) {
+	l.dropListeners()
+	l.blocked = append(l.blocked, c)
+	if c.kind == Receive {
+		l.receives.Add(1)
+	}
+
+	l.total.calls++
+	l.current.calls++
+	c.number = l.total.calls
+	if l.current.calls >= periodCalls && l.accrued.Sub(l.current.start) >= periodLength {
+		l.previous = l.current
+		l.current = newPeriod(l.accrued)
+	}
+}
+
+// unblock removes c from the blocked calls, if it is there.
+func (l *Ledger) unblock(c *Call) {
+	i := slices.Index(l.blocked, c)
+	if i < 0 {
+		return
+	}
+
+	l.blocked = slices.Delete(l.blocked, i, i+1)
+	if c.kind == Receive {
+		l.receives.Add(-1)
+	}
+}
+
+// listenerCalls is the number of later calls that show that a blocked receive does not hold up its process.
+// It exceeds the number of goroutines that a halo exchange in three dimensions starts at once.
+const listenerCalls = 16
+
+// dropListeners forgets the receives that have been blocked during many other calls.
+func (l *Ledger) dropListeners() {
+	for i := len(l.blocked) - 1; i >= 0; i-- {
+		c := l.blocked[i]
+		returnedMeanwhile := int64(l.total.calls-c.number) - int64(len(l.blocked)-1-i)
+		if c.kind == Receive && returnedMeanwhile >= listenerCalls {
+			c.unsettled = 0
+			l.unblock(c)
+		}
+	}
+}
+
+func (l *Ledger) chargeTransfer(d time.Duration) {
+	l.total.transferring += d
+	l.current.transferring += d
+}
+
+func (l *Ledger) chargeWait(w observe.Waits) {
+	addWaits(l.total.waits, w)
+	addWaits(l.current.waits, w)
+}

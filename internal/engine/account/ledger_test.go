@@ -1,0 +1,173 @@
+package account
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/ringo-ccl/ringo/observe"
+)
+
+const ms = time.Millisecond
+
+// at returns the time d after the start of a fixture's account.
+func at(d time.Duration) observe.Time { return observe.Time(time.Hour + d) }
+
+// A fixture is rank 0 of a group whose ranks 1 and 2 have the launch ranks 11 and 12.
+type fixture struct{ Group }
+
+func newFixture() *fixture {
+	return &fixture{Group{Ledger: New(at(0)), LaunchRanks: []int{10, 11, 12}}}
+}
+
+func (f *fixture) newCall(kind Kind) *Call {
+	c := new(Call)
+	c.Init(&f.Group, kind)
+	return c
+}
+
+// wait makes a call that stalls from start to end.
+func (f *fixture) wait(peer int, start, end time.Duration) {
+	c := f.newCall(Collective)
+	c.Enter(at(start))
+	c.BeginStall(peer, at(start))
+	c.EndStall(at(end))
+	c.Leave(at(end))
+}
+
+func (f *fixture) totalsAt(d time.Duration) observe.Totals { return f.Ledger.AccountAt(at(d)).Total }
+
+// once returns a single stall of a collective.
+func once(launchRank int, d time.Duration) observe.Waits {
+	return observe.Waits{LaunchRank: launchRank, Time: d, Count: 1, Longest: d}
+}
+
+func TestBlockingCall(t *testing.T) {
+	f := newFixture()
+	c := f.newCall(Collective)
+	c.Enter(at(10 * ms))
+	c.BeginStall(1, at(11*ms))
+	assert.Equal(t, observe.Stall{Peer: 1, Start: at(11 * ms), End: at(16 * ms)}, c.EndStall(at(16*ms)))
+	c.BeginStall(1, at(17*ms))
+	assert.Zero(t, c.EndStall(at(17*ms+MinStall-1)), "too short")
+	c.BeginStall(2, at(20*ms))
+	c.EndStall(at(27 * ms))
+	c.Leave(at(30 * ms))
+
+	want := observe.Totals{Computing: 80 * ms, Transferring: 8 * ms, Waits: []observe.Waits{once(12, 7*ms), once(11, 5*ms)}}
+	assert.Equal(t, want, f.totalsAt(100*ms))
+}
+
+func TestOverlapCountsOnlyWhileBlocked(t *testing.T) {
+	f := newFixture()
+	c := f.newCall(Collective)
+	c.BeginStall(2, at(1*ms))
+	c.EndStall(at(9 * ms))
+	c.BeginStall(1, at(10*ms))
+	c.Enter(at(50 * ms))
+	c.EndStall(at(60 * ms))
+	c.Leave(at(62 * ms))
+
+	want := observe.Totals{Computing: 88 * ms, Transferring: 2 * ms, Waits: []observe.Waits{once(11, 10*ms)}}
+	assert.Equal(t, want, f.totalsAt(100*ms))
+}
+
+func TestStallInProgress(t *testing.T) {
+	f := newFixture()
+	c := f.newCall(Collective)
+	c.Enter(at(0))
+	c.BeginStall(1, at(0))
+	assert.Equal(t, observe.Totals{Waits: []observe.Waits{once(11, 10*ms)}}, f.totalsAt(10*ms))
+	assert.Equal(t, observe.Totals{Waits: []observe.Waits{once(11, 30*ms)}}, f.totalsAt(30*ms))
+
+	c.EndStall(at(40 * ms))
+	c.Leave(at(40 * ms))
+	assert.Equal(t, []observe.Waits{once(11, 40*ms)}, f.totalsAt(50*ms).Waits, "still one stall")
+}
+
+func TestSlowNetworkIsNotWaiting(t *testing.T) {
+	f := newFixture()
+	c := f.newCall(Collective)
+	c.ExpectNetwork(1 << 30)
+	c.Enter(at(0))
+	c.BeginStall(1, at(0))
+	c.EndStall(at(8 * ms))
+	c.BeginStall(1, at(10*ms))
+	c.EndStall(at(19 * ms))
+	c.Leave(at(20 * ms))
+
+	assert.Equal(t, observe.Totals{Transferring: 11 * ms, Waits: []observe.Waits{once(11, 9*ms)}}, f.totalsAt(20*ms))
+}
+
+func TestOwnGPUIsComputing(t *testing.T) {
+	f := newFixture()
+	f.wait(0, 0, 10*ms)
+	assert.Equal(t, observe.Totals{Computing: 10 * ms}, f.totalsAt(10*ms))
+}
+
+func TestConcurrentCallsCountOnce(t *testing.T) {
+	f := newFixture()
+	first := f.newCall(Send)
+	first.Enter(at(0))
+	first.BeginStall(1, at(0))
+	f.wait(2, 10*ms, 40*ms)
+	first.EndStall(at(50 * ms))
+	first.Leave(at(50 * ms))
+
+	inSend := once(11, 20*ms)
+	inSend.InMessages = 20 * ms
+	assert.Equal(t, observe.Totals{Waits: []observe.Waits{once(12, 30*ms), inSend}}, f.totalsAt(50*ms))
+}
+
+func TestListenerIsNotWaiting(t *testing.T) {
+	f := newFixture()
+	listener := f.newCall(Receive)
+	listener.Enter(at(0))
+	listener.BeginStall(observe.AnyPeer, at(0))
+	assert.True(t, listener.NeedsAllCalls())
+
+	const steps = 2 * listenerCalls
+	for step := range time.Duration(steps) {
+		f.wait(1, step*10*ms, step*10*ms+ms)
+	}
+	assert.False(t, listener.NeedsAllCalls())
+
+	listener.EndStall(at(time.Second))
+	listener.Leave(at(time.Second))
+	want := []observe.Waits{{LaunchRank: 11, Time: steps * ms, Count: steps, Longest: ms}}
+	assert.Equal(t, observe.Totals{Computing: time.Second - steps*ms, Waits: want}, f.totalsAt(time.Second))
+}
+
+func TestEstimateKeepsTotalsMonotonic(t *testing.T) {
+	f := newFixture()
+	assert.Equal(t, 10*ms, f.totalsAt(10*ms).Computing)
+
+	c := f.newCall(Collective)
+	c.Enter(at(13 * ms))
+	c.Leave(at(14 * ms))
+	c.AddUntimed(time.Second)
+	assert.Equal(t, observe.Totals{Computing: 10 * ms, Transferring: 4 * ms}, f.totalsAt(14*ms))
+}
+
+func TestRecent(t *testing.T) {
+	f := newFixture()
+	const end = 10 * time.Minute
+	for now := time.Duration(0); now < end; now += time.Second {
+		peer := 1
+		if now >= end-3*time.Minute {
+			peer = 2
+		}
+		f.wait(peer, now, now+250*ms)
+
+		if now == 90*time.Second {
+			assert.Zero(t, f.Ledger.AccountAt(at(now+250*ms)).Recent, "it would equal the total")
+		}
+	}
+
+	a := f.Ledger.AccountAt(at(end))
+	assert.Equal(t, end, a.Total.Elapsed())
+	assert.Equal(t, end/4, a.Total.Waiting())
+	want := []observe.Waits{{LaunchRank: 12, Time: 30 * time.Second, Count: 120, Longest: 250 * ms}}
+	assert.Equal(t, observe.Totals{Computing: 90 * time.Second, Waits: want}, a.Recent)
+}

@@ -1,0 +1,108 @@
+package observe
+
+import (
+	"fmt"
+	"time"
+)
+
+// An Account says where the time of a process has gone, over the group that it has joined and all groups
+// derived from that. It holds only durations on the process's own clock, so accounts from different hosts
+// can be compared without synchronized clocks.
+type Account struct {
+	// Start is the time at which Join returned. It distinguishes the accounts of a process that has called
+	// Join more than once.
+	Start Time `json:"start"`
+	// Total covers the time since Start.
+	Total Totals `json:"total"`
+	// Recent covers the last one to two minutes, or more if the process rarely communicates. It is zero
+	// while it would equal Total.
+	Recent Totals `json:"recent,omitzero"`
+}
+
+// An Accountant keeps an [Account]. It is comparable and safe for concurrent use.
+type Accountant interface {
+	// Account returns the current totals, which include the calls that are still blocked. Its Total never
+	// decreases.
+	Account() *Account
+}
+
+// Totals divide a period into computing, transferring and waiting.
+//
+// A process transfers or waits only while one of its goroutines is blocked in a call, so an operation that
+// overlaps with computation costs nothing until Work.Wait is called. Receiving from Work.Done counts as
+// computing. So does a receive that stays blocked while the process makes other calls, as in a goroutine
+// that listens for control messages.
+type Totals struct {
+	// Computing is the time outside of Ringo, including sleeping and I/O, and the time for which a
+	// collective has waited for the application's GPU work.
+	Computing time.Duration `json:"computing"`
+	// Transferring is the time in calls, except for stalls. For collectives that end within microseconds, it
+	// is estimated from a sample. A message that never blocks counts as computing.
+	Transferring time.Duration `json:"transferring"`
+	// Waits holds the time in stalls (see [Stall]) by process, the longest first.
+	Waits []Waits `json:"waits,omitempty"`
+}
+
+// Waiting returns the sum of t.Waits.
+func (t *Totals) Waiting() time.Duration {
+	var sum time.Duration
+	for _, w := range t.Waits {
+		sum += w.Time
+	}
+	return sum
+}
+
+// Elapsed returns the length of the period.
+func (t *Totals) Elapsed() time.Duration { return t.Computing + t.Transferring + t.Waiting() }
+
+// Waits is the time that a process has spent waiting for one other.
+type Waits struct {
+	// LaunchRank identifies the other process. It is AnyPeer if that is not known.
+	LaunchRank int           `json:"launch_rank"`
+	Time       time.Duration `json:"time"`
+	// InMessages is the part of Time in sends, receives and probes, as opposed to collectives.
+	InMessages time.Duration `json:"in_messages,omitempty"`
+	// Count is the number of stalls, and Longest the length of the longest one.
+	Count   int64         `json:"count"`
+	Longest time.Duration `json:"longest"`
+}
+
+// Add adds the stalls of other to w.
+func (w *Waits) Add(other Waits) {
+	w.Time += other.Time
+	w.InMessages += other.InMessages
+	w.Count += other.Count
+	w.Longest = max(w.Longest, other.Longest)
+}
+
+// Truncate keeps the n longest elements of t.Waits, and combines the others under AnyPeer.
+func (t *Totals) Truncate(n int) {
+	if len(t.Waits) <= n {
+		return
+	}
+
+	others := Waits{LaunchRank: AnyPeer}
+	for _, w := range t.Waits[n:] {
+		others.Add(w)
+	}
+	t.Waits = append(t.Waits[:n], others)
+}
+
+// validate checks that the totals are not negative, and that their sum does not overflow.
+func (t *Totals) validate() error {
+	const maxElapsed = 100 * 365 * 24 * time.Hour
+
+	durations := []time.Duration{t.Computing, t.Transferring}
+	for _, w := range t.Waits {
+		durations = append(durations, w.Time)
+	}
+
+	var sum time.Duration
+	for _, d := range durations {
+		if d < 0 || d > maxElapsed-sum {
+			return fmt.Errorf("invalid duration %v in the account", d)
+		}
+		sum += d
+	}
+	return nil
+}
