@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/ringo-ccl/ringo/internal/engine/account"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -35,8 +36,17 @@ func (r *Recorder) Control(ctx context.Context, name string, f func() error) (er
 	defer gotrace.StartRegion(ctx, "ringo."+name).End()
 
 	r.emit(ctx, observe.Event{Kind: observe.ControlStarted, Operation: *o})
+
+	// The store does not tell which rank the operation is waiting for.
+	var call account.Call
+	call.Init(r.cfg.Account, account.Collective)
+	call.Enter(o.Start)
+	call.BeginStall(observe.AnyPeer, o.Start)
+
 	err = f()
 	r.control.end(o, err)
+	call.Leave(o.End)
+
 	r.emit(ctx, observe.Event{Kind: observe.ControlEnded, Operation: *o, Err: err})
 	return err
 }
