@@ -121,7 +121,10 @@ func TestAccountIgnoresOverlap(t *testing.T) {
 			return err
 		}
 		record := g.FlightRecord()
-		for ctx.Err() == nil && (record.Wait == nil || record.Time.Sub(record.Running[0].Start) < 10*time.Millisecond) {
+		hasStalled := func() bool {
+			return len(record.Running) > 0 && record.Running[0].Start != 0 && record.Time.Sub(record.Running[0].Start) > 10*time.Millisecond
+		}
+		for ctx.Err() == nil && !hasStalled() {
 			time.Sleep(time.Millisecond)
 			record = g.FlightRecord()
 		}
