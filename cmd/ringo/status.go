@@ -47,6 +47,8 @@ type statusOptions struct {
 	timeout        time.Duration
 	watch, json    bool
 	dump, perfetto string
+
+	drawn bool // --watch has drawn a report on the terminal
 }
 
 func statusCommand() *cobra.Command {
@@ -62,7 +64,7 @@ func statusCommand() *cobra.Command {
 	f := &cli.Flags{Command: c, Group: "Flags"}
 	f.Add("", "pid", "PID", "", "query the job of this rank process", cli.Into(&o.pid, cli.Int), cli.NoCompletion)
 	f.Add("", "timeout", "TIME", o.timeout.String(), "time for the ranks to respond", cli.Into(&o.timeout, cli.Duration), cli.NoCompletion)
-	f.Add("", "watch", "", "", "repeat every 2 s until the job ends", cli.Into(&o.watch, strconv.ParseBool), cli.NoCompletion)
+	f.Add("", "watch", "", "", "refresh every 2 s until the job ends", cli.Into(&o.watch, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "json", "", "", "print each report as one line of JSON", cli.Into(&o.json, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "dump", "FILE", "", "save the flight records of all ranks", cli.Into(&o.dump, cli.String), cli.Files)
 	f.Add("", "perfetto", "FILE", "", "write a trace of all ranks for ui.perfetto.dev", cli.Into(&o.perfetto, cli.String), cli.Files)
@@ -194,7 +196,7 @@ func (o *statusOptions) printReport(r *diagnose.Report) error {
 	case o.json:
 		return json.NewEncoder(os.Stdout).Encode(r)
 	case o.watch:
-		return cli.WriteErr(fmt.Printf("--- %s\n%v\n", time.Now().Format(time.TimeOnly), r))
+		return o.printWatched(fmt.Sprintf("--- %s\n%v", time.Now().Format(time.TimeOnly), r))
 	default:
 		return cli.WriteErr(fmt.Print(r))
 	}

@@ -1,0 +1,76 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"golang.org/x/term"
+
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+)
+
+// Control sequences of ECMA-48 and the VT100.
+const (
+	cursorHome  = "\x1b[H"
+	eraseScreen = "\x1b[2J"
+	eraseLine   = "\x1b[2K"
+	eraseBelow  = "\x1b[J"
+	wrapOff     = "\x1b[?7l"
+	wrapOn      = "\x1b[?7h"
+)
+
+// printWatched replaces the previous report on a terminal, and follows it elsewhere. It does not use the
+// alternate screen, so that the last report remains visible when the job has ended.
+func (o *statusOptions) printWatched(report string) error {
+	_, rows, err := term.GetSize(int(os.Stdout.Fd()))
+	if err != nil || rows == 0 || os.Getenv("TERM") == "dumb" {
+		return cli.WriteErr(fmt.Println(report))
+	}
+
+	text := redraw(report, rows)
+	if !o.drawn {
+		text = eraseScreen + text
+		o.drawn = true
+	}
+	return cli.WriteErr(fmt.Print(text))
+}
+
+// redraw returns the output that replaces a screen of the given height with report. It overwrites line by
+// line, which does not flicker, and neither wraps nor scrolls.
+func redraw(report string, rows int) string {
+	lines := strings.Split(strings.TrimSuffix(report, "\n"), "\n")
+
+	var b strings.Builder
+	b.WriteString(cursorHome + wrapOff)
+	for _, line := range fitLines(lines, rows-1) { // the cursor needs the last row
+		b.WriteString(eraseLine + line + "\n")
+	}
+	b.WriteString(wrapOn + eraseBelow)
+	return b.String()
+}
+
+// fitLines reduces a report to at most limit lines. The diagnosis matters most, so it first cuts the end of
+// the tables that precede it, down to a third of the limit.
+func fitLines(lines []string, limit int) []string {
+	if len(lines) <= limit {
+		return lines
+	}
+
+	diagnosis := max(slices.IndexFunc(lines, func(line string) bool { return strings.HasPrefix(line, "Diagnosis") }), 0)
+	tables := cutLines(lines[:diagnosis], max(limit-len(lines[diagnosis:]), limit/3))
+	return slices.Concat(tables, cutLines(lines[diagnosis:], limit-len(tables)))
+}
+
+// cutLines returns at most limit lines, of which the last tells how many are missing, if any.
+func cutLines(lines []string, limit int) []string {
+	switch {
+	case len(lines) <= limit:
+		return lines
+	case limit == 0:
+		return nil
+	}
+	note := fmt.Sprintf("(%d more lines; enlarge the window or omit --watch)", len(lines)-limit+1)
+	return append(slices.Clone(lines[:limit-1]), note)
+}
