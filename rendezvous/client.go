@@ -35,6 +35,7 @@ type client struct {
 	addr      string // for error messages
 	localAddr net.Addr
 	server    hello
+	secured   bool            // see Authenticated
 	ctx       context.Context // its cause is ErrClosed or ErrLost
 	stop      context.CancelCauseFunc
 	wg        sync.WaitGroup
@@ -61,6 +62,7 @@ func newClient(dialer storeDialer, a attempt) *client {
 		addr:        a.endpoint.addr,
 		localAddr:   a.conn.LocalAddr(),
 		server:      a.server,
+		secured:     Launch{Token: a.endpoint.token, TLS: dialer.TLS}.HasCredentials(),
 		connected:   make(chan struct{}),
 		leases:      make(map[LeaseID]context.CancelFunc),
 		shortestTTL: idleTTL,
@@ -417,6 +419,10 @@ func (c *client) watch(ctx context.Context, prefix string, yield func(Update, er
 
 // InProcess implements [Store].
 func (c *client) InProcess() bool { return false }
+
+// Authenticated implements [Handle.Authenticated]. The handshake fails unless both ends use the same kind
+// of credentials, so the server requires them of every client if this one has any.
+func (c *client) Authenticated() bool { return c.secured }
 
 // Grant implements [Store].
 func (c *client) Grant(ctx context.Context, ttl time.Duration) (Lease, error) {

@@ -86,6 +86,15 @@ func (h *Handle) Connected() bool {
 	return true
 }
 
+// Authenticated reports whether only clients with credentials, or in this process, can read the store.
+// That is assumed of another kind of store only if it has an Authenticated method that returns true.
+func (h *Handle) Authenticated() bool {
+	if s, ok := h.Store.(interface{ Authenticated() bool }); ok {
+		return s.Authenticated()
+	}
+	return h.InProcess()
+}
+
 // AcceptError returns the error of the server's latest accept call, such as EMFILE. It returns nil
 // if that call succeeded or this rank is not the server.
 func (h *Handle) AcceptError() error {

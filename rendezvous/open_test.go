@@ -283,3 +283,17 @@ func TestRegisterScheme(t *testing.T) {
 	assert.False(t, h.Embedded)
 	assert.NoError(t, h.Close())
 }
+
+func TestAuthenticated(t *testing.T) {
+	for want, token := range map[bool][]byte{true: []byte(auth.NewToken()), false: nil} {
+		server, err := Serve(t.Context(), "127.0.0.1:0", ServerConfig{Token: token, Insecure: true})
+		require.NoError(t, err)
+		h, err := Open(t.Context(), Launch{Store: "tcp://" + server.Addr(), Rank: 1, WorldSize: 2, Token: token, Insecure: true}, nil)
+		require.NoError(t, err)
+
+		assert.Equal(t, want, h.Authenticated())
+		assert.False(t, (&Handle{Store: struct{ Store }{h}}).Authenticated(), "an unknown kind of store")
+		require.NoError(t, h.Close())
+		require.NoError(t, server.Close())
+	}
+}

@@ -173,6 +173,8 @@ func TestPassword(t *testing.T) {
 	s := open(ctx, t, urlFor("ringo")+"?password-file="+passwordFile, "job")
 	session := startSession(ctx, t, s, time.Minute)
 	session.check(ctx)
+	assert.True(t, s.Authenticated())
+	assert.False(t, admin.Authenticated())
 
 	err := openError(ctx, t, urlFor("ringo:hunter2x"))
 	assert.ErrorContains(t, err, "invalid user ID or password")

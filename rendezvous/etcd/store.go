@@ -225,6 +225,13 @@ func (s *store) read(ctx context.Context, key string, opts ...clientv3.OpOption)
 
 func (s *store) InProcess() bool { return false }
 
+// Authenticated implements [rendezvous.Handle.Authenticated]. etcd issues a token only if it requires one. A
+// client certificate proves nothing, because a client cannot tell whether it is required.
+func (s *store) Authenticated() bool {
+	token, _ := s.login.token.Load().(string)
+	return token != ""
+}
+
 // Get implements [rendezvous.Store].
 func (s *store) Get(ctx context.Context, key string) (rendezvous.KeyValue, error) {
 	if err := rendezvous.CheckKey(key); err != nil {
