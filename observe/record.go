@@ -44,6 +44,8 @@ type Record struct {
 	CPUWait float64 `json:"cpu_wait,omitempty"`
 	// Account covers all groups of the process, and the time before the operations above. It may be nil.
 	Account *Account `json:"account,omitempty"`
+	// Sample is set in the dump of an aborted group, and for the processes that "ringo status" blames.
+	Sample *Sample `json:"sample,omitempty"`
 }
 
 // Blocking returns the operations that callers are waiting for: a control operation, or else a collective,

@@ -37,6 +37,8 @@ func runScenario(scenario string) int {
 		return checkpoint()
 	case "idle":
 		return idle()
+	case "skip-agree":
+		return skipAgree()
 	case "grow":
 		return exitCode(grow())
 	case "train":
@@ -378,4 +380,19 @@ func grow() error {
 	err = allreduce.AllReduce(ctx, g, x, reduce.Sum)
 	fmt.Println("grew to", x[0])
 	return errors.Join(err, g.Close())
+}
+
+// skipAgree makes rank 0 wait in Agree for rank 1, which only waits for SIGTERM.
+func skipAgree() int {
+	ctx := context.Background()
+	g, err := allreduce.Join(ctx, allreduce.Config{DumpDir: "none"})
+	if err != nil {
+		return exitCode(err)
+	}
+	defer g.Close()
+
+	if g.Rank() == 0 {
+		go func() { _, _ = g.Agree(ctx, 1) }() // Close ends it
+	}
+	return await(syscall.SIGTERM)
 }

@@ -61,6 +61,25 @@ func TestStatusFindsJob(t *testing.T) {
 	}
 }
 
+func TestStatusShowsLineOfCode(t *testing.T) {
+	job := ready(t, "skip-agree")
+	dump := filepath.Join(t.TempDir(), "dump")
+	var report string
+	require.Eventually(t, func() bool { // it takes 2 s until a wait is a finding
+		report = ringo(t, "status", "--timeout=1m", "--dump", dump, "--pid", strconv.Itoa(job.Ranks[0])).Stdout
+		return strings.Contains(report, "Where rank 1 ")
+	}, time.Minute, 200*time.Millisecond)
+
+	assert.Contains(t, report, "agree #1")
+	assert.Regexp(t, `\.skipAgree +scenario_test.go:\d+\n`, report)
+	assert.NotContains(t, report, "Where rank 0 ")
+	assert.NotContains(t, report, "membership.", "Ringo's own goroutines are hidden")
+	assert.Equal(t, report, ringo(t, "status", dump).Stdout)
+
+	require.NoError(t, job.Cmd.Process.Signal(syscall.SIGTERM))
+	assert.Zero(t, job.Wait(t, time.Minute), "the ranks have kept running")
+}
+
 func TestStatusListsSpares(t *testing.T) {
 	job := ready(t, "idle", "--spares", "1")
 	require.EventuallyWithT(t, func(c *assert.CollectT) { // the spare may still be starting

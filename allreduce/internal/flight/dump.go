@@ -37,7 +37,11 @@ const (
 )
 
 // inspect returns the reply to "ringo status".
-func (r *Recorder) inspect(ctx context.Context) []byte {
+func (r *Recorder) inspect(ctx context.Context, detailed bool) []byte {
+	if detailed {
+		return r.encodeSample()
+	}
+
 	record := r.Record(max(inspectionEntries/r.group.Size, minEntries))
 	waitsForPeer := record.Wait != nil && record.Wait.Peer != r.group.Rank // its own rank stands for the GPU
 	if waitsForPeer && record.Blocked() > pingTimeout {
@@ -104,6 +108,7 @@ func (r *Recorder) nextDumpName() string {
 func (r *Recorder) dump() {
 	dir := r.cfg.DumpDir
 	record := r.Record(trace.RingSize)
+	record.Sample = takeSample() // only the user can read the file
 	err := writeFile(dir, r.nextDumpName(), record)
 
 	if r.group.Rank == reporterOf(record) {

@@ -45,12 +45,17 @@ type rank struct {
 
 // newRank returns rank 0 of 2. The test may change its cfg before it calls start.
 func newRank(t *testing.T) *rank {
+	return newRankWithStore(t, func(s rendezvous.Store) rendezvous.Store { return s })
+}
+
+// newRankWithStore is like newRank, but the rank uses the store through the result of wrap.
+func newRankWithStore(t *testing.T, wrap func(rendezvous.Store) rendezvous.Store) *rank {
 	r := &rank{t: t, store: rendezvous.NewMemory(), waitingFor: -1}
 	t.Cleanup(func() { r.store.Close() })
 
 	var err error
 	r.node, err = membership.Open(t.Context(), membership.Config{
-		Store:       r.store,
+		Store:       wrap(r.store),
 		Launch:      rendezvous.Launch{WorldSize: 1},
 		PeerTimeout: time.Minute,
 		Log:         slog.New(slog.DiscardHandler),

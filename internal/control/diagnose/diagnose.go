@@ -19,6 +19,8 @@ import (
 // A Report is the state of a job.
 type Report struct {
 	Groups []*Group `json:"groups"`
+	// Samples describes the first few processes that the findings blame.
+	Samples []Sample `json:"samples,omitempty"`
 	// Records holds the input of the diagnosis, on one clock.
 	Records []*observe.Record `json:"-"`
 }
@@ -135,12 +137,17 @@ func Query(ctx context.Context, store rendezvous.Store, timeout time.Duration) (
 		return nil, err
 	}
 	groups := make([]*Group, len(lineages))
+	lineageOf := map[*Group]*membership.Lineage{}
 	for i, l := range lineages {
 		if groups[i], err = liveGroup(l); err != nil {
 			return nil, err
 		}
+		lineageOf[groups[i]] = l
 	}
-	return newReport(groups), nil
+
+	r := newReport(groups)
+	r.fetchSamples(ctx, store, lineageOf, timeout)
+	return r, nil
 }
 
 func liveGroup(l *membership.Lineage) (*Group, error) {
@@ -237,6 +244,7 @@ func newReport(groups []*Group) *Report {
 		g.findSlowLinks()
 		g.findStragglers()
 	}
+	r.selectSamples()
 	return r
 }
 

@@ -81,7 +81,7 @@ func (j *liveJob) next(rank int, node *membership.Node, vote *membership.Vote) {
 func (j *liveJob) reply(rank int, text []byte) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	go j.generations[rank].ServeInspections(j.t.Context(), func(context.Context) []byte { return text })
+	go j.generations[rank].ServeInspections(j.t.Context(), func(context.Context, bool) []byte { return text })
 }
 
 // replyWith makes the ranks that have a record in g answer with it.

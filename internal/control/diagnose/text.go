@@ -31,6 +31,7 @@ func (r *Report) String() string {
 			b.WriteString(f.Text + "\n")
 		}
 	}
+	b.WriteString(r.describeSamples())
 	return strings.Map(func(c rune) rune { // records may come from anywhere
 		if c != '\n' && unicode.IsControl(c) {
 			return '?'

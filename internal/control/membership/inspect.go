@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -14,6 +15,8 @@ import (
 // An outside process inspects a job by adding a request with the ID of its lease to each lineage, together
 // with a notice. Notices overwrite each other, so members answer all requests when they see one. They
 // attach their replies to the inspector's lease, so that they disappear with it.
+//
+// The value of a request is the ID of the lease. If ranks follow it, only those answer, and in detail.
 
 // inspectorTTL bounds how long the keys of an inspector that has crashed remain.
 const inspectorTTL = 10 * time.Second
@@ -26,8 +29,11 @@ func inspectionKey(lease rendezvous.LeaseID, record uint64, rank int) string {
 	return fmt.Sprintf("%s%x/%d", inspectionPrefix(lease), record, rank)
 }
 
-// ServeInspections answers calls of [Inspect] with the result of reply, until ctx is done.
-func (g *Generation) ServeInspections(ctx context.Context, reply func(context.Context) []byte) {
+// A Replier returns the answer to [Inspect] or, if detailed is set, to [InspectInDetail].
+type Replier func(ctx context.Context, detailed bool) []byte
+
+// ServeInspections answers inspectors with the results of reply, until ctx is done.
+func (g *Generation) ServeInspections(ctx context.Context, reply Replier) {
 	var seen Notice
 	var answered map[string]bool
 	for ctx.Err() == nil {
@@ -48,9 +54,10 @@ func (g *Generation) ServeInspections(ctx context.Context, reply func(context.Co
 
 // answerInspections answers the requests that are not in old, and returns all current ones. It ignores
 // errors, because the inspector reports a missing reply.
-func (g *Generation) answerInspections(ctx context.Context, old map[string]bool, reply func(context.Context) []byte) map[string]bool {
+func (g *Generation) answerInspections(ctx context.Context, old map[string]bool, reply Replier) map[string]bool {
 	requests, _, _ := g.node.store.List(ctx, requestPrefix(g.node.lineage))
-	sharedReply := sync.OnceValue(func() []byte { return reply(ctx) })
+	ordinary := sync.OnceValue(func() []byte { return reply(ctx, false) })
+	detailed := sync.OnceValue(func() []byte { return reply(ctx, true) })
 
 	current := map[string]bool{}
 	for _, kv := range requests {
@@ -58,11 +65,17 @@ func (g *Generation) answerInspections(ctx context.Context, old map[string]bool,
 		if old[kv.Key] {
 			continue
 		}
-		id, err := strconv.ParseInt(string(kv.Value), 10, 64)
-		if err != nil {
+		idText, ranks, isDetailed := strings.Cut(string(kv.Value), " ")
+		id, err := strconv.ParseInt(idText, 10, 64)
+		isAddressed := !isDetailed || slices.Contains(strings.Fields(ranks), strconv.Itoa(g.Self))
+		if err != nil || !isAddressed {
 			continue
 		}
 
+		sharedReply := ordinary
+		if isDetailed {
+			sharedReply = detailed
+		}
 		lease := rendezvous.LeaseID(id)
 		put := rendezvous.Put(inspectionKey(lease, g.ID, g.Self), sharedReply(), lease)
 		_, _ = g.node.store.Txn(ctx, nil, put)
@@ -101,8 +114,10 @@ func Inspect(ctx context.Context, store rendezvous.Store, timeout time.Duration)
 	}
 	defer store.Revoke(ctx, lease.ID)
 
-	if err := requestReplies(ctx, store, lineages, lease.ID); err != nil {
-		return nil, err
+	for _, l := range lineages {
+		if err := requestReplies(ctx, store, l, lease.ID, ""); err != nil {
+			return nil, err
+		}
 	}
 	awaited := awaitedReplies(lineages, lease.ID)
 	if err := collectReplies(ctx, store, inspectionPrefix(lease.ID), awaited, timeout); err != nil {
@@ -114,17 +129,48 @@ func Inspect(ctx context.Context, store rendezvous.Store, timeout time.Duration)
 	return lineages, nil
 }
 
-// requestReplies adds the request and the notice of the inspector with the given lease to each lineage.
-func requestReplies(ctx context.Context, store rendezvous.Store, lineages []*Lineage, lease rendezvous.LeaseID) error {
-	id := fmt.Sprint(lease)
-	for _, l := range lineages {
-		request := rendezvous.Put(requestPrefix(l.lineage)+id, []byte(id), lease)
-		notice := rendezvous.Put(l.lineage.key(topicKeys[Inspection]), []byte(id), lease)
-		if _, err := store.Txn(ctx, nil, request, notice); err != nil {
-			return err
+// A Target is a member of a result of [Inspect].
+type Target struct {
+	Lineage *Lineage
+	Rank    int
+}
+
+// InspectInDetail returns the detailed replies of targets, with nil for those that do not arrive within
+// timeout. The other members do not reply.
+func InspectInDetail(ctx context.Context, store rendezvous.Store, targets []Target, timeout time.Duration) ([][]byte, error) {
+	lease, err := store.Grant(ctx, inspectorTTL)
+	if err != nil {
+		return nil, err
+	}
+	defer store.Revoke(ctx, lease.ID)
+
+	replies := make([][]byte, len(targets))
+	awaited := map[string]*[]byte{}
+	ranks := map[*Lineage]string{}
+	for i, t := range targets {
+		awaited[inspectionKey(lease.ID, t.Lineage.ID, t.Rank)] = &replies[i]
+		ranks[t.Lineage] += " " + strconv.Itoa(t.Rank)
+	}
+
+	for l, list := range ranks {
+		if err := requestReplies(ctx, store, l, lease.ID, list); err != nil {
+			return nil, err
 		}
 	}
-	return nil
+	if err := collectReplies(ctx, store, inspectionPrefix(lease.ID), awaited, timeout); err != nil {
+		return nil, err
+	}
+	return replies, nil
+}
+
+// requestReplies adds the request and the notice of the inspector with the given lease to l. ranks is
+// empty, or has a space before each rank.
+func requestReplies(ctx context.Context, store rendezvous.Store, l *Lineage, lease rendezvous.LeaseID, ranks string) error {
+	id := fmt.Sprint(lease)
+	request := rendezvous.Put(requestPrefix(l.lineage)+id, []byte(id+ranks), lease)
+	notice := rendezvous.Put(l.lineage.key(topicKeys[Inspection]), []byte(id), lease)
+	_, err := store.Txn(ctx, nil, request, notice)
+	return err
 }
 
 // awaitedReplies maps the key of each live member's reply to its element of Lineage.Replies.

@@ -17,7 +17,7 @@ func TestConcurrentInspections(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
 		release := make(chan struct{})
 		for _, g := range j.gens {
-			go g.ServeInspections(t.Context(), func(context.Context) []byte {
+			go g.ServeInspections(t.Context(), func(context.Context, bool) []byte {
 				<-release
 				return []byte{byte(g.Self)}
 			})
@@ -38,6 +38,26 @@ func TestConcurrentInspections(t *testing.T) {
 		close(release)
 		inspectors.Wait()
 		assert.Zero(t, time.Since(start), "an inspector waited for a timeout, in virtual time")
+	})
+}
+
+func TestOnlyTargetsReplyInDetail(t *testing.T) {
+	withJob(t, func(t *testing.T, j *job) {
+		for _, g := range j.gens[:2] {
+			go g.ServeInspections(t.Context(), func(_ context.Context, detailed bool) []byte {
+				if !detailed {
+					return []byte("brief")
+				}
+				assert.Equal(t, 1, g.Self)
+				return []byte("details")
+			})
+		}
+
+		lineages, err := Inspect(t.Context(), j.store, time.Second)
+		require.NoError(t, err)
+		replies, err := InspectInDetail(t.Context(), j.store, []Target{{lineages[0], 2}, {lineages[0], 1}}, time.Second)
+		require.NoError(t, err)
+		assert.Equal(t, [][]byte{nil, []byte("details")}, replies)
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -47,30 +48,76 @@ func schedulingGroup() string {
 
 // cgroupQuotas returns the quotas of this process's cgroup and of its ancestors, as far as they are
 // mounted. A container usually sees no ancestors.
-func cgroupQuotas() []Quota {
-	cgroups, _ := os.ReadFile("/proc/self/cgroup")
-	mounts, _ := os.ReadFile("/proc/self/mountinfo")
-	return readQuotas(string(cgroups), string(mounts))
+func cgroupQuotas() []Quota { return readQuotas(ownCgroups()) }
+
+// ownCgroups returns the contents of /proc/self/cgroup and /proc/self/mountinfo.
+func ownCgroups() (cgroups, mounts string) {
+	cgroupText, _ := os.ReadFile("/proc/self/cgroup")
+	mountText, _ := os.ReadFile("/proc/self/mountinfo")
+	return string(cgroupText), string(mountText)
 }
 
-// readQuotas is cgroupQuotas for the given contents of /proc/self/cgroup and /proc/self/mountinfo.
-func readQuotas(cgroups, mounts string) []Quota {
+// readQuotas is cgroupQuotas for the given results of ownCgroups.
+func readQuotas(cgroups, mounts string) (quotas []Quota) {
+	dirs, v1 := cgroupDirs(cgroups, mounts)
+	for _, dir := range dirs {
+		if quota, ok := readQuota(dir, v1); ok {
+			quotas = append(quotas, quota)
+		}
+	}
+	return quotas
+}
+
+// cgroupDirs returns the directories of the cgroup that controls CPU time and of its mounted ancestors.
+func cgroupDirs(cgroups, mounts string) (dirs []string, v1 bool) {
 	cgroup, v1 := cpuCgroup(cgroups)
 	mountPoint, relative, found := locateCgroup(mounts, cgroup, v1)
 	if !found {
-		return nil
+		return nil, v1
 	}
 
-	var quotas []Quota
 	for {
-		if quota, ok := readQuota(filepath.Join(mountPoint, relative), v1); ok {
-			quotas = append(quotas, quota)
-		}
+		dirs = append(dirs, filepath.Join(mountPoint, relative))
 		if relative == "." {
-			return quotas
+			return dirs, v1
 		}
 		relative = filepath.Dir(relative)
 	}
+}
+
+func cgroupThrottling() Throttling { return readThrottling(ownCgroups()) }
+
+// readThrottling is ReadThrottling for the given results of ownCgroups.
+func readThrottling(cgroups, mounts string) (worst Throttling) {
+	dirs, _ := cgroupDirs(cgroups, mounts)
+	for _, dir := range dirs {
+		text, _ := os.ReadFile(filepath.Join(dir, "cpu.stat"))
+		t := parseCPUStat(string(text))
+		if worst.Periods == 0 || t.Time > worst.Time { // without a quota, no periods are counted
+			worst = t
+		}
+	}
+	return worst
+}
+
+func parseCPUStat(text string) (t Throttling) {
+	for line := range strings.Lines(text) {
+		var name string
+		var value int64
+		_, _ = fmt.Sscan(line, &name, &value) // a malformed value counts as 0
+
+		switch name {
+		case "nr_periods":
+			t.Periods = value
+		case "nr_throttled":
+			t.Throttled = value
+		case "throttled_usec":
+			t.Time = time.Duration(value) * time.Microsecond
+		case "throttled_time": // version 1
+			t.Time = time.Duration(value)
+		}
+	}
+	return t
 }
 
 // cpuCgroup returns the path of the cgroup that controls CPU time, and whether it is of version 1. A

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -110,4 +111,23 @@ func TestSchedulingGroup(t *testing.T) {
 	if _, err := os.Stat("/proc/self/autogroup"); err == nil && own != "" {
 		assert.NotEqual(t, own, groupOfChild(true), "in another session")
 	}
+}
+
+func TestReadThrottling(t *testing.T) {
+	dir := t.TempDir()
+	for name, text := range map[string]string{
+		"cpu.stat":       "usage_usec 7\n",
+		"pod/cpu.stat":   "usage_usec 7\nnr_periods 10\nnr_throttled 4\nthrottled_usec 2000\n",
+		"pod/a/cpu.stat": "nr_periods 20\nnr_throttled 1\nthrottled_usec 5\n",
+		"v1/cpu.stat":    "nr_periods 3\nnr_throttled 2\nthrottled_time 1000\n",
+	} {
+		path := filepath.Join(dir, name)
+		require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o700))
+		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+	}
+	mounts := "1 1 0:1 / " + dir + " rw - cgroup2 cgroup2 rw\n1 1 0:2 / " + dir + " rw - cgroup cgroup rw,cpu\n"
+
+	assert.Equal(t, Throttling{Periods: 10, Throttled: 4, Time: 2 * time.Millisecond}, readThrottling("0::/pod/a", mounts))
+	assert.Equal(t, Throttling{Periods: 3, Throttled: 2, Time: time.Microsecond}, readThrottling("2:cpu:/v1", mounts))
+	assert.Zero(t, readThrottling("0::/", mounts))
 }

@@ -8,3 +8,5 @@ func AllowedCPUs() CPUSet { return allCPUs() }
 func cgroupQuotas() []Quota { return nil }
 
 func schedulingGroup() string { return "" }
+
+func cgroupThrottling() Throttling { return Throttling{} }
