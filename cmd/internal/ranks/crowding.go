@@ -19,8 +19,8 @@ const (
 	// maxStartupTime is how long a rank can delay the start of another. A rank that is busy for longer
 	// is doing work of its own before it joins, or the host is busy with other programs.
 	maxStartupTime = time.Second
-	// throttleInterval is how often the Supervisor looks at the rank that it is waiting for.
-	throttleInterval = 5 * time.Millisecond
+	// ThrottleInterval is how often to call Local.MayStart while it returns false.
+	ThrottleInterval = 5 * time.Millisecond
 	// slackPerRank, times the ranks per CPU, is the timer slack of a rank. That is much less than the
 	// rank waits for a CPU anyway.
 	slackPerRank = 100 * time.Microsecond
@@ -29,16 +29,17 @@ const (
 // crowdSize returns the number of ranks above which a job is crowded.
 func crowdSize() int { return crowdedRanksPerCPU * runtime.NumCPU() }
 
-func (c *Supervisor) isCrowded() bool { return c.Ranks > crowdSize() }
+func (l *Local) isCrowded() bool { return l.Ranks > crowdSize() }
 
-func (c *Supervisor) ranksPerCPU() int { return c.Ranks / runtime.NumCPU() }
+func (l *Local) ranksPerCPU() int { return l.Ranks / runtime.NumCPU() }
 
-// mayStart reports whether one of the initial ranks may start now. Hundreds of ranks that start at once
+// MayStart reports whether the next of the initial ranks may start now. Hundreds of ranks that start at once
 // would delay each other long enough to trigger failure detection. So each waits for the one that is
 // crowdSize ranks ahead of it. Other programs on the host do not count.
-func (c *Supervisor) mayStart(rank int) bool {
-	ahead := rank - crowdSize()
-	return ahead < 0 || !c.processes[ahead].isStarting()
+func (l *Local) MayStart() bool {
+	next := len(l.started)
+	ahead := next - crowdSize()
+	return ahead < 0 || next >= l.Ranks || !l.started[ahead].isStarting()
 }
 
 // isStarting reports whether the process is still on its way to Join. No rank leaves the first Join before all
@@ -51,16 +52,16 @@ func (p *process) isStarting() bool {
 //
 // While a goroutine waits for a CPU, the Go runtime's monitor thread wakes up every 20 µs. With hundreds of
 // such processes, that would take a quarter of the host's CPU time.
-func (c *Supervisor) relaxTimers() {
-	if c.isCrowded() {
-		setTimerSlack(time.Duration(c.ranksPerCPU()) * slackPerRank)
+func (l *Local) relaxTimers() {
+	if l.isCrowded() {
+		setTimerSlack(time.Duration(l.ranksPerCPU()) * slackPerRank)
 	}
 }
 
 // limitThreads sets GOMAXPROCS=1 for cmd, unless the user has set it. A rank never gets a second CPU, but
 // its runtime would keep waking threads that look for work.
-func (c *Supervisor) limitThreads(cmd *exec.Cmd) {
-	if !c.isCrowded() {
+func (l *Local) limitThreads(cmd *exec.Cmd) {
+	if !l.isCrowded() {
 		return
 	}
 
@@ -74,13 +75,13 @@ func (c *Supervisor) limitThreads(cmd *exec.Cmd) {
 
 // lowerPriority keeps the ranks from starving this process, which serves their rendezvous store. Three more
 // levels of niceness halve a process's weight, so the weight of all ranks together stays about the same.
-func (c *Supervisor) lowerPriority(pid int) {
-	if !c.isCrowded() {
+func (l *Local) lowerPriority(pid int) {
+	if !l.isCrowded() {
 		return
 	}
 
 	const initial, perDoubling, highest = 7, 3, 19
-	doublings := bits.Len(uint(c.ranksPerCPU()/crowdedRanksPerCPU)) - 1
+	doublings := bits.Len(uint(l.ranksPerCPU()/crowdedRanksPerCPU)) - 1
 	niceness := min(initial+perDoubling*doublings, highest)
 
 	// Given a process instead of its group, Linux would change only the main thread.

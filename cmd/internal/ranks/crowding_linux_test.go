@@ -5,6 +5,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -25,16 +26,21 @@ func startShell(t *testing.T, script string) *process {
 func TestThrottleWaitsOnlyForStartingRanks(t *testing.T) {
 	busy := startShell(t, "while :; do :; done")
 	waiting := startShell(t, "exec sleep 1000")
-	c := Supervisor{processes: []*process{busy, waiting}}
-	afterBusy, afterWaiting := crowdSize(), crowdSize()+1
+	// mayStartAfter reports whether a rank may start if ahead is followed by the given number of others.
+	mayStartAfter := func(ahead *process, others int) bool {
+		started := append([]*process{ahead}, slices.Repeat([]*process{busy}, others)...)
+		l := Local{Ranks: 2 * crowdSize(), started: started}
+		return l.MayStart()
+	}
+	crowd := crowdSize() - 1
 
-	assert.True(t, c.mayStart(crowdSize()-1), "a small job is never throttled")
-	require.Eventually(t, func() bool { return !c.mayStart(afterBusy) }, time.Minute, time.Millisecond)
-	require.Eventually(t, func() bool { return c.mayStart(afterWaiting) }, time.Minute, time.Millisecond,
+	assert.True(t, mayStartAfter(busy, crowd-1), "a small job is never throttled")
+	require.Eventually(t, func() bool { return !mayStartAfter(busy, crowd) }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return mayStartAfter(waiting, crowd) }, time.Minute, time.Millisecond,
 		"other busy processes do not count")
 
 	busy.began = time.Now().Add(-maxStartupTime)
-	assert.True(t, c.mayStart(afterBusy), "a rank may compute for long before it joins")
+	assert.True(t, mayStartAfter(busy, crowd), "a rank may compute for long before it joins")
 }
 
 // rankSettings runs a job and returns the GOMAXPROCS and the timer slack of its last rank.

@@ -84,8 +84,11 @@ func (l *LineWriter) redraw() {
 	l.partial = append(l.partial[:0], l.partial[stateStart:]...)
 }
 
-// flush writes any unterminated last line.
-func (l *LineWriter) flush() {
+// Ready implements Output.
+func (l *LineWriter) Ready() <-chan struct{} { return l.printer.drained(maxQueued) }
+
+// Flush writes any unterminated last line.
+func (l *LineWriter) Flush() {
 	if len(l.partial) > 0 {
 		l.print(l.partial)
 		l.partial = nil

@@ -17,8 +17,8 @@ func printed(label string, pieces ...string) (string, []string) {
 		_, _ = l.Write([]byte(piece))
 	}
 
-	l.flush()
-	l.flush()     // must not print the last line again
+	l.Flush()
+	l.Flush()     // must not print the last line again
 	_ = p.Flush() // a bytes.Buffer does not fail
 	return out.String(), l.Last()
 }
@@ -55,7 +55,7 @@ func TestLongLine(t *testing.T) {
 		assert.Less(t, len(l.partial), maxLineLen)
 	}
 
-	l.flush()
+	l.Flush()
 	assert.NoError(t, p.Flush())
 	assert.Equal(t, 100*len(piece), strings.Count(out.String(), "\xff"))
 	assert.LessOrEqual(t, len(l.tail.text), tailBytes)

@@ -22,6 +22,11 @@ type Outcome struct {
 	Stopped   bool           // the Supervisor sent a termination signal
 	Elapsed   time.Duration  // run time
 
+	// Host names the host of a remote process, and is "" for a local one.
+	Host string
+	// Lost is set if the connection to Host has ended before the process. Its Status is then StatusLost.
+	Lost error
+
 	// LastOutput holds the last lines that the process wrote to a LineWriter.
 	LastOutput []string
 
@@ -35,11 +40,17 @@ type Outcome struct {
 	RestartErr error
 }
 
+// StatusLost is the Status of a process whose host was lost. ssh exits with the same if its connection fails.
+const StatusLost = 255
+
 // Failed reports whether the process was killed or exited with a nonzero status.
 func (o *Outcome) Failed() bool { return o.Status != 0 }
 
 // Describe returns a phrase such as "exited with status 1".
 func (o *Outcome) Describe() string {
+	if o.Lost != nil {
+		return fmt.Sprintf("was lost with the host (%v)", o.Lost)
+	}
 	if o.Signal != 0 {
 		return fmt.Sprintf("was killed by signal %d (%v)", int(o.Signal), o.Signal)
 	}
@@ -54,8 +65,9 @@ func (o *Outcome) ExitCode() int {
 	return o.Status
 }
 
-// process is a running rank. It leads a process group that includes its children.
+// process is a Process on this host. It leads a process group that includes its children.
 type process struct {
+	host    *Local
 	rank    int
 	cmd     *exec.Cmd
 	began   time.Time
@@ -63,9 +75,7 @@ type process struct {
 	lines   *LineWriter    // one of the writers of output, or nil
 	copying sync.WaitGroup // the goroutines that read output
 
-	// Only the Supervisor's goroutine uses these.
 	notifyFile string // "" if there is none
-	extra      bool   // a spare, a replacement or an added rank
 
 	exited     context.Context // canceled once the process has been reaped
 	markExited context.CancelFunc
@@ -75,10 +85,11 @@ type process struct {
 	stopped bool // see Outcome.Stopped
 }
 
-// startProcess starts cmd and closes the parent's copies of its ExtraFiles. The calling thread must
+// start starts p.cmd and closes the parent's copies of its ExtraFiles. The calling thread must
 // outlive the process; see SysProcAttr.
-func startProcess(cmd *exec.Cmd, rank int) (*process, error) {
-	p := &process{rank: rank, cmd: cmd, began: time.Now()}
+func (p *process) start() error {
+	cmd := p.cmd
+	p.began = time.Now()
 	p.exited, p.markExited = context.WithCancel(context.Background())
 
 	// A pipe reports its end only after this process has closed its copy of the child's end.
@@ -89,31 +100,31 @@ func startProcess(cmd *exec.Cmd, rank int) (*process, error) {
 		}
 	}()
 
-	// Replace each LineWriter with a pipe. The one that os/exec would create would make Wait block
+	// Replace each Output with a pipe. The one that os/exec would create would make Wait block
 	// until the rank's children have exited too.
 	for _, stream := range []*io.Writer{&cmd.Stdout, &cmd.Stderr} {
-		lines, ok := (*stream).(*LineWriter)
+		output, ok := (*stream).(Output)
 		if !ok {
 			continue // the child writes to the file directly
 		}
 		parentEnd, childEnd, err := os.Pipe()
 		if err != nil {
 			p.closeOutput()
-			return nil, err
+			return err
 		}
 		*stream = childEnd
-		p.lines = lines
+		p.lines, _ = output.(*LineWriter)
 		childFiles = append(childFiles, childEnd)
 		p.output = append(p.output, parentEnd)
-		p.copying.Go(func() { p.copyOutput(lines, parentEnd) })
+		p.copying.Go(func() { p.copyOutput(output, parentEnd) })
 	}
 
 	cmd.SysProcAttr = SysProcAttr()
 	if err := cmd.Start(); err != nil {
 		p.closeOutput()
-		return nil, err
+		return err
 	}
-	return p, nil
+	return nil
 }
 
 func (p *process) closeOutput() {
@@ -130,14 +141,14 @@ const (
 )
 
 // copyOutput copies from a pipe. It waits for a slow reader only while the process is running.
-func (p *process) copyOutput(to *LineWriter, from *os.File) {
-	defer to.flush()
+func (p *process) copyOutput(to Output, from *os.File) {
+	defer to.Flush()
 
 	buf := make([]byte, 32<<10)
 	readAfterExit := 0
 	for readAfterExit < maxOutputAfterExit {
 		select {
-		case <-to.printer.drained(maxQueued):
+		case <-to.Ready():
 		case <-p.exited.Done():
 		}
 
@@ -168,12 +179,18 @@ func readBuffered(pipe *os.File, buf []byte) (int, error) {
 	return n, err
 }
 
-// wait waits for the process to exit, kills the rest of its group and drains its output.
-func (p *process) wait(onReaped func(pid int)) Outcome {
+// Part implements Process.
+func (p *process) Part() notify.State { return notify.Read(p.notifyFile) }
+
+// Wait implements Process. It also kills the rest of the process group.
+func (p *process) Wait() Outcome {
 	o := p.reap()
-	if onReaped != nil {
-		onReaped(o.PID)
+	if p.host.OnReaped != nil {
+		p.host.OnReaped(o.PID)
 	}
+	p.host.Watchdog.Remove(o.PID)
+
+	o.Part = p.Part()
 	p.drainOutput()
 	if p.lines != nil {
 		o.LastOutput = p.lines.Last()
@@ -215,15 +232,15 @@ func (p *process) drainOutput() {
 	p.closeOutput()
 }
 
-// forward sends s to the process group.
-func (p *process) forward(s syscall.Signal) {
+// Forward implements Process.
+func (p *process) Forward(s syscall.Signal) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.signal(s)
 }
 
-// stop is like forward but marks the process as stopped by the Supervisor.
-func (p *process) stop(s syscall.Signal) {
+// Stop implements Process.
+func (p *process) Stop(s syscall.Signal) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.stopped = true

@@ -1,4 +1,4 @@
 package ranks
 
-// Max is the largest number of ranks that a command launches on one host.
+// Max is the largest number of ranks that a command launches.
 const Max = 1024

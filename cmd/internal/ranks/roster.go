@@ -1,12 +1,7 @@
 package ranks
 
 import (
-	"fmt"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
-	"strconv"
 
 	"github.com/ringo-ccl/ringo/internal/control/notify"
 )
@@ -14,41 +9,12 @@ import (
 // A roster follows the part that each process has in a job that can lose and gain ranks. See package
 // notify. The zero roster learns nothing, as with a program that does not use the library.
 type roster struct {
-	dir   string // holds one file per process
-	files int    // number of file names that were assigned
-
 	successes map[notify.Group]int // number of members that have exited with 0, by their last group
 	completed bool                 // all members of some group have
 	lost      []int                // the ranks that had failed before that group; a frozen one never exits
 	// incomplete is set once a process that has called Join has exited without a replacement. The first
 	// Join waits for all ranks, so the processes that remain cannot start the job again.
 	incomplete bool
-}
-
-// open creates the directory for the files.
-func (r *roster) open() error {
-	dir, err := os.MkdirTemp("", "ringo-run-")
-	if err != nil {
-		return fmt.Errorf("%w; set TMPDIR to a writable directory", err)
-	}
-	r.dir = dir
-	r.successes = map[notify.Group]int{}
-	return nil
-}
-
-func (r *roster) close() {
-	_ = os.RemoveAll(r.dir) // at worst, a few small files remain
-}
-
-// assignFile adds a new file to the environment of cmd and returns its path, or "" if r is not open.
-func (r *roster) assignFile(cmd *exec.Cmd) string {
-	if r.dir == "" {
-		return ""
-	}
-	r.files++
-	path := filepath.Join(r.dir, strconv.Itoa(r.files))
-	cmd.Env = append(cmd.Environ(), notify.Variable+"="+path)
-	return path
 }
 
 // needs reports whether a process of rank that has the given part counts for the job. It does not if a
@@ -64,6 +30,9 @@ func (r *roster) recordFinal(o Outcome) {
 	}
 
 	if o.Part.IsMember() && !o.Failed() {
+		if r.successes == nil {
+			r.successes = map[notify.Group]int{}
+		}
 		group := o.Part.Group
 		r.successes[group]++
 		if r.successes[group] == group.Size {

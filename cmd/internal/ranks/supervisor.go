@@ -1,4 +1,4 @@
-// Package ranks launches and supervises the local processes of a job, one per rank.
+// Package ranks launches and supervises the processes of a job, one per rank.
 package ranks
 
 import (
@@ -8,11 +8,8 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
-	"runtime"
 	"syscall"
 	"time"
-
-	"github.com/ringo-ccl/ringo/internal/control/notify"
 )
 
 // Supervisor starts, restarts and terminates the processes of a job.
@@ -47,6 +44,8 @@ type Supervisor struct {
 	// Command returns the command for each start or restart of a rank. Stdout and Stderr may be
 	// LineWriters. The Supervisor closes ExtraFiles after starting the process.
 	Command func(rank int) (*exec.Cmd, error)
+	// Remote, if non-nil, returns the host of a rank, or nil for this one.
+	Remote func(rank int) Host
 	// Restarts is the total number of restarts allowed.
 	Restarts int
 	// KeepGoing keeps the other ranks running after a failure without a restart.
@@ -54,20 +53,23 @@ type Supervisor struct {
 	// FailureGrace and SignalGrace are the times allowed for ranks to exit after a failure and
 	// after a signal, respectively.
 	FailureGrace, SignalGrace time.Duration
-	// OnReaped, if non-nil, is called from another goroutine as soon as a process has exited.
+	// OnReaped, if non-nil, is called from another goroutine as soon as a local process has exited.
 	OnReaped func(pid int)
 	// OnExit, if non-nil, is called for each process that exits. Returning false kills all ranks.
 	OnExit func(o Outcome, restarted bool) bool
-	// Watchdog, if non-nil, kills the ranks if this process is killed.
+	// Watchdog, if non-nil, kills the local ranks if this process is killed.
 	Watchdog *Watchdog
 
 	state    jobState
 	deadline time.Time // end of the grace period; zero unless the state is finishing, failing or terminating
 
-	processes []*process   // by rank; nil unless the rank is running
-	alive     int          // number of running processes
-	exits     chan Outcome // receives the outcome of each process from the goroutine that waits for it
-	outcomes  []Outcome    // by rank
+	local        Local
+	reportsParts bool // the job can lose or gain ranks
+
+	processes []*supervised // by rank; nil unless the rank is running
+	alive     int           // number of running processes
+	exits     chan Outcome  // receives the outcome of each process from the goroutine that waits for it
+	outcomes  []Outcome     // by rank
 	roster    roster
 	failed    bool // the job has entered the state failing
 	finished  bool // the job has entered the state finishing, and has not resumed
@@ -75,6 +77,12 @@ type Supervisor struct {
 	canceled      <-chan struct{} // Done of Run's context; nil once the cancellation has been handled
 	firstSignal   syscall.Signal  // the first termination signal that this process received, or 0
 	firstSignalAt time.Time
+}
+
+// supervised is a running process of the job.
+type supervised struct {
+	Process
+	extra bool // a spare, a replacement or an added rank
 }
 
 // jobState is a state in the diagram of [Supervisor].
@@ -114,28 +122,28 @@ const killGrace = 2 * time.Second
 // the last members have just admitted reports that.
 const finishGrace = time.Second
 
+// recheckInterval is how often the Supervisor checks whether the job is over, besides after each exit. The
+// part of a remote process may arrive after the exits of those that have finished without it.
+const recheckInterval = time.Second
+
 // Run starts the ranks and waits for them. For each rank, it returns the outcome of the last process that
 // was not unused, or a successful one if all were. It forwards signals to the ranks and treats cancellation
 // of ctx as SIGTERM. A second termination signal kills the ranks. Run returns an error only if the
 // initial ranks cannot be started.
 func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outcome, error) {
-	// Pdeathsig fires when the thread that started a rank exits, so keep this thread alive. It stays
-	// locked after Run returns.
-	runtime.LockOSThread()
-	c.relaxTimers()
+	c.local = Local{OnReaped: c.OnReaped, Watchdog: c.Watchdog}
+	defer c.local.Close()
+	for rank := range c.Ranks {
+		if c.isLocal(rank) {
+			c.local.Ranks++
+		}
+	}
 
-	c.processes = make([]*process, c.Ranks)
+	c.processes = make([]*supervised, c.Ranks)
 	c.exits = make(chan Outcome, c.Ranks)
 	c.outcomes = make([]Outcome, c.Ranks)
 	c.canceled = ctx.Done()
-
-	membersCanChange := c.Restarts > 0 || c.KeepGoing || c.MaxRanks > c.Ranks
-	if membersCanChange {
-		if err := c.roster.open(); err != nil {
-			return nil, err
-		}
-		defer c.roster.close()
-	}
+	c.reportsParts = c.Restarts > 0 || c.KeepGoing || c.MaxRanks > c.Ranks
 
 	if err := c.startAll(signals); err != nil {
 		c.killAndWait()
@@ -154,8 +162,8 @@ func (c *Supervisor) Completed() bool { return c.roster.completed && !c.failed }
 func (c *Supervisor) startAll(signals <-chan os.Signal) error {
 	for rank := range c.Ranks {
 		c.pollSignals(signals)
-		for c.state == running && !c.mayStart(rank) {
-			time.Sleep(throttleInterval)
+		for c.state == running && c.isLocal(rank) && !c.local.MayStart() {
+			time.Sleep(ThrottleInterval)
 			c.pollSignals(signals)
 		}
 
@@ -184,6 +192,9 @@ func (c *Supervisor) pollSignals(signals <-chan os.Signal) {
 // supervise handles exits, signals and the ends of grace periods until no process is left.
 func (c *Supervisor) supervise(signals <-chan os.Signal) {
 	graceTimer := time.NewTimer(0)
+	recheck := time.NewTicker(recheckInterval)
+	defer recheck.Stop()
+
 	for c.alive > 0 {
 		// The previous event may have set, moved or cleared the deadline.
 		graceTimer.Stop()
@@ -200,12 +211,18 @@ func (c *Supervisor) supervise(signals <-chan os.Signal) {
 			c.handleCancellation()
 		case <-graceTimer.C:
 			c.handleDeadline()
+		case <-recheck.C:
+			if c.roster.incomplete {
+				c.finishIfOver()
+			}
 		}
 	}
 }
 
 // isSpare reports whether rank was launched as a spare.
 func (c *Supervisor) isSpare(rank int) bool { return rank >= c.Ranks-c.Spares && rank < c.Ranks }
+
+func (c *Supervisor) isLocal(rank int) bool { return c.Remote == nil || c.Remote(rank) == nil }
 
 // start starts a process for rank, and a goroutine that sends its outcome to c.exits. extra is false for
 // the processes that form the first group.
@@ -214,25 +231,18 @@ func (c *Supervisor) start(rank int, extra bool) error {
 	if err != nil {
 		return err
 	}
-	c.limitThreads(cmd)
-	notifyFile := c.roster.assignFile(cmd)
-	p, err := startProcess(cmd, rank)
+	var host Host = &c.local
+	if !c.isLocal(rank) {
+		host = c.Remote(rank)
+	}
+	p, err := host.Start(rank, cmd, c.reportsParts)
 	if err != nil {
 		return err
 	}
-	p.notifyFile = notifyFile
-	p.extra = extra
 
-	c.processes[rank] = p
+	c.processes[rank] = &supervised{Process: p, extra: extra}
 	c.alive++
-	c.lowerPriority(cmd.Process.Pid)
-	c.Watchdog.add(cmd.Process.Pid)
-
-	go func() {
-		o := p.wait(c.OnReaped)
-		c.Watchdog.remove(o.PID)
-		c.exits <- o
-	}()
+	go func() { c.exits <- p.Wait() }()
 	return nil
 }
 
@@ -262,7 +272,7 @@ func (c *Supervisor) isOver() bool {
 		if p == nil {
 			continue
 		}
-		part := notify.Read(p.notifyFile)
+		part := p.Part()
 		isExpected := !p.extra && !part.IsMember()
 		if isExpected || c.roster.needs(rank, part) {
 			return false
@@ -297,11 +307,9 @@ func (c *Supervisor) Flush(p *Printer, signals <-chan os.Signal) error {
 
 // handleExit records o. It restarts the rank or starts a grace period, as o and the settings require.
 func (c *Supervisor) handleExit(o Outcome) {
-	p := c.processes[o.Rank]
 	c.processes[o.Rank] = nil
 	c.alive--
 
-	o.Part = notify.Read(p.notifyFile)
 	o.Unused = o.Part.Finished || (c.finished && !c.roster.needs(o.Rank, o.Part))
 	if !o.Unused {
 		c.outcomes[o.Rank] = o
@@ -312,11 +320,12 @@ func (c *Supervisor) handleExit(o Outcome) {
 	needsReplacement := o.Failed() && !o.Unused && c.state == running && !tooLate
 	restarted := false
 	if needsReplacement && c.Restarts > 0 {
-		c.Restarts--
 		o.RestartErr = c.start(o.Rank, true)
 		restarted = o.RestartErr == nil // otherwise o stands as a failure without a restart
 	}
-	if !restarted {
+	if restarted {
+		c.Restarts--
+	} else {
 		c.roster.recordFinal(o)
 	}
 
@@ -327,13 +336,17 @@ func (c *Supervisor) handleExit(o Outcome) {
 		}
 	}
 
-	switch {
-	case c.state != running:
-	case needsReplacement && !restarted && !c.KeepGoing:
+	if needsReplacement && !restarted && !c.KeepGoing && c.state == running {
 		c.state = failing
 		c.deadline = time.Now().Add(c.FailureGrace)
 		c.failed = true
-	case c.isOver():
+	}
+	c.finishIfOver()
+}
+
+// finishIfOver moves a running job to the state finishing if only extra processes remain.
+func (c *Supervisor) finishIfOver() {
+	if c.state == running && c.isOver() {
 		c.state = finishing
 		c.deadline = time.Now().Add(finishGrace)
 		c.finished = true
@@ -344,7 +357,7 @@ func (c *Supervisor) handleExit(o Outcome) {
 func (c *Supervisor) handleSignal(s syscall.Signal) {
 	switch s {
 	case syscall.SIGTSTP: // Ctrl-Z: suspend the ranks, then this process
-		c.eachProcess(func(p *process) { p.forward(syscall.SIGSTOP) })
+		c.eachProcess(func(p Process) { p.Forward(syscall.SIGSTOP) })
 		_ = syscall.Kill(os.Getpid(), syscall.SIGSTOP)
 	case AddSignal:
 		rank := len(c.processes)
@@ -353,7 +366,7 @@ func (c *Supervisor) handleSignal(s syscall.Signal) {
 	case syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP:
 		c.handleTerminationSignal(s)
 	default:
-		c.eachProcess(func(p *process) { p.forward(s) })
+		c.eachProcess(func(p Process) { p.Forward(s) })
 	}
 }
 
@@ -396,13 +409,13 @@ func (c *Supervisor) handleDeadline() {
 func (c *Supervisor) terminate(s syscall.Signal, grace time.Duration) {
 	c.state = terminating
 	c.deadline = time.Now().Add(grace)
-	c.eachProcess(func(p *process) { p.stop(s) })
+	c.eachProcess(func(p Process) { p.Stop(s) })
 }
 
 func (c *Supervisor) kill() {
 	c.state = killed
 	c.deadline = time.Time{}
-	c.eachProcess(func(p *process) { p.stop(syscall.SIGKILL) })
+	c.eachProcess(func(p Process) { p.Stop(syscall.SIGKILL) })
 }
 
 // killAndWait kills the ranks and discards their outcomes.
@@ -414,7 +427,7 @@ func (c *Supervisor) killAndWait() {
 	}
 }
 
-func (c *Supervisor) eachProcess(do func(*process)) {
+func (c *Supervisor) eachProcess(do func(Process)) {
 	for _, p := range c.processes {
 		if p != nil {
 			do(p)

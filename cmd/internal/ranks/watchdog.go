@@ -51,15 +51,16 @@ func (w *Watchdog) Close() error {
 	return w.cmd.Wait()
 }
 
-// add and remove update the watchdog's set of process groups. Write errors mean that the watchdog
+// Add makes w, which may be nil, responsible for a process group. Write errors mean that the watchdog
 // is gone and are ignored.
-func (w *Watchdog) add(group int) {
+func (w *Watchdog) Add(group int) {
 	if w != nil {
 		_, _ = fmt.Fprintf(w.to, "+%d\n", group)
 	}
 }
 
-func (w *Watchdog) remove(group int) {
+// Remove undoes Add, once the leader of the group has exited.
+func (w *Watchdog) Remove(group int) {
 	if w != nil {
 		_, _ = fmt.Fprintf(w.to, "-%d\n", group)
 	}

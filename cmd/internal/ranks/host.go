@@ -1,0 +1,106 @@
+package ranks
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strconv"
+	"syscall"
+
+	"github.com/ringo-ccl/ringo/internal/control/notify"
+)
+
+// A Host starts the processes of ranks on one machine.
+type Host interface {
+	// Start starts cmd as rank. If reportsPart is set, the process gets a file in which to report its
+	// part in the job; see package notify.
+	Start(rank int, cmd *exec.Cmd, reportsPart bool) (Process, error)
+}
+
+// A Process is a running rank. Signals also reach its children. It is safe for concurrent use.
+type Process interface {
+	// Forward sends s, unless the process has exited.
+	Forward(s syscall.Signal)
+	// Stop is like Forward, but also sets Outcome.Stopped.
+	Stop(s syscall.Signal)
+	// Part returns the last state that the process has reported.
+	Part() notify.State
+	// Wait waits until the process has exited and its output has been passed on. It must be called once.
+	Wait() Outcome
+}
+
+// An Output receives one output stream of a rank. Its Write method must neither block nor fail.
+type Output interface {
+	io.Writer
+	// Ready returns a channel from which to receive before each Write while the rank is running. That
+	// makes the rank wait for a slow reader.
+	Ready() <-chan struct{}
+	// Flush is called at the end of the stream.
+	Flush()
+}
+
+// Local is the Host on which this process runs. All its methods must be called by one goroutine, which
+// must outlive the processes.
+type Local struct {
+	// Ranks is the initial number of ranks on this host.
+	Ranks int
+	// OnReaped, if non-nil, is called from another goroutine as soon as a process has exited.
+	OnReaped func(pid int)
+	// Watchdog, if non-nil, kills the ranks if this process is killed.
+	Watchdog *Watchdog
+	// TempDir is where the processes report their parts. The default is os.TempDir.
+	TempDir string
+
+	started   []*process // in the order of their starts
+	notifyDir string     // holds one file per process; "" until the first is needed
+}
+
+// Start implements Host. cmd.Stdout and cmd.Stderr may be Outputs. Start closes cmd.ExtraFiles.
+func (l *Local) Start(rank int, cmd *exec.Cmd, reportsPart bool) (Process, error) {
+	if len(l.started) == 0 {
+		// Pdeathsig fires when the thread that started a rank exits, so this one stays locked for good.
+		runtime.LockOSThread()
+		l.relaxTimers()
+	}
+	l.limitThreads(cmd)
+
+	p := &process{host: l, rank: rank, cmd: cmd}
+	if reportsPart {
+		path, err := l.nextNotifyFile()
+		if err != nil {
+			return nil, err
+		}
+		p.notifyFile = path
+		cmd.Env = append(cmd.Environ(), notify.Variable+"="+path)
+	}
+	if err := p.start(); err != nil {
+		return nil, err
+	}
+
+	l.started = append(l.started, p)
+	l.lowerPriority(cmd.Process.Pid)
+	l.Watchdog.Add(cmd.Process.Pid)
+	return p, nil
+}
+
+// nextNotifyFile returns the path of the file for the next process.
+func (l *Local) nextNotifyFile() (string, error) {
+	if l.notifyDir == "" {
+		dir, err := os.MkdirTemp(l.TempDir, "ringo-run-")
+		if err != nil {
+			return "", fmt.Errorf("%w; set TMPDIR to a writable directory", err)
+		}
+		l.notifyDir = dir
+	}
+	return filepath.Join(l.notifyDir, strconv.Itoa(len(l.started))), nil
+}
+
+// Close removes the temporary files. All processes must have exited.
+func (l *Local) Close() {
+	if l.notifyDir != "" {
+		_ = os.RemoveAll(l.notifyDir) // at worst, a few small files remain
+	}
+}
