@@ -16,6 +16,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
+	"github.com/ringo-ccl/ringo/cmd/ringo/internal/remote"
 )
 
 // Text shared by the help output and the man page.
@@ -25,6 +26,7 @@ const (
 To measure collectives, use arbench. To simulate schedulers, use ringsim.`
 
 	examples = `ringo run -np 4 --restarts 3 ./train        # 4 ranks on this host
+ringo run --hosts a,b,c ./train             # a rank on each of 3 hosts
 ringo status --watch                        # why a job is slow or stuck
 srun -N 4 --ntasks-per-node 8 ringo doctor  # check a cluster`
 
@@ -37,6 +39,9 @@ ringo run exits with the status of the rank that caused the job to fail.`
 func main() {
 	if ranks.RunWatchdog() {
 		return
+	}
+	if remote.IsAgent() {
+		os.Exit(cli.Finish("ringo", remote.RunAgent()))
 	}
 	slog.SetDefault(slog.New(slog.NewTextHandler(os.Stderr, nil)))
 

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"net"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -20,17 +19,27 @@ import (
 	"golang.org/x/term"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/cmd/internal/jobstore"
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
+	"github.com/ringo-ccl/ringo/cmd/ringo/internal/remote"
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 )
 
-const runHelp = `Launch PROGRAM as -np ranks on this host and supervise them.
+const runHelp = `Launch PROGRAM as -np ranks and supervise them.
 
 Each rank receives RINGO_RANK, RINGO_WORLD_SIZE and the other variables that
 allreduce.Join reads, as well as those set by torchrun. ringo hosts the
 rendezvous store, so any rank can be replaced, including rank 0. If RINGO_STORE
 is a ringo:// or etcd:// address, the ranks use that store instead.
+
+The ranks run on this host, or fill the slots of --hosts or --hostfile in order.
+-np then defaults to all slots that --spares leaves. Other hosts need only ssh
+access without a prompt, and this host's system and architecture. They get a
+copy of PROGRAM if it is a path or a Go program, and search their PATH for it
+otherwise. Remote ranks receive the RINGO_* variables and those of -x, and run
+in the same directory, or else in the home directory. They are killed when the
+connection ends or stalls for twice RINGO_PEER_TIMEOUT. A lost host is not used
+again, so the job survives it only with --spares or --keep-going. On a cluster,
+use Slurm or Kubernetes instead.
 
 Signals are forwarded to the ranks; a second termination signal kills them. If a
 rank fails, the others have the --grace period to exit. With --restarts they
@@ -45,10 +54,14 @@ is left, ringo stops the spares and replacements, and ignores their status.
 
 Rank 0 inherits standard input unless it is a terminal. The exit status is 0 if
 no failure has ended the job and all members of its last group exit with 0.
-Otherwise it is that of the root cause, or 128+N if it was killed by signal N.
-The root cause is the first failure from which the job did not recover. If that
-rank exited by itself, a later SIGKILL from outside, such as an out-of-memory
-kill, takes its place.`
+Otherwise it is that of the root cause, 128+N if it was killed by signal N, or
+255 if its host was lost. The root cause is the first failure from which the job
+did not recover. If that rank exited by itself, a later SIGKILL from outside,
+such as an out-of-memory kill, or the loss of a host takes its place.`
+
+const runExamples = `ringo run -np 4 ./train -lr 0.1
+ringo run -np 4 --spares 1 --restarts 3 -- ./train
+ringo run --hosts a:4,b:4,c:4 --spares 4 -x CUDA_VISIBLE_DEVICES ./train`
 
 // runOptions holds the flags of "ringo run".
 type runOptions struct {
@@ -58,29 +71,25 @@ type runOptions struct {
 	grace           time.Duration
 	keepGoing       bool
 	label           bool
+	hostOptions
 }
 
 // runCommand returns the "run" subcommand. args is the original command line, from which the
 // program's arguments are taken so that cli.NormalizeDashes does not alter them.
 func runCommand(args []string) *cobra.Command {
-	o := &runOptions{ranks: 4, grace: 10 * time.Second, label: true}
+	o := &runOptions{ranks: 4, grace: 10 * time.Second, label: true, hostOptions: hostOptions{ssh: "ssh"}}
 	c := &cobra.Command{
 		Use:                   "run [flags] [--] PROGRAM [ARGUMENT…]",
 		DisableFlagsInUseLine: true,
 		SuggestFor:            []string{"exec", "launch"},
-		Short:                 "launch a program as multiple local ranks",
+		Short:                 "launch a program as multiple ranks, here or over ssh",
 		Long:                  runHelp,
-		Example:               "ringo run -np 4 ./train -lr 0.1\nringo run -np 4 --spares 1 --restarts 3 -- ./train",
+		Example:               runExamples,
 		Args: func(c *cobra.Command, program []string) error {
 			if len(program) == 0 {
 				return cli.Usagef("missing program, as in: ringo run -np 4 ./train")
 			}
-			if !c.Flags().Changed("spares") {
-				if err := o.readSparesVariable(); err != nil {
-					return err
-				}
-			}
-			return o.validate()
+			return o.complete(c.Flags().Changed)
 		},
 		RunE: func(_ *cobra.Command, normalized []string) error {
 			program := args[len(args)-len(normalized):]
@@ -108,7 +117,45 @@ func runCommand(args []string) *cobra.Command {
 		cli.Into(&o.grace, cli.Duration), cli.NoCompletion)
 	f.Add("", "label", "", "true", "prefix output lines with the rank; disable with --label=false",
 		cli.Into(&o.label, strconv.ParseBool), cli.NoCompletion)
+
+	f.Group = "Hosts"
+	o.hostOptions.addFlags(f)
 	return c
+}
+
+// complete applies the defaults that depend on other flags or on the environment, and checks the result.
+// isSet reports whether the command line has a flag.
+func (o *runOptions) complete(isSet func(flag string) bool) error {
+	switch {
+	case isSet("hosts") && isSet("hostfile"):
+		return cli.Usagef("--hosts cannot be combined with --hostfile")
+	case isSet("ssh") && o.layout == nil:
+		return cli.Usagef("--ssh needs --hosts or --hostfile")
+	case strings.TrimSpace(o.ssh) == "":
+		return cli.Usagef(`--ssh: want a command, such as "ssh -p 2222"`)
+	}
+
+	slots := o.layout.Slots()
+	if o.layout != nil && !isSet("np") {
+		o.ranks = max(slots-max(o.spares, 0), 1)
+	}
+	if !isSet("spares") {
+		if err := o.readSparesVariable(); err != nil {
+			return err
+		}
+	}
+	if err := o.validate(); err != nil {
+		return err
+	}
+
+	needed := o.highestRank() + 1
+	if o.layout == nil {
+		o.layout = remote.Layout{{Name: "localhost", Slots: needed}}
+	} else if slots < needed {
+		return cli.Usagef("the job needs %d slots, but the hosts have %d; give a host more with HOST:N or slots=N", needed, slots)
+	}
+	o.layout = o.layout.Prefix(needed)
+	return nil
 }
 
 // readSparesVariable applies RINGO_SPARES, which counts the spares among the launched processes.
@@ -163,7 +210,8 @@ const (
 
 // run launches program and returns the exit status.
 func (o *runOptions) run(program []string) int {
-	if _, err := exec.LookPath(program[0]); err != nil {
+	needsLocalFile := slices.ContainsFunc(o.layout, remote.Entry.IsLocal) || remote.IsCopied(program[0])
+	if _, err := exec.LookPath(program[0]); err != nil && needsLocalFile {
 		fmt.Fprintf(os.Stderr, "ringo: %v\n", err)
 		if errors.Is(err, fs.ErrPermission) {
 			return exitNotExecutable
@@ -171,29 +219,24 @@ func (o *runOptions) run(program []string) int {
 		return exitNotFound
 	}
 
-	store, err := jobstore.Open("ringo")
-	if err != nil {
-		return cli.Finish("ringo", err)
-	}
-	defer store.Close()
 	watchdog, err := ranks.StartWatchdog()
 	if err != nil {
 		return cli.Finish("ringo", err)
 	}
 	defer watchdog.Close()
-	masterPort, err := findMasterPort()
+	cluster, err := o.openCluster(program[0], watchdog)
 	if err != nil {
-		return cli.Finish("ringo", err)
+		for line := range strings.SplitSeq(err.Error(), "\n") { // one for each host
+			fmt.Fprintf(os.Stderr, "ringo: %s\n", line)
+		}
+		return cli.StatusOf(err)
 	}
+	defer cluster.close()
 
 	reporter := runReporter{runOptions: o}
 	rankCommand := func(rank int) (*exec.Cmd, error) {
-		size := max(o.processes(), rank+1) // an added rank is the last of a larger group
 		cmd := exec.Command(program[0], program[1:]...)
-		cmd.Env = slices.Concat(os.Environ(), store.Environment(rank, size), torchrunVariables(rank, size, masterPort))
-		if o.spares > 0 || os.Getenv("RINGO_SPARES") != "" {
-			cmd.Env = append(cmd.Env, "RINGO_SPARES="+strconv.Itoa(o.spares))
-		}
+		cmd.Env = cluster.environment(rank)
 		if rank == 0 && !term.IsTerminal(int(os.Stdin.Fd())) {
 			cmd.Stdin = os.Stdin
 		}
@@ -211,34 +254,11 @@ func (o *runOptions) run(program []string) int {
 		SignalGrace:  o.grace,
 		Watchdog:     watchdog,
 		Command:      rankCommand,
+		Remote:       cluster.remoteHost,
 		OnAdd:        reporter.onAdd,
-		OnReaped:     store.ProcessExited,
+		OnReaped:     cluster.store.ProcessExited,
 		OnExit:       reporter.onExit,
 	})
-}
-
-// findMasterPort returns a free port for PyTorch's own store.
-func findMasterPort() (string, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return "", fmt.Errorf("find a port for MASTER_PORT: %w", err)
-	}
-	defer l.Close()
-	_, port, _ := net.SplitHostPort(l.Addr().String()) // cannot fail for a TCP address
-	return port, nil
-}
-
-// torchrunVariables returns torchrun's environment for a rank. Programs that also use
-// torch.distributed need it.
-func torchrunVariables(rank, size int, masterPort string) []string {
-	return []string{
-		"RANK=" + strconv.Itoa(rank),
-		"WORLD_SIZE=" + strconv.Itoa(size),
-		"LOCAL_RANK=" + strconv.Itoa(rank),
-		"LOCAL_WORLD_SIZE=" + strconv.Itoa(size),
-		"MASTER_ADDR=127.0.0.1",
-		"MASTER_PORT=" + masterPort,
-	}
 }
 
 // runReporter labels the output of ranks launched by "ringo run" and reports their failures.
@@ -373,6 +393,9 @@ func (r *runReporter) reportFailure(o ranks.Outcome, restarting bool) {
 	if o.RestartErr != nil {
 		r.logf("cannot restart rank %d: %v", o.Rank, o.RestartErr)
 	}
+	if o.Lost != nil && !r.toleratesFailures() && !r.singleRank() {
+		r.logf("a job survives the loss of a host only with --spares or --keep-going")
+	}
 }
 
 // findRootCause returns the failure that explains the given final outcomes, or nil if there is none.
@@ -396,11 +419,16 @@ func (f *failure) supersedes(earlier *failure) bool {
 		return generation > earlierGeneration
 	}
 
-	// Unlike an exit status, SIGKILL cannot result from another rank's failure.
-	return f.Signal == syscall.SIGKILL && earlier.Signal == 0
+	// Unlike an exit status, SIGKILL or the loss of a host cannot result from another rank's failure.
+	isExternal := f.Signal == syscall.SIGKILL || f.Lost != nil
+	earlierExited := earlier.Signal == 0 && earlier.Lost == nil
+	return isExternal && earlierExited
 }
 
 func describeExit(o ranks.Outcome) string {
+	if o.Host != "" {
+		return fmt.Sprintf("rank %d (pid %d on %s) %s", o.Rank, o.PID, o.Host, o.Describe())
+	}
 	return fmt.Sprintf("rank %d (pid %d) %s", o.Rank, o.PID, o.Describe())
 }
 
@@ -457,7 +485,11 @@ func (r *runReporter) reportOtherFailures(outcomes []ranks.Outcome) {
 	}
 
 	for _, reason := range reasons {
-		r.logf("%s %s", ranklist.Phrase(ranksByReason[reason]), reason)
+		affected := ranksByReason[reason]
+		if rest, isPassive := strings.CutPrefix(reason, "was "); isPassive && len(affected) > 1 {
+			reason = "were " + rest
+		}
+		r.logf("%s %s", ranklist.Phrase(affected), reason)
 	}
 }
 

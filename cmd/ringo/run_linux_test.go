@@ -135,7 +135,13 @@ func TestRunTraining(t *testing.T) {
 // ready launches two ranks, waits until both are ready and records the PIDs they print.
 func ready(t *testing.T, scenario string, flags ...string) *cmdtest.Process {
 	t.Helper()
-	r := cmdtest.Start(t, execute(t, scenario, append([]string{"-np", "2"}, flags...)...))
+	return awaitReady(t, execute(t, scenario, append([]string{"-np", "2"}, flags...)...))
+}
+
+// awaitReady is like ready for a command that launches two ranks.
+func awaitReady(t *testing.T, cmd *exec.Cmd) *cmdtest.Process {
+	t.Helper()
+	r := cmdtest.Start(t, cmd)
 
 	for range 2 {
 		line := r.AwaitLine(t, "ready")

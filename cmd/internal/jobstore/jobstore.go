@@ -1,16 +1,23 @@
-// Package jobstore provides the rendezvous store of a job whose ranks a command starts on this host,
-// and the environment with which the ranks find it.
+// Package jobstore provides the rendezvous store of a job whose ranks a command starts, and the
+// environment with which the ranks find it.
 package jobstore
 
 import (
+	"context"
 	"crypto/rand"
 	"fmt"
 	"net"
+	"net/url"
 	"os"
+	"slices"
+	"strconv"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/net/auth"
+	"github.com/ringo-ccl/ringo/internal/net/connlimit"
+	"github.com/ringo-ccl/ringo/internal/net/netif"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -19,11 +26,74 @@ import (
 type Store struct {
 	server    *rendezvous.Server // nil if the store is external
 	variables []string           // common to all ranks
+	addrs     []string           // see Addrs
 }
 
 // Open starts a store in this process, unless RINGO_STORE names a standalone store or etcd. program
 // is the name of the command; it appears in the default job ID and in the ranks' error messages.
-func Open(program string) (*Store, error) {
+// Only this host can reach the new store.
+func Open(program string) (*Store, error) { return open(program, listenOnLoopback) }
+
+// OpenForHosts is like Open for a job with ranks on other hosts. The store follows RINGO_NETWORK and
+// RINGO_PORTS. The content of RINGO_TOKEN_FILE becomes one of the Variables, since only this host may
+// have the file.
+func OpenForHosts(program string) (*Store, error) {
+	s, err := open(program, listenOnNetwork)
+	if err != nil || !s.IsExternal() {
+		return s, err
+	}
+
+	launch, err := launcher.StoreFromEnv(os.Getenv, 0, 1) // only for the token, so any rank will do
+	if err != nil {
+		return nil, cli.Usagef("%w", err)
+	}
+	if len(launch.Token) > 0 {
+		s.setToken(string(launch.Token))
+	}
+	return s, nil
+}
+
+// A listenFunc opens the listener of a store, and returns the IP addresses at which to look for it.
+type listenFunc func() (listener net.Listener, hosts []string, err error)
+
+func listenOnLoopback() (net.Listener, []string, error) {
+	listener, err := net.Listen("tcp", net.JoinHostPort(netif.Loopback, "0"))
+	return listener, []string{netif.Loopback}, err
+}
+
+func listenOnNetwork() (net.Listener, []string, error) {
+	first, last, err := env.Ports()
+	if err != nil {
+		return nil, nil, err
+	}
+
+	network := os.Getenv("RINGO_NETWORK")
+	addrs, err := netif.All()
+	if network != "" {
+		addrs, err = netif.On(network)
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+
+	var hosts []string
+	for _, a := range addrs {
+		if !a.Addr().IsLoopback() && !netif.NeedsZone(a.Addr()) { // zones are host-specific
+			hosts = append(hosts, a.Host())
+		}
+	}
+	hosts = append(hosts, netif.Loopback) // for another user's ranks on this host
+
+	listenOn := hosts
+	if network == "" {
+		listenOn = []string{""} // all interfaces
+	}
+	// The transports of local ranks search the range from the bottom.
+	listener, err := connlimit.Listen(context.Background(), listenOn, last, first)
+	return listener, hosts, err
+}
+
+func open(program string, listen listenFunc) (*Store, error) {
 	address, err := configuredAddress()
 	if err != nil {
 		return nil, err
@@ -37,6 +107,7 @@ func Open(program string) (*Store, error) {
 
 	// A standalone store accepts only the token that it was started with, which the ranks inherit.
 	if address.Standalone {
+		s.addrs = []string{address.HostPort}
 		return s, nil
 	}
 	// In etcd, only the ranks have to agree on the token, so a new one will do if there is none.
@@ -48,7 +119,7 @@ func Open(program string) (*Store, error) {
 	}
 
 	// This store replaces any that a rank would have served, so RINGO_SERVE is cleared below.
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, hosts, err := listen()
 	if err != nil {
 		return nil, fmt.Errorf("start rendezvous store: %w", err)
 	}
@@ -59,7 +130,12 @@ func Open(program string) (*Store, error) {
 		Job:   job,
 		Name:  program,
 	})
-	s.variables = append(s.variables, "RINGO_STORE=ringo://"+s.server.Addr(), "RINGO_SERVE=")
+
+	_, port, _ := net.SplitHostPort(s.server.Addr()) // cannot fail for a TCP address
+	for _, host := range hosts {
+		s.addrs = append(s.addrs, net.JoinHostPort(host, port))
+	}
+	s.variables = append(s.variables, AddressVariable(net.JoinHostPort(netif.Loopback, port)), "RINGO_SERVE=")
 	return s, nil
 }
 
@@ -79,19 +155,24 @@ func configuredAddress() (launcher.Address, error) {
 // generateToken gives the ranks a new token in place of any that they would inherit.
 func (s *Store) generateToken() string {
 	token := auth.NewToken()
-	s.variables = append(s.variables, "RINGO_TOKEN="+token, "RINGO_TOKEN_FILE=")
+	s.setToken(token)
 	return token
 }
 
-// Environment returns the variables that rank needs to join a job of the given size.
-func (s *Store) Environment(rank, size int) []string {
-	return append([]string{
-		fmt.Sprintf("RINGO_RANK=%d", rank),
-		fmt.Sprintf("RINGO_WORLD_SIZE=%d", size),
-		fmt.Sprintf("RINGO_LOCAL_RANK=%d", rank),
-		fmt.Sprintf("RINGO_LOCAL_WORLD_SIZE=%d", size),
-	}, s.variables...)
+func (s *Store) setToken(token string) {
+	s.variables = append(s.variables, "RINGO_TOKEN="+token, "RINGO_TOKEN_FILE=")
 }
+
+// IsExternal reports whether the store runs outside this process.
+func (s *Store) IsExternal() bool { return s.server == nil }
+
+// Addrs returns the addresses of the store as "host:port", of which another host may reach only some. It
+// returns nil for etcd.
+func (s *Store) Addrs() []string { return s.addrs }
+
+// Variables returns the variables that all ranks need in addition to those of their Position. A rank on
+// another host also needs an AddressVariable after them.
+func (s *Store) Variables() []string { return slices.Clone(s.variables) }
 
 // ProcessExited spares the other ranks the wait for a dead rank's lease to expire.
 func (s *Store) ProcessExited(pid int) {
@@ -106,4 +187,26 @@ func (s *Store) Close() error {
 		return nil
 	}
 	return s.server.Close()
+}
+
+// AddressVariable returns the variable that makes a rank use addr, which is one of a Store's Addrs.
+func AddressVariable(addr string) string {
+	address := url.URL{Scheme: "ringo", Host: addr}
+	return "RINGO_STORE=" + address.String()
+}
+
+// Position is the place of a rank in its job and on its host.
+type Position struct {
+	Rank, Size           int
+	LocalRank, LocalSize int
+}
+
+// Variables returns the variables that tell a rank its position.
+func (p Position) Variables() []string {
+	return []string{
+		"RINGO_RANK=" + strconv.Itoa(p.Rank),
+		"RINGO_WORLD_SIZE=" + strconv.Itoa(p.Size),
+		"RINGO_LOCAL_RANK=" + strconv.Itoa(p.LocalRank),
+		"RINGO_LOCAL_WORLD_SIZE=" + strconv.Itoa(p.LocalSize),
+	}
 }

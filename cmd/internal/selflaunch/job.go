@@ -89,7 +89,8 @@ func (j Job) command(rank int, store *jobstore.Store, printer *ranks.Printer) (*
 	}
 
 	cmd := exec.Command(self, j.Args...)
-	cmd.Env = slices.Concat(os.Environ(), store.Environment(rank, j.Ranks))
+	position := jobstore.Position{Rank: rank, Size: j.Ranks, LocalRank: rank, LocalSize: j.Ranks}
+	cmd.Env = slices.Concat(os.Environ(), store.Variables(), position.Variables())
 	cmd.ExtraFiles = []*os.File{childEnd}
 	cmd.Env = append(cmd.Env, reportVariable+"=3") // the descriptor of the first extra file
 

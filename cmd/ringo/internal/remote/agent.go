@@ -1,0 +1,318 @@
+package remote
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"reflect"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
+	"github.com/ringo-ccl/ringo/internal/control/notify"
+)
+
+// agentVariable makes this executable run as an agent. Its value is the heartbeat interval.
+const agentVariable = "_RINGO_AGENT"
+
+// partInterval is how often the agent looks for changes in the parts of its processes. It must be well
+// below the second for which a ranks.Supervisor waits for a process that may have just become a member.
+const partInterval = 200 * time.Millisecond
+
+// statusCannotStart is the status with which a shell reports a program that it cannot execute.
+const statusCannotStart = 126
+
+// IsAgent reports whether Connect has started this process, whose main function must then call RunAgent.
+// It must also call ranks.RunWatchdog.
+func IsAgent() bool { return os.Getenv(agentVariable) != "" }
+
+// An agent runs the processes of one host. One goroutine calls all its methods.
+type agent struct {
+	link     *link
+	messages chan message  // from the launcher; closed at the end of the input
+	silence  chan struct{} // receives whenever the launcher has been silent for too long
+
+	dir     string // private, and removed by the bootstrap script
+	program string // path
+	local   ranks.Local
+
+	children  map[int]*child // those that are running, by their number in messages
+	exits     chan message
+	suspended atomic.Int64 // number of children with suspended set
+}
+
+// A child is a process of an agent.
+type child struct {
+	ranks.Process
+	outputs   map[int]*output // by stream
+	input     chan []byte     // has room for the one message in flight; nil without input
+	part      notify.State    // as last sent
+	suspended bool            // by Ctrl-Z at the launcher
+}
+
+// RunAgent serves the launcher on standard input and output until that ends the connection or is lost.
+func RunAgent() error {
+	interval, err := time.ParseDuration(os.Getenv(agentVariable))
+	if err != nil {
+		return err
+	}
+	os.Unsetenv(agentVariable) // a rank may be ringo too
+
+	// A broken connection must not end the agent before its ranks. They would inherit signal.Ignore.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+	watchdog, err := ranks.StartWatchdog()
+	if err != nil {
+		return err
+	}
+	defer watchdog.Close()
+	dir, err := filepath.Abs(filepath.Dir(os.Args[0]))
+	if err != nil {
+		return err
+	}
+
+	a := &agent{
+		link:     newLink(os.Stdin, os.Stdout),
+		messages: make(chan message),
+		silence:  make(chan struct{}, 1),
+		dir:      dir,
+		local:    ranks.Local{Watchdog: watchdog, TempDir: dir},
+		children: map[int]*child{},
+		exits:    make(chan message),
+	}
+	go a.receive()
+	go a.link.keepAlive(interval, agentPatience, nil, a.onSilence)
+
+	if m, ok := a.next(); ok {
+		a.link.send(message{Kind: kindReport, Report: a.setUp(m.Setup)})
+		a.serve()
+	}
+	return nil
+}
+
+// receive runs in a goroutine of its own, and feeds a.messages.
+func (a *agent) receive() {
+	defer close(a.messages)
+	for {
+		m, err := a.link.receive()
+		if err != nil {
+			return
+		}
+		if m.Kind != kindHeartbeat {
+			a.messages <- m
+		}
+	}
+}
+
+// onSilence runs in the goroutine that sends heartbeats.
+//
+// A launcher that has suspended its ranks is suspended itself, and sends nothing. If the network fails
+// meanwhile, the agent's own heartbeats make the TCP connection of sshd time out.
+func (a *agent) onSilence() {
+	if a.suspended.Load() > 0 {
+		return
+	}
+	select {
+	case a.silence <- struct{}{}:
+	default:
+	}
+}
+
+// next returns the next message during the setup, or false if the launcher is gone.
+func (a *agent) next() (message, bool) {
+	select {
+	case m, ok := <-a.messages:
+		return m, ok
+	case <-a.silence:
+		return message{}, false
+	}
+}
+
+// serve handles messages and exits until the launcher is gone, and then kills the remaining processes.
+func (a *agent) serve() {
+	defer a.killAll()
+	ticker := time.NewTicker(partInterval)
+	defer ticker.Stop()
+
+	for {
+		select {
+		case m, ok := <-a.messages:
+			if !ok {
+				return
+			}
+			a.handle(m)
+		case exit := <-a.exits:
+			a.forget(exit.Process)
+			a.link.send(exit)
+		case <-ticker.C:
+			a.sendParts()
+		case <-a.silence:
+			return
+		}
+	}
+}
+
+func (a *agent) killAll() {
+	for _, c := range a.children {
+		c.Stop(syscall.SIGKILL)
+	}
+	for range len(a.children) {
+		<-a.exits
+	}
+}
+
+func (a *agent) handle(m message) {
+	if m.Kind == kindStart {
+		if err := a.start(m.Process, m.Start); err != nil {
+			text := fmt.Appendf(nil, "ringo: %v\n", err)
+			outcome := &ranks.Outcome{Rank: m.Start.Rank, Status: statusCannotStart}
+			a.link.send(message{Kind: kindData, Process: m.Process, Stream: syscall.Stderr, Data: text})
+			a.link.send(message{Kind: kindExit, Process: m.Process, Outcome: outcome})
+		}
+		return
+	}
+
+	c := a.children[m.Process]
+	if c == nil {
+		return // it has exited
+	}
+	switch m.Kind {
+	case kindForward:
+		if m.Signal == syscall.SIGSTOP || m.Signal == syscall.SIGCONT {
+			a.setSuspended(c, m.Signal == syscall.SIGSTOP)
+		}
+		c.Forward(m.Signal)
+	case kindStop:
+		c.Stop(m.Signal)
+	case kindData:
+		c.input <- m.Data
+	case kindAck:
+		c.outputs[m.Stream].grant()
+	}
+}
+
+func (a *agent) setSuspended(c *child, suspended bool) {
+	switch {
+	case suspended && !c.suspended:
+		a.suspended.Add(1)
+	case !suspended && c.suspended:
+		a.suspended.Add(-1)
+	}
+	c.suspended = suspended
+}
+
+// start starts a process, and a goroutine that sends its exit to a.exits.
+func (a *agent) start(number int, s *start) error {
+	c := &child{outputs: map[int]*output{
+		syscall.Stdout: newOutput(a.link, number, syscall.Stdout),
+		syscall.Stderr: newOutput(a.link, number, syscall.Stderr),
+	}}
+	cmd := &exec.Cmd{
+		Path:   a.program,
+		Args:   s.Args,
+		Env:    append(os.Environ(), s.Env...),
+		Stdout: c.outputs[syscall.Stdout],
+		Stderr: c.outputs[syscall.Stderr],
+	}
+
+	var toChild *os.File
+	if s.HasInput {
+		childEnd, parentEnd, err := os.Pipe()
+		if err != nil {
+			return err
+		}
+		defer childEnd.Close()
+		cmd.Stdin = childEnd
+		toChild = parentEnd
+	}
+
+	for !a.local.MayStart() {
+		time.Sleep(ranks.ThrottleInterval)
+	}
+	p, err := a.local.Start(s.Rank, cmd, s.ReportsPart)
+	if err != nil {
+		toChild.Close() // harmless if nil
+		return err
+	}
+	c.Process = p
+	a.children[number] = c
+	a.link.send(message{Kind: kindStarted, Process: number, PID: cmd.Process.Pid})
+
+	if s.HasInput {
+		c.input = make(chan []byte, 1)
+		go writeInput(toChild, c.input, func() { a.link.send(message{Kind: kindAck, Process: number}) })
+	}
+	go func() {
+		outcome := p.Wait()
+		a.exits <- message{Kind: kindExit, Process: number, Outcome: &outcome}
+	}()
+	return nil
+}
+
+// forget removes a child that has exited.
+func (a *agent) forget(number int) {
+	c := a.children[number]
+	delete(a.children, number)
+	a.setSuspended(c, false)
+	if c.input != nil {
+		close(c.input)
+	}
+}
+
+// sendParts tells the launcher about the processes whose parts have changed.
+func (a *agent) sendParts() {
+	for number, c := range a.children {
+		if part := c.Part(); !reflect.DeepEqual(part, c.part) {
+			c.part = part
+			a.link.send(message{Kind: kindPart, Process: number, Part: part})
+		}
+	}
+}
+
+// writeInput writes chunks to a process until there is an empty one, or the process stops reading.
+func writeInput(to *os.File, chunks <-chan []byte, acknowledge func()) {
+	defer to.Close()
+	for chunk := range chunks {
+		if len(chunk) == 0 {
+			return
+		}
+		if _, err := to.Write(chunk); err != nil {
+			return
+		}
+		acknowledge()
+	}
+}
+
+// output is a ranks.Output that sends a stream to the launcher.
+type output struct {
+	link            *link
+	process, stream int
+	credits         chan struct{} // holds one value for each message that may be sent
+}
+
+func newOutput(l *link, process, stream int) *output {
+	o := &output{link: l, process: process, stream: stream, credits: make(chan struct{}, outputWindow)}
+	for range outputWindow {
+		o.grant()
+	}
+	return o
+}
+
+// grant allows one more message. The last output of a process needs no credits, so there may be too many.
+func (o *output) grant() {
+	select {
+	case o.credits <- struct{}{}:
+	default:
+	}
+}
+
+func (o *output) Ready() <-chan struct{} { return o.credits }
+
+func (o *output) Write(b []byte) (int, error) {
+	o.link.send(message{Kind: kindData, Process: o.process, Stream: o.stream, Data: b})
+	return len(b), nil
+}
+
+func (o *output) Flush() {}

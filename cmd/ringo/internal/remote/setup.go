@@ -1,0 +1,191 @@
+package remote
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/ringo-ccl/ringo/rendezvous"
+)
+
+// setUp prepares the agent for starting processes, and checks whatever could keep them from joining.
+func (a *agent) setUp(s *setup) *report {
+	r := &report{}
+	if err := a.prepare(s, r); err != nil {
+		return &report{Problem: err.Error()}
+	}
+	return r
+}
+
+func (a *agent) prepare(s *setup, r *report) error {
+	a.local.Ranks = s.Ranks
+
+	// The agent adopts the environment and the directory of the ranks, so that the checks see what they will.
+	for _, variable := range s.Env {
+		name, value, _ := strings.Cut(variable, "=")
+		if err := os.Setenv(name, value); err != nil {
+			return fmt.Errorf("set %s: %w", name, err)
+		}
+	}
+	if os.Chdir(s.Dir) == nil { // otherwise the ranks run where ssh starts commands, as under mpirun
+		_ = os.Setenv("PWD", s.Dir) // the name is valid
+	}
+	var err error
+	if r.Dir, err = os.Getwd(); err != nil {
+		return err
+	}
+
+	if a.program, err = a.obtainProgram(s.Program); err != nil {
+		return err
+	}
+	if err := checkRunnable(a.program); err != nil {
+		return fmt.Errorf("cannot run %s: %w", filepath.Base(a.program), err)
+	}
+
+	if len(s.StoreAddrs) > 0 {
+		if r.StoreAddr, r.Address, err = findStore(s.StoreAddrs); err != nil {
+			return err
+		}
+	} else if r.Address, err = os.Hostname(); err != nil {
+		return err
+	}
+	r.FreePort, err = FreePort()
+	return err
+}
+
+// obtainProgram returns the path of the program on this host, after fetching a copy if necessary.
+func (a *agent) obtainProgram(p programInfo) (string, error) {
+	if !filepath.IsAbs(p.Path) {
+		path, err := exec.LookPath(p.Path)
+		if err != nil {
+			return "", fmt.Errorf("%w; install it, pass -x PATH, or give its path to have it copied", err)
+		}
+		return path, nil
+	}
+	if p.isInPlace() {
+		return p.Path, nil
+	}
+
+	// The copy keeps its name, for ps(1). That may be the agent's name too.
+	path := filepath.Join(a.dir, "bin", filepath.Base(p.Path))
+	if err := a.fetchProgram(path); err != nil {
+		return "", fmt.Errorf("cannot copy the program: %w", err)
+	}
+	return path, nil
+}
+
+func (a *agent) fetchProgram(path string) error {
+	if err := os.Mkdir(filepath.Dir(path), 0o700); err != nil {
+		return err
+	}
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o700)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+
+	a.link.send(message{Kind: kindWantProgram})
+	for {
+		m, ok := a.next()
+		if !ok {
+			return errors.New("the launcher is gone")
+		}
+		if len(m.Data) == 0 {
+			return file.Close()
+		}
+		if _, err := file.Write(m.Data); err != nil {
+			return err // serve discards the remaining chunks
+		}
+	}
+}
+
+const (
+	connectTimeout = 5 * time.Second
+	// admitTimeout exceeds the 5 s after which rendezvous.Dial reports wrong credentials.
+	admitTimeout = 10 * time.Second
+)
+
+// findStore returns the first of addrs at which the store admits this host, and the IP address from which
+// the host has connected. It prefers the address from which the launcher has logged in.
+func findStore(addrs []string) (storeAddr, ownAddress string, err error) {
+	launch, err := rendezvous.StoreFromEnv(os.Getenv, 0, 1) // only for the credentials, so any rank will do
+	if err != nil {
+		return "", "", err
+	}
+	config := rendezvous.ClientConfig{Token: launch.Token, TLS: launch.TLS, Insecure: launch.Insecure, Job: launch.Job}
+
+	sshClient, _, _ := strings.Cut(os.Getenv("SSH_CONNECTION"), " ")
+	cost := func(addr string) int {
+		if host, _, _ := net.SplitHostPort(addr); host == sshClient {
+			return 0
+		}
+		return 1
+	}
+	slices.SortStableFunc(addrs, func(a, b string) int { return cmp.Compare(cost(a), cost(b)) })
+
+	// The addresses are tried together, so that the timeouts of blocked ones do not add up.
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	type result struct {
+		ownAddress string
+		err        error
+	}
+	results := make([]chan result, len(addrs))
+	for i, addr := range addrs {
+		results[i] = make(chan result, 1)
+		go func() {
+			ownAddress, err := tryStore(ctx, addr, config)
+			results[i] <- result{ownAddress, err}
+		}()
+	}
+
+	var failures []string
+	for i, addr := range addrs {
+		r := <-results[i]
+		if r.err == nil {
+			return addr, r.ownAddress, nil
+		}
+		failures = append(failures, r.err.Error())
+	}
+	return "", "", fmt.Errorf("cannot reach the rendezvous store (%s); open its port, which RINGO_PORTS restricts, "+
+		"or launch from one of the hosts", strings.Join(failures, "; "))
+}
+
+// tryStore logs in to the store at addr, and returns the IP address from which it has connected.
+func tryStore(ctx context.Context, addr string, config rendezvous.ClientConfig) (ownAddress string, err error) {
+	// rendezvous.Dial would keep retrying where nothing listens.
+	dialer := net.Dialer{Timeout: connectTimeout}
+	conn, err := dialer.DialContext(ctx, "tcp", addr)
+	if err != nil {
+		return "", err
+	}
+	ownAddress, _, _ = net.SplitHostPort(conn.LocalAddr().String()) // cannot fail for a TCP address
+	conn.Close()
+
+	ctx, cancel := context.WithTimeout(ctx, admitTimeout)
+	defer cancel()
+	store, err := rendezvous.Dial(ctx, addr, config)
+	if err != nil {
+		return "", err
+	}
+	return ownAddress, store.Close()
+}
+
+// FreePort returns a TCP port of this host that is not in use.
+func FreePort() (string, error) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return "", fmt.Errorf("find a free port: %w", err)
+	}
+	defer l.Close()
+	_, port, _ := net.SplitHostPort(l.Addr().String()) // cannot fail for a TCP address
+	return port, nil
+}

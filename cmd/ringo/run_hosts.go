@@ -1,0 +1,235 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/jobstore"
+	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
+	"github.com/ringo-ccl/ringo/cmd/ringo/internal/remote"
+	"github.com/ringo-ccl/ringo/internal/control/env"
+	"github.com/ringo-ccl/ringo/internal/control/notify"
+)
+
+// hostOptions holds the flags of "ringo run" that concern other hosts.
+type hostOptions struct {
+	layout  remote.Layout // once the options are complete, exactly the slots that the job can use
+	lists   []string      // the values of --hosts
+	ssh     string
+	exports []string // as NAME=VALUE
+}
+
+func (o *hostOptions) addFlags(f *cli.Flags) {
+	f.Add("H", "hosts", "LIST", "", "run on these hosts, as in a,b:4,user@c; each has one slot unless it says :N",
+		o.addHosts, cli.NoCompletion)
+	f.Add("", "hostfile", "FILE", "", `read the hosts from FILE, with lines such as "a slots=4"`,
+		cli.Into(&o.layout, readHostfile), cli.Files)
+	f.Add("x", "export", "NAME[=VALUE]", "", "pass an environment variable to all ranks; may be repeated", o.export, cli.NoCompletion)
+	f.Add("", "ssh", "COMMAND", "ssh", `log in with this command, as in "ssh -p 2222"`, cli.Into(&o.ssh, cli.String), cli.NoCompletion)
+}
+
+// addHosts handles one --hosts flag. As under mpirun, several add up.
+func (o *hostOptions) addHosts(list string) (err error) {
+	o.lists = append(o.lists, list)
+	o.layout, err = remote.ParseHosts(strings.Join(o.lists, ","))
+	return err
+}
+
+func readHostfile(path string) (remote.Layout, error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	return remote.ParseHostfile(string(text))
+}
+
+// export handles one -x flag.
+func (o *hostOptions) export(text string) error {
+	name, value, hasValue := strings.Cut(text, "=")
+	if name == "" {
+		return errors.New("want NAME or NAME=VALUE")
+	}
+	if !hasValue {
+		var isSet bool
+		if value, isSet = os.LookupEnv(name); !isSet {
+			return fmt.Errorf("%s is not set; export it, or give NAME=VALUE", name)
+		}
+	}
+
+	o.exports = append(o.exports, name+"="+value)
+	return nil
+}
+
+// usesSSH reports whether any rank runs on another host.
+func (o *hostOptions) usesSSH() bool {
+	return slices.ContainsFunc(o.layout, func(e remote.Entry) bool { return !e.IsLocal() })
+}
+
+// notForwarded lists the RINGO_* variables whose values are right only for one host or process.
+var notForwarded = []string{"RINGO_ADVERTISE", "RINGO_NODE", "RINGO_PLACE", notify.Variable}
+
+// forwardedVariables returns the part of this process's environment that remote ranks receive without -x.
+func forwardedVariables() []string {
+	return slices.DeleteFunc(os.Environ(), func(variable string) bool {
+		name, _, _ := strings.Cut(variable, "=")
+		return !strings.HasPrefix(name, "RINGO_") || slices.Contains(notForwarded, name)
+	})
+}
+
+// connectionTimeout returns how long ranks may run without a sign of the launcher. It is twice the peer
+// timeout, so that the launcher tolerates every outage that the ranks do.
+func connectionTimeout() (time.Duration, error) {
+	const defaultPeerTimeout = 10 * time.Second // of allreduce.Config
+	peerTimeout, err := env.Duration("RINGO_PEER_TIMEOUT")
+	if err != nil {
+		return 0, cli.Usagef("%w", err)
+	}
+	if peerTimeout <= 0 { // Join reports "none"
+		peerTimeout = defaultPeerTimeout
+	}
+	return 2 * peerTimeout, nil
+}
+
+// A cluster is the hosts of a job and its rendezvous store. It knows the environment of each rank.
+type cluster struct {
+	*runOptions
+	store *jobstore.Store
+	hosts []*remote.Host // parallel to layout; nil for this host
+
+	localStoreAddr         string // at which local ranks reach the store; "" if the store's variables say
+	masterAddr, masterPort string // for PyTorch's own store, on the host of rank 0
+}
+
+// openCluster starts the store and prepares the hosts for running program.
+func (o *runOptions) openCluster(program string, watchdog *ranks.Watchdog) (*cluster, error) {
+	open := jobstore.Open
+	if o.usesSSH() {
+		open = jobstore.OpenForHosts
+	}
+	store, err := open("ringo")
+	if err != nil {
+		return nil, err
+	}
+
+	c := &cluster{runOptions: o, store: store, hosts: make([]*remote.Host, len(o.layout)), masterAddr: "127.0.0.1"}
+	c.masterPort, err = remote.FreePort()
+	if err == nil && o.usesSSH() {
+		err = c.connect(program, watchdog)
+	}
+	if err != nil {
+		store.Close()
+		return nil, err
+	}
+	return c, nil
+}
+
+func (c *cluster) connect(program string, watchdog *ranks.Watchdog) error {
+	timeout, err := connectionTimeout()
+	if err != nil {
+		return err
+	}
+	hostname, err := os.Hostname()
+	if err != nil {
+		return err
+	}
+
+	c.hosts, err = remote.Connect(c.layout, c.processes(), remote.Config{
+		SSH:        c.ssh,
+		Program:    program,
+		Env:        slices.Concat(forwardedVariables(), c.exports, c.store.Variables()),
+		StoreAddrs: c.store.Addrs(),
+		Timeout:    timeout,
+		Watchdog:   watchdog,
+	})
+	if err != nil {
+		return err
+	}
+	c.reportOtherDirectories()
+
+	// A rank prefers the network over which it has reached the store, so local ranks use a remote one's.
+	firstRemote := slices.IndexFunc(c.hosts, func(h *remote.Host) bool { return h != nil })
+	c.localStoreAddr = c.hosts[firstRemote].StoreAddr
+
+	switch first := c.hosts[0]; {
+	case first != nil:
+		c.masterAddr = first.Address
+		c.masterPort = first.FreePort
+	case c.store.IsExternal():
+		c.masterAddr = hostname
+	default:
+		c.masterAddr, _, _ = net.SplitHostPort(c.localStoreAddr) // the host has connected to it
+	}
+	return nil
+}
+
+// reportOtherDirectories says where the ranks run on the hosts that lack the working directory.
+func (c *cluster) reportOtherDirectories() {
+	dir, _ := os.Getwd() // remote.Connect has checked it
+	var others []string
+	for _, h := range c.hosts {
+		if h != nil && h.Dir != dir {
+			others = append(others, h.Name)
+		}
+	}
+	if len(others) > 0 {
+		fmt.Fprintf(os.Stderr, "ringo: %s is missing on %s, so the ranks there run in the home directory\n", dir, strings.Join(others, ", "))
+	}
+}
+
+func (c *cluster) close() {
+	remote.CloseAll(c.hosts)
+	c.store.Close()
+}
+
+// remoteHost returns the host of rank, or nil if it is this one.
+func (c *cluster) remoteHost(rank int) ranks.Host {
+	index, _ := c.layout.Locate(rank)
+	if c.hosts[index] == nil {
+		return nil // not a nil *remote.Host
+	}
+	return c.hosts[index]
+}
+
+// environment returns the variables of rank. A remote rank gets them in addition to those of its host.
+func (c *cluster) environment(rank int) []string {
+	size := max(c.processes(), rank+1) // an added rank is the last of a larger group
+	layout := c.layout.Prefix(size)
+	index, localRank := layout.Locate(rank)
+	position := jobstore.Position{Rank: rank, Size: size, LocalRank: localRank, LocalSize: layout[index].Slots}
+
+	var variables []string
+	storeAddr := c.localStoreAddr
+	if host := c.hosts[index]; host != nil {
+		storeAddr = host.StoreAddr
+	} else {
+		variables = slices.Concat(os.Environ(), c.exports, c.store.Variables())
+	}
+
+	if storeAddr != "" {
+		variables = append(variables, jobstore.AddressVariable(storeAddr))
+	}
+	if c.spares > 0 || os.Getenv("RINGO_SPARES") != "" {
+		variables = append(variables, "RINGO_SPARES="+strconv.Itoa(c.spares))
+	}
+	return slices.Concat(variables, position.Variables(), c.torchrunVariables(position))
+}
+
+// torchrunVariables returns torchrun's environment for a rank. Programs that also use
+// torch.distributed need it.
+func (c *cluster) torchrunVariables(p jobstore.Position) []string {
+	return []string{
+		"RANK=" + strconv.Itoa(p.Rank),
+		"WORLD_SIZE=" + strconv.Itoa(p.Size),
+		"LOCAL_RANK=" + strconv.Itoa(p.LocalRank),
+		"LOCAL_WORLD_SIZE=" + strconv.Itoa(p.LocalSize),
+		"MASTER_ADDR=" + c.masterAddr,
+		"MASTER_PORT=" + c.masterPort,
+	}
+}
