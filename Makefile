@@ -231,6 +231,13 @@ define e2e.field
 $(NO_ETCD) $(GOTEST) -count 1 -parallel 8 -p 1 $(addprefix ./$(E2E)/,field slurm linerate status soak)
 endef
 
+## e2e.ssh: ringo run --hosts against sshd (root; downloads it from Debian; 40 s)
+define e2e.ssh
+@$(HOST_TOOLS)
+@$(E2E)/ssh/install.sh $(TOOLS)/ssh
+PATH="$(TOOLS)/ssh/bin:$$PATH" $(NO_ETCD) RINGO_TEST_REQUIRE=hosts,sshd $(GOTEST) -count 1 -parallel 8 ./$(E2E)/ssh
+endef
+
 ## e2e.detection: the errors after FAULTS=300 faults with the embedded store, with SEED= (root; 20 min)
 define e2e.detection
 @$(HOST_TOOLS)

@@ -72,6 +72,7 @@ jobs:
           - e2e SUITE=field
           - e2e SUITE=gputraining
           - e2e SUITE=racks
+          - e2e SUITE=ssh
           - check SUITE=windows
     steps:
       - uses: actions/checkout@v5

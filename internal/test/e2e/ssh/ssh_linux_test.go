@@ -1,0 +1,130 @@
+package ssh
+
+import (
+	"fmt"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/test/testhosts"
+)
+
+// TestTrainingSurvivesLossOfHost disconnects the host of rank 0, with the default timeouts.
+func TestTrainingSurvivesLossOfHost(t *testing.T) {
+	s := newSite(t)
+	p := s.start(nil, "--hosts", "host1:2,host2:2,host3:2", "--spares", "2", "./recovery", "-pause", "5ms")
+	s.awaitLines(p, "step 0: rank", 4)
+	require.NoError(t, s.Unplug(s.Hosts[0]))
+
+	assert.Zero(t, s.wait(p))
+	assert.Contains(t, p.Output(), workDir+" is missing on host1, host2, host3, so the ranks there run in the home directory")
+	assert.Contains(t, p.Output(), "continuing without launch rank 0 on host1")
+	for rank := 2; rank < 6; rank++ {
+		assert.Contains(t, p.Output(), fmt.Sprintf("[rank %d] step 1000: y = 3.000x + 2.000, by 4 ranks", rank))
+	}
+	s.checkClean()
+}
+
+// TestRestartedRankRejoins kills rank 0, whose replacement the others admit.
+func TestRestartedRankRejoins(t *testing.T) {
+	s := newSite(t)
+	p := s.start(nil, "--hosts", "host1,host2,host3", "--restarts", "1", "./recovery", "-pause", "3ms")
+	s.awaitLines(p, "step 0: rank", 3)
+	s.kill(s.Hosts[0], "./recovery")
+
+	assert.Zero(t, s.wait(p))
+	assert.Regexp(t, `rank 0 \(pid \d+ on host1\) was killed by signal 9 .*; restarting \(1 of 1\)`, p.Output())
+	assert.Equal(t, 3, strings.Count(p.Output(), "step 1000: y = 3.000x + 2.000, by 3 ranks"))
+	s.checkClean()
+}
+
+// TestAddedRankOnAnotherHost starts a job on the launcher's host alone.
+func TestAddedRankOnAnotherHost(t *testing.T) {
+	s := newSite(t)
+	p := s.start(nil, "--hosts", "localhost:2,host1", "-np", "2", "--max-np", "3", "./recovery", "-pause", "3ms")
+	s.awaitLines(p, "step 0: rank", 2)
+	p.Signal(syscall.SIGTTIN)
+
+	assert.Zero(t, s.wait(p))
+	assert.Equal(t, 3, strings.Count(p.Output(), "step 1000: y = 3.000x + 2.000, by 3 ranks"))
+	s.checkClean()
+}
+
+// TestNoRankOutlivesLauncher uses ranks that ignore signals and have children.
+func TestNoRankOutlivesLauncher(t *testing.T) {
+	t.Parallel()
+	faults := map[string]func(*testing.T, *site, *testhosts.Process){
+		"launcher killed": func(_ *testing.T, _ *site, p *testhosts.Process) {
+			p.Signal(syscall.SIGKILL)
+		},
+		"client killed": func(t *testing.T, s *site, p *testhosts.Process) {
+			s.kill(s.launcher, "host3")
+			assert.Equal(t, 255, s.wait(p))
+			assert.Regexp(t, `root cause: rank 2 \(pid \d+ on host3\) was lost with the host \(ssh ended with signal: killed\)`, p.Output())
+		},
+		"packets dropped": func(t *testing.T, s *site, p *testhosts.Process) {
+			require.NoError(t, s.Drop(nil, nil, ""))
+			assert.Equal(t, 255, s.wait(p))
+			assert.Contains(t, p.Output(), "were lost with the host (no response for 4.8s)")
+		},
+	}
+	for name, inject := range faults {
+		t.Run(name, func(t *testing.T) {
+			s := newSite(t)
+			p := s.start([]string{"RINGO_PEER_TIMEOUT=2s"}, "--hosts", "host1,host2,host3", "--grace", "100ms",
+				"sh", "-c", `trap "" HUP INT TERM; sleep 1000 & echo "token $RINGO_TOKEN"; wait`)
+			_, token, _ := strings.Cut(s.awaitLines(p, "token ", 3), "token ")
+			require.NotEmpty(t, token)
+			for _, h := range s.Hosts {
+				search := `! grep -rlsF -f - /proc/[0-9]*/cmdline /mnt /var/tmp /run/home | grep .`
+				assert.NoError(t, h.Run(token, "sh", "-c", search), "the token must be in no command line or file")
+			}
+
+			inject(t, s, p)
+			s.wait(p)
+			s.checkClean()
+		})
+	}
+}
+
+// TestToolsRun includes the launcher's own host, and more ranks on a host than sshd would admit at once.
+func TestToolsRun(t *testing.T) {
+	s := newSite(t)
+	p := s.start(nil, "--hosts", "host4,host2:2,trainer@host3", "arbench", "-b", "1K", "-e", "1K", "-n", "2", "-w", "1")
+	assert.Zero(t, s.wait(p))
+	assert.Contains(t, p.Output(), "3 hosts")
+	assert.NotContains(t, p.Output(), "WARN")
+
+	p = s.start(nil, "--hosts", "host1,host2,host3", "--label=false", "ringo", "doctor")
+	assert.Zero(t, s.wait(p))
+	assert.Contains(t, p.Output(), "3 of 3 ranks on 3 hosts")
+
+	const awkward = `it's "$HOME" \ ! *`
+	p = s.start(nil, "--hosts", "host3:40", "-x", "TEXT="+awkward, "sh", "-c", `printf '%s\n' "$0$TEXT$PWD"`, awkward)
+	assert.Zero(t, s.wait(p))
+	assert.Equal(t, 40, strings.Count(p.Output(), "] "+awkward+awkward+home))
+	s.checkClean()
+}
+
+func TestErrorsPrecedeRanks(t *testing.T) {
+	s := newSite(t)
+	expect := func(want string, flags ...string) {
+		p := s.start([]string{"RINGO_PORTS=29100-29110"}, append(flags, "echo", "started")...)
+		assert.Equal(t, 1, s.wait(p))
+		assert.Regexp(t, want, p.Output())
+		assert.NotContains(t, p.Output(), "started")
+	}
+
+	expect(`host host9: cannot log in: .*No route to host`, "--hosts", "host4,host1,host9")
+	expect(`host host1: .*Host key verification failed; run "ssh host1" once`,
+		"--hosts", "host4,host1", "--ssh", "ssh -o UserKnownHostsFile=/dev/null -o StrictHostKeyChecking=ask")
+	expect(`host host1: .*Permission denied \(publickey,password.*cannot ask for a password`,
+		"--hosts", "host4,host1", "--ssh", "ssh -o PubkeyAuthentication=no")
+
+	require.NoError(t, s.Drop(s.Hosts[1:2], nil, "tcp dport 29110"))
+	expect(`^ringo: host host2: cannot reach the rendezvous store \(dial tcp 10.99.0.4:29110: i/o timeout`, "--hosts", "host1,host2")
+	s.checkClean()
+}
