@@ -219,12 +219,7 @@ func (o *runOptions) run(program []string) int {
 		return exitNotFound
 	}
 
-	watchdog, err := ranks.StartWatchdog()
-	if err != nil {
-		return cli.Finish("ringo", err)
-	}
-	defer watchdog.Close()
-	cluster, err := o.openCluster(program[0], watchdog)
+	cluster, err := o.openCluster(program[0])
 	if err != nil {
 		for line := range strings.SplitSeq(err.Error(), "\n") { // one for each host
 			fmt.Fprintf(os.Stderr, "ringo: %s\n", line)
@@ -232,6 +227,11 @@ func (o *runOptions) run(program []string) int {
 		return cli.StatusOf(err)
 	}
 	defer cluster.close()
+	watchdog, err := cluster.startWatchdog()
+	if err != nil {
+		return cli.Finish("ringo", err)
+	}
+	defer watchdog.Close()
 
 	reporter := runReporter{runOptions: o}
 	rankCommand := func(rank int) (*exec.Cmd, error) {
@@ -254,7 +254,7 @@ func (o *runOptions) run(program []string) int {
 		SignalGrace:  o.grace,
 		Watchdog:     watchdog,
 		Command:      rankCommand,
-		Remote:       cluster.remoteHost,
+		Remote:       cluster.remote(),
 		OnAdd:        reporter.onAdd,
 		OnReaped:     cluster.store.ProcessExited,
 		OnExit:       reporter.onExit,

@@ -64,6 +64,12 @@ func (o *hostOptions) export(text string) error {
 	}
 
 	o.exports = append(o.exports, name+"="+value)
+
+	// The launcher and the ranks must agree on the store, the credentials, the spares and the timeout. The
+	// launcher's host may lack the network of the ranks, however.
+	if strings.HasPrefix(name, "RINGO_") && name != "RINGO_NETWORK" {
+		return os.Setenv(name, value)
+	}
 	return nil
 }
 
@@ -101,14 +107,14 @@ func connectionTimeout() (time.Duration, error) {
 type cluster struct {
 	*runOptions
 	store *jobstore.Store
-	hosts []*remote.Host // parallel to layout; nil for this host
+	hosts *remote.Hosts // nil if all ranks run on this host
 
 	localStoreAddr         string // at which local ranks reach the store; "" if the store's variables say
 	masterAddr, masterPort string // for PyTorch's own store, on the host of rank 0
 }
 
 // openCluster starts the store and prepares the hosts for running program.
-func (o *runOptions) openCluster(program string, watchdog *ranks.Watchdog) (*cluster, error) {
+func (o *runOptions) openCluster(program string) (*cluster, error) {
 	open := jobstore.Open
 	if o.usesSSH() {
 		open = jobstore.OpenForHosts
@@ -118,10 +124,10 @@ func (o *runOptions) openCluster(program string, watchdog *ranks.Watchdog) (*clu
 		return nil, err
 	}
 
-	c := &cluster{runOptions: o, store: store, hosts: make([]*remote.Host, len(o.layout)), masterAddr: "127.0.0.1"}
+	c := &cluster{runOptions: o, store: store, masterAddr: "127.0.0.1"}
 	c.masterPort, err = remote.FreePort()
 	if err == nil && o.usesSSH() {
-		err = c.connect(program, watchdog)
+		err = c.connect(program)
 	}
 	if err != nil {
 		store.Close()
@@ -130,7 +136,7 @@ func (o *runOptions) openCluster(program string, watchdog *ranks.Watchdog) (*clu
 	return c, nil
 }
 
-func (c *cluster) connect(program string, watchdog *ranks.Watchdog) error {
+func (c *cluster) connect(program string) error {
 	timeout, err := connectionTimeout()
 	if err != nil {
 		return err
@@ -146,7 +152,6 @@ func (c *cluster) connect(program string, watchdog *ranks.Watchdog) error {
 		Env:        slices.Concat(forwardedVariables(), c.exports, c.store.Variables()),
 		StoreAddrs: c.store.Addrs(),
 		Timeout:    timeout,
-		Watchdog:   watchdog,
 	})
 	if err != nil {
 		return err
@@ -154,27 +159,34 @@ func (c *cluster) connect(program string, watchdog *ranks.Watchdog) error {
 	c.reportOtherDirectories()
 
 	// A rank prefers the network over which it has reached the store, so local ranks use a remote one's.
-	firstRemote := slices.IndexFunc(c.hosts, func(h *remote.Host) bool { return h != nil })
-	c.localStoreAddr = c.hosts[firstRemote].StoreAddr
+	hosts := c.hosts.All()
+	elsewhere := slices.IndexFunc(hosts, func(h *remote.Host) bool { return !isLoopback(h.Address) })
+	c.localStoreAddr = hosts[max(elsewhere, 0)].StoreAddr
 
-	switch first := c.hosts[0]; {
-	case first != nil:
-		c.masterAddr = first.Address
+	first := c.hosts.Of(0)
+	if first != nil {
 		c.masterPort = first.FreePort
+	}
+	switch {
+	case first != nil && !isLoopback(first.Address):
+		c.masterAddr = first.Address
 	case c.store.IsExternal():
 		c.masterAddr = hostname
 	default:
-		c.masterAddr, _, _ = net.SplitHostPort(c.localStoreAddr) // the host has connected to it
+		c.masterAddr, _, _ = net.SplitHostPort(c.localStoreAddr) // a host has connected to it
 	}
 	return nil
 }
+
+// isLoopback reports whether the Address of a remote.Host shows that it is this one, reached over ssh.
+func isLoopback(address string) bool { return net.ParseIP(address).IsLoopback() }
 
 // reportOtherDirectories says where the ranks run on the hosts that lack the working directory.
 func (c *cluster) reportOtherDirectories() {
 	dir, _ := os.Getwd() // remote.Connect has checked it
 	var others []string
-	for _, h := range c.hosts {
-		if h != nil && h.Dir != dir {
+	for _, h := range c.hosts.All() {
+		if h.Dir != dir {
 			others = append(others, h.Name)
 		}
 	}
@@ -184,21 +196,39 @@ func (c *cluster) reportOtherDirectories() {
 }
 
 func (c *cluster) close() {
-	remote.CloseAll(c.hosts)
+	if c.hosts != nil {
+		c.hosts.Close()
+	}
 	c.store.Close()
 }
 
-// remoteHost returns the host of rank, or nil if it is this one.
-func (c *cluster) remoteHost(rank int) ranks.Host {
-	index, _ := c.layout.Locate(rank)
-	if c.hosts[index] == nil {
-		return nil // not a nil *remote.Host
+// remote returns the other hosts, or nil if there are none.
+func (c *cluster) remote() ranks.Remote {
+	if c.hosts == nil {
+		return nil // not a nil *remote.Hosts
 	}
-	return c.hosts[index]
+	return c.hosts
+}
+
+// startWatchdog starts the watchdog of the local ranks. "ringo status" finds a job in the environment of one
+// of its ranks. This host may have none, so the watchdog gets such an environment too.
+func (c *cluster) startWatchdog() (*ranks.Watchdog, error) {
+	if c.hosts == nil {
+		return ranks.StartWatchdog()
+	}
+	return ranks.StartWatchdog(c.environmentOn(nil, 0)...)
 }
 
 // environment returns the variables of rank. A remote rank gets them in addition to those of its host.
 func (c *cluster) environment(rank int) []string {
+	if c.hosts == nil {
+		return c.environmentOn(nil, rank)
+	}
+	return c.environmentOn(c.hosts.Of(rank), rank)
+}
+
+// environmentOn returns the variables of rank for the given host, which is nil for this one.
+func (c *cluster) environmentOn(host *remote.Host, rank int) []string {
 	size := max(c.processes(), rank+1) // an added rank is the last of a larger group
 	layout := c.layout.Prefix(size)
 	index, localRank := layout.Locate(rank)
@@ -206,7 +236,7 @@ func (c *cluster) environment(rank int) []string {
 
 	var variables []string
 	storeAddr := c.localStoreAddr
-	if host := c.hosts[index]; host != nil {
+	if host != nil {
 		storeAddr = host.StoreAddr
 	} else {
 		variables = slices.Concat(os.Environ(), c.exports, c.store.Variables())

@@ -2,6 +2,8 @@ package main
 
 import (
 	"bytes"
+	"cmp"
+	"crypto/rand"
 	"debug/elf"
 	"fmt"
 	"io"
@@ -21,6 +23,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/cmdtest"
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // fakeSSH takes the place of ssh in these tests; internal/test/e2e/ssh has the real one. Like sshd, it runs
@@ -79,6 +82,7 @@ func installProgram(t *testing.T, content []byte) string {
 }
 
 func TestHostsJoin(t *testing.T) {
+	t.Parallel()
 	r := cmdtest.Run(t, execute(t, "sum", newFakeHosts(t, "").flags("a:2,localhost,me@b")...))
 	assert.Zero(t, r.Status, r.Stderr)
 	assert.NotContains(t, r.Stdout+r.Stderr, "Welcome")
@@ -89,23 +93,26 @@ func TestHostsJoin(t *testing.T) {
 }
 
 func TestHostsPlacement(t *testing.T) {
+	t.Parallel()
 	hosts := newFakeHosts(t, "[ $host != unused ] || exit 255")
 	hostfile := filepath.Join(t.TempDir(), "hosts")
-	require.NoError(t, os.WriteFile(hostfile, []byte("a\nlocalhost\na\nb slots=4\nunused\n"), 0o600))
+	require.NoError(t, os.WriteFile(hostfile, []byte("a\nlocalhost\na\n127.0.0.1\nb slots=4\nunused\n"), 0o600))
 
-	r := ringo(t, "run", "--ssh", "sh "+string(hosts)+"/ssh", "-hostfile", hostfile, "-np", "5", "sh", "-c",
+	r := ringo(t, "run", "--ssh", "sh "+string(hosts)+"/ssh", "-hostfile", hostfile, "-np", "6", "sh", "-c",
 		`echo $FAKE_HOST $RINGO_LOCAL_RANK/$RINGO_LOCAL_WORLD_SIZE $LOCAL_RANK/$LOCAL_WORLD_SIZE $RINGO_WORLD_SIZE`)
 	assert.Zero(t, r.Status, r.Stderr)
 	assert.ElementsMatch(t, []string{
-		"[rank 0] a 0/2 0/2 5\n",
-		"[rank 1] a 1/2 1/2 5\n",
-		"[rank 2] 0/1 0/1 5\n",
-		"[rank 3] b 0/2 0/2 5\n",
-		"[rank 4] b 1/2 1/2 5\n",
+		"[rank 0] a 0/2 0/2 6\n",
+		"[rank 1] a 1/2 1/2 6\n",
+		"[rank 2] 0/2 0/2 6\n",
+		"[rank 3] 1/2 1/2 6\n",
+		"[rank 4] b 0/2 0/2 6\n",
+		"[rank 5] b 1/2 1/2 6\n",
 	}, slices.Collect(strings.Lines(r.Stdout)))
 }
 
 func TestHostsArgumentsAndEnvironment(t *testing.T) {
+	t.Parallel()
 	const awkward = "it's \"$HOME\" `id` \\ ! * \n\xff"
 	hosts := newFakeHosts(t, "")
 	cmd := hosts.command(t, "a", "--label=false", "-x", "NAMED", "-x", "GIVEN=a=b", "sh", "-c",
@@ -122,6 +129,7 @@ func TestHostsArgumentsAndEnvironment(t *testing.T) {
 }
 
 func TestHostsCopyProgram(t *testing.T) {
+	t.Parallel()
 	script := []byte("#!/bin/sh\necho \"$0\"\n")
 	program := installProgram(t, script)
 	r := cmdtest.Run(t, newFakeHosts(t, "").command(t, "a", program))
@@ -136,6 +144,7 @@ func TestHostsCopyProgram(t *testing.T) {
 
 // TestHostsErrors checks that one bad host keeps all ranks from starting.
 func TestHostsErrors(t *testing.T) {
+	t.Parallel()
 	shell, err := os.ReadFile("/bin/sh")
 	require.NoError(t, err)
 	foreign := bytes.Clone(shell)
@@ -143,21 +152,27 @@ func TestHostsErrors(t *testing.T) {
 	lacksLibrary := bytes.ReplaceAll(shell, []byte("libc.so"), []byte("libq.so"))
 
 	tests := map[string]struct {
+		hosts   string // if not localhost and b
 		login   string // of host b
 		program []byte
 		want    string
 	}{
-		"unreachable": {login: "echo 'ssh: No route to host' >&2; exit 255", want: `No route to host; "ssh b true" must succeed`},
+		"unreachable": {hosts: "localhost,a,b", login: "echo 'ssh: No route to host' >&2; exit 255",
+			want: `No route to host; "ssh b true" must succeed`},
 		"architecture": {login: `mkdir bin; echo 'echo Linux sparc64' >bin/uname; chmod +x bin/uname; PATH=$dir/bin:$PATH`,
 			want: "the host is linux/sparc64, but ringo is built for linux/"},
 		"no directory": {login: `mkdir bin; ln -s /bin/false bin/chmod; PATH=$dir/bin:$PATH`, want: "cannot create an executable file"},
-		"foreign":      {program: foreign, want: "its architecture is EM_SPARCV9"},
-		"format":       {program: []byte("MZ"), want: "neither a Linux executable nor a script"},
-		"library":      {program: lacksLibrary, want: "libq.so"},
-		"interpreter":  {program: []byte("#!/usr/bin/env nosuchshell\n"), want: `its interpreter is missing: exec: "nosuchshell"`},
+		"no room": {login: `mkdir bin; echo 'echo No space left >&2' >bin/head; chmod +x bin/head; PATH=$dir/bin:$PATH`,
+			want: "/tmp; make room there, or set TMPDIR"},
+		"no account":  {login: "echo This account is not available; exit 1", want: `This account is not available"; "ssh b true" must`},
+		"foreign":     {program: foreign, want: "its architecture is EM_SPARCV9"},
+		"format":      {program: []byte("MZ"), want: "neither a Linux executable nor a script"},
+		"library":     {program: lacksLibrary, want: "libq.so"},
+		"interpreter": {program: []byte("#!/usr/bin/env nosuchshell\n"), want: `its interpreter is missing: exec: "nosuchshell"`},
 	}
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			program := []string{"echo", "started"}
 			if test.program != nil {
 				program = []string{installProgram(t, test.program)}
@@ -167,7 +182,7 @@ func TestHostsErrors(t *testing.T) {
 			}
 
 			hosts := newFakeHosts(t, "if [ $host = b ]; then :\n"+test.login+"\nfi")
-			r := cmdtest.Run(t, hosts.command(t, "localhost,a,b", program...))
+			r := cmdtest.Run(t, hosts.command(t, cmp.Or(test.hosts, "localhost,b"), program...))
 			assert.Equal(t, cli.Failed, r.Status)
 			assert.Contains(t, r.Stderr, "ringo: host b: ")
 			assert.Contains(t, r.Stderr, test.want)
@@ -181,6 +196,7 @@ func TestHostsErrors(t *testing.T) {
 }
 
 func TestHostsUsageErrors(t *testing.T) {
+	t.Parallel()
 	binary.CheckUsageErrors(t, map[string]string{
 		"run --hosts a,b -np 3 x":           "needs 3 slots, but the hosts have 2",
 		"run -H a -H b --spares 2 x":        "needs 3 slots, but the hosts have 2",
@@ -194,6 +210,7 @@ func TestHostsUsageErrors(t *testing.T) {
 }
 
 func TestHostsFailure(t *testing.T) {
+	t.Parallel()
 	r := cmdtest.Run(t, execute(t, "die", newFakeHosts(t, "").flags("a,b:2", "--grace", "100ms")...))
 	assert.Equal(t, exitKilled, r.Status)
 	assert.Regexp(t, `root cause: rank 1 \(pid \d+ on b\) was killed by signal 9 \(killed\); last output:\n  something is wrong\n`, r.Stderr)
@@ -202,22 +219,46 @@ func TestHostsFailure(t *testing.T) {
 
 // TestHostsReplaceRanks checks restarts and spares, whose results depend on the ranks' notifications.
 func TestHostsReplaceRanks(t *testing.T) {
-	hosts := newFakeHosts(t, "")
-	cmd := execute(t, "train", hosts.flags("a,b:2", "--restarts", "1")...)
-	cmd.Env = append(cmd.Env, "RINGO_TEST_VICTIM=0 5")
-	r := cmdtest.Run(t, cmd)
-	assert.Zero(t, r.Status, r.Stderr)
-	assert.Equal(t, 3, strings.Count(r.Stdout, "trained on 3"), r.Stdout)
+	t.Parallel()
+	t.Run("restart", func(t *testing.T) {
+		t.Parallel()
+		cmd := execute(t, "train", newFakeHosts(t, "").flags("a,b:2", "--restarts", "1")...)
+		cmd.Env = append(cmd.Env, "RINGO_TEST_VICTIM=0 5")
+		r := cmdtest.Run(t, cmd)
+		assert.Zero(t, r.Status, r.Stderr)
+		assert.Equal(t, 3, strings.Count(r.Stdout, "trained on 3"), r.Stdout)
+	})
+	t.Run("spare", func(t *testing.T) {
+		t.Parallel()
+		r := cmdtest.Run(t, execute(t, "spare", newFakeHosts(t, "").flags("a:2,b:2", "--spares", "1")...))
+		assert.Zero(t, r.Status, r.Stderr)
+		assert.Equal(t, 3, strings.Count(r.Stdout, "finished with 3 ranks"), r.Stdout)
+	})
+	t.Run("stuck", func(t *testing.T) {
+		testenv.Long(t)
+		t.Parallel()
+		r := cmdtest.Run(t, execute(t, "stuck", newFakeHosts(t, "").flags("a,b:2", "--keep-going")...))
+		assert.Zero(t, r.Status, r.Stderr)
+	})
+}
 
-	r = cmdtest.Run(t, execute(t, "spare", hosts.flags("a:2,b:2", "--spares", "1")...))
-	assert.Zero(t, r.Status, r.Stderr)
-	assert.Equal(t, 3, strings.Count(r.Stdout, "finished with 3 ranks"), r.Stdout)
+// TestHostsStatus queries a job by an ID that was given with -x. internal/test/e2e/ssh does so where no rank runs.
+func TestHostsStatus(t *testing.T) {
+	t.Parallel()
+	id := "RINGO_JOB=" + rand.Text()
+	job := ready(t, "idle", newFakeHosts(t, "").flags("localhost,a", "-x", id)...)
 
-	r = cmdtest.Run(t, execute(t, "stuck", hosts.flags("a,b:2", "--keep-going")...))
+	status := binary.Command(t, "status", "--timeout=1m")
+	status.Env = append(status.Env, id)
+	r := cmdtest.Run(t, status)
 	assert.Zero(t, r.Status, r.Stderr)
+
+	require.NoError(t, job.Cmd.Process.Signal(syscall.SIGTERM))
+	assert.Zero(t, job.Wait(t, time.Minute))
 }
 
 func TestHostsAddRanks(t *testing.T) {
+	t.Parallel()
 	r := ready(t, "grow", newFakeHosts(t, "").flags("a:3,b", "--max-np", "4")...)
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGTTIN))
 	r.AwaitLine(t, "[rank 2] ready")
@@ -228,17 +269,24 @@ func TestHostsAddRanks(t *testing.T) {
 }
 
 func TestHostsWithStandaloneStore(t *testing.T) {
+	t.Parallel()
 	tokenFile := filepath.Join(t.TempDir(), "token")
 	require.NoError(t, os.WriteFile(tokenFile, []byte("secret-token-for-tests"), 0o600))
 	store := binary.Command(t, "store", "--listen", "127.0.0.1:0")
 	store.Env = append(store.Env, "RINGO_TOKEN_FILE="+tokenFile)
 	address := strings.TrimSpace(cmdtest.Start(t, store).AwaitLine(t, "RINGO_STORE="))
 
-	cmd := execute(t, "sum", newFakeHosts(t, "rm "+tokenFile).flags("a:2")...) // the host lacks the file
-	cmd.Env = append(cmd.Env, address, "RINGO_TOKEN_FILE="+tokenFile)
+	cmd := execute(t, "sum", newFakeHosts(t, "rm "+tokenFile).flags("a:2", "-x", address)...) // the host lacks the file
+	cmd.Env = append(cmd.Env, "RINGO_TOKEN_FILE="+tokenFile)
 	r := cmdtest.Run(t, cmd)
 	assert.Zero(t, r.Status, r.Stderr)
 	assert.Contains(t, r.Stdout, "the sum is 3")
+
+	// The port is open, so the error must not blame a firewall.
+	r = cmdtest.Run(t, newFakeHosts(t, "").command(t, "a", "-x", address,
+		"-x", "RINGO_TLS_CERT=missing", "-x", "RINGO_TLS_KEY=missing", "-x", "RINGO_TLS_CA=missing", "true"))
+	assert.Equal(t, cli.Failed, r.Status)
+	assert.Regexp(t, `^ringo: host a: [^;]*open missing: [^;]*; ringo does not copy TLS files[^;]*$`, r.Stderr)
 }
 
 // quickTimeout makes the hosts give up after a second of silence.
@@ -249,15 +297,15 @@ func outlastTimeout() {
 	time.Sleep(1500 * time.Millisecond) //nolint:forbidigo // checks that nothing happens
 }
 
-// startOnHosts is like ready, for a rank on each of two hosts with quickTimeout.
+// startOnHosts is like ready, for a rank on each of two hosts with quickTimeout. A third host has none yet.
 func startOnHosts(t *testing.T, scenario string) *cmdtest.Process {
-	cmd := execute(t, scenario, newFakeHosts(t, "").flags("a,b", "--grace", "1h")...)
-	cmd.Env = append(cmd.Env, quickTimeout)
-	return awaitReady(t, cmd)
+	return ready(t, scenario, newFakeHosts(t, "").flags("a,b,c", "--max-np", "3", "--grace", "1h", "-x", quickTimeout)...)
 }
 
-// TestHostsSuspend checks that the ranks survive Ctrl-Z, and then receive a signal.
+// TestHostsSuspend checks that the ranks and the idle host survive Ctrl-Z, and then receive a signal.
 func TestHostsSuspend(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
 	r := startOnHosts(t, "graceful")
 	all := append(slices.Clone(r.Ranks), r.Cmd.Process.Pid)
 
@@ -267,24 +315,35 @@ func TestHostsSuspend(t *testing.T) {
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGCONT))
 	awaitStates(t, all, "SR")
 
+	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGTTIN))
+	r.AwaitLine(t, "[rank 2] ready")
+
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGINT))
-	assert.Equal(t, 2, strings.Count(r.ReadRest(), "got interrupt"))
+	assert.Equal(t, 3, strings.Count(r.ReadRest(), "got interrupt"))
 	assert.Zero(t, r.Wait(t, time.Minute), r.Stderr)
 }
 
 // TestHostsLauncherGone checks that the ranks and their children end with a killed or a silent launcher.
 func TestHostsLauncherGone(t *testing.T) {
-	for _, s := range []syscall.Signal{syscall.SIGKILL, syscall.SIGSTOP} {
-		r := startOnHosts(t, "ignore-signals")
-		require.NoError(t, r.Cmd.Process.Signal(s))
-		cmdtest.CheckExited(t, r.Ranks)
+	t.Parallel()
+	for name, s := range map[string]syscall.Signal{"killed": syscall.SIGKILL, "silent": syscall.SIGSTOP} {
+		t.Run(name, func(t *testing.T) {
+			if s == syscall.SIGSTOP {
+				testenv.Long(t)
+			}
+			t.Parallel()
+			r := startOnHosts(t, "ignore-signals")
+			require.NoError(t, r.Cmd.Process.Signal(s))
+			cmdtest.CheckExited(t, r.Ranks)
 
-		_ = r.Cmd.Process.Signal(syscall.SIGCONT) // it may be gone
-		assert.NotZero(t, r.Wait(t, time.Minute))
+			_ = r.Cmd.Process.Signal(syscall.SIGCONT) // it may be gone
+			assert.NotZero(t, r.Wait(t, time.Minute))
+		})
 	}
 }
 
 func TestHostsAgentKilled(t *testing.T) {
+	t.Parallel()
 	r := cmdtest.Start(t, newFakeHosts(t, "").command(t, "a", "--restarts", "1", "sh", "-c", `sleep 1000 & echo $PPID $$ $!; wait`))
 	for _, text := range strings.Fields(r.AwaitLine(t, "[rank 0]"))[2:] {
 		pid, err := strconv.Atoi(text)
@@ -301,6 +360,8 @@ func TestHostsAgentKilled(t *testing.T) {
 // TestHostsSlowReader passes more than all buffers hold from standard input to a reader that stalls. The rank
 // must wait for it, and must not be taken for lost.
 func TestHostsSlowReader(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
 	input := bytes.Repeat([]byte("a line of the input\n"), 400_000)
 	cmd := newFakeHosts(t, "").command(t, "a", "--label=false", "sh", "-c", ": >started; cat; : >finished")
 	cmd.Env = append(cmd.Env, quickTimeout)

@@ -20,6 +20,24 @@ type Host interface {
 	Start(rank int, cmd *exec.Cmd, reportsPart bool) (Process, error)
 }
 
+// Remote is the set of a job's other hosts.
+type Remote interface {
+	// Host returns the host of rank, or nil if it is this one.
+	Host(rank int) Host
+	// SetSuspended tells the hosts that this process is about to suspend itself, or has resumed. They do not
+	// take it for lost in between. It returns once all signals so far are on their way.
+	SetSuspended(suspended bool)
+	// Abandon stops waiting for hosts that do not respond. Their processes soon exit with StatusLost.
+	Abandon()
+}
+
+// noRemote is the Remote of a job on one host.
+type noRemote struct{}
+
+func (noRemote) Host(int) Host     { return nil }
+func (noRemote) SetSuspended(bool) {}
+func (noRemote) Abandon()          {}
+
 // A Process is a running rank. Signals also reach its children. It is safe for concurrent use.
 type Process interface {
 	// Forward sends s, unless the process has exited.

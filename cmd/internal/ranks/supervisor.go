@@ -44,8 +44,8 @@ type Supervisor struct {
 	// Command returns the command for each start or restart of a rank. Stdout and Stderr may be
 	// LineWriters. The Supervisor closes ExtraFiles after starting the process.
 	Command func(rank int) (*exec.Cmd, error)
-	// Remote, if non-nil, returns the host of a rank, or nil for this one.
-	Remote func(rank int) Host
+	// Remote holds the other hosts. It may be nil if there are none.
+	Remote Remote
 	// Restarts is the total number of restarts allowed.
 	Restarts int
 	// KeepGoing keeps the other ranks running after a failure without a restart.
@@ -131,6 +131,9 @@ const recheckInterval = time.Second
 // of ctx as SIGTERM. A second termination signal kills the ranks. Run returns an error only if the
 // initial ranks cannot be started.
 func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outcome, error) {
+	if c.Remote == nil {
+		c.Remote = noRemote{}
+	}
 	c.local = Local{OnReaped: c.OnReaped, Watchdog: c.Watchdog}
 	defer c.local.Close()
 	for rank := range c.Ranks {
@@ -222,7 +225,7 @@ func (c *Supervisor) supervise(signals <-chan os.Signal) {
 // isSpare reports whether rank was launched as a spare.
 func (c *Supervisor) isSpare(rank int) bool { return rank >= c.Ranks-c.Spares && rank < c.Ranks }
 
-func (c *Supervisor) isLocal(rank int) bool { return c.Remote == nil || c.Remote(rank) == nil }
+func (c *Supervisor) isLocal(rank int) bool { return c.Remote.Host(rank) == nil }
 
 // start starts a process for rank, and a goroutine that sends its outcome to c.exits. extra is false for
 // the processes that form the first group.
@@ -233,7 +236,7 @@ func (c *Supervisor) start(rank int, extra bool) error {
 	}
 	var host Host = &c.local
 	if !c.isLocal(rank) {
-		host = c.Remote(rank)
+		host = c.Remote.Host(rank)
 	}
 	p, err := host.Start(rank, cmd, c.reportsParts)
 	if err != nil {
@@ -358,7 +361,11 @@ func (c *Supervisor) handleSignal(s syscall.Signal) {
 	switch s {
 	case syscall.SIGTSTP: // Ctrl-Z: suspend the ranks, then this process
 		c.eachProcess(func(p Process) { p.Forward(syscall.SIGSTOP) })
+		c.Remote.SetSuspended(true)
 		_ = syscall.Kill(os.Getpid(), syscall.SIGSTOP)
+	case syscall.SIGCONT:
+		c.Remote.SetSuspended(false)
+		c.eachProcess(func(p Process) { p.Forward(s) })
 	case AddSignal:
 		rank := len(c.processes)
 		err := c.add(rank)
@@ -382,6 +389,7 @@ func (c *Supervisor) handleTerminationSignal(s syscall.Signal) {
 	isDuplicate := s == c.firstSignal && time.Since(c.firstSignalAt) <= repeatInterval
 	if !isDuplicate {
 		c.kill()
+		c.Remote.Abandon()
 	}
 }
 

@@ -22,8 +22,9 @@ type Watchdog struct {
 // watchdogVariable is set in the environment of the watchdog process.
 const watchdogVariable = "_RINGO_WATCHDOG"
 
-// StartWatchdog re-executes the current program, whose main function must call RunWatchdog.
-func StartWatchdog() (*Watchdog, error) {
+// StartWatchdog re-executes the current program, whose main function must call RunWatchdog. The
+// watchdog does not use env, but other processes of the user can find it there.
+func StartWatchdog(env ...string) (*Watchdog, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -35,7 +36,7 @@ func StartWatchdog() (*Watchdog, error) {
 	defer from.Close()
 
 	w := &Watchdog{cmd: exec.Command(self), to: to}
-	w.cmd.Env = []string{watchdogVariable + "=1"}
+	w.cmd.Env = append([]string{watchdogVariable + "=1"}, env...)
 	w.cmd.Stdin = from
 	w.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // survives a signal to the parent's group
 	if err := w.cmd.Start(); err != nil {

@@ -41,16 +41,15 @@ type agent struct {
 
 	children  map[int]*child // those that are running, by their number in messages
 	exits     chan message
-	suspended atomic.Int64 // number of children with suspended set
+	suspended atomic.Bool // the launcher is, by Ctrl-Z
 }
 
 // A child is a process of an agent.
 type child struct {
 	ranks.Process
-	outputs   map[int]*output // by stream
-	input     chan []byte     // has room for the one message in flight; nil without input
-	part      notify.State    // as last sent
-	suspended bool            // by Ctrl-Z at the launcher
+	outputs map[int]*output // by stream
+	input   chan []byte     // has room for the one message in flight; nil without input
+	part    notify.State    // as last sent
 }
 
 // RunAgent serves the launcher on standard input and output until that ends the connection or is lost.
@@ -108,10 +107,10 @@ func (a *agent) receive() {
 
 // onSilence runs in the goroutine that sends heartbeats.
 //
-// A launcher that has suspended its ranks is suspended itself, and sends nothing. If the network fails
-// meanwhile, the agent's own heartbeats make the TCP connection of sshd time out.
+// A suspended launcher sends nothing. If the network fails meanwhile, the agent's own heartbeats make the
+// TCP connection of sshd time out.
 func (a *agent) onSilence() {
-	if a.suspended.Load() > 0 {
+	if a.suspended.Load() {
 		return
 	}
 	select {
@@ -164,25 +163,26 @@ func (a *agent) killAll() {
 }
 
 func (a *agent) handle(m message) {
-	if m.Kind == kindStart {
+	switch m.Kind {
+	case kindSuspend, kindResume:
+		a.suspended.Store(m.Kind == kindSuspend)
+	case kindStart:
 		if err := a.start(m.Process, m.Start); err != nil {
 			text := fmt.Appendf(nil, "ringo: %v\n", err)
 			outcome := &ranks.Outcome{Rank: m.Start.Rank, Status: statusCannotStart}
 			a.link.send(message{Kind: kindData, Process: m.Process, Stream: syscall.Stderr, Data: text})
 			a.link.send(message{Kind: kindExit, Process: m.Process, Outcome: outcome})
 		}
-		return
+	default:
+		if c := a.children[m.Process]; c != nil { // otherwise it has exited
+			c.handle(m)
+		}
 	}
+}
 
-	c := a.children[m.Process]
-	if c == nil {
-		return // it has exited
-	}
+func (c *child) handle(m message) {
 	switch m.Kind {
 	case kindForward:
-		if m.Signal == syscall.SIGSTOP || m.Signal == syscall.SIGCONT {
-			a.setSuspended(c, m.Signal == syscall.SIGSTOP)
-		}
 		c.Forward(m.Signal)
 	case kindStop:
 		c.Stop(m.Signal)
@@ -191,16 +191,6 @@ func (a *agent) handle(m message) {
 	case kindAck:
 		c.outputs[m.Stream].grant()
 	}
-}
-
-func (a *agent) setSuspended(c *child, suspended bool) {
-	switch {
-	case suspended && !c.suspended:
-		a.suspended.Add(1)
-	case !suspended && c.suspended:
-		a.suspended.Add(-1)
-	}
-	c.suspended = suspended
 }
 
 // start starts a process, and a goroutine that sends its exit to a.exits.
@@ -255,7 +245,6 @@ func (a *agent) start(number int, s *start) error {
 func (a *agent) forget(number int) {
 	c := a.children[number]
 	delete(a.children, number)
-	a.setSuspended(c, false)
 	if c.input != nil {
 		close(c.input)
 	}

@@ -28,25 +28,34 @@ type Config struct {
 	StoreAddrs []string
 	// Timeout is how long an agent keeps its ranks running without hearing from the launcher.
 	Timeout time.Duration
-	// Watchdog kills the ssh clients if this process is killed.
-	Watchdog *ranks.Watchdog
 }
 
 // maxLogins is the number of hosts that are set up at a time. If they share a jump host, its sshd starts
 // to drop connections at 10 unauthenticated ones (MaxStartups).
 const maxLogins = 8
 
-// Connect prepares the hosts of layout, on which the job starts with the given number of processes. It
-// returns them in the same order, with nil for each that is this host. If any cannot run the job,
-// the error has a line for each such host that was tried. Otherwise the caller must call CloseAll.
-func Connect(layout Layout, processes int, config Config) ([]*Host, error) {
+// Hosts is the set of a job's other hosts. It implements ranks.Remote.
+type Hosts struct {
+	layout   Layout
+	hosts    []*Host         // parallel to layout; nil for this host
+	watchdog *ranks.Watchdog // kills the ssh clients if this process is killed
+}
+
+// Connect prepares the hosts of layout, on which the job starts with the given number of processes. If any
+// cannot run the job, the error has a line for each such host that was tried. Otherwise the caller must
+// call Close.
+func Connect(layout Layout, processes int, config Config) (*Hosts, error) {
 	c, err := newConnector(config)
 	if err != nil {
 		return nil, err
 	}
 	defer c.close()
+	watchdog, err := ranks.StartWatchdog()
+	if err != nil {
+		return nil, err
+	}
 
-	hosts := make([]*Host, len(layout))
+	all := &Hosts{layout: layout, hosts: make([]*Host, len(layout)), watchdog: watchdog}
 	errs := make([]error, len(layout))
 	logins := make(chan struct{}, maxLogins)
 	var failed atomic.Bool
@@ -64,30 +73,65 @@ func Connect(layout Layout, processes int, config Config) ([]*Host, error) {
 		}
 		wg.Go(func() {
 			defer func() { <-logins }()
-			host, err := c.connect(entry.Name, initialRanks)
+			host, err := c.connect(entry.Name, initialRanks, watchdog)
 			if err != nil {
 				errs[i] = fmt.Errorf("host %s: %w", entry.Name, err)
 				failed.Store(true)
 			}
-			hosts[i] = host
+			all.hosts[i] = host
 		})
 	}
 	wg.Wait()
 
 	if failed.Load() {
-		CloseAll(hosts)
+		all.Close()
 		return nil, errors.Join(errs...)
 	}
-	return hosts, nil
+	return all, nil
 }
 
-// CloseAll disconnects from hosts, which may include nil. It waits until they have removed their files.
-func CloseAll(hosts []*Host) {
+// All returns the hosts in the order of their ranks.
+func (s *Hosts) All() []*Host {
+	return slices.DeleteFunc(slices.Clone(s.hosts), func(h *Host) bool { return h == nil })
+}
+
+// Of returns the host of rank, or nil if it is this one.
+func (s *Hosts) Of(rank int) *Host {
+	index, _ := s.layout.Locate(rank)
+	return s.hosts[index]
+}
+
+// Host implements ranks.Remote.
+func (s *Hosts) Host(rank int) ranks.Host {
+	if h := s.Of(rank); h != nil {
+		return h
+	}
+	return nil // not a nil *Host
+}
+
+// SetSuspended implements ranks.Remote.
+func (s *Hosts) SetSuspended(suspended bool) {
+	s.each(func(h *Host) { h.setSuspended(suspended) })
+}
+
+// Abandon implements ranks.Remote. The hosts that do respond have a second to report their last exits.
+func (s *Hosts) Abandon() {
+	time.AfterFunc(time.Second, func() {
+		s.each(func(h *Host) { h.giveUp(errors.New("no response to SIGKILL")) })
+	})
+}
+
+// Close disconnects from the hosts, and waits until they have removed their files.
+func (s *Hosts) Close() {
+	s.each((*Host).close)
+	s.watchdog.Close()
+}
+
+// each calls do for all hosts concurrently, and waits for the calls to return.
+func (s *Hosts) each(do func(*Host)) {
 	var wg sync.WaitGroup
-	for _, h := range hosts {
-		if h != nil {
-			wg.Go(h.close)
-		}
+	for _, h := range s.All() {
+		wg.Go(func() { do(h) })
 	}
 	wg.Wait()
 }
@@ -139,9 +183,9 @@ func (c *connector) close() {
 }
 
 // connect starts the agent on one host, and has it check that it can run the job.
-func (c *connector) connect(name string, initialRanks int) (*Host, error) {
+func (c *connector) connect(name string, initialRanks int, watchdog *ranks.Watchdog) (*Host, error) {
 	interval := max(c.Timeout/agentPatience, time.Millisecond)
-	session, err := startAgent(c.SSH, name, c.agent, interval, c.Watchdog)
+	session, err := startAgent(c.SSH, name, c.agent, interval, watchdog)
 	if err != nil {
 		return nil, err
 	}

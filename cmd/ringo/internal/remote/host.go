@@ -6,7 +6,6 @@ import (
 	"io"
 	"os/exec"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -23,12 +22,10 @@ type Host struct {
 	Address   string // at which other hosts probably reach this one
 	FreePort  string // a TCP port that was free during the setup
 
-	session  *session
-	link     *link
-	interval time.Duration
-	replies  chan message  // the agent's messages during the setup, of which there are at most two
-	silent   atomic.Bool   // the session was killed for lack of heartbeats
-	ended    chan struct{} // closed once lost is set and all processes have their outcomes
+	session *session
+	link    *link
+	replies chan message  // the agent's messages during the setup, of which there are at most two
+	ended   chan struct{} // closed once lost is set and all processes have their outcomes
 
 	inputOnce sync.Once
 	input     chan []byte // the launcher's standard input, which outlasts the restarts of its rank
@@ -36,7 +33,7 @@ type Host struct {
 	mu        sync.Mutex
 	processes map[int]*process // those that are running, by their number in messages
 	started   int              // number of processes so far
-	lost      error            // why the connection has ended
+	lost      error            // why the connection has ended, or is being ended
 }
 
 func newHost(name string, s *session, interval time.Duration) *Host {
@@ -44,18 +41,47 @@ func newHost(name string, s *session, interval time.Duration) *Host {
 		Name:      name,
 		session:   s,
 		link:      newLink(s.reader, s.to),
-		interval:  interval,
 		replies:   make(chan message, 2),
 		ended:     make(chan struct{}),
 		processes: map[int]*process{},
 	}
 	go h.receive()
 	go h.link.keepAlive(interval, launcherPatience, h.ended, func() {
-		h.silent.Store(true)
-		s.kill()
-		s.from.Close() // a ControlMaster holds the pipe open even when the client is gone
+		h.giveUp(fmt.Errorf("no response for %v", launcherPatience*interval))
 	})
 	return h
+}
+
+// setLost records why the connection ends, unless a cause is already known.
+func (h *Host) setLost(cause error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.lost == nil {
+		h.lost = cause
+	}
+}
+
+// giveUp ends the connection without waiting for the agent.
+func (h *Host) giveUp(cause error) {
+	h.setLost(cause)
+	h.session.kill()
+	h.session.from.Close() // a ControlMaster holds the pipe open even when the client is gone
+}
+
+// setSuspended returns once the message is written, or after a second if the connection stalls.
+func (h *Host) setSuspended(suspended bool) {
+	if !suspended {
+		h.link.send(message{Kind: kindResume})
+		return
+	}
+
+	h.link.send(message{Kind: kindSuspend})
+	flushed := make(chan error, 1)
+	go func() { flushed <- h.link.flush() }()
+	select {
+	case <-flushed:
+	case <-time.After(time.Second):
+	}
 }
 
 // setUp sends s, and the program if the agent asks for it, and waits for the agent's report.
@@ -174,14 +200,10 @@ func (h *Host) receive() {
 		m, err = h.link.receive()
 	}
 
-	cause := h.session.explain(err)
-	if h.silent.Load() {
-		cause = fmt.Sprintf("no response for %v", launcherPatience*h.interval)
-	}
+	h.setLost(errors.New(h.session.explain(err)))
 
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.lost = errors.New(cause)
 	for _, p := range h.processes {
 		p.finish(ranks.Outcome{
 			Rank:    p.rank,
@@ -244,20 +266,7 @@ func (p *process) send(m message) {
 }
 
 // Forward implements ranks.Process.
-func (p *process) Forward(s syscall.Signal) {
-	p.send(message{Kind: kindForward, Signal: s})
-	if s != syscall.SIGSTOP {
-		return
-	}
-
-	// The launcher is about to suspend itself, and the message must leave first.
-	flushed := make(chan error, 1)
-	go func() { flushed <- p.host.link.flush() }()
-	select {
-	case <-flushed:
-	case <-time.After(time.Second):
-	}
-}
+func (p *process) Forward(s syscall.Signal) { p.send(message{Kind: kindForward, Signal: s}) }
 
 // Stop implements ranks.Process.
 func (p *process) Stop(s syscall.Signal) { p.send(message{Kind: kindStop, Signal: s}) }

@@ -147,9 +147,15 @@ func parseSlots(text string) (int, error) {
 }
 
 // add adds e, with one slot if it has none. The slots of a repeated host go to its first entry.
+// This host may be repeated under another name.
 func (l Layout) add(e Entry) Layout {
 	e.Slots = max(e.Slots, 1)
-	i := slices.IndexFunc(l, func(earlier Entry) bool { return earlier.Name == e.Name })
+	isSame := func(earlier Entry) bool { return earlier.Name == e.Name }
+	if e.IsLocal() {
+		isSame = Entry.IsLocal
+	}
+
+	i := slices.IndexFunc(l, isSame)
 	if i < 0 {
 		return append(l, e)
 	}

@@ -41,6 +41,9 @@ const (
 	kindProgram     // to the agent: Data, which is empty at the end of the program
 	kindReport      // to the launcher: Report
 
+	kindSuspend // to the agent: the launcher will be silent until kindResume
+	kindResume  // to the agent
+
 	kindStart   // to the agent: Start
 	kindStarted // to the launcher: PID
 	kindData    // both ways: Stream and Data, which is empty at the end of standard input

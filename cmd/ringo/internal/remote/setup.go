@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"os"
 	"os/exec"
@@ -77,7 +78,7 @@ func (a *agent) obtainProgram(p programInfo) (string, error) {
 	// The copy keeps its name, for ps(1). That may be the agent's name too.
 	path := filepath.Join(a.dir, "bin", filepath.Base(p.Path))
 	if err := a.fetchProgram(path); err != nil {
-		return "", fmt.Errorf("cannot copy the program: %w", err)
+		return "", fmt.Errorf("cannot copy the program: %w; %s", err, directoryAdvice)
 	}
 	return path, nil
 }
@@ -148,18 +149,30 @@ func findStore(addrs []string) (storeAddr, ownAddress string, err error) {
 	}
 
 	var failures []string
+	var loginErr error // of the first address whose port is open
 	for i, addr := range addrs {
 		r := <-results[i]
 		if r.err == nil {
 			return addr, r.ownAddress, nil
 		}
 		failures = append(failures, r.err.Error())
+		if isConnected := r.ownAddress != ""; isConnected && loginErr == nil {
+			loginErr = r.err
+		}
+	}
+
+	if errors.Is(loginErr, fs.ErrNotExist) {
+		return "", "", fmt.Errorf("%w; ringo does not copy TLS files, so put them at the same paths on all hosts", loginErr)
+	}
+	if loginErr != nil {
+		return "", "", loginErr
 	}
 	return "", "", fmt.Errorf("cannot reach the rendezvous store (%s); open its port, which RINGO_PORTS restricts, "+
 		"or launch from one of the hosts", strings.Join(failures, "; "))
 }
 
-// tryStore logs in to the store at addr, and returns the IP address from which it has connected.
+// tryStore logs in to the store at addr. It returns the IP address from which it has connected, even if
+// the login then fails.
 func tryStore(ctx context.Context, addr string, config rendezvous.ClientConfig) (ownAddress string, err error) {
 	// rendezvous.Dial would keep retrying where nothing listens.
 	dialer := net.Dialer{Timeout: connectTimeout}
@@ -174,7 +187,7 @@ func tryStore(ctx context.Context, addr string, config rendezvous.ClientConfig) 
 	defer cancel()
 	store, err := rendezvous.Dial(ctx, addr, config)
 	if err != nil {
-		return "", err
+		return ownAddress, err
 	}
 	return ownAddress, store.Close()
 }

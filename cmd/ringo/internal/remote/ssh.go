@@ -43,23 +43,35 @@ for base in "${TMPDIR:-/tmp}" /var/tmp "$HOME"; do
 done;
 if [ -z "$dir" ]; then
 	echo "cannot create an executable file in ${TMPDIR:-/tmp}, /var/tmp or $HOME" >&2;
-	exit 1;
+	exit 73;
 fi;
 clean() { rm -rf "$dir"; };
 trap clean EXIT;
 trap exit HUP INT PIPE TERM;
 echo;
 echo "$1 $(uname -sm)";
-head -c "$2" >"$dir/ringo" && [ $(wc -c <"$dir/ringo") -eq "$2" ] && ` + agentVariable + `=$3 "$dir/ringo"`
+if head -c "$2" >"$dir/ringo" && [ $(wc -c <"$dir/ringo") -eq "$2" ]; then
+	` + agentVariable + `=$3 "$dir/ringo";
+else
+	echo "while writing $2 bytes to $base" >&2;
+	exit 73;
+fi`
+
+// statusCannotCreate is the status with which bootstrap exits if it cannot store the agent (EX_CANTCREAT).
+const statusCannotCreate = 73
+
+// directoryAdvice is the fix for a host that cannot store the copies. -x takes effect too late for that.
+const directoryAdvice = "make room there, or set TMPDIR in the host's login script"
 
 // A session is a running ssh client.
 type session struct {
-	cmd    *exec.Cmd
-	to     *os.File // its standard input
-	from   *os.File // its standard output
-	reader *bufio.Reader
-	stderr tail
-	exited chan struct{}
+	cmd      *exec.Cmd
+	to       *os.File // its standard input
+	from     *os.File // its standard output
+	reader   *bufio.Reader
+	stderr   tail
+	greeting tail // the standard output of the login
+	exited   chan struct{}
 }
 
 // startSession runs the bootstrap script on host. ssh is a shell command.
@@ -121,12 +133,8 @@ func startAgent(ssh, host string, agent *source, interval time.Duration, watchdo
 			platform, runtime.GOOS, runtime.GOARCH)
 	}
 
-	if _, err := io.Copy(patientWriter{s.to}, agent.reader()); err != nil {
-		return nil, fmt.Errorf("cannot copy ringo: %s", s.explain(err))
-	}
-	_ = s.from.SetReadDeadline(time.Now().Add(loginTimeout)) // pipes support deadlines
-	if _, err := s.reader.Peek(1); err != nil {
-		return nil, fmt.Errorf("the copy of ringo did not start: %s; if it lacks a library, build ringo with CGO_ENABLED=0", s.explain(err))
+	if err := s.sendAgent(agent); err != nil {
+		return nil, s.copyError(err)
 	}
 
 	// From here on, heartbeats detect a stall.
@@ -135,16 +143,43 @@ func startAgent(ssh, host string, agent *source, interval time.Duration, watchdo
 	return s, nil
 }
 
-// awaitLine skips the output up to a line that starts with prefix, and returns the rest of that line.
+// sendAgent writes agent, and waits for its first output.
+func (s *session) sendAgent(agent *source) error {
+	if _, err := io.Copy(patientWriter{s.to}, agent.reader()); err != nil {
+		return err
+	}
+	_ = s.from.SetReadDeadline(time.Now().Add(loginTimeout)) // pipes support deadlines
+	_, err := s.reader.Peek(1)
+	return err
+}
+
+// copyError ends the session, and returns the reason for which sendAgent has failed with err.
+func (s *session) copyError(err error) error {
+	reason := s.explain(err)
+	switch s.cmd.ProcessState.ExitCode() {
+	case statusCannotCreate:
+		return fmt.Errorf("cannot copy ringo: %s; %s", reason, directoryAdvice)
+	case ranks.StatusLost, -1: // ssh has failed, or was killed
+		return fmt.Errorf("lost the connection while copying ringo: %s", reason)
+	default:
+		return fmt.Errorf("the copy of ringo did not start: %s; if it lacks a library, build ringo with CGO_ENABLED=0", reason)
+	}
+}
+
+// awaitLine returns the rest of the first line of output that starts with prefix. Earlier lines go to
+// s.greeting.
 func (s *session) awaitLine(prefix string) (string, error) {
 	_ = s.from.SetReadDeadline(time.Now().Add(loginTimeout)) // pipes support deadlines
 	for {
 		line, err := s.reader.ReadString('\n')
+		if rest, found := strings.CutPrefix(line, prefix); found && err == nil {
+			s.stderr.reset() // a banner will not explain a later failure
+			return strings.TrimSpace(rest), nil
+		}
+
+		fmt.Fprintln(&s.greeting, line)
 		if err != nil {
 			return "", err
-		}
-		if rest, found := strings.CutPrefix(line, prefix); found {
-			return strings.TrimSpace(rest), nil
 		}
 	}
 }
@@ -158,10 +193,16 @@ func (s *session) loginError(host string, err error) error {
 		fix = fmt.Sprintf(`run "ssh %s" once to check its key`, host)
 	case strings.Contains(reason, "Permission denied ("):
 		fix = fmt.Sprintf(`ringo cannot ask for a password, so run "ssh-copy-id %s" or ssh-add`, host)
-	case s.cmd.ProcessState.ExitCode() == 1: // the script has run
-		return errors.New(reason)
+	case s.cmd.ProcessState.ExitCode() == statusCannotCreate:
+		return fmt.Errorf("%s; %s", reason, directoryAdvice)
 	}
-	return fmt.Errorf("cannot log in: %s; %s", strings.TrimSuffix(reason, "."), fix)
+
+	reason = strings.TrimSuffix(reason, ".")
+	sshFailed := s.cmd.ProcessState.ExitCode() == ranks.StatusLost
+	if greeting := s.greeting.or(""); greeting != "" && !sshFailed { // nologin(8), for example, gives its reason there
+		reason += fmt.Sprintf(" after the output %q", greeting)
+	}
+	return fmt.Errorf("cannot log in: %s; %s", reason, fix)
 }
 
 // explain ends the session after a read or a write has failed with err, and returns the likely cause.
@@ -169,7 +210,7 @@ func (s *session) explain(err error) string {
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		s.kill()
 		s.close()
-		return fmt.Sprintf("no response for %v", loginTimeout)
+		return fmt.Sprintf("no response for %v (last error output: %s)", loginTimeout, s.stderr.or("none"))
 	}
 
 	s.close()
