@@ -231,7 +231,7 @@ define e2e.field
 $(NO_ETCD) $(GOTEST) -count 1 -parallel 8 -p 1 $(addprefix ./$(E2E)/,field slurm linerate status soak)
 endef
 
-## e2e.ssh: ringo run --hosts against sshd (root; downloads it from Debian; 40 s)
+## e2e.ssh: ringo run --hosts against sshd (root; downloads it from Debian; 50 s)
 define e2e.ssh
 @$(HOST_TOOLS)
 @$(E2E)/ssh/install.sh $(TOOLS)/ssh

@@ -101,7 +101,7 @@ chown -R 4242:4242 /run/home
 mount -t tmpfs tmpfs /var/tmp
 `
 
-// A site has three hosts that run sshd, and host4, on which the user has the programs and launches them.
+// A site has four hosts that run sshd. The user has the programs on host4, and launches them there.
 // The login shell is bash on host1, sh on host2 and tcsh on host3. The TMPDIR of host2 is noexec.
 type site struct {
 	*testhosts.Network
@@ -128,7 +128,7 @@ func newSite(t *testing.T) *site {
 
 	sshd, err := exec.LookPath("sshd") // it must be started by its absolute path
 	require.NoError(t, err)
-	for _, h := range s.Hosts[:3] {
+	for _, h := range s.Hosts {
 		p, err := h.Launch("sshd", exec.Command(sshd, "-D", "-e", "-f", "/run/sshd_config"))
 		require.NoError(t, err)
 		s.awaitLines(p, "Server listening", 1)
@@ -138,7 +138,12 @@ func newSite(t *testing.T) *site {
 
 // start starts "ringo run" as the user.
 func (s *site) start(env []string, args ...string) *testhosts.Process {
-	cmd := exec.Command(workDir+"/ringo", append([]string{"run"}, args...)...)
+	return s.ringo(env, append([]string{"run"}, args...)...)
+}
+
+// ringo starts ringo as the user, on the launcher's host.
+func (s *site) ringo(env []string, args ...string) *testhosts.Process {
+	cmd := exec.Command(workDir+"/ringo", args...)
 	cmd.Dir = workDir
 	cmd.Env = append([]string{"HOME=" + home, "PATH=/usr/bin:/bin:" + workDir}, env...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid, Gid: uid}}
@@ -147,7 +152,7 @@ func (s *site) start(env []string, args ...string) *testhosts.Process {
 	require.NoError(s.t, err)
 	s.t.Cleanup(func() {
 		if s.t.Failed() || testing.Verbose() {
-			s.t.Logf("ringo run %s\n%s", strings.Join(args, " "), p.Output())
+			s.t.Logf("ringo %s\n%s", strings.Join(args, " "), p.Output())
 		}
 	})
 	return p

@@ -28,6 +28,33 @@ func TestTrainingSurvivesLossOfHost(t *testing.T) {
 	s.checkClean()
 }
 
+// TestStatusAndSignals operates a job from the launcher's host, which has none of its ranks.
+func TestStatusAndSignals(t *testing.T) {
+	s := newSite(t)
+	p := s.start([]string{"RINGO_PEER_TIMEOUT=1h"}, "--hosts", "host1,host2,host3", "--grace", "1h", "./recovery", "-pause", "1s")
+	s.awaitLines(p, "step 0: rank", 3)
+
+	status := s.ringo(nil, "status", "--timeout", "1m")
+	s.wait(status)
+	assert.Contains(t, status.Output(), "host3")
+	p.Signal(syscall.SIGKILL)
+	s.checkClean()
+
+	p = s.start([]string{"RINGO_PEER_TIMEOUT=1h"}, "--hosts", "host1,host2,host3", "--grace", "1h",
+		"sh", "-c", `trap "echo got USR1" USR1; trap "echo got TERM" TERM; echo ready; while :; do sleep 1; done`)
+	s.awaitLines(p, "] ready", 3)
+	p.Signal(syscall.SIGUSR1)
+	s.awaitLines(p, "got USR1", 3)
+
+	// A second termination signal ends the job without waiting for the timeout of a silent host.
+	require.NoError(t, s.Unplug(s.Hosts[0]))
+	p.Signal(syscall.SIGTERM)
+	s.awaitLines(p, "got TERM", 2)
+	p.Signal(syscall.SIGHUP)
+	assert.Equal(t, 255, s.wait(p))
+	assert.Contains(t, p.Output(), "lost with the host (no response to SIGKILL)")
+}
+
 // TestRestartedRankRejoins kills rank 0, whose replacement the others admit.
 func TestRestartedRankRejoins(t *testing.T) {
 	s := newSite(t)
@@ -102,6 +129,11 @@ func TestToolsRun(t *testing.T) {
 	assert.Zero(t, s.wait(p))
 	assert.Contains(t, p.Output(), "3 of 3 ranks on 3 hosts")
 
+	// ssh reaches the launcher's own host over loopback, which is of no use to the others.
+	p = s.start(nil, "--hosts", "trainer@127.0.0.1,host1", "sh", "-c", "echo $MASTER_ADDR")
+	assert.Zero(t, s.wait(p))
+	assert.Equal(t, 2, strings.Count(p.Output(), "] "+s.launcher.Addresses[0]))
+
 	const awkward = `it's "$HOME" \ ! *`
 	p = s.start(nil, "--hosts", "host3:40", "-x", "TEXT="+awkward, "sh", "-c", `printf '%s\n' "$0$TEXT$PWD"`, awkward)
 	assert.Zero(t, s.wait(p))
@@ -123,6 +155,10 @@ func TestErrorsPrecedeRanks(t *testing.T) {
 		"--hosts", "host4,host1", "--ssh", "ssh -o UserKnownHostsFile=/dev/null -o StrictHostKeyChecking=ask")
 	expect(`host host1: .*Permission denied \(publickey,password.*cannot ask for a password`,
 		"--hosts", "host4,host1", "--ssh", "ssh -o PubkeyAuthentication=no")
+
+	require.NoError(t, s.Hosts[0].Run("", "mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", "/mnt"))
+	expect(`host host1: cannot copy ringo: .*No space left on device while writing \d+ bytes to /mnt; make room`, "--hosts", "host1")
+	require.NoError(t, s.Hosts[0].Run("", "sh", "-c", `! ls /mnt | grep . && umount /mnt`))
 
 	require.NoError(t, s.Drop(s.Hosts[1:2], nil, "tcp dport 29110"))
 	expect(`^ringo: host host2: cannot reach the rendezvous store \(dial tcp 10.99.0.4:29110: i/o timeout`, "--hosts", "host1,host2")
