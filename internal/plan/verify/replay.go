@@ -21,7 +21,7 @@ type Transfer struct {
 // isLocal reports whether t stands for a step that moves no data between ranks.
 func (t Transfer) isLocal() bool { return t.From == t.To }
 
-// An Update gives the new contents of a rank's chunk, or of its accumulator while that is in use.
+// An Update gives the new contents of a rank's chunk, together with its accumulator while that is in use.
 type Update struct {
 	Rank, Chunk int
 	Inputs      []int // ranks whose inputs it contains, ascending
@@ -127,20 +127,32 @@ func (sim *simulator) appendUpdates(updates []Update, rank, lo, hi int) []Update
 	p := sim.plan
 	for c := lo; c < hi; c++ {
 		t := *sim.at(rank, c)
+		inputs := sim.inputsOf(t)
 		if sim.acc != nil && *sim.accAt(rank, c) != emptyTree {
+			// The chunk keeps its contents, such as the rank's own input, until the accumulator is stored.
 			t = *sim.accAt(rank, c)
+			inputs = append(inputs, sim.inputsOf(t)...)
 		}
 		if t == emptyTree {
 			continue
 		}
+		slices.Sort(inputs)
 
 		complete := t.isFinished() || !p.Collective.Reduces()
 		updates = append(updates, Update{
 			Rank:   rank,
 			Chunk:  c,
-			Inputs: slices.Sorted(sim.forest.leaves(t)),
+			Inputs: slices.Compact(inputs),
 			Final:  complete && p.InResult(rank, c),
 		})
 	}
 	return updates
+}
+
+// inputsOf returns the ranks whose inputs t contains.
+func (sim *simulator) inputsOf(t tree) []int {
+	if t == emptyTree {
+		return nil
+	}
+	return slices.Collect(sim.forest.leaves(t))
 }

@@ -45,6 +45,22 @@ func TestReplay(t *testing.T) {
 	}
 }
 
+// TestReplayKeepsOwnInput checks that an accumulator does not hide the input that waits to be folded into it.
+func TestReplayKeepsOwnInput(t *testing.T) {
+	for _, name := range []string{"direct", "direct-flat", "direct-tree", "flat", "pairwise"} {
+		s, err := schedule.Lookup(schedule.AllReduce, name, schedule.Shape{Ranks: 4})
+		require.NoError(t, err)
+		rounds, err := verify.Replay(s.Plan())
+		require.NoError(t, err)
+
+		for i, round := range rounds {
+			for _, u := range round.Updates {
+				require.Contains(t, u.Inputs, u.Rank, "%s, round %d, chunk %d", name, i, u.Chunk)
+			}
+		}
+	}
+}
+
 type cell struct{ rank, chunk int }
 
 // lastUpdates returns the final contents of every chunk that is ever updated.
