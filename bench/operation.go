@@ -251,15 +251,11 @@ func (o Operation) CheckOperator(t reduce.Type, op reduce.Op) error {
 // Variable-count forms and scenarios have the factor of the collective that they call. BusFactor
 // returns NaN for a single rank and for Barrier.
 func (o Operation) BusFactor(ranks int) float64 {
-	collective := o.Collective()
-	others := float64(ranks-1) / float64(ranks)
 	switch {
 	case ranks < 2 || o == Barrier:
 		return math.NaN()
-	case collective.HasBlocks():
-		return others
-	case collective.Rooted() || collective.Prefix() || o.IsPointToPoint():
+	case o.IsPointToPoint():
 		return 1
 	}
-	return 2 * others
+	return o.Collective().BusFactor(ranks)
 }
