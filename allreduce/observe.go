@@ -44,6 +44,7 @@ func (g *Group) startRecorder() {
 		Observer:   observer,
 		Pending:    g.p2p.Pending,
 		Attention:  g.queue.attention,
+		Describe:   g.planner.Describe,
 		DumpDir:    g.cfg.dumpDir(),
 		TraceDir:   os.Getenv("RINGO_TRACE_DIR"),
 		Logger:     g.cfg.Logger,
@@ -78,6 +79,7 @@ func (g *Group) describe() observe.Group {
 		LaunchRank:  self.LaunchRank,
 		Transport:   transportName,
 		LaunchRanks: g.launchRanks(),
+		Position:    g.planner.Position(),
 	}
 }
 

@@ -73,6 +73,8 @@ type Group struct {
 	LaunchRank int `json:"launch_rank"`
 	// LaunchRanks holds the launch rank of each rank. It is nil if all ranks equal their launch ranks.
 	LaunchRanks []int `json:"launch_ranks,omitempty"`
+	// Position is what the algorithms know about the rank's hardware.
+	Position Position `json:"position,omitzero"`
 }
 
 // LaunchRankOf returns the launch rank of a rank of the group, such as the Peer of an operation. It returns
@@ -136,6 +138,7 @@ type Operation struct {
 	Peer      int    `json:"peer,omitempty"`      // of a send, receive or probe; may be AnyPeer
 	Bytes     int    `json:"bytes,omitempty"`     // in the larger of this rank's buffers
 	Algorithm string `json:"algorithm,omitempty"` // of a collective
+	Plan      *Plan  `json:"plan,omitempty"`      // of a collective; shared, and must not be modified
 	// Call describes the arguments of a collective that must agree between the ranks. Only the flight
 	// recorder sets it.
 	Call  string `json:"call,omitempty"`

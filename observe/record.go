@@ -28,6 +28,8 @@ type Record struct {
 	// Operations holds the latest completed operations.
 	Operations []Operation `json:"operations,omitempty"`
 	Spans      Spans       `json:"spans,omitempty"`
+	// SpansDropped is set if spans that ended before the first of Spans may have been discarded.
+	SpansDropped bool `json:"spans_dropped,omitempty"`
 	// Running holds the incomplete operations, starting with the collective if there is one.
 	Running []Operation `json:"running,omitempty"`
 	// Control holds the latest control operations. The End of a running one is 0.

@@ -47,6 +47,7 @@ func (t *Trace) Observe(_ context.Context, e Event) {
 	case SpanEnded:
 		if len(r.Spans) == limit {
 			r.Spans = slices.Delete(r.Spans, 0, limit/2)
+			r.SpansDropped = true
 		}
 		r.Spans = append(r.Spans, e.Span)
 

@@ -69,6 +69,7 @@ func newRankWithStore(t *testing.T, wrap func(rendezvous.Store) rendezvous.Store
 		Pending:    func() []observe.Operation { return r.pending },
 		Attention:  func() (bool, observe.Time) { return r.background, 0 },
 		Account:    &account.Group{Ledger: account.New(observe.Now()), LaunchRanks: []int{0, 1}},
+		Describe:   func(*observe.Operation, *wire.Fingerprint) {},
 		Logger:     slog.New(slog.NewTextHandler(&r.log, nil)),
 	}
 	return r

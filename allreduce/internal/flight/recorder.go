@@ -33,6 +33,8 @@ type Config struct {
 	Pending func() []observe.Operation
 	// Attention returns the fields of observe.Operation with the same names for the running collective.
 	Attention func() (background bool, awaited observe.Time)
+	// Describe completes the description of a collective of which only the fingerprint is known.
+	Describe func(*observe.Operation, *wire.Fingerprint)
 	// DumpDir receives the record when the group is aborted, and TraceDir a full trace when it is
 	// closed. Either may be empty.
 	DumpDir, TraceDir string
@@ -164,6 +166,7 @@ func (r *Recorder) collective(compiled *planner.CompiledCall) observe.Operation 
 		Start:     r.cfg.Tracer.Start(),
 		Bytes:     max(compiled.Job.SourceLen, compiled.Job.ResultLen),
 		Algorithm: compiled.Choice.Algorithm,
+		Plan:      compiled.Plan,
 	}
 }
 
@@ -309,6 +312,7 @@ func (r *Recorder) account() *observe.Account {
 func (r *Recorder) addHistory(record *observe.Record, last uint64, limit int) {
 	spans := r.cfg.Tracer.Messages()
 	record.Spans = spans[max(len(spans)-limit, 0):]
+	record.SpansDropped = len(spans) >= min(limit+1, trace.RingSize)
 
 	r.mu.Lock()
 	timed := r.timed.All()
@@ -366,5 +370,8 @@ func (r *Recorder) untimed(seq uint64) (op observe.Operation, known bool) {
 	if call == nil {
 		return observe.Operation{Name: "collective", Seq: seq}, false
 	}
-	return observe.Operation{Name: health.CallName(call), Seq: seq, Call: health.DescribeCall(*call)}, true
+
+	op = observe.Operation{Name: health.CallName(call), Seq: seq, Call: health.DescribeCall(*call)}
+	r.cfg.Describe(&op, call)
+	return op, true
 }

@@ -256,6 +256,8 @@ func TestLatestSpans(t *testing.T) {
 	}
 
 	assert.Len(t, r.Record(4).Spans, 3)
+	assert.False(t, r.Record(3).SpansDropped)
+	assert.True(t, r.Record(2).SpansDropped)
 	spans := r.Record(1).Spans
 	require.Len(t, spans, 1)
 	assert.Equal(t, 2, spans[0].Peer)

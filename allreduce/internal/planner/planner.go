@@ -14,6 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
@@ -62,6 +63,8 @@ type CompiledCall struct {
 	Call Call
 	// Choice is shared with other calls, and must not be modified.
 	Choice *tuner.Choice
+	// Plan describes the plan to observers. It is shared too.
+	Plan *observe.Plan
 	// Job lacks only buffers and a sequence number.
 	Job job.Job
 	// Fingerprint has no sequence number.
@@ -118,6 +121,7 @@ func (p *Planner) Compile(compiled *CompiledCall) error {
 	c.RecvCounts = copyCounts(&compiled.recvCounts, c.RecvCounts)
 
 	compiled.Choice = &t.choice
+	compiled.Plan = t.plan
 	compiled.UserOp = t.userOp
 	j.Program = t.program
 	j.Reducer = t.reducer
@@ -156,6 +160,7 @@ type template struct {
 	key     templateKey
 	choice  tuner.Choice
 	program *program.Program
+	plan    *observe.Plan
 	reducer *reduce.Reducer
 	wire    *job.Wire // without a factor
 	userOp  bool
@@ -252,6 +257,7 @@ func (p *Planner) newTemplate(c *Call, key *templateKey) (*template, error) {
 		}
 	}
 
+	t.plan = t.describePlan()
 	t.fingerprint = c.fingerprint(t.program)
 	t.fingerprint.Put(t.encoded[:])
 	t.hash = t.fingerprint.Hash()

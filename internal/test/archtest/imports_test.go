@@ -114,7 +114,7 @@ var allowedImports = map[string][]string{
 		"internal/net/wire", "internal/sys/runclock", "internal/plan/calibration", "internal/sys/hostinfo", "internal/report/cause"},
 	"allreduce/internal/buffers": {"allreduce/internal/errs", "mem", "reduce", "transport",
 		"pipeline", "internal/engine/job", "internal/engine/staging", "internal/sys/preempt", "internal/report/cause"},
-	"allreduce/internal/planner": {"allreduce/internal/errs", "mem", "reduce", "transport", "pipeline",
+	"allreduce/internal/planner": {"allreduce/internal/errs", "mem", "reduce", "transport", "pipeline", "observe",
 		"internal/engine/job", "internal/plan/program", "internal/plan/schedule", "internal/plan/tuner", "internal/net/wire"},
 	"allreduce/internal/lifecycle": {"allreduce/internal/buffers", "internal/sys/ctxerr"},
 	"allreduce/internal/p2p": {"allreduce/internal/buffers", "allreduce/internal/health", "mem", "reduce", "transport", "internal/engine/ipc",

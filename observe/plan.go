@@ -1,0 +1,26 @@
+package observe
+
+// A Plan identifies the steps of a collective. Together with the [Position] of every rank, it determines
+// which chunks each rank sent to which other. See docs/ALGORITHMS.md.
+type Plan struct {
+	// Collective differs from Operation.Name in a call that is built on a collective, such as a barrier.
+	Collective string `json:"collective"`
+	// Name is the algorithm, or the variant of it that was selected, as listed by "arbench plan".
+	Name string `json:"name"`
+	Root int    `json:"root,omitempty"` // 0 unless the collective has a root
+	// Reordered is set if the ranks took their places in the order of Position.Ring.
+	Reordered bool `json:"reordered,omitempty"`
+	// Bruck is set if the inputs reached the ranks by a Bruck allgather instead of one message each.
+	Bruck bool `json:"bruck,omitempty"`
+}
+
+// A Position is the place of a rank in the topology for which the plans of its group are made. Its numbers
+// have a meaning only in comparison with those of the other ranks.
+type Position struct {
+	Host   int  `json:"host,omitempty"`   // index in the ring of hosts
+	Ring   int  `json:"ring,omitempty"`   // index in the ring of ranks
+	Rail   int  `json:"rail,omitempty"`   // of the rank's NIC
+	Socket int  `json:"socket,omitempty"` // within the host
+	Cache  int  `json:"cache,omitempty"`  // the last-level cache, within the socket
+	Shared bool `json:"shared,omitempty"` // the ranks of each host share memory
+}
