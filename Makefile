@@ -331,7 +331,7 @@ test-exporters: $(call pinned,$(GOLANGCI_LINT)) ## test and lint the Prometheus 
 # Installs a browser and builds the commands that it tests.
 define prepare-browser
 @$(WEB)/test/chromium.sh
-$(NO_ETCD) $(GO) build -buildvcs=false -o out/web/ ./cmd/arbench ./cmd/ringsim
+$(NO_ETCD) $(GO) build -buildvcs=false -o out/web/ ./cmd/arbench ./cmd/ringo ./cmd/ringsim ./observe/view/testdata/job
 endef
 
 .PHONY: test-web

@@ -25,6 +25,8 @@ type resource struct {
 type analysis struct {
 	Path  [][2]int64 `json:"path"`  // time and rank of the events on the critical path
 	Gains []gain     `json:"gains"` // largest first
+	// Unknown is the nanoseconds on the critical path that the records do not explain.
+	Unknown float64 `json:"unknown"`
 }
 
 // A gain is the effect of one resource on the duration.
@@ -34,8 +36,8 @@ type gain struct {
 	Saved    float64 `json:"saved"`    // nanoseconds saved if the resource had the speedup
 }
 
-// An event is the start or the end of a span or of a rank's call. It happens rankTime+linkTime after the
-// latest of its causes, but not before the rank's previous event.
+// An event is the start or the end of a span or of a rank's call. It happens rankTime+linkTime+unknownTime
+// after the latest of its causes, but not before the rank's previous event.
 type event struct {
 	at                 observe.Time
 	span               *observe.Span // nil for the call
@@ -44,17 +46,18 @@ type event struct {
 	previous           int32    // the rank's previous event
 	causes             [3]int32 // the events that it had to wait for
 	link               resource // that it used, if it ends a send or a receive
+	worker             int32    // the rank that rankTime belongs to
 	rankTime, linkTime float64  // nanoseconds
+	unknownTime        float64
 }
 
 // A graph lists events by time, so causes precede their effects. Index 0 is the start of the collective
 // and also stands for no event.
 type graph []event
 
-// analyze takes the result of [trace.extract].
-func analyze(records []*observe.Record) analysis {
-	g := newGraph(records)
-	path, critical := g.criticalPath()
+func analyze(e *excerpt) analysis {
+	g := newGraph(e)
+	path, critical, unknownTime := g.criticalPath()
 
 	resources := slices.SortedFunc(maps.Keys(critical), func(x, y resource) int {
 		return cmp.Or(cmp.Compare(critical[y], critical[x]), cmp.Compare(x.From, y.From), cmp.Compare(x.To, y.To))
@@ -70,23 +73,24 @@ func analyze(records []*observe.Record) analysis {
 	}
 	slices.SortStableFunc(gains, func(x, y gain) int { return cmp.Compare(y.Saved, x.Saved) })
 
-	return analysis{Path: path, Gains: gains}
+	return analysis{Path: path, Gains: gains, Unknown: unknownTime}
 }
 
-// criticalPath follows the latest causes back from the last event. It returns analysis.Path, and the
-// time of each resource that has any on that path.
-func (g graph) criticalPath() (path [][2]int64, critical map[resource]float64) {
+// criticalPath follows the latest causes back from the last event. It returns analysis.Path, the time
+// of each resource that has any on that path, and the time that belongs to none.
+func (g graph) criticalPath() (path [][2]int64, critical map[resource]float64, unknownTime float64) {
 	critical = map[resource]float64{}
 	for i := int32(len(g) - 1); i > 0; i = g[i].cause() {
 		e := &g[i]
 		path = append(path, [2]int64{int64(e.at), int64(e.rank)})
-		critical[resource{e.rank, e.rank}] += e.rankTime
+		unknownTime += e.unknownTime
+		critical[resource{e.worker, e.worker}] += e.rankTime
 		critical[e.link] += e.linkTime // without a link, this adds 0 to rank 0
 	}
 
 	slices.Reverse(path)
 	maps.DeleteFunc(critical, func(_ resource, t float64) bool { return t <= 0 })
-	return path, critical
+	return path, critical, unknownTime
 }
 
 // cause returns the latest of e's causes, which has the highest index.
@@ -98,7 +102,7 @@ func (g graph) replay(faster resource, times []float64) (end float64) {
 		e := &g[i]
 		rankTime, linkTime := e.rankTime, e.linkTime
 		switch faster {
-		case resource{e.rank, e.rank}:
+		case resource{e.worker, e.worker}:
 			rankTime /= speedup
 		case e.link:
 			linkTime /= speedup
@@ -108,21 +112,26 @@ func (g graph) replay(faster resource, times []float64) (end float64) {
 			times[i] = float64(e.at) // a rank arrives when it did
 		} else {
 			ready := max(times[e.causes[0]], times[e.causes[1]], times[e.causes[2]])
-			times[i] = max(times[e.previous], ready+rankTime+linkTime)
+			times[i] = max(times[e.previous], ready+rankTime+linkTime+e.unknownTime)
 		}
 		end = max(end, times[i])
 	}
 	return end
 }
 
-// newGraph returns the events of records with their causes.
-func newGraph(records []*observe.Record) graph {
+// newGraph returns the events of e with their causes.
+func newGraph(e *excerpt) graph {
+	records := e.records
 	b := builder{
 		graph:   sortedEvents(records),
 		ranks:   make([]rankHistory, records[0].Group.Size),
 		links:   map[resource]linkHistory{},
 		sendOf:  map[*observe.Span]*observe.Span{},
 		started: map[*observe.Span]int32{},
+	}
+	b.knownFrom = e.knownFrom()
+	if e.collective.Incomplete { // the spans in progress are not in the records
+		b.knownFrom = e.collective.Duration
 	}
 	for _, m := range observe.Messages(records) {
 		b.sendOf[m.Recv] = m.Send
@@ -170,6 +179,8 @@ type builder struct {
 	links   map[resource]linkHistory
 	sendOf  map[*observe.Span]*observe.Span // by receive
 	started map[*observe.Span]int32         // start events of messages
+
+	knownFrom observe.Time // before it, events are missing, so the causes of the others mean nothing
 }
 
 // linkHistory holds the latest events of a link.
@@ -204,6 +215,7 @@ func (b *builder) connect(i int32) {
 	e := &b.graph[i]
 	h := &b.ranks[e.rank]
 	e.previous = h.last
+	e.worker = e.rank
 	e.causes = [3]int32{h.last}
 
 	remote := e.span != nil && e.span.Peer >= 0
@@ -221,6 +233,7 @@ func (b *builder) connect(i int32) {
 			e.linkTime = float64(e.at - ready - h.busySince(ready))
 		}
 		e.rankTime = float64(e.at-ready) - e.linkTime
+		b.markUnknown(e, ready)
 
 		// Anything but the wait for a peer counts as local work.
 		busy = h.busy[len(h.busy)-1]
@@ -233,6 +246,24 @@ func (b *builder) connect(i int32) {
 	h.last = i
 	h.times = append(h.times, e.at)
 	h.busy = append(h.busy, busy)
+}
+
+// markUnknown takes from the rank and the link the time between ready and e that the records do not explain.
+func (b *builder) markUnknown(e *event, ready observe.Time) {
+	total := float64(e.at - ready)
+	if total <= 0 {
+		return
+	}
+
+	e.unknownTime = float64(max(min(b.knownFrom, e.at)-ready, 0))
+	dependsOnPeer := e.end && e.span != nil && e.span.Peer >= 0
+	if dependsOnPeer && b.ranks[e.span.Peer].last == 0 { // nothing tells when the peer arrived
+		e.unknownTime = total
+	}
+
+	known := 1 - e.unknownTime/total
+	e.rankTime *= known
+	e.linkTime *= known
 }
 
 // connectPeer sets the causes and the link of an event whose span involves another rank.
@@ -266,8 +297,9 @@ func (b *builder) connectPeer(i int32) {
 		e.causes = [3]int32{b.started[s], h.received, sender}
 		h.received = i
 
-	default: // a wait in shared memory
+	default: // a wait, which lasts until the peer has done its work
 		e.causes[1] = peerEvent
+		e.worker = int32(s.Peer)
 	}
 	b.links[link] = h
 }

@@ -10,8 +10,6 @@ import (
 	"io"
 	"strconv"
 	"strings"
-
-	"github.com/ringo-ccl/ringo/observe"
 )
 
 // The bundle that "make web" builds from directory web.
@@ -64,22 +62,17 @@ func (v *Viewer) resource(ctx context.Context, path string) ([]byte, error) {
 
 	case "plan": // plan/COLLECTIVE/ALGORITHM/RANKS
 		algorithm, ranks, _ := strings.Cut(rest, "/")
-		return marshal(newPlan(first, algorithm, number(ranks)))
+		return marshal(examplePlan(first, algorithm, number(ranks)))
 
-	case "timeline", "analysis": // KIND/TRACE/SEQ
-		seq, err := strconv.ParseUint(rest, 10, 64)
+	case "job": // job/TRACE, for the source that has that trace
+		s, _, err := v.find(number(first))
 		if err != nil {
 			return nil, err
 		}
-		records, err := v.extract(number(first), seq)
-		if err != nil {
-			return nil, err
-		}
+		return json.Marshal(newJobTimeline(s))
 
-		if kind == "timeline" {
-			return encodeTimeline(records)
-		}
-		return json.Marshal(analyze(records))
+	case "timeline", "analysis", "replay", "steps": // KIND/TRACE/SEQ
+		return v.collectiveResource(kind, number(first), rest)
 
 	case "explain": // explain/SCHEDULE/JOB
 		i := number(first)
@@ -90,16 +83,43 @@ func (v *Viewer) resource(ctx context.Context, path string) ([]byte, error) {
 	return nil, fmt.Errorf("unknown resource %q", path)
 }
 
-// extract returns collective seq of the trace with the given ID; see [trace.extract].
-func (v *Viewer) extract(id int, seq uint64) ([]*observe.Record, error) {
+// collectiveResource returns a resource that describes one collective of a trace.
+func (v *Viewer) collectiveResource(kind string, traceID int, seqText string) ([]byte, error) {
+	seq, err := strconv.ParseUint(seqText, 10, 64)
+	if err != nil {
+		return nil, err
+	}
+	_, t, err := v.find(traceID)
+	if err != nil {
+		return nil, err
+	}
+	e, err := t.extract(seq)
+	if err != nil {
+		return nil, err
+	}
+
+	switch kind {
+	case "timeline":
+		return e.encodeTimeline()
+	case "analysis":
+		return json.Marshal(analyze(e))
+	case "replay":
+		return marshal(e.plan())
+	default:
+		return marshal(e.stepTimes())
+	}
+}
+
+// find returns the trace with the given ID, and its source.
+func (v *Viewer) find(id int) (*source, *trace, error) {
 	for _, s := range v.allSources() {
 		for _, t := range s.Traces {
 			if t.ID == id {
-				return t.extract(seq)
+				return s, t, nil
 			}
 		}
 	}
-	return nil, fmt.Errorf("trace %d is no longer open; reload the page", id)
+	return nil, nil, fmt.Errorf("trace %d is no longer open; reload the page", id)
 }
 
 // number parses a decimal number. It returns -1 if text is malformed.
@@ -120,8 +140,9 @@ func marshal(value any, err error) ([]byte, error) {
 
 const maxExported = 64 // collectives per trace
 
-// Export writes the page as one HTML file that needs no server. It has up to 64 collectives of each
-// trace, around a typical one, with their plans, and the plans of all algorithms for four ranks.
+// Export writes the page as one HTML file that needs no server. It has the job timelines, up to 64
+// collectives of each trace, around a typical one, with their plans, and the plans of all algorithms for
+// four ranks.
 func (v *Viewer) Export(ctx context.Context, w io.Writer) error {
 	s := v.state()
 	s.Runner = nil
@@ -129,15 +150,15 @@ func (v *Viewer) Export(ctx context.Context, w io.Writer) error {
 	for i, original := range s.Sources {
 		s.Sources[i] = original.truncated()
 	}
-	plans, collectives := s.resourcePaths()
+	plans, timelines := s.resourcePaths()
 
 	resources := map[string][]byte{}
 	for path := range plans {
-		if data, err := v.resource(ctx, path); err == nil { // barriers and very large groups have none
+		if data, err := v.resource(ctx, path); err == nil { // a plan may be unknown or too large
 			resources[path] = data
 		}
 	}
-	for _, path := range collectives {
+	for _, path := range timelines {
 		data, err := v.resource(ctx, path)
 		if err != nil {
 			return err
@@ -158,15 +179,19 @@ func (v *Viewer) Export(ctx context.Context, w io.Writer) error {
 }
 
 // resourcePaths returns the paths that an exported page with state s may load.
-func (s *state) resourcePaths() (plans map[string]bool, collectives []string) {
+func (s *state) resourcePaths() (plans map[string]bool, timelines []string) {
 	plans = map[string]bool{}
 	for _, source := range s.Sources {
+		if len(source.Traces) > 0 {
+			timelines = append(timelines, fmt.Sprint("job/", source.Traces[0].ID))
+		}
 		for _, t := range source.Traces {
 			for _, c := range t.Collectives {
-				collectives = append(collectives,
+				timelines = append(timelines,
 					fmt.Sprintf("timeline/%d/%d", t.ID, c.Seq),
 					fmt.Sprintf("analysis/%d/%d", t.ID, c.Seq))
-				plans[fmt.Sprintf("plan/%s/%s/%d", c.Name, c.Algorithm, t.Group.Size)] = true
+				plans[fmt.Sprintf("replay/%d/%d", t.ID, c.PlanSeq)] = true
+				plans[fmt.Sprintf("steps/%d/%d", t.ID, c.Seq)] = true
 			}
 		}
 	}
@@ -176,7 +201,7 @@ func (s *state) resourcePaths() (plans map[string]bool, collectives []string) {
 			plans[fmt.Sprintf("plan/%s/%s/4", a.Collective, name)] = true
 		}
 	}
-	return plans, collectives
+	return plans, timelines
 }
 
 // truncated returns a copy of s with at most maxExported collectives per trace.

@@ -28,6 +28,7 @@ type plan struct {
 	Ranks   int     `json:"ranks"`
 	Chunks  int     `json:"chunks"`
 	Reduces bool    `json:"reduces"`
+	Hosts   [][]int `json:"hosts"` // the ranks of each
 	Rounds  []round `json:"rounds"`
 }
 
@@ -50,17 +51,23 @@ type update struct {
 	Final  bool     `json:"final"`
 }
 
-// newPlan replays an algorithm with root 0 and two ranks per host.
-func newPlan(collective, algorithm string, ranks int) (*plan, error) {
+// examplePlan replays an algorithm with root 0 and two ranks per host.
+func examplePlan(collective, algorithm string, ranks int) (*plan, error) {
+	shape := schedule.Shape{Ranks: ranks, Hosts: schedule.TwoRanksPerHost(min(ranks, maxRanks))}
+	return newPlan(collective, algorithm, shape)
+}
+
+// newPlan replays an algorithm.
+func newPlan(collective, algorithm string, shape schedule.Shape) (*plan, error) {
 	c, err := schedule.ParseCollective(collective)
 	if err != nil {
 		return nil, err
 	}
-	if ranks < 1 || ranks > maxRanks {
-		return nil, fmt.Errorf("cannot show %d ranks, want 1 to %d", ranks, maxRanks)
+	if shape.Ranks < 1 || shape.Ranks > maxRanks {
+		return nil, fmt.Errorf("cannot show %d ranks, want 1 to %d", shape.Ranks, maxRanks)
 	}
 
-	s, err := schedule.Lookup(c, algorithm, schedule.Shape{Ranks: ranks, Hosts: schedule.TwoRanksPerHost(ranks)})
+	s, err := schedule.Lookup(c, algorithm, shape)
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +79,7 @@ func newPlan(collective, algorithm string, ranks int) (*plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &plan{Ranks: ranks, Chunks: s.Chunks, Reduces: c.Reduces()}
+	p := &plan{Ranks: shape.Ranks, Chunks: s.Chunks, Reduces: c.Reduces(), Hosts: shape.Hosts}
 	for _, r := range rounds {
 		p.Rounds = append(p.Rounds, newRound(r, s.Chunks))
 	}

@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
 // A series is one line of a chart.
@@ -12,6 +14,31 @@ type series struct {
 	Collective string          `json:"collective"`
 	Label      string          `json:"label"`
 	Times      map[int]float64 `json:"times"` // microseconds by size in bytes
+	// BusFactor is the bus bandwidth divided by the algorithm bandwidth, or 0 if it is unknown.
+	BusFactor float64 `json:"busFactor"`
+}
+
+// A measurement is the result for one size. Its bandwidths are 0 where they are not defined.
+type measurement struct {
+	Time  float64
+	AlgBW float64 `json:"alg_bw"`
+	BusBW float64 `json:"bus_bw"`
+}
+
+func (m measurement) busFactor() float64 {
+	if m.AlgBW < 1e-12 || m.BusBW > 2*m.AlgBW { // no collective has a factor over 2
+		return 0
+	}
+	return max(m.BusBW/m.AlgBW, 0)
+}
+
+// busFactorOf returns the factor of an operation of "arbench vs", whose files have no bandwidths.
+func busFactorOf(operation string, ranks int) float64 {
+	c, err := schedule.ParseCollective(operation)
+	if err != nil || ranks < 2 {
+		return 0
+	}
+	return c.BusFactor(ranks)
 }
 
 // resultFile has the fields that the viewer needs from arbench (Results) and "arbench vs" (Tables).
@@ -20,8 +47,8 @@ type resultFile struct {
 	Results []struct {
 		Collective, Transport, Type, Redop string
 		Ranks, Size                        int
-		InPlace                            struct{ Time float64 } `json:"in_place"`
-		OutOfPlace                         struct{ Time float64 } `json:"out_of_place"`
+		InPlace                            measurement `json:"in_place"`
+		OutOfPlace                         measurement `json:"out_of_place"`
 	}
 	Tables []struct {
 		Transport, Memory string
@@ -47,7 +74,7 @@ func parseResults(data []byte) (all []series, err error) {
 	}
 
 	times := map[[2]string]map[int]float64{} // the Times of each series, by collective and label
-	add := func(collective, label string, size int, micros float64) {
+	add := func(collective, label string, size int, micros, busFactor float64) {
 		if size <= 0 || micros < 1e-6 || micros > 1e12 {
 			return // not a point on logarithmic axes
 		}
@@ -55,14 +82,15 @@ func parseResults(data []byte) (all []series, err error) {
 		key := [2]string{collective, label}
 		if times[key] == nil {
 			times[key] = map[int]float64{}
-			all = append(all, series{collective, label, times[key]})
+			all = append(all, series{collective, label, times[key], busFactor})
 		}
 		times[key][size] = micros
 	}
 
 	for _, r := range file.Results {
 		label := fmt.Sprintf("%s, %d ranks, %s, %s %s", file.Config.Algorithm, r.Ranks, r.Transport, r.Type, r.Redop)
-		add(r.Collective, label, r.Size, cmp.Or(r.InPlace.Time, r.OutOfPlace.Time))
+		m := cmp.Or(r.InPlace, r.OutOfPlace)
+		add(r.Collective, label, r.Size, m.Time, m.busFactor())
 	}
 	for _, t := range file.Tables {
 		job := fmt.Sprintf(", %d ranks, %s, %s", t.Ranks, t.Transport, t.Memory)
@@ -72,9 +100,10 @@ func parseResults(data []byte) (all []series, err error) {
 			}
 		}
 		for _, c := range t.Cells {
-			add(c.Operation, "Ringo"+job, c.Size, c.Time)
+			busFactor := busFactorOf(c.Operation, t.Ranks)
+			add(c.Operation, "Ringo"+job, c.Size, c.Time, busFactor)
 			for _, r := range c.Ratios {
-				add(c.Operation, r.Peer+job, c.Size, r.Time)
+				add(c.Operation, r.Peer+job, c.Size, r.Time, busFactor)
 			}
 		}
 	}

@@ -84,25 +84,27 @@ func (v *Viewer) Run(ctx context.Context, req RunRequest, progress func(Progress
 		return err
 	}
 
-	s := &source{Traces: newTraces(records)}
-	if s.Series, err = parseResults(report); err != nil {
+	results, err := parseResults(report)
+	if err != nil {
 		return fmt.Errorf("read the results: %w", err)
 	}
 
 	// Omit the collectives that coordinate the benchmark.
-	for _, t := range s.Traces {
-		t.Collectives = slices.DeleteFunc(t.Collectives, func(c *collective) bool {
-			_, measured := s.Series[0].Times[c.Bytes]
+	traces := newTraces(records)
+	for _, t := range traces {
+		t.setCollectives(slices.DeleteFunc(t.Collectives, func(c *collective) bool {
+			_, measured := results[0].Times[c.Bytes]
 			return c.Name != req.Collective || !measured
-		})
-		t.selectTypical()
+		}))
 	}
 
 	v.mu.Lock()
 	v.runs++
-	s.Name = fmt.Sprint("Run ", v.runs)
+	name := fmt.Sprint("Run ", v.runs)
 	v.mu.Unlock()
 
+	s := newSource(name, traces)
+	s.Series = results
 	v.add(s)
 	return nil
 }

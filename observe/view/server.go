@@ -13,6 +13,7 @@ import (
 	"net/url"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -33,6 +34,8 @@ type Server struct {
 	cancel  context.CancelFunc // cancels all requests
 	served  func() error       // waits for http.Serve
 	running sync.Mutex         // held during a run
+
+	snapshots atomic.Int64 // number taken
 }
 
 // Listen serves v in the background on a port of 127.0.0.1, or on any free port if port is 0. The caller
@@ -154,7 +157,10 @@ func (s *Server) snapshot(_ http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	s.viewer.addReport("Snapshot at "+time.Now().Format(time.TimeOnly), report)
+
+	// The number keeps two snapshots within a second from replacing each other while the page loads the first.
+	name := fmt.Sprintf("Snapshot %d at %s", s.snapshots.Add(1), time.Now().Format(time.TimeOnly))
+	s.viewer.addReport(name, report)
 	return nil
 }
 

@@ -2,12 +2,9 @@ package view
 
 import (
 	"cmp"
-	"encoding/binary"
-	"encoding/json"
-	"fmt"
 	"maps"
-	"math"
 	"slices"
+	"time"
 
 	"github.com/ringo-ccl/ringo/observe"
 )
@@ -16,10 +13,11 @@ import (
 type trace struct {
 	ID          int           `json:"id"`
 	Group       observe.Group `json:"group"`
+	Members     []process     `json:"members"` // by rank
 	Collectives []*collective `json:"collectives,omitempty"`
 	Typical     int           `json:"typical"` // index of the collective to show first
 
-	records []*observe.Record
+	records []*observe.Record // by ascending rank; some may be missing
 }
 
 // A collective summarizes one operation over the ranks that timed it.
@@ -28,8 +26,14 @@ type collective struct {
 	Name       string       `json:"name"`
 	Algorithm  string       `json:"algorithm"`
 	Bytes      int          `json:"bytes"`
+	Offset     observe.Time `json:"offset"` // of its start in the job timeline
 	Duration   observe.Time `json:"duration"`
 	Incomplete bool         `json:"incomplete,omitempty"`
+	Stuck      bool         `json:"stuck,omitempty"`
+	// Plan is nil if no record names it. PlanSeq is the first collective of the trace with the same plan,
+	// under which the page loads it.
+	Plan    *observe.Plan `json:"plan,omitempty"`
+	PlanSeq uint64        `json:"planSeq"`
 
 	start, end observe.Time
 	traced     int // number of ranks that still have spans of it
@@ -37,17 +41,113 @@ type collective struct {
 
 func newTraces(records []*observe.Record) (traces []*trace) {
 	for _, group := range observe.ByGroup(records) {
-		t := &trace{Group: group[0].Group, records: group, Collectives: summarize(group)}
-		t.selectTypical()
+		t := &trace{Group: group[0].Group, records: group}
+		t.setCollectives(summarize(group))
 		traces = append(traces, t)
 	}
+	setMembers(traces)
 	return traces
 }
 
-// timedCollectives returns the completed and running collectives of r whose start is known.
+// setMembers identifies the members of all traces.
+func setMembers(traces []*trace) {
+	largest := 0
+	hostOf := map[int]string{} // by launch rank
+	for _, t := range traces {
+		largest = max(largest, t.Group.Size)
+		for _, r := range t.records {
+			hostOf[r.Group.LaunchRank] = r.Group.Host
+		}
+	}
+
+	for _, t := range traces {
+		// A member without a record can be identified only in a group whose ranks are the launch ranks.
+		renumbered := slices.ContainsFunc(t.records, func(r *observe.Record) bool { return r.Group.Rank != r.Group.LaunchRank })
+		hasLaunchRanks := t.Group.Size == largest && !renumbered
+
+		t.Members = slices.Repeat([]process{{Rank: unknownRank}}, t.Group.Size)
+		if hasLaunchRanks {
+			for rank := range t.Members {
+				t.Members[rank] = process{Rank: rank, Host: hostOf[rank]}
+			}
+		}
+		for _, r := range t.records {
+			t.Members[r.Group.Rank] = processOf(&r.Group)
+		}
+	}
+}
+
+// record returns the record of a rank, or nil.
+func (t *trace) record(rank int) *observe.Record {
+	i, found := slices.BinarySearchFunc(t.records, rank, func(r *observe.Record, rank int) int { return r.Group.Rank - rank })
+	if !found {
+		return nil
+	}
+	return t.records[i]
+}
+
+// stuckAfter is how long a rank must have been blocked to count as stuck.
+const stuckAfter = 2 * time.Second
+
+// isStuck reports whether the operations that r is blocked in are not expected to complete.
+func isStuck(r *observe.Record) bool {
+	return len(r.Blocking()) > 0 && (r.Abort != nil || r.Blocked() >= stuckAfter)
+}
+
+// timedOperations returns the operations of r whose start is known. Of the running ones, it returns only the one
+// that a caller is blocked in and the collective, because a receive may be posted long before it is needed.
+func timedOperations(r *observe.Record) []observe.Operation {
+	all := slices.Clone(r.Operations)
+	for _, o := range r.Control {
+		if o.End != 0 {
+			all = append(all, o)
+		}
+	}
+
+	blocking, isBlocked := blockingOperation(r)
+	if isBlocked {
+		all = append(all, blocking)
+	}
+	hasCollective := len(r.Running) > 0 && isCollective(&r.Running[0])
+	if hasCollective && (!isBlocked || !isCollective(&blocking)) {
+		background := r.Running[0]
+		background.Background = true
+		all = append(all, background)
+	}
+	return slices.DeleteFunc(all, func(o observe.Operation) bool { return o.Start == 0 })
+}
+
+// blockingOperation returns an operation that a caller is blocked in. It sets the stall to the wait in progress,
+// which is assumed to have begun when the caller did, or after the latest span.
+func blockingOperation(r *observe.Record) (o observe.Operation, ok bool) {
+	blocking := r.Blocking()
+	if len(blocking) == 0 {
+		return o, false
+	}
+	if r.Wait == nil {
+		return blocking[0], true
+	}
+
+	// Of several messages, prefer one of the awaited peer.
+	i := slices.IndexFunc(blocking, func(o observe.Operation) bool { return o.Peer == r.Wait.Peer })
+	o = blocking[max(i, 0)]
+	o.Stall = observe.Stall{Peer: r.Wait.Peer, Start: max(o.Start, o.Awaited), End: r.Time}
+	if n := len(r.Spans); n > 0 {
+		o.Stall.Start = max(o.Stall.Start, r.Spans[n-1].End)
+	}
+	return o, true
+}
+
+// isStuckIn reports whether r is stuck in o, an element of timedOperations(r).
+func isStuckIn(r *observe.Record, o *observe.Operation) bool {
+	return o.End == 0 && !o.Background && isStuck(r)
+}
+
+func isCollective(o *observe.Operation) bool { return !o.IsP2P() && !o.Control }
+
+// timedCollectives returns the collectives among timedOperations(r).
 func timedCollectives(r *observe.Record) []observe.Operation {
-	all := slices.Concat(r.Operations, r.Running)
-	return slices.DeleteFunc(all, func(o observe.Operation) bool { return o.IsP2P() || o.Start == 0 })
+	return slices.DeleteFunc(timedOperations(r), func(o observe.Operation) bool { return !isCollective(&o) })
 }
 
 // summarize merges the ranks' views of each collective, and returns the results in order.
@@ -57,7 +157,7 @@ func summarize(group []*observe.Record) []*collective {
 		for _, o := range timedCollectives(r) {
 			c := bySeq[o.Seq]
 			if c == nil {
-				c = &collective{Seq: o.Seq, Name: o.Name, Algorithm: o.Algorithm, start: o.Start}
+				c = &collective{Seq: o.Seq, Name: o.Name, Algorithm: o.Algorithm, Plan: o.Plan, start: o.Start}
 				bySeq[o.Seq] = c
 			}
 
@@ -66,6 +166,7 @@ func summarize(group []*observe.Record) []*collective {
 			c.Duration = c.end - c.start
 			c.Bytes = max(c.Bytes, o.Bytes)
 			c.Incomplete = c.Incomplete || o.End == 0
+			c.Stuck = c.Stuck || isStuckIn(r, &o)
 			if len(r.Spans) > 0 && r.Spans[0].Seq < o.Seq { // the oldest collective may have lost some
 				c.traced++
 			}
@@ -74,109 +175,71 @@ func summarize(group []*observe.Record) []*collective {
 	return slices.SortedFunc(maps.Values(bySeq), func(a, b *collective) int { return cmp.Compare(a.Seq, b.Seq) })
 }
 
-// selectTypical selects the median duration among the largest collectives with the most complete data.
-func (t *trace) selectTypical() {
-	if len(t.Collectives) == 0 {
-		return
+// setCollectives sets t.Collectives and what depends on them.
+func (t *trace) setCollectives(collectives []*collective) {
+	t.Collectives = collectives
+	t.Typical = typicalIndex(collectives)
+
+	first := map[observe.Plan]uint64{}
+	for _, c := range collectives {
+		if c.Plan != nil {
+			c.PlanSeq = cmp.Or(first[*c.Plan], c.Seq)
+			first[*c.Plan] = c.PlanSeq
+		}
+	}
+}
+
+// typicalIndex returns the index of the stuck collective if there is one. Otherwise it selects the median
+// duration among the largest collectives with the most complete data.
+func typicalIndex(collectives []*collective) int {
+	if len(collectives) == 0 {
+		return 0
+	}
+	if i := slices.IndexFunc(collectives, func(c *collective) bool { return c.Stuck }); i >= 0 {
+		return i
 	}
 
 	compare := func(a, b *collective) int { return cmp.Or(a.traced-b.traced, cmp.Compare(a.Bytes, b.Bytes)) }
-	best := slices.MaxFunc(t.Collectives, compare)
-	similar := slices.DeleteFunc(slices.Clone(t.Collectives), func(c *collective) bool { return compare(c, best) != 0 })
+	best := slices.MaxFunc(collectives, compare)
+	similar := slices.DeleteFunc(slices.Clone(collectives), func(c *collective) bool { return compare(c, best) != 0 })
 
 	slices.SortFunc(similar, func(a, b *collective) int { return cmp.Compare(a.Duration, b.Duration) })
-	t.Typical = slices.Index(t.Collectives, similar[len(similar)/2])
+	return slices.Index(collectives, similar[len(similar)/2])
 }
 
-// extract returns a record for each rank that timed collective seq. It has that one operation and its
-// spans, with times relative to the first rank's start.
-func (t *trace) extract(seq uint64) (records []*observe.Record, err error) {
-	i := slices.IndexFunc(t.Collectives, func(c *collective) bool { return c.Seq == seq })
-	if i < 0 {
-		return nil, fmt.Errorf("the trace has no collective #%d", seq)
+// firstTrace returns the index of the trace to show first. That is the one with a stuck collective, preferably
+// one that lacks a process that is not stuck itself. In a job that runs, it is the one with the most time.
+func firstTrace(traces []*trace) int {
+	blocked := map[process]bool{}
+	for _, t := range traces {
+		for _, r := range t.records {
+			if isStuck(r) {
+				blocked[processOf(&r.Group)] = true
+			}
+		}
 	}
 
-	origin := t.Collectives[i].start
-	for _, r := range t.records {
-		operations := timedCollectives(r)
-		k := slices.IndexFunc(operations, func(o observe.Operation) bool { return o.Seq == seq })
-		if k < 0 {
-			continue
+	type relevance struct {
+		index    int
+		priority int
+		time     observe.Time
+	}
+	best := relevance{}
+	for i, t := range traces {
+		r := relevance{index: i}
+		for _, c := range t.Collectives {
+			r.time += c.Duration
 		}
-
-		o := operations[k]
-		o.Start -= origin
-		o.End = cmp.Or(o.End, r.Time) - origin
-
-		spans := make(observe.Spans, 0, len(r.Spans)/len(operations))
-		for _, s := range r.Spans {
-			if s.Seq == seq {
-				s.Start -= origin
-				s.End -= origin
-				spans = append(spans, s)
+		if len(t.Collectives) > 0 && t.Collectives[t.Typical].Stuck {
+			r.priority = 1
+			if slices.ContainsFunc(t.Members, func(p process) bool { return !blocked[p] }) {
+				r.priority = 2
 			}
 		}
 
-		records = append(records, &observe.Record{Group: r.Group, Operations: []observe.Operation{o}, Spans: spans})
-	}
-	return records, nil
-}
-
-// A timelineRow describes one rank of a timeline.
-type timelineRow struct {
-	Rank  int          `json:"rank"`
-	Host  string       `json:"host"`
-	Start observe.Time `json:"start"`
-	End   observe.Time `json:"end"`
-	Lanes []lane       `json:"lanes"`
-}
-
-// A lane is a sequence of spans that do not overlap.
-type lane struct {
-	Stage string `json:"stage"`
-	First int    `json:"first"` // index among the spans of all rows
-	Count int    `json:"count"`
-}
-
-// spanSize is the size in bytes of an encoded span.
-const spanSize = 20
-
-// encodeTimeline encodes the result of extract in little-endian order: the number of spans (uint32); for
-// each its start (float64), duration and bytes (float32) and peer (int32); and the rows as JSON.
-func encodeTimeline(records []*observe.Record) ([]byte, error) {
-	le := binary.LittleEndian
-	total := 0
-	for _, r := range records {
-		total += len(r.Spans)
-	}
-
-	const typicalRowSize = 1 << 10
-	b := make([]byte, 0, total*spanSize+len(records)*typicalRowSize)
-	b = le.AppendUint32(b, uint32(total))
-
-	var rows []timelineRow
-	written := 0
-	for _, r := range records {
-		row := timelineRow{
-			Rank:  r.Group.Rank,
-			Host:  r.Group.Host,
-			Start: r.Operations[0].Start,
-			End:   r.Operations[0].End,
-			Lanes: []lane{},
+		if cmp.Or(r.priority-best.priority, cmp.Compare(r.time, best.time)) > 0 {
+			best = r
 		}
-		for _, spans := range r.Spans.Lanes() {
-			row.Lanes = append(row.Lanes, lane{Stage: spans[0].Stage.String(), First: written, Count: len(spans)})
-			for _, s := range spans {
-				b = le.AppendUint64(b, math.Float64bits(float64(s.Start)))
-				b = le.AppendUint32(b, math.Float32bits(float32(s.End-s.Start)))
-				b = le.AppendUint32(b, math.Float32bits(float32(s.Bytes)))
-				b = le.AppendUint32(b, uint32(s.Peer))
-			}
-			written += len(spans)
-		}
-		rows = append(rows, row)
 	}
-
-	index, err := json.Marshal(rows)
-	return append(b, index...), err
+	return best.index
 }

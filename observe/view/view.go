@@ -1,6 +1,6 @@
-// Package view serves a web page that steps through collective algorithms and shows traces, benchmark
-// results and simulated clusters. It implements "arbench view" and "ringsim view". A program shows its
-// own job by calling [Attach]. See docs/VIEWER.md.
+// Package view serves a web page that shows the timeline of a job, steps through collective algorithms, and
+// shows benchmark results and simulated clusters. It implements "arbench view" and "ringsim view". A program
+// shows its own job by calling [Attach]. See docs/VIEWER.md.
 package view
 
 import (
@@ -27,7 +27,7 @@ type Viewer struct {
 
 	mu      sync.Mutex
 	sources []*source // newest first
-	traces  int       // number ever added
+	lastID  int       // of a trace
 	runs    int
 }
 
@@ -36,10 +36,46 @@ const maxSources = 32
 
 // A source is the data from one file, run or snapshot. It is immutable once added.
 type source struct {
-	Name     string   `json:"name"`
-	Traces   []*trace `json:"traces,omitempty"`
-	Series   []series `json:"series,omitempty"`
-	Findings []string `json:"findings,omitempty"`
+	Name     string    `json:"name"`
+	Traces   []*trace  `json:"traces,omitempty"`
+	First    int       `json:"first"` // index of the trace to show first
+	Series   []series  `json:"series,omitempty"`
+	Findings []finding `json:"findings,omitempty"`
+
+	start observe.Time // of the job timeline
+}
+
+// newSource returns a source with the given traces.
+func newSource(name string, traces []*trace) *source {
+	s := &source{Name: name, Traces: traces, First: firstTrace(traces), start: timelineStart(traces)}
+	for _, t := range traces {
+		for _, c := range t.Collectives {
+			c.Offset = c.start - s.start
+		}
+	}
+	return s
+}
+
+// A finding is a fault that "ringo status" would report.
+type finding struct {
+	Text  string `json:"text"`
+	Ranks []int  `json:"ranks,omitempty"` // the launch ranks at fault
+}
+
+func findingsOf(report *diagnose.Report) (findings []finding) {
+	for _, g := range report.Groups {
+		for _, f := range g.Findings {
+			converted := finding{Text: f.Text}
+			for _, rank := range f.Ranks {
+				if launchRank := g.Ranks[rank].LaunchRank; launchRank != nil {
+					rank = *launchRank
+				}
+				converted.Ranks = append(converted.Ranks, rank)
+			}
+			findings = append(findings, converted)
+		}
+	}
+	return findings
 }
 
 // Open adds a trace, a flight-recorder dump, a directory of either, or the JSON output of arbench or
@@ -68,12 +104,8 @@ func (v *Viewer) AddRecords(name string, records []*observe.Record) {
 }
 
 func (v *Viewer) addReport(name string, report *diagnose.Report) {
-	s := &source{Name: name, Traces: newTraces(report.Records)}
-	for _, g := range report.Groups {
-		for _, f := range g.Findings {
-			s.Findings = append(s.Findings, fmt.Sprintf("%s, generation %d: %s", g.Name, g.Generation, f.Text))
-		}
-	}
+	s := newSource(name, newTraces(report.Records))
+	s.Findings = findingsOf(report)
 	v.add(s)
 }
 
@@ -102,8 +134,8 @@ func (v *Viewer) add(s *source) {
 	defer v.mu.Unlock()
 
 	for _, t := range s.Traces {
-		v.traces++
-		t.ID = v.traces
+		v.lastID++
+		t.ID = v.lastID
 	}
 
 	older := slices.DeleteFunc(v.sources, func(old *source) bool { return old.Name == s.Name })

@@ -27,11 +27,12 @@ func ringTrace(ranks, steps int, slow resource) []*observe.Record {
 		return normal
 	}
 
+	ring := &observe.Plan{Collective: "allreduce", Name: "ring"}
 	records := make([]*observe.Record, ranks)
 	for rank := range records {
 		records[rank] = &observe.Record{
-			Group:      observe.Group{ID: "1", Name: "world", Rank: rank, Size: ranks, Host: fmt.Sprint("host", rank)},
-			Operations: []observe.Operation{{Name: "allreduce", Algorithm: "ring", Seq: 1, Start: 1, End: 1}},
+			Group:      observe.Group{ID: "1", Name: "world", Rank: rank, LaunchRank: rank, Size: ranks, Host: fmt.Sprint("host", rank)},
+			Operations: []observe.Operation{{Name: "allreduce", Algorithm: "ring", Plan: ring, Seq: 1, Start: 1, End: 1}},
 		}
 	}
 
@@ -66,15 +67,22 @@ func encode(t testing.TB, records []*observe.Record) []byte {
 	return b.Bytes()
 }
 
+// excerptOf returns collective seq of the only group in records.
+func excerptOf(t *testing.T, records []*observe.Record, seq uint64) *excerpt {
+	e, err := newTraces(records)[0].extract(seq)
+	require.NoError(t, err)
+	return e
+}
+
 func TestAnalysisFindsBottleneck(t *testing.T) {
 	for rank := range int32(4) {
 		for _, slow := range []resource{{rank, rank}, {rank, (rank + 1) % 4}} {
-			records := ringTrace(4, 6, slow)
-			gains := analyze(records).Gains
+			e := excerptOf(t, ringTrace(4, 6, slow), 1)
+			gains := analyze(e).Gains
 			assert.Equal(t, slow, gains[0].resource)
 			assert.InEpsilon(t, 6*(10_000-10_000/speedup), gains[0].Saved, 1e-3, "the saving in each of the 6 steps")
 
-			g := newGraph(records)
+			g := newGraph(e)
 			assert.EqualValues(t, g[len(g)-1].at, g.replay(resource{-1, -1}, make([]float64, len(g))), "unchanged replay")
 		}
 	}
@@ -152,6 +160,7 @@ func FuzzOpen(f *testing.F) {
 	f.Add([]byte(`{"group":{"id":"a","size":1},"operations":[{"name":"scan","seq":9223372036854775808,"start":1,"end":2}]}`))
 	f.Add(encode(f, ringTrace(2, 2, resource{})))
 	f.Add(encode(f, ringTrace(3, 2, resource{})[1:]))
+	f.Add(encode(f, hungGrid()))
 
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var v Viewer

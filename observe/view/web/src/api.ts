@@ -9,24 +9,58 @@ export interface State {
 }
 export type Algorithms = { collective: string; names: string[] };
 export type Runner = { algorithms: string[]; types: string[]; transports: string[] };
-export type Source = { name: string; traces?: Trace[]; series?: Series[]; findings?: string[] };
-export type Series = { collective: string; label: string; times: Record<number, number> };
+export type Source = {
+  name: string;
+  traces?: Trace[];
+  first: number;
+  series?: Series[];
+  findings?: Finding[];
+};
+export type Finding = { text: string; ranks?: number[] };
+export type Series = { collective: string; label: string; times: Record<number, number>; busFactor: number };
 
 export type Group = { name: string; generation: number; size: number; transport?: string };
-export type Trace = { id: number; group: Group; collectives?: Collective[]; typical: number };
+export type Process = { rank: number; host?: string };
+export type Trace = {
+  id: number;
+  group: Group;
+  members: Process[];
+  collectives?: Collective[];
+  typical: number;
+};
 export interface Collective {
   seq: number;
   name: string;
   algorithm: string;
   bytes: number;
+  offset: number;
   duration: number;
   incomplete?: boolean;
+  stuck?: boolean;
+  plan?: { name: string; root?: number; reordered?: boolean; bruck?: boolean };
+  planSeq: number;
 }
-export type Analysis = { path: [time: number, rank: number][]; gains: Gain[] };
+export type Analysis = { path: [time: number, rank: number][]; gains: Gain[]; unknown: number };
 export type Gain = { from: number; to: number; critical: number; saved: number };
 
+export type Interval = { start: number; end: number };
+export type JobTimeline = { duration: number; rows: JobRow[]; arrows: Arrow[] };
+export type JobRow = Process & { periods: Period[]; operations: JobOperation[] };
+export type Period = Interval & { activity: number };
+export interface JobOperation extends Interval {
+  trace: number;
+  name: string;
+  seq: number;
+  collective?: boolean;
+  bytes: number;
+  stuck?: boolean;
+  wait?: Interval & { row: number };
+}
+export type Arrow = Interval & { from: number; to: number; message?: boolean; waited?: number };
+
+export type StepTimes = { ends: number[]; measured: boolean };
 export type PlanKey = { collective: string; algorithm: string; ranks: number };
-export type Plan = { ranks: number; chunks: number; reduces: boolean; rounds: Round[] };
+export type Plan = { ranks: number; chunks: number; reduces: boolean; hosts: number[][]; rounds: Round[] };
 export type Round = { transfers: Transfer[]; updates: Update[] };
 export type Transfer = { from: number; to: number; lo: number; hi: number; reduces: boolean };
 export type Update = { cell: number; inputs: [lo: number, hi: number][]; final: boolean };

@@ -1,16 +1,27 @@
 import { render } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import { exported, load, openFiles, parseJSON, post, url, type PlanKey, type State } from "./api";
+import { exported, openFiles, post, url, type State } from "./api";
 import { ClusterView } from "./cluster";
 import { Alert, Pending } from "./controls";
 import { useKeys } from "./hooks";
 import { ResultsView } from "./results";
 import { RunView } from "./run";
+import { useSession, type Session } from "./session";
 import { StepView } from "./step";
 import { ThemeContext, themes } from "./theme";
-import { TimelineView, type Selection } from "./timeline";
+import { TimelineView } from "./timeline";
 
-const tabs = ["run", "step", "timeline", "results", "cluster"];
+/** Returns the tabs that have something to show. */
+function tabsOf({ sources, runner, cluster }: State) {
+  const available = {
+    run: runner,
+    timeline: sources.some((s) => s.traces),
+    cluster,
+    step: true,
+    results: sources.some((s) => s.series),
+  };
+  return Object.entries(available).flatMap(([tab, contents]) => (contents ? [tab] : []));
+}
 
 /** Returns the tab that shows the newest data. */
 function defaultTab({ sources: [newest], cluster, runner }: State) {
@@ -19,11 +30,14 @@ function defaultTab({ sources: [newest], cluster, runner }: State) {
 }
 
 /** Returns the tab in the address, so that links and the browser's history work. */
-function useTab() {
+function useTab(state?: State) {
+  const tabs = state ? tabsOf(state) : [];
   const [hash, setHash] = useState(location.hash);
   useLayoutEffect(() => addEventListener("hashchange", () => setHash(location.hash)), []);
   useKeys(Object.fromEntries(tabs.map((tab, i) => [i + 1, () => (location.hash = tab)])));
-  return hash.slice(1);
+
+  const wanted = hash.slice(1);
+  return { tabs, tab: tabs.includes(wanted) ? wanted : state && defaultTab(state) };
 }
 
 function useTheme() {
@@ -39,60 +53,20 @@ function useTheme() {
   return [themes[name], toggle] as const;
 }
 
-/** Holds the server's state, the selected collective and the plan to step through. */
-function useSession() {
-  const [state, setState] = useState<State | undefined>(undefined);
-  const [selection, setSelection] = useState<Selection | undefined>(undefined);
-  const [plan, setPlan] = useState<PlanKey>({ collective: "allreduce", algorithm: "ring", ranks: 4 });
-  function select(s?: Selection) {
-    setSelection(s);
-    const c = s?.trace.collectives?.[s.index];
-    if (s && c?.algorithm && c.name !== "barrier")
-      setPlan({ collective: c.name, algorithm: c.algorithm, ranks: s.trace.group.size });
-  }
-  async function refresh() {
-    const next = parseJSON<State>(await load("state"));
-    const [trace] = next.sources.flatMap((s) => s.traces ?? []);
-    setState(next);
-    select(trace && { trace, index: trace.typical });
-    return next;
-  }
-  return { state, selection, select, plan, setPlan, refresh };
-}
-
-function Views({ tab, session }: { tab: string; session: ReturnType<typeof useSession> }) {
+function Views({ tab, session }: { tab: string; session: Session }) {
   const { algorithms, sources, runner, cluster } = session.state!;
-  const results = sources.find((s) => s.series);
-  const empty = (text: string) => <p class="empty">{text}</p>;
   return (
     <>
       {/* A run continues while another tab is shown. */}
-      <div class="stack" hidden={tab !== "run"}>
-        {runner ? (
+      {runner && (
+        <div class="stack" hidden={tab !== "run"}>
           <RunView runner={runner} algorithms={algorithms} onDone={session.refresh} />
-        ) : (
-          empty("Start arbench view to run collectives.")
-        )}
-      </div>
-      {tab === "step" && <StepView algorithms={algorithms} value={session.plan} onChange={session.setPlan} />}
-      {tab === "timeline" &&
-        (session.selection ? (
-          <TimelineView sources={sources} value={session.selection} onChange={session.select} />
-        ) : (
-          empty("Run a collective, or open a trace or a flight-recorder dump.")
-        ))}
-      {tab === "results" &&
-        (results ? (
-          <ResultsView key={results.name} sources={sources} />
-        ) : (
-          empty("Run a collective, or open the output of arbench -J or arbench vs -J.")
-        ))}
-      {tab === "cluster" &&
-        (cluster ? (
-          <ClusterView cluster={cluster} />
-        ) : (
-          empty("Start ringsim view to compare scheduling policies.")
-        ))}
+        </div>
+      )}
+      {tab === "timeline" && <TimelineView session={session} />}
+      {tab === "step" && <StepView session={session} />}
+      {tab === "results" && <ResultsView key={sources.find((s) => s.series)!.name} sources={sources} />}
+      {tab === "cluster" && <ClusterView cluster={cluster!} />}
     </>
   );
 }
@@ -112,9 +86,9 @@ function OpenButton({ onOpen }: { onOpen: (files: File[]) => void }) {
 }
 
 function App() {
-  const tab = useTab();
   const [theme, toggleTheme] = useTheme();
   const session = useSession();
+  const { tabs, tab } = useTab(session.state);
   const [status, setStatus] = useState<{ busy?: boolean; error?: string }>({});
   const fail = (e: Error) => setStatus({ error: e.message });
 
@@ -131,8 +105,8 @@ function App() {
   }
   useLayoutEffect(() => {
     session.refresh().then((state) => {
-      if (!tabs.includes(tab)) location.replace(`#${defaultTab(state)}`);
-      if (state.live && state.sources.length === 0) show(post("snapshot"));
+      if (!tabsOf(state).includes(location.hash.slice(1))) location.replace(`#${defaultTab(state)}`);
+      if (state.live) show(post("snapshot"));
     }, fail);
   }, []);
 
@@ -167,7 +141,7 @@ function App() {
       <main class="stack">
         <Alert text={status.error} />
         {status.busy && <Pending />}
-        {session.state && <Views tab={tab} session={session} />}
+        {tab && <Views tab={tab} session={session} />}
       </main>
     </ThemeContext.Provider>
   );

@@ -1,4 +1,5 @@
 import { useContext, useLayoutEffect, useRef } from "preact/hooks";
+import { clamp } from "./format";
 import { useWidth } from "./hooks";
 import { font, ThemeContext, type Theme } from "./theme";
 
@@ -83,12 +84,45 @@ export function drawLabel(
   ctx.fillText(text, x, y, align === "right" ? x : undefined);
 }
 
+/** Returns the left margin that a chart with these row labels needs. Very long labels are condensed. */
+export function labelWidth(labels: string[]) {
+  const characterWidth = 7.5;
+  const longest = labels.reduce((most, label) => Math.max(most, label.length), 0);
+  return clamp(Math.round(12 + characterWidth * longest), margin.left, 240);
+}
+
+/** Centers the first of the choices that fits between left and right, if any does. */
+export function drawText(
+  { ctx }: Surface,
+  choices: string[],
+  left: number,
+  right: number,
+  y: number,
+  color: string,
+) {
+  const padding = 6;
+  const text = choices.find((text) => ctx.measureText(text).width + padding <= right - left);
+  if (!text) return;
+  ctx.fillStyle = color;
+  ctx.textAlign = "center";
+  ctx.fillText(text, (left + right) / 2, y);
+}
+
+/** Returns the fill for missing data. */
+export function hatching({ ctx, theme }: Surface) {
+  const size = 8;
+  const tile = new OffscreenCanvas(size, size).getContext("2d", { willReadFrequently: true })!;
+  tile.fillStyle = `${theme.muted}80`;
+  for (let i = 0; i < size; i++) tile.fillRect(i, size - 1 - i, 1, 1);
+  return ctx.createPattern(tile.canvas, "repeat")!;
+}
+
 /** Labels rows, skipping labels that would overlap. */
-export function drawRowLabels(s: Surface, labels: [text: string, y: number][]) {
+export function drawRowLabels(s: Surface, labels: [text: string, y: number][], left = margin.left) {
   let last = -Infinity;
   for (const [text, y] of labels) {
     if (y - last < 15) continue;
-    drawLabel(s, text, margin.left - 10, y, "right");
+    drawLabel(s, text, left - 10, y, "right");
     last = y;
   }
 }

@@ -5,11 +5,12 @@ import { Card, Pending } from "./controls";
 import { bytes, clamp, count, percent, seconds } from "./format";
 import { Gantt, ganttHeight } from "./gantt";
 import { useKeys, useResource } from "./hooks";
-import { useZoom, ZoomButtons } from "./zoom";
+import { useZoom, useZoomKeys, ZoomButtons } from "./zoom";
 
 export function ClusterView({ cluster }: { cluster: Cluster }) {
   const charts = useMemo(() => cluster.schedules.map((s) => new Gantt(cluster.nodes, s)), [cluster]);
   const zoom = useZoom(Math.max(...cluster.schedules.map((s) => s.end)));
+  useZoomKeys(zoom);
   const queueScale = Math.max(...charts.map((c) => c.longestQueue));
   const [name, setName] = useState("");
   const { jobs } = cluster.schedules[0];

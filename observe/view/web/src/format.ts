@@ -27,3 +27,14 @@ export const seconds = formatter(secondUnits);
 
 /** Formats the half-open range [lo, hi). */
 export const range = (lo: number, hi: number) => (hi - lo > 1 ? `${lo}–${hi - 1}` : `${lo}`);
+
+/** Returns the half-open ranges of consecutive numbers. */
+export function runsOf(numbers: number[]) {
+  const runs: [lo: number, hi: number][] = [];
+  for (const n of numbers.toSorted((a, b) => a - b)) {
+    const last = runs.at(-1);
+    if (last?.[1] === n) last[1]++;
+    else runs.push([n, n + 1]);
+  }
+  return runs;
+}

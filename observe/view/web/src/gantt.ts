@@ -1,8 +1,8 @@
 // Draws a schedule: a row per GPU, and the length of the queue beneath.
 import type { Cluster, Job, Schedule } from "./api";
-import { drawRowLabels, margin, type Surface } from "./canvas";
-import { clamp, secondUnits } from "./format";
-import { categoryColor } from "./theme";
+import { drawRowLabels, drawText, margin, type Surface } from "./canvas";
+import { clamp, runsOf, secondUnits } from "./format";
+import { categoryColor, themes } from "./theme";
 import { drawTimeAxis, type Zoom } from "./zoom";
 
 const gpuHeight = 384;
@@ -32,6 +32,23 @@ function loadOf({ jobs, end }: Schedule): Load[] {
 
 export const allocationAt = (job: Job, time: number) =>
   job.allocations?.find((a) => a.start <= time && time < a.end);
+
+/** Writes the name of a job into each of its blocks that has room. pitch is the height of a GPU. */
+function labelBlocks(s: Surface, zoom: Zoom, job: Job, pitch: number, color: string) {
+  const minWidth = 12;
+  const minHeight = 11;
+  const choices = job.model ? [`${job.name} ${job.model}`, job.name] : [job.name];
+  for (const a of job.allocations ?? []) {
+    const [start, right] = zoom.extent(a, s.width);
+    const left = Math.max(start, zoom.left);
+    if (right - left < minWidth) continue;
+
+    for (const [lo, hi] of runsOf(a.gpus)) {
+      if ((hi - lo) * pitch >= minHeight)
+        drawText(s, choices, left, right, margin.top + ((lo + hi) / 2) * pitch, color);
+    }
+  }
+}
 
 export class Gantt {
   readonly load: Load[];
@@ -81,6 +98,7 @@ export class Gantt {
       for (const a of job.allocations ?? []) {
         for (const gpu of a.gpus) bar(a, margin.top + gpu * pitch, pitch > 5 ? pitch - 1 : pitch);
       }
+      labelBlocks(s, zoom, job, pitch, job === selected ? s.theme.card : themes.light.text);
     };
     const drawQueue = (intervals: Load[], color: string) => {
       s.ctx.fillStyle = color;

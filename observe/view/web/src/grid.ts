@@ -1,7 +1,8 @@
 // Draws one step of a plan: a row per rank, a cell per chunk and an arrow per transfer.
-import type { Plan, Transfer, Update } from "./api";
+import type { Plan, Process, Transfer, Update } from "./api";
 import { drawLabel, drawRowLabels, margin, strokeOutlined, type Point, type Surface } from "./canvas";
-import { clamp } from "./format";
+import { clamp, runsOf } from "./format";
+import { numberOf } from "./identity";
 import { categoryColor, themes } from "./theme";
 
 type Cells = (Update | undefined)[];
@@ -17,10 +18,13 @@ export function cellsAfter(plan: Plan, step: number) {
 
 type Layout = ReturnType<typeof layout>;
 
+/** The width of the column of hosts, to the right of the cells. */
+export const hostsWidth = 100;
+
 /** Returns the pitch (dx, dy) and the size (w, h) of the cells. */
 function layout(plan: Plan, width: number) {
-  const dx = Math.floor((width - margin.left) / plan.chunks);
-  const dy = clamp(Math.floor(520 / plan.ranks), 10, 110);
+  const dx = Math.floor((width - margin.left - hostsWidth) / plan.chunks);
+  const dy = clamp(Math.floor(520 / plan.ranks), 10, 84);
   return { dx, dy, w: dx - clamp(Math.round(dx / 10), 2, 24), h: dy > 24 ? Math.round(dy * 0.52) : dy - 2 };
 }
 
@@ -36,19 +40,42 @@ export function cellAt(plan: Plan, p: Point) {
   return rank >= 0 && rank < plan.ranks && chunk >= 0 && chunk < plan.chunks ? { rank, chunk } : undefined;
 }
 
-export function drawGrid(s: Surface, plan: Plan, cells: Cells, transfers: Transfer[]) {
+export function drawGrid(s: Surface, plan: Plan, members: Process[], cells: Cells, transfers: Transfer[]) {
   const l = layout(plan, s.width);
+  drawHosts(s, plan, l, members);
   drawRowLabels(
     s,
-    Array.from({ length: plan.ranks }, (_, r) => [`rank ${r}`, margin.top + r * l.dy + l.h / 2]),
+    Array.from({ length: plan.ranks }, (_, r) => [
+      `rank ${numberOf(members, r)}`,
+      margin.top + r * l.dy + l.h / 2,
+    ]),
   );
   for (let c = 0; c < plan.chunks; c += Math.ceil(30 / l.dx)) {
     drawLabel(s, l.dx > 70 ? `chunk ${c}` : `${c}`, margin.left + c * l.dx + l.w / 2, 9, "center");
   }
   s.ctx.translate(margin.left, margin.top);
   drawCells(s, plan, l, cells);
-  labelInputs(s, plan, l, cells);
+  labelInputs(s, plan, l, members, cells);
   for (const t of transfers) drawArrow(s, plan, l, t);
+}
+
+/** Draws a named box behind each run of consecutive ranks that are on one host. */
+function drawHosts({ ctx, theme, width }: Surface, plan: Plan, { dy, h }: Layout, members: Process[]) {
+  const padding = Math.min((dy - h) / 2 - 0.5, 7);
+  for (const [lo, hi] of plan.hosts.flatMap(runsOf)) {
+    const top = margin.top + lo * dy - padding;
+    const height = (hi - 1 - lo) * dy + h + 2 * padding;
+    ctx.fillStyle = theme.page;
+    ctx.strokeStyle = theme.line;
+    ctx.beginPath();
+    ctx.roundRect(0.5, top, width - 1, height, padding);
+    ctx.fill();
+    ctx.stroke();
+
+    ctx.fillStyle = theme.muted;
+    ctx.textAlign = "center";
+    ctx.fillText(members[lo].host ?? "", width - hostsWidth / 2, top + height / 2, hostsWidth - 8);
+  }
 }
 
 /** Converts CSS colors to pixels. */
@@ -98,7 +125,13 @@ function drawCells({ ctx, theme }: Surface, plan: Plan, { dx, dy, w, h }: Layout
 }
 
 /** Numbers the inputs if there is room. */
-function labelInputs({ ctx }: Surface, plan: Plan, { dx, dy, w, h }: Layout, cells: Cells) {
+function labelInputs(
+  { ctx }: Surface,
+  plan: Plan,
+  { dx, dy, w, h }: Layout,
+  members: Process[],
+  cells: Cells,
+) {
   const stripe = plan.reduces ? w / plan.ranks : w;
   if (stripe < 16 || h < 14) return;
   ctx.fillStyle = themes.light.text;
@@ -107,7 +140,8 @@ function labelInputs({ ctx }: Surface, plan: Plan, { dx, dy, w, h }: Layout, cel
     const x = (cell % plan.chunks) * dx + stripe / 2;
     const y = Math.floor(cell / plan.chunks) * dy + h / 2;
     for (const [lo, hi] of inputs) {
-      for (let rank = lo; rank < hi; rank++) ctx.fillText(`${rank}`, plan.reduces ? x + rank * stripe : x, y);
+      for (let rank = lo; rank < hi; rank++)
+        ctx.fillText(numberOf(members, rank), plan.reduces ? x + rank * stripe : x, y);
     }
   }
 }

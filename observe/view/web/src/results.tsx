@@ -8,19 +8,25 @@ import { categoryColor, font, ThemeContext } from "./theme";
 
 type Line = Series & { color: string };
 type Metric = {
-  value: (size: number, micros: number) => number;
+  /** Returns null if the line has no such value. */
+  value: (line: Line, size: number) => number | null;
   format: (y: number) => string;
   scale: uPlot.Scale;
 };
 
 const logarithmic = 3; // uPlot's Scale.Distr
 const bandwidth: Metric = {
-  value: (size, micros) => size / micros / 1e3,
+  value: ({ times }, size) => (times[size] ? size / times[size] / 1e3 : null),
   format: (y) => `${round(y)} GB/s`,
   scale: { range: (_, __, max) => [0, max * 1.05] },
 };
+const busBandwidth: Metric = {
+  ...bandwidth,
+  value: (line, size) =>
+    line.busFactor && line.times[size] ? line.busFactor * bandwidth.value(line, size)! : null,
+};
 const latency: Metric = {
-  value: (_, micros) => micros * 1e3,
+  value: ({ times }, size) => (times[size] ? times[size] * 1e3 : null),
   format: nanoseconds,
   scale: { distr: logarithmic },
 };
@@ -41,19 +47,20 @@ export function ResultsView({ sources }: { sources: Source[] }) {
   const visible = useMemo(() => lines.filter((line) => !hidden[line.label]), [sources, collective, hidden]);
   const sizes = sizesOf(lines);
   const size = sizes.includes(chosenSize) ? chosenSize : sizesOf(lines.slice(0, 1)).at(-1)!;
-  const row = ({ label, color, times }: Line) => (
+  const row = (line: Line) => (
     <tr>
       <td>
         <button
-          aria-pressed={!hidden[label]}
-          onClick={() => setHidden({ ...hidden, [label]: !hidden[label] })}
+          aria-pressed={!hidden[line.label]}
+          onClick={() => setHidden({ ...hidden, [line.label]: !hidden[line.label] })}
         >
-          <Swatch color={color} label={label} />
+          <Swatch color={line.color} label={line.label} />
         </button>
       </td>
-      {[bandwidth, latency].map((m) => (
-        <td>{times[size] ? m.format(m.value(size, times[size])) : "–"}</td>
-      ))}
+      {[busBandwidth, bandwidth, latency].map((metric) => {
+        const value = metric.value(line, size);
+        return <td>{value === null ? "–" : metric.format(value)}</td>;
+      })}
     </tr>
   );
   return (
@@ -67,8 +74,13 @@ export function ResultsView({ sources }: { sources: Source[] }) {
         />
         <Select label="Size" value={size} options={sizes} format={bytes} onChange={setSize} />
       </div>
-      <div class="columns">
-        <Card title="Algorithm bandwidth" note="size divided by time">
+      <div class="columns narrow">
+        {lines.some((line) => line.busFactor > 0) && (
+          <Card title="Bus bandwidth" note="as in nccl-tests">
+            <Chart lines={visible} metric={busBandwidth} onHover={setSize} />
+          </Card>
+        )}
+        <Card title="Algorithm bandwidth" note="size / time">
           <Chart lines={visible} metric={bandwidth} onHover={setSize} />
         </Card>
         <Card title="Latency" note="time per operation">
@@ -76,7 +88,15 @@ export function ResultsView({ sources }: { sources: Source[] }) {
         </Card>
       </div>
       <Card title={`At ${bytes(size)}`} note="Click a name to hide its line.">
-        <table class="list">{lines.map(row)}</table>
+        <table class="list">
+          <tr>
+            <th />
+            <th>Bus bandwidth</th>
+            <th>Algorithm bandwidth</th>
+            <th>Latency</th>
+          </tr>
+          {lines.map(row)}
+        </table>
       </Card>
     </>
   );
@@ -97,9 +117,7 @@ function Chart({
   useLayoutEffect(() => {
     if (width === 0 || lines.length === 0) return;
     const sizes = sizesOf(lines);
-    const columns = lines.map(({ times }) =>
-      sizes.map((size) => (times[size] ? metric.value(size, times[size]) : null)),
-    );
+    const columns = lines.map((line) => sizes.map((size) => metric.value(line, size)));
     const axis = (format: Metric["format"]): uPlot.Axis => ({
       font,
       stroke: theme.muted,

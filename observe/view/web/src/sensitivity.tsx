@@ -1,24 +1,26 @@
-import type { Analysis, Gain } from "./api";
+import type { Analysis, Gain, Process } from "./api";
 import { Card } from "./controls";
 import { nanoseconds, percent } from "./format";
+import { numberOf } from "./identity";
 
 const maxRanks = 16;
 /** The share of the time saved if one resource accounts for all of it. */
 const maxGain = 1 - 1 / 1.1;
 
-const nameOf = (g: Gain) => (g.from === g.to ? `rank ${g.from}` : `link ${g.from} → ${g.to}`);
-
 export function Sensitivity({
   analysis,
   duration,
-  ranks,
+  members,
 }: {
   analysis: Analysis;
   duration: number;
-  ranks: number[];
+  members: Process[];
 }) {
-  const { gains, path } = analysis;
-  const byGain = [...new Set([...gains.flatMap((g) => [g.from, g.to]), ...ranks])];
+  const { gains, path, unknown } = analysis;
+  const number = (rank: number) => numberOf(members, rank);
+  const nameOf = (g: Gain) =>
+    g.from === g.to ? `rank ${number(g.from)}` : `link ${number(g.from)} → ${number(g.to)}`;
+  const byGain = [...new Set([...gains.flatMap((g) => [g.from, g.to]), ...members.keys()])];
   const shown = byGain.slice(0, maxRanks).sort((a, b) => a - b);
   const [arrival, firstRank] = path[0];
   const cell = (from: number, to: number) => {
@@ -39,12 +41,12 @@ export function Sensitivity({
           <tr>
             <td />
             {shown.map((to) => (
-              <th scope="col">{to}</th>
+              <th scope="col">{number(to)}</th>
             ))}
           </tr>
           {shown.map((from) => (
             <tr>
-              <th scope="row">{from}</th>
+              <th scope="row">{number(from)}</th>
               {shown.map((to) => cell(from, to))}
             </tr>
           ))}
@@ -70,10 +72,18 @@ export function Sensitivity({
               <td>{nanoseconds(g.saved)}</td>
             </tr>
           ))}
+          {unknown > 0 && (
+            <tr>
+              <td>unknown: not in the records</td>
+              <td>{nanoseconds(unknown)}</td>
+              <td>{percent(unknown / duration)}</td>
+              <td>–</td>
+            </tr>
+          )}
         </table>
-        {arrival > 0 && (
+        {arrival > 0 && unknown === 0 && (
           <small>
-            The path starts at rank {firstRank}, which arrived {nanoseconds(arrival)} late (
+            The path starts at rank {number(firstRank)}, which arrived {nanoseconds(arrival)} late (
             {percent(arrival / duration)}).
           </small>
         )}

@@ -1,12 +1,28 @@
-// Decodes and draws the spans of one collective. encodeTimeline in trace.go defines the format.
-import { parseJSON, type Analysis } from "./api";
-import { drawRowLabels, margin, strokeOutlined, type Point, type Surface } from "./canvas";
+// Decodes and draws the spans of one collective. encodeTimeline in excerpt.go defines the format.
+import { parseJSON, type Analysis, type Process } from "./api";
+import {
+  drawRowLabels,
+  drawText,
+  hatching,
+  margin,
+  strokeOutlined,
+  type Point,
+  type Surface,
+} from "./canvas";
 import { bytes, clamp, nanoseconds, nanosecondUnits } from "./format";
+import { memberName } from "./identity";
 import { stageColor } from "./theme";
 import { drawTimeAxis, type Zoom } from "./zoom";
 
 type Lane = { stage: string; first: number; count: number };
-type Row = { rank: number; host: string; start: number; end: number; lanes: Lane[] };
+type Row = {
+  rank: number;
+  absence?: string;
+  start: number;
+  end: number;
+  unknownUntil: number;
+  lanes: Lane[];
+};
 
 const spanSize = 20;
 
@@ -17,12 +33,18 @@ export class Spans {
   readonly rowHeight: number;
   private readonly data: DataView;
 
-  constructor(buffer: ArrayBuffer) {
+  constructor(
+    buffer: ArrayBuffer,
+    private readonly members: Process[],
+  ) {
     this.count = new DataView(buffer).getUint32(0, true);
     this.data = new DataView(buffer, 4);
     this.rows = parseJSON(buffer.slice(4 + this.count * spanSize));
     this.stages = [...new Set(this.rows.flatMap((row) => row.lanes.map((lane) => lane.stage)))];
-    this.rowHeight = Math.min(clamp(440 / this.rows.length, 16, 140), 8000 / this.rows.length);
+    this.rowHeight = Math.min(
+      clamp(440 / this.rows.length, 16, 28 * Math.max(this.stages.length, 1)),
+      8000 / this.rows.length,
+    );
   }
 
   private start(i: number) {
@@ -66,17 +88,33 @@ export class Spans {
   draw(s: Surface, zoom: Zoom, criticalPath: Analysis["path"]) {
     drawRowLabels(
       s,
-      this.rows.map((row, i) => [`rank ${row.rank}`, this.y(i + 0.5)]),
+      this.rows.map((row, i) => [memberName(this.members, row.rank), this.y(i + 0.5)]),
+      zoom.left,
     );
     drawTimeAxis(s, zoom, nanosecondUnits);
     this.rows.forEach((row, i) => {
-      const [left, right] = [row.start, row.end].map((t) => clamp(zoom.x(t, s.width), 0, s.width));
-      s.ctx.fillStyle = `${s.theme.muted}20`;
-      s.ctx.fillRect(left, this.y(i + 0.04), right - left, 0.92 * this.rowHeight);
+      this.drawBackground(s, zoom, row, i);
       for (const { lane, top, height } of this.layout(i))
         this.drawLane(s, zoom, lane, top, height > 3 ? height - 1 : height);
     });
     this.drawPath(s, zoom, criticalPath);
+  }
+
+  /** Shades the time in the call, and hatches the part of it whose spans are missing. */
+  private drawBackground(s: Surface, zoom: Zoom, row: Row, index: number) {
+    const fill = (style: string | CanvasPattern, [left, right]: number[]) => {
+      s.ctx.fillStyle = style;
+      s.ctx.fillRect(left, this.y(index + 0.04), right - left, 0.92 * this.rowHeight);
+    };
+
+    if (row.absence) {
+      if (row.absence.startsWith("unknown")) fill(hatching(s), [0, s.width]);
+      drawText(s, [row.absence], zoom.left, s.width, this.y(index + 0.5), s.theme.text);
+      return;
+    }
+    fill(`${s.theme.muted}20`, zoom.extent(row, s.width));
+    if (row.unknownUntil > 0)
+      fill(hatching(s), zoom.extent({ start: row.start, end: row.unknownUntil }, s.width));
   }
 
   /** Draws a lane, merging neighboring spans that are too short to tell apart. */
@@ -111,7 +149,7 @@ export class Spans {
     const index = Math.floor((p.y - margin.top) / this.rowHeight);
     const row = this.rows[index];
     if (!row) return;
-    const call = `Rank ${row.rank} on ${row.host}: ${nanoseconds(row.end - row.start)} in the call`;
+    const call = `${memberName(this.members, row.rank)}: ${row.absence ?? `${nanoseconds(row.end - row.start)} in the call`}`;
     const lane = this.layout(index).find(({ top, height }) => p.y >= top && p.y < top + height)?.lane;
     if (!lane) return call;
     const i = this.search(lane, time);
@@ -121,7 +159,7 @@ export class Spans {
     const details = [
       nanoseconds(this.end(i) - this.start(i)),
       size > 0 && bytes(size),
-      peer >= 0 && `peer ${peer}`,
+      peer >= 0 && `with ${memberName(this.members, peer)}`,
     ];
     return `${call}\n${lane.stage}: ${details.filter(Boolean).join(", ")}`;
   }

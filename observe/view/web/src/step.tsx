@@ -1,33 +1,101 @@
 import { useEffect, useState } from "preact/hooks";
-import type { Algorithms, Plan, PlanKey, Transfer } from "./api";
+import type { Collective, Plan, PlanKey, Process, StepTimes, Transfer } from "./api";
 import { Canvas, margin, type Point } from "./canvas";
 import { Card, Pending, PlanFields, Swatch } from "./controls";
-import { clamp, count, range } from "./format";
-import { cellAt, cellsAfter, drawGrid, gridHeight } from "./grid";
+import { clamp, count, range, runsOf } from "./format";
+import { cellAt, cellsAfter, drawGrid, gridHeight, hostsWidth } from "./grid";
 import { useKeys, useResource } from "./hooks";
+import { memberName, numberOf } from "./identity";
+import { collectiveOf, type Session } from "./session";
+import { OperationFields, Stages } from "./timeline";
 
-export function StepView(props: {
-  algorithms: Algorithms[];
-  value: PlanKey;
-  onChange: (key: PlanKey) => void;
-}) {
-  const { collective, algorithm, ranks } = props.value;
-  const path = `plan/${collective}/${algorithm}/${ranks}`;
-  const plan = useResource<Plan>(path);
+const defaultExample: PlanKey = { collective: "allreduce", algorithm: "ring", ranks: 4 };
+
+/** Replays the plan of the selected collective, or any algorithm. */
+export function StepView({ session }: { session: Session }) {
+  const collective = collectiveOf(session.selection);
+  if (!collective || session.example)
+    return <Example session={session} value={session.example ?? defaultExample} />;
+
+  const path = `${session.selection!.trace.id}/${collective.seq}`;
   return (
     <>
-      <div class="toolbar">
-        <PlanFields {...props} />
-        <small class="end">Default rank order, root 0, two ranks per host</small>
-      </div>
-      {plan.value ? <Player key={path} plan={plan.value} /> : <Pending error={plan.error} />}
+      <OperationFields session={session} />
+      <Replay key={`replay/${path}`} session={session} collective={collective} />
+      <Stages key={path} session={session} collective={collective} />
     </>
   );
 }
 
-function Player({ plan }: { plan: Plan }) {
-  const last = plan.rounds.length - 1;
+/** Shows the plan that ran. Its step is the one in progress at the cursor. */
+function Replay({ session, collective }: { session: Session; collective: Collective }) {
+  const { trace } = session.selection!;
+  const plan = useResource<Plan>(`replay/${trace.id}/${collective.planSeq || collective.seq}`);
+  const times = useResource<StepTimes>(`steps/${trace.id}/${collective.seq}`);
+  const others = (
+    <button class="end" onClick={() => session.setExample(defaultExample)}>
+      Other algorithms…
+    </button>
+  );
+  if (!plan.value || !times.value) {
+    return (
+      <>
+        <div class="row">{others}</div>
+        <Pending error={plan.error ?? times.error} />
+      </>
+    );
+  }
+
+  const { ends, measured } = times.value;
+  const current = ends.findIndex((end) => end >= session.cursor);
+  const { name, reordered, bruck } = collective.plan!;
+  return (
+    <>
+      <div class="row">
+        <small>
+          The plan that ran: <b>{name}</b>
+          {reordered && ", with the ranks in the order of the network"}.
+          {bruck && " Its inputs were relayed by a Bruck allgather, which is drawn as direct transfers."}
+          {!measured && " The times of the steps are unknown, so they are spaced evenly."}
+        </small>
+        {others}
+      </div>
+      <Player
+        plan={plan.value}
+        members={trace.members}
+        step={current < 0 ? ends.length - 1 : current}
+        setStep={(step) => session.setCursor(ends[step])}
+      />
+    </>
+  );
+}
+
+function Example({ session, value }: { session: Session; value: PlanKey }) {
+  const path = `plan/${value.collective}/${value.algorithm}/${value.ranks}`;
+  const plan = useResource<Plan>(path);
+  return (
+    <>
+      <div class="toolbar">
+        <PlanFields algorithms={session.state!.algorithms} value={value} onChange={session.setExample} />
+        <small class="end">An example with the default rank order, root 0 and two ranks per host</small>
+        {collectiveOf(session.selection) && (
+          <button onClick={() => session.setExample(undefined)}>The plan that ran</button>
+        )}
+      </div>
+      {plan.value ? <ExamplePlayer key={path} plan={plan.value} /> : <Pending error={plan.error} />}
+    </>
+  );
+}
+
+function ExamplePlayer({ plan }: { plan: Plan }) {
   const [step, setStep] = useState(0);
+  const members = plan.hosts.flatMap((ranks, i) => ranks.map((rank) => ({ rank, host: `node${i}` })));
+  return <Player plan={plan} members={members} step={step} setStep={setStep} />;
+}
+
+function Player(props: { plan: Plan; members: Process[]; step: number; setStep: (step: number) => void }) {
+  const { plan, members, step, setStep } = props;
+  const last = plan.rounds.length - 1;
   const [playing, setPlaying] = useState(false);
   const seek = (to: number) => {
     setPlaying(false);
@@ -59,8 +127,13 @@ function Player({ plan }: { plan: Plan }) {
     const at = cellAt(plan, p);
     if (!at) return;
     const cell = cells[at.rank * plan.chunks + at.chunk];
-    const contents = cell ? `Inputs: ${cell.inputs.map((r) => range(...r)).join(", ")}` : "Empty";
-    return `Rank ${at.rank}, chunk ${at.chunk}\n${contents}${cell?.final ? " (result)" : ""}`;
+    const inputs = cell?.inputs.flatMap(([lo, hi]) => members.slice(lo, hi).map((p) => p.rank));
+    const contents = inputs
+      ? `Inputs: ${runsOf(inputs)
+          .map((r) => range(...r))
+          .join(", ")}`
+      : "Empty";
+    return `${memberName(members, at.rank)}, chunk ${at.chunk}\n${contents}${cell?.final ? " (result)" : ""}`;
   };
   const note = `${count(transfers.length, "transfer")}, ${count(cells.filter((c) => c?.final).length, "result chunk")} complete`;
   return (
@@ -86,8 +159,8 @@ function Player({ plan }: { plan: Plan }) {
       <Canvas
         label="Chunks by rank"
         height={gridHeight(plan)}
-        minWidth={margin.left + 8 * plan.chunks}
-        draw={(s) => drawGrid(s, plan, cells, transfers)}
+        minWidth={margin.left + hostsWidth + 8 * plan.chunks}
+        draw={(s) => drawGrid(s, plan, members, cells, transfers)}
         tooltip={describe}
       />
       <div class="row">
@@ -95,19 +168,19 @@ function Player({ plan }: { plan: Plan }) {
         <Swatch color="var(--text)" label="transfer and copy" />
         <small class="end">Colors show whose inputs a chunk contains. Results are underlined.</small>
       </div>
-      <TransferList transfers={transfers} />
+      <TransferList members={members} transfers={transfers} />
     </Card>
   );
 }
 
 const maxListed = 16;
 
-const TransferList = ({ transfers }: { transfers: Transfer[] }) => (
+const TransferList = ({ members, transfers }: { members: Process[]; transfers: Transfer[] }) => (
   <ul class="chips">
     {transfers.slice(0, maxListed).map((t) => (
       <li>
         <b>
-          {t.from} → {t.to}
+          {numberOf(members, t.from)} → {numberOf(members, t.to)}
         </b>{" "}
         {t.reduces ? "reduce" : "copy"} chunk {range(t.lo, t.hi)}
       </li>

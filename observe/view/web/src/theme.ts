@@ -32,5 +32,14 @@ const palette = ["#5b8def", "#f2a93b", "#3dbb9a", "#e8749a", "#9b7be8", "#55c0e0
 export const categoryColor = (i: number, n = palette.length) =>
   n <= palette.length ? palette[i % palette.length] : `hsl(${220 + (320 * i) / n} 65% 62%)`;
 
-const stages = ["send", "reduce", "receive", "register", "copy", "fetch", "deregister"];
+// Waiting has the same color as a stage and as an activity.
+const stages = ["send", "wait", "receive", "register", "reduce", "fetch", "deregister", "copy"];
 export const stageColor = (stage: string) => palette[stages.indexOf(stage)] ?? "#a3adbd";
+
+export const activityColors = {
+  unknown: "repeating-linear-gradient(135deg, var(--muted) 0 1px, transparent 1px 3px)", // only for swatches
+  computing: "#b4e0cf",
+  transferring: stageColor("send"),
+  waiting: stageColor("wait"),
+  stuck: "#ff8198",
+};

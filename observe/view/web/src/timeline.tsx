@@ -1,128 +1,160 @@
 import { useState } from "preact/hooks";
-import type { Analysis, Collective, Source, Trace } from "./api";
-import { Canvas, margin } from "./canvas";
+import type { Analysis, Collective, Trace } from "./api";
+import { Canvas, labelWidth, margin } from "./canvas";
 import { Card, Pending, Select, Swatch } from "./controls";
 import { bytes, clamp, count, nanoseconds } from "./format";
 import { useKeys, useResource } from "./hooks";
+import { memberName } from "./identity";
+import { JobView } from "./job";
 import { Sensitivity } from "./sensitivity";
+import { collectiveOf, firstSelection, type Session } from "./session";
 import { Spans } from "./spans";
-import { stageColor } from "./theme";
-import { useZoom, ZoomButtons } from "./zoom";
+import { activityColors, stageColor } from "./theme";
+import { drawCursor, useZoom, ZoomButtons } from "./zoom";
 
-/** A trace and the index of one of its collectives. */
-export type Selection = { trace: Trace; index: number };
-
-const describe = (c: Collective) =>
-  `#${c.seq} ${c.name} ${c.algorithm}, ${bytes(c.bytes)}, ${nanoseconds(c.duration)}${c.incomplete ? ", incomplete" : ""}`;
-
-export function TimelineView(props: {
-  sources: Source[];
-  value: Selection;
-  onChange: (s: Selection) => void;
-}) {
-  const { trace, index } = props.value;
-  const sourceOf = (t: Trace) => props.sources.find((s) => s.traces?.includes(t))!;
-  const collectives = trace.collectives ?? [];
-  const select = (i: number) => props.onChange({ trace, index: clamp(i, 0, collectives.length - 1) });
-  useKeys({ "[": () => select(index - 1), "]": () => select(index + 1) });
+export function TimelineView({ session }: { session: Session }) {
+  const { trace } = session.selection!;
+  const collective = collectiveOf(session.selection);
   return (
     <>
-      <div class="toolbar">
-        <Select
-          label="Trace"
-          value={trace}
-          options={props.sources.flatMap((s) => s.traces ?? [])}
-          format={(t) => `${sourceOf(t).name}: ${t.group.name}, generation ${t.group.generation}`}
-          onChange={(t) => props.onChange({ trace: t, index: t.typical })}
-        />
-        <Select
-          label="Operation"
-          value={collectives[index]}
-          options={collectives.slice(Math.max(index - 200, 0), index + 200)}
-          format={describe}
-          onChange={(c) => select(collectives.indexOf(c))}
-        />
-        <input
-          type="range"
-          aria-label="Position in the trace"
-          max={collectives.length - 1}
-          value={index}
-          onChange={(e) => select(e.currentTarget.valueAsNumber)}
-        />
-      </div>
-      {sourceOf(trace).findings?.map((text) => (
-        <p class="finding">{text}</p>
-      ))}
-      {collectives[index] ? (
-        <Operation key={`${trace.id}/${index}`} trace={trace} collective={collectives[index]} />
+      <JobView session={session} />
+      <OperationFields session={session} />
+      {collective ? (
+        <Operation key={`${trace.id}/${collective.seq}`} session={session} collective={collective} />
       ) : (
-        <p class="empty">This trace has no timed collectives.</p>
+        <p class="empty">This group has no timed collectives.</p>
       )}
     </>
   );
 }
 
-function Operation(props: { trace: Trace; collective: Collective }) {
-  const path = `${props.trace.id}/${props.collective.seq}`;
-  const spans = useResource(`timeline/${path}`, (data) => new Spans(data));
+export function describeCollective(c: Collective) {
+  const parts = [`#${c.seq} ${c.name} ${c.algorithm}`.trim(), bytes(c.bytes), nanoseconds(c.duration)];
+  if (c.incomplete) parts.push(c.stuck ? "stuck" : "incomplete");
+  return parts.join(", ");
+}
+
+/** The list of operations has this many on each side of the selected one. */
+const listedOperations = 200;
+
+/** Selects a source, one of its groups and a collective. */
+export function OperationFields({ session }: { session: Session }) {
+  const { source, trace, index } = session.selection!;
+  const sources = session.state!.sources.filter((s) => s.traces);
+  const collectives = trace.collectives ?? [];
+  const select = (i: number) => session.select({ source, trace, index: clamp(i, 0, collectives.length - 1) });
+  useKeys({ "[": () => select(index - 1), "]": () => select(index + 1) });
+  return (
+    <div class="toolbar">
+      <Select
+        label="Source"
+        value={source}
+        options={sources}
+        format={(s) => s.name}
+        onChange={(s) => session.select(firstSelection(s))}
+      />
+      <Select
+        label="Group"
+        value={trace}
+        options={source.traces!}
+        format={(t) => `${t.group.name}, generation ${t.group.generation}`}
+        onChange={(t) => session.select({ source, trace: t, index: t.typical })}
+      />
+      {collectives.length > 0 && (
+        <>
+          <Select
+            label="Operation"
+            value={collectives[index]}
+            options={collectives.slice(Math.max(index - listedOperations, 0), index + listedOperations)}
+            format={describeCollective}
+            onChange={(c) => select(collectives.indexOf(c))}
+          />
+          <input
+            type="range"
+            aria-label="Position in the trace"
+            max={collectives.length - 1}
+            value={index}
+            onChange={(e) => select(e.currentTarget.valueAsNumber)}
+          />
+        </>
+      )}
+    </div>
+  );
+}
+
+type OperationProps = { session: Session; collective: Collective };
+
+function Operation({ session, collective }: OperationProps) {
+  const { trace } = session.selection!;
+  const analysis = useResource<Analysis>(`analysis/${trace.id}/${collective.seq}`);
+  return (
+    <>
+      <Stages session={session} collective={collective} analysis={analysis.value} />
+      {collective.incomplete ? null : analysis.value ? (
+        <Sensitivity analysis={analysis.value} duration={collective.duration} members={trace.members} />
+      ) : (
+        <Pending error={analysis.error} />
+      )}
+    </>
+  );
+}
+
+/** Shows the spans of a collective. A click moves the cursor. */
+export function Stages(props: OperationProps & { analysis?: Analysis }) {
+  const { trace } = props.session.selection!;
+  const spans = useResource(
+    `timeline/${trace.id}/${props.collective.seq}`,
+    (data) => new Spans(data, trace.members),
+  );
   return spans.value ? (
-    <Timeline {...props} path={path} spans={spans.value} />
+    <StageChart {...props} trace={trace} spans={spans.value} />
   ) : (
     <Pending error={spans.error} />
   );
 }
 
-function Timeline({
-  trace,
-  collective,
-  path,
-  spans,
-}: {
-  trace: Trace;
-  collective: Collective;
-  path: string;
-  spans: Spans;
-}) {
-  const analysis = useResource<Analysis>(`analysis/${path}`);
-  const zoom = useZoom(collective.duration);
+function StageChart(props: OperationProps & { analysis?: Analysis; trace: Trace; spans: Spans }) {
+  const { session, collective, analysis, trace, spans } = props;
+  const zoom = useZoom(
+    collective.duration,
+    labelWidth(spans.rows.map((row) => memberName(trace.members, row.rank))),
+  );
   const [marked, setMarked] = useState(true);
-  const criticalPath = marked && spans.count > 0 ? analysis.value?.path : undefined;
-  const note = [
-    `${spans.rows.length} of ${trace.group.size} ranks`,
-    trace.group.transport,
-    count(spans.count, "span"),
-  ];
+
+  // The events before the spans are complete have arbitrary causes.
+  const knownFrom = spans.rows.reduce((latest, row) => Math.max(latest, row.unknownUntil), 0);
+  const path = collective.incomplete ? [] : (analysis?.path ?? []).filter(([time]) => time >= knownFrom);
+
+  const timed = spans.rows.filter((row) => !row.absence).length;
+  const note = [`${timed} of ${trace.group.size} ranks`, trace.group.transport, count(spans.count, "span")];
+  const title = `${collective.name} #${collective.seq}${collective.stuck ? " is stuck" : ""}`;
   return (
-    <>
-      <Card title="Pipeline stages" note={note.filter(Boolean).join(", ")}>
-        <div class="row">
-          {spans.stages.map((stage) => (
-            <Swatch color={stageColor(stage)} label={stage} />
-          ))}
+    <Card title={title} note={note.filter(Boolean).join(", ")}>
+      <div class="row">
+        {spans.stages.map((stage) => (
+          <Swatch color={stageColor(stage)} label={stage} />
+        ))}
+        {knownFrom > 0 && (
+          <Swatch color={activityColors.unknown} label="unknown: set RINGO_TRACE_DIR to keep all spans" />
+        )}
+        {path.length > 1 && (
           <button aria-pressed={marked} onClick={() => setMarked(!marked)}>
             <Swatch color="var(--alert)" label="critical path" />
           </button>
-          <ZoomButtons zoom={zoom} />
-        </div>
-        <Canvas
-          label="Stages by rank over time"
-          height={margin.top + spans.rows.length * spans.rowHeight}
-          draw={(s) => spans.draw(s, zoom, criticalPath ?? [])}
-          tooltip={(p) => spans.describe(p, zoom.time(p))}
-          {...zoom.gestures}
-        />
-      </Card>
-      {spans.count === 0 ? (
-        <p class="empty">This operation has no spans. Set RINGO_TRACE_DIR to record all of them.</p>
-      ) : analysis.value ? (
-        <Sensitivity
-          analysis={analysis.value}
-          duration={collective.duration}
-          ranks={spans.rows.map((row) => row.rank)}
-        />
-      ) : (
-        <Pending error={analysis.error} />
-      )}
-    </>
+        )}
+        <ZoomButtons zoom={zoom} />
+      </div>
+      <Canvas
+        label="Stages by rank over time"
+        height={margin.top + spans.rows.length * spans.rowHeight}
+        draw={(s) => {
+          spans.draw(s, zoom, marked ? path : []);
+          if (session.cursor > 0) drawCursor(s, zoom, session.cursor);
+        }}
+        tooltip={(p) => spans.describe(p, zoom.time(p))}
+        onClick={(p) => session.setCursor(clamp(zoom.time(p), 0, collective.duration))}
+        {...zoom.gestures}
+      />
+    </Card>
   );
 }

@@ -1,12 +1,13 @@
 import { useState } from "preact/hooks";
+import type { Interval } from "./api";
 import { drawLabel, margin, type Point, type Surface } from "./canvas";
 import { clamp, round, unitOf, type Units } from "./format";
 import { useKeys } from "./hooks";
 
 export type Zoom = ReturnType<typeof useZoom>;
 
-/** Holds the visible part of a time axis from 0 to end, and binds the keys that change it. */
-export function useZoom(end: number) {
+/** Holds the visible part of a time axis from 0 to end. The plot area begins left pixels from the edge. */
+export function useZoom(end: number, left = margin.left) {
   const total = Math.max(end, 1);
   const [[start, length], setVisible] = useState([0, total]);
   const show = (from: number, span: number) => setVisible([clamp(from, 0, total - span), span]);
@@ -15,25 +16,27 @@ export function useZoom(end: number) {
     const span = clamp(length * factor, total / 1e6, total);
     show(start + pivot * (length - span), span);
   };
-  const reset = () => show(0, total);
-  const fraction = (p: Point) => (p.x - margin.left) / (p.width - margin.left);
-  useKeys({
-    "+": () => scale(0.5),
-    "=": () => scale(0.5),
-    "-": () => scale(2),
-    "0": reset,
-    ArrowLeft: () => pan(-0.2),
-    ArrowRight: () => pan(0.2),
-  });
+
+  const fraction = (p: Point) => (p.x - left) / (p.width - left);
+  const x = (time: number, width: number) => left + ((time - start) / length) * (width - left);
   return {
+    left,
     start,
     length,
+    pan,
     scale,
-    reset,
-    x: (time: number, width: number) => margin.left + ((time - start) / length) * (width - margin.left),
+    reset: () => show(0, total),
+    x,
+    /** Returns the ends of an interval in pixels, limited to the canvas. */
+    extent: (i: Interval, width: number) => [
+      clamp(x(i.start, width), 0, width),
+      clamp(x(i.end, width), 0, width),
+    ],
     time: (p: Point) => start + fraction(p) * length,
+    /** Converts a distance in pixels to a duration. */
+    timeOf: (pixels: number, width: number) => (pixels * length) / (width - left),
     gestures: {
-      onDrag: (p: Point, dx: number) => pan(-dx / (p.width - margin.left)),
+      onDrag: (p: Point, dx: number) => pan(-dx / (p.width - left)),
       onWheel: (p: Point, e: WheelEvent) => {
         if (!e.ctrlKey && !e.metaKey) return;
         e.preventDefault();
@@ -43,16 +46,28 @@ export function useZoom(end: number) {
   };
 }
 
+/** Binds the keys that zoom and pan. Only one chart of a tab may have them. */
+export function useZoomKeys(zoom: Zoom) {
+  useKeys({
+    "+": () => zoom.scale(0.5),
+    "=": () => zoom.scale(0.5),
+    "-": () => zoom.scale(2),
+    "0": zoom.reset,
+    ArrowLeft: () => zoom.pan(-0.2),
+    ArrowRight: () => zoom.pan(0.2),
+  });
+}
+
 export const ZoomButtons = ({ zoom }: { zoom: Zoom }) => (
   <span class="row end">
     <small>Ctrl+scroll to zoom, drag to pan</small>
-    <button aria-label="Zoom out" title="Zoom out (-)" onClick={() => zoom.scale(2)}>
+    <button aria-label="Zoom out" title="Zoom out" onClick={() => zoom.scale(2)}>
       −
     </button>
-    <button aria-label="Zoom in" title="Zoom in (+)" onClick={() => zoom.scale(0.5)}>
+    <button aria-label="Zoom in" title="Zoom in" onClick={() => zoom.scale(0.5)}>
       +
     </button>
-    <button title="Show all (0)" onClick={zoom.reset}>
+    <button title="Show all" onClick={zoom.reset}>
       Fit
     </button>
   </span>
@@ -71,6 +86,13 @@ export function drawTimeAxis(s: Surface, zoom: Zoom, units: Units) {
     s.ctx.fillRect(x, margin.top - 5, 1, s.height);
   }
   s.ctx.beginPath();
-  s.ctx.rect(margin.left, 0, s.width, s.height);
+  s.ctx.rect(zoom.left, 0, s.width, s.height);
   s.ctx.clip();
+}
+
+export function drawCursor({ ctx, theme, width, height }: Surface, zoom: Zoom, time: number) {
+  const x = Math.min(Math.round(zoom.x(time, width)), width - 1);
+  ctx.fillStyle = theme.accent;
+  ctx.fillRect(x - 1, margin.top - 5, 2, height);
+  ctx.fill(new Path2D(`M${x - 5} ${margin.top - 8}h10l-5 7z`));
 }

@@ -47,12 +47,12 @@ await page.screenshot({ path: `${out}/step-64.png` });
 
 const [opened, analyzed] = [[], []];
 for (let i = 0; i < 5; i++) {
-  await page.getByRole("link", { name: "Cluster" }).click();
-  await page.getByText("Start ringsim view").waitFor();
+  await page.getByRole("link", { name: "Run" }).click();
+  await page.getByText("Press Run to start").waitFor();
   const start = performance.now();
   await page.locator("input[type=file]").setInputFiles(trace);
   await page.waitForFunction(() =>
-    document.querySelector("canvas")?.getContext("2d").getImageData(0, 0, 1, 1),
+    document.querySelector("canvas[aria-label^=Stages]")?.getContext("2d").getImageData(0, 0, 1, 1),
   );
   opened.push(performance.now() - start);
   await page.waitForFunction(() => document.querySelector(".heat"));

@@ -22,16 +22,32 @@ export async function openBrowser() {
 }
 
 /** Starts the view subcommand of arbench or ringsim. */
-export async function serve(command, ...args) {
-  const child = spawn(`${out}/${command}`, ["view", ...args], { stdio: ["ignore", "pipe", "inherit"] });
+export const serve = (command, ...args) => start(command, ["view", ...args]);
+
+/** Starts a scenario of testdata/job on four ranks, which use shared memory unless env says otherwise. */
+export const startJob = (scenario, env) =>
+  start("ringo", ["run", "-np", "4", "--grace", "1s", "--", `${out}/job`, scenario], {
+    RINGO_DUMP_DIR: "none",
+    ...env,
+  });
+
+/** Starts a command, and waits until it prints the address of a viewer. */
+async function start(command, args, env) {
+  const child = spawn(`${out}/${command}`, args, {
+    env: { ...process.env, ...env },
+    stdio: ["ignore", "pipe", "inherit"],
+  });
   const exited = once(child, "exit");
   process.on("exit", () => child.kill());
   const stop = () => {
     child.kill();
     return exited;
   };
-  for await (const line of createInterface(child.stdout)) return { url: line.match(/http\S+/)[0], stop };
-  throw new Error(`${command} view printed no address`);
+  for await (const line of createInterface(child.stdout)) {
+    const [url] = line.match(/http\S+/) ?? [];
+    if (url) return { url, stop };
+  }
+  throw new Error(`${command} printed no address`);
 }
 
 export const choose = (page, name, label) =>

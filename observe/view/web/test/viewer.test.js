@@ -3,7 +3,7 @@ import { execFileSync } from "node:child_process";
 import { createHash } from "node:crypto";
 import { readdirSync, rmSync } from "node:fs";
 import { after, afterEach, test } from "node:test";
-import { choose, openBrowser, out, serve } from "./harness.js";
+import { choose, openBrowser, out, serve, startJob } from "./harness.js";
 
 // The tests share one page and one server, and run in order.
 const { browser, page } = await openBrowser();
@@ -20,6 +20,11 @@ const see = (text) => page.getByText(text).filter({ visible: true }).first().wai
 const click = (name) => page.getByRole("button", { name, exact: true }).click();
 const upload = (files) => page.locator("input[type=file]").setInputFiles(files);
 const canvas = page.locator("canvas").first();
+const stages = page.getByRole("img", { name: "Stages by rank over time" });
+const slider = page.getByRole("slider", { name: "Step", exact: true });
+const openTab = (name) => page.locator(`nav a[href="#${name}"]`).click();
+const tabs = () => page.locator("nav a").evaluateAll((links) => links.map((a) => a.hash.slice(1)));
+const selectedOperation = () => page.getByLabel("Operation").locator(":checked").textContent();
 const arbench = (args, env) =>
   execFileSync(`${out}/arbench`, args.split(" "), { cwd: out, env: { ...process.env, ...env } });
 
@@ -47,6 +52,26 @@ async function picture({ mayBeBlank = false } = {}) {
   return createHash("sha256").update(image).digest("hex");
 }
 
+// Keeps the texts of the latest drawing on each canvas, which begins by setting the scale.
+await page.addInitScript(() => {
+  const { fillText, scale } = CanvasRenderingContext2D.prototype;
+  CanvasRenderingContext2D.prototype.scale = function (...args) {
+    this.canvas.captions = [];
+    scale.apply(this, args);
+  };
+  CanvasRenderingContext2D.prototype.fillText = function (text, ...args) {
+    this.canvas.captions?.push(text);
+    fillText.call(this, text, ...args);
+  };
+});
+
+/** Returns the texts that a canvas shows. */
+async function captions(locator) {
+  await locator.waitFor();
+  await settle();
+  return locator.evaluate((c) => c.captions);
+}
+
 /** Saves the page in the dark theme at 2,000 pixels and in the light theme at 1,000. */
 async function screenshots(name) {
   for (const width of [2000, 1000]) {
@@ -70,6 +95,8 @@ test("rejects requests without the token or from another origin", async () => {
 
 test("bounds, cancels and verifies runs", async () => {
   await page.goto(server.url);
+  await see("Press Run");
+  assert.deepEqual(await tabs(), ["run", "step"]);
   await choose(page, "Size", "256 MiB");
   await choose(page, "Ranks", "64");
   await click("Run");
@@ -85,11 +112,13 @@ test("bounds, cancels and verifies runs", async () => {
   await choose(page, "Size", "4 MiB");
   await click("Run");
   await see("Verified");
+  assert.deepEqual(await tabs(), ["run", "timeline", "step", "results"]);
   await screenshots("run");
 });
 
 test("stepping back restores every state", async () => {
-  await press("2");
+  await press("3");
+  await see("The plan that ran: ring");
   const states = [];
   for (let step = 0; step <= 6; step++) {
     await see(`Step ${step} of 6`);
@@ -102,19 +131,37 @@ test("stepping back restores every state", async () => {
     assert.equal(await picture(), state);
     await click("Back");
   }
-  await page.getByRole("slider").fill("5");
+  await slider.fill("5");
   await click("Play");
   await see("Step 6 of 6");
-  await page.getByRole("slider").fill("3");
+  await slider.fill("3");
   await canvas.hover({ position: { x: 100, y: 40 } });
   await see("Inputs: 0–3 (result)");
   await screenshots("step");
 });
 
-test("shows and zooms the timeline", async () => {
-  await press("3");
+test("the step and the timeline share a cursor", async () => {
+  const { width } = await stages.boundingBox();
+  await stages.click({ position: { x: width - 1, y: 40 } });
+  await see("Step 6 of 6");
+
+  await openTab("timeline");
   await see("Sensitivity");
-  assert.match(await page.getByLabel("Operation").locator(":checked").textContent(), /allreduce ring, 4 MiB/);
+  await stages.click({ position: { x: 1, y: 40 } });
+  await openTab("step");
+  await see("Step 0 of 6");
+
+  await click("Other algorithms…");
+  await choose(page, "Algorithm", "recursive-doubling");
+  await see("Step 0 of 2");
+  await click("The plan that ran");
+  await see("Step 0 of 6");
+});
+
+test("shows and zooms the timeline", async () => {
+  await press("2");
+  await see("Sensitivity");
+  assert.match(await selectedOperation(), /allreduce ring, 4 MiB/);
   assert.ok((await page.locator(".heat td[title]").count()) > 0);
   const whole = await picture();
   await press("+");
@@ -131,6 +178,10 @@ test("opens results and traces", async () => {
   for (const label of ["Run 1: ring, 4 ranks", "shm.json: auto, 3 ranks", /vs.json: open ?mpi/i])
     await see(label);
   await picture();
+
+  // The factor of an AllReduce on four ranks is 1.5.
+  const cells = await page.getByRole("row", { name: "Run 1" }).getByRole("cell").allTextContents();
+  assert.ok(Math.abs(parseFloat(cells[1]) / parseFloat(cells[2]) - 1.5) < 0.03, cells.join());
   await screenshots("results");
   await upload(readdirSync(`${out}/trace`).map((name) => `${out}/trace/${name}`));
   await see("3 of 3 ranks, shm");
@@ -150,9 +201,9 @@ test("an exported file needs no server", async () => {
   arbench("view --export run.html");
   await page.goto(`file://${out}/run.html`);
   for (const [key, text] of Object.entries({
+    1: "Sensitivity",
     2: "Step 0 of 6",
-    3: "Sensitivity",
-    4: "Algorithm bandwidth",
+    3: "Bus bandwidth",
   })) {
     await page.waitForURL(/#/);
     await press(key);
@@ -167,6 +218,11 @@ test("explains a job under two policies", async (t) => {
   await page.goto(ringsim.url);
   await see("tiresias");
   const before = await picture();
+  assert.deepEqual(await tabs(), ["cluster", "step"]);
+  assert.ok(
+    (await captions(canvas)).some((text) => /^\d+ [a-z]/i.test(text)),
+    "no block names its job and model",
+  );
   await screenshots("cluster");
   for (let x = 200; !(await page.getByLabel("Job").inputValue()); x += 5)
     await canvas.click({ position: { x, y: 100 } });
@@ -176,4 +232,46 @@ test("explains a job under two policies", async (t) => {
   await screenshots("job");
   await press("Escape");
   assert.equal(await picture(), before);
+});
+
+/** Opens the viewer of a running job, and takes snapshots until it has a finding that matches. */
+async function openJob(t, scenario, finding, env) {
+  const job = await startJob(scenario, env);
+  t.after(job.stop);
+  await page.goto(job.url);
+  await see("4 processes");
+
+  const deadline = Date.now() + 60_000;
+  while ((await page.locator(".finding", { hasText: finding }).count()) === 0) {
+    assert.ok(
+      Date.now() < deadline,
+      `no finding matches ${finding}: ${await page.locator("main").innerText()}`,
+    );
+    await page.waitForTimeout(500);
+    await page.reload();
+    await see("4 processes");
+    await settle();
+  }
+  assert.deepEqual(await tabs(), ["timeline", "step"]);
+}
+
+const countMatches = (texts, pattern) => texts.filter((text) => pattern.test(text)).length;
+
+test("a live ddp job opens on its straggler", async (t) => {
+  await openJob(t, "straggler", /rank 2/);
+  const texts = await captions(canvas);
+  assert.equal(countMatches(texts, /^rank \d \(/), 4, texts.join());
+  await see("shm");
+  await screenshots("straggler");
+
+  await openTab("step");
+  await see("The plan that ran: direct");
+});
+
+test("a hung job opens on the stuck operation", async (t) => {
+  await openJob(t, "hang", /rank 3.*allreduce #6/s);
+  assert.match(await selectedOperation(), /^#6 allreduce direct, 16 KiB, .*, stuck$/);
+  assert.equal(countMatches(await captions(canvas), /^stuck in allreduce #6/), 3);
+  assert.equal(countMatches(await captions(stages), /^has not called it$/), 1);
+  await screenshots("hang");
 });

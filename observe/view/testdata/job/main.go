@@ -1,0 +1,99 @@
+// Command job is a rank of the jobs that the browser tests look at. Rank 0 prints the address of a viewer.
+package main
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"os"
+	"time"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/observe/view"
+	"github.com/ringo-ccl/ringo/reduce"
+)
+
+// warmSteps is the number of steps that the jobs run before they offer the viewer.
+const warmSteps = 5
+
+func main() {
+	scenarios := map[string]func(context.Context) error{"straggler": trainWithStraggler, "hang": hang}
+	if len(os.Args) != 2 || scenarios[os.Args[1]] == nil {
+		log.Fatal("usage: job straggler|hang")
+	}
+	log.Fatal(scenarios[os.Args[1]](context.Background()))
+}
+
+func attach(ctx context.Context) error {
+	url, err := view.Attach(ctx, nil)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Println(url)
+	return err
+}
+
+// trainWithStraggler trains forever with default settings. Rank 2 takes longer to load each batch.
+func trainWithStraggler(ctx context.Context) error {
+	job, err := ddp.Join(ctx, ddp.Config{})
+	if err != nil {
+		return err
+	}
+	gradient := make([]float32, 1<<20)
+	state := ddp.Tensors{ddp.NewTensor("weights", make([]float32, 1024))}
+	reducer, err := ddp.NewReducer[float32](ctx, job, []int{len(gradient)})
+	if err != nil {
+		return err
+	}
+
+	for step := 0; ; step++ {
+		if step == warmSteps && job.Rank() == 0 {
+			if err := attach(ctx); err != nil {
+				return err
+			}
+		}
+		if err := job.Next(ctx, state); err != nil {
+			return err
+		}
+
+		time.Sleep(100 * time.Millisecond)
+		if job.Rank() == 2 {
+			time.Sleep(400 * time.Millisecond)
+		}
+
+		reducer.Begin(ctx, 1)
+		reducer.Ready(0, gradient)
+		if _, err := reducer.Wait(); err != nil {
+			return err
+		}
+	}
+}
+
+// hang runs AllReduce until rank 3 stops calling it.
+func hang(ctx context.Context) error {
+	g, err := allreduce.Join(ctx, allreduce.Config{})
+	if err != nil {
+		return err
+	}
+
+	x := make([]float32, 4096)
+	for step := 0; ; step++ {
+		time.Sleep(100 * time.Millisecond)
+		if step == warmSteps && g.Rank() == 0 {
+			if err := attach(ctx); err != nil {
+				return err
+			}
+		}
+		if step == warmSteps && g.Rank() == 3 {
+			readDataset()
+		}
+
+		if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
+			return err
+		}
+	}
+}
+
+//go:noinline
+func readDataset() { time.Sleep(time.Hour) }

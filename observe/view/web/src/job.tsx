@@ -1,0 +1,77 @@
+import type { JobTimeline, Source } from "./api";
+import { Canvas, labelWidth, type Point } from "./canvas";
+import { Card, Pending, Swatch } from "./controls";
+import { nanoseconds } from "./format";
+import { useResource } from "./hooks";
+import { processName } from "./identity";
+import { activities, Processes, type Marks } from "./processes";
+import { collectiveOf, type Session } from "./session";
+import { activityColors } from "./theme";
+import { useZoom, useZoomKeys, ZoomButtons } from "./zoom";
+
+/** Shows the findings of the selected source, and all of its processes over time. */
+export function JobView({ session }: { session: Session }) {
+  const { source } = session.selection!;
+  const path = `job/${source.traces![0].id}`;
+  const job = useResource<JobTimeline>(path);
+  return (
+    <>
+      {source.findings?.map((f) => (
+        <p class="finding">{f.text}</p>
+      ))}
+      {job.value ? <JobChart key={path} session={session} job={job.value} /> : <Pending error={job.error} />}
+    </>
+  );
+}
+
+const traceWithID = (source: Source, id: number) => source.traces!.find((t) => t.id === id)!;
+
+function JobChart({ session, job }: { session: Session; job: JobTimeline }) {
+  const { source, trace } = session.selection!;
+  const selected = collectiveOf(session.selection);
+  const chart = new Processes(job);
+  const zoom = useZoom(job.duration, labelWidth(job.rows.map(processName)));
+  useZoomKeys(zoom);
+
+  const marks: Marks = {
+    blamed: new Set(source.findings?.flatMap((f) => f.ranks ?? [])),
+    isSelected: (o) => (o.collective ? o.trace === trace.id && o.seq === selected?.seq : Boolean(o.stuck)),
+    cursor: selected && session.cursor > 0 ? selected.offset + session.cursor : undefined,
+  };
+
+  function selectAt(p: Point) {
+    const o = chart.operationAt(p, zoom);
+    if (!o?.collective) return;
+    const trace = traceWithID(source, o.trace);
+    const index = trace.collectives?.findIndex((c) => c.seq === o.seq) ?? -1;
+    if (index < 0) return; // a run or an export omits some
+
+    const selection = { source, trace, index };
+    session.select(selection, zoom.time(p) - collectiveOf(selection)!.offset);
+  }
+
+  const present = new Set(
+    job.rows.flatMap((row) => row.periods.map((period) => activities[period.activity])),
+  );
+  const legend = activities.filter((activity) => activity !== "stuck" || present.has(activity));
+  const processes = job.rows.length === 1 ? "1 process" : `${job.rows.length} processes`;
+  return (
+    <Card title="Job" note={`${processes}, the last ${nanoseconds(job.duration)}`}>
+      <div class="row">
+        {legend.map((activity) => (
+          <Swatch color={activityColors[activity]} label={activity} />
+        ))}
+        <small>⇢ from the awaited process{job.arrows.some((a) => a.message) && ", → message"}</small>
+        <ZoomButtons zoom={zoom} />
+      </div>
+      <Canvas
+        label="Activity by process over time"
+        height={chart.height}
+        draw={(s) => chart.draw(s, zoom, marks)}
+        tooltip={(p) => chart.describe(p, zoom, (id) => traceWithID(source, id).group.name)}
+        onClick={selectAt}
+        {...zoom.gestures}
+      />
+    </Card>
+  );
+}

@@ -1,0 +1,242 @@
+// Draws a job timeline: a row per process, colored by activity.
+import type { Arrow, Interval, JobOperation, JobRow, JobTimeline } from "./api";
+import { drawLabel, drawText, hatching, margin, type Point, type Surface } from "./canvas";
+import { bytes, clamp, nanoseconds, nanosecondUnits } from "./format";
+import { processName } from "./identity";
+import { activityColors, themes } from "./theme";
+import { drawCursor, drawTimeAxis, type Zoom } from "./zoom";
+
+/** The values of type activity in job.go. */
+export const activities = ["unknown", "computing", "transferring", "waiting", "stuck"] as const;
+
+/** More arrows than this would hide the rows. */
+const maxArrows = 400;
+/** A wait that is narrower than this, in pixels, gets no arrow. */
+const minWaitWidth = 4;
+/** How far the pointer may be from an operation, in pixels. */
+const tolerance = 4;
+
+/** What stands out in the chart. */
+export interface Marks {
+  /** The launch ranks that the findings blame. */
+  blamed: Set<number>;
+  isSelected: (o: JobOperation) => boolean;
+  cursor?: number;
+}
+
+export class Processes {
+  readonly rowHeight: number;
+  readonly height: number;
+
+  constructor(readonly job: JobTimeline) {
+    const rows = job.rows.length;
+    this.rowHeight = Math.min(clamp(Math.floor(320 / rows), 16, 52), 8000 / rows);
+    this.height = margin.top + rows * this.rowHeight;
+  }
+
+  /** Returns the vertical extent of the bar in a row. */
+  private bar(index: number) {
+    const height = Math.max(Math.round(0.62 * this.rowHeight), 1);
+    const top = Math.round(margin.top + index * this.rowHeight + 0.14 * this.rowHeight);
+    return { top, height, middle: top + height / 2 };
+  }
+
+  draw(s: Surface, zoom: Zoom, marks: Marks) {
+    this.drawNames(s, zoom, marks.blamed);
+    drawTimeAxis(s, zoom, nanosecondUnits);
+
+    this.job.rows.forEach((row, i) => {
+      this.drawActivities(s, zoom, row, i);
+      this.drawOperations(s, zoom, row, i, marks);
+      this.drawCaptions(s, zoom, row, i);
+    });
+    for (const arrow of this.visibleArrows(zoom, s.width)) this.drawArrow(s, zoom, arrow);
+    if (marks.cursor !== undefined) drawCursor(s, zoom, marks.cursor);
+  }
+
+  private drawNames(s: Surface, zoom: Zoom, blamed: Set<number>) {
+    const lineHeight = 15;
+    const stride = Math.ceil(lineHeight / this.rowHeight);
+    this.job.rows.forEach((row, i) => {
+      const y = this.bar(i).middle;
+      if (blamed.has(row.rank)) {
+        s.ctx.save();
+        s.ctx.font = `bold ${s.ctx.font}`;
+        drawLabel(
+          { ...s, theme: { ...s.theme, muted: s.theme.alert } },
+          processName(row),
+          zoom.left - 10,
+          y,
+          "right",
+        );
+        s.ctx.restore();
+      } else if (i % stride === 0) {
+        drawLabel(s, processName(row), zoom.left - 10, y, "right");
+      }
+    });
+  }
+
+  /** Stacks the activities within each column of pixels, so that short ones neither vanish nor dominate. */
+  private drawActivities(s: Surface, zoom: Zoom, row: JobRow, index: number) {
+    const { top, height } = this.bar(index);
+    const width = Math.ceil(s.width);
+    s.ctx.fillStyle = hatching(s);
+    s.ctx.fillRect(0, top, width, height);
+
+    const shares = activities.map(() => new Float32Array(width));
+    for (const period of row.periods) {
+      const [left, right] = zoom.extent(period, s.width);
+      for (let x = Math.floor(left); x < right; x++) {
+        shares[period.activity][x] += Math.min(right, x + 1) - Math.max(left, x);
+      }
+    }
+
+    const filled = new Float32Array(width); // from the bottom of the bar
+    for (let activity = activities.length - 1; activity > 0; activity--) {
+      const share = shares[activity];
+      s.ctx.fillStyle = activityColors[activities[activity]];
+
+      // One rectangle covers each run of equal columns.
+      let first = 0;
+      for (let x = 1; x <= width; x++) {
+        if (x < width && share[x] === share[first] && filled[x] === filled[first]) continue;
+        const lower = Math.round(filled[first] * height);
+        const upper = Math.round((filled[first] + share[first]) * height);
+        s.ctx.fillRect(first, top + height - upper, x - first, upper - lower);
+        first = x;
+      }
+      share.forEach((value, x) => (filled[x] += value));
+    }
+  }
+
+  /** Marks the start of each operation with a tick beneath the bar, and outlines the selected one. */
+  private drawOperations(s: Surface, zoom: Zoom, row: JobRow, index: number, marks: Marks) {
+    const { top, height } = this.bar(index);
+    s.ctx.fillStyle = activityColors.transferring;
+    s.ctx.strokeStyle = s.theme.text;
+    s.ctx.lineWidth = 2;
+
+    let previous = -1;
+    for (const o of row.operations) {
+      const [left, right] = zoom.extent(o, s.width);
+      if (right <= 0 || left >= s.width) continue;
+      if (Math.floor(left) !== previous)
+        s.ctx.fillRect(Math.floor(left), top + height, 1, 0.1 * this.rowHeight);
+      previous = Math.floor(left);
+      if (marks.isSelected(o)) s.ctx.strokeRect(left - 1, top - 1, right - left + 1, height + 2);
+    }
+  }
+
+  /** Writes into the periods that are wide enough what they are. */
+  private drawCaptions(s: Surface, zoom: Zoom, row: JobRow, index: number) {
+    const { height, middle } = this.bar(index);
+    if (height < 10) return;
+
+    for (const period of row.periods) {
+      const [left, right] = zoom.extent(period, s.width);
+      if (right - left < 40) continue;
+
+      const activity = activities[period.activity];
+      const duration = nanoseconds(period.end - period.start);
+      const choices = [`${activity} for ${duration}`, activity];
+      const time = (period.start + period.end) / 2;
+      const o = row.operations.find((o) =>
+        activity === "stuck" ? o.stuck : o.wait && contains(o.wait, time),
+      );
+      const awaited = o?.wait && this.job.rows[o.wait.row];
+      if (activity === "waiting" && awaited) {
+        choices.splice(0, 1, `waiting ${duration} for rank ${awaited.rank}`, `waiting for ${awaited.rank}`);
+      } else if (activity === "stuck" && o) {
+        const call = `stuck in ${nameOf(o)} for ${duration}`;
+        choices.unshift(...(awaited ? [`${call}, waiting for rank ${awaited.rank}`, call] : [call]));
+      }
+
+      const color = activity === "unknown" ? s.theme.text : themes.light.text;
+      drawText(s, choices, Math.max(left, zoom.left), right, middle, color);
+    }
+  }
+
+  private arrowsInRange(zoom: Zoom, width: number) {
+    const minWait = zoom.timeOf(minWaitWidth, width);
+    const inRange = (a: Arrow) => a.end >= zoom.start && a.start <= zoom.start + zoom.length;
+    return this.job.arrows.filter((a) => inRange(a) && (a.message || (a.waited ?? 0) >= minWait));
+  }
+
+  /** Returns the arrows to draw. If there are too many, those that end the longest waits remain. */
+  private visibleArrows(zoom: Zoom, width: number) {
+    const all = this.arrowsInRange(zoom, width);
+    if (all.length <= maxArrows) return all;
+
+    const minWait = zoom.timeOf(minWaitWidth, width);
+    const waits = all.filter((a) => (a.waited ?? 0) >= minWait);
+    return waits.sort((a, b) => b.waited! - a.waited!).slice(0, maxArrows);
+  }
+
+  private drawArrow({ ctx, theme, width }: Surface, zoom: Zoom, a: Arrow) {
+    const head = clamp(this.rowHeight / 6, 3, 7);
+    // A wait in progress ends at the edge, where half of the arrow would be cut off.
+    const x = (time: number) =>
+      time > zoom.start + zoom.length ? zoom.x(time, width) : Math.min(zoom.x(time, width), width - head);
+    const tail = { x: x(a.start), y: this.bar(a.from).middle };
+    const tip = { x: x(a.end), y: this.bar(a.to).middle };
+
+    ctx.strokeStyle = theme.text;
+    ctx.fillStyle = theme.text;
+    ctx.lineWidth = 1;
+    ctx.setLineDash(a.message ? [] : [3, 2]);
+    ctx.stroke(new Path2D(`M${tail.x} ${tail.y}L${tip.x} ${tip.y}`));
+    ctx.setLineDash([]);
+
+    ctx.beginPath();
+    ctx.arc(tail.x, tail.y, head / 2.5, 0, 2 * Math.PI);
+    ctx.fill();
+
+    ctx.save();
+    ctx.translate(tip.x, tip.y);
+    ctx.rotate(Math.atan2(tip.y - tail.y, tip.x - tail.x));
+    ctx.fill(new Path2D(`M0 0l${-1.4 * head} ${-head / 2}v${head}z`));
+    ctx.restore();
+  }
+
+  private rowAt(p: Point): JobRow | undefined {
+    return this.job.rows[Math.floor((p.y - margin.top) / this.rowHeight)];
+  }
+
+  /** Returns the operation under the pointer, or a nearby one. */
+  operationAt(p: Point, zoom: Zoom) {
+    const time = zoom.time(p);
+    let nearest: JobOperation | undefined;
+    let least = zoom.timeOf(tolerance, p.width);
+    for (const o of this.rowAt(p)?.operations ?? []) {
+      const distance = Math.max(o.start - time, time - o.end, 0);
+      if (distance < least) {
+        nearest = o;
+        least = distance;
+      }
+    }
+    return nearest;
+  }
+
+  describe(p: Point, zoom: Zoom, groupName: (trace: number) => string) {
+    const row = this.rowAt(p);
+    const time = zoom.time(p);
+    const period = row?.periods.find((period) => contains(period, time));
+    if (!row || !period) return;
+
+    const lines = [
+      `${processName(row)}: ${activities[period.activity]} for ${nanoseconds(period.end - period.start)}`,
+    ];
+    const o = this.operationAt(p, zoom);
+    if (o)
+      lines.push(`${nameOf(o)} in ${groupName(o.trace)}, ${bytes(o.bytes)}, ${nanoseconds(o.end - o.start)}`);
+    if (o?.wait) {
+      const awaited = this.job.rows[o.wait.row];
+      const name = awaited ? processName(awaited) : "an unknown process";
+      lines.push(`waited ${nanoseconds(o.wait.end - o.wait.start)} for ${name}`);
+    }
+    return lines.join("\n");
+  }
+}
+
+const contains = (i: Interval, time: number) => i.start <= time && time < i.end;
+const nameOf = (o: JobOperation) => (o.seq > 0 ? `${o.name} #${o.seq}` : o.name);

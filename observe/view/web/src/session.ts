@@ -1,0 +1,42 @@
+// The state that the tabs share.
+import { useState } from "preact/hooks";
+import { load, parseJSON, type PlanKey, type Source, type State, type Trace } from "./api";
+import { clamp } from "./format";
+
+/** One collective of a trace. The trace may have none. */
+export type Selection = { source: Source; trace: Trace; index: number };
+
+export const collectiveOf = (s?: Selection) => s?.trace.collectives?.[s.index];
+
+/** Returns the collective that the server recommends: the stuck one, or else a typical one. */
+export function firstSelection(source: Source): Selection {
+  const trace = source.traces![source.first];
+  return { source, trace, index: trace.typical };
+}
+
+export type Session = ReturnType<typeof useSession>;
+
+export function useSession() {
+  const [state, setState] = useState<State | undefined>(undefined);
+  const [selection, setSelection] = useState<Selection | undefined>(undefined);
+  // The cursor is a time within the selected collective. It also determines the step of its plan.
+  const [cursor, setCursor] = useState(0);
+  // An algorithm that Step shows instead of the plan of the selected collective.
+  const [example, setExample] = useState<PlanKey | undefined>(undefined);
+
+  function select(s: Selection | undefined, time = 0) {
+    setSelection(s);
+    setCursor(clamp(time, 0, collectiveOf(s)?.duration ?? 0));
+    setExample(undefined);
+  }
+
+  async function refresh() {
+    const next = parseJSON<State>(await load("state"));
+    const newest = next.sources.find((s) => s.traces);
+    setState(next);
+    select(newest && firstSelection(newest));
+    return next;
+  }
+
+  return { state, selection, select, cursor, setCursor, example, setExample, refresh };
+}
