@@ -14,12 +14,9 @@ const maxJobOperations = 1 << 16
 
 // A process identifies a participant in all its groups. A replacement on the same host continues its row.
 type process struct {
-	Rank int    `json:"rank"`           // the launch rank, or unknownRank
+	Rank int    `json:"rank"`           // the launch rank
 	Host string `json:"host,omitempty"` // empty if unknown
 }
-
-// unknownRank stands for the launch rank of a member that left no record.
-const unknownRank = -1
 
 func processOf(g *observe.Group) process { return process{Rank: g.LaunchRank, Host: g.Host} }
 
@@ -50,7 +47,15 @@ type jobRow struct {
 	Periods    []period       `json:"periods"`
 	Operations []jobOperation `json:"operations"`
 
-	edges []edge
+	edges  []edge
+	starts []observe.Time // of all operations, ascending
+}
+
+// isListener reports whether o is a send or receive that stayed blocked while the process made other calls, as in a
+// goroutine that listens for control messages. Like [observe.Totals], the timeline counts that as computing.
+func (row *jobRow) isListener(o *observe.Operation) bool {
+	next, _ := slices.BinarySearch(row.starts, o.Stall.Start+1)
+	return o.IsP2P() && next < len(row.starts) && row.starts[next] < o.Stall.End
 }
 
 // A period has a single activity.
@@ -113,6 +118,7 @@ func newJobTimeline(s *source) *jobTimeline {
 	b := jobBuilder{origin: s.start, rowOf: map[process]int{}}
 	b.Arrows = []arrow{} // the page expects arrays, not null
 	b.addRows(s.Traces)
+	b.collectStarts(s.Traces)
 
 	for _, c := range coverageOf(s.Traces) {
 		b.addActivity(b.Rows[b.rowOf[c.process]], computing, c.start, c.end)
@@ -128,17 +134,12 @@ func newJobTimeline(s *source) *jobTimeline {
 	return &b.jobTimeline
 }
 
-// addRows adds an empty row for each known member of any group, by launch rank.
+// addRows adds an empty row for each member of any group, by launch rank.
 func (b *jobBuilder) addRows(traces []*trace) {
 	all := map[process]bool{}
 	for _, t := range traces {
 		for _, p := range t.Members {
-			if p.Rank != unknownRank {
-				all[p] = true
-			}
-		}
-		for _, r := range t.records {
-			all[processOf(&r.Group)] = true
+			all[p] = true
 		}
 	}
 
@@ -150,14 +151,27 @@ func (b *jobBuilder) addRows(traces []*trace) {
 	}
 }
 
-// row returns the row of a rank of t, or noRow.
-func (b *jobBuilder) row(t *trace, rank int) int {
-	if rank >= 0 && rank < len(t.Members) {
-		if row, ok := b.rowOf[t.Members[rank]]; ok {
-			return row
+// collectStarts sets jobRow.starts.
+func (b *jobBuilder) collectStarts(traces []*trace) {
+	for _, t := range traces {
+		for _, r := range t.records {
+			row := b.Rows[b.row(t, r.Group.Rank)]
+			for _, o := range timedOperations(r) {
+				row.starts = append(row.starts, o.Start)
+			}
 		}
 	}
-	return noRow
+	for _, row := range b.Rows {
+		slices.Sort(row.starts)
+	}
+}
+
+// row returns the row of a rank of t, or noRow if rank is [observe.AnyPeer].
+func (b *jobBuilder) row(t *trace, rank int) int {
+	if rank < 0 || rank >= len(t.Members) {
+		return noRow
+	}
+	return b.rowOf[t.Members[rank]]
 }
 
 // relative converts a time of the records. Times before the timeline become 0.
@@ -211,7 +225,7 @@ func (b *jobBuilder) addGroup(t *trace) {
 				}
 			}
 
-			if a.From != noRow && a.To != noRow && a.From != a.To {
+			if a.From != noRow && a.From != a.To {
 				b.Arrows = append(b.Arrows, a)
 			}
 		}
@@ -220,7 +234,12 @@ func (b *jobBuilder) addGroup(t *trace) {
 
 // addOperation adds o, an element of timedOperations(r), to the row of its process.
 func (b *jobBuilder) addOperation(t *trace, r *observe.Record, o *observe.Operation) jobOperation {
-	row := b.Rows[b.rowOf[processOf(&r.Group)]]
+	row := b.Rows[b.row(t, r.Group.Rank)]
+	if row.isListener(o) {
+		o.Background = true
+		o.Stall = observe.Stall{}
+	}
+
 	end := cmp.Or(o.End, r.Time)
 	added := jobOperation{
 		Trace:      t.ID,

@@ -15,7 +15,14 @@ import (
 func newRecord(group string, members []int, rank int, taken observe.Time) *observe.Record {
 	return &observe.Record{
 		Group: observe.Group{
-			ID: group, Name: group, Rank: rank, Size: len(members), LaunchRank: members[rank], Host: "a", Transport: "shm",
+			ID:          group,
+			Name:        group,
+			Rank:        rank,
+			Size:        len(members),
+			LaunchRank:  members[rank],
+			LaunchRanks: members,
+			Host:        "a",
+			Transport:   "shm",
 		},
 		Time: taken,
 	}
@@ -84,6 +91,18 @@ func TestJobTimelineMarksMissingData(t *testing.T) {
 	assert.Equal(t, []string{"0-50 unknown", "50-60 transferring", "60-100 computing"}, describePeriods(job.Rows[1]))
 	assert.Equal(t, []string{"0-70 unknown", "70-80 transferring", "80-100 computing"}, describePeriods(job.Rows[2]))
 	assert.Equal(t, []string{"0-100 unknown"}, describePeriods(job.Rows[3]))
+}
+
+func TestListenerIsNotWaiting(t *testing.T) {
+	const now = observe.Time(time.Minute)
+	members := []int{0, 1}
+	control, data := newRecord("control", members, 0, now), newRecord("data", members, 0, now)
+	control.Running = []observe.Operation{{Name: observe.Recv, Seq: 1, Peer: 1, Start: 100}}
+	control.Wait = &observe.Wait{Peer: 1}
+	data.Operations = []observe.Operation{{Name: "barrier", Seq: 1, Start: 200, End: 300}}
+
+	want := []string{"0-100 computing", "100-200 transferring", fmt.Sprintf("200-%d computing", now-100)}
+	assert.Equal(t, want, describePeriods(timelineOf(control, data).Rows[0]))
 }
 
 func TestJobTimelineKeepsLatestOperations(t *testing.T) {

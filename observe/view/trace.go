@@ -49,27 +49,20 @@ func newTraces(records []*observe.Record) (traces []*trace) {
 	return traces
 }
 
-// setMembers identifies the members of all traces.
+// setMembers identifies the members of all traces. One without a record may have one in another group.
 func setMembers(traces []*trace) {
-	largest := 0
 	hostOf := map[int]string{} // by launch rank
 	for _, t := range traces {
-		largest = max(largest, t.Group.Size)
 		for _, r := range t.records {
 			hostOf[r.Group.LaunchRank] = r.Group.Host
 		}
 	}
 
 	for _, t := range traces {
-		// A member without a record can be identified only in a group whose ranks are the launch ranks.
-		renumbered := slices.ContainsFunc(t.records, func(r *observe.Record) bool { return r.Group.Rank != r.Group.LaunchRank })
-		hasLaunchRanks := t.Group.Size == largest && !renumbered
-
-		t.Members = slices.Repeat([]process{{Rank: unknownRank}}, t.Group.Size)
-		if hasLaunchRanks {
-			for rank := range t.Members {
-				t.Members[rank] = process{Rank: rank, Host: hostOf[rank]}
-			}
+		t.Members = make([]process, t.Group.Size)
+		for rank := range t.Members {
+			launchRank := t.Group.LaunchRankOf(rank)
+			t.Members[rank] = process{Rank: launchRank, Host: hostOf[launchRank]}
 		}
 		for _, r := range t.records {
 			t.Members[r.Group.Rank] = processOf(&r.Group)
@@ -91,7 +84,11 @@ const stuckAfter = 2 * time.Second
 
 // isStuck reports whether the operations that r is blocked in are not expected to complete.
 func isStuck(r *observe.Record) bool {
-	return len(r.Blocking()) > 0 && (r.Abort != nil || r.Blocked() >= stuckAfter)
+	blocking := r.Blocking()
+	if len(blocking) == 0 || blocking[0].Peer == observe.AnyPeer { // a server may wait for its clients forever
+		return false
+	}
+	return r.Abort != nil || r.Blocked() >= stuckAfter
 }
 
 // timedOperations returns the operations of r whose start is known. Of the running ones, it returns only the one
@@ -124,7 +121,7 @@ func blockingOperation(r *observe.Record) (o observe.Operation, ok bool) {
 	if len(blocking) == 0 {
 		return o, false
 	}
-	if r.Wait == nil {
+	if r.Wait == nil || r.Wait.Peer == r.Group.Rank { // its own rank stands for the GPU
 		return blocking[0], true
 	}
 

@@ -264,6 +264,12 @@ test("a live ddp job opens on its straggler", async (t) => {
   await see("shm");
   await screenshots("straggler");
 
+  // The longer the job has run, the narrower are its steps, so a caption may need a closer look.
+  for (let zooms = 0; countMatches(await captions(canvas), /^waiting.* for (rank )?2$/) === 0; zooms++) {
+    assert.ok(zooms < 5, "no process is shown waiting for rank 2");
+    await press("+");
+  }
+
   await openTab("step");
   await see("The plan that ran: direct");
 });
