@@ -9,6 +9,7 @@ package ringoprom
 
 import (
 	"context"
+	"slices"
 	"strconv"
 	"sync"
 
@@ -34,10 +35,11 @@ type Metrics struct {
 
 // A group is the state from which the gauges of an open group are computed.
 type group struct {
-	rank       string       // the launch rank
-	collective observe.Time // start of the running one, or 0
-	transfers  int          // incomplete sends, receives and probes
-	progress   observe.Time // when an operation last ended, or transfers last became positive
+	rank       string         // the launch rank
+	collective observe.Time   // start of the running one, or 0
+	control    []observe.Time // starts of the running control operations, oldest first
+	transfers  int            // incomplete sends, receives and probes
+	progress   observe.Time   // when an operation last ended, or transfers last became positive
 }
 
 // Default returns the Metrics of Prometheus's default registry, and registers them on first use.
@@ -73,7 +75,7 @@ func New() *Metrics {
 		aborts: counter("ringo_group_aborts_total", "Number of aborted groups.", perGroup),
 		size:   gauge("ringo_group_size", "Number of ranks in an open group.", perMember),
 		blocked: gauge("ringo_blocked_seconds",
-			"Age of the running collective, or time without progress of pending sends and receives.", perGroup),
+			"Age of the running collective or control operation, or time without progress of pending sends and receives.", perGroup),
 		groups: map[*observe.Group]*group{},
 	}
 }
@@ -100,9 +102,9 @@ func (m *Metrics) Observe(_ context.Context, e observe.Event) {
 		m.aborts.WithLabelValues(name, g.rank, host).Inc()
 	case observe.GroupClosed:
 		delete(m.groups, e.Group)
-	case observe.OperationStarted:
+	case observe.OperationStarted, observe.ControlStarted:
 		g.start(o)
-	case observe.OperationEnded:
+	case observe.OperationEnded, observe.ControlEnded:
 		g.end(o)
 		switch {
 		case e.Err != nil:
@@ -115,7 +117,11 @@ func (m *Metrics) Observe(_ context.Context, e observe.Event) {
 }
 
 func (g *group) start(o *observe.Operation) {
-	if !o.IsP2P() {
+	switch {
+	case o.Control:
+		g.control = append(g.control, o.Start)
+		return
+	case !o.IsP2P():
 		g.collective = o.Start
 		return
 	}
@@ -128,15 +134,20 @@ func (g *group) start(o *observe.Operation) {
 
 func (g *group) end(o *observe.Operation) {
 	g.progress = o.End
-	if o.IsP2P() {
+	switch {
+	case o.Control:
+		g.control = slices.DeleteFunc(g.control, func(start observe.Time) bool { return start == o.Start })
+	case o.IsP2P():
 		g.transfers--
-	} else {
+	default:
 		g.collective = 0
 	}
 }
 
 func (g *group) blockedSeconds() float64 {
 	switch {
+	case len(g.control) > 0:
+		return observe.Now().Sub(g.control[0]).Seconds()
 	case g.collective != 0:
 		return observe.Now().Sub(g.collective).Seconds()
 	case g.transfers > 0:

@@ -102,6 +102,34 @@ func TestSubgroupLabels(t *testing.T) {
 	assert.Contains(t, w.Body.String(), fmt.Sprintf(want+"\n", name, hostname(t)))
 }
 
+func TestAgreeIsCounted(t *testing.T) {
+	scrape := func() string {
+		w := httptest.NewRecorder()
+		promhttp.Handler().ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
+		return w.Body.String()
+	}
+	done := make(chan error)
+	name := rand.Text()
+	blocked := fmt.Sprintf(`ringo_blocked_seconds{group=%q,host=%q,rank="0"} `, name, hostname(t))
+
+	startGroup(t, name, func(ctx context.Context, g *allreduce.Group) {
+		if g.Rank() == 2 {
+			isBlocked := func() bool {
+				text := scrape()
+				return strings.Contains(text, blocked) && !strings.Contains(text, blocked+"0\n")
+			}
+			assert.Eventually(t, isBlocked, time.Minute, time.Millisecond)
+		}
+		_, err := g.Agree(ctx, 1)
+		done <- err
+	})
+	require.NoError(t, errors.Join(<-done, <-done, <-done))
+
+	const count = `ringo_operation_duration_seconds_count{group=%q,host=%q,operation="agree",rank="0"} 1`
+	assert.Contains(t, scrape(), fmt.Sprintf(count+"\n", name, hostname(t)))
+	assert.Contains(t, scrape(), blocked+"0\n")
+}
+
 func TestWithdrawnReceiveIsNotCounted(t *testing.T) {
 	ctx := t.Context()
 	name := rand.Text()
