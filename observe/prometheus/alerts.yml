@@ -9,20 +9,22 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has been blocked for {{ $value | humanizeDuration }}; run ringo status"
 
-      # The others wait for a straggler, so it spends the least time in collectives.
-      - record: rank:ringo_collective_seconds:rate
-        expr: >
-          sum by (job, group, rank, instance) (
-            rate(ringo_operation_duration_seconds_sum{
-              operation=~"allreduce|allgather|reducescatter|alltoall|barrier"}[2m])) > 0
+      # A straggler computes for longer than the typical process, while others wait. The totals cover all
+      # subgroups. A hang is a single stall, and so is not reported here.
+      - record: rank:ringo_time:share
+        expr: sum by (job, group, rank, host, state) (rate(ringo_time_seconds_total[2m]))
       - alert: RingoStraggler
         expr: >
-          quantile by (job, group) (0.5, rank:ringo_collective_seconds:rate)
-            - on (job, group) group_right rank:ringo_collective_seconds:rate > 0.2
+          rank:ringo_time:share{state="computing"}
+            - on (job, group) group_left quantile by (job, group) (0.5, rank:ringo_time:share{state="computing"}) > 0.2
+          and on (job, group) rank:ringo_time:share{state="waiting"} > 0.2
+          and on (job, group) rate(ringo_stalls_total[2m]) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} waits for rank {{ $labels.rank }} for {{ $value | humanizePercentage }} of the time"
+          summary: >-
+            {{ $labels.job }} waits for rank {{ $labels.rank }} ({{ $labels.host }})
+            for {{ $value | humanizePercentage }} of the time
 
       - alert: RingoGroupAborted
         expr: sum by (job, group) (increase(ringo_group_aborts_total[10m])) > 0

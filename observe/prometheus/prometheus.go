@@ -24,6 +24,7 @@ type Metrics struct {
 	duration              *prometheus.HistogramVec
 	bytes, errors, aborts *prometheus.CounterVec
 	size, blocked         *prometheus.GaugeVec // computed by Collect
+	accounts              accounts
 
 	// collecting keeps one Collect from resetting the gauges while another is reading them. It is
 	// separate from mu so that a slow scrape does not delay operations.
@@ -40,6 +41,7 @@ type group struct {
 	control    []observe.Time // starts of the running control operations, oldest first
 	transfers  int            // incomplete sends, receives and probes
 	progress   observe.Time   // when an operation last ended, or transfers last became positive
+	accountant observe.Accountant
 }
 
 // Default returns the Metrics of Prometheus's default registry, and registers them on first use.
@@ -76,7 +78,8 @@ func New() *Metrics {
 		size:   gauge("ringo_group_size", "Number of ranks in an open group.", perMember),
 		blocked: gauge("ringo_blocked_seconds",
 			"Age of the running collective or control operation, or time without progress of pending sends and receives.", perGroup),
-		groups: map[*observe.Group]*group{},
+		groups:   map[*observe.Group]*group{},
+		accounts: accounts{open: map[observe.Accountant]*process{}},
 	}
 }
 
@@ -96,12 +99,15 @@ func (m *Metrics) Observe(_ context.Context, e observe.Event) {
 	switch e.Kind {
 	case observe.GroupOpened:
 		g = &group{rank: strconv.Itoa(e.Group.LaunchRank)}
+		g.accountant = e.Accountant
 		m.groups[e.Group] = g
+		m.accounts.add(e.Accountant, e.Group)
 		m.aborts.WithLabelValues(name, g.rank, host) // starts at 0, so that increase() sees the first abort
 	case observe.GroupAborted:
 		m.aborts.WithLabelValues(name, g.rank, host).Inc()
 	case observe.GroupClosed:
 		delete(m.groups, e.Group)
+		m.accounts.remove(g.accountant)
 	case observe.OperationStarted, observe.ControlStarted:
 		g.start(o)
 	case observe.OperationEnded, observe.ControlEnded:
@@ -157,7 +163,7 @@ func (g *group) blockedSeconds() float64 {
 }
 
 func (m *Metrics) collectors() []prometheus.Collector {
-	return []prometheus.Collector{m.duration, m.bytes, m.errors, m.aborts, m.size, m.blocked}
+	return []prometheus.Collector{m.duration, m.bytes, m.errors, m.aborts, m.size, m.blocked, &m.accounts}
 }
 
 // Describe implements [prometheus.Collector].

@@ -218,7 +218,7 @@ func barrierLoop(delays ...time.Duration) func(context.Context, *allreduce.Group
 	}
 }
 
-// Of four groups, each but the healthy one must raise its own alerts and no others.
+// Of five groups, each but the healthy one must raise its own alerts and no others.
 func TestAlerts(t *testing.T) {
 	testenv.Need(t, "prometheus", func() error { return exec.Command("prometheus", "--version").Run() })
 	target := httptest.NewServer(promhttp.Handler())
@@ -228,6 +228,13 @@ func TestAlerts(t *testing.T) {
 	const step = 200 * time.Millisecond
 	startGroup(t, "healthy", barrierLoop(step, step, step))
 	startGroup(t, "slow", barrierLoop(0, 0, step))
+	startGroup(t, "grid", func(ctx context.Context, g *allreduce.Group) {
+		subgroup, err := g.Split(ctx, 0, -g.Rank()) // reverses the ranks
+		if err == nil {
+			defer subgroup.Close()
+			barrierLoop(0, 0, step)(ctx, subgroup)
+		}
+	})
 	startGroup(t, "stuck", func(ctx context.Context, g *allreduce.Group) {
 		if g.Rank() != 2 {
 			g.Barrier(ctx)
@@ -251,7 +258,9 @@ func TestAlerts(t *testing.T) {
 	require.Eventually(t, allScraped, time.Minute, 200*time.Millisecond)
 	fail()
 
-	want := []string{"RingoStraggler slow2", "RingoStuck stuck", "RingoGroupAborted failed", "RingoRanksLost failed"}
+	want := []string{
+		"RingoStraggler slow2", "RingoStraggler grid0", "RingoStuck stuck", "RingoGroupAborted failed", "RingoRanksLost failed",
+	}
 	assert.EventuallyWithT(t, func(t *assert.CollectT) {
 		var firing []string
 		for _, a := range query(server, `ALERTS{alertstate="firing"}`) {
@@ -259,4 +268,7 @@ func TestAlerts(t *testing.T) {
 		}
 		assert.ElementsMatch(t, want, firing)
 	}, time.Minute, 200*time.Millisecond)
+
+	waitsForStraggler := func() bool { return len(query(server, `ringo_wait_seconds_total{group="grid",peer="0"}`)) > 0 }
+	assert.Eventually(t, waitsForStraggler, time.Minute, 200*time.Millisecond)
 }

@@ -11,14 +11,16 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/control/membership"
-	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // A Report is the state of a job.
 type Report struct {
-	Groups []*Group `json:"groups"`
+	Groups    []*Group   `json:"groups"`
+	Processes []*Process `json:"processes"` // by launch rank
+	// Findings lists each fault once: first what stops the job, and then what slows it down.
+	Findings []Finding `json:"findings"`
 	// Samples describes the first few processes that the findings blame.
 	Samples []Sample `json:"samples,omitempty"`
 	// Records holds the input of the diagnosis, on one clock.
@@ -26,25 +28,24 @@ type Report struct {
 }
 
 // Healthy reports whether there are no findings.
-func (r *Report) Healthy() bool {
-	return !slices.ContainsFunc(r.Groups, func(g *Group) bool { return len(g.Findings) > 0 })
-}
+func (r *Report) Healthy() bool { return len(r.Findings) == 0 }
 
 // A Group is the state of one generation of a group.
 type Group struct {
-	Name       string    `json:"name"`
-	Generation int       `json:"generation"` // 0 until all ranks have joined
-	Transport  string    `json:"transport,omitempty"`
-	Ranks      []Rank    `json:"ranks"`
-	Findings   []Finding `json:"findings"` // most likely cause first
+	Name       string `json:"name"`
+	Subgroup   bool   `json:"subgroup,omitempty"`
+	Generation int    `json:"generation"` // 0 until all ranks have joined
+	Transport  string `json:"transport,omitempty"`
+	Ranks      []Rank `json:"ranks"`
 	// Waiting holds the processes that wait in Join without a rank, by launch rank. Dumps do not list them.
-	Waiting []Process `json:"waiting,omitempty"`
+	Waiting []Applicant `json:"waiting,omitempty"`
 
-	records []*observe.Record // of the ranks that have one
+	records  []*observe.Record // of the ranks that have one
+	findings []Finding
 }
 
-// A Process is waiting to be admitted to a group.
-type Process struct {
+// An Applicant is a process that is waiting to be admitted to a group.
+type Applicant struct {
 	LaunchRank int    `json:"launch_rank"`
 	Host       string `json:"host"`
 	PID        int    `json:"pid"`
@@ -58,23 +59,22 @@ type Rank struct {
 	Host  string `json:"host,omitempty"`
 	PID   int    `json:"pid,omitempty"`
 	State State  `json:"state"`
-	// LaunchRank is the rank with which the process called Join, if it is known and differs from Rank.
-	LaunchRank *int `json:"launch_rank,omitempty"`
+	// LaunchRank is the rank with which the process called Join.
+	LaunchRank int `json:"launch_rank"`
 	// Operation is the running operation or, for an idle rank, the last one. Seconds is the time since
 	// it started or ended, respectively, if known.
 	Operation  string  `json:"operation,omitempty"`
 	Seconds    float64 `json:"seconds,omitempty"`
 	WaitingFor *int    `json:"waiting_for,omitempty"`
 
-	// Both are nil for a rank without a record.
-	record *observe.Record
+	record *observe.Record // may be nil
 	group  *Group
 }
 
 func (r *Rank) identify(host string, pid, launchRank int) {
-	if r.Host, r.PID = host, pid; launchRank != r.Rank {
-		r.LaunchRank = &launchRank
-	}
+	r.Host = host
+	r.PID = pid
+	r.LaunchRank = launchRank
 }
 
 // State summarizes what a rank is doing.
@@ -94,9 +94,15 @@ const (
 
 // A Finding is one fault.
 type Finding struct {
-	Cause Cause  `json:"cause"`
-	Ranks []int  `json:"ranks"` // at fault; for a link, the sender and the receiver
-	Text  string `json:"text"`
+	Cause Cause `json:"cause"`
+	// Ranks holds the launch ranks at fault: for stragglers the worst first, and for a link the sender and
+	// the receiver. It is empty if no process in particular is.
+	Ranks []int `json:"ranks"`
+	// Group is the name of the group in which the fault shows. It is empty if that is all of them.
+	Group string `json:"group,omitempty"`
+	// Saving is the share of the job's time that a fix would save at most, or 0 if that is not known.
+	Saving float64 `json:"saving,omitempty"`
+	Text   string  `json:"text"`
 }
 
 // Cause classifies a Finding.
@@ -115,6 +121,7 @@ const (
 	SharedCPU   Cause = "shared-cpu"
 	SlowLink    Cause = "slow-link"
 	Straggler   Cause = "straggler"
+	Imbalance   Cause = "imbalance" // the processes take turns being late
 )
 
 // FromRecords diagnoses saved records. It aligns their clocks.
@@ -122,6 +129,9 @@ func FromRecords(records []*observe.Record) *Report {
 	var groups []*Group
 	for _, records := range observe.ByGroup(records) {
 		g := newGroup(records[0].Group.Size, NoDump)
+		for rank := range g.Ranks {
+			g.Ranks[rank].LaunchRank = records[0].Group.LaunchRankOf(rank)
+		}
 		for _, r := range records {
 			g.add(r)
 		}
@@ -154,15 +164,19 @@ func liveGroup(l *membership.Lineage) (*Group, error) {
 	if len(l.Members) == 0 {
 		return joiningGroup(l), nil
 	}
+
 	g := newGroup(len(l.Members), NoResponse)
-	g.Name, g.Generation = l.Name, l.Generation
+	g.Name = l.Name
+	g.Generation = l.Generation
 	for _, m := range l.Joining {
 		g.addWaiting(m)
 	}
 
 	for rank, m := range l.Members {
 		r := &g.Ranks[rank]
-		switch r.identify(m.Host, m.PID, m.LaunchRank); {
+		r.identify(m.Host, m.PID, m.LaunchRank)
+
+		switch {
 		case l.Left[rank]:
 			r.State = Left
 		case l.Failed[rank]:
@@ -201,59 +215,104 @@ func joiningGroup(l *membership.Lineage) *Group {
 }
 
 func (g *Group) addWaiting(m membership.Member) {
-	g.Waiting = append(g.Waiting, Process{LaunchRank: m.LaunchRank, Host: m.Host, PID: m.PID, Spare: m.Standby})
-	slices.SortFunc(g.Waiting, func(a, b Process) int { return a.LaunchRank - b.LaunchRank })
+	g.Waiting = append(g.Waiting, Applicant{LaunchRank: m.LaunchRank, Host: m.Host, PID: m.PID, Spare: m.Standby})
+	slices.SortFunc(g.Waiting, func(a, b Applicant) int { return a.LaunchRank - b.LaunchRank })
 }
 
 func newGroup(size int, state State) *Group {
-	g := &Group{Ranks: make([]Rank, size), Findings: []Finding{}}
+	g := &Group{Ranks: make([]Rank, size)}
 	for i := range g.Ranks {
-		g.Ranks[i] = Rank{Rank: i, State: state}
+		g.Ranks[i] = Rank{Rank: i, LaunchRank: i, State: state, group: g}
 	}
 	return g
 }
 
 func (g *Group) add(r *observe.Record) {
 	id := &r.Group
-	g.Name, g.Generation, g.Transport, g.records = id.Name, id.Generation, id.Transport, append(g.records, r)
-	rank := Rank{Rank: id.Rank, State: Idle, record: r, group: g}
+	g.Name = id.Name
+	g.Subgroup = id.Subgroup
+	g.Generation = id.Generation
+	g.Transport = id.Transport
+	g.records = append(g.records, r)
+
+	rank := &g.Ranks[id.Rank]
 	rank.identify(id.Host, id.PID, id.LaunchRank)
-	if running := slices.Concat(r.Blocking(), r.Running); len(running) > 0 {
-		rank.State, rank.Operation, rank.Seconds = Running, label(&running[0]), r.Blocked().Seconds()
-	} else if n := len(r.Operations); n > 0 {
-		last := &r.Operations[n-1]
-		if rank.Operation = label(last); last.End != 0 {
-			rank.Seconds = r.Time.Sub(last.End).Seconds()
-		}
-	}
+	rank.record = r
+	rank.State = Idle
 	if r.Wait != nil {
 		rank.WaitingFor = &r.Wait.Peer
 	}
-	g.Ranks[id.Rank] = rank
+
+	if running := slices.Concat(r.Blocking(), r.Running); len(running) > 0 {
+		rank.State = Running
+		rank.Operation = label(&running[0])
+		rank.Seconds = r.Blocked().Seconds()
+	} else if n := len(r.Operations); n > 0 {
+		last := &r.Operations[n-1]
+		rank.Operation = label(last)
+		if last.End != 0 {
+			rank.Seconds = r.Time.Sub(last.End).Seconds()
+		}
+	}
 }
 
 func newReport(groups []*Group) *Report {
-	r := &Report{Groups: groups}
+	r := &Report{Groups: groups, Findings: []Finding{}}
 	for _, g := range groups {
 		r.Records = append(r.Records, g.records...)
 	}
 	observe.Align(r.Records)
+	r.Processes = newProcesses(groups)
+
 	findFaults(groups)
+	r.collectFindings()
 	for _, g := range groups {
 		g.findSharedCPUs()
 		g.findSlowLinks()
-		g.findStragglers()
 	}
+	r.collectFindings()
+	r.findSlowProcesses()
+
 	r.selectSamples()
 	return r
 }
 
-func (g *Group) report(cause Cause, ranks []int, format string, args ...any) {
-	g.Findings = append(g.Findings, Finding{cause, append([]int{}, ranks...), fmt.Sprintf(format, args...)})
+// collectFindings adds the findings of the groups to r, unless it has one with the same cause and ranks.
+func (r *Report) collectFindings() {
+	for _, g := range r.Groups {
+		for _, f := range g.findings {
+			isSame := func(other Finding) bool {
+				return other.Cause == f.Cause && slices.Equal(other.Ranks, f.Ranks) && (len(f.Ranks) > 0 || other.Text == f.Text)
+			}
+			if !slices.ContainsFunc(r.Findings, isSame) {
+				r.Findings = append(r.Findings, f)
+			}
+		}
+	}
+}
+
+// report adds a finding about the given ranks of g, and returns it for further details.
+func (g *Group) report(cause Cause, ranks []int, format string, args ...any) *Finding {
+	g.findings = append(g.findings, Finding{
+		Cause: cause,
+		Ranks: g.launchRanks(ranks),
+		Group: g.Name,
+		Text:  fmt.Sprintf(format, args...),
+	})
+	return &g.findings[len(g.findings)-1]
+}
+
+// launchRanks translates ranks of g.
+func (g *Group) launchRanks(ranks []int) []int {
+	launchRanks := make([]int, len(ranks))
+	for i, rank := range ranks {
+		launchRanks[i] = g.Ranks[rank].LaunchRank
+	}
+	return launchRanks
 }
 
 func (g *Group) has(cause Cause) bool {
-	return slices.ContainsFunc(g.Findings, func(f Finding) bool { return f.Cause == cause })
+	return slices.ContainsFunc(g.findings, func(f Finding) bool { return f.Cause == cause })
 }
 
 // where returns the ranks that satisfy f.
@@ -264,23 +323,6 @@ func (g *Group) where(f func(*Rank) bool) (ranks []int) {
 		}
 	}
 	return ranks
-}
-
-// maxListed limits the length of the lists in a finding.
-const maxListed = 8
-
-// name formats sorted ranks as in "ranks 0-2" or "rank 3 (node1)".
-func (g *Group) name(ranks ...int) string {
-	if len(ranks) != 1 {
-		return "ranks " + ranklist.Format(ranks, maxListed)
-	}
-	switch r := &g.Ranks[ranks[0]]; {
-	case r.LaunchRank != nil:
-		return fmt.Sprintf("rank %d (%s, launch rank %d)", r.Rank, r.Host, *r.LaunchRank)
-	case r.Host != "":
-		return fmt.Sprintf("rank %d (%s)", r.Rank, r.Host)
-	}
-	return fmt.Sprint("rank ", ranks[0])
 }
 
 // label names o. A receive or probe that has matched no message has at best an estimate of its number.
@@ -297,16 +339,4 @@ func label(o *observe.Operation) string {
 	default:
 		return fmt.Sprintf("%s #%d", o.Name, o.Seq)
 	}
-}
-
-func formatDuration(d time.Duration) string {
-	switch {
-	case d < time.Millisecond:
-		return fmt.Sprintf("%d µs", d.Microseconds())
-	case d < time.Second:
-		return fmt.Sprintf("%d ms", d.Milliseconds())
-	case d < 2*time.Minute:
-		return fmt.Sprintf("%.1f s", d.Seconds())
-	}
-	return fmt.Sprintf("%.0f min", d.Minutes())
 }

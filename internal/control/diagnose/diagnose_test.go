@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -53,24 +52,15 @@ func delayIf(condition bool) observe.Time {
 func onTime(int, int) observe.Time { return 0 }
 func fast(int) observe.Time        { return ms }
 
-func TestStraggler(t *testing.T) {
-	r := diagnose.FromRecords(ring(256, 25, func(rank, seq int) observe.Time { return delayIf(rank == 3 && seq > 2) }, fast))
-	assert.Equal(t, `Group "world", generation 1, size 256
-RANKS  HOSTS               STATE                     FOR   WAITING FOR
-0-255  node0 and 255 more  idle after allreduce #25  1 ms  -
-
-Diagnosis:
-- straggler: rank 3 (node3) arrives 140 ms late in 92% of collectives (23 of 25); no link is slow
-`, r.String())
-}
-
 func TestSlowLink(t *testing.T) {
 	for _, size := range []int{2, 4} {
 		for slow := range size {
 			r := diagnose.FromRecords(ring(size, 5, onTime, func(from int) observe.Time { return ms + delayIf(from == slow) }))
-			require.Len(t, r.Groups[0].Findings, 1)
-			f := r.Groups[0].Findings[0]
-			assert.Equal(t, diagnose.Finding{Cause: diagnose.SlowLink, Ranks: []int{slow, (slow + 1) % size}, Text: f.Text}, f)
+			require.Len(t, r.Findings, 1)
+			f := r.Findings[0]
+			assert.Equal(t, diagnose.SlowLink, f.Cause)
+			assert.Equal(t, []int{slow, (slow + 1) % size}, f.Ranks)
+			assert.InDelta(t, 140.0/142, f.Saving, 0.01)
 		}
 	}
 }
@@ -89,7 +79,7 @@ func TestNoFault(t *testing.T) {
 func TestOverloadIsNoted(t *testing.T) {
 	records := ring(2, 3, onTime, fast)
 	records[1].CPUWait = 20
-	assert.Contains(t, diagnose.FromRecords(records).String(), "the CPUs of rank 1 (node1) are overloaded")
+	assert.Contains(t, diagnose.FromRecords(records).String(), "the CPUs of rank 1 are overloaded")
 }
 
 // waiting returns the records of a subgroup in which launch rank a waits in a barrier for launch rank b.
@@ -97,6 +87,7 @@ func waiting(a, b int) (records []*observe.Record) {
 	for rank, launchRank := range []int{a, b} {
 		records = append(records, &observe.Record{Time: 6000 * ms, Group: observe.Group{
 			ID: fmt.Sprint(a, b), Name: "world/sub", Rank: rank, LaunchRank: launchRank, Size: 2, Host: "node",
+			Subgroup: true, LaunchRanks: []int{a, b},
 		}})
 	}
 	r := records[0]
@@ -110,15 +101,14 @@ func TestStuckSubgroups(t *testing.T) {
 		records []*observe.Record
 		want    string
 	}{
-		{slices.Concat(waiting(4, 5), waiting(5, 7)), "rank 1 (node, launch rank 7) did not call barrier #1"},
+		{slices.Concat(waiting(4, 5), waiting(5, 7)), `rank 7 (node, rank 1 of "world/sub") did not call barrier #1`},
 		{slices.Concat(waiting(4, 5), waiting(5, 7), waiting(7, 5)),
 			"deadlock across groups: rank 5 waits in barrier #1 for rank 7, rank 7 waits"},
-		{waiting(4, 5)[:1], "there is no record of rank 1"},
+		{waiting(4, 5)[:1], "there is no record of rank 5"},
 	} {
-		tables, findings, _ := strings.Cut(diagnose.FromRecords(c.records).String(), "Diagnosis:\n")
-		assert.Contains(t, tables, "size 2, launch ranks 4")
-		assert.Contains(t, findings, c.want)
-		assert.Equal(t, 1, strings.Count(findings, "\n"), "want only the root cause:\n%s", findings)
+		r := diagnose.FromRecords(c.records)
+		assert.Contains(t, unwrapped(t, r), c.want)
+		assert.Len(t, r.Findings, 1, "want only the root cause")
 	}
 }
 
@@ -130,7 +120,7 @@ func TestMessagesInTable(t *testing.T) {
 
 	r := diagnose.FromRecords(records)
 	assert.True(t, r.Healthy(), r.String())
-	for _, want := range []string{"in probe from any rank", "idle after withdrawn recv", "idle after send #4"} {
+	for _, want := range []string{"in probe from any rank", "after withdrawn recv", "after send #4"} {
 		assert.Contains(t, r.String(), want)
 	}
 }

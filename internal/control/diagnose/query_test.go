@@ -139,13 +139,13 @@ func TestQueryWithSpare(t *testing.T) {
 		r, states := j.query()
 		assert.Equal(t, []diagnose.State{diagnose.Joining, diagnose.NotJoined}, states)
 		assert.Equal(t, []string{"world: missing-call [1]"}, findings(r))
-		assert.Contains(t, r.String(), "Waiting as spares: launch rank 3 on ")
+		assert.Contains(t, r.String(), "Waiting as spares: rank 3 on ")
 
 		j.join(4, 1, 2)
 		j.replyWith(world(2))
 		r, _ = j.query()
 		assert.Empty(t, findings(r))
-		assert.Contains(t, r.String(), "Waiting as spares: launch ranks 2, 3 on ")
+		assert.Contains(t, r.String(), "Waiting as spares: ranks 2, 3 on ")
 	})
 }
 
@@ -157,7 +157,7 @@ func TestQueryReplacement(t *testing.T) {
 
 		r, _ := j.query()
 		assert.Empty(t, findings(r))
-		assert.Contains(t, r.String(), "Waiting for Grow: launch rank 2 on ")
+		assert.Contains(t, r.String(), "Waiting for Grow: rank 2 on ")
 	})
 }
 

@@ -1,9 +1,12 @@
 package diagnose_test
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
+	"unicode/utf8"
 
 	"github.com/stretchr/testify/assert"
 
@@ -24,13 +27,15 @@ type group []*observe.Record
 func newGroup(name string, launchRanks ...int) (g group) {
 	for rank, launchRank := range launchRanks {
 		g = append(g, &observe.Record{Time: now, Group: observe.Group{
-			ID:         name,
-			Name:       name,
-			Generation: 1,
-			Rank:       rank,
-			Size:       len(launchRanks),
-			Host:       fmt.Sprint("node", launchRank),
-			LaunchRank: launchRank,
+			ID:          name,
+			Name:        name,
+			Generation:  1,
+			Rank:        rank,
+			Size:        len(launchRanks),
+			Host:        fmt.Sprint("node", launchRank),
+			LaunchRank:  launchRank,
+			LaunchRanks: launchRanks,
+			Subgroup:    name != "world",
 		}})
 	}
 	return g
@@ -90,10 +95,8 @@ func (g group) aborted(rank int) group {
 
 // findings lists the findings of r, as in "world: deadlock [0 1]".
 func findings(r *diagnose.Report) (list []string) {
-	for _, g := range r.Groups {
-		for _, f := range g.Findings {
-			list = append(list, fmt.Sprintf("%s: %s %v", g.Name, f.Cause, f.Ranks))
-		}
+	for _, f := range r.Findings {
+		list = append(list, fmt.Sprintf("%s: %s %v", cmp.Or(f.Group, "job"), f.Cause, f.Ranks))
 	}
 	return list
 }
@@ -106,13 +109,22 @@ type diagnosisTest struct {
 	wantText string   // a part of the report
 }
 
+// unwrapped checks the width of the text of r, and returns it on one line.
+func unwrapped(t *testing.T, r *diagnose.Report) string {
+	text := r.String()
+	for line := range strings.SplitSeq(text, "\n") {
+		assert.LessOrEqual(t, utf8.RuneCountInString(line), 80, line)
+	}
+	return strings.Join(strings.Fields(text), " ") + "\n"
+}
+
 func runDiagnosisTests(t *testing.T, tests []diagnosisTest) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			r := diagnose.FromRecords(test.records)
 			assert.Equal(t, test.want, findings(r))
 			assert.Equal(t, test.want == nil, r.Healthy())
-			assert.Contains(t, r.String(), test.wantText)
+			assert.Contains(t, unwrapped(t, r), test.wantText)
 		})
 	}
 }

@@ -32,15 +32,14 @@ func (c Cause) liesInProgram() bool {
 
 // suspects returns a rank with a record for each of the first maxSamples processes whose program is at fault.
 func (r *Report) suspects() (ranks []*Rank) {
-	seen := processSet{}
-	for _, g := range r.Groups {
-		for _, f := range g.Findings {
-			if !f.Cause.liesInProgram() {
-				continue
-			}
-			recorded := slices.DeleteFunc(slices.Clone(f.Ranks), func(rank int) bool { return g.Ranks[rank].record == nil })
-			for _, rank := range seen.addNew(g, recorded) {
-				ranks = append(ranks, &g.Ranks[rank])
+	for _, f := range r.Findings {
+		if !f.Cause.liesInProgram() {
+			continue
+		}
+		for _, launchRank := range f.Ranks[:min(len(f.Ranks), maxListed)] {
+			i, _ := slices.BinarySearchFunc(r.Processes, launchRank, func(p *Process, target int) int { return p.LaunchRank - target })
+			if rank := r.Processes[i].Current; rank.record != nil && !slices.Contains(ranks, rank) {
+				ranks = append(ranks, rank)
 			}
 		}
 	}
@@ -104,9 +103,8 @@ func (r *Report) sampleOf(rank *Rank) *observe.Sample {
 
 // The limits of the text of a sample.
 const (
-	sampleColumns = 80
-	stacksShown   = 3
-	framesShown   = 5
+	stacksShown = 3
+	framesShown = 5
 )
 
 // describeSamples returns the result of describeSample for every process that has one.
@@ -185,7 +183,7 @@ func writeStack(b *strings.Builder, s observe.Stack) {
 
 	// A line has an indent of 4, a function, a gap of 2 and a position.
 	const functionColumns = 44
-	const positionColumns = sampleColumns - 4 - functionColumns - 2
+	const positionColumns = columns - 4 - functionColumns - 2
 
 	frames := slices.DeleteFunc(slices.Clone(s.Frames), func(f observe.Frame) bool { return !f.Program })
 	shown := frames[:min(len(frames), framesShown)]
@@ -226,27 +224,5 @@ func functionName(f observe.Frame) string {
 	return strings.ReplaceAll(path.Base(f.Function), "[...]", "")
 }
 
-// shorten keeps the end of s, so that the result has at most the given number of columns.
-func shorten(s string, columns int) string {
-	const ellipsis = "..."
-	runes := []rune(s)
-	if len(runes) <= columns {
-		return s
-	}
-	return ellipsis + string(runes[len(runes)-columns+len(ellipsis):])
-}
-
-// writeIndented writes text in lines of at most sampleColumns, of which the first is indented by 2 and the
-// others by 4.
-func writeIndented(b *strings.Builder, text string) {
-	line := " "
-	for word := range strings.FieldsSeq(text) {
-		word = shorten(word, sampleColumns-4)
-		if utf8.RuneCountInString(line+" "+word) > sampleColumns {
-			b.WriteString(line + "\n")
-			line = "   "
-		}
-		line += " " + word
-	}
-	b.WriteString(line + "\n")
-}
+// writeIndented writes a paragraph of a sample.
+func writeIndented(b *strings.Builder, text string) { writeWrapped(b, "  ", "    ", text) }

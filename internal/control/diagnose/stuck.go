@@ -29,7 +29,7 @@ func (r *Rank) process() process {
 	if r.Host == "" && r.record == nil {
 		return process{}
 	}
-	return process{host: r.Host, pid: r.PID, launchRank: *cmp.Or(r.LaunchRank, &r.Rank)}
+	return process{host: r.Host, pid: r.PID, launchRank: r.LaunchRank}
 }
 
 // A processSet never contains the zero process, because ranks without an identity may all be different.
@@ -139,7 +139,7 @@ func findAborts(groups []*Group) {
 	for _, g := range causes {
 		abort, blamed := g.abort()
 		if len(blamed) == 0 || len(reported.addNew(g, blamed)) > 0 {
-			g.report(Aborted, blamed, "the group was aborted: %s", abort.Error)
+			g.report(Aborted, blamed, "group %q was aborted: %s", g.Name, abort.Error)
 		}
 	}
 }
@@ -193,7 +193,7 @@ func (g *Group) findPartition() {
 	for _, r := range g.records {
 		wait := r.Wait
 		linkIsDown := wait != nil && wait.Ping == observe.Unreachable && g.Ranks[wait.Peer].record != nil
-		if linkIsDown && len(g.Findings) < maxListed {
+		if linkIsDown && len(g.findings) < maxListed {
 			g.report(Partition, []int{wait.Peer, r.Group.Rank},
 				"network partition: %s is waiting for %s and cannot connect to it, although both reach the store; "+
 					"check the routes and firewalls in both directions", g.name(r.Group.Rank), g.name(wait.Peer))
@@ -418,7 +418,7 @@ func (s *stallSearch) anyRunning(w *wait) bool {
 func (s *stallSearch) reportMissingCall(w *wait, causes []int) {
 	g := w.group
 	causes = s.reported.addNew(g, causes)
-	if len(causes) == 0 || len(g.Findings) >= maxListed {
+	if len(causes) == 0 || len(g.findings) >= maxListed {
 		return
 	}
 

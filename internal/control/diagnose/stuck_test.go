@@ -175,7 +175,7 @@ func TestOneFindingPerHang(t *testing.T) {
 				newGroup("data1", 1, 3).inBarrier(0, 1),
 				newGroup("tensor0", 0, 1),
 				newGroup("tensor1", 2, 3).inBarrier(0, 1)),
-			want: []string{"tensor1: missing-call [1]"},
+			want: []string{"tensor1: missing-call [3]"},
 		},
 		{
 			name: "grid after a timeout",
@@ -183,12 +183,12 @@ func TestOneFindingPerHang(t *testing.T) {
 				newGroup("data0", 0, 2).aborted(1),
 				newGroup("data1", 1, 3).aborted(1),
 				newGroup("tensor1", 2, 3).aborted(1)),
-			want: []string{"data1: aborted [1]"},
+			want: []string{"data1: aborted [3]"},
 		},
 		{
 			name:    "timeouts that blame each other",
 			records: slices.Concat(newGroup("a", 2, 3).aborted(0), newGroup("b", 2, 3).aborted(1)),
-			want:    []string{"a: aborted [0]", "b: aborted [1]"},
+			want:    []string{"a: aborted [2]", "b: aborted [3]"},
 		},
 		{
 			name: "pipeline",
@@ -206,7 +206,7 @@ func TestOneFindingPerHang(t *testing.T) {
 		{
 			name:    "it listens on another goroutine",
 			records: coordinator(newGroup("world", 3, 1, 2)).inBarrier(1, 0).inBarrier(2, 0),
-			want:    []string{"world: missing-call [0]"},
+			want:    []string{"world: missing-call [3]"},
 		},
 	})
 }
@@ -254,7 +254,7 @@ func TestMissingCall(t *testing.T) {
 				newGroup("a", 0, 2).inBarrier(0, 1),
 				newGroup("b", 1, 2).inBarrier(0, 1),
 				newGroup("c", 2, 3).inBarrier(0, 1)),
-			want: []string{"c: missing-call [1]"},
+			want: []string{"c: missing-call [3]"},
 		},
 	})
 }
@@ -297,7 +297,7 @@ func TestDeadlock(t *testing.T) {
 		{
 			name:     "across groups",
 			records:  slices.Concat(newGroup("a", 3, 4).inBarrier(0, 1), newGroup("b", 3, 4).inBarrier(1, 0)),
-			want:     []string{"a: deadlock [0 1]"},
+			want:     []string{"a: deadlock [3 4]"},
 			wantText: "deadlock across groups: rank 3 waits in barrier #1 for rank 4, rank 4 waits",
 		},
 		{
@@ -313,7 +313,7 @@ func TestDeadlock(t *testing.T) {
 			records: slices.Concat(
 				newGroup("a", 0, 1).in(observe.Recv, 0, 1).in(observe.Recv, 1, 0),
 				newGroup("b", 1, 2).inBarrier(0, 1)),
-			want: []string{"a: deadlock [0 1]", "b: missing-call [1]"},
+			want: []string{"a: deadlock [0 1]", "b: missing-call [2]"},
 		},
 	})
 }
@@ -351,7 +351,7 @@ func TestUnexplainedStall(t *testing.T) {
 		{
 			name:    "only in the group that has the cause",
 			records: slices.Concat(newGroup("a", 0, 1).inBarrier(0, 1), newGroup("b", 1, 2).inBarrier(0, 1).inBarrier(1, 0)),
-			want:    []string{"b: stalled [0 1]"},
+			want:    []string{"b: stalled [1 2]"},
 		},
 	})
 }

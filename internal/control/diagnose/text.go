@@ -3,35 +3,37 @@ package diagnose
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
+	"strconv"
 	"strings"
-	"text/tabwriter"
 	"time"
 	"unicode"
+	"unicode/utf8"
 
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 )
 
-// String returns a table of the ranks of each group, followed by the findings.
+// columns is the width of the text of a report.
+const columns = 80
+
+// String returns the groups, a table of the processes and the findings, in lines of at most 80 columns.
 func (r *Report) String() string {
 	var b strings.Builder
-	for _, g := range r.Groups {
-		g.writeTable(&b)
-	}
+	r.writeGroups(&b)
+	r.writeTable(&b)
+	r.writeNotes(&b)
+
 	if r.Healthy() {
-		b.WriteString("Diagnosis: no fault found.\n")
+		b.WriteString("\nDiagnosis: no fault found.\n")
 	} else {
-		b.WriteString("Diagnosis:\n")
+		b.WriteString("\nDiagnosis:\n")
 	}
-	for i, g := range r.Groups {
-		for _, f := range g.Findings {
-			if b.WriteString("- "); len(r.Groups) > 1 {
-				fmt.Fprintf(&b, "in table %d (%s): ", i+1, g.Name)
-			}
-			b.WriteString(f.Text + "\n")
-		}
+	for _, f := range r.Findings {
+		writeWrapped(&b, "- ", "  ", f.Text)
 	}
 	b.WriteString(r.describeSamples())
+
 	return strings.Map(func(c rune) rune { // records may come from anywhere
 		if c != '\n' && unicode.IsControl(c) {
 			return '?'
@@ -40,63 +42,212 @@ func (r *Report) String() string {
 	}, b.String())
 }
 
-// A row holds the ranks that have the same state and operation.
-type row struct {
-	state        State
-	operation    string
-	ranks, peers []int
-	hosts        []string
-	seconds      float64 // the maximum
+// writeGroups writes a line for each group that is not a subgroup, and one for all subgroups.
+func (r *Report) writeGroups(b *strings.Builder) {
+	var subgroups []string
+	for _, g := range r.Groups {
+		if g.Subgroup {
+			subgroups = append(subgroups, strconv.Quote(g.Name))
+			continue
+		}
+
+		line := fmt.Sprintf("Group %q, generation %d, size %d", g.Name, g.Generation, len(g.Ranks))
+		if g.Transport != "" {
+			line += ", over " + g.Transport
+		}
+		writeWrapped(b, "", "  ", line)
+	}
+
+	if len(subgroups) > 0 {
+		writeWrapped(b, "", "  ", "Subgroups: "+abbreviate(subgroups, 4))
+	}
 }
 
-func (g *Group) rows() (rows []*row) {
-	for _, r := range g.Ranks {
-		i := slices.IndexFunc(rows, func(row *row) bool { return row.state == r.State && row.operation == r.Operation })
-		if i < 0 {
-			i, rows = len(rows), append(rows, &row{state: r.State, operation: r.Operation})
+// A row of the table holds processes that are alike.
+type row struct {
+	processes []*Process
+	key       rowKey
+}
+
+// A rowKey is equal for the processes of a row.
+type rowKey struct {
+	activity   string
+	waitingFor string
+	launchRank int // of a process that has a row of its own, or else -1
+	// The shares of computing and waiting, in steps of a fifth.
+	computing, waiting int
+}
+
+// maxSeparateRows is the number of processes up to which each has its own row.
+const maxSeparateRows = 16
+
+func (r *Report) rows() []*row {
+	separate := len(r.Processes) <= maxSeparateRows
+	var blamed []int
+	for _, f := range r.Findings {
+		blamed = append(blamed, f.Ranks[:min(len(f.Ranks), maxListed)]...)
+	}
+
+	var rows []*row
+	byKey := map[rowKey]*row{}
+	for _, p := range r.Processes {
+		key := rowKey{launchRank: -1, activity: p.Current.summary(), waitingFor: p.cause()}
+		if separate || slices.Contains(blamed, p.LaunchRank) {
+			key.launchRank = p.LaunchRank
+			key.activity = p.Current.activity()
+		} else if !r.hasStraggler() { // each process waits for its neighbor
+			key.waitingFor = "-"
 		}
-		row := rows[i]
-		row.ranks, row.hosts, row.seconds = append(row.ranks, r.Rank), append(row.hosts, r.Host), max(row.seconds, r.Seconds)
-		if r.WaitingFor != nil {
-			row.peers = append(row.peers, *r.WaitingFor)
+		if p.Time != nil {
+			key.computing = int(math.Round(5 * p.Time.Computing))
+			key.waiting = int(math.Round(5 * p.Time.Waiting))
 		}
+
+		if byKey[key] == nil {
+			byKey[key] = &row{key: key}
+			rows = append(rows, byKey[key])
+		}
+		byKey[key].processes = append(byKey[key].processes, p)
 	}
 	return rows
 }
 
-func (g *Group) writeTable(b *strings.Builder) {
-	fmt.Fprintf(b, "Group %q, generation %d, size %d", g.Name, g.Generation, len(g.Ranks))
-	if g.Transport != "" {
-		b.WriteString(", over " + g.Transport)
-	}
-	if slices.ContainsFunc(g.Ranks, func(r Rank) bool { return r.LaunchRank != nil }) {
-		b.WriteString(", launch ranks " + ranklist.Format(g.launchRanks(), maxListed))
-	}
-	w := tabwriter.NewWriter(b, 0, 8, 2, ' ', 0)
-	fmt.Fprint(w, "\nRANKS\tHOSTS\tSTATE\tFOR\tWAITING FOR\n")
-	for _, row := range g.rows() {
-		state := string(row.state)
-		duration := "-"
-		if row.state == Running {
-			state = "in " + row.operation
-		} else if row.operation != "" {
-			state += " after " + row.operation
-		}
-		if row.seconds > 0 {
-			duration = formatDuration(time.Duration(row.seconds * float64(time.Second)))
-		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", ranklist.Format(row.ranks, maxListed), cmp.Or(formatHosts(row.hosts), "-"),
-			state, duration, cmp.Or(ranklist.Format(unique(row.peers), maxListed), "-"))
-	}
-	w.Flush()
+func (r *Report) hasStraggler() bool {
+	return slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Cause == Straggler })
+}
 
-	g.writeWaiting(b, "Waiting as spares", true)
-	g.writeWaiting(b, "Waiting for Grow", false)
-	if starved := g.where(func(r *Rank) bool { return r.record != nil && g.contention(r.Rank) == maxContention }); len(starved) > 0 {
-		fmt.Fprintf(b, "Note: the CPUs of %s are overloaded, which can hide stragglers and slow links.\n",
-			g.name(starved...))
+// cause returns the launch rank that p mostly waits for, or "-".
+func (p *Process) cause() string {
+	const negligible = 0.005 // shown as 0%
+	if p.Time == nil || p.Time.WaitingFor == nil || p.Time.Waiting < negligible {
+		return "-"
 	}
-	b.WriteString("\n")
+	return strconv.Itoa(*p.Time.WaitingFor)
+}
+
+// activity describes what r is doing, as in "in allreduce #7 for 3.0 s, needs rank 2".
+func (r *Rank) activity() string {
+	if r.Operation == "" {
+		return string(r.State)
+	}
+
+	text := "after " + r.Operation
+	if r.State == Running {
+		text = "in " + r.Operation
+	}
+	if r.group.Subgroup {
+		text += fmt.Sprintf(" of %q", r.group.Name)
+	}
+	if r.Seconds > 0 {
+		text += ", " + formatDuration(time.Duration(r.Seconds*float64(time.Second)))
+	}
+	if peer := r.WaitingFor; peer != nil && *peer != r.Rank {
+		text += fmt.Sprint(", needs rank ", r.group.Ranks[*peer].LaunchRank)
+	}
+	return text
+}
+
+// summary is like activity, without the details that differ between the processes of a large job.
+func (r *Rank) summary() string {
+	switch {
+	case r.record == nil:
+		return string(r.State)
+	case r.Seconds < stallAfter.Seconds():
+		return "active"
+	case r.State == Running:
+		return "stuck in " + r.Operation
+	}
+	return "idle after " + r.Operation
+}
+
+// The widths to which the cells of the first two columns are shortened.
+const rankColumns, hostColumns = 14, 18
+
+// cells returns the columns of w except for the last.
+func (w *row) cells() []string {
+	var launchRanks []int
+	var hosts []string
+	var computing, transferring, waiting []float64
+	for _, p := range w.processes {
+		launchRanks = append(launchRanks, p.LaunchRank)
+		if p.Host != "" {
+			hosts = append(hosts, p.Host)
+		}
+		if t := p.Time; t != nil {
+			computing = append(computing, t.Computing)
+			transferring = append(transferring, t.Transferring)
+			waiting = append(waiting, t.Waiting)
+		}
+	}
+
+	ranks := ranklist.Format(launchRanks, maxListed)
+	if len(ranks) > rankColumns {
+		ranks = fmt.Sprintf("%d and %d more", launchRanks[0], len(launchRanks)-1)
+	}
+
+	host := "-"
+	if hosts = unique(hosts); len(hosts) == 1 {
+		host = shorten(hosts[0], hostColumns)
+	} else if len(hosts) > 1 {
+		host = fmt.Sprint(len(hosts), " hosts")
+	}
+	return []string{ranks, host, meanPercent(computing), meanPercent(transferring), meanPercent(waiting), w.key.waitingFor}
+}
+
+func meanPercent(shares []float64) string {
+	if len(shares) == 0 {
+		return "-"
+	}
+
+	sum := 0.0
+	for _, share := range shares {
+		sum += share
+	}
+	return percent(sum / float64(len(shares)))
+}
+
+func percent(share float64) string { return fmt.Sprintf("%.0f%%", 100*share) }
+
+// writeTable writes the processes. The last column takes the remaining width, and wraps.
+func (r *Report) writeTable(b *strings.Builder) {
+	table := [][]string{{"RANK", "HOST", "COMPUTE", "TRANSFER", "WAIT", "FOR"}}
+	activities := []string{"NOW"}
+	for _, w := range r.rows() {
+		table = append(table, w.cells())
+		activities = append(activities, w.key.activity)
+	}
+
+	widths := make([]int, len(table[0]))
+	for _, cells := range table {
+		for i, cell := range cells {
+			widths[i] = max(widths[i], utf8.RuneCountInString(cell))
+		}
+	}
+
+	for i, cells := range table {
+		start := fmt.Sprintf("%-*s  %-*s  %*s  %*s  %*s  %-*s  ",
+			widths[0], cells[0], widths[1], cells[1], widths[2], cells[2], widths[3], cells[3], widths[4], cells[4], widths[5], cells[5])
+		indent := strings.Repeat(" ", utf8.RuneCountInString(start))
+		writeWrapped(b, start, indent, activities[i])
+	}
+}
+
+// writeNotes writes the processes that have no rank, and those whose CPUs are overloaded.
+func (r *Report) writeNotes(b *strings.Builder) {
+	for _, g := range r.Groups {
+		g.writeWaiting(b, "Waiting as spares", true)
+		g.writeWaiting(b, "Waiting for Grow", false)
+	}
+
+	var starved []int
+	for _, p := range r.Processes {
+		if p.contention() == maxContention {
+			starved = append(starved, p.LaunchRank)
+		}
+	}
+	if len(starved) > 0 {
+		writeWrapped(b, "", "  ", "Note: the CPUs of "+nameAll(starved)+" are overloaded, which can hide stragglers and slow links.")
+	}
 }
 
 // writeWaiting writes a line that lists either the spares or the other waiting processes, if there are any.
@@ -110,28 +261,98 @@ func (g *Group) writeWaiting(b *strings.Builder, title string, spares bool) {
 		}
 	}
 	if len(launchRanks) > 0 {
-		fmt.Fprintf(b, "%s: launch %s on %s\n", title, ranklist.Phrase(unique(launchRanks)), formatHosts(hosts))
+		writeWrapped(b, "", "  ", fmt.Sprintf("%s: %s on %s", title, nameAll(launchRanks), abbreviate(hosts, 3)))
 	}
 }
 
-// formatHosts lists the distinct hosts, or abbreviates them if there are many.
-func formatHosts(hosts []string) string {
-	const maxHosts = 3
-	hosts = unique(hosts)
-	if len(hosts) > maxHosts {
-		return fmt.Sprintf("%s and %d more", hosts[0], len(hosts)-1)
+// writeWrapped writes text in lines that fit the width. The first begins with start, and the others with indent.
+func writeWrapped(b *strings.Builder, start, indent, text string) {
+	room := max(columns-utf8.RuneCountInString(indent), 8)
+	line := start
+	separator := ""
+	for _, word := range words(text) {
+		word = shorten(word, room)
+		if separator != "" && utf8.RuneCountInString(line+separator+word) > columns {
+			b.WriteString(line + "\n")
+			line = indent
+			separator = ""
+		}
+		line += separator + word
+		separator = " "
 	}
-	return strings.Join(hosts, ", ")
+	b.WriteString(line + "\n")
 }
 
-// launchRanks returns the known launch ranks in ascending order.
-func (g *Group) launchRanks() (ranks []int) {
-	for _, r := range g.Ranks {
-		if r.Host != "" {
-			ranks = append(ranks, *cmp.Or(r.LaunchRank, &r.Rank))
+// words splits text at the spaces at which a line may break. A unit stays with its number.
+func words(text string) []string {
+	var words []string
+	for word := range strings.FieldsSeq(text) {
+		isUnit := slices.Contains([]string{"µs", "ms", "s", "min", "Mbit/s"}, strings.TrimRight(word, ",;)"))
+		if isUnit && len(words) > 0 {
+			words[len(words)-1] += " " + word
+		} else {
+			words = append(words, word)
 		}
 	}
-	return unique(ranks)
+	return words
+}
+
+// shorten keeps the end of s, so that the result has at most the given number of columns.
+func shorten(s string, width int) string {
+	const ellipsis = "..."
+	runes := []rune(s)
+	if len(runes) <= width {
+		return s
+	}
+	return ellipsis + string(runes[len(runes)-width+len(ellipsis):])
+}
+
+// abbreviate lists the distinct names, but no more than limit of them.
+func abbreviate(names []string, limit int) string {
+	names = unique(names)
+	if len(names) > limit {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
+	}
+	return strings.Join(names, ", ")
+}
+
+// maxListed limits the length of the lists in a finding.
+const maxListed = 8
+
+// nameAll formats launch ranks as in "rank 3" or "ranks 0-2".
+func nameAll(launchRanks []int) string {
+	launchRanks = unique(launchRanks)
+	if len(launchRanks) == 1 {
+		return fmt.Sprint("rank ", launchRanks[0])
+	}
+	return "ranks " + ranklist.Format(launchRanks, maxListed)
+}
+
+// name identifies p, as in "rank 3 (node1)".
+func (p *Process) name() string {
+	return ranklist.Process{LaunchRank: p.LaunchRank, Host: p.Host}.String()
+}
+
+// name identifies the processes that have the given ranks in g, as in `rank 3 (node1, rank 1 of "tensor")` or
+// "ranks 0-2".
+func (g *Group) name(ranks ...int) string {
+	if len(ranks) != 1 {
+		return nameAll(g.launchRanks(ranks))
+	}
+	r := &g.Ranks[ranks[0]]
+	return ranklist.NewProcess(r.LaunchRank, r.Host, g.Name, r.Rank, g.Subgroup).String()
+}
+
+func formatDuration(d time.Duration) string {
+	switch {
+	case d < time.Millisecond:
+		return fmt.Sprintf("%d µs", d.Microseconds())
+	case d < time.Second:
+		return fmt.Sprintf("%d ms", d.Milliseconds())
+	case d < 2*time.Minute:
+		return fmt.Sprintf("%.1f s", d.Seconds())
+	}
+	return fmt.Sprintf("%.0f min", d.Minutes())
 }
 
 func unique[T cmp.Ordered](values []T) []T {

@@ -29,41 +29,47 @@ func TestTable(t *testing.T) {
 		without(11)
 
 	assert.Equal(t, `Group "world", generation 1, size 12, over tcp
-RANKS  HOSTS                STATE                 FOR    WAITING FOR
-0-3    node0 and 3 more     idle after gather #1  20 ms  -
-4-6    node4, node5, node6  idle after gather #2  9 ms   -
-7      node7                idle after gather #3  -      -
-8, 9   node8, node9         in gather #2          1 ms   4
-10     node10               idle                  -      -
-11     -                    no dump               -      -
+RANK  HOST    COMPUTE  TRANSFER  WAIT  FOR  NOW
+0     node0         -         -     -  -    after gather #1, 20 ms
+1     node1         -         -     -  -    after gather #1, 20 ms
+2     node2         -         -     -  -    after gather #1, 20 ms
+3     node3         -         -     -  -    after gather #1, 20 ms
+4     node4         -         -     -  -    after gather #2, 7 ms
+5     node5         -         -     -  -    after gather #2, 9 ms
+6     node6         -         -     -  -    after gather #2, 7 ms
+7     node7         -         -     -  -    after gather #3
+8     node8         -         -     -  -    in gather #2, 1 ms, needs rank 4
+9     node9         -         -     -  -    in gather #2
+10    node10        -         -     -  -    idle
+11    -             -         -     -  -    no dump
 
 Diagnosis: no fault found.
 `, diagnose.FromRecords(g).String())
 }
 
-func TestSeveralTables(t *testing.T) {
-	records := slices.Concat(world(1), newGroup("world/sub", 5, 1, 7).without(2).aborted(0))
-	assert.Equal(t, `Group "world", generation 1, size 1
-RANKS  HOSTS  STATE  FOR  WAITING FOR
-0      node0  idle   -    -
-
-Group "world/sub", generation 1, size 3, launch ranks 1, 5
-RANKS  HOSTS         STATE    FOR  WAITING FOR
-0, 1   node1, node5  idle     -    -
-2      -             no dump  -    -
+func TestOneTableForAllGroups(t *testing.T) {
+	tensor := newGroup("tensor", 1, 0, 7).running(0, observe.Operation{Name: "reducescatter", Seq: 1234, Start: now - ms}, 2)
+	records := slices.Concat(world(2), tensor.without(2).aborted(2))
+	assert.Equal(t, `Group "world", generation 1, size 2
+Subgroups: "tensor"
+RANK  HOST   COMPUTE  TRANSFER  WAIT  FOR  NOW
+0     node0        -         -     -  -    idle
+1     node1        -         -     -  -    in reducescatter #1234 of "tensor",
+                                           1 ms, needs rank 7
+7     -            -         -     -  -    no dump
 
 Diagnosis:
-- in table 2 (world/sub): the group was aborted: timed out
+- group "tensor" was aborted: timed out
 `, diagnose.FromRecords(records).String())
 }
 
 func TestDurations(t *testing.T) {
 	for d, want := range map[observe.Time]string{
-		ms / 2:       " 500 µs ",
-		ms:           " 1 ms ",
-		second:       " 1.0 s ",
-		119 * second: " 119.0 s ",
-		120 * second: " 2 min ",
+		ms / 2:       " 500 µs\n",
+		ms:           " 1 ms\n",
+		second:       " 1.0 s\n",
+		119 * second: " 119.0 s\n",
+		120 * second: " 2 min\n",
 	} {
 		assert.Contains(t, diagnose.FromRecords(world(1).with(completed(1, d))).String(), want)
 	}

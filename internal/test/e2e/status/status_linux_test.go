@@ -258,7 +258,7 @@ func (j *job) checkTokenIsSecret() {
 
 // leadsWith reports whether the first finding of report has the given cause and ranks, in any order.
 func leadsWith(report *diagnose.Report, cause diagnose.Cause, sortedRanks []int) bool {
-	findings := report.Groups[0].Findings
+	findings := report.Findings
 	if len(findings) == 0 {
 		return false
 	}
