@@ -86,7 +86,7 @@ func TestStatusListsSpares(t *testing.T) {
 		r := ringo(t, "status", "--timeout=1m", "--pid", strconv.Itoa(job.Ranks[0]))
 		assert.Zero(c, r.Status, r.Stdout)
 		assert.Contains(c, r.Stdout, "size 2")
-		assert.Contains(c, r.Stdout, "Waiting as spares: launch rank 2 on ")
+		assert.Contains(c, r.Stdout, "Waiting as spares: rank 2 on ")
 	}, time.Minute, 10*time.Millisecond)
 
 	// The signal kills the spare, which does not fail the job.

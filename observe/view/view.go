@@ -63,17 +63,8 @@ type finding struct {
 }
 
 func findingsOf(report *diagnose.Report) (findings []finding) {
-	for _, g := range report.Groups {
-		for _, f := range g.Findings {
-			converted := finding{Text: f.Text}
-			for _, rank := range f.Ranks {
-				if launchRank := g.Ranks[rank].LaunchRank; launchRank != nil {
-					rank = *launchRank
-				}
-				converted.Ranks = append(converted.Ranks, rank)
-			}
-			findings = append(findings, converted)
-		}
+	for _, f := range report.Findings {
+		findings = append(findings, finding{Text: f.Text, Ranks: f.Ranks})
 	}
 	return findings
 }
