@@ -149,6 +149,47 @@ func TestTraces(t *testing.T) {
 	assert.ErrorContains(t, err, "no records", "a healthy job must not dump")
 }
 
+// TestTraceAfterFailure reads the traces before any group is closed, as if the program had exited on the
+// error. Only a subgroup is aborted.
+func TestTraceAfterFailure(t *testing.T) {
+	traceDir := t.TempDir()
+	t.Setenv("RINGO_TRACE_DIR", traceDir)
+	ownTraces := func(launchRank int) map[string]*observe.Record {
+		records, err := observe.Load(traceDir)
+		assert.NoError(t, err)
+
+		byName := map[string]*observe.Record{}
+		for _, r := range records {
+			if r.Group.LaunchRank == launchRank {
+				byName[r.Group.Name] = r
+			}
+		}
+		return byName
+	}
+
+	const calls = 300 // more than the flight recorder keeps
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		sub, err := g.Split(ctx, 0, -g.Rank(), allreduce.WithName("sub"))
+		if err != nil {
+			return err
+		}
+		defer sub.Close()
+		for range calls {
+			assert.NoError(t, sub.Barrier(ctx))
+		}
+		assert.NoError(t, g.Barrier(ctx))
+
+		assert.ErrorIs(t, allreduce.AllReduce(ctx, sub, make([]int32, 1+g.Rank()), reduce.Sum), allreduce.ErrMismatch)
+		traces := ownTraces(g.Rank())
+		if assert.Len(t, traces, 2) {
+			assert.Nil(t, traces["world"].Abort)
+			assert.NotNil(t, traces["sub"].Abort)
+			assert.Len(t, traces["sub"].Operations, calls)
+		}
+		return nil
+	}))
+}
+
 type panickingObserver struct{}
 
 func (panickingObserver) WantsSpans() bool                       { return true }

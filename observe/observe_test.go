@@ -93,6 +93,13 @@ func TestReadAndWrite(t *testing.T) {
 	}
 }
 
+func TestReadRecognizesPerfetto(t *testing.T) {
+	var export bytes.Buffer
+	require.NoError(t, observe.WritePerfetto(&export, pair(0)))
+	_, err := observe.Read(&export)
+	assert.ErrorIs(t, err, observe.ErrPerfetto)
+}
+
 func TestReadLimitsTotalSize(t *testing.T) {
 	var oneGroup, manyGroups bytes.Buffer
 	for i := range 100 {

@@ -245,15 +245,36 @@ func Write(w io.Writer, records ...*Record) error {
 	return nil
 }
 
+// ErrPerfetto is returned by [Read] and [Load] for the output of [WritePerfetto].
+var ErrPerfetto = errors.New("this is an export for ui.perfetto.dev, which Ringo cannot read; " +
+	"pass the trace that it was made from, or one from RINGO_TRACE_DIR or ringo status --dump")
+
+// present records that a JSON object has a field, and discards its value.
+type present bool
+
+func (p *present) UnmarshalJSON([]byte) error {
+	*p = true
+	return nil
+}
+
 // Read reads and validates the output of [Write].
 func Read(r io.Reader) ([]*Record, error) {
 	var records []*Record
 	decoder := json.NewDecoder(r)
 	for {
+		var line struct {
+			*Record
+			TraceEvents present `json:"traceEvents"`
+		}
 		record := new(Record)
-		err := decoder.Decode(record)
+		line.Record = record
+
+		err := decoder.Decode(&line)
 		if err == io.EOF {
 			break
+		}
+		if line.TraceEvents {
+			return nil, ErrPerfetto
 		}
 		if err == nil {
 			err = record.validate()

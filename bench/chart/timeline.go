@@ -37,14 +37,14 @@ func TimelineFormat(path string) (string, error) {
 
 // WriteTimeline writes the sub-chunk timeline of the last iteration of the last row that has one.
 // The formats "svg" and "png" produce a Gantt chart of rank 0 with one lane per concurrent sub-chunk
-// in each stage. "json" is a trace of all ranks; see [observe.WritePerfetto].
+// in each stage. "json" is a trace of all ranks; see [observe.Write].
 func WriteTimeline(w io.Writer, r *bench.Report, format string) error {
 	for _, row := range slices.Backward(r.Results) {
 		if !hasTimeline(row) {
 			continue
 		}
 		if format == "json" {
-			return observe.WritePerfetto(w, row.Pipeline.Timeline)
+			return observe.Write(w, row.Pipeline.Timeline...)
 		}
 
 		lanes := row.Pipeline.Timeline[0].Spans.Lanes()

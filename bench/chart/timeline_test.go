@@ -31,15 +31,20 @@ func withTimeline() *bench.Report {
 	}
 
 	r := curves("sum")
-	r.Results[len(r.Results)-2].Pipeline = &bench.Pipeline{Timeline: []*observe.Record{{Spans: spans}}}
+	record := &observe.Record{Group: observe.Group{ID: "id", Size: 1}, Spans: spans}
+	r.Results[len(r.Results)-2].Pipeline = &bench.Pipeline{Timeline: []*observe.Record{record}}
 	r.Results[len(r.Results)-1].Pipeline = &bench.Pipeline{}
 	return r
 }
 
 // TestTimeline checks that each span is in a lane of its stage and overlaps no other span there.
 func TestTimeline(t *testing.T) {
-	var text bytes.Buffer
-	require.NoError(t, WriteTimeline(&text, withTimeline(), "json"))
+	var written, text bytes.Buffer
+	require.NoError(t, WriteTimeline(&written, withTimeline(), "json"))
+	records, err := observe.Read(&written)
+	require.NoError(t, err)
+	require.NoError(t, observe.WritePerfetto(&text, records))
+
 	var trace struct {
 		TraceEvents []struct {
 			Name     string

@@ -110,7 +110,7 @@ func (o *options) declareOutput(f *cli.Flags) {
 		cli.Into(&o.csv, cli.String), cli.Files)
 	f.Add("", "plot", "FILE", "", "plot bus bandwidth against size (.svg or .png)", cli.Into(&o.plot, cli.String), cli.Images)
 	f.Add("", "timeline", "FILE", "",
-		"write the sub-chunk timeline of one operation as an image (.svg, .png) or a Perfetto trace (.json)",
+		"write the sub-chunk timeline of one operation as an image (.svg, .png) or a trace for arbench view (.json)",
 		cli.Into(&o.timeline, cli.String), cli.Images)
 	f.Add("", "min-busbw", "X", "", "exit with status 1 if bus bandwidth at the largest size is below X GB/s",
 		cli.Into(&o.minBusBW, cli.Float), cli.NoCompletion)

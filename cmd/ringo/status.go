@@ -67,7 +67,7 @@ func statusCommand() *cobra.Command {
 	f.Add("", "watch", "", "", "refresh every 2 s until the job ends", cli.Into(&o.watch, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "json", "", "", "print each report as one line of JSON", cli.Into(&o.json, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "dump", "FILE", "", "save the flight records of all ranks", cli.Into(&o.dump, cli.String), cli.Files)
-	f.Add("", "perfetto", "FILE", "", "write a trace of all ranks for ui.perfetto.dev", cli.Into(&o.perfetto, cli.String), cli.Files)
+	f.Add("", "perfetto", "FILE", "", "export the trace of all ranks for ui.perfetto.dev", cli.Into(&o.perfetto, cli.String), cli.Files)
 	return c
 }
 

@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 	"unicode"
 
@@ -30,6 +29,8 @@ const (
 	// dumpTimeout limits how long a slow file system delays the abort. A dump that takes longer is lost if
 	// the program exits on the error.
 	dumpTimeout = time.Second
+	// traceTimeout is the same limit for traces, which can have tens of megabytes.
+	traceTimeout = 5 * time.Second
 	// maxJobs is the number of jobs whose dumps are kept in the default directory.
 	maxJobs = 20
 	// maxSubgroupDumps is the number of aborted subgroups whose dumps a process keeps.
@@ -72,25 +73,26 @@ func (r *Recorder) pingAwaited(ctx context.Context, w *observe.Wait) {
 // for, and so that it exists if the program exits on their error.
 func (r *Recorder) aborted(cause error) {
 	r.emit(context.Background(), observe.Event{Kind: observe.GroupAborted, Err: cause})
-	if r.cfg.DumpDir == "" {
-		return
+	if r.cfg.DumpDir != "" {
+		runWithin(dumpTimeout, r.dump)
 	}
-
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		r.dump()
-	}()
-	select {
-	case <-done:
-	case <-time.After(dumpTimeout):
+	if r.cfg.TraceDir != "" {
+		runWithin(traceTimeout, r.cfg.Family.writeTraces)
 	}
 }
 
-// A Family is shared by the recorders of all groups that derive from one call of Join.
-type Family struct {
-	Name          string // of the group that Join returned
-	subgroupDumps atomic.Uint64
+// runWithin runs f, and leaves it running in the background after timeout.
+func runWithin(timeout time.Duration, f func()) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		f()
+	}()
+
+	select {
+	case <-done:
+	case <-time.After(timeout):
+	}
 }
 
 // nextDumpName keeps the number of files bounded in a job that goes on forming groups: all generations of
@@ -132,20 +134,6 @@ func reporterOf(record *observe.Record) int {
 		return 1
 	}
 	return 0
-}
-
-// writeTrace writes the full trace of a closed group to TraceDir, if that is set.
-func (r *Recorder) writeTrace() error {
-	if r.cfg.TraceDir == "" {
-		return nil
-	}
-	name := fmt.Sprintf("%s-%s-rank%d", r.group.Name, r.group.ID, r.group.Rank)
-	record := r.trace.Records()[0] // r.trace has observed only this group
-	record.Account = r.account()
-	if err := writeFile(r.cfg.TraceDir, name, record); err != nil {
-		return fmt.Errorf("write the trace to RINGO_TRACE_DIR: %w", err)
-	}
-	return nil
 }
 
 // writeFile writes record atomically to a file that only the user can read.

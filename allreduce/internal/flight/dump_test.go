@@ -269,6 +269,21 @@ func TestOldJobsAreRemoved(t *testing.T) {
 	}
 }
 
+func TestCloseKeepsTheTraceOfAnAbort(t *testing.T) {
+	r := newRank(t)
+	r.cfg.TraceDir = t.TempDir()
+	r.waitingFor = 1
+	r.start().begin(small)
+	r.abort(1)
+
+	r.waitingFor = -1
+	require.NoError(t, r.close())
+	records, err := observe.Load(r.cfg.TraceDir)
+	require.NoError(t, err)
+	assert.Equal(t, &observe.Wait{Peer: 1}, records[0].Wait)
+	assert.Equal(t, 1, records[0].Abort.Rank)
+}
+
 func TestTraceDir(t *testing.T) {
 	r := newRank(t)
 	r.cfg.TraceDir = t.TempDir()

@@ -64,6 +64,7 @@ func newRankWithStore(t *testing.T, wrap func(rendezvous.Store) rendezvous.Store
 
 	r.cfg = flight.Config{
 		Group:      observe.Group{ID: "id", Job: "job1", Name: "world", Size: 2},
+		Family:     &flight.Family{Name: "world"},
 		Generation: firstGeneration(t, r.node),
 		Tracer:     new(trace.Tracer),
 		Pending:    func() []observe.Operation { return r.pending },

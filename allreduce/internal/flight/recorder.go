@@ -23,7 +23,7 @@ import (
 // Config describes the group of a Recorder.
 type Config struct {
 	Group      observe.Group
-	Family     *Family // required for a subgroup
+	Family     *Family
 	Generation *membership.Generation
 	Health     *health.Monitor
 	Tracer     *trace.Tracer
@@ -36,7 +36,7 @@ type Config struct {
 	// Describe completes the description of a collective of which only the fingerprint is known.
 	Describe func(*observe.Operation, *wire.Fingerprint)
 	// DumpDir receives the record when the group is aborted, and TraceDir a full trace when it is
-	// closed. Either may be empty.
+	// closed or any group of Family is aborted. Either may be empty.
 	DumpDir, TraceDir string
 	Logger            *slog.Logger
 }
@@ -67,6 +67,11 @@ type Recorder struct {
 	region *gotrace.Region
 
 	control controlLog
+
+	traceFile struct {
+		sync.Mutex
+		showsAbort bool
+	}
 
 	mu      sync.Mutex
 	timed   trace.Ring[entry] // completed collectives, sends and receives
@@ -99,11 +104,13 @@ func (r *Recorder) Start(cfg Config) {
 	ctx, stop := context.WithCancel(context.Background())
 	r.stop = stop
 	r.serving.Go(func() { cfg.Generation.ServeInspections(ctx, r.inspect) })
+	cfg.Family.add(r)
 	cfg.Health.OnAbort(r.aborted) // last, because it calls r.aborted at once if the group has already failed
 }
 
 // Close ends the event stream. The monitor must be closed, and no operation may be running.
 func (r *Recorder) Close() error {
+	r.cfg.Family.remove(r)
 	r.control.close()
 	r.stop()
 	r.serving.Wait()
