@@ -5,8 +5,6 @@ import (
 	"io"
 	"os"
 
-	"golang.org/x/term"
-
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/bench/chart"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
@@ -81,8 +79,7 @@ func (o *options) checkOutputs() error {
 
 // newTable returns a table that writes to f, fitted to the terminal width.
 func newTable(f *os.File) *bench.Table {
-	width, _, _ := term.GetSize(int(f.Fd())) // 0 if f is not a terminal
-	return bench.NewTable(f, width)
+	return bench.NewTable(f, cli.Width(f))
 }
 
 // add creates the file at path, or selects standard output for "-".

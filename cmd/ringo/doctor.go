@@ -131,15 +131,15 @@ func (d *doctorOptions) countGPUs(ctx context.Context) int {
 // write prints a report. Only rank 0 writes the file, since the ranks may share a directory.
 func (d *doctorOptions) write(r *doctor.Report) error {
 	if r.Ranks[0].Rank != 0 {
-		return r.WriteText(os.Stderr)
+		return writeText(r, os.Stderr)
 	}
 
 	// The text is printed even if the JSON cannot be written.
 	jsonErr := d.writeJSON(r)
 	if d.json == "-" { // the JSON has taken standard output
-		return errors.Join(jsonErr, r.WriteText(os.Stderr))
+		return errors.Join(jsonErr, writeText(r, os.Stderr))
 	}
-	textErr := r.WriteText(os.Stdout)
+	textErr := writeText(r, os.Stdout)
 	if err := errors.Join(jsonErr, textErr); err != nil {
 		return err
 	}
@@ -149,6 +149,9 @@ func (d *doctorOptions) write(r *doctor.Report) error {
 	}
 	return cli.WriteErr(fmt.Println("Wrote", d.json))
 }
+
+// writeText writes r to out, fitted to its width if it is a terminal.
+func writeText(r *doctor.Report, out io.Writer) error { return r.WriteText(out, cli.Width(out)) }
 
 func (d *doctorOptions) writeJSON(r *doctor.Report) error {
 	var files cli.OutputFiles
@@ -171,7 +174,7 @@ func diagnoseFile(path string, out io.Writer) error {
 	if err != nil {
 		return cli.Usagef("--from %s: %w", path, err)
 	}
-	if err := r.WriteText(out); err != nil {
+	if err := writeText(r, out); err != nil {
 		return err
 	}
 	return r.Err()

@@ -209,7 +209,11 @@ func TestCompare(t *testing.T) {
 	got := mustRun(t, "compare", "--policy", "fifo-backfill,tiresias,limits=325/720", "--hints", "none,wait",
 		"--generate", "multi,jobs=100", "--seeds", "2", "--plot", "out.svg", "--summary", "out.json")
 	lines := strings.Split(strings.TrimSpace(got.stdout), "\n")
-	assert.Len(t, lines, 5, got.stdout) // a header, and 2 policies × 2 hint levels
+	const linesPerTable = 1 + 2*(1+2) // a header, and 2 policies with 2 hint levels each
+	assert.Len(t, lines, 2*linesPerTable+1, got.stdout)
+	for _, line := range lines {
+		assert.LessOrEqual(t, len(line), 80, line)
+	}
 	assert.Contains(t, got.stdout, "tiresias,limits=325/720")
 
 	var runs []map[string]any

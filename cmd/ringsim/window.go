@@ -6,6 +6,7 @@ import (
 	"os"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/report"
@@ -27,15 +28,19 @@ func parseWindow(text string) (sim.Window, error) {
 func printCaveats(all ...report.Series) {
 	window := all[0].Runs[0].Window // the same for all runs
 	if window != sim.WholeRun {
-		fmt.Fprintf(os.Stderr, "ringsim: measured the jobs submitted from %.4g%% to %.4g%% of the arrival period\n",
-			100*window.From, 100*window.To)
+		printCaveat("measured the jobs submitted from %.4g%% to %.4g%% of the arrival period", 100*window.From, 100*window.To)
 	}
 
 	for _, series := range all {
 		if unstable := series.Unstable(); unstable > 0 {
-			fmt.Fprintf(os.Stderr, "ringsim: warning: %s, hints %s: the queue looks unstable in %d of %d runs; "+
-				"it kept growing, so the times depend on the number of jobs; lower the load\n",
+			printCaveat("warning: %s, hints %s: the queue looks unstable in %d of %d runs; "+
+				"it kept growing, so the times depend on the number of jobs; lower the load",
 				series.Policy, series.Hints, unstable, len(series.Runs))
 		}
 	}
+}
+
+func printCaveat(format string, args ...any) {
+	line := "ringsim: " + fmt.Sprintf(format, args...)
+	fmt.Fprintln(os.Stderr, bench.WrapLine(line, "  ", cli.Width(os.Stderr)))
 }

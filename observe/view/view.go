@@ -6,6 +6,7 @@ package view
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -109,6 +110,9 @@ func (v *Viewer) addFile(name string, data []byte) error {
 	}
 	if traceErr == nil {
 		return fmt.Errorf("%s is empty", name)
+	}
+	if errors.Is(traceErr, observe.ErrPerfetto) {
+		return fmt.Errorf("%s: %w", name, traceErr)
 	}
 
 	all, err := parseResults(data)

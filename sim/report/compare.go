@@ -5,7 +5,7 @@ import (
 	"io"
 	"math"
 	"slices"
-	"text/tabwriter"
+	"strings"
 
 	"gonum.org/v1/gonum/stat"
 	"gonum.org/v1/gonum/stat/distuv"
@@ -93,32 +93,56 @@ func (s *Series) Unstable() (runs int) {
 	return runs
 }
 
-// WriteTable writes one row of mean metrics per series, with times in hours. The last column is the
-// JCT reduction relative to the first series with the same policy.
+// WriteTable writes the mean metrics of each series in two tables of at most 80 columns: the times in
+// hours, and the use of the cluster. The JCT reduction is relative to the first series with the same policy.
 func WriteTable(w io.Writer, all []Series) error {
-	table := tabwriter.NewWriter(w, 0, 8, 2, ' ', 0)
-	fmt.Fprintln(table, "policy\thints\tplacement\t"+
-		"avg JCT h\tmedian\tp95\twait\tpreemptions\tutilization\tnetwork overhead\tJCT reduction")
+	var b strings.Builder
 
+	const timesFormat = "%-13s %9s %8s %8s %8s  %s"
+	fmt.Fprintf(&b, timesFormat+"\n", firstHeading, "avg JCT h", "median", "p95", "wait", "JCT reduction")
+	writeRows(&b, all, func(i int, label string) string {
+		s := &all[i]
+		hours := func(seconds func(*Run) float64) string { return fmt.Sprintf("%.2f", s.Mean(seconds)/secondsPerHour) }
+		return fmt.Sprintf(timesFormat, label,
+			hours(func(r *Run) float64 { return r.AvgJCT }),
+			hours(func(r *Run) float64 { return r.MedianJCT }),
+			hours(func(r *Run) float64 { return r.P95JCT }),
+			hours(func(r *Run) float64 { return r.AvgWait }),
+			formatReduction(all, i))
+	})
+
+	const usageFormat = "%-13s  %-17s %12s %12s %17s"
+	fmt.Fprintf(&b, "\n"+usageFormat+"\n", firstHeading, "placement", "preemptions", "utilization", "network overhead")
+	writeRows(&b, all, func(i int, label string) string {
+		s := &all[i]
+		return fmt.Sprintf(usageFormat, label, s.Runs[0].Placement,
+			fmt.Sprintf("%.0f", s.Mean(func(r *Run) float64 { return float64(r.Preemptions) })),
+			fmt.Sprintf("%.0f %%", 100*s.Mean(func(r *Run) float64 { return r.Utilization })),
+			fmt.Sprintf("%.1f %%", 100*s.Mean(func(r *Run) float64 { return r.LostToNetwork })))
+	})
+
+	_, err := io.WriteString(w, b.String())
+	return err
+}
+
+const firstHeading = "policy, hints"
+
+// writeRows writes the result of row for each series. A policy can have many options, so it gets a line of
+// its own above its hint levels.
+func writeRows(b *strings.Builder, all []Series, row func(i int, label string) string) {
 	for i, s := range all {
-		reduction := ""
-		baseline := slices.IndexFunc(all, func(other Series) bool { return other.Policy == s.Policy })
-		if baseline < i {
-			reduction = Compare(all[baseline].Runs, s.Runs).String()
+		if i == 0 || s.Policy != all[i-1].Policy {
+			fmt.Fprintln(b, s.Policy)
 		}
-
-		fmt.Fprintf(table, "%s\t%s\t%s\t%.2f\t%.2f\t%.2f\t%.2f\t%.0f\t%.0f %%\t%.1f %%\t%s\n",
-			s.Policy,
-			s.Hints,
-			s.Runs[0].Placement,
-			s.Mean(func(r *Run) float64 { return r.AvgJCT })/secondsPerHour,
-			s.Mean(func(r *Run) float64 { return r.MedianJCT })/secondsPerHour,
-			s.Mean(func(r *Run) float64 { return r.P95JCT })/secondsPerHour,
-			s.Mean(func(r *Run) float64 { return r.AvgWait })/secondsPerHour,
-			s.Mean(func(r *Run) float64 { return float64(r.Preemptions) }),
-			100*s.Mean(func(r *Run) float64 { return r.Utilization }),
-			100*s.Mean(func(r *Run) float64 { return r.LostToNetwork }),
-			reduction)
+		fmt.Fprintln(b, strings.TrimRight(row(i, "  "+s.Hints), " "))
 	}
-	return table.Flush()
+}
+
+// formatReduction compares series i with the first one of its policy, or returns "" if it is that one.
+func formatReduction(all []Series, i int) string {
+	baseline := slices.IndexFunc(all, func(other Series) bool { return other.Policy == all[i].Policy })
+	if baseline == i {
+		return ""
+	}
+	return Compare(all[baseline].Runs, all[i].Runs).String()
 }

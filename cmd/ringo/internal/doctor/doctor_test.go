@@ -14,6 +14,7 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+	"unicode/utf8"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -68,8 +69,29 @@ func reload(t *testing.T, r *Report) (*Report, string) {
 	require.NoError(t, r.WriteJSON(&data))
 	r, err := Load(&data)
 	require.NoError(t, err)
-	require.NoError(t, r.WriteText(&text))
+	require.NoError(t, r.WriteText(&text, 0))
+
+	assertFitsTerminal(t, r)
 	return r, text.String()
+}
+
+func assertFitsTerminal(t *testing.T, r *Report) {
+	const width = 80
+	var text bytes.Buffer
+	require.NoError(t, r.WriteText(&text, width))
+	for line := range strings.SplitSeq(text.String(), "\n") {
+		assert.LessOrEqual(t, utf8.RuneCountInString(line), width, line)
+	}
+}
+
+func TestSummaryNamesTransport(t *testing.T) {
+	r := cluster(t)
+	for _, k := range r.Ranks {
+		k.Transport = "tcp"
+		k.Reason = "shm: no two ranks share a host"
+	}
+	_, text := reload(t, r)
+	assert.Regexp(t, `\ntransport +tcp \(shm: no two ranks share a host\)\n`, text)
 }
 
 func TestHealthyCluster(t *testing.T) {
@@ -213,7 +235,7 @@ func FuzzLoad(f *testing.F) {
 	f.Add([]byte(`{"format": "` + format + `", "world_size": 2, "ranks": [null, {"rank": 1, "tests": [{}]}]}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if r, err := Load(bytes.NewReader(data)); err == nil {
-			assert.NoError(t, r.WriteText(io.Discard))
+			assert.NoError(t, r.WriteText(io.Discard, 80))
 		}
 	})
 }

@@ -6,7 +6,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"text/tabwriter"
 
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
@@ -17,36 +16,41 @@ import (
 // maxListed limits the values of one property, and the hosts in one list of ranks.
 const maxListed = 4
 
-// WriteText writes a summary of the hosts, each rank's data path, the tests and the findings.
-func (r *Report) WriteText(out io.Writer) error {
-	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
-	r.writeSummary(w)
-	r.writeDataPaths(w)
-	r.writeTests(w)
-	r.writeFindings(w)
-	return w.Flush()
+// WriteText writes a summary of the hosts, each rank's data path, the tests and the findings. Unless width
+// is 0, it wraps lines at spaces to that many columns.
+func (r *Report) WriteText(out io.Writer, width int) error {
+	p := &page{width: width}
+	r.writeSummary(p)
+	r.writeDataPaths(p)
+	r.writeTests(p)
+	r.writeFindings(p)
+
+	_, err := io.WriteString(out, p.String())
+	return err
 }
 
-func (r *Report) writeSummary(w io.Writer) {
+func (r *Report) writeSummary(p *page) {
+	var t table
 	hosts := r.classify(func(k *Rank) string { return k.Host })
-	fmt.Fprintf(w, "job\t%d of %s on %s; launcher: %s\n",
-		len(r.Ranks), plural.Count(r.WorldSize, "rank"), plural.Count(len(hosts), "host"), cmp.Or(r.Launcher, "unknown"))
+	t.add("job", fmt.Sprintf("%d of %s on %s; launcher: %s",
+		len(r.Ranks), plural.Count(r.WorldSize, "rank"), plural.Count(len(hosts), "host"), cmp.Or(r.Launcher, "unknown")))
 
-	r.writeProperty(w, "versions", func(k *Rank) string { return fmt.Sprintf("Ringo %s, %s %s", k.Ringo, k.Go, k.Kernel) })
-	r.writeProperty(w, "CPU", func(k *Rank) string { return k.CPU + ", " + k.SIMD + " kernels" })
-	r.writeProperty(w, "limits", (*Rank).formatLimits)
-	r.writeProperty(w, "interfaces", (*Rank).formatInterfaces)
-	r.writeProperty(w, "RDMA", (*Rank).formatRails)
-	r.writeProperty(w, "GPUs", (*Rank).formatGPUs)
-	r.writeProperty(w, "transport", func(k *Rank) string { return k.Reason })
+	r.addProperty(&t, "versions", func(k *Rank) string { return fmt.Sprintf("Ringo %s, %s %s", k.Ringo, k.Go, k.Kernel) })
+	r.addProperty(&t, "CPU", func(k *Rank) string { return k.CPU + ", " + k.SIMD + " kernels" })
+	r.addProperty(&t, "limits", (*Rank).formatLimits)
+	r.addProperty(&t, "interfaces", (*Rank).formatInterfaces)
+	r.addProperty(&t, "RDMA", (*Rank).formatRails)
+	r.addProperty(&t, "GPUs", (*Rank).formatGPUs)
+	r.addProperty(&t, "transport", (*Rank).formatTransport)
+	p.printTable(t)
 }
 
-// writeProperty writes one row for each value of a property, with its ranks unless all share it.
-func (r *Report) writeProperty(w io.Writer, name string, property func(*Rank) string) {
+// addProperty adds one row for each value of a property, with its ranks unless all share it.
+func (r *Report) addProperty(t *table, name string, property func(*Rank) string) {
 	classes := r.classify(property)
 	for i, c := range classes {
 		if i == maxListed {
-			fmt.Fprintf(w, "\tand %d more\n", len(classes)-maxListed)
+			t.add("", fmt.Sprintf("and %d more", len(classes)-maxListed))
 			return
 		}
 
@@ -54,20 +58,33 @@ func (r *Report) writeProperty(w io.Writer, name string, property func(*Rank) st
 		if len(c.ranks) < len(r.Ranks) {
 			text += " on " + r.formatRanks(c.ranks)
 		}
-		fmt.Fprintf(w, "%s\t%s\n", name, text)
+		t.add(name, text)
 		name = "" // only the first row has it
 	}
 }
 
-func (r *Report) writeDataPaths(w io.Writer) {
-	fmt.Fprintln(w, "\nrank\thost\ttransport\tNIC\tGPU\tGPU data path")
+// writeDataPaths writes one table, or separate ones for the network and the GPUs if it is too wide.
+func (r *Report) writeDataPaths(p *page) {
+	t := table{{"rank", "host", "transport", "NIC", "GPU", "GPU data path"}}
 	for _, k := range r.Ranks {
-		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\n",
-			k.Rank, k.Host, cmp.Or(k.Transport, "-"), k.formatNIC(), cmp.Or(k.GPU, "-"), k.formatGPUPath())
+		t.add(fmt.Sprint(k.Rank), k.Host, cmp.Or(k.Transport, "-"), k.formatNIC(), cmp.Or(k.GPU, "-"), k.formatGPUPath())
+	}
+
+	p.WriteString("\n")
+	if p.fits(t) {
+		p.printTable(t)
+		return
+	}
+
+	p.printTable(t.columns(0, 1, 2, 3))
+	if slices.ContainsFunc(r.Ranks, func(k Rank) bool { return k.GPU != "" }) {
+		p.WriteString("\n")
+		p.printTable(t.columns(0, 4, 5))
 	}
 }
 
-func (r *Report) writeFindings(w io.Writer) {
+func (r *Report) writeFindings(p *page) {
+	const indent = "    "
 	problems := 0
 	for _, f := range r.Findings {
 		label := "note"
@@ -75,15 +92,19 @@ func (r *Report) writeFindings(w io.Writer) {
 			label = "PROBLEM"
 			problems++
 		}
-		fmt.Fprintf(w, "\n%s on %s: %s\n  fix: %s\n  cause: %s\n", label, r.formatRanks(f.Ranks), f.Text, f.Fix, f.Cause)
+
+		p.WriteString("\n")
+		p.printf(indent, "%s on %s: %s", label, r.formatRanks(f.Ranks), f.Text)
+		p.printf(indent, "  fix: %s", f.Fix)
+		p.printf(indent, "  cause: %s", f.Cause)
 	}
 
 	notes := len(r.Findings) - problems
-	fmt.Fprintf(w, "\n%s, %s\n", plural.Count(problems, "problem"), plural.Count(notes, "note"))
+	fmt.Fprintf(p, "\n%s, %s\n", plural.Count(problems, "problem"), plural.Count(notes, "note"))
 }
 
 // writeTests writes the first rank's tests, with the wrong elements of all ranks added up.
-func (r *Report) writeTests(w io.Writer) {
+func (r *Report) writeTests(p *page) {
 	if len(r.Ranks) == 0 || len(r.Ranks[0].Tests) == 0 {
 		return
 	}
@@ -95,14 +116,17 @@ func (r *Report) writeTests(w io.Writer) {
 		}
 	}
 
-	fmt.Fprintln(w, "\ncollectives on\telements checked\twrong\tone AllReduce")
+	rows := table{{"collectives on", "elements checked", "wrong", "one AllReduce"}}
 	for _, t := range r.Ranks[0].Tests {
 		sample := "-"
 		if t.Bytes > 0 {
 			sample = fmt.Sprintf("%s in %.0f µs (%s)", bench.FormatSize(t.Bytes), t.Microseconds, t.Algorithm)
 		}
-		fmt.Fprintf(w, "%v\t%d\t%d\t%s\n", t, t.Checked, wrong[t.String()], sample)
+		rows.add(t.String(), fmt.Sprint(t.Checked), fmt.Sprint(wrong[t.String()]), sample)
 	}
+
+	p.WriteString("\n")
+	p.printTable(rows)
 }
 
 // formatRanks describes sorted ranks, as in "ranks 0-3, 9 (node1, node2)".
@@ -123,6 +147,13 @@ func (r *Report) formatRanks(ranks []int) string {
 		text += " (" + abbreviate(hosts) + ")"
 	}
 	return text
+}
+
+func (k *Rank) formatTransport() string {
+	if k.Transport == "" { // Join has failed
+		return "none"
+	}
+	return fmt.Sprintf("%s (%s)", k.Transport, k.Reason)
 }
 
 func (k *Rank) formatLimits() string {
