@@ -100,7 +100,11 @@ func (j *Job) adopt(g *allreduce.Group) {
 	j.whole = g
 	j.group = g
 	j.rank, j.size = g.Rank(), g.Size()
+	j.launchRank = j.launchRankOf(j.rank)
 }
+
+// launchRankOf returns the number by which errors identify a rank of j.group.
+func (j *Job) launchRankOf(rank int) int { return j.group.Members()[rank].LaunchRank }
 
 // joiningRanksOf returns the ranks of g, the successor of the whole group, that may lack the state.
 func (j *Job) joiningRanksOf(g *allreduce.Group) (ranks []int) {

@@ -123,7 +123,7 @@ func (j *Job) describeDivergence(ctx context.Context, tensors []Tensor) error {
 	for i := 0; difference == nil && i < len(own.Tensors); i++ {
 		if t := own.Tensors[i]; t.Checksum != common.Tensors[i].Checksum {
 			difference = fmt.Errorf("%w: tensor %q on rank %d (%s) differs from rank %d, whose state %d of %d ranks share; %s",
-				ErrDiverged, t.Name, j.rank, j.group.Members()[j.rank].Host, reference, sharing, j.size, divergenceAdvice)
+				ErrDiverged, t.Name, j.launchRank, j.group.Members()[j.rank].Host, j.launchRankOf(reference), sharing, j.size, divergenceAdvice)
 		}
 	}
 	return j.shareDifferences(ctx, difference)

@@ -105,7 +105,8 @@ func (j *Job) compareFinalStates(ctx context.Context, tensors []Tensor) error {
 
 	for rank, s := range j.statuses {
 		if differs(s) {
-			return fmt.Errorf("%w: the final states of ranks %d and %d differ; %s", ErrDiverged, j.rank, rank, divergenceAdvice)
+			return fmt.Errorf("%w: the final states of ranks %d and %d differ; %s",
+				ErrDiverged, j.launchRank, j.launchRankOf(rank), divergenceAdvice)
 		}
 	}
 	return nil

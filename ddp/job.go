@@ -84,6 +84,7 @@ type Job struct {
 
 	group      *allreduce.Group // of the transactions: whole, or its subgroup of the ranks with the state
 	rank, size int
+	launchRank int // of this process, for errors
 	own        [1]status
 	statuses   []status              // by rank, from the latest exchange
 	exchange   *allreduce.Persistent // gathers own into statuses

@@ -79,7 +79,7 @@ func (j *Job) saveAlone(write func() error) error {
 // write calls f and adds the step and the rank to its error.
 func (j *Job) write(f func() error) error {
 	if err := f(); err != nil {
-		return fmt.Errorf("ddp: step %d: save on rank %d: %w", j.step, j.rank, err)
+		return fmt.Errorf("ddp: step %d: save on rank %d: %w", j.step, j.launchRank, err)
 	}
 	return nil
 }

@@ -197,13 +197,13 @@ func (j *Job) describeCall(rank, senior int) error {
 	case got.call != want.call:
 		return fmt.Errorf("%w: rank %d is %v, but rank %d is %v; all ranks must make the same calls, so decide by "+
 			"the step or other shared state, and let a rank without data continue with empty batches or close the job",
-			allreduce.ErrMismatch, senior, want.call, rank, got.call)
+			allreduce.ErrMismatch, j.launchRankOf(senior), want.call, j.launchRankOf(rank), got.call)
 	case got.layout != want.layout:
 		return fmt.Errorf("%w: ranks %d and %d have gradients of different sizes or in a different order",
-			allreduce.ErrMismatch, senior, rank)
+			allreduce.ErrMismatch, j.launchRankOf(senior), j.launchRankOf(rank))
 	default:
 		return fmt.Errorf("%w: rank %d has %v, but rank %d has %v; use the same seed and sizes on all ranks",
-			allreduce.ErrMismatch, rank, got.samplers, senior, want.samplers)
+			allreduce.ErrMismatch, j.launchRankOf(rank), got.samplers, j.launchRankOf(senior), want.samplers)
 	}
 }
 

@@ -111,7 +111,7 @@ func (j *Job) transfer(ctx context.Context, state State, wanted bool) (copied bo
 // restore passes the tensors of root to r, and returns its error as a difference between the ranks.
 func (j *Job) restore(r Restorer, tensors []Tensor, root int) error {
 	if err := r.Restore(tensors); err != nil {
-		return fmt.Errorf("%w: rank %d cannot restore the state of rank %d: %w", allreduce.ErrMismatch, j.rank, root, err)
+		return fmt.Errorf("%w: rank %d cannot restore the state of rank %d: %w", allreduce.ErrMismatch, j.launchRank, j.launchRankOf(root), err)
 	}
 	return nil
 }
@@ -143,7 +143,7 @@ func (j *Job) broadcastManifest(ctx context.Context, own manifest, root int) (m 
 		return m, err
 	}
 	if err := gob.NewDecoder(bytes.NewReader(received)).Decode(&m); err != nil {
-		return m, fmt.Errorf("decode the description of the state of rank %d: %w", root, err)
+		return m, fmt.Errorf("decode the description of the state of rank %d: %w", j.launchRankOf(root), err)
 	}
 	return m, nil
 }
@@ -154,7 +154,7 @@ func (j *Job) compareManifests(own, other manifest, root int) error {
 	for i := range min(len(got), len(want)) {
 		if got[i] != want[i] {
 			return fmt.Errorf("%w: rank %d has %s, but rank %d has %s; use the same model and settings on all ranks",
-				allreduce.ErrMismatch, j.rank, got[i], root, want[i])
+				allreduce.ErrMismatch, j.launchRank, got[i], j.launchRankOf(root), want[i])
 		}
 	}
 	return nil

@@ -73,7 +73,7 @@ func requireSamePurpose(r ddp.Round) error {
 	return r.Require(senior, differs, func(rank int) error {
 		return mismatchf("rank %d is %s, but rank %d is %s; give all ranks the same data, decide by loop.LoopStep in "+
 			"hooks, and pass every counter that decides what comes next to Backend.Register",
-			rank, purposeNames[purposeOf(rank)], senior, purposeNames[purposeOf(senior)])
+			r.LaunchRank(rank), purposeNames[purposeOf(rank)], r.LaunchRank(senior), purposeNames[purposeOf(senior)])
 	})
 }
 
@@ -121,7 +121,7 @@ func requireSameBatch[N batchNoter](r round[N], x *batch) error {
 		return n.available > 0 && n.checksum != want
 	}
 	return r.Require(reference, differs, func(rank int) error {
-		return mismatchf("rank %d and rank %d %s", rank, reference, x.advice)
+		return mismatchf("rank %d and rank %d %s", r.LaunchRank(rank), r.LaunchRank(reference), x.advice)
 	})
 }
 

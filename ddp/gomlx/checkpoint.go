@@ -208,7 +208,7 @@ func (b *Backend) serveRequest() (served bool, err error) {
 			h := b.requests[0]
 			own = []byte(h.Dir() + separator)
 			if err := b.write(h); err != nil {
-				own = fmt.Appendf(own, "ddp/gomlx: rank %d: %v", writer, err)
+				own = fmt.Appendf(own, "ddp/gomlx: rank %d: %v", r.LaunchRank(writer), err)
 			}
 		}
 		outcome, err = r.broadcast(own, writer)

@@ -183,7 +183,7 @@ func (d *shardedDataset) alignLoops() error {
 		differs := func(rank int) bool { return r.notes[rank].valuesChecksum != r.notes[senior].valuesChecksum }
 		return r.Require(senior, differs, func(rank int) error {
 			return mismatchf("rank %d and rank %d start a run with different registered values; change them in the same "+
-				"way on all ranks, and register every counter that decides which run comes next", rank, senior)
+				"way on all ranks, and register every counter that decides which run comes next", r.LaunchRank(rank), r.LaunchRank(senior))
 		})
 	})
 	if err != nil {
