@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/policy"
@@ -29,8 +30,11 @@ func listPolicies(w io.Writer) error {
 		return err
 	}
 
+	printLine := func(format string, args ...any) {
+		fmt.Fprintln(w, bench.WrapLine(fmt.Sprintf(format, args...), "      ", cli.Width(w)))
+	}
 	for _, def := range policy.Definitions() {
-		fmt.Fprintf(w, "%s: %s\n", def.Name, def.Description)
+		printLine("%s: %s", def.Name, def.Description)
 		if def.New != nil {
 			setup := &policy.Setup{Cluster: cluster, Costs: &sim.Constant{Cluster: cluster}}
 			scheduler, err := policy.New(def.Name, setup)
@@ -38,15 +42,15 @@ func listPolicies(w io.Writer) error {
 				return err
 			}
 			if components := policy.Components(scheduler); components != nil {
-				fmt.Fprintf(w, "  components  %s\n", strings.Join(components, " · "))
+				printLine("  components  %s", strings.Join(components, " · "))
 			}
 		}
 
 		if def.Source != "" {
-			fmt.Fprintf(w, "  source  %s\n", def.Source)
+			printLine("  source  %s", def.Source)
 		}
 		for _, o := range def.Options {
-			fmt.Fprintf(w, "  %s=%s  %s\n", o.Name, o.Default, o.Description)
+			printLine("  %s=%s  %s", o.Name, o.Default, o.Description)
 		}
 		fmt.Fprintln(w)
 	}

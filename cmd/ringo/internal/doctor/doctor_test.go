@@ -86,9 +86,9 @@ func assertFitsTerminal(t *testing.T, r *Report) {
 
 func TestSummaryNamesTransport(t *testing.T) {
 	r := cluster(t)
-	for _, k := range r.Ranks {
-		k.Transport = "tcp"
-		k.Reason = "shm: no two ranks share a host"
+	for i := range r.Ranks {
+		r.Ranks[i].Transport = "tcp"
+		r.Ranks[i].Reason = "shm: no two ranks share a host"
 	}
 	_, text := reload(t, r)
 	assert.Regexp(t, `\ntransport +tcp \(shm: no two ranks share a host\)\n`, text)
