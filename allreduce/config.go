@@ -143,6 +143,7 @@ type Config struct {
 	launch       rendezvous.Launch // the launcher's settings, overridden by the fields above
 	location     string            // of this process in the cluster, or ""
 	family       *flight.Family    // set by Join
+	notifier     *notifier         // set by Join
 	algorithms   tuner.Selection   // parsed Tuning.Algorithm
 	private      bool              // the group is independent of the job in the environment
 	beaconDriver transport.Driver  // see selectBeaconDriver
@@ -559,6 +560,7 @@ func (c *Config) bootstrap() bootstrap.Config {
 	return bootstrap.Config{
 		Config: health.Config{
 			Name:        c.Name,
+			OnTimeout:   c.notifier.timedOut,
 			Related:     new(health.Related),
 			PeerTimeout: c.PeerTimeout,
 			OpTimeout:   c.OpTimeout,

@@ -136,7 +136,7 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 	}
 	g.p2p = p2p.New(messages)
 	g.health.WatchMessages(g.p2p)
-	g.notifyMembership()
+	cfg.notifier.entered(mesh.Generation)
 
 	if rank := testhook.Installed(cfg.hookSlot); rank != nil {
 		g.hooks = rank.Opened(g.describe(), g, g.health.Failure)

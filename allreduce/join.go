@@ -8,7 +8,6 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/locality"
-	"github.com/ringo-ccl/ringo/internal/control/notify"
 	"github.com/ringo-ccl/ringo/internal/engine/account"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
@@ -47,9 +46,10 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 			cause.UnknownLocation.Attr())
 	}
 
+	c.notifier = c.newNotifier()
 	mesh, err := bootstrap.Join(ctx, c.membership(), c.joinContext, c.bootstrap())
 	if errors.Is(err, ErrFinished) {
-		c.notifyLauncher(notify.State{Finished: true})
+		c.notifier.finished()
 	}
 	if err != nil {
 		return nil, fmt.Errorf("join as rank %d of %d: %w", c.Rank, c.WorldSize, ctxerr.Wrap(ctx, err))

@@ -1,32 +1,78 @@
 package allreduce
 
 import (
+	"log/slog"
+	"sync"
+
+	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/control/notify"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 )
 
-// notifyMembership tells the launcher that this process is a member of g, unless g is a subgroup.
-func (g *Group) notifyMembership() {
-	generation := g.mesh.Generation
-	if generation.IsSubgroup() {
-		return
-	}
-	g.cfg.notifyLauncher(notify.State{
-		Group: notify.Group{ID: generation.ID, Generation: g.Generation(), Size: g.size},
-		Lost:  generation.Lost,
-	})
+// A notifier tells the launcher what part this process has in the job; see package notify. The groups that
+// derive from one call of Join share one. It is safe for concurrent use.
+type notifier struct {
+	path   string // "" if no launcher listens
+	logger *slog.Logger
+
+	mu    sync.Mutex
+	state notify.State // as last written
 }
 
-// notifyLauncher appends s to the file that RINGO_NOTIFY_FILE names, if any.
-func (c *Config) notifyLauncher(s notify.State) {
-	path := c.getenv(notify.Variable)
+func (c *Config) newNotifier() *notifier {
+	n := &notifier{logger: c.Logger.With("rank", c.Rank)}
 	isPrivate := c.launch.Store == "" // the group is not the one that the launcher has started
-	if path == "" || isPrivate {
+	if !isPrivate {
+		n.path = c.getenv(notify.Variable)
+	}
+	return n
+}
+
+// finished reports that the job has finished without this process.
+func (n *notifier) finished() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.write(notify.State{Finished: true})
+}
+
+// entered reports that this process is a member of a new group.
+func (n *notifier) entered(generation *membership.Generation) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	switch {
+	case !generation.IsSubgroup():
+		n.write(notify.State{
+			Group: notify.Group{ID: generation.ID, Generation: generation.Generation, Size: len(generation.Members)},
+			Lost:  generation.Lost,
+		})
+	case n.state.Awaited != nil: // the program has gone on after the timeout
+		recovered := n.state
+		recovered.Awaited = nil
+		n.write(recovered)
+	}
+}
+
+// timedOut reports that a timeout has expired while this process was waiting for the given launch rank.
+func (n *notifier) timedOut(awaited int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	if s := n.state; s.IsMember() {
+		s.Awaited = &awaited
+		n.write(s)
+	}
+}
+
+// write appends s to the file. The caller holds n.mu.
+func (n *notifier) write(s notify.State) {
+	n.state = s
+	if n.path == "" {
 		return
 	}
 
-	if err := notify.Append(path, s); err != nil {
-		c.Logger.Warn("cannot write RINGO_NOTIFY_FILE, so the launcher may misjudge the job's result",
-			"rank", c.Rank, "cause", err, cause.InvalidSetting.Attr())
+	if err := notify.Append(n.path, s); err != nil {
+		n.logger.Warn("cannot write RINGO_NOTIFY_FILE, so the launcher may misjudge the job's result",
+			"cause", err, cause.InvalidSetting.Attr())
 	}
 }

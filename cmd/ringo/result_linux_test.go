@@ -17,6 +17,7 @@ import (
 // labeled with the launch rank, followed by a plus sign in a replacement.
 const scriptedRank = `
 member() { echo "member $1 $1 $2" >>"$RINGO_NOTIFY_FILE"; : >"in-$1-$RINGO_RANK"; } # GENERATION SIZE
+awaited() { echo "awaited $1" >>"$RINGO_NOTIFY_FILE"; } # RANK; precedes member
 finished() { echo finished >>"$RINGO_NOTIFY_FILE"; }
 await() { for file; do until [ -e "$file" ]; do sleep 0.01; done; done; }
 await_exit() { await "pid-$1"; while kill -0 "$(cat "pid-$1")" 2>/dev/null; do sleep 0.01; done; }
@@ -110,6 +111,28 @@ func TestRunResult(t *testing.T) {
 			rootCause: "rank 2",
 		},
 		{
+			name:  "timeout behind a rank that waits too",
+			flags: "-np 3 --grace 0s",
+			cases: `0) await in-1-1 in-1-2; awaited 1; member 1 3; exit 5;; 1) awaited 2; member 1 3; sleep 600;;
+				2) echo loading; member 1 3; sleep 600;;`,
+			status:    5,
+			rootCause: `rank 2 \(pid \d+\) kept rank 0 waiting until it timed out; last output:\n  loading`,
+		},
+		{
+			name:      "timeout in a deadlock",
+			flags:     "--grace 0s",
+			cases:     `0) await in-1-1; awaited 1; member 1 2; exit 5;; 1) awaited 0; member 1 2; sleep 600;;`,
+			status:    5,
+			rootCause: "rank 0 .* status 5",
+		},
+		{
+			name:      "failure after a recovery from a timeout",
+			flags:     "--grace 0s",
+			cases:     `0) awaited 1; member 1 2; member 1 2; exit 5;; 1) member 1 2; sleep 600;;`,
+			status:    5,
+			rootCause: "rank 0 .* status 5",
+		},
+		{
 			name:      "no restart is left",
 			flags:     "--restarts 1",
 			cases:     `0) member 1 2; await_exit 1+; member 3 1;; 1) member 1 2; exit 9;; 1+) member 2 2; exit 5;;`,
@@ -184,4 +207,11 @@ func TestRunIgnoresUnusedSpare(t *testing.T) {
 	assert.Zero(t, r.Status, r.Stderr)
 	assert.Equal(t, 1, strings.Count(r.Stdout, "notified: finished\n"), r.Stdout)
 	assert.NotContains(t, r.Stderr, "ringo: rank 2")
+}
+
+func TestRootCauseOfTimeoutInSubgroup(t *testing.T) {
+	r := cmdtest.Run(t, execute(t, "grid-hang", "-np", "4", "--grace", "0s"))
+	assert.Equal(t, cli.Failed, r.Status)
+	assert.Regexp(t, `rank 2 \(.*, rank 1 of "column"\): .*its barrier in "row" is waiting for rank 3`, r.Stdout)
+	assert.Regexp(t, `root cause: rank 3 \(pid \d+\) kept rank 0 waiting`, r.Stderr)
 }

@@ -57,7 +57,8 @@ no failure has ended the job and all members of its last group exit with 0.
 Otherwise it is that of the root cause, 128+N if it was killed by signal N, or
 255 if its host was lost. The root cause is the first failure from which the job
 did not recover. If that rank exited by itself, a later SIGKILL from outside,
-such as an out-of-memory kill, or the loss of a host takes its place.`
+such as an out-of-memory kill, or the loss of a host takes its place. If it had
+timed out, the summary names the rank that kept it waiting.`
 
 const runExamples = `ringo run -np 4 ./train -lr 0.1
 ringo run -np 4 --spares 1 --restarts 3 -- ./train
@@ -250,6 +251,7 @@ func (o *runOptions) run(program []string) int {
 		MaxRanks:     o.maxRanks,
 		Restarts:     o.restarts,
 		KeepGoing:    o.toleratesFailures(),
+		Reporting:    ranks.OptionalReporting,
 		FailureGrace: o.grace,
 		SignalGrace:  o.grace,
 		Watchdog:     watchdog,
@@ -425,12 +427,31 @@ func (f *failure) supersedes(earlier *failure) bool {
 	return isExternal && earlierExited
 }
 
-func describeExit(o ranks.Outcome) string {
-	if o.Host != "" {
-		return fmt.Sprintf("rank %d (pid %d on %s) %s", o.Rank, o.PID, o.Host, o.Describe())
+// followTimeouts returns the process that has made first time out, directly or through others that were
+// waiting too. It returns nil if first was not waiting, or if the waits form a cycle.
+func followTimeouts(first *ranks.Outcome, outcomes []ranks.Outcome) *ranks.Outcome {
+	var awaited *ranks.Outcome
+	next := first.Part.Awaited
+	for range outcomes { // a longer chain is a cycle
+		if next == nil || *next < 0 || *next >= len(outcomes) {
+			return awaited
+		}
+
+		awaited = &outcomes[*next]
+		next = awaited.Part.Awaited
 	}
-	return fmt.Sprintf("rank %d (pid %d) %s", o.Rank, o.PID, o.Describe())
+	return nil
 }
+
+func describeProcess(o ranks.Outcome) string {
+	host := fmt.Sprintf("pid %d", o.PID)
+	if o.Host != "" {
+		host = o.Host + ", " + host
+	}
+	return ranklist.Process{LaunchRank: o.Rank, Host: host}.String()
+}
+
+func describeExit(o ranks.Outcome) string { return describeProcess(o) + " " + o.Describe() }
 
 // finish returns the exit status. If the job has a root cause and did not survive it, finish prints
 // a summary of the failures that ends with that cause. completed is [ranks.Supervisor.Completed].
@@ -455,23 +476,39 @@ func (r *runReporter) finish(outcomes []ranks.Outcome, completed bool) int {
 		return cli.OK
 	}
 
-	r.reportOtherFailures(outcomes)
-	switch {
-	case r.singleRank(): // already reported by onExit
-	case len(r.rootCause.LastOutput) == 0:
-		r.logf("root cause: %s", describeExit(r.rootCause.Outcome))
-	default:
-		r.logf("root cause: %s; last output:\n  %s", describeExit(r.rootCause.Outcome), strings.Join(r.rootCause.LastOutput, "\n  "))
+	if !r.singleRank() { // otherwise onExit has said it all
+		r.reportRootCause(outcomes)
 	}
 	return r.rootCause.ExitCode()
 }
 
-// reportOtherFailures reports the failures other than the root cause, grouped by exit reason.
-func (r *runReporter) reportOtherFailures(outcomes []ranks.Outcome) {
+// reportRootCause prints the summary of the failures. If r.rootCause is the result of a timeout, it ends
+// with the process that was late instead.
+func (r *runReporter) reportRootCause(outcomes []ranks.Outcome) {
+	culprit := &r.rootCause.Outcome
+	text := describeExit(*culprit)
+
+	exitedByItself := culprit.Signal == 0 && culprit.Lost == nil
+	if late := followTimeouts(culprit, outcomes); late != nil && exitedByItself {
+		text = fmt.Sprintf("%s kept rank %d waiting until it timed out", describeProcess(*late), culprit.Rank)
+		culprit = late
+		r.reportFailures(outcomes, -1)
+	} else {
+		r.reportFailures(outcomes, culprit.Rank)
+	}
+
+	if len(culprit.LastOutput) > 0 {
+		text += "; last output:\n  " + strings.Join(culprit.LastOutput, "\n  ")
+	}
+	r.logf("root cause: %s", text)
+}
+
+// reportFailures reports the failures of all ranks but except, grouped by exit reason.
+func (r *runReporter) reportFailures(outcomes []ranks.Outcome, except int) {
 	var reasons []string // in order of appearance
 	ranksByReason := map[string][]int{}
 	for _, o := range outcomes {
-		if !o.Failed() || o.Rank == r.rootCause.Rank {
+		if !o.Failed() || o.Rank == except {
 			continue
 		}
 		reason := o.Describe()

@@ -213,7 +213,7 @@ func TestHostsFailure(t *testing.T) {
 	t.Parallel()
 	r := cmdtest.Run(t, execute(t, "die", newFakeHosts(t, "").flags("a,b:2", "--grace", "100ms")...))
 	assert.Equal(t, exitKilled, r.Status)
-	assert.Regexp(t, `root cause: rank 1 \(pid \d+ on b\) was killed by signal 9 \(killed\); last output:\n  something is wrong\n`, r.Stderr)
+	assert.Regexp(t, `root cause: rank 1 \(b, pid \d+\) was killed by signal 9 \(killed\); last output:\n  something is wrong\n`, r.Stderr)
 	assert.Equal(t, 2, strings.Count(r.Stdout, "got terminated"), r.Stdout)
 }
 

@@ -49,12 +49,45 @@ func runScenario(scenario string) int {
 		return exitCode(useSpare())
 	case "stuck":
 		return exitCode(excludeStuckRank())
+	case "grid-hang":
+		return exitCode(hangInGrid())
 	case "outlast-spare":
 		return outlastSpare()
 	case "recover":
 		return failRank1Once()
 	}
 	return 0
+}
+
+// hangInGrid makes rank 3 of a 2×2 grid hang. Ranks 1 and 2 wait for it, and rank 0 waits for rank 2. Only
+// rank 0 has a timeout.
+func hangInGrid() error {
+	ctx := context.Background()
+	var config allreduce.Config
+	if os.Getenv("RINGO_RANK") == "0" {
+		config.OpTimeout = 2 * time.Second
+	}
+	world, err := allreduce.Join(ctx, config)
+	if err != nil {
+		return err
+	}
+
+	row, err := world.Split(ctx, world.Rank()/2, 0, allreduce.WithName("row"))
+	if err != nil {
+		return err
+	}
+	column, err := world.Split(ctx, world.Rank()%2, 0, allreduce.WithName("column"))
+	if err != nil {
+		return err
+	}
+
+	if world.Rank() == 3 {
+		<-time.After(time.Hour)
+	}
+	if err := row.Barrier(ctx); err != nil {
+		return err
+	}
+	return column.Barrier(ctx)
 }
 
 // printJoinAllocation prints the number of bytes that Join allocates for the records of the members.

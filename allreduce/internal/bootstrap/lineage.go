@@ -222,5 +222,9 @@ func (m *Mesh) nameMissing(err error, call string, gen *membership.Generation) e
 
 	cause := fmt.Errorf("%w: %s was not called by %s; to continue without a stuck rank, pass it to Shrink",
 		missing.Err, call, m.Health.Phrase(ranks))
-	return m.Health.Blame(ranks[0], cause)
+	e := m.Health.Blame(ranks[0], cause)
+	if m.cfg.OnTimeout != nil {
+		m.cfg.OnTimeout(e.LaunchRank)
+	}
+	return e
 }

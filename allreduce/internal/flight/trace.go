@@ -77,7 +77,12 @@ func (r *Recorder) fullRecord() *observe.Record {
 
 	record.Operations = history.Operations
 	record.Spans = history.Spans
+	record.SpansDropped = history.SpansDropped
 	record.Dropped = history.Dropped
+
+	if record.Abort != nil {
+		record.Sample = takeSample()
+	}
 
 	completed := func(o observe.Operation) bool { return o.End != 0 }
 	record.Control = append(history.Control, slices.DeleteFunc(record.Control, completed)...)

@@ -33,6 +33,9 @@ type Config struct {
 	// see [Related.Numbers].
 	Name   string
 	Number int
+	// OnTimeout, if not nil, receives the launch rank for which this process was waiting when a timeout aborted
+	// the group. It is called before the operations return.
+	OnTimeout func(awaited int)
 	// Related is shared by the groups that derive from one call of Join. It may be nil.
 	Related *Related
 }
@@ -102,6 +105,7 @@ type Monitor struct {
 	peers     peers
 	relay     relay
 	checking  atomic.Bool // see checkStoreHostSoon
+	timeout   sync.Once   // see Config.OnTimeout
 	onAbort   atomic.Pointer[func()]
 	receiver  atomic.Int64 // one more than the result of ClosingFor
 }
@@ -299,7 +303,10 @@ func (m *Monitor) setError(err error) error {
 	m.cause.CompareAndSwap(nil, &err)
 	first := *m.cause.Load()
 
-	m.notifyAbort() // while the operation still shows what it was waiting for
+	// At this point, the operation still shows what it was waiting for.
+	m.timeout.Do(func() { m.reportTimeout(first) })
+	m.notifyAbort()
+
 	if plane := m.plane.Load(); plane != nil {
 		(*plane).Interrupt(first)
 	}

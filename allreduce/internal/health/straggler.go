@@ -3,6 +3,7 @@ package health
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"time"
 
@@ -41,6 +42,22 @@ func (m *Monitor) abortOnTimeout(seq uint64, timeout time.Duration) {
 		stage = m.stage()
 	}
 	m.Publish(m.rankError(rank, stage, fmt.Errorf("%w after %v: %s", errs.ErrTimeout, timeout, reason)))
+}
+
+// reportTimeout calls Config.OnTimeout if cause is a timeout, and this process is waiting for another. The
+// rank that cause names may be waiting too, so the launcher follows these reports to one that is not.
+func (m *Monitor) reportTimeout(cause error) {
+	e, ok := errors.AsType[*errs.RankError](cause)
+	if !ok || !errors.Is(e, errs.ErrTimeout) || m.cfg.OnTimeout == nil {
+		return
+	}
+
+	// In a collective, the straggler says more than the neighbor from which this rank expects data.
+	if m.Progress.running() != 0 && e.Rank >= 0 && e.Rank != m.gen.Self {
+		m.cfg.OnTimeout(e.LaunchRank)
+	} else if group, _, peer := m.blockedGroup(); group != nil {
+		m.cfg.OnTimeout(group.LaunchRank(peer))
+	}
 }
 
 // warnStraggler makes all ranks log the rank that is delaying collective seq.

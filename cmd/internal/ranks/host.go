@@ -15,10 +15,19 @@ import (
 
 // A Host starts the processes of ranks on one machine.
 type Host interface {
-	// Start starts cmd as rank. If reportsPart is set, the process gets a file in which to report its
-	// part in the job; see package notify.
-	Start(rank int, cmd *exec.Cmd, reportsPart bool) (Process, error)
+	// Start starts cmd as rank.
+	Start(rank int, cmd *exec.Cmd, reporting Reporting) (Process, error)
 }
+
+// Reporting says whether a process gets a file in which to report its part in the job; see package notify.
+type Reporting int
+
+// The values of Reporting.
+const (
+	NoReporting       Reporting = iota
+	OptionalReporting           // if the host has a writable temporary directory
+	RequiredReporting
+)
 
 // Remote is the set of a job's other hosts.
 type Remote interface {
@@ -77,7 +86,7 @@ type Local struct {
 }
 
 // Start implements Host. cmd.Stdout and cmd.Stderr may be Outputs. Start closes cmd.ExtraFiles.
-func (l *Local) Start(rank int, cmd *exec.Cmd, reportsPart bool) (Process, error) {
+func (l *Local) Start(rank int, cmd *exec.Cmd, reporting Reporting) (Process, error) {
 	if len(l.started) == 0 {
 		// Pdeathsig fires when the thread that started a rank exits, so this one stays locked for good.
 		runtime.LockOSThread()
@@ -86,13 +95,15 @@ func (l *Local) Start(rank int, cmd *exec.Cmd, reportsPart bool) (Process, error
 	l.limitThreads(cmd)
 
 	p := &process{host: l, rank: rank, cmd: cmd}
-	if reportsPart {
+	if reporting != NoReporting {
 		path, err := l.nextNotifyFile()
-		if err != nil {
+		switch {
+		case err == nil:
+			p.notifyFile = path
+			cmd.Env = append(cmd.Environ(), notify.Variable+"="+path)
+		case reporting == RequiredReporting:
 			return nil, err
 		}
-		p.notifyFile = path
-		cmd.Env = append(cmd.Environ(), notify.Variable+"="+path)
 	}
 	if err := p.start(); err != nil {
 		return nil, err

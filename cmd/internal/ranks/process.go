@@ -30,7 +30,7 @@ type Outcome struct {
 	// LastOutput holds the last lines that the process wrote to a LineWriter.
 	LastOutput []string
 
-	// Part is the last state that the process reported. It is zero if the job cannot lose or gain ranks.
+	// Part is the last state that the process reported. It is zero with NoReporting.
 	Part notify.State
 	// Unused is set for a spare, replacement, added or evicted rank that the job ended without. Its status says
 	// nothing about the job.

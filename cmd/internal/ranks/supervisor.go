@@ -50,6 +50,8 @@ type Supervisor struct {
 	Restarts int
 	// KeepGoing keeps the other ranks running after a failure without a restart.
 	KeepGoing bool
+	// Reporting applies to all processes. Run sets it to RequiredReporting if the job can lose or gain ranks.
+	Reporting Reporting
 	// FailureGrace and SignalGrace are the times allowed for ranks to exit after a failure and
 	// after a signal, respectively.
 	FailureGrace, SignalGrace time.Duration
@@ -63,8 +65,7 @@ type Supervisor struct {
 	state    jobState
 	deadline time.Time // end of the grace period; zero unless the state is finishing, failing or terminating
 
-	local        Local
-	reportsParts bool // the job can lose or gain ranks
+	local Local
 
 	processes []*supervised // by rank; nil unless the rank is running
 	alive     int           // number of running processes
@@ -146,7 +147,11 @@ func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outco
 	c.exits = make(chan Outcome, c.Ranks)
 	c.outcomes = make([]Outcome, c.Ranks)
 	c.canceled = ctx.Done()
-	c.reportsParts = c.Restarts > 0 || c.KeepGoing || c.MaxRanks > c.Ranks
+
+	membersCanChange := c.Restarts > 0 || c.KeepGoing || c.MaxRanks > c.Ranks
+	if membersCanChange {
+		c.Reporting = RequiredReporting
+	}
 
 	if err := c.startAll(signals); err != nil {
 		c.killAndWait()
@@ -238,7 +243,7 @@ func (c *Supervisor) start(rank int, extra bool) error {
 	if !c.isLocal(rank) {
 		host = c.Remote.Host(rank)
 	}
-	p, err := host.Start(rank, cmd, c.reportsParts)
+	p, err := host.Start(rank, cmd, c.Reporting)
 	if err != nil {
 		return err
 	}

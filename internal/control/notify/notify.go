@@ -7,6 +7,7 @@
 // The process appends a line for each change, so the last line is its state:
 //
 //	lost RANK                   precedes member, for each launch rank that has failed and not returned
+//	awaited RANK                precedes member, if a timeout has expired while the process waited for that launch rank
 //	member ID GENERATION SIZE   Join, Shrink or Grow has returned this group
 //	finished                    Join has returned ErrFinished
 //
@@ -28,6 +29,9 @@ type State struct {
 	Group    Group // the latest group of which it has been a member
 	Lost     []int // the launch ranks that had failed by then, and had not returned
 	Finished bool  // the job finished before the process could become a member
+	// Awaited is the launch rank for which the process was waiting when a timeout expired in any of its
+	// groups. It is nil if there was no timeout, or if the process has recovered from it.
+	Awaited *int
 }
 
 // IsMember reports whether the process is or was a member of a group.
@@ -40,9 +44,10 @@ type Group struct {
 }
 
 const (
-	memberFormat = "member %x %d %d\n"
-	lostFormat   = "lost %d\n"
-	finishedLine = "finished\n"
+	memberFormat  = "member %x %d %d\n"
+	lostFormat    = "lost %d\n"
+	awaitedFormat = "awaited %d\n"
+	finishedLine  = "finished\n"
 )
 
 // Append adds s to the file at path, which it creates if necessary.
@@ -50,6 +55,9 @@ func Append(path string, s State) error {
 	var lines []byte
 	for _, rank := range s.Lost {
 		lines = fmt.Appendf(lines, lostFormat, rank)
+	}
+	if s.Awaited != nil {
+		lines = fmt.Appendf(lines, awaitedFormat, *s.Awaited)
 	}
 	if s.Finished {
 		lines = append(lines, finishedLine...)
@@ -70,7 +78,7 @@ func Read(path string) State {
 	text, _ := os.ReadFile(path) // the file is missing until the process joins
 
 	var last State
-	var lost []int
+	var next State // from the lines that precede a member line
 	for line := range strings.Lines(string(text)) {
 		if line == finishedLine {
 			last = State{Finished: true}
@@ -79,15 +87,20 @@ func Read(path string) State {
 
 		var rank int
 		if _, err := fmt.Sscanf(line, lostFormat, &rank); err == nil {
-			lost = append(lost, rank)
+			next.Lost = append(next.Lost, rank)
+			continue
+		}
+		if _, err := fmt.Sscanf(line, awaitedFormat, &rank); err == nil {
+			next.Awaited = &rank
 			continue
 		}
 
 		var g Group
 		_, err := fmt.Sscanf(line, memberFormat, &g.ID, &g.Generation, &g.Size)
 		if err == nil && strings.HasSuffix(line, "\n") { // the process may be writing the line
-			last = State{Group: g, Lost: lost}
-			lost = nil
+			last = next
+			last.Group = g
+			next = State{}
 		}
 	}
 	return last

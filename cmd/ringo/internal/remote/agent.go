@@ -221,7 +221,7 @@ func (a *agent) start(number int, s *start) error {
 	for !a.local.MayStart() {
 		time.Sleep(ranks.ThrottleInterval)
 	}
-	p, err := a.local.Start(s.Rank, cmd, s.ReportsPart)
+	p, err := a.local.Start(s.Rank, cmd, s.Reporting)
 	if err != nil {
 		toChild.Close() // harmless if nil
 		return err

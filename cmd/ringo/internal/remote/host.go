@@ -139,7 +139,7 @@ func (h *Host) close() {
 // Start implements ranks.Host. Of cmd, it uses only Args, the variables to add in Env, Stdin, and Stdout
 // and Stderr, which must be LineWriters. It does not wait for the agent, which reports a program that it
 // cannot start as a shell does, with a message and status 126.
-func (h *Host) Start(rank int, cmd *exec.Cmd, reportsPart bool) (ranks.Process, error) {
+func (h *Host) Start(rank int, cmd *exec.Cmd, reporting ranks.Reporting) (ranks.Process, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.lost != nil {
@@ -159,7 +159,7 @@ func (h *Host) Start(rank int, cmd *exec.Cmd, reportsPart bool) (ranks.Process, 
 	}
 	h.processes[p.number] = p
 
-	s := &start{Rank: rank, Args: cmd.Args, Env: cmd.Env, HasInput: cmd.Stdin != nil, ReportsPart: reportsPart}
+	s := &start{Rank: rank, Args: cmd.Args, Env: cmd.Env, HasInput: cmd.Stdin != nil, Reporting: reporting}
 	p.send(message{Kind: kindStart, Start: s})
 	if s.HasInput {
 		h.inputOnce.Do(func() {

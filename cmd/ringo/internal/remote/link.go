@@ -74,11 +74,11 @@ type report struct {
 
 // start describes a process.
 type start struct {
-	Rank        int
-	Args        []string
-	Env         []string // added to setup.Env
-	HasInput    bool
-	ReportsPart bool
+	Rank      int
+	Args      []string
+	Env       []string // added to setup.Env
+	HasInput  bool
+	Reporting ranks.Reporting
 }
 
 const (

@@ -63,7 +63,7 @@ func TestRestartedRankRejoins(t *testing.T) {
 	s.kill(s.Hosts[0], "./recovery")
 
 	assert.Zero(t, s.wait(p))
-	assert.Regexp(t, `rank 0 \(pid \d+ on host1\) was killed by signal 9 .*; restarting \(1 of 1\)`, p.Output())
+	assert.Regexp(t, `rank 0 \(host1, pid \d+\) was killed by signal 9 .*; restarting \(1 of 1\)`, p.Output())
 	assert.Equal(t, 3, strings.Count(p.Output(), "step 1000: y = 3.000x + 2.000, by 3 ranks"))
 	s.checkClean()
 }
@@ -90,7 +90,7 @@ func TestNoRankOutlivesLauncher(t *testing.T) {
 		"client killed": func(t *testing.T, s *site, p *testhosts.Process) {
 			s.kill(s.launcher, "host3")
 			assert.Equal(t, 255, s.wait(p))
-			assert.Regexp(t, `root cause: rank 2 \(pid \d+ on host3\) was lost with the host \(ssh ended with signal: killed\)`, p.Output())
+			assert.Regexp(t, `root cause: rank 2 \(host3, pid \d+\) was lost with the host \(ssh ended with signal: killed\)`, p.Output())
 		},
 		"packets dropped": func(t *testing.T, s *site, p *testhosts.Process) {
 			require.NoError(t, s.Drop(nil, nil, ""))
