@@ -109,28 +109,46 @@ func (g *Group) abort() (abort *observe.Abort, blamed []int) {
 	return nil, nil
 }
 
-// findAborts reports the aborted groups. It omits those that blame a victim: a process that was itself held
-// up or brought down by another, in one of its other groups.
+// findVictims returns the launch ranks of the processes that another has held up or brought down. Such a
+// process has a group that was aborted because of another. That alone does not suffice: the process that
+// hangs also sees its groups fail when its victims exit.
+func findVictims(groups []*Group) map[int]bool {
+	wasWaiting := map[int]bool{} // in a group that blames another; there is a key for all its members
+	sawOwnBlame := map[int]bool{}
+	for _, g := range groups {
+		for _, r := range g.records {
+			self := r.Group.LaunchRank
+			switch {
+			case r.Abort == nil || r.Abort.Rank < 0:
+			case r.Abort.Rank == r.Group.Rank:
+				sawOwnBlame[self] = true
+			default:
+				wasWaiting[self] = wasWaiting[self] || len(r.Blocking()) > 0
+			}
+		}
+	}
+
+	victims := map[int]bool{}
+	for launchRank, waiting := range wasWaiting {
+		victims[launchRank] = waiting || !sawOwnBlame[launchRank]
+	}
+	return victims
+}
+
+// findAborts reports the aborted groups, except those that blame the victim of a fault in another group.
 func findAborts(groups []*Group) {
-	var aborted []*Group
-	victims := processSet{}
+	victims := findVictims(groups)
+	var aborted, causes []*Group
 	for _, g := range groups {
 		abort, blamed := g.abort()
 		if abort == nil {
 			continue
 		}
 		aborted = append(aborted, g)
-		for _, r := range g.Ranks {
-			if r.record != nil && len(blamed) > 0 && r.Rank != blamed[0] {
-				victims[r.process()] = true
-			}
+		if len(blamed) == 0 || !victims[g.records[0].Group.LaunchRankOf(blamed[0])] {
+			causes = append(causes, g)
 		}
 	}
-
-	causes := slices.DeleteFunc(slices.Clone(aborted), func(g *Group) bool {
-		_, blamed := g.abort()
-		return len(blamed) > 0 && victims[g.Ranks[blamed[0]].process()]
-	})
 	if len(causes) == 0 { // the processes blame each other
 		causes = aborted
 	}

@@ -167,6 +167,8 @@ func TestOneFindingPerHang(t *testing.T) {
 		return g.running(0, observe.Operation{Name: observe.Recv, Peer: observe.AnyPeer, Start: now - 5*second}, noPeer)
 	}
 
+	awaitedNow := func(r *observe.Record) { r.Running[0].Awaited = now } // so that only the aborts are findings
+
 	runDiagnosisTests(t, []diagnosisTest{
 		{
 			name: "grid",
@@ -182,12 +184,12 @@ func TestOneFindingPerHang(t *testing.T) {
 			records: slices.Concat(
 				newGroup("data0", 0, 2).aborted(1),
 				newGroup("data1", 1, 3).aborted(1),
-				newGroup("tensor1", 2, 3).aborted(1)),
+				newGroup("tensor1", 2, 3).inBarrier(0, 1).with(awaitedNow, 0).aborted(1)),
 			want: []string{"data1: aborted [3]"},
 		},
 		{
 			name:    "timeouts that blame each other",
-			records: slices.Concat(newGroup("a", 2, 3).aborted(0), newGroup("b", 2, 3).aborted(1)),
+			records: slices.Concat(newGroup("a", 2, 3).aborted(0).without(0), newGroup("b", 2, 3).aborted(1).without(1)),
 			want:    []string{"a: aborted [2]", "b: aborted [3]"},
 		},
 		{
@@ -201,6 +203,11 @@ func TestOneFindingPerHang(t *testing.T) {
 			records:  coordinator(world(4)).in(observe.Recv, 1, 0).inBarrier(2, 0),
 			want:     []string{"world: missing-call [3]"},
 			wantText: "recv from any rank",
+		},
+		{
+			name:    "a victim exits, and so aborts a group of the process that hangs",
+			records: slices.Concat(world(4).aborted(2).without(2), newGroup("tensor", 1, 2, 0, 3).aborted(3)),
+			want:    []string{"tensor: aborted [3]"},
 		},
 		{name: "all workers are busy", records: coordinator(world(4))},
 		{
