@@ -397,6 +397,12 @@ endef
 ## study.waiting: latency on oversubscribed CPUs; CASES= lists RANKS:GROUP:BUSY (see bench/waiting)
 study.waiting = $(GO) run ./bench/waiting $(or $(CASES),2:one:0 8:one:0 8:session:0 8:process:0 2:one:2 8:load:2)
 
+## study.status: the diagnosis of JOBS=100 generated jobs, for docs/OBSERVABILITY.md (root; 2 min)
+define study.status
+@$(HOST_TOOLS)
+cd $(E2E)/status && $(NO_ETCD) $(GOTEST) -v -run TestGeneratedJobs -parallel 6 -jobs $(or $(JOBS),100)
+endef
+
 ## study.linerate: the share of a 1 Gbit/s link that MIB=8 MiB with TLS reach on five layouts (root)
 define study.linerate
 @$(HOST_TOOLS)

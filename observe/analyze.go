@@ -10,8 +10,8 @@ import (
 // Each synchronizing collective bounds the offset between two hosts, because both must have started it
 // before either ends it. Align finds the range of offsets that satisfies the most bounds (Marzullo,
 // 1984). If it includes 0, as with synchronized clocks, the host's times are unchanged. Otherwise Align
-// uses its midpoint. The remaining error is at most the two hosts' time in the shortest such collective.
-// Drift within the records is not corrected.
+// uses the offset in it at which the collectives typically end together. The remaining error is at most the
+// two hosts' time in the shortest such collective. Drift within the records is not corrected.
 func Align(records []*Record) {
 	if len(records) == 0 {
 		return
@@ -31,6 +31,8 @@ func Align(records []*Record) {
 type bound struct {
 	at   Time
 	step int
+	// together is the offset at which the collective ends at the same time on both hosts.
+	together Time
 }
 
 // offsetBounds returns, for each other host, the ranges of offsets from its clock to that of
@@ -66,8 +68,8 @@ func offsetBounds(records []*Record, referenceHost string) map[string][]bound {
 			}
 
 			// After the shift, o must end after ref starts, and start before ref ends.
-			lower := bound{at: ref.Start - o.End, step: 1}
-			upper := bound{at: ref.End - o.Start, step: -1}
+			lower := bound{at: ref.Start - o.End, step: 1, together: ref.End - o.End}
+			upper := bound{at: ref.End - o.Start, step: -1, together: ref.End - o.End}
 			bounds[host] = append(bounds[host], lower, upper)
 		}
 	}
@@ -76,6 +78,10 @@ func offsetBounds(records []*Record, referenceHost string) map[string][]bound {
 
 // bestOffset returns an offset that lies in the most ranges, preferring 0.
 func bestOffset(bounds []bound) (offset Time) {
+	// The middle of the range would be off by half the time for which one host waits for the other.
+	slices.SortFunc(bounds, func(a, b bound) int { return cmp.Compare(a.together, b.together) })
+	together := bounds[len(bounds)/2].together
+
 	// Lower ends come first among equals, so that ranges that only touch count as overlapping.
 	slices.SortFunc(bounds, func(a, b bound) int { return cmp.Or(cmp.Compare(a.at, b.at), b.step-a.step) })
 
@@ -92,7 +98,7 @@ func bestOffset(bounds []bound) (offset Time) {
 			offset = 0
 		case overlapping > most:
 			most = overlapping
-			offset = start + (end-start)/2
+			offset = min(max(together, start), end)
 		}
 	}
 	return offset

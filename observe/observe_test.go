@@ -47,6 +47,19 @@ func TestAlign(t *testing.T) {
 	}
 }
 
+func TestAlignWithALateHost(t *testing.T) {
+	record := func(host string, start, end observe.Time) *observe.Record {
+		return &observe.Record{
+			Group:      observe.Group{ID: "a", Host: host},
+			Operations: []observe.Operation{{Name: "barrier", Seq: 1, Start: start, End: end}},
+		}
+	}
+
+	records := []*observe.Record{record("early", 100, 900), record("late", 1e6+890, 1e6+900)}
+	observe.Align(records)
+	assert.Equal(t, record("late", 890, 900), records[1])
+}
+
 func TestPerfettoUsesOneClock(t *testing.T) {
 	var skewed, synchronized bytes.Buffer
 	require.NoError(t, observe.WritePerfetto(&skewed, pair(1e12)))

@@ -4,9 +4,11 @@ package diagnose
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -19,7 +21,7 @@ import (
 type Report struct {
 	Groups    []*Group   `json:"groups"`
 	Processes []*Process `json:"processes"` // by launch rank
-	// Findings lists each fault once: first what stops the job, and then what slows it down.
+	// Findings lists each fault once: first what stops the job, and then what slows it down, by Saving.
 	Findings []Finding `json:"findings"`
 	// Samples describes the first few processes that the findings blame.
 	Samples []Sample `json:"samples,omitempty"`
@@ -272,6 +274,10 @@ func newReport(groups []*Group) *Report {
 	}
 	r.collectFindings()
 	r.findSlowProcesses()
+
+	// The findings without an estimate stop the job or explain the others, and stay in front.
+	urgency := func(f Finding) float64 { return cmp.Or(f.Saving, math.Inf(1)) }
+	slices.SortStableFunc(r.Findings, func(a, b Finding) int { return cmp.Compare(urgency(b), urgency(a)) })
 
 	r.selectSamples()
 	return r

@@ -103,7 +103,35 @@ func (g *Group) links() (links []*link) {
 		}
 		l.add(m)
 	}
+
+	// A link that holds up the job keeps every rank waiting, in this collective or at least in the next. Without
+	// this limit, the error of the clocks' alignment would count as transfer time if the sender is always late.
+	shortest := g.shortestDurations()
+	for _, l := range links {
+		for i := range l.samples {
+			s := &l.samples[i]
+			if d, known := shortest[s.seq]; known {
+				s.busy = min(s.busy, max(2*d, time.Microsecond))
+			}
+		}
+	}
 	return links
+}
+
+// shortestDurations returns the least time that any rank has spent in each synchronizing collective.
+func (g *Group) shortestDurations() map[uint64]time.Duration {
+	shortest := map[uint64]time.Duration{}
+	for _, r := range g.records {
+		for _, o := range r.Operations {
+			if !o.Synchronizes() || o.Start == 0 {
+				continue
+			}
+			if d, known := shortest[o.Seq]; !known || o.Duration() < d {
+				shortest[o.Seq] = o.Duration()
+			}
+		}
+	}
+	return shortest
 }
 
 // findSlowLinks compares the links between hosts with each other.
@@ -121,13 +149,15 @@ func (g *Group) findSlowLinks() {
 
 	typical := quantile.Of(rates, 0.6)
 	for _, l := range links {
-		factor := slowFactor * max(g.Ranks[l.from].contention(), g.Ranks[l.to].contention())
+		// A transfer needs a CPU at both ends, so their delays compound.
+		sender, receiver := g.Ranks[l.from].contention(), g.Ranks[l.to].contention()
 		rate, busy := l.measure()
-		if rate*factor >= typical || busy < minSlowTransfer || len(g.findings) >= maxListed {
-			continue
-		}
+		isSlow := rate*slowFactor*max(sender, receiver) < typical && float64(busy) >= float64(minSlowTransfer)*sender*receiver
 
 		saving := l.utilization() * (1 - rate/typical)
+		if !isSlow || saving < minExcess || len(g.findings) >= maxListed {
+			continue
+		}
 		f := g.report(SlowLink, []int{l.from, l.to}, "slow link: %s sends to %s at %.0f Mbit/s while both are ready; "+
 			"other links reach %.0f Mbit/s, which would save up to %s of the time",
 			g.name(l.from), g.name(l.to), rate*8/1e6, typical*8/1e6, percent(saving))

@@ -82,6 +82,15 @@ func (g group) sends(from, to int, messages []message) group {
 	return g
 }
 
+// collectivesTake records the collectives of the messages from thrice.
+func collectivesTake(d observe.Time) func(*observe.Record) {
+	return func(r *observe.Record) {
+		for seq := range uint64(3) {
+			r.Operations = append(r.Operations, observe.Operation{Name: "allreduce", Seq: seq + 1, Start: second, End: second + d})
+		}
+	}
+}
+
 func TestSlowLinkThresholds(t *testing.T) {
 	slowLink := []string{"world: slow-link [0 1]"}
 	// The other links carry 1 MB in 10 ms.
@@ -112,10 +121,13 @@ func TestSlowLinkThresholds(t *testing.T) {
 		{name: "small messages do not count", records: link01(slices.Concat(thrice(40*ms), each(thrice(1), small))), want: slowLink},
 		{name: "the sender is late", records: link01(each(thrice(10*ms), func(m *message) { m.senderLate = second }))},
 		{name: "the receiver is late", records: link01(each(thrice(10*ms), func(m *message) { m.receiverLate = second }))},
+		{name: "a rank hardly waits, so the clocks must be off", records: link01(thrice(40*ms)).with(collectivesTake(ms), 0)},
+		{name: "all ranks wait", records: link01(thrice(40*ms)).with(collectivesTake(20*ms), 0), want: slowLink},
 		{name: "within a host", records: link01(thrice(40*ms)).with(onOneHost, 0, 1)},
 		{name: "the sender's CPU is busy", records: link01(thrice(40*ms)).with(waitsForCPU(0.5), 0)},
 		{name: "the receiver's CPU is busy", records: link01(thrice(40*ms)).with(waitsForCPU(0.5), 1)},
 		{name: "a busy CPU explains at most a factor of 4", records: link01(thrice(130*ms)).with(waitsForCPU(50), 0), want: slowLink},
+		{name: "both CPUs are very busy", records: link01(thrice(70*ms)).with(waitsForCPU(3), 0, 1)},
 		{name: "a negative wait for the CPU", records: link01(thrice(29 * ms)).with(waitsForCPU(-0.5))},
 		{name: "too short to tell", records: world(2).sends(0, 1, thrice(4*ms)).sends(1, 0, thrice(ms))},
 		{

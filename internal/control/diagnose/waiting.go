@@ -328,18 +328,21 @@ func (g *waitGraph) findSlowWorkers() *Finding {
 	)
 
 	for _, pool := range g.pools() {
-		var rates []float64
+		var rates, contentions []float64
 		for _, w := range pool {
 			rates = append(rates, -w.rate()) // negated for the upper median
+			contentions = append(contentions, w.contention())
 		}
 		typical := -lowerMedian(rates)
+		typicalContention := lowerMedian(contentions) // slows all workers alike
 
 		var slow []worker
 		missing := 0.0 // as a number of typical workers
 		for _, w := range pool {
 			expected := typical * w.totals.Computing.Seconds()
 			isSignificant := expected-w.tasks >= minDeviations*math.Sqrt(expected)
-			if w.computing >= minBusy && isSignificant && typical >= minSlowdown*w.contention()*w.rate() {
+			isSlow := typical >= minSlowdown*max(w.contention()/typicalContention, 1)*w.rate()
+			if w.computing >= minBusy && isSignificant && isSlow {
 				slow = append(slow, w)
 				missing += 1 - w.rate()/typical
 			}

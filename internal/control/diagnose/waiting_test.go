@@ -149,6 +149,8 @@ func TestSlowWorkers(t *testing.T) {
 			want:     []string{"job: straggler [2]"},
 			wantText: "2.0 s per message to rank 0, and a typical worker for 1.0 s; a fix would have saved up to 12.5 s",
 		},
+		{name: "all CPUs are busy", records: pool(100, 50, 100, 100).with(waitsForCPU(2)), want: []string{"job: straggler [2]"}},
+		{name: "its CPU is busy", records: pool(100, 50, 100, 100).with(waitsForCPU(2), 2)},
 		{name: "by chance", records: pool(10, 5, 10, 10)},
 		{name: "mostly idle", records: pool(100, 20, 100, 100).waits(2, inMessages(stalls(0, 80)))},
 	})

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -47,14 +48,19 @@ type scenario struct {
 	check    func(*job)
 }
 
-func TestStatus(t *testing.T) {
+// buildRingo returns the path of the command, or skips the test if it cannot run.
+func buildRingo(t *testing.T) string {
 	testenv.Long(t)
 	testhosts.New(t, 1) // skips the test if hosts cannot be emulated
 
 	ringo := filepath.Join(t.TempDir(), "ringo")
 	output, err := exec.Command("go", "build", "-buildvcs=false", "-o", ringo, "github.com/ringo-ccl/ringo/cmd/ringo").CombinedOutput()
 	require.NoError(t, err, "%s", output)
+	return ringo
+}
 
+func TestStatus(t *testing.T) {
+	ringo := buildRingo(t)
 	scenarios := slices.Concat(rankScenarios(oneHost), rankScenarios(fourHosts), clusterScenarios, healthyScenarios())
 	for _, s := range scenarios {
 		t.Run(s.name, func(t *testing.T) {
@@ -209,9 +215,23 @@ func (j *job) status(args ...string) *diagnose.Report {
 	return &report
 }
 
+// describe returns the shares and the findings of a report that has been read from JSON.
+func describe(report *diagnose.Report) string {
+	var b strings.Builder
+	for _, p := range report.Processes {
+		if t := p.Time; t != nil {
+			fmt.Fprintf(&b, "rank %d computes %.2f, transfers %.2f, waits %.2f\n", p.LaunchRank, t.Computing, t.Transferring, t.Waiting)
+		}
+	}
+	for _, f := range report.Findings {
+		fmt.Fprintln(&b, f.Text)
+	}
+	return b.String()
+}
+
 func (j *job) expectHealthy() {
 	report := j.status("--timeout=30s")
-	assert.True(j.t, report.Healthy(), "%v", report)
+	assert.True(j.t, report.Healthy(), "%s", describe(report))
 }
 
 // expectLive polls the running job until its first finding has the given cause and ranks, since evidence
@@ -221,10 +241,10 @@ func (j *job) expectLive(cause diagnose.Cause, ranks ...int) {
 	for range time.Tick(500 * time.Millisecond) {
 		report := j.status()
 		if leadsWith(report, cause, ranks) {
-			j.t.Logf("\n%v", report)
+			j.t.Log(describe(report))
 			return
 		}
-		require.True(j.t, time.Now().Before(deadline), "want %s of ranks %v, got\n%v", cause, ranks, report)
+		require.True(j.t, time.Now().Before(deadline), "want %s of ranks %v, got\n%v", cause, ranks, describe(report))
 	}
 }
 
@@ -238,8 +258,8 @@ func (j *job) expectInDumps(cause diagnose.Cause, ranks ...int) {
 	j.checkTokenIsSecret()
 
 	report := j.status(j.dumpDir)
-	require.True(j.t, leadsWith(report, cause, ranks), "want %s of ranks %v, got\n%v", cause, ranks, report)
-	j.t.Logf("\n%v", report)
+	require.True(j.t, leadsWith(report, cause, ranks), "want %s of ranks %v, got\n%v", cause, ranks, describe(report))
+	j.t.Log(describe(report))
 }
 
 // checkTokenIsSecret checks that neither the output of the ranks nor their dumps contain the token.

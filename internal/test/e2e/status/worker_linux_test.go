@@ -33,6 +33,8 @@ const (
 type plan struct {
 	Behavior behavior
 	Bytes    int // of each AllReduce
+	// Program, if not nil, runs instead of the training loop.
+	Program *program
 }
 
 // train is the workload. It imitates a training loop until it fails, and reports the end of the warm-up.
@@ -42,6 +44,9 @@ func train(ctx context.Context, w *harness.Worker, p plan) error {
 	g, err := w.Join(ctx, allreduce.Config{})
 	if err != nil {
 		return err
+	}
+	if p.Program != nil {
+		return p.Program.run(ctx, w, g)
 	}
 
 	x := make([]float32, p.Bytes/4)
