@@ -353,7 +353,7 @@ func TestHostsAgentKilled(t *testing.T) {
 
 	require.NoError(t, syscall.Kill(r.Ranks[0], syscall.SIGKILL))
 	assert.Equal(t, ranks.StatusLost, r.Wait(t, time.Minute))
-	assert.Contains(t, r.Stderr.String(), "on a) was lost with the host")
+	assert.Regexp(t, `\(a, pid \d+\) was lost with the host`, r.Stderr.String())
 	assert.Contains(t, r.Stderr.String(), "cannot restart rank 0: host a is lost")
 }
 
