@@ -61,7 +61,8 @@ type Group struct {
 	recorder   *flight.Recorder
 	tracer     *trace.Tracer
 	account    *account.Group
-	hooks      testhook.Group // nil except under package allreducetest
+	ledger     *account.Ledger // cfg.ledger, which every call reads
+	hooks      testhook.Group  // nil except under package allreducetest
 
 	// These fields are safe for concurrent use.
 	splits      atomic.Uint64           // number of calls of Split and Sub
@@ -85,6 +86,7 @@ type Group struct {
 func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 	g := &Group{
 		cfg:      cfg,
+		ledger:   cfg.ledger,
 		rank:     mesh.Generation.Self,
 		size:     len(mesh.Generation.Members),
 		mesh:     mesh,

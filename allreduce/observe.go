@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"os"
+	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/internal/engine/account"
@@ -85,17 +86,12 @@ func (g *Group) describe() observe.Group {
 
 // launchRanks returns the value of observe.Group.LaunchRanks.
 func (g *Group) launchRanks() []int {
-	launchRanks := make([]int, g.size)
-	renumbered := false
-	for rank := range launchRanks {
-		launchRanks[rank] = g.health.LaunchRank(rank)
-		renumbered = renumbered || launchRanks[rank] != rank
+	for rank, launchRank := range g.account.LaunchRanks {
+		if launchRank != rank {
+			return slices.Clone(g.account.LaunchRanks)
+		}
 	}
-
-	if !renumbered {
-		return nil
-	}
-	return launchRanks
+	return nil
 }
 
 // dumpDir returns the effective value of c.DumpDir, or "" for none.

@@ -55,9 +55,12 @@ func (t *Totals) Waiting() time.Duration {
 // Elapsed returns the length of the period.
 func (t *Totals) Elapsed() time.Duration { return t.Computing + t.Transferring + t.Waiting() }
 
+// OtherPeers stands for the processes that [Totals.Truncate] has omitted.
+const OtherPeers = -2
+
 // Waits is the time that a process has spent waiting for one other.
 type Waits struct {
-	// LaunchRank identifies the other process. It is AnyPeer if that is not known.
+	// LaunchRank identifies the other process. It is AnyPeer if that is not known, or OtherPeers.
 	LaunchRank int           `json:"launch_rank"`
 	Time       time.Duration `json:"time"`
 	// InMessages is the part of Time in sends, receives and probes, as opposed to collectives.
@@ -75,13 +78,13 @@ func (w *Waits) Add(other Waits) {
 	w.Longest = max(w.Longest, other.Longest)
 }
 
-// Truncate keeps the n longest elements of t.Waits, and combines the others under AnyPeer.
+// Truncate keeps the n longest elements of t.Waits, and combines the others under OtherPeers.
 func (t *Totals) Truncate(n int) {
 	if len(t.Waits) <= n {
 		return
 	}
 
-	others := Waits{LaunchRank: AnyPeer}
+	others := Waits{LaunchRank: OtherPeers}
 	for _, w := range t.Waits[n:] {
 		others.Add(w)
 	}

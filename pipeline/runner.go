@@ -20,8 +20,7 @@ import (
 type Job = job.Job
 
 // A Runner executes jobs sequentially over one transport. It is not safe for concurrent use, except
-// for [Runner.Abort], [Runner.PeerGone], [Runner.Selector], [Runner.WaitingFor], [Runner.SetWaitingFor] and
-// [Runner.GPUInfo].
+// for [Runner.Abort], [Runner.PeerGone], [Runner.Selector], [Runner.WaitingFor] and [Runner.GPUInfo].
 type Runner struct {
 	cfg         Config
 	tr          transport.Transport
@@ -344,7 +343,8 @@ func (r *Runner) Close() error {
 // WaitingFor returns the rank that the current run is blocked on, or -1.
 func (r *Runner) WaitingFor() int { return r.control.WaitingFor() }
 
-// SetWaitingFor sets the rank returned by WaitingFor. It is intended for a blocked [Connector].
+// SetWaitingFor sets the rank returned by WaitingFor. It is for the goroutines of a blocked [Connector],
+// which must serialize their calls.
 func (r *Runner) SetWaitingFor(rank int) { r.control.SetWaitingFor(rank) }
 
 // Tracer returns the source of the spans of all runs.

@@ -56,7 +56,7 @@ func TestInspectionPings(t *testing.T) {
 			r := newRank(t)
 			r.waitingFor = test.waitingFor
 			r.ping = test.ping
-			r.pending = []observe.Operation{{Name: observe.Recv, Start: observe.Now() - observe.Time(test.blocked)}}
+			r.pending = []observe.Operation{{Name: observe.Recv, Peer: test.waitingFor, Start: observe.Now() - observe.Time(test.blocked)}}
 
 			assert.Equal(t, &observe.Wait{Peer: test.waitingFor, Ping: test.want}, r.start().inspect().Wait, test.name)
 		})

@@ -146,6 +146,7 @@ func (r *rank) run(c *planner.CompiledCall, times int) {
 func (r *rank) send(seq uint64) {
 	o := observe.Operation{Name: observe.Send, Seq: seq, Peer: 1, Start: observe.Now()}
 	r.Started(r.t.Context(), o)
+	o.End = observe.Now()
 	r.Ended(r.t.Context(), o, nil)
 }
 

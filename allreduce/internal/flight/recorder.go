@@ -142,7 +142,7 @@ func (r *Recorder) Begin(ctx context.Context, compiled *planner.CompiledCall, se
 		threshold = minTimedWithinHost
 	}
 	slow := job.Size() >= threshold || job.OnDevice
-	if slow || r.Observed() || gotrace.IsEnabled() || r.cfg.Tracer.Account().NeedsAllCalls() {
+	if slow || r.Observed() || gotrace.IsEnabled() {
 		r.beginTimed(ctx, compiled)
 	} else if seq%trace.SampleInterval == 0 {
 		r.cfg.Tracer.BeginSample()
@@ -205,14 +205,13 @@ func (r *Recorder) Started(ctx context.Context, o observe.Operation) {
 	}
 }
 
-// Ended records the end of o, a send, a receive or a probe.
+// Ended records the end of o, a send, a receive or a probe whose End is set.
 func (r *Recorder) Ended(ctx context.Context, o observe.Operation, err error) {
 	if err != nil && errors.Is(err, errs.ErrWithdrawn) { // not a failure
 		o.Withdrawn = true
 		o.Bytes = 0
 		err = nil
 	}
-	o.End = observe.Now()
 	r.add(ctx, &entry{Operation: o}, err)
 }
 
@@ -298,10 +297,10 @@ func (r *Recorder) awaitedPeer(record *observe.Record) int {
 		return r.cfg.Health.ClosingFor()
 	case o.Control: // waits for the store
 		return -1
-	case o.IsP2P() && !record.Running[0].IsP2P(): // the monitor describes the collective in the background
+	case o.IsP2P():
 		return o.Peer
 	}
-	return r.cfg.Health.WaitingFor()
+	return r.cfg.Health.CollectiveWaitingFor()
 }
 
 // maxWaits limits the processes in a record's account, so that the records of a job grow linearly with its size.

@@ -111,6 +111,11 @@ func (m *Monitor) WaitingFor() int {
 	if peer := m.Progress.lastMessagePeer(); peer >= 0 && m.Progress.messageWait() != 0 {
 		return peer
 	}
+	return m.CollectiveWaitingFor()
+}
+
+// CollectiveWaitingFor is like WaitingFor, but disregards sends and receives.
+func (m *Monitor) CollectiveWaitingFor() int {
 	if plane := m.plane.Load(); plane != nil {
 		return (*plane).WaitingFor()
 	}

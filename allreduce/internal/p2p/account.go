@@ -20,14 +20,21 @@ func (t *Transfer) enterAccount() {
 	}
 	t.call.Init(t.e.cfg.Account, kind)
 
-	now := observe.Now()
+	// Reading the clock would be a measurable part of a short message, so use the times of the flight record.
+	now := t.oldest.start
+	if !t.blocking || now == 0 {
+		now = observe.Now()
+	}
 	t.call.Enter(now)
 	t.beginStall(now)
 }
 
 // leaveAccount records that the last caller of t continues.
 func (t *Transfer) leaveAccount() {
-	now := observe.Now()
+	now := t.ended
+	if now == 0 {
+		now = observe.Now()
+	}
 	t.call.EndStall(now)
 	t.call.Leave(now)
 }
@@ -55,19 +62,32 @@ func (e *Engine) beginData(o *op) {
 
 	o.underway = true
 	if t := o.transfer; t != nil && t.callers > 0 {
-		t.endStall(o)
-		t.beginStall(observe.Now())
+		now := observe.Now()
+		t.endStall(o, now)
+		t.beginStall(now)
+	}
+}
+
+// endOp records that o, which is still attached to t, has ended at now.
+func (t *Transfer) endOp(o *op, now observe.Time) {
+	if t.remaining > 1 {
+		return
+	}
+
+	t.ended = now
+	if !t.e.isLong(o) { // t has waited for the peer of o the longest
+		t.endStall(o, now)
 	}
 }
 
 // endStall attributes the current stall of t, if there is one, to o.
-func (t *Transfer) endStall(o *op) {
+func (t *Transfer) endStall(o *op, now observe.Time) {
 	if !t.call.Stalled() {
 		return
 	}
 
 	t.call.SetPeer(o.peerRank())
-	if stall := t.call.EndStall(observe.Now()); stall.Peer != observe.AnyPeer {
+	if stall := t.call.EndStall(now); stall.Peer != observe.AnyPeer {
 		o.stall = stall
 	}
 }

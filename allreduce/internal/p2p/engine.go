@@ -386,11 +386,13 @@ func (e *Engine) detach(o *op, err error) {
 		return
 	}
 
-	if t.remaining == 1 && !e.isLong(o) { // t has waited for o's peer the longest
-		t.endStall(o)
-	}
 	if o.isRecorded() {
-		e.cfg.Recorder.Ended(t.op.Context(), o.describe(), err)
+		now := observe.Now()
+		t.endOp(o, now)
+
+		operation := o.describe()
+		operation.End = now
+		e.cfg.Recorder.Ended(t.op.Context(), operation, err)
 	}
 	t.detach(o, err)
 }
@@ -453,7 +455,7 @@ func (e *Engine) Pending() (operations []observe.Operation) {
 			continue
 		}
 		operation := o.describe()
-		operation.Background = o.transfer.callers == 0
+		operation.Background = !o.transfer.awaited()
 
 		s := stream{peer: o.Peer, sends: o.Kind == Send}
 		i, seen := index[s]

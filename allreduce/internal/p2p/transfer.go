@@ -9,6 +9,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/internal/engine/account"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+	"github.com/ringo-ccl/ringo/observe"
 )
 
 // MatchedGrace is how long a receive that has matched a message may continue after its context has ended.
@@ -33,7 +34,8 @@ type Transfer struct {
 	callers  int  // in await
 	watched  bool // Done has been called
 
-	call account.Call // initialized while there are callers
+	call  account.Call // initialized while there are callers
+	ended observe.Time // of the last op, or 0
 
 	status Status
 	err    error

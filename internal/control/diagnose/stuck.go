@@ -231,7 +231,7 @@ type wait struct {
 
 // newWait returns nil unless r is stuck.
 func newWait(r *Rank) *wait {
-	if r.record == nil || r.record.Blocked() < stallAfter {
+	if r.record == nil || len(r.record.Blocking()) == 0 || r.record.Blocked() < stallAfter {
 		return nil
 	}
 

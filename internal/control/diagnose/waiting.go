@@ -66,7 +66,7 @@ func newWaitGraph(processes []*Process, totals func(*Process) *observe.Totals) *
 	for _, p := range processes {
 		t := totals(p)
 		elapsed := t.Elapsed()
-		if elapsed == 0 {
+		if elapsed == 0 || p.Time == nil {
 			continue
 		}
 
@@ -132,7 +132,7 @@ func (r *Report) findSlowProcesses() {
 func (g *waitGraph) setDirectCauses() {
 	for _, n := range g.nodes {
 		for _, e := range n.edges {
-			if e.LaunchRank != observe.AnyPeer && e.share >= n.waiting/2 {
+			if e.LaunchRank >= 0 && e.share >= n.waiting/2 {
 				n.Time.WaitingFor = &e.LaunchRank
 			}
 		}
@@ -177,7 +177,7 @@ func (g *waitGraph) outliers() []*node {
 	for _, n := range g.nodes {
 		for _, e := range n.edges {
 			stalls += e.Count
-			if e.LaunchRank == observe.AnyPeer {
+			if e.LaunchRank < 0 {
 				longestUnknown = max(longestUnknown, e.Longest)
 			}
 		}

@@ -107,6 +107,11 @@ func TestStragglers(t *testing.T) {
 		{name: "one long pause", records: waitingInRing(4, 60, 2).with(eachWaits(func(w *observe.Waits) { w.Longest = w.Time }))},
 		{name: "too few stalls", records: waitingInRing(4, 60, 2).with(eachWaits(func(w *observe.Waits) { w.Count = 1 }))},
 		{name: "only recently", records: waitingInRing(4, 60, 2).with(recently), want: rank2, wantText: "of the last 100.0 s"},
+		{
+			name:    "a malformed account has only recent totals",
+			records: waitingInRing(4, 60, 2).with(recently).with(func(r *observe.Record) { r.Account.Total = observe.Totals{} }, 1),
+			want:    rank2,
+		},
 		{name: "nobody waits for it", records: world(3).waits(0, inMessages(stalls(1, 50))).waits(1, inMessages(stalls(0, 50)))},
 		{
 			name:    "in Agree",

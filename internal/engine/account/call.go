@@ -40,10 +40,11 @@ type Call struct {
 	minStall   atomic.Int64 // a time.Duration, in addition to MinStall
 
 	// The Ledger's lock guards these fields.
-	callers   int
-	number    uint64        // the count of the Ledger's calls when callers became positive
-	unsettled time.Duration // accrued, but not yet charged
-	charged   time.Duration // as waiting, for the current stall
+	callers    int
+	number     uint64        // Ledger.counted when callers became positive
+	unsettled  time.Duration // accrued, but not yet charged
+	charged    time.Duration // as waiting, for the stall that began at chargedFor
+	chargedFor observe.Time
 }
 
 // Init sets the group and the kind of a Call that has no callers.
@@ -51,10 +52,6 @@ func (c *Call) Init(g *Group, kind Kind) {
 	c.group = g
 	c.kind = kind
 }
-
-// NeedsAllCalls reports whether even a call that does not block should use Enter and Leave. That is the case
-// while a receive is blocked, because other calls are the evidence that it only listens.
-func (c *Call) NeedsAllCalls() bool { return c.group.Ledger.receives.Load() > 0 }
 
 // Enter records that a caller blocks in c.
 func (c *Call) Enter(now observe.Time) {
@@ -140,7 +137,6 @@ func (c *Call) EndStall(now observe.Time) observe.Stall {
 	l.accrue(now)
 	c.settle()
 	c.stallStart.Store(0)
-	c.charged = 0
 	return stall
 }
 
@@ -158,6 +154,11 @@ func (c *Call) stall(now observe.Time) observe.Stall {
 func (c *Call) settle() {
 	l := c.group.Ledger
 	stall := c.stall(l.accrued)
+	if stall.Start != c.chargedFor {
+		c.chargedFor = stall.Start
+		c.charged = 0
+	}
+
 	waited := min(stall.End.Sub(stall.Start)-c.charged, c.unsettled)
 	waited = max(waited, 0)
 

@@ -30,14 +30,15 @@ const (
 
 // A Ledger keeps the account of a process. It is safe for concurrent use.
 type Ledger struct {
-	// receives is the number of receives in blocked; see Call.NeedsAllCalls.
+	// receives is the number of receives in blocked; see CountsCalls.
 	receives atomic.Int32
 
 	mu sync.Mutex
 	// blocked holds the calls that have callers. Only the newest accrues time, so that concurrent calls do
 	// not count twice.
 	blocked []*Call
-	accrued observe.Time // up to when that has happened
+	counted uint64       // see CountCall
+	accrued observe.Time // up to when they have accrued time
 	// uncharged is the computing time since the latest call of Account, from which estimates may be taken.
 	uncharged time.Duration
 
@@ -127,15 +128,13 @@ func (l *Ledger) accrue(now observe.Time) {
 
 // block adds c to the blocked calls.
 func (l *Ledger) block(c *Call) {
-	l.dropListeners()
 	l.blocked = append(l.blocked, c)
 	if c.kind == Receive {
 		l.receives.Add(1)
 	}
 
-	l.total.calls++
 	l.current.calls++
-	c.number = l.total.calls
+	c.number = l.counted
 	if l.current.calls >= periodCalls && l.accrued.Sub(l.current.start) >= periodLength {
 		l.previous = l.current
 		l.current = newPeriod(l.accrued)
@@ -156,15 +155,22 @@ func (l *Ledger) unblock(c *Call) {
 }
 
 // listenerCalls is the number of later calls that show that a blocked receive does not hold up its process.
-// It exceeds the number of goroutines that a halo exchange in three dimensions starts at once.
+// It exceeds the number of calls that a halo exchange in three dimensions starts at once.
 const listenerCalls = 16
 
-// dropListeners forgets the receives that have been blocked during many other calls.
-func (l *Ledger) dropListeners() {
+// CountsCalls reports whether the application's calls must be passed to CountCall. That is the case while a
+// receive is blocked, because other calls are the evidence that it only listens.
+func (l *Ledger) CountsCalls() bool { return l.receives.Load() > 0 }
+
+// CountCall counts a call, and forgets the receives that have been blocked during many.
+func (l *Ledger) CountCall() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	l.counted++
 	for i := len(l.blocked) - 1; i >= 0; i-- {
 		c := l.blocked[i]
-		returnedMeanwhile := int64(l.total.calls-c.number) - int64(len(l.blocked)-1-i)
-		if c.kind == Receive && returnedMeanwhile >= listenerCalls {
+		if c.kind == Receive && l.counted-c.number >= listenerCalls {
 			c.unsettled = 0
 			l.unblock(c)
 		}

@@ -125,13 +125,14 @@ func TestListenerIsNotWaiting(t *testing.T) {
 	listener := f.newCall(Receive)
 	listener.Enter(at(0))
 	listener.BeginStall(observe.AnyPeer, at(0))
-	assert.True(t, listener.NeedsAllCalls())
+	assert.True(t, f.Ledger.CountsCalls())
 
 	const steps = 2 * listenerCalls
 	for step := range time.Duration(steps) {
+		f.Ledger.CountCall()
 		f.wait(1, step*10*ms, step*10*ms+ms)
 	}
-	assert.False(t, listener.NeedsAllCalls())
+	assert.False(t, f.Ledger.CountsCalls())
 
 	listener.EndStall(at(time.Second))
 	listener.Leave(at(time.Second))

@@ -20,8 +20,11 @@ type timing struct {
 	start    atomic.Int64 // an observe.Time; see Start
 	call     account.Call
 	attached bool
-	isSample bool          // the running collective stands for SampleInterval untimed ones
-	longest  observe.Stall // of the running collective
+
+	// These fields describe the running collective.
+	timedFromStart bool // by BeginTiming
+	isSample       bool // it stands for SampleInterval untimed ones
+	longest        observe.Stall
 }
 
 // Attach begins the accounting. Nothing is timed before, as during the bootstrap.
@@ -39,6 +42,7 @@ func (t *Tracer) Start() observe.Time { return observe.Time(t.start.Load()) }
 // BeginTiming times the running collective from now on. networkBytes is its size if it involves other hosts,
 // and otherwise 0.
 func (t *Tracer) BeginTiming(networkBytes int) {
+	t.timedFromStart = true
 	t.call.ExpectNetwork(networkBytes)
 	t.beginTiming(observe.Now())
 }
@@ -59,6 +63,12 @@ func (t *Tracer) beginTiming(now observe.Time) {
 // stalls is timed, however small it is.
 func (t *Tracer) SetWaitingFor(rank int) {
 	if t == nil || !t.attached {
+		return
+	}
+
+	// A small collective has only microseconds of work left, so its stall may last until the next one or the end.
+	// That saves a reading of the clock.
+	if rank < 0 && !t.timedFromStart {
 		return
 	}
 
@@ -104,6 +114,7 @@ func (t *Tracer) EndTiming(now observe.Time) observe.Stall {
 		t.call.AddUntimed((SampleInterval - 1) * d)
 	}
 	t.isSample = false
+	t.timedFromStart = false
 	t.call.ExpectNetwork(0)
 	t.start.Store(0)
 
