@@ -15,6 +15,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -113,6 +114,11 @@ func (r *lateReceiver) receive(ctx context.Context) error {
 func TestCloseWaitsForDelivery(t *testing.T) {
 	r := newLateReceiver(t, allreduce.Config{})
 	closed := r.startClose(t.Context(), t)
+
+	record := r.root.FlightRecord()
+	require.Len(t, record.Blocking(), 1)
+	assert.Equal(t, observe.Close, record.Blocking()[0].Name)
+	assert.Equal(t, &observe.Wait{Peer: 1}, record.Wait)
 
 	require.NoError(t, r.receive(t.Context()))
 	require.NoError(t, <-closed)
