@@ -92,7 +92,7 @@ func TestStragglerInSubgroupIsNamedByLaunchRank(t *testing.T) {
 	var logged strings.Builder
 	c := allreduce.Config{
 		WarnAfter: 50 * time.Millisecond,
-		OpTimeout: time.Second,
+		OpTimeout: 2 * time.Second,
 		Logger:    slog.New(slog.NewTextHandler(&logged, nil)),
 	}
 

@@ -217,6 +217,22 @@ func TestSlowDumpDelaysAbortByASecond(t *testing.T) {
 	})
 }
 
+// A rank that is between two calls must not get the error, and exit, while its files are being written.
+func TestNewCallsSeeAbortAfterTrace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRank(t)
+		r.cfg.TraceDir = t.TempDir()
+		r.cfg.Pending = func() []observe.Operation {
+			assert.NoError(t, r.cfg.Health.Err())
+			return nil
+		}
+
+		r.start().abort(1)
+		assert.Error(t, r.cfg.Health.Err())
+		assert.Len(t, names(t, r.cfg.TraceDir), 1)
+	})
+}
+
 // setCacheDir sets the variables from which os.UserCacheDir derives its result on any platform.
 func setCacheDir(t *testing.T, dir string) {
 	for _, name := range []string{"XDG_CACHE_HOME", "HOME", "LocalAppData"} {

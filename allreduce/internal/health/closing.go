@@ -64,7 +64,7 @@ func (m *Monitor) closeError() error {
 	if m.Failure() == nil {
 		return nil
 	}
-	return m.Err()
+	return m.stopError()
 }
 
 // awaitDelivery returns nil when d is complete. Otherwise the monitor has stopped when it returns.
@@ -139,7 +139,7 @@ func (m *Monitor) endDelivery(ctx context.Context, d *delivery) error {
 	if delivered := d.stop(); delivered {
 		return nil
 	}
-	return fmt.Errorf("close: %s: %w", m.undelivered(d), m.Err())
+	return fmt.Errorf("close: %s: %w", m.undelivered(d), m.stopError())
 }
 
 // isOwnDeparture reports whether failure says that the peers have given up an operation, or gone on to the
@@ -178,7 +178,7 @@ func (m *Monitor) deliveryResult(ctx context.Context, d *delivery) error {
 	if unreceived || failure == nil || m.isOwnDeparture(failure) {
 		return d.shutdownErr
 	}
-	return m.Err()
+	return m.stopError()
 }
 
 // awaitedBy returns a rank that d is waiting for, or -1.

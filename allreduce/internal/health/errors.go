@@ -120,5 +120,13 @@ func kindByName(name string) error {
 // abortedError is returned by calls on an aborted or closed group.
 type abortedError struct{ cause error }
 
+// newAbortedError returns nil if cause is nil.
+func newAbortedError(cause *error) error {
+	if cause == nil {
+		return nil
+	}
+	return &abortedError{*cause}
+}
+
 func (e *abortedError) Error() string   { return "group is no longer usable: " + e.cause.Error() }
 func (e *abortedError) Unwrap() []error { return []error{errs.ErrAborted, e.cause} }

@@ -85,8 +85,9 @@ type Monitor struct {
 	// Progress is updated by the goroutine that runs an operation.
 	Progress Progress
 	// Digest covers the collectives that Progress has begun.
-	Digest Digest
-	cause  atomic.Pointer[error] // the first error; nil until the monitor stops
+	Digest   Digest
+	cause    atomic.Pointer[error] // the first error; nil until the monitor stops
+	released atomic.Pointer[error] // the same, once the program may see it; see Err
 
 	cfg       Config
 	log       *slog.Logger // see Logger
@@ -140,13 +141,12 @@ func (m *Monitor) Close() {
 	m.tasks.Wait()
 }
 
-// Err returns the error for new calls if the group is aborted or closed, and nil otherwise.
-func (m *Monitor) Err() error {
-	if cause := m.cause.Load(); cause != nil {
-		return &abortedError{*cause}
-	}
-	return nil
-}
+// Err returns the error for new calls if the group is aborted or closed, and nil otherwise. The program
+// may exit on that error, so an abort shows only when the callback of OnAbort has saved the evidence.
+func (m *Monitor) Err() error { return newAbortedError(m.released.Load()) }
+
+// stopError is like Err, but is set as soon as the monitor has stopped.
+func (m *Monitor) stopError() error { return newAbortedError(m.cause.Load()) }
 
 func (m *Monitor) stopped() bool { return m.cause.Load() != nil }
 
@@ -307,6 +307,7 @@ func (m *Monitor) setError(err error) error {
 	m.timeout.Do(func() { m.reportTimeout(first) })
 	m.notifyAbort()
 
+	m.released.Store(&first)
 	if plane := m.plane.Load(); plane != nil {
 		(*plane).Interrupt(first)
 	}
