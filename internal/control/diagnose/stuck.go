@@ -15,8 +15,8 @@ import (
 // in the groups of all processes that wait for that one. The search therefore covers all groups together,
 // and reports each process once.
 
-// stallAfter is how long a rank must have been blocked to count as stuck.
-const stallAfter = 2 * time.Second
+// StuckAfter is how long a rank must have been blocked to count as stuck.
+const StuckAfter = 2 * time.Second
 
 // A process identifies a participant across its groups. Ranks that are goroutines share a PID.
 type process struct {
@@ -219,7 +219,7 @@ func (g *Group) findPartition() {
 	}
 }
 
-// A wait is a rank that has been blocked for stallAfter.
+// A wait is a rank that has been blocked for StuckAfter.
 type wait struct {
 	*Rank
 	op      *observe.Operation
@@ -231,7 +231,7 @@ type wait struct {
 
 // newWait returns nil unless r is stuck.
 func newWait(r *Rank) *wait {
-	if r.record == nil || len(r.record.Blocking()) == 0 || r.record.Blocked() < stallAfter {
+	if r.record == nil || len(r.record.Blocking()) == 0 || r.record.Blocked() < StuckAfter {
 		return nil
 	}
 
@@ -387,7 +387,7 @@ func (g *Group) hasKnownFault() bool {
 }
 
 func receivedRecently(r *observe.Record) bool {
-	return slices.ContainsFunc(r.Spans, func(s observe.Span) bool { return r.Time.Sub(s.End) < stallAfter })
+	return slices.ContainsFunc(r.Spans, func(s observe.Span) bool { return r.Time.Sub(s.End) < StuckAfter })
 }
 
 // follow follows the dependencies of w, which the waits in path lead to. If they end in a cycle or at

@@ -152,7 +152,7 @@ func (r *Rank) summary() string {
 	switch {
 	case r.record == nil:
 		return string(r.State)
-	case r.Seconds < stallAfter.Seconds():
+	case r.Seconds < StuckAfter.Seconds():
 		return "active"
 	case r.State == Running:
 		return "stuck in " + r.Operation
