@@ -121,7 +121,7 @@ func (g graph) replay(faster resource, times []float64) (end float64) {
 
 // newGraph returns the events of e with their causes.
 func newGraph(e *excerpt) graph {
-	records := e.records
+	records := slices.Concat(e.records, e.untimed)
 	b := builder{
 		graph:   sortedEvents(records),
 		ranks:   make([]rankHistory, records[0].Group.Size),

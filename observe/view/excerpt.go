@@ -18,13 +18,16 @@ type excerpt struct {
 	collective *collective
 	// records has an element for each rank that timed the collective, with that operation and its spans.
 	records []*observe.Record
+	// untimed has an element for each rank that did not time the collective although another waited for it. Such a
+	// call takes no time, so it happened when the first of those waits ended.
+	untimed []*observe.Record
 	// unknownUntil holds, by rank, the time before which the spans are missing or incomplete.
 	unknownUntil map[int]observe.Time
 }
 
 // extract returns the excerpt for collective seq.
 func (t *trace) extract(seq uint64) (*excerpt, error) {
-	i := slices.IndexFunc(t.Collectives, func(c *collective) bool { return c.Seq == seq })
+	i := t.indexOf(seq)
 	if i < 0 {
 		return nil, fmt.Errorf("the trace has no collective #%d", seq)
 	}
@@ -36,7 +39,30 @@ func (t *trace) extract(seq uint64) (*excerpt, error) {
 			e.add(r, operations[k], len(r.Spans)/len(operations))
 		}
 	}
+	e.inferUntimed()
 	return e, nil
+}
+
+// inferUntimed sets e.untimed.
+func (e *excerpt) inferUntimed() {
+	arrivals := map[int]observe.Time{}
+	for _, r := range e.records {
+		for _, s := range r.Spans {
+			if s.Stage == observe.Waiting && s.Peer >= 0 {
+				arrivals[s.Peer] = min(cmp.Or(arrivals[s.Peer], s.End), s.End)
+			}
+		}
+	}
+	for _, r := range e.records {
+		delete(arrivals, r.Group.Rank)
+	}
+
+	for _, r := range e.trace.records {
+		if end, awaited := arrivals[r.Group.Rank]; awaited && absenceOf(r, e.collective.Seq) == notTimed {
+			call := observe.Operation{Start: end - 1, End: end - 1} // a cause must precede its effect
+			e.untimed = append(e.untimed, &observe.Record{Group: r.Group, Operations: []observe.Operation{call}})
+		}
+	}
 }
 
 // add adds the part o of the rank whose record is r. It probably has about typicalSpans spans.

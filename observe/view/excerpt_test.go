@@ -51,7 +51,11 @@ func TestAnalysisWithoutSpans(t *testing.T) {
 	assert.Equal(t, resource{1, 1}, a.Gains[0].resource)
 	assert.Zero(t, a.Unknown)
 
-	late.Operations = nil // not timed
+	late.Operations = nil
+	late.Collectives = 1
+	assert.Equal(t, [2]int64{899, 1}, analyze(excerptOf(t, records, 1)).Path[0], "an untimed call happens when the wait for it ends")
+
+	late.Dropped = 1
 	assert.EqualValues(t, 890, analyze(excerptOf(t, records, 1)).Unknown)
 
 	early.Group.Transport = "tcp" // where the time may be the link's

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/control/diagnose"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -163,4 +164,31 @@ func TestBackgroundCollectiveIsNotStuck(t *testing.T) {
 	assert.False(t, c.Stuck)
 	periods := newJobTimeline(s).Rows[0].Periods
 	assert.Equal(t, computing, periods[len(periods)-1].Activity)
+}
+
+func TestStuckAgreementSelectsNoCollective(t *testing.T) {
+	records := hungGrid()[:2]
+	assert.False(t, newSource("test", newTraces(records)).Unselected)
+
+	records[0].Running = nil
+	records[0].Control = []observe.Operation{{Name: observe.Agree, Control: true, Start: 300}}
+	assert.True(t, newSource("test", newTraces(records)).Unselected)
+}
+
+func TestSlowJobOpensOnWaitForStraggler(t *testing.T) {
+	r := newRecord("pair", []int{0, 5}, 0, 1000)
+	r.Operations = []observe.Operation{
+		{Name: "barrier", Seq: 1, Start: 100, End: 500, Stall: observe.Stall{Peer: 1, Start: 100, End: 490}},
+		{Name: "allreduce", Seq: 2, Bytes: 1 << 20, Start: 500, End: 600},
+	}
+	report := &diagnose.Report{
+		Records:   []*observe.Record{r},
+		Processes: []*diagnose.Process{{LaunchRank: 5, Host: "b"}},
+	}
+	assert.Equal(t, 1, newDiagnosedSource("test", report).Traces[0].Typical)
+
+	report.Findings = []diagnose.Finding{{Cause: diagnose.Straggler, Ranks: []int{5}}}
+	first := newDiagnosedSource("test", report).Traces[0]
+	assert.Equal(t, 0, first.Typical)
+	assert.Equal(t, process{Rank: 5, Host: "b"}, first.Members[1])
 }

@@ -160,7 +160,7 @@ func (s *Server) snapshot(_ http.ResponseWriter, r *http.Request) error {
 
 	// The number keeps two snapshots within a second from replacing each other while the page loads the first.
 	name := fmt.Sprintf("Snapshot %d at %s", s.snapshots.Add(1), time.Now().Format(time.TimeOnly))
-	s.viewer.addReport(name, report)
+	s.viewer.add(newDiagnosedSource(name, report))
 	return nil
 }
 

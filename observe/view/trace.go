@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"maps"
 	"slices"
-	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/diagnose"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -79,16 +79,13 @@ func (t *trace) record(rank int) *observe.Record {
 	return t.records[i]
 }
 
-// stuckAfter is how long a rank must have been blocked to count as stuck.
-const stuckAfter = 2 * time.Second
-
 // isStuck reports whether the operations that r is blocked in are not expected to complete.
 func isStuck(r *observe.Record) bool {
 	blocking := r.Blocking()
 	if len(blocking) == 0 || blocking[0].Peer == observe.AnyPeer { // a server may wait for its clients forever
 		return false
 	}
-	return r.Abort != nil || r.Blocked() >= stuckAfter
+	return r.Abort != nil || r.Blocked() >= diagnose.StuckAfter
 }
 
 // timedOperations returns the operations of r whose start is known. Of the running ones, it returns only the one
@@ -204,39 +201,11 @@ func typicalIndex(collectives []*collective) int {
 	return slices.Index(collectives, similar[len(similar)/2])
 }
 
-// firstTrace returns the index of the trace to show first. That is the one with a stuck collective, preferably
-// one that lacks a process that is not stuck itself. In a job that runs, it is the one with the most time.
-func firstTrace(traces []*trace) int {
-	blocked := map[process]bool{}
-	for _, t := range traces {
-		for _, r := range t.records {
-			if isStuck(r) {
-				blocked[processOf(&r.Group)] = true
-			}
-		}
-	}
+func (t *trace) hasStuckCollective() bool {
+	return len(t.Collectives) > 0 && t.Collectives[t.Typical].Stuck
+}
 
-	type relevance struct {
-		index    int
-		priority int
-		time     observe.Time
-	}
-	best := relevance{}
-	for i, t := range traces {
-		r := relevance{index: i}
-		for _, c := range t.Collectives {
-			r.time += c.Duration
-		}
-		if len(t.Collectives) > 0 && t.Collectives[t.Typical].Stuck {
-			r.priority = 1
-			if slices.ContainsFunc(t.Members, func(p process) bool { return !blocked[p] }) {
-				r.priority = 2
-			}
-		}
-
-		if cmp.Or(r.priority-best.priority, cmp.Compare(r.time, best.time)) > 0 {
-			best = r
-		}
-	}
-	return best.index
+// indexOf returns the index of collective seq in t.Collectives, or -1.
+func (t *trace) indexOf(seq uint64) int {
+	return slices.IndexFunc(t.Collectives, func(c *collective) bool { return c.Seq == seq })
 }

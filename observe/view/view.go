@@ -35,41 +35,6 @@ type Viewer struct {
 // maxSources is the number of files, runs and snapshots that a Viewer keeps.
 const maxSources = 32
 
-// A source is the data from one file, run or snapshot. It is immutable once added.
-type source struct {
-	Name     string    `json:"name"`
-	Traces   []*trace  `json:"traces,omitempty"`
-	First    int       `json:"first"` // index of the trace to show first
-	Series   []series  `json:"series,omitempty"`
-	Findings []finding `json:"findings,omitempty"`
-
-	start observe.Time // of the job timeline
-}
-
-// newSource returns a source with the given traces.
-func newSource(name string, traces []*trace) *source {
-	s := &source{Name: name, Traces: traces, First: firstTrace(traces), start: timelineStart(traces)}
-	for _, t := range traces {
-		for _, c := range t.Collectives {
-			c.Offset = c.start - s.start
-		}
-	}
-	return s
-}
-
-// A finding is a fault that "ringo status" would report.
-type finding struct {
-	Text  string `json:"text"`
-	Ranks []int  `json:"ranks,omitempty"` // the launch ranks at fault
-}
-
-func findingsOf(report *diagnose.Report) (findings []finding) {
-	for _, f := range report.Findings {
-		findings = append(findings, finding{Text: f.Text, Ranks: f.Ranks})
-	}
-	return findings
-}
-
 // Open adds a trace, a flight-recorder dump, a directory of either, or the JSON output of arbench or
 // "arbench vs". The Viewer keeps the latest 32 additions.
 func (v *Viewer) Open(path string) error {
@@ -92,13 +57,7 @@ func (v *Viewer) Open(path string) error {
 // AddRecords adds records, such as those of an [observe.Trace], and takes ownership of them. They
 // replace earlier data with the same name.
 func (v *Viewer) AddRecords(name string, records []*observe.Record) {
-	v.addReport(name, diagnose.FromRecords(records))
-}
-
-func (v *Viewer) addReport(name string, report *diagnose.Report) {
-	s := newSource(name, newTraces(report.Records))
-	s.Findings = findingsOf(report)
-	v.add(s)
+	v.add(newDiagnosedSource(name, diagnose.FromRecords(records)))
 }
 
 // addFile adds the contents of a trace or of a result file.

@@ -9,14 +9,18 @@ export interface State {
 }
 export type Algorithms = { collective: string; names: string[] };
 export type Runner = { algorithms: string[]; types: string[]; transports: string[] };
-export type Source = {
+export interface Source {
   name: string;
   traces?: Trace[];
-  first: number;
   series?: Series[];
+  first: number;
+  unselected?: boolean;
   findings?: Finding[];
-};
-export type Finding = { text: string; ranks?: number[] };
+  shares?: Record<number, Shares>;
+  locations?: Record<number, string>;
+}
+export type Finding = { text: string; ranks: number[] | null };
+export type Shares = { seconds: number; computing: number; transferring: number; waiting: number };
 export type Series = { collective: string; label: string; times: Record<number, number>; busFactor: number };
 
 export type Group = { name: string; generation: number; size: number; transport?: string };

@@ -6,7 +6,7 @@ import { Alert, Pending } from "./controls";
 import { useKeys } from "./hooks";
 import { ResultsView } from "./results";
 import { RunView } from "./run";
-import { useSession, type Session } from "./session";
+import { describesJob, useSession, type Session } from "./session";
 import { StepView } from "./step";
 import { ThemeContext, themes } from "./theme";
 import { TimelineView } from "./timeline";
@@ -15,7 +15,7 @@ import { TimelineView } from "./timeline";
 function tabsOf({ sources, runner, cluster }: State) {
   const available = {
     run: runner,
-    timeline: sources.some((s) => s.traces),
+    timeline: sources.some(describesJob),
     cluster,
     step: true,
     results: sources.some((s) => s.series),

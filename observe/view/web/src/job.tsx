@@ -1,4 +1,4 @@
-import type { JobTimeline, Source } from "./api";
+import type { Finding, JobTimeline, Source } from "./api";
 import { Canvas, labelWidth, type Point } from "./canvas";
 import { Card, Pending, Swatch } from "./controls";
 import { nanoseconds } from "./format";
@@ -9,18 +9,33 @@ import { collectiveOf, type Session } from "./session";
 import { activityColors } from "./theme";
 import { useZoom, useZoomKeys, ZoomButtons } from "./zoom";
 
-/** Shows the findings of the selected source, and all of its processes over time. */
-export function JobView({ session }: { session: Session }) {
-  const { source } = session.selection!;
-  const path = `job/${source.traces![0].id}`;
-  const job = useResource<JobTimeline>(path);
+/** Shows the diagnosis, and the line of code at which each blamed process was. */
+export function Findings({ source }: { source: Source }) {
+  const locationsOf = (f: Finding) => (f.ranks ?? []).filter((rank) => source.locations?.[rank]);
   return (
     <>
       {source.findings?.map((f) => (
-        <p class="finding">{f.text}</p>
+        <div class="finding">
+          {f.text}
+          {locationsOf(f).map((rank) => (
+            <p>
+              When sampled, rank {rank} was in <code>{source.locations![rank]}</code>
+            </p>
+          ))}
+        </div>
       ))}
-      {job.value ? <JobChart key={path} session={session} job={job.value} /> : <Pending error={job.error} />}
     </>
+  );
+}
+
+/** Shows all processes of the selected source over time. */
+export function JobView({ session }: { session: Session }) {
+  const path = `job/${session.selection!.source.traces![0].id}`;
+  const job = useResource<JobTimeline>(path);
+  return job.value ? (
+    <JobChart key={path} session={session} job={job.value} />
+  ) : (
+    <Pending error={job.error} />
   );
 }
 
@@ -29,7 +44,7 @@ const traceWithID = (source: Source, id: number) => source.traces!.find((t) => t
 function JobChart({ session, job }: { session: Session; job: JobTimeline }) {
   const { source, trace } = session.selection!;
   const selected = collectiveOf(session.selection);
-  const chart = new Processes(job);
+  const chart = new Processes(job, source.shares ?? {});
   const zoom = useZoom(job.duration, labelWidth(job.rows.map(processName)));
   useZoomKeys(zoom);
 

@@ -1,9 +1,9 @@
 // Draws a job timeline: a row per process, colored by activity.
-import type { Arrow, Interval, JobOperation, JobRow, JobTimeline } from "./api";
+import type { Arrow, Interval, JobOperation, JobRow, JobTimeline, Shares } from "./api";
 import { drawLabel, drawText, hatching, margin, type Point, type Surface } from "./canvas";
-import { bytes, clamp, nanoseconds, nanosecondUnits } from "./format";
+import { bytes, clamp, nanoseconds, nanosecondUnits, percent, seconds } from "./format";
 import { processName } from "./identity";
-import { activityColors, themes } from "./theme";
+import { activityColors, font, themes } from "./theme";
 import { drawCursor, drawTimeAxis, type Zoom } from "./zoom";
 
 /** The values of type activity in job.go. */
@@ -28,7 +28,10 @@ export class Processes {
   readonly rowHeight: number;
   readonly height: number;
 
-  constructor(readonly job: JobTimeline) {
+  constructor(
+    readonly job: JobTimeline,
+    private readonly shares: Record<number, Shares>,
+  ) {
     const rows = job.rows.length;
     this.rowHeight = Math.min(clamp(Math.floor(320 / rows), 16, 52), 8000 / rows);
     this.height = margin.top + rows * this.rowHeight;
@@ -54,24 +57,27 @@ export class Processes {
     if (marks.cursor !== undefined) drawCursor(s, zoom, marks.cursor);
   }
 
+  /** Names the rows. If there is room, it adds the share of the process's whole life that it has waited. */
   private drawNames(s: Surface, zoom: Zoom, blamed: Set<number>) {
     const lineHeight = 15;
     const stride = Math.ceil(lineHeight / this.rowHeight);
+    const alerted = { ...s, theme: { ...s.theme, muted: s.theme.alert } };
+    const x = zoom.left - 10;
+
     this.job.rows.forEach((row, i) => {
-      const y = this.bar(i).middle;
+      let y = this.bar(i).middle;
+      const shares = this.shares[row.rank];
+      if (shares && this.rowHeight >= 2.4 * lineHeight) {
+        y -= lineHeight / 2;
+        drawLabel(s, `waits ${Math.round(100 * shares.waiting)}%`, x, y + lineHeight, "right");
+      }
+
       if (blamed.has(row.rank)) {
-        s.ctx.save();
-        s.ctx.font = `bold ${s.ctx.font}`;
-        drawLabel(
-          { ...s, theme: { ...s.theme, muted: s.theme.alert } },
-          processName(row),
-          zoom.left - 10,
-          y,
-          "right",
-        );
-        s.ctx.restore();
+        s.ctx.font = `bold ${font}`;
+        drawLabel(alerted, processName(row), x, y, "right");
+        s.ctx.font = font;
       } else if (i % stride === 0) {
-        drawLabel(s, processName(row), zoom.left - 10, y, "right");
+        drawLabel(s, processName(row), x, y, "right");
       }
     });
   }
@@ -180,8 +186,9 @@ export class Processes {
     const tail = { x: x(a.start), y: this.bar(a.from).middle };
     const tip = { x: x(a.end), y: this.bar(a.to).middle };
 
-    ctx.strokeStyle = theme.text;
-    ctx.fillStyle = theme.text;
+    // The bars are light in both themes. The ends lie on them, but the line also crosses the background.
+    ctx.strokeStyle = theme === themes.light ? theme.text : themes.light.muted;
+    ctx.fillStyle = themes.light.text;
     ctx.lineWidth = 1;
     ctx.setLineDash(a.message ? [] : [3, 2]);
     ctx.stroke(new Path2D(`M${tail.x} ${tail.y}L${tip.x} ${tip.y}`));
@@ -219,6 +226,8 @@ export class Processes {
 
   describe(p: Point, zoom: Zoom, groupName: (trace: number) => string) {
     const row = this.rowAt(p);
+    if (row && p.x < zoom.left) return describeShares(row, this.shares[row.rank]);
+
     const time = zoom.time(p);
     const period = row?.periods.find((period) => contains(period, time));
     if (!row || !period) return;
@@ -236,6 +245,12 @@ export class Processes {
     }
     return lines.join("\n");
   }
+}
+
+function describeShares(row: JobRow, shares?: Shares) {
+  if (!shares) return `${processName(row)}: its totals are unknown`;
+  const parts = (["computing", "transferring", "waiting"] as const).map((a) => `${a} ${percent(shares[a])}`);
+  return `${processName(row)}, in the ${seconds(shares.seconds)} since Join:\n${parts.join(", ")}`;
 }
 
 const contains = (i: Interval, time: number) => i.start <= time && time < i.end;

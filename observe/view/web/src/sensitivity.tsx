@@ -81,7 +81,7 @@ export function Sensitivity({
             </tr>
           )}
         </table>
-        {arrival > 0 && unknown === 0 && (
+        {arrival > 0 && (
           <small>
             The path starts at rank {number(firstRank)}, which arrived {nanoseconds(arrival)} late (
             {percent(arrival / duration)}).

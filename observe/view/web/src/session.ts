@@ -3,7 +3,7 @@ import { useState } from "preact/hooks";
 import { load, parseJSON, type PlanKey, type Source, type State, type Trace } from "./api";
 import { clamp } from "./format";
 
-/** One collective of a trace. The trace may have none. */
+/** One collective of a trace. The index is -1 if none is selected. */
 export type Selection = { source: Source; trace: Trace; index: number };
 
 export const collectiveOf = (s?: Selection) => s?.trace.collectives?.[s.index];
@@ -11,8 +11,11 @@ export const collectiveOf = (s?: Selection) => s?.trace.collectives?.[s.index];
 /** Returns the collective that the server recommends: the stuck one, or else a typical one. */
 export function firstSelection(source: Source): Selection {
   const trace = source.traces![source.first];
-  return { source, trace, index: trace.typical };
+  return { source, trace, index: source.unselected ? -1 : trace.typical };
 }
+
+/** Reports whether the timeline can show a source. A job that is still joining has only findings. */
+export const describesJob = (s: Source) => Boolean(s.traces || s.findings);
 
 export type Session = ReturnType<typeof useSession>;
 
@@ -32,9 +35,9 @@ export function useSession() {
 
   async function refresh() {
     const next = parseJSON<State>(await load("state"));
-    const newest = next.sources.find((s) => s.traces);
+    const newest = next.sources.find(describesJob);
     setState(next);
-    select(newest && firstSelection(newest));
+    select(newest?.traces && firstSelection(newest));
     return next;
   }
 

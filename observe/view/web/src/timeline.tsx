@@ -5,30 +5,37 @@ import { Card, Pending, Select, Swatch } from "./controls";
 import { bytes, clamp, count, nanoseconds } from "./format";
 import { useKeys, useResource } from "./hooks";
 import { memberName } from "./identity";
-import { JobView } from "./job";
+import { Findings, JobView } from "./job";
 import { Sensitivity } from "./sensitivity";
-import { collectiveOf, firstSelection, type Session } from "./session";
+import { collectiveOf, describesJob, firstSelection, type Session } from "./session";
 import { Spans } from "./spans";
 import { activityColors, stageColor } from "./theme";
 import { drawCursor, useZoom, ZoomButtons } from "./zoom";
 
 export function TimelineView({ session }: { session: Session }) {
-  const { trace } = session.selection!;
+  if (!session.selection) return <Findings source={session.state!.sources.find(describesJob)!} />;
+
+  const { source, trace } = session.selection;
   const collective = collectiveOf(session.selection);
   return (
     <>
+      <Findings source={source} />
       <JobView session={session} />
       <OperationFields session={session} />
       {collective ? (
         <Operation key={`${trace.id}/${collective.seq}`} session={session} collective={collective} />
       ) : (
-        <p class="empty">This group has no timed collectives.</p>
+        <p class="empty">
+          {trace.collectives
+            ? "Click a collective to see its stages."
+            : "This group has no timed collectives."}
+        </p>
       )}
     </>
   );
 }
 
-export function describeCollective(c: Collective) {
+function describeCollective(c: Collective) {
   const parts = [`#${c.seq} ${c.name} ${c.algorithm}`.trim(), bytes(c.bytes), nanoseconds(c.duration)];
   if (c.incomplete) parts.push(c.stuck ? "stuck" : "incomplete");
   return parts.join(", ");

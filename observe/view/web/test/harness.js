@@ -24,12 +24,10 @@ export async function openBrowser() {
 /** Starts the view subcommand of arbench or ringsim. */
 export const serve = (command, ...args) => start(command, ["view", ...args]);
 
-/** Starts a scenario of testdata/job on four ranks, which use shared memory unless env says otherwise. */
-export const startJob = (scenario, env) =>
+/** Starts a scenario of testdata/job on four ranks, which use shared memory. */
+export const startJob = (scenario) =>
   start("ringo", ["run", "-np", "4", "--grace", "1s", "--", `${out}/job`, scenario], {
-    RINGO_DUMP_DIR: "none",
-    ...env,
-  });
+    RINGO_DUMP_DIR: "none" });
 
 /** Starts a command, and waits until it prints the address of a viewer. */
 async function start(command, args, env) {

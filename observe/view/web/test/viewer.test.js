@@ -169,6 +169,14 @@ test("shows and zooms the timeline", async () => {
   await press("0");
   assert.equal(await picture(), whole);
   await screenshots("timeline");
+
+  // The job has many operations, so one of a few clicks hits another collective.
+  const first = await selectedOperation();
+  const { width } = await canvas.boundingBox();
+  for (let x = width - 1; (await selectedOperation()) === first; x -= 6) {
+    assert.ok(x > 0, "no click selects a collective");
+    await canvas.click({ position: { x, y: 45 } });
+  }
 });
 
 test("opens results and traces", async () => {
@@ -234,23 +242,20 @@ test("explains a job under two policies", async (t) => {
   assert.equal(await picture(), before);
 });
 
-/** Opens the viewer of a running job, and takes snapshots until it has a finding that matches. */
-async function openJob(t, scenario, finding, env) {
-  const job = await startJob(scenario, env);
+/** Opens the viewer of a running job, and reloads it until it has the finding and isReady. */
+async function openJob(t, scenario, finding, isReady = () => true) {
+  const job = await startJob(scenario);
   t.after(job.stop);
-  await page.goto(job.url);
-  await see("4 processes");
 
   const deadline = Date.now() + 60_000;
-  while ((await page.locator(".finding", { hasText: finding }).count()) === 0) {
-    assert.ok(
-      Date.now() < deadline,
-      `no finding matches ${finding}: ${await page.locator("main").innerText()}`,
-    );
-    await page.waitForTimeout(500);
-    await page.reload();
+  for (await page.goto(job.url); ; await page.reload()) {
     await see("4 processes");
     await settle();
+    const found = await page.locator(".finding", { hasText: finding }).count();
+    if (found > 0 && (await isReady())) break;
+
+    assert.ok(Date.now() < deadline, `${await page.locator("main").innerText()}\n${await captions(canvas)}`);
+    await page.waitForTimeout(500);
   }
   assert.deepEqual(await tabs(), ["timeline", "step"]);
 }
@@ -258,9 +263,10 @@ async function openJob(t, scenario, finding, env) {
 const countMatches = (texts, pattern) => texts.filter((text) => pattern.test(text)).length;
 
 test("a live ddp job opens on its straggler", async (t) => {
-  await openJob(t, "straggler", /rank 2/);
+  await openJob(t, "straggler", /^straggler: rank 2/);
   const texts = await captions(canvas);
   assert.equal(countMatches(texts, /^rank \d \(/), 4, texts.join());
+  assert.equal(countMatches(texts, /^waits \d+%$/), 4, texts.join());
   await see("shm");
   await screenshots("straggler");
 
@@ -275,9 +281,10 @@ test("a live ddp job opens on its straggler", async (t) => {
 });
 
 test("a hung job opens on the stuck operation", async (t) => {
-  await openJob(t, "hang", /rank 3.*allreduce #6/s);
+  const allAreStuck = async () => countMatches(await captions(canvas), /^stuck in allreduce #6/) === 3;
+  await openJob(t, "hang", /rank 3.*allreduce #6/s, allAreStuck);
   assert.match(await selectedOperation(), /^#6 allreduce direct, 16 KiB, .*, stuck$/);
-  assert.equal(countMatches(await captions(canvas), /^stuck in allreduce #6/), 3);
   assert.equal(countMatches(await captions(stages), /^has not called it$/), 1);
+  await see(/^main\.readDataset \(main\.go:\d+\)$/);
   await screenshots("hang");
 });
