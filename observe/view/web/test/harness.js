@@ -27,7 +27,8 @@ export const serve = (command, ...args) => start(command, ["view", ...args]);
 /** Starts a scenario of testdata/job on four ranks, which use shared memory. */
 export const startJob = (scenario) =>
   start("ringo", ["run", "-np", "4", "--grace", "1s", "--", `${out}/job`, scenario], {
-    RINGO_DUMP_DIR: "none" });
+    RINGO_DUMP_DIR: "none",
+  });
 
 /** Starts a command, and waits until it prints the address of a viewer. */
 async function start(command, args, env) {
