@@ -16,6 +16,9 @@ const minWaitWidth = 4;
 /** How far the pointer may be from an operation, in pixels. */
 const tolerance = 4;
 
+/** Rows that are lower than this, in pixels, have no gaps, ticks or outlines. */
+const minSpacedRow = 10;
+
 /** What stands out in the chart. */
 export interface Marks {
   /** The launch ranks that the findings blame. */
@@ -33,13 +36,15 @@ export class Processes {
     private readonly shares: Record<number, Shares>,
   ) {
     const rows = job.rows.length;
-    this.rowHeight = Math.min(clamp(Math.floor(320 / rows), 16, 52), 8000 / rows);
+    // A few hundred processes fit on the screen, so that the one that differs is visible without scrolling.
+    this.rowHeight = Math.min(clamp(Math.floor(480 / rows), 2, 52), 8000 / rows);
     this.height = margin.top + rows * this.rowHeight;
   }
 
   /** Returns the vertical extent of the bar in a row. */
   private bar(index: number) {
-    const height = Math.max(Math.round(0.62 * this.rowHeight), 1);
+    const share = this.rowHeight < minSpacedRow ? 1 : 0.62;
+    const height = Math.max(Math.round(share * this.rowHeight), 1);
     const top = Math.round(margin.top + index * this.rowHeight + 0.14 * this.rowHeight);
     return { top, height, middle: top + height / 2 };
   }
@@ -63,6 +68,8 @@ export class Processes {
     const stride = Math.ceil(lineHeight / this.rowHeight);
     const alerted = { ...s, theme: { ...s.theme, muted: s.theme.alert } };
     const x = zoom.left - 10;
+    const blamedRows = this.job.rows.flatMap((row, i) => (blamed.has(row.rank) ? [i] : []));
+    const wouldOverlap = (i: number) => blamedRows.some((other) => Math.abs(other - i) < stride);
 
     this.job.rows.forEach((row, i) => {
       let y = this.bar(i).middle;
@@ -76,7 +83,7 @@ export class Processes {
         s.ctx.font = `bold ${font}`;
         drawLabel(alerted, processName(row), x, y, "right");
         s.ctx.font = font;
-      } else if (i % stride === 0) {
+      } else if (i % stride === 0 && !wouldOverlap(i)) {
         drawLabel(s, processName(row), x, y, "right");
       }
     });
@@ -126,6 +133,12 @@ export class Processes {
     for (const o of row.operations) {
       const [left, right] = zoom.extent(o, s.width);
       if (right <= 0 || left >= s.width) continue;
+      if (this.rowHeight < minSpacedRow) {
+        s.ctx.fillStyle = `${themes.light.text}40`;
+        if (marks.isSelected(o)) s.ctx.fillRect(left, top, Math.max(right - left, 1), height);
+        continue;
+      }
+
       if (Math.floor(left) !== previous)
         s.ctx.fillRect(Math.floor(left), top + height, 1, 0.1 * this.rowHeight);
       previous = Math.floor(left);
