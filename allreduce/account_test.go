@@ -85,7 +85,7 @@ func TestAccountNamesTheLateProcess(t *testing.T) {
 							other := <-observer
 							target := waitsFor(other, 1).Time + lateness
 							for ctx.Err() == nil && waitsFor(other, 1).Time < target {
-								time.Sleep(time.Millisecond)
+								<-time.After(time.Millisecond)
 							}
 						}
 						if err := call(ctx, g, request(g)); err != nil || g.Rank() == late {
@@ -125,7 +125,7 @@ func TestAccountIgnoresOverlap(t *testing.T) {
 			return len(record.Running) > 0 && record.Running[0].Start != 0 && record.Time.Sub(record.Running[0].Start) > 10*time.Millisecond
 		}
 		for ctx.Err() == nil && !hasStalled() {
-			time.Sleep(time.Millisecond)
+			<-time.After(time.Millisecond)
 			record = g.FlightRecord()
 		}
 		close(measured)

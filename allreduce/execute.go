@@ -42,6 +42,9 @@ func (g *Group) doAs(ctx context.Context, caller string, r Request) error {
 // do implements all blocking calls that have a Request. It runs a collective on the calling goroutine if
 // the group is idle, and through the queue otherwise.
 func (g *Group) do(ctx context.Context, r *Request) error {
+	if g.ledger.CountsCalls() {
+		g.countCall(r)
+	}
 	if err := g.announce(r.isP2P()); err != nil {
 		return err
 	}

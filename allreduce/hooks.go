@@ -20,17 +20,8 @@ func (c *Config) getenv(name string) string {
 	return os.Getenv(name)
 }
 
-// announce tells the ledger and the test hooks about a call. An error ends the call.
+// announce tells the test hooks, if there are any, about a call. An error ends the call.
 func (g *Group) announce(isP2P bool) error {
-	if g.hooks == nil && !g.ledger.CountsCalls() {
-		return nil
-	}
-	return g.announceSlow(isP2P)
-}
-
-// announceSlow is separate so that announce can be inlined.
-func (g *Group) announceSlow(isP2P bool) error {
-	g.ledger.CountCall()
 	if g.hooks == nil {
 		return nil
 	}

@@ -52,6 +52,13 @@ func (g *Group) startRecorder() {
 	})
 }
 
+// countCall tells the ledger about a call while another goroutine is blocked.
+func (g *Group) countCall(r *Request) {
+	if r.kind != sendRequest {
+		g.ledger.CountCall(observe.Now())
+	}
+}
+
 // newAccount returns the connection of g to the ledger of its process.
 func (g *Group) newAccount() *account.Group {
 	a := &account.Group{Ledger: g.cfg.ledger, Rank: g.rank, LaunchRanks: make([]int, g.size)}

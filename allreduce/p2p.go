@@ -8,6 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -173,10 +174,7 @@ func transferSlice[T any](ctx context.Context, g *Group, kind p2p.Kind, x []T, p
 	}
 	m.Data = mem.Of(x)
 
-	if err := g.announce(true); err != nil {
-		return p2p.Status{}, err
-	}
-	if err := g.checkMessage(m); err != nil {
+	if err := g.admitMessage(m); err != nil {
 		return p2p.Status{}, err
 	}
 	return g.p2p.Do(ctx, messages[:])
@@ -192,6 +190,9 @@ func (g *Group) transfer(ctx context.Context, m p2p.Message) (p2p.Status, error)
 
 // admitMessage begins a call that consists of m.
 func (g *Group) admitMessage(m *p2p.Message) error {
+	if g.ledger.CountsCalls() && m.Kind != p2p.Send {
+		g.ledger.CountCall(observe.Now())
+	}
 	if err := g.announce(true); err != nil {
 		return err
 	}

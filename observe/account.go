@@ -14,7 +14,7 @@ type Account struct {
 	Start Time `json:"start"`
 	// Total covers the time since Start.
 	Total Totals `json:"total"`
-	// Recent covers the last one to two minutes, or more if the process rarely communicates. It is zero
+	// Recent covers the last one to two minutes, or more if the process rarely blocks. It is zero
 	// while it would equal Total.
 	Recent Totals `json:"recent,omitzero"`
 }
@@ -30,8 +30,8 @@ type Accountant interface {
 //
 // A process transfers or waits only while one of its goroutines is blocked in a call, so an operation that
 // overlaps with computation costs nothing until Work.Wait is called. Receiving from Work.Done counts as
-// computing. So does a receive that stays blocked while the process makes other calls, as in a goroutine
-// that listens for control messages.
+// computing. So does a call that stays blocked while another goroutine computes and makes calls, as in a
+// goroutine that listens for control messages.
 type Totals struct {
 	// Computing is the time outside of Ringo, including sleeping and I/O, and the time for which a
 	// collective has waited for the application's GPU work.

@@ -19,6 +19,7 @@ func (t *Transfer) enterAccount() {
 		kind = account.Send
 	}
 	t.call.Init(t.e.cfg.Account, kind)
+	t.call.SetSource(t.oldest.Peer, t.oldest.Tag)
 
 	// Reading the clock would be a measurable part of a short message, so use the times of the flight record.
 	now := t.oldest.start
@@ -27,6 +28,14 @@ func (t *Transfer) enterAccount() {
 	}
 	t.call.Enter(now)
 	t.beginStall(now)
+}
+
+// holdsUpProcess reports whether a caller waits for t, other than a goroutine that merely listens.
+func (t *Transfer) holdsUpProcess() bool {
+	if t.callers > 0 {
+		return !t.call.InBackground()
+	}
+	return t.watched
 }
 
 // leaveAccount records that the last caller of t continues.

@@ -455,7 +455,7 @@ func (e *Engine) Pending() (operations []observe.Operation) {
 			continue
 		}
 		operation := o.describe()
-		operation.Background = !o.transfer.awaited()
+		operation.Background = !o.transfer.holdsUpProcess()
 
 		s := stream{peer: o.Peer, sends: o.Kind == Send}
 		i, seen := index[s]

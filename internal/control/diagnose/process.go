@@ -78,14 +78,14 @@ func byRelevance(a, b *Rank) int {
 	return cmp.Compare(b.lastActive(), a.lastActive())
 }
 
-// lastActive returns the time at which the latest timed operation of r ended, or 0.
-func (r *Rank) lastActive() (end observe.Time) {
-	if r.record != nil {
-		for _, o := range r.record.Operations {
-			end = max(end, o.End)
-		}
+// lastActive returns the time at which the latest operation of r ended, or 0. One that was not timed may have been
+// just now, because the calls of a straggler never have to wait.
+func (r *Rank) lastActive() observe.Time {
+	if r.record == nil || len(r.record.Operations) == 0 {
+		return 0
 	}
-	return end
+	latest := r.record.Operations[len(r.record.Operations)-1]
+	return cmp.Or(latest.End, r.record.Time)
 }
 
 // setTotals combines the accounts of p, of which it has one per call of Join.

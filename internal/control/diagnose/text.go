@@ -283,12 +283,13 @@ func writeWrapped(b *strings.Builder, start, indent, text string) {
 	b.WriteString(line + "\n")
 }
 
-// words splits text at the spaces at which a line may break. A unit stays with its number.
+// words splits text at the spaces at which a line may break. A number stays with its unit, or with "rank".
 func words(text string) []string {
 	var words []string
 	for word := range strings.FieldsSeq(text) {
 		isUnit := slices.Contains([]string{"µs", "ms", "s", "min", "Mbit/s"}, strings.TrimRight(word, ",;)"))
-		if isUnit && len(words) > 0 {
+		isRank := len(words) > 0 && words[len(words)-1] == "rank"
+		if isRank || (isUnit && len(words) > 0) {
 			words[len(words)-1] += " " + word
 		} else {
 			words = append(words, word)

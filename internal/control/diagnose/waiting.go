@@ -102,8 +102,8 @@ func lowerMedian[T cmp.Ordered](values []T) T {
 	return slices.Sorted(slices.Values(values))[(len(values)-1)/2]
 }
 
-// findSlowProcesses adds the findings that follow from the accounts. A fault that has begun recently is only a
-// small part of the totals, so it also looks at the recent period.
+// findSlowProcesses adds the findings that follow from the accounts. It looks at the recent period first, which
+// has forgotten the start-up and does not dilute a new fault. The totals show what happens only now and then.
 func (r *Report) findSlowProcesses() {
 	total := newWaitGraph(r.Processes, func(p *Process) *observe.Totals { return &p.total })
 	if total == nil {
@@ -111,16 +111,16 @@ func (r *Report) findSlowProcesses() {
 	}
 	total.setDirectCauses()
 
-	finding := total.findStragglers()
 	recent := newWaitGraph(r.Processes, func(p *Process) *observe.Totals { return &p.recent })
+	finding := recent.findStragglers()
 	if finding == nil {
-		finding = recent.findStragglers()
+		finding = total.findStragglers()
 	}
 	if finding == nil {
 		finding = total.findSlowWorkers()
 	}
 	if finding == nil && len(r.Findings) == 0 { // any other fault explains the waiting
-		finding = cmp.Or(total.findImbalance(), recent.findImbalance())
+		finding = cmp.Or(recent.findImbalance(), total.findImbalance())
 	}
 
 	if finding != nil {
@@ -188,10 +188,15 @@ func (g *waitGraph) outliers() []*node {
 
 	var outliers []*node
 	for _, n := range g.nodes {
-		// A single pause, as for loading a model or in a hang, does not make a straggler.
+		// The others' shares may come from a time before this process joined.
 		elapsed := n.totals.Elapsed()
+		if n.total.Elapsed() < g.elapsed*3/4 {
+			continue
+		}
+
+		// A pause or two, as for loading data and a model, or in a hang, do not make a straggler.
 		pause := max(n.waitedFor.Longest, longestUnknown)
-		recurring := n.computing - g.typical - ratio(pause, elapsed)
+		recurring := n.computing - g.typical - 2*ratio(pause, elapsed)
 
 		needed := max(minExcess, minRelativeExcess*g.typical, ratio(minExcessTime, elapsed))
 		if recurring >= needed*n.contention() {

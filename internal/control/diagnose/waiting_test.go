@@ -105,6 +105,15 @@ func TestStragglers(t *testing.T) {
 		{name: "a busy CPU does not", records: waitingInRing(4, 60, 2).with(waitsForCPU(50), 2), want: rank2},
 		{name: "for too short a time", records: waitingInRing(4, 60, 2).with(shorten)},
 		{name: "one long pause", records: waitingInRing(4, 60, 2).with(eachWaits(func(w *observe.Waits) { w.Longest = w.Time }))},
+		{name: "two long pauses", records: waitingInRing(4, 60, 2).with(eachWaits(func(w *observe.Waits) { w.Longest = w.Time / 2 }))},
+		{name: "it has joined late", records: waitingInRing(4, 60, 2).with(func(r *observe.Record) { r.Account.Total.Computing /= 2 }, 2)},
+		{
+			name: "the recent period comes first",
+			records: waitingInRing(4, 60, 0).with(func(r *observe.Record) {
+				r.Account.Recent = waitingInRing(4, 30, 2)[r.Group.Rank].Account.Total
+			}),
+			want: rank2,
+		},
 		{name: "too few stalls", records: waitingInRing(4, 60, 2).with(eachWaits(func(w *observe.Waits) { w.Count = 1 }))},
 		{name: "only recently", records: waitingInRing(4, 60, 2).with(recently), want: rank2, wantText: "of the last 100.0 s"},
 		{

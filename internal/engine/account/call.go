@@ -7,11 +7,13 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// A Group tells a Call where to charge its time. It is constant.
+// A Group tells a Call where to charge its time. Its exported fields are constant.
 type Group struct {
 	Ledger      *Ledger
 	Rank        int   // of this process
 	LaunchRanks []int // by rank
+
+	scores map[source]int // guarded by the Ledger's lock; see backgroundScore
 }
 
 // Kind says what a Call waits for.
@@ -31,8 +33,8 @@ const MinStall = 100 * time.Microsecond
 // A Call is something in which callers block: the collectives of a group, or one transfer of messages. It is
 // safe for concurrent use. Init must precede its other methods, and it must not be copied afterward.
 type Call struct {
-	group *Group
-	kind  Kind
+	group  *Group
+	source source
 
 	// These fields describe the current stall. Most stalls are too short to count, and take no lock.
 	stallStart atomic.Int64 // an observe.Time, or 0 if there is no stall
@@ -40,17 +42,24 @@ type Call struct {
 	minStall   atomic.Int64 // a time.Duration, in addition to MinStall
 
 	// The Ledger's lock guards these fields.
-	callers    int
-	number     uint64        // Ledger.counted when callers became positive
-	unsettled  time.Duration // accrued, but not yet charged
-	charged    time.Duration // as waiting, for the stall that began at chargedFor
-	chargedFor observe.Time
+	callers          int
+	background       bool          // see InBackground
+	laterCalls, gaps int           // see Ledger.CountCall
+	unsettled        time.Duration // accrued, but not yet charged
+	charged          time.Duration // as waiting, for the stall that began at chargedFor
+	chargedFor       observe.Time
 }
 
 // Init sets the group and the kind of a Call that has no callers.
 func (c *Call) Init(g *Group, kind Kind) {
 	c.group = g
-	c.kind = kind
+	c.source.kind = kind
+}
+
+// SetSource tells the messages of different goroutines apart. It must precede Enter.
+func (c *Call) SetSource(peer, tag int) {
+	c.source.peer = peer
+	c.source.tag = tag
 }
 
 // Enter records that a caller blocks in c.
@@ -62,6 +71,10 @@ func (c *Call) Enter(now observe.Time) {
 	c.callers++
 	if c.callers == 1 {
 		l.accrue(now)
+		l.lastEvent = l.accrued
+		c.laterCalls = 0
+		c.gaps = 0
+		c.background = len(c.group.scores) > 0 && c.group.scores[c.source] >= backgroundScore
 		l.block(c)
 	}
 }
@@ -73,10 +86,15 @@ func (c *Call) Leave(now observe.Time) {
 	defer l.mu.Unlock()
 
 	c.callers--
-	if c.callers == 0 {
-		l.accrue(now)
-		c.settle()
-		l.unblock(c)
+	if c.callers > 0 {
+		return
+	}
+
+	l.accrue(now)
+	l.lastEvent = l.accrued
+	c.settle()
+	if overtaken := !l.unblock(c); !overtaken && len(c.group.scores) > 0 {
+		c.score(-1)
 	}
 }
 
@@ -178,7 +196,7 @@ func (c *Call) settle() {
 	if stall.Peer != observe.AnyPeer {
 		w.LaunchRank = c.group.LaunchRanks[stall.Peer]
 	}
-	if c.kind != Collective {
+	if c.source.kind != Collective {
 		w.InMessages = waited
 	}
 	if isFirstPart {

@@ -30,15 +30,14 @@ const (
 
 // A Ledger keeps the account of a process. It is safe for concurrent use.
 type Ledger struct {
-	// receives is the number of receives in blocked; see CountsCalls.
-	receives atomic.Int32
+	anyBlocked atomic.Bool // blocked is not empty
 
 	mu sync.Mutex
-	// blocked holds the calls that have callers. Only the newest accrues time, so that concurrent calls do
-	// not count twice.
-	blocked []*Call
-	counted uint64       // see CountCall
-	accrued observe.Time // up to when they have accrued time
+	// blocked holds the calls that have callers and have not been overtaken. Only the newest in the foreground
+	// accrues time, so that concurrent calls do not count twice.
+	blocked   []*Call
+	accrued   observe.Time // up to when that has happened
+	lastEvent observe.Time // when a call last began or ended
 	// uncharged is the computing time since the latest call of Account, from which estimates may be taken.
 	uncharged time.Duration
 
@@ -56,10 +55,11 @@ type period struct {
 // New returns a Ledger whose account starts at now.
 func New(now observe.Time) *Ledger {
 	return &Ledger{
-		accrued:  now,
-		total:    newPeriod(now),
-		previous: newPeriod(now),
-		current:  newPeriod(now),
+		accrued:   now,
+		lastEvent: now,
+		total:     newPeriod(now),
+		previous:  newPeriod(now),
+		current:   newPeriod(now),
 	}
 }
 
@@ -82,7 +82,11 @@ func (l *Ledger) AccountAt(now observe.Time) *observe.Account {
 	l.uncharged = 0
 
 	a := &observe.Account{Start: l.total.start, Total: l.sum(&l.total)}
-	if l.previous.start != l.total.start {
+	sinceLastCall := l.accrued.Sub(l.lastEvent)
+	switch {
+	case len(l.blocked) == 0 && sinceLastCall >= periodLength: // only calls that block end a period
+		a.Recent = observe.Totals{Computing: sinceLastCall}
+	case l.previous.start != l.total.start:
 		a.Recent = l.sum(&l.previous, &l.current)
 	}
 	return a
@@ -118,63 +122,42 @@ func (l *Ledger) accrue(now observe.Time) {
 	if now <= l.accrued {
 		return
 	}
-	if n := len(l.blocked); n > 0 {
-		l.blocked[n-1].unsettled += now.Sub(l.accrued)
-	} else {
-		l.uncharged += now.Sub(l.accrued)
-	}
+
+	d := now.Sub(l.accrued)
 	l.accrued = now
+	for _, c := range slices.Backward(l.blocked) {
+		if !c.background {
+			c.unsettled += d
+			return
+		}
+	}
+	l.uncharged += d
 }
 
 // block adds c to the blocked calls.
 func (l *Ledger) block(c *Call) {
 	l.blocked = append(l.blocked, c)
-	if c.kind == Receive {
-		l.receives.Add(1)
-	}
+	l.anyBlocked.Store(true)
 
 	l.current.calls++
-	c.number = l.counted
 	if l.current.calls >= periodCalls && l.accrued.Sub(l.current.start) >= periodLength {
 		l.previous = l.current
 		l.current = newPeriod(l.accrued)
 	}
 }
 
-// unblock removes c from the blocked calls, if it is there.
-func (l *Ledger) unblock(c *Call) {
+// unblock removes c from the blocked calls, and reports whether it was there.
+func (l *Ledger) unblock(c *Call) bool {
 	i := slices.Index(l.blocked, c)
 	if i < 0 {
-		return
+		return false
 	}
 
 	l.blocked = slices.Delete(l.blocked, i, i+1)
-	if c.kind == Receive {
-		l.receives.Add(-1)
+	if len(l.blocked) == 0 {
+		l.anyBlocked.Store(false)
 	}
-}
-
-// listenerCalls is the number of later calls that show that a blocked receive does not hold up its process.
-// It exceeds the number of calls that a halo exchange in three dimensions starts at once.
-const listenerCalls = 16
-
-// CountsCalls reports whether the application's calls must be passed to CountCall. That is the case while a
-// receive is blocked, because other calls are the evidence that it only listens.
-func (l *Ledger) CountsCalls() bool { return l.receives.Load() > 0 }
-
-// CountCall counts a call, and forgets the receives that have been blocked during many.
-func (l *Ledger) CountCall() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-
-	l.counted++
-	for i := len(l.blocked) - 1; i >= 0; i-- {
-		c := l.blocked[i]
-		if c.kind == Receive && l.counted-c.number >= listenerCalls {
-			c.unsettled = 0
-			l.unblock(c)
-		}
-	}
+	return true
 }
 
 func (l *Ledger) chargeTransfer(d time.Duration) {

@@ -120,24 +120,70 @@ func TestConcurrentCallsCountOnce(t *testing.T) {
 	assert.Equal(t, observe.Totals{Waits: []observe.Waits{once(12, 30*ms), inSend}}, f.totalsAt(50*ms))
 }
 
+// listen begins a receive.
+func (f *fixture) listen(start time.Duration) *Call {
+	f.Ledger.CountCall(at(start))
+	c := f.newCall(Receive)
+	c.Enter(at(start))
+	c.BeginStall(2, at(start))
+	return c
+}
+
+func (c *Call) finish(end time.Duration) {
+	c.EndStall(at(end))
+	c.Leave(at(end))
+}
+
+// TestListenerIsNotWaiting runs steps of 20 ms, with a goroutine that receives a message every fifth step.
 func TestListenerIsNotWaiting(t *testing.T) {
 	f := newFixture()
-	listener := f.newCall(Receive)
-	listener.Enter(at(0))
-	listener.BeginStall(observe.AnyPeer, at(0))
-	assert.True(t, f.Ledger.CountsCalls())
-
-	const steps = 2 * listenerCalls
+	listener := f.listen(0)
+	const steps = 100
 	for step := range time.Duration(steps) {
-		f.Ledger.CountCall()
-		f.wait(1, step*10*ms, step*10*ms+ms)
+		start := step * 20 * ms
+		if step%5 == 4 {
+			listener.finish(start + 8*ms)
+			listener = f.listen(start + 8*ms)
+		}
+		f.Ledger.CountCall(at(start + 19*ms))
+		f.wait(1, start+19*ms, start+20*ms)
 	}
-	assert.False(t, f.Ledger.CountsCalls())
 
-	listener.EndStall(at(time.Second))
-	listener.Leave(at(time.Second))
+	assert.True(t, listener.InBackground())
+	assert.False(t, f.Ledger.CountsCalls(), "calls are cheap again")
 	want := []observe.Waits{{LaunchRank: 11, Time: steps * ms, Count: steps, Longest: ms}}
-	assert.Equal(t, observe.Totals{Computing: time.Second - steps*ms, Waits: want}, f.totalsAt(time.Second))
+	assert.Equal(t, observe.Totals{Computing: steps * 19 * ms, Waits: want}, f.totalsAt(steps*20*ms))
+
+	listener.finish(steps * 20 * ms)
+	assert.True(t, f.listen(steps*20*ms).InBackground(), "before it is overtaken")
+}
+
+func TestListenerBehindFastCalls(t *testing.T) {
+	f := newFixture()
+	listener := f.listen(0)
+	for i := range time.Duration(manyCalls) {
+		assert.False(t, listener.InBackground())
+		f.Ledger.CountCall(at(i * ms))
+	}
+	assert.True(t, listener.InBackground())
+}
+
+// TestOccasionalCallsDoNotOvertakeACollective models a goroutine that exchanges metrics now and then.
+func TestOccasionalCallsDoNotOvertakeACollective(t *testing.T) {
+	f := newFixture()
+	c := f.newCall(Collective)
+	c.Enter(at(0))
+	c.BeginStall(1, at(0))
+	f.Ledger.CountCall(at(30 * ms))
+	f.Ledger.CountCall(at(60 * ms))
+	c.finish(90 * ms)
+	assert.Equal(t, observe.Totals{Waits: []observe.Waits{once(11, 90*ms)}}, f.totalsAt(90*ms))
+}
+
+func TestRecentWithoutBlocking(t *testing.T) {
+	f := newFixture()
+	f.wait(1, 0, time.Minute)
+	assert.Equal(t, observe.Totals{Computing: 2 * time.Minute}, f.Ledger.AccountAt(at(3*time.Minute)).Recent)
 }
 
 func TestEstimateKeepsTotalsMonotonic(t *testing.T) {

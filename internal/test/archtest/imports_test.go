@@ -288,7 +288,7 @@ var allowedTestImports = map[string][]string{
 	"internal/test/e2e/torchrun": {"allreduce", "reduce", "rendezvous"},
 	"transport/tcp":              {"mem", "internal/net/auth", "internal/net/wire"},
 	"transport/transporttest":    {"transport/inproc"},
-	"internal/test/e2e/status":   {"allreduce", "reduce", "internal/control/diagnose"},
+	"internal/test/e2e/status":   {"allreduce", "observe", "reduce", "internal/control/diagnose"},
 	"verbs":                      {"transport/tcp"},
 
 	"internal/test/e2e/cluster": {"internal/report/cause", "transport", "observe",

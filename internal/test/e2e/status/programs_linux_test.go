@@ -120,9 +120,9 @@ func (r *programRank) compute() {
 	case r.Fault == sometimeSlow && r.counts%4 == 0:
 		factor += 4 * (r.Slowdown - 1)
 	case r.Fault == hangs && time.Since(r.start) > hangAfter:
-		time.Sleep(time.Hour)
+		<-time.After(time.Hour)
 	}
-	time.Sleep(time.Duration(factor * float64(r.Work)))
+	<-time.After(time.Duration(factor * float64(r.Work)))
 }
 
 func (r *programRank) sum(g *allreduce.Group) error {
