@@ -503,6 +503,11 @@ func (s *stallSearch) reportUnexplained(g *Group, stuck []int) {
 		w = s.waits[&g.Ranks[local[0]]]
 		reason = "the time goes to local work, such as a user-defined operator, the GPU or Request.WaitEvent"
 	}
+
+	// On an overloaded host, even a small collective can take seconds.
+	if float64(w.blocked) < float64(StuckAfter)*w.contention() {
+		return
+	}
 	g.report(Stalled, stuck, "%s has run for %s on %s although all ranks have called it; %s",
 		label(w.op), formatDuration(w.blocked), g.name(stuck...), reason)
 }

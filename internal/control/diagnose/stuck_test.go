@@ -334,6 +334,7 @@ func TestUnexplainedStall(t *testing.T) {
 	}
 
 	runDiagnosisTests(t, []diagnosisTest{
+		{name: "the CPUs are overloaded", records: world(2).inBarrier(0, 1).inBarrier(1, noPeer).with(waitsForCPU(10))},
 		{
 			name:     "all wait for each other",
 			records:  inBarrier(),
