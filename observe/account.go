@@ -36,6 +36,8 @@ type Totals struct {
 	// Computing is the time outside of Ringo, including sleeping and I/O, and the time for which a
 	// collective has waited for the application's GPU work.
 	Computing time.Duration `json:"computing"`
+	// LongestGap is the longest time for which no call was blocked.
+	LongestGap time.Duration `json:"longest_gap"`
 	// Transferring is the time in calls, except for stalls. For collectives that end within microseconds, it
 	// is estimated from a sample. A message that never blocks counts as computing.
 	Transferring time.Duration `json:"transferring"`

@@ -125,6 +125,7 @@ func (p *Process) setTotals() {
 // other as computing.
 func overlay(a, b observe.Totals) observe.Totals {
 	sum := observe.Totals{Transferring: a.Transferring + b.Transferring, Waits: slices.Concat(a.Waits, b.Waits)}
+	sum.LongestGap = max(a.LongestGap, b.LongestGap)
 	sum.Computing = max(max(a.Elapsed(), b.Elapsed())-sum.Elapsed(), 0)
 	return sum
 }

@@ -19,7 +19,7 @@ import (
 // process that waits for it.
 
 // A straggler's excess is the share of its time for which it computes more than the typical process. It must
-// reach each of these limits, multiplied by the contention of the process.
+// reach each of these limits. The contention of the process multiplies the last two.
 const (
 	minExcess         = 0.05
 	minRelativeExcess = 0.15 // of the typical share
@@ -195,11 +195,12 @@ func (g *waitGraph) outliers() []*node {
 		}
 
 		// A pause or two, as for loading data and a model, or in a hang, do not make a straggler.
-		pause := max(n.waitedFor.Longest, longestUnknown)
+		// In a pipeline, the others' waits are longer than any pause, and a straggler's calls may never block.
+		pause := min(max(n.waitedFor.Longest, longestUnknown), n.totals.LongestGap)
 		recurring := n.computing - g.typical - 2*ratio(pause, elapsed)
 
-		needed := max(minExcess, minRelativeExcess*g.typical, ratio(minExcessTime, elapsed))
-		if recurring >= needed*n.contention() {
+		explained := n.contention() * max(minRelativeExcess*g.typical, ratio(minExcessTime, elapsed))
+		if recurring >= max(minExcess, explained) {
 			n.excess = n.computing - g.typical
 			outliers = append(outliers, n)
 		}

@@ -29,6 +29,7 @@ func inMessages(w observe.Waits) observe.Waits {
 func totalsOf(waits ...observe.Waits) observe.Totals {
 	t := observe.Totals{Waits: waits}
 	t.Computing = elapsed - t.Elapsed()
+	t.LongestGap = t.Computing
 	return t
 }
 
@@ -128,6 +129,13 @@ func TestStragglers(t *testing.T) {
 			want:    rank2,
 		},
 		{name: "a balanced pipeline", records: pipeline(15)},
+		{
+			name: "a slow stage, and few steps",
+			records: pipeline(45).
+				with(eachWaits(func(w *observe.Waits) { w.Longest = w.Time / 2 })).
+				with(func(r *observe.Record) { r.Account.Total.LongestGap = 5 * time.Second }),
+			want: []string{"job: straggler [3]"},
+		},
 		{name: "a slow stage", records: pipeline(45), want: []string{"job: straggler [3]"}, wantText: "(30%)"},
 		{name: "after an abort", records: waitingInRing(4, 60, 2).aborted(0), want: []string{"world: aborted [0]", rank2[0]}},
 	})

@@ -36,8 +36,9 @@ type Ledger struct {
 	// blocked holds the calls that have callers and have not been overtaken. Only the newest in the foreground
 	// accrues time, so that concurrent calls do not count twice.
 	blocked   []*Call
-	accrued   observe.Time // up to when that has happened
-	lastEvent observe.Time // when a call last began or ended
+	accrued   observe.Time  // up to when that has happened
+	lastEvent observe.Time  // when a call last began or ended
+	gap       time.Duration // since a call last accrued time
 	// uncharged is the computing time since the latest call of Account, from which estimates may be taken.
 	uncharged time.Duration
 
@@ -49,6 +50,7 @@ type period struct {
 	start        observe.Time
 	calls        uint64
 	transferring time.Duration
+	longestGap   time.Duration
 	waits        map[int]observe.Waits // by launch rank
 }
 
@@ -85,7 +87,7 @@ func (l *Ledger) AccountAt(now observe.Time) *observe.Account {
 	sinceLastCall := l.accrued.Sub(l.lastEvent)
 	switch {
 	case len(l.blocked) == 0 && sinceLastCall >= periodLength: // only calls that block end a period
-		a.Recent = observe.Totals{Computing: sinceLastCall}
+		a.Recent = observe.Totals{Computing: sinceLastCall, LongestGap: sinceLastCall}
 	case l.previous.start != l.total.start:
 		a.Recent = l.sum(&l.previous, &l.current)
 	}
@@ -98,6 +100,7 @@ func (l *Ledger) sum(periods ...*period) observe.Totals {
 	waits := map[int]observe.Waits{}
 	for _, p := range periods {
 		t.Transferring += p.transferring
+		t.LongestGap = max(t.LongestGap, p.longestGap)
 		for _, w := range p.waits {
 			addWaits(waits, w)
 		}
@@ -128,10 +131,14 @@ func (l *Ledger) accrue(now observe.Time) {
 	for _, c := range slices.Backward(l.blocked) {
 		if !c.background {
 			c.unsettled += d
+			l.gap = 0
 			return
 		}
 	}
 	l.uncharged += d
+	l.gap += d
+	l.total.longestGap = max(l.total.longestGap, l.gap)
+	l.current.longestGap = max(l.current.longestGap, l.gap)
 }
 
 // block adds c to the blocked calls.

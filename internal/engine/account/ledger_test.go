@@ -36,7 +36,12 @@ func (f *fixture) wait(peer int, start, end time.Duration) {
 	c.Leave(at(end))
 }
 
-func (f *fixture) totalsAt(d time.Duration) observe.Totals { return f.Ledger.AccountAt(at(d)).Total }
+// totalsAt omits LongestGap, which has its own test.
+func (f *fixture) totalsAt(d time.Duration) observe.Totals {
+	totals := f.Ledger.AccountAt(at(d)).Total
+	totals.LongestGap = 0
+	return totals
+}
 
 // once returns a single stall of a collective.
 func once(launchRank int, d time.Duration) observe.Waits {
@@ -57,6 +62,14 @@ func TestBlockingCall(t *testing.T) {
 
 	want := observe.Totals{Computing: 80 * ms, Transferring: 8 * ms, Waits: []observe.Waits{once(12, 7*ms), once(11, 5*ms)}}
 	assert.Equal(t, want, f.totalsAt(100*ms))
+}
+
+func TestLongestGap(t *testing.T) {
+	f := newFixture()
+	f.wait(1, 10*ms, 20*ms)
+	assert.Equal(t, 15*ms, f.Ledger.AccountAt(at(35*ms)).Total.LongestGap)
+	f.wait(1, 50*ms, 100*ms)
+	assert.Equal(t, 30*ms, f.Ledger.AccountAt(at(110*ms)).Total.LongestGap)
 }
 
 func TestOverlapCountsOnlyWhileBlocked(t *testing.T) {
@@ -183,7 +196,7 @@ func TestOccasionalCallsDoNotOvertakeACollective(t *testing.T) {
 func TestRecentWithoutBlocking(t *testing.T) {
 	f := newFixture()
 	f.wait(1, 0, time.Minute)
-	assert.Equal(t, observe.Totals{Computing: 2 * time.Minute}, f.Ledger.AccountAt(at(3*time.Minute)).Recent)
+	assert.Equal(t, observe.Totals{Computing: 2 * time.Minute, LongestGap: 2 * time.Minute}, f.Ledger.AccountAt(at(3*time.Minute)).Recent)
 }
 
 func TestEstimateKeepsTotalsMonotonic(t *testing.T) {
@@ -216,5 +229,5 @@ func TestRecent(t *testing.T) {
 	assert.Equal(t, end, a.Total.Elapsed())
 	assert.Equal(t, end/4, a.Total.Waiting())
 	want := []observe.Waits{{LaunchRank: 12, Time: 30 * time.Second, Count: 120, Longest: 250 * ms}}
-	assert.Equal(t, observe.Totals{Computing: 90 * time.Second, Waits: want}, a.Recent)
+	assert.Equal(t, observe.Totals{Computing: 90 * time.Second, LongestGap: 750 * ms, Waits: want}, a.Recent)
 }
