@@ -7,6 +7,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/report/busbw"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -257,5 +258,5 @@ func (o Operation) BusFactor(ranks int) float64 {
 	case o.IsPointToPoint():
 		return 1
 	}
-	return o.Collective().BusFactor(ranks)
+	return busbw.Factor(o.Collective(), ranks)
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/report/busbw"
 )
 
 // A series is one line of a chart.
@@ -38,7 +39,7 @@ func busFactorOf(operation string, ranks int) float64 {
 	if err != nil || ranks < 2 {
 		return 0
 	}
-	return c.BusFactor(ranks)
+	return busbw.Factor(c, ranks)
 }
 
 // resultFile has the fields that the viewer needs from arbench (Results) and "arbench vs" (Tables).

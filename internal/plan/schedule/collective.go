@@ -104,19 +104,6 @@ func (c Collective) Valid() bool { return c > 0 && c < endOfCollectives }
 
 func (c Collective) traits() *traits { return &collectives[c] }
 
-// BusFactor returns the bus bandwidth of c divided by its algorithm bandwidth, as defined in
-// doc/PERFORMANCE.md of nccl-tests: the least traffic on the busiest link, relative to the message size.
-func (c Collective) BusFactor(ranks int) float64 {
-	others := float64(ranks-1) / float64(ranks)
-	switch {
-	case c.HasBlocks():
-		return others
-	case c.Rooted() || c.Prefix():
-		return 1
-	}
-	return 2 * others
-}
-
 // String returns the lowercase name of c, as accepted by [ParseCollective].
 func (c Collective) String() string {
 	if !c.Valid() {

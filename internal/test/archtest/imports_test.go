@@ -41,6 +41,7 @@ var allowedImports = map[string][]string{
 	"internal/report/cause":    {},
 	"internal/report/plural":   {},
 	"internal/report/quantile": {},
+	"internal/report/busbw":    {},
 	"internal/report/ticks":    {},
 
 	// Planning.
@@ -131,15 +132,17 @@ var allowedImports = map[string][]string{
 		"internal/net/wire",
 		"internal/engine/account", "observe", "allreduce/internal/flight", "internal/net/auth", "internal/sys/ctxerr", "internal/report/cause"},
 
-	"observe/otel":           {"observe"},
-	"observe/prometheus":     {"observe"},
-	"observe/view":           {"observe", "rendezvous", "internal/control/diagnose", "internal/plan/schedule", "internal/plan/verify"},
+	"observe/otel":       {"observe"},
+	"observe/prometheus": {"observe"},
+	"observe/view": {"internal/report/busbw",
+		"observe", "rendezvous", "internal/control/diagnose", "internal/plan/schedule", "internal/plan/verify"},
 	"internal/test/e2e/soak": {},
 	"internal/control/diagnose": {"internal/report/quantile", "observe", "rendezvous", "internal/control/membership",
 		"internal/control/ranklist"},
 
 	// Benchmarks and commands.
-	"bench": {"internal/report/plural", "internal/report/bytesize", "internal/plan/schedule", "rendezvous", "reduce", "mem", "allreduce",
+	"bench": {"internal/report/busbw",
+		"internal/report/plural", "internal/report/bytesize", "internal/plan/schedule", "rendezvous", "reduce", "mem", "allreduce",
 		"observe"},
 	"bench/chart":                  {"internal/report/ticks", "bench", "internal/report/plural", "observe"},
 	"cmd/arbench/internal/compare": {"bench"},
