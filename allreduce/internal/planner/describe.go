@@ -57,7 +57,8 @@ func (p *Planner) Describe(o *observe.Operation, f *wire.Fingerprint) {
 
 		// The hash of a plan does not tell whether it runs as a Bruck allgather, but the size class does.
 		size, total := p.sizes(t.program.Schedule, f)
-		if key.bytes == 0 || key.bytes == tuner.SizeClass(total) {
+		hasNoSizeClass := key.uneven && key.collective.HasPairBlocks()
+		if hasNoSizeClass || key.bytes == tuner.SizeClass(total) {
 			o.Bytes = size
 			o.Algorithm = t.choice.Algorithm
 			o.Plan = t.plan
