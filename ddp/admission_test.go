@@ -216,7 +216,13 @@ func TestBrokenLinkInSubgroup(t *testing.T) {
 		}
 		for !j.inSubgroup() {
 			_, err := j.admit(ctx, false)
-			require.NoError(t, j.recover(ctx, err)) // rank 4 may be ahead, and have crashed
+
+			// The others may be ahead. Rank 4 may then have crashed, and the link may have failed.
+			err = j.recover(ctx, err)
+			if errors.Is(err, allreduce.ErrEvicted) {
+				return
+			}
+			require.NoError(t, err)
 		}
 
 		if j.Rank() == 4 {

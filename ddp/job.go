@@ -89,6 +89,7 @@ type Job struct {
 	statuses   []status              // by rank, from the latest exchange
 	exchange   *allreduce.Persistent // gathers own into statuses
 	commits    int64                 // number of completed transactions
+	unshrunk   *allreduce.Group      // the latest result of Shrink that has lost no rank
 	retries    int                   // of the current transaction; see maxRetries
 	attempting bool                  // a transaction is running, and may be calling the program
 	reducing   bool                  // between Reducer.Begin and Wait

@@ -24,6 +24,7 @@ func (j *Job) recover(ctx context.Context, cause error) error {
 		g, err := j.shrink(ctx, cause)
 		if err == nil && len(g.Lost()) == 0 {
 			j.retries++
+			j.unshrunk = g
 		}
 		if err != nil && ctx.Err() == nil && j.mayRejoin(err) {
 			g, err = j.rejoin(ctx)
@@ -68,10 +69,11 @@ func (j *Job) shrink(ctx context.Context, cause error) (*allreduce.Group, error)
 // dissolveSubgroup closes the subgroup, if there is one. It returns an error if this rank must leave the job.
 //
 // Shrink tests the links only in a group that has seen one fail. So if the whole group has already been
-// shrunk to no effect, the subgroup decides which end of a broken link must go.
+// shrunk to no effect, the subgroup decides which end of a broken link must go. All its ranks must
+// agree on that. j.retries would not do, because a rank that is one transaction ahead has counted differently.
 func (j *Job) dissolveSubgroup(ctx context.Context, cause error) error {
 	defer j.closeSubgroup()
-	if !j.inSubgroup() || j.retries == 0 || errors.Is(cause, allreduce.ErrTimeout) {
+	if !j.inSubgroup() || j.whole != j.unshrunk || errors.Is(cause, allreduce.ErrTimeout) {
 		return nil
 	}
 
