@@ -44,7 +44,7 @@ func (g *Group) startRecorder() {
 		Account:    g.account,
 		Observer:   observer,
 		Pending:    g.p2p.Pending,
-		Attention:  g.queue.attention,
+		Attention:  g.attention,
 		Describe:   g.planner.Describe,
 		DumpDir:    g.cfg.dumpDir(),
 		TraceDir:   os.Getenv("RINGO_TRACE_DIR"),

@@ -31,7 +31,6 @@ type queue struct {
 	head, tail   *Work
 	spare        []*Request // for the copies of queued requests, so that a Work does not have to hold one
 	running      bool       // head is running
-	onCaller     bool       // while running: on the goroutine of a caller that waits, not on the worker
 	batched      int        // number of collectives, from head on, whose buffers a batch may be using
 	advanced     bool       // a collective has completed since the latest handoff
 	workerActive bool
@@ -45,8 +44,8 @@ type queuedCollective struct {
 	next    *Work
 
 	// These fields tell the flight recorder whether the collective blocks a caller.
-	sleepers int          // callers that sleep until it completes; a call of Work.Done counts for good
-	since    observe.Time // when there began to be any
+	sleepers int          // callers that sleep until it completes; a call of Work.Done is never subtracted
+	since    observe.Time // when sleepers last became positive
 }
 
 // largeRequest is the buffer size in bytes from which the worker starts at once, and not only after
@@ -192,8 +191,8 @@ func (g *Group) runNext(awaited *Work, ctxDone <-chan struct{}) (ran bool) {
 		return false
 	}
 
-	q.onCaller = awaited != nil
-	g.tracer.InBackground = !q.onCaller
+	// Both locks are held, so the runner and attention may each read this under their own.
+	g.tracer.InBackground = awaited == nil
 	returned := false
 	defer func() {
 		g.tracer.InBackground = false
@@ -304,11 +303,12 @@ func (w *Work) removeSleeper() {
 
 // attention implements flight.Config.Attention. A caller that waits for any queued collective also waits
 // for the running one.
-func (q *queue) attention() (background bool, awaited observe.Time) {
+func (g *Group) attention() (background bool, awaited observe.Time) {
+	q := &g.queue
 	q.Lock()
 	defer q.Unlock()
 
-	if !q.running || q.onCaller {
+	if !q.running || !g.tracer.InBackground {
 		return false, 0
 	}
 	for w := q.head; w != nil; w = w.collective.next {

@@ -12,7 +12,7 @@ import (
 // isLong reports whether o needs both sides to take part after it has matched.
 func (e *Engine) isLong(o *op) bool { return o.size > e.eagerLimit && !o.isProbe() }
 
-// enterAccount records that t, which is incomplete, has got its first caller.
+// enterAccount records that the first caller blocks on t, which is incomplete.
 func (t *Transfer) enterAccount() {
 	kind := account.Receive
 	if t.sends {

@@ -96,11 +96,7 @@ func (e *Engine) leaveWait(t *Transfer) {
 
 // reportPeer tells the monitor which rank the incomplete transfer t is waiting for.
 func (e *Engine) reportPeer(t *Transfer) {
-	rank := -1
-	if p := t.oldest.peer; p != nil {
-		rank = p.rank
-	}
-	e.cfg.Health.Progress.SetMessagePeer(rank)
+	e.cfg.Health.Progress.SetMessagePeer(t.oldest.peerRank())
 }
 
 // sleep waits until t has completed, the poller has quit or ctx is done. It may return early.

@@ -195,7 +195,8 @@ func (g *waitGraph) outliers() []*node {
 		}
 
 		// A pause or two, as for loading data and a model, or in a hang, do not make a straggler.
-		// In a pipeline, the others' waits are longer than any pause, and a straggler's calls may never block.
+		// Both measures overestimate a pause: a wait includes the bubble of a pipeline, and a gap includes the calls
+		// that did not block. Use the smaller.
 		pause := min(max(n.waitedFor.Longest, longestUnknown), n.totals.LongestGap)
 		recurring := n.computing - g.typical - 2*ratio(pause, elapsed)
 

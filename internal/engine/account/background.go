@@ -25,7 +25,8 @@ const (
 	// A collective is usually what matters, so it takes several gaps to overtake one.
 	gapsForCollective = 3
 
-	// A source gains a point for each call that is overtaken, and loses one for each other.
+	// The score of a source is incremented for each overtaken call, and decremented for any other call. From
+	// backgroundScore on, its calls begin in the background.
 	backgroundScore, maxScore = 2, 4
 	// maxSources limits the scores of a group, whose tags may all differ.
 	maxSources = 256

@@ -74,7 +74,7 @@ func (c *Call) Enter(now observe.Time) {
 		l.lastEvent = l.accrued
 		c.laterCalls = 0
 		c.gaps = 0
-		c.background = len(c.group.scores) > 0 && c.group.scores[c.source] >= backgroundScore
+		c.background = c.group.scores[c.source] >= backgroundScore
 		l.block(c)
 	}
 }

@@ -30,7 +30,7 @@ func TestReadAllowance(t *testing.T) {
 
 func TestReadQuotas(t *testing.T) {
 	dir := t.TempDir()
-	for name, text := range map[string]string{
+	createFiles(t, dir, map[string]string{
 		"v2/pod/cpu.max":             "150000 100000\n",
 		"v2/pod/a/cpu.max":           "50000 100000\n",
 		"v2/pod/b/cpu.max":           "max 100000\n",
@@ -40,11 +40,7 @@ func TestReadQuotas(t *testing.T) {
 		"v 1/job/cpu.cfs_period_us":  "50000\n",
 		"v 1/zero/cpu.cfs_quota_us":  "1\n",
 		"v 1/zero/cpu.cfs_period_us": "0\n",
-	} {
-		path := filepath.Join(dir, name)
-		require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o700))
-		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
-	}
+	})
 	read := func(cgroups, mounts string) []Quota {
 		return readQuotas(cgroups, strings.ReplaceAll(mounts, "DIR", dir))
 	}
@@ -115,19 +111,24 @@ func TestSchedulingGroup(t *testing.T) {
 
 func TestReadThrottling(t *testing.T) {
 	dir := t.TempDir()
-	for name, text := range map[string]string{
+	createFiles(t, dir, map[string]string{
 		"cpu.stat":       "usage_usec 7\n",
 		"pod/cpu.stat":   "usage_usec 7\nnr_periods 10\nnr_throttled 4\nthrottled_usec 2000\n",
 		"pod/a/cpu.stat": "nr_periods 20\nnr_throttled 1\nthrottled_usec 5\n",
 		"v1/cpu.stat":    "nr_periods 3\nnr_throttled 2\nthrottled_time 1000\n",
-	} {
-		path := filepath.Join(dir, name)
-		require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o700))
-		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
-	}
+	})
 	mounts := "1 1 0:1 / " + dir + " rw - cgroup2 cgroup2 rw\n1 1 0:2 / " + dir + " rw - cgroup cgroup rw,cpu\n"
 
 	assert.Equal(t, Throttling{Periods: 10, Throttled: 4, Time: 2 * time.Millisecond}, readThrottling("0::/pod/a", mounts))
 	assert.Equal(t, Throttling{Periods: 3, Throttled: 2, Time: time.Microsecond}, readThrottling("2:cpu:/v1", mounts))
 	assert.Zero(t, readThrottling("0::/", mounts))
+}
+
+// createFiles writes files, which maps paths relative to dir to their contents.
+func createFiles(t *testing.T, dir string, files map[string]string) {
+	for name, text := range files {
+		path := filepath.Join(dir, name)
+		require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o700))
+		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+	}
 }
