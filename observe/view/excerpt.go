@@ -85,8 +85,11 @@ func (e *excerpt) add(r *observe.Record, o observe.Operation, typicalSpans int) 
 		unknownUntil = max(o.Start, min(r.Spans[0].End, o.End))
 	}
 
+	// A flight record has no spans of shared memory, even in a collective that also has messages between hosts.
 	stall := o.Stall
-	stallLacksSpans := len(spans) == 0 || stall.End <= unknownUntil
+	middle := stall.Start + (stall.End-stall.Start)/2
+	explainsStall := func(s observe.Span) bool { return s.Peer >= 0 && s.Start <= middle && middle <= s.End }
+	stallLacksSpans := !slices.ContainsFunc(spans, explainsStall) || stall.End <= unknownUntil
 	if stall.Start < stall.End && stall.Peer >= 0 && stall.Peer < r.Group.Size && stallLacksSpans {
 		spans = slices.Insert(spans, 0, observe.Span{Seq: o.Seq, Stage: observe.Waiting, Peer: stall.Peer, Start: stall.Start, End: stall.End})
 	}

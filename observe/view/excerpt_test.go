@@ -54,12 +54,26 @@ func TestAnalysisWithoutSpans(t *testing.T) {
 	late.Operations = nil
 	late.Collectives = 1
 	assert.Equal(t, [2]int64{899, 1}, analyze(excerptOf(t, records, 1)).Path[0], "an untimed call happens when the wait for it ends")
+	assert.Greater(t, excerptOf(t, records, 1).spaceSteps(3)[1], observe.Time(899), "the steps follow that call")
 
 	late.Dropped = 1
 	assert.EqualValues(t, 890, analyze(excerptOf(t, records, 1)).Unknown)
 
 	early.Group.Transport = "tcp" // where the time may be the link's
 	assert.Empty(t, analyze(excerptOf(t, records, 1)).Gains)
+}
+
+// TestStallBeforeMessages checks a hierarchical collective, in which a rank waits in shared memory and then sends.
+func TestStallBeforeMessages(t *testing.T) {
+	members := []int{0, 1, 2}
+	early, late := newRecord("world", members, 0, 2000), newRecord("world", members, 1, 2000)
+	stall := observe.Stall{Peer: 1, Start: 1010, End: 1900}
+	early.Operations = []observe.Operation{{Name: "allreduce", Seq: 1, Start: 1000, End: 1950, Stall: stall}}
+	early.Spans = observe.Spans{{Seq: 1, Stage: observe.Sending, Peer: 2, Start: 1910, End: 1920}}
+	late.Operations = []observe.Operation{{Name: "allreduce", Seq: 1, Start: 1800, End: 1940}}
+
+	a := analyze(excerptOf(t, []*observe.Record{early, late}, 1))
+	assert.Equal(t, [2]int64{800, 1}, a.Path[0], "starts with the late rank")
 }
 
 func TestStepTimes(t *testing.T) {

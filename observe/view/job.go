@@ -252,14 +252,15 @@ func (b *jobBuilder) addOperation(t *trace, r *observe.Record, o *observe.Operat
 		Stuck:      isStuckIn(r, o),
 	}
 
+	blockedSince := max(o.Start, o.Awaited)
 	switch {
 	case o.Background: // its caller is computing
 	case added.Stuck:
-		b.addActivity(row, stuck, max(o.Start, o.Awaited), end)
-	case o.Control: // moves no data
-		b.addActivity(row, waiting, o.Start, end)
+		b.addActivity(row, stuck, blockedSince, end)
+	case o.Control, o.Peer == observe.AnyPeer: // moves no data, or has not matched a message
+		b.addActivity(row, waiting, blockedSince, end)
 	default:
-		b.addActivity(row, transferring, o.Start, end)
+		b.addActivity(row, transferring, blockedSince, end)
 	}
 	if s := o.Stall; s.Start < s.End {
 		b.addActivity(row, waiting, s.Start, s.End)

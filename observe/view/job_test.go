@@ -106,6 +106,18 @@ func TestListenerIsNotWaiting(t *testing.T) {
 	assert.Equal(t, want, describePeriods(timelineOf(control, data).Rows[0]))
 }
 
+func TestRunningOperationsAreNotTransferring(t *testing.T) {
+	members := []int{0, 1}
+	server, trainer := newRecord("world", members, 0, 200), newRecord("world", members, 1, 200)
+	server.Running = []observe.Operation{{Name: observe.Recv, Peer: observe.AnyPeer, Start: 100}}
+	trainer.Running = []observe.Operation{{Name: "allreduce", Seq: 1, Start: 100, Awaited: 160}}
+	trainer.Wait = &observe.Wait{Peer: 0}
+
+	rows := timelineOf(server, trainer).Rows
+	assert.Equal(t, []string{"0-100 waiting"}, describePeriods(rows[0]))
+	assert.Equal(t, []string{"0-60 computing", "60-100 waiting"}, describePeriods(rows[1]))
+}
+
 func TestJobTimelineKeepsLatestOperations(t *testing.T) {
 	r := newRecord("world", []int{0}, 0, 0)
 	for i := range observe.Time(maxJobOperations + 10) {

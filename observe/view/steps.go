@@ -136,7 +136,7 @@ func (e *excerpt) measureSteps(p *plan) (ends []observe.Time, ok bool) {
 // spaceSteps divides the time from the last rank's arrival to the end among n steps, of which step 0 takes none.
 func (e *excerpt) spaceSteps(n int) []observe.Time {
 	var arrival observe.Time
-	for _, r := range e.records {
+	for _, r := range slices.Concat(e.records, e.untimed) {
 		arrival = max(arrival, r.Operations[0].Start)
 	}
 
