@@ -54,7 +54,7 @@ var (
 //	Host       string // its host name and process ID
 //	Group      string // the name of the group, if it is a subgroup or Rank differs from LaunchRank
 //	Op         string // the operation, such as "allreduce", or "" if none was running
-//	Seq        uint64 // sequence number of the operation, starting at 1
+//	Seq        uint64 // number of the collective or message, starting at 1, or 0 if unknown
 //	Stage      string // what the reporting rank was doing
 //	Err        error  // the underlying error
 //

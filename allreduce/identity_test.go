@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -113,4 +114,25 @@ func TestStragglerInSubgroupIsNamedByLaunchRank(t *testing.T) {
 		}
 	})
 	assert.Regexp(t, `waiting for rank 3 \(.* rank=2 host=\S+ group=pair group_rank=1\n`, logged.String())
+}
+
+// An error must give a message the number that it has in the flight record.
+func TestErrorNumbersMessagesLikeTheRecord(t *testing.T) {
+	var receiver atomic.Pointer[allreduce.Group]
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		x := []int32{0}
+		if g.Rank() == 0 {
+			send := allreduce.SendRequest(x, 1)
+			assert.NoError(t, g.Do(ctx, allreduce.Batch(send, send, send)))
+			awaitWaitingFor(ctx, &receiver, 0)
+			g.Abort(errors.New("out of coffee"))
+			return nil
+		}
+
+		recv := func() allreduce.Request { return allreduce.RecvRequest([]int32{0}, 0) }
+		assert.NoError(t, g.Do(ctx, allreduce.Batch(recv(), recv(), recv()))) // three messages in one wait
+		receiver.Store(g)
+		assert.ErrorContains(t, allreduce.Recv(ctx, g, x, 0), "send/recv #4: ")
+		return nil
+	}))
 }

@@ -1,6 +1,7 @@
 package health
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -63,14 +64,36 @@ func (m *Monitor) Blame(rank int, err error) *errs.RankError {
 
 // rankError is like Blame with an explicit stage.
 func (m *Monitor) rankError(rank int, stage string, err error) *errs.RankError {
+	e := m.processError(rank, err)
+	e.Op, e.Seq = m.Progress.Operation()
+	e.Stage = cmp.Or(e.Stage, stage)
+	return e
+}
+
+// processError is like Blame for a failure that the store has revealed. The running operation has no part in
+// that, and may complete before the monitor stops, so the error names none until then; see withOperation.
+func (m *Monitor) processError(rank int, err error) *errs.RankError {
+	e := &errs.RankError{Rank: rank, Err: m.withLaunchRanks(err)}
 	connecting := m.plane.Load() == nil
 	if connecting && rank != m.gen.Self {
-		stage = fmt.Sprintf("rank %d was connecting", m.self())
+		e.Stage = fmt.Sprintf("rank %d was connecting", m.self())
+	}
+	return m.Identify(e)
+}
+
+// withOperation returns err with the running operation, if err is an *errs.RankError that names none.
+func (m *Monitor) withOperation(err error) error {
+	e, ok := err.(*errs.RankError) //nolint:errorlint // a wrapper has already formatted its text
+	name, seq := m.Progress.Operation()
+	if !ok || e.Op != "" || name == "" {
+		return err
 	}
 
-	e := &errs.RankError{Rank: rank, Stage: stage, Err: m.withLaunchRanks(err)}
-	e.Op, e.Seq = m.Progress.Operation()
-	return m.Identify(e)
+	named := *e // other goroutines may be reading e
+	named.Op = name
+	named.Seq = seq
+	named.Stage = m.stage()
+	return &named
 }
 
 // Identify sets the fields of e that follow from e.Rank, and returns e.

@@ -257,9 +257,10 @@ func (m *Monitor) newAbort(e *errs.RankError, kind membership.AbortKind) members
 func (m *Monitor) impliedError(state *membership.State) *errs.RankError {
 	switch {
 	case state.Evicted:
-		return m.Blame(m.gen.Self, fmt.Errorf("%w: the other ranks continued without this one; call Join to return", membership.ErrEvicted))
+		return m.processError(m.gen.Self,
+			fmt.Errorf("%w: the other ranks continued without this one; call Join to return", membership.ErrEvicted))
 	case state.Replaced:
-		return m.Blame(-1, errReplaced)
+		return m.processError(-1, errReplaced)
 	case state.Abort != nil:
 		return m.abortError(state.Abort)
 	case errors.Is(state.StoreErr, rendezvous.ErrLost), errors.Is(state.StoreErr, rendezvous.ErrUnreachable):
@@ -274,32 +275,24 @@ func (m *Monitor) impliedError(state *membership.State) *errs.RankError {
 func (m *Monitor) abortError(abort *membership.Abort) *errs.RankError {
 	switch abort.Kind {
 	case membership.LeaseEnded:
-		return m.Blame(abort.Rank, fmt.Errorf("%w: its process exited, or did not reach the store for %v (RINGO_PEER_TIMEOUT)",
+		return m.processError(abort.Rank, fmt.Errorf("%w: its process exited, or did not reach the store for %v (RINGO_PEER_TIMEOUT)",
 			transport.ErrPeerLost, m.cfg.PeerTimeout))
 	case membership.LeftEarly:
-		return m.Blame(abort.Rank, errLeft)
+		return m.processError(abort.Rank, errLeft)
 	case membership.Stalled:
-		return m.Blame(abort.Rank, fmt.Errorf("%w: it has just joined, and keeps the others from connecting", errs.ErrAborted))
+		return m.processError(abort.Rank, fmt.Errorf("%w: it has just joined, and keeps the others from connecting", errs.ErrAborted))
 	case membership.Unreachable:
-		return m.Blame(abort.Rank, fmt.Errorf("%w: %w", transport.ErrPeerLost, membership.ErrUnreachable))
+		return m.processError(abort.Rank, fmt.Errorf("%w: %w", transport.ErrPeerLost, membership.ErrUnreachable))
 	case membership.Banned:
-		return m.Blame(abort.Rank, fmt.Errorf("%w: it was evicted from a group that this one was split from", transport.ErrPeerLost))
+		return m.processError(abort.Rank, fmt.Errorf("%w: it was evicted from a group that this one was split from", transport.ErrPeerLost))
 	}
-
-	// A rank has published its error. If it was not in an operation, name the one that fails here.
-	e := m.Identify(decodeCause([]byte(abort.Detail)))
-	name, seq := m.Progress.Operation()
-	if e.Op == "" && name != "" {
-		e.Op = name
-		e.Seq = seq
-		e.Stage = m.stage()
-	}
-	return e
+	return m.Identify(decodeCause([]byte(abort.Detail))) // a rank has published its error
 }
 
 // setError records err unless there is an earlier error, interrupts the running operation and returns
 // the first error.
 func (m *Monitor) setError(err error) error {
+	err = m.withOperation(err)
 	m.cause.CompareAndSwap(nil, &err)
 	first := *m.cause.Load()
 

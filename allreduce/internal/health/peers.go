@@ -112,7 +112,7 @@ func (m *Monitor) blameStoreHost(state *membership.State, cause error) *errs.Ran
 	if !hostIsPeer || hasLeft(state, host) {
 		return nil
 	}
-	return m.Blame(host, fmt.Errorf("%w: it runs the embedded store: %w", transport.ErrPeerLost, cause))
+	return m.processError(host, fmt.Errorf("%w: it runs the embedded store: %w", transport.ErrPeerLost, cause))
 }
 
 // explain looks for the cause of a failed connection to rank, and returns nil if it finds none.

@@ -21,6 +21,7 @@ type Progress struct {
 	messageWaits atomic.Uint64
 	// messagePeer is one more than the rank of the latest message wait, so that zero means none.
 	messagePeer atomic.Int64
+	messageSeq  uint64 // the number of its message; see SetMessage
 
 	// calls describes the latest collectives, by sequence number modulo callHistory.
 	calls [callHistory]pastCall
@@ -130,22 +131,25 @@ func (p *Progress) messageWait() uint64 {
 	return 0
 }
 
-// SetMessagePeer records the rank that the current message wait is for, or -1 for any rank.
-func (p *Progress) SetMessagePeer(rank int) {
+// SetMessage records the message that the current message wait is for: its peer and its number in the flight
+// record. They are -1 and 0 if it may come from any rank.
+func (p *Progress) SetMessage(rank int, seq uint64) {
+	storeIfChanged(&p.messageSeq, seq)
+
 	value := int64(rank) + 1
 	if p.messagePeer.Load() != value { // a load is cheaper than a store
 		p.messagePeer.Store(value)
 	}
 }
 
-// lastMessagePeer returns the latest argument of SetMessagePeer, or -1.
+// lastMessagePeer returns the latest rank of SetMessage, or -1.
 func (p *Progress) lastMessagePeer() int { return int(p.messagePeer.Load() - 1) }
 
-// Operation returns the name and sequence number of the running collective or message wait, or zero
-// values.
+// Operation returns the name and sequence number of the running collective or of the awaited message, or
+// zero values.
 func (p *Progress) Operation() (name string, seq uint64) {
-	if wait := p.messageWait(); wait != 0 {
-		return messagesName, wait
+	if p.messageWait() != 0 {
+		return messagesName, atomic.LoadUint64(&p.messageSeq)
 	}
 	return p.name(), p.running()
 }

@@ -123,3 +123,39 @@ func TestStoreHostCrashesWithoutConnection(t *testing.T) {
 		expect(t, m, failure{rank: 0, kind: transport.ErrPeerLost})
 	})
 }
+
+// A slowRelay is a DataPlane on which notices are never confirmed, so that relaying takes time.
+type slowRelay struct{ *job }
+
+func (slowRelay) SendNotice(ctx context.Context, _ int, _ []byte) error {
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+// A rank goes on while it relays the loss of a peer. Its error must name the collective that fails, as its dump
+// does, and not one that has completed meanwhile.
+func TestErrorNamesTheInterruptedCollective(t *testing.T) {
+	crashes := map[string]func(*job){
+		"a rank":           func(j *job) { j.monitors[0].gen.Abort(membership.Abort{Kind: membership.LeaseEnded, Rank: 2}) },
+		"the store's host": func(j *job) { j.store.Close() },
+	}
+	for name, crash := range crashes {
+		withJob(t, func(t *testing.T, j *job) {
+			for _, m := range j.monitors {
+				m.plane.Store(new(DataPlane(slowRelay{j})))
+			}
+			m := j.monitors[1]
+			m.Progress.Begin(&wire.Fingerprint{Collective: wire.Barrier}, 0, 0)
+
+			crash(j)
+			synctest.Wait()
+			require.NotNil(t, m.relay.first, name)
+			require.NoError(t, m.Err(), name)
+			m.Progress.End()
+			m.Progress.Begin(&wire.Fingerprint{Collective: wire.Barrier}, 0, 0)
+
+			m.AwaitAbort(time.Hour)
+			assert.ErrorContains(t, m.Err(), ": barrier #2: rank 1 was ", name)
+		})
+	}
+}

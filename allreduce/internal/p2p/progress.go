@@ -94,9 +94,9 @@ func (e *Engine) leaveWait(t *Transfer) {
 	}
 }
 
-// reportPeer tells the monitor which rank the incomplete transfer t is waiting for.
+// reportPeer tells the monitor which rank and message the incomplete transfer t is waiting for.
 func (e *Engine) reportPeer(t *Transfer) {
-	e.cfg.Health.Progress.SetMessagePeer(t.oldest.peerRank())
+	e.cfg.Health.Progress.SetMessage(t.oldest.peerRank(), t.oldest.number)
 }
 
 // sleep waits until t has completed, the poller has quit or ctx is done. It may return early.
