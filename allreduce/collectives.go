@@ -4,8 +4,8 @@ import (
 	"context"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -296,7 +296,7 @@ func BroadcastRequest[T any](dst, src []T, root int) (r Request) {
 // back, while the other ranks ignore data and get a new slice. BroadcastBytes runs two collectives,
 // so no other goroutine may issue operations on g meanwhile.
 func BroadcastBytes(ctx context.Context, g *Group, data []byte, root int) ([]byte, error) {
-	const caller = observe.BroadcastBytes
+	const caller = wire.BroadcastBytes
 	length := []int{len(data)}
 	if err := g.doAs(ctx, caller, BroadcastRequest(length, length, root)); err != nil {
 		return nil, err

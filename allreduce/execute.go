@@ -8,6 +8,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -32,9 +33,8 @@ func (g *Group) Do(ctx context.Context, r Request) error {
 	return g.do(ctx, &r)
 }
 
-// doAs runs a collective that is a step of the API call named caller. It must not have an operator, whose
-// place in the fingerprint the name takes; see health.CallName.
-func (g *Group) doAs(ctx context.Context, caller string, r Request) error {
+// doAs runs a collective that is a step of the API call caller.
+func (g *Group) doAs(ctx context.Context, caller wire.Caller, r Request) error {
 	r.caller = caller
 	return g.do(ctx, &r)
 }
@@ -199,7 +199,7 @@ func (g *Group) compile(compiled *planner.CompiledCall, r *Request) error {
 func barrierAllReduce() Request {
 	x := make([]byte, 1)
 	r := AllReduceRequest(x, x, reduce.Max)
-	r.caller = planner.BarrierCaller
+	r.caller = wire.Barrier
 	return r
 }
 

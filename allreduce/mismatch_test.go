@@ -244,6 +244,21 @@ func TestAllToAllVCountMismatch(t *testing.T) {
 	}
 }
 
+// The last step of Split only synchronizes. An AllGather would move data that grows with the square of the ranks.
+func TestSplitEndsWithABarrier(t *testing.T) {
+	requireNoErrors(t, runGroup(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		if _, err := g.Split(ctx, allreduce.NoColor, 0); err != nil {
+			return err
+		}
+
+		operations := g.FlightRecord().Operations
+		last := operations[len(operations)-1]
+		assert.Equal(t, "split #2", last.Call)
+		assert.Equal(t, 1, last.Bytes)
+		return nil
+	}))
+}
+
 // TestGroupCreationMismatch checks the calls that are built from other collectives.
 func TestGroupCreationMismatch(t *testing.T) {
 	sub := func(ranks ...int) rankFunc {

@@ -9,8 +9,10 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // A Member describes one rank of a group.
@@ -136,22 +138,17 @@ func (g *Group) Grow(ctx context.Context) (*Group, error) {
 // admit implements Grow once a process is waiting.
 func (g *Group) admit(ctx context.Context) (*Group, error) {
 	// A send can complete before its message is received, and the new group would not have that message.
-	balances := make([]int64, g.size)
-	if err := g.doAs(ctx, observe.Grow, AllGatherRequest(balances, []int64{g.p2p.Balance()})); err != nil {
+	inTransit := []int64{g.p2p.Balance()}
+	if err := g.doAs(ctx, wire.Grow, AllReduceRequest(inTransit, inTransit, reduce.Sum)); err != nil {
 		return nil, err
 	}
-
-	var inTransit int64
-	for _, balance := range balances {
-		inTransit += balance
-	}
-	if inTransit == 0 {
+	if inTransit[0] == 0 {
 		return g.change(ctx, observe.Grow, membership.Vote{Grow: true})
 	}
 
 	if g.rank == 0 {
 		g.cfg.Logger.Warn("Grow does not admit the waiting process yet; receive all messages before calling it",
-			"unreceived", inTransit)
+			"unreceived", inTransit[0])
 	}
 	return g, nil
 }
@@ -184,7 +181,7 @@ func (g *Group) takeGrowRequest() (*Request, error) {
 
 	decision := make([]byte, 1)
 	r := BroadcastRequest(decision, decision, 0)
-	r.caller = observe.Grow
+	r.caller = wire.Grow
 	p, err := g.Prepare(r)
 	if err != nil {
 		return nil, err

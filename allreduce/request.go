@@ -10,6 +10,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -64,10 +65,10 @@ type Request struct {
 	DoneEvent reduce.Event
 
 	kind       requestKind
+	caller     wire.Caller   // see planner.Call
 	peer       int           // of a send or receive
 	batch      []Request     // sends and receives
 	persistent *Persistent   // non-nil if the request was prepared
-	caller     string        // see planner.Call
 	limit      time.Duration // a timeout for a collective in addition to Config.OpTimeout, if positive
 	err        error         // found by the constructor
 }

@@ -9,8 +9,9 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
+	"github.com/ringo-ccl/ringo/allreduce/internal/health"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
-	"github.com/ringo-ccl/ringo/observe"
 )
 
 // NoColor is the color with which a rank opts out of [Group.Split] (MPI_UNDEFINED).
@@ -50,7 +51,7 @@ func (g *Group) Split(ctx context.Context, color, key int, options ...SubgroupOp
 	if color < NoColor {
 		return nil, fmt.Errorf("%w: split: color is %d, want a non-negative value or NoColor", ErrInvalid, color)
 	}
-	child, err := g.split(ctx, observe.Split, "", color, key, options)
+	child, err := g.split(ctx, wire.Split, nil, color, key, options)
 	if err != nil {
 		return nil, fmt.Errorf("split %q on rank %d with color %d: %w", g.Name(), g.health.LaunchRank(g.rank), color, err)
 	}
@@ -69,18 +70,18 @@ func (g *Group) Sub(ctx context.Context, ranks []int, options ...SubgroupOption)
 		seen[rank] = true
 	}
 
-	list := fmt.Sprint(ranks)
 	position := slices.Index(ranks, g.rank)
 	if position < 0 {
-		return g.split(ctx, observe.Sub, list, NoColor, 0, options)
+		return g.split(ctx, wire.Sub, ranks, NoColor, 0, options)
 	}
-	return g.split(ctx, observe.Sub, list, 0, position, options)
+	return g.split(ctx, wire.Sub, ranks, 0, position, options)
 }
 
 // splitArguments holds one rank's arguments of Split.
 type splitArguments struct {
 	Color, Key int64
 	NameHash   uint64
+	ListHash   uint64    // of the ranks that are passed to Sub
 	Numbers    numberSet // of the rank's open subgroups
 }
 
@@ -110,16 +111,15 @@ func (s numberSet) unused() int {
 	return int(s.Highest) + 1
 }
 
-func hashName(name string) uint64 {
+func hashText(text string) uint64 {
 	h := fnv.New64a()
-	h.Write([]byte(name))
+	h.Write([]byte(text))
 	return h.Sum64()
 }
 
 // split implements Split and Sub. The ranks exchange their arguments, the ranks of each color then
-// connect among themselves, and a barrier ends the call. common describes the arguments that must be the
-// same on all ranks. It is part of the fingerprint, so a difference counts as mismatched calls.
-func (g *Group) split(ctx context.Context, caller, common string, color, key int, options []SubgroupOption) (*Group, error) {
+// connect among themselves, and a barrier ends the call. list is the argument of Sub.
+func (g *Group) split(ctx context.Context, caller wire.Caller, list []int, color, key int, options []SubgroupOption) (*Group, error) {
 	var o subgroupOptions
 	for _, option := range options {
 		option(&o)
@@ -128,13 +128,17 @@ func (g *Group) split(ctx context.Context, caller, common string, color, key int
 	own := []splitArguments{{
 		Color:    int64(color),
 		Key:      int64(key),
-		NameHash: hashName(o.name),
+		NameHash: hashText(o.name),
+		ListHash: hashText(fmt.Sprint(list)),
 		Numbers:  newNumberSet(g.mesh.SubgroupNumbers()),
 	}}
 	all := make([]splitArguments, g.size)
 	exchange := AllGatherRequest(all, own)
 	exchange.limit = g.cfg.JoinTimeout
-	if err := g.doAs(ctx, caller+common, exchange); err != nil {
+	if err := g.doAs(ctx, caller, exchange); err != nil {
+		return nil, err
+	}
+	if err := g.checkLists(all, list); err != nil {
 		return nil, err
 	}
 
@@ -143,7 +147,7 @@ func (g *Group) split(ctx context.Context, caller, common string, color, key int
 	var child *Group
 	var childErr error
 	if color != NoColor {
-		childErr = g.recorder.Control(ctx, caller, func() (err error) {
+		childErr = g.recorder.Control(ctx, health.CallerName(caller), func() (err error) {
 			child, err = g.subgroup(ctx, call, all, o.name)
 			return err
 		})
@@ -151,7 +155,7 @@ func (g *Group) split(ctx context.Context, caller, common string, color, key int
 
 	// No rank may return before all subgroups have formed, because it might take the store with it. A rank
 	// whose subgroup has failed enters the barrier too, since the others are waiting for it.
-	barrier := AllGatherRequest(all, own) // unlike BarrierRequest, it can bear the name of the call
+	barrier := barrierAllReduce()
 	barrier.limit = g.cfg.JoinTimeout
 	if err := g.doAs(ctx, caller, barrier); err != nil {
 		if child != nil {
@@ -160,6 +164,18 @@ func (g *Group) split(ctx context.Context, caller, common string, color, key int
 		return nil, err
 	}
 	return child, childErr
+}
+
+// checkLists aborts g, as for any mismatched calls, unless all ranks have passed this rank's list to Sub.
+func (g *Group) checkLists(all []splitArguments, list []int) error {
+	other := slices.IndexFunc(all, func(a splitArguments) bool { return a.ListHash != all[g.rank].ListHash })
+	if other < 0 {
+		return nil
+	}
+
+	err := fmt.Errorf("%w: rank %d called sub with the list %v, and rank %d with another; pass the same list on all ranks",
+		ErrMismatch, g.health.LaunchRank(g.rank), list, g.health.LaunchRank(other))
+	return g.health.Publish(g.health.Attribute(err))
 }
 
 // ranksWithColor returns the members of a subgroup, ordered by key and then by rank.

@@ -113,7 +113,7 @@ func (r *rank) abort(blamed int) {
 
 // barrier returns a collective with a source of the given size.
 func barrier(bytes int) *planner.CompiledCall {
-	c := &planner.CompiledCall{Choice: new(tuner.Choice), Fingerprint: wire.Fingerprint{Collective: wire.Barrier}}
+	c := &planner.CompiledCall{Choice: new(tuner.Choice), Fingerprint: wire.Fingerprint{Caller: wire.Barrier}}
 	c.Job.MaxSourceLen = bytes
 	return c
 }

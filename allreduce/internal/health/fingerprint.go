@@ -2,7 +2,6 @@ package health
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
@@ -38,13 +37,13 @@ func mismatchError(rank int, own wire.Fingerprint, peer int, theirs wire.Fingerp
 // DescribeCall formats f as in "allreduce #7 of 10 float32 with sum".
 func DescribeCall(f wire.Fingerprint) string {
 	collective := schedule.Collective(f.Collective)
-
-	if isStep(&f) {
-		return fmt.Sprintf("%s #%d (%v with root %d)", f.OpString(), f.Seq, collective, f.Root)
-	}
-
 	text := fmt.Sprintf("%s #%d", CallName(&f), f.Seq)
-	if f.Collective == wire.Barrier {
+
+	// The arguments of a step are not those of the program's call.
+	if f.Caller == wire.BroadcastBytes {
+		return text + fmt.Sprintf(" with root %d", f.Root)
+	}
+	if f.Caller != wire.NoCaller {
 		return text
 	}
 
@@ -70,15 +69,21 @@ func DescribeCall(f wire.Fingerprint) string {
 	return text
 }
 
-// isStep reports whether f is a step of another API call, such as Split. Such a collective only moves
-// data, so the field for the operator holds the name of the call, followed by any arguments.
-func isStep(f *wire.Fingerprint) bool {
-	collective := schedule.Collective(f.Collective)
-	return f.Op[0] != 0 && collective.Valid() && !collective.Reduces()
+var callerNames = [...]string{
+	wire.Barrier:        "barrier",
+	wire.BroadcastBytes: observe.BroadcastBytes,
+	wire.Split:          observe.Split,
+	wire.Sub:            observe.Sub,
+	wire.Grow:           observe.Grow,
 }
 
-// composedCalls lists the API calls that have collectives as steps.
-var composedCalls = []string{observe.BroadcastBytes, observe.Split, observe.Sub, observe.Grow}
+// CallerName returns the name of an API call that has collectives as steps.
+func CallerName(c wire.Caller) string {
+	if int(c) >= len(callerNames) { // a peer may have sent it
+		return "unknown call"
+	}
+	return callerNames[c]
+}
 
 // messagesName names a wait for any number of sends and receives.
 const messagesName = "send/recv"
@@ -86,15 +91,10 @@ const messagesName = "send/recv"
 // CallName returns the name of the API call that has led to f. It does not allocate.
 func CallName(f *wire.Fingerprint) string {
 	switch {
-	case f.Collective == wire.Barrier:
-		return "barrier"
+	case f.Caller != wire.NoCaller:
+		return CallerName(f.Caller)
 	case f.Collective == wire.P2P:
 		return messagesName
-	case isStep(f):
-		isCaller := func(name string) bool { return string(f.Op[:len(name)]) == name }
-		if i := slices.IndexFunc(composedCalls, isCaller); i >= 0 {
-			return composedCalls[i]
-		}
 	}
 	return schedule.Collective(f.Collective).String()
 }
@@ -102,12 +102,10 @@ func CallName(f *wire.Fingerprint) string {
 // firstDifference names the most significant field in which a and b differ.
 func firstDifference(a, b wire.Fingerprint) string {
 	switch {
-	case a.Collective != b.Collective:
+	case a.Collective != b.Collective, a.Caller != b.Caller:
 		return "the collective"
 	case a.Type != b.Type:
 		return "the type"
-	case a.Op != b.Op && !schedule.Collective(a.Collective).Reduces(): // see DescribeCall
-		return "the call or its arguments"
 	case a.Op != b.Op:
 		return "the operator"
 	case a.Ordered != b.Ordered:

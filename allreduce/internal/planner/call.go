@@ -16,9 +16,6 @@ import (
 // MaxReduceElem is the size in bytes of the largest element that a user-defined operator can reduce.
 const MaxReduceElem = 16 << 10
 
-// BarrierCaller is the Caller of the one-byte AllReduce that implements a barrier.
-const BarrierCaller = "Barrier"
-
 // A Call holds the arguments that a CompiledCall depends on. It excludes buffer addresses.
 type Call struct {
 	Collective         schedule.Collective
@@ -27,10 +24,9 @@ type Call struct {
 	Root               int
 	DstLen, SrcLen     int   // bytes
 	Counts, RecvCounts []int // elements
-	// Caller names the API call that this collective is a step of, such as "split". It is empty for
-	// the user's own collectives. It is part of the fingerprint, and exempts the collective from
-	// the configured algorithm.
-	Caller string
+	// Caller is the API call that this collective is a step of, if any. It is part of the fingerprint, and
+	// exempts the collective from the configured algorithm.
+	Caller wire.Caller
 }
 
 // SameCounts is like slices.Equal, but distinguishes nil from empty.
@@ -62,13 +58,9 @@ func (c *Call) fingerprint(p *program.Program) wire.Fingerprint {
 		Type:       uint64(c.Type),
 		Root:       uint32(p.Schedule.Root),
 		Plan:       uint32(p.Hash ^ (p.Hash >> 32)),
-		Op:         wire.OpName(c.Caller), // unless there is an operator
+		Caller:     c.Caller,
 	}
-
-	switch {
-	case c.Caller == BarrierCaller:
-		f.Collective = wire.Barrier
-	case c.Collective.Reduces():
+	if c.Collective.Reduces() {
 		f.Op = wire.OpName(c.Op.String())
 		f.Ordered = !c.Op.Commutative()
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/internal/test/plantest"
@@ -164,7 +165,7 @@ func TestGroupingIsSelective(t *testing.T) {
 		"half type":       {32, func(_ *Config, c *Call) { c.Type = f16 }, tuner.Direct},
 		"barrier in rank order": {32, func(cfg *Config, c *Call) {
 			cfg.Query.RankOrder = true
-			c.Caller = BarrierCaller
+			c.Caller = wire.Barrier
 		}, tuner.DirectTree},
 	} {
 		cfg := largeHost(tt.ranks)

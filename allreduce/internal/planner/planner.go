@@ -180,7 +180,7 @@ type templateKey struct {
 	prescaled  bool
 	uneven     bool      // the call has counts
 	op         reduce.Op // unscaled
-	caller     string
+	caller     wire.Caller
 }
 
 // hash covers the fields of k that are cheap to hash.
@@ -272,7 +272,7 @@ func (p *Planner) query(key *templateKey, op reduce.Op) tuner.Query {
 	q.Bytes = key.bytes
 	q.Uneven = key.uneven
 	q.Commutative = true // without an operator, no order is required
-	if key.caller != "" {
+	if key.caller != wire.NoCaller {
 		q.RankOrder = false // internal reductions, such as that of a barrier, are exact in any order
 	} else {
 		q.Algorithm = p.cfg.Algorithms[key.collective]

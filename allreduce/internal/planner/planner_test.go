@@ -108,7 +108,7 @@ func TestFingerprints(t *testing.T) {
 	calls[2].Type = reduce.TypeOf[int32]()
 	calls[3].Op = reduce.Max
 	calls[4].Root = 1
-	calls[5].Caller = BarrierCaller
+	calls[5].Caller = wire.Barrier
 	calls[shorter].DstLen, calls[shorter].SrcLen = 8, 8
 	for _, counts := range [][]int{nil, {4, 4}} { // the same blocks, with and without counts
 		c := newCall(schedule.AllGather, f32, 2, 4)
@@ -202,7 +202,7 @@ func TestRequiredAlgorithm(t *testing.T) {
 	assert.ErrorIs(t, err, transport.ErrNotSupported)
 	assert.ErrorContains(t, err, `algorithm "ring" is not implemented for broadcast`)
 
-	c.Caller = "split" // internal collectives select automatically
+	c.Caller = wire.Split // internal collectives select automatically
 	mustCompile(t, p, c)
 }
 

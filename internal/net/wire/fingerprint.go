@@ -17,10 +17,20 @@ const (
 	fingerprintMagic = 0x70466e52 // "RnFp"
 )
 
-// Values of Fingerprint.Collective that are not a schedule.Collective.
+// P2P is the value of Fingerprint.Collective for a message. The others are those of schedule.Collective.
+const P2P = 254
+
+// A Caller is the API call that a collective is a step of.
+type Caller uint8
+
+// The callers. NoCaller stands for a collective that the program has called itself.
 const (
-	P2P     = 254
-	Barrier = 255
+	NoCaller Caller = iota
+	Barrier
+	BroadcastBytes
+	Split
+	Sub
+	Grow
 )
 
 // Fingerprint describes the arguments of a collective call. It is the first message of every
@@ -34,6 +44,7 @@ type Fingerprint struct {
 	Root       uint32 // root rank, for rooted collectives
 	CountsHash uint32 // hash of the per-rank counts, for variable-count collectives
 	Collective uint8
+	Caller     Caller
 	Ordered    bool            // the operator does not commute
 	Op         [MaxOpName]byte // operator name, zero padded
 }
@@ -64,7 +75,7 @@ func (f Fingerprint) Put(b []byte) {
 	le.PutUint32(b[0:], fingerprintMagic)
 	b[4] = Version
 	b[5] = f.Collective
-	b[6] = 0 // reserved
+	b[6] = byte(f.Caller)
 	b[7] = 0
 	if f.Ordered {
 		b[7] = 1
@@ -122,6 +133,7 @@ func ParseFingerprint(b []byte) (Fingerprint, error) {
 
 	f := Fingerprint{
 		Collective: b[5],
+		Caller:     Caller(b[6]),
 		Ordered:    b[7]&1 != 0,
 		Seq:        le.Uint64(b[8:]),
 		Bytes:      le.Uint64(b[16:]),

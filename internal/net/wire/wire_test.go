@@ -67,7 +67,7 @@ func TestHello(t *testing.T) {
 }
 
 func TestFingerprint(t *testing.T) {
-	f := Fingerprint{Seq: 812, Bytes: 1 << 40, Plan: 99, Collective: 1, Type: 9, Op: OpName("sum")}
+	f := Fingerprint{Seq: 812, Bytes: 1 << 40, Plan: 99, Collective: 1, Caller: Grow, Type: 9, Op: OpName("sum")}
 	var b [FingerprintSize]byte
 	f.Put(b[:])
 	got, err := ParseFingerprint(b[:])
