@@ -1,6 +1,7 @@
 package allreduce_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -86,6 +87,24 @@ func TestMismatchInSubgroupNamesLaunchRanks(t *testing.T) {
 		err := allreduce.AllReduce(ctx, pair, make([]float32, 1+launchRank), reduce.Sum)
 		assert.ErrorContains(t, err, `group "pair": `)
 		assert.ErrorContains(t, err, fmt.Sprintf("rank %d called allreduce #1 of %d float32", launchRank, 1+launchRank))
+	})
+}
+
+// A root and the sender of a message are processes too.
+func TestMismatchInSubgroupIdentifiesArguments(t *testing.T) {
+	inReversedPairs(t, allreduce.Config{}, func(ctx context.Context, launchRank int, pair *allreduce.Group) {
+		err := allreduce.Broadcast(ctx, pair, make([]float32, 1+pair.Rank()), 0)
+		err = cmp.Or(err, pair.Barrier(ctx)) // the root receives nothing
+		assert.Regexp(t, fmt.Sprintf(`float32 with root rank %d \(\S+, rank 0 of "pair"\)`, launchRank|1), err)
+	})
+
+	inReversedPairs(t, allreduce.Config{}, func(ctx context.Context, launchRank int, pair *allreduce.Group) {
+		if pair.Rank() == 0 {
+			_ = allreduce.Send(ctx, pair, make([]float32, 2), 1) // may complete before the mismatch is found
+			return
+		}
+		err := allreduce.Recv(ctx, pair, make([]float32, 1), 0)
+		assert.ErrorContains(t, err, fmt.Sprintf("of 2 float32 from rank %d;", launchRank|1))
 	})
 }
 

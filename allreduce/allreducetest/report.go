@@ -234,20 +234,20 @@ func (p *process) activity(stacks map[string]string) string {
 
 	var pending []string
 	for _, o := range p.running {
-		pending = append(pending, describeOperation(o.Operation))
+		pending = append(pending, describeOperation(o))
 	}
 	return text + "; pending: " + strings.Join(pending, ", ")
 }
 
-func describeOperation(o observe.Operation) string {
+func describeOperation(o runningOperation) string {
 	switch o.Name {
 	case observe.Send:
-		return fmt.Sprintf("send #%d to rank %d", o.Seq, o.Peer)
+		return fmt.Sprintf("send #%d to rank %d", o.Seq, o.group.LaunchRankOf(o.Peer))
 	case observe.Recv, observe.Probe:
 		if o.Peer == observe.AnyPeer {
 			return o.Name + " from any rank"
 		}
-		return fmt.Sprintf("%s #%d from rank %d", o.Name, o.Seq, o.Peer)
+		return fmt.Sprintf("%s #%d from rank %d", o.Name, o.Seq, o.group.LaunchRankOf(o.Peer))
 	}
 	return fmt.Sprintf("%s #%d", o.Name, o.Seq)
 }

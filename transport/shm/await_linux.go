@@ -2,7 +2,6 @@ package shm
 
 import (
 	"context"
-	"fmt"
 	"sync/atomic"
 	"time"
 
@@ -129,7 +128,7 @@ func (g *localGroup) sleep(ctx context.Context, c *condition) (bool, error) {
 		// since sleepOnce looked. The next sleepOnce then returns true at once.
 		failed, cause := g.failedPeer(c)
 		if cause != nil && !c.satisfied() {
-			return false, g.t.OpError("await", failed, fmt.Errorf("%w (while waiting for rank %d)", cause, c.rank))
+			return false, g.t.OpError("await", failed, cause)
 		}
 
 		g.t.MoveToHomeCPU()

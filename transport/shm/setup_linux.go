@@ -242,7 +242,7 @@ func (s *setup) setStage(stage uint64) { atomic.StoreUint64(&s.file.header(s.me)
 // interrupted returns the error for a canceled ctx. It names the ranks that are furthest behind.
 func (s *setup) interrupted(ctx context.Context) error {
 	late := s.stragglers()
-	return s.t.OpError("map", late[0], fmt.Errorf("waiting for ranks %v: %w", late, context.Cause(ctx)))
+	return s.t.OpError("map", late[0], fmt.Errorf("waiting for ranks %v of the group: %w", late, context.Cause(ctx)))
 }
 
 // stragglers returns the ranks that have reached the lowest stage. If the control file has not

@@ -185,7 +185,7 @@ func (c *connector) accept(ctx context.Context, peer int) error {
 		}
 		from := conn.Peer()
 		if lane := from.Lane - c.firstLane; lane < 0 || lane >= c.lanes(from.Rank) || c.dials(from.Rank) {
-			return fmt.Errorf("unexpected connection from rank %d on lane %d", from.Rank, from.Lane)
+			return fmt.Errorf("unexpected connection from rank %d on lane %d", c.health.LaunchRank(from.Rank), from.Lane)
 		}
 		c.add(conn)
 	}

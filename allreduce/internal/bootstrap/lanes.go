@@ -38,7 +38,7 @@ func (m *Mesh) exchangeLanes(ctx context.Context) error {
 	for rank, text := range texts {
 		advice[rank], err = strconv.Atoi(text)
 		if err != nil || advice[rank] < 1 {
-			return fmt.Errorf("malformed number of connections from rank %d: %q", rank, text)
+			return fmt.Errorf("malformed number of connections from rank %d: %q", m.Health.LaunchRank(rank), text)
 		}
 	}
 	m.advisedLanes = agreeOnLanes(advice, m.RingOrder, m.rank())

@@ -92,7 +92,7 @@ func decodeMembers(parts []string, profile *calibration.Profile) ([]member, erro
 			err = m.decodeOwn(own)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("malformed member record from rank %d: %w", rank, err)
+			return nil, fmt.Errorf("malformed member record from rank %d of the group: %w", rank, err)
 		}
 	}
 
@@ -104,10 +104,10 @@ func decodeMembers(parts []string, profile *calibration.Profile) ([]member, erro
 		return members, nil
 	}
 	if members[0].Profile == nil {
-		return nil, errors.New("member record from rank 0 has no tuning profile")
+		return nil, errors.New("member record from rank 0 of the group has no tuning profile")
 	}
 	if err := members[0].Profile.Validate(); err != nil {
-		return nil, fmt.Errorf("tuning profile from rank 0: %w", err)
+		return nil, fmt.Errorf("tuning profile from rank 0 of the group: %w", err)
 	}
 	return members, nil
 }
@@ -116,8 +116,8 @@ func decodeMembers(parts []string, profile *calibration.Profile) ([]member, erro
 func checkSettings(members []member) error {
 	for rank := 1; rank < len(members); rank++ {
 		if d := compareSettings(&members[0], &members[rank]); d != nil {
-			return fmt.Errorf("%w: %s: rank 0 (%s) has %s, rank %d (%s) has %s",
-				errs.ErrConfigMismatch, d.setting, members[0].Label(), d.want, rank, members[rank].Label(), d.got)
+			return fmt.Errorf("%w: %s: rank %d (%s) has %s, rank %d (%s) has %s", errs.ErrConfigMismatch, d.setting,
+				members[0].LaunchRank, members[0].Label(), d.want, members[rank].LaunchRank, members[rank].Label(), d.got)
 		}
 	}
 	return nil

@@ -88,7 +88,7 @@ func (m *Mesh) decodeLayout() (*hostLayout, error) {
 	for i, rank := range m.HostRanks {
 		text := m.members[rank].endpoint(m.links.messages).Affinity
 		if err := json.Unmarshal([]byte(text), &layout.ranks[i]); err != nil {
-			return nil, fmt.Errorf("malformed affinity from rank %d: %w", rank, err)
+			return nil, fmt.Errorf("malformed affinity from rank %d: %w", m.Health.LaunchRank(rank), err)
 		}
 	}
 	return layout, nil
@@ -115,7 +115,7 @@ func (m *Mesh) exchangeNICs(ctx context.Context, own nicChoice) error {
 	choices := make([]nicChoice, len(texts))
 	for rank, text := range texts {
 		if err := json.Unmarshal([]byte(text), &choices[rank]); err != nil {
-			return fmt.Errorf("malformed NIC description from rank %d: %w", rank, err)
+			return fmt.Errorf("malformed NIC description from rank %d: %w", m.Health.LaunchRank(rank), err)
 		}
 	}
 	for _, choice := range choices {

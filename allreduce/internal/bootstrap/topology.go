@@ -188,7 +188,7 @@ func whyUnavailable(members []member, name string) string {
 	for rank := range members {
 		if members[rank].endpoint(name).Addr == "" {
 			f, _ := members[rank].failure(name)
-			return fmt.Sprintf("%s: unavailable on rank %d: %s", name, rank, cmp.Or(f.Cause, "not configured"))
+			return fmt.Sprintf("%s: unavailable on rank %d: %s", name, members[rank].LaunchRank, cmp.Or(f.Cause, "not configured"))
 		}
 	}
 	return ""

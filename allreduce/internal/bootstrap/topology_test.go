@@ -25,7 +25,7 @@ func membersWith(transports []string, ranks ...localities) []member {
 	hosts := []string{"a", "a", "b", "b"}
 	var members []member
 	for rank, locality := range ranks {
-		m := member{Member: &membership.Member{Host: hosts[rank]}, Machine: locality["one"]}
+		m := member{Member: &membership.Member{Host: hosts[rank], LaunchRank: rank}, Machine: locality["one"]}
 		for _, name := range transports {
 			m.Transports = append(m.Transports, endpoint{Name: name, Addr: "somewhere", Locality: locality[name]})
 		}

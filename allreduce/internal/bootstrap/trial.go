@@ -121,7 +121,7 @@ func (m *Mesh) tryTransport(ctx context.Context, peers []int) ([]trialReport, er
 	reports := make([]trialReport, len(texts))
 	for rank, text := range texts {
 		if err := json.Unmarshal([]byte(text), &reports[rank]); err != nil {
-			return nil, fmt.Errorf("malformed result of the transport test from rank %d: %w", rank, err)
+			return nil, fmt.Errorf("malformed result of the transport test from rank %d: %w", m.Health.LaunchRank(rank), err)
 		}
 	}
 	reports[m.rank()].err = own.err

@@ -12,13 +12,13 @@ import (
 // An unsupportedError reports that no transport connects the ranks because a rank's operating system
 // or hardware supports none that would.
 type unsupportedError struct {
-	rank   int
-	causes []string
+	launchRank int
+	causes     []string
 }
 
 func (e *unsupportedError) Error() string {
 	return fmt.Sprintf("%v: no transport connects all ranks: they do not all share memory, and rank %d has no network transport (%s)",
-		transport.ErrNotSupported, e.rank, strings.Join(e.causes, "; "))
+		transport.ErrNotSupported, e.launchRank, strings.Join(e.causes, "; "))
 }
 
 // Unwrap includes ErrConfigMismatch, like the error for any other lack of a common transport. That
@@ -34,7 +34,7 @@ func checkNetworkSupport(members []member) error {
 		if !members[rank].lacksNetworkSupport() {
 			continue
 		}
-		err := &unsupportedError{rank: rank}
+		err := &unsupportedError{launchRank: members[rank].LaunchRank}
 		for _, f := range members[rank].Unavailable {
 			err.causes = append(err.causes, f.Cause)
 		}

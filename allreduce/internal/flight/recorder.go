@@ -354,7 +354,7 @@ func (r *Recorder) mergeUntimed(timed []entry, last uint64) []observe.Operation 
 		next = max(next, e.Seq+1)
 
 		e.call.Seq = e.Seq
-		e.Call = health.DescribeCall(e.call)
+		e.Call = r.cfg.Health.DescribeCall(e.call)
 		operations = append(operations, e.Operation)
 	}
 	return r.appendUntimed(operations, next, last+1)
@@ -377,7 +377,7 @@ func (r *Recorder) untimed(seq uint64) (op observe.Operation, known bool) {
 		return observe.Operation{Name: "collective", Seq: seq}, false
 	}
 
-	op = observe.Operation{Name: health.CallName(call), Seq: seq, Call: health.DescribeCall(*call)}
+	op = observe.Operation{Name: health.CallName(call), Seq: seq, Call: r.cfg.Health.DescribeCall(*call)}
 	r.cfg.Describe(&op, call)
 	return op, true
 }

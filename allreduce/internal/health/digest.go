@@ -40,24 +40,25 @@ func (m *Monitor) history() history {
 	return h
 }
 
-// describe formats h as in "rank 1 closed the group after barrier #7".
-func (h *history) describe() string {
+// describeHistory formats h as in "rank 1 closed the group after barrier #7".
+func (m *Monitor) describeHistory(h *history) string {
 	if h.Count == 0 {
 		return fmt.Sprintf("rank %d closed the group without calling a collective", h.Rank)
 	}
-	return fmt.Sprintf("rank %d closed the group after %s", h.Rank, DescribeCall(h.Last))
+	return fmt.Sprintf("rank %d closed the group after %s", h.Rank, m.DescribeCall(h.Last))
 }
 
 // compareHistories returns an errs.ErrMismatch if a and b differ.
-func compareHistories(a, b history) error {
+func (m *Monitor) compareHistories(a, b history) error {
 	switch {
 	case a.Count != b.Count:
-		return fmt.Errorf("%w: %s, but %s; they differ in the number of collectives", errs.ErrMismatch, a.describe(), b.describe())
+		return fmt.Errorf("%w: %s, but %s; they differ in the number of collectives",
+			errs.ErrMismatch, m.describeHistory(&a), m.describeHistory(&b))
 	case a.Last != b.Last:
-		return mismatchError(a.Rank, a.Last, b.Rank, b.Last)
+		return m.mismatchError(a.Rank, a.Last, b.Rank, b.Last)
 	case a.Digest != b.Digest:
 		return fmt.Errorf("%w: ranks %d and %d differ in a collective before their last, which was %s",
-			errs.ErrMismatch, a.Rank, b.Rank, DescribeCall(a.Last))
+			errs.ErrMismatch, a.Rank, b.Rank, m.DescribeCall(a.Last))
 	}
 	return nil
 }
@@ -81,7 +82,7 @@ func (m *Monitor) compareWithFirstToClose(ctx context.Context) error {
 	if err := json.Unmarshal([]byte(notice.Text), &first); err != nil {
 		return fmt.Errorf("decode the calls of the first rank that closed: %w", err)
 	}
-	return compareHistories(first, own)
+	return m.compareHistories(first, own)
 }
 
 // awaitFirstHistory posts own unless another rank was first, and returns the notice that won. It returns

@@ -2,6 +2,7 @@ package health
 
 import (
 	"fmt"
+	"strconv"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
@@ -25,23 +26,23 @@ func (m *Monitor) CheckFingerprint(peer int, own, received []byte) error {
 	if mine == theirs {
 		return nil
 	}
-	return mismatchError(m.self(), mine, m.LaunchRank(peer), theirs)
+	return m.mismatchError(m.self(), mine, m.LaunchRank(peer), theirs)
 }
 
 // mismatchError returns an errs.ErrMismatch that describes the calls of two launch ranks.
-func mismatchError(rank int, own wire.Fingerprint, peer int, theirs wire.Fingerprint) error {
+func (m *Monitor) mismatchError(rank int, own wire.Fingerprint, peer int, theirs wire.Fingerprint) error {
 	return fmt.Errorf("%w: rank %d called %s, rank %d called %s; they differ in %s",
-		errs.ErrMismatch, rank, DescribeCall(own), peer, DescribeCall(theirs), firstDifference(own, theirs))
+		errs.ErrMismatch, rank, m.DescribeCall(own), peer, m.DescribeCall(theirs), firstDifference(own, theirs))
 }
 
-// DescribeCall formats f as in "allreduce #7 of 10 float32 with sum".
-func DescribeCall(f wire.Fingerprint) string {
+// DescribeCall formats f as in "allreduce #7 of 10 float32 with sum". All ranks describe it alike.
+func (m *Monitor) DescribeCall(f wire.Fingerprint) string {
 	collective := schedule.Collective(f.Collective)
 	text := fmt.Sprintf("%s #%d", CallName(&f), f.Seq)
 
 	// The arguments of a step are not those of the program's call.
 	if f.Caller == wire.BroadcastBytes {
-		return text + fmt.Sprintf(" with root %d", f.Root)
+		return text + " with root " + m.describeRoot(int(f.Root))
 	}
 	if f.Caller != wire.NoCaller {
 		return text
@@ -54,7 +55,7 @@ func DescribeCall(f wire.Fingerprint) string {
 	// These fingerprints describe one message, and Root is its sender.
 	isAllToAllV := f.Collective == uint8(schedule.AllToAll) && f.CountsHash != 0
 	if f.Collective == wire.P2P || isAllToAllV {
-		return text + fmt.Sprintf(" from rank %d", f.Root)
+		return text + fmt.Sprintf(" from rank %d", m.LaunchRank(int(f.Root)))
 	}
 
 	if op := f.OpString(); op != "" {
@@ -64,9 +65,17 @@ func DescribeCall(f wire.Fingerprint) string {
 		text += " (which does not commute)"
 	}
 	if collective.Rooted() {
-		text += fmt.Sprintf(" with root %d", f.Root)
+		text += " with root " + m.describeRoot(int(f.Root))
 	}
 	return text
+}
+
+// describeRoot formats a root argument, which may come from a peer. The number suffices if it is the launch rank.
+func (m *Monitor) describeRoot(root int) string {
+	if !m.isMember(root) || m.Process(root).Group == "" {
+		return strconv.Itoa(root)
+	}
+	return m.Process(root).String()
 }
 
 var callerNames = [...]string{

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
+	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -41,13 +42,16 @@ func (m *Monitor) isMember(rank int) bool { return rank >= 0 && rank < len(m.gen
 func (m *Monitor) self() int { return m.LaunchRank(m.gen.Self) }
 
 // Phrase lists ranks of the group by their launch ranks, as in "ranks 3-5, 7".
-func (m *Monitor) Phrase(ranks []int) string {
+func (m *Monitor) Phrase(ranks []int) string { return ranklist.Phrase(m.launchRanks(ranks)) }
+
+// launchRanks translates ranks of the group, and sorts the result.
+func (m *Monitor) launchRanks(ranks []int) []int {
 	launchRanks := make([]int, len(ranks))
 	for i, rank := range ranks {
 		launchRanks[i] = m.LaunchRank(rank)
 	}
 	slices.Sort(launchRanks)
-	return ranklist.Phrase(launchRanks)
+	return launchRanks
 }
 
 // Logger returns Config.Logger with the attributes that identify this process.
@@ -61,18 +65,29 @@ func (m *Monitor) inGroup() string {
 	return ` in "` + m.cfg.Name + `"`
 }
 
-// withLaunchRanks returns err with the launch rank of the peer in the text of a transport.OpError, because
-// a transport knows only the ranks of its group. It has no effect on an error that it has returned before.
+// withLaunchRanks returns err with launch ranks in the text of a transport.OpError or a rendezvous.MissingError,
+// whose sources know only the ranks of the group. It has no effect on an error that it has returned before.
 func (m *Monitor) withLaunchRanks(err error) error {
-	op, ok := errors.AsType[*transport.OpError](err)
-	_, translated := errors.AsType[*translatedError](err)
-	if !ok || translated || m.LaunchRank(op.Peer) == op.Peer {
+	if _, translated := errors.AsType[*translatedError](err); translated {
 		return err
 	}
 
-	renumbered := *op
-	renumbered.Peer = m.LaunchRank(op.Peer)
-	return &translatedError{text: strings.Replace(err.Error(), op.Error(), renumbered.Error(), 1), err: err}
+	text := err.Error()
+	if op, ok := errors.AsType[*transport.OpError](err); ok {
+		renumbered := *op
+		renumbered.Peer = m.LaunchRank(op.Peer)
+		text = strings.Replace(text, op.Error(), renumbered.Error(), 1)
+	}
+	if missing, ok := errors.AsType[*rendezvous.MissingError](err); ok && missing.WorldSize == len(m.gen.Members) {
+		renumbered := *missing
+		renumbered.Missing = m.launchRanks(missing.Missing)
+		text = strings.Replace(text, missing.Error(), renumbered.Error(), 1)
+	}
+
+	if text == err.Error() {
+		return err
+	}
+	return &translatedError{text: text, err: err}
 }
 
 // A translatedError replaces the text of err.

@@ -185,7 +185,7 @@ func (m *Monitor) findMismatch(seq uint64, statuses map[int]status) error {
 			// Progress stores fingerprints without their sequence numbers.
 			expected.Seq = seq
 			actual.Seq = seq
-			return mismatchError(m.LaunchRank(reference), expected, m.LaunchRank(rank), actual)
+			return m.mismatchError(m.LaunchRank(reference), expected, m.LaunchRank(rank), actual)
 		}
 	}
 	return nil

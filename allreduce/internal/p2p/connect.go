@@ -238,7 +238,7 @@ func (e *Engine) admit(r *route, conn transport.Conn) error {
 	from := conn.Peer()
 	isPeer := from.Rank >= 0 && from.Rank < e.cfg.Size && from.Rank != e.cfg.Rank
 	if !isPeer || e.cfg.Network.P2PTransport(from.Rank) != r.name {
-		return fmt.Errorf("%w: unexpected connection from rank %d", transport.ErrProtocol, from.Rank)
+		return fmt.Errorf("%w: unexpected connection from rank %d", transport.ErrProtocol, e.cfg.Health.LaunchRank(from.Rank))
 	}
 
 	p := e.peer(from.Rank)
@@ -257,7 +257,8 @@ func (e *Engine) admit(r *route, conn transport.Conn) error {
 		e.activate(p)
 
 	default:
-		return fmt.Errorf("%w: unexpected connection from rank %d on lane %d", transport.ErrProtocol, from.Rank, from.Lane)
+		return fmt.Errorf("%w: unexpected connection from rank %d on lane %d",
+			transport.ErrProtocol, e.cfg.Health.LaunchRank(from.Rank), from.Lane)
 	}
 	return nil
 }

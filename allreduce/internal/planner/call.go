@@ -215,7 +215,7 @@ func (c *Call) setVariableCounts(l *schedule.Layout, ends *blockEnds) error {
 		return err
 	}
 	if send, recv := c.Counts[l.Rank], c.RecvCounts[l.Rank]; send != recv {
-		return c.invalidf("rank %d sends %d elements to itself but expects %d", l.Rank, send, recv)
+		return c.invalidf("this rank sends %d elements to itself but expects %d", send, recv)
 	}
 	return nil
 }
@@ -230,7 +230,7 @@ func (c *Call) appendBlockEnds(ends []int, l *schedule.Layout, counts []int) ([]
 	limit := math.MaxInt / l.Elem
 	for rank, count := range counts {
 		if count < 0 || count > limit-total {
-			return nil, c.invalidf("count for rank %d is %d, want 0 to %d", rank, count, limit-total)
+			return nil, c.invalidf("count for rank %d of the group is %d, want 0 to %d", rank, count, limit-total)
 		}
 		total += count
 		ends = append(ends, total*l.Elem)

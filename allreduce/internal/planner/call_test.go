@@ -37,8 +37,8 @@ func TestValidation(t *testing.T) {
 		{schedule.ReduceScatter, func(c *Call) { c.SrcLen = 20 }, "src has 5 elements, want 6 (2 ranks × 3)"},
 		{schedule.AllGather, func(c *Call) { c.DstLen = 20 }, "allgather: dst has 5 elements, want 6 (2 ranks × 3)"},
 		{schedule.AllGather, func(c *Call) { c.Counts = []int{} }, "got 0 counts, want 2"},
-		{schedule.AllGather, func(c *Call) { c.Counts = []int{3, -1} }, "count for rank 1 is -1"},
-		{schedule.AllGather, func(c *Call) { c.Counts = []int{math.MaxInt / 4, 1} }, "count for rank 1 is 1, want 0 to 0"},
+		{schedule.AllGather, func(c *Call) { c.Counts = []int{3, -1} }, "count for rank 1 of the group is -1"},
+		{schedule.AllGather, func(c *Call) { c.Counts = []int{math.MaxInt / 4, 1} }, "count for rank 1 of the group is 1, want 0 to 0"},
 		{schedule.AllGather, func(c *Call) { c.Counts = []int{3, 4} }, "dst has 6 elements, want 7 (according to the counts)"},
 		{schedule.AllGather, func(c *Call) { c.Counts, c.RecvCounts = []int{3, 3}, []int{3, 3} }, "only for alltoall"},
 		{schedule.AllToAll, func(c *Call) { c.SrcLen = 20 }, "src has 5 elements, want a multiple of the world size 2"},
@@ -46,7 +46,7 @@ func TestValidation(t *testing.T) {
 		{schedule.AllToAll, func(c *Call) { c.Counts = []int{3, 3} }, "got 0 counts, want 2"},
 		{schedule.AllToAll, func(c *Call) {
 			c.Counts, c.RecvCounts = []int{2, 4}, []int{3, 3}
-		}, "rank 0 sends 2 elements to itself but expects 3"},
+		}, "this rank sends 2 elements to itself but expects 3"},
 	} {
 		call := newCall(c.collective, f32, 2, 3)
 		c.edit(&call)

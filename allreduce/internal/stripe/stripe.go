@@ -84,7 +84,7 @@ func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 		further := l.early[from.Rank]
 		isNew := from.Rank >= 0 && from.Rank < len(l.t.conns) && l.t.conns[from.Rank] == nil
 		if !isNew || from.Lane != (1+len(further))%l.t.width(from.Rank)*laneStep {
-			return nil, fmt.Errorf("%w: unexpected connection from rank %d on lane %d", transport.ErrProtocol, from.Rank, from.Lane)
+			return nil, fmt.Errorf("%w: unexpected connection from rank %d of the group on lane %d", transport.ErrProtocol, from.Rank, from.Lane)
 		}
 		if from.Lane == 0 {
 			delete(l.early, from.Rank)

@@ -186,7 +186,8 @@ func liveGroup(l *membership.Lineage) (*Group, error) {
 		case l.Replies[rank] != nil:
 			records, err := observe.Read(bytes.NewReader(l.Replies[rank]))
 			if err != nil || len(records) != 1 || records[0].Group.Rank != rank || records[0].Group.Size != len(g.Ranks) {
-				return nil, errors.Join(fmt.Errorf("malformed reply from rank %d; use the ringo command of the job's release", rank), err)
+				malformed := fmt.Errorf("malformed reply from rank %d; use the ringo command of the job's release", m.LaunchRank)
+				return nil, errors.Join(malformed, err)
 			}
 			g.add(records[0])
 		case l.Replaced:

@@ -183,7 +183,7 @@ func (g *Generation) testRound(ctx context.Context, test LinkTest) ([]link, erro
 	for rank, value := range values {
 		var peers pendingPeers
 		if err := decode([]byte(value), &peers); err != nil {
-			return nil, fmt.Errorf("link test of rank %d: %w", rank, err)
+			return nil, fmt.Errorf("link test of rank %d: %w", g.Members[rank].LaunchRank, err)
 		}
 		for _, peer := range peers {
 			if g.has(peer) && peer != rank {

@@ -175,7 +175,7 @@ func (t *Table) Withdraw(ids ...ID) error {
 			}
 			if t.unresponsive.Load() || time.Now().After(end) {
 				t.unresponsive.Store(t.revoked.Load()) // after an abort, wait only once
-				return fmt.Errorf("rank %d does not respond and still has this rank's GPU memory mapped; "+
+				return fmt.Errorf("rank %d of the group does not respond and still has this rank's GPU memory mapped; "+
 					"do not free registered buffers until its process exits", t.Ranks[user])
 			}
 			time.Sleep(transport.SpinDuration / 10)

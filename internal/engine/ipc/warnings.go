@@ -39,7 +39,7 @@ func (w *Warnings) CannotAccess(rank int, err error) {
 		code = cause.PeerAccessCorrupt
 		fix = "disable PCIe ACS and the IOMMU"
 	}
-	w.logOnce(noPeerAccess, code, fmt.Errorf("access the GPU of rank %d: %w", rank, err), fix+orDisable)
+	w.logOnce(noPeerAccess, code, fmt.Errorf("access the GPU of rank %d of the group: %w", rank, err), fix+orDisable)
 }
 
 // CannotShare reports that a registered buffer has to be copied through a staging area.

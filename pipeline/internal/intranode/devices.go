@@ -300,7 +300,7 @@ func (n *Node) mapBuffers(d Device) vote {
 		h.src, srcErr = n.mapBuffer(d, h.devices.source, &j.Source)
 		h.dst, dstErr = n.mapBuffer(d, h.devices.result, &j.Result)
 		if err := cmp.Or(srcErr, dstErr); err != nil {
-			n.devices.table.Warnings.CannotShare(fmt.Errorf("map the buffer of rank %d: %w", rank, err))
+			n.devices.table.Warnings.CannotShare(fmt.Errorf("map the buffer of rank %d of the group: %w", rank, err))
 			return mappedAreas
 		}
 	}

@@ -166,7 +166,7 @@ func (n *Node) view(rank int, address transport.Address, bytes int) (mem.Memory,
 
 	m, err := n.SharedMemory.View(rank, address, bytes)
 	if err != nil {
-		return m, fmt.Errorf("intranode: map buffer of rank %d: %w", rank, err)
+		return m, fmt.Errorf("intranode: map a peer's buffer: %w", err) // err names the peer
 	}
 	n.loans.views = append(n.loans.views, view{rank, m})
 	return m, nil

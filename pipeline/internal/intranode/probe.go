@@ -43,7 +43,7 @@ func (p *Probe) CheckCMA(ctx context.Context, g *LocalGroup) error {
 			return err
 		}
 		if got != p.word {
-			return fmt.Errorf("%w: read %x from rank %d, want %x", transport.ErrProtocol, got, rank, p.word)
+			return fmt.Errorf("%w: read %x from rank %d of the group, want %x", transport.ErrProtocol, got, rank, p.word)
 		}
 	}
 	return nil
