@@ -52,10 +52,11 @@ func findFaults(groups []*Group) {
 	for _, g := range groups {
 		g.findMismatch()
 	}
-	findAborts(groups)
+	blamed := findAborts(groups)
 
 	s := newStallSearch(groups)
 	findSilentRanks(groups, s.reported)
+	maps.Copy(s.reported, blamed) // only now, because an abort does not tell that a process is still frozen
 	for _, g := range groups {
 		g.findAbsentRanks()
 		g.findPartition()
@@ -136,7 +137,8 @@ func findVictims(groups []*Group) map[int]bool {
 }
 
 // findAborts reports the aborted groups, except those that blame the victim of a fault in another group.
-func findAborts(groups []*Group) {
+// It returns the processes that it has named.
+func findAborts(groups []*Group) processSet {
 	victims := findVictims(groups)
 	var aborted, causes []*Group
 	for _, g := range groups {
@@ -160,6 +162,7 @@ func findAborts(groups []*Group) {
 			g.report(Aborted, blamed, "group %q was aborted: %s", g.Name, abort.Error)
 		}
 	}
+	return reported
 }
 
 // findAbsentRanks reports the ranks that Join is waiting for.

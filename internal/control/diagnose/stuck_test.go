@@ -51,7 +51,12 @@ func TestAbort(t *testing.T) {
 		{
 			name:    "because of a missing call",
 			records: world(2).inBarrier(0, 1).aborted(1),
-			want:    []string{"world: aborted [1]", "world: missing-call [1]"},
+			want:    []string{"world: aborted [1]"},
+		},
+		{
+			name:    "another rank has not made the call either",
+			records: world(3).inBarrier(0, 1).aborted(1),
+			want:    []string{"world: aborted [1]", "world: missing-call [2]"},
 		},
 		{
 			name:    "it explains a stall",
