@@ -294,6 +294,9 @@ var allowedTestImports = map[string][]string{
 	"internal/test/e2e/status":   {"allreduce", "observe", "reduce", "internal/control/diagnose"},
 	"verbs":                      {"transport/tcp"},
 
+	"pipeline/internal/intranode": {"internal/plan/schedule", "transport/inproc"},
+	"pipeline/internal/steps":     {"internal/plan/schedule", "transport/inproc"},
+
 	"internal/test/e2e/cluster": {"internal/report/cause", "transport", "observe",
 		"allreduce", "cuda", "mem", "reduce"},
 	"internal/test/e2e/combination": {"allreduce", "mem", "reduce", "transport", "transport/shm", "transport/tcp", "internal/sys/sleep",

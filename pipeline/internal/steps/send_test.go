@@ -1,0 +1,120 @@
+package steps
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// TestOnlyLoanDelaysSender runs the root of a broadcast before its receiver.
+func TestOnlyLoanDelaysSender(t *testing.T) {
+	tests := []struct {
+		name                  string
+		count                 int
+		shared, started, lent bool
+	}{
+		{name: "short", count: minMappedLoan - 1, shared: true},
+		{name: "private", count: minMappedLoan},
+		{name: "in a batch", count: minMappedLoan, shared: true, started: true},
+		{name: "lent", count: minMappedLoan, shared: true, lent: true},
+	}
+	for _, test := range tests {
+		inGroup(t, test.name, localPair, func(t *testing.T, g *group) {
+			q := broadcastOf(test.count)
+			q.shared = test.shared
+			c := g.prepare(q)
+			if test.started {
+				g.mustStart(0, c)
+			}
+
+			root := g.startRank(c, 0)
+			assert.Equal(t, test.lent, root.isBlocked())
+			assert.NoError(t, g.startRank(c, 1).result(t))
+			assert.NoError(t, root.result(t))
+		})
+	}
+}
+
+// cmaMemory emulates cross-memory attach to one buffer.
+type cmaMemory struct {
+	transport.SharedMemory
+	buffer    []byte
+	afterRead func()
+}
+
+func (m cmaMemory) ReadCMA(dst []byte, _ int, from uintptr) error {
+	copy(dst, m.buffer[from-mem.Bytes(m.buffer).Address():])
+	m.afterRead()
+	return nil
+}
+
+// prepareCMA returns a broadcast in which rank 1 reads the root's private memory, and then calls afterRead.
+func (g *group) prepareCMA(afterRead func()) *collective {
+	c := g.prepare(broadcastOf(minPrivateLoan))
+	source := &c.jobs[0].Source
+	source.InHugePages = true
+
+	g.ranks[0].node.CMA = true
+	g.ranks[0].node.Host = transport.Host{Ranks: 2, CPUs: 1}
+	g.ranks[1].node.SharedMemory = cmaMemory{g.ranks[1].tr, source.Host, afterRead}
+	return c
+}
+
+func TestCrossMemoryAttach(t *testing.T) {
+	inGroup(t, "broadcast", localPair, func(t *testing.T, g *group) {
+		reads := 0
+		g.run([]*collective{g.prepareCMA(func() { reads++ })})
+		assert.Equal(t, 1, reads)
+	})
+}
+
+// TestLenderFailsDuringRead checks that a borrower does not accept data that the lender's caller may have changed.
+func TestLenderFailsDuringRead(t *testing.T) {
+	// Each function returns a collective that calls duringRead on the borrower.
+	tests := []struct {
+		name             string
+		lender, borrower int
+		prepare          func(g *group, duringRead func()) *collective
+	}{
+		{"copy", 0, 1, (*group).prepareCMA},
+		{"reduce", 1, 0, func(g *group, duringRead func()) *collective {
+			q := request{collective: schedule.Reduce, algorithm: "direct-flat", count: minMappedLoan, shared: true, elem: reduce.Uint8}
+			q.op = reduce.Func("compose", false, func(in, inout []byte) {
+				duringRead()
+				composeAll(in, inout)
+			})
+			return g.prepare(q)
+		}},
+	}
+	for _, test := range tests {
+		inGroup(t, test.name, localPair, func(t *testing.T, g *group) {
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			lender := g.ranks[test.lender]
+			var lending task
+			c := test.prepare(g, sync.OnceFunc(func() {
+				cancel()
+				require.True(t, lending.isBlocked(), "Revoke must wait for the borrower")
+			}))
+
+			lending = start(func() error {
+				defer lender.node.Revoke()
+				return lender.Run(ctx, c.jobs[test.lender])
+			})
+			assert.ErrorIs(t, g.complete(c, test.borrower), transport.ErrPeerClosed)
+
+			g.ranks[test.borrower].node.Revoke()
+			time.Sleep(transport.SpinDuration) //nolint:forbidigo // the clock is virtual
+			assert.ErrorIs(t, lending.result(t), context.Canceled)
+		})
+	}
+}
