@@ -144,6 +144,13 @@ func (g *Generation) Locate(ctx context.Context, test LinkTest) error {
 	var broken []link
 	for round, idle := 1, 0; round <= minRounds || idle < maxIdleRounds; round++ {
 		pending, err := g.testRound(ctx, test)
+
+		// The others do not wait for a rank that they drop. Their next record deletes the result of the last
+		// round, possibly before that rank has read it, and the previous round then tells it why it is evicted.
+		mayBeLast := round >= minRounds && idle+1 >= maxIdleRounds
+		if err != nil && mayBeLast && g.State().Evicted {
+			break
+		}
 		if err != nil || len(pending) == 0 {
 			return err
 		}
