@@ -63,6 +63,14 @@ func TestAccountNamesTheLateProcess(t *testing.T) {
 			}
 			return w.Wait(t.Context()) // another context, so that a collective runs in the background
 		},
+		"done": func(ctx context.Context, g *allreduce.Group, r allreduce.Request) error {
+			w, err := g.Start(ctx, r)
+			if err != nil {
+				return err
+			}
+			<-w.Done()
+			return w.Wait(ctx)
+		},
 	}
 
 	for transportName, launch := range sorted(launchers()) {
@@ -108,8 +116,38 @@ func TestAccountNamesTheLateProcess(t *testing.T) {
 
 // TestAccountIgnoresOverlap checks that a started collective costs nothing while no caller is blocked.
 func TestAccountIgnoresOverlap(t *testing.T) {
+	t.Run("without Done", func(t *testing.T) { testOverlap(t, false) })
+	t.Run("with an early call of Done", func(t *testing.T) { testOverlap(t, true) })
+}
+
+// computeBesideChannel runs a barrier as a program does that asks for its channel early, and then computes until
+// well after its completion. Rank 1 enters when it can receive from watched.
+func computeBesideChannel(ctx context.Context, g *allreduce.Group, watched chan struct{}) error {
+	if g.Rank() == 1 {
+		<-watched
+		return g.Barrier(ctx)
+	}
+
+	w, err := g.Start(ctx, allreduce.BarrierRequest())
+	if err != nil {
+		return err
+	}
+	done := w.Done()
+	watched <- struct{}{}
+	<-done
+	<-time.After(10 * time.Millisecond)
+	return w.Wait(ctx)
+}
+
+func testOverlap(t *testing.T, callsDone bool) {
 	measured := make(chan struct{})
+	watched := make(chan struct{})
 	allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
+		for step := 0; callsDone && step < 2; step++ {
+			if err := computeBesideChannel(ctx, g, watched); err != nil {
+				return err
+			}
+		}
 		if g.Rank() == 1 {
 			<-measured
 			return g.Barrier(ctx)
@@ -120,6 +158,10 @@ func TestAccountIgnoresOverlap(t *testing.T) {
 		if err != nil {
 			return err
 		}
+		if callsDone {
+			w.Done()
+		}
+
 		record := g.FlightRecord()
 		hasStalled := func() bool {
 			return len(record.Running) > 0 && record.Running[0].Start != 0 && record.Time.Sub(record.Running[0].Start) > 10*time.Millisecond
@@ -136,6 +178,40 @@ func TestAccountIgnoresOverlap(t *testing.T) {
 		assert.Greater(t, after.Computing, before.Computing)
 		return w.Wait(ctx)
 	})
+}
+
+// TestAccountIgnoresPolling checks that a process that looks at a channel between its tasks is computing.
+func TestAccountIgnoresPolling(t *testing.T) {
+	requests := map[string][2]allreduce.Request{
+		"collective": {allreduce.BarrierRequest(), allreduce.BarrierRequest()},
+		"message":    {allreduce.RecvRequest(make([]byte, 1), 1), allreduce.SendRequest(make([]byte, 1), 0)},
+	}
+	for name, byRank := range sorted(requests) {
+		t.Run(name, func(t *testing.T) {
+			measured := make(chan struct{})
+			allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
+				if g.Rank() == 1 {
+					<-measured
+					return g.Do(ctx, byRank[1])
+				}
+
+				w, err := g.Start(ctx, byRank[0])
+				if err != nil {
+					return err
+				}
+				var waits []observe.Waits
+				for range 4 {
+					w.Done()
+					waits = append(waits, waitsFor(g, 1))
+					<-time.After(10 * time.Millisecond)
+				}
+				close(measured)
+
+				assert.Equal(t, waits[2], waits[3])
+				return w.Wait(ctx)
+			})
+		})
+	}
 }
 
 // TestAccountSamplesSmallCollectives uses a single rank, whose collectives never stall.

@@ -46,6 +46,9 @@ type queuedCollective struct {
 	// These fields tell the flight recorder whether the collective blocks a caller.
 	sleepers int          // callers that sleep until it completes; a call of Work.Done is never subtracted
 	since    observe.Time // when sleepers last became positive
+
+	watched     bool // Work.Done has been called
+	watchBlocks bool // and counts as a blocked caller in the account
 }
 
 // largeRequest is the buffer size in bytes from which the worker starts at once, and not only after
@@ -278,8 +281,36 @@ func (q *queue) done(w *Work) <-chan struct{} {
 	q.Lock()
 	defer q.Unlock()
 	q.startWorker()
-	w.addSleeper()
+
+	switch c := &w.collective; {
+	case w.op.Complete():
+	case !c.watched:
+		w.addSleeper()
+		c.beginWatch()
+	case c.watchBlocks && c.g.ledger.IsPoll(observe.Now()):
+		c.watchBlocks = false
+		c.g.tracer.Account().Leave(observe.Now())
+	}
 	return w.op.Done()
+}
+
+// beginWatch tells the account that a goroutine may be blocked on the channel of c. The caller holds the
+// queue's lock.
+func (c *queuedCollective) beginWatch() {
+	c.watched = true
+	c.watchBlocks = c.g.ledger.BeginWatch()
+	if c.watchBlocks {
+		c.g.tracer.Account().Enter(observe.Now())
+	}
+}
+
+// endWatch undoes beginWatch. The caller holds the queue's lock.
+func (c *queuedCollective) endWatch() {
+	now := observe.Now()
+	c.g.ledger.EndWatch(now)
+	if c.watchBlocks {
+		c.g.tracer.Account().Leave(now)
+	}
 }
 
 // addSleeper notes that a caller waits for the collective w. The caller holds the queue's lock.
@@ -373,6 +404,9 @@ func (q *queue) remove(w *Work, err error) {
 	if request := w.collective.request; request.persistent == nil && len(q.spare) < maxSpareRequests {
 		*request = Request{}
 		q.spare = append(q.spare, request)
+	}
+	if w.collective.watched {
+		w.collective.endWatch()
 	}
 	w.collective = queuedCollective{}
 	w.op.Finish(err)

@@ -2,15 +2,19 @@ package allreduce
 
 import (
 	"context"
+	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
+	"github.com/ringo-ccl/ringo/observe"
 )
 
 // Work is the handle of a started request. It is safe for concurrent use.
 type Work struct {
 	g  *Group
 	op lifecycle.Operation
+	// watched is set from a call of Done before the completion until the next call of Wait.
+	watched atomic.Bool
 
 	// One of these is used, depending on the request.
 	transfer   *p2p.Transfer // nil for a collective
@@ -92,6 +96,11 @@ func (g *Group) newWork(r *Request) *Work {
 //
 // Wait may run the operation, and others of the group, on the calling goroutine.
 func (w *Work) Wait(ctx context.Context) error {
+	if w.watched.Load() {
+		w.watched.Store(false)
+		w.g.ledger.CollectWatched(observe.Now(), w.op.Complete())
+	}
+
 	var completed bool
 	if w.transfer != nil {
 		completed = w.op.Complete() || w.transfer.Await(ctx)
@@ -110,8 +119,13 @@ func (w *Work) Wait(ctx context.Context) error {
 }
 
 // Done returns a channel that is closed when the operation has completed. Calling it counts as waiting
-// for the purposes of Config.OpTimeout and Config.WarnAfter.
+// for the purposes of Config.OpTimeout and Config.WarnAfter. It also does in [observe.Account], unless the
+// program polls the channel, or its calls of Wait show that it computes meanwhile.
 func (w *Work) Done() <-chan struct{} {
+	if !w.op.Complete() {
+		w.watched.Store(true)
+	}
+
 	if w.transfer != nil {
 		return w.transfer.Done()
 	}

@@ -12,8 +12,13 @@ import (
 // isLong reports whether o needs both sides to take part after it has matched.
 func (e *Engine) isLong(o *op) bool { return o.size > e.eagerLimit && !o.isProbe() }
 
-// enterAccount records that the first caller blocks on t, which is incomplete.
+// enterAccount records that a caller blocks on t, which is incomplete.
 func (t *Transfer) enterAccount() {
+	t.blocked++
+	if t.blocked > 1 {
+		return
+	}
+
 	kind := account.Receive
 	if t.sends {
 		kind = account.Send
@@ -38,14 +43,36 @@ func (t *Transfer) holdsUpProcess() bool {
 	return t.watched
 }
 
-// leaveAccount records that the last caller of t continues.
+// leaveAccount records that a caller of t continues.
 func (t *Transfer) leaveAccount() {
+	t.blocked--
+	if t.blocked > 0 {
+		return
+	}
+
 	now := t.ended
 	if now == 0 {
 		now = observe.Now()
 	}
 	t.call.EndStall(now)
 	t.call.Leave(now)
+}
+
+// beginWatch records that a goroutine may be blocked on the channel of t, which is incomplete.
+func (t *Transfer) beginWatch() {
+	t.watched = true
+	t.watchBlocks = t.e.cfg.Account.Ledger.BeginWatch()
+	if t.watchBlocks {
+		t.enterAccount()
+	}
+}
+
+// endWatch records that t, which is watched, completes.
+func (t *Transfer) endWatch() {
+	t.e.cfg.Account.Ledger.EndWatch(observe.Now())
+	if t.watchBlocks {
+		t.leaveAccount()
+	}
 }
 
 // beginStall begins a stall for the oldest op whose peer has not made the matching call, if there is one.
@@ -70,7 +97,7 @@ func (e *Engine) beginData(o *op) {
 	}
 
 	o.underway = true
-	if t := o.transfer; t != nil && t.callers > 0 {
+	if t := o.transfer; t != nil && t.blocked > 0 {
 		now := observe.Now()
 		t.endStall(o, now)
 		t.beginStall(now)

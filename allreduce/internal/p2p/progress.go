@@ -71,9 +71,7 @@ func (e *Engine) await(ctx context.Context, t *Transfer) bool {
 // enterWait tells the monitor that a caller waits for t, so that errors and status reports name its peer.
 func (e *Engine) enterWait(t *Transfer) {
 	t.callers++
-	if t.callers == 1 {
-		t.enterAccount()
-	}
+	t.enterAccount()
 
 	e.callers++
 	if e.callers == 1 {
@@ -84,9 +82,7 @@ func (e *Engine) enterWait(t *Transfer) {
 
 func (e *Engine) leaveWait(t *Transfer) {
 	t.callers--
-	if t.callers == 0 {
-		t.leaveAccount()
-	}
+	t.leaveAccount()
 
 	e.callers--
 	if e.callers == 0 {

@@ -32,10 +32,12 @@ type Transfer struct {
 	sends    bool // some op is a send
 	blocking bool // the caller cannot go on to other operations
 	callers  int  // in await
-	watched  bool // Done has been called
+	watched  bool // Done has been called before the completion
 
-	call  account.Call // initialized while there are callers
-	ended observe.Time // of the last op, or 0
+	call        account.Call // initialized while blocked is positive
+	blocked     int          // callers, and one more if watchBlocks
+	watchBlocks bool         // the call of Done counts as a caller in the account
+	ended       observe.Time // of the last op, or 0
 
 	status Status
 	err    error
@@ -62,7 +64,15 @@ func (t *Transfer) Await(ctx context.Context) bool {
 func (t *Transfer) Done() <-chan struct{} {
 	t.e.Lock()
 	defer t.e.Unlock()
-	t.watched = true
+
+	switch {
+	case t.op.Complete():
+	case !t.watched:
+		t.beginWatch()
+	case t.watchBlocks && t.e.cfg.Account.Ledger.IsPoll(observe.Now()):
+		t.watchBlocks = false
+		t.leaveAccount()
+	}
 	return t.op.Done()
 }
 
@@ -176,6 +186,9 @@ func (t *Transfer) finish(err error) {
 	if t.grace != nil {
 		t.grace.Stop()
 		t.grace = nil
+	}
+	if t.watched {
+		t.endWatch()
 	}
 	t.e.pending--
 	t.op.Finish(err)

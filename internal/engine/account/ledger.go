@@ -42,6 +42,9 @@ type Ledger struct {
 	// uncharged is the computing time since the latest call of Account, from which estimates may be taken.
 	uncharged time.Duration
 
+	watchEnded observe.Time // the latest time of EndWatch
+	watchScore int          // like the score of a source, for all watches
+
 	total, previous, current period
 }
 
