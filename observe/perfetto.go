@@ -13,12 +13,16 @@ import (
 // ui.perfetto.dev and chrome://tracing open. Each record becomes a process, with tracks for its
 // operations and for each stage. Peers are given by their launch ranks. [Read] cannot read the result.
 func WritePerfetto(w io.Writer, records []*Record) error {
-	Align(records)
+	unaligned := Align(records)
 
 	p := perfettoWriter{w: bufio.NewWriter(w), origin: earliest(records)}
 	p.w.WriteString(`{"displayTimeUnit":"ns","traceEvents":[`)
 	for _, r := range records {
-		p.writeRecord(r)
+		name := r.Group.Process()
+		if slices.Contains(unaligned, r.Group.Host) {
+			name += ", clock not aligned"
+		}
+		p.writeRecord(r, name)
 	}
 	p.w.WriteString("]}\n")
 	return p.w.Flush() // returns the error of any earlier write
@@ -56,10 +60,10 @@ const (
 
 type args = map[string]any
 
-func (p *perfettoWriter) writeRecord(r *Record) {
+func (p *perfettoWriter) writeRecord(r *Record, name string) {
 	g := &r.Group
 	p.process++
-	p.writeName("process_name", g.Process())
+	p.writeName("process_name", name)
 
 	for _, lane := range operationLanes(r) {
 		p.track++

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"path"
 	"slices"
+	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/control/diagnose"
 	"github.com/ringo-ccl/ringo/observe"
@@ -73,7 +74,23 @@ func newDiagnosedSource(name string, report *diagnose.Report) *source {
 	if len(s.Findings) > 0 && s.Findings[0].Cause == diagnose.Straggler {
 		s.selectWaitFor(s.Findings[0].Ranks)
 	}
+	if len(report.Unaligned) > 0 {
+		s.Findings = append(slices.Clip(s.Findings), clockWarning(report))
+	}
 	return s
+}
+
+// clockWarning names the unaligned hosts of report. The page shows it like a finding that blames nobody.
+func clockWarning(report *diagnose.Report) diagnose.Finding {
+	const maxNamed = 8
+	hosts := strings.Join(report.Unaligned[:min(len(report.Unaligned), maxNamed)], ", ")
+	if more := len(report.Unaligned) - maxNamed; more > 0 {
+		hosts += fmt.Sprintf(" and %d more", more)
+	}
+
+	const format = "The times of %s could not be aligned with those of %s: no timed message or synchronizing collective " +
+		"connects them. Unless the clocks are synchronized, their rows are shifted. To align them, add a Barrier."
+	return diagnose.Finding{Text: fmt.Sprintf(format, hosts, report.Records[0].Group.Host)}
 }
 
 // locationOf returns the innermost frame of the program in the first stack that has one, or "".

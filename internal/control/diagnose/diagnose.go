@@ -27,6 +27,8 @@ type Report struct {
 	Samples []Sample `json:"samples,omitempty"`
 	// Records holds the input of the diagnosis, on one clock.
 	Records []*observe.Record `json:"-"`
+	// Unaligned holds the hosts whose records could not be put on the clock of the first record.
+	Unaligned []string `json:"-"`
 }
 
 // Healthy reports whether there are no findings.
@@ -264,7 +266,7 @@ func newReport(groups []*Group) *Report {
 	for _, g := range groups {
 		r.Records = append(r.Records, g.records...)
 	}
-	observe.Align(r.Records)
+	r.Unaligned = observe.Align(r.Records)
 	r.Processes = newProcesses(groups)
 
 	findFaults(groups)
