@@ -28,8 +28,10 @@ E2E       := internal/test/e2e
 ALL     := $(patsubst %,./%/...,$(filter-out $(ETCD),$(MODULES)))
 NO_RACE := ^$(ROOT)/(allreduce/)?internal/(planner|plan/(tuner|schedule|verify|program)|net/wire|test/(archtest|e2e/.*))$$|/(sim/policy|experiment)$$
 
-# Many short tests wait for a timeout or a process, so `make test` runs two packages per CPU.
-CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
+# Many short tests wait for a timeout or a process, so `make test` runs three packages per CPU, and begins
+# with those that take longest.
+CPUS    := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
+SLOWEST := ./allreduce ./cmd/ringo ./allreduce/allreducetest ./transport/... ./cmd/arbench ./ddp ./rendezvous
 
 # `make test` has already run all of go vet, so the tests skip the subset that they would repeat.
 GOTEST := $(GO) test -vet=off -timeout $(TIMEOUT)
@@ -84,7 +86,7 @@ test: ## run gofmt, vet and the short tests; use before every commit
 	  test -z "$$files" || { echo "not formatted; run gofmt -w on:"; echo "$$files"; exit 1; }
 	$(NO_ETCD) $(GO) vet $(ALL)
 	@echo "== short tests only; .ci/run adds lint, long tests, the race detector, etcd, RDMA and CUDA"
-	$(NO_ETCD) $(GOTEST) -short -p $$((2 * $(CPUS))) ./allreduce/... $(ALL)
+	$(NO_ETCD) $(GOTEST) -short -p $$((3 * $(CPUS))) $(SLOWEST) $(ALL)
 
 .PHONY: train
 train: build ## train a language model on 2 local ranks; KILL=1 kills and replaces one

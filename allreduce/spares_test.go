@@ -216,7 +216,7 @@ func TestStoreErrorIsTemporary(t *testing.T) {
 
 	// The operator acts on the first warning.
 	outage := make(chan struct{})
-	c := newCluster(t, 0, allreduce.Config{Logger: closeOnWarning(outage)})
+	c := newCluster(t, 0, allreduce.Config{PeerTimeout: 2 * time.Second, Logger: closeOnWarning(outage)})
 	c.requireOn(func(rank int) (err error) {
 		cfg := c.cfg
 		cfg.Rank = rank
