@@ -360,3 +360,26 @@ func TestStartedCollectiveBlocksOnlyItsWaiter(t *testing.T) {
 		return g.Barrier(ctx)
 	}))
 }
+
+// TestRecordAfterAbort checks what readers need to find the failed collective and the run of a record.
+func TestRecordAfterAbort(t *testing.T) {
+	errs := runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		if err := g.Barrier(ctx); err != nil {
+			return err
+		}
+
+		// The calls are large enough to be timed, and do not match.
+		data := make([]float32, 1<<16+g.Rank())
+		assert.Error(t, allreduce.AllReduce(ctx, g, data, reduce.Sum))
+
+		record := g.FlightRecord()
+		assert.Positive(t, record.Uptime)
+		var failed []bool
+		for _, o := range record.Operations {
+			failed = append(failed, o.Failed)
+		}
+		assert.Equal(t, []bool{false, true}, failed)
+		return nil
+	})
+	requireNoErrors(t, errs)
+}

@@ -147,6 +147,8 @@ type Operation struct {
 	// Withdrawn is set if a receive or probe has ended with allreduce.ErrWithdrawn. It has then neither
 	// failed nor moved any data.
 	Withdrawn bool `json:"withdrawn,omitempty"`
+	// Failed is set if a collective, send, receive or probe has ended with an error.
+	Failed bool `json:"failed,omitempty"`
 	// Control is set for Agree, Shrink and Close, and for the step of Split, Sub or Grow that forms the new
 	// group. These go through the store and are not ordered with the collectives. Their Seq is 0, except that
 	// it counts the agreements for Agree.

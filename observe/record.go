@@ -25,6 +25,8 @@ import (
 type Record struct {
 	Group Group `json:"group"`
 	Time  Time  `json:"time"` // when the record was taken
+	// Uptime is the age of the process at Time, or 0 if it is unknown. It tells the runs of a job apart.
+	Uptime time.Duration `json:"uptime,omitempty"`
 	// Operations holds the latest completed operations.
 	Operations []Operation `json:"operations,omitempty"`
 	Spans      Spans       `json:"spans,omitempty"`
@@ -295,21 +297,22 @@ func Read(r io.Reader) ([]*Record, error) {
 const Extension = ".ringo.json"
 
 // Load reads a file of records, or all files in a directory whose names end in [Extension]. It returns
-// an error if there are no records.
+// an error if there are no records. If only some files are unreadable, it returns the records of the
+// others, together with an error that has a line for each such file.
 func Load(path string) ([]*Record, error) {
-	var all []*Record
-	for _, name := range recordFiles(path) {
-		records, err := readFile(name)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, records...)
-	}
-
-	if len(all) == 0 {
+	files := recordFiles(path)
+	if len(files) == 0 {
 		return nil, fmt.Errorf("%s has no records; want a *%s file or a directory of them", path, Extension)
 	}
-	return all, nil
+
+	var all []*Record
+	var unreadable []error
+	for _, name := range files {
+		records, err := readFile(name)
+		all = append(all, records...)
+		unreadable = append(unreadable, err)
+	}
+	return all, errors.Join(unreadable...)
 }
 
 // recordFiles returns the record files in path if it is a directory, and otherwise path itself.
@@ -338,6 +341,9 @@ func readFile(name string) ([]*Record, error) {
 	records, err := Read(f)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
+	}
+	if len(records) == 0 {
+		return nil, fmt.Errorf("%s has no records", name)
 	}
 	return records, nil
 }

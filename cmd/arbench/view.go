@@ -46,7 +46,10 @@ func viewCommand() *cobra.Command {
 			if len(paths) == 0 && o.Export != "" {
 				return recordExample(ctx, v)
 			}
-			return openAll(v, paths)
+			if err := v.Open(paths...); err != nil {
+				return cli.Usagef("%w", err)
+			}
+			return nil
 		})
 	}
 	o.AddFlags(&cli.Flags{Command: c, Group: "Flags"})
@@ -74,31 +77,6 @@ func recordExample(ctx context.Context, v *view.Viewer) error {
 		Transport:  "tcp",
 	}
 	return v.Run(ctx, request, func(view.Progress) {})
-}
-
-// openAll adds paths to v. The files that ranks write form one trace together.
-func openAll(v *view.Viewer, paths []string) error {
-	var trace []*observe.Record
-	for _, path := range paths {
-		writtenByRank := strings.HasSuffix(path, observe.Extension)
-		if !writtenByRank {
-			if err := v.Open(path); err != nil {
-				return cli.Usagef("%w", err)
-			}
-			continue
-		}
-
-		records, err := observe.Load(path)
-		if err != nil {
-			return cli.Usagef("%w", err)
-		}
-		trace = append(trace, records...)
-	}
-
-	if len(trace) > 0 {
-		v.AddRecords("*"+observe.Extension, trace)
-	}
-	return nil
 }
 
 // runTraced implements view.Runner.Run. It benchmarks a range of sizes up to the requested one.

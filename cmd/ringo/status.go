@@ -31,7 +31,8 @@ On a host of the job, no argument is needed: the command takes the store and the
 token from the environment of one of your ranks. Elsewhere, set the job's
 RINGO_STORE and RINGO_JOB, and RINGO_TOKEN or RINGO_TOKEN_FILE if it has one.
 
-With PATH, it reads a file or directory of flight-recorder dumps or traces.
+With PATH, it reads a file or directory of flight-recorder dumps or traces,
+and reports on the latest run in them.
 
 The exit status is 1 if it finds a fault. docs/TROUBLESHOOTING.md explains them.`
 
@@ -81,15 +82,11 @@ func (o *statusOptions) run(paths []string) error {
 		return cli.Usagef("--watch and --pid apply only to a running job; omit %s", paths[0])
 	}
 
-	var all []*observe.Record
-	for _, path := range paths {
-		records, err := observe.Load(path)
-		if err != nil {
-			return cli.Usagef("%v", err)
-		}
-		all = append(all, records...)
+	report, err := diagnose.Load(paths...)
+	if err != nil {
+		return cli.Usagef("%v", err)
 	}
-	return o.print(diagnose.FromRecords(all))
+	return o.print(report)
 }
 
 // queryJob prints the report of a running job, once or, with --watch, until the job ends.

@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/control/diagnose"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -249,7 +250,7 @@ func (b *jobBuilder) addOperation(t *trace, r *observe.Record, o *observe.Operat
 		Bytes:      o.Bytes,
 		Start:      b.relative(o.Start),
 		End:        b.relative(end),
-		Stuck:      isStuckIn(r, o),
+		Stuck:      diagnose.IsStuckIn(r, o),
 	}
 
 	blockedSince := max(o.Start, o.Awaited)

@@ -204,3 +204,46 @@ func TestSlowJobOpensOnWaitForStraggler(t *testing.T) {
 	assert.Equal(t, 0, first.Typical)
 	assert.Equal(t, process{Rank: 5, Host: "b"}, first.Members[1])
 }
+
+// After the operations have returned the error, a snapshot has no running collective.
+func TestAbortedJobOpensOnFailedCollective(t *testing.T) {
+	records := hungGrid()
+	for _, r := range records {
+		r.Running = nil
+		r.Wait = nil
+	}
+	aborted := records[2]
+	aborted.Abort = &observe.Abort{Rank: 1}
+	aborted.Operations = append(aborted.Operations, observe.Operation{Name: "allreduce", Seq: 2, Bytes: 8, Start: 300, End: 310, Failed: true})
+
+	s := newSource("test", newTraces(records))
+	first := s.Traces[s.First]
+	assert.Equal(t, "b", first.Group.Name)
+	assert.False(t, s.Unselected)
+
+	selected := first.Collectives[first.Typical]
+	assert.EqualValues(t, 2, selected.Seq)
+	assert.True(t, selected.Stuck)
+	assert.True(t, selected.Incomplete)
+}
+
+func TestLabelsAreUnique(t *testing.T) {
+	var records []*observe.Record
+	for i, members := range [][]int{{1, 0}, {2, 3}, {2, 3}} {
+		r := newRecord(fmt.Sprint(i), members, 0, observe.Time(100-i))
+		r.Group.Name = "tensor"
+		records = append(records, r)
+	}
+	records = append(records, newRecord("world", []int{0, 1, 2, 3}, 0, 100))
+
+	var labels []string
+	for _, trace := range newTraces(records) {
+		labels = append(labels, trace.Label)
+	}
+	assert.Equal(t, []string{
+		"tensor, generation 0, ranks 0, 1",
+		"tensor, generation 0, ranks 2, 3 (2 of 2)",
+		"tensor, generation 0, ranks 2, 3 (1 of 2)",
+		"world, generation 0",
+	}, labels)
+}

@@ -15,6 +15,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/control/diagnose"
+	"github.com/ringo-ccl/ringo/observe"
 )
 
 // Limits on request bodies, in bytes.
@@ -64,6 +67,7 @@ func (s *Server) routes() http.Handler {
 	mux.Handle("GET /api/{path...}", handler(s.get))
 	mux.Handle("GET /api/export", handler(s.export))
 	mux.Handle("POST /api/open/{name}", handler(s.open))
+	mux.Handle("POST /api/records/{name}", handler(s.openRecords))
 	mux.Handle("POST /api/run", handler(s.run))
 	mux.Handle("POST /api/snapshot", handler(s.snapshot))
 	return mux
@@ -143,9 +147,49 @@ func (s *Server) export(w http.ResponseWriter, r *http.Request) error {
 func (s *Server) open(w http.ResponseWriter, r *http.Request) error {
 	data, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxUpload))
 	if err != nil {
-		return fmt.Errorf("%w; pass files over %d MiB to arbench view as arguments", err, maxUpload>>20)
+		return uploadError(err)
 	}
 	return s.viewer.addFile(r.PathValue("name"), data)
+}
+
+// openRecords adds the files of several ranks, which are the parts of a form, as one source.
+func (s *Server) openRecords(w http.ResponseWriter, r *http.Request) error {
+	r.Body = http.MaxBytesReader(w, r.Body, maxUpload)
+	parts, err := r.MultipartReader()
+	if err != nil {
+		return err
+	}
+
+	var all []*observe.Record
+	var unreadable []error
+	for {
+		part, err := parts.NextPart()
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		if err != nil {
+			return uploadError(err)
+		}
+
+		records, err := observe.Read(part)
+		if err != nil {
+			unreadable = append(unreadable, fmt.Errorf("%s: %w", part.FileName(), err))
+		} else if len(records) == 0 {
+			unreadable = append(unreadable, fmt.Errorf("%s has no records", part.FileName()))
+		}
+		all = append(all, records...)
+	}
+
+	report, err := diagnose.FromFiles(all, errors.Join(unreadable...))
+	if err != nil {
+		return err
+	}
+	s.viewer.add(newDiagnosedSource(r.PathValue("name"), report))
+	return nil
+}
+
+func uploadError(err error) error {
+	return fmt.Errorf("%w; pass files over %d MiB to arbench view as arguments", err, maxUpload>>20)
 }
 
 func (s *Server) snapshot(_ http.ResponseWriter, r *http.Request) error {

@@ -23,6 +23,7 @@ type source struct {
 
 	// These come from the diagnosis. The maps are by launch rank.
 	Findings  []diagnose.Finding       `json:"findings,omitempty"`
+	Ignored   []string                 `json:"ignored,omitempty"`
 	Shares    map[int]*diagnose.Shares `json:"shares,omitempty"`
 	Locations map[int]string           `json:"locations,omitempty"` // the line of code of a blamed process
 
@@ -45,6 +46,7 @@ func newSource(name string, traces []*trace) *source {
 func newDiagnosedSource(name string, report *diagnose.Report) *source {
 	s := newSource(name, newTraces(report.Records))
 	s.Findings = report.Findings
+	s.Ignored = report.Ignored
 
 	s.Shares = map[int]*diagnose.Shares{}
 	hostOf := map[int]string{}
@@ -111,7 +113,7 @@ func (s *source) selectFirst() {
 	blocked := map[process]bool{}
 	for _, t := range s.Traces {
 		for _, r := range t.records {
-			if isStuck(r) {
+			if diagnose.IsStuck(r) {
 				blocked[processOf(&r.Group)] = true
 			}
 		}

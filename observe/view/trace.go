@@ -2,16 +2,19 @@ package view
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/control/diagnose"
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
 // A trace holds the records of one group, on one clock.
 type trace struct {
 	ID          int           `json:"id"`
+	Label       string        `json:"label"` // unique within its source
 	Group       observe.Group `json:"group"`
 	Members     []process     `json:"members"` // by rank
 	Collectives []*collective `json:"collectives,omitempty"`
@@ -46,7 +49,44 @@ func newTraces(records []*observe.Record) (traces []*trace) {
 		traces = append(traces, t)
 	}
 	setMembers(traces)
+	setLabels(traces)
 	return traces
+}
+
+// setLabels names the traces. Groups with the same name also get their members, and a number if those are
+// the same too.
+func setLabels(traces []*trace) {
+	for _, t := range traces {
+		t.Label = fmt.Sprintf("%s, generation %d", t.Group.Name, t.Group.Generation)
+	}
+
+	for _, alike := range sameLabels(traces) {
+		for _, t := range alike {
+			var launchRanks []int
+			for _, p := range t.Members {
+				launchRanks = append(launchRanks, p.Rank)
+			}
+			slices.Sort(launchRanks)
+			t.Label += ", " + ranklist.Phrase(launchRanks)
+		}
+	}
+
+	for _, alike := range sameLabels(traces) {
+		slices.SortStableFunc(alike, func(a, b *trace) int { return cmp.Compare(firstTime(a.records[0]), firstTime(b.records[0])) })
+		for i, t := range alike {
+			t.Label += fmt.Sprintf(" (%d of %d)", i+1, len(alike))
+		}
+	}
+}
+
+// sameLabels returns the traces whose label is not unique, by label.
+func sameLabels(traces []*trace) map[string][]*trace {
+	byLabel := map[string][]*trace{}
+	for _, t := range traces {
+		byLabel[t.Label] = append(byLabel[t.Label], t)
+	}
+	maps.DeleteFunc(byLabel, func(_ string, alike []*trace) bool { return len(alike) == 1 })
+	return byLabel
 }
 
 // setMembers identifies the members of all traces. One without a record may have one in another group.
@@ -77,15 +117,6 @@ func (t *trace) record(rank int) *observe.Record {
 		return nil
 	}
 	return t.records[i]
-}
-
-// isStuck reports whether the operations that r is blocked in are not expected to complete.
-func isStuck(r *observe.Record) bool {
-	blocking := r.Blocking()
-	if len(blocking) == 0 || blocking[0].Peer == observe.AnyPeer { // a server may wait for its clients forever
-		return false
-	}
-	return r.Abort != nil || r.Blocked() >= diagnose.StuckAfter
 }
 
 // timedOperations returns the operations of r whose start is known. Of the running ones, it returns only the one
@@ -132,11 +163,6 @@ func blockingOperation(r *observe.Record) (o observe.Operation, ok bool) {
 	return o, true
 }
 
-// isStuckIn reports whether r is stuck in o, an element of timedOperations(r).
-func isStuckIn(r *observe.Record, o *observe.Operation) bool {
-	return o.End == 0 && !o.Background && isStuck(r)
-}
-
 func isCollective(o *observe.Operation) bool { return !o.IsP2P() && !o.Control }
 
 // timedCollectives returns the collectives among timedOperations(r).
@@ -159,8 +185,8 @@ func summarize(group []*observe.Record) []*collective {
 			c.end = max(c.end, cmp.Or(o.End, r.Time))
 			c.Duration = c.end - c.start
 			c.Bytes = max(c.Bytes, o.Bytes)
-			c.Incomplete = c.Incomplete || o.End == 0
-			c.Stuck = c.Stuck || isStuckIn(r, &o)
+			c.Incomplete = c.Incomplete || o.End == 0 || o.Failed
+			c.Stuck = c.Stuck || diagnose.IsStuckIn(r, &o)
 			if len(r.Spans) > 0 && r.Spans[0].Seq < o.Seq { // the oldest collective may have lost some
 				c.traced++
 			}

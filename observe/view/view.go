@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/ringo-ccl/ringo/internal/control/diagnose"
@@ -35,16 +36,39 @@ type Viewer struct {
 // maxSources is the number of files, runs and snapshots that a Viewer keeps.
 const maxSources = 32
 
-// Open adds a trace, a flight-recorder dump, a directory of either, or the JSON output of arbench or
-// "arbench vs". The Viewer keeps the latest 32 additions.
-func (v *Viewer) Open(path string) error {
-	if info, err := os.Stat(path); err == nil && info.IsDir() {
-		records, err := observe.Load(path)
-		if err != nil {
+// Open adds traces, flight-recorder dumps, directories of either, and the JSON output of arbench or
+// "arbench vs". The files that ranks write form one trace together. Of those, and of a directory, the page
+// shows the latest run, and lists what is older or unreadable. The Viewer keeps the latest 32 additions.
+func (v *Viewer) Open(paths ...string) error {
+	var ofRanks []string
+	for _, path := range paths {
+		if strings.HasSuffix(path, observe.Extension) {
+			ofRanks = append(ofRanks, path)
+		} else if err := v.openOne(path); err != nil {
 			return err
 		}
-		v.AddRecords(path, records)
+	}
+
+	if len(ofRanks) == 0 {
 		return nil
+	}
+	return v.load("*"+observe.Extension, ofRanks...)
+}
+
+// load adds the records in paths as one source.
+func (v *Viewer) load(name string, paths ...string) error {
+	report, err := diagnose.Load(paths...)
+	if err != nil {
+		return err
+	}
+	v.add(newDiagnosedSource(name, report))
+	return nil
+}
+
+// openOne adds a file or directory that is a source by itself.
+func (v *Viewer) openOne(path string) error {
+	if info, err := os.Stat(path); err == nil && info.IsDir() {
+		return v.load(path, path)
 	}
 
 	data, err := os.ReadFile(path)

@@ -112,7 +112,9 @@ func TestAuthorization(t *testing.T) {
 	defer func() { assert.NoError(t, s.Close()) }()
 
 	// Only the tunnel is allowed.
-	for _, route := range []string{"GET /", "GET /api/state", "GET /api/export", "POST /api/run", "POST /api/open/x", "POST /api/snapshot"} {
+	for _, route := range []string{
+		"GET /", "GET /api/state", "GET /api/export", "POST /api/run", "POST /api/open/x", "POST /api/records/x", "POST /api/snapshot",
+	} {
 		for name, edit := range map[string]func(*http.Request){
 			"tunnel":       func(r *http.Request) { r.Host = "localhost:1" },
 			"no token":     func(r *http.Request) { r.URL.RawQuery = "" },

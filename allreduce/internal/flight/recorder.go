@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	gotrace "runtime/trace"
 	"sync"
+	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
@@ -239,6 +240,8 @@ func (r *Recorder) nextEntry() *entry {
 
 // add records that the operation e has ended with err, and tells the observer.
 func (r *Recorder) add(ctx context.Context, e *entry, err error) {
+	e.Failed = err != nil
+
 	r.mu.Lock()
 	*r.nextEntry() = *e
 	r.mu.Unlock()
@@ -281,6 +284,7 @@ func (r *Recorder) Record(limit int) *observe.Record {
 	record.Account = r.account()
 	r.addHistory(record, completed, limit)
 	record.Time = observe.Now() // last, so that no time in the record is later
+	record.Uptime = time.Since(processStart)
 	return record
 }
 

@@ -25,6 +25,8 @@ type Report struct {
 	Findings []Finding `json:"findings"`
 	// Samples describes the first few processes that the findings blame.
 	Samples []Sample `json:"samples,omitempty"`
+	// Ignored describes the saved records that the report leaves out, in sentences.
+	Ignored []string `json:"ignored,omitempty"`
 	// Records holds the input of the diagnosis, on one clock.
 	Records []*observe.Record `json:"-"`
 	// Unaligned holds the hosts whose records could not be put on the clock of the first record.
@@ -128,10 +130,12 @@ const (
 	Imbalance   Cause = "imbalance" // the processes take turns being late
 )
 
-// FromRecords diagnoses saved records. It aligns their clocks.
+// FromRecords diagnoses the latest run among saved records. It aligns their clocks.
 func FromRecords(records []*observe.Record) *Report {
+	latest, others := splitRuns(observe.ByGroup(records))
+
 	var groups []*Group
-	for _, records := range observe.ByGroup(records) {
+	for _, records := range latest {
 		g := newGroup(records[0].Group.Size, NoDump)
 		for rank := range g.Ranks {
 			g.Ranks[rank].LaunchRank = records[0].Group.LaunchRankOf(rank)
@@ -141,7 +145,12 @@ func FromRecords(records []*observe.Record) *Report {
 		}
 		groups = append(groups, g)
 	}
-	return newReport(groups)
+
+	r := newReport(groups)
+	if len(others) > 0 {
+		r.Ignored = []string{describeOtherRuns(others)}
+	}
+	return r
 }
 
 // Query diagnoses the running job that uses store. Ranks have timeout to respond.

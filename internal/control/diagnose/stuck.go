@@ -18,6 +18,36 @@ import (
 // StuckAfter is how long a rank must have been blocked to count as stuck.
 const StuckAfter = 2 * time.Second
 
+// hasWaitedLong reports whether the callers of r have been blocked for StuckAfter.
+func hasWaitedLong(r *observe.Record) bool { return len(r.Blocking()) > 0 && r.Blocked() >= StuckAfter }
+
+// IsStuck reports whether r is blocked in operations that are not expected to complete, or was until an abort.
+func IsStuck(r *observe.Record) bool {
+	return isStillStuck(r) || slices.ContainsFunc(r.Operations, func(o observe.Operation) bool { return wasAborted(r, &o) })
+}
+
+// IsStuckIn is like [IsStuck] for one operation of r.
+func IsStuckIn(r *observe.Record, o *observe.Operation) bool {
+	if o.End != 0 {
+		return wasAborted(r, o)
+	}
+	return !o.Background && isStillStuck(r)
+}
+
+func isStillStuck(r *observe.Record) bool {
+	blocking := r.Blocking()
+	if len(blocking) == 0 || blocking[0].Peer == observe.AnyPeer { // a server may wait for its clients forever
+		return false
+	}
+	return r.Abort != nil || hasWaitedLong(r)
+}
+
+// wasAborted reports whether o is a collective that the abort of r has ended. A dump shows it as running, and a
+// later record as failed. Messages do not count, because an abort also ends those that nobody waits for.
+func wasAborted(r *observe.Record, o *observe.Operation) bool {
+	return r.Abort != nil && o.Failed && !o.IsP2P()
+}
+
 // A process identifies a participant across its groups. Ranks that are goroutines share a PID.
 type process struct {
 	host            string
@@ -234,7 +264,7 @@ type wait struct {
 
 // newWait returns nil unless r is stuck.
 func newWait(r *Rank) *wait {
-	if r.record == nil || len(r.record.Blocking()) == 0 || r.record.Blocked() < StuckAfter {
+	if r.record == nil || !hasWaitedLong(r.record) {
 		return nil
 	}
 

@@ -248,6 +248,10 @@ func (r *Report) writeNotes(b *strings.Builder) {
 	if len(starved) > 0 {
 		writeWrapped(b, "", "  ", "Note: the CPUs of "+nameAll(starved)+" are overloaded, which can hide stragglers and slow links.")
 	}
+
+	for _, text := range r.Ignored {
+		writeWrapped(b, "", "  ", text)
+	}
 }
 
 // writeWaiting writes a line that lists either the spares or the other waiting processes, if there are any.

@@ -134,11 +134,11 @@ var allowedImports = map[string][]string{
 
 	"observe/otel":       {"observe"},
 	"observe/prometheus": {"observe"},
-	"observe/view": {"internal/report/busbw",
+	"observe/view": {"internal/report/busbw", "internal/control/ranklist",
 		"observe", "rendezvous", "internal/control/diagnose", "internal/plan/schedule", "internal/plan/verify"},
 	"internal/test/e2e/soak": {},
 	"internal/control/diagnose": {"internal/report/quantile", "observe", "rendezvous", "internal/control/membership",
-		"internal/control/ranklist"},
+		"internal/control/ranklist", "internal/report/plural"},
 
 	// Benchmarks and commands.
 	"bench": {"internal/report/busbw",

@@ -16,6 +16,7 @@ export interface Source {
   first: number;
   unselected?: boolean;
   findings?: Finding[];
+  ignored?: string[];
   shares?: Record<number, Shares>;
   locations?: Record<number, string>;
 }
@@ -27,6 +28,7 @@ export type Group = { name: string; generation: number; size: number; transport?
 export type Process = { rank: number; host?: string };
 export type Trace = {
   id: number;
+  label: string;
   group: Group;
   members: Process[];
   collectives?: Collective[];
@@ -94,16 +96,49 @@ export const exported = embedded !== null;
 /** Returns the address of a resource, with the page's access token. */
 export const url = (path: string) => `/api/${path}${location.search}`;
 
+/** The error of a request that does not reach the server. The page shows it once, above all tabs. */
+export const unreachable =
+  "The viewer is not responding. Charts that were loaded remain available. " +
+  "For others, start it again and open the new address.";
+
+/** The listener learns after each request whether it has reached the server. */
+export const connection = { listener: (_reached: boolean) => {} };
+
 async function request(path: string, init?: RequestInit): Promise<Response> {
-  const response = await fetch(url(path), init).catch(() => {
-    throw new Error("The viewer is not responding. Start it again and open the new address.");
+  const response = await fetch(url(path), init).catch((e: Error) => {
+    if (init?.signal?.aborted) throw e;
+    connection.listener(false);
+    throw new Error(unreachable);
   });
+  connection.listener(true);
   if (!response.ok) throw new Error(await response.text());
   return response;
 }
 
+/** The resources that were loaded, the most recently used last. They outlive a job that serves the page. */
+const cache = new Map<string, ArrayBuffer>();
+const maxCachedBytes = 256 << 20;
+
+function remember(path: string, data: ArrayBuffer) {
+  cache.delete(path);
+  cache.set(path, data);
+
+  let total = [...cache.values()].reduce((sum, cached) => sum + cached.byteLength, 0);
+  for (const [oldest, cached] of cache) {
+    if (total <= maxCachedBytes) break;
+    cache.delete(oldest);
+    total -= cached.byteLength;
+  }
+}
+
+async function loadFromServer(path: string, signal?: AbortSignal): Promise<ArrayBuffer> {
+  const data = cache.get(path) ?? (await (await request(path, { signal })).arrayBuffer());
+  if (path !== "state") remember(path, data); // no other resource changes
+  return data;
+}
+
 export async function load(path: string, signal?: AbortSignal): Promise<ArrayBuffer> {
-  if (!embedded) return (await request(path, { signal })).arrayBuffer();
+  if (!embedded) return loadFromServer(path, signal);
   if (!embedded[path])
     throw new Error("This exported file does not include that. Use arbench view to see it.");
   const text = atob(embedded[path]);
@@ -132,10 +167,14 @@ export async function run(r: RunRequest, signal: AbortSignal, onProgress: (p: Pr
   }
 }
 
-/** Opens files. Those written by ranks are concatenated into one trace. */
+/** Opens files. Those written by ranks form one trace. */
 export async function openFiles(files: File[]) {
   const ofRanks = files.filter((f) => f.name.endsWith(".ringo.json"));
-  const uploads = files.filter((f) => !ofRanks.includes(f));
-  if (ofRanks.length > 0) uploads.push(new File(ofRanks, ofRanks[0].name));
-  for (const file of uploads) await post(`open/${encodeURIComponent(file.name)}`, file);
+  for (const file of files.filter((f) => !ofRanks.includes(f)))
+    await post(`open/${encodeURIComponent(file.name)}`, file);
+  if (ofRanks.length === 0) return;
+
+  const form = new FormData();
+  for (const file of ofRanks) form.append("file", file);
+  await post(`records/${encodeURIComponent(ofRanks[0].name)}`, form);
 }

@@ -1,6 +1,6 @@
 import { render } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import { exported, openFiles, post, url, type State } from "./api";
+import { connection, exported, openFiles, post, unreachable, url, type State } from "./api";
 import { ClusterView } from "./cluster";
 import { Alert, Pending } from "./controls";
 import { useKeys } from "./hooks";
@@ -91,6 +91,8 @@ function App() {
   const { tabs, tab } = useTab(session.state);
   const [status, setStatus] = useState<{ busy?: boolean; error?: string }>({});
   const fail = (e: Error) => setStatus({ error: e.message });
+  const [reached, setReached] = useState(true);
+  connection.listener = setReached;
 
   /** Waits for a request that adds data, and shows that data. */
   async function show(request: Promise<unknown>) {
@@ -139,6 +141,7 @@ function App() {
         </span>
       </header>
       <main class="stack">
+        {!reached && <p role="alert">{unreachable}</p>}
         <Alert text={status.error} />
         {status.busy && <Pending />}
         {tab && <Views tab={tab} session={session} />}

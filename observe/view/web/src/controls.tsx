@@ -1,5 +1,5 @@
 import type { ComponentChildren } from "preact";
-import type { Algorithms, PlanKey } from "./api";
+import { unreachable, type Algorithms, type PlanKey } from "./api";
 
 export function Select<T>(props: {
   label: string;
@@ -78,17 +78,20 @@ export function Card(props: { title: string; note?: string; children: ComponentC
   );
 }
 
-export const Alert = ({ text }: { text?: string }) => (text ? <p role="alert">{text}</p> : null);
+/** Shows an error, except the one that App shows for the whole page. */
+export const Alert = ({ text }: { text?: string }) =>
+  text && text !== unreachable ? <p role="alert">{text}</p> : null;
 
 /** Stands in for a resource that is loading or has failed. */
-export const Pending = ({ error }: { error?: string }) =>
-  error ? (
-    <Alert text={error} />
-  ) : (
+export function Pending({ error }: { error?: string }) {
+  if (error === unreachable) return <p class="empty">This part was not loaded.</p>;
+  if (error) return <Alert text={error} />;
+  return (
     <p class="empty" aria-busy="true">
       Loading…
     </p>
   );
+}
 
 export const Swatch = ({ color, label }: { color: string; label: string }) => (
   <span class="swatch">

@@ -14,6 +14,9 @@ export function Findings({ source }: { source: Source }) {
   const locationsOf = (f: Finding) => (f.ranks ?? []).filter((rank) => source.locations?.[rank]);
   return (
     <>
+      {source.ignored?.map((text) => (
+        <div class="finding">{text}</div>
+      ))}
       {source.findings?.map((f) => (
         <div class="finding">
           {f.text}

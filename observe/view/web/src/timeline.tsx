@@ -64,7 +64,7 @@ export function OperationFields({ session }: { session: Session }) {
         label="Group"
         value={trace}
         options={source.traces!}
-        format={(t) => `${t.group.name}, generation ${t.group.generation}`}
+        format={(t) => t.label}
         onChange={(t) => session.select({ source, trace: t, index: t.typical })}
       />
       {collectives.length > 0 && (

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { createHash } from "node:crypto";
-import { readdirSync, rmSync } from "node:fs";
+import { readdirSync, rmSync, truncateSync } from "node:fs";
 import { after, afterEach, test } from "node:test";
 import { choose, openBrowser, out, serve, startJob } from "./harness.js";
 
@@ -196,6 +196,24 @@ test("opens results and traces", async () => {
   await see("Sensitivity");
 });
 
+test("shows the latest run in a directory, without its truncated file", async () => {
+  const env = { RINGO_TRACE_DIR: `${out}/reused`, RINGO_JOB: "fixed" };
+  const files = () => readdirSync(env.RINGO_TRACE_DIR).map((name) => `${env.RINGO_TRACE_DIR}/${name}`);
+  rmSync(env.RINGO_TRACE_DIR, { recursive: true, force: true });
+  arbench("-np 2 -t shm -b 1M -e 1M -n 3 --repeats 0", env);
+  const earlier = files();
+  arbench("-np 3 -t shm -b 1M -e 1M -n 3 --repeats 0", env);
+  truncateSync(
+    files().find((file) => !earlier.includes(file)),
+    100,
+  );
+
+  await upload(files());
+  await see("2 of 3 ranks, shm");
+  await see("Ignored 2 records of earlier runs");
+  await see(/Ignored an unreadable file.*rank0.ringo.json/);
+});
+
 test("reports a malformed file", async () => {
   const logged = page.waitForEvent("console");
   await upload({ name: "bad.json", mimeType: "application/json", buffer: Buffer.from('{"group":') });
@@ -258,6 +276,7 @@ async function openJob(t, scenario, finding, isReady = () => true) {
     await page.waitForTimeout(500);
   }
   assert.deepEqual(await tabs(), ["timeline", "step"]);
+  return job;
 }
 
 const countMatches = (texts, pattern) => texts.filter((text) => pattern.test(text)).length;
@@ -287,4 +306,26 @@ test("a hung job opens on the stuck operation", async (t) => {
   assert.equal(countMatches(await captions(stages), /^has not called it$/), 1);
   await see(/^main\.readDataset \(main\.go:\d+\)$/);
   await screenshots("hang");
+});
+
+test("the charts outlive the job", async (t) => {
+  const job = await openJob(t, "straggler", /^straggler: rank 2/);
+  await see("Sensitivity");
+  const before = await picture();
+  await job.stop();
+
+  await openTab("step");
+  await see("This part was not loaded.");
+  await settle();
+  assert.equal(await page.getByRole("alert").count(), 1);
+
+  await openTab("timeline");
+  await see("Sensitivity");
+  assert.equal(await picture(), before);
+  await click("Snapshot");
+  await settle();
+  assert.equal(await page.getByRole("alert").count(), 1);
+
+  const isUnexpected = (problem) => !problem.includes("ERR_CONNECTION_REFUSED");
+  assert.deepEqual(problems.splice(0).filter(isUnexpected), []);
 });
