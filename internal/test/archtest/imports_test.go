@@ -300,7 +300,7 @@ var allowedTestImports = map[string][]string{
 	"internal/test/e2e/cluster": {"internal/report/cause", "transport", "observe",
 		"allreduce", "cuda", "mem", "reduce"},
 	"internal/test/e2e/combination": {"allreduce", "mem", "reduce", "transport", "transport/shm", "transport/tcp", "internal/sys/sleep",
-		"cuda", "internal/report/cause"},
+		"cuda", "internal/report/cause", "observe", "rendezvous", "internal/control/diagnose"},
 }
 
 // testSupport lists the packages that any test may import.

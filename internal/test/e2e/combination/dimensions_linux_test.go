@@ -143,6 +143,11 @@ var dimensions = table{
 			s.lateIsUnreachable = true
 		}, excludes: "layout=one-host,layout=two-ranks,pending=past-timeout", needs: emulatedHosts},
 	}},
+	{name: "status", values: []value{
+		{name: "none"},
+		// A rank that polls counts as computing, so the waits would end there.
+		{name: "queried", set: func(s *scenario) { s.queriesStatus = true }, excludes: "late=none,pending=past-timeout,operation=tryprobe"},
+	}},
 	{name: "meanwhile", values: []value{
 		{name: "nothing"},
 		{name: "local-calls", set: func(s *scenario) { s.meanwhile = (*rank).makeLocalCalls }},
@@ -214,6 +219,7 @@ type scenario struct {
 
 	root, late, victim position
 	lateIsUnreachable  bool // in the last round, the late rank's host receives nothing until that rank starts
+	queriesStatus      bool // in the first round, the late rank inspects the job before it starts
 
 	meanwhile      step // if not nil, runs on another goroutine during the operation
 	resolvePending step // if not nil, a receive is pending during the operation, and this step follows

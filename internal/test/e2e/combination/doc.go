@@ -7,14 +7,18 @@
 //	join, and form the group          dimensions layout, transport, cluster, fabric, gpudirect,
 //	                                  security, binding and group
 //	start a receive                   pending
-//	run and verify the operation,     operation, size, root, memory, mode, late and meanwhile
-//	twice on the same buffers
+//	run and verify the operation,     operation, size, root, memory, mode, late, status
+//	twice on the same buffers         and meanwhile
 //	end the job, and check errors     ending and victim
 //	check for leaks
 //
 // A job fails if a result differs from the serial reference, an error is wrong or missing, a rank hangs,
 // logs a warning or leaks, or the algorithms or the bits of a sum differ from those of its baseline. The
 // baseline is the same job with the first value of each dimension that must not affect them.
+//
+// After each step, a rank checks its time account: the parts add up to its lifetime, none decreases, not even
+// in a new group, and it has waited only for members of its groups. With status=queried, the late rank also
+// inspects the job as "ringo status" does, and must see that the blocked ranks are waiting for it.
 //
 // The dimensions cluster, fabric and gpudirect give the hosts the GPUs, the NICs and the faults of package
 // emulator. Each of their values lists the warnings that it may cause.

@@ -58,6 +58,7 @@ type point string
 
 const (
 	joined    point = "joined"
+	queried   point = "queried"   // the late rank has the status of the job
 	blocked   point = "blocked"   // the late rank is unreachable
 	withdrawn point = "withdrawn" // the pending receive can no longer match
 	verified  point = "verified"  // only the ending remains
@@ -87,6 +88,7 @@ type rank struct {
 	round   int
 	result  result
 	pending *pendingReceive // nil if there is none
+	auditor auditor
 
 	gpu      gpu
 	releases []func() error // free the buffers after Close
@@ -185,6 +187,14 @@ func (r *rank) join(ctx context.Context) error {
 	}
 	r.reach(joined)
 
+	r.auditor.allowPeers(r.world)
+	if r.hasSpare {
+		r.auditor.peers = append(r.auditor.peers, len(r.hosts))
+	}
+	if err := r.auditor.check(r.world); err != nil {
+		return err
+	}
+
 	r.g = r.world
 	if r.derive != nil {
 		r.g, err = r.derive(r, ctx)
@@ -198,10 +208,15 @@ func (r *rank) joinAsSpare(ctx context.Context, config allreduce.Config) error {
 
 	var err error
 	r.g, err = r.worker.Join(ctx, config)
-	if err == nil && r.g.Rank() != extraRank {
+	if err != nil {
+		return err
+	}
+	if r.g.Rank() != extraRank {
 		return fmt.Errorf("the spare has rank %d, want %d", r.g.Rank(), extraRank)
 	}
-	return err
+
+	r.auditor.allowPeers(r.g)
+	return nil
 }
 
 // split returns a subgroup in the reverse order of the world.
@@ -245,6 +260,11 @@ func (r *rank) crash() {
 // run does the work of a member of r.g, up to and including Close.
 func (r *rank) run(ctx context.Context) error {
 	r.result.Rank = r.g.Rank()
+	if err := r.auditor.check(r.g); err != nil {
+		return err
+	}
+	r.auditor.allowPeers(r.g)
+
 	if err := r.recordAlgorithms(); err != nil {
 		return err
 	}
@@ -272,7 +292,8 @@ func (r *rank) run(ctx context.Context) error {
 	}
 	r.tell(message{Reached: verified, Result: &r.result})
 
-	if err := r.ending(r, ctx); err != nil {
+	r.auditor.allowPeers(r.g, r.world)
+	if err := errors.Join(r.ending(r, ctx), r.auditor.check(r.g)); err != nil {
 		return fmt.Errorf("rank %d, ending: %w", r.g.Rank(), err)
 	}
 	return nil
@@ -299,7 +320,14 @@ func (r *rank) runRound(ctx context.Context) error {
 	if lastRound && r.lateIsUnreachable {
 		r.blockLateRank()
 	}
-	if r.is(r.late) {
+	queries := r.queriesStatus && r.round == 0
+	if queries && r.is(r.late) {
+		r.awaitOthers(waiting, 0)
+		if err := r.queryStatus(ctx); err != nil {
+			return fmt.Errorf("status: %w", err)
+		}
+		r.reach(queried)
+	} else if r.is(r.late) {
 		delay := shortDelay
 		if lastRound {
 			delay = longDelay
@@ -326,13 +354,17 @@ func (r *rank) runRound(ctx context.Context) error {
 	r.result.Left[r.round] = monotonicTime()
 	beforeWaiting() // in case no call needed a peer
 	background.Wait()
+	if queries && !r.is(r.late) && err == nil { // a rank that needed no peer must not leave the job yet
+		r.reach(queried)
+		r.awaitOthers(queried, 0)
+	}
 
 	if r.traits.has(sums) {
 		for _, b := range r.script.outputs {
 			r.result.Checksum = crc32.Update(r.result.Checksum, crc32.IEEETable, mem.Of(b.values).Bytes())
 		}
 	}
-	return errors.Join(err, backgroundErr)
+	return errors.Join(err, backgroundErr, r.auditor.check(r.g))
 }
 
 // blockLateRank returns when all ranks have completed the previous round and the late one is unreachable.
