@@ -106,7 +106,7 @@ func (l *connectivity) noTransportError(members []member, rejections []string) e
 
 	// The transports that did not open on rank 0 were never candidates.
 	for _, f := range members[0].Unavailable {
-		rejections = append(rejections, fmt.Sprintf("%s: unavailable on rank 0: %s", f.Transport, f.Cause))
+		rejections = append(rejections, fmt.Sprintf("%s: unavailable on rank %d: %s", f.Transport, members[0].LaunchRank, f.Cause))
 	}
 	if l.memory != "" {
 		rejections = append(rejections, fmt.Sprintf("%s: ranks are on %d hosts", l.memory, len(l.hosts)))

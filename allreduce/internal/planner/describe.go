@@ -51,7 +51,7 @@ func (p *Planner) Describe(o *observe.Operation, f *wire.Fingerprint) {
 	defer p.mu.Unlock()
 
 	for key, t := range p.templates {
-		if t.fingerprint.Collective != f.Collective || t.fingerprint.Plan != f.Plan {
+		if t.fingerprint.Collective != f.Collective || t.fingerprint.Caller != f.Caller || t.fingerprint.Plan != f.Plan {
 			continue
 		}
 
