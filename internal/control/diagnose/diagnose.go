@@ -83,6 +83,9 @@ func (r *Rank) identify(host string, pid, launchRank int) {
 	r.LaunchRank = launchRank
 }
 
+// waitsForPeer reports whether r.WaitingFor is another rank. Its own rank stands for the GPU.
+func (r *Rank) waitsForPeer() bool { return r.WaitingFor != nil && *r.WaitingFor != r.Rank }
+
 // State summarizes what a rank is doing.
 type State string
 
@@ -278,8 +281,10 @@ func newReport(groups []*Group) *Report {
 	r.Unaligned = observe.Align(r.Records)
 	r.Processes = newProcesses(groups)
 
-	findFaults(groups)
+	stalls := findFaults(groups)
 	r.collectFindings()
+	stalls.setBlockers(r.Processes, r.blamed())
+
 	for _, g := range groups {
 		g.findSharedCPUs()
 		g.findSlowLinks()
@@ -293,6 +298,14 @@ func newReport(groups []*Group) *Report {
 
 	r.selectSamples()
 	return r
+}
+
+// blamed returns the launch ranks that the findings name, at most maxListed of each.
+func (r *Report) blamed() (launchRanks []int) {
+	for _, f := range r.Findings {
+		launchRanks = append(launchRanks, f.Ranks[:min(len(f.Ranks), maxListed)]...)
+	}
+	return launchRanks
 }
 
 // collectFindings adds the findings of the groups to r, unless it has one with the same cause and ranks.

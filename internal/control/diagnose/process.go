@@ -21,6 +21,7 @@ type Process struct {
 	Current *Rank `json:"-"`
 
 	ranks         []*Rank // in all groups
+	blocker       *Rank   // the rank at fault if this process is stuck because of another, or nil
 	total, recent observe.Totals
 }
 

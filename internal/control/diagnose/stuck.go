@@ -77,8 +77,8 @@ func (s processSet) addNew(g *Group, ranks []int) (added []int) {
 	return added
 }
 
-// findFaults reports everything that keeps the job from making progress.
-func findFaults(groups []*Group) {
+// findFaults reports everything that keeps the job from making progress. It returns the search of the waits.
+func findFaults(groups []*Group) *stallSearch {
 	for _, g := range groups {
 		g.findMismatch()
 	}
@@ -92,6 +92,7 @@ func findFaults(groups []*Group) {
 		g.findPartition()
 	}
 	s.run(groups)
+	return s
 }
 
 // findMismatch reports the first collective whose calls differ, and blames the minority.
@@ -340,6 +341,7 @@ type stallSearch struct {
 	byProcess map[process]*wait // any one of its waits for particular ranks
 	reported  processSet
 	ends      map[*wait]*wait // the results of follow
+	origins   map[*wait]*Rank // the results of origin
 }
 
 func newStallSearch(groups []*Group) *stallSearch {
@@ -348,6 +350,7 @@ func newStallSearch(groups []*Group) *stallSearch {
 		byProcess: map[process]*wait{},
 		reported:  processSet{},
 		ends:      map[*wait]*wait{},
+		origins:   map[*wait]*Rank{},
 	}
 	for _, g := range groups {
 		for i := range g.Ranks {
@@ -445,6 +448,51 @@ func (s *stallSearch) follow(w *wait, path []*wait) (end *wait) {
 	return s.follow(s.waitOf(&w.group.Ranks[w.missing[0]]), append(path, w))
 }
 
+// origin returns the rank at which the dependencies of w end, or nil if they form a cycle. Unlike follow, it
+// goes on where no call is known to be missing, and so also finds a rank that is frozen or busy within its call.
+func (s *stallSearch) origin(w *wait) (origin *Rank) {
+	if known, ok := s.origins[w]; ok {
+		return known
+	}
+	s.origins[w] = nil // for a cycle that returns to w
+	defer func() { s.origins[w] = origin }()
+
+	if causes := s.causesOf(w); len(causes) > 0 {
+		return &w.group.Ranks[causes[0]]
+	}
+
+	var peer *Rank
+	switch {
+	case len(w.missing) > 0:
+		peer = &w.group.Ranks[w.missing[0]]
+	case w.waitsForPeer():
+		peer = &w.group.Ranks[*w.WaitingFor]
+	default:
+		return w.Rank
+	}
+
+	if next := s.waitOf(peer); next != nil {
+		return s.origin(next)
+	}
+	return peer
+}
+
+// setBlockers sets Process.blocker of the stuck processes whose waits end at one of the blamed launch ranks. Any
+// other end is a matter of chance, as in the middle of a long transfer.
+func (s *stallSearch) setBlockers(processes []*Process, blamed []int) {
+	for _, p := range processes {
+		w := s.waitOf(p.Current)
+		if w == nil || w.acceptsAnySource() {
+			continue
+		}
+
+		origin := s.origin(w)
+		if origin != nil && origin.LaunchRank != p.LaunchRank && slices.Contains(blamed, origin.LaunchRank) {
+			p.blocker = origin
+		}
+	}
+}
+
 // causesOf returns the missing ranks of w that are not waiting for another rank in turn.
 func (s *stallSearch) causesOf(w *wait) (causes []int) {
 	for _, rank := range w.missing {
@@ -524,8 +572,7 @@ func (s *stallSearch) reportUnexplained(g *Group, stuck []int) {
 	}
 
 	local := g.where(func(r *Rank) bool {
-		waitsForPeer := r.WaitingFor != nil && *r.WaitingFor != r.Rank // its own rank stands for the GPU
-		return s.waits[r] != nil && !waitsForPeer && !s.waits[r].acceptsAnySource()
+		return s.waits[r] != nil && !r.waitsForPeer() && !s.waits[r].acceptsAnySource()
 	})
 	reason := "the transfer is very large or the network is losing packets"
 	switch {

@@ -83,10 +83,7 @@ const maxSeparateRows = 16
 
 func (r *Report) rows() []*row {
 	separate := len(r.Processes) <= maxSeparateRows
-	var blamed []int
-	for _, f := range r.Findings {
-		blamed = append(blamed, f.Ranks[:min(len(f.Ranks), maxListed)]...)
-	}
+	blamed := r.blamed()
 
 	var rows []*row
 	byKey := map[rowKey]*row{}
@@ -95,7 +92,7 @@ func (r *Report) rows() []*row {
 		if separate || slices.Contains(blamed, p.LaunchRank) {
 			key.launchRank = p.LaunchRank
 			key.activity = p.Current.activity()
-		} else if !r.hasStraggler() { // each process waits for its neighbor
+		} else if p.blocker == nil && !r.hasStraggler() { // each process waits for its neighbor
 			key.waitingFor = "-"
 		}
 		if p.Time != nil {
@@ -116,8 +113,12 @@ func (r *Report) hasStraggler() bool {
 	return slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Cause == Straggler })
 }
 
-// cause returns the launch rank that p mostly waits for, or "-".
+// cause returns the launch rank that p is stuck on, else the one that it mostly waits for, else "-".
 func (p *Process) cause() string {
+	if p.blocker != nil {
+		return strconv.Itoa(p.blocker.LaunchRank)
+	}
+
 	const negligible = 0.005 // shown as 0%
 	if p.Time == nil || p.Time.WaitingFor == nil || p.Time.Waiting < negligible {
 		return "-"
@@ -141,8 +142,8 @@ func (r *Rank) activity() string {
 	if r.Seconds > 0 {
 		text += ", " + formatDuration(time.Duration(r.Seconds*float64(time.Second)))
 	}
-	if peer := r.WaitingFor; peer != nil && *peer != r.Rank {
-		text += fmt.Sprint(", needs rank ", r.group.Ranks[*peer].LaunchRank)
+	if r.waitsForPeer() {
+		text += fmt.Sprint(", needs rank ", r.group.Ranks[*r.WaitingFor].LaunchRank)
 	}
 	return text
 }

@@ -1,6 +1,7 @@
 package diagnose_test
 
 import (
+	"regexp"
 	"slices"
 	"testing"
 
@@ -61,6 +62,44 @@ RANK  HOST   COMPUTE  TRANSFER  WAIT  FOR  NOW
 Diagnosis:
 - group "tensor" was aborted: timed out
 `, diagnose.FromRecords(records).String())
+}
+
+// The column FOR of a hung job names the process at fault, and not the neighbor that a process waits for.
+func TestWaitsOfHungJobAreFollowed(t *testing.T) {
+	// In a chain, each rank waits for the next, and the last has not made the call.
+	chain := func(size int) group {
+		g := world(size)
+		for rank := range size - 1 {
+			g.inBarrier(rank, rank+1)
+		}
+		return g
+	}
+	flowing := func(r *observe.Record) { r.Spans = []observe.Span{{Start: now - ms, End: now}} }
+
+	row := regexp.MustCompile(`(?m)^(\d\S*) .*?(?: +(?:-|\d+%)){3}  (-|\d+) +[a-z]`)
+	for name, test := range map[string]struct {
+		records group
+		want    []string // the columns RANK and FOR
+	}{
+		"missing call":   {chain(3), []string{"0 2", "1 2", "2 -"}},
+		"no record":      {chain(3).without(2), []string{"0 2", "1 2", "2 -"}},
+		"local work":     {chain(3).inBarrier(2, noPeer), []string{"0 2", "1 2", "2 -"}},
+		"long transfer":  {chain(3).inBarrier(2, noPeer).with(flowing), []string{"0 -", "1 -", "2 -"}},
+		"large job":      {chain(40), []string{"0-38 39", "39 -"}},
+		"other accounts": {chain(3).waits(0, stalls(1, 50)), []string{"0 2", "1 2", "2 -"}},
+		"across groups": {
+			slices.Concat(newGroup("a", 0, 1).inBarrier(0, 1), newGroup("b", 2, 1).in(observe.Recv, 1, 0)),
+			[]string{"0 2", "1 2", "2 -"},
+		},
+		"deadlock": {world(2).in(observe.Recv, 0, 1).in(observe.Recv, 1, 0), []string{"0 -", "1 -"}},
+	} {
+		text := diagnose.FromRecords(test.records).String()
+		var got []string
+		for _, cells := range row.FindAllStringSubmatch(text, -1) {
+			got = append(got, cells[1]+" "+cells[2])
+		}
+		assert.Equal(t, test.want, got, "%s:\n%s", name, text)
+	}
 }
 
 func TestDurations(t *testing.T) {
