@@ -142,7 +142,7 @@ type Config struct {
 	ledger       *account.Ledger   // shared by all groups that derive from one Join
 	launch       rendezvous.Launch // the launcher's settings, overridden by the fields above
 	location     string            // of this process in the cluster, or ""
-	family       *flight.Family    // set by Join
+	dumpNames    *flight.DumpNames // set by Join
 	notifier     *notifier         // set by Join
 	algorithms   tuner.Selection   // parsed Tuning.Algorithm
 	private      bool              // the group is independent of the job in the environment

@@ -55,7 +55,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 		return nil, fmt.Errorf("join as rank %d of %d: %w", c.Rank, c.WorldSize, ctxerr.Wrap(ctx, err))
 	}
 
-	c.family = &flight.Family{Name: c.Name}
+	c.dumpNames = &flight.DumpNames{Root: c.Name}
 	c.ledger = account.New(observe.Now())
 	g := newGroup(&c, mesh)
 	g.logJoin()

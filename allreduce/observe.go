@@ -37,7 +37,7 @@ func (g *Group) startRecorder() {
 
 	g.recorder.Start(flight.Config{
 		Group:      g.describe(),
-		Family:     g.cfg.family,
+		DumpNames:  g.cfg.dumpNames,
 		Generation: g.mesh.Generation,
 		Health:     g.health,
 		Tracer:     g.tracer,

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 	"unicode"
 
@@ -77,7 +78,7 @@ func (r *Recorder) aborted(cause error) {
 		runWithin(dumpTimeout, r.dump)
 	}
 	if r.cfg.TraceDir != "" {
-		runWithin(traceTimeout, r.cfg.Family.writeTraces)
+		runWithin(traceTimeout, r.saveAllTraces)
 	}
 }
 
@@ -95,23 +96,28 @@ func runWithin(timeout time.Duration, f func()) {
 	}
 }
 
-// nextDumpName keeps the number of files bounded in a job that goes on forming groups: all generations of
-// the root group share one, and the subgroups rotate through maxSubgroupDumps.
-func (r *Recorder) nextDumpName() string {
-	if !r.group.Subgroup {
-		return fmt.Sprintf("%s-rank%d", r.group.Name, r.group.LaunchRank)
+// DumpNames names the dumps of all groups that derive from one call of Join. It is safe for concurrent use.
+type DumpNames struct {
+	Root      string // the name of the group that Join returned
+	subgroups atomic.Uint64
+}
+
+// next keeps the number of files bounded in a job that goes on forming groups: all generations of the root
+// group share one, and the subgroups rotate through maxSubgroupDumps.
+func (n *DumpNames) next(g *observe.Group) string {
+	if !g.Subgroup {
+		return fmt.Sprintf("%s-rank%d", g.Name, g.LaunchRank)
 	}
-	family := r.cfg.Family
-	earlier := family.subgroupDumps.Add(1) - 1
-	return fmt.Sprintf("%s-sub%d-rank%d", family.Name, earlier%maxSubgroupDumps, r.group.LaunchRank)
+	earlier := n.subgroups.Add(1) - 1
+	return fmt.Sprintf("%s-sub%d-rank%d", n.Root, earlier%maxSubgroupDumps, g.LaunchRank)
 }
 
 // dump writes the record of an aborted group to DumpDir.
 func (r *Recorder) dump() {
 	dir := r.cfg.DumpDir
 	record := r.Record(trace.RingSize)
-	record.Sample = takeSample() // only the user can read the file
-	err := writeFile(dir, r.nextDumpName(), record)
+	record.Sample = r.abortSample() // only the user can read the file
+	err := writeFile(dir, r.cfg.DumpNames.next(r.group), record)
 
 	if r.group.Rank == reporterOf(record) {
 		if err != nil {

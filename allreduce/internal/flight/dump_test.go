@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
+	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
@@ -148,13 +149,13 @@ func TestLongNameIsCutAtTheFront(t *testing.T) {
 }
 
 func TestSubgroupDumpsAreBounded(t *testing.T) {
-	family := &flight.Family{Name: "world"}
+	dumpNames := &flight.DumpNames{Root: "world"}
 	dir := t.TempDir()
 	for i := range 70 {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRank(t)
 			r.cfg.DumpDir = dir
-			r.cfg.Family = family
+			r.cfg.DumpNames = dumpNames
 			r.cfg.Group.Name = fmt.Sprint("step", i)
 			r.cfg.Group.Subgroup = true
 			r.start().abort(1)
@@ -298,6 +299,55 @@ func TestCloseKeepsTheTraceOfAnAbort(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, &observe.Wait{Peer: 1}, records[0].Wait)
 	assert.Equal(t, 1, records[0].Abort.Rank)
+}
+
+func TestDumpAndTraceShareASample(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRank(t)
+		r.cfg.DumpDir = t.TempDir()
+		r.cfg.TraceDir = t.TempDir()
+		r.cfg.Pending = func() []observe.Operation {
+			<-time.After(time.Millisecond) // a second sample would have another uptime
+			return nil
+		}
+		r.start().abort(1)
+
+		dumps, err := observe.Load(r.cfg.DumpDir)
+		require.NoError(t, err)
+		traces, err := observe.Load(r.cfg.TraceDir)
+		require.NoError(t, err)
+		require.NotNil(t, dumps[0].Sample)
+		assert.Equal(t, dumps[0].Sample, traces[0].Sample)
+	})
+}
+
+func TestAbortWritesOnlyOutdatedTraces(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		world := newRank(t)
+		world.related = new(health.Related)
+		world.cfg.TraceDir = t.TempDir()
+		world.start()
+
+		// abortWrites aborts a new subgroup, and reports whether that has written the trace of the world.
+		abortWrites := func() bool {
+			sub := newRank(t)
+			sub.related = world.related
+			sub.cfg.TraceDir = t.TempDir()
+			sub.start().abort(1)
+			return os.Remove(filepath.Join(world.cfg.TraceDir, "world-id-rank0.ringo.json")) == nil
+		}
+
+		assert.True(t, abortWrites(), "first abort")
+		assert.False(t, abortWrites(), "idle")
+
+		world.run(small, 1)
+		assert.True(t, abortWrites(), "after a collective")
+		assert.False(t, abortWrites(), "idle again")
+
+		world.begin(small)
+		assert.True(t, abortWrites(), "in a collective")
+		assert.True(t, abortWrites(), "still in the collective")
+	})
 }
 
 func TestTraceDir(t *testing.T) {

@@ -36,6 +36,8 @@ type rank struct {
 	log   strings.Builder
 	close func() error
 
+	related *health.Related // shared with other groups of the same process, or nil
+
 	// The state of the group.
 	waitingFor int
 	pending    []observe.Operation
@@ -64,7 +66,7 @@ func newRankWithStore(t *testing.T, wrap func(rendezvous.Store) rendezvous.Store
 
 	r.cfg = flight.Config{
 		Group:      observe.Group{ID: "id", Job: "job1", Name: "world", Size: 2},
-		Family:     &flight.Family{Name: "world"},
+		DumpNames:  &flight.DumpNames{Root: "world"},
 		Generation: firstGeneration(t, r.node),
 		Tracer:     new(trace.Tracer),
 		Pending:    func() []observe.Operation { return r.pending },
@@ -85,7 +87,11 @@ func firstGeneration(t *testing.T, node *membership.Node) *membership.Generation
 }
 
 func (r *rank) start() *rank {
-	r.cfg.Health = health.New(r.cfg.Generation, health.Config{PeerTimeout: time.Minute, Logger: slog.New(slog.DiscardHandler)})
+	r.cfg.Health = health.New(r.cfg.Generation, health.Config{
+		PeerTimeout: time.Minute,
+		Logger:      slog.New(slog.DiscardHandler),
+		Related:     r.related,
+	})
 	r.cfg.Health.Attach(r, transport.Host{})
 	r.Start(r.cfg)
 

@@ -24,7 +24,7 @@ import (
 // Config describes the group of a Recorder.
 type Config struct {
 	Group      observe.Group
-	Family     *Family
+	DumpNames  *DumpNames
 	Generation *membership.Generation
 	Health     *health.Monitor
 	Tracer     *trace.Tracer
@@ -37,7 +37,7 @@ type Config struct {
 	// Describe completes the description of a collective of which only the fingerprint is known.
 	Describe func(*observe.Operation, *wire.Fingerprint)
 	// DumpDir receives the record when the group is aborted, and TraceDir a full trace when it is
-	// closed or any group of Family is aborted. Either may be empty.
+	// closed or it or a related group is aborted; see health.Related. Either may be empty.
 	DumpDir, TraceDir string
 	Logger            *slog.Logger
 }
@@ -69,10 +69,8 @@ type Recorder struct {
 
 	control controlLog
 
-	traceFile struct {
-		sync.Mutex
-		showsAbort bool
-	}
+	traceFile   traceFile
+	abortSample func() *observe.Sample // takes one sample for both the dump and the trace
 
 	mu      sync.Mutex
 	timed   trace.Ring[entry] // completed collectives, sends and receives
@@ -93,6 +91,7 @@ func (r *Recorder) Start(cfg Config) {
 	r.cfg = cfg
 	r.group = new(cfg.Group)
 	r.ctx = context.Background()
+	r.abortSample = sync.OnceValue(takeSample)
 
 	cfg.Tracer.Attach(cfg.Account)
 	if r.Observed() && cfg.Observer.WantsSpans() {
@@ -105,13 +104,12 @@ func (r *Recorder) Start(cfg Config) {
 	ctx, stop := context.WithCancel(context.Background())
 	r.stop = stop
 	r.serving.Go(func() { cfg.Generation.ServeInspections(ctx, r.inspect) })
-	cfg.Family.add(r)
+	cfg.Health.OnRelatedAbort(r.saveTrace)
 	cfg.Health.OnAbort(r.aborted) // last, because it calls r.aborted at once if the group has already failed
 }
 
 // Close ends the event stream. The monitor must be closed, and no operation may be running.
 func (r *Recorder) Close() error {
-	r.cfg.Family.remove(r)
 	r.control.close()
 	r.stop()
 	r.serving.Wait()
@@ -126,6 +124,7 @@ func (r *Recorder) emit(ctx context.Context, e observe.Event) {
 	if r.Observed() {
 		e.Group = r.group
 		r.cfg.Observer.Observe(ctx, e)
+		r.traceFile.invalidate()
 	}
 }
 

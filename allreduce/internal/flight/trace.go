@@ -10,62 +10,63 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// A Family is shared by the recorders of all groups that derive from one call of Join. It is safe for
-// concurrent use.
-type Family struct {
-	Name          string // of the group that Join returned
-	subgroupDumps atomic.Uint64
+// A traceFile is the state of a group's file in TraceDir.
+type traceFile struct {
+	// outdated reports that a new trace would show more than the file does.
+	outdated atomic.Bool
 
-	mu   sync.Mutex
-	open []*Recorder
+	mu         sync.Mutex // also covers taking the record, so that an older one cannot replace a newer one
+	showsAbort bool
 }
 
-func (f *Family) add(r *Recorder) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.open = append(f.open, r)
+// invalidate is called after each event.
+func (f *traceFile) invalidate() {
+	if !f.outdated.Load() { // a load is cheaper than a store
+		f.outdated.Store(true)
+	}
 }
 
-func (f *Family) remove(r *Recorder) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.open = slices.DeleteFunc(f.open, func(other *Recorder) bool { return other == r })
-}
-
-// writeTraces writes the traces of all open groups, because a program that exits on the error of one
+// saveAllTraces writes the traces of all open groups, because a program that exits on the error of one
 // closes none of them.
-func (f *Family) writeTraces() {
-	f.mu.Lock()
-	open := slices.Clone(f.open)
-	f.mu.Unlock()
+func (r *Recorder) saveAllTraces() {
+	r.saveTrace() // first, in case time runs out
+	r.cfg.Health.NotifyRelated()
+}
 
-	for _, r := range open {
-		if err := r.writeTrace(); err != nil {
-			r.cfg.Logger.Warn("cannot save the trace after a failure", "cause", err)
-		}
+// saveTrace is like writeTrace after the abort of any group, when there is no caller to return an error to.
+func (r *Recorder) saveTrace() {
+	if err := r.writeTrace(); err != nil {
+		r.cfg.Logger.Warn("cannot save the trace after a failure", "cause", err)
 	}
 }
 
 // writeTrace writes the group's trace to TraceDir, if that is set. It replaces an earlier trace of the
-// group, except one that shows what the operations were waiting for when the group was aborted.
+// group, except one that shows what the operations were waiting for when the group was aborted, or one
+// since which the group has been idle.
 func (r *Recorder) writeTrace() error {
 	if r.cfg.TraceDir == "" {
 		return nil
 	}
 
-	// The lock also covers taking the record, so that an older one cannot replace a newer one.
-	r.traceFile.Lock()
-	defer r.traceFile.Unlock()
-	if r.traceFile.showsAbort {
+	file := &r.traceFile
+	file.mu.Lock()
+	defer file.mu.Unlock()
+	if file.showsAbort || !file.outdated.Load() {
 		return nil
 	}
 
+	file.outdated.Store(false) // before taking the record, so that no event is missed
 	record := r.fullRecord()
 	name := fmt.Sprintf("%s-%s-rank%d", r.group.Name, r.group.ID, r.group.LaunchRank)
 	if err := writeFile(r.cfg.TraceDir, name, record); err != nil {
+		file.invalidate()
 		return fmt.Errorf("write the trace to RINGO_TRACE_DIR: %w", err)
 	}
-	r.traceFile.showsAbort = record.Abort != nil
+
+	file.showsAbort = record.Abort != nil
+	if len(record.Running) > 0 || len(record.Blocking()) > 0 { // a wait grows longer without any event
+		file.invalidate()
+	}
 	return nil
 }
 
@@ -81,7 +82,7 @@ func (r *Recorder) fullRecord() *observe.Record {
 	record.Dropped = history.Dropped
 
 	if record.Abort != nil {
-		record.Sample = takeSample()
+		record.Sample = r.abortSample()
 	}
 
 	completed := func(o observe.Operation) bool { return o.End != 0 }

@@ -108,7 +108,8 @@ type Monitor struct {
 	checking  atomic.Bool // see checkStoreHostSoon
 	timeout   sync.Once   // see Config.OnTimeout
 	onAbort   atomic.Pointer[func()]
-	receiver  atomic.Int64 // one more than the result of ClosingFor
+	onRelated atomic.Pointer[func()] // see OnRelatedAbort
+	receiver  atomic.Int64           // one more than the result of ClosingFor
 }
 
 // New starts monitoring gen. The caller must call Close.

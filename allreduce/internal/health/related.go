@@ -59,6 +59,19 @@ func (r *Related) open() []*Monitor {
 	return slices.Clone(r.monitors)
 }
 
+// OnRelatedAbort sets the function that NotifyRelated of another group calls, until m is closed.
+func (m *Monitor) OnRelatedAbort(f func()) { m.onRelated.Store(&f) }
+
+// NotifyRelated tells the other open groups of this process that the group of m has been aborted. It returns
+// when their callbacks have.
+func (m *Monitor) NotifyRelated() {
+	for _, other := range m.cfg.Related.open() {
+		if f := other.onRelated.Load(); f != nil && other != m {
+			(*f)()
+		}
+	}
+}
+
 // blockedGroup returns a group of this process in which an operation is waiting for another rank, with the
 // name of the operation and that rank. It prefers m, and returns nil if there is no such group.
 func (m *Monitor) blockedGroup() (group *Monitor, op string, peer int) {
