@@ -5,9 +5,9 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/ringo-ccl/ringo/internal/report/plural"
+	"github.com/ringo-ccl/ringo/internal/report/wrap"
 )
 
 // Table prints results incrementally in the nccl-tests format.
@@ -36,7 +36,7 @@ func (t *Table) printf(format string, args ...any) {
 
 // printComment prints a "#" line, wrapped to the table width.
 func (t *Table) printComment(format string, args ...any) {
-	t.printf("%s\n", WrapLine("# "+fmt.Sprintf(format, args...), "#   ", t.width))
+	t.printf("%s\n", wrap.Line("# "+fmt.Sprintf(format, args...), "#   ", t.width))
 }
 
 // Header prints the configuration. It must be called before Title and Row.
@@ -208,27 +208,4 @@ func ifElse(on bool, yes, no string) string {
 		return yes
 	}
 	return no
-}
-
-// WrapLine wraps line at spaces to at most width columns and prefixes continuation lines with
-// indent. Long words are not split. A width of 0 disables wrapping.
-func WrapLine(line, indent string, width int) string {
-	words := strings.Split(line, " ")
-	var b strings.Builder
-	b.WriteString(words[0])
-	used := utf8.RuneCountInString(words[0]) // columns of the current line
-
-	for _, word := range words[1:] {
-		n := utf8.RuneCountInString(word)
-		if width > 0 && used+1+n > width {
-			b.WriteString("\n" + indent)
-			used = len(indent)
-		} else {
-			b.WriteByte(' ')
-			used++
-		}
-		b.WriteString(word)
-		used += n
-	}
-	return b.String()
 }

@@ -17,7 +17,7 @@ git archive "$1" | tar -x -C "$work"
 workload=cmd/arbench/internal/workload
 rm -rf "$work"/bench/*.go "${work:?}/$workload"
 cp bench/*.go "$work/bench"
-cp -R internal/report/busbw "$work/internal/report"
+cp -R internal/report/busbw internal/report/wrap "$work/internal/report"
 cp -R $workload "$work/$workload"
 
 cd "$work"

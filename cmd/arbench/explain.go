@@ -17,6 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/internal/report/wrap"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/pipeline"
 )
@@ -133,7 +134,7 @@ func (e *explainOptions) print(out io.Writer) error {
 	q := &e.query
 	header := fmt.Sprintf("# %v on %d ranks, per host %v; profile %q; rank order %t; depth %d, 1 connection per peer",
 		q.Collective, q.Ranks, q.Hosts, e.profile.Name, q.RankOrder, e.profile.Depth(q))
-	fmt.Fprintln(w, bench.WrapLine(header, "#   ", cli.Columns))
+	fmt.Fprintln(w, wrap.Line(header, "#   ", cli.Columns))
 	fmt.Fprintf(w, "#%5s  %-20s  %9s  %8s  %s\n", "size", "algorithm", "sub-chunk", "estimate", "runner-up")
 
 	for _, size := range e.sizes.List() {

@@ -7,8 +7,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/report/wrap"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/policy"
 )
@@ -31,7 +31,7 @@ func listPolicies(w io.Writer) error {
 	}
 
 	printLine := func(format string, args ...any) {
-		fmt.Fprintln(w, bench.WrapLine(fmt.Sprintf(format, args...), "      ", cli.Width(w)))
+		fmt.Fprintln(w, wrap.Line(fmt.Sprintf(format, args...), "      ", cli.Width(w)))
 	}
 	for _, def := range policy.Definitions() {
 		printLine("%s: %s", def.Name, def.Description)

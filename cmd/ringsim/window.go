@@ -6,8 +6,8 @@ import (
 	"os"
 	"strings"
 
-	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/report/wrap"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/report"
 )
@@ -42,5 +42,5 @@ func printCaveats(all ...report.Series) {
 
 func printCaveat(format string, args ...any) {
 	line := "ringsim: " + fmt.Sprintf(format, args...)
-	fmt.Fprintln(os.Stderr, bench.WrapLine(line, "  ", cli.Width(os.Stderr)))
+	fmt.Fprintln(os.Stderr, wrap.Line(line, "  ", cli.Width(os.Stderr)))
 }

@@ -12,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
+	"github.com/ringo-ccl/ringo/internal/report/wrap"
 )
 
 // columns is the width of the text of a report.
@@ -273,19 +274,16 @@ func (g *Group) writeWaiting(b *strings.Builder, title string, spares bool) {
 // writeWrapped writes text in lines that fit the width. The first begins with start, and the others with indent.
 func writeWrapped(b *strings.Builder, start, indent, text string) {
 	room := max(columns-utf8.RuneCountInString(indent), 8)
-	line := start
-	separator := ""
-	for _, word := range words(text) {
-		word = shorten(word, room)
-		if separator != "" && utf8.RuneCountInString(line+separator+word) > columns {
-			b.WriteString(line + "\n")
-			line = indent
-			separator = ""
-		}
-		line += separator + word
-		separator = " "
+	list := words(text)
+	for i, word := range list {
+		list[i] = shorten(word, room)
 	}
-	b.WriteString(line + "\n")
+
+	if len(list) == 0 {
+		list = []string{""}
+	}
+	list[0] = start + list[0]
+	b.WriteString(wrap.Words(list, indent, columns) + "\n")
 }
 
 // words splits text at the spaces at which a line may break. A number stays with its unit, or with "rank".

@@ -43,6 +43,7 @@ var allowedImports = map[string][]string{
 	"internal/report/quantile": {},
 	"internal/report/busbw":    {},
 	"internal/report/ticks":    {},
+	"internal/report/wrap":     {},
 
 	// Planning.
 	"internal/plan/verify":        {"internal/plan/schedule"},
@@ -138,20 +139,20 @@ var allowedImports = map[string][]string{
 		"observe", "rendezvous", "internal/control/diagnose", "internal/plan/schedule", "internal/plan/verify"},
 	"internal/test/e2e/soak": {},
 	"internal/control/diagnose": {"internal/report/quantile", "observe", "rendezvous", "internal/control/membership",
-		"internal/control/ranklist", "internal/report/plural"},
+		"internal/control/ranklist", "internal/report/plural", "internal/report/wrap"},
 
 	// Benchmarks and commands.
-	"bench": {"internal/report/busbw",
+	"bench": {"internal/report/busbw", "internal/report/wrap",
 		"internal/report/plural", "internal/report/bytesize", "internal/plan/schedule", "rendezvous", "reduce", "mem", "allreduce",
 		"observe"},
 	"bench/chart":                  {"internal/report/ticks", "bench", "internal/report/plural", "observe"},
-	"cmd/arbench/internal/compare": {"bench"},
+	"cmd/arbench/internal/compare": {"bench", "internal/report/wrap"},
 	"cmd/arbench/internal/versus":  {"bench", "bench/chart", "cmd/arbench/internal/workload", "internal/control/launcher", "rendezvous"},
 
 	"cmd/ringo/internal/doctor": {"internal/report/plural", "internal/control/ranklist", "allreduce", "bench",
 		"cmd/internal/counters", "cmd/ringo/internal/gpustate", "cmd/ringo/internal/pcie", "cuda", "internal/control/env", "mem",
 		"reduce", "rendezvous", "transport", "verbs",
-		"internal/sys/hostinfo", "internal/report/cause"},
+		"internal/sys/hostinfo", "internal/report/cause", "internal/report/wrap"},
 	"cmd/ringo/internal/statedir": {},
 	"cmd/ringo/internal/remote":   {"cmd/internal/ranks", "internal/control/notify", "internal/sys/hostinfo", "rendezvous"},
 	"cmd/ringo/internal/pcie":     {},

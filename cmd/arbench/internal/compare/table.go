@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/report/wrap"
 )
 
 // WriteJSON writes c as one indented JSON document.
@@ -78,7 +79,7 @@ func (c *Comparison) writeSummary(b *strings.Builder) {
 // writeComment writes text that starts with "#", wrapped to the width of the table.
 func writeComment(b *strings.Builder, format string, args ...any) {
 	text := strings.TrimSpace("# " + fmt.Sprintf(format, args...))
-	fmt.Fprintln(b, bench.WrapLine(text, "#   ", columns))
+	fmt.Fprintln(b, wrap.Line(text, "#   ", columns))
 }
 
 // writeChange writes the line of one measurement.

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/report/wrap"
 )
 
 // A page collects text and fits it to a terminal.
@@ -16,7 +16,7 @@ type page struct {
 
 // printf adds a line, which continues after indent if it is too long.
 func (p *page) printf(indent, format string, args ...any) {
-	fmt.Fprintln(p, bench.WrapLine(fmt.Sprintf(format, args...), indent, p.width))
+	fmt.Fprintln(p, wrap.Line(fmt.Sprintf(format, args...), indent, p.width))
 }
 
 // A table holds rows with equal numbers of cells.
