@@ -6,6 +6,7 @@ import (
 	"io"
 	"slices"
 	"strconv"
+	"strings"
 	"text/tabwriter"
 
 	"github.com/spf13/cobra"
@@ -14,6 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/counters"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/gpustate"
 	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/internal/report/wrap"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/tcp"
 	"github.com/ringo-ccl/ringo/verbs"
@@ -29,7 +31,24 @@ network error counters such as retransmissions.`,
 	return c
 }
 
+// printDevices prints what it has found even if a later part fails.
 func printDevices(out io.Writer) error {
+	var text strings.Builder
+	err := listDevices(&text)
+	return errors.Join(err, cli.WriteErr(io.WriteString(out, wrapRows(text.String(), cli.Width(out)))))
+}
+
+// wrapRows continues the lines of text that exceed width on indented ones. The tables fit 80 columns, apart from
+// the explanations at the ends of their rows.
+func wrapRows(text string, width int) string {
+	lines := strings.Split(text, "\n")
+	for i, line := range lines {
+		lines[i] = wrap.Line(line, "    ", width)
+	}
+	return strings.Join(lines, "\n")
+}
+
+func listDevices(out io.Writer) error {
 	topology, err := verbs.Discover(verbs.Config{})
 	if err != nil {
 		return err
@@ -57,9 +76,9 @@ func printPorts(out io.Writer, topology *verbs.Topology) error {
 	rails, _ := topology.Rails() // the table explains each port
 
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
-	fmt.Fprintln(w, "port\tlink layer\tGbit/s\tinterface\taddress\tNUMA node\t")
+	fmt.Fprintln(w, "port\tlink\tGbit/s\tinterface\taddress\tNUMA\tuse")
 	for _, p := range topology.Ports {
-		linkLayer := "InfiniBand"
+		linkLayer := "IB"
 		if p.Ethernet {
 			linkLayer = "RoCE"
 		}
@@ -102,8 +121,9 @@ func printGPUs(out io.Writer, topology *verbs.Topology) error {
 
 	states := gpustate.Read(gpus).GPUs
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
-	fmt.Fprintln(w, "GPU\tname\tGiB\tPCI\tNUMA node\tNVLinks\tnearest port\t")
+	fmt.Fprintln(w, "GPU\tname\tGiB\tPCI\tNUMA\tNVLinks\tnearest port")
 	for _, g := range gpus {
+		name := strings.TrimPrefix(g.Name, "NVIDIA ")
 		nvlinks := "-"
 		if state, ok := states[g.PCI]; ok {
 			nvlinks = strconv.Itoa(state.NVLinks)
@@ -112,7 +132,7 @@ func printGPUs(out io.Writer, topology *verbs.Topology) error {
 		if assigned, err := topology.Assign([]transport.Affinity{{GPU: g.PCI}}); err == nil {
 			nearest = fmt.Sprintf("%v (%v)", assigned[0].Port, assigned[0].Distance)
 		}
-		fmt.Fprintf(w, "%d\t%s\t%d\t%s\t%d\t%s\t%s\t\n", g.Index, g.Name, g.Memory>>30, g.PCI, g.NUMA, nvlinks, nearest)
+		fmt.Fprintf(w, "%d\t%s\t%d\t%s\t%d\t%s\t%s\n", g.Index, name, g.Memory>>30, g.PCI, g.NUMA, nvlinks, nearest)
 	}
 	return w.Flush()
 }
