@@ -135,13 +135,18 @@ func (l *loop) block(ctx context.Context, sleep func(context.Context) error) err
 	return nil
 }
 
-// blockedOn returns the rank that the flow is most likely waiting for, or -1. That is a rank with an
-// outstanding receive, or else one with an outstanding send, or else a local rank.
+// blockedOn returns the rank that the flow is most likely waiting for, or -1. That is the source of the
+// earliest outstanding receive, or else a rank with an outstanding send, or else a local rank.
 func (l *loop) blockedOn() int {
+	// Receives are posted ahead. The source of a later one may itself be waiting for that of an earlier one.
+	var earliest *channel
 	for _, c := range l.recvs {
-		if c.local == nil && c.inFlight > 0 {
-			return c.peer
+		if c.local == nil && c.inFlight > 0 && (earliest == nil || l.firstMissing(c) < l.firstMissing(earliest)) {
+			earliest = c
 		}
+	}
+	if earliest != nil {
+		return earliest.peer
 	}
 
 	// Fingerprints are not counted per peer, so name the first one that sends this rank any.
@@ -159,6 +164,18 @@ func (l *loop) blockedOn() int {
 		}
 	}
 	return l.blockedOnLocal()
+}
+
+// firstMissing returns the index of the first receive of c whose data has not arrived in the oldest window, or the
+// number of operations if there is none. c has receives in flight.
+func (l *loop) firstMissing(c *channel) int {
+	oldest := l.windows.at(l.retired)
+	for _, opIndex := range c.route {
+		if oldest.done[opIndex] != allPositions {
+			return int(opIndex)
+		}
+	}
+	return len(l.flow.Ops)
 }
 
 // blockedOnLocal returns a local rank that has yet to publish a message for this one, or else one that

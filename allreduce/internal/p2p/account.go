@@ -75,19 +75,26 @@ func (t *Transfer) endWatch() {
 	}
 }
 
-// beginStall begins a stall for the oldest op whose peer has not made the matching call, if there is one.
+// beginStall begins a stall if a peer of t has not made the matching call.
 func (t *Transfer) beginStall(now observe.Time) {
+	if o := t.oldestUnanswered(nil); o != nil {
+		t.call.BeginStall(o.peerRank(), now)
+	}
+}
+
+// oldestUnanswered returns the oldest op other than ended whose peer has not made the matching call, or nil.
+func (t *Transfer) oldestUnanswered(ended *op) *op {
 	// A transfer with thousands of long messages must not be searched once for each.
 	const maxSearched = 64
 
 	o := t.oldest
 	for searched := 0; o != nil && searched < maxSearched; searched++ {
-		if !o.underway {
-			t.call.BeginStall(o.peerRank(), now)
-			return
+		if o != ended && !o.underway {
+			return o
 		}
 		o = t.after(o)
 	}
+	return nil
 }
 
 // beginData records that the peer of o has made the matching call.
@@ -107,12 +114,24 @@ func (e *Engine) beginData(o *op) {
 // endOp records that o, which is still attached to t, has ended at now.
 func (t *Transfer) endOp(o *op, now observe.Time) {
 	if t.remaining > 1 {
+		t.redirectStall(o)
 		return
 	}
 
 	t.ended = now
 	if !t.e.isLong(o) { // t has waited for the peer of o the longest
 		t.endStall(o, now)
+	}
+}
+
+// redirectStall names a peer for which t is still waiting now that o has ended. The account may be read during the
+// stall, and would otherwise charge it to a peer that has long answered.
+func (t *Transfer) redirectStall(o *op) {
+	if !t.call.Stalled() {
+		return
+	}
+	if next := t.oldestUnanswered(o); next != nil {
+		t.call.SetPeer(next.peerRank())
 	}
 }
 

@@ -186,14 +186,7 @@ func (g *generator) valid(c combination) bool {
 // complete sets the unset dimensions of c, which must be valid, and reports whether that was possible. It
 // prefers the values that cover the most pairs in wanted, and otherwise chooses at random.
 func (g *generator) complete(c combination, wanted map[pair]bool) bool {
-	// Larger dimensions come first. They have the most pairs to cover, and their values would be rare if
-	// the dimensions that they restrict were already set.
-	next := unset
-	for d, v := range c {
-		if v == unset && (next == unset || len(g.table[d].values) > len(g.table[next].values)) {
-			next = d
-		}
-	}
+	next := g.nextDimension(c)
 	if next == unset {
 		return true
 	}
@@ -221,6 +214,34 @@ func (g *generator) complete(c combination, wanted map[pair]bool) bool {
 		c[next] = unset
 	}
 	return false
+}
+
+// nextDimension returns the unset dimension of c that complete sets next, or unset if there is none.
+//
+// One with at most one possible value comes first, or a dead end would be found again for all values of the dimensions
+// in between. Then come the larger ones. They have the most pairs to cover, and their values would be rare if the
+// dimensions that they restrict were already set.
+func (g *generator) nextDimension(c combination) int {
+	next := unset
+	for d, v := range c {
+		if v != unset {
+			continue
+		}
+
+		possible := 0
+		for candidate := range g.table[d].values {
+			if g.allows(c, choice{d, candidate}) {
+				possible++
+			}
+		}
+		if possible <= 1 {
+			return d
+		}
+		if next == unset || len(g.table[d].values) > len(g.table[next].values) {
+			next = d
+		}
+	}
+	return next
 }
 
 // allowedPairs returns the pairs of enabled values that do not conflict.
