@@ -3,6 +3,7 @@ package pipeline
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
@@ -21,6 +22,7 @@ type fingerprints struct {
 	pages   []staging.Block
 	peers   []int                     // peer of each buffer
 	pending int                       // incomplete fingerprint requests in this run
+	inUse   []int                     // those of them, by buffer
 	want    [job.FingerprintSize]byte // scratch space for the expected fingerprint
 }
 
@@ -31,6 +33,7 @@ func (f *fingerprints) add(peer, lanes int) (first int, err error) {
 	first = len(f.peers)
 	for range 1 + lanes {
 		f.peers = append(f.peers, peer)
+		f.inUse = append(f.inUse, 0)
 	}
 
 	for len(f.pages)*fingerprintsPerPage < len(f.peers) {
@@ -55,6 +58,22 @@ func (f *fingerprints) bytes(buffer int) []byte {
 	return region.Memory().Bytes()[off:][:job.FingerprintSize]
 }
 
+// pendingPeer returns the peer of an incomplete request, or -1.
+func (f *fingerprints) pendingPeer() int {
+	if f.pending <= 0 {
+		return -1
+	}
+	return f.peers[slices.IndexFunc(f.inUse, func(requests int) bool { return requests > 0 })]
+}
+
+// reset forgets the requests of a run that has failed.
+func (f *fingerprints) reset() {
+	if f.pending != 0 {
+		f.pending = 0
+		clear(f.inUse)
+	}
+}
+
 func (f *fingerprints) close() error {
 	var errs []error
 	for i := range f.pages {
@@ -71,7 +90,7 @@ func fingerprintID(kind requestKind, buffer int) uint64 {
 
 // postFingerprints starts the fingerprint exchange on every connection of the flow.
 func (l *loop) postFingerprints() error {
-	l.connections.fingerprints.pending = 0
+	l.connections.fingerprints.reset()
 	for _, c := range l.recvs {
 		if err := l.receiveFingerprints(c); err != nil {
 			return err
@@ -100,6 +119,7 @@ func (l *loop) receiveFingerprints(c *channel) error {
 			return err
 		}
 		f.pending++
+		f.inUse[buffer]++
 	}
 	return nil
 }
@@ -109,13 +129,15 @@ func (l *loop) sendFingerprints(c *channel) error {
 	f := &l.connections.fingerprints
 	l.job.PutFingerprint(f.bytes(c.fingerprint), l.job.Rank(), c.peer)
 
-	req := transport.Request{Len: job.FingerprintSize, Seq: l.job.Seq, Tag: steps.FingerprintTag, ID: fingerprintID(fingerprintSent, 0)}
+	id := fingerprintID(fingerprintSent, c.fingerprint)
+	req := transport.Request{Len: job.FingerprintSize, Seq: l.job.Seq, Tag: steps.FingerprintTag, ID: id}
 	req.Region, req.Off = f.at(c.fingerprint)
 	for _, conn := range c.active {
 		if err := conn.PostSend(req); err != nil {
 			return err
 		}
 		f.pending++
+		f.inUse[c.fingerprint]++
 	}
 	return nil
 }
@@ -123,8 +145,9 @@ func (l *loop) sendFingerprints(c *channel) error {
 // completeFingerprint handles the completion of a fingerprint message and validates a received one.
 func (l *loop) completeFingerprint(done *transport.Completion) error {
 	f := &l.connections.fingerprints
-	f.pending--
 	id := requestID(done.ID)
+	f.pending--
+	f.inUse[id.index()]--
 	if id.kind() == fingerprintSent {
 		return nil
 	}

@@ -136,7 +136,7 @@ func (l *loop) block(ctx context.Context, sleep func(context.Context) error) err
 }
 
 // blockedOn returns the rank that the flow is most likely waiting for, or -1. That is the source of the
-// earliest outstanding receive, or else a rank with an outstanding send, or else a local rank.
+// earliest outstanding receive, or else a rank with an outstanding fingerprint or send, or else a local rank.
 func (l *loop) blockedOn() int {
 	// Receives are posted ahead. The source of a later one may itself be waiting for that of an earlier one.
 	var earliest *channel
@@ -149,13 +149,9 @@ func (l *loop) blockedOn() int {
 		return earliest.peer
 	}
 
-	// Fingerprints are not counted per peer, so name the first one that sends this rank any.
-	if l.connections.fingerprints.pending > 0 {
-		for _, c := range l.recvs {
-			if c.local == nil {
-				return c.peer
-			}
-		}
+	// A connection without data still carries a fingerprint.
+	if peer := l.connections.fingerprints.pendingPeer(); peer >= 0 {
+		return peer
 	}
 
 	for _, c := range l.sends {
