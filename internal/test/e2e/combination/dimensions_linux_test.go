@@ -192,6 +192,10 @@ var regressions = []string{
 	// Workers need a large transfer over TCP.
 	"transport=tcp,binding=spare-cpus,size=1MB,ending=kill",
 	"layout=one-per-host,binding=spare-cpus,size=1MB,operation=batch,security=tls,ending=abort",
+	// A wait is charged to a peer that has answered, to one that waits itself, or to nobody.
+	"operation=batch,size=4KB,late=last,status=queried",
+	"layout=one-per-host,transport=default,cluster=one-visible-gpu,operation=allreduce-in-place,size=1MB,late=last,status=queried",
+	"layout=one-per-host,transport=default,cluster=gh200,operation=scatterv,size=1MB,root=first,late=last,status=queried",
 }
 
 // A scenario holds the effects of a combination's values. The test and each rank derive it from the names.
