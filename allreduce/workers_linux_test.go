@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 
@@ -57,6 +58,17 @@ func hasWorkers() bool {
 	return strings.Contains(string(stacks), "stream.(*Transport).work(")
 }
 
+// assertWorkers checks whether a worker has been started. Its stack shows that only once it has run, and the caller
+// may have completed the transfer before then.
+func assertWorkers(t *testing.T, want bool, when string) {
+	t.Helper()
+	if want {
+		assert.Eventually(t, hasWorkers, time.Minute, time.Millisecond, "no worker %s", when)
+	} else {
+		assert.False(t, hasWorkers(), "a worker %s", when)
+	}
+}
+
 // TestWorkersOfMessages checks that even a single Send is spread over connections and workers.
 func TestWorkersOfMessages(t *testing.T) {
 	leak.Check(t)
@@ -78,7 +90,7 @@ func TestWorkersOfMessages(t *testing.T) {
 			}
 
 			assert.True(t, g.Rank() == 0 || slices.Equal(sent[:n], received), "wrong data")
-			assert.Equal(t, n == len(sent), hasWorkers(), "after %d elements", n)
+			assertWorkers(t, n == len(sent), fmt.Sprintf("after %d elements", n))
 			if err := g.Barrier(ctx); err != nil {
 				return err
 			}
@@ -123,7 +135,7 @@ func TestWorkers(t *testing.T) {
 				if err := allreduce.AllReduce(ctx, g, data[:8<<10], reduce.Sum); err != nil {
 					return err
 				}
-				assert.False(t, hasWorkers(), "after a small call")
+				assertWorkers(t, false, "after a small call")
 				if err := g.Barrier(ctx); err != nil {
 					return err
 				}
@@ -131,7 +143,7 @@ func TestWorkers(t *testing.T) {
 				if err := allreduce.AllReduce(ctx, g, data, reduce.Sum); err != nil {
 					return err
 				}
-				assert.Equal(t, test.workers, hasWorkers(), "after a large call")
+				assertWorkers(t, test.workers, "after a large call")
 
 				mu.Lock()
 				if reference == nil {

@@ -89,22 +89,13 @@ func (e *exchange) add(c *clock, o *Operation) {
 	c.parts = append(c.parts, p)
 }
 
-// timedSuccesses returns the timed operations of r that are known to have succeeded. One that failed may have
+// timedSuccesses returns the timed operations of r that have succeeded. One that failed may have
 // ended before its peer started.
 func (r *Record) timedSuccesses() iter.Seq[*Operation] {
-	// A record does not say which operations an abort ended, but those outlasted the start of all others.
-	limit := Time(math.MaxInt64)
-	if r.Abort != nil {
-		limit = 0
-		for i := range r.Operations {
-			limit = max(limit, r.Operations[i].Start)
-		}
-	}
-
 	return func(yield func(*Operation) bool) {
 		for i := range r.Operations {
 			o := &r.Operations[i]
-			if o.Start != 0 && o.End <= limit && !o.Withdrawn && !yield(o) {
+			if o.Start != 0 && !o.Failed && !o.Withdrawn && !yield(o) {
 				return
 			}
 		}

@@ -186,7 +186,7 @@ func TestAlignIgnoresFailedOperations(t *testing.T) {
 	j := newSkewedJob(0, 0)
 	j.message(0, 1, 0, -200, 10)
 	j.message(0, 1, 2000, 500, 1000) // the receive fails before the send starts
-	j.records[1].Abort = &observe.Abort{Rank: 1}
+	j.records[1].Operations[1].Failed = true
 
 	assert.Empty(t, observe.Align(j.records))
 	assert.Equal(t, []observe.Time{0, 0}, j.remaining())
