@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/internal/engine/account"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -47,8 +48,7 @@ type queuedCollective struct {
 	sleepers int          // callers that sleep until it completes; a call of Work.Done is never subtracted
 	since    observe.Time // when sleepers last became positive
 
-	watched     bool // Work.Done has been called
-	watchBlocks bool // and counts as a blocked caller in the account
+	watch account.Watch // of Work.Done
 }
 
 // largeRequest is the buffer size in bytes from which the worker starts at once, and not only after
@@ -282,35 +282,13 @@ func (q *queue) done(w *Work) <-chan struct{} {
 	defer q.Unlock()
 	q.startWorker()
 
-	switch c := &w.collective; {
-	case w.op.Complete():
-	case !c.watched:
-		w.addSleeper()
-		c.beginWatch()
-	case c.watchBlocks && c.g.ledger.IsPoll(observe.Now()):
-		c.watchBlocks = false
-		c.g.tracer.Account().Leave(observe.Now())
+	if c := &w.collective; !w.op.Complete() {
+		if !c.watch.Begun() {
+			w.addSleeper()
+		}
+		c.watch.Request(c.g.tracer.Account(), observe.Now())
 	}
 	return w.op.Done()
-}
-
-// beginWatch tells the account that a goroutine may be blocked on the channel of c. The caller holds the
-// queue's lock.
-func (c *queuedCollective) beginWatch() {
-	c.watched = true
-	c.watchBlocks = c.g.ledger.BeginWatch()
-	if c.watchBlocks {
-		c.g.tracer.Account().Enter(observe.Now())
-	}
-}
-
-// endWatch undoes beginWatch. The caller holds the queue's lock.
-func (c *queuedCollective) endWatch() {
-	now := observe.Now()
-	c.g.ledger.EndWatch(now)
-	if c.watchBlocks {
-		c.g.tracer.Account().Leave(now)
-	}
 }
 
 // addSleeper notes that a caller waits for the collective w. The caller holds the queue's lock.
@@ -405,8 +383,8 @@ func (q *queue) remove(w *Work, err error) {
 		*request = Request{}
 		q.spare = append(q.spare, request)
 	}
-	if w.collective.watched {
-		w.collective.endWatch()
+	if watch := &w.collective.watch; watch.Begun() {
+		watch.End(observe.Now())
 	}
 	w.collective = queuedCollective{}
 	w.op.Finish(err)

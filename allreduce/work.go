@@ -78,6 +78,7 @@ func (g *Group) start(ctx context.Context, r *Request) (*Work, error) {
 func (g *Group) newWork(r *Request) *Work {
 	if p := r.persistent; p != nil {
 		if w := p.spare.Swap(nil); w != nil && w.op.Reuse() {
+			w.watched.Store(false)
 			return w
 		}
 	}

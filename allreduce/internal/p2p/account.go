@@ -12,10 +12,9 @@ import (
 // isLong reports whether o needs both sides to take part after it has matched.
 func (e *Engine) isLong(o *op) bool { return o.size > e.eagerLimit && !o.isProbe() }
 
-// enterAccount records that a caller blocks on t, which is incomplete.
-func (t *Transfer) enterAccount() {
-	t.blocked++
-	if t.blocked > 1 {
+// openAccount prepares the accounting of t, which is incomplete, unless it is already awaited.
+func (t *Transfer) openAccount(now observe.Time) {
+	if t.awaited() {
 		return
 	}
 
@@ -25,14 +24,18 @@ func (t *Transfer) enterAccount() {
 	}
 	t.call.Init(t.e.cfg.Account, kind)
 	t.call.SetSource(t.oldest.Peer, t.oldest.Tag)
+	t.beginStall(now)
+}
 
+// enterAccount records that a caller, which t.callers does not count yet, blocks on t.
+func (t *Transfer) enterAccount() {
 	// Reading the clock would be a measurable part of a short message, so use the times of the flight record.
 	now := t.oldest.start
 	if !t.blocking || now == 0 {
 		now = observe.Now()
 	}
+	t.openAccount(now)
 	t.call.Enter(now)
-	t.beginStall(now)
 }
 
 // holdsUpProcess reports whether a caller waits for t, other than a goroutine that merely listens.
@@ -40,39 +43,33 @@ func (t *Transfer) holdsUpProcess() bool {
 	if t.callers > 0 {
 		return !t.call.InBackground()
 	}
-	return t.watched
+	return t.watch.Begun()
 }
 
-// leaveAccount records that a caller of t continues.
+// leaveAccount records that a caller, which t.callers no longer counts, continues.
 func (t *Transfer) leaveAccount() {
-	t.blocked--
-	if t.blocked > 0 {
-		return
-	}
-
 	now := t.ended
 	if now == 0 {
 		now = observe.Now()
 	}
-	t.call.EndStall(now)
+	if !t.awaited() {
+		t.call.EndStall(now)
+	}
 	t.call.Leave(now)
 }
 
-// beginWatch records that a goroutine may be blocked on the channel of t, which is incomplete.
-func (t *Transfer) beginWatch() {
-	t.watched = true
-	t.watchBlocks = t.e.cfg.Account.Ledger.BeginWatch()
-	if t.watchBlocks {
-		t.enterAccount()
-	}
+// requestWatch records a call of Done on t, which is incomplete.
+func (t *Transfer) requestWatch() {
+	now := observe.Now()
+	t.openAccount(now)
+	t.watch.Request(&t.call, now)
 }
 
 // endWatch records that t, which is watched, completes.
 func (t *Transfer) endWatch() {
-	t.e.cfg.Account.Ledger.EndWatch(observe.Now())
-	if t.watchBlocks {
-		t.leaveAccount()
-	}
+	now := observe.Now()
+	t.call.EndStall(now)
+	t.watch.End(now)
 }
 
 // beginStall begins a stall if a peer of t has not made the matching call.
@@ -104,7 +101,7 @@ func (e *Engine) beginData(o *op) {
 	}
 
 	o.underway = true
-	if t := o.transfer; t != nil && t.blocked > 0 {
+	if t := o.transfer; t != nil && t.awaited() {
 		now := observe.Now()
 		t.endStall(o, now)
 		t.beginStall(now)

@@ -70,8 +70,8 @@ func (e *Engine) await(ctx context.Context, t *Transfer) bool {
 
 // enterWait tells the monitor that a caller waits for t, so that errors and status reports name its peer.
 func (e *Engine) enterWait(t *Transfer) {
-	t.callers++
 	t.enterAccount()
+	t.callers++
 
 	e.callers++
 	if e.callers == 1 {

@@ -32,12 +32,10 @@ type Transfer struct {
 	sends    bool // some op is a send
 	blocking bool // the caller cannot go on to other operations
 	callers  int  // in await
-	watched  bool // Done has been called before the completion
 
-	call        account.Call // initialized while blocked is positive
-	blocked     int          // callers, and one more if watchBlocks
-	watchBlocks bool         // the call of Done counts as a caller in the account
-	ended       observe.Time // of the last op, or 0
+	call  account.Call  // initialized while t is awaited
+	watch account.Watch // of Done
+	ended observe.Time  // of the last op, or 0
 
 	status Status
 	err    error
@@ -65,13 +63,8 @@ func (t *Transfer) Done() <-chan struct{} {
 	t.e.Lock()
 	defer t.e.Unlock()
 
-	switch {
-	case t.op.Complete():
-	case !t.watched:
-		t.beginWatch()
-	case t.watchBlocks && t.e.cfg.Account.Ledger.IsPoll(observe.Now()):
-		t.watchBlocks = false
-		t.leaveAccount()
+	if !t.op.Complete() {
+		t.requestWatch()
 	}
 	return t.op.Done()
 }
@@ -139,7 +132,7 @@ func (e *Engine) withdrawAll(t *Transfer, err error) {
 }
 
 // awaited reports whether a caller waits for t, or may be doing so on a channel.
-func (t *Transfer) awaited() bool { return t.callers > 0 || t.watched }
+func (t *Transfer) awaited() bool { return t.callers > 0 || t.watch.Begun() }
 
 // attach adds o, the newest live op, to t.
 func (t *Transfer) attach(o *op) {
@@ -187,7 +180,7 @@ func (t *Transfer) finish(err error) {
 		t.grace.Stop()
 		t.grace = nil
 	}
-	if t.watched {
+	if t.watch.Begun() {
 		t.endWatch()
 	}
 	t.e.pending--

@@ -59,7 +59,9 @@ func (l *Ledger) CountCall(now observe.Time) {
 		if c.isOvertaken() {
 			c.background = true
 			c.unsettled = 0
-			c.score(+1)
+			if c.callers > c.watches { // a Watch says nothing about the goroutines that block in this source
+				c.score(+1)
+			}
 			l.unblock(c)
 		}
 	}

@@ -1,6 +1,7 @@
 package account
 
 import (
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -43,6 +44,7 @@ type Call struct {
 
 	// The Ledger's lock guards these fields.
 	callers          int
+	watches          int           // those of the callers that are a Watch
 	background       bool          // see InBackground
 	laterCalls, gaps int           // see Ledger.CountCall
 	unsettled        time.Duration // accrued, but not yet charged
@@ -67,16 +69,23 @@ func (c *Call) Enter(now observe.Time) {
 	l := c.group.Ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	c.enter(now)
+}
 
+// enter is Enter for a caller that holds the Ledger's lock.
+func (c *Call) enter(now observe.Time) {
+	l := c.group.Ledger
 	c.callers++
-	if c.callers == 1 {
-		l.accrue(now)
-		l.lastEvent = l.accrued
-		c.laterCalls = 0
-		c.gaps = 0
-		c.background = c.group.scores[c.source] >= backgroundScore
-		l.block(c)
+	if c.callers > 1 && slices.Contains(l.blocked, c) { // otherwise only the earlier callers have been overtaken
+		return
 	}
+
+	l.accrue(now)
+	l.lastEvent = l.accrued
+	c.laterCalls = 0
+	c.gaps = 0
+	c.background = c.group.scores[c.source] >= backgroundScore
+	l.block(c)
 }
 
 // Leave records that a caller of Enter continues.
@@ -84,7 +93,12 @@ func (c *Call) Leave(now observe.Time) {
 	l := c.group.Ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	c.leave(now)
+}
 
+// leave is Leave for a caller that holds the Ledger's lock.
+func (c *Call) leave(now observe.Time) {
+	l := c.group.Ledger
 	c.callers--
 	if c.callers > 0 {
 		return

@@ -42,7 +42,7 @@ type Ledger struct {
 	// uncharged is the computing time since the latest call of Account, from which estimates may be taken.
 	uncharged time.Duration
 
-	watchEnded observe.Time // the latest time of EndWatch
+	watchEnded observe.Time // the latest time of Watch.End
 	watchScore int          // like the score of a source, for all watches
 
 	total, previous, current period

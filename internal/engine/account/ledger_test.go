@@ -231,27 +231,3 @@ func TestRecent(t *testing.T) {
 	want := []observe.Waits{{LaunchRank: 12, Time: 30 * time.Second, Count: 120, Longest: 250 * ms}}
 	assert.Equal(t, observe.Totals{Computing: 90 * time.Second, LongestGap: 750 * ms, Waits: want}, a.Recent)
 }
-
-func TestWatchFollowsTheProgram(t *testing.T) {
-	l := New(at(0))
-	now := time.Duration(0)
-	collectAfter := func(delay time.Duration) {
-		now += time.Second
-		l.EndWatch(at(now))
-		l.CollectWatched(at(now+delay), true)
-	}
-
-	collectAfter(minGap)
-	assert.True(t, l.BeginWatch(), "one delay may be the scheduler's")
-	l.CollectWatched(at(now), false)
-	assert.False(t, l.BeginWatch(), "the program computes beside the channel")
-
-	for range 100 {
-		collectAfter(minGap)
-	}
-	for range maxScore - 1 {
-		assert.False(t, l.BeginWatch())
-		collectAfter(0)
-	}
-	assert.True(t, l.BeginWatch(), "the program blocks on the channel again")
-}

@@ -2,35 +2,62 @@ package account
 
 import "github.com/ringo-ccl/ringo/observe"
 
-// A goroutine that receives from the channel of an operation is blocked without the ledger's knowledge. An operation
-// is therefore watched from the request for its channel until it completes, and that counts like a blocked caller.
-// It does so only while the program collects the results as a blocked receiver would:
+// A Watch stands for the goroutines that may be receiving from the channel of one operation. The ledger cannot see
+// them block, so a Watch counts like a caller from the first request for the channel until the completion. It does
+// so only while the program collects its results as a blocked receiver would:
 //
 //	blocked      Done=============Wait
 //	computing    Done-----------------------Wait
 //	                             ^ completion
-
-// BeginWatch reports whether a watch that begins now stands for a blocked caller. If so, the scheduler of the
-// operation calls Enter, and Leave at the completion.
-func (l *Ledger) BeginWatch() (blocks bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.watchScore < backgroundScore
+//
+// The zero value has not begun. A Watch is not safe for concurrent use.
+type Watch struct {
+	call   *Call // nil until the first request
+	blocks bool  // it is one of the callers of call
 }
 
-// IsPoll reports whether a repeated request for a channel shows that the program looks at it between other work. The
-// watch then no longer stands for a blocked caller. A select that another operation has just woken is no poll.
-func (l *Ledger) IsPoll(now observe.Time) bool {
+// Begun reports whether the channel has been requested.
+func (w *Watch) Begun() bool { return w.call != nil }
+
+// Request records a request for the channel of an incomplete operation, whose callers block in c.
+func (w *Watch) Request(c *Call, now observe.Time) {
+	l := c.group.Ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return now.Sub(l.lastEvent) >= minGap
+
+	if w.Begun() {
+		// The program polls the channel between other work, unless another operation has just woken its select.
+		if isPoll := now.Sub(max(l.lastEvent, l.watchEnded)) >= minGap; isPoll {
+			w.unblock(now)
+		}
+		return
+	}
+
+	w.call = c
+	if l.watchScore < backgroundScore {
+		w.blocks = true
+		c.watches++
+		c.enter(now)
+	}
 }
 
-// EndWatch records that a watched operation has completed.
-func (l *Ledger) EndWatch(now observe.Time) {
+// End records that the operation of w, which has begun, has completed.
+func (w *Watch) End(now observe.Time) {
+	l := w.call.group.Ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
+	w.unblock(now)
 	l.watchEnded = max(l.watchEnded, now)
+}
+
+// unblock removes w from the callers, if it is one. The caller holds the Ledger's lock.
+func (w *Watch) unblock(now observe.Time) {
+	if w.blocks {
+		w.blocks = false
+		w.call.watches--
+		w.call.leave(now)
+	}
 }
 
 // CollectWatched records that the application asks for the result of a watched operation.
