@@ -49,11 +49,11 @@ type jobRow struct {
 	Operations []jobOperation `json:"operations"`
 
 	edges  []edge
-	starts []observe.Time // of all operations, ascending
+	starts []observe.Time // of all operations except sends, ascending
 }
 
 // isListener reports whether o is a send or receive that stayed blocked while the process made other calls, as in a
-// goroutine that listens for control messages. Like [observe.Totals], the timeline counts that as computing.
+// goroutine that listens for control messages. The timeline counts that as computing, as [observe.Totals] roughly do.
 func (row *jobRow) isListener(o *observe.Operation) bool {
 	next, _ := slices.BinarySearch(row.starts, o.Stall.Start+1)
 	return o.IsP2P() && next < len(row.starts) && row.starts[next] < o.Stall.End
@@ -158,7 +158,9 @@ func (b *jobBuilder) collectStarts(traces []*trace) {
 		for _, r := range t.records {
 			row := b.Rows[b.row(t, r.Group.Rank)]
 			for _, o := range timedOperations(r) {
-				row.starts = append(row.starts, o.Start)
+				if o.Name != observe.Send { // a heartbeat sends while the goroutine that matters is waiting
+					row.starts = append(row.starts, o.Start)
+				}
 			}
 		}
 	}

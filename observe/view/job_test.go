@@ -106,6 +106,16 @@ func TestListenerIsNotWaiting(t *testing.T) {
 	assert.Equal(t, want, describePeriods(timelineOf(control, data).Rows[0]))
 }
 
+func TestHeartbeatHidesNoWait(t *testing.T) {
+	members := []int{0, 1}
+	data, control := newRecord("data", members, 0, 400), newRecord("control", members, 0, 400)
+	data.Running = []observe.Operation{{Name: observe.Recv, Seq: 1, Peer: 1, Start: 100}}
+	data.Wait = &observe.Wait{Peer: 1}
+	control.Operations = []observe.Operation{{Name: observe.Send, Seq: 1, Peer: 1, Start: 200, End: 210}}
+
+	assert.Contains(t, describePeriods(timelineOf(data, control).Rows[0])[0], "waiting")
+}
+
 func TestRunningOperationsAreNotTransferring(t *testing.T) {
 	members := []int{0, 1}
 	server, trainer := newRecord("world", members, 0, 200), newRecord("world", members, 1, 200)
