@@ -109,7 +109,6 @@ func (h *Host) setUp(s *setup, program *source) error {
 		h.StoreAddr = m.Report.StoreAddr
 		h.Address = m.Report.Address
 		h.FreePort = m.Report.FreePort
-		h.session.stderr.reset() // banners and the like will not explain a later failure
 		return nil
 	}
 }

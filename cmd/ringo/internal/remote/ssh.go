@@ -28,9 +28,9 @@ const loginTimeout = 30 * time.Second
 // single quotes, and must contain no single quote, backslash or exclamation mark. Nothing that the user
 // has written, and no secret, is part of that command line.
 //
-// The loop finds a directory from which files can be executed. The line that follows it tells the
-// launcher where the output of the login scripts ends. head may read more than it passes on, so the
-// launcher sends nothing after the agent until that has spoken.
+// The loop finds a directory from which files can be executed. The lines that follow it tell the
+// launcher where the output of the login scripts ends, on each stream because they arrive in any order. head
+// may read more than it passes on, so the launcher sends nothing after the agent until that has spoken.
 const bootstrap = `
 dir=;
 for base in "${TMPDIR:-/tmp}" /var/tmp "$HOME"; do
@@ -48,6 +48,7 @@ fi;
 clean() { rm -rf "$dir"; };
 trap clean EXIT;
 trap exit HUP INT PIPE TERM;
+echo "$1" >&2;
 echo;
 echo "$1 $(uname -sm)";
 if head -c "$2" >"$dir/ringo" && [ $(wc -c <"$dir/ringo") -eq "$2" ]; then
@@ -93,6 +94,7 @@ func startSession(ssh, host string, watchdog *ranks.Watchdog, scriptArgs ...stri
 
 	// For ssh, the first value of an option counts, so the user's take precedence.
 	s := &session{to: to, from: from, reader: bufio.NewReader(from), exited: make(chan struct{})}
+	s.stderr.start = scriptArgs[0] + "\n" // a banner will not explain a later failure
 	s.cmd = exec.Command("/bin/sh", "-c", "exec "+ssh+` "$@"`, "sh", "-T", "-o", "BatchMode=yes", "--", host, remoteCommand)
 	s.cmd.Stdin = stdin
 	s.cmd.Stdout = stdout
@@ -173,7 +175,6 @@ func (s *session) awaitLine(prefix string) (string, error) {
 	for {
 		line, err := s.reader.ReadString('\n')
 		if rest, found := strings.CutPrefix(line, prefix); found && err == nil {
-			s.stderr.reset() // a banner will not explain a later failure
 			return strings.TrimSpace(rest), nil
 		}
 
@@ -266,6 +267,8 @@ func platformOf(uname string) string {
 
 // tail retains the end of a command's error output. It is safe for concurrent use.
 type tail struct {
+	start string // if it appears, it and all earlier output are ignored
+
 	mu   sync.Mutex
 	text []byte
 }
@@ -280,20 +283,17 @@ func (t *tail) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// reset discards the output so far.
-func (t *tail) reset() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.text = nil
-}
-
 // or returns the last few lines as one, or fallback if there are none.
 func (t *tail) or(fallback string) string {
 	const maxLines = 3
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	lines := strings.FieldsFunc(string(t.text), func(r rune) bool { return r == '\n' || r == '\r' })
+	text := string(t.text)
+	if _, rest, found := strings.Cut(text, t.start); found {
+		text = rest
+	}
+	lines := strings.FieldsFunc(text, func(r rune) bool { return r == '\n' || r == '\r' })
 	if len(lines) == 0 {
 		return fallback
 	}
