@@ -53,7 +53,8 @@ type jobRow struct {
 }
 
 // isListener reports whether o is a send or receive that stayed blocked while the process made other calls, as in a
-// goroutine that listens for control messages. The timeline counts that as computing, as [observe.Totals] roughly do.
+// goroutine that listens for control messages. The timeline counts that as computing. [observe.Totals] require
+// stronger evidence, so the two can differ.
 func (row *jobRow) isListener(o *observe.Operation) bool {
 	next, _ := slices.BinarySearch(row.starts, o.Stall.Start+1)
 	return o.IsP2P() && next < len(row.starts) && row.starts[next] < o.Stall.End

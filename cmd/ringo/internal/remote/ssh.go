@@ -30,7 +30,7 @@ const loginTimeout = 30 * time.Second
 //
 // The loop finds a directory from which files can be executed. The lines that follow it tell the
 // launcher where the output of the login scripts ends, on each stream because they arrive in any order. head
-// may read more than it passes on, so the launcher sends nothing after the agent until that has spoken.
+// may read more than it passes on, so the launcher sends nothing after the agent until it has received its first output.
 const bootstrap = `
 dir=;
 for base in "${TMPDIR:-/tmp}" /var/tmp "$HOME"; do
