@@ -17,7 +17,7 @@ GOVULNCHECK   ?= $(TOOLS)/v1.10.0/govulncheck
 # a training runtime (ADAPTERS) or a telemetry library (EXPORTERS) have their own targets.
 ROOT      := github.com/ringo-ccl/ringo
 ETCD      := rendezvous/etcd
-MODULES   := cmd bench sim $(ETCD) .
+MODULES   := cmd bench sim placement/inventory $(ETCD) .
 ADAPTERS  := ddp/gomlx ddp/gorgonia
 EXPORTERS := observe/otel observe/prometheus
 WEB       := observe/view/web
@@ -466,7 +466,7 @@ ringsim-kube: ## build bin/ringsim-kube for ringsim --policy kube (first build 1
 	cd sim/kube && $(KUBE_ENV) $(GO) build -o ../../bin ./ringsim-kube
 
 # go mod tidy ignores go.work, so it needs temporary replace directives for the other modules.
-SIBLINGS := $(ROOT)=$(CURDIR) $(foreach m,bench sim $(ETCD) deploy/ringsched,$(ROOT)/$m=$(CURDIR)/$m)
+SIBLINGS := $(ROOT)=$(CURDIR) $(foreach m,bench sim placement/inventory $(ETCD) deploy/ringsched,$(ROOT)/$m=$(CURDIR)/$m)
 
 .PHONY: tidy
 tidy: ## run go mod tidy in every module

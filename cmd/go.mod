@@ -9,6 +9,7 @@ require (
 	github.com/google/renameio/v2 v2.0.2
 	github.com/ringo-ccl/ringo v0.1.0
 	github.com/ringo-ccl/ringo/bench v0.1.0
+	github.com/ringo-ccl/ringo/placement/inventory v0.1.0
 	github.com/ringo-ccl/ringo/rendezvous/etcd v0.1.0
 	github.com/ringo-ccl/ringo/sim v0.1.0
 	github.com/schollz/progressbar/v3 v3.19.1

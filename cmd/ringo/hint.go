@@ -15,12 +15,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/cmd/internal/inventory"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/kubectl"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
 	"github.com/ringo-ccl/ringo/internal/control/hostlist"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/placement"
+	"github.com/ringo-ccl/ringo/placement/inventory"
 )
 
 // hintOptions holds the flags of "ringo hint".

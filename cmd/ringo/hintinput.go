@@ -10,11 +10,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/cmd/internal/inventory"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/jobspec"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/kubectl"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
 	"github.com/ringo-ccl/ringo/placement"
+	"github.com/ringo-ccl/ringo/placement/inventory"
 )
 
 // hintJob is a job description and the file to patch, if the target has one.

@@ -11,8 +11,8 @@ import (
 	"sync"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/cmd/internal/inventory"
 	"github.com/ringo-ccl/ringo/placement"
+	"github.com/ringo-ccl/ringo/placement/inventory"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/describe"
 	"github.com/ringo-ccl/ringo/sim/workload"

@@ -182,11 +182,11 @@ var allowedImports = map[string][]string{
 	"cmd/internal/viewer":   {"cmd/internal/cli", "observe/view"},
 	"cmd/internal/counters": {"bench", "verbs"},
 	"cmd/internal/ranks":    {"internal/control/notify", "internal/sys/hostinfo"},
-	"cmd/ringo/internal/kubectl": {"internal/sys/sleep", "placement", "cmd/internal/inventory", "cmd/ringo/internal/jobspec",
+	"cmd/ringo/internal/kubectl": {"internal/sys/sleep", "placement", "placement/inventory", "cmd/ringo/internal/jobspec",
 		"cmd/ringo/internal/render"},
-	"cmd/ringo/internal/render":  {"placement", "cmd/internal/inventory", "cmd/ringo/internal/jobspec"},
-	"cmd/ringo/internal/jobspec": {"cmd/internal/inventory", "internal/control/hostlist"},
-	"cmd/internal/inventory":     {"placement", "internal/control/hostlist"},
+	"cmd/ringo/internal/render":  {"placement", "placement/inventory", "cmd/ringo/internal/jobspec"},
+	"cmd/ringo/internal/jobspec": {"placement/inventory", "internal/control/hostlist"},
+	"placement/inventory":        {"placement", "internal/control/hostlist"},
 
 	// The XLA plug-in for tests.
 	"ddp/gomlx/internal/testplugin": {},

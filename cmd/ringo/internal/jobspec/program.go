@@ -12,7 +12,7 @@ import (
 	"strings"
 	"text/template"
 
-	"github.com/ringo-ccl/ringo/cmd/internal/inventory"
+	"github.com/ringo-ccl/ringo/placement/inventory"
 )
 
 // Program is the "run" field of a job description. It generates a minimal manifest or script for

@@ -10,8 +10,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/ringo-ccl/ringo/cmd/internal/inventory"
 	"github.com/ringo-ccl/ringo/internal/control/hostlist"
+	"github.com/ringo-ccl/ringo/placement/inventory"
 )
 
 const (

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/ringo-ccl/ringo/cmd/internal/inventory"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/jobspec"
+	"github.com/ringo-ccl/ringo/placement/inventory"
 )
 
 // podSet is a number of pods as the scheduler will see them.

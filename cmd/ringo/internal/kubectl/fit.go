@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/ringo-ccl/ringo/cmd/internal/inventory"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
+	"github.com/ringo-ccl/ringo/placement/inventory"
 )
 
 // errBusy means that the job would fit if other pods finished.

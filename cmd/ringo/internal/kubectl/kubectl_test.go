@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/cmd/internal/inventory"
+	"github.com/ringo-ccl/ringo/placement/inventory"
 )
 
 func TestHasPodGroups(t *testing.T) {

@@ -12,10 +12,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/ringo-ccl/ringo/cmd/internal/inventory"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/jobspec"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
 	"github.com/ringo-ccl/ringo/placement"
+	"github.com/ringo-ccl/ringo/placement/inventory"
 )
 
 // rankTemplates holds the number of pod templates with ranks in each input file.

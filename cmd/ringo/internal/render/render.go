@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ringo-ccl/ringo/cmd/internal/inventory"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/jobspec"
 	"github.com/ringo-ccl/ringo/placement"
+	"github.com/ringo-ccl/ringo/placement/inventory"
 )
 
 // Input is a hint and the job to which it applies.

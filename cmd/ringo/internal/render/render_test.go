@@ -12,10 +12,10 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/cmd/internal/inventory"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/jobspec"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
 	"github.com/ringo-ccl/ringo/placement"
+	"github.com/ringo-ccl/ringo/placement/inventory"
 )
 
 var update = flag.Bool("update", false, "update the golden files")

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"math"
 
-	"github.com/ringo-ccl/ringo/cmd/internal/inventory"
+	"github.com/ringo-ccl/ringo/placement/inventory"
 )
 
 // Indexes into Hint.Levels.
