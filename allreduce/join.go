@@ -97,8 +97,7 @@ func (g *Group) logHintOutcome() {
 		return
 	}
 
-	satisfied := outcome.Actual == outcome.Preferred && outcome.Violated == ""
-	if satisfied {
+	if outcome.AsPreferred() {
 		g.cfg.Logger.Info("placement: " + outcome.String())
 	} else {
 		g.cfg.Logger.Warn("placement: " + outcome.String())

@@ -30,6 +30,8 @@ type Hint struct {
 	SegmentIn       string `json:"segment_in,omitempty"`
 	// Nodes names the best node for each rank. It is empty if the job does not currently fit.
 	Nodes []string `json:"nodes,omitempty"`
+	// FitsIn names the innermost level at which Nodes share a domain, if they hold all ranks.
+	FitsIn string `json:"fits_in,omitempty"`
 	// Reasons explains the hint in human-readable sentences.
 	Reasons []string `json:"reasons,omitempty"`
 }
@@ -39,12 +41,15 @@ type Preference struct {
 	Level
 	// Capacity is the number of ranks that the largest domain holds when it is empty.
 	Capacity int `json:"capacity"`
+	// Domains is the fewest domains that hold all ranks when they are empty.
+	Domains int `json:"domains,omitempty"`
 	// Required marks the outermost level that the job may span.
 	Required bool `json:"required,omitempty"`
 	// AllReduceS is the predicted time of one AllReduce in seconds. Slowdown is the step time
-	// relative to the innermost level that can hold the job.
-	AllReduceS float64 `json:"allreduce_s"`
-	Slowdown   float64 `json:"slowdown"`
+	// relative to the innermost level that can hold the job. Both are 0 if they would depend on
+	// an assumed cost.
+	AllReduceS float64 `json:"allreduce_s,omitempty"`
+	Slowdown   float64 `json:"slowdown,omitempty"`
 	// WaitS is the time in seconds to wait for a domain of this level before accepting the next
 	// outer level; see [Job.MaxWait]. It is 0 if it would depend on an assumed cost.
 	WaitS float64 `json:"wait_s,omitempty"`
@@ -86,6 +91,9 @@ func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 	for _, n := range p {
 		h.Nodes = append(h.Nodes, t.nodes[n].Name)
 	}
+	if len(p) == j.Ranks {
+		h.FitsIn = t.levels[t.CommonLevel(p)].Name
+	}
 	h.Reasons = append(h.Reasons, h.explain(j, t.assumed(empty.outermost, j))...)
 
 	// Keep annotations short.
@@ -106,6 +114,7 @@ func (t *Topology) preferences(j *Job, empty *search) []Preference {
 		pref := Preference{
 			Level:      l,
 			Capacity:   slices.Max(empty.capacity[i]),
+			Domains:    fewestDomains(empty.capacity[i], j.Ranks),
 			Required:   l.Name == j.Require,
 			AllReduceS: t.plan(t.spanning(i, j.Ranks), j).seconds,
 			Slowdown:   1,
@@ -129,7 +138,29 @@ func (t *Topology) preferences(j *Job, empty *search) []Preference {
 			prefs[i].WaitS = max(0, waitOuter-waitHere)
 		}
 	}
+
+	// Assumed costs only rank placements. A time that follows from them would be made up.
+	for i := range prefs {
+		if t.assumed(i, j) {
+			prefs[i].AllReduceS = 0
+			prefs[i].Slowdown = 0
+		}
+	}
 	return prefs
+}
+
+// fewestDomains returns how many of the domains with the given capacities are needed for ranks. If
+// they do not suffice, as for an elastic job, it counts all that have any capacity.
+func fewestDomains(capacities []int, ranks int) (n int) {
+	ascending := slices.Sorted(slices.Values(capacities))
+	for _, capacity := range slices.Backward(ascending) {
+		if ranks <= 0 || capacity == 0 {
+			break
+		}
+		ranks -= capacity
+		n++
+	}
+	return n
 }
 
 // assumed reports whether a prediction for j within a domain of level depends on an assumed cost.
@@ -178,7 +209,16 @@ func (h *Hint) FeasibleLevels() (feasible []Preference) {
 // explain describes the predicted performance at each feasible level.
 func (h *Hint) explain(j *Job, assumed bool) (reasons []string) {
 	levels := h.FeasibleLevels()
+	best := slices.IndexFunc(h.Levels, func(pref Preference) bool { return pref.Name == levels[0].Name })
+	if best > 1 { // that a job needs several nodes goes without saying
+		split := h.Levels[best-1]
+		reasons = append(reasons, fmt.Sprintf("The job is larger than any %s and needs at least %d of them.", split.Name, split.Domains))
+	}
+
 	for i, pref := range levels {
+		if pref.Slowdown == 0 { // not predicted
+			continue
+		}
 		text := fmt.Sprintf("In one %s, an AllReduce of %s among %d ranks takes %s",
 			pref.Name, formatBytes(h.Bytes), h.Ranks, formatSeconds(pref.AllReduceS))
 		if i > 0 {
@@ -191,7 +231,7 @@ func (h *Hint) explain(j *Job, assumed bool) (reasons []string) {
 	}
 
 	if assumed {
-		reasons = append(reasons, "Some link costs are defaults, so no waiting time is derived from them. "+
+		reasons = append(reasons, "Some link costs are defaults, so no times are derived from them. "+
 			"Measure them with arbench tune, with two ranks per node, and pass the result to --profile.")
 	}
 	if j.RemainingS == 0 && len(levels) > 1 {
@@ -242,11 +282,12 @@ func (h *Hint) Job() *Job {
 	return &Job{Ranks: h.Ranks, Bytes: h.Bytes, RanksPerPod: h.RanksPerPod, MultiNodeNVLink: h.MultiNodeNVLink}
 }
 
-// Compact returns the JSON encoding of h without Nodes, Reasons and measured Times, for use in
+// Compact returns the JSON encoding of h without Nodes, FitsIn, Reasons and measured Times, for use in
 // annotations and environment variables.
 func (h *Hint) Compact() string {
 	short := *h
 	short.Nodes = nil
+	short.FitsIn = ""
 	short.Reasons = nil
 	short.Levels = slices.Clone(h.Levels)
 	for i := range short.Levels {

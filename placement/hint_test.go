@@ -192,6 +192,53 @@ func TestOutcome(t *testing.T) {
 	assert.ErrorContains(t, err, "does not name a rack", "an empty label counts as missing")
 }
 
+// A job that is larger than any rack should use the fewest, counting the largest first.
+func TestFewestDomains(t *testing.T) {
+	levels := []placement.Level{{Name: "node", GBPerS: 100}, {Name: "rack", GBPerS: 10}, {Name: "cluster", GBPerS: 5}}
+	var nodes []placement.Node
+	for i, rack := range strings.Fields("a b c c c d") {
+		nodes = append(nodes, placement.Node{Name: fmt.Sprint("n", i), Location: rack, Slots: 1})
+	}
+	topology, err := placement.NewTopology(levels, nodes)
+	require.NoError(t, err)
+
+	h, err := placement.Advise(topology, nil, &placement.Job{Ranks: 5, Bytes: 1e6})
+	require.NoError(t, err)
+	assert.Equal(t, 3, h.Levels[1].Domains)
+	assert.Equal(t, "cluster", h.FitsIn)
+	assert.Contains(t, h.Reasons, "The job is larger than any rack and needs at least 3 of them.")
+
+	for used, want := range map[[5]int]string{
+		{0, 1, 2, 3, 4}: "all ranks are in one cluster, as the hint prefers",
+		{0, 1, 2, 3, 5}: "the hint prefers 3 domains of the level rack, but the ranks span 4",
+	} {
+		var locations []string
+		for _, n := range used {
+			locations = append(locations, topology.Location(nodes[n]))
+		}
+		o, err := h.Outcome(locations)
+		require.NoError(t, err)
+		assert.Equal(t, want, o.String())
+	}
+}
+
+func TestNoTimesFromAssumedCosts(t *testing.T) {
+	levels := racks(t).Levels()
+	for i := range levels {
+		levels[i].Assumed = true
+	}
+	topology, err := placement.NewTopology(levels, racks(t).Nodes())
+	require.NoError(t, err)
+
+	h, err := placement.Advise(topology, nil, &placement.Job{Ranks: 16, Bytes: 256e6})
+	require.NoError(t, err)
+	assert.NotRegexp(t, "takes|allreduce_s|slowdown", fmt.Sprint(h.Reasons, h.Compact()))
+
+	o, err := h.Outcome(slices.Repeat([]string{withLevelNames("b0/r0/n0"), withLevelNames("b0/r1/n2")}, 8))
+	require.NoError(t, err)
+	assert.Equal(t, "the hint prefers one rack, but the ranks span the block", o.String())
+}
+
 func TestWithCosts(t *testing.T) {
 	costs := func(measured ...placement.Level) (text string) {
 		with, err := racks(t).WithCosts(measured)

@@ -3,6 +3,7 @@ package placement
 import (
 	"errors"
 	"fmt"
+	"slices"
 )
 
 // Outcome compares a job's actual placement with its [Hint].
@@ -10,14 +11,19 @@ type Outcome struct {
 	// Actual is the innermost level at which all ranks share a domain. Preferred is the innermost
 	// level that could hold them.
 	Actual, Preferred string
-	// Factor is the predicted AllReduce time at Actual divided by the time at Preferred.
+	// Factor is the predicted AllReduce time at Actual divided by the time at Preferred, or 0 if
+	// the hint has no such times.
 	Factor float64
 	// Violated names the required level if the placement violates it, and is empty otherwise.
 	Violated string
+	// Split names the level below Preferred, unless that is the node or there is none. The ranks occupy
+	// Domains of its domains, and Fewest could hold them.
+	Split           string
+	Domains, Fewest int
 }
 
-// Outcome compares the hint with the ranks' locations, which have the form
-// "block=b1/rack=r7/node=n3". It returns an error if a location lacks a level needed for the
+// Outcome compares the hint with the location of each rank, not of each pod or node. A location has
+// the form "block=b1/rack=r7/node=n3". Outcome returns an error if one lacks a level needed for the
 // comparison.
 func (h *Hint) Outcome(locations []string) (o Outcome, err error) {
 	if len(h.Levels) < 2 || len(locations) == 0 {
@@ -38,16 +44,33 @@ func (h *Hint) Outcome(locations []string) (o Outcome, err error) {
 	}
 
 	// The innermost of them that could have held the ranks is the preferred one.
-	for _, pref := range h.Levels[:actual] {
-		if pref.Capacity >= len(locations) {
-			o.Preferred = pref.Name
-			if pref.AllReduceS > 0 {
-				o.Factor = h.Levels[actual].AllReduceS / pref.AllReduceS
-			}
-			break
+	preferred := slices.IndexFunc(h.Levels[:actual], func(pref Preference) bool { return pref.Capacity >= len(locations) })
+	if preferred < 0 {
+		preferred = actual
+	} else {
+		o.Preferred = h.Levels[preferred].Name
+		o.Factor = 0
+		if seconds := h.Levels[preferred].AllReduceS; seconds > 0 {
+			o.Factor = h.Levels[actual].AllReduceS / seconds
 		}
 	}
+
+	// Nodes are left out, because a batch script may ask for more of them than its ranks need.
+	if preferred > 1 {
+		split := h.Levels[preferred-1]
+		o.Split = split.Name
+		o.Domains = countDomains(locations, split.Name)
+		o.Fewest = split.Domains
+	}
 	return o, nil
+}
+
+func countDomains(locations []string, level string) int {
+	domains := map[string]bool{}
+	for _, location := range locations {
+		domains[Domain(location, level)] = true
+	}
+	return len(domains)
 }
 
 // commonLevel returns the index of the innermost level at which all locations share a domain.
@@ -71,16 +94,32 @@ func (h *Hint) commonLevel(locations []string) (int, error) {
 	return cluster, nil
 }
 
+// AsPreferred reports whether the placement is as close as the hint asks for.
+func (o Outcome) AsPreferred() bool {
+	scattered := o.Fewest > 0 && o.Domains > o.Fewest
+	return o.Violated == "" && o.Actual == o.Preferred && !scattered
+}
+
 // String returns a one-line summary for logs.
 func (o Outcome) String() string {
+	var text string
 	switch {
-	case o.Violated != "":
-		return fmt.Sprintf("the scheduler ignored the hint: it requires one %s, but the ranks span the %s; "+
-			"AllReduce takes %.1f times as long as in one %s",
-			o.Violated, o.Actual, o.Factor, o.Preferred)
-	case o.Actual == o.Preferred:
+	case o.AsPreferred():
 		return fmt.Sprintf("all ranks are in one %s, as the hint prefers", o.Actual)
+	case o.Violated != "":
+		text = fmt.Sprintf("the scheduler ignored the hint: it requires one %s, but the ranks span the %s", o.Violated, o.Actual)
+	case o.Actual == o.Preferred:
+		return fmt.Sprintf("the hint prefers %d domains of the level %s, but the ranks span %d", o.Fewest, o.Split, o.Domains)
+	default:
+		text = fmt.Sprintf("the hint prefers one %s, but the ranks span the %s", o.Preferred, o.Actual)
 	}
-	return fmt.Sprintf("the hint prefers one %s, but the ranks span the %s; AllReduce takes %.1f times as long",
-		o.Preferred, o.Actual, o.Factor)
+
+	if o.Factor == 0 {
+		return text
+	}
+	text += fmt.Sprintf("; AllReduce takes %.1f times as long", o.Factor)
+	if o.Violated != "" {
+		text += " as in one " + o.Preferred
+	}
+	return text
 }
