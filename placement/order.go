@@ -17,38 +17,46 @@ func Order(t *Topology, p Placement) []int {
 // OrderLocations is like [Order] but needs only each rank's location: a slash-separated path from
 // the outermost domain to the node.
 func OrderLocations(locations []string) []int {
-	depth := 0
-	for _, p := range locations {
-		depth = max(depth, strings.Count(p, "/")+1)
+	domains := numberDomains(locations)
+	return depthFirst(len(locations), len(domains), func(depth, rank int) int { return domains[depth][rank] })
+}
+
+// numberDomains returns the domain of each rank at each depth, where 0 is outermost. A domain is a prefix
+// of a location, and those of one depth are numbered from 0.
+func numberDomains(locations []string) [][]int {
+	depths := 0
+	for _, location := range locations {
+		depths = max(depths, strings.Count(location, "/")+1)
 	}
 
-	// Number the domains, each of which is a prefix of a location.
-	numbers := map[string]int{}
-	domains := make([][]int, len(locations)) // by rank and depth
-	for rank, location := range locations {
-		domains[rank] = make([]int, depth)
-		for d := range depth {
-			domain := locationPrefix(location, d+1)
-			n, ok := numbers[domain]
-			if !ok {
-				n = len(numbers)
-				numbers[domain] = n
+	domains := make([][]int, depths)
+	for depth := range domains {
+		numbers := map[string]int{}
+		for _, location := range locations {
+			domain := locationPrefix(location, depth+1)
+			if _, ok := numbers[domain]; !ok {
+				numbers[domain] = len(numbers)
 			}
-			domains[rank][d] = n
+			domains[depth] = append(domains[depth], numbers[domain])
 		}
 	}
+	return domains
+}
 
-	return depthFirst(len(locations), depth, func(d, rank int) int { return domains[rank][d] })
+// sequence returns the numbers from 0 to n-1.
+func sequence(n int) []int {
+	numbers := make([]int, n)
+	for i := range numbers {
+		numbers[i] = i
+	}
+	return numbers
 }
 
 // depthFirst orders ranks so that the members of each domain are adjacent. domain returns a rank's
 // domain at a depth, where 0 is outermost. Domains are sorted by their lowest rank, so that the
 // ring changes little when one rank moves.
 func depthFirst(ranks, depths int, domain func(depth, rank int) int) []int {
-	order := make([]int, ranks)
-	for i := range order {
-		order[i] = i
-	}
+	order := sequence(ranks)
 
 	first := make([]map[int]int, depths) // the first rank of each domain
 	contiguous := true

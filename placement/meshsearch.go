@@ -1,0 +1,343 @@
+package placement
+
+import (
+	"cmp"
+	"math"
+	"math/rand/v2"
+	"slices"
+)
+
+const (
+	// searchEffort bounds the members that a search visits, and keeps it near 0.2 s on one core.
+	searchEffort = 20_000_000
+
+	// swapsPerPair is how often an attempt tries to swap each pair of positions, if the effort allows it.
+	swapsPerPair = 20
+
+	// attemptsPerRank keeps a small mesh from using the whole effort.
+	attemptsPerRank = 3
+
+	// weightScale is the weight of the heaviest dimension. Integer weights make the result the same on
+	// all CPUs.
+	weightScale = 1 << 30
+)
+
+// A meshCost measures the traffic of an assignment between domains. Costs are compared lexicographically,
+// and lower is better.
+type meshCost []int64
+
+// A costTerm adds the crossings of one dimension to an element of a meshCost.
+type costTerm struct {
+	dimension int
+	pattern   Pattern
+	weight    int64
+	element   int
+}
+
+// A meshSearch assigns ranks to the positions of a mesh. The problem contains bin packing, so it is NP-hard.
+type meshSearch struct {
+	mesh    Mesh
+	ring    []int   // the ranks, with those of each domain adjacent
+	domains [][]int // by level, innermost first, and rank
+	terms   []costTerm
+	members []int // scratch space of crossings, by domain; all zero between calls
+}
+
+func newMeshSearch(m Mesh, locations []string) *meshSearch {
+	return &meshSearch{
+		mesh:    m,
+		ring:    OrderLocations(locations),
+		domains: distinctLevels(locations),
+		terms:   costTerms(m),
+		members: make([]int, len(locations)),
+	}
+}
+
+// distinctLevels returns the domain of each rank at each level that can tell assignments apart, innermost
+// first. Levels that divide the ranks alike count once.
+func distinctLevels(locations []string) [][]int {
+	var levels [][]int
+	outerDomains := 1
+	for _, domains := range numberDomains(locations) {
+		count := slices.Max(domains) + 1
+		if count > outerDomains && count < len(locations) {
+			levels = append(levels, domains)
+		}
+		outerDomains = count
+	}
+
+	slices.Reverse(levels)
+	return levels
+}
+
+// costTerms returns the terms of the cost of m, whose last term has the last element.
+func costTerms(m Mesh) []costTerm {
+	heaviest := slices.MaxFunc(m, func(a, b Dimension) int { return cmp.Compare(a.Bytes, b.Bytes) }).Bytes
+
+	var terms []costTerm
+	for i, d := range m {
+		term := costTerm{dimension: i, pattern: d.Pattern}
+		if heaviest == 0 {
+			term.weight = 1
+			term.element = len(m) - 1 - i
+		} else {
+			share := d.Bytes / heaviest
+			if d.Pattern == AllToAll {
+				share /= float64(d.Size) // each peer receives one block
+			}
+			term.weight = int64(math.Ceil(share * weightScale))
+		}
+		terms = append(terms, term)
+	}
+
+	// Among equal assignments, prefer those that keep adjacent coordinates together. This serves a
+	// pipeline whose Pattern is not set.
+	for i := range m {
+		terms = append(terms, costTerm{dimension: i, pattern: Pipeline, weight: 1, element: len(m)})
+	}
+	return terms
+}
+
+// best returns the cheapest assignment that it finds. Of equal ones, it returns the one found first.
+func (s *meshSearch) best() []int {
+	best := sequence(len(s.ring))
+	if len(s.domains) == 0 {
+		return best
+	}
+
+	bestCost := s.cost(best)
+	consider := func(assignment []int) {
+		if cost := s.cost(assignment); slices.Compare(cost, bestCost) < 0 {
+			best = assignment
+			bestCost = cost
+		}
+	}
+
+	// The weights do not determine the best nesting, because the sizes and patterns matter too.
+	var starts [][]int
+	for _, nesting := range s.nestings() {
+		start := s.pack(nesting)
+		starts = append(starts, start)
+		consider(start)
+	}
+
+	// A large mesh gets one short attempt from the best start. A small one gets attempts from all starts,
+	// and then from random ones.
+	slices.SortStableFunc(starts, func(a, b []int) int { return slices.Compare(s.cost(a), s.cost(b)) })
+	attempts, swaps := s.budget()
+	random := rand.New(rand.NewPCG(0, 0))
+	for attempt := range attempts {
+		if attempt == len(starts) {
+			starts = append(starts, random.Perm(len(best)))
+		}
+		consider(s.improve(starts[attempt], swaps, random))
+	}
+	return best
+}
+
+// budget divides searchEffort into attempts, each of which tries the returned number of swaps.
+func (s *meshSearch) budget() (attempts, swaps int) {
+	visitsPerSwap := 0
+	for _, term := range s.terms {
+		const groups = 4 // of both positions, before and after the swap
+		visitsPerSwap += groups * s.mesh[term.dimension].Size * len(s.domains)
+	}
+
+	ranks := len(s.ring)
+	affordable := searchEffort / visitsPerSwap
+	swaps = int(min(swapsPerPair*int64(ranks)*int64(ranks-1)/2, int64(affordable)))
+	if swaps == 0 {
+		return 0, 0
+	}
+	return min(affordable/swaps, attemptsPerRank*ranks), swaps
+}
+
+// nestings returns the orders in which pack may nest the dimensions, innermost first. Each dimension is
+// innermost in one of them, followed by the others from the heaviest to the lightest.
+func (s *meshSearch) nestings() [][]int {
+	byWeight := sequence(len(s.mesh))
+	slices.Reverse(byWeight)
+	slices.SortStableFunc(byWeight, func(a, b int) int { return cmp.Compare(s.mesh[b].Bytes, s.mesh[a].Bytes) })
+
+	var nestings [][]int
+	for i, innermost := range byWeight {
+		nestings = append(nestings, slices.Concat([]int{innermost}, byWeight[:i], byWeight[i+1:]))
+	}
+	return nestings
+}
+
+// pack forms the groups of the first dimension of nesting from close ranks, combines close groups along
+// the second dimension, and so on.
+func (s *meshSearch) pack(nesting []int) []int {
+	units := slices.Collect(slices.Chunk(s.ring, 1))
+	for _, dimension := range nesting {
+		units = s.combine(units, s.mesh[dimension].Size)
+	}
+	packed := units[0]
+
+	// In packed, the first dimension of nesting changes fastest.
+	assignment := make([]int, len(packed))
+	for i, rank := range packed {
+		position := 0
+		for _, dimension := range nesting {
+			size := s.mesh[dimension].Size
+			position += i % size * s.mesh.stride(dimension)
+			i /= size
+		}
+		assignment[position] = rank
+	}
+	return assignment
+}
+
+// combine concatenates every size units, which are lists of ranks. Each domain forms as many complete
+// results as it can, and passes its other units to the enclosing domain. A unit is located where its first
+// rank is. The argument and the result are in ring order.
+func (s *meshSearch) combine(units [][]int, size int) [][]int {
+	startingAt := make([][]int, len(s.ring)) // the results, by first rank
+	wholeCluster := make([]int, len(s.ring))
+	for _, domains := range append(slices.Clip(s.domains), wholeCluster) {
+		waiting := map[int][][]int{} // by domain
+		combined := make([]bool, len(s.ring))
+		for _, unit := range units {
+			domain := domains[unit[0]]
+			waiting[domain] = append(waiting[domain], unit)
+			if len(waiting[domain]) < size {
+				continue
+			}
+
+			result := slices.Concat(waiting[domain]...)
+			startingAt[result[0]] = result
+			for _, rank := range result {
+				combined[rank] = true
+			}
+			delete(waiting, domain)
+		}
+		units = slices.DeleteFunc(units, func(unit []int) bool { return combined[unit[0]] })
+	}
+
+	var results [][]int
+	for _, rank := range s.ring {
+		if startingAt[rank] != nil {
+			results = append(results, startingAt[rank])
+		}
+	}
+	return results
+}
+
+// improve tries random swaps of two ranks, and returns the best assignment that it passes.
+//
+// It accepts a swap if the result is no worse than the current assignment or than that of a fixed number
+// of swaps ago (E. Burke and Y. Bykov, "The late acceptance hill-climbing heuristic", 2017). Unlike
+// simulated annealing, this only compares costs, so it needs no temperature to suit the weights.
+func (s *meshSearch) improve(start []int, swaps int, random *rand.Rand) []int {
+	current := slices.Clone(start)
+	cost := s.cost(current)
+	best := slices.Clone(current)
+	bestCost := slices.Clone(cost)
+
+	// The first entries tolerate a little more than the start, so that the search can leave it.
+	const swapsPerEntry = 200
+	history := make([]meshCost, swaps/swapsPerEntry+1)
+	for i := range history {
+		history[i] = s.tolerance(cost)
+	}
+
+	trial := slices.Clone(cost)
+	for i := range swaps {
+		a := random.IntN(len(current))
+		b := random.IntN(len(current))
+		if s.domains[0][current[a]] == s.domains[0][current[b]] {
+			continue
+		}
+
+		copy(trial, cost)
+		s.addPair(trial, -1, current, a, b)
+		current[a], current[b] = current[b], current[a]
+		s.addPair(trial, 1, current, a, b)
+
+		earlier := history[i%len(history)]
+		if slices.Compare(trial, cost) <= 0 || slices.Compare(trial, earlier) <= 0 {
+			copy(cost, trial)
+		} else {
+			current[a], current[b] = current[b], current[a]
+		}
+		copy(earlier, cost)
+
+		if slices.Compare(cost, bestCost) < 0 {
+			copy(best, current)
+			copy(bestCost, cost)
+		}
+	}
+	return best
+}
+
+// tolerance returns cost with any value for the tie-breaker.
+func (s *meshSearch) tolerance(cost meshCost) meshCost {
+	tolerated := slices.Clone(cost)
+	tolerated[len(s.mesh)] = math.MaxInt64
+	return tolerated
+}
+
+// cost returns the cost of an assignment.
+func (s *meshSearch) cost(assignment []int) meshCost {
+	cost := make(meshCost, len(s.mesh)+1)
+	for _, term := range s.terms {
+		for position := range assignment {
+			if s.mesh.Coordinate(position, term.dimension) == 0 {
+				cost[term.element] += term.weight * s.crossings(term, assignment, position)
+			}
+		}
+	}
+	return cost
+}
+
+// addPair adds to cost the share of the groups that contain position a or b, times sign.
+func (s *meshSearch) addPair(cost meshCost, sign int64, assignment []int, a, b int) {
+	for _, term := range s.terms {
+		first := s.mesh.Origin(a, term.dimension)
+		second := s.mesh.Origin(b, term.dimension)
+
+		crossings := s.crossings(term, assignment, first)
+		if second != first {
+			crossings += s.crossings(term, assignment, second)
+		}
+		cost[term.element] += sign * term.weight * crossings
+	}
+}
+
+// crossings returns how many flows of the group at origin leave a domain, summed over the levels.
+func (s *meshSearch) crossings(term costTerm, assignment []int, origin int) int64 {
+	size := s.mesh[term.dimension].Size
+	stride := s.mesh.stride(term.dimension)
+	end := origin + size*stride
+
+	flows := 0
+	for _, domains := range s.domains {
+		if term.pattern == Pipeline {
+			for position := origin + stride; position < end; position += stride {
+				if domains[assignment[position]] != domains[assignment[position-stride]] {
+					flows += 2 // activations and their gradients
+				}
+			}
+			continue
+		}
+
+		for position := origin; position < end; position += stride {
+			s.members[domains[assignment[position]]]++
+		}
+		for position := origin; position < end; position += stride {
+			inside := &s.members[domains[assignment[position]]]
+			flows += leavingFlows(term.pattern, *inside, size-*inside)
+			*inside = 0 // counts the domain once
+		}
+	}
+	return int64(flows)
+}
+
+// leavingFlows returns the flows from a domain, given how many members of a group are inside and outside.
+func leavingFlows(pattern Pattern, inside, outside int) int {
+	if pattern == AllToAll {
+		return inside * outside
+	}
+	return min(inside, outside, 1)
+}
