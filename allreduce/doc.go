@@ -12,7 +12,8 @@
 //	return allreduce.AllReduce(ctx, g, gradients, reduce.Avg)
 //
 // Ranks on the same host communicate through shared memory. Between hosts, they use RDMA if it is
-// available and TCP otherwise. [Group.Split] and [Group.Sub] create subgroups.
+// available and TCP otherwise. [Group.Split] and [Group.Sub] create subgroups, and [NewMesh] creates those
+// of a grid from ranks that are close to each other.
 //
 // # Requests
 //

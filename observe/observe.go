@@ -116,6 +116,7 @@ const (
 	BroadcastBytes = "broadcastbytes"
 	Split          = "split"
 	Sub            = "sub"
+	NewMesh        = "newmesh"
 	Grow           = "grow"
 	Shrink         = "shrink"
 	Agree          = "agree"

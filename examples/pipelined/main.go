@@ -1,8 +1,11 @@
-// Command pipelined trains the model y = b·tanh(a·x) as a pipeline of two stages, as in GPipe (Huang et
-// al., 2019). Rank 0 owns a and sends activations forward. Rank 1 owns b and sends their gradients back.
-// A batch is divided into micro-batches so that both ranks can work at the same time.
+// Command pipelined trains the model y = b·tanh(a·x) with pipeline and data parallelism.
 //
-//	go build ./examples/pipelined && ringo run -np 2 ./pipelined
+// The ranks form a mesh. Each pipeline has two stages, as in GPipe (Huang et al., 2019): the first owns a and
+// sends activations forward, and the second owns b and sends their gradients back. A batch is divided into
+// micro-batches so that both can work at the same time. Each pipeline trains on its own shard of the data,
+// and the replicas of a stage average their gradients.
+//
+//	go build ./examples/pipelined && ringo run -np 4 ./pipelined
 package main
 
 import (
@@ -12,19 +15,24 @@ import (
 	"math"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/reduce"
 )
 
 const (
 	microBatches   = 4
 	microBatchSize = 8
-	samples        = microBatches * microBatchSize
+	batchSize      = microBatches * microBatchSize // of one pipeline
 	steps          = 150
 	learningRate   = 0.5
 )
 
+// A shard is one pipeline's part of the training data.
+type shard struct{ index, count int }
+
 // sample returns an input in [-2, 2) and its label, for a = 1.5 and b = 2.
-func sample(microBatch, i int) (x, y float64) {
-	x = 4*float64(microBatch*microBatchSize+i)/samples - 2
+func (s shard) sample(microBatch, i int) (x, y float64) {
+	number := s.index*batchSize + microBatch*microBatchSize + i
+	x = 4*float64(number)/float64(s.count*batchSize) - 2
 	return x, 2 * math.Tanh(1.5*x)
 }
 
@@ -36,45 +44,60 @@ func main() {
 	}
 	defer g.Close()
 
-	weight, err := train(ctx, g)
+	stage, weight, err := train(ctx, g)
 	if err != nil {
 		log.Fatal(err)
 	}
 	names := []string{"a", "b"}
-	fmt.Printf("%s = %.3f\n", names[g.Rank()], weight)
+	fmt.Printf("%s = %.3f\n", names[stage], weight)
 }
 
-// train returns the trained weight of this rank's stage.
-func train(ctx context.Context, g *allreduce.Group) (float64, error) {
-	if g.Size() != 2 {
-		return 0, fmt.Errorf("the job has %d ranks, want 2; run it with ringo run -np 2", g.Size())
+// train returns this rank's stage and its trained weight. g must have an even number of ranks.
+func train(ctx context.Context, g *allreduce.Group) (stage int, weight float64, err error) {
+	// In a large model, the gradients outweigh the activations. So "data" comes last, and its groups get the
+	// closest ranks. It has no size, and takes the remaining ranks.
+	mesh, err := allreduce.NewMesh(ctx, g, allreduce.Dimension{Name: "pipeline", Size: 2}, allreduce.Dimension{Name: "data"})
+	if err != nil {
+		return 0, 0, err
+	}
+	defer mesh.Close()
+
+	// The stage and the shard follow from the coordinates, and not from g.Rank().
+	pipeline := mesh.Group("pipeline")
+	replicas := mesh.Group("data")
+	stage = pipeline.Rank()
+	data := shard{index: replicas.Rank(), count: replicas.Size()}
+
+	runStage := firstStage
+	if stage == 1 {
+		runStage = secondStage
 	}
 
-	stage := firstStage
-	if g.Rank() == 1 {
-		stage = secondStage
-	}
-
-	weight := 1.0
+	weight = 1.0
 	for range steps {
-		gradient, err := stage(ctx, g, weight)
+		gradient, err := runStage(ctx, pipeline, data, weight)
 		if err != nil {
-			return 0, err
+			return 0, 0, err
 		}
-		weight -= learningRate * gradient / samples
+
+		mean := []float64{gradient / batchSize}
+		if err := allreduce.AllReduce(ctx, replicas, mean, reduce.Avg); err != nil {
+			return 0, 0, err
+		}
+		weight -= learningRate * mean[0]
 	}
-	return weight, nil
+	return stage, weight, nil
 }
 
 // firstStage runs all forward passes and then all backward passes. Its sends must not block, because
-// rank 1 sends a gradient before it receives the next micro-batch.
-func firstStage(ctx context.Context, g *allreduce.Group, a float64) (gradient float64, err error) {
+// the second stage sends a gradient before it receives the next micro-batch.
+func firstStage(ctx context.Context, g *allreduce.Group, data shard, a float64) (gradient float64, err error) {
 	var activations, upstream [microBatches][microBatchSize]float64
 	var transfers [microBatches]*allreduce.Work
 
 	for m := range microBatches {
 		for i := range microBatchSize {
-			x, _ := sample(m, i)
+			x, _ := data.sample(m, i)
 			activations[m][i] = math.Tanh(a * x)
 		}
 
@@ -90,7 +113,7 @@ func firstStage(ctx context.Context, g *allreduce.Group, a float64) (gradient fl
 			return 0, err
 		}
 		for i, h := range activations[m] {
-			x, _ := sample(m, i)
+			x, _ := data.sample(m, i)
 			gradient += upstream[m][i] * (1 - h*h) * x // the derivative of tanh is 1 - tanh²
 		}
 	}
@@ -98,16 +121,16 @@ func firstStage(ctx context.Context, g *allreduce.Group, a float64) (gradient fl
 }
 
 // secondStage runs the forward and backward pass of each micro-batch as it arrives.
-func secondStage(ctx context.Context, g *allreduce.Group, b float64) (gradient float64, err error) {
+func secondStage(ctx context.Context, g *allreduce.Group, data shard, b float64) (gradient float64, err error) {
 	buffer := make([]float64, microBatchSize)
 	for m := range microBatches {
 		if err := allreduce.Recv(ctx, g, buffer, 0); err != nil {
 			return 0, err
 		}
 
-		// Replace each activation with the gradient that rank 0 needs.
+		// Replace each activation with the gradient that the first stage needs.
 		for i, h := range buffer {
-			_, y := sample(m, i)
+			_, y := data.sample(m, i)
 			slope := 2 * (b*h - y) // of the squared error
 			gradient += slope * h
 			buffer[i] = slope * b

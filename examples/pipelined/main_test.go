@@ -11,14 +11,14 @@ import (
 )
 
 func TestTrain(t *testing.T) {
-	allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
-		got, err := train(ctx, g)
+	allreducetest.Run(t, 4, func(ctx context.Context, g *allreduce.Group) error {
+		stage, got, err := train(ctx, g)
 		if err != nil {
 			return err
 		}
 
-		wantByRank := []float64{1.5, 2} // a and b, from which sample computes the labels
-		assert.InDelta(t, wantByRank[g.Rank()], got, 1e-4)
+		wantByStage := []float64{1.5, 2} // a and b, from which sample computes the labels
+		assert.InDelta(t, wantByStage[stage], got, 1e-4)
 		return nil
 	})
 }

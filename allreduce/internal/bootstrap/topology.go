@@ -287,15 +287,20 @@ func (m *Mesh) orderRing() {
 		return
 	}
 
-	// The machine is the innermost level, which keeps the ranks of a host adjacent even without locations.
+	order := placement.OrderLocations(m.MachineLocations())
+	if !slices.IsSorted(order) { // nil stands for rank order
+		m.RingOrder = order
+	}
+}
+
+// MachineLocations returns the location of each rank with its machine as the innermost level, so that the
+// ranks of a host are close to each other even without locations.
+func (m *Mesh) MachineLocations() []string {
 	locations := slices.Clone(m.Locations)
 	for rank := range locations {
 		locations[rank] += "/" + m.members[rank].machine()
 	}
-	order := placement.OrderLocations(locations)
-	if !slices.IsSorted(order) { // nil stands for rank order
-		m.RingOrder = order
-	}
+	return locations
 }
 
 // measuredTiers returns the links between the ranks, or nil if the profile does not cover them all.

@@ -84,6 +84,7 @@ var callerNames = [...]string{
 	wire.Split:          observe.Split,
 	wire.Sub:            observe.Sub,
 	wire.Grow:           observe.Grow,
+	wire.NewMesh:        observe.NewMesh,
 }
 
 // CallerName returns the name of an API call that has collectives as steps.

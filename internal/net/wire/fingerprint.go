@@ -31,6 +31,7 @@ const (
 	Split
 	Sub
 	Grow
+	NewMesh
 )
 
 // Fingerprint describes the arguments of a collective call. It is the first message of every

@@ -201,7 +201,7 @@ var allowedImports = map[string][]string{
 	"ddp/gomlx/internal/record/gen": {},
 	"ddp/gomlx/examples/charlm":     {"ddp", "ddp/gomlx"},
 	"ddp/gorgonia":                  {"allreduce", "ddp", "mem", "internal/sys/preempt"},
-	"examples/pipelined":            {"allreduce"},
+	"examples/pipelined":            {"allreduce", "reduce"},
 	"examples/sharded":              {"allreduce", "reduce"},
 	"examples/workerpool":           {"allreduce"},
 	"ddp": {"allreduce", "internal/sys/ctxerr", "internal/control/progress", "mem", "reduce",

@@ -78,6 +78,7 @@ var dimensions = table{
 	{name: "group", affectsBits: true, values: []value{
 		{name: "world"},
 		{name: "subgroup", set: func(s *scenario) { s.derive = (*rank).split }},
+		{name: "mesh", set: func(s *scenario) { s.derive = (*rank).mesh }},
 		{name: "shrunk", set: func(s *scenario) { s.derive = (*rank).shrink }},
 		{name: "refilled", set: func(s *scenario) {
 			s.derive = (*rank).shrink

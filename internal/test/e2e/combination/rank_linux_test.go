@@ -228,6 +228,22 @@ func (r *rank) split(ctx context.Context) (*allreduce.Group, error) {
 	return r.world.Split(ctx, color, -r.world.Rank())
 }
 
+// mesh returns the last dimension of a mesh of the subgroup. The first has one rank per group.
+func (r *rank) mesh(ctx context.Context) (*allreduce.Group, error) {
+	parent, err := r.split(ctx)
+	if parent == nil {
+		return nil, err
+	}
+
+	mesh, err := allreduce.NewMesh(ctx, parent, allreduce.Dimension{Name: "pipeline", Size: 1}, allreduce.Dimension{Name: "data"})
+	if err != nil {
+		return nil, err
+	}
+
+	// The endings close only the group under test and the world.
+	return mesh.Group("data"), errors.Join(parent.Close(), mesh.Group("pipeline").Close())
+}
+
 // shrink kills the extra rank, and returns the group of the survivors and the spare, if there is one.
 func (r *rank) shrink(ctx context.Context) (*allreduce.Group, error) {
 	if r.world.Rank() == extraRank {
