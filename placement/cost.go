@@ -3,17 +3,21 @@ package placement
 import (
 	"math"
 	"slices"
+
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
 // Placement maps each rank to its node, as an index into [Topology.Nodes].
 type Placement []int
 
-// Cost is the prediction for one AllReduce on an otherwise idle network.
+// Cost is the prediction for the communication of one step on an otherwise idle network.
 type Cost struct {
 	// Algorithm is the algorithm that a group with the default configuration selects. It is empty
-	// for a single rank.
+	// for a single rank. With Job.Groups, it is that of the collective that takes the most time.
 	Algorithm string
-	Seconds   float64
+	// Seconds is the time of the AllReduce. With Job.Groups, it is the time of all operations that
+	// computing does not hide. In both cases, [Job.StepTime] turns it into the time of a step.
+	Seconds float64
 
 	links []linkUse
 }
@@ -21,7 +25,7 @@ type Cost struct {
 // linkUse describes a job's use of a node's NICs or of an uplink.
 type linkUse struct {
 	id          int
-	busy        float64 // seconds per AllReduce
+	busy        float64 // seconds per step
 	used, total int     // NICs; both are 1 for an uplink
 }
 
@@ -34,11 +38,20 @@ func (c *Cost) Links() []int {
 	return ids
 }
 
-// AllReduce predicts the AllReduce of j with placement p, whose length overrides j.Ranks. It assumes
-// that the ranks know their locations. The package documentation describes the model.
+// AllReduce predicts the AllReduce of j, or the operations of its groups, with placement p. j must be valid.
+// The length of p overrides j.Ranks, unless the groups list ranks or messages; then the two must be equal.
+// It assumes that the ranks know their locations. The package documentation describes the model.
 func (t *Topology) AllReduce(p Placement, j *Job) *Cost {
+	if len(j.Groups) > 0 {
+		return t.groupsCost(p, j)
+	}
+	return t.collectiveCost(p, j.query(schedule.AllReduce, j.Bytes))
+}
+
+// collectiveCost returns the cost of one collective among all ranks of p.
+func (t *Topology) collectiveCost(p Placement, q query) *Cost {
 	s, nodes := t.shapeOf(p)
-	plan := t.plan(s, j)
+	plan := t.plan(s, q)
 	c := &Cost{Algorithm: plan.algorithm, Seconds: plan.seconds}
 
 	for tier, busy := range plan.busy {
@@ -70,7 +83,18 @@ func (t *Topology) linkID(level, node int) int {
 func (t *Topology) MinAllReduce(j *Job) float64 {
 	// maxSlots grows with the level. A job that fits no inner level gets the last one, the cluster.
 	level, _ := slices.BinarySearch(t.maxSlots[:len(t.levels)-1], j.Ranks)
-	return t.plan(t.spanning(level, j.Ranks), j).seconds
+	return t.spanningSeconds(level, j)
+}
+
+// spanningSeconds returns the Seconds of j's cost if it needs a domain of level; see spanning.
+func (t *Topology) spanningSeconds(level int, j *Job) float64 {
+	s := t.spanning(level, j.Ranks)
+	if len(j.Groups) == 0 {
+		return t.plan(s, j.query(schedule.AllReduce, j.Bytes)).seconds
+	}
+
+	example, p := t.realize(s)
+	return example.groupsCost(p, j).Seconds
 }
 
 // Traffic models contention between jobs: those that communicate at the same time share a link

@@ -17,7 +17,7 @@ type Hint struct {
 	// Ranks is the number of ranks to start together. Min is the fewest the job can run with.
 	Ranks int `json:"ranks"`
 	Min   int `json:"min"`
-	// Bytes is the size of the AllReduce in each step.
+	// Bytes is the result of [Job.BytesPerStep].
 	Bytes float64 `json:"bytes"`
 	// Levels has one entry per topology level, innermost (most preferred) first.
 	Levels []Preference `json:"levels"`
@@ -45,7 +45,7 @@ type Preference struct {
 	Domains int `json:"domains,omitempty"`
 	// Required marks the outermost level that the job may span.
 	Required bool `json:"required,omitempty"`
-	// AllReduceS is the predicted time of one AllReduce in seconds. Slowdown is the step time
+	// AllReduceS is the Seconds of the predicted [Cost]. Slowdown is the step time
 	// relative to the innermost level that can hold the job. Both are 0 if they would depend on
 	// an assumed cost.
 	AllReduceS float64 `json:"allreduce_s,omitempty"`
@@ -72,7 +72,7 @@ func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 		Name:            j.Name,
 		Ranks:           j.Ranks,
 		Min:             j.minRanks(),
-		Bytes:           j.Bytes,
+		Bytes:           j.BytesPerStep(),
 		Levels:          t.preferences(j, empty),
 		NICs:            t.nodes[t.largestNode()].NICs,
 		RanksPerPod:     j.RanksPerPod,
@@ -116,7 +116,7 @@ func (t *Topology) preferences(j *Job, empty *search) []Preference {
 			Capacity:   slices.Max(empty.capacity[i]),
 			Domains:    fewestDomains(empty.capacity[i], j.Ranks),
 			Required:   l.Name == j.Require,
-			AllReduceS: t.plan(t.spanning(i, j.Ranks), j).seconds,
+			AllReduceS: t.spanningSeconds(i, j),
 			Slowdown:   1,
 		}
 
@@ -165,7 +165,7 @@ func fewestDomains(capacities []int, ranks int) (n int) {
 
 // assumed reports whether a prediction for j within a domain of level depends on an assumed cost.
 func (t *Topology) assumed(level int, j *Job) bool {
-	if level > 0 && !t.usesNVLink(j) { // traffic between nodes crosses the NICs
+	if level > 0 && !t.usesNVLink(j.MultiNodeNVLink) { // traffic between nodes crosses the NICs
 		level = max(level, t.nicLevel())
 	}
 	levels := t.levels[:level+1]
@@ -221,6 +221,9 @@ func (h *Hint) explain(j *Job, assumed bool) (reasons []string) {
 		}
 		text := fmt.Sprintf("In one %s, an AllReduce of %s among %d ranks takes %s",
 			pref.Name, formatBytes(h.Bytes), h.Ranks, formatSeconds(pref.AllReduceS))
+		if len(j.Groups) > 0 {
+			text = fmt.Sprintf("In one %s, communication adds %s to a step of %d ranks", pref.Name, formatSeconds(pref.AllReduceS), h.Ranks)
+		}
 		if i > 0 {
 			text += fmt.Sprintf(", and a step takes %.2f times as long as in one %s", pref.Slowdown, levels[0].Name)
 		}

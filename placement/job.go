@@ -9,7 +9,8 @@ import (
 	"math"
 )
 
-// Job describes a job's size, communication volume and topology constraints.
+// Job describes a job's size, communication and topology constraints. The communication is either one
+// AllReduce per step, given by Bytes and Overlap, or that of Groups.
 type Job struct {
 	Version int    `json:"version"`
 	Name    string `json:"name"`
@@ -18,12 +19,14 @@ type Job struct {
 	Ranks int `json:"ranks"`
 	Min   int `json:"min,omitempty"`
 	// Bytes is the size of the AllReduce in each step.
-	Bytes float64 `json:"bytes"`
-	// StepS is the compute time of one step in seconds, excluding the AllReduce.
+	Bytes float64 `json:"bytes,omitempty"`
+	// StepS is the compute time of one step in seconds: its duration on an infinitely fast network.
 	StepS float64 `json:"step_s,omitempty"`
 	// Overlap is the fraction of the AllReduce, from 0 to 1, that overlaps with computation.
 	// "arbench tune" measures it.
 	Overlap float64 `json:"overlap,omitempty"`
+	// Groups describes the communication in detail, instead of Bytes and Overlap.
+	Groups []Group `json:"groups,omitempty"`
 	// RemainingS is the expected run time in seconds. It determines Preference.WaitS.
 	RemainingS float64 `json:"remaining_s,omitempty"`
 	// ClusterLoad is the fraction of the cluster's slots that jobs need on average, above 0 and below 1.
@@ -93,15 +96,13 @@ func (j *Job) Validate() error {
 	case segmented && (j.Ranks%j.Segment != 0 || j.Min%j.Segment != 0):
 		return fmt.Errorf("placement: ranks (%d) and min (%d) must be multiples of segment (%d)", j.Ranks, j.Min, j.Segment)
 	}
-	return nil
+	return j.validateGroups()
 }
 
-// StepTime returns the duration of a step, given the duration of its AllReduce, both in seconds.
-// Overlap hides at most StepS seconds of the AllReduce.
+// StepTime returns the duration of a step, given the Seconds of its [Cost]. Overlap hides at most StepS
+// seconds of the AllReduce.
 func (j *Job) StepTime(allReduce float64) float64 {
-	notOverlapped := allReduce * (1 - j.Overlap)
-	beyondComputation := allReduce - j.StepS
-	return j.StepS + max(notOverlapped, beyondComputation)
+	return j.StepS + notHidden(allReduce, j.Overlap, j.StepS)
 }
 
 // defaultClusterLoad is the default of Job.ClusterLoad.

@@ -9,19 +9,29 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 )
 
-// A plan is the tuner's choice and estimate for one shape and job.
+// A plan is the tuner's choice and estimate for one shape and query.
 type plan struct {
 	algorithm string
 	seconds   float64
 	busy      []float64 // seconds that the busiest link of each tier transmits
 }
 
-// planKey holds everything that a plan depends on.
-type planKey struct {
-	shape       string
+// A query describes a collective, and how the ranks of its job reach each other.
+type query struct {
+	collective  schedule.Collective
 	bytes       float64
 	ranksPerPod int
 	nvlink      bool
+}
+
+func (j *Job) query(c schedule.Collective, bytes float64) query {
+	return query{collective: c, bytes: bytes, ranksPerPod: j.RanksPerPod, nvlink: j.MultiNodeNVLink}
+}
+
+// planKey holds everything that a plan depends on.
+type planKey struct {
+	shape string
+	query
 }
 
 // planCache holds recent plans, because the tuner needs milliseconds for a large group.
@@ -33,9 +43,9 @@ type planCache struct {
 
 const maxCachedPlans = 1 << 16
 
-// plan returns the plan of j's AllReduce on s.
-func (t *Topology) plan(s shape, j *Job) *plan {
-	key := planKey{shape: s.key(), bytes: j.Bytes, ranksPerPod: j.RanksPerPod, nvlink: j.MultiNodeNVLink}
+// plan returns the plan of a collective on s.
+func (t *Topology) plan(s shape, what query) *plan {
+	key := planKey{shape: s.key(), query: what}
 	c := t.cache
 
 	c.Lock()
@@ -46,7 +56,7 @@ func (t *Topology) plan(s shape, j *Job) *plan {
 	}
 
 	// Compute without the lock. Concurrent callers may repeat the work, with equal results.
-	p = t.newPlan(s, j)
+	p = t.newPlan(s, what)
 
 	c.Lock()
 	defer c.Unlock()
@@ -62,32 +72,32 @@ const maxTunedBytes = min(1<<36, math.MaxInt/2)
 
 // newPlan selects the algorithm as a group with the default configuration does, and estimates its
 // time with the costs of t.
-func (t *Topology) newPlan(s shape, j *Job) *plan {
-	q := tuner.Query{Collective: schedule.AllReduce, Commutative: true, HostsConsecutive: true, Hosts: t.hosts(s, j)}
+func (t *Topology) newPlan(s shape, what query) *plan {
+	q := tuner.Query{Collective: what.collective, Commutative: true, HostsConsecutive: true, Hosts: t.hosts(s, what)}
 	for _, ranks := range q.Hosts {
 		q.Ranks += ranks
 	}
 	if q.Ranks < 2 {
 		return &plan{}
 	}
-	q.Bytes = int(min(j.Bytes, maxTunedBytes))
+	q.Bytes = int(min(what.bytes, maxTunedBytes))
 	q.Shared = len(q.Hosts) < q.Ranks
 	q.Sends = &t.cache.sends
 
 	var tiers []Tier
 	if len(q.Hosts) > 1 {
-		tiers = t.tiers(s.commonLevel(), s.domains, j.Bytes/float64(q.Ranks))
+		tiers = t.tiers(s.commonLevel(), s.domains, what.bytes/float64(q.Ranks))
 	}
 	p := &plan{algorithm: defaultAlgorithm(q, s, tiers)}
 
 	// From here on, q describes the scaled network, so the choice above has to come first.
-	profile, scale := scaledProfile(&q, t.localLink(s, j, &q), tiers)
+	profile, scale := scaledProfile(&q, t.localLink(s, what, &q), tiers)
 	if len(tiers) > 0 {
 		q.NICs = s.nics(q.Tiers[0].GBPerS)
 	}
 	q.Network = profile.NewNetwork(&q, nil, nil)
 
-	repeats := max(1, j.Bytes/maxTunedBytes) // extrapolates from q.Bytes
+	repeats := max(1, what.bytes/maxTunedBytes) // extrapolates from q.Bytes
 	scaledNS := float64(profile.Estimate(&q, p.algorithm))
 	p.seconds = repeats * scaledNS / scale / 1e9
 	for i, tier := range tiers {
@@ -98,27 +108,27 @@ func (t *Topology) newPlan(s shape, j *Job) *plan {
 }
 
 // hosts returns the sizes of the sets of ranks that can access each other's memory.
-func (t *Topology) hosts(s shape, j *Job) (hosts []int) {
-	nvlink := t.usesNVLink(j)
+func (t *Topology) hosts(s shape, what query) (hosts []int) {
+	nvlink := t.usesNVLink(what.nvlink)
 	for i, n := range s {
 		sameNVLinkDomain := i > 0 && n.level < t.nicLevel() // as the previous node
 
 		switch {
 		case nvlink && sameNVLinkDomain:
 			hosts[len(hosts)-1] += n.ranks
-		case nvlink || j.RanksPerPod == 0:
+		case nvlink || what.ranksPerPod == 0:
 			hosts = append(hosts, n.ranks)
 		default: // each pod is a host
-			for left := n.ranks; left > 0; left -= j.RanksPerPod {
-				hosts = append(hosts, min(left, j.RanksPerPod))
+			for left := n.ranks; left > 0; left -= what.ranksPerPod {
+				hosts = append(hosts, min(left, what.ranksPerPod))
 			}
 		}
 	}
 	return hosts
 }
 
-// usesNVLink reports whether j communicates over NVLink between nodes.
-func (t *Topology) usesNVLink(j *Job) bool { return j.MultiNodeNVLink && t.nicLevel() > 1 }
+// usesNVLink reports whether a job with the given Job.MultiNodeNVLink communicates over NVLink between nodes.
+func (t *Topology) usesNVLink(multiNode bool) bool { return multiNode && t.nicLevel() > 1 }
 
 // nics distributes the ranks of each node over its NICs. A gbPerS of 0 leaves their rate to the profile.
 func (s shape) nics(gbPerS float64) (nics []tuner.NIC) {
@@ -146,17 +156,17 @@ func defaultAlgorithm(q tuner.Query, s shape, tiers []Tier) string {
 	profile := tuner.Default()
 	profile.Cores = q.Ranks
 	q.Bytes = tuner.SizeClass(q.Bytes)
-	choice, _ := profile.Choose(q) // cannot fail: the ring is always eligible
+	choice, _ := profile.Choose(q) // cannot fail: every collective has an algorithm for any group
 	return choice.Algorithm
 }
 
 // localLink returns the costs of the transfers that do not cross a NIC.
-func (t *Topology) localLink(s shape, j *Job, q *tuner.Query) Tier {
+func (t *Topology) localLink(s shape, what query, q *tuner.Query) Tier {
 	level := 0
-	if t.usesNVLink(j) {
+	if t.usesNVLink(what.nvlink) {
 		level = min(s.commonLevel(), t.nicLevel()-1)
 	}
-	link := t.levels[level].tier(j.Bytes / float64(q.Ranks))
+	link := t.levels[level].tier(what.bytes / float64(q.Ranks))
 
 	if len(q.Hosts) > len(s) { // pods on one node use TCP or loop back through the NIC
 		tcp := 1000 / float64(tuner.Default().Loopback.PSPerByte) // in GB/s

@@ -9,10 +9,10 @@ import (
 type Prediction struct {
 	// Level is the innermost level at which all ranks share a domain.
 	Level string `json:"level"`
-	// Algorithm is the AllReduce algorithm that the library selects, and AllReduceS its time in seconds.
+	// Algorithm and AllReduceS are the Algorithm and the Seconds of the job's [Cost].
 	Algorithm  string  `json:"algorithm"`
 	AllReduceS float64 `json:"allreduce_s"`
-	// StepS is the time of one step in seconds, including the AllReduce.
+	// StepS is the time of one step in seconds, including communication.
 	StepS float64 `json:"step_s"`
 	// Slowdown is StepS relative to the best placement in the empty cluster. It is at least 1.
 	Slowdown float64 `json:"slowdown"`
@@ -28,6 +28,9 @@ func Score(t *Topology, p Placement, j *Job) (Prediction, error) {
 	}
 	if len(p) == 0 {
 		return Prediction{}, fmt.Errorf("placement: the placement has no ranks")
+	}
+	if len(p) != j.Ranks && j.namesRanks() {
+		return Prediction{}, fmt.Errorf("placement: the placement has %d ranks, want the %d that the job's groups describe", len(p), j.Ranks)
 	}
 	for rank, n := range p {
 		if n < 0 || n >= len(t.nodes) {
@@ -66,8 +69,12 @@ func Explain(t *Topology, p Placement, j *Job) (string, error) {
 	}
 
 	var b strings.Builder
-	fmt.Fprintf(&b, "%d ranks on %d nodes of one %s: an AllReduce of %s takes %s.",
-		len(p), len(nodes), pred.Level, formatBytes(j.Bytes), formatSeconds(pred.AllReduceS))
+	fmt.Fprintf(&b, "%d ranks on %d nodes of one %s: ", len(p), len(nodes), pred.Level)
+	if len(j.Groups) > 0 {
+		fmt.Fprintf(&b, "communication adds %s to a step, which takes %s.", formatSeconds(pred.AllReduceS), formatSeconds(pred.StepS))
+	} else {
+		fmt.Fprintf(&b, "an AllReduce of %s takes %s.", formatBytes(j.Bytes), formatSeconds(pred.AllReduceS))
+	}
 	if pred.Slowdown > 1.001 {
 		fmt.Fprintf(&b, " A step takes %.2f times as long as in the smallest domain that could hold the job.", pred.Slowdown)
 	}

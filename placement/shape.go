@@ -3,6 +3,8 @@ package placement
 import (
 	"encoding/binary"
 	"slices"
+	"strconv"
+	"strings"
 )
 
 // A shape lists the nodes of a placement in ring order, without their identities. Placements with
@@ -73,6 +75,29 @@ func (t *Topology) spanning(level, ranks int) shape {
 
 	pack(level, ranks, limit, 0)
 	return s
+}
+
+// realize returns a topology with the costs of t and only the nodes of s, and a placement that fills them in order.
+func (t *Topology) realize(s shape) (*Topology, Placement) {
+	var p Placement
+	nodes := make([]Node, len(s))
+	domains := make([]int, len(t.levels)) // of the current node, by level
+	for i, n := range s {
+		for level := range n.level {
+			domains[level]++
+		}
+
+		var path []string
+		for level := len(t.levels) - 2; level > 0; level-- {
+			path = append(path, strconv.Itoa(domains[level]))
+		}
+		nodes[i] = Node{Name: strconv.Itoa(i), Location: strings.Join(path, "/"), Slots: n.ranks, NICs: n.nics}
+		p = append(p, slices.Repeat([]int{i}, n.ranks)...)
+	}
+
+	example := &Topology{levels: t.levels, nodes: nodes, cache: t.cache}
+	example.indexDomains()
+	return example, p
 }
 
 // largestNode returns the index of the first node with the most slots.

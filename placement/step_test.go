@@ -1,0 +1,145 @@
+package placement_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/placement"
+)
+
+// slowUplinks returns the racks ABCD and EFGH, whose NICs take 1 s per GB, and whose uplinks take 2 s.
+func slowUplinks(t testing.TB) *placement.Topology {
+	var nodes []placement.Node
+	for i := range 8 {
+		nodes = append(nodes, placement.Node{Name: string(rune('A' + i)), Location: fmt.Sprint(i / 4), Slots: 1})
+	}
+	topology, err := placement.NewTopology([]placement.Level{
+		{Name: "node", GBPerS: 1000}, {Name: "rack", GBPerS: 1}, {Name: "cluster", GBPerS: 0.5},
+	}, nodes)
+	require.NoError(t, err)
+	return topology
+}
+
+// jobWith parses a job of 4 ranks that computes for 10 s.
+func jobWith(groups string) (*placement.Job, error) {
+	return placement.ParseJob([]byte(`{"version": 1, "ranks": 4, "step_s": 10, "groups": [` + groups + `]}`))
+}
+
+func TestGroups(t *testing.T) {
+	const allReduce = `"operations": [{"name": "allreduce", "bytes": 1e9}]`
+	collective := func(name string) string { return `{"operations": [{"name": "` + name + `", "bytes": 1e9}]}` }
+	send := func(from, to int, blocks string) string {
+		return fmt.Sprintf(`{"name": "send", "calls": 4, "blocks": %q, "messages": [{"from": %d, "to": %d, "bytes": 1e9}]}`,
+			blocks, from, to)
+	}
+	chain := func(blocks string) string {
+		return `{"operations": [` + send(0, 1, blocks) + "," + send(1, 2, blocks) + "," + send(2, 3, blocks) + `]}`
+	}
+	bothWays := `"operations": [` + send(0, 1, "") + "," + send(1, 0, "") + `]`
+	const buckets = `"operations": [{"name": "allreduce", "calls": 4, "bytes": 1e9}]`
+	const skewed = `{"operations": [{"name": "alltoallv", "messages": [
+		{"from": 1, "to": 0, "bytes": 1e9}, {"from": 2, "to": 0, "bytes": 1e9}, {"from": 3, "to": 0, "bytes": 1e9},
+		{"from": 0, "to": 3, "bytes": 1e9}]}]}`
+
+	for name, c := range map[string]struct {
+		groups, nodes string
+		seconds       float64
+	}{
+		"allreduce":                 {collective("allreduce"), "ABCD", 1.5},
+		"allgather":                 {collective("allgather"), "ABCD", 0.75},
+		"reducescatter":             {collective("reducescatter"), "ABEF", 1.5},
+		"broadcast":                 {collective("broadcast"), "ABEF", 2},
+		"alltoall":                  {collective("alltoall"), "ABEF", 2},
+		"alltoallv into a NIC":      {skewed, "ABCD", 3},
+		"alltoallv into a rack":     {skewed, "ABEF", 4},
+		"parallel groups":           {`{"ranks": [0, 1], ` + allReduce + `}, {"ranks": [2, 3], ` + allReduce + `}`, "ABEF", 1},
+		"groups share an uplink":    {`{"ranks": [0, 1], ` + allReduce + `}, {"ranks": [2, 3], ` + allReduce + `}`, "AEBF", 4},
+		"groups take turns":         {`{"name": "a", ` + allReduce + `}, {"name": "b", ` + allReduce + `}`, "ABCD", 3},
+		"pipeline":                  {chain("both"), "ABCD", 3 + 3*2},
+		"buffered pipeline":         {chain("receiver"), "ABCD", 3 + 3},
+		"eager pipeline":            {chain("none"), "ABEF", 1 + 2 + 1},
+		"pipelines share an uplink": {`{"ranks": [0, 1], ` + bothWays + `}, {"ranks": [2, 3], ` + bothWays + `}`, "AEBF", 32},
+		"opposite pipelines":        {`{"ranks": [0, 1], ` + bothWays + `}, {"ranks": [2, 3], ` + bothWays + `}`, "AEFB", 16},
+		"the last bucket remains":   {`{"overlap": 0.75, "window_s": 6, ` + buckets + `}`, "ABCD", 1.5},
+		"the window is full":        {`{"overlap": 0.75, "window_s": 6, ` + buckets + `}`, "ABEF", 12 - 6},
+		"hidden groups fill a link": {
+			`{"name": "a", "overlap": 1, ` + buckets + `}, {"name": "b", "overlap": 1, ` + buckets + `}`, "ABCD", 12 - 10},
+	} {
+		t.Run(name, func(t *testing.T) {
+			job, err := jobWith(c.groups)
+			require.NoError(t, err)
+
+			prediction, err := placement.Score(slowUplinks(t), parsePlacement(c.nodes), job)
+			require.NoError(t, err)
+			assert.InEpsilon(t, c.seconds, prediction.StepS-job.StepS, 0.01)
+		})
+	}
+}
+
+func TestOneGroupEqualsTheSimpleForm(t *testing.T) {
+	simple := &placement.Job{Ranks: 4, StepS: 1, Bytes: 1e9, Overlap: 0.3}
+	detailed := &placement.Job{Ranks: 4, StepS: 1, Groups: []placement.Group{
+		{Overlap: 0.3, Operations: []placement.Operation{{Name: "allreduce", Bytes: 1e9}}},
+	}}
+
+	want, err := placement.Advise(slowUplinks(t), nil, simple)
+	require.NoError(t, err)
+	got, err := placement.Advise(slowUplinks(t), nil, detailed)
+	require.NoError(t, err)
+
+	assert.Equal(t, want.Nodes, got.Nodes)
+	assert.Equal(t, want.Bytes, got.Bytes)
+	assert.Greater(t, want.Levels[2].Slowdown, 1.5)
+	for i := range want.Levels {
+		assert.Equal(t, want.Levels[i].Slowdown, got.Levels[i].Slowdown)
+	}
+}
+
+func TestInvalidGroups(t *testing.T) {
+	for groups, want := range map[string]string{
+		`{"ranks": [0, 4]}`:                      "lists rank 4",
+		`{"ranks": [1, 1]}`:                      "lists rank 1",
+		`{"overlap": 2}`:                         "overlap is 2",
+		`{"operations": [{"name": "allredux"}]}`: "unknown name",
+		`{"operations": [{"name": "send"}]}`:     "needs messages",
+
+		`{"operations": [{"name": "allreduce", "calls": -1}]}`:                          "-1 calls",
+		`{"ranks": [2, 3], "operations": [{"name": "batch", "messages": [{"to": 2}]}]}`: "members 0 to 1",
+	} {
+		_, err := jobWith(groups)
+		assert.ErrorContains(t, err, want)
+	}
+
+	job, err := jobWith(`{"ranks": [2, 3]}`)
+	require.NoError(t, err)
+	_, err = placement.Score(slowUplinks(t), parsePlacement("AB"), job)
+	assert.ErrorContains(t, err, "has 2 ranks, want the 4")
+
+	job.Min = 2
+	assert.ErrorContains(t, job.Validate(), "cannot be elastic")
+}
+
+func FuzzGroups(f *testing.F) {
+	f.Add(`{"ranks": [0, 3], "overlap": 0.5, "operations": [{"name": "gather", "calls": 2, "bytes": 100}, {"name": "barrier"}]}`)
+	f.Add(`{"operations": [{"name": "send", "messages": [{"from": 1, "to": 0, "bytes": 1e6}]}, {"name": "scan"}]}`)
+	f.Add(`{"operations": [{"name": "alltoall"}, {"name": "scatter", "bytes": 9e18}, {"name": "reduce", "bytes": 1}]}`)
+	topology := slowUplinks(f)
+
+	f.Fuzz(func(t *testing.T, groups string) {
+		job, err := jobWith(groups)
+		if err != nil || job.Ranks != 4 {
+			return
+		}
+		prediction, err := placement.Score(topology, parsePlacement("ABEF"), job)
+		if err != nil {
+			return
+		}
+		assert.GreaterOrEqual(t, prediction.StepS, job.StepS)
+		_, err = json.Marshal(prediction)
+		assert.NoError(t, err, "all times are finite")
+	})
+}
