@@ -23,6 +23,7 @@ const closeTimeout = 25 * time.Second
 func (j *Job) Close() error {
 	defer signal.Stop(j.stop.signals)
 	defer signal.Stop(j.leave.signals)
+	j.scheduler.close()
 
 	var sums stateChecksum
 	if j.usable() == nil && j.Started() && j.cfg.CheckEvery > 0 {

@@ -19,7 +19,7 @@ import (
 // Errors returned by this package wrap these values or those of package allreduce.
 var (
 	// ErrStopped means that all ranks have stopped before the same step, with equal state. They
-	// should call [Job.Save]. See [Job.Stop].
+	// should call [Job.Save], and then pass this error to [Exit]. See [Job.Stop].
 	ErrStopped = errors.New("job stopped on request")
 	// ErrLeft means that this rank has left the job to the others. See [Job.Leave].
 	ErrLeft = errors.New("rank left the job on request")
@@ -110,7 +110,7 @@ type Job struct {
 
 	stop, leave, save request
 	refusesJoins      bool
-	reported          string // see reportState
+	scheduler         *schedulerLink // nil unless the job is Scheduled
 }
 
 // Join adds this process to the job that its launcher describes; see [allreduce.Join]. Without a
@@ -144,6 +144,9 @@ func Join(ctx context.Context, c Config) (*Job, error) {
 		origin:      initial,
 	}
 
+	if j.scheduler, err = newSchedulerLink(j.Logger()); err != nil {
+		return nil, err
+	}
 	if !c.NoSignals && stopSignal != nil {
 		j.stop.notify(stopSignal)
 	}
@@ -345,6 +348,7 @@ func (j *Job) Abort(cause error) { _ = j.fail(cause) }
 func (j *Job) fail(cause error) error {
 	if j.err == nil {
 		j.err = fmt.Errorf("ddp: step %d: %w", j.step, cause)
+		j.scheduler.close()
 		j.closeGroups()
 	}
 	return j.err

@@ -2,33 +2,201 @@ package ddp
 
 import (
 	"fmt"
+	"log/slog"
+	"math"
 	"os"
+	"sync"
+	"time"
 
 	"github.com/ringo-ccl/ringo/internal/control/progress"
 )
 
-// ReportLoss passes the training loss and [Job.Step] to the job's scheduler, such as "ringsim deploy".
-// steps is the step at which training will end, or 0 if unknown.
+// ReportLoss gives the training loss of the latest step to the job's scheduler, such as "ringsim deploy".
+// steps is the step at which training will end, or 0 if unknown. The GoMLX adapter makes this call itself.
+// A [Reducer] sees only gradients, so without it the scheduler learns just [Job.Step].
 //
-// On rank 0, it writes one line to standard output if RINGO_REPORT is 1. Otherwise it does nothing.
-// It does not communicate; use [Job.Mean] to average the ranks' losses.
+// The scheduler receives the mean of rank 0's losses about once a second. ReportLoss neither blocks nor
+// communicates, and does nothing unless the job is [Job.Scheduled]. Use [Job.Mean] to average the ranks' losses.
 func (j *Job) ReportLoss(loss float64, steps int) {
-	if j.rank == 0 {
-		j.report(progress.Report{Kind: progress.Loss, Steps: max(steps, 0), Loss: loss})
+	j.scheduler.setPosition(j.rank, j.step)
+	j.scheduler.addLoss(loss, max(steps, 0))
+}
+
+// Scheduled reports whether a scheduler has started the job and set RINGO_LEASE_DIR. It then receives the
+// job's progress, and can preempt it with the effect of [Job.Stop].
+func (j *Job) Scheduled() bool { return j.scheduler != nil }
+
+const (
+	revocationPoll = 100 * time.Millisecond
+	reportInterval = time.Second
+)
+
+// A schedulerLink connects a job to its scheduler; see package progress. To spare a shared file system, only
+// the current rank 0 uses the directory, and steps never wait for it.
+//
+// The methods do nothing on a nil link, which a job without a scheduler has. They are for the job's goroutine.
+type schedulerLink struct {
+	dir    progress.Dir
+	logger *slog.Logger
+	warned sync.Once
+
+	closing chan struct{} // nil unless the goroutine is running
+	polling sync.WaitGroup
+
+	mu        sync.Mutex
+	leading   bool // this is rank 0
+	step      int
+	steps     int
+	firstLoss *progress.Report // until it is sent; schedulers relate the other losses to it
+	hasLoss   bool             // there has been a first loss
+	lossSum   float64          // since the latest report
+	losses    int              // in lossSum
+
+	stopped bool // a stop was reported
+}
+
+// newSchedulerLink returns the link that the environment describes, or nil.
+func newSchedulerLink(logger *slog.Logger) (*schedulerLink, error) {
+	dir := progress.Dir(os.Getenv(progress.Variable))
+	if dir == "" {
+		return nil, nil
+	}
+	if err := dir.Append(); err != nil {
+		return nil, fmt.Errorf("ddp: %s: %w; give all ranks access to the scheduler's directory", progress.Variable, err)
+	}
+	return &schedulerLink{dir: dir, logger: logger}, nil
+}
+
+// start begins to send reports, and calls stop from another goroutine once the scheduler asks for it. Later
+// calls have no effect.
+func (s *schedulerLink) start(stop func()) {
+	if s == nil || s.closing != nil {
+		return
+	}
+	closing := make(chan struct{})
+	s.closing = closing
+	s.polling.Go(func() { s.poll(stop, closing) })
+}
+
+func (s *schedulerLink) poll(stop func(), closing <-chan struct{}) {
+	ticker := time.NewTicker(revocationPoll)
+	defer ticker.Stop()
+
+	var reportedAt time.Time
+	for {
+		if s.isLeading() {
+			revoked, err := s.dir.Revoked()
+			s.warnOf(err)
+			if revoked {
+				stop()
+			}
+
+			if time.Since(reportedAt) >= reportInterval {
+				s.send(progress.Running)
+				reportedAt = time.Now()
+			}
+		}
+
+		select {
+		case <-ticker.C:
+		case <-closing:
+			return
+		}
 	}
 }
 
-// reportState reports a change between running and stopped. All ranks do so, since any may fail.
-func (j *Job) reportState(state string) {
-	if state != j.reported {
-		j.reported = state
-		j.report(progress.Report{Kind: state})
+// close ends the goroutine of start.
+func (s *schedulerLink) close() {
+	if s == nil || s.closing == nil {
+		return
+	}
+	close(s.closing)
+	s.polling.Wait()
+	s.closing = nil
+}
+
+func (s *schedulerLink) isLeading() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.leading
+}
+
+func (s *schedulerLink) setPosition(rank, step int) {
+	if s == nil {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.leading = rank == 0
+	s.step = step
+}
+
+func (s *schedulerLink) addLoss(loss float64, steps int) {
+	if s == nil {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.steps = steps
+	switch {
+	case !s.leading:
+	case !s.hasLoss:
+		s.firstLoss = &progress.Report{Kind: progress.Running, Step: s.step, Steps: steps, Loss: loss}
+	default:
+		s.lossSum += loss
+		s.losses++
+	}
+	s.hasLoss = true
+}
+
+// reportStop tells the scheduler that the job has work left. It waits for the write, because the process may
+// exit at any time after a stop.
+func (s *schedulerLink) reportStop() {
+	if s == nil || s.stopped {
+		return
+	}
+	s.close()
+	s.stopped = true
+	s.send(progress.Stopped)
+}
+
+// reportSave tells the scheduler that a stopped job has a checkpoint, whatever becomes of its exit status.
+func (s *schedulerLink) reportSave() {
+	if s != nil && s.stopped {
+		s.send(progress.Saved)
 	}
 }
 
-func (j *Job) report(r progress.Report) {
-	if os.Getenv(progress.Variable) == "1" {
-		r.Step = j.step
-		fmt.Fprintln(os.Stdout, r)
+// send writes a report if this is rank 0.
+func (s *schedulerLink) send(kind string) {
+	if s.isLeading() {
+		s.warnOf(s.dir.Append(s.takeReports(kind)...))
+	}
+}
+
+// takeReports returns a report of the given kind, after that of the first loss if it is still unsent.
+func (s *schedulerLink) takeReports(kind string) (reports []progress.Report) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if s.firstLoss != nil {
+		reports = append(reports, *s.firstLoss)
+		s.firstLoss = nil
+	}
+
+	loss := math.NaN()
+	if s.losses > 0 {
+		loss = s.lossSum / float64(s.losses)
+	}
+	s.lossSum = 0
+	s.losses = 0
+	return append(reports, progress.Report{Kind: kind, Step: s.step, Steps: s.steps, Loss: loss})
+}
+
+// warnOf logs the first error. Training goes on, and the scheduler terminates a job that fails to stop.
+func (s *schedulerLink) warnOf(err error) {
+	if err != nil {
+		s.warned.Do(func() { s.logger.Warn("cannot reach the scheduler through "+progress.Variable, "cause", err) })
 	}
 }

@@ -64,6 +64,10 @@ func (j *Job) Save(ctx context.Context, state State, write func() error) error {
 	}
 
 	j.clearSaveRequest()
+	if result == nil {
+		j.scheduler.setPosition(j.rank, j.step)
+		j.scheduler.reportSave()
+	}
 	return result
 }
 
@@ -73,7 +77,12 @@ func (j *Job) saveAlone(write func() error) error {
 	if j.rank != 0 {
 		return fmt.Errorf("ddp: Save: rank 0 writes, but cannot report its result: %w", j.err)
 	}
-	return j.write(write)
+	if err := j.write(write); err != nil {
+		return err
+	}
+
+	j.scheduler.reportSave()
+	return nil
 }
 
 // write calls f and adds the step and the rank to its error.

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/control/progress"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 )
 
@@ -46,10 +45,12 @@ func (j *Job) Next(ctx context.Context, state State) error {
 		err = fmt.Errorf("ddp: step %d: %w", j.step, stop)
 	}
 
+	// The scheduler is heard only from now on, so a job makes progress even if its leases are shorter than its startup.
+	j.scheduler.setPosition(j.rank, j.step)
 	if err == nil {
-		j.reportState(progress.Running)
+		j.scheduler.start(j.Stop)
 	} else if errors.Is(err, ErrStopped) {
-		j.reportState(progress.Stopped)
+		j.scheduler.reportStop()
 	}
 	return err
 }
@@ -191,6 +192,8 @@ func (j *Job) awaitReplacements(ctx context.Context, start *stepStart, admits bo
 			j.Logger().Warn("waiting for replacements", "step", j.step, "ranks", j.whole.Size(), "min_size", j.minSize)
 		}
 	}
+
+	j.scheduler.setPosition(j.rank, j.step) // the rank that listened for a stop may be the one that failed
 
 	changed, err := j.admit(ctx, admits)
 	if changed || err != nil {

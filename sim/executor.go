@@ -19,7 +19,7 @@ type ReportKind uint8
 
 // Kinds of [Report].
 const (
-	Progressed ReportKind = iota // the job reported its loss
+	Progressed ReportKind = iota // the job reported its progress
 	Completed                    // the job finished its work, possibly while being preempted
 	Failed                       // the job lost its current allocation and must be requeued
 	Abandoned                    // the job cannot run; it counts as canceled
@@ -30,8 +30,8 @@ type Report struct {
 	At   Time
 	Job  int // ID
 	Kind ReportKind
-	// Done is the completed fraction of the job, or 0 if unknown, and Loss is its training loss. They
-	// apply only to Progressed.
+	// Done is the completed fraction of the job, or 0 if unknown, and Loss is its training loss, or NaN.
+	// They apply only to Progressed.
 	Done, Loss float64
 }
 

@@ -53,7 +53,8 @@ last N of the -np processes, as it does under other launchers. Once no member
 is left, ringo stops the spares and replacements, and ignores their status.
 
 Rank 0 inherits standard input unless it is a terminal. The exit status is 0 if
-no failure has ended the job and all members of its last group exit with 0.
+no failure has ended the job and all members of its last group exit with 0,
+or 75 if they have stopped on request (ddp.StatusStopped), which is no failure.
 Otherwise it is that of the root cause, 128+N if it was killed by signal N, or
 255 if its host was lost. The root cause is the first failure from which the job
 did not recover. If that rank exited by itself, a later SIGKILL from outside,
@@ -292,6 +293,11 @@ func (r *runReporter) supervise(supervisor *ranks.Supervisor) int {
 		r.logf("%v", err)
 	} else {
 		status = r.finish(outcomes, supervisor.Completed())
+	}
+
+	suspended := slices.IndexFunc(outcomes, func(o ranks.Outcome) bool { return o.Suspended() })
+	if status == cli.OK && suspended >= 0 {
+		status = outcomes[suspended].Status
 	}
 
 	complete := r.flush(supervisor, signals)

@@ -19,9 +19,10 @@ import (
 const deployHelp = `Runs the jobs of a trace in real time, under the same policies as "ringsim run".
 
 Each rank runs the job's shell command, with RINGSIM_JOB, RINGSIM_DIR and
-RINGSIM_DURATION set to the job's ID, directory and expected run time. To preempt
-a job, ringsim sends SIGUSR1. A program that uses package ddp then stops on all
-ranks at the same step, and must save a checkpoint and exit with status 0.
+RINGSIM_DURATION set to the job's ID, directory and expected run time. When a
+job is preempted, a program that uses package ddp stops on all ranks at the same
+step, even within wrappers. It must then save a checkpoint and exit. ddp.Exit
+gives it status 75, so that "train && publish" does not publish.
 
 --cluster and --trace are required.`
 
@@ -112,11 +113,11 @@ func (o *deployOptions) newLauncher(c *sim.Cluster) (deploy.Launcher, error) {
 func (o *deployOptions) newSlurmLauncher(c *sim.Cluster) (deploy.Launcher, error) {
 	list := os.Getenv("SLURM_JOB_NODELIST")
 	if list == "" {
-		return nil, errors.New("SLURM_JOB_NODELIST is not set; run ringsim under salloc or sbatch")
+		return deploy.Launcher{}, errors.New("SLURM_JOB_NODELIST is not set; run ringsim under salloc or sbatch")
 	}
 	allocated, err := hostlist.Expand(list)
 	if err != nil {
-		return nil, fmt.Errorf("SLURM_JOB_NODELIST=%s: %w", list, err)
+		return deploy.Launcher{}, fmt.Errorf("SLURM_JOB_NODELIST=%s: %w", list, err)
 	}
 
 	// A size such as 2x4 names no hosts, so those of the allocation are used.
@@ -127,7 +128,7 @@ func (o *deployOptions) newSlurmLauncher(c *sim.Cluster) (deploy.Launcher, error
 	var hosts []string
 	for _, n := range c.Nodes {
 		if !slices.Contains(allocated, n.Name) {
-			return nil, fmt.Errorf("node %s of --cluster is not in the allocation (%s)", n.Name, list)
+			return deploy.Launcher{}, fmt.Errorf("node %s of --cluster is not in the allocation (%s)", n.Name, list)
 		}
 		hosts = append(hosts, n.Name)
 	}

@@ -3,6 +3,7 @@ package gomlx_test
 // docs/TRAINING.md quotes the regions that are marked below.
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log"
@@ -24,17 +25,20 @@ import (
 // Without a launcher, the job has one rank. Under "ringo run -np 4", the result is the same.
 func Example() {
 	err := trainModel(network(nil), loss.SparseCategoricalCrossEntropyLogits, samples{batch: 32}, 50)
-
-	// guide:gomlx-exit
-	switch {
-	case errors.Is(err, ddp.ErrFinished), errors.Is(err, ddp.ErrLeft): // ddp is github.com/ringo-ccl/ringo/ddp
-		// The job has ended before it needed this process, or continues without it on request.
-	case err != nil:
+	if err != nil {
 		log.Fatal(err)
 	}
-	// guide:end
 
 	// Output: trained for 50 steps
+}
+
+// Under a launcher that replaces or stops ranks, some errors are not failures.
+func Example_exitStatus() {
+	err := trainModel(network(nil), loss.SparseCategoricalCrossEntropyLogits, samples{batch: 32}, 50)
+
+	// guide:gomlx-exit
+	ddp.Exit(err) // ddp is github.com/ringo-ccl/ringo/ddp
+	// guide:end
 }
 
 func trainModel(modelFn train.ModelFn, lossFn train.LossFn, dataset train.Dataset, steps int) error {
@@ -146,7 +150,7 @@ func TestGuideCheckpoint(t *testing.T) {
 		if err != nil && !errors.Is(err, ddp.ErrStopped) {
 			return err
 		}
-		return backend.Save(saved) // instead of saved.Save()
+		return cmp.Or(backend.Save(saved), err) // instead of saved.Save(); err tells ddp.Exit of a stop
 		// guide:end
 	}
 

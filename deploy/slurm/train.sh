@@ -54,7 +54,7 @@ run_task() {
       echo "$part" >"$report.succeeded"
       break
     fi
-    if [[ $stopping ]]; then
+    if [[ $stopping ]] || ((status == 75)); then # ddp.StatusStopped
       break
     fi
 

@@ -30,10 +30,7 @@ func main() {
 
 	checkpoint := filepath.Join(*dir, "checkpoint")
 	steps := int(*duration / *step)
-	err := run(context.Background(), checkpoint, steps, *step)
-	if err != nil && !errors.Is(err, ddp.ErrFinished) { // a spare or replacement may not be needed
-		log.Fatal(err)
-	}
+	ddp.Exit(run(context.Background(), checkpoint, steps, *step))
 }
 
 func run(ctx context.Context, checkpoint string, steps int, stepTime time.Duration) error {
@@ -52,13 +49,13 @@ func run(ctx context.Context, checkpoint string, steps int, stepTime time.Durati
 	err = train(ctx, job, state, weights, steps, stepTime)
 
 	// Preemption is not a failure: all ranks have stopped at the same step, with the same weights.
-	if err == nil || errors.Is(err, ddp.ErrStopped) {
-		err = job.Save(ctx, state, func() error { return save(checkpoint, job, weights) })
+	if err != nil && !errors.Is(err, ddp.ErrStopped) {
+		return err
 	}
-	if errors.Is(err, ddp.ErrLeft) || errors.Is(err, ddp.ErrStopped) {
-		return nil // another rank saves
+	if err := job.Save(ctx, state, func() error { return save(checkpoint, job, weights) }); err != nil {
+		return err
 	}
-	return err
+	return err // the exit status tells a stop from the end of training
 }
 
 // train minimizes the squared distance between the weight and a target.

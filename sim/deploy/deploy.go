@@ -1,10 +1,10 @@
 // Package deploy runs real training jobs under any [sim.Scheduler], like the deployment mode of
 // S. Agarwal et al., "Blox", 2024.
 //
-// A job holds a lease on its GPUs until the scheduler preempts, moves, resizes or ends it. Revoking the
-// lease sends SIGUSR1, on which the ranks of a program that uses package ddp stop at the same step. The
-// program must then save a checkpoint and exit with status 0, and load the checkpoint when it starts
-// again. The next lease on those GPUs begins after it has exited. See docs/SIMULATOR.md.
+// A job holds a lease on its GPUs until the scheduler preempts, moves, resizes or ends it. A program that
+// uses package ddp notices the revocation through a file, whatever wraps it, and its ranks stop at the same
+// step. It must then save a checkpoint and exit, and load the checkpoint when it starts again. The next
+// lease on those GPUs begins after it has exited. See docs/SIMULATOR.md.
 package deploy
 
 import (
@@ -13,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"time"
@@ -42,9 +43,9 @@ type Config struct {
 // retries, the others continue, and Run returns an error along with the result.
 //
 // Before it returns, even if ctx is canceled, Run revokes all leases and waits for the jobs to exit,
-// which c.Grace bounds.
+// which c.Grace bounds. If this process is killed, the leases are revoked too.
 func Run(ctx context.Context, scenario sim.Config, c Config) (*sim.Result, error) {
-	incomplete := c.Launcher == nil || c.Dir == ""
+	incomplete := c.Launcher.Command == nil || c.Dir == ""
 	if incomplete || c.Grace < 0 || c.Retries < 0 {
 		return nil, errors.New("deploy: Config needs a Launcher and a Dir, and Grace and Retries must not be negative")
 	}
@@ -84,7 +85,7 @@ type executor struct {
 type update struct {
 	lease  *lease
 	report *progress.Report
-	err    error // why the job failed
+	err    error // why the command failed
 }
 
 // Observe implements [sim.Executor]. Every event of a job ends its current lease.
@@ -154,11 +155,11 @@ func (e *executor) handle(u update) *sim.Report {
 	if u.report == nil {
 		return e.endLease(u.lease, u.err)
 	}
-	if u.report.Kind == progress.Stopped {
-		// What this means depends on how the process exits.
-		u.lease.stopped = u.report
-		return nil
-	}
+
+	l := u.lease
+	l.step = max(l.step, u.report.Step)
+	l.saved = l.saved || u.report.Kind == progress.Saved
+	l.stopped = l.stopped || u.report.Kind != progress.Running
 
 	report := &sim.Report{Kind: sim.Progressed, Loss: u.report.Loss}
 	if u.report.Steps != 0 {
@@ -171,14 +172,20 @@ func (e *executor) handle(u update) *sim.Report {
 func (e *executor) endLease(l *lease, exitErr error) *sim.Report {
 	e.active = slices.DeleteFunc(e.active, func(other *lease) bool { return other == l })
 
+	// Wrappers change the exit status of a stop: a pipeline to 0, and make to 2. So the reports come first.
+	_, hasStatus := errors.AsType[*exec.ExitError](exitErr)
+	if l.saved && hasStatus {
+		exitErr = nil
+	}
+
 	switch {
 	case exitErr != nil:
 		return e.recordFailure(l, exitErr)
-	case l.stopped == nil: // a clean exit without a stop report, even if the lease was revoked
+	case !l.stopped: // even if the lease was revoked
 		e.Logger.Info("completed", "job", l.job.Label())
 		return &sim.Report{Kind: sim.Completed}
 	case l.revoked(): // the engine caused the stop, so it needs no report
-		e.Logger.Info("stopped", "job", l.job.Label(), "step", l.stopped.Step)
+		e.Logger.Info("stopped", "job", l.job.Label(), "step", l.step)
 		return nil
 	default:
 		return e.recordFailure(l, errors.New("stopped although its lease was not revoked"))

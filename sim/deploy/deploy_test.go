@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -13,20 +14,21 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/internal/control/progress"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/policy"
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
-// These tests use shell scripts as jobs. Those in internal/test/e2e/slurm run ddp jobs with both launchers.
+// These tests use shell scripts as jobs. Those of cmd/ringsim and internal/test/e2e/slurm run ddp jobs.
 // Each script can call these functions:
 //   - note appends a word to a file that all jobs share.
+//   - report reports a state, and optionally a loss.
 //   - stop saves a checkpoint and exits, as a ddp job does when it is preempted.
-//   - train runs until SIGUSR1, and then runs its argument or else stop.
+//   - train runs until its lease is revoked, and then runs its argument or else stop.
 const functions = `note() { echo "$1" >>../notes; }
-stop() { echo ringo-report: stopped at step 1; : >checkpoint; note saved; exit 0; }
-train() { trap "${1-stop}" USR1; echo ringo-report: running at step 0; while :; do sleep 0.01; done; }
+report() { echo "$1 at step 3 of 4 with loss ${2-NaN}" >>"$RINGO_LEASE_DIR/reports"; }
+stop() { : >checkpoint; note saved; exit 75; }
+train() { while [ -e "$RINGO_LEASE_DIR/granted" ]; do sleep 0.01; done; eval "${1-stop}"; }
 `
 
 // A fixture is a cluster with one GPU under shortest remaining time first.
@@ -46,8 +48,8 @@ func newFixture(t *testing.T) *fixture {
 	f := &fixture{t: t, scenario: sim.Config{Cluster: c, Scheduler: s, Until: time.Minute}}
 	f.Dir = t.TempDir()
 	f.Logger = slog.New(slog.NewTextHandler(t.Output(), nil))
-	f.Launcher = func(script string, _ []sim.GPU, dir string) *exec.Cmd {
-		cmd := exec.Command("/bin/sh", "-c", functions+script)
+	f.Launcher.Command = func(script string, _ []sim.GPU, dir string) *exec.Cmd {
+		cmd := exec.Command("/bin/sh", "-c", script)
 		cmd.Dir = dir
 		return cmd
 	}
@@ -65,7 +67,7 @@ func (f *fixture) run(ctx context.Context, commands ...string) (*sim.Result, []s
 			GPUs:     1,
 			Submit:   sim.Time(i),
 			Duration: estimates[i],
-			Command:  command,
+			Command:  functions + command,
 		})
 	}
 	f.scenario.Submitters = []sim.Submitter{workload.FromJobs(jobs...).Submitter()}
@@ -92,6 +94,18 @@ func TestLeases(t *testing.T) {
 			completed: 2,
 		},
 		{
+			name:      "a wrapper hides the status",
+			script:    "[ -e checkpoint ] && note resumed || train 'report stopped; stop' | cat",
+			notes:     "saved second resumed",
+			completed: 2,
+		},
+		{
+			name:      "a wrapper fails after the checkpoint",
+			script:    "mkdir once && train 'report saved; exit 2'; mkdir twice && exit 1; note resumed",
+			notes:     "second resumed",
+			completed: 2,
+		},
+		{
 			name:      "completes when preempted",
 			script:    "train 'note done; exit 0'",
 			notes:     "done second",
@@ -99,9 +113,9 @@ func TestLeases(t *testing.T) {
 		},
 		{
 			name:      "fails to save",
-			script:    "mkdir once && train 'exit 1'; note resumed",
-			notes:     "second resumed",
-			completed: 2,
+			script:    "mkdir once && train 'report stopped; exit 1'; note failed; exit 3",
+			notes:     "second failed",
+			completed: 1,
 		},
 		{
 			name:      "stops on its own",
@@ -133,13 +147,42 @@ func TestLeases(t *testing.T) {
 	}
 }
 
+// TestGrace checks that a job that ignores the request is gone before the next one starts, even if it has left
+// the launcher's session.
 func TestGrace(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("needs setsid, flock and /proc")
+	}
+
 	f := newFixture(t)
-	f.Grace = time.Millisecond
-	const ignoresSignal = "train :"
-	_, notes, err := f.run(t.Context(), ignoresSignal, "note second")
-	assert.ErrorContains(t, err, "still running 1ms after its lease was revoked")
+	f.Grace = 50 * time.Millisecond
+	_, notes, err := f.run(t.Context(), "setsid flock ../gpu sleep 600", "flock -w 10 ../gpu true && note second")
+	assert.ErrorContains(t, err, "still running 50ms after its lease was revoked")
 	assert.Equal(t, []string{"second"}, notes)
+}
+
+func TestDetachedProcessesEndWithTheLease(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("needs setsid, flock and /proc")
+	}
+
+	f := newFixture(t)
+	const detaches = "[ -e checkpoint ] && exit; exec 9>../gpu; flock 9; setsid sleep 600 & train"
+	_, notes, err := f.run(t.Context(), detaches, "flock -w 10 ../gpu true && note second")
+	assert.NoError(t, err)
+	assert.Equal(t, []string{"saved", "second"}, notes)
+}
+
+func TestJobOfAnotherRunIsNotStartedAgain(t *testing.T) {
+	f := newFixture(t)
+	require.NoError(t, os.Mkdir(filepath.Join(f.Dir, "job-0"), 0o777))
+	output, err := openOutput(filepath.Join(f.Dir, "job-0", "output.log"))
+	require.NoError(t, err)
+	defer output.Close()
+
+	_, notes, err := f.run(t.Context(), "note started")
+	assert.ErrorContains(t, err, "another run of the job is still writing to")
+	assert.Empty(t, notes)
 }
 
 // TestReportedLossEndsJob checks that a job is stopped once its loss is at most 0.1 times its first
@@ -154,7 +197,7 @@ func TestReportedLossEndsJob(t *testing.T) {
 		}
 	}
 
-	result, notes, err := f.run(t.Context(), "printf 'ringo-report: loss %s at step 3 of 4\\n' NaN 8 1 -Inf 0.5 0.1; train")
+	result, notes, err := f.run(t.Context(), "for loss in NaN 8 1 -Inf 0.5 0.1; do report running $loss; done; train")
 	require.NoError(t, err)
 	assert.Len(t, result.Jobs, 1)
 	assert.Equal(t, []string{"saved"}, notes)
@@ -173,17 +216,6 @@ func TestCancellationWaitsForCheckpoints(t *testing.T) {
 	_, notes, err := f.run(ctx, "train", "note second")
 	assert.ErrorIs(t, err, context.Canceled)
 	assert.Equal(t, []string{"saved"}, notes)
-}
-
-func TestReportsSpanWrites(t *testing.T) {
-	var got []progress.Report
-	w := reportWriter{handle: func(r progress.Report) { got = append(got, r) }}
-	parts := []string{strings.Repeat("#", 1e5) + "ringo-rep", "ort: stopped at step 1", "2\nother\n"}
-	for _, part := range parts {
-		_, err := w.Write([]byte(part))
-		require.NoError(t, err)
-	}
-	assert.Equal(t, []progress.Report{{Kind: progress.Stopped, Step: 12}}, got)
 }
 
 func TestSelectDevices(t *testing.T) {

@@ -1,47 +1,47 @@
 package deploy
 
 import (
-	"crypto/rand"
 	"fmt"
-	"net/url"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
 
-	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// A Launcher returns a command that runs a shell script once for each of gpus, which are in rank order.
-// dir is the job's directory. The command must forward SIGUSR1 to the ranks and their output to its own,
-// terminate them on SIGTERM, and fail if any of them fails.
-type Launcher func(script string, gpus []sim.GPU, dir string) *exec.Cmd
+// A Launcher starts the ranks of a job.
+type Launcher struct {
+	// Command returns a command that runs a shell script once for each of gpus, which are in rank order.
+	// dir is the job's directory. The command must give the ranks its environment, tell them their ranks,
+	// terminate them on SIGTERM, and fail if any of them fails.
+	Command func(script string, gpus []sim.GPU, dir string) *exec.Cmd
+	// Remote means that the ranks may run on other hosts.
+	Remote bool
+}
 
 // Local runs all ranks on this machine with "ringo run". ringo is the path of that executable.
 // GPU i of the cluster is the machine's visible device i.
 func Local(ringo string) Launcher {
-	return func(script string, gpus []sim.GPU, _ string) *exec.Cmd {
+	command := func(script string, gpus []sim.GPU, _ string) *exec.Cmd {
 		rankScript := selectDevices(gpus) + "\n" + script
-		cmd := exec.Command(ringo, "run", "-np", strconv.Itoa(len(gpus)), "/bin/sh", "-c", rankScript)
-		cmd.Env = append(os.Environ(), "RINGO_JOB=", "RINGO_STORE=") // jobs must not share these
-		return cmd
+		return exec.Command(ringo, "run", "-np", strconv.Itoa(len(gpus)), "/bin/sh", "-c", rankScript)
 	}
+	return Launcher{Command: command}
 }
 
 // Slurm runs each lease as a job step of the Slurm allocation that this process is in. hosts holds the
 // Slurm name of each of c's nodes. The steps overlap, so only the scheduler divides the nodes.
 func Slurm(c *sim.Cluster, hosts []string) (Launcher, error) {
 	if len(hosts) < len(c.Nodes) {
-		return nil, fmt.Errorf("deploy: the cluster has %d nodes, but the Slurm allocation has %d", len(c.Nodes), len(hosts))
+		return Launcher{}, fmt.Errorf("deploy: the cluster has %d nodes, but the Slurm allocation has %d", len(c.Nodes), len(hosts))
 	}
 	srun, err := exec.LookPath("srun")
 	if err != nil {
-		return nil, fmt.Errorf("deploy: %w", err)
+		return Launcher{}, fmt.Errorf("deploy: %w", err)
 	}
 
-	return func(script string, gpus []sim.GPU, dir string) *exec.Cmd {
+	command := func(script string, gpus []sim.GPU, dir string) *exec.Cmd {
 		var hostOfRank []string
 		devices := map[string][]sim.GPU{} // by host; numbered within the host
 		for _, g := range gpus {
@@ -51,7 +51,7 @@ func Slurm(c *sim.Cluster, hosts []string) (Launcher, error) {
 			devices[host] = append(devices[host], g-c.FirstGPU(node))
 		}
 
-		cmd := exec.Command(srun,
+		return exec.Command(srun,
 			"--overlap",
 			"--cpu-bind=none",
 			"--kill-on-bad-exit",
@@ -64,9 +64,8 @@ func Slurm(c *sim.Cluster, hosts []string) (Launcher, error) {
 			"--nodelist="+strings.Join(hostOfRank, ","),
 			"/bin/sh", "-c", slurmPreamble(len(gpus), devices)+script,
 		)
-		cmd.Env = append(os.Environ(), rendezvousEnv(dir)...)
-		return cmd
-	}, nil
+	}
+	return Launcher{Command: command, Remote: true}, nil
 }
 
 // slurmPreamble returns shell commands that give each task its rank and the devices of its host.
@@ -81,19 +80,6 @@ func slurmPreamble(ranks int, devices map[string][]sim.GPU) string {
 	}
 	script.WriteString("esac\n")
 	return script.String()
-}
-
-// rendezvousEnv returns the variables that give one lease its own job ID, token, and store in dir. The
-// default store is on the step's first node, which need not be that of rank 0.
-func rendezvousEnv(dir string) []string {
-	id := rand.Text()
-	store := url.URL{Scheme: "file", Path: filepath.Join(dir, "rendezvous", id)}
-	return []string{
-		"RINGO_JOB=" + id,
-		"RINGO_STORE=" + store.String(),
-		"RINGO_TOKEN=" + auth.NewToken(),
-		"RINGO_TOKEN_FILE=",
-	}
 }
 
 // selectDevices returns shell commands that narrow CUDA_VISIBLE_DEVICES to the entries with the given

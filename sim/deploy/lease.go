@@ -1,18 +1,19 @@
 package deploy
 
 import (
-	"bytes"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
-	"io"
+	"log/slog"
+	"math"
 	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
-	"sync"
+	"strings"
 	"syscall"
 	"time"
 
@@ -35,10 +36,20 @@ import (
 type lease struct {
 	job     *sim.Job
 	gpus    []sim.GPU
-	dir     string
+	dir     string          // of the job
+	channel progress.Dir    // of this lease, within dir
 	valid   context.Context // done once the lease is revoked
 	revoke  context.CancelFunc
-	stopped *progress.Report // set if the job stopped before completing
+
+	// start sets these, and the lease's goroutine releases them.
+	output *os.File
+	grant  *grant
+	store  *store
+
+	// The executor sets these from the job's reports.
+	step    int
+	stopped bool // the job has stopped before completing
+	saved   bool // and has then written a checkpoint
 }
 
 func newLease(job *sim.Job, gpus []sim.GPU, root string) *lease {
@@ -46,7 +57,9 @@ func newLease(job *sim.Job, gpus []sim.GPU, root string) *lease {
 	if job.Name != "" {
 		name += "-" + url.PathEscape(job.Name)
 	}
+
 	l := &lease{job: job, gpus: slices.Clone(gpus), dir: filepath.Join(root, name)}
+	l.channel = progress.Dir(filepath.Join(l.dir, ".lease-"+rand.Text()))
 	l.valid, l.revoke = context.WithCancel(context.Background())
 	return l
 }
@@ -63,18 +76,41 @@ func (l *lease) conflicts(other *lease) bool {
 	return slices.ContainsFunc(l.gpus, func(g sim.GPU) bool { return slices.Contains(other.gpus, g) })
 }
 
+// variable returns the entry of the environment that names the channel. It also identifies the lease's processes.
+func (l *lease) variable() string { return progress.Variable + "=" + string(l.channel) }
+
+// rankScript returns the shell script of each rank.
+//
+// It turns the exit status of a stop into a report, since a launcher would take it for a failure and kill the
+// ranks that are still busy. It also leads the rank's process group in place of the command: as the leader,
+// setsid(1) would fork and return at once. The trap lets it outlast a command that handles SIGTERM.
+func (l *lease) rankScript() string {
+	const script = `trap : TERM
+/bin/sh -c %s
+status=$?
+[ $status = %d ] || exit $status
+echo %s >>%s`
+
+	stop := progress.Report{Kind: progress.Stopped, Loss: math.NaN()}
+	return fmt.Sprintf(script, quote(l.job.Command), progress.StatusStopped, stop, quote(l.channel.ReportFile()))
+}
+
+// quote returns s as one word of the shell.
+func quote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
+
 // command returns the launcher's command for the job.
-func (l *lease) command(launch Launcher) *exec.Cmd {
-	// SIGUSR1 reaches every process of a rank, and would kill shells and other wrappers.
-	cmd := launch("trap '' USR1\n"+l.job.Command, l.gpus, l.dir)
-	cmd.Env = append(cmd.Environ(),
-		progress.Variable+"=1",
+func (l *lease) command(launcher Launcher) *exec.Cmd {
+	cmd := launcher.Command(l.rankScript(), l.gpus, l.dir)
+	cmd.Env = append(cmd.Environ(), l.store.variables()...)
+	cmd.Env = append(cmd.Env,
+		l.variable(),
 		"RINGSIM_JOB="+l.job.Label(),
 		"RINGSIM_DIR="+l.dir,
 		"RINGSIM_DURATION="+l.job.Duration.String(),
 	)
+	cmd.Stdout = l.output
+	cmd.Stderr = l.output
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Ctrl-C must leave time for a checkpoint
-	cmd.WaitDelay = killDelay
 	return cmd
 }
 
@@ -83,101 +119,133 @@ func (l *lease) start(c *Config, updates chan<- update) error {
 	if l.job.Command == "" {
 		return errors.New("Job.Command is empty")
 	}
-	if err := os.MkdirAll(l.dir, 0o777); err != nil {
-		return err
-	}
-	output, err := os.OpenFile(l.outputFile(), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o666)
-	if err != nil {
-		return err
-	}
 
-	running := make(chan struct{})
-	markRunning := sync.OnceFunc(func() { close(running) })
-	handleReport := func(r progress.Report) {
-		if r.Kind == progress.Running {
-			markRunning()
-		} else {
-			updates <- update{lease: l, report: &r}
-		}
+	if err := l.acquire(c.Launcher); err != nil {
+		return errors.Join(err, l.release())
 	}
-
 	cmd := l.command(c.Launcher)
-	cmd.Stderr = output
-	cmd.Stdout = io.MultiWriter(output, &reportWriter{handle: handleReport})
 	if err := cmd.Start(); err != nil {
-		return errors.Join(err, output.Close())
+		return errors.Join(err, l.release())
 	}
 
 	go func() {
-		// cmd.Wait also waits for the output to be copied, so no report follows this update.
-		err := l.supervise(cmd, running, c.Grace)
-		closeErr := output.Close()
-		if err == nil {
-			err = closeErr
+		err := l.supervise(cmd, c, updates)
+		if err := l.release(); err != nil {
+			c.Logger.Warn("cannot clean up", "job", l.job.Label(), "error", err)
 		}
 		updates <- update{lease: l, err: err}
 	}()
 	return nil
 }
 
-// killDelay is the time that a launcher has to terminate its ranks.
-const killDelay = 15 * time.Second
+// acquire creates what the job needs to run.
+func (l *lease) acquire(launcher Launcher) (err error) {
+	if err := l.channel.Create(); err != nil {
+		return err
+	}
+	if l.output, err = openOutput(l.outputFile()); err != nil {
+		return err
+	}
+	if l.grant, err = holdGrant(l.channel); err != nil {
+		return err
+	}
+	l.store, err = newStore(launcher, string(l.channel))
+	return err
+}
 
-// supervise waits for cmd, and stops it if the lease is revoked. It delays the signal until the job is
-// running, so that the signal cannot be lost and every lease completes at least one step.
-func (l *lease) supervise(cmd *exec.Cmd, running <-chan struct{}, grace time.Duration) error {
+// release undoes as much as acquire has done.
+func (l *lease) release() error {
+	var errs []error
+	if l.store != nil {
+		errs = append(errs, l.store.close())
+	}
+	if l.grant != nil {
+		errs = append(errs, l.grant.withdraw())
+	}
+	if l.output != nil {
+		errs = append(errs, closeOutput(l.output))
+	}
+	errs = append(errs, os.RemoveAll(string(l.channel)))
+	return errors.Join(errs...)
+}
+
+const (
+	reportPoll = 100 * time.Millisecond
+	killDelay  = 15 * time.Second // for a launcher to terminate its ranks
+)
+
+// supervise passes on the job's reports until cmd has exited, and stops it if the lease is revoked. It leaves
+// no process of the lease on this host.
+func (l *lease) supervise(cmd *exec.Cmd, c *Config, updates chan<- update) error {
 	exited := make(chan error, 1)
 	go func() { exited <- cmd.Wait() }()
-	select {
-	case err := <-exited:
+
+	var offset int64
+	forwardReports := func() error {
+		reports, next, err := l.channel.Read(offset)
+		offset = next
+		for _, r := range reports {
+			updates <- update{lease: l, report: &r}
+		}
 		return err
-	case <-l.valid.Done():
 	}
 
-	signal := func(s os.Signal) { _ = cmd.Process.Signal(s) } // fails only after the exit
-	expired := time.After(grace)
+	poll := time.NewTicker(reportPoll)
+	defer poll.Stop()
+	revoked := l.valid.Done()
+	var expired <-chan time.Time
 	for {
 		select {
-		case err := <-exited:
-			return err
-		case <-running:
-			running = nil // signal only once
-			signal(syscall.SIGUSR1)
+		case <-poll.C:
+			_ = forwardReports() // only the last read decides the result
+		case <-revoked:
+			revoked = nil
+			expired = time.After(c.Grace)
+			if err := l.grant.withdraw(); err != nil {
+				c.Logger.Warn("cannot ask the job to stop", "job", l.job.Label(), "error", err)
+			}
 		case <-expired:
-			signal(syscall.SIGTERM)
-			kill := time.AfterFunc(killDelay, func() { signal(syscall.SIGKILL) })
-			<-exited
-			kill.Stop()
-			return fmt.Errorf("still running %v after its lease was revoked (exit on ddp.ErrStopped, or allow more time)", grace)
+			l.terminate(cmd, exited)
+			l.killRemaining(c.Logger)
+			return fmt.Errorf("still running %v after its lease was revoked (exit on ddp.ErrStopped, let wrappers pass on %s, "+
+				"or allow more time)", c.Grace, progress.Variable)
+		case err := <-exited:
+			l.killRemaining(c.Logger)
+			return errors.Join(err, forwardReports())
 		}
 	}
 }
 
-// maxReportLen exceeds the length of any report.
-const maxReportLen = 256
+// terminate ends a job that has not stopped in time, and waits until cmd has exited.
+func (l *lease) terminate(cmd *exec.Cmd, exited <-chan error) {
+	// The launcher does not reach the processes that a wrapper has moved to another process group. Signals
+	// fail only after an exit.
+	_ = cmd.Process.Signal(syscall.SIGTERM)
+	for _, pid := range processesWith(l.variable()) {
+		if pid != cmd.Process.Pid {
+			_ = syscall.Kill(pid, syscall.SIGTERM)
+		}
+	}
 
-// A reportWriter extracts the reports from a job's output.
-type reportWriter struct {
-	handle func(progress.Report)
-	tail   []byte // end of the current line
+	kill := time.AfterFunc(killDelay, func() { _ = cmd.Process.Kill() })
+	defer kill.Stop()
+	<-exited
 }
 
-func (w *reportWriter) Write(b []byte) (int, error) {
-	for part := range bytes.Lines(b) {
-		w.tail = append(w.tail, part...)
-		// A report ends its line, so the start of a long line can be dropped.
-		if excess := len(w.tail) - maxReportLen; excess > 0 {
-			w.tail = slices.Delete(w.tail, 0, excess)
-		}
-
-		endsLine := part[len(part)-1] == '\n'
-		if !endsLine {
-			continue
-		}
-		if r, ok := progress.Parse(string(w.tail)); ok {
-			w.handle(r)
-		}
-		w.tail = w.tail[:0]
+// killRemaining kills the processes that have outlived the launcher, and would share GPUs with the next job.
+func (l *lease) killRemaining(logger *slog.Logger) {
+	pids := processesWith(l.variable())
+	if len(pids) > 0 {
+		logger.Warn("killing processes that the command has left behind", "job", l.job.Label(), "pids", pids)
 	}
-	return len(b), nil
+
+	// A process may fork before it dies, or be stuck in a driver.
+	deadline := time.Now().Add(killDelay)
+	for len(pids) > 0 && time.Now().Before(deadline) {
+		for _, pid := range pids {
+			_ = syscall.Kill(pid, syscall.SIGKILL) // it may have exited
+		}
+		time.Sleep(10 * time.Millisecond)
+		pids = processesWith(l.variable())
+	}
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/control/notify"
+	"github.com/ringo-ccl/ringo/internal/control/progress"
 )
 
 // Outcome describes how a rank's process exited.
@@ -43,8 +44,11 @@ type Outcome struct {
 // StatusLost is the Status of a process whose host was lost. ssh exits with the same if its connection fails.
 const StatusLost = 255
 
-// Failed reports whether the process was killed or exited with a nonzero status.
-func (o *Outcome) Failed() bool { return o.Status != 0 }
+// Failed reports whether the process was killed or exited with a nonzero status, other than for a suspension.
+func (o *Outcome) Failed() bool { return o.Status != 0 && !o.Suspended() }
+
+// Suspended reports whether the process was a member of a job that has stopped on request, with work left.
+func (o *Outcome) Suspended() bool { return o.Status == progress.StatusStopped && o.Part.IsMember() }
 
 // Describe returns a phrase such as "exited with status 1".
 func (o *Outcome) Describe() string {

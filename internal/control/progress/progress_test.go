@@ -2,38 +2,50 @@ package progress
 
 import (
 	"math"
+	"os"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
-func TestParse(t *testing.T) {
-	for _, want := range []Report{
-		{Kind: Running},
-		{Kind: Stopped, Step: 7},
-		{Kind: Loss, Step: 3, Steps: 10, Loss: 1e-9},
-		{Kind: Loss, Step: 3, Loss: math.Inf(1)},
-	} {
-		got, ok := Parse("[rank 0] " + want.String() + "\n")
-		assert.True(t, ok)
-		assert.Equal(t, want, got)
-	}
+func TestReports(t *testing.T) {
+	d := Dir(t.TempDir())
+	assert.ErrorIs(t, d.Append(), os.ErrNotExist)
+	require.NoError(t, d.Create())
 
-	for _, line := range []string{"", "stopped at step 3", prefix + "stopped", prefix + "loss 1 at step -1 of 2"} {
-		_, ok := Parse(line)
-		assert.False(t, ok, line)
+	want := []Report{
+		{Kind: Running, Step: 3, Steps: 10, Loss: 1e-9},
+		{Kind: Stopped, Step: 7, Loss: math.Inf(1)},
 	}
+	require.NoError(t, d.Append(want...))
+	got, _, err := d.Read(0)
+	require.NoError(t, err)
+	assert.Equal(t, want, got)
+}
+
+func TestReadWaitsForTheEndOfALine(t *testing.T) {
+	d := Dir(t.TempDir())
+	const start = "other\nsaved\nsaved at step -1 of 2 with loss 1\nsaved at step 1 of 2 with loss 1"
+	require.NoError(t, os.WriteFile(d.ReportFile(), []byte(start), 0o666))
+	got, offset, err := d.Read(0)
+	require.NoError(t, err)
+	assert.Empty(t, got)
+
+	require.NoError(t, os.WriteFile(d.ReportFile(), []byte(start+"5\n"), 0o666))
+	got, _, err = d.Read(offset)
+	require.NoError(t, err)
+	assert.Equal(t, []Report{{Kind: Saved, Step: 1, Steps: 2, Loss: 15}}, got)
 }
 
 func FuzzParse(f *testing.F) {
-	f.Add(prefix + "loss NaN at step 1 of 2")
-	f.Add("0: " + prefix + "running at step 0")
+	f.Add("running at step 1 of 2 with loss NaN\n")
 	f.Fuzz(func(t *testing.T, line string) {
-		r, ok := Parse(line)
+		r, ok := parse(line)
 		if !ok {
 			return
 		}
-		again, ok := Parse(r.String())
+		again, ok := parse(r.String())
 		assert.True(t, ok)
 		assert.Equal(t, r.String(), again.String()) // as text, because the loss may be NaN
 	})

@@ -23,8 +23,8 @@ func (c *cluster) deploy(ringsim string, args ...string) string {
 const (
 	preemptionTrace = "job_id,submit_s,duration_s,gpus\n1,0,9999,3\n2,0.001,0.01,2\n3,0.001,0.01,1\n"
 	preemptionJob   = `echo "devices $SLURMD_NODENAME:$CUDA_VISIBLE_DEVICES."
-if read step weight <"$RINGSIM_DIR/checkpoint"; then RINGSIM_DURATION=$((step + 5))ms; fi
-%s -dir "$RINGSIM_DIR" -step 1ms -duration $RINGSIM_DURATION`
+if read step weight <"$RINGSIM_DIR/checkpoint"; then echo "resumed at step $step"; RINGSIM_DURATION=$((step + 5))ms; fi
+timeout 100 %s -dir "$RINGSIM_DIR" -step 1ms -duration $RINGSIM_DURATION`
 )
 
 // TestDeploy checks with both launchers that ranks get their devices, and that those of a preempted job
@@ -49,13 +49,11 @@ func TestDeploy(t *testing.T) {
 
 		// All three ranks stopped at that step, and resumed from it.
 		output := c.read(launcher + "/job-1/output.log")
-		for _, state := range []string{"stopped", "running"} {
-			assert.Equal(t, 3, strings.Count(output, state+" at step "+step+"\n"), output)
-		}
+		assert.Equal(t, 3, strings.Count(output, "step "+step+": job stopped on request\n"), output)
+		assert.Equal(t, 3, strings.Count(output, "resumed at step "+step+"\n"), output)
 		for list, ranks := range expectedDevices(t, launcher, log) {
 			assert.Equal(t, ranks, strings.Count(output, "devices "+list+"."), output)
 		}
-		assert.Contains(t, output, "loss 9 at step 1 of 9999000")
 	}
 }
 

@@ -1,0 +1,42 @@
+package ddp
+
+import (
+	"errors"
+	"fmt"
+	"os"
+
+	"github.com/ringo-ccl/ringo/internal/control/progress"
+)
+
+// StatusStopped is the exit status of a rank whose job has stopped on request and has work left. It keeps
+// a script such as "train && publish" from continuing, but Ringo's launchers do not take it for a failure.
+// Its value, 75, is EX_TEMPFAIL of sysexits.h.
+const StatusStopped = progress.StatusStopped
+
+// Exit ends the process with the status for err, the result of training:
+//
+//   - 0 for nil, and for [ErrLeft] and [ErrFinished], since the job does not need this process.
+//   - [StatusStopped] for [ErrStopped]. Return that error after [Job.Save] has succeeded.
+//   - 1 for any other error.
+//
+// Unless the status is 0, it prints err to standard error. Deferred functions do not run, so call it last:
+//
+//	func main() { ddp.Exit(run()) }
+func Exit(err error) {
+	status := exitStatus(err)
+	if status != 0 {
+		fmt.Fprintln(os.Stderr, err)
+	}
+	os.Exit(status)
+}
+
+func exitStatus(err error) int {
+	switch {
+	case errors.Is(err, ErrStopped):
+		return StatusStopped
+	case err == nil, errors.Is(err, ErrLeft), errors.Is(err, ErrFinished):
+		return 0
+	default:
+		return 1
+	}
+}

@@ -1,0 +1,77 @@
+package ddp
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/control/progress"
+)
+
+// TestSchedulerStopsJob revokes the lease after the first rank 0 has left, so its successor must notice.
+func TestSchedulerStopsJob(t *testing.T) {
+	dir := progress.Dir(t.TempDir())
+	require.NoError(t, dir.Create())
+	t.Setenv(progress.Variable, string(dir))
+
+	var stoppedAt [2]int
+	newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
+		m := newModel(t, j)
+		require.NoError(t, m.step(ctx, 1))
+		if j.Rank() == 0 {
+			j.Leave()
+			assert.ErrorIs(t, m.step(ctx, 1), ErrLeft)
+			return
+		}
+
+		require.NoError(t, m.step(ctx, 1))
+		require.NoError(t, os.RemoveAll(dir.GrantFile()))
+		require.ErrorIs(t, m.train(ctx, math.MaxInt), ErrStopped)
+		stoppedAt[j.Rank()] = j.Step()
+
+		assert.Error(t, j.Save(ctx, Tensors{}, func() error { return errors.New("disk full") }))
+		assert.NoError(t, j.Save(ctx, Tensors{}, func() error { return nil }))
+	})
+
+	reports, _, err := dir.Read(0)
+	require.NoError(t, err)
+	require.GreaterOrEqual(t, len(reports), 2)
+	for i, kind := range []string{progress.Stopped, progress.Saved} {
+		r := reports[len(reports)-2+i]
+		assert.Equal(t, kind, r.Kind)
+		assert.Equal(t, [2]int{r.Step, r.Step}, stoppedAt)
+	}
+}
+
+func TestReportsHoldTheFirstLossAndThenMeans(t *testing.T) {
+	j := &Job{scheduler: &schedulerLink{}}
+	for _, loss := range []float64{8, 4, 2} {
+		j.EndStep()
+		j.ReportLoss(loss, 10)
+	}
+
+	assert.Equal(t, []progress.Report{
+		{Kind: progress.Running, Step: 1, Steps: 10, Loss: 8},
+		{Kind: progress.Running, Step: 3, Steps: 10, Loss: 3},
+	}, j.scheduler.takeReports(progress.Running))
+	assert.True(t, math.IsNaN(j.scheduler.takeReports(progress.Running)[0].Loss))
+}
+
+func TestJoinNeedsTheSchedulersDirectory(t *testing.T) {
+	t.Setenv(progress.Variable, t.TempDir())
+	_, err := Join(t.Context(), Config{})
+	assert.ErrorContains(t, err, "give all ranks access to the scheduler's directory")
+}
+
+func TestExitStatus(t *testing.T) {
+	assert.Equal(t, 0, exitStatus(nil))
+	for err, want := range map[error]int{ErrLeft: 0, ErrFinished: 0, ErrStopped: 75, ErrDiverged: 1} {
+		assert.Equal(t, want, exitStatus(fmt.Errorf("step 1: %w", err)), err)
+	}
+}
