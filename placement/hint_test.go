@@ -85,19 +85,6 @@ func TestWait(t *testing.T) {
 	assert.Equal(t, []float64{0, 0}, waits(0.5, "rack"))
 }
 
-func TestDefaultCostsOfNVLinkDomains(t *testing.T) {
-	base := gpuTopology(t, 1)
-	levels := []placement.Level{{Name: "node"}, {Name: "accelerator"}, {Name: "cluster"}}
-	placement.SetDefaultCosts(levels)
-	topology, err := placement.NewTopology(levels, base.Nodes())
-	require.NoError(t, err)
-
-	topology, err = topology.WithCosts([]placement.Level{{GBPerS: 100}, {GBPerS: 25}})
-	require.NoError(t, err)
-	assert.Equal(t, placement.Level{Name: "cluster", GBPerS: 25}, topology.NIC())
-	assert.Equal(t, 900.0, topology.Levels()[1].GBPerS)
-}
-
 func TestExplain(t *testing.T) {
 	topology := racks(t)
 	p := make(placement.Placement, 16)
@@ -237,29 +224,6 @@ func TestNoTimesFromAssumedCosts(t *testing.T) {
 	o, err := h.Outcome(slices.Repeat([]string{withLevelNames("b0/r0/n0"), withLevelNames("b0/r1/n2")}, 8))
 	require.NoError(t, err)
 	assert.Equal(t, "the hint prefers one rack, but the ranks span the block", o.String())
-}
-
-func TestWithCosts(t *testing.T) {
-	costs := func(measured ...placement.Level) (text string) {
-		with, err := racks(t).WithCosts(measured)
-		require.NoError(t, err)
-		for _, l := range with.Levels() {
-			text += fmt.Sprint(l.Name, " ", l.GBPerS, " ", l.Assumed, "; ")
-		}
-		return text
-	}
-
-	node := placement.Level{Name: "node", GBPerS: 10}
-	assert.Equal(t, "node 10 false; rack 1 false; block 3 false; cluster 40 false; ",
-		costs(node, placement.Level{Name: "rack", GBPerS: 1}, placement.Level{Name: "block", GBPerS: 3},
-			placement.Level{Name: "cluster", GBPerS: 40}))
-	assert.Equal(t, "node 10 false; rack 1 false; block 1 true; cluster 40 false; ",
-		costs(node, placement.Level{Name: "accelerator", GBPerS: 1}, placement.Level{Name: "cluster", GBPerS: 40}))
-	assert.Equal(t, "node 10 false; rack 1 false; block 1 true; cluster 1 true; ",
-		costs(node, placement.Level{Name: "cluster", GBPerS: 1}))
-
-	_, err := racks(t).WithCosts(nil)
-	assert.Error(t, err)
 }
 
 // TestMeasuredTimes checks that Level.Times overrides latency and bandwidth.

@@ -47,7 +47,7 @@ var wellKnownLabels = []struct{ key, level string }{
 
 // LevelsFromLabels infers the levels between node and cluster, innermost first, from the well-known
 // Kubernetes labels that any node has. If two labels map to the same level, the more common one wins.
-// The levels have no costs; see [SetDefaultCosts].
+// The levels have no costs; see [Network.SetCosts].
 func LevelsFromLabels(nodes []map[string]string) (levels []Level) {
 	countLabeled := func(key string) (n int) {
 		for _, l := range nodes {

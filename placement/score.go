@@ -11,11 +11,13 @@ type Prediction struct {
 	Level string `json:"level"`
 	// Algorithm and AllReduceS are the Algorithm and the Seconds of the job's [Cost].
 	Algorithm  string  `json:"algorithm"`
-	AllReduceS float64 `json:"allreduce_s"`
+	AllReduceS float64 `json:"allreduce_s,omitempty"`
 	// StepS is the time of one step in seconds, including communication.
-	StepS float64 `json:"step_s"`
+	StepS float64 `json:"step_s,omitempty"`
 	// Slowdown is StepS relative to the best placement in the empty cluster. It is at least 1.
-	Slowdown float64 `json:"slowdown"`
+	Slowdown float64 `json:"slowdown,omitempty"`
+	// Assumed reports that the times depend on an assumed link cost, and serve only to rank placements.
+	Assumed bool `json:"assumed,omitempty"`
 	// Order lists the ranks in optimal ring order.
 	Order []int `json:"order"`
 }
@@ -45,6 +47,7 @@ func Score(t *Topology, p Placement, j *Job) (Prediction, error) {
 		AllReduceS: cost.Seconds,
 		StepS:      j.StepTime(cost.Seconds),
 		Slowdown:   1,
+		Assumed:    t.assumed(t.CommonLevel(p), j),
 		Order:      Order(t, p),
 	}
 
@@ -56,7 +59,7 @@ func Score(t *Topology, p Placement, j *Job) (Prediction, error) {
 	return pred, nil
 }
 
-// Explain returns the result of [Score] as human-readable text.
+// Explain returns the result of [Score] as human-readable text. It omits times that are Assumed.
 func Explain(t *Topology, p Placement, j *Job) (string, error) {
 	pred, err := Score(t, p, j)
 	if err != nil {
@@ -70,6 +73,10 @@ func Explain(t *Topology, p Placement, j *Job) (string, error) {
 
 	var b strings.Builder
 	fmt.Fprintf(&b, "%d ranks on %d nodes of one %s: ", len(p), len(nodes), pred.Level)
+	if pred.Assumed {
+		return b.String() + "some link costs are defaults, so no times are derived from them.", nil
+	}
+
 	if len(j.Groups) > 0 {
 		fmt.Fprintf(&b, "communication adds %s to a step, which takes %s.", formatSeconds(pred.AllReduceS), formatSeconds(pred.StepS))
 	} else {

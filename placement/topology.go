@@ -276,40 +276,6 @@ func (t *Topology) Level(name string) (int, error) {
 	return index, nil
 }
 
-// WithCosts returns a copy of t that uses the costs in links, which is ordered innermost first. The
-// first two (intra-node and NIC) are matched by position and the others by name. An unmatched level
-// inherits the costs of the next inner level and is marked Assumed. NVLink levels keep their costs.
-func (t *Topology) WithCosts(links []Level) (*Topology, error) {
-	if len(links) < 2 {
-		return nil, fmt.Errorf("placement: got link costs for %d levels, want at least 2 (intra-node and NIC)", len(links))
-	}
-
-	levels := slices.Clone(t.levels)
-	for i := range levels {
-		if levels[i].NVLink {
-			continue
-		}
-
-		var costs Level
-		named := slices.IndexFunc(links, func(o Level) bool { return o.Name == levels[i].Name })
-		switch {
-		case i == 0:
-			costs = links[0]
-		case i == t.nicLevel():
-			costs = links[1]
-		case named > 1: // links[0] and links[1] match only by position
-			costs = links[named]
-		default:
-			costs = levels[i-1]
-			costs.Assumed = true
-		}
-
-		costs.Name, costs.Label = levels[i].Name, levels[i].Label
-		levels[i] = costs
-	}
-	return NewTopology(levels, t.nodes)
-}
-
 type topologyJSON struct {
 	Version int     `json:"version"`
 	Levels  []Level `json:"levels"`

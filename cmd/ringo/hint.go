@@ -15,10 +15,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/netflag"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/kubectl"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
 	"github.com/ringo-ccl/ringo/internal/control/hostlist"
-	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/placement/inventory"
 )
@@ -28,7 +28,7 @@ type hintOptions struct {
 	target, job      string
 	manifest, script string
 	topology         []string
-	profile          *calibration.Profile
+	network          netflag.Flags
 	cluster          inventory.Options
 	slots, attempt   int
 	nodes, score     []nodeSlots
@@ -86,7 +86,7 @@ func (o *hintOptions) addFlags(f *cli.Flags, targets []string) {
 		o.addTopologyFiles, cli.Files)
 	f.Add("", "topology-name", "NAME", "", "entry of topology.yaml to use instead of the default",
 		cli.Into(&o.cluster.Topology, cli.String), cli.NoCompletion)
-	f.Add("", "profile", "FILE", "", "link costs from arbench tune", cli.Into(&o.profile, cli.Profile), cli.Files)
+	o.network.Add(f)
 	f.Add("", "slots", "N", "", "ranks per node (default based on its resources)",
 		cli.Into(&o.slots, cli.Int), cli.NoCompletion)
 	f.Add("", "labels", "LIST", "",
@@ -364,6 +364,12 @@ func (o *hintOptions) predict(t *placement.Topology, j *placement.Job, fabric st
 		return err
 	}
 	fmt.Fprintln(os.Stderr, text)
+
+	if prediction.Assumed { // the times would be made up
+		prediction.AllReduceS = 0
+		prediction.StepS = 0
+		prediction.Slowdown = 0
+	}
 	return printJSON(out, prediction)
 }
 

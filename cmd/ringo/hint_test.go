@@ -59,7 +59,13 @@ func TestHint(t *testing.T) {
 	var pred placement.Prediction
 	require.NoError(t, json.Unmarshal([]byte(text), &pred))
 	assert.Equal(t, "cluster", pred.Level)
-	assert.Greater(t, pred.Slowdown, 1.5)
+	assert.Zero(t, pred.AllReduceS+pred.StepS+pred.Slowdown, "the link costs are assumed")
+
+	network := "--gbit 10 --node-gbit 80 --oversubscription 4:1 --score n1:4,n2:4"
+	text, err = hintOutput(append(files, strings.Fields(network)...)...)
+	require.NoError(t, err)
+	require.NoError(t, json.Unmarshal([]byte(text), &pred))
+	assert.Greater(t, pred.Slowdown, 1.5, "a rack of two nodes has an uplink of half a NIC")
 }
 
 // TestHintUsageErrors checks the message and exit status for invalid arguments.

@@ -53,8 +53,8 @@ func (o *hintOptions) loadJob() (*hintJob, error) {
 	if err := parseFile("job", o.job, j.parseDescription); err != nil {
 		return nil, err
 	}
-	if o.profile != nil && j.Overlap == 0 {
-		j.Overlap = o.profile.Overlap
+	if o.network.Profile != nil && j.Overlap == 0 {
+		j.Overlap = o.network.Profile.Overlap
 	}
 
 	var err error
@@ -149,6 +149,7 @@ func (j *hintJob) demand(cluster *inventory.Cluster) (d inventory.Demand, unmode
 // loadCluster reads the files of --topology, or else queries Kubernetes.
 func (o *hintOptions) loadCluster(c *cobra.Command, client *kubectl.Client, j *hintJob) (*inventory.Cluster, error) {
 	opts := o.cluster
+	opts.Network = o.network.Network
 	if o.topology == nil {
 		return client.Cluster(c.Context(), opts)
 	}
@@ -170,8 +171,8 @@ func (o *hintOptions) loadCluster(c *cobra.Command, client *kubectl.Client, j *h
 	return cluster, nil
 }
 
-// selectNodes returns the nodes that can run j, with the link costs from --profile. It reports
-// assumptions and excluded nodes, and confines j to one fabric.
+// selectNodes returns the nodes that can run j. It reports assumptions and excluded nodes, and
+// confines j to one fabric.
 func (o *hintOptions) selectNodes(c *cobra.Command, cluster *inventory.Cluster, j *hintJob) (*inventory.Selection, error) {
 	d, unmodeled, err := j.demand(cluster)
 	if err != nil {
@@ -203,12 +204,8 @@ func (o *hintOptions) selectNodes(c *cobra.Command, cluster *inventory.Cluster, 
 		j.Require = nodes.Fabric
 	}
 
-	if o.profile == nil {
-		return nodes, nil
+	for _, note := range o.network.Notes(nodes.Topology, nodes.Assumptions) {
+		c.PrintErrln(note)
 	}
-	if o.profile.Topology == nil {
-		return nil, cli.Usagef("--profile was measured on a single host; run arbench tune on several hosts under a launcher")
-	}
-	nodes.Topology, err = nodes.Topology.WithCosts(o.profile.Topology.Levels())
-	return nodes, err
+	return nodes, nil
 }

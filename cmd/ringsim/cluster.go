@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -11,6 +10,7 @@ import (
 	"sync"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/netflag"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/placement/inventory"
 	"github.com/ringo-ccl/ringo/sim"
@@ -21,15 +21,17 @@ import (
 // assumedGPUs is the number of GPUs per node if neither the files nor --gpus-per-node give one.
 const assumedGPUs = 8
 
-// clusterFiles loads a cluster from files. It does so once for all runs of a comparison.
+// clusterFiles loads the cluster of --cluster. It does so once for all runs of a comparison.
 type clusterFiles struct {
 	options     inventory.Options
 	gpusPerNode int
+	network     netflag.Flags
 
-	once    sync.Once
-	cluster *sim.Cluster
-	changes []sim.Change
-	err     error
+	once         sync.Once
+	cluster      *sim.Cluster
+	changes      []sim.Change
+	networkNotes []string // relevant only if jobs communicate
+	err          error
 }
 
 func (cf *clusterFiles) addFlags(f *cli.Flags) {
@@ -41,6 +43,7 @@ func (cf *clusterFiles) addFlags(f *cli.Flags) {
 		cli.Into(&cf.options.Topology, cli.String), cli.NoCompletion)
 	f.Add("", "labels", "LIST", "", "custom Kubernetes topology labels, innermost first, as in rack=example.com/rack",
 		cli.Into(&cf.options.Levels, inventory.ParseLevels), cli.NoCompletion)
+	cf.network.Add(f)
 }
 
 // rejectFlags returns an error if a flag was given that only applies to imported clusters.
@@ -52,60 +55,71 @@ func (cf *clusterFiles) rejectFlags() error {
 	return nil
 }
 
-// load returns the cluster in a comma-separated list of files.
-func (cf *clusterFiles) load(list string, gbits float64) (*sim.Cluster, []sim.Change, error) {
+// load returns the cluster that a size or a comma-separated list of files describes.
+func (cf *clusterFiles) load(spec string) (*sim.Cluster, []sim.Change, error) {
 	cf.once.Do(func() {
-		if err := cf.parse(strings.Split(list, ","), gbits); err != nil {
-			cf.err = fmt.Errorf("--cluster %s: %w", list, err)
+		if err := cf.parse(spec); err != nil {
+			cf.err = fmt.Errorf("--cluster %s: %w", spec, err)
 		}
 	})
 	return cf.cluster, slices.Clone(cf.changes), cf.err
 }
 
-// parse reads the named files into cf.cluster and cf.changes. gbits is zero if --gbit was not given.
-func (cf *clusterFiles) parse(names []string, gbits float64) error {
-	files, err := inventory.Read(names, os.Stdin)
-	if err != nil {
-		return fmt.Errorf("want a size such as 32x4 or a readable file: %w", err)
-	}
-
-	imported, err := inventory.Parse(cf.options, files...)
-	if errors.Is(err, inventory.ErrUnknownFormat) && len(files) == 1 {
-		// What remains is the simulator's own YAML description.
-		cf.cluster, cf.changes, err = describe.Parse(files[0].Text, gbits)
+// parse sets the results of load.
+func (cf *clusterFiles) parse(spec string) error {
+	if nodes, gpus, isSize := describe.ParseSize(spec); isSize {
+		d, err := describe.Uniform(nodes, gpus)
 		if err != nil {
 			return err
 		}
-		return cf.rejectFlags()
+		return cf.build(d)
+	}
+
+	files, err := inventory.Read(strings.Split(spec, ","), os.Stdin)
+	if err != nil {
+		return fmt.Errorf("want a size such as 32x4 or a readable file: %w", err)
+	}
+	cf.options.Network = cf.network.Network
+	imported, err := inventory.Parse(cf.options, files...)
+	if errors.Is(err, inventory.ErrUnknownFormat) && len(files) == 1 {
+		// What remains is the simulator's own YAML description.
+		d, err := describe.Decode(files[0].Text)
+		if err != nil {
+			return err
+		}
+		return cf.build(d)
 	}
 	if err != nil {
 		return err
 	}
-
-	cf.cluster, err = cf.convert(imported, gbits)
-	return err
+	return cf.convert(imported)
 }
 
-// convert builds a simulated cluster from the usable nodes of an imported one.
-func (cf *clusterFiles) convert(imported *inventory.Cluster, gbits float64) (*sim.Cluster, error) {
+// build creates the cluster from a size or from the simulator's own description.
+func (cf *clusterFiles) build(d *describe.Description) error {
+	if err := cf.rejectFlags(); err != nil {
+		return err
+	}
+	cluster, assumptions, err := d.Cluster(cf.network.Network)
+	if err != nil {
+		return err
+	}
+
+	cf.cluster = cluster
+	cf.changes = d.Changes
+	cf.networkNotes = cf.network.Notes(cluster.Topology, assumptions)
+	return nil
+}
+
+// convert creates the cluster from the usable nodes of an imported one.
+func (cf *clusterFiles) convert(imported *inventory.Cluster) error {
 	lacksPartitions := imported.Format == inventory.Kubernetes || imported.Format == inventory.Native
 	if cf.options.Partition != "" && lacksPartitions {
-		return nil, errors.New("--partition requires Slurm files")
+		return errors.New("--partition requires Slurm files")
 	}
 	selected, err := cf.selectNodes(imported)
 	if err != nil {
-		return nil, err
-	}
-
-	hasLinkCosts := imported.Format == inventory.Native
-	if hasLinkCosts && gbits != 0 {
-		return nil, errors.New("a topology with link costs cannot be combined with --gbit")
-	}
-	levels := slices.Clone(selected.Topology.Levels())
-	if !hasLinkCosts {
-		nicGbits := cmp.Or(gbits, describe.DefaultGbits)
-		setNICBandwidth(levels, nicGbits)
-		clusterNote("the files give no link speeds; assuming NICs of %v Gbit/s (--gbit)", nicGbits)
+		return err
 	}
 
 	nodes := simulatedNodes(selected)
@@ -113,7 +127,12 @@ func (cf *clusterFiles) convert(imported *inventory.Cluster, gbits float64) (*si
 		nodes = largestFabric(nodes)
 		clusterNote("the switches form separate fabrics; simulating the largest, with %d of %d nodes", len(nodes), len(selected.Nodes))
 	}
-	return sim.New(levels, nodes)
+
+	// The selection has applied the flags already.
+	d := describe.Description{Levels: selected.Topology.Levels(), Nodes: nodes}
+	cf.cluster, _, err = d.Cluster(placement.Network{})
+	cf.networkNotes = cf.network.Notes(selected.Topology, selected.Assumptions)
+	return err
 }
 
 // simulatedNodes combines each selected node's place in the topology with its resources.
@@ -163,26 +182,6 @@ func (cf *clusterFiles) selectNodes(c *inventory.Cluster) (*inventory.Selection,
 		clusterNote("excluded nodes: %v", selected.Excluded)
 	}
 	return selected, nil
-}
-
-// setNICBandwidth scales the assumed network links so that a NIC has the given Gbit/s. The result is
-// no longer an assumption, since the simulation runs at these speeds.
-func setNICBandwidth(levels []placement.Level, gbits float64) {
-	// Level 0 is the node. The first level after it that is not an NVLink domain describes the NICs.
-	nicLevel := 1 + slices.IndexFunc(levels[1:], func(l placement.Level) bool { return !l.NVLink })
-	scale := gbits / 8 / levels[nicLevel].GBPerS
-	nicGBPerS := levels[nicLevel].GBPerS * scale
-
-	for i := range levels {
-		level := &levels[i]
-		level.Assumed = false
-		if i < nicLevel {
-			// Links below the NICs keep their speed, unless the NICs would then be faster.
-			level.GBPerS = max(level.GBPerS, nicGBPerS)
-		} else {
-			level.GBPerS *= scale
-		}
-	}
 }
 
 // largestFabric returns the nodes of the outermost domain that has the most GPUs.

@@ -3,12 +3,12 @@ package main
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
@@ -31,7 +31,9 @@ SwitchName=other Nodes=isolated`
 		file := filepath.Join(t.TempDir(), "cluster")
 		require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
 
-		c, _, err := new(clusterFiles).load(file, 400)
+		var files clusterFiles
+		files.network.NICGbits = 400
+		c, _, err := files.load(file)
 		require.NoError(t, err)
 		assert.Equal(t, []sim.Node{{Name: "g", Location: "r", GPUs: 4, Type: "a100", CPUs: 32, MemoryGB: 64}}, c.Nodes)
 		assert.InDelta(t, 50, c.Topology.Levels()[1].GBPerS, 1e-9) // 400 Gbit/s
@@ -44,8 +46,14 @@ func TestChangesNameExistingJobs(t *testing.T) {
 	assert.EqualError(t, checkChanges(changes, trace), "change 3: the workload has no job 0")
 }
 
-func TestNICBandwidthSkipsNVLink(t *testing.T) {
-	levels := []placement.Level{{GBPerS: 900}, {GBPerS: 900, NVLink: true}, {GBPerS: 50}, {GBPerS: 25}}
-	setNICBandwidth(levels, 800) // 100 GB/s, twice the speed of the third level
-	assert.Equal(t, []placement.Level{{GBPerS: 900}, {GBPerS: 900, NVLink: true}, {GBPerS: 100}, {GBPerS: 50}}, levels)
+// TestNetworkAssumptions checks that each assumption is printed until its flag is set.
+func TestNetworkAssumptions(t *testing.T) {
+	const flags = "run --cluster racks.conf --trace jobs.csv --model vgg16 "
+	got := mustRun(t, strings.Fields(flags+"--gbit 400 --nics 2")...)
+	assert.Contains(t, got.stderr, "assuming 2:1 uplinks of 1600 Gbit/s per rack (--oversubscription); "+
+		"400 Gbit/s within each node (--node-gbit); 20 µs between nodes (--latency);")
+
+	got = mustRun(t, strings.Fields(flags+"--oversubscription 3:2,8 --node-gbit 900 --latency 2us")...)
+	assert.Contains(t, got.stderr, "assuming NICs of 10 Gbit/s (--gbit); one NIC per node (--nics); --profile")
+	assert.Contains(t, got.stderr, "ignoring the last ratios of --oversubscription")
 }

@@ -97,6 +97,7 @@ var inputFiles = map[string]string{
 	"sacct": "JobID|User|Submit|Start|End|AllocTRES\n1|ann|0|0|60|gres/gpu=4\n1.0||0|0|60|gres/gpu=4\n" +
 		"2_1|bob|10|65|99|gres/gpu=1\n3|bob|20|99|120|gres/gpu=1,mem=500G\n",
 	"empty.yaml": "",
+	"racks.conf": "NodeName=n[1-8] Gres=gpu:2\nSwitchName=a Nodes=n[1-4]\nSwitchName=b Nodes=n[5-8]\nSwitchName=s Switches=a,b\n",
 }
 
 // TestJobs checks every output of a run. Job 7 occupies all 4 GPUs for 100 s, so jobs 8 and 9 wait
@@ -256,7 +257,8 @@ func TestUsageErrors(t *testing.T) {
 		"run --policy auto,candidates=auto":               "policy auto cannot be a candidate",
 		"run --cost none=3":                               `unknown cost model "none=3"`,
 		"run --gbit 0":                                    "want a positive number",
-		"run --gbit 5 --cluster levels.yaml":              "levels cannot be combined with gbit_per_s or --gbit",
+		"run --gbit 500 --cluster levels.yaml":            "level cluster is faster than level node",
+		"run --oversubscription 1:4":                      "want ratios of at least 1:1",
 		"run --trace jobs.csv --generate philly":          "mutually exclusive",
 		"run --trace jobs.csv --model gpt":                "unknown model \"gpt\"",
 		"run --why 99 --trace jobs.csv":                   "no job with that ID",

@@ -14,7 +14,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/sim"
-	"github.com/ringo-ccl/ringo/sim/describe"
 	"github.com/ringo-ccl/ringo/sim/policy"
 	"github.com/ringo-ccl/ringo/sim/remote"
 	"github.com/ringo-ccl/ringo/sim/report"
@@ -27,7 +26,6 @@ type scenario struct {
 	// The cluster.
 	cluster      string
 	clusterFiles *clusterFiles
-	gbits        float64 // zero if --gbit was not given
 
 	// The workload.
 	trace         string
@@ -91,7 +89,6 @@ func (sc *scenario) addClusterAndWorkloadFlags(f *cli.Flags) {
 		"N nodes with G GPUs each, a YAML cluster description, a Kubernetes node list, "+
 			"or comma-separated Slurm files (topology.conf or topology.yaml, and slurm.conf)", cli.Into(&sc.cluster, cli.String), cli.Files)
 	sc.clusterFiles.addFlags(f)
-	f.Add("", "gbit", "X", "10", "NIC bandwidth per node in Gbit/s", cli.Into(&sc.gbits, positive), cli.NoCompletion)
 
 	f.Add("", "trace", "FILE", "",
 		"job trace, optionally gzipped, to use instead of a synthetic workload", cli.Into(&sc.trace, cli.String), cli.Files)
@@ -152,36 +149,6 @@ func (sc *scenario) addSimulationFlags(f *cli.Flags) {
 		cli.Into(&sc.emulate, emulations.Find), emulations.Complete)
 }
 
-// positive parses a positive number.
-func positive(text string) (float64, error) {
-	x, err := cli.Float(text)
-	if err != nil {
-		return x, err
-	}
-	if x > 0 {
-		return x, nil
-	}
-	return x, errors.New("want a positive number")
-}
-
-// loadCluster builds the cluster specified by --cluster.
-func (sc *scenario) loadCluster() (*sim.Cluster, []sim.Change, error) {
-	nodes, gpus, isSize := describe.ParseSize(sc.cluster)
-	if !isSize {
-		return sc.clusterFiles.load(sc.cluster, sc.gbits)
-	}
-
-	network := sim.FlatNetwork(cmp.Or(sc.gbits, describe.DefaultGbits))
-	cluster, err := sim.Uniform(nodes, gpus, network)
-	if err != nil {
-		return nil, nil, err
-	}
-	if err := sc.clusterFiles.rejectFlags(); err != nil {
-		return nil, nil, err
-	}
-	return cluster, nil, nil
-}
-
 // prepare configures a simulation of one policy. All of its errors are usage errors.
 func (sc *scenario) prepare(spec string) (*simulation, error) {
 	if sc.until < 0 || sc.round < 0 || sc.checkpoint < 0 || sc.overrides.Restart < 0 {
@@ -206,7 +173,7 @@ func (sc *scenario) prepare(spec string) (*simulation, error) {
 
 // newSimulation loads the cluster and the workload. The simulation has no scheduler yet.
 func (sc *scenario) newSimulation(spec string) (*simulation, *workload.Trace, error) {
-	cluster, changes, err := sc.loadCluster()
+	cluster, changes, err := sc.clusterFiles.load(sc.cluster)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -220,6 +187,11 @@ func (sc *scenario) newSimulation(spec string) (*simulation, *workload.Trace, er
 	}
 	if err := checkChanges(changes, trace); err != nil {
 		return nil, nil, fmt.Errorf("--cluster %s: %w", sc.cluster, err)
+	}
+	if trace.Communicates() && sc.needsMessageSizes() {
+		for _, note := range sc.clusterFiles.networkNotes {
+			sc.warn(note)
+		}
 	}
 
 	s := &simulation{

@@ -64,6 +64,7 @@ type Cluster struct {
 
 	levels      []placement.Level // between node and cluster, or all levels for the Native format
 	spanFabrics bool              // jobs may span nodes that have no switch in common
+	network     placement.Network
 }
 
 // Options selects among the alternatives that the files describe.
@@ -78,6 +79,8 @@ type Options struct {
 	DefaultPartition bool
 	// Topology names an entry of topology.yaml. The default is the partition's or the cluster's.
 	Topology string
+	// Network gives the link costs of each [Selection].
+	Network placement.Network
 }
 
 // File is a named input.
@@ -126,13 +129,12 @@ func Parse(opts Options, files ...File) (*Cluster, error) {
 		return nil, errors.New("a topology name requires Slurm's topology.yaml")
 	}
 
-	switch {
-	case in.native != nil:
-		return fromNative(in.native), nil
-	case in.slurm != nil:
-		return in.slurm.cluster(opts)
+	c, err := in.cluster(opts)
+	if err != nil {
+		return nil, err
 	}
-	return fromKubernetes(in.kube, opts.Levels)
+	c.network = opts.Network
+	return c, nil
 }
 
 // input accumulates the contents of files.
@@ -140,6 +142,16 @@ type input struct {
 	native *placement.Topology
 	kube   []kubeObject
 	slurm  *slurmConfig
+}
+
+func (in *input) cluster(opts Options) (*Cluster, error) {
+	switch {
+	case in.native != nil:
+		return fromNative(in.native), nil
+	case in.slurm != nil:
+		return in.slurm.cluster(opts)
+	}
+	return fromKubernetes(in.kube, opts.Levels)
 }
 
 func (in *input) slurmConfig() *slurmConfig {

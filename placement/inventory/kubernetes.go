@@ -142,8 +142,7 @@ func (c *Cluster) CheckLabel(key string) error {
 	return fmt.Errorf("no node has the label %s; available labels: %s", key, strings.Join(available, ", "))
 }
 
-// labelHierarchy returns the levels, which it infers if they are nil, and each node's domains. If a
-// label is missing, the next inner domain is alone at that level.
+// labelHierarchy returns the levels, which it infers if they are nil, and each node's domains.
 func labelHierarchy(nodes []*Node, levels []placement.Level) ([]placement.Level, [][]string) {
 	if levels == nil {
 		var labels []map[string]string
@@ -155,17 +154,24 @@ func labelHierarchy(nodes []*Node, levels []placement.Level) ([]placement.Level,
 
 	domains := make([][]string, len(nodes))
 	for i, n := range nodes {
-		domain := n.Name
-		for _, l := range levels {
-			if label := n.Labels[l.Label]; label != "" {
-				domain = label
-			} else {
-				domain = "none-" + domain
-			}
-			domains[i] = append(domains[i], domain)
-		}
+		domains[i] = labelDomains(n, levels)
 	}
 	return levels, domains
+}
+
+// labelDomains returns the domain of n at each level. If a label is missing, the next inner domain is
+// alone at that level.
+func labelDomains(n *Node, levels []placement.Level) (domains []string) {
+	domain := n.Name
+	for _, l := range levels {
+		if label := n.Labels[l.Label]; label != "" {
+			domain = label
+		} else {
+			domain = "none-" + domain
+		}
+		domains = append(domains, domain)
+	}
+	return domains
 }
 
 // ParseLevels parses a list of LEVEL=LABEL pairs.

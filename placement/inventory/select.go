@@ -1,6 +1,7 @@
 package inventory
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math"
@@ -79,8 +80,9 @@ func timesFitting(want, free float64) int {
 
 // Selection is the part of a cluster that can run a job.
 type Selection struct {
-	// Topology has assumed link costs unless the format is Native.
-	Topology *placement.Topology
+	// Topology has the link costs of [Options.Network]. Assumptions lists the defaults among them.
+	Topology    *placement.Topology
+	Assumptions []placement.Assumption
 	// Nodes and Free hold the description and the unused slots of each node of Topology.
 	Nodes []*Node
 	Free  []int
@@ -118,7 +120,7 @@ func (c *Cluster) Select(d Demand) (*Selection, error) {
 		}
 		freeUnits, _ := c.Fit(n, d, n.Used)
 		slots, freeSlots := d.slots(units, freeUnits)
-		nodes = append(nodes, placement.Node{Name: n.Name, Slots: slots, NICs: n.nics})
+		nodes = append(nodes, placement.Node{Name: n.Name, Slots: slots, NICs: cmp.Or(c.network.NICs, n.nics)})
 		s.Nodes = append(s.Nodes, n)
 		s.Free = append(s.Free, freeSlots)
 	}
@@ -139,8 +141,31 @@ func (c *Cluster) Select(d Demand) (*Selection, error) {
 	}
 
 	var err error
+	s.Assumptions, err = c.network.SetCosts(levels, c.cabledNodes(levels))
+	if err != nil {
+		return nil, err
+	}
 	s.Topology, err = placement.NewTopology(levels, nodes)
-	return s, err
+	if err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+// cabledNodes returns the location and NICs of every node in the topology, because an uplink does not
+// shrink if a node is down or unsuitable. levels comes from [Cluster.hierarchy].
+func (c *Cluster) cabledNodes(levels []placement.Level) (nodes []placement.Node) {
+	between := levels[1 : len(levels)-1]
+	for _, n := range c.Nodes {
+		domains := n.domains
+		if c.Format == Kubernetes {
+			domains = labelDomains(n, between)
+		}
+		if len(domains) >= len(between) {
+			nodes = append(nodes, placement.Node{Location: location(domains[:len(between)]), NICs: n.nics})
+		}
+	}
+	return nodes
 }
 
 // slots converts the units that fit on a node, in total and next to its pods, to numbers of ranks.
@@ -180,7 +205,7 @@ func (c *Cluster) hierarchy(nodes []*Node) (levels []placement.Level, domains []
 		}
 	}
 	if c.Format == Native { // its levels are complete and have their costs
-		return c.levels, domains
+		return slices.Clone(c.levels), domains
 	}
 
 	for len(between) > 0 {
@@ -192,7 +217,6 @@ func (c *Cluster) hierarchy(nodes []*Node) (levels []placement.Level, domains []
 	}
 
 	levels = slices.Concat([]placement.Level{nodeLevel}, between, []placement.Level{{Name: "cluster"}})
-	placement.SetDefaultCosts(levels)
 	return levels, domains
 }
 

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -68,51 +69,111 @@ type change struct {
 	Cancel bool `yaml:"cancel"`
 }
 
-// DefaultGbits is the default NIC bandwidth in Gbit/s.
-const DefaultGbits = 10
+// defaultGbits is the default NIC bandwidth in Gbit/s.
+const defaultGbits = 10
+
+// Description holds the arguments of [sim.New], and the changes to that cluster.
+type Description struct {
+	Levels  []placement.Level // those whose costs are defaults are marked Assumed
+	Nodes   []sim.Node
+	Changes []sim.Change
+}
 
 // Parse parses a YAML description and returns the cluster and its scheduled changes. gbitPerS, if
-// not zero, overrides the description's NIC bandwidth, which defaults to [DefaultGbits]. It must be
-// zero if the description has levels.
+// not zero, overrides the description's NIC bandwidth, which defaults to 10 Gbit/s.
 func Parse(text []byte, gbitPerS float64) (*sim.Cluster, []sim.Change, error) {
+	d, err := Decode(text)
+	if err != nil {
+		return nil, nil, err
+	}
+	cluster, _, err := d.Cluster(placement.Network{NICGbits: gbitPerS})
+	if err != nil {
+		return nil, nil, err
+	}
+	return cluster, d.Changes, nil
+}
+
+// Decode parses a YAML description. [Description.Cluster] validates its levels and nodes.
+func Decode(text []byte) (*Description, error) {
 	decoder := yaml.NewDecoder(bytes.NewReader(text))
 	decoder.KnownFields(true)
 	var f file
 	// An empty description gives io.EOF. It is rejected later for having no nodes.
 	if err := decoder.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
-		return nil, nil, fmt.Errorf("describe: %s", errorRewriter.Replace(err.Error()))
+		return nil, fmt.Errorf("describe: %s", errorRewriter.Replace(err.Error()))
 	}
 
-	levels, err := f.topologyLevels(gbitPerS)
+	levels, err := f.topologyLevels()
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	nodes, err := f.expandNodes()
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
-	cluster, err := sim.New(levels, nodes)
+
+	d := &Description{Levels: levels, Nodes: nodes}
+	for i, c := range f.Changes {
+		if err := c.validate(); err != nil {
+			return nil, fmt.Errorf("describe: change %d: %w", i+1, err)
+		}
+		d.Changes = append(d.Changes, c.convert())
+	}
+	return d, nil
+}
+
+// Uniform describes the cluster of [sim.Uniform] on one switch.
+func Uniform(nodes, gpus int) (*Description, error) {
+	levels := flatNetwork(0)
+	c, err := sim.Uniform(nodes, gpus, levels)
+	if err != nil {
+		return nil, err
+	}
+	return &Description{Levels: levels, Nodes: c.Nodes}, nil
+}
+
+// Cluster returns the cluster with the link costs that network overrides, and the defaults among its
+// costs. No level of the cluster is marked Assumed, since a simulation runs at these speeds.
+func (d *Description) Cluster(network placement.Network) (*sim.Cluster, []placement.Assumption, error) {
+	levels := slices.Clone(d.Levels)
+	placed := make([]placement.Node, len(d.Nodes))
+	for i, n := range d.Nodes {
+		placed[i] = placement.Node{Location: n.Location, NICs: n.NICs}
+	}
+	assumptions, err := network.SetCosts(levels, placed)
 	if err != nil {
 		return nil, nil, err
 	}
 
-	var changes []sim.Change
-	for i, c := range f.Changes {
-		if err := c.validate(); err != nil {
-			return nil, nil, fmt.Errorf("describe: change %d: %w", i+1, err)
-		}
-		changes = append(changes, c.convert())
+	for i := range levels {
+		levels[i].Assumed = false
 	}
-	return cluster, changes, nil
+	nodes := slices.Clone(d.Nodes)
+	for i := range nodes {
+		nodes[i].NICs = placed[i].NICs
+	}
+
+	cluster, err := sim.New(levels, nodes)
+	return cluster, assumptions, err
 }
 
-// topologyLevels returns the levels that f lists, or else those of a flat network. gbitPerS is as in Parse.
-func (f *file) topologyLevels(gbitPerS float64) ([]placement.Level, error) {
+// flatNetwork returns the levels of one switch. gbitPerS is zero if nobody stated it.
+func flatNetwork(gbitPerS float64) []placement.Level {
+	levels := sim.FlatNetwork(defaultGbits)
+	node, nic := &levels[0], &levels[1]
+	node.Assumed = true
+	nic.Assumed = gbitPerS == 0
+	nic.GBPerS = cmp.Or(gbitPerS, defaultGbits) / 8
+	return levels
+}
+
+// topologyLevels returns the levels that f lists, or else those of a flat network.
+func (f *file) topologyLevels() ([]placement.Level, error) {
 	if f.Levels == nil {
-		return sim.FlatNetwork(cmp.Or(gbitPerS, f.Gbits, DefaultGbits)), nil
+		return flatNetwork(f.Gbits), nil
 	}
-	if f.Gbits != 0 || gbitPerS != 0 {
-		return nil, errors.New("describe: levels cannot be combined with gbit_per_s or --gbit")
+	if f.Gbits != 0 {
+		return nil, errors.New("describe: levels cannot be combined with gbit_per_s")
 	}
 
 	var levels []placement.Level

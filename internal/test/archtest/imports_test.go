@@ -174,6 +174,7 @@ var allowedImports = map[string][]string{
 
 	"cmd/internal/cli":     {"allreduce", "bench", "internal/plan/calibration"},
 	"cmd/internal/cmdtest": {"cmd/internal/cli", "internal/test/testenv"},
+	"cmd/internal/netflag": {"cmd/internal/cli", "internal/plan/calibration", "placement"},
 	"cmd/internal/gpuflag": {"cmd/internal/cli", "cuda"},
 	"cmd/internal/jobstore": {"cmd/internal/cli", "internal/control/env", "internal/control/launcher", "internal/net/auth",
 		"internal/net/connlimit", "internal/net/netif", "rendezvous"},
