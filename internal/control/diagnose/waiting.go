@@ -194,15 +194,19 @@ func (g *waitGraph) outliers() []*node {
 			continue
 		}
 
+		excess := n.computing - g.typical
+		explained := n.contention() * max(minRelativeExcess*g.typical, ratio(minExcessTime, elapsed))
+		limit := max(minExcess, explained)
+
 		// A pause or two, as for loading data and a model, or in a hang, do not make a straggler.
 		// Both measures overestimate a pause: a wait includes the bubble of a pipeline, and a gap includes the calls
 		// that did not block. Use the smaller.
-		pause := min(max(n.waitedFor.Longest, longestUnknown), n.totals.LongestGap)
-		recurring := n.computing - g.typical - 2*ratio(pause, elapsed)
+		pause := ratio(min(max(n.waitedFor.Longest, longestUnknown), n.totals.LongestGap), elapsed)
 
-		explained := n.contention() * max(minRelativeExcess*g.typical, ratio(minExcessTime, elapsed))
-		if recurring >= max(minExcess, explained) {
-			n.excess = n.computing - g.typical
+		// What remains must be more than noise: significant by itself, or a good part of a third pause.
+		recurs := excess-2*pause >= min(limit, pause/2)
+		if excess >= limit && recurs {
+			n.excess = excess
 			outliers = append(outliers, n)
 		}
 	}

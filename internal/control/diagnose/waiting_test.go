@@ -107,6 +107,11 @@ func TestStragglers(t *testing.T) {
 		{name: "for too short a time", records: waitingInRing(4, 60, 2).with(shorten)},
 		{name: "one long pause", records: waitingInRing(4, 60, 2).with(eachWaits(func(w *observe.Waits) { w.Longest = w.Time }))},
 		{name: "two long pauses", records: waitingInRing(4, 60, 2).with(eachWaits(func(w *observe.Waits) { w.Longest = w.Time / 2 }))},
+		{
+			name:    "three pauses that are significant only together",
+			records: waitingInRing(4, 15, 2).with(eachWaits(func(w *observe.Waits) { w.Longest = w.Time / 3 })),
+			want:    rank2,
+		},
 		{name: "it has joined late", records: waitingInRing(4, 60, 2).with(func(r *observe.Record) { r.Account.Total.Computing /= 2 }, 2)},
 		{
 			name: "the recent period comes first",
