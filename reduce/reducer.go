@@ -91,10 +91,11 @@ func (r *Reducer) Type() Type { return r.t }
 // Reduce allocates only to grow its scratch memory. It panics with a [*PanicError] if a
 // user-defined operator panics.
 func (r *Reducer) Reduce(dst []byte, ranks int, xs ...[]byte) {
+	divisor := ranks // 0 for no division
 	if r.finish == nil {
-		ranks = 0 // from here on, ranks is the divisor, or 0 for no division
+		divisor = 0
 	}
-	if ranks == 0 && len(xs) == 2 && r.prefersPair(len(dst)) {
+	if divisor == 0 && len(xs) == 2 && r.prefersPair(len(dst)) {
 		r.pair(dst, xs[0], xs[1]) // checks the lengths
 		return
 	}
@@ -104,19 +105,19 @@ func (r *Reducer) Reduce(dst []byte, ranks int, xs ...[]byte) {
 	}
 
 	switch {
-	case ranks == 0 && len(xs) == 1:
+	case divisor == 0 && len(xs) == 1:
 		preempt.Copy(dst, xs[0])
 	case r.simd != nil:
-		r.simd.run(dst, ranks, xs)
+		r.simd.run(dst, divisor, xs)
 	case r.acc == r.t:
 		for off := 0; off < len(dst); off += r.tile {
 			end := min(off+r.tile, len(dst))
-			r.reduceTile(off, dst[off:end], ranks, xs)
+			r.reduceTile(off, dst[off:end], divisor, xs)
 		}
 	default:
 		for off := 0; off < len(dst); off += r.tile {
 			end := min(off+r.tile, len(dst))
-			r.reduceTileWide(off, dst[off:end], ranks, xs)
+			r.reduceTileWide(off, dst[off:end], divisor, xs)
 		}
 	}
 }
@@ -132,7 +133,7 @@ func (r *Reducer) prefersPair(n int) bool {
 
 // reduceTile reduces the tile at byte offset off of xs into dst, accumulating in the element type.
 // Intermediate results go to scratch memory because dst may alias an input.
-func (r *Reducer) reduceTile(off int, dst []byte, ranks int, xs [][]byte) {
+func (r *Reducer) reduceTile(off int, dst []byte, divisor int, xs [][]byte) {
 	end := off + len(dst)
 	last := len(xs) - 1
 
@@ -150,28 +151,29 @@ func (r *Reducer) reduceTile(off int, dst []byte, ranks int, xs [][]byte) {
 		copy(dst, sum)
 	}
 
-	if ranks > 0 {
-		r.finish(dst, ranks)
+	if divisor > 0 {
+		r.finish(dst, divisor)
 	}
 }
 
 // reduceTileWide is like reduceTile for an accumulator that is wider than the element type.
-func (r *Reducer) reduceTileWide(off int, dst []byte, ranks int, xs [][]byte) {
+func (r *Reducer) reduceTileWide(off int, dst []byte, divisor int, xs [][]byte) {
+	const unscaled = 1 // the factor of the conversions
 	end := off + len(dst)
 	accBytes := len(dst) / r.t.Size() * r.acc.Size()
 	sum := r.buffer(0)[:accBytes]
 	next := r.buffer(1)[:accBytes]
 
-	r.widen(sum, xs[0][off:end], 1)
+	r.widen(sum, xs[0][off:end], unscaled)
 	for _, x := range xs[1:] {
-		r.widen(next, x[off:end], 1)
+		r.widen(next, x[off:end], unscaled)
 		r.step(sum, sum, next)
 	}
 
-	if ranks > 0 {
-		r.finish(sum, ranks)
+	if divisor > 0 {
+		r.finish(sum, divisor)
 	}
-	r.narrow(dst, sum, 1)
+	r.narrow(dst, sum, unscaled)
 }
 
 // buffer returns scratch buffer i, which holds one tile of accumulators.
@@ -205,29 +207,31 @@ type simdSum struct {
 type sumFunc func(dst *byte, operands **byte, count, n, ranks int)
 
 // run implements Reducer.Reduce.
-func (s *simdSum) run(dst []byte, ranks int, xs [][]byte) {
+func (s *simdSum) run(dst []byte, divisor int, xs [][]byte) {
 	n := len(dst) &^ (blockSize - 1) // in whole blocks
 
-	// The time of a call grows with the number of inputs, so they share one piece.
-	piece := max(preempt.MaxBytes>>bits.Len(uint(len(xs)-1)), blockSize)
+	// Assembly cannot be preempted, so one call reads at most preempt.MaxBytes of all inputs together.
+	// Dividing by a power of two keeps a piece a multiple of blockSize.
+	log2Inputs := bits.Len(uint(len(xs) - 1)) // rounded up
+	piece := max(preempt.MaxBytes>>log2Inputs, blockSize)
 	for off := 0; off < n; off += piece {
 		s.operands = s.operands[:0]
 		for _, x := range xs {
 			s.operands = append(s.operands, &x[off])
 		}
-		s.sum(&dst[off], &s.operands[0], len(xs), min(piece, n-off), ranks)
+		s.sum(&dst[off], &s.operands[0], len(xs), min(piece, n-off), divisor)
 		preempt.Point()
 	}
 
 	if n < len(dst) {
-		s.tail(dst[n:], n, ranks, xs)
+		s.tail(dst[n:], n, divisor, xs)
 	}
 	clear(s.operands) // do not retain the caller's buffers
 }
 
 // tail sums the partial block at byte offset off. It copies the inputs to full blocks so that the
 // assembly stays in bounds.
-func (s *simdSum) tail(dst []byte, off, ranks int, xs [][]byte) {
+func (s *simdSum) tail(dst []byte, off, divisor int, xs [][]byte) {
 	if len(s.tails) < len(xs) {
 		s.tails = make([][blockSize]byte, len(xs))
 	}
@@ -239,6 +243,6 @@ func (s *simdSum) tail(dst []byte, off, ranks int, xs [][]byte) {
 	}
 
 	// The padding holds bytes from earlier calls. Their sums are computed and ignored.
-	s.sum(&s.tails[0][0], &s.operands[0], len(xs), blockSize, ranks)
+	s.sum(&s.tails[0][0], &s.operands[0], len(xs), blockSize, divisor)
 	copy(dst, s.tails[0][:])
 }
