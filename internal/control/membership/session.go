@@ -89,7 +89,10 @@ func (s *session) open(ctx context.Context, c *Config) error {
 	}
 
 	// Other tasks leave the loss of the store to this one, which first delivers the final updates.
-	s.tasks.start(func() { s.fail(s.follow(s.ctx, publicKeys, s.applyPublic)) })
+	s.tasks.start(func() {
+		err := s.follow(s.ctx, publicKeys, s.applyPublic)
+		s.fail(err)
+	})
 	return nil
 }
 
@@ -142,31 +145,37 @@ const (
 // retry repeats call until it succeeds, ctx is done or the store is gone. Clients handle lost connections
 // by themselves. Other errors, such as an exhausted quota, last until an operator has acted.
 //
-// call may use recovered to report a success before it returns.
+// A call that keeps running once it works, such as a watch, reports its success by calling recovered.
 func (s *session) retry(ctx context.Context, call func(recovered func()) error) error {
 	failing := false
 	recovered := func() {
 		if failing {
 			failing = false
-			s.endRetry(ctx.Err() == nil)
+			succeeded := ctx.Err() == nil
+			s.endRetry(succeeded)
 		}
 	}
 	defer recovered()
 
 	for delay := minRetryDelay; ; delay = min(2*delay, maxRetryDelay) {
 		err := call(recovered)
-		if err == nil || ctx.Err() != nil || !s.isTemporary(err) {
+		if err == nil || ctx.Err() != nil {
+			return err
+		}
+		if temporary := s.handleError(err); !temporary {
 			return err
 		}
 
-		s.noteRetry(err, !failing)
+		first := !failing
+		s.noteRetry(err, first)
 		failing = true
 		sleep(ctx, s.sys, delay)
 	}
 }
 
-// isTemporary reports whether a call that has failed with err should be repeated.
-func (s *session) isTemporary(err error) bool {
+// handleError reports whether a call that has failed with err should be repeated. It fails the session if
+// the store denies access and has never granted it.
+func (s *session) handleError(err error) (temporary bool) {
 	if errors.Is(err, rendezvous.ErrDenied) {
 		s.mu.Lock()
 		accepted := s.accepted
@@ -337,8 +346,9 @@ func (s *session) remove(n *Node) {
 	s.updateFollowing()
 }
 
-// freeLineage returns the first lineage of the given name in which this process does not already hold
-// slot. It may be held by a node that has failed, which the caller must make leave. The caller holds s.mu.
+// freeLineage returns the first lineage of the given name in which no healthy node of this process holds
+// slot. If a failed node holds it, freeLineage marks that node as displaced and returns it, and the caller
+// must make it leave. The caller holds s.mu.
 func (s *session) freeLineage(name string, slot int) (l lineage, displaced *Node) {
 	for index := 0; ; index++ {
 		l = rootLineage(name, index)
