@@ -210,11 +210,11 @@ func (s *session) handleCommit(f frame) error {
 	applied, err := s.server.table.txn(s.namespace, s.txn.conds, s.txn.ops)
 	s.txn = pendingTxn{}
 
-	ok := frame{id: f.id, op: opOK}
+	success := frame{id: f.id, op: opOK}
 	if applied {
-		ok.number = txnApplied
+		success.number = txnApplied
 	}
-	s.reply(ok, err)
+	s.reply(success, err)
 	return nil
 }
 
@@ -360,17 +360,18 @@ func (s *session) leaseEnded(id LeaseID) {
 	}
 }
 
-// reply sends ok or an error from the table. It sends nothing for errShutdown, which opClosed reports.
-func (s *session) reply(ok frame, err error) {
+// reply sends success if err is nil, and otherwise err, an error from the table, under the same ID. It
+// sends nothing for errShutdown, which opClosed reports.
+func (s *session) reply(success frame, err error) {
 	switch {
 	case err == nil:
-		s.sendWhenSaved(response{frame: ok})
+		s.sendWhenSaved(response{frame: success})
 	case errors.Is(err, ErrLeaseExpired):
-		s.sendWhenSaved(response{frame: frame{id: ok.id, op: opExpired}})
+		s.sendWhenSaved(response{frame: frame{id: success.id, op: opExpired}})
 	case errors.Is(err, errNotSaved):
-		s.send(errorFrame(ok.id, opNotSaved, errNotSaved, err))
+		s.send(errorFrame(success.id, opNotSaved, errNotSaved, err))
 	case errors.Is(err, ErrTooLarge):
-		s.send(errorFrame(ok.id, opTooLarge, ErrTooLarge, err))
+		s.send(errorFrame(success.id, opTooLarge, ErrTooLarge, err))
 	}
 }
 
@@ -483,7 +484,8 @@ func (p *pendingTxn) add(f frame) error {
 	if f.op == opCond {
 		p.conds = append(p.conds, Cond{Key: f.key, Revision: f.number})
 	} else {
-		p.ops = append(p.ops, Op{Kind: OpKind(f.op - opPut), Key: f.key, Value: f.value, Lease: f.lease})
+		kind := OpKind(f.op - opPut) // the ops from opPut on are in the order of OpKind
+		p.ops = append(p.ops, Op{Kind: kind, Key: f.key, Value: f.value, Lease: f.lease})
 	}
 	p.size += len(f.value)
 
