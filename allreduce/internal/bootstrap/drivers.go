@@ -25,7 +25,8 @@ func openDriver(ctx context.Context, d transport.Driver, id transport.Identity) 
 		return openTransport{}, err
 	}
 
-	// It would make a comparison with the transport for the network panic.
+	// Package buffers uses == to tell whether this transport also carries the messages. That panics
+	// for a value that is not comparable.
 	if _, isShared := tr.(transport.SharedMemory); isShared && !reflect.ValueOf(tr).Comparable() {
 		tr.Close()
 		return openTransport{}, fmt.Errorf("type %T is not comparable; return a pointer from Open", tr)
@@ -79,14 +80,15 @@ func (c *Config) identity(store *rendezvous.Handle, job uint64, rank, size int) 
 	}
 }
 
-// Prepare implements [membership.DataPlane]. It opens and closes all drivers. One that hangs may also
-// ignore ctx, so that happens in the background.
+// Prepare implements [membership.DataPlane]. It opens and closes all drivers. It does so on another
+// goroutine, because a driver that hangs may ignore ctx.
 func (b *builder) Prepare(ctx context.Context, store *rendezvous.Handle) error {
 	id := b.cfg.identity(store, rand.Uint64(), b.launch.Rank, b.launch.WorldSize) // a job without other ranks
 	result := make(chan error, 1)
 	go func() {
 		opened := map[string]openTransport{}
-		err := b.cfg.openDrivers(ctx, id, opened, new(member))
+		var unpublished member
+		err := b.cfg.openDrivers(ctx, id, opened, &unpublished)
 		for _, o := range opened {
 			err = errors.Join(err, o.close())
 		}

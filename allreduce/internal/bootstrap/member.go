@@ -96,20 +96,29 @@ func decodeMembers(parts []string, profile *calibration.Profile) ([]member, erro
 		}
 	}
 
-	if members[0].WireVersion != wire.Version {
-		return members, nil // checkSettings reports it
-	}
-	if profile != nil {
-		members[0].Profile = profile
-		return members, nil
-	}
-	if members[0].Profile == nil {
-		return nil, errors.New("member record from rank 0 of the group has no tuning profile")
-	}
-	if err := members[0].Profile.Validate(); err != nil {
-		return nil, fmt.Errorf("tuning profile from rank 0 of the group: %w", err)
+	if err := resolveProfile(&members[0], profile); err != nil {
+		return nil, err
 	}
 	return members, nil
+}
+
+// resolveProfile gives the record of rank 0 the known profile or, if that is nil, validates its own.
+func resolveProfile(rank0 *member, known *calibration.Profile) error {
+	if rank0.WireVersion != wire.Version {
+		return nil // the profile was not decoded, and checkSettings reports the version
+	}
+	if known != nil {
+		rank0.Profile = known
+		return nil
+	}
+
+	if rank0.Profile == nil {
+		return errors.New("member record from rank 0 of the group has no tuning profile")
+	}
+	if err := rank0.Profile.Validate(); err != nil {
+		return fmt.Errorf("tuning profile from rank 0 of the group: %w", err)
+	}
+	return nil
 }
 
 // checkSettings returns an error for the first setting in which a rank differs from rank 0.
