@@ -120,7 +120,7 @@ func kindByName(name string) error {
 // abortedError is returned by calls on an aborted or closed group.
 type abortedError struct{ cause error }
 
-// newAbortedError returns nil if cause is nil.
+// newAbortedError wraps the contents of an atomic.Pointer[error]. It returns nil if that is unset.
 func newAbortedError(cause *error) error {
 	if cause == nil {
 		return nil

@@ -78,6 +78,8 @@ func (m *Monitor) withLaunchRanks(err error) error {
 		renumbered.Peer = m.LaunchRank(op.Peer)
 		text = strings.Replace(text, op.Error(), renumbered.Error(), 1)
 	}
+
+	// With another size, the missing ranks are not those of this group.
 	if missing, ok := errors.AsType[*rendezvous.MissingError](err); ok && missing.WorldSize == len(m.gen.Members) {
 		renumbered := *missing
 		renumbered.Missing = m.launchRanks(missing.Missing)
