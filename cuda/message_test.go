@@ -42,7 +42,7 @@ func runScript(t *testing.T, script string, processes int, viaHost bool, variabl
 
 func TestMessagesStayOnGPUs(t *testing.T) {
 	for _, processes := range []int{1, 2} {
-		assert.NotContains(t, runScript(t, "transfers", processes, false), "WARN")
+		assert.NotContains(t, runScript(t, "transfers", processes, wantOnGPUs), "WARN")
 	}
 }
 
@@ -57,17 +57,17 @@ func TestMessageFaults(t *testing.T) {
 		fail + "cuIpcOpenMemHandle:2:1": "cuIpcOpenMemHandle", // for the registered buffer, after the area
 	} {
 		t.Run(variable, func(t *testing.T) {
-			out := runScript(t, "transfers", 2, true, variable)
+			out := runScript(t, "transfers", 2, wantViaHost, variable)
 			assert.Equal(t, 1, strings.Count(out, warning), out)
 		})
 	}
 
 	t.Run("one visible GPU", func(t *testing.T) {
-		out := runScript(t, "one visible GPU", 2, true)
+		out := runScript(t, "one visible GPU", 2, wantViaHost)
 		assert.Equal(t, 1, strings.Count(out, "make all GPUs of the host visible"), out)
 	})
 	t.Run("disabled", func(t *testing.T) {
-		assert.NotContains(t, runScript(t, "transfers", 2, true, "RINGO_P2P_DISABLE=1"), "WARN")
+		assert.NotContains(t, runScript(t, "transfers", 2, wantViaHost, "RINGO_P2P_DISABLE=1"), "WARN")
 	})
 }
 
@@ -75,7 +75,8 @@ func TestMessageFaults(t *testing.T) {
 func TestMessagePeerDies(t *testing.T) {
 	for _, script := range []string{"receiver dies", "sender dies"} {
 		t.Run(script, func(t *testing.T) {
-			out := runScript(t, script, 2, false, "RINGO_TEST_CUDA_LEDGER=", "RINGO_DUMP_DIR="+t.TempDir()) // the victim leaks
+			const noLeakCheck = "RINGO_TEST_CUDA_LEDGER=" // the victim leaks
+			out := runScript(t, script, 2, wantOnGPUs, noLeakCheck, "RINGO_DUMP_DIR="+t.TempDir())
 			assert.Equal(t, 1, strings.Count(out, "survived"), out)
 			assert.NotContains(t, out, "has not released")
 		})
@@ -101,9 +102,11 @@ func (s scenario) runMessages(rank int) {
 	g := must(allreduce.Join(context.Background(), allreduce.Config{Rank: rank, WorldSize: 2}))
 	stream := must(d.NewStream())
 
-	messageScripts[s.Messages](&messageRank{childRank: childRank{scenario: s, group: g, stream: stream}, device: d})
+	script := messageScripts[s.Messages]
+	script(&messageRank{childRank: childRank{scenario: s, group: g, stream: stream}, device: d})
 
-	if err := g.Close(); !strings.HasSuffix(s.Messages, "dies") {
+	err := g.Close()
+	if peerDied := strings.HasSuffix(s.Messages, "dies"); !peerDied {
 		check(err)
 	}
 	check(stream.Close())
@@ -130,11 +133,12 @@ func (c *messageRank) fill(m mem.Memory) []byte {
 	data := make([]byte, m.Len())
 	must(rand.NewChaCha8([32]byte{1: c.seed}).Read(data))
 
-	switch {
-	case !c.sends():
-	case m.Device() == nil:
+	if !c.sends() {
+		return data
+	}
+	if m.Device() == nil {
 		copy(m.Bytes(), data)
-	default:
+	} else {
 		check(copySync(c.stream, m, mem.Bytes(data)))
 	}
 	return data
@@ -164,15 +168,21 @@ func (c *messageRank) transfer(m mem.Memory) counters {
 // expect checks the counters of a message between GPUs whose memory is mapped already. senderBytes is what
 // the sender copies on its GPU.
 func (c *messageRank) expect(used counters, senderBytes int64) {
-	want := int64(messageSize)
-	if c.scenario.RanksPerProcess == 2 {
-		want += senderBytes
-	} else if c.sends() {
+	// The counters cover all ranks of the process.
+	const receiverBytes = messageSize
+	var want int64
+	switch {
+	case c.scenario.RanksPerProcess == 2:
+		want = senderBytes + receiverBytes
+	case c.sends():
 		want = senderBytes
+	default:
+		want = receiverBytes
 	}
 
 	copiedOnGPUs := used.DeviceBytes == want && used.Kernels == 0
-	if ok := c.scenario.allows(used) && (c.scenario.ViaHost || copiedOnGPUs); !ok {
+	tookExpectedPath := c.scenario.ViaHost || copiedOnGPUs
+	if !c.scenario.allows(used) || !tookExpectedPath {
 		check(fmt.Errorf("message %d on rank %d: %v", c.seed, c.group.Rank(), used))
 	}
 }
@@ -186,7 +196,7 @@ func (c *messageRank) transfers() {
 		m := buffer.Slice(offset, messageSize)
 
 		registration := must(c.group.Register(buffer))
-		c.transfer(m)
+		c.transfer(m) // maps the memory
 		c.expect(c.transfer(m), 0)
 		check(registration.Close())
 
@@ -195,8 +205,8 @@ func (c *messageRank) transfers() {
 	}
 
 	buffer := must(c.device.Alloc(1 << 20))
-	for onHost := range 2 {
-		if c.group.Rank() == onHost {
+	for rankWithHostBuffer := range 2 {
+		if c.group.Rank() == rankWithHostBuffer {
 			c.transfer(mem.Bytes(make([]byte, buffer.Len())))
 		} else {
 			c.transfer(buffer)

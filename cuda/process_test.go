@@ -63,6 +63,12 @@ func TestStaysOnGPUs(t *testing.T) {
 	}
 }
 
+// The values of scenario.ViaHost, for use as arguments.
+const (
+	wantViaHost = true
+	wantOnGPUs  = false
+)
+
 // twoRanks returns a scenario with two ranks on one host, in one or two processes.
 func twoRanks(processes int, viaHost bool) scenario {
 	return scenario{
@@ -86,7 +92,7 @@ func TestPeerFaults(t *testing.T) {
 	for fault, warning := range warningByFault {
 		for _, processes := range []int{1, 2} {
 			t.Run(fmt.Sprint(fault, "/", processes), func(t *testing.T) {
-				out := twoRanks(processes, true).run(t, "RINGO_TEST_CUDA_FAULT="+fault)
+				out := twoRanks(processes, wantViaHost).run(t, "RINGO_TEST_CUDA_FAULT="+fault)
 				assert.Equal(t, 2, strings.Count(out, warning), out)
 			})
 		}
@@ -103,14 +109,14 @@ func TestPeerFaults(t *testing.T) {
 	const failSecondCall = ":2:1" // call number 2 returns 1, CUDA_ERROR_INVALID_VALUE
 	for _, call := range []string{"cuIpcGetMemHandle", "cuIpcOpenMemHandle"} {
 		t.Run(call, func(t *testing.T) {
-			out := twoRanks(2, false).run(t, "RINGO_TEST_CUDA_FAIL="+call+failSecondCall)
+			out := twoRanks(2, wantOnGPUs).run(t, "RINGO_TEST_CUDA_FAIL="+call+failSecondCall)
 			assert.Contains(t, out, "cannot share a GPU buffer")
 		})
 	}
 
 	// Without peer access, there is no pattern test that could fail.
 	t.Run("disabled", func(t *testing.T) {
-		out := twoRanks(2, true).run(t, "RINGO_P2P_DISABLE=1", "RINGO_TEST_CUDA_FAULT=peer-zeros")
+		out := twoRanks(2, wantViaHost).run(t, "RINGO_P2P_DISABLE=1", "RINGO_TEST_CUDA_FAULT=peer-zeros")
 		assert.NotContains(t, out, "WARN")
 	})
 }
