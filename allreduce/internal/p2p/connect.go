@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/bits"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
@@ -45,7 +44,8 @@ func fragmentSize(caps transport.Caps, ranks int) int {
 		least, most = 32<<10, 256<<10
 	}
 
-	share := budget / (2 * bouncesPerChannel) >> bits.Len(uint(ranks-1))
+	const bouncesPerPeer = 2 * bouncesPerChannel // one channel in each direction
+	share := sharePerRank(budget/bouncesPerPeer, ranks)
 	return min(max(share, least), most, caps.MaxMessage)
 }
 

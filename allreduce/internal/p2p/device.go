@@ -211,9 +211,10 @@ func (e *Engine) emptyBounce(r *request) error {
 // reserve makes b hold at least n bytes that tr and, unless it is nil, device can access.
 func (b *bounce) reserve(tr transport.Transport, n int, device reduce.Device) error {
 	pin := device != nil
-	size := 1 << bits.Len(uint(n-1))
+	size := 1 << bits.Len(uint(n-1)) // n, rounded up to a power of two
 	if b.Region != nil {
-		if len(b.Bytes()) >= n && (b.pinned || !pin) {
+		accessible := b.pinned || !pin
+		if len(b.Bytes()) >= n && accessible {
 			return nil
 		}
 		size = max(size, len(b.Bytes()))

@@ -93,10 +93,13 @@ func (e *Engine) settle() {
 // trySend sends the header of m to p, with the data if that is inline, and reports whether it did.
 func (e *Engine) trySend(p *peer, m *Message) bool {
 	size := m.Data.Len()
+	if size > e.eagerLimit {
+		return false
+	}
 
 	// While a body is on its way, no packet from p may arrive: the end of the connection fails only the ops
 	// that have a transfer.
-	if size > e.eagerLimit || (size > MaxBuffered && p.in.outstanding() > 0) {
+	if hasBody := size > MaxBuffered; hasBody && p.in.outstanding() > 0 {
 		return false
 	}
 	if size+messageOverhead > e.credit(p) {

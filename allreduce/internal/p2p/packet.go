@@ -40,9 +40,11 @@ func eagerLimit(ranks int) int {
 		budget      = 32 << 20
 		least, most = 128 << 10, 512 << 10
 	)
-	share := budget >> bits.Len(uint(ranks-1))
-	return min(max(share, least), most)
+	return min(max(sharePerRank(budget, ranks), least), most)
 }
+
+// sharePerRank divides budget by the number of ranks, rounded up to a power of two.
+func sharePerRank(budget, ranks int) int { return budget >> bits.Len(uint(ranks-1)) }
 
 // windowSize returns the credit of a sender. The receiver reports matched messages unasked once they
 // exceed half of it, so an exchange of single messages needs no extra packets.
@@ -185,7 +187,7 @@ func (h *header) consistent() bool {
 		return h.length == 0 && h.size > 0
 	case messagePacket:
 		return h.length == h.size
-	case announcePacket:
+	case announcePacket: // it never has the whole message, nor a part of an inline one
 		return h.length == 0 || (h.length < h.size && h.size > MaxBuffered)
 	default:
 		return h.kind == dataPacket

@@ -115,11 +115,12 @@ func (e *Engine) needsPoller() bool {
 
 // ensurePoller arranges for a poller if one is needed.
 func (e *Engine) ensurePoller() {
-	switch {
-	case e.polling || !e.needsPoller():
-	case len(e.sleepers) > 0:
+	if e.polling || !e.needsPoller() {
+		return
+	}
+	if len(e.sleepers) > 0 {
 		e.sleepers[0].op.Wake()
-	default:
+	} else {
 		e.ScheduleHandoff()
 	}
 }
@@ -174,7 +175,7 @@ func (e *Engine) drive(ctx context.Context, own *Transfer, more func() bool) {
 
 		progressed := e.step()
 		switch {
-		case !more() || e.err != nil:
+		case !more() || e.err != nil: // the next iteration ends the loop, so do not wait
 		case progressed || e.claims > 0:
 			e.admitOthers()
 		default:
@@ -288,8 +289,10 @@ func (e *Engine) block(ctx context.Context) {
 
 	// Spinning on several sources is much cheaper than sleeping on them.
 	first, second := e.busyRoutes()
-	if (second != nil || e.awaitsDevice()) && e.spin() {
-		return
+	if severalSources := second != nil || e.awaitsDevice(); severalSources {
+		if e.spin() {
+			return
+		}
 	}
 
 	pollsDevice := e.awaitsDevice()

@@ -99,6 +99,14 @@ func (e *Engine) handlePacket(p *peer, packet []byte) error {
 	return nil
 }
 
+// acceptsData reports whether the next data packet for o may have n bytes. An inline message arrives whole.
+func (o *op) acceptsData(n int) bool {
+	if o.isInline() && n != o.size {
+		return false
+	}
+	return n <= o.size-o.offset
+}
+
 // readHeader decodes and validates the header of a packet from p. It has no effect on p.
 func (e *Engine) readHeader(p *peer, h *header, packet []byte) error {
 	if err := h.parse(packet); err != nil {
@@ -109,7 +117,8 @@ func (e *Engine) readHeader(p *peer, h *header, packet []byte) error {
 	size := h.size
 	if h.kind == dataPacket {
 		o := p.awaitingData.head
-		if o == nil || p.imported.length > 0 || h.length > o.size-o.offset || (o.isInline() && h.length != o.size) {
+		awaited := o != nil && p.imported.length == 0 // no data may follow an unanswered reference
+		if !awaited || !o.acceptsData(h.length) {
 			return protocolError(p, "received %d bytes of data that were not asked for", h.length)
 		}
 		size = o.size

@@ -60,7 +60,10 @@ func (e *Engine) beginClosing() {
 	var idle []*Transfer
 	for o := e.live.oldest; o != nil; o = o.newer {
 		t := o.transfer
-		if t != nil && t.oldest == o && t.unmatched == t.remaining && e.err == nil {
+		if t == nil || t.oldest != o { // visit each transfer once
+			continue
+		}
+		if allUnmatched := t.unmatched == t.remaining; allUnmatched && e.err == nil {
 			idle = append(idle, t)
 		}
 	}
@@ -150,7 +153,10 @@ func (e *Engine) Flush(ctx context.Context) {
 // addFarewells adds an op to t for each peer that has a connection, or needs one for buffered sends.
 func (e *Engine) addFarewells(t *Transfer) {
 	for _, p := range e.peers {
-		if p == nil || p.rank == e.cfg.Rank || (p.conn == nil && p.queued.empty()) {
+		if p == nil || p.rank == e.cfg.Rank {
+			continue
+		}
+		if p.conn == nil && p.queued.empty() {
 			continue
 		}
 
