@@ -188,7 +188,8 @@ func (g *Group) runBatch() (ran int, err error) {
 		b.next++
 		ran++
 
-		if err = g.health.Err(); err == nil {
+		err = g.health.Err()
+		if err == nil {
 			err = g.runCollective(c.ctx, c.request, call)
 		} else {
 			_ = g.fail(c.ctx, err) // the call has begun, and may have borrowed from a peer

@@ -108,9 +108,13 @@ func newCallScript(rng *rand.Rand, ranks int) *callScript {
 			allreduce.CollectiveScan, allreduce.CollectiveAllGather, allreduce.CollectiveGather, allreduce.CollectiveScatter,
 			allreduce.CollectiveAllToAll, allreduce.CollectiveBroadcast)
 		root := rng.IntN(ranks)
-		n := max(oneOf(rng, lengths...)+rng.IntN(3)-1, 0)
+		length := oneOf(rng, lengths...)
+		n := max(length+oneOf(rng, -1, 0, 1), 0)
+
+		const maxRunBytes = 1 << 20
+		maxRepeats := 1 + maxRunBytes/(n*ranks+1) // n may be 0
 		repeats := oneOf(rng, 1, 1, 1, 1, 1, 1, 1, 1, 2, 2, 3, 10, 70)
-		for range min(repeats, 1+(1<<20)/(n*ranks+1)) {
+		for range min(repeats, maxRepeats) {
 			c := scriptedCall{collective: collective, root: root}
 			if rng.IntN(40) == 0 {
 				c.message = oneOf(rng, 1, 104, 16<<10, 100<<10, 600<<10) + rng.IntN(2)
@@ -151,13 +155,18 @@ func (c *scriptedCall) place(rng *rand.Rand, ranks, n, arenaSize int) {
 			src.n = total(c.counts[rank])
 		}
 
+		// The buffers are in different halves of the arena, in either order.
 		half := arenaSize / 2
 		dst.off = rng.IntN(half - dst.n)
 		src.off = half + rng.IntN(half-src.n)
 		if rng.IntN(2) == 0 {
-			dst.off, src.off = dst.off+half, src.off-half
+			dst.off += half
+			src.off -= half
 		}
-		if inPlace := rng.IntN(3) == 0 && c.collective != allreduce.CollectiveAllToAll; inPlace {
+
+		// In place, the smaller buffer is this rank's block of the larger one.
+		inPlace := rng.IntN(3) == 0 && c.collective != allreduce.CollectiveAllToAll
+		if inPlace {
 			switch {
 			case dst.n > src.n:
 				src.off = dst.off + rank*n
@@ -214,7 +223,8 @@ func (c *scriptedCall) model(arenas [][]byte) {
 					n = c.counts[sender][rank]
 					off = total(c.counts[sender][:rank])
 				}
-				dst = dst[copy(dst, input[off:][:n]):]
+				copied := copy(dst, input[off:][:n])
+				dst = dst[copied:]
 			}
 		}
 	}
@@ -246,7 +256,8 @@ func (s *callScript) run(ctx context.Context, g *allreduce.Group, rng *rand.Rand
 	rank := g.Rank()
 	arena := make([]byte, len(s.before[rank]))
 	if rng.IntN(2) == 0 {
-		if arena, err = allreduce.Alloc[byte](g, len(arena)); err != nil {
+		arena, err = allreduce.Alloc[byte](g, len(arena))
+		if err != nil {
 			return err
 		}
 		defer allreduce.Free(g, arena)
@@ -287,7 +298,8 @@ func (s *callScript) run(ctx context.Context, g *allreduce.Group, rng *rand.Rand
 			err = g.Do(ctx, r)
 		case rng.IntN(10) == 0:
 			var p *allreduce.Persistent
-			if p, err = g.Prepare(r); err == nil {
+			p, err = g.Prepare(r)
+			if err == nil {
 				defer p.Close()
 				w, err = p.Start(ctx)
 			}
@@ -297,7 +309,9 @@ func (s *callScript) run(ctx context.Context, g *allreduce.Group, rng *rand.Rand
 		if w != nil {
 			pending = append(pending, w)
 		}
-		if err == nil && (len(pending) >= maxPending || i == len(s.calls)-1) {
+
+		mustWait := len(pending) >= maxPending || i == len(s.calls)-1
+		if err == nil && mustWait {
 			err = waitForAll()
 		}
 		if err != nil {

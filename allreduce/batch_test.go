@@ -212,7 +212,8 @@ func TestNewLengthAllocatesNothing(t *testing.T) {
 		}
 
 		defer close(measured)
-		if allocs := testing.AllocsPerRun(rounds, round); !testenv.Race {
+		allocs := testing.AllocsPerRun(rounds, round)
+		if !testenv.Race {
 			assert.LessOrEqual(t, allocs, 2.0, "one Work on each rank")
 		}
 		return err

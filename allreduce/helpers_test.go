@@ -76,8 +76,11 @@ func joinAndRun(ctx context.Context, c allreduce.Config, f rankFunc) error {
 
 	err = f(ctx, g)
 	closeErr := g.Close()
-	if err != nil || errors.Is(closeErr, allreduce.ErrClosed) || errors.Is(closeErr, allreduce.ErrAborted) {
+	if err != nil {
 		return err
+	}
+	if errors.Is(closeErr, allreduce.ErrClosed) || errors.Is(closeErr, allreduce.ErrAborted) {
+		return nil
 	}
 	return closeErr
 }

@@ -258,7 +258,10 @@ func (g *Group) dispatchHead() (completed int, err error) {
 // runs only collectives whose context has the same channel. The caller holds the lock.
 func (q *queue) next(awaited *Work, ctxDone <-chan struct{}) *Work {
 	w := q.head
-	if w == nil || (awaited != nil && awaited.op.Complete()) {
+	if w == nil {
+		return nil
+	}
+	if awaited != nil && awaited.op.Complete() {
 		return nil
 	}
 	if ctxDone == nil {
@@ -282,7 +285,8 @@ func (q *queue) done(w *Work) <-chan struct{} {
 	defer q.Unlock()
 	q.startWorker()
 
-	if c := &w.collective; !w.op.Complete() {
+	if !w.op.Complete() {
+		c := &w.collective
 		if !c.watch.Begun() {
 			w.addSleeper()
 		}
@@ -321,7 +325,9 @@ func (g *Group) attention() (background bool, awaited observe.Time) {
 		return false, 0
 	}
 	for w := q.head; w != nil; w = w.collective.next {
-		if c := &w.collective; c.sleepers > 0 && (awaited == 0 || c.since < awaited) {
+		c := &w.collective
+		isEarliest := awaited == 0 || c.since < awaited
+		if c.sleepers > 0 && isEarliest {
 			awaited = c.since
 		}
 	}
@@ -343,11 +349,12 @@ func (q *queue) handOff() {
 	q.advanced = false
 
 	nothingQueued := q.head == nil || (q.running && q.head == q.tail)
-	switch {
-	case nothingQueued:
-	case advanced:
+	if nothingQueued {
+		return
+	}
+	if advanced {
 		q.ScheduleHandoff()
-	default:
+	} else {
 		q.startWorker()
 	}
 }

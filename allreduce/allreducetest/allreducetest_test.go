@@ -393,7 +393,8 @@ func TestClusterReplacesRank(t *testing.T) {
 		}
 		defer g.Close()
 
-		if err := g.Barrier(ctx); config.Rank == 0 {
+		err = g.Barrier(ctx) // rank 0 crashes in it, so it fails on both ranks
+		if config.Rank == 0 {
 			return err
 		}
 		alone, err := g.Shrink(ctx)

@@ -32,7 +32,8 @@ func TestCallOnAbortedGroupCounts(t *testing.T) {
 	leak.Check(t)
 	allreducetest.Run(t, 3, func(ctx context.Context, g *allreduce.Group) error {
 		for range 2 {
-			if err := g.Barrier(ctx); ctx.Err() != nil {
+			err := g.Barrier(ctx)
+			if crashed := ctx.Err() != nil; crashed {
 				return err
 			}
 		}
@@ -53,7 +54,8 @@ func TestCrashAfterStartedCollective(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		if err := g.Barrier(ctx); g.Rank() == 1 {
+		err = g.Barrier(ctx) // rank 1 crashes in it
+		if g.Rank() == 1 {
 			return err
 		}
 		return work.Wait(ctx)

@@ -30,7 +30,8 @@ func (c *Cluster) describeFailures() []string {
 	}
 	for _, p := range c.processes {
 		heldBack := c.stopping && isOwnError(p.err) // for example by a deferred call that is collective
-		if p != cause && (heldBack || errors.Is(p.err, errPanic)) {
+		independent := heldBack || errors.Is(p.err, errPanic)
+		if p != cause && independent {
 			problems = append(problems, p.describeFailure())
 		}
 	}
@@ -286,8 +287,9 @@ func (p *process) workerCall(stacks map[string]string) string {
 
 		// The library's own goroutines start in unexported functions.
 		call := libraryCall(stack)
-		name := call[strings.LastIndex(call, ".")+1:]
-		if name != "" && unicode.IsUpper(rune(name[0])) {
+		name := call[strings.LastIndex(call, ".")+1:] // without the receiver
+		exported := name != "" && unicode.IsUpper(rune(name[0]))
+		if exported {
 			return call
 		}
 	}

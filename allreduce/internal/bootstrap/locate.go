@@ -182,7 +182,7 @@ func (t *linkTest) postArrived() error {
 func (t *linkTest) complete(peer transport.Peer, err error) {
 	const failed = -1
 	switch {
-	case t.succeeded[peer] == failed:
+	case t.succeeded[peer] == failed: // the other request on the connection has reported it
 	case err != nil:
 		t.succeeded[peer] = failed
 		t.noteError(err)

@@ -99,7 +99,9 @@ func (m *Manager) Bind(b *Binding, j *job.Job, dst, src mem.Memory) error {
 	j.OnDevice = onDevice(dst) || onDevice(src)
 
 	// Small calls on slices are the most sensitive to the cost of binding, and need no lookup under the lock.
-	if m.isStaged(b) && !j.OnDevice && m.current(b) && !m.cfg.Heap.contains(src) && !m.cfg.Heap.contains(dst) {
+	stagedOnHost := m.isStaged(b) && !j.OnDevice
+	needsNoLookup := stagedOnHost && m.current(b) && !m.cfg.Heap.contains(src) && !m.cfg.Heap.contains(dst)
+	if needsNoLookup {
 		b.src.bindUnregistered(&j.Source, src)
 		b.dst.bindUnregistered(&j.Result, dst)
 		b.hasEntry = false

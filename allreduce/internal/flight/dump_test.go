@@ -57,9 +57,11 @@ func TestInspectionPings(t *testing.T) {
 			r := newRank(t)
 			r.waitingFor = test.waitingFor
 			r.ping = test.ping
-			r.pending = []observe.Operation{{Name: observe.Recv, Peer: test.waitingFor, Start: observe.Now() - observe.Time(test.blocked)}}
+			blockedSince := observe.Now() - observe.Time(test.blocked)
+			r.pending = []observe.Operation{{Name: observe.Recv, Peer: test.waitingFor, Start: blockedSince}}
 
-			assert.Equal(t, &observe.Wait{Peer: test.waitingFor, Ping: test.want}, r.start().inspect().Wait, test.name)
+			record := r.start().inspect()
+			assert.Equal(t, &observe.Wait{Peer: test.waitingFor, Ping: test.want}, record.Wait, test.name)
 		})
 	}
 }
@@ -144,7 +146,9 @@ func TestLongNameIsCutAtTheFront(t *testing.T) {
 		r.cfg.DumpDir = t.TempDir()
 		r.cfg.Group.Name = strings.Repeat("x", 300)
 		r.start().abort(1)
-		assert.Equal(t, []string{strings.Repeat("x", 94) + "-rank0.ringo.json"}, names(t, r.cfg.DumpDir))
+
+		const kept = 100 - len("-rank0") // the limit does not include the extension
+		assert.Equal(t, []string{strings.Repeat("x", kept) + "-rank0.ringo.json"}, names(t, r.cfg.DumpDir))
 	})
 }
 

@@ -45,7 +45,8 @@ func (m *Monitor) WatchMessages(engine MessageEngine) {
 func (m *Monitor) listenIfNeeded(state *membership.State) {
 	engine := m.messages.Load()
 	closing := slices.ContainsFunc(state.Departures, func(d membership.Departure) bool { return d.Closing })
-	if engine == nil || (!closing && state.StoreErr == nil) {
+	peerMayBeClosing := closing || state.StoreErr != nil
+	if engine == nil || !peerMayBeClosing {
 		return
 	}
 	if alreadyListening := m.listening.Swap(true); !alreadyListening {

@@ -51,7 +51,9 @@ func (p *Planner) Describe(o *observe.Operation, f *wire.Fingerprint) {
 	defer p.mu.Unlock()
 
 	for key, t := range p.templates {
-		if t.fingerprint.Collective != f.Collective || t.fingerprint.Caller != f.Caller || t.fingerprint.Plan != f.Plan {
+		known := &t.fingerprint
+		matches := known.Collective == f.Collective && known.Caller == f.Caller && known.Plan == f.Plan
+		if !matches {
 			continue
 		}
 

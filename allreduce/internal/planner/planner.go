@@ -337,8 +337,11 @@ func (p *Planner) program(key programKey) (*program.Program, error) {
 	var compiled *program.Program
 	if key.bruck {
 		compiled = program.CompileBruck(sched, p.cfg.Rank)
-	} else if compiled, err = program.Compile(sched, p.cfg.Rank); err != nil {
-		return nil, err
+	} else {
+		compiled, err = program.Compile(sched, p.cfg.Rank)
+		if err != nil {
+			return nil, err
+		}
 	}
 
 	p.programs[key] = compiled
