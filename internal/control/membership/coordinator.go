@@ -125,6 +125,7 @@ func (v *view) cleanUp(parent *Record) *txn {
 	for rank, m := range v.record.value.Members {
 		switch {
 		case v.left[m.ID] != nil:
+			continue
 		case parent.Rank(m.ID) >= 0:
 			return nil
 		case v.present[m.ID] != nil && slices.Contains(parent.Evicted, m.ID):
@@ -222,6 +223,7 @@ func (v *view) founders() (first []Member, later duplicates) {
 		last := len(first) - 1
 		switch {
 		case p.self.isSpare():
+			continue
 		case last >= 0 && first[last].Slot == p.self.Slot:
 			later = append(later, duplicate{first: first[last], second: p.self})
 		default:
@@ -251,8 +253,13 @@ func (v *view) admit(members []Member, all bool) []Member {
 	for _, p := range v.candidates() {
 		c := p.self
 		eligible := p.ready && (all || c.Standby)
-		if !eligible || (!c.isSpare() && take(c, c.Slot)) {
+		if !eligible {
 			continue
+		}
+		if !c.isSpare() {
+			if admitted := take(c, c.Slot); admitted {
+				continue
+			}
 		}
 		if c.Standby {
 			spares = append(spares, c)
@@ -665,7 +672,8 @@ func (t *tally) summarize(deferDepartures bool) *txn {
 
 	last := &t.summary.value
 	same := slices.Equal(next.departures, last.departures) && slices.Equal(next.suspects, last.suspects)
-	if next.joining == last.joining && (same || deferDepartures) {
+	departuresCanWait := same || deferDepartures
+	if next.joining == last.joining && departuresCanWait {
 		return nil
 	}
 	return t.publish(summaryKey, t.summary.revision, &next)

@@ -152,7 +152,8 @@ func (d *detector) isLate(rank int, limit time.Duration) bool {
 func (d *detector) investigate(t *tally, rank int, self *Member, missing bool) *suspicion {
 	now := d.alarm.now
 	s := d.suspicions[rank]
-	if s == nil || (!missing && !s.missingSince.IsZero()) { // a new lease voids the earlier probes
+	regainedLease := s != nil && !missing && !s.missingSince.IsZero()
+	if s == nil || regainedLease { // a new lease voids the earlier probes
 		s = new(suspicion)
 		d.suspicions[rank] = s
 	}
@@ -237,6 +238,7 @@ func (d *detector) reviewNewMembers(t *tally, patient bool) {
 	for rank, p := range t.requests {
 		switch {
 		case p == nil || p.closing:
+			continue
 		case t.isNew(rank):
 			newRanks = append(newRanks, rank)
 		default:
@@ -277,7 +279,8 @@ func (d *detector) reviewNewMembers(t *tally, patient bool) {
 			d.alarm.passed(d.alarm.now.Add(d.reactionTime())) // a spare may have exited while it was waiting
 		}
 
-		if (overdue || d.isLate(rank, d.timeout/2)) && !slices.Contains(d.stalled, rank) {
+		holdsUp := overdue || d.isLate(rank, d.timeout/2)
+		if holdsUp && !slices.Contains(d.stalled, rank) {
 			d.stalled = append(d.stalled, rank)
 		}
 	}

@@ -125,7 +125,8 @@ func (j *joiner) awaitAdmission(n *Node) (*Generation, error) {
 	ctx, stop := context.WithCancel(j.caller)
 	background := taskGroup{sys: n.sys}
 	background.start(func() {
-		if err := a.standBy(ctx); ctx.Err() == nil {
+		err := a.standBy(ctx)
+		if gaveUp := ctx.Err() == nil; gaveUp {
 			n.update(func() { n.refusal = err })
 		}
 	})
@@ -194,7 +195,8 @@ func (a *applicant) standBy(ctx context.Context) error {
 			err = a.checkFinished(ctx, &record)
 		case running && record.ID != checked && !hasLaunchRank(record.Members, a.m.self.LaunchRank):
 			var ready bool
-			if ready, err = a.getReady(ctx, &record); ready {
+			ready, err = a.getReady(ctx, &record)
+			if ready {
 				checked = record.ID
 				checkedAt = a.sys.now()
 			}
@@ -274,7 +276,9 @@ func (a *applicant) noteUnreachable(probeErr error) error {
 
 	// A spare outlasts an outage, but not the wrong credentials.
 	failing := now.Sub(a.failingSince)
-	if (!a.m.self.Standby && failing > 2*a.ttl) || (auth.IsRejection(probeErr) && failing > a.ttl/4) {
+	timedOut := !a.m.self.Standby && failing > 2*a.ttl
+	rejected := auth.IsRejection(probeErr) && failing > a.ttl/4
+	if timedOut || rejected {
 		return fmt.Errorf("cannot reach the running group: %w", probeErr)
 	}
 	return nil
@@ -285,8 +289,13 @@ func (a *applicant) noteUnreachable(probeErr error) error {
 func (a *applicant) probeHosts(ctx context.Context, r *Record) (reached, probed int, err error) {
 	var targets, local []*Member
 	for _, ranks := range r.ranksByHost() {
-		switch m := &r.Members[ranks[0]]; {
-		case a.m.self.Beacon == "" || m.Beacon == "":
+		m := &r.Members[ranks[0]]
+		canProbe := a.m.self.Beacon != "" && m.Beacon != ""
+		if !canProbe {
+			continue
+		}
+
+		switch {
 		case m.Host == a.m.self.Host:
 			local = append(local, m)
 		case len(targets) < maxFullMesh:
@@ -385,7 +394,8 @@ func (a *applicant) explain(err error) error {
 	defer a.mu.Unlock()
 
 	// An embedded store ends with its rank, which may be before the run is marked as finished.
-	if v := &a.m.public; errors.Is(err, rendezvous.ErrLost) {
+	if errors.Is(err, rendezvous.ErrLost) {
+		v := &a.m.public
 		last := v.record.value
 		if v.hostLeft.value.Orderly {
 			last.Finished = true

@@ -67,7 +67,9 @@ func (l lineage) key(key string) string {
 func splitKey(stored string) (l lineage, key string, ok bool) {
 	rest, isPublic := strings.CutPrefix(stored, publicKeys)
 	if !isPublic {
-		if rest, ok = strings.CutPrefix(stored, privateKeys); !ok {
+		var isPrivate bool
+		rest, isPrivate = strings.CutPrefix(stored, privateKeys)
+		if !isPrivate {
 			return "", "", false
 		}
 	}

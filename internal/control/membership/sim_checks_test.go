@@ -211,7 +211,8 @@ func (s *simulation) checkMembers(old, next *simGroup) {
 func (s *simulation) mayLose(p *simProcess, g *simGroup) bool {
 	rank := slices.Index(g.members, p)
 	isNew := g.Members[rank].New && !g.connected
-	if p.suspect || (isNew && (s.overlapping || len(s.wasBroken) > 0 || len(g.Members) < s.minSize)) {
+	mayFailToConnect := s.overlapping || len(s.wasBroken) > 0 || len(g.Members) < s.minSize
+	if p.suspect || (isNew && mayFailToConnect) {
 		return true
 	}
 
@@ -219,8 +220,12 @@ func (s *simulation) mayLose(p *simProcess, g *simGroup) bool {
 	if s.overlapping && (!p.joined || g.lineage.isChild()) {
 		return true
 	}
-	if g.lineage.isChild() && (s.finishing || s.givingUp || s.evicted[g.Members[rank].ID] || (s.nested && !g.isNested())) {
-		return true
+	if g.lineage.isChild() {
+		leavesRoot := s.finishing || s.givingUp || s.evicted[g.Members[rank].ID]
+		isInBetween := s.nested && !g.isNested()
+		if leavesRoot || isInBetween {
+			return true
+		}
 	}
 
 	for other, peer := range g.members {

@@ -225,8 +225,10 @@ func (p *simProcess) train(ctx context.Context, gen *Generation) *Vote {
 		// As in Grow, rank 0 decides for all.
 		state := gen.State()
 		group := s.groups[gen.ID]
-		if gen.Self == 0 && !gen.IsSubgroup() && group.decision == undecided && state.Abort == nil {
-			if s.finishing && (!s.twoPhases || group == s.lastOfPhase) {
+		decides := gen.Self == 0 && !gen.IsSubgroup()
+		if decides && group.decision == undecided && state.Abort == nil {
+			mayFinish := !s.twoPhases || group == s.lastOfPhase
+			if s.finishing && mayFinish {
 				group.decision = finish
 			} else if state.Joining && state.StoreErr == nil {
 				group.decision = grow
@@ -433,7 +435,9 @@ func (p *simProcess) connect(ctx context.Context, gen *Generation) (exchanged bo
 	}
 
 	err = gen.Confirm(ctx)
-	if state := gen.State(); err == nil || (ctx.Err() == nil && !state.Replaced && state.Lost == nil) {
+	state := gen.State()
+	interrupted := ctx.Err() != nil || state.Replaced || state.Lost != nil
+	if err == nil || !interrupted {
 		s.check(!group.decided || group.connected == (err == nil), "generation %d connected on some members only", gen.Generation)
 		group.decided = true
 		group.connected = err == nil

@@ -152,7 +152,8 @@ func (v *view) setPresence(id string, kv rendezvous.KeyValue) {
 
 	e := new(entry[presence])
 	err := load(e, kv)
-	if err != nil || (e.value.isJoinRequest() && !isValidRequest(id, &e.value.self)) {
+	invalidRequest := err == nil && e.value.isJoinRequest() && !isValidRequest(id, &e.value.self)
+	if err != nil || invalidRequest {
 		v.unreadable[id] = true
 		return
 	}
