@@ -34,7 +34,7 @@ func (s Selector) Select(j *Job) job.Method {
 		// Peer access reduces in rank order, and the kind of memory must not affect results.
 		reorders := p.Schedule.Grouped() && j.Reducer != nil
 		m.TriesPeerAccess = s.PeerAccess && hasDeviceKernels(j) && !reorders
-	case p.Schedule.Direct() || (p.Mixed() && s.LocalSize == 0):
+	case p.Schedule.Direct() || (p.Mixed() && s.LocalSize == 0): // the plan needs shared memory, but cannot use it
 		m.Protocol = job.NoProtocol
 	case p.Flow == nil || s.isSmall(j.OnWire()):
 		m.Protocol = job.Steps

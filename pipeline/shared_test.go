@@ -52,7 +52,8 @@ func testShared(t *testing.T, ranks int, hide func(rank int) bool, allowCMA bool
 	// The last count has several windows, and is lent for cross-memory attach to two readers.
 	for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast} {
 		for _, count := range []int{0, 1, 5, 26, 27, 1000, 1025, 4099, 40011, 270001} {
-			if count > 100000 && (ranks > 3 || c == schedule.ReduceScatter || (testing.Short() && ranks != 2)) {
+			skipsLarge := ranks > 3 || c == schedule.ReduceScatter || (testing.Short() && ranks != 2)
+			if count > 100000 && skipsLarge {
 				continue
 			}
 			g.run(localCall{collective: c, ranks: ranks, root: ranks - 1, count: count, inPlace: true})

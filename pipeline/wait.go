@@ -141,7 +141,11 @@ func (l *loop) blockedOn() int {
 	// Receives are posted ahead. The source of a later one may itself be waiting for that of an earlier one.
 	var earliest *channel
 	for _, c := range l.recvs {
-		if c.local == nil && c.inFlight > 0 && (earliest == nil || l.firstMissing(c) < l.firstMissing(earliest)) {
+		awaitsNetwork := c.local == nil && c.inFlight > 0
+		if !awaitsNetwork {
+			continue
+		}
+		if earliest == nil || l.firstMissing(c) < l.firstMissing(earliest) {
 			earliest = c
 		}
 	}

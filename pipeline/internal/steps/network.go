@@ -185,7 +185,11 @@ func recordSize(m *program.Message, size int) int {
 func (n *network) makeRoom(c *call, m *program.Message, size int) (ok bool, err error) {
 	l := n.links[m.Peer]
 	size = recordSize(m, size)
-	if size == 0 || (len(l.out) > 0 && l.out[len(l.out)-1].length+size <= BufferSize) {
+	if size == 0 {
+		return true, nil
+	}
+	fitsInLastBuffer := len(l.out) > 0 && l.out[len(l.out)-1].length+size <= BufferSize
+	if fitsInLastBuffer {
 		return true, nil
 	}
 
@@ -200,10 +204,11 @@ func (n *network) makeRoom(c *call, m *program.Message, size int) (ok bool, err 
 	}
 
 	b, err := n.take(l)
-	if err != nil && (n.unsent > 0 || !c.isOldest) { // the memory is exhausted, but a buffer is going to be free
-		return false, nil
-	}
-	if err != nil {
+	if err != nil { // the memory is exhausted
+		bufferWillBeFree := n.unsent > 0 || !c.isOldest
+		if bufferWillBeFree {
+			return false, nil
+		}
 		return false, err
 	}
 

@@ -39,7 +39,7 @@ func (e *Engine) send(c *call, s *program.Step, w window) (done bool, err error)
 				c.blockedOn = m.Peer
 				return false, err
 			}
-		case c.replyMemory(m) != nil:
+		case c.replyMemory(m) != nil: // the data goes there, and needs no room in the lane
 		case l.HasRoom():
 			reader = l
 		default:
