@@ -201,13 +201,17 @@ func (s *setup) expect(nc *net.UnixConn, kind msgKind, limit int) (setupMsg, []i
 		return msg, nil, err
 	}
 
-	least := min(1, limit)
+	least := 1
+	if limit == 0 {
+		least = 0
+	}
+	asExpected := msg.kind == kind && least <= len(fds) && len(fds) <= limit
 	switch {
 	case msg.kind == msgUnsupported:
 		err = s.wrap(msg.rank, fmt.Errorf("%w: %s", transport.ErrNotSupported, msg.text))
 	case msg.kind == msgLost:
 		err = s.wrap(msg.rank, fmt.Errorf("%w: %s", transport.ErrPeerLost, msg.text))
-	case msg.kind != kind || len(fds) < least || len(fds) > limit:
+	case !asExpected:
 		err = fmt.Errorf("%w: setup message has kind %d and %d descriptors, want kind %d and %d to %d",
 			transport.ErrProtocol, msg.kind, len(fds), kind, least, limit)
 	}

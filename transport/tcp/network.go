@@ -76,6 +76,7 @@ func linkLocalDevices(preferred string) []string {
 	for _, a := range own {
 		switch {
 		case !netif.NeedsZone(a.Addr()):
+			continue
 		case a.Device == preferred:
 			first = append(first, a.Device)
 		default:

@@ -14,7 +14,8 @@ func unacknowledged(fd int) (bool, error) {
 		return false, err
 	}
 
-	// Second, so that a failure between the two calls cannot pass for an acknowledgment.
+	// Read the error after the length. In the other order, a failure between the two calls would pass for
+	// an acknowledgment.
 	errno, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ERROR)
 	if err == nil && errno != 0 {
 		err = syscall.Errno(errno)

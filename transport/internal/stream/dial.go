@@ -69,7 +69,8 @@ func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Pee
 	}
 
 	if t.cfg.OpenLink != nil {
-		err := withContext(ctx, nc, func() error { return c.openLink(nc, true) })
+		const dialer = true
+		err := withContext(ctx, nc, func() error { return c.openLink(nc, dialer) })
 		if err != nil {
 			c.release(nil)
 			return nil, err

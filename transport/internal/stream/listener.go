@@ -110,7 +110,8 @@ func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 
 		// Let the peer dial again. If it merely gave up waiting, that is not the caller's problem.
 		l.unclaim(in.peer)
-		if !errors.Is(err, transport.ErrPeerLost) && !IsPeerGone(err) {
+		gaveUp := errors.Is(err, transport.ErrPeerLost) || IsPeerGone(err)
+		if !gaveUp {
 			return nil, l.t.OpError("accept", in.peer.Rank, err)
 		}
 	}
@@ -144,7 +145,8 @@ func (l *listener) establish(in incomingConn) (*conn, error) {
 		c.release(nil)
 		return nil, transport.ErrPeerLost
 	}
-	if err := c.openLink(in.Conn, false); err != nil {
+	const dialer = false
+	if err := c.openLink(in.Conn, dialer); err != nil {
 		c.release(nil)
 		return nil, err
 	}

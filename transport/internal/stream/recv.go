@@ -223,7 +223,10 @@ func (c *conn) readVector() (n int, more bool) {
 		n, err = v.read(c.fd)
 	}
 	more = n == v.bytes // a short read has emptied the socket
-	if ok := c.endIO(&c.recvs, !more) && c.checkRead(n, err, v.bytes); !ok {
+	if ok := c.endIO(&c.recvs, !more); !ok {
+		return 0, false
+	}
+	if ok := c.checkRead(n, err, v.bytes); !ok {
 		return 0, false
 	}
 	return n, more

@@ -157,8 +157,9 @@ func (t *Transport) progress() (advanced bool) {
 		}
 	}
 
-	if t.workers.limit > 0 && t.serveShared() {
-		return true
+	if t.workers.limit > 0 {
+		sharedAdvanced := t.serveShared()
+		advanced = advanced || sharedAdvanced
 	}
 	return advanced
 }
