@@ -180,8 +180,9 @@ func (b *sequencer) addOps(ops []Op) {
 
 	for i := range ops {
 		o := &ops[i]
+		sendsSource := o.Kind == Send && o.From[0].In == Source
 		switch {
-		case o.Kind == Send && o.From[0].In == Source && (len(others) == 0 || !getsOtherData[o.Peer]):
+		case sendsSource && (len(others) == 0 || !getsOtherData[o.Peer]):
 			leading = b.appendSend(leading, o)
 		case o.Kind == Send:
 			others = b.appendSend(others, o)

@@ -59,7 +59,7 @@ func groupedReduceSteps(r int, s *Shape) []Step {
 	for c := range w.chunks {
 		owner := w.ownerAt(len(w.path)-1, c)
 		switch {
-		case owner == s.Root:
+		case owner == s.Root: // the chunk is already there
 		case r == owner:
 			steps = append(steps, Step{Send, s.Root, c, c + 1})
 		case r == s.Root:

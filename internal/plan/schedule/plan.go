@@ -56,6 +56,7 @@ func (p *Plan) headerProblem() string {
 	if p.Collective.Rooted() {
 		validRoot = p.Root >= 0 && p.Root < p.Ranks
 	}
+	hasBlockPerRank := p.Collective.HasBlocks() && !p.Collective.HasPairBlocks()
 
 	switch {
 	case !p.Collective.Valid():
@@ -68,7 +69,7 @@ func (p *Plan) headerProblem() string {
 		return fmt.Sprintf("chunk count %d is not in 1..%d", p.Chunks, MaxChunks)
 	case !validRoot:
 		return fmt.Sprintf("%v with %d ranks cannot have root %d", p.Collective, p.Ranks, p.Root)
-	case p.Division != nil && (!p.Collective.HasBlocks() || p.Collective.HasPairBlocks()):
+	case p.Division != nil && !hasBlockPerRank:
 		return fmt.Sprintf("%v cannot have divided blocks", p.Collective)
 	case !p.Division.valid(p.Ranks):
 		return fmt.Sprintf("the division into parts does not fit %d blocks", p.Ranks)

@@ -99,7 +99,8 @@ func (e *estimate) recursiveHalving() int64 {
 	// If the sizes are powers of two, the last rounds pair the ranks of a host.
 	var localRounds int64
 	equalHosts := e.hosts*e.local == e.ranks
-	if e.multiHost && e.q.Shared && e.q.HostsConsecutive && equalHosts && isPowerOfTwo(e.ranks) {
+	hostsAligned := e.q.HostsConsecutive && equalHosts && isPowerOfTwo(e.ranks)
+	if e.multiHost && e.q.Shared && hostsAligned {
 		localRounds = rounds(e.local)
 	}
 

@@ -166,7 +166,8 @@ func (e *estimate) tree() int64 {
 		if c.Reduces() {
 			ns += up
 		}
-		if c.Replicates() && (!c.Reduces() || i < len(levels)-1) {
+		crossedOnce := c.Reduces() && i == len(levels)-1
+		if c.Replicates() && !crossedOnce {
 			ns += down
 		}
 	}
