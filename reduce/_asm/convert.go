@@ -66,7 +66,7 @@ func (s isa) emitConvert(from, to format) {
 			if toBF16 {
 				s.canonicalizeNaN(consts, v)
 			}
-			to.store(s, consts, v, address(to, dst, i), false)
+			to.store(s, consts, v, address(to, dst, i), mayRound)
 		}
 	})
 	VZEROUPPER()

@@ -21,6 +21,9 @@ type format struct {
 	divisor  string          // Go type of the divisor of quotient
 }
 
+// mayRound is the argument exact of format.store for an arbitrary value.
+const mayRound = false
+
 var formats = []format{
 	{name: "Int8", load: loadFull, store: storeFull},
 	{name: "Uint8", load: loadFull, store: storeFull},

@@ -85,7 +85,7 @@ func (s isa) emitQuotient(f format) {
 			m := at(x, i*f.bytes(s))
 			v := f.load(s, m)
 			f.quotient(by, v, v)
-			f.store(s, consts, v, m, false)
+			f.store(s, consts, v, m, mayRound)
 		}
 	})
 	VZEROUPPER()

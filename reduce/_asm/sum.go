@@ -42,7 +42,7 @@ func (s isa) emitSum(f format) {
 
 			Label(label + "Store")
 			for i, v := range sums {
-				f.store(s, consts, v, f.indexed(s, dst, offset, i), false)
+				f.store(s, consts, v, f.indexed(s, dst, offset, i), mayRound)
 			}
 		})
 	}
