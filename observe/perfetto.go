@@ -89,7 +89,7 @@ func (p *perfettoWriter) writeRecord(r *Record, name string) {
 func operationArgs(g *Group, o *Operation) args {
 	a := args{"seq": o.Seq, "bytes": o.Bytes}
 	switch {
-	case o.Control:
+	case o.Control: // has neither an algorithm nor a peer
 	case !o.IsP2P():
 		a["algorithm"] = o.Algorithm
 	case o.Peer == AnyPeer:

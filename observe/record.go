@@ -65,6 +65,7 @@ func (r *Record) Blocking() []Operation {
 	for _, o := range r.Running {
 		switch {
 		case o.Background:
+			continue
 		case o.IsP2P():
 			messages = append(messages, o)
 		default:
@@ -212,13 +213,15 @@ func (r *Record) validate() error {
 		completed := i < len(r.Operations)
 		validPeer := isRank(o.Peer) || (o.IsP2P() && o.Peer == AnyPeer)
 		validStall := isRank(o.Stall.Peer) && o.Stall.End >= o.Stall.Start
-		if !validPeer || !validStall || (completed && o.End < o.Start) {
+		validEnd := !completed || o.End >= o.Start
+		if !validPeer || !validStall || !validEnd {
 			return fmt.Errorf("invalid operation %+v", o)
 		}
 	}
 
 	for _, o := range r.Control {
-		if !o.Control || o.IsP2P() || (o.End != 0 && o.End < o.Start) {
+		validEnd := o.End == 0 || o.End >= o.Start
+		if !o.Control || o.IsP2P() || !validEnd {
 			return fmt.Errorf("invalid control operation %+v", o)
 		}
 	}

@@ -56,7 +56,7 @@ func (ob observer) Observe(ctx context.Context, e observe.Event) {
 		attribute.Int("ringo.bytes", o.Bytes),
 	)
 	switch {
-	case o.Control:
+	case o.Control: // has neither an algorithm nor a peer
 	case !o.IsP2P():
 		span.SetAttributes(attribute.String("ringo.algorithm", o.Algorithm))
 	case o.Peer != observe.AnyPeer:
