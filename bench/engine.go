@@ -84,8 +84,11 @@ func (e *engine) pattern(p *point) pattern {
 
 // fillInput writes the rank's input to c and returns the checker that generated it.
 func (e *engine) fillInput(c *call) (*checker, error) {
-	ck := newChecker(e.pattern(c.point), c.bufferLen()/c.typ.Size())
-	_, ck.doubled = c.request.Op.Factor() // the only factor in use is that of prescaledByTwo
+	elements := c.bufferLen() / c.typ.Size()
+	ck := newChecker(e.pattern(c.point), elements)
+	_, prescaled := c.request.Op.Factor()
+	ck.doubled = prescaled // the only factor in use is that of prescaledByTwo
+
 	ck.fillInput(c.input.Bytes(), c.rank)
 	return ck, c.input.upload()
 }

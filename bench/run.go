@@ -146,7 +146,8 @@ func (r *run) measureHalf(ctx context.Context, p *point, inPlace bool) (_ half, 
 
 	h := half{choice: c.choice()}
 	timed, warmUp := r.config.iterations(p)
-	if h.timing, err = l.run(ctx, warmUp, timed); err != nil {
+	h.timing, err = l.run(ctx, warmUp, timed)
+	if err != nil {
 		return half{}, err
 	}
 	h.Time = h.mean
@@ -154,7 +155,9 @@ func (r *run) measureHalf(ctx context.Context, p *point, inPlace bool) (_ half, 
 	h.BusBW = h.AlgBW * Bandwidth(p.name.BusFactor(p.ranks))
 	h.Separate = inPlace && !p.hasInPlaceVariant()
 
-	if !r.config.Check || p.name == Barrier || h.Separate {
+	// A separate in-place half repeats the out-of-place call, which has been validated.
+	validates := r.config.Check && p.name != Barrier && !h.Separate
+	if !validates {
 		return h, nil
 	}
 	res, err := r.check(ctx, c)
