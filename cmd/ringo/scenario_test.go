@@ -100,7 +100,7 @@ func printJoinAllocation() error {
 
 	runtime.GC() // completes the profile
 	count, _ := runtime.MemProfile(nil, true)
-	records := make([]runtime.MemProfileRecord, 2*count)
+	records := make([]runtime.MemProfileRecord, 2*count) // the profile may grow between the two calls
 	count, _ = runtime.MemProfile(records, true)
 
 	var bytes int64
@@ -343,13 +343,13 @@ func train() error {
 	if _, err := fmt.Sscan(os.Getenv("RINGO_TEST_VICTIM"), &victim, &fatalStep); err != nil {
 		return err
 	}
-	var dying bool
-	var replacement int64 // 1 in the victim's second process
-	if os.Getenv("RINGO_RANK") == fmt.Sprint(victim) {
-		dying = isFirstProcess("died")
-		if !dying {
-			replacement = 1
-		}
+	isVictim := os.Getenv("RINGO_RANK") == fmt.Sprint(victim)
+	dying := isVictim && isFirstProcess("died")
+
+	// The second element of each sum counts the replacements, so that all ranks stop in the same step.
+	var replacement int64
+	if isVictim && !dying {
+		replacement = 1
 	}
 
 	for step := 0; ; step++ {

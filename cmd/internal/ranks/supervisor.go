@@ -344,7 +344,8 @@ func (c *Supervisor) handleExit(o Outcome) {
 		}
 	}
 
-	if needsReplacement && !restarted && !c.KeepGoing && c.state == running {
+	failsJob := needsReplacement && !restarted && !c.KeepGoing
+	if failsJob && c.state == running {
 		c.state = failing
 		c.deadline = time.Now().Add(c.FailureGrace)
 		c.failed = true

@@ -50,7 +50,8 @@ func (i *interruption) Observe(_ context.Context, e observe.Event) {
 
 // advance counts the operation that e starts, and reports whether it begins the chosen step.
 func (i *interruption) advance(e observe.Event) bool {
-	if i.usesQueue || i.worldOnly && e.Group.Name != "world" {
+	ignoresGroup := i.worldOnly && e.Group.Name != "world"
+	if i.usesQueue || ignoresGroup {
 		return false
 	}
 	previous := i.current

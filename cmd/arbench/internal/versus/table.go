@@ -160,7 +160,7 @@ func (r *Results) table(job []*contender, own *contender, data workload.Data, v 
 		}
 		c := v.compare(job, own, k)
 		t.Cells = append(t.Cells, c)
-		if !slices.Contains(r.config.Selected, k) {
+		if reportedAlone := slices.Contains(r.config.Selected, k); !reportedAlone {
 			summarized = append(summarized, c)
 		}
 	}

@@ -52,12 +52,14 @@ func (a *agent) prepare(s *setup, r *report) error {
 	}
 
 	if len(s.StoreAddrs) > 0 {
-		if r.StoreAddr, r.Address, err = findStore(s.StoreAddrs); err != nil {
-			return err
-		}
-	} else if r.Address, err = os.Hostname(); err != nil {
+		r.StoreAddr, r.Address, err = findStore(s.StoreAddrs)
+	} else {
+		r.Address, err = os.Hostname()
+	}
+	if err != nil {
 		return err
 	}
+
 	r.FreePort, err = FreePort()
 	return err
 }
