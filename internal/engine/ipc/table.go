@@ -170,7 +170,8 @@ func (t *Table) Withdraw(ids ...ID) error {
 		for {
 			// After Unexport, an operation may reuse the number, but only once all peers have unmapped it.
 			user := t.userOf(id)
-			if reused := user == t.localRank || t.Valid(id); user < 0 || reused {
+			reused := user == t.localRank || t.Valid(id)
+			if user < 0 || reused {
 				break
 			}
 			if t.unresponsive.Load() || time.Now().After(end) {

@@ -23,7 +23,9 @@ const (
 
 // CannotAllocate reports that there is no room for a staging area of size bytes.
 func (w *Warnings) CannotAllocate(size int, err error) {
-	w.logOnce(noPeerAccess, cause.GPUMemory, err, fmt.Sprintf("leave %d MiB of GPU memory free for each group", size>>20+2))
+	const marginMiB = 2 // for the rounding, and for the test pattern, which size omits
+	fix := fmt.Sprintf("leave %d MiB of GPU memory free for each group", size>>20+marginMiB)
+	w.logOnce(noPeerAccess, cause.GPUMemory, err, fix)
 }
 
 // CannotExport reports that a staging area cannot be exported.
