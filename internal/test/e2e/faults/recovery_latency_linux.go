@@ -138,7 +138,9 @@ func timeRecovery(j *recoveryJob, all func() []*process, victims []*process, inj
 			times := finished[generation]
 			hasVictim := slices.ContainsFunc(victims, func(p *process) bool { return slices.Contains(members, p.memberID) })
 			elapsed = slices.MaxFunc(times, time.Time.Compare).Sub(start)
-			if elapsed > 0 && !hasVictim && len(members) >= wantSize && len(times) == len(members) {
+			isRecovered := !hasVictim && len(members) >= wantSize
+			allStepped := len(times) == len(members)
+			if elapsed > 0 && isRecovered && allStepped {
 				return true
 			}
 		}

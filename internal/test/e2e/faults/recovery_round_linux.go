@@ -128,6 +128,7 @@ func (r *round) impair(hosts []*testhosts.Host, f fate) {
 	for _, p := range r.ranks {
 		switch {
 		case !slices.Contains(hosts, p.Host):
+			continue
 		case slices.Contains(r.members, p):
 			r.mark(p, f)
 		default:

@@ -66,8 +66,11 @@ func (t *trainer) runRound(ctx context.Context) error {
 		}
 		if t.plan.WithoutRankZero {
 			g, err = dropRankZero(ctx, g)
-			if g == nil || err != nil {
+			if err != nil {
 				return err
+			}
+			if g == nil { // this is rank 0
+				return nil
 			}
 		}
 		groups = append(groups, g)
