@@ -155,6 +155,8 @@ func (e environment) store(d *detection, agreeing []detection) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("%w; %s", err, e.storeAdvice(d))
 	}
+
+	// A job on one host need not expose its store to the network.
 	if _, localSize := localPosition(d, agreeing); localSize == d.worldSize.value {
 		return onLoopback(address), nil
 	}
