@@ -43,7 +43,7 @@ func TestPauseLength(t *testing.T) {
 	const lost = 2 * timeSlice
 	s := Spinner{MaxSpin: time.Hour, MaxIdleYields: 3, Oversubscribed: true}
 	loseAfter := func(spun time.Duration) (pause time.Duration) {
-		s.last = s.resume + spun + lost
+		s.last = s.resume + spun + lost // the end of the yield
 		assert.False(t, s.recordYield(lost, false), "a loss ends the wait")
 		return s.resume - s.last
 	}
@@ -63,7 +63,7 @@ func TestPauseEnds(t *testing.T) {
 		return s.Begin()
 	}
 
-	s.last = now() + time.Hour
+	s.last = now() + time.Hour // so that the pause outlasts the test
 	s.recordYield(2*timeSlice, false)
 	for range 10_000 {
 		if !assert.False(t, spins(), "during the pause") {
