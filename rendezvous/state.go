@@ -88,7 +88,8 @@ func (s *State) decode(records map[string][]byte) error {
 	}
 	for _, e := range s.entries {
 		_, hasLease := s.leases[e.Lease]
-		if orphaned := e.Lease != 0 && !hasLease; orphaned || e.Revision > s.revision {
+		orphaned := e.Lease != 0 && !hasLease
+		if orphaned || e.Revision > s.revision {
 			return fmt.Errorf("key %q has an unknown lease or revision", e.Key)
 		}
 	}
@@ -101,7 +102,7 @@ func (s *State) decodeRecord(name string, value []byte) bool {
 	id, isLease := strings.CutPrefix(name, leaseRecordPrefix)
 
 	switch {
-	case name == formatRecord:
+	case name == formatRecord: // decode has checked it
 	case name == serverRecord:
 		s.server = string(value)
 	case name == revisionRecord && len(value) == numberSize:
