@@ -166,7 +166,8 @@ func (p *Port) readNetwork(dir string) string {
 func (p *Port) readFormerNetwork(dir string, cfg Config) {
 	const noLID = 0xffff
 	manager, _ := strconv.ParseUint(readAttr(dir, "sm_lid"), 0, 16)
-	if !p.Ethernet && (manager == 0 || manager == noLID) {
+	hasManager := manager != 0 && manager != noLID
+	if !p.Ethernet && !hasManager {
 		return
 	}
 
