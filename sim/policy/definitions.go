@@ -170,6 +170,15 @@ func (s *Setup) Number(name string) float64 {
 	return x
 }
 
+// Bool parses an option that is yes or no.
+func (s *Setup) Bool(name string) bool {
+	text := s.values[name]
+	if text != "yes" && text != "no" {
+		s.invalid(name, "yes or no")
+	}
+	return text == "yes"
+}
+
 // Duration parses an option as a positive duration.
 func (s *Setup) Duration(name string) sim.Time {
 	d, err := time.ParseDuration(s.values[name])

@@ -11,16 +11,20 @@ import (
 
 var runai = Definition{
 	Name:        "runai",
-	Description: "per-user queues with weighted fair sharing; preempts jobs of users above their share",
-	Source:      "Run:AI, Batch Scheduler for Kubernetes, 2018; shares as in its successor, the KAI Scheduler",
+	Description: "per-user queues with weighted fair sharing; preempts jobs of users above their share or quota",
+	Source:      "Run:AI, Batch Scheduler for Kubernetes, 2018; shares and preemption as in its successor, the KAI Scheduler",
 	Options: []Option{
 		{"quota", "0", "GPUs guaranteed to each user"},
 		{"weights", "", "over-quota weights, such as alice:3/bob:1; unlisted users have weight 1"},
+		{"reclaim-share", "yes", "a job within its user's fair share preempts users above theirs"},
+		{"reclaim-quota", "yes", "a job within its user's quota preempts users above theirs"},
 	},
 	New: func(s *Setup) sim.Scheduler {
 		f := &fairShare{
-			quota:   int(s.Number("quota")),
-			weights: s.userWeights("weights"),
+			quota:         int(s.Number("quota")),
+			weights:       s.userWeights("weights"),
+			reclaimsShare: s.Bool("reclaim-share"),
+			reclaimsQuota: s.Bool("reclaim-quota"),
 		}
 		return &Policy{
 			Order:      Order{Name: "priority, then fifo", Sort: highestPriorityFirst},
@@ -37,15 +41,17 @@ func highestPriorityFirst(_ *sim.View, jobs []*sim.JobState) []Claim {
 }
 
 // fairShare divides GPUs among users by quota and weight. Scheduling has two levels: the user who is
-// furthest below their share goes next, and starts the first job in their own queue. A user may
-// exceed their share while GPUs are free, but those jobs can be preempted.
+// furthest below their share goes next, and starts the first job in their own queue that fits. A user
+// may exceed their quota and share while GPUs are free, but can then be preempted.
 type fairShare struct {
 	quota   int
 	weights map[string]float64
+
+	// The KAI Scheduler's two reclaim strategies.
+	reclaimsShare, reclaimsQuota bool
 }
 
-// run assigns free GPUs to the users furthest below their fair shares, then reclaims GPUs from
-// users above their shares.
+// run assigns the free GPUs, and then reclaims GPUs for the users who are entitled to more.
 func (f *fairShare) run(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
 	pass := &fairSharePass{
 		policy: p,
@@ -55,29 +61,25 @@ func (f *fairShare) run(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
 	}
 	f.computeShares(pass.users, v.GPUs())
 
-	for {
-		if started := pass.startOne(); !started {
-			break
-		}
+	// The quota comes last, because the loss of a gang can take a user from above the share to below the quota.
+	pass.startAll(pass.startOnFreeGPUs)
+	if f.reclaimsShare {
+		pass.reclaim(func(u *user) int { return u.share })
 	}
+	if f.reclaimsQuota {
+		pass.reclaim(func(*user) int { return f.quota })
+	}
+	pass.startAll(pass.startOnFreeGPUs) // on what is left of preempted gangs
 
-	starved := filter(pass.users, (*user).starved)
-	slices.SortStableFunc(starved, bySaturation)
-	for _, u := range starved {
-		for u.nextFitsShare() {
-			if started := pass.startByPreempting(u); !started {
-				break
-			}
-		}
-	}
-	return pass.decisions
+	return pass.decisions()
 }
 
 // groupByUser returns the users who have claims, sorted by name.
 func (f *fairShare) groupByUser(claims []Claim) []*user {
 	var users []*user
 	byName := map[string]*user{}
-	for _, c := range claims {
+	jobs := make([]userJob, len(claims))
+	for i, c := range claims {
 		u := byName[c.User]
 		if u == nil {
 			u = &user{name: c.User, weight: cmp.Or(f.weights[c.User], 1)}
@@ -85,13 +87,10 @@ func (f *fairShare) groupByUser(claims []Claim) []*user {
 			users = append(users, u)
 		}
 
+		jobs[i] = userJob{Claim: c, owner: u, plan: sim.Decision{Job: c.JobState, Alloc: c.Alloc}}
+		u.jobs = append(u.jobs, &jobs[i])
 		u.demand += c.GPUs
-		if c.Waiting() {
-			u.waiting = append(u.waiting, c)
-		} else {
-			u.running = append(u.running, c)
-			u.allocated += len(c.Alloc)
-		}
+		u.allocated += len(c.Alloc)
 	}
 
 	slices.SortFunc(users, func(a, b *user) int { return strings.Compare(a.name, b.name) })
@@ -99,11 +98,11 @@ func (f *fairShare) groupByUser(claims []Claim) []*user {
 }
 
 // computeShares sets each user's fair share: the quota plus a weighted share of the remaining GPUs,
-// capped at the user's demand.
+// capped at the user's demand. If the quotas exceed the cluster, so do the shares.
 func (f *fairShare) computeShares(users []*user, gpus int) {
 	left := gpus
 	for _, u := range users {
-		u.share = min(f.quota, u.demand, left)
+		u.share = min(f.quota, u.demand)
 		left -= u.share
 	}
 
@@ -151,102 +150,74 @@ func shareOneEach(users []*user, gpus int) int {
 	return given
 }
 
-// user holds one user's GPU counts and claims during a scheduling pass.
+// user holds one user's GPU counts and jobs during a scheduling pass.
 type user struct {
 	name      string
 	weight    float64
-	demand    int // GPUs of all the user's jobs
-	share     int // GPUs to which the user is entitled
-	allocated int // GPUs that the user holds, given the decisions so far
-	// waiting and running are in priority order. Jobs that start in this pass are in neither, so
-	// the same pass cannot preempt them.
-	waiting, running []Claim
+	demand    int        // GPUs of all the user's jobs
+	share     int        // GPUs to which the user is entitled
+	allocated int        // GPUs in the plans of the user's jobs
+	jobs      []*userJob // in priority order
 }
 
-// bySaturation compares users by allocated/share. It cross-multiplies because a share can be zero.
-func bySaturation(a, b *user) int {
-	return cmp.Compare(a.allocated*b.share, b.allocated*a.share)
-}
+// bySaturation compares users by allocated/share. A user without a share is the most saturated.
+func bySaturation(a, b *user) int { return cmp.Compare(a.saturation(), b.saturation()) }
 
-// starved reports whether u has queued jobs and is below their share.
-func (u *user) starved() bool {
-	return len(u.waiting) > 0 && u.allocated < u.share
-}
-
-// nextFitsShare reports whether u has a next job and can start it without exceeding their share.
-func (u *user) nextFitsShare() bool {
-	return len(u.waiting) > 0 && u.allocated+u.waiting[0].GPUs <= u.share
-}
-
-// startNext dequeues u's first waiting job and adds its GPUs to u's allocation.
-func (u *user) startNext() {
-	u.allocated += u.waiting[0].GPUs
-	u.waiting = u.waiting[1:]
-}
-
-// dropStopped removes the running jobs that stops preempts, and their GPUs, from u.
-func (u *user) dropStopped(stops []sim.Decision) {
-	var running []Claim
-	for _, c := range u.running {
-		if hasDecision(stops, c.JobState) {
-			u.allocated -= len(c.Alloc)
-		} else {
-			running = append(running, c)
-		}
+func (u *user) saturation() float64 {
+	if u.share == 0 {
+		return math.Inf(1)
 	}
-	u.running = running
+	return float64(u.allocated) / float64(u.share)
+}
+
+// A userJob is a claim and what the pass has planned for it so far. A pass can take back its own starts.
+type userJob struct {
+	Claim
+	owner *user
+	plan  sim.Decision
+}
+
+func (j *userJob) runs() bool { return len(j.plan.Alloc) > 0 }
+
+func (j *userJob) setPlan(d sim.Decision) {
+	j.owner.allocated += len(d.Alloc) - len(j.plan.Alloc)
+	j.plan = d
 }
 
 // fairSharePass is the state of one scheduling pass.
 type fairSharePass struct {
-	policy    *Policy
-	view      *sim.View
-	pool      *sim.Pool
-	users     []*user
-	decisions []sim.Decision
+	policy *Policy
+	view   *sim.View
+	pool   *sim.Pool
+	users  []*user
 }
 
-// startOne starts the next job of the least saturated user whose next job fits on the free GPUs. It
-// reports whether there was such a user.
-func (f *fairSharePass) startOne() bool {
-	slices.SortStableFunc(f.users, bySaturation)
+// decisions returns the plans that change a job's GPUs.
+func (f *fairSharePass) decisions() []sim.Decision {
+	var decisions []sim.Decision
 	for _, u := range f.users {
-		if len(u.waiting) == 0 {
-			continue
-		}
-		start, result := f.policy.place(f.view, f.pool, u.waiting[0])
-		if result == placeOK {
-			f.decisions = append(f.decisions, start)
-			u.startNext()
-			return true
+		for _, j := range u.jobs {
+			if !slices.Equal(j.plan.Alloc, j.Alloc) {
+				decisions = append(decisions, j.plan)
+			}
 		}
 	}
-	return false
+	return decisions
 }
 
-// startByPreempting stops jobs of users above their share until u's next job fits, and starts it. It
-// begins with the most saturated user's lowest-priority job, and takes no user below their share.
-// If the job cannot fit, it changes nothing and returns false.
-func (f *fairSharePass) startByPreempting(u *user) bool {
-	overShare := filter(f.users, func(other *user) bool { return other.allocated > other.share })
-	slices.SortStableFunc(overShare, func(a, b *user) int { return bySaturation(b, a) })
+// startAll calls startOne until no job starts.
+func (f *fairSharePass) startAll(start func(*userJob) bool) {
+	for f.startOne(start) {
+	}
+}
 
-	trial := f.pool.Clone()
-	var stops []sim.Decision
-	for _, owner := range overShare {
-		surplus := owner.allocated - owner.share
-		for _, victim := range slices.Backward(owner.running) {
-			if len(victim.Alloc) > surplus {
-				continue
-			}
-			surplus -= len(victim.Alloc)
-			trial.Release(victim.Alloc)
-			stops = append(stops, victim.withoutGPUs())
-
-			start, result := f.policy.place(f.view, trial, u.waiting[0])
-			if result == placeOK {
-				f.commit(trial, stops, start)
-				u.startNext()
+// startOne calls start on the queued jobs, those of the least saturated user first, until it reports
+// success. It reports whether that happened.
+func (f *fairSharePass) startOne(start func(*userJob) bool) bool {
+	slices.SortStableFunc(f.users, bySaturation)
+	for _, u := range f.users {
+		for _, j := range u.jobs {
+			if !j.runs() && start(j) {
 				return true
 			}
 		}
@@ -254,12 +225,118 @@ func (f *fairSharePass) startByPreempting(u *user) bool {
 	return false
 }
 
-// commit adopts a trial in which the stops made room for start.
-func (f *fairSharePass) commit(trial *sim.Pool, stops []sim.Decision, start sim.Decision) {
-	f.pool = trial
-	for _, u := range f.users {
-		u.dropStopped(stops)
+// startOnFreeGPUs starts j if it fits, and reports whether it did.
+func (f *fairSharePass) startOnFreeGPUs(j *userJob) bool {
+	d, result := f.policy.place(f.view, f.pool, j.Claim)
+	if result == placeOK {
+		j.setPlan(d)
 	}
-	f.decisions = append(f.decisions, stops...)
-	f.decisions = append(f.decisions, start)
+	return result == placeOK
+}
+
+// reclaim starts the jobs that keep their users within a limit, by preempting users who are above it. It
+// ends because no user rises above the limit meanwhile.
+func (f *fairSharePass) reclaim(limit func(*user) int) {
+	f.startAll(func(j *userJob) bool {
+		if j.owner.allocated+j.GPUs > limit(j.owner) {
+			return false
+		}
+
+		// A job that waits for a better placement does so by choice.
+		d, result := f.policy.place(f.view, f.pool, j.Claim)
+		if result == placeOK {
+			j.setPlan(d)
+		}
+		if result != placeNoCapacity {
+			return result == placeOK
+		}
+		return f.startByPreempting(j, f.candidates(j, limit))
+	})
+}
+
+// candidates returns the jobs that may be preempted for j, in order: those that have not begun to run, and
+// then the lowest-priority jobs of the most saturated users. A job qualifies if its user is still above the
+// limit without the earlier ones, even if its loss takes the user below. Otherwise a gang could hold any
+// number of GPUs for good.
+func (f *fairSharePass) candidates(j *userJob, limit func(*user) int) []*userJob {
+	isInTheWay := f.obstructs(j)
+	notBegunFirst := func(a, b *userJob) int { return trueFirst(a.Waiting(), b.Waiting()) }
+
+	var all []*userJob
+	for _, u := range slices.Backward(f.users) { // startOne has sorted them
+		excess := u.allocated - limit(u)
+		if excess <= 0 {
+			continue
+		}
+
+		jobs := filter(u.jobs, isInTheWay)
+		slices.Reverse(jobs)
+		slices.SortStableFunc(jobs, notBegunFirst)
+		for _, victim := range jobs {
+			if excess > 0 {
+				all = append(all, victim)
+				excess -= len(victim.plan.Alloc)
+			}
+		}
+	}
+
+	slices.SortStableFunc(all, notBegunFirst)
+	return all
+}
+
+// obstructs returns a function that reports whether a job runs on a node that j could use.
+func (f *fairSharePass) obstructs(j *userJob) func(*userJob) bool {
+	if !f.pool.Constrains(j.Job) {
+		return (*userJob).runs
+	}
+
+	idle := f.pool.Clone()
+	for _, u := range f.users {
+		for _, other := range u.jobs {
+			idle.Release(other.plan.Alloc)
+		}
+	}
+	idle.For(j.Job)
+
+	usable := func(g sim.GPU) bool { return idle.OnNode(f.view.Cluster().NodeOf(g)) > 0 }
+	return func(other *userJob) bool { return slices.ContainsFunc(other.plan.Alloc, usable) }
+}
+
+// startByPreempting starts j in place of as few of the first candidates as it needs. If they do not make
+// enough room, it changes nothing and returns false.
+func (f *fairSharePass) startByPreempting(j *userJob, candidates []*userJob) bool {
+	trial := f.pool.Clone()
+	fits := func() bool {
+		_, result := f.policy.place(f.view, trial.Clone(), j.Claim)
+		return result == placeOK
+	}
+
+	last := slices.IndexFunc(candidates, func(victim *userJob) bool {
+		trial.Release(victim.plan.Alloc)
+		return fits()
+	})
+	if last < 0 {
+		return false
+	}
+
+	// A large job may have made smaller ones before it unnecessary.
+	victims := []*userJob{candidates[last]}
+	for _, victim := range slices.Backward(candidates[:last]) {
+		trial.For(victim.Job).Take(victim.plan.Alloc)
+		if !fits() {
+			trial.Release(victim.plan.Alloc)
+			victims = append(victims, victim)
+		}
+	}
+
+	d, result := f.policy.place(f.view, trial, j.Claim)
+	if result != placeOK { // an extender may change its mind
+		return false
+	}
+	for _, victim := range victims {
+		victim.setPlan(victim.withoutGPUs())
+	}
+	j.setPlan(d)
+	f.pool = trial
+	return true
 }
