@@ -12,10 +12,15 @@ var drs = Definition{
 	Name:        "drs",
 	Description: "shrinks lower-priority elastic jobs to start queued jobs, and grows jobs into idle GPUs",
 	Source:      "DRAGON (C. Lin et al., 2019) with OASiS priorities (Y. Bao et al., 2018), as in \"Dynamic resource scheduling\"",
-	New: func(*Setup) sim.Scheduler {
+	Options: []Option{
+		{"shrink", "yes", "shrink lower-priority jobs to start a queued job"},
+		{"grow", "yes", "grow jobs into idle GPUs"},
+	},
+	New: func(s *Setup) sim.Scheduler {
+		a := autoscaler{shrinks: s.Bool("shrink"), grows: s.Bool("grow")}
 		return &Policy{
 			Order:      Order{Name: "priority, then CPUs and memory", Sort: byWeight},
-			Preemption: Preemption{Name: "shrink lower-priority jobs", Run: rescale},
+			Preemption: Preemption{Name: "shrink lower-priority jobs", Run: a.rescale},
 		}
 	},
 }
@@ -39,10 +44,13 @@ func hostDemand(j *sim.JobState) float64 {
 	return float64(j.GPUs) * (j.CPUs + j.MemoryGB)
 }
 
+// An autoscaler resizes running elastic jobs.
+type autoscaler struct{ shrinks, grows bool }
+
 // rescale starts queued jobs, shrinking lower-priority jobs if necessary, and then distributes idle
 // GPUs among elastic jobs. It never preempts a job. Only the net change of each job becomes a
 // decision, so a job that shrinks and grows back onto the same GPUs is not restarted.
-func rescale(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
+func (a autoscaler) rescale(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
 	plan := &scalingPlan{
 		placement: p.Placement,
 		view:      v,
@@ -59,12 +67,14 @@ func rescale(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
 		if !c.Waiting() {
 			continue
 		}
-		if started := plan.start(c); !started {
+		if started := plan.start(c); !started && a.shrinks {
 			plan.startByShrinking(c, claims[i+1:])
 		}
 	}
-	for _, c := range claims {
-		plan.grow(c)
+	if a.grows {
+		for _, c := range claims {
+			plan.grow(c)
+		}
 	}
 
 	var decisions []sim.Decision

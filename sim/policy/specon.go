@@ -10,13 +10,15 @@ import (
 
 var specon = Definition{
 	Name:        "specon",
-	Description: "migrates converged jobs away from nodes with progressing jobs, and rebalances onto idle nodes",
+	Description: "migrates converged jobs away from nodes with progressing jobs, and onto idle nodes",
 	Source:      "Y. Mao et al., Speculative Container Scheduling for Deep Learning Applications in a Kubernetes Cluster, 2020",
 	Options: []Option{
 		{"every", "30s", "loss sampling interval"},
 		{"alpha", "0.01", "convergence threshold for the change in normalized loss per interval"},
 		{"migrate", "5s", "migration overhead"},
 		{"curve", "5.25", "loss decay rate of jobs that have no loss_decay"},
+		{"speculate", "yes", "move a converged job away from a node with several unconverged ones (the paper's Algorithm 2)"},
+		{"rebalance", "yes", "move converged jobs to nodes with few jobs (Algorithm 3)"},
 	},
 	New: newSpecon,
 }
@@ -27,6 +29,8 @@ func newSpecon(s *Setup) sim.Scheduler {
 		alpha:          s.Number("alpha"),
 		migrationDelay: s.Duration("migrate"),
 		defaultCurve:   sim.LossCurve(s.Number("curve")),
+		speculates:     s.Bool("speculate"),
+		rebalances:     s.Bool("rebalance"),
 		jobs:           map[*sim.JobState]*speconJob{},
 	}
 	rounds := Rounds(state.interval)
@@ -86,18 +90,18 @@ func (c class) weight() float64 {
 
 // speconJob is the state of a job whose loss has been sampled.
 type speconJob struct {
-	class      class
-	samples    int
-	loss       float64 // at the latest sample
-	delta      float64 // absolute change in loss up to the latest sample
-	migrated   bool    // its request to migrate has been considered, even if it stayed
-	migratedAt sim.Time
-	rebalanced bool // already moved by rebalance
+	class       class
+	samples     int
+	loss        float64  // at the latest sample
+	delta       float64  // absolute change in loss up to the latest sample
+	migrated    bool     // its request to migrate has been considered, even if it stayed
+	convergedAt sim.Time // when it last entered that class
+	rebalanced  bool     // already moved by rebalance
 }
 
 // observe records a sample of the loss and makes the transitions shown at class. It reports whether
 // the job asks to migrate.
-func (j *speconJob) observe(loss, alpha float64) bool {
+func (j *speconJob) observe(now sim.Time, loss, alpha float64) bool {
 	previousDelta := j.delta
 	j.delta = math.Abs(loss - j.loss)
 	j.loss = loss
@@ -114,20 +118,25 @@ func (j *speconJob) observe(loss, alpha float64) bool {
 	case j.delta == alpha || notSlowing: // neither fast nor slow
 	case j.class == converged:
 		return true
+	case j.class == watching:
+		j.class = converged
+		j.convergedAt = now
 	default:
-		j.class++
+		j.class = watching
 	}
 	return false
 }
 
 // speconState implements SpeCon. Jobs on a node compete for its CPUs, and a job whose loss hardly
 // changes any more gains the least from them. SpeCon moves such jobs away from those that are still
-// learning, and then evens out the number of jobs per node.
+// learning, and uses them to even out the number of jobs per node. No other job ever moves.
 type speconState struct {
 	interval       sim.Time // between samples of the loss
 	alpha          float64  // convergence threshold; see class
 	migrationDelay sim.Time
 	defaultCurve   sim.LossCurve
+	speculates     bool
+	rebalances     bool
 	jobs           map[*sim.JobState]*speconJob
 }
 
@@ -144,17 +153,19 @@ func (s *speconState) run(p *Policy, v *sim.View, claims []Claim) []sim.Decision
 		if c.Waiting() {
 			continue
 		}
-		asksToMigrate := s.sample(c.JobState)
-		if asksToMigrate && pass.contended(pass.nodeOf[c.JobState]) {
+		asksToMigrate := s.sample(v.Now(), c.JobState)
+		if s.speculates && asksToMigrate && pass.contended(pass.nodeOf[c.JobState]) {
 			pass.migrate(c)
 		}
 	}
-	pass.rebalance()
+	if s.rebalances {
+		pass.rebalance()
+	}
 	return pass.decisions
 }
 
 // sample samples a running job's loss, and reports whether the job asks to migrate.
-func (s *speconState) sample(j *sim.JobState) bool {
+func (s *speconState) sample(now sim.Time, j *sim.JobState) bool {
 	if s.jobs[j] == nil {
 		s.jobs[j] = &speconJob{}
 	}
@@ -164,7 +175,7 @@ func (s *speconState) sample(j *sim.JobState) bool {
 		curve := cmp.Or(j.Loss, s.defaultCurve)
 		loss = curve.At(float64(j.Done()) / float64(j.Duration))
 	}
-	return s.jobs[j].observe(loss, s.alpha)
+	return s.jobs[j].observe(now, loss, s.alpha)
 }
 
 // classOf returns j's class. A job that has not been sampled is progressing.
@@ -236,10 +247,7 @@ func (p *speconPass) fits(c Claim, node int) bool {
 // migrate moves a converged job to the least loaded node, unless it is already there. Either way,
 // the job does not ask again.
 func (p *speconPass) migrate(c Claim) {
-	state := p.jobs[c.JobState]
-	state.migrated = true
-	state.migratedAt = p.view.Now()
-
+	p.jobs[c.JobState].migrated = true
 	if to := p.leastLoadedNode(c); to != p.nodeOf[c.JobState] {
 		p.move(c, to)
 	}
@@ -279,7 +287,7 @@ func (p *speconPass) move(c Claim, to int) {
 }
 
 // rebalance fills idle nodes up to the mean job count. If there are none, it fills all nodes up to
-// one below the mean. It takes jobs from nodes above the mean, and moves each job at most once.
+// one below the mean. It takes converged jobs from nodes above the mean, and moves each at most once.
 func (p *speconPass) rebalance() {
 	counts := p.jobsPerNode()
 	mean := max(1, len(p.nodeOf)/len(counts))
@@ -307,15 +315,14 @@ func (p *speconPass) rebalance() {
 	}
 }
 
-// nextToRebalance returns a job that can move to the given node from one with more than mean jobs.
-// It prefers the job that asked to migrate most recently.
+// nextToRebalance returns a converged job that can move to the given node from one with more than mean
+// jobs. It prefers the job that converged most recently, which probably has the most work left.
 func (p *speconPass) nextToRebalance(to int, counts []int, mean int) (Claim, bool) {
 	movable := filter(p.claims, func(c Claim) bool {
-		state := p.jobs[c.JobState]
-		return !c.Waiting() && state != nil && !state.rebalanced
+		return !c.Waiting() && p.classOf(c.JobState) == converged && !p.jobs[c.JobState].rebalanced
 	})
 	slices.SortStableFunc(movable, func(a, b Claim) int {
-		return cmp.Compare(p.jobs[b.JobState].migratedAt, p.jobs[a.JobState].migratedAt)
+		return cmp.Compare(p.jobs[b.JobState].convergedAt, p.jobs[a.JobState].convergedAt)
 	})
 
 	for _, c := range movable {
