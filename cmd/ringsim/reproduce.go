@@ -23,7 +23,7 @@ func reproduceCommand() *cobra.Command {
 	help := reproduceHelp
 	names := cli.Choice{Noun: "experiment", Available: []string{"all", "blox"}}
 	for _, e := range experiment.All {
-		help += fmt.Sprintf("\n  %-15s %s", e.Name, e.Title)
+		help += fmt.Sprintf("\n  %-17s %s", e.Name, e.Title)
 		names.Available = append(names.Available, e.Name)
 	}
 
@@ -51,13 +51,14 @@ func reproduceCommand() *cobra.Command {
 	return c
 }
 
-// reproduce runs the experiments whose names start with name, or all of them.
+// reproduce runs the experiments that name selects: one, those of Blox, or all.
 func reproduce(w io.Writer, name string, seeds int) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 
 	for _, e := range experiment.All {
-		selected := name == "all" || strings.HasPrefix(e.Name, name)
+		inGroup := name == "all" || name == "blox" && strings.HasPrefix(e.Name, name)
+		selected := inGroup || e.Name == name
 		if !selected {
 			continue
 		}

@@ -38,7 +38,13 @@ parameter server.`,
 		// A GPU stands for a worker slot; CPUs and memory run out first.
 		s := newScenario(t.cluster(3, sim.Node{GPUs: 8, CPUs: 8, MemoryGB: 30}), jobs)
 		fixed := t.simulate(s, "fifo-backfill", nil)
-		scaled := t.simulateWith(s, "drs", policy.Overrides{Restart: 30 * time.Second})
-		t.report("mean JCT, % lower", "up to 26.56", reduction(meanJCT(fixed), meanJCT(scaled)))
+		report := func(suffix, published, spec string) {
+			scaled := t.simulateWith(s, spec, policy.Overrides{Restart: 30 * time.Second})
+			t.report("mean JCT"+suffix+", % lower", published, reduction(meanJCT(fixed), meanJCT(scaled)))
+		}
+		report("", "up to 26.56", "drs")
+		report(" without shrinking", "-", "drs,shrink=no")
+		report(" without growing", "-", "drs,grow=no")
+		report(" with neither", "-", "drs,shrink=no,grow=no")
 	},
 }

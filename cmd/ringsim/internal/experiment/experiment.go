@@ -37,7 +37,8 @@ type Experiment struct {
 
 // All lists the experiments.
 var All = []*Experiment{
-	&drs, &specon, &runai, &bloxPolicies, &bloxAdmission, &bloxLoss, &bloxPlacement, &bloxBandwidth, &bloxAuto,
+	&drs, &specon, &speconMechanisms, &runai, &runaiMechanisms,
+	&bloxPolicies, &bloxAdmission, &bloxLoss, &bloxPlacement, &bloxBandwidth, &bloxAuto,
 }
 
 // Figure is one result of an experiment.

@@ -20,6 +20,8 @@ func TestEffects(t *testing.T) {
 		{experiment: &drs, figure: 0, seeds: 10, low: 5, high: 50},              // mean JCT, % lower
 		{experiment: &specon, figure: 1, seeds: 10, low: 3, high: 50},           // makespan of 20 jobs, % lower
 		{experiment: &runai, figure: 5, seeds: 1, low: 2, high: 2},              // Alice's GPUs after a node failure
+		{experiment: &runaiMechanisms, figure: 6, seeds: 1, low: 0, high: 2},    // delay of light jobs with only the quota
+		{experiment: &speconMechanisms, figure: 2, seeds: 3, low: 1, high: 20},  // mean JCT with only rebalancing, % lower
 		{experiment: &bloxLoss, figure: 0, seeds: 1, low: 35, high: 60},         // mean JCT at the published threshold, % lower
 		{experiment: &bloxBandwidth, figure: 0, seeds: 1, low: 1.1, high: 1.55}, // ratio of the bandwidths
 

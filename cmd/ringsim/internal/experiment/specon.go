@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/sim"
-	"github.com/ringo-ccl/ringo/sim/policy"
 )
 
 var specon = Experiment{
@@ -21,10 +20,42 @@ the evaluation, each from one workload. Simulated jobs share CPUs without overhe
 adds throughput only when a node would otherwise be idle. On the two crowded workloads, that happens
 mostly near the end, which helps the makespan more than the mean.`,
 	run: func(t *trial) {
-		t.reportMigration(speconRun{jobs: 20, nodes: 4, within: 300 * time.Second, publishedJCT: "13.6", publishedMakespan: "24.7"})
-		t.reportMigration(speconRun{jobs: 30, nodes: 4, within: 600 * time.Second, publishedJCT: "7.6", publishedMakespan: "14.8"})
-		t.reportMigration(speconRun{jobs: 50, nodes: 8, within: 1200 * time.Second, publishedJCT: "7.2", publishedMakespan: "11.1"})
+		for _, run := range speconRuns {
+			t.reportMigration(run, t.speconScenario(run), "", noMigration, "specon")
+		}
 	},
+}
+
+var speconMechanisms = Experiment{
+	Name:   "specon-mechanisms",
+	Title:  "speculative migration and rebalancing, each on and off",
+	Seeds:  specon.Seeds,
+	source: specon.source,
+	setup: `The workloads of the experiment specon. Figures are relative to no migration unless they say
+otherwise. With alpha=1, a job converges at its third sample, which shows what the loss contributes.`,
+	differences: "The paper does not separate its mechanisms.",
+	run: func(t *trial) {
+		const rebalancing = "specon,speculate=no"
+		for _, run := range speconRuns {
+			run.publishedJCT = "-"
+			run.publishedMakespan = "-"
+			s := t.speconScenario(run)
+
+			t.reportMigration(run, s, ", speculation only", noMigration, "specon,rebalance=no")
+			t.reportMigration(run, s, ", rebalancing only", noMigration, rebalancing)
+			t.reportMigration(run, s, ", both", noMigration, "specon")
+			t.reportMigration(run, s, ", both with alpha=1", noMigration, "specon,alpha=1")
+			t.reportMigration(run, s, ", both against rebalancing", rebalancing, "specon")
+		}
+	},
+}
+
+const noMigration = "specon,speculate=no,rebalance=no"
+
+var speconRuns = []speconRun{
+	{jobs: 20, nodes: 4, within: 300 * time.Second, publishedJCT: "13.6", publishedMakespan: "24.7"},
+	{jobs: 30, nodes: 4, within: 600 * time.Second, publishedJCT: "7.6", publishedMakespan: "14.8"},
+	{jobs: 50, nodes: 8, within: 1200 * time.Second, publishedJCT: "7.2", publishedMakespan: "11.1"},
 }
 
 // speconCurves achieve 65%, 90% and 98% of their reduction in the first fifth of a job.
@@ -40,8 +71,8 @@ type speconRun struct {
 	publishedMakespan string
 }
 
-// reportMigration reports by how much migration lowers the mean JCT and the makespan of a workload.
-func (t *trial) reportMigration(run speconRun) {
+// speconScenario draws the jobs of a workload.
+func (t *trial) speconScenario(run speconRun) scenario {
 	var jobs []*sim.Job
 	for range run.jobs {
 		jobs = append(jobs, &sim.Job{
@@ -54,14 +85,15 @@ func (t *trial) reportMigration(run speconRun) {
 	}
 
 	// A GPU stands for a container slot, of which there are enough for all jobs.
-	s := newScenario(t.cluster(run.nodes, sim.Node{GPUs: run.jobs, CPUs: 16}), jobs)
-	static := t.simulate(s, "specon", func(p *policy.Policy) error {
-		p.Preemption = policy.NoPreemption
-		return nil
-	})
-	migrating := t.simulate(s, "specon", nil)
+	return newScenario(t.cluster(run.nodes, sim.Node{GPUs: run.jobs, CPUs: 16}), jobs)
+}
 
-	prefix := strconv.Itoa(run.jobs) + " jobs: "
-	t.report(prefix+"mean JCT, % lower", run.publishedJCT, reduction(meanJCT(static), meanJCT(migrating)))
-	t.report(prefix+"makespan, % lower", run.publishedMakespan, reduction(static.End.Seconds(), migrating.End.Seconds()))
+// reportMigration reports by how much the policy spec lowers the mean JCT and the makespan of s against baseline.
+func (t *trial) reportMigration(run speconRun, s scenario, suffix, baseline, spec string) {
+	before := t.simulate(s, baseline, nil)
+	after := t.simulate(s, spec, nil)
+
+	prefix := strconv.Itoa(run.jobs) + " jobs" + suffix + ": "
+	t.report(prefix+"mean JCT, % lower", run.publishedJCT, reduction(meanJCT(before), meanJCT(after)))
+	t.report(prefix+"makespan, % lower", run.publishedMakespan, reduction(before.End.Seconds(), after.End.Seconds()))
 }
