@@ -12,8 +12,8 @@ import (
 )
 
 // ReportLoss gives the training loss of the latest step to the job's scheduler, such as "ringsim deploy".
-// steps is the step at which training will end, or 0 if unknown. The GoMLX adapter makes this call itself.
-// A [Reducer] sees only gradients, so without it the scheduler learns just [Job.Step].
+// steps is the step at which training will end, or 0 if unknown. The GoMLX and Gorgonia adapters make this
+// call themselves. A [Reducer] sees only gradients, so without the call the scheduler learns just [Job.Step].
 //
 // The scheduler receives the mean of rank 0's losses about once a second. ReportLoss neither blocks nor
 // communicates, and does nothing unless the job is [Job.Scheduled]. Use [Job.Mean] to average the ranks' losses.

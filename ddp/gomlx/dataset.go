@@ -43,7 +43,13 @@ func (b *Backend) TrainStep(trainer *train.Trainer, data train.Batch) ([]*tensor
 	if err != nil {
 		return nil, err
 	}
-	return trainer.TrainStep(placeholders)
+	results, err := trainer.TrainStep(placeholders)
+	if err != nil {
+		return nil, err
+	}
+
+	b.reportLoss(results, 0)
+	return results, nil
 }
 
 func (b *Backend) startTrainStep(x *batch) error {
@@ -119,6 +125,7 @@ func (b *Backend) newDataset(loop *train.Loop, name string, open func(*shardedDa
 		hooks = &loopHooks{}
 		loop.SharedData[loopKey] = hooks
 		loop.OnStart(loopKey, math.MinInt, hooks.start)
+		loop.OnStep(loopKey, math.MinInt, b.reportLoopStep)
 		loop.OnEnd(loopKey, math.MaxInt, hooks.end)
 	}
 	return &shardedDataset{backend: b, name: name, trainer: loop.Trainer, loop: loop, hooks: hooks, open: open}

@@ -73,7 +73,7 @@ const (
 
 // calls follows the calls of the program, to decide on their admissions.
 type calls struct {
-	begun     bool      // there has been one
+	count     int       // so far
 	checksum  uint32    // of the registered values at the start of the latest
 	admission admission // of the latest
 	beginning bool      // the latest has not had a transaction yet
@@ -85,8 +85,8 @@ type calls struct {
 
 // begin records the start of a call that trains r.
 func (c *calls) begin(r *replica, isRun bool, registered *registry) {
-	isFirst := !c.begun
-	c.begun = true
+	c.count++
+	isFirst := c.count == 1
 	c.beginning = true
 
 	checksum := registered.checksum()

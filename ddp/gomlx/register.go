@@ -39,7 +39,7 @@ import (
 // return the errors of [ddp.Job.Next].
 func (b *Backend) Register(name string, pointer any) error {
 	s := &b.state
-	if s.calls.begun || s.registry.has(name) {
+	if s.calls.count > 0 || s.registry.has(name) {
 		return invalidf("Register: call it once for %q, before the first step", name)
 	}
 	if err := s.registry.add(name, pointer); err != nil {

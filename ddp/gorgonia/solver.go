@@ -16,13 +16,16 @@
 //
 // The solver cannot repeat the program's computation. If a rank fails during a step, its samples may
 // therefore be missing from that step, and rank 0 logs a warning with their number.
-// See docs/TRAINING.md for a guide.
+//
+// Under a scheduler such as "ringsim deploy", the solver reports the step and the cost; see
+// [ddp.Job.ReportLoss]. See docs/TRAINING.md for a guide.
 package gorgonia
 
 import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 
 	gg "gorgonia.org/gorgonia"
 
@@ -36,11 +39,15 @@ type Solver[T ddp.Float] struct {
 	// Samples is the weight of this rank's gradient in the next Step, normally the number of samples
 	// over which its cost is the mean. It may be 0. The initial value, 1, suits equal batches.
 	Samples int
+	// Steps is the step at which training will end, or 0 if unknown. It only tells the job's scheduler
+	// how much work is left.
+	Steps int
 
 	ctx     context.Context // Gorgonia's interface cannot pass one
 	job     *ddp.Job
 	state   state[T]
 	reducer *ddp.Reducer[T]
+	cost    func() *gg.Node // calls findCost once; the graph may be incomplete until the first Step
 }
 
 // NewSolver synchronizes the weights, whose values must have the element type T, and starts the first
@@ -61,6 +68,7 @@ func NewSolver[T ddp.Float](ctx context.Context, job *ddp.Job, inner gg.Solver, 
 		job:     job,
 		state:   state[T]{weights: slices.Clone(weights), solver: inner},
 	}
+	s.cost = sync.OnceValue(s.findCost)
 
 	// Next does not read the weights if the job has one rank.
 	if _, err := s.state.Tensors(); err != nil {
@@ -118,7 +126,30 @@ func (s *Solver[T]) Step(model []gg.ValueGrad) error {
 	if err := s.state.solver.Step(model); err != nil {
 		return err
 	}
+
+	s.reportCost()
 	return s.job.Next(s.ctx, &s.state)
+}
+
+// reportCost passes the cost of this rank's samples to the job's scheduler, if there is one.
+func (s *Solver[T]) reportCost() {
+	if !s.job.Scheduled() || s.Samples == 0 || s.cost() == nil {
+		return
+	}
+	if loss, ok := scalarOf(s.cost().Value()); ok {
+		s.job.ReportLoss(loss, s.Steps)
+	}
+}
+
+// findCost returns the node that training minimizes. Unless there is exactly one, it warns and returns nil.
+func (s *Solver[T]) findCost() *gg.Node {
+	costs := costsOf(s.state.weights)
+	if len(costs) != 1 {
+		s.job.Logger().Warn("the scheduler gets no loss, because the graph does not have exactly one cost; call Job.ReportLoss",
+			"costs", len(costs))
+		return nil
+	}
+	return costs[0]
 }
 
 // Close frees the solver's buffers.

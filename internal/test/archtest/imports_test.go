@@ -262,7 +262,8 @@ const anything = "*"
 var allowedTestImports = map[string][]string{
 	"allreduce":                    {"internal/sys/hostinfo"},
 	"ddp":                          {"rendezvous", "transport"},
-	"ddp/gomlx":                    {"observe", "rendezvous"},
+	"ddp/gomlx":                    {"observe", "rendezvous", "internal/control/progress"},
+	"ddp/gorgonia":                 {"internal/control/progress"},
 	"internal/test/archtest":       {"internal/net/wire"},
 	"internal/engine/staging":      {"observe"},
 	"internal/test/e2e/training":   {"allreduce", "ddp", "reduce", "internal/report/quantile"},

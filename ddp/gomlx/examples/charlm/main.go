@@ -35,7 +35,7 @@ var (
 	batchSize     = flag.Int("batch", 1024, "samples per step, over all ranks")
 	textFile      = flag.String("text", "", "ASCII text `file` to train on (default: Opticks, from GOROOT)")
 	plotFile      = flag.String("plot", "loss.svg", "SVG `file` for the loss plot")
-	checkpointDir = flag.String("checkpoint", "", "`directory` to resume from, and to save to at the end or on SIGUSR1")
+	checkpointDir = flag.String("checkpoint", "", "`directory` to resume from, and to save to at the end or on a stop")
 	kill          = flag.Bool("kill", false, "kill the last rank a third of the way through, for the launcher to replace")
 )
 
@@ -43,13 +43,7 @@ func main() {
 	flag.Parse()
 	log.SetFlags(0)
 
-	err := run()
-	if errors.Is(err, ddp.ErrLeft) || errors.Is(err, ddp.ErrFinished) {
-		return // the job does not need this process
-	}
-	if err != nil {
-		log.Fatal(err)
-	}
+	ddp.Exit(run())
 }
 
 func run() error {
@@ -102,8 +96,7 @@ func run() error {
 		return err
 	}
 	if err != nil {
-		fmt.Println("stopped at step", job.Step())
-		return nil
+		return err // stopped, with steps left
 	}
 	return summarize(backend, trainer, report, training, heldOut)
 }

@@ -1,0 +1,30 @@
+package gomlx
+
+import (
+	"github.com/gomlx/compute/shapes"
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/train"
+)
+
+// reportLoopStep is a hook that passes a loop's loss and length to the job's scheduler.
+func (b *Backend) reportLoopStep(loop *train.Loop, results []*tensors.Tensor) error {
+	// The end of a run is taken for that of training only until the program has shown that it has several.
+	steps := 0
+	if b.state.calls.count == 1 && loop.EndStep >= 0 {
+		batchesLeft := loop.EndStep - loop.LoopStep - 1
+		batchesPerStep := max(loop.Trainer.NumAccumulatingSteps(), 1)
+		stepsLeft := (batchesLeft + batchesPerStep - 1) / batchesPerStep // including one that is under way
+		steps = b.job.Step() + stepsLeft
+	}
+
+	b.reportLoss(results, steps)
+	return nil
+}
+
+// reportLoss passes the batch's loss, the first of a step's results, to [ddp.Job.ReportLoss]. Reading it waits
+// for the device, so it does so only if a scheduler listens.
+func (b *Backend) reportLoss(results []*tensors.Tensor, steps int) {
+	if b.job.Scheduled() {
+		b.job.ReportLoss(shapes.ConvertTo[float64](results[0].Value()), steps)
+	}
+}

@@ -1,0 +1,74 @@
+package gomlx_test
+
+import (
+	"math"
+	"os"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/ddp/gomlx"
+	"github.com/ringo-ccl/ringo/internal/control/progress"
+)
+
+// TestSchedulerPreempts plays the scheduler of a program that has no code for one.
+func TestSchedulerPreempts(t *testing.T) {
+	const batches = 1 << 30
+	inLoop := func(p *program) error {
+		_, err := p.RunSteps(p.ringo.Sample(p.Loop, must(ddp.NewSampler(50, 8, 1)), load), batches)
+		return err
+	}
+	byTrainStep := func(p *program) (err error) {
+		for err == nil {
+			err = p.trainStep(span(0, 8))
+		}
+		return err
+	}
+
+	t.Run("loop", func(t *testing.T) { testPreemption(t, options{}, inLoop, batches) })
+	t.Run("accumulation", func(t *testing.T) {
+		skipOnXLA(t)
+		testPreemption(t, options{accumulate: 4}, inLoop, batches/4)
+	})
+	t.Run("TrainStep", func(t *testing.T) {
+		skipOnXLA(t)
+		testPreemption(t, options{}, byTrainStep, 0)
+	})
+}
+
+// testPreemption revokes the lease after the first batch. The reports must give wantSteps as the job's length.
+func testPreemption(t *testing.T, o options, train func(*program) error, wantSteps int) {
+	lease := progress.Dir(t.TempDir())
+	require.NoError(t, lease.Create())
+	t.Setenv(progress.Variable, string(lease))
+
+	o.checkpoint = t.TempDir()
+	o.afterBatch = func(*program) { assert.NoError(t, os.RemoveAll(lease.GrantFile())) }
+	var firstMetrics []float64
+	onRanks(t, 2, func(b *gomlx.Backend) {
+		p := newProgram(b, o)
+		require.ErrorIs(t, train(p), ddp.ErrStopped)
+		require.NoError(t, p.save())
+		if b.Job().Rank() == 0 {
+			firstMetrics = p.metrics[0] // nil without a loop
+		}
+	})
+
+	reports, _, err := lease.Read(0)
+	require.NoError(t, err)
+	first := slices.IndexFunc(reports, func(r progress.Report) bool { return !math.IsNaN(r.Loss) })
+	require.GreaterOrEqual(t, first, 0, "no loss in %v", reports)
+	assert.Positive(t, reports[first].Loss)
+	assert.Equal(t, wantSteps, reports[first].Steps)
+	if firstMetrics != nil {
+		assert.Equal(t, firstMetrics[0], reports[first].Loss)
+	}
+
+	last := reports[len(reports)-1]
+	assert.Equal(t, progress.Saved, last.Kind)
+	assert.Equal(t, savedStep(o.checkpoint), last.Step)
+	assert.Equal(t, wantSteps, last.Steps)
+}
