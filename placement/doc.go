@@ -7,7 +7,8 @@
 //
 // [Advise] turns a topology and a [Job] into a [Hint], which "ringo hint" translates for a
 // specific scheduler. [Best] places a job, [Order] orders its ring, and [Score] and [Explain]
-// evaluate a given placement. The package performs no I/O.
+// evaluate a given placement. The package performs no I/O; the module
+// [github.com/ringo-ccl/ringo/placement/inventory] loads topologies from Slurm and Kubernetes.
 //
 // # Cost model
 //

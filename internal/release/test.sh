@@ -94,6 +94,16 @@ END
 go run . | tee "$work/output"
 grep -q "42 from ringo ${version#v}" "$work/output" || fail "unexpected output from the test program"
 
+echo "== a scheduler in another module"
+mkdir "$work/scheduler"
+cd "$work/scheduler"
+inventory=$work/repo/placement/inventory
+cp "$inventory/examples/gang/main.go" .
+try go mod init example.com/scheduler
+try go get $module/placement/inventory@$version
+try go run . -ranks 32 "$inventory/testdata/topology.conf" "$inventory/testdata/slurm.conf"
+grep -q "rack=leaf2/node=gpu8: from rank 24" "$work/output" || fail "unexpected placement: $(cat "$work/output")"
+
 echo "== the released commit builds without go.work"
 for m in bench sim placement/inventory rendezvous/etcd cmd; do (cd "$work/repo/$m" && try go build -o /dev/null ./...); done
 for m in ddp/gomlx ddp/gorgonia observe/otel observe/prometheus; do (cd "$work/repo/$m" && try go list -deps ./...); done # slow to compile

@@ -1,5 +1,3 @@
-// Package inventory loads the nodes and topology of a cluster from Kubernetes and Slurm files, and
-// determines which nodes can run a job. The formats are listed in docs/PLACEMENT.md.
 package inventory
 
 import (
@@ -28,7 +26,16 @@ const (
 	Native                   // the JSON encoding of placement.Topology
 )
 
-// ErrUnknownFormat is returned for a file that is in none of the supported formats.
+// String returns the name of the Slurm plugin, such as "topology/tree", or else "Kubernetes" or "Ringo".
+func (f Format) String() string {
+	names := []string{"topology/flat", "topology/tree", "topology/block", "Kubernetes", "Ringo"}
+	if f < 0 || int(f) >= len(names) {
+		return fmt.Sprintf("Format(%d)", int(f))
+	}
+	return names[f]
+}
+
+// ErrUnknownFormat is wrapped by the error for a file that is in none of the supported formats.
 var ErrUnknownFormat = errors.New("unknown format; want the output of kubectl get nodes -o json, " +
 	"Slurm's topology.conf, topology.yaml or slurm.conf, or a Ringo topology")
 
@@ -36,10 +43,12 @@ var ErrUnknownFormat = errors.New("unknown format; want the output of kubectl ge
 type Node struct {
 	Name string
 	// Resources holds the allocatable resources. On Kubernetes, a missing entry means none.
-	// Otherwise it means that the amount is unknown.
+	// Otherwise it means that the amount is unknown. Nodes may share the map, so do not modify it.
 	Resources Resources
-	// Used holds the requests of the node's pods, if the input lists pods.
-	Used    Resources
+	// Used holds the requests of the node's pods or the allocation that scontrol reports, and what
+	// [Selection.Reserve] has added.
+	Used Resources
+	// GPUType is the product name in the node's labels or its first type of GPU in Slurm, or empty.
 	GPUType string
 	// Unavailable is the reason why the node accepts no jobs, or empty.
 	Unavailable string
@@ -47,27 +56,35 @@ type Node struct {
 	Labels   map[string]string // Kubernetes only
 	Taints   []Taint           // Kubernetes only
 	Features []string          // Slurm only; nil if unknown
+	// Partitions lists the node's Slurm partitions in alphabetical order.
+	Partitions []string
 
 	domains []string // innermost first; unused on Kubernetes
 	units   string   // Slurm's Topology parameter, such as "ib:spine:leaf,nvl:block1"
 	nics    int
 }
 
-// Cluster is a set of nodes and their topology.
+// Cluster is a set of nodes and their topology. It is safe for concurrent use as long as no node is
+// modified, which [Selection.Reserve] and [Selection.Release] do.
 type Cluster struct {
 	Format Format
-	Nodes  []*Node
+	Nodes  []*Node // in the order of the files, including those that are unavailable
+	// Partitions lists the Slurm partitions in alphabetical order.
+	Partitions []string
 	// Minor is the highest minor version of the kubelets, such as 34, or 0 if it is unknown.
 	Minor int
 	// Warnings describes problems in the input that did not prevent loading it.
 	Warnings []string
+	// Ignored names the parameters in the files that affect Slurm's decisions but not those of this
+	// package, such as MaxNodes and PriorityWeightAge.
+	Ignored []string
 
 	levels      []placement.Level // between node and cluster, or all levels for the Native format
 	spanFabrics bool              // jobs may span nodes that have no switch in common
 	network     placement.Network
 }
 
-// Options selects among the alternatives that the files describe.
+// Options selects among the alternatives that the files describe. The zero value is valid.
 type Options struct {
 	// Levels gives the name and Kubernetes label of each level between node and cluster, innermost
 	// first. If it is nil, the levels are inferred from well-known labels.
@@ -75,7 +92,8 @@ type Options struct {
 	// Partition is a comma-separated list of Slurm partitions. If the files define partitions, the
 	// nodes of all others are unavailable. If Partition is empty, all nodes are available, unless
 	// DefaultPartition is set.
-	Partition        string
+	Partition string
+	// DefaultPartition makes an empty Partition mean the one with Default=YES, as it does for sbatch.
 	DefaultPartition bool
 	// Topology names an entry of topology.yaml. The default is the partition's or the cluster's.
 	Topology string
@@ -85,11 +103,20 @@ type Options struct {
 
 // File is a named input.
 type File struct {
-	Name string
+	Name string // used in errors, and to find the files that slurm.conf includes
 	Text []byte
 }
 
-// Read reads the named files. The name "-" means stdin.
+// Load reads the named files and calls [Parse]. The name "-" means standard input.
+func Load(opts Options, names ...string) (*Cluster, error) {
+	files, err := Read(names, os.Stdin)
+	if err != nil {
+		return nil, err
+	}
+	return Parse(opts, files...)
+}
+
+// Read reads the named files for [Parse]. The name "-" means stdin.
 func Read(names []string, stdin io.Reader) ([]File, error) {
 	files := make([]File, len(names))
 	for i, name := range names {
@@ -111,7 +138,14 @@ func readFile(name string, stdin io.Reader) ([]byte, error) {
 
 // Parse detects the format of each file and combines them into one cluster. It reads further files
 // only for Slurm's Include directive.
+//
+// An error in a file names the file and the line or item. It is also an error if the files list no node
+// or one node twice, or if an option is for another kind of cluster.
 func Parse(opts Options, files ...File) (*Cluster, error) {
+	if len(files) == 0 {
+		return nil, errors.New("no files; want a Kubernetes node list, or Slurm's topology.conf or slurm.conf")
+	}
+
 	var in input
 	for _, f := range files {
 		if err := in.add(f); err != nil {
@@ -133,8 +167,32 @@ func Parse(opts Options, files ...File) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := c.checkNames(); err != nil {
+		return nil, err
+	}
+	if opts.Partition != "" && c.Partitions == nil {
+		c.warnf("the nodes of partition %s are unknown; add slurm.conf or the output of scontrol show nodes", opts.Partition)
+	}
+
 	c.network = opts.Network
+	for _, n := range c.Nodes {
+		if n.Used == nil {
+			n.Used = Resources{}
+		}
+	}
 	return c, nil
+}
+
+// checkNames returns an error if two nodes have the same name.
+func (c *Cluster) checkNames() error {
+	seen := make(map[string]bool, len(c.Nodes))
+	for _, n := range c.Nodes {
+		if seen[n.Name] {
+			return fmt.Errorf("node %s is defined twice; pass only one file that lists it", n.Name)
+		}
+		seen[n.Name] = true
+	}
+	return nil
 }
 
 // input accumulates the contents of files.

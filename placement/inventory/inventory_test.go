@@ -139,6 +139,8 @@ func TestInvalidInput(t *testing.T) {
 		"SwitchName=a Switches=b Nodes=n":           "both nodes and child switches",
 		twoLeaves + "NodeName=d Topology=default:c": "names no block or leaf switch",
 		"SwitchName=a Nodes=feature{x}":             "host list functions",
+		"NodeName=a\nNodeName=a":                    "node a is defined twice",
+		"NodeName=a AllocTRES=cpu=x":                "invalid item cpu=x",
 		"NodeName=a CPUs=many":                      "cpus=many",
 		twoLeaves + "SwitchName=c Node=n3":          "file: line 3: unknown parameter node",
 		twoLeaves + twoLeaves:                       "a is defined twice",

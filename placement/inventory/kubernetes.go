@@ -174,7 +174,7 @@ func labelDomains(n *Node, levels []placement.Level) (domains []string) {
 	return domains
 }
 
-// ParseLevels parses a list of LEVEL=LABEL pairs.
+// ParseLevels parses a value for [Options.Levels], such as "rack=example.com/rack,hall=example.com/hall".
 func ParseLevels(text string) ([]placement.Level, error) {
 	var levels []placement.Level
 	for word := range strings.SplitSeq(text, ",") {

@@ -10,7 +10,7 @@ import (
 )
 
 // Pod holds the fields of a Kubernetes pod or pod template that affect scheduling. See
-// https://kubernetes.io/docs/concepts/scheduling-eviction/.
+// https://kubernetes.io/docs/concepts/scheduling-eviction/. Fill it in with [encoding/json.Unmarshal].
 type Pod struct {
 	Metadata struct{ Labels, Annotations map[string]string }
 	Spec     PodSpec

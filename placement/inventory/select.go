@@ -16,7 +16,8 @@ import (
 type Demand struct {
 	// Ranks is the number of ranks in a unit. The default is 1.
 	Ranks int
-	// Resources holds the requests of one unit.
+	// Resources holds the requests of one unit. [GPU] stands for any GPU, "nvidia.com/gpu" for those of
+	// one vendor on Kubernetes, and "gpu:a100" for those of one type on Slurm.
 	Resources Resources
 	// MaxPerNode, if positive, limits the number of units on a node.
 	MaxPerNode int
@@ -42,11 +43,9 @@ func (c *Cluster) Fit(n *Node, d Demand, used Resources) (units int, reason stri
 	}
 
 	units = d.MaxPerNode // 0 as long as nothing limits it
-	for _, name := range slices.Sorted(maps.Keys(d.Resources)) {
-		want := d.Resources[name]
-		if c.Format != Kubernetes && IsGPU(name) {
-			name = GPU // only Kubernetes distinguishes vendors
-		}
+	requests := c.requests(d)
+	for _, name := range slices.SortedFunc(maps.Keys(requests), totalGPUsLast) {
+		want := requests[name]
 		have, known := c.amount(n, name)
 		if want == 0 || !known {
 			continue
@@ -63,12 +62,52 @@ func (c *Cluster) Fit(n *Node, d Demand, used Resources) (units int, reason stri
 	return max(units, 1), ""
 }
 
+// totalGPUsLast orders resources so that a shortage is reported under the name that the job used.
+func totalGPUsLast(a, b string) int {
+	switch {
+	case a == b:
+		return 0
+	case a == GPU:
+		return 1
+	case b == GPU:
+		return -1
+	}
+	return cmp.Compare(a, b)
+}
+
+// requests returns a copy of d.Resources with the names that the nodes of c use.
+func (c *Cluster) requests(d Demand) Resources {
+	if c.Format == Native { // slots are ranks, whatever they request
+		return Resources{GPU: float64(max(d.Ranks, 1))}
+	}
+
+	requests := Resources{}
+	specificGPUs := 0.0
+	for name, amount := range d.Resources {
+		if IsGPU(name) || isGPUType(name) {
+			specificGPUs += amount
+		}
+		if c.Format == Kubernetes || !IsGPU(name) { // only Kubernetes distinguishes vendors
+			requests[name] = amount
+		}
+	}
+
+	// GPUs of a vendor or type also count toward the node's total.
+	requests[GPU] = max(requests[GPU], specificGPUs)
+	return requests
+}
+
+func isGPUType(resource string) bool { return strings.HasPrefix(resource, GPU+":") }
+
 // amount returns how much of a resource n has, and whether that is known. A Kubernetes node has none
-// of a resource that it does not list, except that the number of pods is then not limited.
+// of a resource that it does not list, except that the number of pods is then not limited. A Slurm node
+// with GPUs has none of a type that it does not list.
 func (c *Cluster) amount(n *Node, resource string) (amount float64, known bool) {
 	amount, listed := n.Resources[resource]
-	missingMeansNone := c.Format == Kubernetes && resource != pods
-	return amount, listed || missingMeansNone
+	if c.Format == Kubernetes {
+		return amount, listed || resource != pods
+	}
+	return amount, listed || (isGPUType(resource) && n.Resources[GPU] > 0)
 }
 
 // timesFitting returns how many times want fits in free, which may be negative.
@@ -78,7 +117,7 @@ func timesFitting(want, free float64) int {
 	return int(min(times, maxUnits))
 }
 
-// Selection is the part of a cluster that can run a job.
+// Selection is the part of a cluster that can run a job. A slot holds one rank.
 type Selection struct {
 	// Topology has the link costs of [Options.Network]. Assumptions lists the defaults among them.
 	Topology    *placement.Topology
@@ -90,11 +129,15 @@ type Selection struct {
 	Fabric string
 	// Excluded counts the other nodes.
 	Excluded Reasons
+
+	cluster *Cluster
+	demand  Demand
 }
 
 // Reasons counts nodes by the reason for their exclusion.
 type Reasons map[string]int
 
+// String returns a list such as "cordoned (1), insufficient gpu (2)".
 func (r Reasons) String() string {
 	var parts []string
 	for _, reason := range slices.Sorted(maps.Keys(r)) {
@@ -103,14 +146,19 @@ func (r Reasons) String() string {
 	return strings.Join(parts, ", ")
 }
 
-// Select returns the nodes that satisfy d. If there is none, the error gives the reasons.
+// NoNodesError reports that no node could run a job, even if the cluster were idle.
+type NoNodesError struct {
+	Excluded Reasons
+}
+
+func (e *NoNodesError) Error() string { return "no node can run the job: " + e.Excluded.String() }
+
+// Select returns the nodes that satisfy d when they are idle. If there is none, the error is a
+// [*NoNodesError]. Other errors concern [Options.Network], or names that are invalid in a location.
 func (c *Cluster) Select(d Demand) (*Selection, error) {
 	d.Ranks = max(d.Ranks, 1)
-	if c.Format == Native { // slots are ranks, whatever they request
-		d.Resources = Resources{GPU: float64(d.Ranks)}
-	}
 
-	s := &Selection{Excluded: Reasons{}}
+	s := &Selection{Excluded: Reasons{}, cluster: c, demand: d}
 	var nodes []placement.Node
 	for _, n := range c.Nodes {
 		units, reason := c.Fit(n, d, nil)
@@ -125,7 +173,7 @@ func (c *Cluster) Select(d Demand) (*Selection, error) {
 		s.Free = append(s.Free, freeSlots)
 	}
 	if len(nodes) == 0 {
-		return nil, fmt.Errorf("no node can run the job: %v", s.Excluded)
+		return nil, &NoNodesError{Excluded: s.Excluded}
 	}
 
 	levels, domains := c.hierarchy(s.Nodes)

@@ -46,13 +46,16 @@ type slurmConfig struct {
 	defaults    map[string]record // by statement
 	conf        slurmTopology     // from topology.conf
 	topologies  []slurmTopology   // from topology.yaml
+	plugin      string            // TopologyPlugin
 	spanFabrics bool
+	ignored     map[string]bool // see Cluster.Ignored
 	warnings    []string
 	names       int // expanded so far
 }
 
 func newSlurmConfig() *slurmConfig {
 	return &slurmConfig{
+		ignored:    map[string]bool{},
 		memberOf:   map[string][]string{},
 		downStates: map[string]string{},
 		nodeSets:   map[string]record{},
@@ -173,7 +176,10 @@ func (s *slurmConfig) parseStatement(text string) error {
 		return nil
 	}
 
+	s.noteIgnored(kind, r)
 	switch kind {
+	case "topologyplugin":
+		s.plugin = strings.ToLower(r[kind])
 	case "nodename":
 		return s.addNodes(r)
 	case "downnodes":
@@ -212,23 +218,68 @@ func (s *slurmConfig) addNodes(r record) error {
 
 	gpus, gpuType := ParseGRES(r["gres"])
 	maps.Copy(resources, gpus)
-	features := strings.Split(cmp.Or(r["features"], r["feature"], r["availablefeatures"]), ",")
+	features := splitList(cmp.Or(r["features"], r["feature"], r["availablefeatures"]))
+	used, err := parseTRES(r["alloctres"])
+	if err != nil {
+		return err
+	}
 
 	for _, name := range names {
 		n := &Node{
 			Name:      name,
 			Resources: resources,
+			Used:      maps.Clone(used),
 			GPUType:   gpuType,
 			Features:  features,
 			units:     r["topology"],
 		}
 		n.setState(r["state"])
-		if list := r["partitions"]; list != "" {
-			s.memberOf[name] = strings.Split(list, ",")
-		}
+		s.memberOf[name] = splitList(r["partitions"])
 		s.nodes = append(s.nodes, n)
 	}
 	return nil
+}
+
+// splitList splits a comma-separated list. The result is not nil.
+func splitList(list string) []string {
+	if list == "" || list == "(null)" {
+		return []string{}
+	}
+	return strings.Split(list, ",")
+}
+
+// parseTRES returns the CPUs, memory and GPUs in a list of trackable resources, such as
+// "cpu=8,mem=64G,gres/gpu=2,gres/gpu:a100=2".
+func parseTRES(list string) (Resources, error) {
+	r := Resources{}
+	typedGPUs := 0.0
+	for _, item := range splitList(list) {
+		name, text, _ := strings.Cut(strings.TrimPrefix(item, "gres/"), "=")
+		isTypedGPU := isGPUType(name)
+		switch {
+		case name == "mem":
+			name = Memory
+		case name != CPU && name != GPU && !isTypedGPU:
+			continue
+		}
+
+		if strings.ContainsAny(text, "KMGTP") { // Slurm's prefixes are binary
+			text += "i"
+		}
+		amount, ok := parseQuantity(text)
+		if !ok {
+			return nil, fmt.Errorf("AllocTRES has the invalid item %s; want one such as cpu=8 or mem=64G", item)
+		}
+		r[strings.ToLower(name)] = amount
+		if isTypedGPU {
+			typedGPUs += amount
+		}
+	}
+
+	if typedGPUs > r[GPU] { // only the types are tracked
+		r[GPU] = typedGPUs
+	}
+	return r, nil
 }
 
 // cpusAndMemory returns these resources of a NodeName statement. If it does not give the number of
@@ -338,7 +389,13 @@ func (s *slurmConfig) addDownNodes(r record) error {
 
 // cluster combines the statements of all files.
 func (s *slurmConfig) cluster(opts Options) (*Cluster, error) {
-	c := &Cluster{Nodes: s.nodes, Warnings: s.warnings, spanFabrics: s.spanFabrics}
+	c := &Cluster{
+		Nodes:       s.nodes,
+		Partitions:  s.partitionNames(),
+		Warnings:    s.warnings,
+		Ignored:     slices.Sorted(maps.Keys(s.ignored)),
+		spanFabrics: s.spanFabrics,
+	}
 	if !c.HasGPUs() { // GPUs, if any, are not configured as generic resources
 		for _, n := range c.Nodes {
 			delete(n.Resources, GPU)
@@ -356,7 +413,12 @@ func (s *slurmConfig) cluster(opts Options) (*Cluster, error) {
 	for _, n := range c.Nodes {
 		n.setState(s.downStates[n.Name])
 	}
-	return c, s.restrict(c, partition)
+	s.checkPlugin(c)
+
+	if err := s.assignPartitions(c); err != nil {
+		return nil, err
+	}
+	return c, c.restrict(partition)
 }
 
 // choosePartition returns the list of partitions and the topology that opts selects. Either may be empty.
@@ -375,53 +437,54 @@ func (s *slurmConfig) choosePartition(opts Options) (partition, topology string)
 	return partition, topology
 }
 
-// restrict makes the nodes outside a comma-separated list of partitions unavailable.
-func (s *slurmConfig) restrict(c *Cluster, list string) error {
-	if list == "" {
-		return nil
+// assignPartitions sets the partitions of each node. A partition may list its nodes, and in the output
+// of scontrol, a node lists its partitions.
+func (s *slurmConfig) assignPartitions(c *Cluster) error {
+	for _, p := range s.partitions {
+		name := p["partitionname"]
+		members := map[string]bool{}
+		if err := s.addMembers(members, p["nodes"]); err != nil {
+			return fmt.Errorf("partition %s: %w", name, err)
+		}
+		for _, n := range c.Nodes {
+			if members["ALL"] || members[n.Name] {
+				n.Partitions = append(n.Partitions, name)
+			}
+		}
 	}
-	if len(s.partitions) == 0 && len(s.memberOf) == 0 {
-		c.warnf("the nodes of partition %s are unknown; add slurm.conf or the output of scontrol show nodes", list)
+
+	for _, n := range c.Nodes {
+		n.Partitions = append(n.Partitions, s.memberOf[n.Name]...)
+		slices.Sort(n.Partitions)
+		n.Partitions = slices.Compact(n.Partitions)
+	}
+	return nil
+}
+
+// restrict makes the nodes outside a comma-separated list of partitions unavailable.
+func (c *Cluster) restrict(list string) error {
+	if list == "" || c.Partitions == nil {
 		return nil
 	}
 
 	wanted := strings.Split(list, ",")
-	known := s.partitionNames()
 	for _, name := range wanted {
-		if !slices.Contains(known, name) {
-			return fmt.Errorf("unknown partition %q; available: %s", name, strings.Join(known, ", "))
+		if !slices.Contains(c.Partitions, name) {
+			return fmt.Errorf("unknown partition %q; available: %s", name, strings.Join(c.Partitions, ", "))
 		}
 	}
 
-	// A partition may list its nodes, and in the output of scontrol, a node lists its partitions.
-	members, err := s.members(wanted)
-	if err != nil {
-		return err
-	}
-	isWanted := func(partition string) bool { return slices.Contains(wanted, partition) }
 	for _, n := range c.Nodes {
-		listedByPartition := members["ALL"] || members[n.Name]
-		listsPartition := slices.ContainsFunc(s.memberOf[n.Name], isWanted)
-		if !listedByPartition && !listsPartition {
+		if !n.InPartition(wanted...) {
 			n.Unavailable = "not in partition " + list
 		}
 	}
 	return nil
 }
 
-// members returns the names that the PartitionName statements of the given partitions list.
-func (s *slurmConfig) members(partitions []string) (map[string]bool, error) {
-	members := map[string]bool{}
-	for _, p := range s.partitions {
-		name := p["partitionname"]
-		if !slices.Contains(partitions, name) {
-			continue
-		}
-		if err := s.addMembers(members, p["nodes"]); err != nil {
-			return nil, fmt.Errorf("partition %s: %w", name, err)
-		}
-	}
-	return members, nil
+// InPartition reports whether n is in at least one of the named Slurm partitions.
+func (n *Node) InPartition(names ...string) bool {
+	return slices.ContainsFunc(names, func(name string) bool { return slices.Contains(n.Partitions, name) })
 }
 
 func (s *slurmConfig) partitionNames() []string {

@@ -313,7 +313,7 @@ func (t *slurmTopology) layout() (*layout, error) {
 	var err error
 	switch {
 	case t.unsupported:
-		return nil, fmt.Errorf("topology %s is not of type tree, block or flat; select another with --topology-name", t.name)
+		return nil, fmt.Errorf("topology %s is not of type tree, block or flat; select another entry of topology.yaml by name", t.name)
 	case t.switches != nil && t.blocks != nil:
 		return nil, errors.New("a topology cannot have both switches and blocks")
 	case t.switches != nil:

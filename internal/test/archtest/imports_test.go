@@ -185,9 +185,10 @@ var allowedImports = map[string][]string{
 	"cmd/internal/ranks":    {"internal/control/notify", "internal/control/progress", "internal/sys/hostinfo"},
 	"cmd/ringo/internal/kubectl": {"internal/sys/sleep", "placement", "placement/inventory", "cmd/ringo/internal/jobspec",
 		"cmd/ringo/internal/render"},
-	"cmd/ringo/internal/render":  {"placement", "placement/inventory", "cmd/ringo/internal/jobspec"},
-	"cmd/ringo/internal/jobspec": {"placement/inventory", "internal/control/hostlist"},
-	"placement/inventory":        {"placement", "internal/control/hostlist"},
+	"cmd/ringo/internal/render":         {"placement", "placement/inventory", "cmd/ringo/internal/jobspec"},
+	"cmd/ringo/internal/jobspec":        {"placement/inventory", "internal/control/hostlist"},
+	"placement/inventory/examples/gang": {"placement", "placement/inventory"},
+	"placement/inventory":               {"placement", "internal/control/hostlist"},
 
 	// The XLA plug-in for tests.
 	"ddp/gomlx/internal/testplugin": {},

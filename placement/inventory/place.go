@@ -1,0 +1,51 @@
+package inventory
+
+import (
+	"fmt"
+
+	"github.com/ringo-ccl/ringo/placement"
+)
+
+// Place returns the fastest placement of j on the free slots, as [placement.Best] does. The node of
+// rank r is s.Nodes[p[r]]. Place keeps the job within one fabric and each unit of the [Demand] on one
+// node. It reserves nothing.
+//
+// If the job does not fit now, the error is a [*placement.CapacityError].
+func (s *Selection) Place(j *placement.Job) (p placement.Placement, err error) {
+	if unit := s.demand.Ranks; j.Ranks%unit != 0 {
+		return nil, fmt.Errorf("inventory: job has %d ranks, want a multiple of Demand.Ranks (%d)", j.Ranks, unit)
+	}
+
+	confined := *j
+	if s.Fabric != "" && s.maySpanCluster(j) {
+		confined.Require = s.Fabric
+	}
+	return placement.Best(s.Topology, s.Free, &confined)
+}
+
+func (s *Selection) maySpanCluster(j *placement.Job) bool {
+	levels := s.Topology.Levels()
+	return j.Require == "" || j.Require == levels[len(levels)-1].Name
+}
+
+// Reserve adds the resources of p, a result of [Selection.Place], to [Node.Used] and updates s.Free.
+// Later selections from the same cluster see the change; earlier ones do not.
+func (s *Selection) Reserve(p placement.Placement) { s.use(p, 1) }
+
+// Release undoes [Selection.Reserve].
+func (s *Selection) Release(p placement.Placement) { s.use(p, -1) }
+
+// use reserves the slots of p the given number of times.
+func (s *Selection) use(p placement.Placement, times int) {
+	ranksByNode := map[int]int{}
+	for _, node := range p {
+		ranksByNode[node]++
+	}
+
+	requests := s.cluster.requests(s.demand)
+	for node, ranks := range ranksByNode {
+		units := ranks / s.demand.Ranks
+		s.Nodes[node].Used.Add(requests, times*units)
+		s.Free[node] -= times * ranks
+	}
+}
