@@ -15,7 +15,7 @@ type Node struct {
 	Name string
 	// Location is the path of the node's topology domains, outermost first, such as "spine0/rack7".
 	Location string
-	GPUs     int    // at most 64
+	GPUs     int    // at most 4096
 	Type     string // GPU type; optional
 	// Speed is the speed of the node's GPUs relative to those on which [Job.Duration] was measured.
 	// It defaults to 1. A job runs at the speed of its slowest GPU; see also [Job.Speeds].
@@ -28,8 +28,11 @@ type Node struct {
 	Links [][]float64
 }
 
-// maxNodeGPUs is the number of bits in a Pool's bitmap of one node.
-const maxNodeGPUs = 64
+// maxNodeGPUs leaves room for the CPUs of a node, which some workloads simulate as GPUs.
+const maxNodeGPUs = 4096
+
+// maxGPUs bounds the memory of a cluster and its pools.
+const maxGPUs = 1 << 23
 
 func (n *Node) validate() error {
 	if n.GPUs < 0 || n.GPUs > maxNodeGPUs {
@@ -83,6 +86,9 @@ func New(levels []placement.Level, nodes []Node) (*Cluster, error) {
 	for i, n := range nodes {
 		if err := n.validate(); err != nil {
 			return nil, err
+		}
+		if len(c.node)+n.GPUs > maxGPUs {
+			return nil, fmt.Errorf("sim: the cluster has more than %d GPUs", maxGPUs)
 		}
 		topoNodes[i] = placement.Node{Name: n.Name, Location: n.Location, Slots: n.GPUs, NICs: n.NICs}
 		c.first = append(c.first, GPU(len(c.node)))

@@ -51,6 +51,9 @@ type Job struct {
 	// Speeds, if non-nil, is the job's relative speed by [Node.Type] and overrides [Node.Speed]. The
 	// job cannot use other types.
 	Speeds map[string]float64
+	// AllowedNodes, if non-nil, holds the names of the only nodes that the job can use, such as those of
+	// its partition. Jobs may share the map.
+	AllowedNodes map[string]bool
 	// Nodes is the number of nodes requested, or 0 for any. Schedulers may ignore it.
 	Nodes int
 	// Limit, if positive, is the time limit. The job is killed after holding GPUs for that long. A

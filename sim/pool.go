@@ -1,15 +1,13 @@
 package sim
 
-import (
-	"math/bits"
-	"slices"
-)
+import "slices"
 
 // Pool is a set of free GPUs, together with the CPUs and memory left on their nodes. Schedulers
 // plan allocations on the copy returned by [View.Free].
 type Pool struct {
 	cluster *Cluster
-	free    []uint64    // by node; bit i is set if the node's GPU i is free
+	taken   []uint64    // bit g%64 of element g/64 is set if GPU g is not free
+	free    []int32     // number of free GPUs by node
 	total   int         // number of free GPUs
 	held    []Resources // reserved along with each GPU; empty if no node limits CPUs or memory
 	job     *Job        // see For; nil if only GPUs need to be counted
@@ -17,9 +15,14 @@ type Pool struct {
 
 // newPool returns a pool in which all GPUs of c are free.
 func newPool(c *Cluster) *Pool {
-	p := &Pool{cluster: c, free: make([]uint64, len(c.Nodes)), total: c.GPUs()}
+	p := &Pool{
+		cluster: c,
+		taken:   make([]uint64, c.GPUs()/64+1),
+		free:    make([]int32, len(c.Nodes)),
+		total:   c.GPUs(),
+	}
 	for n := range c.Nodes {
-		p.free[n] = 1<<c.Nodes[n].GPUs - 1 // for 64 GPUs, this is 0 - 1, which wraps around to all ones
+		p.free[n] = int32(c.Nodes[n].GPUs)
 	}
 
 	limitsResources := func(n Node) bool { return n.CPUs > 0 || n.MemoryGB > 0 }
@@ -34,6 +37,7 @@ func (p *Pool) set(from *Pool) {
 	p.cluster = from.cluster
 	p.total = from.total
 	p.job = from.job
+	p.taken = append(p.taken[:0], from.taken...)
 	p.free = append(p.free[:0], from.free...)
 	p.held = append(p.held[:0], from.held...)
 }
@@ -46,7 +50,7 @@ func (p *Pool) Clone() *Pool {
 }
 
 // For selects the job to be placed and returns p. Until the next call, OnNode, Usable and Fits
-// count only GPUs that j can use, given its GPU types and the CPUs and memory left, and Pick and
+// count only GPUs that j can use, given its nodes, its GPU types and the CPUs and memory left, and Pick and
 // Take reserve j's CPUs and memory. If j is nil, as it is initially, only GPUs are counted.
 func (p *Pool) For(j *Job) *Pool {
 	p.job = nil
@@ -56,9 +60,9 @@ func (p *Pool) For(j *Job) *Pool {
 	return p
 }
 
-// Constrains reports whether CPUs, memory or GPU types can keep j from using a free GPU.
+// Constrains reports whether CPUs, memory, GPU types or allowed nodes can keep j from using a free GPU.
 func (p *Pool) Constrains(j *Job) bool {
-	if j.Speeds != nil {
+	if j.Speeds != nil || j.AllowedNodes != nil {
 		return true
 	}
 	return len(p.held) > 0 && (j.CPUs > 0 || j.MemoryGB > 0)
@@ -81,7 +85,7 @@ func (p *Pool) Usable() (gpus int) {
 // OnNode returns the number of free GPUs on a node that the selected job can use.
 func (p *Pool) OnNode(node int) int {
 	if p.job == nil {
-		return bits.OnesCount64(p.free[node])
+		return int(p.free[node])
 	}
 	return p.usableOn(node)
 }
@@ -91,7 +95,7 @@ func (p *Pool) usableOn(node int) int {
 	if p.free[node] == 0 {
 		return 0
 	}
-	freeGPUs := bits.OnesCount64(p.free[node])
+	freeGPUs := int(p.free[node])
 	ranksThatFit := p.cluster.Nodes[node].ranksWithin(p.job, p.unreserved(node))
 	return min(freeGPUs, ranksThatFit)
 }
@@ -110,16 +114,15 @@ func (p *Pool) unreserved(node int) Resources {
 	return left
 }
 
-// locate returns g's node and the mask of g in that node's bitmap.
-func (p *Pool) locate(g GPU) (node int32, mask uint64) {
-	node = p.cluster.node[g]
-	return node, 1 << (g - p.cluster.first[node])
+// locate returns the element of p.taken that holds g's bit, and the mask of that bit.
+func (p *Pool) locate(g GPU) (word *uint64, mask uint64) {
+	return &p.taken[uint32(g)/64], 1 << (uint32(g) % 64)
 }
 
 // Contains reports whether g is free.
 func (p *Pool) Contains(g GPU) bool {
-	node, mask := p.locate(g)
-	return p.free[node]&mask != 0
+	word, mask := p.locate(g)
+	return *word&mask == 0
 }
 
 // Fits reports whether the selected job can take gpus.
@@ -140,10 +143,13 @@ func (p *Pool) Fits(gpus []GPU) bool {
 // Pick removes a node's n lowest-numbered free GPUs from the pool and appends them to gpus. n must
 // not exceed OnNode(node).
 func (p *Pool) Pick(gpus []GPU, node, n int) []GPU {
+	g := p.cluster.first[node]
 	for range n {
-		lowestFree := p.cluster.first[node] + GPU(bits.TrailingZeros64(p.free[node]))
-		p.Take([]GPU{lowestFree})
-		gpus = append(gpus, lowestFree)
+		for !p.Contains(g) {
+			g++
+		}
+		p.Take([]GPU{g})
+		gpus = append(gpus, g)
 	}
 	return gpus
 }
@@ -151,8 +157,10 @@ func (p *Pool) Pick(gpus []GPU, node, n int) []GPU {
 // Take removes gpus from the pool. All of them must be free.
 func (p *Pool) Take(gpus []GPU) {
 	for _, g := range gpus {
-		node, mask := p.locate(g)
-		p.free[node] &^= mask
+		word, mask := p.locate(g)
+		*word |= mask
+		node := p.cluster.node[g]
+		p.free[node]--
 		if p.job != nil {
 			p.hold(g, p.cluster.Nodes[node].Request(p.job))
 		}
@@ -164,8 +172,9 @@ func (p *Pool) Take(gpus []GPU) {
 // already be free.
 func (p *Pool) Release(gpus []GPU) {
 	for _, g := range gpus {
-		node, mask := p.locate(g)
-		p.free[node] |= mask
+		word, mask := p.locate(g)
+		*word &^= mask
+		p.free[p.cluster.node[g]]++
 		p.hold(g, Resources{})
 	}
 	p.total += len(gpus)

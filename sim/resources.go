@@ -68,6 +68,9 @@ func (n *Node) ranksWithin(j *Job, available Resources) int {
 
 // GPUSpeed returns j's relative speed on n's GPUs, or 0 if it cannot use them.
 func (n *Node) GPUSpeed(j *Job) float64 {
+	if j.AllowedNodes != nil && !j.AllowedNodes[n.Name] {
+		return 0
+	}
 	if j.Speeds != nil {
 		return j.Speeds[n.Type]
 	}
@@ -111,7 +114,7 @@ func (c *Cluster) Check(j *Job) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("job %s needs %d GPUs of a type it can use, each with %g CPUs and %g GB of memory, but the cluster has %d",
+	return fmt.Errorf("job %s needs %d GPUs, each with %g CPUs and %g GB of memory, but the nodes that it can use have %d",
 		j.Label(), j.MinGPUs(), j.CPUs, j.MemoryGB, ranks)
 }
 
@@ -151,7 +154,7 @@ func (s *simulation) checkRank(j *JobState, rank int) error {
 	node := &s.config.Cluster.Nodes[n]
 	speed := node.GPUSpeed(j.Job)
 	if speed == 0 {
-		return fmt.Errorf("sim: scheduler assigned node %s to job %s, which cannot use GPU type %q",
+		return fmt.Errorf("sim: scheduler assigned node %s to job %s, which is not allowed there or cannot use GPU type %q",
 			node.Name, j.Label(), node.Type)
 	}
 

@@ -138,8 +138,8 @@ func TestErrors(t *testing.T) {
 	assert.ErrorIs(t, err, sim.ErrStuck)
 	assert.ErrorContains(t, err, "job 7")
 
-	_, err = sim.New(sim.FlatNetwork(10), []sim.Node{{Name: "n", GPUs: 65}})
-	assert.ErrorContains(t, err, "65 GPUs")
+	_, err = sim.New(sim.FlatNetwork(10), []sim.Node{{Name: "n", GPUs: 5000}})
+	assert.ErrorContains(t, err, "5000 GPUs")
 }
 
 // doubleBookingScheduler gives GPU 0 to every job.

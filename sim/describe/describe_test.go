@@ -53,7 +53,7 @@ func TestParse(t *testing.T) {
 func TestParseErrors(t *testing.T) {
 	tests := []struct{ text, want string }{
 		{"nodes: [{name: a, gpu: 2}]", "field gpu is unknown"},
-		{"nodes: [{name: a, gpus: 65}]", "node a has 65 GPUs; want 0 to 64"},
+		{"nodes: [{name: a, gpus: 5000}]", "node a has 5000 GPUs; want 0 to 4096"},
 		{"nodes: [{name: a, count: 2000000, gpus: 1}]", "more than 100000 nodes"},
 		{"nodes: [{name: a, gpus: 2}]\nchanges: [{at: 1h, node: a, job: 1}]", "set either node or job"},
 		{"nodes: [{name: a, gpus: 2, links: [[1]]}]", "links must be a 2x2 matrix"},

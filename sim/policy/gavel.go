@@ -113,7 +113,7 @@ func (g *gavelState) newJob(v *sim.View, j *sim.JobState) *gavelJob {
 		node := &v.Cluster().Nodes[n]
 		t := g.typeOf(v, n)
 		ranks[t] += node.MaxRanks(j.Job)
-		if ranks[t] >= j.GPUs {
+		if ranks[t] >= j.GPUs && node.GPUSpeed(j.Job) > 0 {
 			gj.speeds[t] = node.GPUSpeed(j.Job)
 		}
 	}
