@@ -30,6 +30,9 @@ func alibaba2023Job(r *record) sim.Job {
 	j := r.timed("creation_time", "scheduled_time", "deletion_time")
 	j.Name = r.name("name")
 	j.Nodes = 1 // a pod cannot span nodes
+	if r.has("gpu_spec") {
+		r.request.GPUTypes = strings.Split(r.name("gpu_spec"), "|")
+	}
 
 	gpus := r.integer("num_gpu")
 	cpus := r.number("cpu_milli") / 1000
@@ -119,7 +122,7 @@ func (t *Trace) readJobTable(path string) error {
 		tasksOf[job] = append(tasksOf[job], &t.Jobs[i])
 	}
 
-	return alibabaJobs.scan(f, func(r *record) {
+	_, err = alibabaJobs.scan(f, func(r *record) {
 		for _, task := range tasksOf[r.text("job_name")] {
 			task.User = r.name("user")
 
@@ -132,4 +135,5 @@ func (t *Trace) readJobTable(path string) error {
 			}
 		}
 	})
+	return err
 }

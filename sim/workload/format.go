@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -30,6 +31,8 @@ type format struct {
 	// detect reports whether a file with this first line has the format. By default, the line must
 	// be a header with the required columns.
 	detect func(line string) bool
+	// signature, if non-nil, matches the start of the file and replaces detect.
+	signature *regexp.Regexp
 	// splitter returns the function that splits the lines of a file with the given first line. The
 	// default is CSV.
 	splitter func(first string) func(line string) []string
@@ -42,7 +45,8 @@ type format struct {
 
 // formats lists the supported formats. Detection picks the first match.
 var formats = []*format{
-	&ringo, &sacct, &swf, &acme, &helios, &alibaba2020, &alibaba2023, &phillyJSON, &philly, &tiresias, &pollux, &gavel, &synergy,
+	&ringo, &sacct, &sacctJSON, &swf, &acme, &helios, &alibaba2020, &alibaba2023, &phillyJSON, &philly,
+	&tiresias, &pollux, &gavel, &synergy,
 }
 
 // Formats returns the format names accepted by [Read].
@@ -54,33 +58,47 @@ func Formats() []string {
 	return names
 }
 
-// findFormat returns the named format or, if name is empty, that of a file with this first line.
-func findFormat(line, name string) (*format, error) {
+// findFormat returns the named format or, if name is empty, that of a file that starts with head.
+func findFormat(head, name string) (*format, error) {
 	for _, f := range formats {
-		detected := name == "" && f.matches(line)
+		detected := name == "" && f.matches(head)
 		if name == f.name || detected {
 			return f, nil
 		}
 	}
 
 	// Explain the common mistakes.
+	line := firstLine(head)
 	available := strings.Join(Formats(), ", ")
 	switch {
 	case name != "":
 		return nil, fmt.Errorf("unknown format %q; available: %s", name, available)
-	case slices.Contains(strings.Fields(line), "JobID"):
-		return nil, errors.New("line 1: sacct's aligned output truncates fields; run sacct with --parsable2")
 	case strings.Contains(line, "\x00ustar"):
 		return nil, errors.New("the file is a tar archive; extract it first")
 	case alibabaJobs.matches(line):
 		return nil, errors.New("line 1: Alibaba's job table lists no resources; use pai_task_table.csv from the same directory")
+	case sacctRow.MatchString(line):
+		return nil, errors.New("line 1: the output of sacct --noheader does not name its columns; " + sacctAdvice)
+	case strings.Contains(line, "Submit") && strings.Contains(line, "TRES"):
+		return nil, errors.New("line 1: column JobID is missing; " + sacctAdvice)
 	}
 	return nil, fmt.Errorf("line 1: %.60q matches no known format (%s); "+
 		"a custom trace needs the header job_id,submit_s,duration_s,gpus", line, available)
 }
 
-// matches reports whether a file with this first line has the format.
-func (f *format) matches(line string) bool {
+// firstLine returns the first line of head that is not empty.
+func firstLine(head string) string {
+	line, _, _ := strings.Cut(strings.TrimLeft(head, "\r\n"), "\n")
+	return strings.TrimSuffix(line, "\r")
+}
+
+// matches reports whether a file that starts with head has the format.
+func (f *format) matches(head string) bool {
+	if f.signature != nil {
+		return f.signature.MatchString(head)
+	}
+
+	line := firstLine(head)
 	if f.detect != nil {
 		return f.detect(line)
 	}
@@ -114,8 +132,9 @@ func (f *format) checkHeader(names []string) error {
 	return nil
 }
 
-// scan calls visit for each row. It stops at the first error that visit leaves in a record.
-func (f *format) scan(in io.Reader, visit func(*record)) error {
+// scan calls visit for each row. It stops at the first error that visit leaves in a record. It
+// returns the columns that have values but that visit never read.
+func (f *format) scan(in io.Reader, visit func(*record)) (unread []string, err error) {
 	scanner := bufio.NewScanner(in)
 	scanner.Buffer(nil, maxLine)
 
@@ -129,21 +148,23 @@ func (f *format) scan(in io.Reader, visit func(*record)) error {
 		}
 
 		if table == nil {
-			var err error
 			table, err = f.layout(text)
 			if err != nil {
-				return fmt.Errorf("line %d: %w", line, err)
+				return nil, fmt.Errorf("line %d: %w", line, err)
 			}
 		}
 		if err := table.visitRow(text, line, visit); err != nil {
-			return fmt.Errorf("line %d: %w", line, err)
+			return nil, fmt.Errorf("line %d: %w", line, err)
 		}
 	}
 
 	if err := scanner.Err(); err != nil {
-		return fmt.Errorf("line %d: %w", line+1, err) // the line that could not be read
+		return nil, fmt.Errorf("line %d: %w", line+1, err) // the line that could not be read
 	}
-	return nil
+	if table == nil {
+		return nil, nil
+	}
+	return table.unread(), nil
 }
 
 func (f *format) isBlankOrComment(line string) bool {
@@ -169,12 +190,7 @@ func (f *format) layout(first string) (*layout, error) {
 			return nil, err
 		}
 	}
-
-	columns := map[string]int{}
-	for i, name := range names {
-		columns[name] = i
-	}
-	return &layout{split: split, names: names, columns: columns}, nil
+	return newLayout(names, split), nil
 }
 
 // layout describes how the lines of one file are divided into columns.
@@ -182,6 +198,44 @@ type layout struct {
 	split   func(line string) []string
 	names   []string
 	columns map[string]int // index in names, by name
+
+	// By index: whether the format has read the column, and whether it has had a value, in any row.
+	read, filled []bool
+}
+
+func newLayout(names []string, split func(line string) []string) *layout {
+	l := &layout{
+		split:   split,
+		names:   names,
+		columns: map[string]int{},
+		read:    make([]bool, len(names)),
+		filled:  make([]bool, len(names)),
+	}
+	for i, name := range names {
+		l.columns[name] = i
+	}
+	return l
+}
+
+func (l *layout) record(values []string, line int) record {
+	return record{columns: l.columns, values: values, read: l.read, line: line}
+}
+
+// noteValues records which columns of a row have a value.
+func (l *layout) noteValues(values []string) {
+	for i, value := range values {
+		l.filled[i] = l.filled[i] || value != ""
+	}
+}
+
+// unread returns the columns whose values were never read, except those that the prefix x_ marks.
+func (l *layout) unread() (names []string) {
+	for i, name := range l.names {
+		if l.filled[i] && !l.read[i] && !strings.HasPrefix(name, "x_") {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // visitRow passes a line to visit, unless it is a header, and returns the error that visit leaves in
@@ -197,8 +251,9 @@ func (l *layout) visitRow(text string, line int, visit func(*record)) error {
 		return fmt.Errorf("got %d fields, want %d; a value may contain the separator", len(values), len(l.names))
 	}
 
-	r := record{columns: l.columns, values: values, line: line}
+	r := l.record(values, line)
 	visit(&r)
+	l.noteValues(r.values)
 	return r.err
 }
 

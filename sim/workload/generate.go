@@ -98,6 +98,41 @@ func (s *Spec) setDefaults() {
 	s.Users = cmp.Or(s.Users, 10)
 }
 
+// Unstated returns the defaults that [Generate] uses for s, such as "load=0.8", and the options of s
+// that it ignores.
+func (s *Spec) Unstated() (defaults, ignored []string) {
+	complete := *s
+	complete.setDefaults()
+	stated := s.options()
+	zero := new(Spec).options()
+
+	for i, option := range complete.options() {
+		name, _, _ := strings.Cut(option, "=")
+		applies := s.Mix != "blox" || name == "mix" || name == "load" || name == "jobs"
+		isStated := stated[i] != zero[i]
+		switch {
+		case applies && !isStated:
+			defaults = append(defaults, option)
+		case !applies && isStated:
+			ignored = append(ignored, option)
+		}
+	}
+	return defaults, ignored
+}
+
+// options returns all fields but the seed in the syntax of ParseSpec.
+func (s *Spec) options() []string {
+	return []string{
+		"mix=" + s.Mix,
+		"arrivals=" + s.Arrivals,
+		fmt.Sprint("load=", s.Load),
+		fmt.Sprint("jobs=", s.Jobs),
+		fmt.Sprint("users=", s.Users),
+		fmt.Sprint("elastic=", s.Elastic),
+		"model=" + s.Models,
+	}
+}
+
 // validate checks all fields but Models, which selectModels checks.
 func (s *Spec) validate() error {
 	if !isMix(s.Mix) {

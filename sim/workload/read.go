@@ -19,10 +19,13 @@ import (
 
 // Read parses an optionally gzipped trace in one of [Formats]. If format is empty, it is detected.
 //
-// A malformed row is an error that names the line and the field. Well-formed rows that cannot be
-// replayed, such as jobs that never ran, are counted in [Trace.Notes]. Times in job histories, and
-// Unix times in any format, are made relative to the first submission. Job identifiers become IDs if
-// they are distinct integers; otherwise they become names, and jobs are numbered from 0.
+// A malformed row is an error that names the line and the field. Rows that cannot be replayed, such as
+// jobs that never ran and rows of sacct that cannot be divided into fields, are counted in
+// [Trace.Notes], and columns that are not used are named in [Trace.Ignored].
+//
+// Times in job histories, and Unix times in any format, are made relative to the first submission. Job
+// identifiers become IDs if they are distinct integers; otherwise they become names, and jobs are
+// numbered from 0.
 //
 // Gavel and Pollux traces have no durations. The former need [Trace.ApplyThroughputs], and the
 // latter a cost model with measured step times.
@@ -37,7 +40,9 @@ func Read(r io.Reader, format string) (*Trace, error) {
 
 // ReadFile is like [Read] but includes the path in errors. For Alibaba's 2020 task table, it takes
 // users and submission times from pai_job_table.csv in the same directory, if that exists.
-func ReadFile(path, format string) (*Trace, error) {
+//
+// If partitions are given, it skips the jobs that ran in another Slurm partition.
+func ReadFile(path, format string, partitions ...string) (*Trace, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
@@ -54,10 +59,27 @@ func ReadFile(path, format string) (*Trace, error) {
 			return nil, fmt.Errorf("%s: %w", path, err)
 		}
 	}
+	if len(partitions) > 0 {
+		t.keepPartitions(partitions) // first, since the remaining jobs decide whether CPUs count as GPUs
+	}
 	if err := t.normalize(); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return t, nil
+}
+
+// keepPartitions skips the jobs that name a partition, but none of the given ones.
+func (t *Trace) keepPartitions(partitions []string) {
+	isWanted := func(name string) bool { return slices.Contains(partitions, name) }
+	reason := "the job is not in partition " + strings.Join(partitions, ",")
+	t.Jobs = slices.DeleteFunc(t.Jobs, func(a Arrival) bool {
+		own := a.Request.Partitions()
+		skip := own != nil && !slices.ContainsFunc(own, isWanted)
+		if skip {
+			t.noteSkipped(reason, a.Line)
+		}
+		return skip
+	})
 }
 
 // maxLine is the longest line of a trace, in bytes.
@@ -99,11 +121,11 @@ func parse(in io.Reader, name string) (*Trace, error) {
 	if err != nil {
 		return nil, err
 	}
-	line, err := peekFirstLine(b)
-	if err != nil {
+	head, err := b.Peek(maxLine)
+	if err != nil && !errors.Is(err, io.EOF) {
 		return nil, err
 	}
-	f, err := findFormat(line, name)
+	f, err := findFormat(string(head), name)
 	if err != nil {
 		return nil, err
 	}
@@ -112,20 +134,9 @@ func parse(in io.Reader, name string) (*Trace, error) {
 	if f.read != nil {
 		err = f.read(b, t)
 	} else {
-		err = f.scan(b, func(r *record) { t.add(r, f.job(r)) })
+		t.Ignored, err = f.scan(b, func(r *record) { t.add(r, f.job(r)) })
 	}
 	return t, err
-}
-
-// peekFirstLine returns the first line that is not empty, without consuming any input.
-func peekFirstLine(b *bufio.Reader) (string, error) {
-	head, err := b.Peek(maxLine)
-	if err != nil && !errors.Is(err, io.EOF) {
-		return "", err
-	}
-	text := strings.TrimLeft(string(head), "\r\n")
-	line, _, _ := strings.Cut(text, "\n")
-	return strings.TrimSuffix(line, "\r"), nil
 }
 
 // add appends the job described by r, unless the row is to be skipped.
@@ -138,7 +149,9 @@ func (t *Trace) add(r *record, j sim.Job) {
 		t.noteAdjusted(r.adjusted, r.line)
 	}
 
-	a := Arrival{At: j.Submit, Job: &j, Line: r.line, Wait: r.wait}
+	t.ignore(r.ignored...)
+
+	a := Arrival{At: j.Submit, Job: &j, Line: r.line, Wait: r.wait, Request: r.request}
 	if r.has("visible_round_s") {
 		a.At = r.seconds("visible_round_s")
 	}
@@ -155,7 +168,8 @@ func (t *Trace) normalize() error {
 		return err
 	}
 
-	if f == &sacct {
+	t.CPUsAsGPUs = f == &swf
+	if f == &sacct || f == &sacctJSON {
 		t.skipRepeatedJobs()
 		t.replayCPUJobs()
 	}

@@ -17,6 +17,7 @@ import (
 type record struct {
 	columns map[string]int // index in values, by column name
 	values  []string
+	read    []bool // by index: the format has asked for the column, in this row or another; may be nil
 	line    int
 
 	// Results of converting the row to a job.
@@ -24,6 +25,8 @@ type record struct {
 	skipped  string    // why the row cannot be replayed, if so; see Note.Reason
 	adjusted string    // how the job differs from the row, if at all
 	wait     *sim.Time // see Arrival.Wait
+	request  Request
+	ignored  []string // for Trace.Ignored
 }
 
 // Limits that keep sums of times and counts from overflowing.
@@ -33,10 +36,21 @@ const (
 )
 
 func (r *record) text(column string) string {
-	if i, ok := r.columns[column]; ok {
-		return r.values[i]
+	i, ok := r.columns[column]
+	if !ok {
+		return ""
 	}
-	return ""
+	if r.read != nil {
+		r.read[i] = true
+	}
+	return r.values[i]
+}
+
+// subsume keeps columns that say the same as others from being reported as ignored.
+func (r *record) subsume(columns ...string) {
+	for _, column := range columns {
+		r.text(column)
+	}
 }
 
 // name is like text, but its result does not keep the whole line in memory.
@@ -52,6 +66,7 @@ func (r *record) has(column string) bool {
 
 // first returns the first of columns that has a value, or else the last.
 func (r *record) first(columns ...string) string {
+	r.subsume(columns...)
 	for _, column := range columns {
 		if r.has(column) {
 			return column

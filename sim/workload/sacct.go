@@ -12,51 +12,35 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// sacct is the output of Slurm's sacct with --parsable or --parsable2 and any --delimiter. See
-// https://slurm.schedmd.com/sacct.html.
+// sacct is a table from Slurm's sacct: aligned, or with --parsable or --parsable2 and any --delimiter.
+// See https://slurm.schedmd.com/sacct.html.
 var sacct = format{
 	name:    "sacct",
 	history: true,
-	required: []string{
-		"JobID or JobIDRaw", "Submit", "Start", "End or Elapsed or ElapsedRaw",
-		"AllocTRES or ReqTRES or AllocGRES or ReqGRES or AllocCPUS or NCPUS or ReqCPUS",
-	},
-	detect:   isSacctHeader,
-	splitter: sacctSplitter,
-	job:      sacctJob,
+	detect:  isSacctHeader,
+	read:    readSacct,
 }
 
+// sacctColumns lists the required columns, as in format.required.
+var sacctColumns = []string{
+	"JobID or JobIDRaw", "Submit", "Start", "End or Elapsed or ElapsedRaw",
+	"AllocTRES or ReqTRES or AllocGRES or ReqGRES or AllocCPUS or NCPUS or ReqCPUS",
+}
+
+const stepOfJob = "a step of another job"
+
 var (
-	// Column names are words, so whatever follows the first is the delimiter.
-	sacctDelimiter = regexp.MustCompile(`\W+`)
 	// The groups are days, hours, minutes and seconds.
 	slurmDuration = regexp.MustCompile(`^(?:(?:(\d+)-)?(\d+):)?(\d+):(\d+(?:\.\d+)?)$`)
 	// The groups are the number and the binary prefix.
 	slurmQuantity = regexp.MustCompile(`^(\d+(?:\.\d+)?)([KMGTP]?)$`)
 )
 
-func isSacctHeader(line string) bool {
-	delimiter := sacctDelimiter.FindString(line)
-	if strings.Contains(delimiter, " ") {
-		return false // aligned output, which findFormat explains
-	}
-	names := strings.Split(line, delimiter)
-	return slices.Contains(names, "JobID") || slices.Contains(names, "JobIDRaw")
-}
-
-func sacctSplitter(header string) func(line string) []string {
-	delimiter := sacctDelimiter.FindString(header)
-	if delimiter == "," {
-		return splitCSV // resource lists contain commas, so they must be quoted
-	}
-	return splitAt(delimiter)
-}
-
 func sacctJob(r *record) sim.Job {
 	id := r.name(r.first("JobID", "JobIDRaw"))
 	r.check(id != "", "JobID", "a value")
 	if strings.Contains(id, ".") {
-		r.skipped = "a step of another job"
+		r.skipped = stepOfJob
 		return sim.Job{}
 	}
 
@@ -65,7 +49,10 @@ func sacctJob(r *record) sim.Job {
 		return j
 	}
 	j.Name = id
-	j.User = r.name(r.first("User", "UID", "Account"))
+	j.User = r.name(r.first("User", "UID"))
+	if j.User == "" {
+		j.User = r.name("Account")
+	}
 
 	limitColumn := r.first("TimelimitRaw", "Timelimit")
 	switch r.text(limitColumn) {
@@ -75,6 +62,8 @@ func sacctJob(r *record) sim.Job {
 	}
 
 	r.sacctResources(&j)
+	r.request.Partition = r.name("Partition")
+	r.request.Constraint = r.name("Constraints")
 	return j
 }
 
@@ -85,6 +74,7 @@ func (r *record) sacctTimes() sim.Job {
 
 	// Prefer the elapsed time to the end, since it also covers running jobs and changes of the clock.
 	elapsedColumn := r.first("ElapsedRaw", "Elapsed")
+	r.subsume("End", "State")
 	if !r.has("Start") || !r.has(elapsedColumn) {
 		return r.timed(submitColumn, "Start", "End")
 	}
@@ -103,6 +93,15 @@ func (r *record) sacctTimes() sim.Job {
 // what that lacks from the columns of older Slurm versions.
 func (r *record) sacctResources(j *sim.Job) {
 	total := r.tres(r.first("AllocTRES", "ReqTRES"))
+	r.subsume("AllocNodes", "NNodes", "ReqNodes", "AllocCPUS", "NCPUS", "ReqCPUS", "AllocGRES", "ReqGRES", "ReqMem")
+	r.ignored = total.others
+
+	// Without the request, assume that the job asked for the type on which its run time was measured.
+	r.request.GPUTypes = total.gpuTypes
+	if r.has("ReqTRES") {
+		r.request.GPUTypes = r.tres("ReqTRES").gpuTypes
+	}
+
 	if total.nodes == 0 {
 		total.nodes = r.firstCount("AllocNodes", "NNodes")
 	}
@@ -125,6 +124,9 @@ func (r *record) sacctResources(j *sim.Job) {
 // slurmResources holds the totals of a job. Unknown amounts are zero.
 type slurmResources struct {
 	nodes, cpus, gpus, memoryGB float64
+
+	gpuTypes []string
+	others   []string // names of further resources that the job reserves, such as licenses
 }
 
 // tres parses a list such as "cpu=8,gres/gpu=2,mem=64G,node=1".
@@ -144,6 +146,10 @@ func (r *record) tres(column string) slurmResources {
 			total.gpus = r.slurmCount(column, value)
 		case strings.HasPrefix(name, "gres/gpu:"):
 			typedGPUs += r.slurmCount(column, value)
+			total.gpuTypes = append(total.gpuTypes, strings.Clone(strings.TrimPrefix(name, "gres/gpu:")))
+		case name == "gres/gpumem", name == "gres/gpuutil": // usage, not requests
+		case isPair && strings.Contains(name, "/"):
+			total.others = append(total.others, strings.Clone(name))
 		default:
 			r.check(isPair || item == "", column, "a list such as cpu=8,gres/gpu=2")
 		}
@@ -190,6 +196,10 @@ func (r *record) gresGPUs(column string) float64 {
 		parts := strings.Split(item, ":")
 		if !slices.Contains(parts, "gpu") {
 			continue
+		}
+
+		if len(parts) > 1 && parts[0] == "gpu" && !isNumber(parts[1]) {
+			r.request.GPUTypes = []string{strings.Clone(parts[1])}
 		}
 
 		last := parts[len(parts)-1]
@@ -274,6 +284,7 @@ func (t *Trace) replayCPUJobs() {
 		return
 	}
 
+	t.CPUsAsGPUs = true
 	for _, a := range t.Jobs {
 		// Without GPUs, a.CPUs and a.MemoryGB are still the job's totals.
 		setResources(a.Job, int(a.CPUs), a.CPUs, a.MemoryGB)

@@ -4,6 +4,7 @@ package workload
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/ringo-ccl/ringo/sim"
 )
@@ -13,6 +14,10 @@ type Trace struct {
 	Format string
 	Jobs   []Arrival
 	Notes  []Note
+	// Ignored names the columns and resources in the file that have no bearing on the jobs.
+	Ignored []string
+	// CPUsAsGPUs reports that the file lists no GPUs, so that each GPU of a job stands for a CPU.
+	CPUsAsGPUs bool
 }
 
 // Arrival pairs a job with the time at which it becomes visible to the scheduler, which is usually
@@ -21,8 +26,25 @@ type Trace struct {
 type Arrival struct {
 	At sim.Time
 	*sim.Job
-	Line int       // line in the trace file, or 0
-	Wait *sim.Time // queueing delay on the real cluster, if recorded
+	Line    int       // line in the trace file, or 0
+	Wait    *sim.Time // queueing delay on the real cluster, if recorded
+	Request Request
+}
+
+// Request holds the conditions that a job of a history placed on its nodes. They take effect only once
+// the caller, who knows the cluster, has turned them into [sim.Job.AllowedNodes].
+type Request struct {
+	Partition  string   // comma-separated Slurm partitions
+	Constraint string   // as in sbatch --constraint
+	GPUTypes   []string // alternatives
+}
+
+// Partitions returns the names in r.Partition, or nil if there are none.
+func (r *Request) Partitions() []string {
+	if r.Partition == "" {
+		return nil
+	}
+	return strings.Split(r.Partition, ",")
 }
 
 // FromJobs returns a trace in which each job arrives at its submission time. The jobs must be
@@ -61,6 +83,18 @@ func (t *Trace) noteSkipped(reason string, line int) {
 
 func (t *Trace) noteAdjusted(reason string, line int) {
 	t.countRow(Note{Reason: reason, Line: line})
+}
+
+// Adjusted counts a in t.Notes as a job that is not replayed as recorded.
+func (t *Trace) Adjusted(reason string, a Arrival) { t.noteAdjusted(reason, a.Line) }
+
+// ignore adds names to t.Ignored.
+func (t *Trace) ignore(names ...string) {
+	for _, name := range names {
+		if !slices.Contains(t.Ignored, name) {
+			t.Ignored = append(t.Ignored, name)
+		}
+	}
 }
 
 // countRow counts one row in the note with the same reason, which it adds if necessary.

@@ -214,7 +214,11 @@ func TestMalformed(t *testing.T) {
 		{sacctHeader + "1|u|0|1|9|long|", "line 2: Timelimit"},
 		{sacctHeader + "1|u|0|1|9||gres/gpu=x", "line 2: AllocTRES"},
 		{"JobID|State\n", "line 1: column Submit is missing"},
-		{"JobID    JobName\n-------- -------\n", "--parsable2"},
+		{"JobID    JobName\n-------- -------\n", "column Submit is missing"},
+		{"JobID Submit Start End AllocTRES\n----- ------ ----- --- ---------\n1     0      0     9   cpu=8,gr+", "line 3: AllocTRES is truncated"},
+		{"1|u|0|0|9|COMPLETED|cpu=1", "sacct --noheader"},
+		{"{\"jobs\": [\n{\"job_id\": \"x\"}]}", "line 2"},
+		{"{\"jobs\": [", "invalid output of sacct --json"},
 		{"; comment\n1 0 0 x" + strings.Repeat(" 1", 14), "line 2: run time"},
 		{"a1,i,u,Terminated,900.0,1600.0", "pai_task_table.csv"},
 		{"[\n{\"submitted_time\": \"1\"},\n{}]", "line 3: Philly job: submitted_time"},
@@ -256,6 +260,9 @@ func FuzzRead(f *testing.F) {
 	for _, s := range samples {
 		f.Add([]byte(s.text), s.format)
 		f.Add([]byte(s.text), "")
+	}
+	for _, text := range sacctDialects {
+		f.Add([]byte(text), "")
 	}
 	f.Fuzz(func(t *testing.T, text []byte, format string) {
 		trace, err := Read(bytes.NewReader(text), format)
