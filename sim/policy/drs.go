@@ -81,7 +81,11 @@ func (a autoscaler) rescale(p *Policy, v *sim.View, claims []Claim) []sim.Decisi
 	for _, c := range claims {
 		alloc := plan.allocs[c.JobState]
 		if !slices.Equal(alloc, c.Alloc) {
-			decisions = append(decisions, sim.Decision{Job: c.JobState, Alloc: alloc, Delay: p.Launch.delay(c.JobState)})
+			d := sim.Decision{Job: c.JobState, Alloc: alloc, Delay: p.Launch.delay(c.JobState)}
+			if p.Launch.Speed != nil {
+				d.Speed = p.Launch.Speed(v, c.JobState)
+			}
+			decisions = append(decisions, d)
 		}
 	}
 	return decisions
