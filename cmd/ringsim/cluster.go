@@ -26,18 +26,21 @@ type clusterFiles struct {
 	options     inventory.Options
 	gpusPerNode int
 	network     netflag.Flags
+	cpusAsGPUs  bool // see workload.Trace.CPUsAsGPUs
 
-	once         sync.Once
-	cluster      *sim.Cluster
-	changes      []sim.Change
-	networkNotes []string // relevant only if jobs communicate
-	err          error
+	once          sync.Once
+	cluster       *sim.Cluster
+	changes       []sim.Change
+	networkNotes  []string                   // relevant only if jobs communicate
+	listed        map[string]*inventory.Node // by name; nil unless the cluster was imported
+	hasPartitions bool
+	err           error
 }
 
 func (cf *clusterFiles) addFlags(f *cli.Flags) {
-	f.Add("", "gpus-per-node", "N", "", "GPUs per node, for Kubernetes or Slurm files that list none",
+	f.Add("", "gpus-per-node", "N", "", "GPUs per node, instead of those that Kubernetes or Slurm files list",
 		cli.Into(&cf.gpusPerNode, cli.Int), cli.NoCompletion)
-	f.Add("", "partition", "LIST", "", "simulate only these partitions of slurm.conf",
+	f.Add("", "partition", "LIST", "", "simulate only the nodes and jobs of these Slurm partitions",
 		cli.Into(&cf.options.Partition, cli.String), cli.NoCompletion)
 	f.Add("", "topology-name", "NAME", "", "entry of topology.yaml to use instead of the default",
 		cli.Into(&cf.options.Topology, cli.String), cli.NoCompletion)
@@ -48,16 +51,18 @@ func (cf *clusterFiles) addFlags(f *cli.Flags) {
 
 // rejectFlags returns an error if a flag was given that only applies to imported clusters.
 func (cf *clusterFiles) rejectFlags() error {
-	importOnlyFlagGiven := cf.gpusPerNode != 0 || cf.options.Partition != "" || cf.options.Topology != "" || cf.options.Levels != nil
+	importOnlyFlagGiven := cf.gpusPerNode != 0 || cf.options.Topology != "" || cf.options.Levels != nil
 	if importOnlyFlagGiven {
-		return errors.New("--gpus-per-node, --partition, --topology-name and --labels require Kubernetes or Slurm files in --cluster")
+		return errors.New("--gpus-per-node, --topology-name and --labels require Kubernetes or Slurm files in --cluster")
 	}
 	return nil
 }
 
 // load returns the cluster that a size or a comma-separated list of files describes.
-func (cf *clusterFiles) load(spec string) (*sim.Cluster, []sim.Change, error) {
+// If cpusAsGPUs is set, each CPU of a node becomes a GPU.
+func (cf *clusterFiles) load(spec string, cpusAsGPUs bool) (*sim.Cluster, []sim.Change, error) {
 	cf.once.Do(func() {
+		cf.cpusAsGPUs = cpusAsGPUs
 		if err := cf.parse(spec); err != nil {
 			cf.err = fmt.Errorf("--cluster %s: %w", spec, err)
 		}
@@ -100,6 +105,9 @@ func (cf *clusterFiles) build(d *describe.Description) error {
 	if err := cf.rejectFlags(); err != nil {
 		return err
 	}
+	if cf.cpusAsGPUs {
+		replaceGPUsWithCPUs(d.Nodes)
+	}
 	cluster, assumptions, err := d.Cluster(cf.network.Network)
 	if err != nil {
 		return err
@@ -111,15 +119,33 @@ func (cf *clusterFiles) build(d *describe.Description) error {
 	return nil
 }
 
+// replaceGPUsWithCPUs gives each node that states its CPUs one GPU for each.
+func replaceGPUsWithCPUs(nodes []sim.Node) {
+	replaced := 0
+	for i := range nodes {
+		if n := &nodes[i]; n.CPUs >= 1 {
+			n.GPUs = int(n.CPUs)
+			n.Links = nil
+			replaced++
+		}
+	}
+	clusterNote("the jobs use only CPUs; counting those of %d nodes, and the GPUs of %d nodes that state none",
+		replaced, len(nodes)-replaced)
+}
+
 // convert creates the cluster from the usable nodes of an imported one.
 func (cf *clusterFiles) convert(imported *inventory.Cluster) error {
-	lacksPartitions := imported.Format == inventory.Kubernetes || imported.Format == inventory.Native
-	if cf.options.Partition != "" && lacksPartitions {
-		return errors.New("--partition requires Slurm files")
-	}
 	selected, err := cf.selectNodes(imported)
 	if err != nil {
 		return err
+	}
+
+	reportIgnored(imported, selected)
+
+	cf.hasPartitions = imported.Partitions != nil
+	cf.listed = map[string]*inventory.Node{}
+	for _, n := range selected.Nodes {
+		cf.listed[n.Name] = n
 	}
 
 	nodes := simulatedNodes(selected)
@@ -133,6 +159,19 @@ func (cf *clusterFiles) convert(imported *inventory.Cluster) error {
 	cf.cluster, _, err = d.Cluster(placement.Network{})
 	cf.networkNotes = cf.network.Notes(selected.Topology, selected.Assumptions)
 	return err
+}
+
+// reportIgnored names what the files state but the simulation does not apply.
+func reportIgnored(imported *inventory.Cluster, selected *inventory.Selection) {
+	if imported.Ignored != nil {
+		clusterNote("ignoring Slurm's %s; \"ringsim policies\" lists the options of --policy slurm", strings.Join(imported.Ignored, ", "))
+	}
+	if slices.ContainsFunc(selected.Nodes, func(n *inventory.Node) bool { return len(n.Taints) > 0 }) {
+		clusterNote("ignoring the nodes' taints")
+	}
+	if slices.ContainsFunc(selected.Nodes, func(n *inventory.Node) bool { return n.Used[inventory.CPU]+n.Used[inventory.GPU] > 0 }) {
+		clusterNote("ignoring the resources in use; the simulation starts with an idle cluster")
+	}
 }
 
 // simulatedNodes combines each selected node's place in the topology with its resources.
@@ -155,23 +194,30 @@ func simulatedNodes(selected *inventory.Selection) []sim.Node {
 	return nodes
 }
 
-// selectNodes returns the available nodes with GPUs. Simulated jobs tolerate all taints.
+// selectNodes returns the available nodes with GPUs, or with CPUs for jobs that use those. Simulated
+// jobs tolerate all taints.
 func (cf *clusterFiles) selectNodes(c *inventory.Cluster) (*inventory.Selection, error) {
 	for _, warning := range c.Warnings {
 		clusterNote("%s", warning)
 	}
 
+	hasCPUs := slices.ContainsFunc(c.Nodes, func(n *inventory.Node) bool { return n.Resources[inventory.CPU] > 0 })
 	demand := inventory.Demand{Slots: cf.gpusPerNode}
 	switch {
 	case cf.gpusPerNode < 0:
 		return nil, errors.New("--gpus-per-node must be positive")
+	case cf.cpusAsGPUs && hasCPUs:
+		demand.Resources = inventory.Resources{inventory.CPU: 1}
+		if cf.gpusPerNode == 0 {
+			clusterNote("the jobs use only CPUs, so each CPU of a node is simulated as one GPU")
+		}
 	case c.HasGPUs():
 		demand.Resources = inventory.Resources{inventory.GPU: 1}
 	case cf.gpusPerNode == 0 && c.Format == inventory.Kubernetes:
 		return nil, errors.New("no node has an allocatable GPU; set --gpus-per-node to assume some")
 	case cf.gpusPerNode == 0:
 		demand.Slots = assumedGPUs
-		clusterNote("the files list no GPUs; assuming %d per node (add slurm.conf or set --gpus-per-node)", assumedGPUs)
+		clusterNote("the files list no %s; assuming %d per node (add slurm.conf or set --gpus-per-node)", cf.slotName(), assumedGPUs)
 	}
 
 	selected, err := c.Select(demand)
@@ -182,6 +228,14 @@ func (cf *clusterFiles) selectNodes(c *inventory.Cluster) (*inventory.Selection,
 		clusterNote("excluded nodes: %v", selected.Excluded)
 	}
 	return selected, nil
+}
+
+// slotName returns what the GPUs of the simulation stand for.
+func (cf *clusterFiles) slotName() string {
+	if cf.cpusAsGPUs {
+		return "CPUs"
+	}
+	return "GPUs"
 }
 
 // largestFabric returns the nodes of the outermost domain that has the most GPUs.

@@ -33,7 +33,7 @@ SwitchName=other Nodes=isolated`
 
 		var files clusterFiles
 		files.network.NICGbits = 400
-		c, _, err := files.load(file)
+		c, _, err := files.load(file, false)
 		require.NoError(t, err)
 		assert.Equal(t, []sim.Node{{Name: "g", Location: "r", GPUs: 4, Type: "a100", CPUs: 32, MemoryGB: 64}}, c.Nodes)
 		assert.InDelta(t, 50, c.Topology.Levels()[1].GBPerS, 1e-9) // 400 Gbit/s

@@ -8,20 +8,22 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/sim"
+	"github.com/ringo-ccl/ringo/sim/policy"
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
-// loadJobs returns the workload, after checking that each job can be simulated on c.
-func (sc *scenario) loadJobs(c *sim.Cluster, costs sim.CostModel) (*workload.Trace, error) {
-	trace, err := sc.readOrGenerate(c)
-	if err != nil {
-		return nil, err
-	}
+// fitJobs completes the jobs of the workload, and checks that each can be simulated on c.
+func (sc *scenario) fitJobs(trace *workload.Trace, c *sim.Cluster, costs sim.CostModel) error {
+	sc.clusterFiles.matchHistory(trace)
 	if err := sc.applyThroughputs(trace, c); err != nil {
-		return nil, fmt.Errorf("--throughputs %s: %w", sc.throughputs, err)
+		return fmt.Errorf("--throughputs %s: %w", sc.throughputs, err)
 	}
 	if sc.skipOversized {
 		trace.Skip("the job does not fit on the cluster", func(j *sim.Job) bool { return c.Check(j) != nil })
+	}
+
+	if sc.definition.Uses(policy.InputNodeCount) {
+		dropImpossibleNodeCounts(trace, c)
 	}
 
 	source := cmp.Or(sc.trace, "--generate")
@@ -29,7 +31,7 @@ func (sc *scenario) loadJobs(c *sim.Cluster, costs sim.CostModel) (*workload.Tra
 		sc.warn(source + ": " + note.String())
 	}
 	if len(trace.Jobs) == 0 {
-		return nil, fmt.Errorf("%s: no job fits; use a larger --cluster", source)
+		return fmt.Errorf("%s: no job fits; use a larger --cluster", source)
 	}
 
 	for _, a := range trace.Jobs {
@@ -38,22 +40,22 @@ func (sc *scenario) loadJobs(c *sim.Cluster, costs sim.CostModel) (*workload.Tra
 			if a.Line > 0 {
 				source += fmt.Sprintf(": line %d", a.Line)
 			}
-			return nil, fmt.Errorf("%s: %w", source, err)
+			return fmt.Errorf("%s: %w", source, err)
 		}
 	}
 
 	// Generated jobs already have their models.
 	if sc.trace == "" {
-		return trace, nil
+		return nil
 	}
 	if err := trace.AssignModels(cmp.Or(sc.model, "none"), sc.seed); err != nil {
-		return nil, fmt.Errorf("--model: %w", err)
+		return fmt.Errorf("--model: %w", err)
 	}
 	if !trace.Communicates() && sc.needsMessageSizes() {
 		sc.warn("no multi-GPU job in the trace has a message size (column bytes), " +
 			"so communication is free and hints have no effect; use --model mixed to assign common models")
 	}
-	return trace, nil
+	return nil
 }
 
 // needsMessageSizes reports whether the flags ask for something that depends on the message sizes of
@@ -66,15 +68,32 @@ func (sc *scenario) needsMessageSizes() bool {
 	return !sc.real || sc.overrides.Hints != ""
 }
 
-// readOrGenerate returns the jobs of --trace or, without it, of --generate.
-func (sc *scenario) readOrGenerate(c *sim.Cluster) (*workload.Trace, error) {
+// loadInputs returns the cluster, its changes, and the jobs of --trace or else of --generate. A trace
+// decides whether the cluster's CPUs count, whereas generated jobs depend on the cluster's size.
+func (sc *scenario) loadInputs() (c *sim.Cluster, changes []sim.Change, trace *workload.Trace, err error) {
 	if sc.trace != "" {
-		if sc.generate != "" {
-			return nil, errors.New("--trace and --generate are mutually exclusive")
+		trace, err = sc.readTrace()
+		if err != nil {
+			return nil, nil, nil, err
 		}
-		return workload.ReadFile(sc.trace, sc.format)
 	}
 
+	c, changes, err = sc.clusterFiles.load(sc.cluster, trace != nil && trace.CPUsAsGPUs)
+	if err == nil && trace == nil {
+		trace, err = sc.generateJobs(c)
+	}
+	return c, changes, trace, err
+}
+
+func (sc *scenario) readTrace() (*workload.Trace, error) {
+	if sc.generate != "" {
+		return nil, errors.New("--trace and --generate are mutually exclusive")
+	}
+	wanted := workload.Request{Partition: sc.clusterFiles.options.Partition}
+	return workload.ReadFile(sc.trace, sc.format, wanted.Partitions()...)
+}
+
+func (sc *scenario) generateJobs(c *sim.Cluster) (*workload.Trace, error) {
 	spec, err := workload.ParseSpec(cmp.Or(sc.generate, "philly"))
 	if err != nil {
 		return nil, err
@@ -84,6 +103,14 @@ func (sc *scenario) readOrGenerate(c *sim.Cluster) (*workload.Trace, error) {
 	}
 	spec.Seed = sc.seed
 	spec.Models = cmp.Or(spec.Models, sc.model)
+
+	defaults, ignored := spec.Unstated()
+	if defaults != nil {
+		sc.warn("assuming " + strings.Join(defaults, ",") + " (--generate)")
+	}
+	if ignored != nil {
+		sc.warn("ignoring " + strings.Join(ignored, ",") + ": the mix " + spec.Mix + " has only the options load and jobs")
+	}
 	return workload.Generate(spec, c.GPUs())
 }
 

@@ -37,6 +37,7 @@ type scenario struct {
 	skipOversized bool
 
 	// The policy.
+	definition  *policy.Definition // set by prepare
 	overrides   policy.Overrides
 	round       time.Duration
 	emulate     string
@@ -46,9 +47,10 @@ type scenario struct {
 	cost   string
 	seed   uint64
 	until  time.Duration
-	window sim.Window // zero means the default of the command
-	real   bool       // the jobs are run, not simulated
-	warned *sync.Map  // warnings already printed
+	window sim.Window             // zero means the default of the command
+	real   bool                   // the jobs are run, not simulated
+	warned *sync.Map              // warnings already printed
+	given  func(flag string) bool // reports whether a flag is on the command line
 }
 
 // emulatedRound is the length of a round in the simulators of Blox and Synergy.
@@ -77,6 +79,7 @@ func (sc *scenario) addFlags(f *cli.Flags) {
 	sc.cost = "ring"
 	sc.seed = 1
 	sc.warned = &sync.Map{}
+	sc.given = f.Command.Flags().Changed
 	sc.clusterFiles = &clusterFiles{}
 
 	sc.addClusterAndWorkloadFlags(f)
@@ -158,10 +161,13 @@ func (sc *scenario) prepare(spec string) (*simulation, error) {
 	if err != nil {
 		return nil, err
 	}
+	sc.definition = def
 	s, trace, err := sc.newSimulation(spec)
 	if err != nil {
 		return nil, err
 	}
+
+	sc.reportInputs(spec, s, trace)
 
 	if def.Program != "" {
 		err = sc.prepareRemote(s, def, options, trace)
@@ -173,7 +179,7 @@ func (sc *scenario) prepare(spec string) (*simulation, error) {
 
 // newSimulation loads the cluster and the workload. The simulation has no scheduler yet.
 func (sc *scenario) newSimulation(spec string) (*simulation, *workload.Trace, error) {
-	cluster, changes, err := sc.clusterFiles.load(sc.cluster)
+	cluster, changes, trace, err := sc.loadInputs()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -181,17 +187,11 @@ func (sc *scenario) newSimulation(spec string) (*simulation, *workload.Trace, er
 	if err != nil {
 		return nil, nil, fmt.Errorf("--cost: %w", err)
 	}
-	trace, err := sc.loadJobs(cluster, costs)
-	if err != nil {
+	if err := sc.fitJobs(trace, cluster, costs); err != nil {
 		return nil, nil, err
 	}
 	if err := checkChanges(changes, trace); err != nil {
 		return nil, nil, fmt.Errorf("--cluster %s: %w", sc.cluster, err)
-	}
-	if trace.Communicates() && sc.needsMessageSizes() {
-		for _, note := range sc.clusterFiles.networkNotes {
-			sc.warn(note)
-		}
 	}
 
 	s := &simulation{

@@ -27,6 +27,9 @@ var flagOf = map[string]string{
 	"LatencyUS":        "latency",
 }
 
+// Names lists the flags.
+var Names = []string{"gbit", "nics", "oversubscription", "node-gbit", "latency", "profile"}
+
 // Add declares the flags in the current group of f.
 func (n *Flags) Add(f *cli.Flags) {
 	f.Add("", "gbit", "X", "10", "rate of one NIC in Gbit/s", cli.Into(&n.NICGbits, positive), cli.NoCompletion)

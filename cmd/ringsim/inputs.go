@@ -1,0 +1,204 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/ringo-ccl/ringo/cmd/internal/netflag"
+	"github.com/ringo-ccl/ringo/sim"
+	"github.com/ringo-ccl/ringo/sim/policy"
+	"github.com/ringo-ccl/ringo/sim/workload"
+)
+
+// inputReport names the inputs that have no effect on a simulation, and the defaults that have one.
+// What concerns only one file is reported where that file is read.
+type inputReport struct {
+	*scenario
+	simulation *simulation
+	jobs       *workload.Trace
+}
+
+// reportInputs prints the report for one policy.
+func (sc *scenario) reportInputs(spec string, s *simulation, jobs *workload.Trace) {
+	r := inputReport{scenario: sc, simulation: s, jobs: jobs}
+	r.reportCluster()
+	r.reportNetwork()
+	r.reportWorkloadFlags()
+	r.reportJobFields()
+	r.reportFailures()
+	r.reportPolicyOptions(spec)
+	r.reportPolicyInputs()
+}
+
+// ignoreFlags names those of flags that are on the command line.
+func (r inputReport) ignoreFlags(reason string, flags ...string) {
+	var given []string
+	for _, flag := range flags {
+		if r.given(flag) {
+			given = append(given, "--"+flag)
+		}
+	}
+	if given != nil {
+		r.warn("ignoring " + strings.Join(given, ", ") + ": " + reason)
+	}
+}
+
+// ignoreField names a field of the jobs if has is true for any of them.
+func (r inputReport) ignoreField(field, reason string, has func(workload.Arrival) bool) {
+	if r.anyJob(has) {
+		r.warn("ignoring the jobs' " + field + ": " + reason)
+	}
+}
+
+func (r inputReport) anyJob(has func(workload.Arrival) bool) bool {
+	return slices.ContainsFunc(r.jobs.Jobs, has)
+}
+
+func (r inputReport) anyNode(has func(sim.Node) bool) bool {
+	return slices.ContainsFunc(r.simulation.Cluster.Nodes, has)
+}
+
+func (r inputReport) reportCluster() {
+	if !r.given("cluster") {
+		nodes := r.simulation.Cluster.Nodes
+		r.warn(fmt.Sprintf("assuming %d nodes of %d %s (--cluster)", len(nodes), nodes[0].GPUs, r.clusterFiles.slotName()))
+	}
+
+	jobsHavePartitions := r.anyJob(func(a workload.Arrival) bool { return a.Request.Partition != "" })
+	switch {
+	case !jobsHavePartitions && !r.clusterFiles.hasPartitions:
+		r.ignoreFlags("neither the cluster nor the jobs have partitions", "partition")
+	case !jobsHavePartitions && r.trace != "" && r.given("partition"):
+		r.warn("assuming that all jobs are in --partition, since the trace has no column Partition")
+	}
+}
+
+func (r inputReport) reportNetwork() {
+	switch {
+	case r.cost != "ring":
+		r.ignoreFlags("only --cost ring models the network", netflag.Names...)
+		if r.trace != "" {
+			r.ignoreField("message sizes", "only --cost ring uses them", func(a workload.Arrival) bool { return a.Bytes > 0 })
+		}
+	case !r.jobs.Communicates():
+		r.ignoreFlags("no job communicates", netflag.Names...)
+	default:
+		for _, note := range r.clusterFiles.networkNotes {
+			r.warn(note)
+		}
+	}
+
+	wantsHints := r.overrides.Hints != "" && r.overrides.Hints != "none"
+	if wantsHints && !r.jobs.Communicates() {
+		r.warn("ignoring --hints " + r.overrides.Hints + ": no job communicates")
+	}
+	if r.overrides.Placement == policy.Bandwidth.Name && !r.anyNode(func(n sim.Node) bool { return n.Links != nil }) {
+		r.warn("--placement bandwidth is the same as best-fit, because no node has links")
+	}
+}
+
+func (r inputReport) reportWorkloadFlags() {
+	if r.trace == "" {
+		r.ignoreFlags("there is no --trace", "format")
+		return
+	}
+
+	r.ignoreFlags("a trace has the same jobs for every seed", "seeds")
+	if r.jobs.Ignored != nil {
+		r.warn(r.trace + ": ignoring " + strings.Join(r.jobs.Ignored, ", "))
+	}
+	if !r.anyJob(func(a workload.Arrival) bool { return a.Command == "" }) {
+		r.ignoreFlags("every job has its own", "command")
+	}
+
+	hasTypes := r.anyNode(func(n sim.Node) bool { return n.Type != "" })
+	if r.throughputs != "" && !hasTypes {
+		r.warn("assuming the fastest GPU type of --throughputs, because no node has a type")
+	}
+}
+
+// reportJobFields names the fields that the cluster or the command leaves without effect.
+func (r inputReport) reportJobFields() {
+	if !r.anyNode(func(n sim.Node) bool { return n.CPUs > 0 }) && !r.jobs.CPUsAsGPUs {
+		r.ignoreField("CPUs", "the cluster states none", func(a workload.Arrival) bool { return a.CPUs > 0 || a.CPUUsage > 0 })
+	}
+	if !r.anyNode(func(n sim.Node) bool { return n.MemoryGB > 0 }) {
+		r.ignoreField("memory", "the cluster states none", func(a workload.Arrival) bool { return a.MemoryGB > 0 })
+	}
+	if r.real {
+		return
+	}
+
+	r.ignoreField("commands", "only ringsim deploy runs them", func(a workload.Arrival) bool { return a.Command != "" })
+	usesLoss := strings.HasPrefix(r.overrides.Termination, "loss") || r.definition.Name == "specon"
+	switch {
+	case !usesLoss && r.trace != "":
+		r.ignoreField("loss curves", "only --termination loss and specon use them", func(a workload.Arrival) bool { return a.Loss != 0 })
+	case usesLoss && r.anyJob(func(a workload.Arrival) bool { return a.Loss == 0 }):
+		r.warn("assuming default loss curves for jobs without one (column loss_decay)")
+	}
+}
+
+func (r inputReport) reportFailures() {
+	switch {
+	case r.real:
+	case !r.hasFailures():
+		r.ignoreFlags("nothing fails; list failures under changes in --cluster", "checkpoint")
+	case !r.given("checkpoint"):
+		r.warn(fmt.Sprintf("assuming that jobs without checkpoint_s save their work every %v (--checkpoint)", r.checkpoint))
+	}
+}
+
+func (r inputReport) hasFailures() bool {
+	return slices.ContainsFunc(r.simulation.Changes, func(c sim.Change) bool { return !c.Up && !c.Cancel })
+}
+
+// reportPolicyOptions prints the options that spec leaves at their defaults.
+func (r inputReport) reportPolicyOptions(spec string) {
+	var defaults []string
+	for _, o := range r.definition.Options {
+		if o.Default != "" && !strings.Contains(spec, ","+o.Name+"=") {
+			defaults = append(defaults, o.Name+"="+o.Default)
+		}
+	}
+	if defaults != nil {
+		r.warn("assuming " + r.definition.Name + "," + strings.Join(defaults, ",") + " (--policy)")
+	}
+}
+
+// reportPolicyInputs names what other policies would take into account.
+func (r inputReport) reportPolicyInputs() {
+	def := r.definition
+	reason := "policy " + def.Name + " does not use them"
+	first := r.jobs.Jobs[0]
+	for _, field := range []struct {
+		input policy.Input
+		name  string
+		has   func(workload.Arrival) bool
+	}{
+		{policy.InputPriority, "priorities", func(a workload.Arrival) bool { return a.Priority != first.Priority }},
+		{policy.InputElastic, "size ranges", func(a workload.Arrival) bool { return a.MinGPUs() != a.MaxGPUs() }},
+		{policy.InputNodeCount, "node counts", func(a workload.Arrival) bool { return a.Nodes > 0 && a.GPUs > 1 }},
+	} {
+		if !def.Uses(field.input) {
+			r.ignoreField(field.name, reason, field.has)
+		}
+	}
+	if def.Uses(policy.InputUser) && !r.anyJob(func(a workload.Arrival) bool { return a.User != "" }) {
+		r.warn("assuming that all jobs belong to one user (column user)")
+	}
+
+	if r.emulate != "" && !def.Emulates(r.emulate) {
+		r.warn("policy " + def.Name + " has no variant for --as " + r.emulate)
+	}
+	if r.emulate != "" { // an emulation may preempt where the policy itself does not
+		return
+	}
+	if !def.Uses(policy.InputRestart) && !r.hasFailures() {
+		r.ignoreFlags("under policy "+def.Name+", it applies only after a failure", "restart")
+	}
+	if !def.Uses(policy.InputExitDelay) && r.overrides.Lease == "optimistic" {
+		r.ignoreFlags("under policy "+def.Name+", no job waits for another to exit", "lease")
+	}
+}

@@ -1,0 +1,78 @@
+package main
+
+import (
+	"encoding/csv"
+	"maps"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func init() {
+	const header = "JobID|Partition|Constraints|QOS|Submit|Start|End|AllocTRES\n"
+	twice := func(partition, constraint, tres string) string {
+		row := "|" + partition + "|" + constraint + "|q|0|0|600|" + tres + "\n"
+		return "1" + row + "2" + row
+	}
+	maps.Copy(inputFiles, map[string]string{
+		"slurm.conf": "NodeName=a CPUs=64 Gres=gpu:a100:8 Feature=ib\nNodeName=h CPUs=64 Gres=gpu:h100:8 Feature=ib,nvme\n" +
+			"NodeName=c CPUs=192\nPartitionName=old Nodes=a MaxTime=60\nPartitionName=gpu Nodes=a,h\nPartitionName=cpu Nodes=c\n",
+		"cpus.yaml":    "nodes: [{name: c, gpus: 1, cpus: 192}]",
+		"by-partition": header + twice("old", "", "gres/gpu=8"),
+		"by-feature":   header + twice("gpu", "ib&(nvme|ssd)", "gres/gpu=8"),
+		"by-type":      header + twice("gpu", "", "gres/gpu:h100=8,gres/gpu=8"),
+		"unmatched":    header + twice("gone", "arm", "gres/gpu:k80=8"),
+		"two-nodes":    header + twice("old", "[a|b]", "gres/gpu=4,node=2"),
+		"mixed":        header + twice("cpu", "", "cpu=96,node=1") + "3|gpu|||0|0|9|gres/gpu=1\n",
+		"fields.csv":   "submit_s,duration_s,gpus,priority,max_gpus,nodes,cpus,command\n0,9,2,1,4,1,2,true\n0,9,1,2,,,,\n",
+	})
+}
+
+// TestHistoryOnCluster replays two jobs of 600 s, which run one after the other if they need the same node.
+func TestHistoryOnCluster(t *testing.T) {
+	for _, test := range []struct{ flags, lastEnd, note string }{
+		{"--trace by-partition", "1200", "ignoring Slurm's MaxTime"},
+		{"--trace by-feature", "1200", "by-feature: ignoring QOS"},
+		{"--trace by-type", "1200", "excluded nodes: insufficient gpu (1)"},
+		{"--trace unmatched", "600", "adjusted 2 rows (first on line 2): ignoring GPU type k80"},
+		{"--trace two-nodes", "600", "ignoring the job's node count"},
+		{"--trace mixed --partition cpu", "600", "skipped 1 row (line 4): the job is not in partition cpu"},
+		{"--trace mixed --partition cpu --cluster cpus.yaml", "600", "counting those of 1 nodes"},
+	} {
+		got := mustRun(t, strings.Fields("run --policy slurm --cluster slurm.conf --jobs out "+test.flags)...)
+		rows, err := csv.NewReader(strings.NewReader(got.readFile(t, "out"))).ReadAll()
+		require.NoError(t, err)
+		require.Len(t, rows, 3, test.flags)
+
+		const endColumn = 5
+		assert.Equal(t, test.lastEnd, rows[2][endColumn], test.flags)
+		assert.Contains(t, got.stderr, test.note, test.flags)
+	}
+}
+
+func TestInputsWithoutEffect(t *testing.T) {
+	for flags, notes := range map[string][]string{
+		"run --trace jobs.csv --gbit 25 --nics 2 --hints wait --checkpoint 1m --restart 1m --lease optimistic --partition p": {
+			"assuming 32 nodes of 4 GPUs (--cluster)", "ignoring --gbit, --nics: no job communicates", "ignoring --hints wait",
+			"ignoring --checkpoint", "ignoring --restart", "ignoring --lease", "ignoring --partition",
+		},
+		"run --trace fields.csv --cluster cluster.yaml --policy las --as synergy": {
+			"jobs' priorities", "jobs' size ranges", "jobs' node counts", "jobs' CPUs", "jobs' commands",
+			"every 1h0m0s (--checkpoint)", "assuming las,round=", "no variant for --as synergy",
+		},
+		"run --generate blox,jobs=2,users=3 --format swf --cost none --latency 1us": {
+			"assuming load=0.8 (--generate)", "ignoring users=3", "ignoring --format", "ignoring --latency",
+		},
+		"compare --trace jobs.csv --policy runai --seeds 3": {"ignoring --seeds", "all jobs belong to one user"},
+	} {
+		got := mustRun(t, strings.Fields(flags)...)
+		for _, note := range notes {
+			assert.Contains(t, got.stderr, note, flags)
+		}
+	}
+
+	got := mustRun(t, strings.Fields("run --trace jobs.csv --cluster cluster.yaml --model vgg16 --nics 2 --checkpoint 1m --restart 1m")...)
+	assert.NotContains(t, got.stderr, "ignoring")
+}
