@@ -37,7 +37,10 @@ func (e *Engine) prepareSend(o *op) {
 	}
 
 	o.ready = true
-	if o.device != nil && o.Data.Device() == nil { // staged or empty, and flushSends may have passed it by
+
+	// flushSends may have skipped o while it was not ready.
+	stagedOrEmpty := o.device != nil && o.Data.Device() == nil
+	if stagedOrEmpty {
 		e.tryBuffer(o)
 	}
 }
@@ -105,7 +108,7 @@ func (e *Engine) planMessage(o *op) (header, bool) {
 		h.length = o.size
 	case p.announced.len == maxAnnounced:
 		return h, false
-	case o.isInline():
+	case o.isInline(): // it waits for credit, unless p has asked for an announcement
 		return h, p.starved
 	case !p.route.local: // within a host, a round trip costs less than splitting the copy
 		h.length = min(e.eagerLimit, credit, o.size-1)
@@ -142,7 +145,11 @@ func (e *Engine) needsStatus(p *peer) bool {
 
 	// p cannot send an inline message with less credit than this, so it needs whatever there is.
 	stalled := e.window-int(p.used-p.reported) < maxInlineCharge
-	owesCredit := e.isCreditDue(p) || (stalled && p.matched != p.reported && (e.wantsMessage(p) || p.closing))
+	hasUnreported := p.matched != p.reported
+	owesCredit := e.isCreditDue(p)
+	if !owesCredit && stalled && hasUnreported {
+		owesCredit = e.wantsMessage(p) || p.closing
+	}
 
 	newFlags := e.flags(p) &^ p.sentFlags
 	return owesCredit || newFlags != 0 || e.isEndDue(p)
@@ -161,7 +168,10 @@ func (e *Engine) postSends(p *peer) error {
 		if err := e.postBody(p, out); err != nil {
 			return err
 		}
-		if out.body.op != nil || out.headers == sendSlots || !out.hasRoom(p.route) {
+		if out.body.op != nil { // the next header has to follow the whole body
+			return nil
+		}
+		if out.headers == sendSlots || !out.hasRoom(p.route) {
 			return nil
 		}
 
