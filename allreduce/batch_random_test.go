@@ -40,8 +40,6 @@ func TestRandomStartedCalls(t *testing.T) {
 	}
 }
 
-func oneOf[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(choices))] }
-
 // randomCluster returns the configurations of 2 to 9 ranks on up to 4 hosts.
 func randomCluster(rng *rand.Rand) (configs []allreduce.Config, description string) {
 	hosts := 1 + rng.IntN(4)
@@ -54,12 +52,12 @@ func randomCluster(rng *rand.Rand) (configs []allreduce.Config, description stri
 	}
 
 	var c allreduce.Config
-	c.Tuning.Algorithm = oneOf(rng, "", "", "", ringWherePossible, chainWherePossible,
+	c.Tuning.Algorithm = pick(rng, "", "", "", ringWherePossible, chainWherePossible,
 		"allreduce:recursive-doubling,broadcast:binomial", "allreduce:pairwise,broadcast:flat", "allreduce:double-tree")
-	network := oneOf(rng, "tcp", "inproc", "inproc")
+	network := pick(rng, "tcp", "inproc", "inproc")
 	configs = shmHostConfigs(hostOf, c)
 	if network == "inproc" { // its sends complete only when the receive is posted
-		remote := modeledNetwork(inproc.Config{QueueDepth: oneOf(rng, 4, 64)})
+		remote := modeledNetwork(inproc.Config{QueueDepth: pick(rng, 4, 64)})
 		for rank := range configs {
 			configs[rank].Drivers = []transport.Driver{configs[rank].Drivers[0], remote}
 		}
@@ -90,7 +88,7 @@ func (r arenaRange) in(arena []byte) []byte { return arena[r.off:][:r.n] }
 // ranks get far ahead of others.
 func newCallScript(rng *rand.Rand, ranks int) *callScript {
 	lengths := []int{0, 1, 40, 104, 500, 2 << 10}
-	lengths = append(lengths, oneOf(rng, nil, []int{8 << 10, 12 << 10, 16 << 10}, []int{16 << 10, 48 << 10, 128 << 10})...)
+	lengths = append(lengths, pick(rng, nil, []int{8 << 10, 12 << 10, 16 << 10}, []int{16 << 10, 48 << 10, 128 << 10})...)
 	arenaSize := 4*ranks*slices.Max(lengths) + 256<<10
 
 	s := new(callScript)
@@ -104,20 +102,20 @@ func newCallScript(rng *rand.Rand, ranks int) *callScript {
 	}
 
 	for len(s.calls) < 150 {
-		collective := oneOf(rng, allreduce.CollectiveAllReduce, allreduce.CollectiveReduce, allreduce.CollectiveReduceScatter,
+		collective := pick(rng, allreduce.CollectiveAllReduce, allreduce.CollectiveReduce, allreduce.CollectiveReduceScatter,
 			allreduce.CollectiveScan, allreduce.CollectiveAllGather, allreduce.CollectiveGather, allreduce.CollectiveScatter,
 			allreduce.CollectiveAllToAll, allreduce.CollectiveBroadcast)
 		root := rng.IntN(ranks)
-		length := oneOf(rng, lengths...)
-		n := max(length+oneOf(rng, -1, 0, 1), 0)
+		length := pick(rng, lengths...)
+		n := max(length+pick(rng, -1, 0, 1), 0)
 
 		const maxRunBytes = 1 << 20
 		maxRepeats := 1 + maxRunBytes/(n*ranks+1) // n may be 0
-		repeats := oneOf(rng, 1, 1, 1, 1, 1, 1, 1, 1, 2, 2, 3, 10, 70)
+		repeats := pick(rng, 1, 1, 1, 1, 1, 1, 1, 1, 2, 2, 3, 10, 70)
 		for range min(repeats, maxRepeats) {
 			c := scriptedCall{collective: collective, root: root}
 			if rng.IntN(40) == 0 {
-				c.message = oneOf(rng, 1, 104, 16<<10, 100<<10, 600<<10) + rng.IntN(2)
+				c.message = pick(rng, 1, 104, 16<<10, 100<<10, 600<<10) + rng.IntN(2)
 			}
 			c.place(rng, ranks, n, arenaSize)
 			c.model(s.after)
@@ -133,7 +131,7 @@ func (c *scriptedCall) place(rng *rand.Rand, ranks, n, arenaSize int) {
 		for range ranks {
 			row := make([]int, ranks)
 			for i := range row {
-				row[i] = oneOf(rng, 0, min(n, 3), n/2, n)
+				row[i] = pick(rng, 0, min(n, 3), n/2, n)
 			}
 			c.counts = append(c.counts, row)
 		}
@@ -278,8 +276,8 @@ func (s *callScript) run(ctx context.Context, g *allreduce.Group, rng *rand.Rand
 		return nil
 	}
 
-	percentStarted := oneOf(rng, 0, 70, 100, 100)
-	maxPending := oneOf(rng, 3, 20, 1000)
+	percentStarted := pick(rng, 0, 70, 100, 100)
+	maxPending := pick(rng, 3, 20, 1000)
 	for i, c := range s.calls {
 		if rng.IntN(100) == 0 {
 			time.Sleep(3 * time.Millisecond) //nolint:forbidigo // lets the peers run ahead; nothing depends on it
