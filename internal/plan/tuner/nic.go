@@ -31,7 +31,8 @@ func Rails(ranksPerHost []int, nicsPerHost int, gbitPerS float64) []NIC {
 		firstRank := len(nics)
 		used := min(nicsPerHost, ranks)
 		for i := range ranks {
-			nics = append(nics, NewNIC(firstRank+i*used/ranks, gbitPerS))
+			indexInHost := i * used / ranks
+			nics = append(nics, NewNIC(firstRank+indexInHost, gbitPerS))
 		}
 	}
 	return nics

@@ -80,7 +80,8 @@ func (c *counter) bruckAllGather() (chunks int) {
 	for host, ranks := range exchange.Hosts {
 		for _, round := range exchange.Rounds(host, 0) { // all ranks of a host receive the same inputs
 			for index, rank := range ranks {
-				c.send(round.Senders[index%len(round.Senders)], rank, round.In.Len(), 0)
+				sender := round.Senders[index%len(round.Senders)]
+				c.send(sender, rank, round.In.Len(), 0)
 			}
 		}
 	}
@@ -113,7 +114,12 @@ func (c *counter) allToAll() (chunks int) {
 func (c *counter) bruckAllToAll() (chunks int) {
 	n := c.shape.Ranks
 	for hop := 1; hop < n; hop *= 2 {
-		blocks := n/(2*hop)*hop + max(n%(2*hop)-hop, 0)
+		// As the distance counts up from 0, the bit is set in the second half of each period.
+		period := 2 * hop
+		inWholePeriods := n / period * hop
+		inLastPeriod := max(n%period-hop, 0)
+		blocks := inWholePeriods + inLastPeriod
+
 		for r := range n {
 			c.send(r, (r+hop)%n, 0, blocks)
 		}
