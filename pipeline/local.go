@@ -121,12 +121,14 @@ func (l *loop) runBegun(ctx context.Context) error {
 	// hierarchical plan and within a host, it also borrows every input.
 	sched := l.program.Schedule
 	l.rawInputs = l.fused && l.node.OnDevices() && (sched.Hierarchical() || l.withinHost)
+
 	longestMessage := l.partition.longestMessage()
 	if l.rawInputs {
 		longestMessage = l.bufferBytes(longestMessage)
 	}
 	localRanks := len(l.node.Ranks)
 	l.outbox = newOutboxLayout(sched.LocalRoutes(localRanks), longestMessage, l.cfg.outboxCapacity(localRanks))
+
 	slots := l.executor.slots.Count()
 	l.borrowed = slices.Grow(l.borrowed[:0], slots)[:slots]
 
@@ -245,7 +247,10 @@ func (l *loop) waitsForBatch(c *channel, channels []*channel, canPost func(*loca
 			continue
 		}
 		isLater := l.partition.subChunkOffset(other.window, other.position) > l.partition.subChunkOffset(c.window, c.position)
-		if !isLater && (!s.isReady() || !canPost(other.local)) {
+		if isLater {
+			continue
+		}
+		if !s.isReady() || !canPost(other.local) {
 			return true
 		}
 	}
@@ -337,7 +342,8 @@ func (l *loop) messageInPlace(sender int, s subChunk, size int) mem.Memory {
 	// A chunk is sent from the source, unless the sender has received it or finished reducing it.
 	buffer := source
 	chunkOff, inBuffer := l.node.SourceOffset(sender, chunk)
-	if !inBuffer || (reduces && s.op.Final) {
+	isReduced := reduces && s.op.Final
+	if !inBuffer || isReduced {
 		buffer = result
 		chunkOff, inBuffer = layout.Result(sender, chunk) // otherwise it is in a slot
 	}
