@@ -65,6 +65,8 @@ func (g *Generation) answerInspections(ctx context.Context, old map[string]bool,
 		if old[kv.Key] {
 			continue
 		}
+
+		// A request is "LEASE" or "LEASE RANK...".
 		idText, ranks, isDetailed := strings.Cut(string(kv.Value), " ")
 		id, err := strconv.ParseInt(idText, 10, 64)
 		isAddressed := !isDetailed || slices.Contains(strings.Fields(ranks), strconv.Itoa(g.Self))

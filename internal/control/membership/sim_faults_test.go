@@ -109,8 +109,9 @@ func (s *simulation) injectHostKill(victim *simProcess) *expectation {
 
 	// A minority on one host cannot tell the refusals from those of its own firewall.
 	survivors := s.membersAmong(s.live())
-	onOneHost := countFunc(survivors, func(p *simProcess) bool { return p.host == survivors[0].host }) == len(survivors)
-	if onOneHost && 2*len(survivors) < len(s.latest().members) {
+	onSeveralHosts := slices.ContainsFunc(survivors, func(p *simProcess) bool { return p.host != survivors[0].host })
+	isMinority := 2*len(survivors) < len(s.latest().members)
+	if isMinority && !onSeveralHosts {
 		return costs(withinLease, victims)
 	}
 	return costs(s.exitLimit(), victims)
@@ -478,9 +479,9 @@ func (s *simulation) injectMalformedRequest(*simProcess) *expectation {
 	value := encode(&request)
 	switch s.rand.IntN(3) {
 	case 0:
-		value = append(value, 0)
+		value = append(value, 0) // a trailing byte
 	case 1:
-		request.self.ID = "another"
+		request.self.ID = "another" // not the ID in the key
 		value = encode(&request)
 	case 2:
 		request.self.Slot = -1
@@ -576,7 +577,8 @@ func (s *simulation) injectHungJoiner(*simProcess) *expectation {
 		return nil
 	}
 
-	p.hang = hangInPrepare + hang(s.rand.IntN(5))
+	hangs := []hang{hangInPrepare, hangBeforeExchange, hangAfterExchange, failInConnect, mismatchInConnect}
+	p.hang = hangs[s.rand.IntN(len(hangs))]
 	switch p.hang {
 	case hangInPrepare:
 		return &expectation{lasts: 2 * simTimeout}
