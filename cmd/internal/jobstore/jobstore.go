@@ -88,7 +88,8 @@ func listenOnNetwork() (net.Listener, []string, error) {
 	if network == "" {
 		listenOn = []string{""} // all interfaces
 	}
-	// The transports of local ranks search the range from the bottom.
+
+	// Search the ports from the top, because the transports of local ranks search them from the bottom.
 	listener, err := connlimit.Listen(context.Background(), listenOn, last, first)
 	return listener, hosts, err
 }

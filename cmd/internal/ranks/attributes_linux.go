@@ -19,9 +19,11 @@ func setTimerSlack(slack time.Duration) {
 	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(slack.Nanoseconds()), 0, 0, 0) // best effort
 }
 
-// awaitExit waits until a child has exited, and does not reap it. Unlike os.Process.Wait, it occupies no
-// thread. Ranks look at the threads of a store that is slow to answer, which must not take time for each
-// other rank. If the kernel or the limit on descriptors does not allow this, awaitExit returns at once.
+// awaitExit waits until a child has exited, and does not reap it. It returns at once if the kernel or the
+// limit on descriptors does not allow a pidfd.
+//
+// Unlike os.Process.Wait, it occupies no thread. This process serves the store, and a rank inspects all
+// threads of a store that is slow to answer. With a thread per rank, that time would grow with the job.
 func awaitExit(pid int) {
 	fd, err := unix.PidfdOpen(pid, unix.PIDFD_NONBLOCK)
 	if err != nil {
