@@ -193,11 +193,11 @@ func (c *conn) createQP(railIndex int) error {
 
 	c.cq, err = r.availableCQ()
 	if err != nil {
-		return c.t.addMemlockHint(err, 0)
+		return c.t.addMemlockHint(err, unknownSize)
 	}
 	c.qp, err = r.pd.CreateQP(c.cq.CQ, maxSendWR, numRecvBuffers, messageSize)
 	if err != nil {
-		return c.t.addMemlockHint(err, 0)
+		return c.t.addMemlockHint(err, unknownSize)
 	}
 	c.cq.free-- // together with c.qp, because destroyQP returns the place only if there is a QP
 

@@ -91,8 +91,11 @@ func (t *Transport) warnOfUnaffordableRails(numRails int, using []Port) {
 	})
 }
 
+// unknownSize stands for the size of NIC queues, which only the provider knows.
+const unknownSize = 0
+
 // addMemlockHint adds advice to err if RLIMIT_MEMLOCK is its likely cause. requested is a number of
-// bytes, or 0 for NIC queues, whose size only the provider knows.
+// bytes, or unknownSize.
 func (t *Transport) addMemlockHint(err error, requested int) error {
 	limit := memlockLimit()
 	if !errors.Is(err, syscall.ENOMEM) || limit == noMemlockLimit {

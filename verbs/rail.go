@@ -81,7 +81,7 @@ func (t *Transport) openRail(index int) (*rail, error) {
 
 	r := &rail{port: t.ports[index], index: index}
 	if err := r.open(t); err != nil {
-		openErr := fmt.Errorf("RDMA device %v: %w", r.port, t.addMemlockHint(err, 0))
+		openErr := fmt.Errorf("RDMA device %v: %w", r.port, t.addMemlockHint(err, unknownSize))
 		closeErr := r.close()
 		return nil, errors.Join(openErr, closeErr)
 	}
