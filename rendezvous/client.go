@@ -72,9 +72,13 @@ func newClient(dialer storeDialer, a attempt) *client {
 	home := a.endpoint
 	home.server = a.server.Server // no other server has this client's keys and leases
 	first := c.attach(a)
-	c.busy = newBusyDetector(idleTTL, func(time.Duration) { c.socket.Load().pulse(0) })
+
+	sendPulse := func(time.Duration) { c.socket.Load().pulse(0) }
+	c.busy = newBusyDetector(idleTTL, sendPulse)
 	c.wg.Go(func() { c.run(first, &dialer, home) })
-	c.wg.Go(func() { newKeepAlive(c, 0, idleTTL).run(c.ctx) })
+
+	const connectionOnly LeaseID = 0 // see keepAlive
+	c.wg.Go(func() { newKeepAlive(c, connectionOnly, idleTTL).run(c.ctx) })
 	return c
 }
 
