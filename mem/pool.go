@@ -275,11 +275,12 @@ func newSlab(p *Pool, n, unit int) (*slab, error) {
 	}
 
 	units := n / unit
+	order := bits.Len(uint(units)) - 1 // units is 1<<order
 	s := &slab{
 		pool:  p,
 		block: block,
 		unit:  unit,
-		free:  newBuddyAllocator(bits.Len(uint(units)) - 1),
+		free:  newBuddyAllocator(order),
 		slots: make([]Slot, units),
 	}
 	for i := range s.slots {
