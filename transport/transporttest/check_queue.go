@@ -25,8 +25,9 @@ func checkQueueFull(f *fixture) {
 		sends = append(sends, a.sendTagged(src, i, 1, uint32(i), 0))
 		recvs = append(recvs, b.recv(dst, i, 1))
 	}
+	const rejectedSeq, rejectedTag = 99, 99
 	for range 3 {
-		_, err := a.trySend(taggedRequest(src, depth, 1, 99, 99))
+		_, err := a.trySend(taggedRequest(src, depth, 1, rejectedSeq, rejectedTag))
 		f.wantError(err, transport.ErrQueueFull)
 		_, err = b.tryRecv(request(dst, depth, 1))
 		f.wantError(err, transport.ErrQueueFull)
