@@ -30,7 +30,7 @@ type hintOptions struct {
 	topology         []string
 	network          netflag.Flags
 	cluster          inventory.Options
-	slots, attempt   int
+	slots            int
 	nodes, score     []nodeSlots
 	kubectl          []string
 	verify, submit   bool
@@ -46,7 +46,7 @@ const slotsOmitted = -1
 
 // hintCommand returns the "hint" subcommand.
 func hintCommand() *cobra.Command {
-	o := &hintOptions{attempt: 1, kubectl: []string{"kubectl"}}
+	o := &hintOptions{kubectl: []string{"kubectl"}}
 	var names []string
 	description := ""
 	for _, t := range render.Targets() {
@@ -75,7 +75,7 @@ func (o *hintOptions) addFlags(f *cli.Flags, targets []string) {
 	f.Add("", "for", "TARGET", "", "scheduler or launcher to generate output for",
 		cli.Into(&o.target, cli.Choice{Noun: "target", Available: targets}.Find), cli.Choice{Available: targets}.Complete)
 	f.Add("", "job", "FILE", "", "job description in JSON; see docs/PLACEMENT.md", cli.Into(&o.job, cli.String), cli.Files)
-	f.Add("", "manifest", "FILE", "", "Kubernetes manifest with the Job, JobSet or PyTorchJob to patch",
+	f.Add("", "manifest", "FILE", "", "Kubernetes manifest with the workload to patch, such as a Job, MPIJob or TrainJob",
 		cli.Into(&o.manifest, cli.String), cli.Files)
 	f.Add("", "script", "FILE", "", "Slurm batch script to patch", cli.Into(&o.script, cli.String), cli.Files)
 
@@ -96,14 +96,12 @@ func (o *hintOptions) addFlags(f *cli.Flags, targets []string) {
 		cli.Into(&o.nodes, parseNodeSlots), cli.NoCompletion)
 
 	// What to do with the hint.
-	f.Add("", "attempt", "N", "1", "submission to use; later attempts are fallbacks with weaker constraints",
-		cli.Into(&o.attempt, cli.Int), cli.NoCompletion)
 	f.Add("", "score", "LIST", "",
 		"predict the performance of this placement (nodes in rank order) instead of generating a hint",
 		cli.Into(&o.score, parseNodeSlots), cli.NoCompletion)
-	f.Add("", "verify", "", "", "check with a dry run that the cluster can schedule the job (requires kubectl)",
+	f.Add("", "verify", "", "", "check with a dry run that the cluster accepts the job (requires kubectl)",
 		cli.Into(&o.verify, strconv.ParseBool), cli.NoCompletion)
-	f.Add("", "submit", "", "", "submit the job, falling back to the next attempt if it is not scheduled in time",
+	f.Add("", "submit", "", "", "submit the job, wait until it is scheduled, and check its placement",
 		cli.Into(&o.submit, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "kubectl", "COMMAND", "kubectl", "kubectl command, as in \"kubectl --context lab\"",
 		cli.Into(&o.kubectl, parseCommand), cli.NoCompletion)
@@ -199,15 +197,18 @@ func (o *hintOptions) run(c *cobra.Command) error {
 		return cli.Usagef("%w", err)
 	}
 	client := &kubectl.Client{Command: o.kubectl, Log: c.ErrOrStderr()}
-	if j.manifest != nil {
-		client.Namespace = j.manifest.Namespace
-		j.RanksPerPod = cmp.Or(j.RanksPerPod, j.Ranks/j.manifest.Pods())
-	}
-
 	cluster, err := o.loadCluster(c, client, j)
 	if err != nil {
 		return err
 	}
+
+	if err := o.completeJob(c, j, cluster); err != nil {
+		return cli.Usagef("%w", err)
+	}
+	if j.manifest != nil {
+		client.Namespace = j.manifest.Namespace
+	}
+
 	nodes, err := o.selectNodes(c, cluster, j)
 	if err != nil {
 		return err
@@ -241,40 +242,45 @@ func (o *hintOptions) run(c *cobra.Command) error {
 
 // deliver renders the hint and prints or submits the result.
 func (o *hintOptions) deliver(c *cobra.Command, client *kubectl.Client, in render.Input) error {
-	target, err := o.supportedTarget(c, client, in.Cluster)
+	target, err := o.supportedTarget(c, client, in)
 	if err != nil {
 		return err
 	}
-	r, err := render.Lookup(target).Render(in)
+	s, err := render.Lookup(target).Render(in)
 	if err != nil {
 		return cli.Usagef("--for %s: %w", o.target, err)
 	}
 
-	if o.attempt < 1 || o.attempt > len(r.Submissions) {
-		return cli.Usagef("--attempt %d: want 1 to %d", o.attempt, len(r.Submissions))
-	}
-	for _, feature := range r.Unsupported { // the output usually goes to a pipe
+	for _, feature := range s.Unsupported { // the output usually goes to a pipe
 		c.PrintErrln("unsupported:", feature)
 	}
 
-	r.Submissions = r.Submissions[o.attempt-1:]
+	if s.Manifest != nil && in.FitsIn == "" {
+		c.PrintErrln("warning: the free nodes cannot hold all ranks now")
+	}
+
 	if o.submit {
-		return client.Submit(c.Context(), in.Hint, r)
+		return client.Submit(c.Context(), in.Hint, s)
 	}
 	if o.verify {
-		if err := client.Verify(c.Context(), r.Submissions[0]); err != nil {
+		if err := client.Verify(c.Context(), s); err != nil {
 			return err
 		}
 	}
-	return cli.WriteErr(io.WriteString(c.OutOrStdout(), r.Submissions[0].Text))
+	return cli.WriteErr(io.WriteString(c.OutOrStdout(), s.Text))
 }
 
 // supportedTarget chooses between a PodGroup and pod affinity. Other targets are returned unchanged.
-func (o *hintOptions) supportedTarget(c *cobra.Command, client *kubectl.Client, cluster *inventory.Cluster) (string, error) {
+func (o *hintOptions) supportedTarget(c *cobra.Command, client *kubectl.Client, in render.Input) (string, error) {
 	if !slices.Contains([]string{"kubernetes", "podgroup", "ringsched"}, o.target) {
 		return o.target, nil
 	}
-	podGroups, err := o.canUsePodGroups(c, client, cluster)
+
+	// The schema of a custom resource may be too old for its pods to name a PodGroup.
+	if o.target == "kubernetes" && in.Manifest.Kind != "Job" {
+		return o.target, nil
+	}
+	podGroups, err := o.canUsePodGroups(c, client, in.Cluster)
 	if err != nil {
 		return "", err
 	}

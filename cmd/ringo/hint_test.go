@@ -50,9 +50,9 @@ func TestHint(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, strings.Fields("n1 n1 n1 n1 n3 n3 n3 n3"), h.Nodes)
 
-	text, err = hintOutput(append(files, "--for", "mpich", "--nodes", "n1:2,n2:4,n4:4")...)
+	text, err = hintOutput(append(files, "--for", "openmpi", "--nodes", "n1:2,n2:4,n4:4")...)
 	require.NoError(t, err)
-	assert.Contains(t, text, "\nn2:4\nn4:4\n", "only nodes listed in --nodes may be used")
+	assert.Contains(t, text, "\nn2\nn2\nn2\nn2\nn4\nn4\nn4\nn4\n", "only nodes listed in --nodes may be used")
 
 	text, err = hintOutput(append(files, "--score", "n1:4,n2:4")...)
 	require.NoError(t, err)
@@ -78,29 +78,28 @@ func TestHintUsageErrors(t *testing.T) {
 	)
 
 	messages := map[string]string{
-		"":                               "--job is required",
-		"--job none --topology none":     "--job: open none: no such file",
-		"--job JOB --topology none":      "--topology: open none",
-		"--job JOB --topology JOB":       "topology has 0 levels",
-		"--job TOPOLOGY --topology JOB":  "parse job",
-		"FILES --for nomad":              "unknown target",
-		"FILES --for kubernets":          "did you mean kubernetes?",
-		"FILES --for kueue":              "the job has no queue",
-		"FILES --for slurm --attempt 2":  "--attempt 2: want 1 to 1",
-		"FILES --nodes n9":               "the topology has no node n9",
-		"FILES --nodes n1:x":             "want a list such as node1:8,node2:4",
-		"FILES --score n1:1,x":           "--score: the topology has no node x",
-		"FILES --score n1:99":            "99 ranks on node n1, which has 4 slots",
-		"FILES --score n1:4,n1:4":        "8 ranks on node n1",
-		"FILES --score n[1-3]:4":         "the placement has 12 ranks, but the job has 8",
-		"FILES --nodes n1:5":             "node n1 has 4 slots, not 5",
-		"FILES --script JOB":             "must start with #!",
-		"FILES --manifest JOB":           "has no Job (batch/v1), JobSet or PyTorchJob",
-		"FILES --slots x":                "want an integer",
-		"FILES --submit":                 "add --for kubernetes",
-		"FILES --verify --for slurm":     "add --for kubernetes",
-		"FILES --labels rack":            "want LEVEL=LABEL, as in rack=example.com/rack",
-		"FILES --for mpich --nodes n1:1": "cannot assign hosts",
+		"":                                 "--job is required",
+		"--job none --topology none":       "--job: open none: no such file",
+		"--job JOB --topology none":        "--topology: open none",
+		"--job JOB --topology JOB":         "topology has 0 levels",
+		"--job TOPOLOGY --topology JOB":    "parse job",
+		"FILES --for nomad":                "unknown target",
+		"FILES --for kubernets":            "did you mean kubernetes?",
+		"FILES --for kueue":                "the job has no queue",
+		"FILES --nodes n9":                 "the topology has no node n9",
+		"FILES --nodes n1:x":               "want a list such as node1:8,node2:4",
+		"FILES --score n1:1,x":             "--score: the topology has no node x",
+		"FILES --score n1:99":              "99 ranks on node n1, which has 4 slots",
+		"FILES --score n1:4,n1:4":          "8 ranks on node n1",
+		"FILES --score n[1-3]:4":           "the placement has 12 ranks, but the job has 8",
+		"FILES --nodes n1:5":               "node n1 has 4 slots, not 5",
+		"FILES --script JOB":               "must start with #!",
+		"FILES --manifest JOB":             "has no workload; want one of these kinds: Job, JobSet",
+		"FILES --slots x":                  "want an integer",
+		"FILES --submit":                   "add --for kubernetes",
+		"FILES --verify --for slurm":       "add --for kubernetes",
+		"FILES --labels rack":              "want LEVEL=LABEL, as in rack=example.com/rack",
+		"FILES --for openmpi --nodes n1:1": "cannot assign hosts",
 	}
 	for args, message := range messages {
 		args = placeholders.Replace(args)
@@ -121,4 +120,34 @@ func TestHintStaysInOneFabric(t *testing.T) {
 
 	_, err = hintOutput("--job", job, "--topology", topology, "--slots", "4", "--score", "n[2-3]:4")
 	assert.ErrorContains(t, err, "no switch connects")
+}
+
+// The number of ranks is never guessed in silence.
+func TestHintReportsRanks(t *testing.T) {
+	write := func(text string) string {
+		file := filepath.Join(t.TempDir(), "file")
+		require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
+		return file
+	}
+	run := func(job, nodes string) (string, error) {
+		var log strings.Builder
+		args := []string{"hint", "--job", write(job), "--topology", write(nodes), "--script", write("#!/bin/sh\n#SBATCH -N2 --exclusive\n")}
+		root := newRoot(args)
+		root.SetArgs(args)
+		root.SetOut(io.Discard)
+		root.SetErr(&log)
+		err := root.Execute()
+		return log.String(), err
+	}
+
+	log, err := run(`{"version": 1}`, "NodeName=n[1-2] Gres=gpu:8")
+	require.NoError(t, err)
+	assert.Contains(t, log, `counted 16 ranks in the script (one per GPU); set "ranks"`)
+
+	_, err = run(`{"version": 1}`, "NodeName=n[1-2] CPUs=8")
+	assert.ErrorContains(t, err, `set "ranks" in the job description`)
+
+	log, err = run(`{"version": 1, "ranks": 16}`, "NodeName=n[1-2] CPUs=8")
+	require.NoError(t, err)
+	assert.NotContains(t, log, "counted")
 }

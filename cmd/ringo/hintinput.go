@@ -20,6 +20,7 @@ import (
 // hintJob is a job description and the file to patch, if the target has one.
 type hintJob struct {
 	*placement.Job
+	given    map[string]json.RawMessage // the fields of the description
 	program  *jobspec.Program
 	manifest *jobspec.Manifest
 	script   *jobspec.Script
@@ -40,7 +41,7 @@ func parseFile(flag, name string, parse func([]byte) error) error {
 	return nil
 }
 
-// loadJob reads the job's files. It generates a manifest or script if the target needs one.
+// loadJob reads the job's files. The result has no Job until completeJob is called.
 func (o *hintOptions) loadJob() (*hintJob, error) {
 	j := &hintJob{}
 	if err := parseFile("manifest", o.manifest, j.parseManifest); err != nil {
@@ -49,22 +50,47 @@ func (o *hintOptions) loadJob() (*hintJob, error) {
 	if err := parseFile("script", o.script, j.parseScript); err != nil {
 		return nil, err
 	}
-	// The description comes last, because it takes defaults from the other two.
 	if err := parseFile("job", o.job, j.parseDescription); err != nil {
 		return nil, err
+	}
+	return j, nil
+}
+
+// completeJob fills in what the description leaves open, which may depend on the cluster. It generates a
+// manifest or script if the target needs one.
+func (o *hintOptions) completeJob(c *cobra.Command, j *hintJob, cluster *inventory.Cluster) error {
+	fields, err := j.defaultFields(c, cluster)
+	if err != nil {
+		return err
+	}
+
+	// Merge the defaults before parsing, so that ParseJob validates the complete job.
+	for key, value := range j.given {
+		fields[key] = value
+	}
+	merged, err := json.Marshal(fields)
+	if err != nil {
+		return err
+	}
+	j.Job, err = placement.ParseJob(merged)
+	if err != nil {
+		return fmt.Errorf("--job %s: %w", o.job, err)
 	}
 	if o.network.Profile != nil && j.Overlap == 0 {
 		j.Overlap = o.network.Profile.Overlap
 	}
 
-	var err error
 	switch {
 	case j.manifest == nil && render.Lookup(o.target).Kubernetes:
 		j.manifest, err = j.program.Manifest(j.Name, j.Ranks)
 	case j.script == nil && o.target == "slurm":
 		j.script, err = j.program.Script(j.Name, j.Ranks)
 	}
-	return j, err
+	if err != nil || j.manifest == nil || j.RanksPerPod > 0 {
+		return err
+	}
+	j.RanksPerPod, err = j.manifest.RanksPerPod(j.Ranks)
+	return err
 }
 
 func (j *hintJob) parseManifest(text []byte) (err error) {
@@ -77,54 +103,51 @@ func (j *hintJob) parseScript(text []byte) (err error) {
 	return err
 }
 
-// parseDescription parses a job description, taking defaults from the manifest or script.
-func (j *hintJob) parseDescription(text []byte) error {
-	var given map[string]json.RawMessage
-	if err := json.Unmarshal(text, &given); err != nil {
+func (j *hintJob) parseDescription(text []byte) (err error) {
+	if err := json.Unmarshal(text, &j.given); err != nil {
 		return fmt.Errorf("parse job: %w", err)
 	}
-	if j.script != nil && j.script.Ranks() == 0 && given["ranks"] == nil {
-		return errors.New(`the script does not determine the number of ranks; set "ranks", or add #SBATCH --ntasks`)
-	}
 	hasFileToPatch := j.manifest != nil || j.script != nil
-	if hasFileToPatch && given["run"] != nil {
+	if hasFileToPatch && j.given["run"] != nil {
 		return errors.New(`"run" cannot be combined with --manifest or --script; remove it`)
 	}
 
-	program, err := jobspec.ParseProgram(given["run"])
-	if err != nil {
-		return err
-	}
-	j.program = program
-
-	// Merge the defaults before parsing, so that ParseJob validates the complete job.
-	fields := j.defaultFields()
-	for key, value := range given {
-		fields[key] = value
-	}
-	merged, err := json.Marshal(fields)
-	if err != nil {
-		return err
-	}
-	j.Job, err = placement.ParseJob(merged)
+	j.program, err = jobspec.ParseProgram(j.given["run"])
 	return err
 }
 
 // invalidInJobName matches the characters that are replaced in the name of a Slurm job.
 var invalidInJobName = regexp.MustCompile(`[^\w.-]`)
 
-// defaultFields returns the fields of a job description that follow from the manifest or script.
-func (j *hintJob) defaultFields() map[string]any {
-	fields := map[string]any{}
+// defaultFields returns the fields of a job description that follow from the manifest or script. If
+// the description has no number of ranks, it reports how they were counted.
+func (j *hintJob) defaultFields(c *cobra.Command, cluster *inventory.Cluster) (map[string]any, error) {
+	var file, name string
+	var count jobspec.RankCount
 	switch {
 	case j.manifest != nil:
-		fields["name"] = j.manifest.Name
-		fields["ranks"] = j.manifest.Ranks()
+		file = "manifest"
+		name = j.manifest.Name
+		count = j.manifest.CountRanks()
 	case j.script != nil:
-		fields["name"] = invalidInJobName.ReplaceAllString(j.script.Options["job-name"], "_")
-		fields["ranks"] = j.script.Ranks()
+		file = "script"
+		name = invalidInJobName.ReplaceAllString(j.script.Options["job-name"], "_")
+		count = j.script.CountRanks(cluster)
+	default:
+		return map[string]any{}, nil
 	}
-	return fields
+
+	switch {
+	case j.given["ranks"] == nil && count.Ranks == 0:
+		return nil, fmt.Errorf(`the %s does not determine the number of ranks, because %s; set "ranks" in the job description`,
+			file, count.Basis)
+	case j.given["ranks"] == nil:
+		c.PrintErrf("counted %d ranks in the %s (%s); set \"ranks\" if that is wrong\n", count.Ranks, file, count.Basis)
+	case j.script != nil && !j.script.HasSize():
+		c.PrintErrln("warning: the script has no --ntasks, --nodes or --gpus, and a hint adds none; " +
+			"Slurm allocates one node unless you pass one of them to sbatch")
+	}
+	return map[string]any{"name": name, "ranks": count.Ranks}, nil
 }
 
 // demand returns what the job needs from a node, and the constraints that this omits.

@@ -2,6 +2,7 @@ package jobspec
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -38,23 +39,113 @@ NodeName=c CPUs=32`)})
 		"-n6 --gpus-per-task=l4:1":                   "6 ranks a:2",
 		"-n2 --constr=nvme -w ./hosts":               "2 ranks a:64",
 		"-w a,b --gres=gpu:2":                        "4 ranks a:2 b:2",
+		"-n16 --gres=gpu:2":                          "16 ranks a:64 b:16",
+		"-n16 --gres=gpu:6":                          "16 ranks a:64",
+		"-N1-3 -G16":                                 "16 ranks a:8 b:4",
+		"-N1-3 -n40":                                 "40 ranks a:64 b:16 c:32",
 		"-n2 -w b,c":                                 "2 ranks b:16 c:32",
 	}
 
 	for options, want := range wantByOptions {
 		s, err := ParseScript("#!/bin/sh\n\n#SBATCH " + options + "\n##SBATCH -n 99\n")
 		require.NoError(t, err, options)
-		d, err := s.Demand(s.Ranks())
+		ranks := s.CountRanks(cluster).Ranks
+		d, err := s.Demand(ranks)
 		require.NoError(t, err, options)
 		selected, err := cluster.Select(d)
 		require.NoError(t, err, options)
 
-		got := fmt.Sprint(s.Ranks(), " ranks")
+		got := fmt.Sprint(ranks, " ranks")
 		for _, n := range selected.Topology.Nodes() {
 			got += fmt.Sprintf(" %s:%d", n.Name, n.Slots)
 		}
 		assert.Equal(t, want, got, options)
 	}
+}
+
+func TestScriptRanks(t *testing.T) {
+	cluster, err := inventory.Parse(inventory.Options{}, inventory.File{Text: []byte(`
+NodeName=a[1-4] Gres=gpu:8 Features=large
+NodeName=b Gres=gpu:4 Features=small`)})
+	require.NoError(t, err)
+
+	const ask = 0
+	for _, test := range []struct {
+		options, body string
+		want          int
+	}{
+		{"-N4", "srun ./train", 4},
+		{"-N4 --exclusive -C large", "srun ./train", 32},
+		{"-N4 --exclusive", "srun ./train", ask},
+		{"-N4 --exclus --ntasks-per-node=2", "srun ./train", 8},
+		{"-N4 --exclusive", "srun torchrun --nproc_per_node=8 train.py", 32},
+		{"-N4 --gres=gpu:8", "srun torchrun \\\n  --nproc-per-node 2 train.py", 8},
+		{"-N4 --gres=gpu:8", "# torchrun --nproc-per-node=2\nsrun torchrun --nproc-per-node=$N train.py", 32},
+		{"-N4 --gres=gpu:8 --ntasks-per-node=2", "srun accelerate launch train.py", 32},
+		{"-N4", "srun torchrun --nproc-per-node=gpu train.py", ask},
+		{"-N4", "torchrun --nproc-per-node=2 a.py\ntorchrun --nproc-per-node=4 b.py", ask},
+		{"-n4 --gpus-per-task=8", "srun ./train --deepspeed x", 4},
+		{"-n4 --gpus-per-task=8", "srun python -m torch.distributed.run train.py", 32},
+		{"-n4 --gpus-per-task=8", "srun torchrun --nproc-per-node=2 train.py", 8},
+		{"-n4 --gres=gpu:8", "srun torchrun --nproc-per-node=8 train.py", ask},
+		{"-t 10", "srun ./train", ask},
+	} {
+		s, err := ParseScript("#!/bin/sh\n#SBATCH " + test.options + "\n" + test.body + "\n")
+		require.NoError(t, err)
+		count := s.CountRanks(cluster)
+		assert.Equal(t, test.want, count.Ranks, "%+v: %s", test, count.Basis)
+	}
+}
+
+// sbatch stops reading the directives of other systems at the first command, too.
+func TestInsertFollowsAllDirectives(t *testing.T) {
+	const header = "#!/bin/sh\n#SBATCH -n2\n#DW jobdw capacity=1GB\n"
+	s, err := ParseScript(header + "# start\nsrun x\n")
+	require.NoError(t, err)
+	assert.Equal(t, header+beginMarker+endMarker+"# start\nsrun x\n", s.Insert(""))
+}
+
+func TestManifestRanks(t *testing.T) {
+	pods := strings.NewReplacer(
+		"CPU", "{spec: {containers: [{}]}}",
+		"GPU1", "{spec: {containers: [{resources: {limits: {nvidia.com/gpu: 1}}}]}}",
+		"GPU8", "{spec: {containers: [{resources: {limits: {nvidia.com/gpu: 8}}}]}}",
+		"CLAIM", "{spec: {resourceClaims: [{}], containers: [{resources: {claims: [{}]}}]}}",
+		"TORCHRUN", "{spec: {containers: [{command: [torchrun], args: [--nproc-per-node, 2], resources: {limits: {nvidia.com/gpu: 8}}}]}}",
+	)
+
+	const ask = 0
+	for _, test := range []struct {
+		kind, spec  string
+		pods, ranks int
+	}{
+		{"Job", "parallelism: 4, completions: 3, template: GPU8", 3, 24},
+		{"Job", "parallelism: 4, template: TORCHRUN", 4, 8},
+		{"Job", "parallelism: 4, template: CLAIM", 4, ask},
+		{"PyTorchJob", "pytorchReplicaSpecs: {Master: {template: GPU1}, Worker: {replicas: 2, template: GPU8}}", 3, 17},
+		{"PyTorchJob", "nprocPerNode: auto, pytorchReplicaSpecs: {Worker: {replicas: 2, template: GPU8}}", 2, 16},
+		{"PyTorchJob", "nprocPerNode: auto, pytorchReplicaSpecs: {Worker: {replicas: 2, template: CPU}}", 2, ask},
+		{"MPIJob", "slotsPerWorker: 4, mpiReplicaSpecs: {Launcher: {template: CPU}, Worker: {replicas: 2, template: CPU}}", 2, 8},
+		{"MPIJob", "mpiReplicaSpecs: {Launcher: {template: GPU1}, Worker: {replicas: 2, template: GPU8}}", 2, 2},
+		{"MPIJob", "runLauncherAsWorker: true, mpiReplicaSpecs: {Launcher: {template: CPU}, Worker: {replicas: 2, template: CPU}}", 3, 3},
+		{"LeaderWorkerSet", "replicas: 5, leaderWorkerTemplate: {size: 4, workerTemplate: GPU8}", 4, 32},
+		{"LeaderWorkerSet", "leaderWorkerTemplate: {size: 4, leaderTemplate: GPU8, workerTemplate: GPU8}", 4, 32},
+		{"LeaderWorkerSet", "leaderWorkerTemplate: {size: 4, leaderTemplate: CPU, workerTemplate: GPU8}", 3, 24},
+		{"TrainJob", "trainer: {numNodes: 3, resourcesPerNode: {limits: {nvidia.com/gpu: 8}}}", 3, 24},
+		{"TrainJob", "trainer: {numNodes: 3, numProcPerNode: 2}", 3, 6},
+		{"TrainJob", "trainer: {numNodes: 3}", 3, ask},
+		{"RayCluster", "headGroupSpec: {template: CPU}, workerGroupSpecs: [{replicas: 2, numOfHosts: 3, template: GPU1}, {template: GPU8}]", 6, 6},
+	} {
+		k := kinds[slices.IndexFunc(kinds, func(k kind) bool { return k.name == test.kind })]
+		text := fmt.Sprintf("{apiVersion: %s/v1, kind: %s, metadata: {name: x}, spec: {%s}}", k.apiGroup, k.name, pods.Replace(test.spec))
+		m, err := ParseManifest([]byte(text))
+		require.NoError(t, err, test)
+		assert.Equal(t, test.pods, m.Pods(), test)
+		assert.Equal(t, test.ranks, m.CountRanks().Ranks, test)
+	}
+
+	_, err := ParseManifest([]byte("{apiVersion: trainer.kubeflow.org/v1alpha1, kind: TrainJob, metadata: {name: x}, spec: {}}"))
+	assert.ErrorContains(t, err, "set spec.trainer.numNodes")
 }
 
 func TestInvalidManifests(t *testing.T) {
@@ -67,7 +158,7 @@ func TestInvalidManifests(t *testing.T) {
 
 	textByError := map[string]string{
 		"second workload":             job + "\n---\n" + job,
-		"has no Job":                  strings.Replace(job, "batch/", "batch.volcano.sh/", 1),
+		"has no workload":             strings.Replace(job, "batch/", "batch.volcano.sh/", 1),
 		`line 2: parallelism is "$N"`: strings.Replace(job, "3", "$N", 1),
 		"has no pods":                 strings.Replace(job, "3", "0", 1),
 		"has no containers":           strings.Replace(job, "{}", "", 1),
@@ -103,7 +194,7 @@ func FuzzScript(f *testing.F) {
 		if err != nil {
 			return
 		}
-		d, err := s.Demand(max(s.Ranks(), 1))
+		d, err := s.Demand(max(s.CountRanks(&inventory.Cluster{}).Ranks, 1))
 		if err != nil {
 			return
 		}

@@ -4,10 +4,12 @@ package jobspec
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"maps"
 	"reflect"
 	"slices"
@@ -19,20 +21,6 @@ import (
 	"github.com/ringo-ccl/ringo/placement/inventory"
 )
 
-// Kinds of workloads.
-const (
-	Job        = "Job"
-	JobSet     = "JobSet"
-	PyTorchJob = "PyTorchJob"
-)
-
-// workloadKinds holds each kind's API group and the pod label that its controller sets to its name.
-var workloadKinds = map[string]struct{ group, nameLabel string }{
-	Job:        {"batch", "job-name"},
-	JobSet:     {"jobset.x-k8s.io", "jobset.sigs.k8s.io/jobset-name"},
-	PyTorchJob: {"kubeflow.org", "training.kubeflow.org/job-name"},
-}
-
 // Manifest is a Kubernetes manifest with one workload and any number of other objects.
 type Manifest struct {
 	// Name is the workload's name, or its generateName with a random suffix.
@@ -41,9 +29,16 @@ type Manifest struct {
 	// Sets holds the pods that run ranks, largest set first. If some pods request GPUs or claim
 	// devices, those that do not, such as a launcher, are in Auxiliary.
 	Sets, Auxiliary []*PodSet
+	// Groups is the number of independent copies of the sets, each with ranks of its own. If there are
+	// several, the pod label GroupLabel tells them apart.
+	Groups     int
+	GroupLabel string
 	// Added holds the objects from Add, and Others the remaining ones.
 	Added, Others []Object
 
+	// inner is the object to which the paths of kind apply: Workload, or the one that it wraps.
+	inner     Object
+	kind      *kind
 	source    []byte
 	documents []*yaml.Node
 	err       error
@@ -55,6 +50,8 @@ type PodSet struct {
 	Count    int
 	Template Object
 	Pod      *inventory.Pod // the template before any edits
+
+	trainer Object // the container of a TrainJob, which is not part of Template
 }
 
 // ParseManifest parses a manifest in YAML or JSON.
@@ -63,8 +60,8 @@ func ParseManifest(text []byte) (*Manifest, error) {
 	if err := m.readDocuments(); err != nil {
 		return nil, err
 	}
-	if m.Kind == "" {
-		return nil, errors.New("the manifest has no Job (batch/v1), JobSet or PyTorchJob")
+	if err := m.findWorkload(); err != nil {
+		return nil, err
 	}
 
 	metadata := m.Workload.Get("metadata")
@@ -75,8 +72,8 @@ func ParseManifest(text []byte) (*Manifest, error) {
 	}
 
 	m.findPodSets()
-	if m.err == nil && len(m.Sets) == 0 {
-		m.errorf("the %s has no pods", m.Kind)
+	if m.err == nil && (len(m.Sets) == 0 || m.Groups == 0) {
+		m.errorf("the %s has no pods that run ranks", m.Kind)
 	}
 	if m.err != nil {
 		return nil, m.err
@@ -84,7 +81,7 @@ func ParseManifest(text []byte) (*Manifest, error) {
 	return m, nil
 }
 
-// readDocuments decodes and classifies the documents of m.source, except for empty ones.
+// readDocuments decodes the documents of m.source, except for empty ones, and puts all objects in Others.
 func (m *Manifest) readDocuments() error {
 	decoder := yaml.NewDecoder(bytes.NewReader(m.source))
 	for {
@@ -109,7 +106,7 @@ func (m *Manifest) readDocuments() error {
 		toBlockStyle := doc.Content[0].Style == yaml.FlowStyle
 		expanded := expand(&doc, toBlockStyle)
 		m.documents = append(m.documents, expanded)
-		m.classify(Object{node: expanded.Content[0], err: &m.err})
+		m.collect(Object{node: expanded.Content[0], err: &m.err})
 	}
 }
 
@@ -135,100 +132,188 @@ func (m *Manifest) errorf(format string, args ...any) {
 	m.err = errors.Join(m.err, fmt.Errorf(format, args...))
 }
 
-// classify records o as the workload or as another object.
-func (m *Manifest) classify(o Object) {
-	kind := o.Text("kind")
-	// Any other kind has the empty group, and no valid apiVersion starts with "/".
-	isWorkload := strings.HasPrefix(o.Text("apiVersion"), workloadKinds[kind].group+"/")
-	switch {
-	case kind == "List":
-		for _, item := range o.Get("items").Items() {
-			m.classify(item)
-		}
-	case !isWorkload:
+// collect adds o to Others, or its items if it is a List.
+func (m *Manifest) collect(o Object) {
+	if o.Text("kind") != "List" {
 		m.Others = append(m.Others, o)
-	case m.Kind != "":
-		m.errorf("line %d: the manifest has a second workload; put each in its own file", o.node.Line)
-	default:
-		m.Kind = kind
-		m.Workload = o
+		return
+	}
+	for _, item := range o.Get("items").Items() {
+		m.collect(item)
 	}
 }
 
-// findPodSets fills in Sets and Auxiliary.
-func (m *Manifest) findPodSets() {
-	spec := m.Workload.Get("spec")
-	switch m.Kind {
-	case Job:
-		m.addJob(m.Name, 1, spec)
-	case JobSet:
-		for _, j := range spec.Get("replicatedJobs").Items() {
-			replicas := m.count(j, "replicas", 1)
-			m.addJob(j.Text("name"), replicas, j.Get("template", "spec"))
-		}
-	case PyTorchJob:
-		roles := spec.Get("pytorchReplicaSpecs")
-		for _, role := range roles.Keys() {
-			replicas := m.count(roles.Get(role), "replicas", 1)
-			m.addPodSet(role, replicas, roles.Get(role, "template"))
+// findWorkload takes the workload out of Others.
+func (m *Manifest) findWorkload() error {
+	type candidate struct {
+		index int // in Others
+		inner Object
+	}
+	var jobs, services []candidate
+	for i, o := range m.Others {
+		for _, inner := range unwrap(o) {
+			switch k := kindOf(inner); {
+			case k == nil:
+			case k.mayServe:
+				services = append(services, candidate{i, inner})
+			default:
+				jobs = append(jobs, candidate{i, inner})
+			}
 		}
 	}
 
-	if m.Sets == nil { // no pod uses devices, so all of them run ranks
-		m.Sets = m.Auxiliary
-		m.Auxiliary = nil
+	found := jobs
+	if len(found) == 0 {
+		found = services
+	}
+	switch {
+	case len(found) == 0:
+		return fmt.Errorf("the manifest has no workload; want one of these kinds: %s", kindNames())
+	case len(found) > 1:
+		return fmt.Errorf("line %d: the manifest has a second workload; put each in its own file", found[1].inner.node.Line)
+	}
+
+	index := found[0].index
+	m.Workload = m.Others[index]
+	m.Others = slices.Delete(m.Others, index, index+1)
+	m.Kind = m.Workload.Text("kind")
+	m.inner = found[0].inner
+	m.kind = kindOf(m.inner)
+	return nil
+}
+
+// findPodSets fills in Sets, Auxiliary and the groups.
+func (m *Manifest) findPodSets() {
+	m.Groups = m.count(m.inner, m.kind.groups, 1)
+	if m.Groups > 1 {
+		m.GroupLabel = m.kind.groupLabel
+	}
+
+	var withoutDevices []*PodSet
+	for _, r := range m.kind.roles {
+		mayRunRanks := r.ranksIf == "" || m.inner.find(r.ranksIf).Text() == "true"
+		for _, s := range m.podSetsOf(r) {
+			switch {
+			case !mayRunRanks:
+				m.Auxiliary = append(m.Auxiliary, s)
+			case slices.ContainsFunc(s.Pod.Spec.Containers, usesDevices):
+				m.Sets = append(m.Sets, s)
+			default:
+				withoutDevices = append(withoutDevices, s)
+			}
+		}
+	}
+
+	if m.Sets == nil {
+		m.Sets = withoutDevices
+	} else {
+		m.Auxiliary = append(m.Auxiliary, withoutDevices...)
 	}
 	slices.SortStableFunc(m.Sets, func(a, b *PodSet) int { return b.Count - a.Count })
 }
 
-// count returns the number at key, or otherwise if there is none. It records an invalid number as
+// podSetsOf returns the nonempty sets that a role describes.
+func (m *Manifest) podSetsOf(r role) (sets []*PodSet) {
+	if r.inRuntime && m.inner.find(r.path).find(r.size).Text() == "" {
+		m.errorf("the %s leaves the number of pods to its runtime; set %s.%s", m.Kind, r.path, r.size)
+		return nil
+	}
+
+	for name, o := range m.instances(r) {
+		if r.optional && !o.find(r.template).is(yaml.MappingNode) {
+			continue
+		}
+		s, err := m.newPodSet(name, r, o)
+		if err != nil {
+			m.errorf("pod template of %s: %w", name, err)
+			continue
+		}
+
+		// Anti-affinity usually selects a label that the controller adds.
+		owner := cmp.Or(m.inner.Text("metadata", "name"), m.Name)
+		labels := map[string]string{"batch.kubernetes.io/job-name": owner}
+		if m.kind.nameLabel != "" {
+			labels[m.kind.nameLabel] = owner
+		}
+		maps.Copy(labels, s.Pod.Metadata.Labels)
+		s.Pod.Metadata.Labels = labels
+
+		s.Count = m.countPods(r, o)
+		if s.Count > 0 {
+			sets = append(sets, s)
+		}
+	}
+	return sets
+}
+
+// instances returns the objects at the path of r, each with a name for messages.
+func (m *Manifest) instances(r role) iter.Seq2[string, Object] {
+	path, each := strings.CutSuffix(r.path, ".*")
+	parent := m.inner.find(path)
+
+	return func(yield func(string, Object) bool) {
+		if !each {
+			if parent.is(yaml.MappingNode) {
+				yield(path+"."+r.template, parent)
+			}
+			return
+		}
+
+		for _, key := range parent.Keys() {
+			if !yield(key, parent.Get(key)) {
+				return
+			}
+		}
+		for _, item := range parent.Items() {
+			if !yield(cmp.Or(item.Text("name"), item.Text("groupName")), item) {
+				return
+			}
+		}
+	}
+}
+
+func (m *Manifest) newPodSet(name string, r role, o Object) (*PodSet, error) {
+	if r.inRuntime {
+		return m.trainerSet(o)
+	}
+
+	s := &PodSet{Name: name, Template: o.find(r.template), Pod: &inventory.Pod{}}
+	if err := s.Template.Decode(s.Pod); err != nil {
+		return nil, err
+	}
+	if len(s.Template.Get("spec", "containers").Items()) == 0 {
+		return nil, errors.New("it has no containers")
+	}
+	return s, nil
+}
+
+// countPods returns the number of pods that o, an instance of r, runs at the same time.
+func (m *Manifest) countPods(r role, o Object) int {
+	defaultReplicas := 1
+	if r.zeroByDefault {
+		defaultReplicas = 0
+	}
+
+	size := m.count(o, r.size, 1)
+	size = min(size, m.count(o, r.limit, size))
+	if o.find(r.sizeIncludes).is(yaml.MappingNode) {
+		size--
+	}
+	return m.count(o, r.replicas, defaultReplicas) * size
+}
+
+// count returns the number at path, or otherwise if there is none. It records an invalid number as
 // an error of m.
-func (m *Manifest) count(o Object, key string, otherwise int) int {
-	text := o.Text(key)
-	if text == "" {
+func (m *Manifest) count(o Object, path string, otherwise int) int {
+	value := o.find(path)
+	if value.Text() == "" {
 		return otherwise
 	}
-	n, err := strconv.ParseUint(text, 10, countBits)
+	n, err := strconv.ParseUint(value.Text(), 10, countBits)
 	if err != nil {
-		m.errorf("line %d: %s is %q, want a number of pods", o.Get(key).node.Line, key, text)
+		m.errorf("line %d: %s is %q, want a number of pods", value.node.Line, path, value.Text())
 	}
 	return int(n)
-}
-
-// addJob adds the pods that so many replicas of a Job run at the same time.
-func (m *Manifest) addJob(name string, replicas int, spec Object) {
-	parallelism := m.count(spec, "parallelism", 1)
-	completions := m.count(spec, "completions", parallelism)
-	m.addPodSet(name, replicas*min(parallelism, completions), spec.Get("template"))
-}
-
-func (m *Manifest) addPodSet(name string, count int, template Object) {
-	s := &PodSet{Name: name, Count: count, Template: template, Pod: &inventory.Pod{}}
-	if err := template.Decode(s.Pod); err != nil {
-		m.errorf("pod template of %s: %w", name, err)
-		return
-	}
-	if len(template.Get("spec", "containers").Items()) == 0 {
-		m.errorf("pod template of %s has no containers", name)
-		return
-	}
-	if count == 0 {
-		return
-	}
-
-	// Anti-affinity usually selects a label that the controller adds.
-	labels := map[string]string{
-		workloadKinds[m.Kind].nameLabel: m.Name,
-		"batch.kubernetes.io/job-name":  m.Name,
-	}
-	maps.Copy(labels, s.Pod.Metadata.Labels)
-	s.Pod.Metadata.Labels = labels
-
-	if slices.ContainsFunc(s.Pod.Spec.Containers, usesDevices) {
-		m.Sets = append(m.Sets, s)
-	} else {
-		m.Auxiliary = append(m.Auxiliary, s)
-	}
 }
 
 func usesDevices(c inventory.Container) bool {
@@ -237,6 +322,10 @@ func usesDevices(c inventory.Container) bool {
 
 // RankContainers returns the containers that use devices, or all containers if none does.
 func (s *PodSet) RankContainers() []Object {
+	if s.trainer.node != nil {
+		return []Object{s.trainer}
+	}
+
 	all := s.Template.Get("spec", "containers").Items()
 	var withDevices []Object
 	for _, o := range all {
@@ -251,7 +340,7 @@ func (s *PodSet) RankContainers() []Object {
 	return withDevices
 }
 
-// Pods returns the number of pods that run ranks.
+// Pods returns the number of pods that run ranks in one group.
 func (m *Manifest) Pods() (n int) {
 	for _, s := range m.Sets {
 		n += s.Count
@@ -259,30 +348,15 @@ func (m *Manifest) Pods() (n int) {
 	return n
 }
 
-// Ranks returns the number of ranks that the manifest implies: nprocPerNode in each pod, or else
-// one per GPU or one per pod.
-func (m *Manifest) Ranks() int {
-	spec := m.Workload.Get("spec")
-	text := spec.Text("nprocPerNode")
-	if text == "" {
-		text = spec.Text("elasticPolicy", "nProcPerNode")
-	}
-
-	perPod, err := strconv.Atoi(text)
-	if err != nil { // missing, or a word such as "auto"
-		perPod = m.Sets[0].Pod.Spec.Requests().GPUs()
-	}
-	return m.Pods() * max(perPod, 1)
-}
-
 // Demand returns the demand of a pod of the largest set if the job has the given number of ranks.
 func (m *Manifest) Demand(ranks int) (inventory.Demand, error) {
 	pod := m.Sets[0].Pod
 	d := pod.WithResourceTolerations().Demand()
-	if ranks%m.Pods() != 0 {
-		return d, fmt.Errorf("the job's %d ranks do not divide evenly among the %d pods of %s %s", ranks, m.Pods(), m.Kind, m.Name)
+	perPod, err := m.RanksPerPod(ranks)
+	if err != nil {
+		return d, err
 	}
-	d.Ranks = ranks / m.Pods()
+	d.Ranks = perPod
 
 	// Make sure that something limits the number of pods on a node.
 	switch {
@@ -304,6 +378,9 @@ func (m *Manifest) Unmodeled() []string {
 
 	largest := m.Sets[0]
 	names := largest.Pod.Unmodeled()
+	if m.UsesRuntime() {
+		names = append(names, "the requests and constraints in the job's runtime")
+	}
 	for _, s := range m.Sets[1:] {
 		if !reflect.DeepEqual(needs(s), needs(largest)) {
 			names = append(names, fmt.Sprintf("the requests and constraints of %s, which differ from those of %s", s.Name, largest.Name))
@@ -312,9 +389,37 @@ func (m *Manifest) Unmodeled() []string {
 	return names
 }
 
-// StartsInOrder reports whether some pods with ranks are created only after others have started.
-func (m *Manifest) StartsInOrder() bool {
-	spec := m.Workload.Get("spec")
+// CheckGang returns an error if the pods with ranks cannot be put in one PodGroup.
+func (m *Manifest) CheckGang() error {
+	switch {
+	case m.kind.noGang != "":
+		return fmt.Errorf("a %s cannot be put in a PodGroup, because %s; use --for kueue or kubernetes", m.kind.name, m.kind.noGang)
+	case m.kind.name == "StatefulSet" && m.inner.Text("spec", "podManagementPolicy") != "Parallel":
+		return errors.New("the StatefulSet starts its pods one by one, so a gang would never be complete; " +
+			"set podManagementPolicy to Parallel")
+	case m.startsInOrder():
+		return errors.New("the JobSet starts its ranks in stages, so a gang would never be complete; " +
+			"remove dependsOn and startupPolicy, or use --for kueue")
+	}
+	return nil
+}
+
+// InheritsEnvironment reports whether the ranks get the variables of their containers.
+func (m *Manifest) InheritsEnvironment() bool { return !m.kind.usesSSH }
+
+// Suspend holds the workload back until a queue admits it, if its kind has a field for that.
+func (m *Manifest) Suspend() {
+	switch {
+	case m.Kind == wrapperKind: // nothing would resume the object inside
+		m.Workload.At("spec", "suspend").Set(true)
+	case m.kind.suspend != "":
+		m.Workload.At(strings.Split(m.kind.suspend, ".")...).Set(true)
+	}
+}
+
+// startsInOrder reports whether some pods with ranks are created only after others have started.
+func (m *Manifest) startsInOrder() bool {
+	spec := m.inner.Get("spec")
 	if spec.Text("startupPolicy", "startupPolicyOrder") == "InOrder" {
 		return len(m.Sets) > 1
 	}

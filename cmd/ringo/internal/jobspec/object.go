@@ -29,6 +29,14 @@ func (o Object) Get(path ...string) Object {
 	return o
 }
 
+// find returns the value at a path whose keys are separated by dots. The empty path leads nowhere.
+func (o Object) find(path string) Object {
+	if path == "" {
+		return Object{}
+	}
+	return o.Get(strings.Split(path, ".")...)
+}
+
 // Keys returns the keys of a mapping.
 func (o Object) Keys() (keys []string) {
 	if !o.is(yaml.MappingNode) {
@@ -127,12 +135,13 @@ func (o Object) Set(value any) {
 	o.node.LineComment = comment
 }
 
-// Append appends a value to a sequence.
-func (o Object) Append(value any) {
+// Append appends a value to a sequence and returns the new item.
+func (o Object) Append(value any) Object {
 	o = o.as(yaml.SequenceNode)
 	item := Object{node: &yaml.Node{}, err: o.err}
 	item.Set(value)
 	o.node.Content = append(o.node.Content, item.node)
+	return item
 }
 
 // expand returns a copy of n without aliases and merge keys, so that an edit affects only one place.

@@ -23,12 +23,15 @@ var (
 	insertedLines = regexp.MustCompile("(?ms)^" + beginMarker + ".*?^" + endMarker)
 	// directiveWord matches a word, which may contain quoted parts, or a trailing comment.
 	directiveWord = regexp.MustCompile(`(?:"[^"]*"|'[^']*'|[^\s#])+|#.*`)
-	bourneShell   = regexp.MustCompile(`\b(ba|da|k|z)?sh\b`)
-	memorySize    = regexp.MustCompile(`^(\d+)([KMGT]?)B?$`)
-	unquote       = strings.NewReplacer(`"`, "", "'", "")
+	// anyDirective also matches those of PBS, LSF and burst buffers, which sbatch reads too.
+	anyDirective = regexp.MustCompile(`^#[A-Z]{2}`)
+	bourneShell  = regexp.MustCompile(`\b(ba|da|k|z)?sh\b`)
+	memorySize   = regexp.MustCompile(`^(\d+)([KMGT]?)B?$`)
+	unquote      = strings.NewReplacer(`"`, "", "'", "")
 
 	// longOptions maps the alternative names of sbatch options to the usual ones.
 	longOptions = map[string]string{
+		"B": "extra-node-info",
 		"c": "cpus-per-task",
 		"C": "constraint",
 		"F": "nodefile",
@@ -37,15 +40,19 @@ var (
 		"n": "ntasks",
 		"N": "nodes",
 		"p": "partition",
+		"S": "core-spec",
 		"w": "nodelist",
 		"x": "exclude",
 
 		"tasks-per-node": "ntasks-per-node",
 	}
-	// relevantOptions lists the options that affect a hint.
-	relevantOptions = strings.Fields(`constraint cpus-per-gpu cpus-per-task exclude gpus gpus-per-node gpus-per-task
-		gres job-name mem mem-per-cpu mem-per-gpu nodefile nodelist nodes ntasks ntasks-per-gpu ntasks-per-node
-		partition reservation segment switches`)
+	// relevantOptions and perNodeOptions list the options that affect a hint.
+	relevantOptions = strings.Fields(`constraint cpus-per-gpu cpus-per-task exclude gpus gpus-per-task job-name
+		mem-per-cpu mem-per-gpu nodefile nodelist nodes ntasks ntasks-per-gpu ntasks-per-node partition reservation
+		segment switches`)
+	// perNodeOptions grant something on each node.
+	perNodeOptions = strings.Fields(`core-spec cores-per-socket exclusive extra-node-info gpus-per-node gpus-per-socket
+		gres mem mincpus sockets-per-node thread-spec tmp`)
 )
 
 // Script is a batch script; see sbatch(1).
@@ -84,11 +91,13 @@ func ParseScript(text string) (*Script, error) {
 		isFirstLine := offset == 0
 		offset += len(line)
 
-		directive, isDirective := strings.CutPrefix(line, "#SBATCH")
-		if isDirective || isFirstLine {
+		// The inserted lines end with a command, which must not hide any directive.
+		if anyDirective.MatchString(line) || isFirstLine {
 			s.header = strings.TrimSuffix(text[:offset], "\n") + "\n" // the last line may lack its newline
 			s.body = text[offset:]
 		}
+
+		directive, isDirective := strings.CutPrefix(line, "#SBATCH")
 		if !isDirective {
 			continue
 		}
@@ -125,7 +134,7 @@ func (s *Script) parseDirective(text string) {
 // completeOption expands an unambiguous abbreviation of a long option, as sbatch does.
 func completeOption(prefix string) string {
 	var matches []string
-	for _, option := range relevantOptions {
+	for _, option := range slices.Concat(relevantOptions, perNodeOptions) {
 		if strings.HasPrefix(option, prefix) {
 			matches = append(matches, option)
 		}
@@ -275,29 +284,69 @@ func ceilDiv(a, b int) int { return (a + b - 1) / b }
 
 // Has reports whether the script sets any of the given options.
 func (s *Script) Has(options ...string) bool {
-	return slices.ContainsFunc(options, func(name string) bool { return s.Options[name] != "" })
+	return slices.ContainsFunc(options, func(name string) bool {
+		_, isSet := s.Options[name]
+		return isSet
+	})
 }
 
-// Ranks returns the number of ranks that the script implies, or 0. It is the number of tasks, unless
-// there is only one per node. Such a task is assumed to start one rank per GPU, as torchrun does.
-func (s *Script) Ranks() int {
-	if s.tasks > s.nodes {
-		return s.tasks
-	}
-	onlyPerNodeCounts := s.tasks == 0 && s.gpus == 0
-	if onlyPerNodeCounts && s.tasksPerNode > 1 {
-		return s.tasksPerNode // Slurm allocates one node
-	}
-
-	// Each of the three GPU options gives a lower bound on the job's GPUs.
-	gpusOfNodes := max(s.nodes, 1) * s.gpusPerNode
-	gpusOfTasks := s.tasks * s.gpusPerTask
-	gpus := max(s.gpus, gpusOfNodes, gpusOfTasks)
-	return max(s.tasks, gpus)
+// hasNodeRange reports whether --nodes allows several sizes.
+func (s *Script) hasNodeRange() bool {
+	sizes := strings.FieldsFunc(s.Options["nodes"], func(r rune) bool { return r == '-' || r == ',' })
+	return len(slices.Compact(sizes)) > 1
 }
 
-// NeedsTasks reports whether the script starts the given number of ranks only if --ntasks is added.
-func (s *Script) NeedsTasks(ranks int) bool { return s.tasks == 0 && ranks != s.Ranks() }
+// hasOnlyPerNodeCounts reports whether the script has a size only because Slurm allocates one node by default.
+func (s *Script) hasOnlyPerNodeCounts() bool {
+	return s.tasks == 0 && s.gpus == 0 && (s.tasksPerNode > 0 || s.gpusPerNode > 0)
+}
+
+// HasSize reports whether the script sets a number of nodes, tasks or GPUs for the whole job.
+func (s *Script) HasSize() bool { return s.tasks > 0 || s.gpus > 0 }
+
+// FixedNodes returns the number of nodes that the job gets on any cluster, or 0 if Slurm chooses it.
+func (s *Script) FixedNodes() int {
+	switch {
+	case s.hasNodeRange():
+		return 0
+	case s.Has("nodes"), s.tasks == 1:
+		return s.nodes
+	case s.gpus > 0 && s.gpusPerNode > 0:
+		return exactQuotient(s.gpus, s.gpusPerNode)
+	case s.Has("ntasks") && s.Has("ntasks-per-node"):
+		return exactQuotient(s.tasks, s.tasksPerNode)
+	}
+	return 0
+}
+
+// exactQuotient returns a/b, or 0 if that is not a whole number.
+func exactQuotient(a, b int) int {
+	if b == 0 || a%b != 0 {
+		return 0
+	}
+	return a / b
+}
+
+// VariableGrant returns the reason why the job's tasks, CPUs, memory or GPUs depend on how many nodes
+// Slurm chooses, or "" if they do not.
+func (s *Script) VariableGrant() string {
+	switch {
+	case s.FixedNodes() > 0:
+		return ""
+	case s.hasNodeRange():
+		return "--nodes is a range"
+	}
+
+	for _, name := range perNodeOptions {
+		if s.Has(name) {
+			return "--" + name + " applies to each node"
+		}
+	}
+	if !s.Has("ntasks") && (s.HasSize() || s.Has("ntasks-per-node")) {
+		return "--ntasks is not set"
+	}
+	return ""
+}
 
 // Demand returns the demand of a task if the job has the given number of ranks, or that of a node
 // if the script determines the number of nodes.
@@ -305,48 +354,52 @@ func (s *Script) Demand(ranks int) (inventory.Demand, error) {
 	d := inventory.Demand{Reject: s.reject}
 
 	tasks := ranks // unless the script says otherwise, each rank is a task
+	perNode := s.tasksPerNode
+	spreadsOverRange := s.hasNodeRange() && (s.Has("ntasks") || s.gpus > 0) // the smallest size may not suffice
 	switch {
+	case spreadsOverRange && !s.Has("ntasks") && s.gpusPerTask == 0:
+		return s.demandPerGPU(), nil
 	case s.tasks > 0:
 		tasks = s.tasks
-	case s.NeedsTasks(ranks): // the hint adds --ntasks
-	case s.gpus == 0: // Slurm allocates one node
-		tasks = max(s.tasksPerNode, 1)
-	case s.tasksPerNode <= 1: // the GPUs may be anywhere, and those of a node share one task
-		d.Ranks = 1
-		d.Resources = s.resources(1, 0)
-		return d, nil
+		if s.nodes > 0 && !spreadsOverRange {
+			perNode = cmp.Or(perNode, ceilDiv(tasks, s.nodes))
+		}
+	case s.hasOnlyPerNodeCounts(): // one node, or as many as the ranks fill if the command line adds some
+		perNode = max(perNode, 1)
+		ranksPerNode := perNode
+		if perNode == 1 {
+			ranksPerNode = max(s.gpusPerNode, s.gpusPerTask, 1)
+		}
+		tasks = perNode * ceilDiv(ranks, ranksPerNode)
+	case s.gpus > 0 && s.tasksPerNode <= 1:
+		return s.demandPerGPU(), nil
 	}
-	if ranks%tasks != 0 {
+
+	evenOnNodes := s.nodes > 0 && ranks%s.nodes == 0
+	if ranks%tasks != 0 && !evenOnNodes {
 		return d, fmt.Errorf("the job's %d ranks do not divide evenly among the script's %d tasks", ranks, tasks)
 	}
 
-	// The unit of the demand is a node's tasks if their number is known, and otherwise one task.
+	// The unit of the demand is a node's tasks if their number is known. Otherwise it is one task, and
+	// any number of them share the GPUs that the script requests per node.
 	unitTasks := 1
-	if perNode, known := s.tasksOnEachNode(tasks, ranks); known {
-		unitTasks = perNode
+	unitGPUs := 0
+	if perNode > 0 {
+		unitTasks = min(perNode, tasks)
+		unitGPUs = s.gpusPerNode
 		d.MaxPerNode = 1
 	}
 
-	// The unit must satisfy --gpus-per-node, --gpus-per-task and its share of --gpus.
 	shareOfGPUs := ceilDiv(unitTasks*s.gpus, tasks)
-	unitGPUs := max(s.gpusPerNode, unitTasks*s.gpusPerTask, shareOfGPUs)
-	d.Ranks = unitTasks * ranks / tasks
+	unitGPUs = max(unitGPUs, unitTasks*s.gpusPerTask, shareOfGPUs)
+	d.Ranks = ceilDiv(unitTasks*ranks, tasks)
 	d.Resources = s.resources(unitGPUs, unitTasks)
 	return d, nil
 }
 
-// tasksOnEachNode returns how many of the job's tasks share a node, if the script determines that.
-func (s *Script) tasksOnEachNode(tasks, ranks int) (n int, known bool) {
-	switch {
-	case s.tasksPerNode > 0:
-		return min(s.tasksPerNode, tasks), true
-	case s.nodes > 0:
-		return ceilDiv(tasks, s.nodes), true
-	case s.gpusPerNode > 0: // one rank per GPU, and ranks/tasks ranks per task
-		return min(ceilDiv(s.gpusPerNode*tasks, ranks), tasks), true
-	default:
-		return 0, false
-	}
+// demandPerGPU returns the demand of a job whose GPUs may be anywhere. Those of a node share its tasks.
+func (s *Script) demandPerGPU() inventory.Demand {
+	return inventory.Demand{Reject: s.reject, Ranks: 1, Resources: s.resources(1, 0)}
 }
 
 // resources returns what so many GPUs and tasks need on one node.
@@ -369,9 +422,10 @@ func (s *Script) resources(gpus, tasks int) inventory.Resources {
 func (s *Script) reject(n *inventory.Node) string {
 	cpus := n.Resources[inventory.CPU]
 	memory := n.Resources[inventory.Memory]
+	gpus, knowsGPUs := n.Resources[inventory.GPU]
 	listed := s.hosts["nodelist"]
 	onlyListed := len(listed) >= max(s.nodes, 1) // Slurm adds other nodes to a list that is too short
-	checkFeatures := n.Features != nil && s.Has("constraint") && !s.unmodeled("constraint")
+	checkFeatures := n.Features != nil && s.Options["constraint"] != "" && !s.unmodeled("constraint")
 
 	switch {
 	case slices.Contains(s.hosts["exclude"], n.Name):
@@ -382,6 +436,8 @@ func (s *Script) reject(n *inventory.Node) string {
 		return "insufficient memory"
 	case cpus > 0 && cpus < float64(s.counts["cpus-per-task"]):
 		return "insufficient cpu"
+	case knowsGPUs && gpus < float64(s.gpusPerNode):
+		return "insufficient gpu"
 	case checkFeatures && !hasFeatures(n.Features, s.Options["constraint"]):
 		return "--constraint does not match"
 	}

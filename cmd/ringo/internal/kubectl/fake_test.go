@@ -71,7 +71,6 @@ func newCluster(t *testing.T) *fakeCluster {
 	c.answer(replies{
 		"get nodes":                 list(node("a1", "a", 2), node("a2", "a", 2), node("b1", "b", 2)),
 		"get pods --all-namespaces": list(),
-		"get resourcequotas":        list(),
 		"get Job.batch train":       prints("{}"),
 		"apply":                     accepts,
 		"create":                    accepts,
@@ -152,26 +151,16 @@ func other(kind, name, spec string) string {
 }
 
 // inOneRack returns a submission for the default scheduler that confines the pods to one rack.
-func inOneRack(t *testing.T, manifest string) render.Submission {
+func inOneRack(t *testing.T, manifest string) *render.Submission {
 	m, err := jobspec.ParseManifest([]byte(manifest))
 	require.NoError(t, err)
-	return render.Submission{
+	return &render.Submission{
 		Manifest: m,
 		Target:   "kubernetes",
 		Queue:    "team",
 		Level:    "rack",
-		Within:   "rack",
 		Labels:   []string{"rack"},
 	}
-}
-
-// anywhere is like inOneRack without the constraint.
-func anywhere(t *testing.T, manifest string) render.Submission {
-	s := inOneRack(t, manifest)
-	s.Level = "cluster"
-	s.Within = ""
-	s.Labels = nil
-	return s
 }
 
 // requireError checks that err contains want, or that it is nil if want is empty.

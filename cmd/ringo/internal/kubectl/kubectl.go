@@ -1,9 +1,9 @@
 // Package kubectl submits jobs with placement hints to Kubernetes and verifies that the cluster
 // honors them. The API server silently drops fields whose feature gate is disabled.
 //
-// [Client.Verify] checks the scheduler and the objects (verify.go), the pods (admit.go) and whether
-// they fit on the nodes (fit.go). [Client.Submit] runs the same checks, creates the job and waits
-// until it is scheduled. A check for which the user lacks permission is logged and skipped.
+// [Client.Verify] checks the scheduler and the objects (verify.go) and the pods (admit.go). Whether they
+// fit is left to the scheduler. [Client.Submit] runs the same checks, creates the job and waits until it
+// is scheduled. A check for which the user lacks permission is logged and skipped.
 package kubectl
 
 import (
@@ -21,6 +21,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/jobspec"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
+	"github.com/ringo-ccl/ringo/placement/inventory"
 )
 
 // featureGates enables topology-aware gang scheduling in kube-apiserver and kube-scheduler.
@@ -110,6 +111,26 @@ func (c *Client) send(ctx context.Context, objects []jobspec.Object, args ...str
 	return responses, nil
 }
 
+// Cluster returns the nodes and, if the user may list all pods, the resources in use.
+func (c *Client) Cluster(ctx context.Context, opts inventory.Options) (*inventory.Cluster, error) {
+	nodes, err := c.output(ctx, nil, "get", "nodes", "-o", "json")
+	if err != nil {
+		return nil, err
+	}
+	files := []inventory.File{{Name: "nodes", Text: nodes}}
+
+	pods, err := c.output(ctx, nil, "get", "pods", "--all-namespaces", "-o", "json",
+		"--field-selector=status.phase!=Succeeded,status.phase!=Failed")
+	if err == nil {
+		files = append(files, inventory.File{Name: "pods", Text: pods})
+	}
+	if err := c.skipForbidden(err, "resources used by other pods"); err != nil {
+		return nil, err
+	}
+
+	return inventory.Parse(opts, files...)
+}
+
 // serves reports whether the API server has the group of a resource, given as "plural.group".
 func (c *Client) serves(ctx context.Context, resource string) (bool, error) {
 	versions, err := c.output(ctx, nil, "api-versions") // one group/version per line
@@ -150,7 +171,7 @@ func (c *Client) skipForbidden(err error, check string) error {
 	return err
 }
 
-// logf logs each distinct message once, because every poll and every submission repeats them.
+// logf logs each distinct message once, because every poll repeats them.
 func (c *Client) logf(format string, args ...any) {
 	message := fmt.Sprintf(format, args...)
 	if c.logged[message] {

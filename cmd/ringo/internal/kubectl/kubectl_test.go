@@ -63,7 +63,7 @@ func TestNamespace(t *testing.T) {
 
 		calls := c.calls()
 		assert.Equal(t, "create --dry-run=server -o json -f - Job", calls[0].description)
-		assert.Equal(t, "get resourcequotas -o json"+flag, calls[len(calls)-1].description)
+		assert.Equal(t, "get nodes -o json"+flag, calls[len(calls)-1].description)
 	}
 }
 

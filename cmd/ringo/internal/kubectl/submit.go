@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -20,78 +22,52 @@ const (
 	grace = 20 * time.Second
 )
 
-// Submit verifies and creates each submission of r in turn until all pods are scheduled, then checks
-// the placement against h. A submission that is not scheduled within its Wait is deleted, except
-// for the last. The manifest's other objects, such as volume claims, are applied and never deleted.
-// If ctx is canceled, the current submission remains in the cluster.
-func (c *Client) Submit(ctx context.Context, h *placement.Hint, r *render.Result) error {
-	for i, s := range r.Submissions {
-		created, err := c.create(ctx, s)
-		if err != nil {
-			return err
-		}
-		workload := created[len(created)-1]
-		name := stringAt(workload, "metadata", "name")
-		c.logf("submitted %s %s, constrained to one %s", s.Manifest.Kind, name, s.Level)
-
-		hasFallback := i < len(r.Submissions)-1
-		nodes, err := c.waitScheduled(ctx, s, workload, hasFallback)
-		if err != nil {
-			return fmt.Errorf("stopped waiting for %s %s without deleting it: %w", s.Manifest.Kind, name, err)
-		}
-		if nodes != nil {
-			return c.checkPlacement(ctx, h, nodes)
-		}
-
-		c.logf("no %s had capacity within %v; falling back to the next level", s.Level, s.Wait)
-		if err := c.remove(ctx, created); err != nil {
-			return err
-		}
+// Submit verifies and creates s, waits until all pods are scheduled, and checks the placement against h.
+// If ctx is canceled, the job remains in the cluster.
+func (c *Client) Submit(ctx context.Context, h *placement.Hint, s *render.Submission) error {
+	if hasNoGang := s.Target == "kubernetes"; hasNoGang && h.FitsIn == "" {
+		return errors.New("the job does not fit until other pods finish, and without gang scheduling it could start partially; " +
+			"retry later, or pipe the output to kubectl instead of using --submit")
 	}
-	return errors.New("hint has no submissions")
+
+	workload, err := c.create(ctx, s)
+	if err != nil {
+		return err
+	}
+	name := stringAt(workload, "metadata", "name")
+	c.logf("submitted %s %s, constrained to one %s", s.Manifest.Kind, name, s.Level)
+
+	groups, err := c.waitScheduled(ctx, s, workload)
+	if err != nil {
+		return fmt.Errorf("stopped waiting for %s %s without deleting it: %w", s.Manifest.Kind, name, err)
+	}
+	return c.checkPlacement(ctx, h, groups)
 }
 
-// create verifies and creates a submission. It returns the objects of the attempt, the workload last.
-func (c *Client) create(ctx context.Context, s render.Submission) ([]object, error) {
-	sets, err := c.validate(ctx, s)
-	if err != nil {
+// create verifies and creates a submission, and returns its workload. If that fails, it deletes the
+// objects that the hint added, but not the user's, such as volume claims.
+func (c *Client) create(ctx context.Context, s *render.Submission) (object, error) {
+	if err := c.validate(ctx, s); err != nil {
 		return nil, err
 	}
-
-	err = c.checkFit(ctx, s, sets)
-	busy := errors.Is(err, errBusy)
-	switch {
-	case busy && s.Target == "kubernetes":
-		return nil, fmt.Errorf("%w; without gang scheduling the job could start partially, so retry later "+
-			"or pipe the output to kubectl instead of using --submit", err)
-	case busy: // a gang scheduler holds the job back until all its pods fit
-		c.logf("%v", err)
-	case err != nil:
-		return nil, err
-	}
-
 	if _, err := c.send(ctx, s.Manifest.Others, "apply"); err != nil {
 		return nil, err
 	}
+
 	created, err := c.send(ctx, owned(s.Manifest), "create")
-	if err != nil && len(created) > 0 {
-		removeErr := c.remove(ctx, created)
-		return nil, errors.Join(err, removeErr)
+	if err == nil {
+		return created[len(created)-1], nil
 	}
-	return created, err
+	if len(created) > 0 {
+		_, deleteErr := c.output(ctx, created, "delete", "--wait")
+		err = errors.Join(err, deleteErr)
+	}
+	return nil, err
 }
 
-// remove deletes objects and waits until their pods are gone.
-func (c *Client) remove(ctx context.Context, objects []object) error {
-	_, err := c.output(ctx, objects, "delete", "--cascade=foreground", "--wait")
-	return err
-}
-
-// waitScheduled returns the nodes of the job's pods once all are scheduled. If there is a fallback, it
-// returns nil once s.Wait has passed and the scheduler rejects the job. It never gives up on a job
-// that has a scheduled pod, or that the scheduler has not considered yet.
-func (c *Client) waitScheduled(ctx context.Context, s render.Submission, workload object, hasFallback bool) ([]string, error) {
-	want := s.Manifest.Pods()
+// waitScheduled returns the node of each pod, by group, once all are scheduled.
+func (c *Client) waitScheduled(ctx context.Context, s *render.Submission, workload object) (map[string][]string, error) {
+	want := allPods(s.Manifest)
 	began := time.Now()
 	lastSuccess := began
 	for {
@@ -99,22 +75,17 @@ func (c *Client) waitScheduled(ctx context.Context, s render.Submission, workloa
 		if err == nil {
 			lastSuccess = time.Now()
 		}
-		waited := time.Since(began)
-		mayFallBack := hasFallback && len(p.nodes) == 0 && waited >= s.Wait
 
 		switch {
 		case errors.Is(err, errEnded), err != nil && time.Since(lastSuccess) > grace:
 			return nil, err
 		case err != nil: // retry
-		case len(p.nodes) >= want:
+		case p.bound >= want:
 			return p.nodes, nil
-		case p.rejected && mayFallBack:
-			return nil, nil
 		case p.rejected:
 			c.logf("pending: %s", p.reason)
-		case waited > grace:
-			c.logf("pending: %d of %d pods exist and %d are scheduled; see kubectl describe %s",
-				p.pods, want, len(p.nodes), s.Manifest.Kind)
+		case time.Since(began) > grace:
+			c.logf("pending: %d of %d pods exist and %d are scheduled; see kubectl describe %s", p.pods, want, p.bound, s.Manifest.Kind)
 		}
 
 		if !sleep.For(ctx, pollInterval) {
@@ -123,16 +94,19 @@ func (c *Client) waitScheduled(ctx context.Context, s render.Submission, workloa
 	}
 }
 
+// allPods returns the number of pods that run ranks in all groups of m.
+func allPods(m *jobspec.Manifest) int { return m.Groups * m.Pods() }
+
 // progress is the scheduling state of a job.
 type progress struct {
-	pods     int      // that exist
-	nodes    []string // of the bound pods
-	rejected bool     // the scheduler found no nodes, for the given reason
-	reason   string
+	pods, bound int
+	nodes       map[string][]string // of the bound pods, by group
+	rejected    bool                // the scheduler found no nodes, for the given reason
+	reason      string
 }
 
 // poll returns the current state of the job.
-func (c *Client) poll(ctx context.Context, s render.Submission, workload object) (progress, error) {
+func (c *Client) poll(ctx context.Context, s *render.Submission, workload object) (progress, error) {
 	p, err := c.pollPods(ctx, s.Manifest)
 	if err != nil {
 		return p, err
@@ -145,7 +119,7 @@ func (c *Client) poll(ctx context.Context, s render.Submission, workload object)
 		}
 	}
 
-	if p.pods < s.Manifest.Pods() { // the others may never come
+	if p.pods < allPods(s.Manifest) { // the others may never come
 		return p, c.checkActive(ctx, workload)
 	}
 	return p, nil
@@ -158,7 +132,7 @@ func (c *Client) pollPods(ctx context.Context, m *jobspec.Manifest) (progress, e
 		return progress{}, err
 	}
 
-	var p progress
+	p := progress{nodes: map[string][]string{}}
 	for _, pod := range listAt(list, "items") {
 		if valueAt(pod, "metadata", "deletionTimestamp") != nil {
 			continue
@@ -166,7 +140,9 @@ func (c *Client) pollPods(ctx context.Context, m *jobspec.Manifest) (progress, e
 		p.pods++
 
 		if node := stringAt(pod, "spec", "nodeName"); node != "" {
-			p.nodes = append(p.nodes, node)
+			group := stringAt(pod, "metadata", "labels", m.GroupLabel)
+			p.nodes[group] = append(p.nodes[group], node)
+			p.bound++
 		} else if status, message := condition(pod, "PodScheduled"); status == "False" {
 			p.rejected = true
 			p.reason = message
@@ -185,10 +161,10 @@ func (c *Client) pollPodGroup(ctx context.Context, m *jobspec.Manifest, p *progr
 	status, message := condition(group, "PodGroupInitiallyScheduled")
 	p.rejected = status == "False"
 	p.reason = message
-	if status == "" && len(p.nodes) > 0 {
+	if status == "" && p.bound > 0 {
 		// The status may just be late, but waitScheduled tolerates an error for a while.
 		return fmt.Errorf("%d of %d pods are bound but the PodGroup has no status: "+
-			"gang scheduling is disabled; start kube-scheduler with --feature-gates=%s", len(p.nodes), m.Pods(), featureGates)
+			"gang scheduling is disabled; start kube-scheduler with --feature-gates=%s", p.bound, m.Pods(), featureGates)
 	}
 	return nil
 }
@@ -216,7 +192,7 @@ func (c *Client) checkActive(ctx context.Context, workload object) error {
 }
 
 // checkPlacement compares the actual placement with the hint instead of trusting the scheduler.
-func (c *Client) checkPlacement(ctx context.Context, h *placement.Hint, podNodes []string) error {
+func (c *Client) checkPlacement(ctx context.Context, h *placement.Hint, groups map[string][]string) error {
 	nodes, err := c.get(ctx, "nodes")
 	if err != nil {
 		return err
@@ -227,19 +203,28 @@ func (c *Client) checkPlacement(ctx context.Context, h *placement.Hint, podNodes
 		name := stringAt(n, "metadata", "name")
 		locationOf[name] = placement.LocationFromLabels(name, labelsOf(n), h)
 	}
-	var podLocations []string
-	for _, name := range podNodes {
-		podLocations = append(podLocations, locationOf[name])
-	}
 
-	outcome, err := h.Outcome(podLocations)
-	if err != nil { // not fatal: the job is running
-		c.logf("placed, but cannot check the placement against the hint: %v", err)
-		return nil
+	for _, group := range slices.Sorted(maps.Keys(groups)) {
+		podNodes := groups[group]
+
+		// The hint counts ranks, so each pod stands for its share of them.
+		locations := make([]string, max(h.Ranks, len(podNodes)))
+		for rank := range locations {
+			pod := rank * len(podNodes) / len(locations)
+			locations[rank] = locationOf[podNodes[pod]]
+		}
+
+		outcome, err := h.Outcome(locations)
+		switch {
+		case err != nil: // not fatal: the job is running
+			c.logf("placed, but cannot check the placement against the hint: %v", err)
+		case outcome.Violated != "":
+			return errors.New(outcome.String())
+		case len(groups) > 1:
+			c.logf("placed group %s: %s", group, outcome)
+		default:
+			c.logf("placed: %s", outcome)
+		}
 	}
-	if outcome.Violated != "" {
-		return errors.New(outcome.String())
-	}
-	c.logf("placed: %s", outcome)
 	return nil
 }

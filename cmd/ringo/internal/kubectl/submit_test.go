@@ -11,7 +11,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
-	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -32,21 +31,19 @@ var (
 
 // Lines of the log.
 const (
-	submittedToRack    = "submitted Job train, constrained to one rack\n"
-	submittedToCluster = "submitted Job train, constrained to one cluster\n"
-	fallingBack        = "no rack had capacity within 1s; falling back to the next level\n"
-	noRoom             = "pending: no room\n"
-	placedInRack       = "placed: all ranks are in one rack, as the hint prefers\n"
+	submittedToRack = "submitted Job train, constrained to one rack\n"
+	noRoom          = "pending: no room\n"
+	placedInRack    = "placed: all ranks are in one rack, as the hint prefers\n"
 )
 
-var requiresRack = &placement.Hint{Levels: []placement.Preference{
+var requiresRack = &placement.Hint{Ranks: 2, FitsIn: "rack", Levels: []placement.Preference{
 	{Level: placement.Level{Name: "node"}},
 	{Level: placement.Level{Name: "rack", Label: "rack"}, Required: true},
 	{Level: placement.Level{Name: "cluster"}},
 }}
 
-// A submitTest is a call of Submit for a Job of two pods, in virtual time. It waits for one rack for a
-// second, and then for the cluster. The context ends after a minute.
+// A submitTest is a call of Submit for a Job of two pods, in virtual time. The context ends after a
+// minute.
 type submitTest struct {
 	name    string
 	target  string // by default the default scheduler
@@ -56,7 +53,6 @@ type submitTest struct {
 
 	wantErr     string
 	wantLog     string
-	wantChanges []string // by default, only the Job is created
 	wantElapsed time.Duration
 }
 
@@ -67,24 +63,18 @@ func (test submitTest) run(t *testing.T) {
 		time.AfterFunc(at-time.Millisecond, func() { c.answer(r) }) // not at the same instant as a query
 	}
 
-	submissions := []render.Submission{inOneRack(t, job(2)), anywhere(t, job(2))}
-	submissions[0].Wait = time.Second
-	for i := range submissions {
-		submissions[i].Target = cmp.Or(test.target, "kubernetes")
-	}
+	s := inOneRack(t, job(2))
+	s.Target = cmp.Or(test.target, s.Target)
 
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	start := time.Now()
-	err := c.Submit(ctx, requiresRack, &render.Result{Submissions: submissions})
+	err := c.Submit(ctx, requiresRack, s)
 
 	requireError(t, err, test.wantErr)
 	assert.Equal(t, test.wantLog, c.log.String())
 	assert.Equal(t, test.wantElapsed, time.Since(start))
-	if test.wantChanges == nil {
-		test.wantChanges = []string{"create Job"}
-	}
-	assert.Equal(t, test.wantChanges, c.changes())
+	assert.Equal(t, []string{"create Job"}, c.changes())
 }
 
 func runSubmitTests(t *testing.T, tests []submitTest) {
@@ -102,44 +92,28 @@ func TestSubmitWaitsForPods(t *testing.T) {
 	runSubmitTests(t, []submitTest{
 		{name: "scheduled at once", replies: replies{getPods: inRackA}, wantLog: submittedToRack + placedInRack},
 		{
-			name:        "pods of an earlier attempt do not count",
+			name:        "pods of an earlier job do not count",
 			replies:     replies{getPods: list(terminatingPod, terminatingPod)},
 			later:       scheduledAt(time.Second),
 			wantLog:     submittedToRack + placedInRack,
 			wantElapsed: time.Second,
 		},
 		{
-			name:        "scheduled within the waiting time",
+			name:        "scheduled later",
 			replies:     replies{getPods: bothRejected},
 			later:       scheduledAt(time.Second),
 			wantLog:     submittedToRack + noRoom + placedInRack,
 			wantElapsed: time.Second,
 		},
 		{
-			name:        "the last submission is kept",
-			replies:     replies{getPods: bothRejected},
-			later:       scheduledAt(3 * time.Second),
-			wantLog:     submittedToRack + noRoom + fallingBack + submittedToCluster + placedInRack,
-			wantChanges: []string{"create Job", "delete Job", "create Job"},
-			wantElapsed: 3 * time.Second,
-		},
-		{
-			name:        "fallback cannot delete",
-			replies:     replies{getPods: bothRejected, "delete": unavailable},
-			wantErr:     "kubectl delete --cascade=foreground --wait: connection refused",
-			wantLog:     submittedToRack + noRoom + fallingBack,
-			wantChanges: []string{"create Job", "delete Job"},
-			wantElapsed: time.Second,
-		},
-		{
-			name:        "a job that has started is kept",
+			name:        "partly scheduled",
 			replies:     replies{getPods: list(boundPod("a1"), rejectedPod)},
 			later:       scheduledAt(2 * time.Second),
 			wantLog:     submittedToRack + noRoom + placedInRack,
 			wantElapsed: 2 * time.Second,
 		},
 		{
-			name:        "a job that the scheduler has not seen is kept",
+			name:        "not seen by the scheduler",
 			replies:     replies{getPods: list("{}", "null", "{}")}, // null is no pod
 			later:       scheduledAt(21 * time.Second),
 			wantLog:     submittedToRack + "pending: 2 of 2 pods exist and 0 are scheduled; see kubectl describe Job\n" + placedInRack,
@@ -202,8 +176,7 @@ func TestSubmitWatchesPodGroup(t *testing.T) {
 			target:      target,
 			replies:     replies{getPods: list("{}", "{}"), getPodGroup: podGroup("False")},
 			later:       scheduledAt(2 * time.Second),
-			wantLog:     submittedToRack + noRoom + fallingBack + submittedToCluster + placedInRack,
-			wantChanges: []string{"create Job", "delete Job", "create Job"},
+			wantLog:     submittedToRack + noRoom + placedInRack,
 			wantElapsed: 2 * time.Second,
 		}
 	}
@@ -272,24 +245,22 @@ func TestSubmitChecksPlacement(t *testing.T) {
 }
 
 func TestSubmitCreates(t *testing.T) {
-	busy := list(boundPod("a1"), boundPod("a1"), boundPod("a2"), boundPod("b1"))
 	for _, test := range []struct {
 		name        string
 		target      string
 		replies     replies
+		busy        bool
 		wantErr     string
-		wantLog     string
 		wantChanges []string
 	}{
 		{name: "everything", wantChanges: []string{"apply Service", "create PodGroup", "create Job"}},
 		{name: "invalid", replies: replies{"create --dry-run": fails("invalid")}, wantErr: "invalid"},
-		{name: "never fits", replies: replies{"get nodes": list(node("a1", "a", 1))}, wantErr: neverFits},
-		{name: "busy without gangs", replies: replies{"get pods --all": busy}, wantErr: "the job could start partially"},
+		{name: "busy without gangs", busy: true, wantErr: "it could start partially"},
 		{
 			name:        "busy with gangs",
 			target:      "podgroup",
-			replies:     replies{"get pods --all": busy, getPodGroup: prints(withCondition("PodGroupInitiallyScheduled", "True", ""))},
-			wantLog:     fitsLater,
+			busy:        true,
+			replies:     replies{getPodGroup: prints(withCondition("PodGroupInitiallyScheduled", "True", ""))},
 			wantChanges: []string{"apply Service", "create PodGroup", "create Job"},
 		},
 		{name: "other object fails", replies: replies{"apply -o": unavailable}, wantErr: "refused", wantChanges: []string{"apply Service"}},
@@ -314,9 +285,13 @@ func TestSubmitCreates(t *testing.T) {
 			s.Target = cmp.Or(test.target, s.Target)
 			s.Manifest.Add("v1", "PodGroup")
 
-			err := c.Submit(t.Context(), requiresRack, &render.Result{Submissions: []render.Submission{s}})
+			h := *requiresRack
+			if test.busy {
+				h.FitsIn = ""
+			}
+
+			err := c.Submit(t.Context(), &h, s)
 			requireError(t, err, test.wantErr)
-			assert.Contains(t, c.log.String(), test.wantLog)
 			assert.Equal(t, test.wantChanges, c.changes())
 		})
 	}
@@ -331,13 +306,29 @@ func TestSubmitIsCanceled(t *testing.T) {
 		defer cancel()
 
 		start := time.Now()
-		err := c.Submit(ctx, requiresRack, &render.Result{Submissions: []render.Submission{inOneRack(t, job(2))}})
+		err := c.Submit(ctx, requiresRack, inOneRack(t, job(2)))
 		assert.ErrorIs(t, err, context.DeadlineExceeded)
 		assert.Equal(t, timeout, time.Since(start))
 		assert.Equal(t, []string{"create Job"}, c.changes())
 	})
 }
 
-func TestSubmitNothing(t *testing.T) {
-	assert.EqualError(t, newCluster(t).Submit(t.Context(), requiresRack, &render.Result{}), "hint has no submissions")
+// Two pods of 8 ranks need two nodes, and each group of pods is checked on its own.
+func TestSubmitCountsRanks(t *testing.T) {
+	h := &placement.Hint{Ranks: 16, FitsIn: "rack", Levels: []placement.Preference{
+		{Level: placement.Level{Name: "node"}, Capacity: 8},
+		{Level: placement.Level{Name: "rack", Label: "rack"}, Capacity: 16},
+		{Level: placement.Level{Name: "cluster"}, Capacity: 32},
+	}}
+	pod := func(group, node string) string {
+		return `{"metadata": {"labels": {"leaderworkerset.sigs.k8s.io/group-index": "` + group + `"}}, "spec": {"nodeName": "` + node + `"}}`
+	}
+	c := newCluster(t)
+	c.answer(replies{getPods: list(pod("0", "a1"), pod("1", "a1"), pod("0", "a2"), pod("1", "b1"))})
+
+	s := inOneRack(t, `{"apiVersion": "leaderworkerset.x-k8s.io/v1", "kind": "LeaderWorkerSet", "metadata": {"name": "train"},
+		"spec": {"replicas": 2, "leaderWorkerTemplate": {"size": 2, "workerTemplate": {"spec": {`+gpuContainer+`}}}}}`)
+	assert.NoError(t, c.Submit(t.Context(), h, s))
+	assert.Contains(t, c.log.String(), "placed group 0: all ranks are in one rack, as the hint prefers\n"+
+		"placed group 1: the hint prefers one rack, but the ranks span the cluster\n")
 }

@@ -11,39 +11,56 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/jobspec"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
+	"github.com/ringo-ccl/ringo/placement/inventory"
 )
 
 // Verify checks, without changing the cluster, that the scheduler is installed, that the API server
-// accepts all objects and pods, and that the pods fit on the nodes now. It logs what it cannot check.
-func (c *Client) Verify(ctx context.Context, s render.Submission) error {
-	sets, err := c.validate(ctx, s)
-	if err != nil {
-		return err
-	}
-	if err := c.checkFit(ctx, s, sets); err != nil {
+// accepts all objects and pods, and that nodes have the hint's labels. It logs what it cannot check.
+func (c *Client) Verify(ctx context.Context, s *render.Submission) error {
+	if err := c.validate(ctx, s); err != nil {
 		return err
 	}
 
-	c.logf("verified: the API server accepts %s %s, and its pods fit on the nodes", s.Manifest.Kind, s.Manifest.Name)
+	c.logf("verified: the API server accepts %s %s", s.Manifest.Kind, s.Manifest.Name)
 	return nil
 }
 
-// validate performs the checks that do not depend on nodes, and returns the admitted pods.
-func (c *Client) validate(ctx context.Context, s render.Submission) ([]podSet, error) {
+func (c *Client) validate(ctx context.Context, s *render.Submission) error {
 	if err := c.checkScheduler(ctx, s); err != nil {
-		return nil, err
+		return err
 	}
 	if _, err := c.send(ctx, s.Manifest.Others, "apply", "--dry-run=server"); err != nil {
-		return nil, err
+		return err
 	}
 	if err := c.checkFields(ctx, owned(s.Manifest)); err != nil {
-		return nil, err
+		return err
 	}
-	return c.admit(ctx, s.Manifest)
+	if err := c.admit(ctx, s.Manifest); err != nil {
+		return err
+	}
+	return c.checkLabels(ctx, s.Labels)
 }
 
-// owned returns the objects that belong to one attempt, the workload last. They are deleted if the
-// attempt fails.
+// checkLabels checks that some node has each label. A job that needs another would be pending forever.
+func (c *Client) checkLabels(ctx context.Context, labels []string) error {
+	nodes, err := c.output(ctx, nil, "get", "nodes", "-o", "json")
+	if err != nil {
+		return err
+	}
+	cluster, err := inventory.Parse(inventory.Options{}, inventory.File{Name: "nodes", Text: nodes})
+	if err != nil {
+		return err
+	}
+
+	for _, label := range labels {
+		if err := cluster.CheckLabel(label); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// owned returns the objects that the hint adds, followed by the workload.
 func owned(m *jobspec.Manifest) []jobspec.Object {
 	return slices.Concat(m.Added, []jobspec.Object{m.Workload})
 }
@@ -55,11 +72,10 @@ type addOn struct{ name, queueResource string }
 var addOns = map[string]addOn{
 	"kueue":   {"Kueue", "localqueues.kueue.x-k8s.io"},
 	"volcano": {"Volcano", "queues.scheduling.volcano.sh"},
-	"kai":     {"KAI Scheduler", "queues.scheduling.run.ai"},
 }
 
 // checkScheduler checks that the add-on of s, if any, is installed and that its queue accepts jobs.
-func (c *Client) checkScheduler(ctx context.Context, s render.Submission) error {
+func (c *Client) checkScheduler(ctx context.Context, s *render.Submission) error {
 	schedulerName := s.Manifest.Sets[0].Template.Text("spec", "schedulerName")
 	if schedulerName != "" && schedulerName != "default-scheduler" {
 		c.logf("not checked: whether the scheduler %s is running", schedulerName)
@@ -95,7 +111,7 @@ func (c *Client) checkScheduler(ctx context.Context, s render.Submission) error 
 
 // checkLocalQueue checks that a queue of Kueue is active and knows the levels that s relies on. The
 // levels are at the end of a chain of references: LocalQueue, ClusterQueue, ResourceFlavor, Topology.
-func (c *Client) checkLocalQueue(ctx context.Context, s render.Submission, queue object) error {
+func (c *Client) checkLocalQueue(ctx context.Context, s *render.Submission, queue object) error {
 	if status, message := condition(queue, "Active"); status != "True" {
 		return fmt.Errorf("LocalQueue %s is not active (%q); check its ClusterQueue and that Kueue is running", s.Queue, message)
 	}

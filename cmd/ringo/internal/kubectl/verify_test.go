@@ -42,7 +42,7 @@ func runVerifyTests(t *testing.T, common replies, tests []verifyTest) {
 				fmt.Fprintln(&wantLog, "not checked:", check)
 			}
 			if test.wantErr == "" {
-				fmt.Fprintf(&wantLog, "verified: the API server accepts %s train, and its pods fit on the nodes\n", s.Manifest.Kind)
+				fmt.Fprintf(&wantLog, "verified: the API server accepts %s train\n", s.Manifest.Kind)
 			}
 			assert.Equal(t, wantLog.String(), c.log.String())
 		})
@@ -51,7 +51,7 @@ func runVerifyTests(t *testing.T, common replies, tests []verifyTest) {
 
 func TestVerifyScheduler(t *testing.T) {
 	const volcanoQueue = "get queues.scheduling.volcano.sh team"
-	installed := replies{"api-versions": prints("scheduling.run.ai/v2\nscheduling.volcano.sh/v1beta1\n")}
+	installed := replies{"api-versions": prints("scheduling.volcano.sh/v1beta1\n")}
 
 	runVerifyTests(t, installed, []verifyTest{
 		{name: "default", manifest: job(4, `"schedulerName": "default-scheduler"`)},
@@ -60,14 +60,13 @@ func TestVerifyScheduler(t *testing.T) {
 			manifest:      job(4, `"schedulerName": "mine"`),
 			wantUnchecked: []string{"whether the scheduler mine is running"},
 		},
-		{name: "KAI", target: "kai", replies: replies{"get queues.scheduling.run.ai team": prints("{}")}},
 		{
 			name:    "only similar API groups",
-			target:  "kai",
-			replies: replies{"api-versions": prints("not.scheduling.run.ai/v1\nscheduling.run.ai.example/v1\n")},
-			wantErr: "KAI Scheduler is not installed",
+			target:  "volcano",
+			replies: replies{"api-versions": prints("not.scheduling.volcano.sh/v1\nscheduling.volcano.sh.example/v1\n")},
+			wantErr: "Volcano is not installed",
 		},
-		{name: "API groups unavailable", target: "kai", replies: replies{"api-versions": unavailable}, wantErr: "connection refused"},
+		{name: "API groups unavailable", target: "volcano", replies: replies{"api-versions": unavailable}, wantErr: "connection refused"},
 		{name: "open queue", target: "volcano", replies: replies{volcanoQueue: prints(`{"status": {"state": "Open"}}`)}},
 		{
 			name:    "closed queue",
@@ -132,7 +131,8 @@ func TestVerifyKueue(t *testing.T) {
 		c := newCluster(t)
 		c.answer(installed)
 		c.answer(replies{flavor: prints("{}")})
-		s := anywhere(t, job(4))
+		s := inOneRack(t, job(4))
+		s.Labels = nil
 		s.Target = "kueue"
 		assert.ErrorContains(t, c.Verify(t.Context(), s), "no ResourceFlavor")
 	})
@@ -141,6 +141,8 @@ func TestVerifyKueue(t *testing.T) {
 func TestVerifyObjects(t *testing.T) {
 	runVerifyTests(t, nil, []verifyTest{
 		{name: "accepted", manifest: job(4) + other("Service", "train", "")},
+		{name: "no racks", replies: replies{"get nodes": list(node("x1", "", 8))}, wantErr: "no node has the label rack"},
+		{name: "nodes unavailable", replies: replies{"get nodes": unavailable}, wantErr: "connection refused"},
 		{name: "workload rejected", replies: replies{"create *Job": fails("invalid Job")}, wantErr: "invalid Job"},
 		{
 			name:     "other object rejected",

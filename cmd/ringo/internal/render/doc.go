@@ -1,7 +1,9 @@
 // Package render adds placement hints to Kubernetes manifests and Slurm batch scripts, and
-// translates them into MPI host files and torchrun commands.
+// translates them into host files for Open MPI.
+//
+// A hint affects where and when a job runs, but never what it is granted. No target writes a number
+// of nodes, tasks or pods, or an amount of any resource, into the job's request.
 //
 // No scheduler supports every part of a hint. The parts that a target cannot express are listed in
-// [Result].Unsupported and in comments in the output. For gang schedulers whose topology constraints
-// are hard, a preference becomes a sequence of increasingly relaxed submissions.
+// [Submission].Unsupported and in comments in the output.
 package render

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/jobspec"
 	"github.com/ringo-ccl/ringo/placement"
@@ -21,15 +20,20 @@ const (
 
 type fields = map[string]any
 
-// patch adds s to the result, with a copy of the manifest that has the changes common to all
-// schedulers and those made by edit.
-func (r *request) patch(s Submission, heading string, edit func(*jobspec.Manifest)) error {
+// patch sets the output to a copy of the manifest that has the changes common to all schedulers and
+// those made by edit.
+func (r *request) patch(edit func(*jobspec.Manifest)) error {
 	m, err := r.Manifest.Original()
 	if err != nil {
 		return err
 	}
 
-	locationAnnotated := s.Target == "ringsched"
+	if !m.InheritsEnvironment() {
+		r.unsupported("Locations and the check at run time. Ranks that start through SSH do not get the container's variables; " +
+			"have the command that mpirun starts load them from /proc/1/environ.")
+	}
+
+	locationAnnotated := r.out.Target == "ringsched"
 	for _, set := range m.Sets {
 		if set.Pod.Metadata.Labels[GroupLabel] != "" {
 			return errors.New("the manifest already contains a hint; pass the original manifest")
@@ -40,7 +44,7 @@ func (r *request) patch(s Submission, heading string, edit func(*jobspec.Manifes
 		}
 	}
 	edit(m)
-	if r.conflict != nil { // recorded during edit by set or gangSize
+	if r.conflict != nil { // recorded during edit by set
 		return r.conflict
 	}
 
@@ -48,10 +52,9 @@ func (r *request) patch(s Submission, heading string, edit func(*jobspec.Manifes
 	if err != nil {
 		return err
 	}
-	s.Manifest = m
-	s.Text = heading + r.comments("# ") + text
-	s.Labels = slices.DeleteFunc(s.Labels, func(label string) bool { return label == "" })
-	r.Submissions = append(r.Submissions, s)
+	r.out.Manifest = m
+	r.out.Text = r.comments() + text
+	r.out.Labels = slices.DeleteFunc(r.out.Labels, func(label string) bool { return label == "" })
 	return nil
 }
 
@@ -116,29 +119,21 @@ func errNoLabel(level string) error {
 	return fmt.Errorf("level %s has no node label in the topology; the scheduler requires one", level)
 }
 
-// attempts adds one submission per level, each of which confines the gang to one domain.
-func (r *request) attempts(s Submission, levels []placement.Preference, edit func(*jobspec.Manifest, placement.Preference)) error {
-	for i, pref := range levels {
-		s.Level = pref.Name
-		s.Within = pref.Label
-		s.Labels = []string{pref.Label}
-		s.Wait = 0
+// confinement returns the one of levels to which a scheduler that has only hard constraints confines the
+// gang: the innermost that has room now, or else the last.
+func (r *request) confinement(levels []placement.Preference) placement.Preference {
+	last := levels[len(levels)-1]
+	if r.FitsIn == "" {
+		return last
+	}
 
-		heading := fmt.Sprintf("# Attempt %d of %d: all ranks in one %s.", i+1, len(levels), pref.Name)
-		if hasFallback := i < len(levels)-1; hasFallback {
-			s.Wait = time.Duration(pref.WaitS * float64(time.Second)).Round(time.Second)
-			heading += " If it is not scheduled"
-			if s.Wait > 0 {
-				heading += fmt.Sprintf(" after %v", s.Wait)
-			}
-			heading += fmt.Sprintf(", delete it and try the next (ringo hint --attempt %d, or --submit).", i+2)
-		}
-
-		if err := r.patch(s, heading+"\n", func(m *jobspec.Manifest) { edit(m, pref) }); err != nil {
-			return err
+	for _, pref := range levels[:len(levels)-1] {
+		if r.levelIndex(pref.Name) >= r.levelIndex(r.FitsIn) {
+			r.unsupported("Falling back. One %s appears to have room; if none has, the job waits for one.", pref.Name)
+			return pref
 		}
 	}
-	return nil
+	return last
 }
 
 // affinity expresses the hint with pod affinity, which every Kubernetes version supports.
@@ -150,7 +145,7 @@ func affinity(r *request) error {
 	best, last := levels[0], levels[len(levels)-1]
 
 	r.unsupported("Gang scheduling. Pod affinity places pods one at a time, so a job that does not fit holds " +
-		"resources while it waits, and two such jobs can deadlock. Use --for kueue, volcano, kai or podgroup if available.")
+		"resources while it waits, and two such jobs can deadlock. Use --for kueue, volcano or podgroup if available.")
 	if last.Label != "" {
 		r.unsupported("Choosing another %s. The first pod selects it, and the rest stay pending if it is full.", last.Name)
 	}
@@ -158,42 +153,54 @@ func affinity(r *request) error {
 	r.unsupportedOrder()
 	r.unsupportedWait()
 
-	s := Submission{Target: "kubernetes", Level: last.Name, Within: last.Label, Labels: []string{best.Label, last.Label}}
-	return r.patch(s, "", func(m *jobspec.Manifest) {
+	r.out.Level = last.Name
+	r.out.Labels = []string{best.Label, last.Label}
+	return r.patch(func(m *jobspec.Manifest) {
 		for _, set := range m.Sets {
-			r.addAffinity(set.Template.At("spec"), last)
+			if last.Label != "" {
+				set.Template.At("spec", "affinity", "podAffinity", required).Append(r.affinityTerm(last.Label))
+			}
+			r.addPreferences(set, last)
 		}
 	})
 }
 
-// addAffinity attracts the pods to each other at every level up to outermost.
-func (r *request) addAffinity(spec jobspec.Object, outermost placement.Preference) {
-	const (
-		required  = "requiredDuringSchedulingIgnoredDuringExecution"
-		preferred = "preferredDuringSchedulingIgnoredDuringExecution"
-		maxWeight = 100
-	)
+// The two lists of an affinity.
+const (
+	required  = "requiredDuringSchedulingIgnoredDuringExecution"
+	preferred = "preferredDuringSchedulingIgnoredDuringExecution"
+)
 
-	for _, pref := range r.Levels[:r.levelIndex(outermost.Name)+1] {
-		if r.isCluster(pref) {
-			break
-		}
-		term := fields{
-			"topologyKey":   pref.Label,
-			"labelSelector": fields{"matchLabels": fields{GroupLabel: r.Manifest.Name}},
-		}
-		if pref.Required {
-			spec.At("affinity", "podAffinity", required).Append(term)
-		} else if pref.Label != "" {
-			spec.At("affinity", "podAffinity", preferred).Append(fields{"weight": maxWeight, "podAffinityTerm": term})
+// affinityTerm selects the nodes that share the value of label with another pod of the same ranks.
+func (r *request) affinityTerm(label string) fields {
+	term := fields{
+		"topologyKey":   label,
+		"labelSelector": fields{"matchLabels": fields{GroupLabel: r.Manifest.Name}},
+	}
+	if r.Manifest.Groups > 1 {
+		term["matchLabelKeys"] = []string{r.Manifest.GroupLabel}
+	}
+	return term
+}
+
+// addPreferences attracts the pods to each other at every level inside outer, so that they use few
+// domains of each.
+func (r *request) addPreferences(set *jobspec.PodSet, outer placement.Preference) {
+	const maxWeight = 100
+
+	for _, pref := range r.Levels[:r.levelIndex(outer.Name)] {
+		if pref.Label != "" {
+			term := fields{"weight": maxWeight, "podAffinityTerm": r.affinityTerm(pref.Label)}
+			set.Template.At("spec", "affinity", "podAffinity", preferred).Append(term)
 		}
 	}
 
-	// Pod affinity does not affect the first pod, which could start in a domain that is too small.
+	// Pod affinity does not affect the first pod, which could start in a domain that is too small. The
+	// hinted nodes hold only one group.
 	nodeLabel := r.Levels[nodeLevel].Label
-	if hosts := r.hostLabels(); len(hosts) > 0 && nodeLabel != "" {
-		term := fields{"matchExpressions": []fields{{"key": nodeLabel, "operator": "In", "values": hosts}}}
-		spec.At("affinity", "nodeAffinity", preferred).Append(fields{"weight": maxWeight, "preference": term})
+	if len(r.Nodes) > 0 && nodeLabel != "" && r.Manifest.Groups == 1 {
+		term := fields{"matchExpressions": []fields{{"key": nodeLabel, "operator": "In", "values": r.hostLabels()}}}
+		set.Template.At("spec", "affinity", "nodeAffinity", preferred).Append(fields{"weight": maxWeight, "preference": term})
 	}
 }
 
@@ -204,17 +211,17 @@ func (r *request) hostLabels() (values []string) {
 		labels[n.Name] = n.Labels[r.Levels[nodeLevel].Label]
 	}
 
-	for _, run := range r.runs() {
-		values = append(values, cmp.Or(labels[run.Node], run.Node))
+	for _, node := range r.Nodes {
+		values = append(values, cmp.Or(labels[node], node))
 	}
-	return values
+	return slices.Compact(values) // the ranks of a node are consecutive
 }
 
 // addPodGroup makes the pods a gang that is confined to one value of label, if it is not empty.
 func (r *request) addPodGroup(m *jobspec.Manifest, label string) {
 	group := m.Add(PodGroupAPI, "PodGroup")
 	group.At("metadata", "annotations", placement.HintAnnotation).Set(r.Compact())
-	group.At("spec", "schedulingPolicy", "gang", "minCount").Set(r.gangSize())
+	group.At("spec", "schedulingPolicy", "gang", "minCount").Set(m.Pods())
 	if label != "" {
 		group.At("spec", "schedulingConstraints", "topology").Append(fields{"key": label})
 	}
@@ -226,15 +233,6 @@ func (r *request) addPodGroup(m *jobspec.Manifest, label string) {
 	}
 }
 
-// gangSize returns the number of pods in the gang. If they are not created together, the patch fails.
-func (r *request) gangSize() int {
-	if r.Manifest.StartsInOrder() {
-		r.conflict = errors.New("the JobSet starts its ranks in stages, so a gang would never be complete; " +
-			"remove dependsOn and startupPolicy, or use --for kueue")
-	}
-	return r.Manifest.Pods()
-}
-
 // copyPriority gives a pod group the priority of its pods.
 func copyPriority(m *jobspec.Manifest, group jobspec.Object) {
 	if class := m.Sets[0].Template.Text("spec", "priorityClassName"); class != "" {
@@ -242,39 +240,54 @@ func copyPriority(m *jobspec.Manifest, group jobspec.Object) {
 	}
 }
 
-// podGroup renders one submission per level, because a PodGroup has only a single, required level.
+// podGroup confines a gang to one domain, because a PodGroup has only a single, required level. Affinity
+// applies within that domain.
 func podGroup(r *request) error {
+	if err := r.Manifest.CheckGang(); err != nil {
+		return err
+	}
 	levels, err := r.labeledLevels()
 	if err != nil {
 		return err
 	}
 
+	within := r.confinement(levels)
+	r.out.Level = within.Name
+	r.out.Labels = []string{within.Label}
+
 	r.unsupportedMinAndSegments()
 	r.unsupportedOrder()
-	return r.attempts(Submission{Target: "podgroup"}, levels, func(m *jobspec.Manifest, pref placement.Preference) {
-		r.addPodGroup(m, pref.Label)
+	r.unsupportedWait()
+	return r.patch(func(m *jobspec.Manifest) {
+		r.addPodGroup(m, within.Label)
+		for _, set := range m.Sets {
+			r.addPreferences(set, within)
+		}
 	})
 }
 
 // ringsched renders an unconstrained PodGroup. The plugin reads the levels from the hint annotation.
 func ringsched(r *request) error {
+	if err := r.Manifest.CheckGang(); err != nil {
+		return err
+	}
+
 	clusterLevel := len(r.Levels) - 1
-	s := Submission{Target: "ringsched", Level: r.Levels[clusterLevel].Name}
+	r.out.Level = r.Levels[clusterLevel].Name
 	for i, pref := range r.Levels[:clusterLevel] {
 		if pref.Label == "" && i != nodeLevel {
 			return errNoLabel(pref.Name)
 		}
-		s.Labels = append(s.Labels, pref.Label)
+		r.out.Labels = append(r.out.Labels, pref.Label)
 		if pref.Required {
-			s.Level = pref.Name
-			s.Within = pref.Label
+			r.out.Level = pref.Name
 		}
 	}
 
 	r.unsupportedMinAndSegments()
 	r.unsupportedOrder()
 	r.unsupportedWait()
-	return r.patch(s, "", func(m *jobspec.Manifest) {
+	return r.patch(func(m *jobspec.Manifest) {
 		r.addPodGroup(m, "")
 		r.setScheduler(m.Sets, "ringsched")
 	})
@@ -296,8 +309,8 @@ func kueue(r *request) error {
 		return fmt.Errorf(`the job has no queue, so Kueue would ignore it; set the label %squeue-name, or "queue" in "run"`, kueuePrefix)
 	}
 
-	s := Submission{Target: "kueue", Queue: queue}
-	annotations, err := r.kueueAnnotations(&s)
+	r.out.Queue = queue
+	annotations, err := r.kueueAnnotations()
 	if err != nil {
 		return err
 	}
@@ -311,14 +324,9 @@ func kueue(r *request) error {
 
 	r.unsupportedMin()
 	r.unsupportedWait()
-	return r.patch(s, "", func(m *jobspec.Manifest) {
+	return r.patch(func(m *jobspec.Manifest) {
 		r.set(m.Workload.At("metadata", "labels"), kueuePrefix+"queue-name", queue)
-
-		policy := m.Workload.At("spec")
-		if m.Kind == jobspec.PyTorchJob {
-			policy = policy.At("runPolicy")
-		}
-		policy.At("suspend").Set(true) // until Kueue admits the job
+		m.Suspend()
 
 		for _, set := range m.Sets {
 			for _, a := range annotations {
@@ -330,16 +338,23 @@ func kueue(r *request) error {
 
 type annotation struct{ key, value string }
 
-// kueueAnnotations returns the pod set annotations without their prefix, and records their levels in s.
-func (r *request) kueueAnnotations(s *Submission) ([]annotation, error) {
+// kueueAnnotations returns the pod set annotations without their prefix, and records their levels.
+func (r *request) kueueAnnotations() ([]annotation, error) {
 	levels, err := r.labeledLevels()
 	if err != nil {
 		return nil, err
 	}
 	best, last := levels[0], levels[len(levels)-1]
-	s.Level = last.Name
-	s.Within = last.Label
-	s.Labels = []string{cmp.Or(last.Label, best.Label)}
+	r.out.Level = last.Name
+
+	// If no domain of the preferred level holds the job, Kueue takes the fewest. So a job that is larger
+	// than all domains still prefers the outermost level that has a label.
+	preferredLabel := best.Label
+	for _, pref := range slices.Backward(r.Levels[:r.levelIndex(best.Name)]) {
+		preferredLabel = cmp.Or(preferredLabel, pref.Label)
+	}
+	label := cmp.Or(last.Label, preferredLabel)
+	r.out.Labels = []string{label}
 
 	var list []annotation
 	switch {
@@ -349,13 +364,13 @@ func (r *request) kueueAnnotations(s *Submission) ([]annotation, error) {
 			r.unsupported("Preference for one %s within one %s. Kueue accepts a required or a preferred level, but not both.",
 				best.Name, last.Name)
 		}
-	case best.Label != "":
-		list = append(list, annotation{"preferred-topology", best.Label})
+	case label != "":
+		list = append(list, annotation{"preferred-topology", label})
 	default:
-		list = append(list, annotation{"unconstrained-topology", "true"})
+		return nil, errNoLabel(r.Levels[len(r.Levels)-2].Name)
 	}
 
-	if sets := r.Manifest.Sets; len(sets) > 1 && best.Label != "" {
+	if sets := r.Manifest.Sets; len(sets) > 1 {
 		workersAndLeader := len(sets) == 2 && sets[1].Count == 1
 		if workersAndLeader {
 			list = append(list, annotation{"group-name", "ranks"})
@@ -364,7 +379,7 @@ func (r *request) kueueAnnotations(s *Submission) ([]annotation, error) {
 		}
 	}
 
-	sliceAnnotations, err := r.kueueSlices(s)
+	sliceAnnotations, err := r.kueueSlices()
 	if err != nil {
 		return nil, err
 	}
@@ -372,9 +387,9 @@ func (r *request) kueueAnnotations(s *Submission) ([]annotation, error) {
 }
 
 // kueueSlices returns the annotations that express the segments as slices of a pod set, and records
-// their level in s.
-func (r *request) kueueSlices(s *Submission) ([]annotation, error) {
-	ranksPerPod := r.Ranks / r.Manifest.Pods()
+// their level.
+func (r *request) kueueSlices() ([]annotation, error) {
+	ranksPerPod := max(r.Ranks/r.Manifest.Pods(), 1)
 	if r.Segment <= 1 || ranksPerPod%r.Segment == 0 {
 		return nil, nil // no segment spans two pods
 	}
@@ -388,17 +403,21 @@ func (r *request) kueueSlices(s *Submission) ([]annotation, error) {
 	if label == "" {
 		return nil, errNoLabel(r.SegmentIn)
 	}
-	s.Labels = append(s.Labels, label)
+	r.out.Labels = append(r.out.Labels, label)
 	return []annotation{
 		{"slice-required-topology", label},
 		{"slice-size", fmt.Sprint(r.Segment / ranksPerPod)},
 	}, nil
 }
 
-// volcano renders one submission per tier in hard mode, because soft mode can scatter a job that
-// fits in one domain. Tier 1 is the level directly above the nodes. See
+// volcano confines a gang to one domain in hard mode, because soft mode can scatter a job that fits in
+// one. Soft mode serves a job that fits in none. Tier 1 is the level directly above the nodes. See
 // https://volcano.sh/en/docs/network_topology_aware_scheduling/.
 func volcano(r *request) error {
+	if err := r.Manifest.CheckGang(); err != nil {
+		return err
+	}
+
 	levels := r.FeasibleLevels()
 	if r.levelIndex(levels[0].Name) == nodeLevel {
 		r.unsupported("Placement on one node. Volcano has no tier for nodes.")
@@ -407,20 +426,23 @@ func volcano(r *request) error {
 			levels = r.Levels[leafLevel : leafLevel+1]
 		}
 	}
-	if best := levels[0]; !r.isCluster(best) {
-		r.unsupported("Level names. Volcano uses tier numbers; check with kubectl get hypernodes that tier %d is the %s.",
-			r.levelIndex(best.Name), best.Name)
+
+	within := r.confinement(levels)
+	topology := fields{"mode": "soft"}
+	if !r.isCluster(within) {
+		tier := r.levelIndex(within.Name)
+		topology = fields{"mode": "hard", "highestTierAllowed": tier}
+		r.unsupported("Level names. Volcano uses tier numbers; check with kubectl get hypernodes that tier %d is the %s.", tier, within.Name)
 	}
+	r.out.Level = within.Name
+	r.out.Queue = r.volcanoQueue()
+
 	r.unsupportedMinAndSegments()
 	r.unsupportedOrder()
-
-	queue := r.volcanoQueue()
-	return r.attempts(Submission{Target: "volcano", Queue: queue}, levels, func(m *jobspec.Manifest, pref placement.Preference) {
+	r.unsupportedWait()
+	return r.patch(func(m *jobspec.Manifest) {
 		group := m.Add("scheduling.volcano.sh/v1beta1", "PodGroup")
-		group.At("spec").Set(fields{"minMember": r.gangSize(), "queue": queue})
-		if !r.isCluster(pref) {
-			group.At("spec", "networkTopology").Set(fields{"mode": "hard", "highestTierAllowed": r.levelIndex(pref.Name)})
-		}
+		group.At("spec").Set(fields{"minMember": m.Pods(), "queue": r.out.Queue, "networkTopology": topology})
 		copyPriority(m, group)
 
 		r.setScheduler(m.Sets, "volcano")
@@ -441,45 +463,4 @@ func (r *request) volcanoQueue() string {
 		r.Queue,
 		"default",
 	)
-}
-
-// kai adds the annotations from which KAI Scheduler builds its pod group. See
-// https://github.com/NVIDIA/KAI-Scheduler/tree/main/docs/topology.
-func kai(r *request) error {
-	const prefix = "kai.scheduler/"
-	metadata := r.Manifest.Workload.Get("metadata")
-	queue := cmp.Or(metadata.Text("labels", prefix+"queue"), r.Manifest.Sets[0].Pod.Metadata.Labels[prefix+"queue"])
-	if queue == "" || metadata.Text("annotations", prefix+"topology") == "" {
-		return fmt.Errorf("KAI Scheduler needs a --manifest whose workload has the label %squeue and the annotation %[1]stopology", prefix)
-	}
-
-	levels, err := r.labeledLevels()
-	if err != nil {
-		return err
-	}
-	r.unsupportedMinAndSegments()
-	r.unsupportedOrder()
-	r.unsupportedWait()
-
-	best, last := levels[0], levels[len(levels)-1]
-	s := Submission{
-		Target: "kai",
-		Queue:  queue,
-		Level:  last.Name,
-		Within: last.Label,
-		Labels: []string{best.Label, last.Label},
-	}
-	return r.patch(s, "", func(m *jobspec.Manifest) {
-		annotations := m.Workload.At("metadata", "annotations")
-		if last.Label != "" {
-			r.set(annotations, prefix+"topology-required-placement", last.Label)
-		}
-		if len(levels) > 1 {
-			r.set(annotations, prefix+"topology-preferred-placement", best.Label)
-		}
-		if m.Kind == jobspec.Job {
-			r.set(annotations, prefix+"batch-min-member", fmt.Sprint(m.Pods()))
-		}
-		r.setScheduler(slices.Concat(m.Sets, m.Auxiliary), "kai-scheduler") // the gang includes all pods
-	})
 }

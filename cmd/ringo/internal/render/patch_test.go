@@ -5,6 +5,8 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -18,8 +20,12 @@ import (
 	"github.com/ringo-ccl/ringo/placement/inventory"
 )
 
-// rankTemplates holds the number of pod templates with ranks in each input file.
-var rankTemplates = map[string]int{"job.yaml": 1, "jobset.yaml": 1, "pytorchjob.yaml": 2}
+// rankTemplates holds the number of pod templates with ranks in each input file. Each has 16 ranks.
+var rankTemplates = map[string]int{
+	"job.yaml": 1, "jobset.yaml": 1, "mpijob.yaml": 1, "trainjob.yaml": 1, "trainjob-patched.yaml": 1, "trainjob-2.1.yaml": 1,
+	"leaderworkerset.yaml": 2, "pytorchjob.yaml": 2, "jaxjob.yaml": 1, "paddlejob.yaml": 1, "tfjob.yaml": 1,
+	"xgboostjob.yaml": 1, "raycluster.yaml": 1, "rayjob.yaml": 1, "rayservice.yaml": 1, "statefulset.yaml": 1, "appwrapper.yaml": 1,
+}
 
 func source(t testing.TB, file string) string {
 	text, err := os.ReadFile(filepath.Join("testdata", "input", file))
@@ -73,26 +79,48 @@ func leaves(t *testing.T, text string) (all []string) {
 	}
 }
 
+// mayAdd matches what a patch may add to a manifest. None of it is a count or a request.
+var mayAdd = regexp.MustCompile(`^PodGroup\.|\.(metadata\.(labels|annotations)|env|affinity|schedulingGroup|targetJobs)\.|` +
+	`\.(suspend|schedulerName|manager)=|\.runtimePatches\..*\.replicatedJobs\.\d+\.name=`)
+
 func TestPatchPreservesManifest(t *testing.T) {
 	h := hint(t, cluster(t, true), nil)
 	for file, templates := range rankTemplates {
 		in := input(t, h, file)
-		assert.Equal(t, 16, in.Manifest.Ranks(), file)
+		assert.Equal(t, 16, in.Manifest.CountRanks().Ranks, file)
+		original := leaves(t, source(t, file))
+
 		for _, target := range render.Targets() {
 			if !target.Kubernetes {
 				continue
 			}
-
-			r, err := target.Render(in)
-			require.NoError(t, err, "%s for %s", file, target.Name)
-			for _, s := range r.Submissions {
-				got := leaves(t, s.Text)
-				assert.Subset(t, got, leaves(t, source(t, file)))
-				assert.Contains(t, s.Text, "# a comment")
-				assert.Equal(t, templates, strings.Count(fmt.Sprint(got), "RINGO_HINT"), "only ranks get the hint:\n%s", s.Text)
+			s, err := target.Render(in)
+			needsGang := target.Name != "kubernetes" && target.Name != "kueue"
+			if needsGang && in.Manifest.CheckGang() != nil {
+				assert.ErrorContains(t, err, "use --for kueue")
+				continue
 			}
+			require.NoError(t, err, "%s for %s", file, target.Name)
+
+			got := leaves(t, s.Text)
+			assert.Subset(t, got, original)
+			for _, leaf := range got {
+				if !slices.Contains(original, leaf) {
+					assert.Regexp(t, mayAdd, leaf, "%s for %s", file, target.Name)
+				}
+			}
+			assert.Contains(t, s.Text, "# a comment")
+			assert.Equal(t, templates, strings.Count(fmt.Sprint(got), "RINGO_HINT"), "only ranks get the hint:\n%s", s.Text)
 		}
 	}
+}
+
+// The groups of a LeaderWorkerSet must not attract each other.
+func TestGroupsAreSeparate(t *testing.T) {
+	s, err := render.Lookup("kubernetes").Render(input(t, hint(t, cluster(t, true), nil), "leaderworkerset.yaml"))
+	require.NoError(t, err)
+	assert.Equal(t, strings.Count(s.Text, "topologyKey"), strings.Count(s.Text, "- leaderworkerset.sigs.k8s.io/group-index"))
+	assert.NotContains(t, s.Text, "nodeAffinity")
 }
 
 func TestPatchConflicts(t *testing.T) {
@@ -101,7 +129,7 @@ func TestPatchConflicts(t *testing.T) {
 		"sets schedulerName to mine":     {"volcano", "spec:\n      schedulerName: mine"},
 		"already contains a hint":        {"kubernetes", "metadata: {labels: {" + render.GroupLabel + ": x}}\n    spec:"},
 		"already sets kueue.x-k8s.io/po": {"kueue", "metadata: {annotations: {kueue.x-k8s.io/podset-required-topology: x}}\n    spec:"},
-		"line 13: a value of type !!int": {"podgroup", "spec:\n      schedulingGroup: 1"},
+		"line 9: a value of type !!int":  {"podgroup", "spec:\n      schedulingGroup: 1"},
 	}
 	for want, c := range casesByError {
 		text := strings.Replace(source(t, "job.yaml"), "  spec:", "  "+c.field, 1)
@@ -131,6 +159,28 @@ func TestGangRejectsOrderedStart(t *testing.T) {
 	assert.NoError(t, err)
 }
 
+// Kueue resumes only the AppWrapper, so the workload in it must not be suspended.
+func TestWrapperIsQueued(t *testing.T) {
+	s, err := render.Lookup("kueue").Render(input(t, hint(t, cluster(t, true), nil), "appwrapper.yaml"))
+	require.NoError(t, err)
+
+	got := leaves(t, s.Text)
+	assert.Contains(t, got, `AppWrapper.metadata.labels.kueue.x-k8s.io/queue-name="team-a"`)
+	assert.Contains(t, got, "AppWrapper.spec.suspend=true")
+	assert.Equal(t, 1, strings.Count(s.Text, "suspend"))
+}
+
+func TestStatefulSet(t *testing.T) {
+	set := source(t, "statefulset.yaml")
+	m, err := jobspec.ParseManifest([]byte(set + "---\n" + source(t, "job.yaml")))
+	require.NoError(t, err)
+	assert.Equal(t, "Job", m.Kind, "a StatefulSet next to a job is a service")
+
+	m, err = jobspec.ParseManifest([]byte(strings.Replace(set, "Parallel", "OrderedReady", 1)))
+	require.NoError(t, err)
+	assert.ErrorContains(t, m.CheckGang(), "set podManagementPolicy to Parallel")
+}
+
 func TestKueueCountsPods(t *testing.T) {
 	h := hint(t, cluster(t, true), func(j *placement.Job) {
 		j.Segment = 8
@@ -143,7 +193,7 @@ func TestKueueCountsPods(t *testing.T) {
 	for file, want := range annotationByFile {
 		r, err := render.Lookup("kueue").Render(input(t, h, file))
 		require.NoError(t, err)
-		assert.Equal(t, rankTemplates[file], strings.Count(r.Submissions[0].Text, want), file)
+		assert.Equal(t, rankTemplates[file], strings.Count(r.Text, want), file)
 	}
 }
 
@@ -154,10 +204,18 @@ func TestSlurmOptions(t *testing.T) {
 		format      inventory.Format
 		given, want string
 	}{
-		{ranks: 8, format: inventory.SlurmTree, given: "-n8", want: "--nodes=1"},
-		{ranks: 32, format: inventory.SlurmTree, given: "-t 10", want: "--ntasks=32 --nodes=4 --switches=2"},
-		{ranks: 32, format: inventory.SlurmTree, given: "--gpus=32", want: "--nodes=4 --switches=2"},
-		{ranks: 8, format: inventory.SlurmTree, given: "--gres=gpu:8", want: "--nodes=1"},
+		{ranks: 8, format: inventory.SlurmTree, given: "-N1", want: ""},
+		{ranks: 8, format: inventory.SlurmTree, given: "-n8", want: "--switches=1"},
+		{ranks: 32, format: inventory.SlurmTree, given: "-t 10", want: "--switches=2"},
+		{ranks: 32, format: inventory.SlurmTree, given: "-N4-4 --gres=gpu:8", want: "--switches=2"},
+		{ranks: 32, format: inventory.SlurmTree, given: "-N5 -n32", want: "--switches=3"},
+		{ranks: 32, format: inventory.SlurmTree, given: "-n32 --ntasks-per-node=8 --mem=1G", want: "--switches=2"},
+		// The grant of these depends on the number of nodes that Slurm chooses.
+		{ranks: 32, format: inventory.SlurmTree, given: "--gpus=32", want: ""},
+		{ranks: 32, format: inventory.SlurmTree, given: "-n32 --gres=gpu:2", want: ""},
+		{ranks: 32, format: inventory.SlurmTree, given: "-n32 --exclusive", want: ""},
+		{ranks: 32, format: inventory.SlurmTree, given: "-N4-6", want: ""},
+		{ranks: 32, format: inventory.SlurmBlock, given: "-n32", want: ""},
 		{ranks: 32, format: inventory.SlurmTree, given: "-N4 --switches=3", want: ""},
 		{ranks: 32, format: inventory.SlurmBlock, given: "-N4", want: "--segment=1"},
 	}
@@ -188,7 +246,7 @@ func patchScript(t *testing.T, in render.Input, text string) string {
 	in.Script = script
 	r, err := render.Lookup("slurm").Render(in)
 	require.NoError(t, err)
-	return r.Submissions[0].Text
+	return r.Text
 }
 
 // sbatchOptions returns the options of all #SBATCH lines in text, separated by spaces.
@@ -220,8 +278,8 @@ func FuzzPatch(f *testing.F) {
 			return
 		}
 
-		patched, err := jobspec.ParseManifest([]byte(r.Submissions[0].Text))
+		patched, err := jobspec.ParseManifest([]byte(r.Text))
 		require.NoError(t, err)
-		assert.Equal(t, m.Ranks(), patched.Ranks())
+		assert.Equal(t, m.CountRanks(), patched.CountRanks())
 	})
 }

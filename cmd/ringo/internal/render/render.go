@@ -1,11 +1,9 @@
 package render
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/jobspec"
 	"github.com/ringo-ccl/ringo/placement"
@@ -29,27 +27,17 @@ type Input struct {
 // Submission is a complete manifest, script or host file.
 type Submission struct {
 	Text string
+	// Unsupported describes the parts of the hint that the target cannot express.
+	Unsupported []string
 
 	// The remaining fields are set only for Kubernetes.
 
 	Manifest      *jobspec.Manifest // the parsed form of Text
 	Target, Queue string
-	// Level is the level to which the pods are confined. Within is its node label, which is empty
-	// for the cluster.
-	Level, Within string
+	// Level is the level at which the pods must share a domain.
+	Level string
 	// Labels lists the node labels that the submission relies on.
 	Labels []string
-	// Wait is how long to wait for the job to be scheduled before trying the next submission. It is
-	// zero for the last submission and when the hint has no waiting time.
-	Wait time.Duration
-}
-
-// Result is a hint rendered for one target.
-type Result struct {
-	// Submissions lists the alternatives to try, best first.
-	Submissions []Submission
-	// Unsupported describes the parts of the hint that the target cannot express.
-	Unsupported []string
 }
 
 // Target is a scheduler or launcher.
@@ -60,21 +48,20 @@ type Target struct {
 	// Kubernetes is set if the output is a manifest.
 	Kubernetes bool
 
-	needsNodes bool                 // requires Hint.Nodes
-	write      func(*request) error // fills in the request's Result
+	write func(*request) error // fills in the request's output
 }
 
 // request holds the input and output of one Render call.
 type request struct {
 	Input
-	Result
+	out      Submission
 	conflict error // between the hint and the manifest
 }
 
-// unsupported notes a part of the hint that the target cannot express. It appears only in the
-// submissions that are rendered afterward.
+// unsupported notes a part of the hint that the target cannot express. It must be called before the text
+// is rendered.
 func (r *request) unsupported(format string, args ...any) {
-	r.Unsupported = append(r.Unsupported, fmt.Sprintf(format, args...))
+	r.out.Unsupported = append(r.out.Unsupported, fmt.Sprintf(format, args...))
 }
 
 func (r *request) unsupportedOrder() {
@@ -113,26 +100,19 @@ func Targets() []Target {
 		{Name: "ringsched", Description: "a PodGroup for deploy/ringsched", Kubernetes: true, write: ringsched},
 		{Name: "kueue", Description: "annotations for Kueue's topology-aware scheduling", Kubernetes: true, write: kueue},
 		{Name: "volcano", Description: "a PodGroup for Volcano", Kubernetes: true, write: volcano},
-		{Name: "kai", Description: "annotations for KAI Scheduler", Kubernetes: true, write: kai},
 		{Name: "slurm", Description: "options in an sbatch script", write: slurm},
-		{Name: "slurm-hosts", Description: "a SLURM_HOSTFILE for --distribution=arbitrary", needsNodes: true, write: hosts},
-		{Name: "openmpi", Description: "a host file for mpirun --hostfile FILE --map-by seq", needsNodes: true, write: openMPI},
-		{Name: "mpich", Description: "a host file for mpiexec -f FILE", needsNodes: true, write: mpich},
-		{Name: "torchrun", Description: "one torchrun command per node", needsNodes: true, write: torchrun},
+		{Name: "openmpi", Description: "a host file for mpirun --hostfile FILE --map-by seq", write: openMPI},
 	}
 }
 
 // Render renders a hint. It returns an error if information that the target requires is missing or
 // contradicts the manifest.
-func (t Target) Render(in Input) (*Result, error) {
-	if t.needsNodes && len(in.Nodes) == 0 {
-		return nil, errors.New("cannot assign hosts: not enough free slots")
-	}
-	r := &request{Input: in}
+func (t Target) Render(in Input) (*Submission, error) {
+	r := &request{Input: in, out: Submission{Target: t.Name}}
 	if err := t.write(r); err != nil {
 		return nil, err
 	}
-	return &r.Result, nil
+	return &r.out, nil
 }
 
 // Lookup returns the named target, or the zero Target if there is none.
@@ -155,14 +135,14 @@ func (r *request) levelIndex(name string) int {
 	return slices.IndexFunc(r.Levels, func(pref placement.Preference) bool { return pref.Name == name })
 }
 
-// comments formats the hint's reasons and unsupported parts as lines that start with prefix.
-func (r *request) comments(prefix string) string {
+// comments formats the hint's reasons and unsupported parts as comment lines.
+func (r *request) comments() string {
 	var b strings.Builder
 	for _, reason := range r.Reasons {
-		b.WriteString(prefix + reason + "\n")
+		b.WriteString("# " + reason + "\n")
 	}
-	for _, feature := range r.Unsupported {
-		b.WriteString(prefix + "Unsupported: " + feature + "\n")
+	for _, feature := range r.out.Unsupported {
+		b.WriteString("# Unsupported: " + feature + "\n")
 	}
 	return b.String()
 }

@@ -67,7 +67,7 @@ func program() *jobspec.Program {
 }
 
 // generate renders a hint for a job without a manifest or script.
-func generate(name string, h *placement.Hint, p *jobspec.Program) (*render.Result, error) {
+func generate(name string, h *placement.Hint, p *jobspec.Program) (*render.Submission, error) {
 	target := render.Lookup(name)
 	in := render.Input{Hint: h, Cluster: &inventory.Cluster{}, Command: p.Command, Queue: p.Queue}
 
@@ -99,12 +99,10 @@ func TestGolden(t *testing.T) {
 	for _, target := range render.Targets() {
 		r, err := target.Render(input(t, h, "job.yaml"))
 		require.NoError(t, err, target.Name)
-		for i, s := range r.Submissions {
-			for _, feature := range r.Unsupported {
-				assert.Contains(t, s.Text, feature, "the output must mention every unsupported feature")
-			}
-			checkGolden(t, fmt.Sprintf("%s-%d.txt", target.Name, i+1), s.Text)
+		for _, feature := range r.Unsupported {
+			assert.Contains(t, r.Text, feature, "the output must mention every unsupported feature")
 		}
+		checkGolden(t, target.Name+".txt", r.Text)
 	}
 }
 
@@ -119,26 +117,41 @@ func checkGolden(t *testing.T, name, got string) {
 	assert.Equal(t, string(want), got, "%s differs; run with -update if the change is intended", file)
 }
 
-// TestFallbackAttempts checks that kube-scheduler gets one submission per level, up to the required
-// level.
-func TestFallbackAttempts(t *testing.T) {
-	levels := func(edit func(*placement.Job)) (names []string) {
-		r, err := generate("podgroup", hint(t, cluster(t, true), edit), program())
+// A scheduler with hard constraints gets the innermost level that has room, up to the required one.
+func TestConfinement(t *testing.T) {
+	for _, test := range []struct {
+		free          []int // n0 and n4 share a rack, and n1 their block
+		require, want string
+	}{
+		{free: []int{8, 0, 0, 0, 8, 0, 0, 0}, want: "rack"},
+		{free: []int{8, 8, 0, 0, 0, 0, 0, 0}, want: "block"},
+		{free: []int{8, 0, 8, 0, 0, 0, 0, 0}, want: "cluster"},
+		{free: []int{8, 0, 0, 0, 0, 0, 0, 0}, want: "cluster"},
+		{free: []int{8, 0, 8, 0, 0, 0, 0, 0}, require: "block", want: "block"},
+	} {
+		h, err := placement.Advise(cluster(t, true), test.free, &placement.Job{Name: "x", Ranks: 16, Bytes: 1e8, Require: test.require})
 		require.NoError(t, err)
-		for i, s := range r.Submissions {
-			names = append(names, s.Level)
-			hasFallback := i < len(r.Submissions)-1
-			assert.Equal(t, hasFallback, s.Wait > 0, "how long to wait for %s", s.Level)
+		for _, target := range []string{"podgroup", "volcano"} {
+			s, err := generate(target, h, program())
+			require.NoError(t, err)
+			assert.Equal(t, test.want, s.Level, "%s: %+v", target, test)
 		}
-		return names
 	}
+}
 
-	assert.Equal(t, []string{"rack", "block", "cluster"}, levels(nil))
-	assert.Equal(t, []string{"rack", "block"}, levels(func(j *placement.Job) { j.Require = "block" }))
-	assert.Equal(t, []string{"node", "rack"}, levels(func(j *placement.Job) {
-		j.Require = "rack"
-		j.Ranks = 8
-	}))
+func TestJobLargerThanAnyDomain(t *testing.T) {
+	h := hint(t, cluster(t, true), func(j *placement.Job) { j.Ranks = 40 }) // a block holds 32
+	for target, want := range map[string]string{
+		"kueue":      "podset-preferred-topology: example.com/block",
+		"kubernetes": "topologyKey: example.com/block",
+		"podgroup":   "topologyKey: example.com/block",
+		"volcano":    "mode: soft",
+		"slurm":      "#SBATCH --switches=3",
+	} {
+		s, err := generate(target, h, program())
+		require.NoError(t, err, target)
+		assert.Contains(t, s.Text, want, target)
+	}
 }
 
 func TestErrors(t *testing.T) {
@@ -147,15 +160,13 @@ func TestErrors(t *testing.T) {
 		edit   func(*placement.Job)
 		run    func(*jobspec.Program)
 	}{
-		`kai.scheduler/queue`:                {target: "kai"},
-		`invalid job name "Train_1"`:         {target: "kubernetes", edit: func(j *placement.Job) { j.Name = "Train_1" }},
-		`invalid container image ""`:         {target: "kubernetes", run: func(p *jobspec.Program) { p.Image = "" }},
-		`invalid container image "a b"`:      {target: "kubernetes", run: func(p *jobspec.Program) { p.Image = "a b" }},
-		`invalid namespace "kube system"`:    {target: "kueue", run: func(p *jobspec.Program) { p.Namespace = "kube system" }},
-		`invalid quantity "one"`:             {target: "volcano", run: func(p *jobspec.Program) { p.Resources = []byte(`{"cpu": "one"}`) }},
-		`the job has no queue`:               {target: "kueue", run: func(p *jobspec.Program) { p.Queue = "" }},
-		`the job has no command`:             {target: "slurm", run: func(p *jobspec.Program) { p.Command = nil }},
-		`same number of ranks on every node`: {target: "torchrun", edit: func(j *placement.Job) { j.Ranks = 10 }},
+		`invalid job name "Train_1"`:      {target: "kubernetes", edit: func(j *placement.Job) { j.Name = "Train_1" }},
+		`invalid container image ""`:      {target: "kubernetes", run: func(p *jobspec.Program) { p.Image = "" }},
+		`invalid container image "a b"`:   {target: "kubernetes", run: func(p *jobspec.Program) { p.Image = "a b" }},
+		`invalid namespace "kube system"`: {target: "kueue", run: func(p *jobspec.Program) { p.Namespace = "kube system" }},
+		`invalid quantity "one"`:          {target: "volcano", run: func(p *jobspec.Program) { p.Resources = []byte(`{"cpu": "one"}`) }},
+		`the job has no queue`:            {target: "kueue", run: func(p *jobspec.Program) { p.Queue = "" }},
+		`the job has no command`:          {target: "slurm", run: func(p *jobspec.Program) { p.Command = nil }},
 	}
 	for want, c := range casesByError {
 		p := program()
@@ -173,7 +184,7 @@ func TestErrors(t *testing.T) {
 	noFreeSlots := make([]int, 8)
 	full, err := placement.Advise(cluster(t, true), noFreeSlots, &placement.Job{Name: "x", Ranks: 16})
 	require.NoError(t, err)
-	_, err = generate("mpich", full, program())
+	_, err = generate("openmpi", full, program())
 	assert.ErrorContains(t, err, "not enough free slots")
 }
 
@@ -190,7 +201,7 @@ func TestShellQuoting(t *testing.T) {
 	require.NoError(t, err)
 
 	// Run the script without srun, and make it print the hint first.
-	text := strings.Replace(r.Submissions[0].Text, "exec srun ", `echo "$RINGO_HINT"; exec `, 1)
+	text := strings.Replace(r.Text, "exec srun ", `echo "$RINGO_HINT"; exec `, 1)
 	out, err := exec.Command(sh, "-c", text).Output()
 	require.NoError(t, err)
 
@@ -198,18 +209,4 @@ func TestShellQuoting(t *testing.T) {
 	assert.Equal(t, "a b|it's|$HOME||-x=1|", printed)
 	_, err = placement.ParseHint([]byte(hintJSON))
 	assert.NoError(t, err)
-}
-
-// TestRemoteCommand checks that arguments survive the second shell that ssh starts.
-func TestRemoteCommand(t *testing.T) {
-	p := program()
-	p.Command = []string{"x", "my data"}
-	r, err := generate("torchrun", hint(t, cluster(t, true), nil), p)
-	require.NoError(t, err)
-
-	// Replace torchrun with a command that prints its arguments, and ssh with a local shell.
-	script := strings.ReplaceAll(r.Submissions[0].Text, "'torchrun ", "'printf %s, ")
-	out, err := exec.Command("sh", "-c", `ssh() { sh -c "$2"; }; `+script).CombinedOutput()
-	require.NoError(t, err, string(out))
-	assert.Contains(t, string(out), ",x,my data,")
 }

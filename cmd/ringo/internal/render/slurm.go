@@ -14,17 +14,20 @@ const (
 )
 
 // slurm adds options to a batch script. Options that the script already sets take precedence.
+//
+// It adds only --switches and --segment, which request nothing. They do make Slurm choose other nodes,
+// so they are left out if that could change what the job is granted.
 func slurm(r *request) error {
 	lines := ""
-	if r.Script.NeedsTasks(r.Ranks) {
-		lines = fmt.Sprintf("#SBATCH --ntasks=%d\n", r.Ranks)
-	}
-	for _, option := range []string{r.slurmNodes(), r.slurmSwitches(), r.slurmSegment()} {
+	for _, option := range []string{r.slurmSwitches(), r.slurmSegment()} {
 		if option != "" {
 			lines += "#SBATCH " + option + "\n"
 		}
 	}
 
+	if nodes := r.Levels[nodeLevel].Domains; r.Script.FixedNodes() == 0 && nodes < r.Ranks {
+		r.unsupported("The fewest nodes. Slurm chooses their number unless the script sets it; --nodes=%d would hold the ranks.", nodes)
+	}
 	for _, pref := range r.Levels[leafLevel:] {
 		alwaysMet := r.isCluster(pref) || pref.Name == r.Fabric
 		if pref.Required && !alwaysMet {
@@ -32,46 +35,25 @@ func slurm(r *request) error {
 		}
 	}
 	r.unsupportedMin()
-	r.unsupported("Rank order. Slurm sorts nodes by name, but Ringo still orders its rings by topology. " +
-		"For other programs, see ringo hint --for slurm-hosts.")
+	r.unsupportedOrder()
 
 	export, ok := r.Script.Export("RINGO_HINT", r.Compact())
 	if !ok {
 		r.unsupported("Checking the placement at run time. RINGO_HINT can be set only in a shell script.")
 	}
-	r.Submissions = []Submission{{Text: r.Script.Insert(lines + r.comments("# ") + export)}}
+	r.out.Text = r.Script.Insert(lines + r.comments() + export)
 	return nil
-}
-
-// domainsNeeded returns the fewest domains of a level that can hold the job.
-func (r *request) domainsNeeded(level int) int {
-	capacity := max(r.Levels[level].Capacity, 1)
-	return (r.Ranks + capacity - 1) / capacity
-}
-
-// slurmNodes keeps Slurm from spreading the tasks over more nodes than the hint uses.
-func (r *request) slurmNodes() string {
-	nodes := max(r.domainsNeeded(nodeLevel), len(r.runs()))
-	oneRankPerNode := nodes == r.Ranks // the tasks cannot spread any further
-	if oneRankPerNode || r.Script.Has("nodes", "ntasks-per-node", "nodelist", "nodefile") {
-		return ""
-	}
-	if !r.Levels[nodeLevel].Required {
-		r.unsupported("Falling back to more nodes. The job waits until --nodes=%d can be met.", nodes)
-	}
-	return fmt.Sprintf("--nodes=%d", nodes)
 }
 
 // slurmSwitches limits the number of leaf switches and sets how long to wait for them. With
 // topology/block, Slurm minimizes the number of blocks by itself.
 func (r *request) slurmSwitches() string {
 	onlyNodesAndCluster := len(r.Levels) == 2
-	fitsOneNode := r.domainsNeeded(nodeLevel) == 1
-	if onlyNodesAndCluster || fitsOneNode || r.Cluster.Format == inventory.SlurmBlock {
+	if onlyNodesAndCluster || r.Script.FixedNodes() == 1 || r.Cluster.Format == inventory.SlurmBlock {
 		return ""
 	}
 
-	option := fmt.Sprintf("--switches=%d", r.domainsNeeded(leafLevel))
+	option := fmt.Sprintf("--switches=%d", r.leavesNeeded())
 	if seconds := int(math.Round(r.Levels[leafLevel].WaitS)); seconds > 0 {
 		option += "@" + slurmDuration(seconds)
 	}
@@ -80,8 +62,21 @@ func (r *request) slurmSwitches() string {
 		r.unsupported("%s, because the script sets that option.", option)
 		return ""
 	}
+	if reason := r.Script.VariableGrant(); reason != "" {
+		r.unsupported("%s, because %s, so other nodes could mean other resources. Set --nodes to one number.", option, reason)
+		return ""
+	}
 	r.unsupported("Waiting longer than Slurm's max_switch_wait (default 5 minutes), after which the job runs on any nodes.")
 	return option
+}
+
+// leavesNeeded returns the fewest leaf switches for the job's ranks and nodes. The script may ask for
+// more nodes than the ranks fill.
+func (r *request) leavesNeeded() int {
+	leaf := r.Levels[leafLevel]
+	nodesPerLeaf := max(leaf.Capacity/max(r.Levels[nodeLevel].Capacity, 1), 1)
+	forNodes := (r.Script.FixedNodes() + nodesPerLeaf - 1) / nodesPerLeaf
+	return max(leaf.Domains, forNodes)
 }
 
 // slurmDuration formats a duration as DAYS-HH:MM:SS.
@@ -96,8 +91,11 @@ func slurmDuration(seconds int) string {
 func (r *request) slurmSegment() string {
 	perNode := max(r.Levels[nodeLevel].Capacity, 1)
 	inBaseBlock := r.Cluster.Format == inventory.SlurmBlock && r.levelIndex(r.SegmentIn) == leafLevel
-	wholeNodes := r.Segment%perNode == 0 // the option counts nodes
-	if inBaseBlock && wholeNodes && !r.Script.Has("segment") {
+
+	// The option counts nodes, and must divide the job's number of them.
+	nodes := r.Script.FixedNodes()
+	wholeNodes := r.Segment > 0 && r.Segment%perNode == 0
+	if inBaseBlock && wholeNodes && nodes*perNode == r.Ranks && !r.Script.Has("segment") {
 		return fmt.Sprintf("--segment=%d", r.Segment/perNode)
 	}
 	r.unsupportedSegments()

@@ -2,10 +2,6 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: train
-  labels:
-    kai.scheduler/queue: team-a
-  annotations:
-    kai.scheduler/topology: fabric
 spec:
   parallelism: 2 # a comment
   template:

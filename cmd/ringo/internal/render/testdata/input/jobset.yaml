@@ -16,8 +16,6 @@ apiVersion: jobset.x-k8s.io/v1alpha2
 kind: JobSet
 metadata:
   name: train # a comment
-  labels: {kai.scheduler/queue: team-a}
-  annotations: {kai.scheduler/topology: fabric}
 spec:
   replicatedJobs:
     - name: monitor

@@ -2,8 +2,6 @@ apiVersion: kubeflow.org/v1
 kind: PyTorchJob
 metadata:
   name: train
-  labels: {kai.scheduler/queue: team-a}
-  annotations: {kai.scheduler/topology: fabric}
 spec:
   nprocPerNode: "4"
   pytorchReplicaSpecs:

@@ -1,0 +1,27 @@
+apiVersion: ray.io/v1
+kind: RayJob
+metadata:
+  name: train # a comment
+spec:
+  entrypoint: python train.py
+  shutdownAfterJobFinishes: true
+  rayClusterSpec:
+    headGroupSpec:
+      rayStartParams: {}
+      template:
+        spec:
+          containers:
+            - name: head
+              image: train
+    workerGroupSpecs:
+      - groupName: gpu
+        replicas: 2
+        numOfHosts: 2
+        minReplicas: 2
+        maxReplicas: 2
+        template:
+          spec:
+            containers:
+              - name: worker
+                image: train
+                resources: {limits: {nvidia.com/gpu: 4}}
