@@ -133,6 +133,9 @@ func (c *cluster) try(name string, args ...string) (output string, status int) {
 	return strings.Join(lines, "\n"), status
 }
 
+// pollInterval is the delay between queries of Slurm's state.
+const pollInterval = 200 * time.Millisecond
+
 // await repeats a command until it succeeds with the given output.
 func (c *cluster) await(limit time.Duration, want, name string, args ...string) {
 	deadline := time.Now().Add(limit)
@@ -143,7 +146,7 @@ func (c *cluster) await(limit time.Duration, want, name string, args ...string) 
 		}
 
 		require.True(c.t, time.Now().Before(deadline), "%s %v: got %q, want %q", name, args, output, want)
-		time.Sleep(time.Second) //nolint:forbidigo // Slurm must be polled
+		time.Sleep(pollInterval) //nolint:forbidigo // Slurm must be polled
 	}
 }
 

@@ -207,6 +207,7 @@ func TestHostsForOpenMPI(t *testing.T) {
 // TestExampleScript runs deploy/slurm/train.sh with three ranks and a spare. In each case, the first
 // process of one task runs a shell command, in which "$@" is the training program.
 func TestExampleScript(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	train := build(t, c.dir, "examples/recovery")
 
