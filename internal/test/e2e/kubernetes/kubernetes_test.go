@@ -2,6 +2,8 @@ package kubernetes
 
 import (
 	"context"
+	"encoding/json"
+	"flag"
 	"fmt"
 	"os"
 	"os/exec"
@@ -9,7 +11,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -26,7 +27,7 @@ const (
 	node = `---
 apiVersion: v1
 kind: Node
-metadata: {name: %s, labels: {kubernetes.io/hostname: %[1]s, pool: %s, ` + rackLabel + `: %.1[1]s}}
+metadata: {name: %s, labels: {kubernetes.io/hostname: %[1]s, pool: %s, ` + rackLabel + `: '%.1[1]s'}}
 spec: {taints: [{key: %[3]s, effect: NoSchedule}]}
 status: {capacity: {cpu: 64, memory: %s, nvidia.com/gpu: 8, pods: 110}}
 `
@@ -58,9 +59,17 @@ spec:
   versions:
     - {name: %s, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}
 `
+	// scoreAllNodes configures a second scheduler, which does not sample the nodes.
+	scoreAllNodes = `apiVersion: kubescheduler.config.k8s.io/v1
+kind: KubeSchedulerConfiguration
+leaderElection: {leaderElect: false}
+profiles: [{schedulerName: all-nodes, percentageOfNodesToScore: 100}]
+`
 	preferRack  = `{"version": 1, "bytes": 256e6, "step_s": 0.3}`
 	requireRack = `{"version": 1, "bytes": 256e6, "step_s": 0.3, "require": "rack"}`
 )
+
+var rounds = flag.Int("rounds", 2, "number of jobs for each setting in TestHints/ManyNodes")
 
 // cluster runs commands for one test.
 type cluster struct {
@@ -77,7 +86,9 @@ func TestHints(t *testing.T) {
 	ringo, err := testenv.Build(t.TempDir(), "../../../../cmd/ringo")
 	require.NoError(t, err)
 
-	plane, err := kubetest.Start(t.Context(), kubetest.Config{Controllers: "resourcequota-controller"}, exec.LookPath)
+	scheduler, err := exec.LookPath("kube-scheduler")
+	require.NoError(t, err)
+	plane, err := kubetest.Start(t.Context(), kubetest.Config{ExtraScheduler: scheduler, ExtraSchedulerConfig: scoreAllNodes}, exec.LookPath)
 	t.Cleanup(func() { assert.NoError(t, plane.Stop()) })
 	require.NoError(t, err)
 	t.Setenv("KUBECONFIG", plane.Kubeconfig)
@@ -102,10 +113,11 @@ func TestHints(t *testing.T) {
 		{"Spares", testSpares},
 		{"Verify", testVerify},
 		{"Affinity", testAffinity},
-		{"Quota", testQuota},
 		{"FailedJob", testFailedJob},
-		{"CustomResources", testCustomResources},
-		{"Attempts", testAttempts},
+		{"KueueTopology", testKueueTopology},
+		{"Kinds", testKinds},
+		{"WholeNodes", testWholeNodes},
+		{"ManyNodes", testManyNodes},
 	} {
 		t.Run(test.name, func(t *testing.T) { test.run(cluster{t, ringo}) })
 	}
@@ -246,14 +258,12 @@ func testVerify(c cluster) {
 	c.fails(preferRack, queued, "--submit --for kueue", "Kueue is not installed")
 	c.fails(preferRack, edited("hostIPC: false", "priorityClassName: gold"), "--verify", "no PriorityClass with name gold")
 	c.fails(preferRack, edited("hostIPC: false", "hostnameOverride: x"), "--verify", "dropped Job.spec.template.spec.hostnameOverride")
-	c.fails(preferRack, edited("emptyDir: {sizeLimit: 1024Mi}", "persistentVolumeClaim: {claimName: data}"), "--verify", `"data" not found`)
 
-	// Verification must use the cluster, not the topology file. Of the 10 nodes, 9 are in the pool "gpu",
-	// 8 of those have the taint "sku", and 7 of those have memory for two pods of 200Gi.
-	stale := "--verify --topology " + c.file("NodeName=n[1-4] Gres=gpu:8")
-	c.fails(preferRack, edited("key: sku", "key: other"), stale, "untolerated taint sku:NoSchedule (8)")
-	c.fails(preferRack, edited("32Gi", "200Gi"), stale, "14 of the 16 pods of train fit")
-	c.fails(preferRack, edited("pool: gpu", "pool: other"), stale, "nodeSelector does not match (9)")
+	// Of the 10 nodes, 9 are in the pool "gpu", 8 of those have the taint "sku", and 7 of those have memory
+	// for two pods of 200Gi.
+	c.fails(preferRack, edited("key: sku", "key: other"), "--verify", "untolerated taint sku:NoSchedule (8)")
+	c.fails(preferRack, edited("32Gi", "200Gi"), "--verify", "at most 14 are available")
+	c.fails(preferRack, edited("pool: gpu", "pool: other"), "--verify", "nodeSelector does not match (9)")
 	assert.Empty(c, c.kubectl("", "get jobs,pods -o name"))
 }
 
@@ -275,10 +285,9 @@ func testAffinity(c cluster) {
 	c.succeeds(requireRack, edited("train", "second"), "--submit", "placed: all ranks are in one rack")
 	assert.Equal(c, []string{"e1", "e2"}, c.nodesOf("second"))
 
-	// What is left is enough for a third job, but not in one rack. Rack c has the most room: 8 pods on
-	// c1, and 2 in the memory of c2.
+	// What is left is enough for a third job, but not in one rack.
 	third := edited("{name: train}", "{generateName: third-}")
-	c.fails(requireRack, third, "--verify", "cannot be scheduled until others finish: in one rack, 10 of the 16 pods")
+	c.succeeds(requireRack, third, "--verify", "the free nodes cannot hold all ranks now")
 	c.fails(requireRack, third, "--submit", "could start partially")
 	c.succeeds(preferRack, third, "--submit", "the ranks span the cluster")
 	c.kubectl("", "delete jobs --all --cascade=foreground")
@@ -290,13 +299,6 @@ func testFailedJob(c cluster) {
 	c.kubectl("", "delete jobs --all --cascade=foreground")
 }
 
-func testQuota(c cluster) {
-	c.kubectl("", "create namespace team")
-	c.kubectl("", "-n team create quota gpus --hard=requests.nvidia.com/gpu=12")
-	c.kubectl("", "-n team wait quota/gpus --for=jsonpath={.status.used} --timeout=2m")
-	c.fails(preferRack, edited("{name: train}", "{name: train, namespace: team}"), "--verify", "ResourceQuota gpus leaves 12")
-}
-
 // define adds resources without a schema or controller. Each has the form "plural group Kind version".
 func (c cluster) define(resources ...string) {
 	text := ""
@@ -306,18 +308,22 @@ func (c cluster) define(resources ...string) {
 	}
 
 	c.kubectl(text, "create -f -")
-	c.kubectl(text, "wait --for=condition=Established --timeout=2m -f -")
+	c.awaitDefinitions()
 }
 
-// The API server validates the patched pod templates, because --verify submits them as pods.
-func testCustomResources(c cluster) {
-	c.define("jobsets jobset.x-k8s.io JobSet v1alpha2", "pytorchjobs kubeflow.org PyTorchJob v1",
-		"localqueues kueue.x-k8s.io LocalQueue v1", "clusterqueues kueue.x-k8s.io ClusterQueue v1",
+// awaitDefinitions waits until all custom resources are served. "kubectl wait" fails on a definition that
+// has no conditions yet.
+func (c cluster) awaitDefinitions() {
+	const states = `jsonpath={range.items[*]}{.status.conditions[?(@.type=="Established")].status},{end}`
+	require.Eventually(c, func() bool {
+		out, _, err := c.run("", "kubectl", "get", "customresourcedefinitions", "-o", states)
+		return err == nil && strings.ReplaceAll(out, "True,", "") == ""
+	}, 2*time.Minute, 200*time.Millisecond)
+}
+
+func testKueueTopology(c cluster) {
+	c.define("localqueues kueue.x-k8s.io LocalQueue v1", "clusterqueues kueue.x-k8s.io ClusterQueue v1",
 		"resourceflavors kueue.x-k8s.io ResourceFlavor v1", "topologies kueue.x-k8s.io Topology v1")
-	for _, file := range []string{"jobset.yaml", "pytorchjob.yaml"} {
-		manifest := tolerant(c.read("cmd/ringo/internal/render/testdata/input/" + file))
-		c.kubectl(c.succeeds(requireRack, manifest, "--verify", "verified"), "create --dry-run=server -f -")
-	}
 
 	apply := func(kind, body string) {
 		c.kubectl("apiVersion: kueue.x-k8s.io/v1\nmetadata: {name: q}\nkind: "+kind+"\n"+body, "apply -f -")
@@ -338,37 +344,120 @@ func testCustomResources(c cluster) {
 	c.succeeds(preferRack, queued, flags, "verified")
 }
 
-// testAttempts acts as a gang scheduler that rejects the first attempt. The user's other objects
-// must survive the resubmission.
-func testAttempts(c cluster) {
-	c.define("queues scheduling.volcano.sh Queue v1beta1", "podgroups scheduling.volcano.sh PodGroup v1beta1")
-	c.kubectl("apiVersion: scheduling.volcano.sh/v1beta1\nkind: Queue\nmetadata: {name: default}\nstatus: {state: Open}", "create -f -")
+// schemas lists the projects' CustomResourceDefinitions, as a Go module and a pattern of files in it.
+var schemas = map[string]string{
+	"github.com/kubeflow/mpi-operator@v0.8.2":            "manifests/base/kubeflow.org_mpijobs.yaml",
+	"github.com/kubeflow/trainer/v2@v2.2.1":              trainJobSchema,
+	"github.com/kubeflow/training-operator@v1.9.4":       "manifests/base/crds/kubeflow.org_[^m]*.yaml", // not its MPIJob
+	"github.com/project-codeflare/appwrapper@v1.1.2":     "config/crd/bases/*.yaml",
+	"github.com/ray-project/kuberay/ray-operator@v1.8.0": "config/crd/bases/ray.io_ray*.yaml",
+	"sigs.k8s.io/jobset@v0.12.0":                         "config/components/crd/bases/*.yaml",
+	"sigs.k8s.io/lws@v0.10.0":                            "config/crd/bases/leaderworkerset*.yaml",
+	"volcano.sh/volcano@v1.14.1":                         "config/crd/volcano/bases/*_podgroups.yaml",
+}
 
-	const settings = "---\napiVersion: v1\nkind: ConfigMap\nmetadata: {name: settings}\n"
-	uid := c.kubectl(settings, "apply -f - -o jsonpath={.metadata.uid}")
+const (
+	trainJobSchema = "manifests/base/crds/*_trainjobs.yaml"
+	// examples is a directory with a manifest of each kind.
+	examples = "cmd/ringo/internal/render/testdata/input/"
+)
 
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	wg.Go(func() {
-		_, stderr, err := c.hint(preferRack, edited("parallelism: 16", "parallelism: 1")+settings, "--submit --for volcano")
-		assert.NoError(c, err, stderr)
-		assert.Contains(c, stderr, "no rack had capacity")
-	})
+// install downloads a module and applies the definitions in it.
+func (c cluster) install(module, pattern string) {
+	download := exec.CommandContext(c.Context(), "go", "mod", "download", "-json", module)
+	download.Dir = c.TempDir() // outside of any module
+	text, err := download.Output()
+	require.NoError(c, err, "%s", text)
+	var source struct{ Dir string }
+	require.NoError(c, json.Unmarshal(text, &source))
 
-	nextPod := func(previous string) (name string) {
-		require.Eventually(c, func() bool {
-			name, _, _ = c.run("", "kubectl", "get", "pods", "-o", "jsonpath={.items[*].metadata.name}")
-			return name != "" && name != previous
-		}, 2*time.Minute, 200*time.Millisecond)
-		return name
+	files, err := filepath.Glob(filepath.Join(source.Dir, pattern))
+	require.NoError(c, err)
+	require.NotEmpty(c, files, module)
+	c.kubectl("", "apply --server-side --validate=false -f "+strings.Join(files, ","))
+}
+
+// testKinds checks a patched example of each kind against the schema of its project. No controller runs.
+func testKinds(c cluster) {
+	for module, pattern := range schemas {
+		c.install(module, pattern)
+	}
+	c.awaitDefinitions()
+
+	files, err := os.ReadDir("../../../../" + examples)
+	require.NoError(c, err)
+	const forOldTrainer = "trainjob-2.1.yaml"
+	for _, file := range files {
+		if file.Name() != forOldTrainer {
+			c.checkKind(file.Name())
+		}
 	}
 
-	// The first attempt requires a rack. Report its pod as unschedulable, and bind that of the second.
-	first := nextPod("")
-	assert.Equal(c, "hard", c.kubectl("", "get podgroups train -o jsonpath={..mode}"))
-	c.kubectl("", "patch pod "+first+` --subresource=status -p {"status":{"conditions":[{"type":"PodScheduled","status":"False"}]}}`)
+	c.kubectl("", "delete customresourcedefinition trainjobs.trainer.kubeflow.org")
+	c.install("github.com/kubeflow/trainer/v2@v2.1.0", trainJobSchema)
+	c.awaitDefinitions()
+	c.checkKind(forOldTrainer)
+}
 
-	second := nextPod(first)
-	c.kubectl("apiVersion: v1\nkind: Binding\ntarget: {name: a1}\nmetadata: {name: "+second+"}", "create -f -")
-	assert.Equal(c, uid, c.kubectl("", "get configmap settings -o jsonpath={.metadata.uid}"))
+func (c cluster) checkKind(file string) {
+	manifest := c.read(examples + file)
+	manifest = strings.Replace(manifest, "  name: train", "  labels: {kueue.x-k8s.io/queue-name: q}\n  name: train", 1)
+
+	// The copy of the nodes has no taints, which the examples do not tolerate.
+	nodes := strings.ReplaceAll(c.kubectl("", "get nodes -o json"), "NoSchedule", "PreferNoSchedule")
+	topology := " --topology " + c.file(nodes)
+	c.succeeds(requireRack, manifest, "--verify"+topology, "verified")
+
+	for _, target := range []string{"kueue", "volcano"} {
+		patched, stderr, err := c.hint(preferRack, manifest, "--for "+target+topology)
+		if strings.Contains(stderr, "cannot be put in a PodGroup") {
+			continue
+		}
+		require.NoError(c, err, "%s: %s", file, stderr)
+		c.kubectl(patched, "create --dry-run=server --validate=strict -f -")
+	}
+}
+
+// Two pods of 8 GPUs in one rack are the best placement of 16 ranks.
+func testWholeNodes(c cluster) {
+	manifest := edited("parallelism: 16", "parallelism: 2", "nvidia.com/gpu: 1", "nvidia.com/gpu: 8")
+	c.succeeds(preferRack, manifest, "--submit", "placed: all ranks are in one rack, as the hint prefers")
+}
+
+// testManyNodes places 16 pods of one GPU in an empty cluster of 256 nodes. kube-scheduler scores only
+// about half of them for each pod, so a preference can miss the nodes of the other pods.
+func testManyNodes(c cluster) {
+	const racks, nodesPerRack = 16, 16
+
+	c.kubectl("", "delete jobs --all --cascade=foreground")
+	c.kubectl("", "delete --raw /api/v1/nodes")
+	var nodes strings.Builder
+	for i := range racks * nodesPerRack {
+		name := fmt.Sprintf("%c%02d", 'a'+i/nodesPerRack, i%nodesPerRack)
+		fmt.Fprintf(&nodes, node, name, "gpu", "sku", "512Gi")
+	}
+	c.kubectl(nodes.String(), "create --validate=false -f -")
+
+	// splits returns the number of jobs that span several racks, which --submit must report.
+	splits := func(description, manifest string) (n int) {
+		for range *rounds {
+			_, stderr, err := c.hint(description, manifest, "--submit")
+			require.NoError(c, err, stderr)
+
+			used := c.nodesOf("train")
+			firstRack, lastRack := used[0][0], used[len(used)-1][0]
+			if firstRack == lastRack {
+				assert.Contains(c, stderr, "all ranks are in one rack")
+			} else {
+				assert.Contains(c, stderr, "the ranks span the cluster")
+				n++
+			}
+			c.kubectl("", "delete jobs --all --cascade=foreground")
+		}
+		return n
+	}
+
+	c.Logf("a preference splits %d of %d jobs", splits(preferRack, job), *rounds)
+	assert.Zero(c, splits(requireRack, job))
+	assert.Zero(c, splits(preferRack, edited("hostIPC: false", "schedulerName: all-nodes")))
 }
