@@ -3,7 +3,9 @@ package kube
 import (
 	"slices"
 
+	v1 "k8s.io/api/core/v1"
 	schedulingv1beta1 "k8s.io/api/scheduling/v1beta1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/sim"
@@ -64,10 +66,8 @@ func (h *hints) constrain(g *gang, now sim.Time) {
 			hint.Levels[i].Required = hint.Levels[i].Name == level.Name && level.Label != ""
 		}
 		g.group.Annotations = map[string]string{placement.HintAnnotation: hint.Compact()}
-	} else if level.Label != "" {
-		g.group.Spec.SchedulingConstraints = &schedulingv1beta1.PodGroupSchedulingConstraints{
-			Topology: []schedulingv1beta1.TopologyConstraint{{Key: level.Label}},
-		}
+	} else {
+		g.confine(level)
 	}
 
 	switch {
@@ -78,5 +78,32 @@ func (h *hints) constrain(g *gang, now sim.Time) {
 		g.deadline = now + sim.Time(min(level.WaitS, maxWaitS)*1e9)
 	default:
 		g.deadline = now
+	}
+}
+
+// confine requires one domain of outer, and attracts the pods to each other at the levels inside it. So
+// does "ringo hint --for podgroup", which also prefers particular nodes.
+func (g *gang) confine(outer placement.Preference) {
+	const maxWeight = 100
+
+	if outer.Label != "" {
+		g.group.Spec.SchedulingConstraints = &schedulingv1beta1.PodGroupSchedulingConstraints{
+			Topology: []schedulingv1beta1.TopologyConstraint{{Key: outer.Label}},
+		}
+	}
+
+	labels := map[string]string{"group": g.group.Name}
+	var terms []v1.WeightedPodAffinityTerm
+	for _, inner := range g.hint.Levels {
+		if inner.Name == outer.Name {
+			break
+		}
+		term := v1.PodAffinityTerm{TopologyKey: inner.Label, LabelSelector: &metav1.LabelSelector{MatchLabels: labels}}
+		terms = append(terms, v1.WeightedPodAffinityTerm{Weight: maxWeight, PodAffinityTerm: term})
+	}
+
+	for _, p := range g.pods {
+		p.Labels = labels
+		p.Spec.Affinity = &v1.Affinity{PodAffinity: &v1.PodAffinity{PreferredDuringSchedulingIgnoredDuringExecution: terms}}
 	}
 }
