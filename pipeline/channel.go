@@ -149,6 +149,6 @@ func (l *loop) nextSubChunk(c *channel) (s subChunk, size int, ok bool) {
 // the next call of progress tries again.
 func (l *loop) failUnlessQueueFull(err error) {
 	if !errors.Is(err, transport.ErrQueueFull) {
-		l.fail(err)
+		l.setError(err)
 	}
 }

@@ -38,7 +38,7 @@ func (l *loop) pollQueues() (events int) {
 		for _, q := range l.executor.queues {
 			var err error
 			l.ids, err = q.Poll(l.ids[:0])
-			l.fail(err)
+			l.setError(err)
 
 			// Work without an ID is an event too, because a deferred send may be waiting for it.
 			events += len(l.ids)
@@ -108,9 +108,9 @@ func (l *loop) startIfReady(s subChunk) {
 	}
 
 	if s.op.Kind == program.Reduce {
-		l.fail(l.reduceSubChunk(s))
+		l.setError(l.reduceSubChunk(s))
 	} else {
-		l.fail(l.startCopy(s))
+		l.setError(l.startCopy(s))
 	}
 }
 

@@ -76,7 +76,7 @@ func (l *loop) convertForSend(c *channel, s subChunk, req *transport.Request) (o
 
 		input := req.Region.Memory().Slice(req.Off, l.bufferBytes(req.Len))
 		converted := l.executor.slots.Memory(s.slot(), req.Len)
-		l.fail(l.convertInput(l.executor.out, converted, input))
+		l.setError(l.convertInput(l.executor.out, converted, input))
 	}
 
 	req.Region, req.Off = l.executor.slots.At(s.slot())

@@ -53,7 +53,7 @@ func (l *loop) useBounce(c *channel, s subChunk, req *transport.Request) (ok boo
 	if s.op.Kind == program.Send {
 		dst := c.bounces.Memory(bounce, req.Len)
 		src := req.Region.Memory().Slice(req.Off, req.Len)
-		l.fail(l.copySubChunk(s, dst, src))
+		l.setError(l.copySubChunk(s, dst, src))
 	}
 	req.Region, req.Off = c.bounces.At(bounce)
 	return true

@@ -173,7 +173,7 @@ func (l *loop) postLocalSends(c *channel) (events int) {
 			if l.waitsForBatch(c, l.sends, l.outbox.hasRoom) {
 				break
 			}
-			l.fail(l.copyToOutbox(c.local, s, size))
+			l.setError(l.copyToOutbox(c.local, s, size))
 			if l.withinHost { // the copy completes the send; see mayBorrow
 				l.executor.local.Fence(uint64(message.id))
 			}
@@ -217,7 +217,7 @@ func (l *loop) postLocalReceives(c *channel) (posted int) {
 		}
 		message, err := l.findMessage(c, s, size)
 		if err != nil {
-			l.fail(err)
+			l.setError(err)
 			break
 		}
 
@@ -269,7 +269,7 @@ func (l *loop) receiveLocal(s subChunk, message mem.Memory) (reader subChunk) {
 	}
 
 	dst := l.bytesAt(s, s.op.To, message.Len())
-	l.fail(l.executor.local.Copy(s.id(subChunkCopied), dst, message))
+	l.setError(l.executor.local.Copy(s.id(subChunkCopied), dst, message))
 	return s
 }
 
@@ -297,7 +297,7 @@ func (l *loop) publishLocal() {
 	}
 	for _, c := range l.recvs {
 		if c.local != nil {
-			l.fail(c.local.publishRead(l.windows))
+			l.setError(c.local.publishRead(l.windows))
 		}
 	}
 }

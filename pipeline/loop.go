@@ -179,8 +179,8 @@ func (l *loop) finished() bool {
 	return l.retired == l.partition.windows && l.connections.fingerprints.pending == 0
 }
 
-// fail records err for progress to return, unless the run has already failed. A nil err has no effect.
-func (l *loop) fail(err error) {
+// setError records err for progress to return, unless the run has already failed. A nil err has no effect.
+func (l *loop) setError(err error) {
 	if l.err == nil {
 		l.err = err
 	}

@@ -115,9 +115,9 @@ func (l *loop) completeReceive(s subChunk, done *transport.Completion) error {
 	// After a copy or a flush, it is completeWork that calls markReceived.
 	switch {
 	case s.bounce() != noSlot:
-		l.fail(l.copyFromBounce(s, done.N))
+		l.setError(l.copyFromBounce(s, done.N))
 	case l.needsFlush(s):
-		l.fail(l.executor.in.Flush(reduce.AllDevices))
+		l.setError(l.executor.in.Flush(reduce.AllDevices))
 		l.executor.in.Fence(s.id(subChunkCopied))
 	default:
 		l.markReceived(s)

@@ -94,7 +94,7 @@ func (l *loop) registerPart(c *channel, s subChunk, part mem.Memory) transport.M
 		if canCopy {
 			l.warnOfFallback(err)
 		} else {
-			l.fail(fmt.Errorf("pipeline: cannot register memory and no bounce buffer is available: %w", err))
+			l.setError(fmt.Errorf("pipeline: cannot register memory and no bounce buffer is available: %w", err))
 		}
 		// The locked-memory limit is probably lower than the budget. From now on, register only as
 		// much as retiring windows release.

@@ -115,7 +115,7 @@ func (l *loop) advanceWindows() (events int) {
 		if !l.canRetire(oldest) {
 			break
 		}
-		l.fail(l.deregister(oldest))
+		l.setError(l.deregister(oldest))
 		l.retired++
 		events++
 	}
