@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -69,6 +70,12 @@ func (m *Mesh) form(ctx context.Context, g *Group) error {
 		if err != nil {
 			return err
 		}
+		group.account.SetDimension(observe.Dimension{
+			Index:   i,
+			Count:   len(m.dimensions),
+			Pattern: int(dimension.Pattern),
+			Bytes:   dimension.Bytes,
+		})
 		m.groups = append(m.groups, group)
 	}
 	return nil

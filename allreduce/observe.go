@@ -65,6 +65,8 @@ func (g *Group) newAccount() *account.Group {
 	for rank := range g.size {
 		a.LaunchRanks[rank] = g.mesh.Generation.Members[rank].LaunchRank
 	}
+
+	a.Open(observe.Traffic{Group: g.Name(), Rank: g.rank, Size: g.size, LaunchRanks: renumbered(a.LaunchRanks)})
 	return a
 }
 
@@ -86,16 +88,16 @@ func (g *Group) describe() observe.Group {
 		PID:         self.PID,
 		LaunchRank:  self.LaunchRank,
 		Transport:   transportName,
-		LaunchRanks: g.launchRanks(),
+		LaunchRanks: renumbered(g.account.LaunchRanks),
 		Position:    g.planner.Position(),
 	}
 }
 
-// launchRanks returns the value of observe.Group.LaunchRanks.
-func (g *Group) launchRanks() []int {
-	for rank, launchRank := range g.account.LaunchRanks {
+// renumbered returns the value of observe.Group.LaunchRanks.
+func renumbered(launchRanks []int) []int {
+	for rank, launchRank := range launchRanks {
 		if launchRank != rank {
-			return slices.Clone(g.account.LaunchRanks)
+			return slices.Clone(launchRanks)
 		}
 	}
 	return nil

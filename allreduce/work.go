@@ -6,6 +6,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
+	"github.com/ringo-ccl/ringo/internal/engine/account"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -15,6 +16,9 @@ type Work struct {
 	op lifecycle.Operation
 	// watched is set from a call of Done before the completion until the next call of Wait.
 	watched atomic.Bool
+	// overlaps is set from the start of a large request until the first call of Wait, which takes started.
+	overlaps atomic.Bool
+	started  account.Started
 
 	// One of these is used, depending on the request.
 	transfer   *p2p.Transfer // nil for a collective
@@ -59,6 +63,7 @@ func (g *Group) start(ctx context.Context, r *Request) (*Work, error) {
 	}
 
 	w := g.newWork(r)
+	w.beginOverlap(r, messages)
 	if r.isP2P() {
 		g.p2p.Start(ctx, w.transfer, &w.op, messages, r.resources())
 		g.p2p.Watch(ctx, &w.op)
@@ -92,11 +97,32 @@ func (g *Group) newWork(r *Request) *Work {
 	return &m.work
 }
 
+// beginOverlap begins to measure the computing beside r, whose messages are given if it has any.
+func (w *Work) beginOverlap(r *Request, messages []p2p.Message) {
+	bytes := 0
+	if !r.isP2P() {
+		bytes = max(r.Dst.Len(), r.Src.Len())
+	}
+	for i := range messages {
+		if m := &messages[i]; m.Kind != p2p.Send { // a long message travels only once its receive has begun
+			bytes += m.Data.Len()
+		}
+	}
+
+	if bytes >= account.MinOverlapped {
+		w.started = w.g.account.Start(bytes, observe.Now())
+		w.overlaps.Store(true)
+	}
+}
+
 // Wait waits for the operation to complete and returns its error. If ctx is done first, Wait returns
 // the context's cause and the operation continues. Wait may be called more than once.
 //
 // Wait may run the operation, and others of the group, on the calling goroutine.
 func (w *Work) Wait(ctx context.Context) error {
+	if w.overlaps.Load() && w.overlaps.Swap(false) {
+		w.g.account.Await(w.started, observe.Now())
+	}
 	if w.watched.Load() {
 		w.watched.Store(false)
 		w.g.ledger.CollectWatched(observe.Now(), w.op.Complete())

@@ -1,6 +1,7 @@
 package observe
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 )
@@ -17,6 +18,18 @@ type Account struct {
 	// Recent covers the last one to two minutes, or more if the process rarely blocks. It is zero
 	// while it would equal Total.
 	Recent Totals `json:"recent,omitzero"`
+	// Traffic describes the process's groups in the order of their creation, including closed ones. It has the 32
+	// that were active last, and the 64 largest tallies of each. placement.Measure turns it into a job description.
+	Traffic []Traffic `json:"traffic,omitempty"`
+}
+
+func (a *Account) validate() error {
+	for i := range a.Traffic {
+		if err := a.Traffic[i].validate(); err != nil {
+			return err
+		}
+	}
+	return cmp.Or(a.Total.validate(), a.Recent.validate())
 }
 
 // An Accountant keeps an [Account]. It is comparable and safe for concurrent use.

@@ -234,8 +234,8 @@ func (r *Record) validate() error {
 		}
 	}
 
-	if a := r.Account; a != nil {
-		return cmp.Or(a.Total.validate(), a.Recent.validate())
+	if r.Account != nil {
+		return r.Account.validate()
 	}
 	return nil
 }

@@ -25,6 +25,12 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
+func newAccount() *account.Group {
+	g := &account.Group{Ledger: account.New(observe.Now()), LaunchRanks: []int{0, 1}}
+	g.Open(observe.Traffic{Size: 2})
+	return g
+}
+
 // A rank is a Recorder with a real monitor and store. The test takes the place of the group that runs
 // the operations. The store has only this rank, whatever the configuration says about the group.
 type rank struct {
@@ -71,7 +77,7 @@ func newRankWithStore(t *testing.T, wrap func(rendezvous.Store) rendezvous.Store
 		Tracer:     new(trace.Tracer),
 		Pending:    func() []observe.Operation { return r.pending },
 		Attention:  func() (bool, observe.Time) { return r.background, 0 },
-		Account:    &account.Group{Ledger: account.New(observe.Now()), LaunchRanks: []int{0, 1}},
+		Account:    newAccount(),
 		Describe:   func(*observe.Operation, *wire.Fingerprint) {},
 		Logger:     slog.New(slog.NewTextHandler(&r.log, nil)),
 	}

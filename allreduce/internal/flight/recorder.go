@@ -113,6 +113,7 @@ func (r *Recorder) Close() error {
 	r.control.close()
 	r.stop()
 	r.serving.Wait()
+	r.cfg.Account.Close()
 	r.emit(context.Background(), observe.Event{Kind: observe.GroupClosed})
 	return r.writeTrace()
 }
@@ -179,13 +180,30 @@ func (r *Recorder) collective(compiled *planner.CompiledCall) observe.Operation 
 
 // End marks the end of the running collective, on the goroutine that called Begin.
 func (r *Recorder) End(compiled *planner.CompiledCall, err error) {
+	var running time.Duration
 	if r.cfg.Tracer.Start() != 0 {
-		r.endTimed(compiled, err)
+		running = r.endTimed(compiled, err)
+	}
+	if err != nil {
+		return
+	}
+
+	call := &compiled.Call
+	bytes := max(compiled.Job.SourceLen, compiled.Job.ResultLen)
+	switch {
+	case call.RecvCounts != nil:
+		r.cfg.Account.CountAllToAllV(call.Counts, call.RecvCounts, call.Type.Size(), bytes, running)
+	case call.Caller == wire.Barrier:
+		r.cfg.Account.CountCollective(account.Barrier, bytes, running)
+	case call.Collective.Rooted() && call.Collective.HasBlocks(): // only the root has all blocks
+		r.cfg.Account.CountCollective(call.Collective, compiled.Job.Layout.TotalLen(), running)
+	default:
+		r.cfg.Account.CountCollective(call.Collective, bytes, running)
 	}
 }
 
-// endTimed is the slow path of End, which must stay small enough to be inlined.
-func (r *Recorder) endTimed(compiled *planner.CompiledCall, err error) {
+// endTimed is the slow path of End. It returns the time for which the collective has been timed.
+func (r *Recorder) endTimed(compiled *planner.CompiledCall, err error) time.Duration {
 	if r.region != nil {
 		r.region.End()
 	}
@@ -196,6 +214,7 @@ func (r *Recorder) endTimed(compiled *planner.CompiledCall, err error) {
 
 	r.ctx = context.Background() // do not keep the caller's context reachable
 	r.region = nil
+	return e.Duration()
 }
 
 // Started reports the start of o.

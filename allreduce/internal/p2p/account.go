@@ -1,6 +1,8 @@
 package p2p
 
 import (
+	"time"
+
 	"github.com/ringo-ccl/ringo/internal/engine/account"
 	"github.com/ringo-ccl/ringo/observe"
 )
@@ -100,9 +102,10 @@ func (e *Engine) beginData(o *op) {
 		return
 	}
 
+	now := observe.Now()
 	o.underway = true
+	o.answered = now
 	if t := o.transfer; t != nil && t.awaited() {
-		now := observe.Now()
 		t.endStall(o, now)
 		t.beginStall(now)
 	}
@@ -119,6 +122,30 @@ func (t *Transfer) endOp(o *op, now observe.Time) {
 	if !t.e.isLong(o) { // t has waited for the peer of o the longest
 		t.endStall(o, now)
 	}
+}
+
+// count adds o, which is still attached to t and has succeeded at now, to the traffic of its group.
+func (t *Transfer) count(o *op, now observe.Time) {
+	if o.isProbe() {
+		return
+	}
+
+	var running time.Duration
+	if o.underway {
+		running = now.Sub(o.answered)
+	}
+	mode := account.Mode{Concurrent: !t.blocking || t.total > 1, Eager: !t.e.isLong(o)}
+	t.e.cfg.Account.CountMessage(o.Kind == Send, o.Peer, o.Data.Len(), mode, running)
+}
+
+// endUntimed records a blocking send or receive that has succeeded without a transfer.
+func (e *Engine) endUntimed(kind Kind, number uint64, peer, bytes int) {
+	name := observe.Recv
+	if kind == Send {
+		name = observe.Send
+	}
+	e.cfg.Account.CountMessage(kind == Send, peer, bytes, account.Mode{Eager: true}, 0)
+	e.cfg.Recorder.EndedUntimed(name, number, peer, bytes)
 }
 
 // redirectStall names a peer for which t is still waiting now that o has ended. The account may be read during the

@@ -389,6 +389,9 @@ func (e *Engine) detach(o *op, err error) {
 	if o.isRecorded() {
 		now := observe.Now()
 		t.endOp(o, now)
+		if err == nil {
+			t.count(o, now)
+		}
 
 		operation := o.describe()
 		operation.End = now

@@ -36,7 +36,7 @@ func (e *Engine) finishSend(ctx context.Context, p *peer, m *Message) error {
 		e.settle()
 	}
 	e.recordReceive()
-	e.cfg.Recorder.EndedUntimed(observe.Send, p.sent, p.rank, size)
+	e.endUntimed(Send, p.sent, p.rank, size)
 	return nil
 }
 
@@ -342,7 +342,7 @@ type unrecordedReceive struct {
 // recordReceive records e.unrecorded.
 func (e *Engine) recordReceive() {
 	if r := &e.unrecorded; r.number != 0 {
-		e.cfg.Recorder.EndedUntimed(observe.Recv, r.number, r.peer, r.bytes)
+		e.endUntimed(Recv, r.number, r.peer, r.bytes)
 		r.number = 0
 	}
 }

@@ -68,6 +68,7 @@ type op struct {
 	id       uint64 // increases in the order of creation
 	start    observe.Time
 	stall    observe.Stall
+	answered observe.Time // when a long message became underway
 
 	number    uint64 // of the message in its direction; an estimate until a receive has matched
 	size      int    // of the message in bytes

@@ -8,11 +8,15 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// A Group tells a Call where to charge its time. Its exported fields are constant.
+// A Group tells a Call where to charge its time, and counts the operations of a group. Its exported fields are
+// constant.
 type Group struct {
 	Ledger      *Ledger
 	Rank        int   // of this process
 	LaunchRanks []int // by rank
+
+	counters
+	traffic *traffic // see Open
 
 	scores map[source]int // guarded by the Ledger's lock; see backgroundScore
 }

@@ -46,6 +46,10 @@ type Ledger struct {
 	watchScore int          // like the score of a source, for all watches
 
 	total, previous, current period
+	charged                  time.Duration // as transferring or waiting
+
+	traffic []*traffic // the oldest first
+	bytes   int64      // in all tallies
 }
 
 // A period holds the totals since start. Its computing time is the remainder.
@@ -93,6 +97,10 @@ func (l *Ledger) AccountAt(now observe.Time) *observe.Account {
 		a.Recent = observe.Totals{Computing: sinceLastCall, LongestGap: sinceLastCall}
 	case l.previous.start != l.total.start:
 		a.Recent = l.sum(&l.previous, &l.current)
+	}
+
+	for _, t := range l.traffic {
+		a.Traffic = append(a.Traffic, t.report())
 	}
 	return a
 }
@@ -171,11 +179,13 @@ func (l *Ledger) unblock(c *Call) bool {
 }
 
 func (l *Ledger) chargeTransfer(d time.Duration) {
+	l.charged += d
 	l.total.transferring += d
 	l.current.transferring += d
 }
 
 func (l *Ledger) chargeWait(w observe.Waits) {
+	l.charged += w.Time
 	addWaits(l.total.waits, w)
 	addWaits(l.current.waits, w)
 }

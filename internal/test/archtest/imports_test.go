@@ -8,7 +8,7 @@ const root = "github.com/ringo-ccl/ringo"
 var allowedImports = map[string][]string{
 	// Foundations.
 	"mem":                       {"internal/report/bytesize"},
-	"placement":                 {"internal/plan/tuner", "internal/plan/schedule"},
+	"placement":                 {"internal/plan/tuner", "internal/plan/schedule", "observe"},
 	"internal/plan/schedule":    {},
 	"internal/test/archtest":    {},
 	"internal/net/auth":         {},
@@ -85,7 +85,7 @@ var allowedImports = map[string][]string{
 	// Execution engine and main API.
 	"internal/control/membership": {"transport", "rendezvous", "internal/control/ranklist", "internal/net/auth",
 		"internal/sys/ctxerr", "internal/sys/hostinfo", "internal/sys/runclock"},
-	"internal/engine/account": {"observe"},
+	"internal/engine/account": {"observe", "internal/plan/schedule"},
 	"internal/engine/trace":   {"observe", "internal/engine/account"},
 	"internal/engine/job": {"internal/net/wire", "mem", "internal/plan/schedule", "internal/plan/program", "reduce", "transport",
 		"internal/engine/trace"},
@@ -104,7 +104,7 @@ var allowedImports = map[string][]string{
 	"allreduce/internal/testhook": {"observe", "internal/sys/hostinfo"},
 	"allreduce/internal/errs":     {"internal/control/membership", "internal/control/ranklist"},
 	"allreduce/internal/flight": {"allreduce/internal/errs", "allreduce/internal/health", "allreduce/internal/planner", "observe",
-		"internal/engine/account",
+		"internal/engine/account", "internal/plan/schedule",
 		"internal/plan/tuner", "transport", "internal/engine/trace", "internal/sys/hostinfo", "internal/control/membership", "internal/net/wire"},
 	"allreduce/internal/health": {"internal/control/ranklist", "allreduce/internal/errs", "internal/control/membership",
 		"rendezvous", "transport", "reduce", "internal/sys/ctxerr", "internal/sys/sleep", "internal/sys/hostinfo",
@@ -210,13 +210,14 @@ var allowedImports = map[string][]string{
 		"internal/sys/preempt", "internal/sys/sleep"},
 
 	// Cluster simulator.
-	"sim":                    {"placement"},
-	"sim/internal/allocate":  {},
-	"sim/internal/goodput":   {"sim"},
-	"sim/workload":           {"sim"},
-	"sim/policy":             {"sim", "sim/internal/allocate", "placement"},
-	"sim/describe":           {"sim", "placement"},
-	"sim/deploy":             {"sim", "rendezvous", "internal/net/auth", "internal/control/launcher", "internal/control/progress"},
+	"sim":                   {"placement"},
+	"sim/internal/allocate": {},
+	"sim/internal/goodput":  {"sim"},
+	"sim/workload":          {"sim"},
+	"sim/policy":            {"sim", "sim/internal/allocate", "placement"},
+	"sim/describe":          {"sim", "placement"},
+	"sim/deploy": {"sim", "placement", "rendezvous", "internal/net/auth", "internal/control/launcher",
+		"internal/control/progress", "internal/control/diagnose"},
 	"sim/report":             {"internal/report/ticks", "sim"},
 	"sim/remote":             {"sim", "sim/internal/goodput", "sim/workload", "placement"},
 	"sim/internal/hintstudy": {"sim", "sim/describe", "sim/workload", "sim/policy", "sim/report"},
@@ -261,7 +262,7 @@ const anything = "*"
 
 // allowedTestImports lists the additional packages that a package's tests may import.
 var allowedTestImports = map[string][]string{
-	"allreduce":                    {"internal/sys/hostinfo"},
+	"allreduce":                    {"internal/sys/hostinfo", "internal/sys/sleep"},
 	"ddp":                          {"rendezvous", "transport"},
 	"ddp/gomlx":                    {"observe", "rendezvous", "internal/control/progress"},
 	"ddp/gorgonia":                 {"internal/control/progress"},
@@ -288,7 +289,7 @@ var allowedTestImports = map[string][]string{
 	"sim/policy":                 {"sim/workload"},
 	"sim/deploy":                 {"sim/policy", "sim/workload"},
 	"sim/remote":                 {"sim/policy"},
-	"internal/test/e2e/racks":    {"internal/plan/calibration", "placement"},
+	"internal/test/e2e/racks":    {"internal/plan/calibration", "internal/sys/sleep", "allreduce", "ddp", "placement", "reduce"},
 	"internal/plan/tuner":        {"internal/plan/calibration", "placement"},
 	"internal/test/e2e/linerate": {"allreduce", "reduce", "internal/report/quantile"},
 	"internal/test/e2e/slurm":    {"allreduce", "placement"},

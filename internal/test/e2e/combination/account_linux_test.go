@@ -1,6 +1,7 @@
 package combination
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -82,6 +83,40 @@ func (a *auditor) checkGrowth(old, now *observe.Totals) error {
 		}
 		if w != waitsFor(old, w.LaunchRank) && !slices.Contains(a.peers, w.LaunchRank) {
 			return fmt.Errorf("it has waited for launch rank %d, want one of %v", w.LaunchRank, a.peers)
+		}
+	}
+	return nil
+}
+
+// checkTraffic checks that the latest reading, of a closed group, has counted the requests of all rounds, whichever
+// data path they took. Forming and ending the group may add to them.
+func (a *auditor) checkTraffic(s *script) error {
+	missing := map[string]int64{} // calls by name
+	for _, c := range slices.Concat(s.buffered, slices.Concat(s.stages...)) {
+		switch request := c.request; {
+		case request == nil:
+		case request.RecvCounts != nil:
+			missing[observe.AllToAllV] += rounds
+		case request.Collective != 0:
+			missing[request.Collective.String()] += rounds
+		default: // a barrier, or at least one message
+			missing[""] += rounds
+		}
+	}
+
+	for _, traffic := range a.latest.Traffic {
+		for _, tally := range traffic.Tallies {
+			name := tally.Name
+			if name == observe.Barrier || name == observe.Send || name == observe.Recv {
+				name = ""
+			}
+			missing[name] -= tally.Calls
+		}
+	}
+
+	for name, calls := range missing {
+		if calls > 0 {
+			return fmt.Errorf("the account lacks %d calls of %s: %+v", calls, cmp.Or(name, "send, recv or barrier"), a.latest.Traffic)
 		}
 	}
 	return nil

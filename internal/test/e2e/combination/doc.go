@@ -18,7 +18,8 @@
 //
 // After each step, a rank checks its time account: the parts add up to its lifetime, none decreases, not even
 // in a new group, and it has waited only for members of its groups. With status=queried, the late rank also
-// inspects the job as "ringo status" does, and must see that the blocked ranks are waiting for it.
+// inspects the job as "ringo status" does, and must see that the blocked ranks are waiting for it. At the
+// end, the account's traffic must include every request of the operation.
 //
 // The dimensions cluster, fabric and gpudirect give the hosts the GPUs, the NICs and the faults of package
 // emulator. Each of their values lists the warnings that it may cause.

@@ -312,7 +312,7 @@ func (r *rank) run(ctx context.Context) error {
 	if err := errors.Join(r.ending(r, ctx), r.auditor.check(r.g)); err != nil {
 		return fmt.Errorf("rank %d, ending: %w", r.g.Rank(), err)
 	}
-	return nil
+	return r.auditor.checkTraffic(&r.script)
 }
 
 // recordAlgorithms covers more sizes than the operation does. It includes the predicted times, because a
