@@ -39,7 +39,7 @@ func (c *Cost) Links() []int {
 }
 
 // AllReduce predicts the AllReduce of j, or the operations of its groups, with placement p. j must be valid.
-// The length of p overrides j.Ranks, unless the groups list ranks or messages; then the two must be equal.
+// The length of p overrides j.Ranks, except that the two must be equal if [Job.FixedSize] is true.
 // It assumes that the ranks know their locations. The package documentation describes the model.
 func (t *Topology) AllReduce(p Placement, j *Job) *Cost {
 	if len(j.Groups) > 0 {

@@ -7,7 +7,9 @@
 //
 // [Advise] turns a topology and a [Job] into a [Hint], which "ringo hint" translates for a
 // specific scheduler. [Best] places a job, [Order] orders its ring, and [Score] and [Explain]
-// evaluate a given placement. The package performs no I/O; the module
+// evaluate a given placement. [Measure] derives a Job from the flight records of a run.
+//
+// The package performs no I/O; the module
 // [github.com/ringo-ccl/ringo/placement/inventory] loads topologies from Slurm and Kubernetes.
 //
 // # Cost model

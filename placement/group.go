@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/observe"
 )
 
 // A Group describes what some ranks of a [Job] communicate in each step.
@@ -14,23 +15,24 @@ type Group struct {
 	// Name identifies the purpose of the group, such as "data". Groups with the same name run at the same
 	// time and share the links. Those with different names take turns.
 	Name string `json:"name"`
-	// Ranks lists the members by their ranks in the job. It is empty if all ranks are members.
+	// Ranks lists the members by their ranks in the job, or by their positions in Job.Mesh. It is empty if all
+	// ranks are members.
 	Ranks []int `json:"ranks,omitempty"`
 	// Operations run one after the other.
 	Operations []Operation `json:"operations"`
-	// Overlap is the fraction of the operations, from 0 to 1, that the program starts before it has finished
-	// computing. WindowS is the time in seconds per step for which it computes beside them. Overlap hides at
-	// most that time. The default of WindowS is Job.StepS.
+	// Overlap is the fraction of the operations other than sends, from 0 to 1, that the program starts before
+	// it has finished computing. WindowS is the time in seconds per step for which it computes beside them.
+	// Overlap hides at most that time. The default of WindowS is Job.StepS.
 	Overlap float64 `json:"overlap,omitempty"`
 	WindowS float64 `json:"window_s,omitempty"`
 }
 
 // The names of the operations that consist of messages, and of the barrier.
 const (
-	opSend      = "send"
+	opSend      = observe.Send
 	opBatch     = "batch"
-	opAllToAllV = "alltoallv"
-	opBarrier   = "barrier"
+	opAllToAllV = observe.AllToAllV
+	opBarrier   = observe.Barrier
 )
 
 // An Operation is a call that a [Group] repeats.
@@ -49,14 +51,15 @@ type Operation struct {
 	Bytes float64 `json:"bytes,omitempty"`
 	// Messages lists the messages of one call.
 	Messages []Message `json:"messages,omitempty"`
-	// Blocks says who waits while the message of a "send" travels: "both", which is the default, "receiver" or
-	// "none". A message that blocks nobody travels during the computing between the calls.
+	// Blocks says who waits while the message of a "send" travels: "both", which is the default, "sender",
+	// "receiver" or "none". A message that blocks nobody travels during the computing between the calls.
 	Blocks string `json:"blocks,omitempty"`
 }
 
 // The values of Operation.Blocks.
 const (
 	blocksBoth     = "both"
+	blocksSender   = "sender"
 	blocksReceiver = "receiver"
 	blocksNone     = "none"
 )
@@ -94,6 +97,10 @@ func (g *Group) size(ranks int) int {
 		return ranks
 	}
 	return len(g.Ranks)
+}
+
+func (g *Group) hasMessages() bool {
+	return slices.ContainsFunc(g.Operations, func(o Operation) bool { return o.hasMessages() })
 }
 
 // bytes returns the bytes per step of a member: those of the collectives' buffers, and its share of the messages.
@@ -135,19 +142,26 @@ func (j *Job) BytesPerStep() float64 {
 	return bytes
 }
 
-// namesRanks reports whether the description of j holds only for j.Ranks ranks.
-func (j *Job) namesRanks() bool {
-	return slices.ContainsFunc(j.Groups, func(g Group) bool {
-		return len(g.Ranks) > 0 || slices.ContainsFunc(g.Operations, func(o Operation) bool { return o.hasMessages() })
-	})
+// FixedSize reports whether the description of j holds only for j.Ranks ranks, because it has a mesh or lists
+// ranks or messages.
+func (j *Job) FixedSize() bool {
+	return len(j.Mesh) > 0 || slices.ContainsFunc(j.Groups, func(g Group) bool { return len(g.Ranks) > 0 || g.hasMessages() })
 }
 
 func (j *Job) validateGroups() error {
 	switch {
 	case len(j.Groups) > 0 && (j.Bytes != 0 || j.Overlap != 0):
 		return errors.New("placement: a job with groups cannot have bytes or overlap; set them in the groups")
-	case j.minRanks() < j.Ranks && j.namesRanks():
-		return errors.New("placement: a job whose groups list ranks or messages cannot be elastic; remove min")
+	case j.minRanks() < j.Ranks && j.FixedSize():
+		return errors.New("placement: a job with a mesh, or whose groups list ranks or messages, cannot be elastic; remove min")
+	case len(j.Mesh) > 0 && len(j.Groups) == 0:
+		return errors.New("placement: a job with a mesh needs groups, which describe its traffic")
+	}
+
+	if len(j.Mesh) > 0 {
+		if _, err := j.Mesh.Resolve(j.Ranks); err != nil {
+			return err
+		}
 	}
 
 	for i := range j.Groups {
@@ -192,6 +206,7 @@ func (g *Group) validate(ranks int) error {
 
 func (o *Operation) validate(members int) error {
 	_, _, unknown := o.collective()
+	validBlocks := slices.Contains([]string{blocksBoth, blocksSender, blocksReceiver, blocksNone}, o.Blocks)
 	switch {
 	case unknown != nil && !o.hasMessages():
 		return fmt.Errorf("unknown name, want one of %v, barrier, alltoallv, batch or send", schedule.Collectives())
@@ -203,8 +218,8 @@ func (o *Operation) validate(members int) error {
 		return errors.New("only alltoallv, batch and send have messages; set bytes instead")
 	case o.Name == opSend && len(o.Messages) > 1:
 		return fmt.Errorf("it has %d messages, want 1; list one send for each, or use batch", len(o.Messages))
-	case o.Blocks != "" && (o.Name != opSend || !slices.Contains([]string{blocksBoth, blocksReceiver, blocksNone}, o.Blocks)):
-		return fmt.Errorf("blocks is %q, want both, receiver or none, and only for a send", o.Blocks)
+	case o.Blocks != "" && (o.Name != opSend || !validBlocks):
+		return fmt.Errorf("blocks is %q, want both, sender, receiver or none, and only for a send", o.Blocks)
 	}
 
 	isMember := func(i int) bool { return i >= 0 && i < members }

@@ -10,10 +10,10 @@ import (
 )
 
 // Job describes a job's size, communication and topology constraints. The communication is either one
-// AllReduce per step, given by Bytes and Overlap, or that of Groups.
+// AllReduce per step, given by Bytes and Overlap, or that of Groups. [Measure] derives a Job from a run.
 type Job struct {
 	Version int    `json:"version"`
-	Name    string `json:"name"`
+	Name    string `json:"name,omitempty"`
 	// Ranks is the number of ranks. An elastic job sets Min to the fewest ranks it can run with;
 	// zero means Ranks.
 	Ranks int `json:"ranks"`
@@ -27,6 +27,9 @@ type Job struct {
 	Overlap float64 `json:"overlap,omitempty"`
 	// Groups describes the communication in detail, instead of Bytes and Overlap.
 	Groups []Group `json:"groups,omitempty"`
+	// Mesh is set if the program arranges its ranks with allreduce.NewMesh. A prediction then assigns them to
+	// their positions in the same way.
+	Mesh Mesh `json:"mesh,omitempty"`
 	// RemainingS is the expected run time in seconds. It determines Preference.WaitS.
 	RemainingS float64 `json:"remaining_s,omitempty"`
 	// ClusterLoad is the fraction of the cluster's slots that jobs need on average, above 0 and below 1.

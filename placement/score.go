@@ -31,7 +31,7 @@ func Score(t *Topology, p Placement, j *Job) (Prediction, error) {
 	if len(p) == 0 {
 		return Prediction{}, fmt.Errorf("placement: the placement has no ranks")
 	}
-	if len(p) != j.Ranks && j.namesRanks() {
+	if len(p) != j.Ranks && j.FixedSize() {
 		return Prediction{}, fmt.Errorf("placement: the placement has %d ranks, want the %d that the job's groups describe", len(p), j.Ranks)
 	}
 	for rank, n := range p {

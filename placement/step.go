@@ -58,6 +58,7 @@ type call struct {
 
 // groupsCost returns the cost of j, which has groups.
 func (t *Topology) groupsCost(p Placement, j *Job) *Cost {
+	p = t.byPosition(p, j.Mesh)
 	c := &Cost{}
 	step := load{}
 	longest := 0.0
@@ -82,7 +83,7 @@ func (t *Topology) groupsCost(p Placement, j *Job) *Cost {
 		}
 
 		for k, i := range phase {
-			seconds[i] = contend(&j.Groups[i], calls[k], shared)
+			seconds[i] = j.contend(&j.Groups[i], calls[k], shared)
 		}
 	}
 
@@ -90,6 +91,29 @@ func (t *Topology) groupsCost(p Placement, j *Job) *Cost {
 	c.Seconds = max(j.exposed(seconds), step.busiest()-j.StepS)
 	c.links = linkUses(step)
 	return c
+}
+
+// byPosition returns the node of each position of a mesh, or p if there is no mesh.
+func (t *Topology) byPosition(p Placement, mesh Mesh) Placement {
+	if len(mesh) == 0 {
+		return p
+	}
+
+	locations := make([]string, len(p))
+	for rank, n := range p {
+		locations[rank] = t.Location(t.nodes[n])
+	}
+	ranks, _ := mesh.Assign(locations) // Job.Validate has checked that it fits
+	return p.of(ranks)
+}
+
+// of returns the nodes of the given ranks.
+func (p Placement) of(ranks []int) Placement {
+	nodes := make(Placement, len(ranks))
+	for i, rank := range ranks {
+		nodes[i] = p[rank]
+	}
+	return nodes
 }
 
 // A stage identifies the operations of a phase that run at the same time.
@@ -103,7 +127,7 @@ func (o *Operation) stage() stage {
 }
 
 // contend returns the seconds per call of each operation of g, given the load of all groups of its phase.
-func contend(g *Group, calls []call, shared stageLoads) []float64 {
+func (j *Job) contend(g *Group, calls []call, shared stageLoads) []float64 {
 	own := stageLoads{}
 	for n, c := range calls {
 		own.add(&g.Operations[n], c)
@@ -111,7 +135,8 @@ func contend(g *Group, calls []call, shared stageLoads) []float64 {
 
 	seconds := make([]float64, len(calls))
 	for n, c := range calls {
-		s := g.Operations[n].stage()
+		o := &g.Operations[n]
+		s := o.stage()
 
 		// Each link is slower by the ratio of all its load to that of g.
 		contended := c.busy
@@ -120,9 +145,37 @@ func contend(g *Group, calls []call, shared stageLoads) []float64 {
 				contended = max(contended, busy*shared[s][id]/own[s][id])
 			}
 		}
-		seconds[n] = c.seconds + (contended - c.busy)
+
+		delay := contended - c.busy
+		if o.Name == opSend && o.Blocks != blocksNone {
+			delay = j.sendDelay(g, o, delay)
+		}
+		seconds[n] = c.seconds + delay
 	}
 	return seconds
+}
+
+// sendDelay returns the mean time that other pipelines add to a call of send. inLockstep is what they would add if all
+// of them sent at the same moments, which they do not.
+func (j *Job) sendDelay(g *Group, send *Operation, inLockstep float64) float64 {
+	calls := max(send.calls(), 1)
+	delay := calls * inLockstep
+	computing := j.StepS
+
+	isReverse := func(o Operation) bool { return o.Name == opSend && o.stage() != send.stage() }
+	if slices.ContainsFunc(g.Operations, isReverse) {
+		computing /= 2
+
+		// If the link served whole messages in turn, the first pipeline would begin its backward pass, in the
+		// idle direction, one delay before the last. If it were perfectly fair, all would begin together. TCP
+		// is in between, so the two passes together save half a delay.
+		delay -= inLockstep / 4
+	}
+
+	// While a pipeline computes between two messages, the others use the link. A pass of m microbatches through
+	// s stages computes for m + s - 1 such gaps (Y. Huang et al., "GPipe", 2019).
+	gap := computing / (calls + float64(g.size(j.Ranks)-1))
+	return max(delay-(calls-1)*gap, 0) / calls
 }
 
 // linkUses returns the NICs and uplinks in l, with the load of their busier direction.
@@ -143,9 +196,7 @@ func linkUses(l load) (uses []linkUse) {
 func (t *Topology) calls(p Placement, j *Job, g *Group) []call {
 	ranks := g.Ranks
 	if len(ranks) == 0 {
-		for rank := range p {
-			ranks = append(ranks, rank)
-		}
+		ranks = firstRanks(len(p))
 	}
 
 	calls := make([]call, len(g.Operations))
@@ -160,12 +211,8 @@ func (t *Topology) calls(p Placement, j *Job, g *Group) []call {
 }
 
 func (t *Topology) collectiveCall(p Placement, j *Job, ranks []int, o *Operation) call {
-	members := make(Placement, len(ranks))
-	for i, rank := range ranks {
-		members[i] = p[rank]
-	}
 	collective, bytes, _ := o.collective() // Job.Validate has checked the name
-	cost := t.collectiveCost(members, j.query(collective, bytes))
+	cost := t.collectiveCost(p.of(ranks), j.query(collective, bytes))
 
 	c := call{algorithm: cost.Algorithm, seconds: cost.Seconds, load: load{}}
 	for _, l := range cost.links {
@@ -232,9 +279,7 @@ func (j *Job) exposed(seconds [][]float64) (total float64) {
 	for _, phase := range j.phases() {
 		slowest := 0.0
 		for _, i := range phase {
-			g := &j.Groups[i]
-			window := min(cmp.Or(g.WindowS, j.StepS), j.StepS)
-			slowest = max(slowest, notHidden(g.duration(seconds[i], j.StepS), g.Overlap, window))
+			slowest = max(slowest, j.Groups[i].exposed(seconds[i], j.StepS))
 		}
 		total += slowest
 	}
@@ -247,8 +292,9 @@ func notHidden(seconds, overlap, window float64) float64 {
 	return max(seconds*(1-overlap), seconds-window)
 }
 
-// duration returns the time of all operations of g in a step, given that of one call of each, and that of computing.
-func (g *Group) duration(seconds []float64, computing float64) (total float64) {
+// exposed returns the time by which g lengthens a step, given that of one call of each operation, and that of computing.
+func (g *Group) exposed(seconds []float64, computing float64) float64 {
+	total := 0.0
 	var forward, backward []hop
 	for n := range g.Operations {
 		o := &g.Operations[n]
@@ -267,6 +313,9 @@ func (g *Group) duration(seconds []float64, computing float64) (total float64) {
 			forward = append(forward, h)
 		}
 	}
+
+	window := min(cmp.Or(g.WindowS, computing), computing)
+	total = notHidden(total, g.Overlap, window)
 
 	if len(forward) > 0 && len(backward) > 0 {
 		computing /= 2
@@ -298,6 +347,8 @@ func passTime(hops []hop, computing float64) float64 {
 
 		blocked := []int{h.to, h.from}
 		switch h.blocks {
+		case blocksSender:
+			blocked = []int{h.from}
 		case blocksReceiver:
 			blocked = []int{h.to}
 		case blocksNone:

@@ -62,7 +62,7 @@ func TestGroups(t *testing.T) {
 		"pipeline":                  {chain("both"), "ABCD", 3 + 3*2},
 		"buffered pipeline":         {chain("receiver"), "ABCD", 3 + 3},
 		"eager pipeline":            {chain("none"), "ABEF", 1 + 2 + 1},
-		"pipelines share an uplink": {`{"ranks": [0, 1], ` + bothWays + `}, {"ranks": [2, 3], ` + bothWays + `}`, "AEBF", 32},
+		"pipelines share an uplink": {`{"ranks": [0, 1], ` + bothWays + `}, {"ranks": [2, 3], ` + bothWays + `}`, "AEBF", 32 - 7},
 		"opposite pipelines":        {`{"ranks": [0, 1], ` + bothWays + `}, {"ranks": [2, 3], ` + bothWays + `}`, "AEFB", 16},
 		"the last bucket remains":   {`{"overlap": 0.75, "window_s": 6, ` + buckets + `}`, "ABCD", 1.5},
 		"the window is full":        {`{"overlap": 0.75, "window_s": 6, ` + buckets + `}`, "ABEF", 12 - 6},

@@ -1,0 +1,386 @@
+package placement
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/ringo-ccl/ringo/observe"
+)
+
+// This file combines the views that the members of a group have of it.
+
+// A measuredGroup holds what the members of a group have counted.
+type measuredGroup struct {
+	name        string
+	launchRanks []int
+	members     []member
+}
+
+// A member is one process's view of a group.
+type member struct {
+	*observe.Traffic
+	seconds float64 // see process
+}
+
+// collectGroups returns the groups of processes, ordered by name and members.
+func collectGroups(processes []*process) ([]*measuredGroup, error) {
+	const maxMembers = 1 << 22 // of all groups; bounds the memory that a malformed record can demand
+
+	byKey := map[string]*measuredGroup{}
+	members := 0
+	for _, p := range processes {
+		for i := range p.traffic {
+			t := &p.traffic[i]
+			key := fmt.Sprint(t.Group, " ", t.Size, t.LaunchRanks)
+			if byKey[key] == nil {
+				if members += t.Size; members > maxMembers {
+					return nil, fmt.Errorf("placement: the groups of the records have more than %d members in total", maxMembers)
+				}
+				byKey[key] = &measuredGroup{name: phaseName(t.Group), launchRanks: launchRanks(t)}
+			}
+			byKey[key].members = append(byKey[key].members, member{Traffic: t, seconds: p.seconds})
+		}
+	}
+
+	return slices.SortedFunc(maps.Values(byKey), func(a, b *measuredGroup) int {
+		return cmp.Or(strings.Compare(a.name, b.name), slices.Compare(a.launchRanks, b.launchRanks))
+	}), nil
+}
+
+// phaseName gives the subgroups of one call of Split the same name, such as "world/2" for their default names
+// "world/2.0" and "world/2.1".
+func phaseName(group string) string {
+	parts := strings.Split(group, "/")
+	for i, part := range parts[1:] {
+		if number, color, _ := strings.Cut(part, "."); color != "" && strings.Trim(number+color, "0123456789") == "" {
+			parts[i+1] = number
+		}
+	}
+	return strings.Join(parts, "/")
+}
+
+func launchRanks(t *observe.Traffic) []int {
+	if len(t.LaunchRanks) > 0 {
+		return t.LaunchRanks
+	}
+	return firstRanks(t.Size)
+}
+
+// firstRanks returns the ranks from 0 to n-1.
+func firstRanks(n int) []int {
+	ranks := make([]int, n)
+	for i := range ranks {
+		ranks[i] = i
+	}
+	return ranks
+}
+
+// numberRanks returns the mesh of the job, if it has one, and the rank in its description of each launch rank.
+func numberRanks(groups []*measuredGroup, processes []*process) (Mesh, map[int]int) {
+	rankOf := map[int]int{}
+	for _, g := range groups {
+		for _, launchRank := range g.launchRanks {
+			rankOf[launchRank] = 0
+		}
+	}
+
+	mesh, positions := measureMesh(processes)
+	coversJob := mesh != nil
+	for launchRank := range rankOf {
+		_, inMesh := positions[launchRank]
+		coversJob = coversJob && inMesh
+	}
+	if coversJob {
+		return mesh, positions
+	}
+
+	for rank, launchRank := range slices.Sorted(maps.Keys(rankOf)) { // closes the gaps that failures have left
+		rankOf[launchRank] = rank
+	}
+	return nil, rankOf
+}
+
+// measureMesh returns the latest mesh of processes, and the position of each launch rank in it. It returns nil
+// unless they all belong to the same one.
+func measureMesh(processes []*process) (mesh Mesh, positions map[int]int) {
+	positions = map[int]int{}
+	for _, p := range processes {
+		own, groups := p.mesh()
+		if own == nil || (mesh != nil && !slices.Equal(own, mesh)) {
+			return nil, nil
+		}
+		mesh = own
+
+		position := 0
+		for i, t := range groups {
+			position += t.Rank * mesh.stride(i)
+		}
+		for i, t := range groups { // also places the processes without a record
+			for coordinate, launchRank := range launchRanks(t) {
+				positions[launchRank] = position + (coordinate-t.Rank)*mesh.stride(i)
+			}
+		}
+	}
+
+	_, err := mesh.Resolve(len(positions))
+	if err != nil || !slices.Equal(slices.Sorted(maps.Values(positions)), firstRanks(len(positions))) {
+		return nil, nil
+	}
+	return mesh, positions
+}
+
+// mesh returns the latest mesh of p, or nil, and its group in each dimension.
+func (p *process) mesh() (mesh Mesh, groups []*observe.Traffic) {
+	byIndex := map[int]*observe.Traffic{}
+	count := 0
+	for i := range p.account.Traffic {
+		if t := &p.account.Traffic[i]; t.Dimension != nil {
+			byIndex[t.Dimension.Index] = t
+			count = t.Dimension.Count
+		}
+	}
+
+	for i := range count {
+		t := byIndex[i]
+		if t == nil {
+			return nil, nil
+		}
+		mesh = append(mesh, Dimension{Name: t.Group, Size: t.Size, Pattern: Pattern(t.Dimension.Pattern), Bytes: t.Dimension.Bytes})
+		groups = append(groups, t)
+	}
+	return mesh, groups
+}
+
+// describe returns the description of g, and the measured seconds of one call of each operation.
+func (g *measuredGroup) describe(step float64, rankOf map[int]int) (Group, []float64) {
+	described := Group{Name: g.name}
+	for _, launchRank := range g.launchRanks {
+		described.Ranks = append(described.Ranks, rankOf[launchRank])
+	}
+	if len(described.Ranks) < 2 {
+		return described, nil
+	}
+	described.Overlap, described.WindowS = g.overlap(step)
+
+	var seconds []float64
+	for _, o := range slices.Concat(g.collectives(step), g.messages(step)) {
+		described.Operations = append(described.Operations, o.Operation)
+		seconds = append(seconds, o.seconds)
+	}
+
+	// Only messages depend on the order of the members.
+	inOrder := slices.IsSorted(described.Ranks) || !described.hasMessages()
+	if len(described.Ranks) == len(rankOf) && inOrder {
+		described.Ranks = nil
+	}
+	return described, seconds
+}
+
+// overlap returns Group.Overlap and Group.WindowS, as the means of the members.
+func (g *measuredGroup) overlap(step float64) (overlap, window float64) {
+	var overlapped, bytes float64
+	for _, m := range g.members {
+		overlapped += float64(m.Overlapped)
+		window += m.Window.Seconds() / m.seconds * step / float64(len(g.members))
+		for _, t := range m.Tallies {
+			if t.Name != observe.Send && (t.Name != observe.Recv || t.Concurrent) { // only these can be in Overlapped
+				bytes += float64(t.Bytes)
+			}
+		}
+	}
+
+	if overlapped == 0 || bytes == 0 || window == 0 {
+		return 0, 0
+	}
+	return round4(min(overlapped/bytes, 1)), round4(window)
+}
+
+// A measuredOperation is an Operation with the time of one call in the measured run.
+type measuredOperation struct {
+	Operation
+	seconds float64
+}
+
+// callsPerStep returns how often m makes the calls of t. The totals can end within a step, and include calls outside
+// the loop, so a result that is close to a whole number stands for that number.
+func (m member) callsPerStep(t *observe.Tally, step float64) float64 {
+	const maxError = 0.2
+
+	steps := m.seconds / step
+	calls := float64(t.Calls) / steps
+	whole := math.Round(calls)
+	if whole > 0 && math.Abs(calls-whole) <= whole*min(0.02+3/steps, maxError) {
+		return whole
+	}
+	return round4(calls)
+}
+
+func bytesPerCall(t *observe.Tally) float64 {
+	return math.Round(float64(t.Steady.Bytes) / float64(t.Steady.Calls))
+}
+
+func secondsPerCall(t *observe.Tally) float64 {
+	return t.Steady.Running.Seconds() / float64(t.Steady.Calls)
+}
+
+// collectives returns the collectives of g, ordered by name and size.
+func (g *measuredGroup) collectives(step float64) (operations []measuredOperation) {
+	type key struct {
+		name  string
+		class int
+	}
+
+	byKey := map[key]measuredOperation{}
+	for _, m := range g.members {
+		for i := range m.Tallies {
+			t := &m.Tallies[i]
+			if t.Name == observe.Send || t.Name == observe.Recv {
+				continue
+			}
+
+			k := key{t.Name, t.Class}
+			o, known := byKey[k]
+			if !known {
+				o.Operation = Operation{Name: t.Name, Calls: m.callsPerStep(t, step), Bytes: bytesPerCall(t)}
+				o.seconds = secondsPerCall(t)
+			}
+			o.seconds = min(o.seconds, secondsPerCall(t)) // the member that arrives last does not wait for the others
+			byKey[k] = o
+		}
+	}
+
+	for _, o := range byKey {
+		switch o.Name {
+		case opBarrier:
+			o.Bytes = 0
+		case opAllToAllV:
+			o.Bytes = 0
+			if o.Messages = g.blocks(); len(o.Messages) == 0 {
+				continue
+			}
+		}
+		operations = append(operations, o)
+	}
+	slices.SortFunc(operations, func(a, b measuredOperation) int {
+		return cmp.Or(strings.Compare(a.Name, b.Name), cmp.Compare(a.Bytes, b.Bytes))
+	})
+	return operations
+}
+
+// blocks returns the mean blocks of the AllToAllV of g.
+func (g *measuredGroup) blocks() (blocks []Message) {
+	bytes := map[[2]int]int64{} // by sender and receiver
+	for _, m := range g.members {
+		for _, t := range m.Tallies {
+			for peer, sent := range t.Sent {
+				bytes[[2]int{m.Rank, peer}] = sent / t.Calls
+			}
+			for peer, received := range t.Received {
+				bytes[[2]int{peer, m.Rank}] = received / t.Calls
+			}
+		}
+	}
+
+	for pair, n := range bytes {
+		if pair[0] != pair[1] && n > 0 {
+			blocks = append(blocks, Message{From: pair[0], To: pair[1], Bytes: float64(n)})
+		}
+	}
+	slices.SortFunc(blocks, func(a, b Message) int { return cmp.Or(a.From-b.From, a.To-b.To) })
+	return blocks
+}
+
+// A flow is a repeated message, as its two sides have counted it. One of the tallies may be nil.
+type flow struct {
+	from, to, class int
+	sent, received  *observe.Tally
+	calls           float64 // per step
+}
+
+// tally returns the view of the receiver if that is known. Only the receiver sees when the data has arrived.
+func (f *flow) tally() *observe.Tally { return cmp.Or(f.received, f.sent) }
+
+// blocksSender reports whether the sender of f waits while the message travels. It does not if a socket buffer takes it.
+func (f *flow) blocksSender() bool {
+	t := cmp.Or(f.sent, f.received)
+	return !t.Concurrent && !t.Eager && secondsPerCall(t) >= secondsPerCall(f.tally())/2
+}
+
+// isConcurrent reports whether f travels together with other messages, or while both sides do something else.
+func (f *flow) isConcurrent() bool { return f.tally().Concurrent && !f.blocksSender() }
+
+// blocks returns the Operation.Blocks of f, which is not concurrent.
+func (f *flow) blocks() string {
+	switch {
+	case f.tally().Eager:
+		return blocksNone
+	case f.tally().Concurrent:
+		return blocksSender
+	case !f.blocksSender():
+		return blocksReceiver
+	}
+	return blocksBoth
+}
+
+// flows returns the messages between the members of g, ordered by sender, receiver and size.
+func (g *measuredGroup) flows(step float64) []*flow {
+	byKey := map[[3]int]*flow{}
+	for _, m := range g.members {
+		for i := range m.Tallies {
+			t := &m.Tallies[i]
+			isSend := t.Name == observe.Send
+			if (!isSend && t.Name != observe.Recv) || t.Peer == m.Rank {
+				continue
+			}
+
+			from, to := t.Peer, m.Rank
+			if isSend {
+				from, to = to, from
+			}
+			key := [3]int{from, to, t.Class}
+			if byKey[key] == nil {
+				byKey[key] = &flow{from: from, to: to, class: t.Class, calls: m.callsPerStep(t, step)}
+			}
+
+			if isSend {
+				byKey[key].sent = t
+			} else {
+				byKey[key].received = t
+			}
+		}
+	}
+
+	return slices.SortedFunc(maps.Values(byKey), func(a, b *flow) int { return cmp.Or(a.from-b.from, a.to-b.to, a.class-b.class) })
+}
+
+// messages returns a send for each flow, except that the concurrent ones form one batch.
+func (g *measuredGroup) messages(step float64) (operations []measuredOperation) {
+	var concurrent []*flow
+	batch := measuredOperation{Operation: Operation{Name: opBatch}}
+	for _, f := range g.flows(step) {
+		t := f.tally()
+		if f.isConcurrent() {
+			concurrent = append(concurrent, f)
+			batch.Calls = max(batch.Calls, f.calls)
+			continue
+		}
+
+		message := Message{From: f.from, To: f.to, Bytes: bytesPerCall(t)}
+		send := Operation{Name: opSend, Calls: f.calls, Messages: []Message{message}, Blocks: f.blocks()}
+		operations = append(operations, measuredOperation{Operation: send, seconds: secondsPerCall(t)})
+	}
+
+	for _, f := range concurrent {
+		share := f.calls / batch.Calls
+		batch.Messages = append(batch.Messages, Message{From: f.from, To: f.to, Bytes: math.Round(share * bytesPerCall(f.tally()))})
+		batch.seconds = max(batch.seconds, share*secondsPerCall(f.tally()))
+	}
+	if len(concurrent) > 0 {
+		operations = append(operations, batch)
+	}
+	return operations
+}

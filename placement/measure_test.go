@@ -1,0 +1,95 @@
+package placement_test
+
+import (
+	"bytes"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/placement"
+)
+
+// These tests use made-up records, so that they can check times. Those of package allreduce measure real groups.
+
+// steady returns a tally of 100 steps of 1 s, of which the last 80 are steady. In each, the process computes for 0.5 s,
+// and all its calls have stepBytes.
+func steady(name string, callsPerStep, bytes int64, running time.Duration, stepBytes int64) observe.Tally {
+	return observe.Tally{
+		Name:  name,
+		Calls: 100 * callsPerStep,
+		Bytes: 100 * callsPerStep * bytes,
+		Steady: observe.Interval{
+			Start:     observe.Time(20 * time.Second),
+			End:       observe.Time(100 * time.Second),
+			Calls:     80 * callsPerStep,
+			Bytes:     80 * callsPerStep * bytes,
+			Running:   time.Duration(80*callsPerStep) * running,
+			Computing: 40 * time.Second,
+			AllBytes:  80 * stepBytes,
+		},
+	}
+}
+
+// pairWith returns the records of two ranks with the given tallies.
+func pairWith(tallies ...[]observe.Tally) (records []*observe.Record) {
+	for rank := range 2 {
+		records = append(records, &observe.Record{
+			Group:   observe.Group{ID: "id", Name: "world", Rank: rank, LaunchRank: rank, Size: 2},
+			Account: &observe.Account{Traffic: []observe.Traffic{{Group: "world", Rank: rank, Size: 2, Tallies: tallies[rank]}}},
+		})
+	}
+	return records
+}
+
+func TestMeasureSubtractsCommunicationButNotWaiting(t *testing.T) {
+	early := []observe.Tally{steady("allreduce", 4, 1e6, 100*time.Millisecond, 4e6), steady("barrier", 1, 0, 0, 4e6)}
+	late := []observe.Tally{steady("allreduce", 4, 1e6, 50*time.Millisecond, 4e6), steady("barrier", 1, 0, 0, 4e6)}
+
+	job, err := placement.Measure(pairWith(early, late))
+	require.NoError(t, err)
+	assert.InDelta(t, 0.8, job.StepS, 1e-9)
+	assert.Equal(t, []placement.Operation{{Name: "allreduce", Calls: 4, Bytes: 1e6}, {Name: "barrier", Calls: 1}}, job.Groups[0].Operations)
+}
+
+// A long pause, as for an evaluation, may lie in the steady interval of only some operations.
+func TestMeasureWithAnEarlyPause(t *testing.T) {
+	gradient := steady("allreduce", 1, 1e6, 0, 1e6+24)
+	metrics := steady("allgather", 3, 8, 0, 1e6+24)
+	metrics.Steady.Start -= observe.Time(time.Hour)
+	tallies := []observe.Tally{gradient, metrics}
+
+	job, err := placement.Measure(pairWith(tallies, tallies))
+	require.NoError(t, err)
+	assert.InDelta(t, 1e6+24, job.BytesPerStep(), 1e-9)
+	assert.InDelta(t, 1, job.StepS, 1e-9)
+}
+
+func FuzzMeasure(f *testing.F) {
+	tallies := []observe.Tally{steady("allreduce", 4, 1e6, time.Millisecond, 5e6), steady("send", 1, 1e6, 0, 5e6)}
+	records := pairWith(tallies, tallies)
+	for _, r := range records {
+		r.Account.Traffic[0].Dimension = &observe.Dimension{Count: 1}
+	}
+	var seed bytes.Buffer
+	require.NoError(f, observe.Write(&seed, records...))
+	_, err := observe.Read(bytes.NewReader(seed.Bytes()))
+	require.NoError(f, err)
+	f.Add(seed.Bytes())
+
+	topology := slowUplinks(f)
+	f.Fuzz(func(t *testing.T, data []byte) {
+		records, err := observe.Read(bytes.NewReader(data))
+		if err != nil {
+			return
+		}
+		job, err := placement.Measure(records)
+		if err != nil || job.Ranks > 8 {
+			return
+		}
+		_, err = placement.Advise(topology, nil, job)
+		require.NoError(t, err)
+	})
+}
