@@ -27,6 +27,7 @@ import (
 type hintOptions struct {
 	target, job      string
 	manifest, script string
+	measure          measureOptions
 	topology         []string
 	network          netflag.Flags
 	cluster          inventory.Options
@@ -60,9 +61,14 @@ it. With --for, add the hint to your manifest or batch script and print the
 result, with comments for anything the scheduler cannot express. Otherwise
 print the hint as JSON.
 
+The job's traffic is measured with --from, --running or --pid, or described with
+--job, whose keys take precedence. Without a cluster or a target, the command
+prints the measured description, which --job accepts.
+
 Targets:`+description,
 		o.run)
-	c.Example = `ringo hint --job job.json --manifest train.yaml --for kueue --submit
+	c.Example = `ringo hint --running > job.json
+ringo hint --from /scratch/trace --manifest train.yaml --for kueue --submit
 ringo hint --job job.json --script train.sh --topology topology.conf | sbatch
 ringo hint --job job.json --topology nodes.json --score node1:8,node7:8`
 
@@ -74,6 +80,7 @@ func (o *hintOptions) addFlags(f *cli.Flags, targets []string) {
 	// The job and its scheduler.
 	f.Add("", "for", "TARGET", "", "scheduler or launcher to generate output for",
 		cli.Into(&o.target, cli.Choice{Noun: "target", Available: targets}.Find), cli.Choice{Available: targets}.Complete)
+	o.measure.addFlags(f)
 	f.Add("", "job", "FILE", "", "job description in JSON; see docs/PLACEMENT.md", cli.Into(&o.job, cli.String), cli.Files)
 	f.Add("", "manifest", "FILE", "", "Kubernetes manifest with the workload to patch, such as a Job, MPIJob or TrainJob",
 		cli.Into(&o.manifest, cli.String), cli.Files)
@@ -175,8 +182,10 @@ func (o *hintOptions) check() error {
 	hasTopology := o.topology != nil || kubernetes // kubectl can provide it
 	needsKubernetes := o.submit || o.verify || o.manifest != ""
 	switch {
-	case o.job == "" || !hasTopology:
-		return cli.Usagef("--job is required, and so is --topology except for Kubernetes; see docs/PLACEMENT.md for examples")
+	case o.job == "" && !o.measure.selected():
+		return cli.Usagef("--job is required unless --from, --running or --pid selects a job to measure; see docs/PLACEMENT.md")
+	case !hasTopology && !o.printsJob():
+		return cli.Usagef("--topology is required, except for Kubernetes; see docs/PLACEMENT.md for examples")
 	case needsKubernetes && !kubernetes:
 		return cli.Usagef("--manifest, --submit and --verify require a Kubernetes target; add --for kubernetes or see --help")
 	case o.script != "" && kubernetes:
@@ -187,12 +196,25 @@ func (o *hintOptions) check() error {
 	return nil
 }
 
+// printsJob reports whether the flags ask only for the description of a measured job.
+func (o *hintOptions) printsJob() bool {
+	return o.job == "" && o.target == "" && o.topology == nil && o.score == nil && o.nodes == nil
+}
+
 func (o *hintOptions) run(c *cobra.Command) error {
 	if err := o.check(); err != nil {
 		return err
 	}
 
-	j, err := o.loadJob()
+	measured, err := o.measure.measure(c)
+	if err != nil {
+		return err
+	}
+	if o.printsJob() {
+		return printJSON(c.OutOrStdout(), measured)
+	}
+
+	j, err := o.loadJob(measured)
 	if err != nil {
 		return cli.Usagef("%w", err)
 	}

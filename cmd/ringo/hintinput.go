@@ -21,6 +21,7 @@ import (
 type hintJob struct {
 	*placement.Job
 	given    map[string]json.RawMessage // the fields of the description
+	measured *placement.Job             // or nil
 	program  *jobspec.Program
 	manifest *jobspec.Manifest
 	script   *jobspec.Script
@@ -42,8 +43,8 @@ func parseFile(flag, name string, parse func([]byte) error) error {
 }
 
 // loadJob reads the job's files. The result has no Job until completeJob is called.
-func (o *hintOptions) loadJob() (*hintJob, error) {
-	j := &hintJob{}
+func (o *hintOptions) loadJob(measured *placement.Job) (*hintJob, error) {
+	j := &hintJob{measured: measured}
 	if err := parseFile("manifest", o.manifest, j.parseManifest); err != nil {
 		return nil, err
 	}
@@ -52,6 +53,9 @@ func (o *hintOptions) loadJob() (*hintJob, error) {
 	}
 	if err := parseFile("job", o.job, j.parseDescription); err != nil {
 		return nil, err
+	}
+	if o.job == "" { // the measurement is the whole description
+		return j, j.parseDescription([]byte("{}"))
 	}
 	return j, nil
 }
@@ -68,15 +72,15 @@ func (o *hintOptions) completeJob(c *cobra.Command, j *hintJob, cluster *invento
 	for key, value := range j.given {
 		fields[key] = value
 	}
-	merged, err := json.Marshal(fields)
-	if err != nil {
+	j.Job, err = parseJob(fields, j.measured)
+	switch {
+	case err != nil && o.job != "":
+		return fmt.Errorf("--job %s: %w", o.job, err)
+	case err != nil:
 		return err
 	}
-	j.Job, err = placement.ParseJob(merged)
-	if err != nil {
-		return fmt.Errorf("--job %s: %w", o.job, err)
-	}
-	if o.network.Profile != nil && j.Overlap == 0 {
+
+	if o.network.Profile != nil && j.Overlap == 0 && len(j.Groups) == 0 {
 		j.Overlap = o.network.Profile.Overlap
 	}
 

@@ -37,6 +37,8 @@ func runScenario(scenario string) int {
 		return checkpoint()
 	case "idle":
 		return idle()
+	case "steps":
+		return idleAfterSteps()
 	case "skip-agree":
 		return skipAgree()
 	case "grow":
@@ -276,6 +278,26 @@ func idle() int {
 		return exitCode(err)
 	}
 	defer g.Close()
+	return await(syscall.SIGTERM)
+}
+
+// stepBytes is the size of the AllReduce in each step of idleAfterSteps.
+const stepBytes = 4000
+
+func idleAfterSteps() int {
+	ctx := context.Background()
+	g, err := allreduce.Join(ctx, allreduce.Config{DumpDir: "none"})
+	if err != nil {
+		return exitCode(err)
+	}
+	defer g.Close()
+
+	for range 20 {
+		<-time.After(time.Millisecond) // computes
+		if err := allreduce.AllReduce(ctx, g, make([]float32, stepBytes/4), reduce.Sum); err != nil {
+			return exitCode(err)
+		}
+	}
 	return await(syscall.SIGTERM)
 }
 

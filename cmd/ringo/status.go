@@ -38,6 +38,8 @@ The exit status is 1 if it finds a fault. docs/TROUBLESHOOTING.md explains them.
 
 const (
 	watchInterval = 2 * time.Second
+	// defaultQueryTimeout is the time for the ranks to respond.
+	defaultQueryTimeout = 1500 * time.Millisecond
 	// storeTimeout is the time that a query allows for the store, in addition to --timeout.
 	storeTimeout = 3 * time.Second
 )
@@ -53,7 +55,7 @@ type statusOptions struct {
 }
 
 func statusCommand() *cobra.Command {
-	o := statusOptions{timeout: 1500 * time.Millisecond}
+	o := statusOptions{timeout: defaultQueryTimeout}
 	c := &cobra.Command{
 		Use:     "status [PATH] [flags]",
 		Short:   "diagnose a running or failed job",
@@ -153,17 +155,26 @@ func connectToJob(ctx context.Context, l rendezvous.Launch) (rendezvous.Store, e
 var errNoGroups = errors.New("the store has no groups of this job; check RINGO_JOB, or wait until the ranks call Join")
 
 func (o *statusOptions) query(ctx context.Context, store rendezvous.Store) error {
-	ctx, cancel := context.WithTimeout(ctx, o.timeout+storeTimeout)
-	defer cancel()
-
-	report, err := diagnose.Query(ctx, store, o.timeout)
-	switch {
-	case err != nil:
-		return fmt.Errorf("query the job: %w", err)
-	case len(report.Groups) == 0:
-		return errNoGroups
+	report, err := queryStore(ctx, store, o.timeout)
+	if err != nil {
+		return err
 	}
 	return o.print(report)
+}
+
+// queryStore returns the report of the job that uses store. timeout is the time for its ranks to respond.
+func queryStore(ctx context.Context, store rendezvous.Store, timeout time.Duration) (*diagnose.Report, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout+storeTimeout)
+	defer cancel()
+
+	report, err := diagnose.Query(ctx, store, timeout)
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("query the job: %w", err)
+	case len(report.Groups) == 0:
+		return nil, errNoGroups
+	}
+	return report, nil
 }
 
 // print prints r and writes the requested files. Except with --watch, a fault results in an error.

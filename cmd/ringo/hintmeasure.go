@@ -1,0 +1,107 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"strconv"
+
+	"github.com/spf13/cobra"
+
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/control/diagnose"
+	"github.com/ringo-ccl/ringo/placement"
+)
+
+// measureOptions holds the flags of "ringo hint" that select a job to measure.
+type measureOptions struct {
+	from    string
+	running bool
+	pid     int
+}
+
+func (o *measureOptions) addFlags(f *cli.Flags) {
+	f.Add("", "from", "PATH", "", "measure the job from its file or directory of dumps or traces", cli.Into(&o.from, cli.String), cli.Files)
+	f.Add("", "running", "", "", "measure the running job that ringo status finds",
+		cli.Into(&o.running, strconv.ParseBool), cli.NoCompletion)
+	f.Add("", "pid", "PID", "", "measure the job of this rank process", cli.Into(&o.pid, cli.Int), cli.NoCompletion)
+}
+
+// selected reports whether the flags select a job.
+func (o *measureOptions) selected() bool { return o.from != "" || o.running || o.pid != 0 }
+
+// measure returns the description of the selected job, or nil if there is none.
+func (o *measureOptions) measure(c *cobra.Command) (*placement.Job, error) {
+	if !o.selected() {
+		return nil, nil
+	}
+	report, err := o.report(c.Context())
+	if err != nil {
+		return nil, err
+	}
+	for _, sentence := range report.Ignored {
+		c.PrintErrln("warning:", sentence)
+	}
+
+	j, err := placement.Measure(report.Records)
+	if err != nil {
+		return nil, err
+	}
+	c.PrintErrf("measured %d ranks; a step communicates %.4g MB per rank, and otherwise takes %.4g s\n",
+		j.Ranks, j.BytesPerStep()/1e6, j.StepS)
+	return j, nil
+}
+
+func (o *measureOptions) report(ctx context.Context) (*diagnose.Report, error) {
+	switch {
+	case o.from == "":
+		return o.query(ctx)
+	case o.running || o.pid != 0:
+		return nil, cli.Usagef("--from cannot be combined with --running or --pid")
+	}
+
+	report, err := diagnose.Load(o.from)
+	if err != nil {
+		return nil, cli.Usagef("--from: %w", err)
+	}
+	return report, nil
+}
+
+func (o *measureOptions) query(ctx context.Context) (*diagnose.Report, error) {
+	l, err := findJob(o.pid)
+	if err != nil {
+		return nil, cli.Usagef("%w", err)
+	}
+	store, err := connectToJob(ctx, l)
+	if err != nil {
+		return nil, err
+	}
+	defer store.Close()
+
+	return queryStore(ctx, store, defaultQueryTimeout)
+}
+
+// parseJob returns the job with the given fields, and with those of measured for all others. measured may be nil.
+func parseJob(fields map[string]any, measured *placement.Job) (*placement.Job, error) {
+	merged := map[string]any{}
+	if measured != nil {
+		text, err := json.Marshal(measured)
+		if err := errors.Join(err, json.Unmarshal(text, &merged)); err != nil {
+			return nil, err
+		}
+	}
+	maps.Copy(merged, fields)
+
+	text, err := json.Marshal(merged)
+	if err != nil {
+		return nil, err
+	}
+	j, err := placement.ParseJob(text)
+	if j != nil && measured != nil && j.Ranks != measured.Ranks && j.FixedSize() {
+		return nil, fmt.Errorf("the job has %d ranks, but its subgroups or messages were measured with %d; measure it at its full size",
+			j.Ranks, measured.Ranks)
+	}
+	return j, err
+}
