@@ -3,6 +3,8 @@ package sim
 import (
 	"context"
 	"math"
+
+	"github.com/ringo-ccl/ringo/placement"
 )
 
 // An Executor carries out a scheduler's decisions on real jobs. Package deploy implements it.
@@ -23,6 +25,7 @@ const (
 	Completed                    // the job finished its work, possibly while being preempted
 	Failed                       // the job lost its current allocation and must be requeued
 	Abandoned                    // the job cannot run; it counts as canceled
+	Measured                     // the job's communication has become known; it may be running or queued
 )
 
 // A Report is an observation of a real job. Reports of jobs that have ended are ignored.
@@ -33,6 +36,8 @@ type Report struct {
 	// Done is the completed fraction of the job, or 0 if unknown, and Loss is its training loss, or NaN.
 	// They apply only to Progressed.
 	Done, Loss float64
+	// Traffic is the argument of [Job.SetTraffic]. It applies only to Measured.
+	Traffic *placement.Job
 }
 
 // ReportedLoss returns the latest loss of a real job divided by its first positive one. ok is false
@@ -90,8 +95,18 @@ func (s *simulation) handleReport(r *Report) bool {
 		}
 	case Abandoned:
 		s.cancel(j)
+	case Measured:
+		s.recordTraffic(j, r.Traffic)
 	}
 	return true
+}
+
+// recordTraffic replaces the description of j's communication.
+func (s *simulation) recordTraffic(j *JobState, traffic *placement.Job) {
+	job := *j.Job // the submitter still owns j.Job
+	job.SetTraffic(traffic)
+	j.Job = &job
+	s.updateRates([]*JobState{j})
 }
 
 // recordProgress replaces the cost model's estimate of j's progress with the reported one.

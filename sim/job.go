@@ -6,6 +6,8 @@ import (
 	"math/bits"
 	"strconv"
 	"time"
+
+	"github.com/ringo-ccl/ringo/placement"
 )
 
 // Time is a simulated duration, or an instant measured from the start of the simulation.
@@ -68,6 +70,24 @@ type Job struct {
 	Loss LossCurve
 	// Command is the shell command that each rank of a real job runs. Simulations ignore it.
 	Command string
+
+	traffic *placement.Job // see SetTraffic; nil unless it has groups
+}
+
+// SetTraffic takes the communication of j from a description, such as the result of [placement.Measure]. The
+// description must be valid, and must not change afterward. Its constraints, such as Require, are not used.
+//
+// Bytes, Step and Overlap then summarize it as one AllReduce. That summary applies only at sizes for which the
+// description does not hold; see [placement.Job.FixedSize].
+func (j *Job) SetTraffic(description *placement.Job) {
+	j.Bytes = description.BytesPerStep()
+	j.Step = Time(min(description.StepS, Never.Seconds()/2) * float64(time.Second))
+	j.Overlap = description.Overlap
+
+	j.traffic = nil
+	if len(description.Groups) > 0 {
+		j.traffic = description
+	}
 }
 
 // LacksDuration reports whether the job's work is given only as steps or a batch size. Such a job

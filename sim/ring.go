@@ -31,6 +31,7 @@ type ring struct {
 type idealKey struct {
 	gpus, perPod int
 	bytes        float64
+	traffic      *placement.Job
 }
 
 // NewRing returns a cost model for one simulation of c.
@@ -48,13 +49,20 @@ func NewRing(c *Cluster) *Ring {
 // Hint returns the description of j on the given number of GPUs for package placement. It reveals
 // nothing about the job's duration.
 func (j *Job) Hint(gpus int) *placement.Job {
-	return &placement.Job{
-		Ranks:       gpus,
-		Bytes:       j.Bytes,
-		StepS:       j.Step.Seconds(),
-		Overlap:     j.Overlap,
-		RanksPerPod: j.GPUsPerPod,
+	hint := &placement.Job{Ranks: gpus, StepS: j.Step.Seconds(), RanksPerPod: j.GPUsPerPod}
+	if j.hasGroups(gpus) {
+		hint.Groups = j.traffic.Groups
+		hint.Mesh = j.traffic.Mesh
+	} else {
+		hint.Bytes = j.Bytes
+		hint.Overlap = j.Overlap
 	}
+	return hint
+}
+
+// hasGroups reports whether j has a detailed description that holds for the given number of GPUs.
+func (j *Job) hasGroups(gpus int) bool {
+	return j.traffic != nil && (j.traffic.Ranks == gpus || !j.traffic.FixedSize())
 }
 
 // Progress implements [CostModel].
@@ -76,7 +84,7 @@ func (r *Ring) idealStep(j *Job, gpus int) float64 {
 
 // idealAllReduce returns j's AllReduce time in seconds with the ideal placement of gpus.
 func (r *Ring) idealAllReduce(j *Job, gpus int) float64 {
-	key := idealKey{gpus: gpus, perPod: j.GPUsPerPod, bytes: j.Bytes}
+	key := idealKey{gpus: gpus, perPod: j.GPUsPerPod, bytes: j.Bytes, traffic: j.traffic}
 	allReduce, ok := r.ideal[key]
 	if !ok {
 		allReduce = r.cluster.Topology.MinAllReduce(j.Hint(gpus))

@@ -9,9 +9,9 @@ import (
 
 // A Scheduler allocates GPUs to jobs. Package policy builds schedulers from reusable components.
 type Scheduler interface {
-	// Schedule is called after arrivals, completions, cancellations, failures and recoveries, and at
-	// the wakeup time returned by the previous call, provided that unfinished jobs exist. It returns
-	// allocation changes and the next wakeup time, which must be in the future or Never.
+	// Schedule is called after arrivals, completions, cancellations, failures, recoveries and [Measured]
+	// reports, and at the wakeup time returned by the previous call, provided that unfinished jobs exist.
+	// It returns allocation changes and the next wakeup time, which must be in the future or Never.
 	Schedule(v *View) ([]Decision, Time)
 }
 

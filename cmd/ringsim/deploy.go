@@ -24,6 +24,10 @@ job is preempted, a program that uses package ddp stops on all ranks at the same
 step, even within wrappers. It must then save a checkpoint and exit. ddp.Exit
 gives it status 75, so that "train && publish" does not publish.
 
+The traffic of each running job is measured, and becomes its hint and that of
+later jobs with the same command, model and size. The trace's traffic column
+can name the dumps or traces of an earlier run instead.
+
 --cluster and --trace are required.`
 
 var launchers = cli.Choice{Noun: "launcher", Available: []string{"local", "slurm"}}

@@ -85,6 +85,7 @@ func TestDeploy(t *testing.T) {
 	}
 
 	t.Run("loss", func(t *testing.T) { testTerminationByLoss(deployment{t, bin, t.TempDir()}) })
+	t.Run("traffic", func(t *testing.T) { testMeasuredTraffic(deployment{t, bin, t.TempDir()}) })
 	t.Run("killed scheduler", func(t *testing.T) { testKilledScheduler(deployment{t, bin, t.TempDir()}) })
 }
 
@@ -110,6 +111,27 @@ func testTerminationByLoss(d deployment) {
 	log, err := d.command("1,0,9999,2\n", "train >/dev/null", "--termination", "loss=0.5").CombinedOutput()
 	require.NoError(d.t, err, "%s", log)
 	assert.Regexp(d.t, `(?s)stopped job=1.*1 jobs completed`, string(log))
+}
+
+// testMeasuredTraffic measures a running job, and then takes the traffic of a trace from the result and from the records.
+func testMeasuredTraffic(d deployment) {
+	var log strings.Builder
+	scheduler := d.command("1,0,9999,2\n", `RINGO_TRACE_DIR="$RINGSIM_DIR/trace" train`)
+	scheduler.Stderr = &log
+	require.NoError(d.t, scheduler.Start())
+	isMeasured := func() bool { return d.read("traffic.json") != "" }
+	require.Eventually(d.t, isMeasured, time.Minute, 10*time.Millisecond)
+
+	require.NoError(d.t, scheduler.Process.Signal(os.Interrupt))
+	_ = scheduler.Wait() // reports the interruption
+	assert.Regexp(d.t, `measured job=1 bytes=[1-9]`, log.String())
+
+	trace := filepath.Join(d.dir, "measured.csv")
+	for _, source := range []string{"job-1/traffic.json", "job-1/trace"} {
+		require.NoError(d.t, os.WriteFile(trace, []byte("submit_s,duration_s,gpus,traffic\n0,100,2,"+source+"\n"), 0o666))
+		got := mustRun(d.t, "run", "--cluster", "2x1", "--trace", trace)
+		assert.NotContains(d.t, got.stderr, "communication is free")
+	}
 }
 
 func testKilledScheduler(d deployment) {

@@ -75,13 +75,15 @@ func (r inputReport) reportCluster() {
 }
 
 func (r inputReport) reportNetwork() {
+	communicates := r.jobs.Communicates() || r.real // real jobs are measured
+
 	switch {
 	case r.cost != "ring":
 		r.ignoreFlags("only --cost ring models the network", netflag.Names...)
 		if r.trace != "" {
 			r.ignoreField("message sizes", "only --cost ring uses them", func(a workload.Arrival) bool { return a.Bytes > 0 })
 		}
-	case !r.jobs.Communicates():
+	case !communicates:
 		r.ignoreFlags("no job communicates", netflag.Names...)
 	default:
 		for _, note := range r.clusterFiles.networkNotes {
@@ -90,7 +92,7 @@ func (r inputReport) reportNetwork() {
 	}
 
 	wantsHints := r.overrides.Hints != "" && r.overrides.Hints != "none"
-	if wantsHints && !r.jobs.Communicates() {
+	if wantsHints && !communicates {
 		r.warn("ignoring --hints " + r.overrides.Hints + ": no job communicates")
 	}
 	if r.overrides.Placement == policy.Bandwidth.Name && !r.anyNode(func(n sim.Node) bool { return n.Links != nil }) {

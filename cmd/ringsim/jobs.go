@@ -18,6 +18,9 @@ func (sc *scenario) fitJobs(trace *workload.Trace, c *sim.Cluster, costs sim.Cos
 	if err := sc.applyThroughputs(trace, c); err != nil {
 		return fmt.Errorf("--throughputs %s: %w", sc.throughputs, err)
 	}
+	if err := sc.loadTraffic(trace); err != nil {
+		return err
+	}
 	if sc.skipOversized {
 		trace.Skip("the job does not fit on the cluster", func(j *sim.Job) bool { return c.Check(j) != nil })
 	}
@@ -52,20 +55,16 @@ func (sc *scenario) fitJobs(trace *workload.Trace, c *sim.Cluster, costs sim.Cos
 		return fmt.Errorf("--model: %w", err)
 	}
 	if !trace.Communicates() && sc.needsMessageSizes() {
-		sc.warn("no multi-GPU job in the trace has a message size (column bytes), " +
+		sc.warn("no multi-GPU job in the trace has a message size (column bytes or traffic), " +
 			"so communication is free and hints have no effect; use --model mixed to assign common models")
 	}
 	return nil
 }
 
-// needsMessageSizes reports whether the flags ask for something that depends on the message sizes of
-// the jobs. Real jobs communicate by themselves, so only their hints do.
+// needsMessageSizes reports whether the flags ask for something that depends on the message sizes in
+// the trace. Real jobs are measured instead.
 func (sc *scenario) needsMessageSizes() bool {
-	modelsNetwork := sc.cost == "ring" && sc.emulate == ""
-	if !modelsNetwork {
-		return false
-	}
-	return !sc.real || sc.overrides.Hints != ""
+	return sc.cost == "ring" && sc.emulate == "" && !sc.real
 }
 
 // loadInputs returns the cluster, its changes, and the jobs of --trace or else of --generate. A trace

@@ -4,7 +4,9 @@
 // A job holds a lease on its GPUs until the scheduler preempts, moves, resizes or ends it. A program that
 // uses package ddp notices the revocation through a file, whatever wraps it, and its ranks stop at the same
 // step. It must then save a checkpoint and exit, and load the checkpoint when it starts again. The next
-// lease on those GPUs begins after it has exited. See docs/SIMULATOR.md.
+// lease on those GPUs begins after it has exited.
+//
+// The traffic of each job is measured while it runs, and replaces that in its description. See docs/SIMULATOR.md.
 package deploy
 
 import (
@@ -19,6 +21,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/control/progress"
+	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/sim"
 )
 
@@ -63,8 +66,10 @@ func Run(ctx context.Context, scenario sim.Config, c Config) (*sim.Result, error
 		began:    time.Now(),
 		updates:  make(chan update),
 		failures: map[int]int{},
+		programs: newPrograms(),
 	}
 	scenario.Executor = e
+	scenario.Submitters = e.programs.wrap(scenario.Submitters)
 	result, err := sim.Run(ctx, scenario)
 	e.shutDown()
 	return result, errors.Join(err, e.abandoned)
@@ -79,13 +84,17 @@ type executor struct {
 	updates   chan update // from the goroutines of the active leases
 	failures  map[int]int // by job ID
 	abandoned error       // joins the errors of the jobs that ran out of retries
+
+	programs *programs
+	measured []*sim.Report // not yet passed to the engine
 }
 
-// An update is a job's report or, without one, the end of its lease.
+// An update is a job's report, a measurement of its traffic or, without either, the end of its lease.
 type update struct {
-	lease  *lease
-	report *progress.Report
-	err    error // why the command failed
+	lease   *lease
+	report  *progress.Report
+	traffic *placement.Job
+	err     error // why the command failed
 }
 
 // Observe implements [sim.Executor]. Every event of a job ends its current lease.
@@ -115,6 +124,13 @@ func (e *executor) Wait(ctx context.Context, until sim.Time) (*sim.Report, error
 		if err := e.startLeases(); err != nil {
 			return nil, err
 		}
+		if len(e.measured) > 0 {
+			report := e.measured[0]
+			e.measured = e.measured[1:]
+			report.At = time.Since(e.began)
+			return report, nil
+		}
+
 		select {
 		case <-ctx.Done(): // ends the loop
 		case <-timer.C:
@@ -152,7 +168,11 @@ func (e *executor) startLeases() error {
 
 // handle returns what the engine must learn from u, if anything.
 func (e *executor) handle(u update) *sim.Report {
-	if u.report == nil {
+	switch {
+	case u.traffic != nil:
+		e.recordTraffic(u.lease, u.traffic)
+		return nil
+	case u.report == nil:
 		return e.endLease(u.lease, u.err)
 	}
 
@@ -166,6 +186,14 @@ func (e *executor) handle(u update) *sim.Report {
 		report.Done = float64(u.report.Step) / float64(u.report.Steps)
 	}
 	return report
+}
+
+// recordTraffic queues a report for each job that a measurement of l describes.
+func (e *executor) recordTraffic(l *lease, traffic *placement.Job) {
+	e.Logger.Info("measured", "job", l.job.Label(), "bytes", int64(traffic.BytesPerStep()), "step_s", traffic.StepS)
+	for _, id := range e.programs.record(l.job, traffic) {
+		e.measured = append(e.measured, &sim.Report{Kind: sim.Measured, Job: id, Traffic: traffic})
+	}
 }
 
 // endLease handles the exit of l's process, and returns what the engine must learn from it, if anything.

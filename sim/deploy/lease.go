@@ -129,7 +129,10 @@ func (l *lease) start(c *Config, updates chan<- update) error {
 	}
 
 	go func() {
+		stopMeasuring := l.startMeasuring(c.Logger, updates)
 		err := l.supervise(cmd, c, updates)
+		stopMeasuring() // no update may follow the end of the lease
+
 		if err := l.release(); err != nil {
 			c.Logger.Warn("cannot clean up", "job", l.job.Label(), "error", err)
 		}

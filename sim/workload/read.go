@@ -151,7 +151,7 @@ func (t *Trace) add(r *record, j sim.Job) {
 
 	t.ignore(r.ignored...)
 
-	a := Arrival{At: j.Submit, Job: &j, Line: r.line, Wait: r.wait, Request: r.request}
+	a := Arrival{At: j.Submit, Job: &j, Line: r.line, Wait: r.wait, Request: r.request, TrafficPath: r.name("traffic")}
 	if r.has("visible_round_s") {
 		a.At = r.seconds("visible_round_s")
 	}

@@ -17,7 +17,7 @@ var ringo = format{
 	optional: []string{
 		"job_id", "user", "model", "priority", "min_gpus", "max_gpus", "nodes", "bytes", "step_s", "overlap",
 		"cpus", "cpu_usage", "memory_gb", "limit_s", "cancel_s", "checkpoint_s", "loss_decay", "wait_s",
-		"visible_round_s", "converges_at_40pct", "command",
+		"visible_round_s", "converges_at_40pct", "command", "traffic",
 	},
 	// One of these columns suffices, so that the error for a faulty header names the column at fault.
 	detect: func(line string) bool {
@@ -56,6 +56,8 @@ func ringoJob(r *record) sim.Job {
 	r.check(j.Max == 0 || j.Max >= j.GPUs, "max_gpus", "at least gpus")
 	r.check(j.Overlap <= 1, "overlap", "a fraction from 0 to 1")
 	r.check(j.Bytes == 0 || r.has("step_s"), "step_s", "the compute time per step, since bytes is set")
+	hasFigures := r.has("bytes") || r.has("step_s") || r.has("overlap")
+	r.check(!r.has("traffic") || !hasFigures, "traffic", "no value, since bytes, step_s or overlap is set")
 
 	if r.has("cancel_s") {
 		j.Cancel = r.instant("cancel_s")

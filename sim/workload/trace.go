@@ -29,6 +29,9 @@ type Arrival struct {
 	Line    int       // line in the trace file, or 0
 	Wait    *sim.Time // queueing delay on the real cluster, if recorded
 	Request Request
+	// TrafficPath, if set, names the records or the description of an earlier run of the job. The caller
+	// loads it, and calls [sim.Job.SetTraffic].
+	TrafficPath string
 }
 
 // Request holds the conditions that a job of a history placed on its nodes. They take effect only once
