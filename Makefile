@@ -427,8 +427,18 @@ endef
 ## study.placement: the effect of placement hints, for docs/PLACEMENT.md (root; 12 min)
 define study.placement
 @$(HOST_TOOLS)
-$(GOTEST) -count 1 -v ./$(E2E)/racks -largest 16M -healthy 20 -slowed 8 -attempts 1
+$(GOTEST) -count 1 -v ./$(E2E)/racks -skip 'Measured|Mesh' -largest 16M -healthy 20 -slowed 8 -attempts 1
 endef
+
+## study.measured: measured hints and process meshes on rate-limited links, for docs/PLACEMENT.md (root; 10 min)
+define study.measured
+@$(HOST_TOOLS)
+$(GOTEST) -count 1 -v ./$(E2E)/racks -run MeshUplinkBytes -mesh-times
+$(MEASURED_HINTS) -jobs ddp,mesh,alltoall
+$(MEASURED_HINTS) -jobs light-mesh,deep-mesh,alltoallv -tolerance 100
+$(MEASURED_HINTS) -jobs alltoall -queue 100ms -tolerance 100
+endef
+MEASURED_HINTS = $(GOTEST) -count 1 -v ./$(E2E)/racks -run MeasuredHints -layouts 4 -attempts 1
 
 ## study.hints: simulated hints compared with consolidation, for docs/HINT_STUDY.md (3 min)
 study.hints = GOGC=400 $(GO) run ./sim/internal/hintstudy -plot docs/img/hints.svg

@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"strings"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -253,9 +254,10 @@ func (h *Host) listUnixSockets() ([]string, error) {
 	return sockets, err
 }
 
-// limit limits the egress rate of an interface.
-func (h *Host) limit(device, rate string) error {
-	return h.Run("", "tc", "qdisc", "replace", "dev", device, "root", "tbf", "rate", rate, "burst", "64kb", "latency", "100ms")
+// limit limits the egress rate of an interface. It drops the packets that would wait longer than queue.
+func (h *Host) limit(device, rate string, queue time.Duration) error {
+	latency := fmt.Sprint(queue.Milliseconds(), "ms")
+	return h.Run("", "tc", "qdisc", "replace", "dev", device, "root", "tbf", "rate", rate, "burst", "64kb", "latency", latency)
 }
 
 // port returns the name of the switch's end of the host's link to lan.

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
@@ -28,8 +29,10 @@ var Ethernet = LAN{Name: "eth0", Subnet: "10.99.0"}
 
 // BytesSent returns the transmit counter of the caller's Ethernet interface. Call it in Host.Do or in a
 // process on a host.
-func BytesSent() (int, error) {
-	text, err := os.ReadFile("/sys/class/net/" + Ethernet.Name + "/statistics/tx_bytes")
+func BytesSent() (int, error) { return bytesSentBy(Ethernet.Name) }
+
+func bytesSentBy(device string) (int, error) {
+	text, err := os.ReadFile("/sys/class/net/" + device + "/statistics/tx_bytes")
 	if err != nil {
 		return 0, err
 	}
@@ -43,9 +46,13 @@ func BytesSent() (int, error) {
 type Network struct {
 	// Hosts are named host1, host2, and so on.
 	Hosts []*Host
+	// Queue is the time for which the links of Racks and Limit can delay a packet before they drop it. The
+	// default is 100 ms.
+	Queue time.Duration
 
 	switchHost *Host    // test processes do not run on it
 	rules      []string // added by Drop, in nftables syntax
+	racks      int      // created by Racks
 }
 
 // New is like Open but closes the Network when t finishes. It skips t if CheckSupport fails.

@@ -1,8 +1,10 @@
 package testhosts
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
+	"time"
 )
 
 // jumboMTU keeps the CPU from becoming the bottleneck of a rate-limited network.
@@ -15,10 +17,11 @@ func (n *Network) Racks(racks int, nicRate, uplinkRate string) error {
 	if err := n.connectRacks(racks); err != nil {
 		return err
 	}
+	n.racks = racks
 
 	for rack := range racks {
 		for _, end := range []string{"up", "down"} {
-			if err := n.switchHost.limit(fmt.Sprint(end, rack), uplinkRate); err != nil {
+			if err := n.switchHost.limit(fmt.Sprint(end, rack), uplinkRate, n.queue()); err != nil {
 				return err
 			}
 		}
@@ -55,10 +58,27 @@ func (n *Network) connectRacks(racks int) error {
 	return n.switchHost.Run(commands.String(), "ip", "-batch", "-")
 }
 
+// UplinkBytes returns the bytes that have left all racks, including those of headers.
+func (n *Network) UplinkBytes() (total int, err error) {
+	err = n.switchHost.Do(func() error {
+		for rack := range n.racks {
+			bytes, err := bytesSentBy(fmt.Sprint("up", rack))
+			if err != nil {
+				return err
+			}
+			total += bytes
+		}
+		return nil
+	})
+	return total, err
+}
+
 // Limit limits the NIC of h to rate in each direction.
 func (n *Network) Limit(h *Host, rate string) error {
-	if err := n.switchHost.limit(h.port(Ethernet), rate); err != nil {
+	if err := n.switchHost.limit(h.port(Ethernet), rate, n.queue()); err != nil {
 		return err
 	}
-	return h.limit(Ethernet.Name, rate)
+	return h.limit(Ethernet.Name, rate, n.queue())
 }
+
+func (n *Network) queue() time.Duration { return cmp.Or(n.Queue, 100*time.Millisecond) }

@@ -28,13 +28,16 @@ var (
 	maxAttempts = flag.Int("attempts", 5, "number of times that a measurement may be made before its test fails")
 )
 
-// arbench is the path of the binary built by TestMain.
-var arbench string
+// arbench and ringo are the paths of the binaries built by TestMain.
+var arbench, ringo string
 
 func TestMain(m *testing.M) { os.Exit(testMain(m)) }
 
 func testMain(m *testing.M) int {
 	flag.Parse()
+	if program := os.Getenv(programVariable); program != "" {
+		return runProgram(program)
+	}
 	if testing.Short() {
 		return m.Run() // skips all tests
 	}
@@ -50,6 +53,10 @@ func testMain(m *testing.M) int {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
+	if ringo, err = testenv.Build(dir, "../../../../cmd/ringo"); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
 	return m.Run()
 }
 
@@ -62,11 +69,17 @@ func hosts(t *testing.T, racks int) *testhosts.Network {
 }
 
 // run runs arbench with rank i on host on[i] and returns the output of rank 0. env, if not nil, returns
-// one more variable for each host.
-func run(t *testing.T, n *testhosts.Network, on []int, env func(host int) string, args ...string) string {
+// more variables for each host.
+func run(t *testing.T, n *testhosts.Network, on []int, env func(host int) []string, args ...string) string {
+	t.Helper()
+	return wait(t, launch(t, n, arbench, on, env, args...))
+}
+
+// wait waits for ranks to succeed, and returns the output of rank 0.
+func wait(t *testing.T, ranks []*testhosts.Process) string {
 	t.Helper()
 	text := ""
-	for rank, p := range launch(t, n, on, env, args...) {
+	for rank, p := range ranks {
 		status, err := p.Wait(t.Context())
 		require.NoError(t, err)
 		lines, _ := p.Lines()
@@ -78,11 +91,12 @@ func run(t *testing.T, n *testhosts.Network, on []int, env func(host int) string
 	return text
 }
 
-// launch is like run but does not wait for the ranks.
-func launch(t *testing.T, n *testhosts.Network, on []int, env func(host int) string, args ...string) (ranks []*testhosts.Process) {
+// launch is like run for any program, but does not wait for the ranks.
+func launch(t *testing.T, n *testhosts.Network, program string, on []int, env func(int) []string, args ...string) []*testhosts.Process {
 	t.Helper()
+	var ranks []*testhosts.Process
 	for rank, host := range on {
-		cmd := exec.Command(arbench, args...)
+		cmd := exec.Command(program, args...)
 		cmd.Env = append(cmd.Environ(),
 			fmt.Sprint("RINGO_RANK=", rank),
 			fmt.Sprint("RINGO_WORLD_SIZE=", len(on)),
@@ -91,7 +105,7 @@ func launch(t *testing.T, n *testhosts.Network, on []int, env func(host int) str
 			"RINGO_TOKEN=racks-token-for-tests",
 			"RINGO_LOG=error")
 		if env != nil {
-			cmd.Env = append(cmd.Env, env(host))
+			cmd.Env = append(cmd.Env, env(host)...)
 		}
 
 		p, err := n.Hosts[host].Launch(fmt.Sprint("rank ", rank), cmd)
@@ -103,15 +117,14 @@ func launch(t *testing.T, n *testhosts.Network, on []int, env func(host int) str
 
 var allHosts = []int{0, 1, 2, 3, 4, 5, 6, 7}
 
-// rackOf returns the name of the rack of a host, if the 8 hosts are divided among two racks.
+// rackOf returns the name of the rack of a host.
 func rackOf(host int) string {
-	const hostsPerRack = 4
 	return fmt.Sprint("rack", host/hostsPerRack+1)
 }
 
 // locationEnv returns the location variable that a scheduler would set for a host.
-func locationEnv(host int) string {
-	return fmt.Sprintf("RINGO_PLACE=rack=%s/node=host%d", rackOf(host), host+1)
+func locationEnv(host int) []string {
+	return []string{fmt.Sprintf("RINGO_PLACE=rack=%s/node=host%d", rackOf(host), host+1)}
 }
 
 // TestCalibration checks the racks that arbench tune infers and the predictions from its profile.
@@ -218,7 +231,7 @@ func TestUplinkContention(t *testing.T) {
 		traffic.Add(cost, 1)
 		traffic.Add(topology.AllReduce(other, job), 1)
 
-		busy := launch(t, n, other, nil, append(args, "-n", "100000")...)
+		busy := launch(t, n, arbench, other, nil, append(args, "-n", "100000")...)
 		checkTiming(t, func(c assert.TestingT) {
 			for _, a := range parseResults(t, run(t, n, on, nil, append(args, "-n", "7")...)) {
 				predicted := traffic.AllReduce(cost, 1)

@@ -1,0 +1,152 @@
+package racks
+
+import (
+	"flag"
+	"fmt"
+	"math"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/internal/test/testhosts"
+)
+
+var meshTimes = flag.Bool("mesh-times", false, "run meshes on more layouts, and on slow links to measure their step times")
+
+// TestMeshUplinkBytes shuffles 8 ranks across racks, and counts the bytes on the uplinks. A job on NewMesh may send 1.1
+// times as many as the same job with the best of all assignments.
+func TestMeshUplinkBytes(t *testing.T) {
+	n := meshRacks(t)
+	random := testenv.Rand(t)
+	tests := []struct {
+		program string
+		racks   []int // the number of ranks in each
+	}{
+		{"light-mesh", []int{3, 4, 1}}, // sorting by location would split both data groups
+		{"weighted-mesh", []int{2, 2, 2, 2}},
+		{"light-mesh", []int{4, 4}},
+		{"light-mesh", []int{3, 3, 2}},
+	}
+	if !*meshTimes {
+		tests = tests[:2]
+	}
+
+	for _, test := range tests {
+		var on []int
+		for rack, ranks := range test.racks {
+			for i := range ranks {
+				on = append(on, rack*hostsPerRack+i)
+			}
+		}
+		random.Shuffle(len(on), func(i, j int) { on[i], on[j] = on[j], on[i] })
+
+		inRankOrder := measureMesh(t, n, test.program, on, "01234567")
+		best := measureMesh(t, n, test.program, on, bestPositions(meshJobs[test.program], on))
+		mesh := measureMesh(t, n, test.program, on, "")
+
+		t.Logf("| %s | %v | %v | %v | %v | %.3f |", test.program, test.racks, inRankOrder, mesh, best, mesh.bytes/best.bytes)
+		assert.InEpsilon(t, best.bytes, mesh.bytes, 0.1, "%s on hosts %v", test.program, on)
+
+		if *meshTimes && meshJobs[test.program].statesBytes {
+			t.Logf("the same without Dimension.Bytes: %v", measureMesh(t, n, "mesh", on, ""))
+		}
+	}
+}
+
+// meshRacks returns the cluster of TestMeasuredHints, with fast links unless times are measured.
+func meshRacks(t *testing.T) *testhosts.Network {
+	if *meshTimes {
+		return slowRacks(t)
+	}
+
+	testenv.Long(t)
+	n := testhosts.New(t, measuredRacks*hostsPerRack)
+	require.NoError(t, n.Racks(measuredRacks, "10gbit", "10gbit"))
+	return n
+}
+
+// A meshStep holds the uplink bytes and the duration of one step.
+type meshStep struct{ bytes, seconds float64 }
+
+func (s meshStep) String() string {
+	text := fmt.Sprintf("%.1f MB", s.bytes/1e6)
+	if *meshTimes {
+		text += fmt.Sprintf(", %.2f s", s.seconds)
+	}
+	return text
+}
+
+// measureMesh runs a program with the given value of -positions.
+func measureMesh(t *testing.T, n *testhosts.Network, program string, on []int, positions string) meshStep {
+	steps := 3
+	if *meshTimes {
+		steps = 4
+	}
+
+	before, err := n.UplinkBytes()
+	require.NoError(t, err)
+	seconds := runSteps(t, n, program, on, "", fmt.Sprint("-steps=", steps), fmt.Sprint("-timed=", *meshTimes), "-positions="+positions)
+	after, err := n.UplinkBytes()
+	require.NoError(t, err)
+
+	return meshStep{bytes: float64(after-before) / float64(steps), seconds: seconds}
+}
+
+// bestPositions tries all assignments of the ranks on the given hosts, and returns one with the fewest uplink bytes.
+// It shares no code with package placement.
+func bestPositions(j meshJob, on []int) (best string) {
+	least := math.Inf(1)
+	positions := make([]byte, len(on)) // by rank; 0 while it has none
+	var racks []int                    // by position
+
+	var extend func()
+	extend = func() {
+		if len(racks) == len(on) {
+			if bytes := j.uplinkBytes(racks); bytes < least {
+				least = bytes
+				best = string(positions)
+			}
+			return
+		}
+
+		for rank, host := range on {
+			if positions[rank] == 0 {
+				positions[rank] = '0' + byte(len(racks))
+				racks = append(racks, host/hostsPerRack)
+				extend()
+				racks = racks[:len(racks)-1]
+				positions[rank] = 0
+			}
+		}
+	}
+
+	extend()
+	return best
+}
+
+// uplinkBytes returns the payload that leaves racks in one step, given the rack of each position.
+func (j meshJob) uplinkBytes(racks []int) (bytes float64) {
+	replicas := len(racks) / j.stages
+	for stage := range j.stages {
+		var used [measuredRacks]bool
+		spanned := 0
+		for _, rack := range racks[stage*replicas:][:replicas] {
+			if !used[rack] {
+				used[rack] = true
+				spanned++
+			}
+		}
+		if spanned > 1 { // a ring leaves each of its racks once
+			bytes += float64(spanned) * ringBytes(replicas)
+		}
+	}
+
+	for position := replicas; position < len(racks); position++ {
+		if racks[position] != racks[position-replicas] {
+			bytes += float64(2 * microbatches * j.activationBytes) // forward and backward
+		}
+	}
+	return bytes
+}
