@@ -27,7 +27,7 @@ func Exit(err error) {
 	if status != 0 {
 		fmt.Fprintln(os.Stderr, err)
 	}
-	os.Exit(status)
+	os.Exit(status) //nolint:forbidigo // the program calls Exit for this purpose
 }
 
 func exitStatus(err error) int {
