@@ -211,15 +211,31 @@ func (s *search) place(ranks int) Placement {
 	return nil
 }
 
-// bestFit returns the domain of level with the smallest capacity that is at least ranks, or -1.
+// bestFit returns the domain of level with the smallest capacity that is at least ranks, or -1. Ties go
+// to the domain whose surroundings are fullest, which keeps other racks free for large jobs.
 func (s *search) bestFit(level, ranks int) int {
-	best := -1
-	for d, capacity := range s.capacity[level] {
-		if capacity >= ranks && (best < 0 || capacity < s.capacity[level][best]) {
-			best = d
+	best := -1 // a node of the best domain
+	for n, d := range s.t.domains[level] {
+		if s.capacity[level][d] >= ranks && (best < 0 || s.tighter(level, n, best)) {
+			best = n
 		}
 	}
-	return best
+	if best < 0 {
+		return -1
+	}
+	return int(s.t.domains[level][best])
+}
+
+// tighter reports whether node u has less capacity around it than node v, at the first level from the
+// given one outward at which they differ.
+func (s *search) tighter(level, u, v int) bool {
+	for ; level < len(s.t.levels); level++ {
+		capacity, domains := s.capacity[level], s.t.domains[level]
+		if difference := capacity[domains[u]] - capacity[domains[v]]; difference != 0 {
+			return difference < 0
+		}
+	}
+	return false
 }
 
 // fill appends ranks to p, placing them on nodes, which form one domain of level. It fills the

@@ -100,6 +100,7 @@ func (t *Topology) spanningSeconds(level int, j *Job) float64 {
 // Traffic models contention between jobs: those that communicate at the same time share a link
 // equally. It is not safe for concurrent use.
 type Traffic struct {
+	t *Topology
 	// users is the mean number of users by link ID, in millionths. With integers, removing a job
 	// restores the previous values exactly.
 	users []int64
@@ -107,7 +108,7 @@ type Traffic struct {
 
 // NewTraffic returns a Traffic for t with no jobs.
 func (t *Topology) NewTraffic() *Traffic {
-	return &Traffic{users: make([]int64, len(t.levels)*len(t.nodes))}
+	return &Traffic{t: t, users: make([]int64, len(t.levels)*len(t.nodes))}
 }
 
 // Add adds a job. share is the fraction of time, from 0 to 1, that the job spends communicating.
@@ -132,6 +133,49 @@ func (tr *Traffic) AllReduce(c *Cost, share float64) float64 {
 		contended = max(contended, l.busy*max(1, usersPerLink))
 	}
 	return c.Seconds + (contended - alone)
+}
+
+// Candidates is like the function [Candidates], but appends placements that avoid the busy uplinks of
+// each level. Best fit alone tends to put a job that spans racks next to others that do.
+func (tr *Traffic) Candidates(free []int, j *Job) ([]Placement, error) {
+	all, err := Candidates(tr.t, free, j)
+	if err != nil {
+		return nil, err
+	}
+
+	for level := tr.t.nicLevel(); level < len(tr.t.levels)-1; level++ {
+		usesUplinks := func(p Placement) bool { return tr.t.CommonLevel(p) > level }
+		if !slices.ContainsFunc(all, usesUplinks) {
+			break
+		}
+
+		quiet, _ := Candidates(tr.t, tr.withoutBusyUplinks(free, level), j) // nil if j does not fit there
+		for _, p := range quiet {
+			known := slices.ContainsFunc(all, func(other Placement) bool { return slices.Equal(p, other) })
+			if !known {
+				all = append(all, p)
+			}
+		}
+	}
+	return all, nil
+}
+
+// busyUplink is the mean number of users above which an uplink is worth avoiding.
+const busyUplink = 0.1
+
+// withoutBusyUplinks returns a copy of free without the domains of level whose uplinks are busy.
+func (tr *Traffic) withoutBusyUplinks(free []int, level int) []int {
+	kept := make([]int, len(tr.t.nodes))
+	for n, node := range tr.t.nodes {
+		switch {
+		case tr.users[tr.t.linkID(level, n)] > millionths(busyUplink):
+		case free == nil:
+			kept[n] = node.Slots
+		default:
+			kept[n] = free[n]
+		}
+	}
+	return kept
 }
 
 func millionths(x float64) int64 { return int64(math.Round(x * 1e6)) }

@@ -35,6 +35,9 @@ type Job struct {
 	// ClusterLoad is the fraction of the cluster's slots that jobs need on average, above 0 and below 1.
 	// The default is 0.8. See [Job.MaxWait].
 	ClusterLoad float64 `json:"cluster_load,omitempty"`
+	// StrictQueue states that no later job starts while this one waits, as with Kueue's StrictFIFO or
+	// Slurm's sched/builtin. ClusterLoad then has no effect.
+	StrictQueue bool `json:"strict_queue,omitempty"`
 	// RanksPerPod is the number of ranks in a pod or container. Ranks in different pods share no
 	// memory. Zero means that all ranks of a node share memory.
 	RanksPerPod int `json:"ranks_per_pod,omitempty"`
@@ -119,9 +122,14 @@ const toleratedWaste = 0.05
 //
 // The job itself would lose RemainingS × waste. It would also keep its GPUs from other jobs for that
 // long, and those jobs delay further ones. As in the busy period of a queue, the total delay is
-// 1/(1 - ClusterLoad) times the first.
+// 1/(1 - ClusterLoad) times the first. In a strict queue, a wait delays the other jobs in the same way,
+// so that factor cancels.
 func (j *Job) MaxWait(waste float64) float64 {
-	return j.RemainingS * max(waste-toleratedWaste, 0) / (1 - cmp.Or(j.ClusterLoad, defaultClusterLoad))
+	ownLoss := j.RemainingS * max(waste-toleratedWaste, 0)
+	if j.StrictQueue {
+		return ownLoss
+	}
+	return ownLoss / (1 - cmp.Or(j.ClusterLoad, defaultClusterLoad))
 }
 
 func (j *Job) minRanks() int {

@@ -253,6 +253,10 @@ func (t *Topology) Levels() []Level { return t.levels }
 // Nodes returns the nodes. The caller must not modify the result.
 func (t *Topology) Nodes() []Node { return t.nodes }
 
+// Domain returns the index of the domain of a level that contains a node. Levels and nodes are indexes too.
+// The result is less than the number of nodes.
+func (t *Topology) Domain(level, node int) int { return int(t.domains[level][node]) }
+
 // Location returns the full location of n with level names, such as "block=b1/rack=r7/node=n3".
 func (t *Topology) Location(n Node) string {
 	location := splitLocation(n.Location)
