@@ -440,8 +440,29 @@ $(MEASURED_HINTS) -jobs alltoall -queue 100ms -tolerance 100
 endef
 MEASURED_HINTS = $(GOTEST) -count 1 -v ./$(E2E)/racks -run MeasuredHints -layouts 4 -attempts 1
 
-## study.hints: simulated hints compared with consolidation, for docs/HINT_STUDY.md (3 min)
-study.hints = GOGC=400 $(GO) run ./sim/internal/hintstudy -plot docs/img/hints.svg
+## study.hints: simulated hints, the best rule without hints and a free network, for docs/HINT_STUDY.md (10 min)
+# The arguments are the cluster, the job mix, the load, the number of jobs and the policies.
+define compare-hints
+@echo "== $(1), $(2), load $(3)"
+@GOGC=400 $(GO) run ./cmd/ringsim compare --seed 2001 --seeds 20 --restart 30s --cluster examples/clusters/$(1).yaml \
+	--generate $(2),load=$(3),jobs=$(4) --policy $$(echo $(5) | tr " " ,)
+endef
+define study.hints
+$(call compare-hints,small-racks,gangs,0.6,2000,fifo)
+$(call compare-hints,small-racks,gangs,0.75,2000,fifo-backfill tiresias)
+$(call compare-hints,medium-racks,gangs,0.6,2000,fifo)
+$(call compare-hints,medium-racks,gangs,0.75,2000,fifo-backfill tiresias srtf las)
+$(call compare-hints,medium-racks,gangs,0.7,2000,slurm)
+$(call compare-hints,racks,multi,0.6,2000,fifo)
+$(call compare-hints,racks,multi,0.7,2000,fifo-backfill tiresias)
+$(call compare-hints,racks,philly,0.7,10000,fifo)
+$(call compare-hints,racks,philly,0.8,10000,fifo-backfill tiresias las)
+$(call compare-hints,flat,philly,0.7,10000,fifo)
+$(call compare-hints,flat,philly,0.8,10000,fifo-backfill)
+$(call compare-hints,ethernet,modern,0.6,4000,fifo)
+$(call compare-hints,ethernet,modern,0.7,4000,fifo-backfill)
+$(call compare-hints,rails,modern,0.7,4000,fifo-backfill)
+endef
 
 ## study.fidelity: ringsim compared with 24 real jobs on Slurm, with SEED= (root; installs MariaDB; 5 min)
 define study.fidelity

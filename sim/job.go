@@ -58,6 +58,10 @@ type Job struct {
 	AllowedNodes map[string]bool
 	// Nodes is the number of nodes requested, or 0 for any. Schedulers may ignore it.
 	Nodes int
+	// Switches, if positive, is the most racks that the job accepts until it has waited for SwitchWait, as
+	// with sbatch --switches. A SwitchWait of 0 means the scheduler's limit. Only the slurm policy applies them.
+	Switches   int
+	SwitchWait Time
 	// Limit, if positive, is the time limit. The job is killed after holding GPUs for that long. A
 	// failure resets the clock.
 	Limit Time

@@ -203,6 +203,13 @@ func (r *Ring) Waste(j *JobState, nodes placement.Placement) float64 {
 	return slowdown - 1 + slowdown*lostByNeighbors/float64(len(nodes))
 }
 
+// Candidates returns the result of [placement.Traffic.Candidates] for a job of the given size, or nil if
+// it does not fit. free holds the usable GPUs of each node.
+func (r *Ring) Candidates(free []int, gpus int) []placement.Placement {
+	all, _ := r.traffic.Candidates(free, &placement.Job{Ranks: gpus})
+	return all
+}
+
 // jobsSharingLinks returns the running jobs that use any link of candidate, in submission order.
 func (r *Ring) jobsSharingLinks(candidate *ring) []*JobState {
 	var jobs []*JobState

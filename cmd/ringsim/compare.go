@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/signal"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 
@@ -16,6 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/bench/chart"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/sim"
+	"github.com/ringo-ccl/ringo/sim/policy"
 	"github.com/ringo-ccl/ringo/sim/report"
 )
 
@@ -37,8 +39,11 @@ Reports the reduction in mean job completion time (JCT) relative to the first
 hint level, paired by seed, with its 95% confidence interval.
 
 If jobs communicate, policies that use best-fit placement get a stronger
-baseline: --placement consolidate starts a job only on the fewest possible
-nodes. Use consolidate-racks for a baseline that also knows the topology.`
+baseline, --placement consolidate-racks: a job starts only on the fewest
+possible nodes, within one rack if it can. Two more rows then put the hints in
+perspective. "best rule" is the best of the baseline and of the placements that
+wait for the fewest racks; none of them uses hints. "free network" is the policy
+with --cost none, which shows how much there is to gain.`
 
 func compareCommand() *cobra.Command {
 	o := &compareOptions{
@@ -120,38 +125,119 @@ func (o *compareOptions) run(out io.Writer) error {
 	return errors.Join(tableErr, filesErr)
 }
 
-// simulateAll runs all combinations, up to GOMAXPROCS at a time. The first error cancels the rest.
+// A variant is one way to run a policy: a row of the table, or a candidate for the best rule.
+type variant struct {
+	scenario
+	policy, label string
+}
+
+// simulateAll returns the rows of the table.
 func (o *compareOptions) simulateAll(ctx context.Context) ([]report.Series, error) {
+	var variants []variant
+	for _, spec := range o.policies {
+		ofPolicy, err := o.variants(spec)
+		if err != nil {
+			return nil, cli.Usagef("%w", err)
+		}
+		variants = append(variants, ofPolicy...)
+	}
+
+	all, err := o.simulateVariants(ctx, variants)
+	if err != nil {
+		return nil, err
+	}
+	return report.KeepBestRules(all), nil
+}
+
+// variants returns a policy at each hint level, followed by the references for its hints if they matter.
+func (o *compareOptions) variants(spec string) ([]variant, error) {
+	var variants []variant
+	for _, level := range o.hints {
+		v := variant{scenario: o.scenario, policy: spec, label: level}
+		v.overrides.Hints = level
+		variants = append(variants, v)
+	}
+
+	usesHints := slices.ContainsFunc(o.hints, func(level string) bool { return level != "none" })
+	if !usesHints || !o.needsMessageSizes() {
+		return variants, nil
+	}
+	unhinted := o.scenario
+	s, err := unhinted.prepare(spec)
+	if err != nil {
+		return nil, err
+	}
+	if !s.communicates {
+		return variants, nil
+	}
+
+	for _, name := range o.rules(s) {
+		v := variant{scenario: o.scenario, policy: spec, label: report.BestRule}
+		v.overrides.Placement = name
+		variants = append(variants, v)
+	}
+
+	// On a free network, no placement is worth waiting for.
+	free := variant{scenario: o.scenario, policy: spec, label: report.FreeNetwork}
+	free.cost = "none"
+	free.consolidate = false
+	free.overrides.Placement = ""
+	return append(variants, free), nil
+}
+
+// rules returns the names of the placements without hints that compete with that of baseline.
+func (o *compareOptions) rules(baseline *simulation) []string {
+	if baseline.program != "" {
+		return nil // another program places the jobs
+	}
+
+	nodes := baseline.Cluster.Nodes
+	hasRacks := slices.ContainsFunc(nodes, func(n sim.Node) bool { return n.Location != nodes[0].Location })
+	rules := policy.RackRules
+	if !hasRacks {
+		rules = []policy.Placement{policy.ConsolidateRacks} // the others would do the same
+	}
+
+	var names []string
+	for _, rule := range rules {
+		isSimulated := rule.Name == baseline.report.Placement && slices.Contains(o.hints, "none")
+		if !isSimulated {
+			names = append(names, rule.Name)
+		}
+	}
+	return names
+}
+
+// simulateVariants runs each variant with all seeds, up to GOMAXPROCS at a time. The first error cancels
+// the rest.
+func (o *compareOptions) simulateVariants(ctx context.Context, variants []variant) ([]report.Series, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
-	all := make([]report.Series, 0, len(o.policies)*len(o.hints))
-	for _, p := range o.policies {
-		for _, h := range o.hints {
-			all = append(all, report.Series{Policy: p, Hints: h, Runs: make([]report.Run, o.seeds)})
-		}
-	}
-
-	progress := cli.StartProgress(os.Stderr, "simulating", len(all)*o.seeds)
+	progress := cli.StartProgress(os.Stderr, "simulating", len(variants)*o.seeds)
 	defer progress.Stop()
 
+	var all []report.Series
 	var running sync.WaitGroup
 	slots := make(chan struct{}, runtime.GOMAXPROCS(0))
-	for _, series := range all {
-		for i := range o.seeds {
-			sc := o.scenario // each simulation has its own copy
+	for _, v := range variants {
+		runs := make([]report.Run, o.seeds)
+		all = append(all, report.Series{Policy: v.policy, Hints: v.label, Runs: runs})
+
+		for i := range runs {
+			sc := v.scenario // each simulation has its own copy
 			sc.seed = o.seed + uint64(i)
-			sc.overrides.Hints = series.Hints
 
 			slots <- struct{}{}
 			running.Go(func() {
 				defer func() { <-slots }()
-				run, err := sc.simulate(ctx, series.Policy)
+				run, err := sc.simulate(ctx, v.policy)
 				if err != nil {
 					cancel(err)
 					return
 				}
-				series.Runs[i] = *run // series is a copy, but shares Runs with its element of all
+				runs[i] = *run
+				runs[i].Hints = v.label
 				progress.Add(1)
 			})
 		}

@@ -182,6 +182,7 @@ func (r inputReport) reportPolicyInputs() {
 		{policy.InputPriority, "priorities", func(a workload.Arrival) bool { return a.Priority != first.Priority }},
 		{policy.InputElastic, "size ranges", func(a workload.Arrival) bool { return a.MinGPUs() != a.MaxGPUs() }},
 		{policy.InputNodeCount, "node counts", func(a workload.Arrival) bool { return a.Nodes > 0 && a.GPUs > 1 }},
+		{policy.InputNodeCount, "switch counts", func(a workload.Arrival) bool { return a.Switches > 0 }},
 	} {
 		if !def.Uses(field.input) {
 			r.ignoreField(field.name, reason, field.has)

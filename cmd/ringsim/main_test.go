@@ -210,8 +210,11 @@ func TestCompare(t *testing.T) {
 	got := mustRun(t, "compare", "--policy", "fifo-backfill,tiresias,limits=325/720", "--hints", "none,wait",
 		"--generate", "multi,jobs=100", "--seeds", "2", "--plot", "out.svg", "--summary", "out.json")
 	lines := strings.Split(strings.TrimSpace(got.stdout), "\n")
-	const linesPerTable = 1 + 2*(1+2) // a header, and 2 policies with 2 hint levels each
-	assert.Len(t, lines, 2*linesPerTable+1, got.stdout)
+	const (
+		allRows  = 1 + 2*(1+4) // a header, and 2 policies with 2 hint levels, the best rule and the free network
+		gainRows = 1 + 2*(1+2) // only the hints and the free network
+	)
+	assert.Len(t, lines, allRows+1+allRows+1+gainRows, got.stdout)
 	for _, line := range lines {
 		assert.LessOrEqual(t, len(line), 80, line)
 	}
@@ -219,7 +222,7 @@ func TestCompare(t *testing.T) {
 
 	var runs []map[string]any
 	got.readJSON(t, "out.json", &runs)
-	assert.Len(t, runs, 8) // each combination with 2 seeds
+	assert.Len(t, runs, 16) // each row with 2 seeds
 
 	assert.Contains(t, got.readFile(t, "out.svg"), "</svg>")
 }
@@ -233,7 +236,7 @@ func TestUsageErrors(t *testing.T) {
 		"run --policy las,round=x":                        "policy las: invalid option round=x: want a positive duration",
 		"run --policy kube":                               "ringsim-kube not found in ringsim's directory or PATH",
 		"run --policy kube --placement spread":            "policy kube does not support --admission, --placement",
-		"run --hints all":                                 "available: none, place, wait, defragment",
+		"run --hints all":                                 "available: none, place, wait, require",
 		"run --cluster 4by4":                              "--cluster 4by4: want a size such as 32x4 or a readable file",
 		"run --cluster 0x4":                               "0 nodes of 4 GPUs",
 		"run --cluster wrong.yaml":                        "field gpu is unknown; valid fields: name, count",

@@ -137,7 +137,7 @@ func (sc *scenario) addSimulationFlags(f *cli.Flags) {
 
 	f.Group = "Simulated jobs"
 	f.Add("", "generate", "KIND,K=V", "philly",
-		"synthetic workload: a job mix (philly, multi, modern, blox) or an arrival process (poisson, uniform, "+
+		"synthetic workload: a job mix (philly, multi, modern, gangs, blox) or an arrival process (poisson, uniform, "+
 			"binomial, bursty, diurnal), with the options load, jobs, users, elastic, model, mix and arrivals",
 		cli.Into(&sc.generate, cli.String), cli.NoCompletion)
 	f.Add("", "checkpoint", "D", "1h", "work between checkpoints for jobs without checkpoint_s; with 0, failures lose no work",
@@ -195,8 +195,9 @@ func (sc *scenario) newSimulation(spec string) (*simulation, *workload.Trace, er
 	}
 
 	s := &simulation{
-		jobs:  trace.Jobs,
-		waits: trace.RecordedWaits(),
+		jobs:         trace.Jobs,
+		waits:        trace.RecordedWaits(),
+		communicates: trace.Communicates(),
 		Config: sim.Config{
 			Cluster:    cluster,
 			Changes:    changes,
@@ -230,7 +231,7 @@ func (sc *scenario) prepareInProcess(s *simulation, spec string, trace *workload
 		}
 		// The overrides come later, so that --placement takes precedence over this baseline.
 		if sc.consolidate && p.Placement.Name == policy.BestFit.Name && trace.Communicates() {
-			p.Placement = policy.Consolidate
+			p.Placement = policy.ConsolidateRacks
 		}
 
 		sc.overrides.Seed = sc.seed

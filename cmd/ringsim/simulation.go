@@ -20,6 +20,8 @@ type simulation struct {
 	jobs   []workload.Arrival
 	waits  map[int]sim.Time // recorded queueing delays by job ID
 
+	communicates bool // some multi-GPU job has a message size
+
 	program string          // subprocess to run; empty for in-process policies
 	request *remote.Request // input to the subprocess
 

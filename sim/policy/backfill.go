@@ -20,13 +20,17 @@ type backfiller struct {
 	defaultLimit sim.Time // assumed for jobs without a time limit
 	nextPass     sim.Time // earliest time of the next backfill pass
 
+	maxSwitchWait sim.Time                   // limits [sim.Job.SwitchWait]
+	firstTested   map[*sim.JobState]sim.Time // when the wait for switches began, by job
+
 	// State of the current pass.
 	policy   *Policy
 	view     *sim.View
 	pool     *sim.Pool // GPUs that are free now
 	started  []sim.Decision
-	releases []release    // sorted by time
-	reserved [][]interval // by node
+	releases []release              // sorted by time
+	reserved [][]interval           // by node
+	deferred map[*sim.JobState]bool // jobs that fit, but whose placement waits for better nodes
 }
 
 // release is the time at which a running job returns its GPUs or, without GPUs, a reservation ends.
@@ -51,6 +55,10 @@ func (b *backfiller) run(p *Policy, v *sim.View, claims []Claim) []sim.Decision 
 	b.begin(p, v)
 
 	queue := filter(claims, func(c Claim) bool { return c.Waiting() })
+	for i := range queue {
+		queue[i].perNode = b.ranksPerNode(queue[i])
+	}
+
 	for len(queue) > 0 {
 		if started := b.start(queue[0]); !started {
 			break
@@ -77,6 +85,8 @@ func (b *backfiller) begin(p *Policy, v *sim.View) {
 	b.view = v
 	b.pool = v.Free()
 	b.started = nil
+	b.deferred = map[*sim.JobState]bool{}
+	forgetEnded(b.firstTested)
 	b.releases = b.releases[:0]
 	b.reserved = make([][]interval, len(v.Cluster().Nodes))
 }
@@ -87,12 +97,17 @@ func (b *backfiller) explain(queue []Claim) {
 		if !b.view.Explaining(c.JobState) || hasDecision(b.started, c.JobState) {
 			continue
 		}
-		if i == 0 {
+
+		switch {
+		case b.deferred[c.JobState]: // the placement has given the reason
+		case i > 0:
+			reason := fmt.Sprintf("queued behind job %s, which has a higher priority, and not backfilled", queue[0].Label())
+			b.view.Explain(c.JobState, reason)
+		case b.waitsForSwitches(c):
+			b.view.Explain(c.JobState, fmt.Sprintf("needs %d GPUs under at most %d leaf switches", c.GPUs, c.Switches))
+		default:
 			b.view.Explain(c.JobState, shortage(b.pool, c))
-			continue
 		}
-		reason := fmt.Sprintf("queued behind job %s, which has a higher priority, and not backfilled", queue[0].Label())
-		b.view.Explain(c.JobState, reason)
 	}
 }
 
@@ -149,31 +164,24 @@ func (b *backfiller) addRelease(at sim.Time, gpus []sim.GPU) {
 
 // start starts c on nodes that are not reserved before its time limit, and reports whether it did.
 func (b *backfiller) start(c Claim) bool {
-	selected := b.selectNodes(b.pool, c, b.view.Now())
-	if selected == nil {
+	if !b.fitsNow(c) {
 		return false
 	}
 
-	// The policy's placement makes the final choice, from a pool without the reserved nodes. If
-	// the job has a node count, the pool holds nothing but the selected GPUs.
 	run := b.plannedRun(c, b.view.Now())
-	hasNodeCount := b.ranksPerNode(c) > 0
-	allowed := b.pool.Clone().For(nil)
-	for n := range b.reserved {
-		if hasNodeCount || b.isReserved(n, run) {
-			excluded := allowed.OnNode(n) - selected[n]
-			allowed.Pick(nil, n, excluded)
-		}
+	allowed := b.allowedGPUs(c, run)
+	d, result := b.policy.place(b.view, allowed, c)
+	if result != placeOK {
+		b.deferred[c.JobState] = result == placeDeferred
+		return false
 	}
 
-	d, result := b.policy.place(b.view, allowed, c)
-	if result == placeDeferred && hasNodeCount {
-		// Waiting cannot change the node count, so use a placement that never waits.
-		immediate := &Policy{Placement: FirstFree, Launch: b.policy.Launch}
-		d, result = immediate.place(b.view, allowed, c)
+	if c.perNode > 0 {
+		allowed.Release(d.Alloc)
+		d.Alloc = b.fillNodes(allowed, c, d.Alloc)
 	}
-	if result != placeOK {
-		return false
+	if b.waitsForSwitches(c) && racksSpanned(b.view, d.Alloc) > c.Switches {
+		return false // only a placement that ignores the tree gets here
 	}
 
 	b.pool.For(c.Job).Take(d.Alloc)
@@ -182,8 +190,43 @@ func (b *backfiller) start(c Claim) bool {
 	return true
 }
 
+// allowedGPUs returns the pool from which the policy's placement chooses for c. It lacks the nodes that
+// are reserved during run. For a job with a node count, it also lacks the nodes that are too full.
+func (b *backfiller) allowedGPUs(c Claim, run interval) *sim.Pool {
+	b.pool.For(c.Job)
+	allowed := b.pool.Clone().For(nil)
+	for n := range b.reserved {
+		share := c.share(b.pool.OnNode(n))
+		switch {
+		case share == 0 || b.isReserved(n, run):
+			allowed.Pick(nil, n, allowed.OnNode(n))
+		case c.perNode > 0 && c.perNode < c.GPUs:
+			// With more on offer, the placement would use too few nodes. A job on one node cannot, and
+			// needs to see the free GPUs to find the best fit.
+			allowed.Pick(nil, n, allowed.OnNode(n)-share)
+		}
+	}
+	return allowed
+}
+
+// fillNodes gives c its share of each node of alloc until it has enough GPUs. This keeps the node count
+// under a placement that scatters jobs.
+func (b *backfiller) fillNodes(pool *sim.Pool, c Claim, alloc []sim.GPU) []sim.GPU {
+	chosen := b.view.Cluster().CountByNode(alloc)
+	if needed := (c.GPUs + c.perNode - 1) / c.perNode; len(chosen) == needed {
+		return alloc
+	}
+
+	var filled []sim.GPU
+	for _, n := range nodesOf(chosen) {
+		filled = pool.Pick(filled, n, min(c.perNode, c.GPUs-len(filled)))
+	}
+	return filled
+}
+
 // reserve reserves nodes for c at the earliest possible time within the window. It replays the
-// releases on a copy of the pool until c fits.
+// releases on a copy of the pool until c fits. A job whose placement has declined the free nodes would
+// only keep them idle, so it reserves like one that has asked for the fewest switches.
 func (b *backfiller) reserve(c Claim) {
 	future := b.pool.Clone()
 	for i, r := range b.releases {
@@ -197,17 +240,41 @@ func (b *backfiller) reserve(c Claim) {
 			continue
 		}
 		selected := b.selectNodes(future, c, r.at)
-		if selected == nil {
+		if selected == nil || b.deferred[c.JobState] && !b.isCompact(c, selected) {
 			continue
 		}
 
 		run := b.plannedRun(c, r.at)
-		for n := range selected {
+		for _, n := range nodesOf(selected) {
 			b.reserved[n] = append(b.reserved[n], run)
 		}
 		b.addRelease(run.to, nil)
 		return
 	}
+}
+
+// isCompact reports whether selected has as few nodes and racks as c would get on the idle cluster.
+func (b *backfiller) isCompact(c Claim, selected []sim.NodeCount) bool {
+	return len(selected) <= fewestNodes(b.view, c) && countRacks(b.view, nodesOf(selected)) <= fewestRacks(b.view, c)
+}
+
+// waitsForSwitches reports whether c still insists on its number of leaf switches, and if so schedules a
+// pass for when that ends. As in Slurm, the wait begins when the job is first considered.
+func (b *backfiller) waitsForSwitches(c Claim) bool {
+	if c.Switches == 0 {
+		return false
+	}
+	if _, tested := b.firstTested[c.JobState]; !tested {
+		b.firstTested[c.JobState] = b.view.Now()
+	}
+
+	wait := min(cmp.Or(c.SwitchWait, b.maxSwitchWait), b.maxSwitchWait, horizon)
+	until := b.firstTested[c.JobState] + wait
+	if until <= b.view.Now() {
+		return false
+	}
+	b.policy.retryBy(until)
+	return true
 }
 
 // isReserved reports whether a node is reserved at any time during run.
@@ -236,52 +303,34 @@ func (b *backfiller) ranksPerNode(c Claim) int {
 	return 0
 }
 
-// selectNodes returns the number of GPUs by node that c would take from pool if it started at the
-// given time, or nil if it does not fit. It prefers few nodes, and then those with few free GPUs.
-func (b *backfiller) selectNodes(pool *sim.Pool, c Claim, at sim.Time) map[int]int {
+// selectNodes returns the number of GPUs by node that Slurm would give c from pool if it started at the
+// given time. It returns nil if c does not fit, or not under its number of leaf switches.
+func (b *backfiller) selectNodes(pool *sim.Pool, c Claim, at sim.Time) []sim.NodeCount {
+	limitsSwitches := b.waitsForSwitches(c)
 	pool.For(c.Job)
 	if pool.Total() < c.GPUs {
 		return nil
 	}
 
-	// A node qualifies if it has minFree GPUs, and contributes at most maxTaken.
-	minFree, maxTaken := 1, c.GPUs
-	if ranks := b.ranksPerNode(c); ranks > 0 {
-		minFree, maxTaken = ranks, ranks
-	}
-	contribution := func(nc sim.NodeCount) int { return min(nc.GPUs, maxTaken) }
-
 	run := b.plannedRun(c, at)
-	var candidates []sim.NodeCount
+	var offers []offer
 	total := 0
 	for n := range b.reserved {
 		if b.isReserved(n, run) {
 			continue
 		}
-		free := sim.NodeCount{Node: n, GPUs: pool.OnNode(n)}
-		if free.GPUs >= minFree {
-			candidates = append(candidates, free)
-			total += contribution(free)
+		if free := pool.OnNode(n); c.share(free) > 0 {
+			offers = append(offers, offer{node: n, free: free, gpus: c.share(free)})
+			total += c.share(free)
 		}
 	}
 	if total < c.GPUs {
 		return nil
 	}
 
-	slices.SortStableFunc(candidates, func(x, y sim.NodeCount) int {
-		return cmp.Or(
-			descending.compare(contribution(x), contribution(y)),
-			ascending.compare(x.GPUs, y.GPUs),
-		)
-	})
-	selected := map[int]int{}
-	missing := c.GPUs
-	for _, nc := range candidates {
-		if missing == 0 {
-			break
-		}
-		selected[nc.Node] = min(contribution(nc), missing)
-		missing -= selected[nc.Node]
+	selected := selectInTree(b.view.Cluster(), offers, c.GPUs)
+	if limitsSwitches && countRacks(b.view, nodesOf(selected)) > c.Switches {
+		return nil
 	}
 	return selected
 }

@@ -7,7 +7,8 @@ import (
 )
 
 // reallocation is one pass of [Reallocate] over jobs that need CPUs, memory or certain GPU types.
-// A count of GPUs cannot tell which of them fit together, so they are placed one at a time.
+// A count of GPUs cannot tell which of them fit together, so they are placed one at a time. The same
+// holds if a placement declines the free GPUs.
 //
 // A running job of lower priority keeps its GPUs until another job needs them. Its GPUs are
 // therefore in available, which decides whether a job may run, but not in idle, from which jobs are
@@ -84,13 +85,13 @@ func (r *reallocation) decide(c Claim, lower []Claim) sim.Decision {
 	return r.displace(c, lower)
 }
 
-// displace places c on idle GPUs. If they do not suffice, it takes the GPUs of the jobs in lower,
-// last first.
+// displace places c on idle GPUs. If they do not suffice or its placement declines them, it takes the
+// GPUs of the jobs in lower, last first.
 func (r *reallocation) displace(c Claim, lower []Claim) sim.Decision {
 	var displaced []Claim
 	d, result := r.policy.place(r.view, r.idle, c)
 	for _, victim := range slices.Backward(lower) {
-		if result != placeNoCapacity {
+		if result == placeOK {
 			break
 		}
 		if r.holding[victim.JobState] {

@@ -2,13 +2,13 @@ package policy
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// Consolidate is like [BestFit], but starts a job only on the fewest nodes that could hold it. It is
-// the usual baseline for placement policies.
+// Consolidate is like [BestFit], but starts a job only on the fewest nodes that could hold it.
 var Consolidate = Placement{Name: "consolidate", Find: findConsolidated}
 
 func findConsolidated(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
@@ -46,6 +46,62 @@ func findConsolidatedInRacks(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	return alloc
 }
 
+// FewestRacks returns a placement like [ConsolidateRacks] in which a job also waits for as few racks as it
+// would need on the idle cluster. Once it has been submitted for as long as patience, which may be
+// [sim.Never], it takes any racks in the next pass. A rack is the innermost domain that contains nodes.
+func FewestRacks(patience sim.Time) Placement {
+	find := func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
+		alloc := ConsolidateRacks.Find(v, pool, c)
+		if v.Now()-c.Submit >= patience {
+			return alloc
+		}
+
+		racks := racksSpanned(v, alloc)
+		if racks > 1 && racks > fewestRacks(v, c) {
+			pool.Release(alloc)
+			v.Explain(c.JobState, "waiting for a placement in fewer racks")
+			return waitForBetter()
+		}
+		return alloc
+	}
+
+	name := "fewest-racks"
+	if patience != sim.Never {
+		name += "-" + strings.Replace(patience.String(), "h0m0s", "h", 1)
+	}
+	return Placement{Name: name, Find: find}
+}
+
+// racksSpanned returns the number of racks of an allocation.
+func racksSpanned(v *sim.View, alloc []sim.GPU) int {
+	return countRacks(v, nodesOf(v.Cluster().CountByNode(alloc)))
+}
+
+func nodesOf(counts []sim.NodeCount) []int {
+	nodes := make([]int, len(counts))
+	for i, count := range counts {
+		nodes[i] = count.Node
+	}
+	return nodes
+}
+
+// countRacks returns the number of racks that contain nodes.
+func countRacks(v *sim.View, nodes []int) int {
+	var racks []string
+	for _, n := range nodes {
+		if rack := v.Cluster().Nodes[n].Location; !slices.Contains(racks, rack) {
+			racks = append(racks, rack)
+		}
+	}
+	return len(racks)
+}
+
+// fewestRacks returns the number of racks that [ConsolidateRacks] would give c if no other job were
+// running. A smaller number might need more nodes, and so never be granted. c must fit.
+func fewestRacks(v *sim.View, c Claim) int {
+	return countRacks(v, candidates(v, c, idleGPUs(v, c))[0])
+}
+
 // nodesSpanned returns the number of nodes of an allocation.
 func nodesSpanned(v *sim.View, alloc []sim.GPU) int {
 	return len(v.Cluster().CountByNode(alloc))
@@ -71,7 +127,11 @@ func fewestNodes(v *sim.View, c Claim) int {
 // idleGPUs returns the number of GPUs that c could use on each node if no other job were running.
 func idleGPUs(v *sim.View, c Claim) []int {
 	return byNode(v, c, func(n int) int {
-		return min(v.NodeGPUs(n), v.Cluster().Nodes[n].MaxRanks(c.Job))
+		idle := min(v.NodeGPUs(n), v.Cluster().Nodes[n].MaxRanks(c.Job))
+		if c.perNode > 0 {
+			return c.share(idle)
+		}
+		return idle
 	})
 }
 

@@ -82,11 +82,10 @@ func TestWaitingOnFragmentedCluster(t *testing.T) {
 		forecastHours  = 4            // no job has completed yet
 		waste          = 1.5/1.01 - 1 // step time on two nodes against that on one
 		toleratedWaste = 0.05
-		load           = 21.0 / 24 // the six jobs of 3 GPUs, this job's 2 and the follower's 1
 	)
 	heavy := sim.Job{Bytes: 1e9, Duration: time.Minute}
 	patience := startOf(withHints, heavy)
-	assert.InDelta(t, forecastHours*(waste-toleratedWaste)/(1-load), patience.Hours(), 0.1)
+	assert.InDelta(t, forecastHours*(waste-toleratedWaste), patience.Hours(), 0.1, "the queue is strict")
 
 	heavyAndLong := sim.Job{Bytes: 1e9, Duration: long}
 	assert.Equal(t, patience, startOf(withHints, heavyAndLong), "the scheduler must not know the duration")
@@ -138,5 +137,40 @@ func TestBackfillKeepsLastGPUs(t *testing.T) {
 		results := onRacks(t, "fifo-backfill", withHints, jobs...)
 		waited := results[6].Start >= time.Hour
 		assert.Equal(t, wantWait, waited)
+	}
+}
+
+// oneNodeFreePerRack returns two jobs that leave one node free in each rack of onRacks.
+func oneNodeFreePerRack(duration time.Duration) []sim.Job {
+	return slices.Repeat([]sim.Job{{GPUs: 8, Duration: duration, Limit: duration}}, 2)
+}
+
+// TestSmallJobsKeepRacksFree gives a job of one node the choice between an empty rack and a used one.
+func TestSmallJobsKeepRacksFree(t *testing.T) {
+	first := sim.Job{GPUs: 12, Bytes: 1, Duration: 1500 * time.Millisecond} // makes the next job take the second rack
+	small := sim.Job{GPUs: 4, Bytes: 1e9, Duration: time.Hour}
+	wholeRack := sim.Job{GPUs: 12, Bytes: 1e9, Duration: time.Hour}
+
+	last := onRacks(t, "fifo", withHints, first, small, small, wholeRack)[3]
+	assert.Equal(t, 3*time.Second, last.Start)
+	assert.Equal(t, 1.0, last.Slowdown)
+}
+
+func TestFewestRacks(t *testing.T) {
+	for name, wantWait := range map[string]bool{"consolidate-racks": false, "fewest-racks": true} {
+		jobs := []sim.Job{{GPUs: 8, Duration: time.Hour}, {GPUs: 8, Duration: time.Hour}, {GPUs: 8, Duration: time.Hour}}
+		last := onRacks(t, "fifo", policy.Overrides{Placement: name}, jobs...)[2]
+		assert.Equal(t, wantWait, last.Start >= time.Hour, name)
+	}
+}
+
+// TestPriorityBuysBetterPlacement checks that under a preemptive policy, a job that declines the free GPUs
+// gets those of jobs with lower priority, which move.
+func TestPriorityBuysBetterPlacement(t *testing.T) {
+	for _, overrides := range []policy.Overrides{withHints, consolidated} {
+		jobs := append(fragmentingJobs(time.Hour), sim.Job{GPUs: 4, Bytes: 1e9, Duration: time.Minute})
+		short := onRacks(t, "srtf", overrides, jobs...)[6]
+		assert.Equal(t, 6*time.Second, short.Start)
+		assert.Equal(t, 1.0, short.Slowdown)
 	}
 }

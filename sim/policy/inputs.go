@@ -10,7 +10,7 @@ const (
 	InputPriority  Input = iota // [sim.Job.Priority]
 	InputUser                   // [sim.Job.User]
 	InputElastic                // [sim.Job.Min] and [sim.Job.Max]
-	InputNodeCount              // [sim.Job.Nodes]
+	InputNodeCount              // [sim.Job.Nodes] and [sim.Job.Switches]
 	InputRestart                // [Overrides.Restart], if no job fails
 	InputExitDelay              // the "optimistic" [Overrides.Lease]
 )

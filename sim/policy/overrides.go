@@ -2,6 +2,7 @@ package policy
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -21,9 +22,14 @@ type Overrides struct {
 }
 
 // Placements lists the placements that can be selected by name.
-var Placements = []Placement{
-	BestFit, Consolidate, ConsolidateRacks, FirstFree, Spread, Pack, Random, LeastFragments, Skew, Bandwidth,
-}
+var Placements = slices.Concat(
+	[]Placement{BestFit, Consolidate},
+	RackRules,
+	[]Placement{FirstFree, Spread, Pack, Random, LeastFragments, Skew, Bandwidth},
+)
+
+// RackRules lists the placements that know the topology but use no hints. Hints are judged against them.
+var RackRules = []Placement{ConsolidateRacks, FewestRacks(sim.Never), FewestRacks(2 * time.Hour), FewestRacks(8 * time.Hour)}
 
 // Leases lists the models of lease renewal and revocation overhead.
 var Leases = []string{

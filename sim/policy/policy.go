@@ -63,6 +63,19 @@ type Claim struct {
 	*sim.JobState
 	GPUs int
 	Type string // required GPU type; empty means any
+
+	perNode int // GPUs on each node, for a job with a node count; 0 means any
+}
+
+// share returns how many of a node's free GPUs c can take.
+func (c *Claim) share(free int) int {
+	switch {
+	case c.perNode == 0:
+		return min(free, c.GPUs)
+	case free < c.perNode:
+		return 0
+	}
+	return c.perNode
 }
 
 // accepts reports whether a node has the GPU type that c requires.

@@ -46,7 +46,8 @@ func startQueued(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
 }
 
 // Reallocate grants claims in priority order on every pass and preempts jobs that no longer fit. A
-// job whose allocation still satisfies its claim is not moved.
+// job whose allocation still satisfies its claim is not moved, unless the placement of a job of higher
+// priority declines the free GPUs and accepts that job's.
 var Reallocate = Preemption{Name: "reallocate", Run: reallocate}
 
 func reallocate(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
@@ -93,6 +94,9 @@ func reallocateByCount(p *Policy, v *sim.View, pool *sim.Pool, claims []Claim) [
 		switch {
 		case result == placeOK:
 			decisions = append(decisions, d)
+		case result == placeDeferred:
+			// Counting has made room for a job that does not take it. Start over, one job at a time.
+			return reallocateByNode(p, v, v.Free(), claims)
 		case !c.Waiting(): // its old GPUs were released above
 			decisions = append(decisions, c.withoutGPUs())
 		}

@@ -12,7 +12,7 @@ import (
 var slurm = Definition{
 	Name:        "slurm",
 	Description: "multifactor priority with fair share, and backfill with reservations based on time limits",
-	Source:      "Slurm's priority/multifactor and sched/backfill plugins; one partition and one account",
+	Source:      "Slurm's priority/multifactor, sched/backfill and topology/tree plugins; one partition and one account",
 	Options: []Option{
 		{"age", "1000", "weight of the time spent queued (PriorityWeightAge)"},
 		{"fairshare", "10000", "weight of the user's Fair Tree rank (PriorityWeightFairshare)"},
@@ -25,6 +25,7 @@ var slurm = Definition{
 		{"depth", "500", "queued jobs that a backfill pass considers (bf_max_job_test); 0 disables backfill"},
 		{"window", "0", "how far ahead reservations may start (bf_window); 0 means no limit"},
 		{"limit", "8760h", "run time that backfill assumes for jobs without a time limit"},
+		{"switchwait", "5m", "longest wait of a job for its number of leaf switches (max_switch_wait); may be 0"},
 	},
 	New: newSlurm,
 }
@@ -45,18 +46,21 @@ func newSlurm(s *Setup) sim.Scheduler {
 	})
 
 	b := &backfiller{
-		interval:     s.optionalDuration("interval"),
-		depth:        int(s.Number("depth")),
-		window:       s.optionalDuration("window"),
-		defaultLimit: s.Duration("limit"),
+		interval:      s.optionalDuration("interval"),
+		depth:         int(s.Number("depth")),
+		window:        s.optionalDuration("window"),
+		defaultLimit:  s.Duration("limit"),
+		maxSwitchWait: s.optionalDuration("switchwait"),
+		firstTested:   map[*sim.JobState]sim.Time{},
 	}
 	if b.window == 0 {
 		b.window = sim.Never
 	}
 
 	return &Policy{
-		Order:  Order{Name: m.byPriority.Name, Sort: m.sort},
-		Launch: Launch{Name: "backfill with reservations"},
+		Order:     Order{Name: m.byPriority.Name, Sort: m.sort},
+		Placement: topologyTree,
+		Launch:    Launch{Name: "backfill with reservations"},
 		// The name tells hintPlacer.crowdsOut that the policy does not preempt.
 		Preemption: Preemption{Name: NoPreemption.Name, Run: b.run},
 		// slurmctld looks for batch jobs to start once a second, so it sees close events together.

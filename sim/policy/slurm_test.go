@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/sim"
+	"github.com/ringo-ccl/ringo/sim/policy"
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
@@ -100,6 +101,65 @@ func TestSlurmNodeCount(t *testing.T) {
 			&sim.Job{ID: 0, GPUs: 2, Nodes: 2, Duration: time.Hour},
 			&sim.Job{ID: 1, GPUs: 2, Nodes: nodeCount, Duration: time.Hour})
 		assert.Equal(t, wantEnd, ends[1], "%d nodes", nodeCount)
+	}
+}
+
+// TestSlurmTree occupies two nodes of the first rack. The next job of two nodes gets the second rack.
+func TestSlurmTree(t *testing.T) {
+	for _, nodeCount := range []int{0, 2} {
+		job := sim.Job{GPUs: 8, Nodes: nodeCount, Bytes: 1e9, Duration: time.Hour}
+		assert.Equal(t, 1.0, onRacks(t, "slurm", policy.Overrides{}, job, job)[1].Slowdown)
+
+		inOrder := policy.Overrides{Placement: policy.FirstFree.Name}
+		assert.Greater(t, onRacks(t, "slurm", inOrder, job, job)[1].Slowdown, 1.0)
+	}
+}
+
+// TestSlurmWaitsForOneRack submits a job of two nodes at second 2. For the first hour, the free nodes are in
+// different racks.
+func TestSlurmWaitsForOneRack(t *testing.T) {
+	const submit = 2 * time.Second
+	for _, test := range []struct {
+		name, spec string
+		overrides  policy.Overrides
+		switches   int
+		wait       time.Duration
+		wantStart  time.Duration
+	}{
+		{name: "no request", spec: "slurm", wantStart: submit},
+		{name: "two switches", spec: "slurm", switches: 2, wantStart: submit},
+		{name: "own limit", spec: "slurm", switches: 1, wait: time.Minute, wantStart: submit + time.Minute},
+		{name: "default limit", spec: "slurm", switches: 1, wantStart: submit + 5*time.Minute},
+		{name: "capped limit", spec: "slurm", switches: 1, wait: 2 * time.Hour, wantStart: submit + 5*time.Minute},
+		{name: "long enough", spec: "slurm,switchwait=2h", switches: 1, wantStart: time.Hour},
+		{name: "hints", spec: "slurm", overrides: withHints, wantStart: time.Hour},
+		{name: "placement", spec: "slurm", overrides: policy.Overrides{Placement: "fewest-racks"}, wantStart: time.Hour},
+	} {
+		job := sim.Job{GPUs: 8, Nodes: 2, Switches: test.switches, SwitchWait: test.wait, Bytes: 1e9, Duration: time.Hour}
+		jobs := oneNodeFreePerRack(time.Hour)
+		for i := range jobs {
+			jobs[i].Bytes = 1e9
+		}
+
+		results := onRacks(t, test.spec, test.overrides, append(jobs, job)...)
+		assert.Equal(t, test.wantStart, results[2].Start, test.name)
+	}
+}
+
+// TestSlurmPlacementsKeepNodeCount runs four ranks on one and on two nodes, whatever the placement prefers.
+func TestSlurmPlacementsKeepNodeCount(t *testing.T) {
+	slowdown := func(overrides policy.Overrides, nodeCount int) float64 {
+		job := sim.Job{GPUs: 4, Nodes: nodeCount, Bytes: 1e9, Duration: time.Hour}
+		result := onRacks(t, "slurm", overrides, job)[0]
+		assert.Zero(t, result.Start)
+		return result.Slowdown
+	}
+
+	onTwoNodes := slowdown(policy.Overrides{}, 2)
+	require.Greater(t, onTwoNodes, 1.0)
+	for _, overrides := range []policy.Overrides{withHints, consolidated, {Placement: policy.Spread.Name}} {
+		assert.Equal(t, 1.0, slowdown(overrides, 1), overrides)
+		assert.Equal(t, onTwoNodes, slowdown(overrides, 2), overrides)
 	}
 }
 

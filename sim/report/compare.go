@@ -70,8 +70,55 @@ func (d Difference) String() string {
 
 // Series is a set of runs that differ only in their seeds.
 type Series struct {
-	Policy, Hints string
-	Runs          []Run
+	Policy string
+	Hints  string // a hint level, [BestRule] or [FreeNetwork]
+	Runs   []Run
+}
+
+// Labels of the series against which hints are judged.
+const (
+	BestRule    = "best rule"    // the best placement that uses no hints
+	FreeNetwork = "free network" // communication takes no time
+)
+
+// noHints is the hint level of a policy's own placement.
+const noHints = "none"
+
+// KeepBestRules replaces the [BestRule] series of each policy that has a [FreeNetwork] series with a single
+// one. That has the lowest mean JCT among them and the policy's series without hints, and directly precedes
+// the free network. A policy's series must be adjacent and end with the free network.
+func KeepBestRules(all []Series) []Series {
+	var kept []Series
+	for _, s := range all {
+		if s.Hints == FreeNetwork {
+			if best, ok := bestRule(all, s.Policy); ok {
+				kept = append(kept, best)
+			}
+		}
+		if s.Hints != BestRule {
+			kept = append(kept, s)
+		}
+	}
+	return kept
+}
+
+// bestRule returns a copy of the policy's best series without hints, labeled [BestRule].
+func bestRule(all []Series, policy string) (best Series, ok bool) {
+	jct := func(r *Run) float64 { return r.AvgJCT }
+	for _, s := range all {
+		competes := s.Policy == policy && (s.Hints == BestRule || s.Hints == noHints)
+		if competes && (!ok || s.Mean(jct) < best.Mean(jct)) {
+			best = s
+			ok = true
+		}
+	}
+
+	best.Hints = BestRule
+	best.Runs = slices.Clone(best.Runs)
+	for i := range best.Runs {
+		best.Runs[i].Hints = BestRule
+	}
+	return best, ok
 }
 
 // Mean returns the mean of a metric over the runs.
@@ -95,10 +142,11 @@ func (s *Series) Unstable() (runs int) {
 
 // WriteTable writes the mean metrics of each series in two tables of at most 80 columns: the times in
 // hours, and the use of the cluster. The JCT reduction is relative to the first series with the same policy.
+// If there are [BestRule] series, a third table gives the reductions relative to them.
 func WriteTable(w io.Writer, all []Series) error {
 	var b strings.Builder
 
-	const timesFormat = "%-13s %9s %8s %8s %8s  %s"
+	const timesFormat = "%-14s %9s %8s %8s %8s  %s"
 	fmt.Fprintf(&b, timesFormat+"\n", firstHeading, "avg JCT h", "median", "p95", "wait", "JCT reduction")
 	writeRows(&b, all, func(i int, label string) string {
 		s := &all[i]
@@ -111,7 +159,7 @@ func WriteTable(w io.Writer, all []Series) error {
 			formatReduction(all, i))
 	})
 
-	const usageFormat = "%-13s  %-17s %12s %12s %17s"
+	const usageFormat = "%-14s  %-17s %12s %12s %17s"
 	fmt.Fprintf(&b, "\n"+usageFormat+"\n", firstHeading, "placement", "preemptions", "utilization", "network overhead")
 	writeRows(&b, all, func(i int, label string) string {
 		s := &all[i]
@@ -121,8 +169,32 @@ func WriteTable(w io.Writer, all []Series) error {
 			fmt.Sprintf("%.1f %%", 100*s.Mean(func(r *Run) float64 { return r.LostToNetwork })))
 	})
 
+	writeGainsOverRules(&b, all)
+
 	_, err := io.WriteString(w, b.String())
 	return err
+}
+
+// writeGainsOverRules compares hints and the free network with the best rule of their policy.
+func writeGainsOverRules(b *strings.Builder, all []Series) {
+	rules := map[string][]Run{}
+	for _, s := range all {
+		if s.Hints == BestRule {
+			rules[s.Policy] = s.Runs
+		}
+	}
+	if len(rules) == 0 {
+		return
+	}
+
+	compared := slices.DeleteFunc(slices.Clone(all), func(s Series) bool {
+		return rules[s.Policy] == nil || s.Hints == BestRule || s.Hints == noHints
+	})
+	const format = "%-14s  %s"
+	fmt.Fprintf(b, "\n"+format+"\n", firstHeading, "JCT reduction from the best rule")
+	writeRows(b, compared, func(i int, label string) string {
+		return fmt.Sprintf(format, label, Compare(rules[compared[i].Policy], compared[i].Runs))
+	})
 }
 
 const firstHeading = "policy, hints"

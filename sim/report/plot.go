@@ -28,7 +28,7 @@ var colors = []color.Color{
 
 // Plot writes a chart of mean JCT by policy and hint level. The format is "svg" or "png".
 func Plot(w io.Writer, all []Series, format string) error {
-	var points []Point
+	var points []point
 	for _, s := range all {
 		hours := make([]float64, len(s.Runs))
 		for i := range s.Runs {
@@ -36,25 +36,33 @@ func Plot(w io.Writer, all []Series, format string) error {
 		}
 		mean := meanOf(hours)
 		mean.Low = max(mean.Low, 0) // a wide interval may reach below zero, but a JCT cannot
-		points = append(points, Point{Row: s.Policy, Series: "hints: " + s.Hints, Interval: mean})
+		points = append(points, point{Row: s.Policy, Series: legendOf(s.Hints), Interval: mean})
 	}
 
 	label := "Mean job completion time (hours)"
 	if len(all) > 0 && len(all[0].Runs) > 1 {
 		label += ", 95% confidence"
 	}
-	return PlotIntervals(w, points, label, format)
+	return plotIntervals(w, points, label, format)
 }
 
-// A Point is one value of a chart. Row names its place on the axis, and Series its legend entry.
-type Point struct {
+// legendOf returns the legend entry for a value of Series.Hints.
+func legendOf(hints string) string {
+	if hints == BestRule || hints == FreeNetwork {
+		return hints
+	}
+	return "hints: " + hints
+}
+
+// A point is one value of a chart. Row names its place on the axis, and Series its legend entry.
+type point struct {
 	Row, Series string
 	Interval
 }
 
-// PlotIntervals writes a chart with a dot and a horizontal error bar per point. The format is "svg"
+// plotIntervals writes a chart with a dot and a horizontal error bar per point. The format is "svg"
 // or "png".
-func PlotIntervals(w io.Writer, points []Point, label, format string) error {
+func plotIntervals(w io.Writer, points []point, label, format string) error {
 	if len(points) == 0 {
 		return errors.New("report: nothing to plot")
 	}
@@ -100,7 +108,7 @@ func PlotIntervals(w io.Writer, points []Point, label, format string) error {
 
 // rowsAndSeries returns the distinct names in points. Series are in order of first appearance. Rows
 // are in the reverse order, because the axis runs upward.
-func rowsAndSeries(points []Point) (rows, series []string) {
+func rowsAndSeries(points []point) (rows, series []string) {
 	for _, pt := range points {
 		if !slices.Contains(rows, pt.Row) {
 			rows = append(rows, pt.Row)

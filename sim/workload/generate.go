@@ -16,7 +16,7 @@ import (
 // Spec describes a synthetic workload. Zero fields take their defaults.
 type Spec struct {
 	Arrivals string  // arrival process: poisson (default), uniform, binomial, bursty or diurnal
-	Mix      string  // job size and duration distribution: philly (default), multi, modern or blox
+	Mix      string  // job size and duration distribution: philly (default), multi, modern, gangs or blox
 	Load     float64 // offered load as a fraction of capacity (blox: jobs per hour); default 0.8
 	Jobs     int     // number of jobs; default 5000
 	Users    int     // number of users; default 10
@@ -36,7 +36,7 @@ func ParseSpec(text string) (Spec, error) {
 	case arrivals[kind] != nil:
 		spec.Arrivals = kind
 	default:
-		return spec, fmt.Errorf("workload: unknown kind %q; want a job mix (philly, multi, modern, blox) "+
+		return spec, fmt.Errorf("workload: unknown kind %q; want a job mix (philly, multi, modern, gangs, blox) "+
 			"or an arrival process (poisson, uniform, binomial, bursty, diurnal)", kind)
 	}
 
@@ -136,7 +136,7 @@ func (s *Spec) options() []string {
 // validate checks all fields but Models, which selectModels checks.
 func (s *Spec) validate() error {
 	if !isMix(s.Mix) {
-		return fmt.Errorf("workload: unknown job mix %q; available: blox, modern, multi, philly", s.Mix)
+		return fmt.Errorf("workload: unknown job mix %q; available: blox, gangs, modern, multi, philly", s.Mix)
 	}
 	if arrivals[s.Arrivals] == nil {
 		return fmt.Errorf("workload: unknown arrival process %q; available: binomial, bursty, diurnal, poisson, uniform",
@@ -250,7 +250,8 @@ func isMix(name string) bool {
 // trace (M. Jeon et al., "Analysis of Large-Scale Multi-Tenant GPU Clusters for DNN Training
 // Workloads", 2019), with durations capped at 12 days. "multi" is derived from the trace's virtual
 // cluster with the most multi-GPU jobs. "modern" is not fitted to a trace: most of its jobs are small
-// and short, while those of 64 to 512 GPUs take most of the GPU time.
+// and short, while those of 64 to 512 GPUs take most of the GPU time. "gangs" is not fitted either: its
+// jobs fill 1 to 8 nodes of 8 GPUs.
 var mixes = map[string][]sizeClass{
 	"philly": {
 		{1, 0.932, [10]float64{30, 52, 62, 122, 1117, 2716, 8512, 19137, 135404, 600000}},
@@ -271,6 +272,14 @@ var mixes = map[string][]sizeClass{
 		{256, 0.01, longRuns},
 		{512, 0.005, longRuns},
 	},
+	"gangs": {
+		{8, 2.0 / 9, gangRuns},
+		{16, 2.0 / 9, gangRuns},
+		{24, 1.0 / 9, gangRuns},
+		{32, 2.0 / 9, gangRuns},
+		{48, 1.0 / 9, gangRuns},
+		{64, 1.0 / 9, gangRuns},
+	},
 	"multi": {
 		{1, 0.38, [10]float64{60, 300, 790, 5000, 26878, 70000, 113675, 200000, 500000, 1036800}},
 		{2, 0.08, [10]float64{1000, 10000, 19778, 25000, 30979, 60000, 100156, 150000, 300000, 600000}},
@@ -286,6 +295,9 @@ var (
 	mediumRuns = [10]float64{30, 60, 120, 600, 3000, 12000, 40000, 80000, 172800, 345600}
 	longRuns   = [10]float64{60, 120, 300, 1500, 7200, 25000, 60000, 100000, 200000, 345600}
 )
+
+// gangRuns holds the quantiles of a log-normal distribution with a median of 2 hours and σ = 1, cut off at 3σ.
+var gangRuns = [10]float64{358, 1390, 1999, 3668, 7200, 14134, 25936, 37298, 73733, 144616}
 
 // arrivals holds the arrival processes. Each takes the current time in seconds and returns an
 // interarrival time as a multiple of the mean.

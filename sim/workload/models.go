@@ -32,12 +32,18 @@ var models = []model{
 // modernModels lists the networks of the modern mix, with bfloat16 gradients. Step times are estimates
 // for 400 TFLOP/s, at 6 operations per parameter and token (4 for LoRA).
 var modernModels = []model{
-	{name: "llama-7b-lora", bytes: 80e6, step: 550 * time.Millisecond, overlap: 0.5}, // 8,192 tokens per GPU
-	{name: "vit-large", bytes: 610e6, step: 230 * time.Millisecond, overlap: 0.5},    // 256 images
-	{name: "gpt2-xl", bytes: 3.1e9, step: 380 * time.Millisecond, overlap: 0.5},      // 16,384 tokens
-	{name: "llama-7b", bytes: 13.5e9, step: 830 * time.Millisecond, overlap: 0.5},    // 8,192 tokens
-	{name: "llama-13b", bytes: 26e9, step: 6400 * time.Millisecond, overlap: 0.5},    // 32,768 tokens
+	llama7BLoRA,
+	{name: "vit-large", bytes: 610e6, step: 230 * time.Millisecond, overlap: 0.5}, // 256 images
+	{name: "gpt2-xl", bytes: 3.1e9, step: 380 * time.Millisecond, overlap: 0.5},   // 16,384 tokens per GPU
+	llama7B,
+	{name: "llama-13b", bytes: 26e9, step: 6400 * time.Millisecond, overlap: 0.5}, // 32,768 tokens
 }
+
+// The models of the gangs mix, with 8,192 tokens per GPU. One barely communicates; the network limits the other.
+var (
+	llama7BLoRA = model{name: "llama-7b-lora", bytes: 80e6, step: 550 * time.Millisecond, overlap: 0.5}
+	llama7B     = model{name: "llama-7b", bytes: 13.5e9, step: 830 * time.Millisecond, overlap: 0.5}
+)
 
 // selectModels returns the named model, the models of the job mix for "mixed", or none for "none".
 func selectModels(name, mix string) ([]model, error) {
@@ -46,6 +52,8 @@ func selectModels(name, mix string) ([]model, error) {
 		return nil, nil
 	case name == "mixed" && mix == "modern":
 		return modernModels, nil
+	case name == "mixed" && mix == "gangs":
+		return []model{llama7BLoRA, llama7B}, nil
 	case name == "mixed":
 		return models, nil
 	}

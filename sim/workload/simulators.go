@@ -17,7 +17,7 @@ var ringo = format{
 	optional: []string{
 		"job_id", "user", "model", "priority", "min_gpus", "max_gpus", "nodes", "bytes", "step_s", "overlap",
 		"cpus", "cpu_usage", "memory_gb", "limit_s", "cancel_s", "checkpoint_s", "loss_decay", "wait_s",
-		"visible_round_s", "converges_at_40pct", "command", "traffic",
+		"visible_round_s", "converges_at_40pct", "command", "traffic", "switches", "switch_wait_s",
 	},
 	// One of these columns suffices, so that the error for a faulty header names the column at fault.
 	detect: func(line string) bool {
@@ -41,6 +41,8 @@ func ringoJob(r *record) sim.Job {
 		Min:        r.integer("min_gpus"),
 		Max:        r.integer("max_gpus"),
 		Nodes:      r.integer("nodes"),
+		Switches:   r.integer("switches"),
+		SwitchWait: r.seconds("switch_wait_s"),
 		Bytes:      r.number("bytes"),
 		Step:       r.seconds("step_s"),
 		Overlap:    r.number("overlap"),

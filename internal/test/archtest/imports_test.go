@@ -220,7 +220,6 @@ var allowedImports = map[string][]string{
 		"internal/control/progress", "internal/control/diagnose"},
 	"sim/report":             {"internal/report/ticks", "sim"},
 	"sim/remote":             {"sim", "sim/internal/goodput", "sim/workload", "placement"},
-	"sim/internal/hintstudy": {"sim", "sim/describe", "sim/workload", "sim/policy", "sim/report"},
 	"sim/kube":               {"sim", "sim/remote", "placement", "deploy/ringsched/plugin"},
 	"sim/kube/ringsim-kube":  {"sim/kube", "sim/remote"},
 	"sim/internal/reproduce": {"sim", "sim/internal/allocate", "sim/internal/goodput", "sim/policy", "sim/workload"},
