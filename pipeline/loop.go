@@ -56,7 +56,7 @@ type flowState struct {
 	partition   partition
 	asyncResult bool  // run may return while a device is still copying the result
 	fused       bool  // reductions convert their operands themselves; see reduceFused
-	err         error // the first failure; see fail
+	err         error // the first failure; see setError
 
 	windows          *windows
 	retired, started int // windows [retired, started) are in flight
