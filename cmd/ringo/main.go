@@ -15,8 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
-	"github.com/ringo-ccl/ringo/cmd/ringo/internal/remote"
+	"github.com/ringo-ccl/ringo/cmd/internal/launch"
 )
 
 // Text shared by the help output and the man page.
@@ -37,15 +36,12 @@ ringo run exits with the status of the rank that caused the job to fail.`
 )
 
 func main() {
-	if ranks.RunWatchdog() {
-		return
-	}
-	if remote.IsAgent() {
-		os.Exit(cli.Finish("ringo", remote.RunAgent()))
+	args := os.Args[1:]
+	if status, isChild := launch.RunChild(args); isChild {
+		os.Exit(status)
 	}
 	slog.SetDefault(slog.New(slog.NewTextHandler(os.Stderr, nil)))
 
-	args := os.Args[1:]
 	root := newRoot(args)
 	root.SetArgs(cli.NormalizeDashes(root, args))
 	os.Exit(cli.Finish("ringo", root.Execute()))
@@ -68,7 +64,7 @@ func newRoot(args []string) *cobra.Command {
 	}
 	cli.AcceptUnderscores(root)
 	root.AddCommand(
-		runCommand(args),
+		launch.Command(args),
 		storeCommand(),
 		statusCommand(),
 		doctorCommand(args),

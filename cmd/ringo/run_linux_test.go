@@ -85,8 +85,8 @@ func TestRunUsageErrors(t *testing.T) {
 		"--restarts -1 x":         cli.Usage,
 		"--spares -1 x":           cli.Usage,
 		"--spares 1 --max-np 9 x": cli.Usage,
-		"nosuchprogram":           exitNotFound,
-		file:                      exitNotExecutable,
+		"nosuchprogram":           127, // as in a shell
+		file:                      126,
 	}
 	for line, want := range statuses {
 		r := ringo(t, append([]string{"run"}, strings.Fields(line)...)...)

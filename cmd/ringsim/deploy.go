@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/launch"
 	"github.com/ringo-ccl/ringo/internal/control/hostlist"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/deploy"
@@ -107,8 +108,8 @@ func (o *deployOptions) prepareDeployment(spec string) (*simulation, error) {
 // newLauncher returns the launcher selected by --launcher.
 func (o *deployOptions) newLauncher(c *sim.Cluster) (deploy.Launcher, error) {
 	if o.launcher == "local" {
-		ringo, err := findProgram("ringo", "build")
-		return deploy.Local(ringo), err
+		program, arg, err := launch.Self()
+		return deploy.Local(program, arg), err
 	}
 	return o.newSlurmLauncher(c)
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/launch"
 )
 
 const (
@@ -24,7 +25,13 @@ ringsim compare --policy fifo,las --hints none,wait --seeds 5`
 2  invalid arguments or input files`
 )
 
-func main() { os.Exit(run(os.Args[1:])) }
+func main() {
+	args := os.Args[1:]
+	if status, isChild := launch.RunChild(args); isChild {
+		os.Exit(status)
+	}
+	os.Exit(run(args))
+}
 
 // run executes the command and returns its exit status.
 func run(args []string) int {

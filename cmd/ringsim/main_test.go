@@ -13,10 +13,15 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/cmd/internal/launch"
 )
 
 // TestMain lets the test binary act as ringsim.
 func TestMain(m *testing.M) {
+	if status, isChild := launch.RunChild(os.Args[1:]); isChild {
+		os.Exit(status)
+	}
 	if os.Getenv("RINGSIM_TEST") != "" {
 		os.Exit(run(os.Args[1:]))
 	}
@@ -85,6 +90,7 @@ func mustRun(t *testing.T, args ...string) outcome {
 var inputFiles = map[string]string{
 	"jobs.csv":   "job_id,submit_s,duration_s,gpus\n7,0,100,4\n8,10,50,2\n9,20,1.5,1\n",
 	"long.csv":   "job_id,submit_s,duration_s,gpus\n1,0,36000,4\n2,3600,100,4\n",
+	"pair.csv":   "job_id,submit_s,duration_s,gpus\n1,0,100,2\n",
 	"large.csv":  "job_id,submit_s,duration_s,gpus\n1,0,100,40\n",
 	"broken.csv": "job_id,submit_s,duration_s,gpus\n1,0,100,2\n2,0,soon,2\n",
 	"cluster.yaml": "gbit_per_s: 25\nnodes: [{name: a, count: 2, gpus: 2}]\n" +

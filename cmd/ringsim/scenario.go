@@ -278,7 +278,7 @@ func (sc *scenario) prepareRemote(s *simulation, def *policy.Definition, options
 		Options: kube,
 	}
 
-	s.program, err = findProgram(def.Program, def.Program)
+	s.program, err = findProgram(def.Program)
 	if err != nil {
 		return fmt.Errorf("policy %s: %w", def.Name, err)
 	}
@@ -286,7 +286,7 @@ func (sc *scenario) prepareRemote(s *simulation, def *policy.Definition, options
 }
 
 // findProgram looks for an executable in ringsim's directory and then in PATH.
-func findProgram(name, makeTarget string) (string, error) {
+func findProgram(name string) (string, error) {
 	if self, err := os.Executable(); err == nil {
 		sibling := filepath.Join(filepath.Dir(self), name)
 		if path, err := exec.LookPath(sibling); err == nil {
@@ -296,7 +296,7 @@ func findProgram(name, makeTarget string) (string, error) {
 
 	path, err := exec.LookPath(name)
 	if err != nil {
-		return "", fmt.Errorf("%s not found in ringsim's directory or PATH; build it with make %s", name, makeTarget)
+		return "", fmt.Errorf("%s not found in ringsim's directory or PATH; build it with make %s", name, name)
 	}
 	return path, nil
 }

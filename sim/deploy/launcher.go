@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -20,12 +21,13 @@ type Launcher struct {
 	Remote bool
 }
 
-// Local runs all ranks on this machine with "ringo run". ringo is the path of that executable.
-// GPU i of the cluster is the machine's visible device i.
-func Local(ringo string) Launcher {
+// Local runs all ranks on this machine with "ringo run", whose command line starts with the given words, as
+// in Local("ringo", "run"). GPU i of the cluster is the machine's visible device i.
+func Local(program string, args ...string) Launcher {
 	command := func(script string, gpus []sim.GPU, _ string) *exec.Cmd {
 		rankScript := selectDevices(gpus) + "\n" + script
-		return exec.Command(ringo, "run", "-np", strconv.Itoa(len(gpus)), "/bin/sh", "-c", rankScript)
+		jobArgs := []string{"-np", strconv.Itoa(len(gpus)), "/bin/sh", "-c", rankScript}
+		return exec.Command(program, slices.Concat(args, jobArgs)...)
 	}
 	return Launcher{Command: command}
 }

@@ -154,7 +154,7 @@ var allowedImports = map[string][]string{
 		"reduce", "rendezvous", "transport", "verbs",
 		"internal/sys/hostinfo", "internal/report/cause", "internal/report/wrap"},
 	"cmd/ringo/internal/statedir": {},
-	"cmd/ringo/internal/remote":   {"cmd/internal/ranks", "internal/control/notify", "internal/sys/hostinfo", "rendezvous"},
+	"cmd/internal/remote":         {"cmd/internal/ranks", "internal/control/notify", "internal/sys/hostinfo", "rendezvous"},
 	"cmd/ringo/internal/pcie":     {},
 	"cmd/ringo/internal/gpustate": {"cuda"},
 
@@ -174,6 +174,8 @@ var allowedImports = map[string][]string{
 
 	"cmd/internal/cli":     {"allreduce", "bench", "internal/plan/calibration"},
 	"cmd/internal/cmdtest": {"cmd/internal/cli", "internal/test/testenv"},
+	"cmd/internal/launch": {"cmd/internal/cli", "cmd/internal/jobstore", "cmd/internal/ranks", "cmd/internal/remote",
+		"internal/control/env", "internal/control/notify", "internal/control/ranklist"},
 	"cmd/internal/netflag": {"cmd/internal/cli", "internal/plan/calibration", "placement"},
 	"cmd/internal/gpuflag": {"cmd/internal/cli", "cuda"},
 	"cmd/internal/jobstore": {"cmd/internal/cli", "internal/control/env", "internal/control/launcher", "internal/net/auth",

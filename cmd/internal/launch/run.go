@@ -1,4 +1,4 @@
-package main
+package launch
 
 import (
 	"context"
@@ -20,7 +20,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
-	"github.com/ringo-ccl/ringo/cmd/ringo/internal/remote"
+	"github.com/ringo-ccl/ringo/cmd/internal/remote"
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 )
 
@@ -76,9 +76,9 @@ type runOptions struct {
 	hostOptions
 }
 
-// runCommand returns the "run" subcommand. args is the original command line, from which the
+// Command returns the "run" subcommand. args is the original command line, from which the
 // program's arguments are taken so that cli.NormalizeDashes does not alter them.
-func runCommand(args []string) *cobra.Command {
+func Command(args []string) *cobra.Command {
 	o := &runOptions{ranks: 4, grace: 10 * time.Second, label: true, hostOptions: hostOptions{ssh: "ssh"}}
 	c := &cobra.Command{
 		Use:                   "run [flags] [--] PROGRAM [ARGUMENT…]",

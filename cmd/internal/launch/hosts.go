@@ -1,4 +1,4 @@
-package main
+package launch
 
 import (
 	"errors"
@@ -13,7 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/jobstore"
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
-	"github.com/ringo-ccl/ringo/cmd/ringo/internal/remote"
+	"github.com/ringo-ccl/ringo/cmd/internal/remote"
 	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/notify"
 )
