@@ -440,7 +440,7 @@ $(MEASURED_HINTS) -jobs alltoall -queue 100ms -tolerance 100
 endef
 MEASURED_HINTS = $(GOTEST) -count 1 -v ./$(E2E)/racks -run MeasuredHints -layouts 4 -attempts 1
 
-## study.hints: simulated hints, the best rule without hints and a free network, for docs/HINT_STUDY.md (10 min)
+## study.hints: simulated hints, the best rule without hints and a free network, for docs/HINT_STUDY.md (5 min)
 # The arguments are the cluster, the job mix, the load, the number of jobs and the policies.
 define compare-hints
 @echo "== $(1), $(2), load $(3)"
@@ -452,7 +452,7 @@ $(call compare-hints,small-racks,gangs,0.6,2000,fifo)
 $(call compare-hints,small-racks,gangs,0.75,2000,fifo-backfill tiresias)
 $(call compare-hints,medium-racks,gangs,0.6,2000,fifo)
 $(call compare-hints,medium-racks,gangs,0.7,2000,slurm)
-$(call compare-hints,medium-racks,gangs,0.75,2000,fifo-backfill tiresias)
+$(call compare-hints,medium-racks,gangs,0.75,2000,fifo-backfill srtf tiresias)
 $(call compare-hints,racks,multi,0.6,2000,fifo)
 $(call compare-hints,racks,multi,0.7,2000,fifo-backfill tiresias)
 $(call compare-hints,racks,philly,0.7,10000,fifo)
