@@ -115,14 +115,14 @@ func (m *Mesh) assign(ctx context.Context, g *Group) error {
 	return nil
 }
 
-// Group returns this rank's group in the named dimension. It is closed with the mesh. Group panics if there
-// is no such dimension.
-func (m *Mesh) Group(name string) *Group {
+// Group returns this rank's group in the named dimension. It is closed with the mesh. Group returns
+// [ErrInvalid] if there is no such dimension.
+func (m *Mesh) Group(name string) (*Group, error) {
 	i := slices.IndexFunc(m.dimensions, func(d Dimension) bool { return d.Name == name })
 	if i < 0 {
-		panic(fmt.Sprintf("allreduce: mesh %v has no dimension %q", m.dimensions, name))
+		return nil, fmt.Errorf("%w: mesh %v has no dimension %q", ErrInvalid, m.dimensions, name)
 	}
-	return m.groups[i]
+	return m.groups[i], nil
 }
 
 // Dimensions returns the dimensions, with all sizes set.

@@ -30,14 +30,21 @@ func TestMesh(t *testing.T) {
 		assert.Equal(t, 3, mesh.Dimensions()[0].Size)
 		row := int64(g.Rank() / 2)
 		column := int64(g.Rank() % 2)
-		assertMembers(ctx, t, g, mesh.Group("data"), []int64{column, column + 2, column + 4})
-		assertMembers(ctx, t, g, mesh.Group("tensor"), []int64{2 * row, 2*row + 1})
+		data, dataErr := mesh.Group("data")
+		tensor, tensorErr := mesh.Group("tensor")
+		if err := errors.Join(dataErr, tensorErr); err != nil {
+			return err
+		}
+		assertMembers(ctx, t, g, data, []int64{column, column + 2, column + 4})
+		assertMembers(ctx, t, g, tensor, []int64{2 * row, 2*row + 1})
 
-		assert.Equal(t, "tensor", mesh.Group("tensor").Name())
-		assert.PanicsWithValue(t, `allreduce: mesh data=3 × tensor=2 has no dimension "model"`, func() { mesh.Group("model") })
+		assert.Equal(t, "tensor", tensor.Name())
+		_, err = mesh.Group("model")
+		assert.ErrorIs(t, err, allreduce.ErrInvalid)
+		assert.ErrorContains(t, err, `mesh data=3 × tensor=2 has no dimension "model"`)
 
 		assert.NoError(t, mesh.Close())
-		assert.ErrorIs(t, mesh.Group("data").Barrier(ctx), allreduce.ErrClosed)
+		assert.ErrorIs(t, data.Barrier(ctx), allreduce.ErrClosed)
 		return g.Barrier(ctx)
 	})
 }
@@ -100,7 +107,11 @@ func sumInMesh(ctx context.Context, g *allreduce.Group, dimensions []allreduce.D
 	for range times {
 		count := []int{1}
 		for _, d := range dimensions {
-			if err := allreduce.AllReduce(ctx, mesh.Group(d.Name), count, reduce.Sum); err != nil {
+			group, err := mesh.Group(d.Name)
+			if err != nil {
+				return err
+			}
+			if err := allreduce.AllReduce(ctx, group, count, reduce.Sum); err != nil {
 				return err
 			}
 		}

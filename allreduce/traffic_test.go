@@ -56,7 +56,12 @@ func trainOnMesh(ctx context.Context, g *allreduce.Group) error {
 		return err
 	}
 
-	pipeline := mesh.Group("pipeline")
+	pipeline, pipelineErr := mesh.Group("pipeline")
+	data, dataErr := mesh.Group("data")
+	if err := errors.Join(pipelineErr, dataErr); err != nil {
+		return err
+	}
+
 	transfer := allreduce.Send[byte]
 	if pipeline.Rank() == 1 {
 		transfer = allreduce.Recv[byte]
@@ -66,7 +71,7 @@ func trainOnMesh(ctx context.Context, g *allreduce.Group) error {
 		return errors.Join(
 			transfer(ctx, pipeline, activations, 1-pipeline.Rank()),
 			transfer(ctx, pipeline, activations, 1-pipeline.Rank()),
-			allreduce.AllReduce(ctx, mesh.Group("data"), make([]float32, 2000), reduce.Sum),
+			allreduce.AllReduce(ctx, data, make([]float32, 2000), reduce.Sum),
 			g.Barrier(ctx))
 	})
 }

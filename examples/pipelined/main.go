@@ -62,9 +62,16 @@ func train(ctx context.Context, g *allreduce.Group) (stage int, weight float64, 
 	}
 	defer mesh.Close()
 
+	pipeline, err := mesh.Group("pipeline")
+	if err != nil {
+		return 0, 0, err
+	}
+	replicas, err := mesh.Group("data")
+	if err != nil {
+		return 0, 0, err
+	}
+
 	// The stage and the shard follow from the coordinates, and not from g.Rank().
-	pipeline := mesh.Group("pipeline")
-	replicas := mesh.Group("data")
 	stage = pipeline.Rank()
 	data := shard{index: replicas.Rank(), count: replicas.Size()}
 

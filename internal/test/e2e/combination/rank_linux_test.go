@@ -240,8 +240,14 @@ func (r *rank) mesh(ctx context.Context) (*allreduce.Group, error) {
 		return nil, err
 	}
 
+	pipeline, pipelineErr := mesh.Group("pipeline")
+	data, dataErr := mesh.Group("data")
+	if err := errors.Join(pipelineErr, dataErr); err != nil {
+		return nil, err
+	}
+
 	// The endings close only the group under test and the world.
-	return mesh.Group("data"), errors.Join(parent.Close(), mesh.Group("pipeline").Close())
+	return data, errors.Join(parent.Close(), pipeline.Close())
 }
 
 // shrink kills the extra rank, and returns the group of the survivors and the spare, if there is one.

@@ -191,7 +191,11 @@ func (j meshJob) groups(ctx context.Context, world *allreduce.Group) (pipeline, 
 	if err != nil {
 		return nil, nil, err
 	}
-	return mesh.Group("pipeline"), mesh.Group("data"), nil
+	if pipeline, err = mesh.Group("pipeline"); err != nil {
+		return nil, nil, err
+	}
+	data, err = mesh.Group("data")
+	return pipeline, data, err
 }
 
 // ringBytes returns what each member of a ring sends to reduce the gradient.
