@@ -294,11 +294,11 @@ endef
 KUBE     := go.etcd.io/etcd/server/v3 $(addprefix k8s.io/kubernetes/cmd/,kube-apiserver kube-controller-manager kube-scheduler kubectl)
 KUBE_ENV := CGO_ENABLED=0 GOFLAGS="-buildvcs=false '-gcflags=all=-N -l -dwarf=false'"
 
-## e2e.kube: ringsched and sim/kube against Kubernetes; KUBEFLAGS=-short for a subset (first build 10 min)
+## e2e.kube: hints with PodGroups, Kueue and Volcano, and sim/kube; KUBEFLAGS=-short for a subset (first build 10 min)
 # The first command fills the build cache in one parallel build.
 define e2e.kube
-cd deploy/ringsched && $(KUBE_ENV) $(GO) build . $(KUBE)
-cd deploy/ringsched && $(KUBE_ENV) $(GO) test -timeout $(TIMEOUT) -count 1 $(KUBEFLAGS) ./...
+cd $(E2E)/kube && $(KUBE_ENV) $(GO) build $(KUBE)
+cd $(E2E)/kube && $(KUBE_ENV) $(GO) test -timeout $(TIMEOUT) -count 1 $(KUBEFLAGS) ./...
 cd sim/kube && $(KUBE_ENV) $(GO) test -timeout $(TIMEOUT) -count 1 $(KUBEFLAGS) ./...
 endef
 
@@ -493,11 +493,11 @@ ringsim-kube: ## build bin/ringsim-kube for ringsim --policy kube (first build 1
 	cd sim/kube && $(KUBE_ENV) $(GO) build -o ../../bin ./ringsim-kube
 
 # go mod tidy ignores go.work, so it needs temporary replace directives for the other modules.
-SIBLINGS := $(ROOT)=$(CURDIR) $(foreach m,bench sim placement/inventory $(ETCD) deploy/ringsched,$(ROOT)/$m=$(CURDIR)/$m)
+SIBLINGS := $(ROOT)=$(CURDIR) $(foreach m,bench sim placement/inventory $(ETCD),$(ROOT)/$m=$(CURDIR)/$m)
 
 .PHONY: tidy
 tidy: ## run go mod tidy in every module
-	@for m in $(MODULES) $(ADAPTERS) $(EXPORTERS) reduce/_asm interop/gorgonia deploy/ringsched sim/kube; do \
+	@for m in $(MODULES) $(ADAPTERS) $(EXPORTERS) reduce/_asm interop/gorgonia $(E2E)/kube sim/kube; do \
 	  echo "== $$m: go mod tidy"; \
 	  (cd $$m && export GOWORK=off && $(GO) mod edit $(SIBLINGS:%=-replace=%) && $(GO) mod tidy; status=$$?; \
 	    $(GO) mod edit $(foreach s,$(SIBLINGS),-dropreplace=$(firstword $(subst =, ,$(s)))); exit $$status) || exit 1; \

@@ -2,7 +2,6 @@
 #
 #   docker build -f deploy/Dockerfile -t ringo .
 #   docker build -f deploy/Dockerfile -t arbench --build-arg PROGRAM=cmd/arbench .
-#   docker build -f deploy/Dockerfile -t ringsched --build-arg PROGRAM=deploy/ringsched .
 #
 # The image does not support RDMA or GPUs; see Dockerfile.rdma. For your own module, copy this
 # file and set PROGRAM to the directory of your main package.

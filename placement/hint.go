@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// Hint describes a job's gang size and topology preferences to a scheduler. Kubernetes annotations
-// and the RINGO_HINT environment variable carry its JSON encoding.
+// Hint describes a job's gang size and topology preferences to a scheduler. The environment
+// variable RINGO_HINT carries its JSON encoding.
 type Hint struct {
 	Version int    `json:"version"`
 	Name    string `json:"name"`

@@ -6,12 +6,6 @@ import (
 	"strings"
 )
 
-// Kubernetes annotations used by the ringsched scheduler plugin.
-const (
-	HintAnnotation     = "ringo-ccl.github.io/hint"  // on a PodGroup: the JSON-encoded hint
-	LocationAnnotation = "ringo-ccl.github.io/place" // on a pod: its location
-)
-
 // wellKnownLabels maps the node labels of common cloud providers and tools to level names,
 // innermost first.
 var wellKnownLabels = []struct{ key, level string }{

@@ -294,7 +294,7 @@ func (o *hintOptions) deliver(c *cobra.Command, client *kubectl.Client, in rende
 
 // supportedTarget chooses between a PodGroup and pod affinity. Other targets are returned unchanged.
 func (o *hintOptions) supportedTarget(c *cobra.Command, client *kubectl.Client, in render.Input) (string, error) {
-	if !slices.Contains([]string{"kubernetes", "podgroup", "ringsched"}, o.target) {
+	if o.target != "kubernetes" && o.target != "podgroup" {
 		return o.target, nil
 	}
 
@@ -308,14 +308,10 @@ func (o *hintOptions) supportedTarget(c *cobra.Command, client *kubectl.Client, 
 	}
 
 	switch {
-	case podGroups && o.target == "kubernetes":
-		return "podgroup", nil
 	case podGroups:
-		return o.target, nil
+		return "podgroup", nil
 	case o.target == "podgroup":
 		return "", fmt.Errorf("%w; use --for kubernetes, which falls back to pod affinity", kubectl.ErrNoPodGroups)
-	case o.target == "ringsched":
-		c.PrintErrln("warning: using the default scheduler with pod affinity instead of ringsched:", kubectl.ErrNoPodGroups)
 	}
 	return "kubernetes", nil
 }

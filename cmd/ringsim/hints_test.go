@@ -77,12 +77,14 @@ func TestCompareShowsReferences(t *testing.T) {
 }
 
 func TestKubeOptions(t *testing.T) {
-	options := map[string]string{"pack": "yes", "ringsched": "yes", "pods": "node"}
+	options := map[string]string{"pack": "yes", "pods": "node"}
 	level, err := hintLevels.Find("require")
 	require.NoError(t, err)
 
 	_, err = kubeOptions(options, level)
 	assert.NoError(t, err)
-	_, err = kubeOptions(options, "wait")
-	assert.ErrorContains(t, err, "ringsched cannot wait")
+
+	options["pods"] = "rack"
+	_, err = kubeOptions(options, level)
+	assert.ErrorContains(t, err, "want gpu or node")
 }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/sim"
@@ -12,14 +11,12 @@ import (
 // kubeOptions validates and converts the options of the kube policy.
 func kubeOptions(options map[string]string, hints string) (remote.Options, error) {
 	o := remote.Options{
-		Pack:      options["pack"] == "yes",
-		Ringsched: options["ringsched"] == "yes",
-		Hints:     hints,
+		Pack:  options["pack"] == "yes",
+		Hints: hints,
 	}
 
 	choices := []struct{ name, first, second string }{
 		{"pack", "yes", "no"},
-		{"ringsched", "yes", "no"},
 		{"pods", "gpu", "node"},
 	}
 	for _, choice := range choices {
@@ -29,9 +26,6 @@ func kubeOptions(options map[string]string, hints string) (remote.Options, error
 		}
 	}
 
-	if o.Ringsched && !o.Pack {
-		return o, errors.New("ringsched always bin-packs; remove pack=no")
-	}
 	return o, o.Validate()
 }
 

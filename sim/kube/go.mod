@@ -6,7 +6,6 @@ godebug default=go1.26
 
 require (
 	github.com/ringo-ccl/ringo v0.1.0
-	github.com/ringo-ccl/ringo/deploy/ringsched v0.1.0
 	github.com/ringo-ccl/ringo/sim v0.1.0
 	github.com/stretchr/testify v1.12.1
 	k8s.io/api v0.37.1

@@ -1,8 +1,6 @@
 package kube
 
 import (
-	"slices"
-
 	v1 "k8s.io/api/core/v1"
 	schedulingv1beta1 "k8s.io/api/scheduling/v1beta1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -46,9 +44,6 @@ func (h *hints) reset(v *sim.View, g *gang) {
 
 	g.hint = hint
 	g.levels = hint.FeasibleLevels()
-	if h.Ringsched && h.Hints == "place" { // ringsched tries the inner levels by itself
-		g.levels = g.levels[len(g.levels)-1:]
-	}
 }
 
 // constrain restricts g's pod group to its current topology level and sets the deadline for falling
@@ -59,16 +54,7 @@ func (h *hints) constrain(g *gang, now sim.Time) {
 	}
 
 	level := g.levels[0]
-	if h.Ringsched {
-		hint := *g.hint
-		hint.Levels = slices.Clone(hint.Levels)
-		for i := range hint.Levels {
-			hint.Levels[i].Required = hint.Levels[i].Name == level.Name && level.Label != ""
-		}
-		g.group.Annotations = map[string]string{placement.HintAnnotation: hint.Compact()}
-	} else {
-		g.confine(level)
-	}
+	g.confine(level)
 
 	switch {
 	case len(g.levels) == 1 || h.Hints == "require":

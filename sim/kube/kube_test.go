@@ -183,7 +183,7 @@ func TestSameSeed(t *testing.T) {
 		jobs = append(jobs, j)
 	}
 
-	for _, o := range []remote.Options{{}, {Ringsched: true, Hints: "place"}} {
+	for _, o := range []remote.Options{{}, {Pack: true, Hints: "place"}} {
 		events := func(seed uint64) (all []string) {
 			c := racks(t, 2)
 			run(t, sim.Config{Cluster: c, Costs: sim.NewRing(c), Seed: seed}, o, func(e sim.Event) {
@@ -210,15 +210,12 @@ func TestHints(t *testing.T) {
 	}{
 		{free: true, work: 1000 * second},
 		{Options: remote.Options{Hints: "place"}, free: true, work: 1000 * second, oneRack: true},
-		{Options: remote.Options{Hints: "place", Ringsched: true}, free: true, work: 1000 * second, oneRack: true},
 		{Options: remote.Options{Hints: "place"}, work: 1000 * second},
-		{Options: remote.Options{Hints: "place", Ringsched: true}, work: 1000 * second},
 		{Options: remote.Options{Hints: "wait"}, work: 1000 * second, start: 100 * second, oneRack: true},
 		// Waiting for the rack would save less than 100 s. The job gives up after the hint's WaitS,
 		// which is between 10 and 20 s.
 		{Options: remote.Options{Hints: "wait"}, work: second, start: 10 * second},
 		{Options: remote.Options{Hints: "require"}, work: 10 * second, start: 100 * second, oneRack: true},
-		{Options: remote.Options{Hints: "require", Ringsched: true}, work: 10 * second, start: 100 * second, oneRack: true},
 	} {
 		t.Run(fmt.Sprintf("%+v", x), func(t *testing.T) {
 			c := sim.Config{Cluster: racks(t, 3)}
@@ -246,7 +243,7 @@ func TestHints(t *testing.T) {
 
 // TestNodesWithoutRacks checks that hints work on a flat topology with only hostname labels.
 func TestNodesWithoutRacks(t *testing.T) {
-	for _, o := range []remote.Options{{Hints: "place"}, {Hints: "place", Ringsched: true}} {
+	for _, o := range []remote.Options{{Hints: "place"}, {Hints: "place", Pack: true}} {
 		c, err := sim.Uniform(4, 4, sim.FlatNetwork(10))
 		require.NoError(t, err)
 		run(t, sim.Config{Cluster: c}, o, func(e sim.Event) {
@@ -269,14 +266,14 @@ func TestPacking(t *testing.T) {
 	assert.Greater(t, nodes(remote.Options{}, 1), 2)
 	assert.Equal(t, 2, nodes(remote.Options{Pack: true}, 1))
 	assert.Equal(t, 2, nodes(remote.Options{}, 4))
-	assert.Equal(t, 2, nodes(remote.Options{Ringsched: true, Hints: "require"}, 4))
+	assert.Equal(t, 2, nodes(remote.Options{Pack: true, Hints: "require"}, 4))
 }
 
 // TestSubprocess checks that a simulation through package remote matches one run in process.
 func TestSubprocess(t *testing.T) {
 	jobs := []*sim.Job{job(1, 6, 0, 100*second), job(2, 5, 10*second, 50*second), job(3, 2, 20*second, 10*second)}
 	c := racks(t, 1)
-	o := remote.Options{Ringsched: true, Hints: "place"}
+	o := remote.Options{Pack: true, Hints: "place"}
 	want := simulate(t, sim.Config{Cluster: c, Costs: sim.NewRing(c), Seed: 7}, o, jobs...)
 
 	t.Setenv("RINGSIM_KUBE", "1")

@@ -29,23 +29,20 @@ type gangCase struct {
 	// busy is the fraction of the nodes on which other jobs hold between 1 and all GPUs.
 	busy float64
 	// queued is set if the remaining GPUs become free only after the gang was submitted.
-	queued  bool
-	oneRack bool // hints must achieve it
+	queued bool
+	// maxRacks limits the mean number of racks. Without a hint, the gangs span 6 to 11.
+	maxRacks float64
 }
 
-// TestLargeCluster logs the mean number of racks and nodes that a gang gets among 256 nodes.
+// TestLargeCluster measures the mean number of racks and nodes that a gang gets among 256 nodes.
 func TestLargeCluster(t *testing.T) {
 	for _, c := range []gangCase{
-		{name: "nearly empty", gpus: 16, gpusPerPod: 1, busy: 0.05, oneRack: true},
-		{name: "fragmented", gpus: 16, gpusPerPod: 1, busy: 0.9, oneRack: true},
-		{name: "larger than a rack", gpus: 160, gpusPerPod: 8, busy: 0.4},
-		{name: "queued", gpus: 16, gpusPerPod: 1, busy: 0.9, queued: true},
+		{name: "nearly empty", gpus: 16, gpusPerPod: 1, busy: 0.05, maxRacks: 1},
+		{name: "fragmented", gpus: 16, gpusPerPod: 1, busy: 0.9, maxRacks: 1},
+		{name: "larger than a rack", gpus: 160, gpusPerPod: 8, busy: 0.4, maxRacks: 3},
+		{name: "queued", gpus: 16, gpusPerPod: 1, busy: 0.9, queued: true, maxRacks: 1},
 	} {
-		for _, o := range []remote.Options{
-			{Hints: "place"},
-			{Hints: "place", Pack: true},
-			{Hints: "place", Ringsched: true},
-		} {
+		for _, o := range []remote.Options{{Hints: "place"}, {Hints: "place", Pack: true}} {
 			var racks, nodes int
 			for seed := range uint64(*loads) {
 				alloc := c.place(t, o, seed)
@@ -55,9 +52,7 @@ func TestLargeCluster(t *testing.T) {
 
 			n := float64(*loads)
 			t.Logf("%s, %+v: %.1f racks, %.1f nodes", c.name, o, float64(racks)/n, float64(nodes)/n)
-			if c.oneRack && o.Hints != "" {
-				assert.Equal(t, *loads, racks, "%s, %+v", c.name, o)
-			}
+			assert.LessOrEqual(t, float64(racks)/n, c.maxRacks, "%s, %+v", c.name, o)
 		}
 	}
 }

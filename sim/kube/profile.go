@@ -16,10 +16,8 @@ import (
 	fwk "k8s.io/kube-scheduler/framework"
 	"k8s.io/kubernetes/pkg/scheduler/apis/config"
 	"k8s.io/kubernetes/pkg/scheduler/apis/config/scheme"
-	"k8s.io/kubernetes/pkg/scheduler/framework/plugins/names"
 	frameworkruntime "k8s.io/kubernetes/pkg/scheduler/framework/runtime"
 
-	"github.com/ringo-ccl/ringo/deploy/ringsched/plugin"
 	"github.com/ringo-ccl/ringo/sim/remote"
 )
 
@@ -28,7 +26,7 @@ import (
 const scoreBase = 101
 
 // configure returns the default scheduler profile with tie breakers added, and the registry of
-// out-of-tree plugins. If o.Ringsched is set, the profile matches deploy/ringsched/config.yaml.
+// out-of-tree plugins.
 func configure(o remote.Options, seed uint64) (*config.KubeSchedulerProfile, frameworkruntime.Registry, error) {
 	var defaults configv1.KubeSchedulerConfiguration
 	var c config.KubeSchedulerConfiguration
@@ -40,10 +38,7 @@ func configure(o remote.Options, seed uint64) (*config.KubeSchedulerProfile, fra
 	registry := frameworkruntime.Registry{}
 
 	addTieBreakers(profile.Plugins, registry, seed)
-	if o.Ringsched {
-		addRingsched(profile.Plugins, registry)
-	}
-	if o.Pack || o.Ringsched {
+	if o.Pack {
 		packGPUs(profile)
 	}
 	return profile, registry, nil
@@ -61,20 +56,6 @@ func addTieBreakers(plugins *config.Plugins, registry frameworkruntime.Registry,
 		registry[tb.name] = func(context.Context, runtime.Object, fwk.Handle) (fwk.Plugin, error) { return tb, nil }
 		plugins.MultiPoint.Enabled = append(plugins.MultiPoint.Enabled, config.Plugin{Name: tb.name, Weight: int32(unit)})
 	}
-}
-
-func addRingsched(plugins *config.Plugins, registry frameworkruntime.Registry) {
-	registry[plugin.Name] = plugin.New
-	own := []config.Plugin{{Name: plugin.Name, Weight: 10 * scoreBase * scoreBase}}
-	plugins.PlacementGenerate = config.PluginSet{
-		Enabled:  own,
-		Disabled: []config.Plugin{{Name: names.TopologyPlacementGenerator}},
-	}
-	plugins.PlacementScore = config.PluginSet{Enabled: own}
-
-	// Disabling the default binder and enabling it again moves it behind the plugin.
-	binder := config.Plugin{Name: names.DefaultBinder}
-	plugins.Bind = config.PluginSet{Enabled: append(own, binder), Disabled: []config.Plugin{binder}}
 }
 
 // packGPUs makes the profile prefer the nodes with the most allocated GPUs.

@@ -30,7 +30,6 @@ var kube = Definition{
 	Source:      "Kubernetes 1.37.1; build it with make ringsim-kube",
 	Options: []Option{
 		{"pack", "yes", "bin-pack GPUs with the stock MostAllocated strategy; no keeps the default scoring"},
-		{"ringsched", "no", "yes adds the ringsched plugin, which acts on hints"},
 		{"pods", "gpu", "one pod per gpu, or per node; pods share no memory"},
 	},
 }

@@ -40,15 +40,12 @@ type Request struct {
 type Options struct {
 	// Pack selects the stock MostAllocated scoring strategy for GPUs, which bin-packs pods.
 	Pack bool `json:",omitempty"`
-	// Ringsched enables the ringsched plugin, which evaluates all topology levels in one pass. It
-	// implies Pack.
-	Ringsched bool `json:",omitempty"`
 	// Hints is one of [HintLevels]. The default is "none".
 	Hints string `json:",omitempty"`
 }
 
 // HintLevels lists how strictly multi-GPU jobs follow their placement hints. Each level includes
-// the previous ones. Without ringsched, a job is first constrained to one domain of its preferred
+// the previous ones. A job is first constrained to one domain of its preferred
 // topology level, then resubmitted for each wider level, and finally left unconstrained.
 var HintLevels = []string{
 	"none",    // ignore hints
@@ -57,13 +54,10 @@ var HintLevels = []string{
 	"require", // never fall back to a wider topology level
 }
 
-// Validate returns an error if no deployment corresponds to o.
+// Validate returns an error if o has an unknown hint level.
 func (o Options) Validate() error {
-	switch {
-	case o.Hints != "" && !slices.Contains(HintLevels, o.Hints):
+	if o.Hints != "" && !slices.Contains(HintLevels, o.Hints) {
 		return fmt.Errorf("unknown hint level %q; available: %s", o.Hints, strings.Join(HintLevels, ", "))
-	case o.Ringsched && o.Hints == "wait":
-		return errors.New("ringsched cannot wait for a limited time; use the hint level place or require")
 	}
 	return nil
 }

@@ -24,7 +24,7 @@ func TestDetect(t *testing.T) {
 		env        variables
 	}{
 		{"unset", "", nil},
-		{"ringsched", "block=b1/rack=r7/node=n3", variables{"RINGO_PLACE": "block=b1/rack=r7/node=n3", "SLURM_TOPOLOGY_ADDR": "s.n"}},
+		{"variable before Slurm", "block=b1/rack=r7/node=n3", variables{"RINGO_PLACE": "block=b1/rack=r7/node=n3", "SLURM_TOPOLOGY_ADDR": "s.n"}},
 		{"without level names", "block=b1/rack=r7/node=n3", variables{"RINGO_PLACE": "b1/r7/n3"}},
 		{"slurm", "block=spine/rack=leafA/node=n1",
 			variables{"SLURM_TOPOLOGY_ADDR": "spine.leafA.n1", "SLURM_TOPOLOGY_ADDR_PATTERN": "switch.switch.node"}},

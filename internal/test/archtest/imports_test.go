@@ -222,19 +222,13 @@ var allowedImports = map[string][]string{
 		"internal/control/progress", "internal/control/diagnose"},
 	"sim/report":             {"internal/report/ticks", "sim"},
 	"sim/remote":             {"sim", "sim/internal/goodput", "sim/workload", "placement"},
-	"sim/kube":               {"sim", "sim/remote", "placement", "deploy/ringsched/plugin"},
+	"sim/kube":               {"sim", "sim/remote", "placement"},
 	"sim/kube/ringsim-kube":  {"sim/kube", "sim/remote"},
 	"sim/internal/reproduce": {"sim", "sim/internal/allocate", "sim/internal/goodput", "sim/policy", "sim/workload"},
 
 	"cmd/ringsim/internal/experiment": {"sim", "sim/policy", "sim/workload"},
 
 	"cmd/ringsim": {anything},
-
-	// Kubernetes scheduler plugin.
-	"deploy/ringsched":              {"deploy/ringsched/plugin"},
-	"deploy/ringsched/plugin":       {"placement"},
-	"deploy/ringsched/controlplane": {"internal/test/kubetest"},
-	"deploy/ringsched/test":         {"deploy/ringsched/controlplane", "placement"},
 
 	// End-to-end tests.
 	"internal/test/e2e/cluster":  {"internal/report/cause", "transport"},
@@ -248,6 +242,7 @@ var allowedImports = map[string][]string{
 	"internal/test/e2e/training": {},
 
 	"internal/test/e2e/combination": {},
+	"internal/test/e2e/kube":        {},
 	"internal/test/e2e/kubernetes":  {},
 
 	"internal/test/e2e/harness": {"allreduce", "reduce", "transport", "internal/sys/sleep", "internal/test/etcdtest",
@@ -294,6 +289,7 @@ var allowedTestImports = map[string][]string{
 	"internal/plan/tuner":        {"internal/plan/calibration", "placement"},
 	"internal/test/e2e/linerate": {"allreduce", "reduce", "internal/report/quantile"},
 	"internal/test/e2e/slurm":    {"allreduce", "placement"},
+	"internal/test/e2e/kube":     {"placement"},
 	"internal/test/e2e/torchrun": {"allreduce", "reduce", "rendezvous"},
 	"transport/tcp":              {"mem", "internal/net/auth", "internal/net/wire"},
 	"transport/transporttest":    {"transport/inproc"},

@@ -134,7 +134,8 @@ func TestManifestRanks(t *testing.T) {
 		{"TrainJob", "trainer: {numNodes: 3, resourcesPerNode: {limits: {nvidia.com/gpu: 8}}}", 3, 24},
 		{"TrainJob", "trainer: {numNodes: 3, numProcPerNode: 2}", 3, 6},
 		{"TrainJob", "trainer: {numNodes: 3}", 3, ask},
-		{"RayCluster", "headGroupSpec: {template: CPU}, workerGroupSpecs: [{replicas: 2, numOfHosts: 3, template: GPU1}, {template: GPU8}]", 6, 6},
+		{"RayCluster", "headGroupSpec: {template: CPU}, " +
+			"workerGroupSpecs: [{replicas: 2, numOfHosts: 3, template: GPU1}, {template: GPU8}]", 6, 6},
 	} {
 		k := kinds[slices.IndexFunc(kinds, func(k kind) bool { return k.name == test.kind })]
 		text := fmt.Sprintf("{apiVersion: %s/v1, kind: %s, metadata: {name: x}, spec: {%s}}", k.apiGroup, k.name, pods.Replace(test.spec))

@@ -112,8 +112,7 @@ func (c *Client) poll(ctx context.Context, s *render.Submission, workload object
 		return p, err
 	}
 
-	hasPodGroup := s.Target == "podgroup" || s.Target == "ringsched"
-	if hasPodGroup {
+	if s.Target == "podgroup" {
 		if err := c.pollPodGroup(ctx, s.Manifest, &p); err != nil {
 			return p, err
 		}

@@ -183,7 +183,6 @@ func TestSubmitWatchesPodGroup(t *testing.T) {
 
 	runSubmitTests(t, []submitTest{
 		rejected("podgroup"),
-		rejected("ringsched"),
 		{
 			name:        "only the PodGroup can reject",
 			target:      "podgroup",

@@ -33,14 +33,13 @@ func (r *request) patch(edit func(*jobspec.Manifest)) error {
 			"have the command that mpirun starts load them from /proc/1/environ.")
 	}
 
-	locationAnnotated := r.out.Target == "ringsched"
 	for _, set := range m.Sets {
 		if set.Pod.Metadata.Labels[GroupLabel] != "" {
 			return errors.New("the manifest already contains a hint; pass the original manifest")
 		}
 		set.Template.At("metadata", "labels", GroupLabel).Set(m.Name)
 		for _, container := range set.RankContainers() {
-			r.addVariables(container.At("env"), locationAnnotated)
+			r.addVariables(container.At("env"))
 		}
 	}
 	edit(m)
@@ -70,8 +69,7 @@ func (r *request) set(o jobspec.Object, key, value string) {
 }
 
 // addVariables passes the hint and the location to the ranks, unless the user already does.
-// locationAnnotated is set if the scheduler writes each pod's location to an annotation.
-func (r *request) addVariables(env jobspec.Object, locationAnnotated bool) {
+func (r *request) addVariables(env jobspec.Object) {
 	has := func(name string) bool {
 		return slices.ContainsFunc(env.Items(), func(v jobspec.Object) bool { return v.Text("name") == name })
 	}
@@ -84,17 +82,15 @@ func (r *request) addVariables(env jobspec.Object, locationAnnotated bool) {
 	if !has("RINGO_HINT") {
 		env.Append(fields{"name": "RINGO_HINT", "value": r.Compact()})
 	}
-	switch {
-	case has("RINGO_PLACE"): // the user's value stays
-	case locationAnnotated:
-		addField("RINGO_PLACE", "metadata.annotations['"+placement.LocationAnnotation+"']")
-	default:
-		addField("RINGO_NODE", "spec.nodeName")
-		// The rest applies if the pod may not read its node's labels. RINGO_PLACE comes last, because
-		// $(NAME) can refer only to earlier variables.
-		addField("TOPOLOGY_ZONE", "metadata.labels['topology.kubernetes.io/zone']")
-		env.Append(fields{"name": "RINGO_PLACE", "value": "zone=$(TOPOLOGY_ZONE)/node=$(RINGO_NODE)"})
+	if has("RINGO_PLACE") {
+		return
 	}
+
+	addField("RINGO_NODE", "spec.nodeName")
+	// The rest applies if the pod may not read its node's labels. RINGO_PLACE comes last, because
+	// $(NAME) can refer only to earlier variables.
+	addField("TOPOLOGY_ZONE", "metadata.labels['topology.kubernetes.io/zone']")
+	env.Append(fields{"name": "RINGO_PLACE", "value": "zone=$(TOPOLOGY_ZONE)/node=$(RINGO_NODE)"})
 }
 
 // labeledLevels returns the feasible levels that can be expressed with node labels, innermost first.
@@ -136,6 +132,9 @@ func (r *request) confinement(levels []placement.Preference) placement.Preferenc
 	return last
 }
 
+// minNodesScored is the size of a cluster up to which kube-scheduler scores all nodes for a pod.
+const minNodesScored = 100
+
 // affinity expresses the hint with pod affinity, which every Kubernetes version supports.
 func affinity(r *request) error {
 	levels, err := r.labeledLevels()
@@ -148,6 +147,10 @@ func affinity(r *request) error {
 		"resources while it waits, and two such jobs can deadlock. Use --for kueue, volcano or podgroup if available.")
 	if last.Label != "" {
 		r.unsupported("Choosing another %s. The first pod selects it, and the rest stay pending if it is full.", last.Name)
+	}
+	if len(r.Cluster.Nodes) > minNodesScored {
+		r.unsupported("Reliable preferences among more than %d nodes, of which kube-scheduler scores only a sample for each pod. "+
+			`Use a gang scheduler or "require", or set percentageOfNodesToScore to 100.`, minNodesScored)
 	}
 	r.unsupportedMinAndSegments()
 	r.unsupportedOrder()
@@ -220,7 +223,6 @@ func (r *request) hostLabels() (values []string) {
 // addPodGroup makes the pods a gang that is confined to one value of label, if it is not empty.
 func (r *request) addPodGroup(m *jobspec.Manifest, label string) {
 	group := m.Add(PodGroupAPI, "PodGroup")
-	group.At("metadata", "annotations", placement.HintAnnotation).Set(r.Compact())
 	group.At("spec", "schedulingPolicy", "gang", "minCount").Set(m.Pods())
 	if label != "" {
 		group.At("spec", "schedulingConstraints", "topology").Append(fields{"key": label})
@@ -263,33 +265,6 @@ func podGroup(r *request) error {
 		for _, set := range m.Sets {
 			r.addPreferences(set, within)
 		}
-	})
-}
-
-// ringsched renders an unconstrained PodGroup. The plugin reads the levels from the hint annotation.
-func ringsched(r *request) error {
-	if err := r.Manifest.CheckGang(); err != nil {
-		return err
-	}
-
-	clusterLevel := len(r.Levels) - 1
-	r.out.Level = r.Levels[clusterLevel].Name
-	for i, pref := range r.Levels[:clusterLevel] {
-		if pref.Label == "" && i != nodeLevel {
-			return errNoLabel(pref.Name)
-		}
-		r.out.Labels = append(r.out.Labels, pref.Label)
-		if pref.Required {
-			r.out.Level = pref.Name
-		}
-	}
-
-	r.unsupportedMinAndSegments()
-	r.unsupportedOrder()
-	r.unsupportedWait()
-	return r.patch(func(m *jobspec.Manifest) {
-		r.addPodGroup(m, "")
-		r.setScheduler(m.Sets, "ringsched")
 	})
 }
 

@@ -150,7 +150,7 @@ func TestGangRejectsOrderedStart(t *testing.T) {
 	require.NoError(t, err)
 
 	in := render.Input{Hint: hint(t, cluster(t, true), nil), Cluster: &inventory.Cluster{}, Manifest: m}
-	for _, target := range []string{"podgroup", "ringsched", "volcano"} {
+	for _, target := range []string{"podgroup", "volcano"} {
 		_, err = render.Lookup(target).Render(in)
 		assert.ErrorContains(t, err, "would never be complete", target)
 	}

@@ -97,7 +97,6 @@ func Targets() []Target {
 	return []Target{
 		{Name: "kubernetes", Description: "pod affinity, or podgroup if the cluster has it", Kubernetes: true, write: affinity},
 		{Name: "podgroup", Description: "a PodGroup for kube-scheduler 1.37 with feature gates", Kubernetes: true, write: podGroup},
-		{Name: "ringsched", Description: "a PodGroup for deploy/ringsched", Kubernetes: true, write: ringsched},
 		{Name: "kueue", Description: "annotations for Kueue's topology-aware scheduling", Kubernetes: true, write: kueue},
 		{Name: "volcano", Description: "a PodGroup for Volcano", Kubernetes: true, write: volcano},
 		{Name: "slurm", Description: "options in an sbatch script", write: slurm},

@@ -251,7 +251,6 @@ func testSpares(c cluster) {
 }
 
 func testVerify(c cluster) {
-	c.succeeds(preferRack, job, "--verify --for ringsched", "pod affinity instead of ringsched")
 	c.fails(preferRack, job, "--verify --for podgroup", "use --for kubernetes")
 	c.fails(preferRack, job, "--verify --for volcano", "Volcano is not installed")
 	c.fails(preferRack, queued, "--verify --for kueue", "Kueue is not installed")
@@ -443,6 +442,7 @@ func testManyNodes(c cluster) {
 		for range *rounds {
 			_, stderr, err := c.hint(description, manifest, "--submit")
 			require.NoError(c, err, stderr)
+			assert.Contains(c, stderr, "scores only a sample")
 
 			used := c.nodesOf("train")
 			firstRack, lastRack := used[0][0], used[len(used)-1][0]

@@ -1,4 +1,4 @@
-package test
+package kube
 
 import (
 	"fmt"
@@ -14,14 +14,14 @@ import (
 )
 
 // TestRingCrossings counts the domain boundaries that a ring of 48 ranks crosses in rank order and
-// in topology order. These schedulers are not rank-aware.
+// in topology order. kube-scheduler is not rank-aware.
 func TestRingCrossings(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode")
 	}
 
-	c := withRingsched(t)
-	for _, scheduler := range []string{"pod by pod", "podgroup", "ringsched"} {
+	c := withConfig(t, allGates)
+	for _, scheduler := range []string{"pod by pod", "podgroup"} {
 		others := random(t)
 		for n := range nodes {
 			if n%3 == 0 { // fragment the free GPUs

@@ -1,4 +1,4 @@
-package test
+package kube
 
 import (
 	"path/filepath"
@@ -10,8 +10,10 @@ import (
 
 // The API server accepts the files in deploy/kubernetes and the rendered manifests.
 func TestManifests(t *testing.T) {
+	const deploy = "../../../../deploy/"
+
 	c := withConfig(t, allGates)
-	files, err := filepath.Glob("../../kubernetes/*.yaml")
+	files, err := filepath.Glob(deploy + "kubernetes/*.yaml")
 	require.NoError(t, err)
 	require.NotEmpty(t, files)
 
@@ -20,8 +22,6 @@ func TestManifests(t *testing.T) {
 		assert.NoError(t, err, "%s: %s", f, out)
 	}
 
-	for _, target := range []string{"kubernetes", "ringsched"} {
-		_, stderr, err := c.hint("../../job.json", "--manifest", "../../kubernetes/job.yaml", "--for", target, "--verify")
-		assert.NoError(t, err, stderr)
-	}
+	_, stderr, err := c.hint(deploy+"job.json", "--manifest", deploy+"kubernetes/job.yaml", "--for", "podgroup", "--verify")
+	assert.NoError(t, err, stderr)
 }

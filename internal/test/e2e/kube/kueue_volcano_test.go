@@ -1,4 +1,4 @@
-package test
+package kube
 
 import (
 	"bytes"
@@ -21,7 +21,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/apimachinery/pkg/util/yaml"
 
-	"github.com/ringo-ccl/ringo/deploy/ringsched/controlplane"
+	"github.com/ringo-ccl/ringo/internal/test/kubetest"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -120,7 +120,7 @@ const (
 // withKueue returns a cluster in which Kueue admits jobs from the queue team-a.
 func withKueue(t testing.TB) *cluster {
 	// The configuration is unique, so no other test shares this cluster.
-	c := withConfig(t, controlplane.Config{Gates: "GenericWorkload=true", SchedulerGates: controlplane.AllGates})
+	c := withConfig(t, kubetest.Config{Gates: "GenericWorkload=true", SchedulerGates: gangGates})
 
 	// The manifests must name the webhook's port before Kueue starts.
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -198,7 +198,7 @@ integrations: {frameworks: [batch/job]}
 featureGates: {VisibilityOnDemand: false}
 `, kueueNamespace, port, dir, kueueService, kueueSecret), 0o600))
 
-	kueue, err := controlplane.Tool("kueue", "sigs.k8s.io/kueue/cmd/kueue")
+	kueue, err := tool("kueue", "sigs.k8s.io/kueue/cmd/kueue")
 	require.NoError(c.t, err)
 	require.NoError(c.t, c.Start(kueue, "--config="+config))
 
@@ -279,7 +279,7 @@ func hyperNodes() (all []object) {
 // withVolcano returns a cluster with the Volcano scheduler and three tiers of HyperNodes.
 func withVolcano(t testing.TB) *cluster {
 	// The configuration is unique, so no other test shares this cluster.
-	c := withConfig(t, controlplane.Config{SchedulerGates: controlplane.AllGates})
+	c := withConfig(t, kubetest.Config{SchedulerGates: gangGates})
 	c.install(objects(t, moduleDir(t, "volcano", "volcano.sh/volcano")+"/config/crd/volcano/bases/*.yaml"))
 	c.install(hyperNodes())
 
@@ -291,7 +291,7 @@ tiers:
             {name: network-topology-aware, arguments: {weight: 10}}]
 `), 0o600))
 
-	scheduler, err := controlplane.Tool("volcano", "volcano.sh/volcano/cmd/scheduler")
+	scheduler, err := tool("volcano", "volcano.sh/volcano/cmd/scheduler")
 	require.NoError(t, err)
 	require.NoError(t, c.Start(scheduler, "--kubeconfig="+c.Kubeconfig, "--leader-elect=false", "--scheduler-conf="+config,
 		"--enable-healthz=false", "--cache-dumper=false", "--schedule-period=200ms", "--listen-address=127.0.0.1:0"))

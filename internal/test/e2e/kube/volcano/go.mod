@@ -1,4 +1,4 @@
-module github.com/ringo-ccl/ringo/deploy/ringsched/test/volcano
+module github.com/ringo-ccl/ringo/internal/test/e2e/kube/volcano
 
 go 1.26.0
 

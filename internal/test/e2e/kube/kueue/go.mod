@@ -1,4 +1,4 @@
-module github.com/ringo-ccl/ringo/deploy/ringsched/test/kueue
+module github.com/ringo-ccl/ringo/internal/test/e2e/kube/kueue
 
 go 1.26.0
 

@@ -1,6 +1,4 @@
-// Package controlplane runs a Kubernetes control plane with PodGroups for tests. The binaries are
-// built at the versions in this module's go.mod and kept in the Go build cache.
-package controlplane
+package kube
 
 import (
 	"context"
@@ -15,24 +13,21 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/kubetest"
 )
 
-// Config selects the features of a control plane.
-type Config = kubetest.Config
-
 // version is linked into the binaries because some components reject an unversioned peer.
 const version = "v1.37.1"
 
-// AllGates enables gang scheduling and topology constraints.
-const AllGates = "GenericWorkload=true,TopologyAwareWorkloadScheduling=true"
+// gangGates enables gang scheduling and topology constraints.
+const gangGates = "GenericWorkload=true,TopologyAwareWorkloadScheduling=true"
 
-// Cluster is a running control plane and a client with administrator credentials.
-type Cluster struct {
+// controlPlane is a running control plane and a client with administrator credentials.
+type controlPlane struct {
 	*kubetest.Cluster
 	Client kubernetes.Interface
 }
 
-// Tool builds the command pkg using the go.mod in dir and returns its path in the build cache. An
+// tool builds the command pkg using the go.mod in dir and returns its path in the build cache. An
 // empty dir means the current directory.
-func Tool(dir, pkg string) (path string, err error) {
+func tool(dir, pkg string) (path string, err error) {
 	for range 2 { // the first run prints a temporary path, the second the cached one
 		cmd := exec.Command("go", "run", "-ldflags=-w -X=k8s.io/component-base/version.gitVersion="+version, "-exec=echo", pkg)
 		cmd.Dir = dir
@@ -51,17 +46,18 @@ func Tool(dir, pkg string) (path string, err error) {
 	return path, nil
 }
 
-// Start starts a control plane. The caller must call Stop even if Start returns an error.
-func Start(ctx context.Context, cfg Config) (c *Cluster, err error) {
+// startControlPlane builds and starts the components at the versions in go.mod. The caller must call
+// Stop even after an error.
+func startControlPlane(ctx context.Context, cfg kubetest.Config) (c *controlPlane, err error) {
 	cfg.APIs = "scheduling.k8s.io/v1beta1=true"
 	cfg.Controllers = "podgroup-protection-controller"
 
-	c = &Cluster{}
+	c = &controlPlane{}
 	c.Cluster, err = kubetest.Start(ctx, cfg, func(name string) (string, error) {
 		if name == "etcd" {
-			return Tool("", "go.etcd.io/etcd/server/v3")
+			return tool("", "go.etcd.io/etcd/server/v3")
 		}
-		return Tool("", "k8s.io/kubernetes/cmd/"+name)
+		return tool("", "k8s.io/kubernetes/cmd/"+name)
 	})
 	if err != nil {
 		return c, err

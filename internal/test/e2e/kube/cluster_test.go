@@ -1,6 +1,4 @@
-// Package test tests placement hints against a real Kubernetes control plane. The tests verify
-// placement from the pods' node assignments rather than from scheduler status.
-package test
+package kube
 
 import (
 	"context"
@@ -22,7 +20,7 @@ import (
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/ringo-ccl/ringo/deploy/ringsched/controlplane"
+	"github.com/ringo-ccl/ringo/internal/test/kubetest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/placement"
 )
@@ -47,7 +45,7 @@ const (
 var seed = flag.Uint64("seed", uint64(time.Now().UnixNano()), "seed for randomized tests")
 
 // programs holds the paths of the binaries that the tests run.
-var programs struct{ dir, ringo, ringsched, kubectl string }
+var programs struct{ dir, ringo, kubectl string }
 
 func TestMain(m *testing.M) {
 	flag.Parse()
@@ -77,43 +75,28 @@ func buildPrograms() (err error) {
 		return err
 	}
 
-	if programs.ringo, err = testenv.Build(programs.dir, "../../../cmd/ringo"); err != nil {
+	if programs.ringo, err = testenv.Build(programs.dir, "../../../../cmd/ringo"); err != nil {
 		return err
 	}
-	if programs.ringsched, err = testenv.Build(programs.dir, ".."); err != nil {
-		return err
-	}
-	programs.kubectl, err = controlplane.Tool("", "k8s.io/kubernetes/cmd/kubectl")
+	programs.kubectl, err = tool("", "k8s.io/kubernetes/cmd/kubectl")
 	return err
 }
 
 // started caches the running control planes by configuration.
-var started = map[controlplane.Config]*cluster{}
+var started = map[kubetest.Config]*cluster{}
 
 // cluster is a control plane with nodes. Tests share it sequentially.
 type cluster struct {
-	*controlplane.Cluster
+	*controlPlane
 	t testing.TB // current test
 }
 
-// withRingsched returns a cluster with both schedulers and all feature gates enabled.
-func withRingsched(t testing.TB) *cluster {
-	config, err := os.ReadFile("../config.yaml")
-	require.NoError(t, err)
-	return withConfig(t, controlplane.Config{
-		Gates:                controlplane.AllGates,
-		SchedulerGates:       controlplane.AllGates,
-		ExtraScheduler:       programs.ringsched,
-		ExtraSchedulerConfig: string(config),
-	})
-}
-
 // withConfig returns a cluster with the given configuration and no pods.
-func withConfig(t testing.TB, cfg controlplane.Config) *cluster {
+func withConfig(t testing.TB, cfg kubetest.Config) *cluster {
 	c := started[cfg]
 	if c == nil {
-		plane, err := controlplane.Start(t.Context(), cfg)
-		c = &cluster{Cluster: plane}
+		plane, err := startControlPlane(t.Context(), cfg)
+		c = &cluster{controlPlane: plane}
 		started[cfg] = c // even after an error, so that TestMain stops it
 		require.NoError(t, err)
 		for i := range nodes {
@@ -159,7 +142,7 @@ func (c *cluster) clear() {
 	defer cancel()
 
 	if c.t.Failed() {
-		for _, name := range []string{"kube-scheduler", "ringsched", "kueue", "scheduler"} {
+		for _, name := range []string{"kube-scheduler", "kueue", "scheduler"} {
 			log := c.Log(name)
 			c.t.Logf("%s: …%s", name, log[max(0, len(log)-3000):])
 		}
@@ -264,9 +247,9 @@ func requiring(level string) func(*placement.Job) {
 	return func(j *placement.Job) { j.Require = level }
 }
 
-// hint runs ringo hint with the cluster's node list as the topology.
+// hint runs ringo hint with the cluster's nodes and pods as the topology.
 func (c *cluster) hint(job string, args ...string) (stdout, stderr string, err error) {
-	list, err := c.kubectl(c.t.Context(), "get", "nodes", "-o", "json")
+	list, err := c.kubectl(c.t.Context(), "get", "nodes,pods", "-o", "json")
 	require.NoError(c.t, err, list)
 	return c.hintFor(list, job, args...)
 }

@@ -1,4 +1,4 @@
-package test
+package kube
 
 import (
 	"strings"
@@ -7,13 +7,13 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/deploy/ringsched/controlplane"
+	"github.com/ringo-ccl/ringo/internal/test/kubetest"
 )
 
 // With the topology gate disabled, the API server silently drops the topology constraint.
 func TestDroppedTopology(t *testing.T) {
 	gate := "GenericWorkload=true"
-	c := withConfig(t, controlplane.Config{Gates: gate, SchedulerGates: gate})
+	c := withConfig(t, kubetest.Config{Gates: gate, SchedulerGates: gate})
 	_, stderr, err := c.hint(job(t, "ring", 16, nil), "--for", "kubernetes", "--verify")
 	assert.Error(t, err)
 	assert.Contains(t, stderr, "the API server dropped PodGroup.spec.schedulingConstraints, which disables topology constraints; "+
@@ -26,7 +26,7 @@ func TestDroppedGang(t *testing.T) {
 		t.Skip("skipped in short mode")
 	}
 
-	c := withConfig(t, controlplane.Config{})
+	c := withConfig(t, kubetest.Config{})
 	jobSpec := job(t, "ring", 16, nil)
 	_, stderr, err := c.hint(jobSpec, "--for", "podgroup", "--verify")
 	assert.Error(t, err)
@@ -39,7 +39,7 @@ func TestSchedulerWithoutGangs(t *testing.T) {
 		t.Skip("skipped in short mode")
 	}
 
-	c := withConfig(t, controlplane.Config{Gates: controlplane.AllGates})
+	c := withConfig(t, kubetest.Config{Gates: gangGates})
 	_, stderr, err := c.hint(job(t, "ring", 16, nil), "--for", "kubernetes", "--submit")
 	assert.Error(t, err)
 	assert.Contains(t, stderr, "the PodGroup has no status: gang scheduling is disabled; "+

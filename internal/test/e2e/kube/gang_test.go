@@ -1,4 +1,4 @@
-package test
+package kube
 
 import (
 	"fmt"
@@ -9,14 +9,13 @@ import (
 	v1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/ringo-ccl/ringo/deploy/ringsched/controlplane"
-	"github.com/ringo-ccl/ringo/placement"
+	"github.com/ringo-ccl/ringo/internal/test/kubetest"
 )
 
-var allGates = controlplane.Config{Gates: controlplane.AllGates, SchedulerGates: controlplane.AllGates}
+var allGates = kubetest.Config{Gates: gangGates, SchedulerGates: gangGates}
 
 func TestGangInOneDomain(t *testing.T) {
-	c := withRingsched(t)
+	c := withConfig(t, allGates)
 	_, stderr, err := c.hint(job(t, "ring", 16, nil), "--for", "kubernetes", "--submit")
 	require.NoError(t, err, stderr)
 	assert.Len(t, domains(c.placed("ring", 16), acceleratorNodes), 1)
@@ -71,20 +70,18 @@ func TestTwoLargeJobs(t *testing.T) {
 	c.placed("second", 80)
 }
 
-// kube-scheduler has no soft topology constraints, so --submit tries one level after another.
-func TestFallbackAttempts(t *testing.T) {
+// kube-scheduler has no soft topology constraints, so the gang is confined to the innermost level with room.
+func TestInnermostLevelWithRoom(t *testing.T) {
 	c := withConfig(t, allGates)
 	c.fragment()
 
-	// The short run time keeps the wait for an accelerator domain short.
-	shortJob := job(t, "ring", 16, func(j *placement.Job) { j.RemainingS = 10 })
-	_, stderr, err := c.hint(shortJob, "--for", "kubernetes", "--submit")
+	_, stderr, err := c.hint(job(t, "ring", 16, nil), "--for", "kubernetes", "--submit")
 	require.NoError(t, err, stderr)
 
 	pods := c.placed("ring", 16)
 	assert.Len(t, domains(pods, rackNodes), 1, "one rack")
 	assert.Greater(t, len(domains(pods, acceleratorNodes)), 1)
-	assert.Contains(t, stderr, "no accelerator had capacity within")
+	assert.Contains(t, stderr, "constrained to one rack")
 	assert.Contains(t, stderr, "placed: the hint prefers one accelerator, but the ranks span the rack")
 }
 
