@@ -456,8 +456,9 @@ $(call compare-hints,medium-racks,gangs,0.75,2000,fifo-backfill srtf tiresias)
 $(call compare-hints,racks,multi,0.6,2000,fifo)
 $(call compare-hints,racks,multi,0.7,2000,fifo-backfill tiresias)
 $(call compare-hints,racks,philly,0.7,10000,fifo)
-$(call compare-hints,racks,philly,0.8,10000,fifo-backfill)
+$(call compare-hints,racks,philly,0.8,10000,fifo-backfill las)
 $(call compare-hints,flat,philly,0.7,10000,fifo)
+$(call compare-hints,ethernet,modern,0.7,4000,fifo-backfill)
 endef
 
 ## study.fidelity: ringsim compared with 24 real jobs on Slurm, with SEED= (root; installs MariaDB; 5 min)
