@@ -263,6 +263,13 @@ func (sc *scenario) prepareRemote(s *simulation, def *policy.Definition, options
 		return fmt.Errorf("policy %s: %w", def.Name, err)
 	}
 
+	for _, a := range trace.Jobs {
+		if a.AllowedNodes != nil {
+			a.AllowedNodes = nil
+			sc.warn("ignoring the jobs' partitions, GPU types and constraints: policy " + def.Name + " does not use them")
+		}
+	}
+
 	podPerNode := options["pods"] == "node"
 	setPodSizes(trace, s.Cluster, podPerNode)
 	s.report.Placement = def.Name
