@@ -111,8 +111,8 @@ func (j *Job) StepTime(allReduce float64) float64 {
 	return j.StepS + notHidden(allReduce, j.Overlap, j.StepS)
 }
 
-// defaultClusterLoad is the default of Job.ClusterLoad.
-const defaultClusterLoad = 0.8
+// DefaultClusterLoad is the default of Job.ClusterLoad.
+const DefaultClusterLoad = 0.8
 
 // toleratedWaste is the waste that is not worth any wait, during which GPUs would be idle.
 const toleratedWaste = 0.05
@@ -129,7 +129,7 @@ func (j *Job) MaxWait(waste float64) float64 {
 	if j.StrictQueue {
 		return ownLoss
 	}
-	return ownLoss / (1 - cmp.Or(j.ClusterLoad, defaultClusterLoad))
+	return ownLoss / (1 - cmp.Or(j.ClusterLoad, DefaultClusterLoad))
 }
 
 func (j *Job) minRanks() int {

@@ -190,6 +190,8 @@ func (o *hintOptions) check() error {
 		return cli.Usagef("--manifest, --submit and --verify require a Kubernetes target; add --for kubernetes or see --help")
 	case o.script != "" && kubernetes:
 		return cli.Usagef("--script cannot be combined with --manifest or a Kubernetes target")
+	case o.score != nil && (o.submit || o.verify):
+		return cli.Usagef("--score only predicts; it cannot be combined with --submit or --verify")
 	case o.slots < 0:
 		return cli.Usagef("--slots %d: want a positive number", o.slots)
 	}
@@ -235,6 +237,7 @@ func (o *hintOptions) run(c *cobra.Command) error {
 	if err != nil {
 		return err
 	}
+	o.printNotes(c, j, cluster, nodes)
 	if o.score != nil {
 		return o.predict(nodes.Topology, j.Job, nodes.Fabric, c.OutOrStdout())
 	}

@@ -80,7 +80,8 @@ func (o *hintOptions) completeJob(c *cobra.Command, j *hintJob, cluster *invento
 		return err
 	}
 
-	if o.network.Profile != nil && j.Overlap == 0 && len(j.Groups) == 0 {
+	knowsOverlap := j.Overlap > 0 || j.given["overlap"] != nil || len(j.Groups) > 0
+	if o.network.Profile != nil && !knowsOverlap {
 		j.Overlap = o.network.Profile.Overlap
 	}
 
@@ -181,7 +182,9 @@ func (o *hintOptions) loadCluster(c *cobra.Command, client *kubectl.Client, j *h
 		return client.Cluster(c.Context(), opts)
 	}
 
-	opts.Partition = j.program.Queue
+	if !render.Lookup(o.target).Kubernetes {
+		opts.Partition = j.program.Queue
+	}
 	if j.script != nil {
 		opts.Partition = j.script.Options["partition"]
 		opts.DefaultPartition = true

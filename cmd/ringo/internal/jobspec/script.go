@@ -425,7 +425,8 @@ func (s *Script) reject(n *inventory.Node) string {
 	gpus, knowsGPUs := n.Resources[inventory.GPU]
 	listed := s.hosts["nodelist"]
 	onlyListed := len(listed) >= max(s.nodes, 1) // Slurm adds other nodes to a list that is too short
-	checkFeatures := n.Features != nil && s.Options["constraint"] != "" && !s.unmodeled("constraint")
+	constraint, err := inventory.ParseConstraint(s.Options["constraint"])
+	checkFeatures := n.Features != nil && err == nil // Unmodeled reports the error
 
 	switch {
 	case slices.Contains(s.hosts["exclude"], n.Name):
@@ -438,7 +439,7 @@ func (s *Script) reject(n *inventory.Node) string {
 		return "insufficient cpu"
 	case knowsGPUs && gpus < float64(s.gpusPerNode):
 		return "insufficient gpu"
-	case checkFeatures && !hasFeatures(n.Features, s.Options["constraint"]):
+	case checkFeatures && !constraint.Matches(n.Features):
 		return "--constraint does not match"
 	}
 
@@ -448,22 +449,6 @@ func (s *Script) reject(n *inventory.Node) string {
 		}
 	}
 	return ""
-}
-
-// hasFeatures evaluates a constraint such as "a&b|c" from left to right.
-func hasFeatures(features []string, constraint string) bool {
-	// The last operator applies last, so split there.
-	i := strings.LastIndexAny(constraint, "&,|")
-	if i < 0 {
-		return slices.Contains(features, constraint)
-	}
-
-	left := hasFeatures(features, constraint[:i])
-	right := slices.Contains(features, constraint[i+1:])
-	if constraint[i] == '|' {
-		return left || right
-	}
-	return left && right
 }
 
 // Unmodeled names the options that restrict nodes but that [Script.Demand] ignores.
@@ -478,8 +463,9 @@ func (s *Script) Unmodeled() (options []string) {
 
 func (s *Script) unmodeled(option string) bool {
 	switch option {
-	case "constraint": // brackets, parentheses or node counts
-		return strings.ContainsAny(s.Options[option], "[(*")
+	case "constraint": // brackets or node counts
+		_, err := inventory.ParseConstraint(s.Options[option])
+		return err != nil
 	case "nodelist", "exclude": // a file name or a host list function
 		return strings.ContainsAny(s.Options[option], "/{")
 	}

@@ -1,0 +1,53 @@
+package main
+
+import (
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestHintNotes(t *testing.T) {
+	_, topology := hintFiles(t)
+	for _, test := range []struct {
+		fields, flags string
+		notes         []string
+	}{
+		{
+			fields: `"remaining_s": 60, "multi_node_nvlink": true, "run": {"image": "i", "command": ["c"]}`,
+			flags:  "--kubectl k",
+			notes: []string{
+				"ignoring --kubectl", `ignoring "remaining_s"`, `ignoring "multi_node_nvlink"`, `ignoring "image"`,
+				`ignoring "command"`, "assuming 1 ranks per node", "assuming that only latency matters",
+			},
+		},
+		{
+			fields: `"bytes": 1e8, "step_s": 1, "remaining_s": 60`,
+			flags:  "--gbit 25",
+			notes:  []string{"assuming a cluster load of 0.8", "does not overlap"},
+		},
+		{
+			fields: `"bytes": 1e8, "cluster_load": 0.5`,
+			flags:  "--score n1,n2 --nodes n1 --for openmpi",
+			notes:  []string{"ignoring --nodes", "ignoring --for", `ignoring "cluster_load"`, "nothing but communicate"},
+		},
+	} {
+		job := filepath.Join(t.TempDir(), "job.json")
+		require.NoError(t, os.WriteFile(job, []byte(`{"version": 1, "ranks": 2, `+test.fields+"}"), 0o600))
+		args := append([]string{"hint", "--job", job, "--topology", topology}, strings.Fields(test.flags)...)
+
+		var stderr strings.Builder
+		root := newRoot(args)
+		root.SetArgs(args)
+		root.SetOut(io.Discard)
+		root.SetErr(&stderr)
+		require.NoError(t, root.Execute(), test.flags)
+		for _, note := range test.notes {
+			assert.Contains(t, stderr.String(), note, test.flags)
+		}
+	}
+}
