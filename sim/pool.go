@@ -5,12 +5,13 @@ import "slices"
 // Pool is a set of free GPUs, together with the CPUs and memory left on their nodes. Schedulers
 // plan allocations on the copy returned by [View.Free].
 type Pool struct {
-	cluster *Cluster
-	taken   []uint64    // bit g%64 of element g/64 is set if GPU g is not free
-	free    []int32     // number of free GPUs by node
-	total   int         // number of free GPUs
-	held    []Resources // reserved along with each GPU; empty if no node limits CPUs or memory
-	job     *Job        // see For; nil if only GPUs need to be counted
+	cluster  *Cluster
+	taken    []uint64    // bit g%64 of element g/64 is set if GPU g is not free
+	free     []int32     // number of free GPUs by node
+	total    int         // number of free GPUs
+	held     []Resources // reserved along with each GPU; empty if no node limits CPUs or memory
+	reserved []Resources // by node, the sum of held; empty if that is
+	job      *Job        // see For; nil if only GPUs need to be counted
 }
 
 // newPool returns a pool in which all GPUs of c are free.
@@ -28,6 +29,7 @@ func newPool(c *Cluster) *Pool {
 	limitsResources := func(n Node) bool { return n.CPUs > 0 || n.MemoryGB > 0 }
 	if slices.ContainsFunc(c.Nodes, limitsResources) {
 		p.held = make([]Resources, c.GPUs())
+		p.reserved = make([]Resources, len(c.Nodes))
 	}
 	return p
 }
@@ -40,6 +42,7 @@ func (p *Pool) set(from *Pool) {
 	p.taken = append(p.taken[:0], from.taken...)
 	p.free = append(p.free[:0], from.free...)
 	p.held = append(p.held[:0], from.held...)
+	p.reserved = append(p.reserved[:0], from.reserved...)
 }
 
 // Clone returns an independent copy of p.
@@ -106,11 +109,8 @@ func (p *Pool) unreserved(node int) Resources {
 	if len(p.held) == 0 {
 		return left
 	}
-	first, end := p.cluster.first[node], p.cluster.first[node+1]
-	for _, r := range p.held[first:end] {
-		left.CPUs -= r.CPUs
-		left.MemoryGB -= r.MemoryGB
-	}
+	left.CPUs -= p.reserved[node].CPUs
+	left.MemoryGB -= p.reserved[node].MemoryGB
 	return left
 }
 
@@ -182,7 +182,18 @@ func (p *Pool) Release(gpus []GPU) {
 
 // hold sets the resources reserved along with g.
 func (p *Pool) hold(g GPU, r Resources) {
-	if len(p.held) > 0 {
-		p.held[g] = r
+	if len(p.held) == 0 {
+		return
+	}
+
+	node := p.cluster.node[g]
+	sum := &p.reserved[node]
+	sum.CPUs += r.CPUs - p.held[g].CPUs
+	sum.MemoryGB += r.MemoryGB - p.held[g].MemoryGB
+	p.held[g] = r
+
+	// Rounding errors would otherwise accumulate over a whole simulation.
+	if isIdle := int(p.free[node]) == p.cluster.Nodes[node].GPUs; isIdle {
+		*sum = Resources{}
 	}
 }
