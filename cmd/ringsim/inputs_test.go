@@ -2,7 +2,6 @@ package main
 
 import (
 	"encoding/csv"
-	"maps"
 	"strings"
 	"testing"
 
@@ -10,13 +9,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func init() {
+// historyFiles returns clusters and traces for the tests in this file.
+func historyFiles() map[string]string {
 	const header = "JobID|Partition|Constraints|QOS|Submit|Start|End|AllocTRES\n"
 	twice := func(partition, constraint, tres string) string {
 		row := "|" + partition + "|" + constraint + "|q|0|0|600|" + tres + "\n"
 		return "1" + row + "2" + row
 	}
-	maps.Copy(inputFiles, map[string]string{
+	return map[string]string{
 		"slurm.conf": "NodeName=a CPUs=64 Gres=gpu:a100:8 Feature=ib\nNodeName=h CPUs=64 Gres=gpu:h100:8 Feature=ib,nvme\n" +
 			"NodeName=c CPUs=192\nPartitionName=old Nodes=a MaxTime=60\nPartitionName=gpu Nodes=a,h\nPartitionName=cpu Nodes=c\n",
 		"cpus.yaml":    "nodes: [{name: c, gpus: 1, cpus: 192}]",
@@ -27,7 +27,7 @@ func init() {
 		"two-nodes":    header + twice("old", "[a|b]", "gres/gpu=4,node=2"),
 		"mixed":        header + twice("cpu", "", "cpu=96,node=1") + "3|gpu|||0|0|9|gres/gpu=1\n",
 		"fields.csv":   "submit_s,duration_s,gpus,priority,max_gpus,nodes,cpus,command\n0,9,2,1,4,1,2,true\n0,9,1,2,,,,\n",
-	})
+	}
 }
 
 // TestHistoryOnCluster replays two jobs of 600 s, which run one after the other if they need the same node.

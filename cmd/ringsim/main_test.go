@@ -5,6 +5,7 @@ import (
 	"encoding/csv"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -55,7 +56,9 @@ func (o outcome) readJSON(t *testing.T, name string, v any) {
 func ringsim(t *testing.T, args ...string) outcome {
 	t.Helper()
 	dir := t.TempDir()
-	for name, text := range inputFiles {
+	files := historyFiles()
+	maps.Copy(files, inputFiles)
+	for name, text := range files {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
 	}
 

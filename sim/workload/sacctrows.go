@@ -24,7 +24,7 @@ var (
 	sacctUnderline = regexp.MustCompile(`^-+( -+)* *$`)
 	dashes         = regexp.MustCompile(`-+`)
 	// A row of sacct --noheader starts with a job ID, and has a state or a list of resources.
-	sacctRow = regexp.MustCompile(`^\s*\d+[\w.+]*\W.*\b(COMPLETED|FAILED|CANCELLED|TIMEOUT|RUNNING|PENDING|cpu=\d+)\b`)
+	sacctRow = regexp.MustCompile(`^\s*\d+[\w.+]*\W.*\b(COMPLETED|FAILED|CANCEL+ED|TIMEOUT|RUNNING|PENDING|cpu=\d+)\b`)
 )
 
 // isSacctHeader reports whether line consists of column names, including that of the job ID.

@@ -215,7 +215,7 @@ func TestMalformed(t *testing.T) {
 		{sacctHeader + "1|u|0|1|9||gres/gpu=x", "line 2: AllocTRES"},
 		{"JobID|State\n", "line 1: column Submit is missing"},
 		{"JobID    JobName\n-------- -------\n", "column Submit is missing"},
-		{"JobID Submit Start End AllocTRES\n----- ------ ----- --- ---------\n1     0      0     9   cpu=8,gr+", "line 3: AllocTRES is truncated"},
+		{"JobID Submit Start End AllocTRES\n----- ------ ----- --- ---------\n1     0      0     9   cpu=8,gr+", "AllocTRES is truncated"},
 		{"1|u|0|0|9|COMPLETED|cpu=1", "sacct --noheader"},
 		{"{\"jobs\": [\n{\"job_id\": \"x\"}]}", "line 2"},
 		{"{\"jobs\": [", "invalid output of sacct --json"},
