@@ -67,15 +67,15 @@ func newSchedulerLink(logger *slog.Logger) (*schedulerLink, error) {
 	return &schedulerLink{dir: dir, logger: logger}, nil
 }
 
-// start begins to send reports, and calls stop from another goroutine once the scheduler asks for it. Later
+// start begins to send reports, and stops j from another goroutine once the scheduler asks for it. Later
 // calls have no effect.
-func (s *schedulerLink) start(stop func()) {
+func (s *schedulerLink) start(j *Job) {
 	if s == nil || s.closing != nil {
 		return
 	}
 	closing := make(chan struct{})
 	s.closing = closing
-	s.polling.Go(func() { s.poll(stop, closing) })
+	s.polling.Go(func() { s.poll(j.Stop, closing) })
 }
 
 func (s *schedulerLink) poll(stop func(), closing <-chan struct{}) {

@@ -48,7 +48,7 @@ func (j *Job) Next(ctx context.Context, state State) error {
 	// The scheduler is heard only from now on, so a job makes progress even if its leases are shorter than its startup.
 	j.scheduler.setPosition(j.rank, j.step)
 	if err == nil {
-		j.scheduler.start(j.Stop)
+		j.scheduler.start(j)
 	} else if errors.Is(err, ErrStopped) {
 		j.scheduler.reportStop()
 	}
