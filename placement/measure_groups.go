@@ -67,16 +67,7 @@ func launchRanks(t *observe.Traffic) []int {
 	if len(t.LaunchRanks) > 0 {
 		return t.LaunchRanks
 	}
-	return firstRanks(t.Size)
-}
-
-// firstRanks returns the ranks from 0 to n-1.
-func firstRanks(n int) []int {
-	ranks := make([]int, n)
-	for i := range ranks {
-		ranks[i] = i
-	}
-	return ranks
+	return sequence(t.Size)
 }
 
 // numberRanks returns the mesh of the job, if it has one, and the rank in its description of each launch rank.
@@ -127,7 +118,7 @@ func measureMesh(processes []*process) (mesh Mesh, positions map[int]int) {
 	}
 
 	_, err := mesh.Resolve(len(positions))
-	if err != nil || !slices.Equal(slices.Sorted(maps.Values(positions)), firstRanks(len(positions))) {
+	if err != nil || !slices.Equal(slices.Sorted(maps.Values(positions)), sequence(len(positions))) {
 		return nil, nil
 	}
 	return mesh, positions

@@ -196,7 +196,7 @@ func linkUses(l load) (uses []linkUse) {
 func (t *Topology) calls(p Placement, j *Job, g *Group) []call {
 	ranks := g.Ranks
 	if len(ranks) == 0 {
-		ranks = firstRanks(len(p))
+		ranks = sequence(len(p))
 	}
 
 	calls := make([]call, len(g.Operations))
