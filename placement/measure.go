@@ -45,15 +45,18 @@ func Measure(records []*observe.Record) (*Job, error) {
 
 	var seconds [][]float64
 	for _, measured := range groups {
-		if g, times := measured.describe(step, rankOf); len(g.Operations) > 0 {
+		g, times := measured.describe(step, rankOf)
+		if len(g.Operations) > 0 {
 			j.Groups = append(j.Groups, g)
 			seconds = append(seconds, times)
 		}
 	}
 
-	// The time that overlap can hide depends on StepS, for which the busiest process gives a lower bound.
-	j.StepS = min(busiest, 1) * step
-	j.StepS = round4(max(j.StepS, step-j.exposed(seconds)))
+	// The time that overlap can hide depends on StepS, so exposed starts from the lower bound that the busiest process gives.
+	lowerBound := min(busiest, 1) * step
+	j.StepS = lowerBound
+	communication := j.exposed(seconds)
+	j.StepS = round4(max(lowerBound, step-communication))
 
 	if err := j.Validate(); err != nil {
 		return nil, errors.Join(errors.New("placement: the records contradict each other; pass those of one run"), err)
@@ -118,8 +121,9 @@ func regularTraffic(all []observe.Traffic) (regular []observe.Traffic) {
 	}
 
 	// A few calls can span a long time, as do barriers between the phases of a program. Many calls can be a short burst.
+	const manyCalls = 64
 	var loop observe.Interval
-	weight := func(i observe.Interval) float64 { return i.Duration().Seconds() * float64(min(i.Calls, 64)) }
+	weight := func(i observe.Interval) float64 { return i.Duration().Seconds() * float64(min(i.Calls, manyCalls)) }
 	for _, t := range current {
 		for _, tally := range t.Tallies {
 			if isRepeated(tally) && weight(tally.Steady) > weight(loop) {
@@ -184,7 +188,10 @@ func stepMarker(tallies []observe.Tally, bytes float64) observe.Tally {
 		if t.Name == observe.Barrier {
 			maxRatio = maxBarrierRatio
 		}
-		if ratio >= 1.5 && ratio <= maxRatio+0.5 { // at a ratio near 1, the heavy operation has the more reliable times
+
+		// The ratio is rounded, since the totals can end within a step. If it is 1, the heavy operation has the
+		// more reliable times.
+		if ratio >= 1.5 && ratio <= maxRatio+0.5 {
 			return t
 		}
 	}

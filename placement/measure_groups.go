@@ -37,7 +37,8 @@ func collectGroups(processes []*process) ([]*measuredGroup, error) {
 			t := &p.traffic[i]
 			key := fmt.Sprint(t.Group, " ", t.Size, t.LaunchRanks)
 			if byKey[key] == nil {
-				if members += t.Size; members > maxMembers {
+				members += t.Size
+				if members > maxMembers {
 					return nil, fmt.Errorf("placement: the groups of the records have more than %d members in total", maxMembers)
 				}
 				byKey[key] = &measuredGroup{name: phaseName(t.Group), launchRanks: launchRanks(t)}
@@ -56,7 +57,9 @@ func collectGroups(processes []*process) ([]*measuredGroup, error) {
 func phaseName(group string) string {
 	parts := strings.Split(group, "/")
 	for i, part := range parts[1:] {
-		if number, color, _ := strings.Cut(part, "."); color != "" && strings.Trim(number+color, "0123456789") == "" {
+		number, color, _ := strings.Cut(part, ".")
+		isDefaultName := color != "" && strings.Trim(number+color, "0123456789") == ""
+		if isDefaultName {
 			parts[i+1] = number
 		}
 	}
@@ -178,7 +181,8 @@ func (g *measuredGroup) overlap(step float64) (overlap, window float64) {
 		overlapped += float64(m.Overlapped)
 		window += m.Window.Seconds() / m.seconds * step / float64(len(g.members))
 		for _, t := range m.Tallies {
-			if t.Name != observe.Send && (t.Name != observe.Recv || t.Concurrent) { // only these can be in Overlapped
+			isBlockingReceive := t.Name == observe.Recv && !t.Concurrent
+			if t.Name != observe.Send && !isBlockingReceive { // only these can be in Overlapped
 				bytes += float64(t.Bytes)
 			}
 		}
@@ -199,16 +203,23 @@ type measuredOperation struct {
 // callsPerStep returns how often m makes the calls of t. The totals can end within a step, and include calls outside
 // the loop, so a result that is close to a whole number stands for that number.
 func (m member) callsPerStep(t *observe.Tally, step float64) float64 {
-	const maxError = 0.2
+	const (
+		minError   = 0.02
+		maxError   = 0.2
+		straySteps = 3 // the calls of so many steps may be missing or extra
+	)
 
 	steps := m.seconds / step
 	calls := float64(t.Calls) / steps
 	whole := math.Round(calls)
-	if whole > 0 && math.Abs(calls-whole) <= whole*min(0.02+3/steps, maxError) {
+	tolerance := whole * min(minError+straySteps/steps, maxError)
+	if whole > 0 && math.Abs(calls-whole) <= tolerance {
 		return whole
 	}
 	return round4(calls)
 }
+
+func isMessage(t *observe.Tally) bool { return t.Name == observe.Send || t.Name == observe.Recv }
 
 func bytesPerCall(t *observe.Tally) float64 {
 	return math.Round(float64(t.Steady.Bytes) / float64(t.Steady.Calls))
@@ -229,7 +240,7 @@ func (g *measuredGroup) collectives(step float64) (operations []measuredOperatio
 	for _, m := range g.members {
 		for i := range m.Tallies {
 			t := &m.Tallies[i]
-			if t.Name == observe.Send || t.Name == observe.Recv {
+			if isMessage(t) {
 				continue
 			}
 
@@ -250,7 +261,8 @@ func (g *measuredGroup) collectives(step float64) (operations []measuredOperatio
 			o.Bytes = 0
 		case opAllToAllV:
 			o.Bytes = 0
-			if o.Messages = g.blocks(); len(o.Messages) == 0 {
+			o.Messages = g.allToAllVBlocks()
+			if len(o.Messages) == 0 {
 				continue
 			}
 		}
@@ -262,8 +274,8 @@ func (g *measuredGroup) collectives(step float64) (operations []measuredOperatio
 	return operations
 }
 
-// blocks returns the mean blocks of the AllToAllV of g.
-func (g *measuredGroup) blocks() (blocks []Message) {
+// allToAllVBlocks returns the mean blocks of the AllToAllV of g.
+func (g *measuredGroup) allToAllVBlocks() (blocks []Message) {
 	bytes := map[[2]int]int64{} // by sender and receiver
 	for _, m := range g.members {
 		for _, t := range m.Tallies {
@@ -323,11 +335,11 @@ func (g *measuredGroup) flows(step float64) []*flow {
 	for _, m := range g.members {
 		for i := range m.Tallies {
 			t := &m.Tallies[i]
-			isSend := t.Name == observe.Send
-			if (!isSend && t.Name != observe.Recv) || t.Peer == m.Rank {
+			if !isMessage(t) || t.Peer == m.Rank {
 				continue
 			}
 
+			isSend := t.Name == observe.Send
 			from, to := t.Peer, m.Rank
 			if isSend {
 				from, to = to, from
