@@ -10,7 +10,7 @@ type Pool struct {
 	free     []int32     // number of free GPUs by node
 	total    int         // number of free GPUs
 	held     []Resources // reserved along with each GPU; empty if no node limits CPUs or memory
-	reserved []Resources // by node, the sum of held; empty if that is
+	reserved []Resources // the sum of held on each node; empty if held is
 	job      *Job        // see For; nil if only GPUs need to be counted
 }
 
@@ -193,7 +193,8 @@ func (p *Pool) hold(g GPU, r Resources) {
 	p.held[g] = r
 
 	// Rounding errors would otherwise accumulate over a whole simulation.
-	if isIdle := int(p.free[node]) == p.cluster.Nodes[node].GPUs; isIdle {
+	isIdle := int(p.free[node]) == p.cluster.Nodes[node].GPUs
+	if isIdle {
 		*sum = Resources{}
 	}
 }

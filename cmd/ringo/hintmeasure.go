@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"strconv"
@@ -88,7 +87,10 @@ func parseJob(fields map[string]any, measured *placement.Job) (*placement.Job, e
 	merged := map[string]any{}
 	if measured != nil {
 		text, err := json.Marshal(measured)
-		if err := errors.Join(err, json.Unmarshal(text, &merged)); err != nil {
+		if err != nil {
+			return nil, err
+		}
+		if err := json.Unmarshal(text, &merged); err != nil {
 			return nil, err
 		}
 	}
@@ -99,7 +101,10 @@ func parseJob(fields map[string]any, measured *placement.Job) (*placement.Job, e
 		return nil, err
 	}
 	j, err := placement.ParseJob(text)
-	if j != nil && measured != nil && j.Ranks != measured.Ranks && j.FixedSize() {
+
+	// This explains the errors of ParseJob about ranks that do not exist, so it takes precedence.
+	resized := j != nil && measured != nil && j.Ranks != measured.Ranks
+	if resized && j.FixedSize() {
 		return nil, fmt.Errorf("the job has %d ranks, but its subgroups or messages were measured with %d; measure it at its full size",
 			j.Ranks, measured.Ranks)
 	}

@@ -57,8 +57,8 @@ func reproduce(w io.Writer, name string, seeds int) error {
 	defer stop()
 
 	for _, e := range experiment.All {
-		inGroup := name == "all" || name == "blox" && strings.HasPrefix(e.Name, name)
-		selected := inGroup || e.Name == name
+		inBloxGroup := name == "blox" && strings.HasPrefix(e.Name, name)
+		selected := name == "all" || inBloxGroup || e.Name == name
 		if !selected {
 			continue
 		}

@@ -240,7 +240,10 @@ func (b *backfiller) reserve(c Claim) {
 			continue
 		}
 		selected := b.selectNodes(future, c, r.at)
-		if selected == nil || b.deferred[c.JobState] && !b.isCompact(c, selected) {
+		if selected == nil {
+			continue
+		}
+		if b.deferred[c.JobState] && !b.isCompact(c, selected) {
 			continue
 		}
 

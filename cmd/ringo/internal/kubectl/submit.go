@@ -25,7 +25,8 @@ const (
 // Submit verifies and creates s, waits until all pods are scheduled, and checks the placement against h.
 // If ctx is canceled, the job remains in the cluster.
 func (c *Client) Submit(ctx context.Context, h *placement.Hint, s *render.Submission) error {
-	if hasNoGang := s.Target == "kubernetes"; hasNoGang && h.FitsIn == "" {
+	hasNoGang := s.Target == "kubernetes"
+	if hasNoGang && h.FitsIn == "" {
 		return errors.New("the job does not fit until other pods finish, and without gang scheduling it could start partially; " +
 			"retry later, or pipe the output to kubectl instead of using --submit")
 	}
