@@ -228,11 +228,11 @@ func (o *hintOptions) selectNodes(c *cobra.Command, cluster *inventory.Cluster, 
 		c.PrintErrln("warning: the topology does not say which nodes have GPUs; add slurm.conf to --topology, or use --nodes")
 	}
 
-	maySpanCluster := j.Require == "" || j.Require == "cluster"
-	if nodes.Fabric != "" && maySpanCluster {
-		c.PrintErrf("the switches form separate fabrics, so the job must fit in one %s\n", nodes.Fabric)
-		j.Require = nodes.Fabric
+	confined := nodes.Confine(j.Job)
+	if confined.Require != j.Require {
+		c.PrintErrf("the switches form separate fabrics, so the job must fit in one %s\n", confined.Require)
 	}
+	j.Job = confined
 
 	for _, note := range o.network.Notes(nodes.Topology, nodes.Assumptions) {
 		c.PrintErrln(note)

@@ -15,17 +15,20 @@ func (s *Selection) Place(j *placement.Job) (p placement.Placement, err error) {
 	if unit := s.demand.Ranks; j.Ranks%unit != 0 {
 		return nil, fmt.Errorf("inventory: job has %d ranks, want a multiple of Demand.Ranks (%d)", j.Ranks, unit)
 	}
-
-	confined := *j
-	if s.Fabric != "" && s.maySpanCluster(j) {
-		confined.Require = s.Fabric
-	}
-	return placement.Best(s.Topology, s.Free, &confined)
+	return placement.Best(s.Topology, s.Free, s.Confine(j))
 }
 
-func (s *Selection) maySpanCluster(j *placement.Job) bool {
+// Confine returns a copy of j that requires one domain of s.Fabric, unless there is no such level or j
+// requires a lower one. Use the result with the functions of package placement, such as [placement.Advise].
+func (s *Selection) Confine(j *placement.Job) *placement.Job {
 	levels := s.Topology.Levels()
-	return j.Require == "" || j.Require == levels[len(levels)-1].Name
+	maySpanCluster := j.Require == "" || j.Require == levels[len(levels)-1].Name
+
+	confined := *j
+	if s.Fabric != "" && maySpanCluster {
+		confined.Require = s.Fabric
+	}
+	return &confined
 }
 
 // Reserve adds the resources of p, a result of [Selection.Place], to [Node.Used] and updates s.Free.

@@ -125,7 +125,8 @@ type Selection struct {
 	// Nodes and Free hold the description and the unused slots of each node of Topology.
 	Nodes []*Node
 	Free  []int
-	// Fabric, if not empty, names a level whose domains are not connected to each other.
+	// Fabric, if not empty, names a level whose domains are not connected to each other. See
+	// [Selection.Confine].
 	Fabric string
 	// Excluded counts the other nodes.
 	Excluded Reasons
