@@ -101,6 +101,26 @@ func shortfall(least, has, want float64) float64 {
 	return (want - has) / (want - least)
 }
 
+// RanksPerNode returns the number of j's ranks on each of its [Job.Nodes], rounded up. It returns 0 if j has no
+// node count, or if the nodes of c that j can use are too few or too small for it.
+func (c *Cluster) RanksPerNode(j *Job) int {
+	if j.Nodes == 0 {
+		return 0
+	}
+
+	ranks := (j.GPUs + j.Nodes - 1) / j.Nodes
+	largeEnough := 0
+	for n := range c.Nodes {
+		if c.Nodes[n].MaxRanks(j) >= ranks {
+			largeEnough++
+		}
+		if largeEnough == j.Nodes {
+			return ranks
+		}
+	}
+	return 0
+}
+
 // Check returns an error if j cannot run even when the cluster is idle.
 func (c *Cluster) Check(j *Job) error {
 	if j.MinGPUs() > c.GPUs() {

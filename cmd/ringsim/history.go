@@ -108,20 +108,9 @@ func (m *nodeMatcher) hasGPUType(node int, types []string) bool {
 // dropImpossibleNodeCounts lets a job use any number of nodes if c has too few that can hold its share.
 func dropImpossibleNodeCounts(trace *workload.Trace, c *sim.Cluster) {
 	for _, a := range trace.Jobs {
-		if a.Nodes > 0 && !hasNodesFor(c, a.Job) {
+		if a.Nodes > 0 && c.RanksPerNode(a.Job) == 0 {
 			a.Nodes = 0
 			trace.Adjusted("ignoring the job's node count, for which the nodes are too few or too small", a)
 		}
 	}
-}
-
-func hasNodesFor(c *sim.Cluster, j *sim.Job) bool {
-	ranksPerNode := (j.GPUs + j.Nodes - 1) / j.Nodes
-	missing := j.Nodes
-	for n := 0; n < len(c.Nodes) && missing > 0; n++ {
-		if c.Nodes[n].MaxRanks(j) >= ranksPerNode {
-			missing--
-		}
-	}
-	return missing == 0
 }

@@ -56,7 +56,7 @@ func (b *backfiller) run(p *Policy, v *sim.View, claims []Claim) []sim.Decision 
 
 	queue := filter(claims, func(c Claim) bool { return c.Waiting() })
 	for i := range queue {
-		queue[i].perNode = b.ranksPerNode(queue[i])
+		queue[i].perNode = v.Cluster().RanksPerNode(queue[i].Job)
 	}
 
 	for len(queue) > 0 {
@@ -283,27 +283,6 @@ func (b *backfiller) waitsForSwitches(c Claim) bool {
 // isReserved reports whether a node is reserved at any time during run.
 func (b *backfiller) isReserved(node int, run interval) bool {
 	return slices.ContainsFunc(b.reserved[node], run.overlaps)
-}
-
-// ranksPerNode returns the number of GPUs that c needs on each of its nodes. It returns 0 if the job
-// has no node count or the cluster's nodes are too few or too small for it.
-func (b *backfiller) ranksPerNode(c Claim) int {
-	if c.Nodes == 0 {
-		return 0
-	}
-
-	ranks := (c.GPUs + c.Nodes - 1) / c.Nodes
-	nodes := b.view.Cluster().Nodes
-	largeEnough := 0
-	for n := range nodes {
-		if nodes[n].MaxRanks(c.Job) >= ranks {
-			largeEnough++
-		}
-		if largeEnough == c.Nodes {
-			return ranks
-		}
-	}
-	return 0
 }
 
 // selectNodes returns the number of GPUs by node that Slurm would give c from pool if it started at the
