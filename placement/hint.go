@@ -96,7 +96,7 @@ func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 	}
 	h.Reasons = append(h.Reasons, h.explain(j, t.assumed(empty.outermost, j))...)
 
-	// Keep annotations short.
+	// Keep RINGO_HINT short.
 	for i := range h.Levels {
 		pref := &h.Levels[i]
 		pref.AllReduceS = round4(pref.AllReduceS)
@@ -260,7 +260,8 @@ func ParseHint(b []byte) (*Hint, error) {
 			"want ranks >= 1, 0 <= min <= ranks and 2 to 16 levels", h.Ranks, h.Min, len(h.Levels))
 	}
 
-	if err := h.Job().Validate(); err != nil {
+	job := Job{Ranks: h.Ranks, Bytes: h.Bytes, RanksPerPod: h.RanksPerPod}
+	if err := job.Validate(); err != nil {
 		return nil, err
 	}
 	if err := (&Topology{levels: h.levels()}).checkLevels(); err != nil {
@@ -276,17 +277,8 @@ func (h *Hint) levels() (levels []Level) {
 	return levels
 }
 
-// Topology returns a topology with the hint's levels and the given nodes. Schedulers use it to
-// score candidate placements.
-func (h *Hint) Topology(nodes []Node) (*Topology, error) { return NewTopology(h.levels(), nodes) }
-
-// Job returns the part of the job's description that [Topology.AllReduce] needs.
-func (h *Hint) Job() *Job {
-	return &Job{Ranks: h.Ranks, Bytes: h.Bytes, RanksPerPod: h.RanksPerPod, MultiNodeNVLink: h.MultiNodeNVLink}
-}
-
-// Compact returns the JSON encoding of h without Nodes, FitsIn, Reasons and measured Times, for use in
-// annotations and environment variables.
+// Compact returns the JSON encoding of h without Nodes, FitsIn, Reasons and measured Times, for use as
+// the value of RINGO_HINT.
 func (h *Hint) Compact() string {
 	short := *h
 	short.Nodes = nil
