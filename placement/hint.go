@@ -28,9 +28,11 @@ type Hint struct {
 	MultiNodeNVLink bool   `json:"multi_node_nvlink,omitempty"`
 	Segment         int    `json:"segment,omitempty"`
 	SegmentIn       string `json:"segment_in,omitempty"`
-	// Nodes names the best node for each rank. It is empty if the job does not currently fit.
+	// Nodes names the best node for each rank. It is empty if the job does not currently fit, and is shorter
+	// than Ranks if an elastic job is best run with fewer.
 	Nodes []string `json:"nodes,omitempty"`
-	// FitsIn names the innermost level at which Nodes share a domain, if they hold all ranks.
+	// FitsIn names the innermost level at which the best placement of all ranks shares a domain. It is
+	// empty if the free slots cannot hold all ranks.
 	FitsIn string `json:"fits_in,omitempty"`
 	// Reasons explains the hint in human-readable sentences.
 	Reasons []string `json:"reasons,omitempty"`
@@ -91,9 +93,7 @@ func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 	for _, n := range p {
 		h.Nodes = append(h.Nodes, t.nodes[n].Name)
 	}
-	if len(p) == j.Ranks {
-		h.FitsIn = t.levels[t.CommonLevel(p)].Name
-	}
+	h.FitsIn = t.fitsIn(free, j, p)
 	h.Reasons = append(h.Reasons, h.explain(j, t.assumed(empty.outermost, j))...)
 
 	// Keep RINGO_HINT short.
@@ -104,6 +104,21 @@ func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 		pref.WaitS = round4(pref.WaitS)
 	}
 	return h, nil
+}
+
+// fitsIn returns Hint.FitsIn, given the result of [Best].
+func (t *Topology) fitsIn(free []int, j *Job, best Placement) string {
+	// An elastic job may be faster with fewer ranks, although there is room for all.
+	if best != nil && len(best) < j.Ranks {
+		rigid := *j
+		rigid.Min = 0
+		best, _ = Best(t, free, &rigid) // nil if it does not fit
+	}
+
+	if best == nil {
+		return ""
+	}
+	return t.levels[t.CommonLevel(best)].Name
 }
 
 // preferences predicts j's performance at each level. empty is its search in the empty cluster.

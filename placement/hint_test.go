@@ -209,6 +209,20 @@ func TestFewestDomains(t *testing.T) {
 	}
 }
 
+// Manifests request all ranks, so FitsIn must not depend on the size at which an elastic job is fastest.
+func TestElasticJobFitsIn(t *testing.T) {
+	j := &placement.Job{Ranks: 32, Min: 8, Bytes: 1e9}
+	h, err := placement.Advise(racks(t), nil, j)
+	require.NoError(t, err)
+	require.Less(t, len(h.Nodes), j.Ranks, "the uplinks cost more than further ranks gain")
+	assert.Equal(t, "block", h.FitsIn)
+
+	h, err = placement.Advise(racks(t), []int{8, 8, 8, 0, 0, 0, 0, 0}, j)
+	require.NoError(t, err)
+	assert.NotEmpty(t, h.Nodes)
+	assert.Empty(t, h.FitsIn)
+}
+
 func TestNoTimesFromAssumedCosts(t *testing.T) {
 	levels := racks(t).Levels()
 	for i := range levels {
