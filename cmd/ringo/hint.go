@@ -213,6 +213,7 @@ func (o *hintOptions) run(c *cobra.Command) error {
 		return err
 	}
 	if o.printsJob() {
+		noteClusterFlags(c)
 		return printJSON(c.OutOrStdout(), measured)
 	}
 

@@ -54,6 +54,8 @@ func TestHintMeasuresJob(t *testing.T) {
 	assert.Len(t, hint.Nodes, 8)
 	assert.EqualValues(t, stepBytes, hint.Bytes)
 
+	assert.Contains(t, ringo(t, "hint", "--from", traces, "--gbit", "25").Stderr, "ignoring --gbit")
+
 	r = ringo(t, "hint", "--from", traces, "--pid", pid)
 	assert.Equal(t, cli.Usage, r.Status)
 	assert.Contains(t, r.Stderr, "--from cannot be combined")

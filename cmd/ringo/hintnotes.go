@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/ringo-ccl/ringo/cmd/internal/netflag"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/placement/inventory"
@@ -29,6 +30,14 @@ func (o *hintOptions) printNotes(c *cobra.Command, j *hintJob, cluster *inventor
 	n.noteProgram()
 	n.noteTraffic()
 	n.noteWait()
+}
+
+// noteClusterFlags names the flags that describe a cluster, for a command that only measures a job.
+func noteClusterFlags(c *cobra.Command) {
+	n := hintNotes{command: c}
+	for _, flag := range slices.Concat(netflag.Names, []string{"topology-name", "slots", "labels", "kubectl"}) {
+		n.ignore("--"+flag, c.Flags().Changed(flag), "without --topology or --for, the output is only the job's description")
+	}
 }
 
 // ignore prints the name of an input if it was given.
