@@ -15,7 +15,7 @@ import (
 
 // sacctAdvice ends the errors about output that cannot be replayed.
 const sacctAdvice = "run sacct --parsable2 --format " +
-	"JobID,User,Partition,Submit,Eligible,Start,End,Elapsed,Timelimit,State,AllocTRES,Constraints"
+	"JobID,User,Partition,Submit,Eligible,Start,End,Elapsed,Timelimit,State,AllocTRES,ReqTRES,Constraints"
 
 var (
 	// Column names are words, so whatever follows the first is the delimiter.
