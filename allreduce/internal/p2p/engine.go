@@ -518,6 +518,7 @@ func (e *Engine) Close() error {
 	defer e.Unlock()
 
 	e.Stop()
+	e.recordReceive() // otherwise Pending could count it while the account, without this lock, is being closed
 	if e.peers == nil {
 		e.stopped = true
 		return nil
