@@ -82,6 +82,11 @@ func numberRanks(groups []*measuredGroup, processes []*process) (Mesh, map[int]i
 		}
 	}
 
+	// A rank may be in no group with regular traffic, or in none that has a record. It still needs a slot.
+	for _, launchRank := range allRanks(processes) {
+		rankOf[launchRank] = 0
+	}
+
 	mesh, positions := measureMesh(processes)
 	coversJob := mesh != nil
 	for launchRank := range rankOf {
@@ -96,6 +101,27 @@ func numberRanks(groups []*measuredGroup, processes []*process) (Mesh, map[int]i
 		rankOf[launchRank] = rank
 	}
 	return nil, rankOf
+}
+
+// allRanks returns the launch ranks of the largest group of processes, even if it is idle. It returns nil if any
+// group has changed its members, since an idle group may then list ranks that have failed.
+func allRanks(processes []*process) []int {
+	largest := &observe.Traffic{}
+	for _, p := range processes {
+		seen := map[string]bool{}
+		for i := range p.account.Traffic {
+			t := &p.account.Traffic[i]
+			if seen[t.Group] {
+				return nil
+			}
+			seen[t.Group] = true
+
+			if t.Size > largest.Size {
+				largest = t
+			}
+		}
+	}
+	return launchRanks(largest)
 }
 
 // measureMesh returns the latest mesh of processes, and the position of each launch rank in it. It returns nil

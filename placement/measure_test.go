@@ -67,6 +67,24 @@ func TestMeasureWithAnEarlyPause(t *testing.T) {
 	assert.InDelta(t, 1, job.StepS, 1e-9)
 }
 
+func TestMeasureCountsIdleRanks(t *testing.T) {
+	tallies := []observe.Tally{steady("allreduce", 1, 1e6, 0, 1e6)}
+	world := observe.Traffic{Group: "world", Size: 4}
+	pair := observe.Traffic{Group: "pair", Size: 2, Tallies: tallies}
+	record := &observe.Record{Account: &observe.Account{Traffic: []observe.Traffic{world, pair}}}
+
+	job, err := placement.Measure([]*observe.Record{record})
+	require.NoError(t, err)
+	assert.Equal(t, 4, job.Ranks)
+	assert.Equal(t, []int{0, 1}, job.Groups[0].Ranks)
+
+	shrunk := observe.Traffic{Group: "world", Size: 3, LaunchRanks: []int{0, 1, 3}, Tallies: tallies}
+	record.Account.Traffic = []observe.Traffic{world, shrunk}
+	job, err = placement.Measure([]*observe.Record{record})
+	require.NoError(t, err)
+	assert.Equal(t, 3, job.Ranks, "a failed rank is not idle")
+}
+
 func FuzzMeasure(f *testing.F) {
 	tallies := []observe.Tally{steady("allreduce", 4, 1e6, time.Millisecond, 5e6), steady("send", 1, 1e6, 0, 5e6)}
 	records := pairWith(tallies, tallies)
