@@ -35,7 +35,9 @@ func Example() {
 		if err != nil {
 			log.Fatal(err)
 		}
-		selection.Reserve(p) // until selection.Release(p)
+		if err := selection.Reserve(p); err != nil { // until selection.Release(p)
+			log.Fatal(err)
+		}
 
 		var hosts []string
 		for _, node := range p {

@@ -32,17 +32,31 @@ func (s *Selection) Confine(j *placement.Job) *placement.Job {
 }
 
 // Reserve adds the resources of p, a result of [Selection.Place], to [Node.Used] and updates s.Free.
-// Later selections from the same cluster see the change; earlier ones do not.
-func (s *Selection) Reserve(p placement.Placement) { s.use(p, 1) }
+// Later selections from the same cluster see the change; earlier ones do not. If p no longer fits,
+// Reserve changes nothing and returns an error.
+func (s *Selection) Reserve(p placement.Placement) error { return s.use(p, 1) }
 
-// Release undoes [Selection.Reserve].
-func (s *Selection) Release(p placement.Placement) { s.use(p, -1) }
+// Release undoes [Selection.Reserve]. If a node has fewer slots in use than p has there, Release changes
+// nothing and returns an error.
+func (s *Selection) Release(p placement.Placement) error { return s.use(p, -1) }
 
 // use reserves the slots of p the given number of times.
-func (s *Selection) use(p placement.Placement, times int) {
+func (s *Selection) use(p placement.Placement, times int) error {
 	ranksByNode := map[int]int{}
 	for _, node := range p {
+		if node < 0 || node >= len(s.Nodes) {
+			return fmt.Errorf("inventory: the placement has node %d, want one of the selection's %d nodes", node, len(s.Nodes))
+		}
 		ranksByNode[node]++
+	}
+
+	nodes := s.Topology.Nodes()
+	for _, node := range p {
+		free := s.Free[node] - times*ranksByNode[node]
+		if free < 0 || free > nodes[node].Slots {
+			return fmt.Errorf("inventory: node %s would have %d of %d slots free; reserve and release each placement once",
+				nodes[node].Name, free, nodes[node].Slots)
+		}
 	}
 
 	requests := s.cluster.requests(s.demand)
@@ -51,4 +65,5 @@ func (s *Selection) use(p placement.Placement, times int) {
 		s.Nodes[node].Used.Add(requests, times*units)
 		s.Free[node] -= times * ranks
 	}
+	return nil
 }

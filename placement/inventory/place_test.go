@@ -45,11 +45,13 @@ func TestReserve(t *testing.T) {
 		p, err := s.Place(&placement.Job{Ranks: 6})
 		require.NoError(t, err, test)
 
-		s.Reserve(p)
+		require.NoError(t, s.Reserve(p))
+		require.ErrorContains(t, s.Reserve(p), "would have -6 of 6 slots free")
 		assert.Equal(t, []int{0}, s.Free, test)
 		assert.Equal(t, []int{2}, mustSelect(t, c, other).Free, test)
 
-		s.Release(p)
+		require.NoError(t, s.Release(p))
+		require.ErrorContains(t, s.Release(p), "would have 12 of 6 slots free")
 		assert.Equal(t, []int{6}, s.Free, test)
 		assert.Equal(t, []int{8}, mustSelect(t, c, other).Free, test)
 	}
@@ -79,8 +81,8 @@ func TestSlurmAllocation(t *testing.T) {
 
 func TestUnappliedInput(t *testing.T) {
 	c := mustParse(t, twoLeaves+"TopologyPlugin=topology/none\nPriorityWeightAge=10\nSlurmctldHost=h\nNodeName=n[1-2] Weight=5\n"+
-		"PartitionName=p Nodes=ALL MaxNodes=1 MaxTime=INFINITE State=UP\nPartitionName=a Nodes=n2")
-	assert.Equal(t, []string{"MaxNodes", "PriorityWeightAge", "Weight"}, c.Ignored)
+		"PartitionName=p Nodes=ALL MaxNodes=1 MaxTime=INFINITE State=UP\nPartitionName=a Nodes=n2 DefMemPerCPU=4000")
+	assert.Equal(t, []string{"DefMemPerCPU", "MaxNodes", "PriorityWeightAge", "Weight"}, c.Ignored)
 	assert.Contains(t, c.Warnings[0], "TopologyPlugin is topology/none, not topology/tree")
 	assert.Equal(t, []string{"a", "p"}, c.Nodes[1].Partitions)
 

@@ -13,6 +13,8 @@ var ignorable = map[string][]string{
 		"PriorityFlags", "PriorityMaxAge", "PriorityType", "PriorityWeightAge", "PriorityWeightAssoc", "PriorityWeightFairshare",
 		"PriorityWeightJobSize", "PriorityWeightPartition", "PriorityWeightQOS", "PriorityWeightTRES", "SchedulerParameters",
 		"SchedulerType", "SelectType", "SelectTypeParameters",
+		"DefCpuPerGPU", "DefMemPerCPU", "DefMemPerGPU", "DefMemPerNode", "FairShareDampeningFactor", "JobSubmitPlugins",
+		"MaxMemPerCPU", "MaxMemPerNode", "OverTimeLimit", "PreemptExemptTime", "PriorityFavorSmall", "PriorityUsageResetPeriod",
 	},
 	"nodename":   {"CoreSpecCount", "CpuSpecList", "MemSpecLimit", "Weight"},
 	"switchname": {"LinkSpeed"},
@@ -20,6 +22,8 @@ var ignorable = map[string][]string{
 		"AllowAccounts", "AllowGroups", "AllowQos", "DefaultTime", "DenyAccounts", "DenyQos", "ExclusiveTopo", "ExclusiveUser",
 		"LLN", "MaxCPUsPerNode", "MaxMemPerCPU", "MaxMemPerNode", "MaxNodes", "MaxTime", "MinNodes", "OverSubscribe",
 		"PreemptMode", "PriorityJobFactor", "PriorityTier", "QOS", "Shared", "State",
+		"AllocNodes", "DefCpuPerGPU", "DefMemPerCPU", "DefMemPerGPU", "DefMemPerNode", "MaxCPUsPerSocket", "OverTimeLimit",
+		"ReqResv", "RootOnly", "SelectTypeParameters",
 	},
 }
 
@@ -39,8 +43,8 @@ func (s *slurmConfig) noteIgnored(kind string, r record) {
 
 // restricts reports whether a parameter's value differs from those that scontrol prints if it is not set.
 func restricts(name, value string) bool {
-	neutral := []string{"", "0", "ALL", "INFINITE", "N/A", "NO", "NONE", "OFF", "UNLIMITED", "UP"}
-	defaultsToOne := []string{"LinkSpeed", "MinNodes", "PriorityJobFactor", "PriorityTier", "Weight"}
+	neutral := []string{"", "(NULL)", "0", "ALL", "INFINITE", "N/A", "NO", "NONE", "OFF", "UNLIMITED", "UP"}
+	defaultsToOne := []string{"FairShareDampeningFactor", "LinkSpeed", "MinNodes", "PriorityJobFactor", "PriorityTier", "Weight"}
 	if value == "1" && slices.Contains(defaultsToOne, name) {
 		return false
 	}
