@@ -89,6 +89,17 @@ NodeName=b Gres=gpu:4 Features=small`)})
 		{"-n4 --gpus-per-task=8", "srun torchrun --nproc-per-node=2 train.py", 8},
 		{"-n4 --gres=gpu:8", "srun torchrun --nproc-per-node=8 train.py", ask},
 		{"-t 10", "srun ./train", ask},
+		{"-HN2 -Q --gres=gpu:8", "srun ./train", 16},
+		{"-N2\n#SLURM --gres=gpu:8", "srun ./train", 16},
+		{"-N2 --exclusive=user -C large", "srun ./train", 2},
+		{"-N4 --ntasks-per-node=2 --gpus-per-task=4", "srun torchrun --nproc-per-node=4 train.py", 32},
+		{"-N4", "srun --mpi pmix \\\n  --ntasks-per-node=8 ./train", 32},
+		{"-N4", "ip=$(srun -N1 -n1 hostname -i)\nsrun -l -n64 ./train", 64},
+		{"-N4 --gres=gpu:8", "mpirun -x PATH -np 8 ./train", 8},
+		{"-N4", "mpirun --map-by ppr:2:node ./train", 8},
+		{"-N4", "srun ./train -n 64", 4},
+		{"-n32", "srun -n1 ./prepare\nmpirun -np $N ./train", 32},
+		{"-N4 -n32", "srun --ntasks-per-node=2 ./copy\nsrun ./train", 32},
 	} {
 		s, err := ParseScript("#!/bin/sh\n#SBATCH " + test.options + "\n" + test.body + "\n")
 		require.NoError(t, err)
@@ -103,6 +114,44 @@ func TestInsertFollowsAllDirectives(t *testing.T) {
 	s, err := ParseScript(header + "# start\nsrun x\n")
 	require.NoError(t, err)
 	assert.Equal(t, header+beginMarker+endMarker+"# start\nsrun x\n", s.Insert(""))
+}
+
+func TestScriptKeepsUserLines(t *testing.T) {
+	const (
+		header   = "#!/bin/sh\n#SBATCH -N2\n"
+		hint     = "#SBATCH --switches=1\n# A reason.\nexport RINGO_HINT='{}'\n"
+		block    = beginMarker + hint + endMarker
+		empty    = beginMarker + endMarker
+		added    = "#SBATCH --gres=gpu:8\n"
+		document = "cat > next.sh <<EOF\n" + block + "EOF\n"
+	)
+	for _, test := range []struct{ script, want string }{
+		{header + block + "srun x\n", header + empty + "srun x\n"},
+		{header + beginMarker + added + hint + "module load x\n" + endMarker, header + added + empty + "module load x\n"},
+		{header + document, header + empty + document},
+	} {
+		s, err := ParseScript(test.script)
+		require.NoError(t, err)
+		assert.Equal(t, test.want, s.Insert(""))
+	}
+}
+
+func TestScriptRejectsHeterogeneousJobs(t *testing.T) {
+	for _, separator := range []string{"hetjob", "hetjob # workers", "PACKJOB", "-c4 hetjob", "-c4 : -c8"} {
+		_, err := ParseScript("#!/bin/sh\n#SBATCH -N1\n#SBATCH " + separator + "\n#SBATCH -N4\n")
+		assert.ErrorContains(t, err, "heterogeneous", separator)
+	}
+}
+
+func TestScriptNamesUnmodeledOptions(t *testing.T) {
+	s, err := ParseScript("#!/bin/sh\n#SBATCH -n4 -M other --contiguous\n#PBS -l mem=8gb\n")
+	require.NoError(t, err)
+	assert.Equal(t, []string{"--clusters=other", "--contiguous", "the #PBS directives"}, s.Unmodeled())
+	assert.Contains(t, s.VariableGrant(), "#PBS")
+
+	s, err = ParseScript("#!/bin/sh\n#SBATCH --gres=gpu:1,nvme:1\n")
+	require.NoError(t, err)
+	assert.Equal(t, []string{"--gres=gpu:1,nvme:1"}, s.Unmodeled())
 }
 
 func TestManifestRanks(t *testing.T) {

@@ -74,19 +74,25 @@ func (s *Script) countRanks(cluster *inventory.Cluster) RankCount {
 
 	// Each of the three GPU options gives a lower bound on the job's GPUs.
 	gpus := max(s.gpus, nodes*s.gpusPerNode, tasks*s.gpusPerTask)
-	wholeNodes := s.Has("exclusive") && len(s.gpuShares) == 0
+	isExclusive := s.Has("exclusive") && s.Options["exclusive"] != "user" && s.Options["exclusive"] != "mcs"
+	wholeNodes := isExclusive && len(s.gpuShares) == 0
 	if wholeNodes {
 		gpus = nodes * s.gpusOfEachNode(cluster)
 	}
 
 	l := findLauncher(s.body)
+	stepTasks := s.tasksOfSteps(nodes, tasks)
 	switch {
+	case l.processes > 0 && l.processes <= s.gpusPerTask && tasks > 0: // a node may have several such tasks
+		return RankCount{tasks * l.processes, "--nproc-per-node in each task"}
 	case l.processes > 0 && nodes > 0:
 		return RankCount{nodes * l.processes, "--nproc-per-node on each node"}
 	case l.processes > 0 && tasks > 0 && s.gpusPerTask > 0:
 		return RankCount{tasks * l.processes, "--nproc-per-node in each task"}
 	case l.found && (gpus == 0 || l.processes > 0):
 		return RankCount{Basis: "it does not say how many processes its launchers start in total"}
+	case !l.found && stepTasks > nodes:
+		return RankCount{stepTasks, "one per task of srun or mpirun"}
 	case !l.found && tasks > nodes:
 		return RankCount{tasks, "one per task"}
 	case gpus > 0: // a single task on a node usually starts a process for each GPU

@@ -20,7 +20,16 @@ const (
 )
 
 var (
-	insertedLines = regexp.MustCompile("(?ms)^" + beginMarker + ".*?^" + endMarker)
+	// insertedBlock matches the comments before the first command, and then a marked block.
+	insertedBlock = regexp.MustCompile(`\A((?:[ \t\r]*(?:#.*)?\n)*?)` + beginMarker + `((?:.*\n)*?)` + endMarker)
+	// insertedLine matches the lines that a hint puts in that block.
+	insertedLine = regexp.MustCompile(`^(# |#SBATCH --(switches|segment)=\S+\n|export RINGO_HINT=|setenv RINGO_HINT )`)
+	// slurmDirective matches the start of a directive. sbatch also accepts the obsolete #SLURM.
+	slurmDirective = regexp.MustCompile(`^#(SBATCH|SLURM)`)
+	// foreignDirective matches the directives of PBS and LSF, which sbatch translates into options.
+	foreignDirective = regexp.MustCompile(`^#(PBS|BSUB)`)
+	// leadingFlags matches the short options without a value at the start of a word such as -HN2.
+	leadingFlags = regexp.MustCompile(`^-[HOQsvW]+`)
 	// directiveWord matches a word, which may contain quoted parts, or a trailing comment.
 	directiveWord = regexp.MustCompile(`(?:"[^"]*"|'[^']*'|[^\s#])+|#.*`)
 	// anyDirective also matches those of PBS, LSF and burst buffers, which sbatch reads too.
@@ -37,6 +46,7 @@ var (
 		"F": "nodefile",
 		"G": "gpus",
 		"J": "job-name",
+		"M": "clusters",
 		"n": "ntasks",
 		"N": "nodes",
 		"p": "partition",
@@ -44,6 +54,7 @@ var (
 		"w": "nodelist",
 		"x": "exclude",
 
+		"cluster":        "clusters",
 		"tasks-per-node": "ntasks-per-node",
 	}
 	// relevantOptions and perNodeOptions list the options that affect a hint.
@@ -53,6 +64,10 @@ var (
 	// perNodeOptions grant something on each node.
 	perNodeOptions = strings.Fields(`core-spec cores-per-socket exclusive extra-node-info gpus-per-node gpus-per-socket
 		gres mem mincpus sockets-per-node thread-spec tmp`)
+	// unmodeledOptions restrict the nodes in ways that a hint does not account for.
+	unmodeledOptions = strings.Fields(`cluster-constraint clusters contiguous core-spec cores-per-socket extra-node-info
+		gpus-per-socket mincpus nodefile ntasks-per-socket prefer reservation sockets-per-node spread-job thread-spec
+		threads-per-core tmp tres-per-task`)
 )
 
 // Script is a batch script; see sbatch(1).
@@ -61,6 +76,7 @@ type Script struct {
 	Options map[string]string
 
 	header, body string // split after the last directive
+	foreign      string // "#PBS" or "#BSUB" if the script has such directives
 
 	// Counts are zero if the script does not determine them.
 	nodes, tasks, tasksPerNode     int
@@ -78,7 +94,7 @@ func ParseScript(text string) (*Script, error) {
 	if !strings.HasPrefix(text, "#!") {
 		return nil, errors.New("a batch script must start with #! and the path of a shell")
 	}
-	text = insertedLines.ReplaceAllString(text, "")
+	text = removeInserted(text)
 
 	s := &Script{Options: map[string]string{}}
 	offset := 0
@@ -97,29 +113,53 @@ func ParseScript(text string) (*Script, error) {
 			s.body = text[offset:]
 		}
 
-		directive, isDirective := strings.CutPrefix(line, "#SBATCH")
-		if !isDirective {
+		s.foreign = cmp.Or(s.foreign, foreignDirective.FindString(line))
+		prefix := slurmDirective.FindString(line)
+		if prefix == "" {
 			continue
 		}
-		if word := strings.TrimSpace(directive); word == "hetjob" || word == "packjob" {
-			return nil, errors.New("heterogeneous jobs are not supported")
+		if err := s.parseDirective(line[len(prefix):]); err != nil {
+			return nil, err
 		}
-		s.parseDirective(directive)
 	}
 
 	err := s.parseValues()
 	return s, err
 }
 
+// removeInserted returns text without the lines of an earlier hint. It keeps the directives and commands
+// that the user has since put between the markers, and any markers in the body, as in a here-document.
+func removeInserted(text string) string {
+	match := insertedBlock.FindStringSubmatch(text)
+	if match == nil {
+		return text
+	}
+
+	var b strings.Builder
+	b.WriteString(match[1])
+	for line := range strings.Lines(match[2]) {
+		if !insertedLine.MatchString(line) {
+			b.WriteString(line)
+		}
+	}
+	b.WriteString(text[len(match[0]):])
+	return b.String()
+}
+
 // parseDirective records the options of one #SBATCH line, in any of the forms --name=value,
 // --name value, -nvalue and -n value.
-func (s *Script) parseDirective(text string) {
+func (s *Script) parseDirective(text string) error {
 	name := "" // the option to which a separate value belongs
 	for _, word := range directiveWord.FindAllString(text, -1) {
 		value := unquote.Replace(word)
+		value = leadingFlags.ReplaceAllString(value, "-")
 		switch {
 		case word[0] == '#':
-			return
+			return nil
+		case strings.EqualFold(value, "hetjob"), strings.EqualFold(value, "packjob"), word == ":":
+			return errors.New("heterogeneous jobs are not supported")
+		case value == "-": // only options without a value
+			name = ""
 		case strings.HasPrefix(value, "--"):
 			name, value, _ = strings.Cut(value[2:], "=")
 			name = completeOption(name)
@@ -129,6 +169,7 @@ func (s *Script) parseDirective(text string) {
 		}
 		s.Options[cmp.Or(longOptions[name], name)] = value
 	}
+	return nil
 }
 
 // completeOption expands an unambiguous abbreviation of a long option, as sbatch does.
@@ -333,6 +374,8 @@ func (s *Script) VariableGrant() string {
 	switch {
 	case s.FixedNodes() > 0:
 		return ""
+	case s.foreign != "":
+		return "its " + s.foreign + " directives may apply to each node"
 	case s.hasNodeRange():
 		return "--nodes is a range"
 	}
@@ -455,8 +498,11 @@ func (s *Script) reject(n *inventory.Node) string {
 func (s *Script) Unmodeled() (options []string) {
 	for _, name := range slices.Sorted(maps.Keys(s.Options)) {
 		if s.unmodeled(name) {
-			options = append(options, "--"+name+"="+s.Options[name])
+			options = append(options, strings.TrimSuffix("--"+name+"="+s.Options[name], "="))
 		}
+	}
+	if s.foreign != "" {
+		options = append(options, "the "+s.foreign+" directives")
 	}
 	return options
 }
@@ -468,8 +514,13 @@ func (s *Script) unmodeled(option string) bool {
 		return err != nil
 	case "nodelist", "exclude": // a file name or a host list function
 		return strings.ContainsAny(s.Options[option], "/{")
+	case "gres": // resources other than GPUs
+		return slices.ContainsFunc(strings.Split(s.Options[option], ","), func(entry string) bool {
+			name, _, _ := strings.Cut(strings.TrimPrefix(entry, "gres/"), ":")
+			return name != "gpu" && !strings.EqualFold(name, "none")
+		})
 	}
-	return slices.Contains([]string{"gpus-per-socket", "mincpus", "nodefile", "reservation", "tmp", "tres-per-task"}, option)
+	return slices.Contains(unmodeledOptions, option)
 }
 
 // Export returns the command that sets an environment variable in the script's language. It reports
