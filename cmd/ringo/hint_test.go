@@ -1,17 +1,20 @@
 package main
 
 import (
+	"bytes"
 	"encoding/json"
 	"io"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -66,6 +69,28 @@ func TestHint(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, json.Unmarshal([]byte(text), &pred))
 	assert.Greater(t, pred.Slowdown, 1.5, "a rack of two nodes has an uplink of half a NIC")
+}
+
+func TestHintWarnsOfMissingRecords(t *testing.T) {
+	steady := observe.Interval{End: observe.Time(8 * time.Second), Calls: 8, Bytes: 8e6, AllBytes: 8e6}
+	traffic := []observe.Traffic{
+		{Group: "world", Size: 4},
+		{Group: "pair", Size: 2, Tallies: []observe.Tally{{Name: "allreduce", Calls: 10, Bytes: 1e7, Steady: steady}}},
+	}
+	record := &observe.Record{Group: observe.Group{ID: "id", Name: "world", Size: 4}, Account: &observe.Account{Traffic: traffic}}
+
+	var dump bytes.Buffer
+	require.NoError(t, observe.Write(&dump, record))
+	path := filepath.Join(t.TempDir(), "rank0.ringo.json")
+	require.NoError(t, os.WriteFile(path, dump.Bytes(), 0o600))
+
+	var stderr strings.Builder
+	root := newRoot(nil)
+	root.SetArgs([]string{"hint", "--from", path})
+	root.SetOut(io.Discard)
+	root.SetErr(&stderr)
+	require.NoError(t, root.Execute())
+	assert.Contains(t, stderr.String(), "only 1 of 4 ranks have a record")
 }
 
 // TestHintUsageErrors checks the message and exit status for invalid arguments.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"strconv"
 
 	"github.com/spf13/cobra"
 
@@ -151,6 +152,9 @@ func (j *hintJob) defaultFields(c *cobra.Command, cluster *inventory.Cluster) (m
 	case j.script != nil && !j.script.HasSize():
 		c.PrintErrln("warning: the script has no --ntasks, --nodes or --gpus, and a hint adds none; " +
 			"Slurm allocates one node unless you pass one of them to sbatch")
+	case count.Ranks > 0 && string(j.given["ranks"]) != strconv.Itoa(count.Ranks): // as when a smaller run was measured
+		c.PrintErrf("warning: the hint is for %s ranks, but the %s seems to have %d (%s); remove \"ranks\" to use that number\n",
+			j.given["ranks"], file, count.Ranks, count.Basis)
 	}
 	return map[string]any{"name": name, "ranks": count.Ranks}, nil
 }

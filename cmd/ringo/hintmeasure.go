@@ -11,6 +11,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/internal/control/diagnose"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -50,7 +51,21 @@ func (o *measureOptions) measure(c *cobra.Command) (*placement.Job, error) {
 	}
 	c.PrintErrf("measured %d ranks; a step communicates %.4g MB per rank, and otherwise takes %.4g s\n",
 		j.Ranks, j.BytesPerStep()/1e6, j.StepS)
+	if recorded := countProcesses(report.Records); recorded < j.Ranks && j.FixedSize() {
+		c.PrintErrf("warning: only %d of %d ranks have a record, so traffic among the others is missing\n", recorded, j.Ranks)
+	}
 	return j, nil
+}
+
+// countProcesses returns the number of processes whose accounts are in records.
+func countProcesses(records []*observe.Record) int {
+	launchRanks := map[int]bool{}
+	for _, r := range records {
+		if r.Account != nil {
+			launchRanks[r.Group.LaunchRank] = true
+		}
+	}
+	return len(launchRanks)
 }
 
 func (o *measureOptions) report(ctx context.Context) (*diagnose.Report, error) {

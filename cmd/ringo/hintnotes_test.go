@@ -13,6 +13,9 @@ import (
 
 func TestHintNotes(t *testing.T) {
 	_, topology := hintFiles(t)
+	script := filepath.Join(t.TempDir(), "job.sh")
+	require.NoError(t, os.WriteFile(script, []byte("#!/bin/sh\n#SBATCH -N2 -n4\n"), 0o600))
+
 	for _, test := range []struct {
 		fields, flags string
 		notes         []string
@@ -34,6 +37,11 @@ func TestHintNotes(t *testing.T) {
 			fields: `"bytes": 1e8, "cluster_load": 0.5`,
 			flags:  "--score n1,n2 --nodes n1 --for openmpi",
 			notes:  []string{"ignoring --nodes", "ignoring --for", `ignoring "cluster_load"`, "nothing but communicate"},
+		},
+		{
+			fields: `"bytes": 1e8`,
+			flags:  "--script " + script,
+			notes:  []string{"the hint is for 2 ranks, but the script seems to have 4"},
 		},
 	} {
 		job := filepath.Join(t.TempDir(), "job.json")
