@@ -34,6 +34,7 @@ type clusterFiles struct {
 	networkNotes  []string                   // relevant only if jobs communicate
 	listed        map[string]*inventory.Node // by name; nil unless the cluster was imported
 	hasPartitions bool
+	hasBlocks     bool // the files describe Slurm's topology/block
 	err           error
 }
 
@@ -143,6 +144,7 @@ func (cf *clusterFiles) convert(imported *inventory.Cluster) error {
 	reportIgnored(imported, selected)
 
 	cf.hasPartitions = imported.Partitions != nil
+	cf.hasBlocks = imported.Format == inventory.SlurmBlock
 	cf.listed = map[string]*inventory.Node{}
 	for _, n := range selected.Nodes {
 		cf.listed[n.Name] = n

@@ -173,12 +173,14 @@ func (o *compareOptions) variants(spec string) ([]variant, error) {
 
 	for _, name := range o.rules(s) {
 		v := variant{scenario: o.scenario, policy: spec, label: report.BestRule}
+		v.isReference = true
 		v.overrides.Placement = name
 		variants = append(variants, v)
 	}
 
 	// On a free network, no placement is worth waiting for.
 	free := variant{scenario: o.scenario, policy: spec, label: report.FreeNetwork}
+	free.isReference = true
 	free.cost = "none"
 	free.consolidate = false
 	free.overrides.Placement = ""
@@ -271,6 +273,10 @@ func (sc *scenario) simulate(ctx context.Context, spec string) (*report.Run, err
 	}
 	if err := s.measure(result); err != nil {
 		return nil, err
+	}
+
+	if sc.until > 0 && len(result.Jobs)+result.Canceled < len(s.jobs) {
+		sc.warn("warning: --until leaves jobs unfinished; each row covers only the jobs that it completed, so the times are not comparable")
 	}
 	return &s.report, nil
 }

@@ -76,8 +76,12 @@ func (r inputReport) reportCluster() {
 
 func (r inputReport) reportNetwork() {
 	communicates := r.jobs.Communicates() || r.real // real jobs are measured
+	wantsHints := r.overrides.Hints != "" && r.overrides.Hints != "none"
 
 	switch {
+	case r.cost != "ring" && wantsHints && communicates:
+		r.warn("--hints " + r.overrides.Hints + " plans as with --cost ring, although the jobs run with --cost " + r.cost)
+		r.reportLinkCosts()
 	case r.cost != "ring":
 		r.ignoreFlags("only --cost ring models the network", netflag.Names...)
 		if r.trace != "" {
@@ -86,17 +90,23 @@ func (r inputReport) reportNetwork() {
 	case !communicates:
 		r.ignoreFlags("no job communicates", netflag.Names...)
 	default:
-		for _, note := range r.clusterFiles.networkNotes {
-			r.warn(note)
-		}
+		r.reportLinkCosts()
 	}
 
-	wantsHints := r.overrides.Hints != "" && r.overrides.Hints != "none"
 	if wantsHints && !communicates {
 		r.warn("ignoring --hints " + r.overrides.Hints + ": no job communicates")
 	}
+	if wantsHints && communicates && r.overrides.Placement != "" {
+		r.warn("under --hints " + r.overrides.Hints + ", --placement applies only to jobs that do not communicate")
+	}
 	if r.overrides.Placement == policy.Bandwidth.Name && !r.anyNode(func(n sim.Node) bool { return n.Links != nil }) {
 		r.warn("--placement bandwidth is the same as best-fit, because no node has links")
+	}
+}
+
+func (r inputReport) reportLinkCosts() {
+	for _, note := range r.clusterFiles.networkNotes {
+		r.warn(note)
 	}
 }
 
@@ -107,6 +117,9 @@ func (r inputReport) reportWorkloadFlags() {
 	}
 
 	r.ignoreFlags("a trace has the same jobs for every seed", "seeds")
+	if !r.usesSeed() {
+		r.ignoreFlags("nothing in this run is random", "seed")
+	}
 	if r.jobs.Ignored != nil {
 		r.warn(r.trace + ": ignoring " + strings.Join(r.jobs.Ignored, ", "))
 	}
@@ -118,6 +131,13 @@ func (r inputReport) reportWorkloadFlags() {
 	if r.throughputs != "" && !hasTypes {
 		r.warn("assuming the fastest GPU type of --throughputs, because no node has a type")
 	}
+}
+
+// usesSeed reports whether the replay of a trace draws random numbers.
+func (r inputReport) usesSeed() bool {
+	drawsLossCurves := strings.HasPrefix(r.overrides.Termination, "loss")
+	placesAtRandom := r.overrides.Placement == policy.Random.Name || r.definition.Program != ""
+	return r.model == "mixed" || drawsLossCurves || placesAtRandom
 }
 
 // reportJobFields names the fields that the cluster or the command leaves without effect.
@@ -132,6 +152,10 @@ func (r inputReport) reportJobFields() {
 		return
 	}
 
+	r.reportModels()
+	r.ignoreField("switch_wait_s", "it needs the column switches", func(a workload.Arrival) bool {
+		return a.SwitchWait > 0 && a.Switches == 0
+	})
 	r.ignoreField("commands", "only ringsim deploy runs them", func(a workload.Arrival) bool { return a.Command != "" })
 	usesLoss := strings.HasPrefix(r.overrides.Termination, "loss") || r.definition.Name == "specon"
 	switch {
@@ -142,11 +166,31 @@ func (r inputReport) reportJobFields() {
 	}
 }
 
+// reportModels names the parts of a trace that describe a job's model but give it no message size.
+func (r inputReport) reportModels() {
+	if r.trace == "" {
+		return
+	}
+
+	r.ignoreField("step_s and overlap", "they need the column bytes", func(a workload.Arrival) bool {
+		return a.Bytes == 0 && a.Overlap+a.Step.Seconds() > 0 && r.needsMessageSizes()
+	})
+
+	looksUpModels := r.throughputs != "" || strings.HasPrefix(r.cost, "table") || r.overrides.Placement == policy.Skew.Name
+	if !looksUpModels && r.emulate == "" {
+		r.ignoreField("models", "a name implies no message size; use the column bytes or --model", func(a workload.Arrival) bool {
+			hasProfile := a.ProportionalSpeed > 0 // which Synergy's traces select by the model
+			return a.Model != "" && a.Bytes == 0 && !hasProfile
+		})
+	}
+}
+
 func (r inputReport) reportFailures() {
 	switch {
 	case r.real:
 	case !r.hasFailures():
 		r.ignoreFlags("nothing fails; list failures under changes in --cluster", "checkpoint")
+		r.ignoreField("checkpoint_s", "nothing fails", func(a workload.Arrival) bool { return a.Checkpoint != r.checkpoint })
 	case !r.given("checkpoint"):
 		r.warn(fmt.Sprintf("assuming that jobs without checkpoint_s save their work every %v (--checkpoint)", r.checkpoint))
 	}
@@ -187,6 +231,9 @@ func (r inputReport) reportPolicyInputs() {
 		if !def.Uses(field.input) {
 			r.ignoreField(field.name, reason, field.has)
 		}
+	}
+	if def.Name == "slurm" && r.clusterFiles.hasBlocks {
+		r.warn("assuming topology/tree with a switch for each block; policy slurm does not model topology/block")
 	}
 	if def.Uses(policy.InputUser) && !r.anyJob(func(a workload.Arrival) bool { return a.User != "" }) {
 		r.warn("assuming that all jobs belong to one user (column user)")

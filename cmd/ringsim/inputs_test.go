@@ -26,6 +26,8 @@ func historyFiles() map[string]string {
 		"unmatched":    header + twice("gone", "arm", "gres/gpu:k80=8"),
 		"two-nodes":    header + twice("old", "[a|b]", "gres/gpu=4,node=2"),
 		"mixed":        header + twice("cpu", "", "cpu=96,node=1") + "3|gpu|||0|0|9|gres/gpu=1\n",
+		"blocks.conf":  "NodeName=n[1-2] Gres=gpu:4\nBlockName=a Nodes=n1\nBlockName=b Nodes=n2\n",
+		"idle.csv":     "submit_s,duration_s,gpus,model,step_s,checkpoint_s,switch_wait_s\n0,9,2,llama-7b,1,5,60\n",
 		"fields.csv":   "submit_s,duration_s,gpus,priority,max_gpus,nodes,cpus,command\n0,9,2,1,4,1,2,true\n0,9,1,2,,,,\n",
 	}
 }
@@ -65,7 +67,14 @@ func TestInputsWithoutEffect(t *testing.T) {
 		"run --generate blox,jobs=2,users=3 --format swf --cost none --latency 1us": {
 			"assuming load=0.8 (--generate)", "ignoring users=3", "ignoring --format", "ignoring --latency",
 		},
-		"compare --trace jobs.csv --policy runai --seeds 3": {"ignoring --seeds", "all jobs belong to one user"},
+		"run --trace idle.csv --cluster blocks.conf --policy slurm --seed 2": {
+			"ignoring --seed", "jobs' models", "jobs' step_s", "jobs' checkpoint_s", "jobs' switch_wait_s", "not model topology/block",
+		},
+		"run --trace jobs.csv --model vgg16 --hints place --placement spread": {"--placement applies only"},
+		"compare --trace jobs.csv --policy fifo --until 90s":                  {"--until leaves jobs unfinished"},
+		"run --trace jobs.csv --model vgg16 --hints wait --cost none":         {"plans as with --cost ring", "(--gbit)"},
+		"reproduce runai --seeds 3":                                           {"ignoring --seeds"},
+		"compare --trace jobs.csv --policy runai --seeds 3":                   {"ignoring --seeds", "all jobs belong to one user"},
 	} {
 		got := mustRun(t, strings.Fields(flags)...)
 		for _, note := range notes {
@@ -75,4 +84,7 @@ func TestInputsWithoutEffect(t *testing.T) {
 
 	got := mustRun(t, strings.Fields("run --trace jobs.csv --cluster cluster.yaml --model vgg16 --nics 2 --checkpoint 1m --restart 1m")...)
 	assert.NotContains(t, got.stderr, "ignoring")
+
+	got = mustRun(t, strings.Fields("compare --trace jobs.csv --policy fifo --model mixed --seed 2 --gbit 25")...)
+	assert.NotContains(t, got.stderr, "ignoring", "only the free network does without the flags")
 }

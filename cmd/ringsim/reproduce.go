@@ -63,6 +63,10 @@ func reproduce(w io.Writer, name string, seeds int) error {
 			continue
 		}
 
+		if seeds > 1 && e.Seeds == 1 {
+			printCaveat("ignoring --seeds: %s has only one workload", e.Name)
+		}
+
 		trials := cmp.Or(seeds, e.Seeds)
 		progress := cli.StartProgress(os.Stderr, e.Name, trials)
 		figures, err := e.Run(ctx, trials, func() { progress.Add(1) })

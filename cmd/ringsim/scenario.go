@@ -42,6 +42,7 @@ type scenario struct {
 	round       time.Duration
 	emulate     string
 	consolidate bool // replace best-fit placement with the baseline for hints
+	isReference bool // a comparison has changed the flags, so a report on them would mislead
 
 	// The run.
 	cost   string
@@ -167,7 +168,9 @@ func (sc *scenario) prepare(spec string) (*simulation, error) {
 		return nil, err
 	}
 
-	sc.reportInputs(spec, s, trace)
+	if !sc.isReference {
+		sc.reportInputs(spec, s, trace)
+	}
 
 	if def.Program != "" {
 		err = sc.prepareRemote(s, def, options, trace)
