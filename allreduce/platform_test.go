@@ -6,7 +6,6 @@ package allreduce_test
 import (
 	"context"
 	"fmt"
-	"os"
 	"runtime"
 	"testing"
 
@@ -15,6 +14,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -53,11 +53,7 @@ func TestPlatformAlloc(t *testing.T) {
 }
 
 func TestPlatformFlightRecord(t *testing.T) {
-	// t.TempDir would fail the test under Wine 8, where os.RemoveAll does not work.
-	dir, err := os.MkdirTemp("", "ringo")
-	require.NoError(t, err)
-	defer os.RemoveAll(dir)
-
+	dir := testenv.FlatTempDir(t)
 	configs := sameConfigs(2, allreduce.Config{DumpDir: dir})
 	ops := []reduce.Op{reduce.Sum, reduce.Max}
 	errs := runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {

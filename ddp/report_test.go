@@ -12,11 +12,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/control/progress"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // TestSchedulerStopsJob revokes the lease after the first rank 0 has left, so its successor must notice.
 func TestSchedulerStopsJob(t *testing.T) {
-	dir := progress.Dir(t.TempDir())
+	dir := progress.Dir(testenv.FlatTempDir(t))
 	require.NoError(t, dir.Create())
 	t.Setenv(progress.Variable, string(dir))
 
@@ -31,7 +32,9 @@ func TestSchedulerStopsJob(t *testing.T) {
 		}
 
 		require.NoError(t, m.step(ctx, 1))
-		require.NoError(t, os.RemoveAll(dir.GrantFile()))
+		if j.Rank() == 0 {
+			require.NoError(t, os.Remove(dir.GrantFile()))
+		}
 		require.ErrorIs(t, m.train(ctx, math.MaxInt), ErrStopped)
 		stoppedAt[j.Rank()] = j.Step()
 
@@ -64,7 +67,7 @@ func TestReportsHoldTheFirstLossAndThenMeans(t *testing.T) {
 }
 
 func TestJoinNeedsTheSchedulersDirectory(t *testing.T) {
-	t.Setenv(progress.Variable, t.TempDir())
+	t.Setenv(progress.Variable, testenv.FlatTempDir(t))
 	_, err := Join(t.Context(), Config{})
 	assert.ErrorContains(t, err, "give all ranks access to the scheduler's directory")
 }
