@@ -56,6 +56,7 @@ func TestHintKeepsTheGrant(t *testing.T) {
 
 	// A patch that sets the number of nodes multiplies this job's GPUs.
 	require.Equal(t, "same grant, no option added", c.compareGrants([]string{"--ntasks=6", "--gres=gpu:2"}))
+	require.Equal(t, "same grant, with --switches", c.compareGrants([]string{"--nodes=2", "--gres=gpu:2"}))
 
 	r := testenv.Rand(t)
 	results := map[string]int{}
