@@ -62,7 +62,7 @@ var Variables = []Variable{
 	{"RINGO_SPARES", "1", "number of ranks, counted from the last, that wait to take the place of a failed one"},
 	{"RINGO_DUMP_DIR", "/scratch/dumps", "directory for flight-recorder dumps after a failure; `none` disables them"},
 	{"RINGO_TRACE_DIR", "/scratch/trace", "directory to which each rank writes a detailed trace when a group closes or fails"},
-	{"RINGO_LEASE_DIR", "/shared/lease", "directory through which a `ddp` job reports to its scheduler and is preempted; set by `ringsim deploy`"},
+	{"RINGO_LEASE_DIR", "/shared/lease", "directory through which a `ddp` job reports and is preempted; set by `ringsim deploy`"},
 	{"RINGO_NOTIFY_FILE", "/tmp/rank3", "file in which this process reports its membership to the launcher; set by `ringo run`"},
 	{"RINGO_LOG", "info", "minimum log level: debug, info, warn or error"},
 }
