@@ -82,6 +82,7 @@ type Cluster struct {
 	levels      []placement.Level // between node and cluster, or all levels for the Native format
 	spanFabrics bool              // jobs may span nodes that have no switch in common
 	network     placement.Network
+	grants      grantRules
 }
 
 // Options selects among the alternatives that the files describe. The zero value is valid.

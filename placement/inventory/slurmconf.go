@@ -47,6 +47,8 @@ type slurmConfig struct {
 	conf        slurmTopology     // from topology.conf
 	topologies  []slurmTopology   // from topology.yaml
 	plugin      string            // TopologyPlugin
+	global      record            // the parameters of the whole cluster
+	threads     int               // see grantRules
 	spanFabrics bool
 	ignored     map[string]bool // see Cluster.Ignored
 	warnings    []string
@@ -55,6 +57,7 @@ type slurmConfig struct {
 
 func newSlurmConfig() *slurmConfig {
 	return &slurmConfig{
+		global:     record{},
 		ignored:    map[string]bool{},
 		memberOf:   map[string][]string{},
 		downStates: map[string]string{},
@@ -201,6 +204,7 @@ func (s *slurmConfig) parseStatement(text string) error {
 		if listsMembers && kind != "aggregatedblock" {
 			return fmt.Errorf("unsupported parameter %s; want SwitchName or BlockName", firstName)
 		}
+		maps.Copy(s.global, r)
 	}
 	return nil
 }
@@ -216,6 +220,7 @@ func (s *slurmConfig) addNodes(r record) error {
 		return err
 	}
 
+	s.threads = max(s.threads, cpusPerCore(r, resources[CPU]))
 	gpus, gpuType := ParseGRES(r["gres"])
 	maps.Copy(resources, gpus)
 	features := splitList(cmp.Or(r["features"], r["feature"], r["availablefeatures"]))
@@ -403,6 +408,7 @@ func (s *slurmConfig) cluster(opts Options) (*Cluster, error) {
 	}
 
 	partition, topology := s.choosePartition(opts)
+	c.grants = s.grantRules(partition)
 	if err := s.applyTopology(c, topology); err != nil {
 		return nil, err
 	}

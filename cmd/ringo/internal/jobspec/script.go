@@ -391,6 +391,19 @@ func (s *Script) VariableGrant() string {
 	return ""
 }
 
+// SiteGrant returns the result of [inventory.Cluster.NodeGrant] for the job. No setting matters if the
+// number of nodes is fixed.
+func (s *Script) SiteGrant(cluster *inventory.Cluster) (setting string, known bool) {
+	if s.FixedNodes() > 0 {
+		return "", true
+	}
+	return cluster.NodeGrant(inventory.SlurmRequest{
+		CPUsPerTask: cmp.Or(s.counts["cpus-per-task"], s.counts["cpus-per-gpu"]*s.gpusPerTask),
+		Memory:      s.memory["mem-per-cpu"] > 0 || s.memory["mem-per-gpu"] > 0,
+		GPUs:        len(s.gpuShares) > 0,
+	})
+}
+
 // Demand returns the demand of a task if the job has the given number of ranks, or that of a node
 // if the script determines the number of nodes.
 func (s *Script) Demand(ranks int) (inventory.Demand, error) {

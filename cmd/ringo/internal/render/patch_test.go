@@ -239,6 +239,41 @@ func TestSlurmOptions(t *testing.T) {
 	}
 }
 
+func TestSlurmConfigurationAffectsGrant(t *testing.T) {
+	const (
+		tasks     = "-n16 --gpus-per-task=1"
+		partition = "PartitionName=p Nodes=ALL "
+		threads   = "SelectTypeParameters=CR_Core\nNodeName=m ThreadsPerCore=2"
+	)
+	for _, test := range []struct {
+		conf, options string
+		added         bool
+	}{
+		{"DefMemPerNode=1000", tasks, false},
+		{"DefMemPerNode=1000", tasks + " -N2", true},
+		{"DefMemPerNode=1000", tasks + " --mem-per-cpu=1G", true},
+		{"DefMemPerNode=1000\n" + partition + "DefMemPerCPU=10", tasks, true},
+		{"DefMemPerCPU=10\n" + partition + "DefMemPerNode=1000", tasks, false},
+		{partition + "DefMemPerNode=UNLIMITED OverSubscribe=NO", tasks, true},
+		{partition + "OverSubscribe=EXCLUSIVE", tasks, false},
+		{partition + "Default=YES\nPartitionName=q OverSubscribe=EXCLUSIVE", tasks, true},
+		{"SelectType=select/linear", tasks + " --mem-per-cpu=1G", false},
+		{"SelectType=select/cons_tres", tasks, false},
+		{"SelectType=select/cons_tres\nDefMemPerGPU=10", tasks, true},
+		{"SelectTypeParameters=CR_Socket", tasks, false},
+		{threads, tasks, false},
+		{threads, tasks + " -c4", true},
+	} {
+		conf := inventory.File{Text: []byte("NodeName=n[0-7]\n" + test.conf)}
+		c, err := inventory.Parse(inventory.Options{DefaultPartition: true}, conf)
+		require.NoError(t, err)
+
+		in := render.Input{Cluster: c, Hint: hint(t, cluster(t, false), nil)}
+		text := patchScript(t, in, "#!/bin/sh\n#SBATCH "+test.options+"\n")
+		assert.Equal(t, test.added, strings.Contains(sbatchOptions(text), "--switches"), "%+v", test)
+	}
+}
+
 // patchScript adds the hint of in to a batch script.
 func patchScript(t *testing.T, in render.Input, text string) string {
 	script, err := jobspec.ParseScript(text)

@@ -66,6 +66,16 @@ func (r *request) slurmSwitches() string {
 		r.unsupported("%s, because %s, so other nodes could mean other resources. Set --nodes to one number.", option, reason)
 		return ""
 	}
+
+	setting, known := r.Script.SiteGrant(r.Cluster)
+	if setting != "" {
+		r.unsupported("%s, because with Slurm's %s, other nodes could mean other resources. Set --nodes to one number.", option, setting)
+		return ""
+	}
+	if !known {
+		r.unsupported("Checking that Slurm grants nothing per node, which --switches assumes. Add slurm.conf to --topology, or set --nodes.")
+	}
+
 	r.unsupported("Waiting longer than Slurm's max_switch_wait (default 5 minutes), after which the job runs on any nodes.")
 	return option
 }
