@@ -21,6 +21,7 @@ type kind struct {
 	// noGang is the reason why the pods cannot be put in a PodGroup, if there is one.
 	noGang string
 	// usesSSH is set if mpirun starts the ranks, which then do not inherit their container's environment.
+	// It starts them in every pod of its host file, whether or not the pod has GPUs.
 	usesSSH bool
 	// mayServe is set if the kind also runs services, such as a store. An object of it is the workload
 	// only if the manifest has no other.
@@ -35,6 +36,8 @@ type role struct {
 	template              string
 	replicas, size, limit string
 
+	// minReplicas and maxReplicas are bounds that override replicas. No pods run if suspend is true.
+	minReplicas, maxReplicas, suspend string
 	// zeroByDefault changes the default of replicas to 0.
 	zeroByDefault bool
 	// optional is set if the template may be missing. sizeIncludes is such a template of another role,
@@ -113,7 +116,10 @@ func rayCluster(name, spec, suspend string) kind {
 	return kind{
 		name: name, apiGroup: "ray.io", suspend: suspend,
 		roles: []role{
-			{path: spec + ".workerGroupSpecs.*", template: "template", replicas: "replicas", size: "numOfHosts", zeroByDefault: true},
+			{
+				path: spec + ".workerGroupSpecs.*", template: "template", replicas: "replicas", size: "numOfHosts", zeroByDefault: true,
+				minReplicas: "minReplicas", maxReplicas: "maxReplicas", suspend: "suspend",
+			},
 			{path: spec + ".headGroupSpec", template: "template"},
 		},
 	}

@@ -27,7 +27,7 @@ type Manifest struct {
 	Kind, Name, Namespace string
 	Workload              Object
 	// Sets holds the pods that run ranks, largest set first. If some pods request GPUs or claim
-	// devices, those that do not, such as a launcher, are in Auxiliary.
+	// devices, those that do not, such as a coordinator, are in Auxiliary unless mpirun starts ranks in them.
 	Sets, Auxiliary []*PodSet
 	// Groups is the number of independent copies of the sets, each with ranks of its own. If there are
 	// several, the pod label GroupLabel tells them apart.
@@ -196,7 +196,7 @@ func (m *Manifest) findPodSets() {
 			switch {
 			case !mayRunRanks:
 				m.Auxiliary = append(m.Auxiliary, s)
-			case slices.ContainsFunc(s.Pod.Spec.Containers, usesDevices):
+			case m.kind.usesSSH, slices.ContainsFunc(s.Pod.Spec.Containers, usesDevices):
 				m.Sets = append(m.Sets, s)
 			default:
 				withoutDevices = append(withoutDevices, s)
@@ -289,9 +289,18 @@ func (m *Manifest) newPodSet(name string, r role, o Object) (*PodSet, error) {
 
 // countPods returns the number of pods that o, an instance of r, runs at the same time.
 func (m *Manifest) countPods(r role, o Object) int {
+	if o.find(r.suspend).Text() == "true" {
+		return 0
+	}
+
 	defaultReplicas := 1
 	if r.zeroByDefault {
 		defaultReplicas = 0
+	}
+	replicas := m.count(o, r.replicas, defaultReplicas)
+	replicas = max(replicas, m.count(o, r.minReplicas, 0))
+	if limit := o.find(r.maxReplicas).Text(); isCount(limit) { // its default is too large for a count
+		replicas = min(replicas, literalCount(limit))
 	}
 
 	size := m.count(o, r.size, 1)
@@ -299,7 +308,7 @@ func (m *Manifest) countPods(r role, o Object) int {
 	if o.find(r.sizeIncludes).is(yaml.MappingNode) {
 		size--
 	}
-	return m.count(o, r.replicas, defaultReplicas) * size
+	return replicas * size
 }
 
 // count returns the number at path, or otherwise if there is none. It records an invalid number as
