@@ -77,6 +77,33 @@ func (r *Ring) Speedup(j *Job, gpus int) float64 {
 	return linear * r.idealStep(j, j.GPUs) / r.idealStep(j, gpus)
 }
 
+// SpreadSlowdown returns how many times as long as with the ideal placement j runs if it is spread evenly over
+// the given number of nodes, which are as close as the idle cluster allows. It returns 1 if j does not
+// communicate or if there are no such nodes.
+func (r *Ring) SpreadSlowdown(j *Job, nodes int) float64 {
+	if j.Bytes == 0 || nodes < 2 {
+		return 1
+	}
+
+	perNode := (j.GPUs + nodes - 1) / nodes
+	free := make([]int, len(r.cluster.Nodes))
+	for n, node := range r.cluster.Nodes {
+		if node.GPUs >= perNode {
+			free[n] = perNode
+		}
+	}
+
+	candidates, _ := placement.Candidates(r.cluster.Topology, free, &placement.Job{Ranks: j.GPUs}) // nil if j does not fit
+	var steps []float64
+	for _, p := range candidates {
+		steps = append(steps, stepTime(j, r.newRing(j, p).cost.Seconds))
+	}
+	if steps == nil {
+		return 1
+	}
+	return max(1, slices.Min(steps)/r.idealStep(j, j.GPUs))
+}
+
 // idealStep returns j's step time in seconds with the ideal placement of gpus.
 func (r *Ring) idealStep(j *Job, gpus int) float64 {
 	return stepTime(j, r.idealAllReduce(j, gpus))

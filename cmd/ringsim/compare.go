@@ -181,6 +181,7 @@ func (o *compareOptions) variants(spec string) ([]variant, error) {
 	// On a free network, no placement is worth waiting for.
 	free := variant{scenario: o.scenario, policy: spec, label: report.FreeNetwork}
 	free.isReference = true
+	free.isFreeNetwork = o.cost == "ring"
 	free.cost = "none"
 	free.consolidate = false
 	free.overrides.Placement = ""

@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/csv"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -26,6 +27,8 @@ func historyFiles() map[string]string {
 		"unmatched":    header + twice("gone", "arm", "gres/gpu:k80=8"),
 		"two-nodes":    header + twice("old", "[a|b]", "gres/gpu=4,node=2"),
 		"mixed":        header + twice("cpu", "", "cpu=96,node=1") + "3|gpu|||0|0|9|gres/gpu=1\n",
+		"spread":       header + "1||||0|0|3600|gres/gpu=8,node=4\n",
+		"large.conf":   "NodeName=n[1-8] Gres=gpu:8\nSwitchName=a Nodes=n[1-4]\nSwitchName=b Nodes=n[5-8]\nSwitchName=s Switches=a,b\n",
 		"blocks.conf":  "NodeName=n[1-2] Gres=gpu:4\nBlockName=a Nodes=n1\nBlockName=b Nodes=n2\n",
 		"idle.csv":     "submit_s,duration_s,gpus,model,step_s,checkpoint_s,switch_wait_s\n0,9,2,llama-7b,1,5,60\n",
 		"fields.csv":   "submit_s,duration_s,gpus,priority,max_gpus,nodes,cpus,command\n0,9,2,1,4,1,2,true\n0,9,1,2,,,,\n",
@@ -52,6 +55,24 @@ func TestHistoryOnCluster(t *testing.T) {
 		assert.Equal(t, test.lastEnd, rows[2][endColumn], test.flags)
 		assert.Contains(t, got.stderr, test.note, test.flags)
 	}
+}
+
+// A recorded run time already includes the cost of the job's spread over the recorded number of nodes.
+func TestReplayChargesSpreadOnce(t *testing.T) {
+	end := func(policy string) float64 {
+		got := mustRun(t, strings.Fields("run --cluster large.conf --trace spread --model llama-7b --jobs out --policy "+policy)...)
+		assert.Contains(t, got.stderr, "assuming that each run time was recorded")
+		rows, err := csv.NewReader(strings.NewReader(got.readFile(t, "out"))).ReadAll()
+		require.NoError(t, err)
+
+		const endColumn = 5
+		seconds, err := strconv.ParseFloat(rows[1][endColumn], 64)
+		require.NoError(t, err)
+		return seconds
+	}
+
+	assert.InDelta(t, 3600, end("slurm"), 1)
+	assert.Less(t, end("fifo"), 3000.0, "fifo puts the job on one node")
 }
 
 func TestInputsWithoutEffect(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"strings"
 
@@ -54,11 +55,44 @@ func (sc *scenario) fitJobs(trace *workload.Trace, c *sim.Cluster, costs sim.Cos
 	if err := trace.AssignModels(cmp.Or(sc.model, "none"), sc.seed); err != nil {
 		return fmt.Errorf("--model: %w", err)
 	}
+	sc.discountSpread(trace, c)
+
 	if !trace.Communicates() && sc.needsMessageSizes() {
 		sc.warn("no multi-GPU job in the trace has a message size (column bytes or traffic), " +
 			"so communication is free and hints have no effect; use --model mixed to assign common models")
 	}
 	return nil
+}
+
+// discountSpread turns the recorded run times of a history into those with the ideal placement. A recorded
+// time includes the cost of the job's spread over its nodes, which the simulation would charge again.
+func (sc *scenario) discountSpread(trace *workload.Trace, c *sim.Cluster) {
+	// The free network of a comparison must run the same jobs as the other variants.
+	modelsNetwork := sc.cost == "ring" || sc.isFreeNetwork
+	isRecorded := trace.Format != "ringo" // whose durations are ideal by definition
+	if !modelsNetwork || !isRecorded || sc.real || !trace.Communicates() {
+		return
+	}
+	sc.warn("assuming that each run time was recorded on an idle network, on the closest nodes " +
+		"of the recorded number, or else on the fewest")
+
+	// Jobs with the same size and traffic have the same slowdown.
+	type shape struct {
+		gpus, nodes    int
+		bytes, overlap float64
+		step           sim.Time
+	}
+	slowdowns := map[shape]float64{}
+	network := sim.NewRing(c)
+	for _, a := range trace.Jobs {
+		key := shape{gpus: a.GPUs, nodes: a.Nodes, bytes: a.Bytes, overlap: a.Overlap, step: a.Step}
+		if slowdowns[key] == 0 {
+			slowdowns[key] = network.SpreadSlowdown(a.Job, a.Nodes)
+		}
+		if slowdown := slowdowns[key]; slowdown > 1 {
+			a.Duration = sim.Time(math.Ceil(float64(a.Duration) / slowdown))
+		}
+	}
 }
 
 // needsMessageSizes reports whether the flags ask for something that depends on the message sizes in

@@ -37,12 +37,13 @@ type scenario struct {
 	skipOversized bool
 
 	// The policy.
-	definition  *policy.Definition // set by prepare
-	overrides   policy.Overrides
-	round       time.Duration
-	emulate     string
-	consolidate bool // replace best-fit placement with the baseline for hints
-	isReference bool // a comparison has changed the flags, so a report on them would mislead
+	definition    *policy.Definition // set by prepare
+	overrides     policy.Overrides
+	round         time.Duration
+	emulate       string
+	consolidate   bool // replace best-fit placement with the baseline for hints
+	isReference   bool // a comparison has changed the flags, so a report on them would mislead
+	isFreeNetwork bool // a comparison has replaced --cost ring with none
 
 	// The run.
 	cost   string
