@@ -63,7 +63,7 @@ print the hint as JSON.
 
 The job's traffic is measured with --from, --running or --pid, or described with
 --job, whose keys take precedence. Without a cluster or a target, the command
-prints the measured description, which --job accepts.
+prints the resulting description, which --job accepts.
 
 Targets:`+description,
 		o.run)
@@ -200,7 +200,7 @@ func (o *hintOptions) check() error {
 
 // printsJob reports whether the flags ask only for the description of a measured job.
 func (o *hintOptions) printsJob() bool {
-	return o.job == "" && o.target == "" && o.topology == nil && o.score == nil && o.nodes == nil
+	return o.measure.selected() && o.target == "" && o.topology == nil && o.score == nil && o.nodes == nil
 }
 
 func (o *hintOptions) run(c *cobra.Command) error {
@@ -214,7 +214,7 @@ func (o *hintOptions) run(c *cobra.Command) error {
 	}
 	if o.printsJob() {
 		noteClusterFlags(c)
-		return printJSON(c.OutOrStdout(), measured)
+		return o.printJob(c, measured)
 	}
 
 	j, err := o.loadJob(measured)
@@ -264,6 +264,22 @@ func (o *hintOptions) run(c *cobra.Command) error {
 		Command:  j.program.Command,
 		Queue:    j.program.Queue,
 	})
+}
+
+// printJob prints the description of a measured job, with the keys of --job in place of its own.
+func (o *hintOptions) printJob(c *cobra.Command, measured *placement.Job) error {
+	j, err := o.loadJob(measured)
+	if err != nil {
+		return cli.Usagef("%w", err)
+	}
+	if err := o.completeJob(c, j, nil); err != nil { // only a script needs the cluster
+		return cli.Usagef("%w", err)
+	}
+
+	return printJSON(c.OutOrStdout(), struct {
+		*placement.Job
+		Run json.RawMessage `json:"run,omitempty"`
+	}{j.Job, j.given["run"]})
 }
 
 // deliver renders the hint and prints or submits the result.

@@ -71,7 +71,8 @@ func TestHint(t *testing.T) {
 	assert.Greater(t, pred.Slowdown, 1.5, "a rack of two nodes has an uplink of half a NIC")
 }
 
-func TestHintWarnsOfMissingRecords(t *testing.T) {
+// writeDump writes the record of one of four ranks, whose steps take 1 s on average, and returns its path.
+func writeDump(t *testing.T) string {
 	steady := observe.Interval{End: observe.Time(8 * time.Second), Calls: 8, Bytes: 8e6, AllBytes: 8e6}
 	traffic := []observe.Traffic{
 		{Group: "world", Size: 4},
@@ -83,6 +84,24 @@ func TestHintWarnsOfMissingRecords(t *testing.T) {
 	require.NoError(t, observe.Write(&dump, record))
 	path := filepath.Join(t.TempDir(), "rank0.ringo.json")
 	require.NoError(t, os.WriteFile(path, dump.Bytes(), 0o600))
+	return path
+}
+
+func TestHintPrintsMergedJob(t *testing.T) {
+	job := filepath.Join(t.TempDir(), "job.json")
+	require.NoError(t, os.WriteFile(job, []byte(`{"remaining_s": 60, "run": {"image": "train"}}`), 0o600))
+
+	text, err := hintOutput("--from", writeDump(t), "--job", job)
+	require.NoError(t, err)
+	merged, err := placement.ParseJob([]byte(text))
+	require.NoError(t, err)
+	assert.Equal(t, 4, merged.Ranks)
+	assert.InDelta(t, 60, merged.RemainingS, 0)
+	assert.Contains(t, text, `"image": "train"`)
+}
+
+func TestHintWarnsOfMissingRecords(t *testing.T) {
+	path := writeDump(t)
 
 	var stderr strings.Builder
 	root := newRoot(nil)

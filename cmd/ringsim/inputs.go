@@ -200,7 +200,7 @@ func (r inputReport) hasFailures() bool {
 	return slices.ContainsFunc(r.simulation.Changes, func(c sim.Change) bool { return !c.Up && !c.Cancel })
 }
 
-// reportPolicyOptions prints the options that spec leaves at their defaults.
+// reportPolicyOptions prints the options that spec leaves at their defaults, and the users in it that have no job.
 func (r inputReport) reportPolicyOptions(spec string) {
 	var defaults []string
 	for _, o := range r.definition.Options {
@@ -210,6 +210,12 @@ func (r inputReport) reportPolicyOptions(spec string) {
 	}
 	if defaults != nil {
 		r.warn("assuming " + r.definition.Name + "," + strings.Join(defaults, ",") + " (--policy)")
+	}
+
+	for _, user := range policy.NamedUsers(spec) {
+		if !r.anyJob(func(a workload.Arrival) bool { return a.User == user }) {
+			r.warn(fmt.Sprintf("ignoring user %q in --policy: no job has that user", user))
+		}
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -94,6 +95,8 @@ func TestInputsWithoutEffect(t *testing.T) {
 		"run --trace jobs.csv --model vgg16 --hints place --placement spread": {"--placement applies only"},
 		"compare --trace jobs.csv --policy fifo --until 90s":                  {"--until leaves jobs unfinished"},
 		"run --trace jobs.csv --model vgg16 --hints wait --cost none":         {"plans as with --cost ring", "(--gbit)"},
+		"run --trace idle.csv --model mixed --policy runai,weights=eve:2":     {"--model mixed replaces", `ignoring user "eve"`},
+		"run --trace jobs.csv --policy slurm,shares=eve:2":                    {`ignoring user "eve"`},
 		"reproduce runai --seeds 3":                                           {"ignoring --seeds"},
 		"compare --trace jobs.csv --policy runai --seeds 3":                   {"ignoring --seeds", "all jobs belong to one user"},
 	} {
@@ -108,4 +111,10 @@ func TestInputsWithoutEffect(t *testing.T) {
 
 	got = mustRun(t, strings.Fields("compare --trace jobs.csv --policy fifo --model mixed --seed 2 --gbit 25")...)
 	assert.NotContains(t, got.stderr, "ignoring", "only the free network does without the flags")
+}
+
+func TestShortRoundIsRejected(t *testing.T) {
+	sc := scenario{round: time.Nanosecond}
+	_, err := sc.prepare("las")
+	assert.ErrorContains(t, err, "--round 1ns: want at least 1s")
 }

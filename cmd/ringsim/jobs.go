@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/ringo-ccl/ringo/sim"
@@ -52,7 +53,7 @@ func (sc *scenario) fitJobs(trace *workload.Trace, c *sim.Cluster, costs sim.Cos
 	if sc.trace == "" {
 		return nil
 	}
-	if err := trace.AssignModels(cmp.Or(sc.model, "none"), sc.seed); err != nil {
+	if err := sc.assignModels(trace); err != nil {
 		return fmt.Errorf("--model: %w", err)
 	}
 	sc.discountSpread(trace, c)
@@ -60,6 +61,22 @@ func (sc *scenario) fitJobs(trace *workload.Trace, c *sim.Cluster, costs sim.Cos
 	if !trace.Communicates() && sc.needsMessageSizes() {
 		sc.warn("no multi-GPU job in the trace has a message size (column bytes or traffic), " +
 			"so communication is free and hints have no effect; use --model mixed to assign common models")
+	}
+	return nil
+}
+
+// assignModels applies --model to the jobs of a trace, and warns if that replaces their own models.
+func (sc *scenario) assignModels(trace *workload.Trace) error {
+	model := cmp.Or(sc.model, "none")
+	replaces := model != "none" && slices.ContainsFunc(trace.Jobs, func(a workload.Arrival) bool {
+		return a.Bytes == 0 && a.Model != "" && a.Model != model
+	})
+	if err := trace.AssignModels(model, sc.seed); err != nil {
+		return err
+	}
+
+	if replaces {
+		sc.warn("ignoring the jobs' models: --model " + model + " replaces those of jobs without a message size (column bytes)")
 	}
 	return nil
 }

@@ -129,7 +129,7 @@ func (sc *scenario) addOverrideFlags(f *cli.Flags) {
 	f.Add("", "termination", "epochs|loss=X", "",
 		"run jobs in full, or stop each once its normalized loss is within X of the final loss",
 		cli.Into(&sc.overrides.Termination, cli.String), cli.NoCompletion)
-	f.Add("", "round", "D", "", "schedule in rounds of this length instead of on every event",
+	f.Add("", "round", "D", "", "schedule in rounds of this length, at least 1s, instead of on every event",
 		cli.Into(&sc.round, cli.Duration), cli.NoCompletion)
 }
 
@@ -159,6 +159,10 @@ func (sc *scenario) prepare(spec string) (*simulation, error) {
 	if sc.until < 0 || sc.round < 0 || sc.checkpoint < 0 || sc.overrides.Restart < 0 {
 		return nil, errors.New("--until, --round, --checkpoint and --restart must not be negative")
 	}
+	if sc.round > 0 && sc.round < policy.MinRound {
+		return nil, fmt.Errorf("--round %v: want at least %v; omit it to schedule on every event", sc.round, policy.MinRound)
+	}
+
 	def, options, err := policy.Find(spec)
 	if err != nil {
 		return nil, err

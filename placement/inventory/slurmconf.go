@@ -488,6 +488,14 @@ func (c *Cluster) restrict(list string) error {
 	return nil
 }
 
+// Leaf returns the name of n's leaf switch or base block in Slurm, or "" if it has none.
+func (n *Node) Leaf() string {
+	if len(n.domains) == 0 {
+		return ""
+	}
+	return n.domains[0]
+}
+
 // InPartition reports whether n is in at least one of the named Slurm partitions.
 func (n *Node) InPartition(names ...string) bool {
 	return slices.ContainsFunc(names, func(name string) bool { return slices.Contains(n.Partitions, name) })

@@ -24,7 +24,7 @@ func auto() Definition {
 }
 
 func newAuto(s *Setup) sim.Scheduler {
-	a := &autoSelector{interval: s.Duration("every")}
+	a := &autoSelector{interval: s.round("every")}
 	for name := range strings.SplitSeq(s.Text("candidates"), "/") {
 		for load := range strings.SplitSeq(s.Text("loads"), "/") {
 			a.candidates = append(a.candidates, autoCandidate{name: name, load: load, setup: s})

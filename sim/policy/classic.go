@@ -55,7 +55,7 @@ var (
 			return s.emulateBlox(&Policy{
 				Order:      By("least run time", attainedTime),
 				Preemption: Reallocate,
-				Trigger:    Rounds(s.Duration("round")),
+				Trigger:    Rounds(s.round("round")),
 			})
 		},
 	}

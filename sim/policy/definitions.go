@@ -3,6 +3,7 @@ package policy
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -102,6 +103,7 @@ func Find(spec string) (*Definition, map[string]string, error) {
 		values[o.Name] = o.Default
 	}
 
+	given := map[string]bool{}
 	for option := range strings.SplitSeq(options, ",") {
 		if option == "" {
 			continue
@@ -111,6 +113,10 @@ func Find(spec string) (*Definition, map[string]string, error) {
 		if !known || !hasValue {
 			return nil, nil, fmt.Errorf("policy %s has no option %q; %s", name, option, def.optionsHelp())
 		}
+		if given[key] {
+			return nil, nil, fmt.Errorf("policy %s: option %s is given twice; remove one", name, key)
+		}
+		given[key] = true
 		values[key] = value
 	}
 	return def, values, nil
@@ -188,6 +194,19 @@ func (s *Setup) Duration(name string) sim.Time {
 	return d
 }
 
+// MinRound is the shortest interval between periodic scheduling passes. A simulation runs every pass, so it
+// would practically never end with a much shorter one.
+const MinRound = time.Second
+
+// round parses an option as the interval between periodic passes.
+func (s *Setup) round(name string) sim.Time {
+	d := s.Duration(name)
+	if d < MinRound {
+		s.invalid(name, "at least "+MinRound.String())
+	}
+	return d
+}
+
 // optionalDuration is like Duration but also accepts 0.
 func (s *Setup) optionalDuration(name string) sim.Time {
 	d, err := time.ParseDuration(s.values[name])
@@ -210,9 +229,26 @@ func (s *Setup) userWeights(name string) map[string]float64 {
 		if err != nil || !inRange {
 			s.invalid(name, "positive weights by user, such as alice:3/bob:1")
 		}
+		if _, repeated := weights[user]; repeated {
+			s.invalid(name, "one weight for "+user)
+		}
 		weights[user] = weight
 	}
 	return weights
+}
+
+// NamedUsers returns the users to whom the options in spec give a weight, in alphabetical order. It leaves
+// invalid options to [New].
+func NamedUsers(spec string) []string {
+	def, values, err := Find(spec)
+	if err != nil {
+		return nil
+	}
+
+	s := &Setup{def: def, values: values}
+	weights := s.userWeights("weights")
+	maps.Copy(weights, s.userWeights("shares"))
+	return slices.Sorted(maps.Keys(weights))
 }
 
 // Seconds parses an option as a slash-separated list of positive durations in seconds.

@@ -24,7 +24,7 @@ var gavel = Definition{
 
 func newGavel(s *Setup) sim.Scheduler {
 	g := &gavelState{
-		round: s.Duration("round"),
+		round: s.round("round"),
 		solve: objectives[s.Text("objective")],
 		jobs:  map[*sim.JobState]*gavelJob{},
 	}

@@ -110,3 +110,15 @@ func TestAllowedNodes(t *testing.T) {
 		assert.GreaterOrEqual(t, max(ends[0], ends[1]), 2*time.Minute)
 	})
 }
+
+func TestOptionsThatAreMistakes(t *testing.T) {
+	for spec, want := range map[string]string{
+		"las,round=1m,round=2m": "option round is given twice",
+		"runai,weights=a:1/a:2": "want one weight for a",
+		"las,round=1ns":         "want at least 1s",
+		"themis,lease=1ms":      "want at least 1s",
+	} {
+		_, err := policy.New(spec, &policy.Setup{Cluster: uniformCluster(t, 1, 1)})
+		assert.ErrorContains(t, err, want, spec)
+	}
+}

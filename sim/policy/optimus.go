@@ -33,7 +33,7 @@ func (s *Setup) elastic(o Order) *Policy {
 		Placement:  Pack,
 		Preemption: Reallocate,
 		Launch:     delayedLaunch(s.Duration("restart")),
-		Trigger:    Rounds(s.Duration("round")),
+		Trigger:    Rounds(s.round("round")),
 	}
 }
 

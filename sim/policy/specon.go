@@ -25,7 +25,7 @@ var specon = Definition{
 
 func newSpecon(s *Setup) sim.Scheduler {
 	state := &speconState{
-		interval:       s.Duration("every"),
+		interval:       s.round("every"),
 		alpha:          s.Number("alpha"),
 		migrationDelay: s.Duration("migrate"),
 		defaultCurve:   sim.LossCurve(s.Number("curve")),

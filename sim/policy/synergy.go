@@ -24,7 +24,7 @@ var synergy = Definition{
 func newSynergy(s *Setup) sim.Scheduler {
 	sp := &synergyPlanner{
 		fair:    s.Text("alloc") == "fair",
-		round:   s.Duration("round"),
+		round:   s.round("round"),
 		emulate: s.Emulate == "synergy",
 	}
 	if !sp.fair && s.Text("alloc") != "tune" {

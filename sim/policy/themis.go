@@ -20,7 +20,7 @@ var themis = Definition{
 
 func newThemis(s *Setup) sim.Scheduler {
 	o := &themisOrder{
-		lease:    s.Duration("lease"),
+		lease:    s.round("lease"),
 		fairness: s.Number("fairness"),
 		byRho:    ranked("finish-time fairness", negativeRho),
 	}

@@ -391,6 +391,26 @@ func (s *Script) VariableGrant() string {
 	return ""
 }
 
+// RequiredLeaves returns the number of leaf switches of the nodes that the job must get. known is false if
+// the script names them in a form that is not read, such as a file.
+func (s *Script) RequiredLeaves(cluster *inventory.Cluster) (count int, known bool) {
+	if s.Has("nodefile") || s.unmodeled("nodelist") {
+		return 0, false
+	}
+	listed := s.hosts["nodelist"]
+	if nodes := s.FixedNodes(); nodes > 0 && nodes < len(listed) { // Slurm chooses among them
+		return 0, true
+	}
+
+	leaves := map[string]bool{}
+	for _, n := range cluster.Nodes {
+		if slices.Contains(listed, n.Name) {
+			leaves[n.Leaf()] = true
+		}
+	}
+	return len(leaves), true
+}
+
 // SiteGrant returns the result of [inventory.Cluster.NodeGrant] for the job. No setting matters if the
 // number of nodes is fixed.
 func (s *Script) SiteGrant(cluster *inventory.Cluster) (setting string, known bool) {

@@ -274,6 +274,18 @@ func TestSlurmConfigurationAffectsGrant(t *testing.T) {
 	}
 }
 
+func TestSwitchesCoverRequiredNodes(t *testing.T) {
+	const conf = "SwitchName=a Nodes=g[1-16]\nSwitchName=b Nodes=g[17-32]\nSwitchName=s Switches=a,b"
+	c, err := inventory.Parse(inventory.Options{}, inventory.File{Text: []byte(conf)})
+	require.NoError(t, err)
+	in := render.Input{Cluster: c, Hint: hint(t, cluster(t, false), func(j *placement.Job) { j.RemainingS = 0 })}
+
+	for nodes, want := range map[string]string{"g1,g17": "--switches=2", "g[1-2]": "--switches=1", "./hosts": ""} {
+		_, inserted, _ := strings.Cut(patchScript(t, in, "#!/bin/sh\n#SBATCH -N2 -w "+nodes+"\n"), "BEGIN")
+		assert.Equal(t, want, sbatchOptions(inserted), nodes)
+	}
+}
+
 // patchScript adds the hint of in to a batch script.
 func patchScript(t *testing.T, in render.Input, text string) string {
 	script, err := jobspec.ParseScript(text)

@@ -53,7 +53,13 @@ func (r *request) slurmSwitches() string {
 		return ""
 	}
 
-	option := fmt.Sprintf("--switches=%d", r.leavesNeeded())
+	required, known := r.Script.RequiredLeaves(r.Cluster)
+	if !known {
+		r.unsupported("--switches, because the nodes that the script requires are unknown. List them in --nodelist.")
+		return ""
+	}
+
+	option := fmt.Sprintf("--switches=%d", max(r.leavesNeeded(), required))
 	if seconds := int(math.Round(r.Levels[leafLevel].WaitS)); seconds > 0 {
 		option += "@" + slurmDuration(seconds)
 	}
