@@ -39,11 +39,19 @@ func (c *Cost) Links() []int {
 }
 
 // AllReduce predicts the AllReduce of j, or the operations of its groups, with placement p. j must be valid.
-// The length of p overrides j.Ranks, except that the two must be equal if [Job.FixedSize] is true.
+// The length of p overrides j.Ranks. If the two differ and [Job.FixedSize] is true, the job cannot run
+// with p, and Seconds is +Inf; [Score] returns an error instead.
 // It assumes that the ranks know their locations. The package documentation describes the model.
 func (t *Topology) AllReduce(p Placement, j *Job) *Cost {
-	if len(j.Groups) > 0 {
-		return t.groupsCost(p, j)
+	switch {
+	case len(p) != j.Ranks && j.FixedSize():
+		return &Cost{Seconds: math.Inf(1)}
+	case len(p) == 0:
+		return &Cost{}
+	case len(j.Groups) > 0:
+		resized := *j
+		resized.Ranks = len(p)
+		return t.groupsCost(p, &resized)
 	}
 	return t.collectiveCost(p, j.query(schedule.AllReduce, j.Bytes))
 }

@@ -3,6 +3,7 @@ package placement_test
 import (
 	"encoding/json"
 	"fmt"
+	"math"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -142,4 +143,24 @@ func FuzzGroups(f *testing.F) {
 		_, err = json.Marshal(prediction)
 		assert.NoError(t, err, "all times are finite")
 	})
+}
+
+func TestAllReduceWithOtherSizes(t *testing.T) {
+	const operations = `"operations": [{"name": "allreduce", "bytes": 1e9}, {"name": "alltoall", "bytes": 1e9}]`
+	ofAll, err := jobWith(`{` + operations + `}`)
+	require.NoError(t, err)
+	ofSome, err := jobWith(`{"ranks": [0, 3], ` + operations + `}`)
+	require.NoError(t, err)
+	withMesh := *ofAll
+	withMesh.Mesh = placement.Mesh{{Name: "data", Size: 4}}
+	require.NoError(t, withMesh.Validate())
+
+	topology := slowUplinks(t)
+	nodes := placement.Placement{0, 1, 2, 3, 4, 5, 6, 7}
+	for _, j := range []*placement.Job{ofAll, ofSome, &withMesh} {
+		for size := range len(nodes) + 1 {
+			step := j.StepTime(topology.AllReduce(nodes[:size], j).Seconds)
+			assert.Equal(t, j != ofAll && size != 4, math.IsInf(step, 1), "%d ranks take %v s", size, step)
+		}
+	}
 }
