@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/ringo-ccl/ringo/observe"
 )
@@ -64,6 +65,49 @@ func Measure(records []*observe.Record) (*Job, error) {
 	return j, nil
 }
 
+// LongestPause returns the longest interruption of the steps that [Measure] averages, as for a checkpoint,
+// and its share of their time. It returns zeros if there was none of at least three steps. It sees only
+// the latest operations, which the records list individually.
+func LongestPause(records []*observe.Record) (pause time.Duration, share float64) {
+	const minSteps = 3
+
+	for _, r := range records {
+		for _, p := range measureProcesses([]*observe.Record{r}) {
+			if !p.hasEveryStep(r.Group.Name) { // the gaps of other groups may be regular
+				continue
+			}
+			gap := longestGap(r.Operations, p.steady)
+			if gap > pause && gap.Seconds() >= minSteps*p.period {
+				pause = gap
+				share = gap.Seconds() / p.steady.Duration().Seconds()
+			}
+		}
+	}
+	return pause, share
+}
+
+// hasEveryStep reports whether the named group has an operation in every step of p.
+func (p *process) hasEveryStep(group string) bool {
+	isFrequent := func(t observe.Tally) bool { return t.Steady.Duration().Seconds()/float64(t.Steady.Calls) < 2*p.period }
+	return slices.ContainsFunc(p.traffic, func(t observe.Traffic) bool {
+		return t.Group == group && slices.ContainsFunc(t.Tallies, isFrequent)
+	})
+}
+
+// longestGap returns the longest time within i between the ends of two consecutive operations.
+func longestGap(operations []observe.Operation, i observe.Interval) (gap time.Duration) {
+	var ends []observe.Time
+	for _, o := range operations {
+		ends = append(ends, min(max(o.End, i.Start), i.End))
+	}
+	slices.Sort(ends)
+
+	for n := 1; n < len(ends); n++ {
+		gap = max(gap, ends[n].Sub(ends[n-1]))
+	}
+	return gap
+}
+
 const (
 	// minCalls is the number of calls from which an operation can be regular.
 	minCalls = 4
@@ -79,6 +123,7 @@ const (
 type process struct {
 	account   *observe.Account
 	traffic   []observe.Traffic // with only the regular tallies
+	steady    observe.Interval  // over which period is averaged
 	period    float64           // of its step, in seconds
 	seconds   float64           // that the totals of its tallies would take at its steady pace
 	computing float64           // share of its time
@@ -164,7 +209,8 @@ func (p *process) measureStep() {
 	}
 
 	marker := stepMarker(tallies, bytes)
-	steady := &marker.Steady
+	p.steady = marker.Steady
+	steady := &p.steady
 	p.period = steady.Duration().Seconds() / float64(steady.Calls)
 	p.computing = steady.Computing.Seconds() / steady.Duration().Seconds()
 

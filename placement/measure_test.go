@@ -111,3 +111,24 @@ func FuzzMeasure(f *testing.F) {
 		require.NoError(t, err)
 	})
 }
+
+func TestLongestPause(t *testing.T) {
+	// The steady interval extends from 20 to 100 s. Operations end every 0.5 s, except during the pause.
+	for _, test := range []struct{ from, to, want time.Duration }{
+		{},
+		{from: 40 * time.Second, to: 80 * time.Second, want: 40 * time.Second},
+		{from: time.Second, to: 19 * time.Second},
+	} {
+		tallies := []observe.Tally{steady("allreduce", 1, 1e6, 0, 1e6)}
+		records := pairWith(tallies, tallies)
+		for end := time.Second; end <= 100*time.Second; end += time.Second / 2 {
+			if end <= test.from || end >= test.to {
+				records[1].Operations = append(records[1].Operations, observe.Operation{End: observe.Time(end)})
+			}
+		}
+
+		pause, share := placement.LongestPause(records)
+		assert.Equal(t, test.want, pause)
+		assert.InDelta(t, test.want.Seconds()/80, share, 1e-9)
+	}
+}

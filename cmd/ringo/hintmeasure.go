@@ -54,6 +54,12 @@ func (o *measureOptions) measure(c *cobra.Command) (*placement.Job, error) {
 	if recorded := countProcesses(report.Records); recorded < j.Ranks && j.FixedSize() {
 		c.PrintErrf("warning: only %d of %d ranks have a record, so traffic among the others is missing\n", recorded, j.Ranks)
 	}
+
+	const tolerableShare = 0.1
+	if pause, share := placement.LongestPause(report.Records); share > tolerableShare {
+		c.PrintErrf("warning: one pause of %.3g s is %.0f%% of the measured time, and inflates the step; "+
+			"unless it recurs, measure more steps or set \"step_s\"\n", pause.Seconds(), 100*share)
+	}
 	return j, nil
 }
 
