@@ -116,5 +116,5 @@ func TestInputsWithoutEffect(t *testing.T) {
 func TestShortRoundIsRejected(t *testing.T) {
 	sc := scenario{round: time.Nanosecond}
 	_, err := sc.prepare("las")
-	assert.ErrorContains(t, err, "--round 1ns: want at least 1s")
+	assert.ErrorContains(t, err, "--round 1ns: want at least 100ms")
 }

@@ -129,7 +129,7 @@ func (sc *scenario) addOverrideFlags(f *cli.Flags) {
 	f.Add("", "termination", "epochs|loss=X", "",
 		"run jobs in full, or stop each once its normalized loss is within X of the final loss",
 		cli.Into(&sc.overrides.Termination, cli.String), cli.NoCompletion)
-	f.Add("", "round", "D", "", "schedule in rounds of this length, at least 1s, instead of on every event",
+	f.Add("", "round", "D", "", "schedule in rounds of this length, at least 100ms, instead of on every event",
 		cli.Into(&sc.round, cli.Duration), cli.NoCompletion)
 }
 

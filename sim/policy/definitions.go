@@ -196,7 +196,7 @@ func (s *Setup) Duration(name string) sim.Time {
 
 // MinRound is the shortest interval between periodic scheduling passes. A simulation runs every pass, so it
 // would practically never end with a much shorter one.
-const MinRound = time.Second
+const MinRound = 100 * time.Millisecond
 
 // round parses an option as the interval between periodic passes.
 func (s *Setup) round(name string) sim.Time {

@@ -115,8 +115,8 @@ func TestOptionsThatAreMistakes(t *testing.T) {
 	for spec, want := range map[string]string{
 		"las,round=1m,round=2m": "option round is given twice",
 		"runai,weights=a:1/a:2": "want one weight for a",
-		"las,round=1ns":         "want at least 1s",
-		"themis,lease=1ms":      "want at least 1s",
+		"las,round=1ns":         "want at least 100ms",
+		"themis,lease=1ms":      "want at least 100ms",
 	} {
 		_, err := policy.New(spec, &policy.Setup{Cluster: uniformCluster(t, 1, 1)})
 		assert.ErrorContains(t, err, want, spec)
