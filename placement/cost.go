@@ -177,7 +177,8 @@ func (tr *Traffic) withoutBusyUplinks(free []int, level int) []int {
 	for n, node := range tr.t.nodes {
 		switch {
 		case tr.users[tr.t.linkID(level, n)] > millionths(busyUplink):
-		case free == nil:
+			kept[n] = 0
+		case free == nil: // the cluster is empty
 			kept[n] = node.Slots
 		default:
 			kept[n] = free[n]

@@ -205,10 +205,11 @@ func (g *Group) validate(ranks int) error {
 }
 
 func (o *Operation) validate(members int) error {
-	_, _, unknown := o.collective()
+	_, _, err := o.collective()
+	knownName := err == nil || o.hasMessages()
 	validBlocks := slices.Contains([]string{blocksBoth, blocksSender, blocksReceiver, blocksNone}, o.Blocks)
 	switch {
-	case unknown != nil && !o.hasMessages():
+	case !knownName:
 		return fmt.Errorf("unknown name, want one of %v, barrier, alltoallv, batch or send", schedule.Collectives())
 	case !isAmount(o.Calls) || !isAmount(o.Bytes):
 		return fmt.Errorf("it has %v calls of %v bytes, want non-negative numbers", o.Calls, o.Bytes)

@@ -38,6 +38,9 @@ type Hint struct {
 	Reasons []string `json:"reasons,omitempty"`
 }
 
+// nodeLevel is the index of the innermost level in Hint.Levels.
+const nodeLevel = 0
+
 // Preference describes the effect of placing all ranks in one domain of a level.
 type Preference struct {
 	Level
@@ -65,8 +68,8 @@ func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 	if err != nil {
 		return nil, err
 	}
-	if e := empty.capacityError(j); e.Capacity < e.Ranks {
-		return nil, fmt.Errorf("%w, even when the cluster is empty", e)
+	if room := empty.capacityError(j); room.Capacity < room.Ranks {
+		return nil, fmt.Errorf("%w, even when the cluster is empty", room)
 	}
 
 	h := &Hint{
@@ -83,20 +86,12 @@ func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 		SegmentIn:       j.SegmentIn,
 	}
 
-	p, err := Best(t, free, j)
-	if full, ok := errors.AsType[*CapacityError](err); ok {
-		h.Reasons = append(h.Reasons, fmt.Sprintf("The job does not fit now: it needs %d slots in one %s, but at most %d are free.",
-			full.Ranks, full.Level, full.Capacity))
-	} else if err != nil {
+	if err := h.placeNow(t, free, j); err != nil {
 		return nil, err
 	}
-	for _, n := range p {
-		h.Nodes = append(h.Nodes, t.nodes[n].Name)
-	}
-	h.FitsIn = t.fitsIn(free, j, p)
 	h.Reasons = append(h.Reasons, h.explain(j, t.assumed(empty.outermost, j))...)
 
-	// Keep RINGO_HINT short.
+	// Keep RINGO_HINT short. This comes last, so that the reasons are not rounded twice.
 	for i := range h.Levels {
 		pref := &h.Levels[i]
 		pref.AllReduceS = round4(pref.AllReduceS)
@@ -106,10 +101,30 @@ func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 	return h, nil
 }
 
+// placeNow sets h.Nodes and h.FitsIn from the best placement on the free slots. If j does not fit there,
+// it adds a reason instead.
+func (h *Hint) placeNow(t *Topology, free []int, j *Job) error {
+	best, err := Best(t, free, j)
+	if full, ok := errors.AsType[*CapacityError](err); ok {
+		h.Reasons = append(h.Reasons, fmt.Sprintf("The job does not fit now: it needs %d slots in one %s, but at most %d are free.",
+			full.Ranks, full.Level, full.Capacity))
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	for _, n := range best {
+		h.Nodes = append(h.Nodes, t.nodes[n].Name)
+	}
+	h.FitsIn = t.fitsIn(free, j, best)
+	return nil
+}
+
 // fitsIn returns Hint.FitsIn, given the result of [Best].
 func (t *Topology) fitsIn(free []int, j *Job, best Placement) string {
 	// An elastic job may be faster with fewer ranks, although there is room for all.
-	if best != nil && len(best) < j.Ranks {
+	if len(best) < j.Ranks {
 		rigid := *j
 		rigid.Min = 0
 		best, _ = Best(t, free, &rigid) // nil if it does not fit
@@ -180,15 +195,17 @@ func fewestDomains(capacities []int, ranks int) (n int) {
 
 // assumed reports whether a prediction for j within a domain of level depends on an assumed cost.
 func (t *Topology) assumed(level int, j *Job) bool {
-	if level > 0 && !t.usesNVLink(j.MultiNodeNVLink) { // traffic between nodes crosses the NICs
-		level = max(level, t.nicLevel())
+	// Traffic between nodes crosses the NICs, even within an NVLink domain, unless the job uses NVLink.
+	outermost := level
+	if spansNodes := level > 0; spansNodes && !t.usesNVLink(j.MultiNodeNVLink) {
+		outermost = max(level, t.nicLevel())
 	}
-	levels := t.levels[:level+1]
-	if t.maxSlots[0] == 1 { // there is no traffic within a node
-		levels = levels[1:]
+	innermost := 0
+	if oneRankPerNode := t.maxSlots[0] == 1; oneRankPerNode {
+		innermost = 1 // there is no traffic within a node
 	}
 
-	return slices.ContainsFunc(levels, func(l Level) bool {
+	return slices.ContainsFunc(t.levels[innermost:outermost+1], func(l Level) bool {
 		used := !l.NVLink || j.MultiNodeNVLink
 		return used && l.Assumed
 	})
@@ -221,12 +238,13 @@ func (h *Hint) FeasibleLevels() (feasible []Preference) {
 	return feasible
 }
 
-// explain describes the predicted performance at each feasible level.
+// explain describes the predicted performance at each feasible level. assumed says that some level has
+// no prediction, because it would depend on an assumed cost.
 func (h *Hint) explain(j *Job, assumed bool) (reasons []string) {
 	levels := h.FeasibleLevels()
-	best := slices.IndexFunc(h.Levels, func(pref Preference) bool { return pref.Name == levels[0].Name })
-	if best > 1 { // that a job needs several nodes goes without saying
-		split := h.Levels[best-1]
+	preferred := slices.IndexFunc(h.Levels, func(pref Preference) bool { return pref.Name == levels[0].Name })
+	if below := preferred - 1; below > nodeLevel { // that a job needs several nodes goes without saying
+		split := h.Levels[below]
 		reasons = append(reasons, fmt.Sprintf("The job is larger than any %s and needs at least %d of them.", split.Name, split.Domains))
 	}
 
@@ -234,11 +252,7 @@ func (h *Hint) explain(j *Job, assumed bool) (reasons []string) {
 		if pref.Slowdown == 0 { // not predicted
 			continue
 		}
-		text := fmt.Sprintf("In one %s, an AllReduce of %s among %d ranks takes %s",
-			pref.Name, formatBytes(h.Bytes), h.Ranks, formatSeconds(pref.AllReduceS))
-		if len(j.Groups) > 0 {
-			text = fmt.Sprintf("In one %s, communication adds %s to a step of %d ranks", pref.Name, formatSeconds(pref.AllReduceS), h.Ranks)
-		}
+		text := fmt.Sprintf("In one %s, %s", pref.Name, h.describeCommunication(j, pref.AllReduceS))
 		if i > 0 {
 			text += fmt.Sprintf(", and a step takes %.2f times as long as in one %s", pref.Slowdown, levels[0].Name)
 		}
@@ -256,6 +270,14 @@ func (h *Hint) explain(j *Job, assumed bool) (reasons []string) {
 		reasons = append(reasons, "Set the job's remaining_s to compute how long to wait for the best placement.")
 	}
 	return reasons
+}
+
+// describeCommunication returns a clause that says that j communicates for the given time in each step.
+func (h *Hint) describeCommunication(j *Job, seconds float64) string {
+	if len(j.Groups) > 0 {
+		return fmt.Sprintf("communication adds %s to a step of %d ranks", formatSeconds(seconds), h.Ranks)
+	}
+	return fmt.Sprintf("an AllReduce of %s among %d ranks takes %s", formatBytes(h.Bytes), h.Ranks, formatSeconds(seconds))
 }
 
 // ParseHint decodes and validates a JSON-encoded Hint.

@@ -23,7 +23,11 @@ const (
 )
 
 // A meshCost measures the traffic of an assignment between domains. Costs are compared lexicographically,
-// and lower is better.
+// and lower is better. For a mesh of n dimensions, it has n+1 elements:
+//
+//   - If the dimensions have Bytes, element 0 is the weighted sum of their crossings, and the next n-1
+//     stay zero. Otherwise each dimension has an element of its own, the last dimension first.
+//   - Element n breaks ties.
 type meshCost []int64
 
 // A costTerm adds the crossings of one dimension to an element of a meshCost.
@@ -70,14 +74,14 @@ func distinctLevels(locations []string) [][]int {
 	return levels
 }
 
-// costTerms returns the terms of the cost of m, whose last term has the last element.
+// costTerms returns two terms for each dimension of m: one for its traffic, and one that breaks ties.
 func costTerms(m Mesh) []costTerm {
 	heaviest := slices.MaxFunc(m, func(a, b Dimension) int { return cmp.Compare(a.Bytes, b.Bytes) }).Bytes
 
 	var terms []costTerm
 	for i, d := range m {
 		term := costTerm{dimension: i, pattern: d.Pattern}
-		if heaviest == 0 {
+		if heaviest == 0 { // without Bytes, a dimension takes precedence over all earlier ones
 			term.weight = 1
 			term.element = len(m) - 1 - i
 		} else {
@@ -156,7 +160,7 @@ func (s *meshSearch) budget() (attempts, swaps int) {
 // innermost in one of them, followed by the others from the heaviest to the lightest.
 func (s *meshSearch) nestings() [][]int {
 	byWeight := sequence(len(s.mesh))
-	slices.Reverse(byWeight)
+	slices.Reverse(byWeight) // of dimensions with equal Bytes, the later one comes first
 	slices.SortStableFunc(byWeight, func(a, b int) int { return cmp.Compare(s.mesh[b].Bytes, s.mesh[a].Bytes) })
 
 	var nestings [][]int
@@ -194,25 +198,13 @@ func (s *meshSearch) pack(nesting []int) []int {
 // rank is. The argument and the result are in ring order.
 func (s *meshSearch) combine(units [][]int, size int) [][]int {
 	startingAt := make([][]int, len(s.ring)) // the results, by first rank
-	wholeCluster := make([]int, len(s.ring))
-	for _, domains := range append(slices.Clip(s.domains), wholeCluster) {
-		waiting := map[int][][]int{} // by domain
-		combined := make([]bool, len(s.ring))
-		for _, unit := range units {
-			domain := domains[unit[0]]
-			waiting[domain] = append(waiting[domain], unit)
-			if len(waiting[domain]) < size {
-				continue
-			}
-
-			result := slices.Concat(waiting[domain]...)
+	wholeCluster := make([]int, len(s.ring)) // a level with all ranks in domain 0
+	for _, domains := range slices.Concat(s.domains, [][]int{wholeCluster}) {
+		var complete [][]int
+		complete, units = combineWithin(domains, units, size)
+		for _, result := range complete {
 			startingAt[result[0]] = result
-			for _, rank := range result {
-				combined[rank] = true
-			}
-			delete(waiting, domain)
 		}
-		units = slices.DeleteFunc(units, func(unit []int) bool { return combined[unit[0]] })
 	}
 
 	var results [][]int
@@ -222,6 +214,28 @@ func (s *meshSearch) combine(units [][]int, size int) [][]int {
 		}
 	}
 	return results
+}
+
+// combineWithin concatenates every size units of the same domain. domains holds the domain of each rank.
+// It also returns the units that are left over, in their order and in the memory of units.
+func combineWithin(domains []int, units [][]int, size int) (complete, leftOver [][]int) {
+	waiting := map[int][][]int{}       // by domain
+	used := make([]bool, len(domains)) // by rank
+	for _, unit := range units {
+		domain := domains[unit[0]]
+		waiting[domain] = append(waiting[domain], unit)
+		if len(waiting[domain]) < size {
+			continue
+		}
+
+		result := slices.Concat(waiting[domain]...)
+		complete = append(complete, result)
+		for _, rank := range result {
+			used[rank] = true
+		}
+		delete(waiting, domain)
+	}
+	return complete, slices.DeleteFunc(units, func(unit []int) bool { return used[unit[0]] })
 }
 
 // improve tries random swaps of two ranks, and returns the best assignment that it passes.
@@ -247,19 +261,20 @@ func (s *meshSearch) improve(start []int, swaps int, random *rand.Rand) []int {
 		a := random.IntN(len(current))
 		b := random.IntN(len(current))
 		if s.domains[0][current[a]] == s.domains[0][current[b]] {
-			continue
+			continue // a swap within an innermost domain changes no crossing
 		}
 
+		// Only the groups of a and b change, so replace their share of the cost.
 		copy(trial, cost)
 		s.addPair(trial, -1, current, a, b)
 		current[a], current[b] = current[b], current[a]
 		s.addPair(trial, 1, current, a, b)
 
-		earlier := history[i%len(history)]
+		earlier := history[i%len(history)] // a ring buffer; the entry is replaced below
 		if slices.Compare(trial, cost) <= 0 || slices.Compare(trial, earlier) <= 0 {
 			copy(cost, trial)
 		} else {
-			current[a], current[b] = current[b], current[a]
+			current[a], current[b] = current[b], current[a] // undo the swap
 		}
 		copy(earlier, cost)
 

@@ -25,44 +25,51 @@ type Outcome struct {
 // Outcome compares the hint with the location of each rank, not of each pod or node. A location has
 // the form "block=b1/rack=r7/node=n3". Outcome returns an error if one lacks a level needed for the
 // comparison.
-func (h *Hint) Outcome(locations []string) (o Outcome, err error) {
+func (h *Hint) Outcome(locations []string) (Outcome, error) {
 	if len(h.Levels) < 2 || len(locations) == 0 {
-		return o, errors.New("placement: checking a hint requires at least two levels and one rank")
+		return Outcome{}, errors.New("placement: checking a hint requires at least two levels and one rank")
 	}
 
 	actual, err := h.commonLevel(locations)
 	if err != nil {
-		return o, err
+		return Outcome{}, err
 	}
-	o = Outcome{Actual: h.Levels[actual].Name, Preferred: h.Levels[actual].Name, Factor: 1}
+	spanned := h.Levels[:actual] // the ranks occupy several domains of each of these levels
+	preferred := slices.IndexFunc(spanned, func(pref Preference) bool { return pref.Capacity >= len(locations) })
+	if preferred < 0 {
+		preferred = actual
+	}
 
-	// The ranks span several domains of each inner level.
-	for _, pref := range h.Levels[:actual] {
+	o := Outcome{
+		Actual:    h.Levels[actual].Name,
+		Preferred: h.Levels[preferred].Name,
+		Factor:    h.slowdown(actual, preferred),
+	}
+	for _, pref := range spanned {
 		if pref.Required {
 			o.Violated = pref.Name
 		}
 	}
 
-	// The innermost of them that could have held the ranks is the preferred one.
-	preferred := slices.IndexFunc(h.Levels[:actual], func(pref Preference) bool { return pref.Capacity >= len(locations) })
-	if preferred < 0 {
-		preferred = actual
-	} else {
-		o.Preferred = h.Levels[preferred].Name
-		o.Factor = 0
-		if seconds := h.Levels[preferred].AllReduceS; seconds > 0 {
-			o.Factor = h.Levels[actual].AllReduceS / seconds
-		}
-	}
-
 	// Nodes are left out, because a batch script may ask for more of them than its ranks need.
-	if preferred > 1 {
-		split := h.Levels[preferred-1]
+	if below := preferred - 1; below > nodeLevel {
+		split := h.Levels[below]
 		o.Split = split.Name
 		o.Domains = countDomains(locations, split.Name)
 		o.Fewest = split.Domains
 	}
 	return o, nil
+}
+
+// slowdown returns [Outcome.Factor] for two indexes of h.Levels.
+func (h *Hint) slowdown(actual, preferred int) float64 {
+	if actual == preferred {
+		return 1
+	}
+	if seconds := h.Levels[preferred].AllReduceS; seconds > 0 {
+		return h.Levels[actual].AllReduceS / seconds
+	}
+	return 0
 }
 
 func countDomains(locations []string, level string) int {
@@ -102,24 +109,22 @@ func (o Outcome) AsPreferred() bool {
 
 // String returns a one-line summary for logs.
 func (o Outcome) String() string {
-	var text string
 	switch {
 	case o.AsPreferred():
 		return fmt.Sprintf("all ranks are in one %s, as the hint prefers", o.Actual)
 	case o.Violated != "":
-		text = fmt.Sprintf("the scheduler ignored the hint: it requires one %s, but the ranks span the %s", o.Violated, o.Actual)
+		text := fmt.Sprintf("the scheduler ignored the hint: it requires one %s, but the ranks span the %s", o.Violated, o.Actual)
+		if o.Factor != 0 {
+			text += fmt.Sprintf("; AllReduce takes %.1f times as long as in one %s", o.Factor, o.Preferred)
+		}
+		return text
 	case o.Actual == o.Preferred:
 		return fmt.Sprintf("the hint prefers %d domains of the level %s, but the ranks span %d", o.Fewest, o.Split, o.Domains)
 	default:
-		text = fmt.Sprintf("the hint prefers one %s, but the ranks span the %s", o.Preferred, o.Actual)
-	}
-
-	if o.Factor == 0 {
+		text := fmt.Sprintf("the hint prefers one %s, but the ranks span the %s", o.Preferred, o.Actual)
+		if o.Factor != 0 {
+			text += fmt.Sprintf("; AllReduce takes %.1f times as long", o.Factor)
+		}
 		return text
 	}
-	text += fmt.Sprintf("; AllReduce takes %.1f times as long", o.Factor)
-	if o.Violated != "" {
-		text += " as in one " + o.Preferred
-	}
-	return text
 }

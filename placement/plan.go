@@ -88,21 +88,29 @@ func (t *Topology) newPlan(s shape, what query) *plan {
 	if len(q.Hosts) > 1 {
 		tiers = t.tiers(s.commonLevel(), s.domains, what.bytes/float64(q.Ranks))
 	}
-	p := &plan{algorithm: defaultAlgorithm(q, s, tiers)}
+	algorithm := defaultAlgorithm(q, s, tiers)
+	return estimatePlan(algorithm, q, s, what.bytes, t.localLink(s, what, &q), tiers)
+}
 
-	// From here on, q describes the scaled network, so the choice above has to come first.
-	profile, scale := scaledProfile(&q, t.localLink(s, what, &q), tiers)
+// estimatePlan returns the plan that runs algorithm on the given links. bytes may exceed q.Bytes.
+func estimatePlan(algorithm string, q tuner.Query, s shape, bytes float64, local Tier, tiers []Tier) *plan {
+	scale := timeScale(local, tiers)
+	profile := scaledProfile(local, q.Hosts, scale)
+	profile.Cores = q.Ranks
+	for _, tier := range tiers {
+		q.Tiers = append(q.Tiers, tuner.Tier{Domains: tier.Domains, LatencyUS: tier.LatencyUS * scale, GBPerS: tier.GBPerS / scale})
+	}
 	if len(tiers) > 0 {
 		q.NICs = s.nics(q.Tiers[0].GBPerS)
 	}
 	q.Network = profile.NewNetwork(&q, nil, nil)
 
-	repeats := max(1, what.bytes/maxTunedBytes) // extrapolates from q.Bytes
-	scaledNS := float64(profile.Estimate(&q, p.algorithm))
-	p.seconds = repeats * scaledNS / scale / 1e9
+	repeats := max(1, bytes/maxTunedBytes) // extrapolates from q.Bytes
+	scaledNS := float64(profile.Estimate(&q, algorithm))
+	p := &plan{algorithm: algorithm, seconds: repeats * scaledNS / scale / 1e9}
 	for i, tier := range tiers {
-		bytes := float64(q.Network.Traffic(&q, p.algorithm, i))
-		p.busy = append(p.busy, repeats*bytes/(tier.GBPerS*1e9))
+		sent := float64(q.Network.Traffic(&q, algorithm, i))
+		p.busy = append(p.busy, repeats*sent/(tier.GBPerS*1e9))
 	}
 	return p
 }
@@ -168,32 +176,39 @@ func (t *Topology) localLink(s shape, what query, q *tuner.Query) Tier {
 	}
 	link := t.levels[level].tier(what.bytes / float64(q.Ranks))
 
-	if len(q.Hosts) > len(s) { // pods on one node use TCP or loop back through the NIC
-		tcp := 1000 / float64(tuner.Default().Loopback.PSPerByte) // in GB/s
-		link.GBPerS = min(link.GBPerS, max(tcp, t.NIC().GBPerS))
+	// Pods on one node share no memory. They use TCP or loop back through the NIC, whichever is faster.
+	if severalPodsOnNode := len(q.Hosts) > len(s); severalPodsOnNode {
+		tcpGBPerS := psPerByteAt1GBPerS / float64(tuner.Default().Loopback.PSPerByte)
+		link.GBPerS = min(link.GBPerS, max(tcpGBPerS, t.NIC().GBPerS))
 	}
 	return link
 }
 
-// scaledProfile returns a profile for the local link and sets q.Tiers. All times are multiplied by
-// scale, because the tuner counts whole picoseconds per byte, which is too coarse for NVLink.
-func scaledProfile(q *tuner.Query, local Tier, tiers []Tier) (p *tuner.Profile, scale float64) {
+const (
+	psPerByteAt1GBPerS = 1000
+	maxTunedPSPerByte  = 100_000 // the highest cost that the tuner accepts
+)
+
+// timeScale returns the factor by which all times are multiplied for the tuner. The tuner counts whole
+// picoseconds per byte, which is too coarse for NVLink, so the slowest link gets the highest cost.
+func timeScale(local Tier, tiers []Tier) float64 {
 	slowest := local.GBPerS
 	for _, tier := range tiers {
 		slowest = min(slowest, tier.GBPerS)
 	}
-	scale = 100 * slowest // gives the slowest link the highest cost that the tuner accepts
+	return maxTunedPSPerByte / psPerByteAt1GBPerS * slowest
+}
 
-	for _, tier := range tiers {
-		q.Tiers = append(q.Tiers, tuner.Tier{Domains: tier.Domains, LatencyUS: tier.LatencyUS * scale, GBPerS: tier.GBPerS / scale})
-	}
-
+// scaledProfile returns a profile whose links are scale times as slow as local. hosts holds the number
+// of ranks on each host.
+func scaledProfile(local Tier, hosts []int, scale float64) *tuner.Profile {
 	link := tuner.Link{
 		LatencyNS: int64(local.LatencyUS * 1000 * scale),
-		PSPerByte: int64(math.Round(1000 * scale / local.GBPerS)),
+		PSPerByte: int64(math.Round(psPerByteAt1GBPerS * scale / local.GBPerS)),
 	}
-	p = &tuner.Profile{Cores: q.Ranks, Shared: link, Loopback: link, Network: link}
+	p := &tuner.Profile{Shared: link, Loopback: link, Network: link}
+
 	// The tuner counts a rank's own part of the data, which does not cross the link.
-	p.Shared.PSPerByte -= link.PSPerByte / int64(slices.Max(q.Hosts))
-	return p, scale
+	p.Shared.PSPerByte -= link.PSPerByte / int64(slices.Max(hosts))
+	return p
 }

@@ -82,7 +82,8 @@ func Explain(t *Topology, p Placement, j *Job) (string, error) {
 	} else {
 		fmt.Fprintf(&b, "an AllReduce of %s takes %s.", formatBytes(j.Bytes), formatSeconds(pred.AllReduceS))
 	}
-	if pred.Slowdown > 1.001 {
+	const negligibleSlowdown = 1.001
+	if pred.Slowdown > negligibleSlowdown {
 		fmt.Fprintf(&b, " A step takes %.2f times as long as in the smallest domain that could hold the job.", pred.Slowdown)
 	}
 	return b.String(), nil
