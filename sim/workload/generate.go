@@ -172,7 +172,7 @@ func Generate(spec Spec, gpus int) (*Trace, error) {
 
 	// Draw all jobs first, because the arrival rate depends on their total work. The published
 	// figures depend on the number and order of the draws from r.
-	r := rand.New(rand.NewPCG(spec.Seed, 1))
+	r := rand.New(rand.NewPCG(spec.Seed, jobStream))
 	t := &Trace{Format: "synthetic"}
 	gpuSeconds := 0.0
 	for id := range spec.Jobs {

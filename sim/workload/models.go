@@ -68,6 +68,13 @@ func selectModels(name, mix string) ([]model, error) {
 	return nil, fmt.Errorf("workload: unknown model %q; available: mixed, none, %s", name, strings.Join(available, ", "))
 }
 
+// Streams of random numbers. They differ from each other and from stream 0 of [sim.Run], because
+// all get the same seed.
+const (
+	jobStream   = 1 // for Generate
+	modelStream = 2 // for Trace.AssignModels
+)
+
 // assignModel assigns j a random model from candidates, if there are any.
 func assignModel(j *sim.Job, candidates []model, r *rand.Rand) {
 	if len(candidates) == 0 {
@@ -88,7 +95,7 @@ func (t *Trace) AssignModels(name string, seed uint64) error {
 		return err
 	}
 
-	r := rand.New(rand.NewPCG(seed, 2))
+	r := rand.New(rand.NewPCG(seed, modelStream))
 	for _, a := range t.Jobs {
 		if a.Bytes == 0 {
 			assignModel(a.Job, candidates, r)

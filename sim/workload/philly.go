@@ -54,28 +54,25 @@ type phillyEntry struct {
 var phillyColumns = map[string]int{"submitted_time": 0, "start_time": 1, "end_time": 2}
 
 // job returns a job that runs for as long as all complete attempts together, with the resources and
-// the wait of the first.
+// the wait of the first. If no attempt is complete, the last one gives the reason to skip the job.
 func (e *phillyEntry) job(r *record) sim.Job {
 	r.values = []string{e.Submitted, "", ""}
 	r.require("submitted_time")
-	if len(e.Attempts) == 0 {
-		r.skipped = neverRan
-		return sim.Job{}
-	}
 
 	var j sim.Job
 	var firstWait *sim.Time
+	skipped := neverRan
 	for _, a := range e.Attempts {
+		// r parses each attempt as a row of its own, but keeps the first error.
 		r.values = []string{e.Submitted, a.Start, a.End}
 		r.skipped = ""
 		attempt := r.timed("submitted_time", "start_time", "end_time")
+
 		switch {
 		case r.skipped != "":
+			skipped = r.skipped
 			r.adjusted = "attempts without a valid start and end are left out"
-		case j.Duration > 0: // a later complete attempt
-			total := j.Duration + attempt.Duration
-			j.Duration = r.toTime("end_time", total.Seconds())
-		default: // the first complete attempt
+		case j.Duration == 0: // the first complete attempt
 			j = attempt
 			j.Name = e.JobID
 			j.User = e.User
@@ -84,14 +81,19 @@ func (e *phillyEntry) job(r *record) sim.Job {
 				j.GPUs += len(node.GPUs)
 			}
 			firstWait = r.wait
+		default:
+			total := j.Duration + attempt.Duration
+			j.Duration = r.toTime("end_time", total.Seconds())
 		}
 	}
 
-	// r describes the last attempt. If none was complete, that is the reason to skip the job.
-	if j.Duration > 0 {
-		r.skipped = ""
-		r.wait = firstWait
+	// From here on, r describes the whole job.
+	if j.Duration == 0 {
+		r.skipped = skipped
+		return sim.Job{}
 	}
+	r.skipped = ""
+	r.wait = firstWait
 	return j
 }
 

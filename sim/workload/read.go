@@ -168,20 +168,19 @@ func (t *Trace) normalize() error {
 		return err
 	}
 
-	t.CPUsAsGPUs = f == &swf
-	if f == &sacct || f == &sacctJSON {
+	switch f {
+	case &swf: // knows only processors
+		t.CPUsAsGPUs = true
+	case &sacct, &sacctJSON:
 		t.skipRepeatedJobs()
 		t.replayCPUJobs()
 	}
 	t.Skip("no GPUs", func(j *sim.Job) bool { return j.GPUs == 0 })
 	if len(t.Jobs) == 0 {
-		message := "no jobs to replay"
-		for _, n := range t.Notes {
-			message += "; " + n.String()
-		}
-		return errors.New(message)
+		return t.noJobsError()
 	}
 
+	// IDs come first, because they order simultaneous arrivals.
 	if err := t.assignIDs(f.history); err != nil {
 		return err
 	}
@@ -189,15 +188,29 @@ func (t *Trace) normalize() error {
 		return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.ID, b.ID))
 	})
 
-	// A job may become visible before or after its submission, so the origin is the earliest of both.
-	origin := t.Jobs[0].At
-	for _, a := range t.Jobs {
-		origin = min(origin, a.Submit)
-	}
-	if f.history || origin >= minUnixTime {
+	if origin := t.earliestTime(); f.history || origin >= minUnixTime {
 		t.moveOrigin(origin)
 	}
 	return nil
+}
+
+// noJobsError returns the error for an empty trace. It says why rows were skipped.
+func (t *Trace) noJobsError() error {
+	message := "no jobs to replay"
+	for _, n := range t.Notes {
+		message += "; " + n.String()
+	}
+	return errors.New(message)
+}
+
+// earliestTime returns the time of the first arrival or submission. A job may become visible before
+// or after its submission.
+func (t *Trace) earliestTime() sim.Time {
+	earliest := sim.Never
+	for _, a := range t.Jobs {
+		earliest = min(earliest, a.At, a.Submit)
+	}
+	return earliest
 }
 
 // moveOrigin makes the jobs' times relative to origin.

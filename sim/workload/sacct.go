@@ -109,9 +109,14 @@ func (r *record) sacctResources(j *sim.Job) {
 		total.cpus = r.firstCount("AllocCPUS", "NCPUS", "ReqCPUS")
 	}
 	if total.gpus == 0 {
-		allocated := r.gresGPUs("AllocGRES")
-		requested := r.gresGPUs("ReqGRES") * max(total.nodes, 1) // a request is per node
-		total.gpus = cmp.Or(allocated, requested)
+		allocated, allocatedType := r.gresGPUs("AllocGRES")
+		requestedPerNode, requestedType := r.gresGPUs("ReqGRES")
+		total.gpus = cmp.Or(allocated, requestedPerNode*max(total.nodes, 1))
+		if requestedType != nil {
+			r.request.GPUTypes = requestedType
+		} else if allocatedType != nil {
+			r.request.GPUTypes = allocatedType
+		}
 	}
 	if total.memoryGB == 0 {
 		total.memoryGB = r.requestedGB(total.nodes, total.cpus)
@@ -189,9 +194,9 @@ func (r *record) requestedGB(nodes, cpus float64) float64 {
 	return amount
 }
 
-// gresGPUs returns the number of GPUs in a list such as "gpu:v100:2,mps:100".
-func (r *record) gresGPUs(column string) float64 {
-	gpus := 0.0
+// gresGPUs returns the number of GPUs in a list such as "gpu:v100:2,mps:100", and the last GPU
+// type that it names, if any, in the form of [Request.GPUTypes].
+func (r *record) gresGPUs(column string) (gpus float64, gpuType []string) {
 	for item := range strings.SplitSeq(r.text(column), ",") {
 		parts := strings.Split(item, ":")
 		if !slices.Contains(parts, "gpu") {
@@ -199,7 +204,7 @@ func (r *record) gresGPUs(column string) float64 {
 		}
 
 		if len(parts) > 1 && parts[0] == "gpu" && !isNumber(parts[1]) {
-			r.request.GPUTypes = []string{strings.Clone(parts[1])}
+			gpuType = []string{strings.Clone(parts[1])}
 		}
 
 		last := parts[len(parts)-1]
@@ -209,7 +214,7 @@ func (r *record) gresGPUs(column string) float64 {
 			gpus++ // the count defaults to 1
 		}
 	}
-	return gpus
+	return gpus, gpuType
 }
 
 // slurmDuration parses [[DD-]HH:]MM:SS, or a plain number of the given unit.

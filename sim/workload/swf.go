@@ -39,7 +39,7 @@ func isSWF(line string) bool {
 func swfJob(r *record) sim.Job {
 	// SWF writes -1, or -1.00, for an unknown value. The accessors expect an empty field.
 	for i, text := range r.values {
-		x, _ := strconv.ParseFloat(text, 64)
+		x, _ := strconv.ParseFloat(text, 64) // the accessors report what is not a number
 		if x == -1 {
 			r.values[i] = ""
 		}
