@@ -193,7 +193,7 @@ func (b *backfiller) start(c Claim) bool {
 // allowedGPUs returns the pool from which the policy's placement chooses for c. It lacks the nodes that
 // are reserved during run. For a job with a node count, it also lacks the nodes that are too full.
 func (b *backfiller) allowedGPUs(c Claim, run interval) *sim.Pool {
-	b.pool.For(c.Job)
+	b.pool.For(c.Job) // b.pool counts the GPUs that c can use, and allowed counts all
 	allowed := b.pool.Clone().For(nil)
 	for n := range b.reserved {
 		share := c.share(b.pool.OnNode(n))

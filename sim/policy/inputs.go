@@ -41,7 +41,7 @@ func (def *Definition) Emulates(simulator string) bool {
 	case "blox":
 		return def.isOneOf("fifo", "fifo-backfill", "smallest", "srtf", "srsf", "las", "auto")
 	case "tiresias":
-		return def.isOneOf("tiresias", "gittins")
+		return def.isOneOf("tiresias", "gittins") // the simulator's timer is right for tiresias-time
 	case "pollux":
 		return def.isOneOf("tiresias", "tiresias-time", "gittins", "optimus")
 	case "synergy":

@@ -104,7 +104,7 @@ func parseValue(text, name string) (float64, error) {
 // applyLease adds the overhead of the named lease model to p.
 func (p *Policy) applyLease(name string) error {
 	switch name {
-	case "", "none":
+	case "", "none": // no overhead
 	case "central":
 		p.Launch.Speed = centralLeaseSpeed
 	case "optimistic":

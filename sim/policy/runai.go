@@ -242,47 +242,56 @@ func (f *fairSharePass) reclaim(limit func(*user) int) {
 			return false
 		}
 
-		// A job that waits for a better placement does so by choice.
-		d, result := f.policy.place(f.view, f.pool, j.Claim)
-		if result == placeOK {
+		switch d, result := f.policy.place(f.view, f.pool, j.Claim); result {
+		case placeOK:
 			j.setPlan(d)
+			return true
+		case placeDeferred: // the job waits by choice, so it preempts no other
+			return false
+		default:
+			return f.startByPreempting(j, f.candidates(j, limit))
 		}
-		if result != placeNoCapacity {
-			return result == placeOK
-		}
-		return f.startByPreempting(j, f.candidates(j, limit))
 	})
 }
 
 // candidates returns the jobs that may be preempted for j, in order: those that have not begun to run, and
-// then the lowest-priority jobs of the most saturated users. A job qualifies if its user is still above the
-// limit without the earlier ones, even if its loss takes the user below. Otherwise a gang could hold any
-// number of GPUs for good.
+// then the lowest-priority jobs of the most saturated users.
 func (f *fairSharePass) candidates(j *userJob, limit func(*user) int) []*userJob {
 	isInTheWay := f.obstructs(j)
-	notBegunFirst := func(a, b *userJob) int { return trueFirst(a.Waiting(), b.Waiting()) }
 
 	var all []*userJob
-	for _, u := range slices.Backward(f.users) { // startOne has sorted them
-		excess := u.allocated - limit(u)
-		if excess <= 0 {
-			continue
-		}
-
-		jobs := filter(u.jobs, isInTheWay)
-		slices.Reverse(jobs)
-		slices.SortStableFunc(jobs, notBegunFirst)
-		for _, victim := range jobs {
-			if excess > 0 {
-				all = append(all, victim)
-				excess -= len(victim.plan.Alloc)
-			}
-		}
+	for _, u := range slices.Backward(f.users) { // startOne has sorted them by saturation
+		all = append(all, u.jobsAbove(limit(u), isInTheWay)...)
 	}
-
 	slices.SortStableFunc(all, notBegunFirst)
 	return all
 }
+
+// jobsAbove returns the eligible jobs that u must lose to get within limit, in the order of their
+// preemption. The last may take u below the limit. Otherwise a gang could hold any number of GPUs
+// for good.
+func (u *user) jobsAbove(limit int, eligible func(*userJob) bool) []*userJob {
+	excess := u.allocated - limit
+	if excess <= 0 {
+		return nil
+	}
+
+	jobs := filter(u.jobs, eligible)
+	slices.Reverse(jobs) // lowest priority first
+	slices.SortStableFunc(jobs, notBegunFirst)
+
+	for i, j := range jobs {
+		excess -= len(j.plan.Alloc)
+		if excess <= 0 {
+			return jobs[:i+1]
+		}
+	}
+	return jobs
+}
+
+// notBegunFirst sorts the jobs that only this pass has started before those that really run. Taking
+// back a start loses no work.
+func notBegunFirst(a, b *userJob) int { return trueFirst(a.Waiting(), b.Waiting()) }
 
 // obstructs returns a function that reports whether a job runs on a node that j could use.
 func (f *fairSharePass) obstructs(j *userJob) func(*userJob) bool {
@@ -290,13 +299,14 @@ func (f *fairSharePass) obstructs(j *userJob) func(*userJob) bool {
 		return (*userJob).runs
 	}
 
+	// Find the nodes that j could use if the cluster were idle.
 	idle := f.pool.Clone()
 	for _, u := range f.users {
 		for _, other := range u.jobs {
 			idle.Release(other.plan.Alloc)
 		}
 	}
-	idle.For(j.Job)
+	idle.For(j.Job) // OnNode now counts only GPUs that j can use
 
 	usable := func(g sim.GPU) bool { return idle.OnNode(f.view.Cluster().NodeOf(g)) > 0 }
 	return func(other *userJob) bool { return slices.ContainsFunc(other.plan.Alloc, usable) }

@@ -331,16 +331,16 @@ func (sp *synergyPlanner) decision(pj *plannedJob) sim.Decision {
 		d.Grants = append(d.Grants, pj.perGPU(node))
 	}
 
-	d.Speed = sp.roundingLoss(pj)
+	d.Speed = sp.wholeStepSpeed(pj)
 	if launchSpeed := sp.policy.Launch.Speed; launchSpeed != nil {
 		d.Speed *= launchSpeed(sp.view, d.Job)
 	}
 	return d
 }
 
-// roundingLoss returns the factor by which the Synergy simulator slows pj by counting only whole
-// steps in a round, or 1 outside of emulation.
-func (sp *synergyPlanner) roundingLoss(pj *plannedJob) float64 {
+// wholeStepSpeed returns the fraction of pj's speed that remains when only whole steps count in a
+// round, as in the Synergy simulator. It returns 1 outside of emulation.
+func (sp *synergyPlanner) wholeStepSpeed(pj *plannedJob) float64 {
 	j := pj.Job.Job
 	if !sp.emulate || j.Steps == 0 {
 		return 1
