@@ -112,17 +112,17 @@ func (s *simulation) recordTraffic(j *JobState, traffic *placement.Job) {
 // recordProgress replaces the cost model's estimate of j's progress with the reported one.
 func (s *simulation) recordProgress(j *JobState, r *Report) {
 	if r.Done > 0 {
-		s.updateProgress(j)
+		s.updateProgress(j) // first, or the time since the last update would count on top of the report
 		reported := Time(min(r.Done, 1) * float64(j.Duration))
 		j.done = min(j.target, reported)
-		j.saved = min(j.saved, j.done)
+		j.saved = min(j.saved, j.done) // it may have been an estimate, and fail needs saved <= done
 	}
 
 	if math.IsNaN(r.Loss) || math.IsInf(r.Loss, 0) {
 		return
 	}
 	j.lastLoss = r.Loss
-	if j.firstLoss == 0 {
-		j.firstLoss = max(r.Loss, 0)
+	if j.firstLoss == 0 && r.Loss > 0 { // only a positive loss can normalize the later ones
+		j.firstLoss = r.Loss
 	}
 }

@@ -84,8 +84,9 @@ type Job struct {
 // Bytes, Step and Overlap then summarize it as one AllReduce. That summary applies only at sizes for which the
 // description does not hold; see [placement.Job.FixedSize].
 func (j *Job) SetTraffic(description *placement.Job) {
+	stepSeconds := min(description.StepS, Never.Seconds()/2) // a longer step could overflow Time
 	j.Bytes = description.BytesPerStep()
-	j.Step = Time(min(description.StepS, Never.Seconds()/2) * float64(time.Second))
+	j.Step = Time(stepSeconds * float64(time.Second))
 	j.Overlap = description.Overlap
 
 	j.traffic = nil

@@ -17,18 +17,19 @@ var (
 	SteadyState = Window{From: 0.2, To: 0.9}
 )
 
-// bounds returns the times that w stands for. r must have jobs.
-func (r *Result) bounds(w Window) (from, to Time) {
+// bounds returns the period that w stands for. r must have jobs.
+func (r *Result) bounds(w Window) period {
 	first, last := Never, Time(0)
 	for i := range r.Jobs {
 		first = min(first, r.Jobs[i].Submit)
 		last = max(last, r.Jobs[i].Submit)
 	}
 
-	period := float64(last - first)
-	from = first + Time(w.From*period)
-	to = last - Time((1-w.To)*period)
-	return from, to
+	length := float64(last - first)
+	return period{
+		from: first + Time(w.From*length),
+		to:   last - Time((1-w.To)*length),
+	}
 }
 
 // SummaryOf is like [Result.Summary], but covers only the jobs submitted within w. Utilization is the
@@ -39,18 +40,18 @@ func (r *Result) SummaryOf(w Window) Summary {
 		return r.Summary()
 	}
 
-	from, to := r.bounds(w)
-	s := r.submittedWithin(from, to).Summary()
+	p := r.bounds(w)
+	s := r.submittedWithin(p).Summary()
 	s.Unstable = r.unstable()
-	if to > from {
-		s.Utilization = r.utilizationWithin(from, to)
+	if p.to > p.from {
+		s.Utilization = r.utilizationWithin(p)
 	}
 	return s
 }
 
 // submittedWithin returns a copy of r whose jobs, preemptions and GPU times cover only the jobs that
-// were submitted between from and to.
-func (r *Result) submittedWithin(from, to Time) *Result {
+// were submitted within p.
+func (r *Result) submittedWithin(p period) *Result {
 	part := *r
 	part.Jobs = nil
 	part.Preemptions = 0
@@ -58,7 +59,7 @@ func (r *Result) submittedWithin(from, to Time) *Result {
 	part.LostGPUSeconds = 0
 
 	for _, j := range r.Jobs {
-		if j.Submit < from || j.Submit > to {
+		if j.Submit < p.from || j.Submit > p.to {
 			continue
 		}
 		gpuSeconds := j.GPUTime.Seconds()
@@ -70,20 +71,24 @@ func (r *Result) submittedWithin(from, to Time) *Result {
 	return &part
 }
 
-// utilizationWithin returns the fraction of the GPU time between from and to that any job used.
-func (r *Result) utilizationWithin(from, to Time) float64 {
+// utilizationWithin returns the fraction of the GPU time within p that any job used.
+func (r *Result) utilizationWithin(p period) float64 {
 	used := 0.0
 	for _, j := range r.Jobs {
-		used += j.GPUTime.Seconds() * covered(j.Start, j.End, from, to)
+		started := period{from: j.Start, to: j.End}
+		used += j.GPUTime.Seconds() * started.fractionWithin(p)
 	}
-	available := (to - from).Seconds() * float64(r.GPUs)
+	available := (p.to - p.from).Seconds() * float64(r.GPUs)
 	return min(1, used/available)
 }
 
-// covered returns the fraction of the interval from start to end that lies between from and to.
-func covered(start, end, from, to Time) float64 {
-	overlap := max(0, min(end, to)-max(start, from))
-	length := max(end-start, 1)
+// A period is the time between two instants.
+type period struct{ from, to Time }
+
+// fractionWithin returns the fraction of p that lies within other.
+func (p period) fractionWithin(other period) float64 {
+	overlap := max(0, min(p.to, other.to)-max(p.from, other.from))
+	length := max(p.to-p.from, 1)
 	return float64(overlap) / float64(length)
 }
 
@@ -97,13 +102,12 @@ func (r *Result) unstable() bool {
 	}
 
 	var demand [4]float64
-	for quarter := range demand {
-		from, to := r.bounds(Window{From: float64(quarter) / 4, To: float64(quarter+1) / 4})
+	for q := range demand {
+		quarter := r.bounds(Window{From: float64(q) / 4, To: float64(q+1) / 4})
 		for i := range r.Jobs {
 			j := &r.Jobs[i]
-			// The fraction of the quarter during which j was queued or running.
-			unfinished := covered(from, to, j.Submit, j.End)
-			demand[quarter] += float64(j.GPUs) * unfinished
+			unfinished := period{from: j.Submit, to: j.End}
+			demand[q] += float64(j.GPUs) * quarter.fractionWithin(unfinished)
 		}
 	}
 

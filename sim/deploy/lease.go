@@ -79,11 +79,14 @@ func (l *lease) conflicts(other *lease) bool {
 // variable returns the entry of the environment that names the channel. It also identifies the lease's processes.
 func (l *lease) variable() string { return progress.Variable + "=" + string(l.channel) }
 
-// rankScript returns the shell script of each rank.
+// rankScript returns the shell script of each rank. It wraps the job's command for two reasons:
 //
-// It turns the exit status of a stop into a report, since a launcher would take it for a failure and kill the
-// ranks that are still busy. It also leads the rank's process group in place of the command: as the leader,
-// setsid(1) would fork and return at once. The trap lets it outlast a command that handles SIGTERM.
+//   - A rank that stops on request exits with [progress.StatusStopped]. A launcher would take that for
+//     a failure, and kill the ranks that are still busy. The script appends a report and succeeds instead.
+//   - The script, not the command, leads the rank's process group. If the command were the leader and
+//     called setsid(1), that would fork and return at once.
+//
+// The trap keeps the script alive after SIGTERM, until the command has handled the signal and exited.
 func (l *lease) rankScript() string {
 	const script = `trap : TERM
 /bin/sh -c %s

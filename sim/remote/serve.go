@@ -100,7 +100,7 @@ func ParseCostModel(name string, c *sim.Cluster) (sim.CostModel, error) {
 		return sim.NewRing(c), nil
 	case name == "none":
 		return &sim.Constant{Cluster: c}, nil
-	case name == "constant":
+	case name == "constant": // short for constant=1, which runs jobs as fast as "none"
 		return &sim.Constant{Cluster: c, Factor: 1}, nil
 	case kind == "constant":
 		factor, err := strconv.ParseFloat(value, 64)

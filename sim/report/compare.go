@@ -84,9 +84,11 @@ const (
 // noHints is the hint level of a policy's own placement.
 const noHints = "none"
 
-// KeepBestRules replaces the [BestRule] series of each policy that has a [FreeNetwork] series with a single
-// one. That has the lowest mean JCT among them and the policy's series without hints, and directly precedes
-// the free network. A policy's series must be adjacent and end with the free network.
+// KeepBestRules leaves one [BestRule] series for each policy that has a [FreeNetwork] series, and none
+// for the others. The candidates are the policy's BestRule series and its series without hints. The one
+// with the lowest mean JCT is put directly before the free network.
+//
+// A policy's series must be adjacent and end with the free network.
 func KeepBestRules(all []Series) []Series {
 	var kept []Series
 	for _, s := range all {
