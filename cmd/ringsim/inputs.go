@@ -29,6 +29,7 @@ func (sc *scenario) reportInputs(spec string, s *simulation, jobs *workload.Trac
 	r.reportFailures()
 	r.reportPolicyOptions(spec)
 	r.reportPolicyInputs()
+	r.reportPolicyFlags()
 }
 
 // ignoreFlags names those of flags that are on the command line.
@@ -173,7 +174,8 @@ func (r inputReport) reportModels() {
 	}
 
 	r.ignoreField("step_s and overlap", "they need the column bytes", func(a workload.Arrival) bool {
-		return a.Bytes == 0 && a.Overlap+a.Step.Seconds() > 0 && r.needsMessageSizes()
+		describesStep := a.Step > 0 || a.Overlap > 0
+		return describesStep && a.Bytes == 0 && r.needsMessageSizes()
 	})
 
 	looksUpModels := r.throughputs != "" || strings.HasPrefix(r.cost, "table") || r.overrides.Placement == policy.Skew.Name
@@ -186,11 +188,16 @@ func (r inputReport) reportModels() {
 }
 
 func (r inputReport) reportFailures() {
+	if r.real { // real jobs write their own checkpoints
+		return
+	}
+
+	// fitJobs has given the value of --checkpoint to the jobs without checkpoint_s.
+	hasOwnCheckpoint := func(a workload.Arrival) bool { return a.Checkpoint != r.checkpoint }
 	switch {
-	case r.real:
 	case !r.hasFailures():
 		r.ignoreFlags("nothing fails; list failures under changes in --cluster", "checkpoint")
-		r.ignoreField("checkpoint_s", "nothing fails", func(a workload.Arrival) bool { return a.Checkpoint != r.checkpoint })
+		r.ignoreField("checkpoint_s", "nothing fails", hasOwnCheckpoint)
 	case !r.given("checkpoint"):
 		r.warn(fmt.Sprintf("assuming that jobs without checkpoint_s save their work every %v (--checkpoint)", r.checkpoint))
 	}
@@ -223,13 +230,13 @@ func (r inputReport) reportPolicyOptions(spec string) {
 func (r inputReport) reportPolicyInputs() {
 	def := r.definition
 	reason := "policy " + def.Name + " does not use them"
-	first := r.jobs.Jobs[0]
+	firstPriority := r.jobs.Jobs[0].Priority // priorities matter only if they differ
 	for _, field := range []struct {
 		input policy.Input
 		name  string
 		has   func(workload.Arrival) bool
 	}{
-		{policy.InputPriority, "priorities", func(a workload.Arrival) bool { return a.Priority != first.Priority }},
+		{policy.InputPriority, "priorities", func(a workload.Arrival) bool { return a.Priority != firstPriority }},
 		{policy.InputElastic, "size ranges", func(a workload.Arrival) bool { return a.MinGPUs() != a.MaxGPUs() }},
 		{policy.InputNodeCount, "node counts", func(a workload.Arrival) bool { return a.Nodes > 0 && a.GPUs > 1 }},
 		{policy.InputNodeCount, "switch counts", func(a workload.Arrival) bool { return a.Switches > 0 }},
@@ -238,19 +245,25 @@ func (r inputReport) reportPolicyInputs() {
 			r.ignoreField(field.name, reason, field.has)
 		}
 	}
+
 	if def.Name == "slurm" && r.clusterFiles.hasBlocks {
 		r.warn("assuming topology/tree with a switch for each block; policy slurm does not model topology/block")
 	}
 	if def.Uses(policy.InputUser) && !r.anyJob(func(a workload.Arrival) bool { return a.User != "" }) {
 		r.warn("assuming that all jobs belong to one user (column user)")
 	}
+}
 
+// reportPolicyFlags names the flags that have no effect under the policy.
+func (r inputReport) reportPolicyFlags() {
+	def := r.definition
 	if r.emulate != "" && !def.Emulates(r.emulate) {
 		r.warn("policy " + def.Name + " has no variant for --as " + r.emulate)
 	}
 	if r.emulate != "" { // an emulation may preempt where the policy itself does not
 		return
 	}
+
 	if !def.Uses(policy.InputRestart) && !r.hasFailures() {
 		r.ignoreFlags("under policy "+def.Name+", it applies only after a failure", "restart")
 	}

@@ -26,11 +26,25 @@ func (sc *scenario) fitJobs(trace *workload.Trace, c *sim.Cluster, costs sim.Cos
 	if sc.skipOversized {
 		trace.Skip("the job does not fit on the cluster", func(j *sim.Job) bool { return c.Check(j) != nil })
 	}
-
 	if sc.definition.Uses(policy.InputNodeCount) {
 		dropImpossibleNodeCounts(trace, c)
 	}
+	for _, a := range trace.Jobs {
+		a.Checkpoint = cmp.Or(a.Checkpoint, sc.checkpoint)
+	}
 
+	if err := sc.checkJobs(trace, c, costs); err != nil {
+		return err
+	}
+	if isGenerated := sc.trace == ""; isGenerated {
+		return nil // the jobs already have their models
+	}
+	return sc.addCommunication(trace, c)
+}
+
+// checkJobs warns of the rows that were skipped or adjusted. It returns an error unless some jobs
+// remain and all of them can be simulated.
+func (sc *scenario) checkJobs(trace *workload.Trace, c *sim.Cluster, costs sim.CostModel) error {
 	source := cmp.Or(sc.trace, "--generate")
 	for _, note := range trace.Notes {
 		sc.warn(source + ": " + note.String())
@@ -40,19 +54,19 @@ func (sc *scenario) fitJobs(trace *workload.Trace, c *sim.Cluster, costs sim.Cos
 	}
 
 	for _, a := range trace.Jobs {
-		a.Checkpoint = cmp.Or(a.Checkpoint, sc.checkpoint)
-		if err := sc.checkJob(a.Job, c, costs); err != nil {
-			if a.Line > 0 {
-				source += fmt.Sprintf(": line %d", a.Line)
-			}
+		err := sc.checkJob(a.Job, c, costs)
+		switch {
+		case err != nil && a.Line > 0:
+			return fmt.Errorf("%s: line %d: %w", source, a.Line, err)
+		case err != nil:
 			return fmt.Errorf("%s: %w", source, err)
 		}
 	}
+	return nil
+}
 
-	// Generated jobs already have their models.
-	if sc.trace == "" {
-		return nil
-	}
+// addCommunication gives the jobs of --trace their message sizes, and adapts their durations to them.
+func (sc *scenario) addCommunication(trace *workload.Trace, c *sim.Cluster) error {
 	if err := sc.assignModels(trace); err != nil {
 		return fmt.Errorf("--model: %w", err)
 	}
@@ -126,12 +140,16 @@ func (sc *scenario) loadInputs() (c *sim.Cluster, changes []sim.Change, trace *w
 		if err != nil {
 			return nil, nil, nil, err
 		}
+		c, changes, err = sc.clusterFiles.load(sc.cluster, trace.CPUsAsGPUs)
+		return c, changes, trace, err
 	}
 
-	c, changes, err = sc.clusterFiles.load(sc.cluster, trace != nil && trace.CPUsAsGPUs)
-	if err == nil && trace == nil {
-		trace, err = sc.generateJobs(c)
+	const cpusAsGPUs = false
+	c, changes, err = sc.clusterFiles.load(sc.cluster, cpusAsGPUs)
+	if err != nil {
+		return nil, nil, nil, err
 	}
+	trace, err = sc.generateJobs(c)
 	return c, changes, trace, err
 }
 

@@ -9,9 +9,10 @@ import (
 	"os/signal"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/ringsim/internal/experiment"
-	"github.com/spf13/cobra"
 )
 
 const reproduceHelp = `Runs a published experiment on generated workloads and prints the published
