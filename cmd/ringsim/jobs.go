@@ -112,11 +112,12 @@ func (sc *scenario) discountSpread(trace *workload.Trace, c *sim.Cluster) {
 		gpus, nodes    int
 		bytes, overlap float64
 		step           sim.Time
+		trafficPath    string // the other fields only summarize its groups
 	}
 	slowdowns := map[shape]float64{}
 	network := sim.NewRing(c)
 	for _, a := range trace.Jobs {
-		key := shape{gpus: a.GPUs, nodes: a.Nodes, bytes: a.Bytes, overlap: a.Overlap, step: a.Step}
+		key := shape{gpus: a.GPUs, nodes: a.Nodes, bytes: a.Bytes, overlap: a.Overlap, step: a.Step, trafficPath: a.TrafficPath}
 		if slowdowns[key] == 0 {
 			slowdowns[key] = network.SpreadSlowdown(a.Job, a.Nodes)
 		}
