@@ -36,6 +36,37 @@ type Request struct {
 	Options   Options
 }
 
+// encodedRequest is the JSON form of a Request.
+type encodedRequest struct {
+	Request
+	// Traffic holds the arguments of [sim.Job.SetTraffic] by job ID. The encoding of a job has only their summary.
+	Traffic map[int]*placement.Job `json:",omitempty"`
+}
+
+func encodeRequest(r *Request) ([]byte, error) {
+	encoded := encodedRequest{Request: *r, Traffic: map[int]*placement.Job{}}
+	for _, a := range r.Jobs {
+		if description := a.Hint(a.GPUs); len(description.Groups) > 0 {
+			encoded.Traffic[a.ID] = description
+		}
+	}
+	return json.Marshal(encoded)
+}
+
+func decodeRequest(in io.Reader) (*Request, error) {
+	var encoded encodedRequest
+	if err := json.NewDecoder(in).Decode(&encoded); err != nil {
+		return nil, fmt.Errorf("remote: decode request: %w", err)
+	}
+
+	for _, a := range encoded.Jobs {
+		if description := encoded.Traffic[a.ID]; description != nil {
+			a.SetTraffic(description)
+		}
+	}
+	return &encoded.Request, nil
+}
+
 // Options configures kube-scheduler.
 type Options struct {
 	// Pack selects the stock MostAllocated scoring strategy for GPUs, which bin-packs pods.
@@ -88,7 +119,7 @@ func Run(
 	observe func(sim.Event),
 	explain func(sim.Time, string),
 ) (*sim.Result, error) {
-	input, err := json.Marshal(r)
+	input, err := encodeRequest(r)
 	if err != nil {
 		return nil, err
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/policy"
 	"github.com/ringo-ccl/ringo/sim/remote"
@@ -151,4 +152,24 @@ func TestFailures(t *testing.T) {
 	assert.ErrorContains(t, err, "/bin/false: exit status 1")
 	_, err = remote.Run(t.Context(), "/no/such/program", r, nil, nil)
 	assert.ErrorContains(t, err, "no such file")
+}
+
+// TestRunKeepsTraffic checks that the subprocess gets a job's groups, and not only their summary.
+func TestRunKeepsTraffic(t *testing.T) {
+	t.Setenv("RINGO_REMOTE", "1")
+	program, err := os.Executable()
+	require.NoError(t, err)
+
+	// The first two jobs take 3 GPUs of each node, so the third spans both.
+	r := request()
+	r.Jobs[0].GPUs = 3
+	r.Jobs[1].GPUs = 3
+	r.Jobs[2].SetTraffic(&placement.Job{Ranks: 2, StepS: 1, Groups: []placement.Group{
+		{Operations: []placement.Operation{{Name: "broadcast", Calls: 100, Bytes: 1e5}}},
+	}})
+
+	want := runInProcess(t, r, &recorder{})
+	got, err := remote.Run(t.Context(), program, r, nil, nil)
+	require.NoError(t, err)
+	assert.Equal(t, want.Summary(), got.Summary())
 }

@@ -41,9 +41,9 @@ func serveRequest(
 	write func(Message),
 	run func(context.Context, sim.Config, Options) (*sim.Result, error),
 ) (*sim.Result, error) {
-	var r Request
-	if err := json.NewDecoder(in).Decode(&r); err != nil {
-		return nil, fmt.Errorf("remote: decode request: %w", err)
+	r, err := decodeRequest(in)
+	if err != nil {
+		return nil, err
 	}
 	c, err := r.config(write)
 	if err != nil {
