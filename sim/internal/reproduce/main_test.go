@@ -15,3 +15,16 @@ func TestEmptyCSV(t *testing.T) {
 	_, err := d.rows("perjob.csv")
 	assert.ErrorContains(t, err, "perjob.csv is empty")
 }
+
+func TestMalformedReference(t *testing.T) {
+	for text, want := range map[string]string{
+		"id,end_s\n1,10\n":       "perjob.csv: job_id",
+		"job_id,end_s\n1,soon\n": "perjob.csv: end_s of job 1",
+	} {
+		d := dataDir(t.TempDir())
+		require.NoError(t, os.WriteFile(d.path("perjob.csv"), []byte(text), 0o600))
+
+		_, err := d.references("perjob.csv", "end_s")
+		assert.ErrorContains(t, err, want)
+	}
+}
