@@ -210,8 +210,12 @@ func TestRunIgnoresUnusedSpare(t *testing.T) {
 }
 
 func TestRootCauseOfTimeoutInSubgroup(t *testing.T) {
-	r := cmdtest.Run(t, execute(t, "grid-hang", "-np", "4", "--grace", "0s"))
-	assert.Equal(t, cli.Failed, r.Status)
-	assert.Regexp(t, `rank 2 \(.*, rank 1 of "column"\): .*its barrier in "row" is waiting for rank 3`, r.Stdout)
-	assert.Regexp(t, `root cause: rank 3 \(pid \d+\) kept rank 0 waiting`, r.Stderr)
+	for _, scenario := range []string{"grid-hang", "grid-hang-unreported"} {
+		t.Run(scenario, func(t *testing.T) {
+			r := cmdtest.Run(t, execute(t, scenario, "-np", "4", "--grace", "0s"))
+			assert.Equal(t, cli.Failed, r.Status)
+			assert.Regexp(t, `rank 2 \(.*, rank 1 of "column"\): .*its barrier in "row" is waiting for rank 3`, r.Stdout)
+			assert.Regexp(t, `root cause: rank 3 \(pid \d+\) kept rank 0 waiting`, r.Stderr)
+		})
+	}
 }

@@ -53,6 +53,11 @@ func runScenario(scenario string) int {
 		return exitCode(excludeStuckRank())
 	case "grid-hang":
 		return exitCode(hangInGrid())
+	case "grid-hang-unreported": // as if rank 2 were killed before it could report its wait
+		if os.Getenv("RINGO_RANK") == "2" {
+			_ = os.Unsetenv("RINGO_NOTIFY_FILE") // fails only for an invalid name
+		}
+		return exitCode(hangInGrid())
 	case "outlast-spare":
 		return outlastSpare()
 	case "recover":

@@ -31,17 +31,22 @@ func (m *Monitor) reportSlow(seq uint64, v verdict) {
 
 // abortOnTimeout aborts the group because collective seq has exceeded timeout.
 func (m *Monitor) abortOnTimeout(seq uint64, timeout time.Duration) {
-	rank, reason := m.findStraggler(seq)
+	late := m.findStraggler(seq)
 	if m.Progress.running() != seq { // it completed during the query
 		return
 	}
 
+	err := fmt.Errorf("%w after %v: %s", errs.ErrTimeout, timeout, late.reason)
+	if late.awaited != nil {
+		err = &indirectTimeout{err: err, awaited: *late.awaited}
+	}
+
 	// Without a straggler, what this rank was waiting for is the best clue.
 	stage := ""
-	if rank < 0 {
+	if late.rank < 0 {
 		stage = m.stage()
 	}
-	m.Publish(m.rankError(rank, stage, fmt.Errorf("%w after %v: %s", errs.ErrTimeout, timeout, reason)))
+	m.Publish(m.rankError(late.rank, stage, err))
 }
 
 // reportTimeout calls Config.OnTimeout if cause is a timeout, and this process is waiting for another. The
@@ -52,12 +57,21 @@ func (m *Monitor) reportTimeout(cause error) {
 		return
 	}
 
-	// In a collective, the straggler says more than the neighbor from which this rank expects data.
-	if m.Progress.running() != 0 && e.Rank >= 0 && e.Rank != m.gen.Self {
-		m.cfg.OnTimeout(e.LaunchRank)
-	} else if group, _, peer := m.blockedGroup(); group != nil {
-		m.cfg.OnTimeout(group.LaunchRank(peer))
+	waitsForStraggler := m.Progress.running() != 0 && e.Rank >= 0 && e.Rank != m.gen.Self
+	if !waitsForStraggler {
+		if group, _, peer := m.blockedGroup(); group != nil {
+			m.cfg.OnTimeout(group.LaunchRank(peer))
+		}
+		return
 	}
+
+	// The straggler says more than the neighbor from which this rank expects data. If it is waiting too,
+	// do not rely on its own report: the launcher may kill it before it learns of the abort.
+	awaited := e.LaunchRank
+	if timeout, ok := errors.AsType[*indirectTimeout](e.Err); ok {
+		awaited = timeout.awaited
+	}
+	m.cfg.OnTimeout(awaited)
 }
 
 // warnStraggler makes all ranks log the rank that is delaying collective seq.
@@ -65,16 +79,16 @@ func (m *Monitor) warnStraggler(seq uint64, waited time.Duration) {
 	// Read the notice before the query. If another rank posts a warning meanwhile, Post drops this one.
 	previous := m.gen.State().Notices[membership.Warning]
 	name := m.Progress.name()
-	rank, reason := m.findStraggler(seq)
+	late := m.findStraggler(seq)
 	if m.Progress.running() != seq || m.stopped() {
 		return
 	}
 
-	straggler := "the other ranks"
-	if rank >= 0 {
-		straggler = m.Describe(rank).String()
+	who := "the other ranks"
+	if late.rank >= 0 {
+		who = m.Describe(late.rank).String()
 	}
-	text := fmt.Sprintf("%s #%d has been waiting for %s for %v: %s", name, seq, straggler, roundWait(waited), reason)
+	text := fmt.Sprintf("%s #%d has been waiting for %s for %v: %s", name, seq, who, roundWait(waited), late.reason)
 
 	if len(m.gen.Members) > 1 {
 		ctx, cancel := context.WithTimeout(m.ctx, PublishTimeout)
@@ -86,23 +100,30 @@ func (m *Monitor) warnStraggler(seq uint64, waited time.Duration) {
 	m.log.Warn(text)
 }
 
-// findStraggler queries all ranks and returns the one that is delaying collective seq, or -1 if
-// there is none, with an explanation. It aborts the group if the ranks' calls do not match.
-func (m *Monitor) findStraggler(seq uint64) (rank int, reason string) {
+// A straggler is the rank that is delaying a collective.
+type straggler struct {
+	rank    int    // -1 if there is none
+	reason  string // an explanation, even if rank is -1
+	awaited *int   // the launch rank for which it is waiting before it can enter the collective, or nil
+}
+
+// findStraggler queries all ranks and returns the one that is delaying collective seq. It aborts the group
+// if the ranks' calls do not match.
+func (m *Monitor) findStraggler(seq uint64) straggler {
 	if len(m.gen.Members) == 1 {
-		return -1, "the group has no other ranks"
+		return straggler{rank: -1, reason: "the group has no other ranks"}
 	}
 
 	statuses := m.queryStatus(stragglerQuery, seq)
 	m.compareCalls(seq, statuses)
 	if len(statuses) == 0 {
-		return -1, "no rank responded to a status query through the store"
+		return straggler{rank: -1, reason: "no rank responded to a status query through the store"}
 	}
 	return m.pickStraggler(seq, statuses)
 }
 
-// pickStraggler returns the results of findStraggler, given the statuses of the ranks.
-func (m *Monitor) pickStraggler(seq uint64, statuses map[int]status) (rank int, reason string) {
+// pickStraggler returns the result of findStraggler, given the statuses of the ranks.
+func (m *Monitor) pickStraggler(seq uint64, statuses map[int]status) straggler {
 	var unresponsive, notEntered, behind, waitingForGPU []int
 	for rank := range m.gen.Members {
 		s, responded := statuses[rank]
@@ -121,28 +142,30 @@ func (m *Monitor) pickStraggler(seq uint64, statuses map[int]status) (rank int, 
 	// The classes are in order of suspicion, because a rank in one may be holding up those in the next.
 	switch {
 	case len(unresponsive) > 0:
-		return unresponsive[0], fmt.Sprintf("no response from %s (stopped, overloaded or unreachable)", m.Phrase(unresponsive))
+		reason := fmt.Sprintf("no response from %s (stopped, overloaded or unreachable)", m.Phrase(unresponsive))
+		return straggler{rank: unresponsive[0], reason: reason}
 
 	case len(notEntered) > 0:
 		s := statuses[notEntered[0]]
-		reason = fmt.Sprintf("not entered by %s; its last collective was #%d", m.Phrase(notEntered), s.Begun)
+		reason := fmt.Sprintf("not entered by %s; its last collective was #%d", m.Phrase(notEntered), s.Begun)
 		if s.Blocked != "" {
 			reason += ", and its " + s.Blocked
 		}
-		return notEntered[0], reason
+		return straggler{rank: notEntered[0], reason: reason, awaited: s.Awaited}
 
 	case len(behind) > 0:
 		s := statuses[behind[0]]
-		reason = fmt.Sprintf("still in %s #%d on %s", s.Op, s.Running, m.Phrase(behind))
+		reason := fmt.Sprintf("still in %s #%d on %s", s.Op, s.Running, m.Phrase(behind))
 		if s.Waiting >= 0 {
 			reason += fmt.Sprintf(", waiting for rank %d", m.LaunchRank(s.Waiting))
 		}
-		return behind[0], reason
+		return straggler{rank: behind[0], reason: reason}
 
 	case len(waitingForGPU) > 0:
-		return waitingForGPU[0], fmt.Sprintf("Request.WaitEvent has not completed on %s", m.Phrase(waitingForGPU))
+		reason := fmt.Sprintf("Request.WaitEvent has not completed on %s", m.Phrase(waitingForGPU))
+		return straggler{rank: waitingForGPU[0], reason: reason}
 	}
-	return -1, "all ranks have entered it and are responsive; the network or a host is slow"
+	return straggler{rank: -1, reason: "all ranks have entered it and are responsive; the network or a host is slow"}
 }
 
 // compareCalls aborts the group if the ranks' fingerprints of collective seq differ. If a rank is
@@ -207,6 +230,7 @@ type status struct {
 	Op      string            // name of the running collective or point-to-point operation
 	Waiting int               // the rank that it is waiting for, or -1
 	Blocked string            // describes a wait in any group of the process, or is ""
+	Awaited *int              // the launch rank that Blocked names, or nil
 	Idle    bool              // see idleDetector
 	Call    *wire.Fingerprint // of collective CallSeq, or nil
 	CallSeq uint64            // the collective that the query asked about
@@ -245,7 +269,9 @@ func (m *Monitor) reply(query membership.Notice) {
 	}
 	s.Op, _ = m.Progress.Operation()
 	if blocked, op, peer := m.blockedGroup(); blocked != nil {
-		s.Blocked = fmt.Sprintf("%s%s is waiting for rank %d", op, blocked.inGroup(), blocked.LaunchRank(peer))
+		awaited := blocked.LaunchRank(peer)
+		s.Awaited = &awaited
+		s.Blocked = fmt.Sprintf("%s%s is waiting for rank %d", op, blocked.inGroup(), awaited)
 	}
 
 	text, _ := json.Marshal(s)                  // cannot fail: strings and numbers only
