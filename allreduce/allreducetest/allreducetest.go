@@ -26,6 +26,7 @@ package allreducetest
 
 import (
 	"context"
+	"fmt"
 	"sync/atomic"
 	"testing"
 
@@ -34,11 +35,13 @@ import (
 
 // Run forms a group of n ranks, calls f concurrently on all of them, and returns when all calls have
 // returned. It closes g, and the groups derived from it, after f returns. It must be called on the
-// goroutine that runs the test, and works in parallel tests.
+// goroutine that runs the test, and works in parallel tests. Config.Spares needs a [Cluster].
 //
 // A rank fails if f returns an error, panics or calls t.Fatal. Run then cancels ctx on all ranks, reports
 // the rank and stops the test like t.Fatal. It does the same if the ranks hang; see [Timeout]. A test
 // that expects an error should check it in f and return nil.
+//
+// Some mismatched calls are reported only by Close. If f closes a group itself, it must check that error.
 func Run(t testing.TB, n int, f func(ctx context.Context, g *allreduce.Group) error, options ...Option) {
 	t.Helper()
 
@@ -49,6 +52,10 @@ func Run(t testing.TB, n int, f func(ctx context.Context, g *allreduce.Group) er
 
 	cluster := NewCluster(t, options...)
 	cluster.Run(n, func(ctx context.Context, config allreduce.Config) error {
+		if config.Spares > 0 { // a spare would stay in Join, and f would never start
+			return fmt.Errorf("Config.Spares is %d, want 0 in Run; use NewCluster to test spares", config.Spares)
+		}
+
 		g, err := allreduce.Join(ctx, config) // the cluster closes g, after it has recorded the result
 		if err != nil {
 			return err

@@ -7,6 +7,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -62,9 +63,20 @@ func TestRecovery(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		defer survivors.Close()
 		return survivors.Barrier(ctx)
 	}, allreducetest.FailRank(2, 2))
+}
+
+func TestStraggler(t *testing.T) {
+	opTimeout := allreducetest.Configure(func(c *allreduce.Config) { c.OpTimeout = time.Second })
+
+	allreducetest.Run(t, 3, func(ctx context.Context, g *allreduce.Group) error {
+		// Rank 1 is late. Its delay ends when the others have returned.
+		if err := g.Barrier(ctx); !errors.Is(err, allreduce.ErrTimeout) {
+			return fmt.Errorf("barrier returned %v, want ErrTimeout", err)
+		}
+		return nil
+	}, opTimeout, allreducetest.DelayRank(1, 1, time.Minute))
 }
 
 func TestOwnJoin(t *testing.T) {
@@ -74,7 +86,6 @@ func TestOwnJoin(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		defer g.Close()
-		return g.Barrier(ctx)
+		return g.Barrier(ctx) // the cluster closes g and checks the result
 	})
 }

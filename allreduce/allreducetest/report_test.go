@@ -97,6 +97,13 @@ func TestUnwaitedCollective(t *testing.T) {
 	assert.Contains(t, message, "rank 1 started a collective and returned without waiting")
 }
 
+func TestRunRejectsSpares(t *testing.T) {
+	message := failureOf(t, func(ctx context.Context, g *allreduce.Group) error {
+		return g.Barrier(ctx)
+	}, allreducetest.Configure(func(c *allreduce.Config) { c.Spares = 1 }))
+	assert.Contains(t, message, "use NewCluster to test spares")
+}
+
 func TestHangInOperator(t *testing.T) {
 	t.Parallel()
 	message := failureOf(t, func(ctx context.Context, g *allreduce.Group) error {
