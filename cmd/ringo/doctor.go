@@ -130,6 +130,7 @@ func (d *doctorOptions) countGPUs(ctx context.Context) int {
 
 // write prints a report. Only rank 0 writes the file, since the ranks may share a directory.
 func (d *doctorOptions) write(r *doctor.Report) error {
+	// A rank that cannot reach rank 0 makes a report of its own, which lacks that rank.
 	if r.Ranks[0].Rank != 0 {
 		return writeText(r, os.Stderr)
 	}

@@ -233,7 +233,9 @@ func (x *exchange) announce(ctx context.Context, verdict string) {
 	if err := x.put(ctx, verdictKey, []byte(verdict)); err != nil {
 		return
 	}
-	_ = x.watch(ctx, rankPrefix, func(keys map[string]rendezvous.KeyValue) bool { return len(keys) <= 1 })
+
+	onlyOwnKeyRemains := func(keys map[string]rendezvous.KeyValue) bool { return len(keys) <= 1 }
+	_ = x.watch(ctx, rankPrefix, onlyOwnKeyRemains)
 }
 
 // collect returns the last observations of the ranks other than 0, once every rank that is connected

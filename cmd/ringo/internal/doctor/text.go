@@ -65,6 +65,14 @@ func (r *Report) addProperty(t *table, name string, property func(*Rank) string)
 
 // writeDataPaths writes one table, or separate ones for the network and the GPUs if it is too wide.
 func (r *Report) writeDataPaths(p *page) {
+	const (
+		rank = iota
+		host
+		transport
+		nic
+		gpu
+		gpuPath
+	)
 	t := table{{"rank", "host", "transport", "NIC", "GPU", "GPU data path"}}
 	for _, k := range r.Ranks {
 		t.add(fmt.Sprint(k.Rank), k.Host, cmp.Or(k.Transport, "-"), k.formatNIC(), cmp.Or(k.GPU, "-"), k.formatGPUPath())
@@ -76,10 +84,10 @@ func (r *Report) writeDataPaths(p *page) {
 		return
 	}
 
-	p.printTable(t.columns(0, 1, 2, 3))
+	p.printTable(t.columns(rank, host, transport, nic))
 	if slices.ContainsFunc(r.Ranks, func(k Rank) bool { return k.GPU != "" }) {
 		p.WriteString("\n")
-		p.printTable(t.columns(0, 4, 5))
+		p.printTable(t.columns(rank, gpu, gpuPath))
 	}
 }
 

@@ -193,10 +193,11 @@ func (m *Manifest) findPodSets() {
 	for _, r := range m.kind.roles {
 		mayRunRanks := r.ranksIf == "" || m.inner.find(r.ranksIf).Text() == "true"
 		for _, s := range m.podSetsOf(r) {
+			hasDevices := slices.ContainsFunc(s.Pod.Spec.Containers, usesDevices)
 			switch {
 			case !mayRunRanks:
 				m.Auxiliary = append(m.Auxiliary, s)
-			case m.kind.usesSSH, slices.ContainsFunc(s.Pod.Spec.Containers, usesDevices):
+			case hasDevices || m.kind.usesSSH:
 				m.Sets = append(m.Sets, s)
 			default:
 				withoutDevices = append(withoutDevices, s)
@@ -204,6 +205,7 @@ func (m *Manifest) findPodSets() {
 		}
 	}
 
+	// Pods without devices run ranks only if no others do.
 	if m.Sets == nil {
 		m.Sets = withoutDevices
 	} else {
@@ -299,14 +301,16 @@ func (m *Manifest) countPods(r role, o Object) int {
 	}
 	replicas := m.count(o, r.replicas, defaultReplicas)
 	replicas = max(replicas, m.count(o, r.minReplicas, 0))
-	if limit := o.find(r.maxReplicas).Text(); isCount(limit) { // its default is too large for a count
+
+	// m.count would reject KubeRay's default for this limit, which is the largest int32.
+	if limit := o.find(r.maxReplicas).Text(); isCount(limit) {
 		replicas = min(replicas, literalCount(limit))
 	}
 
 	size := m.count(o, r.size, 1)
 	size = min(size, m.count(o, r.limit, size))
 	if o.find(r.sizeIncludes).is(yaml.MappingNode) {
-		size--
+		size-- // one of the pods belongs to that other role
 	}
 	return replicas * size
 }

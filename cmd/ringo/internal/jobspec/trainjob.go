@@ -47,6 +47,7 @@ func (m *Manifest) trainerSet(trainer Object) (*PodSet, error) {
 func (m *Manifest) trainerPatches() (templates []Object) {
 	isTrainer := func(job Object) bool { return job.Text("name") == trainerJob }
 
+	// The hint is written into one of the results, so leave out an override that other jobs share.
 	for _, override := range m.inner.find("spec.podTemplateOverrides").Items() {
 		targets := override.Get("targetJobs").Items()
 		if len(targets) == 1 && slices.ContainsFunc(targets, isTrainer) {

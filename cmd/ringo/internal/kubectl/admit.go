@@ -8,8 +8,8 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/jobspec"
 )
 
-// admit checks that the API server accepts the manifest's pods. It validates those of a custom
-// resource only when its controller creates them.
+// admit checks that the API server accepts the manifest's pods. Otherwise the server would validate the
+// pods of a custom resource only when the controller creates them.
 func (c *Client) admit(ctx context.Context, m *jobspec.Manifest) error {
 	if m.UsesRuntime() {
 		c.logf("not checked: pod admission, because the pod template is in the job's runtime")

@@ -78,7 +78,9 @@ func (c *Client) waitScheduled(ctx context.Context, s *render.Submission, worklo
 		}
 
 		switch {
-		case errors.Is(err, errEnded), err != nil && time.Since(lastSuccess) > grace:
+		case errors.Is(err, errEnded):
+			return nil, err
+		case err != nil && time.Since(lastSuccess) > grace:
 			return nil, err
 		case err != nil: // retry
 		case p.bound >= want:

@@ -315,35 +315,11 @@ type annotation struct{ key, value string }
 
 // kueueAnnotations returns the pod set annotations without their prefix, and records their levels.
 func (r *request) kueueAnnotations() ([]annotation, error) {
-	levels, err := r.labeledLevels()
+	topology, err := r.kueueTopology()
 	if err != nil {
 		return nil, err
 	}
-	best, last := levels[0], levels[len(levels)-1]
-	r.out.Level = last.Name
-
-	// If no domain of the preferred level holds the job, Kueue takes the fewest. So a job that is larger
-	// than all domains still prefers the outermost level that has a label.
-	preferredLabel := best.Label
-	for _, pref := range slices.Backward(r.Levels[:r.levelIndex(best.Name)]) {
-		preferredLabel = cmp.Or(preferredLabel, pref.Label)
-	}
-	label := cmp.Or(last.Label, preferredLabel)
-	r.out.Labels = []string{label}
-
-	var list []annotation
-	switch {
-	case last.Label != "":
-		list = append(list, annotation{"required-topology", last.Label})
-		if len(levels) > 1 {
-			r.unsupported("Preference for one %s within one %s. Kueue accepts a required or a preferred level, but not both.",
-				best.Name, last.Name)
-		}
-	case label != "":
-		list = append(list, annotation{"preferred-topology", label})
-	default:
-		return nil, errNoLabel(r.Levels[len(r.Levels)-2].Name)
-	}
+	list := []annotation{topology}
 
 	if sets := r.Manifest.Sets; len(sets) > 1 {
 		workersAndLeader := len(sets) == 2 && sets[1].Count == 1
@@ -359,6 +335,39 @@ func (r *request) kueueAnnotations() ([]annotation, error) {
 		return nil, err
 	}
 	return append(list, sliceAnnotations...), nil
+}
+
+// kueueTopology returns the annotation for the required level, or else for the preferred one, and records it.
+func (r *request) kueueTopology() (annotation, error) {
+	levels, err := r.labeledLevels()
+	if err != nil {
+		return annotation{}, err
+	}
+	best, last := levels[0], levels[len(levels)-1]
+	r.out.Level = last.Name
+
+	// If no domain of the preferred level holds the job, Kueue takes the fewest. So a job that is larger
+	// than all domains still prefers the outermost level that has a label.
+	preferredLabel := best.Label
+	for _, pref := range slices.Backward(r.Levels[:r.levelIndex(best.Name)]) {
+		preferredLabel = cmp.Or(preferredLabel, pref.Label)
+	}
+	label := cmp.Or(last.Label, preferredLabel)
+	r.out.Labels = []string{label}
+
+	switch {
+	case last.Label != "":
+		if len(levels) > 1 {
+			r.unsupported("Preference for one %s within one %s. Kueue accepts a required or a preferred level, but not both.",
+				best.Name, last.Name)
+		}
+		return annotation{"required-topology", last.Label}, nil
+	case label != "":
+		return annotation{"preferred-topology", label}, nil
+	default:
+		belowCluster := r.Levels[len(r.Levels)-2]
+		return annotation{}, errNoLabel(belowCluster.Name)
+	}
 }
 
 // kueueSlices returns the annotations that express the segments as slices of a pod set, and records
