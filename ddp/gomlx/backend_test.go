@@ -2,10 +2,12 @@ package gomlx_test
 
 import (
 	"context"
+	"encoding/gob"
 	"errors"
 	"math/rand"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/gomlx/compute"
 	"github.com/gomlx/compute/dtypes"
@@ -436,8 +438,24 @@ func TestIncompleteConversion(t *testing.T) {
 
 		assert.ErrorContains(t, b.Register("value", 1), "non-nil pointer")
 		assert.ErrorContains(t, b.Register("value", &[]struct{ Best, count int }{}), "field count would not be copied")
+		assert.ErrorContains(t, b.Register("value", &map[struct{ Fold, run int }]bool{}), "field run would not be copied")
 		must(p.RunSteps(p.shard(data), 1))
 		assert.ErrorContains(t, b.Register("value", new(int)), "before the first step")
+	})
+}
+
+// Register cannot foresee the types in an interface, so the checksum of a step may meet unexported fields.
+func TestRegisteredInterfaceWithUnexportedField(t *testing.T) {
+	type result struct {
+		Loss     float64
+		measured time.Time
+	}
+	gob.Register(result{})
+
+	onRanks(t, 2, func(b *gomlx.Backend) {
+		var best any = result{Loss: 1, measured: time.Unix(int64(b.Job().Rank()), 0)}
+		require.NoError(t, b.Register("best", &best))
+		assert.NoError(t, newProgram(b, options{}).trainStep(span(0, 4)))
 	})
 }
 

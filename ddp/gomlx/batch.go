@@ -271,7 +271,8 @@ func (x *batch) buffers(part partition.Part, device compute.DeviceNum) (list, te
 		switch {
 		case c.Divided && first == end:
 		case c.Divided && end-first < x.end-x.first:
-			if list[i], err = x.copyRows(i, first, end, device); err == nil {
+			list[i], err = x.copyRows(i, first, end, device)
+			if err == nil {
 				temporary = append(temporary, list[i])
 			}
 		default:

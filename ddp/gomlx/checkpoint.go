@@ -38,7 +38,8 @@ func (b *Backend) Save(h *checkpoint.Handler) error {
 		return b.state.err
 	}
 
-	// The decision is the same on all ranks, since each holds the store through its handler.
+	// Job.Save compares only the store that ran last, so compare h's store here if it is another one. All
+	// ranks decide alike: the handler keeps the store alive, so none has lost it to the garbage collector.
 	trained := b.state.models.find(own.store)
 	allHaveIt := trained != nil && trained.admissions == b.job.Admissions()
 	if allHaveIt && own.store != b.state.replica.trainer.Store() {

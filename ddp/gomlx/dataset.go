@@ -236,7 +236,8 @@ func (d *shardedDataset) Iter() iter.Seq2[train.Batch, error] {
 func (d *shardedDataset) iterate(yield func(train.Batch, error) bool) error {
 	b := d.backend
 	training := d.loop != nil
-	if d.busy || training && d.hooks.current != d {
+	outsideItsRun := training && d.hooks.current != d
+	if d.busy || outsideItsRun {
 		return invalidf("the result of Shard, Sample or Concat can be read only by its loop; " +
 			"evaluate on the original dataset or on the result of ShardEval")
 	}

@@ -64,7 +64,7 @@ func selectDevice(backend compute.Backend) (rankDevice, error) {
 // openGPU returns the GPU that holds the buffers of a device of a CUDA backend. PJRT does not promise that
 // the address of a buffer means anything, so openGPU first reads a known buffer through it.
 func openGPU(backend compute.Backend, device compute.DeviceNum) (cuda.Device, error) {
-	pattern := []int32{0x52696e67, 0x6f2c2072, 0x65616420, 0x6d652e0a}
+	pattern := []int32{0x52696e67, 0x6f2c2072, 0x65616420, 0x6d652e0a} // arbitrary, but unlikely to be there by chance
 	buffer, err := backend.BufferFromFlatData(device, pattern, shapes.Make(dtypes.Int32, len(pattern)))
 	if err != nil {
 		return nil, fmt.Errorf("create a buffer: %w", err)

@@ -132,15 +132,20 @@ func (h handler) write(fence uint64) error {
 		}
 	}
 
-	for h.keep > 0 && len(existing) >= h.keep {
-		oldest := filepath.Join(dir, existing[0])
+	return h.deleteOldest(existing)
+}
+
+// deleteOldest deletes as many of the earlier checkpoints as exceed h.keep, now that one has been added.
+func (h handler) deleteOldest(earlier []string) error {
+	for h.keep > 0 && len(earlier)+1 > h.keep {
+		oldest := filepath.Join(h.Dir(), earlier[0])
 		if err := os.RemoveAll(oldest + checkpoint.JsonNameSuffix); err != nil {
 			return err
 		}
 		if err := os.RemoveAll(oldest + checkpoint.BinDataSuffix); err != nil {
 			return err
 		}
-		existing = existing[1:]
+		earlier = earlier[1:]
 	}
 	return nil
 }

@@ -59,7 +59,7 @@ func (b *Backend) isJoining() bool {
 
 // hasReceived reports whether this rank has the job's version of a store.
 func (s *state) hasReceived(store *model.Store) bool {
-	return s.models.find(store) != nil || s.phase() == active && s.registry.hasStore(store)
+	return s.models.find(store) != nil || (s.phase() == active && s.registry.hasStore(store))
 }
 
 // An admission specifies how a call treats ranks that are waiting to join.

@@ -46,12 +46,13 @@ func (b *Backend) Register(name string, pointer any) error {
 		return invalidf("Register %q: %v", name, err)
 	}
 
+	// On a joining rank, the first call fetches the job's state. The later ones find their values in it.
 	if s.phase() == waiting {
 		if err := b.next(); err != nil {
 			return err
 		}
 	}
-	if b.job.JoinedAt() == 0 {
+	if b.job.JoinedAt() == 0 { // this rank starts the job, so it keeps its value for now
 		return nil
 	}
 
@@ -193,7 +194,8 @@ func digest(v reflect.Value) string {
 	case encodesItself(v.Type()):
 		addressable := reflect.New(v.Type())
 		addressable.Elem().Set(v)
-		return fmt.Sprint(marshal(addressable.Interface()))
+		encoded, err := marshal(addressable.Interface())
+		return fmt.Sprint(encoded, err) // registry.encode reports the error
 
 	case kind == reflect.Struct:
 		for field, value := range v.Fields() {

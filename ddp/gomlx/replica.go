@@ -30,10 +30,12 @@ type replica struct {
 	seen map[*model.Variable]bool
 
 	// These are the same on all ranks, so they can decide whether a collective takes place.
-	admissions       int  // of the job at the latest synchronization, or -1
+	admissions       int  // of the job at the latest synchronization, or neverSynchronized
 	checkedAt        int  // the job's step at the latest synchronization or check
 	justSynchronized bool // no step has run since
 }
+
+const neverSynchronized = -1
 
 // execCount makes the names of executors unique.
 var execCount atomic.Int64
@@ -52,7 +54,7 @@ func (b *Backend) replicaOf(trainer *train.Trainer) (*replica, error) {
 		trainer:    trainer,
 		execs:      map[string]*model.Exec{},
 		seen:       map[*model.Variable]bool{},
-		admissions: -1,
+		admissions: neverSynchronized,
 	}
 	trainer.OnExecCreation(func(exec *model.Exec, _ train.GraphType) {
 		// A graph is named after its executor, which lets execution.stepFor find the executor.
@@ -94,7 +96,10 @@ func (r *replica) metricNames() (toShared, toPath *strings.Replacer) {
 // step that is running, whose donated variables have no value at the moment.
 func (r *replica) hasNewVariables(s *step) bool {
 	for v := range r.trainer.Store().IterVariables() {
-		if r.seen[v] || !v.HasValue() && s.parameter(v.Path()) < 0 {
+		if r.seen[v] {
+			continue
+		}
+		if exists := v.HasValue() || s.parameter(v.Path()) >= 0; !exists {
 			continue
 		}
 
@@ -168,7 +173,7 @@ func (r *replica) Tensors() ([]ddp.Tensor, error) {
 		return nil, invalidf("the backend has been finalized")
 	}
 	store := r.trainer.Store()
-	if r.backend.state.models.isMissing(store) && r.admissions < 0 {
+	if r.admissions == neverSynchronized && r.backend.state.models.isMissing(store) {
 		return nil, errModelLost
 	}
 

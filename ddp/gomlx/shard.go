@@ -78,7 +78,7 @@ func (p *sharedPass) take() (*batch, error) {
 	switch {
 	case p.cursor.Batch == 0:
 		err = p.begin()
-	case p.read <= p.cursor.Batch:
+	case p.read <= p.cursor.Batch: // behind the job: read counts from 1, and Batch from 0
 		err = p.catchUp()
 	}
 	if err != nil {
@@ -104,19 +104,26 @@ func (p *sharedPass) begin() error {
 	p.state.position.Orders.Passes++
 
 	all, err := p.compareOrders()
-	if err == nil && all.someDiffer {
+	if err != nil {
+		return err
+	}
+
+	// A rank may only have missed some passes. One that already has the order finds it at once.
+	if all.someDiffer {
 		if err := p.findOrder(all.senior); err != nil {
 			return err
 		}
-		all, err = p.compareOrders()
+		if all, err = p.compareOrders(); err != nil {
+			return err
+		}
 	}
 
 	// A rank that joined later must not change the order for the others.
-	if err == nil && all.seniorsDiffer && p.inMemory != nil {
-		err = p.reseed(int64(all.senior))
-	}
-	if err != nil {
-		return err
+	if all.seniorsDiffer && p.inMemory != nil {
+		seed := int64(all.senior) // any number will do that all ranks know
+		if err := p.reseed(seed); err != nil {
+			return err
+		}
 	}
 
 	p.cursor.Order, err = p.order()
@@ -186,18 +193,23 @@ func (p *sharedPass) findOrder(want uint32) error {
 	}
 
 	found, err := p.search(want, passes)
-	if p.inMemory == nil || p.job.JoinedAt() == 0 {
+	if found || err != nil {
 		return err
 	}
+
+	// Only a rank that joined later can have missed a call of reseed.
+	if p.inMemory == nil || p.job.JoinedAt() == 0 {
+		return nil
+	}
 	for _, seed := range history.Seeds {
-		if found || err != nil {
-			break
+		if err := p.restartWith(seed); err != nil {
+			return err
 		}
-		if err = p.restartWith(seed); err == nil {
-			found, err = p.search(want, passes)
+		if found, err := p.search(want, passes); found || err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
 // search tries the current pass and the given number of further ones.

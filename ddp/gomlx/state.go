@@ -154,7 +154,8 @@ func (b *Backend) prepare(r *replica, training bool) error {
 	}
 
 	var nextErr error
-	if !b.job.Started() || training && !s.stepBegun {
+	beginsStep := training && !s.stepBegun
+	if beginsStep || !b.job.Started() {
 		b.job.SetAdmitting(training && s.calls.admission != deferred)
 		nextErr = b.next()
 	}

@@ -28,8 +28,8 @@ func costsOf(weights gg.Nodes) (costs gg.Nodes) {
 
 // symbolicCosts returns the nodes that were passed to [gg.Grad] as costs.
 //
-// Backpropagation starts by making the constant 1 the derivative of the cost. A sum hands its derivative
-// to its terms, so those of the cost have it too.
+// Backpropagation starts by making the constant 1 the derivative of the cost. If the cost is a sum, that
+// same node is also the derivative of its terms. They are told apart by being operands of another candidate.
 func symbolicCosts(g *gg.ExprGraph) (costs gg.Nodes) {
 	for _, n := range g.AllNodes() {
 		if !isConstantOne(n) {

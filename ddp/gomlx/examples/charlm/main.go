@@ -47,16 +47,18 @@ func main() {
 }
 
 func run() error {
+	const seed = 1
+
 	training, heldOut, err := readText(*textFile)
 	if err != nil {
 		return err
 	}
-	sampler, err := ddp.NewSampler(training.samples(), *batchSize, 1)
+	sampler, err := ddp.NewSampler(training.samples(), *batchSize, seed)
 	if err != nil {
 		return err
 	}
 	store := model.NewStore()
-	store.SetParam(model.ParamInitialSeed, int64(1))
+	store.SetParam(model.ParamInitialSeed, int64(seed))
 
 	backend, err := gomlx.Wrap(compute.New())
 	if err != nil {
@@ -88,6 +90,7 @@ func run() error {
 		loop.OnStep("kill", 0, hook)
 	}
 
+	// A stop is not a failure: all ranks have the same weights, and save them for the next run.
 	_, err = loop.RunToGlobalStep(backend.Sample(loop, sampler, training.load), *steps)
 	if err != nil && !errors.Is(err, ddp.ErrStopped) {
 		return err

@@ -19,12 +19,19 @@ const (
 // network maps characters [batch, window] to logits [batch, alphabet], as in Bengio et al., "A Neural
 // Probabilistic Language Model" (2003).
 func network(scope *model.Scope, characters *graph.Node) *graph.Node {
-	x := layers.Embedding(scope.In("embedding"), characters, dtypes.Float32, alphabet, 16)
+	const (
+		embeddingSize = 16
+		hiddenLayers  = 2
+		hiddenSize    = 128
+		withBias      = true
+	)
+
+	x := layers.Embedding(scope.In("embedding"), characters, dtypes.Float32, alphabet, embeddingSize)
 	x = graph.Reshape(x, x.Shape().Dim(0), -1)
-	for i := range 2 {
-		x = activation.Relu(layers.Dense(scope.In("hidden%d", i), x, true, 128))
+	for i := range hiddenLayers {
+		x = activation.Relu(layers.Dense(scope.In("hidden%d", i), x, withBias, hiddenSize))
 	}
-	return layers.Dense(scope.In("output"), x, true, alphabet)
+	return layers.Dense(scope.In("output"), x, withBias, alphabet)
 }
 
 // generate extends a prompt of at least window characters to the given length.

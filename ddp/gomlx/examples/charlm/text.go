@@ -18,7 +18,10 @@ type text []byte
 
 // readText reads a file and holds out every tenth block.
 func readText(file string) (training, heldOut text, err error) {
-	const blockSize = 4096
+	const (
+		blockSize = 4096
+		period    = 10 // in blocks, of which the last is held out
+	)
 	if file == "" {
 		root, err := exec.Command("go", "env", "GOROOT").Output()
 		if err != nil {
@@ -26,19 +29,21 @@ func readText(file string) (training, heldOut text, err error) {
 		}
 		file = filepath.Join(strings.TrimSpace(string(root)), "src/testdata/Isaac.Newton-Opticks.txt")
 	}
+
 	data, err := os.ReadFile(file)
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w; name a text file with -text", err)
 	}
-	if len(data) < 10*blockSize {
-		return nil, nil, fmt.Errorf("%s has %d bytes, want at least %d", file, len(data), 10*blockSize)
+	if len(data) < period*blockSize {
+		return nil, nil, fmt.Errorf("%s has %d bytes, want at least %d", file, len(data), period*blockSize)
 	}
+
 	for i, c := range data {
 		part := &training
-		if i/blockSize%10 == 9 {
+		if block := i / blockSize; block%period == period-1 {
 			part = &heldOut
 		}
-		*part = append(*part, min(c, alphabet-1))
+		*part = append(*part, min(c, alphabet-1)) // bytes beyond ASCII all become its last character
 	}
 	return training, heldOut, nil
 }
@@ -90,6 +95,8 @@ func trigramLoss(training, heldOut text) (loss float64) {
 		pairs[[2]byte(t)]++
 		triples[[3]byte(t)]++
 	}
+
+	// Predict the same characters as the network does, whose first label follows a whole window.
 	for t := heldOut[window-2:]; len(t) >= 3; t = t[1:] {
 		loss -= math.Log((triples[[3]byte(t)] + smoothing) / (pairs[[2]byte(t)] + smoothing*alphabet))
 	}

@@ -45,15 +45,21 @@ func (x indexing) eachIndexAxis(f func(indicesAxis, windowsAxis int)) {
 func (x indexing) rowColumn(indicesAxis int) (column, repeats int) {
 	keptAxes := otherAxes(x.operand, x.droppedAxes...)
 	for column, axis := range x.indexedAxes {
+		// A window must not extend into the next row. Along a dropped axis, it cannot.
 		kept := slices.Index(keptAxes, axis)
-		oneRow := kept == none || dim(x.windows, x.windowAxes[kept]) == 1
-		rows, listed := dim(x.operand, axis), dim(x.indices, indicesAxis)
-		if !oneRow || rows == 0 || listed == 0 || listed%rows != 0 {
+		if kept != none && dim(x.windows, x.windowAxes[kept]) != 1 {
 			continue
 		}
 
-		if counts(columnOf(x.indices, x.vectorAxis, column), indicesAxis, listed/rows) {
-			return column, listed / rows
+		// Each row must have the same number of indices.
+		rows, listed := dim(x.operand, axis), dim(x.indices, indicesAxis)
+		if rows == 0 || listed == 0 || listed%rows != 0 {
+			continue
+		}
+
+		perRow := listed / rows
+		if counts(columnOf(x.indices, x.vectorAxis, column), indicesAxis, perRow) {
+			return column, perRow
 		}
 	}
 	return none, 0
@@ -65,7 +71,7 @@ func columnOf(indices *record.Value, vectorAxis, column int) *record.Value {
 	switch {
 	case o == nil:
 		return indices
-	case o.Name == "Identity" || o.Name == "ConvertDType" && isWideInteger(indices):
+	case o.Name == "Identity" || (o.Name == "ConvertDType" && isWideInteger(indices)):
 		return columnOf(o.Inputs[0], vectorAxis, column)
 	case o.Name != "Concatenate" || concatenateAxis.of(o) != vectorAxis:
 		return indices
@@ -91,7 +97,9 @@ func counts(v *record.Value, axis, repeats int) bool {
 	case "Iota":
 		return iotaAxis.of(o) == axis && repeats == 1
 	case "Identity", "ConvertDType", "Reshape", "BroadcastInDim", "Transpose":
-		s := splitOf(o, dim(v, axis)/repeats, 1, layout{axis: axis, outer: 1, inner: repeats})
+		// Treat the counted axis as a batch axis, and follow it back from the output to the input.
+		const outputPosition = 1
+		s := splitOf(o, dim(v, axis)/repeats, outputPosition, layout{axis: axis, outer: 1, inner: repeats})
 		if s == nil {
 			return false
 		}

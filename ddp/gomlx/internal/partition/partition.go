@@ -125,13 +125,13 @@ func isEmpty(v *record.Value) bool { return v.Shape.Size() == 0 }
 
 // follow classifies the outputs of o from its inputs.
 func (a *analysis) follow(o *record.Op) error {
-	position := slices.IndexFunc(o.Inputs, func(v *record.Value) bool { return a.layouts[v] != whole })
-	allEmpty := !slices.ContainsFunc(o.Outputs, func(v *record.Value) bool { return !isEmpty(v) })
-	if position < 0 || allEmpty || o.Name == AllGather || readsOnlyShape(o) {
+	firstSplit := slices.IndexFunc(o.Inputs, func(v *record.Value) bool { return a.layouts[v] != whole })
+	if firstSplit < 0 || outputsAreAlwaysWhole(o) {
 		return nil
 	}
 
-	s := splitOf(o, a.rows, position, a.layouts[o.Inputs[position]])
+	// One split input determines the layouts of all other values.
+	s := splitOf(o, a.rows, firstSplit, a.layouts[o.Inputs[firstSplit]])
 	if s == nil || !a.fits(o, s) {
 		// The program cannot gather inside the backward pass. That mixes rows where the forward pass
 		// does, which the program has allowed, so the inputs are gathered without asking.
@@ -150,6 +150,12 @@ func (a *analysis) follow(o *record.Op) error {
 		}
 	}
 	return nil
+}
+
+// outputsAreAlwaysWhole reports whether the outputs of o are whole even if an input is split.
+func outputsAreAlwaysWhole(o *record.Op) bool {
+	hasElements := slices.ContainsFunc(o.Outputs, func(v *record.Value) bool { return !isEmpty(v) })
+	return !hasElements || o.Name == AllGather || readsOnlyShape(o)
 }
 
 func readsOnlyShape(o *record.Op) bool {
@@ -213,7 +219,8 @@ func (a *analysis) postponeSums(live []*record.Op, results []*record.Value) {
 		// for free, whereas after the sum, each user of the gradient would read it with a stride.
 		merges := o.Name == "Transpose"
 
-		if !shrinks && !merges && a.partial[output] == "" {
+		leadsToKept := a.partial[output] != "" // set by a later operation, which this loop has visited
+		if !shrinks && !merges && !leadsToKept {
 			continue
 		}
 
@@ -231,5 +238,6 @@ func isLinear(o *record.Op) bool {
 
 	// A conversion that rounds would do so for each term.
 	from, to := o.Inputs[0].Shape.DType, o.Outputs[0].Shape.DType
-	return from == to || from.IsFloat() && to.IsFloat() && to.Size() > from.Size()
+	widens := from.IsFloat() && to.IsFloat() && to.Size() > from.Size()
+	return from == to || widens
 }

@@ -46,9 +46,10 @@ func splitOf(o *record.Op, rows, position int, l layout) *split {
 	values := slices.Concat(o.Inputs, o.Outputs)
 	s := &split{layouts: make([]layout, len(values)), rowColumn: none}
 
+	// These operations change the dimension of an axis, so factors cannot describe them.
 	switch o.Name {
 	case "Reshape":
-		other := 1 - position
+		other := 1 - position // the input is at 0, and the output at 1
 		s.layouts[position] = l
 		s.layouts[other] = reshapeLayout(l, values[position].Shape.Dimensions, values[other].Shape.Dimensions)
 		if s.layouts[other] == whole {
@@ -68,6 +69,7 @@ func splitOf(o *record.Op, rows, position int, l layout) *split {
 		return s
 	}
 
+	// Any other operation is split along the first factor that has the axis of the rows.
 	for _, f := range factorsOf(o) {
 		// An index maps to a rank's rows by a constant offset only if those are contiguous.
 		usable := f.rowColumn == none || l.outer == 1
@@ -90,12 +92,14 @@ func splitOf(o *record.Op, rows, position int, l layout) *split {
 
 // reshapeLayout returns the layout that l becomes in a reshape, or whole if the rows end up in several axes.
 func reshapeLayout(l layout, from, to []int) layout {
+	// A reshape keeps the order of the elements, which is that of an array [before, rows, after].
 	before := product(from[:l.axis]) * l.outer
 	after := product(from[l.axis+1:]) * l.inner
 	if before == 0 || after == 0 {
 		return whole
 	}
 
+	// Find an axis that contains all of rows: the axes around it take only from before and after.
 	for axis := range to {
 		earlier, later := product(to[:axis]), product(to[axis+1:])
 		if before%earlier == 0 && after%later == 0 {
@@ -214,14 +218,16 @@ func aligned(o *record.Op, n int, mixed []int) []factor { return alignedWith(o, 
 func alignedWith(o *record.Op, inputs, mixed []int) (factors []factor) {
 	output := o.Outputs[0]
 	for axis := range output.Shape.Rank() {
-		if slices.Contains(mixed, axis) || slices.Contains(mixed, axis-output.Shape.Rank()) {
+		fromEnd := axis - output.Shape.Rank() // attributes may name the last axis as -1
+		if slices.Contains(mixed, axis) || slices.Contains(mixed, fromEnd) {
 			continue
 		}
 
 		f := factor{rowColumn: none}
 		for i, v := range slices.Concat(o.Inputs, o.Outputs) {
-			isSetting := i < len(o.Inputs) && !slices.Contains(inputs, i)
-			if !isSetting && axis < v.Shape.Rank() && dim(v, axis) == dim(output, axis) {
+			isOutput := i >= len(o.Inputs)
+			isAligned := isOutput || slices.Contains(inputs, i)
+			if isAligned && axis < v.Shape.Rank() && dim(v, axis) == dim(output, axis) {
 				f.axes = append(f.axes, axis)
 			} else {
 				f.axes = append(f.axes, none)
@@ -248,8 +254,10 @@ func windowAxes(o *record.Op, window, strides []int, padding [][2]int) []int {
 	return axes
 }
 
+// passes returns a factor that reaches the outputs. axes has one element per position.
 func passes(axes ...int) factor { return factor{axes: axes, rowColumn: none} }
 
+// reduces returns a factor that the named reduction removes, so the outputs are partial.
 func reduces(reduction string, axes ...int) factor {
 	return factor{axes: axes, reduction: reduction, rowColumn: none}
 }
@@ -330,8 +338,8 @@ func convolutionFactors(o *record.Op) (factors []factor) {
 func attentionFactors(o *record.Op) []factor {
 	f := factor{rowColumn: none}
 	for _, v := range slices.Concat(o.Inputs, o.Outputs) {
-		rank := v.Shape.Rank()
-		if rank != 0 && rank != 2 && dim(v, 0) == dim(o.Inputs[0], 0) {
+		lacksBatchAxis := v.Shape.Rank() == 0 || v.Shape.Rank() == 2 // a matrix is [queries, keys]
+		if !lacksBatchAxis && dim(v, 0) == dim(o.Inputs[0], 0) {
 			f.axes = append(f.axes, 0)
 		} else {
 			f.axes = append(f.axes, none)

@@ -40,12 +40,9 @@ var (
 // element for each result but the error, even if it fails.
 func (f *Function) record(name string, method any, args ...any) ([]any, error) {
 	o := &Op{Name: name, Args: args, method: reflect.ValueOf(method)}
+	o.copyArgs()
 
-	// This copies the slices in the arguments, which the caller may reuse.
-	for i, arg := range o.mapOperands(func(operand any) any { return operand }) {
-		o.Args[i] = arg.Interface()
-	}
-
+	// Unwrap the operands for the call. It visits them from left to right, which is the order of Inputs.
 	results, err := o.call(f.inner, func(operand any) any {
 		if closure, ok := operand.(*Function); ok {
 			o.Inputs = append(o.Inputs, closure.captures...)
@@ -63,6 +60,17 @@ func (f *Function) record(name string, method any, args ...any) ([]any, error) {
 	}
 	return regroup(results, o.Outputs), nil
 }
+
+// copyArgs replaces the slices in the arguments with copies, because the caller may reuse them.
+func (o *Op) copyArgs() {
+	unchanged := func(operand any) any { return operand }
+	for i, arg := range o.mapOperands(unchanged) {
+		o.Args[i] = arg.Interface()
+	}
+}
+
+// maxCallers limits the frames that an Op keeps. Source and InGradient cannot see callers beyond them.
+const maxCallers = 24
 
 // add completes o, which has produced the given values of the wrapped function, and appends it to f.
 func (f *Function) add(o *Op, outputs []compute.Value) error {
@@ -89,7 +97,7 @@ func (f *Function) add(o *Op, outputs []compute.Value) error {
 		})
 	}
 
-	var callers [24]uintptr
+	var callers [maxCallers]uintptr
 	n := runtime.Callers(1, callers[:])
 	o.callers = callers[:n]
 
@@ -260,6 +268,7 @@ func (o *Op) hash() uint64 {
 		return h.Sum64()
 	}
 
+	// Hash each operand and replace it with nil, so that no address is printed with the attributes.
 	attributes := o.mapOperands(func(operand any) any {
 		if closure, ok := operand.(*Function); ok {
 			for _, v := range closure.Results {
@@ -326,7 +335,8 @@ func (o *Op) Source() string {
 		inRecorder := strings.Contains(frame.Function, "/internal/record.")
 		inGraph := strings.HasPrefix(frame.Function, gomlx+"gomlx/core/") || strings.HasPrefix(frame.Function, gomlx+"gomlx/support/")
 		inGoMLX := strings.HasPrefix(frame.Function, gomlx)
-		if inRecorder || inGraph || inGoMLX && places != nil {
+		inOuterLayer := inGoMLX && len(places) > 0 // only the innermost layer is listed
+		if inRecorder || inGraph || inOuterLayer {
 			continue
 		}
 

@@ -151,12 +151,15 @@ func (p *planner) schedule(program *partition.Program) {
 	// Within a round, start with the sums for which the computation has to wait.
 	priority := func(t partition.Term) int {
 		if awaited[t.Op] {
-			return 2 * rounds[t.Op]
+			return 0
 		}
-		return 2*rounds[t.Op] + 1
+		return 1
+	}
+	compare := func(x, y partition.Term) int {
+		return cmp.Or(cmp.Compare(rounds[x.Op], rounds[y.Op]), cmp.Compare(priority(x), priority(y)))
 	}
 	terms := slices.Clone(program.Sums)
-	slices.SortStableFunc(terms, func(x, y partition.Term) int { return cmp.Compare(priority(x), priority(y)) })
+	slices.SortStableFunc(terms, compare)
 
 	// The awaited sums of a round share a stage. The others fill buckets, across rounds.
 	var bucket []partition.Term
@@ -165,10 +168,10 @@ func (p *planner) schedule(program *partition.Program) {
 		t := terms[0]
 		if awaited[t.Op] {
 			n := 1
-			for n < len(terms) && priority(terms[n]) == priority(t) {
+			for n < len(terms) && compare(terms[n], t) == 0 {
 				n++
 			}
-			p.addStage(terms[:n], false)
+			p.addStage(terms[:n], false) // never compressed
 			terms = terms[n:]
 			continue
 		}
@@ -443,8 +446,9 @@ func (b *stageBuilder) unpack(sum *record.Op) compute.Value {
 	return b.Reshape(b.Convert(flat, shape.DType), shape.Dimensions...)
 }
 
-func (b *stageBuilder) compile(outputs []compute.Value) (err error) {
-	// Backends merge equal operations, but require distinct outputs.
+// makeDistinct replaces repeated outputs with copies. Backends merge equal operations, but require distinct
+// outputs. They may also merge a copy with an earlier one, which must then be copied again.
+func (b *stageBuilder) makeDistinct(outputs []compute.Value) {
 	seen := map[compute.Value]bool{}
 	for i := 0; i < len(outputs) && b.Err == nil; i++ {
 		for seen[outputs[i]] {
@@ -456,8 +460,14 @@ func (b *stageBuilder) compile(outputs []compute.Value) (err error) {
 		}
 		seen[outputs[i]] = true
 	}
+}
 
-	if err = b.Err; err == nil {
+// compile sets the executable of the stage.
+func (b *stageBuilder) compile(outputs []compute.Value) error {
+	b.makeDistinct(outputs)
+
+	err := b.Err
+	if err == nil {
 		err = b.F.Return(outputs, nil)
 	}
 	if err == nil {

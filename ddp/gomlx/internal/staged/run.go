@@ -93,7 +93,8 @@ func (r *Run) execute(st *stage, donate []bool) ([]compute.Buffer, error) {
 	for i, slot := range st.inputs {
 		inputs[i] = r.slots[slot]
 
-		mayDonate := slot >= r.plan.parameters || donate != nil && donate[slot]
+		isIntermediate := slot >= r.plan.parameters
+		mayDonate := isIntermediate || (donate != nil && donate[slot])
 		if st.isLastUse[i] && mayDonate {
 			donated[i] = true
 			r.slots[slot] = nil

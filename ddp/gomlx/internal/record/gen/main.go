@@ -24,8 +24,10 @@ import (
 )
 `
 
+// method is a format. Its arguments are the name, the parameters, the result types, the parameters' names,
+// and the expressions for the results.
 const method = `
-func (f *Function) %s(%s) (%s) {
+func (f *Function) %[1]s(%[2]s) (%[3]s) {
 	results, err := f.record(%[1]q, compute.Function.%[1]s, %[4]s)
 	return %[5]s, err
 }
