@@ -174,18 +174,21 @@ func (j *Job) convene(ctx context.Context, own stage) error {
 			differs := func(rank int) bool { return greetings[rank].stage != s || greetings[rank].commits != j.commits }
 			return !slices.ContainsFunc(withState, differs)
 		}
+		noneJoining := len(withState) == len(greetings)
 		switch {
 		case allAre(finished) && j.Joining():
 			return ErrFinished
 		case allAre(finished):
 			return nil
-		case allAre(admitting) || len(withState) == len(greetings):
+		case allAre(admitting) || noneJoining:
 			if !j.Joining() {
 				j.joiners.unready = ranksWhere(greetings, func(s stage) bool { return s == preparing })
 			}
 			return j.use(j.whole)
 		}
 
+		// The ranks with the state continue their call in a subgroup. The joining ranks get none, and wait
+		// for the next greetings.
 		subgroup, err := j.whole.Sub(ctx, withState)
 		if err != nil {
 			return j.markAdmission(err)
@@ -270,11 +273,11 @@ func stopTimer(t *time.Timer) {
 	}
 }
 
-// admit lets joining ranks into the group of the transactions if admits is set, and otherwise only into the
-// whole group. It reports whether anything has changed.
-func (j *Job) admit(ctx context.Context, admits bool) (changed bool, err error) {
+// admit lets joining ranks into the whole group and, if all ranks accept joins, also into the group of the
+// transactions. It reports whether anything has changed.
+func (j *Job) admit(ctx context.Context, allAccept bool) (changed bool, err error) {
 	if j.inSubgroup() {
-		if !admits { // the waiting ranks cannot take part in Grow
+		if !allAccept { // the waiting ranks cannot take part in Grow
 			return false, nil
 		}
 		return true, j.convene(ctx, admitting)

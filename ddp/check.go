@@ -84,7 +84,7 @@ func (j *Job) checksum(state State) (stateChecksum, error) {
 // compareStates compares the checksums of the latest exchange, if all ranks have sent one. A joining
 // rank has none yet. tensors are those of this rank's checksum.
 func (j *Job) compareStates(ctx context.Context, tensors []Tensor) error {
-	allChecked := !j.anyRank(func(s status) bool { return !s.checked })
+	allChecked := j.allRanks(func(s status) bool { return s.checked })
 	if allChecked && j.anyRank(func(s status) bool { return s.checksum != j.own[0].checksum }) {
 		return j.describeDivergence(ctx, tensors)
 	}

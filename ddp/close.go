@@ -33,21 +33,7 @@ func (j *Job) Close() error {
 
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
-
-	// Take part in one more exchange, in a smaller group if need be. A failed recovery ends the loop
-	// by setting j.err. A joining rank has nothing that the others could need.
-	var divergence error
-	for j.usable() == nil && !j.Joining() {
-		err := j.gather(ctx, status{call: callClose, checked: sums.valid, checksum: sums.total})
-		if err == nil {
-			divergence = cmp.Or(divergence, j.compareFinalStates(ctx, sums.tensors))
-			err = j.dismissJoiners(ctx)
-		}
-		if err == nil {
-			break
-		}
-		_ = j.recover(ctx, err) // this rank's results are complete in any case
-	}
+	divergence := j.finalExchange(ctx, sums)
 
 	j.isolated = false // Save must not write after Close
 	if j.err != nil {  // fail or an earlier Close has closed the group
@@ -71,6 +57,24 @@ func (j *Job) Close() error {
 	return err
 }
 
+// finalExchange takes part in one more exchange, in a smaller group if need be. It returns an error only if
+// the final states differ.
+func (j *Job) finalExchange(ctx context.Context, sums stateChecksum) (divergence error) {
+	// A failed recovery ends the loop by setting j.err. A joining rank has nothing that the others could need.
+	for j.usable() == nil && !j.Joining() {
+		err := j.gather(ctx, status{call: callClose, checked: sums.valid, checksum: sums.total})
+		if err == nil {
+			divergence = cmp.Or(divergence, j.compareFinalStates(ctx, sums.tensors))
+			err = j.dismissJoiners(ctx)
+		}
+		if err == nil {
+			break
+		}
+		_ = j.recover(ctx, err) // this rank's results are complete in any case
+	}
+	return divergence
+}
+
 // dismissJoiners tells the ranks that are waiting for the state that the job has finished, if the latest
 // exchange shows that it has.
 func (j *Job) dismissJoiners(ctx context.Context) error {
@@ -91,7 +95,7 @@ func (j *Job) compareFinalStates(ctx context.Context, tensors []Tensor) error {
 	}
 
 	// Finding the tensor takes collectives, for which all ranks must be here.
-	if allClose := !j.anyRank(func(s status) bool { return !closesToo(s) }); allClose {
+	if j.allRanks(closesToo) {
 		err := j.describeDivergence(ctx, tensors)
 		switch {
 		case errors.Is(err, errDeparture):

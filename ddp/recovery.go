@@ -21,14 +21,7 @@ func (j *Job) recover(ctx context.Context, cause error) error {
 			return j.fail(ctxerr.Wrap(ctx, cause)) // cause may come from another rank
 		}
 
-		g, err := j.shrink(ctx, cause)
-		if err == nil && len(g.Lost()) == 0 {
-			j.retries++
-			j.unshrunk = g
-		}
-		if err != nil && ctx.Err() == nil && j.mayRejoin(err) {
-			g, err = j.rejoin(ctx)
-		}
+		g, err := j.nextGroup(ctx, cause)
 		if err != nil {
 			return j.fail(fmt.Errorf("%w; cannot continue: %w", cause, err))
 		}
@@ -42,6 +35,23 @@ func (j *Job) recover(ctx context.Context, cause error) error {
 		cause = j.convene(ctx, j.currentStage()) // another rank may fail meanwhile
 	}
 	return nil
+}
+
+// nextGroup returns the group of the survivors. If this rank cannot be one of them, it tries to join again.
+func (j *Job) nextGroup(ctx context.Context, cause error) (*allreduce.Group, error) {
+	g, err := j.shrink(ctx, cause)
+	if err != nil {
+		if ctx.Err() == nil && j.mayRejoin(err) {
+			return j.rejoin(ctx)
+		}
+		return nil, err
+	}
+
+	if len(g.Lost()) == 0 { // no rank has failed, so the cause may recur
+		j.retries++
+		j.unshrunk = g
+	}
+	return g, nil
 }
 
 // recoverable reports whether err may not recur in a group without the ranks that failed or left.
@@ -73,7 +83,10 @@ func (j *Job) shrink(ctx context.Context, cause error) (*allreduce.Group, error)
 // agree on that. j.retries would not do, because a rank that is one transaction ahead has counted differently.
 func (j *Job) dissolveSubgroup(ctx context.Context, cause error) error {
 	defer j.closeSubgroup()
-	if !j.inSubgroup() || j.whole != j.unshrunk || errors.Is(cause, allreduce.ErrTimeout) {
+
+	shrunkToNoEffect := j.whole == j.unshrunk
+	linkMayBeBroken := shrunkToNoEffect && !errors.Is(cause, allreduce.ErrTimeout) // for a timeout, see stragglers
+	if !j.inSubgroup() || !linkMayBeBroken {
 		return nil
 	}
 
@@ -95,16 +108,20 @@ func (j *Job) stragglers(cause error) []int {
 	}
 
 	e, ok := errors.AsType[*allreduce.RankError](cause)
-	timedOut := ok && errors.Is(cause, allreduce.ErrTimeout) && e.Rank >= 0
+	blamesRank := ok && e.Rank >= 0
+	if !blamesRank || !errors.Is(cause, allreduce.ErrTimeout) {
+		return ranks
+	}
 
 	// The wait of a joining rank spans any number of the others' calls. If it exceeds the operation timeout,
-	// that does not show that one of them is stuck.
+	// that does not show that one of them is stuck. They see that timeout as a failed admission.
+	blamesRankWithState := !slices.Contains(j.joiners.ranks, e.Rank)
 	switch {
-	case !timedOut || j.Joining():
+	case j.Joining():
 		return ranks
-	case errors.Is(cause, errAdmission) && !slices.Contains(j.joiners.ranks, e.Rank):
+	case errors.Is(cause, errAdmission) && blamesRankWithState:
 		return ranks
-	case j.inSubgroup():
+	case j.inSubgroup(): // e.Rank is a rank of the subgroup
 		return append(ranks, j.wholeRank(e.Rank))
 	default:
 		return append(ranks, e.Rank)

@@ -61,7 +61,7 @@ func newSchedulerLink(logger *slog.Logger) (*schedulerLink, error) {
 	if dir == "" {
 		return nil, nil
 	}
-	if err := dir.Append(); err != nil {
+	if err := dir.Append(); err != nil { // without reports, this only checks access
 		return nil, fmt.Errorf("ddp: %s: %w; give all ranks access to the scheduler's directory", progress.Variable, err)
 	}
 	return &schedulerLink{dir: dir, logger: logger}, nil
@@ -140,7 +140,7 @@ func (s *schedulerLink) addLoss(loss float64, steps int) {
 
 	s.steps = steps
 	switch {
-	case !s.leading:
+	case !s.leading: // not reported, but if this rank becomes rank 0, its next loss is not the first
 	case !s.hasLoss:
 		s.firstLoss = &progress.Report{Kind: progress.Running, Step: s.step, Steps: steps, Loss: loss}
 	default:

@@ -115,7 +115,8 @@ func permute(i, n, key uint64) uint64 {
 	for {
 		left, right := i>>halfBits, i&mask
 		for round := range uint64(rounds) {
-			noise := mix(key+round<<32+right) & mask
+			roundKey := key + (round << 32) // right has at most 32 bits, so the rounds have distinct inputs
+			noise := mix(roundKey+right) & mask
 			left, right = right, left^noise
 		}
 

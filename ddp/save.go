@@ -30,7 +30,7 @@ func (j *Job) Save(ctx context.Context, state State, write func() error) error {
 		return invalidf("Save: state or write is nil")
 	case j.isolated:
 		return j.saveAlone(write)
-	case j.err == nil && j.Joining():
+	case j.err == nil && j.Joining(): // a rank that has left gets j.err from doChecked
 		if err := j.standBy(ctx); err != nil {
 			return err
 		}
@@ -39,23 +39,24 @@ func (j *Job) Save(ctx context.Context, state State, write func() error) error {
 		state = nil // the ranks' states may still differ
 	}
 
-	// The writer stays the most senior rank for as long as it survives, so it writes only once.
+	// The callback runs again after a rank has failed. The writer stays the most senior rank for as long as
+	// it survives, so it writes only once, and then only repeats its result.
 	wrote := false
-	var result error
+	var writeErr error
 	err := j.doChecked(ctx, callSave, state, func(g *allreduce.Group) error {
 		writer := j.senior()
 		if j.rank == writer && !wrote {
-			result = j.write(write)
+			writeErr = j.write(write)
 			wrote = true
 		}
 
 		var text []byte
-		if wrote && result != nil {
-			text = []byte(result.Error()) // never empty
+		if wrote && writeErr != nil {
+			text = []byte(writeErr.Error()) // never empty
 		}
 		text, err := allreduce.BroadcastBytes(ctx, g, text, writer)
 		if !wrote {
-			result = errorOf(text)
+			writeErr = errorOf(text)
 		}
 		return err
 	})
@@ -64,11 +65,11 @@ func (j *Job) Save(ctx context.Context, state State, write func() error) error {
 	}
 
 	j.clearSaveRequest()
-	if result == nil {
+	if writeErr == nil {
 		j.scheduler.setPosition(j.rank, j.step)
 		j.scheduler.reportSave()
 	}
-	return result
+	return writeErr
 }
 
 // saveAlone implements Save for a job that can no longer communicate.

@@ -21,9 +21,9 @@ func (s *status) seniority() int64 {
 // equally senior, and the most advanced one comes first.
 func (s *status) precedes(other *status) bool {
 	order := cmp.Or(
-		cmp.Compare(s.seniority(), other.seniority()),
-		cmp.Compare(other.origin, s.origin),
-		cmp.Compare(other.step, s.step),
+		cmp.Compare(s.seniority(), other.seniority()), // lower first
+		cmp.Compare(other.origin, s.origin),           // higher first
+		cmp.Compare(other.step, s.step),               // higher first
 	)
 	return order < 0
 }

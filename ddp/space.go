@@ -105,7 +105,7 @@ func (s *deviceSpace) clear(dst array) error {
 	if dst.Len() == 0 {
 		return nil
 	}
-	return s.finish(s.stream.Reduce(s.xor, dst.Memory, 2, dst.Memory, dst.Memory))
+	return s.finish(s.combine(s.xor, dst.Memory, dst.Memory))
 }
 
 func (s *deviceSpace) convert(dst, src array, factor float64) error {
@@ -124,7 +124,13 @@ func (s *deviceSpace) addScaled(dst array, src mem.Memory, factor float64) error
 	if err := s.stream.Convert(scaled, dst.element, src, dst.element, factor); err != nil {
 		return err
 	}
-	return s.finish(s.stream.Reduce(s.sum, dst.Memory, 2, dst.Memory, scaled))
+	return s.finish(s.combine(s.sum, dst.Memory, scaled))
+}
+
+// combine enqueues dst = r(dst, x).
+func (s *deviceSpace) combine(r *reduce.Reducer, dst, x mem.Memory) error {
+	const ranks = 2 // only an average depends on it
+	return s.stream.Reduce(r, dst, ranks, dst, x)
 }
 
 // reserve makes s.scaled at least n bytes long.

@@ -96,7 +96,8 @@ func (j *Job) Sync(ctx context.Context, state State) error {
 
 	// A failure can leave the copy on some ranks only. The next attempt then overwrites all but one.
 	return j.do(ctx, status{call: callSync}, func(*allreduce.Group) error {
-		_, err := j.transfer(ctx, state, true)
+		const wanted = true // by every rank, whatever it has now
+		_, err := j.transfer(ctx, state, wanted)
 		return err
 	})
 }

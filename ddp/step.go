@@ -124,7 +124,7 @@ func (j *Job) startStep(ctx context.Context, start *stepStart) (stop, err error)
 		switch {
 		case someLackState:
 			err = j.replicate(ctx)
-		case someStop || !someStay || someLeave && tooFew:
+		case someStop || !someStay || (someLeave && tooFew):
 			return ErrStopped, nil
 		case j.own[0].leave:
 			return nil, ErrLeft
@@ -137,8 +137,9 @@ func (j *Job) startStep(ctx context.Context, start *stepStart) (stop, err error)
 		case someRefuse:
 			return nil, nil
 		default:
-			changed := false
-			if changed, err = j.admit(ctx, true); !changed {
+			var changed bool
+			changed, err = j.admit(ctx, true)
+			if !changed {
 				return nil, err // nobody joined, so the step can start unless Grow failed
 			}
 		}
@@ -185,7 +186,7 @@ func (j *Job) beginStep(ctx context.Context, start *stepStart) (err error) {
 const replacementPoll = 20 * time.Millisecond
 
 // awaitReplacements admits the processes that are waiting to join, or pauses if there are none.
-func (j *Job) awaitReplacements(ctx context.Context, start *stepStart, admits bool) error {
+func (j *Job) awaitReplacements(ctx context.Context, start *stepStart, allAccept bool) error {
 	if start.deadline.IsZero() {
 		start.deadline = time.Now().Add(j.joinTimeout)
 		if j.speaksForJob() {
@@ -195,7 +196,7 @@ func (j *Job) awaitReplacements(ctx context.Context, start *stepStart, admits bo
 
 	j.scheduler.setPosition(j.rank, j.step) // the rank that listened for a stop may be the one that failed
 
-	changed, err := j.admit(ctx, admits)
+	changed, err := j.admit(ctx, allAccept)
 	if changed || err != nil {
 		return err
 	}

@@ -209,3 +209,13 @@ func (j *Job) describeCall(rank, senior int) error {
 
 // anyRank reports whether a status of the latest exchange satisfies f.
 func (j *Job) anyRank(f func(status) bool) bool { return slices.ContainsFunc(j.statuses, f) }
+
+// allRanks reports whether all statuses of the latest exchange satisfy f.
+func (j *Job) allRanks(f func(status) bool) bool {
+	for _, s := range j.statuses {
+		if !f(s) {
+			return false
+		}
+	}
+	return true
+}

@@ -52,7 +52,7 @@ func (j *Job) transfer(ctx context.Context, state State, wanted bool) (copied bo
 	restorer, isRestorer := state.(Restorer)
 
 	var tensors []Tensor
-	if isSource || receives && !isRestorer {
+	if isSource || (receives && !isRestorer) {
 		if tensors, err = state.Tensors(); err != nil {
 			return false, err
 		}
