@@ -56,30 +56,42 @@ func checkWaitSleeps(f *fixture) {
 		idle       = 300 * time.Millisecond
 		maxCPUTime = idle / 4
 		maxWakeups = 1000
+		attempts   = 5
 	)
+
+	// The CPU time is that of the whole process. It includes the garbage collector and, in a virtual
+	// machine, time that the host gave to others. These only add to it, and only now and then, whereas a
+	// transport that spins exceeds the limit on every new connection.
+	var used []time.Duration
+	for range attempts {
+		wakeups, cpuTime := measureIdleWait(f, idle)
+		if wakeups > maxWakeups {
+			f.Fatalf("idle Wait returned %d times in %v", wakeups, idle)
+		}
+		if cpuTime <= maxCPUTime {
+			return
+		}
+		used = append(used, cpuTime)
+	}
+	f.Errorf("idle Wait of %v used %v of CPU time in %d attempts, want at most %v", idle, used, attempts, maxCPUTime)
+}
+
+// measureIdleWait connects a new pair of ranks, on one of which it calls Wait for the given time.
+// cpuTime is 0 if the platform cannot measure it.
+func measureIdleWait(f *fixture, idle time.Duration) (wakeups int, cpuTime time.Duration) {
 	a, b := f.pair()
 	a.postUnmatchedRecv(1)
 	b.poll()
 
 	ctx, cancel := context.WithTimeout(f.ctx, idle)
 	defer cancel()
-	before, haveCPUTime := hostinfo.CPUTime()
-	wakeups := 0
-	for {
-		if err := a.tr.Wait(ctx); err != nil {
-			break
-		}
+
+	before, _ := hostinfo.CPUTime()
+	for a.tr.Wait(ctx) == nil {
 		wakeups++
 	}
 	after, _ := hostinfo.CPUTime()
-
-	if wakeups > maxWakeups {
-		f.Errorf("idle Wait returned %d times in %v", wakeups, idle)
-	}
-	used := after - before
-	if haveCPUTime && used > maxCPUTime {
-		f.Errorf("idle Wait of %v used %v of CPU time", idle, used)
-	}
+	return wakeups, after - before
 }
 
 // checkWaitCancel tests rule 19 (WaitCancel): Wait returns ctx.Err() when ctx is done.
