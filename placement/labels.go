@@ -73,8 +73,7 @@ func LevelsFromLabels(nodes []map[string]string) (levels []Level) {
 // missing are omitted.
 func LocationFromLabels(node string, labels map[string]string, h *Hint) string {
 	var levels []Level
-	hasLabel := func(pref Preference) bool { return pref.Label != "" }
-	if h != nil && slices.ContainsFunc(h.Levels[1:], hasLabel) {
+	if h.hasDomainLabels() {
 		levels = h.levels()[1 : len(h.Levels)-1] // without the node and the cluster
 	} else {
 		levels = LevelsFromLabels([]map[string]string{labels})
@@ -87,6 +86,14 @@ func LocationFromLabels(node string, labels map[string]string, h *Hint) string {
 		}
 	}
 	return strings.Join(append(location, "node="+node), "/")
+}
+
+// hasDomainLabels reports whether h, which may be nil, has a label key for a level above the node.
+func (h *Hint) hasDomainLabels() bool {
+	if h == nil || len(h.Levels) == 0 {
+		return false
+	}
+	return slices.ContainsFunc(h.Levels[nodeLevel+1:], func(pref Preference) bool { return pref.Label != "" })
 }
 
 // Domain returns the prefix of location that identifies its domain at level, such as
@@ -105,6 +112,7 @@ func Domain(location, level string) string {
 }
 
 // SwitchLevel returns the level name for switches at the given height. Leaf switches have height 0.
+// The names are "rack", "block", "core", "core2", "core3" and so on.
 func SwitchLevel(height int) string {
 	if height > 2 {
 		return fmt.Sprintf("core%d", height-1)
