@@ -41,6 +41,9 @@ type Hint struct {
 // nodeLevel is the index of the innermost level in Hint.Levels.
 const nodeLevel = 0
 
+// maxHintLevels limits the length of Hint.Levels, including the node and the cluster.
+const maxHintLevels = 16
+
 // Preference describes the effect of placing all ranks in one domain of a level.
 type Preference struct {
 	Level
@@ -161,7 +164,7 @@ func (t *Topology) preferences(j *Job, empty *search) []Preference {
 	}
 
 	// A level is worth the additional wait that avoiding the next outer level justifies.
-	for i := range empty.outermost {
+	for i := 0; i < empty.outermost; i++ { // the job cannot go beyond the outermost level that it may span
 		if !t.assumed(i+1, j) {
 			waitHere := j.MaxWait(prefs[i].Slowdown - 1) // a slowdown of 1.2 is a waste of 0.2
 			waitOuter := j.MaxWait(prefs[i+1].Slowdown - 1)
@@ -195,7 +198,8 @@ func fewestDomains(capacities []int, ranks int) (n int) {
 
 // assumed reports whether a prediction for j within a domain of level depends on an assumed cost.
 func (t *Topology) assumed(level int, j *Job) bool {
-	// Traffic between nodes crosses the NICs, even within an NVLink domain, unless the job uses NVLink.
+	// Find the range of levels whose links the job uses. Traffic between nodes crosses the NICs, even
+	// within an NVLink domain, unless the job uses NVLink.
 	outermost := level
 	if spansNodes := level > 0; spansNodes && !t.usesNVLink(j.MultiNodeNVLink) {
 		outermost = max(level, t.nicLevel())
@@ -221,18 +225,18 @@ func round4(x float64) float64 {
 // innermost first. If there is no such level, which can happen for an elastic job, it returns the
 // outermost allowed level.
 func (h *Hint) FeasibleLevels() (feasible []Preference) {
-	outermost := h.Levels[0]
-	for _, pref := range h.Levels {
-		outermost = pref
+	allowed := h.Levels
+	if i := slices.IndexFunc(h.Levels, func(pref Preference) bool { return pref.Required }); i >= 0 {
+		allowed = h.Levels[:i+1]
+	}
+	for _, pref := range allowed {
 		if pref.Capacity >= h.Ranks {
 			feasible = append(feasible, pref)
-		}
-		if pref.Required {
-			break
 		}
 	}
 
 	if feasible == nil {
+		outermost := allowed[len(allowed)-1]
 		return []Preference{outermost}
 	}
 	return feasible
@@ -288,20 +292,22 @@ func ParseHint(b []byte) (*Hint, error) {
 	}
 
 	validRanks := h.Ranks >= 1 && h.Min >= 0 && h.Min <= h.Ranks
-	validLevels := len(h.Levels) >= 2 && len(h.Levels) <= 16
+	validLevels := len(h.Levels) >= 2 && len(h.Levels) <= maxHintLevels
 	switch {
 	case h.Version != Version:
 		return nil, fmt.Errorf("placement: hint has version %d, want %d", h.Version, Version)
 	case !validRanks || !validLevels:
 		return nil, fmt.Errorf("placement: hint has ranks %d, min %d and %d levels; "+
-			"want ranks >= 1, 0 <= min <= ranks and 2 to 16 levels", h.Ranks, h.Min, len(h.Levels))
+			"want ranks >= 1, 0 <= min <= ranks and 2 to %d levels", h.Ranks, h.Min, len(h.Levels), maxHintLevels)
 	}
 
+	// The other fields come from a job and a topology, and must pass the same checks.
 	job := Job{Ranks: h.Ranks, Bytes: h.Bytes, RanksPerPod: h.RanksPerPod}
 	if err := job.Validate(); err != nil {
 		return nil, err
 	}
-	if err := (&Topology{levels: h.levels()}).checkLevels(); err != nil {
+	topology := &Topology{levels: h.levels()}
+	if err := topology.checkLevels(); err != nil {
 		return nil, err
 	}
 	return h, nil

@@ -56,11 +56,11 @@ func collectGroups(processes []*process) ([]*measuredGroup, error) {
 // "world/2.0" and "world/2.1".
 func phaseName(group string) string {
 	parts := strings.Split(group, "/")
-	for i, part := range parts[1:] {
-		number, color, _ := strings.Cut(part, ".")
-		isDefaultName := color != "" && strings.Trim(number+color, "0123456789") == ""
-		if isDefaultName {
-			parts[i+1] = number
+	for i := 1; i < len(parts); i++ { // the first part names the root, and each further one a Split
+		call, color, _ := strings.Cut(parts[i], ".")
+		onlyDigits := strings.Trim(call+color, "0123456789") == ""
+		if color != "" && onlyDigits {
+			parts[i] = call
 		}
 	}
 	return strings.Join(parts, "/")
@@ -75,21 +75,21 @@ func launchRanks(t *observe.Traffic) []int {
 
 // numberRanks returns the mesh of the job, if it has one, and the rank in its description of each launch rank.
 func numberRanks(groups []*measuredGroup, processes []*process) (Mesh, map[int]int) {
-	rankOf := map[int]int{}
+	inJob := map[int]bool{} // by launch rank
 	for _, g := range groups {
 		for _, launchRank := range g.launchRanks {
-			rankOf[launchRank] = 0
+			inJob[launchRank] = true
 		}
 	}
 
 	// A rank may be in no group with regular traffic, or in none that has a record. It still needs a slot.
 	for _, launchRank := range allRanks(processes) {
-		rankOf[launchRank] = 0
+		inJob[launchRank] = true
 	}
 
 	mesh, positions := measureMesh(processes)
 	coversJob := mesh != nil
-	for launchRank := range rankOf {
+	for launchRank := range inJob {
 		_, inMesh := positions[launchRank]
 		coversJob = coversJob && inMesh
 	}
@@ -97,7 +97,8 @@ func numberRanks(groups []*measuredGroup, processes []*process) (Mesh, map[int]i
 		return mesh, positions
 	}
 
-	for rank, launchRank := range slices.Sorted(maps.Keys(rankOf)) { // closes the gaps that failures have left
+	rankOf := map[int]int{}
+	for rank, launchRank := range slices.Sorted(maps.Keys(inJob)) { // closes the gaps that failures have left
 		rankOf[launchRank] = rank
 	}
 	return nil, rankOf
@@ -111,7 +112,7 @@ func allRanks(processes []*process) []int {
 		seen := map[string]bool{}
 		for i := range p.account.Traffic {
 			t := &p.account.Traffic[i]
-			if seen[t.Group] {
+			if seen[t.Group] { // an account has one entry for each set of members that a group has had
 				return nil
 			}
 			seen[t.Group] = true
@@ -135,19 +136,25 @@ func measureMesh(processes []*process) (mesh Mesh, positions map[int]int) {
 		}
 		mesh = own
 
+		// The rank of p in group i is its coordinate in dimension i.
 		position := 0
 		for i, t := range groups {
 			position += t.Rank * mesh.stride(i)
 		}
-		for i, t := range groups { // also places the processes without a record
+
+		// The other members of that group differ from p only in that coordinate. This also places the
+		// processes without a record.
+		for i, t := range groups {
 			for coordinate, launchRank := range launchRanks(t) {
 				positions[launchRank] = position + (coordinate-t.Rank)*mesh.stride(i)
 			}
 		}
 	}
 
-	_, err := mesh.Resolve(len(positions))
-	if err != nil || !slices.Equal(slices.Sorted(maps.Values(positions)), sequence(len(positions))) {
+	ranks := len(positions)
+	_, sizeErr := mesh.Resolve(ranks)
+	fillsEachPositionOnce := slices.Equal(slices.Sorted(maps.Values(positions)), sequence(ranks))
+	if sizeErr != nil || !fillsEachPositionOnce {
 		return nil, nil
 	}
 	return mesh, positions
@@ -192,9 +199,10 @@ func (g *measuredGroup) describe(step float64, rankOf map[int]int) (Group, []flo
 		seconds = append(seconds, o.seconds)
 	}
 
-	// Only messages depend on the order of the members.
-	inOrder := slices.IsSorted(described.Ranks) || !described.hasMessages()
-	if len(described.Ranks) == len(rankOf) && inOrder {
+	// A group without Ranks has all ranks of the job, in order. Only messages depend on that order.
+	hasAllRanks := len(described.Ranks) == len(rankOf)
+	needsOwnOrder := described.hasMessages() && !slices.IsSorted(described.Ranks)
+	if hasAllRanks && !needsOwnOrder {
 		described.Ranks = nil
 	}
 	return described, seconds
@@ -205,10 +213,13 @@ func (g *measuredGroup) overlap(step float64) (overlap, window float64) {
 	var overlapped, bytes float64
 	for _, m := range g.members {
 		overlapped += float64(m.Overlapped)
-		window += m.Window.Seconds() / m.seconds * step / float64(len(g.members))
+		windowPerStep := m.Window.Seconds() / m.seconds * step
+		window += windowPerStep / float64(len(g.members))
+
+		// Overlapped covers only collectives and concurrent receives, so the total must do the same.
 		for _, t := range m.Tallies {
-			isBlockingReceive := t.Name == observe.Recv && !t.Concurrent
-			if t.Name != observe.Send && !isBlockingReceive { // only these can be in Overlapped
+			isConcurrentReceive := t.Name == observe.Recv && t.Concurrent
+			if !isMessage(&t) || isConcurrentReceive {
 				bytes += float64(t.Bytes)
 			}
 		}
@@ -230,9 +241,9 @@ type measuredOperation struct {
 // the loop, so a result that is close to a whole number stands for that number.
 func (m member) callsPerStep(t *observe.Tally, step float64) float64 {
 	const (
-		minError   = 0.02
-		maxError   = 0.2
-		straySteps = 3 // the calls of so many steps may be missing or extra
+		minError   = 0.02 // relative, for a very long run
+		maxError   = 0.2  // relative, for a run of few steps
+		straySteps = 3    // the calls of so many steps may be missing or extra
 	)
 
 	steps := m.seconds / step
@@ -281,6 +292,7 @@ func (g *measuredGroup) collectives(step float64) (operations []measuredOperatio
 		}
 	}
 
+	// A barrier has no size, and that of an AllToAllV is in its blocks.
 	for _, o := range byKey {
 		switch o.Name {
 		case opBarrier:
@@ -335,8 +347,13 @@ func (f *flow) tally() *observe.Tally { return cmp.Or(f.received, f.sent) }
 
 // blocksSender reports whether the sender of f waits while the message travels. It does not if a socket buffer takes it.
 func (f *flow) blocksSender() bool {
-	t := cmp.Or(f.sent, f.received)
-	return !t.Concurrent && !t.Eager && secondsPerCall(t) >= secondsPerCall(f.tally())/2
+	sender := cmp.Or(f.sent, f.received) // without a record of the sender, assume that both sides are alike
+	if sender.Concurrent || sender.Eager {
+		return false
+	}
+
+	// A send that takes less than half as long as the receive has only filled a buffer.
+	return secondsPerCall(sender) >= secondsPerCall(f.tally())/2
 }
 
 // isConcurrent reports whether f travels together with other messages, or while both sides do something else.
@@ -403,9 +420,11 @@ func (g *measuredGroup) messages(step float64) (operations []measuredOperation) 
 		operations = append(operations, measuredOperation{Operation: send, seconds: secondsPerCall(t)})
 	}
 
+	// The batch is as frequent as its most frequent flow. A rarer flow is spread over all of its calls.
 	for _, f := range concurrent {
 		share := f.calls / batch.Calls
-		batch.Messages = append(batch.Messages, Message{From: f.from, To: f.to, Bytes: math.Round(share * bytesPerCall(f.tally()))})
+		bytes := math.Round(share * bytesPerCall(f.tally()))
+		batch.Messages = append(batch.Messages, Message{From: f.from, To: f.to, Bytes: bytes})
 		batch.seconds = max(batch.seconds, share*secondsPerCall(f.tally()))
 	}
 	if len(concurrent) > 0 {

@@ -109,7 +109,8 @@ func (c *costSetter) assume(field, format string, args ...any) {
 	c.assumptions = append(c.assumptions, Assumption{Field: field, Value: fmt.Sprintf(format, args...)})
 }
 
-// findNICLevel skips the NVLink domains, and marks them.
+// findNICLevel sets c.nic to the first level above the node that is not an NVLink domain, or else to the
+// cluster. It marks the NVLink domains that it recognizes by their names.
 func (c *costSetter) findNICLevel() {
 	for c.nic = 1; c.nic < len(c.levels)-1; c.nic++ {
 		l := &c.levels[c.nic]
@@ -122,7 +123,10 @@ func (c *costSetter) findNICLevel() {
 	}
 }
 
-// copyMeasured gives each level the costs that were measured for it, if any.
+// hasNVLink reports whether there are NVLink domains between the node and the level of the NICs.
+func (c *costSetter) hasNVLink() bool { return c.nic > 1 }
+
+// copyMeasured gives each level the costs that were measured for it, if any, and then fills in c.described.
 func (c *costSetter) copyMeasured() {
 	for i := range c.levels {
 		l := &c.levels[i]
@@ -138,6 +142,8 @@ func (c *costSetter) copyMeasured() {
 
 // measuredIndex returns the index in c.Measured of the links that a level describes, or -1.
 func (c *costSetter) measuredIndex(level int) int {
+	// A profile has the node at index 0, the NICs at index 1 and then the uplinks, but no NVLink domains.
+	// If it has as many levels of switches as the topology, they correspond by position.
 	switchLevels := len(c.levels) - c.nic
 	sameDepth := len(c.Measured)-1 == switchLevels
 	switch {
@@ -179,7 +185,7 @@ func (c *costSetter) setNICs() {
 	switch {
 	case c.NICGbits > 0:
 		l.setRate(c.NICGbits / bitsPerByte)
-	case c.nic > 1:
+	case c.hasNVLink():
 		l.setDefaultRate(nvlinkNICGBPerS)
 	default:
 		l.setDefaultRate(defaultNICGBPerS)
@@ -231,7 +237,7 @@ func (c *costSetter) setUplinks(level int) {
 // setLocalLinks sets the bandwidth within nodes and NVLink domains.
 func (c *costSetter) setLocalLinks() {
 	defaultGBPerS := float64(defaultNodeGBPerS)
-	if c.nic > 1 {
+	if c.hasNVLink() {
 		defaultGBPerS = nvlinkGBPerS
 	}
 
@@ -263,11 +269,14 @@ func (c *costSetter) setLatencies() {
 	}
 
 	for i := range c.levels {
+		if c.described[i] {
+			continue
+		}
 		l := &c.levels[i]
 		switch {
-		case i < c.nic && !c.described[i]:
+		case i < c.nic: // a local link is no slower than the NICs
 			l.LatencyUS = min(cmp.Or(l.LatencyUS, defaultNodeLatencyUS), nic.LatencyUS)
-		case i > c.nic && !c.described[i]:
+		case i > c.nic: // each level of switches adds to the one below it
 			l.LatencyUS = cmp.Or(l.LatencyUS, c.levels[i-1].LatencyUS+switchLatencyUS)
 		}
 	}

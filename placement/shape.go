@@ -56,11 +56,10 @@ func (t *Topology) spanning(level, ranks int) shape {
 			return
 		}
 
-		limit = max(1, min(limit, t.maxSlots[level-1]))
-		for ranks > 0 {
-			pack(level-1, min(ranks, limit), limit, shared)
-			ranks -= limit
-			shared = level
+		perSubdomain := max(1, min(limit, t.maxSlots[level-1]))
+		for left := ranks; left > 0; left -= perSubdomain {
+			pack(level-1, min(left, perSubdomain), perSubdomain, shared)
+			shared = level // each further subdomain shares only this domain with the one before it
 		}
 	}
 
@@ -83,11 +82,12 @@ func (t *Topology) realize(s shape) (*Topology, Placement) {
 	nodes := make([]Node, len(s))
 	domains := make([]int, len(t.levels)) // of the current node, by level
 	for i, n := range s {
+		// The node starts a new domain at each level below the one that it shares with its predecessor.
 		for level := range n.level {
 			domains[level]++
 		}
 
-		var path []string
+		var path []string // outermost first, without the cluster and the node
 		for level := len(t.levels) - 2; level > 0; level-- {
 			path = append(path, strconv.Itoa(domains[level]))
 		}

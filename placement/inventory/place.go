@@ -40,7 +40,8 @@ func (s *Selection) Reserve(p placement.Placement) error { return s.use(p, 1) }
 // nothing and returns an error.
 func (s *Selection) Release(p placement.Placement) error { return s.use(p, -1) }
 
-// use reserves the slots of p the given number of times.
+// use reserves the slots of p if times is 1, and releases them if it is -1. It checks all nodes before it
+// changes any.
 func (s *Selection) use(p placement.Placement, times int) error {
 	ranksByNode := map[int]int{}
 	for _, node := range p {
@@ -51,7 +52,7 @@ func (s *Selection) use(p placement.Placement, times int) error {
 	}
 
 	nodes := s.Topology.Nodes()
-	for _, node := range p {
+	for _, node := range p { // not ranksByNode, whose order would make the error vary
 		free := s.Free[node] - times*ranksByNode[node]
 		if free < 0 || free > nodes[node].Slots {
 			return fmt.Errorf("inventory: node %s would have %d of %d slots free; reserve and release each placement once",

@@ -18,6 +18,10 @@ import (
 const (
 	maxNames        = 1 << 22 // in all host lists together
 	maxIncludeDepth = 4
+
+	// Limits on the numbers in a NodeName statement, far above those of any real node.
+	numberBits   = 40
+	gpuCountBits = 20
 )
 
 var (
@@ -261,11 +265,12 @@ func parseTRES(list string) (Resources, error) {
 	for _, item := range splitList(list) {
 		name, text, _ := strings.Cut(strings.TrimPrefix(item, "gres/"), "=")
 		isTypedGPU := isGPUType(name)
-		switch {
-		case name == "mem":
-			name = Memory
-		case name != CPU && name != GPU && !isTypedGPU:
+		isModeled := name == CPU || name == "mem" || name == GPU || isTypedGPU
+		if !isModeled {
 			continue
+		}
+		if name == "mem" {
+			name = Memory
 		}
 
 		if strings.ContainsAny(text, "KMGTP") { // Slurm's prefixes are binary
@@ -281,7 +286,7 @@ func parseTRES(list string) (Resources, error) {
 		}
 	}
 
-	if typedGPUs > r[GPU] { // only the types are tracked
+	if typedGPUs > r[GPU] { // Slurm may be configured to track the types, but not their total
 		r[GPU] = typedGPUs
 	}
 	return r, nil
@@ -328,7 +333,7 @@ func (p *numberParser) number(keys ...string) float64 {
 		if text == "" {
 			continue
 		}
-		n, err := strconv.ParseUint(text, 10, 40)
+		n, err := strconv.ParseUint(text, 10, numberBits)
 		if err != nil {
 			p.err = fmt.Errorf("%s=%s: want a number", key, text)
 		}
@@ -356,7 +361,7 @@ func ParseGRES(list string) (gpus Resources, firstType string) {
 
 		count := 1.0
 		last := len(parts) - 1
-		if n, err := strconv.ParseUint(parts[last], 10, 20); err == nil {
+		if n, err := strconv.ParseUint(parts[last], 10, gpuCountBits); err == nil {
 			count = float64(n)
 			parts = parts[:last]
 		}
@@ -412,6 +417,8 @@ func (s *slurmConfig) cluster(opts Options) (*Cluster, error) {
 	if err := s.applyTopology(c, topology); err != nil {
 		return nil, err
 	}
+
+	// Without NodeName statements, the nodes come from the topology. They are complete only now.
 	if len(c.Nodes) == 0 {
 		return nil, errors.New("the Slurm configuration lists no nodes; add slurm.conf or the output of scontrol show nodes")
 	}

@@ -72,6 +72,7 @@ func (s *slurmConfig) addGroup(to *[]*group, name, nodeList, childList string) e
 
 // addTopology adds a statement of topology.conf.
 func (s *slurmConfig) addTopology(kind string, r record) error {
+	// The last three appear in the output of scontrol show topology.
 	allowed := []string{kind, "nodes", "switches", "linkspeed", "level", "blockindex", "blocksize"}
 	for key := range r {
 		if !slices.Contains(allowed, key) {
@@ -81,13 +82,14 @@ func (s *slurmConfig) addTopology(kind string, r record) error {
 
 	switch kind {
 	case "switchname":
-		if r["level"] != "" && r["switches"] != "" { // scontrol also lists indirectly attached nodes
+		fromScontrol := r["level"] != ""
+		if fromScontrol && r["switches"] != "" { // it also lists the nodes of the child switches
 			delete(r, "nodes")
 		}
 		return s.addGroup(&s.conf.switches, r[kind], r["nodes"], r["switches"])
 	case "blockname":
 		return s.addGroup(&s.conf.blocks, r[kind], r["nodes"], "")
-	default:
+	default: // "blocksizes"
 		return s.addBlockSizes(r[kind])
 	}
 }
@@ -366,6 +368,7 @@ func (l *layout) addTree(switches []*group) error {
 
 // measure computes the height and size of g, which is depth links below the switch where the search began.
 func (l *layout) measure(g *group, depth int) error {
+	// The height counts if g has been measured before. In a cycle, the depth grows until it hits the limit.
 	if depth+g.height >= maxHeight {
 		return fmt.Errorf("switch %s is part of a cycle or of more than %d levels", g.name, maxHeight)
 	}
