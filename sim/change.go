@@ -40,6 +40,8 @@ func (s *simulation) queueChanges() error {
 		if node < 0 || change.GPU >= cluster.Nodes[node].GPUs {
 			return fmt.Errorf("sim: change refers to an unknown node or GPU (node %q, GPU %d)", change.Node, change.GPU)
 		}
+
+		// GPUs that come up on a node that has never failed are new, so they are offline until then.
 		if !change.Up {
 			failedBefore[change.Node] = true
 		} else if !failedBefore[change.Node] {

@@ -82,6 +82,8 @@ func (sc *scenario) addCommunication(trace *workload.Trace, c *sim.Cluster) erro
 // assignModels applies --model to the jobs of a trace, and warns if that replaces their own models.
 func (sc *scenario) assignModels(trace *workload.Trace) error {
 	model := cmp.Or(sc.model, "none")
+
+	// Check first, since AssignModels overwrites the models.
 	replaces := model != "none" && slices.ContainsFunc(trace.Jobs, func(a workload.Arrival) bool {
 		return a.Bytes == 0 && a.Model != "" && a.Model != model
 	})
@@ -100,7 +102,7 @@ func (sc *scenario) assignModels(trace *workload.Trace) error {
 func (sc *scenario) discountSpread(trace *workload.Trace, c *sim.Cluster) {
 	// The free network of a comparison must run the same jobs as the other variants.
 	modelsNetwork := sc.cost == "ring" || sc.isFreeNetwork
-	isRecorded := trace.Format != "ringo" // whose durations are ideal by definition
+	isRecorded := trace.Format != "ringo" // the durations of Ringo's own format are ideal by definition
 	if !modelsNetwork || !isRecorded || sc.real || !trace.Communicates() {
 		return
 	}

@@ -32,9 +32,9 @@ func viewCommand() *cobra.Command {
 		cli.Into(&o.policies, parsePolicies), policies.CompleteList)
 	f.Add("", "hints", "LIST", "none", "one or two placement hint levels: "+hintLevels.Help(),
 		cli.Into(&o.hints, hintLevels.List), hintLevels.CompleteList)
-	o.AddFlags(f)
-	o.addFlags(f)
-	o.addSimulationFlags(f)
+	o.Options.AddFlags(f)
+	o.scenario.addFlags(f)
+	o.scenario.addSimulationFlags(f)
 	return c
 }
 

@@ -200,7 +200,8 @@ func (e *executor) recordTraffic(l *lease, traffic *placement.Job) {
 func (e *executor) endLease(l *lease, exitErr error) *sim.Report {
 	e.active = slices.DeleteFunc(e.active, func(other *lease) bool { return other == l })
 
-	// Wrappers change the exit status of a stop: a pipeline to 0, and make to 2. So the reports come first.
+	// A job that has reported a checkpoint has stopped cleanly, whatever its exit status. The status is
+	// unreliable because wrappers change it: a pipeline to 0, and make to 2.
 	_, hasStatus := errors.AsType[*exec.ExitError](exitErr)
 	if l.saved && hasStatus {
 		exitErr = nil
@@ -209,7 +210,7 @@ func (e *executor) endLease(l *lease, exitErr error) *sim.Report {
 	switch {
 	case exitErr != nil:
 		return e.recordFailure(l, exitErr)
-	case !l.stopped: // even if the lease was revoked
+	case !l.stopped: // the job ran to its end, which it may reach even after a revocation
 		e.Logger.Info("completed", "job", l.job.Label())
 		return &sim.Report{Kind: sim.Completed}
 	case l.revoked(): // the engine caused the stop, so it needs no report

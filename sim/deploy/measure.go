@@ -120,8 +120,9 @@ func newPrograms() *programs {
 // wrap returns submitters whose jobs have the latest traffic of their programs.
 func (p *programs) wrap(submitters []sim.Submitter) (wrapped []sim.Submitter) {
 	for _, submit := range submitters {
-		wrapped = append(wrapped, func(v *sim.View) (described []*sim.Job, next sim.Time) {
+		wrapped = append(wrapped, func(v *sim.View) ([]*sim.Job, sim.Time) {
 			jobs, next := submit(v)
+			var described []*sim.Job
 			for _, j := range jobs {
 				described = append(described, p.describe(j))
 			}
@@ -131,7 +132,8 @@ func (p *programs) wrap(submitters []sim.Submitter) (wrapped []sim.Submitter) {
 	return wrapped
 }
 
-// describe returns j, or a copy with the traffic of its program.
+// describe returns j, or a copy with the traffic of its program if j has none of its own. If the program has
+// not been measured yet, it remembers j for record.
 func (p *programs) describe(j *sim.Job) *sim.Job {
 	if j.Bytes > 0 {
 		return j

@@ -62,7 +62,7 @@ func (h *hints) constrain(g *gang, now sim.Time) {
 	case h.Hints == "wait":
 		const maxWaitS = 1e9 // keeps the nanoseconds from overflowing
 		g.deadline = now + sim.Time(min(level.WaitS, maxWaitS)*1e9)
-	default:
+	default: // "place" tries each level once, without waiting
 		g.deadline = now
 	}
 }

@@ -81,7 +81,7 @@ type tieBreaker struct {
 // Name implements fwk.Plugin.
 func (tb *tieBreaker) Name() string { return tb.name }
 
-// Score implements fwk.ScorePlugin.
+// Score implements fwk.ScorePlugin. NormalizeScore sets the real scores, since only it sees all nodes.
 func (*tieBreaker) Score(context.Context, fwk.CycleState, *v1.Pod, fwk.NodeInfo) (int64, *fwk.Status) {
 	return 0, nil
 }
@@ -98,7 +98,7 @@ func (tb *tieBreaker) NormalizeScore(_ context.Context, _ fwk.CycleState, pod *v
 	return nil
 }
 
-// ScorePlacement implements fwk.PlacementScorePlugin.
+// ScorePlacement implements fwk.PlacementScorePlugin. NormalizePlacementScore sets the real scores.
 func (*tieBreaker) ScorePlacement(
 	context.Context,
 	fwk.PlacementCycleState,

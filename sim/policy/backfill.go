@@ -59,6 +59,7 @@ func (b *backfiller) run(p *Policy, v *sim.View, claims []Claim) []sim.Decision 
 		queue[i].perNode = v.Cluster().RanksPerNode(queue[i].Job)
 	}
 
+	// The main loop.
 	for len(queue) > 0 {
 		if started := b.start(queue[0]); !started {
 			break
@@ -127,6 +128,7 @@ func (b *backfiller) backfill(queue []Claim) {
 			unreserved = unreserved[1:]
 		}
 
+		// If reservations are still outstanding, the loop has ended because c does not fit.
 		started := false
 		if len(unreserved) == 0 {
 			started = b.start(c)
@@ -177,14 +179,14 @@ func (b *backfiller) start(c Claim) bool {
 	}
 
 	if c.perNode > 0 {
-		allowed.Release(d.Alloc)
+		allowed.Release(d.Alloc) // fillNodes picks again from the same nodes
 		d.Alloc = b.fillNodes(allowed, c, d.Alloc)
 	}
 	if b.waitsForSwitches(c) && racksSpanned(b.view, d.Alloc) > c.Switches {
 		return false // only a placement that ignores the tree gets here
 	}
 
-	b.pool.For(c.Job).Take(d.Alloc)
+	b.pool.For(c.Job).Take(d.Alloc) // so far, the GPUs have left only the copy
 	b.addRelease(run.to, d.Alloc)
 	b.started = append(b.started, d)
 	return true
@@ -195,15 +197,18 @@ func (b *backfiller) start(c Claim) bool {
 func (b *backfiller) allowedGPUs(c Claim, run interval) *sim.Pool {
 	b.pool.For(c.Job) // b.pool counts the GPUs that c can use, and allowed counts all
 	allowed := b.pool.Clone().For(nil)
+	leaveOnNode := func(node, gpus int) { allowed.Pick(nil, node, allowed.OnNode(node)-gpus) }
+	asksForSeveralNodes := c.perNode > 0 && c.perNode < c.GPUs
+
 	for n := range b.reserved {
 		share := c.share(b.pool.OnNode(n))
 		switch {
 		case share == 0 || b.isReserved(n, run):
-			allowed.Pick(nil, n, allowed.OnNode(n))
-		case c.perNode > 0 && c.perNode < c.GPUs:
+			leaveOnNode(n, 0)
+		case asksForSeveralNodes:
 			// With more on offer, the placement would use too few nodes. A job on one node cannot, and
 			// needs to see the free GPUs to find the best fit.
-			allowed.Pick(nil, n, allowed.OnNode(n)-share)
+			leaveOnNode(n, share)
 		}
 	}
 	return allowed
@@ -288,7 +293,7 @@ func (b *backfiller) isReserved(node int, run interval) bool {
 // selectNodes returns the number of GPUs by node that Slurm would give c from pool if it started at the
 // given time. It returns nil if c does not fit, or not under its number of leaf switches.
 func (b *backfiller) selectNodes(pool *sim.Pool, c Claim, at sim.Time) []sim.NodeCount {
-	limitsSwitches := b.waitsForSwitches(c)
+	limitsSwitches := b.waitsForSwitches(c) // first, because the wait begins even if c does not fit
 	pool.For(c.Job)
 	if pool.Total() < c.GPUs {
 		return nil
@@ -301,9 +306,10 @@ func (b *backfiller) selectNodes(pool *sim.Pool, c Claim, at sim.Time) []sim.Nod
 		if b.isReserved(n, run) {
 			continue
 		}
-		if free := pool.OnNode(n); c.share(free) > 0 {
-			offers = append(offers, offer{node: n, free: free, gpus: c.share(free)})
-			total += c.share(free)
+		free := pool.OnNode(n)
+		if share := c.share(free); share > 0 {
+			offers = append(offers, offer{node: n, free: free, gpus: share})
+			total += share
 		}
 	}
 	if total < c.GPUs {

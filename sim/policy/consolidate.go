@@ -67,7 +67,7 @@ func FewestRacks(patience sim.Time) Placement {
 
 	name := "fewest-racks"
 	if patience != sim.Never {
-		name += "-" + strings.Replace(patience.String(), "h0m0s", "h", 1)
+		name += "-" + strings.Replace(patience.String(), "h0m0s", "h", 1) // "2h" instead of "2h0m0s"
 	}
 	return Placement{Name: name, Find: find}
 }
@@ -99,7 +99,8 @@ func countRacks(v *sim.View, nodes []int) int {
 // fewestRacks returns the number of racks that [ConsolidateRacks] would give c if no other job were
 // running. A smaller number might need more nodes, and so never be granted. c must fit.
 func fewestRacks(v *sim.View, c Claim) int {
-	return countRacks(v, candidates(v, c, idleGPUs(v, c))[0])
+	first := candidates(v, c, idleGPUs(v, c))[0] // the node of each rank
+	return countRacks(v, first)
 }
 
 // nodesSpanned returns the number of nodes of an allocation.

@@ -81,11 +81,7 @@ func (a autoscaler) rescale(p *Policy, v *sim.View, claims []Claim) []sim.Decisi
 	for _, c := range claims {
 		alloc := plan.allocs[c.JobState]
 		if !slices.Equal(alloc, c.Alloc) {
-			d := sim.Decision{Job: c.JobState, Alloc: alloc, Delay: p.Launch.delay(c.JobState)}
-			if p.Launch.Speed != nil {
-				d.Speed = p.Launch.Speed(v, c.JobState)
-			}
-			decisions = append(decisions, d)
+			decisions = append(decisions, p.Launch.decision(v, c.JobState, alloc))
 		}
 	}
 	return decisions

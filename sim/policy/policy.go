@@ -146,6 +146,16 @@ func (l *Launch) delay(j *sim.JobState) sim.Time {
 	return l.Start
 }
 
+// decision returns the decision that runs j on alloc, with the overhead of starting it. It does not
+// include the time that other jobs need to exit.
+func (l *Launch) decision(v *sim.View, j *sim.JobState, alloc []sim.GPU) sim.Decision {
+	d := sim.Decision{Job: j, Alloc: alloc, Delay: l.delay(j)}
+	if l.Speed != nil {
+		d.Speed = l.Speed(v, j)
+	}
+	return d
+}
+
 // Preemption decides which jobs run. Run converts claims, given in priority order, to decisions.
 type Preemption struct {
 	Name string
@@ -299,6 +309,7 @@ func (p *Policy) place(v *sim.View, pool *sim.Pool, c Claim) (sim.Decision, plac
 
 // placeIn is like place but leaves the call to [sim.Pool.For], if any, to the caller.
 func (p *Policy) placeIn(v *sim.View, pool *sim.Pool, c Claim) (sim.Decision, placeResult) {
+	// Total is an upper bound of Usable, which may have to visit every node.
 	if pool.Total() < c.GPUs || pool.Usable() < c.GPUs {
 		return sim.Decision{}, placeNoCapacity
 	}
@@ -311,10 +322,7 @@ func (p *Policy) placeIn(v *sim.View, pool *sim.Pool, c Claim) (sim.Decision, pl
 		return sim.Decision{}, placeDeferred
 	}
 
-	d := sim.Decision{Job: c.JobState, Alloc: alloc, Delay: p.Launch.delay(c.JobState)}
-	if p.Launch.Speed != nil {
-		d.Speed = p.Launch.Speed(v, c.JobState)
-	}
+	d := p.Launch.decision(v, c.JobState, alloc)
 	if p.Launch.Exit != nil {
 		d.Delay += p.exitDelay(v, alloc)
 	}

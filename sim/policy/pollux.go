@@ -108,7 +108,8 @@ func (ia *interferenceAvoider) find(v *sim.View, pool *sim.Pool, c Claim) []sim.
 	}
 
 	nodes := nodesByFree(v, pool, descending)
-	if needsSeveralNodes := c.GPUs > pool.OnNode(nodes[0]); needsSeveralNodes {
+	mostFree := pool.OnNode(nodes[0])
+	if needsSeveralNodes := c.GPUs > mostFree; needsSeveralNodes {
 		nodes = slices.DeleteFunc(nodes, func(n int) bool { return ia.nicInUse[n] })
 	}
 	alloc := takeFrom(v, pool, c, nodes, unlimited)

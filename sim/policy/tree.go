@@ -14,8 +14,10 @@ var topologyTree = Placement{Name: "topology/tree", Find: findInTree}
 func findInTree(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	var offers []offer
 	for n := range v.Cluster().Nodes {
-		if free := pool.OnNode(n); c.accepts(v, n) && c.share(free) > 0 {
-			offers = append(offers, offer{node: n, free: free, gpus: c.share(free)})
+		free := pool.OnNode(n)
+		share := c.share(free)
+		if share > 0 && c.accepts(v, n) {
+			offers = append(offers, offer{node: n, free: free, gpus: share})
 		}
 	}
 
@@ -39,7 +41,7 @@ type leaf struct {
 // selectInTree returns the GPUs by node that a job takes from the offers, or nil if they do not suffice.
 //
 // The job goes to the lowest switch that can hold it. Below that switch, it takes the leaf with the most
-// nodes until one leaf can hold the rest, and then the smallest such leaf.
+// GPUs until one leaf can hold the rest, and then the smallest such leaf.
 func selectInTree(cluster *sim.Cluster, offers []offer, gpus int) []sim.NodeCount {
 	leaves := leavesOf(cluster, underLowestSwitch(cluster, offers, gpus))
 
@@ -50,7 +52,7 @@ func selectInTree(cluster *sim.Cluster, offers []offer, gpus int) []sim.NodeCoun
 		}
 		i := nextLeaf(leaves, missing)
 		selected = leaves[i].take(selected, missing)
-		missing -= leaves[i].gpus
+		missing -= leaves[i].gpus // negative if the leaf had more than enough
 		leaves = slices.Delete(leaves, i, i+1)
 	}
 	return selected
@@ -60,7 +62,7 @@ func selectInTree(cluster *sim.Cluster, offers []offer, gpus int) []sim.NodeCoun
 // are several, it takes the one with the fewest. If there is none, it returns all offers.
 func underLowestSwitch(cluster *sim.Cluster, offers []offer, gpus int) []offer {
 	levels := cluster.Topology.Levels()
-	for level := 1; level < len(levels)-1; level++ {
+	for level := 1; level < len(levels)-1; level++ { // between the node and the cluster
 		capacity := make([]int, len(cluster.Nodes)) // by domain
 		for _, o := range offers {
 			capacity[cluster.Topology.Domain(level, o.node)] += o.gpus
@@ -119,7 +121,9 @@ func nextLeaf(leaves []leaf, missing int) int {
 func (l *leaf) take(selected []sim.NodeCount, gpus int) []sim.NodeCount {
 	for gpus > 0 && len(l.offers) > 0 {
 		best := slices.MinFunc(l.offers, func(a, b offer) int {
-			return cmp.Or(descending.compare(min(a.gpus, gpus), min(b.gpus, gpus)), ascending.compare(a.free, b.free))
+			mostTaken := descending.compare(min(a.gpus, gpus), min(b.gpus, gpus))
+			fewestFree := ascending.compare(a.free, b.free)
+			return cmp.Or(mostTaken, fewestFree)
 		})
 		l.offers = slices.DeleteFunc(l.offers, func(o offer) bool { return o == best })
 

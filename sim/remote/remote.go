@@ -46,7 +46,9 @@ type encodedRequest struct {
 func encodeRequest(r *Request) ([]byte, error) {
 	encoded := encodedRequest{Request: *r, Traffic: map[int]*placement.Job{}}
 	for _, a := range r.Jobs {
-		if description := a.Hint(a.GPUs); len(description.Groups) > 0 {
+		// Only groups are lost in the encoding. Hint is the only way to read them back from a job.
+		description := a.Hint(a.GPUs)
+		if len(description.Groups) > 0 {
 			encoded.Traffic[a.ID] = description
 		}
 	}

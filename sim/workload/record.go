@@ -49,11 +49,12 @@ func (r *record) text(column string) string {
 // subsume keeps columns that say the same as others from being reported as ignored.
 func (r *record) subsume(columns ...string) {
 	for _, column := range columns {
-		r.text(column)
+		r.text(column) // marks it as read
 	}
 }
 
-// name is like text, but its result does not keep the whole line in memory.
+// name returns the value of a column that a job keeps, such as its user. Unlike the result of text, it
+// does not keep the whole line in memory.
 func (r *record) name(column string) string {
 	return strings.Clone(r.text(column))
 }
@@ -64,7 +65,8 @@ func (r *record) has(column string) bool {
 	return text != "" && text != "None" && text != "Unknown"
 }
 
-// first returns the first of columns that has a value, or else the last.
+// first chooses among alternative columns. It returns the name of the first that has a value, or else
+// of the last. None of them is reported as ignored.
 func (r *record) first(columns ...string) string {
 	r.subsume(columns...)
 	for _, column := range columns {

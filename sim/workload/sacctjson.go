@@ -53,11 +53,13 @@ type slurmNumber int64
 // UnmarshalJSON implements [json.Unmarshaler].
 func (n *slurmNumber) UnmarshalJSON(text []byte) error {
 	var object struct{ Number int64 }
-	var target any = &object.Number
-	if bytes.HasPrefix(text, []byte("{")) {
-		target = &object
+	var err error
+	if isObject := bytes.HasPrefix(text, []byte("{")); isObject {
+		err = json.Unmarshal(text, &object)
+	} else {
+		err = json.Unmarshal(text, &object.Number)
 	}
-	if err := json.Unmarshal(text, target); err != nil {
+	if err != nil {
 		return err
 	}
 
@@ -91,7 +93,7 @@ func (e *sacctEntry) row() []string {
 	case e.Het.JobID != 0:
 		id = fmt.Sprintf("%d+%d", e.Het.JobID, e.Het.Offset)
 	}
-	state := strings.Trim(string(e.State.Current), "[]\" \t\r\n")
+	state := strings.Trim(string(e.State.Current), "[]\" \t\r\n") // unwraps "RUNNING" and ["RUNNING"]
 
 	t := e.Time
 	return []string{

@@ -32,8 +32,9 @@ func (t *trial) bloxJobs(count int, perHour float64) []*sim.Job {
 // bloxJob returns a job that runs for 10^x minutes, where x is uniform in [1.5, 3] for 80% of the
 // jobs and in [3, 4] for the rest.
 func (t *trial) bloxJob(submit sim.Time) *sim.Job {
+	// A long job discards its first draw. Avoiding that would change the workload of every seed.
 	x := 1.5 + 1.5*t.rand.Float64()
-	if t.rand.Float64() < 0.2 {
+	if isLong := t.rand.Float64() < 0.2; isLong {
 		x = 3 + t.rand.Float64()
 	}
 	minutes := math.Pow(10, x)
