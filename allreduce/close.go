@@ -28,8 +28,12 @@ func (g *Group) Close() error { return g.CloseContext(context.Background()) }
 // It returns [ErrMismatch] if this rank's collectives differ from those of the first rank that closed, or
 // if it knows of a message that was never received; see "Mismatched calls" in the package comment. If the
 // group is aborted, it does not wait, and returns the cause wrapped in [ErrAborted]. If Shrink or Grow has
-// replaced the group, it returns nil.
+// replaced the group, it returns nil. So it does for the nil group of a rank that [Group.Split] or
+// [Group.Sub] has left out.
 func (g *Group) CloseContext(ctx context.Context) error {
+	if g == nil {
+		return nil
+	}
 	if g.inOperator(context.Background()) {
 		return errInOperator
 	}

@@ -70,7 +70,7 @@ func TestSub(t *testing.T) {
 
 		if g.Rank() == 1 {
 			assert.Nil(t, sub, "Sub returned a group on an unlisted rank")
-			return nil
+			return sub.Close()
 		}
 		assertMembers(ctx, t, g, sub, []int64{3, 0, 2})
 		return sub.Close()

@@ -1,6 +1,10 @@
 package p2p
 
-import "github.com/ringo-ccl/ringo/internal/net/wire"
+import (
+	"fmt"
+
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+)
 
 // Matching follows MPI's rule that messages do not overtake each other (MPI 4.1, section 3.5): a
 // receive takes the oldest message that it accepts, and a message goes to the oldest receive that
@@ -222,5 +226,12 @@ func (e *Engine) mismatchError(m *Message, s Status, number uint64) error {
 	}
 
 	wanted := Status{Source: s.Source, Type: m.Type, Bytes: m.capacity()}
-	return e.cfg.Health.CheckFingerprint(s.Source, encode(wanted), encode(s))
+	err := e.cfg.Health.CheckFingerprint(s.Source, encode(wanted), encode(s))
+
+	// MPI_Recv accepts a longer buffer, so programs that are ported from MPI expect Recv to do so too.
+	onlyShorter := s.Type == m.Type && s.Bytes < wanted.Bytes
+	if err != nil && m.Kind == Recv && onlyShorter {
+		return fmt.Errorf("%w (use RecvUpTo to accept a shorter message)", err)
+	}
+	return err
 }

@@ -211,6 +211,16 @@ func TestRecvUpToRejectsLongerMessage(t *testing.T) {
 	}
 }
 
+func TestRecvOfShorterMessageSuggestsRecvUpTo(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		a.startSend(b, 0, small)
+		err := allreduce.Recv(t.Context(), b.Group, make([]byte, small+1), a.Rank())
+		assert.ErrorIs(t, err, allreduce.ErrMismatch)
+		assert.ErrorContains(t, err, "use RecvUpTo")
+		settle()
+	})
+}
+
 func TestRecvNew(t *testing.T) {
 	forEachTransport(t, func(t *testing.T, a, b *rank) {
 		for _, n := range protocolSizes {
