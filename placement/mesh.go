@@ -72,7 +72,11 @@ func (m Mesh) Resolve(ranks int) (Mesh, error) {
 }
 
 func (m Mesh) sizeError(ranks int) error {
-	return fmt.Errorf("placement: mesh %v does not fit %d ranks; the product of its sizes must be the number of ranks", m, ranks)
+	rule := "the product of its sizes must be the number of ranks"
+	if slices.ContainsFunc(m, func(d Dimension) bool { return d.Size == 0 }) {
+		rule = "size 0 takes the remaining ranks, so the product of the other sizes must divide the number of ranks"
+	}
+	return fmt.Errorf("placement: mesh %v does not fit %d ranks; %s", m, ranks, rule)
 }
 
 func (m Mesh) checkDimensions() error {

@@ -49,6 +49,7 @@ func TestMeshResolve(t *testing.T) {
 		"no dimensions":       {},
 		"a=2 × b=2 does not":  {{Name: "a", Size: 2}, {Name: "b", Size: 2}},
 		"a=0 × b=5 does not":  {{Name: "a"}, {Name: "b", Size: 5}},
+		"sizes must divide":   {{Name: "a", Size: 5}, {Name: "b"}},
 		"fit 12 ranks":        {{Name: "a", Size: math.MaxInt}, {Name: "b", Size: math.MaxInt}},
 		`name "a/b"`:          {{Name: "a/b"}},
 		"two dimensions":      {{Name: "a", Size: 3}, {Name: "a", Size: 4}},
