@@ -1,6 +1,7 @@
 package gomlx
 
 import (
+	"cmp"
 	"encoding"
 	"encoding/gob"
 	"fmt"
@@ -199,7 +200,10 @@ func digest(v reflect.Value) string {
 
 	case kind == reflect.Struct:
 		for field, value := range v.Fields() {
-			if text := digest(value); field.IsExported() && text != "" {
+			if !field.IsExported() { // gob omits it, and reflection cannot copy it
+				continue
+			}
+			if text := digest(value); text != "" {
 				parts = append(parts, field.Name+":"+text)
 			}
 		}
@@ -247,8 +251,10 @@ func unexportedField(t reflect.Type, visited map[reflect.Type]bool) string {
 	visited[t] = true
 
 	switch t.Kind() {
-	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
+	case reflect.Pointer, reflect.Slice, reflect.Array:
 		return unexportedField(t.Elem(), visited)
+	case reflect.Map:
+		return cmp.Or(unexportedField(t.Key(), visited), unexportedField(t.Elem(), visited))
 	case reflect.Struct:
 		for field := range t.Fields() {
 			if !field.IsExported() {
