@@ -126,6 +126,7 @@ func (j *Job) speaksForJob() bool { return !j.Joining() && j.whole.Rank() == j.w
 
 // wholeRank returns the rank in the whole group of the i-th rank that has the state.
 func (j *Job) wholeRank(i int) int {
+	// Skip over each joining rank that comes before it. This relies on their increasing order.
 	rank := i
 	for _, joining := range j.joiners.ranks {
 		if joining <= rank {

@@ -54,7 +54,7 @@ func (j *Job) nextGroup(ctx context.Context, cause error) (*allreduce.Group, err
 	return g, nil
 }
 
-// recoverable reports whether err may not recur in a group without the ranks that failed or left.
+// recoverable reports whether a group without the ranks that failed or left could avoid err.
 func recoverable(err error) bool {
 	_, aborted := errors.AsType[*allreduce.RankError](err)
 	transient := aborted || errors.Is(err, errDeparture) || errors.Is(err, errAdmission)
@@ -102,6 +102,7 @@ func (j *Job) dissolveSubgroup(ctx context.Context, cause error) error {
 
 // stragglers returns the ranks of the whole group for which Shrink must not wait.
 func (j *Job) stragglers(cause error) []int {
+	// These are the joining ranks because of which watchJoiners may have aborted the group.
 	ranks := slices.Clone(j.joiners.unready)
 	if j.joiners.overdue.Load() {
 		ranks = slices.Clone(j.joiners.ranks)

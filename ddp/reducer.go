@@ -171,7 +171,8 @@ func (r *reducer) assignBuckets(sizes []int) {
 	}
 }
 
-// allocate gives each array n elements. Host memory needs a working group.
+// allocate gives each array n elements. Host memory comes from the group, so if a rank has failed, it
+// tries again in the group of the survivors.
 func (r *reducer) allocate(ctx context.Context, element reduce.Type, n int, arrays ...*array) error {
 	for _, a := range arrays {
 		for {
@@ -483,13 +484,14 @@ func (r *reducer) awaitTotal() {
 
 	j := r.job
 	r.total = 0
-	r.missingSamples = j.batchSize
+	covered := 0 // the samples of the batch in the shards of the ranks that remain
 	for i := range j.statuses {
 		s := &j.statuses[i]
 		r.total += int(s.samples)
 		first, end := partition(j.batchSize, int(s.shard), j.shards)
-		r.missingSamples -= end - first
+		covered += end - first
 	}
+	r.missingSamples = j.batchSize - covered
 	r.divisor = float64(max(r.total, 1))
 }
 

@@ -51,6 +51,7 @@ func (j *Job) transfer(ctx context.Context, state State, wanted bool) (copied bo
 	receives := wanted && !isSource
 	restorer, isRestorer := state.(Restorer)
 
+	// A Restorer takes whatever the source has. Any other receiver must have the same tensors already.
 	var tensors []Tensor
 	if isSource || (receives && !isRestorer) {
 		if tensors, err = state.Tensors(); err != nil {
@@ -102,6 +103,7 @@ func (j *Job) transfer(ctx context.Context, state State, wanted bool) (copied bo
 		}
 	}
 
+	// Restore may have failed on some ranks. The source's manifest decides, so that all ranks take part.
 	if source.Restorer {
 		err = j.shareDifferences(ctx, difference)
 	}
@@ -201,7 +203,7 @@ func (j *Job) exchangeDifferences(ctx context.Context, own error) error {
 		return nil
 	}
 	if diverged := slices.IndexFunc(findings, func(f finding) bool { return f.diverged }); diverged >= 0 {
-		outlier = diverged
+		outlier = diverged // even a junior one, since it fails the whole job
 	}
 
 	var text []byte

@@ -173,11 +173,17 @@ func (x *batch) adoptHeader(encoded []byte) error {
 	return nil
 }
 
+// Arguments of checksumOf.
+const (
+	withRows    = true
+	withoutRows = false
+)
+
 // checksumOf returns a checksum of the header, except for the number of rows, and optionally of the rows.
-func (x *batch) checksumOf(withRows bool) (uint32, error) {
+func (x *batch) checksumOf(includeRows bool) (uint32, error) {
 	sum := crc32.ChecksumIEEE(fmt.Append(nil, x.header.Inputs, x.header.shapes(1)))
 	for i, c := range x.header.Columns {
-		if c.Divided && !withRows {
+		if c.Divided && !includeRows {
 			continue
 		}
 		if err := withBytes(x.tensors[i], func(data []byte) { sum = preempt.UpdateCRC32(sum, data) }); err != nil {

@@ -77,7 +77,7 @@ func (p *concatPass) readOwn() error {
 		x = &batch{spec: p.spec}
 	}
 	x.concatenated = true
-	x.checksum = func() (uint32, error) { return x.checksumOf(false) }
+	x.checksum = func() (uint32, error) { return x.checksumOf(withoutRows) }
 	x.advice = "have batches that cannot be concatenated; only their first dimensions may differ, so pad them to a fixed size"
 
 	p.spec = x.spec

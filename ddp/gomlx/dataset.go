@@ -32,8 +32,8 @@ func (b *Backend) TrainStep(trainer *train.Trainer, data train.Batch) ([]*tensor
 	x.advice = "have passed different batches to TrainStep, or have different registered values; pass the whole batch " +
 		"on all ranks, and select it by trainer.GlobalStep or by a counter that was passed to Backend.Register"
 	x.checksum = func() (uint32, error) {
-		sum, err := x.checksumOf(true)
-		return sum ^ b.state.calls.checksum, err
+		sum, err := x.checksumOf(withRows)
+		return sum ^ b.state.calls.checksum, err // one comparison covers the registered values too
 	}
 	if err := b.startTrainStep(x); err != nil {
 		return nil, err
@@ -52,14 +52,20 @@ func (b *Backend) TrainStep(trainer *train.Trainer, data train.Batch) ([]*tensor
 	return results, nil
 }
 
+// startTrainStep starts the job's step for x. On a joining rank, x then describes the job's batch.
 func (b *Backend) startTrainStep(x *batch) error {
+	const (
+		isRun       = false
+		inTrainStep = true
+	)
+
 	s := &b.state
-	joining := b.isJoining()
-	b.enter(x.replica, false)
+	joining := b.isJoining() // prepare changes that
+	b.enter(x.replica, isRun)
 
 	admissions := b.job.Admissions()
 	s.batch = x
-	err := b.prepare(x.replica, true)
+	err := b.prepare(x.replica, x.training)
 	s.batch = nil
 	if err != nil {
 		return err
@@ -73,7 +79,7 @@ func (b *Backend) startTrainStep(x *batch) error {
 		return nil
 	}
 
-	if err := b.checkResumable(true); err != nil {
+	if err := b.checkResumable(inTrainStep); err != nil {
 		return err
 	}
 	return x.adoptHeader(s.position.Header)
@@ -124,6 +130,8 @@ func (b *Backend) newDataset(loop *train.Loop, name string, open func(*shardedDa
 	if !found {
 		hooks = &loopHooks{}
 		loop.SharedData[loopKey] = hooks
+
+		// These priorities put the first two before the program's hooks, and the last one after them.
 		loop.OnStart(loopKey, math.MinInt, hooks.start)
 		loop.OnStep(loopKey, math.MinInt, b.reportLoopStep)
 		loop.OnEnd(loopKey, math.MaxInt, hooks.end)
@@ -149,12 +157,13 @@ func (h *loopHooks) start(loop *train.Loop, data train.Dataset) error {
 	}
 
 	h.current = d
-	d.byEpochs = loop.EndStep < 0
+	d.byEpochs = loop.EndStep < 0 // RunEpochs does not know its last step yet
 	d.skipped = 0
-	b.enter(r, true)
+	const isRun = true
+	b.enter(r, isRun)
 
-	// The first step receives the counters with the state. After an error of this rank alone, the
-	// others are still in their run.
+	// There are two cases in which the loops are not aligned here. Before its first step, a rank is going to
+	// receive the counters with the state. After an error of this rank alone, the others are still in their run.
 	interrupted := b.state.interrupted
 	b.state.interrupted = false
 	if b.state.phase() != active || interrupted {
@@ -221,7 +230,8 @@ func (d *shardedDataset) ShortName() string {
 	if source, ok := d.local.(train.HasShortName); ok {
 		return source.ShortName()
 	}
-	return d.name[:min(len(d.name), 3)]
+	const length = 3 // as GoMLX abbreviates other datasets
+	return d.name[:min(len(d.name), length)]
 }
 
 func (d *shardedDataset) Iter() iter.Seq2[train.Batch, error] {
@@ -272,7 +282,7 @@ func (d *shardedDataset) iterate(yield func(train.Batch, error) bool) error {
 
 	for ; ; d.cursor.Batch++ {
 		x, err := d.next(p, r)
-		if x == nil {
+		if x == nil { // the end of the pass, or an error
 			d.batches = d.cursor.Batch
 			b.state.interrupted = training && err != nil
 			return err
@@ -294,10 +304,10 @@ func (d *shardedDataset) next(p pass, r *replica) (*batch, error) {
 	}
 
 	var err error
-	if d.loop != nil {
+	if training := d.loop != nil; training {
 		err = d.startStep(r)
 	} else {
-		err = d.backend.prepare(r, false)
+		err = d.backend.prepare(r, training)
 	}
 	if err != nil {
 		return nil, err
@@ -307,10 +317,16 @@ func (d *shardedDataset) next(p pass, r *replica) (*batch, error) {
 
 // startStep prepares a training step, and moves the loop to the job's position.
 func (d *shardedDataset) startStep(r *replica) error {
+	const (
+		training    = true
+		inTrainStep = false
+	)
+
 	b, loop := d.backend, d.loop
 	position := &b.state.position
-	joining := b.isJoining()
+	joining := b.isJoining() // prepare changes that
 
+	// Offer this rank's position to joining ranks, unless it is holding that of the job already.
 	if b.state.phase() != holding {
 		d.cursor.Step = loop.LoopStep
 		d.cursor.StartStep = loop.StartStep
@@ -318,10 +334,11 @@ func (d *shardedDataset) startStep(r *replica) error {
 		d.cursor.Epoch = loop.Epoch
 		position.Cursor = d.cursor
 	}
-	if err := b.prepare(r, true); err != nil {
+	if err := b.prepare(r, training); err != nil {
 		return err
 	}
 
+	// If this rank has received the state, the position is now that of its source.
 	d.cursor = position.Cursor
 	loop.LoopStep = d.cursor.Step
 	loop.StartStep = d.cursor.StartStep
@@ -332,7 +349,7 @@ func (d *shardedDataset) startStep(r *replica) error {
 		return nil
 	}
 	d.skipped = d.cursor.Batch
-	return b.checkResumable(false)
+	return b.checkResumable(inTrainStep)
 }
 
 // correctEndStep repairs the last step, which RunEpochs has just extrapolated from the part of the

@@ -30,6 +30,7 @@ type models struct {
 func (m *models) add(r *replica) {
 	store := r.trainer.Store()
 	if i := slices.Index(m.recent, m.find(store)); i >= 0 {
+		// The job has come back to this store after using i others.
 		m.alternating = max(m.alternating, i+1)
 		m.recent = slices.Delete(m.recent, i, i+1)
 	}
@@ -71,11 +72,12 @@ func (m *models) isMissing(store *model.Store) bool {
 // anyStranded reports whether the program still has a trained store that a joining rank would not receive.
 // Before it reports one, it runs the garbage collector.
 func (m *models) anyStranded(registered *registry) bool {
-	inUse := max(m.alternating, 1)
+	// A joining rank receives the current store at once, and those that alternate with it when it trains them.
+	received := max(m.alternating, 1)
 	if m.unverifiedData {
-		inUse = 1
+		received = 1
 	}
-	others := m.recent[min(inUse, len(m.recent)):]
+	others := m.recent[min(received, len(m.recent)):]
 
 	isStranded := func(trained *trainedStore) bool {
 		store := trained.store.Value()

@@ -76,6 +76,6 @@ func newSharedBatch(data train.Batch) (*batch, error) {
 
 	x := &batch{header: header{Rows: rows}}
 	x.hold(data, 0, rows)
-	x.checksum = sync.OnceValues(func() (uint32, error) { return x.checksumOf(true) })
+	x.checksum = sync.OnceValues(func() (uint32, error) { return x.checksumOf(withRows) })
 	return x, nil
 }

@@ -64,6 +64,7 @@ func (b *Backend) replicaOf(trainer *train.Trainer) (*replica, error) {
 		exec.SetMaxCache(-1) // a change in the number of ranks may add shapes
 	})
 
+	// Forget the trainers that the program has dropped.
 	maps.DeleteFunc(b.replicas, func(t weak.Pointer[train.Trainer], _ weak.Pointer[replica]) bool { return t.Value() == nil })
 	b.replicas[weak.Make(trainer)] = weak.Make(r)
 	return r, nil
@@ -92,6 +93,10 @@ func (r *replica) metricNames() (toShared, toPath *strings.Replacer) {
 	return strings.NewReplacer(forward...), strings.NewReplacer(backward...)
 }
 
+// isOtherMetric reports whether a result of toShared names a metric that is not one of the replica's
+// training metrics. Only those are renamed; see metricNames.
+func isOtherMetric(name string) bool { return strings.HasPrefix(name, metricsPath) }
+
 // hasNewVariables reports whether variables have appeared since the latest synchronization. s is the
 // step that is running, whose donated variables have no value at the moment.
 func (r *replica) hasNewVariables(s *step) bool {
@@ -105,7 +110,7 @@ func (r *replica) hasNewVariables(s *step) bool {
 
 		// An evaluation on one rank creates its metrics there alone.
 		toShared, _ := r.metricNames()
-		if !strings.HasPrefix(toShared.Replace(v.Path()), metricsPath) {
+		if !isOtherMetric(toShared.Replace(v.Path())) {
 			return true
 		}
 		r.seen[v] = true
@@ -119,7 +124,7 @@ func loadCheckpoints(store *model.Store) {
 	for _, h := range handlersOf(store) {
 		for _, key := range slices.Sorted(maps.Keys(h.LoadedVariables())) {
 			if path := pathOfKey(key); !strings.HasPrefix(path, metricsPath) {
-				store.GetVariable(path)
+				store.GetVariable(path) // loads it
 			}
 		}
 	}
@@ -136,7 +141,7 @@ func (r *replica) offerVariables() {
 	for v := range store.IterVariables() {
 		r.seen[v] = v.HasValue()
 		name := toShared.Replace(v.Path())
-		if v.HasValue() && !strings.HasPrefix(name, metricsPath) {
+		if v.HasValue() && !isOtherMetric(name) {
 			r.shared = append(r.shared, name)
 		}
 	}

@@ -38,8 +38,12 @@ type sampledPass struct {
 
 func (p *sampledPass) more() (bool, error) {
 	d := p.dataset
-	epochEnds := d.cursor.Batch > 0 && d.loop.LoopStep%p.sampler.StepsPerEpoch() == 0
-	return !d.byEpochs || !epochEnds, nil
+	if !d.byEpochs || d.cursor.Batch == 0 { // a new pass may start at the boundary that ended the last one
+		return true, nil
+	}
+
+	epochEnds := d.loop.LoopStep%p.sampler.StepsPerEpoch() == 0
+	return !epochEnds, nil
 }
 
 func (p *sampledPass) take() (*batch, error) {
@@ -54,7 +58,8 @@ func (p *sampledPass) take() (*batch, error) {
 		load: func(first, end int) (train.Batch, error) { return p.load(slices.Clone(indices[first:end])) },
 	}
 	x.checksum = func() (uint32, error) {
-		sum, err := x.checksumOf(false)
+		// Each rank loads other rows, so the ranks compare the indices instead.
+		sum, err := x.checksumOf(withoutRows)
 		return preempt.UpdateCRC32(sum, mem.Of(indices).Bytes()), err
 	}
 

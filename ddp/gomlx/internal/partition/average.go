@@ -71,11 +71,11 @@ func Average(g *record.Function, perRow []int, part Part, scratch compute.Builde
 func (e *emitter) mean(x compute.Value, v *record.Value) compute.Value {
 	dtype := v.Shape.DType
 	if !dtype.IsFloat() && !dtype.IsComplex() {
-		return e.sum(e.once(x, v.Shape), v, true)
+		return e.sum(e.once(x, v.Shape), v, exactSum)
 	}
 
 	weight := float64(e.part.End-e.part.First) / float64(e.part.Rows)
-	return e.sum(e.Binary(compute.Function.Mul, x, e.Scalar(dtype, weight)), v, false)
+	return e.sum(e.Binary(compute.Function.Mul, x, e.Scalar(dtype, weight)), v, roundableSum)
 }
 
 // ownStream returns a state of the random number generator that differs from those of the other ranks.
@@ -83,6 +83,7 @@ func (e *emitter) ownStream(state compute.Value) compute.Value {
 	// The first word is the key of XLA's generator. The factor, 2⁶⁴ divided by the golden ratio, spreads
 	// small numbers over all its bits.
 	key := uint64(e.part.Index) * 0x9e3779b97f4a7c15
-	offset := e.Check(e.F.Constant([]uint64{key, 0, 0}, 3))
+	words := []uint64{key, 0, 0}
+	offset := e.Check(e.F.Constant(words, len(words)))
 	return e.Binary(compute.Function.Add, state, offset)
 }

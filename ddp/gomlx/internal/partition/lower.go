@@ -63,6 +63,12 @@ func newEmitter(scratch compute.Builder, part Part) *emitter {
 	return &emitter{Expr: record.Expr{F: f}, program: &Program{Function: f}, part: part}
 }
 
+// Values of Term.Exact.
+const (
+	exactSum     = true
+	roundableSum = false
+)
+
 // sum adds x, which has the type of origin, over the ranks.
 func (e *emitter) sum(x compute.Value, origin *record.Value, exact bool) compute.Value {
 	dtype := origin.Shape.DType
@@ -132,6 +138,8 @@ func (l *lowering) value(v *record.Value, want layout) compute.Value {
 		return l.zeros(l.localShape(v, want))
 	}
 
+	// A layout that no split of v's operation produces is cut from the whole value. The cases from the
+	// third on build that whole value.
 	own := l.layouts[v]
 	switch s := l.splitFor(v, want); {
 	case s != nil:
@@ -144,7 +152,7 @@ func (l *lowering) value(v *record.Value, want layout) compute.Value {
 		l.values[key] = l.gather(l.value(v, own), v, own)
 	case l.partial[v] != "":
 		l.values[key] = l.combine(v)
-	case readsOnlyShape(v.Op):
+	case readsOnlyShape(v.Op): // zeros of the same shape spare the ranks from gathering the input
 		l.values[key] = l.Apply(v.Op, []compute.Value{l.zeros(v.Op.Inputs[0].Shape)})[0]
 	default:
 		var inputs []compute.Value
@@ -173,6 +181,7 @@ func (l *lowering) applySplit(o *record.Op, s *split) []compute.Value {
 		inputs[i] = l.value(v, s.layouts[i])
 	}
 
+	// Each rank adds its updates to the operand, which the sum over the ranks must count only once.
 	if o.Name == "ScatterSum" && s.reduction != "" {
 		inputs[0] = l.once(inputs[0], o.Inputs[0].Shape)
 	}
@@ -187,6 +196,7 @@ func (l *lowering) renumberRows(o *record.Op, s *split, indices compute.Value) c
 	shape := l.localShape(o.Inputs[1], s.layouts[1])
 	offset := l.Scalar(shape.DType, float64(l.part.First*s.layouts[0].inner))
 
+	// If the indices are vectors, only the column of the row numbers changes.
 	if axis := vectorAxisOf(o); axis < shape.Rank() {
 		laterColumns := shape.Dimensions[axis] - 1 - s.rowColumn
 		vector := l.Pad(l.Reshape(offset, 1), 0, s.rowColumn, laterColumns)
@@ -213,7 +223,7 @@ func (l *lowering) resize(o *record.Op, s *split) *record.Op {
 		o = l.resizeElement(o, sliceStarts, input.axis)
 		return l.resizeElement(o, sliceLimits, input.axis)
 	case "Gather":
-		if input != whole && s.rowColumn == none {
+		if input != whole && s.rowColumn == none { // each window spans all rows
 			return l.resizeElement(o, gatherSizes, input.axis)
 		}
 	case "Pad":
@@ -261,20 +271,20 @@ func (l *lowering) cut(x compute.Value, v *record.Value, to layout) compute.Valu
 func (l *lowering) gather(x compute.Value, v *record.Value, from layout) compute.Value {
 	rows := l.byRow(x, v, from, l.part.End-l.part.First)
 	padded := l.Pad(rows, 1, l.part.First, l.rows-l.part.End)
-	return l.Reshape(l.sum(padded, v, true), v.Shape.Dimensions...)
+	return l.Reshape(l.sum(padded, v, exactSum), v.Shape.Dimensions...)
 }
 
 // combine returns the partial value v as a whole one.
 func (l *lowering) combine(v *record.Value) compute.Value {
 	reduction := l.partial[v]
 	if reduction == "ReduceSum" {
-		return l.sum(l.term(v), v, false)
+		return l.sum(l.term(v), v, roundableSum)
 	}
 
 	// Other reductions are rare and small. Gather the terms, and reduce them on each rank.
 	stacked := l.Reshape(l.term(v), append([]int{1}, v.Shape.Dimensions...)...)
 	padded := l.Pad(stacked, 0, l.part.Index, l.part.Count-1-l.part.Index)
-	return l.Reduce(reductions[reduction], l.sum(padded, v, true), 0)
+	return l.Reduce(reductions[reduction], l.sum(padded, v, exactSum), 0)
 }
 
 // term returns this rank's contribution to v, as if v were a sum over the ranks.
@@ -286,7 +296,7 @@ func (l *lowering) term(v *record.Value) compute.Value {
 	var x compute.Value
 	if s := l.splits[v.Op]; s != nil {
 		x = l.applySplit(v.Op, s)[0]
-	} else { // see postponeSums
+	} else { // a linear operation on the terms of its inputs; see postponeSums
 		var inputs []compute.Value
 		for _, input := range v.Op.Inputs {
 			if l.partial[input] == "ReduceSum" {

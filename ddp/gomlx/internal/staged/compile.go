@@ -289,18 +289,18 @@ func isFree(o *record.Op) bool {
 func (p *planner) require(st *stage, v *record.Value) {
 	o := v.Op
 	if o == nil || o.Name == partition.Sum {
-		return
+		return // a parameter or a sum is in a slot already
 	}
 
 	owner := p.owners[o]
 	switch {
-	case owner == st:
+	case owner == st: // visited
 	case owner == nil || isFree(o):
 		p.owners[o] = st
 		for _, input := range o.Inputs {
 			p.require(st, input)
 		}
-	default:
+	default: // an earlier stage computes v, and has to pass it on
 		if _, found := p.exported[v]; !found {
 			p.exported[v] = p.newSlot()
 			owner.exports = append(owner.exports, export{value: v, slot: p.exported[v]})
@@ -377,7 +377,7 @@ func (b *stageBuilder) value(v *record.Value) compute.Value {
 	}
 
 	switch o := v.Op; {
-	case o == nil:
+	case o == nil: // a parameter, whose index is also its slot
 		b.copies[v] = b.input(v.Index, v.Shape)
 	case o.Name == partition.Sum:
 		b.copies[v] = b.unpack(o)
@@ -389,7 +389,7 @@ func (b *stageBuilder) value(v *record.Value) compute.Value {
 		for i, output := range b.Apply(o, inputs) {
 			b.copies[o.Outputs[i]] = output
 		}
-	default:
+	default: // see require
 		b.copies[v] = b.input(b.exported[v], v.Shape)
 	}
 	return b.copies[v]
