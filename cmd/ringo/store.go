@@ -78,12 +78,13 @@ func parseStateDir(dir string) (string, error) {
 }
 
 func serveStore(listen, stateDir string) error {
-	l, err := rendezvous.StoreFromEnv(os.Getenv, 0, 1) // only for the credentials, so any rank will do
+	// The credentials and the network do not depend on the rank or the size.
+	settings, err := rendezvous.StoreFromEnv(os.Getenv, 0, 1)
 	if err != nil {
 		return cli.Usagef("%v", err)
 	}
 
-	listen, err = onNetwork(listen, l.Network)
+	listen, err = onNetwork(listen, settings.Network)
 	if err != nil {
 		return err
 	}
@@ -106,9 +107,9 @@ func serveStore(listen, stateDir string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	server, err := rendezvous.Serve(ctx, listen, rendezvous.ServerConfig{
-		Token:    l.Token,
-		TLS:      l.TLS,
-		Insecure: l.Insecure,
+		Token:    settings.Token,
+		TLS:      settings.TLS,
+		Insecure: settings.Insecure,
 		AnyJob:   true,
 		State:    state,
 		Name:     "ringo store",

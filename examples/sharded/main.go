@@ -19,6 +19,9 @@ const (
 	features = 6
 	samples  = 60
 	steps    = 200
+
+	learningRate  = 0.1
+	momentumDecay = 0.8
 )
 
 func main() {
@@ -58,8 +61,8 @@ func train(ctx context.Context, g *allreduce.Group) ([]float64, error) {
 			return nil, err
 		}
 		for i := range block {
-			momentum[i] = 0.8*momentum[i] + blockGradient[i]/samples
-			block[i] -= 0.1 * momentum[i]
+			momentum[i] = momentumDecay*momentum[i] + blockGradient[i]/samples
+			block[i] -= learningRate * momentum[i]
 		}
 
 		if err := allreduce.AllGather(ctx, g, weights, block); err != nil {

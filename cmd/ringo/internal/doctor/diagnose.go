@@ -253,7 +253,8 @@ func (r *Report) subnetsInUse() []netip.Prefix {
 	for _, k := range r.Ranks {
 		joinFailed := k.Transport == ""
 		for _, i := range k.Interfaces {
-			if joinFailed || strings.HasPrefix(k.Network, i.Name+" ") {
+			inUse := strings.HasPrefix(k.Network, i.Name+" ") // Network begins with the name of the interface
+			if inUse || joinFailed {
 				subnets[i.Address.Masked()] = true
 			}
 		}

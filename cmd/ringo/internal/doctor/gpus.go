@@ -150,8 +150,11 @@ func (k *Rank) hasDirectNVLinks(state gpustate.GPU) bool {
 // A switch connects all GPUs.
 func (k *Rank) lacksNVLinkTo(address string) bool {
 	state, known := k.NVML.GPUs[k.GPU]
+	if !known {
+		return false
+	}
 	if state.NVLinks == 0 {
-		return known
+		return true
 	}
 	return k.hasDirectNVLinks(state) && state.NVLinkPeers[address] == 0
 }

@@ -60,7 +60,7 @@ func (k *Rank) needs(p verbs.Port) bool {
 	switch {
 	case p.Requested:
 		return true
-	case len(k.rails()) == 0:
+	case len(k.rails()) == 0: // there are no rails to compare it with, so any port with a link counts
 		return p.State != "DOWN"
 	default:
 		return containsPort(k.Topology.FailedPorts(), p)

@@ -135,14 +135,17 @@ func removeInserted(text string) string {
 		return text
 	}
 
+	before, block := match[1], match[2]
+	after := text[len(match[0]):]
+
 	var b strings.Builder
-	b.WriteString(match[1])
-	for line := range strings.Lines(match[2]) {
+	b.WriteString(before)
+	for line := range strings.Lines(block) {
 		if !insertedLine.MatchString(line) {
 			b.WriteString(line)
 		}
 	}
-	b.WriteString(text[len(match[0]):])
+	b.WriteString(after)
 	return b.String()
 }
 
@@ -167,6 +170,8 @@ func (s *Script) parseDirective(text string) error {
 			name = value[1:2]
 			value = value[2:]
 		}
+
+		// For "--name value", the first word records an empty value, and the second replaces it.
 		s.Options[cmp.Or(longOptions[name], name)] = value
 	}
 	return nil
@@ -429,6 +434,7 @@ func (s *Script) SiteGrant(cluster *inventory.Cluster) (setting string, known bo
 func (s *Script) Demand(ranks int) (inventory.Demand, error) {
 	d := inventory.Demand{Reject: s.reject}
 
+	// Find the number of tasks, and how many of them share a node. perNode stays 0 if Slurm chooses that.
 	tasks := ranks // unless the script says otherwise, each rank is a task
 	perNode := s.tasksPerNode
 	spreadsOverRange := s.hasNodeRange() && (s.Has("ntasks") || s.gpus > 0) // the smallest size may not suffice
@@ -443,7 +449,7 @@ func (s *Script) Demand(ranks int) (inventory.Demand, error) {
 	case s.hasOnlyPerNodeCounts(): // one node, or as many as the ranks fill if the command line adds some
 		perNode = max(perNode, 1)
 		ranksPerNode := perNode
-		if perNode == 1 {
+		if perNode == 1 { // a node's only task starts a rank for each GPU
 			ranksPerNode = max(s.gpusPerNode, s.gpusPerTask, 1)
 		}
 		tasks = perNode * ceilDiv(ranks, ranksPerNode)

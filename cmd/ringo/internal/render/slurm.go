@@ -25,8 +25,10 @@ func slurm(r *request) error {
 		}
 	}
 
-	if nodes := r.Levels[nodeLevel].Domains; r.Script.FixedNodes() == 0 && nodes < r.Ranks {
-		r.unsupported("The fewest nodes. Slurm chooses their number unless the script sets it; --nodes=%d would hold the ranks.", nodes)
+	fewest := r.Levels[nodeLevel].Domains
+	mayUseMoreNodes := r.Script.FixedNodes() == 0 && fewest < r.Ranks
+	if mayUseMoreNodes {
+		r.unsupported("The fewest nodes. Slurm chooses their number unless the script sets it; --nodes=%d would hold the ranks.", fewest)
 	}
 	for _, pref := range r.Levels[leafLevel:] {
 		alwaysMet := r.isCluster(pref) || pref.Name == r.Fabric
