@@ -46,7 +46,7 @@ func measureCommand() (*cobra.Command, *options) {
 		Short:             "benchmark and validate collective operations",
 		Long:              arbenchHelp,
 		Example:           examples,
-		Annotations:       map[string]string{cli.ExitStatus: exitStatus, cli.HiddenGroup: compatGroup},
+		Annotations:       map[string]string{cli.ExitStatus: exitStatus, cli.HiddenGroup: compatGroup, cli.RunsAsRank: "true"},
 		Version:           cli.VersionLine("arbench"),
 		Args:              cli.NoArguments,
 		ValidArgsFunction: cli.NoCompletion,
@@ -117,8 +117,8 @@ func isListFlag(c *cobra.Command, arg string) bool {
 const (
 	arbenchHelp = `Benchmark collective operations and validate every element of their results.
 
-By default arbench launches -np ranks on this host. Under torchrun, mpirun, srun
-or a Kubernetes indexed Job it runs as a single rank.
+By default arbench launches -np ranks on this host. Under ringo run, torchrun,
+mpirun, srun or a Kubernetes indexed Job it runs as a single rank.
 
 For each size it reports the out-of-place and in-place time, algorithm bandwidth
 (algbw), bus bandwidth (busbw) and number of wrong elements, like nccl-tests.
@@ -130,7 +130,8 @@ To launch or diagnose your own programs, use the ringo command.`
 	examples = `arbench -np 8 -b 4 -e 1G -f 2 -d bfloat16      # 8 local ranks
 arbench -C allgather,broadcast -J result.json --plot busbw.svg
 arbench -np 2 -C sendrecv,pingpong -b 4        # point-to-point
-mpirun -np 4 arbench -b 1M -e 256M             # one rank per process`
+mpirun -np 4 arbench -b 1M -e 256M             # one rank per process
+ringo run --hosts a,b,c arbench                # 3 hosts, over ssh`
 
 	exitStatus = `0  success
 1  a rank failed, validation failed, or bus bandwidth was below --min-busbw

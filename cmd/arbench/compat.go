@@ -171,7 +171,7 @@ func (o *options) completeCompat(isSet func(name string) bool) error {
 	compat := &o.compat
 	if isSet("ngpus") || compat.threads != 1 {
 		if isSet("np") {
-			return cli.Usagef("-np and -g both set the number of ranks; use only one")
+			return cli.Usagef("-np conflicts with -g and -t N, which also set the number of ranks; use only one")
 		}
 		o.ranks = compat.gpus * compat.threads
 		if !o.gpu.Enabled {

@@ -67,6 +67,20 @@ func (o *options) algorithmSelection() string {
 	return strings.Join(entries, ",")
 }
 
+// validateAlgorithm rejects an -a that one of the measured collectives does not have.
+func (o *options) validateAlgorithm() error {
+	for _, operation := range o.bench.Operations {
+		if !callsCollective(operation) {
+			continue
+		}
+		available := append([]string{tuner.Auto}, tuner.AlgorithmsFor(operation.Collective())...)
+		if !slices.Contains(available, o.algorithm) {
+			return fmt.Errorf("-a %s does not apply to -C %s; available: %s", o.algorithm, operation, strings.Join(available, ", "))
+		}
+	}
+	return nil
+}
+
 // validateOperations rejects options that make no sense for the operations of -C.
 func (o *options) validateOperations() error {
 	b := &o.bench
@@ -77,6 +91,10 @@ func (o *options) validateOperations() error {
 		if b.Stages && slices.ContainsFunc(b.Operations, bench.Operation.IsPointToPoint) {
 			return errors.New("--stages and --timeline record only collectives, not sends and receives; see -C")
 		}
+	}
+
+	if err := o.validateAlgorithm(); err != nil {
+		return err
 	}
 
 	// With -d all or -o all, combinations that are not defined are skipped.

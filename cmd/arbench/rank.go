@@ -191,7 +191,8 @@ func (o *options) checkResults(r *bench.Report, wrong int64) error {
 		return fmt.Errorf("validation failed: %d wrong elements", n)
 	}
 	if o.minBusBW > 0 && !r.AverageBusBandwidth.Okay {
-		return fmt.Errorf("bus bandwidth at the largest size is %v GB/s, below --min-busbw %g", r.LargestBusBW(), o.minBusBW)
+		measured := float64(r.LargestBusBW()) // a Bandwidth prints a slow link as 0.00
+		return fmt.Errorf("bus bandwidth at the largest size is %.4g GB/s, below --min-busbw %g", measured, o.minBusBW)
 	}
 	return nil
 }

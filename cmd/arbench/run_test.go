@@ -189,6 +189,7 @@ func TestMinBusBW(t *testing.T) {
 	r := arbench(t, "-np", "2", "-e", "1K", "--min-busbw", "1e9", "-J", path)
 	assert.Equal(t, cli.Failed, r.Status, r.Stderr)
 	assert.Contains(t, r.Stderr, "below --min-busbw 1e+09")
+	assert.NotContains(t, r.Stderr, "is 0.00 GB/s")
 	assert.False(t, readJSON(t, path).AverageBusBandwidth.Okay)
 
 	r = arbench(t, "-np", "2", "-b", "64K", "-e", "64K", "--min-busbw", "1e-9")

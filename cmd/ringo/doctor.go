@@ -45,6 +45,7 @@ fix, and write one JSON file that can be attached to a bug report.
 Start it like your job, with the same launcher and environment. Without a
 launcher it checks this host. The exit status is 1 if there is a problem.`,
 		func(c *cobra.Command) error { return d.run(c, args) })
+	c.Annotations = map[string]string{cli.RunsAsRank: "true"}
 
 	f.Add("", "np", "N", "", "number of ranks without a launcher (default one per GPU, and at least 2)",
 		cli.Into(&d.ranks, cli.Int), cli.NoCompletion)

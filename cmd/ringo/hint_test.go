@@ -194,4 +194,10 @@ func TestHintReportsRanks(t *testing.T) {
 	log, err = run(`{"version": 1, "ranks": 16}`, "NodeName=n[1-2] CPUs=8")
 	require.NoError(t, err)
 	assert.NotContains(t, log, "counted")
+
+	// Without a manifest or script, there is nothing to count.
+	args := []string{"hint", "--job", write(`{"version": 1}`), "--topology", write("NodeName=n[1-2] Gres=gpu:8")}
+	root := newRoot(args)
+	root.SetArgs(args)
+	assert.ErrorContains(t, root.Execute(), `the number of ranks is unknown; set "ranks"`)
 }

@@ -139,6 +139,8 @@ func (j *hintJob) defaultFields(c *cobra.Command, cluster *inventory.Cluster) (m
 		file = "script"
 		name = invalidInJobName.ReplaceAllString(j.script.Options["job-name"], "_")
 		count = j.script.CountRanks(cluster)
+	case j.given["ranks"] == nil && j.measured == nil:
+		return nil, errors.New(`the number of ranks is unknown; set "ranks" in the job description, or add --manifest or --script`)
 	default:
 		return map[string]any{}, nil
 	}
@@ -183,7 +185,11 @@ func (o *hintOptions) loadCluster(c *cobra.Command, client *kubectl.Client, j *h
 	opts := o.cluster
 	opts.Network = o.network.Network
 	if o.topology == nil {
-		return client.Cluster(c.Context(), opts)
+		cluster, err := client.Cluster(c.Context(), opts)
+		if err != nil {
+			return nil, fmt.Errorf("query the cluster, since there is no --topology: %w", err)
+		}
+		return cluster, nil
 	}
 
 	if !render.Lookup(o.target).Kubernetes {

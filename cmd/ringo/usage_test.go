@@ -18,6 +18,7 @@ func TestUsageErrors(t *testing.T) {
 		"run --max_np 3 x":              "--max-np 3: want 4 (-np) to 1024 ranks",
 		"store --listen nowhere":        "missing port",
 		"devices mlx5_0":                "unexpected argument",
+		"doctor --hosts a,b":            "as in: ringo run --hosts a,b ringo doctor",
 		"doctor -np 0":                  "want 1 to 1024",
 		"doctor --device cuda:-1":       "cuda:N",
 		"doctor -J /nonexistent/x.json": "cannot write /nonexistent/x.json",

@@ -104,11 +104,20 @@ func invalidValueError(c *cobra.Command, err *pflag.InvalidValueError, args []st
 	return Usagef("%s %s: %w", flagName(f), err.GetValue(), err.Unwrap())
 }
 
+// RunsAsRank is the key of an annotation that is "true" on a command that a launcher can start as one
+// rank of a job.
+const RunsAsRank = "runs-as-rank"
+
 // unknownFlagError returns the error for the flag named word, with the dashes that the user typed.
 func unknownFlagError(c *cobra.Command, word string, args []string) error {
 	dashes := "--"
 	if len(word) == 1 || slices.Contains(args, "-"+word) {
 		dashes = "-"
+	}
+
+	isLauncherFlag := word == "hosts" || word == "hostfile"
+	if isLauncherFlag && c.Annotations[RunsAsRank] == "true" {
+		return Usagef("unknown flag %s%s; pass it to a launcher, as in: ringo run --hosts a,b %s", dashes, word, c.CommandPath())
 	}
 	return Usagef("unknown flag %s%s%s; see %s -h", dashes, word, DidYouMean(similarFlags(c, word)), c.CommandPath())
 }

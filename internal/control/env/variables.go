@@ -121,9 +121,21 @@ func isMisspelled(name string) bool {
 	return !slices.ContainsFunc(Variables, func(known Variable) bool { return known.Name == name })
 }
 
+// ncclSpellings maps NCCL's variables, with Ringo's prefix, to equivalents that are spelled differently.
+var ncclSpellings = map[string]string{
+	"RINGO_SOCKET_IFNAME": "RINGO_NETWORK",
+	"RINGO_IB_DISABLE":    "RINGO_TRANSPORT",
+	"RINGO_IB_TIMEOUT":    "RINGO_PEER_TIMEOUT",
+	"RINGO_DEBUG":         "RINGO_LOG",
+}
+
 // nearest returns the known variable closest to name, ignoring case.
 func nearest(name string) string {
 	name = strings.ToUpper(name)
+	if equivalent, ok := ncclSpellings[name]; ok {
+		return equivalent
+	}
+
 	closest := slices.MinFunc(Variables, func(a, b Variable) int {
 		return editDistance(a.Name, name) - editDistance(b.Name, name)
 	})

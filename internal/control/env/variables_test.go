@@ -68,12 +68,14 @@ func TestLogger(t *testing.T) {
 
 func TestUnknown(t *testing.T) {
 	for variable, want := range map[string]string{
-		"RINGO_WORLDSIZE=4":    "RINGO_WORLD_SIZE",
-		"RINGO_RNAK=1":         "RINGO_RANK",
-		"RINGO_PORT=9":         "RINGO_PORTS",
-		"RINGO_TIMEOUT=9s":     "RINGO_OP_TIMEOUT",
-		"RINGO_JOINTIMEOUT=9s": "RINGO_JOIN_TIMEOUT",
-		"RINGO_store=x":        "RINGO_STORE",
+		"RINGO_WORLDSIZE=4":     "RINGO_WORLD_SIZE",
+		"RINGO_RNAK=1":          "RINGO_RANK",
+		"RINGO_PORT=9":          "RINGO_PORTS",
+		"RINGO_TIMEOUT=9s":      "RINGO_OP_TIMEOUT",
+		"RINGO_JOINTIMEOUT=9s":  "RINGO_JOIN_TIMEOUT",
+		"RINGO_SOCKET_IFNAME=a": "RINGO_NETWORK",
+		"RINGO_DEBUG=INFO":      "RINGO_LOG",
+		"RINGO_store=x":         "RINGO_STORE",
 	} {
 		warnings := Unknown([]string{"HOME=/", "RINGO_RANK=1", variable, "RINGO_TEST_SEED=3", "RINGO=1"})
 		if assert.Len(t, warnings, 1, variable) {

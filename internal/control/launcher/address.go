@@ -20,11 +20,16 @@ type Address struct {
 	URL        *url.URL // any other scheme; Host may be a comma-separated list
 }
 
+var errAddressForm = errors.New("want tcp://HOST:PORT or file:///DIR, or ringo://HOST:PORT or etcd://HOST:PORT for an external store")
+
 // ParseAddress parses "tcp://host:port", "ringo://host:port", "file:///dir" or the URL of an
 // external store.
 func ParseAddress(text string) (Address, error) {
 	u, err := url.Parse(text)
 	if err != nil {
+		if !strings.Contains(text, "://") { // as in 10.0.0.1:29000
+			return Address{}, errAddressForm
+		}
 		hasCredentials := text != Redact(text)
 		if hasCredentials { // err may quote a part of the password
 			return Address{}, errors.New("invalid store address: check the ports and percent-encode the password")
@@ -40,7 +45,7 @@ func ParseAddress(text string) (Address, error) {
 	case u.Scheme != "" && u.Host != "":
 		return Address{URL: u}, nil
 	}
-	return Address{}, errors.New("want tcp://HOST:PORT or file:///DIR, or ringo://HOST:PORT or etcd://HOST:PORT for an external store")
+	return Address{}, errAddressForm
 }
 
 // parseHostPort converts a tcp:// or ringo:// URL.

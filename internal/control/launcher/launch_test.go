@@ -186,6 +186,7 @@ func TestFromEnvErrors(t *testing.T) {
 		{"explicit rank too high", "RINGO_RANK=4 RINGO_WORLD_SIZE=4", []string{"RINGO_RANK=4", "RINGO_WORLD_SIZE=4"}},
 		{"explicit without a store", "RINGO_RANK=1 RINGO_WORLD_SIZE=4", []string{"RINGO_RANK=1", "RINGO_STORE"}},
 		{"override but has no store", torchrun + "RINGO_RANK=1 RINGO_WORLD_SIZE=8", []string{"RINGO_RANK=1", "RINGO_STORE"}},
+		{"store without scheme", torchrun + "RINGO_STORE=10.0.0.1:1", []string{"RINGO_STORE=10.0.0.1:1", "tcp://HOST:PORT"}},
 		{"bad store", torchrun + "RINGO_STORE=h:1", []string{"RINGO_STORE=h:1", "tcp://HOST:PORT"}},
 		{"bad serve", torchrun + "RINGO_STORE=tcp://h:1 RINGO_SERVE=maybe", []string{"RINGO_SERVE=maybe"}},
 		{"two tokens", torchrun + "RINGO_TOKEN=a RINGO_TOKEN_FILE=b", []string{"RINGO_TOKEN", "RINGO_TOKEN_FILE"}},

@@ -159,6 +159,9 @@ var algorithms = []algorithm{
 // Algorithms returns the sorted names of all algorithms.
 func Algorithms() []string { return namesFor(schedule.Collectives()...) }
 
+// AlgorithmsFor returns the sorted names of the algorithms that implement c.
+func AlgorithmsFor(c schedule.Collective) []string { return namesFor(c) }
+
 // SingleHostAlgorithms returns the names of the algorithms that can run on one host.
 func SingleHostAlgorithms() []string {
 	var names []string
