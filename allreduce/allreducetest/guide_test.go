@@ -71,8 +71,13 @@ func TestStraggler(t *testing.T) {
 	opTimeout := allreducetest.Configure(func(c *allreduce.Config) { c.OpTimeout = time.Second })
 
 	allreducetest.Run(t, 3, func(ctx context.Context, g *allreduce.Group) error {
-		// Rank 1 is late. Its delay ends when the others have returned.
-		if err := g.Barrier(ctx); !errors.Is(err, allreduce.ErrTimeout) {
+		err := g.Barrier(ctx)
+		if g.Rank() == 1 {
+			// Its delay ends when the others have returned. They did enter the barrier,
+			// so it may succeed here, before this rank learns of the timeout.
+			return nil
+		}
+		if !errors.Is(err, allreduce.ErrTimeout) {
 			return fmt.Errorf("barrier returned %v, want ErrTimeout", err)
 		}
 		return nil
