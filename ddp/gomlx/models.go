@@ -72,7 +72,8 @@ func (m *models) isMissing(store *model.Store) bool {
 // anyStranded reports whether the program still has a trained store that a joining rank would not receive.
 // Before it reports one, it runs the garbage collector.
 func (m *models) anyStranded(registered *registry) bool {
-	// A joining rank receives the current store at once, and those that alternate with it when it trains them.
+	// A joining rank receives the current store when it joins. If the job alternates between stores, the
+	// rank receives each of the others when it first trains that store.
 	received := max(m.alternating, 1)
 	if m.unverifiedData {
 		received = 1

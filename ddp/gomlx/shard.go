@@ -78,7 +78,7 @@ func (p *sharedPass) take() (*batch, error) {
 	switch {
 	case p.cursor.Batch == 0:
 		err = p.begin()
-	case p.read <= p.cursor.Batch: // behind the job: read counts from 1, and Batch from 0
+	case p.read <= p.cursor.Batch: // this rank has not read the current batch, whose index is Batch
 		err = p.catchUp()
 	}
 	if err != nil {

@@ -65,8 +65,8 @@ func (m *Monitor) reportTimeout(cause error) {
 		return
 	}
 
-	// The straggler says more than the neighbor from which this rank expects data. If it is waiting too,
-	// do not rely on its own report: the launcher may kill it before it learns of the abort.
+	// Report the straggler, not the neighbor from which this rank expects data. If the straggler is itself
+	// waiting, report the process that it waits for: the launcher may kill it before it can do so.
 	awaited := e.LaunchRank
 	if timeout, ok := errors.AsType[*indirectTimeout](e.Err); ok {
 		awaited = timeout.awaited
@@ -122,7 +122,7 @@ func (m *Monitor) findStraggler(seq uint64) straggler {
 	return m.pickStraggler(seq, statuses)
 }
 
-// pickStraggler returns the result of findStraggler, given the statuses of the ranks.
+// pickStraggler returns the rank that is most likely delaying collective seq, given the ranks' statuses.
 func (m *Monitor) pickStraggler(seq uint64, statuses map[int]status) straggler {
 	var unresponsive, notEntered, behind, waitingForGPU []int
 	for rank := range m.gen.Members {

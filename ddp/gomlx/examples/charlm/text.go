@@ -43,7 +43,7 @@ func readText(file string) (training, heldOut text, err error) {
 		if block := i / blockSize; block%period == period-1 {
 			part = &heldOut
 		}
-		*part = append(*part, min(c, alphabet-1)) // bytes beyond ASCII all become its last character
+		*part = append(*part, min(c, alphabet-1)) // map non-ASCII bytes to the last ASCII character
 	}
 	return training, heldOut, nil
 }
