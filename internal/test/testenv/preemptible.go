@@ -4,7 +4,6 @@ import (
 	"runtime"
 	"sync/atomic"
 	"testing"
-	"time"
 )
 
 // OneP sets GOMAXPROCS to 1 until the test ends. The test must not be parallel.
@@ -40,7 +39,9 @@ func CheckPreemptible(t testing.TB, dst []byte, write func()) {
 	const wantPreemptions, maxTimeSlices = 3, 100
 	preemptions := 0
 	for range maxTimeSlices {
-		<-time.After(time.Microsecond) // returns when the writer is preempted
+		// Gosched returns when the writer is preempted. A short timer would not do: if it expires
+		// before this goroutine waits for it, the writer does not run at all.
+		runtime.Gosched()
 		if partlyZero(dst) {
 			preemptions++
 		}
