@@ -131,7 +131,7 @@ func (t *Transfer) count(o *op, now observe.Time) {
 	}
 
 	var running time.Duration
-	if o.underway {
+	if o.answered != 0 {
 		running = now.Sub(o.answered)
 	}
 	mode := account.Mode{Concurrent: !t.blocking || t.total > 1, Eager: !t.e.isLong(o)}

@@ -68,7 +68,7 @@ type op struct {
 	id       uint64 // increases in the order of creation
 	start    observe.Time
 	stall    observe.Stall
-	answered observe.Time // when a long message became underway
+	answered observe.Time // when a long message became underway; 0 for an eager one
 
 	number    uint64 // of the message in its direction; an estimate until a receive has matched
 	size      int    // of the message in bytes
@@ -82,7 +82,7 @@ type op struct {
 	holds    int
 	ready    bool // a send whose data is final, and that no receive of this rank is reading
 	matched  bool // a receive that can no longer be withdrawn
-	underway bool // a long message whose peer has made the matching call
+	underway bool // the peer has made the matching call, and only the data is missing
 	source   *op  // the stored message that a receive has matched
 
 	binding   buffers.Message

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -86,6 +88,35 @@ func TestBypassWithBody(t *testing.T) {
 			assert.Equal(t, n, last.Bytes)
 		}
 	}
+}
+
+// TestBypassDoesNotTimeBody holds back the body of an eager message until its receive has become a transfer. The
+// account times only long messages.
+func TestBypassDoesNotTimeBody(t *testing.T) {
+	a, b := joinOverSharedMemory(t, nil)
+	for range 3 {
+		src, dst := random(longBody), make([]byte, longBody)
+		headerSent := make(chan struct{})
+		holdBody := sync.OnceFunc(func() {
+			close(headerSent)
+			for len(b.running()) == 0 && t.Context().Err() == nil {
+				runtime.Gosched()
+			}
+		})
+		a.spy.on(trySend, func(mem.Memory) error {
+			holdBody()
+			return nil
+		})
+
+		sending := a.do(send(src, b))
+		await(t, headerSent)
+		b.do(recv(dst, a)).succeeds()
+		sending.succeeds()
+	}
+
+	tally := b.FlightRecord().Account.Traffic[0].Tallies[0]
+	require.Positive(t, tally.Steady.Calls)
+	assert.Zero(t, tally.Steady.Running)
 }
 
 // TestBypassReturnsCredit sends several windows in one direction, for which no request is needed.
