@@ -126,6 +126,18 @@ func TestReceiverReportsMessageOfDepartedSender(t *testing.T) {
 	})
 }
 
+func TestReceiveFromDepartedSenderNamesOtherTag(t *testing.T) {
+	inBothDirections(t, func(t *testing.T, a, b *rank) {
+		exchange(a, b, small)
+		a.startSend(b, 5, small)
+		a.startClose().succeeds()
+
+		err := b.do(tagged(recv(make([]byte, small), a), 6)).result()
+		assert.ErrorIs(t, err, allreduce.ErrPeerLeft)
+		assert.ErrorContains(t, err, "its next message has tag 5, want 6")
+	})
+}
+
 func TestCloseReportsMessageToSelf(t *testing.T) {
 	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
 		a.do(send(random(large), a)).succeeds()

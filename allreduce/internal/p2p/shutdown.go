@@ -296,6 +296,9 @@ func (e *Engine) departureError(p *peer, o *op) error {
 	if cause, ok := errors.AsType[*errs.RankError](p.departure); ok {
 		err.Err = cause.Err
 	}
+	if o.isUnmatched() && !p.stored.empty() { // the likely cause is a wrong tag
+		err.Err = fmt.Errorf("%w; its next message has tag %d, want %d", err.Err, p.stored.head.Tag, o.Tag)
+	}
 	err.Op = o.Name()
 	err.Seq = o.number
 	return err
