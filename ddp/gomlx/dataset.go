@@ -54,14 +54,9 @@ func (b *Backend) TrainStep(trainer *train.Trainer, data train.Batch) ([]*tensor
 
 // startTrainStep starts the job's step for x. On a joining rank, x then describes the job's batch.
 func (b *Backend) startTrainStep(x *batch) error {
-	const (
-		isRun       = false
-		inTrainStep = true
-	)
-
 	s := &b.state
 	joining := b.isJoining() // prepare changes that
-	b.enter(x.replica, isRun)
+	b.enter(x.replica, singleStep)
 
 	admissions := b.job.Admissions()
 	s.batch = x
@@ -79,7 +74,7 @@ func (b *Backend) startTrainStep(x *batch) error {
 		return nil
 	}
 
-	if err := b.checkResumable(inTrainStep); err != nil {
+	if err := b.checkResumable(singleStep); err != nil {
 		return err
 	}
 	return x.adoptHeader(s.position.Header)
@@ -159,8 +154,7 @@ func (h *loopHooks) start(loop *train.Loop, data train.Dataset) error {
 	h.current = d
 	d.byEpochs = loop.EndStep < 0 // RunEpochs does not know its last step yet
 	d.skipped = 0
-	const isRun = true
-	b.enter(r, isRun)
+	b.enter(r, loopRun)
 
 	// There are two cases in which the loops are not aligned here. Before its first step, a rank is going to
 	// receive the counters with the state. After an error of this rank alone, the others are still in their run.
@@ -317,10 +311,7 @@ func (d *shardedDataset) next(p pass, r *replica) (*batch, error) {
 
 // startStep prepares a training step, and moves the loop to the job's position.
 func (d *shardedDataset) startStep(r *replica) error {
-	const (
-		training    = true
-		inTrainStep = false
-	)
+	const training = true
 
 	b, loop := d.backend, d.loop
 	position := &b.state.position
@@ -349,7 +340,7 @@ func (d *shardedDataset) startStep(r *replica) error {
 		return nil
 	}
 	d.skipped = d.cursor.Batch
-	return b.checkResumable(inTrainStep)
+	return b.checkResumable(loopRun)
 }
 
 // correctEndStep repairs the last step, which RunEpochs has just extrapolated from the part of the

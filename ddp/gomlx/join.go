@@ -71,6 +71,14 @@ const (
 	admittedToFail                  // no later call would suit them either, so they get an error
 )
 
+// A callKind tells how the program trains.
+type callKind uint8
+
+const (
+	loopRun    callKind = iota // RunSteps or RunEpochs of a train.Loop
+	singleStep                 // Backend.TrainStep
+)
+
 // calls follows the calls of the program, to decide on their admissions.
 type calls struct {
 	count     int       // so far
@@ -84,7 +92,7 @@ type calls struct {
 }
 
 // begin records the start of a call that trains r.
-func (c *calls) begin(r *replica, isRun bool, registered *registry) {
+func (c *calls) begin(r *replica, kind callKind, registered *registry) {
 	c.count++
 	isFirst := c.count == 1
 	c.beginning = true
@@ -93,7 +101,7 @@ func (c *calls) begin(r *replica, isRun bool, registered *registry) {
 	valuesChanged := checksum != c.checksum
 	c.checksum = checksum
 
-	if isRun {
+	if kind == loopRun {
 		c.stepping = weak.Pointer[replica]{}
 	} else if isFirst {
 		c.stepping = weak.Make(r)
@@ -114,9 +122,9 @@ func (c *calls) begin(r *replica, isRun bool, registered *registry) {
 }
 
 // enter begins a call, and decides whether ranks can join during it.
-func (b *Backend) enter(r *replica, isRun bool) {
+func (b *Backend) enter(r *replica, kind callKind) {
 	s := &b.state
-	s.calls.begin(r, isRun, &s.registry)
+	s.calls.begin(r, kind, &s.registry)
 
 	// A rank that is holding has the job's position, which checkResumable has yet to read.
 	if s.phase() != holding {
@@ -125,13 +133,17 @@ func (b *Backend) enter(r *replica, isRun bool) {
 }
 
 // checkResumable returns an error, and leaves the job, unless this joining rank can continue the job's call.
-func (b *Backend) checkResumable(inTrainStep bool) error {
+func (b *Backend) checkResumable(own callKind) error {
 	p := b.state.position
+	current := loopRun
+	if p.Header != nil {
+		current = singleStep
+	}
 	name, changed := b.state.registry.changedSinceReceived()
 
 	var problem string
 	switch {
-	case !p.Resumable || inTrainStep != (p.Header != nil):
+	case !p.Resumable || own != current:
 		problem = "its program is at the start, but the job is in a later call; " +
 			"pass the program's counters, such as the epoch, to Backend.Register"
 	case changed:
