@@ -134,6 +134,10 @@ func (v *View) PredictJCT(ctx context.Context, s Scheduler) (Time, error) {
 	return mean, err
 }
 
+// forkStream selects the random numbers of a fork. A stream of its own leaves the draws of the original unchanged.
+// Package workload uses streams 1 and 2 with the same seed.
+const forkStream = 3
+
 // fork returns a copy of s that has only its unfinished jobs and is run by scheduler. It has no
 // submitters, changes, cancellations, observers or executor.
 func (s *simulation) fork(scheduler Scheduler) *simulation {
@@ -144,7 +148,7 @@ func (s *simulation) fork(scheduler Scheduler) *simulation {
 			Costs:     &Constant{Cluster: s.config.Cluster},
 			Quantum:   s.config.Quantum,
 		},
-		rand:      rand.New(rand.NewPCG(s.config.Seed, 1)), // a separate stream leaves the draws of s unchanged
+		rand:      rand.New(rand.NewPCG(s.config.Seed, forkStream)),
 		now:       s.now,
 		wake:      s.now + 1, // call the scheduler at once
 		free:      s.free.Clone(),

@@ -68,8 +68,8 @@ func selectModels(name, mix string) ([]model, error) {
 	return nil, fmt.Errorf("workload: unknown model %q; available: mixed, none, %s", name, strings.Join(available, ", "))
 }
 
-// Streams of random numbers. They differ from each other and from stream 0 of [sim.Run], because
-// all get the same seed.
+// Streams of random numbers. They differ from each other and from streams 0 and 3 of [sim.Run],
+// because all get the same seed.
 const (
 	jobStream   = 1 // for Generate
 	modelStream = 2 // for Trace.AssignModels
