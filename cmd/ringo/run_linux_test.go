@@ -95,6 +95,17 @@ func TestRunUsageErrors(t *testing.T) {
 	}
 }
 
+func TestRunSuggestsProgram(t *testing.T) {
+	dir := t.TempDir()
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "train"), nil, 0o700))
+
+	for name, advice := range map[string]string{"train": "pass ./train", "main.go": "go build"} {
+		cmd := binary.Command(t, "run", name)
+		cmd.Dir = dir
+		assert.Contains(t, cmdtest.Run(t, cmd).Stderr, advice)
+	}
+}
+
 // TestRunRestarts checks that a failed rank is restarted while the others keep running.
 func TestRunRestarts(t *testing.T) {
 	r := cmdtest.Run(t, execute(t, "recover", "-np", "2", "--restarts", "1"))

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"os/signal"
 	"slices"
 	"strconv"
@@ -242,7 +243,7 @@ func findJob(pid int) (rendezvous.Launch, error) {
 
 	var choices []string
 	for _, j := range jobs {
-		choices = append(choices, fmt.Sprintf("--pid %d (%s)", j.pid, cmp.Or(j.Job, launchenv.Redact(j.Store))))
+		choices = append(choices, fmt.Sprintf("--pid %d (%s)", j.pid, j.describe()))
 	}
 	return rendezvous.Launch{}, fmt.Errorf("you have several jobs on this host; choose one with %s", strings.Join(choices, " or "))
 }
@@ -251,6 +252,16 @@ func findJob(pid int) (rendezvous.Launch, error) {
 type localJob struct {
 	rendezvous.Launch
 	pid int
+}
+
+// describe returns the job's program, and its ID or else its store.
+func (j localJob) describe() string {
+	id := cmp.Or(j.Job, launchenv.Redact(j.Store))
+	program, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", j.pid))
+	if err != nil { // the process has exited
+		return id
+	}
+	return fmt.Sprintf("%q, %s", filepath.Base(program), id)
 }
 
 // withUserKey returns the settings of j with the rank's user key as the token, if the job uses that.

@@ -3,6 +3,7 @@ package main
 import (
 	"crypto/rand"
 	"encoding/json"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -38,6 +39,7 @@ func TestStatusFindsJob(t *testing.T) {
 	assert.Equal(t, cli.Usage, r.Status)
 	assert.Contains(t, r.Stderr, "several jobs")
 	assert.Equal(t, 1, strings.Count(r.Stderr, l.Job))
+	assert.Contains(t, r.Stderr, fmt.Sprintf("(%q, %s)", filepath.Base(os.Args[0]), l.Job))
 	assert.Contains(t, ringo(t, "status", "--pid", strconv.Itoa(job.Cmd.Process.Pid)).Stderr, "is not a rank")
 	assert.Contains(t, cmdtest.Run(t, status("RINGO_JOB="+rand.Text())).Stderr, "found no job")
 	assert.Contains(t, cmdtest.Run(t, status("RINGO_STORE="+l.Store)).Stdout, healthy)

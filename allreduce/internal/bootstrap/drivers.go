@@ -139,7 +139,7 @@ func (c *Config) openDrivers(ctx context.Context, id transport.Identity, opened 
 		}
 	}
 	if len(self.Transports) == 0 {
-		return fmt.Errorf("no transport is available on this host: %w", errors.Join(failures...))
+		return fmt.Errorf("no transport is available on this host (check RINGO_TRANSPORT and Config.Drivers): %w", errors.Join(failures...))
 	}
 	return nil
 }

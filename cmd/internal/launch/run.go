@@ -210,11 +210,22 @@ const (
 	exitInterrupted   = 128 + int(syscall.SIGINT)
 )
 
+// suggestProgram returns advice to append to the error for a program that cannot be run, or "".
+func suggestProgram(name string) string {
+	if strings.HasSuffix(name, ".go") {
+		return "; compile it with go build, and pass the executable"
+	}
+	if _, err := exec.LookPath("./" + name); err == nil {
+		return "; pass ./" + name + " for the file in this directory"
+	}
+	return ""
+}
+
 // run launches program and returns the exit status.
 func (o *runOptions) run(program []string) int {
 	needsLocalFile := slices.ContainsFunc(o.layout, remote.Entry.IsLocal) || remote.IsCopied(program[0])
 	if _, err := exec.LookPath(program[0]); err != nil && needsLocalFile {
-		fmt.Fprintf(os.Stderr, "ringo: %v\n", err)
+		fmt.Fprintf(os.Stderr, "ringo: %v%s\n", err, suggestProgram(program[0]))
 		if errors.Is(err, fs.ErrPermission) {
 			return exitNotExecutable
 		}

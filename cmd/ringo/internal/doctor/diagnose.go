@@ -142,7 +142,7 @@ var stepFixes = map[string]string{
 	stepGPU:      checkDriver,
 	stepGPUTest:  checkDriver,
 	stepStore:    "use the same RINGO_STORE, RINGO_TOKEN and RINGO_JOB on all ranks, and open the store's port",
-	stepJoin:     "start all ranks with the same settings and allow TCP between their hosts; " + troubleshooting,
+	stepJoin:     "correct what the error names; if it names a peer, compare the settings and check the firewall; " + troubleshooting,
 	stepHostTest: "check the rank and link that the error names, or raise --timeout; " + troubleshooting,
 	stepReport:   "check rank 0's output and the connection to the store",
 }
