@@ -17,6 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/account"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
 // A Group is a set of ranks that communicate with each other, like a communicator in MPI or NCCL.
@@ -174,6 +175,9 @@ type Info struct {
 	Reason string
 	// Network describes the interface between hosts, as in "eth0 10.0.0.5/24, 100 Gbit/s", if known.
 	Network string
+	// Encrypted reports whether TLS protects the data between hosts; see [Config.Token]. It is false for RDMA,
+	// and for a group on one host.
+	Encrypted bool
 	// NICs holds the NIC of each rank if the transport is RDMA, and is nil otherwise.
 	NICs []transport.NIC
 	// Algorithm is the configured value. [Group.Explain] returns the algorithm of a specific call.
@@ -216,6 +220,7 @@ func (g *Group) Info() Info {
 	tuning := &g.cfg.Tuning
 	info := Info{
 		Version:        Version,
+		Encrypted:      g.mesh.RequestsEncryption() && g.mesh.InterHostTransport() == tcp.Name,
 		NICs:           slices.Clone(g.mesh.NICs),
 		Algorithm:      tuning.Algorithm,
 		ReductionOrder: g.cfg.ReductionOrder,

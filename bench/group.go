@@ -69,7 +69,7 @@ func gather[T any](ctx context.Context, g Group, local T) ([]T, error) {
 	// AllGather needs blocks of one length, so pad the texts with spaces, which JSON ignores.
 	longest := []int64{int64(len(text))}
 	if err := reduceOverRanks(ctx, g, reduce.Max, longest); err != nil {
-		return nil, fmt.Errorf("bench: gather %T: %w", local, err)
+		return nil, err
 	}
 	size := int(longest[0])
 	texts := bytes.Repeat([]byte(" "), g.Size()*size)
@@ -77,7 +77,7 @@ func gather[T any](ctx context.Context, g Group, local T) ([]T, error) {
 	copy(own, text)
 
 	if err := g.Do(ctx, allreduce.AllGatherRequest(texts, own)); err != nil {
-		return nil, fmt.Errorf("bench: gather %T: %w", local, err)
+		return nil, err
 	}
 	if g.Rank() != 0 {
 		return nil, nil

@@ -41,6 +41,7 @@ type Setup struct {
 	Transport   string       `json:"transport"`
 	Reason      string       `json:"transport_why"`
 	Interface   string       `json:"network_interface,omitempty"` // rank 0's NIC and its link speed
+	Encrypted   bool         `json:"encrypted"`                   // with TLS, between hosts
 	Algorithm   string       `json:"algorithm"`
 	SubChunk    int          `json:"subchunk_bytes"`
 	Depth       int          `json:"depth"`

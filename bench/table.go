@@ -50,6 +50,9 @@ func (t *Table) Header(s Setup) {
 	if s.Interface != "" {
 		t.printComment("network: %s", s.Interface)
 	}
+	if s.Encrypted {
+		t.printComment("encryption: TLS between hosts; RINGO_PLAINTEXT=true measures without it")
+	}
 
 	t.printComment("algorithm: %s, sub-chunk %s, depth %d, %s per peer",
 		s.Algorithm, FormatSize(s.SubChunk), s.Depth, plural.Count(s.Conns, "connection"))

@@ -44,6 +44,7 @@ func setupOf(o *options, g *allreduce.Group) bench.Setup {
 		Transport: info.Transport,
 		Reason:    info.Reason,
 		Interface: info.Network,
+		Encrypted: info.Encrypted,
 		Algorithm: o.algorithm,
 		SubChunk:  info.SubChunk,
 		Depth:     info.Depth,

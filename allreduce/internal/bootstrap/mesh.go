@@ -131,6 +131,19 @@ func (m *Mesh) Transports() (name, reason string) {
 	return m.links.name(), m.links.reason
 }
 
+// InterHostTransport returns the name of the transport between hosts, or "" if there is only one host.
+func (m *Mesh) InterHostTransport() string {
+	if m.NumHosts() <= 1 {
+		return ""
+	}
+	return m.links.messages
+}
+
+// RequestsEncryption reports whether the transports were asked to encrypt, which not all of them can.
+func (m *Mesh) RequestsEncryption() bool {
+	return m.identity.HasCredentials() && !m.identity.Plaintext
+}
+
 // NumHosts returns the number of hosts.
 func (m *Mesh) NumHosts() int {
 	return len(groupRanks(m.members, (*member).machine))

@@ -123,7 +123,14 @@ func TestToolsRun(t *testing.T) {
 	p := s.start(nil, "--hosts", "host4,host2:2,trainer@host3", "arbench", "-b", "1K", "-e", "1K", "-n", "2", "-w", "1")
 	assert.Zero(t, s.wait(p))
 	assert.Contains(t, p.Output(), "3 hosts")
+	assert.Contains(t, p.Output(), "encryption: TLS")
 	assert.NotContains(t, p.Output(), "WARN")
+
+	// As docs/DOCTOR.md advises, the variable reaches the hosts, and the JSON has no labels.
+	p = s.start([]string{"RINGO_PLAINTEXT=true"}, "--hosts", "host1,host2", "--label=false",
+		"arbench", "-b", "1K", "-e", "1K", "-n", "2", "-w", "1", "-J", "-")
+	assert.Zero(t, s.wait(p))
+	assert.Regexp(t, `(?m)^\s*"encrypted": false,`, p.Output())
 
 	p = s.start(nil, "--hosts", "host1,host2,host3", "--label=false", "ringo", "doctor")
 	assert.Zero(t, s.wait(p))
