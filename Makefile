@@ -431,12 +431,13 @@ $(GOTEST) -count 1 -v ./$(E2E)/racks -skip 'Measured|Mesh' -largest 16M -healthy
 endef
 
 ## study.measured: measured hints and process meshes on rate-limited links, for docs/PLACEMENT.md (root; 10 min)
+# The last command fails if a prediction misses the goal of 10%.
 define study.measured
 @$(HOST_TOOLS)
 $(GOTEST) -count 1 -v ./$(E2E)/racks -run MeshUplinkBytes -mesh-times
-$(MEASURED_HINTS) -jobs ddp,mesh,alltoall
 $(MEASURED_HINTS) -jobs light-mesh,deep-mesh,alltoallv -tolerance 100
 $(MEASURED_HINTS) -jobs alltoall -queue 100ms -tolerance 100
+$(MEASURED_HINTS) -jobs ddp,mesh,alltoall
 endef
 MEASURED_HINTS = $(GOTEST) -count 1 -v ./$(E2E)/racks -run MeasuredHints -layouts 4 -attempts 1
 
@@ -452,12 +453,13 @@ $(call compare-hints,small-racks,gangs,0.6,2000,fifo)
 $(call compare-hints,small-racks,gangs,0.75,2000,fifo-backfill tiresias)
 $(call compare-hints,medium-racks,gangs,0.6,2000,fifo)
 $(call compare-hints,medium-racks,gangs,0.7,2000,slurm)
-$(call compare-hints,medium-racks,gangs,0.75,2000,fifo-backfill srtf tiresias)
+$(call compare-hints,medium-racks,gangs,0.75,2000,fifo-backfill srtf las tiresias)
 $(call compare-hints,racks,multi,0.6,2000,fifo)
 $(call compare-hints,racks,multi,0.7,2000,fifo-backfill tiresias)
 $(call compare-hints,racks,philly,0.7,10000,fifo)
 $(call compare-hints,racks,philly,0.8,10000,fifo-backfill las)
 $(call compare-hints,flat,philly,0.7,10000,fifo)
+$(call compare-hints,ethernet,modern,0.6,4000,fifo)
 $(call compare-hints,ethernet,modern,0.7,4000,fifo-backfill)
 endef
 
