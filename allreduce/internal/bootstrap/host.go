@@ -140,6 +140,7 @@ func shareCPUs(ranks []hostinfo.Allowance, self int) transport.Host {
 		return true
 	}
 
+	// Give each rank its first CPU.
 	host.YieldSuffices = ranks[self].Group != ""
 	for rank := range ranks {
 		// A rank that spins uses up the quota, even if it yields.
@@ -158,7 +159,8 @@ func shareCPUs(ranks []hostinfo.Allowance, self int) transport.Host {
 		host.HasHomeCPU = true
 	}
 
-	// Deal out the remaining CPUs, one per rank and round. A rank that gets none will not get one later.
+	// Deal out the remaining CPUs, one per rank and round. A rank that gets none will not get one later, so
+	// stop after the first round in which self gets none, which leaves SpareCPUs behind round.
 	for round := 0; round == host.SpareCPUs && round < transport.MaxSpareCPUs && !host.Oversubscribed(); round++ {
 		for rank := range ranks {
 			if granted := grant(rank); granted && rank == self {

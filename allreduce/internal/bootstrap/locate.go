@@ -43,7 +43,7 @@ func (m *Mesh) locate(ctx context.Context) error {
 // lastResort returns the name of the last transport that connects all members.
 func (m *Mesh) lastResort() string {
 	links := m.links
-	for links.messages != links.memory {
+	for links.messages != links.memory { // a transport that also provides the shared memory cannot be replaced
 		fallback, err := links.without(m.members, exclusion{transport: links.messages})
 		if err != nil {
 			break
@@ -94,17 +94,22 @@ func (m *Mesh) startLinkTest(ctx context.Context, o openTransport, name string) 
 }
 
 // dial connects to peer. It keeps trying, so that a short outage costs no rank. A peer accepts each lane
-// only once, so every attempt takes the next.
-func (t *linkTest) dial(peer transport.Peer, again bool) {
+// only once, so every attempt takes the next. It pauses before each attempt that follows a failure,
+// including the first if afterFailure is set.
+func (t *linkTest) dial(peer transport.Peer, afterFailure bool) {
 	to := &t.mesh.members[peer.Rank]
-	for ; !again || sleep.For(t.ctx, t.mesh.cfg.PeerTimeout/20); peer.Lane++ {
+	for ; ; peer.Lane++ {
+		if afterFailure && !sleep.For(t.ctx, t.mesh.cfg.PeerTimeout/20) {
+			return // the test has ended
+		}
+
 		conn, err := t.tr.Dial(t.ctx, to.endpoint(t.name).Addr, peer)
 		if err == nil {
 			t.add(conn)
 			return
 		}
 		t.noteError(fmt.Errorf("connect to %v: %w", t.mesh.Health.Describe(peer.Rank), err))
-		again = true
+		afterFailure = true
 	}
 }
 

@@ -47,8 +47,11 @@ func (m *Mesh) OpenP2P(ctx context.Context, name string) (transport.Transport, t
 
 	m.p2p.open = append(m.p2p.open, o)
 
-	// Striping is for CPUs, of which RDMA needs only one. A rank that has one lane to all peers can do without.
-	if name != m.links.memory && m.NICs == nil && m.Conns() > 1 {
+	// Striping lets several CPUs work on one message. RDMA needs only one CPU, and a rank that has a single
+	// lane to every peer has nothing to stripe over.
+	usesNetwork := name != m.links.memory
+	usesRDMA := m.NICs != nil
+	if usesNetwork && !usesRDMA && m.Conns() > 1 {
 		tr, listener := stripe.New(o.tr, o.listener, m.size(), m.lanesTo)
 		return tr, listener, nil
 	}
