@@ -82,7 +82,7 @@ func (b *batch) remaining() int { return len(b.calls) - b.next }
 func (g *Group) startBatch(ctx context.Context) {
 	b := &g.batch
 
-	// A span belongs to the running collective, so spans rule out a batch.
+	// A trace span belongs to the running collective, so detailed tracing rules out a batch.
 	if len(b.candidates) > 1 && g.health.Err() == nil && !g.mesh.Runner.Tracer().Detailed() {
 		if err := g.startCandidates(); err != nil {
 			_ = g.fail(ctx, err)
@@ -131,7 +131,8 @@ func (g *Group) startCandidate(i int, seq uint64) (started bool, err error) {
 	return started, err
 }
 
-// spareCall returns the memory for the next element of b.calls.
+// spareCall returns the memory for the next element of b.calls, without changing its length. Earlier batches
+// leave their calls in the array beyond that length, so it allocates only if this batch gets further than they did.
 func (b *batch) spareCall() *boundCall {
 	n := len(b.calls)
 	if n == cap(b.calls) || b.calls[:n+1][n] == nil {

@@ -25,6 +25,8 @@ func (c *Config) readCredentials() error {
 }
 
 // setDefaultToken gives a token to a job that has no credentials and has not chosen to run without.
+// By default, a job token from a rendezvous directory encrypts payloads, but the user key and the process
+// token only authenticate.
 func (c *Config) setDefaultToken() error {
 	if c.launch.HasCredentials() {
 		return nil
@@ -47,6 +49,8 @@ func (c *Config) setDefaultToken() error {
 	default:
 		return nil // the rendezvous directory supplies a job token
 	}
+
+	// Only the user key and the process token get here. The store connection must use the same.
 	c.launch.Token = c.Token
 
 	// A token that the user has not asked for must not cost throughput. If RINGO_PLAINTEXT is set,
