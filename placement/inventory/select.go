@@ -84,10 +84,11 @@ func (c *Cluster) requests(d Demand) Resources {
 	requests := Resources{}
 	specificGPUs := 0.0
 	for name, amount := range d.Resources {
-		if IsGPU(name) || isGPUType(name) {
+		ofVendor := IsGPU(name) // such as "nvidia.com/gpu", but not GPU itself
+		if ofVendor || isGPUType(name) {
 			specificGPUs += amount
 		}
-		if c.Format == Kubernetes || !IsGPU(name) { // only Kubernetes distinguishes vendors
+		if c.Format == Kubernetes || !ofVendor { // only Kubernetes distinguishes vendors
 			requests[name] = amount
 		}
 	}
