@@ -221,6 +221,7 @@ func (s *stream) ReduceScaled(r *reduce.Reducer, dst reduce.Operand, ranks int, 
 		return s.enqueueReduce(r, t, dst.Memory, ranks, factors, buffers)
 	}
 
+	// Some buffers have type t and others the wider accumulator type, which takes a mix kernel.
 	op, divisor := kernelOp(r, ranks)
 	p := &foldParams{op: uint32(slices.Index(kernelOps, op)), ranks: uint32(divisor), wideXs: wideXs}
 	p.setOperands(dst.Memory, buffers, factors)
@@ -229,6 +230,7 @@ func (s *stream) ReduceScaled(r *reduce.Reducer, dst reduce.Operand, ranks int, 
 	}
 
 	// Operands of different types have no common head, so vectors require that all of them are aligned.
+	// The body counts vectors of t, even if dst is wider.
 	t = t.Component()
 	count := dst.Memory.Len() / dst.Type.Component().Size()
 	p.n = uint64(count)
@@ -243,6 +245,7 @@ func (s *stream) ReduceScaled(r *reduce.Reducer, dst reduce.Operand, ranks int, 
 }
 
 // checkScaled validates the arguments of ReduceScaled and returns the narrowest type among them.
+// Each operand must have either that type or the accumulator type, which is the type of r.
 func (s *stream) checkScaled(r *reduce.Reducer, dst reduce.Operand, xs []reduce.Operand) (reduce.Type, error) {
 	acc := r.Type()
 	t := dst.Type
@@ -254,14 +257,14 @@ func (s *stream) checkScaled(r *reduce.Reducer, dst reduce.Operand, xs []reduce.
 
 	op, _ := kernelOp(r, 0)
 	hasKernel := op == reduce.Sum || (op == reduce.Prod && !isComplex(t))
-	accumulates := t == acc || op.Accumulator(t) == acc || op.Wide().Accumulator(t) == acc
-	if !isScalable(t) || !hasKernel || !accumulates || len(xs) > reduce.MaxOperands {
+	validAccumulator := t == acc || op.Accumulator(t) == acc || op.Wide().Accumulator(t) == acc
+	if !isScalable(t) || !hasKernel || !validAccumulator || len(xs) > reduce.MaxOperands {
 		return t, fmt.Errorf("%v: cannot run %v on %d scaled operands of type %v: %w", s.d, r, len(xs), t, errors.ErrUnsupported)
 	}
 
 	for _, x := range xs {
 		typesMatch := (x.Type == t || x.Type == acc) && (dst.Type == t || dst.Type == acc)
-		if !typesMatch || x.Memory.Len()/x.Type.Size() != dst.Memory.Len()/dst.Type.Size() {
+		if !typesMatch || x.Memory.Len()/x.Type.Size() != dst.Memory.Len()/dst.Type.Size() { // lengths in elements
 			return t, fmt.Errorf("%v: reduce: operands differ: %d bytes of %v and %d bytes of %v",
 				s.d, dst.Memory.Len(), dst.Type, x.Memory.Len(), x.Type)
 		}
