@@ -84,6 +84,8 @@ func physicalPorts(ports []Port) []Port {
 		address string
 		number  int
 	}
+
+	// Every function takes the link at its own address, which shuts out the virtual functions of that link.
 	taken := map[link]bool{}
 	for _, p := range ports {
 		taken[link{p.PCI.Address, p.Number}] = true
@@ -134,6 +136,8 @@ func (t *Topology) fabricOf(p Port, ports []Port) fabric {
 	alike := filterPorts(ports, func(q Port) bool { return q.Ethernet == p.Ethernet && (q.Rate == p.Rate || q.down()) })
 	members := filterPorts(alike, Port.configured)
 
+	// Narrow the members down to those near GPUs, on the main networks. A port that is down and reports
+	// another rate may be a member, but does not decide what counts as near.
 	nearest := tierHost
 	for _, q := range members {
 		if q.Rate == p.Rate {
@@ -142,7 +146,8 @@ func (t *Topology) fabricOf(p Port, ports []Port) fabric {
 	}
 	members = mainNetworks(t.nearGPUs(members, nearest))
 
-	// Of the ports that are down and have no network, most were never cabled.
+	// Of the ports that are down and have no network, most were never cabled. Count one as failed only if
+	// a GPU appears to be missing it.
 	var failed []Port
 	for _, q := range alike {
 		if !q.configured() && t.fillsGap(q, members) {
