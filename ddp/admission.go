@@ -74,8 +74,8 @@ func (j *Job) currentStage() stage {
 	case j.Joining():
 		return preparing
 	case j.Started() && j.inNext && !j.refusesJoins:
-		// Before the start, a rank that has received a state could outlive its source, and then differ from
-		// the ranks that choose another one.
+		// Admission waits for the start, at which the ranks agree on one state. A rank that received a state
+		// earlier could outlive its source, and then differ from the ranks that choose another source.
 		return admitting
 	default:
 		return busy

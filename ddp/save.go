@@ -113,5 +113,7 @@ func (j *Job) SaveRequested() bool { return j.history.saveRequestedIn > j.histor
 // clearSaveRequest also clears requests that were made during Save, since the state has not changed.
 func (j *Job) clearSaveRequest() {
 	j.save.made.Store(false)
+
+	// beginStep records a request before its transaction commits, so saveRequestedIn can exceed commits.
 	j.history.savedIn = max(j.commits, j.history.saveRequestedIn)
 }
