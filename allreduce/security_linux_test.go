@@ -98,6 +98,24 @@ func TestModifiedPayload(t *testing.T) {
 	}
 }
 
+func TestInfoEncrypted(t *testing.T) {
+	for name, test := range map[string]struct {
+		hostOf    []int
+		plaintext bool
+		want      bool
+	}{
+		"two hosts": {hostOf: []int{0, 0, 1}, want: true},
+		"plaintext": {hostOf: []int{0, 0, 1}, plaintext: true},
+		"one host":  {hostOf: []int{0, 0}},
+	} {
+		configs := shmHostConfigs(test.hostOf, allreduce.Config{Token: testToken, Plaintext: test.plaintext})
+		requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
+			assert.Equal(t, test.want, g.Info().Encrypted, name)
+			return g.Barrier(ctx)
+		}))
+	}
+}
+
 // TestSecuritySettings checks the errors for ranks that disagree about encryption, for a short token and
 // for an expired certificate.
 func TestSecuritySettings(t *testing.T) {

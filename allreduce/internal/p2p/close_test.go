@@ -134,7 +134,7 @@ func TestReceiveFromDepartedSenderNamesOtherTag(t *testing.T) {
 
 		err := b.do(tagged(recv(make([]byte, small), a), 6)).result()
 		assert.ErrorIs(t, err, allreduce.ErrPeerLeft)
-		assert.ErrorContains(t, err, "its next message has tag 5, want 6")
+		assert.ErrorContains(t, err, "a message with tag 5, but none with tag 6")
 	})
 }
 

@@ -94,7 +94,9 @@ func TestBypassWithBody(t *testing.T) {
 // account times only long messages.
 func TestBypassDoesNotTimeBody(t *testing.T) {
 	a, b := joinOverSharedMemory(t, nil)
-	for range 3 {
+
+	// The steady interval begins after the first message. Each one must have the credit to bypass the queues.
+	for range 2 {
 		src, dst := random(longBody), make([]byte, longBody)
 		headerSent := make(chan struct{})
 		holdBody := sync.OnceFunc(func() {

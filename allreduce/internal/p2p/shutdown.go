@@ -296,8 +296,8 @@ func (e *Engine) departureError(p *peer, o *op) error {
 	if cause, ok := errors.AsType[*errs.RankError](p.departure); ok {
 		err.Err = cause.Err
 	}
-	if o.isUnmatched() && !p.stored.empty() { // the likely cause is a wrong tag
-		err.Err = fmt.Errorf("%w; its next message has tag %d, want %d", err.Err, p.stored.head.Tag, o.Tag)
+	if o.isUnmatched() && !p.stored.empty() { // the cause may be a wrong tag
+		err.Err = fmt.Errorf("%w; it has left a message with tag %d, but none with tag %d", err.Err, p.stored.head.Tag, o.Tag)
 	}
 	err.Op = o.Name()
 	err.Seq = o.number
