@@ -294,10 +294,16 @@ endef
 KUBE     := go.etcd.io/etcd/server/v3 $(addprefix k8s.io/kubernetes/cmd/,kube-apiserver kube-controller-manager kube-scheduler kubectl)
 KUBE_ENV := CGO_ENABLED=0 GOFLAGS="-buildvcs=false '-gcflags=all=-N -l -dwarf=false'"
 
-## e2e.kube: hints with PodGroups, Kueue and Volcano, and sim/kube; KUBEFLAGS=-short for a subset (first build 10 min)
-# The first command fills the build cache in one parallel build.
+define build-queues
+cd $(E2E)/kube/kueue && GOWORK=off $(KUBE_ENV) $(GO) build -o /dev/null sigs.k8s.io/kueue/cmd/kueue
+cd $(E2E)/kube/volcano && GOWORK=off $(KUBE_ENV) $(GO) build -o /dev/null volcano.sh/volcano/cmd/scheduler
+endef
+
+## e2e.kube: hints with PodGroups, Kueue and Volcano, and sim/kube; KUBEFLAGS=-short for a subset (first build 20 min)
+# The programs are built first, so that their builds do not count against the tests' timeout.
 define e2e.kube
 cd $(E2E)/kube && $(KUBE_ENV) $(GO) build $(KUBE)
+$(if $(filter -short,$(KUBEFLAGS)),,$(build-queues))
 cd $(E2E)/kube && $(KUBE_ENV) $(GO) test -timeout $(TIMEOUT) -count 1 $(KUBEFLAGS) ./...
 cd sim/kube && $(KUBE_ENV) $(GO) test -timeout $(TIMEOUT) -count 1 $(KUBEFLAGS) ./...
 endef

@@ -36,13 +36,18 @@ func field(o object, path ...string) object {
 	return o
 }
 
-// moduleDir returns the source directory of a module required by the go.mod in workDir.
+// moduleDir returns the source directory of a module required by the go.mod in workDir. It downloads the
+// module if necessary.
 func moduleDir(t testing.TB, workDir, module string) string {
-	cmd := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", module)
-	cmd.Dir, cmd.Env = workDir, append(os.Environ(), "GOWORK=off")
-	dir, err := cmd.Output()
-	require.NoError(t, err)
-	return strings.TrimSpace(string(dir))
+	cmd := exec.Command("go", "mod", "download", "-json", module)
+	cmd.Dir = workDir
+	cmd.Env = append(os.Environ(), "GOWORK=off")
+	out, err := cmd.Output()
+	require.NoError(t, err, "%s", out)
+
+	var download struct{ Dir string }
+	require.NoError(t, json.Unmarshal(out, &download))
+	return download.Dir
 }
 
 // objects decodes the YAML files that match pattern.
