@@ -3,6 +3,7 @@ package bootstrap
 import (
 	"context"
 	"hash/fnv"
+	"math"
 
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/rendezvous"
@@ -25,7 +26,11 @@ func openBeacon(ctx context.Context, cfg *Config, store *rendezvous.Handle, name
 
 	job := fnv.New64a()
 	job.Write([]byte("beacon " + name))
-	o, err := openDriver(ctx, cfg.BeaconDriver, cfg.identity(store, job.Sum64(), launch.Rank, launch.WorldSize))
+
+	// A transport reaches only the ranks below its world size. The job may grow beyond the size with which this
+	// rank was launched, so a beacon's world has no end.
+	const worldSize = math.MaxInt32
+	o, err := openDriver(ctx, cfg.BeaconDriver, cfg.identity(store, job.Sum64(), launch.Rank, worldSize))
 	if err != nil {
 		cfg.Logger.Debug("peers cannot probe this rank, so they rely on its lease", "rank", launch.Rank, "cause", err)
 		return nil
