@@ -221,7 +221,7 @@ func (s *stream) ReduceScaled(r *reduce.Reducer, dst reduce.Operand, ranks int, 
 		return s.enqueueReduce(r, t, dst.Memory, ranks, factors, buffers)
 	}
 
-	// Some buffers have type t and others the wider accumulator type, which takes a mix kernel.
+	// The operands mix type t with the wider accumulator type, so they require a mixed-type kernel.
 	op, divisor := kernelOp(r, ranks)
 	p := &foldParams{op: uint32(slices.Index(kernelOps, op)), ranks: uint32(divisor), wideXs: wideXs}
 	p.setOperands(dst.Memory, buffers, factors)
@@ -230,7 +230,7 @@ func (s *stream) ReduceScaled(r *reduce.Reducer, dst reduce.Operand, ranks int, 
 	}
 
 	// Operands of different types have no common head, so vectors require that all of them are aligned.
-	// The body counts vectors of t, even if dst is wider.
+	// The number of vectors is computed for type t, even if dst has a wider type.
 	t = t.Component()
 	count := dst.Memory.Len() / dst.Type.Component().Size()
 	p.n = uint64(count)

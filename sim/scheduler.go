@@ -134,8 +134,8 @@ func (v *View) PredictJCT(ctx context.Context, s Scheduler) (Time, error) {
 	return mean, err
 }
 
-// forkStream selects the random numbers of a fork. A stream of its own leaves the draws of the original unchanged.
-// Package workload uses streams 1 and 2 with the same seed.
+// forkStream is the PCG stream of a forked simulation. It must differ from stream 0 of the original and from
+// streams 1 and 2 of package workload, which use the same seed.
 const forkStream = 3
 
 // fork returns a copy of s that has only its unfinished jobs and is run by scheduler. It has no

@@ -85,7 +85,7 @@ func physicalPorts(ports []Port) []Port {
 		number  int
 	}
 
-	// Every function takes the link at its own address, which shuts out the virtual functions of that link.
+	// Mark the link at each port's own PCI address as taken, to exclude the virtual functions that share it.
 	taken := map[link]bool{}
 	for _, p := range ports {
 		taken[link{p.PCI.Address, p.Number}] = true
@@ -136,8 +136,8 @@ func (t *Topology) fabricOf(p Port, ports []Port) fabric {
 	alike := filterPorts(ports, func(q Port) bool { return q.Ethernet == p.Ethernet && (q.Rate == p.Rate || q.down()) })
 	members := filterPorts(alike, Port.configured)
 
-	// Narrow the members down to those near GPUs, on the main networks. A port that is down and reports
-	// another rate may be a member, but does not decide what counts as near.
+	// Keep only the members that are near a GPU and on a main network. Ports that are down and report a
+	// different rate are ignored when computing the nearest tier.
 	nearest := tierHost
 	for _, q := range members {
 		if q.Rate == p.Rate {

@@ -28,7 +28,7 @@ func openBeacon(ctx context.Context, cfg *Config, store *rendezvous.Handle, name
 	job.Write([]byte("beacon " + name))
 
 	// A transport reaches only the ranks below its world size. The job may grow beyond the size with which this
-	// rank was launched, so a beacon's world has no end.
+	// rank was launched, so use the largest world size.
 	const worldSize = math.MaxInt32
 	o, err := openDriver(ctx, cfg.BeaconDriver, cfg.identity(store, job.Sum64(), launch.Rank, worldSize))
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// TestBeaconReachesAddedRank has a rank of the original job, and one that was launched to enlarge it.
+// TestBeaconReachesAddedRank checks that a rank can probe one whose launch rank is outside its world size.
 func TestBeaconReachesAddedRank(t *testing.T) {
 	cfg := &Config{BeaconDriver: tcp.New(tcp.Config{Listen: "127.0.0.1"})}
 	cfg.Logger = slog.New(slog.DiscardHandler)

@@ -159,8 +159,8 @@ func shareCPUs(ranks []hostinfo.Allowance, self int) transport.Host {
 		host.HasHomeCPU = true
 	}
 
-	// Deal out the remaining CPUs, one per rank and round. A rank that gets none will not get one later, so
-	// stop after the first round in which self gets none, which leaves SpareCPUs behind round.
+	// Assign the remaining CPUs, one per rank in each round. A rank that gets none will not get one later, so
+	// the loop ends once self has missed a round, that is, once SpareCPUs < round.
 	for round := 0; round == host.SpareCPUs && round < transport.MaxSpareCPUs && !host.Oversubscribed(); round++ {
 		for rank := range ranks {
 			if granted := grant(rank); granted && rank == self {

@@ -139,7 +139,7 @@ func (m *Mesh) InterHostTransport() string {
 	return m.links.messages
 }
 
-// RequestsEncryption reports whether the transports were asked to encrypt, which not all of them can.
+// RequestsEncryption reports whether encryption is enabled. Only TCP supports it.
 func (m *Mesh) RequestsEncryption() bool {
 	return m.identity.HasCredentials() && !m.identity.Plaintext
 }

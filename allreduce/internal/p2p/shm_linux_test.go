@@ -90,8 +90,8 @@ func TestBypassWithBody(t *testing.T) {
 	}
 }
 
-// TestBypassDoesNotTimeBody holds back the body of an eager message until its receive has become a transfer. The
-// account times only long messages.
+// TestBypassDoesNotTimeBody checks that an eager message adds no running time to the account, even if the receiver
+// blocks between its header and its body.
 func TestBypassDoesNotTimeBody(t *testing.T) {
 	a, b := joinOverSharedMemory(t, nil)
 

@@ -297,7 +297,7 @@ func (e *Engine) departureError(p *peer, o *op) error {
 		err.Err = cause.Err
 	}
 	if o.isUnmatched() && !p.stored.empty() { // the cause may be a wrong tag
-		err.Err = fmt.Errorf("%w; it has left a message with tag %d, but none with tag %d", err.Err, p.stored.head.Tag, o.Tag)
+		err.Err = fmt.Errorf("%w; found a message with tag %d, but none with tag %d", err.Err, p.stored.head.Tag, o.Tag)
 	}
 	err.Op = o.Name()
 	err.Seq = o.number

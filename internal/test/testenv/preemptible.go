@@ -39,7 +39,7 @@ func CheckPreemptible(t testing.TB, dst []byte, write func()) {
 	const wantPreemptions, maxTimeSlices = 3, 100
 	preemptions := 0
 	for range maxTimeSlices {
-		// Gosched returns when the writer is preempted. A short timer would not do: if it expires
+		// Gosched returns when the writer is preempted. Do not use a short timer: if it expires
 		// before this goroutine waits for it, the writer does not run at all.
 		runtime.Gosched()
 		if partlyZero(dst) {
