@@ -1,6 +1,9 @@
 // Package testenv provides information about the machine and build that tests run on.
 //
-// Tests that need special hardware or privileges call [Need] and are skipped if these are missing.
-// Set RINGO_TEST_REQUIRE to a comma-separated list of capabilities, such as "rdma,cuda", to make those
-// tests fail instead.
+// By default, tests are deterministic and run on any machine. Three variables change that:
+//
+//   - RINGO_TEST_REQUIRE lists capabilities, such as "rdma,cuda" or "all,-rdma". A test that lacks one of
+//     them fails instead of being skipped. See [Need].
+//   - RINGO_TEST_SEED replaces the fixed seed of [Rand].
+//   - RINGO_TEST_TIMED=1 enables upper bounds on real time. See [Timed].
 package testenv
