@@ -19,11 +19,12 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-var jobs = flag.Int("jobs", 18, "number of jobs that TestGeneratedJobs runs")
+var jobs = flag.Int("jobs", savedJobs, "number of jobs that TestGeneratedJobs runs")
 
 // TestGeneratedJobs runs random jobs, of which a third is healthy, and queries each once. No process of a healthy
 // job may be accused, and the culprit must come first in 95% of the others.
 func TestGeneratedJobs(t *testing.T) {
+	testenv.NeedTimed(t)
 	ringo := buildRingo(t)
 	rng := testenv.Rand(t)
 
@@ -35,12 +36,15 @@ func TestGeneratedJobs(t *testing.T) {
 			t.Run(fmt.Sprint(i), func(t *testing.T) {
 				t.Parallel()
 				p := s.plan.Program
-				report := start(t, ringo, s).statusWithClockOffsets(offsets)
-
-				var accused []int
-				for _, f := range report.Findings {
-					accused = append(accused, f.Ranks...)
+				j := start(t, ringo, s)
+				records := j.records()
+				if *update {
+					save(t, i, p, records)
 				}
+
+				offsetClocks(records, offsets)
+				report := j.statusOf(records)
+				accused := accusedRanks(report)
 				if p.Fault == noFault {
 					assert.Empty(t, accused, "%v on hosts %v:\n%+v", p, s.hostOf, report.Findings)
 					return
@@ -91,14 +95,37 @@ func generate(rng *rand.Rand, i int) scenario {
 	return scenario{plan: plan{Program: p}, hostOf: hostOf}
 }
 
-// statusWithClockOffsets queries the job, and diagnoses its records as if the clocks of its hosts were up to an hour
-// apart. Emulated hosts cannot have real-time clocks of their own.
-func (j *job) statusWithClockOffsets(rng *rand.Rand) *diagnose.Report {
+// accusedRanks returns the ranks of all findings, in order.
+func accusedRanks(report *diagnose.Report) []int {
+	var accused []int
+	for _, f := range report.Findings {
+		accused = append(accused, f.Ranks...)
+	}
+	return accused
+}
+
+// records queries the job for its flight records.
+func (j *job) records() []*observe.Record {
 	path := filepath.Join(j.t.TempDir(), "job"+observe.Extension)
 	j.status("--timeout=30s", "--dump", path)
 	records, err := observe.Load(path)
 	require.NoError(j.t, err)
+	return records
+}
 
+// statusOf runs "ringo status" on a file with the given records.
+func (j *job) statusOf(records []*observe.Record) *diagnose.Report {
+	path := filepath.Join(j.t.TempDir(), "job"+observe.Extension)
+	f, err := os.Create(path)
+	require.NoError(j.t, err)
+	require.NoError(j.t, observe.Write(f, records...))
+	require.NoError(j.t, f.Close())
+	return j.status(path)
+}
+
+// offsetClocks changes records as if the clocks of their hosts were up to an hour apart. Emulated hosts cannot have
+// real-time clocks of their own.
+func offsetClocks(records []*observe.Record, rng *rand.Rand) {
 	offsets := map[string]observe.Time{}
 	for _, r := range records {
 		if offsets[r.Group.Host] == 0 {
@@ -106,12 +133,6 @@ func (j *job) statusWithClockOffsets(rng *rand.Rand) *diagnose.Report {
 		}
 		shift(r, offsets[r.Group.Host])
 	}
-
-	f, err := os.Create(path)
-	require.NoError(j.t, err)
-	require.NoError(j.t, observe.Write(f, records...))
-	require.NoError(j.t, f.Close())
-	return j.status(path)
 }
 
 // shift adds offset to all times of r that are known.

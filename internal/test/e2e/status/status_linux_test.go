@@ -45,7 +45,9 @@ type scenario struct {
 	pinned []int // ranks that may use only CPU 0
 	// parallel scenarios leave the CPUs mostly idle, so that they do not disturb each other.
 	parallel bool
-	check    func(*job)
+	// timed scenarios can have another diagnosis on a busy machine.
+	timed bool
+	check func(*job)
 }
 
 // buildRingo returns the path of the command, or skips the test if it cannot run.
@@ -64,6 +66,9 @@ func TestStatus(t *testing.T) {
 	scenarios := slices.Concat(rankScenarios(oneHost), rankScenarios(fourHosts), clusterScenarios, healthyScenarios())
 	for _, s := range scenarios {
 		t.Run(s.name, func(t *testing.T) {
+			if s.timed {
+				testenv.NeedTimed(t)
+			}
 			if s.parallel {
 				t.Parallel()
 			}
@@ -80,6 +85,7 @@ func rankScenarios(hostOf []int) []scenario {
 			plan:     plan{Behavior: b, Bytes: kib},
 			hostOf:   hostOf,
 			parallel: true,
+			timed:    b == mismatch, // the majority must make its calls, and write its dumps, in time
 			check:    check,
 		}
 	}
@@ -104,6 +110,7 @@ var clusterScenarios = []scenario{
 		name:   "large straggler",
 		plan:   plan{Behavior: straggler, Bytes: mib},
 		hostOf: fourHosts,
+		timed:  true,
 		check:  func(j *job) { j.expectLive(diagnose.Straggler, culprit) },
 	},
 	{
@@ -111,6 +118,7 @@ var clusterScenarios = []scenario{
 		plan:     plan{Bytes: 4 * mib},
 		hostOf:   fourHosts,
 		parallel: true,
+		timed:    true,
 		check: func(j *job) {
 			require.NoError(j.t, harness.Throttle(j.net.Hosts[1], "50mbit"))
 			j.expectLive(diagnose.SlowLink, 1, 2)
@@ -146,6 +154,7 @@ func healthyScenarios() []scenario {
 				name:   fmt.Sprint("healthy ", size, hostOf),
 				plan:   plan{Bytes: size},
 				hostOf: hostOf,
+				timed:  true,
 				check:  (*job).expectHealthy,
 			})
 		}
@@ -166,7 +175,7 @@ type job struct {
 // diagnosis. It returns when all ranks have warmed up.
 func start(t *testing.T, ringo string, s scenario) *job {
 	if len(s.pinned) > 0 {
-		skipUnlessPinningMatters(t)
+		needSeveralCPUs(t)
 	}
 
 	j := &job{t: t, ringo: ringo, dumpDir: t.TempDir()}
@@ -190,11 +199,11 @@ func start(t *testing.T, ringo string, s scenario) *job {
 	return j
 }
 
-func skipUnlessPinningMatters(t *testing.T) {
+func needSeveralCPUs(t *testing.T) {
 	var allowed unix.CPUSet
 	require.NoError(t, unix.SchedGetaffinity(0, &allowed))
 	if allowed.Count() < 2 || !allowed.IsSet(0) {
-		t.Skip("needs CPU 0 and another one")
+		testenv.Missing(t, "affinity", "the test must be able to use CPU 0 and another one")
 	}
 }
 
@@ -237,9 +246,15 @@ func (j *job) expectHealthy() {
 // expectLive polls the running job until its first finding has the given cause and ranks, since evidence
 // takes time to accumulate.
 func (j *job) expectLive(cause diagnose.Cause, ranks ...int) {
-	deadline := time.Now().Add(time.Minute)
+	var flags []string
+	allRespond := cause != diagnose.Frozen && cause != diagnose.Partition
+	if allRespond && !testenv.Timed() {
+		flags = []string{"--timeout=" + testenv.HangTimeout.String()}
+	}
+
+	deadline := time.Now().Add(testenv.TimeLimit(time.Minute))
 	for range time.Tick(500 * time.Millisecond) {
-		report := j.status()
+		report := j.status(flags...)
 		if leadsWith(report, cause, ranks) {
 			j.t.Log(describe(report))
 			return
