@@ -132,10 +132,6 @@ func waitsFor(t *observe.Totals, launchRank int) observe.Waits {
 	return observe.Waits{}
 }
 
-// statusLimit is the time that queryStatus allows for replies and for a wait to show. It is shorter than the default
-// of -hang, so that the error has the report.
-const statusLimit = 10 * time.Second
-
 // queryStatus inspects the job like "ringo status", on behalf of the late rank before that starts. If any rank is
 // blocked, the waits must lead here, so it repeats the query until it sees one of those for this rank grow.
 func (r *rank) queryStatus(ctx context.Context) error {
@@ -152,10 +148,10 @@ func (r *rank) queryStatus(ctx context.Context) error {
 	}
 	defer store.Close()
 
-	deadline := time.Now().Add(statusLimit)
+	deadline := time.Now().Add(r.plan.StatusLimit)
 	previous := time.Duration(math.MaxInt64)
 	for {
-		report, err := diagnose.Query(ctx, store, statusLimit)
+		report, err := diagnose.Query(ctx, store, r.plan.StatusLimit)
 		if err != nil {
 			return err
 		}

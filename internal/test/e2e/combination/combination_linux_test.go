@@ -2,7 +2,6 @@ package combination
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -24,7 +23,8 @@ var (
 	sampleSize  = flag.Int("combinations", 0, "run this many random combinations instead of the pairwise set")
 	only        = flag.String("only", "", "use only these values of their dimensions, as in layout=uneven,ending=kill")
 	parallel    = flag.Int("jobs", 3*runtime.NumCPU(), "number of jobs that run at a time")
-	hangLimit   = flag.Duration("hang", 30*time.Second, "time after which a job counts as hung")
+	hangLimit   = flag.Duration("hang", testenv.TimeLimit(30*time.Second), "time after which a job counts as hung")
+	opTimeout   = flag.Duration("op-timeout", 4*time.Second, "OpTimeout of the jobs with pending=past-timeout")
 	maxFailures = flag.Int64("failures", 10, "start no more jobs after this many have failed")
 )
 
@@ -33,7 +33,7 @@ func TestMain(m *testing.M) { os.Exit(harness.Main(m.Run, runRank)) }
 func TestCombinations(t *testing.T) {
 	testenv.Long(t)
 	g := generatorForMachine(t)
-	s := &suite{t: t}
+	s := &suite{t: t, seed: testenv.Seed(t)}
 
 	combinations := g.sample(*sampleSize)
 	if *sampleSize == 0 {
@@ -44,7 +44,7 @@ func TestCombinations(t *testing.T) {
 	// These run one at a time, because load makes it less likely that a rank closes before the late one starts.
 	s.runAll(validRegressions(t, g), 1)
 	s.runAll(combinations, *parallel)
-	t.Logf("ran %d combinations and their baselines; repeated %d jobs with a longer timeout", s.ran.Load(), s.repeats.Load())
+	t.Logf("ran %d combinations and their baselines", s.ran.Load())
 }
 
 // generatorForMachine returns a generator of the values that are selected and can run here. It reports the
@@ -65,6 +65,12 @@ func generatorForMachine(t *testing.T) *generator {
 			g.disable(c)
 			t.Run(dimensions.name(c), func(t *testing.T) { testenv.Need(t, needs.name, needs.probe) })
 		}
+
+		// A healthy rank on a busy machine can miss a short timeout.
+		if dimensions.scenario(dimensions.with(0, c)).shortTimeout && !testenv.Timed() {
+			g.disable(c)
+			t.Run(dimensions.name(c), func(t *testing.T) { testenv.NeedTimed(t) })
+		}
 	}
 	return g
 }
@@ -84,9 +90,10 @@ func validRegressions(t *testing.T, g *generator) []combination {
 // A suite runs combinations and reports their failures. It is safe for concurrent use.
 type suite struct {
 	t         *testing.T
+	seed      uint64
 	baselines sync.Map // from the name of a combination to a func() ([]result, error) that runs it once
 
-	ran, failed, repeats atomic.Int64
+	ran, failed atomic.Int64
 }
 
 // runAll runs up to width combinations at a time.
@@ -115,8 +122,17 @@ func (s *suite) report(c combination, err error) {
 	s.ran.Add(1)
 	if err != nil {
 		s.failed.Add(1)
-		s.t.Errorf("to reproduce: make e2e SUITE=combination ONLY=%s\n%v", dimensions.format(c), err)
+		s.t.Errorf("to reproduce: %s\n%v", s.command(c), err)
 	}
+}
+
+// command returns a command line that runs only c, with the same delays.
+func (s *suite) command(c combination) string {
+	env := fmt.Sprint("RINGO_TEST_SEED=", s.seed)
+	if testenv.Timed() {
+		env += " RINGO_TEST_TIMED=1"
+	}
+	return env + " .ci/env go test ./internal/test/e2e/combination -only " + dimensions.format(c)
 }
 
 // check runs c, and makes the checks that involve several ranks or jobs.
@@ -144,22 +160,17 @@ func (s *suite) check(ctx context.Context, bed *testbed, c combination) error {
 }
 
 // run runs the job of c and returns the result of each rank of its group.
-//
-// A short timeout can expire because the machine is busy, so such a job is repeated with longer ones. A
-// receive that times out wrongly does so every time, since it stays pending for longer than the timeout.
 func (s *suite) run(ctx context.Context, bed *testbed, c combination) ([]result, error) {
-	if !dimensions.scenario(c).shortTimeout {
-		return bed.run(ctx, c, 0)
+	scenario := dimensions.scenario(c)
+	p := plan{
+		Combination: dimensions.format(c),
+		Seed:        s.seed,
+		StatusLimit: *hangLimit / 3, // expires first, so that the error has the report
 	}
-
-	const shortest, longest = 250 * time.Millisecond, 4 * time.Second
-	for timeout := shortest; ; timeout *= 4 {
-		results, err := bed.run(ctx, c, timeout)
-		if !errors.Is(err, errSlow) || timeout >= longest {
-			return results, err
-		}
-		s.repeats.Add(1)
+	if scenario.shortTimeout {
+		p.Timeout = *opTimeout
 	}
+	return bed.run(ctx, scenario, p)
 }
 
 // baselineOf returns the plainest combination that must select the same algorithms and compute the same

@@ -28,6 +28,9 @@
 // the others have done all that must not need a peer, so a call that waits for one hangs. A host whose
 // ranks have closed their groups by then is unplugged, so data that Close has not delivered is lost.
 //
+// The seed determines the combinations and the delays of their faults. No job is repeated. Those with
+// pending=past-timeout have a short OpTimeout, and run only with RINGO_TEST_TIMED=1.
+//
 // To add a value or a dimension, add it to the table in dimensions_linux_test.go. CONTRIBUTING.md lists the
 // commands.
 package combination

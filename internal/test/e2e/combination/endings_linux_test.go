@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"sync"
 	"time"
@@ -85,13 +84,18 @@ func (r *rank) kill(ctx context.Context) error {
 	return r.interrupt(ctx, expectation{anyOf: []error{allreduce.ErrPeerLost}, blames: true}, r.crash)
 }
 
+// faultDelay returns the random time, below limit, after which the victim fails.
+func (r *rank) faultDelay(limit time.Duration) time.Duration {
+	return time.Duration(r.plan.newRand().Int64N(int64(limit)))
+}
+
 // interrupt runs another round, at a random time of which the victim calls fault.
 func (r *rank) interrupt(ctx context.Context, want expectation, fault func()) error {
 	var injected sync.WaitGroup
 	if r.is(r.victim) {
 		r.awaitOthers(verified, 0)
 		injected.Go(func() {
-			sleep.For(ctx, rand.N(time.Millisecond))
+			sleep.For(ctx, r.faultDelay(time.Millisecond))
 			fault()
 		})
 	}
@@ -177,7 +181,7 @@ func (r *rank) runUntilDeadline(ctx context.Context) error {
 	want := expired
 	if r.is(r.victim) {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, rand.N(10*time.Millisecond))
+		ctx, cancel = context.WithTimeout(ctx, r.faultDelay(10*time.Millisecond))
 		defer cancel()
 		want = expectation{anyOf: []error{context.DeadlineExceeded}}
 	}

@@ -297,6 +297,7 @@ func (g *generator) sample(n int) []combination {
 
 // TestPairwiseCoversAllPairs also fails if the constraints rule out a pair without saying so.
 func TestPairwiseCoversAllPairs(t *testing.T) {
+	testenv.Long(t)
 	g, err := newGenerator(dimensions, testenv.Rand(t))
 	require.NoError(t, err)
 

@@ -6,32 +6,27 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
-	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/emulator"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 )
-
-// errSlow marks the failure of a job in which a rank timed out or warned.
-var errSlow = errors.New("timeout or warning")
 
 // A testbed is a set of hosts that runs one job at a time.
 type testbed struct {
 	network  *testhosts.Network // nil if hosts cannot be emulated
 	storeDir string             // used without a network
 	cpus     []int              // those that this process may use
+	jobs     int                // the number started so far
 }
 
 func newTestbed(t *testing.T) *testbed {
@@ -60,14 +55,14 @@ func maxHosts() int {
 	return highest + 1
 }
 
-// run runs c with the given OpTimeout, and returns the result of each rank of its group.
-func (bed *testbed) run(ctx context.Context, c combination, timeout time.Duration) ([]result, error) {
-	s := dimensions.scenario(c)
+// run runs a job, and returns the result of each rank of its group.
+func (bed *testbed) run(ctx context.Context, s *scenario, p plan) ([]result, error) {
+	bed.jobs++
 	j := &job{bed: bed}
-	ctx, cancel := context.WithTimeout(ctx, *hangLimit+timeoutsPerJob*timeout)
+	ctx, cancel := context.WithTimeout(ctx, *hangLimit+timeoutsPerJob*p.Timeout)
 	defer cancel()
 
-	err := j.start(s, plan{Combination: dimensions.format(c), Timeout: timeout})
+	err := j.start(s, p)
 	if err == nil {
 		err = j.supervise(ctx)
 	}
@@ -112,7 +107,7 @@ func (j *job) start(s *scenario, p plan) error {
 	if j.bed.network != nil {
 		launcher.Hosts = harness.HostsByIndex(j.bed.network, indexes)
 	} else {
-		launcher.Store = fmt.Sprintf("file://%s/%d", j.bed.storeDir, rand.Uint64())
+		launcher.Store = fmt.Sprintf("file://%s/%d", j.bed.storeDir, j.bed.jobs)
 	}
 
 	if s.hardware != nil {
@@ -121,7 +116,7 @@ func (j *job) start(s *scenario, p plan) error {
 		}
 	}
 
-	firstCPU := rand.IntN(len(j.bed.cpus)) // spreads concurrent jobs over the CPUs
+	firstCPU := p.newRand().IntN(len(j.bed.cpus)) // spreads concurrent jobs over the CPUs
 	for rank := range indexes {
 		var override harness.Override
 		if j.cluster != nil {
@@ -314,7 +309,7 @@ func (j *job) checkWarnings(s *scenario) error {
 				expected = expected || slices.Contains(strings.Fields(line), code.Attr().String())
 			}
 			if strings.Contains(line, " WARN ") && !expected {
-				return fmt.Errorf("%w: process %d: %s", errSlow, r.Number, strings.TrimSpace(line))
+				return fmt.Errorf("process %d has warned: %s", r.Number, strings.TrimSpace(line))
 			}
 		}
 	}
@@ -342,9 +337,6 @@ func (j *job) explain(err error) error {
 		}
 	}
 
-	if strings.Contains(text.String(), allreduce.ErrTimeout.Error()) {
-		err = fmt.Errorf("%w: %w", errSlow, err)
-	}
 	return fmt.Errorf("%w%s", err, &text)
 }
 

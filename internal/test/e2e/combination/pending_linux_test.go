@@ -93,7 +93,7 @@ const timeoutsPerJob = 3
 // count: while nobody waits for it, and while collectives complete. It then answers it.
 func (r *rank) outlastTimeout(ctx context.Context) error {
 	const steps = 5
-	pause := r.timeout / (steps - 1)
+	pause := r.plan.Timeout / (steps - 1)
 
 	// The barrier makes the ranks wake up together, so that none of them times out waiting for another.
 	if err := r.g.Barrier(ctx); err != nil {

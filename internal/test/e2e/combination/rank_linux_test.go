@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"math/rand/v2"
 	"os"
 	"strconv"
 	"strings"
@@ -38,6 +39,13 @@ const (
 type plan struct {
 	Combination string
 	Timeout     time.Duration // OpTimeout and WarnAfter; 0 for the defaults
+	StatusLimit time.Duration // the time that queryStatus allows for replies and for a wait to show
+	Seed        uint64
+}
+
+// newRand returns a generator that depends only on the seed and the combination, and not on which jobs ran before.
+func (p plan) newRand() *rand.Rand {
+	return rand.New(rand.NewPCG(p.Seed, uint64(crc32.ChecksumIEEE([]byte(p.Combination)))))
 }
 
 // A message is what a rank tells the test.
@@ -78,8 +86,8 @@ type result struct {
 // A rank is the state of one process of a job.
 type rank struct {
 	*scenario
-	worker  *harness.Worker
-	timeout time.Duration
+	worker *harness.Worker
+	plan   plan
 
 	world *allreduce.Group // nil once it is closed
 	g     *allreduce.Group // the group under test, which may be the world
@@ -104,7 +112,7 @@ func runRank(ctx context.Context, w *harness.Worker, p plan) error {
 	r := &rank{
 		scenario: dimensions.scenario(dimensions.with(0, choices...)),
 		worker:   w,
-		timeout:  p.Timeout,
+		plan:     p,
 	}
 	r.gpu, err = openGPU(r.hardware != nil)
 	if err != nil {
@@ -169,7 +177,7 @@ func (r *rank) is(p position) bool { return r.g.Rank() == p.in(r.g) }
 
 // join sets r.world, and r.g unless this is the extra rank.
 func (r *rank) join(ctx context.Context) error {
-	config := allreduce.Config{Drivers: r.drivers, OpTimeout: r.timeout, WarnAfter: r.timeout}
+	config := allreduce.Config{Drivers: r.drivers, OpTimeout: r.plan.Timeout, WarnAfter: r.plan.Timeout}
 	config.Tuning.Algorithm = r.algorithm
 	r.gpu.configure(&config)
 	if r.hasSpare {
