@@ -39,6 +39,7 @@ const (
 
 func slowRacks(t *testing.T) *testhosts.Network {
 	testenv.Long(t)
+	testenv.NeedTimed(t)
 	n := testhosts.New(t, measuredRacks*hostsPerRack)
 	n.Queue = *queue
 	require.NoError(t, n.Racks(measuredRacks, fmt.Sprint(nicMbit, "mbit"), fmt.Sprint(uplinkMbit, "mbit")))

@@ -38,8 +38,8 @@ func testMain(m *testing.M) int {
 	if program := os.Getenv(programVariable); program != "" {
 		return runProgram(program)
 	}
-	if testing.Short() {
-		return m.Run() // skips all tests
+	if testing.Short() || !testenv.Timed() {
+		return m.Run() // skips the tests that need the commands
 	}
 
 	dir, err := os.MkdirTemp("", "racks")
@@ -63,6 +63,7 @@ func testMain(m *testing.M) int {
 // hosts creates 8 hosts in the given number of racks, with 50 MB/s NICs and 25 MB/s uplinks.
 func hosts(t *testing.T, racks int) *testhosts.Network {
 	testenv.Long(t)
+	testenv.NeedTimed(t)
 	n := testhosts.New(t, 8)
 	require.NoError(t, n.Racks(racks, "400mbit", "200mbit"))
 	return n

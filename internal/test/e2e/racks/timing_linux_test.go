@@ -15,22 +15,16 @@ import (
 // The links are token buckets that hold about a millisecond of traffic. Whenever a hypervisor suspends a
 // CPU for longer, they fall below their nominal rate, and every time in these tests grows.
 
-const (
-	// firstPause doubles with every attempt, so that the attempts outlast a busy period of the hypervisor.
-	firstPause = 5 * time.Second
-	// maxStolen is the share of CPU time lost to the hypervisor above which a failed measurement says
-	// nothing about the code.
-	maxStolen = 0.03
-)
+// firstPause doubles with every attempt, so that the attempts outlast a busy period of the hypervisor.
+const firstPause = 5 * time.Second
 
 // repeatBudget is the time that remains for the pauses and repeated measurements of all tests.
 var repeatBudget = 6 * time.Minute
 
 // checkTiming runs check, which measures times and makes assertions about them. It repeats a check that
-// fails. If all attempts fail, so does the test, unless the hypervisor has disturbed most of them.
+// fails. If all attempts fail, so does the test.
 func checkTiming(t *testing.T, check func(assert.TestingT)) {
 	t.Helper()
-	disturbed := 0
 	pause := time.Duration(0)
 
 	for attempts := 1; ; attempts++ {
@@ -47,19 +41,10 @@ func checkTiming(t *testing.T, check func(assert.TestingT)) {
 		}
 
 		t.Logf("attempt %d failed; the hypervisor took %.1f%% of the CPU time", attempts, 100*stolen)
-		if stolen > maxStolen {
-			disturbed++
+		if attempts >= *maxAttempts || repeatBudget <= 0 {
+			t.Fatal(strings.Join(failures, "\n"))
 		}
-		if attempts < *maxAttempts && repeatBudget > 0 {
-			pause = max(2*pause, firstPause)
-			continue
-		}
-
-		report := strings.Join(failures, "\n")
-		if 2*disturbed > attempts {
-			t.Skipf("this machine is too busy to emulate the links:\n%s", report)
-		}
-		t.Fatal(report)
+		pause = max(2*pause, firstPause)
 	}
 }
 
