@@ -29,7 +29,7 @@ func Command(name string) string { return filepath.Join(buildDir(), name) }
 // CheckSupport returns an error if this machine cannot emulate a cluster.
 func CheckSupport() error {
 	if buildDir() == "" {
-		return errors.New("RINGO_TEST_EMULATOR is not set; run make e2e SUITE=cluster")
+		return errors.New("RINGO_TEST_EMULATOR is not set; run make setup, and then the test with .ci/env")
 	}
 	return testhosts.CheckSupport()
 }
@@ -46,9 +46,10 @@ type Cluster struct {
 	cleanUp []func() error
 }
 
-// New returns a cluster that is destroyed when t finishes. It skips t if CheckSupport fails.
+// New returns a cluster that is destroyed when t finishes. It skips t in -short mode or if CheckSupport fails.
 func New(t testing.TB, hosts ...Host) *Cluster {
 	t.Helper()
+	testenv.Long(t)
 	testenv.Need(t, "emulator", CheckSupport)
 
 	c, err := Install(testhosts.New(t, len(hosts)), hosts...)

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 )
 
@@ -58,7 +59,7 @@ func checkReachable(t *testing.T, want bool, from, to *testhosts.Host, lan, size
 
 	tries := 2
 	if want {
-		tries = 300 // packets may be lost during ARP resolution
+		tries = int(testenv.HangTimeout / replyTimeout) // packets may be lost during ARP resolution
 	}
 	for range tries {
 		err = roundTrip(t, client, size)
@@ -82,9 +83,11 @@ func echo(server *net.UDPConn) {
 	}
 }
 
+const replyTimeout = 50 * time.Millisecond
+
 // roundTrip sends size bytes and waits briefly for a reply.
 func roundTrip(t *testing.T, client net.Conn, size int) error {
-	require.NoError(t, client.SetDeadline(time.Now().Add(50*time.Millisecond)))
+	require.NoError(t, client.SetDeadline(time.Now().Add(replyTimeout)))
 	if _, err := client.Write(make([]byte, size)); err != nil {
 		return err
 	}
@@ -113,6 +116,7 @@ func TestHostsAreIsolated(t *testing.T) {
 }
 
 func TestSwitch(t *testing.T) {
+	testenv.Long(t)
 	n := testhosts.New(t, 3)
 	a := n.Hosts[0]
 	b := n.Hosts[1]
@@ -137,6 +141,7 @@ func TestSwitch(t *testing.T) {
 }
 
 func TestDeadNetwork(t *testing.T) {
+	testenv.Long(t)
 	dead := testhosts.LAN{Name: "dead0", Subnet: "10.98.0", Disconnected: true}
 	n := testhosts.New(t, 2, dead, testhosts.Ethernet)
 
@@ -190,7 +195,7 @@ func TestOwnerKilled(t *testing.T) {
 	witness, err := net.FileConn(ours)
 	require.NoError(t, err)
 	defer witness.Close()
-	require.NoError(t, witness.SetReadDeadline(time.Now().Add(10*time.Second)))
+	require.NoError(t, witness.SetReadDeadline(time.Now().Add(testenv.TimeLimit(10*time.Second))))
 	_, err = witness.Read(make([]byte, 1))
 	assert.ErrorContains(t, err, "EOF", "the process on the host should have exited and closed the socket")
 }

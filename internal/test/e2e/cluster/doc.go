@@ -1,6 +1,8 @@
 // Package cluster tests GPU buffers and RDMA together, on the hosts of package emulator. Run it with
+// ".ci/run cluster", or a single test with
 //
-//	make e2e SUITE=cluster [RUN=pattern]
+//	.ci/env internal/test/emulator/build.sh
+//	.ci/env go test ./internal/test/e2e/cluster -run PATTERN
 //
 // A test describes hosts and steps, and examines the outcome of each step:
 //

@@ -13,6 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/cuda"
 	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/emulator"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -93,6 +94,10 @@ const omitDevice = "CLUSTER_TEST_OMIT_DEVICE"
 
 func (r *rank) join(ctx context.Context, w *harness.Worker) error {
 	var config allreduce.Config
+	if !testenv.Timed() {
+		config.WarnAfter = hangLimit // tests count the warnings
+	}
+
 	err := r.openGPU()
 	if err != nil && !errors.Is(err, cuda.ErrNoGPU) {
 		return err

@@ -16,6 +16,7 @@ import (
 // TestFirstFailureIsNamed kills a rank of a job whose survivors exit as soon as they get an error, and whose
 // store is gone before or soon after. Most survivors lose a healthy peer before they could notice the victim.
 func TestFirstFailureIsNamed(t *testing.T) {
+	testenv.NeedTimed(t) // a survivor waits only 250 ms for its peers to learn of the victim
 	h := newHosts(t, 3)
 	random := testenv.Rand(t)
 	const ranks = 9

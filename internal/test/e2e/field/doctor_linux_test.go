@@ -20,9 +20,9 @@ func TestDoctor(t *testing.T) {
 	require.NoError(t, err)
 
 	// doctor starts only the first three ranks of a job, and returns the report of rank 0.
-	doctor := func(hosts []*testhosts.Host, timeout string, wantStatus int) string {
+	doctor := func(hosts []*testhosts.Host, timeout time.Duration, wantStatus int) string {
 		j := harness.NewTestJob(t, "doctor", nil, hosts...)
-		j.Program = []string{ringo, "doctor", "--device", "cpu", "-e", "64K", "-T", timeout, "-J", os.DevNull}
+		j.Program = []string{ringo, "doctor", "--device", "cpu", "-e", "64K", "-T", timeout.String(), "-J", os.DevNull}
 		j.Variables = harness.RingoVariables
 		j.Env = []string{"RINGO_TRANSPORT=tcp"}
 		require.NoError(t, j.Start(0, 1, 2))
@@ -37,16 +37,16 @@ func TestDoctor(t *testing.T) {
 		return report
 	}
 
-	report := doctor(n.Hosts, "1m", 0)
+	report := doctor(n.Hosts, time.Minute, 0)
 	assert.Contains(t, report, "3 of 3 ranks on 3 hosts")
 
 	withAbsentRank := []*testhosts.Host{n.Hosts[0], n.Hosts[1], n.Hosts[2], nil}
-	report = doctor(withAbsentRank, "6s", 1)
+	report = doctor(withAbsentRank, idleOrBusy(6*time.Second, 15*time.Second), 1)
 	assert.Contains(t, report, "PROBLEM on rank 3: never reached")
 
 	require.NoError(t, n.Hosts[1].Run("", "ip", "link", "set", "eth0", "mtu", "1400"))
 	require.NoError(t, harness.Firewall(n, n.Hosts[2:]))
-	report = doctor(n.Hosts, "8s", 1)
+	report = doctor(n.Hosts, idleOrBusy(8*time.Second, 15*time.Second), 1)
 	assert.Regexp(t, `PROBLEM on rank 1 .*: the MTU on 10.99.0.0/\d+ is 1400`, report)
 	assert.Regexp(t, `PROBLEM .*cannot join.*10\.99\.0\.3`, report)
 }

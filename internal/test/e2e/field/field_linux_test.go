@@ -57,11 +57,20 @@ func start(t *testing.T, jobs ...*harness.Job) {
 	}
 }
 
-// withTimeout returns the test's context with a timeout.
+// withTimeout returns the test's context with a timeout. Unless [testenv.Timed], that only ends a hung test.
 func withTimeout(t *testing.T, timeout time.Duration) context.Context {
-	ctx, cancel := context.WithTimeout(t.Context(), timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(timeout))
 	t.Cleanup(cancel)
 	return ctx
+}
+
+// idleOrBusy selects a timeout of the library that a test waits for, and that healthy ranks must not miss meanwhile.
+// busy must be at least the default peer timeout, which all tests assume that a healthy rank can meet.
+func idleOrBusy(idle, busy time.Duration) time.Duration {
+	if testenv.Timed() {
+		return idle
+	}
+	return busy
 }
 
 // expect waits for an event of the given kind from each rank and returns the events.
@@ -72,7 +81,7 @@ func expect(t *testing.T, timeout time.Duration, kind harness.Kind, ranks ...*ha
 	var events []harness.Event
 	for _, r := range ranks {
 		e, err := r.WaitFor(ctx, kind)
-		require.NoError(t, err, "%s: no %s event within %v", r.Name, kind, timeout)
+		require.NoError(t, err, "%s: no %s event within %v", r.Name, kind, testenv.TimeLimit(timeout))
 		events = append(events, e)
 	}
 	return events

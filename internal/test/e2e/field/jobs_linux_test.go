@@ -1,6 +1,7 @@
 package field
 
 import (
+	"fmt"
 	"os/exec"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 )
 
@@ -45,9 +47,13 @@ func TestStartedTwice(t *testing.T) {
 // rank. The ranks of the two jobs must not mix.
 func TestOnePortTwoJobs(t *testing.T) {
 	h := newHosts(t, 1)[0]
-	first := harness.NewTestJob(t, "first job", harness.Plan{JoinTimeout: 12 * time.Second}, h, h, h)
+	first := harness.NewTestJob(t, "first job", harness.Plan{JoinTimeout: testenv.TimeLimit(12 * time.Second)}, h, h, h)
 	first.RunID = "a"
 	require.NoError(t, first.Start(0, 1))
+	ownsPort := func() bool {
+		return h.Run("", "sh", "-c", fmt.Sprintf("ss --no-header --listening --tcp sport = :%d | grep -q .", harness.Port)) == nil
+	}
+	require.Eventually(t, ownsPort, testenv.HangTimeout, 50*time.Millisecond)
 
 	second := harness.NewTestJob(t, "second job", harness.Plan{JoinTimeout: 3 * time.Second, Salt: 1}, h, h, h)
 	second.RunID = "b"
@@ -69,7 +75,7 @@ func TestManyGroups(t *testing.T) {
 
 	var jobs []*harness.Job
 	for _, plan := range plans {
-		plan.JoinTimeout = 10 * time.Second
+		plan.JoinTimeout = testenv.TimeLimit(10 * time.Second)
 		for _, layout := range layouts {
 			tcpJob := harness.NewTestJob(t, "TCP store", plan, layout...)
 			tcpJob.Port = harness.Port + len(jobs)
@@ -88,16 +94,16 @@ func TestWrapper(t *testing.T) {
 	h := newHosts(t, 1)[0]
 	version, err := exec.Command("mpirun", "--version").Output()
 	if err != nil || !strings.Contains(string(version), "Open MPI") {
-		t.Skip("requires Open MPI's mpirun")
+		testenv.Missing(t, "mpirun", "Open MPI's mpirun is not in PATH")
 	}
 
 	mpirun := []string{"mpirun", "--allow-run-as-root", "--oversubscribe", "-np", "2"}
 	wrappers := map[string][]string{
 		"script":  {"sh", "-c", `export OMP_NUM_THREADS=1; "$@"; exit $?`, "sh"},
-		"timeout": {"timeout", "30"},
+		"timeout": {"timeout", fmt.Sprint(testenv.TimeLimit(30 * time.Second).Seconds())},
 	}
 	for name, wrapper := range wrappers {
-		j := harness.NewTestJob(t, name, harness.Plan{JoinTimeout: 8 * time.Second}, h)
+		j := harness.NewTestJob(t, name, harness.Plan{JoinTimeout: testenv.TimeLimit(8 * time.Second)}, h)
 		j.Variables = harness.NoVariables
 		j.Wrapper = slices.Concat(mpirun, wrapper)
 		start(t, j)
@@ -117,7 +123,7 @@ func TestSeparateUsers(t *testing.T) {
 		"containers": {"unshare", "--mount", "--ipc", "--pid", "--fork", "--mount-proc", "--kill-child"},
 	}
 	for name, wrapper := range wrappers {
-		j := harness.NewTestJob(t, name, harness.Plan{JoinTimeout: 10 * time.Second}, h, h)
+		j := harness.NewTestJob(t, name, harness.Plan{JoinTimeout: testenv.TimeLimit(10 * time.Second)}, h, h)
 		j.Wrapper = wrapper
 		if name == "users" {
 			j.Env = []string{"RINGO_INSECURE=true"}
@@ -134,7 +140,7 @@ func TestSeparateUsers(t *testing.T) {
 // TestMasterAddrAliases sets MASTER_ADDR to localhost on rank 0 and to its IP address elsewhere.
 func TestMasterAddrAliases(t *testing.T) {
 	h := newHosts(t, 2)
-	j := harness.NewTestJob(t, "job", harness.Plan{JoinTimeout: 10 * time.Second}, h...)
+	j := harness.NewTestJob(t, "job", harness.Plan{JoinTimeout: testenv.TimeLimit(10 * time.Second)}, h...)
 
 	j.Master = "localhost"
 	require.NoError(t, j.Start(0))

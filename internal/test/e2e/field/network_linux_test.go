@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 )
 
@@ -25,7 +26,7 @@ func TestDeadNetworks(t *testing.T) {
 
 	for i, joined := range expect(t, 20*time.Second, harness.Joined, j.Ranks...) {
 		t.Logf("%s joined after %v", j.Ranks[i].Name, joined.Elapsed)
-		assert.Less(t, joined.Elapsed, 3*time.Second, j.Ranks[i].Name)
+		assert.Less(t, joined.Elapsed, testenv.TimeLimit(3*time.Second), j.Ranks[i].Name)
 	}
 	expectDone(t, 10*time.Second, j)
 }
@@ -69,7 +70,7 @@ func TestMTUBlackHole(t *testing.T) {
 	n := newNetwork(t, 2)
 	plan := endless
 	plan.Elements = []int{300_000}
-	plan.PeerTimeout = 6 * time.Second
+	plan.PeerTimeout = idleOrBusy(6*time.Second, 10*time.Second)
 	j := harness.NewTestJob(t, "job", plan, n.Hosts...)
 	start(t, j)
 	expect(t, 20*time.Second, harness.Stepped, j.Ranks...)
@@ -86,7 +87,7 @@ func TestMTUBlackHole(t *testing.T) {
 func TestFirewall(t *testing.T) {
 	n := newNetwork(t, 3)
 	require.NoError(t, harness.Firewall(n, n.Hosts[2:]))
-	jobs := identicalJobs(t, 4, harness.Plan{JoinTimeout: 15 * time.Second}, n.Hosts...)
+	jobs := identicalJobs(t, 4, harness.Plan{JoinTimeout: idleOrBusy(15*time.Second, 30*time.Second)}, n.Hosts...)
 	start(t, jobs...)
 
 	for _, j := range jobs {
@@ -119,7 +120,7 @@ func TestInboundTrafficDropped(t *testing.T) {
 // job from starting.
 func TestIdleUnauthenticatedConns(t *testing.T) {
 	h := newHosts(t, 4)
-	j := harness.NewTestJob(t, "job", harness.Plan{JoinTimeout: 20 * time.Second}, h[:3]...)
+	j := harness.NewTestJob(t, "job", harness.Plan{JoinTimeout: testenv.TimeLimit(20 * time.Second)}, h[:3]...)
 	j.Env = []string{"RINGO_TOKEN=" + harness.Token}
 	require.NoError(t, j.Start(0))
 

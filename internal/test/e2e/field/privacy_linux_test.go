@@ -87,7 +87,7 @@ func TestToolsFindUserKey(t *testing.T) {
 	assert.FileExists(t, filepath.Join(home, ".ringo.key"))
 
 	// The command finds a rank on its host, and uses that rank's home directory instead of its own.
-	query := exec.Command(ringo, "status")
+	query := exec.Command(ringo, "status", "--timeout=1m")
 	query.Env = []string{"HOME=" + t.TempDir()}
 	status, err := h[1].Launch("status", query)
 	require.NoError(t, err)

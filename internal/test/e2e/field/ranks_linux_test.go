@@ -55,11 +55,12 @@ func TestFrozen(t *testing.T) {
 func TestResumedRankDoesNotWrite(t *testing.T) {
 	h := newHosts(t, 1)[0]
 	plan := harness.Plan{
-		Steps:     harness.Endless,
-		Elements:  []int{8_000_000},
-		Shared:    true,
-		OpTimeout: 2 * time.Second,
-		Watch:     3 * time.Second,
+		Steps:       harness.Endless,
+		Elements:    []int{8_000_000},
+		Shared:      true,
+		OpTimeout:   idleOrBusy(2*time.Second, 10*time.Second),
+		PeerTimeout: idleOrBusy(10*time.Second, 50*time.Second), // OpTimeout must expire first
+		Watch:       3 * time.Second,
 	}
 	jobs := identicalJobs(t, 3, plan, h, h)
 	start(t, jobs...)
@@ -105,7 +106,7 @@ func TestStraggler(t *testing.T) {
 // smaller one.
 func TestRejoinWithoutFailedRank(t *testing.T) {
 	h := newHosts(t, 1)[0]
-	plan := harness.Plan{Rejoin: true, JoinTimeout: 8 * time.Second}
+	plan := harness.Plan{Rejoin: true, JoinTimeout: testenv.TimeLimit(8 * time.Second)}
 	crashing := plan
 	crashing.Crash = true
 
@@ -134,7 +135,7 @@ func TestRestartDuringJoin(t *testing.T) {
 	for i, delay := range []time.Duration{0, 50 * time.Millisecond, 500 * time.Millisecond} {
 		for victim := range ranks {
 			name := fmt.Sprintf("rank %d, killed after %v:", victim, delay)
-			j := harness.NewTestJob(t, name, harness.Plan{JoinTimeout: 20 * time.Second}, h...)
+			j := harness.NewTestJob(t, name, harness.Plan{JoinTimeout: testenv.TimeLimit(20 * time.Second)}, h...)
 			j.Port = harness.Port + ranks*i + victim
 
 			// Join cannot complete while a rank is held back.
@@ -157,7 +158,8 @@ func TestRestartDuringJoin(t *testing.T) {
 // restarted. Rank 2 never starts.
 func TestCrashDuringJoin(t *testing.T) {
 	h := newHosts(t, 2)
-	plan := harness.Plan{JoinTimeout: 6 * time.Second, PeerTimeout: 2 * time.Second}
+	peerTimeout := idleOrBusy(2*time.Second, 10*time.Second)
+	plan := harness.Plan{JoinTimeout: 3 * peerTimeout, PeerTimeout: peerTimeout}
 	j := harness.NewTestJob(t, "job", plan, h[0], h[1], h[0])
 	require.NoError(t, j.Start(0, 1))
 	expect(t, 20*time.Second, harness.Joining, j.Ranks[:2]...)

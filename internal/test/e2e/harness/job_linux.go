@@ -58,7 +58,7 @@ type Job struct {
 	Store string
 	// Env adds to or overrides the ranks' environment.
 	Env []string
-	// InheritEnv passes on the environment of this process. By default, only PATH is, so
+	// InheritEnv passes on the environment of this process. By default, only PATH and RINGO_TEST_TIMED are, so
 	// that the settings of the user or of this process's launcher do not change the scenario.
 	InheritEnv bool
 
@@ -179,7 +179,7 @@ func (j *Job) command(rank, worldSize int, o Override) (*exec.Cmd, error) {
 }
 
 func (j *Job) inheritedEnv() []string {
-	env := []string{"PATH=" + os.Getenv("PATH")}
+	env := []string{"PATH=" + os.Getenv("PATH"), "RINGO_TEST_TIMED=" + os.Getenv("RINGO_TEST_TIMED")}
 	if j.InheritEnv {
 		env = os.Environ()
 	}

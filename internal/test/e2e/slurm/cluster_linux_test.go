@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -67,9 +68,17 @@ func need(t *testing.T, programs ...string) {
 	}
 }
 
-// build compiles a command of this repository into dir and returns its path.
-func build(t *testing.T, dir, command string) string {
-	program, err := testenv.Build(dir, "../../../../"+command)
+var (
+	binDir string   // holds the commands of all tests
+	builds sync.Map // from a command to a func() (string, error) that builds it once
+)
+
+// build compiles a command of this repository into binDir and returns its path.
+func build(t *testing.T, command string) string {
+	buildOnce, _ := builds.LoadOrStore(command, sync.OnceValues(func() (string, error) {
+		return testenv.Build(binDir, "../../../../"+command)
+	}))
+	program, err := buildOnce.(func() (string, error))()
 	require.NoError(t, err)
 	return program
 }
@@ -138,7 +147,7 @@ const pollInterval = 200 * time.Millisecond
 
 // await repeats a command until it succeeds with the given output.
 func (c *cluster) await(limit time.Duration, want, name string, args ...string) {
-	deadline := time.Now().Add(limit)
+	deadline := time.Now().Add(testenv.TimeLimit(limit))
 	for {
 		output, status := c.try(name, args...)
 		if status == 0 && output == want {

@@ -30,12 +30,13 @@ timeout 100 %s -dir "$RINGSIM_DIR" -step 1ms -duration $RINGSIM_DURATION`
 // TestDeploy checks with both launchers that ranks get their devices, and that those of a preempted job
 // stop and resume at one step.
 func TestDeploy(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t)
 	c.configureGPUs(2, "")
 	c.boot()
-	build(t, c.dir, "cmd/ringo") // ringsim looks for the launcher next to itself
-	ringsim := build(t, c.dir, "cmd/ringsim")
-	job := build(t, c.dir, "examples/scheduled")
+	build(t, "cmd/ringo") // ringsim looks for the launcher next to itself
+	ringsim := build(t, "cmd/ringsim")
+	job := build(t, "examples/scheduled")
 	c.awaitNodes()
 
 	order := regexp.MustCompile(`(?s)stopped job=1 step=(\d+).*started job=2.*completed job=2.*started job=1.*completed job=1`)

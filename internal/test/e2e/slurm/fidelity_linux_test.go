@@ -66,12 +66,11 @@ func TestFidelity(t *testing.T) {
 	}
 	t.Log("seed", *fidelitySeed)
 
-	bin := t.TempDir()
-	share(t, bin)
+	require.NoError(t, os.Chmod(binDir, 0o755)) // the jobs belong to other users
 	base := trial{
 		jobs:    timedJobs(*fidelitySeed),
-		ringsim: build(t, bin, "cmd/ringsim"),
-		program: build(t, bin, "examples/scheduled"),
+		ringsim: build(t, "cmd/ringsim"),
+		program: build(t, "examples/scheduled"),
 	}
 
 	for name, compare := range map[string]func(*trial){

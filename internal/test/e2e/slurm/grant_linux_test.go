@@ -45,7 +45,7 @@ func randomOptions(r *rand.Rand) (options []string) {
 func TestHintKeepsTheGrant(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	c.ringo = build(t, c.dir, "cmd/ringo")
+	c.ringo = build(t, "cmd/ringo")
 	c.write("topology.conf", topology)
 	c.write("gres.conf", "Name=gpu File=/dev/zero\nName=gpu File=/dev/full\nName=gpu File=/dev/random\nName=gpu File=/dev/urandom\n")
 	c.configure(8, "CPUs=8 Gres=gpu:4", "GresTypes=gpu\nTopologyPlugin=topology/tree\n"+
@@ -137,7 +137,7 @@ func (c *cluster) grant(script string, mustStart bool) (amounts []string, starte
 		c.await(time.Minute, "", "squeue", "--noheader", "--name=grant")
 	}()
 
-	deadline := time.Now().Add(time.Minute)
+	deadline := time.Now().Add(testenv.TimeLimit(time.Minute))
 	for {
 		job := c.run("scontrol", "show", "job", "--details", id)
 		switch {

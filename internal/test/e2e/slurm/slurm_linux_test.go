@@ -22,7 +22,20 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-func TestMain(m *testing.M) { os.Exit(harness.Main(m.Run, reportPlacement)) }
+func TestMain(m *testing.M) {
+	os.Exit(harness.Main(func() int { return runTests(m) }, reportPlacement))
+}
+
+func runTests(m *testing.M) int {
+	var err error
+	binDir, err = os.MkdirTemp("", "ringo-slurm")
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	defer os.RemoveAll(binDir)
+	return m.Run()
+}
 
 // groupInfo is what rank 0 reports.
 type groupInfo struct {
@@ -59,11 +72,12 @@ SwitchName=spine Switches=leafA,leafB
 // start returns a cluster of 8 nodes with one CPU each, under two leaf switches.
 func start(t *testing.T) *cluster {
 	c := newCluster(t)
-	c.ringo = build(t, c.dir, "cmd/ringo")
+	c.ringo = build(t, "cmd/ringo")
 	c.write("topology.conf", topology)
 	c.configure(8, "CPUs=1",
 		"TopologyPlugin=topology/tree\nSchedulerParameters=bf_interval=1,sched_interval=1,max_switch_wait=3600\n")
 	c.boot()
+	c.awaitNodes()
 	return c
 }
 
@@ -97,7 +111,7 @@ func (c *cluster) submit(job placement.Job) string {
 	batch := c.command("sbatch", "--wait", "--output="+output, c.hintedScript(job))
 	// The node names do not resolve, so set the store address explicitly.
 	batch.Env = append(batch.Env, workerEnv, "RINGO_STORE=tcp://127.0.0.1:29000")
-	return c.runBatch(batch, output, 15*time.Second)
+	return c.runBatch(batch, output, testenv.TimeLimit(15*time.Second))
 }
 
 // runBatch runs "sbatch --wait", which must succeed within limit, and returns the job's output file.
@@ -138,6 +152,7 @@ func crossings(locations []string, order []int) (n int) {
 // TestHintsOnSlurm checks that a small job is placed under one switch, and that the ring of a job
 // that spans both crosses between them only twice.
 func TestHintsOnSlurm(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 
 	output := c.submit(placement.Job{Name: "small", Ranks: 4, Bytes: 1e8, StepS: 1, RemainingS: 600})
@@ -160,6 +175,7 @@ func TestHintsOnSlurm(t *testing.T) {
 // TestNoCapacityUnderOneSwitch checks that a job stops waiting for a single switch once the wait
 // outweighs the benefit, and logs the placement that it got.
 func TestNoCapacityUnderOneSwitch(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 
 	// Take one node under each switch.
@@ -175,6 +191,7 @@ func TestNoCapacityUnderOneSwitch(t *testing.T) {
 // TestHostsForOpenMPI checks that mpirun accepts the rendered hostfile and starts one rank per
 // entry.
 func TestHostsForOpenMPI(t *testing.T) {
+	t.Parallel()
 	testenv.Long(t)
 	testenv.Need(t, "mpirun", func() error {
 		_, err := exec.LookPath("mpirun")
@@ -182,7 +199,7 @@ func TestHostsForOpenMPI(t *testing.T) {
 	})
 	host := testhosts.New(t, 1).Hosts[0]
 	dir := t.TempDir()
-	ringo := build(t, dir, "cmd/ringo")
+	ringo := build(t, "cmd/ringo")
 
 	job := filepath.Join(dir, "job.json")
 	require.NoError(t, os.WriteFile(job, []byte(`{"version": 1, "ranks": 3}`), 0o600))
@@ -209,7 +226,7 @@ func TestHostsForOpenMPI(t *testing.T) {
 func TestExampleScript(t *testing.T) {
 	t.Parallel()
 	c := start(t)
-	train := build(t, c.dir, "examples/recovery")
+	train := build(t, "examples/recovery")
 
 	// killWhenTraining kills a process when the program writes its first line.
 	killWhenTraining := func(pid string) string {
@@ -233,8 +250,8 @@ func TestExampleScript(t *testing.T) {
 		require.NoError(t, os.Mkdir(dir, 0o755))
 		task := fmt.Sprintf(`[ $SLURM_PROCID = %d ] || exec "$@"; if mkdir started; then %s; else %s; fi`, test.task, test.first, test.later)
 		batch := c.command("sbatch", "--ntasks=4", "--chdir="+dir, "--output=train.out", "../../../../deploy/slurm/train.sh",
-			"sh", "-c", task, "sh", train, "-steps", "300", "-pause", "10ms")
-		batch.Env = append(batch.Env, "PATH="+c.dir+":"+os.Getenv("PATH"), "STORE_LISTEN=127.0.0.1:0")
+			"sh", "-c", task, "sh", train, "-steps", "300", "-pause", "40ms") // long enough for a late spare to join
+		batch.Env = append(batch.Env, "PATH="+binDir+":"+os.Getenv("PATH"), "STORE_LISTEN=127.0.0.1:0")
 
 		p, err := c.host.Launch("sbatch", batch)
 		require.NoError(t, err)

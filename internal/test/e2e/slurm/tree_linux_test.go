@@ -30,10 +30,11 @@ type treeJob struct {
 // TestSimulatedTreeSelectsLikeSlurm starts and cancels random jobs on Slurm, replays them with
 // --policy slurm, and compares the nodes of each job.
 func TestSimulatedTreeSelectsLikeSlurm(t *testing.T) {
+	t.Parallel()
 	const nodes, steps = 9, 24
 
 	c := newCluster(t)
-	ringsim := build(t, c.dir, "cmd/ringsim")
+	ringsim := build(t, "cmd/ringsim")
 	c.write("topology.conf", unevenTree)
 	c.configureGPUs(nodes, "TopologyPlugin=topology/tree\n")
 	c.boot()
@@ -72,7 +73,7 @@ func TestSimulatedTreeSelectsLikeSlurm(t *testing.T) {
 
 // allocate returns a job that holds the given number of nodes, which must be free.
 func (c *cluster) allocate(nodes int) *treeJob {
-	output := c.run("salloc", "--no-shell", "--immediate=30", "--exclusive", "--gres=gpu:2", fmt.Sprint("--nodes=", nodes))
+	output := c.run("salloc", "--no-shell", "--immediate=120", "--exclusive", "--gres=gpu:2", fmt.Sprint("--nodes=", nodes))
 	_, granted, ok := strings.Cut(output, "Granted job allocation ")
 	require.True(c.t, ok, output)
 

@@ -117,7 +117,7 @@ func newSite(t *testing.T) *site {
 	network := testhosts.New(t, 4)
 	require.NoError(t, fillSharedDir())
 
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*testenv.TimeLimit(time.Minute))
 	t.Cleanup(cancel)
 	s := &site{Network: network, t: t, ctx: ctx, launcher: network.Hosts[3]}
 
@@ -192,7 +192,7 @@ func (s *site) checkClean() {
 			left = slices.DeleteFunc(left, func(text string) bool { return strings.Contains(text, "sshd") })
 			assert.Empty(t, left, h.Name)
 		}
-	}, 30*time.Second, 100*time.Millisecond)
+	}, testenv.TimeLimit(30*time.Second), 100*time.Millisecond)
 
 	for _, h := range s.Hosts {
 		assert.NoError(s.t, h.Run("", "sh", "-c", `! ls -d /var/tmp/* /run/home/ringo-*/ 2>/dev/null | grep .`))

@@ -5,17 +5,23 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 )
+
+// stepPause makes the 1000 steps of the example last twice the default peer timeout. A rank that is restarted
+// or added must arrive before they end.
+const stepPause = "20ms"
 
 // TestTrainingSurvivesLossOfHost disconnects the host of rank 0, with the default timeouts.
 func TestTrainingSurvivesLossOfHost(t *testing.T) {
 	s := newSite(t)
-	p := s.start(nil, "--hosts", "host1:2,host2:2,host3:2", "--spares", "2", "./recovery", "-pause", "5ms")
+	p := s.start(nil, "--hosts", "host1:2,host2:2,host3:2", "--spares", "2", "./recovery", "-pause", stepPause)
 	s.awaitLines(p, "step 0: rank", 4)
 	require.NoError(t, s.Unplug(s.Hosts[0]))
 
@@ -58,7 +64,7 @@ func TestStatusAndSignals(t *testing.T) {
 // TestRestartedRankRejoins kills rank 0, whose replacement the others admit.
 func TestRestartedRankRejoins(t *testing.T) {
 	s := newSite(t)
-	p := s.start(nil, "--hosts", "host1,host2,host3", "--restarts", "1", "./recovery", "-pause", "3ms")
+	p := s.start(nil, "--hosts", "host1,host2,host3", "--restarts", "1", "./recovery", "-pause", stepPause)
 	s.awaitLines(p, "step 0: rank", 3)
 	s.kill(s.Hosts[0], "./recovery")
 
@@ -71,7 +77,7 @@ func TestRestartedRankRejoins(t *testing.T) {
 // TestAddedRankOnAnotherHost starts a job on the launcher's host alone.
 func TestAddedRankOnAnotherHost(t *testing.T) {
 	s := newSite(t)
-	p := s.start(nil, "--hosts", "localhost:2,host1", "-np", "2", "--max-np", "3", "./recovery", "-pause", "3ms")
+	p := s.start(nil, "--hosts", "localhost:2,host1", "-np", "2", "--max-np", "3", "./recovery", "-pause", stepPause)
 	s.awaitLines(p, "step 0: rank", 2)
 	p.Signal(syscall.SIGTTIN)
 
@@ -83,6 +89,12 @@ func TestAddedRankOnAnotherHost(t *testing.T) {
 // TestNoRankOutlivesLauncher uses ranks that ignore signals and have children.
 func TestNoRankOutlivesLauncher(t *testing.T) {
 	t.Parallel()
+	peerTimeout := 5 * time.Second // the agents wait twice as long for the launcher
+	if testenv.Timed() {
+		peerTimeout = 2 * time.Second
+	}
+	launcherTimeout := peerTimeout * 12 / 5
+
 	faults := map[string]func(*testing.T, *site, *testhosts.Process){
 		"launcher killed": func(_ *testing.T, _ *site, p *testhosts.Process) {
 			p.Signal(syscall.SIGKILL)
@@ -95,13 +107,13 @@ func TestNoRankOutlivesLauncher(t *testing.T) {
 		"packets dropped": func(t *testing.T, s *site, p *testhosts.Process) {
 			require.NoError(t, s.Drop(nil, nil, ""))
 			assert.Equal(t, 255, s.wait(p))
-			assert.Contains(t, p.Output(), "were lost with the host (no response for 4.8s)")
+			assert.Contains(t, p.Output(), fmt.Sprintf("were lost with the host (no response for %v)", launcherTimeout))
 		},
 	}
 	for name, inject := range faults {
 		t.Run(name, func(t *testing.T) {
 			s := newSite(t)
-			p := s.start([]string{"RINGO_PEER_TIMEOUT=2s"}, "--hosts", "host1,host2,host3", "--grace", "100ms",
+			p := s.start([]string{"RINGO_PEER_TIMEOUT=" + peerTimeout.String()}, "--hosts", "host1,host2,host3", "--grace", "100ms",
 				"sh", "-c", `trap "" HUP INT TERM; sleep 1000 & echo "token $RINGO_TOKEN"; wait`)
 			_, token, _ := strings.Cut(s.awaitLines(p, "token ", 3), "token ")
 			require.NotEmpty(t, token)
