@@ -1,5 +1,5 @@
 // Package etcdtest runs a three-member etcd cluster for tests and fault campaigns. It needs etcd 3.4
-// or later in PATH (see "make e2e SUITE=etcd") and does not link the etcd client.
+// or later in PATH (see "make setup") and does not link the etcd client.
 package etcdtest
 
 import (

@@ -104,6 +104,11 @@ func (c *campaign) runJobs(ctx context.Context, n int, run func(job int)) {
 	jobs.Wait()
 }
 
+// command returns a command line that repeats one job.
+func (c *campaign) command(faults int, seed uint64) string {
+	return fmt.Sprintf(".ci/env %s -oracle %s -n %d -seed %d", os.Args[0], c.oracle, faults, seed)
+}
+
 // logPath returns the file for the log of the job with the given name or seed.
 func (c *campaign) logPath(name any) string {
 	return filepath.Join(c.outDir, fmt.Sprint(name, ".log"))

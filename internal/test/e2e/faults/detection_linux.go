@@ -42,7 +42,7 @@ func runDetection(ctx context.Context, c *campaign) error {
 		}
 		if !result.passed() {
 			failures++
-			fmt.Printf("\n%s\n  to reproduce: make e2e SUITE=detection FAULTS=1 SEED=%d\n", result, result.Seed)
+			fmt.Printf("\n%s\n  to reproduce: %s\n", result, c.command(1, result.Seed))
 		}
 	})
 	if err := errors.Join(context.Cause(ctx), writeErr); err != nil {

@@ -1,9 +1,9 @@
 // Package faults injects seeded faults into jobs on emulated hosts. One of two oracles judges the outcome:
 //
-//   - Detection ("make e2e SUITE=detection") injects one fault per job. Every healthy rank must return
+//   - Detection (".ci/full detection") injects one fault per job. Every healthy rank must return
 //     an error in time, and that error must name the right rank. After a harmless fault, the job must
 //     go on.
-//   - Recovery ("make e2e SUITE=faults") injects rounds of overlapping faults into jobs that shrink and
+//   - Recovery (".ci/full faults") injects rounds of overlapping faults into jobs that shrink and
 //     grow, with and without spares. Their history must show no split brain, hang or wrong result, and
 //     a fault may cost only the ranks that have it. It then measures the recovery time, which
 //     "-oracle latency" does alone.

@@ -84,7 +84,7 @@ func runRecovery(ctx context.Context, c *campaign) error {
 		byShape[shape.name] += len(names)
 		if err != nil && ctx.Err() == nil {
 			failures++
-			fmt.Printf("%s, %s, %v\n  to repeat: make e2e SUITE=faults FAULTS=%d SEED=%d\n", mode.name, shape.name, err, faults, seed)
+			fmt.Printf("%s, %s, %v\n  to repeat: %s\n", mode.name, shape.name, err, c.command(faults, seed))
 		}
 	})
 	printRecoverySummary(survived)

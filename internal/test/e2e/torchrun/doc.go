@@ -1,2 +1,2 @@
-// Package torchrun tests Ringo under PyTorch's launcher. Run it with "make e2e SUITE=torchrun".
+// Package torchrun tests Ringo under PyTorch's launcher. Run it with ".ci/full pytorch".
 package torchrun
