@@ -8,10 +8,7 @@ require (
 	github.com/cpuguy83/go-md2man/v2 v2.0.7
 	github.com/google/renameio/v2 v2.0.2
 	github.com/ringo-ccl/ringo v0.1.0
-	github.com/ringo-ccl/ringo/bench v0.1.0
-	github.com/ringo-ccl/ringo/placement/inventory v0.1.0
 	github.com/ringo-ccl/ringo/rendezvous/etcd v0.1.0
-	github.com/ringo-ccl/ringo/sim v0.1.0
 	github.com/schollz/progressbar/v3 v3.19.1
 	github.com/spf13/cobra v1.10.2
 	github.com/spf13/pflag v1.1.0

@@ -9,7 +9,7 @@
 // specific scheduler. [Best] places a job, [Order] orders its ring, and [Score] and [Explain]
 // evaluate a given placement. [Measure] derives a Job from the flight records of a run.
 //
-// The package performs no I/O; the module
+// The package performs no I/O; package
 // [github.com/ringo-ccl/ringo/placement/inventory] loads topologies from Slurm and Kubernetes.
 //
 // # Cost model

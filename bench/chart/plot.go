@@ -81,7 +81,7 @@ func newPlot(r *bench.Report, lines []line) *plot.Plot {
 	p.X.Min, p.X.Max = xMin, xMax
 
 	p.Y.Label.Text = "bus bandwidth (GB/s, 10^9 bytes per second)"
-	p.Y.Tick.Marker = plot.TickerFunc(func(lo, hi float64) []plot.Tick { return ticks.Round[plot.Tick](lo, hi, maxYTicks) })
+	p.Y.Tick.Marker = plot.TickerFunc(func(lo, hi float64) []plot.Tick { return ticks.Round(lo, hi, maxYTicks) })
 	p.Y.Min, p.Y.Max = 0, yMax
 
 	p.Legend.Top = true

@@ -87,7 +87,7 @@ func drawTimeline(w io.Writer, lanes bars, title, format string) error {
 	_, unitName := lanes.timeUnit()
 	p.X.Label.Text = "time (" + unitName + ")\n\n" + timelineCaption
 	p.X.Min, p.X.Max = 0, lanes.timeAxis()(lanes.end())
-	p.X.Tick.Marker = plot.TickerFunc(func(lo, hi float64) []plot.Tick { return ticks.Round[plot.Tick](lo, hi, maxXTicks) })
+	p.X.Tick.Marker = plot.TickerFunc(func(lo, hi float64) []plot.Tick { return ticks.Round(lo, hi, maxXTicks) })
 
 	p.Y.Min, p.Y.Max = 0, float64(len(lanes))
 	p.Y.Tick.Marker = lanes.labels()

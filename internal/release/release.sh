@@ -9,7 +9,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 version=${1-} dry=${2-}
 module=github.com/ringo-ccl/ringo
-nested=(bench sim placement/inventory ddp/gomlx ddp/gorgonia interop/gorgonia observe/otel observe/prometheus rendezvous/etcd cmd) # in dependency order
+nested=(ddp/gomlx ddp/gorgonia observe/otel observe/prometheus rendezvous/etcd cmd) # in dependency order
 
 fail() { echo "release: $*" >&2; exit 2; }
 

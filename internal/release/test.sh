@@ -33,7 +33,7 @@ try make release VERSION=$version DRYRUN=1
 grep -q "^+## \[0.999.0\]" "$work/output" || fail "the dry run does not show the changelog: $(cat "$work/output")"
 unchanged
 try make release VERSION=$version
-[ "$(git tag --points-at HEAD | xargs)" = "bench/$version cmd/$version ddp/gomlx/$version ddp/gorgonia/$version interop/gorgonia/$version observe/otel/$version observe/prometheus/$version placement/inventory/$version rendezvous/etcd/$version sim/$version $version" ] || fail "tags: $(git tag --points-at HEAD)"
+[ "$(git tag --points-at HEAD | xargs)" = "cmd/$version ddp/gomlx/$version ddp/gorgonia/$version observe/otel/$version observe/prometheus/$version rendezvous/etcd/$version $version" ] || fail "tags: $(git tag --points-at HEAD)"
 [ -z "$(git status --porcelain)" ] || fail "uncommitted changes after release: $(git status --porcelain)"
 refuses $version-rc.1 "not newer"
 refuses v0.1000.0 "no entry"
@@ -44,7 +44,7 @@ export GOWORK=off GOFLAGS="-modcacherw -trimpath" GONOSUMDB=$module GOPRIVATE=
 (
   cd "$work"
   export GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=url.file://$work/repo.insteadOf GIT_CONFIG_VALUE_0=https://$module
-  GOMODCACHE=$work/published GOPROXY=direct try go mod download $module{,/bench,/sim,/ddp/gomlx,/ddp/gorgonia,/interop/gorgonia,/observe/otel,/observe/prometheus,/placement/inventory,/rendezvous/etcd,/cmd}@$version
+  GOMODCACHE=$work/published GOPROXY=direct try go mod download $module{,/ddp/gomlx,/ddp/gorgonia,/observe/otel,/observe/prometheus,/rendezvous/etcd,/cmd}@$version
 )
 GOPROXY=file://$work/published/cache/download,file://$cache,$(go env GOPROXY)
 export GOPROXY GOMODCACHE=$work/mod GOBIN=$work/bin
@@ -105,6 +105,6 @@ try go run . -ranks 32 "$inventory/testdata/topology.conf" "$inventory/testdata/
 grep -q "rack=leaf2/node=gpu8: from rank 24" "$work/output" || fail "unexpected placement: $(cat "$work/output")"
 
 echo "== the released commit builds without go.work"
-for m in bench sim placement/inventory rendezvous/etcd cmd; do (cd "$work/repo/$m" && try go build -o /dev/null ./...); done
+for m in . rendezvous/etcd cmd; do (cd "$work/repo/$m" && try go build -o /dev/null ./...); done
 for m in ddp/gomlx ddp/gorgonia observe/otel observe/prometheus; do (cd "$work/repo/$m" && try go list -deps ./...); done # slow to compile
 echo PASS

@@ -1,5 +1,5 @@
 // Package inventory loads the nodes and topology of a cluster from the files of Slurm and Kubernetes, so
-// that a scheduler can place jobs with package [placement]. It is a separate module because it needs a
+// that a scheduler can place jobs with package [placement]. It is a separate package because it needs a
 // YAML parser. It links no Kubernetes or Slurm library, and contacts no server.
 //
 // A scheduler takes three steps:

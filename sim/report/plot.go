@@ -144,7 +144,7 @@ func render(w io.Writer, p *plot.Plot, legend *plot.Legend, height vg.Length, fo
 		maxTicks = 10
 	)
 	p.X.Tick.Marker = plot.TickerFunc(func(lo, hi float64) []plot.Tick {
-		return ticks.Round[plot.Tick](lo, hi, maxTicks)
+		return ticks.Round(lo, hi, maxTicks)
 	})
 	legend.Top = true
 	legend.Left = true

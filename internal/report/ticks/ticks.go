@@ -4,25 +4,19 @@ package ticks
 import (
 	"fmt"
 	"math"
-)
 
-// Tick is satisfied by gonum's plot.Tick, which this module cannot import.
-type Tick interface {
-	~struct {
-		Value float64
-		Label string
-	}
-}
+	"gonum.org/v1/plot"
+)
 
 // Round returns at most limit labeled ticks from lo to hi, where lo < hi. They are the multiples of a
 // step that is 1, 2 or 5 times a power of ten.
-func Round[T Tick](lo, hi float64, limit int) []T {
+func Round(lo, hi float64, limit int) []plot.Tick {
 	step := roundStepAbove((hi - lo) / float64(limit))
 
-	var ticks []T
+	var ticks []plot.Tick
 	for i := int(math.Ceil(lo / step)); float64(i)*step <= hi; i++ {
 		value := float64(i) * step
-		ticks = append(ticks, T{Value: value, Label: fmt.Sprintf("%.6g", value)})
+		ticks = append(ticks, plot.Tick{Value: value, Label: fmt.Sprintf("%.6g", value)})
 	}
 	return ticks
 }

@@ -7,11 +7,6 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-type tick struct {
-	Value float64
-	Label string
-}
-
 func TestRound(t *testing.T) {
 	for _, test := range []struct {
 		lo, hi float64
@@ -26,7 +21,7 @@ func TestRound(t *testing.T) {
 		{lo: -1, hi: 17, limit: 6, want: "0 5 10 15"},
 	} {
 		var labels []string
-		for _, tick := range Round[tick](test.lo, test.hi, test.limit) {
+		for _, tick := range Round(test.lo, test.hi, test.limit) {
 			labels = append(labels, tick.Label)
 		}
 		assert.Equal(t, test.want, strings.Join(labels, " "), "%v to %v", test.lo, test.hi)

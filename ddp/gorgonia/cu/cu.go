@@ -1,8 +1,8 @@
-// Package gorgonia runs collectives on the memory, contexts and streams of gorgonia.org/cu.
+// Package ringocu runs collectives on the memory, contexts and streams of gorgonia.org/cu.
 //
-// It is a separate module because cu needs the headers of CUDA 12 or earlier to compile, and exits
+// It is a separate package because cu needs the headers of CUDA 12 or earlier to compile, and exits
 // the process at startup if there is no GPU. Package cuda has neither restriction.
-package gorgonia
+package ringocu
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package gorgonia
+package ringocu
 
 import (
 	"runtime"

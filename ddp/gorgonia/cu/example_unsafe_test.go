@@ -1,4 +1,4 @@
-package gorgonia_test
+package ringocu_test
 
 import (
 	"context"
@@ -14,7 +14,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
-	"github.com/ringo-ccl/ringo/interop/gorgonia"
+	ringocu "github.com/ringo-ccl/ringo/ddp/gorgonia/cu"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -33,7 +33,7 @@ func train(ctx context.Context, device cu.Device, config ddp.Config) (float32, e
 		return 0, err
 	}
 	defer m.close()
-	gpu, err := gorgonia.Open(m.context)
+	gpu, err := ringocu.Open(m.context)
 	if err != nil {
 		return 0, err
 	}
