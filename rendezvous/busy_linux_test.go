@@ -96,6 +96,7 @@ func relay(t *testing.T, addr string) string {
 // Thousands of runnable goroutines on either side must not end a lease, but SIGSTOP must.
 func TestBusyGoroutines(t *testing.T) {
 	testenv.Long(t)
+	testenv.NeedTimed(t) // the pulses must arrive within busyTTL
 	for _, goroutines := range []string{"1024", "4096"} {
 		t.Run(goroutines, func(t *testing.T) {
 			t.Setenv(goroutinesVariable, goroutines)

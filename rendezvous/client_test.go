@@ -311,6 +311,27 @@ func TestMemoryPause(t *testing.T) {
 	})
 }
 
+// A server that was suspended may have unread renewals, so a timer that fires late must not end a lease.
+func TestLateTimersDoNotEndALease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		c := n.dial()
+		hold(t, c, testTTL)
+		c.Crash()
+		synctest.Wait()
+
+		table := n.server.table
+		leasesAfterTTL := func(timerDelay time.Duration) int {
+			for range periodsPerTTL {
+				table.eachLease(func(id LeaseID, l *lease) { table.endPeriod(id, l, l.due.Add(timerDelay)) })
+			}
+			return n.server.Stats().Leases
+		}
+		assert.Equal(t, 1, leasesAfterTTL(testTTL))
+		assert.Zero(t, leasesAfterTTL(0))
+	})
+}
+
 // A stallingConn pauses after its nth Read, like a process that is starved of CPU time.
 type stallingConn struct {
 	net.Conn
@@ -343,7 +364,7 @@ func TestStallDuringReconnection(t *testing.T) {
 				}
 				return conn, err
 			}
-			store, err := Dial(t.Context(), "192.0.2.1:1", ClientConfig{Insecure: true, dial: connect})
+			store, err := Dial(t.Context(), virtualAddr, ClientConfig{Insecure: true, dial: connect})
 			require.NoError(t, err)
 			defer store.Close()
 

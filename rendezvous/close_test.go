@@ -15,8 +15,13 @@ import (
 
 // Watchers must see the last writes of the rank that closes the server.
 func TestCloseFlushesWatches(t *testing.T) {
+	rounds := 10
+	if testing.Short() {
+		rounds = 1
+	}
+
 	const watchers = 20 // enough for the server to pause between batches
-	for range 10 {
+	for range rounds {
 		s, _ := serveTest(t, ServerConfig{})
 		var started, finished sync.WaitGroup
 		for range watchers {

@@ -6,6 +6,7 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -34,15 +35,42 @@ func answerHandshake(conn net.Conn, answer string) {
 }
 
 func TestDialDeadline(t *testing.T) {
-	addr := freeAddr(t)
-	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-	defer cancel()
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		n.down.Store(true)
+		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+		defer cancel()
 
-	_, err := Dial(ctx, addr, failFast)
-	require.ErrorIs(t, err, context.DeadlineExceeded)
-	for _, word := range []string{addr, "connection refused", "tried", "ms"} {
-		assert.ErrorContains(t, err, word)
-	}
+		_, err := n.dialContext(ctx)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		for _, word := range []string{virtualAddr, "connection refused", "tried 5 times", "after 200ms"} {
+			assert.ErrorContains(t, err, word)
+		}
+	})
+}
+
+func TestDialWaitsForALateServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		n.down.Store(true)
+		up := time.Now().Add(time.Minute)
+		time.AfterFunc(time.Until(up), func() { n.down.Store(false) })
+
+		n.dial()
+		assert.WithinRange(t, time.Now(), up, up.Add(maxBackoff))
+	})
+}
+
+func TestDialGivesUpOnAnotherJob(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		n.serve(ServerConfig{Job: "other"})
+		due := time.Now().Add(defaultConflictTimeout)
+
+		_, err := n.dialContext(t.Context())
+		assert.ErrorAs(t, err, new(*InUseError))
+		assert.WithinRange(t, time.Now(), due, due.Add(maxBackoff))
+	})
 }
 
 func TestDialBeforeServe(t *testing.T) {
@@ -57,9 +85,7 @@ func TestDialBeforeServe(t *testing.T) {
 	}()
 
 	s, err := Serve(t.Context(), addr, ServerConfig{})
-	if err != nil {
-		t.Skipf("%s is no longer free: %v", addr, err)
-	}
+	require.NoError(t, err)
 	defer s.Close()
 	assert.NoError(t, <-dialed)
 }

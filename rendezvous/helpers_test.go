@@ -9,15 +9,18 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 const (
 	rightToken = "right-token-for-tests"
 	// noConflictWait is a conflictTimeout with which an occupied address is an error almost at once.
 	noConflictWait = time.Nanosecond
-	// waitLimit bounds the waits for events that should be immediate.
-	waitLimit = 10 * time.Second
 )
+
+// waitLimit bounds the waits for events that should be immediate.
+var waitLimit = testenv.TimeLimit(10 * time.Second)
 
 // serveTest starts a server and captures its log.
 func serveTest(t *testing.T, config ServerConfig) (*Server, logLines) {
@@ -50,12 +53,21 @@ func dialRaw(t *testing.T, s *Server) net.Conn {
 	return conn
 }
 
-// freeAddr returns an unused loopback address.
+// freeAddr returns a loopback address at which nothing listens, and reserves it until the test ends.
 func freeAddr(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer l.Close()
+
+	// While a connection uses the port, a listener can ask for it, but the kernel assigns it to no other socket.
+	dialed, err := net.Dial("tcp", l.Addr().String())
+	require.NoError(t, err)
+	t.Cleanup(func() { dialed.Close() })
+	accepted, err := l.Accept()
+	require.NoError(t, err)
+	t.Cleanup(func() { accepted.Close() })
+
 	return l.Addr().String()
 }
 

@@ -11,6 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// virtualAddr is the address of a network's server. It appears only in messages.
+const virtualAddr = "192.0.2.1:1"
+
 // network is a server behind an in-memory proxy, which lets tests run in virtual time:
 //
 //	client <--pipe--> proxy, with a filter <--pipe--> server
@@ -48,10 +51,15 @@ func (n *network) serve(config ServerConfig) {
 
 // dial connects a client, which the test's cleanup closes.
 func (n *network) dial() *client {
-	s, err := Dial(n.t.Context(), "192.0.2.1:1", ClientConfig{Insecure: true, dial: n.connect}) // the address is unused
+	s, err := n.dialContext(n.t.Context())
 	require.NoError(n.t, err)
 	n.t.Cleanup(func() { s.Close() })
 	return s.(*client)
+}
+
+// dialContext calls Dial with the default timeouts.
+func (n *network) dialContext(ctx context.Context) (Store, error) {
+	return Dial(ctx, virtualAddr, ClientConfig{Insecure: true, dial: n.connect})
 }
 
 func (n *network) setFilter(f filter) { n.filter.Store(&f) }

@@ -10,12 +10,15 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // openFailFast is like Open but does not wait for an occupied address.
@@ -202,17 +205,15 @@ func TestForgedAddressFile(t *testing.T) {
 	require.NoError(t, os.Symlink("/etc/passwd", filepath.Join(withSymlink, addressFileName)))
 	assertRejected(withSymlink, "is not a regular file")
 
-	if os.Geteuid() != 0 {
-		return // chown requires root
-	}
 	withForeignFile := t.TempDir()
 	path := filepath.Join(withForeignFile, addressFileName)
 	require.NoError(t, os.WriteFile(path, []byte(`{"server":"x"}`), 0o644))
-	require.NoError(t, os.Chown(path, 12345, 12345))
+	testenv.Need(t, "root", func() error { return os.Chown(path, 12345, 12345) })
 	assertRejected(withForeignFile, "belongs to user 12345")
 }
 
 func TestServeOnTheWrongHost(t *testing.T) {
+	testenv.Long(t)
 	_, port, err := net.SplitHostPort(freeAddr(t))
 	require.NoError(t, err)
 	l := Launch{WorldSize: 2, Store: "tcp://192.0.2.1:" + port, Serve: true} // reserved for documentation
@@ -221,12 +222,30 @@ func TestServeOnTheWrongHost(t *testing.T) {
 	_, err = Open(t.Context(), l, nil)
 	assert.ErrorContains(t, err, "is not an address of this host")
 	assert.ErrorContains(t, err, "no store responds there")
-	assert.Less(t, time.Since(start), 2*probeTimeout)
+	assert.Less(t, time.Since(start), testenv.TimeLimit(2*probeTimeout))
 
 	l.Forwarded = true
 	h, err := Open(t.Context(), l, nil)
 	require.NoError(t, err)
 	assert.NoError(t, h.Close())
+}
+
+func TestWrongHostIsSilent(t *testing.T) {
+	if len(hostinfo.Networks()) == 0 {
+		testenv.Missing(t, "network", "this host has no addresses")
+	}
+	synctest.Test(t, func(t *testing.T) {
+		o := newOpener(Launch{WorldSize: 2}, nil)
+		o.client.dial = func(ctx context.Context) (net.Conn, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+
+		start := time.Now()
+		_, err := o.checkAddress(t.Context(), "192.0.2.1", "1", newNetwork(t).server)
+		assert.ErrorContains(t, err, "no store responds there")
+		assert.Equal(t, probeTimeout, time.Since(start))
+	})
 }
 
 func TestStandaloneSeparatesJobs(t *testing.T) {

@@ -178,6 +178,7 @@ func staysHeld(t *testing.T, addr string) {
 
 // A runnable local client must not time out, but a stopped one must.
 func TestStarvedClientIsNotDead(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	s, lines := serveTest(t, ServerConfig{})
 	busy := startChild(t, roleBusyClient, s.Addr())
@@ -188,6 +189,7 @@ func TestStarvedClientIsNotDead(t *testing.T) {
 }
 
 func TestSuspension(t *testing.T) {
+	testenv.NeedTimed(t) // both processes must resume within shortTTL
 	t.Parallel()
 	server, addr := startServerChild(t)
 	healthy := startChild(t, roleHealthyClient, addr)

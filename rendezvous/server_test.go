@@ -10,12 +10,14 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // assertClosedSilently waits until the server closes conn, and checks that it has sent nothing.
@@ -42,10 +44,19 @@ func TestForeignProtocolsAreRejected(t *testing.T) {
 }
 
 func TestHandshakeTimeout(t *testing.T) {
-	s, lines := serveTest(t, ServerConfig{handshakeTimeout: 10 * time.Millisecond})
-	conn := dialRaw(t, s)
-	assertClosedSilently(t, conn, "an idle connection")
-	lines.next(t, "refused", conn.LocalAddr().String(), "timeout")
+	synctest.Test(t, func(t *testing.T) {
+		lines := newLogLines()
+		n := newNetwork(t)
+		n.serve(ServerConfig{Log: lines.logger()})
+		conn, err := n.connect(t.Context())
+		require.NoError(t, err)
+		defer conn.Close()
+
+		start := time.Now()
+		assertClosedSilently(t, conn, "an idle connection")
+		assert.Equal(t, handshakeTimeout, time.Since(start))
+		lines.next(t, "refused", conn.LocalAddr().String(), "timeout")
+	})
 }
 
 func TestAbandonedHandshakesAndProbesAreNotLogged(t *testing.T) {
@@ -95,7 +106,7 @@ func TestVersionMismatch(t *testing.T) {
 // A client must be able to connect while idle connections saturate the handshake limit.
 func TestIdleHandshakesAreEvicted(t *testing.T) {
 	const limit = 4
-	s, lines := serveTest(t, ServerConfig{maxHandshakes: limit, handshakeTimeout: time.Minute})
+	s, lines := serveTest(t, ServerConfig{maxHandshakes: limit, handshakeTimeout: time.Hour})
 	var idle []net.Conn // not yet evicted, oldest first
 	for range limit {
 		idle = append(idle, dialRaw(t, s))
@@ -123,23 +134,26 @@ func TestIdleHandshakesAreEvicted(t *testing.T) {
 }
 
 func TestTooManyClientsAreRefused(t *testing.T) {
-	s, lines := serveTest(t, ServerConfig{MaxClients: 1})
-	first := dialTest(t, s.Addr(), "")
-	_, err := first.Txn(t.Context(), nil, Put("key", nil, 0))
-	require.NoError(t, err)
+	synctest.Test(t, func(t *testing.T) {
+		lines := newLogLines()
+		n := newNetwork(t)
+		n.serve(ServerConfig{MaxClients: 1, Log: lines.logger()})
+		first := n.dial()
+		put(t, first, "key")
 
-	// Dial retries until its deadline, and then reports the last refusal.
-	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-	defer cancel()
-	_, err = Dial(ctx, s.Addr(), ClientConfig{})
-	assert.ErrorContains(t, err, "client limit of 1 reached")
-	lines.next(t, "refused", "client limit of 1 reached")
+		// Dial retries until its deadline, and then reports the last refusal.
+		ctx, cancel := context.WithTimeout(t.Context(), 2*defaultConflictTimeout)
+		defer cancel()
+		_, err := n.dialContext(ctx)
+		assert.ErrorIs(t, err, context.DeadlineExceeded)
+		assert.ErrorContains(t, err, "client limit of 1 reached")
+		lines.next(t, "refused", "client limit of 1 reached")
 
-	first.Close()
-	eventually(t, func() bool { return s.Stats().Clients == 0 })
-	next := dialTest(t, s.Addr(), "")
-	_, err = next.Txn(t.Context(), nil, Put("key", nil, 0))
-	assert.NoError(t, err, "the next client")
+		first.Close()
+		synctest.Wait()
+		assert.Zero(t, n.server.Stats().Clients)
+		put(t, n.dial(), "key")
+	})
 }
 
 func TestBadFramesDropTheClient(t *testing.T) {
@@ -234,7 +248,7 @@ func TestPortTaken(t *testing.T) {
 }
 
 func TestServerClosesGracefully(t *testing.T) {
-	s, _ := serveTest(t, ServerConfig{})
+	s, _ := serveTest(t, ServerConfig{handshakeTimeout: 2 * testenv.HangTimeout})
 	watching := dialTest(t, s.Addr(), "")
 	idle := dialTest(t, s.Addr(), "")
 	lease := hold(t, idle, time.Hour)
@@ -247,7 +261,7 @@ func TestServerClosesGracefully(t *testing.T) {
 	start := time.Now()
 	s.Close()
 	s.Close() // is idempotent
-	assert.LessOrEqual(t, time.Since(start), 5*time.Second, "duration of Close")
+	assert.LessOrEqual(t, time.Since(start), testenv.TimeLimit(5*time.Second), "duration of Close")
 
 	assert.ErrorIs(t, <-watchErr, ErrLost)
 	<-lease.Expired

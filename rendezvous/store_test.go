@@ -3,10 +3,12 @@ package rendezvous_test
 import (
 	"log/slog"
 	"net"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/rendezvous/rendezvoustest"
 )
@@ -29,9 +31,12 @@ func TestTCP(t *testing.T) {
 		{name: "IPv6", addr: "[::1]:0", anyJob: true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
+			if test.anyJob {
+				testenv.Long(t)
+			}
 			l, err := net.Listen("tcp", test.addr)
 			if err != nil {
-				t.Skipf("this machine has no %s: %v", test.name, err)
+				testenv.Missing(t, strings.ToLower(test.name), err)
 			}
 			l.Close()
 
