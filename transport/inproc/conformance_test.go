@@ -37,6 +37,10 @@ func TestConformance(t *testing.T) {
 		{QueueDepth: 4}, // the minimum
 		{Latency: 10 * time.Microsecond, Bandwidth: 2e9, QueueDepth: 7},
 	}
+	if testing.Short() {
+		configs = configs[:1]
+	}
+
 	for _, cfg := range configs {
 		name := fmt.Sprintf("%v,%g,%d", cfg.Latency, cfg.Bandwidth, cfg.QueueDepth)
 		t.Run(name, func(t *testing.T) {

@@ -6,12 +6,14 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 	"github.com/ringo-ccl/ringo/transport/transporttest"
 )
 
 func TestLocalConformance(t *testing.T) {
+	testenv.Long(t)
 	transporttest.Run(t, transporttest.ForDriver(inproc.Local{}))
 }
 

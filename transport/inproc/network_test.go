@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
@@ -71,7 +72,7 @@ func TestOtherJob(t *testing.T) {
 		require.NoError(t, err)
 		defer tr.Close()
 
-		dialCtx, cancelDial := context.WithTimeout(ctx, 5*time.Second)
+		dialCtx, cancelDial := context.WithTimeout(ctx, testenv.TimeLimit(5*time.Second))
 		_, err = tr.Dial(dialCtx, listener.Addr(), transport.Peer{Rank: 0})
 		cancelDial()
 		assert.ErrorIs(t, err, transport.ErrProtocol, "rank %d", intruder.Rank)

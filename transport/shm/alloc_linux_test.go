@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -24,6 +25,7 @@ import (
 // TestRevoke checks that a peer's writes to a revoked range are invisible, that the owner's
 // concurrent writes are preserved, and that adjacent pages stay shared.
 func TestRevoke(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	for _, cfg := range bothBackings(t) {
 		testRevoke(t, cfg)

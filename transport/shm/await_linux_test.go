@@ -58,6 +58,10 @@ func TestStoreRacesWithSleep(t *testing.T) {
 	trs := mapRanks(t, Config{}, 2, 4096)
 	disableSpinning(trs)
 	const finished = math.MaxUint64 // as a flag, it ends any wait
+	rounds := uint64(20_000)
+	if testing.Short() {
+		rounds = 2000
+	}
 
 	// The waiter's own flag announces that it is about to wait.
 	waiterFlag := flagOf(trs[0], 0)
@@ -82,7 +86,7 @@ func TestStoreRacesWithSleep(t *testing.T) {
 			}
 
 			value := round
-			if round == 20_000 || time.Since(start) > 2*time.Second { // fewer rounds on a loaded machine
+			if round == rounds || time.Since(start) > 2*time.Second { // fewer rounds on a loaded machine
 				value = finished
 			}
 			for range round % 500 {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -24,7 +25,7 @@ func mustFinish(t *testing.T, what string, f func()) {
 
 	select {
 	case <-done:
-	case <-time.After(30 * time.Second):
+	case <-time.After(testenv.TimeLimit(30 * time.Second)):
 		t.Fatalf("timed out: %s", what)
 	}
 }
@@ -81,7 +82,7 @@ func TestAwaitClosedPeer(t *testing.T) {
 // TestWakeBeforeMap checks that a pending Wake does not disturb Map.
 func TestWakeBeforeMap(t *testing.T) {
 	leak.Check(t)
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(20*time.Second))
 	defer cancel()
 	trs, addrs := listenAll(t, Config{}, 2)
 	for _, tr := range trs {

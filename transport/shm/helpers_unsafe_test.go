@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 func addressOf(b []byte) uintptr { return uintptr(unsafe.Pointer(&b[0])) }
@@ -18,7 +20,7 @@ func smallTmpfs(t *testing.T, n int) string {
 	t.Helper()
 	dir := t.TempDir()
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%d", n)); err != nil {
-		t.Skipf("mounting a small tmpfs requires root: %v", err)
+		testenv.Missing(t, "root", fmt.Errorf("mount a tmpfs: %w", err))
 	}
 	t.Cleanup(func() { unix.Unmount(dir, 0) })
 	return dir
@@ -29,7 +31,7 @@ func memoryFile(t *testing.T, n, seals int) int {
 	t.Helper()
 	fd, err := unix.MemfdCreate("test", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
-		t.Skip(err)
+		testenv.Missing(t, "memfd", err)
 	}
 	require.NoError(t, unix.Ftruncate(fd, int64(n)))
 	if seals != 0 {

@@ -115,7 +115,7 @@ func testLinkDataPath(t *testing.T, path string) {
 	}
 	if path == "CMA" {
 		if err := readCMA(dst[:1], os.Getpid(), addressOf(src)); err != nil {
-			t.Skip(err)
+			testenv.Missing(t, "cma", err)
 		}
 	} else {
 		from.self.pidNS++ // rules out CMA, because the sender seems to be in another PID namespace

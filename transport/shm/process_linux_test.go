@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -39,7 +40,7 @@ type childConfig struct {
 // its standard input is closed.
 func mapWithChild(t *testing.T, cfg childConfig) [2]error {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(20*time.Second))
 	defer cancel()
 
 	cmd := cfg.command(t, ctx)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"sync"
 	"syscall"
 	"testing"
@@ -15,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -81,7 +83,7 @@ func (st setupTest) listen(t *testing.T, ctx context.Context) ([]*Transport, map
 // requireUnsupported checks that Map fails promptly on all ranks with ErrNotSupported and reason.
 func requireUnsupported(t *testing.T, st setupTest, reason string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(20*time.Second))
 	defer cancel()
 
 	start := time.Now()
@@ -90,13 +92,13 @@ func requireUnsupported(t *testing.T, st setupTest, reason string) {
 			t.Errorf("rank %d: got %v, want ErrNotSupported containing %q", rank, err, reason)
 		}
 	}
-	assert.Less(t, time.Since(start), 5*time.Second)
+	assert.Less(t, time.Since(start), testenv.TimeLimit(5*time.Second))
 }
 
 // TestOtherUsers checks that ranks of different users can share memory only if they have a token.
 func TestOtherUsers(t *testing.T) {
 	if os.Getuid() != 0 {
-		t.Skip("switching users requires root")
+		testenv.Missing(t, "root", "cannot switch users")
 	}
 	leak.Check(t)
 
@@ -133,6 +135,7 @@ func TestCannotConnect(t *testing.T) {
 // TestFewDescriptors checks that under any descriptor limit Map either succeeds or returns
 // ErrNotSupported on all ranks.
 func TestFewDescriptors(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	const maxFree = 15       // more than the 11 that descriptorsNeeded returns for the leader of three ranks
 	for limited := range 2 { // the leader, and then a follower
@@ -155,40 +158,37 @@ func TestFewDescriptors(t *testing.T) {
 	}
 }
 
-// TestStraggler checks that after a timeout every rank names the straggler and not the leader.
+// TestStraggler checks that, when its context ends, every rank names the straggler and not the leader.
 func TestStraggler(t *testing.T) {
 	leak.Check(t)
+	const straggler, observer = 2, 4
+	trs, addrs := listenAll(t, Config{}, 5)
+	defer closeAll(t, trs...)
 
-	// Retry with longer timeouts, because other ranks can be late too on a loaded machine.
-	var wrong []string
-	for timeout := 2 * statusDelay; timeout < 20*time.Second; timeout *= 3 {
-		wrong = mapWithStraggler(t, timeout)
-		if len(wrong) == 0 {
-			break
-		}
-	}
-	assert.Empty(t, wrong)
-}
-
-// mapWithStraggler runs a setup in which one rank calls Map only after the timeout. It returns the
-// errors of the other ranks that do not name that rank.
-func mapWithStraggler(t *testing.T, timeout time.Duration) (wrong []string) {
-	const straggler = 2
-	ctx, cancel := context.WithTimeout(t.Context(), timeout)
+	var waiting sync.WaitGroup
+	defer waiting.Wait()
+	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	delayStraggler := func(rank int, _ *Transport) {
-		if rank == straggler {
-			<-ctx.Done()
-		}
+	for _, rank := range []int{0, 1, 3} {
+		waiting.Go(func() {
+			err := trs[rank].Map(ctx, addrs, setupControlSize)
+			assert.True(t, blames(err, straggler), "rank %d: %v", rank, err)
+		})
 	}
 
-	st := setupTest{ranks: 4, before: delayStraggler}
-	for rank, err := range st.run(t, ctx) {
-		if rank != straggler && !blames(err, straggler) {
-			wrong = append(wrong, fmt.Sprintf("rank %d: %v", rank, err))
-		}
-	}
-	return wrong
+	// The test plays one follower itself, to see in the control file when the others have arrived.
+	s := &setup{t: trs[observer], ranks: []int{0, 1, 2, 3, 4}, me: observer, controlSize: roundToPages(setupControlSize)}
+	defer s.release()
+	nc, err := s.t.dialSetup(ctx, 0, addrs[0], joinLane)
+	require.NoError(t, err)
+	defer nc.Close()
+	require.NoError(t, s.receiveControl(nc))
+
+	onlyStragglerIsLate := func() bool { return slices.Equal(s.stragglers(), []int{straggler}) }
+	<-time.After(2 * statusDelay) // lets the leader query the straggler
+	require.Eventually(t, onlyStragglerIsLate, testenv.HangTimeout, time.Millisecond)
+	cancel()
+	waiting.Wait()
 }
 
 // TestPeerDiesDuringMap checks that all survivors name a rank that dies before or during setup.
@@ -209,7 +209,7 @@ func TestPeerDiesDuringMap(t *testing.T) {
 // testPeerDies calls Map on three of four ranks, and die on the other.
 func testPeerDies(t *testing.T, die func(victim *Transport, leaderAddr string)) {
 	const victim = 2
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(20*time.Second))
 	defer cancel()
 	trs, addrs := listenAll(t, Config{}, 4)
 

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/transporttest"
@@ -54,7 +55,7 @@ func mapAll(t testing.TB, ctx context.Context, trs []*Transport, addrs map[int]s
 // mapRanks opens the ranks of a new job in this process and calls Map on them.
 func mapRanks(t testing.TB, cfg Config, ranks, controlSize int) []*Transport {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(30*time.Second))
 	defer cancel()
 
 	trs, addrs := listenAll(t, cfg, ranks)
@@ -95,7 +96,7 @@ func arrive(tr *Transport, value uint64) {
 
 // waitUntilAsleep returns once all of trs sleep in Await.
 func waitUntilAsleep(t *testing.T, trs ...*Transport) {
-	deadline := time.Now().Add(20 * time.Second)
+	deadline := time.Now().Add(testenv.TimeLimit(20 * time.Second))
 	for _, tr := range trs {
 		for !tr.local.asleep.Load() {
 			if time.Now().After(deadline) {
@@ -124,7 +125,7 @@ func TestControlSegments(t *testing.T) {
 	leak.Check(t)
 	for _, cfg := range bothBackings(t) {
 		trs := mapRanks(t, cfg, 3, 10000)
-		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(30*time.Second))
 		defer cancel()
 
 		var wg sync.WaitGroup
@@ -291,7 +292,7 @@ func TestReadCMA(t *testing.T) {
 
 	err := trs[1].ReadCMA(got, 0, addressOf(secret))
 	if errors.Is(err, transport.ErrNotSupported) {
-		t.Skip(err)
+		testenv.Missing(t, "cma", err)
 	}
 	if err != nil || string(got) != string(secret) {
 		t.Fatalf("got %q, %v; want the peer's data", got, err)

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -96,7 +97,7 @@ func workerIdentity(job uint64, rank, worldSize int) transport.Identity {
 // mapWorkers maps a job in which worker i is rank i and this process is the last rank. It returns
 // this process's transport, and the duration and error of its Map.
 func mapWorkers(t testing.TB, job uint64, workers []*worker) (*Transport, time.Duration, error) {
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(30*time.Second))
 	defer cancel()
 
 	me := len(workers)
@@ -146,7 +147,7 @@ func (c *command) execute(t *testing.T, jobs map[uint64]*Transport) {
 	case "listen":
 		jobs[c.Job], c.Text = listenAs(t, workerIdentity(c.Job, c.Rank, c.WorldSize))
 	case "map":
-		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(30*time.Second))
 		defer cancel()
 		_ = tr.Map(ctx, c.Addrs, 4096) // the parent's Map reports any failure
 	case "alloc":
@@ -208,6 +209,7 @@ func TestShareAcrossProcesses(t *testing.T) {
 // TestArenaDescriptorLimits maps a job whose leader sends more descriptors than it may have in
 // flight, and then one with a follower that can connect but cannot hold all arenas.
 func TestArenaDescriptorLimits(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 
 	// The leader needs 65 descriptors for 21 ranks, but sends 21 arenas to each of 20 followers.

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -53,13 +54,14 @@ func TestListenAfterClose(t *testing.T) {
 // TestManyDialers checks that all ranks of a large job can dial one rank at once, even while idle
 // connections occupy handshake slots.
 func TestManyDialers(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	const ranks = 200
 	trs := config(Config{Listen: "127.0.0.1"}).Open(t, ranks)
 	for _, tr := range trs {
 		defer tr.Close()
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(60*time.Second))
 	defer cancel()
 
 	l, err := trs[0].Listen(ctx)

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -35,19 +36,24 @@ func fullListener(t *testing.T, ip string) (addr string, fd int) {
 	port := bound.(*unix.SockaddrInet4).Port
 	addr = net.JoinHostPort(ip, strconv.Itoa(port))
 
-	// Nothing accepts these connections. Once the backlog is full, the kernel drops further attempts.
-	for {
-		nc, err := net.DialTimeout("tcp", addr, 200*time.Millisecond)
-		if err != nil {
-			return addr, fd
-		}
-		t.Cleanup(func() { nc.Close() })
-	}
+	// A backlog of 0 holds one connection. Nothing accepts it, so the kernel drops further attempts.
+	nc, err := net.Dial("tcp", addr)
+	require.NoError(t, err)
+	t.Cleanup(func() { nc.Close() })
+	require.Eventually(t, func() bool { return canAccept(fd) }, testenv.HangTimeout, time.Millisecond)
+	return addr, fd
+}
+
+// canAccept reports whether a connection waits in the backlog of the listening socket fd.
+func canAccept(fd int) bool {
+	ready, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
+	return ready > 0
 }
 
 // TestUnresponsiveNetworkIsDemoted checks that Dial falls back from an unresponsive address and
 // tries its network last after two failures.
 func TestUnresponsiveNetworkIsDemoted(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	trs := config(Config{Listen: "127.0.0.1"}).Open(t, 2)
 	defer trs[0].Close()
@@ -65,8 +71,10 @@ func TestUnresponsiveNetworkIsDemoted(t *testing.T) {
 	for lane := range 2 {
 		assert.Equal(t, ep.addrs, preferResponsive(ep.addrs), "after %d failures", lane)
 		go func() { _, _ = l.Accept(t.Context()) }()
+		start := time.Now()
 		_, err = trs[0].Dial(t.Context(), ep.String(), transport.Peer{Rank: 1, Lane: lane})
 		require.NoError(t, err)
+		assert.Greater(t, time.Since(start), time.Second, "the fallback must wait for the retransmission of a SYN")
 	}
 
 	assert.Equal(t, []string{good, dead}, preferResponsive(ep.addrs))
@@ -76,6 +84,7 @@ func TestUnresponsiveNetworkIsDemoted(t *testing.T) {
 // TestLostSYNKeepsPreferredNetwork drops the first SYN to the preferred address, which must still get
 // the connection although another address would answer at once.
 func TestLostSYNKeepsPreferredNetwork(t *testing.T) {
+	testenv.NeedTimed(t) // the outage must end before the retransmission
 	leak.Check(t)
 	_, other, _ := startListener(t)
 	preferred, fd := fullListener(t, "127.7.8.7")
@@ -97,10 +106,8 @@ func TestLostSYNKeepsPreferredNetwork(t *testing.T) {
 	queued, _, err := unix.Accept(fd)
 	require.NoError(t, err)
 	unix.Close(queued)
-	assert.Eventually(t, func() bool {
-		ready, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
-		return ready > 0
-	}, 10*time.Second, time.Millisecond, "the dial has abandoned the preferred address")
+	assert.Eventually(t, func() bool { return canAccept(fd) }, 10*time.Second, time.Millisecond,
+		"the dial has abandoned the preferred address")
 
 	cancel() // nothing authenticates at that address
 	<-dialed

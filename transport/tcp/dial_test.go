@@ -5,13 +5,13 @@ package tcp
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -24,9 +24,10 @@ func TestDialDeadline(t *testing.T) {
 	require.NoError(t, err)
 
 	// The timeouts are short enough to expire at different points of the dial and the handshake.
+	random := testenv.Rand(t)
 	timeouts := 0
 	for range 500 {
-		timeout := time.Duration(rand.IntN(200)) * time.Microsecond
+		timeout := time.Duration(random.IntN(200)) * time.Microsecond
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		_, err := trs[1].Dial(ctx, l.Addr(), transport.Peer{Rank: 0}) // never accepted
 		if errors.Is(err, context.DeadlineExceeded) {

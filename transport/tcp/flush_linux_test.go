@@ -105,11 +105,15 @@ func TestFlushedDataOutlivesConnection(t *testing.T) {
 
 func TestFlushToUnreachableHost(t *testing.T) {
 	testenv.Long(t)
+	if ranInPrivateNetwork(t) {
+		return
+	}
+
 	leak.Check(t)
 	p := connectAcrossNetns(t)
 	sendIntoPartition(t, p)
 
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(30*time.Second))
 	defer cancel()
 	require.ErrorIs(t, p.tr.(transport.Flusher).Flush(ctx), transport.ErrPeerLost)
 }

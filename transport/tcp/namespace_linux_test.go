@@ -1,9 +1,12 @@
 package tcp
 
 import (
+	"bytes"
 	"fmt"
+	"os"
 	"os/exec"
 	"runtime"
+	"syscall"
 	"testing"
 	"time"
 
@@ -25,12 +28,35 @@ func shell(script string) error {
 	return nil
 }
 
-// Addresses of the veth pair created by newNetns. They depend on the PID so that several test
-// processes can run at once.
-var (
-	subnet   = fmt.Sprintf("10.%d.%d", 128+(unix.Getpid()/256)%127, unix.Getpid()%256)
-	localIP  = subnet + ".1"
-	remoteIP = subnet + ".2"
+// ranInPrivateNetwork runs the top-level test t in a child process with its own network namespace, and
+// returns true. In that child, it returns false. Tests that add interfaces need this, because the ranks
+// of other packages' tests would otherwise use addresses that are about to disappear.
+func ranInPrivateNetwork(t *testing.T) bool {
+	const childEnv = "TCP_TEST_PRIVATE_NETWORK"
+	if os.Getenv(childEnv) != "" {
+		testenv.Need(t, "netns", func() error { return shell("ip link set lo up") })
+		return false
+	}
+
+	t.Parallel()
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
+	cmd.Env = append(os.Environ(), childEnv+"=1")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
+	out, err := cmd.CombinedOutput()
+	if cmd.Process == nil {
+		testenv.Missing(t, "netns", err)
+	}
+	require.NoError(t, err, "%s", out)
+	if bytes.Contains(out, []byte("--- SKIP")) {
+		testenv.Missing(t, "netns", string(out))
+	}
+	return true
+}
+
+// Addresses of the veth pair created by newNetns.
+const (
+	localIP  = "10.128.0.1"
+	remoteIP = "10.128.0.2"
 )
 
 // newNetns creates a network namespace and connects it to the current one with a veth pair. The
@@ -91,7 +117,8 @@ type remotePeer struct {
 // connectAcrossNetns opens two connections to a rank in a new network namespace.
 func connectAcrossNetns(t *testing.T) *remotePeer {
 	openRank := func(rank int, cfg Config) transport.Transport {
-		tr, err := New(cfg).Open(t.Context(), transport.Identity{Rank: rank, WorldSize: 2, PeerTimeout: time.Second})
+		id := transport.Identity{Rank: rank, WorldSize: 2, PeerTimeout: shortPeerTimeout(time.Second)}
+		tr, err := New(cfg).Open(t.Context(), id)
 		require.NoError(t, err)
 		t.Cleanup(func() { tr.Close() })
 		return tr
@@ -126,9 +153,14 @@ func (p *remotePeer) partition(t *testing.T) {
 // TestManyAddresses checks that a host with hundreds of addresses, such as a Kubernetes node,
 // advertises a valid endpoint.
 func TestManyAddresses(t *testing.T) {
+	testenv.Long(t)
+	if ranInPrivateNetwork(t) {
+		return
+	}
+
 	leak.Check(t)
 	name := newNetns(t)
-	require.NoError(t, shell(`for i in $(seq 250); do ip -n `+name+` addr add 10.96.77.$i/32 dev lo; done`))
+	require.NoError(t, shell(`for i in $(seq 250); do echo addr add 10.96.77.$i/32 dev lo; done | ip -n `+name+` -batch -`))
 
 	tr, err := New(Config{}).Open(t.Context(), transport.Identity{WorldSize: 1})
 	require.NoError(t, err)
@@ -141,9 +173,14 @@ func TestManyAddresses(t *testing.T) {
 
 // TestLinkLocal connects to a host that has only a link-local address.
 func TestLinkLocal(t *testing.T) {
+	testenv.Long(t)
+	if ranInPrivateNetwork(t) {
+		return
+	}
+
 	// In each format, %d is 1 for the local end and 2 for the remote end.
 	for family, format := range map[string]string{
-		"IPv4": fmt.Sprintf("169.254.%d.", unix.Getpid()%160) + "%d/24",
+		"IPv4": "169.254.7.%d/24",
 		"IPv6": "fe80::7:%d/64 nodad",
 	} {
 		t.Run(family, func(t *testing.T) {

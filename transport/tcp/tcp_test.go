@@ -3,10 +3,12 @@
 package tcp
 
 import (
+	"net"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/transporttest"
@@ -14,8 +16,18 @@ import (
 
 func config(cfg Config) transporttest.Config { return transporttest.ForDriver(New(cfg)) }
 
-func TestConformance(t *testing.T)     { transporttest.Run(t, config(Config{Listen: "127.0.0.1"})) }
-func TestConformanceIPv6(t *testing.T) { transporttest.Run(t, config(Config{Listen: "::1"})) }
+func TestConformance(t *testing.T) { transporttest.Run(t, config(Config{Listen: "127.0.0.1"})) }
+
+func TestConformanceIPv6(t *testing.T) {
+	testenv.Long(t)
+	l, err := net.Listen("tcp", "[::1]:0")
+	if err != nil {
+		testenv.Missing(t, "ipv6", err)
+	}
+	l.Close()
+
+	transporttest.Run(t, config(Config{Listen: "::1"}))
+}
 
 func BenchmarkTransport(b *testing.B) { transporttest.Bench(b, config(Config{Listen: "127.0.0.1"})) }
 

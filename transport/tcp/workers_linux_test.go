@@ -58,7 +58,10 @@ func forWorkers(t *testing.T, test func(*testing.T, transporttest.Config)) {
 	}
 }
 
-func TestConformanceWithWorkers(t *testing.T) { forWorkers(t, transporttest.Run) }
+func TestConformanceWithWorkers(t *testing.T) {
+	testenv.Long(t)
+	forWorkers(t, transporttest.Run)
+}
 
 // An end is one of two ranks that exchange messages on several connections.
 type end struct {
@@ -170,6 +173,7 @@ func TestWorkers(t *testing.T) {
 // TestCloseWhileWorking closes a connection or a transport in the middle of an exchange. All requests must
 // complete, and no worker may use their buffers afterward.
 func TestCloseWhileWorking(t *testing.T) {
+	testenv.Long(t)
 	forWorkers(t, func(t *testing.T, c transporttest.Config) {
 		leak.Check(t)
 		rnd := testenv.Rand(t)

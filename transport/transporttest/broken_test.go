@@ -167,7 +167,7 @@ func TestSuiteDetectsViolations(t *testing.T) {
 		t.Run(defect, func(t *testing.T) {
 			t.Parallel()
 			cmd := exec.Command(os.Args[0], "-test.run=^TestBrokenTransport$/^"+defect+"$", "-test.v")
-			cmd.Env = append(os.Environ(), breakEnv+"="+defect)
+			cmd.Env = append(os.Environ(), breakEnv+"="+defect, "RINGO_TEST_TIMED=1") // a slow child still fails
 			out, err := cmd.CombinedOutput()
 
 			if defect == "SteadyStateAllocs" && strings.Contains(string(out), "race detector") {

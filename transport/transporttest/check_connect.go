@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -113,13 +114,19 @@ func acceptAsync(ctx context.Context, listener transport.Listener) <-chan error 
 	return result
 }
 
+// dialTimeout ends a Dial that cannot succeed.
+const dialTimeout = 150 * time.Millisecond
+
 // wantDialError checks that dialing addr fails in time, and returns the error.
 func (r *rank) wantDialError(what, addr string, peer transport.Peer) error {
 	r.Helper()
-	const (
-		limit = 150 * time.Millisecond
-		slack = testTimeout / 4 // for a busy host
-	)
+	return r.wantDialErrorWithin(dialTimeout, what, addr, peer)
+}
+
+// wantDialErrorWithin is like wantDialError with limit as the timeout of the Dial.
+func (r *rank) wantDialErrorWithin(limit time.Duration, what, addr string, peer transport.Peer) error {
+	r.Helper()
+	slack := testenv.TimeLimit(testTimeout / 4)
 	ctx, cancel := context.WithTimeout(r.ctx, limit)
 	defer cancel()
 
@@ -191,7 +198,7 @@ func checkDialRefused(f *fixture) {
 		f.Fatal(err)
 	}
 	ranks[1].listener = nil // closed already
-	closedErr := ranks[0].wantDialError("closed listener", addr, transport.Peer{Rank: 1})
+	closedErr := ranks[0].wantDialErrorWithin(testenv.TimeLimit(dialTimeout), "closed listener", addr, transport.Peer{Rank: 1})
 	if errors.Is(closedErr, context.DeadlineExceeded) {
 		f.Errorf("Dial to a closed listener timed out instead of failing immediately: %v", closedErr)
 	}

@@ -5,6 +5,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -151,7 +152,7 @@ func checkIdlePolls(f *fixture, e *endpoint) {
 		if n != 0 {
 			f.Fatalf("Poll returned %d completions, want 0", n)
 		}
-		if took := time.Since(start); took > time.Second {
+		if took := time.Since(start); took > testenv.TimeLimit(time.Second) {
 			f.Fatalf("%d idle calls to Poll took %v", i+1, took)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -50,7 +51,7 @@ func checkWaitWakes(f *fixture) {
 }
 
 // checkWaitSleeps tests rule 18 (WaitSleeps): an idle Wait uses no CPU. Its limits allow for the
-// initial spin and for some spurious returns.
+// initial spin and for some spurious returns. The limit on CPU time applies only on an idle machine.
 func checkWaitSleeps(f *fixture) {
 	const (
 		idle       = 300 * time.Millisecond
@@ -68,7 +69,7 @@ func checkWaitSleeps(f *fixture) {
 		if wakeups > maxWakeups {
 			f.Fatalf("idle Wait returned %d times in %v", wakeups, idle)
 		}
-		if cpuTime <= maxCPUTime {
+		if !testenv.Timed() || cpuTime <= maxCPUTime {
 			return
 		}
 		used = append(used, cpuTime)

@@ -7,6 +7,9 @@
 //		transporttest.Run(t, transporttest.Config{Open: open})
 //	}
 //
+// On an idle machine, set RINGO_TEST_TIMED=1 to also check how fast Poll and Dial return, and how much
+// CPU time an idle Wait uses.
+//
 // To measure latency and throughput, call [Bench]:
 //
 //	func BenchmarkTransport(b *testing.B) {

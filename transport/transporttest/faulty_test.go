@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
@@ -34,6 +35,7 @@ func wrappedConfig(wrap func(transport.Transport) transport.Transport) transport
 
 // TestFaultyConformance runs the suite without faults and with the faults that the contract allows.
 func TestFaultyConformance(t *testing.T) {
+	testenv.Long(t)
 	tests := map[string]transporttest.Faults{
 		"None":    {},
 		"Allowed": {HoldPolls: 3, OneAtATime: true, SpuriousWaitEvery: 2},

@@ -20,7 +20,7 @@ func (r *rank) region(n int) *region {
 	r.Helper()
 	m, free, err := r.cfg.Alloc(r.kind, n)
 	if err != nil {
-		r.Skipf("cannot allocate %v memory: %v", r.kind, err)
+		skipKind(r, r.kind, err)
 	}
 	mr, err := r.tr.Register(m)
 	if err != nil {

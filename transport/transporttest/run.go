@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -55,7 +56,7 @@ func ForDriver(d transport.Driver) Config {
 	return Config{Open: open, Kill: kill}
 }
 
-// testTimeout bounds operations that should complete promptly.
+// testTimeout ends operations that hang; they should take milliseconds.
 const testTimeout = 10 * time.Second
 
 // subtest verifies one rule of the contract in the package comment of transport. The rules are
@@ -148,7 +149,7 @@ func runAll(t *testing.T, cfg Config, kind mem.Kind, tests []subtest) {
 func runMemory(t *testing.T, cfg Config, kind mem.Kind) {
 	m, free, err := cfg.Alloc(kind, 4096)
 	if err != nil {
-		t.Skipf("cannot allocate %v memory: %v", kind, err)
+		skipKind(t, kind, err)
 	}
 	defer free()
 
@@ -167,4 +168,13 @@ func runMemory(t *testing.T, cfg Config, kind mem.Kind) {
 		t.Fatalf("Register accepted %v memory, which is not in Caps.Kinds", kind)
 	}
 	f.wantError(err, transport.ErrNotSupported)
+}
+
+// skipKind ends a subtest for which Config.Alloc has failed with err.
+func skipKind(t testing.TB, kind mem.Kind, err error) {
+	t.Helper()
+	if kind == mem.Pinned {
+		testenv.Missing(t, "mlock", err)
+	}
+	t.Skipf("cannot allocate %v memory: %v", kind, err)
 }

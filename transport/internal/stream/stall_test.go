@@ -30,3 +30,31 @@ func TestSuspensionIsNotAStall(t *testing.T) {
 		require.Less(t, c.stall.stalledFor, time.Minute/4)
 	})
 }
+
+// TestStallTimeout checks when a peer is declared lost with the default timeout.
+func TestStallTimeout(t *testing.T) {
+	var acked uint64
+	inFlight := false
+	tr := Open(Config{AckState: func(int) (uint64, bool) { return acked, inFlight }}, transport.Identity{})
+	c := &conn{t: tr}
+	c.sends.n = 1
+	tr.conns = append(tr.conns, c)
+	interval := tr.stallInterval()
+
+	for range 10 * stallChecks {
+		require.False(t, c.updateStall(interval), "a peer that has acknowledged everything")
+	}
+
+	inFlight = true
+	for range 10 * stallChecks {
+		acked++
+		require.False(t, c.updateStall(interval), "a peer that acknowledges slowly")
+	}
+
+	// The last acknowledgment may have preceded its check by an interval.
+	for silent := 2 * interval; silent < transport.DefaultPeerTimeout; silent += interval {
+		require.False(t, c.updateStall(interval), "a peer that has been silent for at most %v", silent)
+	}
+	require.True(t, c.updateStall(interval))
+	require.ErrorIs(t, c.stall.err(), transport.ErrPeerLost)
+}
