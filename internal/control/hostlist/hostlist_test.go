@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 func TestExpand(t *testing.T) {
@@ -20,11 +22,17 @@ func TestExpand(t *testing.T) {
 		assert.Equal(t, strings.Fields(want), got, list)
 	}
 
-	for _, list := range []string{"", "a,", "n[1],m[", "n]1[", "n[2-1]", "n[1,]", "n[1-9999999999]"} {
+	for _, list := range []string{"", "a,", "n[1],m[", "n]1[", "n[2-1]", "n[1,]"} {
 		_, err := Expand(list)
 		assert.Error(t, err, list)
 	}
-	_, err := Expand(strings.Repeat("n,", maxHosts) + "n")
+}
+
+func TestExpandLimit(t *testing.T) {
+	testenv.Long(t)
+	_, err := Expand("n[1-9999999999]")
+	assert.Error(t, err, "too long a range")
+	_, err = Expand(strings.Repeat("n,", maxHosts) + "n")
 	assert.Error(t, err, "too many names")
 }
 

@@ -59,6 +59,7 @@ func launchRanks(t *testing.T, launcher ...string) string {
 // The job ID and store address must be the same within a run, despite wrapper processes, and differ
 // between runs.
 func TestJobOfRealLaunchers(t *testing.T) {
+	testenv.Long(t)
 	for _, launcher := range [][]string{
 		{"mpirun.openmpi", "--allow-run-as-root", "--oversubscribe", "-np", "2"},
 		{"mpiexec.hydra", "-np", "2"},

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -205,14 +206,11 @@ func TestDuplicateRank(t *testing.T) {
 }
 
 func TestExitedProcessIsEvictedEarly(t *testing.T) {
-	const requirement = "requires /proc and true(1)"
 	if hostinfo.PIDNamespace() == "" {
-		t.Skip(requirement)
+		testenv.Missing(t, "procfs", "the PID namespace is unknown")
 	}
 	exitedProcess := exec.Command("true")
-	if err := exitedProcess.Run(); err != nil {
-		t.Skip(requirement)
-	}
+	testenv.Need(t, "coreutils", exitedProcess.Run)
 
 	synctest.Test(t, func(t *testing.T) {
 		store := rendezvous.NewMemory()
@@ -296,6 +294,7 @@ func TestNameSurvivesTheKey(t *testing.T) {
 }
 
 func TestTrafficIsLinear(t *testing.T) {
+	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		store := &countingStore{Store: rendezvous.NewMemory()}
 		defer store.Close()

@@ -25,28 +25,51 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 var (
-	schedules = flag.Int("schedules", 300, "number of simulated schedules")
-	firstSeed = flag.Int("first-seed", 0, "seed of the first simulated schedule")
+	schedules = flag.Int("schedules", 0, "number of simulated schedules (default 300, or 30 with -short)")
+	firstSeed = flag.Int("first-seed", -1, "seed of the first simulated schedule; if negative, it derives from RINGO_TEST_SEED")
 	keepGoing = flag.Bool("keep-going", false, "run the remaining schedules after one has failed")
 	showTrace = flag.Bool("show-trace", false, "print the events of a schedule that fails")
 )
 
+// scheduleCount returns the number of schedules that TestSimulation runs.
+func scheduleCount() int {
+	switch {
+	case *schedules > 0:
+		return *schedules
+	case testing.Short():
+		return 30
+	}
+	return 300
+}
+
+// firstSchedule returns the seed of t's first schedule. The others follow consecutively.
+func firstSchedule(t *testing.T) int {
+	if *firstSeed >= 0 {
+		return *firstSeed
+	}
+	return testenv.Rand(t).IntN(1 << 30)
+}
+
 func TestSimulation(t *testing.T) {
+	first := firstSchedule(t)
+	count := scheduleCount()
+
 	var started, generations, injected atomic.Int64
 	var wg sync.WaitGroup
 	for range runtime.GOMAXPROCS(0) {
 		wg.Go(func() {
 			for *keepGoing || !t.Failed() {
 				i := int(started.Add(1)) - 1
-				if i >= *schedules {
+				if i >= count {
 					return
 				}
 
-				seed := *firstSeed + i
+				seed := first + i
 				s := simulate(seed, nil)
 				if s.violation != "" && *showTrace {
 					t.Log(strings.Join(s.trace, "\n"))
@@ -61,11 +84,13 @@ func TestSimulation(t *testing.T) {
 	}
 	wg.Wait()
 
-	t.Logf("%d schedules from seed %d: %d faults, %d generations", *schedules, *firstSeed, injected.Load(), generations.Load())
+	t.Logf("%d schedules from seed %d: %d faults, %d generations", count, first, injected.Load(), generations.Load())
 }
 
 func TestSimulationIsDeterministic(t *testing.T) {
-	for seed := range 20 {
+	testenv.Long(t)
+	start := firstSchedule(t)
+	for seed := start; seed < start+20; seed++ {
 		first := simulate(seed, nil)
 		second := simulate(seed, nil)
 		if first.store.revision != second.store.revision || first.rand.Uint64() != second.rand.Uint64() {
@@ -88,7 +113,9 @@ func withoutConditions(key string) bug {
 }
 
 // TestSimulationCatchesBugs checks that the model of the store is hostile enough to need the conditions.
+// Its seeds are fixed, because few schedules expose some of the bugs.
 func TestSimulationCatchesBugs(t *testing.T) {
+	testenv.Long(t)
 	for _, key := range []string{recordKey, abortKey, gatheredKey, agreementKey, presencePrefix} {
 		t.Run(key, func(t *testing.T) {
 			for seed := range 5000 {
