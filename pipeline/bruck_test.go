@@ -10,6 +10,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -17,6 +18,7 @@ import (
 // TestBruck checks that large groups reduce small inputs in rank order over O(log n)
 // connections per rank, as the message size grows and shrinks.
 func TestBruck(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	// 33 is the smallest such group. With 64, a power of two, the allgather uses recursive doubling.
 	for _, ranks := range []int{33, 50, 64} {

@@ -19,6 +19,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -143,7 +144,7 @@ func (g *elementGroup) newJob(t *testing.T, rank int, c schedule.Collective, alg
 
 // run runs one job on each rank. The first failure cancels the others.
 func (g *elementGroup) run(t *testing.T, jobs []*pipeline.Job) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(time.Minute))
 	defer cancel()
 
 	errs := make([]error, len(jobs))
@@ -222,6 +223,7 @@ type elementCase struct {
 // TestElementSizesInMessages covers sub-chunks, slots, bounce buffers, on-demand registration,
 // steps and host reduction of device buffers.
 func TestElementSizesInMessages(t *testing.T) {
+	testenv.Long(t)
 	for name, test := range map[string]elementCase{
 		"default":          {"ru", pipeline.Config{}, 140 << 10},
 		"small sub-chunks": {"rud", pipeline.Config{SubChunk: 4096}, 70 << 10},
@@ -240,6 +242,7 @@ func TestElementSizesInMessages(t *testing.T) {
 
 // TestElementSizesInSharedMemory covers the windows of staged and of lent chunks.
 func TestElementSizesInSharedMemory(t *testing.T) {
+	testenv.Long(t)
 	for name, test := range map[string]elementCase{
 		"lent":          {"sss", pipeline.Config{}, 140 << 10},
 		"staged pair":   {"rr", pipeline.Config{}, 260 << 10},

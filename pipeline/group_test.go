@@ -17,6 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -114,7 +115,7 @@ func (g *testGroup) run(plan schedule.Plan, op reduce.Op, count int, dst, src []
 // tryRun executes one float32 collective on all ranks and returns their errors. src[r] and dst[r] are
 // rank r's buffers. If they are the same, the collective runs in place.
 func (g *testGroup) tryRun(plan schedule.Plan, op reduce.Op, count int, dst, src [][]float32) []error {
-	ctx, cancel := context.WithTimeout(g.t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(g.t.Context(), testenv.TimeLimit(20*time.Second))
 	defer cancel()
 
 	errs := make([]error, plan.Ranks)

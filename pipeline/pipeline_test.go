@@ -3,8 +3,8 @@ package pipeline_test
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -14,6 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -24,7 +25,12 @@ import (
 // TestAllReduceBits checks that results are bit-identical for every sub-chunk size, depth and lane
 // count, both in place and out of place.
 func TestAllReduceBits(t *testing.T) {
-	for _, ranks := range []int{1, 2, 3, 4, 5, 8} {
+	sizes := []int{1, 2, 3, 4, 5, 8}
+	if testing.Short() {
+		sizes = []int{1, 3}
+	}
+
+	for _, ranks := range sizes {
 		for _, algorithm := range []string{"ring", "chain", "pairwise", "flat"} {
 			testBits(t, planOf(schedule.AllReduce, algorithm, ranks))
 		}
@@ -259,9 +265,15 @@ func TestAbortEndsRun(t *testing.T) {
 // TestSlotsReservedForStraggler checks that fast peers cannot take the slots that a slow peer
 // needs. If they did, the collective would deadlock and time out.
 func TestSlotsReservedForStraggler(t *testing.T) {
+	testenv.Long(t)
 	// Random delays in the operator make the ranks drift apart.
+	random := testenv.Rand(t)
+	var randomMu sync.Mutex
 	unevenSum := reduce.Func("sum", true, func(in, inout []float32) {
-		if rand.IntN(500) == 0 {
+		randomMu.Lock()
+		delayed := random.IntN(500) == 0
+		randomMu.Unlock()
+		if delayed {
 			spinFor(50 * time.Microsecond)
 		}
 		for i := range inout {

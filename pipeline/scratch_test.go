@@ -12,6 +12,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -67,6 +68,7 @@ func TestScratchSuffices(t *testing.T) {
 // TestSlotsFitInPool allocates the slots for huge reductions in large groups, with conversion and with
 // the largest elements.
 func TestSlotsFitInPool(t *testing.T) {
+	testenv.Long(t)
 	memory := mem.Bytes(make([]byte, mem.MaxSlot)) // stands in for every block
 	for _, size := range []struct{ ranks, perHost int }{{32, 8}, {128, 64}, {129, 8}, {1024, 8}} {
 		for _, sched := range reductionSchedules(t, size.ranks, size.perHost) {

@@ -16,6 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -26,6 +27,11 @@ import (
 // TestShared checks for bit-exact, rank-ordered results with every mix of shared and non-shared
 // buffers.
 func TestShared(t *testing.T) {
+	sizes := []int{1, 2, 3, 5}
+	if testing.Short() {
+		sizes = []int{3}
+	}
+
 	leak.Check(t)
 	mixes := map[string]struct {
 		hide func(rank int) bool
@@ -38,7 +44,7 @@ func TestShared(t *testing.T) {
 		"mixed-cma":  {func(rank int) bool { return rank == 1 }, true},
 	}
 	for name, mix := range mixes {
-		for _, ranks := range []int{1, 2, 3, 5} {
+		for _, ranks := range sizes {
 			t.Run(fmt.Sprintf("%s/P=%d", name, ranks), func(t *testing.T) {
 				testShared(t, ranks, mix.hide, mix.cma)
 			})
@@ -52,7 +58,7 @@ func testShared(t *testing.T, ranks int, hide func(rank int) bool, allowCMA bool
 	// The last count has several windows, and is lent for cross-memory attach to two readers.
 	for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast} {
 		for _, count := range []int{0, 1, 5, 26, 27, 1000, 1025, 4099, 40011, 270001} {
-			skipsLarge := ranks > 3 || c == schedule.ReduceScatter || (testing.Short() && ranks != 2)
+			skipsLarge := ranks > 3 || c == schedule.ReduceScatter || testing.Short()
 			if count > 100000 && skipsLarge {
 				continue
 			}
@@ -129,7 +135,7 @@ type localGroup struct {
 // newLocalGroup returns a group in which hide selects the ranks whose buffers are not shared.
 func newLocalGroup(t *testing.T, ranks int, hide func(rank int) bool, allowCMA bool, cfg pipeline.Config) *localGroup {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(30*time.Second))
 	defer cancel()
 
 	g := &localGroup{t: t, runners: make([]*pipeline.Runner, ranks), cma: &fakeCMA{private: map[uintptr][]byte{}}}
@@ -177,7 +183,7 @@ func (g *localGroup) close() {
 // run executes call repeatedly on fresh data and compares each result with a sequential reference.
 func (g *localGroup) run(call localCall) {
 	g.t.Helper()
-	ctx, cancel := context.WithTimeout(g.t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(g.t.Context(), testenv.TimeLimit(30*time.Second))
 	defer cancel()
 
 	var wg sync.WaitGroup

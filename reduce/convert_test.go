@@ -15,10 +15,15 @@ import (
 
 // TestConversions compares the assembly conversions with the portable ones, ignoring NaN payloads.
 func TestConversions(t *testing.T) {
+	lengths := 300
+	if testing.Short() {
+		lengths = 70
+	}
+
 	random := testenv.Rand(t)
 	for from := range reduce.Int128 + 1 {
 		for to := range reduce.Int128 + 1 {
-			for n := range 300 {
+			for n := range lengths {
 				checkConversions(t, random, to, from, n)
 			}
 		}
@@ -60,6 +65,7 @@ func randomBytes(random *rand.Rand, n int) []byte {
 // TestHalfConversionBoundaries widens every half-precision value and narrows every float32 that is at
 // or next to a tie.
 func TestHalfConversionBoundaries(t *testing.T) {
+	testenv.Long(t)
 	halves := make([]uint16, 1<<16)
 	for i := range halves {
 		halves[i] = uint16(i)

@@ -129,6 +129,7 @@ func (h halfFormat) checkWidening(t *testing.T, bits uint16) {
 }
 
 func TestHalfRounding(t *testing.T) {
+	testenv.Long(t)
 	random := testenv.Rand(t)
 	infinity := float32(math.Inf(1))
 	for _, h := range halfFormats {

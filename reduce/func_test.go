@@ -168,6 +168,7 @@ func checkElementSize[T any](t *testing.T) {
 }
 
 func TestFuncElementSizes(t *testing.T) {
+	testenv.Long(t)
 	t.Run("3", checkElementSize[[3]byte])
 	t.Run("12", checkElementSize[sample])
 	t.Run("24", checkElementSize[[3]float64])

@@ -35,6 +35,7 @@ func largeOperations(t *testing.T) map[string]func(dst, src []byte) {
 }
 
 func TestLargeOperationsArePreemptible(t *testing.T) {
+	testenv.Long(t)
 	dst, src := make([]byte, 8*preempt.MaxBytes), make([]byte, 8*preempt.MaxBytes)
 	for name, operation := range largeOperations(t) {
 		t.Run(name, func(t *testing.T) {

@@ -16,11 +16,16 @@ import (
 )
 
 func TestReducers(t *testing.T) {
-	for _, typ := range reduce.Types() {
+	inputs := []int{1, 2, 3, 4, 5, 6, 7, 8, 9}
+	if testing.Short() {
+		inputs = []int{2, 5}
+	}
+
+	for _, typ := range sweptTypes() {
 		for _, op := range reducetest.Ops(typ) {
 			for name, r := range reduce.Reducers(op, typ) {
 				subtest := op.String() + "/" + typ.String() + "/" + name
-				reducetest.RunReducer(t, subtest, op, typ, r.Reduce, 1, 2, 3, 4, 5, 6, 7, 8, 9)
+				reducetest.RunReducer(t, subtest, op, typ, r.Reduce, inputs...)
 			}
 		}
 	}
@@ -120,7 +125,7 @@ func TestHalfTypesAccumulateInFloat32(t *testing.T) {
 // TestForwardedPartialResults checks that forwarding partial results in the accumulator type gives
 // the same bits as reducing all inputs at once.
 func TestForwardedPartialResults(t *testing.T) {
-	for _, typ := range reduce.Types() {
+	for _, typ := range sweptTypes() {
 		for _, op := range reducetest.Ops(typ) {
 			name := op.String() + "/" + typ.String()
 			reducetest.RunReducer(t, name, op, typ, forwardingReducer(t, op, typ), 1, 2, 3)

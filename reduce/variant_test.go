@@ -11,7 +11,7 @@ import (
 
 func TestVariants(t *testing.T) {
 	for _, op := range reduce.Ops() {
-		for _, typ := range reduce.Types() {
+		for _, typ := range sweptTypes() {
 			for _, v := range reduce.Variants(op, typ) {
 				reducetest.RunKernel(t, op.String()+"/"+typ.String()+"/"+v.Name, op, typ, v.Kernel)
 			}
@@ -45,4 +45,12 @@ func TestKernelDoesNotAllocate(t *testing.T) {
 			}
 		}
 	}
+}
+
+// sweptTypes returns the types for the tests that try every length and alignment.
+func sweptTypes() []reduce.Type {
+	if testing.Short() {
+		return []reduce.Type{reduce.Float32, reduce.BF16}
+	}
+	return reduce.Types()
 }

@@ -15,8 +15,13 @@ import (
 // TestScheduleMatchesPlan checks that a schedule and its expanded plan compile to the same
 // programs.
 func TestScheduleMatchesPlan(t *testing.T) {
+	maxRanks := 9
+	if testing.Short() {
+		maxRanks = 5
+	}
+
 	for c, name := range plantest.Algorithms() {
-		for n := 1; n <= 9; n++ {
+		for n := 1; n <= maxRanks; n++ {
 			sched, err := schedule.Lookup(c, name, schedule.Shape{Ranks: n, Root: n / 2, Hosts: plantest.HostsOf(n, 3)})
 			require.NoError(t, err)
 			plan := sched.Plan()

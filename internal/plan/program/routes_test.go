@@ -15,8 +15,13 @@ import (
 // TestLocalRoutes checks, for every algorithm, what the receiver of a local message assumes about its
 // sender. It reads the sender's memory without asking, so a wrong assumption would go unnoticed.
 func TestLocalRoutes(t *testing.T) {
+	maxRanks := 13
+	if testing.Short() {
+		maxRanks = 6
+	}
+
 	for c, name := range plantest.Algorithms() {
-		for ranks := 3; ranks <= 13; ranks++ {
+		for ranks := 3; ranks <= maxRanks; ranks++ {
 			shape := schedule.Shape{Ranks: ranks, Root: ranks / 2, Hosts: plantest.HostsOf(ranks, 2, 3, 5), Shared: true}
 			sched, err := schedule.Lookup(c, name, shape)
 			require.NoError(t, err)

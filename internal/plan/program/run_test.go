@@ -30,6 +30,9 @@ func TestPrograms(t *testing.T) {
 		{[]int{2, 2, 2}, false},
 		{[]int{3, 2, 2}, true},
 	}
+	if testing.Short() {
+		shapes = shapes[:4] // up to two hosts of two
+	}
 
 	rng := testenv.Rand(t)
 	for c, name := range plantest.Algorithms() {

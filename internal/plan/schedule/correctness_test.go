@@ -16,8 +16,13 @@ import (
 
 // TestBasicPlansAreCorrect verifies the rings and chains as they are, reversed and in a random order.
 func TestBasicPlansAreCorrect(t *testing.T) {
+	maxRanks := 64
+	if testing.Short() {
+		maxRanks = 16
+	}
+
 	rng := testenv.Rand(t)
-	for n := 1; n <= 64; n++ {
+	for n := 1; n <= maxRanks; n++ {
 		backwards := make([]int, n)
 		for i := range backwards {
 			backwards[i] = n - 1 - i
@@ -39,9 +44,14 @@ func TestBasicPlansAreCorrect(t *testing.T) {
 // TestOtherPlansAreCorrect checks that every plan passes Check, and that small ones give the same
 // result in random interleavings.
 func TestOtherPlansAreCorrect(t *testing.T) {
+	maxRanks := 20
+	if testing.Short() {
+		maxRanks = 6
+	}
+
 	rng := testenv.Rand(t)
 	for name, build := range plantest.OtherPlans {
-		for n := 1; n <= 20; n++ {
+		for n := 1; n <= maxRanks; n++ {
 			p := build(n)
 			require.NoError(t, verify.Check(p), "%s of %d", name, n)
 			if n <= 7 {

@@ -59,8 +59,13 @@ func randomGroupedShape(rng *rand.Rand) schedule.Shape {
 // TestGroupedPlans checks that the grouped plans are correct on any layout, also in program order, and that
 // no chunk passes between two ranks twice in the same direction.
 func TestGroupedPlans(t *testing.T) {
+	shapes := 30
+	if testing.Short() {
+		shapes = 4
+	}
+
 	rng := testenv.Rand(t)
-	for range 30 {
+	for range shapes {
 		shape := randomGroupedShape(rng)
 		for c, name := range plantest.Algorithms() {
 			if !isGrouped(name) {

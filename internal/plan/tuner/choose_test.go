@@ -157,6 +157,11 @@ func TestChoose(t *testing.T) {
 
 // RankOrder and non-commutative operators exclude algorithms that reorder the operands.
 func TestRankOrder(t *testing.T) {
+	maxRanks := 64
+	if testing.Short() {
+		maxRanks = 9
+	}
+
 	inRankOrder := []string{tuner.Direct, tuner.Flat, tuner.Pairwise, tuner.Chain, tuner.HierarchicalOrdered}
 	requireRankOrder := func(q tuner.Query) {
 		c, err := profile().Choose(q)
@@ -164,7 +169,7 @@ func TestRankOrder(t *testing.T) {
 		require.Contains(t, inRankOrder, c.Algorithm, "%+v", q)
 	}
 
-	for ranks := 3; ranks <= 64; ranks++ {
+	for ranks := 3; ranks <= maxRanks; ranks++ {
 		for bytes := 1; bytes <= 1<<30; bytes *= 8 {
 			for _, hosts := range [][]int{{ranks}, {1, ranks - 1}} {
 				q := allReduceQuery(bytes, ranks)

@@ -18,8 +18,13 @@ import (
 // TestBadInterleavingsAreRejected checks that Check rejects every mutant for which some interleaving
 // fails, deadlocks or gives a different result.
 func TestBadInterleavingsAreRejected(t *testing.T) {
+	sizes := []int{2, 3}
+	if testing.Short() {
+		sizes = []int{2}
+	}
+
 	for name, build := range plantest.OtherPlans {
-		for _, n := range []int{2, 3} {
+		for _, n := range sizes {
 			t.Run(fmt.Sprintf("%s/%d", name, n), func(t *testing.T) {
 				rng := testenv.Rand(t)
 				rejected := 0

@@ -20,10 +20,12 @@ import (
 // reference interpreter on all of them.
 func TestMutants(t *testing.T) {
 	pairs := 500
+	maxRanks := 4
 	if testing.Short() {
 		pairs = 50
+		maxRanks = 2
 	}
-	for n := 1; n <= 4; n++ {
+	for n := 1; n <= maxRanks; n++ {
 		for _, build := range plantest.BasicPlans {
 			p := build(n)
 			t.Run(fmt.Sprintf("%v/%s/%d", p.Collective, p.Name, n), func(t *testing.T) {

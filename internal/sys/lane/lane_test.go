@@ -157,7 +157,11 @@ func testRingReclamation(t *testing.T, compact bool) {
 
 // Concurrent readers see whole fragments with either kind of store.
 func TestConcurrentReaders(t *testing.T) {
-	const lanes, messages = 2, 1000
+	const lanes = 2
+	messages := 1000
+	if testing.Short() {
+		messages = 200
+	}
 	length := func(number int) int { return 1 + number*977%(ringSize/4) }
 
 	for name, ticks := range map[string]int{"near": nearTicks, "far": farTicks} {

@@ -19,6 +19,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -53,7 +54,8 @@ func inGroup(t *testing.T, name string, hosts layout, test func(*testing.T, *gro
 }
 
 func newGroup(t *testing.T, hosts layout) *group {
-	g := &group{t: t, withinHost: slices.Max(hosts) == 0, random: rand.NewChaCha8([32]byte{})}
+	seed := [32]byte{byte(testenv.Seed(t))}
+	g := &group{t: t, withinHost: slices.Max(hosts) == 0, random: rand.NewChaCha8(seed)}
 	network := inproc.NewNetwork(inproc.Config{QueueDepth: 4}) // the smallest
 	for i := range hosts {
 		tr, err := network.Open(t.Context(), transport.Identity{Job: 1, Rank: i, WorldSize: len(hosts)})
