@@ -18,7 +18,8 @@ import (
 // needFakeDriver skips t unless cuda/test.sh has selected the fake driver.
 func needFakeDriver(t *testing.T) {
 	if os.Getenv("RINGO_TEST_CUDA_VERSION") == "" {
-		t.Skip("needs the fake driver; run make test-cuda")
+		testenv.Need(t, "cuda", load)
+		testenv.Missing(t, "fakecuda", "the fake driver is not selected; run cuda/test.sh")
 	}
 }
 

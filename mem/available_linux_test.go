@@ -8,6 +8,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // TestAvailable checks that the tightest limit at any level applies and that the page cache counts
@@ -98,7 +100,7 @@ func TestAvailable(t *testing.T) {
 func TestAllocExceedsAvailable(t *testing.T) {
 	a, known := available()
 	if !known {
-		t.Skip("available memory is unknown on this host")
+		testenv.Missing(t, "procfs", "available memory is unknown on this host")
 	}
 
 	b, err := Alloc(a.left + 1<<40)

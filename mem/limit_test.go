@@ -4,14 +4,18 @@ package mem_test
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
+	"os"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -21,17 +25,23 @@ func lowerMemlock(t *testing.T, n uint64) {
 	var old unix.Rlimit
 	require.NoError(t, unix.Getrlimit(unix.RLIMIT_MEMLOCK, &old))
 	if err := unix.Setrlimit(unix.RLIMIT_MEMLOCK, &unix.Rlimit{Cur: n, Max: old.Max}); err != nil {
-		t.Skipf("cannot lower RLIMIT_MEMLOCK: %v", err)
+		testenv.Missing(t, "mlock", fmt.Errorf("lower RLIMIT_MEMLOCK: %w", err))
 	}
 	t.Cleanup(func() {
 		assert.NoError(t, unix.Setrlimit(unix.RLIMIT_MEMLOCK, &old))
 	})
 
+	// Root is exempt from the limit. The probe below notices if it cannot give up that privilege.
+	const nobody = 65534
+	if os.Geteuid() == 0 && syscall.Seteuid(nobody) == nil {
+		t.Cleanup(func() { require.NoError(t, syscall.Seteuid(0)) })
+	}
+
 	probe, err := mem.Alloc(int(n) + 1)
 	require.NoError(t, err)
 	defer probe.Close()
 	if probe.Pin() == nil {
-		t.Skip("this process may pin beyond RLIMIT_MEMLOCK (CAP_IPC_LOCK)")
+		testenv.Missing(t, "mlock", "this process may pin beyond RLIMIT_MEMLOCK (CAP_IPC_LOCK)")
 	}
 }
 

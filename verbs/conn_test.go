@@ -197,7 +197,7 @@ func newRequest(t *testing.T, tr transport.Transport) transport.Request {
 // It discards the completions of the other ranks.
 func pollUntil(t *testing.T, ranks []transport.Transport, stop func() bool) transport.Completion {
 	t.Helper()
-	deadline := time.Now().Add(10 * time.Second)
+	deadline := time.Now().Add(testenv.TimeLimit(10 * time.Second))
 	for time.Now().Before(deadline) {
 		for rank, tr := range ranks {
 			var done [1]transport.Completion

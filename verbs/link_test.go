@@ -22,7 +22,7 @@ import (
 // needGuest skips tests that reconfigure the devices of the virtual machine in guest/run.sh.
 func needGuest(t *testing.T) {
 	if !testenv.Required("guest") {
-		t.Skip("run by make test-rdma")
+		t.Skip("run by .ci/full rdma")
 	}
 }
 
@@ -125,7 +125,7 @@ func (p *pair) transfer(links ...link) error {
 
 // awaitLog consumes log records until one contains text.
 func (p *pair) awaitLog(text string) {
-	timeout := time.After(time.Minute)
+	timeout := time.After(testenv.TimeLimit(time.Minute))
 	for {
 		select {
 		case line := <-p.log:

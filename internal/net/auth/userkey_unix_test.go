@@ -11,6 +11,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 func newUser(t *testing.T) User {
@@ -108,7 +110,7 @@ func TestUnsafeUserKey(t *testing.T) {
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
 			if test.needsRoot && os.Geteuid() != 0 {
-				t.Skip("changing the owner requires root")
+				testenv.Missing(t, "root", "cannot change the owner of a file")
 			}
 			u := newUser(t)
 			_, err := u.Key()
@@ -126,7 +128,7 @@ func TestUnsafeUserKey(t *testing.T) {
 // Under sudo, root must not take the place of the key of the user whose home it has inherited.
 func TestUserKeyInAnotherHome(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("changing the owner requires root")
+		testenv.Missing(t, "root", "cannot change the owner of a file")
 	}
 	u := newUser(t)
 	require.NoError(t, os.Chown(u.Home, 12345, 12345))

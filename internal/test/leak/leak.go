@@ -7,10 +7,12 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // gracePeriod is how long Check waits for goroutines and processes that are still exiting.
-const gracePeriod = 5 * time.Second
+var gracePeriod = testenv.TimeLimit(5 * time.Second)
 
 // Check fails t if resources created after the call still exist once the test and any cleanups
 // registered later have finished. It inspects the whole process, so it cannot be used in parallel

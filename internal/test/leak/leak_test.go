@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // recorder is a testing.TB that records cleanups and errors.
@@ -77,13 +79,13 @@ func TestDescriptor(t *testing.T) {
 
 func TestChild(t *testing.T) {
 	if _, err := os.ReadFile(fmt.Sprintf("/proc/self/task/%d/children", os.Getpid())); err != nil {
-		t.Skip("this system does not list child processes: ", err)
+		testenv.Missing(t, "procfs", err)
 	}
 
 	cmd := exec.Command("sleep", "60")
 	got := observe(t, 20*time.Millisecond, func() {
 		if err := cmd.Start(); err != nil {
-			t.Skip(err)
+			testenv.Missing(t, "coreutils", err)
 		}
 	})
 	assert.Contains(t, got, "child process", "a child was not reported")

@@ -5,16 +5,18 @@ import (
 	"os/exec"
 	"testing"
 	"unsafe"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // TestABI checks abi.h against the libibverbs header, if it is installed.
 func TestABI(t *testing.T) {
 	if _, err := os.Stat("/usr/include/infiniband/verbs.h"); err != nil {
-		t.Skip("no <infiniband/verbs.h> (Debian: libibverbs-dev)")
+		testenv.Missing(t, "libibverbs-dev", err)
 	}
 	cc, err := exec.LookPath("cc")
 	if err != nil {
-		t.Skip("no C compiler")
+		testenv.Missing(t, "cc", err)
 	}
 
 	// The file consists of static assertions, so compiling it is the test.
