@@ -45,11 +45,14 @@ type Event uintptr
 // same Device. Each Open needs a matching Close.
 func Open(ordinal int) (Device, error) { return open(ordinal) }
 
-// OpenLocal opens the GPU of this rank. It calls [OpenForRank] with the local rank that the launcher
-// provides, or else with the rank, or without a launcher with 0. It returns an error if the launcher's
-// variables are invalid; see rendezvous.FromEnv.
+// LocalRank returns the index by which this rank selects its GPU: the local rank that the launcher
+// provides, or else the rank, or without a launcher 0. It returns an error if the launcher's variables
+// are invalid; see rendezvous.FromEnv.
+func LocalRank() (int, error) { return launcher.LocalRank(os.Getenv) }
+
+// OpenLocal opens the GPU of this rank. It calls [OpenForRank] with the result of [LocalRank].
 func OpenLocal() (Device, error) {
-	localRank, err := launcher.LocalRank(os.Getenv)
+	localRank, err := LocalRank()
 	if err != nil {
 		return nil, fmt.Errorf("cuda: select the GPU of this rank: %w", err)
 	}

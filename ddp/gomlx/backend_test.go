@@ -26,6 +26,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/testenv"
 )
 
 func TestAnyNumberOfRanks(t *testing.T) {
@@ -216,15 +217,17 @@ func newVisitCounter(b *gomlx.Backend, n int) (p *program, visits func() []float
 
 func loadIndices(indices []int) (train.Batch, error) { return train.Batch{Inputs: list(indices)}, nil }
 
-func shuffledIndices(b *gomlx.Backend, n, batch int) *dataset.InMemoryDataset {
+// shuffledIndices returns a dataset whose order differs between the ranks.
+func shuffledIndices(t *testing.T, b *gomlx.Backend, n, batch int) *dataset.InMemoryDataset {
+	seed := testenv.Rand(t).Int64() + int64(b.Job().Rank())
 	d := must(dataset.InMemoryFromData(b, "indices", []any{span(0, n)}, nil))
-	return d.BatchSize(batch, false).Shuffle().WithRand(rand.New(rand.NewSource(rand.Int63())))
+	return d.BatchSize(batch, false).Shuffle().WithRand(rand.New(rand.NewSource(seed)))
 }
 
 func TestEverySampleOncePerEpoch(t *testing.T) {
 	const n, batch, epochs = 45, 8, 3
 	for name, shard := range map[string]func(*program) train.Dataset{
-		"shuffled": func(p *program) train.Dataset { return p.shard(shuffledIndices(p.ringo, n, batch)) },
+		"shuffled": func(p *program) train.Dataset { return p.shard(shuffledIndices(t, p.ringo, n, batch)) },
 		"sampler": func(p *program) train.Dataset {
 			return p.ringo.Sample(p.Loop, must(ddp.NewSampler(n, batch, 1)), loadIndices)
 		},

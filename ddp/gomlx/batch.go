@@ -16,7 +16,7 @@ import (
 	"github.com/gomlx/gomlx/ml/train"
 
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/partition"
-	"github.com/ringo-ccl/ringo/internal/sys/preempt"
+	"github.com/ringo-ccl/ringo/mem"
 )
 
 // A batch is the data of one step on all ranks, of which this rank may hold only some rows.
@@ -186,11 +186,21 @@ func (x *batch) checksumOf(includeRows bool) (uint32, error) {
 		if c.Divided && !includeRows {
 			continue
 		}
-		if err := withBytes(x.tensors[i], func(data []byte) { sum = preempt.UpdateCRC32(sum, data) }); err != nil {
+		if err := withBytes(x.tensors[i], func(data []byte) { sum = updateCRC32(sum, data) }); err != nil {
 			return 0, err
 		}
 	}
 	return sum, nil
+}
+
+// updateCRC32 is [crc32.Update] with the IEEE table. It works in pieces, because the runtime cannot preempt
+// that function's assembly code; see [mem.Copy].
+func updateCRC32(sum uint32, data []byte) uint32 {
+	const pieceBytes = 1 << 20
+	for piece := range slices.Chunk(data, pieceBytes) {
+		sum = crc32.Update(sum, crc32.IEEETable, piece)
+	}
+	return sum
 }
 
 // placeholders returns the batch that GoMLX gets.
@@ -356,7 +366,7 @@ func tensorOf(shape shapes.Shape, data []byte) (*tensors.Tensor, error) {
 	if len(data) == 0 {
 		return t, nil
 	}
-	return t, t.MutableBytes(func(dst []byte) { preempt.Copy(dst, data) })
+	return t, t.MutableBytes(func(dst []byte) { mem.Copy(dst, data) })
 }
 
 func encode(value any) ([]byte, error) {

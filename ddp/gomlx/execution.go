@@ -14,7 +14,6 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/partition"
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/staged"
-	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 )
 
 // An execution is one call of step.Execute on a batch that the ranks share.
@@ -188,7 +187,7 @@ func (e *execution) foreignChecksum() (sum uint32, err error) {
 
 		flat := dtypes.MakeAnySlice(shape.DType, shape.Size())
 		err := e.inputs[i].ToFlatData(flat)
-		sum += preempt.UpdateCRC32(0, dtypes.UnsafeByteSliceFromAny(flat))
+		sum += updateCRC32(0, dtypes.UnsafeByteSliceFromAny(flat))
 		return err
 	})
 	return sum, err

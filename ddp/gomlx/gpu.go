@@ -3,7 +3,6 @@ package gomlx
 import (
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 
 	"github.com/gomlx/compute"
@@ -12,7 +11,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/cuda"
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/staged"
-	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -54,7 +52,7 @@ func selectDevice(backend compute.Backend) (rankDevice, error) {
 		return 0, nil
 	}
 
-	localRank, err := launcher.LocalRank(os.Getenv)
+	localRank, err := cuda.LocalRank()
 	if err != nil {
 		return 0, fmt.Errorf("ddp/gomlx: select the GPU of this rank: %w", err)
 	}

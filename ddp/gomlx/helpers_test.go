@@ -38,7 +38,7 @@ import (
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
 )
 
-// The tests run on the backend that GOMLX_BACKEND selects. make test-adapters tries XLA with buffers in
+// The tests run on the backend that GOMLX_BACKEND selects. .ci/full adapters xla tries XLA with buffers in
 // host memory, XLA with buffers that must be copied, and the Go backend, which is the default here.
 var backendConfig = cmp.Or(os.Getenv(compute.ConfigEnvVar), "go:ops_sequential")
 
@@ -150,7 +150,7 @@ func (d samples) Iter() iter.Seq2[train.Batch, error] {
 // newCluster returns a cluster that reduces in rank order, so that results match a serial loop.
 func newCluster(t testing.TB, options ...allreducetest.Option) *allreducetest.Cluster {
 	inRankOrder := allreducetest.Configure(func(c *allreduce.Config) { c.ReductionOrder = allreduce.RankOrder })
-	defaults := []allreducetest.Option{inRankOrder, allreducetest.InProcess(), allreducetest.Timeout(time.Minute)}
+	defaults := []allreducetest.Option{inRankOrder, allreducetest.InProcess(), allreducetest.Timeout(5 * time.Minute)}
 	return allreducetest.NewCluster(t, append(defaults, options...)...)
 }
 

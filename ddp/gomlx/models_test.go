@@ -28,7 +28,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
-	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/testenv"
 	"github.com/ringo-ccl/ringo/observe"
 )
 

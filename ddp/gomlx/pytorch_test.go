@@ -14,12 +14,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
-	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/testenv"
 )
 
 func TestAgainstPyTorch(t *testing.T) {
 	if !testenv.Required("pytorch") {
-		t.Skip("run make e2e SUITE=pytorch")
+		t.Skip("run .ci/full pytorch")
 	}
 	const batch, steps = 64, 200
 	o := options{optimizer: sgd, model: inFloat32(network(func(scope *model.Scope, x *graph.Node) *graph.Node {

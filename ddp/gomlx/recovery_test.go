@@ -27,7 +27,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
-	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/testenv"
 )
 
 // An endless function trains until the job or tick, which it calls after each update, returns an error.
@@ -479,7 +479,7 @@ func TestShuffledEpochsThroughFailure(t *testing.T) {
 		defer b.Close()
 
 		p, visits := newVisitCounter(b, n)
-		if _, err := p.RunEpochs(p.shard(shuffledIndices(b, n, batch)), epochs); err != nil {
+		if _, err := p.RunEpochs(p.shard(shuffledIndices(t, b, n, batch)), epochs); err != nil {
 			return err
 		}
 		assert.Equal(t, slices.Repeat([]float64{epochs}, n), visits())
@@ -856,7 +856,7 @@ func TestReplacementsAfterCloseDuringRun(t *testing.T) {
 func TestJoiningRankKeepsEpochs(t *testing.T) {
 	const n, batch = 45, 4
 	for name, shard := range map[string]func(p *program, launchRank int) train.Dataset{
-		"Shard": func(p *program, _ int) train.Dataset { return p.shard(shuffledIndices(p.ringo, n, batch)) },
+		"Shard": func(p *program, _ int) train.Dataset { return p.shard(shuffledIndices(t, p.ringo, n, batch)) },
 		"Concat": func(p *program, launchRank int) train.Dataset {
 			first := launchRank * n / 3
 			return p.ringo.Concat(p.Loop, samples{batch: 2, first: first, end: first + n/3, load: loadIndices})

@@ -1,9 +1,12 @@
 package gomlx_test
 
 import (
+	"fmt"
 	"math"
 	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -11,7 +14,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
-	"github.com/ringo-ccl/ringo/internal/control/progress"
 )
 
 // TestSchedulerPreempts plays the scheduler of a program that has no code for one.
@@ -41,12 +43,15 @@ func TestSchedulerPreempts(t *testing.T) {
 
 // testPreemption revokes the lease after the first batch. The reports must give wantSteps as the job's length.
 func testPreemption(t *testing.T, o options, train func(*program) error, wantSteps int) {
-	lease := progress.Dir(t.TempDir())
-	require.NoError(t, lease.Create())
-	t.Setenv(progress.Variable, string(lease))
+	lease := t.TempDir()
+	grantFile := filepath.Join(lease, "granted")
+	reportFile := filepath.Join(lease, "reports")
+	require.NoError(t, os.WriteFile(grantFile, nil, 0o600))
+	require.NoError(t, os.WriteFile(reportFile, nil, 0o600))
+	t.Setenv("RINGO_LEASE_DIR", lease)
 
 	o.checkpoint = t.TempDir()
-	o.afterBatch = func(*program) { assert.NoError(t, os.RemoveAll(lease.GrantFile())) }
+	o.afterBatch = func(*program) { assert.NoError(t, os.RemoveAll(grantFile)) }
 	var firstMetrics []float64
 	onRanks(t, 2, func(b *gomlx.Backend) {
 		p := newProgram(b, o)
@@ -57,9 +62,8 @@ func testPreemption(t *testing.T, o options, train func(*program) error, wantSte
 		}
 	})
 
-	reports, _, err := lease.Read(0)
-	require.NoError(t, err)
-	first := slices.IndexFunc(reports, func(r progress.Report) bool { return !math.IsNaN(r.Loss) })
+	reports := readReports(reportFile)
+	first := slices.IndexFunc(reports, func(r leaseReport) bool { return !math.IsNaN(r.Loss) })
 	require.GreaterOrEqual(t, first, 0, "no loss in %v", reports)
 	assert.Positive(t, reports[first].Loss)
 	assert.Equal(t, wantSteps, reports[first].Steps)
@@ -68,7 +72,24 @@ func testPreemption(t *testing.T, o options, train func(*program) error, wantSte
 	}
 
 	last := reports[len(reports)-1]
-	assert.Equal(t, progress.Saved, last.Kind)
+	assert.Equal(t, "saved", last.Kind)
 	assert.Equal(t, savedStep(o.checkpoint), last.Step)
 	assert.Equal(t, wantSteps, last.Steps)
+}
+
+// A leaseReport is a line that a job has written for its scheduler.
+type leaseReport struct {
+	Kind        string
+	Step, Steps int
+	Loss        float64
+}
+
+func readReports(file string) []leaseReport {
+	var reports []leaseReport
+	for line := range strings.Lines(string(must(os.ReadFile(file)))) {
+		var r leaseReport
+		must(fmt.Sscanf(line, "%s at step %d of %d with loss %g", &r.Kind, &r.Step, &r.Steps, &r.Loss))
+		reports = append(reports, r)
+	}
+	return reports
 }

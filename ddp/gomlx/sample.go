@@ -6,7 +6,6 @@ import (
 	"github.com/gomlx/gomlx/ml/train"
 
 	"github.com/ringo-ccl/ringo/ddp"
-	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -60,7 +59,7 @@ func (p *sampledPass) take() (*batch, error) {
 	x.checksum = func() (uint32, error) {
 		// Each rank loads other rows, so the ranks compare the indices instead.
 		sum, err := x.checksumOf(withoutRows)
-		return preempt.UpdateCRC32(sum, mem.Of(indices).Bytes()), err
+		return updateCRC32(sum, mem.Of(indices).Bytes()), err
 	}
 
 	// A rank without rows loads one to learn the shapes.

@@ -7,7 +7,7 @@ import (
 	gg "gorgonia.org/gorgonia"
 
 	"github.com/ringo-ccl/ringo/ddp"
-	"github.com/ringo-ccl/ringo/internal/sys/preempt"
+	"github.com/ringo-ccl/ringo/mem"
 )
 
 // Adam is the optimizer of Kingma and Ba (2015). Unlike Gorgonia's AdamSolver, it exposes its state, so
@@ -62,7 +62,7 @@ func (a *Adam[T]) Step(model []gg.ValueGrad) error {
 			scale := math.Sqrt(float64(square[k])/bias2) + a.Epsilon
 			w[k] -= T(a.LearningRate * float64(mean[k]) / bias1 / scale)
 		}
-		preempt.Clear(gradients[i])
+		mem.Clear(gradients[i])
 	}
 	return nil
 }

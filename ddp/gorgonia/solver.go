@@ -31,7 +31,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
-	"github.com/ringo-ccl/ringo/internal/sys/preempt"
+	"github.com/ringo-ccl/ringo/mem"
 )
 
 // A Solver applies another solver to the mean gradient of all ranks. It is not safe for concurrent use.
@@ -121,7 +121,7 @@ func (s *Solver[T]) Step(model []gg.ValueGrad) error {
 	}
 
 	for i, gradient := range gradients {
-		preempt.Copy(gradient, s.reducer.Mean(i))
+		mem.Copy(gradient, s.reducer.Mean(i))
 	}
 	if err := s.state.solver.Step(model); err != nil {
 		return err

@@ -11,8 +11,6 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/ringo-ccl/ringo/internal/sys/runclock"
-	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -84,12 +82,12 @@ func (s *store) forget(id rendezvous.LeaseID) {
 // lease has ended, or ttl of running time has passed. The client's KeepAlive is unsuitable: it counts
 // time in which the process was suspended, and stays with a silent member for longer than 10 s.
 func (s *store) renew(ctx context.Context, id rendezvous.LeaseID, ttl time.Duration) bool {
-	ctx, cancel := runclock.WithTimeout(ctx, ttl, nil)
+	ctx, cancel := rendezvous.WithRunningTimeout(ctx, ttl)
 	defer cancel()
 
 	interval := min(ttl/5, maxRenewInterval)
 	attemptTimeout := ttl / 6 // leaves time to try the other members
-	sleep.For(ctx, interval)
+	sleep(ctx, interval)
 
 	for ctx.Err() == nil {
 		err := s.renewOnce(ctx, id, attemptTimeout)
@@ -100,14 +98,14 @@ func (s *store) renew(ctx context.Context, id rendezvous.LeaseID, ttl time.Durat
 		if ctx.Err() == nil { // otherwise the attempt was cut short
 			s.failing.Store(true)
 		}
-		sleep.For(ctx, retryDelay)
+		sleep(ctx, retryDelay)
 	}
 	return false
 }
 
 func (s *store) renewOnce(ctx context.Context, id rendezvous.LeaseID, timeout time.Duration) error {
 	// Canceling an attempt that is only waiting for gRPC's goroutines would discard the renewal.
-	ctx, cancel := runclock.WithTimeout(ctx, timeout, nil)
+	ctx, cancel := rendezvous.WithRunningTimeout(ctx, timeout)
 	defer cancel()
 
 	return s.authenticated(ctx, func(ctx context.Context) error {

@@ -17,7 +17,6 @@ import (
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
 
-	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -68,6 +67,9 @@ func (s *store) Connected() bool {
 	return s.client.ActiveConnection().GetState() == connectivity.Ready
 }
 
+// ClientForTest returns the etcd client, for the tests in the directory test.
+func (s *store) ClientForTest() *clientv3.Client { return s.client }
+
 // bind returns a context that also ends with the store. Requests made with it fail on a member that
 // has no leader, instead of blocking.
 func (s *store) bind(ctx context.Context) (context.Context, context.CancelFunc) {
@@ -110,9 +112,17 @@ func (s *store) retry(ctx context.Context, attempt func(context.Context) error) 
 			timeout = min(2*timeout, maxAttemptTimeout)
 		}
 		s.failing.Store(true)
-		sleep.For(ctx, retryDelay)
+		sleep(ctx, retryDelay)
 	}
 	return s.interruptedError(ctx, lastErr)
+}
+
+// sleep waits until d has passed or ctx is done.
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
 }
 
 // interruptedError returns the error of a call that ended with ctx or with the store. lastErr is that
@@ -316,7 +326,7 @@ func (s *store) Watch(ctx context.Context, prefix string) iter.Seq2[rendezvous.U
 			if interrupted := s.watchOnce(ctx, prefix, yield); !interrupted {
 				return
 			}
-			sleep.For(ctx, retryDelay)
+			sleep(ctx, retryDelay)
 		}
 	}
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/gomlx/compute/shapes"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -176,7 +175,7 @@ func (r *Run) hostData(m *message) ([]byte, error) {
 	}
 	data := dtypes.UnsafeByteSliceFromAny(m.host)
 	if buffer == nil { // this rank is idle
-		preempt.Clear(data)
+		mem.Clear(data)
 		return data, nil
 	}
 

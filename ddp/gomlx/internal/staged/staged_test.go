@@ -28,7 +28,7 @@ import (
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/partition"
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/record"
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/staged"
-	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/testenv"
 )
 
 var programs = flag.Int("programs", 0, "the number of random programs; the default takes a few seconds")

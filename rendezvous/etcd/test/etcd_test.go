@@ -1,4 +1,7 @@
-package etcd
+// These tests have their own directory because they use internal packages of the root module; see
+// docs/DEPENDENCIES.md.
+
+package etcd_test
 
 import (
 	"context"
@@ -9,7 +12,6 @@ import (
 	"crypto/x509/pkix"
 	"encoding/pem"
 	"net"
-	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -23,6 +25,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/etcdtest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
+	_ "github.com/ringo-ccl/ringo/rendezvous/etcd"
 )
 
 const password = "hunter2"
@@ -62,31 +65,15 @@ func TestInvalidAddress(t *testing.T) {
 	}
 }
 
-func FuzzParseURL(f *testing.F) {
-	f.Add("u:p@a:1,b:2/prefix?tls=true")
-	f.Fuzz(func(t *testing.T, text string) {
-		u, err := url.Parse("etcd://" + text)
-		if err != nil {
-			return
-		}
-		options := u.Query()
-		if options.Has("cacert") || options.Has("cert") || options.Has("password-file") {
-			return // do not read arbitrary files
-		}
-
-		cfg, err := parseURL(u)
-		if err != nil {
-			return
-		}
-		require.NotEmpty(t, cfg.Endpoints)
-		require.True(t, strings.HasSuffix(cfg.Prefix, "/"))
-	})
-}
-
 func TestUnreachable(t *testing.T) {
 	t.Parallel()
+	timeout := 10 * time.Second // enough for a connection attempt on a busy machine
+	if testenv.Timed() {
+		timeout = time.Second
+	}
+
 	for _, user := range []string{"", "u:hunter2@"} {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		err := openError(ctx, t, "etcd://"+user+"127.0.0.1:1")
 		cancel()
 

@@ -1,4 +1,4 @@
-package etcd
+package etcd_test
 
 import (
 	"context"
@@ -11,12 +11,28 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/ringo-ccl/ringo/internal/test/etcdtest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/rendezvous/rendezvoustest"
 )
+
+// implementation lists the methods of an etcd store.
+type implementation interface {
+	rendezvous.Store
+	ClientForTest() *clientv3.Client
+	Connected() bool
+	Authenticated() bool
+	InProcess() bool
+}
+
+// A store adds Crash to an etcd store.
+type store struct {
+	implementation
+	client *clientv3.Client
+}
 
 // Crash stops the client without revoking its leases.
 func (s *store) Crash() { s.client.Close() }
@@ -26,7 +42,7 @@ func startCluster(t *testing.T, cfg etcdtest.Config) (context.Context, *etcdtest
 	testenv.Need(t, "etcd", etcdtest.Available)
 	t.Parallel()
 
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
 	t.Cleanup(cancel)
 	c, err := etcdtest.Start(ctx, cfg)
 	require.NoError(t, err)
@@ -40,7 +56,9 @@ func open(ctx context.Context, t *testing.T, address, job string) *store {
 	h, err := rendezvous.Open(ctx, rendezvous.Launch{Store: address, Job: job}, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { h.Close() })
-	return h.Store.(*store)
+
+	s := h.Store.(implementation)
+	return &store{implementation: s, client: s.ClientForTest()}
 }
 
 // A session holds a lease and a watch, as a rank does.
@@ -170,8 +188,8 @@ func TestOutage(t *testing.T) {
 	ctx, c := startCluster(t, etcdtest.Config{})
 	s := open(ctx, t, c.URL(), "job")
 	long := startSession(ctx, t, s, time.Hour)
-	short := startSession(ctx, t, s, 3*time.Second)
 	assert.True(t, s.Connected())
+	short := startSession(ctx, t, s, 3*time.Second)
 
 	// Without a quorum, the short lease ends and calls fail.
 	c.Kill(0)

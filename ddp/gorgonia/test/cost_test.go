@@ -1,3 +1,6 @@
+// These tests have their own directory because they use internal packages of the root module; see
+// docs/DEPENDENCIES.md.
+
 package gorgonia_test
 
 import (

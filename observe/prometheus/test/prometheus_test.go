@@ -1,3 +1,6 @@
+// These tests have their own directory because they use internal packages of the root module; see
+// docs/DEPENDENCIES.md.
+
 package ringoprom_test
 
 import (
@@ -118,7 +121,7 @@ func TestAgreeIsCounted(t *testing.T) {
 				text := scrape()
 				return strings.Contains(text, blocked) && !strings.Contains(text, blocked+"0\n")
 			}
-			assert.Eventually(t, isBlocked, time.Minute, time.Millisecond)
+			assert.Eventually(t, isBlocked, testenv.HangTimeout, time.Millisecond)
 		}
 		_, err := g.Agree(ctx, 1)
 		done <- err
@@ -151,7 +154,7 @@ func TestWithdrawnReceiveIsNotCounted(t *testing.T) {
 // writeConfig returns a directory that configures Prometheus to scrape target with the shipped rules,
 // whose minutes it shortens to seconds.
 func writeConfig(t *testing.T, target string) string {
-	rules, err := os.ReadFile("alerts.yml")
+	rules, err := os.ReadFile("../alerts.yml")
 	require.NoError(t, err)
 
 	dir := t.TempDir()
@@ -220,6 +223,7 @@ func barrierLoop(delays ...time.Duration) func(context.Context, *allreduce.Group
 
 // Of five groups, each but the healthy one must raise its own alerts and no others.
 func TestAlerts(t *testing.T) {
+	testenv.NeedTimed(t) // the shortened rules compare the ranks' waits over a few seconds
 	testenv.Need(t, "prometheus", func() error { return exec.Command("prometheus", "--version").Run() })
 	target := httptest.NewServer(promhttp.Handler())
 	defer target.Close()
@@ -255,7 +259,7 @@ func TestAlerts(t *testing.T) {
 		}
 	})
 	allScraped := func() bool { return len(query(server, `ringo_group_size{group="failed"}`)) == 3 }
-	require.Eventually(t, allScraped, time.Minute, 200*time.Millisecond)
+	require.Eventually(t, allScraped, testenv.HangTimeout, 200*time.Millisecond)
 	fail()
 
 	want := []string{
@@ -267,8 +271,8 @@ func TestAlerts(t *testing.T) {
 			firing = append(firing, a["alertname"]+" "+a["group"]+a["rank"])
 		}
 		assert.ElementsMatch(t, want, firing)
-	}, time.Minute, 200*time.Millisecond)
+	}, testenv.HangTimeout, 200*time.Millisecond)
 
 	waitsForStraggler := func() bool { return len(query(server, `ringo_wait_seconds_total{group="grid",peer="0"}`)) > 0 }
-	assert.Eventually(t, waitsForStraggler, time.Minute, 200*time.Millisecond)
+	assert.Eventually(t, waitsForStraggler, testenv.HangTimeout, 200*time.Millisecond)
 }
