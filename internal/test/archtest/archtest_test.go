@@ -34,8 +34,9 @@ func TestImportTables(t *testing.T) {
 	checkTargetsAreListed(t, allowedImports)
 	checkTargetsAreListed(t, allowedTestImports)
 	checkTargetsAreListed(t, map[string][]string{"tests": testSupport})
+	acyclic := map[string]bool{}
 	for pkg := range allowedImports {
-		checkNoCycle(t, pkg, nil)
+		checkNoCycle(t, pkg, nil, acyclic)
 	}
 }
 
@@ -49,22 +50,28 @@ func checkTargetsAreListed(t *testing.T, table map[string][]string) {
 	}
 }
 
-// checkNoCycle follows all chains of allowed imports from pkg, which was reached through importers.
-func checkNoCycle(t *testing.T, pkg string, importers []string) {
+// checkNoCycle follows all chains of allowed imports from pkg, which was reached through importers. It skips
+// the packages in acyclic, and adds those that it has checked.
+func checkNoCycle(t *testing.T, pkg string, importers []string, acyclic map[string]bool) {
+	if acyclic[pkg] {
+		return
+	}
+
 	chain := append(slices.Clip(importers), pkg)
 	if slices.Contains(importers, pkg) {
 		t.Fatalf("allowedImports has a cycle: %v", chain)
 	}
 	for _, imported := range allowedImports[pkg] {
-		checkNoCycle(t, imported, chain)
+		checkNoCycle(t, imported, chain, acyclic)
 	}
+	acyclic[pkg] = true
 }
 
 // TestRulesDetectViolations guards against rules that pass because they no longer match anything.
 func TestRulesDetectViolations(t *testing.T) {
 	const importLocal = `package p; import "` + root
 	type violation struct {
-		file, text string // the repository's only file
+		file, text string // the repository's only file besides nested/go.mod
 		want       string // part of the report
 	}
 	violations := map[string][]violation{
@@ -85,9 +92,12 @@ func TestRulesDetectViolations(t *testing.T) {
 			{"verbs/transport.go", "package p; var _ = runtime.GOMAXPROCS(0)", "use of runtime.GOMAXPROCS"},
 		},
 		"modules": {
-			{"bench/go.mod", "module x\nreplace example.org/a => ../a", "replace directives"},
-			{"bench/go.mod", "module x\nrequire example.org/a v1.0.0", "example.org/a is missing"},
-			{"bench/go.mod", "module x\nrequire (\n\texample.org/a v1.0.0\n)", "example.org/a is missing"},
+			{"cmd/go.mod", "module x\nreplace example.org/a => ../a", "replace directives"},
+			{"cmd/go.mod", "module x\nrequire example.org/a v1.0.0", "example.org/a is missing"},
+			{"cmd/go.mod", "module x\nrequire (\n\texample.org/a v1.0.0\n)", "example.org/a is missing"},
+		},
+		"internal": {
+			{"nested/a.go", importLocal + `/internal/sys/sleep"`, "internal to another module"},
 		},
 		"errors": {
 			{errorsDoc, "\n## Errors\n| `obsolete` | x |", `"obsolete" does not occur`},
@@ -101,7 +111,7 @@ func TestRulesDetectViolations(t *testing.T) {
 		check := rules[name]
 		for _, v := range cases {
 			var reports strings.Builder
-			r := load(t, fstest.MapFS{v.file: {Data: []byte(v.text)}})
+			r := load(t, fstest.MapFS{v.file: {Data: []byte(v.text)}, "nested/go.mod": {Data: []byte("module nested")}})
 			check(r, func(format string, args ...any) { fmt.Fprintf(&reports, format, args...) })
 			assert.Contains(t, reports.String(), v.want, v.text)
 		}

@@ -7,7 +7,7 @@ const root = "github.com/ringo-ccl/ringo"
 // package needs an entry.
 var allowedImports = map[string][]string{
 	// Foundations.
-	"mem":                       {"internal/report/bytesize"},
+	"mem":                       {"internal/report/bytesize", "internal/sys/preempt"},
 	"placement":                 {"internal/plan/tuner", "internal/plan/schedule", "observe"},
 	"internal/plan/schedule":    {},
 	"internal/test/archtest":    {},
@@ -20,7 +20,7 @@ var allowedImports = map[string][]string{
 	"internal/control/env":      {},
 	"internal/test/etcdtest":    {"internal/sys/sleep"},
 	"internal/test/kubetest":    {"internal/sys/sleep"},
-	"internal/test/leak":        {},
+	"internal/test/leak":        {"internal/test/testenv"},
 	"internal/test/testenv":     {},
 	"internal/test/testhosts":   {"internal/test/testenv"},
 	"internal/sys/runclock":     {"internal/sys/sleep"},
@@ -62,7 +62,8 @@ var allowedImports = map[string][]string{
 	"rendezvous": {"internal/sys/sleep", "transport", "internal/net/auth", "internal/net/connlimit", "internal/sys/ctxerr",
 		"internal/control/env", "internal/net/netif", "internal/sys/runclock",
 		"internal/sys/hostinfo", "internal/control/launcher", "internal/control/ranklist"},
-	"rendezvous/etcd":           {"internal/sys/sleep", "rendezvous", "internal/sys/runclock"},
+	"rendezvous/etcd":           {"rendezvous"},
+	"rendezvous/etcd/test":      {"rendezvous", "rendezvous/etcd"},
 	"rendezvous/rendezvoustest": {"rendezvous", "internal/test/leak"},
 	"transport":                 {"mem", "internal/report/cause"},
 	"transport/transporttest": {"internal/report/bytesize", "mem", "transport", "internal/test/leak", "internal/test/testenv",
@@ -79,7 +80,7 @@ var allowedImports = map[string][]string{
 		"internal/sys/hostinfo", "internal/report/cause"},
 	"verbs/internal/ibv": {},
 	"cuda":               {"mem", "reduce", "transport", "internal/control/launcher", "internal/sys/preempt"},
-	"interop/gorgonia":   {"allreduce", "cuda", "mem"},
+	"ddp/gorgonia/cu":    {"allreduce", "cuda", "mem"},
 	"cuda/internal/ptx":  {},
 
 	// Execution engine and main API.
@@ -133,8 +134,9 @@ var allowedImports = map[string][]string{
 		"internal/net/wire",
 		"internal/engine/account", "observe", "allreduce/internal/flight", "internal/net/auth", "internal/sys/ctxerr", "internal/report/cause"},
 
-	"observe/otel":       {"observe"},
-	"observe/prometheus": {"observe"},
+	"observe/otel":            {"observe"},
+	"observe/prometheus":      {"observe"},
+	"observe/prometheus/test": {"allreduce", "observe/prometheus", "reduce", "rendezvous"},
 	"observe/view": {"internal/report/busbw", "internal/control/ranklist",
 		"observe", "rendezvous", "internal/control/diagnose", "internal/plan/schedule", "internal/plan/verify"},
 	"internal/test/e2e/soak": {},
@@ -192,19 +194,21 @@ var allowedImports = map[string][]string{
 	"placement/inventory/examples/gang": {"placement", "placement/inventory"},
 	"placement/inventory":               {"placement", "internal/control/hostlist"},
 
-	// The XLA plug-in for tests.
+	// Support for the tests of the GoMLX adapter.
+	"ddp/gomlx/internal/testenv":    {},
 	"ddp/gomlx/internal/testplugin": {},
 
 	// Training.
-	"ddp/gomlx": {"allreduce", "cuda", "ddp", "mem", "reduce", "internal/control/launcher", "internal/sys/preempt",
+	"ddp/gomlx": {"allreduce", "cuda", "ddp", "mem", "reduce",
 		"ddp/gomlx/internal/record", "ddp/gomlx/internal/partition", "ddp/gomlx/internal/staged"},
-	"ddp/gomlx/internal/staged": {"allreduce", "mem", "reduce", "internal/sys/preempt",
+	"ddp/gomlx/internal/staged": {"allreduce", "mem", "reduce",
 		"ddp/gomlx/internal/record", "ddp/gomlx/internal/partition"},
 	"ddp/gomlx/internal/partition":  {"ddp/gomlx/internal/record"},
 	"ddp/gomlx/internal/record":     {},
 	"ddp/gomlx/internal/record/gen": {},
 	"ddp/gomlx/examples/charlm":     {"ddp", "ddp/gomlx"},
-	"ddp/gorgonia":                  {"allreduce", "ddp", "mem", "internal/sys/preempt"},
+	"ddp/gorgonia":                  {"allreduce", "ddp", "mem"},
+	"ddp/gorgonia/test":             {"allreduce", "ddp", "ddp/gorgonia", "internal/control/progress"},
 	"examples/pipelined":            {"allreduce", "reduce"},
 	"examples/sharded":              {"allreduce", "reduce"},
 	"examples/workerpool":           {"allreduce"},
@@ -260,13 +264,11 @@ const anything = "*"
 var allowedTestImports = map[string][]string{
 	"allreduce":                    {"internal/sys/hostinfo", "internal/sys/sleep"},
 	"ddp":                          {"rendezvous", "transport"},
-	"ddp/gomlx":                    {"observe", "rendezvous", "internal/control/progress"},
-	"ddp/gorgonia":                 {"internal/control/progress"},
+	"ddp/gomlx":                    {"observe", "rendezvous"},
 	"internal/test/archtest":       {"internal/net/wire"},
 	"internal/engine/staging":      {"observe"},
 	"internal/test/e2e/training":   {"allreduce", "ddp", "reduce", "internal/report/quantile"},
 	"observe/otel":                 {"allreduce", "reduce"},
-	"observe/prometheus":           {"allreduce", "reduce", "rendezvous"},
 	"internal/test/e2e/soak":       {"allreduce", "reduce", "rendezvous", "transport", "transport/tcp"},
 	"observe/view":                 {"allreduce", "reduce"},
 	"allreduce/internal/buffers":   {"internal/plan/program", "internal/plan/schedule"},
@@ -278,7 +280,7 @@ var allowedTestImports = map[string][]string{
 		"transport/tcp"},
 	"bench":                      {"transport", "transport/inproc"},
 	"cmd/arbench/internal/links": {"observe"},
-	"interop/gorgonia":           {"ddp", "reduce", "rendezvous"},
+	"ddp/gorgonia/cu":            {"ddp", "reduce", "rendezvous"},
 	"pipeline":                   {"transport/inproc"},
 	"sim":                        {"sim/workload"},
 	"sim/kube":                   {"sim/workload"},
@@ -309,6 +311,7 @@ var allowedTestImports = map[string][]string{
 var testSupport = []string{
 	"internal/plan/verify",
 	"allreduce/allreducetest",
+	"ddp/gomlx/internal/testenv",
 	"internal/test/e2e/harness",
 	"internal/test/emulator",
 	"internal/test/etcdtest",

@@ -22,6 +22,7 @@ var rules = map[string]rule{
 	"collectives": checkCollectives,
 	"cpus":        checkCPUCounts,
 	"modules":     checkModules,
+	"internal":    checkInternalImports,
 	"errors":      checkErrorDocs,
 }
 
