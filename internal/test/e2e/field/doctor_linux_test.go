@@ -24,7 +24,8 @@ func TestDoctor(t *testing.T) {
 		j := harness.NewTestJob(t, "doctor", nil, hosts...)
 		j.Program = []string{ringo, "doctor", "--device", "cpu", "-e", "64K", "-T", timeout.String(), "-J", os.DevNull}
 		j.Variables = harness.RingoVariables
-		j.Env = []string{"RINGO_TRANSPORT=tcp"}
+		// If the peer timeout expired first, the first collective would report a firewall instead of Join.
+		j.Env = []string{"RINGO_TRANSPORT=tcp", "RINGO_PEER_TIMEOUT=1m"}
 		require.NoError(t, j.Start(0, 1, 2))
 
 		for _, r := range j.Ranks[:3] {
