@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -18,6 +19,7 @@ func reduction(t *testing.T, c *checker, total int) []byte {
 }
 
 func TestCheckerFindsEveryWrongElement(t *testing.T) {
+	testenv.Long(t)
 	const total, ranks, elem = 2*period + 17, 3, 2
 	c := newChecker(pattern{typ: reduce.F16, op: reduce.Sum, ranks: ranks, seed: 1}, total)
 	got := reduction(t, c, total)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -50,6 +51,7 @@ func sizedOperations() []Operation {
 //   - otherwise with slices, for float32 and bfloat16;
 //   - otherwise with a Request, for int32.
 func TestEveryOperation(t *testing.T) {
+	testenv.Long(t)
 	const ranks = 3 // odd, so that one rank has no partner in "pingpong" and "stream"
 	for _, memory := range []MemoryKind{Registered, Unregistered} {
 		c := Config{

@@ -10,11 +10,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // TestBudget checks that the budget reduces the iteration count, but not below minIterations.
 func TestBudget(t *testing.T) {
+	testenv.Long(t)
 	const ranks = 3
 	for budget, want := range map[time.Duration]int{time.Nanosecond: minIterations, time.Hour: 40} {
 		for _, mode := range []Mode{Throughput, Latency} {

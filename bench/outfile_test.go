@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 func hello(w io.Writer) error {
@@ -58,7 +60,7 @@ func TestOutFileFailsEarly(t *testing.T) {
 
 func TestOutFileFullDisk(t *testing.T) {
 	if _, err := os.Stat("/dev/full"); err != nil {
-		t.Skip("no /dev/full here")
+		testenv.Missing(t, "/dev/full", err)
 	}
 	out, err := CreateOutFile("/dev/full")
 	require.NoError(t, err)

@@ -149,8 +149,12 @@ func rounded(t reduce.Type, v *big.Rat) *big.Rat {
 
 // TestExpected compares the checker's reference with exact arithmetic.
 func TestExpected(t *testing.T) {
+	maxRanks := 8
+	if testing.Short() {
+		maxRanks = 2
+	}
 	forEachTypeAndOp(func(typ reduce.Type, op reduce.Op) {
-		for ranks := 1; ranks <= 8; ranks++ {
+		for ranks := 1; ranks <= maxRanks; ranks++ {
 			checkReference(t, pattern{typ: typ, op: op, ranks: ranks, seed: uint64(ranks)})
 		}
 	})

@@ -12,6 +12,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files in testdata")
@@ -193,7 +195,7 @@ func TestTableColumns(t *testing.T) {
 func TestTableReportsFullDisk(t *testing.T) {
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
 	if err != nil {
-		t.Skip("no /dev/full here")
+		testenv.Missing(t, "/dev/full", err)
 	}
 	defer full.Close()
 	table := NewTable(full, 0)

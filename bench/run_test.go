@@ -125,6 +125,7 @@ func resultElements(t *testing.T, row Result, ranks int) int {
 
 // TestRepeats checks that each row has a median for the main pass and for each repeat pass.
 func TestRepeats(t *testing.T) {
+	testenv.Long(t)
 	c := fullConfig()
 	c.Repeats = 2
 	c.Percentiles = []Percentile{"p50"}

@@ -4,24 +4,25 @@ import (
 	"bytes"
 	"encoding/json"
 	"image/png"
-	"math/rand/v2"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
 // withTimeline returns a report whose second-to-last row has a timeline. It has 200 random spans in
 // three stages, and span i has i bytes.
-func withTimeline() *bench.Report {
+func withTimeline(t *testing.T) *bench.Report {
 	const microsecond = observe.Time(1000)
+	random := testenv.Rand(t)
 	var spans []observe.Span
 	for i := range 200 {
-		start := observe.Time(rand.IntN(1000)) * microsecond
-		duration := observe.Time(1+rand.IntN(50)) * microsecond
+		start := observe.Time(random.IntN(1000)) * microsecond
+		duration := observe.Time(1+random.IntN(50)) * microsecond
 		spans = append(spans, observe.Span{
 			Stage: observe.Stage(2 + i%3), // send, receive or reduce
 			Bytes: i,
@@ -40,7 +41,7 @@ func withTimeline() *bench.Report {
 // TestTimeline checks that each span is in a lane of its stage and overlaps no other span there.
 func TestTimeline(t *testing.T) {
 	var written, text bytes.Buffer
-	require.NoError(t, WriteTimeline(&written, withTimeline(), "json"))
+	require.NoError(t, WriteTimeline(&written, withTimeline(t), "json"))
 	records, err := observe.Read(&written)
 	require.NoError(t, err)
 	require.NoError(t, observe.WritePerfetto(&text, records))
@@ -87,13 +88,13 @@ func TestTimelineUnit(t *testing.T) {
 
 func TestTimelinePicture(t *testing.T) {
 	var svg bytes.Buffer
-	require.NoError(t, WriteTimeline(&svg, withTimeline(), "svg"))
+	require.NoError(t, WriteTimeline(&svg, withTimeline(t), "svg"))
 	for _, want := range []string{"send, lane 2", "receive", "reduce", "seconds)", "Each bar is one sub-chunk", "4 ranks over tcp"} {
 		assert.Contains(t, svg.String(), want)
 	}
 
 	var image bytes.Buffer
-	require.NoError(t, WriteTimeline(&image, withTimeline(), "png"))
+	require.NoError(t, WriteTimeline(&image, withTimeline(t), "png"))
 	_, err := png.Decode(&image)
 	assert.NoError(t, err)
 

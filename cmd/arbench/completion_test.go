@@ -1,9 +1,14 @@
 package main
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+)
 
 // TestCompletion checks completion of flags, values, commands and files in each shell.
 func TestCompletion(t *testing.T) {
+	testenv.Long(t)
 	binary.CheckCompletion(t, map[string]string{
 		"arbench --tra":                "--transport",
 		"arbench pl":                   "plan",

@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -19,6 +18,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/cmdtest"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
@@ -28,9 +28,22 @@ var longRun = []string{"-np", "3", "-b", "1M", "-e", "1M", "-n", "1000000", "-w"
 // start starts arbench and waits for the table header, which implies that all ranks have joined.
 func start(t *testing.T, args ...string) *cmdtest.Process {
 	t.Helper()
-	r := cmdtest.Start(t, binary.Command(t, args...))
+	return startCommand(t, binary.Command(t, args...))
+}
+
+// startCommand is like start for a prepared command.
+func startCommand(t *testing.T, cmd *exec.Cmd) *cmdtest.Process {
+	t.Helper()
+	r := cmdtest.Start(t, cmd)
 	skipHeading(t, r)
-	r.Ranks = children(t, r.Cmd.Process.Pid) // the tests assume that PIDs ascend with the rank
+
+	pids := children(t, r.Cmd.Process.Pid)
+	r.Ranks = make([]int, len(pids))
+	for _, pid := range pids {
+		l, _, err := launcher.OfProcess(pid)
+		require.NoError(t, err)
+		r.Ranks[l.Rank] = pid
+	}
 	return r
 }
 
@@ -40,7 +53,7 @@ func skipHeading(t *testing.T, r *cmdtest.Process) {
 	r.AwaitLine(t, "(elements)")
 }
 
-// children returns the PIDs of parent's children in ascending order.
+// children returns the PIDs of parent's children.
 func children(t *testing.T, parent int) []int {
 	t.Helper()
 	stats, err := filepath.Glob("/proc/[0-9]*/stat")
@@ -61,7 +74,6 @@ func children(t *testing.T, parent int) []int {
 			pids = append(pids, pid)
 		}
 	}
-	slices.Sort(pids)
 	return pids
 }
 
@@ -116,6 +128,7 @@ func TestKilledArbench(t *testing.T) {
 }
 
 func TestInterrupt(t *testing.T) {
+	testenv.Long(t)
 	cases := []struct {
 		signal syscall.Signal
 		status int
@@ -137,6 +150,7 @@ func TestInterrupt(t *testing.T) {
 
 // TestUntilInterrupt checks that SIGINT ends an unbounded run (-N 0) successfully.
 func TestUntilInterrupt(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	for _, transport := range []string{"shm", "tcp", "inproc"} {
 		report := filepath.Join(t.TempDir(), "r.json")
@@ -158,7 +172,10 @@ func TestUntilInterrupt(t *testing.T) {
 func TestStalledRank(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	r := start(t, append(longRun, "--timeout", "1s")...)
+	timeout := cmdtest.Timeout(time.Second)
+	cmd := binary.Command(t, append(longRun, "--timeout", timeout.String())...)
+	cmd.Env = append(cmd.Env, "RINGO_PEER_TIMEOUT="+(timeout+9*time.Second).String()) // must not expire first
+	r := startCommand(t, cmd)
 	require.NoError(t, syscall.Kill(r.Ranks[1], syscall.SIGSTOP))
 
 	status := r.Wait(t, 30*time.Second)

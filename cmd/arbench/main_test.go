@@ -10,33 +10,20 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cmdtest"
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
-	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
-// binary is the path of the arbench executable built by TestMain.
+// binary is the path of the arbench executable.
 var binary cmdtest.Program
 
-func TestMain(m *testing.M) { os.Exit(testMain(m)) }
-
-func testMain(m *testing.M) int {
-	if os.Getenv(sleeperVariable) != "" {
-		return startSleeper()
+func TestMain(m *testing.M) {
+	switch {
+	case cmdtest.StartedAs("arbench"):
+		main()
+	case os.Getenv(sleeperVariable) != "":
+		os.Exit(startSleeper())
+	default:
+		os.Exit(binary.Main(m, "arbench"))
 	}
-
-	dir, err := os.MkdirTemp("", "arbench")
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
-	}
-	defer os.RemoveAll(dir)
-
-	path, err := testenv.Build(dir, ".")
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
-	}
-	binary = cmdtest.Program(path)
-	return m.Run()
 }
 
 // sleeperVariable makes the test binary run startSleeper.
@@ -45,7 +32,7 @@ const sleeperVariable = "ARBENCH_TEST_SLEEPER"
 // startSleeper runs sleep(1) with the process attributes of a rank and waits for it.
 func startSleeper() int {
 	runtime.LockOSThread() // the child is killed when this thread exits
-	cmd := exec.Command("sleep", "60")
+	cmd := exec.Command("sleep", "600")
 	cmd.SysProcAttr = ranks.SysProcAttr()
 	if err := cmd.Start(); err != nil {
 		return 1

@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // formerSubcommands maps each name that arbench no longer accepts to the command that it must suggest.
@@ -20,6 +22,7 @@ var formerSubcommands = map[string]string{
 }
 
 func TestFormerSubcommandsNameTheirReplacements(t *testing.T) {
+	testenv.Long(t)
 	cases := map[string]string{}
 	for name, replacement := range formerSubcommands {
 		for _, format := range []string{"%s", "%s -h", "%s -np 2 --frob -- ./train", "help %s", "-np 2 %s"} {

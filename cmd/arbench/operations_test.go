@@ -11,6 +11,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // TestOperationsOfVersus checks that -C accepts and describes every operation of "arbench vs".
@@ -43,6 +44,7 @@ func TestAlgorithmSelection(t *testing.T) {
 
 // TestSendsAndScenarios checks the table and the report of the operations that are not one collective.
 func TestSendsAndScenarios(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	names := []string{"sendrecv", "pingpong", "stream", "startwait", "inflight", "varying", "userop", "prescaled"}
 	path := filepath.Join(t.TempDir(), "r.json")

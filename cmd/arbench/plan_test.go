@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 func TestPlanPrints(t *testing.T) {
@@ -20,6 +21,7 @@ func TestPlanPrints(t *testing.T) {
 }
 
 func TestPlanChecks(t *testing.T) {
+	testenv.Long(t)
 	cases := map[string]string{
 		"-np 4":                              "allreduce ring: 4 ranks, 4 chunks, 52 steps: verified; does not reduce in rank order",
 		"-np 1":                              "verified",

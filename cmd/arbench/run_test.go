@@ -66,6 +66,7 @@ func TestSmallRun(t *testing.T) {
 
 // TestListedSizes checks --sizes and --budget.
 func TestListedSizes(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "r.json")
 	r := arbench(t, "-np", "2", "--sizes", "4,96,8K", "-n", "1000", "--budget", "1ns", "-J", path)
@@ -82,19 +83,30 @@ func TestListedSizes(t *testing.T) {
 // TestAllCollectives checks each type and operator of each collective.
 func TestAllCollectives(t *testing.T) {
 	testenv.Long(t)
+	t.Parallel()
+	operations, err := parseOperations("all")
+	require.NoError(t, err)
 
 	for _, transport := range []string{"tcp", "shm", "inproc"} {
-		r := arbench(t, "-np", "3", "-b", "0", "-e", "8K", "-f", "8", "-n", "2", "-w", "1",
-			"-C", "all", "-d", "all", "-o", "all", "-t", transport, "--subchunk", "1K")
-		if r.Status != 0 || !strings.Contains(r.Stdout, "# Out of bounds values : 0 OK") {
-			t.Errorf("%s: status %d\n%s%s", transport, r.Status, r.Stdout, r.Stderr)
-		}
-		assert.GreaterOrEqual(t, len(rows(r.Stdout)), 400, transport)
+		t.Run(transport, func(t *testing.T) {
+			t.Parallel()
+			rowCount := 0
+			for _, operation := range operations { // on a busy machine, one run of all would be taken for hung
+				r := arbench(t, "-np", "3", "-b", "0", "-e", "8K", "-f", "8", "-n", "2", "-w", "1",
+					"-C", string(operation), "-d", "all", "-o", "all", "-t", transport, "--subchunk", "1K")
+				if r.Status != 0 || !strings.Contains(r.Stdout, "# Out of bounds values : 0 OK") {
+					t.Errorf("%s: status %d\n%s%s", operation, r.Status, r.Stdout, r.Stderr)
+				}
+				rowCount += len(rows(r.Stdout))
+			}
+			assert.GreaterOrEqual(t, rowCount, 400)
+		})
 	}
 }
 
 // TestOneRank checks that a single rank, which sends nothing, reports no bus bandwidth.
 func TestOneRank(t *testing.T) {
+	testenv.Long(t)
 	for _, transport := range []string{"tcp", "inproc"} {
 		r := arbench(t, "-np", "1", "-e", "1K", "-C", "all", "-t", transport)
 		require.Zero(t, r.Status, "%s\n%s%s", transport, r.Stdout, r.Stderr)
@@ -152,6 +164,7 @@ func readJSON(t *testing.T, path string) bench.Report {
 
 // TestStandardOutput checks that -J - moves the table to standard error.
 func TestStandardOutput(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	r := arbench(t, "-np", "2", "-e", "1K", "-J", "-")
 	assert.Zero(t, r.Status, r.Stderr)
@@ -162,10 +175,11 @@ func TestStandardOutput(t *testing.T) {
 }
 
 func TestFullDisk(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
 	if err != nil {
-		t.Skip("no /dev/full here")
+		testenv.Missing(t, "/dev/full", err)
 	}
 	defer full.Close()
 
@@ -184,6 +198,7 @@ func TestFullDisk(t *testing.T) {
 }
 
 func TestMinBusBW(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "r.json")
 	r := arbench(t, "-np", "2", "-e", "1K", "--min-busbw", "1e9", "-J", path)

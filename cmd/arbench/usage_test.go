@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // parsed parses an arbench command line without running it.
@@ -22,6 +23,7 @@ func parsed(line string) (*options, error) {
 
 // TestUsageErrors checks that each invalid command line exits with status 2 and a one-line message.
 func TestUsageErrors(t *testing.T) {
+	testenv.Long(t)
 	binary.CheckUsageErrors(t, map[string]string{
 		"-b 10X":                    "suffix K, M or G",
 		"-np 0":                     "want 1 to 1024",
@@ -181,6 +183,7 @@ func TestEmptyArgument(t *testing.T) {
 
 // TestHelp checks that each command prints its help to standard output within 80 columns.
 func TestHelp(t *testing.T) {
+	testenv.Long(t)
 	binary.CheckHelp(t, map[string]string{
 		"-h":                   "-np N ",
 		"-help":                "-np N ",

@@ -13,6 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/versus"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // installFakeMPI writes to dir the benchmark and the mpiexec of an MPICH installation named "fake".
@@ -33,6 +34,7 @@ func installFakeMPI(t *testing.T, dir string) {
 
 // TestVersus runs against a fake MPI, which is Ringo itself, and a peer that is not installed.
 func TestVersus(t *testing.T) {
+	testenv.Long(t)
 	dir := t.TempDir()
 	name := func(n string) string { return filepath.Join(dir, n) }
 	installFakeMPI(t, dir)
@@ -75,6 +77,7 @@ func TestVersus(t *testing.T) {
 
 func TestVersusCases(t *testing.T) {
 	o := newVersusOptions()
+	o.seed = testenv.Rand(t).Uint64N(maxRandomSeed)
 	o.operations = []workload.Case{{Operation: "training"}, {Operation: "scan"}, {Operation: "reduce", Bytes: 8}}
 	require.NoError(t, o.expandCases())
 
@@ -93,6 +96,7 @@ func TestVersusCases(t *testing.T) {
 }
 
 func TestVersusRefusesUnfairComparisons(t *testing.T) {
+	testenv.Long(t)
 	cases := map[string]string{
 		"nccl -np 999":                   "Ringo needs one GPU per rank",
 		"nccl --device cpu":              "not comparable with --device cpu",

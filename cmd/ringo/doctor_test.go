@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cmdtest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 func TestDoctor(t *testing.T) {
@@ -27,6 +28,7 @@ func TestDoctor(t *testing.T) {
 }
 
 func TestDoctorReportsFailures(t *testing.T) {
+	testenv.Long(t)
 	tests := []struct{ variables, timeout, want string }{
 		{"RINGO_TRANSPORTS=tcp", "1m", "unknown variable RINGO_TRANSPORTS\n  fix: did you mean RINGO_TRANSPORT"},
 		{"RINGO_TRANSPORT=tcp RINGO_NETWORK=nosuch0", "1m", "(?s)2 of 2 ranks.*cannot join.*nosuch0"},

@@ -5,7 +5,6 @@ package main
 import (
 	"context"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -16,7 +15,7 @@ import (
 // TestEtcd replaces rank 0 of a job whose store, an etcd cluster, has just lost its leader.
 func TestEtcd(t *testing.T) {
 	testenv.Need(t, "etcd", etcdtest.Available)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
 	defer cancel()
 	c, err := etcdtest.Start(ctx, etcdtest.Config{})
 	require.NoError(t, err)

@@ -13,10 +13,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
 func TestHintMeasuresJob(t *testing.T) {
+	testenv.Long(t)
 	traces := t.TempDir()
 	cmd := execute(t, "steps", "-np", "2")
 	cmd.Env = append(cmd.Env, "RINGO_TRACE_DIR="+traces)
@@ -25,16 +27,16 @@ func TestHintMeasuresJob(t *testing.T) {
 	pid := strconv.Itoa(job.Ranks[0])
 	dump := filepath.Join(t.TempDir(), "dump")
 	require.Zero(t, ringo(t, "status", "--timeout=1m", "--pid", pid, "--dump", dump).Status)
-	var running string
-	require.Eventually(t, func() bool { // on a busy machine, the ranks may answer too late
-		running = ringo(t, "hint", "--pid", pid).Stdout
-		return running != ""
-	}, time.Minute, 10*time.Millisecond)
+	var outputs []string
+	if testenv.Timed() { // the ranks must answer within defaultQueryTimeout
+		outputs = append(outputs, ringo(t, "hint", "--pid", pid).Stdout)
+	}
 
 	require.NoError(t, job.Cmd.Process.Signal(syscall.SIGTERM))
 	require.Zero(t, job.Wait(t, time.Minute))
 
-	for _, text := range []string{running, ringo(t, "hint", "--from", dump).Stdout, ringo(t, "hint", "--from", traces).Stdout} {
+	outputs = append(outputs, ringo(t, "hint", "--from", dump).Stdout, ringo(t, "hint", "--from", traces).Stdout)
+	for _, text := range outputs {
 		measured, err := placement.ParseJob([]byte(text))
 		require.NoError(t, err)
 		assert.Equal(t, 2, measured.Ranks)

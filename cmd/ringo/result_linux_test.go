@@ -5,12 +5,14 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/cmdtest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // scriptedRank defines the commands with which a shell script imitates a rank. The script's cases are
@@ -166,6 +168,7 @@ func TestRunResult(t *testing.T) {
 
 // TestRunSparesSetting checks that the flag adds processes, whereas the variable counts among them.
 func TestRunSparesSetting(t *testing.T) {
+	testenv.Long(t)
 	run := func(variable, flags string) cmdtest.Result {
 		const script = `echo $RINGO_WORLD_SIZE $RINGO_SPARES; : >$RINGO_RANK; until [ $(ls | wc -l) = $RINGO_WORLD_SIZE ]; do sleep 0.01; done`
 		cmd := binary.Command(t, slices.Concat([]string{"run", "--label=false"}, strings.Fields(flags), []string{"sh", "-c", script})...)
@@ -181,6 +184,8 @@ func TestRunSparesSetting(t *testing.T) {
 
 // TestRunStopsLateReplacement runs a real job that finishes while a replacement is still starting.
 func TestRunStopsLateReplacement(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
 	r := cmdtest.Run(t, execute(t, "late-replacement", "-np", "3", "--restarts", "3"))
 	assert.Zero(t, r.Status, r.Stderr)
 	assert.Equal(t, 2, strings.Count(r.Stdout, "finished with 2 ranks"), r.Stdout)
@@ -188,6 +193,7 @@ func TestRunStopsLateReplacement(t *testing.T) {
 
 // TestRunSpares runs real jobs in which rank 0 is killed, and a spare or a replacement takes its place.
 func TestRunSpares(t *testing.T) {
+	testenv.Long(t)
 	for _, flags := range []string{"--spares 1", "--spares 2 --restarts 1"} {
 		r := cmdtest.Run(t, execute(t, "spare", strings.Fields("-np 3 "+flags)...))
 		assert.Zero(t, r.Status, "%s: %s%s", flags, r.Stdout, r.Stderr)
@@ -197,12 +203,15 @@ func TestRunSpares(t *testing.T) {
 
 // TestRunStopsEvictedRank checks that a job does not wait for a process that its members have given up.
 func TestRunStopsEvictedRank(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
 	r := cmdtest.Run(t, execute(t, "stuck", "-np", "3", "--keep-going"))
 	assert.Zero(t, r.Status, "%s%s", r.Stdout, r.Stderr)
 }
 
 // TestRunIgnoresUnusedSpare checks that a spare that fails with ErrFinished is neither restarted nor blamed.
 func TestRunIgnoresUnusedSpare(t *testing.T) {
+	testenv.Long(t)
 	r := cmdtest.Run(t, execute(t, "outlast-spare", "-np", "2", "--spares", "1", "--restarts", "1"))
 	assert.Zero(t, r.Status, r.Stderr)
 	assert.Equal(t, 1, strings.Count(r.Stdout, "notified: finished\n"), r.Stdout)
@@ -210,9 +219,14 @@ func TestRunIgnoresUnusedSpare(t *testing.T) {
 }
 
 func TestRootCauseOfTimeoutInSubgroup(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
 	for _, scenario := range []string{"grid-hang", "grid-hang-unreported"} {
 		t.Run(scenario, func(t *testing.T) {
-			r := cmdtest.Run(t, execute(t, scenario, "-np", "4", "--grace", "0s"))
+			t.Parallel()
+			cmd := execute(t, scenario, "-np", "4", "--grace", "0s")
+			cmd.Env = append(cmd.Env, "RINGO_OP_TIMEOUT="+cmdtest.Timeout(2*time.Second).String())
+			r := cmdtest.Run(t, cmd)
 			assert.Equal(t, cli.Failed, r.Status)
 			assert.Regexp(t, `rank 2 \(.*, rank 1 of "column"\): .*its barrier in "row" is waiting for rank 3`, r.Stdout)
 			assert.Regexp(t, `root cause: rank 3 \(pid \d+\) kept rank 0 waiting`, r.Stderr)

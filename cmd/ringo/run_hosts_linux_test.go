@@ -56,7 +56,7 @@ func newFakeHosts(t *testing.T, login string) fakeHosts {
 		assert.Eventually(t, func() bool {
 			files, err := os.ReadDir(filepath.Join(dir, "tmp"))
 			return err == nil && len(files) == 0
-		}, 10*time.Second, 10*time.Millisecond, "the copies must be removed")
+		}, testenv.TimeLimit(10*time.Second), 10*time.Millisecond, "the copies must be removed")
 	})
 	return fakeHosts(dir)
 }
@@ -82,6 +82,7 @@ func installProgram(t *testing.T, content []byte) string {
 }
 
 func TestHostsJoin(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	r := cmdtest.Run(t, execute(t, "sum", newFakeHosts(t, "").flags("a:2,localhost,me@b")...))
 	assert.Zero(t, r.Status, r.Stderr)
@@ -93,6 +94,7 @@ func TestHostsJoin(t *testing.T) {
 }
 
 func TestHostsPlacement(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	hosts := newFakeHosts(t, "[ $host != unused ] || exit 255")
 	hostfile := filepath.Join(t.TempDir(), "hosts")
@@ -112,6 +114,7 @@ func TestHostsPlacement(t *testing.T) {
 }
 
 func TestHostsArgumentsAndEnvironment(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	const awkward = "it's \"$HOME\" `id` \\ ! * \n\xff"
 	hosts := newFakeHosts(t, "")
@@ -129,6 +132,7 @@ func TestHostsArgumentsAndEnvironment(t *testing.T) {
 }
 
 func TestHostsCopyProgram(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	script := []byte("#!/bin/sh\necho \"$0\"\n")
 	program := installProgram(t, script)
@@ -144,6 +148,7 @@ func TestHostsCopyProgram(t *testing.T) {
 
 // TestHostsErrors checks that one bad host keeps all ranks from starting.
 func TestHostsErrors(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	shell, err := os.ReadFile("/bin/sh")
 	require.NoError(t, err)
@@ -178,7 +183,7 @@ func TestHostsErrors(t *testing.T) {
 				program = []string{installProgram(t, test.program)}
 			}
 			if name == "library" && bytes.Equal(test.program, shell) {
-				t.Skip("needs a shell that is linked with glibc")
+				testenv.Missing(t, "glibc", "/bin/sh is not linked with it")
 			}
 
 			hosts := newFakeHosts(t, "if [ $host = b ]; then :\n"+test.login+"\nfi")
@@ -196,6 +201,7 @@ func TestHostsErrors(t *testing.T) {
 }
 
 func TestHostsUsageErrors(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	binary.CheckUsageErrors(t, map[string]string{
 		"run --hosts a,b -np 3 x":           "needs 3 slots, but the hosts have 2",
@@ -210,6 +216,7 @@ func TestHostsUsageErrors(t *testing.T) {
 }
 
 func TestHostsFailure(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	r := cmdtest.Run(t, execute(t, "die", newFakeHosts(t, "").flags("a,b:2", "--grace", "100ms")...))
 	assert.Equal(t, exitKilled, r.Status)
@@ -219,6 +226,7 @@ func TestHostsFailure(t *testing.T) {
 
 // TestHostsReplaceRanks checks restarts and spares, whose results depend on the ranks' notifications.
 func TestHostsReplaceRanks(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	t.Run("restart", func(t *testing.T) {
 		t.Parallel()
@@ -235,7 +243,6 @@ func TestHostsReplaceRanks(t *testing.T) {
 		assert.Equal(t, 3, strings.Count(r.Stdout, "finished with 3 ranks"), r.Stdout)
 	})
 	t.Run("stuck", func(t *testing.T) {
-		testenv.Long(t)
 		t.Parallel()
 		r := cmdtest.Run(t, execute(t, "stuck", newFakeHosts(t, "").flags("a,b:2", "--keep-going")...))
 		assert.Zero(t, r.Status, r.Stderr)
@@ -244,6 +251,7 @@ func TestHostsReplaceRanks(t *testing.T) {
 
 // TestHostsStatus queries a job by an ID that was given with -x. internal/test/e2e/ssh does so where no rank runs.
 func TestHostsStatus(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	id := "RINGO_JOB=" + rand.Text()
 	job := ready(t, "idle", newFakeHosts(t, "").flags("localhost,a", "-x", id)...)
@@ -258,6 +266,7 @@ func TestHostsStatus(t *testing.T) {
 }
 
 func TestHostsAddRanks(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	r := ready(t, "grow", newFakeHosts(t, "").flags("a:3,b", "--max-np", "4")...)
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGTTIN))
@@ -269,6 +278,7 @@ func TestHostsAddRanks(t *testing.T) {
 }
 
 func TestHostsWithStandaloneStore(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	tokenFile := filepath.Join(t.TempDir(), "token")
 	require.NoError(t, os.WriteFile(tokenFile, []byte("secret-token-for-tests"), 0o600))
@@ -289,17 +299,20 @@ func TestHostsWithStandaloneStore(t *testing.T) {
 	assert.Regexp(t, `^ringo: host a: [^;]*open missing: [^;]*; ringo does not copy TLS files[^;]*$`, r.Stderr)
 }
 
-// quickTimeout makes the hosts give up after a second of silence.
-const quickTimeout = "RINGO_PEER_TIMEOUT=500ms"
+// The hosts give up after a silence of twice the peer timeout.
+var (
+	peerTimeout    = cmdtest.Timeout(500 * time.Millisecond)
+	timeoutSetting = "RINGO_PEER_TIMEOUT=" + peerTimeout.String()
+)
 
-// outlastTimeout waits for longer than quickTimeout allows.
+// outlastTimeout waits for longer than timeoutSetting allows.
 func outlastTimeout() {
-	time.Sleep(1500 * time.Millisecond) //nolint:forbidigo // checks that nothing happens
+	time.Sleep(2*peerTimeout + time.Second) //nolint:forbidigo // checks that nothing happens
 }
 
-// startOnHosts is like ready, for a rank on each of two hosts with quickTimeout. A third host has none yet.
+// startOnHosts is like ready, for a rank on each of two hosts with timeoutSetting. A third host has none yet.
 func startOnHosts(t *testing.T, scenario string) *cmdtest.Process {
-	return ready(t, scenario, newFakeHosts(t, "").flags("a,b,c", "--max-np", "3", "--grace", "1h", "-x", quickTimeout)...)
+	return ready(t, scenario, newFakeHosts(t, "").flags("a,b,c", "--max-np", "3", "--grace", "1h", "-x", timeoutSetting)...)
 }
 
 // TestHostsSuspend checks that the ranks and the idle host survive Ctrl-Z, and then receive a signal.
@@ -325,12 +338,10 @@ func TestHostsSuspend(t *testing.T) {
 
 // TestHostsLauncherGone checks that the ranks and their children end with a killed or a silent launcher.
 func TestHostsLauncherGone(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	for name, s := range map[string]syscall.Signal{"killed": syscall.SIGKILL, "silent": syscall.SIGSTOP} {
 		t.Run(name, func(t *testing.T) {
-			if s == syscall.SIGSTOP {
-				testenv.Long(t)
-			}
 			t.Parallel()
 			r := startOnHosts(t, "ignore-signals")
 			require.NoError(t, r.Cmd.Process.Signal(s))
@@ -343,6 +354,7 @@ func TestHostsLauncherGone(t *testing.T) {
 }
 
 func TestHostsAgentKilled(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
 	r := cmdtest.Start(t, newFakeHosts(t, "").command(t, "a", "--restarts", "1", "sh", "-c", `sleep 1000 & echo $PPID $$ $!; wait`))
 	for _, text := range strings.Fields(r.AwaitLine(t, "[rank 0]"))[2:] {
@@ -364,7 +376,7 @@ func TestHostsSlowReader(t *testing.T) {
 	t.Parallel()
 	input := bytes.Repeat([]byte("a line of the input\n"), 400_000)
 	cmd := newFakeHosts(t, "").command(t, "a", "--label=false", "sh", "-c", ": >started; cat; : >finished")
-	cmd.Env = append(cmd.Env, quickTimeout)
+	cmd.Env = append(cmd.Env, timeoutSetting)
 	cmd.Stdin = bytes.NewReader(input)
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)

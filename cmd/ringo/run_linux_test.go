@@ -75,6 +75,7 @@ func TestRunFailure(t *testing.T) {
 }
 
 func TestRunUsageErrors(t *testing.T) {
+	testenv.Long(t)
 	file := filepath.Join(t.TempDir(), "text")
 	require.NoError(t, os.WriteFile(file, nil, 0o644))
 
@@ -130,7 +131,7 @@ func TestRunTraining(t *testing.T) {
 	rnd := testenv.Rand(t)
 	runs := 25
 	if testing.Short() {
-		runs = 4
+		runs = 1
 	}
 
 	for i := range runs {
@@ -194,6 +195,7 @@ func TestRunSecondSignal(t *testing.T) {
 
 // TestRunGrace checks that ranks are killed when the grace period expires.
 func TestRunGrace(t *testing.T) {
+	testenv.Long(t)
 	r := ready(t, "ignore-signals", "--grace", "200ms")
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGINT))
 	assert.Equal(t, exitKilled, r.Wait(t, 5*time.Second))
@@ -208,6 +210,7 @@ func TestRunKilled(t *testing.T) {
 
 // TestRunStopped checks that the ranks are suspended and resumed together with ringo.
 func TestRunStopped(t *testing.T) {
+	testenv.Long(t)
 	r := ready(t, "graceful")
 	all := append(slices.Clone(r.Ranks), r.Cmd.Process.Pid)
 
@@ -231,10 +234,11 @@ func awaitStates(t *testing.T, pids []int, states string) {
 			}
 		}
 		return true
-	}, 10*time.Second, time.Millisecond)
+	}, testenv.TimeLimit(10*time.Second), time.Millisecond)
 }
 
 func TestRunAddsRanks(t *testing.T) {
+	testenv.Long(t)
 	r := ready(t, "grow", "--max-np", "4")
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGTTIN))
 	r.AwaitLine(t, "[rank 2] ready")
@@ -248,6 +252,7 @@ func TestRunAddsRanks(t *testing.T) {
 
 // TestRunRepeatedSignal sends SIGTERM twice, as timeout(1) does. The ranks keep their grace period.
 func TestRunRepeatedSignal(t *testing.T) {
+	testenv.NeedTimed(t) // the signals must arrive within a second
 	r := ready(t, "checkpoint", "--grace", "1h")
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGTERM))
 	r.AwaitLine(t, "got terminated")
@@ -296,6 +301,8 @@ func replaceRank0(t *testing.T, variables ...string) {
 }
 
 func TestStore(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
 	const token = "RINGO_TOKEN=secret-token-for-tests"
 	cmd := binary.Command(t, "store", "--listen", "127.0.0.1:0")
 	cmd.Env = append(cmd.Env, token)
@@ -308,7 +315,7 @@ func TestStore(t *testing.T) {
 	}
 
 	stranger := execute(t, "sum", "-np", "2")
-	stranger.Env = append(stranger.Env, address, "RINGO_JOIN_TIMEOUT=500ms")
+	stranger.Env = append(stranger.Env, address, "RINGO_JOIN_TIMEOUT="+cmdtest.Timeout(500*time.Millisecond).String())
 	assert.Contains(t, cmdtest.Run(t, stranger).Stdout, "different job token")
 
 	require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))

@@ -70,11 +70,10 @@ func runScenario(scenario string) int {
 // rank 0 has a timeout.
 func hangInGrid() error {
 	ctx := context.Background()
-	var config allreduce.Config
-	if os.Getenv("RINGO_RANK") == "0" {
-		config.OpTimeout = 2 * time.Second
+	if os.Getenv("RINGO_RANK") != "0" {
+		_ = os.Unsetenv("RINGO_OP_TIMEOUT") // fails only for an invalid name
 	}
-	world, err := allreduce.Join(ctx, config)
+	world, err := allreduce.Join(ctx, allreduce.Config{})
 	if err != nil {
 		return err
 	}
@@ -258,7 +257,7 @@ func isFirstProcess(marker string) bool {
 // ignoreSignals starts a child process, prints both PIDs and runs until it is killed.
 func ignoreSignals() int {
 	signal.Ignore(syscall.SIGINT, syscall.SIGTERM)
-	child := exec.Command("sleep", "60")
+	child := exec.Command("sleep", "600")
 	if err := child.Start(); err != nil {
 		return 1
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cmdtest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // joinAllocation returns the median number of bytes that a rank allocates for records in Join. Unlike
@@ -37,6 +38,7 @@ func joinAllocation(t *testing.T, ranks int) int {
 // Whatever a rank does for each other rank is quadratic on a host. Allocated bytes stand for that work,
 // because they can be counted on a busy machine.
 func TestJoinCostPerPeer(t *testing.T) {
+	testenv.Long(t)
 	const (
 		small, large = 4, 36
 		limit        = 2500 // bytes per peer

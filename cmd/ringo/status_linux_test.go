@@ -23,6 +23,7 @@ import (
 )
 
 func TestStatusFindsJob(t *testing.T) {
+	testenv.Long(t)
 	const healthy = "Diagnosis: no fault found."
 	job := ready(t, "idle")
 	other := ready(t, "graceful")
@@ -64,13 +65,14 @@ func TestStatusFindsJob(t *testing.T) {
 }
 
 func TestStatusShowsLineOfCode(t *testing.T) {
+	testenv.Long(t)
 	job := ready(t, "skip-agree")
 	dump := filepath.Join(t.TempDir(), "dump")
 	var report string
 	require.Eventually(t, func() bool { // it takes 2 s until a wait is a finding
 		report = ringo(t, "status", "--timeout=1m", "--dump", dump, "--pid", strconv.Itoa(job.Ranks[0])).Stdout
 		return strings.Contains(report, "Where rank 1 ")
-	}, time.Minute, 200*time.Millisecond)
+	}, testenv.HangTimeout, 200*time.Millisecond)
 
 	assert.Contains(t, report, "agree #1")
 	assert.Regexp(t, `\.skipAgree +scenario_test.go:\d+\n`, report)
@@ -83,13 +85,14 @@ func TestStatusShowsLineOfCode(t *testing.T) {
 }
 
 func TestStatusListsSpares(t *testing.T) {
+	testenv.Long(t)
 	job := ready(t, "idle", "--spares", "1")
 	require.EventuallyWithT(t, func(c *assert.CollectT) { // the spare may still be starting
 		r := ringo(t, "status", "--timeout=1m", "--pid", strconv.Itoa(job.Ranks[0]))
 		assert.Zero(c, r.Status, r.Stdout)
 		assert.Contains(c, r.Stdout, "size 2")
 		assert.Contains(c, r.Stdout, "Waiting as spares: rank 2 on ")
-	}, time.Minute, 10*time.Millisecond)
+	}, testenv.HangTimeout, 10*time.Millisecond)
 
 	// The signal kills the spare, which does not fail the job.
 	require.NoError(t, job.Cmd.Process.Signal(syscall.SIGTERM))

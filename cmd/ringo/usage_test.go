@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 func TestUsageErrors(t *testing.T) {
@@ -27,6 +29,7 @@ func TestUsageErrors(t *testing.T) {
 }
 
 func TestHelp(t *testing.T) {
+	testenv.Long(t)
 	binary.CheckHelp(t, map[string]string{
 		"":                     "ringo COMMAND -h",
 		"-h":                   "Exit status",
@@ -49,6 +52,7 @@ func TestVersion(t *testing.T) {
 }
 
 func TestCompletion(t *testing.T) {
+	testenv.Long(t)
 	binary.CheckCompletion(t, map[string]string{
 		"ringo doc":                "doctor",
 		"ringo help dev":           "devices",

@@ -120,7 +120,7 @@ func testMeasuredTraffic(d deployment) {
 	scheduler.Stderr = &log
 	require.NoError(d.t, scheduler.Start())
 	isMeasured := func() bool { return d.read("traffic.json") != "" }
-	require.Eventually(d.t, isMeasured, time.Minute, 10*time.Millisecond)
+	require.Eventually(d.t, isMeasured, testenv.HangTimeout, 10*time.Millisecond)
 
 	require.NoError(d.t, scheduler.Process.Signal(os.Interrupt))
 	_ = scheduler.Wait() // reports the interruption
@@ -139,7 +139,7 @@ func testKilledScheduler(d deployment) {
 	scheduler := d.command(rows, `timeout 100 train; echo $? >>"$RINGSIM_DIR/statuses"`)
 	require.NoError(d.t, scheduler.Start())
 	isRunning := func() bool { return d.read(".lease-*/reports") != "" }
-	require.Eventually(d.t, isRunning, time.Minute, 10*time.Millisecond)
+	require.Eventually(d.t, isRunning, testenv.HangTimeout, 10*time.Millisecond)
 
 	require.NoError(d.t, scheduler.Process.Kill())
 	require.Error(d.t, scheduler.Wait())

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/launch"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // TestMain lets the test binary act as ringsim.
@@ -238,6 +239,7 @@ func TestCompare(t *testing.T) {
 
 // TestUsageErrors checks that invalid input produces exit status 2 and a specific message.
 func TestUsageErrors(t *testing.T) {
+	testenv.Long(t)
 	for args, want := range map[string]string{
 		"exec --policy fifo":                              `unknown command "exec" (did you mean run?); commands: `,
 		"run --policy fifi":                               `unknown policy "fifi"; available: fifo,`,

@@ -2,6 +2,7 @@ package deploy
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"os"
 	"os/exec"
@@ -14,6 +15,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/policy"
 	"github.com/ringo-ccl/ringo/sim/workload"
@@ -45,7 +47,7 @@ func newFixture(t *testing.T) *fixture {
 	s, err := policy.New("srtf", &policy.Setup{Cluster: c, Customize: overrides.Apply})
 	require.NoError(t, err)
 
-	f := &fixture{t: t, scenario: sim.Config{Cluster: c, Scheduler: s, Until: time.Minute}}
+	f := &fixture{t: t, scenario: sim.Config{Cluster: c, Scheduler: s, Until: testenv.HangTimeout}}
 	f.Dir = t.TempDir()
 	f.Logger = slog.New(slog.NewTextHandler(t.Output(), nil))
 	f.Launcher.Command = func(script string, _ []sim.GPU, dir string) *exec.Cmd {
@@ -147,28 +149,31 @@ func TestLeases(t *testing.T) {
 	}
 }
 
+// notesWhenGPUIsFree is a job that waits for the lock that stands for the GPU.
+var notesWhenGPUIsFree = fmt.Sprintf("flock -w %g ../gpu true && note second", testenv.TimeLimit(10*time.Second).Seconds())
+
 // TestGrace checks that a job that ignores the request is gone before the next one starts, even if it has left
 // the launcher's session.
 func TestGrace(t *testing.T) {
 	if runtime.GOOS != "linux" {
-		t.Skip("needs setsid, flock and /proc")
+		testenv.Missing(t, "linux", "the test uses setsid, flock and /proc")
 	}
 
 	f := newFixture(t)
 	f.Grace = 50 * time.Millisecond
-	_, notes, err := f.run(t.Context(), "setsid flock ../gpu sleep 600", "flock -w 10 ../gpu true && note second")
+	_, notes, err := f.run(t.Context(), "setsid flock ../gpu sleep 600", notesWhenGPUIsFree)
 	assert.ErrorContains(t, err, "still running 50ms after its lease was revoked")
 	assert.Equal(t, []string{"second"}, notes)
 }
 
 func TestDetachedProcessesEndWithTheLease(t *testing.T) {
 	if runtime.GOOS != "linux" {
-		t.Skip("needs setsid, flock and /proc")
+		testenv.Missing(t, "linux", "the test uses setsid, flock and /proc")
 	}
 
 	f := newFixture(t)
 	const detaches = "[ -e checkpoint ] && exit; exec 9>../gpu; flock 9; setsid sleep 600 & train"
-	_, notes, err := f.run(t.Context(), detaches, "flock -w 10 ../gpu true && note second")
+	_, notes, err := f.run(t.Context(), detaches, notesWhenGPUIsFree)
 	assert.NoError(t, err)
 	assert.Equal(t, []string{"saved", "second"}, notes)
 }

@@ -68,7 +68,14 @@ func TestInvariants(t *testing.T) {
 		{Jobs: 150, Load: 1.2, Seed: 1},
 		{Mix: "multi", Jobs: 120, Load: 0.9, Seed: 2, Arrivals: "bursty"},
 	}
+	if testing.Short() {
+		workloads = []workload.Spec{{Mix: "multi", Jobs: 20, Load: 3, Seed: 2, Arrivals: "bursty"}}
+	}
+
 	forEachPolicy(t, func(t *testing.T, spec string) {
+		if slow := []string{"specon", "pollux", "optimus"}; slices.Contains(slow, spec) {
+			testenv.Long(t)
+		}
 		for _, jobs := range workloads {
 			result, first := simulation{policy: spec, workload: jobs, observe: allocationChecker(t)}.run(t)
 			checkTimes(t, result)

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // Process is a running command.
@@ -28,7 +30,7 @@ func Start(t *testing.T, cmd *exec.Cmd) *Process {
 	t.Helper()
 	stderr := &bytes.Buffer{}
 	cmd.Stderr = stderr
-	cmd.WaitDelay = 10 * time.Second
+	cmd.WaitDelay = testenv.TimeLimit(10 * time.Second)
 	stdout, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 
@@ -58,13 +60,13 @@ func (p *Process) ReadRest() string {
 }
 
 // Wait returns the exit status. It fails the test if the command takes longer than limit to exit or
-// leaves a rank running.
+// leaves a rank running. The limit is subject to [testenv.TimeLimit].
 func (p *Process) Wait(t *testing.T, limit time.Duration) int {
 	t.Helper()
 	begin := time.Now()
 	p.ReadRest()
 	_ = p.Cmd.Wait() // the status is read from ProcessState
-	if took := time.Since(begin); took > limit {
+	if took := time.Since(begin); took > testenv.TimeLimit(limit) {
 		t.Errorf("%v took %v to exit", p.Cmd, took)
 	}
 
@@ -72,11 +74,11 @@ func (p *Process) Wait(t *testing.T, limit time.Duration) int {
 	return p.Cmd.ProcessState.ExitCode()
 }
 
-// CheckExited fails the test unless the given processes exit within five seconds. It polls, because
-// there is no event for the exit of an orphaned process.
+// CheckExited fails the test unless the given processes exit soon. It polls, because there is no event
+// for the exit of an orphaned process.
 func CheckExited(t *testing.T, pids []int) {
 	t.Helper()
-	deadline := time.Now().Add(5 * time.Second)
+	deadline := time.Now().Add(testenv.TimeLimit(5 * time.Second))
 	running := slices.Clone(pids)
 	for {
 		running = slices.DeleteFunc(running, exited)

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // Program is the path of a command's executable.
@@ -20,9 +22,9 @@ type Program string
 func (p Program) name() string { return filepath.Base(string(p)) }
 
 // Command returns a command that runs p in an empty directory, without any launcher's variables. It
-// is killed after two minutes or at the end of the test.
+// is killed after [testenv.HangTimeout] or at the end of the test.
 func (p Program) Command(t *testing.T, args ...string) *exec.Cmd {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), testenv.HangTimeout)
 	t.Cleanup(cancel)
 
 	cmd := exec.CommandContext(ctx, string(p), args...)
@@ -32,6 +34,15 @@ func (p Program) Command(t *testing.T, args ...string) *exec.Cmd {
 	}
 	cmd.Env = append(cmd.Env, "HOME="+home(t))
 	return cmd
+}
+
+// Timeout returns the value for a timeout that a test waits out, but that healthy processes must not miss.
+// It is short if [testenv.Timed], and otherwise the default peer timeout, on which every job relies.
+func Timeout(short time.Duration) time.Duration {
+	if testenv.Timed() {
+		return short
+	}
+	return 10 * time.Second
 }
 
 // homes maps each running test to its home directory.

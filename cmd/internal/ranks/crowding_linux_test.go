@@ -13,6 +13,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // startShell starts a script as a rank whose time to start never runs out.
@@ -35,8 +37,8 @@ func TestThrottleWaitsOnlyForStartingRanks(t *testing.T) {
 	crowd := crowdSize() - 1
 
 	assert.True(t, mayStartAfter(busy, crowd-1), "a small job is never throttled")
-	require.Eventually(t, func() bool { return !mayStartAfter(busy, crowd) }, time.Minute, time.Millisecond)
-	require.Eventually(t, func() bool { return mayStartAfter(waiting, crowd) }, time.Minute, time.Millisecond,
+	require.Eventually(t, func() bool { return !mayStartAfter(busy, crowd) }, testenv.HangTimeout, time.Millisecond)
+	require.Eventually(t, func() bool { return mayStartAfter(waiting, crowd) }, testenv.HangTimeout, time.Millisecond,
 		"other busy processes do not count")
 
 	busy.began = time.Now().Add(-maxStartupTime)
@@ -68,14 +70,14 @@ func rankSettings(t *testing.T, ranks int, env ...string) (maxProcs string, slac
 	maxProcs, slackText, _ := strings.Cut(strings.TrimSpace(string(text)), ",")
 	nanoseconds, err := strconv.Atoi(slackText)
 	if err != nil {
-		t.Skip("needs /proc/self/timerslack_ns")
+		testenv.Missing(t, "timerslack", "cannot read /proc/self/timerslack_ns")
 	}
 	return maxProcs, time.Duration(nanoseconds)
 }
 
 func TestSettingsOfCrowdedJob(t *testing.T) {
 	if runtime.NumCPU() > 16 {
-		t.Skip("would need too many processes")
+		testenv.Long(t) // starts many processes
 	}
 	const crowdedSlack = crowdedRanksPerCPU * slackPerRank
 

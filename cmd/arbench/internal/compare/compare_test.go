@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden file in testdata")
@@ -87,6 +88,7 @@ func compared(t *testing.T, old, new ResultSet, o Options) *Comparison {
 
 // TestNothingChanged checks that noise alone causes no false positives.
 func TestNothingChanged(t *testing.T) {
+	testenv.Long(t)
 	for _, noise := range []float64{0, 0.01, 0.3, 3} {
 		m := newMachine(noise)
 		for range 100 {

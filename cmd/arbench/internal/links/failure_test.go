@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -97,6 +98,7 @@ func (i *interruption) run(t *testing.T, n *fakeNetwork, f func(context.Context,
 
 // TestFirstErrorIsReturned interrupts each step in turn.
 func TestFirstErrorIsReturned(t *testing.T) {
+	testenv.Long(t)
 	useSmallSizes(t)
 	measure := func(ctx context.Context, p *prober) error {
 		_, err := Measure(ctx, p.g, p.g)
@@ -130,6 +132,7 @@ func TestFirstErrorIsReturned(t *testing.T) {
 
 // TestFailureWhileConfirming aborts the group as it measures a suspect again.
 func TestFailureWhileConfirming(t *testing.T) {
+	testenv.Long(t)
 	for name, isSlow := range map[string]func(rankPair) bool{
 		"host": func(link rankPair) bool { return link[1] == 3 },
 		"link": func(link rankPair) bool { return link == rankPair{2, 3} },

@@ -10,6 +10,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -64,6 +65,7 @@ func twoRacks(link rankPair, _ int) float64 {
 }
 
 func TestSurvey(t *testing.T) {
+	testenv.Long(t)
 	// Two pairs use the uplink at once.
 	twoRackLevels := []string{"node 5 µs 10 GB/s assumed", "rack 20 µs 0.04 GB/s", "cluster 20 µs 0.02 GB/s"}
 

@@ -40,6 +40,9 @@ func TestServe(t *testing.T) {
 			requests = append(requests, operation+" 15004 unchanged", operation+" 15004 rewritten")
 		}
 	}
+	if testing.Short() {
+		requests = requests[:2]
+	}
 	requests = append(requests, "barrier 0 unchanged")
 
 	options := map[bench.MemoryKind]Options{

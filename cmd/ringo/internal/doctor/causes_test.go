@@ -16,6 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/pcie"
 	"github.com/ringo-ccl/ringo/cuda"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/verbs"
 )
 
@@ -79,6 +80,7 @@ func assertCauses(t *testing.T, r *Report, want ...cause.Code) {
 func causes(codes ...cause.Code) []cause.Code { return codes }
 
 func TestPCIe(t *testing.T) {
+	testenv.Long(t)
 	tests := map[string]struct {
 		change func(*path)
 		want   []cause.Code
@@ -142,6 +144,7 @@ func showTwoGPUs(k *Rank) string {
 }
 
 func TestIsolationBetweenGPUs(t *testing.T) {
+	testenv.Long(t)
 	gpus := cluster(t).Ranks[0].Topology.GPUs
 	linkedTo := func(address string) gpustate.GPU {
 		return gpustate.GPU{NVLinks: 12, NVLinkPeers: map[string]int{address: 12}}

@@ -22,6 +22,7 @@ import (
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/gpustate"
 	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/verbs"
@@ -134,6 +135,7 @@ func TestProblems(t *testing.T) {
 }
 
 func TestNotes(t *testing.T) {
+	testenv.Long(t)
 	changeByFinding := map[string]func(*Rank){
 		"but RINGO_IB_TC is not":        func(k *Rank) { k.Environment = []string{"NCCL_IB_TC=106"} },
 		"no PCI switch (distance SYS)":  func(k *Rank) { k.NIC = "mlx5_7:1" },

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -123,6 +124,7 @@ func TestSubmitWaitsForPods(t *testing.T) {
 }
 
 func TestSubmitStopsWaiting(t *testing.T) {
+	testenv.Long(t)
 	const stopped = "stopped waiting for Job train without deleting it: "
 
 	runSubmitTests(t, []submitTest{
@@ -164,6 +166,7 @@ func TestSubmitStopsWaiting(t *testing.T) {
 }
 
 func TestSubmitWatchesPodGroup(t *testing.T) {
+	testenv.Long(t)
 	podGroup := func(status string) reply {
 		return prints(withCondition("PodGroupInitiallyScheduled", status, "no room"))
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/jobspec"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/placement/inventory"
 )
@@ -192,7 +193,7 @@ func TestErrors(t *testing.T) {
 func TestShellQuoting(t *testing.T) {
 	sh, err := exec.LookPath("sh")
 	if err != nil {
-		t.Skip("no shell")
+		testenv.Missing(t, "sh", err)
 	}
 
 	p := program()
