@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -73,9 +75,9 @@ func TestAccountNamesTheLateProcess(t *testing.T) {
 		},
 	}
 
-	for transportName, launch := range sorted(launchers()) {
+	for transportName, launch := range sampleLaunchers(t, launchers()) {
 		for requestName, request := range sorted(requests) {
-			for callName, call := range sorted(calls) {
+			for callName, call := range sampleMap(testenv.Rand(t), 1, calls) {
 				t.Run(transportName+"/"+requestName+"/"+callName, func(t *testing.T) {
 					t.Parallel()
 					observer := make(chan *allreduce.Group, 1)
@@ -140,43 +142,45 @@ func computeBesideChannel(ctx context.Context, g *allreduce.Group, watched chan 
 }
 
 func testOverlap(t *testing.T, callsDone bool) {
-	measured := make(chan struct{})
-	watched := make(chan struct{})
-	allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
-		for step := 0; callsDone && step < 2; step++ {
-			if err := computeBesideChannel(ctx, g, watched); err != nil {
+	synctest.Test(t, func(t *testing.T) {
+		measured := make(chan struct{})
+		watched := make(chan struct{})
+		allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
+			for step := 0; callsDone && step < 2; step++ {
+				if err := computeBesideChannel(ctx, g, watched); err != nil {
+					return err
+				}
+			}
+			if g.Rank() == 1 {
+				<-measured
+				return g.Barrier(ctx)
+			}
+
+			before := g.FlightRecord().Account.Total
+			w, err := g.Start(ctx, allreduce.BarrierRequest())
+			if err != nil {
 				return err
 			}
-		}
-		if g.Rank() == 1 {
-			<-measured
-			return g.Barrier(ctx)
-		}
+			if callsDone {
+				w.Done()
+			}
 
-		before := g.FlightRecord().Account.Total
-		w, err := g.Start(ctx, allreduce.BarrierRequest())
-		if err != nil {
-			return err
-		}
-		if callsDone {
-			w.Done()
-		}
+			record := g.FlightRecord()
+			hasStalled := func() bool {
+				return len(record.Running) > 0 && record.Running[0].Start != 0 && record.Time.Sub(record.Running[0].Start) > 10*time.Millisecond
+			}
+			for ctx.Err() == nil && !hasStalled() {
+				<-time.After(time.Millisecond)
+				record = g.FlightRecord()
+			}
+			close(measured)
 
-		record := g.FlightRecord()
-		hasStalled := func() bool {
-			return len(record.Running) > 0 && record.Running[0].Start != 0 && record.Time.Sub(record.Running[0].Start) > 10*time.Millisecond
-		}
-		for ctx.Err() == nil && !hasStalled() {
-			<-time.After(time.Millisecond)
-			record = g.FlightRecord()
-		}
-		close(measured)
-
-		after := record.Account.Total
-		assert.Equal(t, before.Waits, after.Waits)
-		assert.Equal(t, before.Transferring, after.Transferring)
-		assert.Greater(t, after.Computing, before.Computing)
-		return w.Wait(ctx)
+			after := record.Account.Total
+			assert.Equal(t, before.Waits, after.Waits)
+			assert.Equal(t, before.Transferring, after.Transferring)
+			assert.Greater(t, after.Computing, before.Computing)
+			return w.Wait(ctx)
+		}, allreducetest.InProcess())
 	})
 }
 
@@ -188,27 +192,29 @@ func TestAccountIgnoresPolling(t *testing.T) {
 	}
 	for name, byRank := range sorted(requests) {
 		t.Run(name, func(t *testing.T) {
-			measured := make(chan struct{})
-			allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
-				if g.Rank() == 1 {
-					<-measured
-					return g.Do(ctx, byRank[1])
-				}
+			synctest.Test(t, func(t *testing.T) {
+				measured := make(chan struct{})
+				allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
+					if g.Rank() == 1 {
+						<-measured
+						return g.Do(ctx, byRank[1])
+					}
 
-				w, err := g.Start(ctx, byRank[0])
-				if err != nil {
-					return err
-				}
-				var waits []observe.Waits
-				for range 4 {
-					w.Done()
-					waits = append(waits, waitsFor(g, 1))
-					<-time.After(10 * time.Millisecond)
-				}
-				close(measured)
+					w, err := g.Start(ctx, byRank[0])
+					if err != nil {
+						return err
+					}
+					var waits []observe.Waits
+					for range 4 {
+						w.Done()
+						waits = append(waits, waitsFor(g, 1))
+						<-time.After(10 * time.Millisecond)
+					}
+					close(measured)
 
-				assert.Equal(t, waits[2], waits[3])
-				return w.Wait(ctx)
+					assert.Equal(t, waits[2], waits[3])
+					return w.Wait(ctx)
+				}, allreducetest.InProcess())
 			})
 		})
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/rendezvous"
@@ -33,7 +34,7 @@ func needTwoCPUs(t *testing.T) []int {
 		usable = min(usable, q.MilliCPUs/hostinfo.WholeCPU)
 	}
 	if usable < 2 {
-		t.Skip("needs two CPUs")
+		testenv.Missing(t, "cpus", "fewer than two are usable")
 	}
 	return cpus[:2]
 }
@@ -129,6 +130,7 @@ func TestHostOfBoundRanks(t *testing.T) {
 // TestBindingDoesNotChangeResults compares this process with a copy that is bound to one CPU from its
 // start, and so has another runtime.NumCPU and GOMAXPROCS.
 func TestBindingDoesNotChangeResults(t *testing.T) {
+	testenv.Long(t)
 	const wantVariable = "UNBOUND_RESULTS"
 	if want, isCopy := os.LookupEnv(wantVariable); isCopy {
 		require.Equal(t, 1, runtime.NumCPU())

@@ -82,6 +82,7 @@ func TestRingOrder(t *testing.T) {
 // TestNonCommutativeWithoutMesh runs a non-commutative ReduceScatter on more ranks than are fully
 // connected.
 func TestNonCommutativeWithoutMesh(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	const ranks = 33 // one more than program.MaxMeshRanks
 	const block = 10
@@ -97,6 +98,7 @@ func TestNonCommutativeWithoutMesh(t *testing.T) {
 // TestRankOrderIgnoresTransportAndTuning checks that RankOrder always gives the result of a serial
 // loop, on data whose sum depends on the order.
 func TestRankOrderIgnoresTransportAndTuning(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	const n = 30011
 	tunings := []allreduce.Tuning{
@@ -126,11 +128,12 @@ func TestRankOrderIgnoresTransportAndTuning(t *testing.T) {
 // TestDefaultOrderIsReproducible checks that AlgorithmOrder gives the same bits on all ranks and in
 // every run, regardless of timing and of the kind of memory.
 func TestDefaultOrderIsReproducible(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	rnd := testenv.Rand(t)
 	for name, configure := range sampleMap(rnd, 2, topologies()) {
-		for _, ranks := range sample(rnd, 1, []int{3, 4, 7}) {
-			sizes := sample(rnd, 2, []int{50, 3000, 30_011, 300_007})
+		for _, ranks := range sampleCostly(rnd, 1, []int{3, 4, 7}) {
+			sizes := sampleCostly(rnd, 2, []int{50, 3000, 30_011, 300_007})
 			t.Run(fmt.Sprintf("%s/P=%d", name, ranks), func(t *testing.T) {
 				var firstSums sync.Map
 				for run := range 3 {
@@ -222,6 +225,7 @@ func checkRoundsOnce[T comparable](ctx context.Context, g *allreduce.Group, roun
 
 // TestRingIsDefault checks the algorithm for a large AllReduce with one rank per host.
 func TestRingIsDefault(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	x := make([]float32, 16<<20) // never accessed
 	hostOf := []int{0, 1, 2, 3, 4, 5, 6, 7}
@@ -239,6 +243,7 @@ func TestRingIsDefault(t *testing.T) {
 // TestRequestedAlgorithm checks that a call either uses the requested algorithm or returns
 // ErrNotSupported and leaves the group usable.
 func TestRequestedAlgorithm(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	first := reduce.Func("first", false, func(in, inout []int) { copy(inout, in) })
 

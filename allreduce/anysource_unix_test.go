@@ -14,35 +14,36 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
-// poolConfig makes a rank count as idle after 0.5 s. The tests that use it are not parallel, because all
-// ranks share the CPU time of the process.
-var poolConfig = allreduce.Config{PeerTimeout: 2 * time.Second}
+// These tests are not parallel, because the CPU time of the whole process decides whether a rank is idle.
 
 // TestWorkerLeavesWithoutResult has a coordinator that waits for any worker, one worker that returns
 // early, and another that waits for the coordinator.
 func TestWorkerLeavesWithoutResult(t *testing.T) {
-	testenv.Long(t)
-	errs := runGroup(t, 3, poolConfig, func(ctx context.Context, g *allreduce.Group) error {
-		switch g.Rank() {
-		case 0:
-			return allreduce.Recv(ctx, g, []int{0}, allreduce.AnySource)
-		case 1:
-			return nil
-		default:
-			return allreduce.Recv(ctx, g, []int{0}, 0)
-		}
-	})
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		errs := runGroup(t, 3, cfg, func(ctx context.Context, g *allreduce.Group) error {
+			switch g.Rank() {
+			case 0:
+				return allreduce.Recv(ctx, g, []int{0}, allreduce.AnySource)
+			case 1:
+				return nil
+			default:
+				return allreduce.Recv(ctx, g, []int{0}, 0)
+			}
+		})
 
-	assert.NoError(t, errs[1])
-	requireBlame(t, 1, allreduce.ErrPeerLeft, errs[0])
-	requireBlame(t, 1, allreduce.ErrPeerLeft, errs[2])
+		assert.NoError(t, errs[1])
+		requireBlame(t, 1, allreduce.ErrPeerLeft, errs[0])
+		requireBlame(t, 1, allreduce.ErrPeerLeft, errs[2])
+	})
 }
 
 // TestWorkerComputesAfterAnotherLeft is like TestWorkerLeavesWithoutResult, but the last worker computes
 // while another of its goroutines waits.
 func TestWorkerComputesAfterAnotherLeft(t *testing.T) {
-	testenv.Long(t)
-	requireNoErrors(t, runGroup(t, 3, poolConfig, func(ctx context.Context, g *allreduce.Group) error {
+	testenv.NeedTimed(t) // a worker that gets too little of a busy CPU looks idle
+
+	cfg := allreduce.Config{PeerTimeout: 2 * time.Second} // a rank counts as idle after 0.5 s
+	requireNoErrors(t, runGroup(t, 3, cfg, func(ctx context.Context, g *allreduce.Group) error {
 		switch g.Rank() {
 		case 0:
 			assert.NoError(t, allreduce.Recv(ctx, g, []int{0}, allreduce.AnySource))

@@ -19,8 +19,9 @@ import (
 // TestRandomStartedCalls runs scripts of collectives on overlapping buffers. Every rank decides by itself which
 // calls it starts, when it waits and which memory it uses. The results must equal those of a serial model.
 func TestRandomStartedCalls(t *testing.T) {
+	testenv.Long(t)
 	scripts := 12
-	if testing.Short() {
+	if !exhaustive() {
 		scripts = 2
 	}
 

@@ -101,7 +101,7 @@ func TestStartedCallsShareMessages(t *testing.T) {
 
 // TestDependentCallsKeepTheirOrder starts calls that read or overwrite the buffers of earlier ones.
 func TestDependentCallsKeepTheirOrder(t *testing.T) {
-	for name, launch := range sorted(launchers()) {
+	for name, launch := range sampleLaunchers(t, launchers()) {
 		t.Run(name, func(t *testing.T) {
 			requireNoErrors(t, launch(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 				for range 20 {
@@ -127,7 +127,7 @@ func TestDependentCallsKeepTheirOrder(t *testing.T) {
 // TestWaitNeedsNoLaterCall checks that the first call of a batch completes although the peer begins the second only
 // after that.
 func TestWaitNeedsNoLaterCall(t *testing.T) {
-	for name, launch := range sorted(launchers()) {
+	for name, launch := range sampleLaunchers(t, launchers()) {
 		t.Run(name, func(t *testing.T) {
 			firstDone := make(chan struct{})
 			requireNoErrors(t, launch(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
@@ -157,6 +157,7 @@ func TestWaitNeedsNoLaterCall(t *testing.T) {
 
 // TestPeersReceiveOnlyTheirBlocks bounds the bytes of small block collectives. A log-round algorithm forwards some.
 func TestPeersReceiveOnlyTheirBlocks(t *testing.T) {
+	testenv.Long(t)
 	const block = 256 // elements
 	for _, ranks := range []int{4, 8} {
 		for _, name := range []string{"alltoall", "reducescatter"} {
@@ -187,7 +188,7 @@ func TestNewLengthAllocatesNothing(t *testing.T) {
 	const rounds = 50
 	measured := make(chan struct{})
 
-	requireNoErrors(t, runGroup(t, 2, using(shmDriver()), func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runQuietPair(t, using(shmDriver()), func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]float32, 1024) // the lengths above 960 are one size class
 		length := len(x)
 		var err error

@@ -36,7 +36,7 @@ func residentMiB(t *testing.T) int {
 // TestMemoryBound measures the memory that groups hold after reductions of buffers that are larger
 // than the bound. Groups keep their scratch memory, so this is also the peak.
 func TestMemoryBound(t *testing.T) {
-	testenv.Long(t)
+	needExhaustive(t)
 	if testenv.Race {
 		t.Skip("the race detector needs memory of its own")
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
@@ -179,11 +180,42 @@ func TestCloseIsBounded(t *testing.T) {
 	})
 
 	t.Run("OpTimeout", func(t *testing.T) {
+		testenv.NeedTimed(t) // the timeout also applies to the collectives before Close
 		r := newLateReceiver(t, allreduce.Config{OpTimeout: 500 * time.Millisecond})
 		err := r.root.Close()
 
 		assert.ErrorIs(t, err, allreduce.ErrTimeout)
 		assertBlames(t, err, 1)
+	})
+}
+
+// An unflushableDriver never confirms that its data has reached rank 1.
+type unflushableDriver struct{ transport.Driver }
+
+func (d unflushableDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	tr, err := d.Driver.Open(ctx, id)
+	return unflushableTransport{tr}, err
+}
+
+type unflushableTransport struct{ transport.Transport }
+
+func (unflushableTransport) Flush(ctx context.Context) error {
+	<-ctx.Done()
+	return &transport.OpError{Op: "flush", Peer: 1, Err: ctx.Err()}
+}
+
+func TestCloseTimesOut(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		cfg.OpTimeout = opTimeout
+		configs := sameConfigs(2, cfg)
+		configs[0].Drivers = []transport.Driver{unflushableDriver{cfg.Drivers[0]}}
+		attachStore(configs)
+		groups := joinGroups(t, configs)
+		requireNoErrors(t, concurrently(2, func(rank int) error { return groups[rank].Barrier(t.Context()) }))
+
+		start := time.Now()
+		requireBlame(t, 1, allreduce.ErrTimeout, groups[0].Close())
+		assertTimedOutAfter(t, start, opTimeout)
 	})
 }
 
@@ -261,7 +293,7 @@ func TestCloseOfReplacedGroupDoesNotWait(t *testing.T) {
 	configs := sameConfigs(2, allreduce.Config{Drivers: []transport.Driver{tcpDriver()}})
 	attachStore(configs)
 	groups := joinGroups(t, configs)
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
 	defer cancel()
 
 	require.NoError(t, allreduce.Send(ctx, groups[0], []byte{1}, 1))

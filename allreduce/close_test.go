@@ -14,16 +14,17 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 // TestCloseAfterCollective checks that a rank that finishes its last collective and closes the
 // group does not fail the ranks that are still waiting for a straggler.
 func TestCloseAfterCollective(t *testing.T) {
 	rnd := testenv.Rand(t)
-	for transportName, launch := range sorted(launchersWithVerbs()) {
+	for transportName, launch := range sampleLaunchers(t, launchersWithVerbs()) {
 		for _, name := range collectiveNames {
-			counts := sample(rnd, 1, []int{1, 50_000})
-			stragglers := sample(rnd, 1, []int{0, 1, 2})
+			counts := sampleCostly(rnd, 1, []int{1, 50_000})
+			stragglers := sampleCostly(rnd, 1, []int{0, 1, 2})
 
 			t.Run(transportName+"/"+name, func(t *testing.T) {
 				t.Parallel()
@@ -46,29 +47,28 @@ func TestCloseAfterCollective(t *testing.T) {
 // TestExitAfterClose checks that a rank that closes the group and exits without closing its store
 // client does not abort the remaining ranks.
 func TestExitAfterClose(t *testing.T) {
-	leak.Check(t)
-	configs := sameConfigs(2, allreduce.Config{})
-	clients := attachStore(configs)
-	exited := make(chan struct{})
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		configs := sameConfigs(2, cfg)
+		clients := attachStore(configs)
+		exited := make(chan struct{})
 
-	requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
-		err := g.Barrier(ctx)
-		if g.Rank() == 0 {
-			g.Close()
-			clients[0].Crash() // simulates process exit
-			close(exited)
+		requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
+			err := g.Barrier(ctx)
+			if g.Rank() == 0 {
+				g.Close()
+				clients[0].Crash() // simulates process exit
+				close(exited)
+				return err
+			}
+
+			// Explain does not communicate, so it fails only if the group is aborted.
+			<-exited
+			<-time.After(2 * transport.DefaultPeerTimeout)
+			_, aborted := g.Explain(allreduce.BarrierRequest())
+			assert.NoError(t, aborted)
 			return err
-		}
-
-		// Explain does not communicate, so it fails only if the group is aborted.
-		aborted := func() bool {
-			_, err := g.Explain(allreduce.BarrierRequest())
-			return err != nil
-		}
-		<-exited
-		assert.Never(t, aborted, 50*time.Millisecond, 5*time.Millisecond, "the group was aborted")
-		return err
-	}))
+		}))
+	})
 }
 
 // groupCalls returns calls of g, b and r that leave the group open, by name.
@@ -120,7 +120,7 @@ func groupCalls(ctx context.Context, g *allreduce.Group, b *allreduce.Buffer, r 
 // TestCallsAroundClose checks that calls before, during and after Close, from any goroutine, either
 // succeed or return ErrClosed.
 func TestCallsAroundClose(t *testing.T) {
-	for name, driver := range drivers() {
+	for name, driver := range sampleMap(testenv.Rand(t), 1, drivers()) {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
 			for range iterations(2, 10) {
@@ -193,28 +193,29 @@ func repeatDuringClose(t *testing.T, g *allreduce.Group, method string, call fun
 // TestCloseWithQueuedRequest checks that Close aborts the group on all ranks if it discards a started
 // request, even one that has not begun to run.
 func TestCloseWithQueuedRequest(t *testing.T) {
-	leak.Check(t)
-	for range 5 {
-		requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-			sub, err := g.Split(ctx, 0, 0) // has no connections whose loss rank 1 could detect
-			if err != nil {
-				return err
-			}
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		for range 5 {
+			requireNoErrors(t, runGroup(t, 2, cfg, func(ctx context.Context, g *allreduce.Group) error {
+				sub, err := g.Split(ctx, 0, 0) // has no connections whose loss rank 1 could detect
+				if err != nil {
+					return err
+				}
 
-			if g.Rank() == 0 {
-				_, err := sub.Start(ctx, allreduce.BarrierRequest())
-				assert.NoError(t, err)
+				if g.Rank() == 0 {
+					_, err := sub.Start(ctx, allreduce.BarrierRequest())
+					assert.NoError(t, err)
+					assert.ErrorIs(t, sub.Close(), allreduce.ErrAborted)
+					return g.Barrier(ctx)
+				}
+
+				// After the parent's barrier, rank 0 has closed sub. Without the abort, the error would not be ErrClosed.
+				assert.NoError(t, g.Barrier(ctx))
+				ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+				defer cancel()
+				assert.ErrorIs(t, sub.Barrier(ctx), allreduce.ErrClosed)
 				assert.ErrorIs(t, sub.Close(), allreduce.ErrAborted)
-				return g.Barrier(ctx)
-			}
-
-			// After the parent's barrier, rank 0 has closed sub. Without the abort, the error would not be ErrClosed.
-			assert.NoError(t, g.Barrier(ctx))
-			ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
-			defer cancel()
-			assert.ErrorIs(t, sub.Barrier(ctx), allreduce.ErrClosed)
-			assert.ErrorIs(t, sub.Close(), allreduce.ErrAborted)
-			return nil
-		}))
-	}
+				return nil
+			}))
+		}
+	})
 }

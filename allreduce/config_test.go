@@ -5,13 +5,13 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
@@ -73,8 +73,7 @@ func TestTokenFromEnvironment(t *testing.T) {
 	same := allreduce.Config{Token: []byte("secret-token-for-tests")}
 	requireNoErrors(t, joinAll(t, fromFile, same))
 
-	fromFile.JoinTimeout = 2 * time.Second
-	different := allreduce.Config{Token: []byte("other-token-for-tests"), JoinTimeout: fromFile.JoinTimeout}
+	different := allreduce.Config{Token: []byte("other-token-for-tests")}
 	for rank, err := range joinAll(t, fromFile, different) {
 		assert.ErrorContains(t, err, "token", "rank %d", rank)
 	}
@@ -94,6 +93,7 @@ func TestJoinComparesSettings(t *testing.T) {
 
 // TestLargeDepthFitsPool checks that a Depth that passes validation also fits in the staging pool.
 func TestLargeDepthFitsPool(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	cfg := allreduce.Config{Tuning: allreduce.Tuning{Depth: 16}}
 	requireNoErrors(t, runGroup(t, 16, cfg, func(ctx context.Context, g *allreduce.Group) error {

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 
@@ -50,7 +49,6 @@ func TestNoTransportInCommon(t *testing.T) {
 // TestConnectFallback checks that if a transport cannot connect all ranks, they all fall back to
 // the next one and report the cause.
 func TestConnectFallback(t *testing.T) {
-	leak.Check(t)
 	lossy := faultyDriver{drop: func(int, int) bool { return true }}
 	smallMTU := faultyDriver{drop: func(rank, bytes int) bool { return rank == 1 && bytes > 1500 }}
 	unroutable := faultyDriver{dial: func(rank, peer int) error { // ranks 0 and 2 are not ring neighbors
@@ -60,57 +58,51 @@ func TestConnectFallback(t *testing.T) {
 		return nil
 	}}
 
-	// Join gives up on lost messages after 1.5 peer timeouts (ADR 16), so those cases have a short one.
-	// It must still leave a slow machine time to open the connections.
-	const short, long = time.Second, time.Minute
+	// Join gives up on lost messages after 1.5 peer timeouts (ADR 16).
 	cases := map[string]struct {
-		drivers       []transport.Driver
-		peerTimeout   time.Duration
+		faults        []faultyDriver
 		wantTransport string
 		wantInReason  []string
 	}{
 		"no fault": {
-			drivers:       withFaults(faultyDriver{}),
-			peerTimeout:   long,
+			faults:        []faultyDriver{{}},
 			wantTransport: "faulty0",
 		},
 		"all messages lost": {
-			drivers:       withFaults(lossy),
-			peerTimeout:   short,
-			wantTransport: "tcp",
-			wantInReason:  []string{"faulty0: rank ", "timed out after 1.5s: no response from rank"},
+			faults:        []faultyDriver{lossy},
+			wantTransport: "network",
+			wantInReason:  []string{"faulty0: rank ", "timed out after 15s: no response from rank"},
 		},
 		"two fallbacks": {
-			drivers:       withFaults(lossy, lossy),
-			peerTimeout:   short,
-			wantTransport: "tcp",
+			faults:        []faultyDriver{lossy, lossy},
+			wantTransport: "network",
 			wantInReason:  []string{"faulty0: rank ", "faulty1: rank "},
 		},
 		"one pair unreachable": {
-			drivers:       withFaults(unroutable),
-			peerTimeout:   long,
-			wantTransport: "tcp",
+			faults:        []faultyDriver{unroutable},
+			wantTransport: "network",
 			wantInReason:  []string{"faulty0: rank 0 ", "connect to rank 2 ", "no route"},
 		},
 		"large messages lost": {
-			drivers:       withFaults(smallMTU),
-			peerTimeout:   short,
-			wantTransport: "tcp",
+			faults:        []faultyDriver{smallMTU},
+			wantTransport: "network",
 			wantInReason:  []string{"no response from rank"},
 		},
 	}
 
-	for name, c := range sampleMap(testenv.Rand(t), 1, cases) {
+	for name, c := range sorted(cases) {
 		t.Run(name, func(t *testing.T) {
-			cfg := allreduce.Config{Drivers: c.drivers, PeerTimeout: c.peerTimeout}
-			requireNoErrors(t, runGroup(t, 4, cfg, func(ctx context.Context, g *allreduce.Group) error {
-				info := g.Info()
-				assert.Equal(t, c.wantTransport, info.Transport, info.Reason)
-				for _, text := range c.wantInReason {
-					assert.Contains(t, info.Reason, text)
-				}
-				return allreduce.AllReduce(ctx, g, reducetest.Noise(g.Rank(), 100_000), reduce.Sum)
-			}))
+			inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+				cfg.Drivers = withFaultsOn(virtualNetwork, c.faults...)
+				requireNoErrors(t, runGroup(t, 4, cfg, func(ctx context.Context, g *allreduce.Group) error {
+					info := g.Info()
+					assert.Equal(t, c.wantTransport, info.Transport, info.Reason)
+					for _, text := range c.wantInReason {
+						assert.Contains(t, info.Reason, text)
+					}
+					return allreduce.AllReduce(ctx, g, reducetest.Noise(g.Rank(), 100_000), reduce.Sum)
+				}))
+			})
 		})
 	}
 }
@@ -143,6 +135,7 @@ func TestDefaultDriversBetweenHosts(t *testing.T) {
 
 // TestTransportVariable checks that RINGO_TRANSPORT restricts the drivers.
 func TestTransportVariable(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	transportByValue := map[string]string{
 		"":             "inproc",
@@ -191,6 +184,7 @@ func (d fakeHardwareDriver) HasHardware() bool { return d.present }
 // TestFallbackWarning checks that a job logs exactly one warning, with the cause, if a preferred
 // transport fails to open, and none if no host could have used it.
 func TestFallbackWarning(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 
 	// The states of a preferred transport named "fast".

@@ -32,6 +32,7 @@ func mapProtected(t *testing.T, n, prot int) []float32 {
 // TestInaccessibleBuffer checks that an unreadable or read-only buffer does not crash the process,
 // and that all ranks blame the rank that passed it.
 func TestInaccessibleBuffer(t *testing.T) {
+	testenv.Long(t)
 	rnd := testenv.Rand(t)
 	configs := map[string]allreduce.Config{"inproc, messages": withAlgorithm(using(inprocDriver()), "ring")}
 	for name, driver := range drivers() {
@@ -76,6 +77,7 @@ func checkInaccessibleBuffer(t *testing.T, ranks int, c allreduce.Config, inacce
 // of being canceled, and then reuse their buffers. When the rank resumes, it must fail without
 // modifying those buffers.
 func TestStalledRankResumes(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	const n = 1 << 18
 	for _, ranks := range sample(testenv.Rand(t), 1, []int{2, 3}) {
@@ -142,7 +144,7 @@ func (s *stall) runOtherRank(ctx context.Context, t *testing.T, g *allreduce.Gro
 	}()
 	err := allreduce.AllReduce(untilStall, g, x, reduce.Func("sum", true, addTo[float32]))
 	<-s.began
-	assert.LessOrEqual(t, time.Since(s.beganAt), time.Second, "time until rank %d returned", g.Rank())
+	assert.LessOrEqual(t, time.Since(s.beganAt), testenv.TimeLimit(time.Second), "time until rank %d returned", g.Rank())
 
 	const mark = -5
 	for i := range x {

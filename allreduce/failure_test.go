@@ -5,6 +5,7 @@ import (
 	"iter"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -15,38 +16,49 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 // TestCancel checks that a canceled context on one rank fails the collective on all of them.
 func TestCancel(t *testing.T) {
-	leak.Check(t)
-	errs := runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-		if g.Rank() == 1 {
-			ctx = alreadyCanceled(ctx)
-		}
-		return allreduce.AllReduce(ctx, g, make([]float32, 1<<20), reduce.Sum)
-	})
+	onEachTransport(t, func(t *testing.T, cfg allreduce.Config) {
+		errs := runGroup(t, 2, cfg, func(ctx context.Context, g *allreduce.Group) error {
+			if g.Rank() == 1 {
+				ctx = alreadyCanceled(ctx)
+			}
+			return allreduce.AllReduce(ctx, g, make([]float32, 1<<20), reduce.Sum)
+		})
 
-	for rank, err := range errs {
-		assert.ErrorContains(t, err, "rank 1", "rank %d", rank)
-		assert.ErrorContains(t, err, "context canceled", "rank %d", rank)
-	}
+		for rank, err := range errs {
+			assert.ErrorContains(t, err, "rank 1", "rank %d", rank)
+			assert.ErrorContains(t, err, "context canceled", "rank %d", rank)
+		}
+	})
 }
 
 // TestBuffersAfterError checks that no peer writes to a buffer after a failed collective has
-// returned. Rank 0 times out while rank 1, whose operator is slow, is still writing results directly
+// returned. Rank 0 is canceled while rank 1, whose operator is slow, is still writing results directly
 // into rank 0's buffer.
 func TestBuffersAfterError(t *testing.T) {
 	leak.Check(t)
 	fast := reduce.Func("slow sum", true, func(in, inout []float32) {}) // the ranks' operators need the same name
-	slow := reduce.Func("slow sum", true, func(in, inout []float32) {
-		spin(200 * time.Microsecond)
-		for i := range inout {
-			inout[i] += in[i] + 1 // changes any value
-		}
-	})
 
 	for _, name := range sample(testenv.Rand(t), 1, []string{"shm", "inproc"}) {
+		rank0Ctx, cancelRank0 := context.WithCancel(t.Context())
+		defer cancelRank0()
+		marked := make(chan struct{})
+		rank1Returned := make(chan struct{})
+		slow := reduce.Func("slow sum", true, func(in, inout []float32) {
+			cancelRank0()
+			select {
+			case <-marked:
+			case <-time.After(10 * time.Millisecond):
+			}
+			for i := range inout {
+				inout[i] += in[i] + 1 // changes any value
+			}
+		})
+
 		runGroup(t, 2, using(driverNamed(name)), func(ctx context.Context, g *allreduce.Group) error {
 			x, err := allreduce.Alloc[float32](g, 8<<20)
 			if !assert.NoError(t, err, name) {
@@ -54,23 +66,20 @@ func TestBuffersAfterError(t *testing.T) {
 			}
 			defer allreduce.Free(g, x)
 
-			// The barrier keeps rank 1's setup out of rank 0's timeout.
-			barrierErr := g.Barrier(ctx)
 			if g.Rank() == 1 {
+				defer close(rank1Returned)
 				return allreduce.AllReduce(ctx, g, x, slow)
 			}
-			assert.NoError(t, barrierErr, name)
 
-			ctx, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
-			defer cancel()
-			err = allreduce.AllReduce(ctx, g, x, fast)
-			assert.Error(t, err, "%s: AllReduce completed before the timeout", name)
+			err = allreduce.AllReduce(rank0Ctx, g, x, fast)
+			assert.Error(t, err, "%s: AllReduce completed despite the cancellation", name)
 
 			const mark = 42
 			for i := range x {
 				x[i] = mark
 			}
-			<-time.After(100 * time.Millisecond) // give rank 1 time to write
+			close(marked)
+			<-rank1Returned
 			if i := indexOfOther(x, mark); i >= 0 {
 				t.Errorf("%s: element %d was written after the call had returned", name, i)
 			}
@@ -102,37 +111,40 @@ func (s slowQueryStore) Watch(ctx context.Context, prefix string) iter.Seq2[rend
 //  2. The first barrier succeeds, because the replies are held back.
 //  3. Rank 1 releases the replies and stays out of the second barrier, so it deserves the blame.
 func TestConsecutiveStragglers(t *testing.T) {
-	leak.Check(t)
-	queried := make(chan struct{})
-	releaseReplies := make(chan struct{})
-	onQuery := sync.OnceFunc(func() { close(queried) })
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		queried := make(chan struct{})
+		releaseReplies := make(chan struct{})
+		onQuery := sync.OnceFunc(func() { close(queried) })
 
-	configs := sameConfigs(3, allreduce.Config{OpTimeout: 200 * time.Millisecond})
-	for rank, client := range attachStore(configs) {
-		configs[rank].Store = slowQueryStore{Store: client, onQuery: onQuery, resume: releaseReplies}
-	}
-
-	var leftFirst, leftSecond sync.WaitGroup
-	leftFirst.Add(3)
-	leftSecond.Add(2) // rank 1 never enters it
-	requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
-		if g.Rank() == 2 {
-			<-queried
-		}
-		assert.NoError(t, g.Barrier(ctx), "rank %d", g.Rank())
-		leftFirst.Done()
-
-		if g.Rank() == 1 {
-			leftFirst.Wait()
-			close(releaseReplies)
-		} else {
-			assert.ErrorContains(t, g.Barrier(ctx), "not entered by rank 1;", "rank %d", g.Rank())
-			leftSecond.Done()
+		cfg.OpTimeout = 200 * time.Millisecond // before the query with which waiting ranks compare their calls
+		cfg.Drivers = []transport.Driver{inprocDriver()}
+		configs := sameConfigs(3, cfg)
+		for rank, client := range attachStore(configs) {
+			configs[rank].Store = slowQueryStore{Store: client, onQuery: onQuery, resume: releaseReplies}
 		}
 
-		leftSecond.Wait() // a rank that closed the group earlier would change the error
-		return nil
-	}))
+		var leftFirst, leftSecond sync.WaitGroup
+		leftFirst.Add(3)
+		leftSecond.Add(2) // rank 1 never enters it
+		requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
+			if g.Rank() == 2 {
+				<-queried
+			}
+			assert.NoError(t, g.Barrier(ctx), "rank %d", g.Rank())
+			leftFirst.Done()
+
+			if g.Rank() == 1 {
+				leftFirst.Wait()
+				close(releaseReplies)
+			} else {
+				assert.ErrorContains(t, g.Barrier(ctx), "not entered by rank 1;", "rank %d", g.Rank())
+				leftSecond.Done()
+			}
+
+			leftSecond.Wait() // a rank that closed the group earlier would change the error
+			return nil
+		}))
+	})
 }
 
 // TestErrorNamesCurrentStraggler checks that an error names the rank that is still missing, not one
@@ -141,8 +153,7 @@ func TestErrorNamesCurrentStraggler(t *testing.T) {
 	for _, name := range sample(testenv.Rand(t), 1, []string{"shm", "inproc"}) {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			entered := make(chan struct{})
-			followed := make(chan struct{})
+			var first atomic.Pointer[allreduce.Group]
 			gaveUp := make(chan struct{})
 
 			errs := runGroup(t, 3, using(driverNamed(name)), func(ctx context.Context, g *allreduce.Group) error {
@@ -153,26 +164,22 @@ func TestErrorNamesCurrentStraggler(t *testing.T) {
 					callCtx, cancel := context.WithCancel(ctx)
 					defer cancel()
 					go func() {
-						<-followed
-						time.AfterFunc(200*time.Millisecond, cancel) // there is no event for rank 1's arrival
+						awaitWaitingFor(ctx, &first, 2)
+						cancel()
 					}()
 
-					close(entered)
+					first.Store(g)
 					return allreduce.AllReduce(callCtx, g, x, reduce.Sum)
 				case 1:
-					<-entered
-					work, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
-					close(followed)
-					if err != nil {
-						return err
-					}
-					return work.Wait(ctx)
+					awaitWaitingFor(ctx, &first, 1)
+					return allreduce.AllReduce(ctx, g, x, reduce.Sum)
 				default:
 					<-gaveUp
 					return nil
 				}
 			})
 
+			assert.ErrorIs(t, errs[0], context.Canceled)
 			assert.ErrorContains(t, errs[0], "rank 0 was waiting for rank 2")
 		})
 	}
@@ -181,56 +188,79 @@ func TestErrorNamesCurrentStraggler(t *testing.T) {
 // TestTimeoutNamesStraggler checks that a timeout names the operation and the rank that has not
 // entered it.
 func TestTimeoutNamesStraggler(t *testing.T) {
-	leak.Check(t)
-	const ranks, straggler = 4, 2
-	var others sync.WaitGroup
-	others.Add(ranks - 1)
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		const ranks, straggler = 4, 2
+		var others sync.WaitGroup
+		others.Add(ranks - 1)
 
-	cfg := allreduce.Config{OpTimeout: 500 * time.Millisecond}
-	errs := runGroup(t, ranks, cfg, func(ctx context.Context, g *allreduce.Group) error {
-		err := g.Barrier(ctx) // operation #1
-		if g.Rank() == straggler {
-			others.Wait()
-			return err
-		}
+		cfg.OpTimeout = opTimeout
+		errs := runGroup(t, ranks, cfg, func(ctx context.Context, g *allreduce.Group) error {
+			err := g.Barrier(ctx) // operation #1
+			if g.Rank() == straggler {
+				others.Wait()
+				return err
+			}
 
-		defer others.Done()
-		if err != nil {
-			return err
+			defer others.Done()
+			if err != nil {
+				return err
+			}
+			defer assertTimedOutAfter(t, time.Now(), opTimeout)
+			return allreduce.AllReduce(ctx, g, make([]float32, 100), reduce.Sum)
+		})
+
+		for rank, err := range errs {
+			if rank != straggler {
+				assert.ErrorIs(t, err, allreduce.ErrTimeout, "rank %d", rank)
+				assert.ErrorContains(t, err, "not entered by rank 2", "rank %d", rank)
+				assert.ErrorContains(t, err, "allreduce #2", "rank %d", rank)
+			}
 		}
-		return allreduce.AllReduce(ctx, g, make([]float32, 100), reduce.Sum)
 	})
-
-	for rank, err := range errs {
-		if rank != straggler {
-			assert.ErrorIs(t, err, allreduce.ErrTimeout, "rank %d", rank)
-			assert.ErrorContains(t, err, "not entered by rank 2", "rank %d", rank)
-			assert.ErrorContains(t, err, "allreduce #2", "rank %d", rank)
-		}
-	}
 }
 
 // TestTimeoutOnHosts checks that a timeout reaches ranks that wait on shared memory as well as
 // ranks that wait for messages.
 func TestTimeoutOnHosts(t *testing.T) {
-	leak.Check(t)
-	const straggler = 1
-	var others sync.WaitGroup
-	others.Add(3)
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		const straggler = 1
+		var others sync.WaitGroup
+		others.Add(3)
 
-	cfg := allreduce.Config{OpTimeout: 300 * time.Millisecond}
-	errs := runOnHosts(t, []int{2, 2}, cfg, func(ctx context.Context, g *allreduce.Group) error {
-		if g.Rank() == straggler {
-			others.Wait()
-			return nil
+		cfg.OpTimeout = opTimeout
+		errs := runOnHosts(t, []int{2, 2}, cfg, func(ctx context.Context, g *allreduce.Group) error {
+			if g.Rank() == straggler {
+				others.Wait()
+				return nil
+			}
+			defer others.Done()
+			defer assertTimedOutAfter(t, time.Now(), opTimeout)
+			return allreduce.AllReduce(ctx, g, make([]float32, 1000), reduce.Sum)
+		})
+
+		for rank, err := range errs {
+			if rank != straggler {
+				assert.ErrorContains(t, err, "not entered by rank 1;", "rank %d", rank)
+			}
 		}
-		defer others.Done()
-		return allreduce.AllReduce(ctx, g, make([]float32, 1000), reduce.Sum)
 	})
+}
 
-	for rank, err := range errs {
-		if rank != straggler {
-			assert.ErrorContains(t, err, "not entered by rank 1;", "rank %d", rank)
-		}
+// TestTimeoutOnEachTransport checks that a timeout interrupts each transport's wait. Only rank 0 makes a call,
+// so there is no healthy operation that the short timeout could hit.
+func TestTimeoutOnEachTransport(t *testing.T) {
+	x := make([]float32, 1000)
+	requests := map[string]allreduce.Request{
+		"collective": allreduce.AllReduceRequest(x, x, reduce.Sum),
+		"receive":    allreduce.RecvRequest(x, 1),
+	}
+	for name, request := range sorted(requests) {
+		t.Run(name, func(t *testing.T) {
+			onEachTransport(t, func(t *testing.T, cfg allreduce.Config) {
+				cfg.OpTimeout = 50 * time.Millisecond
+				c := newCluster(t, 2, cfg)
+				requireBlame(t, 1, allreduce.ErrTimeout, c.groups[0].Do(t.Context(), request))
+			})
+		})
 	}
 }

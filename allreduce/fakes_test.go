@@ -26,18 +26,48 @@ type faultyDriver struct {
 
 // withFaults returns the faulty drivers on top of TCP, named faulty0, faulty1 and so on, followed
 // by plain TCP as the fallback.
-func withFaults(faults ...faultyDriver) []transport.Driver {
+func withFaults(faults ...faultyDriver) []transport.Driver { return withFaultsOn(tcpDriver, faults...) }
+
+// withFaultsOn is withFaults for another transport than TCP.
+func withFaultsOn(newDriver func() transport.Driver, faults ...faultyDriver) []transport.Driver {
 	var list []transport.Driver
 	for i, f := range faults {
-		f.Driver = tcpDriver()
+		f.Driver = newDriver()
 		f.name = fmt.Sprintf("faulty%d", i)
 		list = append(list, f)
 	}
-	return append(list, tcpDriver())
+	return append(list, newDriver())
 }
 
-// withFaultAndNoFallback is withFaults without plain TCP.
-func withFaultAndNoFallback(f faultyDriver) []transport.Driver { return withFaults(f)[:1] }
+// withFaultAndNoFallback returns f on top of d.
+func withFaultAndNoFallback(d transport.Driver, f faultyDriver) []transport.Driver {
+	f.Driver = d
+	f.name = "faulty0"
+	return []transport.Driver{f}
+}
+
+// virtualNetwork returns a new network that can take the place of TCP in virtual time.
+// Unlike modeledNetwork, it has the pings and notices with which ranks detect failures without the store.
+func virtualNetwork() transport.Driver { return networkDriver{inprocDriver()} }
+
+type networkDriver struct{ transport.Driver }
+
+// networkTransport has the optional interfaces of an inproc transport that TCP has too.
+type networkTransport interface {
+	transport.Transport
+	transport.Pinger
+	transport.Notifier
+}
+
+func (networkDriver) Name() string { return "network" }
+
+func (d networkDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	tr, err := d.Driver.Open(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	return struct{ networkTransport }{tr.(networkTransport)}, nil
+}
 
 // modeledNetwork returns an in-process transport that provides no shared memory.
 func modeledNetwork(c inproc.Config) transport.Driver {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -85,6 +86,7 @@ func checkGroupAndDescendants(ctx context.Context, g *allreduce.Group, check ran
 // TestFallbackWithSeveralRanksPerHost checks that every kind of fallback leaves the shared memory usable,
 // lasts through Split and Shrink, and causes one warning.
 func TestFallbackWithSeveralRanksPerHost(t *testing.T) {
+	testenv.Long(t)
 	lossy := faultyDriver{drop: func(int, int) bool { return true }}
 	unroutable := faultyDriver{dial: func(_, peer int) error {
 		if peer == 3 {
@@ -132,6 +134,9 @@ func TestFallbackWithSeveralRanksPerHost(t *testing.T) {
 
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
+			if c.peerTimeout != 0 {
+				testenv.NeedTimed(t) // TestConnectFallback loses messages in virtual time
+			}
 			leak.Check(t)
 			hostOf := []int{0, 0, 1, 1}
 			configs := sameConfigs(len(hostOf), allreduce.Config{PeerTimeout: c.peerTimeout})
@@ -161,6 +166,7 @@ func TestFallbackWithSeveralRanksPerHost(t *testing.T) {
 // TestReplacementDoesNotRepeatWarning checks that a new rank 0 learns from the others that the job has
 // warned of a fallback, although the group tests the transport again when it grows.
 func TestReplacementDoesNotRepeatWarning(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	unroutable := faultyDriver{dial: func(int, int) error { return errors.New("no route") }}
 	configs := hostConfigs([]int{0, 0, 1, 1}, using(withFaults(unroutable)...))

@@ -119,6 +119,7 @@ func TestDeviceLostAfterReturn(t *testing.T) {
 // TestDeviceOutOfMemory checks that messages go through the host only while the GPU cannot allocate
 // staging buffers.
 func TestDeviceOutOfMemory(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	for _, hosts := range [][]int{{1, 1}, {2, 2}} {
 		devices := newDevices(t, 4)
@@ -181,6 +182,7 @@ func checkDeviceOutOfMemory(ctx context.Context, g *allreduce.Group, d *reducete
 
 // TestPeerAccessOutOfMemory checks that all ranks of a host use host memory while one cannot allocate slots.
 func TestPeerAccessOutOfMemory(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	const ranks, n = 3, 1 << 18
 	devices := newDevices(t, ranks)
@@ -235,6 +237,7 @@ func (t *limitedTransport) Register(m mem.Memory) (transport.MemoryRegion, error
 
 // TestDeviceRegistrationLimit checks results when the NIC can register only some of the GPU memory.
 func TestDeviceRegistrationLimit(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	cases := []deviceCase{
 		{collective: schedule.AllReduce, n: 300_000, registered: true},
@@ -302,9 +305,10 @@ func TestDeviceArguments(t *testing.T) {
 // TestDeviceAbort checks that a GPU buffer can be freed as soon as a collective fails because of a
 // timeout, a GPU failure, Abort or Close. No peer may still have it imported.
 func TestDeviceAbort(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	rnd := testenv.Rand(t)
-	for range iterations(4, 60) {
+	for range costlyIterations(4, 60) {
 		checkDeviceAbort(t, rnd)
 	}
 }
@@ -361,13 +365,17 @@ func checkDeviceAbort(t *testing.T, rnd *rand.Rand) {
 // TestDeviceWaitEventTimeout checks that the timeout identifies a rank whose WaitEvent never
 // completes.
 func TestDeviceWaitEventTimeout(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	for _, name := range sample(testenv.Rand(t), 1, []string{"tcp", "inproc"}) {
 		devices := newDevices(t, 2)
-		c := gpuConfig(name)
-		c.OpTimeout = 300 * time.Millisecond
 
-		errs := runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
+		// Only rank 0 has a timeout, and it enters when rank 1 is waiting for the event.
+		configs := sameConfigs(2, gpuConfig(name))
+		configs[0].OpTimeout = 300 * time.Millisecond
+		var stuck atomic.Pointer[allreduce.Group]
+
+		errs := runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
 			x, err := devices[g.Rank()].Alloc(1 << 20)
 			if err != nil {
 				return err
@@ -375,6 +383,9 @@ func TestDeviceWaitEventTimeout(t *testing.T) {
 			r := sumRequest(x)
 			if g.Rank() == 1 {
 				r.WaitEvent = make(chan struct{})
+				stuck.Store(g)
+			} else {
+				awaitWaitingFor(ctx, &stuck, 1)
 			}
 			return g.Do(ctx, r)
 		})
@@ -445,6 +456,7 @@ func checkRecvIntoStaleMemory(ctx context.Context, t *testing.T, g *allreduce.Gr
 // TestDeregisterWhilePeersAreIdle checks that a buffer can be freed after its registration is closed,
 // although the peers that mapped it make no further calls.
 func TestDeregisterWhilePeersAreIdle(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	devices := newDevices(t, 3)
 	freed := make(chan struct{})

@@ -23,20 +23,21 @@ import (
 // TestDeviceBuffers checks that GPU and host buffers give the same bits on every transport,
 // including when only some buffers are on a GPU.
 func TestDeviceBuffers(t *testing.T) {
+	testenv.Long(t)
 	rnd := testenv.Rand(t)
 	leak.Check(t)
 	sizes := []int{0, 1, 50_003, 300_001}
-	if testing.Short() {
+	if !exhaustive() {
 		sizes = []int{0, 1, 300_001}
 	}
 
-	shortModeRanks := map[string]int{"tcp": 2, "inproc": 3} // and shm is skipped
+	sampledRanks := map[string]int{"tcp": 2, "inproc": 3} // and shm is skipped
 	for name, driver := range sorted(drivers()) {
 		for _, ranks := range []int{2, 3} {
-			if testing.Short() && ranks != shortModeRanks[name] {
+			if !exhaustive() && ranks != sampledRanks[name] {
 				continue
 			}
-			for _, odd := range sample(rnd, 1, []oddity{noOddity, hostRank0, privateRank0, hostDst}) {
+			for _, odd := range sampleCostly(rnd, 1, []oddity{noOddity, hostRank0, privateRank0, hostDst}) {
 				t.Run(fmt.Sprintf("%s/P=%d/odd=%s", name, ranks, odd), func(t *testing.T) {
 					c := using(driver())
 					c.Tuning.SubChunk = 8 << 10
@@ -74,7 +75,7 @@ func casesOfSizes(sizes []int, host hostBuffers) []deviceCase {
 func TestDeviceRandom(t *testing.T) {
 	leak.Check(t)
 	rnd := testenv.Rand(t)
-	for range iterations(1, 12) {
+	for range costlyIterations(1, 12) {
 		hosts := pick(rnd, []int{1}, []int{1, 1}, []int{3}, []int{2, 1}, []int{2, 2})
 		path := pick(rnd, "tcp", "direct", "staged", "host-reduce")
 		c := withRandomTuning(rnd, gpuConfig(path))
@@ -192,6 +193,7 @@ func compareOnHosts(t *testing.T, rnd *rand.Rand, configs []allreduce.Config, co
 // TestDeviceConversions checks that the reductions that convert their own operands give the bits of the
 // CPU, with a different prescale factor on each rank.
 func TestDeviceConversions(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	reductions := []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce, schedule.Scan}
 
@@ -390,6 +392,7 @@ func TestDeviceSendRecv(t *testing.T) {
 // TestGPUDirectIsZeroCopy checks that nothing is staged when the NIC and the local ranks can access
 // registered GPU memory.
 func TestGPUDirectIsZeroCopy(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	c := gpuConfig("direct")
 	c.Tuning.CollectStats = true
@@ -419,18 +422,19 @@ func TestGPUDirectIsZeroCopy(t *testing.T) {
 // TestGPUPaths checks that every GPU path gives the same bits and reduces in the expected place,
 // even if the NIC can access only some GPUs. GPUDirect RDMA must not copy through the host.
 func TestGPUPaths(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	rnd := testenv.Rand(t)
 
 	// Other combinations, like those skipped below, would be slow and redundant.
 	algorithmsByRanks := map[int][]string{2: {"auto"}, 3: {"ring", "halving-doubling"}}
 
-	for _, ranks := range sample(rnd, 1, []int{2, 3}) {
+	for _, ranks := range sampleCostly(rnd, 1, []int{2, 3}) {
 		for _, path := range sample(rnd, 1, []string{"direct", "staged", "tcp"}) {
-			oddities := sample(rnd, 1, []oddity{privateRank0, hostRank0, hostDst})
+			oddities := sampleCostly(rnd, 1, []oddity{privateRank0, hostRank0, hostDst})
 			for _, odd := range append(oddities, noOddity) {
 				for _, algorithm := range algorithmsByRanks[ranks] {
-					skipOddities := path == "tcp" || testing.Short() && algorithm == "halving-doubling"
+					skipOddities := path == "tcp" || !exhaustive() && algorithm == "halving-doubling"
 					if skipOddities && odd != noOddity {
 						continue
 					}
@@ -450,7 +454,7 @@ func checkGPUPath(t *testing.T, ranks int, path string, odd oddity, algorithm st
 	}
 	c.Tuning.SubChunk = 8 << 10
 	n := 100_003
-	if testing.Short() {
+	if !exhaustive() {
 		n /= 4
 	}
 
@@ -504,10 +508,10 @@ func TestDeviceSegments(t *testing.T) {
 func TestDeviceHosts(t *testing.T) {
 	rnd := testenv.Rand(t)
 	leak.Check(t)
-	for _, hosts := range sample(rnd, 1, [][]int{{2, 2}, {3, 1}}) {
+	for _, hosts := range sampleCostly(rnd, 1, [][]int{{2, 2}, {3, 1}}) {
 		for _, path := range sample(rnd, 1, []string{"direct", "tcp", "host-reduce"}) {
 			for _, odd := range []oddity{noOddity, privateRank0, hostRank0} {
-				if testing.Short() && odd != noOddity && hosts[1] == 1 {
+				if !exhaustive() && odd != noOddity && hosts[1] == 1 {
 					continue
 				}
 				t.Run(fmt.Sprintf("%v/%s/odd=%s", hosts, path, odd), func(t *testing.T) {
@@ -525,7 +529,7 @@ func checkDeviceHosts(t *testing.T, hosts []int, path string, odd oddity) {
 			deviceCase{collective: schedule.AllReduce, n: n, inPlace: true, registered: true},
 			deviceCase{collective: schedule.AllReduce, n: n})
 	}
-	if !testing.Short() && odd == noOddity {
+	if exhaustive() && odd == noOddity {
 		cases = append(cases, deviceCase{collective: schedule.AllReduce, n: 5_000_000})
 	}
 
@@ -555,9 +559,10 @@ func checkDeviceHosts(t *testing.T, hosts []int, path string, odd oddity) {
 
 // TestMultipleDevicesPerRank alternates between two GPUs on each rank.
 func TestMultipleDevicesPerRank(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	x := deviceCase{collective: schedule.AllReduce, n: 300_000}
-	for _, path := range sample(testenv.Rand(t), 1, []string{"direct", "staged", "tcp"}) {
+	for _, path := range sampleCostly(testenv.Rand(t), 1, []string{"direct", "staged", "tcp"}) {
 		for _, hosts := range [][]int{{1, 1}, {2, 2}} {
 			firstGPUs := newDevices(t, 4)
 			secondGPUs := newDevices(t, 4)
@@ -617,6 +622,7 @@ func TestDeviceUserOperator(t *testing.T) {
 // TestDevicesOfOneHost checks that collectives stay on the GPUs in one step and in one or many windows,
 // whether no rank, one rank or all have registered their buffers.
 func TestDevicesOfOneHost(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	checkDevicesOfOneHost(t, 1)
 	checkDevicesOfOneHost(t, 3)
@@ -624,7 +630,7 @@ func TestDevicesOfOneHost(t *testing.T) {
 
 func checkDevicesOfOneHost(t *testing.T, ranks int) {
 	sizes := []int{1, 1000, 20_001, 1_400_001}
-	if testing.Short() || ranks == 1 {
+	if !exhaustive() || ranks == 1 {
 		sizes = sizes[1:3]
 	}
 
@@ -661,6 +667,7 @@ func checkDevicesOfOneHost(t *testing.T, ranks int) {
 // TestPeerAccessInManyWindows checks flows whose outboxes fill up many times, with a different prescale
 // factor on each rank, and with some buffers read in place.
 func TestPeerAccessInManyWindows(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	const ranks = 4
 	c := gpuConfig("inproc")
@@ -687,6 +694,7 @@ func TestPeerAccessInManyWindows(t *testing.T) {
 }
 
 func TestDeviceAllToAllV(t *testing.T) {
+	testenv.Long(t)
 	t.Run("one host", func(t *testing.T) {
 		checkDeviceAllToAllV(t, slices.Repeat([]allreduce.Config{gpuConfig("inproc")}, 3), "")
 	})
@@ -698,7 +706,7 @@ func TestDeviceAllToAllV(t *testing.T) {
 // checkDeviceAllToAllV has one registered source and, in the long test, one that takes several windows.
 func checkDeviceAllToAllV(t *testing.T, configs []allreduce.Config, wantPath string) {
 	counts := [][]int{{5, 0, 70_000}, {3, 100, 1}, {9, 2000, 40}} // by sender and receiver
-	if !testing.Short() {
+	if exhaustive() {
 		counts[2][1] = 5 << 20
 	}
 	block := func(from, to int) []float32 { return reducetest.Noise(3*from+to, counts[from][to]) }

@@ -2,7 +2,7 @@ package allreduce_test
 
 // The tests of this package run ranks as goroutines. This file forms their groups (start with
 // runRanks) and has the checks that many tests share. fakes_test.go has the drivers that inject faults,
-// and random_test.go the sampling that keeps -short fast.
+// virtual_test.go the setup for virtual time, and random_test.go the sampling that keeps -short fast.
 //
 // Package allreducetest is not used here, because it installs an Observer, and that turns off some of
 // the fast paths under test.
@@ -46,7 +46,7 @@ var discard = slog.New(slog.DiscardHandler)
 // It sets Rank and WorldSize. Store and Logger default to a store in memory and to discard.
 func runRanks(t testing.TB, configs []allreduce.Config, f rankFunc) []error {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
 	defer cancel()
 
 	store := rendezvous.NewMemory()
@@ -96,11 +96,11 @@ func concurrently(n int, f func(i int) error) []error {
 	return errs
 }
 
-// runGroup is runRanks with the same configuration on all ranks. The default transport is TCP.
+// runGroup is runRanks with the same configuration on all ranks. The default driver is defaultNetwork.
 func runGroup(t testing.TB, ranks int, c allreduce.Config, f rankFunc) []error {
 	t.Helper()
 	if c.Drivers == nil {
-		c.Drivers = []transport.Driver{tcpDriver()}
+		c.Drivers = []transport.Driver{defaultNetwork()}
 	}
 	return runRanks(t, sameConfigs(ranks, c), f)
 }
@@ -156,6 +156,15 @@ func launchersWithVerbs() map[string]launcher {
 		return runGroup(t, ranks, c, f)
 	}
 	return all
+}
+
+// defaultNetwork returns the driver for tests that need no particular one. That is TCP, except in -short mode,
+// where its TLS handshakes would take longer than most tests.
+func defaultNetwork() transport.Driver {
+	if testing.Short() && !testenv.Race {
+		return virtualNetwork()
+	}
+	return tcpDriver()
 }
 
 func tcpDriver() transport.Driver { return tcp.New(tcp.Config{Listen: "127.0.0.1"}) }

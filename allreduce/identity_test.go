@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -109,30 +108,29 @@ func TestMismatchInSubgroupIdentifiesArguments(t *testing.T) {
 }
 
 func TestStragglerInSubgroupIsNamedByLaunchRank(t *testing.T) {
-	var logged strings.Builder
-	c := allreduce.Config{
-		WarnAfter: 50 * time.Millisecond,
-		OpTimeout: 2 * time.Second,
-		Logger:    slog.New(slog.NewTextHandler(&logged, nil)),
-	}
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		var logged strings.Builder
+		cfg.OpTimeout = opTimeout
+		cfg.Logger = slog.New(slog.NewTextHandler(&logged, nil))
 
-	timedOut := make(chan struct{})
-	inReversedPairs(t, c, func(ctx context.Context, launchRank int, pair *allreduce.Group) {
-		if launchRank != 2 {
-			<-timedOut
-			return
-		}
-		defer close(timedOut)
+		timedOut := make(chan struct{})
+		inReversedPairs(t, cfg, func(ctx context.Context, launchRank int, pair *allreduce.Group) {
+			if launchRank != 2 {
+				<-timedOut
+				return
+			}
+			defer close(timedOut)
 
-		err := pair.Barrier(ctx)
-		assert.Regexp(t, `^rank 3 \(.*, pid \d+, rank 0 of "pair"\): barrier #1: timed out .*not entered by rank 3`, err)
-		if e, ok := errors.AsType[*allreduce.RankError](err); assert.True(t, ok) {
-			assert.Equal(t, 0, e.Rank)
-			assert.Equal(t, 3, e.LaunchRank)
-			assert.Equal(t, "pair", e.Group)
-		}
+			err := pair.Barrier(ctx)
+			assert.Regexp(t, `^rank 3 \(.*, pid \d+, rank 0 of "pair"\): barrier #1: timed out .*not entered by rank 3`, err)
+			if e, ok := errors.AsType[*allreduce.RankError](err); assert.True(t, ok) {
+				assert.Equal(t, 0, e.Rank)
+				assert.Equal(t, 3, e.LaunchRank)
+				assert.Equal(t, "pair", e.Group)
+			}
+		})
+		assert.Regexp(t, `waiting for rank 3 \(.* for 30s: .* rank=2 host=\S+ group=pair group_rank=1\n`, logged.String())
 	})
-	assert.Regexp(t, `waiting for rank 3 \(.* rank=2 host=\S+ group=pair group_rank=1\n`, logged.String())
 }
 
 // An error must give a message the number that it has in the flight record.

@@ -8,12 +8,14 @@ import (
 	"testing"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // TestScanOnSharedBuffers covers the path that requires Alloc memory on every rank, which the
 // differential test rarely takes.
 func TestScanOnSharedBuffers(t *testing.T) {
+	testenv.Long(t)
 	for name, configure := range sorted(topologies()) {
 		for _, ranks := range []int{2, 5} {
 			t.Run(fmt.Sprintf("%s/P=%d", name, ranks), func(t *testing.T) {
@@ -55,6 +57,7 @@ func checkScanOnSharedBuffers(ctx context.Context, g *allreduce.Group) error {
 
 // TestAllToAllVSourceSizes mixes sources that peers read from a slot, from the ring and in place.
 func TestAllToAllVSourceSizes(t *testing.T) {
+	testenv.Long(t)
 	for name, driver := range sorted(drivers()) {
 		for _, ranks := range []int{2, 5} {
 			t.Run(fmt.Sprintf("%s/P=%d", name, ranks), func(t *testing.T) {

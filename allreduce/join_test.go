@@ -33,16 +33,17 @@ func TestJoinFailureReachesAll(t *testing.T) {
 }
 
 func TestJoinNamesMissingRanks(t *testing.T) {
-	leak.Check(t)
-	cfg := allreduce.Config{
-		Rank:        1,
-		WorldSize:   4,
-		Store:       rendezvous.NewMemory().Client(),
-		JoinTimeout: 50 * time.Millisecond,
-		Logger:      discard,
-	}
-	_, err := allreduce.Join(t.Context(), cfg)
-	require.ErrorContains(t, err, "1 of 4 joined; missing 0, 2, 3")
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		cfg.Rank = 1
+		cfg.WorldSize = 4
+		cfg.Store = rendezvous.NewMemory().Client()
+		cfg.Logger = discard
+
+		start := time.Now()
+		_, err := allreduce.Join(t.Context(), cfg)
+		require.ErrorContains(t, err, "1 of 4 joined; missing 0, 2, 3")
+		assert.Equal(t, defaultJoinTimeout, time.Since(start))
+	})
 }
 
 // A joinVictim is the rank of a job whose Join a test disrupts. It has its own context and store client,
@@ -122,7 +123,7 @@ func (v *joinVictim) cancelInSend() []transport.Driver {
 }
 
 func (v *joinVictim) failInRegister() []transport.Driver {
-	return withFaultAndNoFallback(faultyDriver{register: func(rank int) error {
+	return withFaultAndNoFallback(tcpDriver(), faultyDriver{register: func(rank int) error {
 		if rank == v.rank {
 			return errors.New("out of lockable memory")
 		}
@@ -130,9 +131,11 @@ func (v *joinVictim) failInRegister() []transport.Driver {
 	}})
 }
 
-func (v *joinVictim) stallInAccept() []transport.Driver {
-	return withFaultAndNoFallback(faultyDriver{accept: func(rank int) {
-		if rank == v.rank {
+// stallInAccept returns drivers with which the victim stalls in its nth call of Accept.
+func (v *joinVictim) stallInAccept(d transport.Driver, n int32) []transport.Driver {
+	var accepts atomic.Int32
+	return withFaultAndNoFallback(d, faultyDriver{accept: func(rank int) {
+		if rank == v.rank && accepts.Add(1) >= n {
 			<-v.resume
 		}
 	}})
@@ -143,20 +146,18 @@ func (v *joinVictim) stallInAccept() []transport.Driver {
 func TestJoinFailures(t *testing.T) {
 	leak.Check(t)
 	cases := map[string]struct {
-		drivers     func(*joinVictim) []transport.Driver
-		joinTimeout time.Duration // an hour if the failure must be detected without it
-		want        string
+		drivers func(*joinVictim) []transport.Driver
+		want    string
 	}{
-		"crash":         {(*joinVictim).crashInDial, time.Hour, "its process exited"},
-		"canceled":      {(*joinVictim).cancelInSend, time.Hour, "context canceled"},
-		"out of memory": {(*joinVictim).failInRegister, time.Hour, "out of lockable memory"},
-		"stall":         {(*joinVictim).stallInAccept, 500 * time.Millisecond, "timed out after 500ms: no response from rank 1"},
+		"crash":         {(*joinVictim).crashInDial, "its process exited"},
+		"canceled":      {(*joinVictim).cancelInSend, "context canceled"},
+		"out of memory": {(*joinVictim).failInRegister, "out of lockable memory"},
 	}
 
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
 			victim := newJoinVictim(t, 1)
-			configs := sameConfigs(3, allreduce.Config{Drivers: c.drivers(victim), JoinTimeout: c.joinTimeout})
+			configs := sameConfigs(3, allreduce.Config{Drivers: c.drivers(victim), JoinTimeout: time.Hour})
 			victim.checkBlamed(t, configs, runBarrier, c.want) // the failure may be detected only after Join
 		})
 	}
@@ -165,6 +166,7 @@ func TestJoinFailures(t *testing.T) {
 // TestStoreOutlivesJoin checks that the rank that hosts the store keeps it available until all
 // other ranks know the outcome of Join. Each rank closes its group at once.
 func TestStoreOutlivesJoin(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	l, err := net.Listen("tcp", "127.0.0.1:0") // finds a free port
 	require.NoError(t, err)
@@ -224,48 +226,70 @@ func (s stallingTransport) Map(ctx context.Context, members map[int]string, n in
 	return s.sharedTransport.Map(ctx, members, n)
 }
 
+// withJoinTimeout runs a test whose Join times out, in virtual time with the default timeout and on
+// realDriver with a short one. The test must expect an error that contains timedOut.
+func withJoinTimeout(t *testing.T, realDriver, virtualDriver func() transport.Driver,
+	test func(t *testing.T, cfg allreduce.Config, timedOut string),
+) {
+	t.Run("virtual", func(t *testing.T) {
+		inVirtualTime(t, func(t *testing.T, _ allreduce.Config) { test(t, using(virtualDriver()), "timed out after 2m0s") })
+	})
+
+	t.Run("real", func(t *testing.T) {
+		testenv.NeedTimed(t) // the healthy ranks must get as far as the straggler within the timeout
+		leak.Check(t)
+		cfg := using(realDriver())
+		cfg.JoinTimeout = time.Second
+		test(t, cfg, "timed out after 1s")
+	})
+}
+
 // TestJoinStragglerInMap stalls a rank while shared memory is being mapped. As in the following tests,
 // Join must time out on all other ranks with an error that identifies the straggler.
 func TestJoinStragglerInMap(t *testing.T) {
-	testenv.Long(t) // TestJoinStragglerOnOtherHost stalls at the same point
-	leak.Check(t)
-	straggler := newJoinVictim(t, 1)
-	configs := sameConfigs(3, allreduce.Config{Drivers: []transport.Driver{shmDriver()}, JoinTimeout: time.Second})
-	configs[straggler.rank].Drivers = []transport.Driver{stallingDriver{shmDriver(), straggler.resume}}
+	withJoinTimeout(t, shmDriver, inprocDriver, func(t *testing.T, cfg allreduce.Config, timedOut string) {
+		straggler := newJoinVictim(t, 1)
+		configs := sameConfigs(3, cfg)
+		configs[straggler.rank].Drivers = []transport.Driver{stallingDriver{cfg.Drivers[0], straggler.resume}}
 
-	straggler.checkBlamed(t, configs, doNothing, "timed out after 1s")
+		straggler.checkBlamed(t, configs, doNothing, timedOut)
+	})
 }
 
 // TestJoinStragglerOnOtherHost checks ranks that wait for the straggler only indirectly.
 func TestJoinStragglerOnOtherHost(t *testing.T) {
-	leak.Check(t)
-	for range iterations(1, 2) {
-		straggler := newJoinVictim(t, 3)
-		configs := hostConfigs([]int{0, 0, 1, 1}, allreduce.Config{JoinTimeout: 500 * time.Millisecond})
-		memory := configs[straggler.rank].Drivers[0]
-		configs[straggler.rank].Drivers[0] = stallingDriver{memory, straggler.resume}
+	withJoinTimeout(t, tcpDriver, virtualNetwork, func(t *testing.T, cfg allreduce.Config, timedOut string) {
+		for range iterations(1, 2) {
+			straggler := newJoinVictim(t, 3)
+			configs := hostConfigs([]int{0, 0, 1, 1}, cfg)
+			memory := configs[straggler.rank].Drivers[0]
+			configs[straggler.rank].Drivers[0] = stallingDriver{memory, straggler.resume}
 
-		straggler.checkBlamed(t, configs, doNothing, "timed out after 500ms")
-	}
+			straggler.checkBlamed(t, configs, doNothing, timedOut)
+		}
+	})
+}
+
+// TestJoinStragglerBeforeAccept stalls a rank before its first connection.
+func TestJoinStragglerBeforeAccept(t *testing.T) {
+	withJoinTimeout(t, tcpDriver, virtualNetwork, func(t *testing.T, cfg allreduce.Config, timedOut string) {
+		straggler := newJoinVictim(t, 1)
+		cfg.Drivers = straggler.stallInAccept(cfg.Drivers[0], 1)
+
+		straggler.checkBlamed(t, sameConfigs(3, cfg), runBarrier, timedOut+": no response from rank 1")
+	})
 }
 
 // TestJoinStragglerInAccept stalls a rank after its first connection. The error must not blame the
 // ranks that it blocks.
 func TestJoinStragglerInAccept(t *testing.T) {
-	leak.Check(t)
-	for range iterations(1, 3) {
-		straggler := newJoinVictim(t, 2)
-		var accepts atomic.Int32
-		stallInSecondAccept := faultyDriver{accept: func(rank int) {
-			if rank != straggler.rank {
-				return
-			}
-			if n := accepts.Add(1); n == 2 {
-				<-straggler.resume
-			}
-		}}
-		c := allreduce.Config{Drivers: withFaultAndNoFallback(stallInSecondAccept), JoinTimeout: 500 * time.Millisecond}
+	withJoinTimeout(t, tcpDriver, virtualNetwork, func(t *testing.T, cfg allreduce.Config, timedOut string) {
+		for range iterations(1, 3) {
+			straggler := newJoinVictim(t, 2)
+			c := cfg
+			c.Drivers = straggler.stallInAccept(cfg.Drivers[0], 2)
 
-		straggler.checkBlamed(t, sameConfigs(3, c), doNothing, "timed out after 500ms")
-	}
+			straggler.checkBlamed(t, sameConfigs(3, c), doNothing, timedOut)
+		}
+	})
 }

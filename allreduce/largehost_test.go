@@ -45,7 +45,7 @@ func exactCases(rnd *rand.Rand, ranks int, collectives []schedule.Collective, co
 
 // largeCount returns count, or less if time is short. Every rank computes its expected result from all inputs.
 func largeCount(count int) int {
-	if testing.Short() || testenv.Race {
+	if !exhaustive() || testenv.Race {
 		return count / 8
 	}
 	return count
@@ -72,6 +72,7 @@ func runCasesAndExplain(t *testing.T, configs []allreduce.Config, cases []matrix
 
 // TestLargeHost runs the default algorithms on a described host whose last cache is not full.
 func TestLargeHost(t *testing.T) {
+	testenv.Long(t)
 	const ranks = 18
 	rnd := testenv.Rand(t)
 	collectives := []schedule.Collective{schedule.AllReduce, schedule.Reduce, schedule.Broadcast, schedule.AllGather, schedule.ReduceScatter}
@@ -93,6 +94,7 @@ func TestLargeHost(t *testing.T) {
 // TestGroupedAlgorithmsOnRequest runs them at the sizes that the tuner would not select them for, in shared memory
 // between processes where that exists.
 func TestGroupedAlgorithmsOnRequest(t *testing.T) {
+	testenv.Long(t)
 	const ranks = 11 // in caches of 5, 5 and 1
 	rnd := testenv.Rand(t)
 	for algorithm, collectives := range sorted(map[string][]schedule.Collective{
@@ -107,6 +109,7 @@ func TestGroupedAlgorithmsOnRequest(t *testing.T) {
 
 // TestLargeHostAmongOthers runs the small calls of a group in which one host is large.
 func TestLargeHostAmongOthers(t *testing.T) {
+	testenv.Long(t)
 	hostOf := fillHosts([]int{17, 2})
 	rnd := testenv.Rand(t)
 	cases := exactCases(rnd, len(hostOf), []schedule.Collective{schedule.AllReduce}, 3, 200, 5000)
@@ -120,6 +123,7 @@ func TestLargeHostAmongOthers(t *testing.T) {
 // TestLogarithmicBlockAlgorithms runs the AllToAll and the ReduceScatter that forward blocks, with and without
 // ranks that share memory.
 func TestLogarithmicBlockAlgorithms(t *testing.T) {
+	testenv.Long(t)
 	rnd := testenv.Rand(t)
 	c := withAlgorithm(allreduce.Config{}, "alltoall:bruck,reducescatter:recursive-halving")
 	for _, hostOf := range [][]int{{0, 1, 2, 3, 4, 5, 6}, {0, 0, 0, 1, 1, 1, 1, 2}} {
@@ -134,7 +138,7 @@ func TestLogarithmicBlockAlgorithms(t *testing.T) {
 // TestSmallBlocksOnManyRanks runs the default algorithms on so many ranks that those of a host send each other more
 // blocks in a round than shared memory can buffer.
 func TestSmallBlocksOnManyRanks(t *testing.T) {
-	testenv.Long(t)
+	needExhaustive(t)
 	if testenv.Race {
 		t.Skip("too slow with the race detector")
 	}

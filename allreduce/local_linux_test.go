@@ -11,12 +11,14 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
 // TestDeregisterGPUMemoryWhileBlocked closes two registrations that the local peer has mapped, while a
 // collective on one of them waits for the last rank. The other can be freed at once.
 func TestDeregisterGPUMemoryWhileBlocked(t *testing.T) {
+	testenv.Long(t)
 	for _, hosts := range [][]int{{4}, {2, 2}} {
 		t.Run(fmt.Sprint(hosts), func(t *testing.T) {
 			leak.Check(t)

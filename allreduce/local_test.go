@@ -130,7 +130,7 @@ func TestLocalCallsDoNotWait(t *testing.T) {
 		"collective": func(ctx context.Context, g *allreduce.Group, x []int) error { return checkSum(ctx, g, x, 1) },
 		"receive":    receiveFromLast,
 	}
-	for transportName, launch := range localLaunchers() {
+	for transportName, launch := range sampleLaunchers(t, localLaunchers()) {
 		for name, op := range operations {
 			t.Run(transportName+"/"+name, func(t *testing.T) {
 				leak.Check(t)
@@ -186,7 +186,7 @@ func awaitClosed(ctx context.Context, c <-chan struct{}) {
 
 // TestFreeDuringBlockingCollective checks that Free neither waits for the collective nor takes its buffer.
 func TestFreeDuringBlockingCollective(t *testing.T) {
-	for name, launch := range localLaunchers() {
+	for name, launch := range sampleLaunchers(t, localLaunchers()) {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
 			resumed := make(chan struct{})
@@ -226,7 +226,7 @@ func TestLocalCallsFromOperator(t *testing.T) {
 // TestLocalCallsDuringTraffic makes the local calls, and registers and deregisters a buffer, while
 // collectives and messages keep using that buffer.
 func TestLocalCallsDuringTraffic(t *testing.T) {
-	for name, launch := range localLaunchers() {
+	for name, launch := range sampleLaunchers(t, localLaunchers()) {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
 			requireNoErrors(t, launch(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {

@@ -23,14 +23,15 @@ func TestMatrix(t *testing.T) {
 	leak.Check(t)
 	rnd := testenv.Rand(t)
 	m := matrix{rnd: rnd, collectives: schedule.Collectives(), casesPerGroup: 30}
-	if testing.Short() || testenv.Race {
+	if !exhaustive() || testenv.Race {
 		m.casesPerGroup = iterations(3, 6)
 	}
 
 	const maxRanks = 9
-	ranksInShortMode := 1 + rnd.IntN(maxRanks) // forming the groups dominates the run time
+	sampledRanks := 1 + rnd.IntN(maxRanks) // forming the groups dominates the run time
 	for ranks := 1; ranks <= maxRanks; ranks++ {
-		if testing.Short() && ranks != ranksInShortMode {
+		small := ranks <= 4 && !testing.Short()
+		if !exhaustive() && !small && ranks != sampledRanks {
 			continue
 		}
 		for name, driver := range sampleMap(rnd, 1, drivers()) {
@@ -52,7 +53,7 @@ func TestMatrix(t *testing.T) {
 
 // TestLastCollective is TestMatrix for the most recently added collective.
 func TestLastCollective(t *testing.T) {
-	testenv.Long(t)
+	needExhaustive(t)
 	all := schedule.Collectives()
 	m := matrix{rnd: testenv.Rand(t), collectives: all[len(all)-1:], casesPerGroup: 10}
 

@@ -140,6 +140,7 @@ func TestUseAfterFree(t *testing.T) {
 // TestMixedSharedAndOrdinaryBuffers combines a buffer from Alloc with an ordinary slice that is
 // large enough for cross-memory attach.
 func TestMixedSharedAndOrdinaryBuffers(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	const n = 1 << 19
 	for _, allocated := range []string{"source", "result"} {
@@ -271,6 +272,7 @@ func TestWireTypeWithoutRegistration(t *testing.T) {
 // TestAllocOutlivesGroup uses memory in a subgroup after the allocating group is closed, and frees it
 // after all groups are closed.
 func TestAllocOutlivesGroup(t *testing.T) {
+	testenv.Long(t)
 	for name, configure := range sampleMap(testenv.Rand(t), 3, topologies()) {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
@@ -301,6 +303,7 @@ func TestAllocOutlivesGroup(t *testing.T) {
 // TestAllocSurvivesShrink checks that after a rank crashes, both the buffer of the failed collective
 // and a neighboring buffer work in the new group, and that the neighbor keeps its contents.
 func TestAllocSurvivesShrink(t *testing.T) {
+	testenv.Long(t)
 	const ranks, n = 4, 10_000
 	rnd := testenv.Rand(t)
 	for name, configure := range sampleMap(rnd, 3, topologies()) {
@@ -352,7 +355,7 @@ func TestAllocSurvivesShrink(t *testing.T) {
 // both groups also allocate and free other memory.
 func TestAllocInConcurrentGroups(t *testing.T) {
 	const n = 20_000
-	for name, configure := range sampleMap(testenv.Rand(t), 3, topologies()) {
+	for name, configure := range sampleMap(testenv.Rand(t), 1, topologies()) {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
 			requireNoErrors(t, runRanks(t, configure(3, allreduce.Config{}), func(ctx context.Context, g *allreduce.Group) error {
@@ -385,7 +388,7 @@ func TestAllocInConcurrentGroups(t *testing.T) {
 // sumWhileAllocating repeatedly sums x and a new allocation. parity, 0 or 1, makes the values in x differ
 // from those of the other caller.
 func sumWhileAllocating(ctx context.Context, t *testing.T, g *allreduce.Group, x []int, parity int) {
-	for round := range iterations(5, 50) {
+	for round := range costlyIterations(5, 50) {
 		y, err := allreduce.Alloc[int](g, 1000)
 		assert.NoError(t, err)
 		assert.NoError(t, checkSum(ctx, g, x, 2*round+parity))

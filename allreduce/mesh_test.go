@@ -11,6 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -78,6 +79,7 @@ func TestMeshMismatch(t *testing.T) {
 // TestMeshRecovery crashes a rank at each step of NewMesh and of the collectives after it. Some survivors share
 // no group of the mesh with it, and learn of the failure only because their peers close the mesh.
 func TestMeshRecovery(t *testing.T) {
+	testenv.Long(t)
 	const operations = 1 + 2*2 + 2 // the broadcast, two splits, and a sum in each dimension
 	for operation := 1; operation <= operations; operation++ {
 		t.Run(fmt.Sprint(operation), func(t *testing.T) {

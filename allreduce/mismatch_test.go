@@ -157,9 +157,9 @@ func wantMismatch(t *testing.T, launch launcher, f rankFunc) {
 // TestArgumentMismatch changes each argument of each collective on one rank.
 func TestArgumentMismatch(t *testing.T) {
 	rnd := testenv.Rand(t)
-	for transportName, launch := range sorted(launchers()) {
+	for transportName, launch := range sampleLaunchers(t, launchers()) {
 		for _, name := range sample(rnd, 5, collectiveNames) {
-			for _, argument := range sample(rnd, 1, argumentsOf(name)) {
+			for _, argument := range sampleCostly(rnd, 1, argumentsOf(name)) {
 				t.Run(transportName+"/"+name+"/"+argument, func(t *testing.T) {
 					t.Parallel()
 					for oddRank := range 2 { // the root, and another rank
@@ -218,7 +218,7 @@ func TestAllToAllVCountMismatch(t *testing.T) {
 	cases := []struct{ sent, expected int }{
 		{10, 0}, {0, 10}, {10, 12}, {12, 10}, {1 << 17, 1 << 16}, {1 << 16, 1 << 17}, {1 << 16, 0},
 	}
-	for name, launch := range launchersWithVerbs() {
+	for name, launch := range sampleLaunchers(t, launchersWithVerbs()) {
 		for _, c := range cases {
 			t.Run(fmt.Sprintf("%s/send %d receive %d", name, c.sent, c.expected), func(t *testing.T) {
 				wantMismatch(t, launch, func(ctx context.Context, g *allreduce.Group) error {
@@ -290,7 +290,7 @@ func TestGroupCreationMismatch(t *testing.T) {
 		"Grow and Broadcast":  {grow, collective("Broadcast")},
 	}
 	for name, c := range cases {
-		for transportName, launch := range launchers() {
+		for transportName, launch := range sampleLaunchers(t, launchers()) {
 			t.Run(transportName+"/"+name, func(t *testing.T) {
 				wantMismatch(t, launch, func(ctx context.Context, g *allreduce.Group) error {
 					if g.Rank()%2 == 0 {
@@ -321,47 +321,49 @@ func (t slowTransport) Caps() transport.Caps {
 // TestMismatchDuringJoin checks that a rank that is still in Join when its peers' first collective
 // fails gets a group, and the error from its own first collective.
 func TestMismatchDuringJoin(t *testing.T) {
-	leak.Check(t)
-	driver := tcpDriver()
-	configs := []allreduce.Config{using(driver), using(driver), using(slowDriver{driver})}
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		driver := cfg.Drivers[0]
+		configs := []allreduce.Config{using(driver), using(driver), using(slowDriver{driver})}
 
-	requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
-		x := make([]int, 1+g.Rank()) // a different length on each rank
-		broadcastErr := allreduce.Broadcast(ctx, g, x, 0)
-		barrierErr := g.Barrier(ctx) // the root may learn of the mismatch only here
-		firstErr := cmp.Or(broadcastErr, barrierErr)
-		assert.ErrorIs(t, firstErr, allreduce.ErrMismatch)
-		return nil
-	}))
+		requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
+			x := make([]int, 1+g.Rank()) // a different length on each rank
+			broadcastErr := allreduce.Broadcast(ctx, g, x, 0)
+			barrierErr := g.Barrier(ctx) // the root may learn of the mismatch only here
+			firstErr := cmp.Or(broadcastErr, barrierErr)
+			assert.ErrorIs(t, firstErr, allreduce.ErrMismatch)
+			return nil
+		}))
+	})
 }
 
 // TestMismatchAfterPeersMovedOn checks that a mismatch is detected when the only rank that disagrees
 // receives nothing, and the others are already waiting in the next collective.
 func TestMismatchAfterPeersMovedOn(t *testing.T) {
-	t.Parallel()
-	c := withAlgorithm(allreduce.Config{}, "broadcast:flat")
-	errs := runGroup(t, 3, c, func(ctx context.Context, g *allreduce.Group) error {
-		ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
-		defer cancel()
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		c := withAlgorithm(cfg, "broadcast:flat")
+		errs := runGroup(t, 3, c, func(ctx context.Context, g *allreduce.Group) error {
+			ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
+			defer cancel()
 
-		x := make([]int, 1)
-		for root := range g.Size() { // opens all connections, so that small sends do not block
-			if err := allreduce.Broadcast(ctx, g, x, root); err != nil {
+			x := make([]int, 1)
+			for root := range g.Size() { // opens all connections, so that small sends do not block
+				if err := allreduce.Broadcast(ctx, g, x, root); err != nil {
+					return err
+				}
+			}
+
+			// Only rank 2 disagrees. It waits for a message from rank 1, which sends none.
+			rootByRank := []int{0, 0, 1}
+			if err := allreduce.Broadcast(ctx, g, x, rootByRank[g.Rank()]); err != nil {
 				return err
 			}
-		}
+			return allreduce.Broadcast(ctx, g, x, 2)
+		})
 
-		// Only rank 2 disagrees. It waits for a message from rank 1, which sends none.
-		rootByRank := []int{0, 0, 1}
-		if err := allreduce.Broadcast(ctx, g, x, rootByRank[g.Rank()]); err != nil {
-			return err
+		for rank, err := range errs {
+			assert.ErrorIs(t, err, allreduce.ErrMismatch, "rank %d", rank)
 		}
-		return allreduce.Broadcast(ctx, g, x, 2)
 	})
-
-	for rank, err := range errs {
-		assert.ErrorIs(t, err, allreduce.ErrMismatch, "rank %d", rank)
-	}
 }
 
 // TestMismatchAcrossAlgorithms uses counts so different that the ranks select different algorithms,
@@ -374,7 +376,7 @@ func TestMismatchAcrossAlgorithms(t *testing.T) {
 	}
 
 	for name, configure := range sorted(topologies()) {
-		for _, count := range counts {
+		for _, count := range sampleCostly(rnd, 1, counts) {
 			ranks := pick(rnd, 4, 5, 8)
 			oddRank := rnd.IntN(ranks)
 			t.Run(fmt.Sprintf("%s/P=%d/%d but %d on rank %d", name, ranks, count.common, count.odd, oddRank), func(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -124,7 +125,7 @@ func awaitDumps(t *testing.T, dir string, n int) []*observe.Record {
 		dumps, _ = observe.Load(dir)
 		return len(dumps) == n
 	}
-	require.Eventually(t, complete, time.Minute, time.Millisecond)
+	require.Eventually(t, complete, testenv.HangTimeout, time.Millisecond)
 	return dumps
 }
 
@@ -242,7 +243,7 @@ func awaitBlocking(t *testing.T, g *allreduce.Group) (o observe.Operation) {
 			o = blocking[0]
 		}
 		return len(blocking) > 0
-	}, time.Minute, time.Millisecond)
+	}, testenv.HangTimeout, time.Millisecond)
 	return o
 }
 
@@ -303,23 +304,25 @@ func TestCallsHaveTheirOwnNames(t *testing.T) {
 }
 
 func TestTimeoutsNameTheCall(t *testing.T) {
-	timedOut := make(chan struct{})
-	c := allreduce.Config{OpTimeout: 50 * time.Millisecond}
-	runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
-		if g.Rank() == 0 {
-			<-timedOut
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		timedOut := make(chan struct{})
+		cfg.OpTimeout = opTimeout
+		runGroup(t, 2, cfg, func(ctx context.Context, g *allreduce.Group) error {
+			if g.Rank() == 0 {
+				<-timedOut
+				return nil
+			}
+			defer close(timedOut)
+
+			_, err := g.Grow(ctx)
+			assert.ErrorContains(t, err, "grow #1: timed out")
+
+			limited, cancel := context.WithTimeout(ctx, time.Second)
+			defer cancel()
+			_, err = g.Agree(limited, 1)
+			assert.ErrorContains(t, err, "Agree was not called by rank 0")
 			return nil
-		}
-		defer close(timedOut)
-
-		_, err := g.Grow(ctx)
-		assert.ErrorContains(t, err, "grow #1: timed out")
-
-		limited, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
-		defer cancel()
-		_, err = g.Agree(limited, 1)
-		assert.ErrorContains(t, err, "Agree was not called by rank 0")
-		return nil
+		})
 	})
 }
 
@@ -342,7 +345,7 @@ func TestStartedCollectiveBlocksOnlyItsWaiter(t *testing.T) {
 		}
 
 		peer := <-first
-		assert.Eventually(t, func() bool { return len(peer.g.FlightRecord().Running) > 0 }, time.Minute, time.Millisecond)
+		assert.Eventually(t, func() bool { return len(peer.g.FlightRecord().Running) > 0 }, testenv.HangTimeout, time.Millisecond)
 		assert.Empty(t, peer.g.FlightRecord().Blocking())
 
 		limited, cancel := context.WithCancel(ctx)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -24,6 +23,7 @@ import (
 // TestBatch sends three messages between every pair of ranks, with each rank ordering its batch
 // differently.
 func TestBatch(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	rnd := testenv.Rand(t)
 	for name, driver := range sorted(drivers()) {
@@ -133,12 +133,13 @@ func TestSendAndRecv(t *testing.T) {
 // blocked, even if the connections do not exist yet. Rank 0 sends to both peers, but the blocked one
 // receives only after the other has received and forwarded its message.
 func TestBatchWithBlockedPeer(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	for name, driver := range drivers() {
 		for _, forwarder := range []int{1, 2} {
 			blocked := 3 - forwarder
 			requireNoErrors(t, runGroup(t, 3, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
-				ctx, cancel := context.WithTimeoutCause(ctx, 10*time.Second, errors.New(name))
+				ctx, cancel := context.WithTimeoutCause(ctx, testenv.HangTimeout, errors.New(name))
 				defer cancel()
 				large := make([]float32, 100_000)
 				small := make([]float32, 10)
@@ -163,7 +164,7 @@ func TestBatchWithBlockedPeer(t *testing.T) {
 // TestLargeBatch checks that the staging pool suffices for an exchange of unregistered buffers
 // between 40 ranks, and for a collective afterward.
 func TestLargeBatch(t *testing.T) {
-	testenv.Long(t)
+	needExhaustive(t)
 	leak.Check(t)
 	const ranks, n = 40, 50_000
 	c := using(withPinning(inprocDriver()))
@@ -223,32 +224,35 @@ func TestEmptyBatchAndFreedBuffer(t *testing.T) {
 
 // TestRecvTimeout checks that the timeout of a receive identifies the missing sender.
 func TestRecvTimeout(t *testing.T) {
-	leak.Check(t)
-	done := make(chan struct{})
-	cfg := allreduce.Config{OpTimeout: 200 * time.Millisecond}
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		done := make(chan struct{})
+		cfg.OpTimeout = opTimeout
 
-	requireNoErrors(t, runGroup(t, 2, cfg, func(ctx context.Context, g *allreduce.Group) error {
-		if g.Rank() == 1 {
-			<-done
+		requireNoErrors(t, runGroup(t, 2, cfg, func(ctx context.Context, g *allreduce.Group) error {
+			if g.Rank() == 1 {
+				<-done
+				return nil
+			}
+			defer close(done)
+
+			// This message to itself stays buffered, and must not attract the blame.
+			assert.NoError(t, allreduce.Send(ctx, g, []int{0}, 0))
+
+			start := time.Now()
+			err := allreduce.Recv(ctx, g, make([]float32, 10), 1)
+			assertTimedOutAfter(t, start, opTimeout)
+			assert.ErrorIs(t, err, allreduce.ErrTimeout)
+			assert.ErrorContains(t, err, "rank 1")
 			return nil
-		}
-		defer close(done)
-
-		// This message to itself stays buffered, and must not attract the blame.
-		assert.NoError(t, allreduce.Send(ctx, g, []int{0}, 0))
-
-		err := allreduce.Recv(ctx, g, make([]float32, 10), 1)
-		assert.ErrorIs(t, err, allreduce.ErrTimeout)
-		assert.ErrorContains(t, err, "rank 1")
-		return nil
-	}))
+		}))
+	})
 }
 
 // TestP2PIsIndependent checks patterns that deadlock if sends, receives and collectives wait for each
 // other.
 func TestP2PIsIndependent(t *testing.T) {
 	leak.Check(t)
-	for name, launch := range sorted(launchersWithVerbs()) {
+	for name, launch := range sampleLaunchers(t, launchersWithVerbs()) {
 		t.Run(name, func(t *testing.T) {
 			requireNoErrors(t, launch(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 				for _, n := range []int{0, 1, 257, 1_100_000} {
@@ -315,24 +319,21 @@ func checkIndependentPatterns(ctx context.Context, t *testing.T, g *allreduce.Gr
 // TestP2PAllocations checks that round trips allocate nothing, with blocking calls and with a persistent
 // batch. Rank 0 measures, which covers both ranks because they share the process.
 func TestP2PAllocations(t *testing.T) {
+	testenv.Long(t)
 	const (
-		runs   = 50
-		series = 10
-		calls  = series * (1 + runs) // AllocsPerRun has one warm-up
+		warmUps = 100 // a new group finishes some handshakes in the background
+		runs    = 500
+		calls   = warmUps + 1 + runs // AllocsPerRun has one more warm-up
 	)
-
-	// The count includes the handshakes that a new group finishes in the background. They end, whereas an
-	// allocation in roundTrip shows in every series.
-	leastAllocs := func(roundTrip func()) float64 {
-		least := math.Inf(1)
-		for range series {
-			least = min(least, testing.AllocsPerRun(runs, roundTrip))
+	steadyAllocs := func(roundTrip func()) float64 {
+		for range warmUps {
+			roundTrip()
 		}
-		return least
+		return testing.AllocsPerRun(runs, roundTrip)
 	}
 
 	for name, driver := range sorted(drivers()) {
-		requireNoErrors(t, runGroup(t, 2, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
+		requireNoErrors(t, runQuietPair(t, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
 			small := make([]byte, 64)
 			large := make([]byte, 64<<10)
 			check := func(err error) { // does not allocate on success
@@ -353,7 +354,7 @@ func TestP2PAllocations(t *testing.T) {
 				return allreduce.Recv(ctx, g, small, 0) // delays Close, which allocates, until rank 0 is done
 			}
 
-			allocs := leastAllocs(func() {
+			allocs := steadyAllocs(func() {
 				check(allreduce.Send(ctx, g, small, 1))
 				check(allreduce.Recv(ctx, g, large, 1))
 			})
@@ -363,7 +364,7 @@ func TestP2PAllocations(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			allocs = leastAllocs(func() { check(startPersistentAndWait(ctx, p)) })
+			allocs = steadyAllocs(func() { check(startPersistentAndWait(ctx, p)) })
 			assert.Zero(t, allocs, "%s: persistent", name)
 
 			return allreduce.Send(ctx, g, small, 1)
@@ -375,7 +376,7 @@ func TestP2PAllocations(t *testing.T) {
 // they are connected.
 func TestP2PPeerLeaves(t *testing.T) {
 	leak.Check(t)
-	for name, driver := range sorted(drivers()) {
+	for name, driver := range sampleMap(testenv.Rand(t), 1, drivers()) {
 		for _, connected := range []bool{false, true} {
 			for leaver := range 2 {
 				t.Run(fmt.Sprintf("%s/connected=%v/rank=%d", name, connected, leaver), func(t *testing.T) {
@@ -429,6 +430,7 @@ func TestP2PWithinHost(t *testing.T) {
 // TestP2POnTwoTransports passes a message around a ring whose ranks wait for a local and a remote peer
 // at once. A rank then leaves during such a wait.
 func TestP2POnTwoTransports(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	const ranks = 4
 	for _, name := range []string{"even hosts", "uneven hosts with pinning"} {
@@ -503,6 +505,7 @@ func (d *killableDriver) Open(ctx context.Context, id transport.Identity) (trans
 
 // TestP2PPeerDies checks that a crash in the middle of a message fails all pending operations.
 func TestP2PPeerDies(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	for _, name := range []string{"inproc", "shm", "tcp"} {
 		d := &killableDriver{Driver: driverNamed(name)}

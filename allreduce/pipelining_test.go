@@ -64,15 +64,16 @@ func runCases(t *testing.T, configs []allreduce.Config, cases []matrixCase) {
 // TestManyWindows runs the pipelined algorithms with tiny sub-chunks, which exercises their flow
 // control and their conversions.
 func TestManyWindows(t *testing.T) {
+	testenv.Long(t)
 	rnd := testenv.Rand(t)
 	layouts := [][]int{{0, 0, 1, 1}, {0, 0, 0, 1, 2, 3, 3, 3, 4, 4}, {0, 1, 2, 3, 0, 1, 2, 3}, {0, 1, 1}}
-	algorithms := sample(rnd, 2, []string{
+	algorithms := sampleCostly(rnd, 2, []string{
 		"hierarchical-ordered", "ring", "chain", "pairwise", "halving-doubling", "recursive-doubling", "double-tree", "binomial",
 	})
 	algorithms = append(algorithms, "hierarchical") // in every run
 
 	for _, algorithm := range algorithms {
-		for _, hostOf := range sample(rnd, 1, layouts) {
+		for _, hostOf := range sampleCostly(rnd, 1, layouts) {
 			if algorithm == "hierarchical-ordered" { // needs consecutive ranks on each host
 				hostOf = slices.Sorted(slices.Values(hostOf))
 			}
@@ -106,7 +107,7 @@ func manyWindowCases(rnd *rand.Rand, algorithm string, ranks int) []matrixCase {
 		implemented := slices.Contains(schedule.Names(collective), algorithm)
 		wanted := collective.Reduces() || algorithm == "hierarchical"
 		if implemented && wanted {
-			cases = append(cases, conversionCases(rnd, collective, ranks, iterations(2500, 8000))...)
+			cases = append(cases, conversionCases(rnd, collective, ranks, costlyIterations(2500, 8000))...)
 			cases = append(cases, conversionCases(rnd, collective, ranks, 3)...)
 		}
 	}
@@ -115,6 +116,7 @@ func manyWindowCases(rnd *rand.Rand, algorithm string, ranks int) []matrixCase {
 
 // TestConversionInSharedMemory runs reductions that span several windows or segments.
 func TestConversionInSharedMemory(t *testing.T) {
+	testenv.Long(t)
 	rnd := testenv.Rand(t)
 	var cases []matrixCase
 	for _, collective := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce} {
@@ -123,7 +125,7 @@ func TestConversionInSharedMemory(t *testing.T) {
 	prescaled := slices.DeleteFunc(cases, func(m matrixCase) bool { return !m.prescaled })
 	runCases(t, shmHostConfigs([]int{0, 0}, allreduce.Config{}), prescaled)
 
-	if testing.Short() || testenv.Race {
+	if !exhaustive() || testenv.Race {
 		return
 	}
 	large := conversionCases(rnd, schedule.AllReduce, 3, 2<<20)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
@@ -19,6 +20,7 @@ import (
 // TestExplainedProtocolRuns compares the protocol that Explain reports with the one that the calls of
 // the transports reveal.
 func TestExplainedProtocolRuns(t *testing.T) {
+	testenv.Long(t)
 	groups := map[string][]allreduce.Config{
 		"tcp":       sameConfigs(3, using(tcpDriver())),
 		"shm":       sameConfigs(2, withAlgorithm(using(shmDriver()), "scan:flat")),

@@ -1,6 +1,7 @@
 package allreduce_test
 
-// Many tests have more cases than -short has time for, and run a random sample of them there.
+// Many tests have more cases than -short has time for, and run a random sample of them there. Those whose
+// cases take many seconds in total run all of them only in .ci/full; see exhaustive.
 // testenv.Rand logs the seed that repeats a run.
 
 import (
@@ -9,11 +10,41 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // sample returns all values or, in -short mode, n random ones.
 func sample[T any](rnd *rand.Rand, n int, values []T) []T {
-	if !testing.Short() || n >= len(values) {
+	if !testing.Short() {
+		return values
+	}
+	return choose(rnd, n, values)
+}
+
+// exhaustive reports whether costly tests run all their cases. They do so without -short on a machine that
+// RINGO_TEST_TIMED=1 declares idle.
+func exhaustive() bool { return testenv.Timed() && !testing.Short() }
+
+// needExhaustive skips a costly test that has no smaller form, unless the run is exhaustive.
+func needExhaustive(t *testing.T) {
+	t.Helper()
+	if !exhaustive() {
+		t.Skip("costly; set RINGO_TEST_TIMED=1 and omit -short")
+	}
+}
+
+// sampleCostly returns all values in an exhaustive run, and otherwise n random ones.
+func sampleCostly[T any](rnd *rand.Rand, n int, values []T) []T {
+	if exhaustive() {
+		return values
+	}
+	return choose(rnd, n, values)
+}
+
+// choose returns up to n of the values at random.
+func choose[T any](rnd *rand.Rand, n int, values []T) []T {
+	if n >= len(values) {
 		return values
 	}
 
@@ -52,6 +83,26 @@ func iterations(short, long int) int {
 		return short
 	}
 	return long
+}
+
+// costlyIterations returns all in an exhaustive run, and few otherwise.
+func costlyIterations(few, all int) int {
+	if exhaustive() {
+		return all
+	}
+	return few
+}
+
+// sampleLaunchers returns all launchers or, in -short mode, a random one and that for RDMA.
+func sampleLaunchers(t *testing.T, all map[string]launcher) iter.Seq2[string, launcher] {
+	portable := maps.Clone(all)
+	delete(portable, "verbs")
+
+	chosen := maps.Collect(sampleMap(testenv.Rand(t), 1, portable))
+	if launch, ok := all["verbs"]; ok {
+		chosen["verbs"] = launch
+	}
+	return sorted(chosen)
 }
 
 // pick returns one of the values at random. Repeating a value makes it more likely.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -15,7 +14,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
@@ -35,15 +33,11 @@ type cluster struct {
 	groups  [8]*allreduce.Group // the current group of each rank, or nil
 }
 
-// newCluster returns a cluster whose ranks 0 to size-1 have joined. The default transport is TCP.
+// newCluster returns a cluster whose ranks 0 to size-1 have joined.
 func newCluster(t *testing.T, size int, cfg allreduce.Config) *cluster {
-	leak.Check(t)
 	cfg.WorldSize = size
 	if cfg.Logger == nil {
 		cfg.Logger = discard
-	}
-	if cfg.Drivers == nil {
-		cfg.Drivers = []transport.Driver{tcpDriver()}
 	}
 
 	c := &cluster{t: t, store: rendezvous.NewMemory(), cfg: cfg}
@@ -113,6 +107,9 @@ func (c *cluster) shrinkExcluding(rank int, exclude ...int) error {
 	return c.replace(rank, next)
 }
 
+// growInterval is the pause between two calls of Grow, in which a program would compute.
+const growInterval = 10 * time.Millisecond
+
 // grow joins on a rank without a group, and elsewhere calls Grow until it returns a new one.
 func (c *cluster) grow(rank int) error {
 	g := c.groups[rank]
@@ -128,7 +125,7 @@ func (c *cluster) grow(rank int) error {
 		if next != g {
 			return c.replace(rank, next)
 		}
-		runtime.Gosched()
+		<-time.After(growInterval)
 	}
 }
 
@@ -143,64 +140,93 @@ func requireBlame(t *testing.T, culprit int, kind error, errs ...error) {
 	}
 }
 
+// TestRecoveryOnEachTransport takes a job through a crash, a replacement and an eviction.
+func TestRecoveryOnEachTransport(t *testing.T) {
+	onEachTransport(t, func(t *testing.T, cfg allreduce.Config) {
+		c := newCluster(t, 3, cfg)
+		sum := func(rank int) error { return checkSum(t.Context(), c.groups[rank], make([]int, 10_000), 1) }
+		c.requireOn(sum, 0, 1, 2)
+
+		c.crash(0)
+		requireBlame(t, 0, allreduce.ErrPeerLost, c.on(sum, 1, 2)...)
+		c.requireOn(c.shrink, 1, 2)
+		c.requireOn(sum, 1, 2)
+
+		c.requireOn(c.grow, 0, 1, 2)
+		assert.Equal(t, 3, c.groups[0].Size())
+		c.requireOn(sum, 0, 1, 2)
+
+		c.requireOn(func(rank int) error { return c.shrinkExcluding(rank, 2) }, 0, 1)
+		c.requireOn(sum, 0, 1)
+		assert.ErrorIs(t, c.shrink(2), allreduce.ErrEvicted)
+	})
+}
+
 // TestShrinkExcludesStuckRank has rank 0 stay alive without calling Shrink.
 func TestShrinkExcludesStuckRank(t *testing.T) {
-	c := newCluster(t, 3, allreduce.Config{})
-	before := c.groups[0].Members()
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		c := newCluster(t, 3, cfg)
+		before := c.groups[0].Members()
 
-	// Shrink waits for every live rank, and names the first that is missing.
-	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-	defer cancel()
-	_, err := c.groups[2].Shrink(ctx)
-	requireBlame(t, 0, context.DeadlineExceeded, err)
+		// Shrink waits for every live rank, and names the first that is missing.
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		_, err := c.groups[2].Shrink(ctx)
+		requireBlame(t, 0, context.DeadlineExceeded, err)
 
-	const noSuchRank = 3
-	require.ErrorIs(t, c.shrinkExcluding(2, noSuchRank), allreduce.ErrInvalid)
+		const noSuchRank = 3
+		require.ErrorIs(t, c.shrinkExcluding(2, noSuchRank), allreduce.ErrInvalid)
 
-	// It is enough that one rank excludes rank 0.
-	shrink := func(rank int) error {
-		if rank == 2 {
-			return c.shrinkExcluding(rank, 0)
+		// It is enough that one rank excludes rank 0.
+		shrink := func(rank int) error {
+			if rank == 2 {
+				return c.shrinkExcluding(rank, 0)
+			}
+			return c.shrink(rank)
 		}
-		return c.shrink(rank)
-	}
-	c.requireOn(shrink, 1, 2)
-	c.requireOn(c.barrier, 1, 2)
+		c.requireOn(shrink, 1, 2)
+		c.requireOn(c.barrier, 1, 2)
 
-	g := c.groups[2]
-	assert.Equal(t, 2, g.Generation())
-	assert.Equal(t, before[:1], g.Lost())
-	assert.Equal(t, before[2].ID, g.MemberID())
-	assert.Equal(t, allreduce.Member{ID: before[2].ID, Rank: 1, LaunchRank: 2, Host: before[2].Host}, g.Members()[1])
+		g := c.groups[2]
+		assert.Equal(t, 2, g.Generation())
+		assert.Equal(t, before[:1], g.Lost())
+		assert.Equal(t, before[2].ID, g.MemberID())
+		assert.Equal(t, allreduce.Member{ID: before[2].ID, Rank: 1, LaunchRank: 2, Host: before[2].Host}, g.Members()[1])
 
-	assert.ErrorIs(t, c.shrink(0), allreduce.ErrEvicted)
-	assert.Error(t, c.barrier(0))
+		assert.ErrorIs(t, c.shrink(0), allreduce.ErrEvicted)
+		assert.Error(t, c.barrier(0))
+	})
 }
 
 // TestAgreeDespiteFailure checks that Agree works in an aborted group, and that Shrink respects MinSize.
 func TestAgreeDespiteFailure(t *testing.T) {
-	c := newCluster(t, 4, allreduce.Config{MinSize: 3, JoinTimeout: 5 * time.Second}) // which the last Shrink waits for
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		cfg.MinSize = 3
+		c := newCluster(t, 4, cfg)
 
-	// Each rank clears its own bit, so the result shows which ranks took part.
-	agreeOn := func(want uint64) func(int) error {
-		return func(rank int) error {
-			got, err := c.groups[rank].Agree(t.Context(), 0b11111&^(1<<rank))
-			assert.Equal(t, want, got)
-			return err
+		// Each rank clears its own bit, so the result shows which ranks took part.
+		agreeOn := func(want uint64) func(int) error {
+			return func(rank int) error {
+				got, err := c.groups[rank].Agree(t.Context(), 0b11111&^(1<<rank))
+				assert.Equal(t, want, got)
+				return err
+			}
 		}
-	}
-	c.requireOn(agreeOn(0b10000), 0, 1, 2, 3)
+		c.requireOn(agreeOn(0b10000), 0, 1, 2, 3)
 
-	c.crash(0)
-	errs := c.on(c.barrier, 1, 2, 3)
-	requireBlame(t, 0, allreduce.ErrPeerLost, errs...)
-	c.requireOn(agreeOn(0b10001), 1, 2, 3)
-	c.requireOn(c.shrink, 1, 2, 3)
+		c.crash(0)
+		errs := c.on(c.barrier, 1, 2, 3)
+		requireBlame(t, 0, allreduce.ErrPeerLost, errs...)
+		c.requireOn(agreeOn(0b10001), 1, 2, 3)
+		c.requireOn(c.shrink, 1, 2, 3)
 
-	c.crash(3)
-	for _, err := range c.on(c.shrink, 1, 2) {
-		assert.ErrorIs(t, err, allreduce.ErrTooFewRanks)
-	}
+		c.crash(3)
+		start := time.Now()
+		for _, err := range c.on(c.shrink, 1, 2) {
+			assert.ErrorIs(t, err, allreduce.ErrTooFewRanks)
+		}
+		assert.Equal(t, defaultJoinTimeout, time.Since(start), "wait for a replacement")
+	})
 }
 
 // failOnLog fails the test if anything is logged.
@@ -213,44 +239,47 @@ func (w failOnLog) Write(b []byte) (int, error) {
 
 // TestGrowBeyondInitialSize adds launch rank 5 to a job of two ranks, which must not log any warning.
 func TestGrowBeyondInitialSize(t *testing.T) {
-	logger := slog.New(slog.NewTextHandler(failOnLog{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))
-	c := newCluster(t, 2, allreduce.Config{Logger: logger})
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		cfg.Logger = slog.New(slog.NewTextHandler(failOnLog{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))
+		c := newCluster(t, 2, cfg)
 
-	// A newcomer fails if the members do not admit it, or if its rank is taken.
-	c.cfg.JoinTimeout = 20 * time.Millisecond
-	assert.ErrorContains(t, c.join(5), "neither called Grow")
+		// A newcomer fails if the members do not admit it, or if its rank is taken.
+		c.cfg.Logger = discard // it warns while it waits
+		start := time.Now()
+		assert.ErrorContains(t, c.join(5), "neither called Grow")
+		assert.Equal(t, defaultJoinTimeout, time.Since(start))
+		c.cfg.Logger = cfg.Logger
 
-	duplicate := c.cfg
-	duplicate.Rank = 1
-	duplicate.Store = c.store.Client()
-	_, err := allreduce.Join(t.Context(), duplicate)
-	assert.ErrorContains(t, err, "each process needs its own rank")
+		duplicate := c.cfg
+		duplicate.Rank = 1
+		duplicate.Store = c.store.Client()
+		_, err := allreduce.Join(t.Context(), duplicate)
+		assert.ErrorContains(t, err, "each process needs its own rank")
 
-	c.cfg.JoinTimeout = 0
-	c.requireOn(c.grow, 0, 1, 5)
-	c.requireOn(c.barrier, 0, 1, 5)
-	assert.Equal(t, 2, c.groups[5].Rank())
+		c.requireOn(c.grow, 0, 1, 5)
+		c.requireOn(c.barrier, 0, 1, 5)
+		assert.Equal(t, 2, c.groups[5].Rank())
+	})
 }
 
 // TestGrowWaitsForMessages checks that a buffered message is not lost with the group that it was sent in.
 func TestGrowWaitsForMessages(t *testing.T) {
-	warned := make(chan struct{})
-	log := writerFunc(sync.OnceFunc(func() { close(warned) }))
-	c := newCluster(t, 2, allreduce.Config{Logger: slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelWarn}))})
-	receiver := c.groups[1]
-	require.NoError(t, allreduce.Send(t.Context(), c.groups[0], []int{7}, 1))
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		warned := make(chan struct{})
+		cfg.Logger = closeOnWarning(warned)
+		c := newCluster(t, 2, cfg)
+		receiver := c.groups[1]
+		require.NoError(t, allreduce.Send(t.Context(), c.groups[0], []int{7}, 1))
 
-	var receiving sync.WaitGroup
-	receiving.Go(func() {
-		select {
-		case <-warned:
-		case <-time.After(10 * time.Second):
-		}
-		assert.NoError(t, allreduce.Recv(t.Context(), receiver, []int{0}, 0))
+		var receiving sync.WaitGroup
+		receiving.Go(func() {
+			<-warned
+			assert.NoError(t, allreduce.Recv(t.Context(), receiver, []int{0}, 0))
+		})
+		c.requireOn(c.grow, 0, 1, 2)
+		receiving.Wait()
+		c.requireOn(c.barrier, 0, 1, 2)
 	})
-	c.requireOn(c.grow, 0, 1, 2)
-	receiving.Wait()
-	c.requireOn(c.barrier, 0, 1, 2)
 }
 
 // A writerFunc is called for each write.
@@ -263,59 +292,66 @@ func (f writerFunc) Write(b []byte) (int, error) {
 
 // TestGrowRejectsDifferentSettings checks that the newcomer fails before the members notice it.
 func TestGrowRejectsDifferentSettings(t *testing.T) {
-	c := newCluster(t, 2, allreduce.Config{})
-	c.cfg.Tuning.Conns = 2
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		c := newCluster(t, 2, cfg)
+		c.cfg.Tuning.Conns = 2
 
-	err := c.join(2)
-	require.ErrorIs(t, err, allreduce.ErrConfigMismatch)
-	require.ErrorContains(t, err, "connections per peer")
-	c.requireOn(c.barrier, 0, 1)
-	assert.Equal(t, 1, c.groups[0].Generation())
+		err := c.join(2)
+		require.ErrorIs(t, err, allreduce.ErrConfigMismatch)
+		require.ErrorContains(t, err, "connections per peer")
+		c.requireOn(c.barrier, 0, 1)
+		assert.Equal(t, 1, c.groups[0].Generation())
+	})
 }
 
 // TestStoreSizeIsConstant replaces one rank after another. The store must not grow with the number of
 // replacements, and must be empty at the end. Each crash also leaves a subgroup behind.
 func TestStoreSizeIsConstant(t *testing.T) {
-	c := newCluster(t, 3, allreduce.Config{})
-	var first rendezvous.Stats
-	for i := range iterations(20, 1000) {
-		victim := i % 3
-		var victimsSubgroup *allreduce.Group
-		createSubgroup := func(rank int) error {
-			sub, err := c.groups[rank].Sub(t.Context(), []int{victim})
-			if rank == victim {
-				victimsSubgroup = sub
+	testenv.Long(t)
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		c := newCluster(t, 3, cfg)
+		var first rendezvous.Stats
+		for i := range costlyIterations(20, 1000) {
+			victim := i % 3
+			var victimsSubgroup *allreduce.Group
+			createSubgroup := func(rank int) error {
+				sub, err := c.groups[rank].Sub(t.Context(), []int{victim})
+				if rank == victim {
+					victimsSubgroup = sub
+				}
+				return err
 			}
-			return err
+			c.requireOn(createSubgroup, 0, 1, 2)
+
+			c.crash(victim)
+			victimsSubgroup.Close() // can no longer reach the store
+			c.requireOn(c.shrink, (victim+1)%3, (victim+2)%3)
+			c.requireOn(c.grow, 0, 1, 2)
+
+			if i == 0 {
+				first = c.store.Stats()
+			}
+			require.Less(t, c.store.Stats().Bytes, 3*first.Bytes, "after %d replacements", i+1)
 		}
-		c.requireOn(createSubgroup, 0, 1, 2)
+		t.Logf("after the first replacement: %+v; after the last: %+v", first, c.store.Stats())
 
-		c.crash(victim)
-		victimsSubgroup.Close() // can no longer reach the store
-		c.requireOn(c.shrink, (victim+1)%3, (victim+2)%3)
-		c.requireOn(c.grow, 0, 1, 2)
-
-		if i == 0 {
-			first = c.store.Stats()
-		}
-		require.Less(t, c.store.Stats().Bytes, 3*first.Bytes, "after %d replacements", i+1)
-	}
-	t.Logf("after the first replacement: %+v; after the last: %+v", first, c.store.Stats())
-
-	c.close()
-	assert.Zero(t, c.store.Stats())
+		c.close()
+		assert.Zero(t, c.store.Stats())
+	})
 }
 
 // TestLeave checks that a rank that closes the group fails only the operations that need it. It covers
 // ranks that were never connected, with and without the store.
 func TestLeave(t *testing.T) {
-	for name, driver := range sorted(drivers()) {
-		for _, storeLost := range []bool{false, true} {
-			for _, leaver := range []int{0, 2} { // the dialing and the accepting side
-				t.Run(fmt.Sprintf("%s/storeLost=%v/rank=%d", name, storeLost, leaver), func(t *testing.T) {
-					checkLeave(t, using(driver()), storeLost, leaver)
-				})
-			}
+	for _, storeLost := range []bool{false, true} {
+		for _, leaver := range []int{0, 2} { // the dialing and the accepting side
+			t.Run(fmt.Sprintf("storeLost=%v/rank=%d", storeLost, leaver), func(t *testing.T) {
+				check := func(t *testing.T, cfg allreduce.Config) { checkLeave(t, cfg, storeLost, leaver) }
+				inVirtualTime(t, check)
+				if !testing.Short() {
+					onEachTransport(t, check)
+				}
+			})
 		}
 	}
 }
@@ -323,7 +359,6 @@ func TestLeave(t *testing.T) {
 func checkLeave(t *testing.T, cfg allreduce.Config, storeLost bool, leaver int) {
 	opposite := func(rank int) int { return (rank + 2) % 4 } // not a ring neighbor
 
-	cfg.PeerTimeout = time.Second
 	c := newCluster(t, 4, cfg)
 	if storeLost {
 		c.store.Close()
@@ -352,26 +387,33 @@ func checkLeave(t *testing.T, cfg allreduce.Config, storeLost bool, leaver int) 
 // TestSubgroupShrinks checks that a subgroup keeps its order when it shrinks, and that MinSize does not
 // apply to it.
 func TestSubgroupShrinks(t *testing.T) {
-	c := newCluster(t, 3, allreduce.Config{MinSize: 3})
-	reverseOrder := func(rank int) error {
-		sub, err := c.groups[rank].Split(t.Context(), 0, -rank)
-		if err != nil {
-			return err
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		cfg.MinSize = 3
+		c := newCluster(t, 3, cfg)
+		reverseOrder := func(rank int) error {
+			sub, err := c.groups[rank].Split(t.Context(), 0, -rank)
+			if err != nil {
+				return err
+			}
+			return c.replace(rank, sub)
 		}
-		return c.replace(rank, sub)
-	}
-	c.requireOn(reverseOrder, 0, 1, 2)
+		c.requireOn(reverseOrder, 0, 1, 2)
 
-	c.crash(1)
-	c.requireOn(c.shrink, 0, 2)
-	assert.Equal(t, 1, c.groups[0].Rank())
+		c.crash(1)
+		c.requireOn(c.shrink, 0, 2)
+		assert.Equal(t, 1, c.groups[0].Rank())
+	})
 }
 
 // TestSplitNamesStraggler calls Split on only one of two ranks.
 func TestSplitNamesStraggler(t *testing.T) {
-	c := newCluster(t, 2, allreduce.Config{JoinTimeout: 500 * time.Millisecond})
-	_, err := c.groups[0].Split(t.Context(), 0, 0)
-	requireBlame(t, 1, allreduce.ErrTimeout, err)
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		c := newCluster(t, 2, cfg)
+		start := time.Now()
+		_, err := c.groups[0].Split(t.Context(), 0, 0)
+		requireBlame(t, 1, allreduce.ErrTimeout, err)
+		assertTimedOutAfter(t, start, defaultJoinTimeout)
+	})
 }
 
 // TestBrokenLink keeps rank 1 from connecting to rank 3, while both are alive. Shrink must keep all ranks
@@ -379,32 +421,35 @@ func TestSplitNamesStraggler(t *testing.T) {
 func TestBrokenLink(t *testing.T) {
 	for name, permanent := range map[string]bool{"transient": false, "permanent": true} {
 		t.Run(name, func(t *testing.T) {
-			const transientFailures = 2
-			var dials atomic.Int32
-			brokenLink := faultyDriver{dial: func(rank, peer int) error {
-				if rank != 1 || peer != 3 {
+			inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+				const transientFailures = 2
+				var dials atomic.Int32
+				brokenLink := faultyDriver{dial: func(rank, peer int) error {
+					if rank != 1 || peer != 3 {
+						return nil
+					}
+					attempt := dials.Add(1)
+					if permanent || attempt <= transientFailures {
+						return &transport.OpError{Op: "dial", Peer: peer, Err: errors.New("no route")}
+					}
 					return nil
-				}
-				attempt := dials.Add(1)
-				if permanent || attempt <= transientFailures {
-					return &transport.OpError{Op: "dial", Peer: peer, Err: errors.New("no route")}
-				}
-				return nil
-			}}
+				}}
 
-			// Join succeeds, because ranks 1 and 3 are not ring neighbors.
-			c := newCluster(t, 4, allreduce.Config{PeerTimeout: 200 * time.Millisecond, Drivers: withFaultAndNoFallback(brokenLink)})
-			unbuffered := make([]byte, allreduce.MaxBufferedSend+1)
-			require.ErrorContains(t, allreduce.Send(t.Context(), c.groups[1], unbuffered, 3), "no route")
+				// Join succeeds, because ranks 1 and 3 are not ring neighbors.
+				cfg.Drivers = withFaultAndNoFallback(cfg.Drivers[0], brokenLink)
+				c := newCluster(t, 4, cfg)
+				unbuffered := make([]byte, allreduce.MaxBufferedSend+1)
+				require.ErrorContains(t, allreduce.Send(t.Context(), c.groups[1], unbuffered, 3), "no route")
 
-			errs := c.on(c.shrink, 0, 1, 2, 3)
-			survivors := 4
-			if permanent {
-				require.ErrorIs(t, errs[3], allreduce.ErrEvicted)
-				survivors = 3
-			}
-			requireNoErrors(t, errs[:survivors])
-			assert.Equal(t, survivors, c.groups[0].Size())
+				errs := c.on(c.shrink, 0, 1, 2, 3)
+				survivors := 4
+				if permanent {
+					require.ErrorIs(t, errs[3], allreduce.ErrEvicted)
+					survivors = 3
+				}
+				requireNoErrors(t, errs[:survivors])
+				assert.Equal(t, survivors, c.groups[0].Size())
+			})
 		})
 	}
 }

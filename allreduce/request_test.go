@@ -371,7 +371,7 @@ func runOrStart(ctx context.Context, p *allreduce.Persistent, i int) error {
 
 // TestPersistentBarrier checks that every run waits for all ranks, and when a Persistent may be closed.
 func TestPersistentBarrier(t *testing.T) {
-	for name, launch := range launchers() {
+	for name, launch := range sampleLaunchers(t, launchers()) {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
 			checkPersistentBarrier(t, launch)
@@ -418,7 +418,7 @@ func checkPersistentBarrier(t *testing.T, launch launcher) {
 
 // TestPersistentBatch passes data around a ring, one hop per run.
 func TestPersistentBatch(t *testing.T) {
-	for name, launch := range launchers() {
+	for name, launch := range sampleLaunchers(t, launchers()) {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
 			checkPersistentBatch(t, launch)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -38,11 +39,12 @@ func sharedBytes(t *testing.T) int {
 // TestManyBuffers checks that thousands of allocations need few file descriptors and little extra
 // memory, and that Free unmaps them.
 func TestManyBuffers(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	var old unix.Rlimit
 	require.NoError(t, unix.Getrlimit(unix.RLIMIT_NOFILE, &old))
 	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: 256, Max: old.Max}); err != nil {
-		t.Skip(err)
+		testenv.Missing(t, "rlimit", err)
 	}
 	defer unix.Setrlimit(unix.RLIMIT_NOFILE, &old)
 

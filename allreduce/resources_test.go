@@ -3,8 +3,8 @@ package allreduce_test
 import (
 	"context"
 	"fmt"
-	"math"
 	"runtime"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -17,30 +17,66 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // TestSteadyStateAllocatesNothing checks repeated collectives on registered memory.
 func TestSteadyStateAllocatesNothing(t *testing.T) {
-	leak.Check(t)
-	large := 1 << 20
-	if testing.Short() {
-		large /= 4
+	testenv.Long(t)
+	for _, n := range []int{1, 1 << 20} {
+		t.Run(fmt.Sprint("n=", n), func(t *testing.T) {
+			onEachTransport(t, func(t *testing.T, cfg allreduce.Config) {
+				if n > 1 {
+					testenv.NeedTimed(t) // on a busy machine, the rounds last long enough for timers to allocate
+				}
+				checkSteadyState(t, cfg, n)
+			})
+		})
 	}
 
-	for name, driver := range sampleMap(testenv.Rand(t), 1, drivers()) {
-		for _, n := range []int{1, large} {
-			t.Run(fmt.Sprintf("%s/n=%d", name, n), func(t *testing.T) {
-				checkSteadyState(t, using(driver()), n)
-			})
-		}
+	// Virtual time stands still during the rounds, so no timer adds to the count.
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		checkSteadyState(t, cfg, 1<<18)
+		checkSteadyState(t, using(inprocDriver()), 1<<18)
+	})
+}
+
+// runQuietPair runs f on two ranks whose periodic tasks are stopped. It is for tests that count the allocations
+// of the whole process, in which those tasks would make the count depend on how long the test takes.
+func runQuietPair(t *testing.T, c allreduce.Config, f rankFunc) []error {
+	t.Helper()
+	c.PeerTimeout = 24 * time.Hour // from which the interval of heartbeats derives
+	configs := sameConfigs(2, c)
+	var paused [2]sync.Mutex
+	for rank, client := range attachStore(configs) {
+		configs[rank].Store = pausingStore{Store: client, paused: &paused[rank]}
 	}
+
+	return runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
+		paused[g.Rank()].Lock()
+		defer paused[g.Rank()].Unlock()
+		return f(ctx, g)
+	})
+}
+
+// A pausingStore holds up the liveness check of package membership while paused is locked. That check calls
+// Connected four times a second, whatever the timeouts are.
+type pausingStore struct {
+	rendezvous.Store
+	paused *sync.Mutex
+}
+
+func (s pausingStore) Connected() bool {
+	s.paused.Lock()
+	defer s.paused.Unlock()
+	return true
 }
 
 func checkSteadyState(t *testing.T, c allreduce.Config, n int) {
-	const warmUps, series, rounds = 20, 6, 8
+	const warmUps, rounds = 20, 50
 	measured := make(chan struct{})
 
-	requireNoErrors(t, runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runQuietPair(t, c, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]float32, n)
 		reg, err := allreduce.RegisterSlice(g, x)
 		if err != nil {
@@ -66,19 +102,15 @@ func checkSteadyState(t *testing.T, c allreduce.Config, n int) {
 
 		// Rank 0 measures the whole process, so rank 1 must not allocate meanwhile either.
 		if g.Rank() == 1 {
-			for range series * (1 + rounds) { // AllocsPerRun has one warm-up
+			for range 1 + rounds { // AllocsPerRun has one warm-up
 				round()
 			}
 			<-measured // Close allocates
 			return roundErr
 		}
 
-		// Heartbeats allocate now and then, but an allocation in a collective shows in every series.
 		defer close(measured)
-		allocs := math.Inf(1)
-		for range series {
-			allocs = min(allocs, testing.AllocsPerRun(rounds, round))
-		}
+		allocs := testing.AllocsPerRun(rounds, round)
 		if !testenv.Race {
 			assert.Zero(t, allocs, "allocations per round on both ranks together")
 		}
@@ -128,7 +160,7 @@ func TestBuffersAreNotRetained(t *testing.T) {
 			runtime.GC()
 			return collected.Load() >= calls-mayRemain
 		}
-		assert.Eventually(t, mostAreCollected, 10*time.Second, time.Millisecond)
+		assert.Eventually(t, mostAreCollected, testenv.HangTimeout, time.Millisecond)
 		return nil
 	}))
 }

@@ -65,6 +65,7 @@ func (f sendObserver) Observe(_ context.Context, e observe.Event) {
 
 // TestLocalPeersBypassTransport checks that no algorithm connects two ranks of one host.
 func TestLocalPeersBypassTransport(t *testing.T) {
+	testenv.Long(t)
 	// With a count of 10, flat runs as steps: direct messages on 5 ranks, and Bruck on 4.
 	t.Run("pipelined", func(t *testing.T) { checkBypass(t, []int{0, 0, 0, 1, 1}, 10_000) })
 	t.Run("mesh", func(t *testing.T) { checkBypass(t, []int{0, 0, 0, 1, 1}, 10) })
@@ -96,8 +97,9 @@ func checkBypass(t *testing.T, hostOf []int, count int) {
 
 // TestLocalRoutesDifferential is TestDifferential for every algorithm on hosts with several ranks.
 func TestLocalRoutesDifferential(t *testing.T) {
+	testenv.Long(t)
 	rnd := testenv.Rand(t)
-	for _, n := range sample(rnd, 1, []int{0, 1, 2, 3, 4, 5, 6, 7}) {
+	for _, n := range sampleCostly(rnd, 1, []int{0, 1, 2, 3, 4, 5, 6, 7}) {
 		rnd := rand.New(rand.NewPCG(rnd.Uint64(), 0))
 		configs, description := randomRoutes(rnd, using(modeledNetwork(inproc.Config{})), n)
 
@@ -143,6 +145,7 @@ func randomRoutes(rnd *rand.Rand, c allreduce.Config, n int) ([]allreduce.Config
 // TestStepsOnHosts runs small collectives back to back on hosts of different sizes, so that ranks publish
 // their next inputs while their local peers still read the previous ones.
 func TestStepsOnHosts(t *testing.T) {
+	testenv.Long(t)
 	for _, c := range []struct {
 		hosts   []int
 		largest int // a count of float32 at or near the limit
@@ -249,6 +252,7 @@ func awaitWaitingFor(ctx context.Context, group *atomic.Pointer[allreduce.Group]
 
 // TestEmptyPrescaledBlocks passes once through the ring with empty fragments between full ones.
 func TestEmptyPrescaledBlocks(t *testing.T) {
+	testenv.Long(t)
 	requireNoErrors(t, runGroup(t, 2, using(shmDriver()), func(ctx context.Context, g *allreduce.Group) error {
 		for i := range 300 {
 			counts := []int{1024 * (i % 2), 1024 * (1 - i%2)}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 
@@ -107,9 +106,9 @@ func (r *elasticRank) runStep(ctx context.Context) (*allreduce.Group, error) {
 // TestShrink checks that the survivors continue after a rank crashes at a random step.
 func TestShrink(t *testing.T) {
 	rnd := testenv.Rand(t)
-	for range iterations(8, 25) {
+	for range iterations(2, 25) {
 		leak.Check(t)
-		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
 		server := rendezvous.NewMemory()
 		victim := rnd.IntN(elasticRanks)
 		crashStep := rnd.IntN(trainingSteps)
@@ -136,7 +135,7 @@ func TestGrow(t *testing.T) {
 	rnd := testenv.Rand(t)
 	for range iterations(1, 5) {
 		leak.Check(t)
-		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
 		server := rendezvous.NewMemory()
 		victim := rnd.IntN(elasticRanks)
 		crashStep := rnd.IntN(trainingSteps)

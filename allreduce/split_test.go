@@ -12,6 +12,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -176,6 +177,7 @@ func countPairRepeatedly(ctx context.Context, pair *allreduce.Group) error {
 // TestLocalRank checks LocalRank and LocalSize in a group and in subgroups that reverse the rank
 // order.
 func TestLocalRank(t *testing.T) {
+	testenv.Long(t)
 	leak.Check(t)
 	colors := []int{0, 0, 0, 1, 1} // by rank
 	type local struct{ rank, size int }

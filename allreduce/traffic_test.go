@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -15,15 +16,20 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
-// recordsOf runs a program on 4 ranks, and returns their records once they have closed their groups.
+// recordsOf runs a program on 4 ranks in virtual time, and returns their records after Close.
 func recordsOf(t *testing.T, program func(context.Context, *allreduce.Group) error) []*observe.Record {
 	records := make([]*observe.Record, 4)
-	allreducetest.Run(t, len(records), func(ctx context.Context, g *allreduce.Group) error {
-		err := errors.Join(program(ctx, g), g.Close())
-		records[g.Rank()] = g.FlightRecord()
-		return err
+	synctest.Test(t, func(t *testing.T) {
+		network := modeledNetwork(inproc.Config{Latency: 10 * time.Microsecond})
+		allreducetest.Run(t, len(records), func(ctx context.Context, g *allreduce.Group) error {
+			err := errors.Join(program(ctx, g), g.Close())
+			records[g.Rank()] = g.FlightRecord()
+			return err
+		}, allreducetest.InProcess(), allreducetest.Configure(func(c *allreduce.Config) { c.Drivers = []transport.Driver{network} }))
 	})
 	return records
 }
@@ -133,7 +139,6 @@ func TestMeasureOverlap(t *testing.T) {
 	}))
 	require.NoError(t, err)
 
-	// A rank that is descheduled for long makes its next windows look negligible.
 	require.Len(t, job.Groups, 1)
 	assert.Positive(t, job.Groups[0].Overlap)
 	assert.LessOrEqual(t, job.Groups[0].Overlap, 0.5, "every other AllReduce blocks")

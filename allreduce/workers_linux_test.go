@@ -14,6 +14,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/tcp"
@@ -63,7 +64,7 @@ func hasWorkers() bool {
 func assertWorkers(t *testing.T, want bool, when string) {
 	t.Helper()
 	if want {
-		assert.Eventually(t, hasWorkers, time.Minute, time.Millisecond, "no worker %s", when)
+		assert.Eventually(t, hasWorkers, testenv.HangTimeout, time.Millisecond, "no worker %s", when)
 	} else {
 		assert.False(t, hasWorkers(), "a worker %s", when)
 	}
@@ -102,6 +103,7 @@ func TestWorkersOfMessages(t *testing.T) {
 // TestWorkers checks the connections and workers of ranks with different numbers of spare CPUs, and that the
 // bits of a sum depend on neither.
 func TestWorkers(t *testing.T) {
+	testenv.Long(t)
 	tests := []struct {
 		spare   []int // by rank
 		conns   int   // Tuning.Conns
