@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -16,6 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -104,9 +106,6 @@ func countRanks(ctx context.Context, g *allreduce.Group) (int, error) {
 }
 
 func barrier(ctx context.Context, g *allreduce.Group) error { return g.Barrier(ctx) }
-
-// hangTimeout is for tests that hang on purpose. It leaves a loaded machine time to reach the hang.
-const hangTimeout = 2 * time.Second
 
 func TestRun(t *testing.T) {
 	forEachTransport(t, func(t *testing.T, transport allreducetest.Option) {
@@ -200,100 +199,119 @@ func blockForever(t *testing.T) error {
 	return nil
 }
 
-func TestHungRankIsNamed(t *testing.T) {
-	t.Parallel()
-	message := failureOf(t, func(ctx context.Context, g *allreduce.Group) error {
-		if g.Rank() == 2 {
-			return blockForever(t)
-		}
-		return g.Barrier(ctx)
-	}, allreducetest.Timeout(hangTimeout))
+// The other tests of hangs run in virtual time. In this one, the report depends on how far the ranks get.
+func TestHangOnEachTransport(t *testing.T) {
+	forEachTransport(t, func(t *testing.T, transport allreducetest.Option) {
+		messages := failuresOf(t, func(t testing.TB) {
+			allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
+				return allreduce.Recv(ctx, g, []int{0}, 1-g.Rank())
+			}, transport, allreducetest.Timeout(200*time.Millisecond))
+		})
+		require.NotEmpty(t, messages)
+		assert.Contains(t, messages[0], "200ms")
+	})
+}
 
-	assert.Contains(t, message, "rank 2 hung")
-	assert.Contains(t, message, "rank 0 is waiting in (*Group).Barrier; pending: barrier #1")
-	assert.Contains(t, message, "blockForever", "the stack of rank 2")
+func TestHungRankIsNamed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		message := failureOf(t, func(ctx context.Context, g *allreduce.Group) error {
+			if g.Rank() == 2 {
+				return blockForever(t)
+			}
+			return g.Barrier(ctx)
+		}, allreducetest.InProcess())
+
+		assert.Contains(t, message, "rank 2 hung")
+		assert.Contains(t, message, "rank 0 is waiting in (*Group).Barrier; pending: barrier #1")
+		assert.Contains(t, message, "blockForever", "the stack of rank 2")
+	})
 }
 
 // A pending Agree produces no events, so only the stacks show that ranks 0 and 1 are waiting.
 func TestHungRankWithPendingReceive(t *testing.T) {
-	t.Parallel()
-	message := failureOf(t, func(ctx context.Context, g *allreduce.Group) error {
-		if g.Rank() != 2 {
-			_, err := g.Agree(ctx, 1)
-			return err
-		}
+	synctest.Test(t, func(t *testing.T) {
+		message := failureOf(t, func(ctx context.Context, g *allreduce.Group) error {
+			if g.Rank() != 2 {
+				_, err := g.Agree(ctx, 1)
+				return err
+			}
 
-		if _, err := g.Start(ctx, allreduce.RecvRequest([]int{0}, 0)); err != nil {
-			return err
-		}
-		<-ctx.Done()
-		return ctx.Err()
-	}, allreducetest.Timeout(hangTimeout))
+			if _, err := g.Start(ctx, allreduce.RecvRequest([]int{0}, 0)); err != nil {
+				return err
+			}
+			<-ctx.Done()
+			return ctx.Err()
+		}, allreducetest.InProcess())
 
-	assert.Contains(t, message, "rank 2 hung")
-	assert.Contains(t, message, "rank 2 is outside the library; pending: recv #1 from rank 0")
+		assert.Contains(t, message, "rank 2 hung")
+		assert.Contains(t, message, "rank 2 is outside the library; pending: recv #1 from rank 0")
+	})
 }
 
 func TestDeadlock(t *testing.T) {
-	t.Parallel()
-	message := failureOf(t, func(ctx context.Context, g *allreduce.Group) error {
-		next := (g.Rank() + 1) % g.Size()
-		return allreduce.Recv(ctx, g, []int{0}, next)
-	}, allreducetest.Timeout(hangTimeout))
+	synctest.Test(t, func(t *testing.T) {
+		message := failureOf(t, func(ctx context.Context, g *allreduce.Group) error {
+			next := (g.Rank() + 1) % g.Size()
+			return allreduce.Recv(ctx, g, []int{0}, next)
+		}, allreducetest.InProcess())
 
-	assert.Contains(t, message, "deadlock of ranks 0")
-	assert.Contains(t, message, "rank 1 is waiting in Recv; pending: recv #1 from rank 2")
+		assert.Contains(t, message, "deadlock of ranks 0")
+		assert.Contains(t, message, "rank 1 is waiting in Recv; pending: recv #1 from rank 2")
+	})
 }
 
 func TestDelayLongerThanTimeout(t *testing.T) {
-	t.Parallel()
-	message := failureOf(t, barrier, allreducetest.DelayRank(1, 1, time.Hour), allreducetest.Timeout(hangTimeout))
+	synctest.Test(t, func(t *testing.T) {
+		message := failureOf(t, barrier, allreducetest.DelayRank(1, 1, time.Hour), allreducetest.InProcess())
 
-	assert.Contains(t, message, "rank 1 hung")
-	assert.Contains(t, message, "rank 1 is stopped by DelayRank(1, 1, 1h0m0s)")
+		assert.Contains(t, message, "rank 1 hung")
+		assert.Contains(t, message, "rank 1 is stopped by DelayRank(1, 1, 1h0m0s)")
+	})
 }
 
 func TestRankThatIgnoresCancellation(t *testing.T) {
-	t.Parallel()
-	var started sync.WaitGroup
-	started.Add(2)
+	synctest.Test(t, func(t *testing.T) {
+		var started sync.WaitGroup
+		started.Add(2)
 
-	messages := failuresOf(t, func(inner testing.TB) {
-		allreducetest.Run(inner, 2, func(_ context.Context, g *allreduce.Group) error {
-			started.Done()
-			started.Wait()
-			if g.Rank() == 0 {
-				return blockForever(t)
-			}
-			return errors.New("bad batch")
+		messages := failuresOf(t, func(inner testing.TB) {
+			allreducetest.Run(inner, 2, func(_ context.Context, g *allreduce.Group) error {
+				started.Done()
+				started.Wait()
+				if g.Rank() == 0 {
+					return blockForever(t)
+				}
+				return errors.New("bad batch")
+			}, allreducetest.InProcess())
 		})
-	})
 
-	require.Len(t, messages, 2)
-	assert.Contains(t, messages[0], "rank 1 failed: bad batch")
-	assert.Contains(t, messages[1], "rank 0 did not return")
+		require.Len(t, messages, 2)
+		assert.Contains(t, messages[0], "rank 1 failed: bad batch")
+		assert.Contains(t, messages[1], "rank 0 did not return")
+	})
 }
 
 // The delays add up to more than the timeout, but the ranks make progress between them.
 func TestTimeoutLimitsOnlyPauses(t *testing.T) {
-	t.Parallel()
-	const steps, delay = 12, hangTimeout / 8
+	synctest.Test(t, func(t *testing.T) {
+		const steps, delay = 12, allreducetest.DefaultTimeout / 8
 
-	options := []allreducetest.Option{allreducetest.Timeout(hangTimeout)}
-	for step := range steps {
-		options = append(options, allreducetest.DelayRank(step%2, step+1, delay))
-	}
-
-	start := time.Now()
-	allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
-		for range steps {
-			if err := g.Barrier(ctx); err != nil {
-				return err
-			}
+		options := []allreducetest.Option{allreducetest.InProcess()}
+		for step := range steps {
+			options = append(options, allreducetest.DelayRank(step%2, step+1, delay))
 		}
-		return nil
-	}, options...)
-	assert.GreaterOrEqual(t, time.Since(start), steps*delay)
+
+		start := time.Now()
+		allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
+			for range steps {
+				if err := g.Barrier(ctx); err != nil {
+					return err
+				}
+			}
+			return nil
+		}, options...)
+		assert.GreaterOrEqual(t, time.Since(start), steps*delay)
+	})
 }
 
 func TestDelayTriggersOpTimeout(t *testing.T) {
@@ -316,6 +334,7 @@ func TestDelayTriggersOpTimeout(t *testing.T) {
 
 // Whichever rank crashes at whichever step, all survivors notice it in exactly that step.
 func TestFailRank(t *testing.T) {
+	testenv.Long(t)
 	const ranks, steps = 4, 3
 
 	forEachTransport(t, func(t *testing.T, transport allreducetest.Option) {

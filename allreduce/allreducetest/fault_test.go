@@ -3,6 +3,7 @@ package allreducetest_test
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/assert"
 
@@ -64,18 +65,19 @@ func TestCrashAfterStartedCollective(t *testing.T) {
 
 // The crash waits for rank 1 to call the barrier, while rank 1 waits for the message.
 func TestCrashThatPeerWaitsFor(t *testing.T) {
-	t.Parallel()
-	allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
-		if g.Rank() == 1 {
-			assert.ErrorIs(t, allreduce.Recv(ctx, g, []int{0}, 0), allreduce.ErrPeerLost)
-			return nil
-		}
+	synctest.Test(t, func(t *testing.T) {
+		allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
+			if g.Rank() == 1 {
+				assert.ErrorIs(t, allreduce.Recv(ctx, g, []int{0}, 0), allreduce.ErrPeerLost)
+				return nil
+			}
 
-		if _, err := g.Start(ctx, allreduce.BarrierRequest()); err != nil {
-			return err
-		}
-		return allreduce.Send(ctx, g, []int{1}, 1)
-	}, allreducetest.FailRank(0, 2), allreducetest.Timeout(hangTimeout))
+			if _, err := g.Start(ctx, allreduce.BarrierRequest()); err != nil {
+				return err
+			}
+			return allreduce.Send(ctx, g, []int{1}, 1)
+		}, allreducetest.FailRank(0, 2), allreducetest.InProcess())
+	})
 }
 
 func TestAllRanksCrash(t *testing.T) {

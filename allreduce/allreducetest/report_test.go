@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -105,94 +106,99 @@ func TestRunRejectsSpares(t *testing.T) {
 }
 
 func TestHangInOperator(t *testing.T) {
-	t.Parallel()
-	message := failureOf(t, func(ctx context.Context, g *allreduce.Group) error {
-		op := reduce.Func("stuck", true, func(_, _ []int) {
-			if g.Rank() == 1 {
-				<-ctx.Done()
-			}
-		})
-		return allreduce.AllReduce(ctx, g, make([]int, 1<<16), op) // so large that every rank reduces a part
-	}, allreducetest.Timeout(hangTimeout))
+	synctest.Test(t, func(t *testing.T) {
+		message := failureOf(t, func(ctx context.Context, g *allreduce.Group) error {
+			op := reduce.Func("stuck", true, func(_, _ []int) {
+				if g.Rank() == 1 {
+					<-ctx.Done()
+				}
+			})
+			return allreduce.AllReduce(ctx, g, make([]int, 1<<16), op) // so large that every rank reduces a part
+		}, allreducetest.InProcess())
 
-	assert.Contains(t, message, "allreducetest: rank 1 hung")
-	assert.Contains(t, message, "rank 1 is in a reduction operator")
+		assert.Contains(t, message, "allreducetest: rank 1 hung")
+		assert.Contains(t, message, "rank 1 is in a reduction operator")
+	})
 }
 
 func TestHangWithWaitingWorkers(t *testing.T) {
-	t.Parallel()
-	message := failureOf(t, func(ctx context.Context, g *allreduce.Group) error {
-		if g.Rank() == 1 {
-			<-ctx.Done()
-			return nil
-		}
+	synctest.Test(t, func(t *testing.T) {
+		message := failureOf(t, func(ctx context.Context, g *allreduce.Group) error {
+			if g.Rank() == 1 {
+				<-ctx.Done()
+				return nil
+			}
 
-		result := make(chan error)
-		go func() {
-			_, err := g.Agree(ctx, 1)
-			result <- err
-		}()
-		return <-result
-	}, allreducetest.Timeout(hangTimeout))
+			result := make(chan error)
+			go func() {
+				_, err := g.Agree(ctx, 1)
+				result <- err
+			}()
+			return <-result
+		}, allreducetest.InProcess())
 
-	assert.Contains(t, message, "allreducetest: rank 1 hung")
-	assert.Contains(t, message, "rank 0 has a goroutine that is waiting in (*Group).Agree")
+		assert.Contains(t, message, "allreducetest: rank 1 hung")
+		assert.Contains(t, message, "rank 0 has a goroutine that is waiting in (*Group).Agree")
+	})
 }
 
 // Rank 1 has an error to return, but its cleanup waits for the hung rank 0.
 func TestErrorHeldBackByHang(t *testing.T) {
-	t.Parallel()
-	messages := failuresOf(t, func(t testing.TB) {
-		allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
-			if g.Rank() == 0 {
-				<-ctx.Done()
-				return ctx.Err()
-			}
-			defer func() { _ = g.Barrier(ctx) }()
-			return errors.New("bad batch")
-		}, allreducetest.Timeout(hangTimeout))
+	synctest.Test(t, func(t *testing.T) {
+		messages := failuresOf(t, func(t testing.TB) {
+			allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
+				if g.Rank() == 0 {
+					<-ctx.Done()
+					return ctx.Err()
+				}
+				defer func() { _ = g.Barrier(ctx) }()
+				return errors.New("bad batch")
+			}, allreducetest.InProcess())
+		})
+		require.Len(t, messages, 2)
+		assert.Contains(t, messages[0], "rank 0 hung")
+		assert.Contains(t, messages[1], "rank 1 failed: bad batch")
 	})
-	require.Len(t, messages, 2)
-	assert.Contains(t, messages[0], "rank 0 hung")
-	assert.Contains(t, messages[1], "rank 1 failed: bad batch")
 }
 
 func TestRankThatDoesNotJoin(t *testing.T) {
-	t.Parallel()
-	messages := failuresOf(t, func(t testing.TB) {
-		cluster := allreducetest.NewCluster(t, allreducetest.Timeout(hangTimeout))
-		cluster.Run(2, func(ctx context.Context, config allreduce.Config) error {
-			if config.Rank == 1 {
-				return nil
-			}
-			_, err := allreduce.Join(ctx, config)
-			return err
+	synctest.Test(t, func(t *testing.T) {
+		messages := failuresOf(t, func(t testing.TB) {
+			cluster := allreducetest.NewCluster(t, allreducetest.InProcess())
+			cluster.Run(2, func(ctx context.Context, config allreduce.Config) error {
+				if config.Rank == 1 {
+					return nil
+				}
+				_, err := allreduce.Join(ctx, config)
+				return err
+			})
 		})
+		require.Len(t, messages, 1)
+		assert.Contains(t, messages[0], "allreducetest: rank 1 returned without joining")
 	})
-	require.Len(t, messages, 1)
-	assert.Contains(t, messages[0], "allreducetest: rank 1 returned without joining")
 }
 
 // The ranks do nothing but agree, until one of them finds that the timeout has long passed.
 func TestAgreeIsProgress(t *testing.T) {
-	t.Parallel()
-	end := time.Now().Add(hangTimeout * 3 / 2)
+	synctest.Test(t, func(t *testing.T) {
+		end := time.Now().Add(allreducetest.DefaultTimeout * 3 / 2)
 
-	allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
-		pace := time.NewTicker(hangTimeout / 20)
-		defer pace.Stop()
+		allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
+			pace := time.NewTicker(allreducetest.DefaultTimeout / 20)
+			defer pace.Stop()
 
-		for {
-			var proceed uint64
-			if now := <-pace.C; now.Before(end) {
-				proceed = 1
+			for {
+				var proceed uint64
+				if now := <-pace.C; now.Before(end) {
+					proceed = 1
+				}
+				agreed, err := g.Agree(ctx, proceed)
+				if err != nil || agreed == 0 {
+					return err
+				}
 			}
-			agreed, err := g.Agree(ctx, proceed)
-			if err != nil || agreed == 0 {
-				return err
-			}
-		}
-	}, allreducetest.Timeout(hangTimeout))
+		}, allreducetest.InProcess())
+	})
 }
 
 func TestEnvironmentIsIgnored(t *testing.T) {
