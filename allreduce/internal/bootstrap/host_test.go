@@ -13,6 +13,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -96,6 +97,7 @@ func TestYieldSuffices(t *testing.T) {
 // TestShareCPUsIsMaximal checks all masks of four ranks on four CPUs. By Hall's theorem, as many ranks
 // lack a CPU as some set of ranks has more members than CPUs.
 func TestShareCPUsIsMaximal(t *testing.T) {
+	testenv.Long(t)
 	const size = 4
 	for packed := range 1 << (size * size) {
 		var ranks []hostinfo.Allowance
@@ -161,7 +163,7 @@ func TestHostIncludesRanksOutsideTheGroup(t *testing.T) {
 
 func TestHostOmitsExitedRanks(t *testing.T) {
 	if hostinfo.PIDNamespace() == "" {
-		t.Skip("needs /proc")
+		testenv.Missing(t, "procfs", "the PID namespace is unknown")
 	}
 	process := exec.CommandContext(t.Context(), "true")
 	require.NoError(t, process.Run())

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -159,13 +160,16 @@ func (m *heapModel) checkNoLeak() {
 // TestHeapModel compares random operations of two Managers with a list of live buffers and holds.
 func TestHeapModel(t *testing.T) {
 	const growingSteps = 1500 // after these, the test continues until all buffers are freed
-	for seed := range uint64(8) {
-		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+	for round := range 8 {
+		t.Run(fmt.Sprint("round=", round), func(t *testing.T) {
+			if round > 0 {
+				testenv.Long(t)
+			}
 			h := new(Heap)
 			managers := []*fixture{newFixture(t, h, shmOnly), newFixture(t, h, shmRDMA)}
 			m := &heapModel{
 				t:     t,
-				rng:   rand.New(rand.NewPCG(seed, 0)),
+				rng:   testenv.Rand(t),
 				heap:  h,
 				open:  slices.Clone(managers),
 				all:   managers,

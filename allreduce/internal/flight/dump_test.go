@@ -17,6 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -153,6 +154,7 @@ func TestLongNameIsCutAtTheFront(t *testing.T) {
 }
 
 func TestSubgroupDumpsAreBounded(t *testing.T) {
+	testenv.Long(t)
 	dumpNames := &flight.DumpNames{Root: "world"}
 	dir := t.TempDir()
 	for i := range 70 {

@@ -7,6 +7,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 func TestPinnedCPU(t *testing.T) {
@@ -15,7 +17,7 @@ func TestPinnedCPU(t *testing.T) {
 	var allowed unix.CPUSet
 	require.NoError(t, unix.SchedGetaffinity(0, &allowed))
 	if allowed.Count() < 2 {
-		t.Skip("needs two CPUs")
+		testenv.Missing(t, "cpus", "fewer than two are usable")
 	}
 
 	r := newRank(t).start()

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -148,6 +149,7 @@ func (c *combination) checkContext() {
 
 // TestFeaturesOfEveryRequest checks what all requests have in common.
 func TestFeaturesOfEveryRequest(t *testing.T) {
+	testenv.Long(t)
 	for name, s := range map[string]setup{
 		"pinning": pinning,
 		"shm":     {driver: shm.New(shm.Config{})},

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -22,6 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
@@ -38,8 +40,14 @@ const (
 	large          = 3*pinnedFragment + 12345 // more fragments than bounce buffers
 )
 
-// patience is how long an operation may take that has nothing to wait for.
-const patience = 20 * time.Second
+// patience returns how long an operation may take that has nothing to wait for.
+func patience() time.Duration {
+	const virtualYear = 2000 // in which the clock of a synctest bubble starts
+	if time.Now().Year() == virtualYear {
+		return 20 * time.Second
+	}
+	return testenv.HangTimeout
+}
 
 // A setup describes a group.
 type setup struct {
@@ -104,7 +112,7 @@ func spreadAbort(ranks []*rank) {
 		return err == nil
 	}
 
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(patience())
 	for slices.ContainsFunc(ranks, aborted) && slices.ContainsFunc(ranks, usable) && time.Now().Before(deadline) {
 		<-time.After(time.Millisecond)
 	}
@@ -147,7 +155,7 @@ func settle() {
 // eventually waits in real time until condition holds.
 func eventually(t *testing.T, condition func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(patience); !condition(); runtime.Gosched() {
+	for deadline := time.Now().Add(patience()); !condition(); runtime.Gosched() {
 		require.True(t, time.Now().Before(deadline), "the condition never held")
 	}
 }
@@ -181,7 +189,7 @@ func (c *call) succeeds() {
 
 func await(t *testing.T, done <-chan struct{}) {
 	t.Helper()
-	timeout := time.NewTimer(patience)
+	timeout := time.NewTimer(patience())
 	defer timeout.Stop()
 	select {
 	case <-done:
@@ -260,10 +268,15 @@ func connectQuietly(from, to *rank) {
 	})
 }
 
+// payloads counts the calls of random.
+var payloads atomic.Uint64
+
+// random returns a payload that differs from earlier ones. No test depends on its values.
 func random(n int) []byte {
+	source := rand.NewPCG(payloads.Add(1), 0)
 	x := make([]byte, n+8)
 	for i := 0; i < n; i += 8 {
-		binary.LittleEndian.PutUint64(x[i:], rand.Uint64())
+		binary.LittleEndian.PutUint64(x[i:], source.Uint64())
 	}
 	return x[:n]
 }

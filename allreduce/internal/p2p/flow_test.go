@@ -102,6 +102,7 @@ func TestSendsAreBufferedFromFirstCall(t *testing.T) {
 // TestBackpressure floods a rank that is idle, or that keeps reading in search of another tag. One window
 // may be stored by the receiver, and one buffered by the sender.
 func TestBackpressure(t *testing.T) {
+	testenv.Long(t)
 	for _, n := range []int{0, maxInline, 64 << 10} {
 		for _, reading := range []bool{false, true} {
 			withPair(t, setup{}, func(t *testing.T, a, b *rank) {

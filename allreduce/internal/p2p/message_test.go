@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
@@ -27,6 +28,7 @@ func forEachTransport(t *testing.T, f func(t *testing.T, a, b *rank)) {
 }
 
 func TestSizes(t *testing.T) {
+	testenv.Long(t)
 	forEachTransport(t, func(_ *testing.T, a, b *rank) {
 		for _, n := range []int{0, 1, maxInline, maxInline + 1, pinnedFragment, pinnedFragment + 1, maxEager, maxEager + 1, large, small} {
 			exchange(a, b, n)
@@ -105,6 +107,7 @@ func TestStreamsAreIndependent(t *testing.T) {
 
 // TestFragmentSize checks the longest request, which limits the memory for bounce buffers.
 func TestFragmentSize(t *testing.T) {
+	testenv.Long(t)
 	for _, test := range []struct {
 		name  string
 		setup setup
@@ -240,24 +243,26 @@ func TestRecvFromSelfWaits(t *testing.T) {
 
 // TestSteadyStateDoesNotAllocate uses the transport without a spy, which would allocate.
 func TestSteadyStateDoesNotAllocate(t *testing.T) {
-	network := inproc.NewNetwork(inproc.Config{})
-	ranks := join(t, setup{configure: func(c *allreduce.Config) { c.Drivers = []transport.Driver{network} }})
-	a, b := ranks[0], ranks[1]
-	exchange(a, b, small)
+	synctest.Test(t, func(t *testing.T) {
+		network := inproc.NewNetwork(inproc.Config{})
+		ranks := join(t, setup{configure: func(c *allreduce.Config) { c.Drivers = []transport.Driver{network} }})
+		a, b := ranks[0], ranks[1]
+		exchange(a, b, small)
 
-	// The receive is persistent, and the send is blocking.
-	receive, err := b.Prepare(recv(make([]byte, medium), a))
-	require.NoError(t, err)
-	x := random(medium)
-	ctx := t.Context()
-	allocations := testing.AllocsPerRun(100, func() {
-		w, err := receive.Start(ctx)
-		if err == nil {
-			err = errors.Join(allreduce.Send(ctx, a.Group, x, 1), w.Wait(ctx))
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		// The receive is persistent, and the send is blocking.
+		receive, err := b.Prepare(recv(make([]byte, medium), a))
+		require.NoError(t, err)
+		x := random(medium)
+		ctx := t.Context()
+		allocations := testing.AllocsPerRun(100, func() {
+			w, err := receive.Start(ctx)
+			if err == nil {
+				err = errors.Join(allreduce.Send(ctx, a.Group, x, 1), w.Wait(ctx))
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+		})
+		assert.Zero(t, allocations)
 	})
-	assert.Zero(t, allocations)
 }

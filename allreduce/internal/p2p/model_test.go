@@ -200,7 +200,7 @@ func (x *modelReceiver) receiveStarted(ctx context.Context) error {
 
 // checkAgainstModel runs a random plan, in which each rank closes the group as soon as it is done.
 func checkAgainstModel(t *testing.T, ranks []*rank, rnd *rand.Rand) {
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), patience())
 	defer cancel()
 	messages := plan(rnd, len(ranks), 300)
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
@@ -25,18 +26,18 @@ import (
 const twoPieces = 4<<20 + 12345
 
 // joinOneHost forms a group whose ranks share memory. It has no spies, because they would hide that.
-func joinOneHost(t *testing.T, size int, peerTimeout time.Duration) []*rank {
+func joinOneHost(t *testing.T, size int) []*rank {
 	network := inproc.NewNetwork(inproc.Config{})
 	return join(t, setup{size: size, configure: func(c *allreduce.Config) {
 		c.Drivers = []transport.Driver{network}
-		c.PeerTimeout = peerTimeout
 	}})
 }
 
 // TestPeerAccessAllPairs has many messages in flight in all directions, and receives them in reverse order.
 func TestPeerAccessAllPairs(t *testing.T) {
+	testenv.Long(t)
 	gpus := []gpu{newGPU(t), newGPU(t), newGPU(t)}
-	ranks := joinOneHost(t, len(gpus), 0)
+	ranks := joinOneHost(t, len(gpus))
 
 	type message struct{ src, dst mem.Memory }
 	var messages []message
@@ -83,9 +84,10 @@ func TestPeerAccessAllPairs(t *testing.T) {
 
 // TestPeerAccessEvents writes each buffer while its WaitEvent is incomplete.
 func TestPeerAccessEvents(t *testing.T) {
+	testenv.Long(t)
 	for _, late := range []int{0, 1} {
 		g := newGPU(t)
-		ranks := joinOneHost(t, 2, 0)
+		ranks := joinOneHost(t, 2)
 		a, b := ranks[0], ranks[1]
 		buffers := []mem.Memory{g.alloc(large), g.alloc(large)}
 		a.register(buffers[0])
@@ -132,7 +134,7 @@ func (d exportLimit) Export(m mem.Memory) ([]byte, error) {
 
 func TestPeerAccessUnexportableBuffer(t *testing.T) {
 	g := newGPU(t)
-	ranks := joinOneHost(t, 2, 0)
+	ranks := joinOneHost(t, 2)
 	a, b := ranks[0], ranks[1]
 	src := mem.At(exportLimit{g.Device, large}, g.alloc(large).Address(), large)
 	a.register(src)
@@ -147,7 +149,7 @@ func TestPeerAccessUnexportableBuffer(t *testing.T) {
 
 func TestPeerAccessWithoutRoomForArea(t *testing.T) {
 	g := newGPU(t)
-	ranks := joinOneHost(t, 2, 0)
+	ranks := joinOneHost(t, 2)
 	src, dst := g.alloc(large), g.alloc(large)
 	g.OutOfMemory = true
 
@@ -158,7 +160,7 @@ func TestPeerAccessWithoutRoomForArea(t *testing.T) {
 
 func TestPeerAccessMemoryWasFreed(t *testing.T) {
 	g := newGPU(t)
-	ranks := joinOneHost(t, 2, 0)
+	ranks := joinOneHost(t, 2)
 	a, b := ranks[0], ranks[1]
 	src, dst := g.alloc(large), g.alloc(large)
 	a.register(src)
@@ -207,7 +209,7 @@ func TestPeerAccessInterrupted(t *testing.T) {
 	for _, how := range []string{"cancel", "Abort", "Close"} {
 		t.Run(how, func(t *testing.T) {
 			g := newGPU(t)
-			ranks := joinOneHost(t, 2, 0)
+			ranks := joinOneHost(t, 2)
 			a, b := ranks[0], ranks[1]
 			src := g.alloc(large)
 			a.register(src)
@@ -248,8 +250,10 @@ func TestPeerAccessInterrupted(t *testing.T) {
 // TestPeerAccessSuspendedReceiver checks that a send gives up on a receiver, which then does not accept what
 // it reads.
 func TestPeerAccessSuspendedReceiver(t *testing.T) {
+	testenv.Long(t) // waits for the peer timeout, and the polling of a GPU would stop virtual time
+	t.Parallel()
 	g := newGPU(t)
-	ranks := joinOneHost(t, 2, 2*time.Second)
+	ranks := joinOneHost(t, 2)
 	a, b := ranks[0], ranks[1]
 	src := g.alloc(large)
 	a.register(src)

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
@@ -190,6 +191,7 @@ func TestBypassKeepsOrder(t *testing.T) {
 
 // TestBypassWithFullConnection sends more than the connection buffers, while nobody receives.
 func TestBypassWithFullConnection(t *testing.T) {
+	testenv.Long(t)
 	const count = 2000
 	a, b := joinOverSharedMemory(t, nil)
 	src := random(count * maxInline)
@@ -274,6 +276,7 @@ func inaccessible(t *testing.T, n int) []byte {
 }
 
 func TestInaccessibleBuffer(t *testing.T) {
+	testenv.Long(t)
 	for name, run := range map[string]func(a, b *rank, x []byte) *call{
 		"send":         func(a, b *rank, x []byte) *call { return a.do(send(x, b)) },
 		"send to self": func(a, _ *rank, x []byte) *call { return a.do(send(x, a)) },

@@ -12,6 +12,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/internal/plan/verify"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
@@ -281,6 +282,7 @@ func checkAllCallsAgree(t *testing.T, planners []*Planner) {
 }
 
 func TestPlansAgreeAcrossRanks(t *testing.T) {
+	testenv.Long(t)
 	for _, s := range []shape{{1, 1}, {1, 4}, {2, 1}, {5, 1}, {8, 1}, {2, 3}, {4, 2}} {
 		for _, rankOrder := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%v/rankOrder=%v", s, rankOrder), func(t *testing.T) {
@@ -302,6 +304,7 @@ func TestPlansAgreeAcrossRanks(t *testing.T) {
 // measured profile. It counts the bytes in the compiled schedule, so it also detects estimates that
 // misjudge an algorithm.
 func TestUplinkTraffic(t *testing.T) {
+	testenv.Long(t)
 	for _, s := range []shape{{8, 1}, {12, 1}, {16, 1}, {8, 4}, {12, 4}, {16, 4}} {
 		for _, alternating := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%v/alternating=%v", s, alternating), func(t *testing.T) {

@@ -49,6 +49,7 @@ func smallTraffic(t *testing.T, compiled *CompiledCall, domainOf []int) (sent, r
 
 // TestTunerCountsMatchSmallCalls is like TestTunerCountsMatchPlans for the calls that run as sequences.
 func TestTunerCountsMatchSmallCalls(t *testing.T) {
+	testenv.Long(t)
 	rnd := testenv.Rand(t)
 	checked := map[string]bool{}
 	for i := range 12 {

@@ -104,6 +104,7 @@ func place(s shape, layout string) (hostOf, rackOf []int) {
 // TestDefaultSendsMinimalBytes compares the bytes that leave the busiest host and rack with the lower
 // bound for a host.
 func TestDefaultSendsMinimalBytes(t *testing.T) {
+	testenv.Long(t)
 	for _, s := range []shape{{2, 1}, {4, 1}, {8, 1}, {2, 2}, {4, 2}, {8, 2}, {2, 4}, {2, 8}, {3, 3}} {
 		for _, layout := range []string{"consecutive", "round-robin", "two racks", "alternating racks"} {
 			hostOf, rackOf := place(s, layout)
@@ -284,6 +285,7 @@ func assertStaysOnRails(t *testing.T, compiled *CompiledCall, nics []tuner.NIC) 
 
 // TestTunerCountsMatchPlans checks the tuner's byte counts for every algorithm on random placements.
 func TestTunerCountsMatchPlans(t *testing.T) {
+	testenv.Long(t)
 	rnd := testenv.Rand(t)
 	for i := range 12 {
 		consecutive := i%2 == 0

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/tcp"
@@ -19,7 +20,7 @@ import (
 // connect returns both ends of a connection with three lanes.
 func connect(t *testing.T) (sender, receiver *conn) {
 	leak.Check(t)
-	job := rand.Uint64()
+	job := testenv.Rand(t).Uint64()
 	open := func(rank int) (*Transport, transport.Listener) {
 		tr, err := tcp.New(tcp.Config{Listen: "127.0.0.1"}).Open(t.Context(), transport.Identity{Job: job, Rank: rank, WorldSize: 2})
 		require.NoError(t, err)
