@@ -9,7 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -51,50 +51,51 @@ func (s stuckState) Tensors() ([]Tensor, error) {
 // A joining rank is stuck until the others have taken a step without it. It then joins again.
 func TestSlowJoiningRank(t *testing.T) {
 	for name, test := range map[string]struct {
-		joinTimeout time.Duration
-		firstNext   func(ctx context.Context, m *model, released chan struct{}) error
+		firstNext func(ctx context.Context, m *model, released chan struct{}) error
 	}{
 		"before Next": {firstNext: func(ctx context.Context, m *model, released chan struct{}) error {
 			<-released
 			return m.job.Next(ctx, m.state)
 		}},
-		"in the transfer": {joinTimeout: 3 * time.Second, firstNext: func(ctx context.Context, m *model, released chan struct{}) error {
+		"in the transfer": {firstNext: func(ctx context.Context, m *model, released chan struct{}) error {
 			return m.job.Next(ctx, stuckState{m.state, released})
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			c := newCluster(t, Config{Group: allreduce.Config{JoinTimeout: test.joinTimeout}, CheckEvery: 1})
-			released := make(chan struct{})
-			release := sync.OnceFunc(func() { close(released) })
+			synctest.Test(t, func(t *testing.T) {
+				c := newVirtualCluster(t, Config{CheckEvery: 1})
+				released := make(chan struct{})
+				release := sync.OnceFunc(func() { close(released) })
 
-			joiner := func(ctx context.Context, j *Job) {
-				m := newModel(t, j)
-				require.NoError(t, test.firstNext(ctx, m, released))
-				assert.Equal(t, 1, j.JoinedAt())
+				joiner := func(ctx context.Context, j *Job) {
+					m := newModel(t, j)
+					require.NoError(t, test.firstNext(ctx, m, released))
+					assert.Equal(t, 1, j.JoinedAt())
 
-				_, err := m.reducer.Run(ctx, func() error { return nil })
-				require.NoError(t, err)
-				m.update()
-				j.Stop()
-				assert.ErrorIs(t, m.step(ctx, 1), ErrStopped)
-				assert.EqualValues(t, j.Step(), m.weights[0])
-			}
-
-			c.run(2, func(ctx context.Context, j *Job) {
-				if j.Rank() == 0 {
-					c.start(2, 3, joiner)
+					_, err := m.reducer.Run(ctx, func() error { return nil })
+					require.NoError(t, err)
+					m.update()
+					j.Stop()
+					assert.ErrorIs(t, m.step(ctx, 1), ErrStopped)
+					assert.EqualValues(t, j.Step(), m.weights[0])
 				}
 
-				m := newModel(t, j)
-				var err error
-				for first := j.whole; err == nil; err = m.step(ctx, 1) {
-					if j.whole != first {
-						release()
+				c.run(2, func(ctx context.Context, j *Job) {
+					if j.Rank() == 0 {
+						c.start(2, 3, joiner)
 					}
-				}
-				assert.ErrorIs(t, err, ErrStopped)
-				assert.Equal(t, 3, j.Size())
+
+					m := newModel(t, j)
+					var err error
+					for first := j.whole; err == nil; err = m.step(ctx, 1) {
+						if j.whole != first {
+							release()
+						}
+						compute()
+					}
+					assert.ErrorIs(t, err, ErrStopped)
+					assert.Equal(t, 3, j.Size())
+				})
 			})
 		})
 	}
@@ -104,49 +105,52 @@ func TestSlowJoiningRank(t *testing.T) {
 func TestJoiningRankWaitsForNext(t *testing.T) {
 	for name, finishes := range map[string]bool{"continues": false, "finishes": true} {
 		t.Run(name, func(t *testing.T) {
-			c := newCluster(t, Config{NoSignals: true})
-			joiner := func(ctx context.Context, group allreduce.Config) error {
-				j, err := Join(ctx, Config{Group: group, NoSignals: true})
-				if finishes {
-					assert.ErrorIs(t, err, ErrFinished)
-					return nil
-				}
-				require.NoError(t, err)
-
-				m := newModel(t, j)
-				assert.ErrorIs(t, j.Save(ctx, m.state, func() error { return nil }), allreduce.ErrInvalid)
-				require.NoError(t, m.train(ctx, 3))
-				assert.EqualValues(t, 3, m.weights[0])
-				return j.Close()
-			}
-
-			c.Run(2, func(ctx context.Context, group allreduce.Config) error {
-				j, err := Join(ctx, Config{Group: group, NoSignals: true})
-				require.NoError(t, err)
-				m := newModel(t, j)
-				require.NoError(t, m.train(ctx, 1))
-				if j.Rank() == 0 {
-					c.Start(2, 3, joiner)
-				}
-				for j.whole.Size() == 2 {
-					_, err := j.admit(ctx, false)
+			synctest.Test(t, func(t *testing.T) {
+				c := newVirtualCluster(t, Config{})
+				joiner := func(ctx context.Context, group allreduce.Config) error {
+					j, err := Join(ctx, Config{Group: group, NoSignals: true})
+					if finishes {
+						assert.ErrorIs(t, err, ErrFinished)
+						return nil
+					}
 					require.NoError(t, err)
-				}
 
-				mean, err := j.Mean(ctx, float64(j.Rank()), 1)
-				require.NoError(t, err)
-				assert.Equal(t, 0.5, mean)
-
-				j.SetAdmitting(false)
-				require.NoError(t, m.train(ctx, 2))
-				assert.Equal(t, 2, j.Size())
-
-				if !finishes {
-					j.SetAdmitting(true)
+					m := newModel(t, j)
+					assert.ErrorIs(t, j.Save(ctx, m.state, func() error { return nil }), allreduce.ErrInvalid)
 					require.NoError(t, m.train(ctx, 3))
-					assert.Equal(t, 3, j.Size())
+					assert.EqualValues(t, 3, m.weights[0])
+					return j.Close()
 				}
-				return j.Close()
+
+				c.Run(2, func(ctx context.Context, group allreduce.Config) error {
+					j, err := Join(ctx, Config{Group: group, NoSignals: true})
+					require.NoError(t, err)
+					m := newModel(t, j)
+					require.NoError(t, m.train(ctx, 1))
+					if j.Rank() == 0 {
+						c.Start(2, 3, joiner)
+					}
+					for j.whole.Size() == 2 {
+						compute()
+						_, err := j.admit(ctx, false)
+						require.NoError(t, err)
+					}
+
+					mean, err := j.Mean(ctx, float64(j.Rank()), 1)
+					require.NoError(t, err)
+					assert.Equal(t, 0.5, mean)
+
+					j.SetAdmitting(false)
+					require.NoError(t, m.train(ctx, 2))
+					assert.Equal(t, 2, j.Size())
+
+					if !finishes {
+						j.SetAdmitting(true)
+						require.NoError(t, m.train(ctx, 3))
+						assert.Equal(t, 3, j.Size())
+					}
+					return j.Close()
+				})
 			})
 		})
 	}
@@ -197,113 +201,118 @@ func (l cutListener) Addr() string { return fmt.Sprintf(cutAddress, l.launchRank
 // While a joining rank waits, one of five ranks fails, and the subgroup of the others has a broken link.
 func TestBrokenLinkInSubgroup(t *testing.T) {
 	testenv.Long(t)
-	c := newCluster(t, Config{}, allreducetest.Configure(func(c *allreduce.Config) {
-		c.Drivers = []transport.Driver{cutDriver{Driver: c.Drivers[0], launchRank: c.Rank}}
-		c.PeerTimeout = time.Second
-		c.ReductionOrder = allreduce.RankOrder // as on the ranks of c.run
-	}))
-	joiner := func(ctx context.Context, group allreduce.Config) error {
-		_, err := Join(ctx, Config{Group: group, NoSignals: true})
-		assert.ErrorIs(t, err, ErrFinished)
-		return nil
-	}
-
-	var survivors atomic.Int32
-	c.run(5, func(ctx context.Context, j *Job) {
-		require.NoError(t, j.Next(ctx, Tensors{}))
-		if j.Rank() == 0 {
-			c.Start(5, 6, joiner)
+	synctest.Test(t, func(t *testing.T) {
+		c := newVirtualCluster(t, Config{}, allreducetest.Configure(func(c *allreduce.Config) {
+			c.Drivers = []transport.Driver{cutDriver{Driver: c.Drivers[0], launchRank: c.Rank}}
+			c.ReductionOrder = allreduce.RankOrder // as on the ranks of c.run
+		}))
+		joiner := func(ctx context.Context, group allreduce.Config) error {
+			_, err := Join(ctx, Config{Group: group, NoSignals: true})
+			assert.ErrorIs(t, err, ErrFinished)
+			return nil
 		}
-		for !j.inSubgroup() {
-			_, err := j.admit(ctx, false)
 
-			// The others may be ahead. Rank 4 may then have crashed, and the link may have failed.
-			err = j.recover(ctx, err)
-			if errors.Is(err, allreduce.ErrEvicted) {
+		var survivors atomic.Int32
+		c.run(5, func(ctx context.Context, j *Job) {
+			require.NoError(t, j.Next(ctx, Tensors{}))
+			if j.Rank() == 0 {
+				c.Start(5, 6, joiner)
+			}
+			for !j.inSubgroup() {
+				compute()
+				_, err := j.admit(ctx, false)
+
+				// The others may be ahead. Rank 4 may then have crashed, and the link may have failed.
+				err = j.recover(ctx, err)
+				if errors.Is(err, allreduce.ErrEvicted) {
+					return
+				}
+				require.NoError(t, err)
+			}
+
+			if j.Rank() == 4 {
+				_ = crash(j)
 				return
 			}
-			require.NoError(t, err)
-		}
-
-		if j.Rank() == 4 {
-			_ = crash(j)
-			return
-		}
-		err := j.Do(ctx, func(g *allreduce.Group) error {
-			return allreduce.AllToAll(ctx, g, make([]byte, g.Size()), make([]byte, g.Size()))
+			err := j.Do(ctx, func(g *allreduce.Group) error {
+				return allreduce.AllToAll(ctx, g, make([]byte, g.Size()), make([]byte, g.Size()))
+			})
+			if err == nil {
+				survivors.Add(1)
+			}
 		})
-		if err == nil {
-			survivors.Add(1)
-		}
+		assert.EqualValues(t, 3, survivors.Load())
 	})
-	assert.EqualValues(t, 3, survivors.Load())
 }
 
 // Rank 0 of 3 goes after step 2, which takes the job below MinSize. Each case acts during the wait.
 func TestWaitForReplacements(t *testing.T) {
 	const steps = 4
 	tests := map[string]struct {
-		crashes     bool
-		joinTimeout time.Duration
-		act         func(*Job) // on rank 2, which is not the one that writes
-		replaced    bool
-		want        []error
+		crashes  bool
+		act      func(*Job) // on rank 2, which is not the one that writes
+		replaced bool
+		want     []error
 	}{
 		"replacement":           {crashes: true, replaced: true, want: []error{nil}},
 		"stop":                  {crashes: true, act: (*Job).Stop, want: []error{ErrStopped}},
 		"second leave":          {act: (*Job).Leave, want: []error{ErrStopped}},
-		"timeout after a leave": {joinTimeout: 2 * time.Second, want: []error{ErrStopped, allreduce.ErrTooFewRanks}},
-		"timeout after a crash": {joinTimeout: 2 * time.Second, crashes: true, want: []error{allreduce.ErrTooFewRanks}},
+		"timeout after a leave": {want: []error{ErrStopped, allreduce.ErrTooFewRanks}},
+		"timeout after a crash": {crashes: true, want: []error{allreduce.ErrTooFewRanks}},
 	}
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			waiting := make(chan struct{})
-			c := newCluster(t, Config{Group: allreduce.Config{MinSize: 3, JoinTimeout: test.joinTimeout}},
-				onLog("waiting for replacements", func() { close(waiting) }))
-
-			var writes writeCounter
-			saves := test.want[0] != allreduce.ErrTooFewRanks
-			finish := func(ctx context.Context, m *model, launchRank int) {
-				err := m.train(ctx, steps)
-				for _, want := range test.want {
-					assert.ErrorIs(t, err, want)
-				}
-				assert.Equal(t, test.replaced, m.job.Step() > 2, "no step may start below MinSize")
-				assert.Equal(t, saves, m.job.Save(ctx, m.state, writes.by(launchRank)) == nil)
+			if timesOut := test.act == nil && !test.replaced; timesOut {
+				testenv.Long(t) // the ranks poll thousands of times
 			}
+			synctest.Test(t, func(t *testing.T) {
+				waiting := make(chan struct{})
+				c := newVirtualCluster(t, Config{Group: allreduce.Config{MinSize: 3}},
+					onLog("waiting for replacements", func() { close(waiting) }))
 
-			c.run(3, func(ctx context.Context, j *Job) {
-				m := newModel(t, j)
-				rank := j.Rank()
-				require.NoError(t, m.train(ctx, 2))
+				var writes writeCounter
+				saves := test.want[0] != allreduce.ErrTooFewRanks
+				finish := func(ctx context.Context, m *model, launchRank int) {
+					err := m.train(ctx, steps)
+					for _, want := range test.want {
+						assert.ErrorIs(t, err, want)
+					}
+					assert.Equal(t, test.replaced, m.job.Step() > 2, "no step may start below MinSize")
+					assert.Equal(t, saves, m.job.Save(ctx, m.state, writes.by(launchRank)) == nil)
+				}
 
-				if rank == 2 && test.act != nil {
-					go func() {
+				c.run(3, func(ctx context.Context, j *Job) {
+					m := newModel(t, j)
+					rank := j.Rank()
+					require.NoError(t, m.train(ctx, 2))
+
+					if rank == 2 && test.act != nil {
+						go func() {
+							<-waiting
+							test.act(j)
+						}()
+					}
+					if rank > 0 {
+						finish(ctx, m, rank)
+						return
+					}
+
+					if test.crashes {
+						_ = crash(j)
+					} else {
+						j.Leave()
+						assert.ErrorIs(t, m.train(ctx, math.MaxInt), ErrLeft)
+					}
+					if test.replaced {
 						<-waiting
-						test.act(j)
-					}()
-				}
-				if rank > 0 {
-					finish(ctx, m, rank)
-					return
-				}
+						c.start(0, 3, func(ctx context.Context, j *Job) { finish(ctx, newModel(t, j), 0) })
+					}
+				})
 
-				if test.crashes {
-					_ = crash(j)
-				} else {
-					j.Leave()
-					assert.ErrorIs(t, m.train(ctx, math.MaxInt), ErrLeft)
-				}
-				if test.replaced {
-					<-waiting
-					c.start(0, 3, func(ctx context.Context, j *Job) { finish(ctx, newModel(t, j), 0) })
+				if saves {
+					assert.Equal(t, [3]int32{0, 1, 0}, writes.counts())
 				}
 			})
-
-			if saves {
-				assert.Equal(t, [3]int32{0, 1, 0}, writes.counts())
-			}
 		})
 	}
 }

@@ -5,22 +5,23 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // A rank of the example crashes at each of its operations in turn, from the first Next to Close. The
 // checkpoint must always hold the weights of one process.
 func TestExampleSurvivesEveryCrash(t *testing.T) {
+	testenv.Long(t)
 	// run returns the saved weights.
 	run := func(t *testing.T, ranks int, options ...allreducetest.Option) (weights []float64) {
 		var saved atomic.Pointer[[]float64]
-		options = append(options, allreducetest.InProcess(), allreducetest.Timeout(time.Minute))
+		options = append(options, allreducetest.InProcess(), allreducetest.Timeout(testenv.HangTimeout))
 		allreducetest.NewCluster(t, options...).Run(ranks, func(ctx context.Context, group allreduce.Config) error {
 			job, err := ddp.Join(ctx, ddp.Config{Group: group, NoSignals: true})
 			if err != nil {

@@ -13,6 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -58,6 +59,7 @@ func ramp[T Float](n int, factor T) []T {
 }
 
 func TestDeviceReducerMatchesHost(t *testing.T) {
+	testenv.Long(t)
 	for _, bfloat16 := range []bool{false, true} {
 		cfg := Config{BFloat16: bfloat16, BucketBytes: 100_000}
 		t.Run(fmt.Sprint("float32,bfloat16=", bfloat16), func(t *testing.T) { testDeviceReducer[float32](t, cfg) })
@@ -131,6 +133,7 @@ func testDeviceReducer[T Float](t *testing.T, cfg Config) {
 }
 
 func TestDeviceGradientsStayOnDevice(t *testing.T) {
+	testenv.Long(t)
 	const n = 1 << 18
 	allreducetest.NewCluster(t).Run(4, func(ctx context.Context, group allreduce.Config) error {
 		group.Drivers = nil // the default ones include shared memory, and with it peer access
@@ -206,6 +209,7 @@ func (m *deviceModel) step(ctx context.Context, during func()) error {
 }
 
 func TestDeviceFailureAndReplacement(t *testing.T) {
+	testenv.Long(t)
 	c := newCluster(t, Config{})
 	var finished atomic.Int32
 	finish := func(ctx context.Context, m *deviceModel) {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // A cluster runs the ranks of a job as goroutines.
@@ -25,9 +26,19 @@ type cluster struct {
 }
 
 func newCluster(t testing.TB, cfg Config, options ...allreducetest.Option) *cluster {
-	options = append(options, allreducetest.InProcess(), allreducetest.Timeout(time.Minute))
+	// The timeout outlasts the default JoinTimeout, which some tests wait for.
+	options = append(options, allreducetest.InProcess(), allreducetest.Timeout(2*testenv.HangTimeout))
 	return &cluster{allreducetest.NewCluster(t, options...), t, cfg}
 }
+
+// newVirtualCluster is newCluster for a synctest bubble, which cannot receive signals.
+func newVirtualCluster(t testing.TB, cfg Config, options ...allreducetest.Option) *cluster {
+	cfg.NoSignals = true
+	return newCluster(t, cfg, options...)
+}
+
+// compute lets the time of a step pass. Without it, a training loop would keep virtual time from advancing.
+func compute() { <-time.After(10 * time.Millisecond) }
 
 // start runs f as one rank.
 func (c *cluster) start(rank, size int, f func(context.Context, *Job)) {
@@ -35,7 +46,6 @@ func (c *cluster) start(rank, size int, f func(context.Context, *Job)) {
 		group.ReductionOrder = allreduce.RankOrder // so that results match a serial loop
 		group.MinSize = c.cfg.Group.MinSize
 		group.OpTimeout = c.cfg.Group.OpTimeout
-		group.JoinTimeout = c.cfg.Group.JoinTimeout
 		cfg := c.cfg
 		cfg.Group = group
 

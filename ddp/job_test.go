@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -257,21 +258,21 @@ func TestStopAndLeave(t *testing.T) {
 }
 
 func TestStuckRankIsEvicted(t *testing.T) {
-	testenv.Long(t)
+	synctest.Test(t, func(t *testing.T) {
+		var finished sync.WaitGroup
+		finished.Add(2)
 
-	var finished sync.WaitGroup
-	finished.Add(2)
+		newVirtualCluster(t, Config{Group: allreduce.Config{OpTimeout: time.Minute}}).run(3, func(ctx context.Context, j *Job) {
+			m := newModel(t, j)
+			if j.Rank() == 1 { // stuck until the others have finished without it
+				finished.Wait()
+				assert.Error(t, m.train(ctx, 2))
+				return
+			}
 
-	newCluster(t, Config{Group: allreduce.Config{OpTimeout: 2 * time.Second}}).run(3, func(ctx context.Context, j *Job) {
-		m := newModel(t, j)
-		if j.Rank() == 1 { // stuck until the others have finished without it
-			finished.Wait()
-			assert.Error(t, m.train(ctx, 2))
-			return
-		}
-
-		defer finished.Done()
-		assert.NoError(t, m.train(ctx, 2))
+			defer finished.Done()
+			assert.NoError(t, m.train(ctx, 2))
+		})
 	})
 }
 

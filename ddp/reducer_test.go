@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -227,39 +228,42 @@ func TestReducerMisuse(t *testing.T) {
 }
 
 func TestStepDoesNotAllocate(t *testing.T) {
-	const runs = 200
-	newCluster(t, Config{CheckEvery: 1}).run(2, func(ctx context.Context, j *Job) {
-		gradient := make([]float32, 1<<15)
-		r := newReducer[float32](t, j, len(gradient))
-		state := State(Tensors{NewTensor("w", gradient)})
-		sampler, err := NewSampler(100, 10, 1)
-		require.NoError(t, err)
+	synctest.Test(t, func(t *testing.T) {
+		// Virtual time stands still during the steps, so no timer adds to the count.
+		const runs = 200
+		newVirtualCluster(t, Config{CheckEvery: 1}).run(2, func(ctx context.Context, j *Job) {
+			gradient := make([]float32, 1<<15)
+			r := newReducer[float32](t, j, len(gradient))
+			state := State(Tensors{NewTensor("w", gradient)})
+			sampler, err := NewSampler(100, 10, 1)
+			require.NoError(t, err)
 
-		step := func() {
-			_ = j.Next(ctx, state) // errors persist
-			r.Begin(ctx, len(sampler.Shard(j)))
-			r.Ready(0, gradient)
-			_, _ = r.Wait()
-			_, _ = r.Run(ctx, func() error {
+			step := func() {
+				_ = j.Next(ctx, state) // errors persist
 				r.Begin(ctx, len(sampler.Shard(j)))
 				r.Ready(0, gradient)
-				return nil
-			})
-			_ = j.Exchange(ctx, Note{1}, func(Round) error { return nil })
-			_, err = j.Mean(ctx, 1, 1)
-		}
+				_, _ = r.Wait()
+				_, _ = r.Run(ctx, func() error {
+					r.Begin(ctx, len(sampler.Shard(j)))
+					r.Ready(0, gradient)
+					return nil
+				})
+				_ = j.Exchange(ctx, Note{1}, func(Round) error { return nil })
+				_, err = j.Mean(ctx, 1, 1)
+			}
 
-		for range 50 {
-			step()
-		}
-
-		if j.Rank() == 0 {
-			assert.Zero(t, testing.AllocsPerRun(runs, step))
-		} else {
-			for range runs + 1 { // AllocsPerRun adds one call to warm up
+			for range 50 {
 				step()
 			}
-		}
-		assert.NoError(t, err)
+
+			if j.Rank() == 0 {
+				assert.Zero(t, testing.AllocsPerRun(runs, step))
+			} else {
+				for range runs + 1 { // AllocsPerRun adds one call to warm up
+					step()
+				}
+			}
+			assert.NoError(t, err)
+		})
 	})
 }

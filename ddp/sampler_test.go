@@ -70,6 +70,7 @@ func TestMismatchedSamplers(t *testing.T) {
 
 // The 24,000 epochs must use each of the 4! orders of four samples about equally often.
 func TestOrdersAreUniform(t *testing.T) {
+	testenv.Long(t)
 	counts := map[[4]int]int{}
 	for seed := range uint64(100) {
 		s, err := NewSampler(4, 4, seed)

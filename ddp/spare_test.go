@@ -9,7 +9,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -17,6 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -68,7 +68,7 @@ func runWithSpares(t *testing.T, options ...allreducetest.Option) *spareRun {
 	var standing sync.WaitGroup
 	standing.Add(spareRunSpares)
 
-	options = append(options, allreducetest.InProcess(), allreducetest.Timeout(time.Minute))
+	options = append(options, allreducetest.InProcess(), allreducetest.Timeout(testenv.HangTimeout))
 	allreducetest.NewCluster(t, options...).Run(spareRunRanks+spareRunSpares, func(ctx context.Context, group allreduce.Config) error {
 		group.Spares = spareRunSpares
 		if group.Rank >= spareRunRanks {
@@ -148,6 +148,7 @@ func (r *spareRun) train(ctx context.Context, job *ddp.Job) error {
 // Ranks crash at each of their operations in turn, from the first Next to Close. The next step must start at
 // full size, and the checkpoint must hold the weights of an undisturbed run.
 func TestSparesThroughEveryCrash(t *testing.T) {
+	testenv.Long(t)
 	want := *runWithSpares(t).saved.Load()
 	check := func(name string, faults ...allreducetest.Option) {
 		t.Run(name, func(t *testing.T) {
