@@ -6,13 +6,15 @@
 #   test.sh --gpu        run unit and collectives with the real driver
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source .ci/env
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-lib=${RINGO_TEST_CUDA_CACHE:-$PWD/out/cuda}/lib
-export PATH=$work:$PATH RINGO_TEST_REQUIRE=cuda RINGO_TEST_CUDA_LEDGER=$work/ledger
+lib=$root/out/cuda
+export PATH=$work:$PATH RINGO_TEST_REQUIRE=cuda,${RINGO_TEST_REQUIRE-} RINGO_TEST_CUDA_LEDGER=$work/ledger
 mkdir "$RINGO_TEST_CUDA_LEDGER"
 
 use_fake_driver() { # VERSION
+  need_setup cuda "$tools/cuda$1"
   cuda/fakedriver/build.sh "$lib" "$1"
   export LD_LIBRARY_PATH=$lib RINGO_TEST_CUDA_VERSION=$1
 }
@@ -35,8 +37,9 @@ check_leaks() { # fails if any process's ledger has a nonzero count
 
 assemble() {
   echo "== the PTX assembles for old and new GPUs"
-  "$(cuda/toolkit.sh 12)/ptxas" -arch=sm_60 -o /dev/null cuda/kernels/reduce.ptx
-  "$(cuda/toolkit.sh 13)/ptxas" -arch=sm_120 -o /dev/null cuda/kernels/reduce.ptx
+  need_setup nvcc "$tools/nvcc13"
+  "$tools/nvcc12/bin/ptxas" -arch=sm_60 -o /dev/null cuda/kernels/reduce.ptx
+  "$tools/nvcc13/bin/ptxas" -arch=sm_120 -o /dev/null cuda/kernels/reduce.ptx
 }
 
 unit() {
@@ -49,12 +52,11 @@ cuda12() {
   echo "== CUDA 12 and gorgonia.org/cu"
   use_fake_driver 12
   go test -count 1 -run 'TestGPUs|TestSameBits' ./cuda
-  local toolkit
-  toolkit=$(cuda/toolkit.sh 12)
+  local toolkit=$tools/cuda12/targets/x86_64-linux
   # Unlike CGO_CFLAGS, these variables do not invalidate the build cache. Lazy binding lets the
   # program start although the fake driver lacks most functions.
   C_INCLUDE_PATH=$toolkit/include LIBRARY_PATH=$toolkit/lib/stubs \
-    go test -C interop/gorgonia -count 1 -ldflags=-extldflags=-Wl,-z,lazy .
+    go test -C ddp/gorgonia/cu -count 1 -ldflags=-extldflags=-Wl,-z,lazy .
   check_leaks
 }
 
@@ -77,7 +79,7 @@ collectives() {
 
 rdma() {
   build_commands
-  echo "== over Soft-RoCE, as a check of the emulated NICs of make e2e SUITE=cluster"
+  echo "== over Soft-RoCE, as a check of the emulated cluster's NICs"
   verbs/guest/run.sh --limit 300 "$work/arbench" "$lib/libcuda.so.1" "$work/dmabuf.so" -- '
   set -e
   echo

@@ -19,47 +19,22 @@ CXXFLAGS ?= $(OPT) -std=gnu++17
 MICROMAMBA ?= $(shell command -v micromamba)
 CONDA      := $(abspath ../../.cache/tools/peers)
 
-PACKAGES := make g++ openmpi-bin libopenmpi-dev mpich libmpich-dev libgloo-dev
-
 SYSTEM_MPI = openmpi $(if $(shell command -v mpicc.mpich),mpich)
 PROGRAMS = $(BIN)/machine $(BIN)/yield.so $(BIN)/reno.so $(if $(MPI),,$(BIN)/gloo)
 
-.PHONY: all deps build clean
+.PHONY: all build clean
 ifdef MPI
 all: build
 else ifneq ($(MICROMAMBA),)
-all: $(CONDA)/openmpi/bin/mpicc $(CONDA)/mpich/bin/mpicc
+all:
+	../../.ci/setup peers
 	@$(MAKE) --no-print-directory build MPI="$(CONDA)/openmpi $(CONDA)/mpich"
 else
-all: deps
+all:
+	../../.ci/setup system_peers
 	@echo "bench/peers: using the distribution's MPI packages, which may be old; with micromamba, this installs version 5"
 	@$(MAKE) --no-print-directory build
 endif
-
-$(CONDA)/openmpi/bin/mpicc:
-	$(MICROMAMBA) create -q -y -p $(CONDA)/openmpi -c conda-forge openmpi=5 ucx ucc
-
-$(CONDA)/mpich/bin/mpicc:
-	$(MICROMAMBA) create -q -y -p $(CONDA)/mpich -c conda-forge mpich=5
-
-deps:
-	@missing=; \
-	for p in $(PACKAGES); do \
-	  dpkg-query -W -f '$${Status}' $$p 2>/dev/null | grep -q 'ok installed' || missing="$$missing $$p"; \
-	done; \
-	test -z "$$missing" && exit 0; \
-	if ! command -v apt-get >/dev/null; then \
-	  echo "bench/peers: apt-get not found. Install Open MPI, Gloo and optionally MPICH, then run: make build" >&2; exit 1; \
-	fi; \
-	sudo=; \
-	if [ "$$(id -u)" != 0 ]; then \
-	  sudo="sudo"; \
-	  command -v sudo >/dev/null || { echo "bench/peers: not root and no sudo. As root: apt-get install -y$$missing" >&2; exit 1; }; \
-	fi; \
-	echo "bench/peers: installing$$missing"; \
-	$$sudo apt-get update -qq; \
-	$$sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $$missing >/dev/null || \
-	  { echo "bench/peers: could not install. As root: apt-get install -y$$missing" >&2; exit 1; }
 
 # $(call mpi,NAME,MPICC,MPIEXEC) builds for one installation. The variables override the compiler
 # recorded in mpicc, which a binary distribution may not include.

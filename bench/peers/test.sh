@@ -7,7 +7,6 @@ work=$(mktemp -d)
 trap '[ $? = 0 ] || cat "$work/out" || true; rm -rf "$work"' EXIT
 export LD_LIBRARY_PATH=$LD_LIBRARY_PATH:$work RINGO_TEST_CUDA_LEDGER=
 
-make -s deps PACKAGES="openmpi-bin libopenmpi-dev"
 mpicc.openmpi -shared -fPIC -o "$work/libnccl.so.2" testdata/fake.c -ldl
 make -s build BIN="$work" PROGRAMS= SYSTEM_MPI=openmpi OPT="-Werror -Itestdata" LDLIBS="-Wl,--no-as-needed $work/libnccl.so.2"
 versus() { arbench vs --peers "$work" --sizes 40004 --rounds 1 --limit 2m "$@" >"$work/out" 2>&1; }

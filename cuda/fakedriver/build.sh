@@ -1,16 +1,15 @@
 #!/usr/bin/env bash
-# Builds the fake driver as DIR/libcuda.so.1, with the headers of CUDA 12 or 13 (the default).
+# Builds the fake driver as DIR/libcuda.so.1, with the headers of CUDA 12 or 13 (the default). It needs
+# g++, and downloads the headers unless make setup has done so.
 #
 #   build.sh DIR [VERSION]
 set -euo pipefail
 mkdir -p "$1"
 dir=$(realpath "$1")
 cd "$(dirname "$0")"
-if ! command -v g++ >/dev/null; then
-  apt-get -o Acquire::Retries=3 update -qq &&
-    apt-get -o Acquire::Retries=3 install -y -qq --no-install-recommends g++ >/dev/null
-fi
-toolkit=$(../toolkit.sh "${2:-13}")
+source ../../.ci/env
+"$root/.ci/setup" cuda
+toolkit=$tools/cuda${2:-13}/targets/x86_64-linux
 compile() { g++ -std=c++17 -O1 -ffp-contract=off -fPIC -I. -I"$toolkit/include" "$@"; }
 
 inputs=$(cat ./* ../abi.h ../kernels/reduce.ptx ../internal/ptx/main.go "$toolkit/include/cuda.h" | sha256sum)

@@ -9,7 +9,8 @@
 # Two guests started with --host 1 and --host 2 share two networks.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-cache=${RINGO_GUEST:-$here/../../out/guest}
+source "$here/../../.ci/env"
+kernel=$tools/kernel
 limit=600 host= files=()
 while [ $# -gt 0 ]; do
   case $1 in
@@ -21,52 +22,21 @@ while [ $# -gt 0 ]; do
 done
 job="$*"
 
-install_missing() {
-  local missing=() p
-  for p in qemu-system-x86 busybox-static cpio kmod rdma-core ibverbs-providers ibverbs-utils perftest iproute2 xz-utils; do
-    dpkg-query -W -f '${Status}' "$p" 2>/dev/null | grep -q 'ok installed' || missing+=("$p")
-  done
-  [ ${#missing[@]} = 0 ] && return
-  echo "guest: installing ${missing[*]}" >&2
-  local sudo=; [ "$(id -u)" = 0 ] || sudo=sudo
-  $sudo apt-get -o Acquire::Retries=3 update -qq
-  $sudo env DEBIAN_FRONTEND=noninteractive apt-get -o Acquire::Retries=3 \
-    install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
-}
-
-download_kernel() {
-  local package
-  package=$(apt-cache depends linux-image-amd64 2>/dev/null | sed -n 's/.*Depends: \(linux-image-[0-9].*\)/\1/p' | head -1)
-  [ -n "$package" ] && (cd "$cache/package" && apt-get -o Acquire::Retries=3 download -qq "$package")
-}
-
-# fetch_kernel unpacks Debian's kernel into the cache without installing it.
-fetch_kernel() {
+# copy_modules DIR copies the kernel modules that the guest loads, and lists them in DIR/order.
+copy_modules() {
   local names="crc32_generic ib_core ib_uverbs udp_tunnel ip6_udp_tunnel rdma_rxe dummy virtio_pci virtio_net sch_netem"
-  [ "$(cat "$cache/names" 2>/dev/null)" = "$names" ] && return
-  rm -rf "$cache"
-  mkdir -p "$cache/package"
-  download_kernel || { # the package lists are missing or stale
-    $([ "$(id -u)" = 0 ] || echo sudo) apt-get -o Acquire::Retries=3 update -qq
-    download_kernel
-  }
-  (cd "$cache/package" && dpkg -x ./*.deb . && rm ./*.deb)
-  mkdir -p "$cache/modules"
-  local release m
-  release=$(ls "$cache/package/lib/modules")
-  depmod -b "$cache/package" "$release"
+  local dir=$1 release m
+  release=$(ls "$kernel/lib/modules")
+  mkdir -p "$dir"
   for m in $names; do
-    modprobe -d "$cache/package" -S "$release" --show-depends "$m" 2>/dev/null | awk '$1 == "insmod" {print $2}'
+    modprobe -d "$kernel" -S "$release" --show-depends "$m" 2>/dev/null | awk '$1 == "insmod" {print $2}'
   done | awk '!seen[$0]++' | while read -r m; do
     case $m in
-    *.xz) xz -dc "$m" >"$cache/modules/$(basename "$m" .xz)" ;;
-    *) cp "$m" "$cache/modules/" ;;
+    *.xz) xz -dc "$m" >"$dir/$(basename "$m" .xz)" ;;
+    *) cp "$m" "$dir/" ;;
     esac
     basename "$m" .xz
-  done >"$cache/modules/order"
-  cp "$cache"/package/boot/vmlinuz-* "$cache/vmlinuz"
-  rm -rf "$cache/package"
-  echo "$names" >"$cache/names"
+  done >"$dir/order"
 }
 
 # pack builds the guest's initramfs.
@@ -77,7 +47,7 @@ pack() {
   # Linking fails harmlessly for busybox itself.
   for f in $("$root/bin/busybox" --list); do ln -s busybox "$root/bin/$f" 2>/dev/null || true; done
   cp "$here/init" "$root/init"
-  cp -r "$cache/modules" "$root/modules"
+  copy_modules "$root/modules"
   mkdir -p "$root/etc/libibverbs.d" "$root/usr/lib/x86_64-linux-gnu/libibverbs"
   cp /etc/libibverbs.d/rxe.driver "$root/etc/libibverbs.d/"
   cp /usr/lib/x86_64-linux-gnu/libibverbs/librxe-rdmav*.so "$root/usr/lib/x86_64-linux-gnu/libibverbs/"
@@ -91,12 +61,12 @@ pack() {
     mkdir -p "$root/$(dirname "$lib")"
     cp -L "$lib" "$root/$lib"
   done
-  echo "$job" >"$root/job"
+  echo "export RINGO_TEST_SEED=${RINGO_TEST_SEED-} RINGO_TEST_TIMED=${RINGO_TEST_TIMED-}" >"$root/job"
+  echo "$job" >>"$root/job"
   (cd "$root" && find . | cpio -o -H newc --quiet | gzip -1) >"$root.img"
 }
 
-install_missing
-fetch_kernel
+need_setup guest "$kernel/vmlinuz"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 pack "$work/root"
@@ -115,7 +85,7 @@ else
 fi
 status=0
 timeout "$limit" qemu-system-x86_64 -accel tcg,thread=multi -cpu max -m 3072 -smp 2 -nographic -no-reboot "${net[@]}" \
-  -kernel "$cache/vmlinuz" -initrd "$work/root.img" -append "console=ttyS0 quiet loglevel=1 panic=-1 ${host:+ringo.host=$host}" \
+  -kernel "$kernel/vmlinuz" -initrd "$work/root.img" -append "console=ttyS0 quiet loglevel=1 panic=-1 ${host:+ringo.host=$host}" \
   </dev/null >"$work/log" 2>&1 || status=$?
 tr -d '\r' <"$work/log" | sed 's/\x1b\[[0-9;?]*[a-zA-Z]//g; s/\x1bc//g' | tee "$work/output"
 [ "$status" = 0 ] || { echo "guest: qemu failed or exceeded the limit of $limit s" >&2; exit "$status"; }

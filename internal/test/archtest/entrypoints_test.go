@@ -29,27 +29,35 @@ func submatches(pattern, text string) []string {
 	return found
 }
 
-// workflowTargets returns the arguments with which a workflow calls make. They are the entries of its
-// matrices, which are the only list items with an indent of 10 spaces.
-func workflowTargets(t *testing.T, name string) []string {
-	return submatches(`^ {10}- (.+)$`, readText(t, ".github/workflows/"+name))
+func TestEveryAreaIsDocumented(t *testing.T) {
+	areas := submatches(`^check_(\w+)\(\)`, readText(t, ".ci/full"))
+	require.NotEmpty(t, areas)
+
+	_, table, _ := strings.Cut(readText(t, "CONTRIBUTING.md"), "| Areas |")
+	table, _, _ = strings.Cut(table, "\n\n")
+	lastColumn := strings.Join(submatches(`([^|]*)\|$`, table), "")
+	documented := submatches("`(\\w+)`", lastColumn)
+
+	slices.Sort(documented)
+	assert.ElementsMatch(t, areas, slices.Compact(documented))
 }
 
-func TestEverySuiteRunsInAWorkflow(t *testing.T) {
-	// A suite is a documented target such as "test-cuda", or a recipe such as "e2e.field", which is run
-	// as "make e2e SUITE=field".
-	makefile := readText(t, "Makefile")
-	suites := submatches(`^(test[a-z-]*|lint|vuln|fuzz):.*## `, makefile)
-	for _, recipe := range submatches(`^## ((?:check|e2e)\.\w+):`, makefile) {
-		suites = append(suites, strings.Replace(recipe, ".", " SUITE=", 1))
+func TestEveryEndToEndSuiteRuns(t *testing.T) {
+	var scripts string
+	for _, name := range []string{".ci/lib.sh", ".ci/run", ".ci/full", "bench/study.sh"} {
+		scripts += readText(t, name)
 	}
 
-	perCommit := workflowTargets(t, "ci.yml")
-	weekly := workflowTargets(t, "weekly.yml")
-	assert.ElementsMatch(t, suites, slices.Concat(perCommit, weekly))
+	// The scripts write $e2e/a or $e2e/{a,b}.
+	lists := submatches(`\$e2e/\{?([\w,]+)`, scripts)
+	run := strings.Split(strings.Join(lists, ","), ",")
 
-	gate := submatches(`(?:run|nice) make ([a-z0-9-]+(?: SUITE=\w+)?)`, readText(t, ".ci/run"))
-	assert.ElementsMatch(t, perCommit, gate, "ci.yml and .ci/run must run the same checks")
+	tests, err := filepath.Glob(filepath.Join(rootDir, "internal/test/e2e/*/*_test.go"))
+	require.NoError(t, err)
+	require.NotEmpty(t, tests)
+	for _, file := range tests {
+		assert.Contains(t, run, filepath.Base(filepath.Dir(file)), "no script runs %s", file)
+	}
 }
 
 // The README links each stage's function to a file, so the function must be the first that a reader sees.

@@ -1,20 +1,16 @@
 #!/usr/bin/env bash
-# Builds the libraries of the emulated cluster and the commands that run on it, and prints their directory,
-# which is the value for RINGO_TEST_EMULATOR. As root on Debian or Ubuntu, it installs libibverbs-dev.
+# Builds the libraries of the emulated cluster and the commands that run on it, in the directory that
+# .ci/env exports as RINGO_TEST_EMULATOR.
 set -euo pipefail
 cd "$(dirname "$0")"
-root=$(realpath ../../..)
-cache=${RINGO_TEST_CUDA_CACHE:-$root/out/cuda}
-dir=$cache/emulator
+source ../../../.ci/env
+need_setup gate /usr/include/infiniband/verbs.h
+need_setup gate "$tools/cuda13"
+dir=$RINGO_TEST_EMULATOR
 mkdir -p "$dir"
 
-if [ ! -e /usr/include/infiniband/verbs.h ]; then
-  apt-get -o Acquire::Retries=3 update -qq >&2
-  apt-get -o Acquire::Retries=3 install -y -qq --no-install-recommends libibverbs-dev >/dev/null
-fi
-
-"$root/cuda/fakedriver/build.sh" "$cache/lib" >&2
-cp --remove-destination "$cache/lib/libcuda.so.1" "$dir"
+"$root/cuda/fakedriver/build.sh" "$root/out/cuda"
+cp --remove-destination "$root/out/cuda/libcuda.so.1" "$dir"
 
 compile() { gcc -std=gnu11 -O2 -Wall -Werror -shared -fPIC "$@"; }
 compile -Wl,-soname,libibverbs.so.1,--version-script=libibverbs/exports.map -o "$dir/libibverbs.so.1" \
@@ -22,4 +18,3 @@ compile -Wl,-soname,libibverbs.so.1,--version-script=libibverbs/exports.map -o "
 compile -o "$dir/yield.so" libibverbs/yield.c
 
 go build -C "$root/cmd" -buildvcs=false -tags noetcd -o "$dir/" ./arbench ./ringo
-echo "$dir"

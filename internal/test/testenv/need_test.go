@@ -31,6 +31,9 @@ func TestNeed(t *testing.T) {
 		{"rdma", nil, ""},
 		{"", missing, "skip: needs rdma: no such device"},
 		{"cuda,rdmax", missing, "skip: needs rdma: no such device"},
+		{"all,-rdma", missing, "skip: needs rdma: no such device"},
+		{"all,-cuda", missing, "fail: rdma is required by RINGO_TEST_REQUIRE: no such device"},
+		{"rdma,all,-rdma", missing, "fail: rdma is required by RINGO_TEST_REQUIRE: no such device"},
 		{"cuda, rdma", missing, "fail: rdma is required by RINGO_TEST_REQUIRE: no such device"},
 	} {
 		t.Setenv("RINGO_TEST_REQUIRE", c.require)

@@ -1,18 +1,13 @@
 #!/usr/bin/env bash
 # Runs a command with GOOS=windows, such that go test and go run execute their programs under Wine. It
-# needs an amd64 host with the Debian or Ubuntu packages wine, wine64 and binutils, which it
-# installs if it runs as root. DIR holds Wine's files, and is reused.
+# needs an amd64 host. DIR holds Wine's files, and is reused.
 #
 #   wine.sh DIR go test -run Platform ./allreduce
 set -euo pipefail
 dir=$(realpath -m "$1")
 shift
-if ! command -v wine >/dev/null && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-  apt-get -o Acquire::Retries=3 update -qq
-  apt-get -o Acquire::Retries=3 install -y -qq --no-install-recommends wine wine64 binutils >/dev/null
-fi
 if ! command -v wine >/dev/null; then
-  echo "Wine is not installed; run: apt-get install --no-install-recommends wine wine64" >&2
+  echo "Wine is not installed; run make setup FOR=wine" >&2
   exit 1
 fi
 

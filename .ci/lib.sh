@@ -1,0 +1,129 @@
+# The runner that .ci/run and .ci/full share.
+#
+# A check is a function check_NAME. It fails if any of its commands does, but the remaining commands still
+# run. The shell does not report a failure on the left of && or ||, so write one command per line.
+#
+# shellcheck shell=bash
+set -uo pipefail
+source "$(dirname "${BASH_SOURCE[0]}")/env"
+script=$(realpath "$0")
+cd "$root" || exit
+
+logs=$root/out/ci/$(basename "$0")
+e2e=./internal/test/e2e
+
+# A test that lacks a capability fails. The exceptions exist only on Soft-RoCE and the fake CUDA driver,
+# whose scripts require them by name.
+export RINGO_TEST_REQUIRE=all,-rdma,-cuda
+
+# The etcd client and gRPC take long to link, so only the checks of etcd override this tag.
+GOFLAGS="$(go env GOFLAGS) -buildvcs=false -tags=noetcd"
+export GOFLAGS
+
+# go_test ARGUMENT... runs tests without using cached results, and fails if a pattern selects none. The
+# linter runs vet.
+go_test() {
+  go test -count 1 -vet off -timeout 30m "$@" |
+    awk '{ print; fflush() } /^ok .*\[no tests to run\]/ { empty = 1 } END { exit empty }'
+}
+
+# within DIR COMMAND... runs a command in another module.
+within() (
+  cd "$1" || exit
+  "${@:2}"
+)
+
+# unit_packages PATTERN... lists packages, without the end-to-end suites and the long simulations.
+unit_packages() {
+  go list "$@" | grep -Ev '/internal/test/e2e/|/(sim/policy|experiment)$'
+}
+
+# list_checks prints the names of the calling script's checks, in their order.
+list_checks() {
+  describe_functions check_ "$script" | awk '{ print $1 }'
+}
+
+# usage prints the calling script's first comment, and the comment above each of its checks.
+usage() {
+  sed -n '2,/^[^#]/s/^# \?//p' "$script"
+  echo
+  describe_functions check_ "$script"
+}
+
+# select_checks ARGUMENT... sets $checks to the named checks, or to all, and forgets their last results.
+select_checks() {
+  case ${1-} in
+  -h | --help)
+    usage
+    exit
+    ;;
+  --list)
+    list_checks
+    exit
+    ;;
+  esac
+
+  local name
+  checks=${*:-$(list_checks)}
+  for name in $checks; do
+    if ! declare -F "check_$name" >/dev/null; then
+      echo "$0: unknown check '$name'; want one of: $(list_checks | xargs)" >&2
+      exit 2
+    fi
+    rm -f "$logs/$name".*
+  done
+  mkdir -p "$logs"
+}
+
+# run_check NAME runs a check and records its result. It prints the output only after a failure. Do not
+# call it in a condition, where the shell ignores failed commands.
+run_check() {
+  local record=$logs/$1 start=$SECONDS result=ok
+  echo "== $1: started"
+
+  # A file carries failures out of subshells, which a variable could not.
+  (
+    set -o errtrace
+    trap 'echo "failed at ${BASH_SOURCE[0]}:$LINENO" | tee -a "$record.failed" >&2' ERR
+    "check_$1"
+  ) >"$record.log" 2>&1 </dev/null
+  local status=$?
+
+  if [ $status != 0 ] || [ -e "$record.failed" ]; then
+    result=FAIL
+    cat "$record.log"
+  fi
+  printf '%-4s  %-13s %5d s\n' $result "$1" $((SECONDS - start)) | tee "$record.result"
+}
+
+# report lists the result of every selected check, and exits with status 1 unless all have passed.
+report() {
+  local name result status=0
+  echo
+  echo "== results after $SECONDS s, with RINGO_TEST_SEED=$RINGO_TEST_SEED; logs are in ${logs#"$root"/}"
+  for name in $checks; do
+    result=$(cat "$logs/$name.result" 2>/dev/null) || result="FAIL  $name did not finish"
+    echo "$result"
+    if [[ $result != ok* ]]; then
+      status=1
+    fi
+  done
+  exit $status
+}
+
+# The functions below run in both scripts: in .ci/full with a new seed and with limits on real time.
+
+# test_units FLAG... runs the unit tests, and shares their binaries with make test.
+test_units() {
+  go_test "$@" -o out/test/ $(unit_packages ./...)
+  go_test "$@" -parallel 4 -o out/test/cmd/ $(unit_packages ./cmd/...)
+}
+
+test_hosts() {
+  go_test -p 1 -parallel 8 $e2e/{field,slurm,ssh,linerate,soak,harness,faults}
+}
+
+test_etcd() {
+  go_test -parallel 4 ./rendezvous/etcd/...
+  go_test -tags= -run Etcd ./cmd/ringo ./cmd/arbench
+}

@@ -1,0 +1,45 @@
+# Runs a command as root in a Debian container, which is what .ci/run and .ci/full need.
+name: Debian
+
+on:
+  workflow_call:
+    inputs:
+      command:
+        type: string
+        required: true
+
+permissions:
+  contents: read
+
+jobs:
+  run:
+    name: ${{ inputs.command }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container:
+      image: golang:1.26-bookworm
+      # The tests create namespaces, expect orphans to be reaped, and need more than 64 MiB of shared memory.
+      options: --privileged --init --shm-size 8g
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 22
+      # The checkout belongs to the runner's user.
+      - run: git config --system --add safe.directory '*'
+      - run: ${{ inputs.command }}
+        env:
+          XLA_PLUGIN: gomlx # see install_xla in .ci/setup
+          GH_TOKEN: ${{ github.token }} # avoids the rate limit of anonymous downloads of that plug-in
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: logs-${{ job.check_run_id }}
+          path: |
+            out/ci
+            **/testdata/fuzz
