@@ -38,7 +38,7 @@ import (
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
 )
 
-// The tests run on the backend that GOMLX_BACKEND selects. .ci/full adapters xla tries XLA with buffers in
+// The tests run on the backend that GOMLX_BACKEND selects. .ci/full tries XLA with buffers in
 // host memory, XLA with buffers that must be copied, and the Go backend, which is the default here.
 var backendConfig = cmp.Or(os.Getenv(compute.ConfigEnvVar), "go:ops_sequential")
 

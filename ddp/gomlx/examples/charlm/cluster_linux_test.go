@@ -112,7 +112,7 @@ func assertOne(t *testing.T, warnings []string, text string) {
 	}
 }
 
-// TestGPUCluster trains on 2 hosts with 2 GPUs each. Run it with "make e2e SUITE=gputraining".
+// TestGPUCluster trains on 2 hosts with 2 GPUs each. Run it with ".ci/full gputraining".
 func TestGPUCluster(t *testing.T) {
 	host := emulator.DGXH100(2)
 	want := startTraining(t, emulator.DGXH100(1).Times(1), clusterSteps).wait(t).weights(t)
