@@ -3,13 +3,13 @@ package observe_test
 import (
 	"bytes"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -145,8 +145,8 @@ func TestAlignSatisfiesAllBounds(t *testing.T) {
 	}
 
 	const hosts = 8
-	for seed := range uint64(200) {
-		random := rand.New(rand.NewPCG(seed, 0))
+	random := testenv.Rand(t)
+	for round := range 200 {
 		skews := make([]observe.Time, hosts)
 		for i := range skews {
 			skews[i] = observe.Time(random.IntN(2000))
@@ -162,9 +162,9 @@ func TestAlignSatisfiesAllBounds(t *testing.T) {
 
 		observe.Align(j.records)
 		remaining := j.remaining()
-		require.Equal(t, skews[0], remaining[0], "seed %d", seed)
+		require.Equal(t, skews[0], remaining[0], "round %d", round)
 		for _, m := range messages {
-			require.LessOrEqual(t, remaining[m.from], remaining[m.to]+m.latency, "seed %d", seed)
+			require.LessOrEqual(t, remaining[m.from], remaining[m.to]+m.latency, "round %d", round)
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/control/diagnose"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -129,6 +130,7 @@ func TestRunningOperationsAreNotTransferring(t *testing.T) {
 }
 
 func TestJobTimelineKeepsLatestOperations(t *testing.T) {
+	testenv.Long(t)
 	r := newRecord("world", []int{0}, 0, 0)
 	for i := range observe.Time(maxJobOperations + 10) {
 		r.Operations = append(r.Operations, observe.Operation{Name: "barrier", Seq: uint64(i + 1), Start: 2*i + 1, End: 2*i + 2})

@@ -24,6 +24,7 @@ import (
 // TestShapedLink checks that both a full trace and a live snapshot single out the slow link of a ring.
 func TestShapedLink(t *testing.T) {
 	testenv.Long(t)
+	testenv.NeedTimed(t) // on a busy machine, a rank can delay the ring more than the link does
 	for from := range int32(4) {
 		t.Run(fmt.Sprint("from rank ", from), func(t *testing.T) {
 			net := testhosts.New(t, 4)
