@@ -119,8 +119,9 @@ test_units() {
   go_test "$@" -parallel 4 -o out/test/cmd/ $(unit_packages ./cmd/...)
 }
 
+# test_hosts FLAG... runs jobs on emulated hosts.
 test_hosts() {
-  go_test -p 1 -parallel 8 $e2e/{field,slurm,ssh,linerate,soak,harness,faults}
+  go_test "$@" -parallel 8 $e2e/{field,slurm,ssh,linerate,soak,harness,faults}
 }
 
 test_etcd() {

@@ -53,7 +53,6 @@ func TestMatrix(t *testing.T) {
 
 // TestLastCollective is TestMatrix for the most recently added collective.
 func TestLastCollective(t *testing.T) {
-	needExhaustive(t)
 	all := schedule.Collectives()
 	m := matrix{rnd: testenv.Rand(t), collectives: all[len(all)-1:], casesPerGroup: 10}
 

@@ -15,7 +15,7 @@ func Build(dir, srcDir string) (program string, err error) {
 	}
 
 	program = filepath.Join(dir, filepath.Base(srcDir))
-	build := exec.Command("go", "build", "-o", program, ".")
+	build := exec.Command("go", "build", "-ldflags=-w", "-o", program, ".") // links faster without DWARF
 	build.Dir = srcDir
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build %s: %w\n%s", filepath.Base(srcDir), err, out)

@@ -5,5 +5,5 @@
 //   - RINGO_TEST_REQUIRE lists capabilities, such as "rdma,cuda" or "all,-rdma". A test that lacks one of
 //     them fails instead of being skipped. See [Need].
 //   - RINGO_TEST_SEED replaces the fixed seed of [Rand].
-//   - RINGO_TEST_TIMED=1 enables upper bounds on real time. See [Timed].
+//   - RINGO_TEST_TIMED=1 enables upper bounds on real time, and the costliest cases. See [Timed].
 package testenv
