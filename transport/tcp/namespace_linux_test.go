@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -59,10 +60,13 @@ const (
 	remoteIP = "10.128.0.2"
 )
 
+// netnsCount gives each interface a new name, because package net caches the index of a name for a minute.
+var netnsCount atomic.Int32
+
 // newNetns creates a network namespace and connects it to the current one with a veth pair. The
 // local end is called name+"a", and the remote end name+"b".
 func newNetns(t *testing.T) (name string) {
-	name = fmt.Sprintf("ringo%d", unix.Getpid())
+	name = fmt.Sprintf("ringo%d-%d", unix.Getpid(), netnsCount.Add(1))
 	// The commands fail harmlessly if the setup did not run.
 	t.Cleanup(func() { _ = shell("ip link del " + name + "a; ip netns del " + name) })
 

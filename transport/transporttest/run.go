@@ -57,7 +57,7 @@ func ForDriver(d transport.Driver) Config {
 }
 
 // testTimeout ends operations that hang; they should take milliseconds.
-const testTimeout = 10 * time.Second
+var testTimeout = testenv.TimeLimit(10 * time.Second)
 
 // subtest verifies one rule of the contract in the package comment of transport. The rules are
 // numbered in the order of memoryTests, hostTests and "Memory", which TestContract verifies.
