@@ -162,6 +162,36 @@ func TestCopyBatches(t *testing.T) {
 	}
 }
 
+// TestDependentCopies checks each way in which a copy can depend on the previous one.
+func TestDependentCopies(t *testing.T) {
+	const n = 64 // bytes per copy
+	type offsets struct{ to, from int }
+
+	d := openDevice(t)
+	s := newStream(t, d)
+	onDevice := allocate(t, d, 4*n)
+	first := offsets{to: n, from: 0}
+
+	for name, second := range map[string]offsets{
+		"read after write":    {to: 3 * n, from: n},
+		"write after read":    {to: 0, from: 3 * n},
+		"write after write":   {to: n, from: 3 * n},
+		"overlap of one byte": {to: 2*n - 1, from: 3 * n},
+	} {
+		want := make([]byte, onDevice.Len())
+		for i := range want {
+			want[i] = byte(i)
+		}
+		require.NoError(t, copySync(s, onDevice, mem.Bytes(want)))
+
+		for _, c := range []offsets{first, second} {
+			copy(want[c.to:][:n], want[c.from:])
+			require.NoError(t, s.Copy(onDevice.Slice(c.to, n), onDevice.Slice(c.from, n)))
+		}
+		assert.Equal(t, want, download(t, s, onDevice), name)
+	}
+}
+
 // TestReduceOnHost checks a complex product that spans several staging chunks.
 func TestReduceOnHost(t *testing.T) {
 	const (

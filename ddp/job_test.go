@@ -321,6 +321,30 @@ func TestEvaluateCountsEverySampleOnce(t *testing.T) {
 	}
 }
 
+// Rank 2 fails just before the commit, when all ranks are certain to have added their samples.
+func TestEvaluateDiscardsFailedAttempt(t *testing.T) {
+	newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
+		fails := j.Rank() == 2
+		if fails {
+			j.barrier = func(*allreduce.Group, context.Context) error { return crash(j) }
+		}
+
+		const n = 6
+		count := []float64{100} // must be discarded too
+		err := j.Evaluate(ctx, n, count, func(first, end int) error {
+			count[0] += float64(end - first)
+			return nil
+		})
+		if fails {
+			assert.Error(t, err)
+			return
+		}
+
+		require.NoError(t, err)
+		assert.Equal(t, []float64{n}, count)
+	})
+}
+
 // The deferred Close of the panicking rank must not run into the collective in which the others wait.
 func TestPanicFailsOneRank(t *testing.T) {
 	newCluster(t, Config{}).run(2, func(ctx context.Context, j *Job) {

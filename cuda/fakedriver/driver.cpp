@@ -1034,10 +1034,11 @@ CUresult cuLaunchKernel(CUfunction function, unsigned blocks, unsigned, unsigned
 		word = (uint64_t)backing;
 	}
 
-	// The threads are independent, so they can run one after the other.
+	// The threads are independent, so they can run one after the other. A GPU runs the blocks in any order.
+	// Descending order gives wrong data if a later copy of a batch depends on an earlier one.
 	add(KERNELS, 1);
 	stream->enqueue(unflushed, [=] {
-		for (unsigned block = 0; block < blocks; block++) {
+		for (unsigned block = blocks; block-- > 0;) {
 			for (unsigned thread = 0; thread < threads; thread++) {
 				kernel->run({block, blocks, thread, threads}, (char *)words.data());
 			}

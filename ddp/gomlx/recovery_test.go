@@ -426,6 +426,53 @@ func TestReplacementReceivesAllState(t *testing.T) {
 	}
 }
 
+// RunEpochs extrapolates its last step from the batches that it has seen in the previous epoch. A rank
+// that joins in the middle of one must still follow the same learning rate schedule.
+func TestJoiningMidEpochKeepsLastStep(t *testing.T) {
+	skipOnXLA(t)
+	const (
+		batches   = 4 // per epoch
+		epochs    = 4
+		replaceAt = batches + 1
+	)
+	o := middle(func(scope *model.Scope, x *graph.Node) *graph.Node {
+		cosineschedule.New(scope.Store().RootScope(), x.Graph(), x.DType()).LearningRate(0.001).NumCycles(1).Done()
+		return x
+	})
+	o.optimizer = momentum
+	data := samples{batch: 5, end: 5 * batches}
+	want := newProgram(plainBackend(), o)
+	must(want.RunEpochs(data, epochs))
+
+	// MinSize makes rank 0 wait for the replacement, which therefore joins at a known step.
+	cluster := newCluster(t, allreducetest.Configure(func(c *allreduce.Config) { c.MinSize = 2 }))
+	var finished results[*program]
+	var rank rankFunc
+	rank = onBackend(strict, func(b *gomlx.Backend) {
+		p := newProgram(b, o)
+		p.afterStep(func() {
+			if job := b.Job(); job.Step() == replaceAt && job.Rank() == 1 {
+				job.Leave()
+			}
+		})
+
+		_, err := p.RunEpochs(p.shard(data), epochs)
+		if errors.Is(err, ddp.ErrLeft) {
+			cluster.Start(2, 3, rank)
+			return
+		}
+		if assert.NoError(t, err) {
+			finished.add(p)
+		}
+	})
+	cluster.Run(2, rank)
+
+	require.Len(t, finished.all, 2)
+	for _, got := range finished.all {
+		assertSame(t, want, got, recoveryTolerance)
+	}
+}
+
 // twoStages trains a teacher for two steps, and then a student without end.
 func twoStages(backend compute.Backend, registerTeacher bool, tick func() error) ([]*program, error) {
 	teacher := ticking(newProgram(backend, options{optimizer: momentum}), tick)

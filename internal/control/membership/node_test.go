@@ -174,6 +174,69 @@ func TestExcludedCoordinatorIsNotAwaited(t *testing.T) {
 	})
 }
 
+// A member that has called Shrink expects no new ranks, whichever member it is.
+func TestAdmissionNeedsEveryVote(t *testing.T) {
+	const nobody = -1
+	for _, shrinking := range []int{nobody, 0, 1, 2} {
+		withJob(t, func(t *testing.T, j *job) {
+			joining := open(t, j.store, 3, 4)
+			synctest.Wait()
+			joining.update(func() { joining.m.setReady(true) })
+			<-time.After(time.Second)
+
+			want := len(j.nodes)
+			if shrinking == nobody {
+				want++
+			}
+			var wg sync.WaitGroup
+			for rank, n := range j.nodes {
+				wg.Go(func() {
+					g, err := n.Next(t.Context(), &Vote{Grow: rank != shrinking})
+					if assert.NoError(t, err) {
+						assert.Len(t, g.Members, want, "rank %d has called Shrink", shrinking)
+					}
+				})
+			}
+			wg.Wait()
+		})
+	}
+}
+
+// A healthyPlane is a DataPlane that always connects.
+type healthyPlane struct{}
+
+func (healthyPlane) Prepare(context.Context, *rendezvous.Handle) error { return nil }
+func (healthyPlane) Connect(context.Context, *Generation) error        { return nil }
+
+// After a failed Change, the latest generation may number its ranks in a way that the caller never saw.
+func TestExclusionsReferToGenerationInUse(t *testing.T) {
+	for _, test := range []struct{ exclude, survivors []int }{
+		{exclude: []int{0}, survivors: []int{1, 2}},
+		{exclude: []int{1}, survivors: []int{2}},
+		{exclude: []int{0, 2}, survivors: []int{1}},
+	} {
+		withJob(t, func(t *testing.T, j *job) {
+			for rank, n := range j.nodes {
+				n.Use(j.gens[rank])
+			}
+			next(t, &Vote{Exclude: []int{0}}, j.nodes[1:]...) // never used
+
+			ctx, cancel := context.WithTimeout(t.Context(), 3*ttl)
+			defer cancel()
+			var wg sync.WaitGroup
+			for _, rank := range test.survivors {
+				wg.Go(func() {
+					n := j.nodes[rank]
+					err := n.Change(ctx, Vote{Exclude: test.exclude}, healthyPlane{})
+					assert.NoError(t, err, "rank %d excludes %v", rank, test.exclude)
+					assert.Len(t, n.Latest().Members, len(test.survivors))
+				})
+			}
+			wg.Wait()
+		})
+	}
+}
+
 func TestCrashedRunDoesNotBlockTheNext(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
 		for _, c := range j.clients {
