@@ -39,7 +39,7 @@ run: ## benchmark AllReduce on NP=4 local ranks: the default, then the pipelined
 	  echo "Note: the $(NP) ranks outnumber the $(CPUS) CPUs, so the times include waiting for a CPU. Try: make run NP=$(CPUS)"
 
 # Many tests wait for a process, so two packages run per CPU. Linking takes longer than most tests, and -o
-# lets the next run reuse the binaries that are unchanged.
+# lets the next run reuse the binaries that are unchanged. It needs distinct package names in each module.
 SHORT_TESTS := $(NO_ETCD) go test -short -vet=off -p $$((2 * $(CPUS)))
 
 .PHONY: test

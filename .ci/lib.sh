@@ -14,7 +14,7 @@ e2e=./internal/test/e2e
 
 # A test that lacks a capability fails. The exceptions exist only on Soft-RoCE and the fake CUDA driver,
 # whose scripts require them by name.
-export RINGO_TEST_REQUIRE=all,-rdma,-cuda
+export RINGO_TEST_REQUIRE=all,-rdma,-cuda,-fakecuda
 
 # The etcd client and gRPC take long to link, so only the checks of etcd override this tag.
 GOFLAGS="$(go env GOFLAGS) -buildvcs=false -tags=noetcd"
@@ -24,7 +24,7 @@ export GOFLAGS
 # linter runs vet.
 go_test() {
   go test -count 1 -vet off -timeout 30m "$@" |
-    awk '{ print; fflush() } /^ok .*\[no tests to run\]/ { empty = 1 } END { exit empty }'
+    awk '!/no test files/ { print; fflush() } /^ok .*\[no tests to run\]/ { empty = 1 } END { exit empty }'
 }
 
 # within DIR COMMAND... runs a command in another module.
@@ -117,6 +117,12 @@ report() {
 test_units() {
   go_test "$@" -o out/test/ $(unit_packages ./...)
   go_test "$@" -parallel 4 -o out/test/cmd/ $(unit_packages ./cmd/...)
+}
+
+# test_race ARGUMENT... runs tests with the race detector, under which memory cannot be pinned. Omitting
+# DWARF shortens the build.
+test_race() {
+  RINGO_TEST_REQUIRE=$RINGO_TEST_REQUIRE,-mlock go_test -race -gcflags=all=-dwarf=false "$@"
 }
 
 # test_hosts FLAG... runs jobs on emulated hosts.

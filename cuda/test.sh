@@ -17,6 +17,7 @@ use_fake_driver() { # VERSION
   need_setup cuda "$tools/cuda$1"
   cuda/fakedriver/build.sh "$lib" "$1"
   export LD_LIBRARY_PATH=$lib RINGO_TEST_CUDA_VERSION=$1
+  RINGO_TEST_REQUIRE+=,fakecuda
 }
 
 build_commands() {

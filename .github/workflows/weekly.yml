@@ -31,6 +31,16 @@ jobs:
     with:
       command: .ci/full ${{ matrix.area }}
 
+  # With the area above, these make 5,000 random combinations. Each run has its own seed.
+  combinations:
+    strategy:
+      fail-fast: false
+      matrix:
+        run: [2, 3, 4, 5]
+    uses: ./.github/workflows/debian.yml
+    with:
+      command: .ci/full combinations
+
   # The adapter supports only the GoMLX in its go.mod. This job shows what a newer one would need, so its
   # failure does not fail the workflow.
   gomlx-latest:

@@ -44,13 +44,14 @@ func TestEveryAreaIsDocumented(t *testing.T) {
 
 func TestEveryEndToEndSuiteRuns(t *testing.T) {
 	var scripts string
-	for _, name := range []string{".ci/lib.sh", ".ci/run", ".ci/full", "bench/study.sh"} {
+	for _, name := range []string{".ci/lib.sh", ".ci/run", ".ci/full"} {
 		scripts += readText(t, name)
 	}
 
 	// The scripts write $e2e/a or $e2e/{a,b}.
 	lists := submatches(`\$e2e/\{?([\w,]+)`, scripts)
 	run := strings.Split(strings.Join(lists, ","), ",")
+	run = append(run, "training") // has only benchmarks
 
 	tests, err := filepath.Glob(filepath.Join(rootDir, "internal/test/e2e/*/*_test.go"))
 	require.NoError(t, err)

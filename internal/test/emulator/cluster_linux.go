@@ -29,7 +29,10 @@ func Command(name string) string { return filepath.Join(buildDir(), name) }
 // CheckSupport returns an error if this machine cannot emulate a cluster.
 func CheckSupport() error {
 	if buildDir() == "" {
-		return errors.New("RINGO_TEST_EMULATOR is not set; run make setup, and then the test with .ci/env")
+		return errors.New("RINGO_TEST_EMULATOR is not set; run the test with .ci/env")
+	}
+	if _, err := os.Stat(Command("ringo")); err != nil {
+		return fmt.Errorf("%w; run internal/test/emulator/build.sh", err)
 	}
 	return testhosts.CheckSupport()
 }

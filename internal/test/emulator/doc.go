@@ -23,6 +23,6 @@
 // They do not model time, packet loss, the pinning of pages, or faults that begin during a transfer. The
 // tests on Soft-RoCE (verbs/guest) cover those, and check the transport against the real libibverbs.
 //
-// Tests need root, and RINGO_TEST_EMULATOR must name the directory that build.sh prints. .ci/env sets it,
+// Tests need root, and RINGO_TEST_EMULATOR must name the directory that build.sh fills. .ci/env sets it,
 // and ".ci/run cluster" runs the tests in internal/test/e2e/cluster.
 package emulator
