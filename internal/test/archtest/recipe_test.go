@@ -58,11 +58,12 @@ func applyDiff(t *testing.T, dir, diff string) {
 
 func goTest(t *testing.T, dir string, args []string) {
 	t.Helper()
-	cmd := exec.Command("go", append([]string{"test", "-short", "-timeout=5m"}, args...)...)
+	cmd := exec.Command("go", append([]string{"test", "-short", "-v", "-timeout=5m"}, args...)...)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "GOWORK=off") // the copy lacks the other modules
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%v: %s", cmd, out)
+	require.Contains(t, string(out), "--- PASS", "%v has skipped all tests", cmd)
 }
 
 // copyModule copies a module's sources and test data.
