@@ -23,8 +23,21 @@ export GOFLAGS
 # go_test ARGUMENT... runs tests without using cached results, and fails if a pattern selects none. The
 # linter runs vet.
 go_test() {
-  go test -count 1 -vet off -timeout 30m "$@" |
-    awk '!/no test files/ { print; fflush() } /^ok .*\[no tests to run\]/ { empty = 1 } END { exit empty }'
+  go test -count 1 -vet off -timeout 30m "$@" | filter_results
+}
+
+# filter_results copies the output of go test, except for packages without test files. It fails if another
+# package ran no test.
+filter_results() {
+  local line status=0
+  while IFS= read -r line; do
+    case $line in
+    *"[no test files]") continue ;;
+    ok*"[no tests to run]") status=1 ;;
+    esac
+    echo "$line"
+  done
+  return $status
 }
 
 # within DIR COMMAND... runs a command in another module.

@@ -27,7 +27,7 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 		t.Run(fmt.Sprint("n=", n), func(t *testing.T) {
 			onEachTransport(t, func(t *testing.T, cfg allreduce.Config) {
 				if n > 1 {
-					testenv.NeedTimed(t) // on a busy machine, the rounds last long enough for timers to allocate
+					testenv.NeedTimed(t) // under heavy load, TCP has shown an allocation per round, of unknown origin
 				}
 				checkSteadyState(t, cfg, n)
 			})
