@@ -173,7 +173,7 @@ func TestUserKey(t *testing.T) {
 	t.Setenv("RINGO_PLAINTEXT", "false")
 	corrupt, errs = sumThroughProxy(t, openStores(t))
 	assert.False(t, corrupt)
-	assert.Error(t, errs[1]) // the modification or the reset that follows it, whichever a rank publishes first
+	assert.ErrorContains(t, errs[1], "data was modified in transit")
 }
 
 // TestRankWithoutCredentials checks that every transport refuses such a rank even if the store admits it,

@@ -191,7 +191,7 @@ func (c *Config) explain(err error) error {
 	switch {
 	case IsRejection(err):
 		return err
-	case IsTampering(err):
+	case rejectedRecord(err):
 		return fmt.Errorf("authentication failed: the TLS handshake was replayed or modified: %w", err)
 	case !peerRejectedCertificate(err):
 		return fmt.Errorf("TLS handshake: %w", err)
@@ -217,8 +217,17 @@ func peerRejectedCertificate(err error) bool {
 	return op.Err.Error() == badCertificate.Error() // op.Err has an unexported type
 }
 
-// IsTampering reports whether err, from a [Conn], means that a record failed TLS's integrity checks.
+// IsTampering reports whether err, from a read or write on a [Conn], means that a record failed TLS's
+// integrity checks at either end. After the handshake, a peer has no other reason to send an alert.
 func IsTampering(err error) bool {
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == alertReceived {
+		return true
+	}
+	return rejectedRecord(err)
+}
+
+// rejectedRecord reports whether err means that this end has rejected one of the peer's records.
+func rejectedRecord(err error) bool {
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == alertSent {
 		return true
 	}

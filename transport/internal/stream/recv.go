@@ -248,7 +248,7 @@ func (c *conn) checkRead(n int, err error, want int) bool {
 	case err == unix.EFAULT:
 		c.failMemoryFault("recv")
 	case errors.Is(err, errModified): // keep the socket open, so that the peer does not report a loss first
-		c.failRequests("recv", fmt.Errorf("%w: %w", transport.ErrProtocol, err))
+		c.failRequests("recv", err)
 	case err != nil:
 		c.fail("recv", fmt.Errorf("%w: %w", transport.ErrPeerLost, err))
 	case n == 0 && want > 0: // EOF without a Bye frame

@@ -4,6 +4,7 @@ package stream
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 
@@ -43,6 +44,9 @@ func (c *conn) progressSends() (moved int) {
 			return moved
 		case err == unix.EFAULT:
 			c.failMemoryFault("send")
+			return moved
+		case errors.Is(err, errModified): // keeps the socket open, as in checkRead
+			c.failRequests("send", err)
 			return moved
 		case err != nil:
 			c.sendFailed(err)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 const (
@@ -118,7 +119,7 @@ func (s *tlsSocket) write(v *vector) (int, error) {
 		}
 		if err != nil {
 			s.sealed = 0 // another attempt must fail too
-			return 0, err
+			return 0, explainTLSError(err)
 		}
 	}
 
@@ -144,6 +145,15 @@ func (s *tlsSocket) seal(v *vector) error {
 
 var errModified = errors.New("data was modified in transit, by faulty hardware or an attacker")
 
+// explainTLSError wraps errModified around err, if that is its cause. crypto/tls fails both directions
+// after a bad record, so a write may be the first to report it.
+func explainTLSError(err error) error {
+	if auth.IsTampering(err) {
+		return fmt.Errorf("%w: %w: %w", transport.ErrProtocol, errModified, err)
+	}
+	return err
+}
+
 // read is like read(2). It returns fewer bytes than b holds only if no more are available or the next
 // call fails.
 func (s *tlsSocket) read(b []byte) (int, error) {
@@ -167,10 +177,10 @@ func (s *tlsSocket) read(b []byte) (int, error) {
 		return n, nil
 	case errors.Is(err, io.EOF):
 		return 0, nil
-	case !s.starved && auth.IsTampering(err):
-		return 0, fmt.Errorf("%w: %w", errModified, err)
+	case s.starved:
+		return 0, unix.EAGAIN
 	}
-	return 0, err
+	return 0, explainTLSError(err)
 }
 
 // decrypt reads plaintext until b is full or an error, such as EAGAIN, occurs.
