@@ -19,7 +19,7 @@ import (
 // TestWorkerLeavesWithoutResult has a coordinator that waits for any worker, one worker that returns
 // early, and another that waits for the coordinator.
 func TestWorkerLeavesWithoutResult(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+	test := func(t *testing.T, cfg allreduce.Config) {
 		errs := runGroup(t, 3, cfg, func(ctx context.Context, g *allreduce.Group) error {
 			switch g.Rank() {
 			case 0:
@@ -34,6 +34,12 @@ func TestWorkerLeavesWithoutResult(t *testing.T) {
 		assert.NoError(t, errs[1])
 		requireBlame(t, 1, allreduce.ErrPeerLeft, errs[0])
 		requireBlame(t, 1, allreduce.ErrPeerLeft, errs[2])
+	}
+
+	t.Run("virtual", func(t *testing.T) { inVirtualTime(t, test) })
+	t.Run("tcp", func(t *testing.T) {
+		testenv.NeedTimed(t) // shows that a wait on a real transport counts as idle
+		test(t, allreduce.Config{PeerTimeout: 2 * time.Second})
 	})
 }
 

@@ -293,7 +293,7 @@ func TestCloseOfReplacedGroupDoesNotWait(t *testing.T) {
 	configs := sameConfigs(2, allreduce.Config{Drivers: []transport.Driver{tcpDriver()}})
 	attachStore(configs)
 	groups := joinGroups(t, configs)
-	ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(20*time.Second))
 	defer cancel()
 
 	require.NoError(t, allreduce.Send(ctx, groups[0], []byte{1}, 1))

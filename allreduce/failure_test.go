@@ -222,19 +222,20 @@ func TestTimeoutNamesStraggler(t *testing.T) {
 // TestTimeoutOnHosts checks that a timeout reaches ranks that wait on shared memory as well as
 // ranks that wait for messages.
 func TestTimeoutOnHosts(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+	test := func(t *testing.T, cfg allreduce.Config, virtual bool) {
 		const straggler = 1
 		var others sync.WaitGroup
 		others.Add(3)
 
-		cfg.OpTimeout = opTimeout
 		errs := runOnHosts(t, []int{2, 2}, cfg, func(ctx context.Context, g *allreduce.Group) error {
 			if g.Rank() == straggler {
 				others.Wait()
 				return nil
 			}
 			defer others.Done()
-			defer assertTimedOutAfter(t, time.Now(), opTimeout)
+			if virtual {
+				defer assertTimedOutAfter(t, time.Now(), cfg.OpTimeout)
+			}
 			return allreduce.AllReduce(ctx, g, make([]float32, 1000), reduce.Sum)
 		})
 
@@ -243,6 +244,18 @@ func TestTimeoutOnHosts(t *testing.T) {
 				assert.ErrorContains(t, err, "not entered by rank 1;", "rank %d", rank)
 			}
 		}
+	}
+
+	t.Run("virtual", func(t *testing.T) {
+		inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+			cfg.OpTimeout = opTimeout
+			test(t, cfg, true)
+		})
+	})
+	t.Run("tcp", func(t *testing.T) {
+		testenv.NeedTimed(t)
+		leak.Check(t)
+		test(t, allreduce.Config{OpTimeout: 300 * time.Millisecond}, false)
 	})
 }
 

@@ -139,7 +139,7 @@ func TestBatchWithBlockedPeer(t *testing.T) {
 		for _, forwarder := range []int{1, 2} {
 			blocked := 3 - forwarder
 			requireNoErrors(t, runGroup(t, 3, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
-				ctx, cancel := context.WithTimeoutCause(ctx, testenv.HangTimeout, errors.New(name))
+				ctx, cancel := context.WithTimeoutCause(ctx, testenv.TimeLimit(10*time.Second), errors.New(name))
 				defer cancel()
 				large := make([]float32, 100_000)
 				small := make([]float32, 10)

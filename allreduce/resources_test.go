@@ -160,7 +160,7 @@ func TestBuffersAreNotRetained(t *testing.T) {
 			runtime.GC()
 			return collected.Load() >= calls-mayRemain
 		}
-		assert.Eventually(t, mostAreCollected, testenv.HangTimeout, time.Millisecond)
+		assert.Eventually(t, mostAreCollected, testenv.TimeLimit(10*time.Second), time.Millisecond)
 		return nil
 	}))
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 
@@ -108,7 +109,7 @@ func TestShrink(t *testing.T) {
 	rnd := testenv.Rand(t)
 	for range iterations(2, 25) {
 		leak.Check(t)
-		ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
+		ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(30*time.Second))
 		server := rendezvous.NewMemory()
 		victim := rnd.IntN(elasticRanks)
 		crashStep := rnd.IntN(trainingSteps)
@@ -135,7 +136,7 @@ func TestGrow(t *testing.T) {
 	rnd := testenv.Rand(t)
 	for range iterations(1, 5) {
 		leak.Check(t)
-		ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
+		ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(30*time.Second))
 		server := rendezvous.NewMemory()
 		victim := rnd.IntN(elasticRanks)
 		crashStep := rnd.IntN(trainingSteps)

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -50,22 +51,28 @@ func (s stuckState) Tensors() ([]Tensor, error) {
 
 // A joining rank is stuck until the others have taken a step without it. It then joins again.
 func TestSlowJoiningRank(t *testing.T) {
+	const joinTimeout = 20 * time.Second
 	for name, test := range map[string]struct {
+		delay     time.Duration // of the other ranks
 		firstNext func(ctx context.Context, m *model, released chan struct{}) error
 	}{
-		"before Next": {firstNext: func(ctx context.Context, m *model, released chan struct{}) error {
+		"before Next": {delay: readyTimeout, firstNext: func(ctx context.Context, m *model, released chan struct{}) error {
 			<-released
 			return m.job.Next(ctx, m.state)
 		}},
-		"in the transfer": {firstNext: func(ctx context.Context, m *model, released chan struct{}) error {
+		"in the transfer": {delay: joinTimeout, firstNext: func(ctx context.Context, m *model, released chan struct{}) error {
 			return m.job.Next(ctx, stuckState{m.state, released})
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newVirtualCluster(t, Config{CheckEvery: 1})
+				c := newVirtualCluster(t, Config{Group: allreduce.Config{JoinTimeout: joinTimeout}, CheckEvery: 1})
+				due := time.Now().Add(test.delay)
 				released := make(chan struct{})
-				release := sync.OnceFunc(func() { close(released) })
+				release := sync.OnceFunc(func() {
+					assert.WithinRange(t, time.Now(), due, due.Add(2*time.Second))
+					close(released)
+				})
 
 				joiner := func(ctx context.Context, j *Job) {
 					m := newModel(t, j)
@@ -262,12 +269,9 @@ func TestWaitForReplacements(t *testing.T) {
 	}
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
-			if timesOut := test.act == nil && !test.replaced; timesOut {
-				testenv.Long(t) // the ranks poll thousands of times
-			}
 			synctest.Test(t, func(t *testing.T) {
 				waiting := make(chan struct{})
-				c := newVirtualCluster(t, Config{Group: allreduce.Config{MinSize: 3}},
+				c := newVirtualCluster(t, Config{Group: allreduce.Config{MinSize: 3, JoinTimeout: 5 * time.Second}},
 					onLog("waiting for replacements", func() { close(waiting) }))
 
 				var writes writeCounter

@@ -26,14 +26,17 @@ type cluster struct {
 }
 
 func newCluster(t testing.TB, cfg Config, options ...allreducetest.Option) *cluster {
-	// The timeout outlasts the default JoinTimeout, which some tests wait for.
-	options = append(options, allreducetest.InProcess(), allreducetest.Timeout(2*testenv.HangTimeout))
+	defaults := []allreducetest.Option{allreducetest.InProcess(), allreducetest.Timeout(testenv.TimeLimit(time.Minute))}
+	options = append(defaults, options...)
 	return &cluster{allreducetest.NewCluster(t, options...), t, cfg}
 }
 
 // newVirtualCluster is newCluster for a synctest bubble, which cannot receive signals.
 func newVirtualCluster(t testing.TB, cfg Config, options ...allreducetest.Option) *cluster {
 	cfg.NoSignals = true
+
+	// A stall that only the default JoinTimeout would end counts as a hang.
+	options = append(options, allreducetest.Timeout(time.Minute))
 	return newCluster(t, cfg, options...)
 }
 
@@ -46,6 +49,7 @@ func (c *cluster) start(rank, size int, f func(context.Context, *Job)) {
 		group.ReductionOrder = allreduce.RankOrder // so that results match a serial loop
 		group.MinSize = c.cfg.Group.MinSize
 		group.OpTimeout = c.cfg.Group.OpTimeout
+		group.JoinTimeout = c.cfg.Group.JoinTimeout
 		cfg := c.cfg
 		cfg.Group = group
 

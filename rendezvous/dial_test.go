@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // failFast does not wait for an occupied address to become free.
@@ -47,6 +48,19 @@ func TestDialDeadline(t *testing.T) {
 			assert.ErrorContains(t, err, word)
 		}
 	})
+}
+
+func TestDialDeadlineOnTCP(t *testing.T) {
+	testenv.NeedTimed(t)
+	addr := freeAddr(t)
+	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+
+	_, err := Dial(ctx, addr, failFast)
+	require.ErrorIs(t, err, context.DeadlineExceeded)
+	for _, word := range []string{addr, "connection refused", "tried"} {
+		assert.ErrorContains(t, err, word)
+	}
 }
 
 func TestDialWaitsForALateServer(t *testing.T) {

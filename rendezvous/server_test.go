@@ -59,6 +59,13 @@ func TestHandshakeTimeout(t *testing.T) {
 	})
 }
 
+func TestHandshakeTimeoutOnTCP(t *testing.T) {
+	s, lines := serveTest(t, ServerConfig{handshakeTimeout: 10 * time.Millisecond})
+	conn := dialRaw(t, s)
+	assertClosedSilently(t, conn, "an idle connection")
+	lines.next(t, "refused", conn.LocalAddr().String(), "timeout")
+}
+
 func TestAbandonedHandshakesAndProbesAreNotLogged(t *testing.T) {
 	s, lines := serveTest(t, ServerConfig{Insecure: true})
 
@@ -154,6 +161,18 @@ func TestTooManyClientsAreRefused(t *testing.T) {
 		assert.Zero(t, n.server.Stats().Clients)
 		put(t, n.dial(), "key")
 	})
+}
+
+// On a real socket, the reason for a refusal could be lost in the reset that follows it.
+func TestTooManyClientsOnTCP(t *testing.T) {
+	testenv.NeedTimed(t)
+	s, _ := serveTest(t, ServerConfig{MaxClients: 1})
+	put(t, dialTest(t, s.Addr(), ""), "key")
+
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	_, err := Dial(ctx, s.Addr(), ClientConfig{})
+	assert.ErrorContains(t, err, "client limit of 1 reached")
 }
 
 func TestBadFramesDropTheClient(t *testing.T) {

@@ -201,14 +201,23 @@ func blockForever(t *testing.T) error {
 
 // The other tests of hangs run in virtual time. In this one, the report depends on how far the ranks get.
 func TestHangOnEachTransport(t *testing.T) {
+	timeout := 200 * time.Millisecond
+	want := []string{"200ms"}
+	if testenv.Timed() {
+		timeout = 2 * time.Second
+		want = []string{"deadlock of ranks", "is waiting in Recv"}
+	}
+
 	forEachTransport(t, func(t *testing.T, transport allreducetest.Option) {
 		messages := failuresOf(t, func(t testing.TB) {
 			allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
 				return allreduce.Recv(ctx, g, []int{0}, 1-g.Rank())
-			}, transport, allreducetest.Timeout(200*time.Millisecond))
+			}, transport, allreducetest.Timeout(timeout))
 		})
 		require.NotEmpty(t, messages)
-		assert.Contains(t, messages[0], "200ms")
+		for _, text := range want {
+			assert.Contains(t, messages[0], text)
+		}
 	})
 }
 

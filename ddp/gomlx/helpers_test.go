@@ -150,7 +150,12 @@ func (d samples) Iter() iter.Seq2[train.Batch, error] {
 // newCluster returns a cluster that reduces in rank order, so that results match a serial loop.
 func newCluster(t testing.TB, options ...allreducetest.Option) *allreducetest.Cluster {
 	inRankOrder := allreducetest.Configure(func(c *allreduce.Config) { c.ReductionOrder = allreduce.RankOrder })
-	defaults := []allreducetest.Option{inRankOrder, allreducetest.InProcess(), allreducetest.Timeout(5 * time.Minute)}
+	timeout := 5 * time.Minute
+	if os.Getenv("RINGO_TEST_TIMED") == "1" {
+		timeout = time.Minute // also finds a stall that JoinTimeout would end
+	}
+
+	defaults := []allreducetest.Option{inRankOrder, allreducetest.InProcess(), allreducetest.Timeout(timeout)}
 	return allreducetest.NewCluster(t, append(defaults, options...)...)
 }
 

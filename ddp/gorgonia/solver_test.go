@@ -96,7 +96,7 @@ func (n *network) values() []float64 {
 // newCluster returns a cluster that reduces in rank order, so that results match a serial loop.
 func newCluster(t testing.TB) *allreducetest.Cluster {
 	inRankOrder := allreducetest.Configure(func(c *allreduce.Config) { c.ReductionOrder = allreduce.RankOrder })
-	return allreducetest.NewCluster(t, inRankOrder, allreducetest.InProcess(), allreducetest.Timeout(5*time.Minute))
+	return allreducetest.NewCluster(t, inRankOrder, allreducetest.InProcess(), allreducetest.Timeout(time.Minute))
 }
 
 // A rankFunc is the program of one rank.

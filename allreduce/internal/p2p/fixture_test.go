@@ -46,7 +46,7 @@ func patience() time.Duration {
 	if time.Now().Year() == virtualYear {
 		return 20 * time.Second
 	}
-	return testenv.HangTimeout
+	return testenv.TimeLimit(20 * time.Second)
 }
 
 // A setup describes a group.

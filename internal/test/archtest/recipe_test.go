@@ -58,7 +58,7 @@ func applyDiff(t *testing.T, dir, diff string) {
 
 func goTest(t *testing.T, dir string, args []string) {
 	t.Helper()
-	cmd := exec.Command("go", append([]string{"test", "-short", "-v", "-timeout=5m"}, args...)...)
+	cmd := exec.Command("go", append([]string{"test", "-v", "-timeout=5m"}, args...)...)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "GOWORK=off") // the copy lacks the other modules
 	out, err := cmd.CombinedOutput()

@@ -259,7 +259,7 @@ func TestAlerts(t *testing.T) {
 		}
 	})
 	allScraped := func() bool { return len(query(server, `ringo_group_size{group="failed"}`)) == 3 }
-	require.Eventually(t, allScraped, testenv.HangTimeout, 200*time.Millisecond)
+	require.Eventually(t, allScraped, testenv.TimeLimit(time.Minute), 200*time.Millisecond)
 	fail()
 
 	want := []string{
@@ -271,8 +271,8 @@ func TestAlerts(t *testing.T) {
 			firing = append(firing, a["alertname"]+" "+a["group"]+a["rank"])
 		}
 		assert.ElementsMatch(t, want, firing)
-	}, testenv.HangTimeout, 200*time.Millisecond)
+	}, testenv.TimeLimit(time.Minute), 200*time.Millisecond)
 
 	waitsForStraggler := func() bool { return len(query(server, `ringo_wait_seconds_total{group="grid",peer="0"}`)) > 0 }
-	assert.Eventually(t, waitsForStraggler, testenv.HangTimeout, 200*time.Millisecond)
+	assert.Eventually(t, waitsForStraggler, testenv.TimeLimit(time.Minute), 200*time.Millisecond)
 }

@@ -228,6 +228,11 @@ func TestExampleScript(t *testing.T) {
 	c := start(t)
 	train := build(t, "examples/recovery")
 
+	pause := "40ms" // long enough for a late spare to join
+	if testenv.Timed() {
+		pause = "10ms"
+	}
+
 	// killWhenTraining kills a process when the program writes its first line.
 	killWhenTraining := func(pid string) string {
 		return `mkfifo output; { read line; kill -9 ` + pid + `; cat; } <output >/dev/null & exec "$@" >output`
@@ -250,7 +255,7 @@ func TestExampleScript(t *testing.T) {
 		require.NoError(t, os.Mkdir(dir, 0o755))
 		task := fmt.Sprintf(`[ $SLURM_PROCID = %d ] || exec "$@"; if mkdir started; then %s; else %s; fi`, test.task, test.first, test.later)
 		batch := c.command("sbatch", "--ntasks=4", "--chdir="+dir, "--output=train.out", "../../../../deploy/slurm/train.sh",
-			"sh", "-c", task, "sh", train, "-steps", "300", "-pause", "40ms") // long enough for a late spare to join
+			"sh", "-c", task, "sh", train, "-steps", "300", "-pause", pause)
 		batch.Env = append(batch.Env, "PATH="+binDir+":"+os.Getenv("PATH"), "STORE_LISTEN=127.0.0.1:0")
 
 		p, err := c.host.Launch("sbatch", batch)

@@ -14,14 +14,19 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 )
 
-// stepPause makes the 1000 steps of the example last twice the default peer timeout. A rank that is restarted
-// or added must arrive before they end.
-const stepPause = "20ms"
+// stepPause returns the pause after each of the example's 1000 steps. A rank that is restarted or added must
+// arrive before they end. Unless the test is timed, that is twice the default peer timeout.
+func stepPause(timed string) string {
+	if testenv.Timed() {
+		return timed
+	}
+	return "20ms"
+}
 
 // TestTrainingSurvivesLossOfHost disconnects the host of rank 0, with the default timeouts.
 func TestTrainingSurvivesLossOfHost(t *testing.T) {
 	s := newSite(t)
-	p := s.start(nil, "--hosts", "host1:2,host2:2,host3:2", "--spares", "2", "./recovery", "-pause", stepPause)
+	p := s.start(nil, "--hosts", "host1:2,host2:2,host3:2", "--spares", "2", "./recovery", "-pause", stepPause("5ms"))
 	s.awaitLines(p, "step 0: rank", 4)
 	require.NoError(t, s.Unplug(s.Hosts[0]))
 
@@ -64,7 +69,7 @@ func TestStatusAndSignals(t *testing.T) {
 // TestRestartedRankRejoins kills rank 0, whose replacement the others admit.
 func TestRestartedRankRejoins(t *testing.T) {
 	s := newSite(t)
-	p := s.start(nil, "--hosts", "host1,host2,host3", "--restarts", "1", "./recovery", "-pause", stepPause)
+	p := s.start(nil, "--hosts", "host1,host2,host3", "--restarts", "1", "./recovery", "-pause", stepPause("3ms"))
 	s.awaitLines(p, "step 0: rank", 3)
 	s.kill(s.Hosts[0], "./recovery")
 
@@ -77,7 +82,7 @@ func TestRestartedRankRejoins(t *testing.T) {
 // TestAddedRankOnAnotherHost starts a job on the launcher's host alone.
 func TestAddedRankOnAnotherHost(t *testing.T) {
 	s := newSite(t)
-	p := s.start(nil, "--hosts", "localhost:2,host1", "-np", "2", "--max-np", "3", "./recovery", "-pause", stepPause)
+	p := s.start(nil, "--hosts", "localhost:2,host1", "-np", "2", "--max-np", "3", "./recovery", "-pause", stepPause("3ms"))
 	s.awaitLines(p, "step 0: rank", 2)
 	p.Signal(syscall.SIGTTIN)
 
