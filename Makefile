@@ -79,6 +79,7 @@ lint: ## run golangci-lint, actionlint and ShellCheck (needs micromamba)
 	.ci/env golangci-lint run $(PACKAGES) ./rendezvous/etcd/...
 	.ci/env actionlint
 	.ci/env shellcheck .ci/* bench/study.sh
+	.ci/env shellcheck --severity=warning $$(git ls-files '*.sh')
 
 ##@ Measurements
 

@@ -12,13 +12,23 @@ cd "$root" || exit
 logs=$root/out/ci/$(basename "$0")
 e2e=./internal/test/e2e
 
+# Each run has its own results, so that another one cannot replace a failure.
+results=$(mktemp -d) || exit
+trap 'rm -rf "$results"' EXIT
+
+# go test handles an interrupt, so the shell would continue with the next command.
+trap 'exit 130' INT
+
+# The caller's settings must not skip tests, ignore failures or change the library's defaults.
+unset MAKEFLAGS $(compgen -e RINGO_ | grep -Ev '^RINGO_(TEST_SEED|TEST_EMULATOR|GUEST_PORT)$')
+export CGO_ENABLED=1
+
 # A test that lacks a capability fails. The exceptions exist only on Soft-RoCE and the fake CUDA driver,
 # whose scripts require them by name.
 export RINGO_TEST_REQUIRE=all,-rdma,-cuda,-fakecuda
 
 # The etcd client and gRPC take long to link, so only the checks of etcd override this tag.
-GOFLAGS="$(go env GOFLAGS) -buildvcs=false -tags=noetcd"
-export GOFLAGS
+export GOFLAGS="-buildvcs=false -tags=noetcd"
 
 # go_test ARGUMENT... runs tests without using cached results, and fails if a pattern selects none. The
 # linter runs vet.
@@ -63,7 +73,7 @@ usage() {
   describe_functions check_ "$script"
 }
 
-# select_checks ARGUMENT... sets $checks to the named checks, or to all, and forgets their last results.
+# select_checks ARGUMENT... sets $checks to the named checks, or to all.
 select_checks() {
   case ${1-} in
   -h | --help)
@@ -77,34 +87,38 @@ select_checks() {
   esac
 
   local name
-  checks=${*:-$(list_checks)}
-  for name in $checks; do
+  for name; do
     if ! declare -F "check_$name" >/dev/null; then
       echo "$0: unknown check '$name'; want one of: $(list_checks | xargs)" >&2
       exit 2
     fi
-    rm -f "$logs/$name".*
   done
-  mkdir -p "$logs"
+  checks=${*:-$(list_checks)}
+
+  if [ $EUID != 0 ]; then
+    echo "$0: warning: the checks that emulate hosts will fail without root" >&2
+  fi
+  mkdir -p "$logs" || exit
 }
 
 # run_check NAME runs a check and records its result. It prints the output only after a failure. Do not
 # call it in a condition, where the shell ignores failed commands.
 run_check() {
-  local record=$logs/$1 start=$SECONDS result=ok
+  local record=$results/$1 log=$logs/$1.log start=$SECONDS result=ok
   echo "== $1: started"
 
   # A file carries failures out of subshells, which a variable could not.
   (
     set -o errtrace
+    trap 'exit 130' INT
     trap 'echo "failed at ${BASH_SOURCE[0]}:$LINENO" | tee -a "$record.failed" >&2' ERR
     "check_$1"
-  ) >"$record.log" 2>&1 </dev/null
+  ) >"$log" 2>&1 </dev/null
   local status=$?
 
   if [ $status != 0 ] || [ -e "$record.failed" ]; then
     result=FAIL
-    cat "$record.log"
+    cat "$log"
   fi
   printf '%-4s  %-13s %5d s\n' $result "$1" $((SECONDS - start)) | tee "$record.result"
 }
@@ -115,7 +129,7 @@ report() {
   echo
   echo "== results after $SECONDS s, with RINGO_TEST_SEED=$RINGO_TEST_SEED; logs are in ${logs#"$root"/}"
   for name in $checks; do
-    result=$(cat "$logs/$name.result" 2>/dev/null) || result="FAIL  $name did not finish"
+    result=$(cat "$results/$name.result" 2>/dev/null) || result="FAIL  $name did not finish"
     echo "$result"
     if [[ $result != ok* ]]; then
       status=1

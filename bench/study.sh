@@ -164,9 +164,13 @@ study_viewer() {
   npm --prefix observe/view/web run -s bench
 }
 
-if ! declare -F "study_${1-}" >/dev/null; then
-  echo "usage: make study NAME=STUDY" >&2
-  describe_functions study_ bench/study.sh >&2
+if [ $# = 0 ]; then
+  echo "usage: make study NAME=STUDY"
+  describe_functions study_ bench/study.sh
+  exit
+fi
+if ! declare -F "study_$1" >/dev/null; then
+  echo "unknown study '$1'; make study lists them" >&2
   exit 2
 fi
 "study_$1"

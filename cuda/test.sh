@@ -10,6 +10,7 @@ source .ci/env
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 lib=$root/out/cuda
+export CGO_ENABLED=1 # package cuda has no tests without it
 export PATH=$work:$PATH RINGO_TEST_REQUIRE=cuda,${RINGO_TEST_REQUIRE-} RINGO_TEST_CUDA_LEDGER=$work/ledger
 mkdir "$RINGO_TEST_CUDA_LEDGER"
 
@@ -157,7 +158,7 @@ peers() {
   bench/peers/test.sh
 }
 
-if [ "${1:-}" = --gpu ]; then
+if [ "$*" = --gpu ]; then
   set -- unit collectives
 else
   use_fake_driver 13

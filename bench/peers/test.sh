@@ -14,7 +14,7 @@ versus() { arbench vs --peers "$work" --sizes 40004 --rounds 1 --limit 2m "$@" >
 # A host is a UTS namespace, which needs root. Open MPI starts it in place of ssh.
 layout=(-np 3) last_host=$(hostname)
 if unshare --uts true 2>/dev/null; then
-  layout=(-np 4 --hosts 127.0.0.1,node2) last_host=node2
+  layout=(-np 4 --hosts "127.0.0.1,node2") last_host=node2
   cat >"$work/agent" <<'END'
 #!/bin/sh
 host=$1

@@ -45,8 +45,8 @@ export GOPROXY GOMODCACHE=$work/mod
   commit -a -m "Release $version"
   git tag "$version"
   for m in "${nested[@]}"; do # each go.sum needs the checksums of the preceding modules
-    sed -i "\,^$module[ /],d" "$m/go.sum"
-    (cd "$m" && go mod download $(grep -o "$module[^ ]* v[^ ]*" go.mod | tr ' ' @))
+    sed -i "\,^${module}[ /],d" "$m/go.sum"
+    (cd "$m" && go mod download $(grep -o "${module}[^ ]* v[^ ]*" go.mod | tr ' ' @))
     commit -a --amend --no-edit
     git tag "$m/$version"
   done

@@ -15,7 +15,8 @@ tidy() (
 )
 
 # The modules below e2e/kube only pin the versions of other projects' programs.
-for file in $(git ls-files '*go.mod' ':!internal/test/e2e/kube/*/go.mod'); do
+files=$(git ls-files '*go.mod' ':!internal/test/e2e/kube/*/go.mod')
+for file in $files; do
   echo "== $file"
   tidy "$(dirname "$file")"
 done

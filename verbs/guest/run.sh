@@ -11,7 +11,7 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 source "$here/../../.ci/env"
 kernel=$tools/kernel
-limit=600 host= files=()
+limit=600 host='' files=()
 while [ $# -gt 0 ]; do
   case $1 in
   --host) host=$2; shift 2 ;;

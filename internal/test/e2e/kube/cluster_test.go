@@ -6,7 +6,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -41,8 +40,6 @@ const (
 	rackNodes        = 4
 	blockNodes       = 8
 )
-
-var seed = flag.Uint64("seed", uint64(time.Now().UnixNano()), "seed for randomized tests")
 
 // programs holds the paths of the binaries that the tests run.
 var programs struct{ dir, ringo, kubectl string }
@@ -368,10 +365,4 @@ func (c *cluster) scheduledStatus(job string) metav1.ConditionStatus {
 		<-changes.ResultChan()
 		changes.Stop()
 	}
-}
-
-// random returns a seeded generator and logs the seed.
-func random(t testing.TB) *rand.Rand {
-	t.Logf("-seed %d", *seed)
-	return rand.New(rand.NewPCG(*seed, 0))
 }

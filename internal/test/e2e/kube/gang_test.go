@@ -10,6 +10,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/ringo-ccl/ringo/internal/test/kubetest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 var allGates = kubetest.Config{Gates: gangGates, SchedulerGates: gangGates}
@@ -92,7 +93,7 @@ func TestChurn(t *testing.T) {
 		t.Skip("skipped in short mode")
 	}
 	c := withConfig(t, allGates)
-	r := random(t)
+	r := testenv.Rand(t)
 
 	levels := map[int]string{acceleratorNodes: "accelerator", rackNodes: "rack", blockNodes: "block"}
 	sizes := []int{acceleratorNodes, rackNodes, blockNodes}

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	v1 "k8s.io/api/core/v1"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -22,7 +23,7 @@ func TestRingCrossings(t *testing.T) {
 
 	c := withConfig(t, allGates)
 	for _, scheduler := range []string{"pod by pod", "podgroup"} {
-		others := random(t)
+		others := testenv.Rand(t)
 		for n := range nodes {
 			if n%3 == 0 { // fragment the free GPUs
 				c.occupy(n, 1+others.IntN(3))
