@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
@@ -156,4 +157,32 @@ func (c memoryBoundCase) runReductions(ctx context.Context, g *allreduce.Group, 
 		}
 	}
 	return nil
+}
+
+// mappedMemory returns the locked memory of the process and the number of its shared-memory mappings. Unlike
+// the resident size, they do not depend on the garbage collector.
+func mappedMemory(t *testing.T) (lockedKiB, shared int) {
+	status, err := os.ReadFile("/proc/self/status")
+	require.NoError(t, err)
+	_, rest, _ := strings.Cut(string(status), "VmLck:")
+	_, err = fmt.Sscan(rest, &lockedKiB)
+	require.NoError(t, err)
+
+	mappings, err := os.ReadFile("/proc/self/maps")
+	require.NoError(t, err)
+	return lockedKiB, strings.Count(string(mappings), "/memfd:")
+}
+
+// TestCloseUnmapsMemory covers the memory outside the Go heap, which package leak does not see.
+func TestCloseUnmapsMemory(t *testing.T) {
+	onEachTransport(t, func(t *testing.T, cfg allreduce.Config) {
+		lockedBefore, sharedBefore := mappedMemory(t)
+		requireNoErrors(t, runGroup(t, 2, cfg, func(ctx context.Context, g *allreduce.Group) error {
+			return allreduce.AllReduce(ctx, g, make([]float32, 2<<20), reduce.Sum)
+		}))
+
+		locked, shared := mappedMemory(t)
+		assert.LessOrEqual(t, locked, lockedBefore, "KiB of pinned scratch memory")
+		assert.LessOrEqual(t, shared, sharedBefore, "mappings of shared memory")
+	})
 }

@@ -219,3 +219,34 @@ func TestCloseWithQueuedRequest(t *testing.T) {
 		}
 	})
 }
+
+// TestCloseInterruptsWaitingCalls closes a group during each kind of call that waits for a healthy peer.
+func TestCloseInterruptsWaitingCalls(t *testing.T) {
+	calls := map[string]rankFunc{
+		"Barrier": func(ctx context.Context, g *allreduce.Group) error { return g.Barrier(ctx) },
+		"Recv":    func(ctx context.Context, g *allreduce.Group) error { return allreduce.Recv(ctx, g, []int{0}, 1) },
+		"Probe":   func(ctx context.Context, g *allreduce.Group) error { return errorOf(g.Probe(ctx, 1, 0)) },
+		"Agree":   func(ctx context.Context, g *allreduce.Group) error { return errorOf(g.Agree(ctx, 1)) },
+		"Shrink":  func(ctx context.Context, g *allreduce.Group) error { return errorOf(g.Shrink(ctx)) },
+		"Grow":    func(ctx context.Context, g *allreduce.Group) error { return errorOf(g.Grow(ctx)) },
+		"Split":   func(ctx context.Context, g *allreduce.Group) error { return errorOf(g.Split(ctx, 0, 0)) },
+	}
+	for name, call := range sorted(calls) {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+				g := newCluster(t, 2, cfg).groups[0]
+				result := make(chan error, 1)
+				go func() { result <- call(t.Context(), g) }()
+				<-time.After(time.Second)
+				require.Empty(t, result, "the call did not wait")
+
+				start := time.Now()
+				g.Close()
+				assert.ErrorIs(t, <-result, allreduce.ErrClosed)
+				assert.Less(t, time.Since(start), time.Second)
+			})
+		})
+	}
+}
+
+func errorOf[T any](_ T, err error) error { return err }

@@ -111,6 +111,15 @@ func testWeightedMean[T Float](t *testing.T) {
 				check(8, 4, 2, third)
 			}
 
+			// An empty micro-batch has no effect, wherever it comes in the step.
+			nan := []T{T(math.NaN())}
+			r.Accumulate(0, [][]T{nan, nan, nan})
+			r.Accumulate(2, [][]T{{3}, {6}, nil})
+			r.Accumulate(0, [][]T{nan, nan, nan})
+			r.Begin(ctx, 0)
+			r.Ready(0, nan)
+			check(6, 3, 6, 0)
+
 			r.Begin(ctx, 0)
 			check(0, 0, 0, 0)
 		})
