@@ -163,6 +163,20 @@ func TestJoiningRankWaitsForNext(t *testing.T) {
 	}
 }
 
+func TestWholeRankSkipsJoiningRanks(t *testing.T) {
+	for _, test := range []struct{ joining, withState []int }{
+		{joining: nil, withState: []int{0, 1}},
+		{joining: []int{0}, withState: []int{1, 2}},
+		{joining: []int{2}, withState: []int{0, 1}},
+		{joining: []int{1, 2, 4}, withState: []int{0, 3, 5}},
+	} {
+		j := &Job{joiners: &joiners{ranks: test.joining}}
+		for i, want := range test.withState {
+			assert.Equal(t, want, j.wholeRank(i), "subgroup rank %d while %v are joining", i, test.joining)
+		}
+	}
+}
+
 // A cutDriver cannot connect the launch ranks 1 and 3 in groups of 4 ranks.
 type cutDriver struct {
 	transport.Driver

@@ -131,6 +131,35 @@ func TestLostAck(t *testing.T) {
 	}
 }
 
+// TestCloseDeliversBurst checks that no message is lost if the receiver learns of the sender's close
+// while its CQ holds more completions than one poll takes.
+func TestCloseDeliversBurst(t *testing.T) {
+	p := newPair(t, Config{})
+	sender, receiver := p.ranks[0], p.ranks[1]
+	require.Greater(t, queueDepth, len(receiver.wcs))
+	ends := p.connect(0)
+	require.NoError(t, p.transfer(ends)) // completes the handshake
+
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
+	defer cancel()
+	send, recv := newRequest(t, sender), newRequest(t, receiver)
+	for range queueDepth {
+		require.NoError(t, ends[1].PostRecv(recv))
+		require.NoError(t, ends[0].PostSend(send))
+		require.NoError(t, awaitCompletion(ctx, sender))
+	}
+	require.NoError(t, ends[0].Close())
+
+	// Report the close now, instead of whenever the control transport is next polled.
+	receiver.mu.Lock()
+	ends[1].(*conn).handleControl(&transport.Completion{Err: transport.ErrPeerClosed})
+	receiver.mu.Unlock()
+
+	for i := range queueDepth {
+		require.NoError(t, awaitCompletion(ctx, receiver), "message %d", i)
+	}
+}
+
 // TestUnresponsivePeer checks that when a peer's QP stops responding while its process stays alive,
 // only the connection to that peer fails.
 func TestUnresponsivePeer(t *testing.T) {

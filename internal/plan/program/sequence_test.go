@@ -15,17 +15,25 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
-// TestBruckSequences checks the sequences of CompileBruck on equal and unequal hosts.
+// TestBruckSequences checks the sequences of CompileBruck on equal and unequal hosts, with consecutive
+// and interleaved ranks.
 func TestBruckSequences(t *testing.T) {
+	layouts := [][][]int{
+		plantest.HostsOf(4, 1),
+		plantest.HostsOf(7, 1),
+		{{0, 1}, {2, 3}},
+		{{0, 1, 2}, {3}, {4, 5}},
+		{{0}, {1, 2, 3, 4, 5}},
+		{{0, 2}, {1, 3}},
+		{{0, 3, 5}, {1}, {2, 4}},
+	}
+
 	compile := func(sched *schedule.Schedule, rank int) (*Program, error) { return CompileBruck(sched, rank), nil }
 	rng := testenv.Rand(t)
 	for _, c := range []schedule.Collective{schedule.AllReduce, schedule.AllGather, schedule.Scan} {
-		for _, hosts := range [][]int{{1, 1, 1, 1}, {1, 1, 1, 1, 1, 1, 1}, {2, 2}, {3, 1, 2}, {1, 5}} {
-			n := 0
-			for _, size := range hosts {
-				n += size
-			}
-			sched, err := schedule.Lookup(c, "flat", schedule.Shape{Ranks: n, Hosts: plantest.HostsOf(n, hosts...), Shared: true})
+		for _, hosts := range layouts {
+			n := len(slices.Concat(hosts...))
+			sched, err := schedule.Lookup(c, "flat", schedule.Shape{Ranks: n, Hosts: hosts, Shared: true})
 			require.NoError(t, err)
 			checkSequences(t, sched, compile, rng)
 		}
