@@ -23,7 +23,7 @@ func (m *machine) coordinate(timers timers) *txn {
 			// The missing members may be healthy and about to register again.
 			return nil
 		}
-		return t.guard(t.serveCandidates(m.lease, timers.now))
+		return t.guard(t.serveCandidates(m.lease, timers))
 	}
 	if !t.hasMember(m.self.ID) {
 		// A member will take over; see shouldClaim.
@@ -322,7 +322,7 @@ func (t *tally) whenUnchanged(tx *txn) *txn {
 // serveCandidates starts a run, replacing any abandoned record, once all ranks have asked to join. Until
 // then, it publishes what makes candidates give up: the end of the previous run, and the requests that
 // compete for a slot.
-func (t *tally) serveCandidates(lease rendezvous.LeaseID, now time.Time) *txn {
+func (t *tally) serveCandidates(lease rendezvous.LeaseID, timers timers) *txn {
 	if tx := t.finish(); tx != nil {
 		return tx
 	}
@@ -332,7 +332,10 @@ func (t *tally) serveCandidates(lease rendezvous.LeaseID, now time.Time) *txn {
 	members, complete := firstGeneration(founders)
 	isFresh := func(m Member) bool { return !t.present[m.ID].value.ready }
 	if complete && (!t.record.value.Finished || slices.ContainsFunc(members, isFresh)) {
-		return t.startRun(members, now)
+		if timers.detector.awaitsSpare(t) {
+			return nil
+		}
+		return t.startRun(members, timers.now)
 	}
 
 	if slices.Equal(later, t.duplicates.value) {

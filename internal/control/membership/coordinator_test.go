@@ -3,6 +3,7 @@ package membership
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -23,4 +24,35 @@ func TestLateSpareTakesVacantSlot(t *testing.T) {
 		require.Equal(t, spare.ID, members[vacant].ID)
 		require.Equal(t, vacant, members[vacant].Slot)
 	}
+}
+
+// A spare has replaced the only rank and then lost its lease. The restarted rank is a complete job by itself.
+func TestNewRunWaitsForMissingSpare(t *testing.T) {
+	const timeout = 10 * time.Second
+	spare := Member{ID: "spare", LaunchRank: 1, WorldSize: 1, Standby: true}
+	restartedRank := Member{ID: "rank", WorldSize: 1, Standby: true}
+	restartedSpare := Member{ID: "new spare", Slot: 1, LaunchRank: 1, WorldSize: 1, Standby: true}
+
+	// delay returns the time after which the candidates start a new run.
+	delay := func(candidates ...Member) time.Duration {
+		v := view{
+			record:  entry[Record]{value: Record{Size: 1, Members: []Member{spare}}},
+			present: map[string]*entry[presence]{},
+		}
+		for _, c := range candidates {
+			v.present[c.ID] = &entry[presence]{value: presence{self: c, ready: true}}
+		}
+
+		tally := v.tally()
+		start := time.Now()
+		d := &detector{timeout: timeout, alarm: &alarm{now: start}}
+		for tally.serveCandidates(1, timers{now: d.alarm.now, detector: d}) == nil {
+			require.NotZero(t, d.alarm.next, "the coordinator would wait forever")
+			d.alarm = &alarm{now: d.alarm.next}
+		}
+		return d.alarm.now.Sub(start)
+	}
+
+	require.Equal(t, timeout, delay(restartedRank))
+	require.Zero(t, delay(restartedRank, restartedSpare))
 }

@@ -69,6 +69,8 @@ type detector struct {
 	suspicions map[int]*suspicion // by rank
 	lateSince  map[int]time.Time  // by rank, for the new members that all others are waiting for
 	stalled    []int              // the new members that have been given up
+
+	replaceableAt time.Time // since when a new run could replace an abandoned one, or zero
 }
 
 // A suspicion is what the detector knows about a member that may have failed.
@@ -102,6 +104,7 @@ func (s *suspicion) complete(result probeResult, now time.Time) {
 // review marks the members in t that have failed. While patient, silence proves nothing.
 func (d *detector) review(t *tally, self *Member, patient bool) {
 	now := d.alarm.now
+	d.replaceableAt = time.Time{}
 	if record := t.record.value.ID; record != d.record {
 		d.record = record
 		d.since = now
@@ -137,6 +140,30 @@ func (d *detector) review(t *tally, self *Member, patient bool) {
 	}
 
 	d.reviewNewMembers(t, patient)
+}
+
+// awaitsSpare reports whether a new run must not replace the abandoned one in t yet.
+//
+// Usually, the ranks of a new run show that the old ones were restarted. That says nothing about a spare that
+// became a member. It may only be cut off from the store, and have the last copy of the job's state, so it has
+// the same time to return as any suspect.
+func (d *detector) awaitsSpare(t *tally) bool {
+	restarted := map[int]bool{} // by launch rank
+	for _, p := range t.candidates() {
+		restarted[p.self.LaunchRank] = true
+	}
+	mayReturn := func(rank int) bool {
+		m := &t.record.value.Members[rank]
+		return m.Standby && !restarted[m.LaunchRank]
+	}
+	if !slices.ContainsFunc(t.missing, mayReturn) {
+		return false
+	}
+
+	if d.replaceableAt.IsZero() {
+		d.replaceableAt = d.alarm.now
+	}
+	return !d.alarm.passed(d.replaceableAt.Add(d.timeout))
 }
 
 // reactionTime returns how long a live member usually takes at most to react to news in the store.

@@ -84,7 +84,8 @@ func TestSimulation(t *testing.T) {
 	}
 	wg.Wait()
 
-	t.Logf("%d schedules from seed %d: %d faults, %d generations", count, first, injected.Load(), generations.Load())
+	ran := min(count, int(started.Load()))
+	t.Logf("%d schedules from seed %d: %d faults, %d generations", ran, first, injected.Load(), generations.Load())
 }
 
 func TestSimulationIsDeterministic(t *testing.T) {
