@@ -23,15 +23,20 @@ import (
 // residentMiB returns the resident memory of the process, counting shared pages once.
 func residentMiB(t *testing.T) int {
 	debug.FreeOSMemory()
-	text, err := os.ReadFile("/proc/self/smaps_rollup")
+	return readKiB(t, "/proc/self/smaps_rollup", "Pss") >> 10
+}
+
+// readKiB returns a size from a file in /proc.
+func readKiB(t *testing.T, path, field string) int {
+	text, err := os.ReadFile(path)
 	assert.NoError(t, err)
 
 	// The line has the form "Pss:   1234 kB".
-	_, rest, _ := strings.Cut(string(text), "Pss:")
+	_, rest, _ := strings.Cut(string(text), field+":")
 	var kib int
 	_, err = fmt.Sscan(rest, &kib)
 	assert.NoError(t, err)
-	return kib >> 10
+	return kib
 }
 
 // TestMemoryBound measures the memory that groups hold after reductions of buffers that are larger
@@ -162,18 +167,14 @@ func (c memoryBoundCase) runReductions(ctx context.Context, g *allreduce.Group, 
 // mappedMemory returns the locked memory of the process and the number of its shared-memory mappings. Unlike
 // the resident size, they do not depend on the garbage collector.
 func mappedMemory(t *testing.T) (lockedKiB, shared int) {
-	status, err := os.ReadFile("/proc/self/status")
-	require.NoError(t, err)
-	_, rest, _ := strings.Cut(string(status), "VmLck:")
-	_, err = fmt.Sscan(rest, &lockedKiB)
-	require.NoError(t, err)
+	lockedKiB = readKiB(t, "/proc/self/status", "VmLck")
 
 	mappings, err := os.ReadFile("/proc/self/maps")
 	require.NoError(t, err)
 	return lockedKiB, strings.Count(string(mappings), "/memfd:")
 }
 
-// TestCloseUnmapsMemory covers the memory outside the Go heap, which package leak does not see.
+// TestCloseUnmapsMemory checks that Close releases pinned and shared memory, which leak.Check does not track.
 func TestCloseUnmapsMemory(t *testing.T) {
 	onEachTransport(t, func(t *testing.T, cfg allreduce.Config) {
 		lockedBefore, sharedBefore := mappedMemory(t)

@@ -58,7 +58,7 @@ func TestDialDeadlineOnTCP(t *testing.T) {
 
 	_, err := Dial(ctx, addr, failFast)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
-	for _, word := range []string{addr, "connection refused", "tried"} {
+	for _, word := range []string{addr, "connection refused", "tried", "ms"} {
 		assert.ErrorContains(t, err, word)
 	}
 }

@@ -152,7 +152,7 @@ func newCluster(t testing.TB, options ...allreducetest.Option) *allreducetest.Cl
 	inRankOrder := allreducetest.Configure(func(c *allreduce.Config) { c.ReductionOrder = allreduce.RankOrder })
 	timeout := 5 * time.Minute
 	if os.Getenv("RINGO_TEST_TIMED") == "1" {
-		timeout = time.Minute // also finds a stall that JoinTimeout would end
+		timeout = time.Minute // below JoinTimeout, so that a stalled join fails the test
 	}
 
 	defaults := []allreducetest.Option{inRankOrder, allreducetest.InProcess(), allreducetest.Timeout(timeout)}

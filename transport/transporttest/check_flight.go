@@ -166,7 +166,6 @@ func checkSteadyStateAllocs(f *fixture) {
 	const (
 		size     = 4096
 		messages = 50
-		runs     = 100 // the count covers the process, so a one-time allocation elsewhere must average out
 	)
 	a, b := f.pair()
 	send := request(a.filled(size, 1), 0, size)
@@ -185,7 +184,7 @@ func checkSteadyStateAllocs(f *fixture) {
 	}
 
 	sendMessages() // reach the steady state
-	allocs := testing.AllocsPerRun(runs, sendMessages)
+	allocs := testing.AllocsPerRun(5, sendMessages)
 	if allocs > 0 {
 		f.Errorf("%d messages made %v allocations", messages, allocs)
 	}

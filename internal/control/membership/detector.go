@@ -70,7 +70,7 @@ type detector struct {
 	lateSince  map[int]time.Time  // by rank, for the new members that all others are waiting for
 	stalled    []int              // the new members that have been given up
 
-	replaceableAt time.Time // since when a new run could replace an abandoned one, or zero
+	replaceableAt time.Time // the deadline of awaitsSpare, or zero
 }
 
 // A suspicion is what the detector knows about a member that may have failed.
@@ -142,12 +142,16 @@ func (d *detector) review(t *tally, self *Member, patient bool) {
 	d.reviewNewMembers(t, patient)
 }
 
-// awaitsSpare reports whether a new run must not replace the abandoned one in t yet.
+// awaitsSpare reports whether a new run must wait for a missing member of the abandoned run in t.
 //
-// Usually, the ranks of a new run show that the old ones were restarted. That says nothing about a spare that
-// became a member. It may only be cut off from the store, and have the last copy of the job's state, so it has
-// the same time to return as any suspect.
+// In a job with spares, the candidates can form a complete run although a member has not been restarted. That
+// member may be disconnected from the store and hold the last copy of the job's state, so it has one peer
+// timeout to return.
 func (d *detector) awaitsSpare(t *tally) bool {
+	if len(t.missing) == 0 {
+		return false
+	}
+
 	restarted := map[int]bool{} // by launch rank
 	for _, p := range t.candidates() {
 		restarted[p.self.LaunchRank] = true
@@ -161,9 +165,9 @@ func (d *detector) awaitsSpare(t *tally) bool {
 	}
 
 	if d.replaceableAt.IsZero() {
-		d.replaceableAt = d.alarm.now
+		d.replaceableAt = d.alarm.now.Add(d.timeout)
 	}
-	return !d.alarm.passed(d.replaceableAt.Add(d.timeout))
+	return !d.alarm.passed(d.replaceableAt)
 }
 
 // reactionTime returns how long a live member usually takes at most to react to news in the store.

@@ -145,8 +145,8 @@ func (s *tlsSocket) seal(v *vector) error {
 
 var errModified = errors.New("data was modified in transit, by faulty hardware or an attacker")
 
-// explainTLSError wraps errModified around err, if that is its cause. crypto/tls fails both directions
-// after a bad record, so a write may be the first to report it.
+// explainTLSError adds errModified to err if a record failed its integrity check. crypto/tls fails both
+// directions after a bad record, so a write may be the first to report it.
 func explainTLSError(err error) error {
 	if auth.IsTampering(err) {
 		return fmt.Errorf("%w: %w: %w", transport.ErrProtocol, errModified, err)
@@ -177,7 +177,7 @@ func (s *tlsSocket) read(b []byte) (int, error) {
 		return n, nil
 	case errors.Is(err, io.EOF):
 		return 0, nil
-	case s.starved:
+	case s.starved: // explainTLSError would allocate on every idle poll
 		return 0, unix.EAGAIN
 	}
 	return 0, explainTLSError(err)

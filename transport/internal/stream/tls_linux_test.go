@@ -14,7 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// encryptedPair returns the two ends of a TLS session. Their sockets do not lead to each other, so the
+// encryptedPair returns the two ends of a TLS session. Their sockets are not connected, so the
 // test decides what each one receives.
 func encryptedPair(t *testing.T) (a, b *conn) {
 	config := auth.Config{Protocol: "test", Token: []byte("a-token-for-these-tests")}
@@ -41,8 +41,8 @@ func encryptedPair(t *testing.T) (a, b *conn) {
 	return wrap(client), wrap(server)
 }
 
-// TestModifiedRecord checks that every operation that meets the effects of a modified record reports the
-// modification and keeps the socket open. Otherwise, a lost peer could become the group's first error.
+// TestModifiedRecord checks that sends and receives after a modified record report the
+// modification and keep the socket open. Otherwise, a lost peer could become the group's first error.
 func TestModifiedRecord(t *testing.T) {
 	sender, receiver := encryptedPair(t)
 	requireFault := func(c *conn) {
@@ -54,7 +54,7 @@ func TestModifiedRecord(t *testing.T) {
 		assert.False(t, c.released(), "the socket was closed")
 	}
 
-	// An intact record hides the error from the read that finds the modified one.
+	// A read that returns data defers its error, so send an intact record first.
 	for _, text := range []string{"intact", "modified"} {
 		_, err := sender.tls.conn.Write([]byte(text))
 		require.NoError(t, err)

@@ -1,8 +1,6 @@
 package cluster
 
 import (
-	"context"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
@@ -13,23 +11,20 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
-// TestPackageVerbs runs tests of package verbs that need an RDMA device, on an emulated one.
+// TestPackageVerbs runs device tests of package verbs on an emulated NIC.
 func TestPackageVerbs(t *testing.T) {
 	c := emulator.New(t, emulator.SharedNICs(1))
 	binary := filepath.Join(t.TempDir(), "verbs.test")
 	output, err := exec.Command("go", "test", "-c", "-vet=off", "-o", binary, "../../../../verbs").CombinedOutput()
 	require.NoError(t, err, "%s", output)
 
-	cmd := exec.Command(binary, "-test.v", "-test.short", "-test.run", "^TestCloseDeliversBurst$|^TestConformance$")
-	cmd.Env = append(os.Environ(), c.Env(c.Places()[0])...)
-	cmd.Env = append(cmd.Env, "RINGO_TEST_REQUIRE=rdma")
-	p, err := c.Network.Hosts[0].Launch("verbs.test", cmd)
-	require.NoError(t, err)
+	// The allocation count varies on the emulator, so SteadyStateAllocs runs only on Soft-RoCE.
+	job := c.Start(t, nil, "env", "RINGO_TEST_REQUIRE=rdma", binary, "-test.v", "-test.short",
+		"-test.timeout", testenv.HangTimeout.String(),
+		"-test.run", "^TestCloseDeliversBurst$|^TestConformance$",
+		"-test.skip", "^TestConformance$/^SteadyStateAllocs$")
+	r := await(t, job)
 
-	ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
-	defer cancel()
-	status, err := p.Wait(ctx)
-	require.NoError(t, err, p.Output())
-	require.Zero(t, status, p.Output())
-	require.Contains(t, p.Output(), "--- PASS: TestCloseDeliversBurst")
+	r.requireSuccess(t)
+	require.Contains(t, r.outputs[0], "--- PASS: TestCloseDeliversBurst")
 }

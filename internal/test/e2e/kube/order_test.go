@@ -2,6 +2,7 @@ package kube
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"strconv"
 	"strings"
 	"testing"
@@ -22,8 +23,9 @@ func TestRingCrossings(t *testing.T) {
 	}
 
 	c := withConfig(t, allGates)
+	seed := testenv.Rand(t).Uint64()
 	for _, scheduler := range []string{"pod by pod", "podgroup"} {
-		others := testenv.Rand(t)
+		others := rand.New(rand.NewPCG(seed, 0)) // the same load for both schedulers
 		for n := range nodes {
 			if n%3 == 0 { // fragment the free GPUs
 				c.occupy(n, 1+others.IntN(3))

@@ -15,7 +15,7 @@ import (
 )
 
 // stepPause returns the pause after each of the example's 1000 steps. A rank that is restarted or added must
-// arrive before they end. Unless the test is timed, that is twice the default peer timeout.
+// join before the last step. In an untimed test, the steps take twice the default peer timeout.
 func stepPause(timed string) string {
 	if testenv.Timed() {
 		return timed
