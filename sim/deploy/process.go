@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -10,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/ringo-ccl/ringo/internal/control/progress"
 )
@@ -68,17 +70,62 @@ func closeOutput(f *os.File) error {
 // processesWith returns the processes on this host that were started with an entry in their environment.
 // Unlike a process group or a session, that survives setsid(2). It finds none on systems without /proc.
 func processesWith(entry string) (pids []int) {
-	dirs, _ := os.ReadDir("/proc")
-	for _, dir := range dirs {
-		pid, err := strconv.Atoi(dir.Name())
-		if err != nil {
-			continue
-		}
+	examined := map[int]bool{}
+	deadline := time.Now().Add(killDelay) // a process may be stuck in execve(2)
 
-		environment, _ := os.ReadFile("/proc/" + dir.Name() + "/environ") // fails for other users, and after an exit
-		if slices.Contains(strings.Split(string(environment), "\x00"), entry) {
-			pids = append(pids, pid)
+	// Some sandboxes hide addresses, so that all processes seem to be in execve, including this one.
+	own, _ := os.ReadFile("/proc/self/environ")
+	showsExec := !truncatedByExec(os.Getpid(), own)
+
+	// A process may fork and exit before it is examined, so continue until a listing has nothing new.
+	for again := true; again && time.Now().Before(deadline); {
+		again = false
+		dirs, _ := os.ReadDir("/proc")
+		for _, dir := range dirs {
+			pid, err := strconv.Atoi(dir.Name())
+			if err != nil || examined[pid] {
+				continue
+			}
+			again = true
+
+			environment, err := os.ReadFile("/proc/" + dir.Name() + "/environ") // fails for other users, and after an exit
+			switch {
+			case slices.Contains(strings.Split(string(environment), "\x00"), entry):
+				pids = append(pids, pid)
+			case err == nil && showsExec && truncatedByExec(pid, environment):
+				time.Sleep(time.Millisecond)
+				continue
+			}
+			examined[pid] = true
 		}
 	}
 	return pids
+}
+
+// truncatedByExec reports whether the environment that was just read from a process is incomplete. The file
+// ends early if execve(2) replaces the address space, and is empty until the new program has been loaded.
+func truncatedByExec(pid int, environment []byte) bool {
+	// The numbers of the fields in proc_pid_stat(5).
+	const (
+		state     = 3
+		vsize     = 23
+		startCode = 26
+		envStart  = 50
+		envEnd    = 51
+	)
+
+	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid)) // fails after an exit
+	afterName := stat[bytes.LastIndexByte(stat, ')')+1:]
+	fields := strings.Fields(string(afterName))
+	if len(fields) <= envEnd-state {
+		return false
+	}
+	field := func(number int) uint64 {
+		value, _ := strconv.ParseUint(fields[number-state], 10, 64)
+		return value
+	}
+
+	// Zombies and kernel threads have no address space.
+	loading := field(vsize) != 0 && field(startCode) == 0
+	return loading || field(envStart)+uint64(len(environment)) < field(envEnd)
 }
