@@ -25,6 +25,8 @@ func (m *machine) coordinate(timers timers) *txn {
 		}
 		return t.guard(t.serveCandidates(m.lease, timers))
 	}
+
+	timers.detector.replaceableAt = time.Time{}
 	if !t.hasMember(m.self.ID) {
 		// A member will take over; see shouldClaim.
 		return nil
@@ -538,6 +540,13 @@ func (t *tally) commit() *txn {
 		return nil
 	}
 
+	// A spare may be behind the same broken links as the ranks that their test has just evicted. If the
+	// embedded store ends with those ranks, the group could not recover from that.
+	losesStore := old.StoreHost() >= 0 && !slices.ContainsFunc(survivors, func(m Member) bool { return m.HostsStore })
+	if losesStore && len(old.SuspectLink) > 0 && len(survivors) >= old.MinSize {
+		members = survivors
+	}
+
 	next := Record{
 		Generation: old.Generation + 1,
 		Fence:      old.Fence + 1,
@@ -546,7 +555,7 @@ func (t *tally) commit() *txn {
 		Members:    members,
 		Lost:       t.lostAfter(members),
 	}
-	next.StoreEnding = old.StoreEnding || (old.StoreHost() >= 0 && next.StoreHost() < 0)
+	next.StoreEnding = old.StoreEnding || losesStore
 	next.SuspectLink = t.suspectLink(&next)
 	for _, rank := range old.Without(&next) {
 		if !slices.Contains(t.departed, rank) && !slices.Contains(t.closing, rank) {

@@ -104,7 +104,6 @@ func (s *suspicion) complete(result probeResult, now time.Time) {
 // review marks the members in t that have failed. While patient, silence proves nothing.
 func (d *detector) review(t *tally, self *Member, patient bool) {
 	now := d.alarm.now
-	d.replaceableAt = time.Time{}
 	if record := t.record.value.ID; record != d.record {
 		d.record = record
 		d.since = now

@@ -196,6 +196,9 @@ func (s *simulation) checkMembers(old, next *simGroup) {
 			s.check(!m.New || !old.connected, "%v is still new after it has connected", p)
 		case next.First:
 			s.check(!m.Late && !m.New, "%v is late in a first generation", p)
+			if next.lineage == simRoot && !p.joined { // one Join keeps its ID, even if an earlier run has evicted it
+				delete(s.evicted, m.ID)
+			}
 		default:
 			s.check(m.Late && m.New, "%v has joined a running group, but is not marked", p)
 			s.check(p.prepared && p.settings == "version=1", "%v was admitted before it had prepared", p)
@@ -223,7 +226,7 @@ func (s *simulation) mayLose(p *simProcess, g *simGroup) bool {
 	if g.lineage.isChild() {
 		leavesRoot := s.finishing || s.givingUp || s.evicted[g.Members[rank].ID]
 		isInBetween := s.nested && !g.isNested()
-		if leavesRoot || isInBetween {
+		if leavesRoot || isInBetween || slices.Contains(p.abandoned, g.ID) {
 			return true
 		}
 	}

@@ -63,6 +63,7 @@ type simProcess struct {
 	using     *Generation    // nil while it is joining or changing
 	subgroups [2]*Generation // likewise: a subgroup, and one of that
 	splits    int            // the number of those that it has not left
+	abandoned []uint64       // the records of the subgroups that it has given up during overlapping faults
 	warnings  int
 	result    error
 }
@@ -183,6 +184,9 @@ func (p *simProcess) runSubgroup(ctx context.Context, n *Node, using **Generatio
 	if isInBetween := p.sim.nested && using == &p.subgroups[0]; !isInBetween {
 		p.splits++
 		err := p.work(ctx, n, using) // the checks are in the store
+		if err != nil && p.sim.overlapping {
+			p.abandoned = append(p.abandoned, n.latest.ID)
+		}
 		p.splits--
 		if errors.Is(err, ErrEvicted) { // the others must not depend on a prompt Close
 			p.wait(ctx, nil, time.Time{})

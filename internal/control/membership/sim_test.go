@@ -88,6 +88,19 @@ func TestSimulation(t *testing.T) {
 	t.Logf("%d schedules from seed %d: %d faults, %d generations", ran, first, injected.Load(), generations.Load())
 }
 
+// These schedules have failed in the past, and are too rare for TestSimulation to find them again.
+func TestRareSchedules(t *testing.T) {
+	for name, seed := range map[string]int{
+		"a spare is cut off with the embedded store":     392165330,
+		"an evicted candidate starts the next run":       392151830,
+		"an abandoned subgroup is deleted a round later": 392149180,
+	} {
+		if violation := simulate(seed, nil).violation; violation != "" {
+			t.Errorf("%s (seed %d): %s", name, seed, violation)
+		}
+	}
+}
+
 func TestSimulationIsDeterministic(t *testing.T) {
 	testenv.Long(t)
 	start := firstSchedule(t)
