@@ -92,7 +92,7 @@ func (g *Group) startBatch(ctx context.Context) {
 }
 
 func (g *Group) startCandidates() error {
-	first := g.health.Progress.Begun() + 1
+	first := g.health.Ops.Begun() + 1
 	for i := range g.batch.candidates {
 		if started, err := g.startCandidate(i, first+uint64(i)); !started || err != nil {
 			return err

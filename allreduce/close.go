@@ -70,7 +70,7 @@ func (g *Group) close(ctx context.Context) error {
 // ranks only if they may be waiting for one of these operations.
 func (g *Group) interruptForClose() {
 	cause := g.health.Blame(g.rank, ErrClosed)
-	_, running := g.health.Progress.Latest()
+	_, running := g.health.Ops.Latest()
 	if running || g.queue.busy.Load() || g.p2p.Busy() {
 		g.health.Publish(cause)
 	} else {

@@ -100,7 +100,7 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 		return r.checkNoTag()
 	}
 	if r.limit > 0 {
-		g.health.Limit(g.health.Progress.Begun()+1, r.limit)
+		g.health.Limit(g.health.Ops.Begun()+1, r.limit)
 	}
 
 	request, bound := g.resolve(r)
@@ -214,8 +214,8 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 	// that has skipped a call.
 	compiled := &b.compiled
 	job := &compiled.Job
-	seq := g.health.Progress.Begin(compiled.Kind, compiled.Fingerprint.Bytes, compiled.Fingerprint.CountsHash)
-	g.health.Digest.Add(job.Hash)
+	seq := g.health.Ops.Begin(compiled.Kind, compiled.Fingerprint.Bytes, compiled.Fingerprint.CountsHash)
+	g.health.Ops.AddToDigest(job.Hash)
 	job.SetSeq(seq)
 
 	g.recorder.Begin(ctx, compiled, seq)
@@ -248,7 +248,7 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 func (g *Group) endCollective(b *boundCall, err error) {
 	g.buffers.End(&b.binding)
 	g.recorder.End(&b.compiled, err)
-	g.health.Progress.End()
+	g.health.Ops.End()
 }
 
 var errOperatorExited = fmt.Errorf("%w: a user-defined operator called runtime.Goexit, as t.Fatal does", ErrAborted)
@@ -257,7 +257,7 @@ var errOperatorExited = fmt.Errorf("%w: a user-defined operator called runtime.G
 // still running, and the peers would wait for it forever.
 func (g *Group) leaveOperator(ctx context.Context, b *boundCall) {
 	g.operatorSeq.Store(0)
-	if _, running := g.health.Progress.Latest(); running {
+	if _, running := g.health.Ops.Latest(); running {
 		g.endCollective(b, g.fail(ctx, errOperatorExited))
 	}
 }

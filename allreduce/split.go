@@ -9,8 +9,8 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
-	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 )
 
@@ -147,7 +147,7 @@ func (g *Group) split(ctx context.Context, caller wire.Caller, list []int, color
 	var child *Group
 	var childErr error
 	if color != NoColor {
-		childErr = g.recorder.Control(ctx, health.CallerName(caller), func() (err error) {
+		childErr = g.recorder.Control(ctx, record.CallerName(caller), func() (err error) {
 			child, err = g.subgroup(ctx, call, all, o.name)
 			return err
 		})

@@ -189,7 +189,7 @@ func (m *Mesh) Change(ctx context.Context, vote membership.Vote) (*Mesh, error) 
 	defer end()
 	defer m.Health.Refresh()
 
-	vote.Collectives = m.Health.Progress.Begun()
+	vote.Collectives = m.Health.Ops.Begun()
 	b := &builder{base: m}
 	if err := m.node.Change(ctx, vote, b); err != nil {
 		call := "Shrink"

@@ -220,7 +220,7 @@ func (m *Mesh) Leave(ctx context.Context, messages health.Messages) error {
 	flush := func(ctx context.Context) error { return transport.Flush(ctx, m.Transport) }
 	err := m.Health.Settle(ctx, flush, messages)
 	m.Health.Close()
-	node.LeaveContext(departing, m.Health.Progress.Begun())
+	node.LeaveContext(departing, m.Health.Ops.Begun())
 	return err
 }
 
@@ -243,7 +243,7 @@ func (m *Mesh) Close(release func() error) error {
 	// Announce the departure first, so that a peer whose connection closes can find out why.
 	m.Health.Close()
 	if node != nil {
-		node.Leave(m.Health.Progress.Begun())
+		node.Leave(m.Health.Ops.Begun())
 	}
 	m.Disconnect()
 

@@ -137,13 +137,13 @@ var (
 )
 
 func (r *rank) begin(c *planner.CompiledCall) {
-	seq := r.cfg.Health.Progress.Begin(&c.Fingerprint, 0, 0)
+	seq := r.cfg.Health.Ops.Begin(&c.Fingerprint, 0, 0)
 	r.Begin(r.t.Context(), c, seq)
 }
 
 func (r *rank) end(c *planner.CompiledCall, err error) {
 	r.End(c, err)
-	r.cfg.Health.Progress.End()
+	r.cfg.Health.Ops.End()
 }
 
 // run runs c the given number of times.

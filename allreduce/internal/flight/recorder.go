@@ -17,6 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/account"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/observe"
 )
@@ -54,7 +55,7 @@ type Config struct {
 //	        <--------------------------------------------
 //	         End, which adds it to the ring
 //
-// Record reconstructs the latest untimed collectives from the fingerprints in health.Progress.
+// Record reconstructs the latest untimed collectives from the fingerprints in the record.Log.
 type Recorder struct {
 	cfg     Config
 	group   *observe.Group     // separate from r, because observers retain it
@@ -169,7 +170,7 @@ func (r *Recorder) beginTimed(ctx context.Context, compiled *planner.CompiledCal
 // collective describes the running collective.
 func (r *Recorder) collective(compiled *planner.CompiledCall) observe.Operation {
 	return observe.Operation{
-		Name:      health.CallName(&compiled.Fingerprint),
+		Name:      record.CallName(&compiled.Fingerprint),
 		Seq:       r.cfg.Tracer.Seq,
 		Start:     r.cfg.Tracer.Start(),
 		Bytes:     max(compiled.Job.SourceLen, compiled.Job.ResultLen),
@@ -274,7 +275,7 @@ func (r *Recorder) Record(limit int) *observe.Record {
 	record := &observe.Record{Group: *r.group, CPUWait: hostinfo.CPUWait()}
 
 	// Collectives continue meanwhile. The record describes them as of this one reading.
-	latest, running := r.cfg.Health.Progress.Latest()
+	latest, running := r.cfg.Health.Ops.Latest()
 	record.Collectives = latest
 	completed := latest
 	if running {
@@ -394,12 +395,12 @@ func (r *Recorder) appendUntimed(operations []observe.Operation, lo, hi uint64) 
 
 // untimed describes a recent collective, and reports whether its call is still known.
 func (r *Recorder) untimed(seq uint64) (op observe.Operation, known bool) {
-	call := r.cfg.Health.Progress.Call(seq)
+	call := r.cfg.Health.Ops.Call(seq)
 	if call == nil {
 		return observe.Operation{Name: "collective", Seq: seq}, false
 	}
 
-	op = observe.Operation{Name: health.CallName(call), Seq: seq, Call: r.cfg.Health.DescribeCall(*call)}
+	op = observe.Operation{Name: record.CallName(call), Seq: seq, Call: r.cfg.Health.DescribeCall(*call)}
 	r.cfg.Describe(&op, call)
 	return op, true
 }

@@ -65,7 +65,7 @@ func (m *Monitor) Blame(rank int, err error) *errs.RankError {
 // rankError is like Blame with an explicit stage.
 func (m *Monitor) rankError(rank int, stage string, err error) *errs.RankError {
 	e := m.processError(rank, err)
-	e.Op, e.Seq = m.Progress.Operation()
+	e.Op, e.Seq = m.Ops.Operation()
 	e.Stage = cmp.Or(e.Stage, stage)
 	return e
 }
@@ -84,7 +84,7 @@ func (m *Monitor) processError(rank int, err error) *errs.RankError {
 // withOperation returns err with the running operation, if err is an *errs.RankError that names none.
 func (m *Monitor) withOperation(err error) error {
 	e, ok := err.(*errs.RankError) //nolint:errorlint // a wrapper has already formatted its text
-	name, seq := m.Progress.Operation()
+	name, seq := m.Ops.Operation()
 	if !ok || e.Op != "" || name == "" {
 		return err
 	}
@@ -115,13 +115,13 @@ func (m *Monitor) Identify(e *errs.RankError) *errs.RankError {
 
 // stage describes the state of the running operation for errs.RankError.Stage.
 func (m *Monitor) stage() string {
-	if name, _ := m.Progress.Operation(); name == "" {
+	if name, _ := m.Ops.Operation(); name == "" {
 		return ""
 	}
 
 	peer := m.WaitingFor()
 	switch {
-	case peer == m.gen.Self && m.Progress.running() != 0: // a collective that waits for its own rank waits for the GPU
+	case peer == m.gen.Self && m.Ops.Running() != 0: // a collective that waits for its own rank waits for the GPU
 		return fmt.Sprintf("rank %d was waiting for Request.WaitEvent", m.self())
 	case peer >= 0:
 		return m.waitingStage(peer)
@@ -131,7 +131,7 @@ func (m *Monitor) stage() string {
 
 // WaitingFor returns the rank that the running operation is waiting for, or -1.
 func (m *Monitor) WaitingFor() int {
-	if peer := m.Progress.lastMessagePeer(); peer >= 0 && m.Progress.messageWait() != 0 {
+	if peer := m.Ops.MessagePeer(); peer >= 0 && m.Ops.MessageWait() != 0 {
 		return peer
 	}
 	return m.CollectiveWaitingFor()

@@ -99,7 +99,7 @@ func (m *Monitor) awaitDelivery(ctx context.Context, d *delivery) error {
 		m.receiver.Store(int64(m.awaitedBy(d)) + 1)
 		if announce {
 			d.messages.AnswerPeers()
-			m.gen.AnnounceClosing(m.Progress.Begun())
+			m.gen.AnnounceClosing(m.Ops.Begun())
 			announce = false
 			interval = m.pollInterval()
 		}
@@ -186,7 +186,7 @@ func (m *Monitor) awaitedBy(d *delivery) int {
 	if !d.flushed {
 		return d.peer
 	}
-	return m.Progress.lastMessagePeer() // Shutdown waits like any caller
+	return m.Ops.MessagePeer() // Shutdown waits like any caller
 }
 
 // undelivered describes what d is waiting for.
@@ -196,8 +196,8 @@ func (m *Monitor) undelivered(d *delivery) string {
 		receiver = m.Describe(peer).String()
 	}
 
-	if !d.flushed && m.Progress.Begun() > 0 {
-		return fmt.Sprintf("data that rank %d sent up to collective #%d has not reached %s", m.self(), m.Progress.Begun(), receiver)
+	if !d.flushed && m.Ops.Begun() > 0 {
+		return fmt.Sprintf("data that rank %d sent up to collective #%d has not reached %s", m.self(), m.Ops.Begun(), receiver)
 	}
 	text := fmt.Sprintf("messages that rank %d sent have not reached %s", m.self(), receiver)
 	if d.stopped && d.shutdownErr != nil {

@@ -15,26 +15,17 @@ import (
 // history in the store, and every other rank compares its own with that. If any two ranks differ, at
 // least one of them differs from the first, and the cost is one message per rank.
 
-// A Digest is a hash of a sequence of collectives. It is guarded by the lock under which they run.
-type Digest uint64
-
-// digestFactor is odd, so that no earlier call drops out of the digest.
-const digestFactor = 0x9e3779b97f4a7c15
-
-// Add appends the call whose wire.Fingerprint has the given hash.
-func (d *Digest) Add(hash uint64) { *d = *d*digestFactor + Digest(hash) }
-
 // A history summarizes the collectives of a rank that is closing.
 type history struct {
 	Rank   int // the launch rank
 	Count  uint64
-	Digest Digest
+	Digest uint64
 	Last   wire.Fingerprint // zero if Count is 0
 }
 
 func (m *Monitor) history() history {
-	h := history{Rank: m.self(), Count: m.Progress.Begun(), Digest: m.Digest}
-	if last := m.Progress.Call(h.Count); last != nil {
+	h := history{Rank: m.self(), Count: m.Ops.Begun(), Digest: m.Ops.Digest()}
+	if last := m.Ops.Call(h.Count); last != nil {
 		h.Last = *last
 	}
 	return h

@@ -7,7 +7,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
-	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -38,7 +38,7 @@ func (m *Monitor) mismatchError(rank int, own wire.Fingerprint, peer int, theirs
 // DescribeCall formats f as in "allreduce #7 of 10 float32 with sum". All ranks describe it alike.
 func (m *Monitor) DescribeCall(f wire.Fingerprint) string {
 	collective := schedule.Collective(f.Collective)
-	text := fmt.Sprintf("%s #%d", CallName(&f), f.Seq)
+	text := fmt.Sprintf("%s #%d", record.CallName(&f), f.Seq)
 
 	// The arguments of a step are not those of the program's call.
 	if f.Caller == wire.BroadcastBytes {
@@ -76,37 +76,6 @@ func (m *Monitor) describeRoot(root int) string {
 		return strconv.Itoa(root)
 	}
 	return m.Process(root).String()
-}
-
-var callerNames = [...]string{
-	wire.Barrier:        "barrier",
-	wire.BroadcastBytes: observe.BroadcastBytes,
-	wire.Split:          observe.Split,
-	wire.Sub:            observe.Sub,
-	wire.Grow:           observe.Grow,
-	wire.NewMesh:        observe.NewMesh,
-}
-
-// CallerName returns the name of an API call that has collectives as steps.
-func CallerName(c wire.Caller) string {
-	if int(c) >= len(callerNames) { // a peer may have sent it
-		return "unknown call"
-	}
-	return callerNames[c]
-}
-
-// messagesName names a wait for any number of sends and receives.
-const messagesName = "send/recv"
-
-// CallName returns the name of the API call that has led to f. It does not allocate.
-func CallName(f *wire.Fingerprint) string {
-	switch {
-	case f.Caller != wire.NoCaller:
-		return CallerName(f.Caller)
-	case f.Collective == wire.P2P:
-		return messagesName
-	}
-	return schedule.Collective(f.Collective).String()
 }
 
 // firstDifference names the most significant field in which a and b differ.

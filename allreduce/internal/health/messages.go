@@ -115,7 +115,7 @@ func (m *Monitor) handleStalledWait(wait Wait, v verdict) {
 	shrinking := slices.IndexFunc(state.Departures, func(d membership.Departure) bool { return d.Shrinking })
 
 	// Leave the timeout to a running collective, whose error can name the straggler among all ranks.
-	expired := v.expired > 0 && m.Progress.running() == 0
+	expired := v.expired > 0 && m.Ops.Running() == 0
 
 	switch {
 	case shrinking >= 0 && v.waited >= PublishTimeout: // enough for its last messages to arrive

@@ -16,6 +16,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -82,10 +83,9 @@ type DataPlane interface {
 //	                                                                                     |   |
 //	                                            HandleNotice, on other ranks ------------+ <-+
 type Monitor struct {
-	// Progress is updated by the goroutine that runs an operation.
-	Progress Progress
-	// Digest covers the collectives that Progress has begun.
-	Digest   Digest
+	// Ops is the log of the group's operations. The monitor only reads it.
+	Ops record.Log
+
 	cause    atomic.Pointer[error] // the first error; nil until the monitor stops
 	released atomic.Pointer[error] // the same, once the program may see it; see Err
 

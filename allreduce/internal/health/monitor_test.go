@@ -120,8 +120,8 @@ func TestFirstErrorWins(t *testing.T) {
 // Rank 1 never enters the collective. It is blamed, and learns of that although it is idle.
 func TestStraggler(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
-		j.monitors[0].Progress.Begin(&wire.Fingerprint{}, 0, 0)
-		j.monitors[2].Progress.Begin(&wire.Fingerprint{}, 0, 0)
+		j.monitors[0].Ops.Begin(&wire.Fingerprint{}, 0, 0)
+		j.monitors[2].Ops.Begin(&wire.Fingerprint{}, 0, 0)
 		expect(t, j.monitors[1], failure{after: opTimeout, rank: 1, kind: errs.ErrTimeout})
 	})
 }
@@ -129,8 +129,8 @@ func TestStraggler(t *testing.T) {
 // Ranks 0 and 1 each wait for the other as the root. The watchdog finds that long before the timeout.
 func TestMismatchedCalls(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
-		j.monitors[0].Progress.Begin(&wire.Fingerprint{Root: 1}, 0, 0)
-		j.monitors[1].Progress.Begin(&wire.Fingerprint{Root: 0}, 0, 0)
+		j.monitors[0].Ops.Begin(&wire.Fingerprint{Root: 1}, 0, 0)
+		j.monitors[1].Ops.Begin(&wire.Fingerprint{Root: 0}, 0, 0)
 		expect(t, j.monitors[2], failure{rank: -1, kind: errs.ErrMismatch})
 	})
 }
@@ -141,11 +141,11 @@ func TestDepartureFailsOnlyLaterCollectives(t *testing.T) {
 		j.nodes[2].Leave(1)
 
 		// Rank 2 has done its part in the first collective, however long that takes here.
-		m.Progress.Begin(&wire.Fingerprint{}, 0, 0)
+		m.Ops.Begin(&wire.Fingerprint{}, 0, 0)
 		m.AwaitAbort(2 * peerTimeout)
 		require.NoError(t, m.Err())
 
-		m.Progress.Begin(&wire.Fingerprint{}, 0, 0)
+		m.Ops.Begin(&wire.Fingerprint{}, 0, 0)
 		expect(t, m, failure{rank: 2, kind: errs.ErrPeerLeft})
 	})
 }

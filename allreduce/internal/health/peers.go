@@ -90,7 +90,7 @@ func (m *Monitor) checkDepartures(state *membership.State) {
 // rank that departed after it has done its part is no obstacle.
 func (m *Monitor) blameDeparted(state *membership.State) *errs.RankError {
 	for _, d := range state.Departures {
-		if d.Collectives < m.Progress.running() {
+		if d.Collectives < m.Ops.Running() {
 			return m.departureError(d)
 		}
 	}
@@ -281,9 +281,9 @@ func (m *Monitor) logStoreUnavailable(cause error) {
 // is running. A rank that no longer listens may have left in good order, so it matters only if it
 // is awaited.
 func (m *Monitor) checkPeer(rank int) {
-	operation := m.Progress.id()
+	operation := m.Ops.ID()
 	err := m.pingPatiently(rank)
-	if !isConclusive(err) && m.Progress.id() == operation {
+	if !isConclusive(err) && m.Ops.ID() == operation {
 		cause := fmt.Errorf("%w: no response to pings for %v (RINGO_PEER_TIMEOUT)", transport.ErrPeerLost, m.cfg.PeerTimeout)
 		m.Publish(m.Blame(rank, cause))
 	}

@@ -26,7 +26,7 @@ func (r *Related) remove(m *Monitor) {
 
 	if i := slices.Index(r.monitors, m); i >= 0 {
 		r.monitors = slices.Delete(r.monitors, i, i+1)
-		r.closed += m.Progress.Begun()
+		r.closed += m.Ops.Begun()
 	}
 }
 
@@ -37,7 +37,7 @@ func (r *Related) collectives() uint64 {
 
 	n := r.closed
 	for _, m := range r.monitors {
-		n += m.Progress.Begun()
+		n += m.Ops.Begun()
 	}
 	return n
 }
@@ -76,7 +76,7 @@ func (m *Monitor) NotifyRelated() {
 // name of the operation and that rank. It prefers m, and returns nil if there is no such group.
 func (m *Monitor) blockedGroup() (group *Monitor, op string, peer int) {
 	for _, group := range slices.Insert(m.cfg.Related.open(), 0, m) {
-		op, _ := group.Progress.Operation()
+		op, _ := group.Ops.Operation()
 		if op == "" {
 			continue
 		}

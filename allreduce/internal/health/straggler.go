@@ -32,7 +32,7 @@ func (m *Monitor) reportSlow(seq uint64, v verdict) {
 // abortOnTimeout aborts the group because collective seq has exceeded timeout.
 func (m *Monitor) abortOnTimeout(seq uint64, timeout time.Duration) {
 	late := m.findStraggler(seq)
-	if m.Progress.running() != seq { // it completed during the query
+	if m.Ops.Running() != seq { // it completed during the query
 		return
 	}
 
@@ -57,7 +57,7 @@ func (m *Monitor) reportTimeout(cause error) {
 		return
 	}
 
-	waitsForStraggler := m.Progress.running() != 0 && e.Rank >= 0 && e.Rank != m.gen.Self
+	waitsForStraggler := m.Ops.Running() != 0 && e.Rank >= 0 && e.Rank != m.gen.Self
 	if !waitsForStraggler {
 		if group, _, peer := m.blockedGroup(); group != nil {
 			m.cfg.OnTimeout(group.LaunchRank(peer))
@@ -78,9 +78,9 @@ func (m *Monitor) reportTimeout(cause error) {
 func (m *Monitor) warnStraggler(seq uint64, waited time.Duration) {
 	// Read the notice before the query. If another rank posts a warning meanwhile, Post drops this one.
 	previous := m.gen.State().Notices[membership.Warning]
-	name := m.Progress.name()
+	name := m.Ops.Name()
 	late := m.findStraggler(seq)
-	if m.Progress.running() != seq || m.stopped() {
+	if m.Ops.Running() != seq || m.stopped() {
 		return
 	}
 
@@ -205,9 +205,6 @@ func (m *Monitor) findMismatch(seq uint64, statuses map[int]status) error {
 
 		expected, actual := *statuses[reference].Call, *s.Call
 		if actual != expected {
-			// Progress stores fingerprints without their sequence numbers.
-			expected.Seq = seq
-			actual.Seq = seq
 			return m.mismatchError(m.LaunchRank(reference), expected, m.LaunchRank(rank), actual)
 		}
 	}
@@ -260,14 +257,14 @@ func (m *Monitor) reply(query membership.Notice) {
 	m.watchdog.sawQuery(kind)
 
 	s := status{
-		Running: m.Progress.running(),
-		Begun:   m.Progress.Begun(),
+		Running: m.Ops.Running(),
+		Begun:   m.Ops.Begun(),
 		Waiting: m.WaitingFor(),
 		Idle:    m.idleness.idle.Load(),
-		Call:    m.Progress.Call(seq),
+		Call:    m.Ops.Call(seq),
 		CallSeq: seq,
 	}
-	s.Op, _ = m.Progress.Operation()
+	s.Op, _ = m.Ops.Operation()
 	if blocked, op, peer := m.blockedGroup(); blocked != nil {
 		awaited := blocked.LaunchRank(peer)
 		s.Awaited = &awaited

@@ -31,7 +31,7 @@ func (m *Monitor) watch() {
 
 		// A longer gap means that the process was suspended, which is not the operations' fault.
 		elapsed := min(time.Since(start), 2*interval)
-		seq := m.Progress.running()
+		seq := m.Ops.Running()
 		if v := m.watchdog.poll(&m.cfg, seq, elapsed); v.waited > 0 {
 			m.checkStoreHostSoon()
 			m.handleStall(seq, v)

@@ -75,7 +75,7 @@ func (e *Engine) enterWait(t *Transfer) {
 
 	e.callers++
 	if e.callers == 1 {
-		e.cfg.Health.Progress.BeginMessageWait()
+		e.cfg.Health.Ops.BeginMessageWait()
 	}
 	e.reportPeer(t)
 }
@@ -86,13 +86,13 @@ func (e *Engine) leaveWait(t *Transfer) {
 
 	e.callers--
 	if e.callers == 0 {
-		e.cfg.Health.Progress.EndMessageWait()
+		e.cfg.Health.Ops.EndMessageWait()
 	}
 }
 
 // reportPeer tells the monitor which rank and message the incomplete transfer t is waiting for.
 func (e *Engine) reportPeer(t *Transfer) {
-	e.cfg.Health.Progress.SetMessage(t.oldest.peerRank(), t.oldest.number)
+	e.cfg.Health.Ops.SetMessage(t.oldest.peerRank(), t.oldest.number)
 }
 
 // sleep waits until t has completed, the poller has quit or ctx is done. It may return early.

@@ -1,4 +1,5 @@
-package health
+// Package record keeps the log of a group's operations.
+package record
 
 import (
 	"sync/atomic"
@@ -7,9 +8,9 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 )
 
-// Progress tracks the running operation of a group. Only the goroutine that runs it writes it; any
+// A Log tracks the running operation of a group. Only the goroutine that runs it writes it; any
 // goroutine may read it. A collective takes precedence over concurrent waits for messages.
-type Progress struct {
+type Log struct {
 	// word packs the state of the latest collective, so that starting or ending one takes a single store:
 	//
 	//	bits 1 to 63  its sequence number, which is the number of collectives started
@@ -22,6 +23,8 @@ type Progress struct {
 	// messagePeer is one more than the rank of the latest message wait, so that zero means none.
 	messagePeer atomic.Int64
 	messageSeq  uint64 // the number of its message; see SetMessage
+
+	digest uint64
 
 	// calls describes the latest collectives, by sequence number modulo callHistory.
 	calls [callHistory]pastCall
@@ -38,7 +41,7 @@ type pastCall struct {
 // be compared.
 const callHistory = 64
 
-// The layout of Progress.word.
+// The layout of Log.word.
 const (
 	runningBit = 1
 	seqShift   = 1
@@ -48,7 +51,7 @@ const (
 // which must never change, with the given lengths.
 //
 // Readers only take samples, so the stores need not be fences. Each would cost as much as a tenth of a small call.
-func (p *Progress) Begin(kind *wire.Fingerprint, bytes uint64, countsHash uint32) (seq uint64) {
+func (p *Log) Begin(kind *wire.Fingerprint, bytes uint64, countsHash uint32) (seq uint64) {
 	seq = p.Begun() + 1
 	call := &p.calls[seq%callHistory]
 	if call.kind.Load() != kind {
@@ -68,35 +71,35 @@ func storeIfChanged(word *uint64, value uint64) {
 }
 
 // End marks the end of the running collective.
-func (p *Progress) End() { lane.StoreRelease(&p.word, atomic.LoadUint64(&p.word)&^runningBit) }
+func (p *Log) End() { lane.StoreRelease(&p.word, atomic.LoadUint64(&p.word)&^runningBit) }
 
 // Begun returns the number of collectives started.
-func (p *Progress) Begun() uint64 { return atomic.LoadUint64(&p.word) >> seqShift }
+func (p *Log) Begun() uint64 { return atomic.LoadUint64(&p.word) >> seqShift }
 
 // Latest returns the number of collectives started, and whether the last of them is running.
-func (p *Progress) Latest() (seq uint64, running bool) {
+func (p *Log) Latest() (seq uint64, running bool) {
 	word := atomic.LoadUint64(&p.word)
 	return word >> seqShift, word&runningBit != 0
 }
 
-// running returns the sequence number of the running collective, or 0.
-func (p *Progress) running() uint64 {
+// Running returns the sequence number of the running collective, or 0.
+func (p *Log) Running() uint64 {
 	if seq, running := p.Latest(); running {
 		return seq
 	}
 	return 0
 }
 
-// name returns the name of the running collective, or "".
-func (p *Progress) name() string {
-	if call := p.Call(p.running()); call != nil {
+// Name returns the name of the running collective, or "".
+func (p *Log) Name() string {
+	if call := p.Call(p.Running()); call != nil {
 		return CallName(call)
 	}
 	return ""
 }
 
 // Call returns a copy of the fingerprint of collective seq, or nil if it has not begun or is too old.
-func (p *Progress) Call(seq uint64) *wire.Fingerprint {
+func (p *Log) Call(seq uint64) *wire.Fingerprint {
 	if seq == 0 || seq > p.Begun() {
 		return nil
 	}
@@ -117,15 +120,15 @@ func (p *Progress) Call(seq uint64) *wire.Fingerprint {
 }
 
 // BeginMessageWait marks the start of a period in which callers wait for messages.
-func (p *Progress) BeginMessageWait() { p.messageWaits.Add(1) }
+func (p *Log) BeginMessageWait() { p.messageWaits.Add(1) }
 
 // EndMessageWait marks the end of that period.
-func (p *Progress) EndMessageWait() { p.messageWaits.Add(1) }
+func (p *Log) EndMessageWait() { p.messageWaits.Add(1) }
 
-// messageWait returns the sequence number of the current message wait. It returns 0 if there is none, or
+// MessageWait returns the sequence number of the current message wait. It returns 0 if there is none, or
 // if a collective is running.
-func (p *Progress) messageWait() uint64 {
-	if n := p.messageWaits.Load(); n%2 == 1 && p.running() == 0 {
+func (p *Log) MessageWait() uint64 {
+	if n := p.messageWaits.Load(); n%2 == 1 && p.Running() == 0 {
 		return n/2 + 1
 	}
 	return 0
@@ -133,7 +136,7 @@ func (p *Progress) messageWait() uint64 {
 
 // SetMessage records the message that the current message wait is for: its peer and its number in the flight
 // record. They are -1 and 0 if it may come from any rank.
-func (p *Progress) SetMessage(rank int, seq uint64) {
+func (p *Log) SetMessage(rank int, seq uint64) {
 	storeIfChanged(&p.messageSeq, seq)
 
 	value := int64(rank) + 1
@@ -142,23 +145,32 @@ func (p *Progress) SetMessage(rank int, seq uint64) {
 	}
 }
 
-// lastMessagePeer returns the latest rank of SetMessage, or -1.
-func (p *Progress) lastMessagePeer() int { return int(p.messagePeer.Load() - 1) }
+// MessagePeer returns the latest rank of SetMessage, or -1.
+func (p *Log) MessagePeer() int { return int(p.messagePeer.Load() - 1) }
 
 // Operation returns the name and sequence number of the running collective or of the awaited message, or
 // zero values.
-func (p *Progress) Operation() (name string, seq uint64) {
-	if p.messageWait() != 0 {
+func (p *Log) Operation() (name string, seq uint64) {
+	if p.MessageWait() != 0 {
 		return messagesName, atomic.LoadUint64(&p.messageSeq)
 	}
-	return p.name(), p.running()
+	return p.Name(), p.Running()
 }
 
-// id identifies the operation that Operation describes.
-func (p *Progress) id() operationID {
-	return operationID{collective: p.running(), messageWait: p.messageWait()}
+// ID identifies the operation that Operation describes.
+func (p *Log) ID() OperationID {
+	return OperationID{collective: p.Running(), messageWait: p.MessageWait()}
 }
 
-// An operationID holds the sequence number of a collective or of a message wait. It is zero for no
+// An OperationID holds the sequence number of a collective or of a message wait. It is zero for no
 // operation.
-type operationID struct{ collective, messageWait uint64 }
+type OperationID struct{ collective, messageWait uint64 }
+
+// digestFactor is odd, so that no earlier call drops out of the digest.
+const digestFactor = 0x9e3779b97f4a7c15
+
+// AddToDigest appends the call whose wire.Fingerprint has the given hash.
+func (p *Log) AddToDigest(hash uint64) { p.digest = p.digest*digestFactor + hash }
+
+// Digest returns a hash of all collectives. The caller holds the lock under which they run.
+func (p *Log) Digest() uint64 { return p.digest }

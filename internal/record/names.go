@@ -1,0 +1,38 @@
+package record
+
+import (
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/observe"
+)
+
+var callerNames = [...]string{
+	wire.Barrier:        "barrier",
+	wire.BroadcastBytes: observe.BroadcastBytes,
+	wire.Split:          observe.Split,
+	wire.Sub:            observe.Sub,
+	wire.Grow:           observe.Grow,
+	wire.NewMesh:        observe.NewMesh,
+}
+
+// CallerName returns the name of an API call that has collectives as steps.
+func CallerName(c wire.Caller) string {
+	if int(c) >= len(callerNames) { // a peer may have sent it
+		return "unknown call"
+	}
+	return callerNames[c]
+}
+
+// messagesName names a wait for any number of sends and receives.
+const messagesName = "send/recv"
+
+// CallName returns the name of the API call that has led to f. It does not allocate.
+func CallName(f *wire.Fingerprint) string {
+	switch {
+	case f.Caller != wire.NoCaller:
+		return CallerName(f.Caller)
+	case f.Collective == wire.P2P:
+		return messagesName
+	}
+	return schedule.Collective(f.Collective).String()
+}
