@@ -86,10 +86,7 @@ func CanLockAllMemory() bool {
 
 // effectiveCapabilities returns the capabilities of this process as a bit mask, or 0 without /proc.
 func effectiveCapabilities() uint64 {
-	status, _ := os.ReadFile("/proc/self/status")
-	_, field, _ := bytes.Cut(status, []byte("CapEff:"))
-	var mask uint64
-	_, _ = fmt.Sscanf(string(field), "%x", &mask)
+	mask, _ := strconv.ParseUint(statusField("self", "CapEff"), 16, 64)
 	return mask
 }
 
@@ -100,4 +97,66 @@ func inInitialUserNamespace() bool {
 		return true
 	}
 	return bytes.Contains(ids, []byte("4294967295"))
+}
+
+// Debugger reports whether a debugger holds the process, and describes it as in "gdb (pid 12)". It returns
+// false for a process that a signal has stopped, and without /proc.
+func Debugger(pid int) (name string, held bool) {
+	isHeld := func(dir string) bool {
+		p, err := ReadProcess(dir)
+		return err == nil && p.State == "t"
+	}
+	if !isHeld(strconv.Itoa(pid)) {
+		return "", false
+	}
+
+	// A debugger may be stepping one thread, whereas strace stops only those that are making a system call.
+	threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid))
+	stopped := 0
+	for _, thread := range threads {
+		if isHeld(fmt.Sprintf("%d/task/%s", pid, thread.Name())) {
+			stopped++
+		}
+	}
+	if 2*stopped < len(threads) {
+		return "", false
+	}
+
+	tracer := statusField(statusField(strconv.Itoa(pid), "TracerPid"), "Tgid") // TracerPid names a thread
+	if tracer == "" {
+		return "a debugger", true // in another PID namespace
+	}
+	return fmt.Sprintf("%s (pid %s)", statusField(tracer, "Name"), tracer), true
+}
+
+// statusField returns a value from the status file in a directory of /proc, or "".
+func statusField(dir, name string) string {
+	status, _ := os.ReadFile("/proc/" + dir + "/status")
+	for line := range bytes.Lines(status) {
+		if value, found := bytes.CutPrefix(line, []byte(name+":")); found {
+			return string(bytes.TrimSpace(value))
+		}
+	}
+	return ""
+}
+
+// Siblings returns the other processes that run the same executable as this one, or nil without /proc.
+func Siblings() []int {
+	own, err := os.Readlink("/proc/self/exe")
+	if err != nil {
+		return nil
+	}
+
+	var pids []int
+	entries, _ := os.ReadDir("/proc")
+	for _, entry := range entries {
+		pid, err := strconv.Atoi(entry.Name())
+		if err != nil || pid == os.Getpid() {
+			continue
+		}
+		if exe, _ := os.Readlink("/proc/" + entry.Name() + "/exe"); exe == own {
+			pids = append(pids, pid)
+		}
+	}
+	return pids
 }

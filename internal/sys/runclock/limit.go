@@ -1,0 +1,92 @@
+package runclock
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
+)
+
+// A limit is the result of WithLimit.
+type limit struct {
+	context.Context // has the cause
+
+	// With a channel of its own, derived contexts take their error from Err.
+	done      chan struct{}
+	err       error        // constant once done is closed
+	remaining atomic.Int64 // a time.Duration
+}
+
+type limitKey struct{}
+
+// WithLimit is like context.WithTimeoutCause, but counts neither suspensions of this process nor the time in
+// which paused reports true. It calls paused at intervals of d/8. The context has no deadline of its own.
+func WithLimit(parent context.Context, d time.Duration, cause error, paused func() bool) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(parent)
+	if ctx.Err() != nil {
+		return ctx, func() { cancel(nil) }
+	}
+
+	l := &limit{Context: ctx, done: make(chan struct{})}
+	l.remaining.Store(int64(d))
+	go func() {
+		defer close(l.done)
+		if expired := l.count(max(d/steps, 1), paused); !expired {
+			l.err = ctx.Err()
+			return
+		}
+		l.err = context.DeadlineExceeded
+		cancel(cause)
+	}()
+	return l, func() { cancel(nil) }
+}
+
+// count reports whether the time has run out before the context was canceled.
+func (l *limit) count(step time.Duration, paused func() bool) bool {
+	const schedulingDelay = time.Second
+
+	excused := false // the previous step did not count
+	for l.remaining.Load() > 0 {
+		start := time.Now()
+		if !sleep.For(l.Context, min(step, time.Duration(l.remaining.Load()))) {
+			return false
+		}
+
+		// A process that is always late is busy rather than suspended, and its limit must still expire.
+		suspended := time.Since(start) > step+schedulingDelay && !excused
+		excused = suspended || paused()
+		if !excused {
+			l.remaining.Add(-int64(step))
+		}
+	}
+	return true
+}
+
+func (l *limit) Done() <-chan struct{} { return l.done }
+
+func (l *limit) Err() error {
+	if l.Context.Err() == nil {
+		return nil
+	}
+	<-l.done // which follows at once
+	return l.err
+}
+
+func (l *limit) Value(key any) any {
+	if key == (limitKey{}) {
+		return l
+	}
+	return l.Context.Value(key)
+}
+
+// Remaining returns about how long ctx has until its deadline or its innermost limit, but no more than most.
+func Remaining(ctx context.Context, most time.Duration) time.Duration {
+	if deadline, ok := ctx.Deadline(); ok {
+		most = min(most, time.Until(deadline))
+	}
+	if l, ok := ctx.Value(limitKey{}).(*limit); ok {
+		most = min(most, time.Duration(l.remaining.Load()))
+	}
+	return most
+}
