@@ -54,7 +54,7 @@ const maxBatched = 64 << 10
 func (r *Request) mayJoinBatch() bool {
 	isSmall := max(r.Dst.Len(), r.Src.Len()) <= maxBatched
 	isOpen := r.persistent == nil || !r.persistent.closed.Load()
-	isPlain := r.kind == collectiveRequest && r.err == nil && r.Tag == 0 && r.limit == 0
+	isPlain := r.kind == collectiveRequest && r.err == nil && r.Tag == 0
 	return isPlain && isSmall && isOpen && !r.usesDevice()
 }
 
@@ -110,7 +110,7 @@ func (g *Group) startCandidate(i int, seq uint64) (started bool, err error) {
 		return false, nil
 	}
 
-	// A user-defined operator must run in its turn; see inOperator.
+	// A user-defined operator must run in its turn; see leaveOperator.
 	call := b.spareCall()
 	if g.selectCall(call, r) != nil || call.compiled.UserOp {
 		return false, nil

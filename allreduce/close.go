@@ -34,9 +34,6 @@ func (g *Group) CloseContext(ctx context.Context) error {
 	if g == nil {
 		return nil
 	}
-	if g.inOperator(context.Background()) {
-		return errInOperator
-	}
 
 	err := ErrClosed
 	g.closeOnce.Do(func() { err = g.close(ctx) })

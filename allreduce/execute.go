@@ -99,9 +99,6 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 	if r.Tag != 0 {
 		return r.checkNoTag()
 	}
-	if r.limit > 0 {
-		g.health.Limit(g.health.Ops.Begun()+1, r.limit)
-	}
 
 	request, bound := g.resolve(r)
 	if request.persistent == nil { // Prepare has compiled the others
@@ -219,8 +216,7 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 	job.SetSeq(seq)
 
 	g.recorder.Begin(ctx, compiled, seq)
-	if compiled.UserOp { // see inOperator
-		g.operatorSeq.Store(seq)
+	if compiled.UserOp {
 		defer g.leaveOperator(ctx, b)
 	}
 	err := g.buffers.Begin(&b.binding)
@@ -256,7 +252,6 @@ var errOperatorExited = fmt.Errorf("%w: a user-defined operator called runtime.G
 // leaveOperator is deferred by a collective b that has a user-defined operator. If that has ended the goroutine, b is
 // still running, and the peers would wait for it forever.
 func (g *Group) leaveOperator(ctx context.Context, b *boundCall) {
-	g.operatorSeq.Store(0)
 	if _, running := g.health.Ops.Latest(); running {
 		g.endCollective(b, g.fail(ctx, errOperatorExited))
 	}

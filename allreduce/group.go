@@ -73,7 +73,6 @@ type Group struct {
 	buffers     *buffers.Manager
 	stats       statsCollector
 	closeOnce   sync.Once
-	operatorSeq atomic.Uint64 // of the running collective if it has a user-defined operator, or else 0
 
 	// mu is held while a collective runs. It guards the transports and the fields below.
 	mu      sync.Mutex

@@ -100,7 +100,6 @@ func (m *Mesh) assign(ctx context.Context, g *Group) error {
 	}
 
 	broadcast := BroadcastRequest(message, message, root)
-	broadcast.limit = g.cfg.JoinTimeout
 	if err := g.doAs(ctx, wire.NewMesh, broadcast); err != nil {
 		return err
 	}

@@ -571,3 +571,29 @@ func TestP2PMismatchWhenConnected(t *testing.T) {
 		}
 	}
 }
+
+// A coordinator waits for any worker. One worker has finished, and the other waits for I/O while one of its
+// goroutines listens to the coordinator.
+func TestIdleRanksOnlyWarn(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		var log strings.Builder // the handler serializes its writes
+		cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		requireNoErrors(t, runGroup(t, 3, cfg, func(_ context.Context, g *allreduce.Group) error {
+			ctx := t.Context()
+			switch g.Rank() {
+			case 0:
+				assert.NoError(t, allreduce.Recv(ctx, g, []int{0}, allreduce.AnySource))
+				return allreduce.Send(ctx, g, []int{0}, 2)
+			case 1:
+				return nil
+			}
+
+			stopped := make(chan error, 1)
+			go func() { stopped <- allreduce.Recv(ctx, g, []int{0}, 0) }()
+			<-time.After(10 * time.Minute)
+			assert.NoError(t, allreduce.Send(ctx, g, []int{0}, 0))
+			return <-stopped
+		}))
+		assert.Regexp(t, "waiting for any rank.*rank 1.* closed the group", log.String())
+	})
+}

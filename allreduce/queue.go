@@ -118,10 +118,6 @@ func (c *queuedCollective) Expire(err error) {
 
 // doQueued runs r behind the collectives that are queued or running, and waits for it.
 func (g *Group) doQueued(ctx context.Context, r *Request) error {
-	if g.inOperator(ctx) {
-		return errInOperator
-	}
-
 	w := &Work{g: g}
 	g.enqueue(ctx, w, r)
 	if completed := g.awaitCollective(ctx, w); !completed {

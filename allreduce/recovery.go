@@ -191,9 +191,6 @@ func (g *Group) takeGrowRequest() (*Request, error) {
 
 // change votes for the next generation of g and returns it as a new group. op names the API call.
 func (g *Group) change(ctx context.Context, op string, vote membership.Vote) (*Group, error) {
-	if g.inOperator(ctx) {
-		return nil, errInOperator
-	}
 	limited, cancel := g.cfg.joinContext(ctx)
 	defer cancel()
 
@@ -223,9 +220,6 @@ func (g *Group) change(ctx context.Context, op string, vote membership.Vote) (*G
 // store, so it is much slower than AllReduce and is not ordered with other operations. Its errors are
 // those of [Group.Shrink]. After a timeout, the next call resumes the agreement with the original flags.
 func (g *Group) Agree(ctx context.Context, flags uint64) (uint64, error) {
-	if g.inOperator(ctx) {
-		return 0, errInOperator
-	}
 	limited, cancel := g.cfg.joinContext(ctx)
 	defer cancel()
 

@@ -3,7 +3,6 @@ package allreduce
 import (
 	"errors"
 	"slices"
-	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
@@ -65,12 +64,11 @@ type Request struct {
 	DoneEvent reduce.Event
 
 	kind       requestKind
-	caller     wire.Caller   // see planner.Call
-	peer       int           // of a send or receive
-	batch      []Request     // sends and receives
-	persistent *Persistent   // non-nil if the request was prepared
-	limit      time.Duration // a timeout for a collective in addition to Config.OpTimeout, if positive
-	err        error         // found by the constructor
+	caller     wire.Caller // see planner.Call
+	peer       int         // of a send or receive
+	batch      []Request   // sends and receives
+	persistent *Persistent // non-nil if the request was prepared
+	err        error       // found by the constructor
 }
 
 // A requestKind tells which fields of a Request apply. The zero value is a collective, so that users

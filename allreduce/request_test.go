@@ -296,7 +296,6 @@ func TestOperatorCallsGroup(t *testing.T) {
 			assert.True(t, called, "the operator was not called")
 		}
 
-		// Only the Wait of the operator's Start has failed. Its request runs before this barrier, on both ranks.
 		assert.NoError(t, g.Barrier(ctx))
 		assert.NoError(t, b.Close())
 		return r.Close()
@@ -309,18 +308,10 @@ func checkCallsFromOperator(t *testing.T, g *allreduce.Group, b *allreduce.Buffe
 		case "Buffer.Close", "Registration.Close": // they succeed only once, after the collective
 		case "Alloc", "Register", "Explain", "accessors": // they do not wait for the running collective
 			assert.NoError(t, call(), method)
-		case "AllReduce", "Start": // each takes a second, and the other collectives have the same path
-			assert.ErrorIs(t, call(), allreduce.ErrInvalid, method)
 		}
 	}
-
-	err := g.Close()
-	assert.ErrorIs(t, err, allreduce.ErrInvalid, "Close")
-	assert.ErrorContains(t, err, "operator", "Close")
 }
 
-// TestOperatorCallsAnotherGroup checks that the deadlock check applies only to the operator's own
-// group.
 func TestOperatorCallsAnotherGroup(t *testing.T) {
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
@@ -344,7 +335,6 @@ func TestOperatorCallsAnotherGroup(t *testing.T) {
 		}
 		<-busy
 
-		// A Wait on that group must fail because of its context, not with ErrInvalid.
 		y := make([]float32, 10)
 		callOther := reduce.Func("reentrant", true, func(in, inout []float32) {
 			defer close(called)

@@ -46,7 +46,8 @@ func WithName(name string) SubgroupOption {
 // that no open subgroup has on any rank of g, and the index of color among all colors in ascending order. So
 // open subgroups have distinct names, and a loop that closes its subgroups uses the same few names.
 //
-// If a rank does not call Split within Config.JoinTimeout, g is aborted with an error that names it.
+// Split waits for a late rank like any other collective. Once all ranks have called it, Config.JoinTimeout
+// limits the time in which a subgroup must connect.
 func (g *Group) Split(ctx context.Context, color, key int, options ...SubgroupOption) (*Group, error) {
 	if color < NoColor {
 		return nil, fmt.Errorf("%w: split: color is %d, want a non-negative value or NoColor", ErrInvalid, color)
@@ -133,9 +134,7 @@ func (g *Group) split(ctx context.Context, caller wire.Caller, list []int, color
 		Numbers:  newNumberSet(g.mesh.SubgroupNumbers()),
 	}}
 	all := make([]splitArguments, g.size)
-	exchange := AllGatherRequest(all, own)
-	exchange.limit = g.cfg.JoinTimeout
-	if err := g.doAs(ctx, caller, exchange); err != nil {
+	if err := g.doAs(ctx, caller, AllGatherRequest(all, own)); err != nil {
 		return nil, err
 	}
 	if err := g.checkLists(all, list); err != nil {
@@ -155,9 +154,7 @@ func (g *Group) split(ctx context.Context, caller wire.Caller, list []int, color
 
 	// No rank may return before all subgroups have formed, because it might take the store with it. A rank
 	// whose subgroup has failed enters the barrier too, since the others are waiting for it.
-	barrier := barrierAllReduce()
-	barrier.limit = g.cfg.JoinTimeout
-	if err := g.doAs(ctx, caller, barrier); err != nil {
+	if err := g.doAs(ctx, caller, barrierAllReduce()); err != nil {
 		if child != nil {
 			_ = child.Close() // err is more informative
 		}

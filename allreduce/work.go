@@ -133,9 +133,6 @@ func (w *Work) Wait(ctx context.Context) error {
 		completed = w.op.Complete() || w.transfer.Await(ctx)
 	} else {
 		w.g.announceWait()
-		if !w.op.Complete() && w.g.inOperator(ctx) {
-			return errInOperator
-		}
 		completed = w.g.awaitCollective(ctx, w)
 	}
 

@@ -18,16 +18,14 @@ type Wait struct {
 	Name string // such as "recv"
 	Seq  uint64 // the number of the message
 	Peer int    // -1 for any source
-	// Blocking is set if the caller is in a blocking call, as opposed to waiting for a started one.
-	Blocking bool
 	// Activity changes whenever data moves between this rank and Peer.
 	Activity uint64
 }
 
 // A MessageEngine is what the monitor needs of the point-to-point engine while the group is in use.
 type MessageEngine interface {
-	// Waits returns the current waits, and a number that changes whenever data moves to or from any peer.
-	Waits() (waits []Wait, activity uint64)
+	// Waits returns the current waits.
+	Waits() []Wait
 	// Listen makes the engine accept connections, even if it has never been used.
 	Listen()
 }
@@ -70,11 +68,10 @@ func (m *Monitor) pollMessages(previous messageClocks, elapsed time.Duration) me
 	if engine == nil {
 		return nil
 	}
-	waits, activity := (*engine).Waits()
+	waits := (*engine).Waits()
 
 	clocks := messageClocks{}
 	collectives := m.cfg.Related.collectives()
-	stall := stall{activity: activity}
 	warned := map[int]bool{} // by peer, so that many receives from one rank give one warning
 	for _, wait := range waits {
 		c, known := previous[wait.ID]
@@ -91,10 +88,7 @@ func (m *Monitor) pollMessages(previous messageClocks, elapsed time.Duration) me
 		}
 		m.checkStoreHostSoon()
 		m.handleStalledWait(wait, v)
-		stall.add(wait, v.waited)
 	}
-
-	m.checkDeadlock(stall, elapsed)
 	return clocks
 }
 
@@ -106,6 +100,17 @@ func (m *Monitor) warnOfWait(wait Wait, waited time.Duration) {
 		peer = m.Describe(wait.Peer).String()
 	}
 	text := fmt.Sprintf("%s has been waiting for %s for %v: %s", wait.Name, peer, roundWait(waited), stallReason)
+
+	// The workers of a pool leave one by one, so a departure may explain the wait but is no evidence of a fault.
+	var departed []int
+	for _, d := range m.gen.State().Departures {
+		if !d.Shrinking {
+			departed = append(departed, d.Rank)
+		}
+	}
+	if len(departed) > 0 {
+		text += fmt.Sprintf("; %s closed the group", m.Phrase(departed))
+	}
 	m.log.Warn(text)
 }
 

@@ -99,7 +99,6 @@ type Monitor struct {
 	cancel    context.CancelCauseFunc
 	tasks     sync.WaitGroup // the goroutines that Close waits for
 	watchdog  watchdog
-	idleness  idleDetector
 	messages  atomic.Pointer[MessageEngine] // see WatchMessages
 	listening atomic.Bool                   // see listenIfNeeded
 	reporting sync.Mutex                    // serializes the status queries that run in the background

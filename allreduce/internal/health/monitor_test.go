@@ -201,5 +201,5 @@ func TestWatchdogPoll(t *testing.T) {
 // A stuckReceive is an engine with a receive from any source that never completes.
 type stuckReceive struct{}
 
-func (stuckReceive) Waits() ([]Wait, uint64) { return []Wait{{Peer: -1}}, 0 }
-func (stuckReceive) Listen()                 {}
+func (stuckReceive) Waits() []Wait { return []Wait{{Peer: -1}} }
+func (stuckReceive) Listen()       {}

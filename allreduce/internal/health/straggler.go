@@ -228,7 +228,6 @@ type status struct {
 	Waiting int               // the rank that it is waiting for, or -1
 	Blocked string            // describes a wait in any group of the process, or is ""
 	Awaited *int              // the launch rank that Blocked names, or nil
-	Idle    bool              // see idleDetector
 	Call    *wire.Fingerprint // of collective CallSeq, or nil
 	CallSeq uint64            // the collective that the query asked about
 }
@@ -260,7 +259,6 @@ func (m *Monitor) reply(query membership.Notice) {
 		Running: m.Ops.Running(),
 		Begun:   m.Ops.Begun(),
 		Waiting: m.WaitingFor(),
-		Idle:    m.idleness.idle.Load(),
 		Call:    m.Ops.Call(seq),
 		CallSeq: seq,
 	}

@@ -5,14 +5,6 @@ import (
 	"time"
 )
 
-// Limit applies a timeout to collective seq in addition to Config.OpTimeout.
-func (m *Monitor) Limit(seq uint64, timeout time.Duration) {
-	m.watchdog.mu.Lock()
-	defer m.watchdog.mu.Unlock()
-	m.watchdog.limited = seq
-	m.watchdog.limit = timeout
-}
-
 // watch polls the running operations until the first error.
 func (m *Monitor) watch() {
 	m.watchdog.compareAfter = m.firstComparison() // needs no lock, because only this goroutine uses it
@@ -105,15 +97,13 @@ type verdict struct {
 	compare bool          // compare the ranks' calls
 }
 
-// advance adds elapsed to c. Those of timeouts that are positive apply.
-func (c *clock) advance(elapsed time.Duration, timeouts ...time.Duration) verdict {
+// advance adds elapsed to c. timeout applies if it is positive.
+func (c *clock) advance(elapsed, timeout time.Duration) verdict {
 	c.waited += elapsed
 
 	v := verdict{waited: c.waited}
-	for _, timeout := range timeouts {
-		if timeout > 0 && c.waited >= timeout {
-			v.expired = timeout
-		}
+	if timeout > 0 && c.waited >= timeout {
+		v.expired = timeout
 	}
 	if c.warnAt > 0 && c.waited >= c.warnAt {
 		v.warn = true
@@ -126,8 +116,6 @@ func (c *clock) advance(elapsed time.Duration, timeouts ...time.Duration) verdic
 // compare their calls once the collective has waited for compareAfter.
 type watchdog struct {
 	mu           sync.Mutex
-	limited      uint64        // the collective to which limit applies
-	limit        time.Duration // see Monitor.Limit
 	compareAfter time.Duration // not reset for the next collective
 
 	// These fields describe the collective that was running at the previous poll.
@@ -149,11 +137,7 @@ func (w *watchdog) poll(cfg *Config, seq uint64, elapsed time.Duration) verdict 
 		return verdict{}
 	}
 
-	var limit time.Duration
-	if seq == w.limited {
-		limit = w.limit
-	}
-	v := w.clock.advance(elapsed, cfg.OpTimeout, limit)
+	v := w.clock.advance(elapsed, cfg.OpTimeout)
 
 	// Ranks with different arguments can run plans in which no fingerprint is ever sent, for example
 	// when each waits for the other as the root. The threshold doubles every time, so a job whose

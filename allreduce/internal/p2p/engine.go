@@ -490,7 +490,7 @@ func (e *Engine) Balance() int64 {
 
 // Waits implements [health.MessageEngine] with the oldest incomplete message of each transfer that a
 // caller waits for.
-func (e *Engine) Waits() (waits []health.Wait, activity uint64) {
+func (e *Engine) Waits() (waits []health.Wait) {
 	e.Lock()
 	defer e.Unlock()
 
@@ -500,14 +500,14 @@ func (e *Engine) Waits() (waits []health.Wait, activity uint64) {
 			continue
 		}
 
-		wait := health.Wait{ID: o.id, Name: o.Name(), Seq: o.number, Peer: -1, Blocking: t.blocking, Activity: e.activity}
+		wait := health.Wait{ID: o.id, Name: o.Name(), Seq: o.number, Peer: -1, Activity: e.activity}
 		if o.peer != nil {
 			wait.Peer = o.peer.rank
 			wait.Activity = o.peer.activity
 		}
 		waits = append(waits, wait)
 	}
-	return waits, e.activity
+	return waits
 }
 
 // Close fails the remaining transfers and frees all resources. The caller has already closed the
