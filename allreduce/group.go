@@ -11,6 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
+	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
@@ -75,7 +76,7 @@ type Group struct {
 	closeOnce   sync.Once
 
 	// mu is held while a collective runs. It guards the transports and the fields below.
-	mu      sync.Mutex
+	mu      lifecycle.Mutex
 	last    boundCall   // of the latest non-persistent collective
 	barrier *Persistent // created on first use
 	batch   batch
@@ -85,6 +86,7 @@ type Group struct {
 // aborted and may lack a runner. The group then serves only to report that error and to Shrink.
 func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 	g := &Group{
+		mu:       lifecycle.NewMutex(),
 		cfg:      cfg,
 		ledger:   cfg.ledger,
 		rank:     mesh.Generation.Self,
