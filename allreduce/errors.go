@@ -19,7 +19,7 @@ var (
 	// ErrPeerLost means that a rank's process exited or its host became unreachable.
 	ErrPeerLost = transport.ErrPeerLost
 	// ErrPeerLeft means that an operation needs a rank that has closed the group or, for a receive from
-	// [AnySource], that all other ranks have. It aborts the group, except in a started receive or TryProbe.
+	// [AnySource], that all other ranks have. It aborts the group, except in a receive or probe.
 	ErrPeerLeft = errs.ErrPeerLeft
 	// ErrEvicted means that the other ranks have continued without this one. It must stop acting for
 	// the job, and can return only through Join.

@@ -27,8 +27,7 @@ import (
 // Do runs r and waits for it. A collective runs after those started earlier.
 //
 // If ctx is done first, even while r is still queued, Do aborts the group, because the other ranks cannot
-// complete the operation. The error then also wraps that of ctx. The exception is a receive that has not
-// matched a message; see [Recv].
+// complete the operation. The error then also wraps that of ctx. The exception is a receive; see [Recv].
 func (g *Group) Do(ctx context.Context, r Request) error {
 	return g.do(ctx, &r)
 }

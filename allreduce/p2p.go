@@ -58,7 +58,7 @@ func Send[T any](ctx context.Context, g *Group, src []T, peer int) error {
 //
 // Messages do not overtake each other (MPI 4.1, section 3.5). A receive gets the earliest message from
 // its source that it accepts, and a message goes to the earliest receive that accepts it. A receive can
-// pass over at least 32,768 unreceived messages from its source; later ones wait at the sender.
+// pass over any number of unreceived messages, in amortized constant time for each.
 func SendTagged[T any](ctx context.Context, g *Group, src []T, peer, tag int) error {
 	_, err := transferSlice(ctx, g, p2p.Send, src, peer, tag)
 	return err
@@ -75,13 +75,12 @@ func SendRequest[T any](src []T, peer int) Request {
 // message has a different type or length, Recv aborts the group with [ErrMismatch].
 //
 // If ctx is done before a message has matched, the receive is withdrawn: the error wraps [ErrWithdrawn]
-// and that of ctx, and the group remains usable. After a match, the receive gets another second to
-// complete, and only then aborts the group.
+// and that of ctx, and the group remains usable. Once a message has matched, ctx no longer applies: the
+// receive runs until it completes, its peer fails or Config.OpTimeout expires. Polling with a deadline thus
+// never loses a message.
 //
 // It fails with [ErrPeerLeft] once peer has closed the group and left no matching message or, for
-// AnySource, all other ranks have. That aborts the group, unless the receive was started with
-// [Group.Start]. A blocking receive from AnySource also fails if some rank has closed the group and all
-// others are idle in blocking sends or receives for a few seconds.
+// AnySource, all other ranks have. The group remains usable.
 func Recv[T any](ctx context.Context, g *Group, dst []T, peer int) error {
 	_, err := transferSlice(ctx, g, p2p.Recv, dst, peer, 0)
 	return err
@@ -151,7 +150,7 @@ func (g *Group) Probe(ctx context.Context, source, tag int) (Status, error) {
 }
 
 // TryProbe is like [Group.Probe], but reports false instead of waiting (MPI_Iprobe). Repeated calls
-// eventually find a message that has been sent. Its [ErrPeerLeft] does not abort the group.
+// eventually find a message that has been sent.
 func (g *Group) TryProbe(source, tag int) (status Status, found bool, err error) {
 	if err := g.admitMessage(&p2p.Message{Kind: p2p.Probe, Peer: source, Tag: tag}); err != nil {
 		return Status{}, false, err
@@ -227,8 +226,10 @@ func formatSelector(value int, wildcard string) string {
 // same way. A batch may contain other batches, but no collectives, and a receive buffer must not
 // overlap any other buffer in it. Tags and events belong on the requests in it, not on the batch.
 //
-// A batch can end without aborting the group (see [Recv]) only while all of its requests are unmatched
-// receives.
+// While all of its requests are unmatched receives, a batch is withdrawn or fails as a whole; see [Recv].
+// Otherwise a receive from a departed rank fails the batch after its other requests have completed. If the
+// context ends, a batch with a send aborts the group. One without completes its matched receives and gives up the
+// others, with an error that does not wrap [ErrWithdrawn]. To poll a batch, use [Group.Start] and [Work.Wait].
 func Batch(requests ...Request) Request {
 	r := Request{kind: batchRequest, batch: make([]Request, 0, len(requests))}
 	for i := range requests {

@@ -269,8 +269,7 @@ func TestCompletionWinsOverCancel(t *testing.T) {
 	}))
 }
 
-// TestOperatorCallsGroup checks that an operator that calls its own group gets an error instead of
-// deadlocking, and that the collective completes.
+// TestOperatorCallsGroup checks that an operator can make those calls of its own group that do not communicate.
 func TestOperatorCallsGroup(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)

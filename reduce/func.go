@@ -24,7 +24,7 @@ import (
 // f is called on chunks of the data, possibly from several goroutines at once, so it must be
 // deterministic and elementwise. Its arguments have equal lengths and do not overlap. f must not
 // modify in or retain either slice. It must not wait for a collective of the group that is running it, or
-// close that group; such a call returns allreduce.ErrInvalid after a second.
+// close that group; like locking a mutex twice, that deadlocks.
 func Func[T any](name string, commutative bool, f func(in, inout []T)) Op {
 	d := &definition{
 		name:        name,

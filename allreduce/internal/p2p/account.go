@@ -25,14 +25,14 @@ func (t *Transfer) openAccount(now observe.Time) {
 		kind = account.Send
 	}
 	t.call.Init(t.e.cfg.Account, kind)
-	t.call.SetSource(t.oldest.Peer, t.oldest.Tag)
+	t.call.SetSource(t.ops.head().Peer, t.ops.head().Tag)
 	t.beginStall(now)
 }
 
 // enterAccount records that a caller, which t.callers does not count yet, blocks on t.
 func (t *Transfer) enterAccount() {
 	// Reading the clock would be a measurable part of a short message, so use the times of the flight record.
-	now := t.oldest.start
+	now := t.ops.head().start
 	if !t.blocking || now == 0 {
 		now = observe.Now()
 	}
@@ -86,7 +86,7 @@ func (t *Transfer) oldestUnanswered(ended *op) *op {
 	// A transfer with thousands of long messages must not be searched once for each.
 	const maxSearched = 64
 
-	o := t.oldest
+	o := t.ops.head()
 	for searched := 0; o != nil && searched < maxSearched; searched++ {
 		if o != ended && !o.underway {
 			return o

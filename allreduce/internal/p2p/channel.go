@@ -98,7 +98,7 @@ func (c *channel) skip() {
 }
 
 // beginBody makes the next n > 0 bytes of o the fragments that follow the latest header on c.
-func (e *Engine) beginBody(c *channel, o *op, n int) error {
+func (c *channel) beginBody(o *op, n int) error {
 	if !o.bound {
 		if err := o.peer.route.domain.Bind(&o.binding, o.Data); err != nil {
 			return err
@@ -113,7 +113,7 @@ func (e *Engine) beginBody(c *channel, o *op, n int) error {
 }
 
 // postBody posts as many fragments of c's body as possible.
-func (e *Engine) postBody(p *peer, c *channel) error {
+func (p *peer) postBody(c *channel) error {
 	for c.body.op != nil && c.hasRoom(p.route) {
 		o := c.body.op
 		r := request{op: o, off: c.body.off, n: min(p.route.fragmentSize, c.body.end-c.body.off)}
@@ -121,7 +121,7 @@ func (e *Engine) postBody(p *peer, c *channel) error {
 
 		if tr.Region == nil {
 			var err error
-			r.bounce, err = e.takeBounce(c, &r)
+			r.bounce, err = p.gpus.takeBounce(c, &r)
 			if r.bounce == nil {
 				return err
 			}

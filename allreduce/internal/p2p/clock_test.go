@@ -2,6 +2,7 @@ package p2p_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
@@ -67,7 +68,7 @@ func TestStuckReceiveTimesOutBesideActivePeer(t *testing.T) {
 	})
 }
 
-func TestJoinTimeoutAppliesOnlyToSplit(t *testing.T) {
+func TestJoinTimeoutSparesLateRanks(t *testing.T) {
 	s := setup{configure: func(c *allreduce.Config) { c.JoinTimeout = time.Second }}
 	withPair(t, s, func(t *testing.T, a, b *rank) {
 		blocked := a.do(recv(nil, b))
@@ -80,10 +81,14 @@ func TestJoinTimeoutAppliesOnlyToSplit(t *testing.T) {
 		b.do(send(nil, a)).succeeds()
 		blocked.succeeds()
 
-		_, err := a.Split(t.Context(), 0, 0)
-		assert.ErrorIs(t, err, allreduce.ErrTimeout)
-		assertBlames(t, err, b)
-		settle()
+		splitAndClose := func(r *rank) error {
+			sub, err := r.Split(t.Context(), 0, 0)
+			return errors.Join(err, sub.Close())
+		}
+		early := async(t, func() error { return splitAndClose(a) })
+		<-time.After(5 * time.Second)
+		assert.NoError(t, splitAndClose(b))
+		early.succeeds()
 	})
 }
 

@@ -135,6 +135,7 @@ func TestReceiveFromDepartedSenderNamesOtherTag(t *testing.T) {
 		err := b.do(tagged(recv(make([]byte, small), a), 6)).result()
 		assert.ErrorIs(t, err, allreduce.ErrPeerLeft)
 		assert.ErrorContains(t, err, "a message with tag 5, but none with tag 6")
+		assert.ErrorIs(t, b.Close(), allreduce.ErrMismatch)
 	})
 }
 
@@ -365,5 +366,40 @@ func TestCloseWithoutTimeReportsStoredMessage(t *testing.T) {
 		cancel()
 		assert.ErrorIs(t, b.CloseContext(ctx), allreduce.ErrMismatch)
 		_ = a.Close() // may or may not learn of it
+	})
+}
+
+func TestReceiveFromDepartedRankFailsAlone(t *testing.T) {
+	withRanks(t, setup{size: 3}, func(t *testing.T, ranks []*rank) {
+		departed, a, b := ranks[0], ranks[1], ranks[2]
+		reply := make([]byte, large)
+		blocked := a.do(recv(nil, departed))
+		batch := a.do(allreduce.Batch(recv(nil, departed), send(nil, b), recv(reply, b)))
+		settle()
+
+		departed.startClose().succeeds()
+		assert.ErrorIs(t, blocked.result(), allreduce.ErrPeerLeft)
+		_, err := a.Probe(t.Context(), departed.Rank(), anyTag)
+		assert.ErrorIs(t, err, allreduce.ErrPeerLeft)
+
+		want := random(large)
+		b.do(allreduce.Batch(recv(nil, a), send(want, a))).succeeds()
+		assert.ErrorIs(t, batch.result(), allreduce.ErrPeerLeft)
+		assertSame(t, want, reply)
+		assert.NoError(t, a.Close())
+		assert.NoError(t, b.Close())
+	})
+}
+
+func TestLastRankSendsToItself(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		started := a.startRecv(anySource, 0)
+		listener := a.do(allreduce.RecvUpToRequest[byte](nil, anySource, 1))
+		b.startClose().succeeds()
+		assert.ErrorIs(t, listener.result(), allreduce.ErrPeerLeft)
+
+		started.gets(a.startSend(a, 0, small))
+		a.do(tagged(send(nil, a), 1)).succeeds() // meant to stop the listener
+		assert.NoError(t, a.Close())
 	})
 }

@@ -1,6 +1,7 @@
 package p2p
 
 import (
+	"errors"
 	"fmt"
 	"math/bits"
 
@@ -12,7 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A ticket identifies a copy on a GPU. The zero ticket is done. The Engine has one stream per GPU, so a
+// A ticket identifies a copy on a GPU. The zero ticket is done. A copier has one stream per GPU, so a
 // ticket also stands for the earlier copies.
 type ticket struct {
 	queue *staging.Queue
@@ -41,9 +42,14 @@ func (o *op) findDevice() error {
 	return nil
 }
 
+// A copier copies the data of ops to and from GPUs, with one stream for each. The zero value is ready for use.
+type copier struct {
+	queues map[reduce.Device]*staging.Queue
+}
+
 // queueOf returns the stream for copies on device.
-func (e *Engine) queueOf(device reduce.Device) (*staging.Queue, error) {
-	if q := e.queues[device]; q != nil {
+func (g *copier) queueOf(device reduce.Device) (*staging.Queue, error) {
+	if q := g.queues[device]; q != nil {
 		return q, nil
 	}
 
@@ -51,13 +57,16 @@ func (e *Engine) queueOf(device reduce.Device) (*staging.Queue, error) {
 	if err != nil {
 		return nil, err
 	}
-	e.queues[device] = q
+	if g.queues == nil {
+		g.queues = map[reduce.Device]*staging.Queue{}
+	}
+	g.queues[device] = q
 	return q, nil
 }
 
 // copy copies src to dst on behalf of o. If either is on a GPU, which must be o.device, the copy is
 // complete only when o.copied is done.
-func (e *Engine) copy(o *op, dst, src mem.Memory) error {
+func (g *copier) copy(o *op, dst, src mem.Memory) error {
 	if dst.Len() == 0 {
 		return nil
 	}
@@ -65,7 +74,7 @@ func (e *Engine) copy(o *op, dst, src mem.Memory) error {
 		return safecopy.Copy(dst.Bytes(), src.Bytes())
 	}
 
-	q, err := e.queueOf(o.device)
+	q, err := g.queueOf(o.device)
 	if err != nil {
 		return err
 	}
@@ -78,9 +87,9 @@ func (e *Engine) copy(o *op, dst, src mem.Memory) error {
 
 // flushReceived makes the data that a NIC has written to o's GPU buffer visible to the application. That
 // is complete only when o.copied is done.
-func (e *Engine) flushReceived(o *op) error {
+func (g *copier) flushReceived(o *op) error {
 	o.unflushed = false
-	q, err := e.queueOf(o.device)
+	q, err := g.queueOf(o.device)
 	if err != nil {
 		return err
 	}
@@ -94,52 +103,46 @@ func (e *Engine) flushReceived(o *op) error {
 	return nil
 }
 
-// eventCompleted reports whether o may access the caller's buffer.
-func (e *Engine) eventCompleted(o *op) bool {
-	if o.WaitEvent == nil {
-		return true
-	}
-
-	completed, err := o.device.QueryEvent(o.WaitEvent)
-	e.setError(err)
-	if !completed || err != nil {
-		e.eventPending = true
-		return false
-	}
-	o.WaitEvent = nil
-	return true
-}
-
 // recordEvent records the DoneEvent of o, whose copies have completed.
-func (e *Engine) recordEvent(o *op) error {
-	q, err := e.queueOf(o.device)
+func (g *copier) recordEvent(o *op) error {
+	q, err := g.queueOf(o.device)
 	if err != nil {
 		return err
 	}
 	return q.Record(o.DoneEvent)
 }
 
-// pollDevices updates the tickets.
-func (e *Engine) pollDevices() {
-	if len(e.queues) == 0 { // cheaper than an empty iteration
-		return
+// poll updates the tickets.
+func (g *copier) poll() error {
+	if len(g.queues) == 0 { // cheaper than an empty iteration
+		return nil
 	}
 
 	var ids [depth]uint64
-	for _, q := range e.queues {
-		_, err := q.Poll(ids[:0])
-		e.setError(err)
+	for _, q := range g.queues {
+		if _, err := q.Poll(ids[:0]); err != nil {
+			return err
+		}
 	}
+	return nil
 }
 
-// awaitsDevice reports whether an op waits for a GPU, which cannot wake a sleeping poller.
-func (e *Engine) awaitsDevice() bool {
-	for _, q := range e.queues {
+// busy reports whether a ticket is not done.
+func (g *copier) busy() bool {
+	for _, q := range g.queues {
 		if q.Busy() {
 			return true
 		}
 	}
-	return e.eventPending
+	return false
+}
+
+// stop returns when the GPUs no longer access any buffer.
+func (g *copier) stop() (err error) {
+	for _, q := range g.queues {
+		err = errors.Join(err, q.Stop())
+	}
+	return err
 }
 
 // bouncesPerChannel lets the copy of one fragment overlap the transfer of another. Channels do not share
@@ -168,10 +171,10 @@ const (
 
 // takeBounce returns the bounce buffer with which fragment r can be posted on c, or nil if that has to
 // wait.
-func (e *Engine) takeBounce(c *channel, r *request) (*bounce, error) {
+func (g *copier) takeBounce(c *channel, r *request) (*bounce, error) {
 	b := &c.bounces[c.bounced%bouncesPerChannel]
 	if b.state == bounceIdle && b.copied.done() {
-		if err := e.fillBounce(c, b, r); err != nil {
+		if err := g.fillBounce(c, b, r); err != nil {
 			return nil, err
 		}
 	}
@@ -185,7 +188,7 @@ func (e *Engine) takeBounce(c *channel, r *request) (*bounce, error) {
 }
 
 // fillBounce makes the idle buffer b fit fragment r and, if c is outgoing, begins to copy r into it.
-func (e *Engine) fillBounce(c *channel, b *bounce, r *request) error {
+func (g *copier) fillBounce(c *channel, b *bounce, r *request) error {
 	o := r.op
 	if err := b.reserve(o.peer.route.tr, r.n, o.device); err != nil {
 		return err
@@ -195,15 +198,15 @@ func (e *Engine) fillBounce(c *channel, b *bounce, r *request) error {
 		return nil
 	}
 
-	err := e.copy(o, b.Region.Memory().Slice(0, r.n), o.Data.Slice(r.off, r.n))
+	err := g.copy(o, b.Region.Memory().Slice(0, r.n), o.Data.Slice(r.off, r.n))
 	b.copied = o.copied
 	return err
 }
 
 // emptyBounce begins to copy the received fragment r from its bounce buffer to its destination.
-func (e *Engine) emptyBounce(r *request) error {
+func (g *copier) emptyBounce(r *request) error {
 	o := r.op
-	err := e.copy(o, o.Data.Slice(r.off, r.n), r.bounce.Region.Memory().Slice(0, r.n))
+	err := g.copy(o, o.Data.Slice(r.off, r.n), r.bounce.Region.Memory().Slice(0, r.n))
 	r.bounce.copied = o.copied
 	return err
 }

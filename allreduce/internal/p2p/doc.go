@@ -38,5 +38,12 @@
 // # Reading order
 //
 // engine.go and transfer.go have the entry points, send.go and receive.go the two ends of the protocols,
-// match.go the matching of messages with receives, and shutdown.go the end of a connection.
+// match.go what happens when a message meets its receive, and shutdown.go the end of a connection. The Engine
+// moves ops between these components, none of which refers back to it:
+//
+//	matcher     finds the receive for a message, and the message for a receive
+//	window      counts the credit of one connection
+//	peer        decides which packets are due, posts them, and validates those that arrive
+//	copier      copies to and from GPUs
+//	peerAccess  moves data between the GPUs of a host
 package p2p

@@ -12,10 +12,8 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/internal/engine/account"
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
-	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/observe"
-	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -48,12 +46,12 @@ type Config struct {
 
 // An Engine runs transfers. It is safe for concurrent use.
 //
-// A transfer that consists of unmatched receives can end without affecting anything else. Any other
+// An unmatched receive can end without affecting anything else. Any other
 // error aborts the group and fails all transfers, whose buffers are no longer accessed afterward.
 type Engine struct {
-	cfg                Config
-	eagerLimit, window int            // in bytes; see packet.go
-	tasks              sync.WaitGroup // the goroutines that connect and accept
+	cfg        Config
+	eagerLimit int            // in bytes; see packet.go
+	tasks      sync.WaitGroup // the goroutines that connect and accept
 
 	// The Tracker's lock guards the fields below, and all transfers, ops and peers. Its holder owns the
 	// transports, unless blocked is set.
@@ -69,22 +67,24 @@ type Engine struct {
 	cancel context.CancelFunc
 	peers  []*peer // by rank; nil until used
 
-	routes    []*route
-	connected []*peer          // the peers that have a connection, and this rank if it has been used
-	active    []*peer          // the peers that may be busy
-	doorbells []transport.Conn // have served their purpose, and wait to be closed
-	silent    int              // the number of peers that will send no more messages
-	listening bool             // all routes are open, for receives from any source
+	routes      []*route
+	connected   []*peer          // the peers that have a connection, and this rank if it has been used
+	active      []*peer          // the peers that may be busy
+	doorbells   []transport.Conn // have served their purpose, and wait to be closed
+	silent      int              // the number of peers that will send no more messages
+	refusedSelf bool             // a receive from any source has failed when only this rank could still send
+	listening   bool             // all routes are open, for receives from any source
 
-	live      liveList // all ops
-	lastID    uint64
-	pending   int        // incomplete transfers
-	anySource fifo       // unmatched receives and probes from any source
-	deferred  []deferral // see retry
-	retrying  []deferral // scratch space of retryDeferred
-	activity  uint64     // the sum of peer.activity
+	live     list // all ops
+	lastID   uint64
+	pending  int // incomplete transfers
+	matcher  matcher
+	deferred []deferral // see retry
+	retrying []deferral // scratch space of retryDeferred
+	activity uint64     // the sum of peer.activity
 
-	queues       map[reduce.Device]*staging.Queue
+	gpus         copier
+	access       peerAccess
 	eventPending bool // the latest step has found a WaitEvent incomplete
 
 	packetPlacer packetPlacer
@@ -101,9 +101,8 @@ func New(cfg Config) *Engine {
 	e := &Engine{
 		cfg:        cfg,
 		eagerLimit: eagerLimit(cfg.Size),
-		window:     windowSize(cfg.Size),
 	}
-	e.packetPlacer.e = e
+	e.access = peerAccess{table: cfg.Mappings, gpus: &e.gpus, rank: cfg.Rank, eagerLimit: e.eagerLimit}
 	e.Heap = cfg.Heap
 	e.OnHandoff = e.driveInBackground
 	return e
@@ -117,7 +116,7 @@ func (e *Engine) open() {
 
 	e.ctx, e.cancel = e.cfg.Health.Bind(context.Background())
 	e.peers = make([]*peer, e.cfg.Size)
-	e.queues = map[reduce.Device]*staging.Queue{}
+	e.matcher.bySource = make([]*inbox, e.cfg.Size)
 	e.completions = make([]transport.Completion, 2*depth)
 	e.wakeup = make(chan struct{}, 1)
 	e.spinner = spinwait.Spinner{
@@ -312,7 +311,7 @@ func (e *Engine) nextNumber(o *op) uint64 {
 		p.sent++
 		return p.sent
 	default:
-		return p.taken() + uint64(p.unmatched.len) + 1
+		return p.taken() + uint64(p.inbox.waiting()) + 1
 	}
 }
 
@@ -322,7 +321,7 @@ func (e *Engine) newOp() *op {
 	o := e.freeOps.get()
 	o.id = e.lastID
 	o.holds = 1
-	e.live.add(o)
+	e.live.link(&o.inLive, o)
 	return o
 }
 
@@ -337,7 +336,7 @@ func (e *Engine) release(o *op) {
 // end completes o, which has no holds, as soon as the GPU has copied its data.
 func (e *Engine) end(o *op) {
 	if o.unflushed {
-		e.setError(e.flushReceived(o))
+		e.setError(e.gpus.flushReceived(o))
 	}
 	if !o.copied.done() {
 		e.retry(o, (*Engine).end)
@@ -360,7 +359,7 @@ func (e *Engine) end(o *op) {
 // has an error, succeed returns false and leaves o for fail.
 func (e *Engine) succeed(o *op) bool {
 	if o.DoneEvent != nil && o.transfer != nil && e.err == nil {
-		e.setError(e.recordEvent(o))
+		e.setError(e.gpus.recordEvent(o))
 	}
 	if e.err != nil {
 		return false
@@ -406,7 +405,7 @@ func (e *Engine) recycle(o *op) {
 		o.peer.buffered -= o.charge
 	}
 	e.pool.put(o.buffer)
-	e.live.remove(o)
+	e.live.unlink(&o.inLive)
 
 	*o = op{}
 	e.freeOps.put(o)
@@ -432,6 +431,25 @@ func (e *Engine) retryDeferred() {
 	}
 }
 
+// eventCompleted reports whether o may access the caller's buffer.
+func (e *Engine) eventCompleted(o *op) bool {
+	if o.WaitEvent == nil {
+		return true
+	}
+
+	completed, err := o.device.QueryEvent(o.WaitEvent)
+	e.setError(err)
+	if !completed || err != nil {
+		e.eventPending = true
+		return false
+	}
+	o.WaitEvent = nil
+	return true
+}
+
+// awaitsDevice reports whether an op waits for a GPU, which cannot wake a sleeping poller.
+func (e *Engine) awaitsDevice() bool { return e.eventPending || e.gpus.busy() }
+
 // setError makes the poller abort the group, unless err is nil.
 func (e *Engine) setError(err error) {
 	if err != nil && e.err == nil {
@@ -453,7 +471,7 @@ func (e *Engine) Pending() (operations []observe.Operation) {
 		sends bool
 	}
 	index := map[stream]int{} // in operations
-	for o := e.live.oldest; o != nil; o = o.newer {
+	for o := range e.live.all() {
 		if o.transfer == nil || !o.isRecorded() {
 			continue
 		}
@@ -494,9 +512,9 @@ func (e *Engine) Waits() (waits []health.Wait) {
 	e.Lock()
 	defer e.Unlock()
 
-	for o := e.live.oldest; o != nil; o = o.newer {
+	for o := range e.live.all() {
 		t := o.transfer
-		if t == nil || t.oldest != o || !t.awaited() || !o.isRecorded() {
+		if t == nil || t.ops.head() != o || !t.awaited() || !o.isRecorded() {
 			continue
 		}
 
@@ -526,7 +544,7 @@ func (e *Engine) Close() error {
 
 	e.cancel()
 	e.claim()
-	err := errors.Join(e.drain(e.cfg.Health.Err()), e.closeMappings())
+	err := errors.Join(e.drain(e.cfg.Health.Err()), e.access.close(e.connected))
 	for _, p := range e.connected {
 		err = errors.Join(err, p.close())
 	}

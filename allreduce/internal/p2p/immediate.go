@@ -55,7 +55,7 @@ func (e *Engine) finishRecv(ctx context.Context, p *peer, m *Message) (Status, e
 	}
 
 	e.unrecorded = unrecordedReceive{number: p.arrived, peer: p.rank, bytes: size}
-	if e.isCreditDue(p) && !p.inject(&header{kind: statusPacket}, nil) {
+	if p.window.isReportDue() && !p.inject(&header{kind: statusPacket}, nil) {
 		e.activate(p)
 	}
 	if p.active {
@@ -102,9 +102,9 @@ func (e *Engine) trySend(p *peer, m *Message) bool {
 	if hasBody := size > MaxBuffered; hasBody && p.in.outstanding() > 0 {
 		return false
 	}
-	if size+messageOverhead > e.credit(p) {
+	if size+messageOverhead > p.window.credit() {
 		e.readPackets(p, false)
-		if size+messageOverhead > e.credit(p) {
+		if size+messageOverhead > p.window.credit() {
 			return false
 		}
 	}
@@ -127,28 +127,13 @@ func (e *Engine) trySend(p *peer, m *Message) bool {
 	}
 
 	p.sent++
-	p.charged += uint32(h.charge())
-	return true
-}
-
-// inject completes h with the credit and sends it with the given inline data, without a request. It reports
-// whether it did.
-func (p *peer) inject(h *header, inline []byte) bool {
-	h.matched = p.matched
-	encoded := p.slots[p.out.nextSlot():][:headerSize]
-	h.put(encoded)
-	if p.immediate == nil || !p.immediate.TrySend(encoded, inline, p.out.posted) {
-		return false
-	}
-
-	p.out.skip()
-	p.noteSent(h)
+	p.window.charged += uint32(h.charge())
 	return true
 }
 
 // postInline is like inject, but posts a request.
 func (e *Engine) postInline(p *peer, h *header, inline []byte) bool {
-	if err := e.postHeader(p, h, inline); err != nil {
+	if err := p.postHeader(h, inline); err != nil {
 		return false
 	}
 	e.activate(p)
@@ -158,7 +143,6 @@ func (e *Engine) postInline(p *peer, h *header, inline []byte) bool {
 // A packetPlacer accepts status packets, and a message packet that matches its receive. It declines any packet
 // that is invalid or has flags. It is part of the Engine, because passing a local one would allocate.
 type packetPlacer struct {
-	e         *Engine
 	peer      *peer
 	receive   Message // only Kind, Tag, Type and Data are set
 	receiving bool    // otherwise it accepts no message
@@ -174,7 +158,7 @@ func (pl *packetPlacer) Place(n int, seq uint32) (inline []byte, ok bool) {
 
 	h := &pl.header
 	*h = header{}
-	if err := pl.e.readHeader(p, h, p.slots[incomingSlot:][:headerSize+n]); err != nil || h.flags != 0 {
+	if err := p.readHeader(h, p.slots[incomingSlot:][:headerSize+n]); err != nil || h.flags != 0 {
 		return nil, false
 	}
 	if h.kind != messagePacket || !pl.receiving {
@@ -212,7 +196,7 @@ func (e *Engine) readPackets(p *peer, wait bool) bool {
 func (e *Engine) tryRecv(p *peer, m *Message) bool {
 	// For an announcement it is better to have submitted m by the time it arrives.
 	maySucceed := (m.Kind == Recv && m.Data.Len() <= e.eagerLimit) || (m.Kind == RecvUpTo && m.Alloc == nil)
-	if !maySucceed || !p.stored.empty() {
+	if !maySucceed || !p.inbox.messages.empty() {
 		return false
 	}
 
@@ -232,8 +216,8 @@ func (e *Engine) tryRecv(p *peer, m *Message) bool {
 
 	h := &pl.header
 	p.arrived++
-	p.used += uint32(h.charge())
-	p.matched += uint32(h.charge())
+	p.window.used += uint32(h.charge())
+	p.window.matched += uint32(h.charge())
 	return true
 }
 
@@ -295,9 +279,9 @@ func (e *Engine) tryBody(o *op) bool {
 		c = &p.out
 	}
 
-	err := e.beginBody(c, o, o.size)
+	err := c.beginBody(o, o.size)
 	if err == nil {
-		err = e.connectionFailed(p, e.postBody(p, c))
+		err = e.connectionFailed(p, p.postBody(c))
 	}
 	e.setError(err)
 	e.activate(p)

@@ -6,113 +6,56 @@ import (
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 )
 
-// Matching follows MPI's rule that messages do not overtake each other (MPI 4.1, section 3.5): a
-// receive takes the oldest message that it accepts, and a message goes to the oldest receive that
-// accepts it. Therefore no unmatched receive accepts any stored message.
-
-// unmatchedListOf returns the list for o while it is unmatched.
-func (e *Engine) unmatchedListOf(o *op) *fifo {
-	if o.peer == nil {
-		return &e.anySource
-	}
-	return &o.peer.unmatched
-}
-
 // addReceive matches a new receive or probe with a stored message, or else lets it wait for one.
 func (e *Engine) addReceive(o *op) {
-	m := e.findStored(o)
+	m := e.matcher.findMessage(o.Peer, o.Tag)
 	switch {
 	case m == nil:
 		e.awaitMessage(o)
 	case o.isProbe():
 		e.completeProbe(o, m)
 	default:
-		m.peer.stored.remove(m)
+		e.matcher.remove(m)
 		e.setError(e.take(o, m))
 	}
 }
 
 // awaitMessage adds o to the unmatched receives.
 func (e *Engine) awaitMessage(o *op) {
-	e.unmatchedListOf(o).push(o)
-	e.checkOrphans = e.checkOrphans || e.silent > 0
+	e.matcher.add(o)
+	e.reviewOrphans()
 
-	if o.peer == nil && e.anySource.len == 1 {
+	if o.peer == nil && e.matcher.anySource.waiting() == 1 {
 		for _, p := range e.connected {
 			e.activate(p)
 		}
 	}
 }
 
-// findStored returns the oldest stored message that o accepts, or nil.
-func (e *Engine) findStored(o *op) *op {
-	if o.peer != nil {
-		return firstAcceptedBy(o, &o.peer.stored)
-	}
-
-	// Taking the oldest of all peers keeps a fast sender from starving the others.
-	var oldest *op
-	for _, p := range e.connected {
-		m := firstAcceptedBy(o, &p.stored)
-		if m != nil && (oldest == nil || m.id < oldest.id) {
-			oldest = m
-		}
-	}
-	return oldest
-}
-
-func firstAcceptedBy(o *op, messages *fifo) *op {
-	m := messages.head
-	for m != nil && !o.accepts(m.Tag) {
-		m = m.next
-	}
-	return m
-}
-
-// findReceive returns the oldest unmatched receive that accepts a message from p with tag, or nil.
-func (e *Engine) findReceive(p *peer, tag int) *op {
-	specific := firstAccepting(tag, &p.unmatched)
-	wildcard := firstAccepting(tag, &e.anySource)
-	if specific == nil || (wildcard != nil && wildcard.id < specific.id) {
-		return wildcard
-	}
-	return specific
-}
-
-func firstAccepting(tag int, receives *fifo) *op {
-	r := receives.head
-	for r != nil && (r.isProbe() || !r.accepts(tag)) {
-		r = r.next
-	}
-	return r
+// withdraw ends o, an unmatched receive or probe, with err. No peer knows of it.
+func (e *Engine) withdraw(o *op, err error) {
+	e.matcher.remove(o)
+	o.transfer.unmatched--
+	e.detach(o, err)
+	e.recycle(o)
+	e.wakePoller() // it may be waiting for o, or have nothing left to wait for
 }
 
 // offer passes m, a new stored message or a send to this rank, to a receive. If there is none, it
 // keeps m and completes the probes that accept it.
 func (e *Engine) offer(m *op) error {
 	p := m.peer
-	if r := e.findReceive(p, m.Tag); r != nil {
-		e.unmatchedListOf(r).remove(r)
+	if r := p.inbox.findReceive(m.Tag); r != nil {
+		e.matcher.remove(r)
 		return e.take(r, m)
 	}
 
-	p.stored.push(m)
-	e.completeProbes(&p.unmatched, m)
-	e.completeProbes(&e.anySource, m)
-	return nil
-}
-
-// completeProbes completes the probes in list that accept m. No receive in list does.
-func (e *Engine) completeProbes(list *fifo, m *op) {
-	o := list.head
-	for o != nil {
-		next := o.next
-		if o.accepts(m.Tag) {
-			list.remove(o)
-			e.completeProbe(o, m)
-		}
-		o = next
+	e.matcher.add(m)
+	for probe := p.inbox.findProbe(m.Tag); probe != nil; probe = p.inbox.findProbe(m.Tag) {
+		e.matcher.remove(probe)
+		e.completeProbe(probe, m)
 	}
+	return nil
 }
 
 func (e *Engine) completeProbe(o, m *op) {
@@ -133,7 +76,7 @@ func (e *Engine) take(r, m *op) error {
 
 	p := m.peer
 	if m.Kind == stored {
-		p.matched += uint32(m.charge)
+		p.window.matched += uint32(m.charge)
 		e.activate(p) // which may be owed credit now
 	}
 	m.ready = false // a send to this rank must keep its data from now on
@@ -155,7 +98,7 @@ func (e *Engine) deliver(r *op) {
 		r.device = m.device // a send to this rank may be on a GPU although the receive is not
 	}
 	r.offset = m.Data.Len()
-	e.setError(e.copy(r, r.Data.Slice(0, r.offset), m.Data))
+	e.setError(e.gpus.copy(r, r.Data.Slice(0, r.offset), m.Data))
 	e.requestRest(r, m.announced)
 }
 

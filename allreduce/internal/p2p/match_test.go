@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
@@ -190,7 +190,7 @@ func TestAnySourceAfterAllOthersLeft(t *testing.T) {
 			if blocking {
 				err := receiver.do(allreduce.RecvRequest[byte](nil, anySource)).result()
 				assert.ErrorIs(t, err, allreduce.ErrPeerLeft)
-				assert.ErrorIs(t, receiver.Close(), allreduce.ErrAborted)
+				assert.NoError(t, receiver.Close())
 			} else {
 				assert.NoError(t, receiver.Close())
 			}
@@ -419,31 +419,61 @@ func TestDeadlineRacesWithArrival(t *testing.T) {
 	})
 }
 
-// TestMatchedGrace ends the context of a batch between its two messages.
-func TestMatchedGrace(t *testing.T) {
-	for _, inTime := range []bool{true, false} {
-		withPair(t, setup{}, func(t *testing.T, a, b *rank) {
-			ctx, cancel := context.WithCancel(t.Context())
-			receiving := b.doWith(ctx, allreduce.Batch(recv(nil, a), recv(nil, a)))
-			a.do(send(nil, b)).succeeds()
-			settle()
-			cancel()
-			<-time.After(p2p.MatchedGrace * 9 / 10)
-			assertPending(t, receiving.done)
+func TestContextEndsBetweenMessagesOfBatch(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		ctx, cancel := context.WithCancel(t.Context())
+		receiving := b.doWith(ctx, allreduce.Batch(recv(nil, a), recv(nil, a)))
+		a.do(send(nil, b)).succeeds()
+		settle()
+		cancel()
 
-			if inTime {
-				a.do(send(nil, b)).succeeds()
-				receiving.succeeds()
-				<-time.After(p2p.MatchedGrace)
-				exchange(a, b, small)
-				return
-			}
-			err := receiving.result()
-			assert.ErrorIs(t, err, context.Canceled)
-			assert.NotErrorIs(t, err, allreduce.ErrWithdrawn)
-			assert.ErrorIs(t, b.Close(), allreduce.ErrAborted)
-		})
+		err := receiving.result()
+		assert.ErrorIs(t, err, context.Canceled)
+		assert.ErrorContains(t, err, "1 of 2 receives")
+		assert.NotErrorIs(t, err, allreduce.ErrWithdrawn, "repeating the batch would overwrite the first message")
+		exchange(a, b, small)
+	})
+}
+
+func TestMatchedReceiveOutlastsDeadline(t *testing.T) {
+	slow := inproc.NewNetwork(inproc.Config{Latency: 2 * time.Second})
+	withPair(t, setup{driver: slow}, func(t *testing.T, a, b *rank) {
+		m := a.startSend(b, 0, large)
+		b.probe(a.Rank(), 0, m.status).succeeds()
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+		defer cancel()
+		got := make([]byte, large)
+		b.doWith(ctx, recv(got, a)).succeeds()
+		require.Error(t, ctx.Err())
+		assertSame(t, m.data, got)
+		a.wait(m.Work).succeeds()
+	})
+}
+
+// startNumbers starts n sends, each of which has its index as its tag and its data.
+func startNumbers(t testing.TB, g *allreduce.Group, to, n int) (sends []*allreduce.Work) {
+	for i := range n {
+		w, err := g.Start(t.Context(), tagged(allreduce.SendRequest([]int{i}, to), i))
+		require.NoError(t, err)
+		sends = append(sends, w)
 	}
+	return sends
+}
+
+func TestManyTagsInReverseOrder(t *testing.T) {
+	testenv.Long(t)
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+
+		got := []int{0}
+		for i, w := range slices.Backward(startNumbers(t, a.Group, b.Rank(), 50_000)) {
+			require.NoError(t, allreduce.RecvTagged(ctx, b.Group, got, a.Rank(), i))
+			require.Equal(t, i, got[0])
+			require.NoError(t, w.Wait(ctx))
+		}
+	})
 }
 
 // TestPersistentWildcards checks that a match does not narrow the request for its later runs.

@@ -57,10 +57,10 @@ type Status struct {
 // detached when its data has been copied. Each kind passes through these lists of its peer:
 //
 //	send      queued --> announced --> cleared
-//	receive   unmatched --> toClear --> awaitingData
-//	stored    stored
+//	receive   inbox --> toClear --> awaitingData
+//	stored    inbox
 //
-// An eager message ends after the first list. A send to this rank itself moves from queued to stored.
+// An eager message ends after the first list. A send to this rank itself moves from queued to the inbox.
 type op struct {
 	Message
 	transfer *Transfer
@@ -94,8 +94,9 @@ type op struct {
 
 	byReference bool // the data of a cleared message may travel by reference; see reference.go
 
-	next         *op // in a fifo
-	older, newer *op // in Engine.live
+	inLive, inTransfer node
+	inQueue, inIndex   node
+	key                int // in a keyedQueue
 }
 
 func (o *op) isProbe() bool { return o.Kind == Probe || o.Kind == poll }
@@ -142,74 +143,6 @@ func (o *op) describe() observe.Operation {
 		operation.Peer = observe.AnyPeer
 	}
 	return operation
-}
-
-// A fifo is a list of ops, linked through op.next.
-type fifo struct {
-	head, tail *op
-	len        int
-}
-
-func (f *fifo) empty() bool { return f.head == nil }
-
-func (f *fifo) push(o *op) {
-	if f.head == nil {
-		f.head = o
-	} else {
-		f.tail.next = o
-	}
-	f.tail = o
-	f.len++
-}
-
-// remove removes o, which must be in f. It takes time in proportion to the position of o.
-func (f *fifo) remove(o *op) {
-	var previous *op
-	link := &f.head
-	for *link != o {
-		previous = *link
-		link = &previous.next
-	}
-
-	*link = o.next
-	o.next = nil
-	if f.tail == o {
-		f.tail = previous
-	}
-	f.len--
-}
-
-// pop removes and returns the first op of f, which must not be empty.
-func (f *fifo) pop() *op {
-	o := f.head
-	f.remove(o)
-	return o
-}
-
-// A liveList holds ops in the order of their creation, and removes any of them in constant time.
-type liveList struct{ oldest, newest *op }
-
-func (l *liveList) add(o *op) {
-	o.older = l.newest
-	if l.newest == nil {
-		l.oldest = o
-	} else {
-		l.newest.newer = o
-	}
-	l.newest = o
-}
-
-func (l *liveList) remove(o *op) {
-	if o.older == nil {
-		l.oldest = o.newer
-	} else {
-		o.older.newer = o.newer
-	}
-	if o.newer == nil {
-		l.newest = o.older
-	} else {
-		o.newer.older = o.older
-	}
 }
 
 // A freeList recycles objects. Unlike a sync.Pool, it keeps them across garbage collections.

@@ -26,9 +26,6 @@ const (
 	messageOverhead = 256
 	// maxInlineCharge is the credit below which a sender may have to hold back an inline message.
 	maxInlineCharge = MaxBuffered + messageOverhead
-	// maxAnnounced limits the announced messages to one peer that no receive has matched. Like the window
-	// for eager messages, it bounds the memory of that peer.
-	maxAnnounced = 1 << 15
 	// maxBurst is the most data in one data packet. Other packets can pass between two of them.
 	maxBurst = 4 << 20
 )

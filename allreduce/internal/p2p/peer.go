@@ -9,12 +9,17 @@ import (
 )
 
 // A peer holds the connection to one rank, and the messages to and from it. The peer of this rank itself
-// has no connection.
+// has no connection. It decides which packets are due and valid (protocol.go), and knows nothing of transfers
+// or of other peers.
 type peer struct {
 	rank     int
 	route    *route // nil until the connection is needed
 	active   bool   // in Engine.active
 	activity uint64 // counts the packets from the peer and the fragments in both directions
+
+	window     window
+	eagerLimit int // in bytes
+	gpus       *copier
 
 	// The connection; see connect.go.
 	connecting  chan struct{} // nil until the connection is needed, and closed once it exists
@@ -26,20 +31,21 @@ type peer struct {
 	out, in     channel
 
 	// Messages to the peer; see op for the lists.
-	queued, announced, cleared fifo
-	sent                       uint64 // number of sends so far
-	charged, credited          uint32 // to the window and back, modulo 2³²
-	buffered                   int    // charge of the buffered sends
-	sentApart                  bool   // some data has traveled apart from the header that began its message
-	starved                    bool   // the latest packet from the peer had flagStarved
+	queued, cleared fifo
+	announced       keyedQueue // by number
+	sent            uint64     // number of sends so far
+	buffered        int        // charge of the buffered sends
+	sentApart       bool       // some data has traveled apart from the header that began its message
+	starved         bool       // the latest packet from the peer had flagStarved
 
 	// Messages from the peer.
-	unmatched, toClear, awaitingData, stored fifo
-	arrived                                  uint64 // number of messages so far
-	used, matched, reported                  uint32 // charges: arrived, matched, and known to the peer
+	inbox                 *inbox
+	toClear, awaitingData fifo
+	arrived               uint64 // number of messages so far
 
 	// The end of the connection; see shutdown.go.
 	sentFlags packetFlags // of the latest packet to the peer
+	leaving   bool        // this rank receives no more messages
 	closing   bool        // the peer receives no more messages
 	silent    bool        // the peer sends no more packets
 	rang      bool        // the peer is closing, and its packets have to be read
@@ -58,7 +64,14 @@ func (e *Engine) peer(rank int) *peer {
 		return p
 	}
 
-	p := &peer{rank: rank}
+	p := &peer{
+		rank:       rank,
+		window:     window{size: windowSize(e.cfg.Size)},
+		eagerLimit: e.eagerLimit,
+		gpus:       &e.gpus,
+		inbox:      e.matcher.inbox(rank),
+		leaving:    e.closing,
+	}
 	p.out.id = sendID
 	p.in.id = recvID
 	e.peers[rank] = p
@@ -69,7 +82,7 @@ func (e *Engine) peer(rank int) *peer {
 }
 
 // taken returns the number of messages from p that receives have matched.
-func (p *peer) taken() uint64 { return p.arrived - uint64(p.stored.len) }
+func (p *peer) taken() uint64 { return p.arrived - uint64(p.inbox.messages.len) }
 
 // activate makes the next step look at p.
 func (e *Engine) activate(p *peer) {
@@ -80,7 +93,7 @@ func (e *Engine) activate(p *peer) {
 }
 
 // isBusy reports whether p needs a poller.
-func (e *Engine) isBusy(p *peer) bool {
+func (p *peer) isBusy() bool {
 	if p.broken {
 		return false
 	}
@@ -91,9 +104,9 @@ func (e *Engine) isBusy(p *peer) bool {
 		return false
 	}
 
-	sending := p.out.outstanding() > 0 || p.out.body.op != nil || e.hasPacket(p)
+	sending := p.out.outstanding() > 0 || p.out.body.op != nil || p.hasPacket()
 	receiving := p.in.body.op != nil || p.in.bytes > 0
-	return sending || receiving || e.expectsPacket(p)
+	return sending || receiving || p.expectsPacket()
 }
 
 // countActivity notes that p has made progress.
@@ -124,7 +137,7 @@ func (e *Engine) advance(p *peer) error {
 	if err := e.postSends(p); err != nil {
 		return e.connectionFailed(p, err)
 	}
-	return e.connectionFailed(p, e.postReceives(p))
+	return e.connectionFailed(p, p.postReceives())
 }
 
 // complete handles the completion of a request.

@@ -78,6 +78,7 @@ func (e *Engine) enterWait(t *Transfer) {
 		e.cfg.Health.Ops.BeginMessageWait()
 	}
 	e.reportPeer(t)
+	e.reviewOrphans()
 }
 
 func (e *Engine) leaveWait(t *Transfer) {
@@ -92,7 +93,8 @@ func (e *Engine) leaveWait(t *Transfer) {
 
 // reportPeer tells the monitor which rank and message the incomplete transfer t is waiting for.
 func (e *Engine) reportPeer(t *Transfer) {
-	e.cfg.Health.Ops.SetMessage(t.oldest.peerRank(), t.oldest.number)
+	o := t.ops.head()
+	e.cfg.Health.Ops.SetMessage(o.peerRank(), o.number)
 }
 
 // sleep waits until t has completed, the poller has quit or ctx is done. It may return early.
@@ -218,7 +220,7 @@ func (e *Engine) step() (progressed bool) {
 	e.checkOrphans = false
 
 	e.closeDoorbells()
-	e.pollDevices()
+	e.setError(e.gpus.poll())
 	e.retryDeferred()
 
 	// A post fails when its connection does. The completions tell why, so their error goes first.
@@ -272,7 +274,7 @@ func (e *Engine) dropIdlePeers() {
 	active := e.active[:0]
 	for _, p := range e.active {
 		e.checkFarewell(p)
-		p.active = e.isBusy(p)
+		p.active = p.isBusy()
 		if p.active {
 			active = append(active, p)
 		}
@@ -438,18 +440,15 @@ func (e *Engine) drain(cause error) error {
 			}
 		}
 	}
-	var err error
-	for _, q := range e.queues {
-		err = errors.Join(err, q.Stop())
-	}
-	e.abortReferences()
+	err := e.gpus.stop()
+	e.access.abort(e.connected)
 
 	// The lists of the peers are not used again, so the ops can stay in them.
-	for o := e.live.oldest; o != nil; o = o.newer {
+	for o := range e.live.all() {
 		e.unbind(o)
 		e.detach(o, cause)
 		o.Data = mem.Memory{}
 	}
-	e.live = liveList{}
+	e.live = list{}
 	return err
 }

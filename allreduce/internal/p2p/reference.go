@@ -28,15 +28,24 @@ import (
 // maxPiece is the most data in a staging area.
 const maxPiece = maxBurst
 
-// suitsPeerAccess reports whether o, a send or a matched receive, can use peer access if the buffer at the
+// A peerAccess moves the data of messages by reference. It advances op.offset, and leaves it to its caller to end
+// a complete op.
+type peerAccess struct {
+	table      *ipc.Table // nil if there is no peer access
+	gpus       *copier
+	rank       int
+	eagerLimit int // in bytes
+}
+
+// suits reports whether o, a send or a matched receive, can use peer access if the buffer at the
 // other end is on a GPU too. A message that could be eager never does, so that its path does not depend on
 // the credit. The others are longer than ipc.ScratchSize.
-func (e *Engine) suitsPeerAccess(o *op) bool {
-	return o.Data.Device() != nil && o.size > e.eagerLimit && e.cfg.Mappings != nil && e.localRank(o.Peer) >= 0
+func (pa *peerAccess) suits(o *op) bool {
+	return o.Data.Device() != nil && o.size > pa.eagerLimit && pa.table != nil && pa.localRank(o.Peer) >= 0
 }
 
 // localRank returns the index of rank among those that can map each other's memory, or -1.
-func (e *Engine) localRank(rank int) int { return slices.Index(e.cfg.Mappings.Ranks, rank) }
+func (pa *peerAccess) localRank(rank int) int { return slices.Index(pa.table.Ranks, rank) }
 
 // An exporter is the state of the references to one peer.
 type exporter struct {
@@ -59,10 +68,10 @@ type area struct {
 
 // postReference posts a reference to the next bytes of o, the first cleared send, and reports whether it
 // did. It clears o.byReference if o has to use data packets after all.
-func (e *Engine) postReference(o *op) (posted bool, err error) {
+func (pa *peerAccess) postReference(o *op) (posted bool, err error) {
 	x := &o.peer.exported
 	if x.length == 0 && !x.disabled {
-		if err := e.prepareReference(o); err != nil {
+		if err := pa.prepareReference(o); err != nil {
 			return false, err
 		}
 	}
@@ -77,14 +86,14 @@ func (e *Engine) postReference(o *op) (posted bool, err error) {
 	x.posted = true
 	var encoded [referenceSize]byte
 	x.reference.put(encoded[:])
-	return true, e.postHeader(o.peer, &header{kind: referencePacket, size: x.length}, encoded[:])
+	return true, o.peer.postHeader(&header{kind: referencePacket, size: x.length}, encoded[:])
 }
 
 // prepareReference makes the next bytes of o readable by its peer once o.copied is done, or else disables
 // the exporter.
-func (e *Engine) prepareReference(o *op) error {
+func (pa *peerAccess) prepareReference(o *op) error {
 	x := &o.peer.exported
-	a, err := e.areaFor(o)
+	a, err := pa.areaFor(o)
 	if a == nil || err != nil {
 		x.disabled = true
 		return err
@@ -95,36 +104,36 @@ func (e *Engine) prepareReference(o *op) error {
 		return err
 	}
 	if registered.Len() > 0 {
-		export := e.cfg.Mappings.Export(o.device, registered)
+		export := pa.table.Export(o.device, registered)
 		if export.Err == nil {
 			x.reference = reference{area: a.export, data: export, off: off + o.offset}
 			x.length = o.size - o.offset
 			return nil
 		}
-		e.cfg.Mappings.Warnings.CannotShare(export.Err)
+		pa.table.Warnings.CannotShare(export.Err)
 		o.peer.route.domain.Release(&x.binding)
 	}
 
 	x.reference = reference{area: a.export, data: a.export, off: ipc.PatternSize}
 	x.length = min(o.size-o.offset, maxPiece)
-	return e.copy(o, a.memory.Slice(ipc.PatternSize, x.length), o.Data.Slice(o.offset, x.length))
+	return pa.gpus.copy(o, a.memory.Slice(ipc.PatternSize, x.length), o.Data.Slice(o.offset, x.length))
 }
 
 // areaFor returns the area for the peer and the device of o, which is ready once o.copied is done. It
 // returns nil, after a warning, if the area cannot be allocated or exported.
-func (e *Engine) areaFor(o *op) (*area, error) {
+func (pa *peerAccess) areaFor(o *op) (*area, error) {
 	x := &o.peer.exported
 	if a := x.areas[o.device]; a != nil {
 		return a, nil
 	}
 
-	table := e.cfg.Mappings
+	table := pa.table
 	m, err := o.device.Alloc(ipc.PatternSize + maxPiece)
 	if err != nil {
 		table.Warnings.CannotAllocate((len(table.Ranks)-1)*maxPiece, err)
 		return nil, nil
 	}
-	a := &area{memory: m, export: table.Export(o.device, m), pattern: ipc.Pattern(e.localRank(e.cfg.Rank))}
+	a := &area{memory: m, export: table.Export(o.device, m), pattern: ipc.Pattern(pa.localRank(pa.rank))}
 	if a.export.Err != nil {
 		table.Warnings.CannotExport(a.export.Err)
 		return nil, errors.Join(table.Unexport(m), o.device.Free(m))
@@ -134,13 +143,13 @@ func (e *Engine) areaFor(o *op) (*area, error) {
 		x.areas = map[reduce.Device]*area{}
 	}
 	x.areas[o.device] = a
-	return a, e.copy(o, m.Slice(0, ipc.PatternSize), mem.Bytes(a.pattern))
+	return a, pa.gpus.copy(o, m.Slice(0, ipc.PatternSize), mem.Bytes(a.pattern))
 }
 
 // handleAnswer acts on the answer of p to a reference. p no longer reads the memory.
-func (e *Engine) handleAnswer(p *peer, answer packetKind) error {
+func (pa *peerAccess) handleAnswer(p *peer, answer packetKind) error {
 	x := &p.exported
-	o := p.cleared.head
+	o := p.cleared.head()
 	if !x.posted || o == nil {
 		return protocolError(p, "received an answer without a reference")
 	}
@@ -151,11 +160,6 @@ func (e *Engine) handleAnswer(p *peer, answer packetKind) error {
 		x.disabled = true
 	}
 	p.endReference()
-
-	if o.offset == o.size {
-		p.cleared.pop()
-		e.release(o)
-	}
 	return nil
 }
 
@@ -178,23 +182,23 @@ type importer struct {
 }
 
 // handleReference begins to copy the n bytes that a reference from p locates.
-func (e *Engine) handleReference(p *peer, n int, encoded []byte) error {
-	r := p.awaitingData.head
+func (pa *peerAccess) handleReference(p *peer, n int, encoded []byte) error {
+	r := p.awaitingData.head()
 	if r == nil || !r.byReference || p.imported.length > 0 || n > r.size-r.offset {
 		return protocolError(p, "received a reference to %d bytes that were not asked for", n)
 	}
 	var ref reference
-	if err := ref.parse(encoded, e.localRank(p.rank)); err != nil {
+	if err := ref.parse(encoded, pa.localRank(p.rank)); err != nil {
 		return protocolError(p, "%w", err)
 	}
 
 	in := &p.imported
-	*in = importer{length: n, id: ref.data.ID, area: e.cfg.Mappings.Import(r.device, ref.area)}
+	*in = importer{length: n, id: ref.data.ID, area: pa.table.Import(r.device, ref.area)}
 	if in.area.Err != nil {
 		in.err = in.area.Err
 		return nil
 	}
-	data := e.cfg.Mappings.Import(r.device, ref.data)
+	data := pa.table.Import(r.device, ref.data)
 	if data.Err != nil {
 		in.err = data.Err
 		return nil
@@ -205,15 +209,15 @@ func (e *Engine) handleReference(p *peer, n int, encoded []byte) error {
 
 	in.source = data.Memory.Slice(ref.off, n)
 	if !in.area.Tested {
-		return e.startPatternTest(r)
+		return pa.startPatternTest(r)
 	}
-	return e.copy(r, r.Data.Slice(r.offset, n), in.source)
+	return pa.gpus.copy(r, r.Data.Slice(r.offset, n), in.source)
 }
 
 // startPatternTest tests the area of r's peer. This is the first reference of r, because its others have
 // the same area, so the test can overwrite r's buffer.
-func (e *Engine) startPatternTest(r *op) error {
-	q, err := e.queueOf(r.device)
+func (pa *peerAccess) startPatternTest(r *op) error {
+	q, err := pa.gpus.queueOf(r.device)
 	if err != nil {
 		return err
 	}
@@ -227,10 +231,10 @@ func (e *Engine) startPatternTest(r *op) error {
 }
 
 // postAnswer answers the reference from p if the GPU is done with it, and reports whether it did.
-func (e *Engine) postAnswer(p *peer) (posted bool, err error) {
-	table := e.cfg.Mappings
+func (pa *peerAccess) postAnswer(p *peer) (posted bool, err error) {
+	table := pa.table
 	in := &p.imported
-	r := p.awaitingData.head
+	r := p.awaitingData.head()
 	if !r.copied.done() {
 		return false, nil
 	}
@@ -240,7 +244,7 @@ func (e *Engine) postAnswer(p *peer) (posted bool, err error) {
 		in.test = nil
 		in.err = in.area.Err
 		if in.err == nil {
-			return false, e.copy(r, r.Data.Slice(r.offset, in.length), in.source)
+			return false, pa.gpus.copy(r, r.Data.Slice(r.offset, in.length), in.source)
 		}
 	}
 
@@ -258,27 +262,19 @@ func (e *Engine) postAnswer(p *peer) (posted bool, err error) {
 	table.Release(in.id.Owner)
 	*in = importer{}
 
-	// The answer goes first, because the caller of a complete receive may close the group.
-	if err := e.postHeader(p, &header{kind: answer}, nil); err != nil {
-		return false, err
-	}
-	if r.offset == r.size {
-		p.awaitingData.pop()
-		e.release(r)
-	}
-	return true, nil
+	return true, p.postHeader(&header{kind: answer}, nil)
 }
 
-// abortReferences waits until no peer reads a caller's buffer. The streams must have stopped.
-func (e *Engine) abortReferences() {
-	table := e.cfg.Mappings
+// abort waits until no peer reads a caller's buffer. The streams must have stopped.
+func (pa *peerAccess) abort(peers []*peer) {
+	table := pa.table
 	if table == nil {
 		return
 	}
 	table.Abort() // first, because the peers may be waiting for this rank in the same way
 
 	var exposed []ipc.ID
-	for _, p := range e.connected {
+	for _, p := range peers {
 		if x := &p.exported; x.posted && x.reference.data.ID != x.reference.area.ID {
 			exposed = append(exposed, x.reference.data.ID)
 		}
@@ -287,23 +283,23 @@ func (e *Engine) abortReferences() {
 		table.Warnings.Logger.Warn("a peer has not released the buffer of a send", "cause", err)
 	}
 
-	for _, p := range e.connected {
+	for _, p := range peers {
 		if p.exported.length > 0 {
 			p.endReference()
 		}
 	}
 }
 
-// closeMappings closes all mappings in both directions and frees the areas. It leaks those of a peer that
+// close closes all mappings in both directions and frees the areas. It leaks those of a peer that
 // does not respond.
-func (e *Engine) closeMappings() error {
-	table := e.cfg.Mappings
+func (pa *peerAccess) close(peers []*peer) error {
+	table := pa.table
 	if table == nil {
 		return nil
 	}
 
 	err := table.Close()
-	for _, p := range e.connected {
+	for _, p := range peers {
 		for device, a := range p.exported.areas {
 			if !table.InUse(a.export.ID) {
 				err = errors.Join(err, device.Free(a.memory))

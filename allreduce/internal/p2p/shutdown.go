@@ -33,7 +33,7 @@ func (e *Engine) Busy() bool {
 }
 
 func (e *Engine) busy() bool {
-	for o := e.live.oldest; o != nil; o = o.newer {
+	for o := range e.live.all() {
 		if o.transfer != nil && o.Kind != farewell && !o.isUnmatched() {
 			return true
 		}
@@ -56,11 +56,16 @@ func (e *Engine) beginClosing() {
 		return
 	}
 	e.closing = true
+	for _, p := range e.peers {
+		if p != nil {
+			p.leaving = true
+		}
+	}
 
 	var idle []*Transfer
-	for o := e.live.oldest; o != nil; o = o.newer {
+	for o := range e.live.all() {
 		t := o.transfer
-		if t == nil || t.oldest != o { // visit each transfer once
+		if t == nil || t.ops.head() != o { // visit each transfer once
 			continue
 		}
 		if allUnmatched := t.unmatched == t.remaining; allUnmatched && e.err == nil {
@@ -69,7 +74,7 @@ func (e *Engine) beginClosing() {
 	}
 	for _, t := range idle {
 		if withdrawn := t.withdraw(fmt.Errorf("%w: %w", errs.ErrWithdrawn, errs.ErrClosed)); !withdrawn {
-			e.withdrawAll(t, errs.ErrClosed) // a batch of which some messages have been transferred
+			t.withdrawUnmatched(errs.ErrClosed) // a batch of which some messages have been transferred
 		}
 	}
 }
@@ -112,28 +117,9 @@ func (e *Engine) awaitFarewells(ctx context.Context) error {
 	defer doorbells.Stop()
 
 	if completed := e.await(ctx, t); !completed {
-		e.abandonFarewells(fmt.Errorf("rank %d has not confirmed them", e.cfg.Health.LaunchRank(t.oldest.Peer)))
+		e.abandonFarewells(fmt.Errorf("rank %d has not confirmed them", e.cfg.Health.LaunchRank(t.ops.head().Peer)))
 	}
 	return t.op.Collect()
-}
-
-// mayLackMessages reports whether p, which may be nil, has not confirmed all messages to it. It does that
-// with its last packet, unless it is closing, or by returning their credit.
-func (p *peer) mayLackMessages() bool {
-	if p == nil {
-		return false
-	}
-
-	// Credit is returned when a header matches, so it says nothing about data that follows the header,
-	// unless p is closing and has therefore completed its receives.
-	byCredit := p.charged == p.credited && (!p.sentApart || p.closing)
-	confirmed := byCredit || (p.silent && !p.closing)
-	return p.hasSends() || p.dropped || !confirmed
-}
-
-// hasSends reports whether a send to p has packets left to begin.
-func (p *peer) hasSends() bool {
-	return !p.queued.empty() || !p.announced.empty() || !p.cleared.empty()
 }
 
 // Flush follows a successful Shutdown. It waits until the peers' hosts have the last packets, for which a
@@ -188,17 +174,12 @@ func (e *Engine) ringAll() {
 // abandonFarewells ends the wait of Shutdown, if there is one, with err.
 func (e *Engine) abandonFarewells(err error) {
 	t := e.farewells
-	for t != nil && t.oldest != nil {
-		o := t.oldest
+	for t != nil && t.ops.head() != nil {
+		o := t.ops.head()
 		o.peer.farewell = nil
 		e.detach(o, err)
 		e.recycle(o)
 	}
-}
-
-// isEndDue reports whether the last packet to p can be sent.
-func (e *Engine) isEndDue(p *peer) bool {
-	return (e.closing || p.silent) && !p.hasSends() && p.toClear.empty()
 }
 
 // checkFarewell completes the wait for p if its connection has ended.
@@ -223,16 +204,21 @@ func (e *Engine) stopSending(p *peer, departure error) {
 	p.closing = true
 	p.departure = departure
 
-	for _, list := range []*fifo{&p.queued, &p.announced, &p.cleared} {
-		for !list.empty() {
-			o := list.pop()
-			if o.transfer != nil {
-				e.setError(e.departureError(p, o))
-				return
-			}
-			p.dropped = true // the send has completed, so Shutdown reports the loss
-			e.recycle(o)
+	var unsent []*op
+	for _, l := range []*list{&p.queued.list, &p.announced.list, &p.cleared.list} {
+		unsent = slices.AppendSeq(unsent, l.all())
+	}
+	p.queued = fifo{}
+	p.announced = keyedQueue{}
+	p.cleared = fifo{}
+
+	for _, o := range unsent {
+		if o.transfer != nil {
+			e.setError(e.departureError(p, o))
+			return
 		}
+		p.dropped = true // the send has completed, so Shutdown reports the loss
+		e.recycle(o)
 	}
 }
 
@@ -240,7 +226,7 @@ func (e *Engine) stopSending(p *peer, departure error) {
 // have been posted are in no list of p, and no completion will end them.
 func (e *Engine) abandon(p *peer) {
 	p.broken = true
-	for o := e.live.oldest; o != nil; o = o.newer {
+	for o := range e.live.all() {
 		if o.peer == p && o.Kind == Send && o.transfer != nil {
 			e.setError(e.departureError(p, o))
 		}
@@ -258,35 +244,49 @@ func (e *Engine) stopReceiving(p *peer) {
 
 	for _, list := range []*fifo{&p.toClear, &p.awaitingData} {
 		if !list.empty() {
-			e.setError(e.departureError(p, list.head))
+			e.setError(e.departureError(p, list.head()))
 		}
 	}
 }
 
-// failOrphans ends the receives that no message can match any more.
+// reviewOrphans makes the next step call failOrphans, if that can have an effect.
+func (e *Engine) reviewOrphans() {
+	if e.silent > 0 {
+		e.checkOrphans = true
+		e.wakePoller()
+	}
+}
+
+// failOrphans ends the receives and probes that no message can match any more.
 func (e *Engine) failOrphans() {
 	for _, p := range e.peers {
-		for p != nil && p.silent && !p.unmatched.empty() && e.err == nil {
-			o := p.unmatched.head
+		for p != nil && p.silent && p.inbox.waiting() > 0 && e.err == nil {
+			o := older(p.inbox.receives.head(), p.inbox.probes.head())
 			e.failOrphan(o, e.departureError(p, o))
 		}
 	}
+	if alone := e.silent == e.cfg.Size-1; !alone || e.err != nil {
+		return
+	}
 
-	alone := e.silent > 0 && e.silent == e.cfg.Size-1
-	for alone && !e.anySource.empty() && e.err == nil {
-		o := e.anySource.head
-		err := fmt.Errorf("%w: all other ranks have closed the group", errs.ErrPeerLeft)
-		e.failOrphan(o, e.cfg.Health.Identify(&errs.RankError{Rank: -1, Op: o.Name(), Err: err}))
+	waiting := slices.Collect(e.matcher.anySource.receives.all())
+	waiting = slices.AppendSeq(waiting, e.matcher.anySource.probes.all())
+	for _, o := range waiting {
+		// t is nil if o has been withdrawn with its batch. Until the program waits for a started receive, it may
+		// well go on to send the message to itself.
+		if t := o.transfer; t != nil && (t.awaited() || o.Kind == poll) {
+			e.refusedSelf = true
+			err := fmt.Errorf("%w: all other ranks have closed the group", errs.ErrPeerLeft)
+			e.failOrphan(o, e.cfg.Health.Identify(&errs.RankError{Rank: -1, Op: o.Name(), Err: err}))
+		}
 	}
 }
 
-// failOrphan ends o with err. The caller of a blocking receive needs the message, so that aborts the group
-// like any other operation that needs a departed rank. A started one may well outlive its source in a
-// healthy job, as does a receive for a stop message that is never sent.
+// failOrphan ends o with err. That is no fault: a receive for a stop message may outlive its source in a healthy
+// job. The rest of a batch continues if it has begun, because peers may be waiting for it.
 func (e *Engine) failOrphan(o *op, err error) {
-	t := o.transfer
-	if t.blocking || !t.withdraw(err) {
-		e.setError(err)
+	if withdrawn := o.transfer.withdraw(err); !withdrawn {
+		e.withdraw(o, err)
 	}
 }
 
@@ -296,8 +296,8 @@ func (e *Engine) departureError(p *peer, o *op) error {
 	if cause, ok := errors.AsType[*errs.RankError](p.departure); ok {
 		err.Err = cause.Err
 	}
-	if o.isUnmatched() && !p.stored.empty() { // the cause may be a wrong tag
-		err.Err = fmt.Errorf("%w; found a message with tag %d, but none with tag %d", err.Err, p.stored.head.Tag, o.Tag)
+	if o.isUnmatched() && !p.inbox.messages.empty() { // the cause may be a wrong tag
+		err.Err = fmt.Errorf("%w; found a message with tag %d, but none with tag %d", err.Err, p.inbox.messages.head().Tag, o.Tag)
 	}
 	err.Op = o.Name()
 	err.Seq = o.number
@@ -309,21 +309,22 @@ func (e *Engine) departureError(p *peer, o *op) error {
 func (e *Engine) checkReceived() error {
 	self := e.cfg.Health.LaunchRank(e.cfg.Rank)
 	for _, p := range e.peers {
-		if p == nil {
+		// Programs stop a listener with a message to their own rank, but failOrphans may have stopped it first.
+		if p == nil || (p.rank == e.cfg.Rank && e.refusedSelf) {
 			continue
 		}
 
 		peer := e.cfg.Health.LaunchRank(p.rank)
 		switch {
-		case !p.stored.empty():
-			m := p.stored.head
+		case !p.inbox.messages.empty():
+			m := p.inbox.messages.head()
 			return fmt.Errorf("%w: rank %d closed the group without receiving %d of the messages from rank %d; "+
 				"the first is #%d, with tag %d and %d bytes of %v",
-				errs.ErrMismatch, self, p.stored.len, peer, m.number, m.Tag, m.size, m.Type)
+				errs.ErrMismatch, self, p.inbox.messages.len, peer, m.number, m.Tag, m.size, m.Type)
 		case p.departure != nil && p.sent > 0: // it has left without a packet, so its final credit is unknown
 			return fmt.Errorf("%w: rank %d closed the group without confirming any of the %d messages from rank %d",
 				errs.ErrMismatch, peer, p.sent, self)
-		case p.closing && (p.dropped || p.charged != p.credited):
+		case p.closing && (p.dropped || !p.window.allCredited()):
 			return fmt.Errorf("%w: rank %d closed the group without receiving all of the %d messages from rank %d",
 				errs.ErrMismatch, peer, p.sent, self)
 		}

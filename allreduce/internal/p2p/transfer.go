@@ -3,7 +3,6 @@ package p2p
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
@@ -12,22 +11,16 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// MatchedGrace is how long a receive that has matched a message may continue after its context has ended.
-// Without it, a deadline that coincides with the arrival would abort the group.
-const MatchedGrace = time.Second
-
 // A Transfer is a set of messages that complete together. It must not be copied. Its exported methods,
 // except for Expire, are safe for concurrent use.
 type Transfer struct {
 	e  *Engine
 	op *lifecycle.Operation
 
-	// The ops of a transfer are created together, so they are in one stretch of Engine.live, with none
-	// but its own detached ops between them.
-	oldest           *op // that is still attached
-	newestID         uint64
-	total, remaining int // numbers of ops
-	unmatched        int // number of ops for which isUnmatched holds
+	ops       list // those that are still attached
+	total     int  // number of ops
+	remaining int  // number of ops that are attached, or have yet to be
+	unmatched int  // number of attached ops for which isUnmatched holds
 
 	sends    bool // some op is a send
 	blocking bool // the caller cannot go on to other operations
@@ -39,7 +32,6 @@ type Transfer struct {
 
 	status Status
 	err    error
-	grace  *time.Timer // see MatchedGrace
 }
 
 // begin makes t an empty transfer that completes o.
@@ -65,6 +57,7 @@ func (t *Transfer) Done() <-chan struct{} {
 
 	if !t.op.Complete() {
 		t.requestWatch()
+		t.e.reviewOrphans()
 	}
 	return t.op.Done()
 }
@@ -83,26 +76,20 @@ func (t *Transfer) Cancel() bool {
 	return t.withdraw(errs.ErrWithdrawn)
 }
 
-// Expire implements [lifecycle.Owner].
+// Expire implements [lifecycle.Owner]. A receive that has matched continues, since any deadline can coincide with
+// the arrival of a message. It depends only on the sender's library, not on its program.
 func (t *Transfer) Expire(err error) {
-	e := t.e
 	if t.withdraw(withdrawnBy(t.op.Context())) {
 		return
 	}
-	if t.sends {
-		e.setError(err)
-		return
-	}
 
-	var grace *time.Timer
-	grace = time.AfterFunc(MatchedGrace, func() {
-		e.Lock()
-		defer e.Unlock()
-		if t.grace == grace { // otherwise t has finished meanwhile
-			e.setError(err)
-		}
-	})
-	t.grace = grace
+	switch {
+	case t.sends:
+		t.e.setError(err)
+	case t.unmatched > 0 && t.e.err == nil:
+		t.withdrawUnmatched(fmt.Errorf("batch: %d of %d receives have not matched a message (to poll a batch, use Start and Wait): %w",
+			t.unmatched, t.total, err))
+	}
 }
 
 // withdrawnBy returns the error of a transfer that is withdrawn because ctx has ended.
@@ -116,31 +103,28 @@ func (t *Transfer) withdraw(err error) bool {
 	if t.op.Complete() || t.unmatched < t.total || t.e.err != nil {
 		return false
 	}
-	t.e.withdrawAll(t, err)
+	t.withdrawUnmatched(err)
 	return true
 }
 
-// withdrawAll ends t with err. Its remaining ops must be unmatched receives.
-func (e *Engine) withdrawAll(t *Transfer, err error) {
-	for t.oldest != nil {
-		o := t.oldest
-		e.unmatchedListOf(o).remove(o)
-		e.detach(o, err)
-		e.recycle(o)
+// withdrawUnmatched ends the unmatched receives of t with err.
+func (t *Transfer) withdrawUnmatched(err error) {
+	for o := t.ops.head(); o != nil; {
+		next := t.after(o) // first, because o may be recycled
+		if o.isUnmatched() {
+			t.e.withdraw(o, err)
+		}
+		o = next
 	}
-	e.wakePoller() // it may be waiting for t, or have nothing left to wait for
 }
 
 // awaited reports whether a caller waits for t, or may be doing so on a channel.
 func (t *Transfer) awaited() bool { return t.callers > 0 || t.watch.Begun() }
 
-// attach adds o, the newest live op, to t.
+// attach adds o to t.
 func (t *Transfer) attach(o *op) {
 	o.transfer = t
-	t.newestID = o.id
-	if t.oldest == nil {
-		t.oldest = o
-	}
+	t.ops.link(&o.inTransfer, o)
 	if o.isUnmatched() {
 		t.unmatched++
 	}
@@ -148,21 +132,15 @@ func (t *Transfer) attach(o *op) {
 
 // after returns the op of t that follows o, or nil.
 func (t *Transfer) after(o *op) *op {
-	next := o.newer
-	for next != nil && next.transfer == nil && next.id < t.newestID {
-		next = next.newer
+	if next := o.inTransfer.next; next != nil {
+		return next.op
 	}
-	if next == nil || next.transfer != t {
-		return nil
-	}
-	return next
+	return nil
 }
 
 // detach removes o, which has ended with err, from t.
 func (t *Transfer) detach(o *op, err error) {
-	if t.oldest == o {
-		t.oldest = t.after(o)
-	}
+	t.ops.unlink(&o.inTransfer)
 	o.transfer = nil
 	if err != nil {
 		t.err = err
@@ -176,10 +154,6 @@ func (t *Transfer) detach(o *op, err error) {
 
 // finish completes t.
 func (t *Transfer) finish(err error) {
-	if t.grace != nil {
-		t.grace.Stop()
-		t.grace = nil
-	}
 	if t.watch.Begun() {
 		t.endWatch()
 	}

@@ -1,0 +1,93 @@
+package p2p
+
+import (
+	"math"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+)
+
+func TestMatcherAgreesWithLinearSearch(t *testing.T) {
+	const sources, tags = 3, 20
+	r := testenv.Rand(t)
+	orAny := func(n int) int {
+		if r.IntN(8) == 0 {
+			return Any
+		}
+		return r.IntN(n)
+	}
+	accepts := func(receive, message *op) bool {
+		fromSource := receive.Peer == Any || receive.Peer == message.Peer
+		return receive.Kind == Recv && message.Kind == stored && fromSource && receive.accepts(message.Tag)
+	}
+
+	m := matcher{bySource: make([]*inbox, sources)}
+	var waiting []*op
+	for id := range uint64(20_000) {
+		o := &op{id: id}
+		var got *op
+		if r.IntN(2) == 0 {
+			o.Message = Message{Kind: Recv, Peer: orAny(sources), Tag: orAny(tags)}
+			got = m.findMessage(o.Peer, o.Tag)
+		} else {
+			o.Message = Message{Kind: stored, Peer: r.IntN(sources), Tag: r.IntN(tags)}
+			got = m.inbox(o.Peer).findReceive(o.Tag)
+		}
+
+		i := slices.IndexFunc(waiting, func(other *op) bool { return accepts(o, other) || accepts(other, o) })
+		require.Equal(t, i, slices.Index(waiting, got))
+		if i < 0 {
+			require.True(t, got == nil, "an op was found after its removal")
+			m.add(o)
+			waiting = append(waiting, o)
+			i = r.IntN(10 * len(waiting)) // now and then, withdraw one
+		}
+		if i < len(waiting) {
+			m.remove(waiting[i])
+			waiting = slices.Delete(waiting, i, i+1)
+		}
+	}
+}
+
+func TestWindowWrapsAround(t *testing.T) {
+	w := window{size: 1000, credited: math.MaxUint32 - 99, charged: 200}
+	assert.Equal(t, 700, w.credit())
+	assert.True(t, w.acceptsReport(200))
+	assert.False(t, w.acceptsReport(201))
+	assert.False(t, w.acceptsReport(w.credited-1))
+}
+
+func TestPeerAsksForMessagesBehindFullWindow(t *testing.T) {
+	const size = 1 << 16
+	m := matcher{bySource: make([]*inbox, 1)}
+	receiver := peer{window: window{size: size, used: size}, inbox: m.inbox(0)}
+	assert.False(t, receiver.needsStatus())
+
+	m.add(&op{Message: Message{Kind: Recv, Peer: Any}})
+	assert.True(t, receiver.needsStatus())
+	assert.Equal(t, flagStarved, receiver.flags())
+
+	for _, starved := range []bool{false, true} {
+		sender := peer{window: window{size: size, charged: size}, starved: starved}
+		_, announces := sender.planMessage(&op{ready: true})
+		assert.Equal(t, starved, announces)
+	}
+}
+
+func BenchmarkMatchInReverseOrder(b *testing.B) {
+	messages := make([]op, 16_000)
+	m := matcher{bySource: make([]*inbox, 1)}
+	for b.Loop() {
+		for tag := range messages {
+			messages[tag].Message = Message{Kind: stored, Tag: tag}
+			m.add(&messages[tag])
+		}
+		for tag := range slices.Backward(messages) {
+			m.remove(m.findMessage(0, tag))
+		}
+	}
+}

@@ -1,0 +1,89 @@
+package p2p
+
+// A matcher holds the receives that wait for a message, and the messages that wait for a receive. It uses only
+// the Kind, Peer, Tag and id of an op.
+//
+// It follows MPI's rule that messages do not overtake each other (MPI 4.1, section 3.5): a receive takes the
+// oldest message that it accepts, and a message goes to the oldest receive that accepts it. Therefore no
+// unmatched receive accepts any stored message.
+type matcher struct {
+	bySource  []*inbox // nil until used
+	used      []*inbox
+	anySource inbox // has no messages
+}
+
+// An inbox is the part of a matcher for one source. Its queues are keyed by tag.
+type inbox struct {
+	receives, probes, messages keyedQueue
+
+	anySource *inbox
+}
+
+// inbox returns the inbox of source, which may be Any.
+func (m *matcher) inbox(source int) *inbox {
+	if source == Any {
+		return &m.anySource
+	}
+
+	if m.bySource[source] == nil {
+		m.bySource[source] = &inbox{anySource: &m.anySource}
+		m.used = append(m.used, m.bySource[source])
+	}
+	return m.bySource[source]
+}
+
+// add adds a receive, a probe or a message that has no match.
+func (m *matcher) add(o *op) { m.queueOf(o).push(o, o.Tag) }
+
+// remove undoes add.
+func (m *matcher) remove(o *op) { m.queueOf(o).remove(o) }
+
+func (m *matcher) queueOf(o *op) *keyedQueue {
+	in := m.inbox(o.Peer)
+	switch o.Kind {
+	case Recv, RecvUpTo:
+		return &in.receives
+	case Probe, poll:
+		return &in.probes
+	default:
+		return &in.messages
+	}
+}
+
+// findMessage returns the oldest message from source with tag, either of which may be Any, or nil.
+func (m *matcher) findMessage(source, tag int) *op {
+	if source != Any {
+		return m.inbox(source).messages.find(tag)
+	}
+
+	// Taking the oldest of all sources keeps a fast sender from starving the others.
+	var oldest *op
+	for _, in := range m.used {
+		oldest = older(oldest, in.messages.find(tag))
+	}
+	return oldest
+}
+
+// findReceive returns the oldest receive that accepts a message from this source with tag, or nil.
+func (in *inbox) findReceive(tag int) *op {
+	return older(in.receives.find(tag), in.anySource.receives.find(tag))
+}
+
+// findProbe is like findReceive for probes.
+func (in *inbox) findProbe(tag int) *op {
+	return older(in.probes.find(tag), in.anySource.probes.find(tag))
+}
+
+// waiting returns the number of receives and probes that name this source.
+func (in *inbox) waiting() int { return in.receives.len + in.probes.len }
+
+// wantsMessage reports whether a receive or probe could match a new message from this source.
+func (in *inbox) wantsMessage() bool { return in.waiting()+in.anySource.waiting() > 0 }
+
+// older returns the op that was created first. Either may be nil.
+func older(a, b *op) *op {
+	if a == nil || (b != nil && b.id < a.id) {
+		return b
+	}
+	return a
+}

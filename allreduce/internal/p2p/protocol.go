@@ -1,0 +1,214 @@
+package p2p
+
+import (
+	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// planMessage returns the header that starts o, the first queued send, or false if o has to wait.
+func (p *peer) planMessage(o *op) (header, bool) {
+	credit := p.window.credit()
+	h := header{kind: announcePacket, tag: o.Tag, datatype: o.Type, size: o.size}
+
+	switch {
+	case !o.ready:
+		return h, false
+	case o.size <= p.eagerLimit && o.size+messageOverhead <= credit:
+		h.kind = messagePacket
+		h.length = o.size
+	case o.isInline(): // it waits for credit, unless p has asked for an announcement
+		return h, p.starved
+	case !p.route.local: // within a host, a round trip costs less than splitting the copy
+		h.length = min(p.eagerLimit, credit, o.size-1)
+	}
+	return h, true
+}
+
+// flags returns the flags for the next packet to p.
+func (p *peer) flags() packetFlags {
+	var flags packetFlags
+	if p.window.isFull() && p.inbox.wantsMessage() { // p may be holding that message back
+		flags |= flagStarved
+	}
+	if p.leaving {
+		flags |= flagClosing
+	}
+	return flags
+}
+
+// needsStatus reports whether p must get a packet even if there is nothing else to send.
+func (p *peer) needsStatus() bool {
+	if p.sentFlags&flagEnd != 0 {
+		return false
+	}
+
+	wantsMore := p.inbox.wantsMessage() || p.closing
+	owesCredit := p.window.isReportDue() || (wantsMore && p.window.withholdsCredit())
+	newFlags := p.flags() &^ p.sentFlags
+	return owesCredit || newFlags != 0 || p.isEndDue()
+}
+
+// hasPacket reports whether there is a packet for p other than the start of a message.
+func (p *peer) hasPacket() bool {
+	return !p.toClear.empty() || !p.cleared.empty() || p.needsStatus()
+}
+
+// isEndDue reports whether the last packet to p can be sent.
+func (p *peer) isEndDue() bool {
+	return (p.leaving || p.silent) && !p.hasSends() && p.toClear.empty()
+}
+
+// hasSends reports whether a send to p has packets left to begin.
+func (p *peer) hasSends() bool {
+	return !p.queued.empty() || !p.announced.empty() || !p.cleared.empty()
+}
+
+// mayLackMessages reports whether p, which may be nil, has not confirmed all messages to it. It does that
+// with its last packet, unless it is closing, or by returning their credit.
+func (p *peer) mayLackMessages() bool {
+	if p == nil {
+		return false
+	}
+
+	// Credit is returned when a header matches, so it says nothing about data that follows the header,
+	// unless p is closing and has therefore completed its receives.
+	byCredit := p.window.allCredited() && (!p.sentApart || p.closing)
+	confirmed := byCredit || (p.silent && !p.closing)
+	return p.hasSends() || p.dropped || !confirmed
+}
+
+// postWithData posts h, and arranges for the next h.length bytes of o to follow it.
+func (p *peer) postWithData(o *op, h *header) error {
+	switch {
+	case h.length == 0:
+		return p.postHeader(h, nil)
+	case o.isInline():
+		o.offset = o.size
+		return p.postHeader(h, o.Data.Bytes())
+	}
+
+	if err := p.out.beginBody(o, h.length); err != nil {
+		return err
+	}
+	return p.postHeader(h, nil)
+}
+
+// postHeader completes h with the credit and the flags, and posts it with the given inline data.
+func (p *peer) postHeader(h *header, inline []byte) error {
+	h.matched = p.window.matched
+	h.flags |= p.flags()
+
+	off := p.out.nextSlot()
+	packet := p.slots[off:][:headerSize+len(inline)]
+	h.put(packet)
+	if len(inline) > 0 {
+		if err := safecopy.Copy(packet[headerSize:], inline); err != nil {
+			return err
+		}
+	}
+
+	tr := transport.Request{Region: p.slotsRegion, Off: off, Len: len(packet)}
+	if err := p.out.post(p.conn, tr, request{}); err != nil {
+		return err
+	}
+	p.noteSent(h)
+	return nil
+}
+
+// noteSent records what p learns from h.
+func (p *peer) noteSent(h *header) {
+	p.window.reported = h.matched
+	p.sentFlags = h.flags
+}
+
+// inject completes h with the credit and sends it with the given inline data, without a request. It reports
+// whether it did.
+func (p *peer) inject(h *header, inline []byte) bool {
+	h.matched = p.window.matched
+	encoded := p.slots[p.out.nextSlot():][:headerSize]
+	h.put(encoded)
+	if p.immediate == nil || !p.immediate.TrySend(encoded, inline, p.out.posted) {
+		return false
+	}
+
+	p.out.skip()
+	p.noteSent(h)
+	return true
+}
+
+// expectsPacket reports whether anything waits for a packet from p.
+func (p *peer) expectsPacket() bool {
+	if p.silent {
+		return false
+	}
+
+	forReceives := p.inbox.wantsMessage() || !p.awaitingData.empty()
+	forSends := !p.announced.empty() || p.exported.posted || (!p.queued.empty() && p.window.credit() < maxInlineCharge)
+	forEnd := p.leaving || p.closing || p.rang
+	return forReceives || forSends || forEnd
+}
+
+// postReceives posts the fragments of the current packet from p, and the next header if one is of use.
+func (p *peer) postReceives() error {
+	in := &p.in
+	if err := p.postBody(in); err != nil {
+		return err
+	}
+	if in.body.op != nil || in.headers > 0 || !in.hasRoom(p.route) {
+		return nil
+	}
+
+	// Once half of the window is used, p will return credit unasked. Nothing waits for that yet, but
+	// later sends find it.
+	creditIsDue := !p.silent && p.window.credit() < p.window.size/2
+	if !p.expectsPacket() && !creditIsDue {
+		return nil
+	}
+	tr := transport.Request{Region: p.slotsRegion, Off: incomingSlot, Len: slotSize}
+	return in.post(p.conn, tr, request{})
+}
+
+// readHeader decodes and validates the header of a packet from p. It has no effect on p.
+func (p *peer) readHeader(h *header, packet []byte) error {
+	if err := h.parse(packet); err != nil {
+		return protocolError(p, "%w", err)
+	}
+
+	// The length of the message decides whether its data is inline.
+	size := h.size
+	if h.kind == dataPacket {
+		o := p.awaitingData.head()
+		awaited := o != nil && p.imported.length == 0 // no data may follow an unanswered reference
+		if !awaited || !o.acceptsData(h.length) {
+			return protocolError(p, "received %d bytes of data that were not asked for", h.length)
+		}
+		size = o.size
+	}
+	want := headerSize
+	if h.kind == referencePacket {
+		want += referenceSize
+	} else if size <= MaxBuffered {
+		want += h.length
+	}
+	if len(packet) != want {
+		return protocolError(p, "received a packet of %d bytes, want %d", len(packet), want)
+	}
+
+	// These checks bound the memory that a peer can make this rank allocate.
+	startsMessage := h.kind == messagePacket || h.kind == announcePacket
+	if startsMessage && h.charge() > p.window.peerCredit() {
+		return protocolError(p, "received a message of %d bytes without credit", h.length)
+	}
+	if !p.window.acceptsReport(h.matched) {
+		return protocolError(p, "received %d bytes of credit that were never used", h.matched-p.window.credited)
+	}
+	return nil
+}
+
+// acceptsData reports whether the next data packet for o may have n bytes. An inline message arrives whole.
+func (o *op) acceptsData(n int) bool {
+	if o.isInline() && n != o.size {
+		return false
+	}
+	return n <= o.size-o.offset
+}
