@@ -457,8 +457,13 @@ func TestP2POnTwoTransports(t *testing.T) {
 				return nil // leaves the group
 			}
 
-			assert.ErrorContains(t, allreduce.Recv(ctx, g, []int{0}, previous), "rank 0", name)
-			assert.ErrorIs(t, unmatched.Wait(ctx), allreduce.ErrPeerLeft, name)
+			// The ranks leave one after another.
+			err = allreduce.Recv(ctx, g, []int{0}, previous)
+			assert.ErrorIs(t, err, allreduce.ErrPeerLeft, name)
+			assertBlames(t, err, previous, name)
+			if next == 0 {
+				assert.ErrorIs(t, unmatched.Wait(ctx), allreduce.ErrPeerLeft, name)
+			}
 			return nil
 		}))
 	}

@@ -408,11 +408,12 @@ func TestSubgroupShrinks(t *testing.T) {
 // TestSplitNamesStraggler calls Split on only one of two ranks.
 func TestSplitNamesStraggler(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		cfg.OpTimeout = opTimeout
 		c := newCluster(t, 2, cfg)
 		start := time.Now()
 		_, err := c.groups[0].Split(t.Context(), 0, 0)
 		requireBlame(t, 1, allreduce.ErrTimeout, err)
-		assertTimedOutAfter(t, start, defaultJoinTimeout)
+		assertTimedOutAfter(t, start, opTimeout)
 	})
 }
 

@@ -190,10 +190,8 @@ func TestAnySourceAfterAllOthersLeft(t *testing.T) {
 			if blocking {
 				err := receiver.do(allreduce.RecvRequest[byte](nil, anySource)).result()
 				assert.ErrorIs(t, err, allreduce.ErrPeerLeft)
-				assert.NoError(t, receiver.Close())
-			} else {
-				assert.NoError(t, receiver.Close())
 			}
+			assert.NoError(t, receiver.Close())
 		})
 	}
 }
