@@ -81,9 +81,7 @@ func (b *batch) remaining() int { return len(b.calls) - b.next }
 // group, and so the calls fail in their turn.
 func (g *Group) startBatch(ctx context.Context) {
 	b := &g.batch
-
-	// A trace span belongs to the running collective, so detailed tracing rules out a batch.
-	if len(b.candidates) > 1 && g.health.Err() == nil && !g.mesh.Runner.Tracer().Detailed() {
+	if len(b.candidates) > 1 && g.health.Err() == nil {
 		if err := g.startCandidates(); err != nil {
 			_ = g.fail(ctx, err)
 		}
@@ -92,7 +90,7 @@ func (g *Group) startBatch(ctx context.Context) {
 }
 
 func (g *Group) startCandidates() error {
-	first := g.health.Ops.Begun() + 1
+	first := g.log.Begun() + 1
 	for i := range g.batch.candidates {
 		if started, err := g.startCandidate(i, first+uint64(i)); !started || err != nil {
 			return err

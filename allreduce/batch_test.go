@@ -12,6 +12,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -24,7 +25,8 @@ func (c *sendCounter) count(r transport.Request) {
 	c.bytes.Add(int64(r.Len))
 }
 
-// runCounted runs f on ranks that are connected by TCP, and passes each its counter.
+// runCounted runs f on ranks that are connected by TCP, and passes each its counter. Rank 0 is traced, which
+// must not change what it sends.
 func runCounted(t *testing.T, ranks int, f func(ctx context.Context, g *allreduce.Group, sent *sendCounter) error) {
 	var counters []*sendCounter
 	var configs []allreduce.Config
@@ -33,6 +35,7 @@ func runCounted(t *testing.T, ranks int, f func(ctx context.Context, g *allreduc
 		counters = append(counters, counter)
 		configs = append(configs, using(sendSpy{tcpDriver(), counter.count}))
 	}
+	configs[0].Observer = new(observe.Trace)
 
 	requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
 		return f(ctx, g, counters[g.Rank()])

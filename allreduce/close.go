@@ -46,7 +46,7 @@ func (g *Group) close(ctx context.Context) error {
 	g.mu.Lock()
 	// Leave also succeeds for a replaced group, whose peers no longer read what a flush would wait for.
 	wasUsable := g.health.Err() == nil
-	leaveErr := g.recorder.Control(ctx, observe.Close, func() error {
+	leaveErr := g.log.Control(ctx, observe.Close, func() error {
 		err := g.mesh.Leave(ctx, g.p2p)
 		if wasUsable && err == nil {
 			g.p2p.Flush(ctx)
@@ -67,8 +67,7 @@ func (g *Group) close(ctx context.Context) error {
 // ranks only if they may be waiting for one of these operations.
 func (g *Group) interruptForClose() {
 	cause := g.health.Blame(g.rank, ErrClosed)
-	_, running := g.health.Ops.Latest()
-	if running || g.queue.busy.Load() || g.p2p.Busy() {
+	if g.log.Running() != 0 || g.queue.busy.Load() || g.p2p.Busy() {
 		g.health.Publish(cause)
 	} else {
 		g.mesh.Interrupt(cause) // in case an operation is about to start

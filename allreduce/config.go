@@ -19,10 +19,10 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
-	"github.com/ringo-ccl/ringo/internal/engine/account"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
@@ -139,7 +139,7 @@ type Config struct {
 	WarnAfter time.Duration
 
 	// Join derives these fields.
-	ledger       *account.Ledger   // shared by all groups that derive from one Join
+	ledger       *record.Ledger    // shared by all groups that derive from one Join
 	launch       rendezvous.Launch // the launcher's settings, overridden by the fields above
 	location     string            // of this process in the cluster, or ""
 	dumpNames    *flight.DumpNames // set by Join

@@ -210,11 +210,9 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 	// that has skipped a call.
 	compiled := &b.compiled
 	job := &compiled.Job
-	seq := g.health.Ops.Begin(compiled.Kind, compiled.Fingerprint.Bytes, compiled.Fingerprint.CountsHash)
-	g.health.Ops.AddToDigest(job.Hash)
+	seq := g.log.Begin(ctx, &compiled.Entry, job.OnDevice)
 	job.SetSeq(seq)
 
-	g.recorder.Begin(ctx, compiled, seq)
 	if compiled.UserOp {
 		defer g.leaveOperator(ctx, b)
 	}
@@ -242,8 +240,7 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 // endCollective records that the running collective b has ended with err.
 func (g *Group) endCollective(b *boundCall, err error) {
 	g.buffers.End(&b.binding)
-	g.recorder.End(&b.compiled, err)
-	g.health.Ops.End()
+	g.log.End(&b.compiled.Entry, err)
 }
 
 var errOperatorExited = fmt.Errorf("%w: a user-defined operator called runtime.Goexit, as t.Fatal does", ErrAborted)
@@ -251,7 +248,7 @@ var errOperatorExited = fmt.Errorf("%w: a user-defined operator called runtime.G
 // leaveOperator is deferred by a collective b that has a user-defined operator. If that has ended the goroutine, b is
 // still running, and the peers would wait for it forever.
 func (g *Group) leaveOperator(ctx context.Context, b *boundCall) {
-	if _, running := g.health.Ops.Latest(); running {
+	if g.log.Running() != 0 {
 		g.endCollective(b, g.fail(ctx, errOperatorExited))
 	}
 }

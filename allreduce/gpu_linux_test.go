@@ -276,7 +276,9 @@ func TestDeviceReturnsEarly(t *testing.T) {
 		input := func(round, rank int) []float32 { return reducetest.Noise(2*round+rank, n) }
 		devices := newDevices(t, 2)
 
-		requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		configs := []allreduce.Config{using(tcpDriver()), using(tcpDriver())}
+		configs[1].Observer = new(observe.Trace) // spans must not make it wait
+		requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
 			d := devices[g.Rank()]
 			d.BlockUploads = make(chan struct{})
 

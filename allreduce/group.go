@@ -15,8 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
-	"github.com/ringo-ccl/ringo/internal/engine/account"
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
@@ -61,10 +60,9 @@ type Group struct {
 	lost       []Member        // see Lost
 	p2p        *p2p.Engine     // runs sends and receives, without mu
 	recorder   *flight.Recorder
-	tracer     *trace.Tracer
-	account    *account.Group
-	ledger     *account.Ledger // cfg.ledger, which every call reads
-	hooks      testhook.Group  // nil except under package allreducetest
+	log        *record.Log
+	ledger     *record.Ledger // cfg.ledger, which every call reads
+	hooks      testhook.Group // nil except under package allreducetest
 
 	// These fields are safe for concurrent use.
 	splits      atomic.Uint64           // number of calls of Split and Sub
@@ -93,9 +91,9 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 		size:     len(mesh.Generation.Members),
 		mesh:     mesh,
 		health:   mesh.Health,
+		log:      &mesh.Health.Ops,
 		recorder: new(flight.Recorder),
 	}
-	g.account = g.newAccount()
 	g.queue.drain = g.drainQueue
 	g.queue.Heap = &heap
 	g.queue.OnHandoff = g.queue.handOff
@@ -125,15 +123,14 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 	}
 	g.buffers = buffers.NewManager(memory)
 	messages := p2p.Config{
-		Rank:     g.rank,
-		Size:     g.size,
-		Host:     mesh.Host,
-		Network:  mesh,
-		Health:   g.health,
-		Recorder: g.recorder,
-		Account:  g.account,
-		Heap:     &heap,
-		Buffers:  g.buffers,
+		Rank:    g.rank,
+		Size:    g.size,
+		Host:    mesh.Host,
+		Network: mesh,
+		Health:  g.health,
+		Log:     g.log,
+		Heap:    &heap,
+		Buffers: g.buffers,
 	}
 	if mesh.Runner != nil {
 		messages.Mappings = mesh.Runner.MessageMappings()

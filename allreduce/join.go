@@ -8,7 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/locality"
-	"github.com/ringo-ccl/ringo/internal/engine/account"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/observe"
@@ -56,7 +56,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	}
 
 	c.dumpNames = &flight.DumpNames{Root: c.Name}
-	c.ledger = account.New(observe.Now())
+	c.ledger = record.NewLedger(observe.Now())
 	g := newGroup(&c, mesh)
 	g.logJoin()
 	return g, nil

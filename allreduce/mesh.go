@@ -70,7 +70,7 @@ func (m *Mesh) form(ctx context.Context, g *Group) error {
 		if err != nil {
 			return err
 		}
-		group.account.SetDimension(observe.Dimension{
+		group.log.SetDimension(observe.Dimension{
 			Index:   i,
 			Count:   len(m.dimensions),
 			Pattern: int(dimension.Pattern),

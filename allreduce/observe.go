@@ -4,11 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"os"
-	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
-	"github.com/ringo-ccl/ringo/internal/engine/account"
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -19,7 +17,7 @@ type Observer = observe.Observer
 // messages. It does not communicate or wait for an operation, and it also works after an error and
 // after Close. Save the result with [observe.Write] to read it with "ringo status".
 func (g *Group) FlightRecord() *observe.Record {
-	return g.recorder.Record(trace.RingSize)
+	return g.recorder.Record(record.RingSize)
 }
 
 // startRecorder connects the flight recorder to the other components of g, and to the observers.
@@ -29,23 +27,15 @@ func (g *Group) startRecorder() {
 		observer = observe.Multi(observer, &g.stats)
 	}
 
-	if g.mesh.Runner != nil {
-		g.tracer = g.mesh.Runner.Tracer()
-	} else { // the group is already aborted, and will run nothing
-		g.tracer = new(trace.Tracer)
-	}
-
 	g.recorder.Start(flight.Config{
 		Group:      g.describe(),
 		DumpNames:  g.cfg.dumpNames,
 		Generation: g.mesh.Generation,
 		Health:     g.health,
-		Tracer:     g.tracer,
-		Account:    g.account,
+		Log:        g.log,
+		Ledger:     g.ledger,
 		Observer:   observer,
 		Pending:    g.p2p.Pending,
-		Attention:  g.attention,
-		Describe:   g.planner.Describe,
 		DumpDir:    g.cfg.dumpDir(),
 		TraceDir:   os.Getenv("RINGO_TRACE_DIR"),
 		Logger:     g.cfg.Logger,
@@ -57,17 +47,6 @@ func (g *Group) countCall(r *Request) {
 	if r.kind != sendRequest {
 		g.ledger.CountCall(observe.Now())
 	}
-}
-
-// newAccount returns the connection of g to the ledger of its process.
-func (g *Group) newAccount() *account.Group {
-	a := &account.Group{Ledger: g.cfg.ledger, Rank: g.rank, LaunchRanks: make([]int, g.size)}
-	for rank := range g.size {
-		a.LaunchRanks[rank] = g.mesh.Generation.Members[rank].LaunchRank
-	}
-
-	a.Open(observe.Traffic{Group: g.Name(), Rank: g.rank, Size: g.size, LaunchRanks: renumbered(a.LaunchRanks)})
-	return a
 }
 
 // describe returns the identity of g in events and flight records.
@@ -88,19 +67,23 @@ func (g *Group) describe() observe.Group {
 		PID:         self.PID,
 		LaunchRank:  self.LaunchRank,
 		Transport:   transportName,
-		LaunchRanks: renumbered(g.account.LaunchRanks),
+		LaunchRanks: g.launchRanks(),
 		Position:    g.planner.Position(),
 	}
 }
 
-// renumbered returns the value of observe.Group.LaunchRanks.
-func renumbered(launchRanks []int) []int {
-	for rank, launchRank := range launchRanks {
-		if launchRank != rank {
-			return slices.Clone(launchRanks)
-		}
+// launchRanks returns the value of observe.Group.LaunchRanks.
+func (g *Group) launchRanks() []int {
+	ranks := make([]int, g.size)
+	renumbered := false
+	for rank := range ranks {
+		ranks[rank] = g.mesh.Generation.Members[rank].LaunchRank
+		renumbered = renumbered || ranks[rank] != rank
 	}
-	return nil
+	if !renumbered {
+		return nil
+	}
+	return ranks
 }
 
 // dumpDir returns the effective value of c.DumpDir, or "" for none.

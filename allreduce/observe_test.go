@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"log/slog"
+	"runtime"
 	"runtime/trace"
 	"slices"
 	"strings"
@@ -49,6 +50,27 @@ func TestObserver(t *testing.T) {
 				assert.Positive(t, sent)
 			}
 		})
+	}
+}
+
+// TestObserverDoesNotChangeTheEngine compares the code that calls the operator with and without an observer.
+func TestObserverDoesNotChangeTheEngine(t *testing.T) {
+	for _, n := range []int{1, 1 << 10, 1 << 16} {
+		var stacks [2][32]uintptr
+		for i, observer := range []observe.Observer{nil, new(observe.Trace)} {
+			c := using(inprocDriver())
+			c.Observer = observer
+			requireNoErrors(t, runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
+				op := reduce.Func("stack", true, func(_, _ []int32) {
+					if g.Rank() == 0 {
+						runtime.Callers(0, stacks[i][:])
+					}
+				})
+				return allreduce.AllReduce(ctx, g, make([]int32, n), op)
+			}))
+		}
+		assert.NotZero(t, stacks[0])
+		assert.Equal(t, stacks[0], stacks[1], "%d elements", n)
 	}
 }
 

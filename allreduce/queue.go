@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
-	"github.com/ringo-ccl/ringo/internal/engine/account"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -43,12 +43,7 @@ type queuedCollective struct {
 	g       *Group
 	request *Request // until completion
 	next    *Work
-
-	// These fields tell the flight recorder whether the collective blocks a caller.
-	sleepers int          // callers that sleep until it completes; a call of Work.Done is never subtracted
-	since    observe.Time // when sleepers last became positive
-
-	watch account.Watch // of Work.Done
+	watch   record.Watch // of Work.Done
 }
 
 // largeRequest is the buffer size in bytes from which the worker starts at once, and not only after
@@ -146,20 +141,18 @@ func (g *Group) awaitCollective(ctx context.Context, w *Work) bool {
 		return true
 	}
 
-	call := g.tracer.Account()
-	call.Enter(observe.Now())
-	defer func() { call.Leave(observe.Now()) }()
+	wait := g.log.CollectiveWait()
+	wait.Enter(observe.Now())
+	defer func() { wait.Leave(observe.Now()) }()
 
 	q := &g.queue
 	q.Lock()
 	defer q.Unlock()
 
 	q.startWorker()
-	w.addSleeper()
 	for !w.op.Complete() && ctx.Err() == nil {
 		w.op.Sleep(ctxDone)
 	}
-	w.removeSleeper()
 	return w.op.Complete()
 }
 
@@ -190,11 +183,10 @@ func (g *Group) runNext(awaited *Work, ctxDone <-chan struct{}) (ran bool) {
 		return false
 	}
 
-	// Both locks are held, so the runner and attention may each read this under their own.
-	g.tracer.InBackground = awaited == nil
+	g.log.SetOnWorker(awaited == nil)
 	returned := false
 	defer func() {
-		g.tracer.InBackground = false
+		g.log.SetOnWorker(false)
 		if !returned {
 			g.abandonHead(awaited == nil)
 		}
@@ -283,51 +275,9 @@ func (q *queue) done(w *Work) <-chan struct{} {
 
 	if !w.op.Complete() {
 		c := &w.collective
-		if !c.watch.Begun() {
-			w.addSleeper()
-		}
-		c.watch.Request(c.g.tracer.Account(), observe.Now())
+		c.watch.Request(c.g.log.CollectiveWait(), observe.Now())
 	}
 	return w.op.Done()
-}
-
-// addSleeper notes that a caller waits for the collective w. The caller holds the queue's lock.
-func (w *Work) addSleeper() {
-	if w.op.Complete() {
-		return
-	}
-	c := &w.collective
-	if c.sleepers == 0 {
-		c.since = observe.Now()
-	}
-	c.sleepers++
-}
-
-// removeSleeper undoes addSleeper. The caller holds the queue's lock.
-func (w *Work) removeSleeper() {
-	if c := &w.collective; c.sleepers > 0 { // completion resets c
-		c.sleepers--
-	}
-}
-
-// attention implements flight.Config.Attention. A caller that waits for any queued collective also waits
-// for the running one.
-func (g *Group) attention() (background bool, awaited observe.Time) {
-	q := &g.queue
-	q.Lock()
-	defer q.Unlock()
-
-	if !q.running || !g.tracer.InBackground {
-		return false, 0
-	}
-	for w := q.head; w != nil; w = w.collective.next {
-		c := &w.collective
-		isEarliest := awaited == 0 || c.since < awaited
-		if c.sleepers > 0 && isEarliest {
-			awaited = c.since
-		}
-	}
-	return awaited == 0, awaited
 }
 
 // startWorker starts the worker if there is work and it is not active. The caller holds the lock.

@@ -195,7 +195,7 @@ func (g *Group) change(ctx context.Context, op string, vote membership.Vote) (*G
 	defer cancel()
 
 	var mesh *bootstrap.Mesh
-	err := g.recorder.Control(ctx, op, func() (err error) {
+	err := g.log.Control(ctx, op, func() (err error) {
 		mesh, err = g.mesh.Change(limited, vote)
 		return err
 	})
@@ -224,7 +224,7 @@ func (g *Group) Agree(ctx context.Context, flags uint64) (uint64, error) {
 	defer cancel()
 
 	var agreed uint64
-	err := g.recorder.Control(ctx, observe.Agree, func() (err error) {
+	err := g.log.Control(ctx, observe.Agree, func() (err error) {
 		agreed, err = g.mesh.Agree(limited, flags)
 		return err
 	})

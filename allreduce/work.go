@@ -6,7 +6,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
-	"github.com/ringo-ccl/ringo/internal/engine/account"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -18,7 +18,7 @@ type Work struct {
 	watched atomic.Bool
 	// overlaps is set from the start of a large request until the first call of Wait, which takes started.
 	overlaps atomic.Bool
-	started  account.Started
+	started  record.Started
 
 	// One of these is used, depending on the request.
 	transfer   *p2p.Transfer // nil for a collective
@@ -109,8 +109,8 @@ func (w *Work) beginOverlap(r *Request, messages []p2p.Message) {
 		}
 	}
 
-	if bytes >= account.MinOverlapped {
-		w.started = w.g.account.Start(bytes, observe.Now())
+	if bytes >= record.MinOverlapped {
+		w.started = w.g.log.BeginOverlap(bytes, observe.Now())
 		w.overlaps.Store(true)
 	}
 }
@@ -121,7 +121,7 @@ func (w *Work) beginOverlap(r *Request, messages []p2p.Message) {
 // Wait may run the operation, and others of the group, on the calling goroutine.
 func (w *Work) Wait(ctx context.Context) error {
 	if w.overlaps.Load() && w.overlaps.Swap(false) {
-		w.g.account.Await(w.started, observe.Now())
+		w.g.log.EndOverlap(w.started, observe.Now())
 	}
 	if w.watched.Load() {
 		w.watched.Store(false)
@@ -144,7 +144,7 @@ func (w *Work) Wait(ctx context.Context) error {
 
 // Done returns a channel that is closed when the operation has completed. Calling it counts as waiting
 // for the purposes of Config.OpTimeout and Config.WarnAfter. It also does in [observe.Account], unless the
-// program polls the channel, or its calls of Wait show that it computes meanwhile.
+// program polls the channel, or its previous call of Wait has shown that it computes meanwhile.
 func (w *Work) Done() <-chan struct{} {
 	if !w.op.Complete() {
 		w.watched.Store(true)

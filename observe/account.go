@@ -44,7 +44,8 @@ type Accountant interface {
 // A process transfers or waits only while one of its goroutines is blocked in a call, so an operation that
 // overlaps with computation costs nothing until Work.Wait is called. Work.Done counts like Work.Wait,
 // unless the program seems to compute beside the channel. A call counts as computing if it stays blocked
-// while another goroutine computes and makes calls, as in a goroutine that listens for control messages.
+// while another goroutine computes for 5 ms between its calls, as in a goroutine that listens for control
+// messages.
 type Totals struct {
 	// Computing is the time outside of Ringo, including sleeping and I/O, and the time for which a
 	// collective has waited for the application's GPU work.

@@ -13,14 +13,15 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 )
 
-// An Observer receives events. It must be safe for concurrent use.
+// An Observer receives events. It must be safe for concurrent use. Data takes the same path with and
+// without one.
 type Observer interface {
 	// Observe is called synchronously, so it delays the operation. It must not call the group. ctx is
 	// the context of the operation, if there is one. A panic does not affect the operation; the first
 	// one in each group is logged as an error.
 	Observe(ctx context.Context, e Event)
 	// WantsSpans reports whether to deliver SpanEnded events. Its result must not change. Spans cost
-	// two clock readings each, and make a collective on GPU memory wait for the GPU before it returns.
+	// two clock readings each.
 	WantsSpans() bool
 }
 

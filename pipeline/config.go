@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"math"
 
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -53,6 +54,8 @@ type Config struct {
 	DisablePeerAccess bool
 	// Logger receives warnings. If it is nil, they are discarded.
 	Logger *slog.Logger
+	// Log receives the spans of each run, and the rank that it is blocked on. It may be nil.
+	Log *record.Log
 }
 
 // Validate returns c with defaults applied. It fails if a field is out of range or the scratch

@@ -12,7 +12,7 @@ import (
 // A Connector opens one bidirectional connection per lane to each peer and returns them by rank.
 // The Runner calls it when a program first needs those peers, which call their own Connectors
 // during the same collective. Errors should name the unreachable rank. While blocked, a Connector
-// may call [Runner.SetWaitingFor].
+// may call SetWaitingFor of [Config.Log].
 type Connector func(ctx context.Context, peers []int) (map[int][]transport.Conn, error)
 
 // connections holds the channels to all peers used so far. Only cancel is safe for concurrent use.
@@ -61,8 +61,8 @@ func (c *connections) runConnector(ctx context.Context, control *job.Control, pe
 		return nil, err
 	}
 
-	control.SetWaitingFor(peers[0])
-	defer control.SetWaitingFor(-1)
+	control.Log.SetWaitingFor(peers[0])
+	defer control.Log.SetWaitingFor(-1)
 	conns, err := c.connect(ctx, peers)
 	if err != nil {
 		if cause := control.Aborted(); cause != nil {

@@ -10,10 +10,10 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -208,19 +208,13 @@ func (d *devices) copyToHost(ctx context.Context, j *Job, dev reduce.Device, q *
 	return staged, nil
 }
 
-// mayReturnEarly reports whether a run of j may return while device work is pending. That takes a done
-// event for the caller to wait on, and a tracer that does not need the end time.
-func mayReturnEarly(j *Job, tracer *trace.Tracer) bool {
-	return j.DoneEvent != nil && !tracer.Detailed()
-}
-
 // finish ends j, whose outcome so far is err. If necessary, it waits for the pending device work.
 func (d *devices) finish(ctx context.Context, j *Job, err error) error {
 	if err != nil {
 		d.reported = true
 		return err
 	}
-	if mayReturnEarly(j, d.r.tracer) {
+	if j.DoneEvent != nil { // the caller waits for that instead
 		d.reported = false
 		return nil
 	}
@@ -246,8 +240,8 @@ func (d *devices) waitEvent(ctx context.Context, j *Job) error {
 	if j.WaitEvent == nil {
 		return nil
 	}
-	d.r.control.SetWaitingFor(j.Rank()) // waiting for the application's own GPU work
-	defer d.r.control.SetWaitingFor(-1)
+	d.r.control.Log.SetWaitingFor(j.Rank()) // waiting for the application's own GPU work
+	defer d.r.control.Log.SetWaitingFor(-1)
 
 	dev, _, err := d.deviceOf(j)
 	if err != nil {
@@ -319,10 +313,10 @@ func (d *devices) queuesOf(dev reduce.Device) (*deviceQueues, error) {
 
 	queues := &deviceQueues{}
 	var err error
-	if queues.out, err = staging.NewQueue(dev, d.r.tracer, trace.Copying, false); err != nil {
+	if queues.out, err = staging.NewQueue(dev, d.r.tracer, observe.Copying, false); err != nil {
 		return nil, err
 	}
-	if queues.in, err = staging.NewQueue(dev, d.r.tracer, trace.Copying, true); err != nil {
+	if queues.in, err = staging.NewQueue(dev, d.r.tracer, observe.Copying, true); err != nil {
 		return nil, errors.Join(err, queues.stop())
 	}
 	queues.out.MaxBatch = maxBatch

@@ -6,8 +6,9 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -46,17 +47,17 @@ const maxBatch = 4 << 20
 var errNoDeviceMemory = errors.New("cannot allocate scratch slots")
 
 // newHostExecutor returns an executor that works on the CPU.
-func newHostExecutor(tr transport.Transport, pool *mem.Pool, tracer *trace.Tracer) *executor {
+func newHostExecutor(tr transport.Transport, pool *mem.Pool, tracer *record.Tracer) *executor {
 	alloc := withHeadroom(staging.PoolAllocator(tr, pool), pool)
 	e := &executor{
 		slots:       staging.Slots{Alloc: alloc},
 		capacity:    slotCapacity(pool.Stats().Limit),
 		allocBounce: alloc,
 		bounces:     map[*channel]*staging.Slots{},
-		work:        staging.NewCPUQueue(tracer, trace.Reducing),
-		out:         staging.NewCPUQueue(tracer, trace.Copying),
-		in:          staging.NewCPUQueue(tracer, trace.Copying),
-		local:       staging.NewCPUQueue(tracer, trace.Fetching),
+		work:        staging.NewCPUQueue(tracer, observe.Reducing),
+		out:         staging.NewCPUQueue(tracer, observe.Copying),
+		in:          staging.NewCPUQueue(tracer, observe.Copying),
+		local:       staging.NewCPUQueue(tracer, observe.Fetching),
 	}
 	e.listQueues()
 	return e
@@ -77,19 +78,19 @@ func withHeadroom(alloc staging.Allocator, pool *mem.Pool) staging.Allocator {
 }
 
 // openQueues creates the queues of an on-device executor. After an error, the caller must close e.
-func (e *executor) openQueues(tracer *trace.Tracer) error {
+func (e *executor) openQueues(tracer *record.Tracer) error {
 	var err error
-	if e.work, err = staging.NewQueue(e.device, tracer, trace.Reducing, false); err != nil {
+	if e.work, err = staging.NewQueue(e.device, tracer, observe.Reducing, false); err != nil {
 		return err
 	}
-	if e.out, err = staging.NewQueue(e.device, tracer, trace.Copying, false); err != nil {
+	if e.out, err = staging.NewQueue(e.device, tracer, observe.Copying, false); err != nil {
 		return err
 	}
-	if e.local, err = staging.NewQueue(e.device, tracer, trace.Fetching, false); err != nil {
+	if e.local, err = staging.NewQueue(e.device, tracer, observe.Fetching, false); err != nil {
 		return err
 	}
 	// in has the same trace stage as out, so it is marked as the second queue of that stage.
-	if e.in, err = staging.NewQueue(e.device, tracer, trace.Copying, true); err != nil {
+	if e.in, err = staging.NewQueue(e.device, tracer, observe.Copying, true); err != nil {
 		return err
 	}
 	e.listQueues()

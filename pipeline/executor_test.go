@@ -8,6 +8,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline/internal/steps"
 	"github.com/ringo-ccl/ringo/transport"
@@ -42,7 +43,7 @@ func TestBouncesCannotExhaustPool(t *testing.T) {
 	}
 
 	// The buffers of steps fit in the headroom.
-	engine := steps.New(nil, tr, staging.PoolAllocator(tr, pool), new(job.Control))
+	engine := steps.New(nil, tr, staging.PoolAllocator(tr, pool), &job.Control{Log: new(record.Log)})
 	assert.NoError(t, engine.Reserve(steps.MaxBuffers))
 
 	// Slots fit only after resetSlots has freed the bounce buffers.

@@ -6,8 +6,8 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -27,7 +27,7 @@ type loop struct {
 	// These belong to the Runner.
 	tr          transport.Transport
 	control     *job.Control
-	tracer      *trace.Tracer
+	tracer      *record.Tracer
 	connections *connections
 	node        *intranode.Node // nil without local peers
 	hostCopy    *staging.Buffer // holds the outbox
@@ -109,7 +109,7 @@ func (l *loop) runToCompletion(ctx context.Context) error {
 			continue
 		}
 
-		l.control.SetWaitingFor(-1)
+		l.control.Log.SetWaitingFor(-1)
 		if iteration%cancelCheckInterval == 0 {
 			if err := l.control.Err(ctx); err != nil {
 				return err
@@ -117,7 +117,7 @@ func (l *loop) runToCompletion(ctx context.Context) error {
 		}
 	}
 
-	l.control.SetWaitingFor(-1)
+	l.control.Log.SetWaitingFor(-1)
 	return nil
 }
 
@@ -230,7 +230,7 @@ func (l *loop) prepare(j *job.Job, exec *executor, cfg *Config) error {
 		flow:          p.Flow,
 		executor:      exec,
 		partition:     partitionOf(j, cfg),
-		asyncResult:   exec.hostReduction && mayReturnEarly(j, l.tracer),
+		asyncResult:   exec.hostReduction && j.DoneEvent != nil,
 		fused:         exec.device != nil && canFuse(j),
 		windows:       windows,
 		sends:         l.sends[:0],

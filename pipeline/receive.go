@@ -3,8 +3,8 @@ package pipeline
 import (
 	"fmt"
 
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -39,7 +39,7 @@ func (l *loop) receiveSubChunk(c *channel, s subChunk, size int) (ok bool) {
 		l.failUnlessQueueFull(err)
 		return false
 	}
-	l.tracer.BeginPeer(trace.Receiving, req.ID, c.peer, size)
+	l.tracer.BeginPeer(observe.Receiving, req.ID, c.peer, size)
 	return true
 }
 
@@ -107,7 +107,7 @@ func (l *loop) hasUsedItsShare(c *channel) bool {
 
 // completeReceive handles the arrival of the message of s.
 func (l *loop) completeReceive(s subChunk, done *transport.Completion) error {
-	l.tracer.End(trace.Receiving, done.ID)
+	l.tracer.End(observe.Receiving, done.ID)
 	if err := l.checkMessage(s, done); err != nil {
 		return err
 	}

@@ -5,9 +5,9 @@ import (
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -87,9 +87,9 @@ func (l *loop) registerPart(c *channel, s subChunk, part mem.Memory) transport.M
 		return nil
 	}
 
-	l.tracer.Begin(trace.Registering, 0, size)
+	l.tracer.Begin(observe.Registering, 0, size)
 	region, err := l.tr.Register(part)
-	l.tracer.End(trace.Registering, 0)
+	l.tracer.End(observe.Registering, 0)
 	if err != nil {
 		if canCopy {
 			l.warnOfFallback(err)
@@ -129,9 +129,9 @@ func (l *loop) deregister(w *window) error {
 			continue
 		}
 		size := region.Memory().Len()
-		l.tracer.Begin(trace.Deregistering, 0, size)
+		l.tracer.Begin(observe.Deregistering, 0, size)
 		errs = append(errs, region.Close())
-		l.tracer.End(trace.Deregistering, 0)
+		l.tracer.End(observe.Deregistering, 0)
 
 		w.regions[i] = nil
 		l.registrations.bytes -= size

@@ -7,8 +7,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 	"github.com/ringo-ccl/ringo/pipeline/internal/steps"
@@ -20,13 +20,13 @@ import (
 type Job = job.Job
 
 // A Runner executes jobs sequentially over one transport. It is not safe for concurrent use, except
-// for [Runner.Abort], [Runner.PeerGone], [Runner.Selector], [Runner.WaitingFor] and [Runner.GPUInfo].
+// for [Runner.Abort], [Runner.PeerGone], [Runner.Selector] and [Runner.GPUInfo].
 type Runner struct {
 	cfg         Config
 	tr          transport.Transport
 	pool        *mem.Pool
 	control     job.Control
-	tracer      *trace.Tracer
+	tracer      *record.Tracer
 	connections connections
 	connected   *program.Program // latest program whose peers were connected
 
@@ -51,9 +51,12 @@ func New(tr transport.Transport, connect Connector, local *LocalGroup, pool *mem
 		return nil, err
 	}
 	cfg.Depth = min(cfg.Depth, tr.Caps().QueueDepth-1) // the fingerprint needs a place in the queue too
+	if cfg.Log == nil {
+		cfg.Log = new(record.Log)
+	}
 
-	r := &Runner{cfg: cfg, tr: tr, pool: pool, tracer: new(trace.Tracer)}
-	r.control.Tracer = r.tracer
+	r := &Runner{cfg: cfg, tr: tr, pool: pool, tracer: &cfg.Log.Tracer}
+	r.control.Log = cfg.Log
 	r.host = newHostExecutor(tr, pool, r.tracer)
 	r.connections = connections{
 		connect:      connect,
@@ -339,16 +342,6 @@ func (r *Runner) Close() error {
 	}
 	return errors.Join(errs...)
 }
-
-// WaitingFor returns the rank that the current run is blocked on, or -1.
-func (r *Runner) WaitingFor() int { return r.control.WaitingFor() }
-
-// SetWaitingFor sets the rank returned by WaitingFor. It is for the goroutines of a blocked [Connector],
-// which must serialize their calls.
-func (r *Runner) SetWaitingFor(rank int) { r.control.SetWaitingFor(rank) }
-
-// Tracer returns the source of the spans of all runs.
-func (r *Runner) Tracer() *trace.Tracer { return r.tracer }
 
 // GPUInfo describes the latest job with device buffers. It may be called during a run.
 func (r *Runner) GPUInfo() GPUInfo {

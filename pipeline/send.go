@@ -1,8 +1,8 @@
 package pipeline
 
 import (
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -44,7 +44,7 @@ func (l *loop) sendSubChunk(c *channel, s subChunk, size int) (ok bool) {
 		l.failUnlessQueueFull(err)
 		return false
 	}
-	l.tracer.BeginPeer(trace.Sending, req.ID, c.peer, size)
+	l.tracer.BeginPeer(observe.Sending, req.ID, c.peer, size)
 	return true
 }
 
@@ -90,7 +90,7 @@ func (l *loop) postDeferred(c *channel) (posted int) {
 			l.failUnlessQueueFull(err)
 			break
 		}
-		l.tracer.BeginPeer(trace.Sending, oldest.req.ID, c.peer, oldest.req.Len)
+		l.tracer.BeginPeer(observe.Sending, oldest.req.ID, c.peer, oldest.req.Len)
 
 		c.deferred = append(c.deferred[:0], c.deferred[1:]...)
 		posted++
@@ -100,7 +100,7 @@ func (l *loop) postDeferred(c *channel) (posted int) {
 
 // completeSend finishes s when the transport no longer needs its memory.
 func (l *loop) completeSend(s subChunk, done *transport.Completion) {
-	l.tracer.End(trace.Sending, done.ID)
+	l.tracer.End(observe.Sending, done.ID)
 
 	c := l.sends[s.op.Route]
 	c.inFlight--

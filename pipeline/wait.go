@@ -128,7 +128,7 @@ func (l *loop) spin() (events int, err error) {
 
 // block publishes the rank that the flow is waiting for, and calls sleep.
 func (l *loop) block(ctx context.Context, sleep func(context.Context) error) error {
-	l.control.SetWaitingFor(l.blockedOn())
+	l.control.Log.SetWaitingFor(l.blockedOn())
 	if err := sleep(ctx); err != nil {
 		return l.control.CauseOr(ctx, err)
 	}

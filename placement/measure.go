@@ -98,7 +98,9 @@ func (p *process) hasEveryStep(group string) bool {
 func longestGap(operations []observe.Operation, i observe.Interval) (gap time.Duration) {
 	var ends []observe.Time
 	for _, o := range operations {
-		ends = append(ends, min(max(o.End, i.Start), i.End))
+		if timed := o.End != 0; timed {
+			ends = append(ends, min(max(o.End, i.Start), i.End))
+		}
 	}
 	slices.Sort(ends)
 

@@ -195,6 +195,7 @@ func (m *Mesh) pipelineConfig() pipeline.Config {
 	c.WorldSize = m.size()
 	c.Host = m.Host
 	c.Logger = m.Health.Logger()
+	c.Log = &m.Health.Ops
 	c.Coarse = m.coarse
 	if m.cfg.Conns == 0 { // lanes that the user has not asked for must not slow down small calls
 		c.MinStriped = pipeline.DefaultMinStriped

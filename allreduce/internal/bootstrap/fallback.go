@@ -31,7 +31,7 @@ func (m *Mesh) connect(ctx context.Context, verify bool) error {
 	if err != nil {
 		return err
 	}
-	m.connector.setWaitingFor = m.Runner.SetWaitingFor
+	m.connector.setWaitingFor = m.Health.Ops.SetWaitingFor
 	return m.Runner.Connect(ctx, peers)
 }
 

@@ -173,9 +173,6 @@ func (m *Mesh) Interrupt(err error) {
 	}
 }
 
-// WaitingFor implements [health.DataPlane].
-func (m *Mesh) WaitingFor() int { return m.Runner.WaitingFor() }
-
 // PeerGone implements [health.DataPlane].
 func (m *Mesh) PeerGone(rank int, err error) { m.Runner.PeerGone(rank, err) }
 

@@ -14,7 +14,7 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -44,8 +44,8 @@ func (r *Recorder) inspect(ctx context.Context, detailed bool) []byte {
 		return r.encodeSample()
 	}
 
-	record := r.Record(max(inspectionEntries/r.group.Size, minEntries))
-	waitsForPeer := record.Wait != nil && record.Wait.Peer != r.group.Rank // its own rank stands for the GPU
+	record := r.Record(max(inspectionEntries/r.cfg.Group.Size, minEntries))
+	waitsForPeer := record.Wait != nil && record.Wait.Peer != r.cfg.Group.Rank // its own rank stands for the GPU
 	if waitsForPeer && record.Blocked() > pingTimeout {
 		r.pingAwaited(ctx, record.Wait)
 	}
@@ -73,7 +73,7 @@ func (r *Recorder) pingAwaited(ctx context.Context, w *observe.Wait) {
 // aborted runs before the operations are interrupted, so that the dump shows what they were waiting
 // for, and so that it exists if the program exits on their error.
 func (r *Recorder) aborted(cause error) {
-	r.emit(context.Background(), observe.Event{Kind: observe.GroupAborted, Err: cause})
+	r.cfg.Log.Aborted(cause)
 	if r.cfg.DumpDir != "" {
 		runWithin(dumpTimeout, r.dump)
 	}
@@ -115,11 +115,11 @@ func (n *DumpNames) next(g *observe.Group) string {
 // dump writes the record of an aborted group to DumpDir.
 func (r *Recorder) dump() {
 	dir := r.cfg.DumpDir
-	record := r.Record(trace.RingSize)
+	record := r.Record(record.RingSize)
 	record.Sample = r.abortSample() // only the user can read the file
-	err := writeFile(dir, r.cfg.DumpNames.next(r.group), record)
+	err := writeFile(dir, r.cfg.DumpNames.next(&r.cfg.Group), record)
 
-	if r.group.Rank == reporterOf(record) {
+	if r.cfg.Group.Rank == reporterOf(record) {
 		if err != nil {
 			r.cfg.Logger.Info("cannot dump the flight recorder; set RINGO_DUMP_DIR to a writable directory", "cause", err)
 		} else {
@@ -128,7 +128,7 @@ func (r *Recorder) dump() {
 	}
 
 	// A directory that the user has chosen is never cleaned up.
-	if dir == DefaultDumpDir(r.group.Job) {
+	if dir == DefaultDumpDir(r.cfg.Group.Job) {
 		removeOldJobs(filepath.Dir(dir))
 	}
 }

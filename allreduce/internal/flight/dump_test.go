@@ -56,7 +56,6 @@ func TestInspectionPings(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRank(t)
-			r.waitingFor = test.waitingFor
 			r.ping = test.ping
 			blockedSince := observe.Now() - observe.Time(test.blocked)
 			r.pending = []observe.Operation{{Name: observe.Recv, Peer: test.waitingFor, Start: blockedSince}}
@@ -295,11 +294,11 @@ func TestOldJobsAreRemoved(t *testing.T) {
 func TestCloseKeepsTheTraceOfAnAbort(t *testing.T) {
 	r := newRank(t)
 	r.cfg.TraceDir = t.TempDir()
-	r.waitingFor = 1
 	r.start().begin(small)
+	r.cfg.Log.SetWaitingFor(1)
 	r.abort(1)
 
-	r.waitingFor = -1
+	r.cfg.Log.SetWaitingFor(-1)
 	require.NoError(t, r.close())
 	records, err := observe.Load(r.cfg.TraceDir)
 	require.NoError(t, err)

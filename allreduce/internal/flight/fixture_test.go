@@ -14,22 +14,13 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
-	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
-	"github.com/ringo-ccl/ringo/internal/engine/account"
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
-	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
-
-func newAccount() *account.Group {
-	g := &account.Group{Ledger: account.New(observe.Now()), LaunchRanks: []int{0, 1}}
-	g.Open(observe.Traffic{Size: 2})
-	return g
-}
 
 // A rank is a Recorder with a real monitor and store. The test takes the place of the group that runs
 // the operations. The store has only this rank, whatever the configuration says about the group.
@@ -45,10 +36,8 @@ type rank struct {
 	related *health.Related // shared with other groups of the same process, or nil
 
 	// The state of the group.
-	waitingFor int
-	pending    []observe.Operation
-	background bool // no caller waits for the running collective
-	ping       func(context.Context) error
+	pending []observe.Operation
+	ping    func(context.Context) error
 }
 
 // newRank returns rank 0 of 2. The test may change its cfg before it calls start.
@@ -58,7 +47,7 @@ func newRank(t *testing.T) *rank {
 
 // newRankWithStore is like newRank, but the rank uses the store through the result of wrap.
 func newRankWithStore(t *testing.T, wrap func(rendezvous.Store) rendezvous.Store) *rank {
-	r := &rank{t: t, store: rendezvous.NewMemory(), waitingFor: -1}
+	r := &rank{t: t, store: rendezvous.NewMemory()}
 	t.Cleanup(func() { r.store.Close() })
 
 	var err error
@@ -74,11 +63,8 @@ func newRankWithStore(t *testing.T, wrap func(rendezvous.Store) rendezvous.Store
 		Group:      observe.Group{ID: "id", Job: "job1", Name: "world", Size: 2},
 		DumpNames:  &flight.DumpNames{Root: "world"},
 		Generation: firstGeneration(t, r.node),
-		Tracer:     new(trace.Tracer),
 		Pending:    func() []observe.Operation { return r.pending },
-		Attention:  func() (bool, observe.Time) { return r.background, 0 },
-		Account:    newAccount(),
-		Describe:   func(*observe.Operation, *wire.Fingerprint) {},
+		Ledger:     record.NewLedger(observe.Now()),
 		Logger:     slog.New(slog.NewTextHandler(&r.log, nil)),
 	}
 	return r
@@ -99,6 +85,7 @@ func (r *rank) start() *rank {
 		Related:     r.related,
 	})
 	r.cfg.Health.Attach(r, transport.Host{})
+	r.cfg.Log = &r.cfg.Health.Ops
 	r.Start(r.cfg)
 
 	r.close = sync.OnceValue(func() error {
@@ -109,9 +96,8 @@ func (r *rank) start() *rank {
 	return r
 }
 
-// Interrupt, WaitingFor and Ping implement health.DataPlane.
+// Interrupt and Ping implement health.DataPlane.
 func (r *rank) Interrupt(error)                       {}
-func (r *rank) WaitingFor() int                       { return r.waitingFor }
 func (r *rank) Ping(ctx context.Context, _ int) error { return r.ping(ctx) }
 
 func (*rank) PeerGone(int, error) {}
@@ -124,30 +110,23 @@ func (r *rank) abort(blamed int) {
 }
 
 // barrier returns a collective with a source of the given size.
-func barrier(bytes int) *planner.CompiledCall {
-	c := &planner.CompiledCall{Choice: new(tuner.Choice), Fingerprint: wire.Fingerprint{Caller: wire.Barrier}}
-	c.Job.MaxSourceLen = bytes
-	return c
+func barrier(bytes int) *record.Collective {
+	f := wire.Fingerprint{Caller: wire.Barrier}
+	return &record.Collective{Template: &record.Template{Fingerprint: f}, Fingerprint: f, Size: bytes}
 }
 
 // Only large collectives are always timed.
 var (
-	small = barrier(trace.MinTimed - 1)
-	large = barrier(trace.MinTimed)
+	small = barrier(record.MinTimed - 1)
+	large = barrier(record.MinTimed)
 )
 
-func (r *rank) begin(c *planner.CompiledCall) {
-	seq := r.cfg.Health.Ops.Begin(&c.Fingerprint, 0, 0)
-	r.Begin(r.t.Context(), c, seq)
-}
+func (r *rank) begin(c *record.Collective) { r.cfg.Log.Begin(r.t.Context(), c, false) }
 
-func (r *rank) end(c *planner.CompiledCall, err error) {
-	r.End(c, err)
-	r.cfg.Health.Ops.End()
-}
+func (r *rank) end(c *record.Collective, err error) { r.cfg.Log.End(c, err) }
 
 // run runs c the given number of times.
-func (r *rank) run(c *planner.CompiledCall, times int) {
+func (r *rank) run(c *record.Collective, times int) {
 	for range times {
 		r.begin(c)
 		r.end(c, nil)
@@ -157,9 +136,9 @@ func (r *rank) run(c *planner.CompiledCall, times int) {
 // send records a completed send.
 func (r *rank) send(seq uint64) {
 	o := observe.Operation{Name: observe.Send, Seq: seq, Peer: 1, Start: observe.Now()}
-	r.Started(r.t.Context(), o)
+	r.cfg.Log.BeginMessage(r.t.Context(), o)
 	o.End = observe.Now()
-	r.Ended(r.t.Context(), o, nil)
+	r.cfg.Log.EndMessage(r.t.Context(), o, nil)
 }
 
 // describe lists operations, as in "barrier #1 timed".

@@ -27,7 +27,7 @@ func TestGuardLogsTheFirstPanic(t *testing.T) {
 	assert.Contains(t, log.String(), "first bug")
 }
 
-// TestGuardWithoutObserver checks that a group without an observer stays on its fast paths.
+// TestGuardWithoutObserver checks that a group without an observer does not time its small operations.
 func TestGuardWithoutObserver(t *testing.T) {
 	assert.Nil(t, flight.Guard(nil, slog.Default()))
 }

@@ -11,41 +11,28 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
 func TestWhichCollectivesAreTimed(t *testing.T) {
-	onGPU := barrier(1)
-	onGPU.Job.OnDevice = true
-
-	r := newRank(t)
-	r.cfg.Tracer.SetWaitingFor(1) // as during the bootstrap
-	r.start()
+	r := newRank(t).start()
+	r.cfg.Log.SetWaitingFor(1) // as during the bootstrap
 	r.run(small, 1)
 	r.run(large, 1)
 	r.run(small, 1)
-	r.run(onGPU, 1)
+	r.cfg.Log.Begin(t.Context(), small, true) // on a GPU
+	r.end(small, nil)
 	r.begin(small)
-	r.cfg.Tracer.SetWaitingFor(1)
+	r.cfg.Log.SetWaitingFor(1)
 	r.end(small, nil)
 	r.run(small, 1)
 
-	operations := r.Record(trace.RingSize).Operations
+	operations := r.Record(record.RingSize).Operations
 	want := []string{"barrier #1", "barrier #2 timed", "barrier #3", "barrier #4 timed", "barrier #5 timed", "barrier #6"}
 	assert.Equal(t, want, describe(operations))
 	for _, o := range operations {
 		assert.Equal(t, fmt.Sprint("barrier #", o.Seq), o.Call)
-	}
-}
-
-func TestBytesAreThoseOfTheLargerBuffer(t *testing.T) {
-	r := newRank(t).start()
-	for _, lengths := range [][2]int{{1, 8}, {8, 1}} {
-		c := barrier(trace.MinTimed)
-		c.Job.SourceLen, c.Job.ResultLen = lengths[0], lengths[1]
-		r.run(c, 1)
-		assert.Equal(t, 8, r.Record(1).Operations[0].Bytes)
 	}
 }
 
@@ -61,7 +48,7 @@ func TestEvents(t *testing.T) {
 	}}
 
 	r.start()
-	assert.True(t, r.Observed())
+	assert.True(t, r.cfg.Log.Observed())
 	r.send(7)
 	r.begin(small)
 	r.end(small, failure)
@@ -91,9 +78,9 @@ func TestSpans(t *testing.T) {
 		r.cfg.Observer = observer{spans: wanted, f: func(e observe.Event) { got = got || e.Kind == observe.SpanEnded }}
 		r.start()
 
-		r.cfg.Tracer.Begin(trace.Reducing, 1, 8)
-		r.cfg.Tracer.End(trace.Reducing, 1)
-		assert.Equal(t, wanted, r.cfg.Tracer.Detailed())
+		r.cfg.Log.Tracer.Begin(observe.Reducing, 1, 8)
+		r.cfg.Log.Tracer.End(observe.Reducing, 1)
+		assert.Equal(t, wanted, r.cfg.Log.Tracer.Subscriber != nil)
 		assert.Equal(t, wanted, got)
 	}
 }
@@ -125,12 +112,11 @@ func TestRunningOperations(t *testing.T) {
 	r.pending = []observe.Operation{{Name: observe.Send, Seq: 1}, {Name: observe.Recv, Seq: 2}, {Name: observe.Recv, Seq: 3}}
 	r.run(large, 1)
 	r.begin(large)
-	r.End(large, nil) // it is in the ring before it counts as completed
 
-	record := r.Record(2)
-	assert.EqualValues(t, 2, record.Collectives)
-	assert.Equal(t, []string{"barrier #2", "send #1", "recv #2"}, describe(record.Running))
-	assert.Equal(t, []string{"barrier #1 timed"}, describe(record.Operations))
+	got := r.Record(2)
+	assert.EqualValues(t, 2, got.Collectives)
+	assert.Equal(t, []string{"barrier #2 timed", "send #1", "recv #2"}, describe(got.Running))
+	assert.Equal(t, []string{"barrier #1 timed"}, describe(got.Operations))
 }
 
 func TestWait(t *testing.T) {
@@ -151,9 +137,9 @@ func TestWait(t *testing.T) {
 		{name: "in a receive during that", waitingFor: 0, collective: true, background: true, pending: receive, want: &observe.Wait{Peer: 1}},
 	} {
 		r := newRank(t).start()
-		r.waitingFor = test.waitingFor
+		r.cfg.Log.SetWaitingFor(test.waitingFor)
 		r.pending = test.pending
-		r.background = test.background
+		r.cfg.Log.SetOnWorker(test.background)
 		if test.collective {
 			r.begin(small)
 		}
@@ -167,7 +153,7 @@ func TestControlOperations(t *testing.T) {
 	r.cfg.Observer = observer{f: func(observe.Event) { events++ }}
 	r.start()
 	agree := func(result error) (running []string) {
-		assert.Equal(t, result, r.Control(t.Context(), observe.Agree, func() error {
+		assert.Equal(t, result, r.cfg.Log.Control(t.Context(), observe.Agree, func() error {
 			running = describe(r.Record(1).Blocking())
 			return result
 		}))
@@ -204,55 +190,36 @@ func TestUntimedHistory(t *testing.T) {
 	r.send(99)
 	r.run(large, 1)
 
-	// Of the untimed collectives, only those among the latest 16 appear.
-	want := []string{"barrier #1 timed", "send #99 timed"}
-	for seq := 7; seq <= 21; seq++ {
+	want := []string{"barrier #1 timed"}
+	for seq := 2; seq <= 21; seq++ {
 		want = append(want, fmt.Sprint("barrier #", seq))
 	}
-	want = append(want, "barrier #22 timed")
-	assert.Equal(t, want, describe(r.Record(trace.RingSize).Operations))
-}
-
-// TestCollectivesOvertakeRecord runs so many collectives during Record that the calls that it was going
-// to describe are forgotten.
-func TestCollectivesOvertakeRecord(t *testing.T) {
-	r := newRank(t)
-	r.cfg.Pending = func() []observe.Operation {
-		r.run(small, 100)
-		r.run(large, 1)
-		return nil
-	}
-	r.start()
-	r.run(large, 1)
-	r.run(small, 2)
-
-	record := r.Record(trace.RingSize)
-	assert.EqualValues(t, 3, record.Collectives)
-	assert.Equal(t, []string{"barrier #1 timed"}, describe(record.Operations))
+	want = append(want, "send #99 timed", "barrier #22 timed")
+	assert.Equal(t, want, describe(r.Record(record.RingSize).Operations))
 }
 
 func TestDropped(t *testing.T) {
 	r := newRank(t).start()
 	r.run(large, 2)
 	r.send(99)
-	r.run(large, trace.RingSize-3)
-	assert.Zero(t, r.Record(trace.RingSize).Dropped)
+	r.run(large, record.RingSize-3)
+	assert.Zero(t, r.Record(record.RingSize).Dropped)
 
 	r.run(large, 3) // overwrites the send last, whose sequence number does not count
-	record := r.Record(trace.RingSize)
-	assert.Len(t, record.Operations, trace.RingSize)
-	assert.EqualValues(t, 2, record.Dropped)
+	got := r.Record(record.RingSize)
+	assert.Len(t, got.Operations, record.RingSize)
+	assert.EqualValues(t, 2, got.Dropped)
 
-	record = r.Record(10)
-	assert.Len(t, record.Operations, 10)
-	assert.Equal(t, record.Collectives-10, record.Dropped)
+	got = r.Record(10)
+	assert.Len(t, got.Operations, 10)
+	assert.Equal(t, got.Collectives-10, got.Dropped)
 }
 
 func TestLatestSpans(t *testing.T) {
 	r := newRank(t).start()
 	for peer := range 3 {
-		r.cfg.Tracer.BeginPeer(trace.Sending, 1, peer, trace.MinTimed)
-		r.cfg.Tracer.End(trace.Sending, 1)
+		r.cfg.Log.Tracer.BeginPeer(observe.Sending, 1, peer, record.MinTimed)
+		r.cfg.Log.Tracer.End(observe.Sending, 1)
 	}
 
 	assert.Len(t, r.Record(4).Spans, 3)

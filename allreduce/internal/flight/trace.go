@@ -1,17 +1,19 @@
 package flight
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
 
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// A traceFile is the state of a group's file in TraceDir.
+// A traceFile observes a group for its file in TraceDir.
 type traceFile struct {
+	observe.Trace
 	// outdated reports that a new trace would show more than the file does.
 	outdated atomic.Bool
 
@@ -19,8 +21,9 @@ type traceFile struct {
 	showsAbort bool
 }
 
-// invalidate is called after each event.
-func (f *traceFile) invalidate() {
+// Observe implements observe.Observer.
+func (f *traceFile) Observe(ctx context.Context, e observe.Event) {
+	f.Trace.Observe(ctx, e)
 	if !f.outdated.Load() { // a load is cheaper than a store
 		f.outdated.Store(true)
 	}
@@ -57,24 +60,24 @@ func (r *Recorder) writeTrace() error {
 
 	file.outdated.Store(false) // before taking the record, so that no event is missed
 	record := r.fullRecord()
-	name := fmt.Sprintf("%s-%s-rank%d", r.group.Name, r.group.ID, r.group.LaunchRank)
+	name := fmt.Sprintf("%s-%s-rank%d", r.cfg.Group.Name, r.cfg.Group.ID, r.cfg.Group.LaunchRank)
 	if err := writeFile(r.cfg.TraceDir, name, record); err != nil {
-		file.invalidate()
+		file.outdated.Store(true)
 		return fmt.Errorf("write the trace to RINGO_TRACE_DIR: %w", err)
 	}
 
 	file.showsAbort = record.Abort != nil
 	if len(record.Running) > 0 || len(record.Blocking()) > 0 { // a wait grows longer without any event
-		file.invalidate()
+		file.outdated.Store(true)
 	}
 	return nil
 }
 
-// fullRecord returns the flight record with the longer history that r.trace has observed.
+// fullRecord returns the flight record with the longer history that r.traceFile has observed.
 func (r *Recorder) fullRecord() *observe.Record {
 	// In this order, no operation is both completed and running.
-	history := r.trace.Records()[0] // r.trace has observed only this group
-	record := r.Record(trace.RingSize)
+	history := r.traceFile.Records()[0] // r.traceFile has observed only this group
+	record := r.Record(record.RingSize)
 
 	record.Operations = history.Operations
 	record.Spans = history.Spans

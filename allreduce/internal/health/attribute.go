@@ -119,7 +119,7 @@ func (m *Monitor) stage() string {
 		return ""
 	}
 
-	peer := m.WaitingFor()
+	peer := m.Ops.WaitingFor()
 	switch {
 	case peer == m.gen.Self && m.Ops.Running() != 0: // a collective that waits for its own rank waits for the GPU
 		return fmt.Sprintf("rank %d was waiting for Request.WaitEvent", m.self())
@@ -127,20 +127,4 @@ func (m *Monitor) stage() string {
 		return m.waitingStage(peer)
 	}
 	return fmt.Sprintf("rank %d was transferring data", m.self())
-}
-
-// WaitingFor returns the rank that the running operation is waiting for, or -1.
-func (m *Monitor) WaitingFor() int {
-	if peer := m.Ops.MessagePeer(); peer >= 0 && m.Ops.MessageWait() != 0 {
-		return peer
-	}
-	return m.CollectiveWaitingFor()
-}
-
-// CollectiveWaitingFor is like WaitingFor, but disregards sends and receives.
-func (m *Monitor) CollectiveWaitingFor() int {
-	if plane := m.plane.Load(); plane != nil {
-		return (*plane).WaitingFor()
-	}
-	return -1
 }

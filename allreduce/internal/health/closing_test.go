@@ -42,9 +42,8 @@ func settleInBackground(t *testing.T, m *Monitor, flush func(context.Context) er
 
 // complete records a collective that has succeeded.
 func complete(m *Monitor, call wire.Fingerprint) {
-	m.Ops.Begin(&call, call.Bytes, call.CountsHash)
-	m.Ops.AddToDigest(call.Hash())
-	m.Ops.End()
+	beginCollective(m, call)
+	endCollective(m)
 }
 
 // Rank 1 is closing, which fails rank 0's collective. That is not rank 1's error if its data arrives.
@@ -53,7 +52,7 @@ func TestClosingRankFailsCollectives(t *testing.T) {
 		acknowledged := make(chan struct{})
 		closed := settleInBackground(t, j.monitors[1], flushUntil(acknowledged))
 
-		j.monitors[0].Ops.Begin(&wire.Fingerprint{}, 0, 0)
+		beginCollective(j.monitors[0], wire.Fingerprint{})
 		expect(t, j.monitors[0], failure{rank: 1, kind: errs.ErrPeerLeft})
 
 		synctest.Wait()

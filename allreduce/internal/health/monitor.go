@@ -45,8 +45,6 @@ type Config struct {
 type DataPlane interface {
 	// Interrupt makes running and later operations return err.
 	Interrupt(err error)
-	// WaitingFor returns the rank that the running operation is waiting for, or -1.
-	WaitingFor() int
 	// PeerGone reports that rank has exited or closed the group. A collective that needs it in shared memory
 	// then returns a *transport.OpError that wraps err.
 	PeerGone(rank int, err error)

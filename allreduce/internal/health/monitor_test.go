@@ -32,7 +32,6 @@ type job struct {
 }
 
 func (*job) Interrupt(error)     {}
-func (*job) WaitingFor() int     { return -1 }
 func (*job) PeerGone(int, error) {}
 
 func (j *job) SendNotice(_ context.Context, rank int, notice []byte) error {
@@ -120,8 +119,8 @@ func TestFirstErrorWins(t *testing.T) {
 // Rank 1 never enters the collective. It is blamed, and learns of that although it is idle.
 func TestStraggler(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
-		j.monitors[0].Ops.Begin(&wire.Fingerprint{}, 0, 0)
-		j.monitors[2].Ops.Begin(&wire.Fingerprint{}, 0, 0)
+		beginCollective(j.monitors[0], wire.Fingerprint{})
+		beginCollective(j.monitors[2], wire.Fingerprint{})
 		expect(t, j.monitors[1], failure{after: opTimeout, rank: 1, kind: errs.ErrTimeout})
 	})
 }
@@ -129,8 +128,8 @@ func TestStraggler(t *testing.T) {
 // Ranks 0 and 1 each wait for the other as the root. The watchdog finds that long before the timeout.
 func TestMismatchedCalls(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
-		j.monitors[0].Ops.Begin(&wire.Fingerprint{Root: 1}, 0, 0)
-		j.monitors[1].Ops.Begin(&wire.Fingerprint{Root: 0}, 0, 0)
+		beginCollective(j.monitors[0], wire.Fingerprint{Root: 1})
+		beginCollective(j.monitors[1], wire.Fingerprint{Root: 0})
 		expect(t, j.monitors[2], failure{rank: -1, kind: errs.ErrMismatch})
 	})
 }
@@ -141,11 +140,11 @@ func TestDepartureFailsOnlyLaterCollectives(t *testing.T) {
 		j.nodes[2].Leave(1)
 
 		// Rank 2 has done its part in the first collective, however long that takes here.
-		m.Ops.Begin(&wire.Fingerprint{}, 0, 0)
+		beginCollective(m, wire.Fingerprint{})
 		m.AwaitAbort(2 * peerTimeout)
 		require.NoError(t, m.Err())
 
-		m.Ops.Begin(&wire.Fingerprint{}, 0, 0)
+		beginCollective(m, wire.Fingerprint{})
 		expect(t, m, failure{rank: 2, kind: errs.ErrPeerLeft})
 	})
 }

@@ -281,9 +281,10 @@ func (m *Monitor) logStoreUnavailable(cause error) {
 // is running. A rank that no longer listens may have left in good order, so it matters only if it
 // is awaited.
 func (m *Monitor) checkPeer(rank int) {
-	operation := m.Ops.ID()
+	name, seq := m.Ops.Operation()
 	err := m.pingPatiently(rank)
-	if !isConclusive(err) && m.Ops.ID() == operation {
+	nameNow, seqNow := m.Ops.Operation()
+	if !isConclusive(err) && nameNow == name && seqNow == seq {
 		cause := fmt.Errorf("%w: no response to pings for %v (RINGO_PEER_TIMEOUT)", transport.ErrPeerLost, m.cfg.PeerTimeout)
 		m.Publish(m.Blame(rank, cause))
 	}

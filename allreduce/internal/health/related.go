@@ -80,7 +80,7 @@ func (m *Monitor) blockedGroup() (group *Monitor, op string, peer int) {
 		if op == "" {
 			continue
 		}
-		if peer := group.WaitingFor(); peer >= 0 && peer != group.gen.Self {
+		if peer := group.Ops.WaitingFor(); peer >= 0 && peer != group.gen.Self {
 			return group, op, peer
 		}
 	}

@@ -119,7 +119,7 @@ func TestStoreHostCrashesWithoutConnection(t *testing.T) {
 	withStore(t, wrap, func(t *testing.T, j *job) {
 		m := j.monitors[1]
 		m.plane.Store(new(DataPlane(withoutRank{job: j, rank: 0})))
-		m.Ops.Begin(&wire.Fingerprint{}, 0, 0)
+		beginCollective(m, wire.Fingerprint{})
 		expect(t, m, failure{rank: 0, kind: transport.ErrPeerLost})
 	})
 }
@@ -145,14 +145,14 @@ func TestErrorNamesTheInterruptedCollective(t *testing.T) {
 				m.plane.Store(new(DataPlane(slowRelay{j})))
 			}
 			m := j.monitors[1]
-			m.Ops.Begin(&wire.Fingerprint{Caller: wire.Barrier}, 0, 0)
+			beginCollective(m, wire.Fingerprint{Caller: wire.Barrier})
 
 			crash(j)
 			synctest.Wait()
 			require.NotNil(t, m.relay.first, name)
 			require.NoError(t, m.Err(), name)
-			m.Ops.End()
-			m.Ops.Begin(&wire.Fingerprint{Caller: wire.Barrier}, 0, 0)
+			endCollective(m)
+			beginCollective(m, wire.Fingerprint{Caller: wire.Barrier})
 
 			m.AwaitAbort(time.Hour)
 			assert.ErrorContains(t, m.Err(), ": barrier #2: rank 1 was ", name)

@@ -78,7 +78,7 @@ func (m *Monitor) reportTimeout(cause error) {
 func (m *Monitor) warnStraggler(seq uint64, waited time.Duration) {
 	// Read the notice before the query. If another rank posts a warning meanwhile, Post drops this one.
 	previous := m.gen.State().Notices[membership.Warning]
-	name := m.Ops.Name()
+	name, _ := m.Ops.Operation()
 	late := m.findStraggler(seq)
 	if m.Ops.Running() != seq || m.stopped() {
 		return
@@ -258,7 +258,7 @@ func (m *Monitor) reply(query membership.Notice) {
 	s := status{
 		Running: m.Ops.Running(),
 		Begun:   m.Ops.Begun(),
-		Waiting: m.WaitingFor(),
+		Waiting: m.Ops.WaitingFor(),
 		Call:    m.Ops.Call(seq),
 		CallSeq: seq,
 	}

@@ -61,7 +61,7 @@ func (m *Monitor) handleStall(seq uint64, v verdict) {
 	if e := m.blameDeparted(&state); e != nil {
 		m.Publish(e)
 	} else if state.StoreErr != nil {
-		m.pingPeers(&state, m.WaitingFor(), v.waited)
+		m.pingPeers(&state, m.Ops.WaitingFor(), v.waited)
 	} else {
 		m.pingSuspects(&state)
 	}

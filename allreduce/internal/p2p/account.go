@@ -1,9 +1,12 @@
 package p2p
 
 import (
+	"context"
+	"errors"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/engine/account"
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -20,12 +23,7 @@ func (t *Transfer) openAccount(now observe.Time) {
 		return
 	}
 
-	kind := account.Receive
-	if t.sends {
-		kind = account.Send
-	}
-	t.call.Init(t.e.cfg.Account, kind)
-	t.call.SetSource(t.ops.head().Peer, t.ops.head().Tag)
+	t.call.Init(t.e.cfg.Log)
 	t.beginStall(now)
 }
 
@@ -43,7 +41,7 @@ func (t *Transfer) enterAccount() {
 // holdsUpProcess reports whether a caller waits for t, other than a goroutine that merely listens.
 func (t *Transfer) holdsUpProcess() bool {
 	if t.callers > 0 {
-		return !t.call.InBackground()
+		return !t.call.Overtaken()
 	}
 	return t.watch.Begun()
 }
@@ -111,6 +109,24 @@ func (e *Engine) beginData(o *op) {
 	}
 }
 
+// logEnd records that o, which is still attached to t, has ended with err.
+func (t *Transfer) logEnd(o *op, err error) {
+	now := observe.Now()
+	t.endOp(o, now)
+	if err == nil {
+		t.count(o, now)
+	}
+
+	operation := o.describe()
+	operation.End = now
+	if err != nil && errors.Is(err, errs.ErrWithdrawn) { // not a failure
+		operation.Withdrawn = true
+		operation.Bytes = 0
+		err = nil
+	}
+	t.e.cfg.Log.EndMessage(t.op.Context(), operation, err)
+}
+
 // endOp records that o, which is still attached to t, has ended at now.
 func (t *Transfer) endOp(o *op, now observe.Time) {
 	if t.remaining > 1 {
@@ -134,8 +150,8 @@ func (t *Transfer) count(o *op, now observe.Time) {
 	if o.answered != 0 {
 		running = now.Sub(o.answered)
 	}
-	mode := account.Mode{Concurrent: !t.blocking || t.total > 1, Eager: !t.e.isLong(o)}
-	t.e.cfg.Account.CountMessage(o.Kind == Send, o.Peer, o.Data.Len(), mode, running)
+	mode := record.Mode{Concurrent: !t.blocking || t.total > 1, Eager: !t.e.isLong(o)}
+	t.e.cfg.Log.CountMessage(o.Kind == Send, o.Peer, o.Data.Len(), mode, running)
 }
 
 // endUntimed records a blocking send or receive that has succeeded without a transfer.
@@ -144,8 +160,20 @@ func (e *Engine) endUntimed(kind Kind, number uint64, peer, bytes int) {
 	if kind == Send {
 		name = observe.Send
 	}
-	e.cfg.Account.CountMessage(kind == Send, peer, bytes, account.Mode{Eager: true}, 0)
-	e.cfg.Recorder.EndedUntimed(name, number, peer, bytes)
+	e.cfg.Log.CountMessage(kind == Send, peer, bytes, record.Mode{Eager: true}, 0)
+	e.cfg.Log.AddUntimedMessage(name, number, peer, bytes)
+}
+
+// endObserved replaces endUntimed if there is an observer. That receives both events now, because an attempt to skip
+// the queues may fail.
+func (e *Engine) endObserved(ctx context.Context, m *Message, number uint64, bytes int) {
+	e.lastID++
+	o := observe.Operation{Name: m.Name(), ID: e.lastID, Seq: number, Peer: m.Peer, Bytes: bytes, Start: e.attemptStart}
+	e.cfg.Log.BeginMessage(ctx, o)
+
+	o.End = observe.Now()
+	e.cfg.Log.CountMessage(m.Kind == Send, m.Peer, bytes, record.Mode{Eager: true}, 0)
+	e.cfg.Log.EndMessage(ctx, o, nil)
 }
 
 // redirectStall names a peer for which t is still waiting now that o has ended. The account may be read during the

@@ -6,9 +6,9 @@ import (
 	"math/bits"
 
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -53,7 +53,7 @@ func (g *copier) queueOf(device reduce.Device) (*staging.Queue, error) {
 		return q, nil
 	}
 
-	q, err := staging.NewQueue(device, nil, trace.Copying, false)
+	q, err := staging.NewQueue(device, nil, observe.Copying, false)
 	if err != nil {
 		return nil, err
 	}

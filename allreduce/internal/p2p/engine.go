@@ -7,11 +7,10 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
-	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
-	"github.com/ringo-ccl/ringo/internal/engine/account"
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
@@ -33,13 +32,12 @@ type Network interface {
 type Config struct {
 	Rank, Size int
 	// Host says how the ranks of this host share its CPUs.
-	Host     transport.Host
-	Network  Network
-	Health   *health.Monitor
-	Recorder *flight.Recorder
-	Account  *account.Group
-	Buffers  *buffers.Manager
-	Heap     *buffers.Heap
+	Host    transport.Host
+	Network Network
+	Health  *health.Monitor
+	Log     *record.Log
+	Buffers *buffers.Manager
+	Heap    *buffers.Heap
 	// Mappings gives access to the GPUs of the local ranks, or is nil. The Engine closes it.
 	Mappings *ipc.Table
 }
@@ -90,6 +88,7 @@ type Engine struct {
 	packetPlacer packetPlacer
 	bodyPlacer   bodyPlacer
 	unrecorded   unrecordedReceive
+	attemptStart observe.Time // of the latest message that may skip the queues, if there is an observer
 
 	pool         bufferPool
 	freeOps      freeList[op]
@@ -141,6 +140,9 @@ func (e *Engine) Do(ctx context.Context, messages []Message) (Status, error) {
 	if len(messages) == 1 {
 		m := &messages[0]
 		if p := e.immediatePeer(ctx, m); p != nil {
+			if e.cfg.Log.Observed() {
+				e.attemptStart = observe.Now()
+			}
 			if m.Kind == Send && e.trySend(p, m) {
 				return Status{}, e.finishSend(ctx, p, m)
 			}
@@ -287,7 +289,7 @@ func (e *Engine) addOp(t *Transfer, m *Message) {
 	o.number = e.nextNumber(o)
 	if o.isRecorded() {
 		o.start = observe.Now()
-		e.cfg.Recorder.Started(t.op.Context(), o.describe())
+		e.cfg.Log.BeginMessage(t.op.Context(), o.describe())
 	}
 
 	e.setError(o.findDevice())
@@ -386,15 +388,7 @@ func (e *Engine) detach(o *op, err error) {
 	}
 
 	if o.isRecorded() {
-		now := observe.Now()
-		t.endOp(o, now)
-		if err == nil {
-			t.count(o, now)
-		}
-
-		operation := o.describe()
-		operation.End = now
-		e.cfg.Recorder.Ended(t.op.Context(), operation, err)
+		t.logEnd(o, err)
 	}
 	t.detach(o, err)
 }

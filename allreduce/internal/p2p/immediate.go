@@ -9,8 +9,8 @@ import (
 
 // A blocking eager message can skip the transfer, the lists and the poller, which together take longer than
 // copying 16 KiB. That requires an idle Engine and, except for an inline send, a [transport.ImmediateConn].
-// The packets are the same on both paths. Like a small collective, such a message is recorded without times,
-// and takes the ordinary path if there is an observer.
+// The packets are the same on both paths. Like a small collective, such a message is recorded without times
+// unless there is an observer.
 //
 // The header goes first, with any inline data. If that fails, the message takes the ordinary path, which also
 // reports any error. The data of a longer message, its body, follows in the first way that succeeds:
@@ -36,7 +36,11 @@ func (e *Engine) finishSend(ctx context.Context, p *peer, m *Message) error {
 		e.settle()
 	}
 	e.recordReceive()
-	e.endUntimed(Send, p.sent, p.rank, size)
+	if e.cfg.Log.Observed() {
+		e.endObserved(ctx, m, p.sent, size)
+	} else {
+		e.endUntimed(Send, p.sent, p.rank, size)
+	}
 	return nil
 }
 
@@ -54,7 +58,12 @@ func (e *Engine) finishRecv(ctx context.Context, p *peer, m *Message) (Status, e
 		}
 	}
 
-	e.unrecorded = unrecordedReceive{number: p.arrived, peer: p.rank, bytes: size}
+	if e.cfg.Log.Observed() {
+		e.endObserved(ctx, m, p.arrived, size)
+	} else {
+		e.unrecorded = unrecordedReceive{number: p.arrived, peer: p.rank, bytes: size}
+	}
+
 	if p.window.isReportDue() && !p.inject(&header{kind: statusPacket}, nil) {
 		e.activate(p)
 	}
@@ -67,7 +76,7 @@ func (e *Engine) finishRecv(ctx context.Context, p *peer, m *Message) (Status, e
 // immediatePeer returns the peer of m if m may skip the queues, and otherwise nil.
 func (e *Engine) immediatePeer(ctx context.Context, m *Message) *peer {
 	idle := len(e.active) == 0 && e.pending == 0 && !e.polling
-	if !idle || e.peers == nil || m.Peer == Any || m.Data.Device() != nil || e.cfg.Recorder.Observed() {
+	if !idle || e.peers == nil || m.Peer == Any || m.Data.Device() != nil {
 		return nil
 	}
 
@@ -311,6 +320,7 @@ func (e *Engine) awaitBody(ctx context.Context, o *op) error {
 	t.sends = o.Kind == Send
 	t.attach(o)
 	o.start = observe.Now()
+	e.cfg.Log.BeginMessage(ctx, o.describe())
 	e.release(o) // from now on, only its fragments hold it
 
 	return e.finishBlocking(ctx, t)

@@ -68,15 +68,12 @@ func (e *Engine) await(ctx context.Context, t *Transfer) bool {
 	return t.op.Complete()
 }
 
-// enterWait tells the monitor that a caller waits for t, so that errors and status reports name its peer.
+// enterWait tells the log that a caller waits for t, so that errors and status reports name its peer.
 func (e *Engine) enterWait(t *Transfer) {
 	t.enterAccount()
 	t.callers++
 
 	e.callers++
-	if e.callers == 1 {
-		e.cfg.Health.Ops.BeginMessageWait()
-	}
 	e.reportPeer(t)
 	e.reviewOrphans()
 }
@@ -87,14 +84,14 @@ func (e *Engine) leaveWait(t *Transfer) {
 
 	e.callers--
 	if e.callers == 0 {
-		e.cfg.Health.Ops.EndMessageWait()
+		e.cfg.Log.EndMessageWait()
 	}
 }
 
-// reportPeer tells the monitor which rank and message the incomplete transfer t is waiting for.
+// reportPeer tells the log which rank and message the incomplete transfer t is waiting for.
 func (e *Engine) reportPeer(t *Transfer) {
 	o := t.ops.head()
-	e.cfg.Health.Ops.SetMessage(o.peerRank(), o.number)
+	e.cfg.Log.AwaitMessage(o.peerRank(), o.number)
 }
 
 // sleep waits until t has completed, the poller has quit or ctx is done. It may return early.

@@ -249,22 +249,44 @@ func TestBypassWithGPUBuffers(t *testing.T) {
 	assertSame(t, g.Host(src), g.Host(dst))
 }
 
-// endCounter counts the operations that have ended.
-type endCounter struct{ atomic.Int64 }
+// An eventChecker counts the operations that have ended, and checks that each has started and has times.
+type eventChecker struct {
+	t       *testing.T
+	running sync.Map
+	ended   atomic.Int64
+}
 
-func (*endCounter) WantsSpans() bool { return false }
+func (*eventChecker) WantsSpans() bool { return true }
 
-func (c *endCounter) Observe(_ context.Context, e observe.Event) {
+func (c *eventChecker) Observe(_ context.Context, e observe.Event) {
+	o := &e.Operation
+	key := fmt.Sprint(e.Group.Rank, o.ID)
+	if e.Kind == observe.OperationStarted {
+		c.running.Store(key, o.Start)
+	}
 	if e.Kind == observe.OperationEnded {
-		c.Add(1)
+		start, _ := c.running.LoadAndDelete(key)
+		assert.Equal(c.t, start, o.Start)
+		assert.NotZero(c.t, o.Start)
+		assert.GreaterOrEqual(c.t, o.End, o.Start)
+		c.ended.Add(1)
 	}
 }
 
-func TestObserverSeesEveryMessage(t *testing.T) {
-	var ended endCounter
-	a, b := joinOverSharedMemory(t, &ended)
+func TestObservedMessagesBypassTheQueues(t *testing.T) {
+	events := eventChecker{t: t}
+	a, b := joinOverSharedMemory(t, &events)
 	sendThenRecv(a, b, small)
-	assert.EqualValues(t, 4, ended.Load())
+	assert.Len(t, a.spy.buffers(trySend), 1)
+	assert.NotEmpty(t, b.spy.buffers(tryRecv))
+	assert.EqualValues(t, 4, events.ended.Load())
+
+	for _, n := range []int{shortBody, polledBody, longBody} {
+		sending := a.do(send(random(n), b))
+		b.do(recv(make([]byte, n), a)).succeeds()
+		sending.succeeds()
+	}
+	assert.EqualValues(t, 10, events.ended.Load())
 }
 
 // inaccessible returns memory that can be neither read nor written.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
-	"github.com/ringo-ccl/ringo/internal/engine/account"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/observe"
 )
@@ -26,9 +26,9 @@ type Transfer struct {
 	blocking bool // the caller cannot go on to other operations
 	callers  int  // in await
 
-	call  account.Call  // initialized while t is awaited
-	watch account.Watch // of Done
-	ended observe.Time  // of the last op, or 0
+	call  record.Wait  // initialized while t is awaited
+	watch record.Watch // of Done
+	ended observe.Time // of the last op, or 0
 
 	status Status
 	err    error

@@ -3,8 +3,6 @@ package planner
 import (
 	"slices"
 
-	"github.com/ringo-ccl/ringo/internal/net/wire"
-	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/observe"
 )
@@ -44,44 +42,24 @@ func (t *template) describePlan() *observe.Plan {
 	}
 }
 
-// Describe sets the size, the algorithm and the plan of o from the fingerprint of a recent call. That spares
-// the calls themselves from publishing them. It leaves unchanged what it cannot determine.
-func (p *Planner) Describe(o *observe.Operation, f *wire.Fingerprint) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+// describe sets compiled.Entry, except for its hash, from the call, its job and its template t.
+func (compiled *CompiledCall) describe(t *template) {
+	c := &compiled.Call
+	j := &compiled.Job
+	e := &compiled.Entry
 
-	for key, t := range p.templates {
-		known := &t.fingerprint
-		matches := known.Collective == f.Collective && known.Caller == f.Caller && known.Plan == f.Plan
-		if !matches {
-			continue
-		}
+	e.Template = &t.Template
+	e.Fingerprint = t.Fingerprint
+	c.setLengths(&e.Fingerprint, &j.Layout)
+	e.WithinHost = j.Method.WithinHost
+	e.Sent = c.Counts
+	e.Received = c.RecvCounts
+	e.ElemSize = j.Layout.Elem
 
-		// The hash of a plan does not tell whether it runs as a Bruck allgather, but the size class does.
-		size, total := p.sizes(t.program.Schedule, f)
-		hasNoSizeClass := key.uneven && key.collective.HasPairBlocks()
-		if hasNoSizeClass || key.bytes == tuner.SizeClass(total) {
-			o.Bytes = size
-			o.Algorithm = t.choice.Algorithm
-			o.Plan = t.plan
-			return
-		}
+	e.Size = j.Size()
+	e.Bytes = max(j.SourceLen, j.ResultLen)
+	e.TallyBytes = e.Bytes
+	if c.Collective.Rooted() && c.Collective.HasBlocks() { // only the root has all blocks
+		e.TallyBytes = j.Layout.TotalLen()
 	}
-}
-
-// sizes is the inverse of Call.setLengths. It returns the bytes in the larger of this rank's buffers, or 0
-// if they are unknown, and the bytes in all blocks.
-func (p *Planner) sizes(sched *schedule.Schedule, f *wire.Fingerprint) (size, total int) {
-	if f.CountsHash == 0 {
-		l := sched.Layout(1, int(f.Bytes))
-		return max(l.SourceLen(p.cfg.Rank), l.ResultLen(p.cfg.Rank)), l.TotalLen()
-	}
-
-	// The counts are not part of the fingerprint, only their sum.
-	total = int(f.Bytes)
-	hasOnlyOwnBlock := sched.Collective.Rooted() && sched.Root != p.cfg.Rank
-	if hasOnlyOwnBlock || sched.Collective.HasPairBlocks() {
-		return 0, total
-	}
-	return total, total
 }

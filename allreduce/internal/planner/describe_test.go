@@ -9,7 +9,7 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// TestDescribe checks that a fingerprint yields what the compiled call knows, among many other cached calls.
+// TestDescribe checks that the log learns what the compiled call knows, among many other cached calls.
 func TestDescribe(t *testing.T) {
 	for _, s := range []shape{{1, 4}, {4, 1}, {3, 2}} {
 		p := New(cluster(s.hosts, s.localSize))
@@ -21,10 +21,8 @@ func TestDescribe(t *testing.T) {
 		}
 
 		for _, c := range calls {
-			var got observe.Operation
-			p.Describe(&got, &c.Fingerprint)
-			want := observe.Operation{Bytes: max(c.Job.SourceLen, c.Job.ResultLen), Algorithm: c.Choice.Algorithm, Plan: c.Plan}
-			assert.Equal(t, want, got, "%v, %+v", s, c.Call)
+			assert.Equal(t, max(c.Job.SourceLen, c.Job.ResultLen), c.Entry.Bytes, "%v, %+v", s, c.Call)
+			assert.Equal(t, c.Choice.Algorithm, c.Entry.Template.Algorithm, "%v, %+v", s, c.Call)
 		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
-	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
@@ -63,14 +63,10 @@ type CompiledCall struct {
 	Call Call
 	// Choice is shared with other calls, and must not be modified.
 	Choice *tuner.Choice
-	// Plan describes the plan to observers. It is shared too.
-	Plan *observe.Plan
 	// Job lacks only buffers and a sequence number.
 	Job job.Job
-	// Fingerprint has no sequence number.
-	Fingerprint wire.Fingerprint
-	// Kind is Fingerprint without the lengths. It is immutable, so other goroutines may read it.
-	Kind *wire.Fingerprint
+	// Entry describes the call to the log.
+	Entry record.Collective
 	// UserOp reports whether the job calls a user-defined operator.
 	UserOp bool
 
@@ -121,7 +117,6 @@ func (p *Planner) Compile(compiled *CompiledCall) error {
 	c.RecvCounts = copyCounts(&compiled.recvCounts, c.RecvCounts)
 
 	compiled.Choice = &t.choice
-	compiled.Plan = t.plan
 	compiled.UserOp = t.userOp
 	j.Program = t.program
 	j.Reducer = t.reducer
@@ -135,13 +130,12 @@ func (p *Planner) Compile(compiled *CompiledCall) error {
 	j.Prepare()
 	j.Method = p.cfg.Protocols.Select(j)
 
-	compiled.Kind = &t.fingerprint
-	f := &compiled.Fingerprint
-	*f = t.fingerprint
-	c.setLengths(f, &j.Layout)
+	compiled.describe(t)
+	f := &compiled.Entry.Fingerprint
 	j.Fingerprint = t.encoded
 	wire.SetLengths(j.Fingerprint[:], f.Bytes, f.CountsHash)
 	j.Hash = hashInts(int(t.hash), int(t.hash>>32), int(f.Bytes), int(f.CountsHash))
+	compiled.Entry.Hash = j.Hash
 	return nil
 }
 
@@ -160,15 +154,13 @@ type template struct {
 	key     templateKey
 	choice  tuner.Choice
 	program *program.Program
-	plan    *observe.Plan
 	reducer *reduce.Reducer
 	wire    *job.Wire // without a factor
 	userOp  bool
 
-	// The fingerprint lacks the lengths.
-	fingerprint wire.Fingerprint
-	encoded     [wire.FingerprintSize]byte
-	hash        uint64
+	record.Template
+	encoded [wire.FingerprintSize]byte // its fingerprint
+	hash    uint64                     // of its fingerprint
 }
 
 // templateKey identifies the calls that share an algorithm and a reducer.
@@ -257,10 +249,11 @@ func (p *Planner) newTemplate(c *Call, key *templateKey) (*template, error) {
 		}
 	}
 
-	t.plan = t.describePlan()
-	t.fingerprint = c.fingerprint(t.program)
-	t.fingerprint.Put(t.encoded[:])
-	t.hash = t.fingerprint.Hash()
+	t.Algorithm = choice.Algorithm
+	t.Plan = t.describePlan()
+	t.Fingerprint = c.fingerprint(t.program)
+	t.Fingerprint.Put(t.encoded[:])
+	t.hash = t.Fingerprint.Hash()
 	return t, nil
 }
 

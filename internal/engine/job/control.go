@@ -5,17 +5,15 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/record"
 )
 
-// Control lets other goroutines abort runs and see which rank a run is blocked on. It is safe for
-// concurrent use.
+// Control lets other goroutines abort runs. It is safe for concurrent use.
 type Control struct {
-	Tracer     *trace.Tracer // may be nil
-	cause      atomic.Pointer[error]
-	waitingFor atomic.Int64 // rank + 1, so that the zero value means not blocked
-	gone       sync.Map     // errors by rank; see SetGone
-	anyGone    atomic.Bool  // spares a run the lookups
+	Log     *record.Log // receives the spans of a run, and the rank that it is blocked on
+	cause   atomic.Pointer[error]
+	gone    sync.Map    // errors by rank; see SetGone
+	anyGone atomic.Bool // spares a run the lookups
 }
 
 // Abort makes the current run and all later runs return err. Only the first call has an effect and
@@ -45,19 +43,6 @@ func (c *Control) CauseOr(ctx context.Context, err error) error {
 	}
 	return err
 }
-
-// SetWaitingFor records the rank that the run is blocked on. Pass -1 to clear it. A repeated call means that
-// the run has been woken, and blocks again.
-func (c *Control) SetWaitingFor(rank int) {
-	if rank < 0 && c.WaitingFor() < 0 {
-		return
-	}
-	c.Tracer.SetWaitingFor(rank)
-	c.waitingFor.Store(int64(rank) + 1)
-}
-
-// WaitingFor returns the rank that the current run is blocked on, or -1.
-func (c *Control) WaitingFor() int { return int(c.waitingFor.Load()) - 1 }
 
 // SetGone records that rank will do nothing more, and the error for a run that still needs it.
 func (c *Control) SetGone(rank int, err error) {

@@ -5,8 +5,9 @@ import (
 	"runtime"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -30,8 +31,8 @@ type Queue struct {
 	// items while later ones are running. Zero means no limit.
 	MaxBatch int
 
-	tracer *trace.Tracer
-	stage  trace.Stage
+	tracer *record.Tracer
+	stage  observe.Stage
 	second bool // see NewQueue
 
 	posted, marked, done uint64       // sequence numbers
@@ -58,7 +59,7 @@ type batch struct {
 
 // NewQueue returns a queue on a new stream of d, traced as stage s. If two queues share a stage,
 // one must set second to keep their spans distinct.
-func NewQueue(d reduce.Device, tracer *trace.Tracer, s trace.Stage, second bool) (*Queue, error) {
+func NewQueue(d reduce.Device, tracer *record.Tracer, s observe.Stage, second bool) (*Queue, error) {
 	stream, err := d.NewStream()
 	if err != nil {
 		return nil, err
@@ -67,7 +68,7 @@ func NewQueue(d reduce.Device, tracer *trace.Tracer, s trace.Stage, second bool)
 }
 
 // NewCPUQueue returns a queue that works synchronously on the calling goroutine, traced as stage s.
-func NewCPUQueue(tracer *trace.Tracer, s trace.Stage) *Queue {
+func NewCPUQueue(tracer *record.Tracer, s observe.Stage) *Queue {
 	return &Queue{Stream: new(reduce.HostStream), tracer: tracer, stage: s}
 }
 
@@ -186,9 +187,7 @@ func (q *Queue) Poll(list []uint64) ([]uint64, error) {
 	reached, err := q.Completed()
 	for len(q.batches) > 0 && q.batches[0].marker <= reached {
 		list = q.retireBatch(list)
-		if q.tracer.Detailed() {
-			q.beginSpans()
-		}
+		q.beginSpans()
 	}
 	return list, err
 }

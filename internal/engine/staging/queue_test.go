@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -58,9 +58,9 @@ func TestBatches(t *testing.T) {
 // TestSpansOfWaitingBatches checks that the trace does not show work as running while it is only enqueued.
 func TestSpansOfWaitingBatches(t *testing.T) {
 	var spans []observe.Span
-	tracer := &trace.Tracer{Subscriber: func(s observe.Span) { spans = append(spans, s) }}
+	tracer := &record.Tracer{Subscriber: func(s observe.Span) { spans = append(spans, s) }}
 	s := new(steppedStream)
-	q := &Queue{Stream: s, MaxBatch: 1, tracer: tracer, stage: trace.Copying}
+	q := &Queue{Stream: s, MaxBatch: 1, tracer: tracer, stage: observe.Copying}
 
 	for n := 1; n <= 3; n++ {
 		m := mem.Bytes(make([]byte, n))
@@ -79,7 +79,7 @@ func TestSpansOfWaitingBatches(t *testing.T) {
 
 // TestCPUQueueWorksAtOnce checks that work on the CPU does not wait for the end of its batch.
 func TestCPUQueueWorksAtOnce(t *testing.T) {
-	q := NewCPUQueue(nil, trace.Copying)
+	q := NewCPUQueue(nil, observe.Copying)
 	dst := make([]byte, 1)
 
 	require.NoError(t, q.Copy(7, mem.Bytes(dst), mem.Bytes([]byte{1})))

@@ -16,6 +16,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
@@ -54,7 +55,7 @@ func newHost(t *testing.T, ranks ...int) []*testNode {
 	for i, n := range nodes {
 		var err error
 		group := LocalGroup{SharedMemory: n.tr, Ranks: ranks, Rank: ranks[i]}
-		n.Node, err = New(group, Config{Logger: slog.New(slog.DiscardHandler)}, new(job.Control))
+		n.Node, err = New(group, Config{Logger: slog.New(slog.DiscardHandler)}, &job.Control{Log: new(record.Log)})
 		require.NoError(t, err)
 		t.Cleanup(func() { assert.NoError(t, errors.Join(n.Close(), n.tr.Close())) })
 	}

@@ -71,13 +71,13 @@ func TestSendWakesReceiver(t *testing.T) {
 
 		receiving := start(func() error { return b.await(c, 0) })
 		require.True(t, receiving.isBlocked())
-		assert.Equal(t, 0, b.control.WaitingFor())
+		assert.Equal(t, 0, b.control.Log.CollectivePeer())
 
 		// A rank that goes to sleep must announce what it has sent.
 		require.NoError(t, a.send(c, 0, nil, 1))
 		start(func() error { return a.await(c, 1) })
 		require.NoError(t, receiving.result(t))
-		assert.Equal(t, -1, b.control.WaitingFor())
+		assert.Equal(t, -1, b.control.Log.CollectivePeer())
 	})
 }
 
@@ -123,7 +123,7 @@ func TestSendWaitsForSlowestReader(t *testing.T) {
 		}
 		sending := start(func() error { return sender.send(c, k, fragment(fragments), fast.Rank) })
 		require.True(t, sending.isBlocked())
-		assert.Equal(t, slow.Rank, sender.control.WaitingFor())
+		assert.Equal(t, slow.Rank, sender.control.Log.CollectivePeer())
 
 		slow.expect(c, k, fragment(0), sender.Rank)
 		slow.Notify()

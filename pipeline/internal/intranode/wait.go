@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/observe"
 )
 
 // The number of polls before a wait is handed to the transport. With one CPU per rank, spinning
@@ -80,9 +80,9 @@ func (n *Node) Wait(ctx context.Context, c Condition) error {
 }
 
 func (n *Node) sleep(ctx context.Context, c Condition) error {
-	n.control.SetWaitingFor(c.peer.rank)
-	n.control.Tracer.BeginPeer(trace.Waiting, 0, c.peer.rank, 0)
-	defer n.control.Tracer.End(trace.Waiting, 0)
+	n.control.Log.SetWaitingFor(c.peer.rank)
+	n.control.Log.Tracer.BeginPeer(observe.Waiting, 0, c.peer.rank, 0)
+	defer n.control.Log.Tracer.End(observe.Waiting, 0)
 
 	w := &n.waiter
 	for {
@@ -95,7 +95,7 @@ func (n *Node) sleep(ctx context.Context, c Condition) error {
 
 		reached, err := n.SharedMemory.Await(ctx, c.peer.rank, c.offset, c.value)
 		if reached || atomic.LoadUint64(c.peer.segment.word(c.offset)) >= c.value {
-			n.control.SetWaitingFor(-1)
+			n.control.Log.SetWaitingFor(-1)
 			return nil
 		}
 

@@ -6,8 +6,8 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -30,7 +30,7 @@ type Engine struct {
 	node    *intranode.Node // nil without local peers
 	network network
 	control *job.Control
-	tracer  *trace.Tracer
+	tracer  *record.Tracer
 
 	calls      []*call // the batch, followed by spare ones
 	oldest     int     // index in calls of the first call that Run has not completed
@@ -50,7 +50,7 @@ func New(node *intranode.Node, tr transport.Transport, alloc staging.Allocator, 
 		node:    node,
 		network: network{tr: tr, alloc: alloc, control: control},
 		control: control,
-		tracer:  control.Tracer,
+		tracer:  &control.Log.Tracer,
 	}
 }
 

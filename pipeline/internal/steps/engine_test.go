@@ -267,7 +267,7 @@ func TestBlockedCall(t *testing.T) {
 
 				running := start(func() error { return r.Run(ctx, c.jobs[test.self]) })
 				require.True(t, running.isBlocked())
-				assert.Equal(t, 1-test.self, r.control.WaitingFor())
+				assert.Equal(t, 1-test.self, r.control.Log.CollectivePeer())
 
 				if errors.Is(want, errAborted) {
 					r.control.Abort(errAborted)

@@ -19,6 +19,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
@@ -66,7 +67,7 @@ func newGroup(t *testing.T, hosts layout) *group {
 	var mapping sync.WaitGroup
 	for i, r := range g.ranks {
 		mapping.Go(func() {
-			control := new(job.Control)
+			control := &job.Control{Log: new(record.Log)}
 			node, err := r.newNode(t.Context(), hosts, i, control)
 			assert.NoError(t, err)
 			r.Engine = New(node, r.tr, r.allocate, control)

@@ -8,8 +8,8 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -238,13 +238,13 @@ func (n *network) send(c *call, m *program.Message, data []byte) {
 		b.length += copy(b.bytes[b.length:], c.job.Fingerprint[:])
 	}
 
-	tracer := n.control.Tracer
-	tracer.Begin(trace.Copying, 0, len(data))
+	tracer := &n.control.Log.Tracer
+	tracer.Begin(observe.Copying, 0, len(data))
 	b.length += copy(b.bytes[b.length:], data)
-	tracer.End(trace.Copying, 0)
+	tracer.End(observe.Copying, 0)
 
 	if c.alone { // a span belongs to the running collective
-		tracer.BeginPeer(trace.Sending, b.id, l.rank, len(data))
+		tracer.BeginPeer(observe.Sending, b.id, l.rank, len(data))
 		b.spans++
 	}
 }
@@ -331,14 +331,14 @@ func (n *network) receive(c *call, m *program.Message, size int) (data []byte, a
 
 	if c.alone && !l.timed {
 		l.timed = true
-		n.control.Tracer.BeginPeer(trace.Receiving, uint64(l.rank), l.rank, size)
+		n.control.Log.Tracer.BeginPeer(observe.Receiving, uint64(l.rank), l.rank, size)
 	}
 	if len(l.unread) == 0 {
 		return nil, false, nil
 	}
 	if l.timed {
 		l.timed = false
-		n.control.Tracer.End(trace.Receiving, uint64(l.rank))
+		n.control.Log.Tracer.End(observe.Receiving, uint64(l.rank))
 	}
 
 	// The fingerprint comes first, because it explains why anything else is wrong. That includes a peer that runs
@@ -391,8 +391,8 @@ func (n *network) poll() (int, error) {
 			return 0, err
 		}
 	}
-	if completed > 0 && n.control.WaitingFor() >= 0 {
-		n.control.SetWaitingFor(-1)
+	if completed > 0 && n.control.Log.CollectivePeer() >= 0 {
+		n.control.Log.SetWaitingFor(-1)
 	}
 	return completed, n.flush() // a connection may have room again
 }
@@ -414,7 +414,7 @@ func (n *network) complete(done *transport.Completion) error {
 	}
 
 	for ; b.spans > 0; b.spans-- {
-		n.control.Tracer.End(trace.Sending, b.id)
+		n.control.Log.Tracer.End(observe.Sending, b.id)
 	}
 	b.owner.unsent--
 	b.owner = nil
@@ -434,7 +434,7 @@ func (n *network) wait(ctx context.Context, peer int) error {
 	if peer < 0 {
 		peer = n.receiver()
 	}
-	n.control.SetWaitingFor(peer)
+	n.control.Log.SetWaitingFor(peer)
 	if err := n.tr.Wait(ctx); err != nil {
 		return n.control.CauseOr(ctx, err)
 	}

@@ -1,10 +1,10 @@
 package steps
 
 import (
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 )
 
@@ -57,9 +57,9 @@ func (e *Engine) send(c *call, s *program.Step, w window) (done bool, err error)
 	isInline := len(data) <= lane.MaxInline && c.job.Wire == nil
 	if reader != nil && !isInline {
 		var ok bool
-		e.tracer.Begin(trace.Copying, 0, len(data))
+		e.tracer.Begin(observe.Copying, 0, len(data))
 		offset, ok = reader.Stage(data)
-		e.tracer.End(trace.Copying, 0)
+		e.tracer.End(observe.Copying, 0)
 		if !ok {
 			c.blockOn(e.node.RingCondition())
 			return false, nil

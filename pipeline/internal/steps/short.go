@@ -6,6 +6,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 )
 
@@ -14,7 +15,7 @@ const maxShort = 8 << 10
 
 // isShort reports whether runShort can run j.
 func (e *Engine) isShort(j *job.Job) bool {
-	return j.Method.WithinHost && j.MaxChunkLen <= maxShort && j.Wire == nil && j.Program.Sequence.Slots == 0 && !e.tracer.Detailed()
+	return j.Method.WithinHost && j.MaxChunkLen <= maxShort && j.Wire == nil && j.Program.Sequence.Slots == 0
 }
 
 // runShort runs j by itself, with the same messages as a call. Without windows, loans or other calls, a step can simply
@@ -31,9 +32,11 @@ func (e *Engine) runShort(ctx context.Context, j *job.Job) error {
 		chunk := &j.Chunks[s.Chunk]
 		envelope := intranode.Envelope{Call: id, Length: chunk.Len}
 		if s.Kind == program.Send {
+			e.tracer.Begin(observe.Copying, 0, chunk.Len)
 			if err := node.Send(ctx, s.Messages, envelope, own.memory(s.From[0].In, chunk)); err != nil {
 				return err
 			}
+			e.tracer.End(observe.Copying, 0)
 			continue
 		}
 
@@ -70,6 +73,11 @@ func (e *Engine) computeShort(ctx context.Context, j *job.Job, s *program.Step, 
 	}
 
 	dst := own.memory(program.Result, chunk)
+	stage := observe.Reducing
+	if s.Kind == program.Copy {
+		stage = observe.Fetching
+	}
+	e.tracer.Begin(stage, 0, chunk.Len)
 	switch {
 	case s.Kind == program.Copy:
 		lane.Copy(dst, operands[0])
@@ -78,6 +86,7 @@ func (e *Engine) computeShort(ctx context.Context, j *job.Job, s *program.Step, 
 	default:
 		j.Reducer.Reduce(dst, 0, operands...)
 	}
+	e.tracer.End(stage, 0)
 
 	for i := range s.From {
 		if m := s.From[i].Message; m != nil {

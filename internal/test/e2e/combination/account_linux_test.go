@@ -39,7 +39,7 @@ func (a *auditor) allowPeers(groups ...*allreduce.Group) {
 	}
 }
 
-// check reads the account from the flight recorder of g. An Observer would keep small calls off their fast path.
+// check reads the account from the flight recorder of g.
 func (a *auditor) check(g *allreduce.Group) error {
 	before := observe.Now()
 	account := g.FlightRecord().Account

@@ -12,6 +12,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/internal/test/emulator"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/shm"
 	"github.com/ringo-ccl/ringo/transport/tcp"
@@ -149,6 +150,10 @@ var dimensions = table{
 		// A rank that polls counts as computing, so the waits would end there.
 		{name: "queried", set: func(s *scenario) { s.queriesStatus = true }, excludes: "late=none,pending=past-timeout,operation=tryprobe"},
 	}},
+	{name: "observer", values: []value{
+		{name: "none"},
+		{name: "trace", set: func(s *scenario) { s.observer = &observe.Trace{Limit: 1024} }},
+	}},
 	{name: "meanwhile", values: []value{
 		{name: "nothing"},
 		{name: "local-calls", set: func(s *scenario) { s.meanwhile = (*rank).makeLocalCalls }},
@@ -225,6 +230,8 @@ type scenario struct {
 	root, late, victim position
 	lateIsUnreachable  bool // in the last round, the late rank's host receives nothing until that rank starts
 	queriesStatus      bool // in the first round, the late rank inspects the job before it starts
+
+	observer observe.Observer // may be nil
 
 	meanwhile      step // if not nil, runs on another goroutine during the operation
 	resolvePending step // if not nil, a receive is pending during the operation, and this step follows

@@ -1,14 +1,4 @@
-// Package account keeps the totals of [observe.Account].
-//
-// A Ledger learns when callers block and when operations stall, which both happen only on slow paths. Whatever
-// time it is not told about is computing:
-//
-//	caller      ----------Enter============================Leave----------
-//	operation        BeginStall~~~~~~~EndStall    BeginStall~EndStall
-//	charged to  computing  | waiting  |      transferring      | computing
-//
-// The second stall is too short to count. The first counts only from the time at which the caller blocks.
-package account
+package record
 
 import (
 	"cmp"
@@ -28,22 +18,31 @@ const (
 	periodCalls  = 32
 )
 
-// A Ledger keeps the account of a process. It is safe for concurrent use.
+// A Ledger keeps the [observe.Account] of a process. It is safe for concurrent use.
+//
+// It learns when callers block and when operations stall, which both happen only on slow paths. Whatever
+// time it is not told about is computing:
+//
+//	caller      ----------Enter============================Leave----------
+//	operation        BeginStall~~~~~~~EndStall    BeginStall~EndStall
+//	charged to  computing  | waiting  |      transferring      | computing
+//
+// The second stall is too short to count. The first counts only from the time at which the caller blocks.
 type Ledger struct {
 	anyBlocked atomic.Bool // blocked is not empty
 
 	mu sync.Mutex
-	// blocked holds the calls that have callers and have not been overtaken. Only the newest in the foreground
-	// accrues time, so that concurrent calls do not count twice.
-	blocked   []*Call
+	// blocked holds the waits that have callers and have not been overtaken: first those for messages, and otherwise
+	// the oldest first. Only the last accrues time, so that concurrent calls do not count twice.
+	blocked   []*Wait
 	accrued   observe.Time  // up to when that has happened
 	lastEvent observe.Time  // when a call last began or ended
 	gap       time.Duration // since a call last accrued time
 	// uncharged is the computing time since the latest call of Account, from which estimates may be taken.
 	uncharged time.Duration
 
-	watchEnded observe.Time // the latest time of Watch.End
-	watchScore int          // like the score of a source, for all watches
+	watchEnded            observe.Time // the latest time of Watch.End
+	computesBesideWatches bool         // see CollectWatched
 
 	total, previous, current period
 	charged                  time.Duration // as transferring or waiting
@@ -61,8 +60,8 @@ type period struct {
 	waits        map[int]observe.Waits // by launch rank
 }
 
-// New returns a Ledger whose account starts at now.
-func New(now observe.Time) *Ledger {
+// NewLedger returns a Ledger whose account starts at now.
+func NewLedger(now observe.Time) *Ledger {
 	return &Ledger{
 		accrued:   now,
 		lastEvent: now,
@@ -77,16 +76,16 @@ func newPeriod(start observe.Time) period {
 }
 
 // Account implements [observe.Accountant].
-func (l *Ledger) Account() *observe.Account { return l.AccountAt(observe.Now()) }
+func (l *Ledger) Account() *observe.Account { return l.accountAt(observe.Now()) }
 
-// AccountAt is like Account, with now as the current time.
-func (l *Ledger) AccountAt(now observe.Time) *observe.Account {
+// accountAt is like Account, with now as the current time.
+func (l *Ledger) accountAt(now observe.Time) *observe.Account {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
 	l.accrue(now)
-	for _, c := range l.blocked {
-		c.settle()
+	for _, w := range l.blocked {
+		w.settle()
 	}
 	l.uncharged = 0
 
@@ -130,7 +129,7 @@ func addWaits(byLaunchRank map[int]observe.Waits, w observe.Waits) {
 	byLaunchRank[w.LaunchRank] = w
 }
 
-// accrue gives the time up to now to the newest blocked call. Goroutines read the clock before they lock
+// accrue gives the time up to now to the last blocked wait. Goroutines read the clock before they lock
 // l.mu, so now may lie in the past.
 func (l *Ledger) accrue(now observe.Time) {
 	if now <= l.accrued {
@@ -139,12 +138,10 @@ func (l *Ledger) accrue(now observe.Time) {
 
 	d := now.Sub(l.accrued)
 	l.accrued = now
-	for _, c := range slices.Backward(l.blocked) {
-		if !c.background {
-			c.unsettled += d
-			l.gap = 0
-			return
-		}
+	if n := len(l.blocked); n > 0 {
+		l.blocked[n-1].unsettled += d
+		l.gap = 0
+		return
 	}
 	l.uncharged += d
 	l.gap += d
@@ -152,9 +149,22 @@ func (l *Ledger) accrue(now observe.Time) {
 	l.current.longestGap = max(l.current.longestGap, l.gap)
 }
 
-// block adds c to the blocked calls.
-func (l *Ledger) block(c *Call) {
-	l.blocked = append(l.blocked, c)
+// addEvent records that a call begins or ends, and returns the time since that last happened.
+func (l *Ledger) addEvent(now observe.Time) time.Duration {
+	l.accrue(now)
+	previous := l.lastEvent
+	l.lastEvent = l.accrued
+	return l.lastEvent.Sub(previous)
+}
+
+// block adds w to the blocked waits.
+func (l *Ledger) block(w *Wait) {
+	i := len(l.blocked)
+	for w.isMessage && i > 0 && !l.blocked[i-1].isMessage {
+		i--
+	}
+	l.blocked = slices.Insert(l.blocked, i, w)
+	w.isBlocked = true
 	l.anyBlocked.Store(true)
 
 	l.current.calls++
@@ -164,18 +174,25 @@ func (l *Ledger) block(c *Call) {
 	}
 }
 
-// unblock removes c from the blocked calls, and reports whether it was there.
-func (l *Ledger) unblock(c *Call) bool {
-	i := slices.Index(l.blocked, c)
-	if i < 0 {
-		return false
-	}
-
+// unblock undoes block.
+func (l *Ledger) unblock(w *Wait) {
+	i := slices.Index(l.blocked, w)
 	l.blocked = slices.Delete(l.blocked, i, i+1)
+	w.isBlocked = false
 	if len(l.blocked) == 0 {
 		l.anyBlocked.Store(false)
 	}
-	return true
+}
+
+// addUntimed charges d as transferring, for calls that have not used a Wait.
+func (l *Ledger) addUntimed(d time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	// An estimate must not take back computing time that Account has reported.
+	d = min(d, l.uncharged)
+	l.uncharged -= d
+	l.chargeTransfer(d)
 }
 
 func (l *Ledger) chargeTransfer(d time.Duration) {

@@ -1,4 +1,4 @@
-package account
+package record
 
 import (
 	"testing"
@@ -15,21 +15,21 @@ const ms = time.Millisecond
 func at(d time.Duration) observe.Time { return observe.Time(time.Hour + d) }
 
 // A fixture is rank 0 of a group whose ranks 1 and 2 have the launch ranks 11 and 12.
-type fixture struct{ Group }
+type fixture struct{ Log }
 
 func newFixture() *fixture {
-	return &fixture{Group{Ledger: New(at(0)), LaunchRanks: []int{10, 11, 12}}}
+	f := new(fixture)
+	f.Open(observe.Group{Name: "world", Size: 3, LaunchRanks: []int{10, 11, 12}}, NewLedger(at(0)), nil)
+	return f
 }
 
-func (f *fixture) newCall(kind Kind) *Call {
-	c := new(Call)
-	c.Init(&f.Group, kind)
-	return c
-}
+func (f *fixture) newWait() *Wait { return &Wait{log: &f.Log} }
+
+func (f *fixture) newMessageWait() *Wait { return &Wait{log: &f.Log, isMessage: true} }
 
 // wait makes a call that stalls from start to end.
 func (f *fixture) wait(peer int, start, end time.Duration) {
-	c := f.newCall(Collective)
+	c := f.newWait()
 	c.Enter(at(start))
 	c.BeginStall(peer, at(start))
 	c.EndStall(at(end))
@@ -38,7 +38,7 @@ func (f *fixture) wait(peer int, start, end time.Duration) {
 
 // totalsAt omits LongestGap, which has its own test.
 func (f *fixture) totalsAt(d time.Duration) observe.Totals {
-	totals := f.Ledger.AccountAt(at(d)).Total
+	totals := f.ledger.accountAt(at(d)).Total
 	totals.LongestGap = 0
 	return totals
 }
@@ -50,12 +50,12 @@ func once(launchRank int, d time.Duration) observe.Waits {
 
 func TestBlockingCall(t *testing.T) {
 	f := newFixture()
-	c := f.newCall(Collective)
+	c := f.newWait()
 	c.Enter(at(10 * ms))
 	c.BeginStall(1, at(11*ms))
 	assert.Equal(t, observe.Stall{Peer: 1, Start: at(11 * ms), End: at(16 * ms)}, c.EndStall(at(16*ms)))
 	c.BeginStall(1, at(17*ms))
-	assert.Zero(t, c.EndStall(at(17*ms+MinStall-1)), "too short")
+	assert.Zero(t, c.EndStall(at(17*ms+minStall-1)), "too short")
 	c.BeginStall(2, at(20*ms))
 	c.EndStall(at(27 * ms))
 	c.Leave(at(30 * ms))
@@ -67,14 +67,14 @@ func TestBlockingCall(t *testing.T) {
 func TestLongestGap(t *testing.T) {
 	f := newFixture()
 	f.wait(1, 10*ms, 20*ms)
-	assert.Equal(t, 15*ms, f.Ledger.AccountAt(at(35*ms)).Total.LongestGap)
+	assert.Equal(t, 15*ms, f.ledger.accountAt(at(35*ms)).Total.LongestGap)
 	f.wait(1, 50*ms, 100*ms)
-	assert.Equal(t, 30*ms, f.Ledger.AccountAt(at(110*ms)).Total.LongestGap)
+	assert.Equal(t, 30*ms, f.ledger.accountAt(at(110*ms)).Total.LongestGap)
 }
 
 func TestOverlapCountsOnlyWhileBlocked(t *testing.T) {
 	f := newFixture()
-	c := f.newCall(Collective)
+	c := f.newWait()
 	c.BeginStall(2, at(1*ms))
 	c.EndStall(at(9 * ms))
 	c.BeginStall(1, at(10*ms))
@@ -88,7 +88,7 @@ func TestOverlapCountsOnlyWhileBlocked(t *testing.T) {
 
 func TestStallInProgress(t *testing.T) {
 	f := newFixture()
-	c := f.newCall(Collective)
+	c := f.newWait()
 	c.Enter(at(0))
 	c.BeginStall(1, at(0))
 	assert.Equal(t, observe.Totals{Waits: []observe.Waits{once(11, 10*ms)}}, f.totalsAt(10*ms))
@@ -101,8 +101,8 @@ func TestStallInProgress(t *testing.T) {
 
 func TestSlowNetworkIsNotWaiting(t *testing.T) {
 	f := newFixture()
-	c := f.newCall(Collective)
-	c.ExpectNetwork(1 << 30)
+	c := f.newWait()
+	c.expectNetwork(1 << 30)
 	c.Enter(at(0))
 	c.BeginStall(1, at(0))
 	c.EndStall(at(8 * ms))
@@ -121,7 +121,7 @@ func TestOwnGPUIsComputing(t *testing.T) {
 
 func TestConcurrentCallsCountOnce(t *testing.T) {
 	f := newFixture()
-	first := f.newCall(Send)
+	first := f.newMessageWait()
 	first.Enter(at(0))
 	first.BeginStall(1, at(0))
 	f.wait(2, 10*ms, 40*ms)
@@ -134,17 +134,17 @@ func TestConcurrentCallsCountOnce(t *testing.T) {
 }
 
 // listen begins a receive.
-func (f *fixture) listen(start time.Duration) *Call {
-	f.Ledger.CountCall(at(start))
-	c := f.newCall(Receive)
+func (f *fixture) listen(start time.Duration) *Wait {
+	f.ledger.CountCall(at(start))
+	c := f.newMessageWait()
 	c.Enter(at(start))
 	c.BeginStall(2, at(start))
 	return c
 }
 
-func (c *Call) finish(end time.Duration) {
-	c.EndStall(at(end))
-	c.Leave(at(end))
+func (w *Wait) finish(end time.Duration) {
+	w.EndStall(at(end))
+	w.Leave(at(end))
 }
 
 // TestListenerIsNotWaiting runs steps of 20 ms, with a goroutine that receives a message every fifth step.
@@ -158,37 +158,56 @@ func TestListenerIsNotWaiting(t *testing.T) {
 			listener.finish(start + 8*ms)
 			listener = f.listen(start + 8*ms)
 		}
-		f.Ledger.CountCall(at(start + 19*ms))
+		f.ledger.CountCall(at(start + 19*ms))
 		f.wait(1, start+19*ms, start+20*ms)
 	}
 
-	assert.True(t, listener.InBackground())
-	assert.False(t, f.Ledger.CountsCalls(), "calls are cheap again")
+	assert.True(t, listener.Overtaken())
+	assert.False(t, f.ledger.CountsCalls(), "calls are cheap again")
 	want := []observe.Waits{{LaunchRank: 11, Time: steps * ms, Count: steps, Longest: ms}}
 	assert.Equal(t, observe.Totals{Computing: steps * 19 * ms, Waits: want}, f.totalsAt(steps*20*ms))
-
-	listener.finish(steps * 20 * ms)
-	assert.True(t, f.listen(steps*20*ms).InBackground(), "before it is overtaken")
 }
 
 func TestListenerBehindFastCalls(t *testing.T) {
 	f := newFixture()
 	listener := f.listen(0)
-	for i := range time.Duration(manyCalls) {
-		assert.False(t, listener.InBackground())
-		f.Ledger.CountCall(at(i * ms))
+	for i := range minComputing/ms + 1 {
+		assert.False(t, listener.Overtaken())
+		f.ledger.CountCall(at(i * ms))
 	}
-	assert.True(t, listener.InBackground())
+	assert.True(t, listener.Overtaken())
+}
+
+// TestServerIsWaiting models a goroutine per client, of which one answers at once and the other gets no request.
+func TestServerIsWaiting(t *testing.T) {
+	f := newFixture()
+	idle := f.listen(0)
+	for i := range time.Duration(100) {
+		f.listen(i * 10 * ms).finish((i + 1) * 10 * ms)
+	}
+	assert.False(t, idle.Overtaken())
+	assert.Zero(t, f.totalsAt(time.Second).Computing)
+}
+
+func TestListenerTakesNoTimeFromACollective(t *testing.T) {
+	f := newFixture()
+	c := f.newWait()
+	c.Enter(at(0))
+	c.BeginStall(1, at(0))
+	f.listen(10 * ms)
+	c.finish(50 * ms)
+	f.ledger.CountCall(at(90 * ms))
+	assert.Equal(t, observe.Totals{Computing: 40 * ms, Waits: []observe.Waits{once(11, 50*ms)}}, f.totalsAt(90*ms))
 }
 
 // TestOccasionalCallsDoNotOvertakeACollective models a goroutine that exchanges metrics now and then.
 func TestOccasionalCallsDoNotOvertakeACollective(t *testing.T) {
 	f := newFixture()
-	c := f.newCall(Collective)
+	c := f.newWait()
 	c.Enter(at(0))
 	c.BeginStall(1, at(0))
-	f.Ledger.CountCall(at(30 * ms))
-	f.Ledger.CountCall(at(60 * ms))
+	f.ledger.CountCall(at(30 * ms))
+	f.ledger.CountCall(at(60 * ms))
 	c.finish(90 * ms)
 	assert.Equal(t, observe.Totals{Waits: []observe.Waits{once(11, 90*ms)}}, f.totalsAt(90*ms))
 }
@@ -196,17 +215,17 @@ func TestOccasionalCallsDoNotOvertakeACollective(t *testing.T) {
 func TestRecentWithoutBlocking(t *testing.T) {
 	f := newFixture()
 	f.wait(1, 0, time.Minute)
-	assert.Equal(t, observe.Totals{Computing: 2 * time.Minute, LongestGap: 2 * time.Minute}, f.Ledger.AccountAt(at(3*time.Minute)).Recent)
+	assert.Equal(t, observe.Totals{Computing: 2 * time.Minute, LongestGap: 2 * time.Minute}, f.ledger.accountAt(at(3*time.Minute)).Recent)
 }
 
 func TestEstimateKeepsTotalsMonotonic(t *testing.T) {
 	f := newFixture()
 	assert.Equal(t, 10*ms, f.totalsAt(10*ms).Computing)
 
-	c := f.newCall(Collective)
+	c := f.newWait()
 	c.Enter(at(13 * ms))
 	c.Leave(at(14 * ms))
-	c.AddUntimed(time.Second)
+	f.ledger.addUntimed(time.Second)
 	assert.Equal(t, observe.Totals{Computing: 10 * ms, Transferring: 4 * ms}, f.totalsAt(14*ms))
 }
 
@@ -221,11 +240,11 @@ func TestRecent(t *testing.T) {
 		f.wait(peer, now, now+250*ms)
 
 		if now == 90*time.Second {
-			assert.Zero(t, f.Ledger.AccountAt(at(now+250*ms)).Recent, "it would equal the total")
+			assert.Zero(t, f.ledger.accountAt(at(now+250*ms)).Recent, "it would equal the total")
 		}
 	}
 
-	a := f.Ledger.AccountAt(at(end))
+	a := f.ledger.accountAt(at(end))
 	assert.Equal(t, end, a.Total.Elapsed())
 	assert.Equal(t, end/4, a.Total.Waiting())
 	want := []observe.Waits{{LaunchRank: 12, Time: 30 * time.Second, Count: 120, Longest: 250 * ms}}

@@ -1,4 +1,4 @@
-package account
+package record
 
 import (
 	"testing"
@@ -16,7 +16,7 @@ func (f *fixture) blockedDuring(start, end time.Duration, run func()) time.Durat
 
 func TestWatchFollowsTheProgram(t *testing.T) {
 	f := newFixture()
-	c := f.newCall(Collective)
+	c := f.newWait()
 	now := time.Duration(0)
 
 	// step watches an operation of 10 ms, collects it after delay, and reports whether that counted as blocked.
@@ -26,24 +26,21 @@ func TestWatchFollowsTheProgram(t *testing.T) {
 			var w Watch
 			w.Request(c, at(now))
 			w.End(at(now + 10*ms))
-			f.Ledger.CollectWatched(at(now+10*ms+delay), true)
+			f.ledger.CollectWatched(at(now+10*ms+delay), true)
 		})
 	}
 
-	assert.True(t, step(minGap))
-	assert.True(t, step(minGap), "one delay may be the scheduler's")
+	assert.True(t, step(minComputing))
 	for range 100 {
-		assert.False(t, step(minGap), "the program computes beside the channel")
+		assert.False(t, step(minComputing), "the program computes beside the channel")
 	}
-	for range maxScore - 1 {
-		assert.False(t, step(0))
-	}
+	assert.False(t, step(0))
 	assert.True(t, step(0), "the program blocks on the channel again")
 }
 
 func TestWokenSelectIsNoPoll(t *testing.T) {
 	f := newFixture()
-	c := f.newCall(Collective)
+	c := f.newWait()
 	var first, second Watch
 	first.Request(c, at(0))
 	second.Request(c, at(0))
@@ -59,13 +56,13 @@ func TestWokenSelectIsNoPoll(t *testing.T) {
 // A program asks for the channel of each of its buckets, computes the next, and finally waits.
 func TestOvertakenWatchHidesNoCaller(t *testing.T) {
 	f := newFixture()
-	c := f.newCall(Collective)
-	for step := range time.Duration(2 * maxScore) {
+	c := f.newWait()
+	for step := range time.Duration(8) {
 		start := step * time.Second
 		var w Watch
 		w.Request(c, at(start))
-		for bucket := range time.Duration(gapsForCollective) {
-			f.Ledger.CountCall(at(start + (bucket+1)*10*ms))
+		for bucket := range time.Duration(callsBesideCollective) {
+			f.ledger.CountCall(at(start + (bucket+1)*10*ms))
 		}
 
 		assert.Equal(t, 50*ms, f.blockedDuring(start+100*ms, start+150*ms, func() {

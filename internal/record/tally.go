@@ -1,4 +1,4 @@
-package account
+package record
 
 import (
 	"cmp"
@@ -137,11 +137,14 @@ func (t *traffic) report() observe.Traffic {
 	return report
 }
 
-// trafficOf returns the traffic of the group that identity describes, which it creates if necessary. It then
+// trafficOf returns the traffic of g, which it creates if necessary. It then
 // forgets the traffic that has been idle the longest, if there is too much.
-func (l *Ledger) trafficOf(identity observe.Traffic) *traffic {
+func (l *Ledger) trafficOf(g *observe.Group) *traffic {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
 	for _, t := range l.traffic {
-		if t.Group == identity.Group && t.Size == identity.Size && slices.Equal(t.LaunchRanks, identity.LaunchRanks) {
+		if t.Group == g.Name && t.Size == g.Size && slices.Equal(t.LaunchRanks, g.LaunchRanks) {
 			return t
 		}
 	}
@@ -150,6 +153,7 @@ func (l *Ledger) trafficOf(identity observe.Traffic) *traffic {
 		idlest := slices.MinFunc(l.traffic, func(a, b *traffic) int { return cmp.Compare(a.updated, b.updated) })
 		l.traffic = slices.DeleteFunc(l.traffic, func(t *traffic) bool { return t == idlest })
 	}
+	identity := observe.Traffic{Group: g.Name, Rank: g.Rank, Size: g.Size, LaunchRanks: g.LaunchRanks}
 	t := &traffic{Traffic: identity, tallies: map[tallyKey]*tally{}, updated: l.accrued}
 	l.traffic = append(l.traffic, t)
 	return t
@@ -158,8 +162,8 @@ func (l *Ledger) trafficOf(identity observe.Traffic) *traffic {
 // computing returns the computing time since the start of the account, up to l.accrued.
 func (l *Ledger) computing() time.Duration {
 	d := l.accrued.Sub(l.total.start) - l.charged
-	for _, c := range l.blocked {
-		d -= c.unsettled
+	for _, w := range l.blocked {
+		d -= w.unsettled
 	}
 	return d
 }

@@ -1,27 +1,10 @@
-// Package trace produces the spans of package observe, and keeps the latest messages for the flight
-// recorder.
-package trace
+package record
 
 import (
 	"slices"
 	"sync"
 
 	"github.com/ringo-ccl/ringo/observe"
-)
-
-// A Stage is one step in the processing of a sub-chunk.
-type Stage = observe.Stage
-
-// The stages; see [observe.Stage].
-const (
-	Registering   = observe.Registering
-	Copying       = observe.Copying
-	Sending       = observe.Sending
-	Receiving     = observe.Receiving
-	Reducing      = observe.Reducing
-	Deregistering = observe.Deregistering
-	Fetching      = observe.Fetching
-	Waiting       = observe.Waiting
 )
 
 const (
@@ -35,24 +18,21 @@ const (
 // noPeer is the Peer of a span that involves no other rank.
 const noPeer = -1
 
-// A Tracer times the collectives of one Runner. A nil Tracer records no spans. Only Start, Account and
-// Messages are safe for concurrent use.
+// A Tracer records the spans of collectives, for the goroutine that runs them. A nil Tracer records none.
 //
 // With a Subscriber, it records every span. Without one, it times only the messages of at least
-// MinTimed bytes, and keeps the latest for Messages. Begin, BeginPeer and End are small enough to be
+// MinTimed bytes, and keeps the latest for records. Begin, BeginPeer and End are small enough to be
 // inlined, so a span that is not recorded costs no call.
 type Tracer struct {
 	// Subscriber, if not nil, receives all spans.
 	Subscriber func(observe.Span)
-	// Seq is the number of the running collective.
-	Seq uint64
 
-	timing
+	seq      uint64                         // of the running collective
 	open     [observe.StageCount][]openSpan // by stage, oldest first
 	counters map[messageClass]*messageCounter
 
 	mu       sync.Mutex // guards messages
-	messages Ring[observe.Span]
+	messages ring[observe.Span]
 }
 
 // An openSpan is a span that has not ended. Its id is unique within its stage.
@@ -66,7 +46,7 @@ type openSpan struct {
 // whether or not they trace the small ones.
 type messageClass struct {
 	peer  int
-	stage Stage
+	stage observe.Stage
 	small bool
 }
 
@@ -76,26 +56,23 @@ type messageCounter struct {
 	next int
 }
 
-// Detailed reports whether all spans are recorded.
-func (t *Tracer) Detailed() bool { return t != nil && t.Subscriber != nil }
-
 // Begin opens a span for a sub-chunk of n bytes.
-func (t *Tracer) Begin(s Stage, id uint64, n int) {
-	if t.Detailed() {
+func (t *Tracer) Begin(s observe.Stage, id uint64, n int) {
+	if t != nil && t.Subscriber != nil {
 		t.begin(s, id, noPeer, n)
 	}
 }
 
 // BeginPeer is like Begin for a stage that involves a peer.
-func (t *Tracer) BeginPeer(s Stage, id uint64, peer, n int) {
+func (t *Tracer) BeginPeer(s observe.Stage, id uint64, peer, n int) {
 	if t != nil && (n >= MinTimed || t.Subscriber != nil) {
 		t.begin(s, id, peer, n)
 	}
 }
 
-func (t *Tracer) begin(s Stage, id uint64, peer, n int) {
+func (t *Tracer) begin(s observe.Stage, id uint64, peer, n int) {
 	// Number a message even if it is dropped below, so that the later ones still match the peer's.
-	span := observe.Span{Seq: t.Seq, Stage: s, Peer: peer, Bytes: n}
+	span := observe.Span{Seq: t.seq, Stage: s, Peer: peer, Bytes: n}
 	if peer >= 0 {
 		span.Index = t.nextIndex(messageClass{peer: peer, stage: s, small: n < MinTimed})
 	}
@@ -121,8 +98,8 @@ func (t *Tracer) nextIndex(class messageClass) int {
 		t.counters[class] = counter
 	}
 
-	if counter.seq != t.Seq {
-		*counter = messageCounter{seq: t.Seq}
+	if counter.seq != t.seq {
+		*counter = messageCounter{seq: t.seq}
 	}
 	index := counter.next
 	counter.next++
@@ -130,13 +107,13 @@ func (t *Tracer) nextIndex(class messageClass) int {
 }
 
 // End closes the span with the given id, if it is open.
-func (t *Tracer) End(s Stage, id uint64) {
+func (t *Tracer) End(s observe.Stage, id uint64) {
 	if t != nil && len(t.open[s]) > 0 {
 		t.end(s, id)
 	}
 }
 
-func (t *Tracer) end(s Stage, id uint64) {
+func (t *Tracer) end(s observe.Stage, id uint64) {
 	i := slices.IndexFunc(t.open[s], func(o openSpan) bool { return o.id == id })
 	if i < 0 {
 		return
@@ -148,7 +125,7 @@ func (t *Tracer) end(s Stage, id uint64) {
 	isLargeMessage := span.Peer >= 0 && span.Bytes >= MinTimed
 	if isLargeMessage {
 		t.mu.Lock()
-		*t.messages.Next() = span
+		*t.messages.next() = span
 		t.mu.Unlock()
 	}
 	if t.Subscriber != nil {
@@ -156,9 +133,18 @@ func (t *Tracer) end(s Stage, id uint64) {
 	}
 }
 
-// Messages returns the latest spans of messages of at least MinTimed bytes.
-func (t *Tracer) Messages() observe.Spans {
+// endAll closes the spans of a collective that returns while its GPU is still working.
+func (t *Tracer) endAll() {
+	for stage := range t.open {
+		for len(t.open[stage]) > 0 {
+			t.end(observe.Stage(stage), t.open[stage][0].id)
+		}
+	}
+}
+
+// latestMessages returns the latest spans of messages of at least MinTimed bytes. Any goroutine may call it.
+func (t *Tracer) latestMessages() observe.Spans {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.messages.All()
+	return t.messages.all()
 }

@@ -1,8 +1,9 @@
-package account
+package record
 
 import (
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/observe"
 )
@@ -50,7 +51,7 @@ func (c *counter) count(bytes int) (due bool) {
 	return c.pending.calls >= c.stride
 }
 
-// counters are the unlocked part of a Group.
+// counters hold the sums that a Log has yet to pass to its Ledger.
 type counters struct {
 	// Whoever runs the collectives owns these fields.
 	collectives    [maxCollectives][sizeClasses]counter
@@ -61,93 +62,87 @@ type counters struct {
 	peers []*peerCounters
 }
 
-const (
-	// Barrier is the argument of CountCollective for a barrier. No collective has this value.
-	Barrier schedule.Collective = 0
-	// maxCollectives exceeds all values of schedule.Collective.
-	maxCollectives = 16
-)
+// maxCollectives exceeds all values of schedule.Collective. None has the value 0, which stands for a barrier.
+const maxCollectives = 16
 
 type peerCounters struct{ sends, receives [sizeClasses]counter }
 
-// Open begins to count the operations of g, which identity describes. It must precede the other methods.
-func (g *Group) Open(identity observe.Traffic) {
-	l := g.Ledger
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	g.traffic = l.trafficOf(identity)
+// SetDimension records that the group belongs to a mesh.
+func (l *Log) SetDimension(d observe.Dimension) {
+	l.ledger.mu.Lock()
+	defer l.ledger.mu.Unlock()
+	l.traffic.Dimension = &d
 }
 
-// SetDimension records that g belongs to a mesh.
-func (g *Group) SetDimension(d observe.Dimension) {
-	l := g.Ledger
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	g.traffic.Dimension = &d
-}
+// countCollective counts a collective. running is 0 if it was not timed.
+func (l *Log) countCollective(call *Collective, running time.Duration) {
+	if call.Received != nil {
+		l.countAllToAllV(call, running)
+		return
+	}
 
-// CountCollective counts a collective. running is 0 if it was not timed. Calls of CountCollective and CountAllToAllV
-// must not overlap.
-func (g *Group) CountCollective(collective schedule.Collective, bytes int, running time.Duration) {
-	class := sizeClass(bytes)
-	c := &g.collectives[collective][class]
+	collective := schedule.Collective(call.Fingerprint.Collective)
+	if call.Fingerprint.Caller == wire.Barrier {
+		collective = 0
+	}
+	class := sizeClass(call.TallyBytes)
+	c := &l.counters.collectives[collective][class]
 	c.pending.running += running
-	if !c.count(bytes) {
+	if !c.count(call.TallyBytes) {
 		return
 	}
 
 	name := observe.Barrier
-	if collective != Barrier {
+	if collective != 0 {
 		name = collective.String()
 	}
-	g.publish(c, tallyKey{name: name, class: class})
+	l.publish(c, tallyKey{name: name, class: class})
 }
 
-// CountAllToAllV is like CountCollective. sent and received hold the number of elements by rank.
-func (g *Group) CountAllToAllV(sent, received []int, elemSize, bytes int, running time.Duration) {
-	c := &g.allToAllV
-	if g.sent == nil {
-		g.sent = make([]int64, len(sent))
-		g.received = make([]int64, len(received))
+func (l *Log) countAllToAllV(call *Collective, running time.Duration) {
+	c := &l.counters.allToAllV
+	if l.counters.sent == nil {
+		l.counters.sent = make([]int64, len(call.Sent))
+		l.counters.received = make([]int64, len(call.Received))
 	}
-	for rank := range sent {
-		g.sent[rank] += int64(sent[rank] * elemSize)
-		g.received[rank] += int64(received[rank] * elemSize)
+	for rank := range call.Sent {
+		l.counters.sent[rank] += int64(call.Sent[rank] * call.ElemSize)
+		l.counters.received[rank] += int64(call.Received[rank] * call.ElemSize)
 	}
 
 	c.pending.running += running
-	if c.count(bytes) {
-		g.publish(c, tallyKey{name: observe.AllToAllV})
+	if c.count(call.TallyBytes) {
+		l.publish(c, tallyKey{name: observe.AllToAllV})
 	}
 }
 
 // CountMessage counts a send or a receive. running is the time since both sides have made their calls, or 0 if it is
 // eager. Calls of CountMessage must not overlap.
-func (g *Group) CountMessage(isSend bool, peer, bytes int, mode Mode, running time.Duration) {
-	if g.peers == nil {
-		g.peers = make([]*peerCounters, len(g.LaunchRanks))
+func (l *Log) CountMessage(isSend bool, peer, bytes int, mode Mode, running time.Duration) {
+	if l.counters.peers == nil {
+		l.counters.peers = make([]*peerCounters, l.group.Size)
 	}
-	if g.peers[peer] == nil {
-		g.peers[peer] = new(peerCounters)
+	if l.counters.peers[peer] == nil {
+		l.counters.peers[peer] = new(peerCounters)
 	}
 
 	class := sizeClass(bytes)
 	name := observe.Recv
-	c := &g.peers[peer].receives[class]
+	c := &l.counters.peers[peer].receives[class]
 	if isSend {
 		name = observe.Send
-		c = &g.peers[peer].sends[class]
+		c = &l.counters.peers[peer].sends[class]
 	}
 
 	c.mode = mode
 	c.pending.running += running
 	if c.count(bytes) {
-		g.publish(c, tallyKey{name: name, peer: peer, class: class})
+		l.publish(c, tallyKey{name: name, peer: peer, class: class})
 	}
 }
 
 // publish passes the sums of c to its tally, at the end of a call.
-func (g *Group) publish(c *counter, key tallyKey) {
+func (l *Log) publish(c *counter, key tallyKey) {
 	now := observe.Now()
 	switch since := now.Sub(c.published); {
 	case since < minStrideTime:
@@ -157,33 +152,32 @@ func (g *Group) publish(c *counter, key tallyKey) {
 	}
 	c.published = now
 
-	l := g.Ledger
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	l.ledger.mu.Lock()
+	defer l.ledger.mu.Unlock()
 
 	if c.tally == nil {
-		c.tally = g.traffic.tally(key)
+		c.tally = l.traffic.tally(key)
 	}
-	g.flush(c)
+	l.flush(c)
 
-	l.accrue(now)
-	g.traffic.updated = l.accrued
-	c.tally.addStamp(stamp{counts: c.tally.total, at: l.accrued, computing: l.computing(), allBytes: l.bytes})
+	l.ledger.accrue(now)
+	l.traffic.updated = l.ledger.accrued
+	c.tally.addStamp(stamp{counts: c.tally.total, at: l.ledger.accrued, computing: l.ledger.computing(), allBytes: l.ledger.bytes})
 }
 
 // flush moves the sums of c to its tally, if it has one. The caller holds the Ledger's lock.
-func (g *Group) flush(c *counter) {
+func (l *Log) flush(c *counter) {
 	if c.tally == nil {
 		return
 	}
 
-	g.Ledger.bytes += c.pending.bytes
+	l.ledger.bytes += c.pending.bytes
 	c.tally.total.add(c.pending)
 	c.tally.mode = c.mode
 	c.pending = counts{}
-	if c == &g.allToAllV {
-		c.tally.sent = moveSums(c.tally.sent, g.sent)
-		c.tally.received = moveSums(c.tally.received, g.received)
+	if c == &l.counters.allToAllV {
+		c.tally.sent = moveSums(c.tally.sent, l.counters.sent)
+		c.tally.received = moveSums(c.tally.received, l.counters.received)
 	}
 }
 
@@ -199,21 +193,20 @@ func moveSums(totals, pending []int64) []int64 {
 	return totals
 }
 
-// Close completes the tallies of g. No operation may be running.
-func (g *Group) Close() {
-	l := g.Ledger
-	l.mu.Lock()
-	defer l.mu.Unlock()
+// flushCounters completes the tallies of l. No operation may be running.
+func (l *Log) flushCounters() {
+	l.ledger.mu.Lock()
+	defer l.ledger.mu.Unlock()
 
-	g.flush(&g.allToAllV)
+	l.flush(&l.counters.allToAllV)
 	for class := range sizeClasses {
-		for i := range g.collectives {
-			g.flush(&g.collectives[i][class])
+		for i := range l.counters.collectives {
+			l.flush(&l.counters.collectives[i][class])
 		}
-		for _, p := range g.peers {
+		for _, p := range l.counters.peers {
 			if p != nil {
-				g.flush(&p.sends[class])
-				g.flush(&p.receives[class])
+				l.flush(&p.sends[class])
+				l.flush(&p.receives[class])
 			}
 		}
 	}

@@ -1,4 +1,4 @@
-package account
+package record
 
 import (
 	"time"
@@ -36,31 +36,29 @@ type overlap struct {
 	from, to time.Duration // the latest window, on the clock of Ledger.computing
 }
 
-// Start records that the program starts an operation of at least MinOverlapped bytes.
-func (g *Group) Start(bytes int, now observe.Time) Started {
-	l := g.Ledger
-	l.mu.Lock()
-	defer l.mu.Unlock()
+// BeginOverlap records that the program starts an operation of at least MinOverlapped bytes.
+func (l *Log) BeginOverlap(bytes int, now observe.Time) Started {
+	l.ledger.mu.Lock()
+	defer l.ledger.mu.Unlock()
 
-	l.accrue(now)
-	g.traffic.overlap.largest = max(g.traffic.overlap.largest, bytes)
-	return Started{bytes: bytes, computing: l.computing()}
+	l.ledger.accrue(now)
+	l.traffic.overlap.largest = max(l.traffic.overlap.largest, bytes)
+	return Started{bytes: bytes, computing: l.ledger.computing()}
 }
 
-// Await records that the program begins to wait for s.
-func (g *Group) Await(s Started, now observe.Time) {
-	l := g.Ledger
-	l.mu.Lock()
-	defer l.mu.Unlock()
+// EndOverlap records that the program begins to wait for s.
+func (l *Log) EndOverlap(s Started, now observe.Time) {
+	l.ledger.mu.Lock()
+	defer l.ledger.mu.Unlock()
 
-	t := g.traffic
+	t := l.traffic
 	o := &t.overlap
 	if s.bytes < o.largest/negligibleSize {
 		return
 	}
 
-	l.accrue(now)
-	computing := max(l.computing(), s.computing, o.to)
+	l.ledger.accrue(now)
+	computing := max(l.ledger.computing(), s.computing, o.to)
 	if s.computing > o.to {
 		o.from = s.computing
 		o.to = s.computing
@@ -73,7 +71,7 @@ func (g *Group) Await(s Started, now observe.Time) {
 
 	slack := computing - s.computing
 	o.longest = max(slack, o.longest-o.longest/negligibleSlack)
-	if slack >= max(MinStall, o.longest/negligibleSlack) {
+	if slack >= max(minStall, o.longest/negligibleSlack) {
 		t.Overlapped += int64(s.bytes)
 	}
 }

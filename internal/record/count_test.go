@@ -1,4 +1,4 @@
-package account
+package record
 
 import (
 	"testing"
@@ -7,30 +7,26 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-func newOpenFixture() *fixture {
-	f := newFixture()
-	f.Open(observe.Traffic{Group: "world", Size: 3})
-	return f
-}
-
 func TestCloseCompletesTheTallies(t *testing.T) {
 	const calls = 5001 // not a multiple of the stride
 
-	f := newOpenFixture()
+	f := newFixture()
+	allReduce := wire.Fingerprint{Collective: uint8(schedule.AllReduce)}
 	count := func() {
-		f.CountCollective(schedule.AllReduce, 8, 0)
-		f.CountCollective(schedule.AllReduce, 1<<20, 0)
+		f.countCollective(&Collective{Fingerprint: allReduce, TallyBytes: 8}, 0)
+		f.countCollective(&Collective{Fingerprint: allReduce, TallyBytes: 1 << 20}, 0)
 		f.CountMessage(true, 2, 100, Mode{}, 0)
-		f.CountAllToAllV([]int{0, 1, 2}, []int{0, 0, 3}, 4, 12, 0)
+		f.countCollective(&Collective{Sent: []int{0, 1, 2}, Received: []int{0, 0, 3}, ElemSize: 4, TallyBytes: 12}, 0)
 	}
 	assert.Zero(t, testing.AllocsPerRun(calls-1, count), "only the warm-up may allocate")
 	f.Close()
 
-	tallies := f.Ledger.AccountAt(observe.Now()).Traffic[0].Tallies
+	tallies := f.ledger.accountAt(observe.Now()).Traffic[0].Tallies
 	for i := range tallies {
 		tallies[i].Steady = observe.Interval{}
 	}
@@ -55,22 +51,22 @@ func TestOverlapIsIndependentOfTheNetwork(t *testing.T) {
 	const bucket = 1 << 20
 
 	for _, blocked := range []time.Duration{ms, 500 * ms} {
-		f := newOpenFixture()
+		f := newFixture()
 		now := time.Duration(0)
 		for range 2 {
 			var started []Started
 			for range 3 {
 				now += 10 * ms
-				started = append(started, f.Start(bucket, at(now)))
+				started = append(started, f.BeginOverlap(bucket, at(now)))
 			}
 			for _, s := range started {
-				f.Await(s, at(now))
+				f.EndOverlap(s, at(now))
 				f.wait(1, now, now+blocked)
 				now += blocked
 			}
 		}
 
-		traffic := f.Ledger.AccountAt(at(now)).Traffic
+		traffic := f.ledger.accountAt(at(now)).Traffic
 		require.Len(t, traffic, 1)
 		assert.EqualValues(t, 2*2*bucket, traffic[0].Overlapped)
 		assert.Equal(t, 2*20*ms, traffic[0].Window)
@@ -78,9 +74,9 @@ func TestOverlapIsIndependentOfTheNetwork(t *testing.T) {
 }
 
 func TestNumberOfGroupsIsBounded(t *testing.T) {
-	f := newOpenFixture()
+	f := newFixture()
 	for size := range 2 * maxGroups {
-		f.Open(observe.Traffic{Group: "subgroup", Size: size + 1})
+		f.ledger.trafficOf(&observe.Group{Name: "subgroup", Size: size + 1})
 	}
-	assert.Len(t, f.Ledger.AccountAt(at(0)).Traffic, maxGroups)
+	assert.Len(t, f.ledger.accountAt(at(0)).Traffic, maxGroups)
 }

@@ -1,0 +1,261 @@
+package record
+
+import (
+	"context"
+	"runtime/trace"
+	"sync/atomic"
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/observe"
+)
+
+// A Template is what many collectives have in common. It is immutable, so that an entry can refer to it.
+type Template struct {
+	Fingerprint wire.Fingerprint // without the sequence number and the lengths
+	Algorithm   string
+	Plan        *observe.Plan
+}
+
+// A Collective describes a call, which may run many times.
+type Collective struct {
+	Template    *Template
+	Fingerprint wire.Fingerprint // without the sequence number
+	Hash        uint64           // of Fingerprint
+	WithinHost  bool
+
+	Size       int // of the job in bytes, which determines whether it is timed
+	Bytes      int // as in observe.Operation
+	TallyBytes int // as in observe.Tally
+
+	// Sent and Received hold the elements of an AllToAllV by rank. Received is nil for other collectives.
+	Sent, Received []int
+	ElemSize       int
+}
+
+// collectives is the part of a Log that whoever runs the collectives writes, without a lock.
+//
+// Reading the clock would be a measurable part of a small collective, so not all are timed:
+//
+//	         Begin, if it is large, on a GPU, observed or a sample;
+//	         or SetWaitingFor, when it has to wait
+//	untimed ------------------------------------------------------> timed
+type collectives struct {
+	// These fields are accessed atomically.
+	edges    uint64 // a state
+	peer     uint64 // one more than the result of CollectivePeer
+	onWorker uint64 // 1 or 0; see SetOnWorker
+
+	wait   Wait // of all callers, because one that waits for a queued collective also waits for the running one
+	digest uint64
+
+	// These fields describe the running collective if it is timed.
+	start          observe.Time
+	timedFromStart bool
+	isSample       bool // it stands for sampleInterval untimed ones
+	longest        observe.Stall
+	ctx            context.Context
+	region         *trace.Region
+
+	entries [entryCount]entry // by sequence number modulo entryCount
+}
+
+// A state counts the beginnings and the ends of collectives, so that either takes a single store.
+type state uint64
+
+func (s state) begun() uint64     { return uint64(s+1) / 2 }
+func (s state) completed() uint64 { return uint64(s) / 2 }
+func (s state) isRunning() bool   { return s%2 == 1 }
+
+func (c *collectives) state() state { return state(atomic.LoadUint64(&c.edges)) }
+
+func (c *collectives) isOnWorker() bool { return atomic.LoadUint64(&c.onWorker) != 0 }
+
+// store sets a word that has one writer. Readers only take samples, so it need not be a fence, which would cost as
+// much as a tenth of a small call.
+func store(word *uint64, value uint64) {
+	if atomic.LoadUint64(word) != value {
+		lane.StoreRelease(word, value)
+	}
+}
+
+const (
+	// digestFactor is odd, so that no earlier call drops out of the digest.
+	digestFactor = 0x9e3779b97f4a7c15
+	// minTimedWithinHost replaces MinTimed in shared memory, where a call of that size takes under a microsecond.
+	minTimedWithinHost = 128 << 10
+	// sampleInterval is the distance between the small collectives that are timed to estimate the time of the
+	// others. It is prime, so that the sample does not follow the period of a program.
+	sampleInterval = 251
+)
+
+// Begin marks call as running and returns its sequence number, starting at 1.
+func (l *Log) Begin(ctx context.Context, call *Collective, onDevice bool) (seq uint64) {
+	c := &l.collectives
+	seq = l.Begun() + 1
+	c.entries[seq%entryCount].setCall(call)
+	lane.StoreRelease(&c.edges, 2*seq-1)
+	c.digest = c.digest*digestFactor + call.Hash
+	l.Tracer.seq = seq
+
+	isLarge := call.Size >= minTimedWithinHost || (call.Size >= MinTimed && !call.WithinHost)
+	switch {
+	case isLarge || onDevice || l.Observed() || trace.IsEnabled():
+		l.beginTimed(ctx, call, seq)
+	case seq%sampleInterval == 0:
+		c.isSample = true
+		c.beginTiming(observe.Now())
+	}
+	return seq
+}
+
+// beginTimed is the slow path of Begin.
+func (l *Log) beginTimed(ctx context.Context, call *Collective, seq uint64) {
+	c := &l.collectives
+	c.ctx = ctx
+	c.timedFromStart = true
+	if !call.WithinHost {
+		c.wait.expectNetwork(call.Size)
+	}
+	c.beginTiming(observe.Now())
+
+	if trace.IsEnabled() {
+		c.region = trace.StartRegion(ctx, "ringo."+CallName(&call.Fingerprint))
+	}
+	if l.Observed() {
+		l.emit(ctx, observe.Event{Kind: observe.OperationStarted, Operation: c.operation(seq, false)})
+	}
+}
+
+func (c *collectives) beginTiming(now observe.Time) {
+	c.start = now
+	store(&c.entries[c.state().begun()%entryCount].start, uint64(now))
+	if !c.isOnWorker() {
+		c.wait.Enter(now)
+	}
+}
+
+// SetOnWorker records whether the following collectives run on a goroutine that is not the application's. Their
+// time then counts only while a caller is in CollectiveWait.
+func (l *Log) SetOnWorker(onWorker bool) {
+	var value uint64
+	if onWorker {
+		value = 1
+	}
+	store(&l.collectives.onWorker, value)
+}
+
+// CollectiveWait returns the Wait for the callers of collectives that another goroutine runs.
+func (l *Log) CollectiveWait() *Wait { return &l.collectives.wait }
+
+// SetWaitingFor records the rank that the running collective is blocked on, or -1 if it continues. A repeated call
+// means that it has been woken, and blocks again. Calls must not overlap.
+func (l *Log) SetWaitingFor(rank int) {
+	if rank < 0 && l.CollectivePeer() < 0 {
+		return
+	}
+
+	// A small collective has only microseconds of work left, so its stall may last until the next one or the end.
+	// That saves a reading of the clock. The bootstrap waits outside of any collective.
+	c := &l.collectives
+	if c.timedFromStart || (rank >= 0 && c.state().isRunning()) {
+		now := observe.Now()
+		c.endStall(now)
+		if rank >= 0 {
+			c.beginStall(rank, now)
+		}
+	}
+	store(&c.peer, uint64(rank+1))
+}
+
+// CollectivePeer returns the latest rank of SetWaitingFor, or -1.
+func (l *Log) CollectivePeer() int { return int(atomic.LoadUint64(&l.collectives.peer)) - 1 }
+
+func (c *collectives) beginStall(rank int, now observe.Time) {
+	if c.start == 0 {
+		c.beginTiming(now)
+	}
+	c.isSample = false // the collectives that stall are all timed, so it stands only for itself
+	c.wait.BeginStall(rank, now)
+}
+
+func (c *collectives) endStall(now observe.Time) {
+	if !c.wait.Stalled() {
+		return
+	}
+
+	stall := c.wait.EndStall(now)
+	if stall.Peer == c.longest.Peer && stall.Start == c.longest.End { // a wakeup has interrupted it
+		stall.Start = c.longest.Start
+	}
+	if stall.End.Sub(stall.Start) > c.longest.End.Sub(c.longest.Start) {
+		c.longest = stall
+	}
+}
+
+// End records that call, the running collective, has ended with err.
+func (l *Log) End(call *Collective, err error) {
+	c := &l.collectives
+	seq := l.Begun()
+
+	var running time.Duration
+	if c.start != 0 {
+		running = l.endTimed(seq, err)
+	}
+	if err == nil {
+		l.countCollective(call, running)
+	}
+	lane.StoreRelease(&c.edges, 2*seq)
+}
+
+// endTimed is the slow path of End. It returns the time for which the collective has been timed.
+func (l *Log) endTimed(seq uint64, err error) time.Duration {
+	c := &l.collectives
+	if c.region != nil {
+		c.region.End()
+	}
+	if err == nil && l.Tracer.Subscriber != nil {
+		l.Tracer.endAll()
+	}
+
+	now := observe.Now()
+	running := now.Sub(c.start)
+	c.endStall(now)
+	if !c.isOnWorker() {
+		c.wait.Leave(now)
+
+		// A longer sample has been interrupted, by the scheduler or by the setup of a first call.
+		if c.isSample && running < minStall {
+			l.ledger.addUntimed((sampleInterval - 1) * running)
+		}
+	}
+
+	c.entries[seq%entryCount].setEnd(now, c.longest, err)
+	if l.Observed() {
+		l.emit(c.ctx, observe.Event{Kind: observe.OperationEnded, Operation: c.operation(seq, true), Err: err})
+	}
+
+	c.wait.expectNetwork(0)
+	c.start = 0
+	c.timedFromStart = false
+	c.isSample = false
+	c.longest = observe.Stall{}
+	c.ctx = context.Background() // do not keep the caller's context reachable
+	c.region = nil
+	return running
+}
+
+// Begun returns the number of collectives started.
+func (l *Log) Begun() uint64 { return l.collectives.state().begun() }
+
+// Running returns the sequence number of the running collective, or 0.
+func (l *Log) Running() uint64 {
+	if s := l.collectives.state(); s.isRunning() {
+		return s.begun()
+	}
+	return 0
+}
+
+// Digest returns a hash of all collectives. The caller holds the lock under which they run.
+func (l *Log) Digest() uint64 { return l.collectives.digest }

@@ -1,0 +1,121 @@
+package record
+
+import (
+	"slices"
+	"sync/atomic"
+
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/observe"
+)
+
+// entryCount exceeds RingSize, so that collectives can continue while a reader copies that many.
+const entryCount = RingSize + 64
+
+// An entry is a collective whose fields can be read while they are being replaced. A reader loads them atomically,
+// and checks afterward that the entry has not been reused; see [Log.Call].
+type entry struct {
+	template           atomic.Pointer[Template]
+	length, countsHash uint64 // of the fingerprint
+	bytes              uint64
+	start              uint64 // 0 unless it is timed
+
+	// These fields are stale unless the collective is timed and has ended.
+	end, failed                     uint64
+	stallPeer, stallStart, stallEnd uint64
+}
+
+// setCall makes e an untimed run of call. A program that repeats its calls stores nothing.
+func (e *entry) setCall(call *Collective) {
+	if e.template.Load() != call.Template {
+		e.template.Store(call.Template)
+	}
+	store(&e.length, call.Fingerprint.Bytes)
+	store(&e.countsHash, uint64(call.Fingerprint.CountsHash))
+	store(&e.bytes, uint64(call.Bytes))
+	store(&e.start, 0)
+}
+
+func (e *entry) setEnd(end observe.Time, stall observe.Stall, err error) {
+	var failed uint64
+	if err != nil {
+		failed = 1
+	}
+	store(&e.end, uint64(end))
+	store(&e.failed, failed)
+	store(&e.stallPeer, uint64(stall.Peer))
+	store(&e.stallStart, uint64(stall.Start))
+	store(&e.stallEnd, uint64(stall.End))
+}
+
+// operation describes collective seq, which has begun. The result is meaningless if its entry has been reused.
+func (c *collectives) operation(seq uint64, ended bool) observe.Operation {
+	e := &c.entries[seq%entryCount]
+	t := e.template.Load()
+	o := observe.Operation{
+		Name:      CallName(&t.Fingerprint),
+		Seq:       seq,
+		Bytes:     int(atomic.LoadUint64(&e.bytes)),
+		Algorithm: t.Algorithm,
+		Plan:      t.Plan,
+		Start:     observe.Time(atomic.LoadUint64(&e.start)),
+	}
+	if ended && o.Start != 0 {
+		o.End = observe.Time(atomic.LoadUint64(&e.end))
+		o.Failed = atomic.LoadUint64(&e.failed) != 0
+		o.Stall.Peer = int(atomic.LoadUint64(&e.stallPeer))
+		o.Stall.Start = observe.Time(atomic.LoadUint64(&e.stallStart))
+		o.Stall.End = observe.Time(atomic.LoadUint64(&e.stallEnd))
+	}
+	return o
+}
+
+// Call returns the fingerprint of collective seq, or nil if it has not begun or is too old.
+func (l *Log) Call(seq uint64) *wire.Fingerprint {
+	if seq == 0 || seq > l.Begun() {
+		return nil
+	}
+
+	e := &l.collectives.entries[seq%entryCount]
+	f := e.template.Load().Fingerprint
+	f.Seq = seq
+	f.Bytes = atomic.LoadUint64(&e.length)
+	f.CountsHash = uint32(atomic.LoadUint64(&e.countsHash))
+
+	// Check only after the loads that the entry has not been reused. Begin overwrites one before it
+	// increments the count, so the next collective may already have done that.
+	if next := l.Begun() + 1; next >= seq+entryCount {
+		return nil
+	}
+	return &f
+}
+
+// addCollectives adds the running and the latest collectives to r. They continue meanwhile, so it describes them as
+// of one instant, and starts with the newest, whose entries last the longest.
+func (l *Log) addCollectives(r *observe.Record, describe func(wire.Fingerprint) string) {
+	c := &l.collectives
+	state := c.state()
+	r.Collectives = state.begun()
+
+	for seq := state.begun(); seq > 0 && len(r.Operations) < RingSize; seq-- {
+		ended := seq <= state.completed()
+		o := c.operation(seq, ended)
+		call := l.Call(seq) // which also validates o
+		if call == nil {
+			break
+		}
+
+		o.Call = describe(*call)
+		if ended {
+			r.Operations = append(r.Operations, o)
+			continue
+		}
+		if c.isOnWorker() {
+			o.Awaited = c.wait.awaitedSince()
+			o.Background = o.Awaited == 0
+		}
+		r.Running = append(r.Running, o)
+	}
+
+	slices.Reverse(r.Operations)
+	r.Dropped = state.completed() - uint64(len(r.Operations))
+}

@@ -1,0 +1,96 @@
+package record
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/ringo-ccl/ringo/observe"
+)
+
+// A message is a completed send, receive or probe.
+type message struct {
+	observe.Operation
+	follows uint64 // the number of collectives that had completed
+}
+
+// Observed reports whether there is an observer, for which even the shortest message needs times and events. It
+// must not affect how data moves.
+func (l *Log) Observed() bool { return l.observer != nil }
+
+// BeginMessage records the start of a send, a receive or a probe.
+func (l *Log) BeginMessage(ctx context.Context, o observe.Operation) {
+	if l.Observed() {
+		l.emit(ctx, observe.Event{Kind: observe.OperationStarted, Operation: o})
+	}
+}
+
+// EndMessage records that o, whose End is set, has ended with err.
+func (l *Log) EndMessage(ctx context.Context, o observe.Operation, err error) {
+	o.Failed = err != nil
+
+	l.mu.Lock()
+	*l.nextMessage() = o
+	l.mu.Unlock()
+
+	if l.Observed() {
+		l.emit(ctx, observe.Event{Kind: observe.OperationEnded, Operation: o, Err: err})
+	}
+}
+
+// AddUntimedMessage records a message that has succeeded too quickly to be timed. It has no events.
+func (l *Log) AddUntimedMessage(name string, seq uint64, peer, bytes int) {
+	l.mu.Lock()
+	o := l.nextMessage()
+	*o = observe.Operation{} // and then field by field, because a literal would be built elsewhere and copied
+	o.Name = name
+	o.Seq = seq
+	o.Peer = peer
+	o.Bytes = bytes
+	l.mu.Unlock()
+}
+
+// nextMessage returns the place for the next message, whose contents are stale. The caller holds l.mu.
+func (l *Log) nextMessage() *observe.Operation {
+	m := l.messages.next()
+	m.follows = l.collectives.state().completed()
+	return &m.Operation
+}
+
+// withMessages returns collectives and the latest messages in the order of their completion.
+func (l *Log) withMessages(collectives []observe.Operation) (all []observe.Operation) {
+	l.mu.Lock()
+	messages := l.messages.all()
+	l.mu.Unlock()
+
+	for _, m := range messages {
+		for len(collectives) > 0 && collectives[0].Seq <= m.follows {
+			all = append(all, collectives[0])
+			collectives = collectives[1:]
+		}
+		all = append(all, m.Operation)
+	}
+	return append(all, collectives...)
+}
+
+// awaitedMessage is the message for which a caller has most recently waited. Its fields are accessed atomically.
+type awaitedMessage struct {
+	waiting uint64 // 1 while any caller waits
+	peer    uint64 // one more than the rank, so that zero means none
+	seq     uint64
+}
+
+func (a *awaitedMessage) isWaiting() bool { return atomic.LoadUint64(&a.waiting) != 0 }
+
+// AwaitMessage records that a caller waits for message seq of rank. They are 0 and -1 if it may come from any rank.
+// Calls of AwaitMessage and EndMessageWait must not overlap.
+func (l *Log) AwaitMessage(rank int, seq uint64) {
+	store(&l.awaited.seq, seq)
+	store(&l.awaited.peer, uint64(rank+1))
+	store(&l.awaited.waiting, 1)
+}
+
+// EndMessageWait records that no caller waits for a message any more.
+func (l *Log) EndMessageWait() { store(&l.awaited.waiting, 0) }
+
+// MessagePeer returns the latest rank of AwaitMessage, or -1.
+func (l *Log) MessagePeer() int { return int(atomic.LoadUint64(&l.awaited.peer)) - 1 }
