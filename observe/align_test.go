@@ -179,7 +179,7 @@ func TestAlignUnconnectedHosts(t *testing.T) {
 
 	var export bytes.Buffer
 	require.NoError(t, observe.WritePerfetto(&export, j.records))
-	assert.Equal(t, 5, strings.Count(export.String(), "clock not aligned"), "two records each of node2 and node3, and one of node4")
+	assert.Equal(t, 3, strings.Count(export.String(), "clock not aligned"), "once per process")
 }
 
 func TestAlignIgnoresFailedOperations(t *testing.T) {

@@ -70,6 +70,30 @@ func TestPerfettoUsesOneClock(t *testing.T) {
 	assert.Equal(t, 8, strings.Count(skewed.String(), `"ph":"X"`), "three timed operations and one span per rank")
 }
 
+func TestPerfettoShowsEachProcessOnce(t *testing.T) {
+	var records []*observe.Record
+	for i, g := range []observe.Group{
+		{Name: "world", PID: 7},
+		{Name: "world", PID: 7, Rank: 1, LaunchRank: 1}, // as under allreducetest
+		{Name: "tensor", PID: 7, LaunchRank: 1, Subgroup: true},
+		{Name: "world", PID: 7, Generation: 1},
+		{Name: "world", PID: 8, Generation: 1, Rank: 1, LaunchRank: 1}, // restarted
+	} {
+		g.ID = fmt.Sprint(g.Name, g.Generation)
+		g.Size = 2
+		o := observe.Operation{Name: fmt.Sprint("call", i), Start: 1, End: 2}
+		records = append(records, &observe.Record{Group: g, Operations: []observe.Operation{o}})
+	}
+
+	var export strings.Builder
+	require.NoError(t, observe.WritePerfetto(&export, records))
+	assert.Equal(t, 3, strings.Count(export.String(), "process_name"))
+	assert.Contains(t, export.String(), "tensor (generation 0, rank 0): operations")
+	for i, pid := range []int{1, 2, 2, 1, 3} {
+		assert.Contains(t, export.String(), fmt.Sprintf(`"name":"call%d","ph":"X","pid":%d,`, i, pid))
+	}
+}
+
 func TestPerfettoShowsMessages(t *testing.T) {
 	records := pair(1e12)
 	start := records[1].Operations[0].Start

@@ -4,28 +4,55 @@ import (
 	"bufio"
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"io"
 	"math"
 	"slices"
+
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 )
 
 // WritePerfetto calls [Align] on records and writes them in the Trace Event Format, which
-// ui.perfetto.dev and chrome://tracing open. Each record becomes a process, with tracks for its
-// operations and for each stage. Peers are given by their launch ranks. [Read] cannot read the result.
+// ui.perfetto.dev and chrome://tracing open. Each process appears once, with tracks for the operations and
+// the stages of each of its groups. Peers are given by their launch ranks. [Read] cannot read the result.
 func WritePerfetto(w io.Writer, records []*Record) error {
 	unaligned := Align(records)
 
 	p := perfettoWriter{w: bufio.NewWriter(w), origin: earliest(records)}
 	p.w.WriteString(`{"displayTimeUnit":"ns","traceEvents":[`)
-	for _, r := range records {
-		name := r.Group.Process()
-		if slices.Contains(unaligned, r.Group.Host) {
+	for _, groups := range byProcess(records) {
+		g := &groups[0].Group
+		name := ranklist.Process{LaunchRank: g.LaunchRank, Host: g.Host}.String()
+		if slices.Contains(unaligned, g.Host) {
 			name += ", clock not aligned"
 		}
-		p.writeRecord(r, name)
+		p.process++
+		p.writeName("process_name", name)
+
+		for _, r := range groups {
+			p.writeRecord(r, len(groups) > 1 || r.Group.Subgroup)
+		}
 	}
 	p.w.WriteString("]}\n")
 	return p.w.Flush() // returns the error of any earlier write
+}
+
+// byProcess partitions records by process, ordered by launch rank. Ranks that share a PID stay apart, and so does
+// the replacement of a failed rank.
+func byProcess(records []*Record) (processes [][]*Record) {
+	compare := func(x, y *Record) int {
+		a, b := &x.Group, &y.Group
+		return cmp.Or(cmp.Compare(a.LaunchRank, b.LaunchRank), cmp.Compare(a.Host, b.Host), cmp.Compare(a.PID, b.PID))
+	}
+
+	for _, r := range slices.SortedStableFunc(slices.Values(records), compare) {
+		if last := len(processes) - 1; last >= 0 && compare(processes[last][0], r) == 0 {
+			processes[last] = append(processes[last], r)
+		} else {
+			processes = append(processes, []*Record{r})
+		}
+	}
+	return processes
 }
 
 // earliest returns the first time in records, which becomes time 0 of the trace.
@@ -60,14 +87,17 @@ const (
 
 type args = map[string]any
 
-func (p *perfettoWriter) writeRecord(r *Record, name string) {
+// writeRecord adds the tracks of r to the current process.
+func (p *perfettoWriter) writeRecord(r *Record, namesGroup bool) {
 	g := &r.Group
-	p.process++
-	p.writeName("process_name", name)
+	prefix := ""
+	if namesGroup {
+		prefix = fmt.Sprintf("%s (generation %d, rank %d): ", g.Name, g.Generation, g.Rank)
+	}
 
 	for _, lane := range operationLanes(r) {
 		p.track++
-		p.writeName("thread_name", "operations")
+		p.writeName("thread_name", prefix+"operations")
 		for _, o := range lane {
 			p.write(completeEvent, o.Name, o.Start, o.End, operationArgs(g, &o))
 		}
@@ -75,7 +105,7 @@ func (p *perfettoWriter) writeRecord(r *Record, name string) {
 
 	for _, lane := range r.Spans.Lanes() {
 		p.track++
-		p.writeName("thread_name", lane[0].Stage.String())
+		p.writeName("thread_name", prefix+lane[0].Stage.String())
 		for _, s := range lane {
 			a := args{"seq": s.Seq, "bytes": s.Bytes}
 			if s.Peer >= 0 {
