@@ -19,10 +19,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/internal/control/diagnose"
 	launchenv "github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/observe/diagnose"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 

@@ -6,9 +6,9 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/ringo-ccl/ringo/internal/control/diagnose"
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/observe/diagnose"
 )
 
 // A trace holds the records of one group, on one clock.

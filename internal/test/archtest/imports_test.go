@@ -135,9 +135,9 @@ var allowedImports = map[string][]string{
 	"observe/prometheus":      {"observe"},
 	"observe/prometheus/test": {"allreduce", "observe/prometheus", "reduce", "rendezvous"},
 	"observe/view": {"internal/report/busbw", "internal/control/ranklist",
-		"observe", "rendezvous", "internal/control/diagnose", "internal/plan/schedule", "internal/plan/verify"},
+		"observe", "rendezvous", "observe/diagnose", "internal/plan/schedule", "internal/plan/verify"},
 	"internal/test/e2e/soak": {},
-	"internal/control/diagnose": {"internal/report/quantile", "observe", "rendezvous", "internal/control/membership",
+	"observe/diagnose": {"internal/report/quantile", "observe", "rendezvous", "internal/control/membership",
 		"internal/control/ranklist", "internal/report/plural", "internal/report/wrap"},
 
 	// Benchmarks and commands.
@@ -220,7 +220,7 @@ var allowedImports = map[string][]string{
 	"sim/policy":            {"sim", "sim/internal/allocate", "placement"},
 	"sim/describe":          {"sim", "placement"},
 	"sim/deploy": {"sim", "placement", "rendezvous", "internal/net/auth", "internal/control/launcher",
-		"internal/control/progress", "internal/control/diagnose"},
+		"internal/control/progress", "observe/diagnose"},
 	"sim/report":             {"internal/report/ticks", "sim"},
 	"sim/remote":             {"sim", "sim/internal/goodput", "sim/workload", "placement"},
 	"sim/kube":               {"sim", "sim/remote", "placement"},
@@ -292,7 +292,7 @@ var allowedTestImports = map[string][]string{
 	"internal/test/e2e/torchrun": {"allreduce", "reduce", "rendezvous"},
 	"transport/tcp":              {"mem", "internal/net/auth", "internal/net/wire"},
 	"transport/transporttest":    {"transport/inproc"},
-	"internal/test/e2e/status":   {"allreduce", "observe", "reduce", "internal/control/diagnose"},
+	"internal/test/e2e/status":   {"allreduce", "observe", "reduce", "observe/diagnose"},
 	"verbs":                      {"transport/tcp"},
 
 	"pipeline/internal/intranode": {"internal/plan/schedule", "transport/inproc"},
@@ -301,7 +301,7 @@ var allowedTestImports = map[string][]string{
 	"internal/test/e2e/cluster": {"internal/report/cause", "transport", "observe",
 		"allreduce", "cuda", "mem", "reduce"},
 	"internal/test/e2e/combination": {"allreduce", "mem", "reduce", "transport", "transport/shm", "transport/tcp", "internal/sys/sleep",
-		"cuda", "internal/report/cause", "observe", "rendezvous", "internal/control/diagnose"},
+		"cuda", "internal/report/cause", "observe", "rendezvous", "observe/diagnose"},
 }
 
 // testSupport lists the packages that any test may import.

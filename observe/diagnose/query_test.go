@@ -12,9 +12,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/internal/control/diagnose"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/observe/diagnose"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 

@@ -1,5 +1,6 @@
 // Package diagnose explains why a job is slow, stuck or failed, given the flight records of its ranks.
-// It implements "ringo status".
+// It implements "ringo status" and serves the viewer. The library does not link it, and its API may change with the
+// commands.
 package diagnose
 
 import (
