@@ -158,7 +158,7 @@ func readNetworkReport(path string) (*bench.Report, error) {
 
 // measureLocal benchmarks two local ranks at 4 B and 4 MiB, with the additional flags args.
 func measureLocal(args []string) (*bench.Report, error) {
-	self, err := os.Executable()
+	self, err := ranks.Executable()
 	if err != nil {
 		return nil, err
 	}

@@ -3,8 +3,6 @@
 package launch
 
 import (
-	"os"
-
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
 	"github.com/ringo-ccl/ringo/cmd/internal/remote"
@@ -16,7 +14,7 @@ const selfArgument = "__launch"
 // Self returns the current executable, and the first argument with which it acts as "ringo run". Its main
 // function must call [RunChild].
 func Self() (program, arg string, err error) {
-	program, err = os.Executable()
+	program, err = ranks.Executable()
 	return program, selfArgument, err
 }
 

@@ -11,7 +11,11 @@ import (
 // SysProcAttr returns the attributes of a rank process. The rank gets its own process group, so
 // Ctrl-C reaches it only through the parent, and is killed when the thread that started it exits.
 func SysProcAttr() *syscall.SysProcAttr {
-	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+	attributes := &syscall.SysProcAttr{Setpgid: true}
+	if hasDeathSignal() { // otherwise the start would fail; a Watchdog kills the rank too
+		attributes.Pdeathsig = syscall.SIGKILL
+	}
+	return attributes
 }
 
 // setTimerSlack sets the timer slack of the calling thread; see PR_SET_TIMERSLACK(2const).

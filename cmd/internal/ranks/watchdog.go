@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -22,10 +23,23 @@ type Watchdog struct {
 // watchdogVariable is set in the environment of the watchdog process.
 const watchdogVariable = "_RINGO_WATCHDOG"
 
+// Executable is like [os.Executable], but also works without /proc if the working directory has not changed.
+func Executable() (string, error) {
+	if path, err := os.Executable(); err == nil {
+		return path, nil
+	}
+
+	path, err := exec.LookPath(os.Args[0])
+	if err != nil {
+		return "", fmt.Errorf("find this program: %w; mount /proc, or start it by its full path", err)
+	}
+	return filepath.Abs(path)
+}
+
 // StartWatchdog re-executes the current program, whose main function must call RunWatchdog. The
 // watchdog does not use env, but other processes of the user can find it there.
 func StartWatchdog(env ...string) (*Watchdog, error) {
-	self, err := os.Executable()
+	self, err := Executable()
 	if err != nil {
 		return nil, err
 	}

@@ -160,7 +160,7 @@ func newConnector(config Config) (*connector, error) {
 	if err != nil {
 		return nil, err
 	}
-	self, err := os.Executable()
+	self, err := ranks.Executable()
 	if err != nil {
 		return nil, err
 	}

@@ -79,7 +79,7 @@ func (j Job) Run(ctx context.Context) int {
 // command returns the command that runs this executable as rank, and the read end of its report pipe.
 // Only rank 0 inherits standard output.
 func (j Job) command(rank int, store *jobstore.Store, printer *ranks.Printer) (*exec.Cmd, *os.File, error) {
-	self, err := os.Executable()
+	self, err := ranks.Executable()
 	if err != nil {
 		return nil, nil, err
 	}
