@@ -46,8 +46,8 @@ var processID = sync.OnceValue(rand.Text)
 func MachineID() string { return machineID() }
 
 var machineID = sync.OnceValue(func() string {
-	if bootID, err := os.ReadFile("/proc/sys/kernel/random/boot_id"); err == nil {
-		return strings.TrimSpace(string(bootID))
+	if id := BootID(); id != "" {
+		return id
 	}
 	name, _ := os.Hostname()
 	return name

@@ -14,15 +14,20 @@ func PIDNamespace() string { return pidNamespace() }
 
 var pidNamespace = sync.OnceValue(func() string {
 	// The name of a namespace is unique only within one boot of one host.
-	bootID, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	if err != nil {
-		return ""
-	}
 	name, err := os.Readlink("/proc/self/ns/pid")
-	if err != nil {
+	if err != nil || BootID() == "" {
 		return ""
 	}
-	return strings.TrimSpace(string(bootID)) + " " + name
+	return BootID() + " " + name
+})
+
+// BootID identifies the running kernel. It returns "" if /proc lacks or masks the ID. The result is cached,
+// so that running out of file descriptors cannot change it.
+func BootID() string { return bootID() }
+
+var bootID = sync.OnceValue(func() string {
+	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	return strings.TrimSpace(string(id))
 })
 
 // Exited reports whether there is evidence that a process in this PID namespace has exited.

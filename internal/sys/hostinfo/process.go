@@ -2,10 +2,12 @@ package hostinfo
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strconv"
+	"sync"
 )
 
 // Process holds selected fields of /proc/PID/stat; see proc_pid_stat(5).
@@ -23,8 +25,18 @@ const (
 	startField  = 19
 )
 
+// procIsForeign reports whether /proc belongs to another PID namespace, as after unshare --pid without a new
+// mount. Its numbers then name unrelated processes.
+var procIsForeign = sync.OnceValue(func() bool {
+	self, _ := os.Readlink("/proc/self")
+	return self != strconv.Itoa(os.Getpid())
+})
+
 // ReadProcess parses the stat file in a directory of /proc, such as "self" or "PID/task/TID".
 func ReadProcess(dir string) (Process, error) {
+	if procIsForeign() {
+		return Process{}, errors.New("/proc is not mounted for this PID namespace")
+	}
 	stat, err := os.ReadFile("/proc/" + dir + "/stat")
 	if err != nil {
 		return Process{}, err

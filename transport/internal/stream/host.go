@@ -8,7 +8,8 @@ import (
 	"net"
 	"os"
 	"strings"
-	"sync"
+
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 )
 
 // HostID returns an identifier for this machine and network namespace. The namespace matters
@@ -16,7 +17,7 @@ import (
 // contains no '|' or ','.
 func HostID() string {
 	name, _ := os.Hostname()
-	boot := bootID()
+	boot := hostinfo.BootID()
 	if boot == "" { // no /proc
 		return replaceSeparators(name)
 	}
@@ -30,12 +31,6 @@ func HostID() string {
 	fmt.Fprint(h, boot, ns)
 	return replaceSeparators(fmt.Sprintf("%s-%x", name, h.Sum64()))
 }
-
-// bootID is cached so that running out of file descriptors later cannot change the host ID.
-var bootID = sync.OnceValue(func() string {
-	b, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	return string(b)
-})
 
 // replaceSeparators replaces the characters that delimit the fields of an endpoint.
 func replaceSeparators(s string) string {
