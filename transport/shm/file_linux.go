@@ -211,11 +211,16 @@ func (cfg Config) withFallbackDir(log *slog.Logger) Config {
 	}
 
 	// Only an old kernel or a security policy is a reason to fall back. probe reports other errors.
-	if errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.EPERM) {
+	if isRefusal(err) {
 		cfg.Dir = "/dev/shm"
 		log.Info("shm: memfd_create is unavailable, falling back to /dev/shm", "cause", err)
 	}
 	return cfg
+}
+
+// isRefusal reports whether a valid system call has failed because the kernel lacks it or a policy forbids it.
+func isRefusal(err error) bool {
+	return errors.Is(err, errors.ErrUnsupported) || errors.Is(err, os.ErrPermission) || errors.Is(err, unix.EINVAL)
 }
 
 // probed holds the last Config for which probe succeeded.

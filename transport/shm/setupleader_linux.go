@@ -127,7 +127,7 @@ func (l *leader) startExchange(ctx context.Context, rank int, round func(*net.Un
 	nc := l.conns[rank]
 	l.wg.Go(func() {
 		// Interrupt only reads, so that Map can still send its result on this connection.
-		stop := context.AfterFunc(ctx, func() { nc.CloseRead() })
+		stop := context.AfterFunc(ctx, func() { nc.SetReadDeadline(time.Now()) })
 		defer stop()
 
 		err := round(nc)

@@ -69,6 +69,9 @@ func (m setupMsg) send(nc *net.UnixConn, fds ...int) error {
 	// received; see unix(7). The leader sends ranks² of them, so it may have to wait for receivers.
 	for retries := 0; ; retries++ {
 		_, _, err := nc.WriteMsgUnix(m.encode(), oob, nil)
+		if isRefusal(err) {
+			return fmt.Errorf("%w: send file descriptors: %w", transport.ErrNotSupported, err)
+		}
 		if !errors.Is(err, unix.ETOOMANYREFS) {
 			return wrapDisconnect(err)
 		}

@@ -75,7 +75,7 @@ func mapPrivate(b []byte, fd int, off int64) error {
 // forceCopy makes the kernel copy every page of the copy-on-write mapping b.
 func forceCopy(b []byte) error {
 	err := populate(b)
-	if err == unix.EINVAL { // before Linux 5.14
+	if isRefusal(err) { // as before Linux 5.14
 		touch(b)
 		return nil
 	}
@@ -167,13 +167,13 @@ func processVMReadv(pid int, local *unix.Iovec, remote *unix.RemoteIovec) (n uin
 
 // cmaError explains why reading n bytes at the address from in process pid has failed.
 func cmaError(errno syscall.Errno, pid int, from uintptr, n int) error {
-	switch errno {
-	case unix.EPERM, unix.ENOSYS:
+	switch {
+	case isRefusal(errno):
 		return fmt.Errorf("%w: process_vm_readv: %w; set kernel.yama.ptrace_scope=0, "+
 			"or grant CAP_SYS_PTRACE in a container", transport.ErrNotSupported, errno)
-	case unix.ESRCH:
+	case errno == unix.ESRCH:
 		return fmt.Errorf("%w: process %d has exited", transport.ErrPeerLost, pid)
-	case unix.EFAULT:
+	case errno == unix.EFAULT:
 		return classifyFault(pid, from)
 	default:
 		return fmt.Errorf("process_vm_readv of %d bytes: %w", n, errno)

@@ -9,9 +9,11 @@ import (
 	"net"
 	"os"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
@@ -21,6 +23,8 @@ const (
 	authPurpose = "ringo shm v1"
 	// maxSocketName keeps the name of a socket within the 108 bytes of sockaddr_un.sun_path.
 	maxSocketName = 100
+	// redialInterval is the time between attempts to enter a full backlog. No event reports that it has room.
+	redialInterval = 10 * time.Millisecond
 )
 
 // Transport implements [transport.Transport] and [transport.SharedMemory] for one rank.
@@ -135,6 +139,10 @@ func (t *Transport) dial(ctx context.Context, addr string) (*net.UnixConn, error
 	}
 
 	nc, err := t.dialer.DialContext(ctx, "unix", socket)
+	for errors.Is(err, unix.EAGAIN) { // the backlog is full, because the peer is slow or stopped
+		sleep.For(ctx, redialInterval)
+		nc, err = t.dialer.DialContext(ctx, "unix", socket)
+	}
 	if stream.IsPeerGone(err) {
 		return nil, fmt.Errorf("%w: the process exited or stopped listening: %w", transport.ErrPeerLost, err)
 	}
@@ -177,7 +185,7 @@ func (t *Transport) checkUser(nc net.Conn) error {
 		peer, sockoptErr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
 	})
 	if err := errors.Join(controlErr, sockoptErr); err != nil {
-		return fmt.Errorf("get peer credentials: %w", err)
+		return fmt.Errorf("%w: get peer credentials: %w; set a token (RINGO_TOKEN)", transport.ErrNotSupported, err)
 	}
 
 	if me := os.Geteuid(); int(peer.Uid) != me {
