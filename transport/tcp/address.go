@@ -121,7 +121,7 @@ func advertisedAddrs(cfg Config, via netip.Addr, port string) ([]string, error) 
 	if cfg.Network != "" {
 		addrs, err = localAddrsOn(cfg.Network)
 	} else {
-		addrs, err = allLocalAddrs()
+		addrs, err = allLocalAddrs(via)
 	}
 	if err != nil {
 		return nil, err

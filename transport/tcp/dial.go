@@ -72,6 +72,9 @@ func (t *Transport) dialAny(ctx context.Context, addr string) (net.Conn, error) 
 // candidates returns the addresses of e that this host should dial, best first.
 func (t *Transport) candidates(e endpoint) []string {
 	addrs := e.dialable(stream.HostID())
+	if len(addrs) == 0 && t.Identity().Loopback { // the IDs of one host differ if only some ranks can read /proc
+		addrs = e.addrs
+	}
 	addrs = withZones(addrs, t.Identity().RendezvousIP.Zone())
 	return preferResponsive(addrs)
 }

@@ -19,7 +19,12 @@ const exceedsReceiveBuffer = 1 << 20
 // loopbackPair returns two connected transports.
 func loopbackPair(t *testing.T) (trs [2]*Transport, conns [2]transport.Conn) {
 	leak.Check(t)
-	for rank, tr := range config(Config{Listen: "127.0.0.1"}).Open(t, 2) {
+	return pairAt(t, "127.0.0.1")
+}
+
+// pairAt returns two transports that are connected through ip.
+func pairAt(t *testing.T, ip string) (trs [2]*Transport, conns [2]transport.Conn) {
+	for rank, tr := range config(Config{Listen: ip}).Open(t, 2) {
 		trs[rank] = tr.(*Transport)
 		t.Cleanup(func() { tr.Close() })
 	}

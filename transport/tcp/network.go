@@ -15,11 +15,15 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// allLocalAddrs returns the usable local addresses on all networks.
-func allLocalAddrs() ([]netip.Addr, error) {
+// allLocalAddrs returns the usable local addresses on all networks. If the system does not list them, as
+// without netlink, it returns via, the address used for rendezvous.
+func allLocalAddrs(via netip.Addr) ([]netip.Addr, error) {
 	own, err := net.InterfaceAddrs()
+	if err != nil && via.IsValid() {
+		return []netip.Addr{via.WithZone("")}, nil
+	}
 	if err != nil {
-		return nil, fmt.Errorf("list local addresses: %w", err)
+		return nil, fmt.Errorf("list local addresses: %w; set RINGO_ADVERTISE to this host's address", err)
 	}
 
 	var addrs []netip.Addr

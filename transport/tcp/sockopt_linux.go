@@ -18,7 +18,7 @@ const probeGracePeriod = 2 * time.Second
 // reading yet.
 func ackState(fd int) (acknowledged uint64, unacked bool) {
 	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
-	if err != nil {
+	if err != nil || info.Bytes_acked == 0 { // a kernel that counts has counted the handshake
 		return 0, false
 	}
 
@@ -33,16 +33,6 @@ func ackState(fd int) (acknowledged uint64, unacked bool) {
 
 	return info.Bytes_acked, dataUnacked || probeUnacked
 }
-
-// unacknowledged reports whether the peer has yet to acknowledge bytes that were written. The count
-// keeps its value when the connection fails.
-func unacknowledged(fd int) (bool, error) {
-	n, err := unix.IoctlGetUint32(fd, unix.SIOCOUTQ)
-	return n > 0, err
-}
-
-// acknowledge sends a delayed acknowledgment now instead of within 40 ms.
-func acknowledge(fd int) { unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_QUICKACK, 1) }
 
 // limitBackoff caps the interval between retransmissions and between zero-window probes at about d.
 // Before Linux 6.15 it has no effect, and the interval grows to two minutes.

@@ -2,13 +2,28 @@
 
 package tcp
 
-import "time"
+import (
+	"errors"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
 
 // ackState never reports a stall on systems other than Linux.
 func ackState(fd int) (acknowledged uint64, unacked bool) { return 0, false }
 
-// acknowledge is a no-op on systems other than Linux.
-func acknowledge(fd int) {}
+// acks implements stream.Acks.
+type acks struct{}
+
+func (acks) EndAcknowledged(fd int) (bool, error) { return false, errors.ErrUnsupported }
+
+func (acks) EndReceived(fd int) bool {
+	socket := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
+	ready, _ := unix.Poll(socket, 0)
+	return ready > 0 && socket[0].Revents&unix.POLLHUP != 0
+}
+
+func (acks) Acknowledge(fd int) {}
 
 // useReno is a no-op on systems other than Linux.
 func useReno(fd int) {}

@@ -52,13 +52,12 @@ func newTransport(cfg Config, id transport.Identity) *Transport {
 	t := &Transport{cfg: cfg}
 	t.local.Store(&netip.Addr{})
 	t.Transport = stream.Open(stream.Config{
-		Name:           Name,
-		Purpose:        authPurpose,
-		SetOptions:     t.setOptions,
-		AckState:       ackState,
-		Unacknowledged: unacknowledged,
-		Acknowledge:    acknowledge,
-		Probe:          probeHost,
+		Name:       Name,
+		Purpose:    authPurpose,
+		SetOptions: t.setOptions,
+		AckState:   ackState,
+		Acks:       acks{},
+		Probe:      probeHost,
 	}, id)
 	return t
 }

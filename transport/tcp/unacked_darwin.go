@@ -6,9 +6,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// unacknowledged reports whether the socket's send buffer holds data, which stays there until the peer
+// Unacknowledged reports whether the socket's send buffer holds data, which stays there until the peer
 // acknowledges it. The kernel also empties the buffer when the connection fails, so that is an error.
-func unacknowledged(fd int) (bool, error) {
+func (acks) Unacknowledged(fd int) (bool, error) {
 	n, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_NWRITE)
 	if err != nil {
 		return false, err

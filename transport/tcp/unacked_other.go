@@ -2,5 +2,5 @@
 
 package tcp
 
-// unacknowledged never reports any data on these systems, so Flush does not wait.
-func unacknowledged(fd int) (bool, error) { return false, nil }
+// Unacknowledged never reports any data on these systems, so Flush does not wait.
+func (acks) Unacknowledged(fd int) (bool, error) { return false, nil }

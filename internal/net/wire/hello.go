@@ -10,6 +10,9 @@ const HelloSize = 32
 
 const helloMagic = 0x6c486e52 // "RnHl"
 
+// flagNeedsReceipt is the only flag of a Hello.
+const flagNeedsReceipt = 1
+
 // Hello opens a data connection. The dialer sends it after mutual authentication, and the listener
 // replies with a HelloStatus.
 type Hello struct {
@@ -18,6 +21,10 @@ type Hello struct {
 	From      uint32 // dialing rank
 	To        uint32 // accepting rank
 	Lane      uint32 // distinguishes connections between the same two ranks
+
+	// NeedsReceipt asks the listener to end its stream when the dialer's has ended, because the dialer's kernel
+	// does not report acknowledgments.
+	NeedsReceipt bool
 }
 
 // HelloStatus is the listener's one-byte reply to a Hello.
@@ -32,11 +39,13 @@ const (
 	Duplicate
 	// ListenerClosed means that the target rank has stopped accepting connections.
 	ListenerClosed
+	// AcceptedNeedsReceipt is Accepted with the listener's equivalent of Hello.NeedsReceipt.
+	AcceptedNeedsReceipt
 )
 
 func (s HelloStatus) String() string {
 	switch s {
-	case Accepted:
+	case Accepted, AcceptedNeedsReceipt:
 		return "accepted"
 	case WrongWorldSize:
 		return "world size mismatch"
@@ -50,10 +59,16 @@ func (s HelloStatus) String() string {
 
 // Put encodes h into b[:HelloSize].
 func (h Hello) Put(b []byte) {
+	var flags uint16
+	if h.NeedsReceipt {
+		flags = flagNeedsReceipt
+	}
+
 	_ = b[HelloSize-1]
 	le := binary.LittleEndian
 	le.PutUint32(b[0:], helloMagic)
-	le.PutUint32(b[4:], Version)
+	le.PutUint16(b[4:], Version)
+	le.PutUint16(b[6:], flags)
 	le.PutUint64(b[8:], h.Job)
 	le.PutUint32(b[16:], h.WorldSize)
 	le.PutUint32(b[20:], h.From)
@@ -68,16 +83,21 @@ func ParseHello(b []byte) (Hello, error) {
 	if m := le.Uint32(b); m != helloMagic {
 		return Hello{}, fmt.Errorf("%w: bad hello magic %#x", ErrMalformed, m)
 	}
-	if v := le.Uint32(b[4:]); v != Version {
+	if v := le.Uint16(b[4:]); v != Version {
 		return Hello{}, fmt.Errorf("%w: hello has protocol version %d, want %d", ErrMalformed, v, Version)
+	}
+	flags := le.Uint16(b[6:])
+	if flags&^flagNeedsReceipt != 0 {
+		return Hello{}, fmt.Errorf("%w: hello has unknown flags %#x", ErrMalformed, flags)
 	}
 
 	h := Hello{
-		Job:       le.Uint64(b[8:]),
-		WorldSize: le.Uint32(b[16:]),
-		From:      le.Uint32(b[20:]),
-		To:        le.Uint32(b[24:]),
-		Lane:      le.Uint32(b[28:]),
+		Job:          le.Uint64(b[8:]),
+		WorldSize:    le.Uint32(b[16:]),
+		From:         le.Uint32(b[20:]),
+		To:           le.Uint32(b[24:]),
+		Lane:         le.Uint32(b[28:]),
+		NeedsReceipt: flags == flagNeedsReceipt,
 	}
 	if h.From >= h.WorldSize || h.To >= h.WorldSize || h.From == h.To {
 		return Hello{}, fmt.Errorf("%w: hello from rank %d to rank %d is invalid for world size %d", ErrMalformed, h.From, h.To, h.WorldSize)

@@ -8,6 +8,7 @@ import (
 	"net"
 	"slices"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -48,6 +49,12 @@ type conn struct {
 
 	stall       stallState
 	undelivered bool // the connection failed before the peer had acknowledged all data
+
+	hasSent       bool // a send has been posted
+	needsFarewell bool // the kernel's count of unacknowledged bytes is unusable
+	farewell      farewell
+	owesReceipt   bool        // the peer has asked for one in the handshake
+	receiptTimer  *time.Timer // nil unless owesReceipt
 }
 
 // newConn duplicates nc's descriptor, so the caller must still close nc. The connection uses raw
@@ -83,28 +90,34 @@ func newConn(t *Transport, nc net.Conn, peer transport.Peer) (*conn, error) {
 }
 
 // dupFD duplicates the socket descriptor of nc. The caller must close the result.
-func dupFD(nc net.Conn) (int, error) {
+func dupFD(nc net.Conn) (fd int, err error) {
+	err = withFD(nc, func(original int) (err error) {
+		fd, err = unix.FcntlInt(uintptr(original), unix.F_DUPFD_CLOEXEC, 0)
+		if err != nil {
+			return fmt.Errorf("duplicate file descriptor (check ulimit -n): %w", err)
+		}
+		return nil
+	})
+	return fd, err
+}
+
+// withFD calls use with the socket descriptor of nc.
+func withFD(nc net.Conn, use func(fd int) error) error {
+	if encrypted, ok := nc.(*auth.Conn); ok {
+		nc = encrypted.NetConn()
+	}
 	socket, ok := nc.(syscall.Conn)
 	if !ok {
-		return -1, fmt.Errorf("%w: %T is not a socket", transport.ErrInvalid, nc)
+		return fmt.Errorf("%w: %T is not a socket", transport.ErrInvalid, nc)
 	}
 	raw, err := socket.SyscallConn()
 	if err != nil {
-		return -1, err
+		return err
 	}
 
-	var fd int
-	var dupErr error
-	err = raw.Control(func(original uintptr) {
-		fd, dupErr = unix.FcntlInt(original, unix.F_DUPFD_CLOEXEC, 0)
-	})
-	if err != nil {
-		return -1, err
-	}
-	if dupErr != nil {
-		return -1, fmt.Errorf("duplicate file descriptor (check ulimit -n): %w", dupErr)
-	}
-	return fd, nil
+	var useErr error
+	err = raw.Control(func(fd uintptr) { useErr = use(int(fd)) })
+	return errors.Join(err, useErr)
 }
 
 // openLink calls Config.OpenLink, if it is set.
@@ -154,6 +167,7 @@ func (c *conn) post(q *queue, op string, r transport.Request) error {
 	}
 	needsHeader := q == &c.sends && c.link == nil
 	if needsHeader {
+		c.hasSent = true
 		wire.Frame{Kind: wire.Data, Job: c.t.id.Job, Seq: r.Seq, Tag: r.Tag, Len: r.Len}.Put(p.header[:])
 	}
 	q.push()
@@ -181,6 +195,9 @@ func (c *conn) complete(q *queue, done transport.Completion) {
 // fail closes the socket and completes all outstanding requests with the connection's first error.
 func (c *conn) fail(op string, err error) {
 	c.awaitIO()
+	if errors.Is(err, transport.ErrPeerClosed) {
+		c.farewell.confirmed = true
+	}
 	c.undelivered = c.undelivered || c.mayBeUnacknowledged()
 	c.failRequests(op, err)
 	c.release(err)
@@ -215,6 +232,9 @@ func (c *conn) release(cause error) {
 	if c.link != nil {
 		c.link.Close(cause)
 		c.link = nil
+	}
+	if c.receiptTimer != nil {
+		c.receiptTimer.Stop()
 	}
 	if !c.released() {
 		unix.Close(c.fd)
@@ -258,21 +278,26 @@ func (c *conn) drainInput() {
 	const maxReads = 1 << 12 // more than a socket buffer holds
 
 	unix.Shutdown(c.fd, unix.SHUT_WR)
-	_, _ = c.discardInput(maxReads) // the socket is closed next in any case
+	_, _ = c.discardInput(maxReads, c.readRaw) // the socket is closed next in any case
 }
 
 // sendControlFrame makes a best-effort attempt to send a frame without payload. It does nothing
 // while a data frame is partially written. The caller must fail the connection next.
 func (c *conn) sendControlFrame(kind wire.FrameKind) {
 	c.awaitIO()
-	unsentRecords := c.tls != nil && c.tls.sealed > 0
-	if c.sent > 0 || unsentRecords {
+	if !c.atFrameBoundary() {
 		return
 	}
 
 	var header [wire.FrameSize]byte
 	wire.Frame{Kind: kind, Job: c.t.id.Job}.Put(header[:])
 	c.tryWrite(header[:])
+}
+
+// atFrameBoundary reports whether a new frame may be written.
+func (c *conn) atFrameBoundary() bool {
+	unsentRecords := c.tls != nil && c.tls.sealed > 0
+	return c.sent == 0 && !unsentRecords && c.farewell.written == 0
 }
 
 // sendHelloStatus replies to the dialer's hello. It returns false if the dialer has disconnected.
@@ -288,13 +313,15 @@ func (c *conn) sendHelloStatus(status wire.HelloStatus) bool {
 	return true
 }
 
-// tryWrite makes one attempt to write a few bytes.
-func (c *conn) tryWrite(b []byte) {
+// tryWrite makes one attempt to write a few bytes, and returns how many it has written.
+func (c *conn) tryWrite(b []byte) int {
 	if c.tls == nil {
-		unix.Write(c.fd, b)
-		return
+		n, _ := writePlain(c.fd, b)
+		return n
 	}
+
 	var v vector
 	v.add(b)
-	c.tls.write(&v)
+	n, _ := c.tls.write(&v)
+	return n
 }

@@ -58,7 +58,8 @@ func checkSocketID(nc net.Conn, want uint64) error {
 // Connect completes the handshake on the authenticated connection nc and adds it to the transport.
 // It takes ownership of nc.
 func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Peer) (transport.Conn, error) {
-	if err := t.SendHello(ctx, nc, peer); err != nil {
+	status, err := t.exchangeHello(ctx, nc, peer)
+	if err != nil {
 		return nil, err
 	}
 
@@ -67,6 +68,7 @@ func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Pee
 	if err != nil {
 		return nil, err
 	}
+	c.owesReceipt = status == wire.AcceptedNeedsReceipt
 
 	if t.cfg.OpenLink != nil {
 		const dialer = true
@@ -86,37 +88,46 @@ func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Pee
 // SendHello identifies this rank to the peer and waits until the peer accepts or rejects the
 // connection, or ctx is done. On error, nc is closed.
 func (t *Transport) SendHello(ctx context.Context, nc net.Conn, peer transport.Peer) error {
+	_, err := t.exchangeHello(ctx, nc, peer)
+	return err
+}
+
+// exchangeHello is like SendHello, and also returns the peer's reply.
+func (t *Transport) exchangeHello(ctx context.Context, nc net.Conn, peer transport.Peer) (status wire.HelloStatus, err error) {
 	var hello [wire.HelloSize]byte
 	wire.Hello{
-		Job:       t.id.Job,
-		WorldSize: uint32(t.id.WorldSize),
-		From:      uint32(t.id.Rank),
-		To:        uint32(peer.Rank),
-		Lane:      uint32(peer.Lane),
+		Job:          t.id.Job,
+		WorldSize:    uint32(t.id.WorldSize),
+		From:         uint32(t.id.Rank),
+		To:           uint32(peer.Rank),
+		Lane:         uint32(peer.Lane),
+		NeedsReceipt: t.needsReceipt(nc),
 	}.Put(hello[:])
 
-	return withContext(ctx, nc, func() error {
+	err = withContext(ctx, nc, func() (err error) {
 		if _, err := nc.Write(hello[:]); err != nil {
 			return err
 		}
-		return readHelloStatus(nc)
+		status, err = readHelloStatus(nc)
+		return err
 	})
+	return status, err
 }
 
-// readHelloStatus returns nil if the peer accepts the connection.
-func readHelloStatus(nc net.Conn) error {
+// readHelloStatus returns an error unless the peer accepts the connection.
+func readHelloStatus(nc net.Conn) (wire.HelloStatus, error) {
 	var b [1]byte
 	if err := readFull(nc, b[:]); err != nil {
-		return err
+		return 0, err
 	}
 
 	switch status := wire.HelloStatus(b[0]); status {
-	case wire.Accepted:
-		return nil
+	case wire.Accepted, wire.AcceptedNeedsReceipt:
+		return status, nil
 	case wire.ListenerClosed:
-		return fmt.Errorf("%w: %v", transport.ErrPeerClosed, status)
+		return 0, fmt.Errorf("%w: %v", transport.ErrPeerClosed, status)
 	default:
-		return fmt.Errorf("handshake rejected: %v", status)
+		return 0, fmt.Errorf("handshake rejected: %v", status)
 	}
 }
 

@@ -19,7 +19,8 @@
 //
 // All sockets are non-blocking: Wait spins for a bounded time and then blocks in poll(2) (wait.go).
 // After each sleep, it looks for peers that have stopped acknowledging data (stall.go).
-// Flush waits until they have acknowledged all of it (flush.go).
+// Flush waits until they have acknowledged all of it (flush.go), also if the kernel does not count
+// unacknowledged bytes (farewell.go).
 //
 // A [Link] replaces the frames with another data path, which for shm is shared memory (link.go).
 package stream

@@ -24,12 +24,25 @@ const (
 // readsPerDiscard limits the input that one round of Flush discards per connection to about 1 MiB.
 const readsPerDiscard = 256
 
+// Acks gives access to the acknowledgments of a socket. An error means that the kernel does not tell, and says
+// nothing about the peer.
+type Acks interface {
+	// Unacknowledged reports whether the peer's host has yet to acknowledge bytes that were written.
+	Unacknowledged(fd int) (bool, error)
+	// EndAcknowledged reports whether the peer's host has acknowledged this side's FIN and not sent its own.
+	EndAcknowledged(fd int) (bool, error)
+	// EndReceived reports whether the peer's FIN has arrived, even if unread data precedes it.
+	EndReceived(fd int) bool
+	// Acknowledge sends an acknowledgment that the kernel is delaying.
+	Acknowledge(fd int)
+}
+
 var _ transport.Flusher = (*Transport)(nil)
 
 // Flush implements [transport.Flusher]. Only sockets that carry messages can make it wait: a completed
 // send on a link is in memory that the peer has mapped.
 func (t *Transport) Flush(ctx context.Context) error {
-	if t.cfg.Unacknowledged == nil {
+	if t.cfg.Acks == nil {
 		return nil
 	}
 	t.beginFlush()
@@ -60,8 +73,8 @@ func (t *Transport) beginFlush() {
 
 	t.flushing = true
 	for _, c := range t.conns {
-		if !c.released() && t.cfg.Acknowledge != nil {
-			t.cfg.Acknowledge(c.fd)
+		if !c.released() {
+			t.cfg.Acks.Acknowledge(c.fd)
 		}
 	}
 }
@@ -98,16 +111,7 @@ func (t *Transport) flushOnce() (awaited int, discarded bool, err error) {
 // discarded. It fails the connection if no acknowledgment can arrive anymore. The end of a connection
 // whose data has been acknowledged is not an error.
 func (c *conn) flushOnce() (pending bool, discarded int) {
-	pending, err := c.t.cfg.Unacknowledged(c.fd)
-	discarded, inputErr := c.discardInput(readsPerDiscard)
-
-	if pending && inputErr == io.EOF {
-		// The peer's last segment acknowledges all that it has received, and may have arrived just now.
-		pending, err = c.t.cfg.Unacknowledged(c.fd)
-	}
-	if pending && err == nil {
-		err = inputErr
-	}
+	pending, discarded, err := c.checkAcknowledged()
 	if err == nil {
 		return pending, discarded
 	}
@@ -121,21 +125,50 @@ func (c *conn) flushOnce() (pending bool, discarded int) {
 	return false, discarded
 }
 
-// mayBeUnacknowledged reports whether closing the socket now could lose a completed send.
+// checkAcknowledged does the work of flushOnce. err is how the connection has ended, if data is pending.
+func (c *conn) checkAcknowledged() (pending bool, discarded int, err error) {
+	pending = c.mayBeUnacknowledged()
+	if c.needsFarewell {
+		return c.advanceFarewell()
+	}
+
+	discarded, err = c.discardInput(readsPerDiscard, c.readRaw)
+	if pending && err == io.EOF {
+		// The peer's last segment acknowledges all that it has received, and may have arrived just now.
+		pending = c.mayBeUnacknowledged()
+	}
+	if !pending {
+		return false, discarded, nil
+	}
+	return true, discarded, err
+}
+
+// mayBeUnacknowledged reports whether closing the socket now could lose a completed send. It sets
+// c.needsFarewell if the kernel does not tell.
 func (c *conn) mayBeUnacknowledged() bool {
-	if c.released() || c.t.cfg.Unacknowledged == nil {
+	if c.released() || c.t.cfg.Acks == nil {
 		return false
 	}
-	pending, err := c.t.cfg.Unacknowledged(c.fd)
-	return pending || err != nil
+
+	pending, err := c.t.cfg.Acks.Unacknowledged(c.fd)
+	if err != nil {
+		c.needsFarewell = true
+	}
+	if c.needsFarewell {
+		return c.hasSent && !c.farewell.confirmed
+	}
+	return pending
 }
+
+// readRaw is like readBytes, but does not decrypt.
+func (c *conn) readRaw(b []byte) (int, error) { return readPlain(c.fd, b) }
 
 // discardInput reads the socket until it is empty, but at most maxReads times, so that a fast sender
 // cannot block the caller. It returns the number of bytes, and io.EOF if the peer has closed its end.
-func (c *conn) discardInput(maxReads int) (int, error) {
+func (c *conn) discardInput(maxReads int, read readerFunc) (int, error) {
 	total := 0
 	for range maxReads {
-		n, err := readPlain(c.fd, c.t.sendBuf[:])
+		n, err := read(c.t.sendBuf[:])
 		switch {
 		case err == unix.EAGAIN:
 			return total, nil

@@ -40,7 +40,8 @@ type listener struct {
 // incomingConn is an authenticated connection whose dialer is waiting for the hello status.
 type incomingConn struct {
 	net.Conn
-	peer transport.Peer
+	peer         transport.Peer
+	needsReceipt bool
 }
 
 // reject sends status to the dialer and closes the connection.
@@ -140,8 +141,13 @@ func (l *listener) establish(in incomingConn) (*conn, error) {
 	if err != nil {
 		return nil, err
 	}
+	c.owesReceipt = in.needsReceipt
 
-	if connected := c.sendHelloStatus(wire.Accepted); !connected {
+	status := wire.Accepted
+	if l.t.needsReceipt(in.Conn) {
+		status = wire.AcceptedNeedsReceipt
+	}
+	if connected := c.sendHelloStatus(status); !connected {
 		c.release(nil)
 		return nil, transport.ErrPeerLost
 	}
@@ -194,7 +200,7 @@ func (l *listener) admit(nc net.Conn, hello wire.Hello) (wire.HelloStatus, error
 	if peer.Lane >= FirstDivertedLane {
 		return l.divert(nc, peer)
 	}
-	return l.enqueue(incomingConn{Conn: nc, peer: peer}), nil
+	return l.enqueue(incomingConn{Conn: nc, peer: peer, needsReceipt: hello.NeedsReceipt}), nil
 }
 
 // divert passes a connection to Config.Divert.

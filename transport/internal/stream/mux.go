@@ -18,16 +18,14 @@ import (
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/net/connlimit"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
-	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
 const (
-	// maxHandshakes limits the number of unauthenticated connections.
-	maxHandshakes = 256
-	// minHandshakeTimeout is generous because ranks may be starved of CPU. Package connlimit prevents
-	// idle connections from locking ranks out in the meantime.
-	minHandshakeTimeout = 30 * time.Second
+	// A mux allows minHandshakes unauthenticated connections, and handshakesPerRank for each rank of its largest
+	// group, because all of them may dial at once.
+	minHandshakes     = 256
+	handshakesPerRank = 8
 	// maxWaitingConns limits the connections whose target rank is not listening yet.
 	maxWaitingConns = 4096
 	// maxClosedRoutes limits the number of closed listeners that a mux remembers.
@@ -70,7 +68,7 @@ type route struct {
 //	   |        +-- route is closed -----> rejected with ListenerClosed
 //	   |        +-- route is unknown ----> waiting -- register --> routed again
 //	   |                                      |
-//	   +-- error, timeout or eviction --------+-- dialer disconnects --> closed
+//	   +-- error or eviction -----------------+-- dialer disconnects --> closed
 type mux struct {
 	key        muxKey
 	name       string // Config.Name of the first Transport
@@ -83,7 +81,6 @@ type mux struct {
 	rejections connlimit.RejectionLog
 
 	mu          sync.Mutex
-	peerTimeout time.Duration     // the longest of any listener
 	handshaking map[net.Conn]bool // owned by handleConn; closed with the mux
 	listeners   map[route]*listener
 	waiting     map[net.Conn]route // connections whose route is unknown
@@ -129,7 +126,7 @@ func newMux(key muxKey, name string, socket net.Listener) *mux {
 		socket:      socket,
 		socketID:    binary.LittleEndian.Uint64(id[:]),
 		quit:        make(chan struct{}),
-		limiter:     connlimit.New(maxHandshakes),
+		limiter:     connlimit.New(minHandshakes),
 		rejections:  connlimit.RejectionLog{Interval: 10 * time.Second},
 		handshaking: map[net.Conn]bool{},
 		listeners:   map[route]*listener{},
@@ -175,7 +172,7 @@ func (m *mux) register(l *listener) bool {
 		return false
 	}
 	m.listeners[r] = l
-	m.peerTimeout = max(m.peerTimeout, l.t.id.PeerTimeout)
+	m.limiter.Grow(minHandshakes + handshakesPerRank*l.t.id.WorldSize)
 	delete(m.closed, r)
 
 	for nc, to := range m.waiting {
@@ -239,7 +236,7 @@ func (m *mux) handleConn(pending *connlimit.PendingConn) {
 
 	// Leave the limiter before dispatch, which may wait indefinitely for the target rank to listen.
 	// An authenticated connection must not be evicted meanwhile.
-	secured, hello, err := m.handshakeWithTimeout(pending)
+	secured, hello, err := m.handshake(pending)
 	evicted := !m.limiter.Done(pending, err == nil)
 	if err == nil {
 		err = m.dispatch(secured, hello)
@@ -275,29 +272,8 @@ func (m *mux) untrackConn(nc net.Conn) {
 	delete(m.handshaking, nc)
 }
 
-// handshakeWithTimeout calls handshake. On error, the connection is closed.
-func (m *mux) handshakeWithTimeout(pending *connlimit.PendingConn) (net.Conn, wire.Hello, error) {
-	ctx, cancel := runclock.WithTimeout(context.Background(), m.handshakeTimeout(), os.ErrDeadlineExceeded)
-	defer cancel()
-
-	var secured net.Conn
-	var hello wire.Hello
-	err := withContext(ctx, pending.Conn, func() (err error) {
-		secured, hello, err = m.handshake(pending)
-		return err
-	})
-	return secured, hello, err
-}
-
-// handshakeTimeout returns the time that a dialer has to authenticate. It covers the peer timeout of
-// every listener.
-func (m *mux) handshakeTimeout() time.Duration {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return max(minHandshakeTimeout, m.peerTimeout)
-}
-
-// handshake authenticates the dialer, sends the socket ID and reads the hello.
+// handshake authenticates the dialer, sends the socket ID and reads the hello. It has no time limit, because
+// a debugger may be holding the dialer. The limiter evicts idle connections when it needs their places.
 func (m *mux) handshake(pending *connlimit.PendingConn) (net.Conn, wire.Hello, error) {
 	secured, err := auth.Server(pending.Conn, pending, m.key.security.config(pending.Conn))
 	if err != nil {

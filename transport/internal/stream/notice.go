@@ -61,7 +61,8 @@ func (t *Transport) writeNotice(ctx context.Context, rank int, notice []byte, di
 		if _, err := nc.Write(wire.AppendNotice(nil, notice)); err != nil {
 			return err
 		}
-		return readHelloStatus(nc)
+		_, err := readHelloStatus(nc)
+		return err
 	})
 }
 
@@ -72,7 +73,7 @@ func (m *mux) receiveNotice(nc net.Conn, l *listener, from transport.Peer) error
 		return err
 	}
 
-	ctx, cancel := runclock.WithTimeout(context.Background(), m.handshakeTimeout(), os.ErrDeadlineExceeded)
+	ctx, cancel := runclock.WithTimeout(context.Background(), l.t.id.PeerTimeout, os.ErrDeadlineExceeded)
 	defer cancel()
 	return withContext(ctx, nc, func() error {
 		writeHelloStatus(nc, wire.Accepted)

@@ -123,7 +123,8 @@ func (c *conn) updateStall(elapsed time.Duration) (lost bool) {
 func (c *conn) sampleAcks() (overdue bool) {
 	// Requests on other connections count too. The unacknowledged data may belong to a completed send
 	// whose reply this rank is waiting for.
-	needsPeer := c.t.flushing || c.t.hasOutstanding(c.peer.Rank)
+	flushing := c.t.flushing && !c.farewell.confirmed
+	needsPeer := flushing || c.t.hasOutstanding(c.peer.Rank)
 	if c.released() || !needsPeer {
 		return false
 	}

@@ -28,11 +28,8 @@ type Config struct {
 	// AckState returns the total number of bytes that the peer has acknowledged and whether another
 	// acknowledgment is due. If it is nil, stall detection is disabled.
 	AckState func(fd int) (acked uint64, unacked bool)
-	// Unacknowledged reports whether the peer's host has yet to acknowledge bytes that were written. If
-	// it is nil, Flush does nothing.
-	Unacknowledged func(fd int) (bool, error)
-	// Acknowledge sends an acknowledgment that the kernel is delaying.
-	Acknowledge func(fd int)
+	// Acks tells Flush what has been delivered. If it is nil, Flush does nothing.
+	Acks Acks
 	// Probe checks in the background whether the host of a stalled peer responds to small packets,
 	// and sets the returned flag if it does.
 	Probe func(fd int, timeout time.Duration) (reachable *atomic.Bool)
@@ -241,6 +238,10 @@ func (t *Transport) addConn(c *conn) error {
 	if t.closed {
 		c.closeLocked()
 		return t.OpError("connect", c.peer.Rank, transport.ErrClosed)
+	}
+
+	if c.owesReceipt && t.cfg.Acks != nil {
+		c.receiptTimer = time.AfterFunc(receiptInterval, c.sendReceipt)
 	}
 
 	t.conns = append(t.conns, c)

@@ -11,6 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/internal/test/emulator"
+	"github.com/ringo-ccl/ringo/internal/test/seccomp"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
@@ -67,6 +68,11 @@ var dimensions = table{
 		{name: "one-cpu", set: func(s *scenario) { s.cpu = func(int) int { return 0 } }, needs: affinity},
 		{name: "spare-cpus", set: addSpareCPUs, excludes: "transport=pinning,transport=shm+pinning,transport=default",
 			requires: "cluster=none,fabric=healthy,gpudirect=works"},
+	}},
+	{name: "kernel", values: []value{
+		{name: "complete"},
+		refusing("no-send-queue", seccomp.NoSendQueue),
+		refusing("no-acks", seccomp.NoSendQueue, seccomp.NoTCPInfo),
 	}},
 	{name: "memory", values: []value{
 		{name: "slice", set: memory(ordinaryMemory)},
@@ -191,6 +197,8 @@ var regressions = []string{
 	"layout=one-per-host,operation=broadcast,size=4KB,root=last,late=unreachable",
 	"layout=one-per-host,operation=scatter,size=4KB,root=last,late=unreachable,security=tls",
 	"layout=one-per-host,operation=send,size=4KB,root=last,late=unreachable",
+	"layout=one-per-host,operation=broadcast,size=4KB,root=last,late=unreachable,kernel=no-send-queue",
+	"layout=one-per-host,operation=broadcast,size=4KB,root=last,late=unreachable,kernel=no-acks",
 	// The first small Send waits for the receiver.
 	"operation=send,root=first,late=last",
 	// Prepare waits for a collective that waits for a peer.
@@ -210,6 +218,7 @@ type scenario struct {
 	env     []string           // added to the environment of the ranks
 	cpu     func(rank int) int // returns an index into the available CPUs, which wraps around; nil if unbound
 	drivers []transport.Driver
+	refused []seccomp.Rule
 
 	hardware *emulator.Host    // of every host; if nil, there are no NICs, and GPUs are simulated in the process
 	faults   []emulator.Change // of the last host
@@ -310,6 +319,11 @@ func fault(name string, change emulator.Change, warnings ...cause.Code) value {
 	return value{name: name, set: set, requires: "transport=default", excludes: "cluster=none", needs: emulatedCluster}
 }
 
+// refusing returns a value of the dimension kernel.
+func refusing(name string, rules ...seccomp.Rule) value {
+	return value{name: name, set: func(s *scenario) { s.refused = rules }, needs: filters}
+}
+
 // A capability is a feature of the machine, with its name in RINGO_TEST_REQUIRE.
 type capability struct {
 	name  string
@@ -319,6 +333,7 @@ type capability struct {
 var (
 	emulatedHosts   = &capability{name: "hosts", probe: testhosts.CheckSupport}
 	emulatedCluster = &capability{name: "emulator", probe: emulator.CheckSupport}
+	filters         = &capability{name: "seccomp", probe: seccomp.CheckSupport}
 	affinity        = &capability{name: "affinity", probe: func() error {
 		if runtime.NumCPU() == 1 {
 			return errors.New("binding has no effect with one CPU")

@@ -19,6 +19,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/emulator"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/seccomp"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -113,6 +114,9 @@ func runRank(ctx context.Context, w *harness.Worker, p plan) error {
 		scenario: dimensions.scenario(dimensions.with(0, choices...)),
 		worker:   w,
 		plan:     p,
+	}
+	if err := seccomp.Apply(r.refused...); err != nil {
+		return err
 	}
 	r.gpu, err = openGPU(r.hardware != nil)
 	if err != nil {

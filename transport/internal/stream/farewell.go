@@ -1,0 +1,126 @@
+//go:build unix
+
+package stream
+
+import (
+	"bytes"
+	"io"
+	"net"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+)
+
+// A farewell flushes a connection whose kernel does not count unacknowledged bytes (ADR 85). It ends the
+// stream with a Bye frame and a FIN. TCP delivers in order, so a host that has the FIN has all the data.
+//
+//	writing the Bye ---> ended -- the FIN is acknowledged, or the peer's stream ends --> confirmed
+//	       +---------------+----- the peer's Bye arrives: it receives nothing more ---------^
+//
+// If the kernel does not report the acknowledgment of a FIN either, the handshake asks the peer for a
+// receipt, which is the end of the peer's stream; see sendReceipt.
+type farewell struct {
+	bye       [wire.FrameSize]byte // equal in both directions
+	written   int                  // bytes of bye
+	tail      []byte               // the end of the input so far, up to the length of bye
+	ended     bool
+	confirmed bool
+}
+
+// receiptInterval is how often a connection that owes a receipt looks for the peer's FIN. It is about the
+// time for which a kernel delays an acknowledgment.
+const receiptInterval = 40 * time.Millisecond
+
+// advanceFarewell is like checkAcknowledged, for a connection that needs a farewell.
+func (c *conn) advanceFarewell() (pending bool, discarded int, err error) {
+	if c.sends.claimed || c.recvs.claimed { // a worker is finishing its turn
+		return true, 0, nil
+	}
+	f := &c.farewell
+	wire.Frame{Kind: wire.Bye, Job: c.t.id.Job}.Put(f.bye[:])
+
+	// Read before writing. If the peer's stream has already ended, that says nothing about the data.
+	discarded, err = c.readTail()
+	if bytes.Equal(f.tail, f.bye[:]) {
+		f.confirmed = true
+	}
+	if f.ended && !f.confirmed {
+		acknowledged, _ := c.t.cfg.Acks.EndAcknowledged(c.fd) // after an error, a receipt follows
+		f.confirmed = acknowledged || err == io.EOF
+	}
+
+	if f.confirmed || !c.hasSent {
+		return false, discarded, nil
+	}
+	if err == nil && !f.ended {
+		c.endStream()
+	}
+	return true, discarded, err
+}
+
+// readTail is like discardInput, but decrypts the input and keeps its end. A Bye is always the last frame.
+func (c *conn) readTail() (int, error) {
+	f := &c.farewell
+	f.appendInput(c.rx.buffered)
+	c.rx.buffered = nil
+
+	return c.discardInput(readsPerDiscard, func(b []byte) (int, error) {
+		n, err := c.readBytes(b)
+		f.appendInput(b[:n])
+		return n, err
+	})
+}
+
+func (f *farewell) appendInput(b []byte) {
+	f.tail = append(f.tail, b[max(0, len(b)-len(f.bye)):]...)
+	f.tail = f.tail[max(0, len(f.tail)-len(f.bye)):]
+}
+
+// endStream writes as much of the Bye as fits, and then the FIN. The next read reports a broken connection.
+func (c *conn) endStream() {
+	f := &c.farewell
+	if withinFrame := c.sends.n > 0 && !c.atFrameBoundary(); !withinFrame {
+		f.written += c.tryWrite(f.bye[f.written:])
+		if f.written < len(f.bye) {
+			return
+		}
+	}
+
+	unix.Shutdown(c.fd, unix.SHUT_WR)
+	f.ended = true
+}
+
+// needsReceipt reports whether the kernel reveals no acknowledgments at all on nc.
+func (t *Transport) needsReceipt(nc net.Conn) bool {
+	if t.cfg.Acks == nil {
+		return false
+	}
+
+	err := withFD(nc, func(fd int) error {
+		_, err := t.cfg.Acks.Unacknowledged(fd)
+		if err != nil {
+			_, err = t.cfg.Acks.EndAcknowledged(fd)
+		}
+		return err
+	})
+	return err != nil
+}
+
+// sendReceipt ends this side's stream once the peer's FIN has arrived. The unread data stays in the socket.
+// It runs on c.receiptTimer, because the owner may be waiting for what the peer does after its Flush.
+func (c *conn) sendReceipt() {
+	c.t.mu.Lock()
+	defer c.t.mu.Unlock()
+	if c.released() {
+		return
+	}
+
+	if !c.t.cfg.Acks.EndReceived(c.fd) {
+		c.receiptTimer.Reset(receiptInterval)
+		return
+	}
+	unix.Shutdown(c.fd, unix.SHUT_WR)
+	c.needsFarewell = true // the kernel counts this FIN as a byte, which the peer need not acknowledge
+}

@@ -1,0 +1,40 @@
+package tcp
+
+import (
+	"errors"
+
+	"golang.org/x/sys/unix"
+)
+
+// acks implements stream.Acks.
+type acks struct{}
+
+// Unacknowledged uses a count that keeps its value when the connection fails.
+func (acks) Unacknowledged(fd int) (bool, error) {
+	n, err := unix.IoctlGetUint32(fd, unix.SIOCOUTQ)
+	if n > 0 || err != nil {
+		return true, err
+	}
+
+	// A filter can report success without storing a count. Unlike the kernel, it also accepts a null pointer.
+	if unix.IoctlSetInt(fd, unix.SIOCOUTQ, 0) == nil {
+		return true, errors.ErrUnsupported
+	}
+	return false, nil
+}
+
+func (acks) EndAcknowledged(fd int) (bool, error) {
+	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+	if err != nil || info.State == 0 { // the states begin at 1
+		return false, errors.ErrUnsupported
+	}
+	return info.State == unix.BPF_TCP_FIN_WAIT2, nil
+}
+
+func (acks) EndReceived(fd int) bool {
+	ready, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, 0)
+	return ready > 0
+}
+
+// Acknowledge saves up to 40 ms.
+func (acks) Acknowledge(fd int) { unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_QUICKACK, 1) }
