@@ -18,7 +18,13 @@ func available() (a availability, known bool) { return availableUnder("/") }
 // availableUnder is like available but reads /proc and /sys under root.
 func availableUnder(root string) (a availability, known bool) {
 	a.left = math.MaxInt
-	if kib, ok := readNumber(filepath.Join(root, "proc/meminfo"), "MemAvailable:"); ok {
+	meminfo := filepath.Join(root, "proc/meminfo")
+	kib, ok := readNumber(meminfo, "MemAvailable:")
+	if ok && kib == 0 { // a sandbox may fill the file with zeros
+		total, _ := readNumber(meminfo, "MemTotal:")
+		ok = total > 0
+	}
+	if ok {
 		a = availability{
 			left:  min(kib, math.MaxInt>>10) << 10, // in bytes, without overflowing
 			limit: "this machine's memory (MemAvailable)",

@@ -102,6 +102,11 @@ func (c *controlFile) open(fd, ranks int) error {
 	if err := c.lock(unix.F_WRLCK); err != nil {
 		return fmt.Errorf("lock control file: %w", err)
 	}
+
+	// Look at the lock as a peer does, which would take this rank for dead if the kernel only pretended.
+	if !received.alive(c.me) {
+		return errors.New("lock control file: open file description locks have no effect")
+	}
 	return nil
 }
 
@@ -134,11 +139,11 @@ func (c *controlFile) lock(kind int16) error {
 	return unix.FcntlFlock(uintptr(c.fd), unix.F_OFD_SETLK, &lock)
 }
 
-// alive reports whether the peer with local index i still holds its liveness lock.
-func (c *controlFile) alive(i int) bool {
+// alive reports whether the peer with local index i still holds its liveness lock on the control file f.
+func (f file) alive(i int) bool {
 	// F_OFD_GETLK changes the type to F_UNLCK if nothing would prevent taking this lock.
 	lock := unix.Flock_t{Type: unix.F_WRLCK, Start: int64(i), Len: 1}
-	if err := unix.FcntlFlock(uintptr(c.fd), unix.F_OFD_GETLK, &lock); err != nil {
+	if err := unix.FcntlFlock(uintptr(f.fd), unix.F_OFD_GETLK, &lock); err != nil {
 		return true // no evidence of a death
 	}
 	return lock.Type != unix.F_UNLCK

@@ -24,17 +24,26 @@ func (acks) Unacknowledged(fd int) (bool, error) {
 }
 
 func (acks) EndAcknowledged(fd int) (bool, error) {
-	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
-	if err != nil || info.State == 0 { // the states begin at 1
-		return false, errors.ErrUnsupported
-	}
-	return info.State == unix.BPF_TCP_FIN_WAIT2, nil
+	state, err := socketState(fd)
+	return state == unix.BPF_TCP_FIN_WAIT2, err
 }
 
 func (acks) EndReceived(fd int) bool {
+	if state, err := socketState(fd); err == nil { // old versions of gVisor lack POLLRDHUP
+		return state != unix.BPF_TCP_ESTABLISHED
+	}
 	ready, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, 0)
 	return ready > 0
 }
 
 // Acknowledge saves up to 40 ms.
 func (acks) Acknowledge(fd int) { unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_QUICKACK, 1) }
+
+// socketState returns the state of TCP's state machine.
+func socketState(fd int) (uint8, error) {
+	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+	if err != nil || info.State == 0 { // the states begin at 1
+		return 0, errors.ErrUnsupported
+	}
+	return info.State, nil
+}

@@ -101,9 +101,12 @@ func TestFlushedDataOutlivesConnection(t *testing.T) {
 	send(t, trs[1], conns[1], 1) // causes the reset
 	require.NoError(t, nextCompletion(t, trs[1]).Err)
 	send(t, trs[1], conns[1], 1)
-	require.NoError(t, conns[1].PostRecv(transport.Request{}))
+	require.NoError(t, conns[1].PostRecv(transport.Request{ID: 1}))
 
 	received := nextCompletion(t, trs[1])
+	if received.ID != 1 { // gVisor resets asynchronously, so the send may have succeeded
+		received = nextCompletion(t, trs[1])
+	}
 	require.NoError(t, received.Err)
 	require.EqualValues(t, seq, received.Seq)
 }

@@ -316,6 +316,7 @@ var testSupport = []string{
 	"internal/test/etcdtest",
 	"internal/test/kubetest",
 	"internal/test/leak",
+	"internal/test/seccomp",
 	"internal/test/plantest",
 	"internal/test/testenv",
 	"internal/test/testhosts",

@@ -4,13 +4,17 @@ package stream
 
 import (
 	"bytes"
+	"errors"
+	"fmt"
 	"io"
 	"net"
+	"os"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 // A farewell flushes a connection whose kernel does not count unacknowledged bytes (ADR 85). It ends the
@@ -55,7 +59,7 @@ func (c *conn) advanceFarewell() (pending bool, discarded int, err error) {
 		return false, discarded, nil
 	}
 	if err == nil && !f.ended {
-		c.endStream()
+		err = c.endStream()
 	}
 	return true, discarded, err
 }
@@ -79,17 +83,21 @@ func (f *farewell) appendInput(b []byte) {
 }
 
 // endStream writes as much of the Bye as fits, and then the FIN. The next read reports a broken connection.
-func (c *conn) endStream() {
+func (c *conn) endStream() error {
 	f := &c.farewell
 	if withinFrame := c.sends.n > 0 && !c.atFrameBoundary(); !withinFrame {
 		f.written += c.tryWrite(f.bye[f.written:])
 		if f.written < len(f.bye) {
-			return
+			return nil
 		}
 	}
 
-	unix.Shutdown(c.fd, unix.SHUT_WR)
 	f.ended = true
+	if err := unix.Shutdown(c.fd, unix.SHUT_WR); isAny(err, errors.ErrUnsupported, os.ErrPermission) {
+		return fmt.Errorf("%w: cannot confirm delivery: shutdown: %w; allow that system call or the ioctl SIOCOUTQ",
+			transport.ErrNotSupported, err)
+	}
+	return nil
 }
 
 // needsReceipt reports whether the kernel reveals no acknowledgments at all on nc.

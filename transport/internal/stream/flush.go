@@ -4,6 +4,7 @@ package stream
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"time"
@@ -116,11 +117,13 @@ func (c *conn) flushOnce() (pending bool, discarded int) {
 		return pending, discarded
 	}
 
-	cause := transport.ErrPeerClosed
-	if err != io.EOF {
-		cause = fmt.Errorf("%w: %w", transport.ErrPeerLost, err)
+	switch {
+	case err == io.EOF:
+		err = transport.ErrPeerClosed
+	case !errors.Is(err, transport.ErrNotSupported):
+		err = fmt.Errorf("%w: %w", transport.ErrPeerLost, err)
 	}
-	c.fail("flush", cause)
+	c.fail("flush", err)
 	c.undelivered = true
 	return false, discarded
 }
