@@ -43,6 +43,7 @@ type Collective struct {
 //	untimed ------------------------------------------------------> timed
 type collectives struct {
 	// These fields are accessed atomically.
+	_        align64
 	edges    uint64 // a state
 	peer     uint64 // one more than the result of CollectivePeer
 	onWorker uint64 // 1 or 0; see SetOnWorker

@@ -11,10 +11,14 @@ import (
 // entryCount exceeds RingSize, so that collectives can continue while a reader copies that many.
 const entryCount = RingSize + 64
 
+// align64 aligns the following words on 32-bit systems. They are not atomic.Uint64, which has no cheap store.
+type align64 [0]atomic.Uint64
+
 // An entry is a collective whose fields can be read while they are being replaced. A reader loads them atomically,
 // and checks afterward that the entry has not been reused; see [Log.Call].
 type entry struct {
 	template           atomic.Pointer[Template]
+	_                  align64
 	length, countsHash uint64 // of the fingerprint
 	bytes              uint64
 	start              uint64 // 0 unless it is timed

@@ -74,6 +74,7 @@ func (l *Log) withMessages(collectives []observe.Operation) (all []observe.Opera
 
 // awaitedMessage is the message for which a caller has most recently waited. Its fields are accessed atomically.
 type awaitedMessage struct {
+	_       align64
 	waiting uint64 // 1 while any caller waits
 	peer    uint64 // one more than the rank, so that zero means none
 	seq     uint64
