@@ -130,8 +130,8 @@ type Config struct {
 	// data moves between this rank and that peer.
 	OpTimeout time.Duration
 	// PeerTimeout is how long a rank may be frozen or unreachable before it counts as failed. All
-	// failure-detection intervals derive from it, so raise it to use a debugger. The default is
-	// RINGO_PEER_TIMEOUT or 10 seconds.
+	// failure-detection intervals derive from it. Like JoinTimeout, it pauses while a debugger holds a rank
+	// on the same Linux host. The default is RINGO_PEER_TIMEOUT or 10 seconds.
 	PeerTimeout time.Duration
 	// WarnAfter is how long an operation runs before the ranks log the straggler. The warning is
 	// repeated whenever the time doubles. The default is 30 seconds. A negative value disables it.

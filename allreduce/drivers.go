@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
-	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 	"github.com/ringo-ccl/ringo/transport/shm"
@@ -59,29 +58,27 @@ func selectDrivers(drivers []transport.Driver, list string) ([]transport.Driver,
 	return selected, nil
 }
 
-// selectBeaconDriver returns the driver with which ranks probe each other when a lease has ended, or nil.
-// That is TCP, which RDMA needs too. c.Drivers must not have been restricted to allowed yet.
-//
-// A store within this process, or one that the program has connected on this host, says all there is to
-// know about a rank. Tests rely on that to simulate the end of a process.
+// selectBeaconDriver returns the driver that carries the control channel between processes, or nil. That is TCP,
+// which RDMA needs too, or else the Unix socket of shared memory.
 func (c *Config) selectBeaconDriver(allowed []transport.Driver) transport.Driver {
-	hasName := func(name string) func(transport.Driver) bool {
-		return func(d transport.Driver) bool { return d.Name() == name }
-	}
-	usesNetwork := slices.ContainsFunc(allowed, hasName(tcp.Name)) || slices.ContainsFunc(allowed, hasName(verbs.Name))
 	opensStore := c.Store == nil && c.launch.Store != ""
-	if !usesNetwork || !(opensStore || rendezvous.LocalAddr(c.Store).IsValid()) {
+	if oneProcess := !opensStore && (c.Store == nil || c.Store.InProcess()); oneProcess {
 		return nil
 	}
 
-	drivers := c.Drivers
-	if drivers == nil {
-		drivers = DefaultDrivers()
+	find := func(drivers []transport.Driver, name string) transport.Driver {
+		if i := slices.IndexFunc(drivers, func(d transport.Driver) bool { return d.Name() == name }); i >= 0 {
+			return drivers[i]
+		}
+		return nil
 	}
-	if i := slices.IndexFunc(drivers, hasName(tcp.Name)); i >= 0 {
-		return drivers[i]
+	if d := find(allowed, tcp.Name); d != nil {
+		return d
 	}
-	return nil
+	if rdma, ok := find(allowed, verbs.Name).(*verbs.Driver); ok {
+		return rdma.Control()
+	}
+	return find(allowed, shm.Name)
 }
 
 // driverNames validates the value of Config.Drivers and returns the name of each driver.

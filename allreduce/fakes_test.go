@@ -47,27 +47,7 @@ func withFaultAndNoFallback(d transport.Driver, f faultyDriver) []transport.Driv
 }
 
 // virtualNetwork returns a new network that can take the place of TCP in virtual time.
-// Unlike modeledNetwork, it has the pings and notices with which ranks detect failures without the store.
-func virtualNetwork() transport.Driver { return networkDriver{inprocDriver()} }
-
-type networkDriver struct{ transport.Driver }
-
-// networkTransport has the optional interfaces of an inproc transport that TCP has too.
-type networkTransport interface {
-	transport.Transport
-	transport.Pinger
-	transport.Notifier
-}
-
-func (networkDriver) Name() string { return "network" }
-
-func (d networkDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
-	tr, err := d.Driver.Open(ctx, id)
-	if err != nil {
-		return nil, err
-	}
-	return struct{ networkTransport }{tr.(networkTransport)}, nil
-}
+func virtualNetwork() transport.Driver { return modeledNetwork(inproc.Config{}) }
 
 // modeledNetwork returns an in-process transport that provides no shared memory.
 func modeledNetwork(c inproc.Config) transport.Driver {

@@ -260,7 +260,7 @@ func (g *Group) Abort(cause error) {
 	}
 	g.health.Publish(g.health.Blame(g.rank, fmt.Errorf("%w: %w", ErrAborted, cause)))
 
-	// Without the store and a transport.Notifier, the peers can learn of the abort only from their connections.
+	// Without the store and the control channel, the peers can learn of the abort only from their connections.
 	published := g.mesh.Generation.State().Abort != nil
 	if !published {
 		g.mesh.Disconnect()

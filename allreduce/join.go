@@ -4,13 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/locality"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
+	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -47,7 +51,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	}
 
 	c.notifier = c.newNotifier()
-	mesh, err := bootstrap.Join(ctx, c.membership(), c.joinContext, c.bootstrap())
+	mesh, err := bootstrap.Join(ctx, c.membership(), c.rendezvousContext, c.bootstrap())
 	if errors.Is(err, ErrFinished) {
 		c.notifier.finished()
 	}
@@ -62,12 +66,32 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	return g, nil
 }
 
-// joinContext returns ctx limited by Config.JoinTimeout.
+// joinContext returns ctx limited by Config.JoinTimeout, which pauses while a debugger holds a local member.
 func (c *Config) joinContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	return c.withJoinTimeout(ctx, membership.AnyHeld)
+}
+
+// rendezvousContext is joinContext for ranks that do not know each other yet. A missing one may be at a breakpoint
+// before its call of Join, so the limit also pauses for any local process that runs the same program.
+func (c *Config) rendezvousContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	warned := map[int]bool{} // by PID
+	isHeld := func(pid int) bool {
+		debugger, held := hostinfo.Debugger(pid)
+		if held && !warned[pid] {
+			warned[pid] = true
+			c.Logger.Warn("a debugger holds a process that may be a missing rank; waiting for it to continue",
+				"pid", pid, "debugger", debugger, "rank", c.Rank)
+		}
+		return held
+	}
+	return c.withJoinTimeout(ctx, func() bool { return membership.AnyHeld() || slices.ContainsFunc(hostinfo.Siblings(), isHeld) })
+}
+
+func (c *Config) withJoinTimeout(ctx context.Context, paused func() bool) (context.Context, context.CancelFunc) {
 	if c.JoinTimeout <= 0 {
 		return context.WithCancel(ctx)
 	}
-	return context.WithTimeoutCause(ctx, c.JoinTimeout, fmt.Errorf("%w after %v", ErrTimeout, c.JoinTimeout))
+	return runclock.WithLimit(ctx, c.JoinTimeout, fmt.Errorf("%w after %v", ErrTimeout, c.JoinTimeout), paused)
 }
 
 // logJoin logs the outcome of Join. Rank 0 speaks for the job.

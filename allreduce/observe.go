@@ -32,6 +32,7 @@ func (g *Group) startRecorder() {
 		DumpNames:  g.cfg.dumpNames,
 		Generation: g.mesh.Generation,
 		Health:     g.health,
+		Ping:       g.mesh.Generation.Ping,
 		Log:        g.log,
 		Ledger:     g.ledger,
 		Observer:   observer,

@@ -53,7 +53,7 @@ func TestProgramsInVirtualTime(t *testing.T) {
 
 			link := oneOf(r, []inproc.Config{{}, {Latency: 20 * time.Millisecond}, {Bandwidth: 200e3}})
 			p := generateProgram(r, pauses)
-			p.run(t, sameConfigs(len(p.threads), using(networkDriver{inproc.NewNetwork(link)})))
+			p.run(t, sameConfigs(len(p.threads), using(modeledNetwork(link))))
 		})
 	})
 }

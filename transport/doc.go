@@ -82,8 +82,6 @@
 //     they return false.
 //  33. Flush: once the Flush of a Flusher has returned nil, every completed send is delivered even if
 //     the sender dies. Flush succeeds after a peer that has received everything has closed.
-//  34. Notice: the SendNotice of a Notifier returns nil only after the peer's handler has received the
-//     notice. A closed or dead rank neither sends nor receives notices, nor does one of another job.
-//  35. Memory: rules 1 to 5 hold for every kind of memory in Caps.Kinds. Register returns
+//  34. Memory: rules 1 to 5 hold for every kind of memory in Caps.Kinds. Register returns
 //     ErrNotSupported for other kinds.
 package transport

@@ -86,7 +86,7 @@ const SpinDuration = time.Millisecond
 // concurrently with the owner and with each other.
 //
 // A Transport may also implement [HostSetter], [LaneAdviser], [Sleeper], [NetworkDescriber],
-// [NICAssigner], [GPUDirectChecker], [Pinger], [Notifier] and [SharedMemory].
+// [NICAssigner], [GPUDirectChecker] and [SharedMemory].
 //
 // Transports and memory regions are compared with ==, so their types must be comparable, such as
 // pointers.
@@ -304,30 +304,6 @@ type NIC struct {
 type NICConn interface {
 	// NIC returns the name of the local NIC, or "" if the connection has not selected one yet.
 	NIC() string
-}
-
-// A Pinger is a Transport that can check a peer without the help of that peer's owner. Groups use it
-// to detect frozen and departed ranks while the rendezvous store is unavailable.
-type Pinger interface {
-	// Ping returns nil if rank's process is running and still listens at addr, and an error that wraps
-	// ErrPeerClosed if it no longer listens. It is safe for concurrent use.
-	Ping(ctx context.Context, addr string, rank int) error
-}
-
-// MaxNotice is the largest length in bytes of a notice; see [Notifier].
-const MaxNotice = 64 << 10
-
-// A Notifier is a Transport that can deliver a short notice to a peer without a Conn and without the help of
-// that peer's owner. Groups use it to tell their ranks which failure came first, even if the rendezvous store
-// is unavailable. Its methods are safe for concurrent use.
-type Notifier interface {
-	// SendNotice delivers up to MaxNotice bytes to rank, which listens at addr. It returns nil once that rank's
-	// handler has returned. It fails if either transport is closed, if the peer belongs to another job, or
-	// if ctx is done first. It does not retain notice.
-	SendNotice(ctx context.Context, addr string, rank int, notice []byte) error
-	// OnNotice sets the handler of incoming notices. Without one, they are discarded. The handler owns its
-	// argument, must not block, and may be called concurrently.
-	OnNotice(handle func(notice []byte))
 }
 
 // A Flusher is a Transport whose sends may complete before the data has left this host. Any other

@@ -52,6 +52,9 @@ func (d *Driver) Ports() []Port {
 	return nil
 }
 
+// Control returns Config.Control.
+func (d *Driver) Control() transport.Driver { return d.cfg.Control }
+
 // Name returns "verbs".
 func (d *Driver) Name() string { return Name }
 

@@ -39,26 +39,3 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 	}
 	return t.newConn(control)
 }
-
-// Ping implements [transport.Pinger] through the control transport.
-func (t *Transport) Ping(ctx context.Context, addr string, rank int) error {
-	if p, ok := t.control.(transport.Pinger); ok {
-		return p.Ping(ctx, addr, rank)
-	}
-	return t.opError("ping", rank, transport.ErrNotSupported)
-}
-
-// SendNotice implements [transport.Notifier] through the control transport.
-func (t *Transport) SendNotice(ctx context.Context, addr string, rank int, notice []byte) error {
-	if n, ok := t.control.(transport.Notifier); ok {
-		return n.SendNotice(ctx, addr, rank, notice)
-	}
-	return t.opError("notify", rank, transport.ErrNotSupported)
-}
-
-// OnNotice implements [transport.Notifier] through the control transport.
-func (t *Transport) OnNotice(handle func(notice []byte)) {
-	if n, ok := t.control.(transport.Notifier); ok {
-		n.OnNotice(handle)
-	}
-}

@@ -65,7 +65,6 @@ var (
 	_ transport.Transport        = (*Transport)(nil)
 	_ transport.NICAssigner      = (*Transport)(nil)
 	_ transport.HostSetter       = (*Transport)(nil)
-	_ transport.Notifier         = (*Transport)(nil)
 	_ transport.Sleeper          = (*Transport)(nil)
 	_ transport.NetworkDescriber = (*Transport)(nil)
 )

@@ -13,8 +13,7 @@ import (
 )
 
 // Transport implements [transport.Transport] and [transport.SharedMemory] for one rank of a
-// Network. Only Wake, Close, Kill, Dial, Ping, SendNotice and OnNotice may be called concurrently with other
-// methods.
+// Network. Only Wake, Close, Kill and Dial may be called concurrently with other methods.
 type Transport struct {
 	job *job
 	id  transport.Identity
@@ -25,7 +24,6 @@ type Transport struct {
 	busyUntil   time.Time   // when the last posted send finishes transmitting; used only by the owner
 	localGroup  localGroup
 	segments    atomic.Uint64 // regions registered so far
-	onNotice    atomic.Pointer[func(notice []byte)]
 
 	// mu guards the fields below. Lock order: mu, direction.mu, completions.mu.
 	mu       sync.Mutex
@@ -133,36 +131,6 @@ func (t *Transport) awaitListener(ctx context.Context, rank int) (*Listener, err
 		}
 	}
 }
-
-// Ping implements [transport.Pinger]. It fails only if rank has listened and its transport is closed.
-func (t *Transport) Ping(_ context.Context, _ string, rank int) error {
-	l, _ := t.job.listener(rank)
-	if l != nil && l.t.isClosed() {
-		return opError("ping", rank, transport.ErrPeerClosed)
-	}
-	return nil
-}
-
-// SendNotice implements [transport.Notifier]. It calls the peer's handler on the calling goroutine.
-func (t *Transport) SendNotice(_ context.Context, _ string, rank int, notice []byte) error {
-	l, _ := t.job.listener(rank)
-	switch {
-	case len(notice) > transport.MaxNotice:
-		return invalid("notify", rank, "notice has %d bytes, want at most %d", len(notice), transport.MaxNotice)
-	case t.isClosed():
-		return opError("notify", rank, transport.ErrClosed)
-	case l == nil || l.t.isClosed() || !sameJob(t.id, l.t.id):
-		return opError("notify", rank, transport.ErrPeerClosed)
-	}
-
-	if handle := l.t.onNotice.Load(); handle != nil {
-		(*handle)(slices.Clone(notice))
-	}
-	return nil
-}
-
-// OnNotice implements [transport.Notifier].
-func (t *Transport) OnNotice(handle func(notice []byte)) { t.onNotice.Store(&handle) }
 
 // Wake makes the current or the next Wait return.
 func (t *Transport) Wake() {

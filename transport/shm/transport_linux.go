@@ -41,7 +41,6 @@ var (
 	_ transport.Transport    = (*Transport)(nil)
 	_ transport.SharedMemory = (*Transport)(nil)
 	_ transport.HostSetter   = (*Transport)(nil)
-	_ transport.Notifier     = (*Transport)(nil)
 	_ transport.Sleeper      = (*Transport)(nil)
 )
 
@@ -116,15 +115,9 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 	return c, nil
 }
 
-// Ping implements [transport.Pinger].
-func (t *Transport) Ping(ctx context.Context, addr string, rank int) error {
-	nc, dialErr := t.dial(ctx, addr)
-	return t.SendPing(ctx, rank, nc, dialErr)
-}
-
-// SendNotice implements [transport.Notifier].
-func (t *Transport) SendNotice(ctx context.Context, addr string, rank int, notice []byte) error {
-	return t.WriteNotice(ctx, rank, notice, func() (net.Conn, error) { return t.dial(ctx, addr) })
+// Call sends a request of the control channel to the rank that listens at addr, and returns its response.
+func (t *Transport) Call(ctx context.Context, addr string, rank int, request []byte) ([]byte, error) {
+	return t.CallOn(ctx, rank, request, func() (net.Conn, error) { return t.dial(ctx, addr) })
 }
 
 // dial returns an authenticated connection to the process that listens at addr.

@@ -42,18 +42,12 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 	return c, nil
 }
 
-// Ping implements [transport.Pinger].
-func (t *Transport) Ping(ctx context.Context, addr string, rank int) error {
-	nc, err := t.dialAny(ctx, addr)
-	return t.SendPing(ctx, rank, nc, err)
+// Call sends a request of the control channel to the rank that listens at addr, and returns its response.
+func (t *Transport) Call(ctx context.Context, addr string, rank int, request []byte) ([]byte, error) {
+	return t.CallOn(ctx, rank, request, func() (net.Conn, error) { return t.dialAny(ctx, addr) })
 }
 
-// SendNotice implements [transport.Notifier].
-func (t *Transport) SendNotice(ctx context.Context, addr string, rank int, notice []byte) error {
-	return t.WriteNotice(ctx, rank, notice, func() (net.Conn, error) { return t.dialAny(ctx, addr) })
-}
-
-// dialAny returns an authenticated connection for a ping or a notice. Any network will do for those, so the
+// dialAny returns an authenticated connection for Call. Any network will do for that, so the
 // preferred one gets no extra time.
 func (t *Transport) dialAny(ctx context.Context, addr string) (net.Conn, error) {
 	e, err := parseEndpoint(addr)

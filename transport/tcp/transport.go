@@ -40,8 +40,6 @@ var (
 	_ transport.LaneAdviser      = (*Transport)(nil)
 	_ transport.Sleeper          = (*Transport)(nil)
 	_ transport.NetworkDescriber = (*Transport)(nil)
-	_ transport.Notifier         = (*Transport)(nil)
-	_ transport.Pinger           = (*Transport)(nil)
 )
 
 func open(cfg Config, id transport.Identity) (transport.Transport, error) {

@@ -105,7 +105,6 @@ var hostTests = []subtest{
 	{"SteadyStateAllocs", checkSteadyStateAllocs},
 	{"Immediate", checkImmediate},
 	{"Flush", checkFlush},
-	{"Notice", checkNotice},
 }
 
 // kinds lists every mem.Kind.
@@ -144,7 +143,7 @@ func runAll(t *testing.T, cfg Config, kind mem.Kind, tests []subtest) {
 	}
 }
 
-// runMemory tests rule 35 (Memory): memoryTests pass if the transport supports kind, and otherwise
+// runMemory tests rule 34 (Memory): memoryTests pass if the transport supports kind, and otherwise
 // Register rejects it.
 func runMemory(t *testing.T, cfg Config, kind mem.Kind) {
 	m, free, err := cfg.Alloc(kind, 4096)

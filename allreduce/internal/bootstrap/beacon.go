@@ -4,49 +4,66 @@ import (
 	"context"
 	"hash/fnv"
 	"math"
+	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A beacon is a transport that only pings, and stays open across generations. It shares its port with the
-// groups' transports of the same driver. It implements [membership.Beacon].
+// A carrier is a transport that can carry the control channel, as those of packages tcp and shm can.
+type carrier interface {
+	Call(ctx context.Context, addr string, rank int, request []byte) ([]byte, error)
+	OnCall(handle func(request []byte) []byte)
+}
+
+// A beacon is a transport that only carries the control channel, and stays open across generations. It shares
+// its socket with the groups' transports of the same driver. It implements [membership.Beacon].
 type beacon struct {
 	openTransport
-	pinger transport.Pinger
+	carrier carrier
+	prefix  string // of the addresses of beacons with the same driver
 }
 
 // openBeacon returns nil if this rank has no use for a beacon, or cannot open one. The group's own transport
 // then has the same problem, and reports it.
-func openBeacon(ctx context.Context, cfg *Config, store *rendezvous.Handle, name string, launch *rendezvous.Launch) membership.Beacon {
+func openBeacon(ctx context.Context, cfg *Config, store *rendezvous.Handle, rank int, handle membership.Handler) membership.Beacon {
 	if cfg.BeaconDriver == nil {
 		return nil
 	}
 
 	job := fnv.New64a()
-	job.Write([]byte("beacon " + name))
+	job.Write([]byte("beacon " + cfg.Name))
 
 	// A transport reaches only the ranks below its world size. The job may grow beyond the size with which this
 	// rank was launched, so use the largest world size.
 	const worldSize = math.MaxInt32
-	o, err := openDriver(ctx, cfg.BeaconDriver, cfg.identity(store, job.Sum64(), launch.Rank, worldSize))
+	o, err := openDriver(ctx, cfg.BeaconDriver, cfg.identity(store, job.Sum64(), rank, worldSize))
 	if err != nil {
-		cfg.Logger.Debug("peers cannot probe this rank, so they rely on its lease", "rank", launch.Rank, "cause", err)
+		cfg.Logger.Debug("peers cannot ping this rank, so they rely on the store", "rank", rank, "cause", err)
 		return nil
 	}
 
-	pinger, ok := o.tr.(transport.Pinger)
+	c, ok := o.tr.(carrier)
 	if !ok {
 		_ = o.close() // nothing has used it
 		return nil
 	}
-	return &beacon{openTransport: o, pinger: pinger}
+	c.OnCall(handle)
+	return &beacon{openTransport: o, carrier: c, prefix: cfg.BeaconDriver.Name() + ":"}
 }
 
-func (b *beacon) Addr() string { return b.listener.Addr() }
+func (b *beacon) Addr() string { return b.prefix + b.listener.Addr() }
 func (b *beacon) Close() error { return b.close() }
 
-func (b *beacon) Probe(ctx context.Context, m *membership.Member) error {
-	return b.pinger.Ping(ctx, m.Beacon, m.LaunchRank)
+func (b *beacon) Reaches(m *membership.Member) bool {
+	addr, sameDriver := strings.CutPrefix(m.Beacon, b.prefix)
+	if local, ok := b.tr.(transport.SharedMemory); ok && sameDriver {
+		return local.Locality(addr) == local.Locality(b.listener.Addr())
+	}
+	return sameDriver
+}
+
+func (b *beacon) Call(ctx context.Context, m *membership.Member, request []byte) ([]byte, error) {
+	return b.carrier.Call(ctx, strings.TrimPrefix(m.Beacon, b.prefix), m.LaunchRank, request)
 }

@@ -3,34 +3,60 @@
 package bootstrap
 
 import (
+	"bytes"
 	"log/slog"
+	"runtime"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/shm"
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// TestBeaconReachesAddedRank checks that a rank can probe one whose launch rank is outside its world size.
-func TestBeaconReachesAddedRank(t *testing.T) {
-	cfg := &Config{BeaconDriver: tcp.New(tcp.Config{Listen: "127.0.0.1"})}
-	cfg.Logger = slog.New(slog.DiscardHandler)
-	store := rendezvous.NewMemory()
-	defer store.Close()
-
-	open := func(rank, worldSize int) membership.Beacon {
-		launch := &rendezvous.Launch{Rank: rank, WorldSize: worldSize}
-		b := openBeacon(t.Context(), cfg, &rendezvous.Handle{Store: store}, "job", launch)
-		require.NotNil(t, b)
-		t.Cleanup(func() { assert.NoError(t, b.Close()) })
-		return b
+func TestBeacon(t *testing.T) {
+	drivers := []transport.Driver{tcp.New(tcp.Config{Listen: "127.0.0.1"})}
+	if runtime.GOOS == "linux" {
+		drivers = append(drivers, shm.New(shm.Config{}))
 	}
-	original := open(0, 3)
-	added := open(3, 4)
+	for _, driver := range drivers {
+		t.Run(driver.Name(), func(t *testing.T) {
+			store := rendezvous.NewMemory()
+			defer store.Close()
+			open := func(rank int, token string) membership.Beacon {
+				cfg := &Config{BeaconDriver: driver, Token: []byte(token)}
+				cfg.Logger = slog.New(slog.DiscardHandler)
+				b := openBeacon(t.Context(), cfg, &rendezvous.Handle{Store: store}, rank, bytes.ToUpper)
+				require.NotNil(t, b)
+				return b
+			}
+			const addedRank = 3000 // which may be outside the caller's world size
+			caller, callee, stranger := open(0, "the token of the job"), open(addedRank, "the token of the job"), open(1, "that of another job")
+			defer caller.Close()
+			defer stranger.Close()
+			to := &membership.Member{LaunchRank: addedRank, Beacon: callee.Addr()}
+			assert.True(t, caller.Reaches(to))
+			assert.False(t, caller.Reaches(&membership.Member{Beacon: "shm:another host|@socket"}))
 
-	assert.NoError(t, original.Probe(t.Context(), &membership.Member{LaunchRank: 3, Beacon: added.Addr()}))
-	assert.NoError(t, added.Probe(t.Context(), &membership.Member{LaunchRank: 0, Beacon: original.Addr()}))
+			for _, size := range []int{0, 100, wire.MaxNotice} {
+				response, err := caller.Call(t.Context(), to, bytes.Repeat([]byte("a"), size))
+				require.NoError(t, err)
+				assert.Equal(t, strings.Repeat("A", size), string(response))
+			}
+			_, err := caller.Call(t.Context(), to, make([]byte, wire.MaxNotice+1))
+			assert.ErrorIs(t, err, transport.ErrInvalid)
+			_, err = stranger.Call(t.Context(), to, nil)
+			assert.Error(t, err)
+
+			require.NoError(t, callee.Close())
+			_, err = caller.Call(t.Context(), to, nil)
+			assert.ErrorIs(t, err, transport.ErrPeerClosed)
+		})
+	}
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/rendezvous"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 // newMesh returns an unconnected Mesh, which must be closed.
@@ -44,9 +43,6 @@ func (m *Mesh) establish(ctx context.Context, parent *Mesh) error {
 	m.warnOfFailedNICs()
 	m.warnOfGPUDirect()
 	m.Health.Attach(m, m.Host)
-	if n, ok := m.Transport.(transport.Notifier); ok {
-		n.OnNotice(m.Health.HandleNotice)
-	}
 	return nil
 }
 

@@ -16,8 +16,8 @@ import (
 // completes store with the terms and the beacon that follow from cfg.
 func Join(ctx context.Context, store membership.Config, limit membership.Limit, cfg Config) (*Mesh, error) {
 	store.Terms = membership.Terms{Settings: cfg.terms(), MinSize: cfg.MinSize}
-	store.OpenBeacon = func(ctx context.Context, handle *rendezvous.Handle, name string) membership.Beacon {
-		return openBeacon(ctx, &cfg, handle, name, &store.Launch)
+	store.OpenBeacon = func(ctx context.Context, opened *rendezvous.Handle, handle membership.Handler) membership.Beacon {
+		return openBeacon(ctx, &cfg, opened, store.Launch.Rank, handle)
 	}
 
 	b := &builder{cfg: cfg, launch: &store.Launch}

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -79,7 +78,7 @@ func (m *Mesh) mapLocal(ctx context.Context, probe *pipeline.Probe) (outcome str
 		PeerTimeout:  m.cfg.PeerTimeout,
 	}
 
-	ctx, cancel := runclock.WithTimeout(ctx, m.cfg.PeerTimeout/2, context.DeadlineExceeded)
+	ctx, cancel := m.Generation.WithLimit(ctx, m.cfg.PeerTimeout/2, context.DeadlineExceeded)
 	defer cancel()
 	if err := probe.CheckCMA(ctx, m.Local); err != nil {
 		return mappedWithoutCMA + err.Error(), nil

@@ -52,7 +52,7 @@ import (
 type Config struct {
 	health.Config
 	Drivers []transport.Driver
-	// BeaconDriver, if not nil, lets the members probe a rank whose lease has ended; see membership.Beacon.
+	// BeaconDriver, if not nil, carries the control channel between processes; see membership.Beacon.
 	BeaconDriver transport.Driver
 	Device       mem.Device
 	Token        []byte
@@ -176,24 +176,9 @@ func (m *Mesh) Interrupt(err error) {
 // PeerGone implements [health.DataPlane].
 func (m *Mesh) PeerGone(rank int, err error) { m.Runner.PeerGone(rank, err) }
 
-// Ping implements [health.DataPlane].
-func (m *Mesh) Ping(ctx context.Context, rank int) error {
-	if p, ok := m.Transport.(transport.Pinger); ok {
-		return p.Ping(ctx, m.connector.addr(rank), rank)
-	}
-	return transport.ErrNotSupported
-}
-
-// SendNotice implements [health.DataPlane].
-func (m *Mesh) SendNotice(ctx context.Context, rank int, notice []byte) error {
-	if n, ok := m.Transport.(transport.Notifier); ok {
-		return n.SendNotice(ctx, m.connector.addr(rank), rank, notice)
-	}
-	return transport.ErrNotSupported
-}
-
 // Disconnect closes all connections, which unblocks the peers that are waiting on them.
 func (m *Mesh) Disconnect() {
+	m.Generation.Disconnect()
 	m.p2p.disconnect()
 	for _, o := range m.open {
 		o.tr.Close()
@@ -211,13 +196,11 @@ func (m *Mesh) Leave(ctx context.Context, messages health.Messages) error {
 	// The departure is stored even if ctx has ended, but not for much longer.
 	departing, cancel := health.WithGrace(ctx)
 	defer cancel()
-	departing, stop := m.Health.WatchStoreHost(departing)
-	defer stop()
 
 	flush := func(ctx context.Context) error { return transport.Flush(ctx, m.Transport) }
 	err := m.Health.Settle(ctx, flush, messages)
-	m.Health.Close()
 	node.LeaveContext(departing, m.Health.Ops.Begun())
+	m.Health.Close()
 	return err
 }
 

@@ -69,6 +69,18 @@ func (m *Mesh) DialP2P(ctx context.Context, tr transport.Transport, peer transpo
 	return conn, nil
 }
 
+// Signal has the engine of peer attend to this rank; see membership.Generation.Signal.
+func (m *Mesh) Signal(ctx context.Context, peer int, closing bool) error {
+	err := m.Generation.Signal(ctx, peer, closing)
+	if !errors.Is(err, transport.ErrPeerClosed) {
+		return err
+	}
+
+	// Like a refused connection, this does not show whether the peer has closed in good order.
+	refusal := fmt.Errorf("%w: it no longer accepts connections", transport.ErrPeerLost)
+	return connectError(m.Health, peer, &transport.OpError{Transport: m.P2PTransport(peer), Op: "dial", Peer: peer, Err: refusal})
+}
+
 // disconnect returns when the transports are closed, even if another goroutine is closing them.
 func (p *p2pTransports) disconnect() {
 	p.mu.Lock()

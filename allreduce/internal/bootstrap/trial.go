@@ -10,6 +10,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -135,7 +136,7 @@ func (m *Mesh) tryTransport(ctx context.Context, peers []int) ([]trialReport, er
 // does not end it, because the outcomes on the other connections show which NIC is at fault.
 func (m *Mesh) runTrial(ctx context.Context, peers []int) (trialReport, error) {
 	limit := m.trialLimit(ctx)
-	trial, endTrial := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%w after %v", errs.ErrTimeout, limit))
+	trial, endTrial := m.Generation.WithLimit(ctx, limit, fmt.Errorf("%w after %v", errs.ErrTimeout, limit))
 	defer endTrial()
 
 	// The prefix tells a notice about this transport from one about an earlier candidate.
@@ -187,11 +188,7 @@ func (m *Mesh) runTrial(ctx context.Context, peers []int) (trialReport, error) {
 // trialLimit returns how long tryTransport may take to connect. That exceeds the peer timeout, so that
 // the transport can diagnose a silent peer by itself, but leaves time for the fallback.
 func (m *Mesh) trialLimit(ctx context.Context) time.Duration {
-	limit := 3 * m.cfg.PeerTimeout / 2
-	if deadline, ok := ctx.Deadline(); ok {
-		limit = min(limit, time.Until(deadline)/2)
-	}
-	return limit
+	return runclock.Remaining(ctx, 3*m.cfg.PeerTimeout) / 2
 }
 
 // postFallback posts a fallback notice with the given prefix, unless another rank has already done so.

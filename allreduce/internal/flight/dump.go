@@ -61,7 +61,7 @@ func (r *Recorder) pingAwaited(ctx context.Context, w *observe.Wait) {
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
 
-	err := r.cfg.Health.Ping(ctx, w.Peer)
+	err := r.cfg.Ping(ctx, w.Peer)
 	switch {
 	case errors.Is(err, transport.ErrUnreachable):
 		w.Ping = observe.Unreachable

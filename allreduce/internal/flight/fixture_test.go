@@ -84,6 +84,7 @@ func (r *rank) start() *rank {
 		Logger:      slog.New(slog.DiscardHandler),
 		Related:     r.related,
 	})
+	r.cfg.Ping = r.Ping
 	r.cfg.Health.Attach(r, transport.Host{})
 	r.cfg.Log = &r.cfg.Health.Ops
 	r.Start(r.cfg)
@@ -96,13 +97,11 @@ func (r *rank) start() *rank {
 	return r
 }
 
-// Interrupt and Ping implement health.DataPlane.
+// Interrupt and PeerGone implement health.DataPlane.
 func (r *rank) Interrupt(error)                       {}
 func (r *rank) Ping(ctx context.Context, _ int) error { return r.ping(ctx) }
 
 func (*rank) PeerGone(int, error) {}
-
-func (*rank) SendNotice(context.Context, int, []byte) error { return errors.ErrUnsupported }
 
 // abort fails the group because of the given rank.
 func (r *rank) abort(blamed int) {

@@ -23,6 +23,7 @@ type Config struct {
 	DumpNames  *DumpNames
 	Generation *membership.Generation
 	Health     *health.Monitor
+	Ping       func(ctx context.Context, rank int) error // see membership.Generation.Ping
 	Log        *record.Log
 	Ledger     *record.Ledger
 	Observer   observe.Observer // may be nil

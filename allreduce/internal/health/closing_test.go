@@ -83,6 +83,7 @@ func TestClosingRankPingsWithoutStore(t *testing.T) {
 		j.nodes[0].Leave(0)
 		synctest.Wait()
 		j.store.Close()
+		j.freeze(2)
 
 		closed := settleInBackground(t, j.monitors[1], flushUntil(nil))
 		expect(t, j.monitors[1], failure{after: peerTimeout, rank: 2, kind: transport.ErrPeerLost})

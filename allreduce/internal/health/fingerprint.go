@@ -9,40 +9,22 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
-// CheckFingerprint returns an error if the fingerprint received from peer differs from this rank's.
-func (m *Monitor) CheckFingerprint(peer int, own, received []byte) error {
-	theirs, err := wire.ParseFingerprint(received)
-	if err != nil {
-		return m.Blame(peer, fmt.Errorf("%w: %w", transport.ErrProtocol, err))
-	}
-	mine, err := wire.ParseFingerprint(own)
-	if err != nil {
-		return err
-	}
-
-	if mine == theirs {
-		return nil
-	}
-	return m.mismatchError(m.self(), mine, m.LaunchRank(peer), theirs)
-}
-
 // mismatchError returns an errs.ErrMismatch that describes the calls of two launch ranks.
-func (m *Monitor) mismatchError(rank int, own wire.Fingerprint, peer int, theirs wire.Fingerprint) error {
+func (r *roster) mismatchError(rank int, own wire.Fingerprint, peer int, theirs wire.Fingerprint) error {
 	return fmt.Errorf("%w: rank %d called %s, rank %d called %s; they differ in %s",
-		errs.ErrMismatch, rank, m.DescribeCall(own), peer, m.DescribeCall(theirs), firstDifference(own, theirs))
+		errs.ErrMismatch, rank, r.DescribeCall(own), peer, r.DescribeCall(theirs), firstDifference(own, theirs))
 }
 
 // DescribeCall formats f as in "allreduce #7 of 10 float32 with sum". All ranks describe it alike.
-func (m *Monitor) DescribeCall(f wire.Fingerprint) string {
+func (r *roster) DescribeCall(f wire.Fingerprint) string {
 	collective := schedule.Collective(f.Collective)
 	text := fmt.Sprintf("%s #%d", record.CallName(&f), f.Seq)
 
 	// The arguments of a step are not those of the program's call.
 	if f.Caller == wire.BroadcastBytes {
-		return text + " with root " + m.describeRoot(int(f.Root))
+		return text + " with root " + r.describeRoot(int(f.Root))
 	}
 	if f.Caller != wire.NoCaller {
 		return text
@@ -55,7 +37,7 @@ func (m *Monitor) DescribeCall(f wire.Fingerprint) string {
 	// These fingerprints describe one message, and Root is its sender.
 	isAllToAllV := f.Collective == uint8(schedule.AllToAll) && f.CountsHash != 0
 	if f.Collective == wire.P2P || isAllToAllV {
-		return text + fmt.Sprintf(" from rank %d", m.LaunchRank(int(f.Root)))
+		return text + fmt.Sprintf(" from rank %d", r.LaunchRank(int(f.Root)))
 	}
 
 	if op := f.OpString(); op != "" {
@@ -65,17 +47,17 @@ func (m *Monitor) DescribeCall(f wire.Fingerprint) string {
 		text += " (which does not commute)"
 	}
 	if collective.Rooted() {
-		text += " with root " + m.describeRoot(int(f.Root))
+		text += " with root " + r.describeRoot(int(f.Root))
 	}
 	return text
 }
 
 // describeRoot formats a root argument, which may come from a peer. The number suffices if it is the launch rank.
-func (m *Monitor) describeRoot(root int) string {
-	if !m.isMember(root) || m.Process(root).Group == "" {
+func (r *roster) describeRoot(root int) string {
+	if !r.isMember(root) || r.Process(root).Group == "" {
 		return strconv.Itoa(root)
 	}
-	return m.Process(root).String()
+	return r.Process(root).String()
 }
 
 // firstDifference names the most significant field in which a and b differ.

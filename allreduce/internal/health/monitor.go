@@ -1,8 +1,16 @@
-// Package health detects the failures of one group and settles on the error that all its ranks return.
+// Package health settles on the error that all ranks of a group return. It does not detect the failures of
+// processes, but reads their states from package membership.
 //
-// A [Monitor] follows the group's generation in the store for aborts and departures, watches running
-// operations for stragglers and mismatched calls, and pings the peers while the store is unavailable. It
-// relays the first failure to the peers, so that they do not depend on the store to learn of it.
+// A [Monitor] decides which error was first, and connects these components:
+//
+//	roster    names ranks and calls
+//	blamer    attributes an error to a rank
+//	latch     holds the first error
+//	peers     turns the states of the awaited ranks into errors
+//	relay     passes the first failure on, so that the peers do not depend on the store to learn of it
+//	watchdog  has the clocks of the waiting operations
+//	inquiry   asks the other ranks why a collective is slow
+//	closer    delivers the data of a closing rank and compares its calls
 package health
 
 import (
@@ -17,7 +25,6 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/record"
-	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -48,11 +55,6 @@ type DataPlane interface {
 	// PeerGone reports that rank has exited or closed the group. A collective that needs it in shared memory
 	// then returns a *transport.OpError that wraps err.
 	PeerGone(rank int, err error)
-	// Ping is like transport.Pinger.Ping, and may return transport.ErrNotSupported.
-	Ping(ctx context.Context, rank int) error
-	// SendNotice passes notice to the [Monitor.HandleNotice] of rank, like transport.Notifier.SendNotice. It
-	// may return transport.ErrNotSupported.
-	SendNotice(ctx context.Context, rank int, notice []byte) error
 }
 
 // A Monitor holds the health of one rank's group. It is safe for concurrent use.
@@ -69,7 +71,7 @@ type DataPlane interface {
 //	                     +---------+   replaced: the store has the next generation
 //	                                   closed:   this rank called Close
 //
-// The goroutine follow runs from New, and watch from Attach, until the monitor stops. Stopping is
+// The goroutine follow runs from New, and the watchdog from Attach, until the monitor stops. Stopping is
 // final, and the first error stays the cause.
 //
 // All ranks should stop with the same error. A rank therefore does not use its own error at once, but
@@ -79,34 +81,27 @@ type DataPlane interface {
 //	                                   |                                             ^   ^   |
 //	                                   +--------- the store does not answer ---------+   |   |
 //	                                                                                     |   |
-//	                                            HandleNotice, on other ranks ------------+ <-+
+//	                                            heedRelay, on other ranks ---------------+ <-+
 type Monitor struct {
 	// Ops is the log of the group's operations. The monitor only reads it.
 	Ops record.Log
 
-	cause    atomic.Pointer[error] // the first error; nil until the monitor stops
-	released atomic.Pointer[error] // the same, once the program may see it; see Err
+	// The exported methods of these components are those of the monitor.
+	*blamer
+	latch
+	peers
+
+	relay    relay
+	watchdog watchdog
+	inquiry  inquiry
+	closer   closer
 
 	cfg       Config
-	log       *slog.Logger // see Logger
 	gen       *membership.Generation
-	storeHost int                       // gen.StoreHost(), which takes linear time
 	plane     atomic.Pointer[DataPlane] // nil while connecting
-	host      transport.Host            // set by Attach
-	ctx       context.Context           // canceled when the monitor stops
-	cancel    context.CancelCauseFunc
-	tasks     sync.WaitGroup // the goroutines that Close waits for
-	watchdog  watchdog
-	messages  atomic.Pointer[MessageEngine] // see WatchMessages
-	listening atomic.Bool                   // see listenIfNeeded
-	reporting sync.Mutex                    // serializes the status queries that run in the background
-	peers     peers
-	relay     relay
-	checking  atomic.Bool // see checkStoreHostSoon
-	timeout   sync.Once   // see Config.OnTimeout
-	onAbort   atomic.Pointer[func()]
-	onRelated atomic.Pointer[func()] // see OnRelatedAbort
-	receiver  atomic.Int64           // one more than the result of ClosingFor
+	tasks     sync.WaitGroup            // the goroutines that Close waits for
+	timeout   sync.Once                 // see Config.OnTimeout
+	onRelated atomic.Pointer[func()]    // see OnRelatedAbort
 }
 
 // New starts monitoring gen. The caller must call Close.
@@ -114,22 +109,63 @@ func New(gen *membership.Generation, cfg Config) *Monitor {
 	if cfg.Related == nil {
 		cfg.Related = new(Related)
 	}
-	m := &Monitor{cfg: cfg, gen: gen, storeHost: gen.StoreHost()}
-	m.log = cfg.Logger.With(m.Process(gen.Self).LogArgs()...)
-	cfg.Related.add(m)
+	m := &Monitor{cfg: cfg, gen: gen}
+	m.init()
+	m.blamer = &blamer{roster: newRoster(gen, &cfg), ops: &m.Ops, peerTimeout: cfg.PeerTimeout}
+	m.peers = peers{blame: m.blamer, detector: gen}
 
-	m.ctx, m.cancel = context.WithCancelCause(context.Background())
-	m.relay.ctx, m.relay.cancel = context.WithCancel(context.Background())
+	hostsStore := func() bool { return gen.Members[gen.Self].HostsStore }
+	m.relay = relay{self: gen.Self, size: len(gen.Members), timeout: cfg.PeerTimeout, hostsStore: hostsStore, send: gen.Relay}
+	m.relay.init()
+
+	m.inquiry = inquiry{blamer: m.blamer, ctx: m.ctx, board: gen, related: cfg.Related, abort: m.Publish}
+	m.watchdog = watchdog{blamer: m.blamer, cfg: &m.cfg, peers: &m.peers, abort: m.Publish, reportSlow: m.inquiry.reportSlow}
+	m.closer = closer{blamer: m.blamer, latch: &m.latch, aborter: m, cfg: &m.cfg, gen: gen, peers: &m.peers}
+
+	cfg.Related.add(m)
 	m.tasks.Go(m.follow)
 	return m
 }
 
 // Attach ends the bootstrap phase and starts watching the operations of plane, which runs on host.
 func (m *Monitor) Attach(plane DataPlane, host transport.Host) {
-	m.host = host
 	m.plane.Store(&plane)
-	m.tasks.Go(m.watch)
+	m.connected.Store(true)
+	m.heedRelay()
+
+	interval := pollInterval(&m.cfg, host)
+	m.closer.interval = interval
+	m.tasks.Go(func() { m.watchdog.run(m.ctx, interval) })
 }
+
+// WatchMessages applies Config.OpTimeout and Config.WarnAfter to the waits of engine, and passes it the peers' signals.
+func (m *Monitor) WatchMessages(engine MessageEngine) {
+	m.watchdog.engine.Store(&engine)
+	m.passSignals(m.gen.State().Signals)
+}
+
+// passSignals hands signals to the engine, if there is one yet. Its lock must not hold up the caller.
+func (m *Monitor) passSignals(signals []membership.Signal) {
+	if engine := m.watchdog.engine.Load(); engine != nil {
+		for _, s := range signals {
+			m.tasks.Go(func() { (*engine).HandleSignal(s.Rank, s.Closing) })
+		}
+	}
+}
+
+// Settle does what must precede this rank's departure, and returns the result of Group.Close. flush is
+// like transport.Flusher.Flush, for the collectives. No collective may be running or begin later.
+//
+// The group can no longer fail afterward, but nothing is interrupted until Close. The rank thus keeps its
+// connections while it stores its departure, on which membership.Generation.Resolve relies.
+func (m *Monitor) Settle(ctx context.Context, flush func(context.Context) error, messages Messages) error {
+	defer m.claim(errs.ErrClosed)
+	m.Refresh()
+	return m.closer.settle(ctx, flush, messages)
+}
+
+// ClosingFor returns the rank that Settle is waiting for, or -1.
+func (m *Monitor) ClosingFor() int { return int(m.closer.receiver.Load()) - 1 }
 
 // Close stops the monitor. Unless there was an earlier error, Err then reports errs.ErrClosed.
 func (m *Monitor) Close() {
@@ -139,79 +175,25 @@ func (m *Monitor) Close() {
 	m.tasks.Wait()
 }
 
-// Err returns the error for new calls if the group is aborted or closed, and nil otherwise. The program
-// may exit on that error, so an abort shows only when the callback of OnAbort has saved the evidence.
-func (m *Monitor) Err() error { return newAbortedError(m.released.Load()) }
-
-// stopError is like Err, but is set as soon as the monitor has stopped.
-func (m *Monitor) stopError() error { return newAbortedError(m.cause.Load()) }
-
-func (m *Monitor) stopped() bool { return m.cause.Load() != nil }
-
-var errReplaced = fmt.Errorf("%w: Shrink or Grow has replaced this group; use the group it returned", errs.ErrAborted)
-
-// Failure returns the first error, unless the group is healthy or was closed or replaced in good order.
-func (m *Monitor) Failure() error {
-	cause := m.cause.Load()
-	if cause == nil {
-		return nil
-	}
-	// Close stores ErrClosed itself. An error that only wraps it is a failure: some rank closed the
-	// group during an operation.
-	if *cause == errs.ErrClosed || errors.Is(*cause, errReplaced) {
-		return nil
-	}
-	return *cause
-}
-
-// OnAbort arranges for f to be called once with the result of Failure, before the running operations
-// are interrupted.
-func (m *Monitor) OnAbort(f func(error)) {
-	// A concurrent second call of once waits for the first, so no caller of setError can overtake f.
-	once := sync.OnceFunc(func() { f(m.Failure()) })
-	m.onAbort.Store(&once)
-	m.notifyAbort() // the group may have failed already
-}
-
-func (m *Monitor) notifyAbort() {
-	if f := m.onAbort.Load(); f != nil && m.Failure() != nil {
-		(*f)()
-	}
-}
-
-// Bind returns a context that is also canceled when the group is aborted or closed.
-func (m *Monitor) Bind(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(m.ctx, func() { cancel(context.Cause(m.ctx)) })
-	return ctx, func() {
-		stop()
-		cancel(nil)
-	}
-}
-
-// AwaitAbort gives better-informed ranks up to timeout to publish their error.
-func (m *Monitor) AwaitAbort(timeout time.Duration) {
-	select {
-	case <-m.ctx.Done():
-	case <-time.After(timeout):
-	}
-}
-
 // follow reacts to the state of the generation until the first error.
 func (m *Monitor) follow() {
 	var lastQuery, lastWarning membership.Notice
+	passed := 0 // the number of signals
 	for {
 		state := m.gen.State()
 		m.adopt(&state)
 		if m.stopped() {
 			return
 		}
-		m.checkDepartures(&state)
-		m.listenIfNeeded(&state)
+		m.heedRelay()
+		m.heedPeers(&state)
+		m.passSignals(state.Signals[passed:])
+		passed = len(state.Signals)
 
 		if query := state.Notices[membership.Query]; query != lastQuery {
 			lastQuery = query
-			m.tasks.Go(func() { m.reply(query) }) // a slow store must not hold up this loop
+			m.watchdog.collective.sawQuery(query.Text)
+			m.tasks.Go(func() { m.inquiry.reply(query) }) // a slow store must not hold up this loop
 		}
 		if warning := state.Notices[membership.Warning]; warning != lastWarning {
 			lastWarning = warning
@@ -224,6 +206,39 @@ func (m *Monitor) follow() {
 			return
 		}
 	}
+}
+
+// heedPeers ends the operations that need a rank that is absent or silent in state.
+func (m *Monitor) heedPeers(state *membership.State) {
+	m.endWaits(state)
+	for _, f := range state.Findings {
+		if plane := m.plane.Load(); plane != nil && f.State == membership.Gone {
+			(*plane).PeerGone(f.Rank, errGone)
+		}
+	}
+	if e := m.silence(state); e != nil {
+		m.tasks.Go(func() { m.Publish(e) }) // which waits for follow
+	}
+}
+
+// heedRelay begins to abort the group if a peer has relayed a failure. It does not block. A rank that is still
+// connecting goes by the store alone, so that the bootstrap has the same outcome on all ranks.
+func (m *Monitor) heedRelay() {
+	n := m.gen.State().Relayed
+	if n == nil || !m.connected.Load() {
+		return
+	}
+
+	if !n.Recorded { // the sender may be the only rank that cannot reach the store
+		m.gen.Abort(n.Abort)
+	}
+	e := m.abortError(&n.Abort)
+	m.relay.start(*n, e, func() {
+		if state := m.gen.State(); state.StoreErr == nil && m.gen.Store().Connected() {
+			m.AwaitAbort(PublishTimeout)
+		}
+		m.relayAndStop(*n, e)
+	})
 }
 
 // Refresh brings Err up to date with what the generation has already observed.
@@ -240,79 +255,56 @@ func (m *Monitor) adopt(state *membership.State) {
 	case state.Evicted, state.Replaced: // this concerns only this rank
 		m.setError(e)
 	case state.Abort != nil:
-		m.relayAndStop(notice{Abort: *state.Abort, Recorded: true}, e)
+		m.relayAndStop(membership.Relayed{Abort: *state.Abort, Recorded: true}, e)
 	default:
-		m.relayAndStop(notice{Abort: m.newAbort(e, membership.Reported)}, e)
+		m.relayAndStop(membership.Relayed{Abort: m.newAbort(e, membership.Reported)}, e)
 	}
-}
-
-// newAbort returns the form in which the other ranks receive e.
-func (m *Monitor) newAbort(e *errs.RankError, kind membership.AbortKind) membership.Abort {
-	return membership.Abort{Kind: kind, Rank: e.Rank, Reporter: m.gen.Self, Detail: string(encodeCause(e))}
-}
-
-// impliedError returns the error that state implies for this rank, or nil if the group is healthy.
-func (m *Monitor) impliedError(state *membership.State) *errs.RankError {
-	switch {
-	case state.Evicted:
-		return m.processError(m.gen.Self,
-			fmt.Errorf("%w: the other ranks continued without this one; call Join to return", membership.ErrEvicted))
-	case state.Replaced:
-		return m.processError(-1, errReplaced)
-	case state.Abort != nil:
-		return m.abortError(state.Abort)
-	case errors.Is(state.StoreErr, rendezvous.ErrLost), errors.Is(state.StoreErr, rendezvous.ErrUnreachable):
-		// A group can work without the store, unless one of its ranks failed with it.
-		return m.blameStoreHost(state, state.StoreErr)
-	default:
-		return nil
-	}
-}
-
-// abortError converts the abort in the store to this rank's error.
-func (m *Monitor) abortError(abort *membership.Abort) *errs.RankError {
-	switch abort.Kind {
-	case membership.LeaseEnded:
-		return m.processError(abort.Rank, fmt.Errorf("%w: its process exited, or did not reach the store for %v (RINGO_PEER_TIMEOUT)",
-			transport.ErrPeerLost, m.cfg.PeerTimeout))
-	case membership.LeftEarly:
-		return m.processError(abort.Rank, errLeft)
-	case membership.Stalled:
-		return m.processError(abort.Rank, fmt.Errorf("%w: it has just joined, and keeps the others from connecting", errs.ErrAborted))
-	case membership.Unreachable:
-		return m.processError(abort.Rank, fmt.Errorf("%w: %w", transport.ErrPeerLost, membership.ErrUnreachable))
-	case membership.Banned:
-		return m.processError(abort.Rank, fmt.Errorf("%w: it was evicted from a group that this one was split from", transport.ErrPeerLost))
-	}
-	return m.Identify(decodeCause([]byte(abort.Detail))) // a rank has published its error
 }
 
 // setError records err unless there is an earlier error, interrupts the running operation and returns
 // the first error.
 func (m *Monitor) setError(err error) error {
-	err = m.withOperation(err)
-	m.cause.CompareAndSwap(nil, &err)
-	first := *m.cause.Load()
+	first := m.claim(m.withOperation(err))
 
 	// At this point, the operation still shows what it was waiting for.
 	m.timeout.Do(func() { m.reportTimeout(first) })
-	m.notifyAbort()
-
-	m.released.Store(&first)
-	if plane := m.plane.Load(); plane != nil {
-		(*plane).Interrupt(first)
-	}
-	m.cancel(first)
+	m.release(func(err error) {
+		if plane := m.plane.Load(); plane != nil {
+			(*plane).Interrupt(err)
+		}
+	})
 	return first
+}
+
+// relayAndStop stops the monitor with the first failure that this rank has learned of, once that has been
+// passed on. If there is no earlier one, that is n, for which this rank's error is e. It returns the monitor's
+// error.
+func (m *Monitor) relayAndStop(n membership.Relayed, e *errs.RankError) error {
+	first := e
+	if !m.stopped() && m.connected.Load() {
+		m.heedRelay() // follow may not have seen it yet, and its sender must not be blamed
+		relayed := m.relay.start(n, e, nil)
+		<-relayed.confirmed.Done()
+		first = relayed.err
+	}
+	if n.Recorded { // the store decides which failure was first
+		return m.setError(e)
+	}
+
+	// The store may have answered meanwhile.
+	if state := m.gen.State(); state.Abort != nil {
+		return m.setError(m.abortError(state.Abort))
+	}
+	return m.setError(first)
 }
 
 // Publish aborts the group on all ranks and returns the first error that any rank published.
 func (m *Monitor) Publish(e *errs.RankError) error {
-	return m.publish(e, membership.Reported)
+	return m.publish(e, membership.Reported, time.Now())
 }
 
-// publish is Publish with the kind of abort that the store records.
-func (m *Monitor) publish(e *errs.RankError, kind membership.AbortKind) error {
+// publish is Publish with the kind of abort that the store records, for a failure at the given time.
+func (m *Monitor) publish(e *errs.RankError, kind membership.AbortKind, failedAt time.Time) error {
 	// There is nothing to publish after an earlier error, which setError then returns, or without peers.
 	state := m.gen.State()
 	m.adopt(&state)
@@ -325,22 +317,29 @@ func (m *Monitor) publish(e *errs.RankError, kind membership.AbortKind) error {
 		if m.mayHaveAborted(&state, e) { // then its reason is on the way
 			m.AwaitAbort(PublishTimeout)
 		}
-		return m.relayAndStop(notice{Abort: m.newAbort(e, kind)}, e)
+		return m.relayAndStop(membership.Relayed{Abort: m.newAbort(e, kind)}, e)
 	}
 
 	// Wait for follow to adopt the error that won, which may be another rank's.
-	// A store whose rank has left in good order has sent its last updates, and they may hold an abort.
-	storeHostLost := e.Rank >= 0 && e.Rank == m.storeHost && !errors.Is(e, errs.ErrPeerLeft)
-	storeFailedWithRank := storeHostLost && !m.gen.Store().Connected()
-	if !storeFailedWithRank {
-		m.AwaitAbort(PublishTimeout)
+	wait := PublishTimeout
+	if !m.gen.Store().Connected() { // only a peer can tell, which it could have done since the failure
+		wait -= time.Since(failedAt)
 	}
+	m.AwaitAbort(wait)
 
 	// If the store or a peer has answered, e is ignored.
 	if kind == membership.LinkFailure {
 		e = m.rankError(e.Rank, e.Stage, fmt.Errorf("%w; the store is also unreachable, so this host's network may be down", e.Err))
 	}
-	return m.relayAndStop(notice{Abort: m.newAbort(e, kind)}, e)
+	return m.relayAndStop(membership.Relayed{Abort: m.newAbort(e, kind)}, e)
+}
+
+// mayHaveAborted reports whether e blames a peer for what a healthy rank also does after an abort: it closes
+// its connections, or exits.
+func (m *Monitor) mayHaveAborted(state *membership.State, e *errs.RankError) bool {
+	blamesPeer := e.Rank >= 0 && e.Rank != m.gen.Self
+	disappeared := errors.Is(e, transport.ErrPeerLost) || errors.Is(e, errs.ErrPeerLeft)
+	return blamesPeer && disappeared && state.Peer(e.Rank) != membership.Left
 }
 
 // Fail aborts the group because the running operation or the bootstrap failed with err, and returns
@@ -361,6 +360,7 @@ func (m *Monitor) Fail(ctx context.Context, err error) error {
 	// The peer may be a victim too. Look for the real cause before blaming it.
 	ctx, cancel := m.Bind(ctx)
 	defer cancel()
+	failedAt := time.Now()
 	peerClosed := errors.Is(err, transport.ErrPeerClosed)
 	if cause := m.explain(ctx, e.Rank, peerClosed); cause != nil {
 		return m.Publish(cause)
@@ -369,7 +369,45 @@ func (m *Monitor) Fail(ctx context.Context, err error) error {
 	// Both ranks may be alive, with a broken link between them. The next Shrink then tests that link.
 	_, fromTransport := errors.AsType[*transport.OpError](err)
 	if fromTransport && !peerClosed {
-		return m.publish(e, membership.LinkFailure)
+		return m.publish(e, membership.LinkFailure, failedAt)
 	}
-	return m.Publish(e)
+	return m.publish(e, membership.Reported, failedAt)
+}
+
+// OnRelatedAbort sets the function that NotifyRelated of another group calls, until m is closed.
+func (m *Monitor) OnRelatedAbort(f func()) { m.onRelated.Store(&f) }
+
+// NotifyRelated tells the other open groups of this process that the group of m has been aborted. It returns
+// when their callbacks have.
+func (m *Monitor) NotifyRelated() {
+	for _, other := range m.cfg.Related.open() {
+		if f := other.onRelated.Load(); f != nil && other != m {
+			(*f)()
+		}
+	}
+}
+
+// reportTimeout calls Config.OnTimeout if cause is a timeout, and this process is waiting for another. The
+// rank that cause names may be waiting too, so the launcher follows these reports to one that is not.
+func (m *Monitor) reportTimeout(cause error) {
+	e, ok := errors.AsType[*errs.RankError](cause)
+	if !ok || !errors.Is(e, errs.ErrTimeout) || m.cfg.OnTimeout == nil {
+		return
+	}
+
+	waitsForStraggler := m.Ops.Running() != 0 && e.Rank >= 0 && e.Rank != m.gen.Self
+	if !waitsForStraggler {
+		if group, _, peer := m.cfg.Related.blockedGroup(m.blamer); group != nil {
+			m.cfg.OnTimeout(group.LaunchRank(peer))
+		}
+		return
+	}
+
+	// Report the straggler, not the neighbor from which this rank expects data. If the straggler is itself
+	// waiting, report the process that it waits for: the launcher may kill it before it can do so.
+	awaited := e.LaunchRank
+	if timeout, ok := errors.AsType[*indirectTimeout](e.Err); ok {
+		awaited = timeout.awaited
+	}
+	m.cfg.OnTimeout(awaited)
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,6 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -23,27 +26,54 @@ const (
 	opTimeout   = time.Minute
 )
 
-// A job is three monitors in virtual time. Rank 0 hosts the store. The job is also the DataPlane of
-// every rank, in which rank 2 ignores pings.
+// A job is three monitors in virtual time. Rank 0 hosts the store. The job is also the DataPlane of every rank.
 type job struct {
 	store    *rendezvous.Memory
 	nodes    []*membership.Node
 	monitors []*Monitor
+	handle   membership.Handler
+	fault    atomic.Pointer[fault] // of the control channel
 }
 
 func (*job) Interrupt(error)     {}
 func (*job) PeerGone(int, error) {}
 
-func (j *job) SendNotice(_ context.Context, rank int, notice []byte) error {
-	j.monitors[rank].HandleNotice(notice)
-	return nil
+func (j *job) openBeacon(_ context.Context, _ *rendezvous.Handle, handle membership.Handler) membership.Beacon {
+	j.handle = handle
+	return beacon{j}
 }
 
-func (*job) Ping(ctx context.Context, rank int) error {
-	if rank == 2 {
-		<-ctx.Done()
+// A fault makes the calls to some ranks fail with err or, if that is nil, hang.
+type fault struct {
+	ranks []int
+	err   error
+	delay time.Duration // if positive, they succeed after this time instead
+	calls atomic.Int32  // the number of those
+}
+
+func (j *job) freeze(ranks ...int) { j.fault.Store(&fault{ranks: ranks}) }
+
+type beacon struct{ *job }
+
+func (beacon) Addr() string                    { return "address" }
+func (beacon) Reaches(*membership.Member) bool { return true }
+func (beacon) Close() error                    { return nil }
+
+func (b beacon) Call(ctx context.Context, m *membership.Member, request []byte) ([]byte, error) {
+	f := b.fault.Load()
+	switch {
+	case f == nil || !slices.Contains(f.ranks, m.LaunchRank):
+		return b.handle(request), nil
+	case f.delay > 0:
+		f.calls.Add(1)
+		if sleep.For(ctx, f.delay) {
+			return b.handle(request), nil
+		}
+	case f.err != nil:
+		return nil, f.err
 	}
-	return ctx.Err()
+	<-ctx.Done()
+	return nil, ctx.Err()
 }
 
 // withJob runs f on a job whose ranks have joined and are idle.
@@ -65,6 +95,7 @@ func withStore(t *testing.T, wrap func(rendezvous.Store) rendezvous.Store, f fun
 				Store:       &rendezvous.Handle{Store: wrap(j.store.Client()), Embedded: true, IsServer: rank == 0},
 				Launch:      rendezvous.Launch{Rank: rank, WorldSize: size},
 				PeerTimeout: peerTimeout,
+				OpenBeacon:  j.openBeacon,
 				Log:         log,
 			})
 			require.NoError(t, err)
@@ -75,6 +106,9 @@ func withStore(t *testing.T, wrap func(rendezvous.Store) rendezvous.Store, f fun
 		for _, node := range j.nodes {
 			gen, err := node.Next(t.Context(), nil)
 			require.NoError(t, err)
+			for rank := range gen.Members {
+				gen.Members[rank].Process++ // so that calls go through the beacons
+			}
 			m := New(gen, Config{PeerTimeout: peerTimeout, OpTimeout: opTimeout, Logger: log})
 			defer m.Close()
 			m.Attach(j, transport.Host{})
@@ -161,6 +195,7 @@ func TestFrozenPeerAfterStoreHostLeft(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
 		j.nodes[0].Leave(0)
 		j.store.Close()
+		j.freeze(2)
 
 		j.monitors[1].WatchMessages(stuckReceive{})
 		expect(t, j.monitors[1], failure{after: peerTimeout, rank: 2, kind: transport.ErrPeerLost})
@@ -189,7 +224,7 @@ func TestWatchdogPoll(t *testing.T) {
 		{operation: 0}, {operation: 0, elapsed: 20 * time.Hour},
 	}
 
-	var w watchdog
+	var w collectiveClock
 	for _, poll := range polls {
 		v := w.poll(cfg, poll.operation, poll.elapsed)
 		assert.Equal(t, poll.warn, v.warn, "warning at %+v", poll)
@@ -200,5 +235,22 @@ func TestWatchdogPoll(t *testing.T) {
 // A stuckReceive is an engine with a receive from any source that never completes.
 type stuckReceive struct{}
 
-func (stuckReceive) Waits() []Wait { return []Wait{{Peer: -1}} }
-func (stuckReceive) Listen()       {}
+func (stuckReceive) Waits() []Wait           { return []Wait{{Peer: -1}} }
+func (stuckReceive) HandleSignal(int, bool)  {}
+func (stuckReceive) GiveUp(map[uint64]error) {}
+
+// An overloaded rank needs most of the peer timeout for each handshake. Pings must neither give it up nor add to its load.
+func TestSlowPeerWithoutStore(t *testing.T) {
+	withJob(t, func(t *testing.T, j *job) {
+		j.nodes[0].Leave(0)
+		j.store.Close()
+		overload := &fault{ranks: []int{2}, delay: peerTimeout * 3 / 4}
+		j.fault.Store(overload)
+
+		m := j.monitors[1]
+		m.WatchMessages(stuckReceive{})
+		m.AwaitAbort(opTimeout - time.Second)
+		assert.NoError(t, m.Err())
+		assert.LessOrEqual(t, int(overload.calls.Load()), 1+int(opTimeout/peerTimeout))
+	})
+}

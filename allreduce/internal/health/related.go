@@ -59,28 +59,20 @@ func (r *Related) open() []*Monitor {
 	return slices.Clone(r.monitors)
 }
 
-// OnRelatedAbort sets the function that NotifyRelated of another group calls, until m is closed.
-func (m *Monitor) OnRelatedAbort(f func()) { m.onRelated.Store(&f) }
-
-// NotifyRelated tells the other open groups of this process that the group of m has been aborted. It returns
-// when their callbacks have.
-func (m *Monitor) NotifyRelated() {
-	for _, other := range m.cfg.Related.open() {
-		if f := other.onRelated.Load(); f != nil && other != m {
-			(*f)()
-		}
-	}
-}
-
 // blockedGroup returns a group of this process in which an operation is waiting for another rank, with the
-// name of the operation and that rank. It prefers m, and returns nil if there is no such group.
-func (m *Monitor) blockedGroup() (group *Monitor, op string, peer int) {
-	for _, group := range slices.Insert(m.cfg.Related.open(), 0, m) {
-		op, _ := group.Ops.Operation()
+// name of the operation and that rank. It prefers own, and returns nil if there is no such group.
+func (r *Related) blockedGroup(own *blamer) (group *blamer, op string, peer int) {
+	groups := []*blamer{own}
+	for _, m := range r.open() {
+		groups = append(groups, m.blamer)
+	}
+
+	for _, group := range groups {
+		op, _ := group.ops.Operation()
 		if op == "" {
 			continue
 		}
-		if peer := group.Ops.WaitingFor(); peer >= 0 && peer != group.gen.Self {
+		if peer := group.ops.WaitingFor(); peer >= 0 && peer != group.rank {
 			return group, op, peer
 		}
 	}

@@ -2,16 +2,12 @@ package health
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
-	"fmt"
 	"math/bits"
 	"sync"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 // A rank that has failed closes its connections, and its process may exit. Its peers would blame it, unless
@@ -19,38 +15,18 @@ import (
 // embedded in a rank that exits. Each rank therefore relays the first failure that it learns of to a few
 // others, before its own operations return the error (ADR 59).
 
-// A notice tells a peer of the group's first failure.
-type notice struct {
-	Abort    membership.Abort
-	Recorded bool // the store has it
-}
-
-// maxRelayedText limits the text of an error in a notice. Even if all of it has to be escaped twice, it then
-// fits in transport.MaxNotice.
+// maxRelayedText limits the text of a relayed error. Even if all of it has to be escaped, it then fits in a request
+// of the control channel.
 const maxRelayedText = 4 << 10
 
-func (n notice) encode() []byte {
-	if len(n.Abort.Detail) > maxRelayedText {
-		e := decodeCause([]byte(n.Abort.Detail))
+// shortened returns n with at most maxRelayedText bytes of text.
+func shortened(n membership.Relayed) membership.Relayed {
+	if len(n.Detail) > maxRelayedText {
+		e := decodeCause([]byte(n.Detail))
 		e.Err = truncated(e.Err, maxRelayedText)
-		n.Abort.Detail = string(encodeCause(e))
+		n.Detail = string(encodeCause(e))
 	}
-	b, _ := json.Marshal(n) // cannot fail: strings, numbers and booleans only
-	return b
-}
-
-// decodeNotice decodes a notice about a group with the given number of ranks.
-func decodeNotice(b []byte, size int) (notice, error) {
-	var n notice
-	if err := json.Unmarshal(b, &n); err != nil {
-		return notice{}, err
-	}
-	for _, rank := range []int{n.Abort.Rank, n.Abort.Reporter} {
-		if rank < -1 || rank >= size {
-			return notice{}, fmt.Errorf("it names rank %d, but the group has %d ranks", rank, size)
-		}
-	}
-	return n, nil
+	return n
 }
 
 // relayTargets returns the ranks to which self relays a failure: those at distances 1, 2, 4 and so on in
@@ -86,6 +62,11 @@ const (
 
 // A relay holds the first failure that this rank has learned of, and the goroutines that pass it on.
 type relay struct {
+	self, size int
+	timeout    time.Duration // of send
+	hostsStore func() bool
+	send       func(ctx context.Context, rank int, n membership.Relayed) error
+
 	ctx    context.Context // canceled by close
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
@@ -100,6 +81,8 @@ type relayed struct {
 	confirmed context.Context // done when the targets have it, or the rank need not wait any longer
 }
 
+func (r *relay) init() { r.ctx, r.cancel = context.WithCancel(context.Background()) }
+
 // close ends the goroutines. No more are started afterward.
 func (r *relay) close() {
 	r.mu.Lock()
@@ -108,18 +91,17 @@ func (r *relay) close() {
 	r.tasks.Wait()
 }
 
-// startRelay begins to pass n on, unless there is an earlier failure. e is this rank's error for n. It returns
+// start begins to pass n on, unless there is an earlier failure. e is this rank's error for n. It returns
 // the first failure. If that is n, it also runs then, which may be nil, in the background.
-func (m *Monitor) startRelay(n notice, e *errs.RankError, then func()) *relayed {
-	r := &m.relay
+func (r *relay) start(n membership.Relayed, e *errs.RankError, then func()) *relayed {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.first != nil {
 		return r.first
 	}
 
-	hostsStore := m.gen.Members[m.gen.Self].HostsStore
-	targets := relayTargets(m.gen.Self, len(m.gen.Members), hostsStore)
+	hostsStore := r.hostsStore()
+	targets := relayTargets(r.self, r.size, hostsStore)
 	wait := longRelayWait
 	if n.Recorded && !hostsStore {
 		wait = shortRelayWait
@@ -129,14 +111,13 @@ func (m *Monitor) startRelay(n notice, e *errs.RankError, then func()) *relayed 
 	confirmed, confirm := context.WithTimeout(r.ctx, wait)
 	r.first = &relayed{err: e, confirmed: confirmed}
 
-	plane := m.plane.Load()
-	if plane == nil || r.ctx.Err() != nil { // connecting or closed
+	if closed := r.ctx.Err() != nil; closed {
 		confirm()
 		return r.first
 	}
 	r.tasks.Go(func() {
 		defer confirm()
-		m.sendNotices(*plane, n, targets)
+		r.sendNotices(n, targets)
 	})
 	if then != nil {
 		r.tasks.Go(then)
@@ -145,19 +126,19 @@ func (m *Monitor) startRelay(n notice, e *errs.RankError, then func()) *relayed 
 }
 
 // sendNotices sends n to targets. It does not wait for the rank that n blames, which is unlikely to answer.
-func (m *Monitor) sendNotices(plane DataPlane, n notice, targets []int) {
-	encoded := n.encode()
+func (r *relay) sendNotices(n membership.Relayed, targets []int) {
+	n = shortened(n)
 	send := func(rank int) {
-		ctx, cancel := context.WithTimeout(m.relay.ctx, m.cfg.PeerTimeout)
+		ctx, cancel := context.WithTimeout(r.ctx, r.timeout)
 		defer cancel()
-		_ = plane.SendNotice(ctx, rank, encoded) // the rank has failed already, or hears from another one
+		_ = r.send(ctx, rank, n) // the rank has failed already, or hears from another one
 	}
 
 	var awaited sync.WaitGroup
 	slots := make(chan struct{}, maxConcurrentNotices)
 	for _, rank := range targets {
-		if rank == n.Abort.Rank {
-			m.relay.tasks.Go(func() { send(rank) })
+		if rank == n.Rank {
+			r.tasks.Go(func() { send(rank) })
 			continue
 		}
 		slots <- struct{}{}
@@ -167,57 +148,4 @@ func (m *Monitor) sendNotices(plane DataPlane, n notice, targets []int) {
 		})
 	}
 	awaited.Wait()
-}
-
-// relayAndStop stops the monitor with the first failure that this rank has learned of, once that has been
-// passed on. If there is no earlier one, that is n, for which this rank's error is e. It returns the monitor's
-// error.
-func (m *Monitor) relayAndStop(n notice, e *errs.RankError) error {
-	if m.stopped() {
-		return m.setError(e)
-	}
-
-	first := m.startRelay(n, e, nil)
-	<-first.confirmed.Done()
-	if n.Recorded { // the store decides which failure was first
-		return m.setError(e)
-	}
-
-	// The store may have answered meanwhile.
-	if state := m.gen.State(); state.Abort != nil {
-		return m.setError(m.abortError(state.Abort))
-	}
-	return m.setError(first.err)
-}
-
-// HandleNotice aborts the group because of a notice from a peer's [DataPlane.SendNotice]. It does not block.
-// When it returns, the rank will not blame that peer.
-func (m *Monitor) HandleNotice(encoded []byte) {
-	if m.stopped() {
-		return
-	}
-	n, err := decodeNotice(encoded, len(m.gen.Members))
-	if err != nil {
-		m.log.Warn("ignoring a malformed failure notice from a peer", "cause", err)
-		return
-	}
-
-	if !n.Recorded { // the sender may be the only rank that cannot reach the store
-		m.gen.Abort(n.Abort)
-	}
-	e := m.abortError(&n.Abort)
-	m.startRelay(n, e, func() {
-		if state := m.gen.State(); state.StoreErr == nil && m.gen.Store().Connected() {
-			m.AwaitAbort(PublishTimeout)
-		}
-		m.relayAndStop(n, e)
-	})
-}
-
-// mayHaveAborted reports whether e blames a peer for what a healthy rank also does after an abort: it closes
-// its connections, or exits.
-func (m *Monitor) mayHaveAborted(state *membership.State, e *errs.RankError) bool {
-	blamesPeer := e.Rank >= 0 && e.Rank != m.gen.Self
-	disappeared := errors.Is(e, transport.ErrPeerLost) || errors.Is(e, errs.ErrPeerLeft)
-	return blamesPeer && disappeared && !hasLeft(state, e.Rank)
 }

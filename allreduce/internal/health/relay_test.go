@@ -1,7 +1,6 @@
 package health
 
 import (
-	"context"
 	"errors"
 	"slices"
 	"strings"
@@ -65,47 +64,20 @@ func TestRelayReachesAllRanks(t *testing.T) {
 }
 
 func TestNoticeOfLongError(t *testing.T) {
-	e := &errs.RankError{Rank: 1, Err: errors.Join(errs.ErrTimeout, errors.New(strings.Repeat("\x00", transport.MaxNotice)))}
-	encoded := notice{Abort: membership.Abort{Rank: 1, Detail: string(encodeCause(e))}}.encode()
-	assert.LessOrEqual(t, len(encoded), transport.MaxNotice)
+	e := &errs.RankError{Rank: 1, Err: errors.Join(errs.ErrTimeout, errors.New(strings.Repeat("\x00", wire.MaxNotice)))}
+	n := shortened(membership.Relayed{Abort: membership.Abort{Rank: 1, Detail: string(encodeCause(e))}})
+	assert.Less(t, len(n.Detail), wire.MaxNotice/2)
 
-	n, err := decodeNotice(encoded, 2)
-	require.NoError(t, err)
-	decoded := decodeCause([]byte(n.Abort.Detail))
+	decoded := decodeCause([]byte(n.Detail))
 	assert.Equal(t, 1, decoded.Rank)
 	assert.ErrorIs(t, decoded, errs.ErrTimeout)
 }
 
-func FuzzDecodeNotice(f *testing.F) {
-	const size = 4
-	detail := string(encodeCause(&errs.RankError{Rank: 2, Err: errGone}))
-	f.Add(notice{Abort: membership.Abort{Rank: 2, Reporter: 1, Detail: detail}}.encode())
-	f.Add(notice{Abort: membership.Abort{Rank: size}, Recorded: true}.encode())
+func FuzzDecodeCause(f *testing.F) {
+	f.Add(encodeCause(&errs.RankError{Rank: 2, Err: errGone}))
 	f.Fuzz(func(t *testing.T, in []byte) {
-		n, err := decodeNotice(in, size)
-		if err != nil {
-			return
-		}
-		assert.Less(t, n.Abort.Rank, size)
-		assert.Less(t, n.Abort.Reporter, size)
-		assert.NotPanics(t, func() { _ = decodeCause([]byte(n.Abort.Detail)).Error() })
-
-		_, err = decodeNotice(n.encode(), size)
-		assert.NoError(t, err)
+		assert.NotPanics(t, func() { _ = decodeCause(in).Error() })
 	})
-}
-
-// withoutRank is a DataPlane in which one rank no longer listens.
-type withoutRank struct {
-	*job
-	rank int
-}
-
-func (p withoutRank) Ping(_ context.Context, rank int) error {
-	if rank == p.rank {
-		return transport.ErrPeerClosed
-	}
-	return nil
 }
 
 // reconnecting is a store client that has lost its connection, and does not know yet whether for good.
@@ -118,18 +90,10 @@ func TestStoreHostCrashesWithoutConnection(t *testing.T) {
 	wrap := func(s rendezvous.Store) rendezvous.Store { return reconnecting{s} }
 	withStore(t, wrap, func(t *testing.T, j *job) {
 		m := j.monitors[1]
-		m.plane.Store(new(DataPlane(withoutRank{job: j, rank: 0})))
+		j.fault.Store(&fault{ranks: []int{0}, err: transport.ErrPeerClosed})
 		beginCollective(m, wire.Fingerprint{})
 		expect(t, m, failure{rank: 0, kind: transport.ErrPeerLost})
 	})
-}
-
-// A slowRelay is a DataPlane on which notices are never confirmed, so that relaying takes time.
-type slowRelay struct{ *job }
-
-func (slowRelay) SendNotice(ctx context.Context, _ int, _ []byte) error {
-	<-ctx.Done()
-	return ctx.Err()
 }
 
 // A rank goes on while it relays the loss of a peer. Its error must name the collective that fails, as its dump
@@ -141,9 +105,7 @@ func TestErrorNamesTheInterruptedCollective(t *testing.T) {
 	}
 	for name, crash := range crashes {
 		withJob(t, func(t *testing.T, j *job) {
-			for _, m := range j.monitors {
-				m.plane.Store(new(DataPlane(slowRelay{j})))
-			}
+			j.freeze(0, 1, 2) // so that relaying takes time
 			m := j.monitors[1]
 			beginCollective(m, wire.Fingerprint{Caller: wire.Barrier})
 

@@ -1,46 +1,64 @@
 package health
 
 import (
+	"context"
+	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
-// watch polls the running operations until the first error.
-func (m *Monitor) watch() {
-	m.watchdog.compareAfter = m.firstComparison() // needs no lock, because only this goroutine uses it
-	interval := m.pollInterval()
-	ticker := time.NewTicker(interval)
-	defer ticker.Stop()
-
-	var messages messageClocks
-	for {
-		start := time.Now()
-		select {
-		case <-ticker.C:
-		case <-m.ctx.Done():
-			return
-		}
-
-		// A longer gap means that the process was suspended, which is not the operations' fault.
-		elapsed := min(time.Since(start), 2*interval)
-		seq := m.Ops.Running()
-		if v := m.watchdog.poll(&m.cfg, seq, elapsed); v.waited > 0 {
-			m.checkStoreHostSoon()
-			m.handleStall(seq, v)
-		}
-		messages = m.pollMessages(messages, elapsed)
-	}
+// A Wait is a send, receive or probe that a caller waits for.
+type Wait struct {
+	ID   uint64 // unique within the group on this rank
+	Name string // such as "recv"
+	Seq  uint64 // the number of the message
+	Peer int    // -1 for any source
+	// Activity changes whenever data moves between this rank and Peer.
+	Activity uint64
 }
 
+// A MessageEngine is what the monitor needs of the point-to-point engine while the group is in use.
+type MessageEngine interface {
+	// Waits returns the current waits.
+	Waits() []Wait
+	// GiveUp ends the waits with the given IDs, unless they have matched meanwhile. Their peers will make no more calls.
+	GiveUp(causes map[uint64]error)
+	// HandleSignal acts on a membership.Signal. It may be called more than once for each.
+	HandleSignal(rank int, closing bool)
+}
+
+// A watchdog polls the waiting operations of a group. It applies Config.OpTimeout and Config.WarnAfter, and ends
+// the operations that need a rank that has departed.
+type watchdog struct {
+	*blamer
+	cfg        *Config
+	peers      *peers
+	abort      func(*errs.RankError) error
+	reportSlow func(seq uint64, v verdict)
+	engine     atomic.Pointer[MessageEngine]
+	collective collectiveClock
+
+	// These fields belong to run.
+	messages map[uint64]messageClock // by Wait.ID
+	reports  sync.WaitGroup
+}
+
+// pollsPerTimeout is the least number of polls within any timeout.
+const pollsPerTimeout = 16
+
 // pollInterval returns an interval that is a small fraction of every enabled timeout.
-func (m *Monitor) pollInterval() time.Duration {
+func pollInterval(cfg *Config, host transport.Host) time.Duration {
 	const (
-		pollsPerTimeout = 16
-		shortest        = time.Millisecond
-		longest         = 250 * time.Millisecond
+		shortest = time.Millisecond
+		longest  = 250 * time.Millisecond
 	)
-	interval := longest * time.Duration(m.host.Crowding())
-	for _, timeout := range []time.Duration{m.cfg.WarnAfter, m.cfg.OpTimeout, m.cfg.PeerTimeout} {
+	interval := longest * time.Duration(host.Crowding())
+	for _, timeout := range []time.Duration{cfg.WarnAfter, cfg.OpTimeout, cfg.PeerTimeout} {
 		if timeout > 0 {
 			interval = min(interval, timeout/pollsPerTimeout)
 		}
@@ -48,115 +66,174 @@ func (m *Monitor) pollInterval() time.Duration {
 	return max(interval, shortest)
 }
 
-// firstComparison returns the initial value of watchdog.compareAfter. It staggers the ranks, so that
-// one status query usually serves all of them.
-func (m *Monitor) firstComparison() time.Duration {
-	const delayPerRank = 20 * time.Millisecond
-	return time.Second + time.Duration(len(m.gen.Members)+m.gen.Self)*delayPerRank
+// run polls until ctx is done.
+func (w *watchdog) run(ctx context.Context, interval time.Duration) {
+	defer w.reports.Wait()
+	w.collective.compareAfter = w.firstComparison() // needs no lock, because only this goroutine uses it
+	ticker := time.NewTicker(interval)
+	defer ticker.Stop()
+
+	for {
+		start := time.Now()
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+
+		// A longer gap means that the process was suspended, which is not the operations' fault.
+		elapsed := min(time.Since(start), 2*interval)
+		w.pollCollective(elapsed)
+		if engine := w.engine.Load(); engine != nil {
+			w.pollMessages(*engine, elapsed)
+		}
+	}
 }
 
-// handleStall looks for the reason why collective seq is still running at a second or later poll.
-func (m *Monitor) handleStall(seq uint64, v verdict) {
-	state := m.gen.State()
-	if e := m.blameDeparted(&state); e != nil {
-		m.Publish(e)
-	} else if state.StoreErr != nil {
-		m.pingPeers(&state, m.Ops.WaitingFor(), v.waited)
-	} else {
-		m.pingSuspects(&state)
+// firstComparison returns the initial value of collectiveClock.compareAfter. It staggers the ranks, so that
+// one status query usually serves all of them.
+func (w *watchdog) firstComparison() time.Duration {
+	const delayPerRank = 20 * time.Millisecond
+	return time.Second + time.Duration(len(w.members)+w.rank)*delayPerRank
+}
+
+// pollCollective looks for the reason why a collective is still running at a second or later poll.
+func (w *watchdog) pollCollective(elapsed time.Duration) {
+	seq := w.ops.Running()
+	v := w.collective.poll(w.cfg, seq, elapsed)
+	if v.waited == 0 {
+		return
 	}
+
+	state := w.peers.detector.State()
+	if e := w.blameDeparted(&state); e != nil {
+		w.abort(e)
+		return
+	}
+	w.peers.check(v.waited, w.ops.WaitingFor(), membership.AnyRank) // a collective needs more ranks than one
 
 	switch {
 	case v.expired > 0:
-		m.reportSlow(seq, v)
+		w.reportSlow(seq, v)
 	case v.warn || v.compare:
 		// A query can take statusTimeout, and polling must continue meanwhile.
-		m.tasks.Go(func() {
-			m.reporting.Lock()
-			defer m.reporting.Unlock()
-			m.reportSlow(seq, v)
-		})
+		w.reports.Go(func() { w.reportSlow(seq, v) })
 	}
 }
 
-// A clock measures for how long one operation has been waiting. It advances by polling, because arming a
-// timer would take as long as a small operation. A warning is due after WarnAfter, and again whenever the
-// time has doubled.
-type clock struct {
-	waited time.Duration // not counting suspensions
-	warnAt time.Duration // positive if warnings are enabled
+// A stall is a wait whose clock has advanced.
+type stall struct {
+	Wait
+	verdict
 }
 
-func newClock(cfg *Config) clock { return clock{warnAt: cfg.WarnAfter} }
+// advanceMessages advances the clocks of those of waits that have made no progress since the previous poll.
+func (w *watchdog) advanceMessages(waits []Wait, elapsed time.Duration) (stalls []stall) {
+	if len(waits) == 0 {
+		w.messages = nil
+		return nil
+	}
 
-// A verdict is the result of one poll.
-type verdict struct {
-	waited  time.Duration // 0 unless the operation was already waiting at the previous poll
-	expired time.Duration // the timeout that was exceeded, or 0
-	warn    bool          // log the straggler
-	compare bool          // compare the ranks' calls
+	clocks := map[uint64]messageClock{}
+	collectives := w.cfg.Related.collectives()
+	for _, wait := range waits {
+		c, known := w.messages[wait.ID]
+		if known && c.collectives == collectives && c.activity == wait.Activity {
+			stalls = append(stalls, stall{wait, c.advance(elapsed, w.cfg.OpTimeout)})
+		} else {
+			c = messageClock{clock: newClock(w.cfg), collectives: collectives, activity: wait.Activity}
+		}
+		clocks[wait.ID] = c
+	}
+	w.messages = clocks
+	return stalls
 }
 
-// advance adds elapsed to c. timeout applies if it is positive.
-func (c *clock) advance(elapsed, timeout time.Duration) verdict {
-	c.waited += elapsed
+// pollMessages acts on the waits of engine that have stalled.
+func (w *watchdog) pollMessages(engine MessageEngine, elapsed time.Duration) {
+	stalls := w.advanceMessages(engine.Waits(), elapsed)
+	if len(stalls) == 0 {
+		return
+	}
 
-	v := verdict{waited: c.waited}
-	if timeout > 0 && c.waited >= timeout {
-		v.expired = timeout
+	state := w.peers.detector.State()
+	warned := map[int]bool{} // by peer, so that many receives from one rank give one warning
+	hopeless := map[uint64]error{}
+	var longest time.Duration
+	var awaited []int
+	for _, s := range stalls {
+		longest = max(longest, s.waited)
+		awaited = append(awaited, s.Peer)
+		if s.warn && !warned[s.Peer] {
+			warned[s.Peer] = true
+			w.warnOfWait(&state, s.Wait, s.waited)
+		}
+
+		if rank := w.shrinkingPeer(&state, s.Peer); rank >= 0 && s.waited >= w.peerTimeout/20 { // for its last messages to arrive
+			hopeless[s.ID] = w.waitError(s.Wait, rank, errShrinking)
+		}
+		// Leave the timeout to a running collective, whose error can name the straggler among all ranks.
+		if s.expired > 0 && w.ops.Running() == 0 {
+			w.abort(w.waitError(s.Wait, s.Peer, fmt.Errorf("%w after %v: %s", errs.ErrTimeout, s.expired, stallReason)))
+			return
+		}
 	}
-	if c.warnAt > 0 && c.waited >= c.warnAt {
-		v.warn = true
-		c.warnAt = 2 * c.waited
+
+	if len(hopeless) > 0 {
+		engine.GiveUp(hopeless)
 	}
-	return v
+	w.peers.check(longest, awaited...)
 }
 
-// A watchdog has the clock of the running collective. Besides warnings and timeouts, it makes the ranks
-// compare their calls once the collective has waited for compareAfter.
-type watchdog struct {
-	mu           sync.Mutex
-	compareAfter time.Duration // not reset for the next collective
+// shrinkingPeer returns a rank whose call of Shrink leaves a wait for peer without a partner, or -1. Other ranks
+// may well have messages to exchange before they follow it.
+func (w *watchdog) shrinkingPeer(state *membership.State, peer int) int {
+	if peer >= 0 {
+		if state.Peer(peer) == membership.Shrinking {
+			return peer
+		}
+		return -1
+	}
 
-	// These fields describe the collective that was running at the previous poll.
-	seq     uint64
-	clock   clock
-	queried bool // some rank has queried the statuses since the last comparison was due
+	shrinking := -1
+	for rank := range w.members {
+		switch s := state.Peer(rank); {
+		case rank == w.rank:
+		case s == membership.Shrinking:
+			shrinking = rank
+		case s != membership.Left:
+			return -1
+		}
+	}
+	return shrinking
 }
 
-// poll accounts elapsed to collective seq, if that was already running at the previous poll. seq is 0 if
-// none is running.
-func (w *watchdog) poll(cfg *Config, seq uint64, elapsed time.Duration) verdict {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-
-	if seq == 0 || seq != w.seq {
-		w.seq = seq
-		w.clock = newClock(cfg)
-		w.queried = false
-		return verdict{}
-	}
-
-	v := w.clock.advance(elapsed, cfg.OpTimeout)
-
-	// Ranks with different arguments can run plans in which no fingerprint is ever sent, for example
-	// when each waits for the other as the root. The threshold doubles every time, so a job whose
-	// collectives are merely slow sends few queries.
-	if v.waited >= w.compareAfter {
-		v.compare = !w.queried
-		w.queried = false
-		w.compareAfter *= 2
-	}
-	return v
+// waitError returns an error that attributes the failure of wait to rank.
+func (w *watchdog) waitError(wait Wait, rank int, err error) *errs.RankError {
+	e := w.rankError(rank, w.waitingStage(wait.Peer), err)
+	e.Op = wait.Name
+	e.Seq = wait.Seq
+	return e
 }
 
-// sawQuery avoids repeating a query or a warning that is already under way.
-func (w *watchdog) sawQuery(kind string) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+const stallReason = "the peer has not called the matching Send or Recv, or is waiting for another rank"
 
-	w.queried = true
-	if kind == stragglerQuery && w.clock.warnAt > 0 {
-		w.clock.warnAt = max(w.clock.warnAt, 2*w.clock.waited)
+func (w *watchdog) warnOfWait(state *membership.State, wait Wait, waited time.Duration) {
+	peer := "any rank"
+	if wait.Peer >= 0 {
+		peer = w.Describe(wait.Peer).String()
 	}
+	text := fmt.Sprintf("%s has been waiting for %s for %v: %s", wait.Name, peer, roundWait(waited), stallReason)
+
+	// The workers of a pool leave one by one, so a departure may explain the wait but is no evidence of a fault.
+	var departed []int
+	for rank := range w.members {
+		if s := state.Peer(rank); s == membership.Closing || s == membership.Left {
+			departed = append(departed, rank)
+		}
+	}
+	if len(departed) > 0 {
+		text += fmt.Sprintf("; %s closed the group", w.Phrase(departed))
+	}
+	w.log.Warn(text)
 }

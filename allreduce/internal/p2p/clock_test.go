@@ -111,23 +111,58 @@ func TestQueuedCollectiveFailsAtItsDeadline(t *testing.T) {
 func TestBlockedReceiveEndsWhenPeerShrinks(t *testing.T) {
 	for _, source := range []int{0, anySource} {
 		withPair(t, setup{}, func(t *testing.T, a, b *rank) {
-			shrink := func(r *rank) *call {
-				return async(t, func() error {
-					g, err := r.Shrink(t.Context())
-					if err != nil {
-						return err
-					}
-					assert.Equal(t, 2, g.Size())
-					return g.Close()
-				})
-			}
 			blocked := b.do(allreduce.RecvRequest[byte](nil, source))
 			settle()
 
-			shrinking := shrink(a)
+			shrinking := a.startShrink()
 			require.Error(t, blocked.result())
-			shrink(b).succeeds()
+			b.startShrink().succeeds()
 			shrinking.succeeds()
 		})
 	}
+}
+
+// TestMessagesContinueWhileAnotherRankShrinks has two ranks that are late for Shrink. One listens to the early rank.
+func TestMessagesContinueWhileAnotherRankShrinks(t *testing.T) {
+	for _, first := range []int{0, 2} {
+		for _, source := range []int{2 - first, anySource} {
+			withRanks(t, setup{size: 3}, func(t *testing.T, ranks []*rank) {
+				early, receiver, sender := ranks[first], ranks[1], ranks[2-first]
+				listener := receiver.do(recv(nil, early))
+				receiving := receiver.do(allreduce.RecvRequest[byte](nil, source))
+				shrinking := []*call{early.startShrink()}
+
+				<-time.After(time.Minute)
+				assertBlames(t, listener.result(), early)
+				sender.do(send(nil, receiver)).succeeds()
+				receiving.succeeds()
+
+				for _, c := range append(shrinking, receiver.startShrink(), sender.startShrink()) {
+					c.succeeds()
+				}
+			})
+		}
+	}
+}
+
+func TestBlockedSendEndsWhenPeerShrinks(t *testing.T) {
+	inBothDirections(t, func(t *testing.T, a, b *rank) {
+		blocked := b.do(send(random(large), a))
+		shrinking := a.startShrink()
+		assertBlames(t, blocked.result(), a)
+		b.startShrink().succeeds()
+		shrinking.succeeds()
+	})
+}
+
+// startShrink calls Shrink, which must keep all ranks, and closes the result.
+func (r *rank) startShrink() *call {
+	return async(r.t, func() error {
+		g, err := r.Shrink(r.t.Context())
+		if err != nil {
+			return err
+		}
+		assert.Equal(r.t, r.Size(), g.Size())
+		return g.Close()
+	})
 }

@@ -2,6 +2,7 @@ package p2p_test
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -9,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -24,12 +25,9 @@ func inBothDirections(t *testing.T, f func(t *testing.T, a, b *rank)) {
 
 func (r *rank) startClose() *call { return async(r.t, r.Close) }
 
-// neverListen keeps r from answering a closing peer before its own first message, as if it were stopped.
-func (r *rank) neverListen() { r.spy.failOnce(open) }
-
 func TestCloseWaitsForLateReceiver(t *testing.T) {
 	inBothDirections(t, func(t *testing.T, a, b *rank) {
-		b.neverListen()
+		b.ignoreSignals()
 		m := a.startSend(b, 0, small)
 		closing := a.startClose()
 		<-time.After(10 * time.Second)
@@ -69,7 +67,7 @@ func TestIdlePeerAnswersClose(t *testing.T) {
 func TestCloseReportsMessageToPeerThatNeverListened(t *testing.T) {
 	for _, peerFirst := range []bool{false, true} {
 		inBothDirections(t, func(t *testing.T, a, b *rank) {
-			b.neverListen()
+			b.ignoreSignals()
 			a.do(send(nil, b)).succeeds()
 			if peerFirst {
 				b.startClose().succeeds()
@@ -233,7 +231,7 @@ func TestReceiveFromClosingRank(t *testing.T) {
 	for _, waiter := range []int{0, 2} {
 		withRanks(t, setup{size: 3}, func(t *testing.T, ranks []*rank) {
 			closer, late := ranks[1], ranks[2-waiter]
-			late.neverListen()
+			late.ignoreSignals()
 			m := closer.startSend(late, 0, small)
 			closing := closer.startClose()
 			settle()
@@ -260,7 +258,7 @@ func (r *rank) closeWithin(timeout time.Duration) error {
 
 func TestCloseContextBoundsTheWait(t *testing.T) {
 	inBothDirections(t, func(t *testing.T, a, b *rank) {
-		b.neverListen()
+		b.ignoreSignals()
 		a.do(send(nil, b)).succeeds()
 		err := a.closeWithin(time.Second)
 		assert.ErrorIs(t, err, context.DeadlineExceeded)
@@ -274,7 +272,7 @@ func TestCloseContextBoundsTheWait(t *testing.T) {
 func TestCreditDoesNotConfirmData(t *testing.T) {
 	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
 		exchange(a, b, large)
-		b.ignoreDoorbells()
+		b.ignoreSignals()
 		assert.ErrorIs(t, a.closeWithin(time.Second), context.DeadlineExceeded)
 	})
 }
@@ -291,21 +289,9 @@ func TestInterruptedCloseWithNothingToDeliver(t *testing.T) {
 		settle()
 
 		departed.startClose().succeeds()
-		frozen.ignoreDoorbells()
+		frozen.ignoreSignals()
 		assert.NoError(t, a.closeWithin(time.Second))
 	})
-}
-
-// ignoreDoorbells keeps r from accepting connections until the test ends. The result is closed by the first
-// attempt.
-func (r *rank) ignoreDoorbells() (rang <-chan struct{}) {
-	attempted := make(chan struct{})
-	r.spy.on(connect, func(mem.Memory) error {
-		close(attempted)
-		<-r.t.Context().Done()
-		return transport.ErrClosed
-	})
-	return attempted
 }
 
 // TestSendBreaksAfterLastPacket loses a fragment to a peer that has already sent its last packet.
@@ -314,7 +300,7 @@ func TestSendBreaksAfterLastPacket(t *testing.T) {
 		exchange(a, b, small)
 		settle()
 		closing := b.startClose()
-		<-time.After(time.Millisecond) // less than it takes to ring the doorbell
+		<-time.After(time.Millisecond) // less than it takes to send the signal
 
 		a.spy.onCompletion(func(c *transport.Completion) {
 			if c.N == medium {
@@ -402,4 +388,46 @@ func TestLastRankSendsToItself(t *testing.T) {
 		a.do(tagged(send(nil, a), 1)).succeeds() // meant to stop the listener
 		assert.NoError(t, a.Close())
 	})
+}
+
+// A slowStore takes two seconds for each read and write.
+type slowStore struct {
+	rendezvous.Store
+	slow *atomic.Bool
+}
+
+func (s slowStore) delay() {
+	if s.slow.Load() {
+		<-time.After(2 * time.Second)
+	}
+}
+
+func (s slowStore) Get(ctx context.Context, key string) (rendezvous.KeyValue, error) {
+	s.delay()
+	return s.Store.Get(ctx, key)
+}
+
+func (s slowStore) Txn(ctx context.Context, conds []rendezvous.Cond, ops ...rendezvous.Op) (bool, error) {
+	s.delay()
+	return s.Store.Txn(ctx, conds, ops...)
+}
+
+// TestDepartureWithSlowStore starts a first receive at every stage of its source's Close.
+func TestDepartureWithSlowStore(t *testing.T) {
+	for _, leaver := range []int{0, 2} {
+		for delay := time.Second / 2; delay < 12*time.Second; delay += time.Second {
+			var slow atomic.Bool
+			wrap := func(c *allreduce.Config) { c.Store = &slowStore{c.Store, &slow} }
+			withRanks(t, setup{size: 3, configure: wrap}, func(t *testing.T, ranks []*rank) {
+				defer slow.Store(false)
+				slow.Store(true)
+				closing := ranks[leaver].startClose()
+				<-time.After(delay)
+
+				assert.ErrorIs(t, ranks[1].do(recv(nil, ranks[leaver])).result(), allreduce.ErrPeerLeft)
+				closing.succeeds()
+				exchange(ranks[1], ranks[2-leaver], small)
+			})
+		}
+	}
 }

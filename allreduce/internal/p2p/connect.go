@@ -1,6 +1,7 @@
 package p2p
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,16 +13,11 @@ import (
 )
 
 // Of two ranks, the lower one dials their connection. An Engine accepts in the background from its first
-// use on, but does not poll unless it has work. To get its attention, a peer rings a doorbell: it dials a
-// lane on which nothing is ever sent.
-const (
-	dataLane    = iota
-	connectLane // from a higher rank: "dial me"
-	closeLane   // from a rank in Shutdown: "read what I have sent"
-)
+// use on, but does not poll unless it has work. To get its attention, a peer sends a signal on the control channel:
+// a higher rank to have it dial, and a rank in Shutdown to have it read what that has sent.
 
-// doorbellDelay is how long a peer has to act by itself, which saves a handshake.
-const doorbellDelay = 5 * time.Millisecond
+// signalDelay is how long a peer has to act by itself, which saves a handshake.
+const signalDelay = 5 * time.Millisecond
 
 // A route is a transport and the state that its peers share.
 type route struct {
@@ -93,13 +89,14 @@ func (e *Engine) openRoutes() error {
 	return nil
 }
 
-// Listen implements [health.MessageEngine].
-func (e *Engine) Listen() {
+// HandleSignal implements [health.MessageEngine].
+func (e *Engine) HandleSignal(rank int, closing bool) {
 	e.update(func() {
 		e.open()
-		// Most groups get here without a single message, so this must not abort them. A message that needs
-		// the route tries again.
-		_ = e.openRoutes()
+		p := e.peer(rank)
+		p.signaled = p.signaled || closing
+		e.connect(p)
+		e.activate(p)
 	})
 }
 
@@ -151,22 +148,21 @@ func (e *Engine) connect(p *peer) {
 	p.connecting = make(chan struct{})
 
 	e.tasks.Go(func() {
-		err := e.establish(p)
+		ctx, cancel := e.cfg.Health.Await(e.ctx, p.rank) // a peer that leaves may never have listened
+		defer cancel()
+		err := e.establish(ctx, p)
 		select {
 		case <-p.connecting: // the connection will report any failure
 		default:
-			e.explainAbsence(p, err)
+			e.explainAbsence(p, cmp.Or(context.Cause(ctx), err))
 		}
 	})
 }
 
 // establish waits until p is connected.
-func (e *Engine) establish(p *peer) error {
-	ctx, cancel := e.cfg.Health.Await(e.ctx, p.rank) // a peer that leaves may never have listened
-	defer cancel()
-
+func (e *Engine) establish(ctx context.Context, p *peer) error {
 	if e.cfg.Rank < p.rank {
-		conn, err := e.dial(ctx, p, dataLane)
+		conn, err := e.cfg.Network.DialP2P(ctx, p.route.tr, transport.Peer{Rank: p.rank})
 		if err == nil {
 			e.update(func() { e.adopt(p, conn) })
 		}
@@ -176,11 +172,11 @@ func (e *Engine) establish(p *peer) error {
 	select {
 	case <-p.connecting:
 		return nil
-	case <-time.After(doorbellDelay):
+	case <-time.After(signalDelay):
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	if err := e.ring(ctx, p, connectLane); err != nil {
+	if err := e.cfg.Network.Signal(ctx, p.rank, false); err != nil {
 		return err
 	}
 
@@ -190,32 +186,6 @@ func (e *Engine) establish(p *peer) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-}
-
-// dial connects to p on lane. If ctx ends, it returns the cause, such as the peer's departure.
-func (e *Engine) dial(ctx context.Context, p *peer, lane int) (transport.Conn, error) {
-	conn, err := e.cfg.Network.DialP2P(ctx, p.route.tr, transport.Peer{Rank: p.rank, Lane: lane})
-	if err != nil && ctx.Err() != nil {
-		return nil, context.Cause(ctx)
-	}
-	return conn, err
-}
-
-// ring rings a doorbell of p.
-func (e *Engine) ring(ctx context.Context, p *peer, lane int) error {
-	conn, err := e.dial(ctx, p, lane)
-	if err == nil {
-		e.update(func() { e.doorbells = append(e.doorbells, conn) })
-	}
-	return err
-}
-
-// closeDoorbells closes the connections of doorbells, which only the owner of the transports may do.
-func (e *Engine) closeDoorbells() {
-	for _, conn := range e.doorbells {
-		_ = conn.Close() // nothing depends on it
-	}
-	e.doorbells = nil
 }
 
 // accept admits the connections of r until the group is aborted or closed.
@@ -236,30 +206,18 @@ func (e *Engine) accept(r *route, listener transport.Listener) {
 // admit acts on a connection that a peer has dialed.
 func (e *Engine) admit(r *route, conn transport.Conn) error {
 	from := conn.Peer()
-	isPeer := from.Rank >= 0 && from.Rank < e.cfg.Size && from.Rank != e.cfg.Rank
-	if !isPeer || e.cfg.Network.P2PTransport(from.Rank) != r.name {
-		return fmt.Errorf("%w: unexpected connection from rank %d", transport.ErrProtocol, e.cfg.Health.LaunchRank(from.Rank))
-	}
-
-	p := e.peer(from.Rank)
-	switch {
-	case from.Lane == dataLane && from.Rank < e.cfg.Rank && p.conn == nil:
-		if p.connecting == nil {
-			p.route = r
-			p.connecting = make(chan struct{})
-		}
-		e.adopt(p, conn)
-
-	case from.Lane == connectLane || from.Lane == closeLane:
-		e.doorbells = append(e.doorbells, conn)
-		p.rang = p.rang || from.Lane == closeLane
-		e.connect(p)
-		e.activate(p)
-
-	default:
+	dials := from.Rank >= 0 && from.Rank < e.cfg.Rank && e.cfg.Network.P2PTransport(from.Rank) == r.name
+	if !dials || from.Lane != 0 || e.peer(from.Rank).conn != nil {
 		return fmt.Errorf("%w: unexpected connection from rank %d on lane %d",
 			transport.ErrProtocol, e.cfg.Health.LaunchRank(from.Rank), from.Lane)
 	}
+
+	p := e.peer(from.Rank)
+	if p.connecting == nil {
+		p.route = r
+		p.connecting = make(chan struct{})
+	}
+	e.adopt(p, conn)
 	return nil
 }
 
@@ -305,7 +263,7 @@ func (e *Engine) explainAbsence(p *peer, err error) {
 	case errors.Is(err, errs.ErrPeerLeft):
 		departure = err
 	case isDisconnect(err):
-		departure = e.cfg.Health.ConfirmDeparture(e.ctx, p.rank)
+		departure = e.cfg.Health.Absence(e.ctx, p.rank)
 	}
 
 	e.update(func() {

@@ -24,8 +24,28 @@ type Network interface {
 	OpenP2P(ctx context.Context, name string) (transport.Transport, transport.Listener, error)
 	// DialP2P connects to peer on tr, the result of OpenP2P for it. It is safe for concurrent use.
 	DialP2P(ctx context.Context, tr transport.Transport, peer transport.Peer) (transport.Conn, error)
+	// Signal calls HandleSignal of peer. It fails like DialP2P if that has disconnected, and is safe for concurrent use.
+	Signal(ctx context.Context, peer int, closing bool) error
 	// Disconnect closes all transports of the group.
 	Disconnect()
+}
+
+// Health is what an Engine needs of a [health.Monitor].
+type Health interface {
+	// The group's first error.
+	Err() error
+	Bind(ctx context.Context) (context.Context, context.CancelFunc)
+	Fail(ctx context.Context, err error) error
+
+	// The states of the peers.
+	Await(ctx context.Context, rank int) (context.Context, context.CancelFunc)
+	AwaitClosing(ctx context.Context, rank int)
+	Absence(ctx context.Context, rank int) error
+
+	// The wording of errors.
+	LaunchRank(rank int) int
+	PeerLeft(rank int) *errs.RankError
+	CheckFingerprint(peer int, own, received []byte) error
 }
 
 // Config describes the group of an Engine.
@@ -34,7 +54,7 @@ type Config struct {
 	// Host says how the ranks of this host share its CPUs.
 	Host    transport.Host
 	Network Network
-	Health  *health.Monitor
+	Health  Health
 	Log     *record.Log
 	Buffers *buffers.Manager
 	Heap    *buffers.Heap
@@ -66,12 +86,11 @@ type Engine struct {
 	peers  []*peer // by rank; nil until used
 
 	routes      []*route
-	connected   []*peer          // the peers that have a connection, and this rank if it has been used
-	active      []*peer          // the peers that may be busy
-	doorbells   []transport.Conn // have served their purpose, and wait to be closed
-	silent      int              // the number of peers that will send no more messages
-	refusedSelf bool             // a receive from any source has failed when only this rank could still send
-	listening   bool             // all routes are open, for receives from any source
+	connected   []*peer // the peers that have a connection, and this rank if it has been used
+	active      []*peer // the peers that may be busy
+	silent      int     // the number of peers that will send no more messages
+	refusedSelf bool    // a receive from any source has failed when only this rank could still send
+	listening   bool    // all routes are open, for receives from any source
 
 	live     list // all ops
 	lastID   uint64

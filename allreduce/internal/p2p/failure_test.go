@@ -254,6 +254,7 @@ func TestContextIsAlreadyDone(t *testing.T) {
 			if connected {
 				exchange(a, b, small)
 			}
+			a.ignoreSignals()
 			a.spy.forget()
 			receiving := b.do(recv(make([]byte, small), a))
 			settle()

@@ -258,7 +258,7 @@ func exchange(from, to *rank, n int) {
 }
 
 // connectQuietly sends a first message to a higher rank, in real time, and leaves no work in the background.
-// A receive from a specific source might ring a doorbell, which could arrive at any later time.
+// A receive from a specific source might send a signal, which could arrive at any later time.
 func connectQuietly(from, to *rank) {
 	from.t.Helper()
 	transfer(from, to, send(random(small), to), allreduce.RecvRequest(make([]byte, small), allreduce.AnySource))

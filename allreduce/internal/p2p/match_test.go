@@ -135,7 +135,7 @@ func TestAnySourceConnectsOnlyToSenders(t *testing.T) {
 		}
 
 		settle()
-		assert.Len(t, receiver.spy.buffers(connect), 3, "two connections and a doorbell")
+		assert.Len(t, receiver.spy.buffers(connect), 2)
 		assert.Empty(t, ranks[0].spy.buffers(open))
 		assert.Empty(t, ranks[4].spy.buffers(open))
 	})

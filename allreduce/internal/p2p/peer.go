@@ -48,7 +48,7 @@ type peer struct {
 	leaving   bool        // this rank receives no more messages
 	closing   bool        // the peer receives no more messages
 	silent    bool        // the peer sends no more packets
-	rang      bool        // the peer is closing, and its packets have to be read
+	signaled  bool        // the peer is closing, and its packets have to be read
 	dropped   bool        // a buffered send never left
 	departure error       // why the peer is closing or silent
 	farewell  *op         // waits for the end of the connection, or is nil

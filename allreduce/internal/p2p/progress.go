@@ -109,7 +109,7 @@ func (e *Engine) sleep(ctx context.Context, t *Transfer) {
 
 // needsPoller reports whether there is work that no call can finish by itself.
 func (e *Engine) needsPoller() bool {
-	return !e.stopped && (e.pending > 0 || len(e.active) > 0 || len(e.doorbells) > 0 || e.err != nil)
+	return !e.stopped && (e.pending > 0 || len(e.active) > 0 || e.err != nil)
 }
 
 // ensurePoller arranges for a poller if one is needed.
@@ -216,7 +216,6 @@ func (e *Engine) step() (progressed bool) {
 	checkOrphans := e.checkOrphans
 	e.checkOrphans = false
 
-	e.closeDoorbells()
 	e.setError(e.gpus.poll())
 	e.retryDeferred()
 
@@ -401,7 +400,7 @@ func (w *dualWait) waitOne(ctx context.Context, tr, other transport.Transport) e
 func (e *Engine) fail(ctx context.Context) {
 	err := e.err
 	if errors.Is(err, transport.ErrFault) {
-		err = e.cfg.Health.Attribute(transport.ErrFault) // not to the peer of the connection
+		err = transport.ErrFault // so that the peer of the connection is not blamed
 	}
 
 	e.blocked = true

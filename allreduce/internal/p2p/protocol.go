@@ -144,7 +144,7 @@ func (p *peer) expectsPacket() bool {
 
 	forReceives := p.inbox.wantsMessage() || !p.awaitingData.empty()
 	forSends := !p.announced.empty() || p.exported.posted || (!p.queued.empty() && p.window.credit() < maxInlineCharge)
-	forEnd := p.leaving || p.closing || p.rang
+	forEnd := p.leaving || p.closing || p.signaled
 	return forReceives || forSends || forEnd
 }
 

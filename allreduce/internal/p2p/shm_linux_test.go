@@ -326,10 +326,10 @@ func TestInaccessibleBuffer(t *testing.T) {
 // TestBypassReadsLastPacket cannot answer that packet, so no completion follows to wake the receive.
 func TestBypassReadsLastPacket(t *testing.T) {
 	a, b := joinOverSharedMemory(t, nil)
-	rang := b.ignoreDoorbells()
+	signaled := b.ignoreSignals()
 	b.spy.on(postSend, func(mem.Memory) error { return transport.ErrPeerClosed })
 
 	a.startClose()
-	await(t, rang)
+	await(t, signaled)
 	assert.ErrorIs(t, b.do(recv(nil, a)).result(), allreduce.ErrPeerLeft)
 }

@@ -21,7 +21,7 @@ import (
 //	  |<-------------------------------- flagEnd ---|
 //
 // The peer's flagEnd shows that it has all messages in its memory. It answers in the background, when
-// the doorbell rings. A peer that is in Shutdown too does not wait with its flagEnd, since it will not
+// it gets the signal. A peer that is in Shutdown too does not wait with its flagEnd, since it will not
 // receive the messages anyway. Each rank then learns from the final credit whether all of its own were
 // received.
 
@@ -43,11 +43,11 @@ func (e *Engine) busy() bool {
 
 // AnswerPeers tells the peers that wait for a message from this closing rank that none will come.
 func (e *Engine) AnswerPeers() {
-	e.Lock()
-	e.beginClosing()
-	e.Unlock()
-
-	e.Listen()
+	e.update(func() {
+		e.beginClosing()
+		e.open()
+		_ = e.openRoutes() // most groups get here without a single message, so this must not abort them
+	})
 }
 
 // beginClosing rejects new transfers and withdraws the unmatched receives.
@@ -113,8 +113,8 @@ func (e *Engine) awaitFarewells(ctx context.Context) error {
 	e.begin(ctx, t, &b.op, lifecycle.Resources{})
 	e.addFarewells(t)
 	e.farewells = t
-	doorbells := time.AfterFunc(doorbellDelay, func() { e.update(e.ringAll) })
-	defer doorbells.Stop()
+	signals := time.AfterFunc(signalDelay, func() { e.update(e.signalAll) })
+	defer signals.Stop()
 
 	if completed := e.await(ctx, t); !completed {
 		e.abandonFarewells(fmt.Errorf("rank %d has not confirmed them", e.cfg.Health.LaunchRank(t.ops.head().Peer)))
@@ -162,11 +162,11 @@ func (e *Engine) addFarewells(t *Transfer) {
 	e.wakePoller()
 }
 
-// ringAll asks the peers that have not answered to read their connections.
-func (e *Engine) ringAll() {
+// signalAll asks the peers that have not answered to read their connections.
+func (e *Engine) signalAll() {
 	for _, p := range e.peers {
 		if p != nil && p.farewell != nil && !p.closing {
-			e.tasks.Go(func() { _ = e.ring(e.ctx, p, closeLane) }) // the connection reports a failure of p
+			e.tasks.Go(func() { _ = e.cfg.Network.Signal(e.ctx, p.rank, true) }) // the connection reports a failure of p
 		}
 	}
 }
@@ -276,8 +276,11 @@ func (e *Engine) failOrphans() {
 		// well go on to send the message to itself.
 		if t := o.transfer; t != nil && (t.awaited() || o.Kind == poll) {
 			e.refusedSelf = true
-			err := fmt.Errorf("%w: all other ranks have closed the group", errs.ErrPeerLeft)
-			e.failOrphan(o, e.cfg.Health.Identify(&errs.RankError{Rank: -1, Op: o.Name(), Err: err}))
+			err := e.cfg.Health.PeerLeft(-1)
+			err.Op = o.Name()
+			err.Seq = 0
+			err.Err = fmt.Errorf("%w: all other ranks have closed the group", errs.ErrPeerLeft)
+			e.failOrphan(o, err)
 		}
 	}
 }
@@ -288,6 +291,21 @@ func (e *Engine) failOrphan(o *op, err error) {
 	if withdrawn := o.transfer.withdraw(err); !withdrawn {
 		e.withdraw(o, err)
 	}
+}
+
+// GiveUp implements [health.MessageEngine]. As after a peer's Close, a receive fails alone and a send aborts the group.
+func (e *Engine) GiveUp(causes map[uint64]error) {
+	e.update(func() {
+		for _, o := range slices.Collect(e.live.all()) {
+			switch cause := causes[o.id]; {
+			case cause == nil || o.transfer == nil || e.err != nil:
+			case o.isUnmatched():
+				e.failOrphan(o, cause)
+			case o.Kind == Send && !o.underway:
+				e.setError(cause)
+			}
+		}
+	})
 }
 
 // departureError returns the error of o, which needs the departed peer p.

@@ -174,6 +174,10 @@ func (c *codec) ints(list *[]int) {
 	codeList(c, list, func(n *int, c *codec) { c.int(n) })
 }
 
+func (c *codec) uints(list *[]uint64) {
+	codeList(c, list, func(n *uint64, c *codec) { c.uint(n) })
+}
+
 func (c *codec) strings(list *[]string) {
 	codeList(c, list, func(s *string, c *codec) { c.string(s) })
 }

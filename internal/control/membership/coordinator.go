@@ -26,13 +26,13 @@ func (m *machine) coordinate(timers timers) *txn {
 		return t.guard(t.serveCandidates(m.lease, timers))
 	}
 
-	timers.detector.replaceableAt = time.Time{}
+	timers.reviewer.replaceableAt = time.Time{}
 	if !t.hasMember(m.self.ID) {
 		// A member will take over; see shouldClaim.
 		return nil
 	}
 
-	timers.detector.review(&t, &m.self, timers.patient)
+	timers.reviewer.review(&t, &m.self, timers.patient)
 	return t.guard(t.serveMembers(timers.deferSummary))
 }
 
@@ -75,7 +75,7 @@ func (v *view) tally() tally {
 			// Leaving is not failing, whether or not the lease has ended since.
 			t.departed = append(t.departed, rank)
 		case stored == nil:
-			// This is only a suspicion. The others wait for the member until the detector says otherwise.
+			// This is only a suspicion. The others wait for the member until the reviewer says otherwise.
 			t.missing = append(t.missing, rank)
 			t.requests[rank] = &noRequest
 		case stored.value.record == r.ID:
@@ -334,7 +334,7 @@ func (t *tally) serveCandidates(lease rendezvous.LeaseID, timers timers) *txn {
 	members, complete := firstGeneration(founders)
 	isFresh := func(m Member) bool { return !t.present[m.ID].value.ready }
 	if complete && (!t.record.value.Finished || slices.ContainsFunc(members, isFresh)) {
-		if timers.detector.awaitsSpare(t) {
+		if timers.reviewer.awaitsSpare(t) {
 			return nil
 		}
 		return t.startRun(members, timers.now)

@@ -45,8 +45,8 @@ func TestNewRunWaitsForMissingSpare(t *testing.T) {
 
 		tally := v.tally()
 		start := time.Now()
-		d := &detector{timeout: timeout, alarm: &alarm{now: start}}
-		for tally.serveCandidates(1, timers{now: d.alarm.now, detector: d}) == nil {
+		d := &reviewer{timeout: timeout, alarm: &alarm{now: start}}
+		for tally.serveCandidates(1, timers{now: d.alarm.now, reviewer: d}) == nil {
 			require.NotZero(t, d.alarm.next, "the coordinator would wait forever")
 			d.alarm = &alarm{now: d.alarm.next}
 		}

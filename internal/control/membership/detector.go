@@ -3,34 +3,27 @@ package membership
 import (
 	"context"
 	"errors"
-	"slices"
+	"fmt"
+	"log/slog"
+	"maps"
+	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A Beacon answers and sends probes, which show whether a process is running without involving the store
-// or any generation's connections. Its methods are safe for concurrent use.
-type Beacon interface {
-	// Addr returns the value for Member.Beacon.
-	Addr() string
-	// Probe returns nil if m has answered, and an error that wraps transport.ErrPeerClosed, but not
-	// transport.ErrUnreachable, if its host says that it no longer listens.
-	Probe(ctx context.Context, m *Member) error
-	Close() error
-}
-
-// A probeResult is the outcome of Beacon.Probe.
-type probeResult int
+// A pingResult is the outcome of a ping.
+type pingResult int
 
 const (
-	notProbed probeResult = iota
-	answered
+	notPinged pingResult = iota
+	answered             // or a debugger holds the process
 	refused
 	silent
 )
 
-func classifyProbe(err error) probeResult {
+func classifyPing(err error) pingResult {
 	switch {
 	case err == nil:
 		return answered
@@ -41,282 +34,176 @@ func classifyProbe(err error) probeResult {
 	}
 }
 
-// probeTimeout is short because it adds to the time in which a failed host is detected. By then, the
+// pingTimeout is short because it adds to the time in which a failed host is detected. By then, the
 // member has already been silent for the whole peer timeout.
-func probeTimeout(peerTimeout time.Duration) time.Duration { return min(peerTimeout/4, time.Second) }
+func pingTimeout(peerTimeout time.Duration) time.Duration { return min(peerTimeout/4, time.Second) }
 
-// A detector is the part of the coordinator that decides which members have failed. It takes two
-// independent signs, because each of them alone has harmless causes:
-//
-//	the store says                     a probe       verdict
-//	no lease                           refused       failed
-//	no lease                           silent        failed, unless it has answered within the timeout
-//	no lease                           answered      suspect; failed after the timeout if all are needed
-//	no reaction to an abort or record  refused       failed, without waiting for its lease
-//
-// Without beacons, a missing lease is a failure. The detector also limits how long new members may keep
-// the others from connecting.
-//
-// Its state concerns one record, and a new coordinator starts afresh.
+// evidence is what a detector knows about another member.
+type evidence struct {
+	result     pingResult    // of the latest complete ping
+	resultAt   time.Time     // when that ended
+	answeredAt time.Time     // zero if it has never answered
+	silence    time.Duration // for which pings have gone unanswered while this process was running
+	ended      []uint64      // the generations in use here that it has disconnected from
+
+	pinging  bool
+	pingedAt time.Time // the start of the latest ping
+
+	held   bool      // by a debugger, at the latest look
+	heldAt time.Time // when that was last true
+}
+
+// A detector finds out whether the processes of other members are running, once their leases no longer vouch for
+// them. It serves all generations and subgroups that derive from one Join, with at most one ping per member
+// under way. The coordinator (review.go) and the users of a generation (peers.go) only say which members
+// matter to them, and read the evidence.
 type detector struct {
+	sys     system
+	self    Member
 	timeout time.Duration // the peer timeout
-	alarm   *alarm        // has the time of the current review, and is set for the next
-	probes  []probe       // for the driver to start
+	log     *slog.Logger
+	// send pings m, and returns the value for evidence.ended.
+	send func(ctx context.Context, m *Member) ([]uint64, error)
+	// changed is called with mu held when there is new evidence.
+	changed func()
 
-	record     uint64
-	since      time.Time          // when the record was first reviewed
-	abortedAt  time.Time          // likewise for its abort
-	suspicions map[int]*suspicion // by rank
-	lateSince  map[int]time.Time  // by rank, for the new members that all others are waiting for
-	stalled    []int              // the new members that have been given up
+	ctx   context.Context // outlasts the store
+	stop  context.CancelFunc
+	tasks taskGroup
 
-	replaceableAt time.Time // the deadline of awaitsSpare, or zero
+	mu     sync.Locker          // that of the session
+	peers  map[string]*evidence // by member ID
+	heldAt time.Time            // the latest of any member
 }
 
-// A suspicion is what the detector knows about a member that may have failed.
-type suspicion struct {
-	missingSince time.Time // zero while the member has a lease
-	answeredAt   time.Time // the latest answer since then, or zero
-	result       probeResult
-	probing      bool
-	probeAt      time.Time // when the next probe is due
+// start completes d, whose first group of fields and lock must be set. The caller must call close.
+func (d *detector) start() {
+	d.ctx, d.stop = context.WithCancel(context.Background())
+	d.tasks.sys = d.sys
+	d.peers = map[string]*evidence{}
 }
 
-// A probe asks the driver to call Beacon.Probe and to report the result to the suspicion.
-type probe struct {
-	*suspicion
-	target  Member
-	timeout time.Duration
-	// control, if not nil, is a live member that must answer for a refusal to count. A firewall that
-	// rejects this host's connections would otherwise make all members look as if they had exited.
-	control *Member
+func (d *detector) close() {
+	d.stop()
+	d.tasks.wait()
 }
 
-// complete records the result of a probe.
-func (s *suspicion) complete(result probeResult, now time.Time) {
-	s.probing = false
-	s.result = result
-	if result == answered && !s.missingSince.IsZero() {
-		s.answeredAt = now
+// about returns the evidence about m, which is zero unless it is recent. The caller holds d.mu.
+func (d *detector) about(m *Member) evidence {
+	if e := d.peers[m.ID]; e != nil && d.isRecent(e) {
+		return *e
 	}
+	return evidence{}
 }
 
-// review marks the members in t that have failed. While patient, silence proves nothing.
-func (d *detector) review(t *tally, self *Member, patient bool) {
-	now := d.alarm.now
-	if record := t.record.value.ID; record != d.record {
-		d.record = record
-		d.since = now
-		d.abortedAt = time.Time{}
-		d.suspicions = map[int]*suspicion{}
-		d.lateSince = map[int]time.Time{}
-		d.stalled = nil
-	}
-	if t.abort.exists() && d.abortedAt.IsZero() {
-		d.abortedAt = now
-	}
-
-	// A new member may be the one whose connections are refused, and must not cost the group an old one.
-	selfIsNew := t.isNew(t.record.value.Rank(self.ID))
-	reactionsDue := t.abort.exists() && !selfIsNew && d.alarm.passed(d.abortedAt.Add(d.reactionTime()))
-	needed := t.needsAll()
-	for rank, p := range t.requests {
-		m := &t.record.value.Members[rank]
-		_, missing := slices.BinarySearch(t.missing, rank)
-		mayHaveExited := reactionsDue && p != nil && !p.sawAbort && !m.HostsStore // or the store would be gone
-		doubtful := p != nil && m.ID != self.ID && (missing || mayHaveExited || d.isLate(rank, d.reactionTime()))
-
-		switch {
-		case !doubtful:
-			delete(d.suspicions, rank)
-		case self.Beacon == "" || m.Beacon == "":
-			if missing && !patient {
-				t.fail(rank, LeaseEnded)
-			}
-		case d.hasFailed(d.investigate(t, rank, self, missing), needed, patient):
-			t.fail(rank, LeaseEnded)
-		}
-	}
-
-	d.reviewNewMembers(t, patient)
+func (d *detector) isRecent(e *evidence) bool {
+	now := d.sys.now()
+	return e.pinging || e.held || now.Sub(e.resultAt) <= d.timeout/2 || now.Sub(e.heldAt) <= d.timeout
 }
 
-// awaitsSpare reports whether a new run must wait for a missing member of the abandoned run in t.
-//
-// In a job with spares, the candidates can form a complete run although a member has not been restarted. That
-// member may be disconnected from the store and hold the last copy of the job's state, so it has one peer
-// timeout to return.
-func (d *detector) awaitsSpare(t *tally) bool {
-	if len(t.missing) == 0 {
-		return false
+// entry is like about, for changing the evidence.
+func (d *detector) entry(m *Member) *evidence {
+	e := d.peers[m.ID]
+	if e == nil || !d.isRecent(e) {
+		e = new(evidence)
+		d.peers[m.ID] = e
 	}
-
-	restarted := map[int]bool{} // by launch rank
-	for _, p := range t.candidates() {
-		restarted[p.self.LaunchRank] = true
-	}
-	mayReturn := func(rank int) bool {
-		m := &t.record.value.Members[rank]
-		return m.Standby && !restarted[m.LaunchRank]
-	}
-	if !slices.ContainsFunc(t.missing, mayReturn) {
-		return false
-	}
-
-	if d.replaceableAt.IsZero() {
-		d.replaceableAt = d.alarm.now.Add(d.timeout)
-	}
-	return !d.alarm.passed(d.replaceableAt)
+	return e
 }
 
-// reactionTime returns how long a live member usually takes at most to react to news in the store.
-func (d *detector) reactionTime() time.Duration { return d.timeout / 40 }
-
-// isLate reports whether rank is a new member for which all others have been waiting for the given time.
-func (d *detector) isLate(rank int, limit time.Duration) bool {
-	since, waiting := d.lateSince[rank]
-	return waiting && d.alarm.passed(since.Add(limit))
+// prune frees the evidence that is no longer recent. The caller holds d.mu.
+func (d *detector) prune() {
+	maps.DeleteFunc(d.peers, func(_ string, e *evidence) bool { return !d.isRecent(e) })
 }
 
-// investigate updates and returns the suspicion about rank, and requests a probe if one is due.
-func (d *detector) investigate(t *tally, rank int, self *Member, missing bool) *suspicion {
-	now := d.alarm.now
-	s := d.suspicions[rank]
-	regainedLease := s != nil && !missing && !s.missingSince.IsZero()
-	if s == nil || regainedLease { // a new lease voids the earlier probes
-		s = new(suspicion)
-		d.suspicions[rank] = s
-	}
-	if missing && s.missingSince.IsZero() {
-		s.missingSince = now
-		s.probeAt = now
-	}
-
-	if s.probing || !d.alarm.passed(s.probeAt) {
-		return s
-	}
-
-	p := probe{suspicion: s, target: t.record.value.Members[rank], timeout: probeTimeout(d.timeout)}
-
-	// A member that has answered has until the peer timeout to do so again. A busy one needs that time
-	// for one handshake, and would never finish if each probe started another.
-	if !s.answeredAt.IsZero() {
-		p.timeout = max(p.timeout, s.answeredAt.Add(d.timeout).Sub(now))
-	}
-
-	refusalSuffices := missing || d.isLate(rank, 0) || p.target.Host == self.Host
-	if !refusalSuffices {
-		p.control = t.liveMemberOutside(self.Host)
-		if p.control == nil && !t.hasHalfOfMembers(self.Host) {
-			// If this host is the one that is cut off, it must not win. A reaction causes another review.
-			return s
-		}
-	}
-	d.probes = append(d.probes, p)
-	s.probing = true
-	s.probeAt = now.Add(d.timeout / 4)
-	return s
-}
-
-// hasHalfOfMembers reports whether at least half of the members that are not new run on host.
-func (t *tally) hasHalfOfMembers(host string) bool {
-	local, total := 0, 0
-	for rank, m := range t.record.value.Members {
-		if !t.isNew(rank) {
-			local += oneIf(m.Host == host)
-			total++
-		}
-	}
-	return 2*local >= total
-}
-
-// liveMemberOutside returns a member on another host that has reacted to the abort, or nil.
-func (t *tally) liveMemberOutside(host string) *Member {
-	for rank, p := range t.requests {
-		m := t.record.value.Members[rank]
-		if p != nil && p.sawAbort && m.Host != host {
-			return &m
-		}
-	}
-	return nil
-}
-
-// hasFailed implements the table above the type.
-func (d *detector) hasFailed(s *suspicion, needed, patient bool) bool {
-	switch {
-	case s.result == refused:
-		return true
-	case s.missingSince.IsZero() || patient:
-		return false
-	case needed && d.alarm.passed(s.missingSince.Add(d.timeout)):
-		// It runs, but cannot take part in a membership change without the store.
-		return true
-	case s.result == silent:
-		// Once it has answered, the probes take the place of the lease.
-		return s.answeredAt.IsZero() || d.alarm.passed(s.answeredAt.Add(d.timeout))
-	default:
-		return false
-	}
-}
-
-// reviewNewMembers gives up on the new members that hold up a generation. They have prepared before
-// they were admitted, but may still hang in a driver.
-func (d *detector) reviewNewMembers(t *tally, patient bool) {
-	var veterans []*presence
-	lastVeteran := -1
-	var newRanks []int
-	for rank, p := range t.requests {
-		switch {
-		case p == nil || p.closing:
-			continue
-		case t.isNew(rank):
-			newRanks = append(newRanks, rank)
-		default:
-			veterans = append(veterans, p)
-			lastVeteran = rank
-		}
-	}
-	record := &t.record.value
-	connects := len(record.Members) >= record.MinSize // otherwise all are waiting for replacements
-	if len(newRanks) == 0 || len(veterans) == 0 {
-		clear(d.lateSince)
+// check starts a ping that m has the given time to answer, unless one is under way. The caller holds d.mu.
+func (d *detector) check(m *Member, patience time.Duration) {
+	e := d.entry(m)
+	if e.pinging || d.ctx.Err() != nil {
 		return
 	}
 
-	hasArrived := t.isGathering
-	if t.abort.exists() || !connects {
-		hasArrived = hasVoted
+	start := d.sys.now()
+	if e.result == silent {
+		e.silence += min(start.Sub(e.resultAt), d.timeout/4)
 	}
-	veteransWait := !slices.ContainsFunc(veterans, func(p *presence) bool { return !hasArrived(p) })
-
-	// The veterans may also be waiting for a connection, which does not show whose it is. Twice the
-	// timeout leaves time for the transports to fail or to fall back.
-	if patient {
-		d.since = d.alarm.now
-	}
-	overdue := connects && !t.abort.exists() && !veteransWait && d.alarm.passed(d.since.Add(2*d.timeout))
-	if overdue && len(record.SuspectLink) == 0 {
-		// Starting over shows who hangs: that rank either does not vote, or fails the test of the links.
-		t.restart = &Abort{Kind: Stalled, Rank: newRanks[0], Reporter: lastVeteran}
-		overdue = false
+	e.pinging = true
+	e.pingedAt = start
+	patience = max(patience, pingTimeout(d.timeout))
+	if e.silence < d.timeout { // readers must learn on time when it has lasted that long
+		patience = min(patience, d.timeout-e.silence)
 	}
 
-	for _, rank := range newRanks {
-		if patient || !veteransWait || hasArrived(t.requests[rank]) {
-			delete(d.lateSince, rank)
-		} else if d.lateSince[rank].IsZero() {
-			d.lateSince[rank] = d.alarm.now
-			d.alarm.passed(d.alarm.now.Add(d.reactionTime())) // a spare may have exited while it was waiting
+	d.tasks.start(func() {
+		ctx, cancel := d.sys.withRunTimeout(d.ctx, patience)
+		defer cancel()
+		ended, err := d.ping(ctx, m)
+
+		result := classifyPing(err)
+		waited := d.sys.now().Sub(start)
+		switch {
+		case ctx.Err() != nil:
+			waited = patience
+		case err != nil && waited > patience+d.timeout:
+			// This process was suspended, and the peer may have hung up for that reason.
+			result = notPinged
 		}
+		d.record(e, result, waited, ended)
+	})
+}
 
-		holdsUp := overdue || d.isLate(rank, d.timeout/2)
-		if holdsUp && !slices.Contains(d.stalled, rank) {
-			d.stalled = append(d.stalled, rank)
-		}
-	}
+// record completes a ping.
+func (d *detector) record(e *evidence, result pingResult, waited time.Duration, ended []uint64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 
-	// The verdict must outlast the abort that it causes.
-	for _, rank := range d.stalled {
-		t.fail(rank, Stalled)
+	e.pinging = false
+	e.result = result
+	e.resultAt = d.sys.now()
+	if result == silent {
+		e.silence += waited
+	} else {
+		e.silence = 0
 	}
+	if result == answered {
+		e.answeredAt = e.resultAt
+		e.ended = ended
+	}
+	d.changed()
+}
+
+// ping is like send, but a debugger answers for the process that it holds.
+func (d *detector) ping(ctx context.Context, m *Member) (ended []uint64, err error) {
+	if d.isHeld(m) {
+		return nil, nil
+	}
+	ended, err = d.send(ctx, m)
+	if err != nil && d.isHeld(m) {
+		return nil, nil
+	}
+	return ended, err
+}
+
+// isHeld reports whether a debugger holds m, and warns when that begins. The caller does not hold d.mu.
+func (d *detector) isHeld(m *Member) bool {
+	if !d.self.canObserve(m) {
+		return false
+	}
+	debugger, held := d.sys.debugger(m.PID)
+
+	d.mu.Lock()
+	wasHeld := d.about(m).held
+	if held || wasHeld { // it may have been held until just now
+		d.heldAt = d.sys.now()
+		e := d.entry(m)
+		e.held = held
+		e.heldAt = d.heldAt
+	}
+	d.mu.Unlock()
+
+	if held && !wasHeld {
+		who := ranklist.Process{LaunchRank: m.LaunchRank, Host: m.Label()}
+		d.log.Warn(fmt.Sprintf("a debugger holds %v; waiting for it to continue", who), "debugger", debugger, "rank", d.self.LaunchRank)
+	}
+	return held
 }

@@ -14,11 +14,14 @@
 //
 //	policy     join.go, recovery.go   when to vote, to try again and to give up
 //	           locate.go              which ranks to drop after a link failure
-//	           detector.go            which members have failed
+//	           review.go              which members the coordinator gives up
+//	           peers.go               the state of each peer, as a generation's users see it
 //	protocol   machine.go             one participant, as a state machine without I/O
 //	           coordinator.go         the rules by which the record changes
 //	runtime    node.go, driver.go     one machine, connected to the store and the clock
 //	           session.go, lease.go   what the nodes of a process share
+//	           family.go, channel.go  the control channel
+//	           detector.go            the failure detector
 //
 // To read it, start with the keys in view.go and the diagrams above the types machine and tally. The tests
 // run all three layers in a deterministic simulation; see system.go.

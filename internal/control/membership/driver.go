@@ -17,7 +17,7 @@ const (
 // A driver is the state of a node's task, which executes the transactions of the machine.
 type driver struct {
 	*Node
-	detector  detector
+	reviewer  reviewer
 	claimAt   time.Time // when to claim the coordinator's role; zero unless it is vacant
 	summaryAt time.Time // the earliest time to publish further departures
 	claimed   bool      // has tried to claim the role at some time
@@ -25,7 +25,7 @@ type driver struct {
 
 // run drives the machine until the node has left or was evicted, and then removes its keys.
 func (n *Node) run() {
-	d := driver{Node: n, detector: detector{timeout: n.ttl}}
+	d := driver{Node: n, reviewer: reviewer{timeout: n.ttl, family: n.family}}
 	err := d.drive()
 
 	// The session reports the loss of the store, once it has delivered the final updates.
@@ -76,7 +76,7 @@ func (d *driver) drive() error {
 	return nil
 }
 
-// step returns the machine's next transaction, if any, and starts its probes. The caller holds d.mu.
+// step returns the machine's next transaction, if any. The caller holds d.mu.
 func (d *driver) step(alarm *alarm) *txn {
 	if d.m.lease != d.lease.id {
 		d.m.setLease(d.lease.id)
@@ -84,20 +84,14 @@ func (d *driver) step(alarm *alarm) *txn {
 	d.updateRole(alarm.now)
 	d.lease.noteOutage(alarm.now)
 
-	d.detector.alarm = alarm
-	tx := d.m.step(timers{
+	d.reviewer.alarm = alarm
+	return d.m.step(timers{
 		now:          alarm.now,
 		deferClaim:   !alarm.passed(d.claimAt),
 		deferSummary: !alarm.passed(d.summaryAt),
 		patient:      !alarm.passed(d.lease.patientUntil),
-		detector:     &d.detector,
+		reviewer:     &d.reviewer,
 	})
-
-	for _, p := range d.detector.probes {
-		d.tasks.start(func() { d.runProbe(p) })
-	}
-	d.detector.probes = nil
-	return tx
 }
 
 // updateRole follows the whole lineage while this node is the coordinator, and schedules a claim while
@@ -106,7 +100,7 @@ func (d *driver) updateRole(now time.Time) {
 	if coordinating := d.m.coordinating(); coordinating != d.followsAll {
 		d.followsAll = coordinating
 		d.m.all = view{}
-		d.detector = detector{timeout: d.ttl}
+		d.reviewer = reviewer{timeout: d.ttl, family: d.family}
 		d.summaryAt = now.Add(d.summaryDelay())
 		d.updateFollowing()
 		if d.session.all != nil {
@@ -127,19 +121,6 @@ func (d *driver) updateRole(now time.Time) {
 // summaryDelay returns the time for which departures are batched. The caller holds d.mu.
 func (d *driver) summaryDelay() time.Duration {
 	return minSummaryDelay + time.Duration(len(d.m.current.Members))*summaryDelayPerRank
-}
-
-// runProbe executes a probe of the detector.
-func (d *driver) runProbe(p probe) {
-	result := classifyProbe(d.probe(d.ctx, &p.target, p.timeout))
-	if result == refused && p.control != nil && d.probe(d.ctx, p.control, p.timeout) != nil {
-		result = silent
-	}
-
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	p.complete(result, d.sys.now())
-	notify(d.wake)
 }
 
 // readPresence brings machine.stored up to date.

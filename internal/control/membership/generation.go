@@ -52,6 +52,8 @@ func (n *Node) awaitGeneration(ctx context.Context) (*Generation, error) {
 				node:     n,
 				revision: n.m.public.record.revision,
 			}
+			n.peers = newPeerView(&g.Record, g.Self)
+			n.family.detector.prune()
 			return true, nil
 		}
 		if !n.m.joined() && err == nil {
@@ -162,12 +164,6 @@ func (g *Generation) AnnounceClosing(collectives uint64) {
 	})
 }
 
-// HasLeft asks the store whether rank has left. State reports the same with a delay.
-func (g *Generation) HasLeft(ctx context.Context, rank int) (bool, error) {
-	kv, err := g.node.store.Get(ctx, g.node.lineage.key(leftPrefix+g.Members[rank].ID))
-	return kv.Revision != absent, err
-}
-
 // A Topic is a public key that holds the latest notice of one kind.
 type Topic int
 
@@ -194,6 +190,9 @@ type State struct {
 	Joining           bool  // a vote to grow would admit a rank
 	Suspects          []int // ranks that have no lease, but have not been found to have failed
 	Departures        []Departure
+	Findings          []Finding
+	Signals           []Signal // in order of arrival
+	Relayed           *Relayed // the first to arrive, or nil
 	Notices           [numTopics]Notice
 	// StoreErr is set while the store cannot detect failures. Lost is also set if that rules out
 	// membership changes.
@@ -234,6 +233,10 @@ func (g *Generation) State() State {
 		// Other callers share the slice, so Clip makes append copy it.
 		s.Departures = append(slices.Clip(s.Departures), v.hostLeft.value)
 	}
+	s.Departures = append(slices.Clip(s.Departures), n.peers.left...)
+	s.Signals = n.peers.signals
+	s.Relayed = n.peers.relayed
+	s.Findings = n.findings(&s)
 	return s
 }
 

@@ -290,8 +290,7 @@ func (a *applicant) probeHosts(ctx context.Context, r *Record) (reached, probed 
 	var targets, local []*Member
 	for _, ranks := range r.ranksByHost() {
 		m := &r.Members[ranks[0]]
-		canProbe := a.m.self.Beacon != "" && m.Beacon != ""
-		if !canProbe {
+		if !a.family.hasBeaconTo(m) {
 			continue
 		}
 
@@ -309,14 +308,14 @@ func (a *applicant) probeHosts(ctx context.Context, r *Record) (reached, probed 
 	errs := make([]error, len(targets))
 	probes := taskGroup{sys: a.sys}
 	for i, m := range targets {
-		probes.start(func() { errs[i] = a.probe(ctx, m, probeTimeout(a.ttl)) })
+		probes.start(func() { errs[i] = a.probe(ctx, m) })
 	}
 	probes.wait()
 
 	refusals := 0
 	for i, probeErr := range errs {
 		reached += oneIf(probeErr == nil)
-		refusals += oneIf(classifyProbe(probeErr) == refused)
+		refusals += oneIf(classifyPing(probeErr) == refused)
 		if probeErr != nil && err == nil {
 			err = fmt.Errorf("%v: %w", ranklist.Process{LaunchRank: targets[i].LaunchRank, Host: targets[i].Label()}, probeErr)
 		}
@@ -330,11 +329,12 @@ func (a *applicant) probeHosts(ctx context.Context, r *Record) (reached, probed 
 	return reached, len(targets), err
 }
 
-// probe calls Beacon.Probe with a timeout.
-func (n *Node) probe(ctx context.Context, m *Member, timeout time.Duration) error {
-	ctx, cancel := n.sys.withRunTimeout(ctx, timeout)
+// probe pings m. An applicant needs the error itself, to tell its user why it cannot join.
+func (a *applicant) probe(ctx context.Context, m *Member) error {
+	ctx, cancel := a.sys.withRunTimeout(ctx, pingTimeout(a.ttl))
 	defer cancel()
-	return n.family.beacon.Probe(ctx, m)
+	_, err := a.family.detector.ping(ctx, m)
+	return err
 }
 
 // finishChecksPerTimeout sets how long a late arrival waits for the other ranks of a possible new run.

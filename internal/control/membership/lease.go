@@ -233,8 +233,7 @@ func localSuccessors(r *Record, self *Member) []*Member {
 	first := r.Rank(self.ID) + 1 // 0 if self is not a member
 	for i := range r.Members {
 		m := &r.Members[(first+i)%len(r.Members)]
-		sameNamespace := m.PIDNamespace != "" && m.PIDNamespace == self.PIDNamespace && m.Host == self.Host
-		if sameNamespace && m.PID != self.PID {
+		if self.canObserve(m) {
 			local = append(local, m)
 		}
 	}

@@ -75,7 +75,7 @@ type timers struct {
 	deferClaim   bool // give lower ranks the chance to become the coordinator
 	deferSummary bool // batch departures
 	patient      bool // a missing lease may be due to an outage that this participant shared
-	detector     *detector
+	reviewer     *reviewer
 }
 
 func newMachine(self Member, terms Terms) machine {
@@ -226,7 +226,7 @@ func (m *machine) shouldClaim(t timers) bool {
 func (m *machine) hasReportedPeer() bool {
 	abort := &m.public.abort.value
 	isOwnAbort := m.public.abort.exists() && abort.Reporter == m.rank()
-	isNew := m.public.isNew(m.rank()) // see detector.review
+	isNew := m.public.isNew(m.rank()) // see reviewer.review
 	return isOwnAbort && !isNew && abort.Rank >= 0 && abort.Rank != abort.Reporter && m.self.Beacon != ""
 }
 

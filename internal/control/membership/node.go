@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
@@ -34,26 +33,16 @@ type Config struct {
 	Terms
 	// PeerTimeout is the TTL of the lease, from which all other intervals derive.
 	PeerTimeout time.Duration
-	// OpenBeacon, if not nil, opens the beacon of the node and its children. It may return nil. The
-	// beacons of a lineage all get the same name.
-	OpenBeacon func(ctx context.Context, store *rendezvous.Handle, name string) Beacon
+	// OpenBeacon, if not nil, opens the beacon of the node and its children. It may return nil.
+	OpenBeacon func(ctx context.Context, store *rendezvous.Handle, handle Handler) Beacon
 	Log        *slog.Logger
-}
-
-// A family is what a node that Open has returned shares with its descendants.
-type family struct {
-	ttl    time.Duration
-	lease  *lease
-	log    *slog.Logger
-	beacon Beacon       // may be nil
-	open   atomic.Int32 // the number of nodes; the last one closes the beacon
 }
 
 // A Node takes part in one lineage by connecting the state machine to a session and the clock. At most
 // one call of Change, Next, AllGather or Agree may be in progress; all other methods are safe for
 // concurrent use.
 //
-// Its task, run, executes the machine's transactions and starts its probes. The session and the callers
+// Its task, run, executes the machine's transactions. The session and the callers
 // change the machine under the session's lock, and then wake run and all calls of wait.
 type Node struct {
 	*session
@@ -75,6 +64,7 @@ type Node struct {
 
 	// session.mu guards the fields below, except m.self, which is constant.
 	m            machine
+	peers        peerView      // of m.current
 	changed      chan struct{} // closed and replaced whenever the result of a wait may have changed
 	failure      error         // permanent, and only of this node
 	refusal      error         // why Next is not going to return a first generation
@@ -102,18 +92,12 @@ func (p *process) open(ctx context.Context, c *Config) (*Node, error) {
 	self.Standby = c.Spares > 0
 	self.HostsStore = s.store.IsServer
 
-	f := &family{ttl: c.PeerTimeout, log: c.Log}
-	if c.OpenBeacon != nil {
-		f.beacon = c.OpenBeacon(ctx, s.store, c.Name)
-	}
-	if f.beacon != nil {
-		self.Beacon = f.beacon.Addr()
-	}
+	f := newFamily(ctx, s, c, self)
 
 	s.mu.Lock()
 	f.lease = s.leaseFor(c.PeerTimeout)
 	l, displaced := s.freeLineage(c.Name, self.Slot)
-	n := s.addNode(f, l, newMachine(self, c.Terms))
+	n := s.addNode(f, l, newMachine(f.self, c.Terms))
 	s.mu.Unlock()
 
 	if displaced != nil {
@@ -181,6 +165,7 @@ func (n *Node) wakeAll() {
 func (n *Node) applyPublic(u rendezvous.Update) {
 	previous := n.m.public.record.value.ID
 	n.setFailure(n.m.public.apply(u))
+	n.receiveStored(u)
 	n.wakeAll()
 	if n.m.public.record.value.ID == previous {
 		return
@@ -264,8 +249,8 @@ func (n *Node) lost() error {
 		return fmt.Errorf("%w: %w", n.err, ErrStoreLost)
 	case n.err != nil:
 		return &storeLostError{n.err}
-	case n.lease.unreachable != nil && n.store.Embedded && n.m.joined():
-		return fmt.Errorf("%w: %w", n.lease.unreachable, ErrStoreLost)
+	case n.unreachable() != nil && n.store.Embedded && n.m.joined():
+		return fmt.Errorf("%w: %w", n.unreachable(), ErrStoreLost)
 	case n.gone:
 		return errLeft
 	}
@@ -279,7 +264,7 @@ func (e *storeLostError) Error() string   { return e.cause.Error() }
 func (e *storeLostError) Unwrap() []error { return []error{e.cause, ErrStoreLost} }
 
 // storeErr returns why the store cannot detect failures at the moment, or nil. The caller holds n.mu.
-func (n *Node) storeErr() error { return cmp.Or(n.failure, n.err, n.lease.unreachable, n.retryErr) }
+func (n *Node) storeErr() error { return cmp.Or(n.failure, n.err, n.unreachable(), n.retryErr) }
 
 // failed reports whether the node has been evicted or its generation aborted. The caller holds n.mu.
 func (n *Node) failed() bool { return n.m.evicted() || (n.m.joined() && n.m.aborted()) }
@@ -303,7 +288,7 @@ func (n *Node) depart(ctx context.Context, collectives uint64) {
 			timeout = min(timeout, diagnosisTimeout)
 		}
 	})
-	ctx, cancel := n.sys.withTimeout(ctx, timeout)
+	ctx, cancel := n.sys.withLimit(ctx, timeout, context.DeadlineExceeded, n.family.anyHeld)
 	defer cancel()
 
 	// A store that is known to be unreachable ends the wait at once.
@@ -344,25 +329,37 @@ func (n *Node) doubtsMissing() bool {
 
 // awaitStop waits until run has removed the node's keys.
 func (n *Node) awaitStop(ctx context.Context) error {
-	return n.wait(ctx, func() (bool, error) {
+	var stopped bool
+	var err error
+	n.pollStore(ctx, func() bool {
+		n.mu.Lock()
+		defer n.mu.Unlock()
 		select {
 		case <-n.stopped:
-			return true, n.err
+			stopped = true
+			err = n.err
 		default:
-			return false, n.lease.unreachable
+			err = cmp.Or(n.unreachable(), n.lost())
 		}
+		return stopped || err != nil
 	})
+
+	if stopped {
+		return err
+	}
+	return cmp.Or(err, ctxerr.Of(ctx))
 }
 
 // Close leaves if necessary and releases the store. An embedded store ends with its process's last node.
 func (n *Node) Close() error {
 	n.Leave(0)
 
-	var err error
-	if last := n.family.open.Add(-1) == 0; last && n.family.beacon != nil {
-		err = n.family.beacon.Close()
+	// The control channel outlasts an embedded store, whose orderly end could otherwise look like a crash.
+	err := n.process.release(n.session)
+	if last := n.family.open.Add(-1) == 0; last {
+		err = errors.Join(err, n.family.close())
 	}
-	return errors.Join(err, n.process.release(n.session))
+	return err
 }
 
 // mayBeLast samples the other members, so that few of them have to list all keys when they leave. The

@@ -2,7 +2,9 @@ package membership
 
 import (
 	"context"
+	"maps"
 	"reflect"
+	"slices"
 	"sync"
 
 	"github.com/ringo-ccl/ringo/rendezvous"
@@ -16,7 +18,8 @@ type process struct {
 
 	mu       sync.Mutex
 	sessions map[sessionKey]*session
-	joined   map[seat]bool // has been a member at some time
+	families map[string]*family // by member ID
+	joined   map[seat]bool      // has been a member at some time
 }
 
 // A seat identifies a rank of a job.
@@ -29,7 +32,7 @@ type seat struct {
 var thisProcess = newProcess(operatingSystem{})
 
 func newProcess(sys system) *process {
-	return &process{sys: sys, sessions: map[sessionKey]*session{}, joined: map[seat]bool{}}
+	return &process{sys: sys, sessions: map[sessionKey]*session{}, families: map[string]*family{}, joined: map[seat]bool{}}
 }
 
 // A sessionKey identifies a store: either the caller's, or the settings with which to open one.
@@ -123,4 +126,31 @@ func (p *process) hasJoined(s seat) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.joined[s]
+}
+
+func (p *process) addFamily(f *family) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.families[f.self.ID] = f
+}
+
+func (p *process) removeFamily(f *family) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.families, f.self.ID)
+}
+
+// family returns the open family with the given member ID, or nil.
+func (p *process) family(id string) *family {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.families[id]
+}
+
+// AnyHeld reports whether a debugger holds a local member of any group of this process.
+func AnyHeld() bool {
+	thisProcess.mu.Lock()
+	families := slices.Collect(maps.Values(thisProcess.families))
+	thisProcess.mu.Unlock()
+	return slices.ContainsFunc(families, (*family).anyHeld)
 }

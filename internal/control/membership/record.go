@@ -16,6 +16,7 @@ type Member struct {
 	LaunchRank   int // the rank that it requested in the root lineage
 	Host         string
 	PID          int
+	Process      uint64 // random, and the same for all members in one process
 	PIDNamespace string // see hostinfo.PIDNamespace
 	Beacon       string // the address of its Beacon, or ""
 	HostsStore   bool   // the process runs the embedded store
@@ -27,12 +28,22 @@ type Member struct {
 // isSpare reports whether a participant that asks to join has no slot of its own.
 func (m *Member) isSpare() bool { return m.Slot >= m.WorldSize }
 
+// sharesProcess reports whether m and other run in the same process.
+func (m *Member) sharesProcess(other *Member) bool { return m.Process == other.Process }
+
+// canObserve reports whether other runs in another process whose PID is valid in that of m.
+func (m *Member) canObserve(other *Member) bool {
+	sameNamespace := m.PIDNamespace != "" && m.PIDNamespace == other.PIDNamespace && m.Host == other.Host
+	return sameNamespace && m.PID != other.PID
+}
+
 // Label returns the host name and PID, for messages.
 func (m *Member) Label() string { return fmt.Sprintf("%s, pid %d", m.Host, m.PID) }
 
 func (m *Member) code(c *codec) {
 	c.string(&m.ID, &m.Host, &m.PIDNamespace, &m.Beacon)
 	c.int(&m.Slot, &m.WorldSize, &m.LaunchRank, &m.PID)
+	c.uint(&m.Process)
 	c.bool(&m.HostsStore, &m.Standby, &m.Late, &m.New)
 }
 

@@ -147,7 +147,7 @@ func (n *Node) serveSurvivors(ctx context.Context) {
 	var record uint64
 	for done := false; !done; {
 		// If the survivors have failed too, nobody reports it. So each generation gets a limited time.
-		limited, cancel := n.sys.withTimeout(ctx, 3*n.ttl)
+		limited, cancel := n.sys.withLimit(ctx, 3*n.ttl, context.DeadlineExceeded, n.family.anyHeld)
 		err := n.wait(limited, func() (bool, error) {
 			v := &n.m.public
 			hasSurvivors := n.m.evicted() && len(v.record.value.Members) > 0

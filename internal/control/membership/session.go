@@ -224,6 +224,15 @@ func (s *session) endRetry(succeeded bool) {
 	}
 }
 
+// hasStopped reports whether the client of the store has stopped for good. The session learns of that only after
+// the last updates, which may hold a departure or an abort.
+func (s *session) hasStopped() bool {
+	canceled, cancel := context.WithCancel(context.Background())
+	cancel()
+	_, err := s.store.Get(canceled, allKeys)
+	return errors.Is(err, rendezvous.ErrLost)
+}
+
 // get reads a key of l.
 func (s *session) get(ctx context.Context, l lineage, key string) (kv rendezvous.KeyValue, err error) {
 	err = s.retry(ctx, func(func()) (err error) {

@@ -251,6 +251,16 @@ func (s *simulation) received(p *simProcess, gen *Generation) {
 	}
 }
 
+// checkFindings checks that the detector of p accuses no member of g without a reason.
+func (s *simulation) checkFindings(p *simProcess, g *simGroup, state *State) {
+	for _, f := range state.Findings {
+		peer := g.members[f.Rank]
+		hasFault := peer.dead || peer.suspect || (peer.paused && !peer.held) || len(s.wasBroken) > 0
+		hasMovedOn := f.State == Gone && (peer.left || s.current[g.lineage] != g || s.mayLose(peer, g))
+		s.check(hasFault || hasMovedOn, "%v finds the healthy %v in state %d", p, peer, f.State)
+	}
+}
+
 // exited checks the result of a process.
 func (s *simulation) exited(p *simProcess) {
 	switch {

@@ -52,6 +52,9 @@ var faults = []fault{
 	{"firewall of a host and a slow rank", (*simulation).injectFirewall},
 	{"error of an operation", (*simulation).injectError},
 	{"connection reset", (*simulation).injectReset},
+	{"breakpoint", (*simulation).injectBreakpoint},
+	{"kill or freeze while the store is down", (*simulation).injectFaultWithoutStore},
+	{"signal and relay", (*simulation).injectRequests},
 	{"short pause", (*simulation).injectShortPause},
 	{"suspended job", (*simulation).injectSuspension},
 	{"rank cut off from the store", (*simulation).injectStoreCut},
@@ -346,6 +349,82 @@ func (s *simulation) injectShortPause(victim *simProcess) *expectation {
 	}
 	s.pause(victim, s.upTo(simTimeout*2/3))
 	return &expectation{lasts: simTimeout}
+}
+
+// injectBreakpoint has a debugger hold a rank for longer than its lease lasts, as with etcd. Only ranks on its host
+// can see that.
+func (s *simulation) injectBreakpoint(victim *simProcess) *expectation {
+	if s.overlapping || len(s.liveOn(victim.host)) < len(s.live()) {
+		return nil
+	}
+	others := slices.DeleteFunc(slices.Clone(s.latest().members), func(p *simProcess) bool { return p == victim })
+	s.expectWarnings(simTimeout, others...)
+
+	d := simTimeout + s.upTo(4*simTimeout)
+	victim.held = true
+	s.pause(victim, d)
+	s.after(d, func() { victim.held = false })
+	if s.chance(2) {
+		return &expectation{lasts: d + 2*simTimeout}
+	}
+
+	s.injectError(others[0]) // so that all wait for the rank in Shrink
+	return costs(d+slack, nil)
+}
+
+// injectFaultWithoutStore checks that pings take the place of the leases, on every member.
+func (s *simulation) injectFaultWithoutStore(victim *simProcess) *expectation {
+	if s.embedded || !s.beacons || s.overlapping {
+		return nil
+	}
+	members := s.latest().members
+	s.store.down = true
+	s.runFor(2 * simTimeout)
+
+	want := Gone
+	within := time.Duration(len(members)/ranksPerTurn)*simStep + slack
+	if s.chance(2) {
+		s.kill(victim)
+	} else {
+		s.injectFreeze(victim)
+		want = Silent
+		within += simTimeout
+	}
+
+	unaware := slices.Clone(members)
+	s.runUntil(within, func() bool {
+		unaware = slices.DeleteFunc(unaware, func(p *simProcess) bool {
+			state := p.latest.State()
+			return p == victim || state.Peer(slices.Index(members, victim)) == want
+		})
+		return len(unaware) == 0
+	})
+	s.check(len(unaware) == 0, "%v have not found %v in state %d", unaware, victim, want)
+
+	s.store.down = false
+	recovery := costs(withinLease+simTimeout, []*simProcess{victim})
+	recovery.confusesSpares = true
+	return recovery
+}
+
+// injectRequests checks that a signal reaches a slow rank with or without beacons, and a failure with them.
+func (s *simulation) injectRequests(victim *simProcess) *expectation {
+	sender := s.randomMember()
+	if s.overlapping || sender == victim {
+		return nil
+	}
+	from, to := sender.using, victim.using
+	s.pause(victim, s.upTo(simTimeout/2))
+	sender.start(func() {
+		s.check(from.Signal(background, to.Self, true) == nil, "a signal has failed")
+		_ = from.Relay(background, to.Self, Relayed{})
+	})
+
+	s.runFor(simTimeout)
+	state := to.State()
+	s.check(slices.Contains(state.Signals, Signal{Rank: from.Self, Closing: true}), "a signal was lost")
+	s.check(state.Relayed != nil || !s.beacons, "a relayed failure was lost")
+	return &expectation{lasts: simStep}
 }
 
 func (s *simulation) injectSuspension(*simProcess) *expectation {

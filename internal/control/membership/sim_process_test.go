@@ -57,7 +57,8 @@ type simProcess struct {
 	rejoined  bool
 	left      bool // has called Close
 	joined    bool
-	beacons   []string       // the addresses of those that are open
+	beacons   []string // the addresses of those that are open
+	handle    Handler
 	unclosed  *Node          // of an earlier Join
 	latest    *Generation    // of the root lineage
 	using     *Generation    // nil while it is joining or changing
@@ -81,7 +82,8 @@ func (p *simProcess) run() {
 		Log:         slog.New(warningCounter{slog.DiscardHandler, &p.warnings}),
 	}
 	if s.beacons {
-		cfg.OpenBeacon = func(context.Context, *rendezvous.Handle, string) Beacon {
+		cfg.OpenBeacon = func(_ context.Context, _ *rendezvous.Handle, handle Handler) Beacon {
+			p.handle = handle
 			b := simBeacon{simProcess: p, addr: fmt.Sprint("beacon ", p.members)}
 			p.beacons = append(p.beacons, b.addr)
 			return b
@@ -221,14 +223,22 @@ func (p *simProcess) work(ctx context.Context, n *Node, using **Generation) erro
 // train returns when gen needs a successor, or nil when the process leaves it.
 func (p *simProcess) train(ctx context.Context, gen *Generation) *Vote {
 	s := p.sim
+	var checkAt time.Duration
 	for ctx.Err() == nil {
 		for p.stuck {
 			sleep(context.Background(), p, simStep)
 		}
 
-		// As in Grow, rank 0 decides for all.
+		// Every collective takes long enough for the watchdog to notice it.
+		if s.elapsed >= checkAt {
+			gen.Check(AnyRank)
+			checkAt = s.elapsed + simStep
+		}
 		state := gen.State()
 		group := s.groups[gen.ID]
+		s.checkFindings(p, group, &state)
+
+		// As in Grow, rank 0 decides for all.
 		decides := gen.Self == 0 && !gen.IsSubgroup()
 		if decides && group.decision == undecided && state.Abort == nil {
 			mayFinish := !s.twoPhases || group == s.lastOfPhase
@@ -517,7 +527,9 @@ func (b simBeacon) Close() error {
 	return nil
 }
 
-func (b simBeacon) Probe(ctx context.Context, m *Member) error {
+func (simBeacon) Reaches(*Member) bool { return true }
+
+func (b simBeacon) Call(ctx context.Context, m *Member, request []byte) ([]byte, error) {
 	p := b.simProcess
 	s := p.sim
 	peer := s.processes[m.PID]
@@ -525,16 +537,17 @@ func (b simBeacon) Probe(ctx context.Context, m *Member) error {
 	for ctx.Err() == nil {
 		switch broken := s.isBroken(p, peer) && !s.dataOnly; {
 		case broken && s.rejecting:
-			return transport.ErrPeerClosed
+			return nil, transport.ErrPeerClosed
 		case broken:
 		case peer.dead || !slices.Contains(peer.beacons, m.Beacon):
-			return transport.ErrPeerClosed
+			return nil, transport.ErrPeerClosed
 		case !peer.paused:
-			return nil
+			peer.poke()
+			return peer.handle(request), nil
 		}
 		sleep(ctx, p, simTimeout/16)
 	}
-	return ctxerr.Of(ctx)
+	return nil, ctxerr.Of(ctx)
 }
 
 func (p *simProcess) String() string {

@@ -94,12 +94,14 @@ type simSystem struct {
 	epoch     time.Time // what its clock showed at the start of the simulation
 	members   int       // the number of IDs that it has handed out
 	hasExited func(pid int) bool
+	isHeld    func(pid int) bool
 
 	tasks   []*task
 	timers  []*timer
 	current *task
 	wakeAt  time.Duration // when a task or a timer may be due
 	paused  bool
+	held    bool // paused by a debugger
 	dead    bool
 }
 
@@ -118,6 +120,10 @@ type timer struct {
 	at     time.Duration
 	ctx    context.Context
 	cancel context.CancelCauseFunc
+
+	// The timer starts again with step, if that is positive, when it is late or paused reports true.
+	step   time.Duration
+	paused func() bool
 }
 
 // killed is the panic that unwinds the tasks of a process that has ended.
@@ -129,6 +135,7 @@ func (m *simSystem) exited(pid int) bool { return m.hasExited(pid) }
 func (m *simSystem) newMember() Member {
 	m.members++
 	member := m.identity
+	member.Process = uint64(member.PID)
 	member.ID = fmt.Sprintf("%d.%d", member.PID, m.members)
 	return member
 }
@@ -176,8 +183,16 @@ func (m *simSystem) withTimeout(ctx context.Context, d time.Duration) (context.C
 }
 
 func (m *simSystem) withRunTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
-	return m.withTimeout(ctx, d)
+	return m.withLimit(ctx, d, nil, func() bool { return false })
 }
+
+func (m *simSystem) withLimit(ctx context.Context, d time.Duration, _ error, paused func() bool) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	m.timers = append(m.timers, &timer{at: m.elapsed + d, ctx: ctx, cancel: cancel, step: d / 8, paused: paused})
+	return ctx, func() { cancel(nil) }
+}
+
+func (m *simSystem) debugger(pid int) (string, bool) { return "gdb", m.isHeld(pid) }
 
 // poke makes the scheduler look at the tasks, because something outside the process has changed.
 func (m *simSystem) poke() { m.wakeAt = min(m.wakeAt, m.elapsed) }
@@ -185,7 +200,11 @@ func (m *simSystem) poke() { m.wakeAt = min(m.wakeAt, m.elapsed) }
 // runTasks runs the tasks in random order until all are waiting.
 func (m *simSystem) runTasks() {
 	for _, t := range m.timers {
-		if t.at <= m.elapsed {
+		switch {
+		case t.at > m.elapsed:
+		case t.step > 0 && (t.at < m.elapsed || t.paused()):
+			t.at = m.elapsed + t.step
+		default:
 			t.cancel(context.DeadlineExceeded)
 		}
 	}

@@ -242,6 +242,9 @@ func newSimulation(seed int) *simulation {
 	if s.chance(50) { // large enough that Locate tests only some links
 		hosts, perHost = 3, 8
 	}
+	if s.chance(10) {
+		hosts, perHost = 1, 2+s.rand.IntN(4)
+	}
 	s.size = hosts * perHost
 	if s.chance(3) {
 		s.spares = 1 + s.rand.IntN(2)
@@ -292,6 +295,7 @@ func (s *simulation) start(rank int, host *simHost) *simProcess {
 		epoch:     s.clock,
 		identity:  Member{Host: host.name, PID: len(s.processes), PIDNamespace: "shared"},
 		hasExited: func(pid int) bool { return s.processes[pid].dead },
+		isHeld:    func(pid int) bool { return s.processes[pid].held },
 	}
 	s.processes = append(s.processes, p)
 	s.machines = append(s.machines, p.simSystem)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	mathrand "math/rand/v2"
 	"os"
 	"time"
 
@@ -24,11 +25,15 @@ type system interface {
 	withTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc)
 	// withRunTimeout is for waits that end in blame. It does not count the time in which this process cannot run.
 	withRunTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc)
+	// withLimit is runclock.WithLimit.
+	withLimit(ctx context.Context, d time.Duration, cause error, paused func() bool) (context.Context, context.CancelFunc)
 
 	// newMember returns a Member with a new ID and the fields that describe this process.
 	newMember() Member
 	// exited reports whether a process in this PID namespace is known to be gone.
 	exited(pid int) bool
+	// debugger is hostinfo.Debugger.
+	debugger(pid int) (name string, held bool)
 }
 
 // sleep waits for d, or until ctx is done.
@@ -87,12 +92,22 @@ func (operatingSystem) withRunTimeout(ctx context.Context, d time.Duration) (con
 	return runclock.WithTimeout(ctx, d, context.DeadlineExceeded)
 }
 
+func (operatingSystem) withLimit(ctx context.Context, d time.Duration, cause error, paused func() bool) (context.Context, context.CancelFunc) {
+	return runclock.WithLimit(ctx, d, cause, paused)
+}
+
+func (operatingSystem) debugger(pid int) (string, bool) { return hostinfo.Debugger(pid) }
+
+// processID is the value of Member.Process. Containers can have the same host name and PID.
+var processID = mathrand.Uint64()
+
 func (operatingSystem) newMember() Member {
 	host, _ := os.Hostname()
 	return Member{
 		ID:           rand.Text()[:16],
 		Host:         cmp.Or(host, "unknown host"),
 		PID:          os.Getpid(),
+		Process:      processID,
 		PIDNamespace: hostinfo.PIDNamespace(),
 	}
 }

@@ -23,6 +23,7 @@ const (
 	gatheredKey     = "pub/gen/gathered"
 	agreementKey    = "pub/gen/agreement"
 	hostLeftKey     = "pub/gen/host-left" // an embedded store may end before the next summary
+	signalPrefix    = "pub/gen/signal/"   // see Generation.Signal
 
 	presencePrefix = "member/" // + member ID; lease-bound
 	genPrefix      = "gen/"

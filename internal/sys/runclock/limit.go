@@ -2,6 +2,7 @@ package runclock
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -14,7 +15,8 @@ type limit struct {
 
 	// With a channel of its own, derived contexts take their error from Err.
 	done      chan struct{}
-	err       error        // constant once done is closed
+	closeDone func() // may be called again
+	expired   atomic.Bool
 	remaining atomic.Int64 // a time.Duration
 }
 
@@ -30,14 +32,13 @@ func WithLimit(parent context.Context, d time.Duration, cause error, paused func
 
 	l := &limit{Context: ctx, done: make(chan struct{})}
 	l.remaining.Store(int64(d))
+	l.closeDone = sync.OnceFunc(func() { close(l.done) })
 	go func() {
-		defer close(l.done)
-		if expired := l.count(max(d/steps, 1), paused); !expired {
-			l.err = ctx.Err()
-			return
+		defer l.closeDone()
+		if expired := l.count(max(d/steps, 1), paused); expired {
+			l.expired.Store(true)
+			cancel(cause)
 		}
-		l.err = context.DeadlineExceeded
-		cancel(cause)
 	}()
 	return l, func() { cancel(nil) }
 }
@@ -60,7 +61,7 @@ func (l *limit) count(step time.Duration, paused func() bool) bool {
 			l.remaining.Add(-int64(step))
 		}
 	}
-	return true
+	return l.Context.Err() == nil
 }
 
 func (l *limit) Done() <-chan struct{} { return l.done }
@@ -69,8 +70,11 @@ func (l *limit) Err() error {
 	if l.Context.Err() == nil {
 		return nil
 	}
-	<-l.done // which follows at once
-	return l.err
+	l.closeDone()
+	if l.expired.Load() {
+		return context.DeadlineExceeded
+	}
+	return l.Context.Err()
 }
 
 func (l *limit) Value(key any) any {

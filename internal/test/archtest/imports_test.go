@@ -123,7 +123,8 @@ var allowedImports = map[string][]string{
 	"allreduce/internal/p2p": {"allreduce/internal/buffers", "allreduce/internal/health", "mem", "reduce", "transport", "internal/engine/ipc",
 		"internal/sys/safecopy", "internal/sys/spinwait", "internal/net/wire", "internal/engine/staging", "internal/record",
 		"observe", "allreduce/internal/errs", "allreduce/internal/lifecycle", "internal/sys/ctxerr"},
-	"allreduce": {"mem", "internal/plan/schedule", "reduce", "transport", "rendezvous", "internal/control/membership",
+	"allreduce": {"internal/sys/hostinfo", "internal/sys/runclock",
+		"mem", "internal/plan/schedule", "reduce", "transport", "rendezvous", "internal/control/membership",
 		"internal/plan/program", "pipeline", "internal/engine/job", "allreduce/internal/testhook",
 		"internal/engine/staging", "internal/plan/tuner", "internal/plan/calibration", "placement", "internal/control/notify",
 
@@ -235,6 +236,7 @@ var allowedImports = map[string][]string{
 
 	// End-to-end tests.
 	"internal/test/e2e/cluster":  {"internal/report/cause", "transport"},
+	"internal/test/e2e/debugger": {},
 	"internal/test/e2e/field":    {},
 	"internal/test/e2e/racks":    {},
 	"internal/test/e2e/linerate": {},
@@ -261,7 +263,7 @@ const anything = "*"
 
 // allowedTestImports lists the additional packages that a package's tests may import.
 var allowedTestImports = map[string][]string{
-	"allreduce":                    {"internal/sys/hostinfo", "internal/sys/sleep"},
+	"allreduce":                    {"internal/sys/sleep"},
 	"ddp":                          {"rendezvous", "transport"},
 	"ddp/gomlx":                    {"observe", "rendezvous"},
 	"internal/test/archtest":       {"internal/net/wire"},
@@ -270,7 +272,7 @@ var allowedTestImports = map[string][]string{
 	"internal/test/e2e/soak":       {"allreduce", "reduce", "rendezvous", "transport", "transport/tcp"},
 	"observe/view":                 {"allreduce", "reduce"},
 	"allreduce/internal/buffers":   {"internal/plan/program", "internal/plan/schedule"},
-	"allreduce/internal/bootstrap": {"transport/inproc", "transport/tcp", "internal/record", "observe"},
+	"allreduce/internal/bootstrap": {"transport/inproc", "transport/shm", "transport/tcp", "internal/record", "observe"},
 	"allreduce/internal/health":    {"observe"},
 	"allreduce/internal/planner":   {"placement"},
 	"allreduce/internal/flight":    {"rendezvous"},
@@ -288,6 +290,7 @@ var allowedTestImports = map[string][]string{
 	"sim/remote":                 {"sim/policy"},
 	"internal/test/e2e/racks":    {"internal/plan/calibration", "internal/sys/sleep", "allreduce", "ddp", "placement", "reduce"},
 	"internal/plan/tuner":        {"internal/plan/calibration", "placement"},
+	"internal/test/e2e/debugger": {"allreduce", "reduce", "transport"},
 	"internal/test/e2e/linerate": {"allreduce", "reduce", "internal/report/quantile"},
 	"internal/test/e2e/slurm":    {"allreduce", "placement"},
 	"internal/test/e2e/kube":     {"placement"},

@@ -94,7 +94,19 @@ func (t *Transport) SendHello(ctx context.Context, nc net.Conn, peer transport.P
 
 // exchangeHello is like SendHello, and also returns the peer's reply.
 func (t *Transport) exchangeHello(ctx context.Context, nc net.Conn, peer transport.Peer) (status wire.HelloStatus, err error) {
-	var hello [wire.HelloSize]byte
+	err = withContext(ctx, nc, func() (err error) {
+		if _, err := nc.Write(t.hello(nc, peer)); err != nil {
+			return err
+		}
+		status, err = readHelloStatus(nc)
+		return err
+	})
+	return status, err
+}
+
+// hello returns the encoded hello for a connection to peer.
+func (t *Transport) hello(nc net.Conn, peer transport.Peer) []byte {
+	hello := make([]byte, wire.HelloSize)
 	wire.Hello{
 		Job:          t.id.Job,
 		WorldSize:    uint32(t.id.WorldSize),
@@ -102,16 +114,8 @@ func (t *Transport) exchangeHello(ctx context.Context, nc net.Conn, peer transpo
 		To:           uint32(peer.Rank),
 		Lane:         uint32(peer.Lane),
 		NeedsReceipt: t.needsReceipt(nc),
-	}.Put(hello[:])
-
-	err = withContext(ctx, nc, func() (err error) {
-		if _, err := nc.Write(hello[:]); err != nil {
-			return err
-		}
-		status, err = readHelloStatus(nc)
-		return err
-	})
-	return status, err
+	}.Put(hello)
+	return hello
 }
 
 // readHelloStatus returns an error unless the peer accepts the connection.
@@ -129,26 +133,6 @@ func readHelloStatus(nc net.Conn) (wire.HelloStatus, error) {
 	default:
 		return 0, fmt.Errorf("handshake rejected: %v", status)
 	}
-}
-
-// pingLane marks a hello that the mux answers by itself.
-const pingLane = FirstDivertedLane - 1
-
-// SendPing implements transport.Pinger. nc and err are the result of dialing rank and authenticating.
-func (t *Transport) SendPing(ctx context.Context, rank int, nc net.Conn, err error) error {
-	if err == nil {
-		defer nc.Close()
-		err = t.SendHello(ctx, nc, transport.Peer{Rank: rank, Lane: pingLane})
-	}
-	if err == nil {
-		return nil
-	}
-
-	notListening := errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, transport.ErrPeerLost)
-	if ctx.Err() == nil && notListening {
-		err = fmt.Errorf("%w: %w", transport.ErrPeerClosed, err)
-	}
-	return t.OpError("ping", rank, err)
 }
 
 // expired is a deadline in the past. Setting it interrupts the I/O on a connection.

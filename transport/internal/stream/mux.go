@@ -293,18 +293,15 @@ func (m *mux) handshake(pending *connlimit.PendingConn) (net.Conn, wire.Hello, e
 	return secured, hello, err
 }
 
-// dispatch hands an authenticated connection to its listener, answers a ping, receives a notice, or sends
+// dispatch hands an authenticated connection to its listener, answers a call, or sends
 // the dialer a rejection. After an error, the caller must close nc.
 func (m *mux) dispatch(nc net.Conn, hello wire.Hello) error {
 	l, err := m.awaitListener(nc, route{job: hello.Job, rank: int(hello.To)})
 	if err != nil {
 		return err
 	}
-	if hello.Lane == pingLane {
-		return answerPing(nc, l != nil)
-	}
-	if hello.Lane == noticeLane && l != nil {
-		return m.receiveNotice(nc, l, transport.Peer{Rank: int(hello.From), Lane: noticeLane})
+	if hello.Lane == callLane && l != nil {
+		return m.answerCall(nc, l, transport.Peer{Rank: int(hello.From), Lane: callLane})
 	}
 
 	status := wire.ListenerClosed
@@ -323,16 +320,6 @@ func (m *mux) dispatch(nc net.Conn, hello wire.Hello) error {
 		return net.ErrClosed
 	}
 	return fmt.Errorf("connection from rank %d of job %#x to rank %d: %v", hello.From, hello.Job, hello.To, status)
-}
-
-// answerPing tells the dialer whether the target rank is listening, and closes nc.
-func answerPing(nc net.Conn, listening bool) error {
-	status := wire.ListenerClosed
-	if listening {
-		status = wire.Accepted
-	}
-	writeHelloStatus(nc, status)
-	return nc.Close()
 }
 
 // awaitListener returns the listener for a route, or nil if it has closed. If the route is unknown, it

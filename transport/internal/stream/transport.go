@@ -33,7 +33,7 @@ type Config struct {
 	// Probe checks in the background whether the host of a stalled peer responds to small packets,
 	// and sets the returned flag if it does.
 	Probe func(fd int, timeout time.Duration) (reachable *atomic.Bool)
-	// CheckPeer can reject an authenticated connection that is incoming or carries a notice.
+	// CheckPeer can reject an authenticated connection that is incoming or carries a call.
 	CheckPeer func(nc net.Conn, peer transport.Peer) error
 	// Divert receives authenticated connections on lanes from FirstDivertedLane up, which bypass
 	// Accept. It returns true to take ownership of nc and false to reject it.
@@ -75,7 +75,7 @@ type Transport struct {
 	lastStallCheck time.Time
 	woken          atomic.Bool // set by Wake, and cleared by the Wait that it ends
 
-	onNotice atomic.Pointer[func(notice []byte)]
+	onCall atomic.Pointer[func(request []byte) []byte]
 }
 
 // Open returns a Transport without connections. File descriptors are opened on demand.

@@ -146,6 +146,10 @@ var dimensions = table{
 		{name: "none"},
 		{name: "first", set: func(s *scenario) { s.late = first }},
 		{name: "last", set: func(s *scenario) { s.late = last }},
+		{name: "held", set: func(s *scenario) {
+			s.late = first // which usually has the store
+			s.lateIsHeld = true
+		}},
 		{name: "unreachable", set: func(s *scenario) {
 			s.late = second // in most layouts, it shares its host with neither the store nor the last rank
 			s.lateIsUnreachable = true
@@ -238,6 +242,7 @@ type scenario struct {
 
 	root, late, victim position
 	lateIsUnreachable  bool // in the last round, the late rank's host receives nothing until that rank starts
+	lateIsHeld         bool // by a debugger
 	queriesStatus      bool // in the first round, the late rank inspects the job before it starts
 
 	observer observe.Observer // may be nil

@@ -230,7 +230,11 @@ func (j *job) awaitOthers(ctx context.Context, waiter *harness.Rank, m message) 
 	case m.Delay > 0:
 		delay, cancel := context.WithTimeout(ctx, m.Delay)
 		defer cancel()
-		await(delay, closed)
+		if !m.Hold {
+			await(delay, closed)
+		} else if err := waiter.Hold(func() { await(delay, closed) }); err != nil {
+			return err
+		}
 		return errors.Join(j.unplugFinishedHosts(), j.unblock())
 	default:
 		return nil
@@ -305,6 +309,7 @@ func (j *job) checkWarnings(s *scenario) error {
 			if s.hasSpare && strings.Contains(line, "waiting for replacements") { // the spare was still starting
 				expected = true
 			}
+			expected = expected || (s.lateIsHeld && strings.Contains(line, "a debugger holds"))
 			for _, code := range s.warnings {
 				expected = expected || slices.Contains(strings.Fields(line), code.Attr().String())
 			}

@@ -58,6 +58,8 @@ type message struct {
 	Delay  time.Duration `json:",omitempty"`
 	// Block makes the test drop the packets to the rank's host from then until the next Delay has passed.
 	Block bool `json:",omitempty"`
+	// Hold makes the test hold the rank like a debugger during Delay.
+	Hold bool `json:",omitempty"`
 
 	Result *result `json:",omitempty"`
 }
@@ -367,7 +369,8 @@ func (r *rank) runRound(ctx context.Context) error {
 		if lastRound {
 			delay = longDelay
 		}
-		r.awaitOthers(waiting, delay)
+		r.tell(message{Awaits: waiting, Delay: delay, Hold: r.lateIsHeld})
+		r.worker.Pause()
 	}
 
 	// The late rank starts only after r.meanwhile has returned, so that hangs if it needs a peer.

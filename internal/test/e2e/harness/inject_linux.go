@@ -21,7 +21,7 @@ func (r *Rank) Kill() {
 	r.Signal(syscall.SIGKILL)
 }
 
-// Freeze stops the rank until Thaw, as a debugger or a paused VM would. Its connections stay open, so
+// Freeze stops the rank until Thaw, as a paused VM would. Its connections stay open, so
 // only a timeout reveals it.
 func (r *Rank) Freeze() {
 	r.frozen = true

@@ -13,8 +13,7 @@ import (
 )
 
 func TestErrorsOfOtherLayersGetLaunchRanks(t *testing.T) {
-	m := &Monitor{gen: new(membership.Generation)}
-	m.gen.Members = []membership.Member{{LaunchRank: 7}, {LaunchRank: 5}, {LaunchRank: 3}}
+	m := &roster{members: []membership.Member{{LaunchRank: 7}, {LaunchRank: 5}, {LaunchRank: 3}}}
 
 	for want, cause := range map[string]error{
 		"tcp: send rank 5: peer lost":                   &transport.OpError{Transport: "tcp", Op: "send", Peer: 1, Err: transport.ErrPeerLost},

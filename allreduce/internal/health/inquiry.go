@@ -3,8 +3,8 @@ package health
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
@@ -12,27 +12,49 @@ import (
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 )
 
-// A collective that takes too long is diagnosed through the store: a waiting rank posts a query, and
-// the monitor of every rank replies with its status, even if that rank is busy elsewhere. The replies
-// show which rank is late, or that the ranks are in different calls.
+// A board is the part of the store through which ranks ask each other; see membership.Generation.
+type board interface {
+	State() membership.State
+	Post(ctx context.Context, topic membership.Topic, last membership.Notice, text string) error
+	Ask(ctx context.Context, text string) map[int]string
+	Reply(ctx context.Context, query membership.Notice, status string) error
+}
+
+// An inquiry diagnoses a collective that takes too long: a waiting rank posts a query, and every rank replies with
+// its status, even if its program is busy elsewhere. The replies show which rank is late, or that the ranks are in
+// different calls. It is safe for concurrent use.
+type inquiry struct {
+	*blamer
+	ctx     context.Context // done when the group has stopped
+	board   board
+	related *Related
+	abort   func(*errs.RankError) error
+
+	reporting sync.Mutex // serializes the queries for warnings and comparisons
+}
 
 // reportSlow acts on the watchdog's verdict about collective seq.
-func (m *Monitor) reportSlow(seq uint64, v verdict) {
+func (q *inquiry) reportSlow(seq uint64, v verdict) {
+	if v.expired > 0 {
+		q.abortOnTimeout(seq, v.expired)
+		return
+	}
+
+	q.reporting.Lock()
+	defer q.reporting.Unlock()
 	switch {
-	case v.expired > 0:
-		m.abortOnTimeout(seq, v.expired)
 	case v.warn:
-		m.warnStraggler(seq, v.waited)
-	case len(m.gen.Members) > 1: // the verdict is to compare the calls
-		statuses := m.queryStatus(callQuery, seq)
-		m.compareCalls(seq, statuses)
+		q.warnStraggler(seq, v.waited)
+	case len(q.members) > 1: // the verdict is to compare the calls
+		statuses := q.queryStatus(callQuery, seq)
+		q.compareCalls(seq, statuses)
 	}
 }
 
 // abortOnTimeout aborts the group because collective seq has exceeded timeout.
-func (m *Monitor) abortOnTimeout(seq uint64, timeout time.Duration) {
-	late := m.findStraggler(seq)
-	if m.Ops.Running() != seq { // it completed during the query
+func (q *inquiry) abortOnTimeout(seq uint64, timeout time.Duration) {
+	late := q.findStraggler(seq)
+	if q.ops.Running() != seq { // it completed during the query
 		return
 	}
 
@@ -44,60 +66,35 @@ func (m *Monitor) abortOnTimeout(seq uint64, timeout time.Duration) {
 	// Without a straggler, what this rank was waiting for is the best clue.
 	stage := ""
 	if late.rank < 0 {
-		stage = m.stage()
+		stage = q.stage()
 	}
-	m.Publish(m.rankError(late.rank, stage, err))
-}
-
-// reportTimeout calls Config.OnTimeout if cause is a timeout, and this process is waiting for another. The
-// rank that cause names may be waiting too, so the launcher follows these reports to one that is not.
-func (m *Monitor) reportTimeout(cause error) {
-	e, ok := errors.AsType[*errs.RankError](cause)
-	if !ok || !errors.Is(e, errs.ErrTimeout) || m.cfg.OnTimeout == nil {
-		return
-	}
-
-	waitsForStraggler := m.Ops.Running() != 0 && e.Rank >= 0 && e.Rank != m.gen.Self
-	if !waitsForStraggler {
-		if group, _, peer := m.blockedGroup(); group != nil {
-			m.cfg.OnTimeout(group.LaunchRank(peer))
-		}
-		return
-	}
-
-	// Report the straggler, not the neighbor from which this rank expects data. If the straggler is itself
-	// waiting, report the process that it waits for: the launcher may kill it before it can do so.
-	awaited := e.LaunchRank
-	if timeout, ok := errors.AsType[*indirectTimeout](e.Err); ok {
-		awaited = timeout.awaited
-	}
-	m.cfg.OnTimeout(awaited)
+	q.abort(q.rankError(late.rank, stage, err))
 }
 
 // warnStraggler makes all ranks log the rank that is delaying collective seq.
-func (m *Monitor) warnStraggler(seq uint64, waited time.Duration) {
+func (q *inquiry) warnStraggler(seq uint64, waited time.Duration) {
 	// Read the notice before the query. If another rank posts a warning meanwhile, Post drops this one.
-	previous := m.gen.State().Notices[membership.Warning]
-	name, _ := m.Ops.Operation()
-	late := m.findStraggler(seq)
-	if m.Ops.Running() != seq || m.stopped() {
+	previous := q.board.State().Notices[membership.Warning]
+	name, _ := q.ops.Operation()
+	late := q.findStraggler(seq)
+	if q.ops.Running() != seq || q.ctx.Err() != nil {
 		return
 	}
 
 	who := "the other ranks"
 	if late.rank >= 0 {
-		who = m.Describe(late.rank).String()
+		who = q.Describe(late.rank).String()
 	}
 	text := fmt.Sprintf("%s #%d has been waiting for %s for %v: %s", name, seq, who, roundWait(waited), late.reason)
 
-	if len(m.gen.Members) > 1 {
-		ctx, cancel := context.WithTimeout(m.ctx, PublishTimeout)
+	if len(q.members) > 1 {
+		ctx, cancel := context.WithTimeout(q.ctx, PublishTimeout)
 		defer cancel()
-		if err := m.gen.Post(ctx, membership.Warning, previous, text); err == nil {
-			return // follow logs it on every rank, including this one
+		if err := q.board.Post(ctx, membership.Warning, previous, text); err == nil {
+			return // Monitor.follow logs it on every rank, including this one
 		}
 	}
-	m.log.Warn(text)
+	q.log.Warn(text)
 }
 
 // A straggler is the rank that is delaying a collective.
@@ -109,23 +106,23 @@ type straggler struct {
 
 // findStraggler queries all ranks and returns the one that is delaying collective seq. It aborts the group
 // if the ranks' calls do not match.
-func (m *Monitor) findStraggler(seq uint64) straggler {
-	if len(m.gen.Members) == 1 {
+func (q *inquiry) findStraggler(seq uint64) straggler {
+	if len(q.members) == 1 {
 		return straggler{rank: -1, reason: "the group has no other ranks"}
 	}
 
-	statuses := m.queryStatus(stragglerQuery, seq)
-	m.compareCalls(seq, statuses)
+	statuses := q.queryStatus(stragglerQuery, seq)
+	q.compareCalls(seq, statuses)
 	if len(statuses) == 0 {
 		return straggler{rank: -1, reason: "no rank responded to a status query through the store"}
 	}
-	return m.pickStraggler(seq, statuses)
+	return q.pickStraggler(seq, statuses)
 }
 
 // pickStraggler returns the rank that is most likely delaying collective seq, given the ranks' statuses.
-func (m *Monitor) pickStraggler(seq uint64, statuses map[int]status) straggler {
+func (q *inquiry) pickStraggler(seq uint64, statuses map[int]status) straggler {
 	var unresponsive, notEntered, behind, waitingForGPU []int
-	for rank := range m.gen.Members {
+	for rank := range q.members {
 		s, responded := statuses[rank]
 		switch {
 		case !responded:
@@ -142,12 +139,12 @@ func (m *Monitor) pickStraggler(seq uint64, statuses map[int]status) straggler {
 	// The classes are in order of suspicion, because a rank in one may be holding up those in the next.
 	switch {
 	case len(unresponsive) > 0:
-		reason := fmt.Sprintf("no response from %s (stopped, overloaded or unreachable)", m.Phrase(unresponsive))
+		reason := fmt.Sprintf("no response from %s (stopped, overloaded or unreachable)", q.Phrase(unresponsive))
 		return straggler{rank: unresponsive[0], reason: reason}
 
 	case len(notEntered) > 0:
 		s := statuses[notEntered[0]]
-		reason := fmt.Sprintf("not entered by %s; its last collective was #%d", m.Phrase(notEntered), s.Begun)
+		reason := fmt.Sprintf("not entered by %s; its last collective was #%d", q.Phrase(notEntered), s.Begun)
 		if s.Blocked != "" {
 			reason += ", and its " + s.Blocked
 		}
@@ -155,14 +152,14 @@ func (m *Monitor) pickStraggler(seq uint64, statuses map[int]status) straggler {
 
 	case len(behind) > 0:
 		s := statuses[behind[0]]
-		reason := fmt.Sprintf("still in %s #%d on %s", s.Op, s.Running, m.Phrase(behind))
+		reason := fmt.Sprintf("still in %s #%d on %s", s.Op, s.Running, q.Phrase(behind))
 		if s.Waiting >= 0 {
-			reason += fmt.Sprintf(", waiting for rank %d", m.LaunchRank(s.Waiting))
+			reason += fmt.Sprintf(", waiting for rank %d", q.LaunchRank(s.Waiting))
 		}
 		return straggler{rank: behind[0], reason: reason}
 
 	case len(waitingForGPU) > 0:
-		reason := fmt.Sprintf("Request.WaitEvent has not completed on %s", m.Phrase(waitingForGPU))
+		reason := fmt.Sprintf("Request.WaitEvent has not completed on %s", q.Phrase(waitingForGPU))
 		return straggler{rank: waitingForGPU[0], reason: reason}
 	}
 	return straggler{rank: -1, reason: "all ranks have entered it and are responsive; the network or a host is slow"}
@@ -171,29 +168,29 @@ func (m *Monitor) pickStraggler(seq uint64, statuses map[int]status) straggler {
 // compareCalls aborts the group if the ranks' fingerprints of collective seq differ. If a rank is
 // still in an earlier collective, it compares that one too, because the other ranks may have
 // completed it without noticing a mismatch.
-func (m *Monitor) compareCalls(seq uint64, statuses map[int]status) {
-	if err := m.findMismatch(seq, statuses); err != nil {
-		m.Publish(m.Attribute(err))
+func (q *inquiry) compareCalls(seq uint64, statuses map[int]status) {
+	if err := q.findMismatch(seq, statuses); err != nil {
+		q.abort(q.Attribute(err))
 		return
 	}
 
 	oldest := seq
-	for rank := range m.gen.Members {
+	for rank := range q.members {
 		if running := statuses[rank].Running; running != 0 {
 			oldest = min(oldest, running)
 		}
 	}
 	if oldest < seq {
-		earlier := m.queryStatus(callQuery, oldest)
-		m.compareCalls(oldest, earlier)
+		earlier := q.queryStatus(callQuery, oldest)
+		q.compareCalls(oldest, earlier)
 	}
 }
 
 // findMismatch returns an error for the first two ranks whose fingerprints of collective seq differ,
 // or nil.
-func (m *Monitor) findMismatch(seq uint64, statuses map[int]status) error {
+func (q *inquiry) findMismatch(seq uint64, statuses map[int]status) error {
 	reference := -1 // the first rank with a fingerprint
-	for rank := range m.gen.Members {
+	for rank := range q.members {
 		s := statuses[rank]
 		if s.Call == nil || s.CallSeq != seq { // the reply may be to a concurrent query
 			continue
@@ -205,7 +202,7 @@ func (m *Monitor) findMismatch(seq uint64, statuses map[int]status) error {
 
 		expected, actual := *statuses[reference].Call, *s.Call
 		if actual != expected {
-			return m.mismatchError(m.LaunchRank(reference), expected, m.LaunchRank(rank), actual)
+			return q.mismatchError(q.LaunchRank(reference), expected, q.LaunchRank(rank), actual)
 		}
 	}
 	return nil
@@ -233,10 +230,10 @@ type status struct {
 }
 
 // queryStatus returns the statuses of the ranks that respond in time.
-func (m *Monitor) queryStatus(kind string, seq uint64) map[int]status {
-	ctx, cancel := context.WithTimeout(m.ctx, statusTimeout)
+func (q *inquiry) queryStatus(kind string, seq uint64) map[int]status {
+	ctx, cancel := context.WithTimeout(q.ctx, statusTimeout)
 	defer cancel()
-	replies := m.gen.Ask(ctx, fmt.Sprintf("%s %d", kind, seq))
+	replies := q.board.Ask(ctx, fmt.Sprintf("%s %d", kind, seq))
 
 	statuses := map[int]status{}
 	for rank, reply := range replies {
@@ -249,28 +246,27 @@ func (m *Monitor) queryStatus(kind string, seq uint64) map[int]status {
 }
 
 // reply answers the queryStatus of any rank, including this one.
-func (m *Monitor) reply(query membership.Notice) {
+func (q *inquiry) reply(query membership.Notice) {
 	var kind string
 	var seq uint64
 	_, _ = fmt.Sscan(query.Text, &kind, &seq) // a malformed query gets no fingerprint
-	m.watchdog.sawQuery(kind)
 
 	s := status{
-		Running: m.Ops.Running(),
-		Begun:   m.Ops.Begun(),
-		Waiting: m.Ops.WaitingFor(),
-		Call:    m.Ops.Call(seq),
+		Running: q.ops.Running(),
+		Begun:   q.ops.Begun(),
+		Waiting: q.ops.WaitingFor(),
+		Call:    q.ops.Call(seq),
 		CallSeq: seq,
 	}
-	s.Op, _ = m.Ops.Operation()
-	if blocked, op, peer := m.blockedGroup(); blocked != nil {
+	s.Op, _ = q.ops.Operation()
+	if blocked, op, peer := q.related.blockedGroup(q.blamer); blocked != nil {
 		awaited := blocked.LaunchRank(peer)
 		s.Awaited = &awaited
 		s.Blocked = fmt.Sprintf("%s%s is waiting for rank %d", op, blocked.inGroup(), awaited)
 	}
 
-	text, _ := json.Marshal(s)                  // cannot fail: strings and numbers only
-	_ = m.gen.Reply(m.ctx, query, string(text)) // the querying rank reports a missing reply
+	text, _ := json.Marshal(s)                    // cannot fail: strings and numbers only
+	_ = q.board.Reply(q.ctx, query, string(text)) // the querying rank reports a missing reply
 }
 
 // roundWait rounds the duration in a warning to seconds, or to milliseconds if it is shorter than one.

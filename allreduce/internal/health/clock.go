@@ -1,0 +1,96 @@
+package health
+
+import (
+	"strings"
+	"sync"
+	"time"
+)
+
+// A clock measures for how long one operation has been waiting. It advances by polling, because arming a
+// timer would take as long as a small operation. A warning is due after WarnAfter, and again whenever the
+// time has doubled.
+type clock struct {
+	waited time.Duration // not counting suspensions
+	warnAt time.Duration // positive if warnings are enabled
+}
+
+func newClock(cfg *Config) clock { return clock{warnAt: cfg.WarnAfter} }
+
+// A verdict is the result of one poll.
+type verdict struct {
+	waited  time.Duration // 0 unless the operation was already waiting at the previous poll
+	expired time.Duration // the timeout that was exceeded, or 0
+	warn    bool          // log the straggler
+	compare bool          // compare the ranks' calls
+}
+
+// advance adds elapsed to c. timeout applies if it is positive.
+func (c *clock) advance(elapsed, timeout time.Duration) verdict {
+	c.waited += elapsed
+
+	v := verdict{waited: c.waited}
+	if timeout > 0 && c.waited >= timeout {
+		v.expired = timeout
+	}
+	if c.warnAt > 0 && c.waited >= c.warnAt {
+		v.warn = true
+		c.warnAt = 2 * c.waited
+	}
+	return v
+}
+
+// A collectiveClock is the clock of the running collective. Besides warnings and timeouts, it makes the ranks
+// compare their calls once the collective has waited for compareAfter.
+type collectiveClock struct {
+	mu           sync.Mutex
+	compareAfter time.Duration // not reset for the next collective
+
+	// These fields describe the collective that was running at the previous poll.
+	seq     uint64
+	clock   clock
+	queried bool // some rank has queried the statuses since the last comparison was due
+}
+
+// poll accounts elapsed to collective seq, if that was already running at the previous poll. seq is 0 if
+// none is running.
+func (c *collectiveClock) poll(cfg *Config, seq uint64, elapsed time.Duration) verdict {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if seq == 0 || seq != c.seq {
+		c.seq = seq
+		c.clock = newClock(cfg)
+		c.queried = false
+		return verdict{}
+	}
+
+	v := c.clock.advance(elapsed, cfg.OpTimeout)
+
+	// Ranks with different arguments can run plans in which no fingerprint is ever sent, for example
+	// when each waits for the other as the root. The threshold doubles every time, so a job whose
+	// collectives are merely slow sends few queries.
+	if v.waited >= c.compareAfter {
+		v.compare = !c.queried
+		c.queried = false
+		c.compareAfter *= 2
+	}
+	return v
+}
+
+// sawQuery avoids repeating a query or a warning that is already under way.
+func (c *collectiveClock) sawQuery(text string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	c.queried = true
+	if strings.HasPrefix(text, stragglerQuery) && c.clock.warnAt > 0 {
+		c.clock.warnAt = max(c.clock.warnAt, 2*c.clock.waited)
+	}
+}
+
+// A messageClock starts again when a related group begins a collective or the peer is active. A receive
+// for a rare message, such as a request to stop, may wait for as long as a healthy job runs.
+type messageClock struct {
+	clock
+	collectives, activity uint64 // when it started
+}

@@ -1,0 +1,134 @@
+package health
+
+import (
+	"errors"
+	"log/slog"
+	"slices"
+	"strings"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
+	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A roster names the ranks and the calls of a group. The components of a group work with its own ranks, but
+// messages show launch ranks. It is immutable.
+type roster struct {
+	members  []membership.Member
+	rank     int // of this process
+	name     string
+	subgroup bool
+	log      *slog.Logger
+}
+
+func newRoster(gen *membership.Generation, cfg *Config) *roster {
+	r := &roster{members: gen.Members, rank: gen.Self, name: cfg.Name, subgroup: gen.IsSubgroup()}
+	r.log = cfg.Logger.With(r.Process(gen.Self).LogArgs()...)
+	return r
+}
+
+// Process identifies a rank of the group by launch rank and host.
+func (r *roster) Process(rank int) ranklist.Process {
+	member := &r.members[rank]
+	return ranklist.NewProcess(member.LaunchRank, member.Host, r.name, rank, r.subgroup)
+}
+
+// Describe is like Process, and adds the process ID to the host.
+func (r *roster) Describe(rank int) ranklist.Process {
+	p := r.Process(rank)
+	p.Host = r.members[rank].Label()
+	return p
+}
+
+// LaunchRank returns the launch rank of a rank of the group. It returns any other number unchanged, since
+// some come from peers.
+func (r *roster) LaunchRank(rank int) int {
+	if !r.isMember(rank) {
+		return rank
+	}
+	return r.members[rank].LaunchRank
+}
+
+func (r *roster) isMember(rank int) bool { return rank >= 0 && rank < len(r.members) }
+
+// self returns the launch rank of this process.
+func (r *roster) self() int { return r.LaunchRank(r.rank) }
+
+// Phrase lists ranks of the group by their launch ranks, as in "ranks 3-5, 7".
+func (r *roster) Phrase(ranks []int) string { return ranklist.Phrase(r.launchRanks(ranks)) }
+
+// launchRanks translates ranks of the group, and sorts the result.
+func (r *roster) launchRanks(ranks []int) []int {
+	launchRanks := make([]int, len(ranks))
+	for i, rank := range ranks {
+		launchRanks[i] = r.LaunchRank(rank)
+	}
+	slices.Sort(launchRanks)
+	return launchRanks
+}
+
+// Logger returns Config.Logger with the attributes that identify this process.
+func (r *roster) Logger() *slog.Logger { return r.log }
+
+// inGroup returns a phrase such as ` in "tensor"` for a subgroup, and otherwise "".
+func (r *roster) inGroup() string {
+	if !r.subgroup {
+		return ""
+	}
+	return ` in "` + r.name + `"`
+}
+
+// withLaunchRanks returns err with launch ranks in the text of a transport.OpError or a rendezvous.MissingError,
+// whose sources know only the ranks of the group. It has no effect on an error that it has returned before.
+func (r *roster) withLaunchRanks(err error) error {
+	if _, translated := errors.AsType[*translatedError](err); translated {
+		return err
+	}
+
+	text := err.Error()
+	if op, ok := errors.AsType[*transport.OpError](err); ok {
+		renumbered := *op
+		renumbered.Peer = r.LaunchRank(op.Peer)
+		text = strings.Replace(text, op.Error(), renumbered.Error(), 1)
+	}
+
+	// With another size, the missing ranks are not those of this group.
+	if missing, ok := errors.AsType[*rendezvous.MissingError](err); ok && missing.WorldSize == len(r.members) {
+		renumbered := *missing
+		renumbered.Missing = r.launchRanks(missing.Missing)
+		text = strings.Replace(text, missing.Error(), renumbered.Error(), 1)
+	}
+
+	if text == err.Error() {
+		return err
+	}
+	return &translatedError{text: text, err: err}
+}
+
+// A translatedError replaces the text of err.
+type translatedError struct {
+	text string
+	err  error
+}
+
+func (e *translatedError) Error() string { return e.text }
+func (e *translatedError) Unwrap() error { return e.err }
+
+// Identify sets the fields of e that follow from e.Rank, and returns e.
+func (r *roster) Identify(e *errs.RankError) *errs.RankError {
+	if r.isMember(e.Rank) {
+		p := r.Describe(e.Rank)
+		e.LaunchRank = p.LaunchRank
+		e.Host = p.Host
+		e.Group = p.Group
+		return e
+	}
+
+	e.LaunchRank = -1
+	if r.subgroup {
+		e.Group = r.name
+	}
+	return e
+}

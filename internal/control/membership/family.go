@@ -1,0 +1,161 @@
+package membership
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A family is what a node that Open has returned shares with its descendants: the member ID, the lease, the
+// control channel and the failure detector.
+type family struct {
+	session  *session
+	self     Member
+	ttl      time.Duration
+	lease    *lease
+	log      *slog.Logger
+	beacon   Beacon // may be nil
+	detector detector
+	open     atomic.Int32 // the number of nodes; the last one closes the family
+}
+
+// newFamily returns a family without nodes or a lease. Its self has the address of its beacon.
+func newFamily(ctx context.Context, s *session, c *Config, self Member) *family {
+	f := &family{session: s, self: self, ttl: c.PeerTimeout, log: c.Log}
+	if c.OpenBeacon != nil {
+		f.beacon = c.OpenBeacon(ctx, s.store, s.process.handle)
+	}
+	if f.beacon != nil {
+		f.self.Beacon = f.beacon.Addr()
+	}
+
+	f.detector = detector{sys: s.sys, self: f.self, timeout: f.ttl, log: f.log, send: f.ping, changed: f.wake, mu: &s.mu}
+	f.detector.start()
+	f.detector.tasks.start(f.watchDebuggers)
+	s.process.addFamily(f)
+	return f
+}
+
+func (f *family) close() error {
+	f.session.process.removeFamily(f)
+	f.detector.close()
+	if f.beacon == nil {
+		return nil
+	}
+	return f.beacon.Close()
+}
+
+// nodes yields the nodes that have not left. The caller holds the session's lock, as for the next two methods.
+func (f *family) nodes(yield func(*Node) bool) {
+	for _, n := range f.session.nodes {
+		if n.family == f && !yield(n) {
+			return
+		}
+	}
+}
+
+func (f *family) wake() {
+	for n := range f.nodes {
+		n.wakeAll()
+	}
+}
+
+// connectedTo returns the node that takes part in the generation with the given ID, or nil.
+func (f *family) connectedTo(record uint64) *Node {
+	for n := range f.nodes {
+		if n.m.current.ID == record && !n.gone && !n.peers.disconnected {
+			return n
+		}
+	}
+	return nil
+}
+
+// hasBeaconTo reports whether pings of m are independent of its lease. Within a process they are not.
+func (f *family) hasBeaconTo(m *Member) bool {
+	return f.beacon != nil && m.Beacon != "" && !f.self.sharesProcess(m) && f.beacon.Reaches(m)
+}
+
+// reaches reports whether the control channel leads to m.
+func (f *family) reaches(m *Member) bool { return f.self.sharesProcess(m) || f.hasBeaconTo(m) }
+
+// call sends r to m, and returns those of its records that m has disconnected from. See Beacon.Call for errors.
+func (f *family) call(ctx context.Context, m *Member, r request) (ended []uint64, err error) {
+	r.to = m.ID
+	var encoded []byte
+	switch {
+	case !f.reaches(m):
+		err = errNoChannel
+	case f.self.sharesProcess(m):
+		encoded = f.session.process.handle(encode(&r))
+	default:
+		encoded, err = f.beacon.Call(ctx, m, encode(&r))
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	var result response
+	if err := decode(encoded, &result); err != nil {
+		return nil, err
+	}
+	if !result.present {
+		return nil, transport.ErrPeerClosed
+	}
+	return result.ended, nil
+}
+
+// ping asks m about the generations that it is using together with this member.
+func (f *family) ping(ctx context.Context, m *Member) (ended []uint64, err error) {
+	r := request{kind: pingRequest}
+	f.session.mu.Lock()
+	for n := range f.nodes {
+		if n.m.settled && n.m.current.Rank(m.ID) >= 0 && len(r.records) < maxPingedRecords {
+			r.records = append(r.records, n.m.current.ID)
+		}
+	}
+	f.session.mu.Unlock()
+	return f.call(ctx, m, r)
+}
+
+// localPeers returns the members of the family's groups whose processes this one can observe.
+func (f *family) localPeers() []*Member {
+	f.session.mu.Lock()
+	defer f.session.mu.Unlock()
+
+	var local []*Member
+	seen := map[string]bool{}
+	for n := range f.nodes {
+		for _, m := range localSuccessors(&n.m.public.record.value, &f.self) {
+			if !seen[m.ID] {
+				seen[m.ID] = true
+				local = append(local, m)
+			}
+		}
+	}
+	return local
+}
+
+// anyHeld reports whether a debugger holds one of localPeers, and warns of each.
+func (f *family) anyHeld() bool {
+	held := false
+	for _, m := range f.localPeers() {
+		held = f.detector.isHeld(m) || held
+	}
+	return held
+}
+
+// watchDebuggers calls anyHeld at intervals until the family closes.
+func (f *family) watchDebuggers() {
+	d := &f.detector
+	for d.ctx.Err() == nil {
+		// Every local process looks at every other. Together they make about one check per millisecond at most.
+		peers := len(f.localPeers())
+		sleep(d.ctx, d.sys, max(f.ttl/4, time.Duration(peers*peers)*time.Millisecond))
+		if d.ctx.Err() == nil {
+			f.anyHeld()
+		}
+	}
+}

@@ -1,0 +1,304 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/ringo-ccl/ringo/rendezvous"
+)
+
+// A PeerState is what a member knows about another. It combines the leases and announcements in the store with
+// the evidence of the detector.
+type PeerState int
+
+// The states of a peer. Gone and Silent occur only while it or this member has no access to the store.
+const (
+	Alive     PeerState = iota // for all that is known, which includes a process that a debugger holds
+	Suspect                    // it has no lease, and the coordinator has not given it up
+	Shrinking                  // it is waiting in Shrink
+	Closing                    // it is delivering what it has sent, and will then leave
+	Left                       // in good order
+	Gone                       // it has left or failed, and there is no telling which
+	Silent                     // it has not answered pings for the peer timeout
+	Failed                     // the store that it ran has ended, and it has not left
+)
+
+// A Finding is a state that the store does not show: Gone, Silent or Failed.
+type Finding struct {
+	Rank  int
+	State PeerState
+}
+
+// Peer returns the state of rank.
+func (s *State) Peer(rank int) PeerState {
+	for _, f := range s.Findings {
+		if f.Rank == rank {
+			return f.State
+		}
+	}
+
+	state := Alive
+	if slices.Contains(s.Suspects, rank) {
+		state = Suspect
+	}
+	for _, d := range s.Departures { // which may list a rank in two stages
+		switch {
+		case d.Rank != rank:
+		case d.Final():
+			return Left
+		case d.Closing:
+			state = Closing
+		default:
+			state = Shrinking
+		}
+	}
+	return state
+}
+
+// peerView is what a node knows about its current generation apart from the public keys.
+type peerView struct {
+	storeHost *Member // nil unless another process of the generation has started the embedded store
+	signals   []Signal
+	relayed   *Relayed
+	left      []Departure // those that Resolve has read ahead of the coordinator's summary
+
+	disconnected bool // see Generation.Disconnect
+	interrupted  bool // the connection to the embedded store had broken at the latest check
+	storeless    bool // pings have taken the place of leases at some time
+	cursor       int  // the rank that Check has reached last in turn
+}
+
+func newPeerView(r *Record, self int) peerView {
+	v := peerView{cursor: self} // so that the ranks do not all start with the same peer
+	if host := r.StoreHost(); host >= 0 && !r.Members[self].HostsStore {
+		v.storeHost = &r.Members[host]
+	}
+	return v
+}
+
+// findings returns the value for s.Findings. The caller holds n.mu.
+func (n *Node) findings(s *State) []Finding {
+	if s.StoreErr == nil && len(s.Suspects) == 0 {
+		return nil
+	}
+
+	var findings []Finding
+	for rank := range n.m.current.Members {
+		if state := n.assess(s, rank); state != Alive && s.Peer(rank) != Left {
+			findings = append(findings, Finding{Rank: rank, State: state})
+		}
+	}
+	return findings
+}
+
+// assess returns what the evidence says about rank. The caller holds n.mu.
+func (n *Node) assess(s *State, rank int) PeerState {
+	m := &n.m.current.Members[rank]
+	e := n.family.detector.about(m)
+	storeEnded := errors.Is(s.StoreErr, rendezvous.ErrLost) || errors.Is(s.StoreErr, rendezvous.ErrUnreachable)
+
+	switch {
+	case s.StoreErr == nil && !slices.Contains(s.Suspects, rank): // its lease vouches for it
+		return Alive
+	case storeEnded && m == n.peers.storeHost: // unlike the others, it could have announced its departure
+		return Failed
+	case slices.Contains(e.ended, n.m.current.ID):
+		return Gone
+	case s.StoreErr == nil: // the coordinator decides for all
+		return Alive
+	case e.result == refused:
+		return Gone
+	case e.silence >= n.ttl:
+		return Silent
+	}
+	return Alive
+}
+
+// unreachable returns an error if the store has not answered for the peer timeout, or the process that ran it
+// has exited. The caller holds n.mu.
+func (n *Node) unreachable() error {
+	hostHasExited := n.peers.interrupted && !n.m.public.hostLeft.exists() &&
+		n.family.detector.about(n.peers.storeHost).result == refused
+	if n.lease.unreachable == nil && hostHasExited {
+		return rendezvous.ErrUnreachable
+	}
+	return n.lease.unreachable
+}
+
+// AnyRank stands for all ranks in Check, which then takes a few of them in turn.
+const AnyRank = -1
+
+// ranksPerTurn limits the load of AnyRank in a large group.
+const ranksPerTurn = 4
+
+// Check has the detector look after the ranks that the caller is waiting for, unless their leases vouch for them.
+// It does not block, and the result shows in a later State. Call it at intervals while the wait lasts.
+func (g *Generation) Check(awaited ...int) {
+	n := g.node
+	n.checkStore()
+
+	s := g.State()
+	if s.Replaced || (s.StoreErr == nil && len(s.Suspects) == 0) {
+		return
+	}
+
+	n.mu.Lock()
+	becameStoreless := s.StoreErr != nil && !n.peers.storeless
+	n.peers.storeless = n.peers.storeless || becameStoreless
+	for _, rank := range g.withUnanswered(awaited) {
+		switch state := s.Peer(rank); {
+		case !g.has(rank) || rank == g.Self || state == Left:
+		case s.StoreErr != nil:
+			n.check(&g.Members[rank], minPingPause)
+		case state == Suspect: // the coordinator sees that it runs, but it cannot announce that it has closed the group
+			n.check(&g.Members[rank], n.ttl/4)
+		}
+	}
+	n.mu.Unlock()
+
+	if becameStoreless {
+		level := slog.LevelWarn
+		if n.store.Embedded { // normal once its rank has finished
+			level = slog.LevelInfo
+		}
+		n.family.log.Log(context.Background(), level, "the store is unavailable; pinging peers to detect failures",
+			"rank", n.m.self.LaunchRank, "cause", s.StoreErr)
+	}
+}
+
+// withUnanswered returns awaited with the ranks that AnyRank stands for, and those that owe an answer. The caller
+// holds the node's lock.
+func (g *Generation) withUnanswered(awaited []int) []int {
+	n := g.node
+	ranks := slices.Clone(awaited)
+	if slices.Contains(awaited, AnyRank) {
+		for range ranksPerTurn {
+			n.peers.cursor = (n.peers.cursor + 1) % len(g.Members)
+			ranks = append(ranks, n.peers.cursor)
+		}
+	}
+	for rank := range g.Members {
+		if n.family.detector.about(&g.Members[rank]).result == silent {
+			ranks = append(ranks, rank)
+		}
+	}
+	return ranks
+}
+
+// minPingPause keeps a caller that reacts to each result from pinging without a break.
+const minPingPause = 10 * time.Millisecond
+
+// check pings m, unless the previous ping has ended less than pause ago. The caller holds n.mu.
+//
+// Pings must not cause the silence that they look for. Each costs both ends a handshake, so slow answers lengthen
+// the pause, and a slow ping is not abandoned for another.
+func (n *Node) check(m *Member, pause time.Duration) {
+	d := &n.family.detector
+	e := d.about(m)
+	if e.result == answered {
+		roundTrip := e.resultAt.Sub(e.pingedAt)
+		pause = min(max(pause, 20*roundTrip), n.ttl/4)
+	}
+	if !n.family.reaches(m) || n.sys.now().Sub(e.resultAt) < pause {
+		return
+	}
+
+	patience := n.ttl - e.silence
+	if e.result == notPinged { // the coordinator may be waiting for the result
+		patience = 0
+	}
+	d.check(m, patience)
+}
+
+// checkStore is Check for the member that runs the store, for which every caller may be waiting.
+func (n *Node) checkStore() {
+	interrupted := n.store.Embedded && !n.store.Connected() && !n.hasStopped()
+
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.peers.interrupted = interrupted && n.peers.storeHost != nil
+	if n.peers.interrupted && !n.m.public.hostLeft.exists() {
+		n.check(n.peers.storeHost, minPingPause)
+	}
+}
+
+// storeCheckInterval is the interval at which a wait for the store calls checkStore.
+const storeCheckInterval = 10 * time.Millisecond
+
+// pollStore calls done whenever the state changes, until it returns true or ctx is done. It is for short waits
+// for the store, which must not last for the peer timeout if that has ended with its rank.
+func (n *Node) pollStore(ctx context.Context, done func() bool) {
+	for ctx.Err() == nil {
+		n.mu.Lock()
+		changed := n.changed
+		n.mu.Unlock()
+		if done() {
+			return
+		}
+
+		var next time.Time
+		if n.store.Embedded {
+			n.checkStore()
+			next = n.sys.now().Add(storeCheckInterval)
+		}
+		n.sys.wait(ctx, changed, next)
+	}
+}
+
+// AwaitStore returns the state once done holds for it, the store is unavailable or ctx is done.
+func (g *Generation) AwaitStore(ctx context.Context, done func(*State) bool) State {
+	g.node.pollStore(ctx, func() bool {
+		s := g.State()
+		return s.StoreErr != nil || done(&s)
+	})
+	return g.State()
+}
+
+// Resolve is for a caller whose connection to rank has ended. It returns a state that shows whether rank has left,
+// unless the store is unavailable or ctx is done first. One question settles that, because a member stores its
+// departure before it closes any connection.
+func (g *Generation) Resolve(ctx context.Context, rank int) State {
+	n := g.node
+	asking := taskGroup{sys: n.sys}
+	defer asking.wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	asking.start(func() {
+		kv, err := n.get(ctx, n.lineage, leftPrefix+g.Members[rank].ID)
+		if err != nil {
+			return // the state shows it, after the store's last updates
+		}
+		defer cancel()
+
+		var departure Departure
+		if kv.Revision == absent || decode(kv.Value, &departure) != nil {
+			return
+		}
+		n.update(func() {
+			if n.m.current.ID == g.ID && !slices.Contains(n.peers.left, departure) {
+				n.peers.left = append(n.peers.left, departure)
+			}
+		})
+	})
+	return g.AwaitStore(ctx, func(s *State) bool { return s.Peer(rank) == Left })
+}
+
+// Disconnect records that this member has closed its connections, which it tells the members that ping it.
+func (g *Generation) Disconnect() {
+	n := g.node
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.m.current.ID == g.ID {
+		n.peers.disconnected = true
+	}
+}
+
+// WithLimit is like context.WithTimeoutCause, but does not count the time in which this process is suspended, or
+// a debugger holds a local member of any related group.
+func (g *Generation) WithLimit(ctx context.Context, d time.Duration, cause error) (context.Context, context.CancelFunc) {
+	return g.node.sys.withLimit(ctx, d, cause, g.node.family.anyHeld)
+}

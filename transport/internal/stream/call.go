@@ -1,0 +1,90 @@
+//go:build unix
+
+package stream
+
+// This file carries the control channel. Each call has a connection of its own, because a data connection may be
+// in the middle of a frame, be full, or have no reader:
+//
+//	dialer                                       other side
+//	CallOn        ---- hello, request -------->  mux.answerCall
+//	              <--- hello status, response -
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"syscall"
+
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// callLane marks the hello of a connection that carries a call.
+const callLane = FirstDivertedLane - 1
+
+// OnCall sets the handler of the control channel's requests. It must not block, and may be called concurrently.
+func (t *Transport) OnCall(handle func(request []byte) (response []byte)) { t.onCall.Store(&handle) }
+
+// CallOn returns the response of the handler of rank, which must have listened. dial returns an authenticated
+// connection to it. The error wraps transport.ErrPeerClosed if it no longer listens.
+func (t *Transport) CallOn(ctx context.Context, rank int, request []byte, dial func() (net.Conn, error)) ([]byte, error) {
+	response, err := t.call(ctx, transport.Peer{Rank: rank, Lane: callLane}, request, dial)
+	if err == nil {
+		return response, nil
+	}
+
+	notListening := errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, transport.ErrPeerLost)
+	if ctx.Err() == nil && notListening {
+		err = fmt.Errorf("%w: %w", transport.ErrPeerClosed, err)
+	}
+	return nil, t.OpError("ping", rank, err)
+}
+
+func (t *Transport) call(ctx context.Context, peer transport.Peer, request []byte, dial func() (net.Conn, error)) ([]byte, error) {
+	if len(request) > wire.MaxNotice {
+		return nil, fmt.Errorf("%w: request has %d bytes, want at most %d", transport.ErrInvalid, len(request), wire.MaxNotice)
+	}
+	nc, err := dial()
+	if err != nil {
+		return nil, err
+	}
+	defer nc.Close()
+	if err := t.checkPeer(nc, peer); err != nil {
+		return nil, err
+	}
+
+	var response []byte
+	err = withContext(ctx, nc, func() (err error) {
+		// One write saves a round trip, for which a busy process can take seconds.
+		if _, err := nc.Write(wire.AppendNotice(t.hello(nc, peer), request)); err != nil {
+			return err
+		}
+		if _, err := readHelloStatus(nc); err != nil {
+			return err
+		}
+		response, err = wire.ReadNotice(nc)
+		return err
+	})
+	return response, err
+}
+
+// answerCall passes the request on nc to the handler of l's transport, responds and closes nc.
+func (m *mux) answerCall(nc net.Conn, l *listener, from transport.Peer) error {
+	defer nc.Close()
+	if err := l.t.checkPeer(nc, from); err != nil {
+		return err
+	}
+
+	request, err := wire.ReadNotice(nc)
+	if err != nil {
+		return err
+	}
+
+	var response []byte
+	if handle := l.t.onCall.Load(); handle != nil {
+		response = (*handle)(request)
+	}
+	_, err = nc.Write(wire.AppendNotice([]byte{byte(wire.Accepted)}, response))
+	return err
+}
