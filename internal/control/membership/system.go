@@ -92,7 +92,9 @@ func (operatingSystem) withRunTimeout(ctx context.Context, d time.Duration) (con
 	return runclock.WithTimeout(ctx, d, context.DeadlineExceeded)
 }
 
-func (operatingSystem) withLimit(ctx context.Context, d time.Duration, cause error, paused func() bool) (context.Context, context.CancelFunc) {
+func (operatingSystem) withLimit(
+	ctx context.Context, d time.Duration, cause error, paused func() bool,
+) (context.Context, context.CancelFunc) {
 	return runclock.WithLimit(ctx, d, cause, paused)
 }
 

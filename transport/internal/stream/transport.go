@@ -215,12 +215,6 @@ func (t *Transport) Kill() {
 	}
 }
 
-// ended reports whether Close or Kill has been called.
-func (t *Transport) ended() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.closed || t.killed
-}
 
 // checkPeer calls Config.CheckPeer, if it is set.
 func (t *Transport) checkPeer(nc net.Conn, peer transport.Peer) error {
