@@ -22,6 +22,9 @@ import "github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 //	// PeerTimeout limits the wait for a peer to release buffers that cannot be
 //	// revoked. Zero means transport.DefaultPeerTimeout.
 //	PeerTimeout time.Duration
+//	// Held, if not nil, reports whether to keep waiting for a rank because a
+//	// debugger holds it.
+//	Held func(rank int) bool
 type LocalGroup = intranode.LocalGroup
 
 // A Probe tests whether the ranks of a [LocalGroup] can read each other's memory with cross-memory

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -76,6 +77,7 @@ func (m *Mesh) mapLocal(ctx context.Context, probe *pipeline.Probe) (outcome str
 		Ranks:        ranks,
 		Rank:         m.rank(),
 		PeerTimeout:  m.cfg.PeerTimeout,
+		Held:         m.debuggerHolds,
 	}
 
 	ctx, cancel := m.Generation.WithLimit(ctx, m.cfg.PeerTimeout/2, context.DeadlineExceeded)
@@ -84,6 +86,21 @@ func (m *Mesh) mapLocal(ctx context.Context, probe *pipeline.Probe) (outcome str
 		return mappedWithoutCMA + err.Error(), nil
 	}
 	return mappedWithCMA, nil
+}
+
+// debuggerHolds implements LocalGroup.Held. A rank does not wait for a debugger after a failure, or beyond the
+// context of its Close.
+func (m *Mesh) debuggerHolds(rank int) bool {
+	leaving := m.leaving.Load()
+	outOfTime := leaving != nil && (*leaving).Err() != nil
+	peer := &m.members[rank]
+	visible := peer.PIDNamespace != "" && peer.PIDNamespace == hostinfo.PIDNamespace()
+	if outOfTime || !visible || m.Health.Failure() != nil {
+		return false
+	}
+
+	_, held := hostinfo.Debugger(peer.PID)
+	return held
 }
 
 // mapError describes a failure to share memory with ranks. After a timeout, it blames the rank that did

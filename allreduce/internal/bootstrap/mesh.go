@@ -37,6 +37,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
@@ -115,6 +116,8 @@ type Mesh struct {
 	cancel  context.CancelFunc
 	mu      sync.Mutex       // held during Change, Agree and Split; guards node
 	node    *membership.Node // nil once it has passed to a successor
+
+	leaving atomic.Pointer[context.Context] // the argument of Leave; see debuggerHolds
 }
 
 func (m *Mesh) rank() int { return m.Generation.Self }
@@ -188,6 +191,7 @@ func (m *Mesh) Disconnect() {
 // Leave delivers what this rank has sent and leaves the lineage; see [health.Monitor.Settle]. It does
 // nothing if m has a successor. No collective may be running, and the caller must call Close next.
 func (m *Mesh) Leave(ctx context.Context, messages health.Messages) error {
+	m.leaving.Store(&ctx)
 	node := m.endCalls()
 	if node == nil {
 		return nil

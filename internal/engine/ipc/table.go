@@ -37,7 +37,10 @@ type Config struct {
 	Bits [][]uint64
 	// Exited reports whether the process of local rank i is known to have exited.
 	Exited func(i int) bool
-	// Timeout limits the wait for a peer to close a mapping.
+	// Held, if not nil, reports whether a debugger holds a rank, which is an element of Ranks.
+	Held func(rank int) bool
+	// Timeout limits the wait for a peer to close a mapping. Time in which that peer is held or this process
+	// is suspended does not count.
 	Timeout time.Duration
 	// Warnings may be shared with other tables.
 	Warnings *Warnings
@@ -165,7 +168,7 @@ func (t *Table) Withdraw(ids ...ID) error {
 		t.bit(t.localRank, id).clear()
 	}
 
-	end := time.Now().Add(t.Timeout)
+	var waited time.Duration
 	for _, id := range ids {
 		for {
 			// After Unexport, an operation may reuse the number, but only once all peers have unmapped it.
@@ -174,15 +177,28 @@ func (t *Table) Withdraw(ids ...ID) error {
 			if user < 0 || reused {
 				break
 			}
-			if t.unresponsive.Load() || time.Now().After(end) {
+			if t.unresponsive.Load() || waited > t.Timeout {
 				t.unresponsive.Store(t.revoked.Load()) // after an abort, wait only once
 				return fmt.Errorf("rank %d of the group does not respond and still has this rank's GPU memory mapped; "+
 					"do not free registered buffers until its process exits", t.Ranks[user])
 			}
-			time.Sleep(transport.SpinDuration / 10)
+			waited += t.pauseFor(user)
 		}
 	}
 	return nil
+}
+
+// pauseFor sleeps between two checks of local rank i, and returns the time that counts against Timeout.
+func (t *Table) pauseFor(i int) time.Duration {
+	const longPause = 50 * time.Millisecond
+	if t.Held != nil && t.Held(t.Ranks[i]) {
+		time.Sleep(longPause)
+		return 0
+	}
+
+	start := time.Now()
+	time.Sleep(transport.SpinDuration / 10)
+	return min(time.Since(start), longPause)
 }
 
 // Abort closes this rank's mappings after a failure. No device work may be pending on them.

@@ -38,7 +38,7 @@ type devices struct {
 func (n *Node) initDevices() {
 	warnings := &ipc.Warnings{Logger: n.Logger}
 	tableAt := func(offset int) *ipc.Table {
-		c := ipc.Config{Ranks: n.Ranks, Rank: n.Rank, Exited: n.exited, Timeout: n.peerTimeout(), Warnings: warnings}
+		c := ipc.Config{Ranks: n.Ranks, Rank: n.Rank, Exited: n.exited, Held: n.Held, Timeout: n.peerTimeout(), Warnings: warnings}
 		for i := range n.members {
 			bits := n.members[i].segment[offset:][:ipc.BitsSize]
 			c.Bits = append(c.Bits, mem.SliceOf[uint64](bits))

@@ -26,6 +26,8 @@ type LocalGroup struct {
 	// PeerTimeout limits the wait for a peer to release buffers that cannot be revoked. Zero
 	// means transport.DefaultPeerTimeout.
 	PeerTimeout time.Duration
+	// Held, if not nil, reports whether to keep waiting for a rank because a debugger holds it.
+	Held func(rank int) bool
 }
 
 // MayUseCMA reports whether peers may read the source of a collective with cross-memory attach. A reduction
