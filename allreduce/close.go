@@ -49,6 +49,9 @@ func (g *Group) close(ctx context.Context) error {
 	leaveErr := g.log.Control(ctx, observe.Close, func() error {
 		err := g.mesh.Leave(ctx, g.p2p)
 		if wasUsable && err == nil {
+			// All messages have been confirmed, and no failure detector would end this wait anymore.
+			ctx, cancel := context.WithTimeout(ctx, g.cfg.PeerTimeout)
+			defer cancel()
 			g.p2p.Flush(ctx)
 		}
 		return err
