@@ -316,7 +316,8 @@ type Flusher interface {
 	// ctx.Err(). It checks at least once.
 	//
 	// Flush discards incoming messages, so that ranks in Flush cannot block each other. No request may be
-	// outstanding, and none may be posted afterward. Flush may be called again.
+	// outstanding, and none may be posted afterward. Flush may be called again. A peer that posts further
+	// requests may already see the connection as closed, and data for a peer that has closed may count as discarded.
 	Flush(ctx context.Context) error
 }
 

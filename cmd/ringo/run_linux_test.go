@@ -18,9 +18,11 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/cmdtest"
+	"github.com/ringo-ccl/ringo/internal/test/seccomp"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
@@ -52,6 +54,18 @@ func TestRun(t *testing.T) {
 
 	r = cmdtest.Run(t, execute(t, "sum", "-np", "1", "--label=false"))
 	assert.True(t, strings.HasPrefix(r.Stdout, "the sum is 1\n"), r.Stdout)
+}
+
+// TestRunInSandbox checks that a job needs none of the system calls that a sandbox is likely to refuse.
+func TestRunInSandbox(t *testing.T) {
+	var rules []seccomp.Rule
+	for _, call := range []uint32{
+		unix.SYS_IOCTL, unix.SYS_PRCTL, unix.SYS_READLINKAT, unix.SYS_PIDFD_OPEN, unix.SYS_MEMFD_CREATE,
+		unix.SYS_MADVISE, unix.SYS_PROCESS_VM_READV, unix.SYS_SCHED_SETAFFINITY, unix.SYS_GETCPU,
+	} {
+		rules = append(rules, seccomp.Rule{Call: call, Errno: unix.ENOSYS})
+	}
+	seccomp.Run(t, rules, TestRun)
 }
 
 // TestRunFailure checks that the job exits with the status of the first failed rank.

@@ -9,19 +9,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// install adds a filter to all threads.
-func install(filter []unix.SockFilter) error {
-	runtime.LockOSThread() // both system calls must apply to the same thread
+// install adds a filter for each rule to all threads.
+func install(rules []Rule) error {
+	runtime.LockOSThread() // all system calls must apply to the same thread
 	defer runtime.UnlockOSThread()
 
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		return err
 	}
-	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
-	_, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_TSYNC,
-		uintptr(unsafe.Pointer(&program)))
-	if errno != 0 {
-		return errno
+	for _, r := range rules {
+		filter := r.program()
+		program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
+		_, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_TSYNC,
+			uintptr(unsafe.Pointer(&program)))
+		if errno != 0 {
+			return errno
+		}
 	}
 	return nil
 }

@@ -52,12 +52,10 @@ func (r Rule) program() []unix.SockFilter {
 
 // Apply applies rules to this process and its future children. That cannot be undone.
 func Apply(rules ...Rule) error {
-	for _, r := range rules {
-		if err := install(r.program()); err != nil {
-			return os.NewSyscallError("seccomp", err)
-		}
+	if len(rules) == 0 {
+		return nil
 	}
-	return nil
+	return os.NewSyscallError("seccomp", install(rules))
 }
 
 // CheckSupport returns an error if the kernel has no filters.
