@@ -279,8 +279,11 @@ func (o *opener) checkAddress(ctx context.Context, host, port string, server *Se
 	names := &resolver{host: host}
 	ips, err := names.addresses(ctx)
 	networks := hostinfo.Networks()
-	if err != nil || len(ips) == 0 || len(networks) == 0 {
+	if err != nil || len(ips) == 0 {
 		return netip.Addr{}, nil // the name may resolve only later or on other hosts
+	}
+	if len(networks) == 0 { // as without netlink
+		return sourceAddr(net.JoinHostPort(ips[0], port)), nil
 	}
 	if own, ok := findOwnAddr(ips, networks); ok {
 		return own, nil
@@ -467,6 +470,16 @@ func probeServer(ctx context.Context, config ClientConfig, endpoints []endpoint)
 		}
 	}
 	return hello{}, cause
+}
+
+// sourceAddr returns the address from which this host would reach addr, or the zero Addr. It sends nothing.
+func sourceAddr(addr string) netip.Addr {
+	conn, err := net.Dial("udp", addr)
+	if err != nil {
+		return netip.Addr{}
+	}
+	defer conn.Close()
+	return connlimit.AddrOf(conn.LocalAddr())
 }
 
 // findOwnAddr returns the first of ips, other than loopback, that is this host's address in one of

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
@@ -385,6 +386,10 @@ func explainSetupDial(err error) error {
 	switch {
 	case errors.Is(err, transport.ErrPeerClosed):
 		return fmt.Errorf("%w: the process exited or stopped listening: %w", transport.ErrPeerLost, err)
+	case errors.Is(err, unix.ECONNREFUSED) && hostinfo.BootID() == "":
+		// Only the name suggested that the peer is on this host. If it has exited, the next transport finds out.
+		return fmt.Errorf("%w: a rank with the same host name is not reachable, and /proc has no boot ID "+
+			"to tell hosts apart; give each host or container its own name", transport.ErrNotSupported)
 	case errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE):
 		return fmt.Errorf("%w: %w; raise ulimit -n", transport.ErrNotSupported, err)
 	case errors.Is(err, unix.EACCES) || errors.Is(err, unix.EPERM):

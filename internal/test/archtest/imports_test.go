@@ -77,7 +77,7 @@ var allowedImports = map[string][]string{
 	"transport/tcp": {"transport", "transport/internal/stream", "internal/net/auth", "internal/net/connlimit", "internal/control/env",
 		"internal/sys/runclock", "internal/net/netif"},
 	"transport/shm": {"mem", "transport", "transport/internal/stream", "internal/sys/lane", "internal/sys/safecopy",
-		"internal/sys/spinwait", "internal/sys/preempt", "internal/sys/sleep"},
+		"internal/sys/spinwait", "internal/sys/preempt", "internal/sys/hostinfo", "internal/sys/sleep"},
 	"verbs": {"mem", "reduce", "internal/sys/runclock", "transport", "verbs/internal/ibv", "internal/sys/spinwait",
 		"internal/sys/hostinfo", "internal/report/cause"},
 	"verbs/internal/ibv": {},

@@ -26,6 +26,9 @@ var (
 	NoTCPInfo   = Rule{Call: unix.SYS_GETSOCKOPT, Args: map[int]uint32{1: unix.IPPROTO_TCP, 2: unix.TCP_INFO}, Errno: unix.EPERM}
 )
 
+// NoNetlink hides the network interfaces, as systemd's RestrictAddressFamilies can.
+var NoNetlink = Rule{Call: unix.SYS_SOCKET, Args: map[int]uint32{0: unix.AF_NETLINK}, Errno: unix.EAFNOSUPPORT}
+
 // Silently returns a rule under which the same calls succeed and do nothing.
 func (r Rule) Silently() Rule {
 	r.Errno = 0

@@ -73,6 +73,7 @@ var dimensions = table{
 		{name: "complete"},
 		refusing("no-send-queue", seccomp.NoSendQueue),
 		refusing("no-acks", seccomp.NoSendQueue, seccomp.NoTCPInfo),
+		refusing("no-netlink", seccomp.NoNetlink),
 	}},
 	{name: "memory", values: []value{
 		{name: "slice", set: memory(ordinaryMemory)},

@@ -31,6 +31,24 @@ func TestDeadNetworks(t *testing.T) {
 	expectDone(t, 10*time.Second, j)
 }
 
+// TestRestrictedProc runs jobs on two hosts with the same name, which /proc does not tell apart.
+func TestRestrictedProc(t *testing.T) {
+	h := newHosts(t, 2)
+	for name, restrict := range map[string]string{
+		"absent": "mount -t tmpfs none /proc",
+		"masked": "mount --bind /dev/null /proc/sys/kernel/random/boot_id",
+	} {
+		script := "echo same >/proc/sys/kernel/hostname && " + restrict + ` && exec "$@"`
+		sandbox := harness.Override{Wrapper: []string{"unshare", "--mount", "--uts", "sh", "-c", script, "sh"}}
+
+		j := harness.NewTestJob(t, name, harness.Plan{}, h...)
+		for rank := range h {
+			require.NoError(t, j.StartWith(rank, sandbox))
+		}
+		expectDone(t, 20*time.Second, j)
+	}
+}
+
 // TestNetworkSelection checks that data uses the rendezvous network unless RINGO_NETWORK is set. In each
 // case, that means eth0, whose subnet is 10.99.0.0/24.
 func TestNetworkSelection(t *testing.T) {
