@@ -285,6 +285,10 @@ func readGID(dir string, index int) netip.Addr {
 // networkOf returns the subnet of addr on the named interface, or "" if it is unknown.
 func networkOf(interfaceName string, addr netip.Addr) string {
 	iface, err := net.InterfaceByName(interfaceName)
+	if _, refused := errors.AsType[*os.SyscallError](err); refused {
+		// Without netlink, assume a subnet per port. Rails are then matched by index, which suits isolated ones too.
+		return netip.PrefixFrom(addr, addr.BitLen()).String()
+	}
 	if err != nil {
 		return ""
 	}
