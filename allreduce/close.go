@@ -11,8 +11,8 @@ import (
 func (g *Group) Close() error { return g.CloseContext(context.Background()) }
 
 // CloseContext leaves the group and releases its goroutines, file descriptors and staging memory,
-// whatever it returns. Memory from [Alloc] stays valid. An embedded store ends when its process closes
-// its last group. A second call waits for the first and returns [ErrClosed].
+// whatever it returns. Memory from [Alloc] stays valid. An embedded store moves to another rank when its
+// process closes its last group. A second call waits for the first and returns [ErrClosed].
 //
 // If it returns nil, everything that this rank has sent has reached the peers, even if this process and
 // its host disappear at once. It waits for that, and for the peers with which it has exchanged messages
@@ -56,7 +56,7 @@ func (g *Group) close(ctx context.Context) error {
 		}
 		return err
 	})
-	meshErr := g.mesh.Close(g.releaseBuffers)
+	meshErr := g.mesh.Close(ctx, g.releaseBuffers)
 	g.mu.Unlock()
 
 	// The worker needs g.mu to fail the remaining work. The recorder closes last, so that observers

@@ -31,7 +31,7 @@ var (
 	// no failure, so the program should exit with status 0.
 	ErrFinished = membership.ErrFinished
 	// ErrStoreLost means that Shrink, Grow, Agree, Split or Sub failed because the rendezvous store is
-	// gone, as happens to the embedded store when rank 0 exits.
+	// gone, as happens to the embedded store when its rank exits without Close.
 	ErrStoreLost = membership.ErrStoreLost
 	// ErrClosed means that this rank has closed the group, or another rank did so during an operation.
 	ErrClosed = errs.ErrClosed

@@ -16,7 +16,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 )
 
-// client implements Store over a succession of TCP connections to one server.
+// client implements Store over a succession of TCP connections to one server, or to those that it hands
+// the store over to.
 //
 //	               the link fails (detach)
 //	--> connected ---------------------------> reconnecting
@@ -34,11 +35,15 @@ import (
 type client struct {
 	addr      string // for error messages
 	localAddr net.Addr
-	server    hello
+	server    hello           // the first
 	secured   bool            // see Authenticated
 	ctx       context.Context // its cause is ErrClosed or ErrLost
 	stop      context.CancelCauseFunc
 	wg        sync.WaitGroup
+
+	current   atomic.Pointer[hello] // the server that has the store now
+	homes     []endpoint            // its addresses, or the one that has worked; used only by run
+	embedding embedding
 
 	// signsOfLife counts answers to renewals, reads of long responses that delay them, and the pulses of
 	// a busy server. Other frames do not count, because a watch also delivers on a connection that can
@@ -69,13 +74,12 @@ func newClient(dialer storeDialer, a attempt) *client {
 	}
 	c.ctx, c.stop = context.WithCancelCause(context.Background())
 
-	home := a.endpoint
-	home.server = a.server.Server // no other server has this client's keys and leases
+	c.current.Store(&c.server)
 	first := c.attach(a)
 
 	sendPulse := func(time.Duration) { c.socket.Load().pulse(0) }
 	c.busy = newBusyDetector(idleTTL, sendPulse)
-	c.wg.Go(func() { c.run(first, &dialer, home) })
+	c.wg.Go(func() { c.run(first, &dialer) })
 
 	const connectionOnly LeaseID = 0 // see keepAlive
 	c.wg.Go(func() { newKeepAlive(c, connectionOnly, idleTTL).run(c.ctx) })
@@ -83,11 +87,11 @@ func newClient(dialer storeDialer, a attempt) *client {
 }
 
 // run serves l and its successors until the client is closed or the store is lost.
-func (c *client) run(l *link, dialer *storeDialer, home endpoint) {
+func (c *client) run(l *link, dialer *storeDialer) {
 	defer c.busy.stop()
 	for l != nil {
 		c.serve(l)
-		l = c.reconnect(dialer, home)
+		l = c.reconnect(dialer)
 	}
 }
 
@@ -95,6 +99,10 @@ func (c *client) run(l *link, dialer *storeDialer, home endpoint) {
 func (c *client) attach(a attempt) *link {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
+	home := a.endpoint
+	home.server = a.server.Server // no other server has this client's keys and leases
+	c.homes = []endpoint{home}
 
 	a.socket.onPulse = func() { c.signsOfLife.Add(1) }
 	c.socket.Store(a.socket)
@@ -160,6 +168,10 @@ func (c *client) readLoop(l *link) error {
 		switch {
 		case f.op == opClosed:
 			return errShutdown
+		case f.op == opMoved:
+			return c.follow(l, f)
+		case f.op == opVacancy && f.id == 0: // with an ID, it answers opVolunteer
+			c.wg.Go(func() { c.answerVacancy(l) })
 		case f.op == opDrop:
 			return fmt.Errorf("%w: server dropped this client: %s", ErrLost, sanitize(string(f.value)))
 		case f.op == opRenew:
@@ -174,7 +186,7 @@ func (c *client) readLoop(l *link) error {
 
 // reconnect dials the server until it succeeds. It returns nil if the client is closed or the store
 // is lost.
-func (c *client) reconnect(dialer *storeDialer, home endpoint) *link {
+func (c *client) reconnect(dialer *storeDialer) *link {
 	backoff := time.Millisecond
 	for tries := 0; ; tries++ {
 		c.mu.Lock()
@@ -183,17 +195,20 @@ func (c *client) reconnect(dialer *storeDialer, home endpoint) *link {
 
 		sleep.For(c.ctx, min(backoff, ttl/ticksPerTTL))
 		backoff = nextBackoff(backoff)
-		if c.server.gone() {
-			c.lose(fmt.Errorf("%w: the store server process exited: %s", ErrLost, c.server.label()))
+		if server := c.current.Load(); server.gone() {
+			c.lose(fmt.Errorf("%w: the store server process exited: %s", ErrLost, server.label()))
 		}
 		if c.ctx.Err() != nil {
 			return nil
 		}
 
 		ctx, cancel := context.WithTimeout(c.ctx, redialTimeout(ttl, tries))
-		target := redialTarget(ctx, dialer, home, tries)
+		targets := c.homes
+		if !c.Moved() {
+			targets = []endpoint{redialTarget(ctx, dialer, c.homes[0], tries)}
+		}
 		dialer.attempt++
-		a := dialer.try(ctx, target)
+		a := dialer.tryAll(ctx, targets)
 		cancel()
 		if a.err == nil {
 			return c.attach(a)
@@ -239,10 +254,11 @@ func redialTarget(ctx context.Context, dialer *storeDialer, home endpoint, tries
 // that is briefly misconfigured, and an attempt can time out after the right server has accepted it.
 func (c *client) redialFailed(a attempt) {
 	_, refused := errors.AsType[*InUseError](a.err)
-	replaced := refused && a.server.Server != c.server.Server
+	replaced := refused && a.server.Server != c.current.Load().Server
 
 	reason := a.err
 	switch {
+	case len(c.homes) > 1: // some of a successor's addresses, such as loopback, may lead to another host
 	case errors.Is(a.err, errShutdown):
 		c.lose(errShutdown)
 	case replaced:

@@ -23,7 +23,7 @@ import (
 // address is occupied for 5 s by another job ([InUseError]), by a server with a different token or
 // version, or by an unrelated service.
 //
-// The client reconnects by itself, and only ever to the same server; see [ErrLost].
+// The client reconnects by itself, and only ever to the same store; see [ErrLost].
 func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) {
 	var err error
 	config.Token, err = auth.TokenOrUserKey(config.Token, config.TLS, config.Insecure)
@@ -179,6 +179,36 @@ func (d *storeDialer) run(ctx context.Context) (*client, error) {
 		}
 		rounds.backoff = nextBackoff(rounds.backoff)
 	}
+}
+
+// tryAll tries the targets in parallel, and returns the first attempt that connects or, for a probe, that a server
+// answers. If all fail, it prefers an error that indicates a conflict.
+func (d *storeDialer) tryAll(ctx context.Context, targets []endpoint) attempt {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	results := make(chan attempt)
+	for _, target := range targets {
+		go func() { results <- d.try(ctx, target) }()
+	}
+
+	best := attempt{err: errors.New("no address to dial")}
+	won := false
+	for i := range targets {
+		a := <-results
+		switch {
+		case won:
+			if a.conn != nil {
+				a.conn.Close()
+			}
+		case a.err == nil, d.probe && a.serverResponded():
+			best = a
+			won = true
+			cancel()
+		case i == 0, isConflict(a.err):
+			best = a
+		}
+	}
+	return best
 }
 
 // try connects to target once and runs the handshake.

@@ -8,7 +8,8 @@
 // is either embedded in a rank or standalone. Ranks locate an embedded store by its address
 // (tcp://HOST:PORT) or through a file in a shared directory (file:///DIR), and a standalone one with
 // ringo://HOST:PORT. [RegisterScheme] adds others, such as etcd, and package rendezvoustest verifies
-// them. With a [State], a standalone store survives a restart.
+// them. With a [State], a standalone store survives a restart. An embedded one moves to another rank when its
+// own closes; see [Handle.CloseContext].
 //
 // # Failure detection
 //
@@ -33,7 +34,7 @@ package rendezvous
 // A client (client.go) outlives its connections, and has one link (link.go) for each. Likewise, a
 // Server (server.go) has one session (session.go) for each connection. open.go decides whether a
 // rank serves or dials, and docs/WIRE.md specifies the protocol. A table with a State (state.go) also
-// passes its changes to a journal (journal.go).
+// passes its changes to a journal (journal.go). handover.go and successor.go move an embedded store.
 //
 // A goroutine that holds the lock on the left may acquire the one on the right, never the reverse:
 //

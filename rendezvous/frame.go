@@ -10,7 +10,7 @@ import (
 
 // protocol identifies the store protocol in the handshake. Increment the version whenever the frame
 // format changes.
-const protocol = "ringo store v4"
+const protocol = "ringo store v5"
 
 // op is the frame type. docs/WIRE.md specifies the fields and responses of each.
 type op byte
@@ -47,6 +47,12 @@ const (
 	opDrop
 	opNeedsJob
 	opNotSaved
+
+	// The handover of an embedded store; see handover.go.
+	opVacancy
+	opVolunteer
+	opAdopted
+	opMoved
 
 	opEnd // the first invalid value
 )

@@ -63,8 +63,8 @@ func ownAddrsOf(ctx context.Context, host string) (own []string, resolved bool) 
 
 // listenOnFreePort opens a store listener, and returns it with the addresses to publish. The last of them
 // is on loopback. It searches RINGO_PORTS from the top because transports search from the bottom.
-func listenOnFreePort(ctx context.Context, l Launch) (listener net.Listener, addrs []string, err error) {
-	if l.SingleHost() {
+func listenOnFreePort(ctx context.Context, l Launch, loopback bool) (listener net.Listener, addrs []string, err error) {
+	if loopback {
 		listener, err = connlimit.ListenAll(ctx, []string{netif.Loopback}, 0)
 		if err != nil {
 			return nil, nil, err

@@ -30,9 +30,9 @@ type Handle struct {
 	Token []byte
 	// UserKey reports whether Token is the user key; see [Launch.NeedsUserKey].
 	UserKey bool
-	// IsServer reports whether closing the Handle shuts down the store.
+	// IsServer reports whether Open has started the store in this process; see also [Handle.Serves].
 	IsServer bool
-	// Embedded reports whether the store runs inside a rank and therefore ends with it.
+	// Embedded reports whether the store runs inside a rank and therefore fails with it.
 	Embedded bool
 	// Loopback reports whether all ranks run on this host and no other host can reach the store, so that
 	// none can join later. Transports then need not listen on any network.
@@ -56,25 +56,32 @@ func Open(ctx context.Context, l Launch, log *slog.Logger) (*Handle, error) {
 	return newOpener(l, log).open(ctx)
 }
 
-// Close closes the client and, on the serving rank, the server. It does not wait for other ranks to
-// finish using the store.
-func (h *Handle) Close() error {
+// Close is [Handle.CloseContext] with a context that is never done.
+func (h *Handle) Close() error { return h.CloseContext(context.Background()) }
+
+// CloseContext closes the client and, on the serving rank, the server. If other ranks still have groups in the
+// store, one of them takes it over. CloseContext waits for them to answer, which they do in the background,
+// or for their leases to expire. It returns within a few seconds after ctx is done.
+func (h *Handle) CloseContext(ctx context.Context) error {
 	c, isTCP := h.Store.(*client)
 	if !isTCP {
 		return h.Store.Close()
 	}
-	orphaned := c.server.exited()
-	errs := []error{c.Close()}
 
 	// Clients remove the address file on behalf of a server that has exited.
-	removesFile := h.directory != nil && (h.server != nil || orphaned)
-	if removesFile {
-		errs = append(errs, h.directory.remove(c.server.Server))
+	var removeErr error
+	if h.directory != nil && (h.server != nil || c.server.exited()) {
+		removeErr = h.directory.remove(c.server.Server)
 	}
-	if h.server != nil {
-		errs = append(errs, h.server.Close())
+	return errors.Join(removeErr, c.closeWithServer(ctx))
+}
+
+// Serves reports whether the store runs in this process, which may have taken it over from another rank.
+func (h *Handle) Serves() bool {
+	if s, ok := h.Store.(interface{ Serves() bool }); ok {
+		return s.Serves()
 	}
-	return errors.Join(errs...)
+	return h.IsServer
 }
 
 // Connected reports whether the client currently has a connection to the store. It returns true for
@@ -136,6 +143,11 @@ func (o *opener) open(ctx context.Context) (*Handle, error) {
 	h.UserKey = userKey
 	c, isTCP := h.Store.(*client)
 	h.Loopback = o.Store == "" || (isTCP && c.server.Loopback && o.SingleHost())
+	if isTCP && h.Embedded {
+		c.embedding.launch = o.Launch
+		c.embedding.config = o.serverConfig(h.Token)
+		c.embedding.server = h.server
+	}
 	return h, nil
 }
 
@@ -348,7 +360,7 @@ func (o *opener) serveInDirectory(ctx context.Context, d directory) (*Handle, er
 		token = []byte(generated)
 	}
 
-	l, addrs, err := listenOnFreePort(ctx, o.Launch)
+	l, addrs, err := listenOnFreePort(ctx, o.Launch, o.SingleHost())
 	if err != nil {
 		return nil, fmt.Errorf("rendezvous: serve the store: %w", err)
 	}
@@ -452,24 +464,12 @@ func probeServer(ctx context.Context, config ClientConfig, endpoints []endpoint)
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 
-	// A server refuses every probe, so no attempt leaves a connection to close.
 	dialer := storeDialer{ClientConfig: config, probe: true}
-	answers := make(chan attempt, len(endpoints))
-	for _, target := range endpoints {
-		go func() { answers <- dialer.try(ctx, target) }()
+	a := dialer.tryAll(ctx, endpoints)
+	if !a.serverResponded() {
+		return hello{}, a.err
 	}
-
-	cause := errors.New("no address to probe")
-	for i := range len(endpoints) {
-		a := <-answers
-		if a.serverResponded() {
-			return a.server, nil
-		}
-		if i == 0 || isConflict(a.err) {
-			cause = a.err
-		}
-	}
-	return hello{}, cause
+	return a.server, nil // a server refuses every probe, so there is no connection to close
 }
 
 // sourceAddr returns the address from which this host would reach addr, or the zero Addr. It sends nothing.

@@ -83,6 +83,7 @@ type Server struct {
 	mu       sync.Mutex
 	sessions map[net.Conn]*session // by accepted connection; nil until the client is admitted
 	clients  int                   // number of non-nil sessions
+	stopped  bool                  // shutdown has run; a handover closes the table earlier
 }
 
 // Serve listens on addr ("host:port"; an empty host means all interfaces, port 0 any free port) and
@@ -132,9 +133,11 @@ func ServeListener(l net.Listener, config ServerConfig) *Server {
 	}
 	if state := config.State; state != nil {
 		s.hello.Server = state.server
-		s.hello.Durable = true
+		s.hello.Durable = state.storage != nil
 		s.table.restore(state)
-		s.wg.Go(func() { s.table.saveLoop(state.storage, config.Log) })
+	}
+	if s.hello.Durable {
+		s.wg.Go(func() { s.table.saveLoop(config.State.storage, config.Log) })
 	}
 
 	s.busy = newBusyDetector(answerTimeout(idleTTL), s.pulseClients)
@@ -207,9 +210,10 @@ func (s *Server) shutdown() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if s.isClosing() {
+	if s.stopped {
 		return nil
 	}
+	s.stopped = true
 
 	s.busy.stop()
 	s.table.close()

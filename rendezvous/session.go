@@ -63,6 +63,7 @@ type session struct {
 	out       chan response   // to writeLoop
 	unsaved   chan struct{}   // has an element for each response that waits for a save
 	done      chan struct{}   // closed when no more requests will be executed
+	candidacy candidacy
 
 	// Used only by the goroutine that executes requests.
 	txn      pendingTxn
@@ -84,6 +85,8 @@ func newSession(server *Server, conn net.Conn, client hello) *session {
 		unsaved: make(chan struct{}, maxUnsaved),
 		done:    make(chan struct{}),
 		watches: make(map[uint32]context.CancelFunc),
+
+		candidacy: candidacy{adopted: make(chan []byte, 1)},
 	}
 	if server.config.AnyJob {
 		sum := sha256.Sum256([]byte(client.Job))
@@ -137,7 +140,11 @@ func (s *session) shutdown() {
 	s.watchers.Wait()
 	s.mu.Unlock()
 
-	s.send(frame{op: opClosed})
+	last := frame{op: opClosed}
+	if successor := s.candidacy.moved; successor != nil {
+		last = frame{op: opMoved, value: successor}
+	}
+	s.send(last)
 	<-s.done
 }
 
@@ -166,8 +173,9 @@ func (s *session) handle(ctx context.Context, f frame) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if s.server.isClosing() {
-		return nil // opClosed answers all outstanding requests
+	neededInHandover := f.op == opAdopted || f.op == opRenew || f.op == opClose
+	if s.server.isClosing() && !neededInHandover {
+		return nil // opClosed or opMoved answers all outstanding requests
 	}
 
 	table := s.server.table
@@ -192,6 +200,10 @@ func (s *session) handle(ctx context.Context, f frame) error {
 	case opRevoke:
 		table.withLease(s.namespace, f.lease, table.revoke)
 		s.reply(frame{id: f.id, op: opOK}, nil)
+	case opVolunteer:
+		return s.handleVolunteer(f)
+	case opAdopted:
+		return s.handleAdopted(f)
 	case opClose:
 		s.eachLease(table.revoke)
 		return ErrClosed
@@ -281,7 +293,7 @@ func (s *session) handleGrant(f frame) error {
 func (s *session) handleRenew(f frame) {
 	if f.lease != 0 {
 		found := s.server.table.withLease(s.namespace, f.lease, s.renew)
-		if !found {
+		if !found && !s.server.isClosing() {
 			s.leaseEnded(f.lease)
 			return
 		}
@@ -384,8 +396,8 @@ func errorFrame(id uint32, op op, kind, err error) frame {
 // sendWhenSaved queues r once the state that it reflects would survive a crash, or an error if saving
 // fails. It does not wait for that, so that a slow disk does not delay renewals.
 func (s *session) sendWhenSaved(r response) {
-	if s.server.hello.Durable && s.server.isClosing() {
-		return // the request may have missed the table; the client repeats it on the next server
+	if s.server.isClosing() {
+		return // the request may have missed the table; the client repeats it if there is a next server
 	}
 	pending := s.server.table.pendingSave()
 	if pending == nil {

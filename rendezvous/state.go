@@ -34,7 +34,7 @@ const (
 // State is the identity, keys and leases of a server that can restart; see [ServerConfig]. It is for use
 // by a single server.
 type State struct {
-	storage  Storage
+	storage  Storage // nil if the state was handed over
 	server   string
 	revision int64
 	entries  []*entry // sorted by key
@@ -81,6 +81,10 @@ func (s *State) decode(records map[string][]byte) error {
 			return fmt.Errorf("record %q is malformed", name)
 		}
 	}
+	return s.sortAndCheck()
+}
+
+func (s *State) sortAndCheck() error {
 	slices.SortFunc(s.entries, func(a, b *entry) int { return strings.Compare(a.Key, b.Key) })
 
 	if s.server == "" || s.revision < firstRevision {
@@ -164,7 +168,9 @@ func (t *table) restore(s *State) {
 			t.leases[e.Lease].keys[e.Key] = true
 		}
 	}
-	t.journal = &journal{wake: make(chan struct{}, 1)}
+	if s.storage != nil {
+		t.journal = &journal{wake: make(chan struct{}, 1)}
+	}
 }
 
 // absentHolder holds a restored lease until its client renews it.

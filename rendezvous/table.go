@@ -80,7 +80,10 @@ func (t *table) stats() Stats {
 func (t *table) close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.closeLocked()
+}
 
+func (t *table) closeLocked() {
 	if !isDone(t.closed) {
 		close(t.closed)
 	}

@@ -46,7 +46,7 @@ func (b *builder) Connect(ctx context.Context, gen *membership.Generation) error
 		return nil
 	}
 	if !gen.First {
-		_ = m.Close(nil) // err is more informative
+		_ = m.Close(ctx, nil) // err is more informative
 		return err
 	}
 
@@ -63,7 +63,7 @@ func (b *builder) Connect(ctx context.Context, gen *membership.Generation) error
 
 	// The record may include the request of a process that had already crashed and will be restarted.
 	interrupted := !exchanged && (peerLost || errors.Is(err, errs.ErrPeerLeft))
-	err = errors.Join(err, m.Close(nil))
+	err = errors.Join(err, m.Close(ctx, nil))
 	if interrupted {
 		return &membership.InterruptedError{Cause: err}
 	}
@@ -158,7 +158,7 @@ func (m *Mesh) Split(ctx context.Context, s Subgroup) (*Mesh, error) {
 	child.node = node
 	child.links.excluded = m.links.excluded
 	if err := child.establish(ctx, m); err != nil {
-		return nil, errors.Join(&membership.AttemptError{Group: "subgroup", Cause: err}, child.Close(nil))
+		return nil, errors.Join(&membership.AttemptError{Group: "subgroup", Cause: err}, child.Close(ctx, nil))
 	}
 	node.Use(gen)
 	return child, nil

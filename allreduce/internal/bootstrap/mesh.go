@@ -218,7 +218,8 @@ func (m *Mesh) endCalls() *membership.Node {
 
 // Close frees all resources, after leaving the lineage if m is still in it. No operation may be running.
 // release, if not nil, is called once the transports no longer access the caller's buffers.
-func (m *Mesh) Close(release func() error) error {
+// ctx limits the handover of an embedded store.
+func (m *Mesh) Close(ctx context.Context, release func() error) error {
 	node := m.endCalls()
 	m.mu.Lock()
 	m.node = nil
@@ -244,8 +245,8 @@ func (m *Mesh) Close(release func() error) error {
 		err = errors.Join(err, m.pool.Close())
 	}
 
-	if node != nil { // last, because this may end an embedded store
-		err = errors.Join(err, node.Close())
+	if node != nil { // last, because this may move or end an embedded store
+		err = errors.Join(err, node.CloseContext(ctx))
 	}
 	return err
 }

@@ -114,8 +114,7 @@ func New(gen *membership.Generation, cfg Config) *Monitor {
 	m.blamer = &blamer{roster: newRoster(gen, &cfg), ops: &m.Ops, peerTimeout: cfg.PeerTimeout}
 	m.peers = peers{blame: m.blamer, detector: gen}
 
-	hostsStore := func() bool { return gen.Members[gen.Self].HostsStore }
-	m.relay = relay{self: gen.Self, size: len(gen.Members), timeout: cfg.PeerTimeout, hostsStore: hostsStore, send: gen.Relay}
+	m.relay = relay{self: gen.Self, size: len(gen.Members), timeout: cfg.PeerTimeout, hostsStore: gen.Store().Serves, send: gen.Relay}
 	m.relay.init()
 
 	m.inquiry = inquiry{blamer: m.blamer, ctx: m.ctx, board: gen, related: cfg.Related, abort: m.Publish}

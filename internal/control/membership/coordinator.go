@@ -542,7 +542,9 @@ func (t *tally) commit() *txn {
 
 	// A spare may be behind the same broken links as the ranks that their test has just evicted. If the
 	// embedded store ends with those ranks, the group could not recover from that.
-	losesStore := old.StoreHost() >= 0 && !slices.ContainsFunc(survivors, func(m Member) bool { return m.HostsStore })
+	host := old.StoreHost()
+	handsOver := slices.Contains(t.departed, host) || slices.Contains(t.closing, host)
+	losesStore := host >= 0 && !handsOver && !slices.ContainsFunc(survivors, func(m Member) bool { return m.HostsStore })
 	if losesStore && len(old.SuspectLink) > 0 && len(survivors) >= old.MinSize {
 		members = survivors
 	}

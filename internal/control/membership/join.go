@@ -181,8 +181,13 @@ func (a *applicant) standBy(ctx context.Context) error {
 		if running && a.storeErr() == nil {
 			a.sawGroupAt = a.sys.now()
 		}
+		stranded := a.stranded()
 		a.mu.Unlock()
 
+		if stranded {
+			a.process.retire(a.session)
+			return fmt.Errorf("%w: its rank has closed it, and it only serves the remaining groups", rendezvous.ErrLost)
+		}
 		if a.sys.now().Sub(checkedAt) > a.ttl { // a spare may lose its network while it waits
 			checked = 0
 		}
@@ -209,7 +214,8 @@ func (a *applicant) standBy(ctx context.Context) error {
 		interval, cancel := a.sys.withTimeout(ctx, a.ttl/finishChecksPerTimeout)
 		err = a.wait(interval, func() (bool, error) {
 			v := &a.m.public
-			return v.record.value.ID != record.ID || (!running && v.running() && !a.m.inRecord()), nil
+			started := !running && v.running() && !a.m.inRecord()
+			return v.record.value.ID != record.ID || started || a.stranded(), nil
 		})
 		if err != nil {
 			a.sys.wait(interval, nil, time.Time{})
@@ -217,6 +223,14 @@ func (a *applicant) standBy(ctx context.Context) error {
 		cancel()
 	}
 	return nil
+}
+
+// stranded reports whether the applicant waits for a new run in a store that has moved. That run forms in the
+// next store at the original address. The caller holds the node's lock.
+func (a *applicant) stranded() bool {
+	v := &a.m.public
+	awaitsNewRun := a.rejoining || (v.loaded && !v.record.exists())
+	return awaitsNewRun && a.storeMoved()
 }
 
 // sawGroupSince reports whether a group has been running at some time since start.
@@ -393,7 +407,7 @@ func (a *applicant) explain(err error) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	// An embedded store ends with its rank, which may be before the run is marked as finished.
+	// An embedded store that is not handed over may end before the run is marked as finished.
 	if errors.Is(err, rendezvous.ErrLost) {
 		v := &a.m.public
 		last := v.record.value

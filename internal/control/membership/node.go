@@ -350,12 +350,25 @@ func (n *Node) awaitStop(ctx context.Context) error {
 	return cmp.Or(err, ctxerr.Of(ctx))
 }
 
-// Close leaves if necessary and releases the store. An embedded store ends with its process's last node.
-func (n *Node) Close() error {
+// Close is CloseContext with a context that is never done.
+func (n *Node) Close() error { return n.CloseContext(context.Background()) }
+
+// CloseContext leaves if necessary and releases the store. The last node of a process hands over an embedded
+// store, for which ctx limits the wait.
+func (n *Node) CloseContext(ctx context.Context) error {
 	n.Leave(0)
 
+	n.mu.Lock()
+	failed := n.failed() || !n.m.joined()
+	n.mu.Unlock()
+	if failed { // do not wait for the lease of the rank that has caused it
+		var cancel context.CancelFunc
+		ctx, cancel = n.sys.withTimeout(ctx, diagnosisTimeout)
+		defer cancel()
+	}
+
 	// The control channel outlasts an embedded store, whose orderly end could otherwise look like a crash.
-	err := n.process.release(n.session)
+	err := n.process.release(ctx, n.session)
 	if last := n.family.open.Add(-1) == 0; last {
 		err = errors.Join(err, n.family.close())
 	}

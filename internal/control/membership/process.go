@@ -79,7 +79,7 @@ func (p *process) acquire(ctx context.Context, c *Config) (*session, error) {
 
 	// Opening can block, so it must not hold up the other sessions.
 	if err := s.open(ctx, c); err != nil {
-		_ = p.release(s) // err is more informative
+		_ = p.release(ctx, s) // err is more informative
 		return nil, err
 	}
 	return s, nil
@@ -92,7 +92,7 @@ func (p *process) retain(s *session) {
 }
 
 // release drops a reference. The last one closes the session.
-func (p *process) release(s *session) error {
+func (p *process) release(ctx context.Context, s *session) error {
 	p.mu.Lock()
 	s.refs--
 	last := s.refs == 0
@@ -102,7 +102,7 @@ func (p *process) release(s *session) error {
 	p.mu.Unlock()
 
 	if last {
-		return s.close()
+		return s.close(ctx)
 	}
 	return nil
 }

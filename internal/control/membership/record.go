@@ -19,7 +19,7 @@ type Member struct {
 	Process      uint64 // random, and the same for all members in one process
 	PIDNamespace string // see hostinfo.PIDNamespace
 	Beacon       string // the address of its Beacon, or ""
-	HostsStore   bool   // the process runs the embedded store
+	HostsStore   bool   // the process has started the embedded store
 	Standby      bool   // its job has spares, so it may take any vacant slot
 	Late         bool   // it has joined a running group
 	New          bool   // it is late, and no generation that includes it has connected yet
@@ -79,7 +79,7 @@ type Record struct {
 	Evicted []string
 	// Lost holds the launch ranks of this run that have failed and have not returned.
 	Lost []int
-	// StoreEnding reports that the member with the embedded store is no longer in the group.
+	// StoreEnding reports that the member with the embedded store has been evicted.
 	StoreEnding bool
 
 	// Finished marks a record without members, which tells late replacements that the run is over.

@@ -35,7 +35,10 @@ func (n *Node) Latest() *Generation { return n.latest }
 // Use declares that the application has received gen, which must be the latest generation.
 func (n *Node) Use(gen *Generation) {
 	n.inUse = gen
-	n.update(func() { n.m.settled = true })
+	n.update(func() {
+		n.m.settled = true
+		n.hadGroup = true
+	})
 }
 
 // Change votes for a successor of the generation in use, to which the ranks in vote refer, and follows the
@@ -47,7 +50,7 @@ func (n *Node) Change(ctx context.Context, vote Vote, plane DataPlane) error {
 		err = n.connect(ctx, plane)
 	}
 
-	if errors.Is(err, ErrEvicted) && n.m.self.HostsStore {
+	if errors.Is(err, ErrEvicted) && n.store.Serves() {
 		n.serveSurvivors(ctx)
 	}
 	return err

@@ -14,7 +14,7 @@ import (
 )
 
 // A session is the connection to one store that the nodes of a process share. Its load on the store
-// does not depend on their number, and an embedded store lives until the last of them closes.
+// does not depend on their number, and an embedded store stays here until the last of them closes.
 //
 // These tasks run until the session closes or loses the store:
 //
@@ -44,6 +44,7 @@ type session struct {
 	public, all   mirror
 	stopFollowing func() // ends the watch of all keys; nil unless a node is coordinating
 	err           error  // the permanent failure of the store
+	hadGroup      bool   // the application has received a generation
 	accepted      bool   // the store has executed a transaction
 	retrying      int    // the number of calls that have failed and are being repeated
 	retryErr      error  // the latest failure of those; nil if there are none
@@ -88,6 +89,10 @@ func (s *session) open(ctx context.Context, c *Config) error {
 		s.store = &rendezvous.Handle{Store: store}
 	}
 
+	if store, ok := s.store.Store.(movableStore); ok {
+		store.Volunteer(s.needsStore)
+	}
+
 	// Other tasks leave the loss of the store to this one, which first delivers the final updates.
 	s.tasks.start(func() {
 		err := s.follow(s.ctx, publicKeys, s.applyPublic)
@@ -96,12 +101,37 @@ func (s *session) open(ctx context.Context, c *Config) error {
 	return nil
 }
 
+// A movableStore is a client of a store that, if it is embedded, moves to another process when its own closes.
+type movableStore interface {
+	// Volunteer offers this process for that whenever willing returns true.
+	Volunteer(willing func() bool)
+	// Moved reports whether the store has left the address at which new clients look for it.
+	Moved() bool
+}
+
+// needsStore reports whether this process would take over an embedded store. One that only waits in Join does
+// not, so that the store ends with the last group.
+func (s *session) needsStore() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	isMember := func(n *Node) bool { return n.m.joined() && !n.m.evicted() && (s.hadGroup || !n.m.aborted()) }
+	endsRun := s.hadGroup && len(s.nodes) == 0 // see Node.depart
+	return s.ctx.Err() == nil && (endsRun || slices.ContainsFunc(s.nodes, isMember))
+}
+
+// storeMoved reports whether opening the store again would lead to another one.
+func (s *session) storeMoved() bool {
+	store, ok := s.store.Store.(movableStore)
+	return ok && s.owned && store.Moved()
+}
+
 // close ends the tasks, and with them the leases. It closes the store if the session owns it.
-func (s *session) close() error {
+func (s *session) close(ctx context.Context) error {
 	s.stop()
 	s.tasks.wait()
 	if s.owned {
-		return s.store.Close()
+		return s.store.CloseContext(ctx)
 	}
 	return nil
 }

@@ -87,7 +87,7 @@ func (s *simulation) exitLimit() time.Duration {
 
 // holdsStore reports whether the loss of any of processes would end the store.
 func (s *simulation) holdsStore(processes ...*simProcess) bool {
-	return s.embedded && slices.ContainsFunc(processes, func(p *simProcess) bool { return p.rank == 0 })
+	return s.embedded && slices.ContainsFunc(processes, func(p *simProcess) bool { return p.client.Serves() })
 }
 
 func (s *simulation) injectKill(victim *simProcess) *expectation {

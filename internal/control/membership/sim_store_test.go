@@ -27,6 +27,8 @@ type simStore struct {
 	full  bool // rejects new data
 	flaky bool // fails some calls of every kind
 	lost  bool // has ended with its rank
+
+	successor *simProcess // serves an embedded store in place of launch rank 0
 }
 
 type simLease struct {
@@ -119,6 +121,15 @@ func (s *simStore) touch(key string) {
 	}
 }
 
+// handOver moves an embedded store to a volunteer, if there is one.
+func (s *simStore) handOver() {
+	volunteers := slices.DeleteFunc(s.live(), func(p *simProcess) bool { return p.client.willing == nil || !p.client.willing() })
+	if len(volunteers) > 0 {
+		s.successor = volunteers[s.rand.IntN(len(volunteers))]
+		s.logf("the store moves to %v", s.successor)
+	}
+}
+
 // shutDown ends an embedded store.
 func (s *simStore) shutDown() {
 	s.lost = true
@@ -179,6 +190,17 @@ type simClient struct {
 
 	cut            bool // cannot reach the store
 	disconnectedAt time.Duration
+	willing        func() bool
+}
+
+func (c *simClient) Volunteer(willing func() bool) { c.willing = willing }
+func (c *simClient) Moved() bool                   { return c.store.successor != nil }
+
+func (c *simClient) Serves() bool {
+	if c.Moved() {
+		return c.store.successor == c.process
+	}
+	return c.store.embedded && c.process.rank == 0
 }
 
 func (c *simClient) Connected() bool {

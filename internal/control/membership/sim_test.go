@@ -225,6 +225,9 @@ func simulate(seed int, b bug) *simulation {
 	case s.violation != "" || s.store.lost:
 	case s.embedded && s.chance(3):
 		s.freezeStoreHost()
+	case s.embedded && s.chance(2):
+		s.closeStoreHosts()
+		s.finishJob()
 	default:
 		s.finishJob()
 	}
@@ -313,6 +316,10 @@ func (s *simulation) exit(p *simProcess) {
 	if !p.dead {
 		s.logf("%v returns %v", p, p.result)
 		s.exited(p)
+		handoverWorks := p.leaving || (s.finishing && s.store.successor != nil) // other jobs test the end without one
+		if s.holdsStore(p) && handoverWorks {
+			s.store.handOver()
+		}
 		p.suspect = true
 		s.terminate(p)
 	}
@@ -654,6 +661,30 @@ func (s *simulation) freezeStoreHost() {
 	gaveUp := func(p *simProcess) bool { return errors.Is(p.result, ErrStoreLost) }
 	allGaveUp := s.runUntil(4*simTimeout, func() bool { return countFunc(others, gaveUp) == len(others) })
 	s.check(allGaveUp, "a member keeps waiting for the embedded store")
+}
+
+// closeStoreHosts lets one server of an embedded store after the other leave. The group must go on each time,
+// with its spares.
+func (s *simulation) closeStoreHosts() {
+	s.restarting = false
+	for range 2 {
+		before := s.latest()
+		remaining := len(s.live()) - 1
+		if remaining <= max(s.minSize, 2) { // finishJob may kill another
+			return
+		}
+
+		host := before.members[slices.IndexFunc(before.members, func(p *simProcess) bool { return s.holdsStore(p) })]
+		s.logf("%v leaves with the embedded store", host)
+		host.leaving = true
+		host.suspect = true
+		continues := func() bool { return host.dead && s.isWorking() && len(s.latest().members) >= min(remaining, s.size) }
+		s.check(s.runUntil(withinLease, continues), "the group does not continue without the store's rank")
+		s.check(!s.store.lost && !s.latest().StoreEnding, "the store has ended with its rank")
+		if s.violation != "" {
+			return
+		}
+	}
 }
 
 // finishJob ends the job, possibly just after a failure, and checks what becomes of those who come too late.

@@ -14,7 +14,7 @@ import (
 // Config configures one side of a connection. Without a token and certificates, connections are neither
 // authenticated nor encrypted.
 type Config struct {
-	// Protocol names what follows the handshake, in up to 32 bytes, such as "ringo store v4".
+	// Protocol names what follows the handshake, in up to 32 bytes, such as "ringo store v5".
 	Protocol string
 	Token    []byte
 	TLS      TLSFiles
